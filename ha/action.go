@@ -1,21 +1,21 @@
 package ha
 
 // Action is an instruction to the caller of Step, which must execute a list of actions in order.
-// The durable actions (Persist, PersistCluster, Erase) come first, and each must reach stable
+// The durable actions (PersistGuestRecord, PersistCluster, EraseGuestRecord) come first, and each must reach stable
 // storage before the next action runs. If a durable action fails, the caller drops the rest of the
 // list and sends PersistFailed as the next event.
 type Action interface{ action() }
 
-// Persist stores a guest's record durably.
-type Persist struct{ Record GuestRecord }
+// PersistGuestRecord stores a guest's record durably.
+type PersistGuestRecord struct{ Record GuestRecord }
 
 // PersistCluster tells the caller to store the cluster configuration durably and to connect to the
 // witness that it names. If the witness was replaced, the caller stays connected to the old witness
 // for as long as Send actions are addressed to it.
 type PersistCluster struct{ Cluster ClusterConfig }
 
-// Erase deletes a guest's stored record, if there is one.
-type Erase struct{ Guest GuestID }
+// EraseGuestRecord deletes a guest's stored record, if there is one.
+type EraseGuestRecord struct{ Guest GuestID }
 
 // Send transmits a message. The caller may drop the message, but must not deliberately queue it and
 // send it seconds later.
@@ -24,14 +24,14 @@ type Send struct {
 	Message Message
 }
 
-// Renew allows this node to run the guest until Deadline (local CLOCK_BOOTTIME, or Forever). The
+// RenewLease allows this node to run the guest until Deadline (local CLOCK_BOOTTIME, or Forever). The
 // caller passes the deadline to the guard, QEMU's supervisor process. If the guest should be
 // running but is not, the caller may start it with this deadline.
 //
 // Arm is non-zero when a guest that has run without a lease gets its first finite deadline, for
 // example because a witness was added. Only then may Deadline be earlier than the previous one. The
-// caller must send the Armed event once the guard enforces the deadline.
-type Renew struct {
+// caller must send the GuardEnforcesLease event once the guard enforces the deadline.
+type RenewLease struct {
 	Guest    GuestID
 	Epoch    uint64
 	Deadline Time
@@ -40,7 +40,7 @@ type Renew struct {
 
 // TakeOver reports that this node has become the guest's owner, by failover, switchover or
 // promotion. If Run is set, the caller resumes the guest from its replica under the given lease.
-// The caller then answers with TakenOver. The action is emitted again if the agent restarts before
+// The caller then answers with TakeOverCompleted. The action is emitted again if the agent restarts before
 // that answer.
 type TakeOver struct {
 	Guest    GuestID
@@ -50,33 +50,33 @@ type TakeOver struct {
 	Level    ProtectionLevel
 }
 
-// Yield reports that this node has lost the guest to the node Owner, at the given epoch. The caller
+// GiveUpOwnership reports that this node has lost the guest to the node Owner, at the given epoch. The caller
 // must kill the local QEMU before it executes any later action in the list. This node then becomes
 // the guest's standby.
-type Yield struct {
+type GiveUpOwnership struct {
 	Guest GuestID
 	Epoch uint64
 	Owner NodeID
 }
 
-// ReplicaDetached reports that the standby's replica is durably marked outdated. The replication
+// ReplicaMarkedOutdated reports that the standby's replica is durably marked outdated. The replication
 // engine may now acknowledge writes that the replica lacks.
-type ReplicaDetached struct {
+type ReplicaMarkedOutdated struct {
 	Guest GuestID
 	Epoch uint64
 }
 
-// ReplicaAttached reports that the guest's record marks the standby's replica as in sync, and that
+// ReplicaMarkedInSync reports that the guest's record marks the standby's replica as in sync, and that
 // the peer has stored that record.
-type ReplicaAttached struct {
+type ReplicaMarkedInSync struct {
 	Guest GuestID
 	Epoch uint64
 }
 
-// Settled reports that a change to a guest's record, numbered Rev, will survive a failover: the
+// RecordChangeReplicated reports that a change to a guest's record, numbered Rev, will survive a failover: the
 // peer or the witness has stored the change, or no failover is possible. For example, once a user's
 // stop request is settled, no failover will restart the guest.
-type Settled struct {
+type RecordChangeReplicated struct {
 	Guest GuestID
 	Epoch uint64
 	Rev   uint64
@@ -123,26 +123,26 @@ type Alarm struct {
 	Text  string
 }
 
-// Note explains to the operator a failover or lease decision about a guest, or why none was taken.
-// A Note is emitted whenever the guest's Verdict changes.
-type Note struct {
+// DecisionExplanation explains to the operator a failover or lease decision about a guest, or why none was taken.
+// A DecisionExplanation is emitted whenever the guest's Verdict changes.
+type DecisionExplanation struct {
 	Guest   GuestID
 	Verdict LeaseVerdict
 	Reason  string
 }
 
-func (Persist) action()         {}
-func (PersistCluster) action()  {}
-func (Erase) action()           {}
-func (Send) action()            {}
-func (Renew) action()           {}
-func (TakeOver) action()        {}
-func (Yield) action()           {}
-func (ReplicaDetached) action() {}
-func (ReplicaAttached) action() {}
-func (Settled) action()         {}
-func (GuestRemoved) action()    {}
-func (Fence) action()           {}
-func (Reply) action()           {}
-func (Alarm) action()           {}
-func (Note) action()            {}
+func (PersistGuestRecord) action()     {}
+func (PersistCluster) action()         {}
+func (EraseGuestRecord) action()       {}
+func (Send) action()                   {}
+func (RenewLease) action()             {}
+func (TakeOver) action()               {}
+func (GiveUpOwnership) action()        {}
+func (ReplicaMarkedOutdated) action()  {}
+func (ReplicaMarkedInSync) action()    {}
+func (RecordChangeReplicated) action() {}
+func (GuestRemoved) action()           {}
+func (Fence) action()                  {}
+func (Reply) action()                  {}
+func (Alarm) action()                  {}
+func (DecisionExplanation) action()    {}

@@ -10,17 +10,17 @@ type AlarmKind string
 
 // Alarm kinds.
 const (
-	AlarmPeerLost      AlarmKind = "peer-lost"
-	AlarmWitnessLost   AlarmKind = "witness-lost"
-	AlarmModePending   AlarmKind = "witness-not-in-force" // the configured tiebreaker does not protect every guest yet
-	AlarmUnprotected   AlarmKind = "unprotected"          // the replica is not in sync
-	AlarmLeaseExpiring AlarmKind = "lease-expiring"
-	AlarmLeaseExpired  AlarmKind = "lease-expired"
-	AlarmStorage       AlarmKind = "storage"
-	AlarmClock         AlarmKind = "clock"
-	AlarmPromiseStuck  AlarmKind = "promise-stuck" // the witness does not answer this node's request to take a guest over
-	AlarmFenceFailed   AlarmKind = "fence-failed"
-	AlarmNotTakenOver  AlarmKind = "not-taken-over" // an unreachable peer's guest has not failed over
+	AlarmPeerLost                AlarmKind = "peer-lost"
+	AlarmWitnessLost             AlarmKind = "witness-lost"
+	AlarmTiebreakerPending       AlarmKind = "witness-not-in-force" // the configured tiebreaker does not protect every guest yet
+	AlarmUnprotected             AlarmKind = "unprotected"          // the replica is not in sync
+	AlarmLeaseExpiring           AlarmKind = "lease-expiring"
+	AlarmLeaseExpired            AlarmKind = "lease-expired"
+	AlarmStorage                 AlarmKind = "storage"
+	AlarmClock                   AlarmKind = "clock"
+	AlarmFailoverClaimUnanswered AlarmKind = "promise-stuck" // the witness does not answer this node's request to take a guest over
+	AlarmFenceFailed             AlarmKind = "fence-failed"
+	AlarmNotTakenOver            AlarmKind = "not-taken-over" // an unreachable peer's guest has not failed over
 )
 
 type alarmKey struct {
@@ -76,9 +76,9 @@ func (c *LeaseCore) updateAlarms() {
 		c.setAlarm(AlarmLeaseExpiring, r.Guest, leased && remaining > 0 && remaining < g.hold.leaseLength/2, "the lease expires soon, because neither the peer nor the witness renews it")
 		c.updateNotTakenOverAlarm(g)
 		stuck := r.Promised != 0 && g.cand.claimID != 0 && !c.isReachable(r.Arbiter)
-		c.setAlarm(AlarmPromiseStuck, r.Guest, stuck, "a failover has begun, but the witness does not answer; the guest cannot run until it does")
+		c.setAlarm(AlarmFailoverClaimUnanswered, r.Guest, stuck, "a failover has begun, but the witness does not answer; the guest cannot run until it does")
 	}
-	c.setAlarmLazy(AlarmModePending, "", modePending, c.modePendingText)
+	c.setAlarmLazy(AlarmTiebreakerPending, "", modePending, c.modePendingText)
 	if c.cluster.Mode != ModeFence || c.isReachable(peer) {
 		c.setAlarm(AlarmFenceFailed, "", false, "") // nothing needs fencing
 	}

@@ -53,7 +53,7 @@ func (c *LeaseCore) bindArbiter(g *guest, want NodeID) {
 	h.arm, h.armFor, h.armSent = 0, "", false
 	stored, lease := h.witnessID == want && h.witnessRev == g.rec.Rev, h.witnessDeadline
 	switch want {
-	case FenceVote: // needs no lease: the standby powers this node off before it takes over
+	case FencingTiebreakerID: // needs no lease: the standby powers this node off before it takes over
 		g.rec.Bound, g.rec.Arbiter = want, want
 		c.bumpRevision(g)
 		return
@@ -72,9 +72,9 @@ func (c *LeaseCore) bindArbiter(g *guest, want NodeID) {
 	h.arm, h.armFor = c.lastArm, want
 }
 
-func (c *LeaseCore) onArmed(e Armed) {
+func (c *LeaseCore) onArmed(e GuardEnforcesLease) {
 	g := c.find(e.Guest)
-	if g == nil || g.rec.Owner != c.self || g.hold.arm == 0 || g.hold.arm != e.Arm {
+	if g == nil || g.rec.Owner != c.self || g.hold.arm == 0 || g.hold.arm != e.EnforcementRequestID {
 		return
 	}
 	h := &g.hold
@@ -102,9 +102,9 @@ func (c *LeaseCore) clusterRefusal(n ClusterConfig) string {
 	switch {
 	case !n.has(c.self):
 		return fmt.Sprintf("%s is not among the nodes %v", c.self, n.Nodes)
-	case n.Mode != ModeNone && n.Mode != ModeWitness && n.Mode != ModeFence && n.Mode != ModeBias:
+	case n.Mode != ModeNone && n.Mode != ModeWitness && n.Mode != ModeFence && n.Mode != ModePreferredNode:
 		return fmt.Sprintf("unknown mode %q", n.Mode)
-	case n.Mode == ModeBias && !n.has(n.Bias):
+	case n.Mode == ModePreferredNode && !n.has(n.Bias):
 		return fmt.Sprintf("mode bias needs one of the nodes %v, not %q", n.Nodes, n.Bias)
 	case n.FenceDelay < 0 || n.FenceDelay > time.Hour:
 		return fmt.Sprintf("a fence delay of %v is not between 0 and 1h", n.FenceDelay)

@@ -19,7 +19,7 @@ func (c *LeaseCore) stepStandby(g *guest) {
 		return
 	}
 	switch c.cluster.arbiter(g.rec.Owner) {
-	case FenceVote:
+	case FencingTiebreakerID:
 		c.fenceOwner(g)
 		return
 	case c.self:
@@ -30,7 +30,7 @@ func (c *LeaseCore) stepStandby(g *guest) {
 }
 
 // askWitness asks the witness whether it would let this node take the guest over. It sends at most
-// one Ask per heartbeat interval.
+// one FailoverPreVote per heartbeat interval.
 func (c *LeaseCore) askWitness(g *guest) {
 	if g.cand.force && c.now > g.cand.promoteDeadline {
 		c.finishPromote(g, CodeUnreachable, fmt.Sprintf("the witness %s did not answer", c.cluster.witness()))
@@ -43,12 +43,12 @@ func (c *LeaseCore) askWitness(g *guest) {
 	seq := c.nextSeq()
 	if g.cand.firstAskSeq == 0 {
 		g.cand.firstAskSeq = seq
-		c.explain(g, Asking, func() string {
+		c.explain(g, VerdictAskingWitness, func() string {
 			return fmt.Sprintf("the lease of %s has expired; asking %s for epoch %d", g.rec.Owner, c.cluster.witness(), g.rec.Epoch+1)
 		})
 	}
 	g.cand.askedAt = c.now
-	c.emit(Send{To: c.cluster.witness(), Message: Ask{
+	c.emit(Send{To: c.cluster.witness(), Message: FailoverPreVote{
 		From: c.self, Boot: c.boot, Seq: seq, Guest: g.rec.Guest, Epoch: g.rec.Epoch + 1, Force: g.cand.force,
 	}})
 }
@@ -62,7 +62,7 @@ func blockedBy(verdict LeaseVerdict, text string) (LeaseVerdict, func() string) 
 // repair.
 func (c *LeaseCore) failoverBlocker(g *guest) (LeaseVerdict, func() string) {
 	r, arbiter := &g.rec, c.cluster.arbiter(g.rec.Owner)
-	if arbiter == "" && c.cluster.Mode == ModeBias {
+	if arbiter == "" && c.cluster.Mode == ModePreferredNode {
 		return NoTiebreaker, func() string {
 			return fmt.Sprintf("only %s takes guests over automatically; you can promote the guest by hand", c.cluster.Bias)
 		}
@@ -84,7 +84,7 @@ func (c *LeaseCore) failoverBlocker(g *guest) (LeaseVerdict, func() string) {
 			return fmt.Sprintf("%s was last seen %s ago", r.Owner, formatAge(c.now, c.contact(r.Owner).lastSeen))
 		}
 	}
-	if arbiter == FenceVote || arbiter == c.self {
+	if arbiter == FencingTiebreakerID || arbiter == c.self {
 		return c.witnesslessBlocker(g)
 	}
 	if !c.isReachable(arbiter) {
@@ -114,8 +114,8 @@ func (c *LeaseCore) recordBlocker(g *guest, arbiter NodeID) (LeaseVerdict, func(
 	case r.Standby != c.self:
 		return blockedBy(NotStandby, "this node does not hold its replica")
 	case r.Arbiter != arbiter:
-		return OwnerUnleased, func() string {
-			if arbiter == FenceVote {
+		return VerdictOwnerLacksTiebreaker, func() string {
+			if arbiter == FencingTiebreakerID {
 				return fmt.Sprintf("%s has not agreed yet that the guest may be taken over after fencing", r.Owner)
 			}
 			return fmt.Sprintf("%s does not run it with leases from %s", r.Owner, arbiter)
@@ -132,7 +132,7 @@ func (c *LeaseCore) recordBlocker(g *guest, arbiter NodeID) (LeaseVerdict, func(
 	return "", nil
 }
 
-func (c *LeaseCore) onCandidateState(e CandidateState) {
+func (c *LeaseCore) onCandidateState(e StandbyReplicaReport) {
 	g := c.find(e.Guest)
 	if g == nil || g.rec.Owner == c.self {
 		return
@@ -140,10 +140,10 @@ func (c *LeaseCore) onCandidateState(e CandidateState) {
 	g.cand.ready, g.cand.epoch, g.cand.sequence = e.Ready, e.Epoch, e.Sequence
 }
 
-// onAskReply handles the witness's answer to the question whether it would allow a failover (Ask).
+// onAskReply handles the witness's answer to the question whether it would allow a failover (FailoverPreVote).
 // If it would, this node durably stops renewing the owner's lease and then asks the witness for
-// ownership (Claim).
-func (c *LeaseCore) onAskReply(m AskReply) {
+// ownership (OwnershipClaim).
+func (c *LeaseCore) onAskReply(m FailoverPreVoteReply) {
 	g := c.find(m.Guest)
 	if g == nil || m.From != c.cluster.witness() {
 		return
@@ -185,21 +185,21 @@ func (c *LeaseCore) onAskReply(m AskReply) {
 	c.startClaim(g, m.FromBoot)
 }
 
-// startClaim sends the witness a new request (Claim) to make this node the guest's owner. Before
+// startClaim sends the witness a new request (OwnershipClaim) to make this node the guest's owner. Before
 // the request is sent, the step stores GuestRecord.Promised, which stops this node from renewing
 // the current owner's lease.
 func (c *LeaseCore) startClaim(g *guest, witnessBoot uint64) {
 	c.lastClaimID++
 	g.cand.claimID, g.cand.witnessBoot = c.lastClaimID, witnessBoot
 	c.sendClaim(g)
-	c.explain(g, Claiming, func() string {
+	c.explain(g, VerdictClaimingOwnership, func() string {
 		return fmt.Sprintf("claimed epoch %d at %s; until it answers, this node renews no lease of %s", g.rec.Epoch+1, g.rec.Arbiter, g.rec.Owner)
 	})
 }
 
 func (c *LeaseCore) sendClaim(g *guest) {
 	g.cand.claimSentAt = c.now
-	c.emit(Send{To: c.claimWitness(g), Message: Claim{
+	c.emit(Send{To: c.claimWitness(g), Message: OwnershipClaim{
 		From: c.self, Boot: c.boot, Seq: c.nextSeq(), ID: g.cand.claimID, To: g.cand.witnessBoot,
 		Guest: g.rec.Guest, Prior: g.rec.Epoch, Epoch: g.rec.Epoch + 1, Force: g.cand.force,
 	}})
@@ -209,13 +209,13 @@ func (c *LeaseCore) sendClaim(g *guest) {
 // named in the guest's record, or else the cluster's configured witness. The record names none if
 // an operator promotes a guest that ran without a lease.
 func (c *LeaseCore) claimWitness(g *guest) NodeID {
-	if a := g.rec.Arbiter; a != "" && a != FenceVote && !c.cluster.has(a) {
+	if a := g.rec.Arbiter; a != "" && a != FencingTiebreakerID && !c.cluster.has(a) {
 		return a
 	}
 	return c.cluster.witness()
 }
 
-// retryClaim resends an unanswered request for ownership (Claim) to the witness. If this agent has
+// retryClaim resends an unanswered request for ownership (OwnershipClaim) to the witness. If this agent has
 // restarted since the request, retryClaim sends a request with a new ID, whose answer then counts
 // for the earlier requests too.
 func (c *LeaseCore) retryClaim(g *guest) {
@@ -229,7 +229,7 @@ func (c *LeaseCore) retryClaim(g *guest) {
 	}
 }
 
-func (c *LeaseCore) onClaimReply(m ClaimReply) {
+func (c *LeaseCore) onClaimReply(m OwnershipClaimReply) {
 	g := c.find(m.Guest)
 	if g == nil {
 		return
@@ -245,11 +245,11 @@ func (c *LeaseCore) onClaimReply(m ClaimReply) {
 	g.rec.Promised = 0
 	c.finishPromote(g, CodeUnsafe, fmt.Sprintf("the witness refused: %s", m.Reason))
 	g.cand = g.cand.reset()
-	c.explain(g, Withdrawn, func() string { return fmt.Sprintf("%s refused the failover: %s", m.From, m.Reason) })
+	c.explain(g, VerdictClaimRefused, func() string { return fmt.Sprintf("%s refused the failover: %s", m.From, m.Reason) })
 	c.learnRecord(m.Record)
 }
 
-func (c *LeaseCore) onClaimGranted(g *guest, m ClaimReply) {
+func (c *LeaseCore) onClaimGranted(g *guest, m OwnershipClaimReply) {
 	former := g.rec.Owner
 	length := min(c.timers.lease, c.leaseOrDefault(g.rec.Lease), c.leaseOrDefault(m.Record.Lease))
 	c.becomeOwner(g, m.Epoch, m.From)

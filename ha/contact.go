@@ -26,7 +26,7 @@ func (c *LeaseCore) voters() []NodeID {
 	}
 	var witnesses []NodeID
 	add := func(id NodeID) {
-		if id == "" || id == FenceVote || c.cluster.has(id) {
+		if id == "" || id == FencingTiebreakerID || c.cluster.has(id) {
 			return
 		}
 		for _, w := range witnesses {

@@ -6,12 +6,12 @@ import "fmt"
 // the starts of the agent: it must be higher than at every earlier start, and stored before it is
 // used. Start is the local time at startup. Cluster and Records are the persisted state.
 type LeaseCoreSetup struct {
-	Self    NodeID
-	Boot    uint64
-	Timing  LeaseTiming
-	Start   Time
-	Cluster ClusterConfig
-	Records []GuestRecord
+	Self            NodeID
+	AgentStartCount uint64
+	Timing          LeaseTiming
+	Start           Time
+	Cluster         ClusterConfig
+	Records         []GuestRecord
 }
 
 // LeaseCore is the lease state machine of one node. It holds the leases of the guests that the node
@@ -24,8 +24,8 @@ type LeaseCore struct {
 	clusterStored bool // the store is known to hold storedCluster
 
 	seq           uint64
-	lastClaimID   uint64 // ID of the most recent Claim
-	lastArm       uint64 // last ID used to match a Renew action with its Armed answer
+	lastClaimID   uint64 // ID of the most recent OwnershipClaim
+	lastArm       uint64 // last ID used to match a RenewLease action with its GuardEnforcesLease answer
 	heartbeatAt   Time
 	witnessBeatAt Time // when the witnesses were last sent a heartbeat
 	sendNow       bool
@@ -47,7 +47,7 @@ type LeaseCore struct {
 
 // NewLeaseCore returns a node's state machine, which holds no leases yet.
 func NewLeaseCore(setup LeaseCoreSetup) (*LeaseCore, error) {
-	if setup.Self == "" || setup.Boot == 0 {
+	if setup.Self == "" || setup.AgentStartCount == 0 {
 		return nil, fmt.Errorf("ha core: a node name and an incarnation number are required")
 	}
 	if err := setup.Timing.validate(); err != nil {
@@ -60,7 +60,7 @@ func NewLeaseCore(setup LeaseCoreSetup) (*LeaseCore, error) {
 		return nil, fmt.Errorf("ha core: %s is not a node of its own cluster %v", setup.Self, setup.Cluster.Nodes)
 	}
 	c := &LeaseCore{
-		voter:   newVoter(setup.Self, setup.Boot, setup.Timing, setup.Start, setup.Records),
+		voter:   newVoter(setup.Self, setup.AgentStartCount, setup.Timing, setup.Start, setup.Records),
 		cluster: setup.Cluster, storedCluster: setup.Cluster, clusterStored: true,
 		heartbeatAt: setup.Start - Time(setup.Timing.Heartbeat), witnessBeatAt: setup.Start - Time(MaxLease), peerBeatAt: setup.Start, lastTick: setup.Start, configuredAt: setup.Start,
 		sendNow: true,
@@ -127,11 +127,11 @@ func (c *LeaseCore) handle(ev Event) {
 		c.setCluster(e)
 	case ReplicaState:
 		c.onReplicaState(e)
-	case CandidateState:
+	case StandbyReplicaReport:
 		c.onCandidateState(e)
-	case Armed:
+	case GuardEnforcesLease:
 		c.onArmed(e)
-	case TakenOver:
+	case TakeOverCompleted:
 		c.onTakenOver(e)
 	case Fenced:
 		c.onFenced(e)
@@ -195,12 +195,12 @@ func (c *LeaseCore) onMessage(m Message) {
 		if m.Boot == c.boot || c.mutant.has(mutantAckOfOtherBoot) {
 			c.onAck(m)
 		}
-	case AskReply:
+	case FailoverPreVoteReply:
 		c.markSeen(from, m.FromBoot)
 		if m.Boot == c.boot {
 			c.onAskReply(m)
 		}
-	case ClaimReply:
+	case OwnershipClaimReply:
 		c.markSeen(from, m.FromBoot)
 		if m.Boot == c.boot {
 			c.onClaimReply(m)

@@ -10,7 +10,7 @@ import (
 func ackFor(b *harness, hb Heartbeat, from NodeID) Ack {
 	ack := Ack{From: from, FromBoot: 1, Boot: hb.Boot, Seq: hb.Seq}
 	for _, r := range hb.Renewals {
-		ack.Grants = append(ack.Grants, Grant{Guest: r.Guest, Epoch: r.Epoch, Rev: r.Rev, OK: true})
+		ack.Grants = append(ack.Grants, LeaseRenewalResult{Guest: r.Guest, Epoch: r.Epoch, Rev: r.Rev, OK: true})
 	}
 	return ack
 }
@@ -25,14 +25,14 @@ func TestLeaseCountsFromSending(t *testing.T) {
 	at := b.now
 	b.run(time.Second)
 	b.feed(nodeA, Received{Message: ackFor(b, hb, nodeB)})
-	renew, ok := last[Renew](b, nodeA)
+	renew, ok := last[RenewLease](b, nodeA)
 	if want := at + Time(2*time.Second); !ok || renew.Deadline != want {
 		t.Fatalf("deadline %d, want %d", renew.Deadline, want)
 	}
 	b.run(3 * time.Second)
 	b.actions[nodeA] = nil
 	b.feed(nodeA, Received{Message: ackFor(b, hb, witness1)})
-	if _, ok := last[Renew](b, nodeA); ok {
+	if _, ok := last[RenewLease](b, nodeA); ok {
 		t.Error("an acknowledgement of a heartbeat older than the lease length granted a lease")
 	}
 }
@@ -51,7 +51,7 @@ func TestForeignAcknowledgementsDoNotCount(t *testing.T) {
 		"nobody":                 ackFor(b, hb, ""),
 	} {
 		b.feed(nodeA, Received{Message: m})
-		if _, ok := last[Renew](b, nodeA); ok {
+		if _, ok := last[RenewLease](b, nodeA); ok {
 			t.Errorf("an acknowledgement by %s granted a lease", name)
 		}
 	}
@@ -77,7 +77,7 @@ func TestClockGoesBack(t *testing.T) {
 	}
 }
 
-// A node may learn from the witness that it owns a guest for which it sent no Claim. The node then
+// A node may learn from the witness that it owns a guest for which it sent no OwnershipClaim. The node then
 // waits until the leases that it granted to the former owner have expired.
 func TestInheritedOwnerWaitsForOldLeases(t *testing.T) {
 	b := newHarness(t, ModeWitness)
@@ -169,8 +169,8 @@ func TestOldLeaseWaitSurvivesRestart(t *testing.T) {
 	}
 }
 
-// A standby that restarts while its Claim is unanswered still renews no lease of the owner. It
-// sends the Claim again, and the witness's answer ends that state.
+// A standby that restarts while its OwnershipClaim is unanswered still renews no lease of the owner. It
+// sends the OwnershipClaim again, and the witness's answer ends that state.
 func TestPromiseSurvivesRestart(t *testing.T) {
 	for _, grant := range []bool{true, false} {
 		b := newHarness(t, ModeWitness)
@@ -215,7 +215,7 @@ func TestEngineEventsSurviveStoreFailure(t *testing.T) {
 	if reply, _ := last[Reply](b, nodeA); reply.ID != 9 || reply.Code != CodeStorage {
 		t.Errorf("reply %+v, want a storage error", reply)
 	}
-	if _, ok := last[ReplicaDetached](b, nodeA); ok {
+	if _, ok := last[ReplicaMarkedOutdated](b, nodeA); ok {
 		t.Fatal("detached without a stored record")
 	}
 	b.run(second)
@@ -239,7 +239,7 @@ func TestPersistPrecedesSend(t *testing.T) {
 	b := newHarness(t, ModeWitness)
 	b.addProtectedGuest()
 	list := b.core[nodeA].Step(b.now, ReplicaState{Guest: "web", Epoch: 1})
-	if _, ok := list[0].(Persist); !ok {
+	if _, ok := list[0].(PersistGuestRecord); !ok {
 		t.Fatalf("the action list begins with %T", list[0])
 	}
 	for _, a := range b.core[nodeA].Step(b.now, PersistFailed{Err: "x"}) {
@@ -248,7 +248,7 @@ func TestPersistPrecedesSend(t *testing.T) {
 		}
 	}
 	list = b.core[nodeA].Step(b.now, Tick{})
-	p, ok := list[0].(Persist)
+	p, ok := list[0].(PersistGuestRecord)
 	if !ok || !p.Record.Outdated || p.Record.Rev != 3 {
 		t.Errorf("the next action list begins with %+v", list[0])
 	}
@@ -278,7 +278,7 @@ func TestRequests(t *testing.T) {
 		"promote, owner alive":    {nodeB, Promote{ID: 5, Guest: "web", ConfirmPeerOff: true}, CodeUnsafe, "alive"},
 		"switchover by non-owner": {nodeB, Switchover{ID: 5, Guest: "web"}, CodeNotOwner, ""},
 		"unknown mode":            {nodeA, cluster(func(c *ClusterConfig) { c.Mode = "luck" }), CodeConflict, "luck"},
-		"bias for a non-member":   {nodeA, cluster(func(c *ClusterConfig) { c.Mode, c.Bias = ModeBias, witness1 }), CodeConflict, "needs one of"},
+		"bias for a non-member":   {nodeA, cluster(func(c *ClusterConfig) { c.Mode, c.Bias = ModePreferredNode, witness1 }), CodeConflict, "needs one of"},
 		"fence delay too long":    {nodeA, cluster(func(c *ClusterConfig) { c.Mode, c.FenceDelay = ModeFence, 2*time.Hour }), CodeConflict, "fence delay"},
 		"witness without name":    {nodeA, cluster(func(c *ClusterConfig) { c.Witness = "" }), CodeConflict, "needs"},
 		"node as witness":         {nodeA, cluster(func(c *ClusterConfig) { c.Witness = nodeB }), CodeConflict, "cannot"},
@@ -310,13 +310,13 @@ func TestRequests(t *testing.T) {
 
 // A standalone node keeps running its guests when a peer joins.
 func TestJoin(t *testing.T) {
-	c, err := NewLeaseCore(LeaseCoreSetup{Self: nodeA, Boot: 1, Timing: DefaultLeaseTiming()})
+	c, err := NewLeaseCore(LeaseCoreSetup{Self: nodeA, AgentStartCount: 1, Timing: DefaultLeaseTiming()})
 	if err != nil {
 		t.Fatal(err)
 	}
 	forever := false
 	for _, a := range c.Step(1, AddGuest{Record: GuestRecord{Guest: "web", Run: true, Level: LevelResume}}) {
-		if r, ok := a.(Renew); ok && r.Deadline == Forever {
+		if r, ok := a.(RenewLease); ok && r.Deadline == Forever {
 			forever = true
 		}
 	}
@@ -387,10 +387,10 @@ func TestUnprotectedGuestNeedsNoLease(t *testing.T) {
 
 func TestBadSetups(t *testing.T) {
 	for name, s := range map[string]LeaseCoreSetup{
-		"no name":        {Boot: 1, Timing: DefaultLeaseTiming()},
+		"no name":        {AgentStartCount: 1, Timing: DefaultLeaseTiming()},
 		"no incarnation": {Self: nodeA, Timing: DefaultLeaseTiming()},
-		"no timing":      {Self: nodeA, Boot: 1},
-		"foreign":        {Self: nodeA, Boot: 1, Timing: DefaultLeaseTiming(), Cluster: ClusterConfig{Nodes: [2]NodeID{"x", "y"}}},
+		"no timing":      {Self: nodeA, AgentStartCount: 1},
+		"foreign":        {Self: nodeA, AgentStartCount: 1, Timing: DefaultLeaseTiming(), Cluster: ClusterConfig{Nodes: [2]NodeID{"x", "y"}}},
 	} {
 		if _, err := NewLeaseCore(s); err == nil {
 			t.Errorf("%s: accepted", name)
@@ -404,7 +404,7 @@ func TestBadSetups(t *testing.T) {
 // A delayed heartbeat from a former owner does not bring back a guest that has since failed over
 // and been removed.
 func TestLateHeartbeatAfterRemoval(t *testing.T) {
-	b := newHarness(t, ModeBias)
+	b := newHarness(t, ModePreferredNode)
 	b.addProtectedGuest() // A owns the guest; B is the preferred node
 	b.partition(nodeA, nodeB)
 	b.run(4 * second) // B takes the guest over

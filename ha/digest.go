@@ -118,7 +118,7 @@ func (d *digest) candidacy(k *candidacy) {
 // on. The model checker uses it to recognize states that it has visited. State that only serves log
 // messages or rollback is left out.
 func (c *LeaseCore) StateDigest(now Time) string {
-	d := &digest{now: now, cap: max(c.timers.failureTimeout+Time(c.cluster.FenceDelay), Time(c.timing.Grace)) + 1}
+	d := &digest{now: now, cap: max(c.timers.failureTimeout+Time(c.cluster.FenceDelay), Time(c.timing.StartupPeerWait)) + 1}
 	d.voter(&c.voter)
 	d.cluster(c.cluster)
 	d.flags(c.clusterStored, c.storedCluster == c.cluster, c.sendNow, c.peerUp, c.peerSawBoot, c.fence.peerSeen)

@@ -17,7 +17,7 @@
 //
 // The voters are the two nodes and the witness. A guest's owner runs the guest, and its standby
 // holds the replica. The arbiter is the tiebreaker whose vote the standby needs for a failover: the
-// witness, a fencing device, or the node chosen in ModeBias. An incarnation is one run of a voter's
+// witness, a fencing device, or the node chosen in ModePreferredNode. An incarnation is one run of a voter's
 // process, numbered by Boot. The window (LeaseTiming.LeaseExpiryWait) is how long a voter waits after
 // acknowledging a lease before it treats the lease as expired.
 //

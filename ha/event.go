@@ -10,7 +10,7 @@ type Tick struct{}
 // Received delivers a message. The caller must have verified the sender's identity.
 type Received struct{ Message Message }
 
-// PersistFailed reports that the caller could not execute a Persist, PersistCluster or Erase
+// PersistFailed reports that the caller could not execute a PersistGuestRecord, PersistCluster or EraseGuestRecord
 // action, and dropped the remaining actions of that Step. It must be the very next event. The state
 // machine undoes that Step and sends no message until the store works again.
 type PersistFailed struct{ Err string }
@@ -33,7 +33,7 @@ type AddGuest struct {
 }
 
 // RemoveGuest removes a guest that this node owns and that the caller has stopped. The removal is
-// final only when the Settled action reports that the peer or the witness knows of it. Until then,
+// final only when the RecordChangeReplicated action reports that the peer or the witness knows of it. Until then,
 // a failover could bring the guest back.
 type RemoveGuest struct {
 	ID    uint64
@@ -65,7 +65,7 @@ type SetCluster struct {
 // ReplicaState is a report from the owner's replication engine about the standby's replica. Epoch
 // is the owner's epoch.
 //   - With InSync false, the engine asks for permission to acknowledge writes that the standby
-//     lacks. It must wait for ReplicaDetached before it does so.
+//     lacks. It must wait for ReplicaMarkedOutdated before it does so.
 //   - With InSync true, the standby has every write. From now on the engine acknowledges a write
 //     only when the standby has it.
 type ReplicaState struct {
@@ -74,28 +74,28 @@ type ReplicaState struct {
 	InSync bool
 }
 
-// CandidateState reports the state of the standby node's own replica. Ready means that the guest
+// StandbyReplicaReport reports the state of the standby node's own replica. Ready means that the guest
 // could be resumed from the replica now. Epoch and Sequence identify the last complete checkpoint;
 // a failover requires that Epoch is the guest's current epoch. The caller must send the event again
 // after every agent start.
-type CandidateState struct {
+type StandbyReplicaReport struct {
 	Guest    GuestID
 	Ready    bool
 	Epoch    uint64
 	Sequence uint64
 }
 
-// Armed reports that the guard now enforces a lease deadline on a guest that used to run without
-// one, or that the guest has no QEMU on this node. It answers the Renew action with the same
+// GuardEnforcesLease reports that the guard now enforces a lease deadline on a guest that used to run without
+// one, or that the guest has no QEMU on this node. It answers the RenewLease action with the same
 // non-zero Arm.
-type Armed struct {
-	Guest GuestID
-	Arm   uint64
+type GuardEnforcesLease struct {
+	Guest                GuestID
+	EnforcementRequestID uint64
 }
 
-// TakenOver answers TakeOver. It reports that the guest was resumed or booted from its replica or,
+// TakeOverCompleted answers TakeOver. It reports that the guest was resumed or booted from its replica or,
 // if Run was false, that the replica became the guest's disk.
-type TakenOver struct {
+type TakeOverCompleted struct {
 	Guest GuestID
 	Epoch uint64
 }
@@ -120,30 +120,30 @@ type Promote struct {
 
 // Switchover transfers ownership of a guest to the peer. The caller must have stopped the guest
 // permanently on this node and revoked its guard's lease. The peer must have all of the guest's
-// state: either a replica that is in sync, or the result of a completed migration (Streamed).
+// state: either a replica that is in sync, or the result of a completed migration (StateFullyMigrated).
 type Switchover struct {
-	ID       uint64
-	Guest    GuestID
-	Streamed bool
+	ID                 uint64
+	Guest              GuestID
+	StateFullyMigrated bool
 }
 
-func (Tick) event()           {}
-func (Received) event()       {}
-func (PersistFailed) event()  {}
-func (PeerLink) event()       {}
-func (WitnessLink) event()    {}
-func (AddGuest) event()       {}
-func (RemoveGuest) event()    {}
-func (SetRun) event()         {}
-func (SetLevel) event()       {}
-func (SetCluster) event()     {}
-func (ReplicaState) event()   {}
-func (CandidateState) event() {}
-func (Armed) event()          {}
-func (TakenOver) event()      {}
-func (Fenced) event()         {}
-func (Promote) event()        {}
-func (Switchover) event()     {}
+func (Tick) event()                 {}
+func (Received) event()             {}
+func (PersistFailed) event()        {}
+func (PeerLink) event()             {}
+func (WitnessLink) event()          {}
+func (AddGuest) event()             {}
+func (RemoveGuest) event()          {}
+func (SetRun) event()               {}
+func (SetLevel) event()             {}
+func (SetCluster) event()           {}
+func (ReplicaState) event()         {}
+func (StandbyReplicaReport) event() {}
+func (GuardEnforcesLease) event()   {}
+func (TakeOverCompleted) event()    {}
+func (Fenced) event()               {}
+func (Promote) event()              {}
+func (Switchover) event()           {}
 
 // requestID returns the ID of a request, or 0 if the event is not a request.
 func requestID(ev Event) uint64 {
@@ -170,7 +170,7 @@ func requestID(ev Event) uint64 {
 // applies to the events that the caller sends only once.
 func needsReplay(ev Event) bool {
 	switch ev.(type) {
-	case ReplicaState, CandidateState, Armed, TakenOver, Fenced, PeerLink, WitnessLink:
+	case ReplicaState, StandbyReplicaReport, GuardEnforcesLease, TakeOverCompleted, Fenced, PeerLink, WitnessLink:
 		return true
 	}
 	return false

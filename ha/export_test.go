@@ -55,7 +55,7 @@ func (v *voter) omitWindowTerm(term string) {
 	case "drift":
 		t.DriftPPM = 0
 	case "stop":
-		t.Stop = 0
+		t.MaxGuestStopTime = 0
 	case "tick":
 		t.Tick = 0
 	}

@@ -3,7 +3,7 @@ package ha
 import "fmt"
 
 // This file implements the tiebreakers that need no third machine: a fencing device that confirms
-// that the peer is powered off (ModeFence), and a preferred node chosen in advance (ModeBias). See
+// that the peer is powered off (ModeFence), and a preferred node chosen in advance (ModePreferredNode). See
 // "Fencing" and "Bias" in ha/DESIGN.md.
 
 // fenceState tracks the fence operations against the peer.
@@ -16,7 +16,7 @@ type fenceState struct {
 }
 
 // witnesslessBlocker returns what prevents a failover in a cluster without a witness (ModeFence or
-// ModeBias), or "" if nothing does. Such a failover requires that the nodes have exchanged
+// ModePreferredNode), or "" if nothing does. Such a failover requires that the nodes have exchanged
 // heartbeats since this agent started. Otherwise the local replica may be stale: the peer may have
 // run the guest alone while this node was down.
 func (c *LeaseCore) witnesslessBlocker(g *guest) (LeaseVerdict, func() string) {
@@ -39,7 +39,7 @@ func (c *LeaseCore) witnesslessBlocker(g *guest) (LeaseVerdict, func() string) {
 	return "", nil
 }
 
-// takeOverByBias takes a guest over in ModeBias, where this node was chosen in advance to win a
+// takeOverByBias takes a guest over in ModePreferredNode, where this node was chosen in advance to win a
 // partition and needs no witness. That is safe because the owner gets its leases from this node
 // alone, and the last one has expired.
 func (c *LeaseCore) takeOverByBias(g *guest) {
@@ -99,14 +99,14 @@ func (c *LeaseCore) fencePreemptively() {
 // writesStalled reports whether the guest's writes are blocked until the peer either stores that
 // its replica is outdated or is powered off.
 func (c *LeaseCore) writesStalled(g *guest) bool {
-	return g.rec.Owner == c.self && g.rec.Bound == FenceVote && g.hold.awaitDetach && g.rec.Outdated && !c.isRevisionStored(g)
+	return g.rec.Owner == c.self && g.rec.Bound == FencingTiebreakerID && g.hold.awaitDetach && g.rec.Outdated && !c.isRevisionStored(g)
 }
 
 // isClaimable reports whether the guest runs here and could be taken over by the peer, which is not
 // known to be powered off.
 func (c *LeaseCore) isClaimable(g *guest) bool {
 	r := &g.rec
-	return r.Owner == c.self && r.Bound == FenceVote && r.Run && !r.Gone && !r.Outdated && g.hold.confirmed &&
+	return r.Owner == c.self && r.Bound == FencingTiebreakerID && r.Run && !r.Gone && !r.Outdated && g.hold.confirmed &&
 		c.fence.offAt <= c.contact(c.peer()).lastSeen
 }
 
@@ -140,7 +140,7 @@ func (c *LeaseCore) onFenced(e Fenced) {
 	if e.OK {
 		c.fence.offAt = c.now
 	} else {
-		c.fence.retryAt = c.now + Time(c.timing.Grace)
+		c.fence.retryAt = c.now + Time(c.timing.StartupPeerWait)
 	}
 	c.setAlarm(AlarmFenceFailed, "", !e.OK, fmt.Sprintf("%s could not be powered off: %s", c.peer(), e.Err))
 	for i := range c.guests {
@@ -165,12 +165,12 @@ func (c *LeaseCore) finishFenceFailover(g *guest, e Fenced) {
 		})
 		return
 	}
-	if verdict, reason := c.recordBlocker(g, FenceVote); verdict != "" {
+	if verdict, reason := c.recordBlocker(g, FencingTiebreakerID); verdict != "" {
 		c.explain(g, verdict, func() string { return "not taking over: " + reason() })
 		return
 	}
 	former := g.rec.Owner
-	c.becomeOwner(g, g.rec.Epoch+1, FenceVote)
+	c.becomeOwner(g, g.rec.Epoch+1, FencingTiebreakerID)
 	g.hold.confirmed, g.hold.peerOffRev = true, g.rec.Rev
 	c.explain(g, TookOver, func() string { return fmt.Sprintf("took over from %s: it was powered off", former) })
 }

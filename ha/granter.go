@@ -6,9 +6,9 @@ import (
 )
 
 // grantRenewal grants or refuses one lease renewal. Nodes and the witness apply the same rule.
-func (v *voter) grantRenewal(from NodeID, r GuestRecord) Grant {
+func (v *voter) grantRenewal(from NodeID, r GuestRecord) LeaseRenewalResult {
 	r = r.shared()
-	grant := Grant{Guest: r.Guest, Epoch: r.Epoch, Rev: r.Rev}
+	grant := LeaseRenewalResult{Guest: r.Guest, Epoch: r.Epoch, Rev: r.Rev}
 	g := v.find(r.Guest)
 	switch {
 	case r.Owner != from:
@@ -45,7 +45,7 @@ func (v *voter) renewalRefusal(g *guest, from NodeID, r GuestRecord) LeaseVerdic
 	case r.Epoch == g.rec.Epoch && from != g.rec.Owner:
 		return WrongOwner
 	case (g.rec.Promised > r.Epoch || (g.nodeRoles != nil && g.cand.awaitFence)) && !v.mutant.has(mutantAckAfterPromise):
-		return EpochPromised
+		return VerdictFailoverInProgress
 	case r.Epoch == g.rec.Epoch && r.Rev < g.rec.Rev && !v.mutant.has(mutantOldRevision):
 		return StaleRevision
 	}
@@ -118,8 +118,8 @@ func containsGuest(renewals []GuestRecord, id GuestID) bool {
 }
 
 // claimRefusal returns why the witness refuses to transfer the guest to the requesting node at the
-// given epoch, or "" if it agrees. The same rules apply to the dry run (Ask) and to the real
-// request (Claim).
+// given epoch, or "" if it agrees. The same rules apply to the dry run (FailoverPreVote) and to the real
+// request (OwnershipClaim).
 func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force bool) (LeaseVerdict, string) {
 	r := g.rec
 	switch {
@@ -139,7 +139,7 @@ func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force bool) (L
 		case r.Standby != from:
 			return NotStandby, fmt.Sprintf("the node that holds the replica is %q", r.Standby)
 		case r.Arbiter != v.self:
-			return OwnerUnleased, fmt.Sprintf("%s does not run it with leases from this witness", r.Owner)
+			return VerdictOwnerLacksTiebreaker, fmt.Sprintf("%s does not run it with leases from this witness", r.Owner)
 		case !r.Run:
 			return Stopped, "the user wants the guest stopped"
 		case r.Level == LevelNone:
@@ -158,7 +158,7 @@ func (v *voter) leaseBlocker(g *guest) (LeaseVerdict, func() string) {
 	case v.now-g.lastGranted > v.windowOf(&g.rec):
 		return "", nil
 	case g.lastGranted == v.start:
-		return JustStarted, func() string {
+		return VerdictVoterJustRestarted, func() string {
 			return fmt.Sprintf("%s started %s ago; leases that it granted before may last %s longer", v.self, formatAge(v.now, v.start), formatAge(v.windowOf(&g.rec), 0))
 		}
 	}

@@ -16,7 +16,7 @@ func TestWindow(t *testing.T) {
 		{2000 * ms, 300 * ms, 100 * ms, 0, 2400 * ms},
 		{1000 * ms, 0, 100 * ms, 100_000, 1323 * ms},
 	} {
-		got := LeaseTiming{Lease: c.lease, Stop: c.stop, Tick: c.tick, DriftPPM: c.ppm}.LeaseExpiryWait()
+		got := LeaseTiming{Lease: c.lease, MaxGuestStopTime: c.stop, Tick: c.tick, DriftPPM: c.ppm}.LeaseExpiryWait()
 		if got != c.want {
 			t.Errorf("window of %v+%v at %d ppm: %v, want %v", c.lease, c.stop, c.ppm, got, c.want)
 		}
@@ -64,7 +64,7 @@ func TestRenewalRule(t *testing.T) {
 		"higher epoch is adopted":         {stored, with(func(r *GuestRecord) { r.Epoch = 6; r.Rev = 1; r.Owner = nodeB }), nodeB, Granted, 1},
 		"other owner in epoch is refused": {stored, with(func(r *GuestRecord) { r.Owner = nodeB; r.Rev = 9 }), nodeB, WrongOwner, 3},
 		"sender is not the owner":         {stored, stored, nodeB, WrongOwner, 3},
-		"next epoch is promised":          {promised, with(func(r *GuestRecord) { r.Rev = 4 }), nodeA, EpochPromised, 3},
+		"next epoch is promised":          {promised, with(func(r *GuestRecord) { r.Rev = 4 }), nodeA, VerdictFailoverInProgress, 3},
 		"promise ends with the epoch":     {promised, with(func(r *GuestRecord) { r.Epoch = 6; r.Rev = 1; r.Owner = nodeB }), nodeB, Granted, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -108,8 +108,8 @@ func TestClaimRule(t *testing.T) {
 		"force ignores outdated": {func(r *GuestRecord) { r.Outdated = true }, nodeB, 6, window + 1, true, ""},
 		"stopped":                {func(r *GuestRecord) { r.Run = false }, nodeB, 6, window + 1, false, Stopped},
 		"unprotected":            {func(r *GuestRecord) { r.Level = LevelNone }, nodeB, 6, window + 1, false, Unprotected},
-		"owner without lease":    {func(r *GuestRecord) { r.Arbiter = "" }, nodeB, 6, window + 1, false, OwnerUnleased},
-		"owner's other witness":  {func(r *GuestRecord) { r.Arbiter = "w2" }, nodeB, 6, window + 1, false, OwnerUnleased},
+		"owner without lease":    {func(r *GuestRecord) { r.Arbiter = "" }, nodeB, 6, window + 1, false, VerdictOwnerLacksTiebreaker},
+		"owner's other witness":  {func(r *GuestRecord) { r.Arbiter = "w2" }, nodeB, 6, window + 1, false, VerdictOwnerLacksTiebreaker},
 		"a former peer":          {nil, "node-c", 6, window + 1, false, NotStandby},
 		"claim by the owner":     {nil, nodeA, 6, window + 1, false, WrongOwner},
 		"an epoch skipped":       {nil, nodeB, 7, window + 1, false, WrongEpoch},
@@ -133,8 +133,8 @@ func TestClaimRule(t *testing.T) {
 func TestRestartedGranterWaits(t *testing.T) {
 	v := newVoter(witness1, 2, DefaultLeaseTiming(), Time(50*time.Second), []GuestRecord{{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: witness1, Run: true, Level: LevelResume}})
 	v.now = Time(50*time.Second) + v.window
-	if got, _ := v.claimRefusal(v.find("web"), nodeB, 6, false); got != JustStarted {
-		t.Errorf("at the end of the window: %q, want %q", got, JustStarted)
+	if got, _ := v.claimRefusal(v.find("web"), nodeB, 6, false); got != VerdictVoterJustRestarted {
+		t.Errorf("at the end of the window: %q, want %q", got, VerdictVoterJustRestarted)
 	}
 	v.now++
 	if got, why := v.claimRefusal(v.find("web"), nodeB, 6, false); got != "" {
@@ -157,19 +157,19 @@ func TestOldMessagesAreDropped(t *testing.T) {
 	}
 }
 
-// Once the witness has refused a Claim, it refuses every copy of that Claim, whatever changes
+// Once the witness has refused an OwnershipClaim, it refuses every copy of that OwnershipClaim, whatever changes
 // afterwards.
 func TestRefusalIsFinal(t *testing.T) {
-	w, err := NewWitness(WitnessSetup{Self: witness1, Boot: 4, Timing: DefaultLeaseTiming(), Records: []GuestRecord{
+	w, err := NewWitness(WitnessSetup{Self: witness1, StartCount: 4, Timing: DefaultLeaseTiming(), Records: []GuestRecord{
 		{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: witness1, Run: true, Level: LevelResume},
 	}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	claim := func(at time.Duration, boot, id, to uint64) (answered, ok bool) {
-		for _, a := range w.Step(Time(at), Received{Message: Claim{From: nodeB, Boot: boot, Seq: 1, ID: id, To: to, Guest: "web", Prior: 5, Epoch: 6}}) {
+		for _, a := range w.Step(Time(at), Received{Message: OwnershipClaim{From: nodeB, Boot: boot, Seq: 1, ID: id, To: to, Guest: "web", Prior: 5, Epoch: 6}}) {
 			if s, is := a.(Send); is {
-				return true, s.Message.(ClaimReply).OK
+				return true, s.Message.(OwnershipClaimReply).OK
 			}
 		}
 		return false, false

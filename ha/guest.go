@@ -59,7 +59,7 @@ type ownerState struct {
 	since           Time   // when this node gained or lost ownership during this run of the agent
 	leaseRev        uint64 // the revision of the guest's record that set the current lease length
 	leaseLength     Time   // length of the last acknowledged lease
-	arm             uint64 // ID of the pending request that the guard begin to enforce a lease (Renew.Arm), or 0
+	arm             uint64 // ID of the pending request that the guard begin to enforce a lease (RenewLease.Arm), or 0
 	armFor          NodeID // the tiebreaker that the guest gets once the guard confirms that it enforces a lease
 	armSent         bool
 	confirmed       bool // the peer did not take the guest over while this node was down; required to run without a lease

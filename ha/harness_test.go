@@ -53,7 +53,7 @@ func newHarness(t *testing.T, mode TiebreakerMode) *harness {
 			c.Witness = witness1
 			b.cluster[id] = c
 		}
-		if mode == ModeBias || mode == ModeFence {
+		if mode == ModePreferredNode || mode == ModeFence {
 			c := b.cluster[id]
 			c.Bias, c.FenceDelay = nodeB, 5*time.Second
 			b.cluster[id] = c
@@ -73,9 +73,9 @@ func (b *harness) start(id NodeID) {
 	}
 	var err error
 	if id == witness1 {
-		b.witness, err = NewWitness(WitnessSetup{Self: id, Boot: b.boot[id], Timing: DefaultLeaseTiming(), Start: b.now, Records: records})
+		b.witness, err = NewWitness(WitnessSetup{Self: id, StartCount: b.boot[id], Timing: DefaultLeaseTiming(), Start: b.now, Records: records})
 	} else {
-		b.core[id], err = NewLeaseCore(LeaseCoreSetup{Self: id, Boot: b.boot[id], Timing: DefaultLeaseTiming(), Start: b.now, Cluster: b.cluster[id], Records: records})
+		b.core[id], err = NewLeaseCore(LeaseCoreSetup{Self: id, AgentStartCount: b.boot[id], Timing: DefaultLeaseTiming(), Start: b.now, Cluster: b.cluster[id], Records: records})
 	}
 	if err != nil {
 		b.t.Fatal(err)
@@ -97,7 +97,7 @@ func (b *harness) setCut(x, y NodeID, cut bool) {
 // feed delivers an event, and then every event that it causes at the same instant.
 func (b *harness) feed(id NodeID, ev Event) {
 	switch ev.(type) {
-	case Tick, Received, Armed, TakenOver:
+	case Tick, Received, GuardEnforcesLease, TakeOverCompleted:
 	default:
 		b.logf("%s <- %T%+v", id, ev, ev)
 	}
@@ -133,7 +133,7 @@ func (b *harness) step(id NodeID, ev Event) []Action {
 func (b *harness) execute(id NodeID, list []Action) {
 	for _, a := range list {
 		switch a := a.(type) {
-		case Persist:
+		case PersistGuestRecord:
 			if b.storeFails[id] {
 				b.execute(id, b.step(id, PersistFailed{Err: "no space"}))
 				return
@@ -141,15 +141,15 @@ func (b *harness) execute(id NodeID, list []Action) {
 			b.disk[id][a.Record.Guest] = a.Record
 		case PersistCluster:
 			b.cluster[id] = a.Cluster
-		case Erase:
+		case EraseGuestRecord:
 			delete(b.disk[id], a.Guest)
 		case Send:
 			if !b.down[a.To] && !b.cut[[2]NodeID{id, a.To}] {
 				b.queue = append(b.queue, envelope{a.To, Received{Message: a.Message}})
 			}
-		case Renew:
+		case RenewLease:
 			if a.Arm != 0 {
-				b.queue = append(b.queue, envelope{id, Armed{Guest: a.Guest, Arm: a.Arm}})
+				b.queue = append(b.queue, envelope{id, GuardEnforcesLease{Guest: a.Guest, EnforcementRequestID: a.Arm}})
 			}
 		case Fence:
 			b.logf("%s -> Fence %s", id, a.Node)
@@ -159,7 +159,7 @@ func (b *harness) execute(id NodeID, list []Action) {
 			}
 			b.queue = append(b.queue, envelope{id, Fenced{ID: a.ID, OK: fenceErr == "", Err: fenceErr}})
 		case TakeOver:
-			b.queue = append(b.queue, envelope{id, TakenOver{Guest: a.Guest, Epoch: a.Epoch}})
+			b.queue = append(b.queue, envelope{id, TakeOverCompleted{Guest: a.Guest, Epoch: a.Epoch}})
 		}
 		b.actions[id] = append(b.actions[id], a)
 		b.record(id, a)
@@ -170,12 +170,12 @@ func (b *harness) record(id NodeID, a Action) {
 	switch a := a.(type) {
 	case Send:
 		switch m := a.Message.(type) {
-		case Claim:
+		case OwnershipClaim:
 			b.logf("%s -> claim epoch %d of %s", id, m.Epoch, m.Guest)
-		case ClaimReply:
+		case OwnershipClaimReply:
 			b.logf("%s -> claim of epoch %d: ok %v", id, m.Epoch, m.OK)
 		}
-	case Renew:
+	case RenewLease:
 		if a.Deadline == Forever && a.Arm == 0 {
 			return // repeated periodically, so not logged
 		}
@@ -188,7 +188,7 @@ func (b *harness) record(id NodeID, a Action) {
 			left = "ever"
 		}
 		b.logf("%s -> TakeOver %s epoch %d for %s", id, a.Guest, a.Epoch, left)
-	case Note:
+	case DecisionExplanation:
 		b.logf("%s -> note %s %s: %s", id, a.Guest, a.Verdict, a.Reason)
 	case Alarm:
 		state := "over"
@@ -196,7 +196,7 @@ func (b *harness) record(id NodeID, a Action) {
 			state = a.Text
 		}
 		b.logf("%s -> alarm %s %s: %s", id, a.Kind, a.Guest, state)
-	case Yield, ReplicaDetached, ReplicaAttached, GuestRemoved, Reply, Settled:
+	case GiveUpOwnership, ReplicaMarkedOutdated, ReplicaMarkedInSync, GuestRemoved, Reply, RecordChangeReplicated:
 		b.logf("%s -> %s%+v", id, strings.TrimPrefix(fmt.Sprintf("%T", a), "ha."), a)
 	}
 }
@@ -222,7 +222,7 @@ func (b *harness) addProtectedGuest() {
 
 func (b *harness) markInSync(owner, standby NodeID) {
 	epoch := b.disk[owner]["web"].Epoch
-	b.feed(standby, CandidateState{Guest: "web", Ready: true, Epoch: epoch, Sequence: 7})
+	b.feed(standby, StandbyReplicaReport{Guest: "web", Ready: true, Epoch: epoch, Sequence: 7})
 	b.feed(owner, ReplicaState{Guest: "web", Epoch: epoch, InSync: true})
 }
 

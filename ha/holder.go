@@ -86,7 +86,7 @@ func (c *LeaseCore) isRevisionStored(g *guest) bool {
 		return true
 	}
 	return h.peerRev == g.rec.Rev || (h.witnessID == g.rec.Bound && h.witnessRev == g.rec.Rev) ||
-		(g.rec.Bound == FenceVote && h.peerOffRev == g.rec.Rev)
+		(g.rec.Bound == FencingTiebreakerID && h.peerOffRev == g.rec.Rev)
 }
 
 // isStoredEverywhere reports whether the peer and, if the guest has one, its tiebreaker have both
@@ -97,22 +97,22 @@ func (c *LeaseCore) isStoredEverywhere(g *guest) bool {
 }
 
 // reportSettled tells the caller which changes to the guest's record are now safely stored on the
-// peer or the witness. It emits ReplicaDetached or ReplicaAttached for a change of the replica's
-// state, and Settled for any change.
+// peer or the witness. It emits ReplicaMarkedOutdated or ReplicaMarkedInSync for a change of the replica's
+// state, and RecordChangeReplicated for any change.
 func (c *LeaseCore) reportSettled(g *guest) {
 	stored := c.isRevisionStored(g)
-	g.rec.Alone = g.rec.Bound == FenceVote && g.rec.Outdated && (stored || g.rec.Alone)
+	g.rec.Alone = g.rec.Bound == FencingTiebreakerID && g.rec.Outdated && (stored || g.rec.Alone)
 	if g.hold.awaitDetach && g.rec.Outdated && (stored || g.rec.Alone || c.mutant.has(mutantDetachAtOnce)) {
 		g.hold.awaitDetach = false
-		c.emit(ReplicaDetached{Guest: g.rec.Guest, Epoch: g.rec.Epoch})
+		c.emit(ReplicaMarkedOutdated{Guest: g.rec.Guest, Epoch: g.rec.Epoch})
 	}
 	if g.hold.awaitAttach && !g.rec.Outdated && g.hold.peerRev == g.rec.Rev {
 		g.hold.awaitAttach = false
-		c.emit(ReplicaAttached{Guest: g.rec.Guest, Epoch: g.rec.Epoch})
+		c.emit(ReplicaMarkedInSync{Guest: g.rec.Guest, Epoch: g.rec.Epoch})
 	}
 	if stored && g.hold.settledRev < g.rec.Rev {
 		g.hold.settledRev = g.rec.Rev
-		c.emit(Settled{Guest: g.rec.Guest, Epoch: g.rec.Epoch, Rev: g.rec.Rev})
+		c.emit(RecordChangeReplicated{Guest: g.rec.Guest, Epoch: g.rec.Epoch, Rev: g.rec.Rev})
 	}
 }
 
@@ -124,12 +124,12 @@ func (c *LeaseCore) deadline(g *guest) Time {
 		return 0
 	}
 	if c.needsNoLease(g) {
-		if h.confirmed || c.peer() == "" || c.mutant.has(mutantNoColdStartWait) || (!mayHaveFailedOver(c, g) && c.now-c.start > Time(c.timing.Grace)) {
+		if h.confirmed || c.peer() == "" || c.mutant.has(mutantNoColdStartWait) || (!mayHaveFailedOver(c, g) && c.now-c.start > Time(c.timing.StartupPeerWait)) {
 			return Forever
 		}
 		return 0
 	}
-	if c.leaseArbiter(g) == c.peer() { // the peer is the tiebreaker (ModeBias) and would take over regardless of any lease from a witness
+	if c.leaseArbiter(g) == c.peer() { // the peer is the tiebreaker (ModePreferredNode) and would take over regardless of any lease from a witness
 		return h.peerDeadline
 	}
 	return max(h.peerDeadline, h.witnessDeadline)
@@ -138,23 +138,23 @@ func (c *LeaseCore) deadline(g *guest) Time {
 // mayHaveFailedOver reports whether the peer may have fenced this node and taken the guest over
 // while this node was down.
 func mayHaveFailedOver(c *LeaseCore, g *guest) bool {
-	return g.rec.Bound == FenceVote && !g.rec.Alone && !c.mutant.has(mutantFencedColdStart)
+	return g.rec.Bound == FencingTiebreakerID && !g.rec.Alone && !c.mutant.has(mutantFencedColdStart)
 }
 
 // inStartupGrace reports whether this node has just started and will run the guest without a lease
-// as soon as the peer answers or LeaseTiming.Grace has passed.
+// as soon as the peer answers or LeaseTiming.StartupPeerWait has passed.
 func inStartupGrace(c *LeaseCore, g *guest) bool {
-	return c.needsNoLease(g) && !mayHaveFailedOver(c, g) && c.now-c.start <= Time(c.timing.Grace)
+	return c.needsNoLease(g) && !mayHaveFailedOver(c, g) && c.now-c.start <= Time(c.timing.StartupPeerWait)
 }
 
 // needsNoLease reports whether the guest runs without a lease, because the peer cannot take it over
 // while this node is powered on.
 func (c *LeaseCore) needsNoLease(g *guest) bool {
-	return (g.rec.Bound == "" || g.rec.Bound == FenceVote) && g.hold.arm == 0
+	return (g.rec.Bound == "" || g.rec.Bound == FencingTiebreakerID) && g.hold.arm == 0
 }
 
 // publishLease passes the guest's lease deadline to the caller whenever the deadline advances. It
-// emits TakeOver for the first lease after this node became the owner, and Renew otherwise.
+// emits TakeOver for the first lease after this node became the owner, and RenewLease otherwise.
 func (c *LeaseCore) publishLease(g *guest) {
 	h, r := &g.hold, g.rec
 	d := c.deadline(g)
@@ -173,14 +173,14 @@ func (c *LeaseCore) publishLease(g *guest) {
 		// The deadline Forever is sent again periodically, in case the guard missed it.
 		h.deadline, h.renewedAt = d, c.now
 		h.armSent = h.arm != 0
-		c.emit(Renew{Guest: r.Guest, Epoch: r.Epoch, Deadline: d, Arm: h.arm})
+		c.emit(RenewLease{Guest: r.Guest, Epoch: r.Epoch, Deadline: d, Arm: h.arm})
 	}
 	if d == Forever {
 		if c.fence.id != 0 && (c.writesStalled(g) || c.isClaimable(g)) {
 			return // do not replace the note that tells the operator that the peer is being fenced
 		}
 		c.explain(g, Unleased, func() string {
-			if r.Bound == FenceVote {
+			if r.Bound == FencingTiebreakerID {
 				return fmt.Sprintf("runs without a lease: %s fences this node before it takes the guest over", c.peer())
 			}
 			return "runs without a lease: there is no automatic failover"
@@ -197,12 +197,12 @@ func (c *LeaseCore) publishLease(g *guest) {
 
 func (c *LeaseCore) noLeaseReason(g *guest) string {
 	switch {
-	case g.rec.Bound == FenceVote && !g.rec.Alone:
+	case g.rec.Bound == FencingTiebreakerID && !g.rec.Alone:
 		return fmt.Sprintf("this node just started: waiting for %s, which may have taken the guest over", c.peer())
 	case c.leaseArbiter(g) == c.peer() && g.rec.Bound != "":
 		return fmt.Sprintf("%s does not confirm the lease of epoch %d", c.peer(), g.rec.Epoch)
 	case c.needsNoLease(g):
-		return fmt.Sprintf("this node just started: waiting up to %v for %s to confirm that it did not promote the guest", c.timing.Grace, c.peer())
+		return fmt.Sprintf("this node just started: waiting up to %v for %s to confirm that it did not promote the guest", c.timing.StartupPeerWait, c.peer())
 	}
 	return fmt.Sprintf("neither %s nor %s acknowledges the lease of epoch %d", c.peer(), c.leaseArbiter(g), g.rec.Epoch)
 }
@@ -235,7 +235,7 @@ func (c *LeaseCore) bumpRevision(g *guest) {
 	c.sendNow = true
 }
 
-func (c *LeaseCore) onTakenOver(e TakenOver) {
+func (c *LeaseCore) onTakenOver(e TakeOverCompleted) {
 	g := c.find(e.Guest)
 	if g == nil || g.rec.Owner != c.self || g.rec.Epoch != e.Epoch {
 		return

@@ -1,6 +1,6 @@
 package ha
 
-// Message is one of Heartbeat, Ack, Ask, AskReply, Claim and ClaimReply. Messages are plain data,
+// Message is one of Heartbeat, Ack, FailoverPreVote, FailoverPreVoteReply, OwnershipClaim and OwnershipClaimReply. Messages are plain data,
 // so any codec can encode them.
 type Message interface{ Sender() NodeID }
 
@@ -23,15 +23,15 @@ type Ack struct {
 	Boot     uint64 // copied from the heartbeat
 	Seq      uint64 // copied from the heartbeat
 	Beat     uint64 // set when a node acknowledges a guest's removal: its last message number, so that its older heartbeats cannot revive the guest
-	Grants   []Grant
+	Grants   []LeaseRenewalResult
 	// Lengths reports that the sender supports configurable lease lengths (GuestRecord.Lease). If
 	// it is false, the sender's grants last at most LeaseTiming.Lease.
 	Lengths bool          `msgpack:",omitempty"`
 	Records []GuestRecord // guests that the heartbeat's sender owns, according to the replier, but did not list
 }
 
-// Grant is the answer to one lease renewal.
-type Grant struct {
+// LeaseRenewalResult is the answer to one lease renewal.
+type LeaseRenewalResult struct {
 	Guest   GuestID
 	Epoch   uint64 // copied from the renewal
 	Rev     uint64 // copied from the renewal; if OK, the granter has stored this revision of the guest's record
@@ -40,9 +40,9 @@ type Grant struct {
 	Verdict LeaseVerdict
 }
 
-// Ask asks the witness whether it would grant a Claim, the standby's request to take a guest over.
-// Like a Raft pre-vote, an Ask changes no state.
-type Ask struct {
+// FailoverPreVote asks the witness whether it would grant an OwnershipClaim, the standby's request to take a guest over.
+// Like a Raft pre-vote, a FailoverPreVote changes no state.
+type FailoverPreVote struct {
 	From  NodeID
 	Boot  uint64
 	Seq   uint64
@@ -51,23 +51,23 @@ type Ask struct {
 	Force bool   // manual promotion: the witness only requires that the owner's lease has expired, even if the replica is outdated
 }
 
-// AskReply answers an Ask. Would reports whether the witness would grant the claim.
-type AskReply struct {
+// FailoverPreVoteReply answers a FailoverPreVote. Would reports whether the witness would grant the claim.
+type FailoverPreVoteReply struct {
 	From     NodeID
 	FromBoot uint64
-	Boot     uint64 // copied from the Ask
-	Seq      uint64 // copied from the Ask
+	Boot     uint64 // copied from the FailoverPreVote
+	Seq      uint64 // copied from the FailoverPreVote
 	Guest    GuestID
-	Epoch    uint64 // copied from the Ask
+	Epoch    uint64 // copied from the FailoverPreVote
 	Would    bool
 	Record   GuestRecord // the witness's stored record
 	Verdict  LeaseVerdict
 	Reason   string
 }
 
-// Claim asks the witness to make the sender the guest's owner. A claim may be resent with a higher
+// OwnershipClaim asks the witness to make the sender the guest's owner. A claim may be resent with a higher
 // Seq and otherwise identical fields.
-type Claim struct {
+type OwnershipClaim struct {
 	From  NodeID
 	Boot  uint64
 	Seq   uint64 // a granted lease counts from this message's send time
@@ -79,15 +79,15 @@ type Claim struct {
 	Force bool
 }
 
-// ClaimReply answers a Claim.
-type ClaimReply struct {
+// OwnershipClaimReply answers an OwnershipClaim.
+type OwnershipClaimReply struct {
 	From     NodeID
 	FromBoot uint64
-	Boot     uint64 // copied from the Claim
-	Seq      uint64 // copied from the Claim
-	ID       uint64 // copied from the Claim
+	Boot     uint64 // copied from the OwnershipClaim
+	Seq      uint64 // copied from the OwnershipClaim
+	ID       uint64 // copied from the OwnershipClaim
 	Guest    GuestID
-	Epoch    uint64 // copied from the Claim
+	Epoch    uint64 // copied from the OwnershipClaim
 	OK       bool
 	Record   GuestRecord // the witness's stored record
 	Verdict  LeaseVerdict
@@ -102,13 +102,13 @@ func (m Heartbeat) Sender() NodeID { return m.From }
 func (m Ack) Sender() NodeID { return m.From }
 
 // Sender implements Message. See Heartbeat.Sender.
-func (m Ask) Sender() NodeID { return m.From }
+func (m FailoverPreVote) Sender() NodeID { return m.From }
 
 // Sender implements Message. See Heartbeat.Sender.
-func (m AskReply) Sender() NodeID { return m.From }
+func (m FailoverPreVoteReply) Sender() NodeID { return m.From }
 
 // Sender implements Message. See Heartbeat.Sender.
-func (m Claim) Sender() NodeID { return m.From }
+func (m OwnershipClaim) Sender() NodeID { return m.From }
 
 // Sender implements Message. See Heartbeat.Sender.
-func (m ClaimReply) Sender() NodeID { return m.From }
+func (m OwnershipClaimReply) Sender() NodeID { return m.From }

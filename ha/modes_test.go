@@ -75,21 +75,21 @@ func TestModes(t *testing.T) {
 			b.feed(nodeB, SetCluster{ID: 3, Cluster: c})
 			b.run(second)
 		}},
-		"bias-owner-dies": {ModeBias, func(b *harness) {
+		"bias-owner-dies": {ModePreferredNode, func(b *harness) {
 			b.addProtectedGuest()
 			b.stop(nodeA)
 			b.run(4 * second)
 			b.restart(nodeA)
 			b.run(second)
 		}},
-		"bias-cable-cut": {ModeBias, func(b *harness) {
+		"bias-cable-cut": {ModePreferredNode, func(b *harness) {
 			b.addProtectedGuest()
 			b.partition(nodeA, nodeB)
 			b.run(4 * second)
 			b.reconnect(nodeA, nodeB)
 			b.run(second)
 		}},
-		"bias-node-dies": {ModeBias, func(b *harness) {
+		"bias-node-dies": {ModePreferredNode, func(b *harness) {
 			b.addProtectedGuest()
 			b.stop(nodeB)
 			b.run(4 * second)
@@ -101,7 +101,7 @@ func TestModes(t *testing.T) {
 			b.reconnect(nodeA, nodeB)
 			b.run(second)
 		}},
-		"bias-switchover": {ModeBias, func(b *harness) {
+		"bias-switchover": {ModePreferredNode, func(b *harness) {
 			b.addProtectedGuest()
 			b.feed(nodeA, Switchover{ID: 2, Guest: "web"})
 			b.run(second)
@@ -115,7 +115,7 @@ func TestModes(t *testing.T) {
 		"bias-from-witness": {ModeWitness, func(b *harness) {
 			b.addProtectedGuest()
 			c := b.cluster[nodeA]
-			c.Gen, c.Mode, c.Witness, c.Bias = 2, ModeBias, "", nodeB
+			c.Gen, c.Mode, c.Witness, c.Bias = 2, ModePreferredNode, "", nodeB
 			b.feed(nodeA, SetCluster{ID: 2, Cluster: c})
 			b.run(second)
 			b.stop(nodeA)

@@ -43,11 +43,11 @@ const (
 
 var mutations = []mutation{
 	{name: "lease counted from receipt", rule: ha.MutantLeaseFromReceipt, want: splitBrain},
-	{name: "lease counted from receipt, mode bias", rule: ha.MutantLeaseFromReceipt, mode: ha.ModeBias, want: splitBrain},
+	{name: "lease counted from receipt, mode bias", rule: ha.MutantLeaseFromReceipt, mode: ha.ModePreferredNode, want: splitBrain},
 	{name: "window without the clock drift", window: "drift", want: splitBrain},
 	{name: "window without the stop time", window: "stop", want: splitBrain},
 	{name: "window without the tick interval", window: "tick", mode: ha.ModeWitness, want: splitBrain, seed: 627},
-	{name: "window without the stop time, mode bias", window: "stop", mode: ha.ModeBias, want: splitBrain},
+	{name: "window without the stop time, mode bias", window: "stop", mode: ha.ModePreferredNode, want: splitBrain},
 	{name: "message sent before its state is stored", rule: ha.MutantSendBeforePersist, want: notDurable},
 	{name: "no promise before the claim", rule: ha.MutantNoPromise, mode: ha.ModeWitness, races: true, want: splitBrain + "|" + lostWrites, seed: 509},
 	{name: "renewals acknowledged after the promise", rule: ha.MutantAckAfterPromise, want: splitBrain + "|" + lostWrites},
@@ -144,10 +144,10 @@ func (m *mutation) detect(t *testing.T) string {
 }
 
 func (m *mutation) options(seed uint64, mutated bool) sim.Options {
-	opt := sim.Options{Seed: seed, Mode: m.mode, Races: m.races, FalseConfirm: m.falseConfirm, Mix: m.mix, VaryLease: m.varyLease}
+	opt := sim.Options{Seed: seed, Mode: m.mode, OnlyFailoverRaces: m.races, FalselyConfirmPeerOff: m.falseConfirm, FaultKinds: m.mix, VaryLease: m.varyLease}
 	if mutated {
-		opt.Prepare = func(c *ha.LeaseCore) { c.OmitWindowTerm(m.window); c.Mutate(m.rule | m.node) }
-		opt.PrepareWitness = func(w *ha.Witness) { w.OmitWindowTerm(m.window); w.Mutate(m.rule | m.witness) }
+		opt.OnNewLeaseCore = func(c *ha.LeaseCore) { c.OmitWindowTerm(m.window); c.Mutate(m.rule | m.node) }
+		opt.OnNewWitness = func(w *ha.Witness) { w.OmitWindowTerm(m.window); w.Mutate(m.rule | m.witness) }
 	}
 	return opt
 }

@@ -51,7 +51,7 @@ func (c *LeaseCore) forcePromote(g *guest, e Promote) {
 	lastSeen := formatAge(c.now, c.contact(former).lastSeen)
 	arbiter := NodeID("")
 	if c.cluster.Mode == ModeFence {
-		arbiter = FenceVote
+		arbiter = FencingTiebreakerID
 	}
 	epoch := g.rec.Epoch + 1
 	if c.mutant.has(mutantPromoteKeepsEpoch) {
@@ -69,7 +69,7 @@ func (c *LeaseCore) forcePromote(g *guest, e Promote) {
 // the witness can be reached. The operator has confirmed that the peer is off.
 func (c *LeaseCore) forceUnleased(g *guest, e Promote) {
 	g.hold.confirmed = true
-	if g.rec.Bound == FenceVote {
+	if g.rec.Bound == FencingTiebreakerID {
 		g.hold.peerOffRev, c.fence.offAt = g.rec.Rev, c.now
 	} else {
 		g.rec.Bound, g.rec.Arbiter = "", ""
@@ -170,7 +170,7 @@ func (c *LeaseCore) purgeTombstones() {
 			continue
 		}
 		witness := c.leaseArbiter(g)
-		if witness == FenceVote || c.cluster.has(witness) {
+		if witness == FencingTiebreakerID || c.cluster.has(witness) {
 			witness = ""
 		}
 		peerStored := c.peer() == "" || h.peerRev == r.Rev

@@ -30,8 +30,8 @@ func (c *LeaseCore) applyHeartbeatChanges() {
 // yieldOwnership gives up a guest because another node owns a higher epoch.
 func (c *LeaseCore) yieldOwnership(g *guest) {
 	g.hold, g.cand = ownerState{since: c.now}, candidacy{}
-	c.emit(Yield{Guest: g.rec.Guest, Epoch: g.rec.Epoch, Owner: g.rec.Owner})
-	c.explain(g, Yielded, func() string {
+	c.emit(GiveUpOwnership{Guest: g.rec.Guest, Epoch: g.rec.Epoch, Owner: g.rec.Owner})
+	c.explain(g, VerdictOwnershipLost, func() string {
 		return fmt.Sprintf("%s is the owner now, at epoch %d", g.rec.Owner, g.rec.Epoch)
 	})
 }
@@ -113,7 +113,7 @@ func (c *LeaseCore) acceptSwitchover(from NodeID, r GuestRecord) {
 		return
 	}
 	run, level, arbiter := r.Run, r.Level, r.Arbiter
-	if arbiter == c.self { // ModeBias: this node is the preferred node, whose own guests need no tiebreaker
+	if arbiter == c.self { // ModePreferredNode: this node is the preferred node, whose own guests need no tiebreaker
 		arbiter = ""
 	}
 	c.becomeOwner(g, r.Epoch, arbiter)
@@ -134,7 +134,7 @@ func (c *LeaseCore) switchOver(e Switchover) {
 		c.reply(e.ID, CodeConflict, "the guest is being taken over here")
 	case c.peer() == "" || !c.isReachable(c.peer()):
 		c.reply(e.ID, CodeUnreachable, "the peer is unreachable")
-	case g.rec.Outdated && !e.Streamed:
+	case g.rec.Outdated && !e.StateFullyMigrated:
 		c.reply(e.ID, CodeOutdated, "the replica on the peer is not in sync")
 	case g.rec.Arbiter != g.rec.Bound || g.hold.arm != 0:
 		c.reply(e.ID, CodeConflict, "the witness is being changed; try again")
@@ -148,7 +148,7 @@ func (c *LeaseCore) switchOver(e Switchover) {
 		if c.mutant.has(mutantSwitchoverKeepsEpoch) {
 			r.Epoch--
 		}
-		c.emit(Yield{Guest: r.Guest, Epoch: r.Epoch, Owner: r.Owner})
+		c.emit(GiveUpOwnership{Guest: r.Guest, Epoch: r.Epoch, Owner: r.Owner})
 		c.explain(g, SwitchedOver, func() string { return fmt.Sprintf("switched over to %s at epoch %d", r.Owner, r.Epoch) })
 		c.reply(e.ID, OK, "")
 	}

@@ -59,7 +59,7 @@ func predictFailover(c *LeaseCore, g *guest) (VoterLossOutcome, string) {
 	switch {
 	case verdict != "":
 		return StaysDown, reason()
-	case arbiter == FenceVote:
+	case arbiter == FencingTiebreakerID:
 		return FailsOver, "if its fencing device still answers and confirms that the host is off"
 	case arbiter == c.self:
 		return FailsOver, "its lease from " + string(c.self) + " would expire"

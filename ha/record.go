@@ -31,7 +31,7 @@ type GuestRecord struct {
 	// Standby is the node that holds the replica. No other node may take the guest over.
 	Standby NodeID
 	// Arbiter is the tiebreaker whose vote the standby needs for a failover: a witness, the standby
-	// itself (ModeBias) or FenceVote. If it is empty, the owner runs without a lease and the guest
+	// itself (ModePreferredNode) or FencingTiebreakerID. If it is empty, the owner runs without a lease and the guest
 	// cannot fail over automatically.
 	Arbiter  NodeID
 	Run      bool // the user wants the guest running
@@ -63,9 +63,9 @@ type GuestRecord struct {
 	Alone bool
 }
 
-// FenceVote is the value of GuestRecord.Arbiter in ModeFence, where the deciding vote is a device's
+// FencingTiebreakerID is the value of GuestRecord.Arbiter in ModeFence, where the deciding vote is a device's
 // confirmation that the owner is powered off.
-const FenceVote NodeID = "!fence"
+const FencingTiebreakerID NodeID = "!fence"
 
 // shared returns the record without its local fields, as it is sent to other voters.
 func (r GuestRecord) shared() GuestRecord {
@@ -82,10 +82,10 @@ type TiebreakerMode string
 
 // Cluster modes.
 const (
-	ModeNone    TiebreakerMode = "none"    // no tiebreaker: detect and alert, but never fail over
-	ModeWitness TiebreakerMode = "witness" // a witness on a third machine
-	ModeFence   TiebreakerMode = "fence"   // a fencing device that confirms that the owner is off
-	ModeBias    TiebreakerMode = "bias"    // one of the two nodes, chosen in advance, is the tiebreaker
+	ModeNone          TiebreakerMode = "none"    // no tiebreaker: detect and alert, but never fail over
+	ModeWitness       TiebreakerMode = "witness" // a witness on a third machine
+	ModeFence         TiebreakerMode = "fence"   // a fencing device that confirms that the owner is off
+	ModePreferredNode TiebreakerMode = "bias"    // one of the two nodes, chosen in advance, is the tiebreaker
 )
 
 // ClusterConfig is the configuration that both nodes share. Heartbeats carry it, and the newer
@@ -96,7 +96,7 @@ type ClusterConfig struct {
 	Nodes   [2]NodeID
 	Mode    TiebreakerMode
 	Witness NodeID // the witness to use in ModeWitness
-	Bias    NodeID // in ModeBias: the preferred node, which alone takes guests over
+	Bias    NodeID // in ModePreferredNode: the preferred node, which alone takes guests over
 	// FenceDelay is how much longer one node waits than the other before fencing in ModeFence, so
 	// that a network partition does not end with both nodes powered off. It should be longer than a
 	// fence operation takes.
@@ -141,8 +141,8 @@ func (c ClusterConfig) arbiter(owner NodeID) NodeID {
 	case c.Nodes[0] == "" || c.Nodes[1] == "":
 		return ""
 	case c.Mode == ModeFence:
-		return FenceVote
-	case c.Mode == ModeBias && owner != c.Bias:
+		return FencingTiebreakerID
+	case c.Mode == ModePreferredNode && owner != c.Bias:
 		return c.Bias
 	}
 	return c.witness()

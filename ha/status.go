@@ -4,7 +4,7 @@ package ha
 // local CLOCK_BOOTTIME.
 type LeaseCoreStatus struct {
 	Self            NodeID
-	Boot            uint64
+	AgentStartCount uint64
 	Now             Time
 	Cluster         ClusterConfig
 	PeerLastSeen    Time // 0 if not seen since the agent started
@@ -19,11 +19,11 @@ type LeaseCoreStatus struct {
 // GuestStatus is what this node knows about one guest's ownership, lease and replica.
 type GuestStatus struct {
 	GuestRecord
-	Deadline    Time // on the owner: until when the guest may run, or 0
-	LastGranted Time // on the standby: when it last acknowledged a lease, or 0
-	Ready       bool // on the standby: the replica could be resumed
-	Sequence    uint64
-	Verdict     LeaseVerdict // the latest decision about the guest, or why none was taken
+	Deadline           Time // on the owner: until when the guest may run, or 0
+	LastGranted        Time // on the standby: when it last acknowledged a lease, or 0
+	ReplicaResumable   bool // on the standby: the replica could be resumed
+	CheckpointSequence uint64
+	Verdict            LeaseVerdict // the latest decision about the guest, or why none was taken
 }
 
 // AlarmStatus identifies a raised alarm.
@@ -45,14 +45,14 @@ func (c *LeaseCore) StatusForGuest(id GuestID) LeaseCoreStatus {
 
 func (c *LeaseCore) status(guests []guest) LeaseCoreStatus {
 	s := LeaseCoreStatus{
-		Self: c.self, Boot: c.boot, Now: c.now, Cluster: c.cluster, StorageOK: !c.storeFailed, Lease: c.timers.lease, FailureTimeout: c.timers.failureTimeout,
+		Self: c.self, AgentStartCount: c.boot, Now: c.now, Cluster: c.cluster, StorageOK: !c.storeFailed, Lease: c.timers.lease, FailureTimeout: c.timers.failureTimeout,
 		PeerLastSeen: c.lastSeenAt(c.peer()), WitnessLastSeen: c.lastSeenAt(c.cluster.witness()),
 	}
 	for i := range guests {
 		g := &guests[i]
 		gs := GuestStatus{
-			GuestRecord: g.rec, Deadline: c.deadline(g), Ready: g.cand.ready,
-			Sequence: g.cand.sequence, Verdict: g.lastVerdict,
+			GuestRecord: g.rec, Deadline: c.deadline(g), ReplicaResumable: g.cand.ready,
+			CheckpointSequence: g.cand.sequence, Verdict: g.lastVerdict,
 		}
 		if g.lastGranted != c.start {
 			gs.LastGranted = g.lastGranted

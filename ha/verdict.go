@@ -8,43 +8,43 @@ type LeaseVerdict string
 // any voter's about a request for a lease or for ownership.
 const (
 	// Verdicts of a standby.
-	NoTiebreaker    LeaseVerdict = "no-third-vote"     // the cluster has no tiebreaker for this guest, so failover is manual
-	Stopped         LeaseVerdict = "stopped"           // the user wants the guest stopped
-	Unprotected     LeaseVerdict = "unprotected"       // the protection level is none
-	OwnerUnleased   LeaseVerdict = "owner-unleased"    // the owner does not depend on the configured tiebreaker yet
-	ReplicaOutdated LeaseVerdict = "replica-outdated"  // the replica lacks acknowledged writes
-	ReplicaNotReady LeaseVerdict = "replica-not-ready" // the replica is incomplete, or from another epoch
-	NotStandby      LeaseVerdict = "not-standby"
-	JustStarted     LeaseVerdict = "just-started" // this node has just restarted, and a lease that it granted earlier may still be valid
-	LeaseAlive      LeaseVerdict = "lease-alive"  // the owner's lease may still be valid
-	NoWitness       LeaseVerdict = "no-witness"   // the witness is unreachable
-	Asking          LeaseVerdict = "asking"
-	OwnerNotSeen    LeaseVerdict = "owner-unheard" // the owner has not been seen since this node started
-	FenceDelayed    LeaseVerdict = "fence-delayed" // this node waits so that the owner can fence first
-	Fencing         LeaseVerdict = "fencing"
-	FenceFailed     LeaseVerdict = "fence-failed"
-	WitnessRefuses  LeaseVerdict = "witness-refuses"
-	Claiming        LeaseVerdict = "claiming"
-	Withdrawn       LeaseVerdict = "withdrawn"
+	NoTiebreaker                LeaseVerdict = "no-third-vote"     // the cluster has no tiebreaker for this guest, so failover is manual
+	Stopped                     LeaseVerdict = "stopped"           // the user wants the guest stopped
+	Unprotected                 LeaseVerdict = "unprotected"       // the protection level is none
+	VerdictOwnerLacksTiebreaker LeaseVerdict = "owner-unleased"    // the owner does not depend on the configured tiebreaker yet
+	ReplicaOutdated             LeaseVerdict = "replica-outdated"  // the replica lacks acknowledged writes
+	ReplicaNotReady             LeaseVerdict = "replica-not-ready" // the replica is incomplete, or from another epoch
+	NotStandby                  LeaseVerdict = "not-standby"
+	VerdictVoterJustRestarted   LeaseVerdict = "just-started" // this node has just restarted, and a lease that it granted earlier may still be valid
+	LeaseAlive                  LeaseVerdict = "lease-alive"  // the owner's lease may still be valid
+	NoWitness                   LeaseVerdict = "no-witness"   // the witness is unreachable
+	VerdictAskingWitness        LeaseVerdict = "asking"
+	OwnerNotSeen                LeaseVerdict = "owner-unheard" // the owner has not been seen since this node started
+	FenceDelayed                LeaseVerdict = "fence-delayed" // this node waits so that the owner can fence first
+	Fencing                     LeaseVerdict = "fencing"
+	FenceFailed                 LeaseVerdict = "fence-failed"
+	WitnessRefuses              LeaseVerdict = "witness-refuses"
+	VerdictClaimingOwnership    LeaseVerdict = "claiming"
+	VerdictClaimRefused         LeaseVerdict = "withdrawn"
 
 	// Verdicts of an owner.
-	TookOver            LeaseVerdict = "took-over"
-	Promoted            LeaseVerdict = "promoted" // an operator promoted the guest
-	SwitchedOver        LeaseVerdict = "handed-over"
-	Yielded             LeaseVerdict = "yielded"
-	Leased              LeaseVerdict = "leased"
-	Unleased            LeaseVerdict = "unleased" // the guest runs without a lease
-	WaitingForLease     LeaseVerdict = "waiting-for-lease"
-	WaitingForOldLeases LeaseVerdict = "waiting-for-old-leases"
+	TookOver             LeaseVerdict = "took-over"
+	Promoted             LeaseVerdict = "promoted" // an operator promoted the guest
+	SwitchedOver         LeaseVerdict = "handed-over"
+	VerdictOwnershipLost LeaseVerdict = "yielded"
+	Leased               LeaseVerdict = "leased"
+	Unleased             LeaseVerdict = "unleased" // the guest runs without a lease
+	WaitingForLease      LeaseVerdict = "waiting-for-lease"
+	WaitingForOldLeases  LeaseVerdict = "waiting-for-old-leases"
 
 	// Verdicts of a voter that is asked for a lease or for ownership.
-	Granted       LeaseVerdict = "granted"
-	UnknownGuest  LeaseVerdict = "unknown-guest"
-	Removed       LeaseVerdict = "removed"
-	StaleEpoch    LeaseVerdict = "stale-epoch"
-	StaleRevision LeaseVerdict = "stale-revision"
-	WrongOwner    LeaseVerdict = "wrong-owner"
-	EpochPromised LeaseVerdict = "promised"
-	WrongEpoch    LeaseVerdict = "wrong-epoch"
-	StaleClaim    LeaseVerdict = "old-claim"
+	Granted                   LeaseVerdict = "granted"
+	UnknownGuest              LeaseVerdict = "unknown-guest"
+	Removed                   LeaseVerdict = "removed"
+	StaleEpoch                LeaseVerdict = "stale-epoch"
+	StaleRevision             LeaseVerdict = "stale-revision"
+	WrongOwner                LeaseVerdict = "wrong-owner"
+	VerdictFailoverInProgress LeaseVerdict = "promised"
+	WrongEpoch                LeaseVerdict = "wrong-epoch"
+	StaleClaim                LeaseVerdict = "old-claim"
 )

@@ -109,17 +109,17 @@ func (v *voter) acceptSeq(from NodeID, boot, seq uint64) bool {
 }
 
 // flush ends a step and returns its actions. Every record that differs from its state before the
-// step is persisted ahead of all other actions. Only flush emits Persist, so no message can be sent
+// step is persisted ahead of all other actions. Only flush emits PersistGuestRecord, so no message can be sent
 // before the state that it reports is durable.
 func (v *voter) flush(before *voter, durable []Action) []Action {
 	for _, id := range v.toErase {
-		durable = append(durable, Erase{Guest: id})
+		durable = append(durable, EraseGuestRecord{Guest: id})
 	}
 	v.toErase = nil
 	for i := range v.guests {
 		g := &v.guests[i]
 		if previous := before.findAt(i, g.rec.Guest); !g.persisted || previous == nil || previous.rec != g.rec {
-			durable = append(durable, Persist{Record: g.rec})
+			durable = append(durable, PersistGuestRecord{Record: g.rec})
 			g.persisted = true
 		}
 	}
@@ -161,11 +161,11 @@ func (v *voter) copyTo(dst *voter) {
 	dst.out = nil
 }
 
-// explain tells the operator, in a Note action, the latest lease or failover decision (verdict)
+// explain tells the operator, in a DecisionExplanation action, the latest lease or failover decision (verdict)
 // about a guest. It does nothing if the decision is unchanged.
 func (v *voter) explain(g *guest, verdict LeaseVerdict, reason func() string) {
 	if g.lastVerdict != verdict {
 		g.lastVerdict = verdict
-		v.emit(Note{Guest: g.rec.Guest, Verdict: verdict, Reason: reason()})
+		v.emit(DecisionExplanation{Guest: g.rec.Guest, Verdict: verdict, Reason: reason()})
 	}
 }

@@ -10,11 +10,11 @@ import (
 // starts of the witness: it must be higher than at every earlier start, and stored before it is
 // used. Start is the local time at startup. Records are the persisted records.
 type WitnessSetup struct {
-	Self    NodeID
-	Boot    uint64
-	Timing  LeaseTiming
-	Start   Time
-	Records []GuestRecord
+	Self       NodeID
+	StartCount uint64
+	Timing     LeaseTiming
+	Start      Time
+	Records    []GuestRecord
 }
 
 // Witness is the state machine of the cluster's tiebreaker. It grants leases and decides whether a
@@ -25,7 +25,7 @@ type Witness struct {
 	undo   *Witness
 }
 
-// lastClaim records a node's newest request for ownership of a guest (Claim). With it, the witness
+// lastClaim records a node's newest request for ownership of a guest (OwnershipClaim). With it, the witness
 // ignores delayed older requests and never grants a request that it has refused.
 type lastClaim struct {
 	from     NodeID
@@ -37,17 +37,17 @@ type lastClaim struct {
 // NewWitness returns a Witness. The witness allows no failover until every lease that it may have
 // granted before its start has expired.
 func NewWitness(setup WitnessSetup) (*Witness, error) {
-	if setup.Self == "" || setup.Boot == 0 {
+	if setup.Self == "" || setup.StartCount == 0 {
 		return nil, fmt.Errorf("ha witness: a name and an incarnation number are required")
 	}
 	if err := setup.Timing.validate(); err != nil {
 		return nil, err
 	}
-	return &Witness{voter: newVoter(setup.Self, setup.Boot, setup.Timing, setup.Start, setup.Records)}, nil
+	return &Witness{voter: newVoter(setup.Self, setup.StartCount, setup.Timing, setup.Start, setup.Records)}, nil
 }
 
 // Step handles one event and returns the actions to execute. It ignores all events except Tick,
-// PersistFailed and Received with a Heartbeat, Ask or Claim.
+// PersistFailed and Received with a Heartbeat, FailoverPreVote or OwnershipClaim.
 func (w *Witness) Step(now Time, event Event) []Action {
 	if failed, ok := event.(PersistFailed); ok {
 		return w.rollBack(failed)
@@ -65,9 +65,9 @@ func (w *Witness) Step(now Time, event Event) []Action {
 		switch m := in.Message.(type) {
 		case Heartbeat:
 			w.onHeartbeat(m)
-		case Ask:
+		case FailoverPreVote:
 			w.onAsk(m)
-		case Claim:
+		case OwnershipClaim:
 			w.onClaim(m)
 		}
 	}
@@ -106,8 +106,8 @@ func (w *Witness) onHeartbeat(m Heartbeat) {
 	w.emit(Send{To: m.From, Message: w.acknowledge(m)})
 }
 
-func (w *Witness) onAsk(m Ask) {
-	reply := AskReply{From: w.self, FromBoot: w.boot, Boot: m.Boot, Seq: m.Seq, Guest: m.Guest, Epoch: m.Epoch}
+func (w *Witness) onAsk(m FailoverPreVote) {
+	reply := FailoverPreVoteReply{From: w.self, FromBoot: w.boot, Boot: m.Boot, Seq: m.Seq, Guest: m.Guest, Epoch: m.Epoch}
 	if g := w.find(m.Guest); g == nil {
 		reply.Verdict, reply.Reason = UnknownGuest, "the witness does not know the guest"
 	} else {
@@ -118,7 +118,7 @@ func (w *Witness) onAsk(m Ask) {
 	w.emit(Send{To: m.From, Message: reply})
 }
 
-func (w *Witness) onClaim(m Claim) {
+func (w *Witness) onClaim(m OwnershipClaim) {
 	latest := w.lastClaimOf(m)
 	if m.Boot < latest.boot || (m.Boot == latest.boot && m.ID < latest.id) {
 		return
@@ -126,7 +126,7 @@ func (w *Witness) onClaim(m Claim) {
 	if m.Boot > latest.boot || m.ID > latest.id {
 		latest.boot, latest.id, latest.refused = m.Boot, m.ID, false
 	}
-	reply := ClaimReply{From: w.self, FromBoot: w.boot, Boot: m.Boot, Seq: m.Seq, ID: m.ID, Guest: m.Guest, Epoch: m.Epoch}
+	reply := OwnershipClaimReply{From: w.self, FromBoot: w.boot, Boot: m.Boot, Seq: m.Seq, ID: m.ID, Guest: m.Guest, Epoch: m.Epoch}
 	g := w.find(m.Guest)
 	reply.Verdict, reply.Reason = w.decideClaim(g, m, latest.refused)
 	reply.OK = reply.Verdict == ""
@@ -152,7 +152,7 @@ func (w *Witness) onClaim(m Claim) {
 }
 
 // decideClaim returns why a claim is refused, or "" to grant it.
-func (w *Witness) decideClaim(g *guest, m Claim, refused bool) (LeaseVerdict, string) {
+func (w *Witness) decideClaim(g *guest, m OwnershipClaim, refused bool) (LeaseVerdict, string) {
 	switch {
 	case refused && !w.mutant.has(mutantRefusalNotFinal):
 		return StaleClaim, "this claim was refused before"
@@ -166,7 +166,7 @@ func (w *Witness) decideClaim(g *guest, m Claim, refused bool) (LeaseVerdict, st
 	return w.claimRefusal(g, m.From, m.Epoch, m.Force)
 }
 
-func (w *Witness) grantClaim(g *guest, m Claim) {
+func (w *Witness) grantClaim(g *guest, m OwnershipClaim) {
 	if g.rec.Epoch != m.Epoch {
 		former := g.rec
 		g.rec = GuestRecord{
@@ -177,7 +177,7 @@ func (w *Witness) grantClaim(g *guest, m Claim) {
 	g.lastGranted = w.now
 }
 
-func (w *Witness) lastClaimOf(m Claim) *lastClaim {
+func (w *Witness) lastClaimOf(m OwnershipClaim) *lastClaim {
 	i := sort.Search(len(w.claims), func(i int) bool {
 		c := w.claims[i]
 		return c.from > m.From || (c.from == m.From && c.guest >= m.Guest)

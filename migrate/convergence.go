@@ -9,7 +9,7 @@ import (
 type PreCopyLimits struct {
 	Downtime    time.Duration // target downtime
 	MaxDowntime time.Duration // maximum downtime, if the target cannot be met
-	Slowdown    float64       // maximum throttling, as a fraction of run time (0 to 1)
+	MaxSlowdown float64       // maximum throttling, as a fraction of run time (0 to 1)
 }
 
 // DefaultSlowdown is the maximum throttling of a guest during pre-copy, as a fraction of its run
@@ -18,11 +18,11 @@ const DefaultSlowdown = 0.5
 
 // PreCopyRound describes one pre-copy round, which sends the memory dirtied since the previous round.
 type PreCopyRound struct {
-	Bytes  int64         // uncompressed size of the dirty memory
-	Span   time.Duration // time in which the guest dirtied Bytes; 0 for the initial full copy
-	Sent   time.Duration // time from the start of the transfer until the destination had the round
-	Waited time.Duration // part of Sent spent on the bandwidth limit
-	Pause  time.Duration // time the guest was paused, excluding throttling
+	Bytes              int64         // uncompressed size of the dirty memory
+	DirtyingPeriod     time.Duration // time in which the guest dirtied Bytes; 0 for the initial full copy
+	TransferDuration   time.Duration // time from the start of the transfer until the destination had the round
+	BandwidthLimitWait time.Duration // part of TransferDuration spent on the bandwidth limit
+	Pause              time.Duration // time the guest was paused, excluding throttling
 	// Rate is the throughput in bytes per second measured during bulk transfers, or 0 if unknown.
 	Rate int64
 }
@@ -32,9 +32,9 @@ type RoundVerdict string
 
 // The possible decisions after a pre-copy round.
 const (
-	Again      RoundVerdict = "again"     // run another round
-	SwitchOver RoundVerdict = "hand over" // the remainder is small enough for stop-and-copy
-	GiveUp     RoundVerdict = "give up"   // pre-copy will not converge
+	RunAnotherRound RoundVerdict = "again"     // run another round
+	SwitchOver      RoundVerdict = "hand over" // the remainder is small enough for stop-and-copy
+	GiveUp          RoundVerdict = "give up"   // pre-copy will not converge
 )
 
 const (
@@ -107,23 +107,23 @@ func (c *PreCopyController) updateLinkRate(now transfer, knownRate int64) {
 // EvaluateRound records a completed pre-copy round and returns whether to run another round, switch
 // over or give up.
 func (c *PreCopyController) EvaluateRound(round PreCopyRound) RoundVerdict {
-	now := transfer{round.Bytes, round.Sent - round.Waited}
+	now := transfer{round.Bytes, round.TransferDuration - round.BandwidthLimitWait}
 	c.updateLinkRate(now, round.Rate)
-	if round.Span == 0 { // the first round copies all memory, so it gives no dirty rate
-		return Again
+	if round.DirtyingPeriod == 0 { // the first round copies all memory, so it gives no dirty rate
+		return RunAnotherRound
 	}
-	c.dirtyRate = rate(round.Bytes, round.Span)
+	c.dirtyRate = rate(round.Bytes, round.DirtyingPeriod)
 	transferTime := time.Duration(float64(now.bytes) / max(c.linkRate, 1) * float64(time.Second))
 	c.overhead = round.Pause + max(now.took-transferTime, 0)
 	// The final round, which is not rate-limited, must send what the guest dirtied while this round
 	// was in transit.
-	c.expected = c.overhead + time.Duration(float64(transferTime)*float64(round.Sent)/float64(max(round.Span, time.Millisecond)))
+	c.expected = c.overhead + time.Duration(float64(transferTime)*float64(round.TransferDuration)/float64(max(round.DirtyingPeriod, time.Millisecond)))
 	switch {
 	case c.expected <= c.allowed:
 		return SwitchOver
 	case c.best == 0 || float64(c.expected) < progressRatio*float64(c.best):
 		c.best, c.stalled = c.expected, 0
-		return Again
+		return RunAnotherRound
 	}
 	c.stalled++
 	if !c.IsLimitedByDirtyRate() && c.expected <= c.goal.MaxDowntime {
@@ -131,18 +131,18 @@ func (c *PreCopyController) EvaluateRound(round PreCopyRound) RoundVerdict {
 		return SwitchOver
 	}
 	if c.stalled < maxStalledRounds {
-		return Again
+		return RunAnotherRound
 	}
 	c.stalled, c.best = 0, 0
 	switch {
-	case c.slowdown < c.goal.Slowdown && c.IsLimitedByDirtyRate():
-		c.slowdown = min(c.slowdown+slowdownStep, c.goal.Slowdown)
+	case c.slowdown < c.goal.MaxSlowdown && c.IsLimitedByDirtyRate():
+		c.slowdown = min(c.slowdown+slowdownStep, c.goal.MaxSlowdown)
 	case c.allowed < c.goal.MaxDowntime:
 		c.allowed = min(2*c.allowed, c.goal.MaxDowntime)
 	default:
 		return GiveUp
 	}
-	return Again
+	return RunAnotherRound
 }
 
 func megabytes(bytes float64) string { return fmt.Sprintf("%.1f MB", bytes/1e6) }

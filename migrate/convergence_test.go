@@ -24,18 +24,18 @@ func (g simulatedGuest) migrate(goal PreCopyLimits) (verdict RoundVerdict, round
 		return g.delay + g.busy*time.Duration(rounds%4)/3 + time.Duration(bytes/g.link*float64(time.Second))
 	}
 	sent := send(guestMemory)
-	if verdict = c.EvaluateRound(PreCopyRound{Bytes: guestMemory, Sent: sent}); verdict != Again {
+	if verdict = c.EvaluateRound(PreCopyRound{Bytes: guestMemory, TransferDuration: sent}); verdict != RunAnotherRound {
 		return verdict, 0, c
 	}
 	for rounds = 1; rounds <= 1000; rounds++ {
 		span := max(sent, 100*time.Millisecond)
 		bytes := min(g.dirtyRate*(1-c.SlowdownFraction())*span.Seconds(), g.workingSet)
 		sent = send(bytes)
-		if verdict = c.EvaluateRound(PreCopyRound{Bytes: int64(bytes), Span: span, Sent: sent, Pause: 2 * time.Millisecond}); verdict != Again {
+		if verdict = c.EvaluateRound(PreCopyRound{Bytes: int64(bytes), DirtyingPeriod: span, TransferDuration: sent, Pause: 2 * time.Millisecond}); verdict != RunAnotherRound {
 			return verdict, rounds, c
 		}
 	}
-	return Again, rounds, c
+	return RunAnotherRound, rounds, c
 }
 
 // TestConvergence checks that pre-copy ends for every guest and link, within the allowed downtime,
@@ -43,7 +43,7 @@ func (g simulatedGuest) migrate(goal PreCopyLimits) (verdict RoundVerdict, round
 // throttling.
 func TestConvergence(t *testing.T) {
 	const mb = 1e6
-	goal := PreCopyLimits{Downtime: 100 * time.Millisecond, MaxDowntime: 2 * time.Second, Slowdown: 0.5}
+	goal := PreCopyLimits{Downtime: 100 * time.Millisecond, MaxDowntime: 2 * time.Second, MaxSlowdown: 0.5}
 	for _, test := range []struct {
 		name            string
 		guest           simulatedGuest

@@ -60,8 +60,8 @@ type fake struct {
 func newFake(t *testing.T, kind Kind) *fake {
 	f := &fake{
 		t: t, kind: kind, began: time.Now(), at: map[string]func(context.Context) error{}, changed: make(chan struct{}), served: 7000,
-		options:   Options{PostCopy: kind == KindPostCopy, Goal: PreCopyLimits{Downtime: 100 * time.Millisecond, MaxDowntime: 2 * time.Second, Slowdown: 0.5}},
-		round:     PreCopyRound{Bytes: roundBytes, Span: roundInterval, Sent: time.Millisecond},
+		options:   Options{PostCopy: kind == KindPostCopy, PreCopyLimits: PreCopyLimits{Downtime: 100 * time.Millisecond, MaxDowntime: 2 * time.Second, MaxSlowdown: 0.5}},
+		round:     PreCopyRound{Bytes: roundBytes, DirtyingPeriod: roundInterval, TransferDuration: time.Millisecond},
 		reachable: func(time.Duration) bool { return true },
 		standby:   func(time.Duration) (bool, string) { return false, "" },
 		state:     SourceGuestState{Owned: true},
@@ -80,7 +80,7 @@ func (f *fake) run() (Status, error) {
 	f.t.Helper()
 	status, err := Run(f.ctx, Migration{
 		Guest: "web", From: "a", To: "b", Options: f.options, StartTimeout: startTimeout,
-		Source: f, Reserver: f, Pacer: f, PreCopy: f, PostCopy: f, Offline: f, Destination: f, Observer: f,
+		Source: f, Reserver: f, Throttler: f, PreCopy: f, PostCopy: f, Offline: f, Destination: f, Observer: f,
 		Log: slog.New(slog.DiscardHandler), CapacityLock: f,
 	})
 	if f.pace != nil || f.blocked || f.open != 0 || f.count("lock") != f.count("unlock") {
@@ -102,7 +102,7 @@ func (f *fake) run() (Status, error) {
 func (f *fake) wantDone() Status {
 	f.t.Helper()
 	status, err := f.run()
-	if err != nil || status.Phase != Done || f.State().Owned || status.Disks != (DiskProgress{Fraction: 1}) || status.Memory != 1 {
+	if err != nil || status.Phase != Done || f.State().Owned || status.Disks != (DiskProgress{Fraction: 1}) || status.MemoryFractionCopied != 1 {
 		f.t.Errorf("got %+v, %v; want a completed migration", status, err)
 	}
 	return status
@@ -229,7 +229,7 @@ func (f *fake) Await(ctx context.Context, test func(SourceGuestState) bool) erro
 	}
 }
 
-func (f *fake) Aftermath() (suffix, hint string) {
+func (f *fake) DescribeStateAfterAbort() (suffix, hint string) {
 	if f.step(context.Background(), "aftermath") != nil {
 		return "; it is frozen", "Wait."
 	}
@@ -253,7 +253,7 @@ func (f *fake) Watch() (PreCopyRound, uint64, <-chan struct{}) {
 
 func (f *fake) LastPause() time.Time { return f.lastPause }
 
-func (f *fake) Overrun(time.Time) (string, bool) { return f.overrun, f.overrun != "" }
+func (f *fake) RoundAbandonedSince(time.Time) (string, bool) { return f.overrun, f.overrun != "" }
 
 func (f *fake) Check(ctx context.Context) ([]string, error) {
 	return []string{"from the check"}, f.step(ctx, "check")
@@ -296,7 +296,7 @@ func (f *fake) Pause(ctx context.Context) (time.Time, error) {
 	if err := f.step(ctx, "pause"); err != nil || f.State().Paused {
 		return time.Time{}, err
 	}
-	f.update(func(s *SourceGuestState) { s.Paused, s.ResumeAfter = true, true })
+	f.update(func(s *SourceGuestState) { s.Paused, s.UnpauseAfterMigration = true, true })
 	return time.Now(), nil
 }
 

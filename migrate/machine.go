@@ -27,12 +27,12 @@ const (
 
 // Options are the user's choices for a migration.
 type Options struct {
-	DryRun    bool          // only run the checks
-	PostCopy  bool          // use post-copy instead of pre-copy for a running guest
-	Pause     bool          // pause the guest for the whole pre-copy migration
-	Timeout   time.Duration // limits the pre-copy phase; 0 for no limit
-	Bandwidth int64         // bytes per second while the guest runs; 0 for no limit
-	Goal      PreCopyLimits
+	DryRun        bool          // only run the checks
+	PostCopy      bool          // use post-copy instead of pre-copy for a running guest
+	Pause         bool          // pause the guest for the whole pre-copy migration
+	Timeout       time.Duration // limits the pre-copy phase; 0 for no limit
+	Bandwidth     int64         // bytes per second while the guest runs; 0 for no limit
+	PreCopyLimits PreCopyLimits
 	// Draining is set if the migration is part of draining a node. The migration then does not wait
 	// for the guest to run on the destination, because the drain waits for all guests at its end.
 	Draining bool
@@ -46,7 +46,7 @@ type Migration struct {
 
 	Source      Source
 	Reserver    CapacityReserver
-	Pacer       Throttler
+	Throttler   Throttler
 	PreCopy     PreCopySource
 	PostCopy    PostCopySource
 	Offline     OfflineSource
@@ -86,17 +86,17 @@ func (m *machine) run(ctx context.Context) (err error) {
 		return err
 	}
 	if m.Options.DryRun {
-		m.finish(Checked)
+		m.finish(DryRunPassed)
 		return nil
 	}
-	m.Pacer.SetThrottle(&ThrottleSettings{Rate: m.Options.Bandwidth})
-	defer m.Pacer.SetThrottle(nil)
+	m.Throttler.SetThrottle(&ThrottleSettings{Rate: m.Options.Bandwidth})
+	defer m.Throttler.SetThrottle(nil)
 	if err := m.migrate(ctx); err != nil {
 		m.Observer.Failed(m.status, err)
 		return err
 	}
 	m.finish(Done)
-	m.status.Disks, m.status.Memory = DiskProgress{Fraction: 1}, 1
+	m.status.Disks, m.status.MemoryFractionCopied = DiskProgress{Fraction: 1}, 1
 	m.Observer.Completed(m.status)
 	m.status.Warnings = append(m.status.Warnings, m.Destination.AwaitDiskFiles(ctx)...)
 	return nil
@@ -108,7 +108,7 @@ func (m *machine) migrate(ctx context.Context) error {
 	switch {
 	case !m.Source.State().Running:
 		kind, copyGuest, commit = KindOffline, m.copyOffline, m.commitOffline
-		m.status.Stopped = true
+		m.status.Offline = true
 	case m.Options.PostCopy:
 		kind, copyGuest, commit = KindPostCopy, m.copyDisks, m.commitPostCopy
 	}
@@ -194,7 +194,7 @@ func (m *machine) abort(cause error) error {
 	if errors.Is(cause, context.Canceled) {
 		cause = errors.New("the migration was cancelled")
 	}
-	suffix, hint := m.Source.Aftermath()
+	suffix, hint := m.Source.DescribeStateAfterAbort()
 	return m.errorf(Aborted, hint, "it stays on node %s: %v%s", m.From, cause, suffix)
 }
 
@@ -219,7 +219,7 @@ func (m *machine) finish(result Phase) {
 func (m *machine) updatePaused() bool {
 	now := m.Source.State()
 	paused := now.Paused && now.Running
-	m.resumeAfter = now.ResumeAfter
+	m.resumeAfter = now.UnpauseAfterMigration
 	m.status.Paused = paused && !m.resumeAfter
 	if !paused {
 		m.pausedAt = time.Time{}

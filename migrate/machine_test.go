@@ -39,7 +39,7 @@ var successSteps = map[Kind]string{
 
 func TestSuccess(t *testing.T) {
 	summaries := map[Kind]string{
-		KindPreCopy: "migrated web to node b in 0.2 s; the downtime was 0.03 s; 0.0 MB of its memory were sent in 1 rounds: " +
+		KindPreCopy: "migrated web to node b in 0.2 s; the downtime was 0.03 s; 0.0 MB of its memory were sent in 1 round: " +
 			"pre-migration 0.00 s, reservation 0.00 s, pre-copy 0.10 s, stop-and-copy 0.03 s, commitment 0.00 s, activation 0.06 s",
 		KindPostCopy: "migrated web to node b in 0.1 s; the downtime was 0.03 s; 0.0 MB of its memory were sent: " +
 			"pre-migration 0.00 s, reservation 0.00 s, pre-copy 0.00 s, stop-and-copy 0.03 s, commitment 0.00 s, activation 0.06 s, post-copy 0.00 s",
@@ -54,13 +54,13 @@ func TestSuccess(t *testing.T) {
 		if !slices.Equal(status.Warnings, []string{"from the check", "from the files"}) {
 			t.Errorf("the warnings are %q", status.Warnings)
 		}
-		if offline := f.kind == KindOffline; status.Stopped != offline || !offline && status.SentBytes != roundBytes {
-			t.Errorf("stopped is %t and %d bytes were sent", status.Stopped, status.SentBytes)
+		if offline := f.kind == KindOffline; status.Offline != offline || !offline && status.SentBytes != roundBytes {
+			t.Errorf("stopped is %t and %d bytes were sent", status.Offline, status.SentBytes)
 		}
 	}, allKinds...)
 	scenario(t, "dry run", func(t *testing.T, f *fake) {
 		f.options.DryRun = true
-		if status, err := f.run(); err != nil || status.Phase != Checked || len(status.Completed) != 1 {
+		if status, err := f.run(); err != nil || status.Phase != DryRunPassed || len(status.Completed) != 1 {
 			t.Errorf("got %+v, %v", status, err)
 		}
 		f.wantSteps("[pre-migration] check")
@@ -204,7 +204,7 @@ func TestCopyIsInterrupted(t *testing.T) {
 			f.wantAborted("it was not copied within 5s")
 		}
 		f.wantElapsed(5 * time.Second)
-		if last := f.reports[len(f.reports)-1]; last.Phase != PreCopy || last.Disks != f.DiskProgress() || f.kind == KindPreCopy && last.Memory != 0.5 {
+		if last := f.reports[len(f.reports)-1]; last.Phase != PreCopy || last.Disks != f.DiskProgress() || f.kind == KindPreCopy && last.MemoryFractionCopied != 0.5 {
 			t.Errorf("the last progress report is %+v", last)
 		}
 	}, allKinds...)
@@ -261,7 +261,7 @@ func TestActivation(t *testing.T) {
 }
 
 func TestPreCopy(t *testing.T) {
-	busy := PreCopyRound{Bytes: 500e6, Span: 5 * time.Second, Sent: 5 * time.Second}
+	busy := PreCopyRound{Bytes: 500e6, DirtyingPeriod: 5 * time.Second, TransferDuration: 5 * time.Second}
 	scenario(t, "no convergence", func(t *testing.T, f *fake) {
 		f.round, f.options.Bandwidth = busy, 1<<30
 		f.wantAborted("it dirties 100.0 MB of memory per second and the link carries 100.0 MB")
@@ -288,7 +288,7 @@ func TestPreCopy(t *testing.T) {
 		}
 	}, KindPreCopy)
 	scenario(t, "a distant destination raises the allowed downtime", func(t *testing.T, f *fake) {
-		f.round = PreCopyRound{Bytes: roundBytes, Span: time.Second, Sent: 300 * time.Millisecond, Rate: 100e6}
+		f.round = PreCopyRound{Bytes: roundBytes, DirtyingPeriod: time.Second, TransferDuration: 300 * time.Millisecond, Rate: 100e6}
 		if status := f.wantDone(); status.Slowdown != 0 || !strings.Contains(status.Warnings[1], "a fixed overhead of 300ms") {
 			t.Errorf("got %+v", status)
 		}
@@ -308,7 +308,7 @@ func TestPreCopy(t *testing.T) {
 	}, KindPreCopy)
 	scenario(t, "the user unpauses the guest in mode stop", func(t *testing.T, f *fake) {
 		f.options.Pause = true
-		f.updateAfter(roundInterval/2, func(s *SourceGuestState) { s.Paused, s.ResumeAfter = false, false })
+		f.updateAfter(roundInterval/2, func(s *SourceGuestState) { s.Paused, s.UnpauseAfterMigration = false, false })
 		if status := f.wantDone(); status.Downtime != fakeDowntime {
 			t.Errorf("the downtime is %v", status.Downtime)
 		}
@@ -363,7 +363,7 @@ func TestPostCopy(t *testing.T) {
 		time.AfterFunc(time.Second/2, f.cancel)
 		f.wantDone()
 		f.wantElapsed(time.Second)
-		if last := f.reports[len(f.reports)-1]; last.Phase != PostCopy || last.Memory != 0.75 || last.SentBytes != roundBytes {
+		if last := f.reports[len(f.reports)-1]; last.Phase != PostCopy || last.MemoryFractionCopied != 0.75 || last.SentBytes != roundBytes {
 			t.Errorf("the last progress report is %+v", last)
 		}
 	}, KindPostCopy)

@@ -18,8 +18,8 @@ const (
 
 // The final states of a migration that has not failed.
 const (
-	Done    Phase = "done"    // the destination has the guest
-	Checked Phase = "checked" // a dry run found no problem
+	Done         Phase = "done"    // the destination has the guest
+	DryRunPassed Phase = "checked" // a dry run found no problem
 )
 
 // PhaseDuration is a completed phase of a migration and its duration.

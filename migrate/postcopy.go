@@ -88,7 +88,7 @@ func (m *machine) awaitMemory(ctx context.Context, bytesBefore int64) error {
 			return m.errorf(MemoryLost, seeEvents, "it runs on node %s, but has not fetched all of its memory from this node", m.To)
 		case remote.Fetching:
 			failingSince, arrivedAt = time.Time{}, time.Time{}
-			m.status.Memory = remote.Fetched
+			m.status.MemoryFractionCopied = remote.Fetched
 			count()
 			m.Observer.Progress(m.status)
 		}

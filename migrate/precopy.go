@@ -27,7 +27,7 @@ const (
 // copyInRounds copies the running guest to the destination in rounds, until the remainder is small
 // enough for stop-and-copy.
 func (m *machine) copyInRounds(ctx context.Context) error {
-	m.Pacer.UpdateThrottle(func(p *ThrottleSettings) { p.Interval = roundInterval })
+	m.Throttler.UpdateThrottle(func(p *ThrottleSettings) { p.Interval = roundInterval })
 	ctx, cancel := m.withCopyTimeout(ctx, "it was not copied")
 	defer cancel()
 	if replication := m.Source.State().Replication; replication != nil {
@@ -43,8 +43,8 @@ func (m *machine) copyInRounds(ctx context.Context) error {
 			m.pausedAt, m.resumeAfter = pausedAt, true
 		}
 	}
-	rule := NewPreCopyController(m.Options.Goal)
-	m.Pacer.UpdateThrottle(func(p *ThrottleSettings) { p.MaxSlowdown = m.Options.Goal.Slowdown })
+	rule := NewPreCopyController(m.Options.PreCopyLimits)
+	m.Throttler.UpdateThrottle(func(p *ThrottleSettings) { p.MaxSlowdown = m.Options.PreCopyLimits.MaxSlowdown })
 	began := time.Now()
 	lastSeen, lastReport, lastSequence := began, began, uint64(0)
 	var synced time.Time // when the replica was first complete
@@ -59,7 +59,7 @@ func (m *machine) copyInRounds(ctx context.Context) error {
 		var next <-chan struct{} // closed when the next round completes
 		if now.Replication != nil {
 			m.replication = now.Replication
-			if why, overrun := now.Replication.Overrun(began); overrun { // the guest dirties memory too fast for a round to complete, so PreCopyController would never get to give up
+			if why, overrun := now.Replication.RoundAbandonedSince(began); overrun { // the guest dirties memory too fast for a round to complete, so PreCopyController would never get to give up
 				return fmt.Errorf("pre-copy does not converge (%s); raise --max-slowdown, or use --mode stop", why)
 			}
 			var round PreCopyRound
@@ -138,7 +138,7 @@ func (m *machine) applyRound(rule *PreCopyController, round PreCopyRound) (done 
 		return false, rule.GiveUpError()
 	case rule.SlowdownFraction() != slowdown:
 		m.warn(fmt.Sprintf("%s dirties memory faster than it can be copied: throttling it by %.0f %%", m.Guest, 100*rule.SlowdownFraction()))
-		m.Pacer.UpdateThrottle(func(p *ThrottleSettings) { p.Slowdown = rule.SlowdownFraction() })
+		m.Throttler.UpdateThrottle(func(p *ThrottleSettings) { p.Slowdown = rule.SlowdownFraction() })
 	case rule.AllowedDowntime() != allowed && !rule.IsLimitedByDirtyRate():
 		m.warn(fmt.Sprintf("the hosts and the link add a fixed overhead of %v to every round: the allowed downtime of %s is now %v",
 			rule.IdleGuestDowntime().Round(10*time.Millisecond), m.Guest, rule.AllowedDowntime().Round(10*time.Millisecond)))
@@ -163,12 +163,12 @@ func (m *machine) reportCopyProgress(now SourceGuestState) {
 	if now.Replication != nil {
 		memory := now.Replication.MemoryProgress()
 		m.countSent()
-		m.status.Memory = 0
+		m.status.MemoryFractionCopied = 0
 		if memory.TotalPages > 0 {
-			m.status.Memory = float64(memory.Pages) / float64(memory.TotalPages)
+			m.status.MemoryFractionCopied = float64(memory.Pages) / float64(memory.TotalPages)
 		}
 		if now.InSync {
-			m.status.Memory = 1
+			m.status.MemoryFractionCopied = 1
 		}
 	}
 	m.Observer.Progress(m.status)

@@ -10,10 +10,10 @@ type Source interface {
 	State() SourceGuestState
 	// Await waits until test returns true or ctx is done. test must not block.
 	Await(ctx context.Context, test func(SourceGuestState) bool) error
-	// Aftermath describes a guest that does not run normally after an aborted migration, for
+	// DescribeStateAfterAbort describes a guest that does not run normally after an aborted migration, for
 	// example because it is frozen. suffix is appended to the error message, and hint tells the
 	// user what to do. Both are empty if there is nothing to add.
-	Aftermath() (suffix, hint string)
+	DescribeStateAfterAbort() (suffix, hint string)
 }
 
 // SourceGuestState is the guest's state on the source at one moment.
@@ -23,9 +23,9 @@ type SourceGuestState struct {
 	Running   bool // the guest has a QEMU process, which may be paused
 	ShouldRun bool // the desired state is running
 	Paused    bool
-	// ResumeAfter is set if the migration, not the user, paused the guest. The guest is then
+	// UnpauseAfterMigration is set if the migration, not the user, paused the guest. The guest is then
 	// unpaused when the migration ends.
-	ResumeAfter bool
+	UnpauseAfterMigration bool
 
 	Replication   ReplicationStream // nil until replication has started
 	InSync        bool              // the destination's replica is complete
@@ -51,9 +51,9 @@ type ReplicationStream interface {
 	Watch() (latest PreCopyRound, sequence uint64, next <-chan struct{})
 	// LastPause returns when the guest was paused for the latest round.
 	LastPause() time.Time
-	// Overrun reports whether, and why, a pre-copy round that began after since was abandoned
+	// RoundAbandonedSince reports whether, and why, a pre-copy round that began after since was abandoned
 	// because the guest dirtied memory too fast.
-	Overrun(since time.Time) (why string, overrun bool)
+	RoundAbandonedSince(since time.Time) (why string, overrun bool)
 }
 
 // DiskProgress is the progress of the disk copy.

@@ -12,12 +12,12 @@ type Status struct {
 	Completed []PhaseDuration
 	Warnings  []string
 
-	Stopped bool // the migration is offline
+	Offline bool // the migration is offline
 	Paused  bool // the user has paused the guest, which stays paused
 
-	Disks     DiskProgress
-	Memory    float64 // fraction of the memory copied
-	SentBytes int64   // bytes of guest memory sent
+	Disks                DiskProgress
+	MemoryFractionCopied float64 // fraction of the memory copied
+	SentBytes            int64   // bytes of guest memory sent
 
 	Rounds           int
 	DirtyRate        int64 // bytes per second
@@ -44,7 +44,9 @@ func (s Status) Summary(guestName, destination string) string {
 	if s.SentBytes > 0 {
 		text += fmt.Sprintf("; %.1f MB of its memory were sent", float64(s.SentBytes)/1e6)
 	}
-	if s.Rounds > 0 {
+	if s.Rounds == 1 {
+		text += " in 1 round"
+	} else if s.Rounds > 0 {
 		text += fmt.Sprintf(" in %d rounds", s.Rounds)
 	}
 	return text + ": " + strings.Join(parts, ", ")

@@ -10,7 +10,7 @@ import (
 )
 
 // modeAlarmDelay is how long a guest may lack its configured tiebreaker (witness or fencing) before
-// ha.AlarmModePending is raised. Setting up the tiebreaker takes a moment whenever a guest becomes
+// ha.AlarmTiebreakerPending is raised. Setting up the tiebreaker takes a moment whenever a guest becomes
 // protected.
 const modeAlarmDelay = 3 * time.Second
 
@@ -71,7 +71,7 @@ func (e *delayedAlarms) reset() {
 func shouldDelayAlarm(n *Node) func(heldAlarm) bool {
 	return func(pending heldAlarm) bool {
 		switch pending.alarm.Kind {
-		case ha.AlarmModePending:
+		case ha.AlarmTiebreakerPending:
 			return time.Since(pending.since) < modeAlarmDelay
 		case ha.AlarmUnprotected:
 			g := n.guests.Get(string(pending.alarm.Guest))

@@ -6,7 +6,7 @@ import (
 )
 
 func newAuditTrail(n *Node) *audit.Trail {
-	return &audit.Trail{Journal: n.journal, Guest: func(name string) (vm.Spec, bool) {
+	return &audit.Trail{Journal: n.journal, LookupGuestSpec: func(name string) (vm.Spec, bool) {
 		if name == "" {
 			return vm.Spec{}, false
 		}

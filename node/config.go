@@ -90,7 +90,7 @@ type Config struct {
 // configTypeNames gives the config file's Go types the plain names that parse errors show to users.
 var configTypeNames = parse.ErrorHints{
 	StructNames: map[string]string{"Config": "the settings", "FenceDevice": "fence", "NotifyTarget": "a target of notify", "Thresholds": "thresholds", "GuestThresholds": "a guest of thresholds"},
-	Expected: map[string]string{
+	ExpectedValueByType: map[string]string{
 		"node.Config": "a list of settings (name: NAME and so on)", "cluster.FenceDevice": "a mapping (agent: NAME and so on)",
 		"events.NotifyConfig": "a list of targets", "events.NotifyTarget": "a target (syslog: true and so on)",
 		"metrics.Thresholds": "a mapping (host-cpu: 90 and so on)", "[]metrics.GuestThresholds": "a list of guests", "metrics.GuestThresholds": "a guest (vm: NAME and so on)",

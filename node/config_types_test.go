@@ -35,7 +35,7 @@ func TestConfigTypeNamesExist(t *testing.T) {
 			t.Errorf("StructNames has the key %q, but no struct of that name is reachable from Config", name)
 		}
 	}
-	for name := range configTypeNames.Expected {
+	for name := range configTypeNames.ExpectedValueByType {
 		if !types[name] {
 			t.Errorf("Expected has the key %q, but no type of that name is reachable from Config", name)
 		}

@@ -139,7 +139,7 @@ func isStateDirInUse(stateDir string) bool {
 	defer db.Close()
 	used := false
 	err = db.View(func(tx *store.Tx) error {
-		_, err := cluster.Clusters.Get(tx, store.SingletonKey)
+		_, err := cluster.MembershipTable.Get(tx, store.SingletonKey)
 		used = !errors.Is(err, store.ErrNotFound)
 		for row, err := range records.Guests.ScanPrefix(tx, "") {
 			used = used || err != nil || !row.Value.Removed

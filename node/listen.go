@@ -122,12 +122,12 @@ func listenError(err error) error {
 
 func (n *Node) peerServer() *transport.Server {
 	handlers := map[string]transport.ConnHandler{
-		transport.PurposeJoin: n.cluster.ServeJoin, lease.Purpose: n.links.Serve, cluster.PurposeRecords: n.exchange.ServeSync, purposeAPI: n.serveAPI,
-		purposeSnapshots: snapshotSharing{n}.serve, cluster.PurposeNetwork: n.networks.ReceivePeerFrames,
+		transport.PurposeJoin: n.cluster.ServeJoin, lease.ConnectionPurpose: n.links.Serve, cluster.ConnPurposeRecordSync: n.exchange.ServeSync, purposeAPI: n.serveAPI,
+		purposeSnapshots: snapshotSharing{n}.serve, cluster.ConnPurposePrivateNetwork: n.networks.ReceivePeerFrames,
 	}
 	maps.Copy(handlers, n.guests.ReplicationHandlers())
 	return &transport.Server{
-		Self: n.config.Name, Gate: transport.NodeAuthorizer{Identity: n.members.Identity, CheckMember: n.members.CheckIsMember},
+		Self: n.config.Name, Authorizer: transport.NodeAuthorizer{Identity: n.members.Identity, CheckMember: n.members.CheckIsMember},
 		Log: n.log, Handlers: handlers, Options: wire.Options{},
 	}
 }

@@ -24,12 +24,12 @@ func (c recordingMonitor) Execute(_ context.Context, command string, args, _ any
 // writes.
 func TestMirrorWaitsLongerThanALease(t *testing.T) {
 	commands := recordingMonitor{}
-	mirror := vm.DiskMirror{Numbers: []int{0}, Monitor: commands, TargetSocket: "t", NBDSocket: "e", Disks: []string{"d"}}
+	mirror := vm.DiskMirror{DiskSlotNumbers: []int{0}, Monitor: commands, TargetSocket: "t", NBDSocket: "e", Disks: []string{"d"}}
 	if err := mirror.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	seconds, _ := commands["blockdev-add"]["reconnect-delay"].(int)
-	if waits, freezes := time.Duration(seconds)*time.Second, ha.MaxLease+ha.DefaultLeaseTiming().Stop; waits < freezes+5*time.Second {
+	if waits, freezes := time.Duration(seconds)*time.Second, ha.MaxLease+ha.DefaultLeaseTiming().MaxGuestStopTime; waits < freezes+5*time.Second {
 		t.Errorf("the mirror waits %v for the agent, the guard freezes the guest after %v", waits, freezes)
 	}
 	if commands["blockdev-mirror"]["on-target-error"] != "stop" || commands["blockdev-mirror"]["copy-mode"] != "write-blocking" {

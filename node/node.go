@@ -175,7 +175,7 @@ func (n *Node) load(ctx context.Context) (err error) {
 	n.exchange.LocalState = func() (cluster.NodeAdminState, map[string][]records.DivergedDisks) {
 		return n.advertisedState(), n.commands.LocalDivergedDisks()
 	}
-	n.planner.Guests, n.planner.Core, n.planner.Members, n.planner.Exchange = n.guests, n.core, n.members, n.exchange
+	n.planner.Guests, n.planner.Core, n.planner.Members, n.planner.RecordSyncer = n.guests, n.core, n.members, n.exchange
 	n.planner.Journal, n.planner.Alarms = n.journal, n.alarms
 	n.wireServices()
 	if err := errors.Join(vm.RemoveStagingStateDirs(n.config.StateDir), backup.RemoveStaleTempDirs(n.config.StateDir)); err != nil {
@@ -333,7 +333,7 @@ func (n *Node) APISocketPath() string { return n.config.APISocketPath() }
 func (n *Node) IsLeaseProtocolResponsive(ctx context.Context, timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return n.core.WithCore(ctx, func(*ha.LeaseCore) {}) == nil
+	return n.core.WithLeaseStateMachine(ctx, func(*ha.LeaseCore) {}) == nil
 }
 
 // Name returns the node's name.

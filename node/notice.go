@@ -17,7 +17,7 @@ func (n *Node) onCoreNotice(action ha.Action) {
 	case ha.Alarm:
 		a.Text = n.members.ReplaceWitnessIDsWithNames(a.Text)
 		n.delayedAlarms.submit(a, time.Now(), shouldDelayAlarm(n), n.raiseCoreAlarm)
-	case ha.Note:
+	case ha.DecisionExplanation:
 		a.Reason = n.members.ReplaceWitnessIDsWithNames(a.Reason)
 		n.journal.Record(events.Info, "decision", n.guests.NameOf(a.Guest), a.Reason, "verdict", string(a.Verdict))
 		n.guests.SetLeaseVerdict(a)
@@ -47,6 +47,6 @@ func (n *Node) raiseCoreAlarm(a ha.Alarm) {
 }
 
 func (n *Node) coreStatus(ctx context.Context) (core ha.LeaseCoreStatus, err error) {
-	err = n.core.WithCore(ctx, func(c *ha.LeaseCore) { core = c.Status() })
+	err = n.core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { core = c.Status() })
 	return core, err
 }

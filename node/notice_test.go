@@ -26,7 +26,7 @@ func TestUnprotectedAlarmIncludesPeerState(t *testing.T) {
 	if text := d.Alarms.List()[1].Text; text != "not in sync: b is in maintenance" {
 		t.Error(text)
 	}
-	for _, kind := range []ha.AlarmKind{ha.AlarmWitnessLost, ha.AlarmLeaseExpiring, ha.AlarmLeaseExpired, ha.AlarmStorage, ha.AlarmClock, ha.AlarmPromiseStuck} {
+	for _, kind := range []ha.AlarmKind{ha.AlarmWitnessLost, ha.AlarmLeaseExpiring, ha.AlarmLeaseExpired, ha.AlarmStorage, ha.AlarmClock, ha.AlarmFailoverClaimUnanswered} {
 		n.onCoreNotice(ha.Alarm{Kind: kind, On: true, Text: "x"})
 		n.onCoreNotice(ha.Alarm{Kind: kind})
 		d.Notified = d.Notified[max(0, len(d.Notified)-2):]

@@ -12,11 +12,11 @@ func (n *Node) notifyTargets() []api.NotifyTarget {
 	var list []api.NotifyTarget
 	for _, s := range n.notifier.TargetStatuses() {
 		t := api.NotifyTarget{Target: s.Target, Delivered: s.Delivered, Waiting: s.Waiting, Lost: s.Lost}
-		if !s.Failing.IsZero() {
-			t.Failing = &api.Time{Time: s.Failing}
+		if !s.FailingSince.IsZero() {
+			t.Failing = &api.Time{Time: s.FailingSince}
 		}
-		if s.Reason != nil {
-			t.Error = s.Reason.Error()
+		if s.LastError != nil {
+			t.Error = s.LastError.Error()
 		}
 		list = append(list, t)
 	}
@@ -30,7 +30,7 @@ func (n *Node) NotifyTest(ctx context.Context) ([]api.NotifyTest, error) {
 			WithHint("Add a webhook, a program or the system log under `notify` in the config file, then run `systemctl restart vmctl` (guests keep running).")
 	}
 	list := []api.NotifyTest{}
-	for _, r := range n.notifier.Test(ctx, events.Event{
+	for _, r := range n.notifier.SendTestNotification(ctx, events.Event{
 		Kind: "notify-test", Severity: events.Info, Node: n.config.Name, Message: "this is a test notification from node " + n.config.Name,
 	}) {
 		test := api.NotifyTest{Target: r.Target, OK: r.Err == nil, Millis: float64(r.Took.Microseconds()) / 1000}

@@ -26,7 +26,7 @@ func (n *Node) backend() *api.Backend {
 		Adopted:  n.adopted,
 		Alarmer:  service.AlarmCollector{Commands: n.commands},
 		Fitter:   &service.GuestHardwareEditor{Commands: n.commands},
-		Images:   &service.ImageCache{Library: &disk.ImageDownloadCache{Dir: filepath.Join(n.config.StateDir, "images")}},
+		Images:   &service.ImageCache{DownloadCache: &disk.ImageDownloadCache{Dir: filepath.Join(n.config.StateDir, "images")}},
 		Exporter: &backup.ImportExporter{Commands: n.commands, Snapshots: n.snapshotter},
 	}
 }
@@ -42,7 +42,7 @@ func (n *Node) advertisedInfo() cluster.NodeInfo {
 	info := cluster.NodeInfo{CPUs: n.host.CPUs, Memory: int64(n.host.Memory), Maintenance: n.self.InMaintenance() || n.isShuttingDown(), Running: []string{}, Standbys: map[string]records.StandbyStatus{}, Fallbacks: map[string]records.ReplicaRecoveryPoint{}, Lacks: map[string]string{}}
 	info.Alarm, _ = n.alarms.MigrationBlockers()
 	info.Lists = true
-	info.Moves, info.Snapshots, info.Holds, info.Words = true, true, true, vm.FieldsSinceLastRelease
+	info.Moves, info.Snapshots, info.Holds, info.Words = true, true, true, vm.SpecFieldsSinceRelease
 	info.Buckets = true
 	info.Ledgers = true
 	info.QEMU, info.Grows, info.Files, info.Addr = n.host.Capabilities.CachedCapabilities(), true, int64(n.commands.RAMDirSize()), n.config.Advertise

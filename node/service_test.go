@@ -112,7 +112,7 @@ func TestNotifications(t *testing.T) {
 	}
 	config := newConfig(t, "a")
 	config.Notify = events.NotifyConfig{
-		{Webhook: hangs.URL, Timeout: time.Second}, {Webhook: recorder.URL, Least: events.NotifyAlarm}, {Exec: program, Least: events.NotifyAlarm},
+		{Webhook: hangs.URL, Timeout: time.Second}, {Webhook: recorder.URL, Least: events.NotifySeverityAlarm}, {Exec: program, Least: events.NotifySeverityAlarm},
 	}
 	a, b := runAgent(t, config), startAgent(t, "b")
 	join(t, a, b)

@@ -22,7 +22,7 @@ type snapshotSharing struct{ *Node }
 
 // peer returns a client for the peer's snapshot store.
 func (n snapshotSharing) peer() *backup.PeerSnapshotStore {
-	return &backup.PeerSnapshotStore{Name: n.peerName, Transport: func(node string) http.RoundTripper {
+	return &backup.PeerSnapshotStore{ReachablePeerName: n.peerName, Transport: func(node string) http.RoundTripper {
 		return &http.Transport{DialContext: peerDialer(n.members, node, purposeSnapshots), IdleConnTimeout: snapshotIdleTimeout}
 	}}
 }

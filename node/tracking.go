@@ -23,10 +23,10 @@ func dirtyTrackingSelector(setting string) (func() (uffd.WriteFaultMode, error),
 			}
 			return uffd.Sync, nil
 		}), nil
-	case memory.Hashing:
+	case memory.TrackingByHashing:
 		return func() (uffd.WriteFaultMode, error) {
 			return "", errors.New("the dirty-tracking setting selects hashing")
 		}, nil
 	}
-	return nil, api.Errorf(api.Usage, "--dirty-tracking %q: use auto, %s or %s", setting, uffd.Sync, memory.Hashing)
+	return nil, api.Errorf(api.Usage, "--dirty-tracking %q: use auto, %s or %s", setting, uffd.Sync, memory.TrackingByHashing)
 }

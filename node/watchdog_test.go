@@ -39,7 +39,7 @@ func (f fakeWatchdog) Disarm() error          { return f.write("V") }
 // runFakeWatchdogDaemon runs the watchdog daemon on a fakeWatchdog and exits the process.
 func runFakeWatchdogDaemon(device, socket string) {
 	err := watchdog.RunDaemon(context.Background(), watchdog.DaemonConfig{
-		Device: device, Socket: socket, StopTimeout: ha.DefaultLeaseTiming().Stop, Log: slog.New(slog.DiscardHandler),
+		Device: device, Socket: socket, GuestStopTimeout: ha.DefaultLeaseTiming().MaxGuestStopTime, Log: slog.New(slog.DiscardHandler),
 		Open: func(path string) (watchdog.Device, error) { return fakeWatchdog{path}, fakeWatchdog{path}.write("O") },
 	})
 	if err != nil {

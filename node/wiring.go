@@ -37,9 +37,9 @@ func (n *Node) wireGuests(ctx context.Context) error {
 	}
 	n.watchdog = cluster.NewWatchdog(cluster.WatchdogConfig{
 		Device: n.config.Watchdog, Socket: filepath.Join(n.config.RuntimeDir, "watchdog.sock"), LogPath: filepath.Join(n.config.StateDir, "watchdog.log"),
-		Program: program, Alarm: func(on bool, text string) { n.alarms.RaiseOrClear("watchdog", "", on, text) }, Lease: n.core.LeaseDuration, Log: n.log,
+		VmctlBinaryPath: program, Alarm: func(on bool, text string) { n.alarms.RaiseOrClear("watchdog", "", on, text) }, LeaseDuration: n.core.LeaseDuration, Log: n.log,
 	})
-	place := vm.QEMUCompatCheckEnv{Host: n.host, Runtime: n.config.RuntimeDir, RAMDir: n.config.RAMDir}
+	place := vm.QEMUCompatCheckEnv{Host: n.host, RuntimeDir: n.config.RuntimeDir, RAMDir: n.config.RAMDir}
 	if err := vm.RemoveStaleCompatCheckFiles(place); err != nil {
 		n.log.Warn("cannot remove the test files of an earlier agent", "error", err)
 	}
@@ -57,11 +57,11 @@ func (n *Node) wireGuests(ctx context.Context) error {
 	}
 	host := &guest.NodeDeps{
 		Name: n.config.Name, RAMDir: n.config.RAMDir, DB: n.db, Core: n.core, Planner: n.planner, Journal: n.journal, Alarms: n.alarms, Runner: runner,
-		IsShuttingDown: n.isShuttingDown, CheckPeerAccepts: n.peer.CheckAcceptsGuests, Snapshots: n.snapshots,
+		IsShuttingDown: n.isShuttingDown, CheckPeerAcceptsGuests: n.peer.CheckAcceptsGuests, Snapshots: n.snapshots,
 		OpenBackupStore: func(ctx context.Context, place string) (*snapshot.Store, error) {
 			return n.backups.OpenTargetStore(ctx, place)
 		},
-		RollBack: func(id string, before time.Time) {
+		RestoreLatestSnapshot: func(id string, before time.Time) {
 			n.tasks.Go(func() { n.snapshotter.RollBackCrashedGuest(ctx, id, before) })
 		},
 		State: state.NodeDeps{
@@ -69,16 +69,16 @@ func (n *Node) wireGuests(ctx context.Context) error {
 		},
 		Secondary: &replication.SecondaryService{
 			Runner: runner, Journal: n.journal, RAMDir: n.config.RAMDir, Compat: replication.NewQEMUCompatStateLoader(place, installed), NotifyPeer: n.exchange.TriggerSync,
-			PeerSilentAt: func() time.Time { return n.contact.LastContactLossTime(time.Now()) }, PeerLastSeen: n.contact.LastSeen,
+			PeerUnreachableSince: func() time.Time { return n.contact.LastContactLossTime(time.Now()) }, PeerLastSeen: n.contact.LastSeen,
 			PeerUplinkedBridges: func() []string { peerInfo, _ := n.exchange.PeerInfo(); return peerInfo.Leading },
 			SpareMemory:         func(g *state.Guest) int64 { return n.guests.SpareBytesForReplicaRAM(n.budget, g) },
-			Find:                func(id string) *replication.Secondary { return n.guests.SecondaryOf(id) },
+			FindSecondary:       func(id string) *replication.Secondary { return n.guests.SecondaryOf(id) },
 			PartnerOf:           n.members.PartnerOf,
-			Dial:                n.members.Dial, Unmounted: disk.MissingFstabMount, Inspect: n.core.WithCore,
+			Dial:                n.members.Dial, UnmountedMountPoint: disk.MissingFstabMount, WithLeaseCore: n.core.WithLeaseStateMachine,
 		},
 		Primary: &replication.PrimaryDeps{
-			Runner: runner, DB: n.db, Journal: n.journal, Alarms: n.alarms, Peer: cluster.PeerLink{Members: n.members, Exchange: n.exchange, Core: n.core},
-			Compat: replication.NewQEMUCompatChecker(installed), Place: place, Share: replica.NewBandwidthArbiter(), Turns: checkpoint.NewGuestPauseSerializer(),
+			Runner: runner, DB: n.db, Journal: n.journal, Alarms: n.alarms, Peer: cluster.PeerLink{Members: n.members, RecordSyncer: n.exchange, LeaseDriver: n.core},
+			Compat: replication.NewQEMUCompatChecker(installed), CompatCheckEnv: place, BandwidthArbiter: replica.NewBandwidthArbiter(), PauseSerializer: checkpoint.NewGuestPauseSerializer(),
 			SpareMemory: func(g *state.Guest) int64 { return guest.SpareBytesForRAMCopy(n.budget, g) }, IsShuttingDown: func() bool { return n.guests.IsAgentStopping() }, RPOLimit: n.config.Thresholds.MaxCheckpointAge,
 		},
 	}
@@ -96,24 +96,24 @@ func (n *Node) wireServices() {
 	space := &service.DiskSpaceTracker{Node: n.config.Name, StateDir: n.config.StateDir, Guests: n.guests, PeerLastSeen: n.contact.LastSeen}
 	n.commands = &service.GuestCommands{
 		Space: space,
-		Node:  n.config.Name, StateDir: n.config.StateDir, RAMDir: n.config.RAMDir, Host: n.host, Accel: n.waitForAccelerator, Memory: n.memory, Budget: n.budget, DivergedPolicy: n.divergedPolicy,
-		StartProbe: n.starts, CheckHost: n.platform.CheckPrerequisites,
-		DB: n.db, Log: n.log, Journal: n.journal, Members: n.members, Exchange: n.exchange, Peer: n.peer, Self: n.self, Core: n.core,
+		Node:  n.config.Name, StateDir: n.config.StateDir, RAMDir: n.config.RAMDir, Host: n.host, Accel: n.waitForAccelerator, Memory: n.memory, CheckpointRAMBudget: n.budget, DivergedPolicy: n.divergedPolicy,
+		DryRunChecker: n.starts, CheckHostPrerequisites: n.platform.CheckPrerequisites,
+		DB: n.db, Log: n.log, Journal: n.journal, Members: n.members, RecordSyncer: n.exchange, Peer: n.peer, Self: n.self, Core: n.core,
 		Planner: n.planner, Guests: n.guests, NodeStatus: n.describe, PeerClient: n.peerClient,
 	}
-	n.snapshotter = &backup.SnapshotManager{Commands: n.commands, Local: n.snapshots, QEMU: n.qemuVersion,
+	n.snapshotter = &backup.SnapshotManager{Commands: n.commands, LocalStore: n.snapshots, QEMUVersion: n.qemuVersion,
 		Peer: snapshotSharing{n}.peer(), Alarms: n.alarms,
 	}
-	n.backups = &backup.Manager{Commands: n.commands, Snapshots: n.snapshotter, Alarms: n.alarms, Catalog: &backup.Catalog{DB: n.db, SyncSoon: n.exchange.TriggerSync}}
-	n.commands.Backup = n.backups.GuestBackupStatus
+	n.backups = &backup.Manager{Commands: n.commands, Snapshots: n.snapshotter, Alarms: n.alarms, Catalog: &backup.Catalog{DB: n.db, TriggerPeerSync: n.exchange.TriggerSync}}
+	n.commands.BackupStatus = n.backups.GuestBackupStatus
 	n.migration = &service.Migrator{Commands: n.commands}
 	n.register = &service.OrphanedGuestRegistrar{Commands: n.commands, Alarms: n.alarms}
 	n.cluster = &service.Cluster{
-		Node: n.config.Name, Log: n.log, Journal: n.journal, Alarms: n.alarms, Members: n.members, Exchange: n.exchange, Peer: n.peer, Self: n.self,
-		Core: n.core, Guests: n.guests, Fence: n.config.Fence, Watchdog: n.watchdog.DevicePath, NodeStatus: n.describe, LockAdmission: n.commands.LockAdmission, AdmissionState: n.commands.AdmissionInput, LoadCore: n.loadCore, PeerClient: n.peerClient,
+		Node: n.config.Name, Log: n.log, Journal: n.journal, Alarms: n.alarms, Members: n.members, RecordSyncer: n.exchange, Peer: n.peer, Self: n.self,
+		Core: n.core, Guests: n.guests, Fence: n.config.Fence, Watchdog: n.watchdog.DevicePath, NodeStatus: n.describe, LockAdmission: n.commands.LockAdmission, AdmissionState: n.commands.AdmissionInput, ReloadLeaseCore: n.loadCore, PeerClient: n.peerClient,
 	}
 	n.commands.Cluster = n.cluster
-	n.networks = &cluster.PrivateNetworkTunnels{Peer: n.members.PeerName, Dial: n.members.Dial, Log: n.log, Specs: func() (specs []vm.Spec) {
+	n.networks = &cluster.PrivateNetworkTunnels{Peer: n.members.PeerName, Dial: n.members.Dial, Log: n.log, GuestSpecs: func() (specs []vm.Spec) {
 		for _, g := range n.guests.List() {
 			if spec := g.Spec(); slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Network != "" }) {
 				specs = append(specs, spec)
@@ -132,6 +132,6 @@ func newWebConsole(n *Node) *web.Server {
 	host, _, _ := net.SplitHostPort(cmp.Or(n.config.Advertise, n.config.Listen))
 	return &web.Server{
 		Authenticator: web.NewAuthenticator(n.db, n.exchange.TriggerSync, record), Options: records.Settings[api.ConsoleOptions]{DB: n.db, Kind: "console"},
-		Socket: n.APISocketPath(), Dir: n.config.StateDir, Host: host, Record: record, Audit: n.trail, Alarm: func(on bool, text string) { n.alarms.RaiseOrClear("console", "", on, text) }, Log: n.log,
+		Socket: n.APISocketPath(), CertificateDir: n.config.StateDir, Host: host, RecordEvent: record, Audit: n.trail, Alarm: func(on bool, text string) { n.alarms.RaiseOrClear("console", "", on, text) }, Log: n.log,
 	}
 }

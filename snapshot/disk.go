@@ -15,15 +15,15 @@ import (
 )
 
 // PointInTimeDiskReader holds the NBD connections that read a guest's disk as it was when the
-// snapshot was taken. View serves that data. Live is the running disk, and Old is the scratch file
-// to which QEMU copies a block before the guest overwrites it. Live and Old are queried only to
+// snapshot was taken. View serves that data. RunningDisk is the running disk, and OverwrittenBlocks is the scratch file
+// to which QEMU copies a block before the guest overwrites it. RunningDisk and OverwrittenBlocks are queried only to
 // find holes. If both are nil, View is queried for holes instead, and accepts reads of any size and
 // alignment; see vm.PointInTimeNBDExports.
-type PointInTimeDiskReader struct{ View, Live, Old *nbd.Client }
+type PointInTimeDiskReader struct{ View, RunningDisk, OverwrittenBlocks *nbd.Client }
 
 // Close closes the connections.
 func (s PointInTimeDiskReader) Close() (err error) {
-	for _, client := range []*nbd.Client{s.View, s.Live, s.Old} {
+	for _, client := range []*nbd.Client{s.View, s.RunningDisk, s.OverwrittenBlocks} {
 		if client == nil {
 			continue
 		}
@@ -118,7 +118,7 @@ func (d *viewSource) withRetry(do func(PointInTimeDiskReader) error) error {
 func (d *viewSource) ReadAt(p []byte, off int64) (n int, err error) {
 	err = d.withRetry(func(s PointInTimeDiskReader) (err error) {
 		wanted := p[:min(int64(len(p)), max(0, s.View.Size()-off))]
-		if n = len(wanted); s.Live == nil {
+		if n = len(wanted); s.RunningDisk == nil {
 			_, err = s.View.ReadAt(wanted, off)
 			return err
 		}
@@ -131,12 +131,12 @@ func (d *viewSource) ReadAt(p []byte, off int64) (n int, err error) {
 }
 
 // readPieces fills p from an NBD export. It splits the read into concurrent requests of at most
-// vm.ViewReadSize bytes.
+// vm.PointInTimeReadSize bytes.
 func readPieces(view *nbd.Client, p []byte, off int64) error {
-	results := make(chan error, len(p)/vm.ViewReadSize+2)
+	results := make(chan error, len(p)/vm.PointInTimeReadSize+2)
 	count := 0
 	for ; len(p) > 0; count++ {
-		length := min(int64(len(p)), vm.ViewReadSize-off%vm.ViewReadSize)
+		length := min(int64(len(p)), vm.PointInTimeReadSize-off%vm.PointInTimeReadSize)
 		part, at := p[:length], off
 		go func() { _, err := view.ReadAt(part, at); results <- err }()
 		p, off = p[length:], off+length
@@ -151,11 +151,11 @@ func readPieces(view *nbd.Client, p []byte, off int64) error {
 // NextDataRange implements repository.SparseSource.
 func (d *viewSource) NextDataRange(from int64) (run repository.Extent, err error) {
 	err = d.withRetry(func(s PointInTimeDiskReader) (err error) {
-		if s.Live == nil {
+		if s.RunningDisk == nil {
 			run, err = nextData(s.View, from)
 			return err
 		}
-		run, err = dataInEither(s.Live, s.Old, from)
+		run, err = dataInEither(s.RunningDisk, s.OverwrittenBlocks, from)
 		return err
 	})
 	switch {

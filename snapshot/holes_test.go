@@ -64,8 +64,8 @@ func TestOverwrittenBlocksAreSearchedOnce(t *testing.T) {
 	for i := range int64(32) {
 		now.runs = append(now.runs, repository.Extent{Start: i << 31, End: i<<31 + 4096})
 	}
-	shown := PointInTimeDiskReader{Live: dialExport(t, nbd.Export{Device: now}), Old: dialExport(t, nbd.Export{Device: old})}
-	shown.View = shown.Live
+	shown := PointInTimeDiskReader{RunningDisk: dialExport(t, nbd.Export{Device: now}), OverwrittenBlocks: dialExport(t, nbd.Export{Device: old})}
+	shown.View = shown.RunningDisk
 	disk := &viewSource{ctx: t.Context(), view: shown}
 	var found repository.Extents
 	run, err := disk.NextDataRange(0)
@@ -86,7 +86,7 @@ func TestDiskExportReportsHoles(t *testing.T) {
 	store, err := NewLocalStore(l.storeDir).Open(t.Context())
 	l.must(err)
 	l.createSnapshotIn(store.repository)
-	export := &InstantRestoreDisk{Disk: Disk{"disk0", size}, Key: l.key, OnStall: func(error) {}, OpenStore: func(context.Context) (*Store, error) { return store, nil }}
+	export := &InstantRestoreDisk{Disk: Disk{"disk0", size}, SnapshotKey: l.key, OnStall: func(error) {}, OpenStore: func(context.Context) (*Store, error) { return store, nil }}
 	have, err := dialExport(t, export.NBDExport(t.Context())).BlockStatus(0, size)
 	want := []nbd.Extent{{Length: 20 << 20, Zero: true}, {Length: 64 << 10}, {Length: size - 20<<20 - 64<<10, Zero: true}}
 	if err != nil || !slices.Equal(have, want) {

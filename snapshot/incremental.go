@@ -65,19 +65,19 @@ func PageExtents(runs iter.Seq[memory.PageRun]) repository.Extents {
 }
 
 // setMemoryBase prepares w for an incremental memory snapshot, in which t.Memory holds only the
-// changed pages. The writer then takes all other pages from the earlier snapshot t.MemoryBase.
-// setMemoryBase returns memory.ErrNotCopied if the earlier snapshot no longer exists.
+// changed pages. The writer then takes all other pages from the earlier snapshot t.MemoryBaseSnapshotID.
+// setMemoryBase returns memory.ErrPageNotCaptured if the earlier snapshot no longer exists.
 func (s *Store) setMemoryBase(ctx context.Context, w *repository.SnapshotWriter, t PutRequest) error {
-	if t.Memory == nil || t.MemoryBase == "" {
+	if t.Memory == nil || t.MemoryBaseSnapshotID == "" {
 		return nil
 	}
-	base := s.find(ctx, t.VM, t.MemoryBase)
+	base := s.find(ctx, t.VM, t.MemoryBaseSnapshotID)
 	if base == nil {
-		return fmt.Errorf("the base snapshot of the memory is gone: %w", memory.ErrNotCopied)
+		return fmt.Errorf("the base snapshot of the memory is gone: %w", memory.ErrPageNotCaptured)
 	}
 	err := w.SetStreamParentSnapshot(ctx, memoryPart, base)
 	if errors.Is(err, repository.ErrNotFound) {
-		err = errors.Join(memory.ErrNotCopied, err)
+		err = errors.Join(memory.ErrPageNotCaptured, err)
 	}
 	return err
 }

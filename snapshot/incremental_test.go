@@ -64,9 +64,9 @@ func TestUnchangedDiskIsNotRead(t *testing.T) {
 				ID: string(rune('A' + i)), VM: "guest", Name: "one", Time: time.Now(), Disks: []Disk{{"disk0", int64(len(disk))}}, Files: []string{c.stamp},
 				Spec: vm.Spec{Disks: []vm.Disk{{Name: "disk0"}}},
 			},
-			Bases: []string{last}, CheckConsistent: func() error { return nil }, StaticDisk: func(int) SparseReader { return source },
+			CandidateBaseIDs: []string{last}, CheckConsistent: func() error { return nil }, StaticDisk: func(int) SparseReader { return source },
 		}
-		request.Changed = func(ctx context.Context, disk int, earlier string) (repository.Extents, error) {
+		request.DiskChangesSince = func(ctx context.Context, disk int, earlier string) (repository.Extents, error) {
 			return store.StoppedDiskChanges(ctx, request.Record, disk, earlier)
 		}
 		made, err := store.Put(t.Context(), request, func(int64) {})
@@ -94,7 +94,7 @@ func TestPartialMemoryNeedsBase(t *testing.T) {
 	const size = 1 << 20
 	put := func(id, since string, content *memory.CapturedRAM) (Snapshot, error) {
 		return store.Put(t.Context(), PutRequest{
-			Record: Record{ID: id, VM: "guest", Name: id, Time: time.Now(), Memory: true}, CheckConsistent: func() error { return nil }, Memory: content, MemoryBase: since,
+			Record: Record{ID: id, VM: "guest", Name: id, Time: time.Now(), Memory: true}, CheckConsistent: func() error { return nil }, Memory: content, MemoryBaseSnapshotID: since,
 		}, func(int64) {})
 	}
 	path := filepath.Join(t.TempDir(), "ram")
@@ -132,7 +132,7 @@ func TestPartialMemoryNeedsBase(t *testing.T) {
 	if err := store.Remove(t.Context(), first.Key); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := put("third", "first", some); !errors.Is(err, memory.ErrNotCopied) {
+	if _, err := put("third", "first", some); !errors.Is(err, memory.ErrPageNotCaptured) {
 		t.Errorf("partial memory without its base: got %v, want ErrNotCopied", err)
 	}
 	if err := errors.Join(all.Close(), some.Close()); err != nil {

@@ -47,15 +47,15 @@ func ReservedFreeBytes(fileSystemBytes int64) int64 { return min(fileSystemBytes
 // Backend returns the store's files as a storage backend. The agent serves the backend to the other
 // node, which may also write to it.
 func (l *LocalStore) Backend() repository.Backend {
-	return &repository.DirectoryBackend{Path: l.dir, Spare: reservedSpaceAt(l.dir)}
+	return &repository.DirectoryBackend{Path: l.dir, ReservedFreeBytes: reservedSpaceAt(l.dir)}
 }
 
-// localWriter is the owner name (repository.Options.Writer) that this host's agent writes into its
+// localWriter is the owner name (repository.Options.LockOwnerID) that this host's agent writes into its
 // lock files in the local snapshot store. The other node's agent also writes lock files there, but
 // without an owner name.
 const localWriter = "local"
 
-// LockOwnerID returns the owner name (repository.Options.Writer) that this host's agent writes into
+// LockOwnerID returns the owner name (repository.Options.LockOwnerID) that this host's agent writes into
 // its lock files in any repository but the local one. The name is the ID of the local repository,
 // so it is unique to this host.
 func (l *LocalStore) LockOwnerID(ctx context.Context) (string, error) {
@@ -73,7 +73,7 @@ func (l *LocalStore) Open(ctx context.Context) (*Store, error) {
 	if l.store != nil {
 		return l.store, nil
 	}
-	backend, options := l.Backend(), repository.Options{Writer: localWriter}
+	backend, options := l.Backend(), repository.Options{LockOwnerID: localWriter}
 	opened, err := repository.Open(ctx, backend, options)
 	if errors.Is(err, repository.ErrUnreachable) {
 		opened, err = repository.Init(ctx, backend, options)

@@ -19,8 +19,8 @@ import (
 // the snapshot is readable again. If the agent exits first, the request stays unanswered, and QEMU
 // sends it again to the restarted agent.
 type InstantRestoreDisk struct {
-	Disk Disk
-	Key  string // the snapshot's key in its store
+	Disk        Disk
+	SnapshotKey string // the snapshot's key in its store
 	// OpenStore returns the store that holds the snapshot. It is called again after each failure.
 	OpenStore func(context.Context) (*Store, error)
 	// OnStall is called with the cause once a read has waited for stallThreshold, and with nil when
@@ -91,7 +91,7 @@ func (l *InstantRestoreDisk) NextDataRange(from int64) (start, end int64, err er
 	return run.Start, run.End, err
 }
 
-// retry calls read until it succeeds. It returns nbd.ErrHangup if the context passed to NBDExport
+// retry calls read until it succeeds. It returns nbd.ErrCloseWithoutReply if the context passed to NBDExport
 // is done first.
 func (l *InstantRestoreDisk) retry(read func(*repository.SnapshotStreamReader) error) error {
 	answered, counted := false, false // guarded by l.mu
@@ -125,7 +125,7 @@ func (l *InstantRestoreDisk) retry(read func(*repository.SnapshotStreamReader) e
 		select {
 		case <-time.After(readRetryInterval):
 		case <-l.ctx.Done():
-			return nbd.ErrHangup
+			return nbd.ErrCloseWithoutReply
 		}
 	}
 }
@@ -141,7 +141,7 @@ func (l *InstantRestoreDisk) readOnce(read func(*repository.SnapshotStreamReader
 		if err != nil {
 			return err
 		}
-		if stream, err = store.repository.OpenStream(ctx, l.Key, diskPart+l.Disk.Name); err != nil {
+		if stream, err = store.repository.OpenStream(ctx, l.SnapshotKey, diskPart+l.Disk.Name); err != nil {
 			return err
 		}
 		l.mu.Lock()

@@ -33,7 +33,7 @@ func TestReadsFromABucket(t *testing.T) {
 	l.must(err)
 	l.createSnapshot()
 	l.createSnapshotIn(r)
-	export := &InstantRestoreDisk{Disk: Disk{"disk0", size}, Key: l.key, OnStall: func(why error) { t.Log(why) }, OpenStore: func(ctx context.Context) (*Store, error) {
+	export := &InstantRestoreDisk{Disk: Disk{"disk0", size}, SnapshotKey: l.key, OnStall: func(why error) { t.Log(why) }, OpenStore: func(ctx context.Context) (*Store, error) {
 		opened, err := repository.Open(ctx, open(), options)
 		return NewStore(opened), err
 	}}

@@ -78,7 +78,7 @@ func (l *exportFixture) createSnapshotIn(r *repository.Repository) {
 func (l *exportFixture) serve() {
 	l.t.Helper()
 	ctx, cancel := context.WithCancel(l.t.Context())
-	export := &InstantRestoreDisk{Disk: Disk{"disk0", size}, Key: l.key, OnStall: func(error) {}, OpenStore: func(ctx context.Context) (*Store, error) {
+	export := &InstantRestoreDisk{Disk: Disk{"disk0", size}, SnapshotKey: l.key, OnStall: func(error) {}, OpenStore: func(ctx context.Context) (*Store, error) {
 		opened, err := repository.Open(ctx, &repository.DirectoryBackend{Path: l.storeDir}, repository.Options{})
 		return NewStore(opened), err
 	}}
@@ -148,7 +148,7 @@ func TestGuestRunsFromASnapshot(t *testing.T) {
 	l.must(vm.BlockDevice{Monitor: qemu, Name: "disk0"}.StreamFromBacking(t.Context(), func(int64, int64) { t.Error("the disk was streamed a second time") }))
 	l.must(qemu.Execute(t.Context(), "quit", nil, nil))
 	raw := filepath.Join(l.dir, "disk.raw")
-	l.must(disk.QEMUImg{}.Create(t.Context(), disk.CreateOptions{Path: raw, Format: "raw", Image: image, ImageFormat: "qcow2", ImageShared: true}))
+	l.must(disk.QEMUImg{}.Create(t.Context(), disk.CreateOptions{Path: raw, Format: "raw", Image: image, ImageFormat: "qcow2", AllowImageWriters: true}))
 	got, err := os.ReadFile(raw)
 	if err != nil || !bytes.Equal(got, l.content) {
 		t.Errorf("the disk differs from the snapshot plus later writes: %v", err)
@@ -165,7 +165,7 @@ func TestReadsWaitForBackend(t *testing.T) {
 		ctx, end := context.WithCancel(t.Context())
 		began, outage := time.Now(), 3*time.Second
 		var reports []string
-		export := &InstantRestoreDisk{Disk: Disk{"disk0", size}, Key: l.key}
+		export := &InstantRestoreDisk{Disk: Disk{"disk0", size}, SnapshotKey: l.key}
 		export.OnStall = func(why error) { reports = append(reports, fmt.Sprint(time.Since(began).Round(time.Second), " ", why)) }
 		export.OpenStore = func(ctx context.Context) (*Store, error) {
 			if time.Since(began) < outage {
@@ -191,7 +191,7 @@ func TestReadsWaitForBackend(t *testing.T) {
 		}
 		began, export.stream = time.Now(), nil
 		time.AfterFunc(20*time.Second, end)
-		if _, err := export.ReadAt(make([]byte, 10), 0); !errors.Is(err, nbd.ErrHangup) || len(reports) != 3 {
+		if _, err := export.ReadAt(make([]byte, 10), 0); !errors.Is(err, nbd.ErrCloseWithoutReply) || len(reports) != 3 {
 			t.Errorf("read during agent shutdown: %v; reports %q", err, reports)
 		}
 	})

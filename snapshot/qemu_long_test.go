@@ -79,11 +79,11 @@ func (b *qemuFixture) open(ctx context.Context, _ int) (view PointInTimeDiskRead
 	socket := filepath.Join(b.dir, "nbd")
 	names, err := b.views.ExportOverNBD(ctx, 0, socket, "")
 	b.must(err)
-	view.View, err = nbd.Dial(ctx, socket, names.View)
+	view.View, err = nbd.Dial(ctx, socket, names.Snapshot)
 	b.must(err)
-	view.Live, err = nbd.Dial(ctx, socket, names.Live)
+	view.RunningDisk, err = nbd.Dial(ctx, socket, names.Live)
 	b.must(err)
-	view.Old, err = nbd.Dial(ctx, socket, names.Old)
+	view.OverwrittenBlocks, err = nbd.Dial(ctx, socket, names.OverwrittenData)
 	return view, err
 }
 
@@ -91,7 +91,7 @@ func (b *qemuFixture) changed(ctx context.Context, _ int, earlier string) (repos
 	socket := filepath.Join(b.dir, "nbd")
 	names, err := b.views.ExportOverNBD(ctx, 0, socket, earlier)
 	b.must(err)
-	client, err := nbd.DialWithDirtyBitmap(ctx, socket, names.Changed, vm.ChangesBitmap)
+	client, err := nbd.DialWithDirtyBitmap(ctx, socket, names.ChangedBlocks, vm.ChangedBlocksBitmapName)
 	b.must(err)
 	defer client.Close()
 	marked, err := DirtyExtents(client)
@@ -131,14 +131,14 @@ func TestSnapshotIsPointInTime(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 		request := PutRequest{
-			Record: Record{ID: id, VM: "guest", Name: id, Time: time.Now(), Disks: []Disk{{"disk0", size}}, Spec: vm.Spec{Disks: []vm.Disk{{Name: "disk0"}}}},
-			Open:   b.open, CheckConsistent: func() error { return nil }, Changed: b.changed,
+			Record:       Record{ID: id, VM: "guest", Name: id, Time: time.Now(), Disks: []Disk{{"disk0", size}}, Spec: vm.Spec{Disks: []vm.Disk{{Name: "disk0"}}}},
+			OpenDiskView: b.open, CheckConsistent: func() error { return nil }, DiskChangesSince: b.changed,
 		}
-		request.Bases, err = b.views.IncrementalBases(t.Context())
+		request.CandidateBaseIDs, err = b.views.IncrementalBases(t.Context())
 		b.must(err)
-		request.Bases = slices.DeleteFunc(request.Bases, func(other string) bool { return other == id })
-		if len(request.Bases) != min(n, 1) {
-			t.Errorf("unexpected incremental bases %v", request.Bases)
+		request.CandidateBaseIDs = slices.DeleteFunc(request.CandidateBaseIDs, func(other string) bool { return other == id })
+		if len(request.CandidateBaseIDs) != min(n, 1) {
+			t.Errorf("unexpected incremental bases %v", request.CandidateBaseIDs)
 		}
 		var read int64
 		made, err := b.store.Put(t.Context(), request, func(now int64) { read = now })
@@ -146,7 +146,7 @@ func TestSnapshotIsPointInTime(t *testing.T) {
 		<-done
 		b.must(err)
 		b.must(errors.Join(b.views.RemoveAll(t.Context()), b.views.DropBitmaps(t.Context(), func(other string) bool { return other != id })))
-		t.Logf("%d KiB, %d KiB of them new, %d KiB read", made.Bytes>>10, made.Stored>>10, read>>10)
+		t.Logf("%d KiB, %d KiB of them new, %d KiB read", made.Bytes>>10, made.AddedBytes>>10, read>>10)
 		want[made.Key] = was
 	}
 	list, err := b.store.List(t.Context())

@@ -49,8 +49,8 @@ type Disk struct {
 // and the fields that differ between repositories.
 type Snapshot struct {
 	Record
-	Key    string // the snapshot's ID in this repository
-	Stored int64  // bytes that the snapshot added to the repository
+	Key        string // the snapshot's ID in this repository
+	AddedBytes int64  // bytes that the snapshot added to the repository
 	// Provenance describes where a backup came from, as passed to CopyAsBackup. It is empty for
 	// other snapshots and for older backups.
 	Provenance string

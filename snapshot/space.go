@@ -13,7 +13,7 @@ func EstimateRepositoryGrowth(snapshots []Snapshot) (bytes int64) {
 	seen := map[string]bool{}
 	for _, s := range snapshots {
 		if seen[s.VM] {
-			later[s.VM] = append(later[s.VM], s.Stored)
+			later[s.VM] = append(later[s.VM], s.AddedBytes)
 		}
 		seen[s.VM] = true
 	}

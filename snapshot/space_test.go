@@ -8,7 +8,7 @@ func TestEstimateGrowth(t *testing.T) {
 		vm    string
 		added int64
 	}{{"web", 1000}, {"db", 5000}, {"web", 90}, {"web", 10}, {"db", 200}, {"web", 30}, {"web", 20}, {"once", 700}} {
-		all = append(all, Snapshot{Record: Record{VM: s.vm}, Stored: s.added})
+		all = append(all, Snapshot{Record: Record{VM: s.vm}, AddedBytes: s.added})
 	}
 	if next := EstimateRepositoryGrowth(all); next != 230 {
 		t.Errorf("the next snapshots will add %d bytes, not 230", next)

@@ -30,8 +30,8 @@ const (
 
 // Part names of the boot files.
 const (
-	Kernel = "kernel"
-	Initrd = "initrd"
+	KernelPartName = "kernel"
+	InitrdPartName = "initrd"
 )
 
 // Store stores snapshots of guests in a repository.
@@ -43,26 +43,26 @@ func NewStore(r *repository.Repository) *Store { return &Store{r} }
 // PutRequest holds the metadata of a new snapshot and the sources of its content.
 type PutRequest struct {
 	Record
-	// Open opens the point-in-time view of the disk with that index in Record.Disks. It may be
+	// OpenDiskView opens the point-in-time view of the disk with that index in Record.Disks. It may be
 	// called again after a failure.
-	Open func(ctx context.Context, disk int) (PointInTimeDiskReader, error)
+	OpenDiskView func(ctx context.Context, disk int) (PointInTimeDiskReader, error)
 	// StaticDisk, if set, is used instead of Open. It returns a reader for a disk whose content
 	// does not change while the snapshot is stored.
 	StaticDisk func(disk int) SparseReader
-	// Bases lists the IDs of earlier snapshots that the new snapshot can be incremental to, in
+	// CandidateBaseIDs lists the IDs of earlier snapshots that the new snapshot can be incremental to, in
 	// order of preference. Changed returns the ranges of one disk that have changed since one of
 	// these snapshots.
-	Bases   []string
-	Changed func(ctx context.Context, disk int, earlier string) (repository.Extents, error)
+	CandidateBaseIDs []string
+	DiskChangesSince func(ctx context.Context, disk int, earlier string) (repository.Extents, error)
 	// CheckConsistent is called after all content has been read. It fails unless the content
 	// belongs to a single point in time.
 	CheckConsistent func() error
 	Memory          *memory.CapturedRAM // nil for a snapshot without memory
-	// MemoryBase is set if Memory holds only the pages that may have changed since an earlier
+	// MemoryBaseSnapshotID is set if Memory holds only the pages that may have changed since an earlier
 	// snapshot. It is the ID of that snapshot.
-	MemoryBase string
-	Devices    []byte
-	BootFiles  map[string]string // file paths by part name
+	MemoryBaseSnapshotID string
+	DeviceState          []byte
+	BootFiles            map[string]string // file paths by part name
 }
 
 // progressInterval is the time between two progress reports.
@@ -125,7 +125,7 @@ func startProgress(report func()) (stop func()) {
 // that still exists. It returns that snapshot and its ID, or nil if there is none, in which case
 // the disks must be read in full.
 func (s *Store) findBase(ctx context.Context, t PutRequest) (*repository.Snapshot, string) {
-	for _, id := range t.Bases {
+	for _, id := range t.CandidateBaseIDs {
 		if stored := s.find(ctx, t.VM, id); stored != nil {
 			return stored, id
 		}
@@ -158,7 +158,7 @@ func (s *Store) putContent(ctx context.Context, w *repository.SnapshotWriter, t 
 	}()
 	defer func() { err = cmp.Or(<-bootFilesDone, err) }()
 	if t.Memory != nil {
-		if err := w.AddBlob(devicePart, t.Devices); err != nil {
+		if err := w.AddBlob(devicePart, t.DeviceState); err != nil {
 			return bytes, err
 		}
 		if err := w.AddRandomAccessStream(ctx, memoryPart, t.Memory.Size(), sparseSource{t.Memory}, copiedExtents(t.Memory)); err != nil {
@@ -169,14 +169,14 @@ func (s *Store) putContent(ctx context.Context, w *repository.SnapshotWriter, t 
 		}
 	}
 	for i, d := range t.Disks {
-		view := &viewSource{ctx: ctx, open: func(ctx context.Context) (PointInTimeDiskReader, error) { return t.Open(ctx, i) }}
+		view := &viewSource{ctx: ctx, open: func(ctx context.Context) (PointInTimeDiskReader, error) { return t.OpenDiskView(ctx, i) }}
 		disk := repository.SparseSource(view)
 		if t.StaticDisk != nil {
 			disk = sparseSource{t.StaticDisk(i)}
 		}
 		var changed repository.Extents
 		if baseID != "" {
-			if known, err := t.Changed(ctx, i, baseID); err == nil {
+			if known, err := t.DiskChangesSince(ctx, i, baseID); err == nil {
 				changed = known
 			}
 		}
@@ -235,7 +235,7 @@ func FromRepositorySnapshot(stored repository.Snapshot) (s Snapshot, err error) 
 	if err := json.Unmarshal([]byte(stored.More[recordKey]), &s.Record); err != nil {
 		return s, fmt.Errorf("snapshot %s has no valid guest record: %w", stored.ID, err)
 	}
-	s.Key, s.Stored, s.Provenance = stored.ID, stored.Added, stored.More[provenanceKey]
+	s.Key, s.AddedBytes, s.Provenance = stored.ID, stored.Added, stored.More[provenanceKey]
 	if err := s.check(); err != nil {
 		return s, fmt.Errorf("snapshot %s: %w", stored.ID, err)
 	}

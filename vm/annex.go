@@ -89,7 +89,7 @@ func (m *Machine) collectAnnex(ctx context.Context, state []byte) (a annex, err 
 }
 
 // acceptState splits a saved device state into QEMU's part and the annex, which holds the CPUID and
-// SynIC pages that vmctl added. It fails with ErrDeviceState if this machine's CPU lacks a feature
+// SynIC pages that vmctl added. It fails with ErrDeviceStateLoad if this machine's CPU lacks a feature
 // that the saved guest has seen.
 func (m *Machine) acceptState(ctx context.Context, state []byte) ([]byte, annex, error) {
 	state, a, err := cutAnnex(state)
@@ -100,7 +100,7 @@ func (m *Machine) acceptState(ctx context.Context, state []byte) ([]byte, annex,
 		}
 	}
 	if err != nil {
-		return nil, a, fmt.Errorf("%w: %w", ErrDeviceState, err)
+		return nil, a, fmt.Errorf("%w: %w", ErrDeviceStateLoad, err)
 	}
 	return state, a, nil
 }

@@ -33,7 +33,7 @@ func (t *DiskWriteTracker) RotateBitmaps(ctx context.Context) (name string, err 
 	name = writtenPrefix + rand.Text()
 	var actions []qmpObject
 	for _, d := range t.Disks {
-		bitmap := qmpObject{"node": InitialBlockNodes(d.Number).Top, "name": name, "granularity": dirtyChunk}
+		bitmap := qmpObject{"node": InitialBlockNodes(d.SlotNumber).Top, "name": name, "granularity": dirtyChunk}
 		actions = append(actions, qmpObject{"type": "block-dirty-bitmap-add", "data": bitmap})
 	}
 	if err := t.Monitor.Execute(ctx, "transaction", qmpObject{"actions": actions}, nil); err != nil {
@@ -49,7 +49,7 @@ func (t *DiskWriteTracker) DropBitmaps(ctx context.Context, keep string) error {
 		return err
 	}
 	for _, d := range t.Disks {
-		top := InitialBlockNodes(d.Number).Top
+		top := InitialBlockNodes(d.SlotNumber).Top
 		names, _ := writtenBitmaps(graph[top])
 		for _, name := range slices.DeleteFunc(names, func(name string) bool { return name == keep }) {
 			if err := d.execute(ctx, "block-dirty-bitmap-remove", qmpObject{"node": top, "name": name}); err != nil {
@@ -79,12 +79,12 @@ func (t *DiskWriteTracker) ReadBitmaps(ctx context.Context, exportPrefix string,
 		return err
 	}
 	for _, d := range t.Disks {
-		switch names, bytes := writtenBitmaps(graph[InitialBlockNodes(d.Number).Top]); {
+		switch names, bytes := writtenBitmaps(graph[InitialBlockNodes(d.SlotNumber).Top]); {
 		case len(names) == 0:
 		case bytes == 0:
 			err = read(d.Name, "")
 		default:
-			err = t.readBitmap(ctx, d, fmt.Sprint(exportPrefix, d.Number), names, read)
+			err = t.readBitmap(ctx, d, fmt.Sprint(exportPrefix, d.SlotNumber), names, read)
 		}
 		if err != nil {
 			return fmt.Errorf("read the dirty bitmap of disk %s: %w", d.Name, err)
@@ -96,7 +96,7 @@ func (t *DiskWriteTracker) ReadBitmaps(ctx context.Context, exportPrefix string,
 // readBitmap merges the bitmaps into a disabled copy and exports the copy, because QEMU does not
 // export a bitmap that is still recording.
 func (t *DiskWriteTracker) readBitmap(ctx context.Context, d BlockDevice, name string, from []string, read func(disk, export string) error) (err error) {
-	top := InitialBlockNodes(d.Number).Top
+	top := InitialBlockNodes(d.SlotNumber).Top
 	remove := func() error {
 		_, err := d.removeExports(ctx, func(id, _ string) bool { return id == name })
 		if err == nil {

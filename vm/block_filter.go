@@ -32,9 +32,9 @@ const ActivityLogReconnectSeconds = 4
 // process.
 var ErrNoActivityLogFilter = errors.New("QEMU lacks the copy-before-write filter")
 
-func (d BlockDevice) intentPrefix() string { return fmt.Sprintf("intent%d-", d.Number) }
-func (d BlockDevice) logPrefix() string    { return fmt.Sprintf("log%d-", d.Number) }
-func (d BlockDevice) unlockNode() string   { return fmt.Sprintf("unlock%d", d.Number) }
+func (d BlockDevice) intentPrefix() string { return fmt.Sprintf("intent%d-", d.SlotNumber) }
+func (d BlockDevice) logPrefix() string    { return fmt.Sprintf("log%d-", d.SlotNumber) }
+func (d BlockDevice) unlockNode() string   { return fmt.Sprintf("unlock%d", d.SlotNumber) }
 
 // InstallActivityLogFilters gives every disk a new activity log filter: a block node that reports
 // the first write to each range to the agent. It waits for in-flight writes that went through the
@@ -57,13 +57,13 @@ func (t *DiskWriteTracker) InstallActivityLogFilters(ctx context.Context) (unloc
 	}()
 	var options []qmpObject
 	for _, d := range t.Disks {
-		if graph[InitialBlockNodes(d.Number).Low].Name == "" {
+		if graph[InitialBlockNodes(d.SlotNumber).BelowFilter].Name == "" {
 			return nil, fmt.Errorf("%w: the guest was started by an earlier version of vmctl", ErrNoActivityLogFilter)
 		}
 		if err := errors.Join(d.removeUnlock(ctx, graph), t.addFilter(ctx, d, suffix)); err != nil {
 			return nil, fmt.Errorf("add the activity log filter of disk %s: %w", d.Name, err)
 		}
-		options = append(options, d.rawNode(InitialBlockNodes(d.Number).Top, d.intentPrefix()+suffix))
+		options = append(options, d.rawNode(InitialBlockNodes(d.SlotNumber).Top, d.intentPrefix()+suffix))
 	}
 	if err := t.Monitor.Execute(ctx, "blockdev-reopen", qmpObject{"options": options}, nil); err != nil {
 		return nil, fmt.Errorf("insert the activity log filters: %w", err)
@@ -87,7 +87,7 @@ func (t *DiskWriteTracker) addFilter(ctx context.Context, d BlockDevice, suffix 
 		return err
 	}
 	err = d.execute(ctx, "blockdev-add", d.withCommonOptions(qmpObject{
-		"driver": "copy-before-write", "node-name": d.intentPrefix() + suffix, "file": InitialBlockNodes(d.Number).Low,
+		"driver": "copy-before-write", "node-name": d.intentPrefix() + suffix, "file": InitialBlockNodes(d.SlotNumber).BelowFilter,
 		"target": d.logPrefix() + suffix, "on-cbw-error": "break-snapshot",
 	}))
 	return wrapUnsupported(err)
@@ -124,10 +124,10 @@ func (t *DiskWriteTracker) RemoveActivityLogFilters(ctx context.Context) error {
 		if len(nodesWithPrefix(graph, d.logPrefix())) == 0 {
 			continue
 		}
-		nodes := InitialBlockNodes(d.Number)
+		nodes := InitialBlockNodes(d.SlotNumber)
 		err := d.removeUnlock(ctx, graph)
 		if err == nil {
-			err = d.execute(ctx, "blockdev-reopen", qmpObject{"options": []qmpObject{d.rawNode(nodes.Top, nodes.Low)}})
+			err = d.execute(ctx, "blockdev-reopen", qmpObject{"options": []qmpObject{d.rawNode(nodes.Top, nodes.BelowFilter)}})
 		}
 		if err == nil {
 			err = d.removeFilters(ctx, graph)

@@ -14,11 +14,11 @@ import (
 // DiskMirror is the QEMU side of disk replication. Each disk has a write-blocking mirror job to an
 // NBD server, and a read-only export for resync comparisons.
 type DiskMirror struct {
-	Monitor      qmp.Executor
-	Disks        []string // disk names, in command line order
-	Numbers      []int    // disk numbers, parallel to Disks
-	TargetSocket string   // the target NBD server, with one export per disk
-	NBDSocket    string   // QEMU's NBD server, with the same export names
+	Monitor         qmp.Executor
+	Disks           []string // disk names, in command line order
+	DiskSlotNumbers []int    // disk numbers, parallel to Disks
+	TargetSocket    string   // the target NBD server, with one export per disk
+	NBDSocket       string   // QEMU's NBD server, with the same export names
 }
 
 // MirrorReconnectSeconds is how long QEMU blocks mirrored writes while the agent is unreachable. It
@@ -39,7 +39,7 @@ func (m *DiskMirror) execute(ctx context.Context, command string, args qmpObject
 
 func targetNode(i int) string   { return fmt.Sprintf("t%d", i) }
 func mirrorJobID(i int) string  { return fmt.Sprintf("m%d", i) }
-func diskExportID(i int) string { return "ex-" + InitialBlockNodes(i).Base }
+func diskExportID(i int) string { return "ex-" + InitialBlockNodes(i).Format }
 
 // Start creates the mirror jobs and exports, after removing any left by an earlier agent. A server
 // must already be listening on TargetSocket.
@@ -51,7 +51,7 @@ func (m *DiskMirror) Start(ctx context.Context) error {
 	if err := m.execute(ctx, "nbd-server-start", server); err != nil {
 		return fmt.Errorf("export the disks: %w", err)
 	}
-	nodes, _, err := queryDiskNodes(ctx, m.Monitor, m.Numbers...)
+	nodes, _, err := queryDiskNodes(ctx, m.Monitor, m.DiskSlotNumbers...)
 	if err != nil {
 		return err
 	}
@@ -82,12 +82,12 @@ func (m *DiskMirror) startDisk(ctx context.Context, i int, name string, disk Blo
 	if err := m.execute(ctx, "blockdev-mirror", job); err != nil {
 		return err
 	}
-	export := qmpObject{"type": "nbd", "id": diskExportID(i), "node-name": disk.Base, "name": name, "writable": false}
+	export := qmpObject{"type": "nbd", "id": diskExportID(i), "node-name": disk.Format, "name": name, "writable": false}
 	return m.execute(ctx, "block-export-add", export)
 }
 
 // Stop waits for in-flight writes and removes all mirror jobs, targets and exports. It returns
-// ErrMirror if a job has failed or its target does not answer; such a job needs ForceStop.
+// ErrMirrorJobFailed if a job has failed or its target does not answer; such a job needs ForceStop.
 func (m *DiskMirror) Stop(ctx context.Context) error { return m.cancelJobs(ctx, false) }
 
 // ForceStop is like Stop but also removes failed mirror jobs. No guest write may be in flight, or
@@ -104,7 +104,7 @@ func (m *DiskMirror) cancelJobs(ctx context.Context, force bool) error {
 		case !m.ownsJob(j.Device):
 			continue
 		case j.Paused && !force:
-			return fmt.Errorf("cancel mirror job %s: it is paused, I/O %s: %w", j.Device, j.IOStatus, ErrMirror)
+			return fmt.Errorf("cancel mirror job %s: it is paused, I/O %s: %w", j.Device, j.IOStatus, ErrMirrorJobFailed)
 		}
 		if err := m.execute(ctx, "block-job-cancel", qmpObject{"device": j.Device, "force": force}); err != nil {
 			return fmt.Errorf("cancel mirror job %s: %w", j.Device, err)
@@ -161,7 +161,7 @@ func (m *DiskMirror) waitForJobsToEnd(ctx context.Context, force bool) error {
 			}
 		}
 		if !force && slices.ContainsFunc(remaining, func(j blockJob) bool { return j.Paused }) {
-			return fmt.Errorf("cancel mirror job %s: its target does not answer: %w", remaining[0].Device, ErrMirror)
+			return fmt.Errorf("cancel mirror job %s: its target does not answer: %w", remaining[0].Device, ErrMirrorJobFailed)
 		}
 		select {
 		case <-time.After(10 * time.Millisecond):
@@ -198,8 +198,8 @@ func (m *DiskMirror) jobs(ctx context.Context) (jobs []blockJob, err error) {
 	return jobs, nil
 }
 
-// ErrMirror means that a mirror job is missing or has failed, so guest writes may have bypassed it.
-var ErrMirror = errors.New("the mirror of a disk has failed")
+// ErrMirrorJobFailed means that a mirror job is missing or has failed, so guest writes may have bypassed it.
+var ErrMirrorJobFailed = errors.New("the mirror of a disk has failed")
 
 // Check returns nil if every disk's mirror job is currently replicating writes.
 func (m *DiskMirror) Check(ctx context.Context) error {
@@ -210,21 +210,21 @@ func (m *DiskMirror) Check(ctx context.Context) error {
 	for i, name := range m.Disks {
 		n := slices.IndexFunc(jobs, func(j blockJob) bool { return j.Device == mirrorJobID(i) })
 		if n < 0 {
-			return fmt.Errorf("disk %s has no mirror job: %w", name, ErrMirror)
+			return fmt.Errorf("disk %s has no mirror job: %w", name, ErrMirrorJobFailed)
 		}
 		// A paused job has hit an error, because pausing the guest does not pause its jobs. The I/O
 		// status alone is not enough: `cont` resets it to "ok" while the job stays paused.
 		if j := jobs[n]; !j.Ready || j.Paused || j.IOStatus != "ok" || j.Error != "" {
-			return fmt.Errorf("disk %s: mirror job is %s, I/O %s %s: %w", name, j.Status, j.IOStatus, j.Error, ErrMirror)
+			return fmt.Errorf("disk %s: mirror job is %s, I/O %s %s: %w", name, j.Status, j.IOStatus, j.Error, ErrMirrorJobFailed)
 		}
 	}
 	return nil
 }
 
-// BlockedDisk returns the name of a disk on which a guest write is blocked because the mirror job
+// DiskWaitingForTarget returns the name of a disk on which a guest write is blocked because the mirror job
 // has no connection to its NBD target, or "" if there is none. The caller lists the disks without a
-// connection in disconnected. BlockedDisk fails if a mirror job has failed or an export is missing.
-func (m *DiskMirror) BlockedDisk(ctx context.Context, disconnected []string) (blocked string, err error) {
+// connection in disconnected. DiskWaitingForTarget fails if a mirror job has failed or an export is missing.
+func (m *DiskMirror) DiskWaitingForTarget(ctx context.Context, disconnected []string) (blocked string, err error) {
 	if err := m.Check(ctx); err != nil {
 		return "", err
 	}
@@ -242,7 +242,7 @@ func (m *DiskMirror) BlockedDisk(ctx context.Context, disconnected []string) (bl
 		}
 		n := slices.IndexFunc(jobs, func(j blockJob) bool { return j.Device == mirrorJobID(i) })
 		if n < 0 {
-			return "", fmt.Errorf("disk %s: %w", name, ErrMirror)
+			return "", fmt.Errorf("disk %s: %w", name, ErrMirrorJobFailed)
 		}
 		if slices.Contains(disconnected, name) && jobs[n].Len != jobs[n].Offset {
 			blocked = name

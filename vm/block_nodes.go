@@ -13,10 +13,10 @@ type qmpObject = map[string]any
 
 // BlockNodeNames holds the names of the nodes in a disk's block graph.
 type BlockNodeNames struct {
-	Top  string // used by the device and the mirror job
-	Low  string // a pass-through node below Top, whose child is replaced for a disk snapshot or a relocation
-	Base string // the format node
-	File string
+	Top         string // used by the device and the mirror job
+	BelowFilter string // a pass-through node below Top, whose child is replaced for a disk snapshot or a relocation
+	Format      string // the format node
+	File        string
 }
 
 // InitialBlockNodes returns the node names that a disk has when QEMU starts.
@@ -84,13 +84,13 @@ func queryBlockNodes(ctx context.Context, monitor qmp.Executor) (map[string]bloc
 }
 
 // reopenParent returns the node whose child blockdev-reopen must replace to take a snapshot of a
-// disk or to switch the disk to another file. That is the disk's Low node, or its Top node if an
-// earlier vmctl release started QEMU without Low.
+// disk or to switch the disk to another file. That is the disk's BelowFilter node, or its Top node if an
+// earlier vmctl release started QEMU without BelowFilter.
 func reopenParent(graph map[string]blockNodeInfo, disk int) string {
-	if nodes := InitialBlockNodes(disk); graph[nodes.Low].Name == "" {
+	if nodes := InitialBlockNodes(disk); graph[nodes.BelowFilter].Name == "" {
 		return nodes.Top
 	}
-	return InitialBlockNodes(disk).Low
+	return InitialBlockNodes(disk).BelowFilter
 }
 
 // activeNodes returns the node names that a disk currently uses, and the spare names. A disk has

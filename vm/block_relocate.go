@@ -13,9 +13,9 @@ import (
 
 // BlockDevice controls the block graph of one disk of a running guest.
 type BlockDevice struct {
-	Monitor qmp.Executor
-	Number  int
-	Name    string // the disk's name, also used for its NBD export
+	Monitor    qmp.Executor
+	SlotNumber int
+	Name       string // the disk's name, also used for its NBD export
 	// Preallocated means that the disk's space is reserved and discards are ignored.
 	Preallocated bool
 	// ThrottleID is the device ID for block_set_io_throttle, or "" if the disk cannot be throttled.
@@ -25,8 +25,8 @@ type BlockDevice struct {
 
 // relocationJobID and sourceNode name the job and the temporary read-only node that copy the disk
 // to another image file.
-func (d BlockDevice) relocationJobID() string { return fmt.Sprintf("move%d", d.Number) }
-func (d BlockDevice) sourceNode() string      { return fmt.Sprintf("from%d", d.Number) }
+func (d BlockDevice) relocationJobID() string { return fmt.Sprintf("move%d", d.SlotNumber) }
+func (d BlockDevice) sourceNode() string      { return fmt.Sprintf("from%d", d.SlotNumber) }
 
 const relocationBitmap = "moved" // name of the dirty bitmap of guest writes that still have to be copied to the new file
 
@@ -46,23 +46,16 @@ func (d BlockDevice) execute(ctx context.Context, command string, args qmpObject
 // The caller must follow with FinishRelocationCopy or CommitOrAbortRelocation. progress receives
 // the bytes copied and the total.
 func (d BlockDevice) StartRelocation(ctx context.Context, targetPath, format string, progress func(done, total int64)) error {
-	graph, err := queryBlockNodes(ctx, d.Monitor)
+	used, target, err := d.trackRelocationWrites(ctx)
 	if err != nil {
 		return err
 	}
-	used, target := activeNodes(graph, d.Number)
-	for _, add := range d.fileNodes(target, targetPath, format, true) {
-		if err := d.execute(ctx, "blockdev-add", add); err != nil {
-			return fmt.Errorf("open %s: %w", targetPath, err)
-		}
+	if err := d.openRelocationTarget(ctx, target, targetPath, format); err != nil {
+		return err
 	}
-	// The bitmap records writes from now on, to be copied again. The extra source node is needed
-	// because QEMU makes a sparse full copy only from a node that nothing else uses.
-	bitmap := qmpObject{"node": used.Base, "name": relocationBitmap, "granularity": dirtyChunk}
-	source := qmpObject{"driver": "raw", "node-name": d.sourceNode(), "file": used.Base, "read-only": true}
-	if err := d.execute(ctx, "block-dirty-bitmap-add", bitmap); err != nil {
-		return fmt.Errorf("add a dirty bitmap to the disk: %w", err)
-	}
+	// The extra source node is needed because QEMU makes a sparse full copy only from a node that
+	// nothing else uses.
+	source := qmpObject{"driver": "raw", "node-name": d.sourceNode(), "file": used.Format, "read-only": true}
 	if err := d.execute(ctx, "blockdev-add", source); err != nil {
 		return fmt.Errorf("read the disk: %w", err)
 	}
@@ -70,7 +63,7 @@ func (d BlockDevice) StartRelocation(ctx context.Context, targetPath, format str
 	// Use a small buffer and sync the new file often. A checkpoint pause waits for the job's
 	// in-flight writes, and a guest flush waits for the new file's unsynced data, so both amounts
 	// must stay small.
-	copying := qmpObject{"device": d.sourceNode(), "target": target.Base, "sync": "full", "buf-size": 1 << 20}
+	copying := qmpObject{"device": d.sourceNode(), "target": target.Format, "sync": "full", "buf-size": 1 << 20}
 	syncErr := error(nil)
 	err = d.runJob(ctx, copyPollInterval, "blockdev-mirror", copying, func(done, total int64) {
 		copied, syncErr = total, disk.Sync(targetPath)
@@ -83,6 +76,54 @@ func (d BlockDevice) StartRelocation(ctx context.Context, targetPath, format str
 	if err != nil {
 		return fmt.Errorf("copy to %s: %w", targetPath, err)
 	}
+	return d.converge(ctx, used, target, targetPath, began, copied)
+}
+
+// StartRelocationByCopy is like StartRelocation, but copyImage creates targetPath as a copy of the
+// disk's raw file, and returns the bytes that it copied. Such a copy skips holes, whereas QEMU's
+// mirror job zeroes them 1 MiB at a time. QEMU then copies what the guest wrote in the meantime.
+func (d BlockDevice) StartRelocationByCopy(ctx context.Context, targetPath, format string, copyImage func() (int64, error)) error {
+	used, target, err := d.trackRelocationWrites(ctx)
+	if err != nil {
+		return err
+	}
+	began := time.Now()
+	copied, err := copyImage()
+	if err != nil {
+		return err
+	}
+	if err := d.openRelocationTarget(ctx, target, targetPath, format); err != nil {
+		return err
+	}
+	return d.converge(ctx, used, target, targetPath, began, copied)
+}
+
+// trackRelocationWrites adds the dirty bitmap of the writes that must be copied again. It returns
+// the names of the disk's current nodes and of those for its new file.
+func (d BlockDevice) trackRelocationWrites(ctx context.Context) (used, target BlockNodeNames, err error) {
+	graph, err := queryBlockNodes(ctx, d.Monitor)
+	if err != nil {
+		return used, target, err
+	}
+	used, target = activeNodes(graph, d.SlotNumber)
+	if err := d.execute(ctx, "block-dirty-bitmap-add", qmpObject{"node": used.Format, "name": relocationBitmap, "granularity": dirtyChunk}); err != nil {
+		return used, target, fmt.Errorf("add a dirty bitmap to the disk: %w", err)
+	}
+	return used, target, nil
+}
+
+func (d BlockDevice) openRelocationTarget(ctx context.Context, target BlockNodeNames, targetPath, format string) error {
+	for _, add := range d.fileNodes(target, targetPath, format, true) {
+		if err := d.execute(ctx, "blockdev-add", add); err != nil {
+			return fmt.Errorf("open %s: %w", targetPath, err)
+		}
+	}
+	return nil
+}
+
+// converge copies the guest's recent writes to the new file until at most maxFinalCopy bytes are
+// left, and throttles a guest that writes faster. began and copied describe the first, full pass.
+func (d BlockDevice) converge(ctx context.Context, used, target BlockNodeNames, targetPath string, began time.Time, copied int64) error {
 	for throttle := writeThrottle(0); ; {
 		if err := disk.Sync(targetPath); err != nil { // sync now to keep the final pause short
 			return err
@@ -110,10 +151,10 @@ func (d BlockDevice) FinishRelocationCopy(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	used, target := activeNodes(graph, d.Number)
+	used, target := activeNodes(graph, d.SlotNumber)
 	err = d.copyDirty(ctx, fastPollInterval, used, target)
 	if err == nil { // the new file honours flushes from now on
-		err = d.execute(ctx, "blockdev-reopen", qmpObject{"options": d.fileNodes(target, graph[target.File].File, graph[target.Base].Driver, false)})
+		err = d.execute(ctx, "blockdev-reopen", qmpObject{"options": d.fileNodes(target, graph[target.File].File, graph[target.Format].Driver, false)})
 	}
 	if err == nil {
 		err = d.execute(ctx, "stop", qmpObject{}) // flushes all block nodes
@@ -130,7 +171,7 @@ func (d BlockDevice) dirtyBytes(ctx context.Context, used BlockNodeNames) (int64
 	if err != nil {
 		return 0, err
 	}
-	for _, bitmap := range graph[used.Base].Bitmaps {
+	for _, bitmap := range graph[used.Format].Bitmaps {
 		if bitmap.Name == relocationBitmap {
 			return bitmap.Count, nil
 		}
@@ -142,7 +183,7 @@ func (d BlockDevice) dirtyBytes(ctx context.Context, used BlockNodeNames) (int64
 // image file.
 func (d BlockDevice) copyDirty(ctx context.Context, pollInterval time.Duration, used, target BlockNodeNames) error {
 	return d.runJob(ctx, pollInterval, "blockdev-backup", qmpObject{
-		"device": used.Base, "target": target.Base, "sync": "bitmap", "bitmap": relocationBitmap, "bitmap-mode": "on-success",
+		"device": used.Format, "target": target.Format, "sync": "bitmap", "bitmap": relocationBitmap, "bitmap-mode": "on-success",
 	}, func(int64, int64) {})
 }
 
@@ -187,7 +228,7 @@ func (d BlockDevice) runJob(ctx context.Context, pollInterval time.Duration, com
 // not wait for the new file.
 func (d BlockDevice) fileNodes(n BlockNodeNames, path, format string, copying bool) []qmpObject {
 	file := qmpObject{"driver": "file", "node-name": n.File, "filename": path, "aio": "threads"}
-	base := qmpObject{"driver": format, "node-name": n.Base, "file": n.File, "detect-zeroes": "unmap"}
+	base := qmpObject{"driver": format, "node-name": n.Format, "file": n.File, "detect-zeroes": "unmap"}
 	if d.Preallocated {
 		delete(base, "detect-zeroes")
 	}

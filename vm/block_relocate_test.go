@@ -66,7 +66,7 @@ func (b *diskFixture) checkDisk(what string) {
 		}
 	}
 	now, sizes, err := queryDiskNodes(b.t.Context(), b.qemu, 0)
-	if err != nil || len(names) != 3 || sizes[0] != testDiskSize || nodes[now[0].File].File != b.record || nodes["top0"].path() != b.record || len(nodes[now[0].Base].Bitmaps) > 0 {
+	if err != nil || len(names) != 3 || sizes[0] != testDiskSize || nodes[now[0].File].File != b.record || nodes["top0"].path() != b.record || len(nodes[now[0].Format].Bitmaps) > 0 {
 		b.t.Fatalf("%s: %v: QEMU has nodes %v and a disk of %d bytes in %s, want %s", what, err, names, sizes[0], nodes[now[0].File].File, b.record)
 	}
 }
@@ -131,6 +131,39 @@ func TestRelocate(t *testing.T) {
 		if err != nil || failed != nil || !bytes.Equal(exported, mirrored) {
 			t.Errorf("after the relocation to %s the mirror differs: %v, %v", to, err, failed)
 		}
+	}
+}
+
+// TestRelocateByCopy checks that writes before, during and after the copy of a raw file all reach
+// the new image, and that a failed copy leaves no dirty bitmap behind.
+func TestRelocateByCopy(t *testing.T) {
+	b := newDiskFixture(t)
+	d := BlockDevice{Monitor: b.qemu, ThrottleID: testThrottleID}
+	failure := errors.New("the copy failed")
+	if err := d.StartRelocationByCopy(t.Context(), filepath.Join(b.dir, "none"), "raw", func() (int64, error) { return 0, failure }); !errors.Is(err, failure) {
+		t.Fatalf("a failed copy returned %v", err)
+	}
+	if _, _, err := d.CommitOrAbortRelocation(t.Context(), b.record); err != nil {
+		t.Fatal(err)
+	}
+	b.checkDisk("after a failed copy")
+	for _, format := range []string{"raw", "qcow2"} {
+		b.write()
+		to := filepath.Join(b.dir, "to."+format)
+		err := d.StartRelocationByCopy(t.Context(), to, format, func() (int64, error) {
+			b.write()
+			defer b.write() // the copy misses this write
+			return testDiskSize, disk.QEMUImg{}.Create(t.Context(), disk.CreateOptions{Path: to, Format: format, Image: b.record, ImageFormat: "raw", AllowImageWriters: true, WriteThrough: true})
+		})
+		b.write()
+		if err := errors.Join(err, d.FinishRelocationCopy(t.Context())); err != nil {
+			t.Fatal(err)
+		}
+		b.record = to
+		if _, _, err := d.CommitOrAbortRelocation(t.Context(), to); err != nil {
+			t.Fatal(err)
+		}
+		b.checkDisk(to)
 	}
 }
 

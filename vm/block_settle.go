@@ -22,14 +22,14 @@ func (d BlockDevice) CommitOrAbortRelocation(ctx context.Context, wantedPath str
 	if err != nil {
 		return "", "", err
 	}
-	used, unused := activeNodes(graph, d.Number)
-	if graph[used.File].File != wantedPath && graph[unused.File].File == wantedPath && graph[unused.Base].Name != "" {
-		if used, unused, err = d.pivot(ctx, reopenParent(graph, d.Number), used, unused); used.Top == "" {
+	used, unused := activeNodes(graph, d.SlotNumber)
+	if graph[used.File].File != wantedPath && graph[unused.File].File == wantedPath && graph[unused.Format].Name != "" {
+		if used, unused, err = d.pivot(ctx, reopenParent(graph, d.SlotNumber), used, unused); used.Top == "" {
 			return "", "", err
 		}
 	}
 	err = errors.Join(err, d.removeUnused(ctx, graph, used, unused), d.throttleWrites(ctx, 0))
-	return graph[used.File].File, graph[used.Base].Driver, err
+	return graph[used.File].File, graph[used.Format].Driver, err
 }
 
 // pivot switches the disk to the block nodes of another image file, unless the guest is running. It
@@ -50,17 +50,17 @@ func (d BlockDevice) pivot(ctx context.Context, parent string, from, to BlockNod
 	if err != nil {
 		return used, unused, err
 	}
-	if d.execute(ctx, "blockdev-reopen", qmpObject{"options": []qmpObject{d.rawNode(parent, to.Base)}}) == nil {
+	if d.execute(ctx, "blockdev-reopen", qmpObject{"options": []qmpObject{d.rawNode(parent, to.Format)}}) == nil {
 		used, unused = to, from
 	} else {
 		graph, err := queryBlockNodes(ctx, d.Monitor)
 		if err != nil {
 			return used, unused, err
 		}
-		used, unused = activeNodes(graph, d.Number)
+		used, unused = activeNodes(graph, d.SlotNumber)
 	}
 	for _, id := range exports {
-		export := qmpObject{"type": "nbd", "id": id, "node-name": used.Base, "name": d.Name, "writable": false}
+		export := qmpObject{"type": "nbd", "id": id, "node-name": used.Format, "name": d.Name, "writable": false}
 		if exportErr := d.execute(ctx, "block-export-add", export); exportErr != nil {
 			err = errors.Join(err, fmt.Errorf("export a relocated disk: %w", exportErr))
 		}
@@ -70,7 +70,7 @@ func (d BlockDevice) pivot(ctx context.Context, parent string, from, to BlockNod
 
 // unexport removes the exports of a disk's format node and returns their IDs.
 func (d BlockDevice) unexport(ctx context.Context, nodes BlockNodeNames) (ids []string, err error) {
-	return d.removeExports(ctx, func(_, node string) bool { return node == nodes.Base })
+	return d.removeExports(ctx, func(_, node string) bool { return node == nodes.Format })
 }
 
 // removeExports removes the exports selected by match, waits until they are gone and returns their
@@ -111,18 +111,18 @@ func (d BlockDevice) removeExports(ctx context.Context, match func(id, node stri
 // removeUnused cleans up after a disk relocation: it removes the dirty bitmap and the block nodes
 // of the image file that the disk does not use.
 func (d BlockDevice) removeUnused(ctx context.Context, graph map[string]blockNodeInfo, used, unused BlockNodeNames) error {
-	for _, bitmap := range graph[used.Base].Bitmaps {
+	for _, bitmap := range graph[used.Format].Bitmaps {
 		if bitmap.Name != relocationBitmap {
 			continue
 		}
-		if err := d.execute(ctx, "block-dirty-bitmap-remove", qmpObject{"node": used.Base, "name": relocationBitmap}); err != nil {
+		if err := d.execute(ctx, "block-dirty-bitmap-remove", qmpObject{"node": used.Format, "name": relocationBitmap}); err != nil {
 			return fmt.Errorf("remove the dirty bitmap of a disk: %w", err)
 		}
 	}
 	if _, err := d.unexport(ctx, unused); err != nil {
 		return err
 	}
-	for _, name := range []string{d.sourceNode(), unused.Base, unused.File} {
+	for _, name := range []string{d.sourceNode(), unused.Format, unused.File} {
 		if _, ok := graph[name]; !ok {
 			continue
 		}

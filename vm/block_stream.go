@@ -24,14 +24,14 @@ func (d BlockDevice) StreamFromBacking(ctx context.Context, progress func(done, 
 	if err != nil {
 		return err
 	}
-	used, _ := activeNodes(graph, d.Number)
+	used, _ := activeNodes(graph, d.SlotNumber)
 	if status == nil {
-		if graph[used.Base].Backing == "" {
+		if graph[used.Format].Backing == "" {
 			return nil
 		}
 		// Set auto-dismiss, because QEMU before 10.0.10 crashes in query-named-block-nodes while a
 		// concluded stream job exists.
-		job := qmpObject{"job-id": d.streamJobID(), "device": used.Base, "speed": streamRate, "on-error": "report", "auto-dismiss": true}
+		job := qmpObject{"job-id": d.streamJobID(), "device": used.Format, "speed": streamRate, "on-error": "report", "auto-dismiss": true}
 		if err := d.execute(ctx, "block-stream", job); err != nil {
 			return fmt.Errorf("start streaming disk %s: %w", d.Name, err)
 		}
@@ -67,10 +67,10 @@ func (d BlockDevice) streamJob(ctx context.Context) (*jobInfo, error) {
 // ended.
 func (d BlockDevice) checkStreamed(ctx context.Context, used BlockNodeNames) error {
 	graph, err := queryBlockNodes(ctx, d.Monitor)
-	if err == nil && graph[used.Base].Backing != "" {
+	if err == nil && graph[used.Format].Backing != "" {
 		err = fmt.Errorf("stream disk %s: QEMU's stream job has failed; check the backup target, and the free space for the disk", d.Name)
 	}
 	return err
 }
 
-func (d BlockDevice) streamJobID() string { return fmt.Sprintf("fill%d", d.Number) }
+func (d BlockDevice) streamJobID() string { return fmt.Sprintf("fill%d", d.SlotNumber) }

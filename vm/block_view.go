@@ -22,26 +22,26 @@ import (
 //
 // A slow or full scratch file breaks the view rather than the guest's write.
 
-// ViewReadSize is the largest read from a point-in-time view of a disk (QEMU's snapshot-access
+// PointInTimeReadSize is the largest read from a point-in-time view of a disk (QEMU's snapshot-access
 // node), and the required alignment. It avoids a bug in QEMU before 8.0: a read of several clusters
 // returns the live data if the guest has overwritten the first cluster but not all of them. Because
 // of the same bug, callers must not query a view for holes.
-const ViewReadSize = 64 << 10
+const PointInTimeReadSize = 64 << 10
 
 // PointInTimeNBDExports holds the NBD export names for reading a snapshot of one disk of a running
-// guest. View is the disk as it was at the snapshot, and Live is the disk as it is now. Old is the
+// guest. Snapshot is the disk as it was at the snapshot, and Live is the disk as it is now. OverwrittenData is the
 // scratch file to which QEMU copies data before the guest overwrites it. To find the snapshot's
-// allocated clusters, query Live first and then Old; each such cluster is allocated in at least one
+// allocated clusters, query Live first and then OverwrittenData; each such cluster is allocated in at least one
 // of them.
 type PointInTimeNBDExports struct {
-	View, Live, Old string
-	// Changed is the export with the dirty bitmap named ChangesBitmap, which marks what the guest
-	// may have written since an earlier snapshot. Changed is empty if those writes are unknown.
-	Changed string
+	Snapshot, Live, OverwrittenData string
+	// ChangedBlocks is the export with the dirty bitmap named ChangedBlocksBitmapName, which marks what the guest
+	// may have written since an earlier snapshot. ChangedBlocks is empty if those writes are unknown.
+	ChangedBlocks string
 }
 
-// ChangesBitmap is the name of the dirty bitmap in the export PointInTimeNBDExports.Changed.
-const ChangesBitmap = "changes"
+// ChangedBlocksBitmapName is the name of the dirty bitmap in the export PointInTimeNBDExports.ChangedBlocks.
+const ChangedBlocksBitmapName = "changes"
 
 // sincePrefix starts the name of each bitmap that records the guest's writes since a point-in-time
 // view began.
@@ -51,13 +51,13 @@ const sincePrefix = "since-"
 // supports at most 4.
 const cbwTimeoutSeconds = 3
 
-func (d BlockDevice) cbwNode() string     { return fmt.Sprintf("c%d", d.Number) }
-func (d BlockDevice) oldDataNode() string { return fmt.Sprintf("o%d", d.Number) }
-func (d BlockDevice) scratchNode() string { return fmt.Sprintf("s%d", d.Number) }
-func (d BlockDevice) viewNode() string    { return fmt.Sprintf("v%d", d.Number) }
+func (d BlockDevice) cbwNode() string     { return fmt.Sprintf("c%d", d.SlotNumber) }
+func (d BlockDevice) oldDataNode() string { return fmt.Sprintf("o%d", d.SlotNumber) }
+func (d BlockDevice) scratchNode() string { return fmt.Sprintf("s%d", d.SlotNumber) }
+func (d BlockDevice) viewNode() string    { return fmt.Sprintf("v%d", d.SlotNumber) }
 
 func (d BlockDevice) viewExports() PointInTimeNBDExports {
-	n := d.Number
+	n := d.SlotNumber
 	return PointInTimeNBDExports{fmt.Sprintf("view%d", n), fmt.Sprintf("now%d", n), fmt.Sprintf("old%d", n), fmt.Sprintf("changed%d", n)}
 }
 
@@ -72,7 +72,7 @@ func (d BlockDevice) prepareView(ctx context.Context, tool disk.QEMUImg, scratch
 	if err != nil {
 		return err
 	}
-	used, _ := activeNodes(graph, d.Number)
+	used, _ := activeNodes(graph, d.SlotNumber)
 	if err := tool.Create(ctx, disk.CreateOptions{Path: scratch, Format: "raw", Size: graph[used.Top].Image.Size}); err != nil {
 		return err
 	}
@@ -80,7 +80,7 @@ func (d BlockDevice) prepareView(ctx context.Context, tool disk.QEMUImg, scratch
 		{"driver": "file", "node-name": d.scratchNode(), "filename": scratch, "aio": "threads", "discard": "unmap"},
 		{"driver": "raw", "node-name": d.oldDataNode(), "file": d.scratchNode(), "discard": "unmap"},
 		{
-			"driver": "copy-before-write", "node-name": d.cbwNode(), "file": used.Base, "target": d.oldDataNode(),
+			"driver": "copy-before-write", "node-name": d.cbwNode(), "file": used.Format, "target": d.oldDataNode(),
 			"on-cbw-error": "break-snapshot", "cbw-timeout": cbwTimeoutSeconds, "discard": "unmap",
 		},
 	} {
@@ -124,14 +124,14 @@ func (v PointInTimeViews) ActivateAtomically(ctx context.Context, viewName strin
 	}
 	var options []qmpObject
 	for _, d := range v {
-		options = append(options, d.rawNode(reopenParent(graph, d.Number), d.cbwNode()))
+		options = append(options, d.rawNode(reopenParent(graph, d.SlotNumber), d.cbwNode()))
 	}
 	if err := v[0].execute(ctx, "blockdev-reopen", qmpObject{"options": options}); err != nil {
 		return fmt.Errorf("insert the copy-before-write filters: %w", err)
 	}
 	var actions []qmpObject
 	for _, d := range v { // use the top node, which stays in place when the disk moves to another file
-		bitmap := qmpObject{"node": InitialBlockNodes(d.Number).Top, "name": sincePrefix + viewName, "granularity": dirtyChunk}
+		bitmap := qmpObject{"node": InitialBlockNodes(d.SlotNumber).Top, "name": sincePrefix + viewName, "granularity": dirtyChunk}
 		actions = append(actions, qmpObject{"type": "block-dirty-bitmap-add", "data": bitmap})
 	}
 	if err := v[0].execute(ctx, "transaction", qmpObject{"actions": actions}); err != nil {
@@ -153,7 +153,7 @@ func (v PointInTimeViews) IncrementalBases(ctx context.Context) (viewNames []str
 	}
 	written, diskCount := map[string]int64{}, map[string]int{}
 	for _, d := range v {
-		for _, b := range graph[InitialBlockNodes(d.Number).Top].Bitmaps {
+		for _, b := range graph[InitialBlockNodes(d.SlotNumber).Top].Bitmaps {
 			if name, ok := strings.CutPrefix(b.Name, sincePrefix); ok {
 				written[name] += b.Count
 				diskCount[name]++
@@ -177,7 +177,7 @@ func (v PointInTimeViews) DropBitmaps(ctx context.Context, drop func(name string
 		if err != nil {
 			return err
 		}
-		top := InitialBlockNodes(d.Number).Top
+		top := InitialBlockNodes(d.SlotNumber).Top
 		for _, b := range graph[top].Bitmaps {
 			name, ok := strings.CutPrefix(b.Name, sincePrefix)
 			if !ok || !drop(name) {
@@ -202,7 +202,7 @@ func (d BlockDevice) rawNode(name, child string) qmpObject {
 func (v PointInTimeViews) ExportOverNBD(ctx context.Context, diskIndex int, nbdSocket, baseView string) (PointInTimeNBDExports, error) {
 	names := v[diskIndex].viewExports()
 	if baseView == "" {
-		names.Changed = ""
+		names.ChangedBlocks = ""
 	}
 	return names, v[diskIndex].exportView(ctx, nbdSocket, names, baseView)
 }
@@ -221,7 +221,7 @@ func (d BlockDevice) exportView(ctx context.Context, socket string, names PointI
 	if err != nil {
 		return err
 	}
-	used, _ := activeNodes(graph, d.Number)
+	used, _ := activeNodes(graph, d.SlotNumber)
 	if graph[d.viewNode()].Name == "" {
 		if err := d.execute(ctx, "blockdev-add", qmpObject{"driver": "snapshot-access", "node-name": d.viewNode(), "file": d.cbwNode(), "read-only": true}); err != nil {
 			return fmt.Errorf("open the point-in-time view of a disk: %w", err)
@@ -230,10 +230,10 @@ func (d BlockDevice) exportView(ctx context.Context, socket string, names PointI
 	if err := d.ensureNBDServer(ctx, socket); err != nil {
 		return fmt.Errorf("export the point-in-time view of a disk: %w", err)
 	}
-	nodeByExport := map[string]string{names.View: d.viewNode(), names.Live: used.Base, names.Old: d.oldDataNode()}
-	if names.Changed != "" {
-		top := InitialBlockNodes(d.Number).Top
-		if nodeByExport[names.Changed] = top; !slices.ContainsFunc(graph[top].Bitmaps, func(b bitmapInfo) bool { return b.Name == ChangesBitmap }) {
+	nodeByExport := map[string]string{names.Snapshot: d.viewNode(), names.Live: used.Format, names.OverwrittenData: d.oldDataNode()}
+	if names.ChangedBlocks != "" {
+		top := InitialBlockNodes(d.SlotNumber).Top
+		if nodeByExport[names.ChangedBlocks] = top; !slices.ContainsFunc(graph[top].Bitmaps, func(b bitmapInfo) bool { return b.Name == ChangedBlocksBitmapName }) {
 			if err := d.copyBitmap(ctx, top, sincePrefix+earlier); err != nil {
 				return err
 			}
@@ -241,8 +241,8 @@ func (d BlockDevice) exportView(ctx context.Context, socket string, names PointI
 	}
 	for name, node := range nodeByExport {
 		export := qmpObject{"type": "nbd", "id": name, "node-name": node, "name": name, "writable": false}
-		if name == names.Changed {
-			export["bitmaps"] = []string{ChangesBitmap}
+		if name == names.ChangedBlocks {
+			export["bitmaps"] = []string{ChangedBlocksBitmapName}
 		}
 		if err := d.execute(ctx, "block-export-add", export); err != nil && !strings.Contains(err.Error(), "already in use") {
 			return fmt.Errorf("export the point-in-time view of a disk: %w", err)
@@ -251,12 +251,12 @@ func (d BlockDevice) exportView(ctx context.Context, socket string, names PointI
 	return nil
 }
 
-// copyBitmap copies the dirty bitmap named from to a disabled bitmap named ChangesBitmap, because
+// copyBitmap copies the dirty bitmap named from to a disabled bitmap named ChangedBlocksBitmapName, because
 // QEMU does not export a bitmap that is still recording.
 func (d BlockDevice) copyBitmap(ctx context.Context, node, from string) error {
-	err := d.execute(ctx, "block-dirty-bitmap-add", qmpObject{"node": node, "name": ChangesBitmap, "granularity": dirtyChunk, "disabled": true})
+	err := d.execute(ctx, "block-dirty-bitmap-add", qmpObject{"node": node, "name": ChangedBlocksBitmapName, "granularity": dirtyChunk, "disabled": true})
 	if err == nil {
-		err = d.execute(ctx, "block-dirty-bitmap-merge", qmpObject{"node": node, "target": ChangesBitmap, "bitmaps": []string{from}})
+		err = d.execute(ctx, "block-dirty-bitmap-merge", qmpObject{"node": node, "target": ChangedBlocksBitmapName, "bitmaps": []string{from}})
 	}
 	if err != nil {
 		return fmt.Errorf("copy the dirty bitmap of a disk: %w", err)
@@ -271,7 +271,7 @@ func (d BlockDevice) endView(ctx context.Context) error {
 	}
 	names := d.viewExports()
 	if _, err := d.removeExports(ctx, func(id, _ string) bool {
-		return id == names.View || id == names.Live || id == names.Old || id == names.Changed
+		return id == names.Snapshot || id == names.Live || id == names.OverwrittenData || id == names.ChangedBlocks
 	}); err != nil {
 		return err
 	}
@@ -280,16 +280,16 @@ func (d BlockDevice) endView(ctx context.Context) error {
 			return fmt.Errorf("remove the point-in-time view of a disk: %w", err)
 		}
 	}
-	top := InitialBlockNodes(d.Number).Top
-	if slices.ContainsFunc(graph[top].Bitmaps, func(b bitmapInfo) bool { return b.Name == ChangesBitmap }) {
-		if err := d.execute(ctx, "block-dirty-bitmap-remove", qmpObject{"node": top, "name": ChangesBitmap}); err != nil {
+	top := InitialBlockNodes(d.SlotNumber).Top
+	if slices.ContainsFunc(graph[top].Bitmaps, func(b bitmapInfo) bool { return b.Name == ChangedBlocksBitmapName }) {
+		if err := d.execute(ctx, "block-dirty-bitmap-remove", qmpObject{"node": top, "name": ChangedBlocksBitmapName}); err != nil {
 			return fmt.Errorf("remove the point-in-time view of a disk: %w", err)
 		}
 	}
-	used, _ := activeNodes(graph, d.Number)
+	used, _ := activeNodes(graph, d.SlotNumber)
 	// Take the copy-before-write filter out of the disk's chain. This is a no-op if the filter was
 	// never inserted.
-	if err := d.execute(ctx, "blockdev-reopen", qmpObject{"options": []qmpObject{d.rawNode(reopenParent(graph, d.Number), used.Base)}}); err != nil {
+	if err := d.execute(ctx, "blockdev-reopen", qmpObject{"options": []qmpObject{d.rawNode(reopenParent(graph, d.SlotNumber), used.Format)}}); err != nil {
 		return fmt.Errorf("remove the point-in-time view of a disk: %w", err)
 	}
 	for _, name := range []string{d.cbwNode(), d.oldDataNode(), d.scratchNode()} {

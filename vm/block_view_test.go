@@ -16,11 +16,11 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// readView reads a view in requests of ViewReadSize.
+// readView reads a view in requests of PointInTimeReadSize.
 func (b *diskFixture) readView(socket string, exports PointInTimeNBDExports) []byte {
 	b.t.Helper()
 	path := filepath.Join(b.dir, "seen.raw")
-	out, err := exec.Command("qemu-img", "dd", "-f", "raw", "-O", "raw", fmt.Sprintf("bs=%d", ViewReadSize), "if=nbd+unix:///"+exports.View+"?socket="+socket, "of="+path).CombinedOutput()
+	out, err := exec.Command("qemu-img", "dd", "-f", "raw", "-O", "raw", fmt.Sprintf("bs=%d", PointInTimeReadSize), "if=nbd+unix:///"+exports.Snapshot+"?socket="+socket, "of="+path).CombinedOutput()
 	if err != nil {
 		b.t.Fatalf("%v: %s", err, out)
 	}
@@ -219,7 +219,7 @@ func TestViewScratchFull(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	out, err := exec.Command("qemu-img", "dd", "-f", "raw", "-O", "raw", "bs=64k", "if=nbd+unix:///"+names.View+"?socket="+socket, "of="+filepath.Join(b.dir, "seen.raw")).CombinedOutput()
+	out, err := exec.Command("qemu-img", "dd", "-f", "raw", "-O", "raw", "bs=64k", "if=nbd+unix:///"+names.Snapshot+"?socket="+socket, "of="+filepath.Join(b.dir, "seen.raw")).CombinedOutput()
 	if err == nil {
 		t.Errorf("a view that lost data is still readable: %s", out)
 	}

@@ -24,7 +24,7 @@ func prepareTPM(ctx context.Context, r StartRequest) error {
 	if r.Options.Incoming {
 		return r.Layout.TPMStateDir().Clear()
 	}
-	file := r.Layout.DiskFile(r.Spec.Disks[i], r.Options.Replica)
+	file := r.Layout.DiskFile(r.Spec.Disks[i], r.Options.UseReplicaDisks)
 	if err := disk.CheckSelfContained(file.Path, file.Format, r.Layout.InstantRestoreNBDSocket(), r.Spec.Disks[i].Name); err != nil {
 		return err
 	}

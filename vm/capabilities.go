@@ -34,7 +34,7 @@ func (h Host) capabilities() host.QEMUCapabilities {
 // commonMachineTypes returns the QEMU machine types that both this host and its peer support.
 func (h Host) commonMachineTypes() (names []string) {
 	for _, name := range h.capabilities().Machines {
-		if isSupported(h.Peer.Machines, name) {
+		if isSupported(h.PeerCapabilities.Machines, name) {
 			names = append(names, name)
 		}
 	}

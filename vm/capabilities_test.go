@@ -113,7 +113,7 @@ func TestHardwareOfDistributions(t *testing.T) {
 		{"Debian and RHEL", debian, old, "pc-q35-10.0", false, `QEMU on the other host does not have it; it has pc-q35-rhel9.4.0, pc-q35-rhel9.2.0, pc-q35-rhel8.6.0`},
 	} {
 		h := test.here
-		h.Peer = test.peer.capabilities()
+		h.PeerCapabilities = test.peer.capabilities()
 		s := Spec{Name: "web", Protection: Protection{Level: ProtectResume}}.WithDefaults(h)
 		if s.Machine != test.machine || *s.PVPanic != test.panics || !*s.RNG || !*s.GuestAgent {
 			t.Errorf("%s: %s, pvpanic %v, rng %v, guest agent %v", test.name, s.Machine, *s.PVPanic, *s.RNG, *s.GuestAgent)

@@ -16,14 +16,14 @@ type StartOptions struct {
 	// Postcopy, with Incoming, starts with empty memory that is filled on demand; see
 	// Machine.LoadPostcopy.
 	Postcopy bool
-	// Disconnected starts with the taps cut off from network traffic, for a QEMU that may wait a
+	// NICsDisconnected starts with the taps cut off from network traffic, for a QEMU that may wait a
 	// long time for an incoming guest. Machine.ConnectNICs connects them.
-	Disconnected bool
+	NICsDisconnected bool
 	// Paused starts with the vCPUs stopped.
 	Paused bool
-	// Replica starts the guest on the disk copies that were replicated to this host, as after a
+	// UseReplicaDisks starts the guest on the disk copies that were replicated to this host, as after a
 	// failover. They are raw files in the guest's state directory.
-	Replica bool
+	UseReplicaDisks bool
 	// NoHostNetwork connects bridge and tap NICs to dummy hubs. The host's network is untouched,
 	// and the device state is the same as with taps.
 	NoHostNetwork bool
@@ -91,7 +91,7 @@ func Cmdline(s Spec, l Layout, h Host, options StartOptions) []string {
 	line = append(line, displayArguments(s, l, h, options)...)
 	line = append(line, slotArguments(s)...)
 	for i, d := range s.Disks {
-		line = append(line, diskArguments(s.DiskSlotNumber(i), d, l.DiskFile(d, options.Replica))...)
+		line = append(line, diskArguments(s.DiskSlotNumber(i), d, l.DiskFile(d, options.UseReplicaDisks))...)
 		line = append(line, s.diskDeviceArguments(i, l)...)
 	}
 	line = append(line, boardArguments(s, options)...)
@@ -193,14 +193,14 @@ func diskArguments(i int, d Disk, file DiskFile) []string {
 	node := InitialBlockNodes(i)
 	line := []string{
 		"-blockdev", fmt.Sprintf("driver=file,node-name=%s,filename=%s,aio=threads%s", node.File, escapeOption(file.Path), common),
-		"-blockdev", fmt.Sprintf("driver=%s,node-name=%s,file=%s%s%s", file.Format, node.Base, node.File, common, zeroes),
-		"-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.Low, node.Base, common),
+		"-blockdev", fmt.Sprintf("driver=%s,node-name=%s,file=%s%s%s", file.Format, node.Format, node.File, common, zeroes),
+		"-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.BelowFilter, node.Format, common),
 	}
 	if d.Bus == BusTPM { // no guest device uses this disk, so it needs -drive, which can refer to an existing child node only in JSON syntax
-		top := fmt.Sprintf(`json:{"driver":"raw","node-name":%q,"file":%q}`, node.Top, node.Low)
+		top := fmt.Sprintf(`json:{"driver":"raw","node-name":%q,"file":%q}`, node.Top, node.BelowFilter)
 		return append(line, "-drive", "if=none,id="+tpmDriveID+",file="+escapeOption(top)+common)
 	}
-	return append(line, "-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.Top, node.Low, common))
+	return append(line, "-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.Top, node.BelowFilter, common))
 }
 
 func nicArguments(s Spec, i int, n NIC, o StartOptions) []string {

@@ -63,7 +63,7 @@ func TestCmdlineSameHardwareEverywhere(t *testing.T) {
 		other := testHost()
 		other.QEMU, other.Firmware, other.CPUs = "/opt/qemu", "/opt/bios", 64
 		source := Cmdline(s, here, testHost(), StartOptions{})
-		target := Cmdline(s, there, other, StartOptions{Incoming: true, Replica: true})
+		target := Cmdline(s, there, other, StartOptions{Incoming: true, UseReplicaDisks: true})
 		if a, b := hardwareArguments(source), hardwareArguments(target); a != b {
 			t.Errorf("%s: hardware differs:\n%s\n--\n%s", name, a, b)
 		}

@@ -18,9 +18,9 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// ErrIncompatible means that QEMU cannot load the state or provides an incompatible CPU. The
+// ErrQEMUIncompatible means that QEMU cannot load the state or provides an incompatible CPU. The
 // wrapping error explains why.
-var ErrIncompatible = errors.New("the state would not load")
+var ErrQEMUIncompatible = errors.New("the state would not load")
 
 // CrossHostCompatState is the device state and CPU description of a temporary QEMU. The other host
 // loads it to check that it could resume a guest with the same hardware.
@@ -35,8 +35,8 @@ type CrossHostCompatState struct {
 // guest's hardware works on this host. Runtime is a directory with a path short enough for sockets,
 // and RAMDir is a directory on tmpfs.
 type QEMUCompatCheckEnv struct {
-	Host            Host
-	Runtime, RAMDir string
+	Host               Host
+	RuntimeDir, RAMDir string
 }
 
 // HardwareOnlySpec returns a guest's spec reduced to its virtual hardware. Guests with equal
@@ -96,7 +96,7 @@ func SaveCrossHostCompatState(ctx context.Context, env QEMUCompatCheckEnv, hardw
 }
 
 // LoadCrossHostCompatState loads a state that SaveCrossHostCompatState produced on another host.
-// The error wraps ErrIncompatible if QEMU or its CPU is the cause; any other error means that the
+// The error wraps ErrQEMUIncompatible if QEMU or its CPU is the cause; any other error means that the
 // check was inconclusive.
 func LoadCrossHostCompatState(ctx context.Context, env QEMUCompatCheckEnv, hardware Spec, state CrossHostCompatState) error {
 	if bytes.Contains(state.Devices, slirpSectionName) {
@@ -113,10 +113,10 @@ func LoadCrossHostCompatState(ctx context.Context, env QEMUCompatCheckEnv, hardw
 			return err
 		}
 		if err := host.CheckCPUCompatibility(host.CPUID{Vendor: state.Vendor, Words: state.CPU, PhysBits: state.PhysBits}, localCPU); err != nil {
-			return fmt.Errorf("%w: %w", ErrIncompatible, err)
+			return fmt.Errorf("%w: %w", ErrQEMUIncompatible, err)
 		}
 		if err := qmp.LoadDeviceState(ctx, m.monitor, bytes.NewReader(state.Devices)); err != nil && ctx.Err() == nil {
-			return fmt.Errorf("%w: %w%s", ErrIncompatible, err, m.stderrSuffix())
+			return fmt.Errorf("%w: %w%s", ErrQEMUIncompatible, err, m.stderrSuffix())
 		} else if err != nil {
 			return err
 		}

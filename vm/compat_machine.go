@@ -63,7 +63,7 @@ func withCompatMachine(ctx context.Context, p QEMUCompatCheckEnv, shape Spec, o 
 	defer func() { _ = qemu.Process.Kill(); <-exited }()
 	if m.monitor, err = dialCompatMachine(ctx, m.layout.AgentQMPSocket(), exited); err != nil {
 		output := m.stderrSuffix()
-		if isKVMInitFailure(output) { // do not return ErrIncompatible: a KVM failure may be transient and says nothing about the guest's hardware
+		if isKVMInitFailure(output) { // do not return ErrQEMUIncompatible: a KVM failure may be transient and says nothing about the guest's hardware
 			return fmt.Errorf("QEMU does not start%s", output)
 		}
 		return fmt.Errorf("%w%s", err, output)
@@ -75,7 +75,7 @@ func withCompatMachine(ctx context.Context, p QEMUCompatCheckEnv, shape Spec, o 
 // RemoveStaleCompatCheckFiles removes the files of temporary test QEMUs that were left behind
 // because the agent was killed during a compatibility check.
 func RemoveStaleCompatCheckFiles(env QEMUCompatCheckEnv) error {
-	dirs, err := filepath.Glob(filepath.Join(env.Runtime, "t-*"))
+	dirs, err := filepath.Glob(filepath.Join(env.RuntimeDir, "t-*"))
 	files, globErr := filepath.Glob(filepath.Join(env.RAMDir, "trial-*"))
 	err = errors.Join(err, globErr)
 	for _, path := range append(dirs, files...) {
@@ -87,7 +87,7 @@ func RemoveStaleCompatCheckFiles(env QEMUCompatCheckEnv) error {
 // prepareCompatMachine creates the RAM file and dummy disks of a temporary QEMU, and gives its
 // spec, shape, a new UUID.
 func prepareCompatMachine(p QEMUCompatCheckEnv, shape *Spec) (m *compatMachine, remove func() error, err error) {
-	dir, err := os.MkdirTemp(p.Runtime, "t-")
+	dir, err := os.MkdirTemp(p.RuntimeDir, "t-")
 	if err != nil {
 		return nil, nil, err
 	}
@@ -132,7 +132,7 @@ func dialCompatMachine(ctx context.Context, socket string, exited <-chan struct{
 		}
 		select {
 		case <-exited:
-			return nil, fmt.Errorf("%w: QEMU does not start", ErrIncompatible)
+			return nil, fmt.Errorf("%w: QEMU does not start", ErrQEMUIncompatible)
 		case <-ctx.Done():
 			return nil, fmt.Errorf("its monitor does not answer: %w", err)
 		case <-retry.C:

@@ -39,8 +39,8 @@ func (s *QEMUDryRunChecker) Check(ctx context.Context, spec Spec) error {
 		return nil
 	}
 	err = withCompatMachine(ctx, s.env, shape, StartOptions{Paused: true, NoHostNetwork: true}, func(context.Context, *compatMachine) error { return nil })
-	if errors.Is(err, ErrIncompatible) {
-		reason := strings.TrimPrefix(err.Error(), ErrIncompatible.Error()+": ") // that error's text is about loading a state, which this check does not do
+	if errors.Is(err, ErrQEMUIncompatible) {
+		reason := strings.TrimPrefix(err.Error(), ErrQEMUIncompatible.Error()+": ") // that error's text is about loading a state, which this check does not do
 		return errors.New(strings.ReplaceAll(reason, "qemu-system-x86_64: ", ""))
 	}
 	if err == nil {

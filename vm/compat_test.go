@@ -20,7 +20,7 @@ func newCompatEnv(t *testing.T) QEMUCompatCheckEnv {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := QEMUCompatCheckEnv{Host: host, Runtime: dir, RAMDir: filepath.Join(dir, "ram")}
+	p := QEMUCompatCheckEnv{Host: host, RuntimeDir: dir, RAMDir: filepath.Join(dir, "ram")}
 	t.Cleanup(func() {
 		left, err := filepath.Glob(dir + "/*/*")
 		more, _ := filepath.Glob(dir + "/t-*")
@@ -50,7 +50,7 @@ func TestHypervisorInUse(t *testing.T) {
 	if err := os.WriteFile(p.Host.QEMU, []byte(script), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := LoadCrossHostCompatState(t.Context(), p, HardwareOnlySpec(compatTestSpec(p)), CrossHostCompatState{}); err == nil || errors.Is(err, ErrIncompatible) || !strings.Contains(err.Error(), "resource busy") {
+	if err := LoadCrossHostCompatState(t.Context(), p, HardwareOnlySpec(compatTestSpec(p)), CrossHostCompatState{}); err == nil || errors.Is(err, ErrQEMUIncompatible) || !strings.Contains(err.Error(), "resource busy") {
 		t.Errorf("%v", err)
 	}
 }
@@ -85,7 +85,7 @@ func TestCompatCheck(t *testing.T) {
 			began := time.Now()
 			err := LoadCrossHostCompatState(t.Context(), p, HardwareOnlySpec(s), state)
 			t.Logf("after %v: %v", time.Since(began).Round(time.Millisecond), err)
-			if test.reason == "" && err != nil || test.reason != "" && (!errors.Is(err, ErrIncompatible) || !strings.Contains(err.Error(), test.reason)) {
+			if test.reason == "" && err != nil || test.reason != "" && (!errors.Is(err, ErrQEMUIncompatible) || !strings.Contains(err.Error(), test.reason)) {
 				t.Errorf("got %v, want a refusal with %q", err, test.reason)
 			}
 		})
@@ -112,17 +112,17 @@ func TestCompatCheckWithDisplay(t *testing.T) {
 }
 
 // TestCompatCheckInconclusive checks that errors not caused by QEMU are not reported as
-// ErrIncompatible.
+// ErrQEMUIncompatible.
 func TestCompatCheckInconclusive(t *testing.T) {
 	p := newCompatEnv(t)
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := SaveCrossHostCompatState(cancelled, p, HardwareOnlySpec(compatTestSpec(p))); err == nil || errors.Is(err, ErrIncompatible) {
+	if _, err := SaveCrossHostCompatState(cancelled, p, HardwareOnlySpec(compatTestSpec(p))); err == nil || errors.Is(err, ErrQEMUIncompatible) {
 		t.Errorf("canceled context: %v", err)
 	}
 	none := p
 	none.Host.QEMU = "/nowhere/qemu"
-	if _, err := SaveCrossHostCompatState(t.Context(), none, HardwareOnlySpec(compatTestSpec(p))); err == nil || errors.Is(err, ErrIncompatible) {
+	if _, err := SaveCrossHostCompatState(t.Context(), none, HardwareOnlySpec(compatTestSpec(p))); err == nil || errors.Is(err, ErrQEMUIncompatible) {
 		t.Errorf("no QEMU: %v", err)
 	}
 	if _, err := hashQEMUBinary("/nowhere/qemu"); err == nil {

@@ -11,8 +11,8 @@ import (
 // accelerator: this host and its peer, if any.
 func (h Host) cpuTarget(accel string) host.ClusterCPUs {
 	t := host.ClusterCPUs{Hosts: []host.CPUSupport{h.capabilities().CPUSupportFor(accel)}, KVM: accel == AccelKVM}
-	if h.Paired {
-		t.Hosts = append(t.Hosts, h.Peer.CPUSupportFor(accel))
+	if h.HasPeer {
+		t.Hosts = append(t.Hosts, h.PeerCapabilities.CPUSupportFor(accel))
 	}
 	return t
 }
@@ -63,7 +63,7 @@ func (s Spec) CheckHostsSupportCPUModel(h Host) error {
 	}
 	check(h.capabilities().CPUSupportFor(s.Accel), "this host")
 	if s.Protection.Level != ProtectNone {
-		check(h.Peer.CPUSupportFor(s.Accel), "the other host")
+		check(h.PeerCapabilities.CPUSupportFor(s.Accel), "the other host")
 	}
 	return f.err(s.Name)
 }

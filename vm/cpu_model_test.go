@@ -10,7 +10,7 @@ import (
 // TestCPUWithUnknownPeer checks that a guest never silently gets a lower CPU level because the peer
 // has not reported its CPU.
 func TestCPUWithUnknownPeer(t *testing.T) {
-	h := Host{Accel: AccelKVM, Paired: true}
+	h := Host{Accel: AccelKVM, HasPeer: true}
 	for model, refused := range map[string]bool{"": true, "auto,+rdrand": true, "x86-64-v3": false} {
 		s := Spec{Name: "db", Accel: AccelKVM, CPU: model}
 		if text := s.CPUModelWarning(h); !strings.Contains(text, "has not reported its CPU") || (s.CheckAutoCPUModelResolvable(h) != nil) != refused {
@@ -23,8 +23,8 @@ func TestCPUWithUnknownPeer(t *testing.T) {
 }
 
 func TestCPULevelOfPeer(t *testing.T) {
-	h := Host{Paired: true}
-	h.Peer.TCG = host.CPUSupport{Vendor: "AuthenticAMD"}
+	h := Host{HasPeer: true}
+	h.PeerCapabilities.TCG = host.CPUSupport{Vendor: "AuthenticAMD"}
 	s := Spec{Name: "db", CPU: "x86-64-v3"}.WithDefaults(h)
 	if err := s.CheckHostsSupportCPUModel(h); err != nil {
 		t.Errorf("an unprotected guest: %v", err)

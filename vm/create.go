@@ -163,7 +163,7 @@ func DiskPaths(s Spec, l Layout, isReplica bool) []string {
 // its disks or a file in used.
 func checkConflicts(s Spec, l Layout, o StartOptions, used []string) error {
 	var checked []string
-	for _, path := range DiskPaths(s, l, o.Replica) {
+	for _, path := range DiskPaths(s, l, o.UseReplicaDisks) {
 		other, err := disk.FindSameFile(path, checked)
 		if err == nil && other == "" {
 			other, err = disk.FindSameFile(path, used)
@@ -197,7 +197,7 @@ func CheckExistingGuestFiles(s Spec, l Layout, isReplica bool, usedDisks []strin
 			return fmt.Errorf("one of its files is missing: %w", err)
 		}
 	}
-	return checkConflicts(s, l, StartOptions{Replica: isReplica}, usedDisks)
+	return checkConflicts(s, l, StartOptions{UseReplicaDisks: isReplica}, usedDisks)
 }
 
 // RemoveGuestFiles deletes all files of a stopped guest on this host, except disks outside its state

@@ -24,8 +24,8 @@ const (
 // before defaults were applied; its settings are preserved. A guest with protection ft gets neither
 // feature, because it is paused many times a second.
 func (s Spec) WithMultiqueueAndVhost(requested Spec, h Host) Spec {
-	if h.Paired {
-		return s.withFastIO(requested, h.capabilities(), h.Peer)
+	if h.HasPeer {
+		return s.withFastIO(requested, h.capabilities(), h.PeerCapabilities)
 	}
 	return s.withFastIO(requested, h.capabilities())
 }

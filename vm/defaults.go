@@ -53,12 +53,12 @@ func (s Spec) WithDefaults(h Host) Spec {
 	s.Protection = s.Protection.defaults()
 	s.Restart = s.Restart.defaults()
 	s.CloudInit = s.CloudInit.Normalized()
-	s.Isolation = orDefault(s.Isolation, IsolationFreeze)
+	s.Isolation = orDefault(s.Isolation, OnLeaseExpiryFreeze)
 	s.Recovery = s.Recovery.WithDefaults()
 	for device, p := range map[string]**bool{devicePanic: &s.PVPanic, deviceRNG: &s.RNG, deviceSerialBus: &s.GuestAgent} {
 		value := isTrueOrUnset(*p)
 		if *p == nil { // an optional device is enabled only if both hosts support it
-			value = isSupported(h.capabilities().Devices, device) && isSupported(h.Peer.Devices, device)
+			value = isSupported(h.capabilities().Devices, device) && isSupported(h.PeerCapabilities.Devices, device)
 		}
 		*p = &value
 	}
@@ -94,7 +94,7 @@ func (p Protection) defaults() Protection {
 	}
 	if p.Level == ProtectFT {
 		p.LatencySeconds = orDefault(p.LatencySeconds, defaultLatency)
-		p.Degraded = orDefault(p.Degraded, DegradedRun)
+		p.Degraded = orDefault(p.Degraded, DegradedSendOutput)
 	}
 	return p
 }

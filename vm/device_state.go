@@ -12,8 +12,8 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// ErrDeviceState means that a device state could not be loaded.
-var ErrDeviceState = errors.New("load the device state")
+// ErrDeviceStateLoad means that a device state could not be loaded.
+var ErrDeviceStateLoad = errors.New("load the device state")
 
 // deviceStateSaver caches the resources needed to save a machine's device state repeatedly.
 type deviceStateSaver struct {
@@ -71,7 +71,7 @@ func (d *deviceStateSaver) close() error {
 }
 
 // LoadDeviceState loads a device state into a machine that was started with StartOptions.Incoming,
-// and restores the video memory from the memory file at ramPath. It fails with ErrDeviceState if
+// and restores the video memory from the memory file at ramPath. It fails with ErrDeviceStateLoad if
 // the CPU is incompatible or QEMU rejects the state; the machine is then unusable.
 func (m *Machine) LoadDeviceState(ctx context.Context, state []byte, ramPath string) error {
 	state, a, err := m.acceptState(ctx, state)
@@ -80,7 +80,7 @@ func (m *Machine) LoadDeviceState(ctx context.Context, state []byte, ramPath str
 	}
 	for block, page := range a.SynIC {
 		if state, err = insertRAMBlockPrefix(state, block, page); err != nil {
-			return fmt.Errorf("%w: %w", ErrDeviceState, err)
+			return fmt.Errorf("%w: %w", ErrDeviceStateLoad, err)
 		}
 	}
 	if m.Spec().Firmware == FirmwareUEFI {
@@ -89,7 +89,7 @@ func (m *Machine) LoadDeviceState(ctx context.Context, state []byte, ramPath str
 			state, err = insertRAMBlockPrefix(devices, flashBlock, variables)
 		}
 		if err != nil {
-			return fmt.Errorf("%w: %w", ErrDeviceState, err)
+			return fmt.Errorf("%w: %w", ErrDeviceStateLoad, err)
 		}
 	}
 	if size := int64(m.Spec().VideoMemory()); size != 0 {
@@ -98,11 +98,11 @@ func (m *Machine) LoadDeviceState(ctx context.Context, state []byte, ramPath str
 			return err
 		}
 		if state, err = InsertRAMBlock(state, videoBlock, content); err != nil {
-			return fmt.Errorf("%w: %w", ErrDeviceState, err)
+			return fmt.Errorf("%w: %w", ErrDeviceStateLoad, err)
 		}
 	}
 	if err := qmp.LoadDeviceState(ctx, m.monitor, bytes.NewReader(state)); err != nil {
-		return fmt.Errorf("%w: %w", ErrDeviceState, err)
+		return fmt.Errorf("%w: %w", ErrDeviceStateLoad, err)
 	}
 	return nil
 }

@@ -91,8 +91,8 @@ func (m *Machine) TrackDirtyPages(ramPath string) (*uffd.DirtyPageTracker, error
 		return nil, err
 	}
 	return uffd.TrackDirtyPages(uffd.DirtyTrackingTarget{
-		PID: m.guard.QEMUPID(), RAM: ramPath, Mode: mode, Descriptor: descriptor,
-		Supervise: func(memory uffd.AddressRange) error {
+		PID: m.guard.QEMUPID(), RAMPath: ramPath, Mode: mode, UserfaultFD: descriptor,
+		RenewGuardWatchdog: func(memory uffd.AddressRange) error {
 			ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
 			defer cancel()
 			return m.guard.RenewWriteFaultWatchdog(ctx, memory)

@@ -63,7 +63,7 @@ func TestTrackDirtyPages(t *testing.T) {
 				if !bytes.Equal(read(), replica) {
 					t.Fatalf("round %d: the tracker has missed a page", round)
 				}
-				check(g.Continue(t.Context()))
+				check(g.ResumeCPUs(t.Context()))
 			}
 			check(g.Guard().KillQEMUDirectly())
 			<-g.Done()
@@ -92,7 +92,7 @@ func TestSilentTrackerIsReleased(t *testing.T) {
 		first.Do(func() { err = g.Guard().RenewWriteFaultWatchdog(t.Context(), memory) })
 		return err
 	}
-	tracker, err := uffd.TrackDirtyPages(uffd.DirtyTrackingTarget{PID: g.Guard().QEMUPID(), RAM: r.Layout.RAMPath(), Mode: mode, Descriptor: descriptor, Supervise: once})
+	tracker, err := uffd.TrackDirtyPages(uffd.DirtyTrackingTarget{PID: g.Guard().QEMUPID(), RAMPath: r.Layout.RAMPath(), Mode: mode, UserfaultFD: descriptor, RenewGuardWatchdog: once})
 	if err != nil {
 		t.Fatal(err)
 	}

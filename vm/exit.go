@@ -14,21 +14,21 @@ type ExitReason string
 
 // Values of ExitReason.
 const (
-	ExitShutdown ExitReason = "guest-shutdown" // the guest powered itself off
-	ExitStopped  ExitReason = "stopped"        // a stop was requested on this host
-	ExitSignaled ExitReason = "ended-outside"  // terminated by a signal that vmctl did not send
-	ExitPanicked ExitReason = "guest-panicked" // the guest's kernel panicked
-	ExitSilent   ExitReason = "guest-silent"   // the guest showed no sign of life
-	ExitCrashed  ExitReason = "crashed"        // QEMU failed or was killed
-	ExitRevoked  ExitReason = "revoked"        // killed, or not started, by the guard because this host has no lease on the guest
-	ExitIsolated ExitReason = "isolated"       // killed by the guard at lease expiry, because Spec.Isolation is "stop"
-	ExitFailed   ExitReason = "launch-failed"  // QEMU did not start
-	ExitLost     ExitReason = "lost"           // the cause is unknown, because the guard was killed or the host was reset
+	ExitShutdown     ExitReason = "guest-shutdown" // the guest powered itself off
+	ExitStopped      ExitReason = "stopped"        // a stop was requested on this host
+	ExitSignaled     ExitReason = "ended-outside"  // terminated by a signal that vmctl did not send
+	ExitPanicked     ExitReason = "guest-panicked" // the guest's kernel panicked
+	ExitGuestHung    ExitReason = "guest-silent"   // the guest showed no sign of life
+	ExitCrashed      ExitReason = "crashed"        // QEMU failed or was killed
+	ExitLeaseRevoked ExitReason = "revoked"        // killed, or not started, by the guard because this host has no lease on the guest
+	ExitLeaseExpired ExitReason = "isolated"       // killed by the guard at lease expiry, because Spec.Isolation is "stop"
+	ExitLaunchFailed ExitReason = "launch-failed"  // QEMU did not start
+	ExitCauseUnknown ExitReason = "lost"           // the cause is unknown, because the guard was killed or the host was reset
 )
 
 // IsCrash reports whether the guest or its QEMU failed while running.
 func (r ExitReason) IsCrash() bool {
-	return r == ExitCrashed || r == ExitPanicked || r == ExitSilent
+	return r == ExitCrashed || r == ExitPanicked || r == ExitGuestHung
 }
 
 // Exit describes how a guest's QEMU exited.
@@ -73,7 +73,7 @@ type exitEvidence struct {
 // record is nil if the guard left none.
 func (e exitEvidence) ClassifyExit(record *guard.ExitRecord) Exit {
 	if record == nil {
-		exit := Exit{Reason: ExitLost, Code: -1}
+		exit := Exit{Reason: ExitCauseUnknown, Code: -1}
 		if e.Requested {
 			exit.Reason = ExitStopped
 		}
@@ -81,12 +81,12 @@ func (e exitEvidence) ClassifyExit(record *guard.ExitRecord) Exit {
 	}
 	exit := Exit{Code: record.Code, Signal: record.Signal, Time: record.Time, Output: exitMessage(record), DiskError: e.DiskError}
 	switch {
-	case record.Reason == guard.ReasonRevoked || record.Reason == guard.ReasonExpired:
-		exit.Reason = ExitRevoked
-	case record.Reason == guard.ReasonIsolated:
-		exit.Reason = ExitIsolated
-	case record.Reason == guard.ReasonFailed:
-		exit.Reason = ExitFailed
+	case record.Reason == guard.ReasonRevoked || record.Reason == guard.ReasonExpiredBeforeStart:
+		exit.Reason = ExitLeaseRevoked
+	case record.Reason == guard.ReasonKilledAtExpiry:
+		exit.Reason = ExitLeaseExpired
+	case record.Reason == guard.ReasonStartFailed:
+		exit.Reason = ExitLaunchFailed
 	case e.Failed != "" && !e.Requested && record.Reason == guard.ReasonKilled:
 		exit.Reason = e.Failed
 	case e.Requested || record.Reason == guard.ReasonKilled, e.Cause == "host-qmp-quit", e.Cause == "host-ui":

@@ -37,8 +37,8 @@ func realPlatform(t *testing.T) Platform {
 	t.Cleanup(session.WaitForChildren)
 	p := NewPlatform(exe, session, slog.New(slog.DiscardHandler))
 	p.Network = newFakeNetwork()
-	launch := p.Launch
-	p.Launch = func(ctx context.Context, l guard.LaunchConfig) (Guard, error) {
+	launch := p.LaunchGuard
+	p.LaunchGuard = func(ctx context.Context, l guard.LaunchConfig) (Guard, error) {
 		g, err := launch(ctx, l)
 		if err == nil {
 			t.Cleanup(func() { _ = g.Close() })
@@ -169,6 +169,6 @@ func testPlatform() (Platform, *fakeNetwork) {
 	n := newFakeNetwork()
 	p := NewPlatform("", nil, slog.New(slog.DiscardHandler))
 	p.DirtyPageMode = nil // processGuard cannot create a userfaultfd
-	p.Launch, p.Network = launchProcess, n
+	p.LaunchGuard, p.Network = launchProcess, n
 	return p, n
 }

@@ -21,12 +21,12 @@ type Host struct {
 	Memory Size
 	// PhysBits is the CPU's physical address width. Zero means unknown.
 	PhysBits int
-	// Capabilities queries what the local QEMU supports; nil means unknown. Peer holds the
+	// Capabilities queries what the local QEMU supports; nil means unknown. PeerCapabilities holds the
 	// capabilities of the peer's QEMU, which matter for protected guests.
-	Capabilities *host.QEMUProber
-	Peer         host.QEMUCapabilities
-	// Paired is set if the host has a peer, even if the peer's capabilities are unknown.
-	Paired bool
+	Capabilities     *host.QEMUProber
+	PeerCapabilities host.QEMUCapabilities
+	// HasPeer is set if the host has a peer, even if the peer's capabilities are unknown.
+	HasPeer bool
 
 	QEMU     string // path of qemu-system-x86_64
 	QEMUImg  string // path of qemu-img

@@ -19,12 +19,12 @@ var ErrUnplugTimeout = errors.New("the guest did not release it")
 // unplugTimeout is how long the guest has to release a device or memory.
 const unplugTimeout = 20 * time.Second
 
-// Hotplugger adds devices to and removes devices from a running machine. DiskLayout and Replica
+// Hotplugger adds devices to and removes devices from a running machine. DiskLayout and UseReplicaDisks
 // locate the disk files. No checkpoint may be taken during a change.
 type Hotplugger struct {
 	*Machine
-	DiskLayout Layout
-	Replica    bool
+	DiskLayout      Layout
+	UseReplicaDisks bool
 }
 
 func (m Hotplugger) runCommand(ctx context.Context, command string, args hotplugArgs) error {
@@ -34,7 +34,7 @@ func (m Hotplugger) runCommand(ctx context.Context, command string, args hotplug
 // devices returns the disks, NICs and vCPUs of s as QMP arguments. NICs use vhost-net only if the
 // running QEMU can open it.
 func (m Hotplugger) devices(s Spec) []hotplugDevice {
-	return hotplugDevices(s, m.DiskLayout, StartOptions{Replica: m.Replica, NoVhost: !m.CanOpenVhost()})
+	return hotplugDevices(s, m.DiskLayout, StartOptions{UseReplicaDisks: m.UseReplicaDisks, NoVhost: !m.CanOpenVhost()})
 }
 
 // existingNames returns the set of device IDs and block node names in QEMU.

@@ -38,10 +38,10 @@ func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 		}
 	}
 	for _, d := range s.Disks {
-		if file := l.DiskFile(d, r.Options.Replica); file.Path != d.Path {
+		if file := l.DiskFile(d, r.Options.UseReplicaDisks); file.Path != d.Path {
 			j.Own = append(j.Own, file.Path)
 		} else {
-			needs, needsErr := disk.ResolveReferencedFiles(d.Path, d.Format, r.UsedDisks)
+			needs, needsErr := disk.ResolveReferencedFiles(d.Path, d.Format, r.OtherGuestsDisks)
 			j.AddExternalDisk(d.Path, needs)
 			err = cmp.Or(err, needsErr)
 		}

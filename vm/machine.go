@@ -68,7 +68,7 @@ func NewMachine(p Platform, s Spec, l Layout, guardConn Guard) *Machine {
 // attach takes ownership of monitor, reads the run state and starts the goroutine that watches
 // QEMU's events.
 func (m *Machine) attach(ctx context.Context, monitor Monitor) error {
-	m.monitor = jailedMonitor{monitor, &guard.JailMounter{PID: m.guard.QEMUPID(), Lent: func(path string) (disk.ReferencedFiles, bool, error) { return externalDiskNeeds(m.Spec(), path) }}}
+	m.monitor = jailedMonitor{monitor, &guard.JailMounter{PID: m.guard.QEMUPID(), LookupExternalDisk: func(path string) (disk.ReferencedFiles, bool, error) { return externalDiskNeeds(m.Spec(), path) }}}
 	// Subscribe before reading the state, so that no change is missed.
 	events, cancel := monitor.Events()
 	state, err := m.queryRunState(ctx)

@@ -45,7 +45,7 @@ func testRequest(t *testing.T, change func(*Spec)) StartRequest {
 	if err := CreateGuestFiles(t.Context(), s, l, h, images, nil, nil); err != nil {
 		t.Fatal(err)
 	}
-	return StartRequest{Spec: s, Layout: l, Host: h, DeadlineNS: guard.Forever}
+	return StartRequest{Spec: s, Layout: l, Host: h, DeadlineNS: guard.NoLeaseDeadline}
 }
 
 func mustStart(t *testing.T, p Platform, r StartRequest) *Machine {
@@ -242,28 +242,30 @@ func TestStartLeavesNothingBehind(t *testing.T) {
 	}{
 		"QEMU refuses": {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) { r.Spec.CPU = "qemu64,z80=on" }, errLaunch, "z80' not found"},
 		"no guard": {nil, func(_ *StartRequest, p *Platform, _ *fakeNetwork) {
-			p.Launch = func(context.Context, guard.LaunchConfig) (Guard, error) { return nil, bad }
+			p.LaunchGuard = func(context.Context, guard.LaunchConfig) (Guard, error) { return nil, bad }
 		}, bad, "no guard"},
 		"guard says why": {nil, func(_ *StartRequest, p *Platform, _ *fakeNetwork) {
-			p.Launch = func(context.Context, guard.LaunchConfig) (Guard, error) {
+			p.LaunchGuard = func(context.Context, guard.LaunchConfig) (Guard, error) {
 				return nil, &guard.QEMUExitedError{Record: &guard.ExitRecord{Code: 1, Output: "qemu-system-x86_64: no such thing\n"}}
 			}
 		}, errLaunch, "exit status 1): no such thing"},
 		"another hypervisor has the CPU": {nil, func(_ *StartRequest, p *Platform, _ *fakeNetwork) {
-			p.Launch = func(context.Context, guard.LaunchConfig) (Guard, error) {
+			p.LaunchGuard = func(context.Context, guard.LaunchConfig) (Guard, error) {
 				return nil, &guard.QEMUExitedError{Record: &guard.ExitRecord{Code: 1, Output: "qemu-system-x86_64: -accel kvm: failed to initialize kvm: Device or resource busy\n"}}
 			}
 		}, ErrMissingPrerequisite, "resource busy"},
 		"second bridge missing": {func(s *Spec) { s.NICs = []NIC{{Bridge: "br0"}, {Bridge: "br1"}} },
 			func(r *StartRequest, _ *Platform, n *fakeNetwork) { n.fail = r.Spec.TapName(1) }, nil, "nic 1: no such bridge br1"},
 		"monitor does not answer": {nil, func(_ *StartRequest, p *Platform, _ *fakeNetwork) {
-			p.Dial = func(context.Context, string) (Monitor, error) { return &unresponsiveMonitor{}, nil }
+			p.DialMonitor = func(context.Context, string) (Monitor, error) { return &unresponsiveMonitor{}, nil }
 		}, errLaunch, "did not answer in time"},
 		"disk is gone": {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) { os.RemoveAll(r.Layout.DisksDir()) }, os.ErrNotExist, "disk"},
 		"moved disk is late": {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) {
 			r.Layout.Relocated = map[string]DiskFile{r.Spec.Disks[0].Name: {Path: "/srv/late/disk.raw", Format: FormatRaw}}
 		}, ErrMissingPrerequisite, "/srv/late/disk.raw"},
-		"disk is in use":  {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) { r.UsedDisks = DiskPaths(r.Spec, r.Layout, false) }, ErrInUse, "same file"},
+		"disk is in use": {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) {
+			r.OtherGuestsDisks = DiskPaths(r.Spec, r.Layout, false)
+		}, ErrInUse, "same file"},
 		"not created":     {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) { os.RemoveAll(r.Layout.State) }, ErrNotFound, "no directory"},
 		"nothing to load": {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) { r.Options.Incoming = true }, os.ErrNotExist, "to be resumed"},
 	}
@@ -380,6 +382,6 @@ func TestAdopt(t *testing.T) {
 
 func TestStartUsesTheRenewedLease(t *testing.T) {
 	r := testRequest(t, nil)
-	r.DeadlineNS, r.CurrentDeadline = guard.BoottimeNS(), func() int64 { return guard.Forever }
+	r.DeadlineNS, r.CurrentDeadline = guard.BoottimeNS(), func() int64 { return guard.NoLeaseDeadline }
 	mustState(t, mustStart(t, realPlatform(t), r), StateRunning)
 }

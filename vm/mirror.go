@@ -8,7 +8,7 @@ import (
 
 // DiskMirror returns a DiskMirror for the machine's disks. It does not contact QEMU.
 func (m *Machine) DiskMirror(targetSocket, nbdSocket string) *DiskMirror {
-	mirror := &DiskMirror{Monitor: lazyMonitor{m}, TargetSocket: targetSocket, NBDSocket: nbdSocket, Numbers: m.Spec().diskNumbers()}
+	mirror := &DiskMirror{Monitor: lazyMonitor{m}, TargetSocket: targetSocket, NBDSocket: nbdSocket, DiskSlotNumbers: m.Spec().diskNumbers()}
 	for _, d := range m.Spec().Disks {
 		mirror.Disks = append(mirror.Disks, d.Name)
 	}

@@ -19,7 +19,7 @@ func outputFilters(m *Machine) (filters []qmp.NICOutputRedirector) {
 	for i := range m.Spec().NICs {
 		i = m.Spec().NICSlotNumber(i)
 		out, in := m.Layout().OutputBufferSockets(i)
-		filters = append(filters, qmp.NICOutputRedirector{Name: fmt.Sprintf("hold%d", i), Netdev: fmt.Sprintf("n%d", i), Out: out, In: in})
+		filters = append(filters, qmp.NICOutputRedirector{Name: fmt.Sprintf("hold%d", i), Netdev: fmt.Sprintf("n%d", i), FromQEMUSocket: out, ToQEMUSocket: in})
 	}
 	return filters
 }
@@ -35,7 +35,7 @@ func StartOutputBuffering(ctx context.Context, m *Machine) (*OutputBuffer, error
 		if err := f.OpenSockets(ctx, m.Monitor()); err != nil {
 			return nil, fmt.Errorf("buffer the network output of %s: %w", m.Spec().Name, err)
 		}
-		sockets = append(sockets, redirectorSockets{Out: f.Out, In: f.In})
+		sockets = append(sockets, redirectorSockets{Out: f.FromQEMUSocket, In: f.ToQEMUSocket})
 	}
 	buffer, err := connectOutputBuffer(ctx, sockets) // connect before adding the filters, or frames would be dropped
 	if err != nil {

@@ -33,7 +33,7 @@ var specTerms = parse.ErrorHints{
 	StructNames: map[string]string{
 		"Spec": "a guest", "Disk": "a disk", "NIC": "a nic", "Drive": "a cdrom", "Limits": "limits", "Protection": "protection", "Restart": "restart", "Recovery": "recovery", "CloudInit": "cloud_init",
 	},
-	Expected: map[string]string{
+	ExpectedValueByType: map[string]string{
 		"vm.Spec": "a guest (name: NAME and so on)", "vm.Protection": "a mapping (level: resume and so on)", "vm.Restart": "a mapping (policy: always and so on)",
 		"vm.Recovery": "a mapping (action: resume and so on)", "[]vm.Disk": "a list of disks", "vm.Disk": "a disk (size: 10G and so on)",
 		"vm.Limits": "a mapping (cpu: 1.5 and so on)", "[]vm.Drive": "a list of CD drives", "vm.Drive": "a CD drive (image: FILE)",

@@ -31,7 +31,7 @@ func TestSpecTermsNameTypesOfSpec(t *testing.T) {
 			t.Errorf("StructNames has the key %q, but no struct of that name is reachable from Spec", name)
 		}
 	}
-	for name := range specTerms.Expected {
+	for name := range specTerms.ExpectedValueByType {
 		if !types[name] {
 			t.Errorf("Expected has the key %q, but no type of that name is reachable from Spec", name)
 		}

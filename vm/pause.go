@@ -22,9 +22,9 @@ func (m *Machine) QueryStatus(ctx context.Context) (string, error) {
 // called inside WithRunStateLock.
 func (m *Machine) StopCPUs(ctx context.Context) error { return qmp.Stop(ctx, m.monitor) }
 
-// Continue resumes a paused guest. Unlike Unpause, it takes no lock, so it can be called inside
+// ResumeCPUs resumes a paused guest. Unlike Unpause, it takes no lock, so it can be called inside
 // WithRunStateLock.
-func (m *Machine) Continue(ctx context.Context) error { return qmp.Cont(ctx, m.monitor) }
+func (m *Machine) ResumeCPUs(ctx context.Context) error { return qmp.Cont(ctx, m.monitor) }
 
 // AnnouncePause notifies the guard that the guest is about to be paused. The guard resumes the guest
 // itself unless EndPause is called with the same pauseID within timeout.
@@ -42,13 +42,13 @@ func (m *Machine) EndPause(ctx context.Context, pauseID uint64) (expired bool, e
 // checkpoint and never ended that pause. The guard knows of such pauses.
 func (m *Machine) ResumeIfLeftPausedByAgent(ctx context.Context) error {
 	status, err := m.guard.Status(ctx)
-	if err != nil || status.Pause == 0 {
+	if err != nil || status.OpenPauseID == 0 {
 		return err
 	}
-	if _, err := m.guard.EndPause(ctx, status.Pause); err != nil {
+	if _, err := m.guard.EndPause(ctx, status.OpenPauseID); err != nil {
 		return err
 	}
-	return m.Continue(ctx)
+	return m.ResumeCPUs(ctx)
 }
 
 // WatchPauses calls onResume with the length of each pause, whatever its cause. It returns when ctx

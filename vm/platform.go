@@ -61,14 +61,14 @@ type TapManager interface {
 
 // Platform holds the host services that a Machine depends on. Tests can replace them.
 type Platform struct {
-	// Launch starts the guard, which starts QEMU. It returns once QEMU has been executed; QEMU may
+	// LaunchGuard starts the guard, which starts QEMU. It returns once QEMU has been executed; QEMU may
 	// still exit because of a bad argument.
-	Launch func(context.Context, guard.LaunchConfig) (Guard, error)
-	// Dial connects to a QMP socket. It fails if nothing is listening.
-	Dial    func(ctx context.Context, socket string) (Monitor, error)
-	Network TapManager
-	// KVM is the path of the KVM device. If it is empty, the device is not checked before a start.
-	KVM string
+	LaunchGuard func(context.Context, guard.LaunchConfig) (Guard, error)
+	// DialMonitor connects to a QMP socket. It fails if nothing is listening.
+	DialMonitor func(ctx context.Context, socket string) (Monitor, error)
+	Network     TapManager
+	// KVMDevicePath is the path of the KVMDevicePath device. If it is empty, the device is not checked before a start.
+	KVMDevicePath string
 	// Jail runs each QEMU in a sandbox. JailPaths are visible there in addition to the system
 	// directories.
 	Jail      bool
@@ -83,14 +83,14 @@ type Platform struct {
 // executable at vmctlPath.
 func NewPlatform(vmctlPath string, launcher guard.Launcher, log *slog.Logger) Platform {
 	return Platform{
-		Launch: func(ctx context.Context, l guard.LaunchConfig) (Guard, error) {
+		LaunchGuard: func(ctx context.Context, l guard.LaunchConfig) (Guard, error) {
 			client, err := guard.Start(ctx, vmctlPath, l, launcher)
 			if err != nil {
 				return nil, err
 			}
 			return client, nil
 		},
-		Dial: func(ctx context.Context, socket string) (Monitor, error) {
+		DialMonitor: func(ctx context.Context, socket string) (Monitor, error) {
 			client, err := qmp.Dial(ctx, socket, log)
 			if err != nil {
 				return nil, err
@@ -98,7 +98,7 @@ func NewPlatform(vmctlPath string, launcher guard.Launcher, log *slog.Logger) Pl
 			return client, nil
 		},
 		Network:       hostNetwork{},
-		KVM:           "/dev/kvm",
+		KVMDevicePath: "/dev/kvm",
 		DirtyPageMode: uffd.SupportedMode,
 		Log:           log,
 	}

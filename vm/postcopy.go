@@ -58,7 +58,7 @@ func (m *Machine) LoadPostcopy(ctx context.Context, h Host, deviceState, vram []
 	defer qemuEnd.Close()
 	defer agentEnd.Close()
 	if err := qmp.StartIncomingMigration(ctx, m.monitor, qemuEnd, agentEnd, postcopyFDName); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrDeviceState, err)
+		return nil, fmt.Errorf("%w: %w", ErrDeviceStateLoad, err)
 	}
 	conn, err := net.FileConn(agentEnd) // call this after StartIncomingMigration, because QEMU makes the shared socket blocking and FileConn undoes that
 	if err != nil {
@@ -68,7 +68,7 @@ func (m *Machine) LoadPostcopy(ctx context.Context, h Host, deviceState, vram []
 	defer stop()
 	feed, err := postcopy.Start(conn, deviceState, ramBlock, int64(m.Spec().RAMSize()), blocks)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("%w: %w", ErrDeviceState, err), conn.Close())
+		return nil, errors.Join(fmt.Errorf("%w: %w", ErrDeviceStateLoad, err), conn.Close())
 	}
 	return feed, nil
 }
@@ -77,7 +77,7 @@ func (m *Machine) LoadPostcopy(ctx context.Context, h Host, deviceState, vram []
 // must answer the page requests of the Source that LoadPostcopy returned.
 func (m *Machine) AwaitPostcopyLoaded(ctx context.Context) error {
 	if err := qmp.AwaitDeviceStateLoaded(ctx, m.monitor); err != nil {
-		return fmt.Errorf("%w: %w", ErrDeviceState, err)
+		return fmt.Errorf("%w: %w", ErrDeviceStateLoad, err)
 	}
 	return nil
 }

@@ -90,7 +90,7 @@ func testPostcopy(t *testing.T, change func(*Spec)) {
 
 	dest := r
 	dest.Layout = withRAMOnTmpfs(t, testLayout(t, r.Spec.UUID))
-	dest.Options, dest.DeadlineNS = StartOptions{Incoming: true, Postcopy: true}, guard.Forever
+	dest.Options, dest.DeadlineNS = StartOptions{Incoming: true, Postcopy: true}, guard.NoLeaseDeadline
 	for _, d := range r.Spec.Disks {
 		mustRun(t, "cp", r.Layout.DiskFile(d, false).Path, dest.Layout.DiskFile(d, false).Path)
 	}
@@ -112,7 +112,7 @@ func testPostcopy(t *testing.T, change func(*Spec)) {
 	if err := m.AwaitPostcopyLoaded(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := m.Continue(t.Context()); err != nil {
+	if err := m.ResumeCPUs(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	awaitCount(t, dest.Layout, reached+5)

@@ -17,8 +17,8 @@ var ErrMissingPrerequisite = errors.New("this host lacks what the guest needs")
 // guest, or nil. The guest must not be running on this host.
 func (p Platform) CheckPrerequisites(s Spec) error {
 	var missing []error
-	if s.Accel == AccelKVM && p.KVM != "" {
-		if err := checkKVM(p.KVM); err != nil {
+	if s.Accel == AccelKVM && p.KVMDevicePath != "" {
+		if err := checkKVM(p.KVMDevicePath); err != nil {
 			missing = append(missing, err)
 		}
 	}

@@ -33,14 +33,14 @@ func TestCheckPrerequisites(t *testing.T) {
 
 // TestKVMPrerequisite checks that KVM may become available later, and that only KVM guests need it.
 func TestKVMPrerequisite(t *testing.T) {
-	platform := Platform{KVM: filepath.Join(t.TempDir(), "kvm")}
+	platform := Platform{KVMDevicePath: filepath.Join(t.TempDir(), "kvm")}
 	if err := platform.CheckPrerequisites(Spec{Accel: AccelKVM}); !errors.Is(err, ErrMissingPrerequisite) || !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("missing KVM device: %v", err)
 	}
 	if err := platform.CheckPrerequisites(Spec{Accel: AccelTCG}); err != nil {
 		t.Errorf("a TCG guest without a KVM device: %v", err)
 	}
-	if err := os.WriteFile(platform.KVM, nil, 0o600); err != nil {
+	if err := os.WriteFile(platform.KVMDevicePath, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := platform.CheckPrerequisites(Spec{Accel: AccelKVM}); err != nil {

@@ -112,7 +112,7 @@ func TestQEMUStateLoadsOnReplica(t *testing.T) {
 				}
 			}
 
-			target := launch(t, Cmdline(s, there, h, StartOptions{Incoming: true, Replica: true}), there)
+			target := launch(t, Cmdline(s, there, h, StartOptions{Incoming: true, UseReplicaDisks: true}), there)
 			if state := target.state(); state != "inmigrate" {
 				t.Errorf("target is %s before the load", state)
 			}

@@ -107,7 +107,7 @@ func TestQEMUWaitsWithoutExecuting(t *testing.T) {
 	}
 	sum := sha256.Sum256(ram)
 
-	target := launch(t, Cmdline(s, there, h, StartOptions{Incoming: true, Replica: true}), there)
+	target := launch(t, Cmdline(s, there, h, StartOptions{Incoming: true, UseReplicaDisks: true}), there)
 	t.Logf("vCPU time at startup: %v", target.vcpuTime())
 	assertNoExecution(t, target, "inmigrate", func(f executionEvidence) {
 		if f.blocks != 0 || f.ram != sum || strings.Count(f.registers, "EIP=0000fff0") != s.CPUs || strings.Count(f.registers, "CS =f000 ffff0000") != s.CPUs {

@@ -35,9 +35,9 @@ type Recovery struct {
 
 // Values of Recovery.Action.
 const (
-	RecoverResume  = "resume"
-	RecoverRestart = "restart"
-	RecoverLeave   = "leave"
+	RecoverResume       = "resume"
+	RecoverRestart      = "restart"
+	RecoverLeaveStopped = "leave"
 )
 
 // Values of Recovery.Failback.
@@ -81,7 +81,7 @@ func (s Spec) checkRecovery(f *problemList) {
 		f.add("recovery apart_from (--anti-affinity): use up to %d names of other guests", maxAfter)
 	}
 	switch r.Action {
-	case RecoverResume, RecoverRestart, RecoverLeave:
+	case RecoverResume, RecoverRestart, RecoverLeaveStopped:
 	default:
 		f.add("recovery action %q: use resume, restart or leave", r.Action)
 	}

@@ -6,19 +6,25 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// ErrClosed means that the monitor connection is closed, because QEMU has exited or the Machine was
+// ErrMonitorClosed means that the monitor connection is closed, because QEMU has exited or the Machine was
 // closed.
-var ErrClosed = qmp.ErrClosed
+var ErrMonitorClosed = qmp.ErrClosed
 
 func (m *Machine) blockDevice(i int) BlockDevice {
 	d := m.Spec().Disks[i]
-	return BlockDevice{Monitor: m.monitor, Number: m.Spec().DiskSlotNumber(i), Name: d.Name, Preallocated: d.Preallocate, ThrottleID: m.Spec().DiskThrottleID(i), Limits: m.Spec().Limits}
+	return BlockDevice{Monitor: m.monitor, SlotNumber: m.Spec().DiskSlotNumber(i), Name: d.Name, Preallocated: d.Preallocate, ThrottleID: m.Spec().DiskThrottleID(i), Limits: m.Spec().Limits}
 }
 
 // StartRelocation starts to move a disk to an existing empty image of the same size, while the
 // guest runs; see BlockDevice.StartRelocation.
 func (m *Machine) StartRelocation(ctx context.Context, diskIndex int, to DiskFile, progress func(done, total int64)) error {
 	return m.blockDevice(diskIndex).StartRelocation(ctx, to.Path, to.Format, progress)
+}
+
+// StartRelocationByCopy is like StartRelocation, but copyImage creates the new image; see
+// BlockDevice.StartRelocationByCopy.
+func (m *Machine) StartRelocationByCopy(ctx context.Context, diskIndex int, to DiskFile, copyImage func() (int64, error)) error {
+	return m.blockDevice(diskIndex).StartRelocationByCopy(ctx, to.Path, to.Format, copyImage)
 }
 
 // FinishRelocationCopy copies the data that StartRelocation left to the disk's new image. The guest

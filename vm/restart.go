@@ -21,9 +21,9 @@ func DecideRestart(policy Restart, earlierRestarts []time.Time, now time.Time, e
 	switch {
 	case exit == ExitStopped:
 		return false, 0, "it was stopped on request"
-	case exit == ExitIsolated:
+	case exit == ExitLeaseExpired:
 		return true, 0, "its lease had ended"
-	case exit == ExitRevoked:
+	case exit == ExitLeaseRevoked:
 		return false, 0, "this host lost the right to run it"
 	case exit == ExitSignaled:
 		if policy.Policy == RestartNever || policy.Policy == "" {

@@ -52,7 +52,7 @@ func TestExitReason(t *testing.T) {
 		record   *guard.ExitRecord
 		want     ExitReason
 	}{
-		{"nothing known", exitEvidence{}, nil, ExitLost},
+		{"nothing known", exitEvidence{}, nil, ExitCauseUnknown},
 		{"guard died while it was being stopped", exitEvidence{Requested: true}, nil, ExitStopped},
 		{"guest shut down", exitEvidence{Cause: "guest-shutdown"}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitShutdown},
 		{"nobody watched", exitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitShutdown},
@@ -62,17 +62,17 @@ func TestExitReason(t *testing.T) {
 		{"panic", exitEvidence{Panicked: true}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitPanicked},
 		{"panicked guest stopped by its user", exitEvidence{Panicked: true, Requested: true}, &guard.ExitRecord{Reason: guard.ReasonKilled}, ExitStopped},
 		{"panicked guest that was given up", exitEvidence{Panicked: true, Failed: ExitPanicked}, &guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitPanicked},
-		{"its user was faster", exitEvidence{Requested: true, Failed: ExitSilent}, &guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitStopped},
-		{"it had crashed before", exitEvidence{Failed: ExitSilent}, &guard.ExitRecord{Reason: guard.ReasonExited, Signal: 11}, ExitCrashed},
-		{"lease over", exitEvidence{Requested: true}, &guard.ExitRecord{Reason: guard.ReasonRevoked}, ExitRevoked},
-		{"lease over before the start", exitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonExpired}, ExitRevoked},
-		{"stopped at the lease's end", exitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonIsolated, Code: -1, Signal: 9}, ExitIsolated},
+		{"its user was faster", exitEvidence{Requested: true, Failed: ExitGuestHung}, &guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitStopped},
+		{"it had crashed before", exitEvidence{Failed: ExitGuestHung}, &guard.ExitRecord{Reason: guard.ReasonExited, Signal: 11}, ExitCrashed},
+		{"lease over", exitEvidence{Requested: true}, &guard.ExitRecord{Reason: guard.ReasonRevoked}, ExitLeaseRevoked},
+		{"lease over before the start", exitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonExpiredBeforeStart}, ExitLeaseRevoked},
+		{"stopped at the lease's end", exitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonKilledAtExpiry, Code: -1, Signal: 9}, ExitLeaseExpired},
 		{"killed by another agent", exitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitStopped},
 		{"its guard was told to end by a signal", exitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonTerminated, Signal: 15}, ExitSignaled},
 		{"QEMU was told to end by a signal", exitEvidence{Cause: "host-signal"}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitSignaled},
 		{"asked to end by its user", exitEvidence{Requested: true, Cause: "host-signal"}, &guard.ExitRecord{Reason: guard.ReasonTerminated}, ExitStopped},
 		{"quit by hand", exitEvidence{Cause: "host-qmp-quit"}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitStopped},
-		{"not executable", exitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonFailed}, ExitFailed},
+		{"not executable", exitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonStartFailed}, ExitLaunchFailed},
 	}
 	for _, test := range tests {
 		if got := test.evidence.ClassifyExit(test.record); got.Reason != test.want {

@@ -4,8 +4,8 @@ import (
 	"context"
 )
 
-// ErrScreenHidden means that the guest's video memory cannot be located at the moment.
-var ErrScreenHidden = ErrVRAMUnmapped
+// ErrVideoMemoryUnmapped means that the guest's video memory cannot be located at the moment.
+var ErrVideoMemoryUnmapped = ErrVRAMUnmapped
 
 // screenCopier copies the guest's video memory into the memory file.
 type screenCopier struct{ mirror *VRAMMirror } // nil until first used

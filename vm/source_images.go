@@ -37,7 +37,7 @@ func InspectSourceImages(ctx context.Context, s Spec, h Host) (SourceImages, err
 // file, and that is read although the user did not name it.
 func (i SourceImages) ReferencedFileWarnings(s Spec) (warnings []string) {
 	for _, d := range s.Disks {
-		for _, path := range i[d.Name].Chain {
+		for _, path := range i[d.Name].ReferencedPaths {
 			warnings = append(warnings, fmt.Sprintf("disk %s: reading %q too, because %s refers to it", d.Name, path, i[d.Name].Path))
 		}
 	}

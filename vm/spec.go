@@ -118,7 +118,7 @@ type NIC struct {
 
 // TrafficRules returns the traffic rules for the NIC's tap.
 func (n NIC) TrafficRules() network.NICRules {
-	return network.NICRules{MAC: n.MAC, VLAN: n.VLAN, Filter: n.Filter, IP: n.IP}
+	return network.NICRules{MAC: n.MAC, VLAN: n.VLAN, SourceMACFilter: n.Filter, AllowedSourceIPs: n.IP}
 }
 
 // Protection configures replication, and with it what the peer can recover when this host fails.
@@ -170,7 +170,7 @@ type Restart struct {
 	// BackoffSeconds is the delay before the first restart. It doubles with each further restart in
 	// the window.
 	BackoffSeconds float64 `yaml:"backoff_seconds,omitempty" json:"backoff_seconds,omitempty" msgpack:"backoff_seconds,omitempty"`
-	// OnCrash selects the state from which a crashed guest restarts. Empty means CrashRestart.
+	// OnCrash selects the state from which a crashed guest restarts. Empty means OnCrashReboot.
 	OnCrash string `yaml:"on_crash,omitempty" json:"on_crash,omitempty" msgpack:"on_crash,omitempty"`
 	// SilenceSeconds is how long a guest may show no sign of life before it counts as crashed. It
 	// applies only if OnCrash is set.
@@ -179,9 +179,9 @@ type Restart struct {
 
 // Values of Restart.OnCrash.
 const (
-	CrashRestart  = "restart"  // boot the guest
-	CrashResume   = "resume"   // resume on the peer from the last checkpoint
-	CrashSnapshot = "snapshot" // restore the last snapshot that includes memory
+	OnCrashReboot           = "restart"  // boot the guest
+	OnCrashResumeCheckpoint = "resume"   // resume on the peer from the last checkpoint
+	OnCrashRestoreSnapshot  = "snapshot" // restore the last snapshot that includes memory
 )
 
 // Values of Spec.Accel.
@@ -214,14 +214,14 @@ const (
 
 // Values of Protection.Degraded.
 const (
-	DegradedRun  = "run"  // send output unbuffered
-	DegradedHold = "hold" // block output that a failover could roll back
+	DegradedSendOutput  = "run"  // send output unbuffered
+	DegradedBlockOutput = "hold" // block output that a failover could roll back
 )
 
 // Values of Spec.Isolation.
 const (
-	IsolationFreeze = string(guard.Freeze) // freeze the guest until the lease returns
-	IsolationStop   = string(guard.Stop)   // kill QEMU, and boot the guest when the lease returns
+	OnLeaseExpiryFreeze = string(guard.FreezeOnLeaseExpiry) // freeze the guest until the lease returns
+	OnLeaseExpiryKill   = string(guard.KillOnLeaseExpiry)   // kill QEMU, and boot the guest when the lease returns
 )
 
 // Values of Restart.Policy.
@@ -243,9 +243,9 @@ func isTrueOrUnset(b *bool) bool { return b == nil || *b }
 
 // ResourceRequirements is the amount of host resources that a guest needs.
 type ResourceRequirements struct {
-	Memory Size // guest RAM plus QEMU's overhead
-	Files  Size // the part of Memory that is a file on tmpfs
-	CPUs   int
+	Memory      Size // guest RAM plus QEMU's overhead
+	TmpfsMemory Size // the part of Memory that is a file on tmpfs
+	CPUs        int
 }
 
 // Estimates of QEMU's own memory use. QEMU with a small guest was measured at about 55 MB, plus
@@ -263,5 +263,5 @@ func (s Spec) ResourceRequirements() ResourceRequirements {
 	if s.Accel != AccelKVM {
 		memory = memory.Add(tcgCacheSize)
 	}
-	return ResourceRequirements{Memory: memory, Files: s.MemoryFileSize(), CPUs: s.CPUs}
+	return ResourceRequirements{Memory: memory, TmpfsMemory: s.MemoryFileSize(), CPUs: s.CPUs}
 }

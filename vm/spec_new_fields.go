@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// FieldsSinceLastRelease lists the spec fields that were added since the last vmctl release. A peer
+// SpecFieldsSinceRelease lists the spec fields that were added since the last vmctl release. A peer
 // running that release would ignore them and run different virtual hardware. Nodes exchange these
 // names, so they must not change.
-var FieldsSinceLastRelease = slices.Sorted(maps.Keys(Spec{}.newFieldUse()))
+var SpecFieldsSinceRelease = slices.Sorted(maps.Keys(Spec{}.newFieldUse()))
 
 func (s Spec) newFieldUse() map[string]bool {
 	return map[string]bool{
@@ -23,8 +23,8 @@ func (s Spec) newFieldUse() map[string]bool {
 	}
 }
 
-// FieldsUnknownToLastRelease returns the entries of FieldsSinceLastRelease that the spec uses.
+// FieldsUnknownToLastRelease returns the entries of SpecFieldsSinceRelease that the spec uses.
 func (s Spec) FieldsUnknownToLastRelease() []string {
 	used := s.newFieldUse()
-	return slices.DeleteFunc(slices.Clone(FieldsSinceLastRelease), func(field string) bool { return !used[field] })
+	return slices.DeleteFunc(slices.Clone(SpecFieldsSinceRelease), func(field string) bool { return !used[field] })
 }

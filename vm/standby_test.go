@@ -37,15 +37,15 @@ func TestNoStandbyReason(t *testing.T) {
 // waits. With post-copy the link must be down instead, because QEMU loads the devices before the
 // switchover and would announce the guest too early.
 func TestDisconnectedLinkState(t *testing.T) {
-	for isPostcopy, want := range map[bool]network.TapLinkState{false: network.LinkReady, true: network.LinkDown} {
+	for isPostcopy, want := range map[bool]network.TapLinkState{false: network.LinkUpDroppingFrames, true: network.LinkDown} {
 		p, n := testPlatform()
-		p.Launch = func(context.Context, guard.LaunchConfig) (Guard, error) { return nil, errors.New("enough") }
+		p.LaunchGuard = func(context.Context, guard.LaunchConfig) (Guard, error) { return nil, errors.New("enough") }
 		r := testRequest(t, func(s *Spec) { s.NICs = []NIC{{Bridge: "br0"}} })
 		if err := os.MkdirAll(filepath.Dir(r.Layout.RAMPath()), 0o700); err != nil {
 			t.Fatal(err)
 		}
 		putRAM(t, r.Layout, r.Spec.Memory)
-		r.Options = StartOptions{Incoming: true, Disconnected: true, Postcopy: isPostcopy}
+		r.Options = StartOptions{Incoming: true, NICsDisconnected: true, Postcopy: isPostcopy}
 		if _, err := Start(t.Context(), p, r); err == nil || !strings.Contains(err.Error(), "enough") {
 			t.Fatal(err)
 		}

@@ -25,8 +25,8 @@ type StartRequest struct {
 	Layout  Layout
 	Host    Host
 	Options StartOptions
-	// UsedDisks lists the disk files of all other guests on this host; see DiskPaths.
-	UsedDisks []string
+	// OtherGuestsDisks lists the disk files of all other guests on this host; see DiskPaths.
+	OtherGuestsDisks []string
 	// Epoch and DeadlineNS (CLOCK_BOOTTIME, in nanoseconds) describe the lease under which the
 	// guest starts.
 	Epoch      uint64
@@ -35,7 +35,7 @@ type StartRequest struct {
 	// calls it just before launching QEMU, because DeadlineNS may have passed during the
 	// preparations.
 	CurrentDeadline func() int64
-	Limits          guard.ProcessPriorities
+	Priorities      guard.ProcessPriorities
 	// OnGuardStarted, if set, is called as soon as the guard is running, so that the caller can
 	// renew the lease. QEMU may take longer to start than the lease lasts.
 	OnGuardStarted func(Guard)
@@ -89,8 +89,8 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 	if err := attachNICs(p.Network, request.Spec, request.Options.ReuseTaps, &undo); err != nil {
 		return nil, err
 	}
-	if request.Options.Disconnected {
-		link := network.LinkReady
+	if request.Options.NICsDisconnected {
+		link := network.LinkUpDroppingFrames
 		if request.Options.Postcopy { // keep the link down, because QEMU announces the guest's MACs while the guest is still on the source host
 			link = network.LinkDown
 		}
@@ -112,7 +112,7 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 	if request.CurrentDeadline != nil {
 		launch.DeadlineNS = cmp.Or(request.CurrentDeadline(), launch.DeadlineNS)
 	}
-	guardConn, err := p.Launch(ctx, launch)
+	guardConn, err := p.LaunchGuard(ctx, launch)
 	if err != nil {
 		return nil, launchError(err)
 	}
@@ -189,12 +189,12 @@ func checkStart(r StartRequest) error {
 			return fmt.Errorf("%w: %s", errLaunch, strings.Join(unsupported, "; "))
 		}
 	}
-	for _, path := range DiskPaths(r.Spec, r.Layout, r.Options.Replica) {
+	for _, path := range DiskPaths(r.Spec, r.Layout, r.Options.UseReplicaDisks) {
 		if _, err := os.Stat(path); err != nil {
 			return diskError(r, path, err)
 		}
 	}
-	return checkConflicts(r.Spec, r.Layout, r.Options, r.UsedDisks)
+	return checkConflicts(r.Spec, r.Layout, r.Options, r.OtherGuestsDisks)
 }
 
 // guardExitTimeout is how long a guard may outlive its QEMU while it writes the exit record.
@@ -276,7 +276,7 @@ func (p Platform) ReattachTaps(s Spec) (bridges []string, err error) {
 	return bridges, err
 }
 
-// ConnectNICs brings up the links of a machine that was started with StartOptions.Disconnected.
+// ConnectNICs brings up the links of a machine that was started with StartOptions.NICsDisconnected.
 func (m *Machine) ConnectNICs() error { return setLinks(m.platform.Network, m.Spec(), network.LinkUp) }
 
 func setLinks(n TapManager, s Spec, to network.TapLinkState) error {
@@ -304,7 +304,7 @@ func launchConfig(r StartRequest) guard.LaunchConfig {
 		DeadlineNS: r.DeadlineNS,
 		Standby:    r.Options.Incoming,
 		Isolation:  guard.LeaseExpiryPolicy(r.Spec.Isolation),
-		Limits:     r.Limits,
+		Limits:     r.Priorities,
 		Sentinel:   &guard.ActivityLogInvalidator{Socket: l.ActivityLogInvalidatorSocket(), File: l.ActivityLogPath()},
 	}
 }
@@ -317,7 +317,7 @@ func dialUntilUp(ctx context.Context, p Platform, guardConn Guard, socket string
 	retry := time.NewTicker(2 * time.Millisecond)
 	defer retry.Stop()
 	for {
-		monitor, err := p.Dial(ctx, socket)
+		monitor, err := p.DialMonitor(ctx, socket)
 		if err == nil {
 			return monitor, nil
 		}
@@ -336,7 +336,7 @@ type exitedError struct{ exit Exit }
 
 func (e *exitedError) Error() string { return e.exit.String() }
 
-// launchError wraps an error from Platform.Launch, using QEMU's message if the guard recorded one.
+// launchError wraps an error from Platform.LaunchGuard, using QEMU's message if the guard recorded one.
 func launchError(err error) error {
 	if errors.Is(err, guard.ErrRunning) {
 		return fmt.Errorf("%w: %w", ErrRunning, err)

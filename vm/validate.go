@@ -115,7 +115,7 @@ func (s Spec) checkMachine(f *problemList, h Host) {
 	} else {
 		s.checkCapabilities(f, h.capabilities(), "on this host")
 		if s.Protection.Level != ProtectNone {
-			s.checkCapabilities(f, h.Peer, "on the other host")
+			s.checkCapabilities(f, h.PeerCapabilities, "on the other host")
 		}
 	}
 	switch s.Accel {
@@ -175,7 +175,7 @@ func (s Spec) checkProtection(f *problemList) {
 	if p.MaxSlowdown != 0 && !(p.MaxSlowdown >= 1 && p.MaxSlowdown <= 90) {
 		f.add("protection max_slowdown %v: use 1 to 90, in percent", p.MaxSlowdown)
 	}
-	if p.Degraded != "" && p.Degraded != DegradedRun && p.Degraded != DegradedHold {
+	if p.Degraded != "" && p.Degraded != DegradedSendOutput && p.Degraded != DegradedBlockOutput {
 		f.add("protection degraded %q: use run or hold", p.Degraded)
 	}
 	switch p.Level {
@@ -192,7 +192,7 @@ func (s Spec) checkProtection(f *problemList) {
 }
 
 func (s Spec) checkRestart(f *problemList) {
-	if s.Isolation != IsolationFreeze && s.Isolation != IsolationStop && s.Isolation != "" {
+	if s.Isolation != OnLeaseExpiryFreeze && s.Isolation != OnLeaseExpiryKill && s.Isolation != "" {
 		f.add("isolation %q: use freeze or stop", s.Isolation)
 	}
 	r := s.Restart
@@ -202,8 +202,8 @@ func (s Spec) checkRestart(f *problemList) {
 		f.add("restart policy %q: use never, on-failure or always", r.Policy)
 	}
 	switch r.OnCrash {
-	case "", CrashRestart, CrashSnapshot:
-	case CrashResume:
+	case "", OnCrashReboot, OnCrashRestoreSnapshot:
+	case OnCrashResumeCheckpoint:
 		if !s.Protection.ResumesOnFailover() {
 			f.add("restart on_crash resume: only a guest with protection resume has checkpoints, use snapshot or restart")
 		}

@@ -5,19 +5,19 @@ import "vmctl/ha"
 // apply performs one transition and checks the resulting state.
 func (w *world) apply(c Transition) {
 	a, b := int(c.A), int(c.B)
-	if c.Kind >= Cut {
+	if c.Kind >= CutLink {
 		w.faults++
 	}
 	switch c.Kind {
 	case PassSecond:
 		w.passSecond()
-	case Write:
+	case UnreplicatedWrite:
 		e := &w.engine[a]
 		e.detachRequested, e.attached = true, false
 		w.feed(e.host, ha.ReplicaState{Guest: guests[a], Epoch: e.epoch})
-	case Heal:
+	case RestoreLink:
 		w.link[a][b], w.link[b][a] = linkUp, linkUp
-	case Cut:
+	case CutLink:
 		w.link[a][b], w.link[b][a] = linkCut, linkCut
 	case Isolate:
 		for j := range hosts {
@@ -27,7 +27,7 @@ func (w *world) apply(c Transition) {
 		}
 	case CutOneWay:
 		w.link[a][b] = linkCut
-	case Hold:
+	case DelayMessages:
 		w.link[a][b] = linkHolds
 	case Deliver, Duplicate:
 		e := w.held[a]
@@ -70,7 +70,7 @@ func (w *world) hostEvent(k TransitionKind, i, r int) {
 		for _, l := range queued {
 			w.feed(i, l.event)
 		}
-	case FreeStore:
+	case FreeDiskSpace:
 		h.full = false
 	case FillStore:
 		h.full = true
@@ -137,7 +137,7 @@ func (w *world) passSecond() {
 		h.now += rates[w.rate][i]
 		w.agentKeys[i] = ""
 		for g := range h.machine {
-			if w.variant == RelativeTimer && h.suspended && h.machine[g].deadline != ha.Forever {
+			if w.variant == TimerStopsOnSuspend && h.suspended && h.machine[g].deadline != ha.Forever {
 				h.machine[g].deadline += rates[w.rate][i]
 			}
 		}
@@ -163,7 +163,7 @@ func (w *world) resync(g int) {
 	peer := 1 - e.host
 	w.host[peer].replica[g] = replica{complete: true, epoch: e.epoch}
 	e.attached, e.detached, e.detachRequested = true, false, false
-	w.feed(peer, ha.CandidateState{Guest: guests[g], Ready: true, Epoch: e.epoch})
+	w.feed(peer, ha.StandbyReplicaReport{Guest: guests[g], Ready: true, Epoch: e.epoch})
 	w.feed(e.host, ha.ReplicaState{Guest: guests[g], Epoch: e.epoch, InSync: true})
 }
 

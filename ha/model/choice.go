@@ -12,34 +12,34 @@ import (
 type TransitionKind uint8
 
 // Kinds of transition. In the comments below, A and B are the operands of the transition: indexes
-// of hosts, guests or delayed messages. The kinds from Cut onwards are faults and operator actions,
+// of hosts, guests or delayed messages. The kinds from CutLink onwards are faults and operator actions,
 // whose number on a path is limited.
 const (
-	PassSecond   TransitionKind = iota // one second passes on every clock
-	Write                              // guest A makes a write that cannot be replicated
-	Heal                               // restore the link between A and B, both ways
-	Deliver                            // deliver the delayed message with index A
-	Start                              // power on host A and start its agent
-	Resume                             // resume the paused agent or suspended host A
-	FreeStore                          // the store of A has free space again
-	FenceExecute                       // the fence request of A powers off the other node
-	FenceConfirm                       // the device confirms to A that the other node is off
-	Cut                                // cut the link between A and B, both ways
-	Isolate                            // cut all links of A
-	CutOneWay                          // cut the link from A to B
-	Hold                               // delay the messages from host A to host B until a Deliver
-	Duplicate                          // deliver the delayed message with index A and keep a copy
-	Crash                              // crash the agent of A
-	Restart                            // restart the agent of A immediately
-	PowerOff                           // power off host A
-	Pause                              // pause the agent of A
-	Suspend                            // suspend host A
-	FillStore                          // fill the store of A
-	Drift                              // switch the clocks to rates[A]
-	Switchover                         // switch guest A over to the peer
-	SetMode                            // add (A=1) or remove (A=0) the witness
-	SetLease                           // set the lease length to leaseLengths[A]; only if the search's Only list includes it
-	FenceFail                          // the device reports failure to A, but may still power the node off
+	PassSecond        TransitionKind = iota // one second passes on every clock
+	UnreplicatedWrite                       // guest A makes a write that cannot be replicated
+	RestoreLink                             // restore the link between A and B, both ways
+	Deliver                                 // deliver the delayed message with index A
+	Start                                   // power on host A and start its agent
+	Resume                                  // resume the paused agent or suspended host A
+	FreeDiskSpace                           // the store of A has free space again
+	FenceExecute                            // the fence request of A powers off the other node
+	FenceConfirm                            // the device confirms to A that the other node is off
+	CutLink                                 // cut the link between A and B, both ways
+	Isolate                                 // cut all links of A
+	CutOneWay                               // cut the link from A to B
+	DelayMessages                           // delay the messages from host A to host B until a Deliver
+	Duplicate                               // deliver the delayed message with index A and keep a copy
+	Crash                                   // crash the agent of A
+	Restart                                 // restart the agent of A immediately
+	PowerOff                                // power off host A
+	Pause                                   // pause the agent of A
+	Suspend                                 // suspend host A
+	FillStore                               // fill the store of A
+	Drift                                   // switch the clocks to rates[A]
+	Switchover                              // switch guest A over to the peer
+	SetMode                                 // add (A=1) or remove (A=0) the witness
+	SetLease                                // set the lease length to leaseLengths[A]; only if the search's FaultKinds list includes it
+	FenceFail                               // the device reports failure to A, but may still power the node off
 )
 
 var kindNames = [...]string{
@@ -64,7 +64,7 @@ func (w *world) describe(c Transition) string {
 	switch c.Kind {
 	case PassSecond:
 		return text
-	case Write, Switchover:
+	case UnreplicatedWrite, Switchover:
 		return fmt.Sprintf(text, guests[c.A])
 	case Deliver, Duplicate:
 		e := w.held[c.A]
@@ -75,7 +75,7 @@ func (w *world) describe(c Transition) string {
 		return fmt.Sprintf(text, []ha.TiebreakerMode{ha.ModeNone, ha.ModeWitness}[c.A])
 	case SetLease:
 		return fmt.Sprintf(text, leaseLengths[c.A])
-	case Heal, Cut, CutOneWay, Hold:
+	case RestoreLink, CutLink, CutOneWay, DelayMessages:
 		return fmt.Sprintf(text, ids[c.A], ids[c.B])
 	}
 	return fmt.Sprintf(text, ids[c.A])
@@ -86,13 +86,13 @@ func (w *world) describe(c Transition) string {
 // itself.
 func (w *world) choices(b SearchBounds) []Transition {
 	if w.faults == 0 {
-		return w.appendFaults(nil, b.Only)
+		return w.appendFaults(nil, b.FaultKinds)
 	}
 	list := append(make([]Transition, 0, 40), Transition{Kind: PassSecond})
 	add := func(k TransitionKind, a, b int) { list = append(list, Transition{k, uint8(a), uint8(b)}) }
 	for g := range w.guestCount {
 		if w.mayWrite(g) {
-			add(Write, g, 0)
+			add(UnreplicatedWrite, g, 0)
 		}
 	}
 	for i := range w.held {
@@ -107,11 +107,11 @@ func (w *world) choices(b SearchBounds) []Transition {
 			add(Resume, i, 0)
 		}
 		if h.full {
-			add(FreeStore, i, 0)
+			add(FreeDiskSpace, i, 0)
 		}
 		for j := i + 1; j < hosts; j++ {
 			if w.link[i][j] != linkUp || w.link[j][i] != linkUp {
-				add(Heal, i, j)
+				add(RestoreLink, i, j)
 			}
 		}
 	}
@@ -124,7 +124,7 @@ func (w *world) choices(b SearchBounds) []Transition {
 		}
 	}
 	if w.faults < b.Faults {
-		return w.appendFaults(list, b.Only)
+		return w.appendFaults(list, b.FaultKinds)
 	}
 	return list
 }
@@ -140,14 +140,14 @@ func (w *world) appendFaults(list []Transition, only []TransitionKind) []Transit
 	for i := range w.hostCount() {
 		for j := i + 1; j < w.hostCount(); j++ {
 			if w.link[i][j] != linkCut || w.link[j][i] != linkCut {
-				add(Cut, i, j)
+				add(CutLink, i, j)
 			}
 		}
 		add(Isolate, i, 0)
 		for j := range w.hostCount() {
 			if i != j && w.link[i][j] == linkUp {
 				add(CutOneWay, i, j)
-				add(Hold, i, j)
+				add(DelayMessages, i, j)
 			}
 		}
 		if w.agentRuns(i) {

@@ -18,25 +18,25 @@ func TestUnsafe(t *testing.T) {
 		depth int
 		only  []TransitionKind
 	}{
-		LeaseFromReceipt: {ha.ModeWitness, 12, []TransitionKind{Isolate, Hold}},
-		RelativeTimer:    {ha.ModeWitness, 12, []TransitionKind{Cut, Suspend}},
-		AgentEnforced:    {ha.ModeWitness, 12, []TransitionKind{Pause, Crash, Isolate}},
-		ForgetfulWitness: {ha.ModeWitness, 12, []TransitionKind{Isolate, Restart}},
-		GatewayArbiter:   {ha.ModeWitness, 12, []TransitionKind{Cut, Isolate, Crash}},
-		NoArbiter:        {ha.ModeWitness, 12, []TransitionKind{Cut, Isolate, Crash}},
-		UnconfirmedFence: {ha.ModeFence, 12, []TransitionKind{Cut, Pause}},
-		OldHeartbeat:     {ha.ModeFence, 20, []TransitionKind{Cut}},
+		LeaseFromReceipt:          {ha.ModeWitness, 12, []TransitionKind{Isolate, DelayMessages}},
+		TimerStopsOnSuspend:       {ha.ModeWitness, 12, []TransitionKind{CutLink, Suspend}},
+		LeaseEnforcedWithoutGuard: {ha.ModeWitness, 12, []TransitionKind{Pause, Crash, Isolate}},
+		ForgetfulWitness:          {ha.ModeWitness, 12, []TransitionKind{Isolate, Restart}},
+		PingTargetAsTiebreaker:    {ha.ModeWitness, 12, []TransitionKind{CutLink, Isolate, Crash}},
+		NoArbiter:                 {ha.ModeWitness, 12, []TransitionKind{CutLink, Isolate, Crash}},
+		UnconfirmedFence:          {ha.ModeFence, 12, []TransitionKind{CutLink, Pause}},
+		StaleHeartbeatAccepted:    {ha.ModeFence, 20, []TransitionKind{CutLink}},
 	} {
 		only := u.only
 		t.Run(string(v), func(t *testing.T) {
 			t.Parallel()
-			b := SearchBounds{Mode: u.mode, Depth: u.depth, Faults: 2, Variant: v, Only: only}
+			b := SearchBounds{Mode: u.mode, Depth: u.depth, Faults: 2, Variant: v, FaultKinds: only}
 			r := SearchForViolation(b)
 			if r.Violation == "" {
 				t.Fatalf("no counterexample in %d states", r.States)
 			}
 			if r.States < 20_000 { // larger searches are too expensive to run twice
-				if safe := SearchForViolation(SearchBounds{Mode: u.mode, Depth: r.Depth, Faults: 2, Only: only}); safe.Violation != "" {
+				if safe := SearchForViolation(SearchBounds{Mode: u.mode, Depth: r.Depth, Faults: 2, FaultKinds: only}); safe.Violation != "" {
 					t.Errorf("the unmodified protocol also fails: %s", strings.Join(safe.Trace, "\n"))
 				}
 			}

@@ -23,22 +23,22 @@ func TestSafe(t *testing.T) {
 	bounds := []SearchBounds{
 		{Depth: 11, Faults: 1},
 		{Depth: 6, Faults: 2},
-		{Depth: 9, Faults: 2, Only: []TransitionKind{Isolate, Restart, Pause, Drift}},
+		{Depth: 9, Faults: 2, FaultKinds: []TransitionKind{Isolate, Restart, Pause, Drift}},
 		{Depth: 7, Faults: 1, Guests: 2},
-		{Depth: 9, Faults: 3, Only: []TransitionKind{SetLease, Isolate}},
-		{Depth: 6, Faults: 3, Only: []TransitionKind{SetLease, Isolate, Restart}},
-		{Mode: ha.ModeBias, Depth: 9, Faults: 2, Only: []TransitionKind{SetLease, Cut}},
+		{Depth: 9, Faults: 3, FaultKinds: []TransitionKind{SetLease, Isolate}},
+		{Depth: 6, Faults: 3, FaultKinds: []TransitionKind{SetLease, Isolate, Restart}},
+		{Mode: ha.ModePreferredNode, Depth: 9, Faults: 2, FaultKinds: []TransitionKind{SetLease, CutLink}},
 		{Mode: ha.ModeFence, Depth: 12, Faults: 1},
 		{Mode: ha.ModeFence, Depth: 7, Faults: 2},
-		{Mode: ha.ModeFence, Depth: 18, Faults: 1, Only: []TransitionKind{Cut, Isolate}},
+		{Mode: ha.ModeFence, Depth: 18, Faults: 1, FaultKinds: []TransitionKind{CutLink, Isolate}},
 		{Mode: ha.ModeFence, Depth: 8, Faults: 1, Guests: 2},
-		{Mode: ha.ModeBias, Depth: 11, Faults: 1, Guests: 2},
-		{Mode: ha.ModeBias, Depth: 6, Faults: 2},
+		{Mode: ha.ModePreferredNode, Depth: 11, Faults: 1, Guests: 2},
+		{Mode: ha.ModePreferredNode, Depth: 6, Faults: 2},
 	}
 	if !deep {
 		bounds = []SearchBounds{
 			{Depth: 7, Faults: 1}, {Depth: 3, Faults: 2}, {Depth: 5, Faults: 1, Guests: 2},
-			{Mode: ha.ModeFence, Depth: 8, Faults: 1}, {Mode: ha.ModeBias, Depth: 6, Faults: 1, Guests: 2},
+			{Mode: ha.ModeFence, Depth: 8, Faults: 1}, {Mode: ha.ModePreferredNode, Depth: 6, Faults: 1, Guests: 2},
 		}
 	}
 	if *depth > 0 {

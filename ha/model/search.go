@@ -10,12 +10,12 @@ import (
 
 // SearchBounds limits a search.
 type SearchBounds struct {
-	Depth   int // maximum transitions from the initial state
-	Faults  int // maximum faults and operator actions on one path
-	Guests  int // 1 or 2; 0 means 1
-	Variant UnsafeProtocolVariant
-	Mode    ha.TiebreakerMode // "" means ModeWitness
-	Only    []TransitionKind  // fault kinds to inject; nil means all
+	Depth      int // maximum transitions from the initial state
+	Faults     int // maximum faults and operator actions on one path
+	Guests     int // 1 or 2; 0 means 1
+	Variant    UnsafeProtocolVariant
+	Mode       ha.TiebreakerMode // "" means ModeWitness
+	FaultKinds []TransitionKind  // fault kinds to inject; nil means all
 }
 
 // SearchResult is what a search found.

@@ -41,9 +41,9 @@ func (w *world) start(i int) {
 	}
 	var err error
 	if i == witnessIndex {
-		w.witness, err = ha.NewWitness(ha.WitnessSetup{Self: ids[i], Boot: h.boot, Timing: timing(), Start: h.now, Records: records})
+		w.witness, err = ha.NewWitness(ha.WitnessSetup{Self: ids[i], StartCount: h.boot, Timing: timing(), Start: h.now, Records: records})
 	} else {
-		w.core[i], err = ha.NewLeaseCore(ha.LeaseCoreSetup{Self: ids[i], Boot: h.boot, Timing: timing(), Start: h.now, Cluster: h.cluster, Records: records})
+		w.core[i], err = ha.NewLeaseCore(ha.LeaseCoreSetup{Self: ids[i], AgentStartCount: h.boot, Timing: timing(), Start: h.now, Cluster: h.cluster, Records: records})
 	}
 	if err != nil {
 		w.violate("%v", err)
@@ -55,7 +55,7 @@ func (w *world) start(i int) {
 			w.engine[g] = engine{host: i, epoch: m.epoch}
 		}
 		if r := h.replica[g]; i != witnessIndex && r.complete {
-			w.feed(i, ha.CandidateState{Guest: guests[g], Ready: true, Epoch: r.epoch})
+			w.feed(i, ha.StandbyReplicaReport{Guest: guests[g], Ready: true, Epoch: r.epoch})
 		}
 	}
 	w.feed(i, ha.Tick{})
@@ -113,13 +113,13 @@ func (w *world) handle(i int, ev ha.Event) {
 func (w *world) step(i int, ev ha.Event) []ha.Action {
 	w.agentKeys[i] = ""
 	w.extendFromReceipt(i, ev)
-	if in, ok := ev.(ha.Received); ok && w.variant == OldHeartbeat && i != witnessIndex {
+	if in, ok := ev.(ha.Received); ok && w.variant == StaleHeartbeatAccepted && i != witnessIndex {
 		if beat, ok := in.Message.(ha.Heartbeat); ok && beat.From == ids[1-i] {
 			w.lastHeartbeat[i] = beat
 		}
 	}
 	if i == witnessIndex {
-		if w.variant == GatewayArbiter {
+		if w.variant == PingTargetAsTiebreaker {
 			return gateway(ev)
 		}
 		if !w.exclusive[i] {
@@ -137,7 +137,7 @@ func (w *world) execute(i int, list []ha.Action) {
 	h := &w.host[i]
 	for _, a := range list {
 		switch a := a.(type) {
-		case ha.Persist, ha.PersistCluster, ha.Erase:
+		case ha.PersistGuestRecord, ha.PersistCluster, ha.EraseGuestRecord:
 			if h.full {
 				w.execute(i, w.step(i, ha.PersistFailed{Err: "full"}))
 				return
@@ -148,15 +148,15 @@ func (w *world) execute(i int, list []ha.Action) {
 				w.checkDurable(i, a.Message)
 				w.send(i, to, a.Message)
 			}
-		case ha.Renew:
+		case ha.RenewLease:
 			w.renew(i, a)
 		case ha.TakeOver:
 			w.takeOver(i, a)
 		case ha.Fence:
 			w.requestFence(i, a)
-		case ha.Yield:
+		case ha.GiveUpOwnership:
 			h.machine[guestIndex(a.Guest)] = machine{}
-		case ha.ReplicaDetached:
+		case ha.ReplicaMarkedOutdated:
 			e := &w.engine[guestIndex(a.Guest)]
 			if e.host == i && e.epoch == a.Epoch && e.detachRequested {
 				e.detachRequested, e.detached = false, true
@@ -169,7 +169,7 @@ func (w *world) execute(i int, list []ha.Action) {
 func (w *world) save(i int, a ha.Action) {
 	h := &w.host[i]
 	switch a := a.(type) {
-	case ha.Persist:
+	case ha.PersistGuestRecord:
 		s := &h.store[guestIndex(a.Record.Guest)]
 		if s.ok && s.rec.Epoch > a.Record.Epoch {
 			w.violate("%s stores epoch %d over epoch %d", ids[i], a.Record.Epoch, s.rec.Epoch)
@@ -177,7 +177,7 @@ func (w *world) save(i int, a ha.Action) {
 		*s = slot{rec: a.Record, ok: true}
 	case ha.PersistCluster:
 		h.cluster = a.Cluster
-	case ha.Erase:
+	case ha.EraseGuestRecord:
 		h.store[guestIndex(a.Guest)] = slot{}
 	}
 }
@@ -196,7 +196,7 @@ func (w *world) send(from, to int, m ha.Message) {
 
 // checkDurable checks that a message reports only state that its sender has stored.
 func (w *world) checkDurable(i int, m ha.Message) {
-	if w.variant == GatewayArbiter && i == witnessIndex {
+	if w.variant == PingTargetAsTiebreaker && i == witnessIndex {
 		return
 	}
 	h := &w.host[i]
@@ -214,11 +214,11 @@ func (w *world) checkDurable(i int, m ha.Message) {
 				w.violate("%s acknowledges epoch %d, but stored epoch %d and promised %d", ids[i], g.Epoch, s.rec.Epoch, s.rec.Promised)
 			}
 		}
-	case ha.Claim:
+	case ha.OwnershipClaim:
 		if s := h.store[guestIndex(m.Guest)].rec; s.Promised != m.Epoch {
 			w.violate("%s claims epoch %d without a stored promise", ids[i], m.Epoch)
 		}
-	case ha.ClaimReply:
+	case ha.OwnershipClaimReply:
 		if s := h.store[guestIndex(m.Guest)].rec; m.OK && (s.Epoch != m.Epoch || s.Owner == ids[i]) {
 			w.violate("%s grants epoch %d, but stored epoch %d", ids[i], m.Epoch, s.Epoch)
 		}
@@ -226,7 +226,7 @@ func (w *world) checkDurable(i int, m ha.Message) {
 }
 
 // renew passes a deadline to the guard, or starts a guest that should be running.
-func (w *world) renew(i int, a ha.Renew) {
+func (w *world) renew(i int, a ha.RenewLease) {
 	h, g := &w.host[i], guestIndex(a.Guest)
 	m, rec := &h.machine[g], h.store[g].rec
 	switch {
@@ -242,7 +242,7 @@ func (w *world) renew(i int, a ha.Renew) {
 	}
 	w.checkExecution(g, a.Epoch, i)
 	if a.Arm != 0 {
-		w.queue = append(w.queue, delivery{i, ha.Armed{Guest: a.Guest, Arm: a.Arm}})
+		w.queue = append(w.queue, delivery{i, ha.GuardEnforcesLease{Guest: a.Guest, EnforcementRequestID: a.Arm}})
 	}
 }
 
@@ -267,5 +267,5 @@ func (w *world) takeOver(i int, a ha.TakeOver) {
 		w.engine[g] = engine{host: i, epoch: a.Epoch}
 		w.checkExecution(g, a.Epoch, i)
 	}
-	w.queue = append(w.queue, delivery{i, ha.TakenOver{Guest: a.Guest, Epoch: a.Epoch}})
+	w.queue = append(w.queue, delivery{i, ha.TakeOverCompleted{Guest: a.Guest, Epoch: a.Epoch}})
 }

@@ -8,18 +8,18 @@ type UnsafeProtocolVariant string
 
 // Variants that are known to be unsafe.
 const (
-	LeaseFromReceipt UnsafeProtocolVariant = "lease-from-receipt"      // leases count from receipt, not from the send time
-	RelativeTimer    UnsafeProtocolVariant = "relative-timer"          // the guard's timer stops while the host is suspended
-	AgentEnforced    UnsafeProtocolVariant = "agent-enforces-deadline" // no guard, so a paused agent enforces no deadline
-	ForgetfulWitness UnsafeProtocolVariant = "witness-loses-records"   // the witness loses its records when it restarts
-	GatewayArbiter   UnsafeProtocolVariant = "gateway-as-tiebreaker"   // the tiebreaker is a stateless ping target
-	NoArbiter        UnsafeProtocolVariant = "no-tiebreaker"           // an unreachable peer is assumed to be dead
-	UnconfirmedFence UnsafeProtocolVariant = "fence-unconfirmed"       // an accepted fence request counts as a confirmed power-off
-	OldHeartbeat     UnsafeProtocolVariant = "fence-old-heartbeat"     // a restarted node accepts a heartbeat that was sent to it before the restart
+	LeaseFromReceipt          UnsafeProtocolVariant = "lease-from-receipt"      // leases count from receipt, not from the send time
+	TimerStopsOnSuspend       UnsafeProtocolVariant = "relative-timer"          // the guard's timer stops while the host is suspended
+	LeaseEnforcedWithoutGuard UnsafeProtocolVariant = "agent-enforces-deadline" // no guard, so a paused agent enforces no deadline
+	ForgetfulWitness          UnsafeProtocolVariant = "witness-loses-records"   // the witness loses its records when it restarts
+	PingTargetAsTiebreaker    UnsafeProtocolVariant = "gateway-as-tiebreaker"   // the tiebreaker is a stateless ping target
+	NoArbiter                 UnsafeProtocolVariant = "no-tiebreaker"           // an unreachable peer is assumed to be dead
+	UnconfirmedFence          UnsafeProtocolVariant = "fence-unconfirmed"       // an accepted fence request counts as a confirmed power-off
+	StaleHeartbeatAccepted    UnsafeProtocolVariant = "fence-old-heartbeat"     // a restarted node accepts a heartbeat that was sent to it before the restart
 )
 
-// Variants lists all unsafe variants of the protocol.
-var Variants = []UnsafeProtocolVariant{LeaseFromReceipt, RelativeTimer, AgentEnforced, ForgetfulWitness, GatewayArbiter, NoArbiter, UnconfirmedFence, OldHeartbeat}
+// UnsafeVariants lists all unsafe variants of the protocol.
+var UnsafeVariants = []UnsafeProtocolVariant{LeaseFromReceipt, TimerStopsOnSuspend, LeaseEnforcedWithoutGuard, ForgetfulWitness, PingTargetAsTiebreaker, NoArbiter, UnconfirmedFence, StaleHeartbeatAccepted}
 
 // extendFromReceipt implements the unsafe variant LeaseFromReceipt: a lease starts when its
 // acknowledgement arrives, rather than when the heartbeat was sent.
@@ -38,7 +38,7 @@ func (w *world) extendFromReceipt(i int, ev ha.Event) {
 	}
 }
 
-// gateway replaces the witness in the unsafe variant GatewayArbiter. Like a router used as a ping
+// gateway replaces the witness in the unsafe variant PingTargetAsTiebreaker. Like a router used as a ping
 // target, it has no state and grants every request that reaches it.
 func gateway(ev ha.Event) []ha.Action {
 	in, ok := ev.(ha.Received)
@@ -50,25 +50,25 @@ func gateway(ev ha.Event) []ha.Action {
 	case ha.Heartbeat:
 		ack := ha.Ack{From: me, FromBoot: 1, Boot: m.Boot, Seq: m.Seq}
 		for _, r := range m.Renewals {
-			ack.Grants = append(ack.Grants, ha.Grant{Guest: r.Guest, Epoch: r.Epoch, Rev: r.Rev, OK: true})
+			ack.Grants = append(ack.Grants, ha.LeaseRenewalResult{Guest: r.Guest, Epoch: r.Epoch, Rev: r.Rev, OK: true})
 		}
 		return []ha.Action{ha.Send{To: m.From, Message: ack}}
-	case ha.Ask:
-		return []ha.Action{ha.Send{To: m.From, Message: ha.AskReply{
+	case ha.FailoverPreVote:
+		return []ha.Action{ha.Send{To: m.From, Message: ha.FailoverPreVoteReply{
 			From: me, FromBoot: 1, Boot: m.Boot, Seq: m.Seq, Guest: m.Guest, Epoch: m.Epoch, Would: true,
 		}}}
-	case ha.Claim:
-		return []ha.Action{ha.Send{To: m.From, Message: ha.ClaimReply{
+	case ha.OwnershipClaim:
+		return []ha.Action{ha.Send{To: m.From, Message: ha.OwnershipClaimReply{
 			From: me, FromBoot: 1, Boot: m.Boot, Seq: m.Seq, ID: m.ID, Guest: m.Guest, Epoch: m.Epoch, OK: true,
 		}}}
 	}
 	return nil
 }
 
-// replayOldHeartbeat implements OldHeartbeat. It gives a restarted node the last heartbeat that the
+// replayOldHeartbeat implements StaleHeartbeatAccepted. It gives a restarted node the last heartbeat that the
 // node received before the restart, altered to look current.
 func (w *world) replayOldHeartbeat(i int) {
-	if beat := w.lastHeartbeat[i]; w.variant == OldHeartbeat && beat.Boot != 0 {
+	if beat := w.lastHeartbeat[i]; w.variant == StaleHeartbeatAccepted && beat.Boot != 0 {
 		beat.To = w.host[i].boot
 		w.feed(i, ha.Received{Message: beat})
 	}

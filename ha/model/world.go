@@ -26,8 +26,8 @@ var (
 // run.
 func timing() ha.LeaseTiming {
 	return ha.LeaseTiming{
-		Lease: 3 * time.Second, Stop: 600 * time.Millisecond, Tick: time.Millisecond,
-		Heartbeat: time.Second, Grace: 4 * time.Second, DriftPPM: 100_000,
+		Lease: 3 * time.Second, MaxGuestStopTime: 600 * time.Millisecond, Tick: time.Millisecond,
+		Heartbeat: time.Second, StartupPeerWait: 4 * time.Second, DriftPPM: 100_000,
 	}
 }
 
@@ -125,7 +125,7 @@ type world struct {
 	engine        [maxGuests]engine
 	fences        [nodes]fenceRequest
 	mode          ha.TiebreakerMode
-	lastHeartbeat [nodes]ha.Heartbeat // the last heartbeat that each node received; the unsafe variant OldHeartbeat replays it
+	lastHeartbeat [nodes]ha.Heartbeat // the last heartbeat that each node received; the unsafe variant StaleHeartbeatAccepted replays it
 	topEpoch      [maxGuests]uint64   // per guest, the highest epoch at which a node has taken it over
 	rate          int
 	gen           uint64
@@ -169,10 +169,10 @@ func (w *world) executes(i, g int) bool {
 	if !h.power || h.suspended || !m.alive {
 		return false
 	}
-	if w.variant == AgentEnforced && h.paused {
+	if w.variant == LeaseEnforcedWithoutGuard && h.paused {
 		return true
 	}
-	return m.deadline == ha.Forever || h.now <= m.deadline+ha.Time(timing().Stop)
+	return m.deadline == ha.Forever || h.now <= m.deadline+ha.Time(timing().MaxGuestStopTime)
 }
 
 // check checks that no guest runs on both nodes.

@@ -14,20 +14,20 @@ type Action interface{ action() }
 // even if the user no longer wants the guest running. If the epoch has changed, the caller drops
 // the action.
 type AttemptGuestStart struct {
-	ID    ha.GuestID
-	Epoch uint64
-	How   FailoverStartMethod // Resume or Restart
-	// Counts is set if a crash soon after the start (within RecoveryTiming.StableAfter) counts as a
+	ID     ha.GuestID
+	Epoch  uint64
+	Method FailoverStartMethod // Resume or Restart
+	// EarlyCrashIsFailure is set if a crash soon after the start (within RecoveryTiming.StableAfter) counts as a
 	// failed attempt, which the caller must report with StartFailed. Otherwise the guest's restart
 	// policy handles such a crash.
-	Counts bool
-	Reason string
+	EarlyCrashIsFailure bool
+	Reason              string
 }
 
 // IsFailedStart reports whether a guest that failed after the given uptime counts as having failed
 // to start.
 func (s AttemptGuestStart) IsFailedStart(uptime time.Duration, timing RecoveryTiming) bool {
-	return s.Counts && uptime < timing.StableAfter
+	return s.EarlyCrashIsFailure && uptime < timing.StableAfter
 }
 
 // PersistStartAbandonedReason tells the caller to store durably why the planner stopped trying to
@@ -35,7 +35,7 @@ func (s AttemptGuestStart) IsFailedStart(uptime time.Duration, timing RecoveryTi
 // reason.
 type PersistStartAbandonedReason struct {
 	ID     ha.GuestID
-	GaveUp string
+	Reason string
 }
 
 // StartFailback tells the caller to live-migrate the running guest to its home node, and to answer
@@ -57,7 +57,7 @@ type Alarm struct {
 // happening yet. It is emitted whenever the explanation changes.
 type RecoveryExplanation struct {
 	ID   ha.GuestID
-	Word AlarmOrExplanationKind
+	Kind AlarmOrExplanationKind
 	Text string
 }
 
@@ -67,19 +67,19 @@ type AlarmOrExplanationKind string
 // Kinds of alarms and notes.
 const (
 	// Alarms.
-	KindRecoveryFailed AlarmOrExplanationKind = "recovery-failed" // every start attempt failed
-	KindRecoveryLeft   AlarmOrExplanationKind = "recovery-left"   // the recovery policy leaves the guest stopped until the user starts it
+	KindRecoveryFailed   AlarmOrExplanationKind = "recovery-failed" // every start attempt failed
+	KindGuestLeftStopped AlarmOrExplanationKind = "recovery-left"   // the recovery policy leaves the guest stopped until the user starts it
 
 	// Notes.
-	KindRecoveryWaits     AlarmOrExplanationKind = "recovery-waits"     // the guest waits for other guests to start first
-	KindRecoveryStarts    AlarmOrExplanationKind = "recovery-starts"    // a start begins
-	KindRecoveryUnordered AlarmOrExplanationKind = "recovery-unordered" // the guest starts although a guest that it depends on is not running
-	KindResumeFailed      AlarmOrExplanationKind = "resume-failed"      // the resume from a checkpoint failed, so the guest boots
-	KindRecoveryRetry     AlarmOrExplanationKind = "recovery-retry"     // a start failed and will be retried
-	KindFailbackWaits     AlarmOrExplanationKind = "failback-waits"     // a failback is waiting
-	KindFailbackStarts    AlarmOrExplanationKind = "failback-starts"    // a failback begins
-	KindFailbackDone      AlarmOrExplanationKind = "failback-done"      // a failback succeeded
-	KindFailbackFailed    AlarmOrExplanationKind = "failback-failed"    // a failback failed
+	KindRecoveryWaits            AlarmOrExplanationKind = "recovery-waits"     // the guest waits for other guests to start first
+	KindRecoveryStarts           AlarmOrExplanationKind = "recovery-starts"    // a start begins
+	KindStartedWithoutDependency AlarmOrExplanationKind = "recovery-unordered" // the guest starts although a guest that it depends on is not running
+	KindResumeFailed             AlarmOrExplanationKind = "resume-failed"      // the resume from a checkpoint failed, so the guest boots
+	KindRecoveryRetry            AlarmOrExplanationKind = "recovery-retry"     // a start failed and will be retried
+	KindFailbackWaits            AlarmOrExplanationKind = "failback-waits"     // a failback is waiting
+	KindFailbackStarts           AlarmOrExplanationKind = "failback-starts"    // a failback begins
+	KindFailbackDone             AlarmOrExplanationKind = "failback-done"      // a failback succeeded
+	KindFailbackFailed           AlarmOrExplanationKind = "failback-failed"    // a failback failed
 )
 
 func (AttemptGuestStart) action()           {}

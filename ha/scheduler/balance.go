@@ -51,10 +51,10 @@ type LoadBalancingInput struct {
 
 // LoadBalancingAdvice is the load balancer's recommendation.
 type LoadBalancingAdvice struct {
-	Guest       int // index of the guest to migrate, or -1
-	Reason      string
-	After       [2]HostLoad
-	StayReasons map[string]string // why each guest of the busier host stays, by name
+	Guest               int // index of the guest to migrate, or -1
+	Reason              string
+	HostsAfterMigration [2]HostLoad
+	StayReasons         map[string]string // why each guest of the busier host stays, by name
 }
 
 // LoadToThresholdRatio returns the host's CPU or memory usage relative to its threshold, whichever
@@ -66,7 +66,7 @@ func (p LoadBalancingInput) LoadToThresholdRatio(host HostLoad) float64 {
 // ChooseMigration returns the migration that lowers the busier host's load most, net of the
 // migration's own cost. The advice names no guest if no migration is worthwhile.
 func (p LoadBalancingInput) ChooseMigration(now time.Time) LoadBalancingAdvice {
-	a, busier := LoadBalancingAdvice{Guest: -1, After: p.Hosts, StayReasons: map[string]string{}}, 0
+	a, busier := LoadBalancingAdvice{Guest: -1, HostsAfterMigration: p.Hosts, StayReasons: map[string]string{}}, 0
 	if p.LoadToThresholdRatio(p.Hosts[1]) > p.LoadToThresholdRatio(p.Hosts[0]) {
 		busier = 1
 	}
@@ -98,7 +98,7 @@ func (p LoadBalancingInput) ChooseMigration(now time.Time) LoadBalancingAdvice {
 		case pressureAfter+cost >= p.LoadToThresholdRatio(host)-minImprovement:
 			a.StayReasons[g.Name] = "migrating it would cost more than it gains"
 		case pressureAfter+cost < best:
-			best, a.Guest, a.After = pressureAfter+cost, i, after
+			best, a.Guest, a.HostsAfterMigration = pressureAfter+cost, i, after
 			a.Reason = fmt.Sprintf("%s is above a threshold, and this migration balances the hosts best for its cost", host.Name)
 		}
 	}

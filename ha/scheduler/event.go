@@ -62,7 +62,7 @@ type LocalNodeAlarmReport struct{ Alarm string }
 // StartFailed reports that an attempt to start a guest failed.
 type StartFailed struct {
 	ID     ha.GuestID
-	How    FailoverStartMethod // copied from the AttemptGuestStart action
+	Method FailoverStartMethod // copied from the AttemptGuestStart action
 	Reason string
 }
 

@@ -10,12 +10,12 @@ import (
 // planFailback starts the failback of one guest that has been healthy for long enough.
 func (p *RecoveryPlanner) planFailback() {
 	list, _ := p.ranked(func(g *guest) bool {
-		return p.wantsFailback(g) || g.healthySince != 0 || g.lastNote.Word.isPendingFailback()
+		return p.wantsFailback(g) || g.healthySince != 0 || g.lastNote.Kind.isPendingFailback()
 	})
 	for _, g := range list {
 		if !p.wantsFailback(g) {
 			g.healthySince = 0
-			if g.lastNote.Word.isPendingFailback() && g.ID != p.failingBack { // the user changed the policy
+			if g.lastNote.Kind.isPendingFailback() && g.ID != p.failingBack { // the user changed the policy
 				g.lastNote = RecoveryExplanation{}
 			}
 			continue

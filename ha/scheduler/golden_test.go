@@ -90,7 +90,7 @@ func TestDecisions(t *testing.T) {
 			b.logf("-- db panics: the start counts as failed")
 			b.guests["db"].Running = false
 			b.report("db")
-			b.feed(StartFailed{ID: "db", How: Resume, Reason: "it panicked after 1 s"})
+			b.feed(StartFailed{ID: "db", Method: Resume, Reason: "it panicked after 1 s"})
 			b.run(15 * second)
 			b.logf("-- db crashes: its restart policy applies")
 			b.change("db", func(g *GuestStateReport) { g.Running = false })
@@ -99,7 +99,7 @@ func TestDecisions(t *testing.T) {
 		},
 		"restart-and-leave": func(b *harness) {
 			b.addPeerGuest("db", func(p *RecoveryPolicy) { p.Action = Restart })
-			b.addPeerGuest("app", func(p *RecoveryPolicy) { p.Action = Leave })
+			b.addPeerGuest("app", func(p *RecoveryPolicy) { p.Action = LeaveStopped })
 			b.addPeerGuest("web", after("app"))
 			b.peerDies()
 			b.takeOver("db", "app", "web")
@@ -110,7 +110,7 @@ func TestDecisions(t *testing.T) {
 		},
 		"switchover": func(b *harness) {
 			b.addPeerGuest("db", func(p *RecoveryPolicy) { p.Action = Restart })
-			b.addPeerGuest("app", func(p *RecoveryPolicy) { p.Action = Leave })
+			b.addPeerGuest("app", func(p *RecoveryPolicy) { p.Action = LeaveStopped })
 			b.takeOver("db", "app")
 			b.run(2 * second)
 		},

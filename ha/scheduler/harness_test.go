@@ -97,16 +97,16 @@ func (b *harness) feed(ev Event) {
 func (b *harness) execute(action Action) {
 	switch a := action.(type) {
 	case AttemptGuestStart:
-		b.logf("%s: start by %s, counts %v: %s", a.ID, a.How, a.Counts, a.Reason)
+		b.logf("%s: start by %s, counts %v: %s", a.ID, a.Method, a.EarlyCrashIsFailure, a.Reason)
 		b.starts = append(b.starts, a)
 		b.later(b.startTime, func() { b.finishStart(a) })
 	case PersistStartAbandonedReason:
-		b.logf("%s: persist give-up reason %q", a.ID, a.GaveUp)
-		b.guests[a.ID].GaveUp = a.GaveUp
+		b.logf("%s: persist give-up reason %q", a.ID, a.Reason)
+		b.guests[a.ID].GaveUp = a.Reason
 	case Alarm:
 		b.logf("%s: alarm %s on=%v %s", a.ID, a.Kind, a.On, a.Text)
 	case RecoveryExplanation:
-		b.logf("%s: %s: %s", a.ID, a.Word, a.Text)
+		b.logf("%s: %s: %s", a.ID, a.Kind, a.Text)
 	case StartFailback:
 		b.logf("%s: fail back to %s", a.ID, a.To)
 		b.later(second, func() { b.finishFailback(a) })
@@ -124,11 +124,11 @@ func (b *harness) finishStart(s AttemptGuestStart) {
 		return
 	}
 	reason, onlyResume := b.fails[s.ID], strings.HasPrefix(b.fails[s.ID], "resume:")
-	if reason != "" && (!onlyResume || s.How == Resume) {
+	if reason != "" && (!onlyResume || s.Method == Resume) {
 		if onlyResume { // the replica's disks are promoted anyway
 			g.Taking = false
 		}
-		b.feed(StartFailed{ID: s.ID, How: s.How, Reason: reason})
+		b.feed(StartFailed{ID: s.ID, Method: s.Method, Reason: reason})
 		b.report(s.ID)
 		return
 	}

@@ -181,7 +181,7 @@ func (p *RecoveryPlanner) reconcile() {
 		switch {
 		case g.phase == backOff && p.now >= g.until:
 			g.phase, g.since, g.skipWait = waiting, p.now, true
-		case g.phase == leftStopped && g.Policy.Action != Leave:
+		case g.phase == leftStopped && g.Policy.Action != LeaveStopped:
 			p.clearAlarm(g)
 			g.phase, g.since = waiting, p.now
 		case g.phase == running && p.now-g.since >= ha.Time(p.timing.StableAfter):
@@ -239,7 +239,7 @@ func (p *RecoveryPlanner) emit(a Action) { p.out = append(p.out, a) }
 
 // note emits a RecoveryExplanation unless it repeats the guest's previous one.
 func (p *RecoveryPlanner) note(g *guest, kind AlarmOrExplanationKind, text string) {
-	n := RecoveryExplanation{ID: g.ID, Word: kind, Text: text}
+	n := RecoveryExplanation{ID: g.ID, Kind: kind, Text: text}
 	if g.lastNote == n {
 		return
 	}

@@ -11,9 +11,9 @@ type FailoverStartMethod string
 
 // Values of RecoveryPolicy.Action. An AttemptGuestStart uses only Resume or Restart.
 const (
-	Resume  FailoverStartMethod = "resume"  // resume from the last checkpoint, or cold-boot if there is none
-	Restart FailoverStartMethod = "restart" // cold-boot from the newest consistent disks
-	Leave   FailoverStartMethod = "leave"   // take ownership, raise an alarm and let the user decide
+	Resume       FailoverStartMethod = "resume"  // resume from the last checkpoint, or cold-boot if there is none
+	Restart      FailoverStartMethod = "restart" // cold-boot from the newest consistent disks
+	LeaveStopped FailoverStartMethod = "leave"   // take ownership, raise an alarm and let the user decide
 )
 
 // FailbackPolicy selects when a guest returns to its home node after a failover.

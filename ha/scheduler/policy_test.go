@@ -48,7 +48,7 @@ func TestIsFailedStart(t *testing.T) {
 		ran    time.Duration
 		want   bool
 	}{{true, 0, true}, {true, timing.StableAfter - 1, true}, {true, timing.StableAfter, false}, {false, 0, false}} {
-		if got := (AttemptGuestStart{Counts: test.counts}).IsFailedStart(test.ran, timing); got != test.want {
+		if got := (AttemptGuestStart{EarlyCrashIsFailure: test.counts}).IsFailedStart(test.ran, timing); got != test.want {
 			t.Errorf("counts %v, ran %v: %v", test.counts, test.ran, got)
 		}
 	}

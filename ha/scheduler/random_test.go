@@ -69,7 +69,7 @@ func newWorld(seed uint64, verbose bool) *world {
 	for _, name := range names {
 		g := &GuestStateReport{ID: ha.GuestID(name), Name: name, Run: true, Epoch: 1, Covered: true, Home: []string{"here", "there", ""}[w.rand.IntN(3)]}
 		g.Policy = policy(func(p *RecoveryPolicy) {
-			p.Action = []FailoverStartMethod{Resume, Resume, Restart, Leave}[w.rand.IntN(4)]
+			p.Action = []FailoverStartMethod{Resume, Resume, Restart, LeaveStopped}[w.rand.IntN(4)]
 			p.Priority = w.rand.IntN(3)
 			if w.rand.IntN(2) == 0 {
 				p.After = []string{names[w.rand.IntN(len(names))], "ghost"} // may form cycles
@@ -113,7 +113,7 @@ func (w *world) find(id ha.GuestID) *GuestStateReport {
 func (w *world) check(action Action) string {
 	switch a := action.(type) {
 	case PersistStartAbandonedReason:
-		w.find(a.ID).GaveUp = a.GaveUp
+		w.find(a.ID).GaveUp = a.Reason
 	case AttemptGuestStart:
 		return w.checkStart(a)
 	case StartFailback:
@@ -138,14 +138,14 @@ func (w *world) checkStart(a AttemptGuestStart) string {
 	switch {
 	case !g.Mine || !g.Run || g.Running || g.Looking || a.Epoch != g.Epoch:
 		return "the guest must not be started"
-	case g.Taking && !w.switchedOver[a.ID] && g.Policy.Action == Leave && !w.ordered[a.ID] && w.resumed[a.ID] != g.Epoch:
+	case g.Taking && !w.switchedOver[a.ID] && g.Policy.Action == LeaveStopped && !w.ordered[a.ID] && w.resumed[a.ID] != g.Epoch:
 		return "the guest's recovery action is leave"
 	case g.GaveUp != "" && !w.ordered[a.ID]:
 		return "the guest's start attempts are exhausted"
-	case a.How == Resume && (!g.Taking || !g.Resumable || w.resumed[a.ID] == g.Epoch || g.Policy.Action == Restart && !w.switchedOver[a.ID]):
+	case a.Method == Resume && (!g.Taking || !g.Resumable || w.resumed[a.ID] == g.Epoch || g.Policy.Action == Restart && !w.switchedOver[a.ID]):
 		return "there is no checkpoint to resume from"
 	}
-	if a.How == Resume {
+	if a.Method == Resume {
 		w.resumed[a.ID] = g.Epoch
 	}
 	return ""
@@ -202,7 +202,7 @@ func (w *world) answer(g *GuestStateReport, succeed bool) {
 		g.Running = true
 		w.ordered[g.ID] = false
 	default:
-		w.feed(StartFailed{ID: g.ID, How: s.How, Reason: "simulated start failure"})
+		w.feed(StartFailed{ID: g.ID, Method: s.Method, Reason: "simulated start failure"})
 	}
 	w.feed(*g)
 }
@@ -228,7 +228,7 @@ func (w *world) crash(g *GuestStateReport) {
 	g.Running, g.Synced = false, false
 	w.feed(*g)
 	if w.rand.IntN(2) == 0 {
-		w.feed(StartFailed{ID: g.ID, How: Restart, Reason: "it panicked"})
+		w.feed(StartFailed{ID: g.ID, Method: Restart, Reason: "it panicked"})
 	} else {
 		w.feed(GuestExited{ID: g.ID})
 	}
@@ -249,7 +249,7 @@ func (w *world) heal() {
 		}
 	}
 	for _, g := range w.guests {
-		if state := w.planner.RecoveryStatus(g.ID); g.Run && !g.Running && state.Phase != PhaseLeft && state.Phase != PhaseFailed && w.violation == "" {
+		if state := w.planner.RecoveryStatus(g.ID); g.Run && !g.Running && state.Phase != PhaseLeftStopped && state.Phase != PhaseFailed && w.violation == "" {
 			w.violation = fmt.Sprintf("%s never runs: %+v", g.ID, state)
 		}
 	}

@@ -13,9 +13,9 @@ import (
 func (p *RecoveryPlanner) startReady() {
 	list, ranks := p.ranked(func(g *guest) bool { return g.phase == waiting })
 	for _, g := range list {
-		if g.Taking && !g.switchedOver && g.Policy.Action == Leave && !g.skipWait {
+		if g.Taking && !g.switchedOver && g.Policy.Action == LeaveStopped && !g.skipWait {
 			g.phase = leftStopped
-			p.raiseAlarm(g, KindRecoveryLeft, fmt.Sprintf("this node owns %s now and leaves it stopped, because its recovery policy is leave. Start it with `vmctl vm start %s`", g.Name, g.Name))
+			p.raiseAlarm(g, KindGuestLeftStopped, fmt.Sprintf("this node owns %s now and leaves it stopped, because its recovery policy is leave. Start it with `vmctl vm start %s`", g.Name, g.Name))
 			continue
 		}
 		if !g.skipWait {
@@ -29,10 +29,10 @@ func (p *RecoveryPlanner) startReady() {
 }
 
 func (p *RecoveryPlanner) start(g *guest) {
-	s := AttemptGuestStart{ID: g.ID, Epoch: g.Epoch, How: p.startMethod(g), Counts: g.isRecovery, Reason: p.startReason(g)}
+	s := AttemptGuestStart{ID: g.ID, Epoch: g.Epoch, Method: p.startMethod(g), EarlyCrashIsFailure: g.isRecovery, Reason: p.startReason(g)}
 	g.phase, g.startPending = starting, true
 	if g.isRecovery {
-		p.note(g, KindRecoveryStarts, fmt.Sprintf("starting %s (%s): %s", g.Name, s.How, s.Reason))
+		p.note(g, KindRecoveryStarts, fmt.Sprintf("starting %s (%s): %s", g.Name, s.Method, s.Reason))
 	}
 	p.emit(s)
 }
@@ -80,7 +80,7 @@ func (p *RecoveryPlanner) startFailed(e StartFailed) {
 	if g.phase != starting && g.phase != running {
 		return
 	}
-	if e.How == Resume && g.resumeErr == "" {
+	if e.Method == Resume && g.resumeErr == "" {
 		g.resumeErr = e.Reason
 		g.phase, g.since, g.skipWait = waiting, p.now, true
 		p.note(g, KindResumeFailed, fmt.Sprintf("%s could not be resumed, so it boots from its disks: %s", g.Name, e.Reason))
@@ -91,7 +91,7 @@ func (p *RecoveryPlanner) startFailed(e StartFailed) {
 		text := fmt.Sprintf("%s failed to start %d times and stays stopped: %s. See `vmctl vm logs %s`, then try again with `vmctl vm start %s`", g.Name, g.failed, e.Reason, g.Name, g.Name)
 		g.phase, g.skipWait = gaveUp, false
 		g.GaveUp = text
-		p.emit(PersistStartAbandonedReason{ID: g.ID, GaveUp: text})
+		p.emit(PersistStartAbandonedReason{ID: g.ID, Reason: text})
 		p.raiseAlarm(g, KindRecoveryFailed, text)
 		return
 	}
@@ -126,7 +126,7 @@ func (p *RecoveryPlanner) waitReason(g *guest, ranks map[ha.GuestID]int) string 
 	case len(missing) > 0 && waited < p.timing.DependencyTimeout:
 		return fmt.Sprintf("%s waits for %s to run, at most %v", g.Name, strings.Join(missing, ", "), p.timing.DependencyTimeout)
 	case len(missing) > 0:
-		p.note(g, KindRecoveryUnordered, fmt.Sprintf("%s starts now, although %s did not run within %v", g.Name, strings.Join(missing, ", "), p.timing.DependencyTimeout))
+		p.note(g, KindStartedWithoutDependency, fmt.Sprintf("%s starts now, although %s did not run within %v", g.Name, strings.Join(missing, ", "), p.timing.DependencyTimeout))
 		return ""
 	}
 	for _, o := range p.guests {
@@ -165,5 +165,5 @@ func (p *RecoveryPlanner) willNotStart(g *guest) bool {
 
 // isFailoverPending reports whether this node is about to take the guest over.
 func (p *RecoveryPlanner) isFailoverPending(g *guest) bool {
-	return !g.Mine && g.Run && g.Covered && !p.peer.Up && g.Policy.Action != Leave
+	return !g.Mine && g.Run && g.Covered && !p.peer.Up && g.Policy.Action != LeaveStopped
 }

@@ -11,13 +11,13 @@ type RecoveryStatus struct {
 
 // Values of RecoveryStatus.Phase. A guest is idle if another node owns it or if it should not run.
 const (
-	PhaseIdle     = "idle"
-	PhaseWaiting  = "waiting"
-	PhaseStarting = "starting"
-	PhaseRunning  = "running"
-	PhaseRetrying = "retrying"
-	PhaseFailed   = "failed"
-	PhaseLeft     = "left"
+	PhaseIdle        = "idle"
+	PhaseWaiting     = "waiting"
+	PhaseStarting    = "starting"
+	PhaseRunning     = "running"
+	PhaseRetrying    = "retrying"
+	PhaseFailed      = "failed"
+	PhaseLeftStopped = "left"
 )
 
 // RecoveryStatus returns a guest's current recovery state.
@@ -26,12 +26,12 @@ func (p *RecoveryPlanner) RecoveryStatus(id ha.GuestID) RecoveryStatus {
 	if g == nil {
 		return RecoveryStatus{Phase: PhaseIdle}
 	}
-	phaseNames := [...]string{PhaseIdle, PhaseWaiting, PhaseStarting, PhaseRunning, PhaseRetrying, PhaseFailed, PhaseLeft}
+	phaseNames := [...]string{PhaseIdle, PhaseWaiting, PhaseStarting, PhaseRunning, PhaseRetrying, PhaseFailed, PhaseLeftStopped}
 	s := RecoveryStatus{Phase: phaseNames[g.phase], Text: g.lastNote.Text}
 	switch {
 	case g.alarm != "":
 		s.Text = g.alarmText
-	case g.phase == idle || g.phase == running && !g.lastNote.Word.isPendingFailback():
+	case g.phase == idle || g.phase == running && !g.lastNote.Kind.isPendingFailback():
 		s.Text = ""
 	}
 	return s

@@ -23,23 +23,23 @@ func TestBrokenWorlds(t *testing.T) {
 	}{
 		"agent enforces the deadline":                        {broken: InjectedProtocolViolations{NoGuard: true}, races: true, want: []string{splitBrain}},
 		"witness loses its records in a restart":             {broken: InjectedProtocolViolations{ForgetfulVoter: true}, mode: ha.ModeWitness, races: true, want: []string{splitBrain, lostWrites, "stores epoch", "after epoch", "outdated"}},
-		"guard and agent stopped together":                   {broken: InjectedProtocolViolations{BothStopped: true}, mode: ha.ModeWitness, mix: []FaultKind{StopGuard, PauseAgent, CutLink}, want: []string{splitBrain}},
+		"guard and agent stopped together":                   {broken: InjectedProtocolViolations{GuardAndAgentStopped: true}, mode: ha.ModeWitness, mix: []FaultKind{StopGuard, PauseAgent, CutLink}, want: []string{splitBrain}},
 		"guest runs before its guard after a suspension":     {broken: InjectedProtocolViolations{LateGuard: true}, mode: ha.ModeWitness, mix: []FaultKind{Suspend, CrashAgent, CutLink}, want: []string{splitBrain}},
 		"voter's store loses writes":                         {broken: InjectedProtocolViolations{LossyStore: true}, mode: ha.ModeWitness, mix: []FaultKind{LossyStore, PowerOff, CutLink, Switchover}, want: []string{splitBrain, lostWrites, "after epoch", "now node-", "outdated", "checkpoint", "after the last fault"}},
 		"clock jumps forward":                                {broken: InjectedProtocolViolations{JumpingClock: true}, mode: ha.ModeWitness, mix: []FaultKind{ClockJump, CutLink}, want: []string{splitBrain, "after epoch"}},
 		"output released before its checkpoint is committed": {broken: InjectedProtocolViolations{EarlyOutput: true}, want: []string{"clients have seen"}},
 		"incomplete checkpoint is committed":                 {broken: InjectedProtocolViolations{TornCheckpoint: true}, want: []string{"not complete"}},
-		"disks are not rolled back":                          {broken: InjectedProtocolViolations{MixedCheckpoint: true}, want: []string{"the disks of write"}},
-		"checkpoint number is reused":                        {broken: InjectedProtocolViolations{ReusedNumber: true}, want: []string{"reuses sequence number"}},
-		"boot before the replica is outdated":                {broken: InjectedProtocolViolations{SilentBoot: true}, mix: []FaultKind{KillQEMU, PowerOff, CutLink, StopGuest}, want: []string{"invalidated checkpoint", lostWrites}},
+		"disks are not rolled back":                          {broken: InjectedProtocolViolations{DisksNotRolledBack: true}, want: []string{"the disks of write"}},
+		"checkpoint number is reused":                        {broken: InjectedProtocolViolations{ReusedCheckpointNumber: true}, want: []string{"reuses sequence number"}},
+		"boot before the replica is outdated":                {broken: InjectedProtocolViolations{BootBeforeReplicaOutdated: true}, mix: []FaultKind{KillQEMU, PowerOff, CutLink, StopGuest}, want: []string{"invalidated checkpoint", lostWrites}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			for seed := uint64(1); seed <= 2000; seed++ {
-				opt := Options{Seed: seed, Broken: c.broken, Mode: c.mode, Races: c.races, Mix: c.mix}
+				opt := Options{Seed: seed, InjectedViolations: c.broken, Mode: c.mode, OnlyFailoverRaces: c.races, FaultKinds: c.mix}
 				if _, err := Run(opt); err != nil {
 					checkViolation(t, err.Error(), c.want)
-					opt.Broken = InjectedProtocolViolations{}
+					opt.InjectedViolations = InjectedProtocolViolations{}
 					if _, err := Run(opt); err != nil && !c.broken.LossyStore && !c.broken.JumpingClock {
 						t.Errorf("the schedule also fails with all assumptions intact: %v", err)
 					}

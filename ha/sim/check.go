@@ -73,7 +73,7 @@ func (v *volume) checkResume(h *host, epoch uint64, c checkpoint) {
 
 // checkDurable checks that a message reports only state that its sender has stored.
 func (h *host) checkDurable(m ha.Message) {
-	lenient := h.w.opt.Prepare != nil
+	lenient := h.w.opt.OnNewLeaseCore != nil
 	switch m := m.(type) {
 	case ha.Heartbeat:
 		for i := range m.Renewals {
@@ -93,11 +93,11 @@ func (h *host) checkDurable(m ha.Message) {
 				h.w.violate("%s acknowledges %+v but stored %+v", h.id, *g, s)
 			}
 		}
-	case ha.Claim:
+	case ha.OwnershipClaim:
 		if s := h.records[m.Guest]; s.Promised != m.Epoch && !lenient {
 			h.w.violate("%s claims %+v but stored %+v", h.id, m, s)
 		}
-	case ha.ClaimReply:
+	case ha.OwnershipClaimReply:
 		if s := h.records[m.Guest]; m.OK && (s.Epoch != m.Epoch || s.Owner == h.id) {
 			h.w.violate("%s grants %+v but stored %+v", h.id, m, s)
 		}

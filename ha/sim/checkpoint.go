@@ -63,11 +63,11 @@ func (v *volume) sendCheckpoint() {
 		return
 	}
 	e.inFlight = true
-	if w.opt.Broken.EarlyOutput {
+	if w.opt.InjectedViolations.EarlyOutput {
 		v.released = max(v.released, c.ram)
 	}
 	id, life, target := v.id, h.agentGen, &v.replica[peer.index]
-	if w.opt.Broken.TornCheckpoint {
+	if w.opt.InjectedViolations.TornCheckpoint {
 		target.last, target.hasMemory = c, true // injected bug: commit the checkpoint before its memory has arrived
 	}
 	w.after(w.between(2*time.Millisecond, 150*time.Millisecond), func() {
@@ -91,7 +91,7 @@ func (v *volume) capture(h *host) (checkpoint, bool) {
 	}
 	m := &h.machine[v.index]
 	n := &v.sequence[h.index]
-	if v.w.opt.Broken.ReusedNumber && v.engine.lastAcked == 0 {
+	if v.w.opt.InjectedViolations.ReusedCheckpointNumber && v.engine.lastAcked == 0 {
 		*n = 0
 	}
 	*n++
@@ -121,11 +121,11 @@ func (v *volume) commit(peer *host, c checkpoint) bool {
 	return true
 }
 
-// reportCandidate tells the standby's lease state machine (ha.CandidateState) whether the guest
+// reportCandidate tells the standby's lease state machine (ha.StandbyReplicaReport) whether the guest
 // could fail over to the replica.
 func (v *volume) reportCandidate(h *host) {
 	r := v.replica[h.index]
-	h.deliverSoon(ha.CandidateState{Guest: v.id, Ready: r.complete && (r.hasMemory || r.flushed), Epoch: r.epoch, Sequence: r.last.number}, 5*time.Millisecond)
+	h.deliverSoon(ha.StandbyReplicaReport{Guest: v.id, Ready: r.complete && (r.hasMemory || r.flushed), Epoch: r.epoch, Sequence: r.last.number}, 5*time.Millisecond)
 }
 
 // restore promotes a host's replica at a takeover, and reports whether the guest resumes with its
@@ -140,7 +140,7 @@ func (v *volume) restore(h *host, epoch uint64, level ha.ProtectionLevel) (machi
 		return machine{}, false
 	}
 	v.w.stats.Resumes++
-	if !v.w.opt.Broken.MixedCheckpoint {
+	if !v.w.opt.InjectedViolations.DisksNotRolledBack {
 		r.version = c.disk
 	}
 	v.checkResume(h, epoch, c)

@@ -51,9 +51,9 @@ func (w *world) drawTiming() ha.LeaseTiming {
 		t.DriftPPM = 50_000
 	case 2:
 		t.DriftPPM = 100_000
-		t.Lease, t.Stop = 3*time.Second, 500*time.Millisecond
+		t.Lease, t.MaxGuestStopTime = 3*time.Second, 500*time.Millisecond
 	case 3:
-		t.Lease, t.Stop = time.Second, 200*time.Millisecond
+		t.Lease, t.MaxGuestStopTime = time.Second, 200*time.Millisecond
 	}
 	return t
 }

@@ -34,10 +34,10 @@ func downgradeMessage(m ha.Message) ha.Message {
 			m.Grants[i].Record.Lease = 0
 		}
 		return m
-	case ha.AskReply:
+	case ha.FailoverPreVoteReply:
 		m.Record.Lease = 0
 		return m
-	case ha.ClaimReply:
+	case ha.OwnershipClaimReply:
 		m.Record.Lease = 0
 		return m
 	}

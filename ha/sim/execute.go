@@ -21,11 +21,11 @@ func (h *host) act(a ha.Action) {
 				w.send(h, to, a.Message)
 			}
 		}
-	case ha.Renew:
+	case ha.RenewLease:
 		if v := w.volume(a.Guest); v != nil {
 			h.renew(v, a)
 		} else if a.Arm != 0 { // the user removed the guest, but a failover revived it
-			h.deliverSoon(ha.Armed{Guest: a.Guest, Arm: a.Arm}, 50*time.Millisecond)
+			h.deliverSoon(ha.GuardEnforcesLease{Guest: a.Guest, EnforcementRequestID: a.Arm}, 50*time.Millisecond)
 		}
 	case ha.TakeOver:
 		if w.removed[a.Guest] {
@@ -34,17 +34,17 @@ func (h *host) act(a ha.Action) {
 		if v := w.volume(a.Guest); v != nil {
 			h.takeOver(v, a)
 		}
-	case ha.Yield:
+	case ha.GiveUpOwnership:
 		if v := w.volume(a.Guest); v != nil {
 			w.stats.Yields++
 			h.killGuest(v)
 		}
-	case ha.ReplicaDetached:
+	case ha.ReplicaMarkedOutdated:
 		if v := w.volume(a.Guest); v != nil {
 			w.stats.Detached++
 			v.onDetached(h, a.Epoch)
 		}
-	case ha.ReplicaAttached:
+	case ha.ReplicaMarkedInSync:
 		w.stats.Attached++
 	case ha.GuestRemoved:
 		if v := w.volume(a.Guest); v != nil {
@@ -59,9 +59,9 @@ func (h *host) act(a ha.Action) {
 
 func (h *host) countMessage(m ha.Message) {
 	switch m := m.(type) {
-	case ha.Claim:
+	case ha.OwnershipClaim:
 		h.w.stats.Claims++
-	case ha.ClaimReply:
+	case ha.OwnershipClaimReply:
 		if !m.OK {
 			h.w.stats.Refusals++
 		}
@@ -69,7 +69,7 @@ func (h *host) countMessage(m ha.Message) {
 }
 
 // renew passes a deadline to the guard, or starts a guest that should be running.
-func (h *host) renew(v *volume, a ha.Renew) {
+func (h *host) renew(v *volume, a ha.RenewLease) {
 	w := h.w
 	if !w.healed && w.chance(0.01) {
 		return // simulate a lost message to the guard
@@ -93,7 +93,7 @@ func (h *host) renew(v *volume, a ha.Renew) {
 		v.start(h, a.Epoch, a.Deadline)
 	}
 	if a.Arm != 0 {
-		h.deliverSoon(ha.Armed{Guest: a.Guest, Arm: a.Arm}, 50*time.Millisecond)
+		h.deliverSoon(ha.GuardEnforcesLease{Guest: a.Guest, EnforcementRequestID: a.Arm}, 50*time.Millisecond)
 	}
 }
 
@@ -106,7 +106,7 @@ func (h *host) takeOver(v *volume, a ha.TakeOver) {
 		w.scripted.takeOver(h, v, a)
 		return
 	}
-	h.deliverSoon(ha.TakenOver{Guest: a.Guest, Epoch: a.Epoch}, 300*time.Millisecond)
+	h.deliverSoon(ha.TakeOverCompleted{Guest: a.Guest, Epoch: a.Epoch}, 300*time.Millisecond)
 	if m := &h.machine[v.index]; m.alive && m.epoch == a.Epoch {
 		return // a restarted agent found the guest running
 	}

@@ -11,38 +11,38 @@ type FaultKind string
 // Kinds of fault. In the comments below, Where, Other and For are the fields of Fault: a host, a
 // second host or a guest, and a duration.
 const (
-	CutLink       FaultKind = "cut"      // cut the link between hosts Where and Other, both ways
-	CutOneWay     FaultKind = "cut1"     // cut the link from Where to Other
-	Isolate       FaultKind = "isolate"  // cut all links of host Where
-	CrashAgent    FaultKind = "crash"    // crash the agent of Where; it restarts after For
-	PowerOff      FaultKind = "power"    // power off host Where; it boots after For
-	PauseAgent    FaultKind = "pause"    // stop the agent of Where, then continue it
-	Suspend       FaultKind = "suspend"  // suspend host Where; its clock keeps running
-	LaggyLink     FaultKind = "lag"      // delay messages from Where to Other by up to For
-	DuplicateLink FaultKind = "copy"     // duplicate messages from Where to Other, delayed by up to For
-	NoisyLink     FaultKind = "noise"    // drop half and duplicate half of the messages from host Where to host Other
-	FailStore     FaultKind = "store"    // the store of Where fails intermittently
-	FullStore     FaultKind = "full"     // the disk of host Where is full, so neither lease records nor replicated data can be written
-	SlowStore     FaultKind = "slow"     // the store of Where is slow
-	StaleClock    FaultKind = "stale"    // the agent of host Where gets clock readings that are up to a tick old
-	ClockRate     FaultKind = "rate"     // the clock of Where changes its rate, within the bound
-	StopGuard     FaultKind = "guard"    // stop the guard of guest Other on node Where, then continue it
-	KillQEMU      FaultKind = "qemu"     // kill QEMU (or equivalently the guard) of guest Other on node Where
-	DropWitness   FaultKind = "none"     // node Where sets mode none
-	AddWitness    FaultKind = "witness"  // node Where sets mode witness, with host Other
-	SetFence      FaultKind = "fence"    // node Where sets mode fence
-	SetBias       FaultKind = "bias"     // node Where sets mode bias
-	SetLease      FaultKind = "length"   // node Where sets the lease length to For; 0 is the default
-	FailFence     FaultKind = "device"   // the fencing device of node Where fails
-	LoseWitness   FaultKind = "lost"     // the witness is powered off and stays off; a spare witness replaces it after For
-	StopGuest     FaultKind = "stop"     // the user stops guest Other and starts it after For
-	Unprotect     FaultKind = "level"    // the user sets guest Other's level to none, and back after For
-	Switchover    FaultKind = "handover" // switch guest Other over to the peer
-	Replace       FaultKind = "replace"  // remove guest Other; create a new guest after For
-	UnsafePromote FaultKind = "tempt"    // promote guest Other while its owner may be alive
-	PromoteOff    FaultKind = "promote"  // node Where is powered off and stays off; after For, an operator promotes its guests on the peer
+	CutLink            FaultKind = "cut"      // cut the link between hosts Where and Other, both ways
+	CutOneWay          FaultKind = "cut1"     // cut the link from Where to Other
+	Isolate            FaultKind = "isolate"  // cut all links of host Where
+	CrashAgent         FaultKind = "crash"    // crash the agent of Where; it restarts after For
+	PowerOff           FaultKind = "power"    // power off host Where; it boots after For
+	PauseAgent         FaultKind = "pause"    // stop the agent of Where, then continue it
+	Suspend            FaultKind = "suspend"  // suspend host Where; its clock keeps running
+	LaggyLink          FaultKind = "lag"      // delay messages from Where to Other by up to For
+	DuplicateLink      FaultKind = "copy"     // duplicate messages from Where to Other, delayed by up to For
+	NoisyLink          FaultKind = "noise"    // drop half and duplicate half of the messages from host Where to host Other
+	FailStore          FaultKind = "store"    // the store of Where fails intermittently
+	FullStore          FaultKind = "full"     // the disk of host Where is full, so neither lease records nor replicated data can be written
+	SlowStore          FaultKind = "slow"     // the store of Where is slow
+	StaleClock         FaultKind = "stale"    // the agent of host Where gets clock readings that are up to a tick old
+	ClockRate          FaultKind = "rate"     // the clock of Where changes its rate, within the bound
+	StopGuard          FaultKind = "guard"    // stop the guard of guest Other on node Where, then continue it
+	KillQEMU           FaultKind = "qemu"     // kill QEMU (or equivalently the guard) of guest Other on node Where
+	DropWitness        FaultKind = "none"     // node Where sets mode none
+	AddWitness         FaultKind = "witness"  // node Where sets mode witness, with host Other
+	SetFence           FaultKind = "fence"    // node Where sets mode fence
+	SetBias            FaultKind = "bias"     // node Where sets mode bias
+	SetLease           FaultKind = "length"   // node Where sets the lease length to For; 0 is the default
+	FailFence          FaultKind = "device"   // the fencing device of node Where fails
+	LoseWitness        FaultKind = "lost"     // the witness is powered off and stays off; a spare witness replaces it after For
+	StopGuest          FaultKind = "stop"     // the user stops guest Other and starts it after For
+	Unprotect          FaultKind = "level"    // the user sets guest Other's level to none, and back after For
+	Switchover         FaultKind = "handover" // switch guest Other over to the peer
+	ReplaceGuest       FaultKind = "replace"  // remove guest Other; create a new guest after For
+	UnsafePromote      FaultKind = "tempt"    // promote guest Other while its owner may be alive
+	PowerOffAndPromote FaultKind = "promote"  // node Where is powered off and stays off; after For, an operator promotes its guests on the peer
 
-	// Faults that the protocol does not claim to survive. They occur only if Options.Broken enables
+	// Faults that the protocol does not claim to survive. They occur only if Options.InjectedViolations enables
 	// them.
 	LossyStore FaultKind = "lie"  // the store of Where loses its last writes on power loss
 	ClockJump  FaultKind = "jump" // the clock of Where jumps forward by For
@@ -114,7 +114,7 @@ func (w *world) applyFault(f Fault) bool {
 
 // applyProcessFault applies a fault to a host's processes. It never stops a host's guard and agent
 // at the same time, because only a hardware watchdog could then prevent split brain. The option
-// Broken.BothStopped lifts that rule.
+// InjectedViolations.GuardAndAgentStopped lifts that rule.
 func (w *world) applyProcessFault(f Fault, h *host, end func(func())) bool {
 	switch f.Kind {
 	case PowerOff:
@@ -132,7 +132,7 @@ func (w *world) applyProcessFault(f Fault, h *host, end func(func())) bool {
 		h.machine[f.Other] = machine{}
 		return true
 	}
-	if h.guardStopped() && !w.opt.Broken.BothStopped {
+	if h.guardStopped() && !w.opt.InjectedViolations.GuardAndAgentStopped {
 		return false
 	}
 	if f.Kind == CrashAgent {

@@ -25,24 +25,24 @@ type pendingBoot struct {
 }
 
 // executes reports whether the guest's vCPUs may be running on this host now. It assumes that the
-// guard takes the full LeaseTiming.Stop to freeze the guest. If the guard itself is stopped, only the
+// guard takes the full LeaseTiming.MaxGuestStopTime to freeze the guest. If the guard itself is stopped, only the
 // agent enforces the deadline.
 func (h *host) executes(g int) bool {
 	m := &h.machine[g]
 	if !m.alive || !h.power || h.suspended > 0 {
 		return false
 	}
-	if m.deadline == ha.Forever || (h.w.opt.Broken.NoGuard && !h.running()) {
+	if m.deadline == ha.Forever || (h.w.opt.InjectedViolations.NoGuard && !h.running()) {
 		return true
 	}
-	end, now := m.deadline+ha.Time(h.w.timing.Stop), h.local()
+	end, now := m.deadline+ha.Time(h.w.timing.MaxGuestStopTime), h.local()
 	switch {
 	case now <= end:
 		return true
 	case m.stopped > 0:
 		return m.stoppedAt <= end
 	}
-	return h.w.opt.Broken.LateGuard && now <= h.woken+ha.Time(h.w.timing.Stop)
+	return h.w.opt.InjectedViolations.LateGuard && now <= h.woken+ha.Time(h.w.timing.MaxGuestStopTime)
 }
 
 // killUnguarded is the agent's fallback enforcement: it kills a guest whose lease has expired and
@@ -76,7 +76,7 @@ func (h *host) guardStopped() bool {
 func (w *world) stopGuard(f Fault) bool {
 	h := w.hosts[f.Where]
 	m := &h.machine[f.Other]
-	if !m.alive || !h.power || h.suspended > 0 || (!h.running() && !w.opt.Broken.BothStopped) {
+	if !m.alive || !h.power || h.suspended > 0 || (!h.running() && !w.opt.InjectedViolations.GuardAndAgentStopped) {
 		return false
 	}
 	w.stats.GuardStops++
@@ -96,7 +96,7 @@ func (w *world) stopGuard(f Fault) bool {
 // suspend suspends a host. Nothing runs on it, but its clock keeps running.
 func (w *world) suspend(f Fault) bool {
 	h := w.hosts[f.Where]
-	if !h.power || (h.guardStopped() && !w.opt.Broken.BothStopped) {
+	if !h.power || (h.guardStopped() && !w.opt.InjectedViolations.GuardAndAgentStopped) {
 		return false
 	}
 	w.stats.Suspensions++
@@ -136,7 +136,7 @@ func (v *volume) start(h *host, epoch uint64, deadline ha.Time) {
 	*s = pendingBoot{on: true, epoch: epoch, deadline: deadline}
 	switch {
 	case again:
-	case v.w.opt.Broken.SilentBoot && v.w.chance(0.5):
+	case v.w.opt.InjectedViolations.BootBeforeReplicaOutdated && v.w.chance(0.5):
 		v.finishBoot(h, false)
 	default:
 		h.deliverSoon(ha.ReplicaState{Guest: v.id, Epoch: epoch}, time.Millisecond)

@@ -82,29 +82,29 @@ func (h *host) startAgent() {
 // newStepper creates the host's state machine, as a node or as a witness, from its stored state.
 func (h *host) newStepper() error {
 	w := h.w
-	if h.isWitness() && w.opt.Broken.ForgetfulVoter {
+	if h.isWitness() && w.opt.InjectedViolations.ForgetfulVoter {
 		h.records = map[ha.GuestID]ha.GuestRecord{}
 	}
 	records := slices.SortedFunc(maps.Values(h.records), func(a, b ha.GuestRecord) int {
 		return cmp.Compare(a.Guest, b.Guest)
 	})
 	if h.isWitness() {
-		core, err := ha.NewWitness(ha.WitnessSetup{Self: h.id, Boot: h.boot, Timing: w.timing, Start: h.readClock(), Records: records})
+		core, err := ha.NewWitness(ha.WitnessSetup{Self: h.id, StartCount: h.boot, Timing: w.timing, Start: h.readClock(), Records: records})
 		if err != nil {
 			return err
 		}
-		if w.opt.PrepareWitness != nil {
-			w.opt.PrepareWitness(core)
+		if w.opt.OnNewWitness != nil {
+			w.opt.OnNewWitness(core)
 		}
 		h.core = core
 		return nil
 	}
-	core, err := ha.NewLeaseCore(ha.LeaseCoreSetup{Self: h.id, Boot: h.boot, Timing: w.timing, Start: h.readClock(), Cluster: h.cluster, Records: records})
+	core, err := ha.NewLeaseCore(ha.LeaseCoreSetup{Self: h.id, AgentStartCount: h.boot, Timing: w.timing, Start: h.readClock(), Cluster: h.cluster, Records: records})
 	if err != nil {
 		return err
 	}
-	if w.opt.Prepare != nil {
-		w.opt.Prepare(core)
+	if w.opt.OnNewLeaseCore != nil {
+		w.opt.OnNewLeaseCore(core)
 	}
 	h.core = core
 	return nil

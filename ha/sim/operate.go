@@ -26,7 +26,7 @@ func (w *world) operate(f Fault) bool {
 	case SetFence:
 		w.setMode(w.hosts[f.Where], ha.ModeFence, "")
 	case SetBias:
-		w.setMode(w.hosts[f.Where], ha.ModeBias, "")
+		w.setMode(w.hosts[f.Where], ha.ModePreferredNode, "")
 	case SetLease:
 		h := w.hosts[f.Where]
 		n := h.cluster
@@ -45,9 +45,9 @@ func (w *world) operate(f Fault) bool {
 		w.after(int64(f.For), func() { w.setLevel(v, v.protectedLevel) })
 	case Switchover:
 		return w.switchOver(w.guests[f.Other])
-	case Replace:
+	case ReplaceGuest:
 		return w.replace(w.guests[f.Other], int64(f.For))
-	case PromoteOff:
+	case PowerOffAndPromote:
 		w.hosts[f.Where].keptOff = true
 		w.hosts[f.Where].powerOff()
 		survivor := w.hosts[1-f.Where]
@@ -77,7 +77,7 @@ func (w *world) newConfig(previous ha.ClusterConfig, by ha.NodeID, mode ha.Tiebr
 	switch mode {
 	case ha.ModeWitness:
 		n.Witness = witness
-	case ha.ModeBias:
+	case ha.ModePreferredNode:
 		n.Bias = previous.Nodes[w.rng.IntN(nodes)]
 	case ha.ModeFence:
 		n.FenceDelay = time.Duration(w.rng.IntN(3)) * 2 * time.Second

@@ -11,7 +11,7 @@ import (
 // modes lists each mode in proportion to how often it is drawn.
 var modes = []ha.TiebreakerMode{
 	ha.ModeWitness, ha.ModeWitness, ha.ModeWitness, ha.ModeWitness, ha.ModeWitness, ha.ModeWitness,
-	ha.ModeFence, ha.ModeFence, ha.ModeBias, ha.ModeNone,
+	ha.ModeFence, ha.ModeFence, ha.ModePreferredNode, ha.ModeNone,
 }
 
 func newWorld(opt Options) *world {
@@ -54,7 +54,7 @@ func newWorld(opt Options) *world {
 // initNetwork sets the network's background rates of loss, duplication and delay.
 func (w *world) initNetwork() {
 	loss, twice, slow := 0.0, 0.0, 0.0
-	if !w.opt.Quiet && w.chance(0.5) {
+	if !w.opt.NoBackgroundPacketLoss && w.chance(0.5) {
 		loss, twice, slow = w.rng.Float64()*0.1, w.rng.Float64()*0.2, w.rng.Float64()*0.1
 	}
 	for i := range w.net.links {
@@ -100,10 +100,10 @@ func (w *world) plan() []Fault {
 	if w.opt.Script != nil {
 		return w.opt.Script
 	}
-	changeModes := w.chance(0.25) && !w.opt.FalseConfirm
-	w.falseConfirm = w.opt.FalseConfirm || !changeModes && w.opt.Mode == ha.ModeWitness && w.chance(0.2)
+	changeModes := w.chance(0.25) && !w.opt.FalselyConfirmPeerOff
+	w.falseConfirm = w.opt.FalselyConfirmPeerOff || !changeModes && w.opt.Mode == ha.ModeWitness && w.chance(0.2)
 	faults := w.schedule(changeModes)
-	if (w.opt.Mode == ha.ModeNone && w.chance(0.7)) || (!w.falseConfirm && !w.opt.Races && w.chance(0.07)) {
+	if (w.opt.Mode == ha.ModeNone && w.chance(0.7)) || (!w.falseConfirm && !w.opt.OnlyFailoverRaces && w.chance(0.07)) {
 		faults = w.addPromotion(faults)
 	}
 	if w.opt.VaryLease {

@@ -41,7 +41,7 @@ func (st *stage) logGuest(h *host, v *volume, format string, args ...any) {
 func (st *stage) onAction(h *host, a ha.Action) {
 	who := string(h.id)
 	switch a := a.(type) {
-	case ha.Note:
+	case ha.DecisionExplanation:
 		st.verdictCounts[a.Verdict]++
 		st.logf(who, "%s: %s: %s", a.Guest, a.Verdict, a.Reason)
 	case ha.Alarm:
@@ -49,17 +49,17 @@ func (st *stage) onAction(h *host, a ha.Action) {
 			s.onAlarm(a)
 		}
 		st.logf(who, "%s", alarmText(a))
-	case ha.Renew:
+	case ha.RenewLease:
 		if s := st.driverOf(h); s != nil {
 			s.leases[a.Guest] = lease{a.Epoch, a.Deadline}
 		}
 	case ha.TakeOver:
 		st.logTakeOver(h, a)
-	case ha.Yield:
+	case ha.GiveUpOwnership:
 		st.logf(who, "%s: yields to %s at epoch %d", a.Guest, a.Owner, a.Epoch)
-	case ha.ReplicaDetached:
+	case ha.ReplicaMarkedOutdated:
 		st.logf(who, "%s: the replica is durably outdated, writes continue unreplicated", a.Guest)
-	case ha.ReplicaAttached:
+	case ha.ReplicaMarkedInSync:
 		st.logf(who, "%s: the replica is in sync", a.Guest)
 	case ha.GuestRemoved:
 		st.logf(who, "%s: record deleted, the owner removed the guest", a.Guest)

@@ -192,7 +192,7 @@ func (s *Scenario) mode(words []string) (err error) {
 	s.config.mode = ha.TiebreakerMode(strings.Join(words[:min(1, len(words))], ""))
 	switch {
 	case len(words) == 1 && (s.config.mode == ha.ModeNone || s.config.mode == ha.ModeWitness):
-	case len(words) == 2 && s.config.mode == ha.ModeBias && slices.Contains(nodeNames, ha.NodeID(words[1])):
+	case len(words) == 2 && s.config.mode == ha.ModePreferredNode && slices.Contains(nodeNames, ha.NodeID(words[1])):
 		s.config.bias = ha.NodeID(words[1])
 	case len(words) == 2 && s.config.mode == ha.ModeFence:
 		s.config.fenceDelay, err = time.ParseDuration(words[1])

@@ -180,7 +180,7 @@ func (s *plannerDriver) execute(a scheduler.Action) {
 		if st.gaveUp[s.h] == nil {
 			st.gaveUp[s.h] = map[ha.GuestID]string{}
 		}
-		st.gaveUp[s.h][a.ID] = a.GaveUp
+		st.gaveUp[s.h][a.ID] = a.Reason
 	case scheduler.StartFailback:
 		st.switchOver("", st.w.volume(a.ID), false, 0, func(r ha.Reply) {
 			done := scheduler.FailbackDone{ID: a.ID}
@@ -199,8 +199,8 @@ func (s *plannerDriver) execute(a scheduler.Action) {
 		}
 		st.logf(string(s.h.id), "%s", alarmText(ha.Alarm{Kind: ha.AlarmKind(a.Kind), Guest: a.ID, On: a.On, Text: a.Text}))
 	case scheduler.RecoveryExplanation:
-		st.verdictCounts[ha.LeaseVerdict(a.Word)]++
-		st.logf(string(s.h.id), "%s: %s: %s", a.ID, a.Word, a.Text)
+		st.verdictCounts[ha.LeaseVerdict(a.Kind)]++
+		st.logf(string(s.h.id), "%s: %s: %s", a.ID, a.Kind, a.Text)
 	}
 }
 

@@ -49,7 +49,7 @@ type request struct {
 const setupTime = 15 * time.Second
 
 func newStage(s *Scenario) (*stage, error) {
-	w := newWorld(Options{Guests: len(s.config.guests), Quiet: true, Mode: s.config.mode, Timing: ha.DefaultLeaseTiming()})
+	w := newWorld(Options{Guests: len(s.config.guests), NoBackgroundPacketLoss: true, Mode: s.config.mode, Timing: ha.DefaultLeaseTiming()})
 	st := &stage{
 		w: w, config: s.config, resync: time.Second, woken: map[ha.Time]bool{}, gaveUp: map[*host]map[ha.GuestID]string{}, plannerAlarms: map[*host]string{},
 		startErrs: map[ha.GuestID]string{}, brokenOn: map[ha.GuestID]ha.NodeID{}, resumeOnly: map[ha.GuestID]bool{}, verdictCounts: map[ha.LeaseVerdict]int{}, requests: map[uint64]request{},

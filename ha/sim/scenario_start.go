@@ -24,13 +24,13 @@ func (s *plannerDriver) start(a scheduler.AttemptGuestStart) {
 		return
 	}
 	taking, isTaking := s.taking[a.ID]
-	if isTaking && a.How == scheduler.Restart {
+	if isTaking && a.Method == scheduler.Restart {
 		taking.Level = ha.LevelRestart
 	}
-	if fault := st.startError(s.h, v, a.How); fault != "" {
+	if fault := st.startError(s.h, v, a.Method); fault != "" {
 		st.after(failTime, func() {
 			if s.alive() {
-				s.step(scheduler.StartFailed{ID: a.ID, How: a.How, Reason: fault})
+				s.step(scheduler.StartFailed{ID: a.ID, Method: a.Method, Reason: fault})
 			}
 		})
 		return
@@ -39,7 +39,7 @@ func (s *plannerDriver) start(a scheduler.AttemptGuestStart) {
 	if isTaking {
 		delete(s.taking, a.ID)
 		m, resumed := v.promoteReplica(s.h, taking)
-		s.h.deliver(ha.TakenOver{Guest: a.ID, Epoch: a.Epoch})
+		s.h.deliver(ha.TakeOverCompleted{Guest: a.ID, Epoch: a.Epoch})
 		if resumed {
 			v.resetEngine(s.h, a.Epoch)
 			m.alive, m.epoch, m.deadline = true, a.Epoch, deadline
@@ -55,7 +55,7 @@ func (s *plannerDriver) start(a scheduler.AttemptGuestStart) {
 // takeOver handles host h becoming the guest's owner in a scenario. A guest that should run is left
 // to the recovery planner to start; for a stopped guest, the replica is only promoted.
 func (st *stage) takeOver(h *host, v *volume, a ha.TakeOver) {
-	done := ha.TakenOver{Guest: v.id, Epoch: a.Epoch}
+	done := ha.TakeOverCompleted{Guest: v.id, Epoch: a.Epoch}
 	s := st.driverOf(h)
 	if s != nil {
 		s.leases[v.id] = lease{a.Epoch, a.Deadline}
@@ -83,7 +83,7 @@ func (st *stage) onCrash(h *host, v *volume, why string) {
 	st.observe()
 	if last.IsFailedStart(time.Duration(st.w.now-last.since), scheduler.DefaultRecoveryTiming()) {
 		s.reportGuests()
-		s.step(scheduler.StartFailed{ID: v.id, How: last.How, Reason: why})
+		s.step(scheduler.StartFailed{ID: v.id, Method: last.Method, Reason: why})
 		return
 	}
 	st.after(restartDelay, func() {

@@ -57,7 +57,7 @@ func parseMoment(words []string) (m moment, rest []string, timed bool, err error
 // its start time.
 func isWaitable(v ha.LeaseVerdict) bool {
 	switch v {
-	case ha.Asking, ha.Claiming, ha.Granted, ha.TookOver, ha.SwitchedOver, ha.Fencing, ha.Yielded, ha.Promoted,
+	case ha.VerdictAskingWitness, ha.VerdictClaimingOwnership, ha.Granted, ha.TookOver, ha.SwitchedOver, ha.Fencing, ha.VerdictOwnershipLost, ha.Promoted,
 		ha.LeaseVerdict(scheduler.KindFailbackStarts):
 		return true
 	}

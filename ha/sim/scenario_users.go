@@ -107,7 +107,7 @@ var userVerbs = []verb{
 		st.configure(a.hosts[0], func(c *ha.ClusterConfig) { c.Mode, c.Witness, c.FenceDelay = ha.ModeFence, "", a.times[0] })
 	}},
 	{pattern: "user mode bias NODE on NODE", help: "makes the first node the preferred node, the only target of an automatic failover", do: func(st *stage, a args) {
-		st.configure(a.hosts[1], func(c *ha.ClusterConfig) { c.Mode, c.Witness, c.Bias = ha.ModeBias, "", a.hosts[0] })
+		st.configure(a.hosts[1], func(c *ha.ClusterConfig) { c.Mode, c.Witness, c.Bias = ha.ModePreferredNode, "", a.hosts[0] })
 	}},
 }
 

@@ -15,7 +15,7 @@ var faultWeights = []struct {
 	{CutLink, 10}, {CutOneWay, 8}, {Isolate, 8}, {CrashAgent, 10}, {PowerOff, 8}, {PauseAgent, 10},
 	{Suspend, 4}, {LaggyLink, 5}, {NoisyLink, 4}, {DuplicateLink, 2}, {FailStore, 4}, {FullStore, 3}, {SlowStore, 3},
 	{StaleClock, 3}, {ClockRate, 3}, {StopGuard, 4}, {KillQEMU, 3}, {StopGuest, 2}, {Unprotect, 3},
-	{Switchover, 5}, {Replace, 2}, {UnsafePromote, 3}, {FailFence, 4}, {LossyStore, 5}, {ClockJump, 5},
+	{Switchover, 5}, {ReplaceGuest, 2}, {UnsafePromote, 3}, {FailFence, 4}, {LossyStore, 5}, {ClockJump, 5},
 }
 
 // minFaults is the minimum number of faults in a run, unless Options sets a length or a script.
@@ -35,9 +35,9 @@ func (w *world) schedule(changeModes bool) []Fault {
 	var list []Fault
 	at := 2 * time.Second
 	steps := []time.Duration{0, 0, 0, 50 * time.Millisecond, 200 * time.Millisecond, 500 * time.Millisecond, w.timing.Lease,
-		w.timing.Lease + w.timing.Stop, w.timing.LeaseExpiryWait(), w.timing.LeaseExpiryWait() + w.timing.Heartbeat}
+		w.timing.Lease + w.timing.MaxGuestStopTime, w.timing.LeaseExpiryWait(), w.timing.LeaseExpiryWait() + w.timing.Heartbeat}
 	for !w.isLongEnough(list, at) {
-		if w.opt.Races || w.chance(0.06) {
+		if w.opt.OnlyFailoverRaces || w.chance(0.06) {
 			list = append(list, w.drawRace(at)...)
 			at += w.timing.LeaseExpiryWait()
 			continue
@@ -51,12 +51,12 @@ func (w *world) schedule(changeModes bool) []Fault {
 // isEnabled reports whether a kind of fault may occur in this run.
 func (w *world) isEnabled(k FaultKind) bool {
 	switch {
-	case w.opt.Mix != nil:
-		return slices.Contains(w.opt.Mix, k)
+	case w.opt.FaultKinds != nil:
+		return slices.Contains(w.opt.FaultKinds, k)
 	case k == LossyStore:
-		return w.opt.Broken.LossyStore
+		return w.opt.InjectedViolations.LossyStore
 	case k == ClockJump:
-		return w.opt.Broken.JumpingClock
+		return w.opt.InjectedViolations.JumpingClock
 	case k == FailFence:
 		return w.opt.Mode == ha.ModeFence
 	case k == Unprotect:
@@ -103,7 +103,7 @@ func (w *world) draw(at time.Duration, changeModes bool) Fault {
 		f.Where = w.rng.IntN(nodes)
 	case StopGuard, KillQEMU:
 		f.Where, f.Other = w.rng.IntN(nodes), w.rng.IntN(len(w.guests))
-	case StopGuest, Unprotect, Switchover, Replace, UnsafePromote:
+	case StopGuest, Unprotect, Switchover, ReplaceGuest, UnsafePromote:
 		f.Other = w.rng.IntN(len(w.guests))
 	}
 	return f
@@ -114,7 +114,7 @@ func (w *world) draw(at time.Duration, changeModes bool) Fault {
 func (w *world) addPromotion(faults []Fault) []Fault {
 	last := faults[len(faults)-1].At
 	return append(faults, Fault{
-		At: last/3 + time.Duration(w.between(0, 2*last/3)), Kind: PromoteOff, Where: w.rng.IntN(nodes),
+		At: last/3 + time.Duration(w.between(0, 2*last/3)), Kind: PowerOffAndPromote, Where: w.rng.IntN(nodes),
 		For: time.Duration(w.between(2*time.Second, 5*time.Second)),
 	})
 }

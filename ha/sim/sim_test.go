@@ -110,7 +110,7 @@ func TestFailoverTime(t *testing.T) {
 	}
 	for s := range seeds {
 		stats, err := Run(Options{
-			Seed: s, Guests: 1, Mode: ha.ModeWitness, Length: 12 * time.Second, Quiet: true,
+			Seed: s, Guests: 1, Mode: ha.ModeWitness, Length: 12 * time.Second, NoBackgroundPacketLoss: true,
 			Script: []Fault{
 				{At: 5 * time.Second, Kind: PowerOff, Where: 0, For: 6 * time.Second},
 			},

@@ -79,7 +79,7 @@ func (h *host) resume(rest []ha.Action, agentGen uint64) {
 
 func isDurable(a ha.Action) bool {
 	switch a.(type) {
-	case ha.Persist, ha.PersistCluster, ha.Erase:
+	case ha.PersistGuestRecord, ha.PersistCluster, ha.EraseGuestRecord:
 		return true
 	}
 	return false
@@ -87,7 +87,7 @@ func isDurable(a ha.Action) bool {
 
 func (h *host) store(a ha.Action) {
 	switch a := a.(type) {
-	case ha.Persist:
+	case ha.PersistGuestRecord:
 		if old, ok := h.records[a.Record.Guest]; ok && old.Epoch > a.Record.Epoch && h.storeFaults == 0 && !old.Gone {
 			if v := h.w.volume(a.Record.Guest); v != nil && !v.storeFailed {
 				h.w.violate("%s stores epoch %d of %s over epoch %d", h.id, a.Record.Epoch, a.Record.Guest, old.Epoch)
@@ -96,7 +96,7 @@ func (h *host) store(a ha.Action) {
 		h.records[a.Record.Guest] = a.Record
 	case ha.PersistCluster:
 		h.cluster = a.Cluster
-	case ha.Erase:
+	case ha.EraseGuestRecord:
 		if r := h.records[a.Guest]; r.Gone && r.Owner == h.id {
 			h.w.removed[a.Guest] = true
 		}
@@ -114,7 +114,7 @@ type diskState struct {
 
 // beginLossyStore starts a period in which a power loss discards writes that the store reported as
 // durable. Such a loss rolls a voter back to an older state and breaks the safety argument (see
-// "Known limits" in ha/DESIGN.md). It therefore happens only if Options.Broken enables it.
+// "Known limits" in ha/DESIGN.md). It therefore happens only if Options.InjectedViolations enables it.
 func (h *host) beginLossyStore() {
 	d := &diskState{records: maps.Clone(h.records), cluster: h.cluster, boot: h.boot}
 	for _, v := range h.w.guests {

@@ -162,7 +162,7 @@ func (v *volume) acceptsReplication(peer *host, epoch uint64) bool {
 	return ok && r.Epoch == epoch && r.Owner != peer.id && r.Promised == 0 && !r.Gone
 }
 
-// onDetached is called once the replica is durably marked outdated (ha.ReplicaDetached). The guest
+// onDetached is called once the replica is durably marked outdated (ha.ReplicaMarkedOutdated). The guest
 // may now boot, or continue writing, without replication.
 func (v *volume) onDetached(h *host, epoch uint64) {
 	e := &v.engine

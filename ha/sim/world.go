@@ -11,30 +11,30 @@ import (
 
 // Options describes one run of the fault simulator.
 type Options struct {
-	Seed   uint64
-	Guests int               // 0 means one or two, depending on the seed
-	Length time.Duration     // how long faults are injected; 0 means until twenty have been injected
-	Timing ha.LeaseTiming    // zero means the default with a Script, and random otherwise
-	Log    io.Writer         // nil disables logging
-	Script []Fault           // nil means a random schedule
-	Mode   ha.TiebreakerMode // "" means a random mode
-	Quiet  bool              // no background loss or delay
-	Races  bool              // inject only races around a failover
-	Mix    []FaultKind       // fault kinds to draw; nil means all
+	Seed                   uint64
+	Guests                 int               // 0 means one or two, depending on the seed
+	Length                 time.Duration     // how long faults are injected; 0 means until twenty have been injected
+	Timing                 ha.LeaseTiming    // zero means the default with a Script, and random otherwise
+	Log                    io.Writer         // nil disables logging
+	Script                 []Fault           // nil means a random schedule
+	Mode                   ha.TiebreakerMode // "" means a random mode
+	NoBackgroundPacketLoss bool              // no background loss or delay
+	OnlyFailoverRaces      bool              // inject only races around a failover
+	FaultKinds             []FaultKind       // fault kinds to draw; nil means all
 	// VaryLease changes the lease length repeatedly during the run.
 	VaryLease bool
 	// Upgrades starts some agents as a release that predates configurable lease lengths.
 	Upgrades bool
-	// FalseConfirm has operators falsely confirm that the peer is off, for guests that run under
+	// FalselyConfirmPeerOff has operators falsely confirm that the peer is off, for guests that run under
 	// leases. If it is not set, the seed decides.
-	FalseConfirm bool
+	FalselyConfirmPeerOff bool
 
-	Broken InjectedProtocolViolations
+	InjectedViolations InjectedProtocolViolations
 
-	// Prepare and PrepareWitness are called with every newly created state machine of a node and of
+	// OnNewLeaseCore and OnNewWitness are called with every newly created state machine of a node and of
 	// a witness.
-	Prepare        func(*ha.LeaseCore)
-	PrepareWitness func(*ha.Witness)
+	OnNewLeaseCore func(*ha.LeaseCore)
+	OnNewWitness   func(*ha.Witness)
 }
 
 // OptionsForSeed returns the standard options for a seed. The lease length changes for every fourth
@@ -46,17 +46,17 @@ func OptionsForSeed(seed uint64) Options {
 // InjectedProtocolViolations selects assumptions of the lease protocol or the replication engine
 // that a run violates, to prove that the simulator's checks can fail.
 type InjectedProtocolViolations struct {
-	NoGuard         bool // the agent enforces deadlines, so a paused agent enforces none
-	ForgetfulVoter  bool // a restarted witness has lost its records
-	BothStopped     bool // a host's guard and agent may be stopped together
-	LateGuard       bool // after a suspension, the guest runs before its guard does
-	LossyStore      bool // stores lose durable writes on power loss
-	JumpingClock    bool // clocks jump forward independently
-	TornCheckpoint  bool // a checkpoint is committed before it has fully arrived
-	EarlyOutput     bool // output is released when a checkpoint is sent, not when it is acknowledged
-	MixedCheckpoint bool // memory is restored, but the disks are not rolled back to match
-	ReusedNumber    bool // a checkpoint's number is not stored before use
-	SilentBoot      bool // a guest boots before its replica is marked outdated
+	NoGuard                   bool // the agent enforces deadlines, so a paused agent enforces none
+	ForgetfulVoter            bool // a restarted witness has lost its records
+	GuardAndAgentStopped      bool // a host's guard and agent may be stopped together
+	LateGuard                 bool // after a suspension, the guest runs before its guard does
+	LossyStore                bool // stores lose durable writes on power loss
+	JumpingClock              bool // clocks jump forward independently
+	TornCheckpoint            bool // a checkpoint is committed before it has fully arrived
+	EarlyOutput               bool // output is released when a checkpoint is sent, not when it is acknowledged
+	DisksNotRolledBack        bool // memory is restored, but the disks are not rolled back to match
+	ReusedCheckpointNumber    bool // a checkpoint's number is not stored before use
+	BootBeforeReplicaOutdated bool // a guest boots before its replica is marked outdated
 }
 
 // world is the state of one run. Times are global nanoseconds unless they are called local.

@@ -38,8 +38,8 @@ func (p HostPair) CheckNewGuest(operation string, spec vm.Spec, ramDir string) e
 		return model.Errorf(model.Conflict, "%s %s: it needs %v of memory, but this host has only %v for guests", operation, spec.Name, roundToMiB(need.Memory), roundToMiB(has.Memory)).
 			WithHint("Give the guest less memory.")
 	}
-	if has.Files > 0 && need.Files > has.Files {
-		return model.Errorf(model.Conflict, "%s %s: it needs %v of memory, but the tmpfs %s has only %v", operation, spec.Name, roundToMiB(need.Files), ramDir, roundToMiB(has.Files)).
+	if has.TmpfsMemory > 0 && need.TmpfsMemory > has.TmpfsMemory {
+		return model.Errorf(model.Conflict, "%s %s: it needs %v of memory, but the tmpfs %s has only %v", operation, spec.Name, roundToMiB(need.TmpfsMemory), ramDir, roundToMiB(has.TmpfsMemory)).
 			WithHint("Enlarge the tmpfs (`mount -o remount,size=...`, and /etc/fstab), start the agent with another --ram-dir, or give the guest less memory.")
 	}
 	return nil
@@ -71,10 +71,10 @@ func (p HostPair) CheckFailoverCapacity(operation string, spec vm.Spec, allowOve
 	var shortages []string
 	for _, host := range p.Hosts {
 		need, before := p.ResourcesNeededIfPeerFails(host.Name, spec), p.ResourcesNeededIfPeerFails(host.Name, without)
-		if !host.Known || need == before {
+		if !host.CapacityKnown || need == before {
 			continue
 		}
-		if shortage(need, host.Capacity) != "" && (need.Memory > before.Memory || need.Files > before.Files) {
+		if shortage(need, host.Capacity) != "" && (need.Memory > before.Memory || need.TmpfsMemory > before.TmpfsMemory) {
 			text := FailoverShortageText(host.Name, need, host.Capacity)
 			if !allowOvercommit {
 				return result, model.Errorf(model.Unsafe, "%s %s: %s", operation, spec.Name, text).
@@ -98,7 +98,7 @@ func (p HostPair) CPUOvercommitWarnings(spec vm.Spec) (warnings []string) {
 	var small, shared []string
 	for _, host := range p.Hosts {
 		need, before := p.ResourcesNeededIfPeerFails(host.Name, spec).CPUs, p.ResourcesNeededIfPeerFails(host.Name, without).CPUs
-		if !host.Known || need == before {
+		if !host.CapacityKnown || need == before {
 			continue
 		}
 		if spec.CPUs > host.Capacity.CPUs {
@@ -135,7 +135,7 @@ func (p HostPair) CheckpointMemoryWarning(spec vm.Spec, hostMemory, hostReserve 
 	}
 	need := p.ResourcesNeededIfPeerFails(p.Self, spec).Memory + checkpointOverhead(spec)
 	for _, g := range p.Guests {
-		if g.Owner == p.Self && g.Wanted && g.Spec.UUID != spec.UUID && g.Spec.Protection.ResumesOnFailover() {
+		if g.Owner == p.Self && g.ShouldRun && g.Spec.UUID != spec.UUID && g.Spec.Protection.ResumesOnFailover() {
 			need += checkpointOverhead(g.Spec)
 		}
 	}

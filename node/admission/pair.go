@@ -9,16 +9,16 @@ import (
 
 // Guest is a guest on either node, as the admission checks see it.
 type Guest struct {
-	Spec   vm.Spec
-	Owner  string
-	Wanted bool // the guest runs or is meant to run
+	Spec      vm.Spec
+	Owner     string
+	ShouldRun bool // the guest runs or is meant to run
 }
 
 // Host is a node's capacity for guests.
 type Host struct {
-	Name     string
-	Capacity vm.ResourceRequirements // zero fields are unknown
-	Known    bool                    // the node has reported its capacity
+	Name          string
+	Capacity      vm.ResourceRequirements // zero fields are unknown
+	CapacityKnown bool                    // the node has reported its capacity
 }
 
 // HostPair describes both hosts and all guests as seen from one node.
@@ -47,12 +47,12 @@ func (p HostPair) ResourcesNeededIfPeerFails(node string, addedGuest vm.Spec) (n
 		if owner == node || spec.Protection.Level != vm.ProtectNone {
 			use := spec.ResourceRequirements()
 			need.Memory += use.Memory
-			need.Files += use.Files
+			need.TmpfsMemory += use.TmpfsMemory
 			need.CPUs += use.CPUs
 		}
 	}
 	for _, g := range p.Guests {
-		if g.Wanted && g.Spec.UUID != addedGuest.UUID {
+		if g.ShouldRun && g.Spec.UUID != addedGuest.UUID {
 			add(g.Spec, g.Owner)
 		}
 	}
@@ -66,7 +66,7 @@ func (p HostPair) ResourcesNeededIfPeerFails(node string, addedGuest vm.Spec) (n
 // fits is nil if the capacity is unknown.
 func (p HostPair) GuestsFitIfPeerFails(node string) (need vm.ResourceRequirements, fits *bool) {
 	need = p.ResourcesNeededIfPeerFails(node, vm.Spec{})
-	if host := p.Host(node); host.Known {
+	if host := p.Host(node); host.CapacityKnown {
 		ok := shortage(need, host.Capacity) == ""
 		fits = &ok
 	}
@@ -83,7 +83,7 @@ func (p HostPair) FailoverCapacityProblem() (text string, conclusive bool) {
 	var shortages []string
 	conclusive = true
 	for _, host := range p.Hosts {
-		if !host.Known {
+		if !host.CapacityKnown {
 			conclusive = false
 		} else if need := p.ResourcesNeededIfPeerFails(host.Name, vm.Spec{}); shortage(need, host.Capacity) != "" {
 			shortages = append(shortages, FailoverShortageText(host.Name, need, host.Capacity))
@@ -106,8 +106,8 @@ func shortage(need, has vm.ResourceRequirements) string {
 	switch {
 	case has.Memory > 0 && need.Memory > has.Memory:
 		return fmt.Sprintf("guests with %v of memory, but has only %v", roundToMiB(need.Memory), roundToMiB(has.Memory))
-	case has.Files > 0 && need.Files > has.Files:
-		return fmt.Sprintf("guests with %v of memory, but its tmpfs has only %v (enlarge the tmpfs, or use another --ram-dir)", roundToMiB(need.Files), roundToMiB(has.Files))
+	case has.TmpfsMemory > 0 && need.TmpfsMemory > has.TmpfsMemory:
+		return fmt.Sprintf("guests with %v of memory, but its tmpfs has only %v (enlarge the tmpfs, or use another --ram-dir)", roundToMiB(need.TmpfsMemory), roundToMiB(has.TmpfsMemory))
 	}
 	return ""
 }

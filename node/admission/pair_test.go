@@ -28,13 +28,13 @@ func TestCapacityProblem(t *testing.T) {
 		"there is no peer":            {alone: true, localMemory: vm.MiB, known: true},
 	} {
 		p := HostPair{Self: "a", Hosts: []Host{
-			{Name: "a", Capacity: vm.ResourceRequirements{Memory: c.localMemory}, Known: true}, {Name: "b", Capacity: vm.ResourceRequirements{Memory: c.peerMemory, Files: c.files}, Known: c.peerMemory > 0},
+			{Name: "a", Capacity: vm.ResourceRequirements{Memory: c.localMemory}, CapacityKnown: true}, {Name: "b", Capacity: vm.ResourceRequirements{Memory: c.peerMemory, TmpfsMemory: c.files}, CapacityKnown: c.peerMemory > 0},
 		}}
 		if c.alone {
 			p.Hosts = p.Hosts[:1]
 		}
 		spec := vm.Spec{Name: "web", UUID: "u", Memory: vm.GiB, Accel: vm.AccelTCG, Protection: vm.Protection{Level: vm.ProtectResume}}
-		p.Guests = []Guest{{Spec: spec, Owner: "a", Wanted: true}}
+		p.Guests = []Guest{{Spec: spec, Owner: "a", ShouldRun: true}}
 		text, known := p.FailoverCapacityProblem()
 		if known != c.known || !strings.Contains(text, c.want) || (text == "") != (c.want == "") {
 			t.Errorf("%s: %q, known %t; want %q, %t", name, text, known, c.want, c.known)
@@ -46,7 +46,7 @@ func TestCapacityProblem(t *testing.T) {
 // the same for create and start.
 func TestOneWarningForBothHosts(t *testing.T) {
 	host := func(name string) Host {
-		return Host{Name: name, Capacity: vm.ResourceRequirements{Memory: vm.GiB, CPUs: 2}, Known: true}
+		return Host{Name: name, Capacity: vm.ResourceRequirements{Memory: vm.GiB, CPUs: 2}, CapacityKnown: true}
 	}
 	p := HostPair{Self: "a", Hosts: []Host{host("a"), host("b")}}
 	spec := vm.Spec{Name: "web", UUID: "u", CPUs: 4, Memory: vm.GiB, Protection: vm.Protection{Level: vm.ProtectResume}}
@@ -65,7 +65,7 @@ func TestOneWarningForBothHosts(t *testing.T) {
 // TestCPUWarnings checks that a new guest's CPUs are compared with those of each node on its own.
 func TestCPUWarnings(t *testing.T) {
 	host := func(name string) Host {
-		return Host{Name: name, Capacity: vm.ResourceRequirements{Memory: vm.GiB, CPUs: 2}, Known: true}
+		return Host{Name: name, Capacity: vm.ResourceRequirements{Memory: vm.GiB, CPUs: 2}, CapacityKnown: true}
 	}
 	other := vm.Spec{Name: "db", UUID: "o", CPUs: 2, Protection: vm.Protection{Level: vm.ProtectResume}}
 	p := HostPair{Self: "a", Hosts: []Host{host("a"), host("b")}}
@@ -79,7 +79,7 @@ func TestCPUWarnings(t *testing.T) {
 		{4, "", "web has 4 CPUs, but node a has only 2 and node b has only 2"},
 	} {
 		if p.Guests = nil; c.owner != "" {
-			p.Guests = []Guest{{Spec: other, Owner: c.owner, Wanted: true}}
+			p.Guests = []Guest{{Spec: other, Owner: c.owner, ShouldRun: true}}
 		}
 		spec := vm.Spec{Name: "web", UUID: "u", CPUs: c.cpus, Protection: vm.Protection{Level: vm.ProtectResume}}
 		if got := strings.Join(p.CPUOvercommitWarnings(spec), "; "); got != c.want {

@@ -146,6 +146,9 @@ func (c *Client) unreachable(err error) error {
 		return Errorf(Unreachable, "no agent answers at %s: %v", c.socket, op.Err).
 			WithHint("Start it with `systemctl start vmctl` or `vmctl node run`. If it runs, give the path of its socket with --socket.")
 	}
+	if withURL, ok := errors.AsType[*url.Error](err); ok { // the URL is internal
+		err = withURL.Err
+	}
 	return Errorf(Unreachable, "the agent at %s did not answer: %v", c.socket, err)
 }
 

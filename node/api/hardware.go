@@ -13,7 +13,7 @@ import (
 
 // Tuned lists the changes that Fitter.Tune made to the operating system inside a guest.
 type Tuned struct {
-	Steps []convert.Step `json:"steps"`
+	Steps []convert.TuningStepResult `json:"steps"`
 }
 
 // Fitter adds and removes the disks and NICs of guests, including running guests.

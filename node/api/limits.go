@@ -18,9 +18,9 @@ import (
 // long-lived streams and one for changes. A flood of one kind of call thus does not delay the
 // others. docs/reference/limits.md documents the limits.
 type Lanes struct {
-	Reads   *throttle.Lane
-	Streams *throttle.Lane // events, logs, serial consoles and VNC
-	Changes *throttle.Lane
+	Reads   *throttle.RequestQueue
+	Streams *throttle.RequestQueue // events, logs, serial consoles and VNC
+	Changes *throttle.RequestQueue
 }
 
 // MaxBody is the maximum request body size of a call that changes state. MaxOtherBody applies to
@@ -44,7 +44,7 @@ var streamRoutes = sync.OnceValue(func() *http.ServeMux {
 })
 
 // For returns the admission queue for the request's class: read, stream or change.
-func (l Lanes) For(r *http.Request) *throttle.Lane {
+func (l Lanes) For(r *http.Request) *throttle.RequestQueue {
 	if _, pattern := streamRoutes().Handler(r); pattern != "" {
 		return l.Streams
 	}
@@ -95,7 +95,7 @@ func limitSocket(server *http.Server, listener net.Listener, lanes Lanes, exempt
 // Refuse writes the error response for a request that an admission queue rejected.
 func Refuse(w http.ResponseWriter, admissionErr error) {
 	failure := Errorf(Unreachable, "%v", admissionErr).WithHint("Nothing was changed. Try again in a moment.")
-	if errors.Is(admissionErr, throttle.ErrBody) {
+	if errors.Is(admissionErr, throttle.ErrBadRequestBody) {
 		failure = Errorf(Usage, "%v", admissionErr)
 	}
 	w.Header().Set("Content-Type", "application/json")

@@ -150,7 +150,7 @@ func schemaName(t reflect.Type) string {
 		return "LimitsLimits"
 	case reflect.TypeFor[cloudinit.CloudInit]():
 		return "SeedCloudInit"
-	case reflect.TypeFor[convert.Step]():
+	case reflect.TypeFor[convert.TuningStepResult]():
 		return "TuneStep"
 	case reflect.TypeFor[BackupKeep]():
 		return "RetentionPolicy"

@@ -25,11 +25,11 @@ import (
 
 // Event kinds that the audit trail records.
 const (
-	Requested   = "requested"
-	Refused     = "request-refused"
-	Failed      = "request-failed"
-	LoginFailed = "login-failed"
-	Omitted     = "events-omitted"
+	EventCallRequested  = "requested"
+	EventCallRefused    = "request-refused"
+	EventCallFailed     = "request-failed"
+	LoginFailed         = "login-failed"
+	EventOmittedSummary = "events-omitted"
 )
 
 // EventRecorder is the event log to which a Trail writes.
@@ -44,8 +44,8 @@ type EventRecorder interface {
 // Trail is the audit trail of one agent.
 type Trail struct {
 	Journal EventRecorder
-	// Guest looks up a guest by name or UUID.
-	Guest func(name string) (vm.Spec, bool)
+	// LookupGuestSpec looks up a guest by name or UUID.
+	LookupGuestSpec func(name string) (vm.Spec, bool)
 
 	mu       sync.Mutex
 	throttle throttle
@@ -61,7 +61,7 @@ func (t *Trail) Run(ctx context.Context) {
 		summaries := t.throttle.summaries()
 		t.mu.Unlock()
 		for guest, text := range summaries {
-			t.Journal.RecordLowPriorityEvent(events.Warning, Omitted, guest, text)
+			t.Journal.RecordLowPriorityEvent(events.Warning, EventOmittedSummary, guest, text)
 		}
 	}
 }
@@ -156,7 +156,7 @@ func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route api.Route, w
 			return
 		}
 		requested()
-		if spec, ok := t.Guest(guest); ok && !slices.Contains(c.guests, spec.Name) { // the request did not name this guest, as in an import, so record the call for the guest now
+		if spec, ok := t.LookupGuestSpec(guest); ok && !slices.Contains(c.guests, spec.Name) { // the request did not name this guest, as in an import, so record the call for the guest now
 			t.recordRequest(c, []string{spec.Name})
 		}
 	}()
@@ -176,7 +176,7 @@ func (t *Trail) describe(r *http.Request, who origin, args *arguments) call {
 		}
 	}
 	var before *arguments
-	if spec, ok := t.Guest(r.PathValue("vm")); ok && r.Method == http.MethodPatch {
+	if spec, ok := t.LookupGuestSpec(r.PathValue("vm")); ok && r.Method == http.MethodPatch {
 		old, _ := json.Marshal(spec) // on error, the old values are not shown
 		before = parseArguments(args.known, nil, old)
 	}
@@ -185,7 +185,7 @@ func (t *Trail) describe(r *http.Request, who origin, args *arguments) call {
 }
 
 func (t *Trail) guestName(name string) string {
-	if spec, ok := t.Guest(name); ok {
+	if spec, ok := t.LookupGuestSpec(name); ok {
 		return spec.Name
 	}
 	return sanitize(name, maxNameLen)
@@ -202,7 +202,7 @@ func guestsOrNode(guests []string) []string {
 
 func (t *Trail) recordRequest(c call, guests []string) {
 	for _, guest := range guestsOrNode(guests) {
-		t.Journal.Record(events.Info, Requested, guest, fmt.Sprintf("%s asks%s: %s", c.origin, c.location(), c), c.detail()...)
+		t.Journal.Record(events.Info, EventCallRequested, guest, fmt.Sprintf("%s asks%s: %s", c.origin, c.location(), c), c.detail()...)
 	}
 }
 
@@ -223,9 +223,9 @@ func (t *Trail) recordFailure(c call, code api.Code, reason string) {
 		t.failing[source] = b.take(failureRate, now)
 	}
 	t.mu.Unlock()
-	kind, verb := Refused, "was refused"
+	kind, verb := EventCallRefused, "was refused"
 	if code == api.Failed || code == api.Unreachable {
-		kind, verb = Failed, "failed"
+		kind, verb = EventCallFailed, "failed"
 	}
 	for _, guest := range guestsOrNode(c.guests) {
 		t.recordLimited(topic{kind: kind, source: cmp.Or(source, "the agent")}, events.Info, guest,
@@ -236,7 +236,7 @@ func (t *Trail) recordFailure(c call, code api.Code, reason string) {
 // recordLimited records an event that a client can trigger at will, unless events with the same key
 // have exceeded their rate limit.
 func (t *Trail) recordLimited(key topic, severity, guest, message string, detail ...string) {
-	if _, ok := t.Guest(guest); ok {
+	if _, ok := t.LookupGuestSpec(guest); ok {
 		key.guest = guest
 	}
 	t.mu.Lock()
@@ -271,7 +271,7 @@ func (t *Trail) RecordDeniedCall(r *http.Request, user, reason string) {
 	if m := guestInPath.FindStringSubmatch(r.URL.Path); m != nil {
 		guest = t.guestName(m[1])
 	}
-	t.recordLimited(topic{kind: Refused, source: cmp.Or(user, networkKey(r.RemoteAddr)), anonymous: user == ""}, events.Warning, guest,
+	t.recordLimited(topic{kind: EventCallRefused, source: cmp.Or(user, networkKey(r.RemoteAddr)), anonymous: user == ""}, events.Warning, guest,
 		fmt.Sprintf("the call of %s from %s was refused: %s; %s", cmp.Or(user, "an unknown client"), r.RemoteAddr, c, reason), c.detail()...)
 }
 

@@ -46,7 +46,7 @@ func (j *fakeJournal) RecordLowPriorityEvent(severity, kind, guest, message stri
 
 func newTrail() (*Trail, *fakeJournal) {
 	j := new(fakeJournal)
-	return &Trail{Journal: j, Guest: func(name string) (vm.Spec, bool) {
+	return &Trail{Journal: j, LookupGuestSpec: func(name string) (vm.Spec, bool) {
 		return vm.Spec{Name: "web", CPUs: 1, Memory: 32 * vm.MiB, Boot: []string{"d0", "d1"}}, name == "web" || name == webID
 	}}, j
 }
@@ -76,7 +76,7 @@ func TestEveryRoute(t *testing.T) {
 		denying, denied := newTrail()
 		method, path, _ := strings.Cut(call, " ")
 		denying.RecordDeniedCall(httptest.NewRequest(method, path, nil), "monitor", "no")
-		if e := denied.events; len(e) != 1 || e[0].kind != Refused || e[0].guest != guest || !strings.Contains(e[0].message, call) {
+		if e := denied.events; len(e) != 1 || e[0].kind != EventCallRefused || e[0].guest != guest || !strings.Contains(e[0].message, call) {
 			t.Errorf("%s, denied: %+v", call, e)
 		}
 		fields := map[string]any{"pasword": "hunter2"}
@@ -85,7 +85,7 @@ func TestEveryRoute(t *testing.T) {
 		}
 		fields["url"], fields["force"] = "https://anna:hunter2@host/file", true
 		body, _ := json.Marshal(fields)
-		for status, kinds := range map[int][]string{200: {Requested}, 409: {Requested, Refused}} {
+		for status, kinds := range map[int][]string{200: {EventCallRequested}, 409: {EventCallRequested, EventCallRefused}} {
 			trail, j := newTrail()
 			forwardCall(trail, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				if got, _ := io.ReadAll(r.Body); string(got) != string(body) {
@@ -147,7 +147,7 @@ func TestLateOutcome(t *testing.T) {
 	trail, j := newTrail()
 	forwardCall(trail, respondWith(200, `{"phase": "copy"}`+"\n"+`{"error": {"code": "failed", "message": "the disk is full"}}`+"\n"), "POST /v1/vms/web/backup", "{}")
 	forwardCall(trail, respondWith(200, `{"phase": "copy"}`+"\n"+`{"vm": "web"}`+"\n"), "POST /v1/import", `{"path": "/a.ova"}`)
-	if e := j.events; len(e) != 4 || e[1].kind != Failed || !strings.HasSuffix(e[1].message, "the disk is full") || e[3].kind != Requested || e[3].guest != "web" {
+	if e := j.events; len(e) != 4 || e[1].kind != EventCallFailed || !strings.HasSuffix(e[1].message, "the disk is full") || e[3].kind != EventCallRequested || e[3].guest != "web" {
 		t.Errorf("%+v", e)
 	}
 }
@@ -185,14 +185,14 @@ func TestFlood(t *testing.T) {
 		j.events = nil
 		forwardCall(trail, respondWith(200, "{}"), "POST /v1/vms/web/kill", "")
 		trail.RecordDeniedCall(httptest.NewRequest(http.MethodDelete, "/v1/cluster", nil), "monitor", "it needs the role admin")
-		if len(j.events) != 2 || j.events[0].kind != Requested || j.events[0].expendable || j.events[1].detail["user"] != "monitor" {
+		if len(j.events) != 2 || j.events[0].kind != EventCallRequested || j.events[0].expendable || j.events[1].detail["user"] != "monitor" {
 			t.Fatalf("after the flood: %+v", j.events)
 		}
 		j.events = nil
 		ctx, cancel := context.WithTimeout(t.Context(), 5*topicRate.interval)
 		defer cancel()
 		trail.Run(ctx)
-		if len(j.events) != 1 || j.events[0].kind != Omitted {
+		if len(j.events) != 1 || j.events[0].kind != EventOmittedSummary {
 			t.Fatalf("%+v", j.events)
 		}
 		for _, m := range regexp.MustCompile(`(\d+) request-refused`).FindAllStringSubmatch(j.events[0].message, -1) {

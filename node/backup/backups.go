@@ -49,7 +49,7 @@ type storedBackup struct {
 func (t storedBackup) view() api.Backup {
 	v := api.Backup{
 		VM: t.Spec.Name, UUID: t.VM, ID: t.ID, Place: t.target.Name, Node: t.Node, Time: api.Time{Time: t.Time}, Description: t.Description, State: t.RunState,
-		Memory: t.Memory, Quiesced: t.Quiesced, Bytes: t.Bytes, StoredBytes: t.Stored, Disks: []api.SnapshotDisk{},
+		Memory: t.Memory, Quiesced: t.Quiesced, Bytes: t.Bytes, StoredBytes: t.AddedBytes, Disks: []api.SnapshotDisk{},
 		Origin: t.origin.Name, OriginID: t.origin.ID, Foreign: t.foreign,
 	}
 	for _, d := range t.Disks {

@@ -52,8 +52,8 @@ func newFixture(t *testing.T) *fixture {
 	host := &guest.NodeDeps{Planner: guest.NewStartPlanner("a"), State: state.NodeDeps{Name: "a", Layout: layout, DB: db, Log: log}, Secondary: &replication.SecondaryService{}, Primary: &replication.PrimaryDeps{}}
 	beside := &service.GuestCommands{Node: "a", StateDir: dir, DB: db, Log: log, Journal: desk.Journal, Guests: guest.NewManager(host)}
 	b := &fixture{t: t, desk: desk, dir: dir, Manager: &Manager{
-		Commands: beside, Alarms: desk.Alarms, Catalog: &Catalog{DB: db, SyncSoon: func() {}},
-		Snapshots: &SnapshotManager{Commands: beside, Local: snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Peer: &PeerSnapshotStore{Name: func() string { return "" }}},
+		Commands: beside, Alarms: desk.Alarms, Catalog: &Catalog{DB: db, TriggerPeerSync: func() {}},
+		Snapshots: &SnapshotManager{Commands: beside, LocalStore: snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Peer: &PeerSnapshotStore{ReachablePeerName: func() string { return "" }}},
 	}}
 	return b
 }
@@ -78,9 +78,9 @@ const userSnapshotName = backupSnapshotPrefix + "20261224-103015"
 // snapshot stores a local snapshot of a guest with the given disk content.
 func (b *fixture) snapshot(vmName, name string, disk []byte, changes ...func(*snapshot.Record)) snapshot.Snapshot {
 	b.t.Helper()
-	store, err := b.Snapshots.Local.Open(b.t.Context())
+	store, err := b.Snapshots.LocalStore.Open(b.t.Context())
 	b.must(err)
-	raw, err := repository.Open(b.t.Context(), b.Snapshots.Local.Backend(), repository.Options{})
+	raw, err := repository.Open(b.t.Context(), b.Snapshots.LocalStore.Backend(), repository.Options{})
 	b.must(err)
 	w, err := raw.BeginSnapshot(b.t.Context(), nil)
 	b.must(err)
@@ -393,7 +393,7 @@ func TestStaleBackupSnapshotsAreRemoved(t *testing.T) {
 		_, err := b.copyAndRecord(t.Context(), b.target("nas"), b.snapshot("web", fmt.Sprintf("backup-%d", n), randomBytes(9, 1<<20)), ignoreProgress)
 		b.must(err)
 	}
-	store, err := b.Snapshots.Local.Open(t.Context())
+	store, err := b.Snapshots.LocalStore.Open(t.Context())
 	b.must(err)
 	list, err := store.List(t.Context())
 	b.must(err)

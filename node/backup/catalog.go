@@ -15,8 +15,8 @@ import (
 // status. Its rows are replicated to the peer, and the latest change wins. It is distinct from the
 // repository catalog that is stored inside each target.
 type Catalog struct {
-	DB       *store.DB
-	SyncSoon func() // schedules a sync of the rows with the peer
+	DB              *store.DB
+	TriggerPeerSync func() // schedules a sync of the rows with the peer
 }
 
 // update applies change to a row and stores the result. If change fails, the row is not modified.
@@ -40,7 +40,7 @@ func (c *Catalog) update(key string, change func(*records.BackupCatalogEntry) er
 		return err
 	})
 	if err == nil {
-		c.SyncSoon()
+		c.TriggerPeerSync()
 	}
 	return err
 }

@@ -28,7 +28,7 @@ func (b *Manager) CheckPlace(ctx context.Context, targetName string, o api.Backu
 		return work, targetError(op, err)
 	}
 	var others []*repository.Repository
-	if local, err := repository.Open(ctx, b.Snapshots.Local.Backend(), repository.Options{}); err == nil {
+	if local, err := repository.Open(ctx, b.Snapshots.LocalStore.Backend(), repository.Options{}); err == nil {
 		others = append(others, local)
 	}
 	found, err := r.Check(ctx, o.ReadData, others...)

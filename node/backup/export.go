@@ -32,6 +32,10 @@ const exportSnapshotTTL = 24 * time.Hour
 
 // ExportGuest writes a guest to a file or a block device of this node.
 func (e *ImportExporter) ExportGuest(ctx context.Context, guestName string, o api.ExportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
+	if g, err := e.Commands.Guests.Lookup(guestName); err == nil && g.State().Owner() != "" && !g.IsOwner() {
+		return work, api.Errorf(api.Conflict, "export %s: its disks are on node %s", g.Name(), g.OwnerName()).
+			WithHint("Run the command on %s. The file is written there.", g.OwnerName())
+	}
 	g, err := e.Commands.OwnedGuest(guestName)
 	if err != nil {
 		return work, err
@@ -53,7 +57,7 @@ func (e *ImportExporter) ExportGuest(ctx context.Context, guestName string, o ap
 		return work, fileError("export "+g.Name(), o.Path, err)
 	}
 	if disk.OnSameFileSystem(filepath.Dir(o.Path), e.Commands.StateDir) {
-		file.Leave = snapshot.ReservedFreeBytes
+		file.ReservedBytesFor = snapshot.ReservedFreeBytes
 	}
 	work, err = e.export(ctx, g.Name(), file, o, progress)
 	if err != nil {
@@ -120,7 +124,7 @@ func (e *ImportExporter) snapshotForExport(ctx context.Context, name string, o a
 
 // findLocal returns the snapshot with the given ID on this node, and the store that holds it.
 func (e *ImportExporter) findLocal(ctx context.Context, id string) (*snapshot.Store, snapshot.Snapshot, error) {
-	store, err := e.Snapshots.Local.Open(ctx)
+	store, err := e.Snapshots.LocalStore.Open(ctx)
 	if err != nil {
 		return nil, snapshot.Snapshot{}, err
 	}

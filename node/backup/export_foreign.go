@@ -264,7 +264,7 @@ func (l *exportJob) convertDisk(ctx context.Context, name, format, path string) 
 	go func() {
 		served <- nbd.NewServer(map[string]nbd.Export{"": {Device: nbdDisk{sparseDisk{stream}}, ReadOnly: true}}, l.Commands.Log).Serve(serving, listener)
 	}()
-	err = (disk.Converter{Path: l.Commands.Host.QEMUImg}).CopyFromNBD(ctx, socket, format, path, func(fraction float64) { l.meter.report(int64(fraction * float64(l.meter.work.TotalBytes))) })
+	err = (disk.UntrustedImageConverter{Path: l.Commands.Host.QEMUImg}).CopyFromNBD(ctx, socket, format, path, func(fraction float64) { l.meter.report(int64(fraction * float64(l.meter.work.TotalBytes))) })
 	stop()
 	<-served // the NBD server's error after stop is not a failure
 	return err

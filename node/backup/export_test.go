@@ -52,7 +52,7 @@ func TestFailedImportLeavesNoSnapshot(t *testing.T) {
 	snap := source.snapshot("web", "exported", randomBytes(1, 1<<16), func(r *snapshot.Record) {
 		r.Spec.Disks = []vm.Disk{{Name: "disk0", Size: 1 << 16}}
 	})
-	from, err := source.Snapshots.Local.Open(t.Context())
+	from, err := source.Snapshots.LocalStore.Open(t.Context())
 	source.must(err)
 	file, err := repository.CreateArchive(path, archivePreamble("web", snap.VM))
 	source.must(err)

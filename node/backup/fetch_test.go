@@ -18,7 +18,7 @@ func TestDamagedLocalCopy(t *testing.T) {
 			b.addDirectoryTarget("nas")
 			local := b.snapshot("web", "first", disk)
 			found := b.backup("nas", local)
-			b.Snapshots.Local = snapshot.NewLocalStore(filepath.Join(b.dir, "snapshots")) // start with an empty block cache
+			b.Snapshots.LocalStore = snapshot.NewLocalStore(filepath.Join(b.dir, "snapshots")) // start with an empty block cache
 			here, err := b.findLocalSnapshot(t.Context(), local.ID)
 			b.must(err)
 			if damage == "record" {

@@ -49,7 +49,7 @@ func (e *ImportExporter) ImportGuest(ctx context.Context, o api.ImportOptions, p
 	}
 	work.Phase, work.TotalBytes = api.ExportReading, snap.Bytes
 	progress(work)
-	to, err := e.Snapshots.Local.Open(ctx)
+	to, err := e.Snapshots.LocalStore.Open(ctx)
 	if err != nil {
 		return work, err
 	}

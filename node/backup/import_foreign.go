@@ -101,7 +101,7 @@ func (c *importJob) inspect(ctx context.Context) (err error) {
 		return err
 	}
 	if descriptor == "" {
-		c.guest = convert.SourceGuest{Kind: "a disk", Disks: []convert.Disk{{File: c.set.StandaloneDiskName()}}, NICs: []convert.NIC{{}}}
+		c.guest = convert.SourceGuest{DescriptionFormat: "a disk", Disks: []convert.Disk{{File: c.set.StandaloneDiskName()}}, NICs: []convert.NIC{{}}}
 	} else {
 		if _, err := c.set.VerifyManifest(ctx, descriptor); err != nil {
 			return err
@@ -124,8 +124,8 @@ func (c *importJob) plan(ctx context.Context) error {
 		return err
 	}
 	c.work.Foreign = &api.ForeignGuest{
-		Kind: c.guest.Kind, Name: c.guest.Name, System: c.guest.OS, CPUs: cmp.Or(c.options.CPUs, c.guest.CPUs), Memory: cmp.Or(c.options.Memory, c.guest.Memory), Firmware: cmp.Or(c.guest.Firmware, convert.BIOS),
-		Disks: []api.ForeignDisk{}, NICs: []api.ForeignNIC{}, Left: append([]string{}, c.guest.Omitted...), Notes: append([]string{}, c.guest.Notes...),
+		Kind: c.guest.DescriptionFormat, Name: c.guest.Name, System: c.guest.OS, CPUs: cmp.Or(c.options.CPUs, c.guest.CPUs), Memory: cmp.Or(c.options.Memory, c.guest.Memory), Firmware: cmp.Or(c.guest.Firmware, convert.BIOS),
+		Disks: []api.ForeignDisk{}, NICs: []api.ForeignNIC{}, Left: append([]string{}, c.guest.OmittedFeatures...), Notes: append([]string{}, c.guest.Notes...),
 	}
 	c.planNICs()
 	if err := c.inspectDisks(ctx); err != nil {
@@ -256,9 +256,9 @@ func (c *importJob) inspectDisks(ctx context.Context) error {
 		case err != nil:
 			return err
 		case d.File != "":
-			image, err := (disk.Converter{Path: c.Commands.Host.QEMUImg}).CheckAndMeasure(ctx, source)
+			image, err := (disk.UntrustedImageConverter{Path: c.Commands.Host.QEMUImg}).CheckAndMeasure(ctx, source)
 			if err != nil {
-				return fmt.Errorf("%w: disk %s: %w", convert.ErrBadBundle, d.File, err)
+				return fmt.Errorf("%w: disk %s: %w", convert.ErrInvalidImportSource, d.File, err)
 			}
 			if d.Size > 0 && (d.Size-image.Size > int64(vm.MiB) || image.Size-d.Size > int64(vm.MiB)) {
 				c.note("disk %s has size %v, not %v as its description says", d.File, vm.Size(image.Size), vm.Size(d.Size))
@@ -270,7 +270,7 @@ func (c *importJob) inspectDisks(ctx context.Context) error {
 			}
 			c.dataBytes += image.DataSize
 		case d.Size == 0:
-			return fmt.Errorf("%w: disk %d has neither a file nor a size", convert.ErrBadBundle, i+1)
+			return fmt.Errorf("%w: disk %d has neither a file nor a size", convert.ErrInvalidImportSource, i+1)
 		}
 		c.sizes = append(c.sizes, max(int64(vm.MiB), (view.Size+511)/512*512))
 		c.work.TotalBytes += view.Size
@@ -390,7 +390,7 @@ func (c *importJob) copyDisks(ctx context.Context, l vm.Layout) error {
 		}
 		size := c.work.Foreign.Disks[i].Size
 		to := l.DiskFile(vm.Disk{Name: c.work.Foreign.Disks[i].Name, Format: vm.FormatRaw}, false).Path
-		if err := (disk.Converter{Path: c.Commands.Host.QEMUImg}).CopyToRaw(ctx, source, to, func(fraction float64) { meter.report(before + int64(fraction*float64(size))) }); err != nil {
+		if err := (disk.UntrustedImageConverter{Path: c.Commands.Host.QEMUImg}).CopyToRaw(ctx, source, to, func(fraction float64) { meter.report(before + int64(fraction*float64(size))) }); err != nil {
 			return fmt.Errorf("copy disk %s: %w", d.File, err)
 		}
 		before += size
@@ -407,13 +407,13 @@ func (c *importJob) apiError(ctx context.Context, err error) error {
 		return err
 	case errors.Is(err, convert.ErrSelectGuest):
 		return api.Errorf(api.Usage, "%s: %v", op, err).WithHint("Import each guest separately with --guest NAME.")
-	case errors.Is(err, disk.ErrDownloadedReference):
+	case errors.Is(err, disk.ErrDownloadNotStandalone):
 		return api.Errorf(api.Unsafe, "%s: %v", op, err)
 	case errors.Is(err, fs.ErrNotExist):
 		return api.Errorf(api.NotFound, "%s: no such file or directory", op)
-	case errors.Is(err, convert.ErrOutsideBundle):
+	case errors.Is(err, convert.ErrOutsideImportSource):
 		return api.Errorf(api.Unsafe, "%s: %v", op, err).WithHint("If you know that the file belongs to the guest, allow its directory with --disk-dir DIR.")
-	case errors.Is(err, vm.ErrNoSpace), errors.Is(err, disk.ErrReserve):
+	case errors.Is(err, vm.ErrNoSpace), errors.Is(err, disk.ErrFreeSpaceReserved):
 		return api.Errorf(api.Conflict, "%s: %v", op, err)
 	}
 	return api.Errorf(api.Usage, "%s: %v", op, err)

@@ -132,7 +132,7 @@ func (e *ImportExporter) importMachine(ctx context.Context, o api.ImportOptions,
 		return work, err
 	}
 	c := &importJob{ImportExporter: e, options: o, progress: progress, diskSizes: map[string]int64{}}
-	c.guest = convert.SourceGuest{Kind: "a running machine", Name: m.Name, OS: m.System, CPUs: m.CPUs, Memory: m.Memory >> 20 << 20, Firmware: convert.BIOS}
+	c.guest = convert.SourceGuest{DescriptionFormat: "a running machine", Name: m.Name, OS: m.System, CPUs: m.CPUs, Memory: m.Memory >> 20 << 20, Firmware: convert.BIOS}
 	if m.UEFI {
 		c.guest.Firmware = convert.UEFI
 	}

@@ -68,8 +68,8 @@ func (b *Manager) beginStreaming(ctx context.Context, uuid string, found storedB
 		return err
 	}
 	from := records.InstantRestore{Place: found.target.Name, Backup: found.ID, Key: found.Key, Time: found.Time, Protection: found.Spec.Protection}
-	if found.Spec.Restart.OnCrash == vm.CrashResume { // resuming after a crash needs checkpoints, which a streaming guest lacks
-		from.OnCrash = vm.CrashResume
+	if found.Spec.Restart.OnCrash == vm.OnCrashResumeCheckpoint { // resuming after a crash needs checkpoints, which a streaming guest lacks
+		from.OnCrash = vm.OnCrashResumeCheckpoint
 	}
 	for _, d := range found.Disks {
 		from.Disks = append(from.Disks, records.DiskSize{Name: d.Name, Size: d.Size})

@@ -37,7 +37,7 @@ func newBackend(p records.BackupTarget) (repository.Backend, error) {
 	case isDirectory && !filepath.IsAbs(path):
 		return nil, api.Errorf(api.Usage, "%s: the directory must be an absolute path", p.URL).WithHint("For example dir:/mnt/nas/vmctl.")
 	case isDirectory:
-		return &repository.DirectoryBackend{Path: filepath.Clean(path), Leave: snapshot.ReservedFreeBytes}, nil
+		return &repository.DirectoryBackend{Path: filepath.Clean(path), ReservedBytesFor: snapshot.ReservedFreeBytes}, nil
 	case !strings.HasPrefix(p.URL, bucketScheme):
 		return nil, api.Errorf(api.Usage, "%q is not a valid backup target", redact.URL(p.URL)).WithHint("Use dir:PATH for a directory, or s3:URL for a bucket, such as s3:https://s3.example.com/bucket/site.")
 	}
@@ -62,7 +62,7 @@ type repositoryCache struct {
 func (b *Manager) repositories() *repositoryCache {
 	b.repos.mu.Lock()
 	defer b.repos.mu.Unlock()
-	b.repos.writer = b.Snapshots.Local.LockOwnerID
+	b.repos.writer = b.Snapshots.LocalStore.LockOwnerID
 	return &b.repos
 }
 
@@ -74,7 +74,7 @@ func (o *repositoryCache) options(ctx context.Context, key string) repository.Op
 	if err != nil { // the ID of the local snapshot store is unavailable, so take locks anonymously
 		name = ""
 	}
-	return repository.Options{Key: []byte(key), HighCompression: true, Writer: name, Catalog: true, Label: catalogLabel}
+	return repository.Options{Key: []byte(key), HighCompression: true, LockOwnerID: name, MaintainCatalog: true, CatalogLabel: catalogLabel}
 }
 
 type cachedRepository struct {

@@ -76,7 +76,7 @@ type site struct {
 
 func (b *Manager) site(ctx context.Context) (s site, err error) {
 	s.nodes = []string{b.Commands.Node}
-	if s.marks, err = b.Catalog.marks(records.BackupMarkPrefix); err != nil {
+	if s.marks, err = b.Catalog.marks(records.BackupFlagKeyPrefix); err != nil {
 		return s, err
 	}
 	if members := b.Commands.Members; members != nil {
@@ -89,7 +89,7 @@ func (b *Manager) site(ctx context.Context) (s site, err error) {
 		}
 	}
 	s.Name = b.Commands.Node
-	s.ID, err = b.Snapshots.Local.LockOwnerID(ctx)
+	s.ID, err = b.Snapshots.LocalStore.LockOwnerID(ctx)
 	return s, err
 }
 

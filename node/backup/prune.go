@@ -148,10 +148,10 @@ func expiredBackups(policy schedule.Policy, bySchedule bool, backups []storedBac
 		if isInFuture(t.Time, now) {
 			continue
 		}
-		s := schedule.RetentionCandidate{ID: t.Key, Time: t.Time.Local(), Good: true, Held: bySchedule && t.Description != ""}
+		s := schedule.RetentionCandidate{ID: t.Key, Time: t.Time.Local(), Restorable: true, Held: bySchedule && t.Description != ""}
 		for _, r := range results {
 			if r.Tried != nil && r.Tried.ID == t.ID {
-				s.Good, s.Held = s.Good && r.Tried.Failed == "", s.Held || r.Tried.Failed == ""
+				s.Restorable, s.Held = s.Restorable && r.Tried.Failed == "", s.Held || r.Tried.Failed == ""
 			}
 		}
 		list = append(list, s)
@@ -160,7 +160,7 @@ func expiredBackups(policy schedule.Policy, bySchedule bool, backups []storedBac
 	// one. Damaged backups are retained for their normal period, because they may still be
 	// repaired.
 	retained := map[string]bool{}
-	for _, d := range policy.Decide(slices.DeleteFunc(slices.Clone(list), func(s schedule.RetentionCandidate) bool { return !s.Good })) {
+	for _, d := range policy.Decide(slices.DeleteFunc(slices.Clone(list), func(s schedule.RetentionCandidate) bool { return !s.Restorable })) {
 		retained[d.ID] = d.Keep()
 	}
 	for _, d := range policy.Decide(list) {
@@ -202,7 +202,7 @@ func (b *Manager) pruneAfterBackup(ctx context.Context, target records.BackupTar
 	if _, unused := b.needsPrune.Load(target.Name); !unused || time.Since(last) < pruneInterval {
 		return nil
 	}
-	if _, err = r.Prune(ctx); errors.Is(err, repository.ErrBusy) {
+	if _, err = r.Prune(ctx); errors.Is(err, repository.ErrPruneRunning) {
 		return nil
 	}
 	if keys := snapshot.UnreadableSnapshotKeys(err); len(keys) > 0 {

@@ -72,7 +72,7 @@ func TestDamageSurvivesRestart(t *testing.T) {
 		b.must(err)
 	}
 	b.must(b.Catalog.setDamaged("nas", []string{"WEBTHIRD"}))
-	next := &Manager{Commands: b.Commands, Snapshots: b.Snapshots, Catalog: &Catalog{DB: b.Catalog.DB, SyncSoon: func() {}}, Alarms: b.Alarms}
+	next := &Manager{Commands: b.Commands, Snapshots: b.Snapshots, Catalog: &Catalog{DB: b.Catalog.DB, TriggerPeerSync: func() {}}, Alarms: b.Alarms}
 	done, err := next.applyRetention(t.Context(), b.target("nas"), api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}, DryRun: true})
 	if err != nil || len(done.Removed) != 1 || done.Removed[0].ID != "WEBFIRST" {
 		t.Errorf("the prune would remove %+v, %v", done.Removed, err)

@@ -90,7 +90,7 @@ func (b *Manager) KeepReplica(ctx context.Context, guestName string, o api.Repli
 	}
 	b.removeStaleSnapshots(ctx, g.ID)
 	work.Phase, work.Snapshot, work.Progress = api.SnapshotDone, created.Name, 1
-	work.Result = &api.Snapshot{VM: g.Name(), UUID: g.ID, Name: created.Name, ID: created.ID, Node: created.Node, Time: api.Time{Time: created.Time}, Bytes: created.Bytes, StoredBytes: created.Stored}
+	work.Result = &api.Snapshot{VM: g.Name(), UUID: g.ID, Name: created.Name, ID: created.ID, Node: created.Node, Time: api.Time{Time: created.Time}, Bytes: created.Bytes, StoredBytes: created.AddedBytes}
 	return work, nil
 }
 

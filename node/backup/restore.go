@@ -96,7 +96,7 @@ func (b *Manager) checkRestoreName(found storedBackup, as string) error {
 // fetch copies a backup into the local snapshot store and verifies it. The copy reuses blocks that
 // the store already has. If any of those are damaged, fetch repairs them from the backup target.
 func (b *Manager) fetch(ctx context.Context, found storedBackup, progress func(read int64)) (snap snapshot.Snapshot, err error) {
-	local, err := b.Snapshots.Local.Open(ctx)
+	local, err := b.Snapshots.LocalStore.Open(ctx)
 	if err != nil {
 		return snap, err
 	}

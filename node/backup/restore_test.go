@@ -23,7 +23,7 @@ func TestNameIsCheckedBeforeDownload(t *testing.T) {
 	if errorCode(err) != api.Usage || !strings.Contains(fmt.Sprint(err), `name "Web 2"`) {
 		t.Errorf("an invalid guest name: %v", err)
 	}
-	store, err := other.Snapshots.Local.Open(t.Context())
+	store, err := other.Snapshots.LocalStore.Open(t.Context())
 	b.must(err)
 	if list, err := store.List(t.Context()); err != nil || len(list) > 0 {
 		t.Errorf("the backup was downloaded despite the invalid name: %+v, %v", list, err)

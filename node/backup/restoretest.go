@@ -122,7 +122,7 @@ func (b *Manager) checkTestResources(snap snapshot.Snapshot) error {
 	if err != nil {
 		return err
 	}
-	if needs := int64(snap.Spec.ResourceRequirements().Memory) + b.Commands.Budget.ReservedBytes(); free < needs {
+	if needs := int64(snap.Spec.ResourceRequirements().Memory) + b.Commands.CheckpointRAMBudget.ReservedBytes(); free < needs {
 		return fmt.Errorf("it needs %v of memory, and %v are free", vm.Size(needs), vm.Size(free)/vm.MiB*vm.MiB)
 	}
 	left, total, err := disk.FileSystemSpace(b.Commands.StateDir)
@@ -223,7 +223,7 @@ func hasBooted(g *guest.Guest, marker string) bool {
 // hasGuestAgent reports whether the guest agent responds.
 func hasGuestAgent(g *guest.Guest) bool {
 	m := g.State().Machine()
-	return m != nil && m.Clock != nil && m.Clock.GuestAgentStatus().Responding
+	return m != nil && m.GuestClockSyncer != nil && m.GuestClockSyncer.GuestAgentStatus().Responding
 }
 
 // isTestGuest reports whether a spec belongs to the temporary guest of a restore test; see

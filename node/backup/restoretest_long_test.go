@@ -16,7 +16,7 @@ import (
 // is tested when it returns.
 func TestWeeklyRestoreTestPerTarget(t *testing.T) {
 	b := newFixture(t)
-	b.Commands.Budget = &host.CheckpointRAMBudget{}
+	b.Commands.CheckpointRAMBudget = &host.CheckpointRAMBudget{}
 	snap, dirs := b.snapshot("web", "first", randomBytes(1, 1<<16)), map[string]string{}
 	for _, target := range []string{"disk", "nas", "usb"} {
 		dirs[target] = b.addDirectoryTarget(target)

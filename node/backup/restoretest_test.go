@@ -16,7 +16,7 @@ import (
 // exists, and that a copy in another target still counts as good.
 func TestRestoreTestReadsTarget(t *testing.T) {
 	b, disk := newFixture(t), randomBytes(1, 1<<16)
-	b.Commands.Budget = &host.CheckpointRAMBudget{}
+	b.Commands.CheckpointRAMBudget = &host.CheckpointRAMBudget{}
 	dir := b.addDirectoryTarget("nas")
 	b.addDirectoryTarget("usb")
 	snap := b.snapshot("web", "first", disk)
@@ -37,7 +37,7 @@ func TestRestoreTestReadsTarget(t *testing.T) {
 // The backups are damaged so that no guest has to boot.
 func TestWeeklyRestoreTest(t *testing.T) {
 	b := newFixture(t)
-	b.Commands.Budget = &host.CheckpointRAMBudget{}
+	b.Commands.CheckpointRAMBudget = &host.CheckpointRAMBudget{}
 	dir, names := b.addDirectoryTarget("nas"), []string{"large", "mute", "till", "web"}
 	for _, name := range names {
 		b.backup("nas", b.snapshot(name, "first", randomBytes(1, 1<<16), func(r *snapshot.Record) {

@@ -84,7 +84,7 @@ func (b *Manager) take(ctx context.Context, g *guest.Guest, o api.BackupOptions,
 
 // takeLocal snapshots the guest on this node.
 func (b *Manager) takeLocal(ctx context.Context, g *guest.Guest, o api.BackupOptions, progress func(api.SnapshotWork)) (snap snapshot.Snapshot, warnings []string, err error) {
-	store, err := b.Snapshots.Local.Open(ctx)
+	store, err := b.Snapshots.LocalStore.Open(ctx)
 	if err != nil {
 		return snap, nil, err
 	}
@@ -115,7 +115,7 @@ func (b *Manager) findSnapshot(ctx context.Context, id string) (snap SnapshotWit
 
 // findLocalSnapshot returns the snapshot with the given ID from this node.
 func (b *Manager) findLocalSnapshot(ctx context.Context, id string) (snap SnapshotWithStore, err error) {
-	store, err := b.Snapshots.Local.Open(ctx)
+	store, err := b.Snapshots.LocalStore.Open(ctx)
 	if err != nil {
 		return snap, err
 	}
@@ -216,7 +216,7 @@ func (b *Manager) copyToTarget(ctx context.Context, p records.BackupTarget, snap
 // the newest, which is the base of the next incremental backup. Snapshots that the user took are
 // never deleted, whatever their names.
 func (b *Manager) removeStaleSnapshots(ctx context.Context, vm string) {
-	store, err := b.Snapshots.Local.Open(ctx)
+	store, err := b.Snapshots.LocalStore.Open(ctx)
 	if err != nil {
 		return
 	}

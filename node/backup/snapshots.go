@@ -23,11 +23,11 @@ import (
 // SnapshotManager takes, restores and clones snapshots of this node's guests. It implements
 // api.Snapshotter.
 type SnapshotManager struct {
-	Commands *service.GuestCommands
-	Local    *snapshot.LocalStore
-	QEMU     string // QEMU version, for display
-	Peer     *PeerSnapshotStore
-	Alarms   *events.Alarms
+	Commands    *service.GuestCommands
+	LocalStore  *snapshot.LocalStore
+	QEMUVersion string // QEMU version, for display
+	Peer        *PeerSnapshotStore
+	Alarms      *events.Alarms
 
 	lowSpace   bool         // low-space alarm state; used only by Run
 	clock      clockMonitor // used only by Run
@@ -73,7 +73,7 @@ func (s *SnapshotManager) view(list []storedSnapshot, snap storedSnapshot) api.S
 	v := api.Snapshot{
 		VM: snap.Spec.Name, UUID: snap.VM, Name: snap.Name, ID: snap.ID, Node: snap.Node, Nodes: snap.nodes, Time: api.Time{Time: snap.Time}, Description: snap.Description,
 		State: snap.RunState, Memory: snap.Memory, Quiesced: snap.Quiesced, PauseMS: float64(snap.Pause.Microseconds()) / 1000,
-		Bytes: snap.Bytes, StoredBytes: snap.Stored, Disks: []api.SnapshotDisk{}, Machine: snap.Spec.Machine, QEMU: snap.QEMU, Spec: &snap.Spec,
+		Bytes: snap.Bytes, StoredBytes: snap.AddedBytes, Disks: []api.SnapshotDisk{}, Machine: snap.Spec.Machine, QEMU: snap.QEMU, Spec: &snap.Spec,
 	}
 	if snap.Memory {
 		v.MemoryBytes = int64(snap.Spec.Memory)
@@ -120,7 +120,7 @@ func snapshotError(op string, err error) error {
 	switch {
 	case err == nil, errors.As(err, &apiErr):
 		return err
-	case errors.Is(err, checkpoint.ErrNotYet):
+	case errors.Is(err, checkpoint.ErrCaptureNotReady):
 		return api.Errorf(api.Failed, "%s: %v", op, err).WithHint("If the guest is still starting, try again in a few seconds. --no-memory snapshots its disks now.")
 	case errors.Is(err, repository.ErrFull), errors.Is(err, vm.ErrNoSpace):
 		return api.Errorf(api.Conflict, "%s: %v", op, err).WithHint("Remove snapshots with `vmctl snapshot rm`, or free space on the disk that has the agent's state directory.")

@@ -131,7 +131,7 @@ func cloneSpec(ctx context.Context, snap storedSnapshot, name, dir string) (vm.S
 		diskSpec.Name, diskSpec.Size, diskSpec.Format, diskSpec.Path, diskSpec.Image = d.Name, vm.Size(d.Size), vm.FormatRaw, "", ""
 		spec.Disks = append(spec.Disks, diskSpec)
 	}
-	for part, path := range map[string]*string{snapshot.Kernel: &spec.Kernel, snapshot.Initrd: &spec.Initrd} {
+	for part, path := range map[string]*string{snapshot.KernelPartName: &spec.Kernel, snapshot.InitrdPartName: &spec.Initrd} {
 		if *path == "" {
 			continue
 		}

@@ -12,7 +12,7 @@ import (
 
 // damagedRecords returns the local store and the keys of its unreadable records.
 func damagedRecords(ctx context.Context, s *SnapshotManager) (*snapshot.Store, []string, error) {
-	store, err := s.Local.Open(ctx)
+	store, err := s.LocalStore.Open(ctx)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -32,12 +32,12 @@ func withDamage(t *testing.T) (s *SnapshotManager, goodKey string) {
 	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
 	t.Cleanup(func() { _ = db.Close() })
 	s = &SnapshotManager{
-		Commands: &service.GuestCommands{Node: "a", DB: db, Guests: &guest.Manager{}, Log: slog.New(slog.DiscardHandler), Journal: eventstest.NewFixture(t, db).Journal},
-		Local:    snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Peer: &PeerSnapshotStore{Name: func() string { return "" }},
+		Commands:   &service.GuestCommands{Node: "a", DB: db, Guests: &guest.Manager{}, Log: slog.New(slog.DiscardHandler), Journal: eventstest.NewFixture(t, db).Journal},
+		LocalStore: snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Peer: &PeerSnapshotStore{ReachablePeerName: func() string { return "" }},
 	}
-	_, err := s.Local.Open(t.Context())
+	_, err := s.LocalStore.Open(t.Context())
 	must(err)
-	r, err := repository.Open(t.Context(), s.Local.Backend(), repository.Options{})
+	r, err := repository.Open(t.Context(), s.LocalStore.Backend(), repository.Options{})
 	must(err)
 	w, err := r.BeginSnapshot(t.Context(), nil)
 	must(err)
@@ -76,11 +76,11 @@ func TestRemoveDamagedRecord(t *testing.T) {
 func TestPeerSyncWithDamagedRecord(t *testing.T) {
 	s, _ := withDamage(t)
 	other, _ := withDamage(t)
-	store, err := other.Local.Open(t.Context())
+	store, err := other.LocalStore.Open(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.Peer = &PeerSnapshotStore{Name: func() string { return "b" }, storeNode: "b", store: store}
+	s.Peer = &PeerSnapshotStore{ReachablePeerName: func() string { return "b" }, storeNode: "b", store: store}
 	if err := s.RemoveSnapshot(t.Context(), "web", "good"); err != nil {
 		t.Fatal(err)
 	}

@@ -37,7 +37,7 @@ func (s *SnapshotManager) CreateForInstantRestore(ctx context.Context, snap snap
 		return v, err
 	}
 	spec.Accel, spec.Protection = vm.AccelAuto, vm.Protection{Level: vm.ProtectNone}
-	if spec.Restart.OnCrash == vm.CrashResume { // resuming after a crash needs checkpoints, which start only once the disks are complete
+	if spec.Restart.OnCrash == vm.OnCrashResumeCheckpoint { // resuming after a crash needs checkpoints, which start only once the disks are complete
 		spec.Restart.OnCrash = ""
 	}
 	if sameIdentity {

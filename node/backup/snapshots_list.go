@@ -25,9 +25,9 @@ func (k storedSnapshot) isOn(node string) bool { return slices.Contains(k.nodes,
 
 // PeerSnapshotStore gives access to the other node's snapshot store.
 type PeerSnapshotStore struct {
-	// Name returns the peer's name, or "" if there is no reachable peer that supports snapshots.
-	Name      func() string
-	Transport func(node string) http.RoundTripper // connects to the named node's snapshot store
+	// ReachablePeerName returns the peer's name, or "" if there is no reachable peer that supports snapshots.
+	ReachablePeerName func() string
+	Transport         func(node string) http.RoundTripper // connects to the named node's snapshot store
 
 	mu        sync.Mutex
 	storeNode string // name of the node for which transport and store were opened
@@ -40,7 +40,7 @@ var errNoPeer = errors.New("the other node does not answer")
 
 // open returns the peer's snapshot store and the peer's name.
 func (p *PeerSnapshotStore) open(ctx context.Context) (*snapshot.Store, string, error) {
-	name := p.Name()
+	name := p.ReachablePeerName()
 	if name == "" {
 		return nil, "", errNoPeer
 	}
@@ -65,7 +65,7 @@ const peerListTimeout = 3 * time.Second
 
 // listLocal returns this node's store and its snapshots. Unreadable records are logged and skipped.
 func (s *SnapshotManager) listLocal(ctx context.Context) (*snapshot.Store, []storedSnapshot, error) {
-	store, err := s.Local.Open(ctx)
+	store, err := s.LocalStore.Open(ctx)
 	if err != nil {
 		return nil, nil, fmt.Errorf("open the snapshots of this node: %w", err)
 	}
@@ -178,7 +178,7 @@ func (s *SnapshotManager) find(ctx context.Context, vmName, name string) (snap s
 	if i := slices.IndexFunc(all, func(k storedSnapshot) bool { return k.Spec.Name == vmName && k.Name == name }); i >= 0 {
 		return snap, notFound.WithHint("A removed guest of that name has such a snapshot: use its UUID, %s, instead of the name.", all[i].VM)
 	}
-	if other, paired := s.Commands.Members.Peer(); paired && s.Peer.Name() == "" {
+	if other, paired := s.Commands.Members.Peer(); paired && s.Peer.ReachablePeerName() == "" {
 		return snap, notFound.WithHint("Node %s may have it, but is unreachable. `vmctl snapshot ls %s` lists the snapshots on this node.", other.Name, vmName)
 	}
 	return snap, notFound.WithHint("`vmctl snapshot ls %s` lists them.", vmName)
@@ -189,7 +189,7 @@ func (s *SnapshotManager) fetch(ctx context.Context, snap storedSnapshot) (store
 	if snap.isOn(s.Commands.Node) {
 		return snap, nil
 	}
-	store, err := s.Local.Open(ctx)
+	store, err := s.LocalStore.Open(ctx)
 	if err != nil {
 		return snap, err
 	}

@@ -20,7 +20,7 @@ const maintenanceInterval = 10 * time.Second
 func (s *SnapshotManager) Run(ctx context.Context) {
 	s.needsPrune.Store(true) // prune once at startup, because a crash during a snapshot leaves unreferenced data
 	task.Every(ctx, maintenanceInterval, func() {
-		if !s.Local.Exists() {
+		if !s.LocalStore.Exists() {
 			return
 		}
 		if err := s.expire(ctx); err != nil && ctx.Err() == nil {
@@ -74,7 +74,7 @@ func (s *SnapshotManager) isInUse(snap storedSnapshot) bool {
 }
 
 func (s *SnapshotManager) prune(ctx context.Context) error {
-	store, err := s.Local.Open(ctx)
+	store, err := s.LocalStore.Open(ctx)
 	if err != nil {
 		return err
 	}

@@ -124,7 +124,7 @@ func (s *SnapshotManager) setCopyRecord(id string, c *records.PeerSnapshotCopySt
 
 // RemoveLocalCopy removes a snapshot from this node's repository, and leaves the peer's copy.
 func (s *SnapshotManager) RemoveLocalCopy(ctx context.Context, snapshotKey string) error {
-	localStore, err := s.Local.Open(ctx)
+	localStore, err := s.LocalStore.Open(ctx)
 	if err != nil {
 		return err
 	}

@@ -155,5 +155,5 @@ func (s *SnapshotManager) ResumeFromMemory(ctx context.Context, snap snapshot.Sn
 		return false, err
 	}
 	m := g.State().Machine()
-	return m != nil && m.Restored, nil
+	return m != nil && m.RestoredFromSnapshot, nil
 }

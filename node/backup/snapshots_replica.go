@@ -19,18 +19,18 @@ import (
 // SnapshotReplica takes a snapshot of the peer's guest from the local replica, without disturbing
 // the guest. The replica's checkpoint must not be older than notBefore, by the owner's clock.
 func (s *SnapshotManager) SnapshotReplica(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, notBefore time.Time, progress func(bytesRead int64)) (snapshot.Snapshot, error) {
-	store, err := s.Local.Open(ctx)
+	store, err := s.LocalStore.Open(ctx)
 	if err != nil {
 		return snapshot.Snapshot{}, err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer watchSpace(ctx, s.Commands.StateDir, cancel)()
-	request := replication.CheckpointViewOptions{After: notBefore}
-	request.Memory, request.Usable = !options.NoMemory, func(id string) bool { return store.HasSnapshotWithMemory(ctx, g.ID, id) }
+	request := replication.CheckpointViewOptions{NotOlderThan: notBefore}
+	request.Memory, request.IsUsableBaseSnapshot = !options.NoMemory, func(id string) bool { return store.HasSnapshotWithMemory(ctx, g.ID, id) }
 	snap, err := s.storeReplicaView(ctx, g, options, store, request, progress)
-	if errors.Is(err, memory.ErrNotCopied) {
-		request.Usable = func(string) bool { return false }
+	if errors.Is(err, memory.ErrPageNotCaptured) {
+		request.IsUsableBaseSnapshot = func(string) bool { return false }
 		snap, err = s.storeReplicaView(ctx, g, options, store, request, progress)
 	}
 	if err != nil {
@@ -49,20 +49,20 @@ func (s *SnapshotManager) storeReplicaView(ctx context.Context, g *guest.Guest, 
 	t := snapshot.PutRequest{
 		Record: snapshot.Record{
 			ID: request.ID, VM: g.ID, Name: options.Name, Node: s.Commands.Node, Description: options.Description, Before: g.State().Record().Snapshots,
-			Spec: spec, QEMU: s.QEMU, RunState: replicaView.RunState, Time: time.Unix(0, replicaView.Time), Memory: request.Memory, Replica: true, Backup: options.Backup,
+			Spec: spec, QEMU: s.QEMUVersion, RunState: replicaView.RunState, Time: time.Unix(0, replicaView.Time), Memory: request.Memory, Replica: true, Backup: options.Backup,
 		},
 		BootFiles: bootFiles(g.Layout, spec), CheckConsistent: func() error { return nil }, // no extra check is needed: replicaView itself fails if it becomes invalid
 		StaticDisk: func(disk int) snapshot.SparseReader { return replicaView.Disks[disk] },
-		Changed: func(_ context.Context, disk int, id string) (repository.Extents, error) {
+		DiskChangesSince: func(_ context.Context, disk int, id string) (repository.Extents, error) {
 			return changedExtents(&replicaView, disk, id)
 		},
 	}
 	for i, d := range spec.Disks {
 		t.Disks = append(t.Disks, snapshot.Disk{Name: d.Name, Size: replicaView.Disks[i].Size()})
 	}
-	t.Bases = replicaView.IncrementalBaseCandidates()
+	t.CandidateBaseIDs = replicaView.IncrementalBaseCandidates()
 	if request.Memory {
-		t.Memory, t.Devices, t.MemoryBase = replicaView.Memory, replicaView.DeviceState, replicaView.Since
+		t.Memory, t.DeviceState, t.MemoryBaseSnapshotID = replicaView.Memory, replicaView.DeviceState, replicaView.BaseSnapshotID
 	}
 	if snap, err = store.Put(ctx, t, progress); err != nil {
 		return snap, err

@@ -84,7 +84,7 @@ func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotN
 			return work, err
 		}
 		m := g.State().Machine()
-		work.Resumed = m != nil && m.Restored
+		work.Resumed = m != nil && m.RestoredFromSnapshot
 	}
 	if g.State().Machine() == nil { // for a running guest, the old disk files are deleted in the background
 		g.Primary.Relocator.RemoveLeftoverFiles()
@@ -125,7 +125,7 @@ func restoredSpec(current, spec vm.Spec) vm.Spec {
 func (s *SnapshotManager) restore(ctx context.Context, g *guest.Guest, snap storedSnapshot, to placement, resumes bool, work *api.SnapshotWork, progress func(api.SnapshotWork)) error {
 	plan := to.plan
 	plan.Snapshot, plan.Name, plan.From, plan.Memory = snap.Key, snap.Name, snap.SelfAndAncestorIDs(), resumes
-	return g.Primary.Relocator.StageDiskFiles(ctx, to.paths(), func(ctx context.Context) error {
+	return g.Primary.Relocator.CreateFilesWithCleanup(ctx, to.paths(), func(ctx context.Context) error {
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
 		for _, dir := range to.directories() {

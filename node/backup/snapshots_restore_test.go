@@ -14,13 +14,13 @@ func TestRestoredSpec(t *testing.T) {
 	then := vm.Spec{Name: "old", UUID: "u", CPUs: 1, Memory: vm.GiB, Disks: []vm.Disk{{Name: "disk0"}}, Protection: vm.Protection{Level: vm.ProtectNone}}
 	now := vm.Spec{
 		Name: "new", UUID: "u", CPUs: 4, Memory: 2 * vm.GiB, Protection: vm.Protection{Level: vm.ProtectResume}, Restart: vm.Restart{Policy: vm.RestartAlways},
-		Isolation: vm.IsolationStop, Recovery: vm.Recovery{Home: "a"}, Autostart: true, Standby: new(bool),
+		Isolation: vm.OnLeaseExpiryKill, Recovery: vm.Recovery{Home: "a"}, Autostart: true, Standby: new(bool),
 	}
 	got := restoredSpec(now, then)
 	if got.CPUs != 1 || got.Memory != vm.GiB || len(got.Disks) != 1 || got.UUID != "u" {
 		t.Errorf("the hardware is %+v", got)
 	}
-	if got.Name != "new" || got.Protection != now.Protection || got.Restart != now.Restart || got.Isolation != vm.IsolationStop || got.Recovery.Home != "a" || !got.Autostart || got.Standby == nil {
+	if got.Name != "new" || got.Protection != now.Protection || got.Restart != now.Restart || got.Isolation != vm.OnLeaseExpiryKill || got.Recovery.Home != "a" || !got.Autostart || got.Standby == nil {
 		t.Errorf("the restore changed the management settings: %+v", got)
 	}
 }

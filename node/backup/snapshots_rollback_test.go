@@ -21,10 +21,10 @@ func TestCrashAfterRestore(t *testing.T) {
 		}
 	}
 	s := &SnapshotManager{
-		Commands: &service.GuestCommands{Node: "a", Guests: guest.NewManager(&guest.NodeDeps{})},
-		Local:    snapshot.NewLocalStore(t.TempDir()), Peer: &PeerSnapshotStore{Name: func() string { return "" }},
+		Commands:   &service.GuestCommands{Node: "a", Guests: guest.NewManager(&guest.NodeDeps{})},
+		LocalStore: snapshot.NewLocalStore(t.TempDir()), Peer: &PeerSnapshotStore{ReachablePeerName: func() string { return "" }},
 	}
-	r, err := repository.Init(t.Context(), s.Local.Backend(), repository.Options{})
+	r, err := repository.Init(t.Context(), s.LocalStore.Backend(), repository.Options{})
 	must(err)
 	var before []string
 	for i, name := range []string{"good", "before-restore-of-mine", "before-restore-20261224-103015", "before-restore-20261224-103015-2"} {

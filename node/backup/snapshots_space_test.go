@@ -30,18 +30,18 @@ func TestSnapshotSpaceAlarm(t *testing.T) {
 	t.Cleanup(func() { _ = db.Close() })
 	desk := eventstest.NewFixture(t, db)
 	s := &SnapshotManager{
-		Commands: &service.GuestCommands{Node: "a", StateDir: dir, DB: db, Log: slog.New(slog.DiscardHandler), Journal: desk.Journal},
-		Local:    snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Alarms: desk.Alarms,
+		Commands:   &service.GuestCommands{Node: "a", StateDir: dir, DB: db, Log: slog.New(slog.DiscardHandler), Journal: desk.Journal},
+		LocalStore: snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Alarms: desk.Alarms,
 	}
 	const total = 40 << 20
 	left := int64(total)
 	real := snapshotSpace
 	snapshotSpace = func(string) (int64, int64, error) { return left, total, nil }
 	defer func() { snapshotSpace = real }()
-	if _, err := s.Local.Open(t.Context()); err != nil {
+	if _, err := s.LocalStore.Open(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	r, err := repository.Open(t.Context(), s.Local.Backend(), repository.Options{})
+	r, err := repository.Open(t.Context(), s.LocalStore.Backend(), repository.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -50,7 +50,7 @@ func disksBusyError(verb string, g *guest.Guest) error {
 // take snapshots a guest. If options has no name, take generates one that starts with prefix.
 func (s *SnapshotManager) take(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, prefix string, progress func(api.SnapshotWork)) (snap storedSnapshot, warnings []string, err error) {
 	c := s.Commands
-	store, err := s.Local.Open(ctx)
+	store, err := s.LocalStore.Open(ctx)
 	if err != nil {
 		return snap, nil, err
 	}
@@ -77,7 +77,7 @@ func (s *SnapshotManager) take(ctx context.Context, g *guest.Guest, options api.
 	defer cancel(nil)
 	defer watchSpace(ctx, c.StateDir, cancel)()
 	stored, err := s.captureAndStore(ctx, g, options, store, work, progress)
-	if errors.Is(err, memory.ErrNotCopied) {
+	if errors.Is(err, memory.ErrPageNotCaptured) {
 		c.Log.Info("retrying the snapshot with all of the guest's memory", "vm", g.Name(), "reason", err)
 		stored, err = s.captureAndStore(ctx, g, options, store, work, progress)
 	}
@@ -93,7 +93,7 @@ func (s *SnapshotManager) take(ctx context.Context, g *guest.Guest, options api.
 }
 
 // captureAndStore captures the guest at one point in time and writes the capture to the store. It
-// fails with memory.ErrNotCopied if the store needs a page that the incremental memory capture left
+// fails with memory.ErrPageNotCaptured if the store needs a page that the incremental memory capture left
 // out. The next call then captures all of the memory.
 func (s *SnapshotManager) captureAndStore(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, store *snapshot.Store, work api.SnapshotWork, progress func(api.SnapshotWork)) (stored snapshot.Snapshot, err error) {
 	c := s.Commands
@@ -124,7 +124,7 @@ func (s *SnapshotManager) captureAndStore(ctx context.Context, g *guest.Guest, o
 		update.DoneBytes, update.Progress = read, float64(read)/float64(max(work.TotalBytes, 1))
 		progress(update)
 	})
-	if errors.Is(err, memory.ErrNotCopied) {
+	if errors.Is(err, memory.ErrPageNotCaptured) {
 		captured.DropSnapshotPageHashes()
 	}
 	if err != nil {
@@ -162,7 +162,7 @@ func (s *SnapshotManager) capture(ctx context.Context, g *guest.Guest, store *sn
 	}
 	t.Record = snapshot.Record{
 		ID: rand.Text(), VM: g.ID, Name: options.Name, Node: s.Commands.Node, Description: options.Description, Before: now.Record().Snapshots,
-		Spec: spec, QEMU: s.QEMU, RunState: string(vm.StateStopped), Time: time.Now(), Backup: options.Backup, Passing: options.Passing,
+		Spec: spec, QEMU: s.QEMUVersion, RunState: string(vm.StateStopped), Time: time.Now(), Backup: options.Backup, Passing: options.Passing,
 	}
 	for _, d := range sizes {
 		t.Disks = append(t.Disks, snapshot.Disk{Name: d.Name, Size: d.Size})
@@ -172,10 +172,10 @@ func (s *SnapshotManager) capture(ctx context.Context, g *guest.Guest, store *sn
 		for _, d := range spec.Disks {
 			t.Files = append(t.Files, g.DiskFileChangeToken(d))
 		}
-		captured, err = g.Primary.Capturer.CaptureOffline(ctx, replication.CaptureOptions{ID: t.ID, Transient: options.Passing})
+		captured, err = g.Primary.Capturer.CaptureOffline(ctx, replication.CaptureOptions{ID: t.ID, SkipChangeTracking: options.Passing})
 	} else {
 		captured, err = g.Primary.Capturer.CaptureLive(ctx, m, replication.CaptureOptions{
-			ID: t.ID, Transient: options.Passing, Memory: !options.NoMemory, Quiesce: options.Quiesce, IsUsableBase: func(id string) bool { return store.HasSnapshotWithMemory(ctx, g.ID, id) },
+			ID: t.ID, SkipChangeTracking: options.Passing, Memory: !options.NoMemory, Quiesce: options.Quiesce, IsUsableBase: func(id string) bool { return store.HasSnapshotWithMemory(ctx, g.ID, id) },
 		})
 	}
 	if err != nil {
@@ -183,30 +183,30 @@ func (s *SnapshotManager) capture(ctx context.Context, g *guest.Guest, store *sn
 	}
 	t.Quiesced = m != nil && options.Quiesce
 	t.Time, t.Pause, t.RunState = captured.Time, captured.Pause, captured.RunState
-	t.Memory, t.Devices, t.Record.Memory = captured.Memory, captured.Devices, captured.Memory != nil
-	t.MemoryBase = captured.Since
-	if t.Bases, err = captured.IncrementalBaseIDs(ctx); err != nil {
+	t.Memory, t.DeviceState, t.Record.Memory = captured.Memory, captured.Devices, captured.Memory != nil
+	t.MemoryBaseSnapshotID = captured.BaseSnapshotID
+	if t.CandidateBaseIDs, err = captured.IncrementalBaseIDs(ctx); err != nil {
 		s.Commands.Log.Info("reading the entire disks", "vm", g.Name(), "reason", err)
 	}
-	if t.Changed = captured.ChangedExtents; m == nil {
-		t.Bases, t.Changed = append(t.Bases, now.Record().Snapshots...), func(ctx context.Context, disk int, earlier string) (repository.Extents, error) {
+	if t.DiskChangesSince = captured.ChangedExtents; m == nil {
+		t.CandidateBaseIDs, t.DiskChangesSince = append(t.CandidateBaseIDs, now.Record().Snapshots...), func(ctx context.Context, disk int, earlier string) (repository.Extents, error) {
 			if changed, err := captured.ChangedExtents(ctx, disk, earlier); err == nil {
 				return changed, nil
 			}
 			return store.StoppedDiskChanges(ctx, t.Record, disk, earlier)
 		}
 	}
-	t.Open, t.CheckConsistent, t.Expires = captured.OpenDisk, captured.CheckValid, expiresAt(captured.Time, options.ExpiresAfter())
+	t.OpenDiskView, t.CheckConsistent, t.Expires = captured.OpenDisk, captured.CheckValid, expiresAt(captured.Time, options.ExpiresAfter())
 	return t, captured, nil
 }
 
 func bootFiles(l vm.Layout, spec vm.Spec) map[string]string {
 	files := map[string]string{}
 	if spec.Kernel != "" {
-		files[snapshot.Kernel] = l.KernelPath()
+		files[snapshot.KernelPartName] = l.KernelPath()
 	}
 	if spec.Initrd != "" {
-		files[snapshot.Initrd] = l.InitrdPath()
+		files[snapshot.InitrdPartName] = l.InitrdPath()
 	}
 	return files
 }

@@ -11,7 +11,7 @@ import (
 // TestEarlySnapshotHint checks that a snapshot requested before the firmware has set up the display
 // fails with a hint to retry.
 func TestEarlySnapshotHint(t *testing.T) {
-	if apiErr := api.AsError(snapshotError("take a snapshot of web", checkpoint.ErrNotYet)); !strings.Contains(apiErr.Hint, "try again") {
+	if apiErr := api.AsError(snapshotError("take a snapshot of web", checkpoint.ErrCaptureNotReady)); !strings.Contains(apiErr.Hint, "try again") {
 		t.Errorf("%+v", apiErr)
 	}
 }

@@ -144,7 +144,7 @@ func (b *Manager) serveFromBackup(ctx context.Context, g *guest.Guest, from reco
 	stalled.notify("") // clear an alarm left by a previous agent
 	for _, d := range from.Disks {
 		export := &snapshot.InstantRestoreDisk{
-			Disk: snapshot.Disk{Name: d.Name, Size: d.Size}, Key: from.Key, OnStall: func(cause error) { stalled.update(d.Name, from.Place, cause) },
+			Disk: snapshot.Disk{Name: d.Name, Size: d.Size}, SnapshotKey: from.Key, OnStall: func(cause error) { stalled.update(d.Name, from.Place, cause) },
 			OpenStore: func(ctx context.Context) (*snapshot.Store, error) { return b.OpenTargetStore(ctx, from.Place) },
 		}
 		exports[d.Name] = export.NBDExport(ctx)

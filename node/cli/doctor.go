@@ -38,21 +38,21 @@ func checkConfigFile(file string) doctor.Finding {
 		config.StateDir, config.RuntimeDir = cmp.Or(config.StateDir, defaultStateDir), cmp.Or(config.RuntimeDir, defaultRuntimeDir)
 	})
 	if err != nil {
-		return doctor.Finding{Grade: doctor.Bad, Subject: configurationSubject, Found: strings.ReplaceAll(api.AsError(err).Message, "\n ", ";"),
+		return doctor.Finding{Grade: doctor.GradeFailure, Subject: configurationSubject, Found: strings.ReplaceAll(api.AsError(err).Message, "\n ", ";"),
 			Advice: "fix the file; until then the agent starts with its last working settings, if it has any"}
 	}
 	if missing != "" {
-		return doctor.Finding{Grade: doctor.Weak, Subject: configurationSubject, Found: "fence: the agent " + missing + " is not installed",
+		return doctor.Finding{Grade: doctor.GradeWarning, Subject: configurationSubject, Found: "fence: the agent " + missing + " is not installed",
 			Advice: "without it this node cannot fence its peer; install the package fence-agents"}
 	}
 	if addrs, err := net.InterfaceAddrs(); err == nil {
 		resolved, problem := resolveListenAddr(listen)
 		if problem = cmp.Or(problem, listenAddrProblem(resolved, addrs)); problem != "" {
-			return doctor.Finding{Grade: doctor.Weak, Subject: configurationSubject, Found: problem,
+			return doctor.Finding{Grade: doctor.GradeWarning, Subject: configurationSubject, Found: problem,
 				Advice: "set `listen` to the address at which the peer reaches this host, and run `systemctl restart vmctl`; no change is needed if the address is assigned later"}
 		}
 	}
-	return doctor.Finding{Grade: doctor.Good, Subject: configurationSubject, Found: file + " has no errors"}
+	return doctor.Finding{Grade: doctor.GradeOK, Subject: configurationSubject, Found: file + " has no errors"}
 }
 
 // resolveTimeout limits the lookup of a host name.
@@ -114,7 +114,7 @@ func checkCPUOvercommit(c *cli.Context) (findings []doctor.Finding) {
 		return nil
 	}
 	for _, text := range cpuOvercommitWarnings(&cluster) {
-		findings = append(findings, doctor.Finding{Grade: doctor.Weak, Subject: "CPUs", Found: text, Advice: "the guests will run, but more slowly; give them fewer CPUs if that is a problem"})
+		findings = append(findings, doctor.Finding{Grade: doctor.GradeWarning, Subject: "CPUs", Found: text, Advice: "the guests will run, but more slowly; give them fewer CPUs if that is a problem"})
 	}
 	return findings
 }
@@ -129,9 +129,9 @@ func checkWatchdogLease(c *cli.Context) []doctor.Finding {
 		return nil
 	}
 	required, actual := status.Node.WatchdogLeaseSeconds, status.Cluster.LeaseSeconds
-	finding := doctor.Finding{Grade: doctor.Good, Subject: "lease", Found: fmt.Sprintf("lasts %g s; the watchdog %s needs at least %g s", actual, status.Node.Watchdog, required)}
+	finding := doctor.Finding{Grade: doctor.GradeOK, Subject: "lease", Found: fmt.Sprintf("lasts %g s; the watchdog %s needs at least %g s", actual, status.Node.Watchdog, required)}
 	if actual < required {
-		finding.Grade, finding.Advice = doctor.Weak, fmt.Sprintf("the watchdog resets this host too late for a safe failover; run `vmctl ha timing %gs`", required)
+		finding.Grade, finding.Advice = doctor.GradeWarning, fmt.Sprintf("the watchdog resets this host too late for a safe failover; run `vmctl ha timing %gs`", required)
 	}
 	return []doctor.Finding{finding}
 }
@@ -170,11 +170,11 @@ func doctorCommand() *cli.Command {
 				return err
 			}
 			for _, f := range findings {
-				if f.Grade == doctor.Bad && f.Subject == configurationSubject {
+				if f.Grade == doctor.GradeFailure && f.Subject == configurationSubject {
 					return api.Errorf(api.Failed, "the configuration has an error: %s", f.Found).
 						WithHint("Fix it, then run `systemctl restart vmctl` (guests keep running).")
 				}
-				if f.Grade == doctor.Bad {
+				if f.Grade == doctor.GradeFailure {
 					return api.Errorf(api.Failed, "this host cannot run guests yet: %s", f.Found).
 						WithHint("Follow the advice above, then run `vmctl doctor` again.")
 				}

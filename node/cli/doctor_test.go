@@ -67,7 +67,7 @@ func TestFenceAgentMissing(t *testing.T) {
 	if err := os.WriteFile(file, []byte("name: a\nram-dir: /dev/shm/a\nfence: {agent: fence_nosuch}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if f := checkConfigFile(file); f.Grade != doctor.Weak || !strings.Contains(f.Found, "fence_nosuch is not installed") {
+	if f := checkConfigFile(file); f.Grade != doctor.GradeWarning || !strings.Contains(f.Found, "fence_nosuch is not installed") {
 		t.Errorf("%+v", f)
 	}
 }

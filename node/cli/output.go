@@ -154,7 +154,9 @@ func protectionText(v api.VM) string {
 		return "none"
 	}
 	parts := []string{v.Protection.Level}
-	if v.Replica != nil {
+	if v.Replica != nil && v.Replica.State == "none" { // "none" alone would read as a protection level
+		parts = append(parts, "no usable replica"+resyncProgressText(v.Replica))
+	} else if v.Replica != nil {
 		parts = append(parts, v.Replica.State+resyncProgressText(v.Replica))
 	}
 	if v.Covered() == "restart" && v.Protection.Resumes() {

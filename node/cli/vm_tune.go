@@ -83,7 +83,7 @@ func tuneGuest(c *cli.Context) error {
 	if err == nil && c.Bool("restart") && !dry && convert.IsVirtioReady(result.Steps) {
 		err = restartWithVirtio(c, agent, spec)
 	}
-	if err == nil && (len(result.Steps) == 0 || slices.ContainsFunc(result.Steps, func(s convert.Step) bool { return s.State == "failed" })) {
+	if err == nil && (len(result.Steps) == 0 || slices.ContainsFunc(result.Steps, func(s convert.TuningStepResult) bool { return s.State == "failed" })) {
 		err = api.Errorf(api.Failed, "tune %s: not all steps were completed", name).WithHint("Fix the steps that failed, and run the command again.")
 	}
 	return err

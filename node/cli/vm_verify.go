@@ -44,7 +44,8 @@ func vmVerify(c *cli.Context) error {
 	}
 	if v.State == api.VerifyRepaired {
 		return api.Errorf(api.Failed, "the replica of %s differed from the guest and was repaired", v.VM).
-			WithHint("`vmctl events --vm %s` shows where. Check the disks and the memory of both hosts for faults.", v.VM)
+			WithHint("`vmctl events --vm %s` shows where. Check the disks and the memory of both hosts for faults. "+
+				"Backups that were read from the replica may have the same damage, so run `vmctl backup run %[1]s`.", v.VM)
 	}
 	return nil
 }

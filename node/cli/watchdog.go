@@ -18,7 +18,7 @@ func watchdogCommand() *cli.Command {
 				return err
 			}
 			return watchdog.RunDaemon(c.Context, watchdog.DaemonConfig{
-				Device: args[0], Socket: args[1], StopTimeout: ha.DefaultLeaseTiming().Stop, Open: watchdog.OpenAndArm, Log: logger(c),
+				Device: args[0], Socket: args[1], GuestStopTimeout: ha.DefaultLeaseTiming().MaxGuestStopTime, Open: watchdog.OpenAndArm, Log: logger(c),
 			})
 		},
 	}

@@ -45,15 +45,15 @@ type Config struct {
 	Dial func(context.Context) (GuestAgent, error)
 	// IsRunning reports whether the guest is executing.
 	IsRunning func(context.Context) bool
-	// OnSet is called when the guest's clock was corrected after a resume from a checkpoint.
+	// OnClockCorrected is called when the guest's clock was corrected after a resume from a checkpoint.
 	//
-	// OnLate is called when the clock is known or presumed to be behind and cannot be corrected. It
+	// OnCorrectionFailed is called when the clock is known or presumed to be behind and cannot be corrected. It
 	// is not called again before a correction has succeeded.
-	OnSet  func(late time.Duration)
-	OnLate func(lost time.Duration, why error)
-	// OnOffset is called when the guest's clock lags the host's by more than the guest's pauses
+	OnClockCorrected   func(late time.Duration)
+	OnCorrectionFailed func(lost time.Duration, why error)
+	// OnUnexplainedLag is called when the guest's clock lags the host's by more than the guest's pauses
 	// explain.
-	OnOffset func(behind time.Duration)
+	OnUnexplainedLag func(behind time.Duration)
 	// OnPoll, if not nil, is called after each successful clock check, so that the caller can use
 	// the same connection to query the guest agent.
 	OnPoll func(context.Context, GuestAgent)
@@ -80,14 +80,14 @@ type GuestClockSyncer struct {
 	config Config
 	agent  GuestAgent // nil when disconnected; Run goroutine only
 	// behind is the largest clock lag that a correction has tried to remove, and is reported to
-	// OnSet on success. It survives a failed attempt, which may have set the clock anyway. Only the
+	// OnClockCorrected on success. It survives a failed attempt, which may have set the clock anyway. Only the
 	// Run goroutine uses it.
 	behind time.Duration
 	// offset is the part of the guest clock's lag behind the host that the guest's pauses do not
 	// explain. It is never corrected, because the host's clock may be the wrong one. Only the Run
 	// goroutine uses it.
 	offset         time.Duration
-	offsetReported bool // the caller was told (OnOffset) of the current offset; Run goroutine only
+	offsetReported bool // the caller was told (OnUnexplainedLag) of the current offset; Run goroutine only
 
 	requests chan accessRequest
 
@@ -95,7 +95,7 @@ type GuestClockSyncer struct {
 	lost          time.Duration // time that the guest has spent paused since the last successful sync
 	since         time.Time     // when lost became nonzero
 	resumePending bool          // the guest was resumed from a checkpoint, and its clock has not been checked since
-	lateReported  bool          // the caller was told (OnLate) that the clock cannot be corrected
+	lateReported  bool          // the caller was told (OnCorrectionFailed) that the clock cannot be corrected
 	status        GuestAgentStatus
 }
 
@@ -212,7 +212,7 @@ func (k *GuestClockSyncer) syncOnce(ctx context.Context) (err error) {
 		}
 	}
 	if resumePending && k.behind > 0 {
-		k.config.OnSet(k.behind)
+		k.config.OnClockCorrected(k.behind)
 	}
 	k.behind = 0
 	k.recordSuccess(lost, late)
@@ -236,7 +236,7 @@ func (k *GuestClockSyncer) updateOffset(late, lost time.Duration, resumePending 
 		k.offsetReported = false
 	} else if (resumePending || lost > 0) && !k.offsetReported {
 		k.offsetReported = true
-		k.config.OnOffset(k.offset)
+		k.config.OnUnexplainedLag(k.offset)
 	}
 }
 
@@ -276,7 +276,7 @@ func (k *GuestClockSyncer) recordSuccess(lost, late time.Duration) {
 	k.status = GuestAgentStatus{Responding: true, LastSeen: now, Behind: late}
 }
 
-// recordFailure records that the guest agent could not be used, and calls OnLate once if the
+// recordFailure records that the guest agent could not be used, and calls OnCorrectionFailed once if the
 // guest's clock is affected.
 func (k *GuestClockSyncer) recordFailure(err error) {
 	k.disconnect()
@@ -287,7 +287,7 @@ func (k *GuestClockSyncer) recordFailure(err error) {
 	k.lateReported = k.lateReported || report
 	k.mu.Unlock()
 	if report {
-		k.config.OnLate(lost, err)
+		k.config.OnCorrectionFailed(lost, err)
 	}
 }
 

@@ -21,10 +21,10 @@ type fakeGuest struct {
 	stopped      bool
 	diesAfterSet bool // stops answering after setting the clock
 	dials        int
-	offsets      []time.Duration // OnOffset calls
+	offsets      []time.Duration // OnUnexplainedLag calls
 	sets         []time.Duration // size of each clock step
-	reportedSets []time.Duration // OnSet calls
-	late         []time.Duration // OnLate calls
+	reportedSets []time.Duration // OnClockCorrected calls
+	late         []time.Duration // OnCorrectionFailed calls
 }
 
 var errSilent = errors.New("silent")
@@ -77,11 +77,11 @@ func (g *fakeGuest) startSyncer(t *testing.T, resumed bool) *GuestClockSyncer {
 			_, err := g.Time(ctx)
 			return g, err
 		},
-		IsRunning: func(context.Context) bool { g.mu.Lock(); defer g.mu.Unlock(); return !g.stopped },
-		OnSet:     func(late time.Duration) { g.change(func() { g.reportedSets = append(g.reportedSets, late) }) },
-		OnLate:    func(lost time.Duration, _ error) { g.change(func() { g.late = append(g.late, lost) }) },
-		OnOffset:  func(behind time.Duration) { g.change(func() { g.offsets = append(g.offsets, behind) }) },
-		Resumed:   resumed, Now: time.Now,
+		IsRunning:          func(context.Context) bool { g.mu.Lock(); defer g.mu.Unlock(); return !g.stopped },
+		OnClockCorrected:   func(late time.Duration) { g.change(func() { g.reportedSets = append(g.reportedSets, late) }) },
+		OnCorrectionFailed: func(lost time.Duration, _ error) { g.change(func() { g.late = append(g.late, lost) }) },
+		OnUnexplainedLag:   func(behind time.Duration) { g.change(func() { g.offsets = append(g.offsets, behind) }) },
+		Resumed:            resumed, Now: time.Now,
 	})
 	if resumed {
 		k.RecordGuestPause(cmp.Or(g.downtime, g.behind))

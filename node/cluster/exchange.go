@@ -16,9 +16,9 @@ import (
 	"vmctl/vm/host"
 )
 
-// PurposeRecords identifies the connections on which the nodes synchronize their guest and witness
+// ConnPurposeRecordSync identifies the connections on which the nodes synchronize their guest and witness
 // records.
-const PurposeRecords = "records"
+const ConnPurposeRecordSync = "records"
 
 // syncInterval is how often the nodes synchronize when nothing has changed.
 const syncInterval = 15 * time.Second
@@ -62,7 +62,7 @@ type NodeInfo struct {
 	Holds       bool                  `msgpack:"holds,omitempty"`     // the node supports the output buffering of protection level ft
 	Buckets     bool                  `msgpack:"buckets,omitempty"`   // the node supports session tokens and custom CAs for S3 backup targets
 	Lists       bool                  `msgpack:"lists,omitempty"`     // when the peer asks for the node's guest list, the node answers without calling the peer back
-	Words       []string              `msgpack:"words,omitempty"`     // names of the recently added guest spec fields that the node supports; see vm.FieldsSinceLastRelease
+	Words       []string              `msgpack:"words,omitempty"`     // names of the recently added guest spec fields that the node supports; see vm.SpecFieldsSinceRelease
 	QEMU        host.QEMUCapabilities `msgpack:"qemu,omitempty"`      // what the node's QEMU offers to guests
 	Alarm       string                `msgpack:"alarm"`               // text of an active alarm that blocks automatic migration to the node
 	Running     []string              `msgpack:"running"`             // UUIDs of the guests running on the node
@@ -183,7 +183,7 @@ func (x *PeerRecordSyncer) round(ctx context.Context, node string) (done bool, e
 	if err != nil {
 		return false, err
 	}
-	conn, err := x.members.Dial(ctx, node, PurposeRecords, "", wire.Options{ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second})
+	conn, err := x.members.Dial(ctx, node, ConnPurposeRecordSync, "", wire.Options{ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return false, err
 	}

@@ -192,7 +192,7 @@ func (m *Members) SetPeerAddr(ctx context.Context, addr string) error {
 	if id == nil || !ok {
 		return model.Errorf(model.Conflict, "look for the peer at %s: this node has none", addr)
 	}
-	conn, err := id.Dial(ctx, transport.DialTarget{Name: peerNode.Name, Addr: addr}, PurposeRecords, "", wire.Options{})
+	conn, err := id.Dial(ctx, transport.DialTarget{Name: peerNode.Name, Addr: addr}, ConnPurposeRecordSync, "", wire.Options{})
 	if err != nil {
 		return model.Errorf(model.Conflict, "join through %s: this node is already in cluster %s, and its peer %s does not answer there: %v", addr, record.Identity.ClusterName, peerNode.Name, err).
 			WithHint("Give the address at which %s listens. To leave the cluster, use `vmctl cluster leave`.", peerNode.Name)

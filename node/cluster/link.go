@@ -10,9 +10,9 @@ import (
 // PeerLink bundles what package replication needs from the peer: connections, record syncs,
 // reachability and advertised capabilities.
 type PeerLink struct {
-	Members  *Members
-	Exchange *PeerRecordSyncer
-	Core     *lease.Driver
+	Members      *Members
+	RecordSyncer *PeerRecordSyncer
+	LeaseDriver  *lease.Driver
 }
 
 // PartnerOf returns the name of the other node that holds a guest: its replica node if this node
@@ -26,14 +26,14 @@ func (l PeerLink) Dial(ctx context.Context, node, purpose, guest string, opts wi
 
 // SyncRecords synchronizes the guest records with the named node.
 func (l PeerLink) SyncRecords(ctx context.Context, node string) error {
-	return l.Exchange.SyncWith(ctx, node)
+	return l.RecordSyncer.SyncWith(ctx, node)
 }
 
 // IsReachable reports whether a lease protocol message has recently arrived from the peer.
-func (l PeerLink) IsReachable() bool { return l.Core.IsPeerReachable() }
+func (l PeerLink) IsReachable() bool { return l.LeaseDriver.IsPeerReachable() }
 
 // Info returns the peer's latest advertised info.
 func (l PeerLink) Info() NodeInfo {
-	info, _ := l.Exchange.PeerInfo()
+	info, _ := l.RecordSyncer.PeerInfo()
 	return info
 }

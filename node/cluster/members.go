@@ -55,7 +55,7 @@ func NotInClusterError(operation string) error {
 func (m *Members) Load() error {
 	var row store.Row[MembershipRecord]
 	err := m.db.View(func(tx *store.Tx) (err error) {
-		row, err = Clusters.Get(tx, store.SingletonKey)
+		row, err = MembershipTable.Get(tx, store.SingletonKey)
 		return err
 	})
 	if errors.Is(err, store.ErrNotFound) {
@@ -78,7 +78,7 @@ func (m *Members) save(record MembershipRecord) error {
 		return err
 	}
 	err = m.db.Update(func(tx *store.Tx) error {
-		_, err := Clusters.Put(tx, store.SingletonKey, record)
+		_, err := MembershipTable.Put(tx, store.SingletonKey, record)
 		return err
 	})
 	if err != nil {
@@ -258,10 +258,10 @@ func (m *Members) DialVoter(ctx context.Context, to ha.NodeID) (*wire.Conn, erro
 		return nil, transport.ErrNoCluster
 	}
 	if w, ok := record.Witness(to); ok {
-		return id.Dial(ctx, transport.DialTarget{Addr: w.Addr, Fingerprint: w.Fingerprint}, lease.Purpose, "", lease.WitnessConnOptions())
+		return id.Dial(ctx, transport.DialTarget{Addr: w.Addr, Fingerprint: w.Fingerprint}, lease.ConnectionPurpose, "", lease.WitnessConnOptions())
 	}
 	if other, ok := record.PeerOf(m.self); ok && other.Name == string(to) {
-		return id.Dial(ctx, transport.DialTarget{Name: other.Name, Addr: other.Addr}, lease.Purpose, "", lease.ConnOptions())
+		return id.Dial(ctx, transport.DialTarget{Name: other.Name, Addr: other.Addr}, lease.ConnectionPurpose, "", lease.ConnOptions())
 	}
 	return nil, fmt.Errorf("connect to %s: its address is not known yet: %w", to, transport.ErrUnreachable)
 }
@@ -274,9 +274,9 @@ func (m *Members) Leave(standaloneConfig ha.ClusterConfig, peerGuestIDs []string
 	defer m.mu.Unlock()
 	err := m.db.Update(func(tx *store.Tx) error {
 		_, err := records.ClusterConfig.Put(tx, store.SingletonKey, standaloneConfig)
-		err = errors.Join(err, Clusters.DeleteIfExists(tx, store.SingletonKey))
+		err = errors.Join(err, MembershipTable.DeleteIfExists(tx, store.SingletonKey))
 		for _, id := range peerGuestIDs {
-			err = errors.Join(err, records.Guests.DeleteIfExists(tx, id), records.Leases.DeleteIfExists(tx, id), records.EpochEnds.DeleteIfExists(tx, id), records.Verifications.DeleteIfExists(tx, id))
+			err = errors.Join(err, records.Guests.DeleteIfExists(tx, id), records.Leases.DeleteIfExists(tx, id), records.FailoverWriteLossRecords.DeleteIfExists(tx, id), records.Verifications.DeleteIfExists(tx, id))
 		}
 		return err
 	})

@@ -49,7 +49,7 @@ func TestWildcardPeerChangesAddress(t *testing.T) {
 		}
 	}
 	at("nobody has missed it", ":7440", old)
-	if _, err := m.Dial(t.Context(), "b", PurposeRecords, "", wire.Options{}); err == nil {
+	if _, err := m.Dial(t.Context(), "b", ConnPurposeRecordSync, "", wire.Options{}); err == nil {
 		t.Fatal("the dial succeeded, want an error")
 	}
 	at("it does not answer there", ":7440", "192.168.1.22:7440")
@@ -77,7 +77,7 @@ func TestDialRefusesUnknownNode(t *testing.T) {
 			t.Errorf("%s: the guest's partner is %q, want %q", when, got, peer)
 		}
 		for _, node := range []string{"", "a", "b", "c"} {
-			_, err := m.Dial(t.Context(), node, PurposeRecords, "", wire.Options{})
+			_, err := m.Dial(t.Context(), node, ConnPurposeRecordSync, "", wire.Options{})
 			var refusal *model.Error
 			if node != "" && node == peer {
 				if !errors.Is(err, transport.ErrUnreachable) {

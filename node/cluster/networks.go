@@ -14,9 +14,9 @@ import (
 	"vmctl/vm/network"
 )
 
-// PurposeNetwork identifies the connections that tunnel private (guest-only) networks between the
+// ConnPurposePrivateNetwork identifies the connections that tunnel private (guest-only) networks between the
 // nodes. Each connection carries one network in one direction.
-const PurposeNetwork = "network"
+const ConnPurposePrivateNetwork = "network"
 
 const (
 	kindFrame           wire.FrameKind = 16
@@ -26,10 +26,10 @@ const (
 
 // PrivateNetworkTunnels connects the private guest networks of the two nodes.
 type PrivateNetworkTunnels struct {
-	Specs func() []vm.Spec
-	Peer  func() string // returns the name of the node to connect the networks to
-	Dial  func(ctx context.Context, node, purpose, name string, opts wire.Options) (*wire.Conn, error)
-	Log   *slog.Logger
+	GuestSpecs func() []vm.Spec
+	Peer       func() string // returns the name of the node to connect the networks to
+	Dial       func(ctx context.Context, node, purpose, name string, opts wire.Options) (*wire.Conn, error)
+	Log        *slog.Logger
 
 	trunks sync.Map // maps a network's name to the tap device (*os.File) through which frames pass to and from the peer
 }
@@ -39,7 +39,7 @@ func (n *PrivateNetworkTunnels) Run(ctx context.Context) {
 	joined := map[string]func(){}
 	task.Every(ctx, networkPollInterval, func() {
 		var wanted []string
-		for _, spec := range n.Specs() {
+		for _, spec := range n.GuestSpecs() {
 			for _, nic := range spec.NICs {
 				if wanted = append(wanted, nic.Network); nic.Network != "" && joined[nic.Network] == nil {
 					joined[nic.Network] = task.Start(ctx, func(ctx context.Context) { n.join(ctx, nic.Network) })
@@ -63,7 +63,7 @@ func (n *PrivateNetworkTunnels) Run(ctx context.Context) {
 
 func (n *PrivateNetworkTunnels) join(ctx context.Context, name string) {
 	for ; ctx.Err() == nil; task.Sleep(ctx, networkPollInterval) {
-		conn, err := n.Dial(ctx, n.Peer(), PurposeNetwork, name, wire.Options{ReadTimeout: networkTimeout, WriteTimeout: networkTimeout})
+		conn, err := n.Dial(ctx, n.Peer(), ConnPurposePrivateNetwork, name, wire.Options{ReadTimeout: networkTimeout, WriteTimeout: networkTimeout})
 		if err != nil {
 			continue // retry silently, because another alarm already reports an unreachable peer
 		}

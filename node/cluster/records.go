@@ -52,8 +52,8 @@ type LocalNodeRecord struct {
 }
 
 var (
-	Clusters   = store.NewTable[MembershipRecord]("cluster")
-	tokenTable = store.NewTable[joinToken]("tokens")
-	peerTable  = store.NewTable[NodeAdminState]("peers")
-	nodeTable  = store.NewTable[LocalNodeRecord]("node")
+	MembershipTable = store.NewTable[MembershipRecord]("cluster")
+	tokenTable      = store.NewTable[joinToken]("tokens")
+	peerTable       = store.NewTable[NodeAdminState]("peers")
+	nodeTable       = store.NewTable[LocalNodeRecord]("node")
 )

@@ -82,7 +82,7 @@ func renameNode(tx *store.Tx, old, name string) error {
 	if err != nil {
 		return err
 	}
-	_, err = Clusters.Get(tx, store.SingletonKey)
+	_, err = MembershipTable.Get(tx, store.SingletonKey)
 	if err == nil || len(leases) > 0 {
 		return model.Errorf(model.Conflict, "start the agent as %s: this state directory belongs to node %s, which keeps its name while it has guests or a cluster: take `name` out of the configuration", name, old).
 			WithHint("Use --name %s, or another --state-dir.", old)

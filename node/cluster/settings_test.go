@@ -25,7 +25,7 @@ func TestSettingsSync(t *testing.T) {
 		x := NewPeerRecordSyncer(db, NewMembers(db, "a", ""), log)
 		x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeAdminState, map[string][]records.DivergedDisks) { return NodeAdminState{}, nil }
 		x.members.identity = &transport.TLSIdentity{}
-		return x, records.Settings[int]{DB: db, Kind: "k", Share: func() {}}
+		return x, records.Settings[int]{DB: db, Kind: "k", NotifyPeer: func() {}}
 	}
 	must := func(err error) {
 		t.Helper()

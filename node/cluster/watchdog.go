@@ -46,13 +46,13 @@ type Watchdog struct {
 
 // WatchdogConfig selects the watchdog device and configures the feeder, the process that feeds it.
 type WatchdogConfig struct {
-	Device  string // empty disables the watchdog
-	Socket  string // control socket of the process that feeds the device
-	LogPath string
-	Program string // path of the vmctl binary
-	Alarm   func(on bool, text string)
-	Lease   func() time.Duration // returns the current lease duration
-	Log     *slog.Logger
+	Device          string // empty disables the watchdog
+	Socket          string // control socket of the process that feeds the device
+	LogPath         string
+	VmctlBinaryPath string // path of the vmctl binary
+	Alarm           func(on bool, text string)
+	LeaseDuration   func() time.Duration // returns the current lease duration
+	Log             *slog.Logger
 }
 
 // NewWatchdog returns a Watchdog with no guards registered.
@@ -112,7 +112,7 @@ func (a *Watchdog) MinSafeLeaseDuration() time.Duration {
 	if a.config.Device == "" {
 		return seconds(a.inherited(context.Background()).ShortestLeaseSeconds)
 	}
-	declared := watchdog.ShortestSafeLease(watchdog.InspectDevice(a.config.Device).MinTimeout, ha.DefaultLeaseTiming().Stop)
+	declared := watchdog.ShortestSafeLease(watchdog.InspectDevice(a.config.Device).MinTimeout, ha.DefaultLeaseTiming().MaxGuestStopTime)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return max(a.minLease, declared)
@@ -135,7 +135,7 @@ func (a *Watchdog) Run(ctx context.Context) {
 		return
 	}
 	for ctx.Err() == nil {
-		if lease := a.config.Lease(); lease < MinWatchdogLease {
+		if lease := a.config.LeaseDuration(); lease < MinWatchdogLease {
 			a.config.Alarm(true, fmt.Sprintf("the watchdog %s is not active: it needs leases of at least %v, and they last %v (see `vmctl ha timing`). Guests run without it",
 				a.config.Device, MinWatchdogLease, lease))
 			task.Sleep(ctx, feederRetryInterval)
@@ -162,7 +162,7 @@ func (a *Watchdog) connect(ctx context.Context) (*watchdog.Client, error) {
 	if client, err := watchdog.Dial(ctx, a.config.Socket); err == nil {
 		return client, nil
 	}
-	exited, err := a.session.StartDetached(a.config.LogPath, a.config.Program, "watchdog", a.config.Device, a.config.Socket)
+	exited, err := a.session.StartDetached(a.config.LogPath, a.config.VmctlBinaryPath, "watchdog", a.config.Device, a.config.Socket)
 	if err != nil {
 		return nil, err
 	}
@@ -189,7 +189,7 @@ func (a *Watchdog) superviseFeeder(ctx context.Context, client *watchdog.Client)
 	ticker := time.NewTicker(feederPollInterval)
 	defer ticker.Stop()
 	registered := map[string]bool{}
-	for a.config.Lease() >= MinWatchdogLease {
+	for a.config.LeaseDuration() >= MinWatchdogLease {
 		refused := ""
 		for id, config := range a.watchedGuards() {
 			if registered[id] {
@@ -203,7 +203,7 @@ func (a *Watchdog) superviseFeeder(ctx context.Context, client *watchdog.Client)
 				refused = state.Refused
 			}
 		}
-		state, err := client.SetLeaseDuration(ctx, a.config.Lease())
+		state, err := client.SetLeaseDuration(ctx, a.config.LeaseDuration())
 		if err != nil {
 			return err
 		}
@@ -245,9 +245,9 @@ func (a *Watchdog) alarmText(s watchdog.DaemonState, refused string) string {
 		return fmt.Sprintf("the watchdog %s does not work: %s. Guests run without it", a.config.Device, s.Failure)
 	case refused != "":
 		return fmt.Sprintf("one guest runs without the watchdog: %s", refused)
-	case a.config.Lease() < a.MinSafeLeaseDuration():
+	case a.config.LeaseDuration() < a.MinSafeLeaseDuration():
 		return fmt.Sprintf("the watchdog %s would reset this host too late for a safe failover: its shortest timeout needs leases of at least %v, and they last %v. %s",
-			a.config.Device, a.MinSafeLeaseDuration(), a.config.Lease(), leaseAdvice(a.MinSafeLeaseDuration()))
+			a.config.Device, a.MinSafeLeaseDuration(), a.config.LeaseDuration(), leaseAdvice(a.MinSafeLeaseDuration()))
 	case s.LateSeconds > 0: // only the watchdog process of an earlier release reports this
 		return fmt.Sprintf("the watchdog %s has a shortest timeout of %.0f s: it would reset this host %.2f s too late for a safe failover, until the guests that started with the earlier vmctl have stopped and the agent was restarted",
 			a.config.Device, s.TimeoutSeconds, s.LateSeconds)

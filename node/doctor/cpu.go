@@ -19,12 +19,12 @@ func cpuLevelFinding(qemu host.QEMUCapabilities) Finding {
 	const subject = "guest CPU"
 	switch {
 	case !qemu.KVM.FeaturesKnown() && !qemu.TCG.FeaturesKnown():
-		return Finding{Weak, subject, "QEMU does not report its CPU features", "new guests get x86-64-v2, on which RHEL 10 does not boot"}
+		return Finding{GradeWarning, subject, "QEMU does not report its CPU features", "new guests get x86-64-v2, on which RHEL 10 does not boot"}
 	case !qemu.KVM.FeaturesKnown():
-		return Finding{Good, subject, "up to " + qemu.TCG.HighestPSABILevel() + ", emulated", ""}
+		return Finding{GradeOK, subject, "up to " + qemu.TCG.HighestPSABILevel() + ", emulated", ""}
 	case !qemu.Vhost:
-		return Finding{Weak, subject, fmt.Sprintf("up to %s (%s), but %s cannot be opened", qemu.KVM.HighestPSABILevel(), qemu.KVM.Vendor, host.VhostDevice),
+		return Finding{GradeWarning, subject, fmt.Sprintf("up to %s (%s), but %s cannot be opened", qemu.KVM.HighestPSABILevel(), qemu.KVM.Vendor, host.VhostDevice),
 			"guests' NICs are slower without vhost-net; run `modprobe vhost_net`"}
 	}
-	return Finding{Good, subject, fmt.Sprintf("up to %s (%s), with vhost-net", qemu.KVM.HighestPSABILevel(), qemu.KVM.Vendor), ""}
+	return Finding{GradeOK, subject, fmt.Sprintf("up to %s (%s), with vhost-net", qemu.KVM.HighestPSABILevel(), qemu.KVM.Vendor), ""}
 }

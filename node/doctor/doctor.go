@@ -25,11 +25,11 @@ import (
 // Grade is the severity of a finding.
 type Grade string
 
-// Values of Grade. Weak is a warning; only Bad prevents running or protecting guests.
+// Values of Grade. GradeWarning is a warning; only GradeFailure prevents running or protecting guests.
 const (
-	Good Grade = "ok"
-	Weak Grade = "weak"
-	Bad  Grade = "BAD"
+	GradeOK      Grade = "ok"
+	GradeWarning Grade = "weak"
+	GradeFailure Grade = "BAD"
 )
 
 // Finding is the result of one check: what was checked, what was found, and what to do about it.
@@ -42,15 +42,15 @@ type Finding struct {
 
 // ExamineHost runs all checks and returns their findings.
 func ExamineHost(ctx context.Context) []Finding {
-	return []Finding{checkQEMU(), checkGuestHardware(ctx), checkSnapshots(ctx), checkKVM(ctx), checkCPULevel(), checkMemory(), checkShm(), checkSwap(), checkTun(), checkMACFilter(network.CheckNICFilterSupport()), checkBridgeFirewall("/proc/sys/net/bridge", network.BridgesBlockedByFirewall), checkSpanningTree("/sys/class/net"), checkDirtyTracking(uffd.SupportedMode()), checkWatchdog("/dev/watchdog"), checkClock()}
+	return []Finding{checkQEMU(), checkGuestHardware(ctx), checkSnapshots(ctx), checkKVM(ctx), checkCPULevel(), checkMemory(), checkShm(), checkSwap(), checkTun(), checkMACFilter(network.CheckNICFilterSupport()), checkBridgeFirewall("/proc/sys/net/bridge", network.BridgesBlockedByFirewall), checkBridgePorts("/sys/class/net"), checkSpanningTree("/sys/class/net"), checkDirtyTracking(uffd.SupportedMode()), checkWatchdog("/dev/watchdog"), checkClock()}
 }
 
 func checkQEMU() Finding {
 	host, err := vm.ProbeHost(vm.AccelTCG)
 	if err != nil {
-		return Finding{Bad, "QEMU", oneLine(err), "apt install --no-install-recommends qemu-system-x86 qemu-utils seabios, or dnf install qemu-kvm qemu-img seabios-bin"}
+		return Finding{GradeFailure, "QEMU", oneLine(err), "apt install --no-install-recommends qemu-system-x86 qemu-utils seabios, or dnf install qemu-kvm qemu-img seabios-bin"}
 	}
-	return Finding{Good, "QEMU", host.QEMU + ", " + host.Firmware, ""}
+	return Finding{GradeOK, "QEMU", host.QEMU + ", " + host.Firmware, ""}
 }
 
 // checkGuestHardware starts QEMU with the default hardware of a new guest, without executing guest
@@ -59,26 +59,26 @@ func checkGuestHardware(ctx context.Context) Finding {
 	const subject = "guest hardware"
 	host, err := vm.ProbeHost(vm.AccelTCG)
 	if err != nil {
-		return Finding{Weak, subject, "not tested, because QEMU is incomplete", "fix QEMU first"}
+		return Finding{GradeWarning, subject, "not tested, because QEMU is incomplete", "fix QEMU first"}
 	}
 	advice := "reinstall your distribution's QEMU; /usr/share/doc/vmctl/docs/reference/distributions.md lists the versions known to work"
 	if _, err := host.Capabilities.ProbeIfChanged(); err != nil {
-		return Finding{Bad, subject, oneLine(err), advice}
+		return Finding{GradeFailure, subject, oneLine(err), advice}
 	}
 	dir, err := os.MkdirTemp("", "vmctl")
 	if err != nil {
-		return Finding{Weak, subject, "not tested: " + oneLine(err), "free up space in " + os.TempDir()}
+		return Finding{GradeWarning, subject, "not tested: " + oneLine(err), "free up space in " + os.TempDir()}
 	}
 	defer os.RemoveAll(dir)
 	spec := vm.Spec{Name: "doctor", Disks: []vm.Disk{{}}, NICs: []vm.NIC{{Type: vm.NICBridge}}, Display: vm.DisplayVNC}.WithDefaults(host)
-	place := vm.QEMUCompatCheckEnv{Host: host, Runtime: dir, RAMDir: dir}
+	place := vm.QEMUCompatCheckEnv{Host: host, RuntimeDir: dir, RAMDir: dir}
 	if err := vm.NewQEMUDryRunChecker(place, vm.NewInstalledQEMU(host.QEMU)).Check(ctx, spec); err != nil {
-		return Finding{Bad, subject, spec.Machine + ": " + oneLine(err), advice}
+		return Finding{GradeFailure, subject, spec.Machine + ": " + oneLine(err), advice}
 	}
 	if without := spec.DisabledOptionalDevices(); len(without) > 0 {
-		return Finding{Weak, subject, fmt.Sprintf("QEMU starts %s, without %s", spec.Machine, strings.Join(without, ", ")), "new guests will not have these devices; the other host must have the same machine type"}
+		return Finding{GradeWarning, subject, fmt.Sprintf("QEMU starts %s, without %s", spec.Machine, strings.Join(without, ", ")), "new guests will not have these devices; the other host must have the same machine type"}
 	}
-	return Finding{Good, subject, "QEMU starts " + spec.Machine + " with every device", ""}
+	return Finding{GradeOK, subject, "QEMU starts " + spec.Machine + " with every device", ""}
 }
 
 // checkSnapshots reports whether QEMU can take snapshots of running guests.
@@ -86,17 +86,17 @@ func checkSnapshots(ctx context.Context) Finding {
 	const subject = "snapshots"
 	hostInfo, err := vm.ProbeHost(vm.AccelTCG)
 	if err != nil {
-		return Finding{Weak, subject, "not tested, because QEMU is incomplete", "fix QEMU first"}
+		return Finding{GradeWarning, subject, "not tested, because QEMU is incomplete", "fix QEMU first"}
 	}
 	missing, err := host.MissingSnapshotBlockDrivers(ctx, hostInfo.QEMU)
 	if err != nil {
-		return Finding{Weak, subject, "not tested: " + oneLine(err), "fix the problem, then run `vmctl doctor` again"}
+		return Finding{GradeWarning, subject, "not tested: " + oneLine(err), "fix the problem, then run `vmctl doctor` again"}
 	}
 	if len(missing) > 0 {
-		return Finding{Weak, subject, "QEMU cannot take a point-in-time capture of a disk in use: it lacks " + strings.Join(missing, ", "),
+		return Finding{GradeWarning, subject, "QEMU cannot take a point-in-time capture of a disk in use: it lacks " + strings.Join(missing, ", "),
 			"shut guests down to snapshot or export them; /usr/share/doc/vmctl/docs/reference/distributions.md describes the alternatives"}
 	}
-	return Finding{Good, subject, "snapshots of running guests are supported", ""}
+	return Finding{GradeOK, subject, "snapshots of running guests are supported", ""}
 }
 
 func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", "; ") }
@@ -107,63 +107,63 @@ const kvmProbeTimeout = 20 * time.Second
 func checkKVM(ctx context.Context) Finding {
 	hostInfo, err := vm.ProbeHost(vm.AccelTCG)
 	if err != nil {
-		return Finding{Weak, "KVM", "not tested, because QEMU is incomplete", "fix QEMU first"}
+		return Finding{GradeWarning, "KVM", "not tested, because QEMU is incomplete", "fix QEMU first"}
 	}
 	found, err := host.ProbeKVM(ctx, hostInfo.QEMU, hostInfo.Firmware, kvmProbeTimeout)
 	switch {
 	case err != nil:
-		return Finding{Weak, "KVM", "not tested: " + oneLine(err), "fix the problem, then run `vmctl doctor` again"}
+		return Finding{GradeWarning, "KVM", "not tested: " + oneLine(err), "fix the problem, then run `vmctl doctor` again"}
 	case found.Pending:
-		return Finding{Weak, "KVM", "has not answered yet: " + found.Reason, "this host may be too busy; the agent retries automatically, and new guests wait for the result; run `vmctl doctor` again when the load is lower"}
+		return Finding{GradeWarning, "KVM", "has not answered yet: " + found.Reason, "this host may be too busy; the agent retries automatically, and new guests wait for the result; run `vmctl doctor` again when the load is lower"}
 	case found.Accel != host.KVM:
-		return Finding{Weak, "KVM", found.Reason, "guests run slowly, because QEMU emulates their CPUs; enable virtualization in the BIOS or UEFI, load kvm_intel or kvm_amd, stop other hypervisors such as VirtualBox, or use a physical host"}
+		return Finding{GradeWarning, "KVM", found.Reason, "guests run slowly, because QEMU emulates their CPUs; enable virtualization in the BIOS or UEFI, load kvm_intel or kvm_amd, stop other hypervisors such as VirtualBox, or use a physical host"}
 	}
-	return Finding{Good, "KVM", found.Reason, ""}
+	return Finding{GradeOK, "KVM", found.Reason, ""}
 }
 
 func checkMemory() Finding {
 	var info unix.Sysinfo_t
 	if err := unix.Sysinfo(&info); err != nil {
-		return Finding{Weak, "memory", err.Error(), "the kernel does not report its memory; use a newer kernel"}
+		return Finding{GradeWarning, "memory", err.Error(), "the kernel does not report its memory; use a newer kernel"}
 	}
-	return Finding{Good, "memory", fmt.Sprintf("%d MiB, %d CPUs", uint64(info.Totalram)*uint64(info.Unit)>>20, runtime.NumCPU()), ""}
+	return Finding{GradeOK, "memory", fmt.Sprintf("%d MiB, %d CPUs", uint64(info.Totalram)*uint64(info.Unit)>>20, runtime.NumCPU()), ""}
 }
 
 func checkShm() Finding {
 	var stat unix.Statfs_t
 	if err := unix.Statfs("/dev/shm", &stat); err != nil || stat.Type != unix.TMPFS_MAGIC {
-		return Finding{Bad, "/dev/shm", "is not a tmpfs", "vmctl stores guest RAM there; mount a tmpfs there, or give the agent another one with --ram-dir"}
+		return Finding{GradeFailure, "/dev/shm", "is not a tmpfs", "vmctl stores guest RAM there; mount a tmpfs there, or give the agent another one with --ram-dir"}
 	}
 	if setting, _ := os.ReadFile("/sys/kernel/mm/transparent_hugepage/shmem_enabled"); strings.Contains(string(setting), "[deny]") {
-		return Finding{Weak, "/dev/shm", "has no huge pages", "guests run slower under KVM; write `never` to /sys/kernel/mm/transparent_hugepage/shmem_enabled, which leaves the choice to each tmpfs"}
+		return Finding{GradeWarning, "/dev/shm", "has no huge pages", "guests run slower under KVM; write `never` to /sys/kernel/mm/transparent_hugepage/shmem_enabled, which leaves the choice to each tmpfs"}
 	}
-	return Finding{Good, "/dev/shm", "is a tmpfs; the agent mounts its own below it for guest RAM", ""}
+	return Finding{GradeOK, "/dev/shm", "is a tmpfs; the agent mounts its own below it for guest RAM", ""}
 }
 
 func checkSwap() Finding {
 	data, err := os.ReadFile("/proc/swaps")
 	if err == nil && strings.Count(string(data), "\n") > 1 {
-		return Finding{Weak, "swap", "is on", "if guest memory is swapped out, pauses are longer; run `swapoff -a`, or give the host more memory"}
+		return Finding{GradeWarning, "swap", "is on", "if guest memory is swapped out, pauses are longer; run `swapoff -a`, or give the host more memory"}
 	}
-	return Finding{Good, "swap", "is off", ""}
+	return Finding{GradeOK, "swap", "is off", ""}
 }
 
 func checkTun() Finding {
 	file, err := os.OpenFile("/dev/net/tun", os.O_RDWR, 0)
 	if err != nil {
-		return Finding{Weak, "tap devices", err.Error(), "run `modprobe tun`; without it, guests can only use `--nic user`"}
+		return Finding{GradeWarning, "tap devices", err.Error(), "run `modprobe tun`; without it, guests can only use `--nic user`"}
 	}
 	file.Close()
-	return Finding{Good, "tap devices", "/dev/net/tun opens", ""}
+	return Finding{GradeOK, "tap devices", "/dev/net/tun opens", ""}
 }
 
 // checkMACFilter reports whether this host can load the eBPF filter that keeps guests from spoofing
 // MAC addresses. err is the result of the attempt.
 func checkMACFilter(err error) Finding {
 	if err != nil {
-		return Finding{Weak, "MAC filter", "cannot be loaded: " + oneLine(err), "new NICs get `filter: off`, so a guest can send with any MAC address; run vmctl as root, on a kernel with eBPF, outside a container that forbids it"}
+		return Finding{GradeWarning, "MAC filter", "cannot be loaded: " + oneLine(err), "new NICs get `filter: off`, so a guest can send with any MAC address; run vmctl as root, on a kernel with eBPF, outside a container that forbids it"}
 	}
-	return Finding{Good, "MAC filter", "can be loaded", ""}
+	return Finding{GradeOK, "MAC filter", "can be loaded", ""}
 }
 
 // checkBridgeFirewall reports the bridges whose traffic the host's firewall definitely blocks. If
@@ -171,15 +171,36 @@ func checkMACFilter(err error) Finding {
 // sysctl files in dir.
 func checkBridgeFirewall(dir string, blockedBridges func() ([]string, error)) Finding {
 	if blocked, err := blockedBridges(); err == nil && len(blocked) > 0 {
-		return Finding{Bad, "bridges", "this host's firewall drops traffic across " + strings.Join(blocked, ", "), "guests on the bridge are unreachable; " + network.FirewallUnblockAdvice(blocked[0])}
+		return Finding{GradeFailure, "bridges", "this host's firewall drops traffic across " + strings.Join(blocked, ", "), "guests on the bridge are unreachable; " + network.FirewallUnblockAdvice(blocked[0])}
 	}
 	for _, setting := range []string{"bridge-nf-call-iptables", "bridge-nf-call-ip6tables"} {
 		if data, err := os.ReadFile(filepath.Join(dir, setting)); err == nil && strings.TrimSpace(string(data)) != "0" {
-			return Finding{Weak, "bridges", "this host's firewall filters bridged traffic (net.bridge." + setting + ")",
+			return Finding{GradeWarning, "bridges", "this host's firewall filters bridged traffic (net.bridge." + setting + ")",
 				"if its forward policy is drop, as with Docker, guests on a bridge are unreachable; allow their traffic, for example with `iptables -I FORWARD -i br0 -o br0 -j ACCEPT`"}
 		}
 	}
-	return Finding{Good, "bridges", "the firewall does not filter bridged traffic", ""}
+	return Finding{GradeOK, "bridges", "the firewall does not filter bridged traffic", ""}
+}
+
+// checkBridgePorts lists the bridges among the interfaces in dir. It warns only if no bridge has a
+// port, because the NAT bridges of libvirt and Docker normally have none.
+func checkBridgePorts(dir string) Finding {
+	const subject = "bridge ports"
+	portDirs, _ := filepath.Glob(filepath.Join(dir, "*", "brif"))
+	if len(portDirs) == 0 {
+		return Finding{GradeOK, subject, "this host has no bridge, so guests can use only --nic user", ""}
+	}
+	var bridges []string
+	connected := false
+	for _, portDir := range portDirs {
+		ports, _ := os.ReadDir(portDir)
+		connected = connected || len(ports) > 0
+		bridges = append(bridges, fmt.Sprintf("%s has %d", filepath.Base(filepath.Dir(portDir)), len(ports)))
+	}
+	if !connected {
+		return Finding{GradeWarning, subject, strings.Join(bridges, ", "), "guests cannot reach the LAN through a bridge without ports; add the host's NIC to the bridge, and check the NIC's name with `ip link`"}
+	}
+	return Finding{GradeOK, subject, strings.Join(bridges, ", "), ""}
 }
 
 // maxHarmlessSTPDelay is the longest delay by the Spanning Tree Protocol that is not reported. A
@@ -200,11 +221,11 @@ func checkSpanningTree(dir string) Finding {
 		hundredths, _ := strconv.Atoi(strings.TrimSpace(string(delay)))
 		if wait := 2 * time.Duration(hundredths) * 10 * time.Millisecond; wait > maxHarmlessSTPDelay {
 			name := filepath.Base(filepath.Dir(filepath.Dir(path)))
-			return Finding{Weak, subject, fmt.Sprintf("guests that boot on %s have no network for %v", name, wait),
+			return Finding{GradeWarning, subject, fmt.Sprintf("guests that boot on %s have no network for %v", name, wait),
 				fmt.Sprintf("if this bridge is not part of a network loop, disable STP: `ip link set %s type bridge stp_state 0`, and in netplan `parameters: {stp: false}`, or `nmcli connection modify %s bridge.stp no`", name, name)}
 		}
 	}
-	return Finding{Good, subject, "no bridge delays new guests", ""}
+	return Finding{GradeOK, subject, "no bridge delays new guests", ""}
 }
 
 // checkDirtyTracking reports how checkpoints will find a guest's dirty pages on this host. mode and
@@ -219,19 +240,19 @@ func checkDirtyTracking(mode uffd.WriteFaultMode, err error) Finding {
 	}
 	switch {
 	case err != nil:
-		return Finding{Weak, subject, "hashing: " + oneLine(err),
+		return Finding{GradeWarning, subject, "hashing: " + oneLine(err),
 			"every checkpoint pauses a guest for about 0.2 s per GiB in use, divided by the number of cores; run vmctl as root on Linux 6.1 or later"}
 	case mode == uffd.Sync:
-		return Finding{Good, subject, "uffd-sync: the first write to a page after a checkpoint waits for the agent (Linux 6.7 avoids that)", ""}
+		return Finding{GradeOK, subject, "uffd-sync: the first write to a page after a checkpoint waits for the agent (Linux 6.7 avoids that)", ""}
 	}
-	return Finding{Good, subject, "uffd-async: the kernel tracks them", ""}
+	return Finding{GradeOK, subject, "uffd-async: the kernel tracks them", ""}
 }
 
 // checkWatchdog reports whether vmctl can use a watchdog device. It does not open the device,
 // because that would arm it.
 func checkWatchdog(device string) Finding {
 	if _, err := os.Stat(device); err != nil {
-		return Finding{Weak, "watchdog", "no device found", "nothing resets this host if its kernel hangs, or if guard and agent are stopped together; " +
+		return Finding{GradeWarning, "watchdog", "no device found", "nothing resets this host if its kernel hangs, or if guard and agent are stopped together; " +
 			"load the driver of the board, ipmi_watchdog or softdog with a file in /etc/modules-load.d, and set `watchdog: " + device + "` in /etc/vmctl/vmctl.yaml"}
 	}
 	return watchdogFinding(device, watchdog.InspectDevice(device))
@@ -242,23 +263,23 @@ func watchdogFinding(device string, info watchdog.DeviceInfo) Finding {
 	if info.Identity == "Software Watchdog" {
 		found += " (softdog: cannot reset a kernel that hangs with interrupts off)"
 	}
-	lease := watchdog.ShortestSafeLease(info.MinTimeout, ha.DefaultLeaseTiming().Stop)
+	lease := watchdog.ShortestSafeLease(info.MinTimeout, ha.DefaultLeaseTiming().MaxGuestStopTime)
 	found += fmt.Sprintf(", minimum timeout %v, needs leases of at least %v", info.MinTimeout, lease)
 	switch {
 	case info.NoWayOut:
-		return Finding{Weak, "watchdog", found + ", cannot be disarmed", "after a protected guest ran here, the device must be fed until the host shuts down, else it resets the host; load the driver with nowayout=0"}
+		return Finding{GradeWarning, "watchdog", found + ", cannot be disarmed", "after a protected guest ran here, the device must be fed until the host shuts down, else it resets the host; load the driver with nowayout=0"}
 	case lease > ha.DefaultLeaseTiming().Lease && !info.Active:
-		return Finding{Weak, "watchdog", found, fmt.Sprintf("to use it, set `watchdog: %s` in /etc/vmctl/vmctl.yaml and run `vmctl ha timing %v`; with a shorter lease it resets this host too late", device, lease)}
+		return Finding{GradeWarning, "watchdog", found, fmt.Sprintf("to use it, set `watchdog: %s` in /etc/vmctl/vmctl.yaml and run `vmctl ha timing %v`; with a shorter lease it resets this host too late", device, lease)}
 	case info.Active:
-		return Finding{Good, "watchdog", found + ", armed", "if another program feeds it, such as systemd (RuntimeWatchdogSec=), vmctl cannot use it"}
+		return Finding{GradeOK, "watchdog", found + ", armed", "if another program feeds it, such as systemd (RuntimeWatchdogSec=), vmctl cannot use it"}
 	}
-	return Finding{Good, "watchdog", found, "vmctl can use it to reset this host when nothing else can stop a guest: set `watchdog: " + device + "` in /etc/vmctl/vmctl.yaml"}
+	return Finding{GradeOK, "watchdog", found, "vmctl can use it to reset this host when nothing else can stop a guest: set `watchdog: " + device + "` in /etc/vmctl/vmctl.yaml"}
 }
 
 func checkClock() Finding {
 	var now unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now); err != nil {
-		return Finding{Bad, "clock", "CLOCK_BOOTTIME: " + err.Error(), "leases need it; use a newer kernel"}
+		return Finding{GradeFailure, "clock", "CLOCK_BOOTTIME: " + err.Error(), "leases need it; use a newer kernel"}
 	}
-	return Finding{Good, "clock", "CLOCK_BOOTTIME works", ""}
+	return Finding{GradeOK, "clock", "CLOCK_BOOTTIME works", ""}
 }

@@ -20,10 +20,10 @@ func validateFindings(t *testing.T, findings []Finding) map[string]Finding {
 		if _, twice := by[f.Subject]; twice || f.Subject == "" || f.Found == "" {
 			t.Errorf("%+v is incomplete or a duplicate", f)
 		}
-		if f.Grade != Good && f.Grade != Weak && f.Grade != Bad {
+		if f.Grade != GradeOK && f.Grade != GradeWarning && f.Grade != GradeFailure {
 			t.Errorf("%+v has no grade", f)
 		}
-		if f.Grade != Good && f.Advice == "" {
+		if f.Grade != GradeOK && f.Advice == "" {
 			t.Errorf("%+v has no advice", f)
 		}
 		if strings.Contains(f.Found+f.Advice, "\n") {
@@ -39,13 +39,13 @@ func TestExamine(t *testing.T) {
 		t.Fatal("needs QEMU:", err)
 	}
 	by := validateFindings(t, ExamineHost(t.Context()))
-	if f := by["QEMU"]; f.Grade != Good || !strings.Contains(f.Found, "qemu-system-x86_64") {
+	if f := by["QEMU"]; f.Grade != GradeOK || !strings.Contains(f.Found, "qemu-system-x86_64") {
 		t.Errorf("%+v", f)
 	}
-	if f := by["guest hardware"]; f.Grade != Good || !strings.Contains(f.Found, vm.DefaultMachine) {
+	if f := by["guest hardware"]; f.Grade != GradeOK || !strings.Contains(f.Found, vm.DefaultMachine) {
 		t.Errorf("%+v", f)
 	}
-	if f := by["snapshots"]; f.Grade != Good {
+	if f := by["snapshots"]; f.Grade != GradeOK {
 		t.Errorf("%+v", f)
 	}
 	for _, subject := range []string{"KVM", "memory", "/dev/shm", "clock"} {
@@ -53,7 +53,7 @@ func TestExamine(t *testing.T) {
 			t.Errorf("no finding for %s", subject)
 		}
 	}
-	if f := by["clock"]; f.Grade != Good {
+	if f := by["clock"]; f.Grade != GradeOK {
 		t.Errorf("%+v", f)
 	}
 }
@@ -63,7 +63,7 @@ func TestBridges(t *testing.T) {
 	for _, test := range []struct {
 		ipv4, ipv6 string // sysctl values; empty if the sysctl is absent
 		want       Grade
-	}{{"", "", Good}, {"0", "0", Good}, {"1", "1", Weak}, {"0", "1", Weak}} {
+	}{{"", "", GradeOK}, {"0", "0", GradeOK}, {"1", "1", GradeWarning}, {"0", "1", GradeWarning}} {
 		dir := t.TempDir()
 		for name, value := range map[string]string{"bridge-nf-call-iptables": test.ipv4, "bridge-nf-call-ip6tables": test.ipv6} {
 			if value == "" {
@@ -78,7 +78,7 @@ func TestBridges(t *testing.T) {
 		}
 	}
 	f := validateFindings(t, []Finding{checkBridgeFirewall("", func() ([]string, error) { return []string{"br0"}, nil })})["bridges"]
-	if f.Grade != Bad || !strings.Contains(f.Found, "br0") || !strings.Contains(f.Advice, "-i br0 -o br0 -j ACCEPT") {
+	if f.Grade != GradeFailure || !strings.Contains(f.Found, "br0") || !strings.Contains(f.Advice, "-i br0 -o br0 -j ACCEPT") {
 		t.Errorf("a bridge blocked by the firewall: %+v", f)
 	}
 }
@@ -89,7 +89,7 @@ func TestSpanningTree(t *testing.T) {
 	for _, test := range []struct {
 		state, delay string
 		want         Grade
-	}{{"0", "1500", Good}, {"1", "1500", Weak}, {"2", "1500", Weak}, {"1", "200", Good}} {
+	}{{"0", "1500", GradeOK}, {"1", "1500", GradeWarning}, {"2", "1500", GradeWarning}, {"1", "200", GradeOK}} {
 		dir := t.TempDir()
 		if err := os.MkdirAll(dir+"/br0/bridge", 0o700); err != nil {
 			t.Fatal(err)
@@ -100,8 +100,23 @@ func TestSpanningTree(t *testing.T) {
 			}
 		}
 		f := validateFindings(t, []Finding{checkSpanningTree(dir)})["spanning tree"]
-		if f.Grade != test.want || f.Grade == Weak && !strings.Contains(f.Found, "br0 have no network for 30s") {
+		if f.Grade != test.want || f.Grade == GradeWarning && !strings.Contains(f.Found, "br0 have no network for 30s") {
 			t.Errorf("%+v: %+v", test, f)
+		}
+	}
+}
+
+func TestBridgePorts(t *testing.T) {
+	dir := t.TempDir()
+	for _, step := range []struct {
+		add, found string
+		want       Grade
+	}{{"eno1", "no bridge", GradeOK}, {"br0/brif", "br0 has 0", GradeWarning}, {"br1/brif/eno1", "br0 has 0, br1 has 1", GradeOK}} {
+		if err := os.MkdirAll(dir+"/"+step.add, 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if f := validateFindings(t, []Finding{checkBridgePorts(dir)})["bridge ports"]; f.Grade != step.want || !strings.Contains(f.Found, step.found) {
+			t.Errorf("with %s: %+v", step.add, f)
 		}
 	}
 }
@@ -109,7 +124,7 @@ func TestSpanningTree(t *testing.T) {
 func TestMissingQEMU(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	f := validateFindings(t, ExamineHost(t.Context()))["QEMU"]
-	if f.Grade != Bad || !strings.Contains(f.Found, "qemu-img") || !strings.Contains(f.Advice, "apt install") {
+	if f.Grade != GradeFailure || !strings.Contains(f.Found, "qemu-img") || !strings.Contains(f.Advice, "apt install") {
 		t.Errorf("%+v", f)
 	}
 }
@@ -133,12 +148,12 @@ esac
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
 	f := checkGuestHardware(t.Context())
 	validateFindings(t, []Finding{f})
-	if f.Grade != Bad || !strings.Contains(f.Found, "no pc-q35-rhel9.4.0 today") {
+	if f.Grade != GradeFailure || !strings.Contains(f.Found, "no pc-q35-rhel9.4.0 today") {
 		t.Errorf("%+v", f)
 	}
 	f = checkSnapshots(t.Context())
 	validateFindings(t, []Finding{f})
-	if f.Grade != Weak || !strings.Contains(f.Found, "lacks copy-before-write, snapshot-access") {
+	if f.Grade != GradeWarning || !strings.Contains(f.Found, "lacks copy-before-write, snapshot-access") {
 		t.Errorf("%+v", f)
 	}
 }
@@ -146,16 +161,16 @@ esac
 func TestWatchdog(t *testing.T) {
 	none, null := checkWatchdog(t.TempDir()+"/none"), checkWatchdog("/dev/null")
 	validateFindings(t, []Finding{none})
-	if none.Grade != Weak || !strings.Contains(none.Advice, "vmctl.yaml") {
+	if none.Grade != GradeWarning || !strings.Contains(none.Advice, "vmctl.yaml") {
 		t.Errorf("%+v", none)
 	}
-	if null.Grade == Bad || !strings.Contains(null.Found, "/dev/null") {
+	if null.Grade == GradeFailure || !strings.Contains(null.Found, "/dev/null") {
 		t.Errorf("%+v", null)
 	}
 }
 
 func TestJSON(t *testing.T) {
-	got, err := json.Marshal(Finding{Bad, "s", "f", "a"})
+	got, err := json.Marshal(Finding{GradeFailure, "s", "f", "a"})
 	if err != nil || string(got) != `{"grade":"BAD","subject":"s","found":"f","advice":"a"}` {
 		t.Errorf("%s, %v", got, err)
 	}

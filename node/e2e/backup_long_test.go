@@ -17,7 +17,7 @@ import (
 // its target is unreachable, is uploaded when the target returns, and replaces the previous backup
 // as the retention policy demands. It then runs a passing and a failing restore test.
 func TestScheduledBackupWithUnreachableTarget(t *testing.T) {
-	b := newTestbed(t, "--protection", "none", "--append", lab.GuestKernelCmdline()+" guest.agent=1", "--initrd", files.AgentInitrd)
+	b := newTestbed(t, "--protection", "none", "--append", lab.GuestKernelCmdline()+" guest.agent=1", "--initrd", files.GuestAgentInitrd)
 	_, err := b.A.WaitForGuestState(t.Context(), 20*time.Second, guestAgentResponds)
 	b.must(err)
 	target := filepath.Join(t.TempDir(), "usb")

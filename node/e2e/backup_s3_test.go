@@ -81,8 +81,8 @@ func TestInstantRestoreFromABucket(t *testing.T) {
 		commandTime := time.Since(began)
 		runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, began, time.Minute)
 		b.must(err)
-		t.Logf("%v until the command returned, %v until the guest's first output: %s", commandTime.Round(time.Millisecond), runPeriod.First.Sub(began).Round(time.Millisecond), out)
-		return runPeriod, runPeriod.First.Sub(began)
+		t.Logf("%v until the command returned, %v until the guest's first output: %s", commandTime.Round(time.Millisecond), runPeriod.FirstSeen.Sub(began).Round(time.Millisecond), out)
+		return runPeriod, runPeriod.FirstSeen.Sub(began)
 	}
 	remove := func() {
 		b.t.Helper()
@@ -100,7 +100,7 @@ func TestInstantRestoreFromABucket(t *testing.T) {
 	remove()
 	began := time.Now()
 	runPeriod, _ := timeStart("backup", "restore", lab.GuestName, "--instant")
-	if runPeriod.Token != b.initial.Token || runPeriod.From < at || runPeriod.From > at+5 {
+	if runPeriod.BootID != b.initial.Token || runPeriod.FirstStep < at || runPeriod.FirstStep > at+5 {
 		t.Errorf("the guest resumed with %+v; the backup has counter %d", runPeriod, at)
 	}
 	v, err := b.A.WaitForGuestState(t.Context(), 5*time.Minute, func(v api.VM) error {

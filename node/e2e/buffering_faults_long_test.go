@@ -59,8 +59,8 @@ func TestHeldAmidFaults(t *testing.T) {
 			b.must(b.A.SignalAgent(syscall.SIGCONT))
 		}
 		last, runPeriod := b.failOverWith(fault)
-		t.Logf("%d, %s: received up to counter %d, resumed at %d", n+1, fault.name, last, runPeriod.From)
-		if runPeriod.From <= last {
+		t.Logf("%d, %s: received up to counter %d, resumed at %d", n+1, fault.name, last, runPeriod.FirstStep)
+		if runPeriod.FirstStep <= last {
 			t.Errorf("the guest rolled back past output that it had sent")
 		}
 		if err := clients.waitForError(0); err != nil {
@@ -94,7 +94,7 @@ func (b *testbed) failOverWith(fault hostFault) (last uint64, runPeriod lab.Gues
 	b.must(fault.inject(b))
 	runPeriod = b.expectResumed(b.B, injected)
 	runPeriods := b.recorder.GuestRunPeriods()
-	last = runPeriods[len(runPeriods)-2].To
+	last = runPeriods[len(runPeriods)-2].LastStep
 	b.must(fault.repair(b))
 	b.swap()
 	b.waitSynced(b.A)

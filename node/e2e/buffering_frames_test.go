@@ -39,19 +39,19 @@ func TestBufferedFrames(t *testing.T) {
 	capture, err := lab.CaptureFrames(t.Context(), b.A, "br1")
 	b.must(err)
 	defer capture.Close()
-	for name := range work.FrameKinds {
+	for name := range work.PayloadSizeByKind {
 		t.Run(name, func(t *testing.T) {
 			if response := b.get("/frames?card=eth1&kind=" + name); response != "" {
 				t.Fatal(response)
 			}
-			for want := range work.FrameCount {
-				frame, ok := capture.NextFrame(work.FrameProtocol, 10*time.Second)
+			for want := range work.TestFramesPerKind {
+				frame, ok := capture.NextFrame(work.TestFrameEtherType, 10*time.Second)
 				n, intact := work.ParseFrameNumber(name, frame.Payload)
-				if !ok || !intact || n != want || (frame.VLAN == work.FrameVLAN) != (name == "vlan") {
+				if !ok || !intact || n != want || (frame.VLAN == work.TestFrameVLAN) != (name == "vlan") {
 					t.Fatalf("after %d frames: %t, frame %d, intact: %t, VLAN %d", want, ok, n, intact, frame.VLAN)
 				}
 			}
-			if frame, ok := capture.NextFrame(work.FrameProtocol, 300*time.Millisecond); ok {
+			if frame, ok := capture.NextFrame(work.TestFrameEtherType, 300*time.Millisecond); ok {
 				n, _ := work.ParseFrameNumber(name, frame.Payload)
 				t.Errorf("frame %d is a duplicate", n)
 			}

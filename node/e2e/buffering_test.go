@@ -28,7 +28,7 @@ func TestOutputBuffering(t *testing.T) {
 		b.must(err)
 		_, err = b.A.WaitForGuestState(t.Context(), 20*time.Second, func(v api.VM) error {
 			last, _, _ := b.recorder.LastGuestStatus()
-			if level == "resume" && last.Counter < b.recorder.WorkloadStepCountAt(v.Checkpoint.Time.Time)+lab.StepsPerSecond {
+			if level == "resume" && last.Counter < b.recorder.WorkloadStepCountAt(v.Checkpoint.Time.Time)+lab.WorkloadStepsPerSecond {
 				return errors.New("it has done little since its last checkpoint")
 			}
 			return nil
@@ -37,10 +37,10 @@ func TestOutputBuffering(t *testing.T) {
 		cut := b.powerCut(b.A)
 		runPeriod := b.expectResumed(b.B, cut)
 		runPeriods := b.recorder.GuestRunPeriods()
-		last := runPeriods[len(runPeriods)-2].To
-		t.Logf("%s: %+v; received up to counter %d, resumed at %d", level, v.Protection.Output, last, runPeriod.From)
-		if buffered := runPeriod.From > last; buffered != (level == "ft") {
-			t.Errorf("%s: the guest resumed at %d, but %d had been received", level, runPeriod.From, last)
+		last := runPeriods[len(runPeriods)-2].LastStep
+		t.Logf("%s: %+v; received up to counter %d, resumed at %d", level, v.Protection.Output, last, runPeriod.FirstStep)
+		if buffered := runPeriod.FirstStep > last; buffered != (level == "ft") {
+			t.Errorf("%s: the guest resumed at %d, but %d had been received", level, runPeriod.FirstStep, last)
 		}
 		b.must(b.A.PowerOn(t.Context()))
 		b.swap()

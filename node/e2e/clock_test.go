@@ -71,7 +71,7 @@ func (b *testbed) waitForGuestEvent(h *lab.Host, kind string) {
 // TestClock checks that a guest with a guest agent has the correct time after checkpoints, a pause
 // and a failover, and that a paused guest stays paused after a failover.
 func TestClock(t *testing.T) {
-	b := newTestbed(t, "--protection", "resume", "--interval", "0.25", "--append", lab.GuestKernelCmdline()+" guest.agent=1", "--initrd", files.AgentInitrd)
+	b := newTestbed(t, "--protection", "resume", "--interval", "0.25", "--append", lab.GuestKernelCmdline()+" guest.agent=1", "--initrd", files.GuestAgentInitrd)
 	_, err := b.A.WaitForGuestState(t.Context(), 20*time.Second, guestAgentResponds)
 	b.must(err)
 	from := b.waitSynced(b.A).Checkpoint.Sequence

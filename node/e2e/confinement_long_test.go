@@ -22,7 +22,7 @@ var quietMachine = flag.Bool("limits.quiet", false, "nothing else runs: a hog ha
 // and do not affect another guest.
 func TestResourceLimits(t *testing.T) {
 	s := cliLab{bareLab: newPoweredOffLab(t)}
-	s.host.Cgroups = true
+	s.host.ExposeCgroups = true
 	s.must(s.host.PowerOn(t.Context()))
 	hog := s.newShellGuest(s.host, "hog", "10.77.0.61", "--disk", "64M", "--nic", "bridge=br0")
 	victim := s.newShellGuest(s.host, "victim", "10.77.0.62", "--disk", "64M")
@@ -70,7 +70,7 @@ func TestResourceLimits(t *testing.T) {
 func TestMemoryLimit(t *testing.T) {
 	const limit, written = 700, 880 // MiB
 	s := cliLab{bareLab: newPoweredOffLab(t)}
-	s.host.Cgroups = true
+	s.host.ExposeCgroups = true
 	s.must(s.host.PowerOn(t.Context()))
 	measureMemory := func(name, address string, flags ...string) float64 {
 		g := s.newShellGuest(s.host, name, address, append(flags, "--disk", "1G")...)

@@ -39,7 +39,7 @@ func TestConnectionsAfterAPowerCut(t *testing.T) {
 	cut := b.powerCut(b.A)
 	runPeriod := b.expectResumed(b.B, cut)
 	const timeout = 2 * time.Second
-	time.Sleep(time.Until(runPeriod.First.Add(timeout)))
+	time.Sleep(time.Until(runPeriod.FirstSeen.Add(timeout)))
 	last := time.Now()
 	for _, c := range busy {
 		_ = c.conn.SetDeadline(last)
@@ -50,7 +50,7 @@ func TestConnectionsAfterAPowerCut(t *testing.T) {
 		switch {
 		case !resetAt[i].IsZero():
 			resets++
-			t.Logf("reset %.2f s after the power cut; the guest was seen again after %.2f s", resetAt[i].Sub(cut).Seconds(), runPeriod.First.Sub(cut).Seconds())
+			t.Logf("reset %.2f s after the power cut; the guest was seen again after %.2f s", resetAt[i].Sub(cut).Seconds(), runPeriod.FirstSeen.Sub(cut).Seconds())
 		case last.Sub(answered[i]) > timeout/2:
 			t.Errorf("a client has had no response or reset for %v", last.Sub(answered[i]))
 		}

@@ -23,7 +23,7 @@ func TestCrashResumes(t *testing.T) {
 	b.expectResumed(b.B, killed)
 	b.recovered = time.Now()
 	runPeriods := b.recorder.GuestRunPeriods()
-	downtime := runPeriods[len(runPeriods)-1].First.Sub(runPeriods[len(runPeriods)-2].Last)
+	downtime := runPeriods[len(runPeriods)-1].FirstSeen.Sub(runPeriods[len(runPeriods)-2].LastSeen)
 	t.Logf("downtime %v", downtime.Round(time.Millisecond))
 	// The test does not check the downtime, which depends on the load of the machine. vmctl only
 	// promises that the owner transfers ownership, so that the peer does not wait for the lease to
@@ -50,7 +50,7 @@ func (b *testbed) panicAndExpectReboot(on *lab.Host) {
 	b.must(b.PanicGuest(b.t.Context()))
 	runPeriod, err := b.recorder.WaitForGuestRunningOn(b.t.Context(), on.Name, crashed, time.Minute)
 	b.must(err)
-	if runPeriod.Token == last.Token {
+	if runPeriod.BootID == last.Token {
 		b.t.Errorf("the guest resumed with %+v, want a reboot", runPeriod)
 	}
 	b.expectWhyContains(on, "guest-panicked", "it was rolled back", "has crashed again")
@@ -61,7 +61,7 @@ func (b *testbed) panicAndExpectReboot(on *lab.Host) {
 // second crash the guest must reboot.
 func TestCrashRestoresSnapshot(t *testing.T) {
 	cmdline := lab.GuestKernelCmdline() + " guest.agent=1 panic=0 module_blacklist=pvpanic_pci"
-	b := newTestbed(t, "--protection", "none", "--on-crash", "snapshot", "--silence", "10", "--append", cmdline, "--initrd", files.AgentInitrd)
+	b := newTestbed(t, "--protection", "none", "--on-crash", "snapshot", "--silence", "10", "--append", cmdline, "--initrd", files.GuestAgentInitrd)
 	_, err := b.A.WaitForGuestState(t.Context(), 20*time.Second, guestAgentResponds)
 	b.must(err)
 	taken, counter := b.takeSnapshot(b.A, "good")
@@ -79,8 +79,8 @@ func TestCrashRestoresSnapshot(t *testing.T) {
 	b.must(err)
 	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, hung.Add(2*time.Second), time.Minute)
 	b.must(err)
-	t.Logf("recovered after %v", runPeriod.First.Sub(hung).Round(time.Millisecond))
-	if runPeriod.Token != b.initial.Token || runPeriod.From < counter || runPeriod.From > counter+5 {
+	t.Logf("recovered after %v", runPeriod.FirstSeen.Sub(hung).Round(time.Millisecond))
+	if runPeriod.BootID != b.initial.Token || runPeriod.FirstStep < counter || runPeriod.FirstStep > counter+5 {
 		t.Errorf("the guest resumed with %+v, snapshot %s has counter %d", runPeriod, taken.Name, counter)
 	}
 	b.expectWhyContains(b.A, "has hung", "resumes from its last snapshot")
@@ -93,7 +93,7 @@ func TestCrashRestoresSnapshot(t *testing.T) {
 	b.must(lab.SignalProcess(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
 	runPeriod, err = b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, again, time.Minute)
 	b.must(err)
-	if runPeriod.Token == b.initial.Token {
+	if runPeriod.BootID == b.initial.Token {
 		t.Errorf("after the second crash the guest continued with %+v", runPeriod)
 	}
 }

@@ -171,3 +171,22 @@ func TestRelocatedDiskIsFound(t *testing.T) {
 		t.Errorf("the disk is in %s, it was in %s", now, disk)
 	}
 }
+
+// TestDiskRelocationSkipsHoles moves a 1 TiB sparse disk while the guest writes to it. The move must
+// copy only the data, and lose none of the writes.
+func TestDiskRelocationSkipsHoles(t *testing.T) {
+	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "resume"}})
+	_, err := b.A.RunVmctl(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "1T", "--force")
+	b.must(err)
+	b.waitSynced(b.A)
+	dir := b.externalDir(b.A)
+	for _, to := range [][]string{{dir}, {"default", "--format", "qcow2"}} {
+		before, _, _ := b.recorder.LastGuestStatus()
+		if m := b.relocateDisk(b.A, append([]string{"disk0", "--force"}, to...)...); m.TotalBytes == 0 || m.TotalBytes > 1<<30 {
+			t.Errorf("the move to %v copied %d bytes", to, m.TotalBytes)
+		}
+		b.waitForDiskFiles(b.A, dir)
+		b.waitForProgress(before)
+		b.verifyReplica(b.A)
+	}
+}

@@ -68,7 +68,7 @@ func TestExport(t *testing.T) {
 	t.Logf("imported within %v: %s", time.Since(began).Round(time.Millisecond), out)
 	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.B.Name, began, 20*time.Second)
 	b.must(err)
-	if runPeriod.Token != b.initial.Token || runPeriod.From < at || runPeriod.From > at+5 {
+	if runPeriod.BootID != b.initial.Token || runPeriod.FirstStep < at || runPeriod.FirstStep > at+5 {
 		t.Errorf("the guest resumed with %+v; the file has counter %d", runPeriod, at)
 	}
 	found, err := b.B.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)

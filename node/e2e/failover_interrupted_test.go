@@ -49,7 +49,7 @@ func TestAgentKilledDuringFailover(t *testing.T) {
 		}))
 		b.waitForRecordAfter(time.Now())
 		runPeriod := b.expectResumed(other, cut)
-		t.Logf("round %d: killed %v after the claim, resumed %.2f s after the cut; %s%s%s", round, wait, runPeriod.First.Sub(cut).Seconds(),
+		t.Logf("round %d: killed %v after the claim, resumed %.2f s after the cut; %s%s%s", round, wait, runPeriod.FirstSeen.Sub(cut).Seconds(),
 			b.lastEventMessage(other, "guest-resumed"), b.lastEventMessage(other, "guest-adopted"), b.lastEventMessage(other, "process-ended"))
 		b.must(owner.PowerOn(t.Context()))
 		owner, other = other, owner

@@ -30,9 +30,9 @@ func TestPowerCutAtRandomMoments(t *testing.T) {
 		b.must(owner.PowerCut(t.Context()))
 		before, _, _ := b.recorder.LastGuestStatus()
 		runPeriod := b.expectResumed(other, cut)
-		lost := float64(int64(before.Counter)-int64(runPeriod.From)+1) / lab.StepsPerSecond
+		lost := float64(int64(before.Counter)-int64(runPeriod.FirstStep)+1) / lab.WorkloadStepsPerSecond
 		t.Logf("round %d: cut %v after sync, resumed after %.2f s, %.2f s of work lost, checkpoint %d", round, wait.Round(time.Millisecond),
-			runPeriod.First.Sub(cut).Seconds(), lost, v.Checkpoint.Sequence)
+			runPeriod.FirstSeen.Sub(cut).Seconds(), lost, v.Checkpoint.Sequence)
 		b.verifyDisksAtRest(owner)
 		b.must(owner.PowerOn(t.Context()))
 		owner, other = other, owner
@@ -110,7 +110,7 @@ func TestIsolationStop(t *testing.T) {
 	_, err := b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--isolation", "stop")
 	b.must(err)
 	b.onReset("vm", "set", lab.GuestName, "--isolation", "freeze")
-	b.must(b.W.PowerCut(t.Context()))
+	b.must(b.Witness.PowerCut(t.Context()))
 	b.must(b.A.UnplugNetwork(t.Context()))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
 		if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
@@ -122,7 +122,7 @@ func TestIsolationStop(t *testing.T) {
 	b.must(b.A.PlugNetwork(t.Context()))
 	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, back, time.Minute)
 	b.must(err)
-	if runPeriod.Token == b.initial.Token {
+	if runPeriod.BootID == b.initial.Token {
 		t.Error("the guest was not rebooted")
 	}
 	v := b.waitSynced(b.A)
@@ -130,7 +130,7 @@ func TestIsolationStop(t *testing.T) {
 		t.Errorf("owner %s, epoch %d (it was %d), %d restarts", v.Owner, v.Epoch, b.vm.Epoch, v.Restarts)
 	}
 	b.expectEvent(b.A, "guest-isolated")
-	b.must(b.W.PowerOn(t.Context()))
+	b.must(b.Witness.PowerOn(t.Context()))
 }
 
 // TestGuardStoppedAgentKilled suspends the guard with SIGSTOP, kills the agent and isolates the

@@ -42,7 +42,7 @@ func TestQEMUKilled(t *testing.T) {
 	b.must(lab.SignalProcess(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
 	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, killed, time.Minute)
 	b.must(err)
-	if runPeriod.Token == b.initial.Token {
+	if runPeriod.BootID == b.initial.Token {
 		t.Error("the guest was not rebooted")
 	}
 	v := b.waitSynced(b.A)
@@ -63,11 +63,11 @@ func (b *testbed) waitUntilStable() {
 // raised until the witness returns.
 func TestWitnessLost(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
-	b.must(b.W.PowerCut(t.Context()))
+	b.must(b.Witness.PowerCut(t.Context()))
 	b.waitForAlarm(b.A, "witness-lost", true)
 	time.Sleep(3 * time.Second) // longer than a lease
 	b.waitSynced(b.A)
-	b.must(b.W.PowerOn(t.Context()))
+	b.must(b.Witness.PowerOn(t.Context()))
 	b.waitForAlarm(b.A, "witness-lost", false)
 	if runPeriods := b.recorder.GuestRunPeriods(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
 		t.Errorf("the guest did not run continuously: %+v", runPeriods)

@@ -79,7 +79,7 @@ func TestBadInput(t *testing.T) {
 		{"a second agent on the runtime directory", inA("node", "run", "--name", "a", "--state-dir", elsewhere, "--runtime-dir", filepath.Dir(l.A.APISocket()), "--ram-dir", other, "--listen", l.A.Addr+":7999"), 4, "--runtime-dir"},
 		{"a second agent on the address", inA("node", "run", "--name", "a", "--state-dir", elsewhere, "--runtime-dir", elsewhere, "--ram-dir", other, "--listen", l.A.Addr+":7440"), 4, "--listen"},
 		{"guests' memory on a disk", inA("node", "run", "--name", "a", "--state-dir", elsewhere, "--runtime-dir", elsewhere, "--ram-dir", "/proc/ram"), 2, "not on a tmpfs"},
-		{"a second witness on the state directory", inA("witness", "run", "--state-dir", l.W.StateDir(), "--listen", l.A.Addr+":7998"), 4, "in use by another process"},
+		{"a second witness on the state directory", inA("witness", "run", "--state-dir", l.Witness.StateDir(), "--listen", l.A.Addr+":7998"), 4, "in use by another process"},
 		{"the agent is not there", inA("--socket", elsewhere, "vm", "ls"), 5, elsewhere},
 	} {
 		before := listLabFiles(t, l)

@@ -69,7 +69,7 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 	t.Logf("%v after the command: %s", time.Since(began).Round(time.Millisecond), out)
 	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, began, time.Minute)
 	b.must(err)
-	t.Logf("first guest output %v after the command", runPeriod.First.Sub(began).Round(time.Millisecond))
+	t.Logf("first guest output %v after the command", runPeriod.FirstSeen.Sub(began).Round(time.Millisecond))
 
 	b.must(os.Rename(target, target+"-away"))
 	v, err := b.A.GetTestGuest(t.Context())
@@ -113,7 +113,7 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 			t.Errorf("disk %s has the backing file %q: %v", d.Name, info.Backing, err)
 		}
 	}
-	if last, _, _ := b.recorder.LastGuestStatus(); last.Token != runPeriod.Token || last.Broken {
+	if last, _, _ := b.recorder.LastGuestStatus(); last.Token != runPeriod.BootID || last.Broken {
 		t.Errorf("the run period was %+v at first and is now %+v", runPeriod, last)
 	}
 	found, err := b.A.VerifyRunningGuestDisks(t.Context(), v.UUID)

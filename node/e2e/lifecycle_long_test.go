@@ -71,8 +71,8 @@ func TestNodeShutdown(t *testing.T) {
 	}
 	runPeriod := b.expectResumed(b.B, began)
 	runPeriods := b.recorder.GuestRunPeriods()
-	if before := runPeriods[len(runPeriods)-2]; runPeriod.From <= before.To {
-		t.Errorf("work was lost or repeated: counter %d on a, %d on b", before.To, runPeriod.From)
+	if before := runPeriods[len(runPeriods)-2]; runPeriod.FirstStep <= before.LastStep {
+		t.Errorf("work was lost or repeated: counter %d on a, %d on b", before.LastStep, runPeriod.FirstStep)
 	}
 	b.must(b.A.PowerCut(t.Context()))
 	b.waitForNotification(b.B, "peer-off", "on")
@@ -207,8 +207,8 @@ func TestRejoin(t *testing.T) {
 	b.must(b.A.PowerCut(t.Context()))
 	before, _, _ := b.recorder.LastGuestStatus()
 	runPeriod := b.expectResumed(b.B, cut)
-	if runPeriod.From > before.Counter {
-		t.Fatalf("nothing diverged: counter %d on a, from %d on b; the test shows nothing", before.Counter, runPeriod.From)
+	if runPeriod.FirstStep > before.Counter {
+		t.Fatalf("nothing diverged: counter %d on a, from %d on b; the test shows nothing", before.Counter, runPeriod.FirstStep)
 	}
 	b.must(b.A.PowerOn(t.Context()))
 	v := b.waitSynced(b.B)
@@ -231,15 +231,15 @@ func TestRejoin(t *testing.T) {
 	b.must(err)
 	report, err := testguest.VerifyDisk(t.Context(), filepath.Join(exported, fmt.Sprintf("%s-disk0-epoch-%d.raw", lab.GuestName, diverged.Epoch)))
 	b.must(err)
-	t.Logf("a wrote up to counter %d, b resumed from %d; diverged disk: %s", before.Counter, runPeriod.From, report)
+	t.Logf("a wrote up to counter %d, b resumed from %d; diverged disk: %s", before.Counter, runPeriod.FirstStep, report)
 	var counter uint64
 	if i := strings.Index(report, "(counter "); i < 0 {
 		t.Error("no counter in the report")
 	} else if _, err := fmt.Sscanf(report[i:], "(counter %d,", &counter); err != nil {
 		t.Error(err)
 	}
-	if counter < runPeriod.From {
-		t.Errorf("the diverged disk has records only up to counter %d: a's unreplicated writes from %d on are lost", counter, runPeriod.From)
+	if counter < runPeriod.FirstStep {
+		t.Errorf("the diverged disk has records only up to counter %d: a's unreplicated writes from %d on are lost", counter, runPeriod.FirstStep)
 	}
 	out, err := b.B.RunVmctl(t.Context(), "vm", "kept", lab.GuestName, "--rm", fmt.Sprint(diverged.Epoch))
 	b.must(err)

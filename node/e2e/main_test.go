@@ -210,11 +210,11 @@ func (b *testbed) expectResumed(on *lab.Host, after time.Time) lab.GuestRunPerio
 	b.must(err)
 	status, err := b.WaitForGuestResponse(b.t.Context(), 10*time.Second)
 	b.must(err)
-	if status.Token != b.initial.Token || status.Broken || status.Counter < runPeriod.From {
+	if status.Token != b.initial.Token || status.Broken || status.Counter < runPeriod.FirstStep {
 		b.t.Fatalf("the guest was restarted or is corrupt: first %+v, now %+v", b.initial, status)
 	}
-	if minCounter := b.recorder.WorkloadStepCountAt(b.lastSynced.Checkpoint.Time.Time); runPeriod.From < minCounter {
-		b.t.Errorf("the guest resumed at counter %d, but checkpoint %d has counter %d", runPeriod.From, b.lastSynced.Checkpoint.Sequence, minCounter)
+	if minCounter := b.recorder.WorkloadStepCountAt(b.lastSynced.Checkpoint.Time.Time); runPeriod.FirstStep < minCounter {
+		b.t.Errorf("the guest resumed at counter %d, but checkpoint %d has counter %d", runPeriod.FirstStep, b.lastSynced.Checkpoint.Sequence, minCounter)
 	}
 	found, err := on.VerifyRunningGuestDisks(b.t.Context(), b.vm.UUID)
 	b.must(err)

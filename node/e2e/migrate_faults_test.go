@@ -56,7 +56,7 @@ var migrationFaults = []migrationFault{
 	{"the source loses power", func(b *testbed, from, _ *lab.Host) error { return from.PowerCut(context.Background()) }, func(_ *testbed, from, _ *lab.Host) error { return from.PowerOn(context.Background()) }},
 	{"the destination loses power", func(b *testbed, _, to *lab.Host) error { return to.PowerCut(context.Background()) }, func(_ *testbed, _, to *lab.Host) error { return to.PowerOn(context.Background()) }},
 	{"the link is cut", func(_ *testbed, _, to *lab.Host) error { return to.UnplugNetwork(context.Background()) }, func(_ *testbed, _, to *lab.Host) error { return to.PlugNetwork(context.Background()) }},
-	{"the witness is gone", func(b *testbed, _, _ *lab.Host) error { return b.W.PowerCut(context.Background()) }, func(b *testbed, _, _ *lab.Host) error { return b.W.PowerOn(context.Background()) }},
+	{"the witness is gone", func(b *testbed, _, _ *lab.Host) error { return b.Witness.PowerCut(context.Background()) }, func(b *testbed, _, _ *lab.Host) error { return b.Witness.PowerOn(context.Background()) }},
 	{"the destination's disk is full", func(_ *testbed, _, to *lab.Host) error { return to.FillStateDir() }, func(_ *testbed, _, to *lab.Host) error { return to.RemoveFillerFiles() }},
 	{cancelled, func(*testbed, *lab.Host, *lab.Host) error { return nil }, nil},
 }

@@ -28,10 +28,10 @@ func TestMigrate(t *testing.T) {
 		b.must(err)
 		runPeriods := b.recorder.GuestRunPeriods()
 		before := runPeriods[len(runPeriods)-2]
-		if runPeriod.Token != b.initial.Token || runPeriod.From != before.To+1 {
+		if runPeriod.BootID != b.initial.Token || runPeriod.FirstStep != before.LastStep+1 {
 			t.Errorf("%s: the guest was restarted or lost work: %+v, then %+v", level, before, runPeriod)
 		}
-		t.Logf("%s: migrated in %v, downtime %v: %+v", level, time.Since(began).Round(time.Millisecond), runPeriod.First.Sub(before.Last).Round(time.Millisecond), m)
+		t.Logf("%s: migrated in %v, downtime %v: %+v", level, time.Since(began).Round(time.Millisecond), runPeriod.FirstSeen.Sub(before.LastSeen).Round(time.Millisecond), m)
 		b.must(lab.Eventually(t.Context(), 20*time.Second, func() error { return b.checkMigrated(owner, other, level) }))
 		owner, other = other, owner
 	}

@@ -17,7 +17,7 @@ import (
 // replica was in sync and durable.
 func TestOutageOneByOne(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume")
-	b.must(b.W.PowerCut(t.Context()))
+	b.must(b.Witness.PowerCut(t.Context()))
 	b.must(b.A.PowerCut(t.Context()))
 	b.expectNoFailover()
 	b.waitForPromoteHint(b.B, "continues as it was at")
@@ -27,7 +27,7 @@ func TestOutageOneByOne(t *testing.T) {
 	b.expectNoFailover()
 	b.waitForPromoteHint(b.B, "and what it wrote after that.")
 	back := time.Now()
-	b.must(b.W.PowerOn(t.Context()))
+	b.must(b.Witness.PowerOn(t.Context()))
 	b.expectBootedOn(b.B, back)
 	b.must(b.B.API().Events(t.Context(), api.EventFilter{}, func(e api.Event) error {
 		if e.Kind == "disks-unflushed" || e.Kind == "resume-failed" {
@@ -41,13 +41,13 @@ func TestOutageOneByOne(t *testing.T) {
 // may lack the latest writes, so an operator has to promote it with the command that status prints.
 func TestOutageAtOnce(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume")
-	for _, h := range []*lab.Host{b.B, b.A, b.W} { // the peer first, so that it cannot notice the loss of the owner
+	for _, h := range []*lab.Host{b.B, b.A, b.Witness} { // the peer first, so that it cannot notice the loss of the owner
 		b.must(h.PowerCut(t.Context()))
 	}
 	b.must(b.B.PowerOn(t.Context()))
 	b.expectNoFailover()
 	b.waitForPromoteHint(b.B, "up to a second before")
-	b.must(b.W.PowerOn(t.Context()))
+	b.must(b.Witness.PowerOn(t.Context()))
 	b.waitForAlarm(b.B, "witness-lost", false)
 	b.expectNoFailover()
 	command := b.waitForPromoteHint(b.B, "up to a second before")
@@ -71,7 +71,7 @@ func (b *testbed) expectBootedOn(h *lab.Host, after time.Time) {
 	if v.Owner != h.Name || v.Epoch != b.vm.Epoch+1 || status.Broken || status.Boots != b.initial.Boots+1 || v.Promote != nil {
 		b.t.Errorf("owner %s, epoch %d, pending promotion %+v, guest status %+v; before %+v", v.Owner, v.Epoch, v.Promote, status, b.initial)
 	}
-	b.t.Logf("the guest was running %v later", runPeriod.First.Sub(after).Round(time.Millisecond))
+	b.t.Logf("the guest was running %v later", runPeriod.FirstSeen.Sub(after).Round(time.Millisecond))
 }
 
 // waitForPromoteHint waits until `status` and `ha why` on a host show the command that promotes the

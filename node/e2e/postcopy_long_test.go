@@ -34,7 +34,7 @@ func TestPostcopyPaused(t *testing.T) {
 	b.must(err)
 	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.B.Name, unpaused, 20*time.Second)
 	b.must(err)
-	if runPeriod.Token != b.initial.Token {
+	if runPeriod.BootID != b.initial.Token {
 		t.Errorf("the guest was restarted: %+v", runPeriod)
 	}
 }

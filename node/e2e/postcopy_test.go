@@ -31,10 +31,10 @@ func TestPostcopy(t *testing.T) {
 		b.must(err)
 		runPeriods := b.recorder.GuestRunPeriods()
 		before := runPeriods[len(runPeriods)-2]
-		if runPeriod.Token != b.initial.Token || runPeriod.From != before.To+1 {
+		if runPeriod.BootID != b.initial.Token || runPeriod.FirstStep != before.LastStep+1 {
 			t.Errorf("%s: the guest was restarted or lost work: %+v, then %+v", level, before, runPeriod)
 		}
-		t.Logf("%s: migrated in %v, downtime %v", level, time.Since(began).Round(time.Millisecond), runPeriod.First.Sub(before.Last).Round(time.Millisecond))
+		t.Logf("%s: migrated in %v, downtime %v", level, time.Since(began).Round(time.Millisecond), runPeriod.FirstSeen.Sub(before.LastSeen).Round(time.Millisecond))
 		b.expectEvent(other, "memory-arrived")
 		if leftovers := postcopySourceFiles(owner); len(leftovers) > 0 {
 			t.Errorf("%s: leftover files %v on %s", level, leftovers, owner.Name)

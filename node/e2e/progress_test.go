@@ -12,7 +12,7 @@ import (
 func (b *testbed) waitForProgress(from lab.GuestStatus) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
-		if now, _, _ := b.recorder.LastGuestStatus(); now.Counter < from.Counter+lab.StepsPerSecond || now.Token != from.Token {
+		if now, _, _ := b.recorder.LastGuestStatus(); now.Counter < from.Counter+lab.WorkloadStepsPerSecond || now.Token != from.Token {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", from.Counter, now.Counter)
 		}
 		return nil

@@ -31,7 +31,7 @@ func TestPeerSilent(t *testing.T) {
 	b.must(err)
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
 		// Each step of the guest's work waits for a disk write.
-		if now, _, _ := b.recorder.LastGuestStatus(); now.Counter < before.Counter+3*lab.StepsPerSecond {
+		if now, _, _ := b.recorder.LastGuestStatus(); now.Counter < before.Counter+3*lab.WorkloadStepsPerSecond {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", before.Counter, now.Counter)
 		}
 		return nil
@@ -60,7 +60,7 @@ func TestOutdatedIsNotPromoted(t *testing.T) {
 	b.must(b.A.PowerOn(t.Context()))
 	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, back, time.Minute)
 	b.must(err)
-	if runPeriod.Token == b.initial.Token {
+	if runPeriod.BootID == b.initial.Token {
 		t.Error("the guest still has its memory, want a reboot")
 	}
 	b.waitSynced(b.A)
@@ -190,7 +190,7 @@ func TestMaintenanceAtRestartLevel(t *testing.T) {
 	b.must(err)
 	guestStatus, err := b.WaitForGuestResponse(t.Context(), 10*time.Second)
 	b.must(err)
-	if runPeriod.Token != b.initial.Token || guestStatus.Boots != b.initial.Boots || guestStatus.Broken {
+	if runPeriod.BootID != b.initial.Token || guestStatus.Boots != b.initial.Boots || guestStatus.Broken {
 		t.Errorf("first %+v, on b %+v", b.initial, guestStatus)
 	}
 	b.waitSynced(b.B)

@@ -46,10 +46,10 @@ func TestMaintenance(t *testing.T) {
 		}
 		runPeriod := b.expectResumed(to, began)
 		runPeriods := b.recorder.GuestRunPeriods()
-		if before := runPeriods[len(runPeriods)-2]; runPeriod.From <= before.To {
-			t.Errorf("round %d: work was lost or repeated: counter %d on the source, %d on the destination", round, before.To, runPeriod.From)
+		if before := runPeriods[len(runPeriods)-2]; runPeriod.FirstStep <= before.LastStep {
+			t.Errorf("round %d: work was lost or repeated: counter %d on the source, %d on the destination", round, before.LastStep, runPeriod.FirstStep)
 		} else {
-			t.Logf("round %d: downtime %v, the counter went from %d to %d", round, runPeriod.First.Sub(before.Last).Round(time.Millisecond), before.To, runPeriod.From)
+			t.Logf("round %d: downtime %v, the counter went from %d to %d", round, runPeriod.FirstSeen.Sub(before.LastSeen).Round(time.Millisecond), before.LastStep, runPeriod.FirstStep)
 		}
 		if now := b.waitSynced(to); now.Epoch != v.Epoch+1 {
 			t.Errorf("round %d: epoch %d after %d", round, now.Epoch, v.Epoch)

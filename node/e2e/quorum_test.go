@@ -53,8 +53,8 @@ func (b *testbed) restartBothAgents() {
 // restoreWitness makes the witness the tiebreaker again.
 func (b *testbed) restoreWitness() {
 	b.t.Helper()
-	if b.W.HasAgentExited() {
-		b.must(b.W.PowerOn(b.t.Context()))
+	if b.Witness.HasAgentExited() {
+		b.must(b.Witness.PowerOn(b.t.Context()))
 	}
 	b.must(b.AddWitness(b.t.Context()))
 	b.waitForQuorumMode(true, "witness")
@@ -67,7 +67,7 @@ func (b *testbed) enableFencing() {
 	b.must(b.ConfigureFencing())
 	b.restartBothAgents()
 	b.setQuorumMode(false, "fence", "--delay", "4s")
-	b.must(b.W.PowerCut(b.t.Context()))
+	b.must(b.Witness.PowerCut(b.t.Context()))
 }
 
 // fenceLog returns the requests that the fencing device has received.
@@ -111,7 +111,7 @@ func (b *testbed) testFencedFailover() {
 	if requests := b.fenceLog(); !strings.Contains(requests, "off "+b.A.Name) || strings.Contains(requests, "off "+b.B.Name) {
 		t.Errorf("want only a powered off; the fence device received:\n%s", requests)
 	}
-	t.Logf("the guest resumed after %v", runPeriod.First.Sub(cut).Round(time.Millisecond))
+	t.Logf("the guest resumed after %v", runPeriod.FirstSeen.Sub(cut).Round(time.Millisecond))
 	b.must(b.A.PowerCut(t.Context())) // the host is fenced already; this clears its RAM directory and taps
 	b.must(b.A.PowerOn(t.Context()))
 	b.waitSynced(b.B)
@@ -133,7 +133,7 @@ func (b *testbed) testFencedPartition() {
 	<-b.B.AgentExited()
 	before, _, _ := b.recorder.LastGuestStatus()
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		if now, _, _ := b.recorder.LastGuestStatus(); now.Counter < before.Counter+3*lab.StepsPerSecond {
+		if now, _, _ := b.recorder.LastGuestStatus(); now.Counter < before.Counter+3*lab.WorkloadStepsPerSecond {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", before.Counter, now.Counter)
 		}
 		return nil
@@ -159,10 +159,10 @@ func (b *testbed) testFencedPartition() {
 func TestBias(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.setQuorumMode(true, "bias", "--bias", b.B.Name)
-	b.must(b.W.PowerCut(t.Context()))
+	b.must(b.Witness.PowerCut(t.Context()))
 	cut := b.powerCut(b.A)
 	runPeriod := b.expectResumed(b.B, cut)
-	t.Logf("the guest resumed after %v", runPeriod.First.Sub(cut).Round(time.Millisecond))
+	t.Logf("the guest resumed after %v", runPeriod.FirstSeen.Sub(cut).Round(time.Millisecond))
 	b.must(b.A.PowerOn(t.Context()))
 	b.waitSynced(b.B)
 	began := time.Now()

@@ -62,10 +62,10 @@ func TestRecoveryOrderAndFailback(t *testing.T) {
 	}
 	runPeriods := b.recorder.GuestRunPeriods()
 	away := runPeriods[len(runPeriods)-2]
-	if away.Node != b.B.Name || home.From <= away.To {
+	if away.Node != b.B.Name || home.FirstStep <= away.LastStep {
 		t.Errorf("work was lost during failback: before %+v, after %+v", away, home)
 	}
-	t.Logf("failed back %.1f s after power was restored; step %d before, %d after", home.First.Sub(back).Seconds(), away.To, home.From)
+	t.Logf("failed back %.1f s after power was restored; step %d before, %d after", home.FirstSeen.Sub(back).Seconds(), away.LastStep, home.FirstStep)
 	b.must(lab.Eventually(ctx, 10*time.Second, func() error {
 		if !slices.Contains(b.eventOrder(b.B, "failback-done"), lab.GuestName) {
 			return fmt.Errorf("no event says that the guest is home")

@@ -167,7 +167,7 @@ func TestReplicaBackupsAtRandom(t *testing.T) {
 		_, err := b.A.RunVmctl(t.Context(), "backup", "restore", lab.GuestName, "--id", backup.ID, "--discard-current")
 		b.must(err)
 		status := b.waitForRecordAfter(time.Now())
-		if maxCounter := backup.counter + uint64(time.Since(began).Seconds()*lab.StepsPerSecond) + 5; status.Token != b.initial.Token || status.Counter < backup.counter || status.Counter > maxCounter || status.Broken {
+		if maxCounter := backup.counter + uint64(time.Since(began).Seconds()*lab.WorkloadStepsPerSecond) + 5; status.Token != b.initial.Token || status.Counter < backup.counter || status.Counter > maxCounter || status.Broken {
 			t.Errorf("step %d: the guest is at %+v, the backup has counter %d", step, status, backup.counter)
 		}
 		found, err := b.A.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)

@@ -40,7 +40,7 @@ func TestDisksGrow(t *testing.T) {
 	rate("1G")
 	b.waitForDiskSizes(96<<20, 48<<20)
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		if now, _, _ := b.recorder.LastGuestStatus(); now.Counter < before.Counter+2*lab.StepsPerSecond {
+		if now, _, _ := b.recorder.LastGuestStatus(); now.Counter < before.Counter+2*lab.WorkloadStepsPerSecond {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", before.Counter, now.Counter)
 		}
 		return nil

@@ -92,7 +92,7 @@ func (b *testbed) waitForUnreplicatedWrites(minDirty int64) (dirty int64) {
 	before, _, _ := b.recorder.LastGuestStatus()
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
 		// Each step of the guest's work waits for a disk write.
-		if now, _, _ := b.recorder.LastGuestStatus(); now.Counter < before.Counter+2*lab.StepsPerSecond {
+		if now, _, _ := b.recorder.LastGuestStatus(); now.Counter < before.Counter+2*lab.WorkloadStepsPerSecond {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", before.Counter, now.Counter)
 		}
 		return nil

@@ -112,7 +112,7 @@ func (b *testbed) reset(ctx context.Context) error {
 	}
 	b.reusable = true
 	if runPeriods := b.recorder.GuestRunPeriods(); len(runPeriods) > 1 {
-		b.recovered = runPeriods[len(runPeriods)-1].First
+		b.recovered = runPeriods[len(runPeriods)-1].FirstSeen
 	}
 	return nil
 }
@@ -166,7 +166,7 @@ func (b *testbed) checkClean(ctx context.Context) error {
 		if now := b.processKinds(h); now != b.baselineProcesses[i] {
 			return fmt.Errorf("on %s there were %s, now %s", h.Name, b.baselineProcesses[i], now)
 		}
-		if h == b.W {
+		if h == b.Witness {
 			continue
 		}
 		status, err := h.API().Status(ctx)
@@ -184,7 +184,7 @@ func (b *testbed) checkClean(ctx context.Context) error {
 }
 
 // roles returns the guest's owner, its peer and the witness, in that order.
-func (b *testbed) roles() []*lab.Host { return []*lab.Host{b.A, b.B, b.W} }
+func (b *testbed) roles() []*lab.Host { return []*lab.Host{b.A, b.B, b.Witness} }
 
 // processKinds returns the sorted kinds of a host's vmctl and QEMU processes.
 func (b *testbed) processKinds(h *lab.Host) string {

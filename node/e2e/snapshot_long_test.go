@@ -63,7 +63,7 @@ func TestSnapshotsOfPausedAndStopped(t *testing.T) {
 	b.must(err)
 	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, began, 10*time.Second)
 	b.must(err)
-	if runPeriod.From < at || runPeriod.From > at+5 || runPeriod.Token != b.initial.Token {
+	if runPeriod.FirstStep < at || runPeriod.FirstStep > at+5 || runPeriod.BootID != b.initial.Token {
 		t.Errorf("the guest resumed with %+v, the snapshot has counter %d", runPeriod, at)
 	}
 
@@ -140,8 +140,8 @@ func TestSnapshotOfProtected(t *testing.T) {
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
 	runPeriod := b.expectResumed(b.B, cut)
-	if runPeriod.From < now.Counter {
-		t.Errorf("after the failover the guest resumed at %d, it was at %d before", runPeriod.From, now.Counter)
+	if runPeriod.FirstStep < now.Counter {
+		t.Errorf("after the failover the guest resumed at %d, it was at %d before", runPeriod.FirstStep, now.Counter)
 	}
 	b.waitForSnapshots(b.B, map[string]string{"first": "b", work.Kept: "b"})
 	b.restoreAndCheck(b.B, first, at, "--discard-current")
@@ -175,7 +175,7 @@ func (b *testbed) waitForSnapshots(asked *lab.Host, want map[string]string) {
 // must never stay frozen (fsfreeze), even if vmctl's agent dies during the snapshot or the snapshot
 // is restored.
 func TestQuiesced(t *testing.T) {
-	b := newTestbed(t, "--protection", "none", "--append", lab.GuestKernelCmdline()+" guest.agent=1", "--initrd", files.AgentInitrd)
+	b := newTestbed(t, "--protection", "none", "--append", lab.GuestKernelCmdline()+" guest.agent=1", "--initrd", files.GuestAgentInitrd)
 	_, err := b.A.WaitForGuestState(t.Context(), 20*time.Second, guestAgentResponds)
 	b.must(err)
 	crashed, _ := b.takeSnapshot(b.A, "crashed")

@@ -84,7 +84,7 @@ func TestSnapshotsAtRandom(t *testing.T) {
 			b.recorder.ExpectSnapshotRestore()
 			cli("snapshot", "restore", lab.GuestName, chosen.Name, "--discard-current")
 			status := b.waitForRecordAfter(time.Now())
-			minCounter, maxCounter := chosen.counter, chosen.counter+uint64(time.Since(began).Seconds()*lab.StepsPerSecond)+5
+			minCounter, maxCounter := chosen.counter, chosen.counter+uint64(time.Since(began).Seconds()*lab.WorkloadStepsPerSecond)+5
 			if chosen.Memory && (status.Token != chosen.token || status.Counter < minCounter || status.Counter > maxCounter) {
 				t.Errorf("%s: the guest is at %+v, the snapshot has %s at %d", what, status, chosen.token, chosen.counter)
 			}

@@ -45,7 +45,7 @@ func (b *testbed) restoreAndCheck(on *lab.Host, to api.Snapshot, counter uint64,
 	status := b.waitForRecordAfter(time.Now())
 	took := time.Since(began)
 	b.t.Logf("restored %s within %v", to.Name, took.Round(time.Millisecond))
-	if maxCounter := counter + uint64(took.Seconds()*lab.StepsPerSecond) + 5; status.Token != b.initial.Token || status.Counter < counter || status.Counter > maxCounter || !work.Resumed {
+	if maxCounter := counter + uint64(took.Seconds()*lab.WorkloadStepsPerSecond) + 5; status.Token != b.initial.Token || status.Counter < counter || status.Counter > maxCounter || !work.Resumed {
 		b.t.Errorf("the guest is at %+v; snapshot %s has counter %d: %+v", status, to.Name, counter, work)
 	}
 	found, err := on.VerifyRunningGuestDisks(b.t.Context(), b.vm.UUID)

@@ -166,7 +166,7 @@ func TestStateRefused(t *testing.T) {
 	cut := b.powerCut(b.A)
 	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.B.Name, cut, time.Minute)
 	b.must(err)
-	if runPeriod.Token == b.initial.Token {
+	if runPeriod.BootID == b.initial.Token {
 		t.Error("the guest still has its memory, want a reboot")
 	}
 	found, err := b.B.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
@@ -243,7 +243,7 @@ func TestPowerCutWithStandby(t *testing.T) {
 		if !strings.Contains(text, "by its standby") {
 			t.Errorf("%s says: %s", other.Name, text)
 		}
-		t.Logf("resumed after %v; %s", runPeriod.First.Sub(cut).Round(time.Millisecond), text)
+		t.Logf("resumed after %v; %s", runPeriod.FirstSeen.Sub(cut).Round(time.Millisecond), text)
 		b.verifyDisksAtRest(owner)
 		b.must(owner.PowerOn(t.Context()))
 		owner, other = other, owner

@@ -35,7 +35,7 @@ func TestTiming(t *testing.T) {
 	b.setLeaseTime(b.A, "0.5s", 1)
 	b.waitSynced(b.A)
 	cut := b.powerCut(b.A)
-	if back := b.expectResumed(b.B, cut).First.Sub(cut); back > 2500*time.Millisecond {
+	if back := b.expectResumed(b.B, cut).FirstSeen.Sub(cut); back > 2500*time.Millisecond {
 		t.Errorf("with a lease of half a second the downtime was %v", back)
 	} else {
 		t.Logf("the downtime was %v", back)
@@ -46,7 +46,7 @@ func TestTiming(t *testing.T) {
 	b.setLeaseTime(b.B, "30s", 35)
 	epoch := b.waitSynced(b.B).Epoch
 	before := len(b.recorder.GuestRunPeriods())
-	b.must(errors.Join(b.Partition(t.Context(), b.A, b.B), b.Partition(t.Context(), b.B, b.W)))
+	b.must(errors.Join(b.Partition(t.Context(), b.A, b.B), b.Partition(t.Context(), b.B, b.Witness)))
 	time.Sleep(8 * time.Second)
 	b.must(b.HealFaults(t.Context()))
 	v := b.waitSynced(b.B)

@@ -22,17 +22,17 @@ func TestRollingUpgrade(t *testing.T) {
 		t.Fatal("VMCTL_NEWER_QEMU does not name a second QEMU")
 	}
 	b := disposableTestbed(t, &labKind{prepare: func(l *lab.Lab) error {
-		if currentBinary = l.Binary; released != "" {
-			l.Binary = released
+		if currentBinary = l.VmctlPath; released != "" {
+			l.VmctlPath = released
 		}
 		return nil
 	}, flags: []string{"--protection", "resume", "--display", "vnc", "--cpus", "2"}})
 	b.waitSynced(b.A)
 
-	b.Binary = currentBinary
+	b.VmctlPath = currentBinary
 	wrapper, err := os.ReadFile(b.B.DefaultQEMUPath())
 	b.must(err)
-	b.B.NoJail = true
+	b.B.DisableQEMUSandbox = true
 	b.must(b.B.InstallScript("qemu-system-x86_64", regexp.MustCompile(`exec \S+`).ReplaceAllLiteralString(string(wrapper), "exec "+newer)))
 	b.must(b.B.SignalAgent(syscall.SIGTERM))
 	b.waitForAgentExit(b.B)

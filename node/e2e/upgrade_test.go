@@ -23,7 +23,7 @@ func releasedTestbed(t *testing.T, release lab.ReleaseCommit) *testbed {
 		t.Fatal(err)
 	}
 	return disposableTestbed(t, &labKind{flags: []string{"--protection", "resume", "--disk", "size=16M,format=qcow2"}, prepare: func(l *lab.Lab) error {
-		for _, h := range []*lab.Host{l.A, l.B, l.W} {
+		for _, h := range []*lab.Host{l.A, l.B, l.Witness} {
 			h.SetAgentBinary(old)
 		}
 		return prepareNothing(l)
@@ -92,9 +92,9 @@ func upgradeHostByHost(b *testbed) {
 	if now := b.waitSynced(b.A).PID; now != before || now == pid {
 		t.Errorf("the guest's PID changed from %d to %d during the upgrade", before, now)
 	}
-	b.must(b.W.KillAgent())
-	b.W.SetAgentBinary(binary)
-	b.must(b.W.StartAgent(ctx))
+	b.must(b.Witness.KillAgent())
+	b.Witness.SetAgentBinary(binary)
+	b.must(b.Witness.StartAgent(ctx))
 	b.waitSynced(b.A)
 	b.waitForStandby(b.A, b.B)
 

@@ -180,8 +180,8 @@ func (a *Alarms) ClearGuestAlarms(guest string) {
 
 // leaseAlarmKinds lists the alarms that the lease state machine raises and clears, except for the
 // peer alarm, which cluster.PeerMonitor handles.
-var leaseAlarmKinds = []ha.AlarmKind{ha.AlarmWitnessLost, ha.AlarmModePending, ha.AlarmUnprotected, ha.AlarmLeaseExpiring, ha.AlarmLeaseExpired,
-	ha.AlarmStorage, ha.AlarmClock, ha.AlarmPromiseStuck, ha.AlarmFenceFailed, ha.AlarmNotTakenOver}
+var leaseAlarmKinds = []ha.AlarmKind{ha.AlarmWitnessLost, ha.AlarmTiebreakerPending, ha.AlarmUnprotected, ha.AlarmLeaseExpiring, ha.AlarmLeaseExpired,
+	ha.AlarmStorage, ha.AlarmClock, ha.AlarmFailoverClaimUnanswered, ha.AlarmFenceFailed, ha.AlarmNotTakenOver}
 
 // ClearLeaseAlarms clears all alarms of the lease state machine. Call it when that state machine is
 // replaced. The new one raises the alarms that still apply, but cannot clear those of the old one.
@@ -208,7 +208,7 @@ func (a *Alarms) List() []model.Alarm {
 
 // migrationBlockingKinds lists the node alarms that prevent automatic migration to or from the
 // node.
-var migrationBlockingKinds = []ha.AlarmKind{ha.AlarmPeerLost, ha.AlarmWitnessLost, ha.AlarmModePending, ha.AlarmStorage, ha.AlarmClock}
+var migrationBlockingKinds = []ha.AlarmKind{ha.AlarmPeerLost, ha.AlarmWitnessLost, ha.AlarmTiebreakerPending, ha.AlarmStorage, ha.AlarmClock}
 
 // These guest alarms do not prevent automatic migration: all whose kind starts with
 // backupAlarmPrefix, and guestMemoryAlarm.

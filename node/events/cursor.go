@@ -65,7 +65,7 @@ func (j *Journal) ResumeNotifications(notifier *Notifier, alarms *Alarms) error 
 	j.cursors = notifier.NotificationCursors
 	for _, g := range removed {
 		j.Record(Warning, "notifications-dropped", "", fmt.Sprintf(
-			"%s was removed from the notification targets; %d events were perhaps never sent to it", g.Name, g.Count))
+			"%s was removed from the notification targets; %d events were perhaps never sent to it", g.Name, g.UndeliveredEvents))
 	}
 	return nil
 }

@@ -211,7 +211,7 @@ func (j *Journal) storePending(cursorsAlone bool) {
 			if err != nil {
 				return err
 			}
-			if e.Event.State != Plain {
+			if e.Event.State != NoAlarmChange {
 				if err := e.alarm.store(tx, e.Event.State); err != nil {
 					return err
 				}
@@ -252,7 +252,7 @@ const maxRetriedEvents = 1000
 func entriesToRetry(batch []entry) (retry []entry) {
 	changed := map[string]bool{}
 	for _, e := range slices.Backward(batch) {
-		isAlarm := e.Event.State != Plain
+		isAlarm := e.Event.State != NoAlarmChange
 		if len(retry) < maxRetriedEvents && !e.expendable || isAlarm && !changed[e.alarm.key()] {
 			retry = append(retry, e)
 		}

@@ -113,7 +113,7 @@ func (n *Notifier) Notify(e Event) {
 func (n *Notifier) enqueue(e Event, repeated int) {
 	d := n.delivery(e, repeated)
 	for _, t := range n.targets {
-		if d.State == Plain && severityRank(d.Severity) < t.minRank || d.position != 0 && d.position <= t.startPosition {
+		if d.State == NoAlarmChange && severityRank(d.Severity) < t.minRank || d.position != 0 && d.position <= t.startPosition {
 			continue
 		}
 		t.queue.add(d)

@@ -98,10 +98,10 @@ func TestRepeats(t *testing.T) {
 			n.Notify(Event{Kind: kind, VM: vm, Message: message, State: state})
 			synctest.Wait()
 		}
-		notify("crash", "a", "1", Plain)
-		notify("crash", "b", "1", Plain)
-		notify("crash", "a", "2", Plain)
-		notify("crash", "a", "3", Plain)
+		notify("crash", "a", "1", NoAlarmChange)
+		notify("crash", "b", "1", NoAlarmChange)
+		notify("crash", "a", "2", NoAlarmChange)
+		notify("crash", "a", "3", NoAlarmChange)
 		if got := f.summary(); got != "a/crash b/crash" {
 			t.Fatalf("within the window: %s", got)
 		}
@@ -110,13 +110,13 @@ func TestRepeats(t *testing.T) {
 		if got := f.summary(); got != "a/crash b/crash a/crash*1" || f.got[2].Message != "3" {
 			t.Fatalf("after the window: %s, %+v", got, f.got[2])
 		}
-		notify("crash", "a", "4", Plain)
+		notify("crash", "a", "4", NoAlarmChange)
 		if got := f.summary(); got != "a/crash b/crash a/crash*1" {
 			t.Fatalf("in the window that the summary starts: %s", got)
 		}
 		time.Sleep(3 * repeatWindow)
 		f.reset()
-		notify("crash", "a", "5", Plain)
+		notify("crash", "a", "5", NoAlarmChange)
 		if got := f.summary(); got != "a/crash" {
 			t.Fatalf("long after: %s", got)
 		}
@@ -255,7 +255,7 @@ func TestAlarmsInAFullQueue(t *testing.T) {
 			if !ok {
 				return
 			}
-			if d.State == received[d.Kind] || d.State == AlarmOff && received[d.Kind] == Plain {
+			if d.State == received[d.Kind] || d.State == AlarmOff && received[d.Kind] == NoAlarmChange {
 				t.Fatalf("seed %d: %s was notified as %q after %q", seed, d.Kind, d.State, received[d.Kind])
 			}
 			received[d.Kind] = d.State
@@ -265,7 +265,7 @@ func TestAlarmsInAFullQueue(t *testing.T) {
 		}
 		for range 6 * maxQueued {
 			kind := fmt.Sprint(random.IntN(700))
-			if truth[kind] = map[AlarmState]AlarmState{Plain: AlarmOn, AlarmOn: AlarmOff, AlarmOff: AlarmOn}[truth[kind]]; random.IntN(10) == 0 {
+			if truth[kind] = map[AlarmState]AlarmState{NoAlarmChange: AlarmOn, AlarmOn: AlarmOff, AlarmOff: AlarmOn}[truth[kind]]; random.IntN(10) == 0 {
 				take()
 			}
 			q.add(NotificationPayload{Kind: kind, State: truth[kind]})
@@ -278,7 +278,7 @@ func TestAlarmsInAFullQueue(t *testing.T) {
 			take()
 		}
 		for kind, state := range truth {
-			if received[kind] != state && !(received[kind] == Plain && state == AlarmOff) {
+			if received[kind] != state && !(received[kind] == NoAlarmChange && state == AlarmOff) {
 				t.Errorf("seed %d: %s is %q, but was notified as %q", seed, kind, state, received[kind])
 			}
 		}

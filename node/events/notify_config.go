@@ -68,7 +68,7 @@ func (t NotifyTarget) check() error {
 	if t.Timeout < 0 || t.Timeout > maxTimeout {
 		return fmt.Errorf("timeout %v: use up to %v", t.Timeout, maxTimeout)
 	}
-	if t.Least != "" && t.Least != NotifyInfo && t.Least != NotifyWarning && t.Least != NotifyAlarm {
+	if t.Least != "" && t.Least != NotifySeverityInfo && t.Least != NotifySeverityWarning && t.Least != NotifySeverityAlarm {
 		return fmt.Errorf("least %q: use info, warning or alarm", t.Least)
 	}
 	if t.Mail == "" && t.From+t.Server+t.User != "" {

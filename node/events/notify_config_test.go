@@ -108,13 +108,13 @@ func TestLazyTarget(t *testing.T) {
 	if err != nil || n.SetupError() == nil {
 		t.Fatalf("%v, missing %v", err, n.SetupError())
 	}
-	if r := n.Test(t.Context(), Event{Kind: "x"})[0]; r.Target != "exec "+path || r.Err == nil || !strings.Contains(r.Err.Error(), "find the program") {
+	if r := n.SendTestNotification(t.Context(), Event{Kind: "x"})[0]; r.Target != "exec "+path || r.Err == nil || !strings.Contains(r.Err.Error(), "find the program") {
 		t.Errorf("without the program: %+v", r)
 	}
 	if err := os.WriteFile(path, []byte("#!/bin/sh\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if r := n.Test(t.Context(), Event{Kind: "x"})[0]; r.Err != nil {
+	if r := n.SendTestNotification(t.Context(), Event{Kind: "x"})[0]; r.Err != nil {
 		t.Errorf("with the program: %+v", r)
 	}
 }

@@ -9,27 +9,27 @@ import (
 // AlarmState says whether an event raises or clears an alarm.
 type AlarmState string
 
-// Values of AlarmState. Plain marks an event that neither raises nor clears an alarm.
+// Values of AlarmState. NoAlarmChange marks an event that neither raises nor clears an alarm.
 const (
-	Plain    AlarmState = ""
-	AlarmOn  AlarmState = "on"
-	AlarmOff AlarmState = "off"
+	NoAlarmChange AlarmState = ""
+	AlarmOn       AlarmState = "on"
+	AlarmOff      AlarmState = "off"
 )
 
 // Notification severities. The values equal those of the event log.
 const (
-	NotifyInfo    = "info"
-	NotifyWarning = "warning"
-	NotifyAlarm   = "alarm"
+	NotifySeverityInfo    = "info"
+	NotifySeverityWarning = "warning"
+	NotifySeverityAlarm   = "alarm"
 )
 
 // severityRank orders severities. An unknown severity ranks highest, so that every target receives
 // the event.
 func severityRank(severity string) int {
 	switch severity {
-	case NotifyInfo, "":
+	case NotifySeverityInfo, "":
 		return 0
-	case NotifyWarning:
+	case NotifySeverityWarning:
 		return 1
 	}
 	return 2

@@ -32,7 +32,7 @@ func (q *queue) dropOne() bool {
 		first = 1
 	}
 	for i := first; i < len(q.items); i++ {
-		if q.items[i].State == Plain {
+		if q.items[i].State == NoAlarmChange {
 			q.drop(i)
 			return true
 		}

@@ -28,8 +28,8 @@ type NotificationCursor struct {
 // RemovedNotifyTarget describes a notification target that was removed from the configuration
 // before it had received all events.
 type RemovedNotifyTarget struct {
-	Name  string
-	Count int // events that the target never received, including those below its minimum severity
+	Name              string
+	UndeliveredEvents int // events that the target never received, including those below its minimum severity
 }
 
 // identity returns the kind of target i and the key that identifies the target across restarts.
@@ -116,7 +116,7 @@ func (n *Notifier) ReplayUndelivered(cursors []NotificationCursor, newestPositio
 	var removed []RemovedNotifyTarget
 	for _, h := range unclaimed {
 		if count := len(afterPosition(events, h.Position)); count > 0 {
-			removed = append(removed, RemovedNotifyTarget{Name: h.Name, Count: count})
+			removed = append(removed, RemovedNotifyTarget{Name: h.Name, UndeliveredEvents: count})
 		}
 	}
 	return removed

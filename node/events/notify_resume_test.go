@@ -58,7 +58,7 @@ func (b *fakeJournal) open(t *testing.T, targets map[string]sender) (gone []Remo
 
 func (b *fakeJournal) write(kind string, state AlarmState) {
 	position := uint64(len(b.events) + 1)
-	e := Event{Kind: kind, State: state, Severity: NotifyWarning, Time: time.Now(), ID: fmt.Sprintf("id-%d", position), Position: position}
+	e := Event{Kind: kind, State: state, Severity: NotifySeverityWarning, Time: time.Now(), ID: fmt.Sprintf("id-%d", position), Position: position}
 	b.events = append(b.events, e)
 	b.current.Notify(e)
 	synctest.Wait()
@@ -100,17 +100,17 @@ func TestResume(t *testing.T) {
 		prompt := &fakeSender{}
 		targets := map[string]sender{"webhook-a": late, "webhook-b": prompt}
 		b.open(t, targets)
-		b.write("first", Plain)
+		b.write("first", NoAlarmChange)
 		open(false)
 		b.write("lost", AlarmOn)
-		b.write("plain", Plain)
+		b.write("plain", NoAlarmChange)
 		b.cursors = b.current.NotificationCursors()
 		b.write("lost", AlarmOff) // after the cursors were last stored
 		b.stop()
 		open(true)
 		prompt.reset()
 		b.open(t, targets)
-		b.write("new", Plain)
+		b.write("new", NoAlarmChange)
 		if got := late.summary(); got != "first loston plain lostoff new" || fmt.Sprint(late.ids()) != "[1 2 3 4 5]" {
 			t.Errorf("%s, ids %v", got, late.ids())
 		}
@@ -139,7 +139,7 @@ func TestResumeAtAnyMoment(t *testing.T) {
 				switch {
 				case answers.IntN(3) == 0:
 					return errors.New("away")
-				case answers.IntN(12) == 0 && d.State == Plain:
+				case answers.IntN(12) == 0 && d.State == NoAlarmChange:
 					refused[d.ID] = true
 					newest[d.Kind] = max(newest[d.Kind], d.position) // a delivery also covers the earlier repeats that were suppressed
 					return errRefused
@@ -150,14 +150,14 @@ func TestResumeAtAnyMoment(t *testing.T) {
 			for range 8 {
 				b.open(t, map[string]sender{"exec-a": f})
 				for range random.IntN(12) {
-					kind, state := fmt.Sprint(random.IntN(4)), Plain // few kinds, so that some events are suppressed as repeats
+					kind, state := fmt.Sprint(random.IntN(4)), NoAlarmChange // few kinds, so that some events are suppressed as repeats
 					if random.IntN(2) == 0 {
 						kind = "alarm"
 						if state = AlarmOn; len(b.alarms) > 0 {
 							state = AlarmOff
 						}
 					}
-					if b.write(kind, state); state != Plain {
+					if b.write(kind, state); state != NoAlarmChange {
 						b.alarms = nil
 						if state == AlarmOn {
 							b.alarms = b.events[len(b.events)-1:]
@@ -175,7 +175,7 @@ func TestResumeAtAnyMoment(t *testing.T) {
 			synctest.Wait()
 			delivered, lastState := map[string]bool{}, AlarmOff
 			for _, d := range f.got {
-				if d.State != Plain && !delivered[d.ID] {
+				if d.State != NoAlarmChange && !delivered[d.ID] {
 					if d.State == lastState {
 						t.Errorf("seed %d: the alarm is %s after %s", seed, d.State, lastState)
 					}
@@ -186,7 +186,7 @@ func TestResumeAtAnyMoment(t *testing.T) {
 			}
 			for _, e := range b.events {
 				// A suppressed repeat is covered by a later delivery of the same kind.
-				if !delivered[e.ID] && !refused[e.ID] && (e.State != Plain || newest[e.Kind] <= e.Position) {
+				if !delivered[e.ID] && !refused[e.ID] && (e.State != NoAlarmChange || newest[e.Kind] <= e.Position) {
 					t.Errorf("seed %d: %s, number %d, was not delivered: %s", seed, e.Kind, e.Position, f.summary())
 				}
 			}
@@ -254,7 +254,7 @@ func TestResumeOtherTargets(t *testing.T) {
 		b.open(t, targets)
 		b.write("other", AlarmOff)
 		b.alarms = nil
-		b.write("last", Plain)
+		b.write("last", NoAlarmChange)
 		open(true)
 		time.Sleep(time.Hour)
 		if got := unreachable.summary(); got != "otheron lateron otheroff last" {
@@ -272,11 +272,11 @@ func TestResumeOfAShorterLog(t *testing.T) {
 		var b fakeJournal
 		flaky, open := switchableSender()
 		b.open(t, map[string]sender{"exec-a": flaky})
-		b.write("early", Plain)
+		b.write("early", NoAlarmChange)
 		open(false)
 		b.write("stands", AlarmOn)
 		for i := range 5 {
-			b.write(fmt.Sprint(i), Plain)
+			b.write(fmt.Sprint(i), NoAlarmChange)
 		}
 		b.cursors, b.alarms, b.trimmedTo = b.current.NotificationCursors(), b.events[1:2], 4
 		b.stop()
@@ -305,12 +305,12 @@ func TestLossesAreReportedAfterRestart(t *testing.T) {
 			return nil
 		}}
 		b.open(t, map[string]sender{"exec-a": f})
-		b.write("a", Plain)
-		b.write("bad", Plain)
+		b.write("a", NoAlarmChange)
+		b.write("bad", NoAlarmChange)
 		b.cursors = b.current.NotificationCursors()
 		b.stop()
 		b.open(t, map[string]sender{"exec-a": f})
-		b.write("b", Plain)
+		b.write("b", NoAlarmChange)
 		if got := f.summary(); got != "a b-1" {
 			t.Error(got)
 		}
@@ -329,7 +329,7 @@ func TestResumeWithAWrongClock(t *testing.T) {
 		f := &fakeSender{}
 		b.open(t, map[string]sender{"exec-a": f})
 		time.Sleep(repeatWindow + time.Second)
-		b.write("again", Plain)
+		b.write("again", NoAlarmChange)
 		if got := f.summary(); got != "again again" {
 			t.Error(got)
 		}
@@ -337,7 +337,7 @@ func TestResumeWithAWrongClock(t *testing.T) {
 }
 
 func TestIdentity(t *testing.T) {
-	c := NotifyConfig{{Webhook: "https://x/?token=hidden"}, {Webhook: "https://x/?token=other"}, {Exec: "/a"}, {Syslog: true}, {Syslog: true}, {Webhook: "https://x/?token=hidden", Least: NotifyAlarm}}
+	c := NotifyConfig{{Webhook: "https://x/?token=hidden"}, {Webhook: "https://x/?token=other"}, {Exec: "/a"}, {Syslog: true}, {Syslog: true}, {Webhook: "https://x/?token=hidden", Least: NotifySeverityAlarm}}
 	seen := map[string]bool{}
 	for i := range c {
 		kind, key := c.identity(i)

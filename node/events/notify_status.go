@@ -8,12 +8,12 @@ import (
 
 // NotifyTargetStatus holds the delivery statistics of a notification target.
 type NotifyTargetStatus struct {
-	Target    string // target name, without secrets
-	Delivered int
-	Waiting   int
-	Lost      int       // notifications that the target rejected or that a full queue dropped
-	Failing   time.Time // start of the current outage; zero while the target works
-	Reason    error     // error of the last failed delivery
+	Target       string // target name, without secrets
+	Delivered    int
+	Waiting      int
+	Lost         int       // notifications that the target rejected or that a full queue dropped
+	FailingSince time.Time // start of the current outage; zero while the target works
+	LastError    error     // error of the last failed delivery
 }
 
 // TargetStatuses returns the status of each target, in configuration order.
@@ -23,7 +23,7 @@ func (n *Notifier) TargetStatuses() []NotifyTargetStatus {
 	list := make([]NotifyTargetStatus, 0, len(n.targets))
 	for _, t := range n.targets {
 		list = append(list, NotifyTargetStatus{
-			Target: t.name(), Delivered: t.delivered, Waiting: len(t.queue.items), Lost: t.queue.lost, Failing: t.failingSince, Reason: t.lastErr,
+			Target: t.name(), Delivered: t.delivered, Waiting: len(t.queue.items), Lost: t.queue.lost, FailingSince: t.failingSince, LastError: t.lastErr,
 		})
 	}
 	return list
@@ -43,9 +43,9 @@ type TestNotificationResult struct {
 	Err    error
 }
 
-// Test sends e to all targets concurrently, bypassing the queues and without retries. It waits for
+// SendTestNotification sends e to all targets concurrently, bypassing the queues and without retries. It waits for
 // each target up to that target's timeout.
-func (n *Notifier) Test(ctx context.Context, e Event) []TestNotificationResult {
+func (n *Notifier) SendTestNotification(ctx context.Context, e Event) []TestNotificationResult {
 	if e.Time.IsZero() {
 		e.Time = time.Now()
 	}

@@ -28,14 +28,14 @@ func TestStatus(t *testing.T) {
 		n.Notify(Event{Kind: "bad"})
 		synctest.Wait()
 		began := time.Now()
-		if s := n.TargetStatuses()[0]; s.Target != "fake" || s.Waiting != 2 || s.Delivered != 0 || s.Failing != began || s.Reason == nil {
+		if s := n.TargetStatuses()[0]; s.Target != "fake" || s.Waiting != 2 || s.Delivered != 0 || s.FailingSince != began || s.LastError == nil {
 			t.Errorf("while the target is unreachable: %+v", s)
 		}
 		f.mu.Lock()
 		down = false
 		f.mu.Unlock()
 		time.Sleep(time.Hour)
-		if s := n.TargetStatuses()[0]; s.Waiting != 0 || s.Delivered != 1 || s.Lost != 1 || !s.Failing.IsZero() {
+		if s := n.TargetStatuses()[0]; s.Waiting != 0 || s.Delivered != 1 || s.Lost != 1 || !s.FailingSince.IsZero() {
 			t.Errorf("after the target recovered: %+v", s)
 		}
 		if s := n.TargetStatuses()[1]; s.Waiting != 2 || s.Delivered != 0 {
@@ -48,9 +48,9 @@ func TestMinimumSeverity(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeSender{}
 		n := startNotifier(t, f)
-		n.targets[0].minRank = severityRank(NotifyWarning)
-		for _, e := range []Event{{Kind: "a", Severity: NotifyInfo}, {Kind: "b", Severity: NotifyWarning}, {Kind: "c", Severity: NotifyAlarm},
-			{Kind: "d", Severity: NotifyAlarm, State: AlarmOn}, {Kind: "d", Severity: NotifyInfo, State: AlarmOff}, {Kind: "e", Severity: NotifyInfo}} {
+		n.targets[0].minRank = severityRank(NotifySeverityWarning)
+		for _, e := range []Event{{Kind: "a", Severity: NotifySeverityInfo}, {Kind: "b", Severity: NotifySeverityWarning}, {Kind: "c", Severity: NotifySeverityAlarm},
+			{Kind: "d", Severity: NotifySeverityAlarm, State: AlarmOn}, {Kind: "d", Severity: NotifySeverityInfo, State: AlarmOff}, {Kind: "e", Severity: NotifySeverityInfo}} {
 			n.Notify(e)
 		}
 		synctest.Wait()
@@ -103,7 +103,7 @@ func TestTestNotification(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	results := n.Test(t.Context(), Event{Kind: "notify-test"})
+	results := n.SendTestNotification(t.Context(), Event{Kind: "notify-test"})
 	for i, want := range []string{"", "403", "", "exit status 3: no modem", "did not end within"} {
 		got := ""
 		if results[i].Err != nil {

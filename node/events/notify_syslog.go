@@ -60,9 +60,9 @@ func syslogSeverity(d NotificationPayload) int {
 	switch {
 	case d.State == AlarmOff:
 		return 5 // notice
-	case d.Severity == NotifyAlarm:
+	case d.Severity == NotifySeverityAlarm:
 		return 1 // alert
-	case d.Severity == NotifyWarning:
+	case d.Severity == NotifySeverityWarning:
 		return 4
 	}
 	return 6

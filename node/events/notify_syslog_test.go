@@ -143,7 +143,7 @@ func TestSeverity(t *testing.T) {
 		severity string
 		state    AlarmState
 		want     int
-	}{{NotifyAlarm, AlarmOn, 1}, {NotifyAlarm, Plain, 1}, {NotifyInfo, AlarmOff, 5}, {NotifyAlarm, AlarmOff, 5}, {NotifyWarning, Plain, 4}, {NotifyInfo, Plain, 6}, {"", Plain, 6}} {
+	}{{NotifySeverityAlarm, AlarmOn, 1}, {NotifySeverityAlarm, NoAlarmChange, 1}, {NotifySeverityInfo, AlarmOff, 5}, {NotifySeverityAlarm, AlarmOff, 5}, {NotifySeverityWarning, NoAlarmChange, 4}, {NotifySeverityInfo, NoAlarmChange, 6}, {"", NoAlarmChange, 6}} {
 		if got := syslogSeverity(NotificationPayload{Severity: test.severity, State: test.state}); got != test.want {
 			t.Errorf("%s %s: %d, want %d", test.severity, test.state, got, test.want)
 		}
@@ -156,7 +156,7 @@ func FuzzSyslog(f *testing.F) {
 	f.Add("k]\"\\", "v\n", "x\nPRIORITY=0\n")
 	f.Add("ü \x00", "=", "] [a b=\"c\"]")
 	f.Fuzz(func(t *testing.T, kind, vm, message string) {
-		d := newDelivery("1", Event{Kind: kind, VM: vm, Message: message, Severity: NotifyInfo}.sanitized(), 0)
+		d := newDelivery("1", Event{Kind: kind, VM: vm, Message: message, Severity: NotifySeverityInfo}.sanitized(), 0)
 		got := rfc5424(d, 1)
 		if bytes.ContainsAny(got, "\n\x00") {
 			t.Errorf("%q contains line breaks", got)

@@ -38,7 +38,7 @@ func writeTempFile(t *testing.T, name, text string, mode os.FileMode) string {
 	return path
 }
 
-var sampleDelivery = newDelivery("run-1", Event{Kind: "peer-lost", Severity: NotifyAlarm, VM: "web", Node: "a", Message: "no word\nfor 3 s",
+var sampleDelivery = newDelivery("run-1", Event{Kind: "peer-lost", Severity: NotifySeverityAlarm, VM: "web", Node: "a", Message: "no word\nfor 3 s",
 	Time: time.UnixMilli(1700000000123), State: AlarmOn}, 2)
 
 // TestFlakyServer checks end to end, over TLS, that a server that first fails and drops the
@@ -78,8 +78,8 @@ func TestFlakyServer(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	running.Go(func() { n.Run(ctx) })
-	n.Notify(Event{Kind: "peer-lost", Severity: NotifyAlarm, Node: "a", State: AlarmOn, Message: "gone"})
-	n.Notify(Event{Kind: "peer-lost", Severity: NotifyInfo, Node: "a", State: AlarmOff, Message: "back"})
+	n.Notify(Event{Kind: "peer-lost", Severity: NotifySeverityAlarm, Node: "a", State: AlarmOn, Message: "gone"})
+	n.Notify(Event{Kind: "peer-lost", Severity: NotifySeverityInfo, Node: "a", State: AlarmOff, Message: "back"})
 	for _, want := range []AlarmState{AlarmOn, AlarmOff} {
 		select {
 		case d := <-got:

@@ -92,7 +92,7 @@ func restoreRunState(ctx context.Context, m *state.Machine, savedState string) e
 	if running := string(vm.StateRunning); err != nil || runState == running || savedState != running {
 		return err
 	}
-	return m.Continue(ctx)
+	return m.ResumeCPUs(ctx)
 }
 
 // adoptRunning takes over a running QEMU process from a previous agent. It accepts QEMU's disk
@@ -106,7 +106,7 @@ func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status g
 	}
 	m := &state.Machine{
 		Machine: vm.NewMachine(g.host.Runner.Platform, g.Spec(), g.Layout, client),
-		Epoch:   status.Epoch, Adopted: true, StopLease: g.host.Runner.ForwardLeaseToGuard(g.Guest, client, status.Epoch),
+		Epoch:   status.Epoch, StartedByPreviousAgent: true, StopLeaseForwarding: g.host.Runner.ForwardLeaseToGuard(g.Guest, client, status.Epoch),
 	}
 	memoryComplete, err := g.resumePostCopy(ctx, m)
 	if err == nil {
@@ -123,7 +123,7 @@ func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status g
 		if m.PostCopy != nil {
 			m.PostCopy.Close()
 		}
-		m.StopLease()
+		m.StopLeaseForwarding()
 		return nil, err
 	}
 	if err := g.reconcileRunState(ctx, m); err != nil {

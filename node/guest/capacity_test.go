@@ -37,8 +37,8 @@ func TestIsInSync(t *testing.T) {
 			g.host.Core.Submit(e)
 		}
 		for known := false; !known; {
-			if err := g.host.Core.WithCore(t.Context(), func(c *ha.LeaseCore) {
-				known = slices.ContainsFunc(c.Status().Guests, func(k ha.GuestStatus) bool { return k.Ready == ready && k.Outdated == record.Outdated })
+			if err := g.host.Core.WithLeaseStateMachine(t.Context(), func(c *ha.LeaseCore) {
+				known = slices.ContainsFunc(c.Status().Guests, func(k ha.GuestStatus) bool { return k.ReplicaResumable == ready && k.Outdated == record.Outdated })
 			}); err != nil {
 				t.Fatal(err)
 			}
@@ -56,11 +56,11 @@ func TestIsInSync(t *testing.T) {
 	}
 	want("the owner was not heard", false)
 	submit(false, beat())
-	candidate := ha.CandidateState{Guest: ha.GuestID(g.ID), Ready: true, Epoch: 4, Sequence: 9}
+	candidate := ha.StandbyReplicaReport{Guest: ha.GuestID(g.ID), Ready: true, Epoch: 4, Sequence: 9}
 	submit(true, candidate)
 	want("the replica is outdated", false)
 	record.Outdated, record.Rev = false, 2
-	submit(false, beat(), ha.CandidateState{Guest: candidate.Guest})
+	submit(false, beat(), ha.StandbyReplicaReport{Guest: candidate.Guest})
 	want("it is not ready", false)
 	submit(true, candidate)
 	want("it is complete", true)

@@ -25,7 +25,7 @@ func (g *Guest) newClockSyncer(m *state.Machine) *clock.GuestClockSyncer {
 		return nil
 	}
 	name, record := g.Name(), g.host.Journal.Record
-	resumed := m.Restored || !m.Adopted && g.attempt != nil && g.attempt.How == scheduler.Resume
+	resumed := m.RestoredFromSnapshot || !m.StartedByPreviousAgent && g.attempt != nil && g.attempt.Method == scheduler.Resume
 	syncer := clock.NewGuestClockSyncer(clock.Config{
 		Dial: func(ctx context.Context) (clock.GuestAgent, error) {
 			client, err := qga.Dial(ctx, g.Layout.GuestAgentSocket())
@@ -48,17 +48,17 @@ func (g *Guest) newClockSyncer(m *state.Machine) *clock.GuestClockSyncer {
 			runState, err := m.RunState(ctx)
 			return err == nil && runState == vm.StateRunning
 		},
-		OnSet: func(late time.Duration) {
+		OnClockCorrected: func(late time.Duration) {
 			record(events.Info, "clock-set", name, fmt.Sprintf("the clock of %s was %.1f s behind; the guest agent has set it", name, late.Seconds()))
 		},
-		OnLate: func(lost time.Duration, cause error) {
+		OnCorrectionFailed: func(lost time.Duration, cause error) {
 			behind := fmt.Sprintf("%.1f s behind because of checkpoints", lost.Seconds())
 			if resumed {
 				behind = "behind by its downtime"
 			}
 			record(events.Warning, "clock-behind", name, fmt.Sprintf("the clock of %s is %s, unless the guest uses NTP. Install qemu-guest-agent in the guest: %v", name, behind, cause))
 		},
-		OnOffset: func(behind time.Duration) {
+		OnUnexplainedLag: func(behind time.Duration) {
 			record(events.Warning, "clock-behind", name, fmt.Sprintf("the clock of %s stays %.1f s behind that of node %s, because vmctl adds only the time that the guest is known to have lost. Check NTP on the host and in the guest", name, behind.Seconds(), g.host.Name))
 		},
 		OnPoll: func(ctx context.Context, agent clock.GuestAgent) {
@@ -70,10 +70,10 @@ func (g *Guest) newClockSyncer(m *state.Machine) *clock.GuestClockSyncer {
 		Resumed: resumed,
 		Now:     time.Now,
 	})
-	if !m.CapturedAt.IsZero() {
-		syncer.RecordGuestPause(time.Since(m.CapturedAt))
+	if !m.ResumedStateCapturedAt.IsZero() {
+		syncer.RecordGuestPause(time.Since(m.ResumedStateCapturedAt))
 	}
-	if m.Adopted { // it is unknown how long the previous agent paused the guest, so correct its clock at once
+	if m.StartedByPreviousAgent { // it is unknown how long the previous agent paused the guest, so correct its clock at once
 		syncer.RecordGuestPause(clock.MaxLag)
 	}
 	return syncer
@@ -82,9 +82,9 @@ func (g *Guest) newClockSyncer(m *state.Machine) *clock.GuestClockSyncer {
 // syncClock compensates the guest's clock for every pause of the running QEMU process, whatever the
 // cause.
 func (g *Guest) syncClock(ctx context.Context, m *state.Machine) {
-	if m.Clock == nil {
+	if m.GuestClockSyncer == nil {
 		return
 	}
-	defer task.Start(ctx, m.Clock.Run)()
-	m.WatchPauses(ctx, m.Clock.RecordGuestPause)
+	defer task.Start(ctx, m.GuestClockSyncer.Run)()
+	m.WatchPauses(ctx, m.GuestClockSyncer.RecordGuestPause)
 }

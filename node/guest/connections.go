@@ -22,7 +22,7 @@ func (g *Guest) newConnectionWatch(m *state.Machine, resumed bool) *network.Conn
 		config.Taps = append(config.Taps, spec.TapName(i))
 	}
 	if resumed {
-		config.Resumed = &network.ConnResetAfterResume{
+		config.Resumed = &network.ResumedGuestConfig{
 			Connections: m.ResumedConnections, OutputBuffered: m.OutputWasBuffered,
 			WaitRunning: func(ctx context.Context) error { return awaitRunning(ctx, m) },
 			OnReset: func(number int) {

@@ -32,9 +32,9 @@ type crashHandler struct{ *Guest }
 func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from string, err error) {
 	record := g.State().Record()
 	switch record.Spec.Restart.OnCrash {
-	case vm.CrashResume:
+	case vm.OnCrashResumeCheckpoint:
 		from = "checkpoint"
-	case vm.CrashSnapshot:
+	case vm.OnCrashRestoreSnapshot:
 		from = "snapshot"
 	default:
 		return "", nil
@@ -53,7 +53,7 @@ func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from s
 		err = g.resumeOnPeer(ctx, record.Spec)
 	} else {
 		g.DelayStartUntil(now.Add(rollbackTimeout))
-		g.host.RollBack(g.ID, lastAlive)
+		g.host.RestoreLatestSnapshot(g.ID, lastAlive)
 	}
 	if err != nil {
 		return from, errors.Join(err, g.UpdateRecord(func(r *records.Guest) { r.Back = record.Back }))
@@ -67,7 +67,7 @@ func (g crashHandler) resumeOnPeer(ctx context.Context, spec vm.Spec) error {
 	if !spec.Protection.ResumesOnFailover() {
 		return errors.New("it has no checkpoint, because its protection is " + spec.Protection.Level)
 	}
-	if err := g.host.CheckPeerAccepts(); err != nil {
+	if err := g.host.CheckPeerAcceptsGuests(); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, crashSwitchoverTimeout)

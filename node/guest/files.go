@@ -62,7 +62,7 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 	if err := g.DeleteUnusedDiskFiles(); err != nil {
 		return nil, err
 	}
-	if err := g.UpdateLocal(func(p *records.LocalState) { p.Unused = nil }); err != nil {
+	if err := g.UpdateLocalState(func(p *records.LocalState) { p.Unused = nil }); err != nil {
 		return nil, err
 	}
 	if err := g.UndoUserDiskFileRenames(); err != nil {
@@ -93,7 +93,7 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 			return left, err
 		}
 		left = append(left, g.removalFile(path, fmt.Sprintf("the current data of disk %s, in format %s; the guest did not use %s any more", d.Name, file.Format, d.Path)))
-		if err := g.UpdateLocal(func(p *records.LocalState) { p.SetDiskFile(d.Name, vm.DiskFile{}) }); err != nil {
+		if err := g.UpdateLocalState(func(p *records.LocalState) { p.SetDiskFile(d.Name, vm.DiskFile{}) }); err != nil {
 			return left, err
 		}
 	}

@@ -39,15 +39,15 @@ type NodeDeps struct {
 	Snapshots *snapshot.LocalStore
 	// OpenBackupStore opens the snapshot store of a backup target.
 	OpenBackupStore func(ctx context.Context, place string) (*snapshot.Store, error)
-	// RollBack restores a stopped guest from its latest snapshot in the background. If the time
+	// RestoreLatestSnapshot restores a stopped guest from its latest snapshot in the background. If the time
 	// before is not zero, only snapshots taken earlier are considered.
-	RollBack func(id string, before time.Time)
+	RestoreLatestSnapshot func(id string, before time.Time)
 	// IsShuttingDown reports whether this node is being shut down, in which case no guest is
 	// started.
 	IsShuttingDown func() bool
-	// CheckPeerAccepts returns an error if the peer, by its last known state, does not accept
+	// CheckPeerAcceptsGuests returns an error if the peer, by its last known state, does not accept
 	// guests.
-	CheckPeerAccepts func() error
+	CheckPeerAcceptsGuests func() error
 }
 
 // StartPlannerEventSink receives guest events and decides when guests are started.

@@ -50,7 +50,7 @@ type testGuest struct {
 func newTestGuest(t *testing.T, owner ha.NodeID) *testGuest {
 	t.Helper()
 	fixture := statetest.NewGuest(t, owner)
-	desk, planner, log := fixture.Desk, &fakePlanner{}, slog.New(slog.DiscardHandler)
+	desk, planner, log := fixture.EventFixture, &fakePlanner{}, slog.New(slog.DiscardHandler)
 	// The lease core must stop before the store is closed.
 	core := leasetest.StartDriver(t, fixture.Host.DB, "a", ha.ClusterConfig{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"})
 	runner := &run.Runner{
@@ -59,10 +59,10 @@ func newTestGuest(t *testing.T, owner ha.NodeID) *testGuest {
 	}
 	host := &NodeDeps{
 		Name: "a", RAMDir: t.TempDir(), DB: fixture.Host.DB, Core: core, Planner: planner, Journal: desk.Journal, Alarms: desk.Alarms, Runner: runner,
-		State: fixture.Host, IsShuttingDown: func() bool { return false }, CheckPeerAccepts: func() error { return nil },
+		State: fixture.Host, IsShuttingDown: func() bool { return false }, CheckPeerAcceptsGuests: func() error { return nil },
 		Secondary: &replication.SecondaryService{Runner: runner, Journal: desk.Journal, NotifyPeer: func() {}},
 		Primary: &replication.PrimaryDeps{
-			Runner: runner, DB: fixture.Host.DB, Journal: desk.Journal, Alarms: desk.Alarms, Share: replica.NewBandwidthArbiter(), Turns: checkpoint.NewGuestPauseSerializer(),
+			Runner: runner, DB: fixture.Host.DB, Journal: desk.Journal, Alarms: desk.Alarms, BandwidthArbiter: replica.NewBandwidthArbiter(), PauseSerializer: checkpoint.NewGuestPauseSerializer(),
 			SpareMemory: func(*state.Guest) int64 { return 1 << 40 }, IsShuttingDown: func() bool { return false },
 		},
 	}
@@ -78,7 +78,7 @@ func newLeftoverGuest(t *testing.T) (*testGuest, *guard.Client, *qmptest.Server)
 	t.Helper()
 	path := runtest.ShortTempDir(t)
 	client := runtest.StartGuard(t, guard.LaunchConfig{
-		QMPSocket: path("gqmp"), ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"), ExitPath: path("exit"), Epoch: 3, DeadlineNS: guard.Forever,
+		QMPSocket: path("gqmp"), ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"), ExitPath: path("exit"), Epoch: 3, DeadlineNS: guard.NoLeaseDeadline,
 	})
 	g := newTestGuest(t, "a")
 	g.Layout = vm.Layout{State: path(""), Runtime: path(""), RAMFile: path("ram")}

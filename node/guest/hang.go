@@ -37,7 +37,7 @@ func (s *hangDetector) observe(now time.Time, agent clock.GuestAgentStatus, sign
 	}
 	s.lastCheck, s.disks = now, signs.DiskOps
 	switch {
-	case agent.Responding || !signs.PortOpen || used:
+	case agent.Responding || !signs.SerialPortOpen || used:
 		s.since = time.Time{}
 		return 0
 	case s.since.IsZero():
@@ -49,7 +49,7 @@ func (s *hangDetector) observe(now time.Time, agent clock.GuestAgentStatus, sign
 // watchForHang stops a hung guest if hang detection is configured, so that the restart policy
 // applies.
 func watchForHang(ctx context.Context, g *Guest, m *state.Machine) {
-	if m.Clock == nil {
+	if m.GuestClockSyncer == nil {
 		return
 	}
 	var detector hangDetector
@@ -73,14 +73,14 @@ func watchForHang(ctx context.Context, g *Guest, m *state.Machine) {
 			detector = hangDetector{}
 			return
 		}
-		silentFor := detector.observe(time.Now(), m.Clock.GuestAgentStatus(), signs)
+		silentFor := detector.observe(time.Now(), m.GuestClockSyncer.GuestAgentStatus(), signs)
 		if silentFor < timeout {
 			return
 		}
 		name := g.Name()
 		g.host.Journal.Record(events.Alarm, "guest-silent", name, fmt.Sprintf("%s has hung: for %.0f s its agent has not answered, and it has not used its disks", name, silentFor.Seconds()))
 		m.LastAlive = detector.lastAlive
-		if err := m.KillWithExitReason(ctx, vm.ExitSilent); err != nil {
+		if err := m.KillWithExitReason(ctx, vm.ExitGuestHung); err != nil {
 			g.Log.Warn("cannot stop a guest that has hung", "error", err)
 		}
 	})

@@ -12,7 +12,7 @@ import (
 // because of a request that failed before its guest agent started.
 func TestIdleGuestIsNotHungUntilPolled(t *testing.T) {
 	var s hangDetector
-	idle, asked := vm.Liveness{PortOpen: true, DiskOps: 7}, time.Unix(0, 0)
+	idle, asked := vm.Liveness{SerialPortOpen: true, DiskOps: 7}, time.Unix(0, 0)
 	for i := range 60 {
 		if silent := s.observe(asked.Add(time.Duration(i+1)*time.Second), clock.GuestAgentStatus{LastFailure: asked}, idle); silent > 0 {
 			t.Fatalf("a poll from before the guest had an agent counts as %v without a response", silent)
@@ -47,7 +47,7 @@ func TestHangDetector(t *testing.T) {
 		if step.answers {
 			status.LastSeen, status.LastFailure = at(i), time.Time{}
 		}
-		if silent := s.observe(at(i), status, vm.Liveness{PortOpen: step.agent, DiskOps: step.disks}); silent != step.silent {
+		if silent := s.observe(at(i), status, vm.Liveness{SerialPortOpen: step.agent, DiskOps: step.disks}); silent != step.silent {
 			t.Errorf("%s: unresponsive for %v, want %v", step.what, silent, step.silent)
 		}
 		if i == 1 {

@@ -26,7 +26,7 @@ func reconcileHardware(ctx context.Context, g *Guest, m *state.Machine) {
 	qemuEvents, cancel := m.Events()
 	defer cancel()
 	name := g.Name()
-	if _, ended := m.Exited(); g.host.Runner.Platform.Jail && !m.Adopted && !ended && guard.JailUIDOfProcess(m.Guard().QEMUPID()) == 0 {
+	if _, ended := m.Exited(); g.host.Runner.Platform.Jail && !m.StartedByPreviousAgent && !ended && guard.JailUIDOfProcess(m.Guard().QEMUPID()) == 0 {
 		g.host.Journal.RecordThrottled(events.Warning, "not-jailed", name, fmt.Sprintf("the QEMU of %s runs as the agent's user; %s says why", name, g.Layout.QEMULogPath()))
 	}
 	defer g.host.Alarms.RaiseOrClear(alarmLimits, name, false, "")
@@ -91,7 +91,7 @@ func ApplySpec(ctx context.Context, g *Guest, oldSpec, newSpec vm.Spec) (err err
 			_ = vm.ApplyResourceLimits(ctx, m.Machine, newSpec, oldSpec) // best-effort undo: a failure would have the same cause as err
 		}
 	case len(oldSpec.Disks) != len(newSpec.Disks):
-		err = g.DetachReplica(ctx, g.host.Core)
+		err = g.OutdatePeerReplica(ctx, g.host.Core)
 	}
 	if errors.Is(err, vm.ErrUnplugTimeout) {
 		return model.Errorf(model.Conflict, "change %s: %v", oldSpec.Name, err).WithHint("Nothing was changed. Release the device in the guest, or stop the guest.")

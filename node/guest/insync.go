@@ -17,11 +17,11 @@ func (g *Guest) IsReplicaInSync(ctx context.Context) bool {
 		return owned && st.ReplicationPhase() == state.Synced
 	}
 	inSync := false
-	err := g.host.Core.WithCore(ctx, func(c *ha.LeaseCore) {
+	err := g.host.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) {
 		status := c.Status()
 		for _, k := range status.Guests {
 			if string(k.Guest) == g.ID {
-				inSync = k.Ready && !k.Outdated && lease.IsVoterReachable(status, status.PeerLastSeen)
+				inSync = k.ReplicaResumable && !k.Outdated && lease.IsVoterReachable(status, status.PeerLastSeen)
 			}
 		}
 	})

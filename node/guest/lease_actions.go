@@ -16,13 +16,13 @@ func (a *Manager) SetOwner(record ha.GuestRecord) {
 }
 
 // RenewLease forwards a lease renewal to the guest.
-func (a *Manager) RenewLease(lease ha.Renew) {
+func (a *Manager) RenewLease(lease ha.RenewLease) {
 	if g := a.Get(string(lease.Guest)); g != nil {
 		g.RenewLease(lease)
 		return
 	}
 	if lease.Arm != 0 { // Arm asks the guard to enforce the lease; an unknown guest has no guard, so confirm at once
-		a.tasks.Go(func() { a.host.Core.Submit(ha.Armed{Guest: lease.Guest, Arm: lease.Arm}) })
+		a.tasks.Go(func() { a.host.Core.Submit(ha.GuardEnforcesLease{Guest: lease.Guest, EnforcementRequestID: lease.Arm}) })
 	}
 }
 
@@ -34,7 +34,7 @@ func (a *Manager) TakeOver(failover ha.TakeOver) {
 }
 
 // Yield kills a guest that another node now owns.
-func (a *Manager) Yield(yield ha.Yield) {
+func (a *Manager) Yield(yield ha.GiveUpOwnership) {
 	if g := a.Get(string(yield.Guest)); g != nil {
 		g.YieldOwnership(yield)
 	}
@@ -50,7 +50,7 @@ func (a *Manager) ConfirmReplicaAttachment(id ha.GuestID, epoch uint64, attached
 
 // CountAckedLeaseChange records that the peer or the witness has acknowledged the latest change of
 // a guest's lease record.
-func (a *Manager) CountAckedLeaseChange(settled ha.Settled) {
+func (a *Manager) CountAckedLeaseChange(settled ha.RecordChangeReplicated) {
 	if g := a.Get(string(settled.Guest)); g != nil {
 		g.CountAckedLeaseChange()
 	}
@@ -58,7 +58,7 @@ func (a *Manager) CountAckedLeaseChange(settled ha.Settled) {
 
 // SetLeaseVerdict stores the lease core's latest explanation of why this node may or may not run a
 // guest.
-func (a *Manager) SetLeaseVerdict(note ha.Note) {
+func (a *Manager) SetLeaseVerdict(note ha.DecisionExplanation) {
 	if g := a.Get(string(note.Guest)); g != nil {
 		g.SetLeaseVerdict(note)
 	}

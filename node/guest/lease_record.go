@@ -70,7 +70,7 @@ func (g *Guest) reconcileLeaseRecord(ctx context.Context) error {
 
 func (g *Guest) leaseRecordDiffers(ctx context.Context) bool {
 	var leases []ha.GuestStatus
-	if ctx.Err() != nil || g.host.Core.WithCore(ctx, func(c *ha.LeaseCore) { leases = c.StatusForGuest(ha.GuestID(g.ID)).Guests }) != nil || len(leases) == 0 {
+	if ctx.Err() != nil || g.host.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { leases = c.StatusForGuest(ha.GuestID(g.ID)).Guests }) != nil || len(leases) == 0 {
 		return false
 	}
 	lease, record := leases[0], g.State().Record()

@@ -28,7 +28,7 @@ func TestLeaseRecordFollowsTheStoredRecord(t *testing.T) {
 				t.Fatal(err)
 			}
 			var got ha.GuestStatus
-			err = g.host.Core.WithCore(t.Context(), func(c *ha.LeaseCore) { got = c.Status().Guests[0] })
+			err = g.host.Core.WithLeaseStateMachine(t.Context(), func(c *ha.LeaseCore) { got = c.Status().Guests[0] })
 			if err != nil || got.Level != ha.LevelResume || !got.Run {
 				t.Errorf("the lease record is %+v, %v", got.GuestRecord, err)
 			}

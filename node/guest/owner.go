@@ -101,7 +101,7 @@ func (g *Guest) resumeMode() replication.PromotionStartMode {
 	switch {
 	case g.attempt == nil:
 		return replication.StayStopped
-	case g.attempt.How == scheduler.Resume:
+	case g.attempt.Method == scheduler.Resume:
 		return replication.ResumeFromCheckpoint
 	}
 	return replication.BootFromDisks
@@ -119,7 +119,7 @@ func (g *Guest) waitForStartPermission(ctx context.Context) (failover *ha.TakeOv
 		}
 		if st.PendingGuardArmRequestID() != 0 { // the guard is asked to enforce the lease; a stopped guest has no guard, so confirm at once
 			g.ClearGuardArmRequest(st.PendingGuardArmRequestID())
-			g.host.Core.Submit(ha.Armed{Guest: ha.GuestID(g.ID), Arm: st.PendingGuardArmRequestID()})
+			g.host.Core.Submit(ha.GuardEnforcesLease{Guest: ha.GuestID(g.ID), EnforcementRequestID: st.PendingGuardArmRequestID()})
 		}
 		if failover != nil {
 			if err := g.storeDesiredState(*failover); err != nil {
@@ -188,8 +188,8 @@ func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	name := g.Name()
 	// Mark the replica outdated even for an unprotected guest. The guest may have been protected
 	// until recently, and the peer could take it over until the peer or the witness has learned of
-	// the change. After that, DetachReplica returns immediately.
-	if err := g.DetachReplica(ctx, g.host.Core); err != nil {
+	// the change. After that, OutdatePeerReplica returns immediately.
+	if err := g.OutdatePeerReplica(ctx, g.host.Core); err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
 	}
 	if m, err := (SnapshotRestorer{g}).startPending(ctx); m != nil || err != nil {
@@ -197,13 +197,13 @@ func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	}
 	st := g.State()
 	epoch := st.Epoch()
-	if err := g.UpdateLocal(func(p *records.LocalState) { p.Epoch, p.Left, p.Arriving = epoch, nil, nil }); err != nil {
+	if err := g.UpdateLocalState(func(p *records.LocalState) { p.Epoch, p.Left, p.Arriving = epoch, nil, nil }); err != nil {
 		return nil, err
 	}
 	if err := g.clearPaused(); err != nil {
 		return nil, err
 	}
-	m, err := g.host.Runner.Boot(ctx, g.Guest, epoch, vm.StartOptions{Replica: st.LocalState().Replica})
+	m, err := g.host.Runner.Boot(ctx, g.Guest, epoch, vm.StartOptions{UseReplicaDisks: st.LocalState().Replica})
 	if err != nil {
 		return nil, err
 	}
@@ -220,15 +220,15 @@ func (g *Guest) handleStartError(err error) {
 	case attempt != nil && errors.Is(err, run.ErrNoLease):
 		g.host.Planner.Submit(scheduler.GuestExited{ID: ha.GuestID(g.ID)})
 		return
-	case attempt != nil && (errors.Is(err, vm.ErrMissingPrerequisite) || attempt.How == scheduler.Resume && errors.Is(err, syscall.ENOSPC)):
+	case attempt != nil && (errors.Is(err, vm.ErrMissingPrerequisite) || attempt.Method == scheduler.Resume && errors.Is(err, syscall.ENOSPC)):
 		// A missing host resource is not the fault of the guest or its checkpoint. Wait for the
 		// resource, and do not count the attempt.
 		g.host.Alarms.RaiseOrClear(alarmStart, name, true, err.Error())
 		g.FailAndDelayStart(err.Error(), time.Second)
 		g.host.Planner.Submit(scheduler.GuestExited{ID: ha.GuestID(g.ID)})
 		return
-	case attempt != nil && attempt.How == scheduler.Resume: // the planner falls back to a boot
-		g.host.Planner.Submit(scheduler.StartFailed{ID: attempt.ID, How: attempt.How, Reason: err.Error()})
+	case attempt != nil && attempt.Method == scheduler.Resume: // the planner falls back to a boot
+		g.host.Planner.Submit(scheduler.StartFailed{ID: attempt.ID, Method: attempt.Method, Reason: err.Error()})
 		return
 	}
 	g.host.Journal.Record(events.Warning, "start-failed", name, err.Error())
@@ -238,5 +238,5 @@ func (g *Guest) handleStartError(err error) {
 		return
 	}
 	g.MarkFailed(err.Error())
-	g.host.Planner.Submit(scheduler.StartFailed{ID: attempt.ID, How: attempt.How, Reason: err.Error()})
+	g.host.Planner.Submit(scheduler.StartFailed{ID: attempt.ID, Method: attempt.Method, Reason: err.Error()})
 }

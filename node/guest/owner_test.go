@@ -38,7 +38,7 @@ func TestFullDiskRetriesResume(t *testing.T) {
 		facts := scheduler.GuestStateReport{ID: ha.GuestID(g.ID), Name: "web", Run: true, Mine: true, Epoch: 4, Covered: true, Taking: true, Resumable: true,
 			Policy: scheduler.RecoveryPolicy{Attempts: 3}}
 		first := nextStart(t, planner, now, facts)
-		if first == nil || first.How != scheduler.Resume {
+		if first == nil || first.Method != scheduler.Resume {
 			t.Fatalf("%s: the first start is %+v", c.name, first)
 		}
 		g.attempt = first
@@ -59,7 +59,7 @@ func TestFullDiskRetriesResume(t *testing.T) {
 			}
 			second = nextStart(t, planner, now, event)
 		}
-		if second == nil || second.How != c.next {
+		if second == nil || second.Method != c.next {
 			t.Errorf("%s: the next start is %+v, want %s", c.name, second, c.next)
 		}
 		g.desk.WantAlarmsAndNotifications(t, c.name, c.alarms, c.told)
@@ -88,7 +88,7 @@ func TestOwnerWaitsForFailoverState(t *testing.T) {
 	cancel() // any wait now fails
 	outcomes := map[string]func(*testGuest){
 		"a takeover": func(g *testGuest) { g.TakeOver(ha.TakeOver{Epoch: 2, Deadline: 1}) },
-		"a lease":    func(g *testGuest) { g.RenewLease(ha.Renew{Epoch: 2, Deadline: 1}) },
+		"a lease":    func(g *testGuest) { g.RenewLease(ha.RenewLease{Epoch: 2, Deadline: 1}) },
 		"no replica": func(g *testGuest) { g.SetReplica(nil) },
 	}
 	for name, apply := range outcomes {

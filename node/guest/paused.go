@@ -33,7 +33,7 @@ func (g *Guest) reconcileRunState(ctx context.Context, m *state.Machine) error {
 				return err
 			}
 		}
-		return m.Continue(ctx)
+		return m.ResumeCPUs(ctx)
 	}
 	if paused := g.State().Record().Paused; paused == nil || !*paused {
 		return nil

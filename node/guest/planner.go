@@ -20,12 +20,12 @@ import (
 // submitting never blocks.
 type StartPlanner struct {
 	// These fields must be set before Run.
-	Guests   *Manager
-	Core     *lease.Driver
-	Members  *cluster.Members
-	Exchange *cluster.PeerRecordSyncer
-	Journal  *events.Journal
-	Alarms   *events.Alarms
+	Guests       *Manager
+	Core         *lease.Driver
+	Members      *cluster.Members
+	RecordSyncer *cluster.PeerRecordSyncer
+	Journal      *events.Journal
+	Alarms       *events.Alarms
 
 	scheduler *scheduler.RecoveryPlanner
 
@@ -104,7 +104,7 @@ func (p *StartPlanner) Run(ctx context.Context) {
 func (p *StartPlanner) step(ctx context.Context, event scheduler.Event) {
 	if g, ok := event.(scheduler.GuestStateReport); ok && p.running[string(g.ID)] != g.Running {
 		p.running[string(g.ID)] = g.Running
-		p.Exchange.TriggerSync() // guests on the peer may depend on this guest
+		p.RecordSyncer.TriggerSync() // guests on the peer may depend on this guest
 	}
 	for _, action := range p.scheduler.Step(ha.Time(guard.BoottimeNS()), event) {
 		p.execute(ctx, action)
@@ -130,7 +130,7 @@ func (p *StartPlanner) execute(ctx context.Context, action scheduler.Action) {
 		}
 	case scheduler.PersistStartAbandonedReason:
 		if g := p.Guests.Get(string(a.ID)); g != nil {
-			if err := g.UpdateLocal(func(p *records.LocalState) { p.GaveUp = a.GaveUp }); err != nil {
+			if err := g.UpdateLocalState(func(p *records.LocalState) { p.GaveUp = a.Reason }); err != nil {
 				g.Log.Error("cannot store whether vmctl gave up on starting the guest", "error", err)
 			}
 		}
@@ -139,7 +139,7 @@ func (p *StartPlanner) execute(ctx context.Context, action scheduler.Action) {
 	case scheduler.Alarm:
 		p.Alarms.RaiseOrClear(string(a.Kind), p.Guests.NameOf(a.ID), a.On, a.Text)
 	case scheduler.RecoveryExplanation:
-		p.Journal.Record(severityOf(a.Word), string(a.Word), p.Guests.NameOf(a.ID), a.Text)
+		p.Journal.Record(severityOf(a.Kind), string(a.Kind), p.Guests.NameOf(a.ID), a.Text)
 	}
 }
 
@@ -147,7 +147,7 @@ func severityOf(kind scheduler.AlarmOrExplanationKind) string {
 	switch kind {
 	case scheduler.KindResumeFailed:
 		return events.Alarm
-	case scheduler.KindRecoveryUnordered, scheduler.KindRecoveryRetry, scheduler.KindFailbackFailed:
+	case scheduler.KindStartedWithoutDependency, scheduler.KindRecoveryRetry, scheduler.KindFailbackFailed:
 		return events.Warning
 	}
 	return events.Info
@@ -166,10 +166,10 @@ func (p *StartPlanner) failBack(ctx context.Context, a scheduler.StartFailback) 
 // observe queues events for changes of the peer and of the alarms.
 func (p *StartPlanner) observe(ctx context.Context) {
 	var core ha.LeaseCoreStatus
-	if p.Core.WithCore(ctx, func(c *ha.LeaseCore) { core = c.StatusForGuest("") }) != nil {
+	if p.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { core = c.StatusForGuest("") }) != nil {
 		return
 	}
-	info, seq := p.Exchange.PeerInfo()
+	info, seq := p.RecordSyncer.PeerInfo()
 	up := core.PeerLastSeen != 0 && time.Duration(core.Now-core.PeerLastSeen) < peerDownTimeout
 	if !up {
 		p.staleInfoSeq = seq
@@ -188,7 +188,7 @@ func (p *StartPlanner) observe(ctx context.Context) {
 	if health := (scheduler.LocalNodeAlarmReport{Alarm: nodeAlarm}); health != p.health {
 		p.health = health
 		changes = append(changes, health)
-		p.Exchange.TriggerSync()
+		p.RecordSyncer.TriggerSync()
 	}
 	for _, g := range p.Guests.List() {
 		if text := guestAlarms[g.Name()]; g.State().AlarmText() != text {

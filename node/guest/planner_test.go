@@ -50,14 +50,17 @@ func withPlanner(t *testing.T, test func(*testing.T, *plannerFixture)) {
 		f.must(f.Members.CreateCluster("pair"))
 		record, _ := f.Members.MembershipAndTLSIdentity()
 		record.Members = []cluster.Member{{Name: "a"}, {Name: "b"}}
-		f.must(db.Update(func(tx *store.Tx) error { _, err := cluster.Clusters.Put(tx, store.SingletonKey, record); return err }))
+		f.must(db.Update(func(tx *store.Tx) error {
+			_, err := cluster.MembershipTable.Put(tx, store.SingletonKey, record)
+			return err
+		}))
 		f.must(f.Members.Load())
 
 		f.desk = eventstest.NewFixture(t, db)
 		f.host = &NodeDeps{Name: "a", DB: db, Planner: f.StartPlanner, Journal: f.desk.Journal, Alarms: f.desk.Alarms, State: state.NodeDeps{
 			Name: "a", DB: db, Log: log, OnRecordWritten: func() {}, Layout: func(id string) vm.Layout { return vm.NewLayout(dir, dir, dir, id) },
 		}}
-		f.Guests, f.Exchange, f.Journal, f.Alarms = NewManager(f.host), cluster.NewPeerRecordSyncer(db, f.Members, log), f.desk.Journal, f.desk.Alarms
+		f.Guests, f.RecordSyncer, f.Journal, f.Alarms = NewManager(f.host), cluster.NewPeerRecordSyncer(db, f.Members, log), f.desk.Journal, f.desk.Alarms
 		f.Core = leasetest.StartDriver(t, db, "a", ha.ClusterConfig{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone})
 		f.advanceLeaseClock(24 * time.Hour)
 		t.Cleanup(task.Start(t.Context(), f.Run))
@@ -79,7 +82,7 @@ func (f *plannerFixture) must(err error) {
 // that go backwards, so once its clock is ahead of the real clock, only this function moves it.
 func (f *plannerFixture) advanceLeaseClock(d time.Duration) {
 	synctest.Wait()
-	f.must(f.Core.WithCore(f.t.Context(), func(c *ha.LeaseCore) { c.Step(c.Status().Now+ha.Time(d), ha.Tick{}) }))
+	f.must(f.Core.WithLeaseStateMachine(f.t.Context(), func(c *ha.LeaseCore) { c.Step(c.Status().Now+ha.Time(d), ha.Tick{}) }))
 }
 
 // settle lets the planner sample the peer and the alarms, and waits until it is idle.
@@ -95,7 +98,7 @@ func (f *plannerFixture) hearFromPeer() {
 }
 
 func (f *plannerFixture) syncFromPeer(info cluster.NodeInfo) {
-	f.must(f.Exchange.MergeFromPeer(cluster.PeerSyncMessage{Node: info}))
+	f.must(f.RecordSyncer.MergeFromPeer(cluster.PeerSyncMessage{Node: info}))
 	f.settle()
 }
 
@@ -106,7 +109,7 @@ func (f *plannerFixture) add(name string, owner ha.NodeID, recovery vm.Recovery)
 	f.Guests.Add(g)
 	g.SetOwner(owner, 1)
 	if g.IsOwner() {
-		g.RenewLease(ha.Renew{Epoch: 1, Deadline: ha.Time(guard.Forever)})
+		g.RenewLease(ha.RenewLease{Epoch: 1, Deadline: ha.Time(guard.NoLeaseDeadline)})
 	}
 	f.reportRunning(g, false)
 	return g
@@ -130,7 +133,7 @@ func (f *plannerFixture) wantStart(step string, g *Guest, want scheduler.Failove
 	f.settle()
 	var got scheduler.FailoverStartMethod
 	if plan := g.State().PermittedStartAttempt(); plan != nil {
-		got = plan.How
+		got = plan.Method
 	}
 	if got != want {
 		f.t.Errorf("%s: the start of %s is %q, want %q; the planner's state is %+v", step, g.Name(), got, want, f.GuestRecoveryStatus(g.ID))
@@ -207,7 +210,7 @@ func TestPlannerTellsFailoverFromSwitchover(t *testing.T) {
 		withPlanner(t, func(t *testing.T, f *plannerFixture) {
 			web := f.add("web", "b", vm.Recovery{Action: test.action})
 			f.advanceLeaseClock(test.silence)
-			web.TakeOver(ha.TakeOver{Epoch: 2, Deadline: ha.Time(guard.Forever), Run: true, Level: test.level})
+			web.TakeOver(ha.TakeOver{Epoch: 2, Deadline: ha.Time(guard.NoLeaseDeadline), Run: true, Level: test.level})
 			f.wantStart(test.name, web, test.want)
 			if got := f.desk.ActiveAlarmKinds(); !slices.Equal(got, test.alarms) {
 				t.Errorf("%s: the alarms are %q, want %q", test.name, got, test.alarms)
@@ -221,11 +224,11 @@ func TestPlannerTellsFailoverFromSwitchover(t *testing.T) {
 func TestPlannerDropsOvertakenStart(t *testing.T) {
 	withPlanner(t, func(t *testing.T, f *plannerFixture) {
 		web := f.add("web", "a", vm.Recovery{})
-		web.YieldOwnership(ha.Yield{Owner: "b", Epoch: 2})
-		f.execute(t.Context(), scheduler.AttemptGuestStart{ID: "web", Epoch: 2, How: scheduler.Restart})
+		web.YieldOwnership(ha.GiveUpOwnership{Owner: "b", Epoch: 2})
+		f.execute(t.Context(), scheduler.AttemptGuestStart{ID: "web", Epoch: 2, Method: scheduler.Restart})
 		f.wantStart("the peer owns it", web, "")
 		web.SetOwner("a", 3)
-		f.execute(t.Context(), scheduler.AttemptGuestStart{ID: "web", Epoch: 1, How: scheduler.Restart})
+		f.execute(t.Context(), scheduler.AttemptGuestStart{ID: "web", Epoch: 1, Method: scheduler.Restart})
 		f.wantStart("it came back in a later epoch", web, "")
 	})
 }
@@ -235,7 +238,7 @@ func TestPlannerDropsOvertakenStart(t *testing.T) {
 func TestPlannerStoresGivingUp(t *testing.T) {
 	withPlanner(t, func(t *testing.T, f *plannerFixture) {
 		web := f.add("web", "a", vm.Recovery{Attempts: 1})
-		f.Submit(scheduler.StartFailed{ID: "web", How: scheduler.Restart, Reason: "no such bridge"})
+		f.Submit(scheduler.StartFailed{ID: "web", Method: scheduler.Restart, Reason: "no such bridge"})
 		f.wantReason(web, "no such bridge")
 		if stored, alarms := f.Guests.loadLocalState("web").GaveUp, f.desk.ActiveAlarmKinds(); stored == "" || !slices.Equal(alarms, []string{"web/recovery-failed"}) {
 			t.Errorf("after the failure: stored %q, alarms %q", stored, alarms)
@@ -252,7 +255,7 @@ func TestPlannerStoresGivingUp(t *testing.T) {
 // and that a failed failback is reported and not repeated at once.
 func TestPlannerFailsBackOnlyWhenHealthy(t *testing.T) {
 	withPlanner(t, func(t *testing.T, f *plannerFixture) {
-		f.host.CheckPeerAccepts = func() error { return errors.New("the peer refuses") } // makes every failback fail
+		f.host.CheckPeerAcceptsGuests = func() error { return errors.New("the peer refuses") } // makes every failback fail
 		f.Alarms.RaiseOrClear(string(ha.AlarmWitnessLost), "", true, "alarm of the node")
 		f.Alarms.RaiseOrClear(alarmLimits, "web", true, "alarm of the guest")
 		f.syncFromPeer(cluster.NodeInfo{Memory: 1, Maintenance: true})

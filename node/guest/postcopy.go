@@ -31,8 +31,8 @@ func (g *Guest) SwitchOverPostCopy(ctx context.Context, onPhase func(migrate.Pha
 	switch {
 	case m == nil:
 		return errors.New("it does not run")
-	case g.host.CheckPeerAccepts() != nil:
-		return g.host.CheckPeerAccepts()
+	case g.host.CheckPeerAcceptsGuests() != nil:
+		return g.host.CheckPeerAcceptsGuests()
 	case st.ReplicationPhase() != state.Synced:
 		return errors.New("its replica is not complete")
 	}
@@ -42,7 +42,7 @@ func (g *Guest) SwitchOverPostCopy(ctx context.Context, onPhase func(migrate.Pha
 			onPhase(migrate.Commitment)
 			return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
 		},
-		Committed: func() { onPhase(migrate.Activation) },
+		OnOwnershipTransferred: func() { onPhase(migrate.Activation) },
 	})
 	if err != nil {
 		return err

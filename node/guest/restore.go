@@ -30,7 +30,7 @@ func (g SnapshotRestorer) startPending(ctx context.Context) (*state.Machine, err
 	restore := st.PendingRestore()
 	if restore == nil {
 		if st.LocalState().Restore != nil { // obsolete: another node has run the guest since
-			return nil, g.UpdateLocal(func(p *records.LocalState) { p.Restore = nil })
+			return nil, g.UpdateLocalState(func(p *records.LocalState) { p.Restore = nil })
 		}
 		return nil, nil
 	}
@@ -48,7 +48,7 @@ func (g SnapshotRestorer) startPending(ctx context.Context) (*state.Machine, err
 	name := g.Name()
 	if err != nil {
 		g.host.Journal.Record(events.Warning, "snapshot-booted", name, fmt.Sprintf("%s boots from the disks of snapshot %s, because its memory cannot be used: %s", name, restore.Name, events.JoinLines(err.Error())))
-		return nil, g.UpdateLocal(func(p *records.LocalState) { p.Restore, p.Resuming = nil, "" })
+		return nil, g.UpdateLocalState(func(p *records.LocalState) { p.Restore, p.Resuming = nil, "" })
 	}
 	g.host.Journal.Record(events.Info, "guest-restored", name, fmt.Sprintf("%s resumed from snapshot %s in %d ms", name, restore.Name, time.Since(began).Milliseconds()))
 	return m, nil
@@ -68,7 +68,7 @@ func (g SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 	}
 	err := g.UpdateRecord(func(r *records.Guest) { r.Spec, r.Paused, r.Snapshots = restore.Spec, nil, restore.From })
 	if err == nil {
-		err = g.UpdateLocal(func(p *records.LocalState) {
+		err = g.UpdateLocalState(func(p *records.LocalState) {
 			restore.SwitchToRestoredDisks(p)
 			p.Epoch, p.From, p.Left, p.Arriving = epoch, nil, nil, nil
 		})
@@ -205,7 +205,7 @@ func (g SnapshotRestorer) Restore(ctx context.Context, restore records.PendingRe
 	// The replica is normally marked outdated at boot, but a guest that stays stopped does not
 	// boot. Without this step, a migration or failover would use the disks from before the restore.
 	if !g.ShouldRun() {
-		if err := g.DetachReplica(ctx, g.host.Core); err != nil {
+		if err := g.OutdatePeerReplica(ctx, g.host.Core); err != nil {
 			return err
 		}
 	}
@@ -216,7 +216,7 @@ func (g SnapshotRestorer) Restore(ctx context.Context, restore records.PendingRe
 		restore.Epoch = st.Epoch()
 		return nil
 	}
-	if err := g.UpdateLocalIf(checkOwner, func(p *records.LocalState) { p.Restore = &restore }); err != nil {
+	if err := g.UpdateLocalStateIf(checkOwner, func(p *records.LocalState) { p.Restore = &restore }); err != nil {
 		return err
 	}
 	if m == nil {
@@ -258,7 +258,7 @@ func (g SnapshotRestorer) resume(ctx context.Context, from records.PendingRestor
 	wasRunning, savedState := false, string(vm.StatePaused)
 	m, err := g.host.Runner.StartFromSavedState(ctx, g.Guest.Guest, st.Epoch(), run.SavedState{
 		RAM: ram, ShouldRun: func() bool { return wasRunning }, CapturedAt: func() time.Time { return captured },
-		Fill: func(ctx context.Context) (devices []byte, err error) {
+		LoadRAM: func(ctx context.Context) (devices []byte, err error) {
 			if wasRunning, captured, devices, err = g.readMemory(ctx, from, file, live); wasRunning {
 				savedState = string(vm.StateRunning)
 			}
@@ -268,15 +268,15 @@ func (g SnapshotRestorer) resume(ctx context.Context, from records.PendingRestor
 			paused := !wasRunning
 			return errors.Join(
 				g.UpdateRecord(func(r *records.Guest) { r.Paused = &paused }),
-				g.UpdateLocal(func(p *records.LocalState) { p.Restore, p.Resuming = nil, savedState }),
+				g.UpdateLocalState(func(p *records.LocalState) { p.Restore, p.Resuming = nil, savedState }),
 			)
 		},
-	}, vm.StartOptions{Replica: st.LocalState().Replica, ReuseTaps: reused && sameTaps(g.retainedTaps, g.Spec())})
+	}, vm.StartOptions{UseReplicaDisks: st.LocalState().Replica, ReuseTaps: reused && sameTaps(g.retainedTaps, g.Spec())})
 	if err = errors.Join(err, file.Close()); err != nil {
 		return nil, errors.Join(err, removeIfExists(ram))
 	}
-	m.Restored = true
-	if err := g.UpdateLocal(func(p *records.LocalState) { p.Resuming = "" }); err != nil {
+	m.RestoredFromSnapshot = true
+	if err := g.UpdateLocalState(func(p *records.LocalState) { p.Resuming = "" }); err != nil {
 		g.Log.Warn("cannot store that the guest was restored; the next agent will find out", "error", err)
 	}
 	return m, nil

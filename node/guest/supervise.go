@@ -21,7 +21,7 @@ import (
 func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	began := time.Now()
 	g.retainedAt = time.Time{} // QEMU now uses any memory file and taps that were kept for a restore
-	m.Clock = g.newClockSyncer(m)
+	m.GuestClockSyncer = g.newClockSyncer(m)
 	m.Connections.Store(g.newConnectionWatch(m, m.ResumedConnections != nil))
 	g.FinishStart(m)
 	g.markProbed()
@@ -74,11 +74,11 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 // still lists that failover as pending.
 func (g *Guest) confirmAdoptedFailover(ctx context.Context, m *state.Machine) {
 	pending := func(s *state.State) bool { return s.PendingFailover() != nil && s.PendingFailover().Epoch == m.Epoch }
-	if !m.Adopted || g.Await(ctx, pending) != nil {
+	if !m.StartedByPreviousAgent || g.Await(ctx, pending) != nil {
 		return
 	}
 	g.FinishFailover()
-	g.host.Core.Submit(ha.TakenOver{Guest: ha.GuestID(g.ID), Epoch: m.Epoch})
+	g.host.Core.Submit(ha.TakeOverCompleted{Guest: ha.GuestID(g.ID), Epoch: m.Epoch})
 }
 
 // handleExit decides what happens after QEMU has exited. Every exit is reported to the planner.
@@ -101,7 +101,7 @@ func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, 
 		record(events.Info, "guest-stopped", name, fmt.Sprintf("%s stopped: %s", name, exit))
 		return
 	}
-	if exit.Reason == vm.ExitIsolated {
+	if exit.Reason == vm.ExitLeaseExpired {
 		reason := fmt.Sprintf("%s was stopped on this node because its lease ended (isolation: stop); it boots when it has a lease again", name)
 		record(events.Warning, "guest-isolated", name, reason)
 		g.MarkFailed(reason)
@@ -110,7 +110,7 @@ func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, 
 	if a := g.attempt; a != nil && isFailure(exit) && a.IsFailedStart(uptime, scheduler.DefaultRecoveryTiming()) {
 		reason := fmt.Sprintf("it stopped %.1f s after its start: %s", uptime.Seconds(), exit)
 		record(events.Alarm, "guest-failed", name, name+": "+reason)
-		plannerEvent = scheduler.StartFailed{ID: a.ID, How: a.How, Reason: reason}
+		plannerEvent = scheduler.StartFailed{ID: a.ID, Method: a.Method, Reason: reason}
 		return
 	}
 	restart, delay, reason := vm.DecideRestart(st.Record().Spec.Restart, st.RestartTimes(), time.Now(), exit.Reason)
@@ -143,7 +143,7 @@ func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, 
 // isFailure reports whether the exit was unintended.
 func isFailure(exit vm.Exit) bool {
 	switch exit.Reason {
-	case vm.ExitShutdown, vm.ExitStopped, vm.ExitRevoked:
+	case vm.ExitShutdown, vm.ExitStopped, vm.ExitLeaseRevoked:
 		return false
 	}
 	return true

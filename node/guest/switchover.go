@@ -38,8 +38,8 @@ func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate
 		return errors.New("it is not protected, so the peer has no copy of it")
 	case m == nil:
 		return errors.New("it does not run")
-	case g.host.CheckPeerAccepts() != nil: // uses the peer's last reported state, which a node drain refreshes beforehand
-		return g.host.CheckPeerAccepts()
+	case g.host.CheckPeerAcceptsGuests() != nil: // uses the peer's last reported state, which a node drain refreshes beforehand
+		return g.host.CheckPeerAcceptsGuests()
 	case st.ReplicationPhase() != state.Synced:
 		return errors.New("its replica is not complete")
 	}
@@ -110,7 +110,7 @@ func (g *Guest) switchOverLive(ctx context.Context, m *state.Machine, onPhase fu
 }
 
 func (g *Guest) setSwitchoverEpoch(epoch uint64) error {
-	return g.UpdateLocal(func(p *records.LocalState) { p.Giving = epoch })
+	return g.UpdateLocalState(func(p *records.LocalState) { p.Giving = epoch })
 }
 
 func (g *Guest) waitForStop(ctx context.Context) error {

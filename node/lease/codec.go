@@ -109,13 +109,13 @@ func (d *Decoder) read(kind wire.FrameKind, body []byte) (ha.Message, error) {
 	case kindAck:
 		return decodeAs[ha.Ack](body)
 	case kindAsk:
-		return decodeAs[ha.Ask](body)
+		return decodeAs[ha.FailoverPreVote](body)
 	case kindAskReply:
-		return decodeAs[ha.AskReply](body)
+		return decodeAs[ha.FailoverPreVoteReply](body)
 	case kindClaim:
-		return decodeAs[ha.Claim](body)
+		return decodeAs[ha.OwnershipClaim](body)
 	case kindClaimReply:
-		return decodeAs[ha.ClaimReply](body)
+		return decodeAs[ha.OwnershipClaimReply](body)
 	case kindSameHeartbeat, kindSameAck:
 		var seq uint64
 		if err := wire.Decode(body, &seq); err != nil {

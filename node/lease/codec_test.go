@@ -47,7 +47,7 @@ func TestRepeatedMessagesAreShort(t *testing.T) {
 	booted := beat
 	booted.Boot++
 	refused := ack
-	refused.Grants = []ha.Grant{ack.Grants[0]}
+	refused.Grants = []ha.LeaseRenewalResult{ack.Grants[0]}
 	refused.Grants[0].OK = false
 	for _, test := range []struct {
 		name  string

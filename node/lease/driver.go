@@ -45,11 +45,11 @@ type Driver struct {
 // Its methods must not block.
 type GuestActionHandler interface {
 	SetOwner(ha.GuestRecord)
-	RenewLease(ha.Renew)
+	RenewLease(ha.RenewLease)
 	TakeOver(ha.TakeOver)
-	Yield(ha.Yield)
+	Yield(ha.GiveUpOwnership)
 	ConfirmReplicaAttachment(id ha.GuestID, epoch uint64, attached bool)
-	CountAckedLeaseChange(ha.Settled)
+	CountAckedLeaseChange(ha.RecordChangeReplicated)
 }
 
 // NewDriver returns a Driver that has no state machine yet. Call Load to create it.
@@ -67,7 +67,7 @@ func NewDriver(db *store.DB, log *slog.Logger) *Driver {
 // Load creates the lease state machine from the stored state and returns the stored lease records.
 // Once Run has started, Load may only be called on the state machine's goroutine.
 func (d *Driver) Load(selfName string, agentStartCount uint64) ([]ha.GuestRecord, error) {
-	setup := ha.LeaseCoreSetup{Self: ha.NodeID(selfName), Boot: agentStartCount, Timing: ha.DefaultLeaseTiming(), Start: ha.Time(guard.BoottimeNS())}
+	setup := ha.LeaseCoreSetup{Self: ha.NodeID(selfName), AgentStartCount: agentStartCount, Timing: ha.DefaultLeaseTiming(), Start: ha.Time(guard.BoottimeNS())}
 	err := d.db.View(func(tx *store.Tx) error {
 		shared, err := records.ClusterConfig.Get(tx, store.SingletonKey)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
@@ -142,9 +142,9 @@ func (d *Driver) Submit(event ha.Event) {
 	}
 }
 
-// WithCore calls query on the goroutine that owns the lease state machine, and waits for it to
+// WithLeaseStateMachine calls query on the goroutine that owns the lease state machine, and waits for it to
 // return.
-func (d *Driver) WithCore(ctx context.Context, query func(*ha.LeaseCore)) error {
+func (d *Driver) WithLeaseStateMachine(ctx context.Context, query func(*ha.LeaseCore)) error {
 	ran := make(chan struct{})
 	select {
 	case d.queries <- func(c *ha.LeaseCore) { query(c); close(ran) }:
@@ -161,7 +161,7 @@ func (d *Driver) WithCore(ctx context.Context, query func(*ha.LeaseCore)) error 
 // builds the request, which must carry the given ID.
 func (d *Driver) SubmitAndWait(ctx context.Context, newRequestEvent func(id uint64) ha.Event) error {
 	reply := d.newReplyChan()
-	err := d.WithCore(ctx, func(*ha.LeaseCore) {
+	err := d.WithLeaseStateMachine(ctx, func(*ha.LeaseCore) {
 		d.nextID++
 		d.waiting[d.nextID] = reply
 		d.step(newRequestEvent(d.nextID))
@@ -256,7 +256,7 @@ func (d *Driver) persist(actions []ha.Action) ([]ha.Action, error) {
 		case ha.PersistCluster:
 			d.updateLeaseTime(a.Cluster)
 			d.OnClusterChange(a.Cluster)
-		case ha.Persist:
+		case ha.PersistGuestRecord:
 			d.Guests.SetOwner(a.Record)
 		}
 	}
@@ -265,7 +265,7 @@ func (d *Driver) persist(actions []ha.Action) ([]ha.Action, error) {
 
 func isDurable(action ha.Action) bool {
 	switch action.(type) {
-	case ha.Persist, ha.PersistCluster, ha.Erase:
+	case ha.PersistGuestRecord, ha.PersistCluster, ha.EraseGuestRecord:
 		return true
 	}
 	return false
@@ -273,7 +273,7 @@ func isDurable(action ha.Action) bool {
 
 func storeDecision(tx *store.Tx, action ha.Action) error {
 	switch a := action.(type) {
-	case ha.Persist:
+	case ha.PersistGuestRecord:
 		if err := storeEpochEnd(tx, a.Record); err != nil {
 			return err
 		}
@@ -282,8 +282,8 @@ func storeDecision(tx *store.Tx, action ha.Action) error {
 	case ha.PersistCluster:
 		_, err := records.ClusterConfig.Put(tx, store.SingletonKey, a.Cluster)
 		return err
-	case ha.Erase:
-		return errors.Join(records.Leases.DeleteIfExists(tx, string(a.Guest)), records.EpochEnds.DeleteIfExists(tx, string(a.Guest)))
+	case ha.EraseGuestRecord:
+		return errors.Join(records.Leases.DeleteIfExists(tx, string(a.Guest)), records.FailoverWriteLossRecords.DeleteIfExists(tx, string(a.Guest)))
 	}
 	return fmt.Errorf("no way to store %T", action)
 }
@@ -299,7 +299,7 @@ func storeEpochEnd(tx *store.Tx, next ha.GuestRecord) error {
 	if err != nil {
 		return err
 	}
-	_, err = records.EpochEnds.Put(tx, string(next.Guest), records.FailoverWriteLossRecord{Epoch: before.Value.Epoch, Whole: !before.Value.Outdated})
+	_, err = records.FailoverWriteLossRecords.Put(tx, string(next.Guest), records.FailoverWriteLossRecord{Epoch: before.Value.Epoch, Whole: !before.Value.Outdated})
 	return err
 }
 
@@ -307,17 +307,17 @@ func (d *Driver) execute(action ha.Action) {
 	switch a := action.(type) {
 	case ha.Send:
 		d.Send(a.To, a.Message)
-	case ha.Renew:
+	case ha.RenewLease:
 		d.Guests.RenewLease(a)
 	case ha.TakeOver:
 		d.Guests.TakeOver(a)
-	case ha.Yield:
+	case ha.GiveUpOwnership:
 		d.Guests.Yield(a)
-	case ha.ReplicaDetached:
+	case ha.ReplicaMarkedOutdated:
 		d.Guests.ConfirmReplicaAttachment(a.Guest, a.Epoch, false)
-	case ha.ReplicaAttached:
+	case ha.ReplicaMarkedInSync:
 		d.Guests.ConfirmReplicaAttachment(a.Guest, a.Epoch, true)
-	case ha.Settled:
+	case ha.RecordChangeReplicated:
 		d.Guests.CountAckedLeaseChange(a)
 	case ha.Fence:
 		d.Fence(a)

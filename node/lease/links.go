@@ -12,9 +12,9 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Purpose is the connection type, sent in the handshake, of connections that carry the lease
+// ConnectionPurpose is the connection type, sent in the handshake, of connections that carry the lease
 // protocol. They carry nothing else, so that bulk data cannot delay a lease renewal.
-const Purpose = "lease"
+const ConnectionPurpose = "lease"
 
 const (
 	// peerTimeout is how long a lease connection to the peer may be silent before it is closed. It
@@ -249,7 +249,7 @@ func (l *VoterLinks) runConn(conn *wire.Conn, from ha.NodeID, out *sendQueue) er
 // connection if it cannot read or write for peerTimeout. The read buffer is small, because the
 // frames are.
 func ConnOptions() wire.Options {
-	return wire.Options{MaxFrame: 1 << 20, Buffer: 4 << 10, ReadTimeout: peerTimeout, WriteTimeout: peerTimeout}
+	return wire.Options{MaxFrame: 1 << 20, ReadBufferSize: 4 << 10, ReadTimeout: peerTimeout, WriteTimeout: peerTimeout}
 }
 
 // WitnessConnOptions returns the wire options for a lease connection to a witness.

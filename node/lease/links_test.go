@@ -75,11 +75,11 @@ func connect(a, b *endpoint, self ha.NodeID) (dials *int) {
 var everyMessage = []ha.Message{
 	ha.Heartbeat{From: "a", Boot: 1, Seq: 2, Cluster: ha.ClusterConfig{Gen: 3, By: "a", Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeWitness, Witness: "w"},
 		Renewals: []ha.GuestRecord{{Guest: "g", Epoch: 4, Rev: 5, Owner: "a", Standby: "b", Run: true, Level: ha.LevelResume}}},
-	ha.Ask{From: "a", Boot: 1, Seq: 3, Guest: "g", Epoch: 5, Force: true},
-	ha.Claim{From: "a", Boot: 1, Seq: 4, ID: 5, To: 6, Guest: "g", Prior: 4, Epoch: 5},
-	ha.Ack{From: "a", FromBoot: 1, Boot: 2, Seq: 3, Grants: []ha.Grant{{Guest: "g", Epoch: 4, OK: true}}},
-	ha.AskReply{From: "a", Guest: "g", Epoch: 5, Would: true, Verdict: ha.Granted, Reason: "r"},
-	ha.ClaimReply{From: "a", Guest: "g", Epoch: 5, OK: true, Record: ha.GuestRecord{Guest: "g", Owner: "a"}},
+	ha.FailoverPreVote{From: "a", Boot: 1, Seq: 3, Guest: "g", Epoch: 5, Force: true},
+	ha.OwnershipClaim{From: "a", Boot: 1, Seq: 4, ID: 5, To: 6, Guest: "g", Prior: 4, Epoch: 5},
+	ha.Ack{From: "a", FromBoot: 1, Boot: 2, Seq: 3, Grants: []ha.LeaseRenewalResult{{Guest: "g", Epoch: 4, OK: true}}},
+	ha.FailoverPreVoteReply{From: "a", Guest: "g", Epoch: 5, Would: true, Verdict: ha.Granted, Reason: "r"},
+	ha.OwnershipClaimReply{From: "a", Guest: "g", Epoch: 5, OK: true, Record: ha.GuestRecord{Guest: "g", Owner: "a"}},
 }
 
 func withSender(m ha.Message, node ha.NodeID) ha.Message {

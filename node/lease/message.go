@@ -28,13 +28,13 @@ func kindOf(m ha.Message) (wire.FrameKind, error) {
 		return kindHeartbeat, nil
 	case ha.Ack:
 		return kindAck, nil
-	case ha.Ask:
+	case ha.FailoverPreVote:
 		return kindAsk, nil
-	case ha.AskReply:
+	case ha.FailoverPreVoteReply:
 		return kindAskReply, nil
-	case ha.Claim:
+	case ha.OwnershipClaim:
 		return kindClaim, nil
-	case ha.ClaimReply:
+	case ha.OwnershipClaimReply:
 		return kindClaimReply, nil
 	}
 	return 0, fmt.Errorf("no wire form for %T", m)
@@ -44,7 +44,7 @@ func kindOf(m ha.Message) (wire.FrameKind, error) {
 // on.
 func isReply(m ha.Message) bool {
 	switch m.(type) {
-	case ha.Ack, ha.AskReply, ha.ClaimReply:
+	case ha.Ack, ha.FailoverPreVoteReply, ha.OwnershipClaimReply:
 		return true
 	}
 	return false

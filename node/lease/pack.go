@@ -17,7 +17,7 @@ const maxPacked = 1 << 10
 // Number 1 stands for the sender's name, and this list starts at 2.
 var wellKnownNames = [...]string{
 	"", string(ha.LevelNone), string(ha.LevelRestart), string(ha.LevelResume), string(ha.LevelFT),
-	string(ha.ModeWitness), string(ha.ModeFence), string(ha.ModeBias), string(ha.FenceVote),
+	string(ha.ModeWitness), string(ha.ModeFence), string(ha.ModePreferredNode), string(ha.FencingTiebreakerID),
 }
 
 // pack serializes a heartbeat for storage in memory, at about a fifth of its decoded size including

@@ -23,7 +23,7 @@ func (d *Driver) IsPeerReachable() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	reachable := false
-	err := d.WithCore(ctx, func(c *ha.LeaseCore) {
+	err := d.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) {
 		status := c.StatusForGuest("")
 		reachable = IsVoterReachable(status, status.PeerLastSeen)
 	})

@@ -77,25 +77,25 @@ type DamagedBackups struct {
 // DamagedBackupsKey returns the key of a target's DamagedBackups.
 func DamagedBackupsKey(target string) string { return "damage/" + target }
 
-// BackupMarkPrefix starts the keys of backup catalog entries that serve as flags and have no
+// BackupFlagKeyPrefix starts the keys of backup catalog entries that serve as flags and have no
 // content. A flag is a key rather than a field because a peer on an older release keeps unknown
 // keys but drops unknown fields.
-const BackupMarkPrefix = "mark/"
+const BackupFlagKeyPrefix = "mark/"
 
 // StandaloneBackupOriginKey returns the key of a flag in the backup catalog. The flag marks backups
 // written under originID as this cluster's own: one of its nodes wrote them before it joined a
 // cluster.
 func StandaloneBackupOriginKey(originID string) string {
-	return BackupMarkPrefix + "origin/" + originID
+	return BackupFlagKeyPrefix + "origin/" + originID
 }
 
 // RestoredGuestFlagKey returns the key of the flag in the backup catalog that says that a restore
 // created the guest.
 func RestoredGuestFlagKey(guestUUID string, fromOtherCluster bool) string {
 	if fromOtherCluster {
-		return BackupMarkPrefix + "foreign/" + guestUUID
+		return BackupFlagKeyPrefix + "foreign/" + guestUUID
 	}
-	return BackupMarkPrefix + "restored/" + guestUUID
+	return BackupFlagKeyPrefix + "restored/" + guestUUID
 }
 
 // Backups is the backup catalog. Its keys combine the kind of entry and its name; see the Key

@@ -52,11 +52,11 @@ type OpenReplicaResponse struct {
 	Ledger *ledger.ReplicaResyncState `msgpack:"ledger,omitempty"`
 }
 
-// A KindBootPart frame carries up to MaxBootPart bytes of a boot file. An empty frame confirms that
+// A KindBootFileChunk frame carries up to MaxBootFileChunk bytes of a boot file. An empty frame confirms that
 // all files are in place.
 const (
-	KindBootPart wire.FrameKind = 64
-	MaxBootPart                 = 256 << 10
+	KindBootFileChunk wire.FrameKind = 64
+	MaxBootFileChunk                 = 256 << 10
 )
 
 // BootFile is one file of a guest's boot directory.

@@ -167,12 +167,12 @@ type SwitchoverPoint struct {
 }
 
 var (
-	Guests        = store.NewTable[Guest]("guests")
-	LocalStates   = store.NewTable[LocalState]("places")
-	Leases        = store.NewTable[ha.GuestRecord]("leases")
-	ClusterConfig = store.NewTable[ha.ClusterConfig]("shared")
-	EpochEnds     = store.NewTable[FailoverWriteLossRecord]("ends")
-	Verifications = store.NewTable[ReplicaVerification]("verified")
+	Guests                   = store.NewTable[Guest]("guests")
+	LocalStates              = store.NewTable[LocalState]("places")
+	Leases                   = store.NewTable[ha.GuestRecord]("leases")
+	ClusterConfig            = store.NewTable[ha.ClusterConfig]("shared")
+	FailoverWriteLossRecords = store.NewTable[FailoverWriteLossRecord]("ends")
+	Verifications            = store.NewTable[ReplicaVerification]("verified")
 )
 
 // FailoverWriteLossRecord records whether the failover that ended an epoch of a guest lost any

@@ -27,14 +27,14 @@ var (
 type Settings[T any] struct {
 	DB   *store.DB
 	Kind string
-	// Share notifies the peer of a change. If it is nil, the settings are local to this node.
-	Share func()
+	// NotifyPeer notifies the peer of a change. If it is nil, the settings are local to this node.
+	NotifyPeer func()
 }
 
 // All returns the settings by name.
 func (s Settings[T]) All() (map[string]T, error) {
 	all, table := map[string]T{}, SharedSettings
-	if s.Share == nil {
+	if s.NotifyPeer == nil {
 		table = localSettings
 	}
 	return all, s.DB.View(func(tx *store.Tx) error {
@@ -61,12 +61,12 @@ func (s Settings[T]) Set(name string, value *T) (err error) {
 		}
 	}
 	table := localSettings
-	if s.Share != nil {
+	if s.NotifyPeer != nil {
 		table = SharedSettings
-		defer s.Share()
+		defer s.NotifyPeer()
 	}
 	return s.DB.Update(func(tx *store.Tx) error {
-		if value == nil && s.Share == nil {
+		if value == nil && s.NotifyPeer == nil {
 			return table.DeleteIfExists(tx, key)
 		}
 		row, err := table.Get(tx, key)

@@ -97,11 +97,11 @@ func sendFile(conn *wire.Conn, path string) error {
 		return err
 	}
 	defer file.Close()
-	part := make([]byte, records.MaxBootPart)
+	part := make([]byte, records.MaxBootFileChunk)
 	for {
 		n, err := io.ReadFull(file, part)
 		if n > 0 {
-			if err := conn.Send(records.KindBootPart, part[:n]); err != nil {
+			if err := conn.Send(records.KindBootFileChunk, part[:n]); err != nil {
 				return err
 			}
 		}

@@ -59,10 +59,10 @@ func (s *SnapshotCapturer) viewsDir() string { return filepath.Join(s.guest.Layo
 
 // CaptureOptions control how a guest is captured.
 type CaptureOptions struct {
-	ID        string // ID of the snapshot
-	Memory    bool   // include the guest's memory
-	Transient bool   // the snapshot is removed soon, so do not track changed blocks
-	Quiesce   bool   // freeze the guest's file systems during the capture
+	ID                 string // ID of the snapshot
+	Memory             bool   // include the guest's memory
+	SkipChangeTracking bool   // the snapshot is removed soon, so do not track changed blocks
+	Quiesce            bool   // freeze the guest's file systems during the capture
 	// IsUsableBase reports whether an earlier snapshot still exists and includes memory. If so,
 	// only the pages that have changed since are copied.
 	IsUsableBase func(id string) bool
@@ -85,14 +85,14 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 	}
 	s.pauseMu.Lock()
 	defer s.pauseMu.Unlock()
-	if !opts.Transient {
+	if !opts.SkipChangeTracking {
 		s.trackChanges(ctx, m, id)
 	}
 	spec, layout, take := s.guest.Spec(), s.guest.Layout, checkpoint.CaptureOptions{
-		ID: id, Disks: func(ctx context.Context) error { return m.PointInTimeViews().ActivateAtomically(ctx, id) },
+		ID: id, CaptureDisks: func(ctx context.Context) error { return m.PointInTimeViews().ActivateAtomically(ctx, id) },
 	}
 	if opts.Quiesce {
-		take.Around = s.withFrozenFS(m)
+		take.WrapPause = s.withFrozenFS(m)
 	}
 	if withMemory {
 		take.Spool = memory.SnapshotSpoolOptions{Dir: layout.State, SpareMemory: s.host.SpareMemory(s.guest)}
@@ -105,12 +105,12 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 		return capture, err
 	}
 	config := checkpoint.CaptureConfig{
-		UUID: s.guest.ID, Machine: m, CounterPath: filepath.Join(layout.State, "sequence"), Pauses: s.host.Turns, Log: s.guest.Log, CaptureOptions: take,
+		UUID: s.guest.ID, Machine: m, SequenceCounterPath: filepath.Join(layout.State, "sequence"), PauseSerializer: s.host.PauseSerializer, Log: s.guest.Log, CaptureOptions: take,
 		DiskFiles: s.primary.diskFiles,
 	}
 	if withMemory {
-		config.RAM, config.RAMSize, config.PID = layout.RAMPath(), int64(spec.MemoryFileSize()), m.Guard().QEMUPID()
-		config.Dirty, config.SyncVideoRAM = s.primary.dirtyLog(m), s.primary.screenRefresher(m)
+		config.RAMPath, config.RAMSize, config.PID = layout.RAMPath(), int64(spec.MemoryFileSize()), m.Guard().QEMUPID()
+		config.DirtyPageLog, config.SyncVideoRAM = s.primary.dirtyLog(m), s.primary.screenRefresher(m)
 	}
 	capture.GuestCapture, err = checkpoint.CaptureWithoutProtector(ctx, config)
 	return capture, err
@@ -123,11 +123,11 @@ func (i *SnapshotCapture) DropSnapshotPageHashes() { i.capturer.baseline.Swap(ni
 // CaptureOffline captures a stopped guest. It does not prevent the guest from being started;
 // CheckValid fails in that case.
 func (s *SnapshotCapturer) CaptureOffline(ctx context.Context, opts CaptureOptions) (capture *SnapshotCapture, err error) {
-	if !opts.Transient {
+	if !opts.SkipChangeTracking {
 		s.trackChanges(ctx, nil, opts.ID)
 	}
 	capture = &SnapshotCapture{capturer: s, id: opts.ID, GuestCapture: checkpoint.GuestCapture{Time: time.Now(), RunState: string(vm.StateStopped)}}
-	capture.dir, err = os.MkdirTemp(s.host.Place.Runtime, "t-") // if this agent crashes, the next one removes the directory
+	capture.dir, err = os.MkdirTemp(s.host.CompatCheckEnv.RuntimeDir, "t-") // if this agent crashes, the next one removes the directory
 	return capture, errors.Join(err, capture.CheckValid())
 }
 
@@ -157,7 +157,7 @@ func (i *SnapshotCapture) WaitUntilInvalid(ctx context.Context) error {
 	if i.capturer.guest.Await(ctx, func(now *state.State) bool { return checkStillStopped(*now) != nil }) != nil {
 		return nil
 	}
-	return ErrStarted
+	return ErrGuestNoLongerStopped
 }
 
 // OpenDisk opens the captured content of the disk with the given index.
@@ -174,7 +174,7 @@ func (i *SnapshotCapture) OpenDisk(ctx context.Context, diskIndex int) (view sna
 	for _, export := range []struct {
 		name string
 		into **nbd.Client
-	}{{names.View, &view.View}, {names.Live, &view.Live}, {names.Old, &view.Old}} {
+	}{{names.Snapshot, &view.View}, {names.Live, &view.RunningDisk}, {names.OverwrittenData, &view.OverwrittenBlocks}} {
 		if *export.into, err = nbd.Dial(ctx, socket, export.name); err != nil {
 			return snapshot.PointInTimeDiskReader{}, errors.Join(err, view.Close())
 		}
@@ -208,7 +208,7 @@ func (i *SnapshotCapture) ChangedExtents(ctx context.Context, diskIndex int, bas
 	if err != nil {
 		return nil, err
 	}
-	client, err := nbd.DialWithDirtyBitmap(ctx, socket, names.Changed, vm.ChangesBitmap)
+	client, err := nbd.DialWithDirtyBitmap(ctx, socket, names.ChangedBlocks, vm.ChangedBlocksBitmapName)
 	if err != nil {
 		return nil, err
 	}
@@ -220,9 +220,9 @@ func (i *SnapshotCapture) ChangedExtents(ctx context.Context, diskIndex int, bas
 // are tracked relative to that snapshot only.
 func (i *SnapshotCapture) MarkStoredAsSnapshot(ctx context.Context) error {
 	i.committed = true
-	if i.Baseline != nil {
-		i.capturer.baseline.Swap(i.Baseline).Close()
-		i.Baseline = nil
+	if i.PageHashes != nil {
+		i.capturer.baseline.Swap(i.PageHashes).Close()
+		i.PageHashes = nil
 	}
 	err := i.capturer.guest.Ledger().CommitSnapshot(i.id, nil)
 	if i.machine == nil {
@@ -247,7 +247,7 @@ func (i *SnapshotCapture) Close(ctx context.Context) error {
 	if !i.committed {
 		err = errors.Join(err, i.machine.PointInTimeViews().DropBitmaps(ctx, func(id string) bool { return id == i.id }))
 	}
-	if errors.Is(err, vm.ErrClosed) { // QEMU has exited
+	if errors.Is(err, vm.ErrMonitorClosed) { // QEMU has exited
 		err = nil
 	}
 	return errors.Join(err, i.GuestCapture.Close(), os.RemoveAll(i.capturer.viewsDir()))
@@ -258,7 +258,7 @@ func (s *SnapshotCapturer) recoverInterrupted(ctx context.Context, m *state.Mach
 	if _, err := os.Lstat(s.viewsDir()); errors.Is(err, fs.ErrNotExist) {
 		return
 	}
-	if m.Adopted && s.guest.Spec().Protection.Level != vm.ProtectNone {
+	if m.StartedByPreviousAgent && s.guest.Spec().Protection.Level != vm.ProtectNone {
 		// Mark the replica outdated so that mirrored writes complete without the peer. QEMU's
 		// monitor would block while such writes are pending.
 		if err := s.primary.markOutdated(ctx); err != nil {

@@ -175,7 +175,7 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompa
 	if verdict, ok := t.lookup(key); ok {
 		return verdict, nil
 	}
-	saved, err := vm.SaveCrossHostCompatState(ctx, s.host.Place, shape)
+	saved, err := vm.SaveCrossHostCompatState(ctx, s.host.CompatCheckEnv, shape)
 	if err != nil {
 		return verdict, err
 	}

@@ -55,7 +55,7 @@ func TestOnlyRefusalsExpire(t *testing.T) {
 func TestCompatAlarmDoesNotFlap(t *testing.T) {
 	t.Parallel()
 	s := newTestPrimary(t)
-	d, shuttingDown := s.test.Desk, false
+	d, shuttingDown := s.test.EventFixture, false
 	s.host.IsShuttingDown = func() bool { return shuttingDown }
 	unknown, refused := model.Trial{State: model.TrialUnknown, Reason: "nobody answers"}, model.Trial{State: model.TrialRefused, Reason: "another QEMU"}
 	raised := []string{"web/state-would-not-load"}

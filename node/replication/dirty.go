@@ -55,8 +55,8 @@ func (s *Primary) screenRefresher(m *state.Machine) func(context.Context) error 
 	written := func(offset int64) { log.MarkDirty(memory.PageRun{First: uint64(offset) / memory.PageSize, Count: 1}) }
 	return func(ctx context.Context) error {
 		err := m.RefreshVRAMCopy(ctx, s.guest.Layout.RAMPath(), written)
-		if errors.Is(err, vm.ErrScreenHidden) {
-			return fmt.Errorf("%w: %w", checkpoint.ErrNotYet, err)
+		if errors.Is(err, vm.ErrVideoMemoryUnmapped) {
+			return fmt.Errorf("%w: %w", checkpoint.ErrCaptureNotReady, err)
 		}
 		return err
 	}

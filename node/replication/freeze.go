@@ -23,10 +23,10 @@ var errNoGuestAgent = errors.New("there is no agent in the guest that could free
 // systems frozen.
 func (s *SnapshotCapturer) withFrozenFS(m *state.Machine) func(context.Context, func(context.Context) error) error {
 	return func(ctx context.Context, do func(context.Context) error) error {
-		if m.Clock == nil {
+		if m.GuestClockSyncer == nil {
 			return errNoGuestAgent
 		}
-		return m.Clock.WithExclusiveGuestAgent(ctx, func(ctx context.Context) error {
+		return m.GuestClockSyncer.WithExclusiveGuestAgent(ctx, func(ctx context.Context) error {
 			agent, err := qga.Dial(ctx, s.guest.Layout.GuestAgentSocket())
 			if err != nil {
 				return fmt.Errorf("%w (%w)", errNoGuestAgent, err)

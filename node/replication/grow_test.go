@@ -83,7 +83,7 @@ func newResizableGuest(t *testing.T, disks ...vm.Disk) *resizableGuest {
 		return nil, err
 	})
 	platform := vm.NewPlatform("", nil, slog.New(slog.DiscardHandler))
-	platform.Dial = func(ctx context.Context, _ string) (vm.Monitor, error) {
+	platform.DialMonitor = func(ctx context.Context, _ string) (vm.Monitor, error) {
 		return qmp.Dial(ctx, server.SocketPath(), nil)
 	}
 	s.m = &state.Machine{Machine: vm.NewMachine(platform, s.guest.Spec(), s.guest.Layout, noGuard{}), Epoch: 1}

@@ -52,7 +52,7 @@ func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, newSpec vm.Spec
 // completeHotplug finishes a hotplug that a previous agent left incomplete, by adding the missing
 // devices. It skips a guest that is being replicated, because a hotplug first stops replication.
 func (s *Primary) completeHotplug(ctx context.Context, m *state.Machine) {
-	if m == nil || !m.Adopted || s.guest.State().Protector() != nil {
+	if m == nil || !m.StartedByPreviousAgent || s.guest.State().Protector() != nil {
 		return
 	}
 	machine := s.guest.Hotplugger(m)

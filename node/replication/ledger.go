@@ -67,7 +67,7 @@ func (s *Primary) markLedgerVerified() {
 // incremental snapshot.
 func (s *Primary) delayExit(ctx context.Context, m *state.Machine) {
 	wait := s.level() == vm.ProtectNone && len(s.guest.Ledger().TrackedSnapshotIDs()) > 0
-	if wait == s.exitDelayed.Load() && !m.Adopted {
+	if wait == s.exitDelayed.Load() && !m.StartedByPreviousAgent {
 		return
 	}
 	s.exitDelayed.Store(wait)

@@ -34,7 +34,7 @@ func (s *Primary) stopMirror(ctx context.Context) error {
 // startMirror makes QEMU mirror the guest's disk writes to this agent, which forwards them to the
 // peer. The guest's writes are briefly not mirrored, so the replica is marked outdated first.
 func (s *Primary) startMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) error {
-	if m.Adopted {
+	if m.StartedByPreviousAgent {
 		if err := m.ResumeIfLeftPausedByAgent(ctx); err != nil {
 			return err
 		}
@@ -51,7 +51,7 @@ func (s *Primary) startMirror(ctx context.Context, m *state.Machine, p *checkpoi
 // missed no guest write, and reports whether it did. It first marks the replica outdated, so that
 // the guest's writes need not wait until the peer is connected again.
 func (s *Primary) adoptMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) bool {
-	if !m.Adopted {
+	if !m.StartedByPreviousAgent {
 		return false
 	}
 	err := m.ResumeIfLeftPausedByAgent(ctx)

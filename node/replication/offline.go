@@ -34,7 +34,7 @@ func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.S
 	// A local Epoch of 0 means that the guest never ran here, so the disks would be mistaken for a
 	// replica. Record the current ownership epoch instead.
 	if now := s.guest.State(); now.LocalState().Epoch == 0 {
-		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Epoch = now.Epoch() }); err != nil {
+		if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Epoch = now.Epoch() }); err != nil {
 			return err
 		}
 	}
@@ -50,7 +50,7 @@ func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.S
 	if err != nil {
 		return err
 	}
-	return s.guest.AttachReplica(ctx, s.host.Runner.Core)
+	return s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core)
 }
 
 // copyDisks resyncs all disks with the replica, reconnecting as often as necessary.
@@ -61,15 +61,15 @@ func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, progr
 	finish := sync.OnceFunc(func() { close(done); cancel() })
 	var copier *mirror.Replicator
 	options := mirror.Options{
-		Guest: s.guest.ID, Epoch: s.guest.State().Epoch(), Outdated: true, Degrade: s.markOutdated,
+		Guest: s.guest.ID, Epoch: s.guest.State().Epoch(), Outdated: true, MarkReplicaOutdated: s.markOutdated,
 		RateLimit: s.Pacer.diskRate, Ledger: s.guest.Ledger(),
-		InSync: func(ctx context.Context) error {
+		MarkReplicaInSync: func(ctx context.Context) error {
 			copier.AwaitFirstDataGeneration(ctx) // both ledgers must store a common generation ID, or migrating back needs a full resync
 			finish()
 			return nil
 		},
 	}
-	dir, err := os.MkdirTemp(s.host.Place.Runtime, "t-") // if this agent crashes, the next one removes the directory
+	dir, err := os.MkdirTemp(s.host.CompatCheckEnv.RuntimeDir, "t-") // if this agent crashes, the next one removes the directory
 	if err != nil {
 		return err
 	}
@@ -79,7 +79,7 @@ func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, progr
 		socket := filepath.Join(dir, strconv.Itoa(i))
 		options.Disks = append(options.Disks, mirror.Disk{
 			Name: d.Name, Size: d.Size,
-			Source: func(ctx context.Context) (mirror.LiveDiskReader, error) {
+			OpenLiveDisk: func(ctx context.Context) (mirror.LiveDiskReader, error) {
 				return s.openOfflineDisk(ctx, specDisk, socket, false)
 			},
 		})

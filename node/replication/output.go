@@ -116,7 +116,7 @@ func (o *OutputBuffer) ReleaseCheckpoint(sequence uint64) {
 	defer o.mu.Unlock()
 	// With `degraded: hold`, keep the packets while the replica is outdated, because the peer could
 	// not fail over to this checkpoint. A later checkpoint releases them.
-	if o.gate == nil || o.BlocksWhenUnprotected() && !o.primary.guest.State().IsReplicaAttached() {
+	if o.gate == nil || o.BlocksWhenUnprotected() && !o.primary.guest.State().IsReplicaInSyncConfirmed() {
 		return
 	}
 	o.gate.ReleaseFramesUpTo(sequence)
@@ -127,7 +127,7 @@ func (o *OutputBuffer) ReleaseCheckpoint(sequence uint64) {
 // (`degraded: hold`).
 func (o *OutputBuffer) BlocksWhenUnprotected() bool {
 	p := o.primary.guest.Spec().Protection
-	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedHold
+	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedBlockOutput
 }
 
 // WaitingSince returns a channel that receives the time at which packets started to wait for a
@@ -183,7 +183,7 @@ func (o *OutputBuffer) isOpen() bool {
 // attachGate installs the packet buffer (gate) on the guest's NICs. It reuses the buffer that was
 // installed when the guest resumed, if there is one.
 func (o *OutputBuffer) attachGate(ctx context.Context, m *state.Machine) (gate *vm.OutputBuffer, err error) {
-	if gate, m.Gate = m.Gate, nil; gate == nil {
+	if gate, m.StartupOutputBuffer = m.StartupOutputBuffer, nil; gate == nil {
 		if gate, err = vm.StartOutputBuffering(ctx, m.Machine); err != nil {
 			return nil, err
 		}
@@ -214,7 +214,7 @@ func (o *OutputBuffer) detachGate(ctx context.Context, gate *vm.OutputBuffer) er
 // until QEMU exits or ctx is canceled.
 func (o *OutputBuffer) run(ctx context.Context, m *state.Machine) {
 	defer o.onStop(ctx, m)
-	installed := m.Adopted || m.Gate != nil // a previous agent may have installed a packet buffer
+	installed := m.StartedByPreviousAgent || m.StartupOutputBuffer != nil // a previous agent may have installed a packet buffer
 	for ctx.Err() == nil {
 		if _, ended := m.Exited(); ended {
 			return
@@ -225,9 +225,9 @@ func (o *OutputBuffer) run(ctx context.Context, m *state.Machine) {
 			continue
 		}
 		if installed {
-			if m.Gate != nil { // the user has just changed the protection level
-				_ = m.Gate.Close()
-				m.Gate = nil
+			if m.StartupOutputBuffer != nil { // the user has just changed the protection level
+				_ = m.StartupOutputBuffer.Close()
+				m.StartupOutputBuffer = nil
 			}
 			if err := vm.StopOutputBuffering(ctx, m.Machine); err != nil {
 				o.primary.guest.Log.Warn("cannot turn off output buffering; retrying", "error", err)

@@ -32,7 +32,7 @@ func (idleGuard) LaunchConfig() (l guard.LaunchConfig) { return l }
 func (idleGuard) Done() <-chan struct{}                { return nil }
 func (idleGuard) Close() error                         { return nil }
 func (idleGuard) Status(context.Context) (guard.Status, error) {
-	return guard.Status{Deadline: guard.Forever}, nil
+	return guard.Status{Deadline: guard.NoLeaseDeadline}, nil
 }
 
 // gatedGuest is a guest with protection level ft and one NIC, together with a fake of QEMU's side
@@ -55,9 +55,9 @@ func newGatedGuest(t *testing.T) *gatedGuest {
 	server.SetReply("chardev-add", nil)
 	server.SetReply("object-add", nil)
 	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.Record.Spec.NICs = []vm.NIC{{Type: vm.NICUser}} })
-	g.setProtection(vm.ProtectFT, vm.DegradedRun)
+	g.setProtection(vm.ProtectFT, vm.DegradedSendOutput)
 	platform := vm.NewPlatform("", nil, slog.New(slog.DiscardHandler))
-	platform.Dial = func(ctx context.Context, _ string) (vm.Monitor, error) {
+	platform.DialMonitor = func(ctx context.Context, _ string) (vm.Monitor, error) {
 		return qmp.Dial(ctx, server.SocketPath(), nil)
 	}
 	layout := g.guest.Layout
@@ -164,9 +164,9 @@ func TestDegradedModeAppliesImmediately(t *testing.T) {
 	g := newGatedGuest(t)
 	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.Detached = true })
 	g.startAndAwaitGate()
-	g.setProtection(vm.ProtectFT, vm.DegradedHold)
+	g.setProtection(vm.ProtectFT, vm.DegradedBlockOutput)
 	g.waitUntil("nothing leaves", func() bool { return !g.Output.isOpen() })
-	g.setProtection(vm.ProtectFT, vm.DegradedRun)
+	g.setProtection(vm.ProtectFT, vm.DegradedSendOutput)
 	g.waitUntil("all leaves", g.Output.isOpen)
 }
 
@@ -174,7 +174,7 @@ func TestDegradedModeAppliesImmediately(t *testing.T) {
 // protection level resume while the overhead of ft is being measured.
 func TestOverheadTestIgnoresDegradedHold(t *testing.T) {
 	g := newGatedGuest(t)
-	g.setProtection(vm.ProtectResume, vm.DegradedHold)
+	g.setProtection(vm.ProtectResume, vm.DegradedBlockOutput)
 	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.MeasuringFT, s.Detached = true, true })
 	if g.startAndAwaitGate(); !g.Output.isOpen() {
 		t.Error("output is blocked without a peer during the overhead test")
@@ -189,7 +189,7 @@ func TestDegradedHoldClosesOpenGate(t *testing.T) {
 	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.Detached = true })
 	g.Output.onReplicaOutdated(1)
 	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.Detached = false })
-	g.setProtection(vm.ProtectFT, vm.DegradedHold)
+	g.setProtection(vm.ProtectFT, vm.DegradedBlockOutput)
 	if g.startAndAwaitGate(); g.Output.isOpen() {
 		t.Error("the gate is open, want output blocked")
 	}
@@ -220,7 +220,7 @@ func TestBufferedPacketsFlushedOnGateRemoval(t *testing.T) {
 // output unless the peer could fail over to it.
 func TestDegradedHoldBlocksUntilInSync(t *testing.T) {
 	g := newGatedGuest(t)
-	g.setProtection(vm.ProtectFT, vm.DegradedHold)
+	g.setProtection(vm.ProtectFT, vm.DegradedBlockOutput)
 	g.startAndAwaitGate()
 	out, err := g.out.Accept()
 	g.must(err)

@@ -39,7 +39,7 @@ func (c *resyncingPeer) SyncRecords(context.Context, string) error {
 // take hours, unless `degraded: hold` is set. No failover can roll the guest back while the replica
 // is outdated.
 func TestOutputUnbufferedDuringResync(t *testing.T) {
-	for degraded, want := range map[string]bool{vm.DegradedRun: true, vm.DegradedHold: false} {
+	for degraded, want := range map[string]bool{vm.DegradedSendOutput: true, vm.DegradedBlockOutput: false} {
 		t.Run(degraded, func(t *testing.T) {
 			s := newTestPrimary(t)
 			s.host.Runner.Core = confirmingCore{s.guest}
@@ -59,7 +59,7 @@ func TestOutputUnbufferedDuringResync(t *testing.T) {
 			if !reached || opened != want {
 				t.Errorf("gate open: %t, want %t; peer reached: %t", opened, want, reached)
 			}
-			statetest.SetState(s.guest, func(now *statetest.StateFields) { now.Record.Spec.Protection.Degraded = vm.DegradedHold })
+			statetest.SetState(s.guest, func(now *statetest.StateFields) { now.Record.Spec.Protection.Degraded = vm.DegradedBlockOutput })
 			if s.Output.onReplicaOutdated(1); s.Output.isOpen() {
 				t.Error("the gate is open despite degraded=hold")
 			}

@@ -22,9 +22,9 @@ const postCopyStepTimeout = 15 * time.Second
 
 // PostCopyHooks are the callbacks of a post-copy switchover. They are called in field order.
 type PostCopyHooks struct {
-	Paused            func()                          // the guest has been paused
-	TransferOwnership func(ctx context.Context) error // makes the peer the owner
-	Committed         func()                          // the peer may resume the guest
+	Paused                 func()                          // the guest has been paused
+	TransferOwnership      func(ctx context.Context) error // makes the peer the owner
+	OnOwnershipTransferred func()                          // the peer may resume the guest
 }
 
 // SwitchOverPostCopy transfers the running guest to the peer, which resumes it immediately. The
@@ -49,13 +49,13 @@ func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hook
 	ramStore, layout := postcopy.SourceRAMFileStore{Dir: filepath.Dir(s.guest.Layout.RAMPath())}, s.guest.Layout
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, ramStore.Remove(s.guest.ID, token), s.guest.UpdateLocal(func(p *records.LocalState) { p.Giving = 0 }))
+			err = errors.Join(err, ramStore.Remove(s.guest.ID, token), s.guest.UpdateLocalState(func(p *records.LocalState) { p.Giving = 0 }))
 			_ = transport.Call(conn, records.PostCopyAbort{}, &struct{}{}) // best effort: the peer also notices by itself
 		}
 	}()
 	// Record that a switchover has begun. If this agent dies after pausing the guest but before the
 	// peer owns it, the next agent then knows to unpause the guest.
-	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Giving = m.Epoch }); err != nil {
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Giving = m.Epoch }); err != nil {
 		return err
 	}
 	load := func(ctx context.Context, devices []byte, wasRunning bool) error {
@@ -77,7 +77,7 @@ func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hook
 		if err := hooks.TransferOwnership(ctx); err != nil {
 			return err
 		}
-		defer hooks.Committed()
+		defer hooks.OnOwnershipTransferred()
 		if err := ramStore.Commit(s.guest.ID, token); err != nil { // the peer already owns the guest, and boots it if it cannot get the memory
 			s.guest.Log.Error("cannot release the guest's memory to the new owner, which has to boot the guest", "error", err)
 		}

@@ -29,15 +29,15 @@ import (
 
 // PrimaryDeps holds the node-wide dependencies that all primaries share.
 type PrimaryDeps struct {
-	Runner  *run.Runner
-	DB      *store.DB
-	Journal *events.Journal
-	Alarms  *events.Alarms
-	Peer    Peer
-	Compat  *QEMUCompatChecker
-	Place   vm.QEMUCompatCheckEnv
-	Share   *replica.BandwidthArbiter        // shares the link to the peer among guests
-	Turns   *checkpoint.GuestPauseSerializer // staggers the guests' pauses
+	Runner           *run.Runner
+	DB               *store.DB
+	Journal          *events.Journal
+	Alarms           *events.Alarms
+	Peer             Peer
+	Compat           *QEMUCompatChecker
+	CompatCheckEnv   vm.QEMUCompatCheckEnv
+	BandwidthArbiter *replica.BandwidthArbiter        // shares the link to the peer among guests
+	PauseSerializer  *checkpoint.GuestPauseSerializer // staggers the guests' pauses
 	// SpareMemory returns how many bytes of RAM this host can spare for a guest's dirty pages.
 	SpareMemory func(g *state.Guest) int64
 	// IsShuttingDown reports whether the agent is shutting down. Alarms then stay raised for the
@@ -152,7 +152,7 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 		stopErr := ctx.Err()
 		if stopErr == nil {
 			if s.guest.State().ReplicationPhase() == state.Synced { // a migration must not rely on mirrors that are being stopped
-				s.guest.MarkReplicaOutdated("its protection is being changed")
+				s.guest.SetReplicationPhaseOutdated("its protection is being changed")
 			}
 			s.reportPendingReconfig()
 			stopErr = s.stopMirror(ctx)
@@ -177,7 +177,7 @@ func replicationMode(level string) string {
 const resumeGracePeriod = 300 * time.Millisecond
 
 func waitAfterResume(ctx context.Context, m *state.Machine) {
-	if m != nil && m.ResumedConnections != nil && !m.Adopted {
+	if m != nil && m.ResumedConnections != nil && !m.StartedByPreviousAgent {
 		task.Sleep(ctx, resumeGracePeriod)
 	}
 }
@@ -192,11 +192,11 @@ func (s *Primary) level() string {
 func (s *Primary) runUnprotected(ctx context.Context, m *state.Machine) {
 	s.guest.MarkUnreplicated()
 	if len(s.guest.State().LocalState().Sizes) > 0 && ctx.Err() == nil { // stored disk sizes would tell the next agent that QEMU has disk mirrors
-		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Sizes = nil }); err != nil {
+		if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Sizes = nil }); err != nil {
 			s.guest.Log.Warn("cannot record that the guest has no disk mirrors", "error", err)
 		}
 	}
-	if m.Adopted {
+	if m.StartedByPreviousAgent {
 		if err := m.ResumeIfLeftPausedByAgent(ctx); err != nil {
 			s.guest.Log.Warn("cannot resume the guest that this agent adopted", "error", err)
 		}
@@ -265,7 +265,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 		streak = s.countFailure(streak, err, unreachable, time.Now())
 		// A disk mirror that failed may have missed writes. Start a new mirror in that case, so
 		// that the resync compares the blocks that they touched.
-		mirrored = mirrored && !errors.Is(err, vm.ErrMirror)
+		mirrored = mirrored && !errors.Is(err, vm.ErrMirrorJobFailed)
 		if err := s.markOutdated(ctx); err != nil {
 			s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
 		}
@@ -280,7 +280,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 
 // markOutdated durably marks the peer's replica as outdated.
 func (s *Primary) markOutdated(ctx context.Context) error {
-	return s.guest.DetachReplica(ctx, s.host.Runner.Core)
+	return s.guest.OutdatePeerReplica(ctx, s.host.Runner.Core)
 }
 
 func (s *Primary) onReplicationLost(err error) {
@@ -289,7 +289,7 @@ func (s *Primary) onReplicationLost(err error) {
 		reason = events.JoinLines(err.Error())
 	}
 	before := s.setStopReason(reason)
-	s.guest.MarkReplicaOutdated(reason)
+	s.guest.SetReplicationPhaseOutdated(reason)
 	if withoutNumbers(before) != withoutNumbers(reason) {
 		s.host.Journal.Record(events.Warning, "replication-lost", s.guest.Name(), "replication to the peer has stopped: "+reason)
 	}
@@ -454,7 +454,7 @@ func (s *Primary) ensureProtector(ctx context.Context, m *state.Machine) (*check
 	if err != nil {
 		return nil, err
 	}
-	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Sizes = sizes }); err != nil {
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Sizes = sizes }); err != nil {
 		return nil, err
 	}
 	s.disks = sizes
@@ -468,7 +468,7 @@ func (s *Primary) ensureProtector(ctx context.Context, m *state.Machine) (*check
 // isOutdatedIn reports whether the peer's replica is durably marked outdated in the given epoch.
 func (s *Primary) isOutdatedIn(epoch uint64) bool {
 	now := s.guest.State()
-	return now.IsReplicaDetached() && now.Epoch() == epoch
+	return now.IsReplicaOutdatedConfirmed() && now.Epoch() == epoch
 }
 
 // newProtector creates the checkpoint.Protector that replicates the running guest. The protector
@@ -478,38 +478,38 @@ func (s *Primary) newProtector(m *state.Machine) (*checkpoint.Protector, error) 
 	s.mode = replicationMode(spec.Protection.Level)
 	target, export := run.DiskMirrorSocket(layout), run.NBDExportSocket(layout)
 	config := checkpoint.ProtectorConfig{
-		UUID: s.guest.ID, Epoch: m.Epoch, SpecHash: records.HardwareHash(spec), CounterPath: filepath.Join(layout.State, "sequence"),
-		Map:        mirror.ResyncBitmapFileOptions{Path: run.DiskDirtyBitmapPath(layout), Instance: fmt.Sprintf("%s %d", vm.HostBootID(), pid), Load: m.Adopted},
-		ResyncRate: s.Pacer.diskRate,
-		Mirror:     m.DiskMirror(target, export), TargetSocket: target, NBDSocket: export, Machine: m,
+		UUID: s.guest.ID, Epoch: m.Epoch, SpecHash: records.HardwareHash(spec), SequenceCounterPath: filepath.Join(layout.State, "sequence"),
+		ResyncBitmapFile: mirror.ResyncBitmapFileOptions{Path: run.DiskDirtyBitmapPath(layout), QEMUInstanceID: fmt.Sprintf("%s %d", vm.HostBootID(), pid), ReuseExistingFile: m.StartedByPreviousAgent},
+		ResyncRate:       s.Pacer.diskRate,
+		Mirror:           m.DiskMirror(target, export), MirrorTargetSocket: target, NBDSocket: export, Machine: m,
 		SpareMemory: func() int64 { return s.host.SpareMemory(s.guest) },
-		Outdated:    s.isOutdatedIn(m.Epoch), IsOutdated: func() bool { return s.isOutdatedIn(m.Epoch) }, Degrade: s.markOutdated, Synced: s.onSynced,
-		Share: s.host.Share, Pace: s.Pacer.current, Pauses: s.host.Turns, PID: pid, Log: s.guest.Log,
+		Outdated:    s.isOutdatedIn(m.Epoch), IsOutdated: func() bool { return s.isOutdatedIn(m.Epoch) }, MarkReplicaOutdated: s.markOutdated, MarkReplicaInSync: s.onSynced,
+		BandwidthArbiter: s.host.BandwidthArbiter, MigrationThrottle: s.Pacer.current, PauseSerializer: s.host.PauseSerializer, PID: pid, Log: s.guest.Log,
 		DiskFiles: s.diskFiles,
-		Activity: &checkpoint.ActivityLogConfig{
-			Ledger: s.guest.Ledger(), Tracking: s.diskTracking(m),
-			Watch: func(ctx context.Context) (io.Closer, error) {
+		ActivityLog: &checkpoint.ActivityLogConfig{
+			Ledger: s.guest.Ledger(), WriteTracker: s.diskTracking(m),
+			ConnectToGuard: func(ctx context.Context) (io.Closer, error) {
 				return guard.ConnectActivityLogInvalidator(ctx, layout.ActivityLogInvalidatorSocket())
 			},
-			HotSet: func() int64 { return s.guest.Spec().Protection.ActivityLogHotSetBytes() },
+			MaxHotExtentBytes: func() int64 { return s.guest.Spec().Protection.ActivityLogHotSetBytes() },
 		},
 	}
 	for _, d := range s.disks {
 		config.Disks = append(config.Disks, checkpoint.MirroredDisk{Name: d.Name, Size: d.Size})
 	}
 	if spec.Protection.ResumesOnFailover() {
-		config.RAM, config.RAMSize = layout.RAMPath(), int64(spec.MemoryFileSize())
-		config.Output, config.Budget = s.Output, s.Output.budget
+		config.RAMPath, config.RAMSize = layout.RAMPath(), int64(spec.MemoryFileSize())
+		config.Output, config.OutputBufferingBudget = s.Output, s.Output.budget
 		config.ClockLag = m.GuestClockLostTime
 		config.Connections = func() []byte { return m.Connections.Load().EncodedConnections() } // m.Connections is set before the first checkpoint
-		config.Dirty, config.SyncVideoRAM = s.dirtyLog(m), s.screenRefresher(m)
+		config.DirtyPageLog, config.SyncVideoRAM = s.dirtyLog(m), s.screenRefresher(m)
 	}
 	return checkpoint.NewProtector(config)
 }
 
 // onSynced is called when a resync has completed. It marks the replica as in sync.
 func (s *Primary) onSynced(ctx context.Context) error {
-	if err := s.guest.AttachReplica(ctx, s.host.Runner.Core); err != nil {
+	if err := s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core); err != nil {
 		return err
 	}
 	s.setStopReason("")

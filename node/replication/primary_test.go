@@ -45,8 +45,8 @@ func newTestPrimary(t *testing.T) *testPrimary {
 	t.Helper()
 	g, peer := statetest.NewGuest(t, "a"), &silentPeer{}
 	host := &PrimaryDeps{
-		Runner: &run.Runner{Core: &statetest.FakeLeaseCore{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler)},
-		DB:     g.Host.DB, Journal: g.Desk.Journal, Alarms: g.Desk.Alarms, Peer: peer, IsShuttingDown: func() bool { return false },
+		Runner: &run.Runner{Core: &statetest.FakeLeaseCore{}, Journal: g.EventFixture.Journal, Log: slog.New(slog.DiscardHandler)},
+		DB:     g.Host.DB, Journal: g.EventFixture.Journal, Alarms: g.EventFixture.Alarms, Peer: peer, IsShuttingDown: func() bool { return false },
 	}
 	return &testPrimary{NewPrimary(host, g.Guest), g, peer}
 }
@@ -76,7 +76,7 @@ var errDisk = errors.New("the peer's disk is full")
 // TestResyncAlarm checks that only failures against a reachable peer count toward the alarm.
 func TestResyncAlarm(t *testing.T) {
 	s := newTestPrimary(t)
-	d := s.test.Desk
+	d := s.test.EventFixture
 	now, f, unreachable := time.Unix(1000, 0), failureStreak{}, false
 	fail := func(after time.Duration) {
 		now = now.Add(after)
@@ -180,7 +180,7 @@ func TestRecordSwitchover(t *testing.T) {
 		t.Fatal(err)
 	}
 	left := func(place records.LocalState, sequence uint64) *records.SwitchoverPoint {
-		s.test.SetLocal(place)
+		s.test.SetLocalState(place)
 		s.RecordSwitchover(records.SwitchoverPoint{Epoch: 3, Sequence: sequence})
 		return s.guest.State().LocalState().Left
 	}
@@ -208,7 +208,7 @@ func TestWaitAfterResume(t *testing.T) {
 		{nil, 0},
 		{&state.Machine{}, 0},
 		{&state.Machine{ResumedConnections: []byte{}}, resumeGracePeriod},
-		{&state.Machine{ResumedConnections: []byte{}, Adopted: true}, 0},
+		{&state.Machine{ResumedConnections: []byte{}, StartedByPreviousAgent: true}, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()

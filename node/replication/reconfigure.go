@@ -74,7 +74,7 @@ func (s *Primary) reportPendingReconfig() {
 	if request == nil || spec.Protection.Level == vm.ProtectNone {
 		return
 	}
-	s.guest.MarkReplicaOutdated(request.reason)
+	s.guest.SetReplicationPhaseOutdated(request.reason)
 }
 
 // applyPendingReconfig applies the pending reconfiguration, if any. If stopErr is not nil, the

@@ -30,8 +30,8 @@ type DiskRelocation struct {
 	Size          int64 // virtual size in bytes
 	RequiredBytes int64 // bytes allocated up front at the destination
 	// ToUserFile is set if To is the file that the user originally supplied (path=). That file's
-	// old content is deleted after the move, unless KeepOutdated is set.
-	ToUserFile, KeepOutdated bool
+	// old content is deleted after the move, unless KeepOldUserFile is set.
+	ToUserFile, KeepOldUserFile bool
 	// OnProgress receives the bytes copied and the total. OnDowntime receives how long a running
 	// guest was paused to switch files.
 	OnProgress func(done, total int64)
@@ -98,10 +98,7 @@ func (s *DiskRelocator) RelocateLive(ctx context.Context, m *state.Machine, r Di
 	if err := s.settle(ctx, m); err != nil { // clean up after an earlier relocation
 		return err
 	}
-	err := s.create(ctx, r, "")
-	if err == nil {
-		err = m.StartRelocation(ctx, r.Disk, r.To, r.OnProgress)
-	}
+	err := s.startLive(ctx, m, r)
 	if err == nil {
 		err = s.pivot(ctx, m, r)
 	}
@@ -134,7 +131,7 @@ func (s *DiskRelocator) pivot(ctx context.Context, m *state.Machine, r DiskReloc
 		}
 		began, wasRunning := time.Now(), status == string(vm.StateRunning)
 		if wasRunning {
-			if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Standing = true }); err != nil {
+			if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Standing = true }); err != nil {
 				return err
 			}
 		}
@@ -151,42 +148,105 @@ func (s *DiskRelocator) pivot(ctx context.Context, m *state.Machine, r DiskReloc
 		if err := m.FinishRelocationCopy(timeoutCtx, r.Disk); err != nil {
 			return err
 		}
-		checkSameMachine := func(now state.State) error { // if this QEMU has exited, the peer may own the guest and be replicating into these files
-			if now.Machine() != m {
-				return vm.ErrStopped
-			}
-			return nil
-		}
-		return s.guest.UpdateLocalIf(checkSameMachine, s.commitFunc(r))
+		// If this QEMU has exited, the peer may own the guest and be replicating into these files.
+		return s.guest.UpdateLocalStateIf(checkStillRunsIn(m), s.commitFunc(r))
 	})
 }
 
-// create creates the destination file and, if image is not empty, copies image into it. The file is
-// first recorded as unused, so that it is deleted after a crash.
-func (s *DiskRelocator) create(ctx context.Context, r DiskRelocation, image string) (err error) {
-	path := r.To.Path
-	if r.ToUserFile {
-		if path, err = renameOutdated(path); err != nil {
-			return err
+// checkStillRunsIn returns a check that fails with vm.ErrStopped once m no longer runs the guest.
+func checkStillRunsIn(m *state.Machine) func(state.State) error {
+	return func(now state.State) error {
+		if now.Machine() != m {
+			return vm.ErrStopped
 		}
+		return nil
 	}
-	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Unused = append(p.Unused[:len(p.Unused):len(p.Unused)], path) }); err != nil {
+}
+
+// startLive creates the destination file and copies the running guest's disk to it, except for the
+// guest's latest writes.
+func (s *DiskRelocator) startLive(ctx context.Context, m *state.Machine, r DiskRelocation) error {
+	path, err := s.recordDestination(r)
+	if err != nil {
 		return err
 	}
-	d := s.guest.Spec().Disks[r.Disk]
-	if image != "" {
-		if err := s.primary.host.Runner.CheckDiskBackingFilesAllowed(s.guest, d); err != nil {
+	options := s.createOptions(r, path)
+	from := s.guest.DiskFile(s.guest.Spec().Disks[r.Disk])
+	// qemu-img cannot read a qcow2 image that QEMU is changing.
+	if allocated, err := disk.AllocatedBytes(from.Path); err != nil || from.Format != vm.FormatRaw || !isMostlyHoles(r.Size, allocated) {
+		if err := s.create(ctx, r, options); err != nil {
 			return err
 		}
+		return m.StartRelocation(ctx, r.Disk, r.To, r.OnProgress)
 	}
-	err = disk.QEMUImg{Path: s.primary.host.Runner.Host.QEMUImg}.Create(ctx, disk.CreateOptions{
-		Path: path, Format: r.To.Format, Size: r.Size, Preallocate: d.Preallocate,
-		Image: image, ImageFormat: s.guest.DiskFile(d).Format, ImageShared: true,
+	options.WriteThrough = true
+	return m.StartRelocationByCopy(ctx, r.Disk, r.To, func() (int64, error) {
+		return s.copyImage(ctx, r, options, checkStillRunsIn(m))
 	})
+}
+
+// isMostlyHoles reports whether QEMU's mirror job would spend about as long on a disk's holes as on
+// its data. The job is otherwise the better way to copy, because it runs in QEMU's sandbox.
+func isMostlyHoles(size, allocated int64) bool { return size > 8*allocated+1<<30 }
+
+// recordDestination records the destination file as unused, so that it is deleted after a crash,
+// and returns its path.
+func (s *DiskRelocator) recordDestination(r DiskRelocation) (path string, err error) {
+	if path = r.To.Path; r.ToUserFile {
+		if path, err = renameOutdated(path); err != nil {
+			return "", err
+		}
+	}
+	return path, s.guest.UpdateLocalState(func(p *records.LocalState) { p.Unused = append(p.Unused[:len(p.Unused):len(p.Unused)], path) })
+}
+
+// createOptions describes an empty destination file at path.
+func (s *DiskRelocator) createOptions(r DiskRelocation, path string) disk.CreateOptions {
+	return disk.CreateOptions{Path: path, Format: r.To.Format, Size: r.Size, Preallocate: s.guest.Spec().Disks[r.Disk].Preallocate}
+}
+
+// create creates the destination file, which recordDestination must have recorded.
+func (s *DiskRelocator) create(ctx context.Context, r DiskRelocation, options disk.CreateOptions) error {
+	err := disk.QEMUImg{Path: s.primary.host.Runner.Host.QEMUImg}.Create(ctx, options)
 	if err != nil || !r.ToUserFile {
 		return err
 	}
-	return disk.CopyPermissions(path+state.OutdatedSuffix, path)
+	return disk.CopyPermissions(options.Path+state.OutdatedSuffix, options.Path)
+}
+
+// copyImage creates the destination file as a copy of the disk's data, and returns the size of that
+// data. It gives up as soon as check returns an error for the guest's state.
+func (s *DiskRelocator) copyImage(ctx context.Context, r DiskRelocation, options disk.CreateOptions, check func(state.State) error) (allocated int64, err error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer task.Start(ctx, func(ctx context.Context) {
+		var cause error
+		if s.guest.Await(ctx, func(now *state.State) bool { cause = check(*now); return cause != nil }) == nil {
+			cancel(cause)
+		}
+	})()
+	d := s.guest.Spec().Disks[r.Disk]
+	from := s.guest.DiskFile(d)
+	if allocated, err = disk.AllocatedBytes(from.Path); err != nil {
+		return 0, err
+	}
+	if err := s.primary.host.Runner.CheckDiskBackingFilesAllowed(s.guest, d); err != nil {
+		return 0, err
+	}
+	options.Image, options.ImageFormat, options.AllowImageWriters = from.Path, from.Format, true
+	stopProgress := task.Start(ctx, func(ctx context.Context) {
+		task.Every(ctx, copyProgressInterval, func() { r.OnProgress(min(disk.BytesAllocatedDuringCreate(r.To.Path), allocated), allocated) })
+	})
+	err = s.create(ctx, r, options)
+	stopProgress()
+	if err != nil {
+		if ctx.Err() != nil {
+			return 0, context.Cause(ctx)
+		}
+		return 0, err
+	}
+	r.OnProgress(allocated, allocated)
+	return allocated, nil
 }
 
 // commitFunc returns the state update that switches the disk to the new file. The old file is
@@ -202,7 +262,7 @@ func (s *DiskRelocator) commitFunc(r DiskRelocation) func(*records.LocalState) {
 		p.SetDiskFile(d.Name, to)
 		if r.ToUserFile {
 			useUserFile(p, d)
-			if !r.KeepOutdated {
+			if !r.KeepOldUserFile {
 				p.Unused = append(p.Unused, disk.FollowSymlinks(d.Path)+state.OutdatedSuffix)
 			}
 		}
@@ -218,7 +278,7 @@ func (s *DiskRelocator) recoverInterrupted(ctx context.Context, m *state.Machine
 		return
 	}
 	defer s.opMu.Unlock()
-	if m.Adopted && s.guest.Spec().Protection.Level != vm.ProtectNone {
+	if m.StartedByPreviousAgent && s.guest.Spec().Protection.Level != vm.ProtectNone {
 		// Mark the replica outdated so that mirrored writes complete without the peer. QEMU's
 		// monitor would block while such writes are pending.
 		if err := s.primary.markOutdated(ctx); err != nil {
@@ -246,7 +306,7 @@ func (s *DiskRelocator) settle(ctx context.Context, m *state.Machine) error {
 			s.sweep()
 			return nil
 		}
-		if tries == maxSettleAttempts || ctx.Err() != nil || errors.Is(err, vm.ErrClosed) {
+		if tries == maxSettleAttempts || ctx.Err() != nil || errors.Is(err, vm.ErrMonitorClosed) {
 			return err
 		}
 		task.Sleep(ctx, time.Second)
@@ -264,7 +324,7 @@ func (s *DiskRelocator) settleAndResume(ctx context.Context, m *state.Machine, d
 				cleanupErr = errors.Join(cleanupErr, err)
 				break
 			}
-			if ctx.Err() != nil || errors.Is(err, vm.ErrClosed) {
+			if ctx.Err() != nil || errors.Is(err, vm.ErrMonitorClosed) {
 				return err
 			}
 			s.guest.Log.Warn("cannot finish the disk move; retrying", "error", err)
@@ -276,11 +336,11 @@ func (s *DiskRelocator) settleAndResume(ctx context.Context, m *state.Machine, d
 		return cleanupErr
 	}
 	if now.Record().Paused == nil || !*now.Record().Paused {
-		if err := m.Continue(ctx); err != nil {
+		if err := m.ResumeCPUs(ctx); err != nil {
 			return err
 		}
 	}
-	return errors.Join(cleanupErr, s.guest.UpdateLocal(func(p *records.LocalState) { p.Standing = false }))
+	return errors.Join(cleanupErr, s.guest.UpdateLocalState(func(p *records.LocalState) { p.Standing = false }))
 }
 
 // settleDisk makes the stored state and QEMU agree on the file of disk i, and reports whether they
@@ -297,7 +357,7 @@ func (s *DiskRelocator) settleDisk(ctx context.Context, m *state.Machine, i int)
 	// QEMU uses another file than the stored state names. Store QEMU's file, because it has the
 	// guest's latest writes.
 	s.primary.host.Journal.Record(events.Warning, "disk-elsewhere", name, fmt.Sprintf("disk %s of %s is in %s, and not in %s", d.Name, name, actual.Path, recorded.Path))
-	writeErr := s.guest.UpdateLocal(func(p *records.LocalState) {
+	writeErr := s.guest.UpdateLocalState(func(p *records.LocalState) {
 		if p.SetDiskFile(d.Name, actual); actual.Path == d.Path {
 			useUserFile(p, d)
 		}
@@ -325,51 +385,34 @@ func (s *DiskRelocator) RemoveLeftoverFiles() {
 	}
 }
 
-// ErrStarted is returned when a guest is started or changes owner while its disks are read offline.
-var ErrStarted = errors.New("the guest was started or migrated to the other node in the meantime")
+// ErrGuestNoLongerStopped is returned when a guest is started or changes owner while its disks are read offline.
+var ErrGuestNoLongerStopped = errors.New("the guest was started or migrated to the other node in the meantime")
 
-// checkStillStopped returns ErrStarted unless this node owns the guest, and the guest is stopped
+// checkStillStopped returns ErrGuestNoLongerStopped unless this node owns the guest, and the guest is stopped
 // and not about to start.
 func checkStillStopped(now state.State) error {
 	startDue := now.ShouldRun() && time.Until(now.NoStartBefore()) <= 0
 	if startDue || now.IsRunning() || now.Starting() || !now.IsOwner() || now.PendingFailover() != nil || now.Removed() {
-		return ErrStarted
+		return ErrGuestNoLongerStopped
 	}
 	return nil
 }
 
 // RelocateOffline moves a disk of a stopped guest to another file. It does not block a start of the
-// guest: the relocation then fails with ErrStarted and the disk stays in its old file.
+// guest: the relocation then fails with ErrGuestNoLongerStopped and the disk stays in its old file.
 func (s *DiskRelocator) RelocateOffline(ctx context.Context, r DiskRelocation) error {
 	s.setCopying(true)
 	defer s.sweep()
 	defer s.setCopying(false)
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	defer task.Start(ctx, func(ctx context.Context) {
-		if s.guest.Await(ctx, func(now *state.State) bool { return checkStillStopped(*now) != nil }) == nil {
-			cancel(ErrStarted)
-		}
-	})()
-	from := s.guest.DiskFile(s.guest.Spec().Disks[r.Disk]).Path
-	allocated, err := disk.AllocatedBytes(from)
+	path, err := s.recordDestination(r)
 	if err != nil {
 		return err
 	}
-	stopProgress := task.Start(ctx, func(ctx context.Context) {
-		task.Every(ctx, copyProgressInterval, func() { r.OnProgress(min(disk.BytesAllocatedDuringCreate(r.To.Path), allocated), allocated) })
-	})
-	err = s.create(ctx, r, from)
-	stopProgress()
-	if err != nil {
-		if ctx.Err() != nil {
-			return context.Cause(ctx)
-		}
+	if _, err := s.copyImage(ctx, r, s.createOptions(r, path), checkStillStopped); err != nil {
 		return err
 	}
-	r.OnProgress(allocated, allocated)
 	s.guest.Ledger().InvalidateModifiedImages()
-	if err := s.guest.UpdateLocalIf(checkStillStopped, s.commitFunc(r)); err != nil {
+	if err := s.guest.UpdateLocalStateIf(checkStillStopped, s.commitFunc(r)); err != nil {
 		return err
 	}
 	return s.reseal(r)
@@ -380,16 +423,16 @@ func (s *DiskRelocator) reseal(r DiskRelocation) error {
 	return s.guest.Ledger().UpdateImageFingerprint(s.guest.Spec().Disks[r.Disk].Name)
 }
 
-// StageDiskFiles calls writeFiles to create new disk files at paths. The guest may be running or
+// CreateFilesWithCleanup calls writeFiles to create new disk files at paths. The guest may be running or
 // stopped. writeFiles must also record each file as a disk of the guest or of its pending snapshot
-// restore, because StageDiskFiles afterwards deletes every path that is not so recorded.
-func (s *DiskRelocator) StageDiskFiles(ctx context.Context, paths []string, writeFiles func(context.Context) error) error {
+// restore, because CreateFilesWithCleanup afterwards deletes every path that is not so recorded.
+func (s *DiskRelocator) CreateFilesWithCleanup(ctx context.Context, paths []string, writeFiles func(context.Context) error) error {
 	s.opMu.Lock()
 	defer s.opMu.Unlock()
 	s.setCopying(true)
 	defer s.sweep()
 	defer s.setCopying(false)
-	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Unused = append(p.Unused[:len(p.Unused):len(p.Unused)], paths...) }); err != nil {
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Unused = append(p.Unused[:len(p.Unused):len(p.Unused)], paths...) }); err != nil {
 		return err
 	}
 	return writeFiles(ctx)

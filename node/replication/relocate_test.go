@@ -106,7 +106,7 @@ func TestRelocateOfflineFails(t *testing.T) {
 	}
 	s.wantOnlyFile(t, s.from)
 	statetest.SetState(s.guest, func(s *statetest.StateFields) { s.Record.Run = true })
-	if err := s.Relocator.RelocateOffline(t.Context(), s.relocation(vm.FormatRaw)); !errors.Is(err, ErrStarted) {
+	if err := s.Relocator.RelocateOffline(t.Context(), s.relocation(vm.FormatRaw)); !errors.Is(err, ErrGuestNoLongerStopped) {
 		t.Errorf("a guest started during the relocation: %v", err)
 	}
 	s.wantOnlyFile(t, s.from)
@@ -125,7 +125,7 @@ func TestSweep(t *testing.T) {
 	if err := os.Mkdir(dest+".undo", 0o700); err != nil { // undo log of a former replica
 		t.Fatal(err)
 	}
-	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Unused = []string{dest, s.from} }); err != nil {
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Unused = []string{dest, s.from} }); err != nil {
 		t.Fatal(err)
 	}
 	s.Relocator.setCopying(true)

@@ -37,9 +37,9 @@ type SecondaryService struct {
 	Dial func(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error)
 	// NotifyPeer schedules sending this node's state to the peer. It does not block.
 	NotifyPeer func()
-	// PeerSilentAt returns when the owner last became unreachable, or the zero Time if it never
+	// PeerUnreachableSince returns when the owner last became unreachable, or the zero Time if it never
 	// did.
-	PeerSilentAt func() time.Time
+	PeerUnreachableSince func() time.Time
 	// PeerLastSeen returns when the last message from the owner arrived.
 	PeerLastSeen func() time.Time
 	// PeerUplinkedBridges returns the names of the owner's network bridges that have an uplink,
@@ -47,14 +47,14 @@ type SecondaryService struct {
 	PeerUplinkedBridges func() []string
 	// SpareMemory returns how many more bytes the guest's memory image may use on this host.
 	SpareMemory func(g *state.Guest) int64
-	// Unmounted returns the mount point of the file system that should contain path if that file
+	// UnmountedMountPoint returns the mount point of the file system that should contain path if that file
 	// system is not mounted, and "" otherwise.
-	Unmounted func(path string) string
-	// Inspect calls query with the lease core, the state machine that decides which node may run
+	UnmountedMountPoint func(path string) string
+	// WithLeaseCore calls query with the lease core, the state machine that decides which node may run
 	// each guest.
-	Inspect func(ctx context.Context, query func(*ha.LeaseCore)) error
-	// Find returns the secondary of a guest, or nil if the guest is unknown.
-	Find func(id string) *Secondary
+	WithLeaseCore func(ctx context.Context, query func(*ha.LeaseCore)) error
+	// FindSecondary returns the secondary of a guest, or nil if the guest is unknown.
+	FindSecondary func(id string) *Secondary
 }
 
 // Secondary holds one guest's replica and standby while the peer owns the guest, and promotes them
@@ -96,9 +96,9 @@ func (s *Secondary) Run(ctx context.Context) {
 	defer task.Start(ctx, s.maintainStandby)()
 	ticker := time.NewTicker(replicaPollInterval)
 	defer ticker.Stop()
-	lastReport := ha.CandidateState{}
+	lastReport := ha.StandbyReplicaReport{}
 	if !s.reported { // the lease core starts out assuming "no replica", so do not report that: each report makes it scan all guests
-		lastReport, s.reported = ha.CandidateState{Guest: ha.GuestID(s.guest.ID)}, true
+		lastReport, s.reported = ha.StandbyReplicaReport{Guest: ha.GuestID(s.guest.ID)}, true
 	}
 	var last lastCheckpoint
 	for {
@@ -141,8 +141,8 @@ func awaitChange(ctx context.Context, changed, wake <-chan struct{}) (woken bool
 }
 
 // candidate returns the replica's readiness for failover, in the form that the lease core expects.
-func (s *Secondary) candidate(ctx context.Context) ha.CandidateState {
-	candidate := ha.CandidateState{Guest: ha.GuestID(s.guest.ID)}
+func (s *Secondary) candidate(ctx context.Context) ha.StandbyReplicaReport {
+	candidate := ha.StandbyReplicaReport{Guest: ha.GuestID(s.guest.ID)}
 	now := s.guest.State()
 	if now.Replica() == nil {
 		return candidate
@@ -153,8 +153,8 @@ func (s *Secondary) candidate(ctx context.Context) ha.CandidateState {
 	}
 	s.ages.observe(status.Time, guard.BoottimeNS())
 	rebooted := now.LocalState().BootID != vm.HostBootID()
-	s.guest.SetReplicaMemoryLost(rebooted && !status.Complete)
-	if now.Record().Spec.Protection.Level == vm.ProtectRestart || rebooted && !status.Complete {
+	s.guest.SetReplicaMemoryLost(rebooted && !status.Resumable)
+	if now.Record().Spec.Protection.Level == vm.ProtectRestart || rebooted && !status.Resumable {
 		// There is no checkpoint, because the protection level is restart or because a reboot of
 		// this host erased the memory image. A failover would boot the guest from the replica's
 		// disks. The owner tracks whether those are in sync, so only check here that they exist
@@ -162,8 +162,8 @@ func (s *Secondary) candidate(ctx context.Context) ha.CandidateState {
 		candidate.Ready, candidate.Epoch = now.LocalState().Prepared != 0 && (!rebooted || now.Replica().DiskConsistency().Consistent), now.LocalState().Prepared
 		return candidate
 	}
-	candidate.Ready, candidate.Epoch, candidate.Sequence = status.Complete, status.Epoch, status.Sequence
-	s.guest.SetReplicaCheckpoint(status.Sequence, status.Bytes)
+	candidate.Ready, candidate.Epoch, candidate.Sequence = status.Resumable, status.Epoch, status.Sequence
+	s.guest.SetReplicaCheckpoint(status.Sequence, status.AllocatedRAMBytes)
 	return candidate
 }
 
@@ -195,7 +195,7 @@ func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error)
 	config := checkpoint.ReplicaConfig{
 		UUID: s.guest.ID, Epoch: place.Prepared, Dir: s.replicaDir(), RAMDir: s.host.RAMDir,
 		MaxRAM: func() int64 { return int64(s.guest.Spec().MemoryFileSize()) }, SpareMemory: func() int64 { return s.host.SpareMemory(s.guest) }, BootID: vm.HostBootID(), Log: s.guest.Log,
-		OwnerSilentSince: s.host.PeerSilentAt, OwnerLastSeen: s.host.PeerLastSeen, OnEvent: s.warn, Ledger: s.guest.Ledger(), Retention: s.retention(place),
+		OwnerSilentSince: s.host.PeerUnreachableSince, OwnerLastSeen: s.host.PeerLastSeen, OnEvent: s.warn, Ledger: s.guest.Ledger(), DivergedBlockLog: s.retention(place),
 	}
 	for i, d := range place.Disks {
 		image := checkpoint.DiskImage{Name: d.Name, Path: s.replicaDisk(d.Name), Size: d.Size}

@@ -57,7 +57,7 @@ func (h *SecondaryService) serveBoot(_ context.Context, conn *wire.Conn, hello w
 		err = receiveFile(conn, dir, missing[i])
 	}
 	if err == nil && len(missing) > 0 {
-		err = conn.Send(records.KindBootPart, []byte{})
+		err = conn.Send(records.KindBootFileChunk, []byte{})
 	}
 	if err != nil {
 		h.Runner.Log.Info("cannot receive the boot files of the guest", "vm", hello.Guest, "error", err)

@@ -15,7 +15,7 @@ import (
 // CheckpointViewOptions are the options of OpenCheckpointView.
 type CheckpointViewOptions struct {
 	checkpoint.PointInTimeViewOptions
-	After time.Time // a checkpoint taken before this time, by the owner's clock, is an error
+	NotOlderThan time.Time // a checkpoint taken before this time, by the owner's clock, is an error
 }
 
 // OpenCheckpointView returns a read-only view of the replica's last checkpoint, and the spec that
@@ -30,7 +30,7 @@ func (s *Secondary) OpenCheckpointView(ctx context.Context, opts CheckpointViewO
 	}
 	spec = s.guest.Spec()
 	switch at := time.Unix(0, view.Time); {
-	case view.Epoch != now.Epoch() || at.Before(opts.After):
+	case view.Epoch != now.Epoch() || at.Before(opts.NotOlderThan):
 		err = fmt.Errorf("the replica is behind: its last checkpoint is from %s", at.Format(time.DateTime))
 	case !bytes.Equal(view.SpecHash, records.HardwareHash(spec)):
 		err = errors.New("the hardware of the guest has just changed")

@@ -55,12 +55,12 @@ func (h *SecondaryService) serveCompatCheck(ctx context.Context, conn *wire.Conn
 	}
 	var state vm.CrossHostCompatState
 	err = transport.ServeCall(conn, &state, func() (any, error) {
-		s := h.Find(hello.Guest)
+		s := h.FindSecondary(hello.Guest)
 		if s == nil {
 			return nil, refuse(model.NotFound, "this node does not know the guest any more")
 		}
 		err := h.Compat.load(ctx, vm.HardwareOnlySpec(s.guest.Spec()), state)
-		if err != nil && !errors.Is(err, vm.ErrIncompatible) {
+		if err != nil && !errors.Is(err, vm.ErrQEMUIncompatible) {
 			return nil, err
 		}
 		verdict := records.QEMUCompatCheckResult{QEMU: id, Loads: err == nil}

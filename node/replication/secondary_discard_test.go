@@ -13,7 +13,7 @@ import (
 // longer needs them, but not while a standby is starting.
 func TestDiscardBootFilesOfAbortedMigration(t *testing.T) {
 	s := newWithReplica(t)
-	if err := s.guest.UpdateLocal(func(p *records.LocalState) { *p = records.LocalState{} }); err != nil {
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { *p = records.LocalState{} }); err != nil {
 		t.Fatal(err)
 	}
 	boot := s.guest.Layout.BootFilesDir()

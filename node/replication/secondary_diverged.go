@@ -160,7 +160,7 @@ func (s *Secondary) RemoveDivergedDisks(diverged records.DivergedDisks, reason s
 func (s *Secondary) stopRetaining() error {
 	s.replicaMu.Lock()
 	defer s.replicaMu.Unlock()
-	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Retained = nil }); err != nil {
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Retained = nil }); err != nil {
 		return err
 	}
 	if replica := s.guest.State().Replica(); replica != nil {

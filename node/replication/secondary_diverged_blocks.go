@@ -157,22 +157,22 @@ func (s *Secondary) retention(place records.LocalState) *checkpoint.DivergedBloc
 	}
 	r := *place.Retained
 	return &checkpoint.DivergedBlockLogConfig{
-		Log: func(name string) string {
+		LogPath: func(name string) string {
 			if rescued := filepath.Join(s.divergedDir(r.Epoch), name+"."+vm.FormatRaw); !disk.IsMissing(rescued) {
 				return "" // rescueDiverged has moved the old image aside, so the new replica's blocks must not be logged
 			}
 			return s.divergedLog(place, name)
 		},
 		Limit: func(size int64) int64 { return s.retentionLimit(r, size) },
-		Resynced: func(bytes int64) error {
+		OnFirstResyncDone: func(bytes int64) error {
 			r.Resynced, r.Diverged, r.BootID = true, bytes, vm.HostBootID()
-			return s.guest.UpdateLocal(func(p *records.LocalState) {
+			return s.guest.UpdateLocalState(func(p *records.LocalState) {
 				if p.Retained != nil {
 					p.Retained = new(r)
 				}
 			})
 		},
-		Abandon: func(why error) error {
+		OnLogFailure: func(why error) error {
 			if now := s.guest.State().LocalState().Retained; now != nil && !now.Resynced && s.hasUnreplicatedWrites(now.Epoch) {
 				return fmt.Errorf("keep the diverged blocks of epoch %d: %w; free space on this node, or remove them with `vmctl vm diverged %s --rm %d`", now.Epoch, why, s.guest.Name(), now.Epoch)
 			}
@@ -193,7 +193,7 @@ func (s *Secondary) checkRetention(place records.LocalState, rep *checkpoint.Rep
 	}
 	r := *place.Retained
 	r.BootID = vm.HostBootID()
-	return s.guest.UpdateLocal(func(p *records.LocalState) { p.Retained = &r })
+	return s.guest.UpdateLocalState(func(p *records.LocalState) { p.Retained = &r })
 }
 
 func isFromEarlierBoot(r records.DivergedBlockLog) bool {
@@ -206,7 +206,7 @@ func (s *Secondary) endRetention(why string) error {
 	if was == nil {
 		return nil
 	}
-	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Retained = nil }); err != nil {
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Retained = nil }); err != nil {
 		return err
 	}
 	s.reportRetentionEnded(was, why)

@@ -32,7 +32,7 @@ func newDivergedOwner(t *testing.T, unreplicated bool) *testSecondary {
 	}
 	replica, err := undo.Open(s.replicaDisk("d1"), 16*kib)
 	must(t, err)
-	must(t, replica.StartDivergedBlockLog(undo.DivergedBlockLogOptions{Path: s.divergedLog(s.place(), "d1"), Abandon: func(why error) error { return why }}))
+	must(t, replica.StartDivergedBlockLog(undo.DivergedBlockLogOptions{Path: s.divergedLog(s.place(), "d1"), OnLogFailure: func(why error) error { return why }}))
 	_, err = replica.WriteAt(bytes.Repeat([]byte{9}, 4*kib), 4*kib)
 	must(t, errors.Join(err, replica.Close()))
 	return s
@@ -83,9 +83,9 @@ func TestFullFileSystemStopsOnlyAResyncOverAcknowledgedWrites(t *testing.T) {
 		s := newDivergedOwner(t, c.precious)
 		retention := s.retention(s.place())
 		if c.resynced {
-			must(t, retention.Resynced(4*kib))
+			must(t, retention.OnFirstResyncDone(4*kib))
 		}
-		err := retention.Abandon(errors.New("no space left"))
+		err := retention.OnLogFailure(errors.New("no space left"))
 		if stops := err != nil; stops != c.stops || s.divergedOf(t, 3).Inexact == c.stops {
 			t.Errorf("%+v: %v; kept: %+v", c, err, s.divergedOf(t, 3))
 		}
@@ -123,7 +123,7 @@ func TestSettingDisksAsideIsRepeated(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s, _ := newWithRelocatedDisk(t, c.format)
 			must(t, s.test.Host.DB.Update(func(tx *store.Tx) error {
-				_, err := records.EpochEnds.Put(tx, statetest.ID, records.FailoverWriteLossRecord{Epoch: 3, Whole: c.inSync})
+				_, err := records.FailoverWriteLossRecords.Put(tx, statetest.ID, records.FailoverWriteLossRecord{Epoch: 3, Whole: c.inSync})
 				return err
 			}))
 			request := records.OpenReplicaRequest{Epoch: 4, Disks: c.interrupted}
@@ -159,7 +159,7 @@ func TestDiskThatIsNoLongerReusedLosesItsLog(t *testing.T) {
 func TestInterruptedRescueKeepsTheLogFromTheNewReplica(t *testing.T) {
 	s := newDivergedOwner(t, true)
 	must(t, os.Rename(s.replicaDisk("d1"), filepath.Join(s.divergedDir(3), "d1.raw")))
-	if log := s.retention(s.place()).Log("d1"); log != "" {
+	if log := s.retention(s.place()).LogPath("d1"); log != "" {
 		t.Errorf("the new replica of d1 logs to %s", log)
 	}
 }

@@ -36,8 +36,8 @@ func newTestSecondary(t *testing.T, owner ha.NodeID) *testSecondary {
 	t.Helper()
 	g := statetest.NewGuest(t, owner)
 	host := &SecondaryService{
-		Runner:  &run.Runner{Core: &statetest.FakeLeaseCore{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler)},
-		Journal: g.Desk.Journal, RAMDir: t.TempDir(), NotifyPeer: func() {}, PeerSilentAt: func() time.Time { return time.Time{} },
+		Runner:  &run.Runner{Core: &statetest.FakeLeaseCore{}, Journal: g.EventFixture.Journal, Log: slog.New(slog.DiscardHandler)},
+		Journal: g.EventFixture.Journal, RAMDir: t.TempDir(), NotifyPeer: func() {}, PeerUnreachableSince: func() time.Time { return time.Time{} },
 		PeerLastSeen: func() time.Time { return time.Time{} }, SpareMemory: func(*state.Guest) int64 { return 1 << 40 },
 	}
 	s := &testSecondary{NewSecondary(host, g.Guest), g}
@@ -135,7 +135,7 @@ func TestDivergedPolicyAfterRepeatedFailovers(t *testing.T) {
 // is logged, and that an interrupted removal is completed.
 func TestPruneDiverged(t *testing.T) {
 	s := newTestSecondary(t, "a")
-	d, inSync, outdated := s.test.Desk, func() bool { return true }, func() bool { return false }
+	d, inSync, outdated := s.test.EventFixture, func() bool { return true }, func() bool { return false }
 	s.PruneDivergedDisks(DivergedDiskRetentionPolicy{KeepNewest: 1}, nil, outdated)
 	if got := s.divergedEpochs(t); !slices.Equal(got, []uint64{10, 9, 3}) {
 		t.Errorf("without an in-sync replica, retained epochs %v", got)
@@ -176,7 +176,7 @@ func TestDivergedDisksRecordReplicaState(t *testing.T) {
 		{22, records.FailoverWriteLossRecord{Epoch: 20, Whole: true}, false},
 	} {
 		err := s.test.Host.DB.Update(func(tx *store.Tx) error {
-			_, err := records.EpochEnds.Put(tx, statetest.ID, c.end)
+			_, err := records.FailoverWriteLossRecords.Put(tx, statetest.ID, c.end)
 			return err
 		})
 		if err != nil {

@@ -73,7 +73,7 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 		}
 	}
 	s.guest.FinishFailover()
-	s.host.Runner.Core.Submit(ha.TakenOver{Guest: ha.GuestID(s.guest.ID), Epoch: failover.Epoch})
+	s.host.Runner.Core.Submit(ha.TakeOverCompleted{Guest: ha.GuestID(s.guest.ID), Epoch: failover.Epoch})
 	severity := events.Warning
 	if began.Sub(s.host.PeerLastSeen()) < switchoverWindow {
 		severity = events.Info
@@ -106,7 +106,7 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver)
 	if err != nil {
 		return nil, "", err
 	}
-	err = s.guest.UpdateLocal(func(p *records.LocalState) {
+	err = s.guest.UpdateLocalState(func(p *records.LocalState) {
 		p.Replica, p.Epoch, p.Resuming = true, failover.Epoch, s.runStateAfterResume(last)
 		p.From, p.Left, p.Arriving, p.Retained = momentOf(last), nil, nil, nil
 	})
@@ -114,7 +114,7 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver)
 		return nil, "", err
 	}
 	m, how, err := s.resumeFromCheckpoint(ctx, failover.Epoch, last, rep)
-	if errors.Is(err, vm.ErrDeviceState) && ctx.Err() == nil {
+	if errors.Is(err, vm.ErrDeviceStateLoad) && ctx.Err() == nil {
 		if full := s.checkMemorySpace(last); full != nil {
 			return nil, "", fmt.Errorf("%w: %w", full, err)
 		}
@@ -156,7 +156,7 @@ func (s *Secondary) checkMemorySpace(from replica.Checkpoint) error {
 // check IsFailoverIncomplete.
 func (s *Secondary) CloseReplicaAfterResume() {
 	s.Close()
-	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Prepared, p.Resuming = 0, "" }); err != nil {
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Prepared, p.Resuming = 0, "" }); err != nil {
 		s.guest.Log.Warn("cannot record that the guest was resumed; the next agent will detect it", "error", err)
 	}
 }
@@ -197,7 +197,7 @@ func (s *Secondary) resumeFromPrevious(ctx context.Context, epoch uint64, last r
 		return nil, "", errors.Join(loadErr, err)
 	}
 	why := fmt.Sprintf("checkpoint %d was not usable: %s", last.Sequence, events.JoinLines(loadErr.Error()))
-	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.From = momentOf(previous) }); err != nil {
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.From = momentOf(previous) }); err != nil {
 		return nil, "", errors.Join(loadErr, err)
 	}
 	s.warn("checkpoint-failed", fmt.Sprintf("resuming %s from checkpoint %d, the one before the last: %s", s.guest.Name(), previous.Sequence, why))
@@ -225,7 +225,7 @@ func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...fun
 	if !consistent {
 		s.warnIfUnflushed()
 	}
-	return s.guest.UpdateLocal(func(p *records.LocalState) {
+	return s.guest.UpdateLocalState(func(p *records.LocalState) {
 		p.From, p.Left, p.Retained = &records.SwitchoverPoint{Epoch: p.Prepared}, nil, nil
 		p.Replica, p.Epoch, p.Prepared, p.Resuming, p.Arriving = true, epoch, 0, "", nil
 		for _, change := range extra {

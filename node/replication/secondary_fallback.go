@@ -15,15 +15,15 @@ import (
 func computeFallback(ctx context.Context, spec vm.Spec, replica *checkpoint.Replica) records.ReplicaRecoveryPoint {
 	content := replica.DiskConsistency()
 	if spec.Protection.ResumesOnFailover() {
-		if status, err := replica.Status(ctx); err == nil && status.Complete {
-			return records.ReplicaRecoveryPoint{To: model.FallbackCheckpoint, Time: time.Unix(0, status.Time), Bytes: content.Bytes}
+		if status, err := replica.Status(ctx); err == nil && status.Resumable {
+			return records.ReplicaRecoveryPoint{To: model.FallbackCheckpoint, Time: time.Unix(0, status.Time), Bytes: content.UndoLogBytes}
 		}
 	}
 	switch {
 	case len(spec.Disks) == 0, content.Consistent && content.Replicating:
 		return records.ReplicaRecoveryPoint{}
-	case content.Consistent, content.Held, content.Unflushed:
-		return records.ReplicaRecoveryPoint{To: model.FallbackDisks, Time: content.Time, Bytes: content.Bytes, Unflushed: content.Unflushed && !content.Held}
+	case content.Consistent, content.HasPreResyncContent, content.Unflushed:
+		return records.ReplicaRecoveryPoint{To: model.FallbackDisks, Time: content.Time, Bytes: content.UndoLogBytes, Unflushed: content.Unflushed && !content.HasPreResyncContent}
 	}
 	return records.ReplicaRecoveryPoint{To: model.FallbackNothing}
 }

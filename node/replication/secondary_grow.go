@@ -34,7 +34,7 @@ func (s *Secondary) grow(ctx context.Context, place records.LocalState, request 
 	if err := s.unseal(); err != nil {
 		return nil, err
 	}
-	err := s.guest.UpdateLocal(func(p *records.LocalState) {
+	err := s.guest.UpdateLocalState(func(p *records.LocalState) {
 		p.Was, p.Disks = p.Disks, request.Disks
 		if !request.Grow {
 			p.BootID = vm.HostBootID()
@@ -61,7 +61,7 @@ func (s *Secondary) finishGrowth() {
 	if s.guest.State().LocalState().Was == nil {
 		return
 	}
-	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Was = nil }); err != nil {
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Was = nil }); err != nil {
 		s.guest.Log.Warn("cannot record the new sizes of the replica's disks; the next start checks them again", "error", err)
 	}
 }

@@ -22,7 +22,7 @@ func newWithReplica(t *testing.T) *testSecondary {
 	s := newTestSecondary(t, "b")
 	s.guest.SetOwner("b", 4)
 	place := records.LocalState{Replica: true, Prepared: 4, BootID: "before", Disks: diskSizes(8*kib, 16*kib)}
-	s.test.SetLocal(place)
+	s.test.SetLocalState(place)
 	for _, disk := range place.Disks {
 		if err := os.WriteFile(s.replicaDisk(disk.Name), bytes.Repeat([]byte{7}, int(disk.Size)), 0o600); err != nil {
 			t.Fatal(err)

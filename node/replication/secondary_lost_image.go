@@ -35,7 +35,7 @@ func (s *Secondary) recordOpenedImages(place records.LocalState) error {
 	if maps.Equal(inodes, place.Inodes) {
 		return nil
 	}
-	return s.guest.UpdateLocal(func(p *records.LocalState) { p.Inodes = inodes })
+	return s.guest.UpdateLocalState(func(p *records.LocalState) { p.Inodes = inodes })
 }
 
 // lostImages returns the paths of the images that were deleted or replaced after the replica opened
@@ -85,7 +85,7 @@ func (s *Secondary) releaseLost() error {
 		if err != nil {
 			return err
 		}
-		if err := s.guest.UpdateLocal(func(p *records.LocalState) {
+		if err := s.guest.UpdateLocalState(func(p *records.LocalState) {
 			p.Prepared, p.Disks, p.Was, p.Left, p.UserFiles = 0, nil, nil, nil, slices.Clone(p.UserFiles)
 			for i, f := range p.UserFiles {
 				if slices.Contains(lost, f.Path) {

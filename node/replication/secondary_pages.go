@@ -41,7 +41,7 @@ func (h *SecondaryService) servePages(ctx context.Context, conn *wire.Conn, hell
 		defer memory.Close()
 		if err == nil {
 			sent, rate := func(int) {}, func() int64 { return 0 }
-			if s := h.Find(hello.Guest); s != nil {
+			if s := h.FindSecondary(hello.Guest); s != nil {
 				sent, rate = func(bytes int) { s.servedBytes.Add(int64(bytes)) }, s.PostCopyEndpoint().rateLimit
 			}
 			err = h.postCopyStore().Serve(ctx, conn, memory, sent, rate)

@@ -146,7 +146,7 @@ func (s PostCopyEndpoint) prepareIncoming(ctx context.Context, from string, requ
 // migration is aborted. It runs on the goroutine of maintainStandby.
 func (s PostCopyEndpoint) runIncoming(ctx context.Context, a *incomingMigration) {
 	s.StopStandbyQEMU("a post-copy migration is starting")
-	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Arriving = &a.memory }); err != nil {
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Arriving = &a.memory }); err != nil {
 		a.ready <- err
 		return
 	}
@@ -154,7 +154,7 @@ func (s PostCopyEndpoint) runIncoming(ctx context.Context, a *incomingMigration)
 		if s.standby != nil {
 			return
 		}
-		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Arriving = nil }); err != nil {
+		if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Arriving = nil }); err != nil {
 			s.guest.Log.Warn("cannot record that the post-copy migration was aborted", "error", err)
 		}
 	}()
@@ -183,7 +183,7 @@ func (s PostCopyEndpoint) runIncoming(ctx context.Context, a *incomingMigration)
 
 func (s PostCopyEndpoint) startIncomingQEMU(ctx context.Context) (*state.Machine, error) {
 	prepared := s.guest.State().LocalState().Prepared
-	request := s.host.Runner.NewStartRequest(s.guest, prepared+1, guard.Forever, vm.StartOptions{Incoming: true, Postcopy: true, Replica: true, Disconnected: true})
+	request := s.host.Runner.NewStartRequest(s.guest, prepared+1, guard.NoLeaseDeadline, vm.StartOptions{Incoming: true, Postcopy: true, UseReplicaDisks: true, NICsDisconnected: true})
 	machine, err := vm.Start(ctx, s.host.Runner.Platform, request)
 	if err != nil {
 		return nil, err
@@ -369,16 +369,16 @@ func (s PostCopyEndpoint) activateIncoming(ctx context.Context, failover ha.Take
 	if err := m.Guard().ActivateStandbyWithLease(ctx, failover.Epoch, now.LeaseDeadline()); err != nil {
 		return fmt.Errorf("put the guest under its lease: %w", err)
 	}
-	m.StopLease = s.host.Runner.ForwardLeaseToGuard(s.guest, m.Guard(), failover.Epoch)
+	m.StopLeaseForwarding = s.host.Runner.ForwardLeaseToGuard(s.guest, m.Guard(), failover.Epoch)
 	if targetState == string(vm.StateRunning) {
-		if err := m.Continue(ctx); err != nil {
+		if err := m.ResumeCPUs(ctx); err != nil {
 			return fmt.Errorf("resume the guest: %w", err)
 		}
 	}
 	if err := m.AnnounceSelf(ctx); err != nil {
 		s.guest.Log.Info("cannot announce the guest's new location on the network", "error", err)
 	}
-	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Resuming = "" }); err != nil {
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Resuming = "" }); err != nil {
 		s.guest.Log.Warn("cannot record that the guest was resumed; the next agent will detect it", "error", err)
 	}
 	return nil
@@ -455,5 +455,5 @@ func (s PostCopyEndpoint) FinishIncomingMigration(ctx context.Context) error {
 	if ctx.Err() != nil { // the next agent repeats the call
 		return nil
 	}
-	return s.guest.UpdateLocal(func(p *records.LocalState) { p.Arriving = nil })
+	return s.guest.UpdateLocalState(func(p *records.LocalState) { p.Arriving = nil })
 }

@@ -20,7 +20,7 @@ func TestIncomingMigrationIsRecordedFirst(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.host.Runner.UsedDisks = func(string) []string { return nil }
-		s.host.Runner.Platform = vm.Platform{Launch: func(context.Context, guard.LaunchConfig) (vm.Guard, error) {
+		s.host.Runner.Platform = vm.Platform{LaunchGuard: func(context.Context, guard.LaunchConfig) (vm.Guard, error) {
 			started = true
 			return nil, errors.New("no QEMU")
 		}}

@@ -59,7 +59,7 @@ func findIsolatedNIC(spec vm.Spec, ownerUplinked, localUplinked, firewalled []st
 		switch {
 		case nic.Type != vm.NICBridge:
 		case slices.Contains(ownerUplinked, nic.Bridge) && !slices.Contains(localUplinked, nic.Bridge):
-			return fmt.Sprintf("nic %d: the guest would be unreachable there, because the bridge %s has no uplink: %s", i, nic.Bridge, network.BridgeAdvice)
+			return fmt.Sprintf("nic %d: the guest would be unreachable there, because the bridge %s has no uplink: %s", i, nic.Bridge, network.BridgeUplinkAdvice)
 		case slices.Contains(firewalled, nic.Bridge):
 			return fmt.Sprintf("nic %d: the guest would be unreachable there, because the firewall of that host drops traffic across the bridge %s: %s", i, nic.Bridge, network.FirewallUnblockAdvice(nic.Bridge))
 		}

@@ -58,7 +58,7 @@ func (s *Secondary) unseal() error {
 // rejoin opens a replica that already has the requested disks.
 func (s *Secondary) rejoin(ctx context.Context, place records.LocalState, request records.OpenReplicaRequest) (*checkpoint.Replica, error) {
 	if place.BootID != vm.HostBootID() && !request.Grow {
-		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.BootID = vm.HostBootID() }); err != nil {
+		if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.BootID = vm.HostBootID() }); err != nil {
 			return nil, err
 		}
 	}
@@ -111,7 +111,7 @@ func (s *Secondary) rebuild(ctx context.Context, request records.OpenReplicaRequ
 		return nil, err
 	}
 	moved = s.nonDefaultImages(s.withUserFiles(moved, place, files), request.Disks)
-	err = s.guest.UpdateLocal(func(p *records.LocalState) {
+	err = s.guest.UpdateLocalState(func(p *records.LocalState) {
 		*p = records.LocalState{Replica: true, Prepared: request.Epoch, Disks: request.Disks, Left: left, LeftAt: place.LeftAt, BootID: vm.HostBootID(), Moved: moved, UserFiles: files, Retained: retained}
 	})
 	if err == nil {

@@ -28,7 +28,7 @@ func (s *Secondary) releaseImage(ctx context.Context, last *lastCheckpoint) (pen
 		return false
 	}
 	status, err := now.Replica().Status(ctx)
-	if err != nil || !status.Complete {
+	if err != nil || !status.Resumable {
 		return false
 	}
 	if status.Epoch != last.epoch || status.Sequence != last.sequence {
@@ -40,7 +40,7 @@ func (s *Secondary) releaseImage(ctx context.Context, last *lastCheckpoint) (pen
 	// The local guest record may be stale. Confirm that the guest is stopped with the lease core
 	// (package ha), whose view decides whether a failover would resume the guest.
 	stopped := false
-	err = s.host.Inspect(ctx, func(c *ha.LeaseCore) {
+	err = s.host.WithLeaseCore(ctx, func(c *ha.LeaseCore) {
 		known := c.StatusForGuest(ha.GuestID(s.guest.ID)).Guests
 		stopped = len(known) == 1 && !known[0].Run
 	})

@@ -36,10 +36,10 @@ func (s *Secondary) unmountedDisk() string {
 		}
 	}
 	for _, d := range disks {
-		if _, err := os.Stat(d.Path); !errors.Is(err, os.ErrNotExist) || s.host.Unmounted == nil {
+		if _, err := os.Stat(d.Path); !errors.Is(err, os.ErrNotExist) || s.host.UnmountedMountPoint == nil {
 			continue
 		}
-		if point := s.host.Unmounted(d.Path); point != "" {
+		if point := s.host.UnmountedMountPoint(d.Path); point != "" {
 			return fmt.Sprintf("disk %s: %s is in /etc/fstab and not mounted", d.Name, point)
 		}
 	}

@@ -163,7 +163,7 @@ func TestReplicaWaitsForItsFileSystem(t *testing.T) {
 	}
 	s.Close()
 	mounted := false
-	s.host.Unmounted = func(string) string {
+	s.host.UnmountedMountPoint = func(string) string {
 		if mounted {
 			return ""
 		}

@@ -50,7 +50,7 @@ func (s *Secondary) resumeInStandby(ctx context.Context, epoch uint64, from repl
 // resumeInNewQEMU loads a checkpoint into a new QEMU, and resumes the guest unless it is to stay
 // paused.
 func (s *Secondary) resumeInNewQEMU(ctx context.Context, epoch uint64, from replica.Checkpoint, rep *checkpoint.Replica) (*state.Machine, error) {
-	return s.host.Runner.StartFromSavedState(ctx, s.guest, epoch, s.savedState(from, rep), vm.StartOptions{Replica: true})
+	return s.host.Runner.StartFromSavedState(ctx, s.guest, epoch, s.savedState(from, rep), vm.StartOptions{UseReplicaDisks: true})
 }
 
 // savedState converts a checkpoint to the form from which package run resumes a guest. Its Commit

@@ -29,7 +29,7 @@ func (h *SecondaryService) Handlers() map[string]transport.ConnHandler {
 // lookup returns the secondary of the guest that hello names. For an unknown guest it schedules a
 // sync with the peer and refuses the connection.
 func (h *SecondaryService) lookup(hello wire.Hello) (*Secondary, error) {
-	if s := h.Find(hello.Guest); s != nil {
+	if s := h.FindSecondary(hello.Guest); s != nil {
 		return s, nil
 	}
 	h.NotifyPeer()

@@ -142,7 +142,7 @@ func (s *Secondary) standbyRAM(ctx context.Context) (ram, reason string) {
 	switch {
 	case err != nil:
 		return "", "the replica does not answer: " + err.Error()
-	case !status.Complete && status.IncomingRAMPath == "":
+	case !status.Resumable && status.IncomingRAMPath == "":
 		return "", "the replica has no checkpoint yet"
 	case len(now.LocalState().Disks) != len(now.Record().Spec.Disks):
 		return "", "the guest's disks differ from those of its replica"
@@ -165,7 +165,7 @@ func (s *Secondary) startStandby(ctx context.Context, ram string) error {
 		return nil
 	}
 	prepared := s.guest.State().LocalState().Prepared
-	request := s.host.Runner.NewStartRequest(s.guest, prepared+1, guard.Forever, vm.StartOptions{Incoming: true, Replica: true, Disconnected: true})
+	request := s.host.Runner.NewStartRequest(s.guest, prepared+1, guard.NoLeaseDeadline, vm.StartOptions{Incoming: true, UseReplicaDisks: true, NICsDisconnected: true})
 	request.Layout.RAMFile = ram
 	// Remember the QEMU binary along with the disks and the memory image, so that a QEMU upgrade
 	// restarts the standby. Only the installed QEMU is tested for whether it can load the guest's

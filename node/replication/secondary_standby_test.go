@@ -18,7 +18,7 @@ func TestStandbyMismatch(t *testing.T) {
 	other := spec
 	other.CPUs = 2
 	sameHardware := spec // differs only in settings that are not virtual hardware
-	sameHardware.Standby, sameHardware.Isolation = new(bool), vm.IsolationStop
+	sameHardware.Standby, sameHardware.Isolation = new(bool), vm.OnLeaseExpiryKill
 	tests := map[string]struct {
 		spec   vm.Spec
 		ram    string

@@ -60,5 +60,5 @@ func (s *Secondary) markSwitchoverDisksConsistent(place records.LocalState, repl
 	if err := replica.MarkDisksConsistent(leftAt); err != nil {
 		return fmt.Errorf("turn the disks that the guest left here into a replica: %w", err)
 	}
-	return s.guest.UpdateLocal(func(p *records.LocalState) { p.Left = nil })
+	return s.guest.UpdateLocalState(func(p *records.LocalState) { p.Left = nil })
 }

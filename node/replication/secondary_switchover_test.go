@@ -23,7 +23,7 @@ var switchoverTime = time.Date(2026, 11, 26, 14, 53, 35, 0, time.UTC)
 // disks are those of newWithReplica.
 func newFormerOwner(t *testing.T) *testSecondary {
 	s := newWithReplica(t)
-	s.test.SetLocal(records.LocalState{Epoch: 3, Left: &records.SwitchoverPoint{Epoch: 3, Sequence: 77}, LeftAt: switchoverTime})
+	s.test.SetLocalState(records.LocalState{Epoch: 3, Left: &records.SwitchoverPoint{Epoch: 3, Sequence: 77}, LeftAt: switchoverTime})
 	s.test.SetDisks(vm.Disk{Name: "d0", Format: vm.FormatRaw}, vm.Disk{Name: "d1", Format: vm.FormatRaw})
 	return s
 }
@@ -88,7 +88,7 @@ func TestSwitchoverDisksBecomeReplica(t *testing.T) {
 			if isKept != c.keeps || hasOldData(t, s.guest.Layout.DisksDir()) != (inPlace || !c.keeps) {
 				t.Errorf("retained as diverged: %t, in place: %t, in the replica: %t", isKept, inPlace, hasOldData(t, s.guest.Layout.DisksDir()))
 			}
-			if content := replica.DiskConsistency(); content.Consistent == c.keeps || content.Held || content.Consistent && !content.Time.Equal(switchoverTime) {
+			if content := replica.DiskConsistency(); content.Consistent == c.keeps || content.HasPreResyncContent || content.Consistent && !content.Time.Equal(switchoverTime) {
 				t.Errorf("the replica's consistency is %+v", content)
 			}
 			if s.place().Left != nil || s.place().Epoch != 0 || s.place().Prepared != 4 || s.place().From != nil {
@@ -127,7 +127,7 @@ func (s *testSecondary) replaceWithLink(t *testing.T) {
 // since.
 func TestSwitchoverDisksMarkedConsistentOnce(t *testing.T) {
 	s := newFormerOwner(t)
-	s.test.SetLocal(records.LocalState{Replica: true, Prepared: 4, Left: s.place().Left, LeftAt: switchoverTime, BootID: vm.HostBootID(), Disks: diskSizes(8*kib, 16*kib)})
+	s.test.SetLocalState(records.LocalState{Replica: true, Prepared: 4, Left: s.place().Left, LeftAt: switchoverTime, BootID: vm.HostBootID(), Disks: diskSizes(8*kib, 16*kib)})
 	for _, consistent := range []bool{true, false} {
 		replica, err := s.open(t.Context())
 		if err != nil {
@@ -147,7 +147,7 @@ func TestSwitchoverDisksMarkedConsistentOnce(t *testing.T) {
 // and therefore has no checkpoint.
 func TestPromoteDisksWithoutCheckpoint(t *testing.T) {
 	s := newWithReplica(t)
-	d := s.test.Desk
+	d := s.test.EventFixture
 	if _, err := s.open(t.Context()); err != nil { // not known to be consistent
 		t.Fatal(err)
 	}
@@ -176,7 +176,7 @@ func TestPromoteDisksWithoutCheckpoint(t *testing.T) {
 // host has rebooted. Unflushed writes survive in the page cache.
 func TestNoUnflushedWarningWithoutReboot(t *testing.T) {
 	s := newWithReplica(t)
-	d := s.test.Desk
+	d := s.test.EventFixture
 	s.put(func(p *records.LocalState) { p.BootID = vm.HostBootID() })
 	if err := s.promoteDisks(t.Context(), 5); err != nil {
 		t.Fatal(err)

@@ -83,7 +83,7 @@ func TestFirstCheckpointAfterHostReboot(t *testing.T) {
 	defer copier.Close()
 	counter, err := replica.OpenSequenceCounter(filepath.Join(dir, "counter"))
 	must(err)
-	sender, err := replica.NewSender(replica.SenderConfig{Epoch: 1, SpecHash: []byte("spec"), Copy: copier, Sequencer: counter})
+	sender, err := replica.NewSender(replica.SenderConfig{Epoch: 1, SpecHash: []byte("spec"), RAMCopier: copier, Sequencer: counter})
 	must(err)
 	near, far := net.Pipe()
 	defer task.Start(ctx, func(ctx context.Context) { _ = rep.ReceiveCheckpoints(ctx, wire.NewConn(far, wire.Options{})) })()

@@ -56,7 +56,7 @@ func (s *Secondary) releaseDetached(request records.OpenReplicaRequest) error {
 			return err
 		}
 		// Clearing Disks ensures that a rebuild interrupted here is repeated.
-		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.ForgetUserSuppliedDiskFile(f.Name); p.Disks, p.Was = nil, nil }); err != nil {
+		if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.ForgetUserSuppliedDiskFile(f.Name); p.Disks, p.Was = nil, nil }); err != nil {
 			return err
 		}
 		name := s.guest.Name()
@@ -217,7 +217,7 @@ func (s *Secondary) forgetReplica() error {
 		}
 		remaining.UserFiles[i].Outdated, remaining.UserFiles[i].Fingerprint = true, disk.SizeAndMtimeStamp(f.Path)
 	}
-	if err := s.guest.UpdateLocal(func(p *records.LocalState) { *p = remaining }); err != nil {
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { *p = remaining }); err != nil {
 		return err
 	}
 	return s.guest.UndoUserDiskFileRenames()

@@ -37,8 +37,8 @@ func ReplicaStatus(guestState state.State, peerReachable bool) PeerReplicaStatus
 // resyncText summarizes a completed resync for the event log.
 func resyncText(s mirror.State) string {
 	because := ""
-	if s.Reason != "" {
-		because = ", because " + s.Reason
+	if s.FullResyncReason != "" {
+		because = ", because " + s.FullResyncReason
 	}
 	switch {
 	case s.Phase == mirror.Detached || s.Total == 0 && !s.Full:
@@ -48,5 +48,5 @@ func resyncText(s mirror.State) string {
 	case because != "":
 		return fmt.Sprintf("%d bytes were compared, %d sent%s", s.Total, s.Sent, because)
 	}
-	return fmt.Sprintf("%d bytes that changed in the meantime were compared, %d sent", s.Total, s.Sent)
+	return fmt.Sprintf("%d bytes that were new or may have changed were compared, %d sent", s.Total, s.Sent)
 }

@@ -14,7 +14,7 @@ import (
 func (s *Primary) RecordSwitchover(point records.SwitchoverPoint) {
 	err := s.FsyncDisks()
 	if err == nil {
-		err = s.guest.UpdateLocal(func(p *records.LocalState) {
+		err = s.guest.UpdateLocalState(func(p *records.LocalState) {
 			if p.Epoch == point.Epoch {
 				p.Left, p.LeftAt = &point, time.Now()
 			}
@@ -30,7 +30,7 @@ func (s *Primary) ClearSwitchoverRecord() error {
 	if s.guest.State().LocalState().Left == nil {
 		return nil
 	}
-	return s.guest.UpdateLocal(func(p *records.LocalState) { p.Left = nil })
+	return s.guest.UpdateLocalState(func(p *records.LocalState) { p.Left = nil })
 }
 
 // FsyncDisks fsyncs the guest's disk files. They must be durable before a switchover is recorded.

@@ -80,15 +80,15 @@ func (s *Primary) verify(ctx context.Context, p *checkpoint.Protector, report fu
 			return
 		}
 		lastReport = time.Now()
-		v.ComparedBytes, v.TotalBytes, v.UnsettledBytes, v.HoleBytes = now.Compared, now.Total, now.Unsettled, now.Skipped
+		v.ComparedBytes, v.TotalBytes, v.UnsettledBytes, v.HoleBytes = now.Compared, now.Total, now.UnverifiedBusyBytes, now.SkippedHoleBytes
 		progress := v
-		if rate := float64(now.Compared-now.Skipped) / lastReport.Sub(began).Seconds(); rate > 0 && lastReport.Sub(began) > time.Second {
+		if rate := float64(now.Compared-now.SkippedHoleBytes) / lastReport.Sub(began).Seconds(); rate > 0 && lastReport.Sub(began) > time.Second {
 			progress.BytesPerSecond, progress.RemainingSeconds = int64(rate), float64(now.Total-now.Compared)/rate
 		}
 		report(progress)
 	})
-	v.ComparedBytes, v.TotalBytes, v.UnsettledBytes, v.DifferedBytes = found.Compared, found.Total, found.Unsettled, found.DifferingBytes()
-	if v.HoleBytes = found.Skipped; len(found.Differs) > 0 {
+	v.ComparedBytes, v.TotalBytes, v.UnsettledBytes, v.DifferedBytes = found.Compared, found.Total, found.UnverifiedBusyBytes, found.DifferingBytes()
+	if v.HoleBytes = found.SkippedHoleBytes; len(found.Differs) > 0 {
 		v.State = model.VerifyRepairing
 	}
 	switch {
@@ -129,10 +129,10 @@ func (s *Primary) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *
 	if found.Differed > 0 {
 		s.host.Journal.Record(events.Warning, "replica-repaired", v.VM, fmt.Sprintf("%d bytes of the replica's memory of %s differed and are sent again; check the memory of the other host", found.Differed, v.VM))
 	}
-	if found.Differed > 0 || found.Missed {
+	if found.Differed > 0 || found.TrackerMissedWrite {
 		v.State = model.VerifyRepaired
 	}
-	if errors.Is(err, replica.ErrCompareUnavailable) || errors.Is(err, replica.ErrLink) {
+	if errors.Is(err, replica.ErrCompareUnavailable) || errors.Is(err, replica.ErrLinkLost) {
 		return model.Errorf(model.Conflict, "verify the replica of %s: %v", v.VM, err).WithHint("Try again.")
 	}
 	return err
@@ -180,7 +180,7 @@ func (s *Primary) onReplicaRepaired(p *checkpoint.Protector) {
 	name := s.guest.Name()
 	if p != nil {
 		sent, ranges := p.ResyncDifferences()
-		s.host.Journal.Record(events.Warning, "replica-repaired", name, fmt.Sprintf("repaired %d bytes of the replica of %s: %s", sent, name, rangesText(ranges)))
+		s.host.Journal.Record(events.Warning, "replica-repaired", name, fmt.Sprintf("repaired %d bytes of the replica of %s: %s; backups that were read from the replica before may have the same damage", sent, name, rangesText(ranges)))
 	}
 	s.host.Alarms.RaiseOrClear(alarmDiffers, name, false, "")
 }

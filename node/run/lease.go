@@ -22,7 +22,7 @@ const guardKillTimeout = time.Second
 
 // guardGrace is how long after a lease expires the agent asks the guard whether it has frozen the
 // guest, and guardStatusTimeout is how long it waits for the answer. Their sum must stay below
-// ha.LeaseTiming.Stop, the time that the peer allows for stopping the guest before a failover.
+// ha.LeaseTiming.MaxGuestStopTime, the time that the peer allows for stopping the guest before a failover.
 const (
 	guardGrace         = 50 * time.Millisecond
 	guardStatusTimeout = 100 * time.Millisecond
@@ -54,7 +54,7 @@ func (r *Runner) ForwardLeaseToGuard(g *state.Guest, guardClient vm.Guard, epoch
 					sent, enforced = s.LeaseDeadline(), s.LeaseDeadline()
 				}
 			}
-			if enforced != 0 && enforced != guard.Forever {
+			if enforced != 0 && enforced != guard.NoLeaseDeadline {
 				expiry.Reset(time.Duration(max(enforced-guard.BoottimeNS(), 0)) + guardGrace)
 			}
 			select {
@@ -128,7 +128,7 @@ func (r *Runner) renew(ctx context.Context, g *state.Guest, client vm.Guard, s s
 	defer cancel()
 	var err error
 	if s.PendingGuardArmRequestID() != 0 { // the new tiebreaker's lease may end sooner, and a guard lowers its deadline only from Forever
-		err = client.RenewLease(ctx, s.Epoch(), guard.Forever)
+		err = client.RenewLease(ctx, s.Epoch(), guard.NoLeaseDeadline)
 	}
 	if err == nil {
 		err = client.RenewLease(ctx, s.Epoch(), s.LeaseDeadline())
@@ -141,7 +141,7 @@ func (r *Runner) renew(ctx context.Context, g *state.Guest, client vm.Guard, s s
 	}
 	if s.PendingGuardArmRequestID() != 0 {
 		g.ClearGuardArmRequest(s.PendingGuardArmRequestID())
-		r.Core.Submit(ha.Armed{Guest: ha.GuestID(g.ID), Arm: s.PendingGuardArmRequestID()})
+		r.Core.Submit(ha.GuardEnforcesLease{Guest: ha.GuestID(g.ID), EnforcementRequestID: s.PendingGuardArmRequestID()})
 	}
 	return nil
 }

@@ -41,14 +41,14 @@ func stoppedGuard(t *testing.T, renewed bool) {
 	g := statetest.NewGuest(t, "a")
 	g.SetOwner("a", 3)
 	runner := &Runner{
-		Core: &statetest.FakeLeaseCore{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler), WatchGuard: func(guard.LaunchConfig) func() { return func() {} },
+		Core: &statetest.FakeLeaseCore{}, Journal: g.EventFixture.Journal, Log: slog.New(slog.DiscardHandler), WatchGuard: func(guard.LaunchConfig) func() { return func() {} },
 	}
 	stop := runner.ForwardLeaseToGuard(g.Guest, client, 3)
 	defer stop()
 	deadline := status.Deadline
 	if renewed {
 		deadline = guard.BoottimeNS() + int64(leaseLeft)
-		g.RenewLease(ha.Renew{Epoch: 3, Deadline: ha.Time(deadline)})
+		g.RenewLease(ha.RenewLease{Epoch: 3, Deadline: ha.Time(deadline)})
 		for s := status; s.Deadline != deadline; time.Sleep(time.Millisecond) {
 			if s, err = client.Status(t.Context()); err != nil {
 				t.Fatal(err)
@@ -74,7 +74,7 @@ func stoppedGuard(t *testing.T, renewed bool) {
 	if _, err := guard.Attach(attachCtx, path("json")); !errors.Is(err, guard.ErrGone) {
 		t.Errorf("the stopped guard still exists: %v", err)
 	}
-	g.Desk.WantAlarmsAndNotifications(t, "a guard that does not freeze", nil, []string{"web/guard-failed"})
+	g.EventFixture.WantAlarmsAndNotifications(t, "a guard that does not freeze", nil, []string{"web/guard-failed"})
 }
 
 // TestLateGuardKeepsFrozenGuest checks that a frozen guest is not killed when its guard answers
@@ -92,7 +92,7 @@ func TestLateGuardKeepsFrozenGuest(t *testing.T) {
 	g := statetest.NewGuest(t, "a")
 	g.SetOwner("a", 3)
 	runner := &Runner{
-		Core: &statetest.FakeLeaseCore{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler), WatchGuard: func(guard.LaunchConfig) func() { return func() {} },
+		Core: &statetest.FakeLeaseCore{}, Journal: g.EventFixture.Journal, Log: slog.New(slog.DiscardHandler), WatchGuard: func(guard.LaunchConfig) func() { return func() {} },
 	}
 	defer runner.ForwardLeaseToGuard(g.Guest, client, 3)()
 	for _, pid := range []int{status.GuardPID, client.QEMUPID()} {
@@ -112,7 +112,7 @@ func TestLateGuardKeepsFrozenGuest(t *testing.T) {
 	if s, err := client.Status(t.Context()); err != nil || !s.Frozen {
 		t.Errorf("%+v, %v; want a frozen guest", s, err)
 	}
-	g.Desk.WantAlarmsAndNotifications(t, "a late guard", nil, nil)
+	g.EventFixture.WantAlarmsAndNotifications(t, "a late guard", nil, nil)
 }
 
 // TestArmedLeaseIsShorter checks that the first lease from a new witness can shorten the deadline

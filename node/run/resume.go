@@ -17,11 +17,11 @@ type SavedState struct {
 	RAM         string // path of the memory file
 	Connections []byte // TCP connections that were open; see state.Machine
 	// CapturedAt returns when the guest's clock was last correct, by this host's clock. It is
-	// called after Fill.
+	// called after LoadRAM.
 	CapturedAt func() time.Time
-	// Fill, if not nil, writes the guest's memory to the existing RAM file and returns the device
+	// LoadRAM, if not nil, writes the guest's memory to the existing RAM file and returns the device
 	// state. It runs concurrently with QEMU's startup.
-	Fill      func(context.Context) (devices []byte, err error)
+	LoadRAM   func(context.Context) (devices []byte, err error)
 	ShouldRun func() bool // reports whether to continue the guest after loading
 	// Commit is called just before the guest continues. From then on, the saved state cannot be
 	// used for another resume.
@@ -37,7 +37,7 @@ func (r *Runner) StartFromSavedState(ctx context.Context, g *state.Guest, epoch 
 	options.Incoming = true
 	// An unlimited lease deadline is safe here: until Resume puts the process under the real lease,
 	// QEMU only waits for its state and executes no guest code.
-	request := r.NewStartRequest(g, epoch-1, guard.Forever, options)
+	request := r.NewStartRequest(g, epoch-1, guard.NoLeaseDeadline, options)
 	request.Layout.RAMFile = saved.RAM
 	m := &state.Machine{Epoch: epoch}
 	waitFill := saved.startFill(ctx)
@@ -58,17 +58,17 @@ func (r *Runner) StartFromSavedState(ctx context.Context, g *state.Guest, epoch 
 	return m, nil
 }
 
-// startFill runs Fill in the background. The returned function waits for Fill, and cancels it first
+// startFill runs LoadRAM in the background. The returned function waits for LoadRAM, and cancels it first
 // if abort is true.
 func (s *SavedState) startFill(ctx context.Context) (wait func(abort bool) error) {
-	if s.Fill == nil {
+	if s.LoadRAM == nil {
 		return func(bool) error { return nil }
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan error, 1)
 	go func() {
 		var err error
-		s.Devices, err = s.Fill(ctx)
+		s.Devices, err = s.LoadRAM(ctx)
 		done <- err
 	}()
 	return func(abort bool) error {
@@ -99,13 +99,13 @@ func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, e
 		return errors.New("the lease ended while the guest was being resumed")
 	}
 	if saved.CapturedAt != nil {
-		m.CapturedAt = saved.CapturedAt()
+		m.ResumedStateCapturedAt = saved.CapturedAt()
 	}
 	m.Epoch, m.ResumedConnections = epoch, append([]byte{}, saved.Connections...)
 	if err := m.Guard().ActivateStandbyWithLease(ctx, epoch, st.LeaseDeadline()); err != nil {
 		return fmt.Errorf("put the guest under its lease: %w", err)
 	}
-	m.StopLease = r.ForwardLeaseToGuard(g, m.Guard(), epoch)
+	m.StopLeaseForwarding = r.ForwardLeaseToGuard(g, m.Guard(), epoch)
 	if err := saved.Commit(ctx); err != nil {
 		return err
 	}
@@ -113,7 +113,7 @@ func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, e
 		return err
 	}
 	if saved.ShouldRun() {
-		if err := m.Continue(ctx); err != nil {
+		if err := m.ResumeCPUs(ctx); err != nil {
 			return fmt.Errorf("continue the guest: %w", err)
 		}
 	}
@@ -126,7 +126,7 @@ func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, e
 // mustBlockOutput reports whether the guest may send no network output until it is protected.
 func mustBlockOutput(g *state.Guest) bool {
 	p := g.Spec().Protection
-	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedHold
+	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedBlockOutput
 }
 
 // BlockNetworkOutputIfRequired holds back the network output of a guest that may send nothing while
@@ -136,7 +136,7 @@ func BlockNetworkOutputIfRequired(ctx context.Context, g *state.Guest, m *state.
 	if !mustBlockOutput(g) {
 		return nil
 	}
-	if m.Gate, err = vm.StartOutputBuffering(ctx, m.Machine); err != nil {
+	if m.StartupOutputBuffer, err = vm.StartOutputBuffering(ctx, m.Machine); err != nil {
 		return fmt.Errorf("%w: %w", vm.ErrMissingPrerequisite, err)
 	}
 	return nil

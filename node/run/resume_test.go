@@ -24,7 +24,7 @@ type fakeGuard struct{ vm.Guard }
 func (fakeGuard) QEMUPID() int                         { return 1 }
 func (fakeGuard) LaunchConfig() (l guard.LaunchConfig) { return l }
 func (fakeGuard) Status(context.Context) (guard.Status, error) {
-	return guard.Status{Deadline: guard.Forever}, nil
+	return guard.Status{Deadline: guard.NoLeaseDeadline}, nil
 }
 func (fakeGuard) Done() <-chan struct{}                                         { return nil }
 func (fakeGuard) ActivateStandbyWithLease(context.Context, uint64, int64) error { return nil }
@@ -35,9 +35,9 @@ func (fakeGuard) Close() error                                                  
 // the guest continues. If blocking fails, the guest stays paused and its saved state is not
 // consumed.
 func TestOutputBlockedBeforeResume(t *testing.T) {
-	for name, degraded := range map[string]string{"hold": vm.DegradedHold, "run": vm.DegradedRun, "refused": vm.DegradedHold} {
+	for name, degraded := range map[string]string{"hold": vm.DegradedBlockOutput, "run": vm.DegradedSendOutput, "refused": vm.DegradedBlockOutput} {
 		t.Run(name, func(t *testing.T) {
-			want, refused, committed := degraded == vm.DegradedHold, name == "refused", false
+			want, refused, committed := degraded == vm.DegradedBlockOutput, name == "refused", false
 			server := qmptest.StartFakeMachine(t, qmp.StateInMigrate)
 			server.SetReply("qom-list", []any{})
 			server.Handle("chardev-add", func(call *qmptest.Call) (any, error) {
@@ -72,9 +72,9 @@ func TestOutputBlockedBeforeResume(t *testing.T) {
 				s.Record.Spec.NICs = []vm.NIC{{Type: vm.NICUser}}
 				s.Record.Spec.Protection = vm.Protection{Level: vm.ProtectFT, Degraded: degraded}
 			})
-			g.RenewLease(ha.Renew{Epoch: 1, Deadline: ha.Time(guard.Forever)})
+			g.RenewLease(ha.RenewLease{Epoch: 1, Deadline: ha.Time(guard.NoLeaseDeadline)})
 			platform := vm.NewPlatform("", nil, slog.New(slog.DiscardHandler))
-			platform.Dial = func(ctx context.Context, _ string) (vm.Monitor, error) {
+			platform.DialMonitor = func(ctx context.Context, _ string) (vm.Monitor, error) {
 				return qmp.Dial(ctx, server.SocketPath(), nil)
 			}
 			layout := g.Layout
@@ -97,7 +97,7 @@ func TestOutputBlockedBeforeResume(t *testing.T) {
 			if err != nil || server.RunState() != qmp.StateRunning {
 				t.Fatalf("the run state is %s, %v", server.RunState(), err)
 			}
-			if got := held == 2 && m.Gate != nil; got != want {
+			if got := held == 2 && m.StartupOutputBuffer != nil; got != want {
 				t.Errorf("output blocked: %t, want %t", got, want)
 			}
 		})

@@ -46,7 +46,7 @@ func (r *Runner) Boot(ctx context.Context, g *state.Guest, epoch uint64, options
 	gated := mustBlockOutput(g) && !options.Paused
 	options.Paused = options.Paused || gated
 	request := r.NewStartRequest(g, epoch, s.LeaseDeadline(), options)
-	request.OnGuardStarted = func(guard vm.Guard) { m.StopLease = r.ForwardLeaseToGuard(g, guard, epoch) }
+	request.OnGuardStarted = func(guard vm.Guard) { m.StopLeaseForwarding = r.ForwardLeaseToGuard(g, guard, epoch) }
 	request.CurrentDeadline = func() int64 {
 		if st := g.State(); st.Epoch() == epoch && st.HasLease() {
 			return st.LeaseDeadline()
@@ -56,14 +56,14 @@ func (r *Runner) Boot(ctx context.Context, g *state.Guest, epoch uint64, options
 	g.Ledger().InvalidateModifiedImages()
 	var err error
 	if m.Machine, err = vm.Start(ctx, r.Platform, request); err != nil {
-		if m.StopLease != nil {
-			m.StopLease()
+		if m.StopLeaseForwarding != nil {
+			m.StopLeaseForwarding()
 		}
 		return nil, err
 	}
 	if gated {
 		if err = BlockNetworkOutputIfRequired(ctx, g, m); err == nil {
-			err = m.Continue(ctx)
+			err = m.ResumeCPUs(ctx)
 		}
 	}
 	if err != nil {
@@ -80,8 +80,8 @@ func (r *Runner) Boot(ctx context.Context, g *state.Guest, epoch uint64, options
 func (r *Runner) NewStartRequest(g *state.Guest, epoch uint64, leaseDeadline int64, options vm.StartOptions) vm.StartRequest {
 	return vm.StartRequest{
 		Spec: g.Spec(), Layout: g.DiskLayout(), Host: r.Host, Options: options,
-		UsedDisks: r.UsedDisks(g.ID), Epoch: epoch, DeadlineNS: leaseDeadline,
-		Limits: guard.ProcessPriorities{OOMScoreAdj: new(guestOOMScoreAdj)}, OnWritesTracked: g.Ledger().RecordQEMUStart,
+		OtherGuestsDisks: r.UsedDisks(g.ID), Epoch: epoch, DeadlineNS: leaseDeadline,
+		Priorities: guard.ProcessPriorities{OOMScoreAdj: new(guestOOMScoreAdj)}, OnWritesTracked: g.Ledger().RecordQEMUStart,
 	}
 }
 

@@ -27,7 +27,7 @@ type Balancer struct {
 }
 
 func sharedSettings[T any](b *Balancer, kind string) records.Settings[T] {
-	return records.Settings[T]{DB: b.Commands.DB, Kind: kind, Share: b.Commands.Exchange.TriggerSync}
+	return records.Settings[T]{DB: b.Commands.DB, Kind: kind, NotifyPeer: b.Commands.RecordSyncer.TriggerSync}
 }
 
 func (b *Balancer) isAuto() bool {
@@ -77,7 +77,7 @@ func (b *Balancer) advise(ctx context.Context, sampleTime time.Duration) (api.Ba
 	}
 	for i, h := range pair.Hosts {
 		need, fits := capacity.GuestsFitIfPeerFails(h.Name)
-		after := advice.After[i].Used
+		after := advice.HostsAfterMigration[i].Used
 		out.Hosts = append(out.Hosts, api.BalanceHost{
 			Name: h.Name, CPU: h.Used.CPU / h.Capacity.CPU, Memory: h.Used.Memory / h.Capacity.Memory, CPUAfter: after.CPU / h.Capacity.CPU, MemoryAfter: after.Memory / h.Capacity.Memory,
 			NeededBytes: int64(need.Memory), MemoryBytes: int64(capacity.Host(h.Name).Capacity.Memory), Fits: fits != nil && *fits,

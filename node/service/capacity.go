@@ -17,10 +17,10 @@ import (
 // the peer has advertised it.
 func (c *GuestCommands) hostCapacity(node string) admission.Host {
 	if node == c.Node {
-		return admission.Host{Name: node, Capacity: vm.ResourceRequirements{Memory: c.Host.Memory, Files: c.RAMDirSize(), CPUs: c.Host.CPUs}, Known: c.Host.Memory > 0}
+		return admission.Host{Name: node, Capacity: vm.ResourceRequirements{Memory: c.Host.Memory, TmpfsMemory: c.RAMDirSize(), CPUs: c.Host.CPUs}, CapacityKnown: c.Host.Memory > 0}
 	}
-	peerInfo, _ := c.Exchange.PeerInfo()
-	return admission.Host{Name: node, Capacity: vm.ResourceRequirements{Memory: vm.Size(peerInfo.Memory), Files: vm.Size(peerInfo.Files), CPUs: peerInfo.CPUs}, Known: peerInfo.Memory > 0}
+	peerInfo, _ := c.RecordSyncer.PeerInfo()
+	return admission.Host{Name: node, Capacity: vm.ResourceRequirements{Memory: vm.Size(peerInfo.Memory), TmpfsMemory: vm.Size(peerInfo.Files), CPUs: peerInfo.CPUs}, CapacityKnown: peerInfo.Memory > 0}
 }
 
 // RAMDirSize returns the size of the tmpfs that holds guest memory, or 0 if it is unknown.
@@ -46,7 +46,7 @@ func (c *GuestCommands) AdmissionInput() admission.HostPair {
 	}
 	for _, g := range guests {
 		now := g.State()
-		p.Guests = append(p.Guests, admission.Guest{Spec: now.Record().Spec, Owner: string(now.Owner()), Wanted: (now.ShouldRun() || now.IsRunning()) && !now.Removed()})
+		p.Guests = append(p.Guests, admission.Guest{Spec: now.Record().Spec, Owner: string(now.Owner()), ShouldRun: (now.ShouldRun() || now.IsRunning()) && !now.Removed()})
 	}
 	for _, spec := range c.Provisioning.Specs() {
 		p.Guests = append(p.Guests, admission.Guest{Spec: spec, Owner: c.Node})
@@ -68,7 +68,7 @@ func (c *GuestCommands) admitForFailover(verb string, spec vm.Spec, force bool) 
 		return c.admitHere(verb, spec, force)
 	}
 	pair := c.AdmissionInput()
-	if text := pair.CheckpointMemoryWarning(spec, c.Memory, vm.Size(c.Budget.ReservedBytes())); text != "" {
+	if text := pair.CheckpointMemoryWarning(spec, c.Memory, vm.Size(c.CheckpointRAMBudget.ReservedBytes())); text != "" {
 		warnings = append(warnings, text)
 	}
 	admitted, err := pair.CheckFailoverCapacity(verb, spec, force)
@@ -89,7 +89,7 @@ func (c *GuestCommands) admitDisks(spec vm.Spec, images vm.SourceImages, force b
 	local, replica := images.RequiredSpace(spec)
 	needs := []admission.DiskSpaceDemand{{FreeDiskSpace: admission.FreeDiskSpace{Node: c.Node, Free: free}, Required: local}}
 	if other, paired := c.Members.Peer(); paired && spec.Protection.Level != vm.ProtectNone {
-		if peerInfo, received := c.Exchange.PeerInfo(); received != 0 && peerInfo.Grows { // older agents may not advertise free space
+		if peerInfo, received := c.RecordSyncer.PeerInfo(); received != 0 && peerInfo.Grows { // older agents may not advertise free space
 			needs = append(needs, admission.DiskSpaceDemand{FreeDiskSpace: admission.FreeDiskSpace{Node: other.Name, Free: peerInfo.Room}, Required: replica})
 		}
 	}
@@ -112,11 +112,11 @@ func isMember(record cluster.MembershipRecord, node string) bool {
 // checkClusterConstraints validates the parts of a spec that depend on the cluster: peer support,
 // start order and home node. before is the spec being replaced, or nil.
 func (c *GuestCommands) checkClusterConstraints(verb string, spec vm.Spec, before *vm.Spec) error {
-	if peerInfo, received := c.Exchange.PeerInfo(); received != 0 && !peerInfo.Holds && spec.Protection.Level == vm.ProtectFT {
+	if peerInfo, received := c.RecordSyncer.PeerInfo(); received != 0 && !peerInfo.Holds && spec.Protection.Level == vm.ProtectFT {
 		return api.Errorf(api.Conflict, "%s %s: the other node's version of vmctl does not know protection ft", verb, spec.Name).
 			WithHint("Upgrade it first, or use protection resume.")
 	}
-	if peerInfo, received := c.Exchange.PeerInfo(); received != 0 && spec.Protection.Level != vm.ProtectNone {
+	if peerInfo, received := c.RecordSyncer.PeerInfo(); received != 0 && spec.Protection.Level != vm.ProtectNone {
 		if err := peerInfo.CheckSupportsSpec(spec); err != nil {
 			return api.Errorf(api.Conflict, "%s %s: %v", verb, spec.Name, err).WithHint("Until then the guest can run without protection.")
 		}

@@ -63,11 +63,11 @@ func (c *GuestCommands) Reconfigure(ctx context.Context, guestName string, skipA
 		}
 		warnings = append(warnings, more...)
 	}
-	if change := func() error { return c.applySpec(ctx, g, old, spec) }; requested.Wrap == nil {
+	if change := func() error { return c.applySpec(ctx, g, old, spec) }; requested.WithDiskFileChanges == nil {
 		err = change()
 	} else {
 		var more []string
-		more, err = requested.Wrap(spec, change)
+		more, err = requested.WithDiskFileChanges(spec, change)
 		warnings = append(warnings, more...)
 	}
 	if err != nil {
@@ -169,7 +169,7 @@ func (c *GuestCommands) validateChange(ctx context.Context, g *guest.Guest, old 
 		return spec, nil, api.Errorf(api.Usage, "change %s: firmware, Secure Boot and TPM are chosen when a guest is created", old.Name).
 			WithHint("Create a new guest with `--disk image=FILE`; `vmctl vm show %s` names the files of its disks.", old.Name)
 	}
-	if requested.Wrap == nil && !vm.HaveSameKernelAndDisks(old, spec) {
+	if requested.WithDiskFileChanges == nil && !vm.HaveSameKernelAndDisks(old, spec) {
 		return spec, nil, api.Errorf(api.Usage, "change %s: the disks, kernel and initrd of a guest cannot change", old.Name).
 			WithHint("To make a disk larger, use `vmctl vm disk resize %s DISK SIZE`. `vmctl vm disk --help` says how to add and remove one.", old.Name)
 	}

@@ -51,18 +51,18 @@ func (c *Cluster) Join(ctx context.Context, addr, token string) (api.Cluster, er
 		return api.Cluster{}, err
 	}
 	c.Journal.Record(events.Info, "cluster-joined", "", "joined the cluster through "+addr)
-	c.Exchange.TriggerSync()
+	c.RecordSyncer.TriggerSync()
 	c.awaitPeer(ctx, mode)
 	return c.Cluster(ctx)
 }
 
 // enter makes this node a member and replaces its users, tokens and services with the cluster's.
 func (c *Cluster) enter(ctx context.Context, addr, token string) (mode ha.TiebreakerMode, err error) {
-	defer c.Exchange.SuspendPeerRecordMerges()()
+	defer c.RecordSyncer.SuspendPeerRecordMerges()()
 	if mode, err = c.Members.Join(ctx, addr, token); err != nil {
 		return mode, err
 	}
-	dropped, err := c.Exchange.DeleteClusterSettingsLocally()
+	dropped, err := c.RecordSyncer.DeleteClusterSettingsLocally()
 	if len(dropped) > 0 {
 		c.Journal.Record(events.Warning, "cluster-joined", "", "this node adopts the cluster's users, tokens and services and discards its own: "+strings.Join(dropped, ", "))
 	}
@@ -75,7 +75,7 @@ func (c *Cluster) reconnect(ctx context.Context, addr string) (api.Cluster, erro
 	if err := c.Members.SetPeerAddr(ctx, addr); err != nil {
 		return api.Cluster{}, err
 	}
-	c.Exchange.TriggerSync()
+	c.RecordSyncer.TriggerSync()
 	c.awaitPeer(context.WithoutCancel(ctx), "")
 	return c.Cluster(ctx)
 }
@@ -91,7 +91,7 @@ const joinBits = 32
 func (c *Cluster) newIncarnation(ctx context.Context) error {
 	record, _ := c.Members.MembershipAndTLSIdentity()
 	var failed error
-	err := c.Core.WithCore(ctx, func(*ha.LeaseCore) {
+	err := c.Core.WithLeaseStateMachine(ctx, func(*ha.LeaseCore) {
 		failed = c.Self.Update(func(r *cluster.LocalNodeRecord) { r.Boot = max(r.Boot, record.Joins<<joinBits) + 1 })
 		if failed == nil {
 			failed = c.reloadCore()
@@ -101,9 +101,9 @@ func (c *Cluster) newIncarnation(ctx context.Context) error {
 }
 
 // reloadCore replaces the lease core with one loaded from the store. It must be called inside
-// Core.WithCore.
+// Core.WithLeaseStateMachine.
 func (c *Cluster) reloadCore() error {
-	if err := c.LoadCore(); err != nil {
+	if err := c.ReloadLeaseCore(); err != nil {
 		return err
 	}
 	c.Alarms.ClearLeaseAlarms()
@@ -124,7 +124,7 @@ func (c *Cluster) awaitPeer(ctx context.Context, mode ha.TiebreakerMode) {
 	ticker := time.NewTicker(20 * time.Millisecond)
 	defer ticker.Stop()
 	for {
-		if _, received := c.Exchange.PeerInfo(); received > 0 && c.Core.IsPeerReachable() && (mode == "" || c.mode(ctx) == mode) {
+		if _, received := c.RecordSyncer.PeerInfo(); received > 0 && c.Core.IsPeerReachable() && (mode == "" || c.mode(ctx) == mode) {
 			return
 		}
 		select {
@@ -137,7 +137,7 @@ func (c *Cluster) awaitPeer(ctx context.Context, mode ha.TiebreakerMode) {
 
 // mode returns the lease core's tiebreaker mode, or "" if the core does not respond.
 func (c *Cluster) mode(ctx context.Context) (mode ha.TiebreakerMode) {
-	if c.Core.WithCore(ctx, func(c *ha.LeaseCore) { mode = c.Status().Cluster.Mode }) != nil {
+	if c.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { mode = c.Status().Cluster.Mode }) != nil {
 		return ""
 	}
 	return mode
@@ -158,7 +158,7 @@ func (c *Cluster) ServeJoin(ctx context.Context, conn *wire.Conn, _ wire.Hello) 
 		return
 	}
 	c.Journal.Record(events.Info, "node-joined", "", request.Node+" joined the cluster")
-	c.Exchange.TriggerSync()
+	c.RecordSyncer.TriggerSync()
 }
 
 // configureMembers passes both node names to the lease core. If the cluster has a newer
@@ -185,7 +185,7 @@ func (c *Cluster) configureMembers(ctx context.Context) error {
 func (c *Cluster) invalidateStoppedReplicas() {
 	for _, g := range c.Guests.List() {
 		if now := g.State(); now.IsOwner() && !now.IsRunning() {
-			g.DetachReplicaAsync(c.Core)
+			g.OutdatePeerReplicaAsync(c.Core)
 		}
 	}
 }
@@ -193,7 +193,7 @@ func (c *Cluster) invalidateStoppedReplicas() {
 // configure changes the lease core's configuration.
 func (c *Cluster) configure(ctx context.Context, change func(*ha.ClusterConfig)) error {
 	var cluster ha.ClusterConfig
-	if err := c.Core.WithCore(ctx, func(c *ha.LeaseCore) { cluster = c.Status().Cluster }); err != nil {
+	if err := c.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { cluster = c.Status().Cluster }); err != nil {
 		return err
 	}
 	before := cluster
@@ -226,7 +226,7 @@ func (c *Cluster) Cluster(ctx context.Context) (api.Cluster, error) {
 		has := capacity.Host(m.Name).Capacity
 		need, fits := capacity.GuestsFitIfPeerFails(m.Name)
 		member.CPUs, member.MemoryBytes = has.CPUs, int64(has.Memory)
-		member.FileBytes, member.NeededFileBytes = int64(has.Files), int64(need.Files)
+		member.FileBytes, member.NeededFileBytes = int64(has.TmpfsMemory), int64(need.TmpfsMemory)
 		member.NeededCPUs, member.NeededBytes, member.Fits = need.CPUs, int64(need.Memory), fits
 		out.Members = append(out.Members, member)
 	}
@@ -258,14 +258,14 @@ func (c *Cluster) AddWitness(ctx context.Context, addr, witnessToken string) (ap
 	}
 	reply, err := id.EnrolWithWitness(ctx, addr, token)
 	if err != nil {
-		return api.Witness{}, cluster.ConnectErrorWithHint(err, "Check that `vmctl witness run` runs there and that the port is open.", "`vmctl witness token` on the machine with that address prints its token.")
+		return api.Witness{}, cluster.ConnectErrorWithHint(err, "Check that the witness runs there (`systemctl status vmctl-witness`) and that the port is open.", "`vmctl witness token` on the machine with that address prints its token.")
 	}
 	witness := cluster.Witness{ID: transport.WitnessID(token.Fingerprint), Name: reply.Witness, Addr: addr, Fingerprint: token.Fingerprint}
 	if err := c.Members.AddWitnesses([]cluster.Witness{witness}); err != nil {
 		return api.Witness{}, err
 	}
 	if c.Core.IsPeerReachable() { // the peer needs the address before using the witness
-		if err := c.Exchange.SyncWith(ctx, c.Members.PeerName()); err != nil {
+		if err := c.RecordSyncer.SyncWith(ctx, c.Members.PeerName()); err != nil {
 			c.Log.Warn("the peer does not know the witness yet; it will learn of it later", "error", err)
 		}
 	}

@@ -46,7 +46,7 @@ func (c *Cluster) Leave(ctx context.Context) error {
 // returns those guests. Records from the peer are not accepted meanwhile, so that the guests do not
 // reappear.
 func (c *Cluster) forgetCluster(ctx context.Context) (peerGuests []*guest.Guest, err error) {
-	defer c.Exchange.SuspendPeerRecordMerges()()
+	defer c.RecordSyncer.SuspendPeerRecordMerges()()
 	for _, g := range c.Guests.List() {
 		if err := c.checkCanLeave(g); err != nil {
 			return nil, err
@@ -64,7 +64,7 @@ func (c *Cluster) forgetCluster(ctx context.Context) (peerGuests []*guest.Guest,
 // ones have expired. The remaining guests are unprotected and need no lease.
 func (c *Cluster) becomeStandalone(ctx context.Context, peerGuests []*guest.Guest) error {
 	var failed error
-	err := c.Core.WithCore(ctx, func(core *ha.LeaseCore) {
+	err := c.Core.WithLeaseStateMachine(ctx, func(core *ha.LeaseCore) {
 		alone := ha.ClusterConfig{
 			Gen: core.Status().Cluster.Gen + 1, By: ha.NodeID(c.Node),
 			Nodes: [2]ha.NodeID{ha.NodeID(c.Node)}, Mode: ha.ModeNone,

@@ -16,17 +16,17 @@ import (
 // Cluster manages this node's cluster membership and the cluster's tiebreaker: the witness, fencing
 // or preferred node that prevents split brain. It is safe for concurrent use.
 type Cluster struct {
-	Node     string
-	Log      *slog.Logger
-	Journal  *events.Journal
-	Alarms   *events.Alarms
-	Members  *cluster.Members
-	Exchange *cluster.PeerRecordSyncer
-	Peer     *cluster.PeerMonitor
-	Self     *cluster.LocalNode
-	Core     *lease.Driver
-	Guests   *guest.Manager
-	Fence    *cluster.FenceDevice // powers off the peer; nil if not configured
+	Node         string
+	Log          *slog.Logger
+	Journal      *events.Journal
+	Alarms       *events.Alarms
+	Members      *cluster.Members
+	RecordSyncer *cluster.PeerRecordSyncer
+	Peer         *cluster.PeerMonitor
+	Self         *cluster.LocalNode
+	Core         *lease.Driver
+	Guests       *guest.Manager
+	Fence        *cluster.FenceDevice // powers off the peer; nil if not configured
 
 	Watchdog func(context.Context) string // returns this host's watchdog device, or ""
 
@@ -34,8 +34,8 @@ type Cluster struct {
 	LockAdmission func() (release func())
 	// AdmissionState returns the hosts and the guests that they must be able to run.
 	AdmissionState func() admission.HostPair
-	// LoadCore rebuilds the lease core from the store. It is called on the core's goroutine.
-	LoadCore func() error
+	// ReloadLeaseCore rebuilds the lease core from the store. It is called on the core's goroutine.
+	ReloadLeaseCore func() error
 	// NodeStatus returns the status of this node.
 	NodeStatus func() api.Node
 	// PeerClient returns a client for the named node's agent.
@@ -44,6 +44,6 @@ type Cluster struct {
 
 // coreStatus returns the status of the lease core.
 func (c *Cluster) coreStatus(ctx context.Context) (core ha.LeaseCoreStatus, err error) {
-	err = c.Core.WithCore(ctx, func(c *ha.LeaseCore) { core = c.Status() })
+	err = c.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { core = c.Status() })
 	return core, err
 }

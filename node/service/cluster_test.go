@@ -75,7 +75,7 @@ func TestJoin(t *testing.T) {
 			t.Errorf("b joined %+v, want cluster %s with two members", joined, created.ID)
 		}
 		status := b.leaseStatus()
-		if firstBoot = status.Boot; status.Cluster.Nodes != [2]ha.NodeID{"a", "b"} {
+		if firstBoot = status.AgentStartCount; status.Cluster.Nodes != [2]ha.NodeID{"a", "b"} {
 			t.Errorf("the lease core of b has the nodes %v", status.Cluster.Nodes)
 		}
 		if b.DB.View(func(tx *store.Tx) error { return errorOf(records.SharedSettings.Get(tx, "user/eve")) }) == nil {
@@ -101,7 +101,7 @@ func TestJoin(t *testing.T) {
 		mustSucceed(t, errorOf(replacement.cluster.Join(t.Context(), addr, second)))
 		// The first host may have restarted its agent many times, and the peer and the witness
 		// ignore a node whose boot count has gone down.
-		if boot := replacement.leaseStatus().Boot; boot < firstBoot+1e9 {
+		if boot := replacement.leaseStatus().AgentStartCount; boot < firstBoot+1e9 {
 			t.Errorf("the replacement has incarnation %d, and the first host began with %d", boot, firstBoot)
 		}
 	})
@@ -112,7 +112,7 @@ func TestJoin(t *testing.T) {
 func TestReplacedPeerStartsAfresh(t *testing.T) {
 	withPair(t, func(t *testing.T, n *testNode) {
 		id := n.mustCreate(guestSpec("web", vm.ProtectRestart))
-		mustSucceed(t, n.Guests.Get(id).AttachReplica(t.Context(), n.Core))
+		mustSucceed(t, n.Guests.Get(id).EnableFailoverToReplica(t.Context(), n.Core))
 		n.syncFromPeer(cluster.PeerSyncMessage{Node: currentPeerInfo(), State: cluster.NodeAdminState{Version: 7, Maintenance: true}})
 		if n.leaseStatus().Guests[0].Outdated || n.Peer.CheckAcceptsGuests() == nil {
 			t.Fatal("the old host must have a replica and be in maintenance")
@@ -171,8 +171,8 @@ func TestLeaveWithoutPeer(t *testing.T) {
 		}
 		wantRefusal(t, errorOf(n.Guests.Lookup("db")), api.NotFound, "db")
 		after := n.leaseStatus()
-		if after.Cluster.Nodes != [2]ha.NodeID{"a"} || after.Cluster.Mode != ha.ModeNone || after.Boot <= before.Boot {
-			t.Errorf("the lease core has %+v and incarnation %d, want one node, no tiebreaker and more than %d", after.Cluster, after.Boot, before.Boot)
+		if after.Cluster.Nodes != [2]ha.NodeID{"a"} || after.Cluster.Mode != ha.ModeNone || after.AgentStartCount <= before.AgentStartCount {
+			t.Errorf("the lease core has %+v and incarnation %d, want one node, no tiebreaker and more than %d", after.Cluster, after.AgentStartCount, before.AgentStartCount)
 		}
 		if len(after.Guests) != 1 || after.Guests[0].Guest != ha.GuestID(own) {
 			t.Errorf("the lease core has the guests %+v, want only the node's own", after.Guests)

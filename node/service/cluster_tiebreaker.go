@@ -80,7 +80,7 @@ func (c *Cluster) WatchFenceDevice(ctx context.Context) {
 		case <-ticker.C:
 		}
 		var mode ha.TiebreakerMode
-		if c.Core.WithCore(ctx, func(c *ha.LeaseCore) { mode = c.Status().Cluster.Mode }) != nil {
+		if c.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { mode = c.Status().Cluster.Mode }) != nil {
 			return
 		}
 		if mode != ha.ModeFence {
@@ -115,9 +115,9 @@ func (c *Cluster) SetMode(ctx context.Context, change api.ModeChange) (api.Clust
 	case mode == ha.ModeWitness:
 		return api.Cluster{}, api.Errorf(api.Usage, "set the mode witness: add a witness instead").
 			WithHint("Use `vmctl witness add ADDR:PORT --token TOKEN`.")
-	case mode != ha.ModeNone && mode != ha.ModeFence && mode != ha.ModeBias:
+	case mode != ha.ModeNone && mode != ha.ModeFence && mode != ha.ModePreferredNode:
 		return api.Cluster{}, api.Errorf(api.Usage, "set the mode %q: use none, fence or bias", change.Mode)
-	case mode == ha.ModeBias && change.Bias != c.Node && (change.Bias != other.Name || !paired):
+	case mode == ha.ModePreferredNode && change.Bias != c.Node && (change.Bias != other.Name || !paired):
 		return api.Cluster{}, api.Errorf(api.Usage, "set the mode bias: %q is not one of the two nodes", change.Bias).WithHint("Name the node with --bias NODE.")
 	case mode != ha.ModeNone && !paired:
 		return api.Cluster{}, api.Errorf(api.Conflict, "set the mode %s: this node has no peer yet", mode).WithHint("See `vmctl cluster join`.")
@@ -133,7 +133,7 @@ func (c *Cluster) SetMode(ctx context.Context, change api.ModeChange) (api.Clust
 	err := c.configure(ctx, func(c *ha.ClusterConfig) {
 		c.Mode, c.Witness, c.Bias, c.FenceDelay = mode, "", "", 0
 		switch mode {
-		case ha.ModeBias:
+		case ha.ModePreferredNode:
 			c.Bias = ha.NodeID(change.Bias)
 		case ha.ModeFence:
 			c.FenceDelay = time.Duration(change.DelaySeconds * float64(time.Second))
@@ -144,7 +144,7 @@ func (c *Cluster) SetMode(ctx context.Context, change api.ModeChange) (api.Clust
 	}
 	texts := map[ha.TiebreakerMode]string{
 		ha.ModeNone: "mode none: there is no automatic failover when a node dies", ha.ModeFence: "mode fence: an unreachable node is powered off by its peer, which then takes over its guests",
-		ha.ModeBias: "mode bias: only " + change.Bias + " takes guests over automatically",
+		ha.ModePreferredNode: "mode bias: only " + change.Bias + " takes guests over automatically",
 	}
 	c.Journal.Record(events.Warning, "mode-changed", "", texts[mode])
 	return c.Cluster(ctx)

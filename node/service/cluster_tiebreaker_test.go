@@ -126,7 +126,7 @@ func TestFenceReportsOnlyConfirmedPowerOff(t *testing.T) {
 		mustSucceed(t, n.cluster.configure(t.Context(), func(c *ha.ClusterConfig) { c.Mode = ha.ModeFence }))
 		id := ha.GuestID(n.addPeerGuest(guestSpec("db", "restart")))
 		n.peer.step(ha.ReplicaState{Guest: id, Epoch: 1, InSync: true})
-		n.Core.Submit(ha.CandidateState{Guest: id, Epoch: 1, Ready: true})
+		n.Core.Submit(ha.StandbyReplicaReport{Guest: id, Epoch: 1, Ready: true})
 		synctest.Wait()
 		n.peer.setCore(nil)
 
@@ -135,7 +135,7 @@ func TestFenceReportsOnlyConfirmedPowerOff(t *testing.T) {
 			owner  string
 		}{{nil, "b"}, {&cluster.FenceDevice{Agent: filepath.Join(n.dir, "missing")}, "b"}, {working, "a"}} {
 			var order ha.Fence
-			mustSucceed(t, n.Core.WithCore(t.Context(), func(core *ha.LeaseCore) {
+			mustSucceed(t, n.Core.WithLeaseStateMachine(t.Context(), func(core *ha.LeaseCore) {
 				for _, action := range core.Step(core.Status().Now+ha.Time(time.Minute), ha.Tick{}) {
 					if fence, ok := action.(ha.Fence); ok {
 						order = fence

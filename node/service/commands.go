@@ -23,35 +23,35 @@ type GuestCommands struct {
 	RAMDir   string
 	Host     vm.Host // Host.Accel is not set; call Accel instead
 	// Accel returns this host's accelerator. It waits briefly if the KVM probe has not finished.
-	Accel        func(context.Context) host.AccelProbeResult
-	Memory       vm.Size // total host memory
-	Budget       *host.CheckpointRAMBudget
-	Space        *DiskSpaceTracker
-	Provisioning ProvisioningGuests
-	// CheckHost returns an error if this host lacks something that a guest needs; see vm.Platform.
-	CheckHost func(vm.Spec) error
-	// StartProbe checks whether QEMU can start a guest's machine configuration.
-	StartProbe *vm.QEMUDryRunChecker
+	Accel               func(context.Context) host.AccelProbeResult
+	Memory              vm.Size // total host memory
+	CheckpointRAMBudget *host.CheckpointRAMBudget
+	Space               *DiskSpaceTracker
+	Provisioning        ProvisioningGuests
+	// CheckHostPrerequisites returns an error if this host lacks something that a guest needs; see vm.Platform.
+	CheckHostPrerequisites func(vm.Spec) error
+	// DryRunChecker checks whether QEMU can start a guest's machine configuration.
+	DryRunChecker *vm.QEMUDryRunChecker
 	// DivergedPolicy determines when a former owner's diverged disks may be deleted.
 	DivergedPolicy replication.DivergedDiskRetentionPolicy
 
-	DB       *store.DB
-	Log      *slog.Logger
-	Journal  *events.Journal
-	Members  *cluster.Members
-	Exchange *cluster.PeerRecordSyncer
-	Peer     *cluster.PeerMonitor
-	Self     *cluster.LocalNode
-	Core     *lease.Driver
-	Planner  *guest.StartPlanner
-	Guests   *guest.Manager
+	DB           *store.DB
+	Log          *slog.Logger
+	Journal      *events.Journal
+	Members      *cluster.Members
+	RecordSyncer *cluster.PeerRecordSyncer
+	Peer         *cluster.PeerMonitor
+	Self         *cluster.LocalNode
+	Core         *lease.Driver
+	Planner      *guest.StartPlanner
+	Guests       *guest.Manager
 
 	// Cluster reports the cluster's members.
 	Cluster interface {
 		Cluster(ctx context.Context) (api.Cluster, error)
 	}
-	// Backup returns the backup status of a guest, or nil if it has no backups.
-	Backup func(uuid string) *api.GuestBackup
+	// BackupStatus returns the backup status of a guest, or nil if it has no backups.
+	BackupStatus func(uuid string) *api.GuestBackup
 	// NodeStatus returns the status of this node.
 	NodeStatus func() api.Node
 	// PeerClient returns a client for the named node's agent.
@@ -98,9 +98,9 @@ func (c *GuestCommands) hostFor(ctx context.Context, spec vm.Spec) (host vm.Host
 
 // withPeer adds the peer's QEMU capabilities, because a guest's hardware must suit both hosts.
 func (c *GuestCommands) withPeer(host vm.Host) vm.Host {
-	if _, host.Paired = c.Members.Peer(); host.Paired {
-		peerInfo, _ := c.Exchange.PeerInfo()
-		host.Peer = peerInfo.QEMU
+	if _, host.HasPeer = c.Members.Peer(); host.HasPeer {
+		peerInfo, _ := c.RecordSyncer.PeerInfo()
+		host.PeerCapabilities = peerInfo.QEMU
 	}
 	return host
 }

@@ -80,7 +80,7 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	if err != nil {
 		return api.VM{}, err
 	}
-	if err := c.StartProbe.Check(ctx, spec); err != nil {
+	if err := c.DryRunChecker.Check(ctx, spec); err != nil {
 		return api.VM{}, api.Errorf(api.Usage, "create %s: %v", spec.Name, err).WithHint("To see what this host lacks, use `vmctl doctor`.")
 	}
 	release := c.LockAdmission()
@@ -90,7 +90,7 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	}
 	if c.Core.IsPeerReachable() {
 		// The peer may have a guest of this name that this node has not learned of yet.
-		if err := c.Exchange.SyncWith(ctx, c.Members.PeerName()); err != nil {
+		if err := c.RecordSyncer.SyncWith(ctx, c.Members.PeerName()); err != nil {
 			c.Log.Info("cannot exchange the list of guests with the peer before a guest is created", "error", err)
 		}
 	}
@@ -181,14 +181,14 @@ func (c *GuestCommands) awaitPeerCPU(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	for requested := false; c.Core.IsPeerReachable() && ctx.Err() == nil; requested = true {
-		peerInfo, received := c.Exchange.PeerInfo()
+		peerInfo, received := c.RecordSyncer.PeerInfo()
 		if reports := peerInfo.CheckSupportsSpec(vm.Spec{Queues: 2}) == nil; peerInfo.QEMU.TCG.FeaturesKnown() || received != 0 && !reports {
 			return
 		}
 		if requested {
 			task.Sleep(ctx, 100*time.Millisecond)
 		}
-		if c.Exchange.SyncWith(ctx, c.Members.PeerName()) != nil {
+		if c.RecordSyncer.SyncWith(ctx, c.Members.PeerName()) != nil {
 			return
 		}
 	}
@@ -198,7 +198,7 @@ func (c *GuestCommands) awaitPeerCPU(ctx context.Context) {
 // learned of, or "" if it could.
 func peerPrerequisiteWarning(c *GuestCommands, g *guest.Guest) string {
 	other, _ := c.Members.Peer()
-	peerInfo, _ := c.Exchange.PeerInfo()
+	peerInfo, _ := c.RecordSyncer.PeerInfo()
 	if missing := peerInfo.Lacks[g.ID]; missing != "" && g.Spec().Protection.Level != vm.ProtectNone {
 		return fmt.Sprintf("%s is not protected yet, because it would not work on %s: %s", g.Name(), other.Name, missing)
 	}
@@ -229,10 +229,10 @@ func (c *GuestCommands) admit(spec vm.Spec, images vm.SourceImages, force bool) 
 // started, and an error is returned.
 func (c *GuestCommands) resolveNameConflict(ctx context.Context, g *guest.Guest) error {
 	if !c.Core.IsPeerReachable() {
-		c.Exchange.TriggerSync()
+		c.RecordSyncer.TriggerSync()
 		return nil
 	}
-	if err := c.Exchange.SyncWith(ctx, c.Members.PeerName()); err != nil {
+	if err := c.RecordSyncer.SyncWith(ctx, c.Members.PeerName()); err != nil {
 		c.Log.Info("cannot exchange the list of guests with the peer after a guest was created", "error", err)
 		return nil
 	}
@@ -301,7 +301,7 @@ func specError(err error) error {
 		is   error
 		code api.Code
 	}{
-		{disk.ErrDownloadedReference, api.Unsafe}, {disk.ErrReserve, api.Conflict},
+		{disk.ErrDownloadNotStandalone, api.Unsafe}, {disk.ErrFreeSpaceReserved, api.Conflict},
 		{vm.ErrBadSpec, api.Usage}, {vm.ErrInUse, api.Conflict}, {vm.ErrExists, api.Conflict}, {vm.ErrRunning, api.Conflict},
 		{vm.ErrStopped, api.Conflict}, {vm.ErrNotFound, api.NotFound}, {os.ErrNotExist, api.Usage}, {vm.ErrNoSpace, api.Conflict},
 	}

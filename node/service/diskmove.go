@@ -77,7 +77,7 @@ func (d *DiskMover) execute(ctx context.Context, g *guest.Guest, status api.Disk
 	if err != nil {
 		return status, errors.Join(err, g.UndoUserDiskFileRenames())
 	}
-	if relocation.KeepOutdated {
+	if relocation.KeepOldUserFile {
 		status.Warnings = append(status.Warnings, retainOutdated(relocation.To.Path))
 	}
 	text := fmt.Sprintf("disk %s of %s is in %s now; before it was in %s", status.Disk, g.Name(), status.To, status.From)

@@ -61,7 +61,7 @@ func (c *GuestCommands) RemoveKept(ctx context.Context, guestName string, epoch 
 	}
 	for _, k := range list {
 		if k.Epoch == epoch {
-			defer c.Exchange.TriggerSync()
+			defer c.RecordSyncer.TriggerSync()
 			return g.Secondary.RemoveDivergedDisks(k, "by the user")
 		}
 	}
@@ -76,7 +76,7 @@ func (c *GuestCommands) RemoveKept(ctx context.Context, guestName string, epoch 
 	if err := c.PeerClient(c.Members.PartnerOf(g.ID)).RemoveKept(ctx, g.ID, epoch, true); err != nil {
 		return err
 	}
-	if err := c.Exchange.SyncWith(ctx, c.Members.PartnerOf(g.ID)); err != nil { // so the removed disks are no longer listed
+	if err := c.RecordSyncer.SyncWith(ctx, c.Members.PartnerOf(g.ID)); err != nil { // so the removed disks are no longer listed
 		c.Log.Info("cannot exchange the list of guests with the peer after diverged disks were removed", "error", err)
 	}
 	return nil

@@ -89,20 +89,20 @@ func newTestNode(t *testing.T, name, addr string) *testNode {
 	n.peer = &fakePeer{deliver: core.Deliver, replies: map[string]any{}}
 	machine := vm.Host{CPUs: 4, Memory: testHostMemory, QEMUImg: filepath.Join(dir, "qemu-img")}
 	runner := &run.Runner{
-		Host: machine, Platform: vm.Platform{Launch: n.qemu.launch, Dial: n.qemu.dial, Network: noTaps{}, Log: log}, Core: core, Journal: journal, Log: log,
+		Host: machine, Platform: vm.Platform{LaunchGuard: n.qemu.launch, DialMonitor: n.qemu.dial, Network: noTaps{}, Log: log}, Core: core, Journal: journal, Log: log,
 		WatchGuard: func(guard.LaunchConfig) func() { return func() {} }, UsedDisks: func(string) []string { return nil },
 	}
 	never := func() bool { return false }
 	guests := guest.NewManager(&guest.NodeDeps{
 		Name: name, RAMDir: dir, DB: db, Core: core, Planner: planner, Journal: journal, Alarms: alarms, Runner: runner,
-		IsShuttingDown: never, CheckPeerAccepts: peer.CheckAcceptsGuests,
+		IsShuttingDown: never, CheckPeerAcceptsGuests: peer.CheckAcceptsGuests,
 		State: state.NodeDeps{Name: name, DB: db, Log: log, Layout: n.layout, OnRecordWritten: func() {}},
 		Secondary: &replication.SecondaryService{
-			Runner: runner, Journal: journal, RAMDir: dir, NotifyPeer: func() {}, Unmounted: func(string) string { return "" },
-			PeerLastSeen: func() time.Time { return time.Time{} }, PeerSilentAt: func() time.Time { return time.Time{} },
+			Runner: runner, Journal: journal, RAMDir: dir, NotifyPeer: func() {}, UnmountedMountPoint: func(string) string { return "" },
+			PeerLastSeen: func() time.Time { return time.Time{} }, PeerUnreachableSince: func() time.Time { return time.Time{} },
 		},
 		Primary: &replication.PrimaryDeps{
-			Runner: runner, DB: db, Journal: journal, Alarms: alarms, Peer: cluster.PeerLink{Members: members, Exchange: exchange, Core: core}, IsShuttingDown: never,
+			Runner: runner, DB: db, Journal: journal, Alarms: alarms, Peer: cluster.PeerLink{Members: members, RecordSyncer: exchange, LeaseDriver: core}, IsShuttingDown: never,
 		},
 	})
 	core.Guests, core.Send, core.OnClusterChange, core.OnNotice = guests, n.peer.receive, func(ha.ClusterConfig) {}, func(ha.Action) {}
@@ -111,23 +111,23 @@ func newTestNode(t *testing.T, name, addr string) *testNode {
 		return cluster.NodeAdminState{Node: name}, nil
 	}
 	exchange.OnPeerState = func(s cluster.NodeAdminState, _ map[string][]records.DivergedDisks) { peer.SetAdminState(s) }
-	planner.Guests, planner.Core, planner.Members, planner.Exchange, planner.Journal, planner.Alarms = guests, core, members, exchange, journal, alarms
+	planner.Guests, planner.Core, planner.Members, planner.RecordSyncer, planner.Journal, planner.Alarms = guests, core, members, exchange, journal, alarms
 	n.GuestCommands = &GuestCommands{
-		Node: name, StateDir: dir, RAMDir: dir, Host: machine, Memory: 4 * testHostMemory, Budget: host.NewCheckpointRAMBudget(0),
-		Accel:      func(context.Context) host.AccelProbeResult { return host.AccelProbeResult{Accel: vm.AccelTCG} },
-		Space:      &DiskSpaceTracker{Node: name, StateDir: dir, Guests: guests},
-		StartProbe: vm.NewQEMUDryRunChecker(vm.QEMUCompatCheckEnv{}, vm.NewInstalledQEMU("")), // without a QEMU it accepts every spec
-		DB:         db, Log: log, Journal: journal, Members: members, Exchange: exchange, Peer: peer, Self: self, Core: core, Planner: planner, Guests: guests,
+		Node: name, StateDir: dir, RAMDir: dir, Host: machine, Memory: 4 * testHostMemory, CheckpointRAMBudget: host.NewCheckpointRAMBudget(0),
+		Accel:         func(context.Context) host.AccelProbeResult { return host.AccelProbeResult{Accel: vm.AccelTCG} },
+		Space:         &DiskSpaceTracker{Node: name, StateDir: dir, Guests: guests},
+		DryRunChecker: vm.NewQEMUDryRunChecker(vm.QEMUCompatCheckEnv{}, vm.NewInstalledQEMU("")), // without a QEMU it accepts every spec
+		DB:            db, Log: log, Journal: journal, Members: members, RecordSyncer: exchange, Peer: peer, Self: self, Core: core, Planner: planner, Guests: guests,
 		NodeStatus: func() api.Node { return api.Node{Name: name} },
 		PeerClient: func(node string) *api.Client { return api.NewRemoteClient(node, n.peer) },
 	}
 	n.cluster = &Cluster{
-		Node: name, Log: log, Journal: journal, Alarms: alarms, Members: members, Exchange: exchange, Peer: peer, Self: self, Core: core, Guests: guests,
+		Node: name, Log: log, Journal: journal, Alarms: alarms, Members: members, RecordSyncer: exchange, Peer: peer, Self: self, Core: core, Guests: guests,
 		LockAdmission: n.LockAdmission, AdmissionState: n.AdmissionInput, NodeStatus: n.NodeStatus, PeerClient: n.PeerClient,
-		Watchdog: func(context.Context) string { return "" },
-		LoadCore: func() error { _, err := core.Load(name, self.Record().Boot); return err },
+		Watchdog:        func(context.Context) string { return "" },
+		ReloadLeaseCore: func() error { _, err := core.Load(name, self.Record().Boot); return err },
 	}
-	mustSucceed(t, n.cluster.LoadCore())
+	mustSucceed(t, n.cluster.ReloadLeaseCore())
 	t.Cleanup(task.Start(t.Context(), core.Run))
 	n.advanceLeaseClock(24 * time.Hour)
 	t.Cleanup(task.Start(t.Context(), planner.Run))
@@ -142,10 +142,10 @@ func (n *testNode) layout(id string) vm.Layout { return vm.NewLayout(n.dir, n.di
 // clock is ahead of the real clock, only this function moves it.
 func (n *testNode) advanceLeaseClock(d time.Duration) {
 	n.t.Helper()
-	mustSucceed(n.t, n.Core.WithCore(n.t.Context(), func(core *ha.LeaseCore) {
+	mustSucceed(n.t, n.Core.WithLeaseStateMachine(n.t.Context(), func(core *ha.LeaseCore) {
 		for _, action := range core.Step(core.Status().Now+ha.Time(d), ha.Tick{}) {
 			switch action.(type) {
-			case ha.Send, ha.Alarm, ha.Note, ha.Renew: // safe to drop; a Renew after a mere tick only repeats the current lease
+			case ha.Send, ha.Alarm, ha.DecisionExplanation, ha.RenewLease: // safe to drop; a Renew after a mere tick only repeats the current lease
 			default:
 				n.t.Errorf("the fixture dropped the lease core's action %#v", action)
 			}
@@ -169,11 +169,11 @@ func (n *testNode) pair() {
 	record, _ := n.Members.MembershipAndTLSIdentity()
 	record.Members = []cluster.Member{{Name: "a"}, {Name: "b"}}
 	mustSucceed(n.t, n.DB.Update(func(tx *store.Tx) error {
-		_, err := cluster.Clusters.Put(tx, store.SingletonKey, record)
+		_, err := cluster.MembershipTable.Put(tx, store.SingletonKey, record)
 		return err
 	}))
 	mustSucceed(n.t, n.Members.Load())
-	core, err := ha.NewLeaseCore(ha.LeaseCoreSetup{Self: "b", Boot: 1, Timing: ha.DefaultLeaseTiming(), Cluster: ha.ClusterConfig{Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone}})
+	core, err := ha.NewLeaseCore(ha.LeaseCoreSetup{Self: "b", AgentStartCount: 1, Timing: ha.DefaultLeaseTiming(), Cluster: ha.ClusterConfig{Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone}})
 	mustSucceed(n.t, err)
 	n.peer.setCore(core)
 	mustSucceed(n.t, n.cluster.configureMembers(n.t.Context()))
@@ -183,7 +183,7 @@ func (n *testNode) pair() {
 // currentPeerInfo is what a peer of this release advertises.
 func currentPeerInfo() cluster.NodeInfo {
 	return cluster.NodeInfo{
-		CPUs: 4, Memory: int64(testHostMemory), Room: 1 << 40, Grows: true, Holds: true, Words: vm.FieldsSinceLastRelease,
+		CPUs: 4, Memory: int64(testHostMemory), Room: 1 << 40, Grows: true, Holds: true, Words: vm.SpecFieldsSinceRelease,
 	}
 }
 
@@ -191,7 +191,7 @@ func currentPeerInfo() cluster.NodeInfo {
 func (n *testNode) syncFromPeer(message cluster.PeerSyncMessage) {
 	n.t.Helper()
 	message.State.Node = "b"
-	mustSucceed(n.t, n.Exchange.MergeFromPeer(message))
+	mustSucceed(n.t, n.RecordSyncer.MergeFromPeer(message))
 	synctest.Wait()
 }
 
@@ -357,7 +357,7 @@ func listenLoopback(t *testing.T) net.Listener {
 }
 
 func serveOn(t *testing.T, listener net.Listener, gate transport.ConnAuthorizer, purpose string, handler transport.ConnHandler) {
-	server := &transport.Server{Self: "server", Gate: gate, Handlers: map[string]transport.ConnHandler{purpose: handler}, Log: slog.New(slog.DiscardHandler)}
+	server := &transport.Server{Self: "server", Authorizer: gate, Handlers: map[string]transport.ConnHandler{purpose: handler}, Log: slog.New(slog.DiscardHandler)}
 	t.Cleanup(task.Start(t.Context(), func(ctx context.Context) { _ = server.Serve(ctx, listener) }))
 }
 

@@ -37,7 +37,7 @@ func (o FailoverPredictor) Without(ctx context.Context, failedMember string, loc
 		}
 	}
 	var decided []ha.VoterLossPrediction
-	if err := c.Core.WithCore(ctx, func(core *ha.LeaseCore) { decided = ha.PredictVoterLoss(core, peer) }); err != nil {
+	if err := c.Core.WithLeaseStateMachine(ctx, func(core *ha.LeaseCore) { decided = ha.PredictVoterLoss(core, peer) }); err != nil {
 		return nil, err
 	}
 	for _, v := range status.VMs {
@@ -64,7 +64,7 @@ func (o FailoverPredictor) predict(v api.VM, decided ha.VoterLossPrediction, sta
 		return out
 	}
 	switch action := g.Spec().Recovery.Action; {
-	case action == vm.RecoverLeave:
+	case action == vm.RecoverLeaveStopped:
 		out.Fate, out.Reason = string(ha.StaysDown), "its recovery action is leave"
 	case g.State().MissingHostPrerequisites() != "":
 		out.Fate, out.Reason = string(ha.StaysDown), g.State().MissingHostPrerequisites()

@@ -32,7 +32,7 @@ func (h *GuestHardwareEditor) AddDisk(ctx context.Context, guestName string, d v
 		if spec.HasHotplug() && (d.Bus == vm.BusVirtio || d.Bus == "" && (spec.OS != vm.OSWindows || g.IsRunning())) {
 			d.Bus, d.Removable = vm.BusVirtio, true
 		}
-		return SpecChange{Spec: vm.EditDisks(spec, -1, d), Wrap: func(spec vm.Spec, change func() error) ([]string, error) {
+		return SpecChange{Spec: vm.EditDisks(spec, -1, d), WithDiskFileChanges: func(spec vm.Spec, change func() error) ([]string, error) {
 			d := spec.Disks[len(spec.Disks)-1]
 			warnings, err := h.createDiskFile(ctx, g, d, skipAdmission)
 			if err != nil {
@@ -43,7 +43,7 @@ func (h *GuestHardwareEditor) AddDisk(ctx context.Context, guestName string, d v
 			case d.Path == "":
 				err = errors.Join(err, disk.Remove(g.DiskFile(d).Path))
 			default:
-				err = errors.Join(err, g.UpdateLocal(func(p *records.LocalState) { p.ForgetUserSuppliedDiskFile(d.Name) }))
+				err = errors.Join(err, g.UpdateLocalState(func(p *records.LocalState) { p.ForgetUserSuppliedDiskFile(d.Name) }))
 			}
 			return warnings, err
 		}}, nil
@@ -60,7 +60,7 @@ func (h *GuestHardwareEditor) createDiskFile(ctx context.Context, g *guest.Guest
 		return nil, err
 	}
 	images, err := vm.InspectSourceImages(ctx, diskOnly, c.Host)
-	if errors.Is(err, disk.ErrDownloadedReference) {
+	if errors.Is(err, disk.ErrDownloadNotStandalone) {
 		return nil, api.Errorf(api.Unsafe, "%v", errors.Unwrap(err))
 	}
 	if err != nil {
@@ -71,7 +71,7 @@ func (h *GuestHardwareEditor) createDiskFile(ctx context.Context, g *guest.Guest
 		return nil, err
 	}
 	warnings = append(images.ReferencedFileWarnings(diskOnly), warnings...)
-	if err := g.UpdateLocal(func(p *records.LocalState) { p.SetDiskFile(d.Name, vm.DiskFile{}) }); err != nil {
+	if err := g.UpdateLocalState(func(p *records.LocalState) { p.SetDiskFile(d.Name, vm.DiskFile{}) }); err != nil {
 		return nil, err
 	}
 	file, used := g.DiskFile(d), c.Guests.UsedDiskPaths("")
@@ -85,7 +85,7 @@ func (h *GuestHardwareEditor) createDiskFile(ctx context.Context, g *guest.Guest
 		if _, err = disk.ResolveReferencedFiles(d.Path, diskOnly.Disks[0].Format, used); err != nil {
 			return nil, err
 		}
-		return warnings, g.UpdateLocal(func(p *records.LocalState) { p.UseUserSuppliedDiskFile(diskOnly.Disks[0]) })
+		return warnings, g.UpdateLocalState(func(p *records.LocalState) { p.UseUserSuppliedDiskFile(diskOnly.Disks[0]) })
 	}
 	// After a restore or relocation, the default path may belong to another disk or be awaiting
 	// deletion.
@@ -93,7 +93,7 @@ func (h *GuestHardwareEditor) createDiskFile(ctx context.Context, g *guest.Guest
 		for n := 2; slices.Contains(taken, file.Path); n++ {
 			file.Path = vm.UnusedDiskPath(g.Layout.DisksDir(), fmt.Sprintf("%s-%d", d.Name, n), file.Format)
 		}
-		if err := g.UpdateLocal(func(p *records.LocalState) { p.SetDiskFile(d.Name, file) }); err != nil {
+		if err := g.UpdateLocalState(func(p *records.LocalState) { p.SetDiskFile(d.Name, file) }); err != nil {
 			return nil, err
 		}
 	}
@@ -118,11 +118,11 @@ func (h *GuestHardwareEditor) RemoveDisk(ctx context.Context, guestName, diskNam
 		}
 		d := spec.Disks[i]
 		file := g.DiskFile(d)
-		return SpecChange{Spec: vm.EditDisks(spec, i), Wrap: func(_ vm.Spec, change func() error) ([]string, error) {
+		return SpecChange{Spec: vm.EditDisks(spec, i), WithDiskFileChanges: func(_ vm.Spec, change func() error) ([]string, error) {
 			if err := change(); err != nil {
 				return nil, err
 			}
-			if err := g.UpdateLocal(func(p *records.LocalState) { p.SetDiskFile(d.Name, vm.DiskFile{}) }); err != nil {
+			if err := g.UpdateLocalState(func(p *records.LocalState) { p.SetDiskFile(d.Name, vm.DiskFile{}) }); err != nil {
 				return nil, err
 			}
 			if deleteFile && d.Path == "" {

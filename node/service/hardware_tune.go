@@ -29,7 +29,7 @@ func (h *GuestHardwareEditor) Tune(ctx context.Context, guestName string, dryRun
 	ctx, cancel := context.WithTimeout(ctx, tuneTimeout)
 	defer cancel()
 	withAgent := func(do func(*qga.Client) error) error { // connect for each call, because other tasks need the guest agent too
-		return m.Clock.WithExclusiveGuestAgent(ctx, func(ctx context.Context) error {
+		return m.GuestClockSyncer.WithExclusiveGuestAgent(ctx, func(ctx context.Context) error {
 			agent, err := qga.Dial(ctx, g.Layout.GuestAgentSocket())
 			if err != nil {
 				return err
@@ -39,7 +39,7 @@ func (h *GuestHardwareEditor) Tune(ctx context.Context, guestName string, dryRun
 		})
 	}
 	var pid int64
-	if m.Clock == nil || withAgent(func(agent *qga.Client) (err error) {
+	if m.GuestClockSyncer == nil || withAgent(func(agent *qga.Client) (err error) {
 		pid, err = agent.StartShell(ctx, convert.PostImportTuningScript(dryRun))
 		return err
 	}) != nil {

@@ -9,7 +9,7 @@ import (
 )
 
 // ImageCache manages the disk images that this node has downloaded. It implements api.ImageKeeper.
-type ImageCache struct{ Library *disk.ImageDownloadCache }
+type ImageCache struct{ DownloadCache *disk.ImageDownloadCache }
 
 func viewImage(e disk.DownloadedImage) api.Image {
 	return api.Image{Name: e.Name, URL: e.URL, Path: e.Path, Checksum: e.Checksum, Fetched: api.Time{Time: e.Fetched}, Bytes: e.Bytes}
@@ -18,7 +18,7 @@ func viewImage(e disk.DownloadedImage) api.Image {
 // FetchImage downloads a disk image, unless the image is already cached.
 func (i *ImageCache) FetchImage(ctx context.Context, options api.ImageOptions, progress func(api.ImageWork)) (api.ImageWork, error) {
 	work := api.ImageWork{URL: options.URL}
-	entry, err := i.Library.Fetch(ctx, options.URL, options.Checksum, func(p disk.FetchProgress) {
+	entry, err := i.DownloadCache.Fetch(ctx, options.URL, options.Checksum, func(p disk.FetchProgress) {
 		work.DoneBytes, work.TotalBytes = p.Done, p.Total
 		progress(work)
 	})
@@ -36,7 +36,7 @@ func (i *ImageCache) FetchImage(ctx context.Context, options api.ImageOptions, p
 // ListImages lists the cached disk images.
 func (i *ImageCache) ListImages(context.Context) ([]api.Image, error) {
 	list := []api.Image{}
-	entries, err := i.Library.List()
+	entries, err := i.DownloadCache.List()
 	for _, e := range entries {
 		list = append(list, viewImage(e))
 	}
@@ -45,7 +45,7 @@ func (i *ImageCache) ListImages(context.Context) ([]api.Image, error) {
 
 // RemoveImage deletes a cached disk image, identified by its name or URL.
 func (i *ImageCache) RemoveImage(ctx context.Context, name string) error {
-	err := i.Library.Remove(ctx, name)
+	err := i.DownloadCache.Remove(ctx, name)
 	if errors.Is(err, disk.ErrImageNotFound) {
 		return api.Errorf(api.NotFound, "remove image %s: there is none of that name", name).WithHint("`vmctl image ls` lists them.")
 	}

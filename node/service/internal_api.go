@@ -44,14 +44,14 @@ func (c *GuestCommands) CheckMemoryToStart(operation string, spec vm.Spec) error
 // as a bridge. Call it before copying large amounts of data. Forwarded ports are not checked,
 // because this guest or another may still be using them.
 func (c *GuestCommands) CheckHostNetwork(operation string, spec vm.Spec, skipCheck bool) error {
-	if skipCheck || c.CheckHost == nil {
+	if skipCheck || c.CheckHostPrerequisites == nil {
 		return nil
 	}
 	needs := vm.Spec{UUID: spec.UUID, NICs: slices.Clone(spec.NICs)}
 	for i := range needs.NICs {
 		needs.NICs[i].Forward = nil
 	}
-	if err := c.CheckHost(needs); err != nil {
+	if err := c.CheckHostPrerequisites(needs); err != nil {
 		return api.Errorf(api.Unsafe, "%s: %v", operation, err).WithHint("Nothing was copied. Fix the problem and run the command again. With --force the guest is created anyway and stays stopped.")
 	}
 	return nil

@@ -71,7 +71,7 @@ func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api
 	job := &migrationJob{Migrator: m, guest: g, options: options, draining: draining, status: initial, progress: progress}
 	status, err := migrate.Run(ctx, migrate.Migration{
 		Guest: initial.VM, From: initial.From, To: initial.To, Options: machineOptions(options, draining), StartTimeout: guest.StartTimeout,
-		Source: job, Reserver: job, Pacer: job, PreCopy: job, PostCopy: job, Offline: job, Destination: job, Observer: job,
+		Source: job, Reserver: job, Throttler: job, PreCopy: job, PostCopy: job, Offline: job, Destination: job, Observer: job,
 		Log: g.Log, CapacityLock: &m.capacityMu,
 	})
 	return job.apiStatus(status), migrationAPIError(err)
@@ -104,7 +104,7 @@ func machineOptions(o api.MigrationOptions, draining bool) migrate.Options {
 	return migrate.Options{
 		DryRun: o.DryRun, PostCopy: o.Mode == api.MovePostcopy, Pause: o.Mode == api.MoveStopped, Draining: draining,
 		Timeout: secondsToDuration(o.TimeoutSeconds), Bandwidth: o.MaxBandwidth,
-		Goal: migrate.PreCopyLimits{Downtime: secondsToDuration(o.DowntimeSeconds), MaxDowntime: secondsToDuration(o.MaxDowntimeSeconds), Slowdown: o.MaxSlowdown},
+		PreCopyLimits: migrate.PreCopyLimits{Downtime: secondsToDuration(o.DowntimeSeconds), MaxDowntime: secondsToDuration(o.MaxDowntimeSeconds), MaxSlowdown: o.MaxSlowdown},
 	}
 }
 
@@ -117,8 +117,8 @@ func (j *migrationJob) apiStatus(s migrate.Status) api.Migration {
 	}
 	return api.Migration{
 		VM: j.status.VM, From: j.status.From, To: j.status.To, Phase: string(s.Phase), Phases: phases, Warnings: s.Warnings,
-		Stopped: s.Stopped, Paused: s.Paused,
-		Progress: s.Disks.Fraction, RemainingSeconds: s.Disks.RemainingSeconds, MemoryProgress: s.Memory, SentBytes: s.SentBytes,
+		Stopped: s.Offline, Paused: s.Paused,
+		Progress: s.Disks.Fraction, RemainingSeconds: s.Disks.RemainingSeconds, MemoryProgress: s.MemoryFractionCopied, SentBytes: s.SentBytes,
 		Rounds: s.Rounds, WrittenPerSecond: s.DirtyRate, LinkPerSecond: s.LinkRate, Slowdown: s.Slowdown,
 		ExpectedDowntimeSeconds: s.ExpectedDowntime.Seconds(), DowntimeSeconds: s.Downtime.Seconds(),
 	}

@@ -44,7 +44,7 @@ func newMigrationJob(t *testing.T) (job *migrationJob, host state.NodeDeps, leas
 		t.Fatal(err)
 	}
 	return &migrationJob{Migrator: &Migrator{Commands: &GuestCommands{Node: "a", Core: core}}, guest: g}, host, func() (level string) {
-		if err := core.WithCore(context.Background(), func(c *ha.LeaseCore) { level = string(c.Status().Guests[0].Level) }); err != nil {
+		if err := core.WithLeaseStateMachine(context.Background(), func(c *ha.LeaseCore) { level = string(c.Status().Guests[0].Level) }); err != nil {
 			t.Fatal(err)
 		}
 		return level
@@ -111,8 +111,8 @@ func TestMigrationErrorCodes(t *testing.T) {
 func TestMigrationStatusInTheAPI(t *testing.T) {
 	job := &migrationJob{status: api.Migration{VM: "web", From: "a", To: "b"}}
 	got := job.apiStatus(migrate.Status{
-		Phase: migrate.Done, Completed: []migrate.PhaseDuration{{Phase: migrate.PreCopy, Took: time.Second}}, Warnings: []string{"w"}, Stopped: true, Paused: true,
-		Disks: migrate.DiskProgress{Fraction: 0.1, RemainingSeconds: 2}, Memory: 0.3, SentBytes: 4, Rounds: 5, DirtyRate: 6, LinkRate: 7, Slowdown: 0.8,
+		Phase: migrate.Done, Completed: []migrate.PhaseDuration{{Phase: migrate.PreCopy, Took: time.Second}}, Warnings: []string{"w"}, Offline: true, Paused: true,
+		Disks: migrate.DiskProgress{Fraction: 0.1, RemainingSeconds: 2}, MemoryFractionCopied: 0.3, SentBytes: 4, Rounds: 5, DirtyRate: 6, LinkRate: 7, Slowdown: 0.8,
 		ExpectedDowntime: 9 * time.Second, Downtime: 10 * time.Second,
 	})
 	want := api.Migration{
@@ -124,7 +124,7 @@ func TestMigrationStatusInTheAPI(t *testing.T) {
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
-	if dryRun := job.apiStatus(migrate.Status{Phase: migrate.Checked}); dryRun.Phase != api.MigrationChecked || dryRun.Phases == nil {
+	if dryRun := job.apiStatus(migrate.Status{Phase: migrate.DryRunPassed}); dryRun.Phase != api.MigrationChecked || dryRun.Phases == nil {
 		t.Errorf("a dry run is reported as %+v", dryRun)
 	}
 }

@@ -9,11 +9,11 @@ import (
 	"vmctl/vm/guard"
 )
 
-// Aftermath describes a guest that an aborted migration has left stopped, frozen or about to
+// DescribeStateAfterAbort describes a guest that an aborted migration has left stopped, frozen or about to
 // freeze. It returns text to append to the error message and a hint for the user, or "" if the
 // guest runs as before. Even an unprotected guest can freeze, because it needs a lease during a
 // migration.
-func (j *migrationJob) Aftermath() (text, hint string) {
+func (j *migrationJob) DescribeStateAfterAbort() (text, hint string) {
 	g := j.guest
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
@@ -27,7 +27,7 @@ func (j *migrationJob) Aftermath() (text, hint string) {
 		return "", ""
 	case isFrozen(ctx, g):
 		return "; it is frozen there, because " + reasonNoLease, hint
-	case now.LeaseDeadline() != guard.Forever && j.isIsolated(ctx):
+	case now.LeaseDeadline() != guard.NoLeaseDeadline && j.isIsolated(ctx):
 		return fmt.Sprintf("; neither the peer nor the witness answers, so it will be frozen there in %.1f s, when its lease ends", max(left, 0)), hint
 	}
 	return "", ""
@@ -35,7 +35,7 @@ func (j *migrationJob) Aftermath() (text, hint string) {
 
 // isIsolated reports whether this node can reach neither the peer nor the witness.
 func (j *migrationJob) isIsolated(ctx context.Context) (isolated bool) {
-	err := j.Commands.Core.WithCore(ctx, func(c *ha.LeaseCore) {
+	err := j.Commands.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) {
 		now := c.Status()
 		isolated = !lease.IsVoterReachable(now, now.PeerLastSeen) && !lease.IsVoterReachable(now, now.WitnessLastSeen)
 	})

@@ -31,13 +31,13 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	var problems []string
 	exchangeCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if err := c.Exchange.SyncWith(exchangeCtx, j.status.To); err != nil {
+	if err := c.RecordSyncer.SyncWith(exchangeCtx, j.status.To); err != nil {
 		return nil, api.Errorf(api.Unreachable, "migrate %s: node %s does not answer: %v", name, j.status.To, err)
 	}
 	if err := c.Peer.CheckAcceptsGuests(); err != nil {
 		problems = append(problems, err.Error())
 	}
-	peerInfo, _ := c.Exchange.PeerInfo()
+	peerInfo, _ := c.RecordSyncer.PeerInfo()
 	if !peerInfo.Moves {
 		if flags := requiredFlags(options, j.guest.Spec().Protection, now.IsRunning()); flags != "" {
 			problems = append(problems, fmt.Sprintf("node %s runs an older vmctl: upgrade it first, or use %s", j.status.To, flags))
@@ -51,6 +51,9 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	}
 	if _, diverged := c.Peer.DivergedDisks(j.guest.ID); !options.Force && !j.draining {
 		problems = append(problems, divergedAtRisk(name, j.status.To, diverged)...)
+	}
+	if j.guest.Spec().Protection.Level != vm.ProtectNone && j.guest.Ledger().NeedsReplicaVerification() {
+		warnings = append(warnings, fmt.Sprintf("the replica of %s has not been verified since the last crash; if its image on node %s may have been modified or damaged, run `vmctl vm verify %s` before a migration", name, j.status.To, name))
 	}
 	if now.IsRunning() {
 		if slices.ContainsFunc(j.guest.Spec().NICs, func(n vm.NIC) bool { return n.Type == vm.NICUser }) {

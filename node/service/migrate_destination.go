@@ -17,7 +17,7 @@ func (j *migrationJob) IsReachable() bool { return j.Commands.Core.IsPeerReachab
 // Standby reports whether the destination has yet to start a standby QEMU for the guest, and why
 // its latest attempt failed, if it did.
 func (j *migrationJob) Standby() (pending bool, failure string) {
-	peerInfo, _ := j.Commands.Exchange.PeerInfo()
+	peerInfo, _ := j.Commands.RecordSyncer.PeerInfo()
 	standby := peerInfo.Standbys[j.guest.ID]
 	if strings.HasPrefix(standby.Reason, records.StandbyFailed) {
 		failure = standby.Reason

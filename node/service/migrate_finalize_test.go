@@ -71,7 +71,7 @@ func TestNeedsFinalizing(t *testing.T) {
 	} {
 		g := statetest.NewGuest(t, "a")
 		statetest.SetState(g, func(s *statetest.StateFields) {
-			s.Record.Run, s.Record.Move, s.Deadline = true, &records.Migration{From: "b"}, guard.Forever
+			s.Record.Run, s.Record.Move, s.Deadline = true, &records.Migration{From: "b"}, guard.NoLeaseDeadline
 			c.change(s)
 		})
 		if got := needsFinalizing(g.State()); got != c.want {

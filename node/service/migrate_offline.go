@@ -19,7 +19,7 @@ import (
 // replica is already up to date. Only a peer on an older release without ledgers qualifies. With
 // ledgers, a resync is cheap and also detects edits made outside vmctl.
 func (j *migrationJob) ReuseReplica(ctx context.Context) bool {
-	peerInfo, _ := j.Commands.Exchange.PeerInfo()
+	peerInfo, _ := j.Commands.RecordSyncer.PeerInfo()
 	return !peerInfo.Ledgers && !j.mayBeEdited() && j.isReplicaCurrent(ctx) && j.growPeer(ctx)
 }
 
@@ -27,8 +27,8 @@ func (j *migrationJob) ReuseReplica(ctx context.Context) bool {
 func (j *migrationJob) CopyDisks(ctx context.Context, progress func(migrate.DiskProgress)) error {
 	return j.guest.Primary.ResyncStoppedGuest(ctx, func(now mirror.State) {
 		fraction := 1.0
-		if now.Total > now.Skipped {
-			fraction = 1 - float64(now.Dirty)/float64(now.Total-now.Skipped)
+		if now.Total > now.SkippedHoleBytes {
+			fraction = 1 - float64(now.Dirty)/float64(now.Total-now.SkippedHoleBytes)
 		}
 		progress(migrate.DiskProgress{Fraction: fraction, RemainingSeconds: now.ResyncTimeLeft(time.Now()).Seconds()})
 	})
@@ -62,7 +62,7 @@ func (j *migrationJob) isReplicaCurrent(ctx context.Context) (current bool) {
 	if j.guest.Spec().Protection.Level == vm.ProtectNone {
 		return false
 	}
-	err := j.Commands.Core.WithCore(ctx, func(c *ha.LeaseCore) {
+	err := j.Commands.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) {
 		for _, s := range c.Status().Guests {
 			current = current || string(s.Guest) == j.guest.ID && !s.Outdated
 		}
@@ -73,7 +73,7 @@ func (j *migrationJob) isReplicaCurrent(ctx context.Context) (current bool) {
 // growPeer enlarges the peer's replica of any disk that was resized while the guest was stopped. It
 // reports whether the replica now has all of the guest's disks at their current sizes.
 func (j *migrationJob) growPeer(ctx context.Context) bool {
-	if peerInfo, _ := j.Commands.Exchange.PeerInfo(); !peerInfo.Grows {
+	if peerInfo, _ := j.Commands.RecordSyncer.PeerInfo(); !peerInfo.Grows {
 		return true // the peer's release cannot enlarge replicas, so no resize was allowed
 	}
 	sizes, err := j.guest.Primary.DiskSizes(ctx)
@@ -93,7 +93,7 @@ func (m *Migrator) detachReplica(ctx context.Context, g *guest.Guest, from strin
 	if from != m.Commands.Node || g.IsRunning() { // a running guest's replica is marked outdated when its disk mirrors stop
 		return nil
 	}
-	return errors.Join(g.DetachReplica(ctx, m.Commands.Core), g.Primary.ClearSwitchoverRecord())
+	return errors.Join(g.OutdatePeerReplica(ctx, m.Commands.Core), g.Primary.ClearSwitchoverRecord())
 }
 
 // refuseIfMigratingOffline returns an error during an offline migration, when the guest's disks

@@ -28,9 +28,9 @@ func migrationState(now state.State) migrate.SourceGuestState {
 	compat := now.QEMUCompatCheckResult()
 	s := migrate.SourceGuestState{
 		Owned: now.IsOwner(), Removed: now.Removed(), Running: now.IsRunning(), ShouldRun: now.ShouldRun(),
-		Paused:      now.Record().Paused != nil && *now.Record().Paused,
-		ResumeAfter: now.Record().Move != nil && now.Record().Move.Still,
-		InSync:      now.ReplicationPhase() == state.Synced, ResyncFailure: now.ResyncFailure(),
+		Paused:                now.Record().Paused != nil && *now.Record().Paused,
+		UnpauseAfterMigration: now.Record().Move != nil && now.Record().Move.Still,
+		InSync:                now.ReplicationPhase() == state.Synced, ResyncFailure: now.ResyncFailure(),
 		Compat: migrate.QEMUCompatCheckResult{Passed: compat.State == api.TrialLoads, Refused: compat.State == api.TrialRefused},
 	}
 	if s.Compat.Refused || compat.Reason != "" {
@@ -58,12 +58,12 @@ func (r guestReplication) MemoryProgress() migrate.MemoryProgress {
 
 func (r guestReplication) Watch() (migrate.PreCopyRound, uint64, <-chan struct{}) {
 	last, next := r.now.Protector().WatchCheckpoints()
-	return migrate.PreCopyRound{Bytes: last.PageBytes, Span: last.SincePrevious, Sent: last.SendTime, Waited: last.RateLimitWait, Pause: last.Pause - last.SlowdownTime, Rate: last.Rate}, last.Sequence, next
+	return migrate.PreCopyRound{Bytes: last.PageBytes, DirtyingPeriod: last.SincePrevious, TransferDuration: last.SendTime, BandwidthLimitWait: last.RateLimitWait, Pause: last.Pause - last.SlowdownTime, Rate: last.Rate}, last.Sequence, next
 }
 
 func (r guestReplication) LastPause() time.Time { return r.now.Protector().LastCheckpoint().Time }
 
-func (r guestReplication) Overrun(since time.Time) (why string, overrun bool) {
+func (r guestReplication) RoundAbandonedSince(since time.Time) (why string, overrun bool) {
 	if !r.now.Protector().FailedToConvergeSince(since) {
 		return "", false
 	}

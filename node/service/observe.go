@@ -49,7 +49,7 @@ func (c *GuestCommands) peerVMs(ctx context.Context) map[string]api.VM {
 	defer cancel()
 	peer := c.PeerClient(c.Members.PeerName())
 	defer peer.Close()
-	if peerInfo, _ := c.Exchange.PeerInfo(); peerInfo.Lists {
+	if peerInfo, _ := c.RecordSyncer.PeerInfo(); peerInfo.Lists {
 		list, _ := peer.VMs(ctx) // on failure the guests are shown as unknown
 		for _, v := range list {
 			if v.Owner == v.Node {

@@ -58,5 +58,5 @@ func (c *GuestCommands) syncWithPeer(ctx context.Context, node string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
-	return c.Exchange.SyncWith(ctx, node)
+	return c.RecordSyncer.SyncWith(ctx, node)
 }

@@ -23,7 +23,7 @@ func promotionAdvice(ctx context.Context, c *GuestCommands, g *guest.Guest) *api
 		return nil
 	}
 	var core ha.LeaseCoreStatus
-	if err := c.Core.WithCore(ctx, func(c *ha.LeaseCore) { core = c.StatusForGuest(ha.GuestID(g.ID)) }); err != nil {
+	if err := c.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { core = c.StatusForGuest(ha.GuestID(g.ID)) }); err != nil {
 		return nil
 	}
 	peer, known := c.Members.Peer()
@@ -32,7 +32,7 @@ func promotionAdvice(ctx context.Context, c *GuestCommands, g *guest.Guest) *api
 	}
 	advice := &api.Promotion{Command: PromoteCommandLine(g.Name()), PeerOff: peer.Name, CutOff: isolationWarning(core, c.Node, peer.Name)}
 	if now.IsOwner() {
-		advice.Cost = ownerPromotionCost(g.Name(), peer.Name, now.IsRunning(), now.IsReplicaDetached())
+		advice.Cost = ownerPromotionCost(g.Name(), peer.Name, now.IsRunning(), now.IsReplicaOutdatedConfirmed())
 		return advice
 	}
 	if now.LocalState().Prepared == 0 {
@@ -100,7 +100,7 @@ func needsManualPromotion(core ha.LeaseCoreStatus, id ha.GuestID) bool {
 // will hold for as long as the guest's owner is unreachable. Waiting does not help in that case.
 func BlocksFailoverPersistently(verdict ha.LeaseVerdict) bool {
 	switch verdict {
-	case ha.NoTiebreaker, ha.OwnerUnleased, ha.ReplicaOutdated, ha.ReplicaNotReady, ha.NoWitness, ha.OwnerNotSeen, ha.FenceFailed:
+	case ha.NoTiebreaker, ha.VerdictOwnerLacksTiebreaker, ha.ReplicaOutdated, ha.ReplicaNotReady, ha.NoWitness, ha.OwnerNotSeen, ha.FenceFailed:
 		return true
 	}
 	return false

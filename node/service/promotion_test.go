@@ -63,7 +63,7 @@ func TestNeedsManualPromotion(t *testing.T) {
 		"owner and witness silent":           {[]ha.AlarmStatus{notTaken, peer, witness}, ha.NoWitness, true},
 		"its replica lacks writes":           {[]ha.AlarmStatus{notTaken, peer}, ha.ReplicaOutdated, true},
 		"the witness hears the owner":        {[]ha.AlarmStatus{notTaken, peer}, ha.WitnessRefuses, false},
-		"a takeover is under way":            {[]ha.AlarmStatus{notTaken, peer}, ha.Claiming, false},
+		"a takeover is under way":            {[]ha.AlarmStatus{notTaken, peer}, ha.VerdictClaimingOwnership, false},
 		"the owner is silent for a second":   {[]ha.AlarmStatus{peer, witness}, ha.NoWitness, false},
 		"of another guest there is an alarm": {[]ha.AlarmStatus{{Kind: ha.AlarmNotTakenOver, Guest: "x"}, peer}, ha.NoWitness, false},
 	} {

@@ -152,7 +152,7 @@ func (r *OrphanedGuestRegistrar) Register(ctx context.Context, nameOrUUID string
 		return api.VM{}, err
 	}
 	c.Journal.Record(events.Info, "guest-registered", g.Name(), fmt.Sprintf("%s was registered from its files in %s", g.Name(), f.Path))
-	c.Exchange.TriggerSync()
+	c.RecordSyncer.TriggerSync()
 	v := c.view(ctx, g)
 	v.Warnings = warnings
 	return v, nil
@@ -171,7 +171,7 @@ func (r *OrphanedGuestRegistrar) fetchPeerRecords(ctx context.Context, name stri
 		return nil
 	}
 	other, _ := r.Commands.Members.Peer()
-	if err := r.Commands.Exchange.SyncWith(ctx, other.Name); err != nil {
+	if err := r.Commands.RecordSyncer.SyncWith(ctx, other.Name); err != nil {
 		return api.Errorf(api.Unsafe, "register %s: node %s does not answer, and may run the guest: %v", name, other.Name, err).
 			WithHint("Wait for it. If it is switched off, and stays so, give --confirm-peer-off.")
 	}

@@ -34,7 +34,10 @@ func TestRegisterAsksPeerForOwner(t *testing.T) {
 	}
 	record, _ := members.MembershipAndTLSIdentity()
 	record.Members = append(slices.Clone(record.Members), cluster.Member{Name: "b"})
-	err := db.Update(func(tx *store.Tx) error { _, err := cluster.Clusters.Put(tx, store.SingletonKey, record); return err })
+	err := db.Update(func(tx *store.Tx) error {
+		_, err := cluster.MembershipTable.Put(tx, store.SingletonKey, record)
+		return err
+	})
 	if err != nil || members.Load() != nil {
 		t.Fatal(err)
 	}

@@ -155,7 +155,7 @@ func (c *GuestCommands) growStopped(ctx context.Context, g *guest.Guest, i int, 
 		return nil
 	}
 	sizes[i].Size = size
-	err := c.Exchange.SyncWith(ctx, c.Members.PartnerOf(g.ID))
+	err := c.RecordSyncer.SyncWith(ctx, c.Members.PartnerOf(g.ID))
 	if err == nil {
 		err = g.Primary.GrowReplica(ctx, sizes)
 	}
@@ -176,11 +176,11 @@ func (c *GuestCommands) admitGrowth(ctx context.Context, g *guest.Guest, i int, 
 	spaces := []admission.FreeDiskSpace{{Node: c.Node, Free: free}}
 	if other, paired := c.Members.Peer(); paired && spec.Protection.Level != vm.ProtectNone {
 		if c.Core.IsPeerReachable() {
-			if err := c.Exchange.SyncWith(ctx, c.Members.PartnerOf(g.ID)); err != nil {
+			if err := c.RecordSyncer.SyncWith(ctx, c.Members.PartnerOf(g.ID)); err != nil {
 				c.Log.Info("cannot exchange the list of guests with the peer before a disk is enlarged", "error", err)
 			}
 		}
-		peerInfo, received := c.Exchange.PeerInfo()
+		peerInfo, received := c.RecordSyncer.PeerInfo()
 		if received != 0 && !peerInfo.Grows {
 			return nil, api.Errorf(api.Conflict, "resize disk %s of %s: node %s runs an older version of vmctl, which cannot enlarge the replica", spec.Disks[i].Name, spec.Name, other.Name).
 				WithHint("First upgrade vmctl on that node.")

@@ -66,7 +66,7 @@ func fillRunState(ctx context.Context, client guardClient, m runStater, v *api.V
 	}
 	switch {
 	case guardTimedOut:
-		v.Reason = guard.DescribeUnresponsive(client.QEMUPID())
+		v.Reason = guard.UnresponsiveGuardMessage(client.QEMUPID())
 	case runState != "" && err != nil:
 		v.Reason = err.Error()
 	case errors.Is(err, context.DeadlineExceeded):

@@ -12,17 +12,17 @@ import (
 // SpecChange is a requested change to a guest's spec.
 type SpecChange struct {
 	Spec vm.Spec
-	// Wrap lets a change add or remove disks. If Wrap is set, it is called with the validated spec
+	// WithDiskFileChanges lets a change add or remove disks. If WithDiskFileChanges is set, it is called with the validated spec
 	// and must call change, which applies that spec. It creates or deletes disk files before or
-	// after that call. If Wrap is nil, the set of disks must not change.
-	Wrap func(complete vm.Spec, change func() error) (warnings []string, err error)
+	// after that call. If WithDiskFileChanges is nil, the set of disks must not change.
+	WithDiskFileChanges func(complete vm.Spec, change func() error) (warnings []string, err error)
 }
 
 // WithNewGuestDefaults applies the defaults for new guests (see vm.WithNewGuestDefaults). In a
 // cluster, it does so only if the peer is known to support them.
 func (c *GuestCommands) WithNewGuestDefaults(spec vm.Spec) vm.Spec {
 	if _, paired := c.Members.Peer(); paired {
-		if peerInfo, _ := c.Exchange.PeerInfo(); peerInfo.CheckSupportsSpec(vm.WithNewGuestDefaults(vm.Spec{})) != nil {
+		if peerInfo, _ := c.RecordSyncer.PeerInfo(); peerInfo.CheckSupportsSpec(vm.WithNewGuestDefaults(vm.Spec{})) != nil {
 			return spec
 		}
 	}

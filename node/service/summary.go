@@ -43,7 +43,7 @@ func protectionSummary(s api.Status) (bool, string) {
 		if missing == "" {
 			missing, reason = v.Name, unprotectedReason(v, peerDownReason(s.Cluster))
 		}
-		if p := v.Protection; p.Level == vm.ProtectFT && p.Degraded == vm.DegradedHold && v.State == string(vm.StateRunning) && v.Replica != nil && v.Replica.State != "synced" {
+		if p := v.Protection; p.Level == vm.ProtectFT && p.Degraded == vm.DegradedBlockOutput && v.State == string(vm.StateRunning) && v.Replica != nil && v.Replica.State != "synced" {
 			missing, reason = v.Name, fmt.Sprintf("%s. Its network output is blocked meanwhile; `vmctl vm set %s --degraded run` unblocks it", unprotectedReason(v, peerDownReason(s.Cluster)), v.Name)
 		}
 	}
@@ -65,7 +65,7 @@ func protectionSummary(s api.Status) (bool, string) {
 	case shutDownPeer(s) != "":
 		return false, replicatedText(covered) + ", but " + shutDownPeer(s) + " was shut down on purpose, and cannot take over"
 	case undersized != nil:
-		return false, admission.FailoverShortageText(undersized.Name, vm.ResourceRequirements{Memory: vm.Size(undersized.NeededBytes), Files: vm.Size(undersized.NeededFileBytes)}, vm.ResourceRequirements{Memory: vm.Size(undersized.MemoryBytes), Files: vm.Size(undersized.FileBytes)}) + ": some of these guests would not start"
+		return false, admission.FailoverShortageText(undersized.Name, vm.ResourceRequirements{Memory: vm.Size(undersized.NeededBytes), TmpfsMemory: vm.Size(undersized.NeededFileBytes)}, vm.ResourceRequirements{Memory: vm.Size(undersized.MemoryBytes), TmpfsMemory: vm.Size(undersized.FileBytes)}) + ": some of these guests would not start"
 	case s.Cluster.Mode == string(ha.ModeNone):
 		return false, replicatedText(covered) + ", but without a witness, fencing or bias there is no automatic failover"
 	case s.Cluster.Witness != nil && !s.Cluster.Witness.Reachable:

@@ -62,7 +62,7 @@ func TestSummaryInstantRestore(t *testing.T) {
 // TestCurrentReason checks that the reason for not failing over has current times, not those from
 // when the owner was last reachable.
 func TestCurrentReason(t *testing.T) {
-	note := ha.Note{Verdict: ha.LeaseAlive, Reason: "a's lease was renewed by b 0.0 s ago"}
+	note := ha.DecisionExplanation{Verdict: ha.LeaseAlive, Reason: "a's lease was renewed by b 0.0 s ago"}
 	core := ha.LeaseCoreStatus{Now: 20e9, PeerLastSeen: 8e9, FailureTimeout: 30.5e9}
 	if got := currentReason(note, "a", core); got != "not taking over: a may run it until it has been unreachable for 30.5 s, and was last seen 12.0 s ago" {
 		t.Error(got)

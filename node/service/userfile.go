@@ -144,13 +144,13 @@ func (d *DiskMover) returnDisk(ctx context.Context, g *guest.Guest) error {
 		d.Commands.Journal.Record(events.Warning, "disk-displaced", g.Name(), fmt.Sprintf(
 			"disk %s of %s stays in %s, because %s was changed while the guest did not use it; `vmctl vm disk move %s %s %s` returns the disk and keeps that file under another name",
 			diskSpec.Name, g.Name(), g.DiskFile(diskSpec).Path, f.Path, g.Name(), diskSpec.Name, api.OriginalFile))
-		return g.UpdateLocal(func(p *records.LocalState) { p.ForgetUserSuppliedDiskFile(diskSpec.Name) })
+		return g.UpdateLocalState(func(p *records.LocalState) { p.ForgetUserSuppliedDiskFile(diskSpec.Name) })
 	}
 	status, relocation, err := d.planReturn(ctx, g, i, api.DiskMoveOptions{})
 	if err == nil {
 		_, err = d.execute(ctx, g, status, relocation, func(api.DiskMove) {})
 	}
-	if after := g.State(); err == nil || ctx.Err() != nil || errors.Is(err, replication.ErrStarted) || after.Machine() != now.Machine() || dueToReturn(after) < 0 {
+	if after := g.State(); err == nil || ctx.Err() != nil || errors.Is(err, replication.ErrGuestNoLongerStopped) || after.Machine() != now.Machine() || dueToReturn(after) < 0 {
 		return nil
 	}
 	return fmt.Errorf("cannot return disk %s of %s to %s: %w", diskSpec.Name, g.Name(), diskSpec.Path, err)
@@ -181,9 +181,9 @@ func (d *DiskMover) planReturn(ctx context.Context, g *guest.Guest, i int, optio
 	}
 	f, known := g.State().LocalState().UserSuppliedDiskFile(diskSpec.Name)
 	relocation = replication.DiskRelocation{Disk: i, To: vm.DiskFile{Path: diskSpec.Path, Format: diskSpec.Format}, ToUserFile: true}
-	relocation.KeepOutdated = !disk.IsMissing(diskSpec.Path) && (!known || !f.IsSafeToOverwrite() || disk.HasInternalSnapshots(diskSpec.Path, diskSpec.Format))
+	relocation.KeepOldUserFile = !disk.IsMissing(diskSpec.Path) && (!known || !f.IsSafeToOverwrite() || disk.HasInternalSnapshots(diskSpec.Path, diskSpec.Format))
 	if disk.IsMissing(diskSpec.Path) { // an interrupted attempt may have renamed the user's file with OutdatedSuffix
-		relocation.KeepOutdated = !disk.IsMissing(disk.FollowSymlinks(diskSpec.Path) + state.OutdatedSuffix)
+		relocation.KeepOldUserFile = !disk.IsMissing(disk.FollowSymlinks(diskSpec.Path) + state.OutdatedSuffix)
 	}
 	if err := d.admit(ctx, g, &status, &relocation, options.Force); err != nil {
 		return status, relocation, err

@@ -60,7 +60,7 @@ func (c *GuestCommands) isUUIDFree(ctx context.Context, uuid string) (free bool,
 		return false, err
 	}
 	free = true
-	err = c.Core.WithCore(ctx, func(c *ha.LeaseCore) {
+	err = c.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) {
 		for _, g := range c.Status().Guests { // a removed guest is listed until the peer and the witness know
 			free = free && string(g.Guest) != uuid
 		}

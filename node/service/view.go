@@ -42,8 +42,8 @@ func viewBrief(ctx context.Context, c *GuestCommands, g *guest.Guest, query stat
 			Degraded: spec.Protection.Degraded, LatencySeconds: spec.Protection.LatencySeconds, MaxSlowdown: spec.Protection.MaxSlowdown},
 		SerialLog: g.Layout.SerialLogPath(), Restarts: len(now.RestartTimes()), Kept: c.viewDivergedDisks(g), Promote: promotionAdvice(ctx, c, g), Filling: viewInstantRestore(now),
 	}
-	if c.Backup != nil {
-		v.Backup = c.Backup(g.ID)
+	if c.BackupStatus != nil {
+		v.Backup = c.BackupStatus(g.ID)
 	}
 	if !now.IsOwner() {
 		v.State, v.SerialLog = api.StateUnknown, ""
@@ -55,14 +55,14 @@ func viewBrief(ctx context.Context, c *GuestCommands, g *guest.Guest, query stat
 	}
 	v.Disks = diskFiles(g)
 	if now.LeaseDeadline() != 0 {
-		v.Lease = &api.Lease{Required: now.LeaseDeadline() != guard.Forever}
+		v.Lease = &api.Lease{Required: now.LeaseDeadline() != guard.NoLeaseDeadline}
 		if v.Lease.Required {
 			v.Lease.RemainingSeconds = float64(now.LeaseDeadline()-guard.BoottimeNS()) / 1e9
 		}
 	}
 	if now.IsRunning() {
 		c.viewMachine(ctx, g, now.Machine(), query, &v)
-		v.Booted = !now.Machine().Adopted && now.Machine().ResumedConnections == nil && now.Machine().PostCopy == nil
+		v.Booted = !now.Machine().StartedByPreviousAgent && now.Machine().ResumedConnections == nil && now.Machine().PostCopy == nil
 	}
 	start := c.Planner.GuestRecoveryStatus(g.ID)
 	v.Recovery = &api.Recovery{State: start.Phase, Reason: start.Text}
@@ -79,7 +79,7 @@ func (c *GuestCommands) viewMachine(ctx context.Context, g *guest.Guest, m *stat
 	ctx, cancel := context.WithTimeout(ctx, stateQueryTimeout)
 	defer cancel()
 	v.PID, v.QMPSocket, v.Reason = m.Guard().QEMUPID(), g.Layout.AgentQMPSocket(), ""
-	v.State, v.GuestAgent, v.Arriving = api.StateUnknown, viewAgent(m.Clock), viewPostCopy(g, m)
+	v.State, v.GuestAgent, v.Arriving = api.StateUnknown, viewAgent(m.GuestClockSyncer), viewPostCopy(g, m)
 	if g.Spec().Display == vm.DisplayVNC {
 		v.VNCSocket = g.Layout.VNCSocket()
 	}
@@ -91,7 +91,7 @@ func (c *GuestCommands) viewMachine(ctx context.Context, g *guest.Guest, m *stat
 
 func (c *GuestCommands) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
 	other, _ := c.Members.Peer()
-	peerInfo, _ := c.Exchange.PeerInfo()
+	peerInfo, _ := c.RecordSyncer.PeerInfo()
 	standby, now := peerInfo.Standbys[g.ID], g.State()
 	replica := viewReplica(now, c.Core.IsPeerReachable())
 	replica.Lacks = peerInfo.Lacks[g.ID]
@@ -133,7 +133,7 @@ func viewReplica(now state.State, peerReachable bool) api.Replica {
 	}
 	view.Resync, view.Verifying = viewResync(status.Disks), now.ActiveReplicaVerification()
 	if log := now.Protector().ActivityLogStatus(); log != nil {
-		view.ActivityLog = &api.ActivityLog{HotBytes: log.Hot, LimitBytes: now.Record().Spec.Protection.ActivityLogHotSetBytes(), Reason: log.Reason}
+		view.ActivityLog = &api.ActivityLog{HotBytes: log.HotExtentBytes, LimitBytes: now.Record().Spec.Protection.ActivityLogHotSetBytes(), Reason: log.InactiveReason}
 	}
 	return view
 }
@@ -149,7 +149,7 @@ func viewResync(s mirror.State) *api.Resync {
 		kind = api.ResyncFull
 	}
 	return &api.Resync{Kind: kind, TotalBytes: s.Total, ComparedBytes: s.Compared, SentBytes: s.Sent, DirtyBytes: s.Dirty,
-		HoleBytes: s.Skipped, BytesPerSecond: int64(s.ResyncRate(time.Now())), Reason: s.Reason}
+		HoleBytes: s.SkippedHoleBytes, BytesPerSecond: int64(s.ResyncRate(time.Now())), Reason: s.FullResyncReason}
 }
 
 func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
@@ -185,7 +185,7 @@ func (c *GuestCommands) viewFallback(g *guest.Guest) *api.Fallback {
 	now := g.State()
 	fallback, ok := replication.LastConsistentState(&now)
 	if now.IsOwner() {
-		peerInfo, _ := c.Exchange.PeerInfo()
+		peerInfo, _ := c.RecordSyncer.PeerInfo()
 		fallback, ok = peerInfo.Fallbacks[g.ID]
 		ok = ok && now.ReplicationPhase() != state.Synced && now.Record().Spec.Protection.Level != vm.ProtectNone
 	}

@@ -16,7 +16,7 @@ import (
 func (c *GuestCommands) HA(ctx context.Context) (api.HAStatus, error) {
 	cluster, _ := c.Cluster.Cluster(ctx)
 	var core ha.LeaseCoreStatus
-	if err := c.Core.WithCore(ctx, func(c *ha.LeaseCore) { core = c.Status() }); err != nil {
+	if err := c.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { core = c.Status() }); err != nil {
 		return api.HAStatus{}, err
 	}
 	status := api.HAStatus{Node: c.Node, Mode: string(core.Cluster.Mode), Witness: cluster.Witness, Guests: []api.HAGuest{}}
@@ -57,7 +57,7 @@ func (c *GuestCommands) Why(ctx context.Context, guestName string) (api.Why, err
 	now := g.State()
 	spec := now.Record().Spec
 	var core ha.LeaseCoreStatus
-	if err := c.Core.WithCore(ctx, func(c *ha.LeaseCore) { core = c.Status() }); err != nil {
+	if err := c.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { core = c.Status() }); err != nil {
 		return api.Why{}, err
 	}
 	why := api.Why{VM: spec.Name, Verdict: string(now.LeaseVerdict().Verdict), Reason: currentReason(now.LeaseVerdict(), g.OwnerName(), core), Isolation: describeIsolation(spec), Fallback: c.viewFallback(g), Promote: promotionAdvice(ctx, c, g), History: []api.Event{}}
@@ -83,7 +83,7 @@ func (c *GuestCommands) Why(ctx context.Context, guestName string) (api.Why, err
 // currentReason returns the text that explains why this node does or does not run a guest. If this
 // node is waiting for the owner's lease to expire, the text is built anew, because the stored one
 // would always say that the owner was seen 0.0 s ago.
-func currentReason(verdict ha.Note, owner string, core ha.LeaseCoreStatus) string {
+func currentReason(verdict ha.DecisionExplanation, owner string, core ha.LeaseCoreStatus) string {
 	if verdict.Verdict != ha.LeaseAlive || core.PeerLastSeen == 0 {
 		return verdict.Reason
 	}
@@ -99,7 +99,7 @@ func describeIsolation(spec vm.Spec) string {
 	switch {
 	case spec.Protection.Level == vm.ProtectNone:
 		return "not protected: the guest needs no lease and keeps running when the peer and the witness are unreachable"
-	case spec.Isolation == vm.IsolationStop:
+	case spec.Isolation == vm.OnLeaseExpiryKill:
 		return "stop: when its lease ends, the guest is stopped here. It boots when it has a lease again"
 	}
 	return "freeze: when its lease ends, the guest is frozen here. It continues when it has a lease again"

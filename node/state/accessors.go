@@ -33,13 +33,13 @@ func (s State) PendingGuardArmRequestID() uint64 { return s.arm }
 // PendingFailover returns the pending failover to this node, or nil.
 func (s State) PendingFailover() *ha.TakeOver { return s.failover }
 
-// IsReplicaDetached reports whether the peer's replica is durably marked outdated, so that it
+// IsReplicaOutdatedConfirmed reports whether the peer's replica is durably marked outdated, so that it
 // cannot take over.
-func (s State) IsReplicaDetached() bool { return s.detached }
+func (s State) IsReplicaOutdatedConfirmed() bool { return s.detached }
 
-// IsReplicaAttached reports whether the peer's replica is marked as in sync and the peer has
+// IsReplicaInSyncConfirmed reports whether the peer's replica is marked as in sync and the peer has
 // confirmed that mark, so that the peer can take the guest over.
-func (s State) IsReplicaAttached() bool { return s.attached }
+func (s State) IsReplicaInSyncConfirmed() bool { return s.attached }
 
 // AckedLeaseChangeCount returns how many changes of the guest's lease record (its owner, protection
 // level and desired state) the peer or the witness has acknowledged.
@@ -47,7 +47,7 @@ func (s State) AckedLeaseChangeCount() uint64 { return s.settled }
 
 // LeaseVerdict returns the lease core's latest explanation of why this node may or may not run the
 // guest.
-func (s State) LeaseVerdict() ha.Note { return s.verdict }
+func (s State) LeaseVerdict() ha.DecisionExplanation { return s.verdict }
 
 // PermittedStartAttempt returns the start planner's unused permission to start the guest, or nil.
 // The planner decides in which order guests start.

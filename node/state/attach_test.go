@@ -18,7 +18,7 @@ func (c fakeCore) Submit(e ha.Event) {
 	}
 }
 
-// TestAttachWaitsForPeer checks that AttachReplica succeeds only once the peer knows that its
+// TestAttachWaitsForPeer checks that EnableFailoverToReplica succeeds only once the peer knows that its
 // replica is in sync. A peer that does not know would not take over, so the guest would be
 // unprotected.
 func TestAttachWaitsForPeer(t *testing.T) {
@@ -27,21 +27,21 @@ func TestAttachWaitsForPeer(t *testing.T) {
 		core := fakeCore(func(request ha.ReplicaState) {
 			time.AfterFunc(2*time.Second, func() { g.ConfirmReplicaState(request.Epoch, request.InSync) })
 		})
-		if err := g.AttachReplica(t.Context(), core); err != nil || time.Since(began) != 2*time.Second {
+		if err := g.EnableFailoverToReplica(t.Context(), core); err != nil || time.Since(began) != 2*time.Second {
 			t.Errorf("AttachReplica returned after %v, want the peer's 2s delay: %v", time.Since(began), err)
 		}
-		if err := g.AttachReplica(t.Context(), fakeCore(func(ha.ReplicaState) {})); err == nil || time.Since(began) > time.Minute {
+		if err := g.EnableFailoverToReplica(t.Context(), fakeCore(func(ha.ReplicaState) {})); err == nil || time.Since(began) > time.Minute {
 			t.Errorf("with a silent peer AttachReplica returned after %v: %v, want an error within a minute", time.Since(began), err)
 		}
 	})
 }
 
-// TestOutdatedDuringAttach checks that AttachReplica fails if the replica becomes outdated before
+// TestOutdatedDuringAttach checks that EnableFailoverToReplica fails if the replica becomes outdated before
 // the peer has confirmed.
 func TestOutdatedDuringAttach(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := statetest.NewGuest(t, "a")
-		if err := g.AttachReplica(t.Context(), fakeCore(func(ha.ReplicaState) { go g.DetachReplicaAsync(fakeCore(func(ha.ReplicaState) {})) })); err == nil {
+		if err := g.EnableFailoverToReplica(t.Context(), fakeCore(func(ha.ReplicaState) { go g.OutdatePeerReplicaAsync(fakeCore(func(ha.ReplicaState) {})) })); err == nil {
 			t.Error("AttachReplica succeeded although the replica was outdated meanwhile")
 		}
 	})
@@ -59,16 +59,16 @@ func TestLateAnswer(t *testing.T) {
 			g.ConfirmReplicaState(request.Epoch, request.InSync)
 		})
 		silent := fakeCore(func(ha.ReplicaState) {})
-		g.DetachReplicaAsync(silent)
-		go func() { _ = g.AttachReplica(t.Context(), silent) }()
+		g.OutdatePeerReplicaAsync(silent)
+		go func() { _ = g.EnableFailoverToReplica(t.Context(), silent) }()
 		synctest.Wait()
-		g.ConfirmReplicaState(1, false) // the late answer to DetachReplicaAsync
+		g.ConfirmReplicaState(1, false) // the late answer to OutdatePeerReplicaAsync
 		statetest.SetStateWithoutWaking(g, func(s *statetest.StateFields) {
 			if s.Detached {
 				t.Error("a late reply marked the replica detached while it is being attached")
 			}
 		})
-		if err := g.DetachReplica(t.Context(), core); err != nil || len(requests) != 1 || requests[0] {
+		if err := g.OutdatePeerReplica(t.Context(), core); err != nil || len(requests) != 1 || requests[0] {
 			t.Errorf("the lease core received the requests %v, want one detach: %v", requests, err)
 		}
 	})

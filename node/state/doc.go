@@ -12,28 +12,28 @@
 // State.Lifecycle derives the stage from facts that the guest's goroutine, the lease core and user
 // requests change independently. The usual transitions are:
 //
-//	From                   Transition                          To
-//	Probing                FinishLeftoverQEMUCheck             Stopped, StartPending, Failed, Remote
-//	Probing                FinishStart (adoption)              Running
-//	Remote                 SetOwner, RenewLease, TakeOver      Stopped, StartPending
-//	Stopped                UpdateRecord (run)                  StartPending
-//	StartPending, Failed   PermitStart, then BeginStart        Starting
-//	StartPending, Failed   UpdateRecord (stop)                 Stopped
-//	Starting               FinishStart                         Running
-//	Starting               AbortStart                          StartPending, Failed
-//	StartPending           MarkFailed, FailAndDelayStart       Failed
-//	Failed                 ResetFailures                       StartPending
-//	Running                UpdateRecord (stop),                Stopping
-//	                       YieldOwnership, BeginPlannedStop,
-//	                       BeginStopForNodeShutdown
-//	Stopping               EndPlannedStop                      Running
-//	Running, Stopping      EndQEMUSupervision                  Exiting
-//	Exiting                FinishQEMUExitHandling              Stopped, StartPending, Failed, Remote
-//	Stopped                BeginOfflineMigration               MigratingOffline
-//	MigratingOffline       EndOfflineMigration                 Stopped
-//	any without QEMU       SetOwner, YieldOwnership            Remote
-//	any                    MarkRemoved, MarkLeftCluster,       Removed
-//	                       MergeRecord
+//	From                     Transition                          To
+//	CheckingForLeftoverQEMU  FinishLeftoverQEMUCheck             Stopped, StartPending, Failed, NotOwnedHere
+//	CheckingForLeftoverQEMU  FinishStart (adoption)              Running
+//	NotOwnedHere             SetOwner, RenewLease, TakeOver      Stopped, StartPending
+//	Stopped                  UpdateRecord (run)                  StartPending
+//	StartPending, Failed     PermitStart, then BeginStart        Starting
+//	StartPending, Failed     UpdateRecord (stop)                 Stopped
+//	Starting                 FinishStart                         Running
+//	Starting                 AbortStart                          StartPending, Failed
+//	StartPending             MarkFailed, FailAndDelayStart       Failed
+//	Failed                   ResetFailures                       StartPending
+//	Running                  UpdateRecord (stop),                Stopping
+//	                         YieldOwnership, BeginPlannedStop,
+//	                         BeginStopForNodeShutdown
+//	Stopping                 EndPlannedStop                      Running
+//	Running, Stopping        EndQEMUSupervision                  Exiting
+//	Exiting                  FinishQEMUExitHandling              Stopped, StartPending, Failed, NotOwnedHere
+//	Stopped                  BeginOfflineMigration               MigratingOffline
+//	MigratingOffline         EndOfflineMigration                 Stopped
+//	any without QEMU         SetOwner, YieldOwnership            NotOwnedHere
+//	any                      MarkRemoved, MarkLeftCluster,       Removed
+//	                         MergeRecord
 //
 // Invariants:
 //   - One lock guards the whole state, and no code blocks while holding it.

@@ -177,14 +177,14 @@ func (g *Guest) UpdateRecord(change func(*records.Guest)) error {
 	return nil
 }
 
-// UpdateLocal durably changes the guest's node-local state.
-func (g *Guest) UpdateLocal(change func(*records.LocalState)) error {
-	return g.UpdateLocalIf(func(State) error { return nil }, change)
+// UpdateLocalState durably changes the guest's node-local state.
+func (g *Guest) UpdateLocalState(change func(*records.LocalState)) error {
+	return g.UpdateLocalStateIf(func(State) error { return nil }, change)
 }
 
-// UpdateLocalIf is like UpdateLocal, but first calls check and returns its error, if any. No other
+// UpdateLocalStateIf is like UpdateLocalState, but first calls check and returns its error, if any. No other
 // write of the record or the local state can happen between the check and the update.
-func (g *Guest) UpdateLocalIf(check func(State) error, change func(*records.LocalState)) error {
+func (g *Guest) UpdateLocalStateIf(check func(State) error, change func(*records.LocalState)) error {
 	g.storeMu.Lock()
 	defer g.storeMu.Unlock()
 	st := g.State()
@@ -209,7 +209,7 @@ func (g *Guest) UpdateLocalIf(check func(State) error, change func(*records.Loca
 func (g *Guest) FailoverKeptAllWrites(epoch uint64) bool {
 	inSync := false
 	_ = g.host.DB.View(func(tx *store.Tx) error {
-		row, err := records.EpochEnds.Get(tx, g.ID)
+		row, err := records.FailoverWriteLossRecords.Get(tx, g.ID)
 		inSync = err == nil && row.Value.Whole && row.Value.Epoch == epoch
 		return err
 	})

@@ -89,7 +89,7 @@ func TestProtectionLevel(t *testing.T) {
 		{"a", vm.ProtectNone, false, vm.ProtectResume},
 	} {
 		statetest.SetState(g, func(s *statetest.StateFields) {
-			s.Machine, s.Record.Move = &state.Machine{Adopted: test.adopted}, nil
+			s.Machine, s.Record.Move = &state.Machine{StartedByPreviousAgent: test.adopted}, nil
 			if test.from != "" {
 				s.Record.Move = &records.Migration{From: test.from, Protection: vm.Protection{Level: test.keeps}}
 			}

@@ -31,7 +31,7 @@ func (g *Guest) SetOwner(owner ha.NodeID, epoch uint64) {
 
 // RenewLease records a new lease deadline. If the guest is running, another goroutine forwards the
 // deadline to the guard.
-func (g *Guest) RenewLease(renewal ha.Renew) {
+func (g *Guest) RenewLease(renewal ha.RenewLease) {
 	// Nothing waits for the renewal of a stopped guest's lease, so do not wake any waiters.
 	extended := false
 	g.updateQuietly(func(s *State) {
@@ -64,7 +64,7 @@ func (g *Guest) TakeOver(failover ha.TakeOver) {
 }
 
 // YieldOwnership kills the guest immediately and records that another node owns it.
-func (g *Guest) YieldOwnership(yield ha.Yield) {
+func (g *Guest) YieldOwnership(yield ha.GiveUpOwnership) {
 	if m := g.State().machine; m != nil {
 		_ = m.Guard().KillQEMUDirectly()
 	}
@@ -104,11 +104,13 @@ func (g *Guest) requestReplicaState(leaseCore LeaseEventSink, inSync bool) (epoc
 	return epoch
 }
 
-// DetachReplicaAsync marks the peer's replica outdated without waiting for confirmation.
-func (g *Guest) DetachReplicaAsync(leaseCore LeaseEventSink) { g.requestReplicaState(leaseCore, false) }
+// OutdatePeerReplicaAsync marks the peer's replica outdated without waiting for confirmation.
+func (g *Guest) OutdatePeerReplicaAsync(leaseCore LeaseEventSink) {
+	g.requestReplicaState(leaseCore, false)
+}
 
-// DetachReplica marks the peer's replica outdated and waits until that is durable.
-func (g *Guest) DetachReplica(ctx context.Context, leaseCore LeaseEventSink) error {
+// OutdatePeerReplica marks the peer's replica outdated and waits until that is durable.
+func (g *Guest) OutdatePeerReplica(ctx context.Context, leaseCore LeaseEventSink) error {
 	if g.State().detached {
 		return nil
 	}
@@ -122,9 +124,9 @@ func (g *Guest) DetachReplica(ctx context.Context, leaseCore LeaseEventSink) err
 // attachTimeout is how long the peer may take to store that its replica is in sync.
 const attachTimeout = 10 * time.Second
 
-// AttachReplica marks the peer's replica as in sync and waits until the peer has confirmed that
+// EnableFailoverToReplica marks the peer's replica as in sync and waits until the peer has confirmed that
 // mark. If this node fails after the call has succeeded, the peer takes the guest over.
-func (g *Guest) AttachReplica(ctx context.Context, leaseCore LeaseEventSink) error {
+func (g *Guest) EnableFailoverToReplica(ctx context.Context, leaseCore LeaseEventSink) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, attachTimeout, errors.New("its heartbeats do not confirm it"))
 	defer cancel()
 	epoch := g.requestReplicaState(leaseCore, true)
@@ -154,4 +156,6 @@ func (g *Guest) CountAckedLeaseChange() { g.update(func(s *State) { s.settled++ 
 
 // SetLeaseVerdict stores the lease core's latest explanation of why this node may or may not run
 // the guest.
-func (g *Guest) SetLeaseVerdict(note ha.Note) { g.update(func(s *State) { s.verdict = note }) }
+func (g *Guest) SetLeaseVerdict(note ha.DecisionExplanation) {
+	g.update(func(s *State) { s.verdict = note })
+}

@@ -17,8 +17,8 @@ import (
 // the local state as it was stored when this agent started.
 func (g *Guest) openLedger(local records.LocalState) *ledger.Ledger {
 	return ledger.Open(ledger.Options{
-		Dir: g.Layout.State, LogName: filepath.Base(g.Layout.ActivityLogPath()), Guest: g.ID, Log: g.Log,
-		Boot: vm.HostBootID(), Booted: time.Now().Add(-time.Duration(guard.BoottimeNS())), HasRun: local.Epoch != 0, Path: g.diskPath, ReferencedFiles: g.referencedFiles,
+		Dir: g.Layout.State, ActivityLogFileName: filepath.Base(g.Layout.ActivityLogPath()), Guest: g.ID, Log: g.Log,
+		BootID: vm.HostBootID(), BootTime: time.Now().Add(-time.Duration(guard.BoottimeNS())), GuestRanSinceReplica: local.Epoch != 0, ImagePath: g.diskPath, ReferencedFiles: g.referencedFiles,
 	})
 }
 

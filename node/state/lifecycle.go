@@ -13,17 +13,17 @@ type LifecycleStage string
 
 // Values of LifecycleStage.
 const (
-	Probing          LifecycleStage = "probing"           // the agent has yet to check for a QEMU left by a previous agent
-	Remote           LifecycleStage = "remote"            // this node is not known to own the guest
-	Stopped          LifecycleStage = "stopped"           // the guest should not run
-	StartPending     LifecycleStage = "start pending"     // the guest waits for a lease, for a delay to end, or for its turn to start
-	Starting         LifecycleStage = "starting"          // a start attempt is in progress
-	Running          LifecycleStage = "running"           // QEMU runs, although the guest may be paused
-	Stopping         LifecycleStage = "stopping"          // QEMU still runs, but is meant to exit
-	Exiting          LifecycleStage = "exiting"           // QEMU has exited, and the exit is being handled
-	Failed           LifecycleStage = "failed"            // the guest should run, but could not; a retry may follow
-	MigratingOffline LifecycleStage = "migrating offline" // the stopped guest's disks are copied to the peer
-	Removed          LifecycleStage = "removed"           // the guest was deleted; its QEMU and files may not be gone yet
+	CheckingForLeftoverQEMU LifecycleStage = "probing"           // the agent has yet to check for a QEMU left by a previous agent
+	NotOwnedHere            LifecycleStage = "remote"            // this node is not known to own the guest
+	Stopped                 LifecycleStage = "stopped"           // the guest should not run
+	StartPending            LifecycleStage = "start pending"     // the guest waits for a lease, for a delay to end, or for its turn to start
+	Starting                LifecycleStage = "starting"          // a start attempt is in progress
+	Running                 LifecycleStage = "running"           // QEMU runs, although the guest may be paused
+	Stopping                LifecycleStage = "stopping"          // QEMU still runs, but is meant to exit
+	Exiting                 LifecycleStage = "exiting"           // QEMU has exited, and the exit is being handled
+	Failed                  LifecycleStage = "failed"            // the guest should run, but could not; a retry may follow
+	MigratingOffline        LifecycleStage = "migrating offline" // the stopped guest's disks are copied to the peer
+	Removed                 LifecycleStage = "removed"           // the guest was deleted; its QEMU and files may not be gone yet
 )
 
 // Lifecycle derives the guest's stage from its state. Several cases can apply at once, as when a
@@ -41,9 +41,9 @@ func (s State) Lifecycle() LifecycleStage {
 	case s.starting:
 		return Starting
 	case !s.probed:
-		return Probing
+		return CheckingForLeftoverQEMU
 	case !s.IsOwner():
-		return Remote
+		return NotOwnedHere
 	case s.migratingOffline:
 		return MigratingOffline
 	case !s.ShouldRun():

@@ -46,7 +46,7 @@ func TestLifecycle(t *testing.T) {
 		transition func()
 		want       state.LifecycleStage
 	}{
-		{g.WakeWaiters, state.Probing},
+		{g.WakeWaiters, state.CheckingForLeftoverQEMU},
 		{g.FinishLeftoverQEMUCheck, state.Stopped},
 		{func() { g.BeginOfflineMigration() }, state.MigratingOffline},
 		{g.EndOfflineMigration, state.Stopped},
@@ -62,7 +62,7 @@ func TestLifecycle(t *testing.T) {
 		{func() { g.EndPlannedStop(true) }, state.Running},
 		{func() { g.EndQEMUSupervision(true) }, state.Exiting},
 		{g.FinishQEMUExitHandling, state.StartPending}, // the successful start has cleared the failure
-		{func() { g.YieldOwnership(ha.Yield{Owner: "b", Epoch: 2}) }, state.Remote},
+		{func() { g.YieldOwnership(ha.GiveUpOwnership{Owner: "b", Epoch: 2}) }, state.NotOwnedHere},
 		{func() { g.TakeOver(ha.TakeOver{Epoch: 3, Run: true}) }, state.StartPending},
 		{g.MarkRemoved, state.Removed},
 	} {
@@ -163,7 +163,7 @@ func TestReplicationPhases(t *testing.T) {
 		phase      state.ReplicationPhase
 		reason     string
 	}{
-		{func() { g.MarkReplicaOutdated("lost") }, state.Outdated, "lost"},
+		{func() { g.SetReplicationPhaseOutdated("lost") }, state.Outdated, "lost"},
 		{func() { g.BeginReplicationAttempt(state.Connecting, false, "lost") }, state.Connecting, "lost"},
 		{func() { g.BeginReplicationAttempt(state.Connecting, true, "other") }, state.Connecting, "lost"},
 		{func() { g.BeginReplicationAttempt(state.Resync, true, "lost") }, state.Resync, ""},

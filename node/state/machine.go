@@ -14,15 +14,15 @@ import (
 // that process.
 type Machine struct {
 	*vm.Machine
-	Epoch       uint64
-	Adopted     bool                    // started by a previous agent
-	Clock       *clock.GuestClockSyncer // nil if the guest has no guest agent port
-	StopLease   func()                  // stops lease forwarding to the guard; may be nil
-	PostCopy    *postcopy.MemoryPull    // post-copy transfer; nil if all memory was present at the start
-	Restored    bool                    // resumed from a snapshot
-	CapturedAt  time.Time               // time from which the resumed guest's clock continues; zero if not resumed
-	LastAlive   time.Time               // last sign of life; set only when the guest is stopped as hung
-	PostCopyErr error                   // why post-copy failed; set only when the guest is killed for that
+	Epoch                  uint64
+	StartedByPreviousAgent bool                    // started by a previous agent
+	GuestClockSyncer       *clock.GuestClockSyncer // nil if the guest has no guest agent port
+	StopLeaseForwarding    func()                  // stops lease forwarding to the guard; may be nil
+	PostCopy               *postcopy.MemoryPull    // post-copy transfer; nil if all memory was present at the start
+	RestoredFromSnapshot   bool                    // resumed from a snapshot
+	ResumedStateCapturedAt time.Time               // time from which the resumed guest's clock continues; zero if not resumed
+	LastAlive              time.Time               // last sign of life; set only when the guest is stopped as hung
+	PostCopyErr            error                   // why post-copy failed; set only when the guest is killed for that
 
 	Addresses   GuestIPAddressCache // reported by the guest agent
 	MemoryUsage MemoryUsageCache    // reported by the guest agent
@@ -32,10 +32,10 @@ type Machine struct {
 	ResumedConnections []byte
 	OutputWasBuffered  bool                                // clients saw no output from after the checkpoint that the guest resumed from
 	Connections        atomic.Pointer[network.ConnTracker] // tracks the guest's TCP connections; nil until the start has finished
-	// Gate is the packet buffer that was installed before the guest's CPUs started, because
+	// StartupOutputBuffer is the packet buffer that was installed before the guest's CPUs started, because
 	// `degraded: hold` forbids network output from an unprotected guest. It is nil if no buffer was
 	// needed, or once replication has taken the buffer over.
-	Gate *vm.OutputBuffer
+	StartupOutputBuffer *vm.OutputBuffer
 
 	serialInUse atomic.Bool // a client is connected to the serial console
 }
@@ -48,11 +48,11 @@ func (m *Machine) Close() {
 	if m.PostCopy != nil {
 		m.PostCopy.Close()
 	}
-	if m.StopLease != nil {
-		m.StopLease()
+	if m.StopLeaseForwarding != nil {
+		m.StopLeaseForwarding()
 	}
-	if m.Gate != nil {
-		_ = m.Gate.Close()
+	if m.StartupOutputBuffer != nil {
+		_ = m.StartupOutputBuffer.Close()
 	}
 	_ = m.Machine.Close()
 	_ = m.Guard().Close()
@@ -61,14 +61,14 @@ func (m *Machine) Close() {
 // Hotplugger returns a vm.Hotplugger that adds devices to the guest's running machine and removes
 // them.
 func (g *Guest) Hotplugger(m *Machine) vm.Hotplugger {
-	return vm.Hotplugger{Machine: m.Machine, DiskLayout: g.DiskLayout(), Replica: g.State().local.Replica}
+	return vm.Hotplugger{Machine: m.Machine, DiskLayout: g.DiskLayout(), UseReplicaDisks: g.State().local.Replica}
 }
 
 // GuestClockLostTime returns how far the guest's clock is behind because of pauses that have not
 // been corrected yet, including a pause in progress.
 func (m *Machine) GuestClockLostTime() time.Duration {
-	if m.Clock == nil {
+	if m.GuestClockSyncer == nil {
 		return 0
 	}
-	return m.Clock.UncorrectedPauseTime() + m.PausedFor()
+	return m.GuestClockSyncer.UncorrectedPauseTime() + m.PausedFor()
 }

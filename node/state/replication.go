@@ -24,9 +24,9 @@ func (g *Guest) MarkReplicaSynced() {
 	g.update(func(s *State) { s.phase, s.reason, s.resyncFailure = Synced, "", "" })
 }
 
-// MarkReplicaOutdated sets the replication phase, which users see, to Outdated. That does not keep
-// the peer from taking over; DetachReplica does.
-func (g *Guest) MarkReplicaOutdated(reason string) {
+// SetReplicationPhaseOutdated sets the replication phase, which users see, to Outdated. That does not keep
+// the peer from taking over; OutdatePeerReplica does.
+func (g *Guest) SetReplicationPhaseOutdated(reason string) {
 	g.update(func(s *State) { s.phase, s.reason = Outdated, reason })
 }
 

@@ -40,7 +40,7 @@ type State struct {
 	attached        bool         // the peer has confirmed that its replica is in sync and can take over
 	requestedInSync bool         // the replica state last sent to the lease core
 	settled         uint64       // counts lease record changes that the peer or the witness has acknowledged
-	verdict         ha.Note
+	verdict         ha.DecisionExplanation
 
 	// Decisions of the start planner.
 	plan *scheduler.AttemptGuestStart // unused permission to start the guest, or nil
@@ -117,7 +117,7 @@ func (s *State) ShouldRun() bool {
 // exception is a QEMU adopted from a previous agent, which may still have disk mirrors.
 func (s *State) ProtectionLevel() string {
 	migration := s.record.Move
-	if migration != nil && migration.From != string(s.self) && migration.Protection.Level == vm.ProtectNone && s.machine != nil && !s.machine.Adopted {
+	if migration != nil && migration.From != string(s.self) && migration.Protection.Level == vm.ProtectNone && s.machine != nil && !s.machine.StartedByPreviousAgent {
 		return vm.ProtectNone
 	}
 	return s.record.Spec.Protection.Level

@@ -47,7 +47,7 @@ func (g *Guest) DeleteUnusedDiskFiles() (err error) {
 	if g.State().removed { // the local state is deleted with the guest
 		return err
 	}
-	return errors.Join(err, g.UpdateLocal(func(p *records.LocalState) {
+	return errors.Join(err, g.UpdateLocalState(func(p *records.LocalState) {
 		remaining := slices.Clone(p.Unused) // keep entries that were added meanwhile, even duplicates
 		for _, path := range done {
 			if i := slices.Index(remaining, path); i >= 0 {

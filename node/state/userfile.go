@@ -28,7 +28,7 @@ func (g *Guest) RecordUserSuppliedDiskFiles() error {
 	if !slices.ContainsFunc(st.record.Spec.Disks, func(d vm.Disk) bool { return missing(st.local, d) }) {
 		return nil
 	}
-	return g.UpdateLocal(func(p *records.LocalState) {
+	return g.UpdateLocalState(func(p *records.LocalState) {
 		for _, d := range st.record.Spec.Disks {
 			if missing(*p, d) {
 				p.UseUserSuppliedDiskFile(d)

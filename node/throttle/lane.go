@@ -41,12 +41,12 @@ const (
 	flushCost     = 1 << 10  // each flush counts as this many bytes against the bandwidth limit, to reflect its CPU cost
 )
 
-// ErrBody is wrapped by errors for a request body that is too large or incomplete.
-var ErrBody = errors.New("read the request")
+// ErrBadRequestBody is wrapped by errors for a request body that is too large or incomplete.
+var ErrBadRequestBody = errors.New("read the request")
 
-// Lane is the admission queue for one class of HTTP requests. It limits their concurrency, CPU
+// RequestQueue is the admission queue for one class of HTTP requests. It limits their concurrency, CPU
 // time, body size and response bandwidth.
-type Lane struct {
+type RequestQueue struct {
 	limits                RequestQueueLimits
 	slots, workers, large fairSemaphore
 	bandwidth             *rate.Limiter
@@ -54,8 +54,8 @@ type Lane struct {
 }
 
 // NewRequestQueue returns an empty admission queue with the given limits.
-func NewRequestQueue(limits RequestQueueLimits) *Lane {
-	l := &Lane{
+func NewRequestQueue(limits RequestQueueLimits) *RequestQueue {
+	l := &RequestQueue{
 		limits: limits, cpuTime: processCPUTime, bandwidth: rate.NewLimiter(rate.Inf, 0),
 		slots:   fairSemaphore{Active: limits.Active, Queued: limits.Queued, Timeout: limits.Timeout},
 		large:   fairSemaphore{Active: ConcurrencyLimit{2, 4}, Queued: limits.Active, Timeout: limits.Timeout},
@@ -75,7 +75,7 @@ func processCPUTime() time.Duration {
 
 // Serve passes a client's request to next once it is admitted. If Serve returns an error, next was
 // not called and nothing was written, so the caller must send the refusal.
-func (l *Lane) Serve(w http.ResponseWriter, r *http.Request, clientKey string, next http.Handler) error {
+func (l *RequestQueue) Serve(w http.ResponseWriter, r *http.Request, clientKey string, next http.Handler) error {
 	// Read a small body before admission. A client that then withholds the body occupies only its
 	// connection, which can be evicted, and not a request slot.
 	early := l.limits.MaxBodyBytes <= smallBody || r.ContentLength >= 0 && r.ContentLength <= smallBody
@@ -129,7 +129,7 @@ func abort(w http.ResponseWriter) {
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Unix(1, 0)) // fails only on a closed connection
 }
 
-func (l *Lane) readBody(w http.ResponseWriter, r *http.Request) (size int, err error) {
+func (l *RequestQueue) readBody(w http.ResponseWriter, r *http.Request) (size int, err error) {
 	if r.ContentLength == 0 {
 		return 0, nil
 	}
@@ -137,7 +137,7 @@ func (l *Lane) readBody(w http.ResponseWriter, r *http.Request) (size int, err e
 	_ = control.SetReadDeadline(time.Now().Add(bodyTimeout)) // fails only on a closed connection
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, int64(l.limits.MaxBodyBytes)))
 	if err != nil {
-		return 0, fmt.Errorf("%w: %w", ErrBody, err)
+		return 0, fmt.Errorf("%w: %w", ErrBadRequestBody, err)
 	}
 	_ = control.SetReadDeadline(time.Time{})
 	r.Body = io.NopCloser(bytes.NewReader(body))
@@ -147,7 +147,7 @@ func (l *Lane) readBody(w http.ResponseWriter, r *http.Request) (size int, err e
 // acquireWorker waits for a worker, one of the tokens that limit the CPU use of requests. The
 // caller calls done when its work is finished; the token becomes free after an idle period
 // proportional to the CPU time used. done is idempotent.
-func (l *Lane) acquireWorker(ctx context.Context, client string) (done func(), err error) {
+func (l *RequestQueue) acquireWorker(ctx context.Context, client string) (done func(), err error) {
 	leave, err := l.workers.Enter(ctx, client)
 	if err != nil {
 		return nil, err
@@ -165,7 +165,7 @@ func (l *Lane) acquireWorker(ctx context.Context, client string) (done func(), e
 // RefusalHTTPStatus returns the HTTP status for an error from Serve, and sets Retry-After if a
 // retry can help.
 func RefusalHTTPStatus(w http.ResponseWriter, err error) int {
-	if errors.Is(err, ErrBody) {
+	if errors.Is(err, ErrBadRequestBody) {
 		return http.StatusBadRequest
 	}
 	w.Header().Set("Retry-After", "1")
@@ -175,11 +175,11 @@ func RefusalHTTPStatus(w http.ResponseWriter, err error) int {
 	return http.StatusServiceUnavailable
 }
 
-// pacedWriter writes an HTTP response within the bandwidth limit of its request queue (Lane).
+// pacedWriter writes an HTTP response within the bandwidth limit of its request queue (RequestQueue).
 type pacedWriter struct {
 	http.ResponseWriter
 	ctx           context.Context
-	lane          *Lane
+	lane          *RequestQueue
 	releaseWorker func()
 	dropped       atomic.Bool
 }

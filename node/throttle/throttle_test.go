@@ -84,7 +84,7 @@ func TestGateRefuses(t *testing.T) {
 }
 
 // flood sends requests from 50 goroutines for 10 s of simulated time.
-func flood(t *testing.T, lane *Lane, handler http.HandlerFunc) {
+func flood(t *testing.T, lane *RequestQueue, handler http.HandlerFunc) {
 	ctx, cancel := context.WithCancel(t.Context())
 	time.AfterFunc(10*time.Second, cancel)
 	var clients sync.WaitGroup
@@ -98,7 +98,7 @@ func flood(t *testing.T, lane *Lane, handler http.HandlerFunc) {
 	clients.Wait()
 }
 
-func testLane(bandwidth int) *Lane {
+func testLane(bandwidth int) *RequestQueue {
 	lane := NewRequestQueue(RequestQueueLimits{
 		Active: ConcurrencyLimit{8, 8}, Queued: ConcurrencyLimit{99, 99}, Timeout: time.Hour, Workers: 2, IdleFactor: 3, MaxWorkerTime: 100 * time.Millisecond, MaxBodyBytes: 16, Bandwidth: bandwidth,
 	})
@@ -149,7 +149,7 @@ func TestLaneBoundsBandwidth(t *testing.T) {
 }
 
 func TestLaneBoundsBodies(t *testing.T) {
-	for body, want := range map[string]error{"short": nil, strings.Repeat("x", 17): ErrBody} {
+	for body, want := range map[string]error{"short": nil, strings.Repeat("x", 17): ErrBadRequestBody} {
 		w := httptest.NewRecorder()
 		echo := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) })
 		err := testLane(0).Serve(w, httptest.NewRequest("POST", "/", strings.NewReader(body)), "a", echo)

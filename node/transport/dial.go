@@ -49,7 +49,7 @@ func (id *TLSIdentity) Dial(ctx context.Context, to DialTarget, purpose, guest s
 }
 
 func greet(raw net.Conn, hello wire.Hello, opts wire.Options, timeout time.Duration) (*wire.Conn, error) {
-	conn := wire.NewConn(raw, wire.Options{MaxFrame: opts.MaxFrame, Buffer: opts.Buffer, ReadTimeout: timeout, WriteTimeout: timeout})
+	conn := wire.NewConn(raw, wire.Options{MaxFrame: opts.MaxFrame, ReadBufferSize: opts.ReadBufferSize, ReadTimeout: timeout, WriteTimeout: timeout})
 	if _, err := wire.ClientHandshake(conn, hello); err != nil {
 		conn.Close()
 		return nil, err

@@ -46,12 +46,12 @@ type ConnAuthorizer interface {
 // Server accepts TLS connections. Each client names the purpose of its connection, such as leases
 // or replication, and the Server passes the connection to the handler for that purpose.
 type Server struct {
-	Self      string // name announced to clients
-	Gate      ConnAuthorizer
-	Handlers  map[string]ConnHandler
-	Options   wire.Options // applied after the handshake
-	LowMemory bool         // omits a 64 KiB buffer per connection that speeds up bulk data
-	Log       *slog.Logger
+	Self       string // name announced to clients
+	Authorizer ConnAuthorizer
+	Handlers   map[string]ConnHandler
+	Options    wire.Options // applied after the handshake
+	LowMemory  bool         // omits a 64 KiB buffer per connection that speeds up bulk data
+	Log        *slog.Logger
 }
 
 // Serve accepts connections until ctx is done. It then closes all connections and waits for the
@@ -108,7 +108,7 @@ func (s *Server) serve(ctx context.Context, raw net.Conn, entry *throttle.Tracke
 }
 
 func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.TrackedConn) (*wire.Conn, wire.Hello, error) {
-	cert, err := s.Gate.Certificate()
+	cert, err := s.Authorizer.Certificate()
 	if err != nil {
 		return nil, wire.Hello{}, err
 	}
@@ -128,7 +128,7 @@ func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.Tr
 		return nil, wire.Hello{}, fmt.Errorf("TLS: %w", err)
 	}
 	conn := wire.NewConn(tlsConn, wire.Options{
-		MaxFrame: s.Options.MaxFrame, Buffer: s.Options.Buffer, ReadTimeout: handshakeTimeout, WriteTimeout: handshakeTimeout,
+		MaxFrame: s.Options.MaxFrame, ReadBufferSize: s.Options.ReadBufferSize, ReadTimeout: handshakeTimeout, WriteTimeout: handshakeTimeout,
 	})
 	conn.LimitReceivedFrameSize(maxUnauthenticatedFrame)
 	chain := tlsConn.ConnectionState().PeerCertificates
@@ -136,7 +136,7 @@ func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.Tr
 		if s.Handlers[h.Purpose] == nil {
 			return fmt.Errorf("this program does not serve connections for %q", h.Purpose)
 		}
-		return s.Gate.Authorize(h, chain)
+		return s.Authorizer.Authorize(h, chain)
 	})
 	if err != nil {
 		return nil, hello, err

@@ -70,7 +70,7 @@ func startNode(t *testing.T, id *TLSIdentity, members ...string) *testNode {
 			})
 		},
 	}
-	return &testNode{id: id, addr: serve(t, &Server{Self: "server", Gate: gate, Handlers: handlers})}
+	return &testNode{id: id, addr: serve(t, &Server{Self: "server", Authorizer: gate, Handlers: handlers})}
 }
 
 func newTestIdentity(t *testing.T, node string) *TLSIdentity {
@@ -220,7 +220,7 @@ func TestWitness(t *testing.T) {
 		}
 		return nil, errors.New("cluster is not enrolled here")
 	}}
-	addr := serve(t, &Server{Self: "w", Gate: gate, Handlers: map[string]ConnHandler{
+	addr := serve(t, &Server{Self: "w", Authorizer: gate, Handlers: map[string]ConnHandler{
 		purposeEcho: echo,
 		PurposeEnrol: func(_ context.Context, conn *wire.Conn, _ wire.Hello) {
 			var request WitnessEnrolRequest
@@ -278,7 +278,7 @@ func TestHandshakeTimeout(t *testing.T) {
 
 func TestServerWithoutCluster(t *testing.T) {
 	gate := NodeAuthorizer{Identity: func() *TLSIdentity { return nil }}
-	addr := serve(t, &Server{Self: "a", Gate: gate})
+	addr := serve(t, &Server{Self: "a", Authorizer: gate})
 	conn, err := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true})
 	if err == nil {
 		conn.Close()
@@ -290,7 +290,7 @@ func TestServeEndsWithOpenConnections(t *testing.T) {
 	id := newTestIdentity(t, "a")
 	gate := NodeAuthorizer{Identity: func() *TLSIdentity { return id }, CheckMember: func(string) error { return nil }}
 	blocked := make(chan struct{})
-	server := &Server{Self: "a", Gate: gate, Log: slog.New(slog.DiscardHandler), Handlers: map[string]ConnHandler{
+	server := &Server{Self: "a", Authorizer: gate, Log: slog.New(slog.DiscardHandler), Handlers: map[string]ConnHandler{
 		"wait": func(_ context.Context, conn *wire.Conn, _ wire.Hello) { close(blocked); _, _, _ = conn.Receive() },
 	}}
 	listener, err := net.Listen("tcp", "127.0.0.1:0")

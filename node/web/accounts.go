@@ -45,9 +45,9 @@ func (a account) isValid() bool {
 
 // Authenticator manages the users, tokens, sessions and login links that give access to this node.
 type Authenticator struct {
-	// Rounds is the PBKDF2 iteration count. Only tests may lower it, because stored hashes depend
+	// PBKDF2Iterations is the PBKDF2 iteration count. Only tests may lower it, because stored hashes depend
 	// on it.
-	Rounds int
+	PBKDF2Iterations int
 
 	accounts records.Settings[account]
 	record   func(kind, text string)
@@ -62,8 +62,8 @@ type Authenticator struct {
 // after an account has changed, and recordEvent to write to the event log.
 func NewAuthenticator(db *store.DB, notifyPeer func(), recordEvent func(kind, text string)) *Authenticator {
 	return &Authenticator{
-		accounts: records.Settings[account]{DB: db, Kind: "account", Share: notifyPeer},
-		record:   recordEvent, Rounds: 600_000, hashing: make(chan struct{}, 1), sessions: map[string]session{}, attempts: loginAttempts{},
+		accounts: records.Settings[account]{DB: db, Kind: "account", NotifyPeer: notifyPeer},
+		record:   recordEvent, PBKDF2Iterations: 600_000, hashing: make(chan struct{}, 1), sessions: map[string]session{}, attempts: loginAttempts{},
 	}
 }
 
@@ -73,7 +73,7 @@ func hashSecret(secret string) string {
 }
 
 func (k *Authenticator) hashPassword(password, salt string) (string, error) {
-	key, err := pbkdf2.Key(sha256.New, password, []byte(salt), k.Rounds, 32)
+	key, err := pbkdf2.Key(sha256.New, password, []byte(salt), k.PBKDF2Iterations, 32)
 	return hex.EncodeToString(key), err
 }
 

@@ -35,7 +35,7 @@ func (s *Server) certificate(options api.ConsoleOptions) (*tls.Certificate, erro
 	}
 	selfSignMu.Lock()
 	defer selfSignMu.Unlock()
-	certFile, keyFile := filepath.Join(s.Dir, "console.crt"), filepath.Join(s.Dir, "console.key")
+	certFile, keyFile := filepath.Join(s.CertificateDir, "console.crt"), filepath.Join(s.CertificateDir, "console.key")
 	if pair, err := loadKeyPair(certFile, keyFile); err == nil && time.Now().Before(pair.Leaf.NotAfter) {
 		return pair, nil
 	}

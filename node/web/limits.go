@@ -35,7 +35,7 @@ func roleLanes() api.Lanes {
 
 // anonymousLanes returns the admission queues for unauthenticated clients, which are identified by
 // address.
-func anonymousLanes() (requests, logins *throttle.Lane) {
+func anonymousLanes() (requests, logins *throttle.RequestQueue) {
 	limits := throttle.RequestQueueLimits{
 		Active: throttle.ConcurrencyLimit{PerClient: 16, Total: 64}, Queued: throttle.ConcurrencyLimit{PerClient: 128, Total: 512}, Timeout: queueTimeout,
 		Workers: 1, IdleFactor: 3, MaxWorkerTime: time.Second, MaxBodyBytes: api.MaxOtherBody, Bandwidth: 8 << 20, WriteTimeout: 10 * time.Second, Anonymous: true,

@@ -26,14 +26,14 @@ const (
 // Server runs the web console and implements api.Gatekeeper.
 type Server struct {
 	*Authenticator
-	Options records.Settings[api.ConsoleOptions]
-	Socket  string // path of the agent's API socket
-	Dir     string // directory of the self-signed certificate
-	Host    string // address by which clients reach this host; if empty, the hostname
-	Record  func(kind, text string)
-	Audit   DeniedRequestAuditor // if nil, rejected requests are not recorded
-	Alarm   func(on bool, text string)
-	Log     *slog.Logger
+	Options        records.Settings[api.ConsoleOptions]
+	Socket         string // path of the agent's API socket
+	CertificateDir string // directory of the self-signed certificate
+	Host           string // address by which clients reach this host; if empty, the hostname
+	RecordEvent    func(kind, text string)
+	Audit          DeniedRequestAuditor // if nil, rejected requests are not recorded
+	Alarm          func(on bool, text string)
+	Log            *slog.Logger
 
 	mu     sync.Mutex
 	served api.ConsoleOptions
@@ -119,13 +119,13 @@ func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api
 			}
 			return link, api.Errorf(api.Conflict, "enable the console: %v", err).WithHint("Choose another address with --listen.")
 		}
-		s.Record("console-changed", "the web console is served at "+options.Listen)
+		s.RecordEvent("console-changed", "the web console is served at "+options.Listen)
 	}
 	if host == "" || net.ParseIP(host).IsUnspecified() {
 		host = s.linkHost(certificate.Leaf)
 	}
 	return api.ConsoleLink{
-		URL: "https://" + net.JoinHostPort(host, port) + "/#link=" + s.NewLoginLinkSecret(), Expires: api.Time{Time: time.Now().Add(LinkLifetime)},
+		URL: "https://" + net.JoinHostPort(host, port) + "/#link=" + s.NewLoginLinkSecret(), Expires: api.Time{Time: time.Now().Add(LoginLinkLifetime)},
 		Fingerprint: strings.ReplaceAll(fmt.Sprintf("% X", sha256.Sum256(certificate.Leaf.Raw)), " ", ":"),
 	}, nil
 }
@@ -139,6 +139,6 @@ func (s *Server) Disable(context.Context) error {
 	}
 	s.stopServing()
 	s.EndAllSessions()
-	s.Record("console-changed", "the web console is off")
+	s.RecordEvent("console-changed", "the web console is off")
 	return nil
 }

@@ -28,8 +28,8 @@ func TestRejectedEnableChangesNothing(t *testing.T) {
 	}{
 		{api.ConsoleOptions{Listen: "7443"}, api.Usage},
 		{api.ConsoleOptions{Listen: "127.0.0.1:0"}, api.Usage},
-		{api.ConsoleOptions{Certificate: filepath.Join(s.Dir, "missing.pem")}, api.Usage},
-		{api.ConsoleOptions{Key: filepath.Join(s.Dir, "console.key")}, api.Usage},
+		{api.ConsoleOptions{Certificate: filepath.Join(s.CertificateDir, "missing.pem")}, api.Usage},
+		{api.ConsoleOptions{Key: filepath.Join(s.CertificateDir, "console.key")}, api.Usage},
 		{api.ConsoleOptions{Listen: listen(t, "tcp", "127.0.0.1:0").Addr().String()}, api.Conflict},
 	} {
 		if _, err := s.Enable(t.Context(), test.options); err == nil || api.AsError(err).Code != test.code {
@@ -39,14 +39,14 @@ func TestRejectedEnableChangesNothing(t *testing.T) {
 			t.Errorf("after %+v the certificate is %s, not %s", test.options, shown, s.link.Fingerprint)
 		}
 	}
-	if key, err := os.Stat(filepath.Join(s.Dir, "console.key")); err != nil || key.Mode().Perm() != 0o600 {
+	if key, err := os.Stat(filepath.Join(s.CertificateDir, "console.key")); err != nil || key.Mode().Perm() != 0o600 {
 		t.Errorf("key file: %v, %v; want mode 0600", key, err)
 	}
 }
 
 func TestUserCertificate(t *testing.T) {
 	s, other := newSite(t, respondWith("{}")), newSite(t, respondWith("{}"))
-	link, err := s.Enable(t.Context(), api.ConsoleOptions{Certificate: filepath.Join(other.Dir, "console.crt"), Key: filepath.Join(other.Dir, "console.key")})
+	link, err := s.Enable(t.Context(), api.ConsoleOptions{Certificate: filepath.Join(other.CertificateDir, "console.crt"), Key: filepath.Join(other.CertificateDir, "console.key")})
 	must(t, err)
 	s.client = other.client
 	if shown := s.servedFingerprint(); shown != other.link.Fingerprint || shown != link.Fingerprint {

@@ -15,9 +15,9 @@ import (
 
 // Lifetimes and limits of logins.
 const (
-	LinkLifetime    = 10 * time.Minute
-	SessionLifetime = 12 * time.Hour
-	LockoutPeriod   = 5 * time.Minute
+	LoginLinkLifetime = 10 * time.Minute
+	SessionLifetime   = 12 * time.Hour
+	LockoutPeriod     = 5 * time.Minute
 
 	maxLoginAttempts   = 10 // per address within a LockoutPeriod
 	maxSessionsPerUser = 64
@@ -69,7 +69,7 @@ func (k *Authenticator) startSession(s session, lifetime time.Duration) string {
 
 // NewLoginLinkSecret returns the secret of a one-time login link for an administrator.
 func (k *Authenticator) NewLoginLinkSecret() string {
-	return k.startSession(session{Principal: Principal{"root", api.Administer}, link: true}, LinkLifetime)
+	return k.startSession(session{Principal: Principal{"root", api.Administer}, link: true}, LoginLinkLifetime)
 }
 
 // EndSession invalidates the session with the given secret.

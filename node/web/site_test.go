@@ -55,9 +55,9 @@ func newSite(t *testing.T, agent http.HandlerFunc) *site {
 	record := func(_, _ string) {}
 	s := &site{t: t, Server: &Server{
 		Authenticator: NewAuthenticator(db, func() {}, record), Options: records.Settings[api.ConsoleOptions]{DB: db, Kind: "console"},
-		Socket: filepath.Join(dir, "api"), Dir: dir, Record: record, Alarm: func(bool, string) {}, Log: slog.New(slog.DiscardHandler),
+		Socket: filepath.Join(dir, "api"), CertificateDir: dir, RecordEvent: record, Alarm: func(bool, string) {}, Log: slog.New(slog.DiscardHandler),
 	}}
-	s.Authenticator.Rounds = 1
+	s.Authenticator.PBKDF2Iterations = 1
 	fakeAgent, socket := &http.Server{Handler: agent}, listen(t, "unix", s.Socket)
 	go func() { _ = fakeAgent.Serve(socket) }()
 	t.Cleanup(func() { fakeAgent.Close() })

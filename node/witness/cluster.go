@@ -49,7 +49,7 @@ func (w *witnessServer) openCluster(id, name string) error {
 		return err
 	}
 	c.core, err = ha.NewWitness(ha.WitnessSetup{
-		Self: ha.NodeID(w.self.ID), Boot: w.self.Boot, Timing: ha.DefaultLeaseTiming(),
+		Self: ha.NodeID(w.self.ID), StartCount: w.self.Boot, Timing: ha.DefaultLeaseTiming(),
 		Start: ha.Time(guard.BoottimeNS()), Records: records,
 	})
 	if err != nil {
@@ -73,13 +73,13 @@ func (c *cluster) load(db *store.DB) (records []ha.GuestRecord, err error) {
 	return records, nil
 }
 
-// put stores or deletes one guest's lease record, as the ha.Persist or ha.Erase action says.
+// put stores or deletes one guest's lease record, as the ha.PersistGuestRecord or ha.EraseGuestRecord action says.
 func (c *cluster) put(tx *store.Tx, action ha.Action) error {
 	switch a := action.(type) {
-	case ha.Persist:
+	case ha.PersistGuestRecord:
 		_, err := leaseTable.PutWithEpoch(tx, c.key(a.Record.Guest), a.Record, a.Record.Epoch)
 		return err
-	case ha.Erase:
+	case ha.EraseGuestRecord:
 		err := leaseTable.Delete(tx, c.key(a.Guest))
 		if errors.Is(err, store.ErrNotFound) {
 			return nil
@@ -125,7 +125,7 @@ func (c *cluster) step(event ha.Event) (replies []ha.Message) {
 		switch a := action.(type) {
 		case ha.Send:
 			replies = append(replies, a.Message)
-		case ha.Note:
+		case ha.DecisionExplanation:
 			c.log.Info("vote", "cluster", c.name, "guest", a.Guest, "verdict", a.Verdict, "reason", a.Reason)
 		case ha.Alarm:
 			c.log.Debug("alarm", "cluster", c.name, "kind", a.Kind, "on", a.On, "text", a.Text)
@@ -138,7 +138,7 @@ func (c *cluster) step(event ha.Event) (replies []ha.Message) {
 func countDurable(actions []ha.Action) int {
 	for i, action := range actions {
 		switch action.(type) {
-		case ha.Persist, ha.Erase:
+		case ha.PersistGuestRecord, ha.EraseGuestRecord:
 		default:
 			return i
 		}

@@ -47,7 +47,7 @@ func TestNothingAcknowledgedIsLost(t *testing.T) {
 			if err := enrol(shop, addr, readToken(t, dir)); err != nil {
 				t.Fatal(err)
 			}
-		} else if reply := dial(t, other, addr, dir).ask(t, ha.Ask{Guest: "g", Epoch: 2}); reply.Record.Rev < acknowledged {
+		} else if reply := dial(t, other, addr, dir).ask(t, ha.FailoverPreVote{Guest: "g", Epoch: 2}); reply.Record.Rev < acknowledged {
 			t.Fatalf("round %d: the witness has revision %d but acknowledged %d", round, reply.Record.Rev, acknowledged)
 		}
 		owner := dial(t, shop, addr, dir)
@@ -106,13 +106,13 @@ func TestRestartedWitnessWaits(t *testing.T) {
 	began := time.Now()
 	addr, _ = start(t, dir)
 	standby := dial(t, other, addr, dir)
-	reply := standby.claim(t, ha.Claim{ID: 1, To: 2, Guest: "g", Prior: 1, Epoch: 2})
-	if reply.OK || reply.Verdict != ha.JustStarted {
+	reply := standby.claim(t, ha.OwnershipClaim{ID: 1, To: 2, Guest: "g", Prior: 1, Epoch: 2})
+	if reply.OK || reply.Verdict != ha.VerdictVoterJustRestarted {
 		t.Fatalf("a claim right after the restart got %+v, want JustStarted", reply)
 	}
 	window := ha.DefaultLeaseTiming().LeaseExpiryWait()
 	for claim := uint64(2); ; claim++ {
-		reply := standby.claim(t, ha.Claim{ID: claim, To: 2, Guest: "g", Prior: 1, Epoch: 2})
+		reply := standby.claim(t, ha.OwnershipClaim{ID: claim, To: 2, Guest: "g", Prior: 1, Epoch: 2})
 		passed := time.Since(began)
 		switch {
 		case reply.OK && passed < window:

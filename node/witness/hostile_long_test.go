@@ -105,7 +105,7 @@ func TestSilentConnectionsTimeOut(t *testing.T) {
 		t.Errorf("the active link: %v", err)
 	}
 	owner.heartbeat(t, ha.GuestRecord{Guest: "g", Epoch: 1, Owner: "a"})
-	dial(t, joinNode(t, good, "b"), addr, dir).ask(t, ha.Ask{Guest: "g", Epoch: 2})
+	dial(t, joinNode(t, good, "b"), addr, dir).ask(t, ha.FailoverPreVote{Guest: "g", Epoch: 2})
 }
 
 // TestTenThousandConnections floods the witness from one address with silent, slow and malformed
@@ -153,7 +153,7 @@ func TestTenThousandConnections(t *testing.T) {
 			owner.heartbeat(t, record)
 		}
 	}
-	dial(t, joinNode(t, shop, "b"), addr, dir).ask(t, ha.Ask{Guest: "g", Epoch: 2})
+	dial(t, joinNode(t, shop, "b"), addr, dir).ask(t, ha.FailoverPreVote{Guest: "g", Epoch: 2})
 	after := rssBytes(t, process.Process.Pid)
 	t.Logf("open files at most %d, memory %.1f MB before and %.1f MB after", maxOpen, float64(before)/1e6, float64(after)/1e6)
 	if maxOpen > 200 {

@@ -116,7 +116,7 @@ func TestHostileMembersAreCutOff(t *testing.T) {
 		}},
 		{"an endless id", func(v *voter) error { return beat(v, guests(1, strings.Repeat("g", maxIDLength+1))) }},
 	} {
-		conn, err := evil.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", huge)
+		conn, err := evil.Dial(t.Context(), remote(t, addr, dir), lease.ConnectionPurpose, "", huge)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -31,7 +31,7 @@ type voter struct {
 
 func dial(t *testing.T, id *transport.TLSIdentity, addr, dir string) *voter {
 	t.Helper()
-	conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.ConnOptions())
+	conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.ConnectionPurpose, "", lease.ConnOptions())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -97,18 +97,18 @@ func (v *voter) heartbeat(t *testing.T, renewals ...ha.GuestRecord) ha.Ack {
 	return ack
 }
 
-func (v *voter) ask(t *testing.T, ask ha.Ask) ha.AskReply {
+func (v *voter) ask(t *testing.T, ask ha.FailoverPreVote) ha.FailoverPreVoteReply {
 	t.Helper()
 	v.seq++
 	ask.From, ask.Boot, ask.Seq = ha.NodeID(v.id.Node), 1, v.seq
-	return call[ha.AskReply](t, v, kindAsk, ask)
+	return call[ha.FailoverPreVoteReply](t, v, kindAsk, ask)
 }
 
-func (v *voter) claim(t *testing.T, claim ha.Claim) ha.ClaimReply {
+func (v *voter) claim(t *testing.T, claim ha.OwnershipClaim) ha.OwnershipClaimReply {
 	t.Helper()
 	v.seq++
 	claim.From, claim.Boot, claim.Seq = ha.NodeID(v.id.Node), 1, v.seq
-	return call[ha.ClaimReply](t, v, kindClaim, claim)
+	return call[ha.OwnershipClaimReply](t, v, kindClaim, claim)
 }
 
 func TestClustersAreIsolated(t *testing.T) {
@@ -125,13 +125,13 @@ func TestClustersAreIsolated(t *testing.T) {
 	check := func(when string) {
 		t.Helper()
 		shopB, bankB := dial(t, joinNode(t, shop, "b"), addr, dir), dial(t, joinNode(t, bank, "b"), addr, dir)
-		if got := shopB.ask(t, ha.Ask{Guest: "g", Epoch: 6}).Record.Epoch; got != 5 {
+		if got := shopB.ask(t, ha.FailoverPreVote{Guest: "g", Epoch: 6}).Record.Epoch; got != 5 {
 			t.Errorf("%s: shop's g is at epoch %d", when, got)
 		}
-		if got := bankB.ask(t, ha.Ask{Guest: "g", Epoch: 3}).Record.Epoch; got != 2 {
+		if got := bankB.ask(t, ha.FailoverPreVote{Guest: "g", Epoch: 3}).Record.Epoch; got != 2 {
 			t.Errorf("%s: bank's g is at epoch %d", when, got)
 		}
-		if reply := shopB.ask(t, ha.Ask{Guest: "h", Epoch: 2}); reply.Verdict != ha.UnknownGuest {
+		if reply := shopB.ask(t, ha.FailoverPreVote{Guest: "h", Epoch: 2}); reply.Verdict != ha.UnknownGuest {
 			t.Errorf("%s: cluster shop can see cluster bank's guest: %+v", when, reply)
 		}
 	}
@@ -154,7 +154,7 @@ func TestImpostorsAreRefused(t *testing.T) {
 	posing := *evil
 	posing.Cluster = shop.Cluster // claims the other cluster's ID, but keeps its own certificate
 	for name, id := range map[string]*transport.TLSIdentity{"another cluster": evil, "another authority": &posing} {
-		conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.ConnOptions())
+		conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.ConnectionPurpose, "", lease.ConnOptions())
 		if err == nil {
 			conn.Close()
 		}
@@ -164,7 +164,7 @@ func TestImpostorsAreRefused(t *testing.T) {
 	}
 	renamed := *joinNode(t, shop, "c")
 	renamed.Node = "b" // a member that uses another member's name
-	if conn, err := renamed.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.ConnOptions()); err == nil {
+	if conn, err := renamed.Dial(t.Context(), remote(t, addr, dir), lease.ConnectionPurpose, "", lease.ConnOptions()); err == nil {
 		conn.Close()
 		t.Error("a node was accepted under another node's name")
 	}
@@ -180,7 +180,7 @@ func TestImpostorsAreRefused(t *testing.T) {
 	// A request to take over the guest is refused while the owner's lease is valid, and the owner
 	// keeps renewing.
 	standby := dial(t, joinNode(t, shop, "b"), addr, dir)
-	if reply := standby.claim(t, ha.Claim{ID: 1, To: 1, Guest: "g", Prior: 1, Epoch: 2}); reply.OK {
+	if reply := standby.claim(t, ha.OwnershipClaim{ID: 1, To: 1, Guest: "g", Prior: 1, Epoch: 2}); reply.OK {
 		t.Errorf("a claim was granted while the lease was held: %+v", reply)
 	}
 	owner.heartbeat(t, ha.GuestRecord{Guest: "g", Epoch: 1, Owner: "a", Standby: "b"})

@@ -47,7 +47,7 @@ func (c *cluster) checkLimits(m ha.Message) error {
 			}
 		}
 		return c.usage.checkRenewals(c.core, m.Renewals)
-	case ha.Claim:
+	case ha.OwnershipClaim:
 		if err := checkIDLengths(string(m.Guest)); err != nil {
 			return err
 		}

@@ -105,7 +105,7 @@ func TestStalledDisk(t *testing.T) {
 		healthy.heartbeat(t, ownedRecord(t, dir, "g", 1))
 		dropped, drop := context.WithCancel(t.Context())
 		drop()
-		if _, err := w.findCluster(shop.Cluster).handle(dropped, ha.Ask{From: "a"}); !errors.Is(err, context.Canceled) {
+		if _, err := w.findCluster(shop.Cluster).handle(dropped, ha.FailoverPreVote{From: "a"}); !errors.Is(err, context.Canceled) {
 			t.Errorf("the message of a dropped link: %v", err)
 		}
 		return nil
@@ -137,7 +137,7 @@ func TestRefusalsReachTheClient(t *testing.T) {
 	dir := t.TempDir()
 	addr, _ := start(t, dir)
 	shop, bank := newCluster(t, "shop", "a"), newCluster(t, "bank", "a")
-	_, err := shop.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.ConnOptions())
+	_, err := shop.Dial(t.Context(), remote(t, addr, dir), lease.ConnectionPurpose, "", lease.ConnOptions())
 	if !errors.Is(err, wire.ErrRefused) || !strings.Contains(err.Error(), "vmctl witness add") {
 		t.Errorf("a cluster that is not enrolled: %v", err)
 	}
@@ -153,7 +153,7 @@ func TestBadNodeNamesAreRefused(t *testing.T) {
 	shop, _ := enrolTwoClusters(t, dir, addr)
 	nameless := *shop
 	nameless.Node = ""
-	if _, err := nameless.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.ConnOptions()); !errors.Is(err, wire.ErrRefused) {
+	if _, err := nameless.Dial(t.Context(), remote(t, addr, dir), lease.ConnectionPurpose, "", lease.ConnOptions()); !errors.Is(err, wire.ErrRefused) {
 		t.Errorf("a node without a name: %v", err)
 	}
 	long := dial(t, joinNode(t, shop, strings.Repeat("n", maxIDLength+1)), addr, dir)

@@ -138,12 +138,12 @@ func (w *witnessServer) serve(ctx context.Context, listener net.Listener) error 
 		return err
 	}
 	server := &transport.Server{
-		Self:      w.self.Name,
-		Gate:      transport.WitnessAuthorizer{KeyPair: keyPair, LookupCA: w.lookupCA},
-		Handlers:  map[string]transport.ConnHandler{lease.Purpose: w.serveLink, transport.PurposeEnrol: w.serveEnrol},
-		Options:   wire.Options{Buffer: readSize, ReadTimeout: linkTimeout, WriteTimeout: linkTimeout},
-		LowMemory: true,
-		Log:       w.config.Log,
+		Self:       w.self.Name,
+		Authorizer: transport.WitnessAuthorizer{KeyPair: keyPair, LookupCA: w.lookupCA},
+		Handlers:   map[string]transport.ConnHandler{lease.ConnectionPurpose: w.serveLink, transport.PurposeEnrol: w.serveEnrol},
+		Options:    wire.Options{ReadBufferSize: readSize, ReadTimeout: linkTimeout, WriteTimeout: linkTimeout},
+		LowMemory:  true,
+		Log:        w.config.Log,
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -16,10 +16,10 @@ import (
 
 // BuildOptions configures Build.
 type BuildOptions struct {
-	Root    string    // module root directory
-	Version string    // in `git describe` format; if empty, git is asked
-	Out     string    // output directory, created if necessary
-	Log     io.Writer // receives progress messages; may be nil
+	ModuleRoot string    // module root directory
+	Version    string    // in `git describe` format; if empty, git is asked
+	OutputDir  string    // output directory, created if necessary
+	Log        io.Writer // receives progress messages; may be nil
 }
 
 // BuildResult holds the paths and versions of the built packages.
@@ -48,9 +48,9 @@ func Build(ctx context.Context, opts BuildOptions) (BuildResult, error) {
 		opts.Log = io.Discard
 	}
 	if opts.Version == "" {
-		opts.Version = gitDescribe(ctx, opts.Root)
+		opts.Version = gitDescribe(ctx, opts.ModuleRoot)
 	}
-	date, err := sourceDate(ctx, opts.Root)
+	date, err := sourceDate(ctx, opts.ModuleRoot)
 	if err != nil {
 		return BuildResult{}, err
 	}
@@ -66,18 +66,18 @@ func Build(ctx context.Context, opts BuildOptions) (BuildResult, error) {
 	if err := populateStage(ctx, opts, stage, date); err != nil {
 		return p, err
 	}
-	if err := os.MkdirAll(opts.Out, 0o755); err != nil {
+	if err := os.MkdirAll(opts.OutputDir, 0o755); err != nil {
 		return p, fmt.Errorf("create the output directory: %w", err)
 	}
-	p.Deb = filepath.Join(opts.Out, "vmctl_"+p.Version+"_amd64.deb")
-	p.RPM = filepath.Join(opts.Out, "vmctl-"+p.Version+"-1.x86_64.rpm")
+	p.Deb = filepath.Join(opts.OutputDir, "vmctl_"+p.Version+"_amd64.deb")
+	p.RPM = filepath.Join(opts.OutputDir, "vmctl-"+p.Version+"-1.x86_64.rpm")
 	return p, runPackager(ctx, opts, stage, date, p)
 }
 
 // populateStage creates every file that nfpm.yaml refers to in the staging directory.
 func populateStage(ctx context.Context, o BuildOptions, stage string, date time.Time) error {
 	for _, name := range verbatimFiles {
-		data, err := os.ReadFile(filepath.Join(o.Root, name))
+		data, err := os.ReadFile(filepath.Join(o.ModuleRoot, name))
 		if err != nil {
 			return fmt.Errorf("copy a file to the staging directory: %w", err)
 		}
@@ -85,14 +85,14 @@ func populateStage(ctx context.Context, o BuildOptions, stage string, date time.
 			return fmt.Errorf("copy a file to the staging directory: %w", err)
 		}
 	}
-	if err := stageDocs(o.Root, stage); err != nil {
+	if err := stageDocs(o.ModuleRoot, stage); err != nil {
 		return err
 	}
 	program := filepath.Join(stage, "vmctl")
 	if err := compile(ctx, o, program); err != nil {
 		return err
 	}
-	page, err := renderManPage(ctx, program, o.Root, date)
+	page, err := renderManPage(ctx, program, o.ModuleRoot, date)
 	if err != nil {
 		return err
 	}
@@ -103,7 +103,7 @@ func populateStage(ctx context.Context, o BuildOptions, stage string, date time.
 	if err := os.WriteFile(filepath.Join(stage, "vmctl.8.gz"), compressed.Bytes(), 0o644); err != nil {
 		return fmt.Errorf("write the manual page: %w", err)
 	}
-	notices, err := thirdPartyLicences(ctx, o.Root)
+	notices, err := thirdPartyLicences(ctx, o.ModuleRoot)
 	if err != nil {
 		return err
 	}
@@ -124,7 +124,7 @@ func compile(ctx context.Context, o BuildOptions, program string) error {
 	// Without -buildvcs=false, an untracked file would change the binary.
 	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-buildvcs=false", noDWARFFlag,
 		"-ldflags", "-s -w -X vmctl/node/cli.version="+o.Version, "-o", program, ".")
-	cmd.Dir = o.Root
+	cmd.Dir = o.ModuleRoot
 	cmd.Env = append(os.Environ(), targetEnv...)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("compile vmctl: %w: %s", err, strings.TrimSpace(string(out)))
@@ -133,7 +133,7 @@ func compile(ctx context.Context, o BuildOptions, program string) error {
 }
 
 func runPackager(ctx context.Context, o BuildOptions, stage string, date time.Time, p BuildResult) error {
-	program, err := ensureNfpm(ctx, o.Root, o.Log)
+	program, err := ensureNfpm(ctx, o.ModuleRoot, o.Log)
 	if err != nil {
 		return err
 	}

@@ -68,7 +68,7 @@ func buildOnce() (b build, err error) {
 		return b, err
 	}
 	defer os.Unsetenv("SOURCE_DATE_EPOCH")
-	b.BuildResult, err = Build(context.Background(), BuildOptions{Root: b.sources, Version: testVersion, Out: filepath.Join(scratch, "out")})
+	b.BuildResult, err = Build(context.Background(), BuildOptions{ModuleRoot: b.sources, Version: testVersion, OutputDir: filepath.Join(scratch, "out")})
 	if err != nil {
 		return b, err
 	}
@@ -116,7 +116,7 @@ func TestBuildIsReproducible(t *testing.T) {
 		t.Setenv(name, value)
 	}
 	before := syscall.Umask(0o077)
-	second, err := Build(t.Context(), BuildOptions{Root: elsewhere, Version: testVersion, Out: filepath.Join(t.TempDir(), "new")})
+	second, err := Build(t.Context(), BuildOptions{ModuleRoot: elsewhere, Version: testVersion, OutputDir: filepath.Join(t.TempDir(), "new")})
 	syscall.Umask(before)
 	if err != nil {
 		t.Fatal(err)

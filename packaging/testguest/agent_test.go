@@ -13,7 +13,7 @@ import (
 // socket.
 func (m *machine) withAgent() (socket string) {
 	socket = filepath.Join(m.dir, "qga")
-	m.kernelArgs, m.image.Initrd = m.kernelArgs+" guest.agent=1", m.image.AgentInitrd
+	m.kernelArgs, m.image.Initrd = m.kernelArgs+" guest.agent=1", m.image.GuestAgentInitrd
 	m.qemuArgs = []string{
 		"-chardev", "socket,id=qga,path=" + socket + ",server=on,wait=off", "-device", "virtio-serial-pci",
 		"-device", "virtserialport,nr=1,chardev=qga,name=org.qemu.guest_agent.0",

@@ -50,9 +50,9 @@ func newMachine(t *testing.T, disks int) *machine {
 		disk := filepath.Join(m.dir, fmt.Sprintf("disk%d", i))
 		m.disks = append(m.disks, disk)
 		if i == 0 {
-			err = run(t.Context(), "", nil, "cp", "--sparse=always", m.image.DiskBase, disk)
+			err = run(t.Context(), "", nil, "cp", "--sparse=always", m.image.BaseDiskImage, disk)
 		} else if err = os.WriteFile(disk, nil, 0o644); err == nil {
-			err = os.Truncate(disk, work.LogSize)
+			err = os.Truncate(disk, work.DiskLogBytes)
 		}
 		if err != nil {
 			t.Fatal(err)

@@ -25,14 +25,14 @@ const blockSize = 4096
 // blocks in the image afterwards.
 func createDisk(ctx context.Context, dir, disk string) error {
 	pattern := bytes.Repeat([]byte("a block of log! "), blockSize/16)
-	if err := errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(filepath.Join(dir, LogName), bytes.Repeat(pattern, work.LogSize/blockSize), 0o644),
+	if err := errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(filepath.Join(dir, WorkloadLogFileName), bytes.Repeat(pattern, work.DiskLogBytes/blockSize), 0o644),
 		os.WriteFile(disk, nil, 0o644), os.Truncate(disk, diskSize)); err != nil {
 		return err
 	}
 	if err := run(ctx, "", nil, "mkfs.ext4", "-q", "-F", "-b", fmt.Sprint(blockSize), "-E", "lazy_itable_init=0,lazy_journal_init=0", "-d", dir, disk); err != nil {
 		return err
 	}
-	return punchMatchingBlocks(disk, pattern, work.LogSize/blockSize)
+	return punchMatchingBlocks(disk, pattern, work.DiskLogBytes/blockSize)
 }
 
 // punchMatchingBlocks punches a hole for every block of a file that equals pattern. It fails unless

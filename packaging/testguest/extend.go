@@ -27,9 +27,9 @@ func (i Image) WriteExtendedInitrd(path string, hostPathByGuestPath map[string]s
 	return os.WriteFile(path, append(base, extra.Bytes()...), 0o644)
 }
 
-// BuildLoadGenerator is like Build, but replaces the workload with the benchmarks' load generator
+// BuildLoadGeneratorImage is like Build, but replaces the workload with the benchmarks' load generator
 // (command burden) and adds Debian's sqlite3. It writes the resulting initramfs to outDir.
-func BuildLoadGenerator(ctx context.Context, cacheDir, outDir string) (Image, error) {
+func BuildLoadGeneratorImage(ctx context.Context, cacheDir, outDir string) (Image, error) {
 	image, err := Build(ctx, cacheDir)
 	if err != nil {
 		return Image{}, err

@@ -18,7 +18,7 @@ import (
 // with the guest agent, and an ext4 disk image with an empty workload log. Each guest must use its
 // own copy of the disk image.
 type Image struct {
-	Kernel, Initrd, AgentInitrd, DiskBase string
+	Kernel, Initrd, GuestAgentInitrd, BaseDiskImage string
 }
 
 // KernelArgs is the start of the guest's kernel command line; tests append their own arguments.
@@ -82,7 +82,7 @@ func Build(ctx context.Context, cacheDir string) (Image, error) {
 func imageIn(dir string) Image {
 	return Image{
 		Kernel: filepath.Join(dir, "kernel"), Initrd: filepath.Join(dir, "initrd"),
-		AgentInitrd: filepath.Join(dir, "initrd.agent"), DiskBase: filepath.Join(dir, "disk.raw"),
+		GuestAgentInitrd: filepath.Join(dir, "initrd.agent"), BaseDiskImage: filepath.Join(dir, "disk.raw"),
 	}
 }
 
@@ -133,10 +133,10 @@ func assemble(ctx context.Context, work, dir, workload string) error {
 	if err := writeInitrd(image.Initrd, kernel.modules, workload); err != nil {
 		return fmt.Errorf("write the initramfs: %w", err)
 	}
-	if err := image.WriteExtendedInitrd(image.AgentInitrd, agent); err != nil {
+	if err := image.WriteExtendedInitrd(image.GuestAgentInitrd, agent); err != nil {
 		return err
 	}
-	return createDisk(ctx, filepath.Join(work, "files"), image.DiskBase)
+	return createDisk(ctx, filepath.Join(work, "files"), image.BaseDiskImage)
 }
 
 // lock takes an exclusive file lock on path, waiting for any other builder to release it.

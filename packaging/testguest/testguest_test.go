@@ -50,7 +50,7 @@ func TestGuest(t *testing.T) {
 	}
 	t.Log(report)
 	second := secondLog(t, m)
-	if second.Last.Token.String() != first.Token || second.Last.Counter < later.Disk.Counter {
+	if second.Last.BootID.String() != first.Token || second.Last.WorkloadSteps < later.Disk.Counter {
 		t.Errorf("the second disk's last record is %+v, but the guest reported %+v", second.Last, later.Disk)
 	}
 
@@ -133,7 +133,7 @@ func secondLog(t *testing.T, m *machine) work.DiskLogSummary {
 	if err != nil {
 		t.Fatal(err)
 	}
-	history, err := work.ValidateDiskLog(content[:work.LogSize])
+	history, err := work.ValidateDiskLog(content[:work.DiskLogBytes])
 	if err != nil {
 		t.Fatalf("second disk: %v", err)
 	}
@@ -200,14 +200,14 @@ func checkStaleDiskDetected(t *testing.T, m *machine) {
 // replica would have.
 func TestVerifyDiskRejectsCorruption(t *testing.T) {
 	dir := t.TempDir()
-	log := make([]byte, work.LogSize)
+	log := make([]byte, work.DiskLogBytes)
 	token := work.NewBootID()
 	memory := work.NewSelfCheckingMemory(token, work.PageAlignedBuffer(work.PageSize))
 	chain := work.InitialChainHash(work.ChainHash{}, token)
 	for i := range uint64(20) {
-		r := work.DiskLogRecord{Sequence: i + 1, Boot: 1, Every: 1, Counter: i + 1, Token: token, Pages: 1, Previous: chain, Sample: memory.SampleForHashChain(chain)}
-		chain = work.NextChainHash(chain, r.Counter, r.Sample)
-		r.Chain = chain
+		r := work.DiskLogRecord{Sequence: i + 1, BootNumber: 1, StepsPerRecord: 1, WorkloadSteps: i + 1, BootID: token, MemoryPages: 1, PreviousChainHash: chain, MemorySample: memory.SampleForHashChain(chain)}
+		chain = work.NextChainHash(chain, r.WorkloadSteps, r.MemorySample)
+		r.ChainHash = chain
 		r.AppendEncoded(log[i*work.RecordSize : i*work.RecordSize])
 	}
 	disk := func(name string, corrupt func(log []byte)) string {
@@ -216,7 +216,7 @@ func TestVerifyDiskRejectsCorruption(t *testing.T) {
 		content := bytes.Clone(log)
 		corrupt(content)
 		for _, err := range []error{
-			os.Mkdir(files, 0o755), os.WriteFile(filepath.Join(files, LogName), content, 0o644), os.WriteFile(image, nil, 0o644),
+			os.Mkdir(files, 0o755), os.WriteFile(filepath.Join(files, WorkloadLogFileName), content, 0o644), os.WriteFile(image, nil, 0o644),
 			os.Truncate(image, diskSize), run(t.Context(), "", nil, "mkfs.ext4", "-q", "-F", "-d", files, image),
 		} {
 			if err != nil {
@@ -280,7 +280,7 @@ func TestConcurrentBuilds(t *testing.T) {
 		if image != images[0] || filepath.Base(filepath.Dir(image.Kernel)) != filepath.Base(filepath.Dir(cached.Kernel)) {
 			t.Errorf("images differ: %v, %v", image, images[0])
 		}
-		for _, path := range []string{image.Kernel, image.Initrd, image.DiskBase} {
+		for _, path := range []string{image.Kernel, image.Initrd, image.BaseDiskImage} {
 			if info, err := os.Stat(path); err != nil || info.Size() == 0 {
 				t.Errorf("%s: %v", path, err)
 			}

@@ -11,8 +11,8 @@ import (
 	"vmctl/packaging/testguest/work"
 )
 
-// LogName is the name of the workload's record log on the guest's first disk.
-const LogName = "log"
+// WorkloadLogFileName is the name of the workload's record log on the guest's first disk.
+const WorkloadLogFileName = "log"
 
 // VerifyDisk checks a copy of a raw image of the guest's first disk. After journal replay the file
 // system must be clean, and the records in the workload's log must form an unbroken hash chain. It
@@ -36,7 +36,7 @@ func VerifyDisk(ctx context.Context, imagePath string) (summary string, err erro
 	if out, err := exec.CommandContext(ctx, "e2fsck", "-fn", disk).CombinedOutput(); err != nil {
 		return "", fmt.Errorf("%s: the file system is not clean: %w: %s", imagePath, err, out)
 	}
-	if err := run(ctx, "", nil, "debugfs", "-R", "dump /"+LogName+" "+log, disk); err != nil {
+	if err := run(ctx, "", nil, "debugfs", "-R", "dump /"+WorkloadLogFileName+" "+log, disk); err != nil {
 		return "", err
 	}
 	found, err := VerifyWorkloadLog(ctx, log)
@@ -54,7 +54,7 @@ func VerifyWorkloadLog(_ context.Context, logPath string) (summary string, err e
 		return "", fmt.Errorf("there is no log of the workload: %w", err)
 	}
 	defer file.Close()
-	content, err := io.ReadAll(io.LimitReader(file, work.LogSize)) // the disk may be large
+	content, err := io.ReadAll(io.LimitReader(file, work.DiskLogBytes)) // the disk may be large
 	if err != nil {
 		return "", fmt.Errorf("read the log of the workload: %w", err)
 	}
@@ -66,5 +66,5 @@ func VerifyWorkloadLog(_ context.Context, logPath string) (summary string, err e
 		return "", fmt.Errorf("%s: the log is empty", logPath)
 	}
 	return fmt.Sprintf("%d records unbroken up to record %d (counter %d, boot %d)",
-		history.Records, history.Last.Sequence, history.Last.Counter, history.Last.Boot), nil
+		history.Records, history.Last.Sequence, history.Last.WorkloadSteps, history.Last.BootNumber), nil
 }

@@ -19,20 +19,20 @@ import (
 // ActivityLogConfig configures the activity log and the dirty bitmaps, which limit the resync after a
 // crash. As in DRBD, a write waits until its extent is durably marked hot in the activity log.
 type ActivityLogConfig struct {
-	Ledger   *ledger.Ledger
-	Tracking *vm.DiskWriteTracker
-	// Watch opens a connection to the guard, which removes the activity log if the connection
+	Ledger       *ledger.Ledger
+	WriteTracker *vm.DiskWriteTracker
+	// ConnectToGuard opens a connection to the guard, which removes the activity log if the connection
 	// closes while QEMU still runs. The log may be created only while that connection is open.
-	Watch func(context.Context) (io.Closer, error)
-	// HotSet returns the maximum total size, in bytes, of the extents that the activity log marks
+	ConnectToGuard func(context.Context) (io.Closer, error)
+	// MaxHotExtentBytes returns the maximum total size, in bytes, of the extents that the activity log marks
 	// as recently written (hot).
-	HotSet func() int64
+	MaxHotExtentBytes func() int64
 }
 
 // ActivityLogStatus is the state of a guest's DRBD-style activity log.
 type ActivityLogStatus struct {
-	Hot    int64  // bytes of recently written extents, which a resync compares after a crash
-	Reason string // why there is no log; empty if the log is active
+	HotExtentBytes int64  // bytes of recently written extents, which a resync compares after a crash
+	InactiveReason string // why there is no log; empty if the log is active
 }
 
 const (
@@ -75,7 +75,7 @@ type activityLogger struct {
 // log would miss writes from now on, because this agent lets the writes that QEMU announces proceed
 // without adding them to it.
 func newActivityLogger(p *Protector) (*activityLogger, error) {
-	a := &activityLogger{ActivityLogConfig: *p.config.Activity, p: p, log: p.log}
+	a := &activityLogger{ActivityLogConfig: *p.config.ActivityLog, p: p, log: p.log}
 	a.reason.Store(new("it is being started"))
 	return a, a.Ledger.DropActivityLog()
 }
@@ -151,7 +151,7 @@ func (a *activityLogger) run(ctx context.Context) {
 		} else {
 			a.log.Warn("the guest is running without an activity log", "error", errors.Join(err, a.drop(err.Error())))
 		}
-		for errors.Is(err, vm.ErrNoActivityLogFilter) || errors.Is(err, guard.ErrNoSentinel) {
+		for errors.Is(err, vm.ErrNoActivityLogFilter) || errors.Is(err, guard.ErrNoActivityLogInvalidator) {
 			if !sleep(ctx, coolAfter) {
 				return
 			}
@@ -196,7 +196,7 @@ func (a *activityLogger) serve(ctx context.Context) (err error) {
 		}
 		hot, idle := log.HotBytes(now.Add(-coolAfter))
 		age := time.Since(a.rotatedAt)
-		if hot <= a.HotSet()/8*7 && (idle == 0 || age < minCoolInterval) {
+		if hot <= a.MaxHotExtentBytes()/8*7 && (idle == 0 || age < minCoolInterval) {
 			if age > coolAfter && a.wrote.Load() {
 				err = a.rotate(ctx, nil)
 			}
@@ -212,7 +212,7 @@ func (a *activityLogger) serve(ctx context.Context) (err error) {
 
 func (a *activityLogger) create(ctx context.Context) (log *ledger.ActivityLog, err error) {
 	if a.sentinel == nil {
-		if a.sentinel, err = a.Watch(ctx); err != nil {
+		if a.sentinel, err = a.ConnectToGuard(ctx); err != nil {
 			return nil, err
 		}
 	}
@@ -220,7 +220,7 @@ func (a *activityLogger) create(ctx context.Context) (log *ledger.ActivityLog, e
 	for _, d := range a.p.config.Disks {
 		disks = append(disks, ledger.Disk(d))
 	}
-	if log, err = a.Ledger.NewActivityLog(disks, a.HotSet()); err != nil {
+	if log, err = a.Ledger.NewActivityLog(disks, a.MaxHotExtentBytes()); err != nil {
 		return nil, fmt.Errorf("create the activity log: %w", err)
 	}
 	a.current.Store(log)
@@ -254,7 +254,7 @@ func (a *activityLogger) cool(ctx context.Context, log *ledger.ActivityLog) erro
 		return err
 	}
 	a.closeUnlockClients()
-	log.BeginHotExtentEviction(a.HotSet()/2, time.Now().Add(-coolAfter))
+	log.BeginHotExtentEviction(a.MaxHotExtentBytes()/2, time.Now().Add(-coolAfter))
 	return a.rotate(ctx, log)
 }
 
@@ -299,19 +299,19 @@ func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (e
 	}()
 	err = a.p.config.Machine.WithRunStateLock(ctx, func(ctx context.Context) (err error) {
 		if log != nil {
-			if exports, err = a.Tracking.InstallActivityLogFilters(ctx); err != nil {
+			if exports, err = a.WriteTracker.InstallActivityLogFilters(ctx); err != nil {
 				return err
 			}
 		}
 		maybeIncomplete = a.untracked
-		bitmap, err = a.Tracking.RotateBitmaps(ctx)
+		bitmap, err = a.WriteTracker.RotateBitmaps(ctx)
 		return err
 	})
 	if err != nil {
 		return err
 	}
 	for _, export := range exports {
-		client, err := nbd.Dial(ctx, a.Tracking.NBDSocket, export)
+		client, err := nbd.Dial(ctx, a.WriteTracker.NBDSocket, export)
 		if err != nil {
 			a.closeUnlockClients()
 			return err
@@ -331,7 +331,7 @@ func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (e
 	if err != nil {
 		return err
 	}
-	return a.Tracking.DropBitmaps(ctx, bitmap)
+	return a.WriteTracker.DropBitmaps(ctx, bitmap)
 }
 
 func (a *activityLogger) closeUnlockClients() {
@@ -373,11 +373,11 @@ func (p *Protector) ActivityLogStatus() *ActivityLogStatus {
 		return nil
 	}
 	if reason := p.activity.reason.Load(); reason != nil {
-		return &ActivityLogStatus{Reason: *reason}
+		return &ActivityLogStatus{InactiveReason: *reason}
 	}
 	state := new(ActivityLogStatus)
 	if log := p.activity.current.Load(); log != nil {
-		state.Hot, _ = log.HotBytes(time.Time{})
+		state.HotExtentBytes, _ = log.HotBytes(time.Time{})
 	}
 	return state
 }

@@ -34,7 +34,7 @@ func (p *Protector) AdoptDiskMirrors(ctx context.Context) error {
 		if !loaded {
 			return fmt.Errorf("adopt the disk mirrors: the guest's writes since the previous agent stopped are unknown")
 		}
-		blocked, err := p.config.Mirror.BlockedDisk(ctx, disconnected)
+		blocked, err := p.config.Mirror.DiskWaitingForTarget(ctx, disconnected)
 		if err != nil {
 			return fmt.Errorf("adopt the disk mirrors: %w", err)
 		}

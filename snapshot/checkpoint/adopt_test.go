@@ -34,8 +34,8 @@ func newTestAgent(t *testing.T, config ProtectorConfig, file string, load bool) 
 	nothing := func(context.Context) error { return nil }
 	never := func(context.Context) error { return errors.New("nobody hears it") }
 	owner, err := mirror.New(mirror.Options{
-		Guest: "g", Epoch: 1, Disks: config.replicatorDisks(), Degrade: never, InSync: nothing, Outdated: !load,
-		DirtyMap: mirror.ResyncBitmapFileOptions{Path: file, Instance: "qemu", Load: load},
+		Guest: "g", Epoch: 1, Disks: config.replicatorDisks(), MarkReplicaOutdated: never, MarkReplicaInSync: nothing, Outdated: !load,
+		ResyncBitmapFile: mirror.ResyncBitmapFileOptions{Path: file, QEMUInstanceID: "qemu", ReuseExistingFile: load},
 	}, slog.New(slog.DiscardHandler))
 	check(t, err)
 	listeners, err := owner.Listen()
@@ -45,7 +45,7 @@ func newTestAgent(t *testing.T, config ProtectorConfig, file string, load bool) 
 	go func() { result <- owner.Serve(ctx, listeners) }()
 	stop := func() { cancel(); result <- <-result }
 	t.Cleanup(stop)
-	config.Synced = nothing
+	config.MarkReplicaInSync = nothing
 	return testAgent{&Protector{config: config, replicator: owner, mirrorErr: make(chan error, 1)}, stop}
 }
 
@@ -85,17 +85,17 @@ func TestAdoptMirror(t *testing.T) {
 
 	monitor.RunQEMUIO(t, "aio_write -q -P 9 0 1M")
 	eventually(t, "a write waits", func() bool {
-		waiting, err := m.BlockedDisk(t.Context(), []string{"disk"})
+		waiting, err := m.DiskWaitingForTarget(t.Context(), []string{"disk"})
 		check(t, err)
 		return waiting == "disk"
 	})
-	if waiting, err := m.BlockedDisk(t.Context(), nil); waiting != "" || err != nil {
+	if waiting, err := m.DiskWaitingForTarget(t.Context(), nil); waiting != "" || err != nil {
 		t.Errorf("with a mirror that has connected: %q %v", waiting, err)
 	}
 	agent = newTestAgent(t, config, file, true) // QEMU reconnects within a second
 	check(t, agent.AdoptDiskMirrors(t.Context()))
 	eventually(t, "the write is through", func() bool {
-		waiting, err := m.BlockedDisk(t.Context(), []string{"disk"})
+		waiting, err := m.DiskWaitingForTarget(t.Context(), []string{"disk"})
 		check(t, err)
 		return waiting == ""
 	})
@@ -105,7 +105,7 @@ func TestAdoptMirror(t *testing.T) {
 	monitor.YankMirror(t)
 	monitor.RunQEMUIO(t, "write -P 3 0 1M")
 	for _, then := range []string{"cont", "stop", "cont"} {
-		if err := m.Check(t.Context()); !errors.Is(err, vm.ErrMirror) {
+		if err := m.Check(t.Context()); !errors.Is(err, vm.ErrMirrorJobFailed) {
 			t.Errorf("before %s: %v", then, err)
 		}
 		check(t, monitor.Execute(t.Context(), then, nil, nil))
@@ -117,10 +117,10 @@ func TestAdoptMirror(t *testing.T) {
 	if len(jobs) != 1 || jobs[0].IOStatus != "ok" {
 		t.Errorf("test precondition failed: this QEMU does not clear a job's I/O error: %v", jobs)
 	}
-	if err := agent.AdoptDiskMirrors(t.Context()); !errors.Is(err, vm.ErrMirror) || !strings.Contains(err.Error(), "disk") {
+	if err := agent.AdoptDiskMirrors(t.Context()); !errors.Is(err, vm.ErrMirrorJobFailed) || !strings.Contains(err.Error(), "disk") {
 		t.Errorf("kept: %v", err)
 	}
-	if err := agent.onDisksSynced(t.Context()); !errors.Is(err, vm.ErrMirror) || len(agent.mirrorErr) != 1 {
+	if err := agent.onDisksSynced(t.Context()); !errors.Is(err, vm.ErrMirrorJobFailed) || len(agent.mirrorErr) != 1 {
 		t.Errorf("a replica that missed a write was accepted as in sync: %v", err)
 	}
 	agent.config.Mirror = unresponsiveMirror{}

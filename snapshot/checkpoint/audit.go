@@ -69,7 +69,7 @@ func (p *Protector) auditBytes(now time.Time, bytes int64) (repair bool, err err
 // Differed are in bytes.
 type MemoryVerifyResult struct {
 	Compared, Differed int64
-	Missed             bool // the dirty-page tracker had missed a page
+	TrackerMissedWrite bool // the dirty-page tracker had missed a page
 }
 
 // VerifyMemory hashes all guest memory to find writes that dirty page tracking missed. It then
@@ -94,21 +94,21 @@ func (p *Protector) VerifyMemory(ctx context.Context, progress func(MemoryVerify
 	for done := false; err == nil && !done; progress(v) {
 		err = p.runBetweenCheckpoints(ctx, func(context.Context) (bool, error) {
 			repair, err := p.auditBytes(time.Now(), 4*auditStepBytes)
-			done, v.Missed = p.auditor.sweeps > before.sweeps, p.auditor.missed && !before.missed
+			done, v.TrackerMissedWrite = p.auditor.sweeps > before.sweeps, p.auditor.missed && !before.missed
 			return repair, err
 		})
 	}
 	var c replica.RAMCompareResult
-	for ; err == nil && !c.Last; progress(v) {
+	for ; err == nil && !c.ReachedEnd; progress(v) {
 		err = p.runBetweenCheckpoints(ctx, func(ctx context.Context) (_ bool, err error) {
-			c, err = p.sender.CompareRAM(ctx, c.Next)
-			v.Compared, v.Differed = v.Compared+int64(c.Pages)*memory.PageSize, v.Differed+int64(c.Differed)*memory.PageSize
-			return c.Differed > 0, err
+			c, err = p.sender.CompareRAM(ctx, c.NextBlock)
+			v.Compared, v.Differed = v.Compared+int64(c.Pages)*memory.PageSize, v.Differed+int64(c.DifferingPages)*memory.PageSize
+			return c.DifferingPages > 0, err
 		})
 	}
 	// The loop runs this empty task only after the checkpoint that repairs the replica, so the call
 	// waits for the repair.
-	if err == nil && (v.Missed || v.Differed > 0) {
+	if err == nil && (v.TrackerMissedWrite || v.Differed > 0) {
 		err = p.runBetweenCheckpoints(ctx, func(context.Context) (bool, error) { return false, nil })
 	}
 	return v, err
@@ -121,7 +121,7 @@ type loopTask struct {
 	done chan error // capacity 1
 }
 
-var errLinkClosed = fmt.Errorf("%w: the link is closed", replica.ErrLink)
+var errLinkClosed = fmt.Errorf("%w: the link is closed", replica.ErrLinkLost)
 
 // runBetweenCheckpoints runs do in the checkpoint loop, between two checkpoints. It fails if there
 // is no link to the peer.

@@ -90,7 +90,7 @@ func (p *Protector) afterMirrorsStart(ctx context.Context, adopted bool) error {
 	if p.activity == nil {
 		return nil
 	}
-	written, err := ReadDirtyBitmaps(ctx, p.activity.Tracking, "resync")
+	written, err := ReadDirtyBitmaps(ctx, p.activity.WriteTracker, "resync")
 	if err != nil {
 		return err
 	}

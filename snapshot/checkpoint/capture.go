@@ -18,20 +18,20 @@ const checkpointRetryInterval = 100 * time.Millisecond
 
 // Stats describes a committed checkpoint and its cost.
 type Stats struct {
-	Sequence      uint64
-	Time          time.Time     // when the guest was paused
-	PrepareTime   time.Duration // from the start of the checkpoint to the pause
-	Pause         time.Duration // how long the guest was paused
-	Bytes         int64         // bytes of RAM and device state sent
-	Full          bool
-	PausePages    uint64        // pages copied during the pause
-	SincePrevious time.Duration // time since the previous checkpoint's pause; 0 for the first
-	SendTime      time.Duration // from the first byte to the peer's acknowledgement
-	RateLimitWait time.Duration // part of SendTime spent in the rate limiter
-	SlowdownTime  time.Duration // part of Pause added to slow the guest down
-	PageBytes     int64         // uncompressed size of the pages sent
-	Rate          int64         // uncompressed bytes per second, measured on large transfers; 0 if unknown
-	Throttled     float64       // fraction of time that the guest was paused during pre-copy
+	Sequence           uint64
+	Time               time.Time     // when the guest was paused
+	PrepareTime        time.Duration // from the start of the checkpoint to the pause
+	Pause              time.Duration // how long the guest was paused
+	Bytes              int64         // bytes of RAM and device state sent
+	Full               bool
+	PagesCopiedInPause uint64        // pages copied during the pause
+	SincePrevious      time.Duration // time since the previous checkpoint's pause; 0 for the first
+	SendTime           time.Duration // from the first byte to the peer's acknowledgement
+	RateLimitWait      time.Duration // part of SendTime spent in the rate limiter
+	SlowdownTime       time.Duration // part of Pause added to slow the guest down
+	PageBytes          int64         // uncompressed size of the pages sent
+	Rate               int64         // uncompressed bytes per second, measured on large transfers; 0 if unknown
+	Throttled          float64       // fraction of time that the guest was paused during pre-copy
 
 	rates  rates
 	wasted time.Duration // how long a failed checkpoint paused or throttled the guest
@@ -41,7 +41,7 @@ type Stats struct {
 func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Duration) error {
 	synced, gated := false, false
 	take := p.checkpoint
-	var syncResult chan error // receives the result of a Synced call in progress
+	var syncResult chan error // receives the result of a MarkReplicaInSync call in progress
 	ctx, cancel := context.WithCancel(ctx)
 	var syncCall sync.WaitGroup
 	defer syncCall.Wait() // otherwise the replica could be marked in sync after the link has closed
@@ -52,7 +52,7 @@ func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Dur
 	failures := 0
 	for {
 		began := time.Now()
-		p.timing.yields = p.config.Pauses.shouldYield(&p.timing, !p.outputWaitingSince.IsZero(), began) && p.pace().Interval == 0
+		p.timing.yields = p.config.PauseSerializer.shouldYield(&p.timing, !p.outputWaitingSince.IsZero(), began) && p.pace().Interval == 0
 		p.outputWaitingSince = time.Time{}
 		p.buffersOutput = buffering
 		report, err := take(ctx)
@@ -60,7 +60,7 @@ func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Dur
 			p.recordTooBusy(began)
 		}
 		overrun := errors.Is(err, errPauseExpired) || errors.Is(err, errTooBusy) || errors.Is(err, errOverflow)
-		transient := overrun || errors.Is(err, mirror.ErrNotInSync) || errors.Is(err, ErrNotYet)
+		transient := overrun || errors.Is(err, mirror.ErrNotInSync) || errors.Is(err, ErrCaptureNotReady)
 		if err != nil && !transient {
 			return err
 		}
@@ -106,20 +106,20 @@ func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Dur
 		}
 		if !synced && !transient {
 			synced = true
-			// Buffered output needs checkpoints, so run the Synced callback in the background and
+			// Buffered output needs checkpoints, so run the MarkReplicaInSync callback in the background and
 			// keep taking them.
 			if gated {
 				syncResult = make(chan error, 1)
 				take = func(ctx context.Context) (Stats, error) { return takeCheckpoint(ctx, p, nil) }
-				syncCall.Go(func() { syncResult <- p.config.Synced(ctx) })
-			} else if err := p.config.Synced(ctx); err != nil {
+				syncCall.Go(func() { syncResult <- p.config.MarkReplicaInSync(ctx) })
+			} else if err := p.config.MarkReplicaInSync(ctx); err != nil {
 				return err
 			}
 		}
 		if syncResult != nil {
 			p.outputWaitingSince = began
 			// Wait here rather than in waitForNextCheckpoint, which could start a switchover before
-			// the Synced call has returned.
+			// the MarkReplicaInSync call has returned.
 			select {
 			case err := <-syncResult:
 				if err != nil {
@@ -263,7 +263,7 @@ func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (
 	var checkErr error
 	mirrorCheck.Go(func() { checkErr = p.checkMirrors(ctx) })
 	captured.BeforeCommit = func() error { mirrorCheck.Wait(); return checkErr }
-	captured.Outdated, captured.Awaited = isOutdated != nil && isOutdated(), p.budget().Latency > 0
+	captured.Outdated, captured.OutputAwaitsCommit = isOutdated != nil && isOutdated(), p.budget().Latency > 0
 	sent, err := p.sender.SendCheckpoint(ctx, captured.OutgoingCheckpoint)
 	if mirrorErr := captured.BeforeCommit(); mirrorErr != nil {
 		return Stats{}, fmt.Errorf("take a checkpoint: %w", mirrorErr)
@@ -280,7 +280,7 @@ func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (
 	p.copy.Buffer().FreeUnused(bufferSize(p.config.RAMSize))
 	p.log.Debug("checkpoint", "sequence", captured.Sequence, "pause", captured.pause, "stop", captured.pausedAt.Sub(captured.requestedAt), "memory", captured.memory.Duration,
 		"devices", captured.deviceTime, "continue", captured.resumeTime, "send", sent.WriteTime, "acknowledge", sent.Duration-sent.WriteTime, "pages", sent.Pages, "bytes", sent.Bytes+uint64(sent.DeviceStateBytes))
-	return Stats{Sequence: captured.Sequence, Time: captured.pausedAt, PrepareTime: max(captured.requestedAt.Sub(began)-sent.PrecopyTime, 0), Throttled: captured.throttled, rates: captured.rates, Pause: captured.pause, Full: sent.Full, PausePages: captured.memory.Pages,
+	return Stats{Sequence: captured.Sequence, Time: captured.pausedAt, PrepareTime: max(captured.requestedAt.Sub(began)-sent.PrecopyTime, 0), Throttled: captured.throttled, rates: captured.rates, Pause: captured.pause, Full: sent.Full, PagesCopiedInPause: captured.memory.PagesChanged,
 		Bytes: int64(sent.Bytes) + int64(sent.DeviceStateBytes), SendTime: sent.Duration, RateLimitWait: sent.RateLimitWait, SlowdownTime: captured.slowdownTime,
 		PageBytes: int64(sent.Pages) * memory.PageSize, Rate: sent.Rate}, nil
 }
@@ -305,7 +305,7 @@ func (p *Protector) captureCheckpoint(ctx context.Context, outdated bool) (captu
 		}
 		return stats, err
 	}
-	captured.releaseSlot = p.config.Pauses.acquire(ctx)
+	captured.releaseSlot = p.config.PauseSerializer.acquire(ctx)
 	defer captured.releaseSlot()
 	p.timing.addUtilization(p.cpu.utilization(p.config.PID))
 	if err := p.pauseAndCapture(ctx, &captured, pauseTimeout, nil); err != nil {

@@ -35,8 +35,8 @@ func TestCheckpointsOfABusyGuest(t *testing.T) {
 		cancel()
 		working.Wait()
 		g.requireReplicated(t)
-		if n > 1 && report.PausePages > interval/2 {
-			t.Errorf("checkpoint %d: %d pages copied in the pause, %d were written before it", n, report.PausePages, interval)
+		if n > 1 && report.PagesCopiedInPause > interval/2 {
+			t.Errorf("checkpoint %d: %d pages copied in the pause, %d were written before it", n, report.PagesCopiedInPause, interval)
 		}
 	}
 }

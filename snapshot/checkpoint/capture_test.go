@@ -91,7 +91,7 @@ func (g *fakeGuest) StopCPUs(context.Context) error {
 	return nil
 }
 
-func (g *fakeGuest) Continue(context.Context) error {
+func (g *fakeGuest) ResumeCPUs(context.Context) error {
 	g.commands = append(g.commands, "cont")
 	g.running.Store(true)
 	g.runLock.Unlock()
@@ -130,9 +130,9 @@ func (g *fakeGuest) protect(t testing.TB, slow func(net.Conn) net.Conn) (*Protec
 	}
 	g.replica = r
 	p, err := NewProtector(ProtectorConfig{
-		UUID: "g", Epoch: 1, RAM: g.path, RAMSize: int64(len(g.ram)), CounterPath: filepath.Join(dir, "counter"), PID: os.Getpid(),
-		Machine: g, Synced: func(context.Context) error { return nil },
-		Dirty: g.dirtyLog(t), Log: slog.New(slog.DiscardHandler),
+		UUID: "g", Epoch: 1, RAMPath: g.path, RAMSize: int64(len(g.ram)), SequenceCounterPath: filepath.Join(dir, "counter"), PID: os.Getpid(),
+		Machine: g, MarkReplicaInSync: func(context.Context) error { return nil },
+		DirtyPageLog: g.dirtyLog(t), Log: slog.New(slog.DiscardHandler),
 		testAckTimeout: time.Hour, // the tests must not depend on speed under the race detector
 	})
 	if err != nil {
@@ -191,7 +191,7 @@ func (g *fakeGuest) dirtyLog(t testing.TB) *memory.DirtyLog {
 		if err != nil {
 			t.Fatal(err)
 		}
-		tracker, err := uffd.TrackDirtyPages(uffd.DirtyTrackingTarget{PID: os.Getpid(), RAM: g.path, Mode: mode, Descriptor: descriptor})
+		tracker, err := uffd.TrackDirtyPages(uffd.DirtyTrackingTarget{PID: os.Getpid(), RAMPath: g.path, Mode: mode, UserfaultFD: descriptor})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -244,7 +244,7 @@ func writeUntracked(t testing.TB, path string, offset int64) {
 }
 
 // lateGuard simulates a guard that answers AnnouncePause too late (late), or a QEMU that hangs in
-// Continue (hangs).
+// ResumeCPUs (hangs).
 type lateGuard struct {
 	*fakeGuest
 	late, open, hangs bool
@@ -270,14 +270,14 @@ func (g *lateGuard) EndPause(ctx context.Context, _ uint64) (bool, error) {
 	return false, nil
 }
 
-func (g *lateGuard) Continue(ctx context.Context) error {
+func (g *lateGuard) ResumeCPUs(ctx context.Context) error {
 	if g.hangs {
 		g.hangs = false
 		<-ctx.Done()
-		_ = g.fakeGuest.Continue(context.WithoutCancel(ctx)) // QEMU did receive the command
+		_ = g.fakeGuest.ResumeCPUs(context.WithoutCancel(ctx)) // QEMU did receive the command
 		return ctx.Err()
 	}
-	return g.fakeGuest.Continue(ctx)
+	return g.fakeGuest.ResumeCPUs(ctx)
 }
 
 // TestPauseIsClosedThoughQEMUHangs checks that the guard receives EndPause even if QEMU does not

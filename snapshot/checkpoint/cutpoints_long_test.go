@@ -249,10 +249,10 @@ func (c *cut) checkAfterReboot(s *Replica) error {
 	switch {
 	case err != nil:
 		return err
-	case status.Complete:
+	case status.Resumable:
 		return errors.New("it says that it can be resumed")
-	case status.Floor < c.floor:
-		return fmt.Errorf("it takes epoch %d, %d was fenced", status.Floor, c.floor)
+	case status.MinAcceptedEpoch < c.floor:
+		return fmt.Errorf("it takes epoch %d, %d was fenced", status.MinAcceptedEpoch, c.floor)
 	case status.Sequence != c.acked && status.Sequence != c.tried && !(c.invalidating && status.Sequence == 0):
 		return fmt.Errorf("its record is of checkpoint %d, acknowledged was %d", status.Sequence, c.acked)
 	case c.invalidated && status.Sequence != 0:

@@ -90,8 +90,8 @@ func (b *trackedDisk) filtered() (*vm.DiskWriteTracker, *intentRecorder) {
 	raw := func(name, child string) map[string]any {
 		return map[string]any{"driver": "raw", "node-name": name, "file": child, "discard": "unmap"}
 	}
-	must(t, b.qemu.Execute(t.Context(), "blockdev-add", raw(nodes.Low, nodes.Base), nil))
-	must(t, b.qemu.Execute(t.Context(), "blockdev-reopen", map[string]any{"options": []any{raw(nodes.Top, nodes.Low)}}, nil))
+	must(t, b.qemu.Execute(t.Context(), "blockdev-add", raw(nodes.BelowFilter, nodes.Format), nil))
+	must(t, b.qemu.Execute(t.Context(), "blockdev-reopen", map[string]any{"options": []any{raw(nodes.Top, nodes.BelowFilter)}}, nil))
 	listener, err := net.Listen("unix", tracking.ActivityLogSocket)
 	must(t, err)
 	target := &intentRecorder{t: t, image: b.image}
@@ -170,7 +170,7 @@ func TestFailedFilterLeaksNoNodes(t *testing.T) {
 	b := newTrackedDisk(t)
 	tracking, _ := b.filtered()
 	before := b.nodeCount()
-	tracking.Disks = append(tracking.Disks, vm.BlockDevice{Monitor: b.qemu, Name: "missing", Number: 1})
+	tracking.Disks = append(tracking.Disks, vm.BlockDevice{Monitor: b.qemu, Name: "missing", SlotNumber: 1})
 	if _, err := tracking.InstallActivityLogFilters(t.Context()); err == nil || b.nodeCount() != before {
 		t.Errorf("QEMU has %d nodes, and had %d: %v", b.nodeCount(), before, err)
 	}

@@ -23,14 +23,14 @@ func (p *Protector) InvalidateCheckpoints(ctx context.Context, reason string) er
 	loop := p.loopDone
 	p.mu.Unlock()
 	if loop == nil {
-		return replica.ErrLink
+		return replica.ErrLinkLost
 	}
 	req := invalidateRequest{ctx, reason, make(chan error, 1)}
 	select {
 	case p.invalidations <- req:
 		return <-req.done
 	case <-loop:
-		return replica.ErrLink
+		return replica.ErrLinkLost
 	case <-ctx.Done():
 		return fmt.Errorf("invalidate the replica's checkpoints: %w", ctx.Err())
 	}

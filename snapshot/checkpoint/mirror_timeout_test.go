@@ -39,7 +39,7 @@ func (h shortReconnectQEMU) Execute(ctx context.Context, command string, args, r
 
 func (g *orphanedGuest) QueryStatus(context.Context) (string, error)                { return "paused", nil }
 func (g *orphanedGuest) StopCPUs(context.Context) error                             { return nil }
-func (g *orphanedGuest) Continue(context.Context) error                             { return nil }
+func (g *orphanedGuest) ResumeCPUs(context.Context) error                           { return nil }
 func (g *orphanedGuest) SaveDevices(context.Context) ([]byte, error)                { return []byte("devices"), nil }
 func (g *orphanedGuest) AnnouncePause(context.Context, uint64, time.Duration) error { return nil }
 func (g *orphanedGuest) EndPause(context.Context, uint64) (bool, error)             { return false, nil }
@@ -71,9 +71,9 @@ func (g *orphanedGuest) agent() *Protector {
 	g.t.Helper()
 	nothing := func(context.Context) error { return nil }
 	p, err := NewProtector(ProtectorConfig{
-		UUID: "g", Epoch: 1, RAM: filepath.Join(g.dir, "ram"), RAMSize: testRAMSize, PID: os.Getpid(), CounterPath: filepath.Join(g.dir, "counter"),
-		Disks: g.config.Disks, Mirror: g.config.Mirror, TargetSocket: g.config.TargetSocket, NBDSocket: g.config.NBDSocket,
-		Machine: g, Outdated: true, Degrade: nothing, Synced: nothing,
+		UUID: "g", Epoch: 1, RAMPath: filepath.Join(g.dir, "ram"), RAMSize: testRAMSize, PID: os.Getpid(), SequenceCounterPath: filepath.Join(g.dir, "counter"),
+		Disks: g.config.Disks, Mirror: g.config.Mirror, MirrorTargetSocket: g.config.MirrorTargetSocket, NBDSocket: g.config.NBDSocket,
+		Machine: g, Outdated: true, MarkReplicaOutdated: nothing, MarkReplicaInSync: nothing,
 		Log: slog.New(slog.DiscardHandler), ackDeadline: 2 * time.Second,
 	})
 	must(g.t, err)
@@ -141,7 +141,7 @@ func TestNoCheckpointAfterMirrorTimeout(t *testing.T) {
 	before := g.committed()
 
 	g.RunQEMUIO(t, "write -P 2 64k 64k") // waits for the agent, then bypasses the mirror
-	if err := g.config.Mirror.Check(t.Context()); !errors.Is(err, vm.ErrMirror) {
+	if err := g.config.Mirror.Check(t.Context()); !errors.Is(err, vm.ErrMirrorJobFailed) {
 		t.Errorf("the mirror timed out, but Check returned %v, want ErrMirror", err)
 	}
 	g.RunQEMUIO(t, "write -P 3 2M 64k")
@@ -157,7 +157,7 @@ func TestNoCheckpointAfterMirrorTimeout(t *testing.T) {
 		}
 		return g.committed() != before
 	})
-	if !errors.Is(err, vm.ErrMirror) || g.committed() != before {
+	if !errors.Is(err, vm.ErrMirrorJobFailed) || g.committed() != before {
 		t.Errorf("after a mirror failure: checkpoint %d is committed (%d before), Protect returned %v", g.committed(), before, err)
 	}
 

@@ -30,7 +30,7 @@ func TestSkippedCheckpointsCloseLinkToReleaseOutput(t *testing.T) {
 		strict  bool
 		want    error
 	}{
-		"degraded run":  {time.Millisecond, false, ErrNotYet},
+		"degraded run":  {time.Millisecond, false, ErrCaptureNotReady},
 		"degraded hold": {time.Millisecond, true, context.Canceled},
 		"not held":      {0, false, context.Canceled},
 	} {
@@ -39,7 +39,7 @@ func TestSkippedCheckpointsCloseLinkToReleaseOutput(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			p.config.testAckTimeout = time.Nanosecond
-			p.config.Budget = func() OutputBufferingBudget { return OutputBufferingBudget{Latency: test.latency} }
+			p.config.OutputBufferingBudget = func() OutputBufferingBudget { return OutputBufferingBudget{Latency: test.latency} }
 			p.config.Output = &fakeOutput{strict: test.strict, released: func() {}}
 			tries := 0
 			p.config.SyncVideoRAM = func(context.Context) error {
@@ -50,7 +50,7 @@ func TestSkippedCheckpointsCloseLinkToReleaseOutput(t *testing.T) {
 					cancel()
 					return ctx.Err()
 				}
-				return ErrNotYet
+				return ErrCaptureNotReady
 			}
 			if err := p.ReplicateOverLink(ctx, nil, dial, everyMillisecond); !errors.Is(err, test.want) {
 				t.Errorf("ReplicateOverLink returned %v, want %v", err, test.want)
@@ -71,7 +71,7 @@ func TestOutputIsReleasedWhileSyncedBlocks(t *testing.T) {
 			close(enough)
 		}
 	}}
-	p.config.Synced = func(ctx context.Context) error {
+	p.config.MarkReplicaInSync = func(ctx context.Context) error {
 		select {
 		case <-enough:
 			return refused

@@ -26,10 +26,10 @@ type MigrationThrottle struct {
 const maxSlowdownPause = 250 * time.Millisecond
 
 func (p *Protector) pace() MigrationThrottle {
-	if p.config.Pace == nil {
+	if p.config.MigrationThrottle == nil {
 		return MigrationThrottle{}
 	}
-	return p.config.Pace()
+	return p.config.MigrationThrottle()
 }
 
 // extendPause prolongs a pause by as much as MigrationThrottle.Slowdown requires. Waiting uses no

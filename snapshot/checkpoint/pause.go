@@ -13,8 +13,8 @@ import (
 // errPauseExpired means that the guard resumed the guest before the capture was complete.
 var errPauseExpired = errors.New("the guard resumed the guest because the pause took too long")
 
-// ErrNotYet means that the guest cannot be captured at the moment. The caller should retry later.
-var ErrNotYet = errors.New("no checkpoint is possible yet")
+// ErrCaptureNotReady means that the guest cannot be captured at the moment. The caller should retry later.
+var ErrCaptureNotReady = errors.New("no checkpoint is possible yet")
 
 // pauseTimeout is the maximum pause for a checkpoint, even if the agent dies during the pause.
 // commandTimeout limits each step within the pause.
@@ -125,7 +125,7 @@ func (p *Protector) nextSequence() (uint64, error) {
 	if p.sender != nil {
 		return p.sender.NextSequence()
 	}
-	counter, err := replica.OpenSequenceCounter(p.config.CounterPath)
+	counter, err := replica.OpenSequenceCounter(p.config.SequenceCounterPath)
 	if err != nil {
 		return 0, err
 	}
@@ -251,9 +251,9 @@ func (p *Protector) resumeGuest(ctx context.Context, captured *capturedState) (e
 	resumeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commandTimeout)
 	defer cancel()
 	began := time.Now()
-	err = m.Continue(resumeCtx)
+	err = m.ResumeCPUs(resumeCtx)
 	captured.resumeTime = time.Since(began)
-	// Use a new timeout for EndPause. Continue may have used up the first one, because QEMU hangs
+	// Use a new timeout for EndPause. ResumeCPUs may have used up the first one, because QEMU hangs
 	// while a disk write waits for the peer. Without EndPause, the guard would refuse all later
 	// pauses.
 	endCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commandTimeout)

@@ -65,13 +65,13 @@ func TestHungPauseDelaysOthersOnlyBriefly(t *testing.T) {
 // extended to slow it down.
 func TestSlowdownReleasesThePauseSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := &Protector{config: ProtectorConfig{Pauses: NewGuestPauseSerializer(), Pace: func() MigrationThrottle { return MigrationThrottle{Slowdown: 0.5} }}, cpu: cpuUsage{resumedAt: time.Now()}}
+		p := &Protector{config: ProtectorConfig{PauseSerializer: NewGuestPauseSerializer(), MigrationThrottle: func() MigrationThrottle { return MigrationThrottle{Slowdown: 0.5} }}, cpu: cpuUsage{resumedAt: time.Now()}}
 		time.Sleep(time.Second)
-		slowed := capturedState{wasRunning: true, requestedAt: time.Now(), releaseSlot: p.config.Pauses.acquire(t.Context())}
+		slowed := capturedState{wasRunning: true, requestedAt: time.Now(), releaseSlot: p.config.PauseSerializer.acquire(t.Context())}
 		var other sync.WaitGroup
 		other.Go(func() {
 			began := time.Now()
-			defer p.config.Pauses.acquire(t.Context())()
+			defer p.config.PauseSerializer.acquire(t.Context())()
 			if waited := time.Since(began); waited != 0 {
 				t.Errorf("another guest's checkpoint has waited for %v", waited)
 			}
@@ -83,7 +83,7 @@ func TestSlowdownReleasesThePauseSlot(t *testing.T) {
 		}
 		slowed.releaseSlot() // second release, as at the end of a checkpoint
 		began := time.Now()
-		p.config.Pauses.acquire(t.Context())
+		p.config.PauseSerializer.acquire(t.Context())
 		if time.Since(began) == 0 {
 			t.Error("the other guest's pause slot was released")
 		}

@@ -40,7 +40,7 @@ func TestVideoRAMIsPartOfACheckpoint(t *testing.T) {
 	shown, calls := byte(0), 0
 	p.config.SyncVideoRAM = func(context.Context) error {
 		if calls++; calls <= 3 {
-			return fmt.Errorf("%w: in this test", ErrNotYet)
+			return fmt.Errorf("%w: in this test", ErrCaptureNotReady)
 		}
 		if g.running.Load() {
 			t.Error("video RAM was read while the guest was running")

@@ -163,15 +163,15 @@ func (m *powerCutRun) awaitSync() {
 // start starts a new agent on the owner.
 func (m *powerCutRun) start(outdated bool) {
 	config := ProtectorConfig{
-		UUID: "g", Epoch: testEpoch, CounterPath: filepath.Join(m.dir, "counter"), PID: os.Getpid(), Machine: m.guest,
-		Disks: m.guest.disks, Mirror: healthyMirror{}, TargetSocket: m.guest.targetPath(), NBDSocket: m.guest.exportPath(),
-		Outdated: outdated, Degrade: m.degrade, Synced: m.synced, Log: slog.New(slog.DiscardHandler),
+		UUID: "g", Epoch: testEpoch, SequenceCounterPath: filepath.Join(m.dir, "counter"), PID: os.Getpid(), Machine: m.guest,
+		Disks: m.guest.disks, Mirror: healthyMirror{}, MirrorTargetSocket: m.guest.targetPath(), NBDSocket: m.guest.exportPath(),
+		Outdated: outdated, MarkReplicaOutdated: m.degrade, MarkReplicaInSync: m.synced, Log: slog.New(slog.DiscardHandler),
 		ackDeadline: 100 * time.Millisecond, ResyncRate: func() int64 { return m.rate },
 		IsOutdated:  func() bool { m.syncMu.Lock(); defer m.syncMu.Unlock(); return !m.inSync },
 		SpareMemory: func() int64 { return testRAMSize },
 	}
 	if m.resume {
-		config.RAM, config.RAMSize = m.guest.ramPath(), testRAMSize
+		config.RAMPath, config.RAMSize = m.guest.ramPath(), testRAMSize
 	}
 	var err error
 	m.protector, err = NewProtector(config)
@@ -236,7 +236,7 @@ func (m *powerCutRun) startPeer() {
 	config := replicaConfigIn(m.root, m.ram)
 	config.UUID, config.BootID, config.SpareMemory = "g", fmt.Sprintf("boot-%d", m.boots), m.spareMemory
 	m.disk = durabletest.New(m.t, m.root, 0, false)
-	m.disk.Slow = func() {
+	m.disk.DelayChange = func() {
 		if momentsRandom.IntN(8) == 0 {
 			time.Sleep(time.Duration(momentsRandom.IntN(400)) * time.Microsecond)
 		}
@@ -349,7 +349,7 @@ func (m *powerCutRun) checkFailover(what string, inSync, rebooted bool, sequence
 		m.failf("%s: %v", what, err)
 		return
 	}
-	if rebooted && status.Complete {
+	if rebooted && status.Resumable {
 		m.failf("%s: a replica without its memory says that it can be resumed", what)
 	}
 	if m.resume {
@@ -365,13 +365,13 @@ func (m *powerCutRun) checkFailover(what string, inSync, rebooted bool, sequence
 		}
 	}
 	content := m.peer.DiskConsistency()
-	if inSync && content.Held {
+	if inSync && content.HasPreResyncContent {
 		m.failf("%s: a replica that counts keeps something older", what)
 	}
 	if err := m.peer.PromoteDisks(ctx, 9); err != nil {
 		m.failf("%s: the disks are not taken over: %v", what, err)
 	} else if err := m.checkConsistent(content); err != nil {
-		m.failf("%s: the disks were held %v, whole %v: %v", what, content.Held, content.Consistent, err)
+		m.failf("%s: the disks were held %v, whole %v: %v", what, content.HasPreResyncContent, content.Consistent, err)
 	} else if inSync && !rebooted && !m.resume {
 		if err := m.guest.writeHistory.checkRule(m.peer.config.Disks, ackedBy(acked)); err != nil {
 			m.failf("%s: a replica that counts lacks a write: %v", what, err)
@@ -386,10 +386,10 @@ func (m *powerCutRun) checkFailover(what string, inSync, rebooted bool, sequence
 
 // checkConsistent checks disks that were reported consistent, or that preserved a consistent state.
 func (m *powerCutRun) checkConsistent(content mirror.ReplicaConsistency) error {
-	if content.Held {
+	if content.HasPreResyncContent {
 		preservedRuns.Add(1)
 	}
-	if !content.Held && !content.Consistent {
+	if !content.HasPreResyncContent && !content.Consistent {
 		return nil
 	}
 	return m.guest.writeHistory.checkCrashConsistent(m.peer.config.Disks)

@@ -199,11 +199,11 @@ func (p *Protector) precopy(ctx context.Context, captured *capturedState) error 
 		if took > longPass.Seconds() {
 			p.writeBehind(ctx)
 		}
-		if remaining, sending = p.remainingPages(stats.Pages), 0; !flushed {
+		if remaining, sending = p.remainingPages(stats.PagesChanged), 0; !flushed {
 			continue
 		}
-		sending, captured.rates = time.Since(began), rates{float64(remaining*memory.PageSize) / took, float64(stats.Pages*memory.PageSize) / took}
-		if time.Since(started) > maxStallTime && remaining > stats.Pages/2 { // explain the delay now, because the checkpoint may take minutes to complete
+		sending, captured.rates = time.Since(began), rates{float64(remaining*memory.PageSize) / took, float64(stats.PagesChanged*memory.PageSize) / took}
+		if time.Since(started) > maxStallTime && remaining > stats.PagesChanged/2 { // explain the delay now, because the checkpoint may take minutes to complete
 			p.setStrain(describeDelay(c.throttle, captured.rates))
 		}
 	}
@@ -274,7 +274,7 @@ func (p *Protector) precopyForSwitchover(ctx context.Context) error {
 		if err := p.sender.SendPreCopy(ctx, replica.OutgoingCheckpoint{}); err != nil {
 			return err
 		}
-		previous, changed = remaining, stats.Pages
+		previous, changed = remaining, stats.PagesChanged
 	}
 	return nil
 }
@@ -305,8 +305,8 @@ func (p *Protector) sendOverflow(ctx context.Context, out replica.OutgoingCheckp
 // the next checkpoint's pre-copy starts.
 func (p *Protector) updatePrecopyHistory(captured *capturedState) {
 	p.lastPrecopy = precopyHistory{
-		quiet:   captured.precopy.Read+captured.memory.Read <= 2*convergedPages,
-		changed: max(captured.precopy.Pages, captured.memory.Pages),
+		quiet:   captured.precopy.PagesRead+captured.memory.PagesRead <= 2*convergedPages,
+		changed: max(captured.precopy.PagesChanged, captured.memory.PagesChanged),
 	}
 	// Start the next checkpoint with the buffer size that this one needed. Otherwise pre-copy would
 	// again throttle the guest in vain before it enlarges the buffer.

@@ -121,7 +121,7 @@ func TestBufferStaysBounded(t *testing.T) {
 	}
 	for _, full := range []bool{true, false} {
 		g.dirtyAll()
-		if report := g.checkpoint(t, p); report.Full != full || report.PausePages != 0 || report.PageBytes != size {
+		if report := g.checkpoint(t, p); report.Full != full || report.PagesCopiedInPause != 0 || report.PageBytes != size {
 			t.Errorf("%+v", report)
 		}
 		g.requireReplicated(t)
@@ -204,7 +204,7 @@ func TestAuditRepairsTheReplica(t *testing.T) {
 	if err := p.runBetweenCheckpoints(t.Context(), func(context.Context) (bool, error) { p.auditor = auditor{}; return false, nil }); err != nil {
 		t.Fatal(err)
 	}
-	if reason := <-fellBack; !errors.Is(reason, memory.ErrMissedWrite) || p.DirtyPageTracking().Name != memory.Hashing {
+	if reason := <-fellBack; !errors.Is(reason, memory.ErrMissedWrite) || p.DirtyPageTracking().Name != memory.TrackingByHashing {
 		t.Errorf("%v: %+v", reason, p.DirtyPageTracking())
 	}
 	<-repaired
@@ -229,5 +229,5 @@ func TestVerifyMemory(t *testing.T) {
 	writeUntracked(t, g.replicaPath(t), 19<<20)
 	verify(MemoryVerifyResult{Compared: size, Differed: memory.PageSize})
 	writeUntracked(t, g.path, 18<<20)
-	verify(MemoryVerifyResult{Compared: size, Missed: true})
+	verify(MemoryVerifyResult{Compared: size, TrackerMissedWrite: true})
 }

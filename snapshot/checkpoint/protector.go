@@ -20,9 +20,9 @@ import (
 type Machine interface {
 	// QueryStatus returns QEMU's run state, such as "running" or "paused".
 	QueryStatus(ctx context.Context) (string, error)
-	// StopCPUs pauses the guest and flushes its disks. Continue resumes the guest.
+	// StopCPUs pauses the guest and flushes its disks. ResumeCPUs resumes the guest.
 	StopCPUs(ctx context.Context) error
-	Continue(ctx context.Context) error
+	ResumeCPUs(ctx context.Context) error
 	// SaveDevices returns the device state of the paused guest.
 	SaveDevices(ctx context.Context) ([]byte, error)
 	// AnnouncePause notifies the guard that the guest is about to be paused for a checkpoint. The
@@ -41,17 +41,17 @@ type DiskMirror interface {
 	// Start creates the mirror jobs and exports from scratch. The replicator must already be
 	// listening.
 	Start(ctx context.Context) error
-	// Stop removes everything that Start created. It returns vm.ErrMirror if a mirror has failed.
+	// Stop removes everything that Start created. It returns vm.ErrMirrorJobFailed if a mirror has failed.
 	// The caller must then call ForceStop, during which the guest must not write.
 	Stop(ctx context.Context) error
 	ForceStop(ctx context.Context) error
 	// Check returns nil if every write to every disk has been mirrored since Start, and the mirrors
 	// are still active.
 	Check(ctx context.Context) error
-	// BlockedDisk returns a disk whose guest write is waiting for its mirror job to reconnect, or
-	// "" if there is none. missing names the disks whose jobs have not reconnected. BlockedDisk
+	// DiskWaitingForTarget returns a disk whose guest write is waiting for its mirror job to reconnect, or
+	// "" if there is none. missing names the disks whose jobs have not reconnected. DiskWaitingForTarget
 	// also fails if Check would.
-	BlockedDisk(ctx context.Context, missing []string) (disk string, err error)
+	DiskWaitingForTarget(ctx context.Context, missing []string) (disk string, err error)
 }
 
 // OutputBuffer buffers a guest's outgoing network traffic until the peer has the checkpoint that
@@ -79,38 +79,38 @@ type MirroredDisk struct {
 
 // ProtectorConfig describes the guest to protect.
 type ProtectorConfig struct {
-	UUID  string
-	Epoch uint64
-	RAM   string // path of the RAM file; empty for disk replication without checkpoints
+	UUID    string
+	Epoch   uint64
+	RAMPath string // path of the RAM file; empty for disk replication without checkpoints
 	// SyncVideoRAM, if set, copies memory that is private to QEMU into the RAM file while the guest
-	// is paused. It returns ErrNotYet if the guest cannot be captured at the moment.
-	SyncVideoRAM func(ctx context.Context) error
-	RAMSize      int64
-	Dirty        *memory.DirtyLog // tracks the RAM file; if nil, every checkpoint hashes all memory
-	PID          int              // QEMU's process ID
-	SpecHash     []byte           // hash of the spec that the device state belongs to
-	CounterPath  string           // path of the sequence counter file
-	Disks        []MirroredDisk
+	// is paused. It returns ErrCaptureNotReady if the guest cannot be captured at the moment.
+	SyncVideoRAM        func(ctx context.Context) error
+	RAMSize             int64
+	DirtyPageLog        *memory.DirtyLog // tracks the RAM file; if nil, every checkpoint hashes all memory
+	PID                 int              // QEMU's process ID
+	SpecHash            []byte           // hash of the spec that the device state belongs to
+	SequenceCounterPath string           // path of the sequence counter file
+	Disks               []MirroredDisk
 	// DiskFiles returns the current paths of the disk images. It may be nil.
-	DiskFiles    func() []string
-	Mirror       DiskMirror                     // mirrors Disks
-	TargetSocket string                         // Unix socket on which the replicator serves the mirror
-	NBDSocket    string                         // Unix socket on which QEMU exports the disks
-	Map          mirror.ResyncBitmapFileOptions // where the map of out-of-sync chunks is stored
-	Activity     *ActivityLogConfig             // if nil, every start of the mirrors causes a full resync
-	ResyncRate   func() int64                   // resync rate limit in bytes per second; nil or 0 for no limit
-	Machine      Machine
-	Share        *replica.BandwidthArbiter // shares the link with this node's other guests; may be nil
-	Pauses       *GuestPauseSerializer     // serializes the pauses of this node's guests
+	DiskFiles          func() []string
+	Mirror             DiskMirror                     // mirrors Disks
+	MirrorTargetSocket string                         // Unix socket on which the replicator serves the mirror
+	NBDSocket          string                         // Unix socket on which QEMU exports the disks
+	ResyncBitmapFile   mirror.ResyncBitmapFileOptions // where the map of out-of-sync chunks is stored
+	ActivityLog        *ActivityLogConfig             // if nil, every start of the mirrors causes a full resync
+	ResyncRate         func() int64                   // resync rate limit in bytes per second; nil or 0 for no limit
+	Machine            Machine
+	BandwidthArbiter   *replica.BandwidthArbiter // shares the link with this node's other guests; may be nil
+	PauseSerializer    *GuestPauseSerializer     // serializes the pauses of this node's guests
 
 	// Output buffers the guest's network output. It is nil if output is never buffered.
 	Output OutputBuffer
-	// Budget returns the allowed cost of output buffering, which determines when checkpoints are
+	// OutputBufferingBudget returns the allowed cost of output buffering, which determines when checkpoints are
 	// taken. Nil means that output is not buffered.
-	Budget func() OutputBufferingBudget
-	// Pace returns the checkpoint interval and throttling for a live migration in progress. If Pace
+	OutputBufferingBudget func() OutputBufferingBudget
+	// MigrationThrottle returns the checkpoint interval and throttling for a live migration in progress. If MigrationThrottle
 	// is nil, checkpoints always use the normal settings.
-	Pace func() MigrationThrottle
+	MigrationThrottle func() MigrationThrottle
 	// Connections returns the guest's open network connections. It is nil if they are not tracked.
 	Connections func() []byte
 	// ClockLag returns the time that the guest's clock has lost in pauses. It is nil if that time
@@ -124,13 +124,13 @@ type ProtectorConfig struct {
 	// SpareMemory returns how many bytes of memory this host can spare. It is nil if that is
 	// unknown.
 	SpareMemory func() int64
-	// Degrade durably marks the peer's replica outdated, so that the guest may continue without it;
-	// see mirror.Options.Degrade.
-	Degrade func(ctx context.Context) error
-	// Synced is called when the replica is in sync: after the first checkpoint is committed or, for
+	// MarkReplicaOutdated durably marks the peer's replica outdated, so that the guest may continue without it;
+	// see mirror.Options.MarkReplicaOutdated.
+	MarkReplicaOutdated func(ctx context.Context) error
+	// MarkReplicaInSync is called when the replica is in sync: after the first checkpoint is committed or, for
 	// a guest without checkpoints, after the disks are resynced.
-	Synced func(ctx context.Context) error
-	Log    *slog.Logger
+	MarkReplicaInSync func(ctx context.Context) error
+	Log               *slog.Logger
 
 	ackDeadline    time.Duration // for tests; sets mirror.Options.AckTimeout; 0 for the default
 	testAckTimeout time.Duration // for tests; replaces ackTimeout unless 0
@@ -146,7 +146,7 @@ type Protector struct {
 	activity           *activityLogger    // nil without disks or without a ledger
 	quiesced           atomic.Bool        // the guest is permanently paused and all its writes are mirrored
 	image              *memory.Image
-	copy               *memory.Copier
+	copy               *memory.IncrementalRAMCopier
 	lastPrecopy        precopyHistory
 	buffersOutput      bool // output buffering has started on this link; owned by the checkpoint loop
 	auditor            auditor
@@ -182,7 +182,7 @@ func NewProtector(config ProtectorConfig) (_ *Protector, err error) {
 			err = errors.Join(err, p.closeMemory())
 		}
 	}()
-	if config.RAM != "" {
+	if config.RAMPath != "" {
 		if err := p.openMemory(); err != nil {
 			return nil, fmt.Errorf("protect the guest: %w", err)
 		}
@@ -205,13 +205,13 @@ func (p *Protector) serveDisks(ctx context.Context) (err error) {
 	config := p.config
 	options := mirror.Options{
 		Guest: config.UUID, Epoch: config.Epoch, Disks: config.replicatorDisks(), Outdated: config.Outdated,
-		DirtyMap: config.Map, RateLimit: config.ResyncRate, Degrade: config.Degrade, InSync: p.onDisksSynced, AckTimeout: config.ackDeadline,
+		ResyncBitmapFile: config.ResyncBitmapFile, RateLimit: config.ResyncRate, MarkReplicaOutdated: config.MarkReplicaOutdated, MarkReplicaInSync: p.onDisksSynced, AckTimeout: config.ackDeadline,
 	}
-	if config.Activity != nil {
+	if config.ActivityLog != nil {
 		if p.activity, err = newActivityLogger(p); err != nil {
 			return err
 		}
-		listener, err := mirror.ListenUnix(p.activity.Tracking.ActivityLogSocket)
+		listener, err := mirror.ListenUnix(p.activity.WriteTracker.ActivityLogSocket)
 		if err != nil {
 			return fmt.Errorf("listen for the activity log: %w", err)
 		}
@@ -243,8 +243,8 @@ func (c *ProtectorConfig) replicatorDisks() []mirror.Disk {
 	export := c.NBDSocket
 	for _, d := range c.Disks {
 		disks = append(disks, mirror.Disk{
-			Name: d.Name, Size: d.Size, Socket: c.TargetSocket,
-			Source: func(ctx context.Context) (mirror.LiveDiskReader, error) { return nbd.Dial(ctx, export, d.Name) },
+			Name: d.Name, Size: d.Size, Socket: c.MirrorTargetSocket,
+			OpenLiveDisk: func(ctx context.Context) (mirror.LiveDiskReader, error) { return nbd.Dial(ctx, export, d.Name) },
 		})
 	}
 	return disks
@@ -291,13 +291,13 @@ func (p *Protector) StopDiskMirrors(ctx context.Context) error {
 	if err := p.removeMirrors(ctx); err != nil || p.activity == nil {
 		return err
 	}
-	return p.activity.Tracking.RemoveActivityLogFilters(ctx)
+	return p.activity.WriteTracker.RemoveActivityLogFilters(ctx)
 }
 
 // removeMirrors stops the mirrors, whatever state they are in.
 func (p *Protector) removeMirrors(ctx context.Context) error {
 	err := p.config.Mirror.Stop(ctx)
-	if !errors.Is(err, vm.ErrMirror) {
+	if !errors.Is(err, vm.ErrMirrorJobFailed) {
 		return err
 	}
 	return p.whilePaused(ctx, p.config.Mirror.ForceStop)
@@ -317,7 +317,7 @@ func (p *Protector) onDisksSynced(ctx context.Context) error {
 	if p.sender != nil {
 		return nil // the replica is in sync only after the first checkpoint is committed
 	}
-	return p.config.Synced(ctx)
+	return p.config.MarkReplicaInSync(ctx)
 }
 
 // DialFunc opens a disk or checkpoint stream to the peer, and returns the peer's description of its

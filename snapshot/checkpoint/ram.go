@@ -9,21 +9,21 @@ import (
 )
 
 func (p *Protector) openMemory() (err error) {
-	if p.image, err = memory.OpenImage(p.config.RAM, p.config.RAMSize); err != nil {
+	if p.image, err = memory.OpenImage(p.config.RAMPath, p.config.RAMSize); err != nil {
 		return err
 	}
-	if p.config.Dirty == nil {
-		p.config.Dirty = memory.NewAlwaysDirtyLog(p.image.PageCount())
+	if p.config.DirtyPageLog == nil {
+		p.config.DirtyPageLog = memory.NewAlwaysDirtyLog(p.image.PageCount())
 	}
-	if p.copy, err = memory.NewCopier(p.image, p.config.Dirty); err != nil {
+	if p.copy, err = memory.NewCopier(p.image, p.config.DirtyPageLog); err != nil {
 		return err
 	}
-	counter, err := replica.OpenSequenceCounter(p.config.CounterPath)
+	counter, err := replica.OpenSequenceCounter(p.config.SequenceCounterPath)
 	if err != nil {
 		return err
 	}
 	p.sender, err = replica.NewSender(replica.SenderConfig{
-		Epoch: p.config.Epoch, SpecHash: p.config.SpecHash, Copy: p.copy, Sequencer: counter, Share: p.config.Share, Rate: func() int64 { return p.pace().Rate }, Log: p.config.Log, AckTimeout: cmp.Or(p.config.testAckTimeout, ackTimeout),
+		Epoch: p.config.Epoch, SpecHash: p.config.SpecHash, RAMCopier: p.copy, Sequencer: counter, BandwidthArbiter: p.config.BandwidthArbiter, Rate: func() int64 { return p.pace().Rate }, Log: p.config.Log, AckTimeout: cmp.Or(p.config.testAckTimeout, ackTimeout),
 	})
 	p.lastPrecopy.changed = unknownPages
 	return err
@@ -35,7 +35,7 @@ func (p *Protector) DirtyPageTracking() memory.DirtyTrackingStatus {
 	if p.copy == nil {
 		return memory.DirtyTrackingStatus{}
 	}
-	return p.config.Dirty.TrackingStatus()
+	return p.config.DirtyPageLog.TrackingStatus()
 }
 
 // PageBufferBytes returns how many bytes of host memory the dirty-page buffer uses.

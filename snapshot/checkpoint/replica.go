@@ -39,13 +39,13 @@ type ReplicaConfig struct {
 	MaxRAM      func() int64 // RAM size in the guest's current spec; nil for no limit
 	SpareMemory func() int64 // bytes still available in RAMDir; nil if unknown
 	BootID      string       // this host's boot ID; empty to read it from the kernel
-	// HoldLimit is the maximum number of bytes used to preserve the disks' consistent content
+	// MaxResyncUndoBytes is the maximum number of bytes used to preserve the disks' consistent content
 	// during a resync. 0 means a quarter of their size.
-	HoldLimit        int64
-	Ledger           *ledger.Ledger          // resync metadata of this host's copy of the disks; may be nil
-	Retention        *DivergedBlockLogConfig // preserves the diverged blocks of a former owner's disks; may be nil
-	OwnerSilentSince func() time.Time        // when the owner last became unreachable; may be nil
-	OwnerLastSeen    func() time.Time        // when the last message from the owner arrived; may be nil
+	MaxResyncUndoBytes int64
+	Ledger             *ledger.Ledger          // resync metadata of this host's copy of the disks; may be nil
+	DivergedBlockLog   *DivergedBlockLogConfig // preserves the diverged blocks of a former owner's disks; may be nil
+	OwnerSilentSince   func() time.Time        // when the owner last became unreachable; may be nil
+	OwnerLastSeen      func() time.Time        // when the last message from the owner arrived; may be nil
 	// OnEvent, if set, receives the kind and text of each event that the operator should see.
 	OnEvent func(kind, text string)
 	Log     *slog.Logger
@@ -106,7 +106,7 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 		}
 		r.receiver = mirror.NewReceiver(mirror.ReceiverOptions{
 			OnResynced: resynced,
-			Guest:      config.UUID, Epoch: config.Epoch, Disks: r.disks, Identity: r.identity, Ledger: config.Ledger, HoldLimit: config.HoldLimit, OwnerSilentSince: config.OwnerSilentSince, OwnerLastSeen: config.OwnerLastSeen, OnEvent: config.OnEvent,
+			Guest:      config.UUID, Epoch: config.Epoch, Disks: r.disks, StateFile: r.identity, Ledger: config.Ledger, MaxResyncUndoBytes: config.MaxResyncUndoBytes, OwnerSilentSince: config.OwnerSilentSince, OwnerLastSeen: config.OwnerLastSeen, OnEvent: config.OnEvent,
 		}, config.Log)
 		if err := r.receiver.RecoverPreResyncUndoLogs(); err != nil {
 			return nil, fmt.Errorf("open the replica: %w", err)
@@ -120,7 +120,7 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 // IsReplicaDamaged reports whether OpenReplica failed because of the contents of the replica's
 // files, in which case retrying cannot help.
 func IsReplicaDamaged(err error) bool {
-	return errors.Is(err, undo.ErrSize) || errors.Is(err, undo.ErrDamaged) || errors.Is(err, undo.ErrMarker) || errors.Is(err, replica.ErrRecord)
+	return errors.Is(err, undo.ErrWrongDiskSize) || errors.Is(err, undo.ErrDamaged) || errors.Is(err, undo.ErrNoSuchMarker) || errors.Is(err, replica.ErrRecordDamaged)
 }
 
 // openDisk opens a disk, growing it first if necessary. Growing preserves the current content and
@@ -327,7 +327,7 @@ func (r *replicaDisks) MergeRollbackMarkers(keep, before uint64) error {
 	var used int64
 	for name, disk := range r.disks {
 		marks := len(disk.RollbackMarkers())
-		if err := disk.MergeMarkers(keep, before); err != nil {
+		if err := disk.MergeRollbackMarkers(keep, before); err != nil {
 			return fmt.Errorf("disk %s: %w", name, err)
 		}
 		merged = merged || len(disk.RollbackMarkers()) < marks

@@ -53,7 +53,7 @@ func (g *scriptedOwner) beginResync() error {
 	}
 	// An empty Zero frame is a barrier: its acknowledgement proves that the replica has processed
 	// the preceding request to preserve its disks.
-	err := g.frame(mirror.KindZero, func(id uint64) any { return &mirror.WriteZeroes{Disk: 0, ID: id, Offset: 0, Length: 0} })
+	err := g.frame(mirror.KindWriteZeroes, func(id uint64) any { return &mirror.WriteZeroes{Disk: 0, ID: id, Offset: 0, Length: 0} })
 	g.preserved = err == nil && g.holdMark != 0
 	return err
 }

@@ -39,7 +39,7 @@ type scriptedOwner struct {
 	ram        []byte
 	file       *memory.WritableImage
 	image      *memory.Image
-	copy       *memory.Copier
+	copy       *memory.IncrementalRAMCopier
 	agents     byte
 	sender     *replica.Sender
 	number     uint64
@@ -64,7 +64,7 @@ type scriptedOwner struct {
 func replicaConfigIn(root, ram string) ReplicaConfig {
 	config := ReplicaConfig{
 		UUID: "8f14e45f-ceea-467f-9538-6d1a1f0f1a11", Epoch: testEpoch, Dir: filepath.Join(root, "guest", "replica"), RAMDir: ram,
-		MaxRAM: func() int64 { return testRAMSize }, HoldLimit: 1 << 20, Log: slog.New(slog.DiscardHandler), BootID: "boot-1",
+		MaxRAM: func() int64 { return testRAMSize }, MaxResyncUndoBytes: 1 << 20, Log: slog.New(slog.DiscardHandler), BootID: "boot-1",
 	}
 	for i, sectors := range []int64{203, 130} {
 		name := fmt.Sprintf("d%d", i)
@@ -106,7 +106,7 @@ func (g *scriptedOwner) restartAgent() error {
 		return err
 	}
 	g.agents++
-	g.sender, err = replica.NewSender(replica.SenderConfig{Epoch: g.config.Epoch, SpecHash: []byte{g.agents}, Copy: g.copy, Sequencer: g, AckTimeout: 10 * time.Second})
+	g.sender, err = replica.NewSender(replica.SenderConfig{Epoch: g.config.Epoch, SpecHash: []byte{g.agents}, RAMCopier: g.copy, Sequencer: g, AckTimeout: 10 * time.Second})
 	if err != nil {
 		return err
 	}
@@ -178,7 +178,7 @@ func (g *scriptedOwner) write(w sectorWrite) error {
 
 func (g *scriptedOwner) zero(w sectorWrite) error {
 	number := uint32(slices.IndexFunc(g.config.Disks, func(d DiskImage) bool { return d.Name == w.disk }))
-	err := g.frame(mirror.KindZero, func(id uint64) any {
+	err := g.frame(mirror.KindWriteZeroes, func(id uint64) any {
 		return &mirror.WriteZeroes{Disk: number, ID: id, Offset: int64(w.first) * sector, Length: int64(w.count) * sector}
 	})
 	if err == nil {
@@ -231,7 +231,7 @@ func (g *scriptedOwner) pause() (out replica.OutgoingCheckpoint, err error) {
 	g.ramAtPause[out.Sequence] = slices.Clone(g.ram)
 	g.writeHistory.mark(out.Sequence)
 	out.DeviceState, out.RunState = fmt.Appendf(nil, "devices %d", out.Sequence), "running"
-	return out, g.frame(mirror.KindMarker, func(id uint64) any { return &mirror.RollbackMarker{ID: id, Sequence: out.Sequence} })
+	return out, g.frame(mirror.KindRollbackMarker, func(id uint64) any { return &mirror.RollbackMarker{ID: id, Sequence: out.Sequence} })
 }
 
 // checkpoint captures a checkpoint, writes more data, and then sends the checkpoint.

@@ -18,25 +18,25 @@ type GuestCapture struct {
 	RunState string        // QEMU's run state before the pause
 	Devices  []byte
 	Memory   *memory.CapturedRAM // nil if only the disks were captured; its holder must close it
-	// Since names an earlier capture. Memory then holds only the pages that may have changed since
-	// that capture. If Since is empty, Memory is complete.
-	Since string
-	// Baseline holds the page hashes that let the next capture be incremental. To keep the hashes
+	// BaseSnapshotID names an earlier capture. Memory then holds only the pages that may have changed since
+	// that capture. If BaseSnapshotID is empty, Memory is complete.
+	BaseSnapshotID string
+	// PageHashes holds the page hashes that let the next capture be incremental. To keep the hashes
 	// after GuestCapture.Close, the caller must take them and set this field to nil.
-	Baseline *memory.SnapshotPageHashes
+	PageHashes *memory.SnapshotPageHashes
 }
 
 // CaptureConfig describes a one-time capture of a guest.
 type CaptureConfig struct {
-	UUID        string
-	Machine     Machine
-	CounterPath string                // path of the counter file that numbers the pauses
-	Pauses      *GuestPauseSerializer // serializes the pauses of this node's guests
-	Log         *slog.Logger
+	UUID                string
+	Machine             Machine
+	SequenceCounterPath string                // path of the counter file that numbers the pauses
+	PauseSerializer     *GuestPauseSerializer // serializes the pauses of this node's guests
+	Log                 *slog.Logger
 
-	RAM          string // path of the RAM file; empty to capture only the disks
+	RAMPath      string // path of the RAM file; empty to capture only the disks
 	RAMSize      int64
-	Dirty        *memory.DirtyLog
+	DirtyPageLog *memory.DirtyLog
 	PID          int                         // QEMU's process ID
 	DiskFiles    func() []string             // returns the current paths of the disk images; may be nil
 	SyncVideoRAM func(context.Context) error // copies QEMU's private video memory into the RAM file; may be nil
@@ -46,20 +46,20 @@ type CaptureConfig struct {
 
 // CaptureOptions controls how a guest is captured.
 type CaptureOptions struct {
-	// Disks captures the disks. It is called while the guest is paused.
-	Disks func(context.Context) error
-	// Around, if set, must call do, which pauses and captures the guest. It lets the caller act on
+	// CaptureDisks captures the disks. It is called while the guest is paused.
+	CaptureDisks func(context.Context) error
+	// WrapPause, if set, must call do, which pauses and captures the guest. It lets the caller act on
 	// the guest immediately before and after the pause.
-	Around func(ctx context.Context, do func(context.Context) error) error
-	ID     string // name of the capture
-	Spool  memory.SnapshotSpoolOptions
+	WrapPause func(ctx context.Context, do func(context.Context) error) error
+	ID        string // name of the capture
+	Spool     memory.SnapshotSpoolOptions
 }
 
 func (t CaptureOptions) around(ctx context.Context, do func(context.Context) error) error {
-	if t.Around == nil {
+	if t.WrapPause == nil {
 		return do(ctx)
 	}
-	return t.Around(ctx, do)
+	return t.WrapPause(ctx, do)
 }
 
 // errClosed means that the Protector has been closed.
@@ -101,20 +101,20 @@ func (p *Protector) CaptureSnapshot(ctx context.Context, opts CaptureOptions, wi
 // of it.
 func CaptureWithoutProtector(ctx context.Context, config CaptureConfig) (result GuestCapture, err error) {
 	p := &Protector{log: config.Log.With("guest", config.UUID), captureLock: make(chan struct{}, 1), config: ProtectorConfig{
-		UUID: config.UUID, Machine: config.Machine, CounterPath: config.CounterPath, Pauses: config.Pauses, Log: config.Log,
-		RAM: config.RAM, RAMSize: config.RAMSize, Dirty: config.Dirty, PID: config.PID, SyncVideoRAM: config.SyncVideoRAM, DiskFiles: config.DiskFiles,
+		UUID: config.UUID, Machine: config.Machine, SequenceCounterPath: config.SequenceCounterPath, PauseSerializer: config.PauseSerializer, Log: config.Log,
+		RAMPath: config.RAMPath, RAMSize: config.RAMSize, DirtyPageLog: config.DirtyPageLog, PID: config.PID, SyncVideoRAM: config.SyncVideoRAM, DiskFiles: config.DiskFiles,
 	}}
 	defer p.serving.Wait()
-	if config.RAM == "" {
-		defer config.Pauses.acquire(ctx)()
+	if config.RAMPath == "" {
+		defer config.PauseSerializer.acquire(ctx)()
 	}
-	return p.CaptureSnapshot(ctx, config.CaptureOptions, config.RAM != "")
+	return p.CaptureSnapshot(ctx, config.CaptureOptions, config.RAMPath != "")
 }
 
 // Close releases the captured memory and its page hashes.
 func (s *GuestCapture) Close() (err error) {
-	s.Baseline.Close()
-	if s.Baseline = nil; s.Memory != nil {
+	s.PageHashes.Close()
+	if s.PageHashes = nil; s.Memory != nil {
 		err = s.Memory.Close()
 		s.Memory = nil
 	}
@@ -124,12 +124,12 @@ func (s *GuestCapture) Close() (err error) {
 // captureWithMemory copies most of the guest's memory to a temporary file while the guest runs, and
 // the remainder while it is paused.
 func (p *Protector) captureWithMemory(ctx context.Context, opts CaptureOptions) (result GuestCapture, err error) {
-	image, err := memory.OpenImage(p.config.RAM, p.config.RAMSize)
+	image, err := memory.OpenImage(p.config.RAMPath, p.config.RAMSize)
 	if err != nil {
 		return result, err
 	}
 	defer image.Close()
-	spool, err := memory.NewSnapshotSpool(image, p.config.Dirty, opts.Spool)
+	spool, err := memory.NewSnapshotSpool(image, p.config.DirtyPageLog, opts.Spool)
 	if err != nil {
 		return result, err
 	}
@@ -141,8 +141,8 @@ func (p *Protector) captureWithMemory(ctx context.Context, opts CaptureOptions) 
 	if err != nil {
 		return result, err
 	}
-	result = GuestCapture{Time: captured.pausedAt, Pause: captured.pause, RunState: captured.RunState, Devices: captured.DeviceState, Since: spool.BaseSnapshotID()}
-	result.Memory, result.Baseline, err = spool.Finish(opts.ID)
+	result = GuestCapture{Time: captured.pausedAt, Pause: captured.pause, RunState: captured.RunState, Devices: captured.DeviceState, BaseSnapshotID: spool.BaseSnapshotID()}
+	result.Memory, result.PageHashes, err = spool.Finish(opts.ID)
 	return result, err
 }
 
@@ -162,7 +162,7 @@ func precopyToSpool(ctx context.Context, spool *memory.SnapshotSpool) error {
 		if err != nil {
 			return err
 		}
-		changed = stats.Pages
+		changed = stats.PagesChanged
 	}
 }
 
@@ -182,11 +182,11 @@ func (p *Protector) pauseAndSpool(ctx context.Context, opts CaptureOptions, spoo
 		return captured, err
 	}
 	limit := max(bufferSize(p.config.RAMSize), min(burstSize(p.config.RAMSize), opts.Spool.SpareMemory))
-	captured.captureDisks, captured.copyMemory = opts.Disks, func(ctx context.Context) (memory.CopyStats, error) {
+	captured.captureDisks, captured.copyMemory = opts.CaptureDisks, func(ctx context.Context) (memory.CopyStats, error) {
 		spool.CollectDirtyWhilePaused()
 		return spool.CopyPendingPages(ctx, limit, runtime.NumCPU())
 	}
-	defer p.config.Pauses.acquire(ctx)()
+	defer p.config.PauseSerializer.acquire(ctx)()
 	err = opts.around(ctx, func(ctx context.Context) error { return p.pauseAndCapture(ctx, &captured, pauseTimeout, nil) })
 	return captured, err
 }
@@ -202,7 +202,7 @@ func (p *Protector) captureDisksOnly(ctx context.Context, opts CaptureOptions) (
 		defer func() { result.Pause = time.Since(requestedAt) }()
 		return p.whilePaused(ctx, func(ctx context.Context) error {
 			result.Time = time.Now()
-			return opts.Disks(ctx)
+			return opts.CaptureDisks(ctx)
 		})
 	})
 	return result, err

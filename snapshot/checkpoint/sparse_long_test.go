@@ -35,7 +35,7 @@ func TestSparse(t *testing.T) {
 	defer disk.Close()
 	nothing := func(context.Context) error { return nil }
 	owner, err := mirror.New(mirror.Options{
-		Guest: "g", Epoch: 1, Disks: config.replicatorDisks(), Degrade: nothing, InSync: nothing,
+		Guest: "g", Epoch: 1, Disks: config.replicatorDisks(), MarkReplicaOutdated: nothing, MarkReplicaInSync: nothing,
 		AckTimeout: 20 * time.Second, // tolerate a heavily loaded machine
 	}, log)
 	check(t, err)

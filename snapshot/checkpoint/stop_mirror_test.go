@@ -21,7 +21,7 @@ func TestStopMirror(t *testing.T) {
 	agent.stop()
 	agent = newTestAgent(t, config, file, true) // the replica is in sync and cannot be marked outdated
 	monitor.RunQEMUIO(t, "aio_write -q -P 9 0 1M")
-	eventually(t, "a write waits at the agent", func() bool { return agent.replicator.State().Waiting > 0 })
+	eventually(t, "a write waits at the agent", func() bool { return agent.replicator.State().UnacknowledgedWrites > 0 })
 	if err := monitor.ResizeDisk(t, 2*sparseDiskSize); err == nil {
 		t.Error("test precondition failed: QEMU resized a mirrored disk")
 	}
@@ -65,7 +65,7 @@ func TestStopMirrorDuringWrites(t *testing.T) {
 	t.Run("good", func(t *testing.T) {
 		agent, monitor := start(t)
 		monitor.RunQEMUIO(t, "aio_write -q -P 9 0 1M")
-		eventually(t, "a write waits at the agent", func() bool { return agent.replicator.State().Waiting > 0 })
+		eventually(t, "a write waits at the agent", func() bool { return agent.replicator.State().UnacknowledgedWrites > 0 })
 		ended := make(chan error, 1)
 		go func() { ended <- agent.removeMirrors(t.Context()) }()
 		time.Sleep(100 * time.Millisecond)
@@ -79,7 +79,7 @@ func TestStopMirrorDuringWrites(t *testing.T) {
 		// Wait for the reconnect first. A connection that is being re-established cannot be cut,
 		// because QEMU would complete it anyway.
 		monitor.RunQEMUIO(t, "aio_write -q -P 9 0 1M")
-		eventually(t, "a write waits at the agent", func() bool { return agent.replicator.State().Waiting > 0 })
+		eventually(t, "a write waits at the agent", func() bool { return agent.replicator.State().UnacknowledgedWrites > 0 })
 		monitor.YankMirror(t)
 		monitor.RunQEMUIO(t, "write -P 3 0 1M")
 		monitor.RunQEMUIO(t, "aio_write -q -P 9 0 64M")

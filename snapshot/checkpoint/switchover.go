@@ -57,7 +57,7 @@ func (p *Protector) serveSwitchover(req switchoverRequest) error {
 
 // switchOver is the part of SwitchOver that runs in the checkpoint loop.
 func (p *Protector) switchOver(ctx context.Context, transfer func(context.Context, uint64) error) error {
-	captured := capturedState{OutgoingCheckpoint: replica.OutgoingCheckpoint{Urgent: true}, copyMemory: func(ctx context.Context) (memory.CopyStats, error) { return p.copyPaused(ctx, bufferBurst) }}
+	captured := capturedState{OutgoingCheckpoint: replica.OutgoingCheckpoint{IgnoreRateLimit: true}, copyMemory: func(ctx context.Context) (memory.CopyStats, error) { return p.copyPaused(ctx, bufferBurst) }}
 	err := p.precopyForSwitchover(ctx)
 	if err == nil {
 		captured.Sequence, err = p.sender.NextSequence()
@@ -73,7 +73,7 @@ func (p *Protector) switchOver(ctx context.Context, transfer func(context.Contex
 		if err != nil {
 			return err
 		}
-		p.publishReport(Stats{Sequence: captured.Sequence, Time: captured.pausedAt, Pause: time.Since(captured.requestedAt), Full: sent.Full, PausePages: captured.memory.Pages,
+		p.publishReport(Stats{Sequence: captured.Sequence, Time: captured.pausedAt, Pause: time.Since(captured.requestedAt), Full: sent.Full, PagesCopiedInPause: captured.memory.PagesChanged,
 			Bytes: int64(sent.Bytes) + int64(sent.DeviceStateBytes), SendTime: sent.Duration})
 		return p.transferOwnership(ctx, captured, transfer)
 	})

@@ -149,15 +149,15 @@ func (g *syntheticGuest) write(random *rand.Rand, n int) error {
 // healthyMirror is a disk mirror that never fails. The test delivers the writes itself.
 type healthyMirror struct{}
 
-func (healthyMirror) Start(context.Context) error                           { return nil }
-func (healthyMirror) Stop(context.Context) error                            { return nil }
-func (healthyMirror) ForceStop(context.Context) error                       { return nil }
-func (healthyMirror) Check(context.Context) error                           { return nil }
-func (healthyMirror) BlockedDisk(context.Context, []string) (string, error) { return "", nil }
+func (healthyMirror) Start(context.Context) error                                    { return nil }
+func (healthyMirror) Stop(context.Context) error                                     { return nil }
+func (healthyMirror) ForceStop(context.Context) error                                { return nil }
+func (healthyMirror) Check(context.Context) error                                    { return nil }
+func (healthyMirror) DiskWaitingForTarget(context.Context, []string) (string, error) { return "", nil }
 
 func (g *syntheticGuest) QueryStatus(context.Context) (string, error) { return "running", nil }
 
-func (g *syntheticGuest) Continue(context.Context) error {
+func (g *syntheticGuest) ResumeCPUs(context.Context) error {
 	if g.stopped {
 		g.stopped = false
 		for range syntheticWriters {

@@ -132,8 +132,8 @@ func (r *checkpointTiming) next(previousStart, waitingSince time.Time, interval,
 }
 
 func (p *Protector) budget() OutputBufferingBudget {
-	if p.config.Budget == nil {
+	if p.config.OutputBufferingBudget == nil {
 		return OutputBufferingBudget{}
 	}
-	return p.config.Budget()
+	return p.config.OutputBufferingBudget()
 }

@@ -24,9 +24,9 @@ type ReplicaPointInTimeView struct {
 
 // PointInTimeViewOptions selects what OpenPointInTimeView provides.
 type PointInTimeViewOptions struct {
-	ID     string               // name of the snapshot, which MarkStoredAsSnapshot records
-	Memory bool                 // include guest memory
-	Usable func(id string) bool // reports whether an earlier snapshot can be the base of incremental memory
+	ID                   string               // name of the snapshot, which MarkStoredAsSnapshot records
+	Memory               bool                 // include guest memory
+	IsUsableBaseSnapshot func(id string) bool // reports whether an earlier snapshot can be the base of incremental memory
 }
 
 // OpenPointInTimeView returns a read-only view of the guest at the last committed checkpoint, for
@@ -44,7 +44,7 @@ func (r *Replica) OpenPointInTimeView(ctx context.Context, opts PointInTimeViewO
 		return nil
 	}
 	if opts.Memory {
-		result.CheckpointCopy, err = r.replica.OpenCheckpointCopy(ctx, opts.ID, opts.Usable, disks)
+		result.CheckpointCopy, err = r.replica.OpenCheckpointCopy(ctx, opts.ID, opts.IsUsableBaseSnapshot, disks)
 	} else {
 		result.CheckpointCopy, err = r.replica.OpenDiskOnlyCheckpointCopy(ctx, disks)
 	}

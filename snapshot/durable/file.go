@@ -8,14 +8,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// File is an open file whose changes are reported to FileSystem.Watch.
+// File is an open file whose changes are reported to FileSystem.BeforeChange.
 type File struct {
 	*os.File
 	files FileSystem
 }
 
 func (f *File) Write(p []byte) (int, error) {
-	if f.files.Watch == nil {
+	if f.files.BeforeChange == nil {
 		return f.File.Write(p)
 	}
 	at, err := f.File.Seek(0, io.SeekCurrent)
@@ -23,7 +23,7 @@ func (f *File) Write(p []byte) (int, error) {
 		return 0, err
 	}
 	if err := f.files.notify(FileChange{Kind: Write, Path: f.Name(), File: f, Offset: at, Data: p}); err != nil {
-		if errors.Is(err, ErrTorn) {
+		if errors.Is(err, ErrTornWrite) {
 			_, _ = f.File.Write(p[:TornWriteLength(p)])
 		}
 		return 0, err
@@ -34,7 +34,7 @@ func (f *File) Write(p []byte) (int, error) {
 // WriteAt writes all of p at off.
 func (f *File) WriteAt(p []byte, off int64) (int, error) {
 	if err := f.files.notify(FileChange{Kind: Write, Path: f.Name(), File: f, Offset: off, Data: p}); err != nil {
-		if errors.Is(err, ErrTorn) {
+		if errors.Is(err, ErrTornWrite) {
 			_, _ = f.File.WriteAt(p[:TornWriteLength(p)], off)
 		}
 		return 0, err
@@ -78,7 +78,7 @@ func (f *File) SyncData() error {
 
 // PunchHole deallocates a range. It returns EOPNOTSUPP if the file system does not support holes.
 func (f *File) PunchHole(off, length int64) error {
-	if err := f.files.notify(FileChange{Kind: Punch, Path: f.Name(), File: f, Offset: off, Length: length}); err != nil {
+	if err := f.files.notify(FileChange{Kind: PunchHole, Path: f.Name(), File: f, Offset: off, Length: length}); err != nil {
 		return err
 	}
 	const punch = unix.FALLOC_FL_PUNCH_HOLE | unix.FALLOC_FL_KEEP_SIZE

@@ -10,17 +10,17 @@ import (
 // FileOperation is the type of a file operation, such as a write, sync or rename.
 type FileOperation string
 
-// These are the operations that FileSystem.Watch can observe.
+// These are the operations that FileSystem.BeforeChange can observe.
 const (
-	Create   FileOperation = "create"
-	Mkdir    FileOperation = "mkdir"
-	Write    FileOperation = "write"
-	Punch    FileOperation = "punch"
-	Truncate FileOperation = "truncate"
-	Sync     FileOperation = "sync"
-	Rename   FileOperation = "rename"
-	Remove   FileOperation = "remove"
-	SyncDir  FileOperation = "syncdir"
+	Create    FileOperation = "create"
+	Mkdir     FileOperation = "mkdir"
+	Write     FileOperation = "write"
+	PunchHole FileOperation = "punch"
+	Truncate  FileOperation = "truncate"
+	Sync      FileOperation = "sync"
+	Rename    FileOperation = "rename"
+	Remove    FileOperation = "remove"
+	SyncDir   FileOperation = "syncdir"
 )
 
 // FileChange describes one operation on a file or on a directory's entries.
@@ -29,32 +29,32 @@ type FileChange struct {
 	Path   string // the path at open, even if the file was renamed since
 	File   *File  // nil if only directory entries change
 	To     string // new path, for Rename
-	Offset int64  // offset for Write and Punch; new length for Truncate
-	Length int64  // for Punch
-	Data   []byte // for Write; valid only during the Watch call
+	Offset int64  // offset for Write and PunchHole; new length for Truncate
+	Length int64  // for PunchHole
+	Data   []byte // for Write; valid only during the BeforeChange call
 }
 
-// ErrTorn can be returned by FileSystem.Watch to simulate a write that a crash cuts off halfway.
-var ErrTorn = errors.New("torn write")
+// ErrTornWrite can be returned by FileSystem.BeforeChange to simulate a write that a crash cuts off halfway.
+var ErrTornWrite = errors.New("torn write")
 
-// FileSystem performs file operations. The zero value is ready to use. Only tests set Watch, which is
+// FileSystem performs file operations. The zero value is ready to use. Only tests set BeforeChange, which is
 // called before each change and fails the change by returning an error.
 type FileSystem struct {
-	Watch func(FileChange) error
+	BeforeChange func(FileChange) error
 }
 
 func (f FileSystem) notify(c FileChange) error {
-	if f.Watch == nil {
+	if f.BeforeChange == nil {
 		return nil
 	}
-	return f.Watch(c)
+	return f.BeforeChange(c)
 }
 
 // Open opens a file for reading and writing. With O_CREATE in flag it creates a missing file, whose
 // directory entry is durable after SyncDir.
 func (f FileSystem) Open(path string, flag int) (*File, error) {
 	file := &File{files: f}
-	if f.Watch != nil && flag&(os.O_CREATE|os.O_TRUNC) != 0 {
+	if f.BeforeChange != nil && flag&(os.O_CREATE|os.O_TRUNC) != 0 {
 		change := FileChange{Kind: Create, Path: path, File: file}
 		if _, err := os.Stat(path); err == nil {
 			change.Kind = Truncate

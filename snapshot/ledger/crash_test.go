@@ -84,12 +84,12 @@ func (w *world) boot(h *host) {
 		h.cache, h.stable, h.left, h.undo = *h.left, *h.left, nil, nil
 	}
 	h.dir, h.simDisk = dir, durabletest.New(w.t, dir, 0, false)
-	watch := h.simDisk.FileSystem().Watch
+	watch := h.simDisk.FileSystem().BeforeChange
 	h.Ledger = open(Options{
-		Dir: dir, LogName: "log", Guest: "g", Boot: fmt.Sprint(h.boots), HasRun: h.hasRun, Log: slog.New(slog.DiscardHandler),
-		Path: func(disk string) string { return filepath.Join(dir, disk) },
-		Stat: func(string) ImageFingerprint { return ImageFingerprint{"file", int64(h.cache[modelChunks])} },
-		Files: durable.FileSystem{Watch: func(c durable.FileChange) error {
+		Dir: dir, ActivityLogFileName: "log", Guest: "g", BootID: fmt.Sprint(h.boots), GuestRanSinceReplica: h.hasRun, Log: slog.New(slog.DiscardHandler),
+		ImagePath: func(disk string) string { return filepath.Join(dir, disk) },
+		Stat:      func(string) ImageFingerprint { return ImageFingerprint{"file", int64(h.cache[modelChunks])} },
+		Files: durable.FileSystem{BeforeChange: func(c durable.FileChange) error {
 			w.step()
 			if c.Kind == durable.Sync && filepath.Base(c.Path) == modelDisk {
 				h.stable = h.cache
@@ -229,7 +229,7 @@ func (w *world) link() {
 	if w.links++; match.Generation == "" {
 		w.dirty.Add(0, modelSize)
 	} else {
-		w.dirty.Union(match.Differs[modelDisk])
+		w.dirty.Union(match.ChunksToResync[modelDisk])
 		w.partial++
 	}
 	for chunk := range modelChunks {

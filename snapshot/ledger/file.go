@@ -53,7 +53,7 @@ type record struct {
 }
 
 func (l *Ledger) path() string    { return filepath.Join(l.opts.Dir, fileName) }
-func (l *Ledger) logPath() string { return filepath.Join(l.opts.Dir, l.opts.LogName) }
+func (l *Ledger) logPath() string { return filepath.Join(l.opts.Dir, l.opts.ActivityLogFileName) }
 
 // load reads the file. It returns why the file is unusable, or "" if the file is valid or missing.
 func (l *Ledger) load() (reason string) {

@@ -34,11 +34,11 @@ type ReplicaComparison struct {
 	// Generation is the ID of the last state that both hosts flushed and recorded. If it is empty,
 	// the ledgers share no such state, and the resync must compare everything.
 	Generation string
-	// Differs lists the chunks in which the owner's disks and the replica may differ, in addition
+	// ChunksToResync lists the chunks in which the owner's disks and the replica may differ, in addition
 	// to the owner's own out-of-sync map.
-	Differs ChunksByDisk
-	// Reason explains why there is no common generation, or why a whole disk differs.
-	Reason string
+	ChunksToResync ChunksByDisk
+	// FullResyncReason explains why there is no common generation, or why a whole disk differs.
+	FullResyncReason string
 }
 
 // CompareWithReplica compares the owner's ledger with a replica's report to find what a resync must
@@ -48,17 +48,17 @@ func (l *Ledger) CompareWithReplica(report *ReplicaResyncState, noLostWrites boo
 	err = l.update(func() bool {
 		m = l.match(report, noLostWrites)
 		l.next = nil
-		return m.Generation == "" && l.dropGeneration(m.Reason)
+		return m.Generation == "" && l.dropGeneration(m.FullResyncReason)
 	})
 	return m, err
 }
 
 func (l *Ledger) match(r *ReplicaResyncState, noLostWrites bool) (m ReplicaComparison) {
 	if r == nil {
-		return ReplicaComparison{Reason: "the peer runs a version without disk generations"}
+		return ReplicaComparison{FullResyncReason: "the peer runs a version without disk generations"}
 	}
-	if m.Reason = l.Reason; m.Reason == "" && r.Reason != "" {
-		m.Reason = "on the peer, " + r.Reason
+	if m.FullResyncReason = l.Reason; m.FullResyncReason == "" && r.Reason != "" {
+		m.FullResyncReason = "on the peer, " + r.Reason
 	}
 	theirs, theirsErr := r.OutOfSync.decode()
 	unconfirmed, unconfirmedErr := r.Unconfirmed.decode()
@@ -70,14 +70,14 @@ func (l *Ledger) match(r *ReplicaResyncState, noLostWrites bool) (m ReplicaCompa
 	switch {
 	case m.Generation != "":
 	case r.Generation == "":
-		return ReplicaComparison{Reason: cmp.Or(m.Reason, "the replica is new, or was written by a version without disk generations")}
+		return ReplicaComparison{FullResyncReason: cmp.Or(m.FullResyncReason, "the replica is new, or was written by a version without disk generations")}
 	case l.Generation == "": // m.Reason may be empty: it is not stored when a ledger is invalidated
-		return ReplicaComparison{Reason: cmp.Or(m.Reason, "the owner's disk ledger is missing or was invalidated")}
+		return ReplicaComparison{FullResyncReason: cmp.Or(m.FullResyncReason, "the owner's disk ledger is missing or was invalidated")}
 	default:
-		return ReplicaComparison{Reason: cmp.Or(m.Reason, "the replica has another generation than the owner's disks")}
+		return ReplicaComparison{FullResyncReason: cmp.Or(m.FullResyncReason, "the replica has another generation than the owner's disks")}
 	}
 	l.fold()
-	m.Differs = ChunksByDisk{}
+	m.ChunksToResync = ChunksByDisk{}
 	for disk, e := range l.disks {
 		s, known := theirs[disk]
 		if !known {
@@ -90,7 +90,7 @@ func (l *Ledger) match(r *ReplicaResyncState, noLostWrites bool) (m ReplicaCompa
 		if r.Lossy && !noLostWrites {
 			s.Union(l.unconfirmed[disk])
 		}
-		m.Differs[disk] = s
+		m.ChunksToResync[disk] = s
 		l.outOfSync.union(disk, s)
 		l.unconfirmed.union(disk, s)
 	}
@@ -221,9 +221,9 @@ func (l *Ledger) ConfirmGeneration(generation string) error {
 	})
 }
 
-// IsGenerationConfirmed reports whether the ledger has a generation and both hosts have flushed
+// AreBothCopiesFlushed reports whether the ledger has a generation and both hosts have flushed
 // every chunk written since. A new generation is then unnecessary.
-func (l *Ledger) IsGenerationConfirmed() bool {
+func (l *Ledger) AreBothCopiesFlushed() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.fold()

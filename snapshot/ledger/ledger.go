@@ -14,23 +14,23 @@ import (
 
 // Options describe this host's copy of a guest's disks, and where its ledger is stored.
 type Options struct {
-	Dir     string // holds the ledger and the activity log
-	LogName string // file name of the activity log in Dir
-	Guest   string
-	Boot    string // ID of this host's current boot
-	// Booted is the time at which this host booted.
-	Booted time.Time
-	// Path returns the image file of a disk.
-	Path func(disk string) string
+	Dir                 string // holds the ledger and the activity log
+	ActivityLogFileName string // file name of the activity log in Dir
+	Guest               string
+	BootID              string // ID of this host's current boot
+	// BootTime is the time at which this host booted.
+	BootTime time.Time
+	// ImagePath returns the image file of a disk.
+	ImagePath func(disk string) string
 	// ReferencedFiles, if set, returns the files that a disk's image refers to: external data
 	// files, which QEMU writes to, and backing files.
 	ReferencedFiles func(disk string) (data, backing []string)
-	// HasRun is set if this host has run the guest from these image files since they were last a
+	// GuestRanSinceReplica is set if this host has run the guest from these image files since they were last a
 	// replica. Open then discards a ledger file that still describes a replica. The flag comes from
 	// the node's database, which a failover updates anyway, so a failover need not wait for the
 	// ledger file to be rewritten.
-	HasRun bool
-	Log    *slog.Logger
+	GuestRanSinceReplica bool
+	Log                  *slog.Logger
 
 	Files durable.FileSystem
 	Stat  func(path string) ImageFingerprint // replaces statx in tests
@@ -89,7 +89,7 @@ func open(opts Options, m mutant) *Ledger {
 	l.reset("")
 	l.State = idle
 	reason := l.load()
-	if reason == "" && l.Replica && opts.HasRun && m != trustPromoted {
+	if reason == "" && l.Replica && opts.GuestRanSinceReplica && m != trustPromoted {
 		reason = "the agent or its host failed immediately after a failover or migration"
 	}
 	if reason != "" {
@@ -99,7 +99,7 @@ func open(opts Options, m mutant) *Ledger {
 			opts.Log.Error("cannot remove an invalid disk ledger", "error", err)
 		}
 	}
-	if l.State != idle && l.Boot != opts.Boot {
+	if l.State != idle && l.Boot != opts.BootID {
 		l.checkSinceBoot()
 	}
 	if l.State == receiving {
@@ -235,7 +235,7 @@ func (l *Ledger) RecordQEMUStart() error {
 		return err
 	}
 	return l.update(func() bool {
-		l.State, l.Boot, l.LogID, l.exact, l.Replica = running, l.opts.Boot, "", false, l.promoted
+		l.State, l.Boot, l.LogID, l.exact, l.Replica = running, l.opts.BootID, "", false, l.promoted
 		return !l.promoted && l.mutant != runSealed
 	})
 }
@@ -244,11 +244,11 @@ func (l *Ledger) RecordQEMUStart() error {
 // started. It invalidates the ledger unless the ledger recorded the start of that QEMU.
 func (l *Ledger) AdoptRunningQEMU() error {
 	return l.update(func() bool {
-		if l.State == running && l.Boot == l.opts.Boot {
+		if l.State == running && l.Boot == l.opts.BootID {
 			return false
 		}
 		l.reset(cmp.Or(l.Reason, "the guest was started without its disk ledger"))
-		l.State, l.Boot, l.Replica = running, l.opts.Boot, false
+		l.State, l.Boot, l.Replica = running, l.opts.BootID, false
 		return true
 	})
 }
@@ -324,8 +324,8 @@ func (l *Ledger) BeginReplicaWrites() (tampered bool, err error) {
 	}
 	err = l.update(func() bool {
 		tampered = l.checkSeals()
-		store := tampered || l.State != receiving || !l.Replica || l.promoted || l.Boot != l.opts.Boot
-		l.State, l.Boot, l.Replica, l.promoted = receiving, l.opts.Boot, true, false
+		store := tampered || l.State != receiving || !l.Replica || l.promoted || l.Boot != l.opts.BootID
+		l.State, l.Boot, l.Replica, l.promoted = receiving, l.opts.BootID, true, false
 		return store
 	})
 	return tampered, err
@@ -345,7 +345,7 @@ func (l *Ledger) EndReplicaWrites() error {
 
 // PromoteReplica records in memory that the images are no longer a replica. Call it before the
 // images are rolled back or used to run the guest. It does no I/O: if the agent crashes before the
-// ledger is next stored, Options.HasRun makes Open discard the stale file.
+// ledger is next stored, Options.GuestRanSinceReplica makes Open discard the stale file.
 func (l *Ledger) PromoteReplica() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -379,7 +379,7 @@ func (l *Ledger) FlushImages() error {
 	l.mu.Unlock()
 	for disk := range disks {
 		data, _ := l.opts.ReferencedFiles(disk)
-		for _, path := range append(data, l.opts.Path(disk)) {
+		for _, path := range append(data, l.opts.ImagePath(disk)) {
 			image, err := l.opts.Files.Open(path, 0)
 			if err == nil {
 				err = errors.Join(image.Sync(), image.Close())

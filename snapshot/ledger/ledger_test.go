@@ -34,8 +34,8 @@ type testCopy struct {
 func newCopy(t *testing.T) *testCopy {
 	dir := t.TempDir()
 	c := &testCopy{t: t, size: testSize, opts: Options{
-		Dir: dir, LogName: "log", Guest: "g", Boot: "1", Log: slog.New(slog.DiscardHandler),
-		Path: func(disk string) string { return filepath.Join(dir, disk) },
+		Dir: dir, ActivityLogFileName: "log", Guest: "g", BootID: "1", Log: slog.New(slog.DiscardHandler),
+		ImagePath: func(disk string) string { return filepath.Join(dir, disk) },
 	}}
 	must(t, os.WriteFile(c.file("d"), []byte("data"), 0o600))
 	c.restart()
@@ -65,13 +65,13 @@ func connect(t *testing.T, owner, replica *testCopy) (bytes int64, reason string
 	replica.bind()
 	match, err := owner.CompareWithReplica(replica.ReplicaResyncState(), false)
 	must(t, errors.Join(err, replica.DropGenerationIfMismatched(match.Generation)))
-	if work.Union(match.Differs["d"]); match.Generation == "" {
+	if work.Union(match.ChunksToResync["d"]); match.Generation == "" {
 		work.Add(0, owner.size)
 	}
 	for span := range work.ByteRanges(owner.size) {
 		bytes += span.End - span.Start
 	}
-	return bytes, match.Reason
+	return bytes, match.FullResyncReason
 }
 
 func renew(t *testing.T, owner, replica *testCopy) {
@@ -121,7 +121,7 @@ func TestResyncSizeAfterEachEvent(t *testing.T) {
 		{"edit of the replica", func(o, r *testCopy) { shutDown(o, r); r.edit() }, testSize, "on the peer, the file of disk d was modified"},
 		{"edit by vmctl", func(o, r *testCopy) { shutDown(o, r); o.edit(); must(t, o.UpdateImageFingerprint("d")) }, 0, ""},
 		{"edit after a power cut", func(o, _ *testCopy) {
-			for o.opts.Boot, o.opts.Booted = "2", time.Now(); statSeal(o.file("d")).Changed < o.opts.Booted.UnixNano(); {
+			for o.opts.BootID, o.opts.BootTime = "2", time.Now(); statSeal(o.file("d")).Changed < o.opts.BootTime.UnixNano(); {
 				o.edit()
 			}
 		}, testSize, "modified outside"},
@@ -175,7 +175,7 @@ func TestUncleanEndNeedsVerification(t *testing.T) {
 func TestFullDiskRemovesLedgerAndLog(t *testing.T) {
 	full := false
 	owner, replica := newCopy(t), newCopy(t)
-	owner.opts.Files.Watch = func(c durable.FileChange) error {
+	owner.opts.Files.BeforeChange = func(c durable.FileChange) error {
 		if full && c.Kind == durable.Write {
 			return syscall.ENOSPC
 		}

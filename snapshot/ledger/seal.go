@@ -26,7 +26,7 @@ func statSeal(path string) ImageFingerprint {
 
 // stat returns the combined identity and change time of all files of a disk.
 func (l *Ledger) stat(disk string) ImageFingerprint {
-	seal := l.opts.Stat(l.opts.Path(disk))
+	seal := l.opts.Stat(l.opts.ImagePath(disk))
 	data, backing := l.opts.ReferencedFiles(disk)
 	for _, path := range data {
 		other := l.opts.Stat(path)
@@ -82,7 +82,7 @@ func modifiedReason(disk string) string {
 // their metadata. A crash leaves no recorded ctime to compare with. But vmctl has not written to
 // the images since the boot, so a ctime after the boot reveals an outside change.
 func (l *Ledger) checkSinceBoot() {
-	booted := l.opts.Booted.UnixNano()
+	booted := l.opts.BootTime.UnixNano()
 	if l.Saved >= booted { // the clock was set back, so change times are meaningless
 		return
 	}

@@ -5,9 +5,9 @@ import "fmt"
 // CheckDirtyTracking looks for guest writes that the dirty page tracker has missed, by hashing
 // about maxBytes more of the guest's memory. After the end of memory, the next call starts over. If
 // a supposedly clean page has changed, CheckDirtyTracking returns ErrMissedWrite and disables the
-// tracker. From then on every Copier of the guest hashes all memory, which also finds the missed
+// tracker. From then on every IncrementalRAMCopier of the guest hashes all memory, which also finds the missed
 // pages.
-func (c *Copier) CheckDirtyTracking(maxBytes int64) (reachedEnd bool, err error) {
+func (c *IncrementalRAMCopier) CheckDirtyTracking(maxBytes int64) (reachedEnd bool, err error) {
 	r := newBlockReader(hashKey)
 	defer r.release()
 	for ; maxBytes > 0; maxBytes -= blockSize {
@@ -28,9 +28,9 @@ func (c *Copier) CheckDirtyTracking(maxBytes int64) (reachedEnd bool, err error)
 }
 
 // RestartDirtyTrackingCheck makes the next CheckDirtyTracking start at the first page.
-func (c *Copier) RestartDirtyTrackingCheck() { c.auditNext = 0 }
+func (c *IncrementalRAMCopier) RestartDirtyTrackingCheck() { c.auditNext = 0 }
 
-func (c *Copier) auditBlock(r *blockReader, block uint64) error {
+func (c *IncrementalRAMCopier) auditBlock(r *blockReader, block uint64) error {
 	known, suspects := c.hashes.of(block), c.pending.mask(block)&^c.pending.words[block]
 	// Check twice, because the balloon may have been clearing a page during the first pass.
 	for range 2 {

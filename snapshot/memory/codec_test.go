@@ -13,7 +13,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-func encode(t testing.TB, c *Copier, opts EncodeOptions) ([]Chunk, EncodeSummary) {
+func encode(t testing.TB, c *IncrementalRAMCopier, opts EncodeOptions) ([]Chunk, EncodeSummary) {
 	t.Helper()
 	e, err := NewEncoder()
 	if err != nil {
@@ -71,7 +71,7 @@ func TestPeerFollowsTheSource(t *testing.T) {
 				continue // this checkpoint is lost, so its pages are sent with the next
 			}
 			chunks, sum := encode(t, c, EncodeOptions{Compress: seed%2 == 0, UseS2: func() bool { return seed%4 == 0 }})
-			if sum.Pages+sum.Zeros != c.buffer.pages.Len() || sum.Chunks != uint64(len(chunks)) {
+			if sum.Pages+sum.ZeroPages != c.buffer.pages.Len() || sum.Chunks != uint64(len(chunks)) {
 				t.Fatalf("summary %+v for %d pages in %d chunks", sum, c.buffer.pages.Len(), len(chunks))
 			}
 			if digest := apply(t, chunks, peer, c.image.PageCount()); digest.Sum() != sum.Checksum {

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// Copier incrementally copies a guest's RAM for one destination, a replica or a snapshot. It
+// IncrementalRAMCopier incrementally copies a guest's RAM for one destination, a replica or a snapshot. It
 // collects changed pages in a buffer. To detect changes, it keeps a hash of each page that the
 // destination has or will get from the buffer. It is not safe for concurrent use.
 //
@@ -18,7 +18,7 @@ import (
 // again. Finally the caller pauses the guest, calls CollectDirtyWhilePaused and fills the buffer
 // until no page is pending. The destination plus the buffer then equal the guest's RAM at that
 // point in time.
-type Copier struct {
+type IncrementalRAMCopier struct {
 	image   *Image
 	log     *DirtyLog
 	cursor  *cursor
@@ -28,65 +28,69 @@ type Copier struct {
 	all     bool     // every page is pending
 
 	// units holds the pages copied so far for an incremental snapshot, and is nil for other copies.
-	// A snapshot repository stores memory in 64 KiB units, so one changed page makes the Copier
+	// A snapshot repository stores memory in 64 KiB units, so one changed page makes the IncrementalRAMCopier
 	// copy its whole unit.
 	units *PageSet
 
 	auditNext uint64 // block at which the next CheckDirtyTracking starts
 }
 
-// CopyStats describes the work of copying dirty pages into a Copier's buffer.
+// CopyStats describes the work of copying dirty pages into an IncrementalRAMCopier's buffer.
 type CopyStats struct {
-	Read     uint64 // pages that were read and hashed
-	Pages    uint64 // pages that had changed
-	Duration time.Duration
+	PagesRead    uint64 // pages that were read and hashed
+	PagesChanged uint64 // pages that had changed
+	Duration     time.Duration
 }
 
 // Plus returns the field-by-field sum of two results.
 func (s CopyStats) Plus(other CopyStats) CopyStats {
-	return CopyStats{s.Read + other.Read, s.Pages + other.Pages, s.Duration + other.Duration}
+	return CopyStats{s.PagesRead + other.PagesRead, s.PagesChanged + other.PagesChanged, s.Duration + other.Duration}
 }
 
-// NewCopier returns a Copier for a destination that is all zeros. The caller keeps ownership of
+// NewCopier returns an IncrementalRAMCopier for a destination that is all zeros. The caller keeps ownership of
 // image.
-func NewCopier(image *Image, dirtyLog *DirtyLog) (*Copier, error) {
+func NewCopier(image *Image, dirtyLog *DirtyLog) (*IncrementalRAMCopier, error) {
 	return newCopier(image, dirtyLog, make(hashes, image.blocks()), nil)
 }
 
-func newCopier(image *Image, log *DirtyLog, known hashes, from *cursor) (*Copier, error) {
+func newCopier(image *Image, log *DirtyLog, known hashes, from *cursor) (*IncrementalRAMCopier, error) {
 	if log.pages != image.PageCount() {
-		return nil, fmt.Errorf("copy %d pages with a dirty log of %d: %w", image.PageCount(), log.pages, ErrSize)
+		return nil, fmt.Errorf("copy %d pages with a dirty log of %d: %w", image.PageCount(), log.pages, ErrWrongRAMSize)
 	}
 	buffer, err := newBuffer(image)
 	if err != nil {
 		return nil, err
 	}
-	return &Copier{image: image, log: log, cursor: log.subscribe(from), hashes: known, buffer: buffer, pending: NewPageSet(image.PageCount())}, nil
+	return &IncrementalRAMCopier{image: image, log: log, cursor: log.subscribe(from), hashes: known, buffer: buffer, pending: NewPageSet(image.PageCount())}, nil
 }
 
 // Image returns the source image.
-func (c *Copier) Image() *Image { return c.image }
+func (c *IncrementalRAMCopier) Image() *Image { return c.image }
 
 // Buffer returns the buffer of changed pages. The caller resets it after delivering them.
-func (c *Copier) Buffer() *DirtyPageBuffer { return c.buffer }
+func (c *IncrementalRAMCopier) Buffer() *DirtyPageBuffer { return c.buffer }
 
 // HasDirtyTracker reports whether dirty pages are found by a tracker rather than by hashing all
 // memory.
-func (c *Copier) HasDirtyTracker() bool { return c.log.TrackingStatus().Name != Hashing }
+func (c *IncrementalRAMCopier) HasDirtyTracker() bool {
+	return c.log.TrackingStatus().Name != TrackingByHashing
+}
 
 // CollectDirty collects the pages that the running guest has written, and returns the number of pages
 // that are waiting to be copied.
-func (c *Copier) CollectDirty() (pendingPages uint64) {
+func (c *IncrementalRAMCopier) CollectDirty() (pendingPages uint64) {
 	c.all = c.log.fetch(c.cursor, false, c.pending) || c.all
 	return c.PendingPages()
 }
 
 // CollectDirtyWhilePaused collects the dirty pages of a paused guest. It does not reset the
 // tracker, which keeps the pause short.
-func (c *Copier) CollectDirtyWhilePaused() { c.all = c.log.fetch(c.cursor, true, c.pending) || c.all }
+func (c *IncrementalRAMCopier) CollectDirtyWhilePaused() {
+	c.all = c.log.fetch(c.cursor, true, c.pending) || c.all
+}
 
 // PendingPages returns the maximum number of pages that still have to be read.
-func (c *Copier) PendingPages() uint64 {
+func (c *IncrementalRAMCopier) PendingPages() uint64 {
 	if c.all {
 		return c.image.PageCount()
 	}
@@ -95,30 +99,30 @@ func (c *Copier) PendingPages() uint64 {
 
 // MarkForRecopy marks the destination's content of the given pages as unknown, so that they are
 // copied again.
-func (c *Copier) MarkForRecopy(pages *PageSet) {
+func (c *IncrementalRAMCopier) MarkForRecopy(pages *PageSet) {
 	for block, word := range pages.blocks() {
 		c.invalidate(block, word)
 	}
 }
 
-func (c *Copier) invalidate(block, pages uint64) {
+func (c *IncrementalRAMCopier) invalidate(block, pages uint64) {
 	for n := range bitsOf(pages) {
 		c.hashes.of(block)[n] = unknownHash
 	}
 	c.pending.put(block, pages)
 }
 
-// ResetToEmptyDestination resets the Copier for a destination that is all zeros.
-func (c *Copier) ResetToEmptyDestination() {
+// ResetToEmptyDestination resets the IncrementalRAMCopier for a destination that is all zeros.
+func (c *IncrementalRAMCopier) ResetToEmptyDestination() {
 	clear(c.hashes)
 	c.buffer.Reset()
 	c.all = true
 }
 
 // ImportDestinationHashes imports the hashes of the pages that the destination already has. The
-// Copier must have been reset to an all-zero destination first. ImportDestinationHashes reports
+// IncrementalRAMCopier must have been reset to an all-zero destination first. ImportDestinationHashes reports
 // whether the hashes reach the end of the image.
-func (c *Copier) ImportDestinationHashes(list PageHashList) (reachedEnd bool, err error) {
+func (c *IncrementalRAMCopier) ImportDestinationHashes(list PageHashList) (reachedEnd bool, err error) {
 	return list.Next == c.image.blocks(), list.each(c.image.blocks(), func(block uint64, sums *[blockPages]uint64) {
 		if sums != nil {
 			*c.hashes.of(block) = *sums
@@ -129,7 +133,7 @@ func (c *Copier) ImportDestinationHashes(list PageHashList) (reachedEnd bool, er
 // VerifyDestinationHashes compares the destination's page hashes with the expected hashes, and
 // schedules differing pages to be copied again. The destination must have received everything
 // except the current buffer. The bool reports whether the hashes reach the end of the image.
-func (c *Copier) VerifyDestinationHashes(list PageHashList) (comparedPages, differingPages uint64, reachedEnd bool, err error) {
+func (c *IncrementalRAMCopier) VerifyDestinationHashes(list PageHashList) (comparedPages, differingPages uint64, reachedEnd bool, err error) {
 	err = list.each(c.image.blocks(), func(block uint64, theirs *[blockPages]uint64) {
 		if theirs == nil && c.hashes[block] == nil {
 			return
@@ -154,12 +158,12 @@ const pagesPerThread = 1024
 // FillBuffer reads the pending pages with up to the given number of threads, and puts the changed
 // pages into the buffer. It stops early once the buffer has reached the given size in bytes. After
 // an early stop or an error, the pages that were not copied are still pending.
-func (c *Copier) FillBuffer(ctx context.Context, maxBytes int64, threads int) (CopyStats, error) {
+func (c *IncrementalRAMCopier) FillBuffer(ctx context.Context, maxBytes int64, threads int) (CopyStats, error) {
 	started := time.Now()
 	if err := c.expandAll(); err != nil {
 		return CopyStats{}, err
 	}
-	f := &fillJob{Copier: c, limit: maxBytes}
+	f := &fillJob{IncrementalRAMCopier: c, limit: maxBytes}
 	var others sync.WaitGroup
 	for range min(uint64(threads-1), c.pending.Len()/pagesPerThread) {
 		others.Go(func() { f.work(ctx) })
@@ -172,7 +176,7 @@ func (c *Copier) FillBuffer(ctx context.Context, maxBytes int64, threads int) (C
 
 // expandAll turns the flag c.all (every page may have changed) into explicit entries in c.pending.
 // It leaves out holes in the RAM file that never held data.
-func (c *Copier) expandAll() (err error) {
+func (c *IncrementalRAMCopier) expandAll() (err error) {
 	for block := uint64(0); c.all; block++ {
 		if block, err = c.hashes.nextUsed(c.image, block); err != nil {
 			return err
@@ -187,7 +191,7 @@ func (c *Copier) expandAll() (err error) {
 // fillJob is the state shared by the threads that fill the buffer. A block belongs to the thread
 // that removed it from pending.
 type fillJob struct {
-	*Copier
+	*IncrementalRAMCopier
 	limit int64
 
 	mu    sync.Mutex // also guards pending, units and the buffer's index
@@ -252,8 +256,8 @@ func (f *fillJob) copyBlock(r *blockReader, block, pages, present uint64) error 
 	if f.units != nil {
 		f.units.put(block, fresh)
 	}
-	f.stats.Read += uint64(bits.OnesCount64(pages | fresh))
-	f.stats.Pages += uint64(bits.OnesCount64(changed))
+	f.stats.PagesRead += uint64(bits.OnesCount64(pages | fresh))
+	f.stats.PagesChanged += uint64(bits.OnesCount64(changed))
 	f.mu.Unlock()
 	for n := range bitsOf(changed | fresh) {
 		known[n] = r.sums[n]
@@ -262,12 +266,14 @@ func (f *fillJob) copyBlock(r *blockReader, block, pages, present uint64) error 
 	return nil
 }
 
-// Close frees the buffer, and stops the tracker if no other Copier needs it.
-func (c *Copier) Close() error {
+// Close frees the buffer, and stops the tracker if no other IncrementalRAMCopier needs it.
+func (c *IncrementalRAMCopier) Close() error {
 	c.log.remove(c.cursor)
 	return c.closeKeepingCursor()
 }
 
 // closeKeepingCursor is like Close, but the DirtyLog keeps recording the pages dirtied since this
 // copy, for a later incremental snapshot.
-func (c *Copier) closeKeepingCursor() error { return errors.Join(c.log.release(), c.buffer.close()) }
+func (c *IncrementalRAMCopier) closeKeepingCursor() error {
+	return errors.Join(c.log.release(), c.buffer.close())
+}

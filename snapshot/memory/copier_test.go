@@ -57,7 +57,7 @@ func newTrackedGuest(t *testing.T, size int) (*guest, *exactTracker, *DirtyLog, 
 }
 
 // deliver copies the buffered pages into to and resets the buffer.
-func deliver(c *Copier, to []byte) {
+func deliver(c *IncrementalRAMCopier, to []byte) {
 	for run := range c.buffer.pages.Runs() {
 		for page := run.First; page < run.First+run.Count; page++ {
 			copy(to[page*PageSize:], c.buffer.page(page))
@@ -74,13 +74,13 @@ func TestCopierReadsOnlyDirtyPages(t *testing.T) {
 	c.buffer.Reset()
 	g.page(7)[1]++
 	g.page(900)[2]++
-	if stats := catchUp(t, c); stats.Read != 2 || stats.Pages != 2 {
+	if stats := catchUp(t, c); stats.PagesRead != 2 || stats.PagesChanged != 2 {
 		t.Errorf("after two writes: %+v", stats)
 	}
 	// CollectDirtyWhilePaused does not reset the tracker, so the same pages are read again but not
 	// sent again.
 	c.buffer.Reset()
-	if stats := catchUp(t, c); stats.Read != 2 || stats.Pages != 0 || c.buffer.pages.Len() != 0 {
+	if stats := catchUp(t, c); stats.PagesRead != 2 || stats.PagesChanged != 0 || c.buffer.pages.Len() != 0 {
 		t.Errorf("after no write: %+v", stats)
 	}
 }
@@ -88,7 +88,7 @@ func TestCopierReadsOnlyDirtyPages(t *testing.T) {
 func TestCopierSkipsHoles(t *testing.T) {
 	g := newGuest(t, 64<<30)
 	g.ram[40<<30] = 1
-	if stats := catchUp(t, g.newCopier(t, nil)); stats.Read > 512 || stats.Pages != 1 {
+	if stats := catchUp(t, g.newCopier(t, nil)); stats.PagesRead > 512 || stats.PagesChanged != 1 {
 		t.Errorf("one page of 64 GiB is in use: %+v", stats)
 	}
 	if used, err := AllocatedBytes(g.path); err != nil || used > hugePageSize {
@@ -125,12 +125,12 @@ func TestFailedFillLosesNothing(t *testing.T) {
 	if err := os.Truncate(g.path, 1<<19); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.FillBuffer(t.Context(), math.MaxInt64, 1); !errors.Is(err, ErrSize) || !c.pending.Has(200) {
+	if _, err := c.FillBuffer(t.Context(), math.MaxInt64, 1); !errors.Is(err, ErrWrongRAMSize) || !c.pending.Has(200) {
 		t.Errorf("truncated RAM file: %v", err)
 	}
 }
 
-func auditAll(c *Copier) error {
+func auditAll(c *IncrementalRAMCopier) error {
 	_, err := c.CheckDirtyTracking(math.MaxInt64)
 	return err
 }
@@ -155,7 +155,7 @@ func TestAuditCatchesAMissedPage(t *testing.T) {
 		t.Error("the fallback has not repaired the destination")
 	}
 	g.newCopier(t, log).CollectDirty()
-	if now := log.TrackingStatus(); now.Name != Hashing || !errors.Is(now.Reason, ErrMissedWrite) || tracker.opened != 1 {
+	if now := log.TrackingStatus(); now.Name != TrackingByHashing || !errors.Is(now.Reason, ErrMissedWrite) || tracker.opened != 1 {
 		t.Errorf("the tracker is trusted again: %+v", now)
 	}
 }
@@ -181,7 +181,7 @@ func TestFailingTrackerFallsBack(t *testing.T) {
 		c := g.newCopier(t, log)
 		catchUp(t, c)
 		g.page(3)[0], tracker.blind[3], tracker.fails = 1, true, reason
-		if stats := catchUp(t, c); stats.Pages != 1 || len(*reasons) != wantFallbacks {
+		if stats := catchUp(t, c); stats.PagesChanged != 1 || len(*reasons) != wantFallbacks {
 			t.Errorf("%v: %+v, told %v", reason, stats, *reasons)
 		}
 	}
@@ -194,7 +194,7 @@ func TestSpoolsAtRandom(t *testing.T) {
 	for seed := range uint64(6) {
 		rng := rand.New(rand.NewPCG(seed, 4))
 		g, tracker, log, _ := newTrackedGuest(t, size)
-		var replica *Copier
+		var replica *IncrementalRAMCopier
 		if seed%2 == 0 {
 			replica = g.newCopier(t, log)
 		}
@@ -220,7 +220,7 @@ func TestSpoolsAtRandom(t *testing.T) {
 				spool.CollectDirty()
 				work()
 				stats, err := spool.PreCopyPass(t.Context())
-				if read += stats.Read; err != nil {
+				if read += stats.PagesRead; err != nil {
 					t.Fatal(err)
 				}
 				// The fake tracker cannot see a write that restores the content it last saw.
@@ -229,7 +229,7 @@ func TestSpoolsAtRandom(t *testing.T) {
 			work()
 			spool.CollectDirtyWhilePaused()
 			stats, err := spool.CopyPendingPages(t.Context(), blockSize, 2)
-			if read += stats.Read; err != nil || last != nil && replica != nil && read > size/PageSize*3/4 {
+			if read += stats.PagesRead; err != nil || last != nil && replica != nil && read > size/PageSize*3/4 {
 				t.Fatalf("seed %d: %d pages were read: %v", seed, read, err)
 			}
 			content, baseline, err := spool.Finish(strconv.Itoa(round))
@@ -288,7 +288,7 @@ func (g *guest) snapshot(t *testing.T, since *SnapshotPageHashes) (*CapturedRAM,
 	if err != nil {
 		t.Fatal(err)
 	}
-	catchUp(t, spool.Copier)
+	catchUp(t, spool.IncrementalRAMCopier)
 	content, baseline, err := spool.Finish("one")
 	if err != nil {
 		t.Fatal(err)
@@ -310,7 +310,7 @@ func TestBaselineKnowsWhatChanged(t *testing.T) {
 	if runs, _ := part.CopiedPageRuns(); !slices.Equal(runs, want) {
 		t.Errorf("copied: %v", runs)
 	}
-	if _, err := part.ReadAt(make([]byte, 1), PageSize); !errors.Is(err, ErrNotCopied) {
+	if _, err := part.ReadAt(make([]byte, 1), PageSize); !errors.Is(err, ErrPageNotCaptured) {
 		t.Errorf("reading an uncopied page: got %v, want ErrNotCopied", err)
 	}
 }

@@ -19,22 +19,22 @@ type DirtyPageTracker interface {
 	Close() error
 }
 
-// Hashing is the name of the fallback mode, in which every page counts as dirty and is
+// TrackingByHashing is the name of the fallback mode, in which every page counts as dirty and is
 // hashed.
-const Hashing = "hashing"
+const TrackingByHashing = "hashing"
 
-// ErrMissedWrite is returned when Copier.CheckDirtyTracking finds a changed page that the dirty
+// ErrMissedWrite is returned when IncrementalRAMCopier.CheckDirtyTracking finds a changed page that the dirty
 // page tracker reports as clean.
 var ErrMissedWrite = errors.New("the audit found a changed page that dirty page tracking had missed")
 
 // DirtyTrackingStatus describes how a guest's dirty pages are found.
 type DirtyTrackingStatus struct {
-	Name   string // the tracker's name or Hashing; empty if no Copier exists
+	Name   string // the tracker's name or TrackingByHashing; empty if no IncrementalRAMCopier exists
 	Reason error  // why all memory is hashed instead of tracked
 }
 
 // DirtyLog shares one DirtyPageTracker among all Copiers of a guest, for the lifetime of its QEMU.
-// The tracker runs only while a Copier exists. A DirtyLog is safe for concurrent use.
+// The tracker runs only while an IncrementalRAMCopier exists. A DirtyLog is safe for concurrent use.
 type DirtyLog struct {
 	pages      uint64
 	open       func() (DirtyPageTracker, error)
@@ -122,7 +122,7 @@ func (l *DirtyLog) add(first, count uint64) {
 }
 
 // subscribe starts the tracker if necessary, and returns a cursor that collects dirty pages for one
-// Copier. If from is a cursor of this log, the new cursor starts with a copy of its dirty pages.
+// IncrementalRAMCopier. If from is a cursor of this log, the new cursor starts with a copy of its dirty pages.
 // Otherwise every page starts dirty.
 func (l *DirtyLog) subscribe(from *cursor) *cursor {
 	l.mu.Lock()
@@ -150,10 +150,10 @@ func (l *DirtyLog) start() {
 			return
 		}
 	}
-	l.tracking.Store(&DirtyTrackingStatus{Hashing, err})
+	l.tracking.Store(&DirtyTrackingStatus{TrackingByHashing, err})
 }
 
-// release stops the dirty page tracker if the calling Copier was its last user. The Copier's set of
+// release stops the dirty page tracker if the calling IncrementalRAMCopier was its last user. The IncrementalRAMCopier's set of
 // dirty pages (its cursor) remains until remove is called.
 func (l *DirtyLog) release() (err error) {
 	l.mu.Lock()
@@ -230,7 +230,7 @@ func (l *DirtyLog) fallBackOnError(err error) {
 		return
 	}
 	l.failed, l.tracker = errors.Join(err, l.tracker.Close()), nil
-	l.tracking.Store(&DirtyTrackingStatus{Hashing, l.failed})
+	l.tracking.Store(&DirtyTrackingStatus{TrackingByHashing, l.failed})
 	l.markAll()
 	if l.onFallback != nil && !errors.Is(err, os.ErrProcessDone) {
 		l.onFallback(l.failed)

@@ -2,7 +2,7 @@
 // number of dirty pages.
 //
 // Guest RAM is a shared file on tmpfs, opened as an [Image]. A [DirtyLog] collects the written
-// pages from the guest's single [DirtyPageTracker] and distributes them to every [Copier]. A Copier
+// pages from the guest's single [DirtyPageTracker] and distributes them to every [IncrementalRAMCopier]. An IncrementalRAMCopier
 // serves one destination, a replica or a snapshot. It keeps a hash of each page that the
 // destination has, reads the dirty pages, and puts those whose hash has changed into a
 // [DirtyPageBuffer]. An [Encoder] turns the buffer into chunks for the peer; a [SnapshotSpool]
@@ -13,8 +13,8 @@
 // disks or the transport of chunks.
 //
 // Invariants:
-//   - A page whose content differs from its hash is pending in the Copier or dirty in the
-//     DirtyPageTracker. [Copier.CheckDirtyTracking] checks this, and the first violation disables
+//   - A page whose content differs from its hash is pending in the IncrementalRAMCopier or dirty in the
+//     DirtyPageTracker. [IncrementalRAMCopier.CheckDirtyTracking] checks this, and the first violation disables
 //     the DirtyPageTracker.
 //   - A hash is always computed from the copied bytes, never from the live page.
 //   - Guest RAM is only read, and only with pread, so reading a hole never allocates memory.

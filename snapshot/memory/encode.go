@@ -24,11 +24,11 @@ type EncodeOptions struct {
 // EncodeSummary describes an encoded sequence of chunks. The sender transmits it after the last
 // chunk, so that the receiver can verify what it got.
 type EncodeSummary struct {
-	Chunks   uint64
-	Pages    uint64 // pages with data
-	Zeros    uint64 // pages sent as zero
-	Bytes    uint64 // encoded size
-	Checksum uint64 // ChunkStreamChecksum of the chunks
+	Chunks    uint64
+	Pages     uint64 // pages with data
+	ZeroPages uint64 // pages sent as zero
+	Bytes     uint64 // encoded size
+	Checksum  uint64 // ChunkStreamChecksum of the chunks
 }
 
 // Encoder encodes buffered pages as chunks. It reuses its buffers between calls and is not safe for
@@ -87,7 +87,7 @@ func (e *Encoder) Encode(ctx context.Context, buffer *DirtyPageBuffer, opts Enco
 			}
 			e.add(index, zero, page)
 			if zero {
-				sum.Zeros++
+				sum.ZeroPages++
 			} else {
 				sum.Pages++
 			}

@@ -31,7 +31,7 @@ func EncodePageRuns(image io.ReaderAt, runs []PageRun, emit func(Chunk) error) (
 				}
 			}
 			if e.add(index, zero, page); zero {
-				sum.Zeros++
+				sum.ZeroPages++
 			} else {
 				sum.Pages++
 			}

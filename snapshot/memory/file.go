@@ -25,7 +25,7 @@ func newFile(file *os.File) *WritableImage {
 // CreateImage creates a sparse RAM file of size bytes. The file must not exist yet.
 func CreateImage(path string, size int64) (*WritableImage, error) {
 	if size <= 0 || size%PageSize != 0 {
-		return nil, fmt.Errorf("create RAM file of %d bytes: not a whole number of pages: %w", size, ErrSize)
+		return nil, fmt.Errorf("create RAM file of %d bytes: not a whole number of pages: %w", size, ErrWrongRAMSize)
 	}
 	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {

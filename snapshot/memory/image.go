@@ -19,8 +19,8 @@ const (
 	blockSize  = blockPages * PageSize
 )
 
-// ErrSize is returned when the size of a RAM file does not match the guest's memory.
-var ErrSize = errors.New("RAM file has the wrong size")
+// ErrWrongRAMSize is returned when the size of a RAM file does not match the guest's memory.
+var ErrWrongRAMSize = errors.New("RAM file has the wrong size")
 
 // Image is the RAM file of a guest, opened for reading. It is safe for concurrent use.
 type Image struct {
@@ -53,18 +53,18 @@ func (m *Image) blocks() uint64 { return (m.PageCount() + blockPages - 1) / bloc
 // Close closes the file.
 func (m *Image) Close() error { return m.file.Close() }
 
-// checkSize returns ErrSize unless size is a positive multiple of PageSize and equals the file's
+// checkSize returns ErrWrongRAMSize unless size is a positive multiple of PageSize and equals the file's
 // size.
 func checkSize(file *os.File, size int64) error {
 	if size <= 0 || size%PageSize != 0 {
-		return fmt.Errorf("guest RAM of %d bytes is not a whole number of pages: %w", size, ErrSize)
+		return fmt.Errorf("guest RAM of %d bytes is not a whole number of pages: %w", size, ErrWrongRAMSize)
 	}
 	info, err := file.Stat()
 	if err != nil {
 		return fmt.Errorf("stat guest RAM: %w", err)
 	}
 	if info.Size() != size {
-		return fmt.Errorf("RAM file %s has %d bytes, the guest has %d: %w", file.Name(), info.Size(), size, ErrSize)
+		return fmt.Errorf("RAM file %s has %d bytes, the guest has %d: %w", file.Name(), info.Size(), size, ErrWrongRAMSize)
 	}
 	return nil
 }
@@ -98,7 +98,7 @@ func (m *Image) read(block, pages uint64, to []byte) error {
 	for first, count := range runsOf(pages) {
 		_, err := m.file.ReadAt(to[first*PageSize:][:count*PageSize], int64(block*blockSize+first*PageSize))
 		if err == io.EOF {
-			err = ErrSize
+			err = ErrWrongRAMSize
 		}
 		if err != nil {
 			return fmt.Errorf("read guest RAM %s: %w", m.file.Name(), err)

@@ -68,8 +68,8 @@ func (g *guest) image(t testing.TB) *Image {
 	return image
 }
 
-// newCopier returns a Copier for the guest. If log is nil, every page is dirty.
-func (g *guest) newCopier(t testing.TB, log *DirtyLog) *Copier {
+// newCopier returns an IncrementalRAMCopier for the guest. If log is nil, every page is dirty.
+func (g *guest) newCopier(t testing.TB, log *DirtyLog) *IncrementalRAMCopier {
 	t.Helper()
 	image := g.image(t)
 	c, err := NewCopier(image, cmp.Or(log, NewAlwaysDirtyLog(image.PageCount())))
@@ -106,7 +106,7 @@ func scribble(rng *rand.Rand, ram []byte, n int) {
 }
 
 // catchUp copies all dirty pages, as during a checkpoint pause.
-func catchUp(t testing.TB, c *Copier) CopyStats {
+func catchUp(t testing.TB, c *IncrementalRAMCopier) CopyStats {
 	t.Helper()
 	c.CollectDirtyWhilePaused()
 	stats, err := c.FillBuffer(context.Background(), math.MaxInt64, 2)

@@ -13,9 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrNotCopied is returned for a read of a page that an incremental copy of guest memory does not
+// ErrPageNotCaptured is returned for a read of a page that an incremental copy of guest memory does not
 // include.
-var ErrNotCopied = errors.New("this part of the memory was not copied")
+var ErrPageNotCaptured = errors.New("this part of the memory was not copied")
 
 // SnapshotPageHashes holds the page hashes of a stored snapshot's memory, so that the next snapshot
 // can be incremental. While the guest's dirty-page tracker keeps running, it also accumulates the
@@ -39,7 +39,7 @@ func (b *SnapshotPageHashes) Close() {
 // b describes. The image must not be written during the call.
 func (b *SnapshotPageHashes) ChangedPages(ctx context.Context, image *Image) (*PageSet, error) {
 	if b.size != image.Size() {
-		return nil, fmt.Errorf("the guest has %d bytes of memory and had %d: %w", image.Size(), b.size, ErrSize)
+		return nil, fmt.Errorf("the guest has %d bytes of memory and had %d: %w", image.Size(), b.size, ErrWrongRAMSize)
 	}
 	parts := make([]*PageSet, min(runtime.NumCPU(), 8))
 	errs := make([]error, len(parts))
@@ -99,7 +99,7 @@ type SnapshotSpoolOptions struct {
 
 // SnapshotSpool copies a guest's memory into a temporary file, for a snapshot or a backup.
 type SnapshotSpool struct {
-	*Copier
+	*IncrementalRAMCopier
 	file   *WritableImage
 	onDisk bool
 	baseID string
@@ -122,8 +122,8 @@ func NewSnapshotSpool(image *Image, dirtyLog *DirtyLog, opts SnapshotSpoolOption
 		return nil, errors.Join(err, file.Close())
 	}
 	if b := opts.Baseline; b == nil || b.size != image.Size() {
-		s.Copier, err = NewCopier(image, dirtyLog)
-	} else if s.Copier, err = newCopier(image, dirtyLog, b.hashes.clone(), b.cursor); err == nil {
+		s.IncrementalRAMCopier, err = NewCopier(image, dirtyLog)
+	} else if s.IncrementalRAMCopier, err = newCopier(image, dirtyLog, b.hashes.clone(), b.cursor); err == nil {
 		s.baseID, s.units = b.ID, NewPageSet(image.PageCount())
 	}
 	if err != nil {
@@ -231,8 +231,8 @@ func (s *SnapshotSpool) Finish(snapshotID string) (*CapturedRAM, *SnapshotPageHa
 	if err := s.flush(); err != nil {
 		return nil, nil, err
 	}
-	c, file := s.Copier, s.file
-	s.Copier = nil
+	c, file := s.IncrementalRAMCopier, s.file
+	s.IncrementalRAMCopier = nil
 	content := &CapturedRAM{file: file, size: c.image.Size(), hashes: c.hashes, copied: c.units}
 	baseline := &SnapshotPageHashes{ID: snapshotID, size: c.image.Size(), hashes: c.hashes, log: c.log, cursor: c.cursor}
 	if err := c.closeKeepingCursor(); err != nil {
@@ -244,11 +244,11 @@ func (s *SnapshotSpool) Finish(snapshotID string) (*CapturedRAM, *SnapshotPageHa
 
 // Close discards the copied memory and its temporary file. After Finish it does nothing.
 func (s *SnapshotSpool) Close() error {
-	if s.Copier == nil {
+	if s.IncrementalRAMCopier == nil {
 		return nil
 	}
-	c := s.Copier
-	s.Copier = nil
+	c := s.IncrementalRAMCopier
+	s.IncrementalRAMCopier = nil
 	return errors.Join(c.Close(), s.file.Close())
 }
 
@@ -270,7 +270,7 @@ func (c *CapturedRAM) ReadAt(p []byte, off int64) (int, error) {
 	}
 	for page := uint64(off) / PageSize; c.copied != nil && int64(page*PageSize) < min(off+int64(len(p)), c.size); page++ {
 		if sums := c.hashes[page/blockPages]; !c.copied.Has(page) && sums != nil && sums[page%blockPages] != zeroHash {
-			return 0, fmt.Errorf("read %d bytes at %d: %w", len(p), off, ErrNotCopied)
+			return 0, fmt.Errorf("read %d bytes at %d: %w", len(p), off, ErrPageNotCaptured)
 		}
 	}
 	return c.file.ReadAt(p, off)

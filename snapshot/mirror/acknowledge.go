@@ -46,7 +46,7 @@ const keepaliveInterval = 200 * time.Millisecond
 
 // ackLoop sends acks to the owner. Frames that are applied during a send share the next ack. While
 // frames wait for a disk sync, ackLoop repeats the last ack as a keepalive. The keepalive makes the
-// owner wait for up to Options.MaxStall, instead of giving up after the shorter Options.AckTimeout.
+// owner wait for up to Options.MaxWriteStall, instead of giving up after the shorter Options.AckTimeout.
 func (s *session) ackLoop(ctx context.Context) error {
 	repeat := time.NewTicker(keepaliveInterval)
 	defer repeat.Stop()

@@ -31,8 +31,8 @@ func benchmarkWrite(b *testing.B, size, depth int) {
 	defer replica.Close()
 	l := &liveDisk{bytes: make([]byte, disk)}
 	owner, err := New(Options{
-		Guest: "g", Degrade: func(context.Context) error { return nil }, InSync: func(context.Context) error { return nil },
-		Disks: []Disk{{Name: "d", Size: disk, Socket: socket, Source: func(context.Context) (LiveDiskReader, error) { return l, nil }}},
+		Guest: "g", MarkReplicaOutdated: func(context.Context) error { return nil }, MarkReplicaInSync: func(context.Context) error { return nil },
+		Disks: []Disk{{Name: "d", Size: disk, Socket: socket, OpenLiveDisk: func(context.Context) (LiveDiskReader, error) { return l, nil }}},
 	}, discardLogger())
 	must(b, err)
 	listeners, err := owner.Listen()

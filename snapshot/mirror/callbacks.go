@@ -9,8 +9,8 @@ import (
 const progressInterval = 250 * time.Millisecond
 
 // callbackLoop runs the callbacks in Options one at a time and in order. The replica is therefore
-// never marked outdated (Options.Degrade) while an earlier call that marks it in sync
-// (Options.InSync) is still running.
+// never marked outdated (Options.MarkReplicaOutdated) while an earlier call that marks it in sync
+// (Options.MarkReplicaInSync) is still running.
 func (r *Replicator) callbackLoop(ctx context.Context) {
 	const minBackoff, maxBackoff = 50 * time.Millisecond, time.Second
 	pause := minBackoff // backoff after a failed callback
@@ -50,7 +50,7 @@ func (r *Replicator) sleep(ctx context.Context, wait time.Duration) {
 // reportState calls OnChange if the state differs from last, and returns the current state.
 func (r *Replicator) reportState(last State) State {
 	now := r.State()
-	now.Waiting = 0 // ignore this field, which changes with every write
+	now.UnacknowledgedWrites = 0 // ignore this field, which changes with every write
 	if now != last && r.opts.OnChange != nil {
 		r.opts.OnChange(now)
 	}
@@ -82,7 +82,7 @@ func (r *Replicator) nextCallback(now time.Time) (call func(context.Context) err
 	return nil, time.Hour, changed
 }
 
-// declareInSync calls Options.InSync after a complete resync. It first waits until the peer has
+// declareInSync calls Options.MarkReplicaInSync after a complete resync. It first waits until the peer has
 // durably marked its disks consistent and discarded their content from before the resync.
 func (r *Replicator) declareInSync(l *link, round int) error {
 	ctx, cancel := context.WithTimeout(l.ctx, 10*time.Second)
@@ -94,7 +94,7 @@ func (r *Replicator) declareInSync(l *link, round int) error {
 		return nil
 	}
 	l.requestGeneration()
-	if err := r.opts.InSync(ctx); err != nil {
+	if err := r.opts.MarkReplicaInSync(ctx); err != nil {
 		r.log.Warn("replica is in sync, but that could not be recorded", "error", err)
 		return err
 	}
@@ -109,8 +109,8 @@ func (r *Replicator) declareInSync(l *link, round int) error {
 
 // clearOutdated clears r.outdated after a resync and returns true. It returns false if l is no
 // longer the current connection to the peer, or if another resync is needed. From here on the
-// replica may be eligible for failover, even if Options.InSync fails, so a lost connection requires
-// a new Options.Degrade call.
+// replica may be eligible for failover, even if Options.MarkReplicaInSync fails, so a lost connection requires
+// a new Options.MarkReplicaOutdated call.
 func (r *Replicator) clearOutdated(l *link, round int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -121,13 +121,13 @@ func (r *Replicator) clearOutdated(l *link, round int) bool {
 	return true
 }
 
-// degrade calls Options.Degrade to mark the replica outdated. If that succeeds, the stalled guest
+// degrade calls Options.MarkReplicaOutdated to mark the replica outdated. If that succeeds, the stalled guest
 // writes complete.
 func (r *Replicator) degrade(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, r.opts.DegradeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, r.opts.MarkOutdatedTimeout)
 	defer cancel()
 	began := time.Now()
-	if err := r.opts.Degrade(ctx); err != nil {
+	if err := r.opts.MarkReplicaOutdated(ctx); err != nil {
 		r.log.Error("lost the peer and cannot mark its replica outdated; guest writes are blocked", "error", err)
 		return err
 	}
@@ -140,8 +140,8 @@ func (r *Replicator) degrade(ctx context.Context) error {
 }
 
 // MarkReplicaOutdated records that the replica is durably outdated, as after a successful
-// Options.Degrade call. It does nothing while the peer is connected, because losing that connection
-// requires its own Degrade call.
+// Options.MarkReplicaOutdated call. It does nothing while the peer is connected, because losing that connection
+// requires its own MarkReplicaOutdated call.
 func (r *Replicator) MarkReplicaOutdated() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

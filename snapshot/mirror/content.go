@@ -15,14 +15,14 @@ import (
 
 // ReplicaConsistency describes the consistency of a replica's disks.
 type ReplicaConsistency struct {
-	Consistent  bool // the disks are consistent as they are
-	Replicating bool // an owner's stream is being applied
-	Held        bool // a resync is incomplete, and an undo log can restore the consistent content as of Time
+	Consistent          bool // the disks are consistent as they are
+	Replicating         bool // an owner's stream is being applied
+	HasPreResyncContent bool // a resync is incomplete, and an undo log can restore the consistent content as of Time
 	// Unflushed is set if the replica was consistent and replicating when this host crashed or lost
 	// power. Some writes from the second before Time may be missing.
-	Unflushed bool
-	Time      time.Time // time of the newest consistent content; zero if there is none
-	Bytes     int64     // size of the undo logs that preserve the consistent content
+	Unflushed    bool
+	Time         time.Time // time of the newest consistent content; zero if there is none
+	UndoLogBytes int64     // size of the undo logs that preserve the consistent content
 }
 
 // Consistency returns the recorded consistency state, or the zero value if i is nil.
@@ -32,9 +32,9 @@ func (i *ReplicaStateFile) Consistency() ReplicaConsistency {
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	c := ReplicaConsistency{Consistent: i.rec.Whole, Held: i.rec.Held != 0, Unflushed: i.rec.unflushed != 0}
+	c := ReplicaConsistency{Consistent: i.rec.Whole, HasPreResyncContent: i.rec.Held != 0, Unflushed: i.rec.unflushed != 0}
 	switch {
-	case c.Held:
+	case c.HasPreResyncContent:
 		c.Time = time.Unix(0, i.rec.Held)
 	case c.Consistent:
 		c.Time = time.Unix(0, i.rec.Until)

@@ -45,7 +45,7 @@ func TestUnknownReplicaGetsFullResync(t *testing.T) {
 	for name, change := range map[string]func(g *replicationFixture){
 		"another replica":             func(g *replicationFixture) { must(g.t, g.identity.RotateContentID()) },
 		"peer's host went down":       func(g *replicationFixture) { g.beginWrites(); g.openIdentity("other boot") },
-		"a replica without identity":  func(g *replicationFixture) { g.identity, g.receiver.opts.Identity = nil, nil },
+		"a replica without identity":  func(g *replicationFixture) { g.identity, g.receiver.opts.StateFile = nil, nil },
 		"a mirror that connects anew": func(g *replicationFixture) { g.owner.onConnect(1)() },
 		"an image that another one is": func(g *replicationFixture) {
 			replaceWithCopy(g.t, filepath.Join(g.dir, names[0]))
@@ -95,7 +95,7 @@ func TestKilledWhileDegraded(t *testing.T) {
 		g := newDegradedRig(t, 20<<20, withDirtyMap(t.TempDir()))
 		must(t, g.write(1, []byte("x"), 7<<20))
 		g.stop()
-		g.opts.DirtyMap.Load, g.opts.Outdated = true, true
+		g.opts.ResyncBitmapFile.ReuseExistingFile, g.opts.Outdated = true, true
 		g.serve()
 		if loaded, missing := g.owner.ResyncBitmapLoaded(); !loaded || len(missing) != 2 {
 			t.Errorf("loaded %t, missing %v", loaded, missing)
@@ -119,13 +119,15 @@ func TestKilledWhileDegraded(t *testing.T) {
 // A previous agent's dirty map is ignored in each of these cases.
 func TestUnusableDirtyMapIsIgnored(t *testing.T) {
 	for name, spoil := range map[string]func(t *testing.T, g *replicationFixture){
-		"not adopted":     func(t *testing.T, g *replicationFixture) { g.opts.DirtyMap.Load = false },
-		"another QEMU":    func(t *testing.T, g *replicationFixture) { g.opts.DirtyMap.Instance = "boot other" },
-		"another epoch":   func(t *testing.T, g *replicationFixture) { g.opts.Epoch++ },
-		"a larger disk":   func(t *testing.T, g *replicationFixture) { g.opts.Disks[1].Size++ },
-		"missing":         func(t *testing.T, g *replicationFixture) { must(t, os.Remove(g.opts.DirtyMap.Path)) },
-		"cut off":         func(t *testing.T, g *replicationFixture) { must(t, os.Truncate(g.opts.DirtyMap.Path, blockSize)) },
-		"damaged header":  func(t *testing.T, g *replicationFixture) { flipBit(t, g.opts.DirtyMap.Path, 50) },
+		"not adopted":   func(t *testing.T, g *replicationFixture) { g.opts.ResyncBitmapFile.ReuseExistingFile = false },
+		"another QEMU":  func(t *testing.T, g *replicationFixture) { g.opts.ResyncBitmapFile.QEMUInstanceID = "boot other" },
+		"another epoch": func(t *testing.T, g *replicationFixture) { g.opts.Epoch++ },
+		"a larger disk": func(t *testing.T, g *replicationFixture) { g.opts.Disks[1].Size++ },
+		"missing":       func(t *testing.T, g *replicationFixture) { must(t, os.Remove(g.opts.ResyncBitmapFile.Path)) },
+		"cut off": func(t *testing.T, g *replicationFixture) {
+			must(t, os.Truncate(g.opts.ResyncBitmapFile.Path, blockSize))
+		},
+		"damaged header":  func(t *testing.T, g *replicationFixture) { flipBit(t, g.opts.ResyncBitmapFile.Path, 50) },
 		"of a bad mirror": func(t *testing.T, g *replicationFixture) {},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -135,7 +137,7 @@ func TestUnusableDirtyMapIsIgnored(t *testing.T) {
 					must(t, g.owner.RequestFullResync())
 				}
 				g.stop()
-				g.opts.DirtyMap.Load = true
+				g.opts.ResyncBitmapFile.ReuseExistingFile = true
 				g.opts.Disks = append([]Disk(nil), g.opts.Disks...)
 				spoil(t, g)
 				owner, err := New(g.opts, discardLogger())
@@ -162,7 +164,7 @@ func TestReplicaEqualsDiskAfterAgentKills(t *testing.T) {
 			// No peer goes silent here, so the timeout must exceed scheduling delays, which can
 			// reach 0.2 s. It must also stay short, because a write without a link waits that long.
 			g := newRig(t, size, func(o *Options) { o.AckTimeout = 300 * time.Millisecond; withDirtyMap(dir)(o) })
-			g.opts.DirtyMap.Load = true
+			g.opts.ResyncBitmapFile.ReuseExistingFile = true
 			partial := 0
 			for range 8 {
 				c := g.attach()
@@ -226,7 +228,7 @@ func (g *replicationFixture) writeWithResend(random *rand.Rand, size, guest, wri
 			if err == nil {
 				break
 			}
-			if !errors.Is(err, nbd.ErrHangup) {
+			if !errors.Is(err, nbd.ErrCloseWithoutReply) {
 				g.t.Errorf("write: %v", err)
 				return
 			}

@@ -28,7 +28,7 @@ func newDegradedRig(t *testing.T, size int, change func(*Options)) *replicationF
 
 func withDirtyMap(dir string) func(*Options) {
 	return func(o *Options) {
-		o.DirtyMap = ResyncBitmapFileOptions{Path: filepath.Join(dir, "map"), Instance: "boot qemu"}
+		o.ResyncBitmapFile = ResyncBitmapFileOptions{Path: filepath.Join(dir, "map"), QEMUInstanceID: "boot qemu"}
 	}
 }
 
@@ -125,7 +125,7 @@ func TestHelloCompatibleWithPreviousRelease(t *testing.T) {
 func TestCorruptDirtyMapBlock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 300 << 20 // two blocks per disk
-		m := ResyncBitmapFileOptions{Path: filepath.Join(t.TempDir(), "map"), Instance: "i"}
+		m := ResyncBitmapFileOptions{Path: filepath.Join(t.TempDir(), "map"), QEMUInstanceID: "i"}
 		disks := []Disk{{Name: "a", Size: size}, {Name: "b", Size: size}}
 		made, _, _, err := openDirtyMap(m, "g", 1, disks)
 		must(t, err)
@@ -136,7 +136,7 @@ func TestCorruptDirtyMapBlock(t *testing.T) {
 		_, err = w.add(1, 299<<20, 1)
 		must(t, err)
 		flipBit(t, m.Path, blockSize*2+77) // the second block of disk a
-		m.Load = true
+		m.ReuseExistingFile = true
 		_, words, _, err := openDirtyMap(m, "g", 1, disks)
 		must(t, err)
 		for disk, all := range words {
@@ -164,7 +164,7 @@ func TestUnwritableDirtyMap(t *testing.T) {
 		m := g.owner.bitmap.file
 		must(t, m.file.Close())
 		must(t, g.write(1, []byte("x"), 5))
-		if _, err := os.Stat(g.opts.DirtyMap.Path); !errors.Is(err, os.ErrNotExist) {
+		if _, err := os.Stat(g.opts.ResyncBitmapFile.Path); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("the dirty map file was not removed: %v", err)
 		}
 		none, err := os.Open(os.DevNull)

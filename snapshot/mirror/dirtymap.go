@@ -19,13 +19,13 @@ type ResyncBitmapFileOptions struct {
 	// Path is the map file, preferably on a tmpfs. If it is empty, the bitmap is kept only in
 	// memory.
 	Path string
-	// Instance identifies the host's current boot and the guest's QEMU process. A file that was
+	// QEMUInstanceID identifies the host's current boot and the guest's QEMU process. A file that was
 	// written for another boot or process is never loaded.
-	Instance string
-	// Load reuses the map of a previous agent if it is intact and matches the guest, epoch,
+	QEMUInstanceID string
+	// ReuseExistingFile reuses the map of a previous agent if it is intact and matches the guest, epoch,
 	// instance and disks. Set it only if QEMU's mirror jobs have run without interruption since
 	// that agent wrote the map.
-	Load bool
+	ReuseExistingFile bool
 }
 
 // The file consists of blocks that are always written in full: a header, then the bitmap of each
@@ -62,14 +62,14 @@ func openDirtyMap(o ResyncBitmapFileOptions, guest string, epoch uint64, disks [
 	}
 	m := &dirtyMap{path: o.Path, blocks: 1}
 	digest := sha256.New()
-	fmt.Fprintf(digest, "%q %d %q", guest, epoch, o.Instance)
+	fmt.Fprintf(digest, "%q %d %q", guest, epoch, o.QEMUInstanceID)
 	for _, d := range disks {
 		fmt.Fprintf(digest, " %q %d", d.Name, d.Size)
 		m.base = append(m.base, m.blocks)
 		m.blocks += int64((wordsOf(d.Size) + blockWords - 1) / blockWords)
 	}
 	digest.Sum(m.digest[:0])
-	if o.Load {
+	if o.ReuseExistingFile {
 		if words, replica = m.load(disks); words != nil {
 			return m, words, replica, nil
 		}

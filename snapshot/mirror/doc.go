@@ -7,14 +7,14 @@
 //
 // The package deals in disk names, frames and marker numbers. It must not depend on QMP,
 // checkpoints, leases or peer discovery. The caller decides whether a replica is eligible for
-// failover, through the Degrade and InSync callbacks.
+// failover, through the MarkReplicaOutdated and MarkReplicaInSync callbacks.
 //
 // # Invariants on the owner
 //
 //   - A guest write completes when the peer has applied it, or when the replica is durably outdated
-//     (Degrade returned nil) and the link is down. In every other case the write waits.
+//     (MarkReplicaOutdated returned nil) and the link is down. In every other case the write waits.
 //   - The outdated flag is cleared before InSync is called, so losing the link while InSync runs
-//     requires a new Degrade.
+//     requires a new MarkReplicaOutdated.
 //   - The replica is in sync only after every chunk that may differ has been compared. If those
 //     chunks are unknown, or RequestFullResync was called, all chunks are compared.
 //

@@ -63,7 +63,7 @@ func (r *Replicator) replicateWrite(disk int, off, length int64, data []byte, si
 	for sending := since; ; sending = time.Now() {
 		switch {
 		case r.closed:
-			return fmt.Errorf("%w: %w", errClosed, nbd.ErrHangup)
+			return fmt.Errorf("%w: %w", errClosed, nbd.ErrCloseWithoutReply)
 		case r.link != nil:
 			r.link.touch(disk, off, length)
 			r.recordWrite(disk, off, length)

@@ -59,7 +59,7 @@ func (l *link) renewGenerations() error {
 	for first := true; ; first = false {
 		tracked := diskLedger.TrackedSnapshotIDs()
 		missing := slices.DeleteFunc(slices.Clone(tracked), func(id string) bool { return slices.Contains(passed, id) })
-		if first || len(missing) > 0 || !diskLedger.IsGenerationConfirmed() {
+		if first || len(missing) > 0 || !diskLedger.AreBothCopiesFlushed() {
 			done, err := l.renewGeneration(lossy, missing)
 			if err != nil {
 				return fmt.Errorf("start a new generation of the disks: %w", err)
@@ -192,7 +192,7 @@ func (r *Receiver) acceptGeneration(streamID uint64, generation string) error {
 // observeDisks makes the ledger record every change to the replica's disks.
 func (r *Receiver) observeDisks() {
 	diskLedger := r.opts.Ledger
-	r.opts.Identity.ledger = diskLedger
+	r.opts.StateFile.ledger = diskLedger
 	for name, disk := range r.opts.Disks {
 		disk.SetWriteObserver(func(off, length int64, undone bool) {
 			if undone {
@@ -207,10 +207,10 @@ func (r *Receiver) observeDisks() {
 // PrepareForStream prepares the replica for a replication stream. It returns the description of the
 // replica that the owner passes to Replicator.AttachStream.
 func (r *Receiver) PrepareForStream() (ReplicaInfo, error) {
-	if _, err := r.opts.Identity.MarkDirty(); err != nil {
+	if _, err := r.opts.StateFile.MarkDirty(); err != nil {
 		return ReplicaInfo{}, err
 	}
-	peer := ReplicaInfo{Replica: r.opts.Identity.ContentID(), SupportsHold: true, SupportsHoles: true}
+	peer := ReplicaInfo{Replica: r.opts.StateFile.ContentID(), SupportsHold: true, SupportsHoles: true}
 	if diskLedger := r.opts.Ledger; diskLedger != nil {
 		sizes := map[string]int64{}
 		for name, disk := range r.opts.Disks {

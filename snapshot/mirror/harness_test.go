@@ -96,13 +96,13 @@ func newRig(t testing.TB, size int, change func(*Options)) *replicationFixture {
 		l := &liveDisk{bytes: bytes.Repeat([]byte{byte(17 * (i + 1)), 0, 1}, size)[:size]}
 		clear(l.bytes[size/2 : size*3/4])
 		g.live = append(g.live, l)
-		opts.Disks = append(opts.Disks, Disk{Name: name, Size: int64(size), Source: func(context.Context) (LiveDiskReader, error) { return l, nil }})
+		opts.Disks = append(opts.Disks, Disk{Name: name, Size: int64(size), OpenLiveDisk: func(context.Context) (LiveDiskReader, error) { return l, nil }})
 		replica, err := undo.Open(filepath.Join(dir, name), int64(size))
 		must(t, err)
 		t.Cleanup(func() { replica.Close() })
 		g.replicas[name] = replica
 	}
-	opts.Degrade = func(ctx context.Context) error {
+	opts.MarkReplicaOutdated = func(ctx context.Context) error {
 		g.mu.Lock()
 		g.degraded++
 		call := g.degrade
@@ -112,7 +112,7 @@ func newRig(t testing.TB, size int, change func(*Options)) *replicationFixture {
 		}
 		return nil
 	}
-	opts.InSync = func(ctx context.Context) error {
+	opts.MarkReplicaInSync = func(ctx context.Context) error {
 		g.mu.Lock()
 		g.synced++
 		call := g.inSync
@@ -145,7 +145,7 @@ func (g *replicationFixture) openIdentity(boot string) {
 	var err error
 	g.identity, err = OpenReplicaStateFile(durable.FileSystem{}, filepath.Join(g.dir, "identity"), boot, images)
 	must(g.t, err)
-	g.receiver = NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: g.replicas, Identity: g.identity}, discardLogger())
+	g.receiver = NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: g.replicas, StateFile: g.identity}, discardLogger())
 }
 
 // serve simulates a start of the owner's agent.

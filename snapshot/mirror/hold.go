@@ -35,7 +35,7 @@ func (r *Receiver) RecoverPreResyncUndoLogs() error {
 	defer r.holdMu.Unlock()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.opts.Identity.Consistency().Held {
+	if !r.opts.StateFile.Consistency().HasPreResyncContent {
 		return r.releaseHolds()
 	}
 	for name, disk := range r.opts.Disks {
@@ -64,12 +64,12 @@ func (r *Receiver) beginHold(streamID uint64, keep bool) error {
 		return errStopped
 	}
 	r.holdCount++
-	content := r.opts.Identity.Consistency()
+	content := r.opts.StateFile.Consistency()
 	switch {
 	case r.holding: // the last consistent content is already preserved
-		return r.opts.Identity.SetPreResyncContentPreserved(content.Time)
+		return r.opts.StateFile.SetPreResyncContentPreserved(content.Time)
 	case !keep || !content.Consistent:
-		return r.opts.Identity.SetInconsistent()
+		return r.opts.StateFile.SetInconsistent()
 	}
 	if err := r.holdAll(); err != nil {
 		r.recordEvent("cannot preserve the last consistent state of the replica of %s; its disks are inconsistent until the resync is complete: %v", r.opts.Guest, err)
@@ -81,7 +81,7 @@ func (r *Receiver) beginHold(streamID uint64, keep bool) error {
 
 // holdAll starts preserving the current content of every disk in an undo log. r.mu must be held.
 func (r *Receiver) holdAll() error {
-	last, err := r.opts.Identity.lastConsistentTime(r.opts.Disks)
+	last, err := r.opts.StateFile.lastConsistentTime(r.opts.Disks)
 	if err != nil {
 		return err
 	}
@@ -90,7 +90,7 @@ func (r *Receiver) holdAll() error {
 			return fmt.Errorf("disk %s: %w", name, err)
 		}
 	}
-	if err := r.opts.Identity.SetPreResyncContentPreserved(last); err != nil {
+	if err := r.opts.StateFile.SetPreResyncContentPreserved(last); err != nil {
 		return err
 	}
 	r.holding = true
@@ -101,7 +101,7 @@ func (r *Receiver) holdAll() error {
 // consistent content. The mark is durable before any log is deleted. r.holdMu and r.mu must be
 // held.
 func (r *Receiver) dropHold() error {
-	if err := r.opts.Identity.SetInconsistent(); err != nil {
+	if err := r.opts.StateFile.SetInconsistent(); err != nil {
 		return err
 	}
 	r.holding = false
@@ -126,7 +126,7 @@ func (r *Receiver) prepareBatch(streamID uint64, batch []change) error {
 		}
 		return nil
 	})
-	if errors.Is(err, errStopped) || errors.Is(err, undo.ErrRange) {
+	if errors.Is(err, errStopped) || errors.Is(err, undo.ErrOutsideDisk) {
 		return err
 	}
 	for _, disk := range disksOf(batch) {
@@ -168,8 +168,8 @@ func checkFreeSpace(disk *undo.Disk) error {
 const holdLimitDivisor = 4
 
 func (r *Receiver) holdLimit() int64 {
-	if r.opts.HoldLimit > 0 {
-		return r.opts.HoldLimit
+	if r.opts.MaxResyncUndoBytes > 0 {
+		return r.opts.MaxResyncUndoBytes
 	}
 	var total int64
 	for _, disk := range r.opts.Disks {
@@ -192,7 +192,7 @@ func (r *Receiver) abandonHold(streamID uint64, cause error) error {
 		return nil
 	}
 	r.recordEvent("the replica of %s dropped its consistent state from %s (%d MiB); its disks are inconsistent until the resync is complete: %v",
-		r.opts.Guest, r.opts.Identity.Consistency().Time.UTC().Format(time.RFC3339), r.holdBytes()>>20, cause)
+		r.opts.Guest, r.opts.StateFile.Consistency().Time.UTC().Format(time.RFC3339), r.holdBytes()>>20, cause)
 	return r.dropHold()
 }
 
@@ -218,7 +218,7 @@ func (r *Receiver) commitConsistent(streamID, holdCount uint64) (committed bool,
 		r.mu.Unlock()
 		return false, nil
 	}
-	err = r.opts.Identity.SetConsistent(time.Now())
+	err = r.opts.StateFile.SetConsistent(time.Now())
 	if err == nil {
 		r.holding = false
 	}
@@ -247,7 +247,7 @@ func (r *Receiver) RestorePreResyncContent() (asOf time.Time, err error) {
 	if !r.holding {
 		return time.Time{}, nil
 	}
-	asOf = r.opts.Identity.Consistency().Time
+	asOf = r.opts.StateFile.Consistency().Time
 	for name, disk := range r.opts.Disks { // restore all disks or none
 		if err := disk.VerifyPreResyncContent(); errors.Is(err, undo.ErrDamaged) {
 			r.recordEvent("the last consistent state of the replica of %s cannot be restored; its disks are left unchanged and inconsistent: disk %s: %v", r.opts.Guest, name, err)
@@ -284,8 +284,8 @@ func (r *Receiver) DropPreResyncContent() error {
 
 // Consistency returns the consistency state of the replica's disks.
 func (r *Receiver) Consistency() ReplicaConsistency {
-	c := r.opts.Identity.Consistency()
-	c.Bytes = r.holdBytes()
+	c := r.opts.StateFile.Consistency()
+	c.UndoLogBytes = r.holdBytes()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	c.Replicating = r.stream != nil

@@ -29,7 +29,7 @@ type holdFixture struct {
 func newHoldFixture(t *testing.T, limit int64) *holdFixture {
 	t.Helper()
 	h, dir := &holdFixture{}, t.TempDir()
-	files := durable.FileSystem{Watch: func(c durable.FileChange) error {
+	files := durable.FileSystem{BeforeChange: func(c durable.FileChange) error {
 		if h.fail != nil {
 			return h.fail(c)
 		}
@@ -42,7 +42,7 @@ func newHoldFixture(t *testing.T, limit int64) *holdFixture {
 	h.identity, err = OpenReplicaStateFile(files, filepath.Join(dir, "identity"), "1", []string{filepath.Join(dir, "d")})
 	must(t, err)
 	h.Receiver = NewReceiver(ReceiverOptions{
-		Guest: "g", Epoch: 3, Disks: map[string]*undo.Disk{"d": h.disk}, Identity: h.identity, HoldLimit: limit,
+		Guest: "g", Epoch: 3, Disks: map[string]*undo.Disk{"d": h.disk}, StateFile: h.identity, MaxResyncUndoBytes: limit,
 		OnEvent: func(kind, text string) {
 			h.mu.Lock()
 			defer h.mu.Unlock()
@@ -153,7 +153,7 @@ func TestHoldOfAReplica(t *testing.T) {
 			if back := c.want == old; back == of.IsZero() || back && time.Since(of) > time.Minute {
 				t.Errorf("wrong time for the rolled-back content: %v", of)
 			}
-			if content := h.Consistency(); content.Held || content.Bytes != 0 {
+			if content := h.Consistency(); content.HasPreResyncContent || content.UndoLogBytes != 0 {
 				t.Errorf("content is still held afterwards: %+v", content)
 			}
 		})
@@ -199,7 +199,7 @@ func TestHoldIsAbandoned(t *testing.T) {
 				frames = append(frames, writeFrame(i+1, int64(i)*4096, 2+byte(i)%2))
 			}
 			h.runSession(t, frames...)
-			if content := h.Consistency(); content.Held || content.Consistent || content.Bytes != 0 {
+			if content := h.Consistency(); content.HasPreResyncContent || content.Consistent || content.UndoLogBytes != 0 {
 				t.Errorf("content: %+v", content)
 			}
 			if len(h.events) != 1 || !strings.HasPrefix(h.events[0], "undo-folded: ") {
@@ -234,7 +234,7 @@ func TestBacklogKeepsTheOrder(t *testing.T) {
 		f := writeFrame(id, int64(block)*4096, byte(id))
 		if id%9 == 0 {
 			want[block] = 0
-			f = frame{KindZero, &WriteZeroes{ID: id, Offset: int64(block) * 4096, Length: 4096}}
+			f = frame{KindWriteZeroes, &WriteZeroes{ID: id, Offset: int64(block) * 4096, Length: 4096}}
 		}
 		frames = append(frames, f)
 	}
@@ -255,7 +255,7 @@ func TestBacklogKeepsTheOrder(t *testing.T) {
 	}
 }
 
-// Options.InSync is called only after the peer has discarded its preserved content from before the
+// Options.MarkReplicaInSync is called only after the peer has discarded its preserved content from before the
 // resync.
 func TestWholeBeforeInSync(t *testing.T) {
 	g := newRig(t, 1<<20, nil)

@@ -24,8 +24,8 @@ type pair struct {
 
 func openLedger(dir, boot string) *ledger.Ledger {
 	return ledger.Open(ledger.Options{
-		Dir: dir, LogName: "activity", Guest: "g", Boot: boot, Log: discardLogger(),
-		Path: func(disk string) string { return filepath.Join(dir, disk) },
+		Dir: dir, ActivityLogFileName: "activity", Guest: "g", BootID: boot, Log: discardLogger(),
+		ImagePath: func(disk string) string { return filepath.Join(dir, disk) },
 	})
 }
 
@@ -44,7 +44,7 @@ func newPair(t *testing.T) *pair {
 
 func (p *pair) startPeer(boot string) {
 	p.openIdentity(boot)
-	p.receiver = NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: p.replicas, Identity: p.identity, Ledger: openLedger(p.dir, boot)}, discardLogger())
+	p.receiver = NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: p.replicas, StateFile: p.identity, Ledger: openLedger(p.dir, boot)}, discardLogger())
 }
 
 // startGuest simulates a new agent and a new QEMU. Before the mirror jobs run, the guest writes the
@@ -85,8 +85,8 @@ func (p *pair) expectResync(want int64, reason string) {
 	p.peerCalls.Go(func() { c.serveErr <- receiver.Serve(context.Background(), c.peer) })
 	time.Sleep(2 * time.Second) // fake time, for the hole scan and the first generation
 	s := expectPhase(p.replicationFixture, InSync)
-	if s.Total != want || !strings.Contains(s.Reason, reason) {
-		p.t.Errorf("the resync compared %d bytes, want %d; its reason is %q, want %q", s.Total, want, s.Reason, reason)
+	if s.Total != want || !strings.Contains(s.FullResyncReason, reason) {
+		p.t.Errorf("the resync compared %d bytes, want %d; its reason is %q, want %q", s.Total, want, s.FullResyncReason, reason)
 	}
 	must(p.t, p.checkEqual())
 }

@@ -64,7 +64,7 @@ type link struct {
 	full          bool                // the resync covers all disks completely
 	resyncBytes   int64               // bytes that the resync covers
 	nextBatchAt   time.Time           // earliest start of the next batch
-	ready         bool                // Options.InSync returned nil after the latest resync
+	ready         bool                // Options.MarkReplicaInSync returned nil after the latest resync
 	sent          int64
 	sentRanges    []DiskRange // ranges that the resync sent, for reports; at most maxRanges
 	skipped       int64       // part of resyncBytes that was a hole on both hosts
@@ -185,7 +185,7 @@ func (r *Replicator) install(ctx context.Context, stream Stream, peer ReplicaInf
 	}
 	l.resyncBytes, l.full = r.bitmap.dirtyBytes, r.bitmap.dirtyBytes == r.total
 	if r.bitmap.hasWholeDisk() {
-		l.reason = match.Reason
+		l.reason = match.FullResyncReason
 	}
 	r.link, r.newest = l, l
 	r.broadcast()
@@ -267,7 +267,7 @@ func (l *link) expectAck(since time.Time) *pendingAck {
 func (l *link) pushWrite(disk int, off, length int64, data []byte, since time.Time) *pendingAck {
 	if data == nil {
 		p := l.expectAck(since)
-		l.push(frame{KindZero, &WriteZeroes{Disk: uint32(disk), ID: p.id, Offset: off, Length: length}})
+		l.push(frame{KindWriteZeroes, &WriteZeroes{Disk: uint32(disk), ID: p.id, Offset: off, Length: length}})
 		return p
 	}
 	for len(data) > maxData {

@@ -15,8 +15,8 @@ import (
 const (
 	KindHello wire.FrameKind = 32 + iota
 	KindWrite
-	KindZero
-	KindMarker
+	KindWriteZeroes
+	KindRollbackMarker
 	KindHashRequest
 	KindHashReply
 	KindAck

@@ -138,7 +138,7 @@ type protected struct {
 	receiver *Receiver
 	replica  *undo.Disk
 	socket   string
-	allow    atomic.Bool // whether Degrade succeeds
+	allow    atomic.Bool // whether MarkReplicaOutdated succeeds
 	degraded atomic.Int32
 }
 
@@ -162,11 +162,11 @@ func (p *protected) serve() (stop func()) {
 	var err error
 	p.owner, err = New(Options{
 		Guest: "g", AckTimeout: testAckTimeout,
-		Disks: []Disk{{Name: "d0", Size: qemuDisk, Socket: p.socket, Source: func(ctx context.Context) (LiveDiskReader, error) {
+		Disks: []Disk{{Name: "d0", Size: qemuDisk, Socket: p.socket, OpenLiveDisk: func(ctx context.Context) (LiveDiskReader, error) {
 			return nbd.Dial(ctx, p.export(), "d0")
 		}}},
-		InSync: func(context.Context) error { return nil },
-		Degrade: func(context.Context) error {
+		MarkReplicaInSync: func(context.Context) error { return nil },
+		MarkReplicaOutdated: func(context.Context) error {
 			if !p.allow.Load() {
 				return fmt.Errorf("witness is away")
 			}

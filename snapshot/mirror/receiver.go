@@ -32,13 +32,13 @@ var (
 
 // ReceiverOptions configure a Receiver.
 type ReceiverOptions struct {
-	Guest         string
-	Epoch         uint64                // lowest epoch accepted from an owner
-	Disks         map[string]*undo.Disk // all disks of the guest by name; the caller closes them
-	FlushInterval time.Duration         // longest time that a write stays unflushed (default 1 s)
-	Identity      *ReplicaStateFile     // if nil, every owner does a full resync
-	Ledger        *ledger.Ledger        // optional; requires Identity
-	HoldLimit     int64                 // size limit of the undo logs of a resync, in bytes (default: 1/4 of the disks)
+	Guest              string
+	Epoch              uint64                // lowest epoch accepted from an owner
+	Disks              map[string]*undo.Disk // all disks of the guest by name; the caller closes them
+	FlushInterval      time.Duration         // longest time that a write stays unflushed (default 1 s)
+	StateFile          *ReplicaStateFile     // if nil, every owner does a full resync
+	Ledger             *ledger.Ledger        // optional; requires StateFile
+	MaxResyncUndoBytes int64                 // size limit of the undo logs of a resync, in bytes (default: 1/4 of the disks)
 	// OwnerSilentSince, if set, returns when the owner's node last became unreachable, or the zero
 	// Time if no such time is known.
 	OwnerSilentSince func() time.Time
@@ -168,7 +168,7 @@ func (r *Receiver) invalidateContent(err error) error {
 	if r.opts.Ledger != nil {
 		err = errors.Join(err, r.opts.Ledger.Invalidate("the replica could not be flushed"))
 	}
-	return errors.Join(err, r.opts.Identity.RotateContentID())
+	return errors.Join(err, r.opts.StateFile.RotateContentID())
 }
 
 // markClean flushes the disks after a stream has ended and marks the replica clean, so that its
@@ -177,7 +177,7 @@ func (r *Receiver) markClean(token uint64) error {
 	if err := r.syncForFailover(); err != nil {
 		return err
 	}
-	return r.opts.Identity.MarkClean(token, r.currentUntil(time.Now()))
+	return r.opts.StateFile.MarkClean(token, r.currentUntil(time.Now()))
 }
 
 // currentUntil returns the last time at which the replica is known to have matched the guest's
@@ -222,8 +222,8 @@ func (r *Receiver) isOwnerSilent(now time.Time) bool {
 // Close calls Stop, flushes the disks and marks the replica clean for the next open.
 func (r *Receiver) Close() error {
 	r.Stop()
-	err := r.markClean(r.opts.Identity.lastToken())
-	r.opts.Identity.close()
+	err := r.markClean(r.opts.StateFile.lastToken())
+	r.opts.StateFile.close()
 	return err
 }
 
@@ -259,10 +259,10 @@ func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, streamID, 
 		return nil, 0, 0, errStopped
 	case hello.Epoch < r.epoch:
 		return nil, 0, 0, fmt.Errorf("owner has epoch %d, replica has %d: %w", hello.Epoch, r.epoch, errStaleEpoch)
-	case len(hello.Replica) > 0 && !bytes.Equal(hello.Replica, r.opts.Identity.ContentID()):
+	case len(hello.Replica) > 0 && !bytes.Equal(hello.Replica, r.opts.StateFile.ContentID()):
 		return nil, 0, 0, errIdentityMismatch
 	}
-	if token, err = r.opts.Identity.MarkDirty(); err != nil {
+	if token, err = r.opts.StateFile.MarkDirty(); err != nil {
 		return nil, 0, 0, err
 	}
 	if r.opts.Ledger != nil {

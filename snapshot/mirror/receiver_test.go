@@ -79,14 +79,14 @@ func TestReceiverRefuses(t *testing.T) {
 		"other size":         {[]frame{change(func(h *Hello) { h.Disks[0].Size++ })}, errDiskMismatch},
 		"other disk":         {[]frame{change(func(h *Hello) { h.Disks[0].Name = "x" })}, errDiskMismatch},
 		"missing disk":       {[]frame{change(func(h *Hello) { h.Disks = nil })}, errDiskMismatch},
-		"no hello":           {[]frame{{KindMarker, &RollbackMarker{ID: 1}}}, errMessage},
+		"no hello":           {[]frame{{KindRollbackMarker, &RollbackMarker{ID: 1}}}, errMessage},
 		"second hello":       {[]frame{ok, ok}, errMessage},
 		"gap in the ids":     {[]frame{ok, {KindWrite, &Write{ID: 2, Data: []byte("x")}}}, errMessage},
 		"unknown disk":       {[]frame{ok, {KindWrite, &Write{Disk: 1, ID: 1, Data: []byte("x")}}}, errMessage},
 		"not a write":        {[]frame{ok, {KindWrite, "text"}}, errMessage},
-		"write outside":      {[]frame{ok, {KindWrite, &Write{ID: 1, Offset: replicaSize, Data: []byte("x")}}}, undo.ErrRange},
-		"zero outside":       {[]frame{ok, {KindZero, &WriteZeroes{ID: 1, Offset: -1, Length: 1}}}, undo.ErrRange},
-		"marker goes back":   {[]frame{ok, {KindMarker, &RollbackMarker{ID: 1, Sequence: 5}}, {KindMarker, &RollbackMarker{ID: 2, Sequence: 5}}}, undo.ErrMarker},
+		"write outside":      {[]frame{ok, {KindWrite, &Write{ID: 1, Offset: replicaSize, Data: []byte("x")}}}, undo.ErrOutsideDisk},
+		"zero outside":       {[]frame{ok, {KindWriteZeroes, &WriteZeroes{ID: 1, Offset: -1, Length: 1}}}, undo.ErrOutsideDisk},
+		"marker goes back":   {[]frame{ok, {KindRollbackMarker, &RollbackMarker{ID: 1, Sequence: 5}}, {KindRollbackMarker, &RollbackMarker{ID: 2, Sequence: 5}}}, undo.ErrNoSuchMarker},
 		"hashes outside":     {[]frame{ok, {KindHashRequest, &HashRequest{Count: replicaSize/chunkSize + 1}}}, errMessage},
 		"hashes off a chunk": {[]frame{ok, {KindHashRequest, &HashRequest{Offset: 1, Count: 1}}}, errMessage},
 		"too many hashes":    {[]frame{ok, {KindHashRequest, &HashRequest{Count: 1 << 31}}}, errMessage},
@@ -164,7 +164,7 @@ func TestNewerStreamReplacesOlder(t *testing.T) {
 	}
 	newer := hello()
 	newer.Epoch = 4
-	_, err := sendFrames(r, frame{KindHello, newer}, frame{KindMarker, "bad"})
+	_, err := sendFrames(r, frame{KindHello, newer}, frame{KindRollbackMarker, "bad"})
 	if !errors.Is(err, errMessage) {
 		t.Fatalf("second stream: %v", err)
 	}
@@ -213,7 +213,7 @@ func TestUndoLogsAreFlushedOnlyInAPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var imageSyncs, logSyncs atomic.Int64
 		path := filepath.Join(t.TempDir(), "d")
-		disk, err := undo.OpenWithFileSystem(durable.FileSystem{Watch: func(c durable.FileChange) error {
+		disk, err := undo.OpenWithFileSystem(durable.FileSystem{BeforeChange: func(c durable.FileChange) error {
 			if c.Kind == durable.Sync && c.Path == path {
 				imageSyncs.Add(1)
 			} else if c.Kind == durable.Sync {
@@ -277,8 +277,8 @@ func FuzzDecodeWrite(f *testing.F) {
 // frames may change the disk.
 func FuzzReceiver(f *testing.F) {
 	for kind, body := range map[wire.FrameKind]any{
-		KindWrite: &Write{ID: 1, Offset: 4096, Data: []byte("x")}, KindZero: &WriteZeroes{ID: 1, Length: 9},
-		KindMarker: &RollbackMarker{ID: 1, Sequence: 2}, KindHashRequest: &HashRequest{ID: 1, Count: 2}, KindHello: hello(),
+		KindWrite: &Write{ID: 1, Offset: 4096, Data: []byte("x")}, KindWriteZeroes: &WriteZeroes{ID: 1, Length: 9},
+		KindRollbackMarker: &RollbackMarker{ID: 1, Sequence: 2}, KindHashRequest: &HashRequest{ID: 1, Count: 2}, KindHello: hello(),
 	} {
 		raw, err := msgpack.Marshal(body)
 		must(f, err)
@@ -307,8 +307,8 @@ func FuzzOwner(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, kind uint8, raw []byte) {
 		r, err := New(Options{
-			Guest: "g", Degrade: func(context.Context) error { return nil }, InSync: func(context.Context) error { return nil },
-			Disks: []Disk{{Name: "d", Size: 5, Source: func(context.Context) (LiveDiskReader, error) { return nil, os.ErrNotExist }}},
+			Guest: "g", MarkReplicaOutdated: func(context.Context) error { return nil }, MarkReplicaInSync: func(context.Context) error { return nil },
+			Disks: []Disk{{Name: "d", Size: 5, OpenLiveDisk: func(context.Context) (LiveDiskReader, error) { return nil, os.ErrNotExist }}},
 		}, discardLogger())
 		must(t, err)
 		l := &link{r: r, requests: map[uint64]*peerRequest{1: {chunks: 1, done: make(chan struct{})}}}

@@ -41,9 +41,9 @@ type Disk struct {
 	Name   string // NBD export name, and the disk's name on the peer
 	Size   int64  // in bytes
 	Socket string // Unix socket that QEMU's mirror connects to; may be shared
-	// Source opens the live disk for comparison. It is called once per link, and again after a
+	// OpenLiveDisk opens the live disk for comparison. It is called once per link, and again after a
 	// failed read.
-	Source func(ctx context.Context) (LiveDiskReader, error)
+	OpenLiveDisk func(ctx context.Context) (LiveDiskReader, error)
 }
 
 // Options configure a Replicator. A zero duration selects the default in parentheses.
@@ -52,7 +52,7 @@ type Options struct {
 	Epoch uint64
 	Disks []Disk
 
-	DirtyMap ResyncBitmapFileOptions // preserves the resync bitmap across agent restarts
+	ResyncBitmapFile ResyncBitmapFileOptions // preserves the resync bitmap across agent restarts
 	// Ledger, if set, preserves the out-of-sync map across restarts of QEMU and of both hosts.
 	Ledger *ledger.Ledger
 	// OnWrite, if set, is called for each guest write before the write is acknowledged.
@@ -60,19 +60,19 @@ type Options struct {
 	// CheckMirrors, if set, returns nil if QEMU's mirror jobs have forwarded every guest write.
 	CheckMirrors func(ctx context.Context) error
 
-	AckTimeout     time.Duration // how long the peer may stay silent while guest writes wait (default 1 s)
-	MaxStall       time.Duration // how long one write may wait for a slow but responsive peer (default 5 s)
-	DegradeTimeout time.Duration // timeout for one Degrade call (default 3 s)
+	AckTimeout          time.Duration // how long the peer may stay silent while guest writes wait (default 1 s)
+	MaxWriteStall       time.Duration // how long one write may wait for a slow but responsive peer (default 5 s)
+	MarkOutdatedTimeout time.Duration // timeout for one MarkReplicaOutdated call (default 3 s)
 
 	// Outdated is set if, at startup, the replica is durably outdated or does not exist.
 	Outdated bool
-	// Degrade durably marks the replica outdated. After it returns nil, the replica is never
+	// MarkReplicaOutdated durably marks the replica outdated. After it returns nil, the replica is never
 	// promoted automatically. It is retried until it succeeds or a link is up again.
-	Degrade func(ctx context.Context) error
-	// InSync durably makes the replica eligible for failover again. The phase becomes InSync once
-	// it returns nil. ctx is canceled when the link is lost, and the next Degrade waits for InSync
+	MarkReplicaOutdated func(ctx context.Context) error
+	// MarkReplicaInSync durably makes the replica eligible for failover again. The phase becomes MarkReplicaInSync once
+	// it returns nil. ctx is canceled when the link is lost, and the next MarkReplicaOutdated waits for MarkReplicaInSync
 	// to return.
-	InSync func(ctx context.Context) error
+	MarkReplicaInSync func(ctx context.Context) error
 	// RateLimit, if set, returns the resync rate limit in compared bytes per second, or 0 for no
 	// limit. It is called for every batch.
 	RateLimit func() int64
@@ -93,17 +93,17 @@ const (
 
 // State is a snapshot of a Replicator's status.
 type State struct {
-	Phase    ReplicaSyncPhase
-	Outdated bool      // the replica is durably outdated, so writes do not wait for a link
-	Compared int64     // bytes that the current resync has compared
-	Total    int64     // bytes that the resync covers; without a link, the size of all disks
-	Full     bool      // the resync covers everything, not only the dirty chunks
-	Sent     int64     // bytes that differed in the current resync
-	Skipped  int64     // bytes of Compared that were skipped as holes on both hosts
-	Reason   string    // why a full resync is needed
-	Dirty    int64     // bytes that may differ, rounded up to chunks
-	Waiting  int       // guest writes that are not acknowledged yet
-	Since    time.Time // start of the current resync
+	Phase                ReplicaSyncPhase
+	Outdated             bool      // the replica is durably outdated, so writes do not wait for a link
+	Compared             int64     // bytes that the current resync has compared
+	Total                int64     // bytes that the resync covers; without a link, the size of all disks
+	Full                 bool      // the resync covers everything, not only the dirty chunks
+	Sent                 int64     // bytes that differed in the current resync
+	SkippedHoleBytes     int64     // bytes of Compared that were skipped as holes on both hosts
+	FullResyncReason     string    // why a full resync is needed
+	Dirty                int64     // bytes that may differ, rounded up to chunks
+	UnacknowledgedWrites int       // guest writes that are not acknowledged yet
+	ResyncStartedAt      time.Time // start of the current resync
 }
 
 // ResyncTimeLeft estimates the time left in the resync from its average rate. It returns 0 if there
@@ -119,18 +119,18 @@ func (s State) ResyncTimeLeft(now time.Time) time.Duration {
 // ResyncRate returns the average resync rate in bytes per second, excluding holes, or 0 if it is
 // unknown.
 func (s State) ResyncRate(now time.Time) float64 {
-	if s.Phase != Resync || s.Compared <= s.Skipped || s.Compared >= s.Total || !now.After(s.Since) {
+	if s.Phase != Resync || s.Compared <= s.SkippedHoleBytes || s.Compared >= s.Total || !now.After(s.ResyncStartedAt) {
 		return 0
 	}
-	return float64(s.Compared-s.Skipped) / now.Sub(s.Since).Seconds()
+	return float64(s.Compared-s.SkippedHoleBytes) / now.Sub(s.ResyncStartedAt).Seconds()
 }
 
 // ResyncProgress returns the fraction of the data that the resync has compared, from 0 to 1.
 func (s State) ResyncProgress() float64 {
-	if s.Total <= s.Skipped {
+	if s.Total <= s.SkippedHoleBytes {
 		return 1
 	}
-	return max(0, float64(s.Compared-s.Skipped)/float64(s.Total-s.Skipped))
+	return max(0, float64(s.Compared-s.SkippedHoleBytes)/float64(s.Total-s.SkippedHoleBytes))
 }
 
 // Replicator replicates the disks of one guest from the owner to the peer.
@@ -168,9 +168,9 @@ type stalledWrites struct {
 // New returns a Replicator that is idle until Serve is called.
 func New(opts Options, log *slog.Logger) (*Replicator, error) {
 	setDefault(&opts.AckTimeout, time.Second)
-	setDefault(&opts.MaxStall, 5*opts.AckTimeout)
-	setDefault(&opts.DegradeTimeout, 3*time.Second)
-	if opts.Degrade == nil || opts.InSync == nil || len(opts.Disks) == 0 {
+	setDefault(&opts.MaxWriteStall, 5*opts.AckTimeout)
+	setDefault(&opts.MarkOutdatedTimeout, 3*time.Second)
+	if opts.MarkReplicaOutdated == nil || opts.MarkReplicaInSync == nil || len(opts.Disks) == 0 {
 		return nil, fmt.Errorf("replicator of %s: Degrade, InSync and at least one disk are required: %w", opts.Guest, errOptions)
 	}
 	r := &Replicator{
@@ -179,7 +179,7 @@ func New(opts Options, log *slog.Logger) (*Replicator, error) {
 	}
 	names := map[string]bool{}
 	for _, d := range opts.Disks {
-		if d.Name == "" || names[d.Name] || d.Size <= 0 || d.Source == nil {
+		if d.Name == "" || names[d.Name] || d.Size <= 0 || d.OpenLiveDisk == nil {
 			return nil, fmt.Errorf("replicator of %s: disk %q is a duplicate or has no name, size or source: %w", opts.Guest, d.Name, errOptions)
 		}
 		names[d.Name] = true
@@ -192,7 +192,7 @@ func New(opts Options, log *slog.Logger) (*Replicator, error) {
 // ledger. Without either, it marks everything dirty.
 func (r *Replicator) initBitmap() error {
 	r.bitmap, r.expected = newResyncBitmap(r.opts.Disks), make([]bool, len(r.opts.Disks))
-	file, known, replica, err := openDirtyMap(r.opts.DirtyMap, r.opts.Guest, r.opts.Epoch, r.opts.Disks)
+	file, known, replica, err := openDirtyMap(r.opts.ResyncBitmapFile, r.opts.Guest, r.opts.Epoch, r.opts.Disks)
 	if err != nil {
 		return fmt.Errorf("replicator of %s: %w", r.opts.Guest, err)
 	}
@@ -237,7 +237,7 @@ func (r *Replicator) matchReplica(peer ReplicaInfo) (match ledger.ReplicaCompari
 			return match, err
 		}
 	}
-	if _, err := r.addDirty(match.Differs); err != nil || same {
+	if _, err := r.addDirty(match.ChunksToResync); err != nil || same {
 		return match, err
 	}
 	if r.replica = nil; match.Generation == "" {
@@ -270,11 +270,11 @@ func (r *Replicator) State() State {
 }
 
 func (r *Replicator) state() State {
-	s := State{Phase: Detached, Outdated: r.outdated, Total: r.total, Dirty: r.bitmap.dirtyBytes, Waiting: r.waiting}
+	s := State{Phase: Detached, Outdated: r.outdated, Total: r.total, Dirty: r.bitmap.dirtyBytes, UnacknowledgedWrites: r.waiting}
 	if l := r.link; l != nil {
 		s.Phase = l.phase()
-		s.Compared, s.Total, s.Full, s.Sent, s.Since = l.resyncBytes-r.bitmap.dirtyBytes, l.resyncBytes, l.full, l.sent, l.began
-		s.Skipped, s.Reason = l.skipped, l.reason
+		s.Compared, s.Total, s.Full, s.Sent, s.ResyncStartedAt = l.resyncBytes-r.bitmap.dirtyBytes, l.resyncBytes, l.full, l.sent, l.began
+		s.SkippedHoleBytes, s.FullResyncReason = l.skipped, l.reason
 	}
 	return s
 }
@@ -291,11 +291,11 @@ func (r *Replicator) QueueRollbackMarker(_ context.Context, sequence uint64) err
 		return fmt.Errorf("mark %d: %s: %w", sequence, r.state().Phase, ErrNotInSync)
 	}
 	p := l.expectAck(time.Now())
-	l.push(frame{KindMarker, &RollbackMarker{ID: p.id, Sequence: sequence}})
+	l.push(frame{KindRollbackMarker, &RollbackMarker{ID: p.id, Sequence: sequence}})
 	return nil
 }
 
-// RequestFullResync starts a full resync over the current or next link, after which Options.InSync
+// RequestFullResync starts a full resync over the current or next link, after which Options.MarkReplicaInSync
 // is called again. Call it before a QEMU mirror job is recreated, or when a job is not trusted. If
 // guest writes may have bypassed the job, mark the replica outdated first.
 //

@@ -126,7 +126,7 @@ func TestIdleGuestNeedsNoDegrade(t *testing.T) {
 	})
 }
 
-// The replica may become eligible for failover while Options.InSync is still running. If the link
+// The replica may become eligible for failover while Options.MarkReplicaInSync is still running. If the link
 // is lost at that point, the replica must be marked outdated again, and only after InSync has
 // returned.
 func TestLinkLostDuringInSync(t *testing.T) {
@@ -294,7 +294,7 @@ func TestShutdownLeavesWritesUnanswered(t *testing.T) {
 		synctest.Wait()
 		g.stop()
 		for range 2 {
-			if err := <-done; !errors.Is(err, nbd.ErrHangup) || !errors.Is(err, errClosed) {
+			if err := <-done; !errors.Is(err, nbd.ErrCloseWithoutReply) || !errors.Is(err, errClosed) {
 				t.Errorf("write during shutdown: %v", err)
 			}
 		}

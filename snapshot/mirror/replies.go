@@ -148,7 +148,7 @@ func (l *link) checkTimeouts(now time.Time) error {
 		if waited := now.Sub(later(first, l.lastHeard)); waited >= limit {
 			return fmt.Errorf("%w: a write has been waiting for %v", ErrPeerTimeout, now.Sub(first).Round(time.Millisecond))
 		}
-		if waited := now.Sub(first); waited >= l.r.opts.MaxStall {
+		if waited := now.Sub(first); waited >= l.r.opts.MaxWriteStall {
 			return fmt.Errorf("%w fast enough: a write has been waiting for %v", ErrPeerTimeout, waited.Round(time.Millisecond))
 		}
 	}

@@ -95,8 +95,8 @@ func TestInlineSendKeepsStreamOrder(t *testing.T) {
 		for i := range 5 {
 			ends = append(ends, g.start([]byte{byte(i)}, 7)) // the same byte, so order matters
 		}
-		if s := g.owner.State(); s.Waiting != 5 {
-			t.Errorf("%d writes wait, want 5", s.Waiting)
+		if s := g.owner.State(); s.UnacknowledgedWrites != 5 {
+			t.Errorf("%d writes wait, want 5", s.UnacknowledgedWrites)
 		}
 		must(t, g.owner.QueueRollbackMarker(t.Context(), 9))
 		close(stream.gate)
@@ -110,8 +110,8 @@ func TestInlineSendKeepsStreamOrder(t *testing.T) {
 				t.Errorf("writes were sent in the order %v", stream.ids)
 			}
 		}
-		if s := g.owner.State(); len(stream.ids) != 5 || s.Waiting != 0 {
-			t.Errorf("%d writes were sent, %d wait", len(stream.ids), s.Waiting)
+		if s := g.owner.State(); len(stream.ids) != 5 || s.UnacknowledgedWrites != 0 {
+			t.Errorf("%d writes were sent, %d wait", len(stream.ids), s.UnacknowledgedWrites)
 		}
 		g.stop()
 	})

@@ -69,7 +69,7 @@ func (r *Replicator) Serve(ctx context.Context, listeners NBDListeners) error {
 		if servers[d.Socket] == nil {
 			servers[d.Socket] = map[string]nbd.Export{}
 		}
-		servers[d.Socket][d.Name] = nbd.Export{Device: &device{r: r, index: i}, Exclusive: true, Connected: r.onConnect(i)}
+		servers[d.Socket][d.Name] = nbd.Export{Device: &device{r: r, index: i}, Exclusive: true, OnConnect: r.onConnect(i)}
 	}
 	var running sync.WaitGroup
 	failures := make(chan error, len(listeners))

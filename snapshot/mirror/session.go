@@ -134,9 +134,9 @@ func (s *session) receiveFrame(ctx context.Context) error {
 	switch kind {
 	case KindWrite:
 		return s.handleWrite(ctx, body)
-	case KindZero:
+	case KindWriteZeroes:
 		return s.handleZero(ctx, body)
-	case KindMarker:
+	case KindRollbackMarker:
 		return s.handleMarker(ctx, body)
 	case KindHashRequest:
 		return s.queueHash(ctx, body)

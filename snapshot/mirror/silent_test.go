@@ -28,7 +28,7 @@ func TestCurrentUntil(t *testing.T) {
 		identity, err := OpenReplicaStateFile(durable.FileSystem{}, filepath.Join(t.TempDir(), "identity"), "boot", nil)
 		must(t, err)
 		must(t, identity.SetConsistent(ended.Add(-time.Hour)))
-		r := NewReceiver(ReceiverOptions{Guest: "g", Identity: identity, OwnerSilentSince: func() time.Time {
+		r := NewReceiver(ReceiverOptions{Guest: "g", StateFile: identity, OwnerSilentSince: func() time.Time {
 			if c.silent == 0 {
 				return time.Time{}
 			}
@@ -64,7 +64,7 @@ func TestSilentOwnerIsLeft(t *testing.T) {
 			must(t, identity.SetConsistent(time.Now()))
 			synctest.Test(t, func(t *testing.T) {
 				last := time.Now()
-				r := NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: map[string]*undo.Disk{"d": disk}, Identity: identity,
+				r := NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: map[string]*undo.Disk{"d": disk}, StateFile: identity,
 					OwnerLastSeen: func() time.Time { return last }}, discardLogger())
 				owner, peer := pipe()
 				defer owner.Close()

@@ -42,7 +42,7 @@ func (s *sources) get(ctx context.Context, disk int) (LiveDiskReader, error) {
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
-		source, err := s.disks[disk].Source(ctx)
+		source, err := s.disks[disk].OpenLiveDisk(ctx)
 		if err != nil {
 			return nil, err
 		}

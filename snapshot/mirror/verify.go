@@ -25,10 +25,10 @@ type DiskRange struct {
 
 // VerifyResult is the progress or final result of a Verify.
 type VerifyResult struct {
-	Compared, Total int64       // in bytes
-	Skipped         int64       // bytes of Compared that were skipped as holes on both hosts
-	Differs         []DiskRange // confirmed differences; Verify stops at the first ones
-	Unsettled       int64       // bytes in chunks that were written too often to be verified
+	Compared, Total     int64       // in bytes
+	SkippedHoleBytes    int64       // bytes of Compared that were skipped as holes on both hosts
+	Differs             []DiskRange // confirmed differences; Verify stops at the first ones
+	UnverifiedBusyBytes int64       // bytes in chunks that were written too often to be verified
 }
 
 // DifferingBytes returns the total length of Differs.
@@ -68,11 +68,11 @@ func (r *Replicator) Verify(ctx context.Context, progress func(VerifyResult)) (V
 			holes = append(holes, l.commonHoles(ctx, pass.sources, disk, off)...)
 		}
 		for _, hole := range holes {
-			v.Skipped += hole.to - hole.from
+			v.SkippedHoleBytes += hole.to - hole.from
 		}
 		data[disk] = subtract(span{0, d.Size}, holes)
 	}
-	v.Compared = v.Skipped
+	v.Compared = v.SkippedHoleBytes
 	for disk, spans := range data {
 		for _, s := range spans {
 			for off := s.from; off < s.to; off += batchSize {
@@ -96,7 +96,7 @@ func (r *Replicator) Verify(ctx context.Context, progress func(VerifyResult)) (V
 // yield gives way to the guest: if a guest write is waiting, it pauses for as long as the last
 // batch took, up to maxYield.
 func (p *verification) yield(ctx context.Context, took time.Duration) {
-	if p.l.r.State().Waiting > 0 {
+	if p.l.r.State().UnacknowledgedWrites > 0 {
 		select {
 		case <-time.After(min(took, maxYield)):
 		case <-ctx.Done():
@@ -170,9 +170,9 @@ func (p *verification) reportMismatch(ctx context.Context) error {
 
 // degradeAfterMismatch outdates the replica and ends its link.
 func (r *Replicator) degradeAfterMismatch(ctx context.Context, l *link) error {
-	ctx, cancel := context.WithTimeout(ctx, r.opts.DegradeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, r.opts.MarkOutdatedTimeout)
 	defer cancel()
-	if err := r.opts.Degrade(ctx); err != nil {
+	if err := r.opts.MarkReplicaOutdated(ctx); err != nil {
 		r.log.Error("the replica differs and cannot be marked outdated yet; checkpoints are suspended", "error", err)
 		return err
 	}

@@ -35,7 +35,7 @@ func (p *verification) verifyBatch(ctx context.Context, b *batch, v *VerifyResul
 	for round := 0; len(suspects) > 0 && len(v.Differs) == 0; round++ {
 		if round == maxVerifyRounds {
 			for _, s := range suspects {
-				v.Unsettled += s.chunk.length
+				v.UnverifiedBusyBytes += s.chunk.length
 			}
 			return nil
 		}

@@ -17,7 +17,7 @@ const verifySize = 3<<20 + 5000
 func newVerifyRig(t *testing.T) (*replicationFixture, *connection) {
 	t.Helper()
 	// Long timeouts keep the link up on a busy machine.
-	g := newRig(t, verifySize, func(o *Options) { o.AckTimeout, o.MaxStall = 20*time.Second, time.Minute })
+	g := newRig(t, verifySize, func(o *Options) { o.AckTimeout, o.MaxWriteStall = 20*time.Second, time.Minute })
 	g.owner.forwardDelay = 50 * time.Millisecond
 	return g, g.attachAndSync(t)
 }
@@ -54,7 +54,7 @@ func TestVerifyEqual(t *testing.T) {
 		must(t, g.owner.QueueRollbackMarker(t.Context(), sequence))
 	})
 	must(t, err)
-	if len(v.Differs) != 0 || v.Unsettled != 0 || v.Compared != 2*verifySize || v.Total != v.Compared {
+	if len(v.Differs) != 0 || v.UnverifiedBusyBytes != 0 || v.Compared != 2*verifySize || v.Total != v.Compared {
 		t.Errorf("verified: %+v", v)
 	}
 	if len(progress) != 8 || !slices.IsSorted(progress) {
@@ -92,7 +92,7 @@ func TestVerifyDiffers(t *testing.T) {
 	if err := <-c.attachErr; !errors.Is(err, errDiffers) {
 		t.Errorf("the link failed with %v, want errDiffers", err)
 	}
-	if content := g.receiver.Consistency(); content.Consistent || content.Held {
+	if content := g.receiver.Consistency(); content.Consistent || content.HasPreResyncContent {
 		t.Errorf("the differing replica is still consistent or has held content: %+v", content)
 	}
 	degraded, synced := g.counts()
@@ -248,7 +248,7 @@ func TestVerifyHotChunk(t *testing.T) {
 	v, err := g.owner.Verify(t.Context(), ignoreProgress)
 	close(stop)
 	<-done
-	if err != nil || len(v.Differs) != 0 || v.Unsettled != chunkSize {
+	if err != nil || len(v.Differs) != 0 || v.UnverifiedBusyBytes != chunkSize {
 		t.Errorf("verified: %+v, %v", v, err)
 	}
 	g.stop()
@@ -291,10 +291,10 @@ func TestRemaining(t *testing.T) {
 		state State
 		want  time.Duration
 	}{
-		{State{Phase: Resync, Compared: 25, Total: 100, Since: began}, 30 * time.Second},
-		{State{Phase: Resync, Compared: 0, Total: 100, Since: began}, 0},
-		{State{Phase: Resync, Compared: 100, Total: 100, Since: began}, 0},
-		{State{Phase: InSync, Compared: 25, Total: 100, Since: began}, 0},
+		{State{Phase: Resync, Compared: 25, Total: 100, ResyncStartedAt: began}, 30 * time.Second},
+		{State{Phase: Resync, Compared: 0, Total: 100, ResyncStartedAt: began}, 0},
+		{State{Phase: Resync, Compared: 100, Total: 100, ResyncStartedAt: began}, 0},
+		{State{Phase: InSync, Compared: 25, Total: 100, ResyncStartedAt: began}, 0},
 	} {
 		if got := test.state.ResyncTimeLeft(began.Add(10 * time.Second)); got != test.want {
 			t.Errorf("%+v: %v, want %v", test.state, got, test.want)

@@ -81,7 +81,7 @@ func (w *asyncWrite) finishPart(err error) {
 		return
 	}
 	w.t.limiter.release(w.r.payload())
-	if errors.Is(w.err, ErrHangup) {
+	if errors.Is(w.err, ErrCloseWithoutReply) {
 		w.t.conn.Close()
 	} else if !w.truncated {
 		w.t.sendReply(w.r, errno(w.err), nil)

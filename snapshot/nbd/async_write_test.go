@@ -91,7 +91,7 @@ func TestAsyncHangupSendsNoReply(t *testing.T) {
 	conn := session(t, serve(t, map[string]Export{"d": {Device: disk}}))
 	openExport(t, conn)
 	sendRequest(t, conn, request{kind: cmdWrite, length: 3}, []byte("abc"))
-	disk.next(t).done(ErrHangup)
+	disk.next(t).done(ErrCloseWithoutReply)
 	if n, err := conn.Read(make([]byte, 16)); n != 0 || err == nil {
 		t.Fatalf("read %d bytes, %v; want the end of the connection", n, err)
 	}

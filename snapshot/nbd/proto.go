@@ -89,9 +89,9 @@ var (
 	// ErrNotSupported means that the export does not support an operation. The server sends it as
 	// ENOTSUP.
 	ErrNotSupported = errors.New("not supported by this export")
-	// ErrHangup, returned by a Device, closes the connection without a reply, so that the client
+	// ErrCloseWithoutReply, returned by a Device, closes the connection without a reply, so that the client
 	// reconnects and retries the request. QEMU treats an error reply as final.
-	ErrHangup = errors.New("connection closed without a reply")
+	ErrCloseWithoutReply = errors.New("connection closed without a reply")
 	// errNoExport means that the server has no export of that name.
 	errNoExport = errors.New("no such nbd export")
 	// errClosed means that the client's connection is closed.

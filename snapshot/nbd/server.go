@@ -34,8 +34,8 @@ type Export struct {
 	// Exclusive admits one connection to the transmission phase at a time. A new connection closes
 	// the previous one and waits for its requests to complete.
 	Exclusive bool
-	// Connected, if set, is called when a connection enters the transmission phase.
-	Connected func()
+	// OnConnect, if set, is called when a connection enters the transmission phase.
+	OnConnect func()
 }
 
 // Server serves exports by name. It may serve several listeners.
@@ -115,8 +115,8 @@ func (s *Server) ServeConn(ctx context.Context, conn net.Conn) error {
 		export.acquire(conn)
 		defer export.release(conn)
 	}
-	if export.Connected != nil {
-		export.Connected()
+	if export.OnConnect != nil {
+		export.OnConnect()
 	}
 	return transmit(conn, export, agreed)
 }

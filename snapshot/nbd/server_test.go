@@ -137,7 +137,7 @@ func TestReadOnlyRefusesWrites(t *testing.T) {
 }
 
 func TestHangupSendsNoReply(t *testing.T) {
-	disk := &memDevice{bytes: make([]byte, 4096), fail: ErrHangup}
+	disk := &memDevice{bytes: make([]byte, 4096), fail: ErrCloseWithoutReply}
 	conn := session(t, serve(t, map[string]Export{"d": {Device: disk}}))
 	openExport(t, conn)
 	sendRequest(t, conn, request{kind: cmdWrite, length: 3}, []byte("abc"))

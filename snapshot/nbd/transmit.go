@@ -102,7 +102,7 @@ func (t *transmission) run(r request, buf []byte) {
 		} else {
 			err = t.execute(r, buf)
 		}
-		if errors.Is(err, ErrHangup) {
+		if errors.Is(err, ErrCloseWithoutReply) {
 			t.conn.Close()
 			return
 		}

@@ -49,7 +49,7 @@ func benchmarkCheckpoint(b *testing.B, changed int) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	s, err := NewSender(SenderConfig{Epoch: 1, Copy: pages, Sequencer: numbers})
+	s, err := NewSender(SenderConfig{Epoch: 1, RAMCopier: pages, Sequencer: numbers})
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -34,7 +34,7 @@ func (r *Replica) admit(b beginMessage) error {
 	case c != nil && !c.Begin.isBefore(b.Epoch, b.Sequence):
 		return fmt.Errorf("checkpoint %d/%d after %d/%d: %w", b.Epoch, b.Sequence, c.Begin.Epoch, c.Begin.Sequence, errSequenceUsed)
 	case b.RAMSize <= 0 || b.RAMSize%memory.PageSize != 0 || (r.cfg.MaxRAM != nil && b.RAMSize > r.cfg.MaxRAM()):
-		return fmt.Errorf("guest of %d bytes of RAM: %w", b.RAMSize, memory.ErrSize)
+		return fmt.Errorf("guest of %d bytes of RAM: %w", b.RAMSize, memory.ErrWrongRAMSize)
 	case len(b.RunState) > maxText || len(b.Spec) > maxText:
 		return fmt.Errorf("run state of %d, spec hash of %d bytes: %w", len(b.RunState), len(b.Spec), errProtocol)
 	case len(b.Connections) > maxConnections:

@@ -74,7 +74,7 @@ func TestFenceBeforeTheEnd(t *testing.T) {
 	if _, _, err := src.checkpoint(); !errors.Is(err, errStaleEpoch) {
 		t.Errorf("checkpoint after a fence: got %v, want errStaleEpoch", err)
 	}
-	if s := mustStatus(t, r); s.Sequence != n || s.Floor != 9 {
-		t.Errorf("the replica is at %d, floor %d", s.Sequence, s.Floor)
+	if s := mustStatus(t, r); s.Sequence != n || s.MinAcceptedEpoch != 9 {
+		t.Errorf("the replica is at %d, floor %d", s.Sequence, s.MinAcceptedEpoch)
 	}
 }

@@ -43,7 +43,7 @@ func OpenSequenceCounter(path string) (*SequenceCounter, error) {
 	head := len(counterMagic) + 8
 	if len(data) != head+8 || !bytes.HasPrefix(data, []byte(counterMagic)) ||
 		xxhash.Sum64(data[:head]) != binary.BigEndian.Uint64(data[head:]) {
-		return nil, fmt.Errorf("open checkpoint counter %s: %w; raise the guest's epoch and remove the file", path, ErrRecord)
+		return nil, fmt.Errorf("open checkpoint counter %s: %w; raise the guest's epoch and remove the file", path, ErrRecordDamaged)
 	}
 	c.reserved = binary.BigEndian.Uint64(data[len(counterMagic):])
 	c.last = c.reserved

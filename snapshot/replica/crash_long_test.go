@@ -134,4 +134,4 @@ func promoteTwice(t *testing.T, at int) bool {
 	return !finished
 }
 
-func mustFloor(t testing.TB, r *Replica) uint64 { return mustStatus(t, r).Floor }
+func mustFloor(t testing.TB, r *Replica) uint64 { return mustStatus(t, r).MinAcceptedEpoch }

@@ -140,13 +140,13 @@ func mustStatus(t testing.TB, r *Replica) Status {
 	return s
 }
 
-// source simulates the owner, with changing RAM, a memory.Copier and a Sender.
+// source simulates the owner, with changing RAM, a memory.IncrementalRAMCopier and a Sender.
 type source struct {
 	t          testing.TB
 	rng        *rand.Rand
 	ram        []byte
 	live       *memory.Image
-	copy       *memory.Copier
+	copy       *memory.IncrementalRAMCopier
 	sender     *Sender
 	numbers    *SequenceCounter
 	ramAtPause map[uint64][]byte // RAM at each checkpoint
@@ -201,7 +201,7 @@ func (s *source) restart() {
 	if s.copy, err = memory.NewCopier(s.live, memory.NewAlwaysDirtyLog(ramPages)); err != nil {
 		s.t.Fatal(err)
 	}
-	if s.sender, err = NewSender(SenderConfig{Epoch: s.epoch, SpecHash: []byte("spec"), Copy: s.copy, Sequencer: s.numbers,
+	if s.sender, err = NewSender(SenderConfig{Epoch: s.epoch, SpecHash: []byte("spec"), RAMCopier: s.copy, Sequencer: s.numbers,
 		compressAlways: true, AckTimeout: 10 * time.Second}); err != nil {
 		s.t.Fatal(err)
 	}
@@ -252,7 +252,7 @@ func (s *source) pause() OutgoingCheckpoint {
 	s.ramAtPause[n] = slices.Clone(s.ram)
 	s.disks.writeMarker(s.t, n)
 	s.dirtyPages(s.churn)
-	return OutgoingCheckpoint{Sequence: n, DeviceState: deviceStateOf(n), RunState: "running", Time: int64(n) * 1000, Awaited: s.awaited}
+	return OutgoingCheckpoint{Sequence: n, DeviceState: deviceStateOf(n), RunState: "running", Time: int64(n) * 1000, OutputAwaitsCommit: s.awaited}
 }
 
 // deviceStateOf returns the device state of checkpoint n. Every third state needs two frames.
@@ -372,14 +372,14 @@ func verify(t testing.TB, cfg Config, ramAtPause map[uint64][]byte, epoch uint64
 		}
 	}
 	c, err := r.Promote(context.Background(), epoch)
-	if errors.Is(err, ErrNoCheckpoint) && !status.Complete {
+	if errors.Is(err, ErrNoCheckpoint) && !status.Resumable {
 		return 0
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
 	want, ok := ramAtPause[c.Sequence]
-	if !ok || !status.Complete || status.Sequence != c.Sequence || c.Epoch != epoch {
+	if !ok || !status.Resumable || status.Sequence != c.Sequence || c.Epoch != epoch {
 		t.Fatalf("checkpoint %d of epoch %d was never captured (status %+v)", c.Sequence, c.Epoch, status)
 	}
 	got, err := os.ReadFile(c.RAMPath)

@@ -24,7 +24,7 @@ func (s *Sender) adopt(ctx context.Context, ready ReceiverHandshake) error {
 			return nil
 		}
 		if err == nil {
-			last, err = s.cfg.Copy.ImportDestinationHashes(answer.List)
+			last, err = s.cfg.RAMCopier.ImportDestinationHashes(answer.List)
 		}
 		if err != nil {
 			s.resetToFull()
@@ -36,12 +36,12 @@ func (s *Sender) adopt(ctx context.Context, ready ReceiverHandshake) error {
 	return nil
 }
 
-// RAMCompareResult is the result of comparing one batch of the replica's RAM. Pages and Differed are
+// RAMCompareResult is the result of comparing one batch of the replica's RAM. Pages and DifferingPages are
 // page counts.
 type RAMCompareResult struct {
-	Pages, Differed uint64
-	Next            uint64 // block at which the next batch starts
-	Last            bool
+	Pages, DifferingPages uint64
+	NextBlock             uint64 // block at which the next batch starts
+	ReachedEnd            bool
 }
 
 // CompareRAM checks one batch of the replica's RAM against what was sent to it, starting at the
@@ -50,7 +50,7 @@ type RAMCompareResult struct {
 // hashes.
 func (s *Sender) CompareRAM(ctx context.Context, firstBlock uint64) (result RAMCompareResult, err error) {
 	if !s.peerAcceptsPrecopy {
-		return RAMCompareResult{Last: true}, nil
+		return RAMCompareResult{ReachedEnd: true}, nil
 	}
 	if s.stream == nil || s.root == 0 || s.precopyTransfer != nil {
 		return result, ErrCompareUnavailable
@@ -62,8 +62,8 @@ func (s *Sender) CompareRAM(ctx context.Context, firstBlock uint64) (result RAMC
 	if answer.Sequence != s.base || answer.Root != s.root {
 		return result, ErrCompareUnavailable
 	}
-	result.Next = answer.List.Next
-	result.Pages, result.Differed, result.Last, err = s.cfg.Copy.VerifyDestinationHashes(answer.List)
+	result.NextBlock = answer.List.Next
+	result.Pages, result.DifferingPages, result.ReachedEnd, err = s.cfg.RAMCopier.VerifyDestinationHashes(answer.List)
 	return result, err
 }
 

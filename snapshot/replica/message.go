@@ -12,18 +12,18 @@ import (
 // These are the frame kinds of a checkpoint stream. The receiver sends KindReady first. It answers
 // each KindEnd and each KindInvalidate exactly once, with KindAck, KindInvalidated or KindRefused.
 const (
-	KindReady       wire.FrameKind = 16 + iota // from the receiver: its state and capabilities
-	KindBegin                                  // from the sender: starts a checkpoint; chunks, blobs and KindEnd follow
-	KindChunk                                  // from the sender: pages of RAM
-	KindBlob                                   // from the sender: part of the device state
-	KindEnd                                    // from the sender: completes a checkpoint
-	KindInvalidate                             // from the sender: invalidates the checkpoints so far
-	KindAck                                    // from the receiver: the checkpoint is committed
-	KindInvalidated                            // from the receiver: the invalidation is durable
-	KindRefused                                // from the receiver: the request was refused
-	KindConnections                            // from the sender, between checkpoints: the guest's open connections
-	KindListHashes                             // from the sender, between checkpoints: requests page hashes
-	KindHashes                                 // from the receiver: the requested page hashes
+	KindReady            wire.FrameKind = 16 + iota // from the receiver: its state and capabilities
+	KindBegin                                       // from the sender: starts a checkpoint; chunks, blobs and KindEnd follow
+	KindRAMChunk                                    // from the sender: pages of RAM
+	KindDeviceState                                 // from the sender: part of the device state
+	KindEnd                                         // from the sender: completes a checkpoint
+	KindInvalidate                                  // from the sender: invalidates the checkpoints so far
+	KindAck                                         // from the receiver: the checkpoint is committed
+	KindInvalidated                                 // from the receiver: the invalidation is durable
+	KindRefused                                     // from the receiver: the request was refused
+	KindGuestConnections                            // from the sender, between checkpoints: the guest's open connections
+	KindListHashes                                  // from the sender, between checkpoints: requests page hashes
+	KindHashes                                      // from the receiver: the requested page hashes
 )
 
 // Stream is the connection between a Sender and a Replica. wire.Conn implements it.
@@ -46,7 +46,7 @@ type ReceiverHandshake struct {
 	// Room is how many bytes of memory the receiver has for a full copy of guest RAM if it discards
 	// its current copy, or 0 if that is unknown.
 	Room int64 `msgpack:"room,omitempty"`
-	// Listens means that the receiver accepts KindConnections frames.
+	// Listens means that the receiver accepts KindGuestConnections frames.
 	Listens bool `msgpack:"listens,omitempty"`
 	// Unpacks means that the receiver accepts compressed device state.
 	Unpacks bool `msgpack:"unpacks,omitempty"`
@@ -197,13 +197,13 @@ var (
 	ErrPromoted     = errors.New("replica was promoted")
 	errCommitFailed = errors.New("replica could not commit")
 
-	errProtocol     = errors.New("unexpected frame on a checkpoint stream")
-	ErrLink         = errors.New("checkpoint link is lost")
-	ErrNoCheckpoint = errors.New("replica has no checkpoint")
-	ErrMemoryAbsent = errors.New("replica has no RAM for its checkpoint")
-	ErrRecord       = errors.New("replica's record is damaged")
-	errInUse        = errors.New("replica is open elsewhere")
-	errClosed       = errors.New("replica is closed")
+	errProtocol      = errors.New("unexpected frame on a checkpoint stream")
+	ErrLinkLost      = errors.New("checkpoint link is lost")
+	ErrNoCheckpoint  = errors.New("replica has no checkpoint")
+	ErrMemoryAbsent  = errors.New("replica has no RAM for its checkpoint")
+	ErrRecordDamaged = errors.New("replica's record is damaged")
+	errInUse         = errors.New("replica is open elsewhere")
+	errClosed        = errors.New("replica is closed")
 )
 
 var codes = map[string]error{

@@ -20,7 +20,7 @@ func (s *Sender) CheckPeerHasRoomForRAM(ctx context.Context, replicaOutdated boo
 	if s.root != 0 || s.precopyTransfer != nil || s.fullImageSize != 0 || s.stream == nil {
 		return nil
 	}
-	image := s.cfg.Copy.Image()
+	image := s.cfg.RAMCopier.Image()
 	size, err := image.AllocatedBytes()
 	// The exact size costs a pass over guest memory, so it is computed only if the peer has little
 	// memory.
@@ -73,7 +73,7 @@ func (s *Sender) FallBackToFullImage() (fellBack bool) {
 // precopyExceedsRAM reports whether flushing the buffer would make the pre-copy data larger than
 // guest memory.
 func (s *Sender) precopyExceedsRAM() bool {
-	return s.precopyTransfer != nil && int64(s.precopyTransfer.Pages)*memory.PageSize+s.cfg.Copy.Buffer().UsedBytes() > s.cfg.Copy.Image().Size()
+	return s.precopyTransfer != nil && int64(s.precopyTransfer.Pages)*memory.PageSize+s.cfg.RAMCopier.Buffer().UsedBytes() > s.cfg.RAMCopier.Image().Size()
 }
 
 // SendPreCopy sends the buffered pages as pre-copy data for the next checkpoint.
@@ -81,7 +81,7 @@ func (s *Sender) precopyExceedsRAM() bool {
 // pause. After an error the stream is closed.
 func (s *Sender) SendPreCopy(ctx context.Context, checkpoint OutgoingCheckpoint) (err error) {
 	if !s.CanSendPreCopy() {
-		return fmt.Errorf("send pre-copy pages: no stream accepts them: %w", ErrLink)
+		return fmt.Errorf("send pre-copy pages: no stream accepts them: %w", ErrLinkLost)
 	}
 	if s.root != 0 && s.precopyExceedsRAM() { // the delta has outgrown the guest's RAM, so a full image needs less of the peer's memory
 		s.wantFull = true
@@ -95,21 +95,21 @@ func (s *Sender) SendPreCopy(ctx context.Context, checkpoint OutgoingCheckpoint)
 	}
 	ctx, end := s.withIdleTimeout(ctx)
 	defer end()
-	s.cfg.Share.begin(true)
-	defer s.cfg.Share.end(true)
+	s.cfg.BandwidthArbiter.begin(true)
+	defer s.cfg.BandwidthArbiter.end(true)
 	began := time.Now()
 	err = s.withStream(ctx, func() error {
 		if s.precopyTransfer == nil {
 			s.precopyTransfer = newTransfer(s.header(checkpoint.Sequence, checkpoint.Outdated))
 			s.precopyTransfer.begin.Draft, s.peerHasStalePrecopy = true, false
-			s.progress.begin(max(uint64(s.fullImageSize)/memory.PageSize, s.cfg.Copy.Buffer().Pages().Len()+s.cfg.Copy.PendingPages()))
+			s.progress.begin(max(uint64(s.fullImageSize)/memory.PageSize, s.cfg.RAMCopier.Buffer().Pages().Len()+s.cfg.RAMCopier.PendingPages()))
 			if err := s.sendBegin(s.precopyTransfer.begin); err != nil {
 				return err
 			}
 		}
 		flow := s.precopyTransfer
 		s.excludeIdleTime(flow)
-		flow.bulk, flow.urgent = true, checkpoint.Urgent
+		flow.bulk, flow.urgent = true, checkpoint.IgnoreRateLimit
 		defer func() {
 			flow.took, flow.waited, flow.idleSince = flow.took+time.Since(began), flow.waited+s.limiter.waited, time.Now()
 		}()

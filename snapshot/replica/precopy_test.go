@@ -52,7 +52,7 @@ func requireCheckpoint(t *testing.T, cfg Config, src *source, r *Replica, n uint
 func TestPrecopy(t *testing.T) {
 	for seed := range uint64(20) {
 		cfg, src, r, _ := startPrecopy(t, seed)
-		if mustStatus(t, r).Complete {
+		if mustStatus(t, r).Resumable {
 			t.Fatal("a pre-copy pass counts as a complete checkpoint")
 		}
 		precopyBytes := src.sender.Progress().Bytes
@@ -89,10 +89,10 @@ func TestPrecopyLinkCut(t *testing.T) {
 		if completed = err == nil; completed {
 			l.cut = -1
 		} else {
-			if <-ended; !errors.Is(err, ErrLink) {
+			if <-ended; !errors.Is(err, ErrLinkLost) {
 				t.Fatal(err)
 			}
-			if left, _ := os.ReadDir(cfg.RAMDir); len(left) > 0 && !mustStatus(t, r).Complete {
+			if left, _ := os.ReadDir(cfg.RAMDir); len(left) > 0 && !mustStatus(t, r).Resumable {
 				t.Errorf("link cut at frame %d: leftover files %v", cut, left)
 			}
 			src.attach(r)

@@ -26,7 +26,7 @@ func TestPrepareRAMFile(t *testing.T) {
 			return "", nil
 		}
 		file, err := os.Stat(s.IncomingRAMPath)
-		if err != nil || s.Complete {
+		if err != nil || s.Resumable {
 			t.Fatalf("%+v: %v", s, err)
 		}
 		return s.IncomingRAMPath, file
@@ -37,7 +37,7 @@ func TestPrepareRAMFile(t *testing.T) {
 	}
 	l, ended := src.attach(r)
 	l.cut = l.frame + 3
-	if _, _, err := src.checkpoint(); !errors.Is(err, ErrLink) {
+	if _, _, err := src.checkpoint(); !errors.Is(err, ErrLinkLost) {
 		t.Fatal(err)
 	}
 	<-ended
@@ -49,7 +49,7 @@ func TestPrepareRAMFile(t *testing.T) {
 	src.mustCheckpoint()
 	src.mustCheckpoint()
 	s := mustStatus(t, r)
-	if now, err := os.Stat(s.RAMPath); err != nil || !s.Complete || s.RAMPath != path || !os.SameFile(file, now) || s.IncomingRAMPath != "" {
+	if now, err := os.Stat(s.RAMPath); err != nil || !s.Resumable || s.RAMPath != path || !os.SameFile(file, now) || s.IncomingRAMPath != "" {
 		t.Errorf("the checkpoint is not in the prepared file %s: %+v, %v", path, s, err)
 	}
 	if more, _ := prepare(); more != "" {
@@ -67,7 +67,7 @@ func TestPrepareRAMFile(t *testing.T) {
 	src.restartWithFullImage()
 	src.attach(r)
 	src.mustCheckpoint()
-	if s := mustStatus(t, r); !s.Complete || s.RAMPath != path {
+	if s := mustStatus(t, r); !s.Resumable || s.RAMPath != path {
 		t.Errorf("the checkpoint is not in the prepared file %s: %+v", path, s)
 	}
 	if err := r.Close(); err != nil {
@@ -114,7 +114,7 @@ func TestIncomingPathWhileOutdated(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if s := mustStatus(t, r); (s.IncomingRAMPath == incoming.path) != outdated || !s.Complete || s.RAMPath != before.RAMPath {
+		if s := mustStatus(t, r); (s.IncomingRAMPath == incoming.path) != outdated || !s.Resumable || s.RAMPath != before.RAMPath {
 			t.Errorf("outdated %t, incoming file %s: %+v", outdated, incoming.path, s)
 		}
 		if err := incoming.discard(); err != nil {

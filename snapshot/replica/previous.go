@@ -61,7 +61,7 @@ func (r *Replica) writeReverseDelta(s *staged, previous *commit) (err error) {
 		s.buf = appendFramed(s.buf[:0], chunk)
 		return r.files.write(file, s.buf)
 	})
-	previous.End.Chunks, previous.End.Pages, previous.End.Zeros, previous.End.Checksum = sum.Chunks, sum.Pages, sum.Zeros, sum.Checksum
+	previous.End.Chunks, previous.End.Pages, previous.End.Zeros, previous.End.Checksum = sum.Chunks, sum.Pages, sum.ZeroPages, sum.Checksum
 	return errors.Join(err, file.Close())
 }
 

@@ -107,13 +107,13 @@ func (in *receiver) handle(ctx context.Context, kind wire.FrameKind, body []byte
 	switch kind {
 	case KindBegin:
 		return in.handleBegin(ctx, body)
-	case KindChunk:
+	case KindRAMChunk:
 		in.chunk.Data = in.chunk.Data[:0]
 		if err := wire.Decode(body, &in.chunk); err != nil {
 			return err
 		}
 		return in.handlePart(in.chunk.Epoch, in.chunk.Sequence, func() error { return in.staged.addChunk(&in.chunk) })
-	case KindBlob:
+	case KindDeviceState:
 		var m blobMessage
 		if err := wire.Decode(body, &m); err != nil {
 			return err
@@ -125,7 +125,7 @@ func (in *receiver) handle(ctx context.Context, kind wire.FrameKind, body []byte
 		return in.handleInvalidate(ctx, body)
 	case KindListHashes:
 		return in.handleListHashes(ctx, body)
-	case KindConnections:
+	case KindGuestConnections:
 		return in.handleConnections(ctx, body)
 	}
 	return fmt.Errorf("kind %d: %w", kind, errProtocol)

@@ -67,21 +67,21 @@ func (r *record) encode() ([]byte, error) {
 func decodeRecord(data []byte) (*record, error) {
 	const head = len(recordMagic) + 4 + sha256.Size
 	if len(data) < head || string(data[:len(recordMagic)]) != recordMagic {
-		return nil, fmt.Errorf("%w: no header", ErrRecord)
+		return nil, fmt.Errorf("%w: no header", ErrRecordDamaged)
 	}
 	body := data[head:]
 	if int(binary.BigEndian.Uint32(data[len(recordMagic):])) != len(body) {
-		return nil, fmt.Errorf("%w: %d bytes", ErrRecord, len(data))
+		return nil, fmt.Errorf("%w: %d bytes", ErrRecordDamaged, len(data))
 	}
 	if sum := sha256.Sum256(body); !bytes.Equal(sum[:], data[len(recordMagic)+4:head]) {
-		return nil, fmt.Errorf("%w: checksum differs", ErrRecord)
+		return nil, fmt.Errorf("%w: checksum differs", ErrRecordDamaged)
 	}
 	var r record
 	if err := wire.Decode(body, &r); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrRecord, err)
+		return nil, fmt.Errorf("%w: %w", ErrRecordDamaged, err)
 	}
 	if r.Commit == nil && r.Before != nil {
-		return nil, fmt.Errorf("%w: it has a previous checkpoint but no current checkpoint", ErrRecord)
+		return nil, fmt.Errorf("%w: it has a previous checkpoint but no current checkpoint", ErrRecordDamaged)
 	}
 	for _, c := range []*commit{r.Commit, r.Before} {
 		if c == nil {
@@ -90,7 +90,7 @@ func decodeRecord(data []byte) (*record, error) {
 		sum := sha256.Sum256(c.BlobData)
 		if !isPlainName(c.RAM) || (c.Delta != "" && !isPlainName(c.Delta)) ||
 			c.Begin.RAMSize <= 0 || c.Begin.RAMSize%memory.PageSize != 0 || !bytes.Equal(sum[:], c.End.BlobSum) {
-			return nil, fmt.Errorf("%w: the description of checkpoint %d/%d is invalid", ErrRecord, c.Begin.Epoch, c.Begin.Sequence)
+			return nil, fmt.Errorf("%w: the description of checkpoint %d/%d is invalid", ErrRecordDamaged, c.Begin.Epoch, c.Begin.Sequence)
 		}
 	}
 	return &r, nil
@@ -116,7 +116,7 @@ func readRecordFile(path string) (*record, error) {
 		return nil, fmt.Errorf("read replica record: %w", err)
 	}
 	if info.Size() > maxRecordSize {
-		return nil, fmt.Errorf("read replica record %s: %w: %d bytes", path, ErrRecord, info.Size())
+		return nil, fmt.Errorf("read replica record %s: %w: %d bytes", path, ErrRecordDamaged, info.Size())
 	}
 	data, err := os.ReadFile(path)
 	if err != nil {

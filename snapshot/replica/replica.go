@@ -206,7 +206,7 @@ func (r *Replica) restoreRAM(c *commit) (bool, error) {
 		return false, nil
 	}
 	ram, err := r.files.openRAM(r.ramPath(c.RAM), c.Begin.RAMSize)
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, memory.ErrSize) {
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, memory.ErrWrongRAMSize) {
 		r.cfg.Log.Warn("RAM of the last checkpoint is missing", "guest", r.cfg.Name, "sequence", c.Begin.Sequence, "error", err)
 		return false, nil
 	}

@@ -48,7 +48,7 @@ func TestReplicaFollowsTheSource(t *testing.T) {
 				n, _, err := src.checkpoint()
 				if last = n; err == nil {
 					acked = n
-				} else if !errors.Is(err, ErrLink) {
+				} else if !errors.Is(err, ErrLinkLost) {
 					t.Fatal(err)
 				}
 			}
@@ -82,12 +82,12 @@ func TestLinkCutAtEveryFrame(t *testing.T) {
 				if reached = err == nil; reached {
 					return
 				}
-				if !errors.Is(err, ErrLink) || src.sender.stream != nil {
+				if !errors.Is(err, ErrLinkLost) || src.sender.stream != nil {
 					t.Fatalf("cut link: %v", err)
 				}
 				<-done
 				got := mustStatus(t, r)
-				if !got.Complete || (got.Sequence != first && got.Sequence != second) {
+				if !got.Resumable || (got.Sequence != first && got.Sequence != second) {
 					t.Fatalf("status %+v", got)
 				}
 				if err := r.Close(); err != nil {
@@ -121,7 +121,7 @@ func TestLostAcknowledgement(t *testing.T) {
 	l.lose = KindAck
 	src.dirtyPages(40)
 	out := src.pause()
-	if _, err := src.sender.SendCheckpoint(t.Context(), out); !errors.Is(err, ErrLink) {
+	if _, err := src.sender.SendCheckpoint(t.Context(), out); !errors.Is(err, ErrLinkLost) {
 		t.Fatal(err)
 	}
 	<-done
@@ -136,7 +136,7 @@ func TestLostAcknowledgement(t *testing.T) {
 	// pause must not be treated as sent.
 	l, _ = src.attach(r)
 	l.lose = KindAck
-	if _, _, err := src.checkpoint(); !errors.Is(err, ErrLink) {
+	if _, _, err := src.checkpoint(); !errors.Is(err, ErrLinkLost) {
 		t.Fatal(err)
 	}
 	src.dirtyPages(40)
@@ -272,7 +272,7 @@ func TestRebootLosesRAMOnly(t *testing.T) {
 	_ = r.Close()
 	cfg.BootID = "boot-2"
 	r = mustOpen(t, cfg)
-	if s := mustStatus(t, r); s.HasMemory || s.Complete || s.Sequence != n {
+	if s := mustStatus(t, r); s.HasMemory || s.Resumable || s.Sequence != n {
 		t.Errorf("status %+v", s)
 	}
 	src.attach(r)
@@ -315,7 +315,7 @@ func TestInvalidate(t *testing.T) {
 		t.Fatalf("Promote of an invalidated checkpoint: got %v, want ErrInvalidated", err)
 	}
 	_ = r.Close()
-	if s := (verifyStatus(t, cfg)); s.Complete || s.InvalidReason == "" || s.Floor != 4 {
+	if s := (verifyStatus(t, cfg)); s.Resumable || s.InvalidReason == "" || s.MinAcceptedEpoch != 4 {
 		t.Errorf("status %+v", s)
 	}
 	// The owner of a later epoch starts the guest again.
@@ -327,7 +327,7 @@ func TestInvalidate(t *testing.T) {
 	if err := r.InvalidateCheckpoints(t.Context(), 5, first, "late"); err != nil {
 		t.Fatal(err)
 	}
-	if s := mustStatus(t, r); !s.Complete || s.Sequence != second {
+	if s := mustStatus(t, r); !s.Resumable || s.Sequence != second {
 		t.Errorf("a late invalidation affected a newer checkpoint: %+v", s)
 	}
 	if err := r.InvalidateCheckpoints(t.Context(), 3, 99, "older"); !errors.Is(err, errStaleEpoch) {
@@ -417,8 +417,8 @@ func TestRefusals(t *testing.T) {
 		"new epoch":       {func(b *beginMessage) { b.Epoch = 4 }, errNeedFull},
 		"other size":      {func(b *beginMessage) { b.RAMSize *= 2 }, errNeedFull},
 		"other spec":      {func(b *beginMessage) { b.Spec = nil }, errNeedFull},
-		"too large":       {func(b *beginMessage) { b.RAMSize *= 4 }, memory.ErrSize},
-		"odd size":        {func(b *beginMessage) { b.RAMSize++ }, memory.ErrSize},
+		"too large":       {func(b *beginMessage) { b.RAMSize *= 4 }, memory.ErrWrongRAMSize},
+		"odd size":        {func(b *beginMessage) { b.RAMSize++ }, memory.ErrWrongRAMSize},
 		"full with root":  {func(b *beginMessage) { b.Base = 0 }, errProtocol},
 		"delta and root":  {func(b *beginMessage) { b.Root = b.Sequence }, errProtocol},
 		"base after it":   {func(b *beginMessage) { b.Base = b.Sequence }, errProtocol},
@@ -449,12 +449,12 @@ func TestCorruptionInTransit(t *testing.T) {
 	var earlier []byte // a valid chunk of the previous checkpoint
 	for name, damage := range map[string]func(kind wire.FrameKind, m any){
 		"a bit of a chunk": func(kind wire.FrameKind, m any) {
-			if kind == KindChunk {
+			if kind == KindRAMChunk {
 				m.(*chunkMessage).Data[100] ^= 1
 			}
 		},
 		"another chunk": func(kind wire.FrameKind, m any) {
-			if kind == KindChunk {
+			if kind == KindRAMChunk {
 				m.(*chunkMessage).Data = earlier
 			}
 		},
@@ -469,7 +469,7 @@ func TestCorruptionInTransit(t *testing.T) {
 		r := mustOpen(t, cfg)
 		l, _ := src.attach(r)
 		l.alter = func(kind wire.FrameKind, m any) {
-			if kind == KindChunk {
+			if kind == KindRAMChunk {
 				earlier = bytes.Clone(m.(*chunkMessage).Data)
 			}
 		}

@@ -12,7 +12,7 @@ import (
 )
 
 // SendCheckpoint sends a checkpoint whose pages have all been copied, and waits for the
-// acknowledgement. After ErrLink the stream is closed and it is unknown whether the checkpoint was
+// acknowledgement. After ErrLinkLost the stream is closed and it is unknown whether the checkpoint was
 // committed. After a refusal the stream remains usable. errNeedFull makes the next checkpoint a
 // full image. errStaleEpoch and ErrPromoted mean that the replica accepts no more checkpoints.
 func (s *Sender) SendCheckpoint(ctx context.Context, checkpoint OutgoingCheckpoint) (sent SendStats, err error) {
@@ -49,7 +49,7 @@ func newTransfer(b beginMessage) *transfer {
 // header returns a checkpoint header with the fields that a checkpoint shares with its pre-copy
 // data.
 func (s *Sender) header(sequence uint64, outdated bool) beginMessage {
-	b := beginMessage{Epoch: s.cfg.Epoch, Sequence: sequence, Base: s.base, Root: s.root, Outdated: outdated, RAMSize: s.cfg.Copy.Image().Size(), Spec: s.cfg.SpecHash}
+	b := beginMessage{Epoch: s.cfg.Epoch, Sequence: sequence, Base: s.base, Root: s.root, Outdated: outdated, RAMSize: s.cfg.RAMCopier.Image().Size(), Spec: s.cfg.SpecHash}
 	if s.root == 0 {
 		b.Base, b.Root, b.Needs = 0, sequence, s.fullImageSize
 	}
@@ -62,10 +62,10 @@ var errIncomplete = errors.New("pages of the guest were not copied")
 func (s *Sender) send(ctx context.Context, out OutgoingCheckpoint) (SendStats, error) {
 	switch {
 	case s.stream == nil:
-		return SendStats{}, fmt.Errorf("no stream: %w", ErrLink)
+		return SendStats{}, fmt.Errorf("no stream: %w", ErrLinkLost)
 	case out.Sequence == 0 || out.Sequence > s.lastSequence.Load() || out.Sequence <= s.base || out.Sequence <= s.pending.Sequence:
 		return SendStats{}, fmt.Errorf("the sequence is not the last one issued, %d: %w", s.lastSequence.Load(), errSequenceUsed)
-	case s.cfg.Copy.PendingPages() > 0:
+	case s.cfg.RAMCopier.PendingPages() > 0:
 		return SendStats{}, errIncomplete
 	case s.peerHasStalePrecopy: // the peer drops abandoned pre-copy data only when new pre-copy data arrives
 		if err := s.SendPreCopy(ctx, out); err != nil {
@@ -75,18 +75,18 @@ func (s *Sender) send(ctx context.Context, out OutgoingCheckpoint) (SendStats, e
 	ctx, end := s.withIdleTimeout(ctx)
 	defer end()
 	b := s.header(out.Sequence, out.Outdated)
-	b.RunState, b.Time, b.Connections, b.Awaited, b.Held = out.RunState, out.Time, out.Connections, out.Awaited, out.OutputBuffered
+	b.RunState, b.Time, b.Connections, b.Awaited, b.Held = out.RunState, out.Time, out.Connections, out.OutputAwaitsCommit, out.OutputBuffered
 	b.Lost = out.ClockLag
-	pages, flow := s.cfg.Copy.Buffer().Pages().Len(), s.precopyTransfer
+	pages, flow := s.cfg.RAMCopier.Buffer().Pages().Len(), s.precopyTransfer
 	if flow == nil {
 		flow = newTransfer(b)
 		s.progress.begin(pages)
 	}
 	s.precopyTransfer, s.pending = nil, b
 	sent, started := SendStats{Full: s.root == 0, PrecopyTime: flow.took}, time.Now()
-	flow.begin, flow.bulk, flow.urgent = b, sent.Full || pages > bulkPages, out.Urgent
-	s.cfg.Share.begin(flow.bulk)
-	defer s.cfg.Share.end(flow.bulk)
+	flow.begin, flow.bulk, flow.urgent = b, sent.Full || pages > bulkPages, out.IgnoreRateLimit
+	s.cfg.BandwidthArbiter.begin(flow.bulk)
+	defer s.cfg.BandwidthArbiter.end(flow.bulk)
 	err := s.withStream(ctx, func() error {
 		var err error
 		if sent.DeviceStateBytes, err = s.transmit(ctx, out, flow); err != nil {
@@ -98,7 +98,7 @@ func (s *Sender) send(ctx context.Context, out OutgoingCheckpoint) (SendStats, e
 		return err
 	})
 	sent.Duration, sent.RateLimitWait, sent.Rate = flow.took+time.Since(started), flow.waited+s.limiter.waited, s.compression.rate()
-	if errors.Is(err, ErrLink) {
+	if errors.Is(err, ErrLinkLost) {
 		return sent, err
 	}
 	s.resolvePending(err == nil)
@@ -119,7 +119,7 @@ func (s *Sender) SendGuestNetworkConnections(ctx context.Context, connections []
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.AckTimeout)
 	defer cancel()
 	err := s.withStream(ctx, func() error {
-		return s.stream.Send(KindConnections, connectionsMessage{Epoch: s.cfg.Epoch, Open: connections})
+		return s.stream.Send(KindGuestConnections, connectionsMessage{Epoch: s.cfg.Epoch, Open: connections})
 	})
 	if err != nil {
 		return fmt.Errorf("send the guest's connections: %w", err)
@@ -159,7 +159,7 @@ func (s *Sender) transmit(ctx context.Context, out OutgoingCheckpoint, flow *tra
 	}
 	for off := 0; off < len(blob); off += blobPartSize {
 		part := blob[off:min(off+blobPartSize, len(blob))]
-		if err := s.stream.Send(KindBlob, blobMessage{Epoch: b.Epoch, Sequence: b.Sequence, Offset: int64(off), Data: part}); err != nil {
+		if err := s.stream.Send(KindDeviceState, blobMessage{Epoch: b.Epoch, Sequence: b.Sequence, Offset: int64(off), Data: part}); err != nil {
 			return 0, err
 		}
 	}
@@ -170,7 +170,7 @@ func (s *Sender) transmit(ctx context.Context, out OutgoingCheckpoint, flow *tra
 		}
 	}
 	return len(blob), s.stream.Send(KindEnd, endMessage{Epoch: b.Epoch, Sequence: b.Sequence, Chunks: flow.Chunks,
-		Pages: flow.Pages, Zeros: flow.Zeros, Checksum: flow.Checksum, BlobSum: blobSum[:], Packed: compressed})
+		Pages: flow.Pages, Zeros: flow.ZeroPages, Checksum: flow.Checksum, BlobSum: blobSum[:], Packed: compressed})
 }
 
 // sendBegin writes the first frame of a checkpoint or of its pre-copy data.
@@ -184,7 +184,7 @@ func (s *Sender) sendBegin(b beginMessage) error {
 
 // sendPages drains the buffer into the stream.
 func (s *Sender) sendPages(ctx context.Context, flow *transfer) error {
-	b, buffer := flow.begin, s.cfg.Copy.Buffer()
+	b, buffer := flow.begin, s.cfg.RAMCopier.Buffer()
 	s.unconfirmed.Merge(buffer.Pages())
 	defer buffer.Reset()
 	sum, err := s.encoder.Encode(ctx, buffer, memory.EncodeOptions{ShouldCompress: s.shouldCompress, UseS2: s.useFastCodec},
@@ -198,18 +198,18 @@ func (s *Sender) sendPages(ctx context.Context, flow *transfer) error {
 					return err
 				}
 			}
-			if err := s.cfg.Share.waitForChunk(ctx, flow.bulk, len(chunk)); err != nil {
+			if err := s.cfg.BandwidthArbiter.waitForChunk(ctx, flow.bulk, len(chunk)); err != nil {
 				return err
 			}
 			s.compression.excludeIdle(time.Since(waiting))
 			s.idleTimer.Reset(s.cfg.AckTimeout)
-			err := s.stream.Send(KindChunk, &m)
+			err := s.stream.Send(KindRAMChunk, &m)
 			s.compression.addChunk(chunk.UncompressedBytes(), len(chunk), time.Now())
 			s.progress.bytes.Add(uint64(len(chunk)))
 			s.progress.pages.Add(uint64(chunk.UncompressedBytes() / memory.PageSize))
 			return err
 		})
-	flow.Pages, flow.Zeros, flow.Bytes, flow.Checksum = flow.Pages+sum.Pages, flow.Zeros+sum.Zeros, flow.Bytes+sum.Bytes, flow.digest.Sum()
+	flow.Pages, flow.ZeroPages, flow.Bytes, flow.Checksum = flow.Pages+sum.Pages, flow.ZeroPages+sum.ZeroPages, flow.Bytes+sum.Bytes, flow.digest.Sum()
 	return err
 }
 
@@ -258,7 +258,7 @@ func (s *Sender) readReply(want wire.FrameKind, b beginMessage) error {
 // InvalidateCheckpoints tells the replica that no checkpoint sent so far may be resumed.
 func (s *Sender) InvalidateCheckpoints(ctx context.Context, reason string) error {
 	if s.stream == nil {
-		return fmt.Errorf("invalidate the replica's checkpoints: no stream: %w", ErrLink)
+		return fmt.Errorf("invalidate the replica's checkpoints: no stream: %w", ErrLinkLost)
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.AckTimeout)
 	defer cancel()
@@ -293,5 +293,5 @@ func (s *Sender) withStream(ctx context.Context, do func() error) error {
 		return err
 	}
 	s.detach()
-	return errors.Join(ErrLink, err, context.Cause(ctx))
+	return errors.Join(ErrLinkLost, err, context.Cause(ctx))
 }

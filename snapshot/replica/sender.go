@@ -24,20 +24,20 @@ type SequenceSource interface {
 
 // SenderConfig configures a Sender.
 type SenderConfig struct {
-	Epoch      uint64
-	SpecHash   []byte         // hash of the spec that the guest runs with
-	Copy       *memory.Copier // the caller fills its buffer, and the Sender drains it
-	Sequencer  SequenceSource
-	Share      *BandwidthArbiter // shared by this node's senders; may be nil
-	Rate       func() int64      // current rate limit in bytes per second; nil or 0 for no limit
-	AckTimeout time.Duration     // 0 means defaultAckTimeout
-	Log        *slog.Logger      // nil disables logging
+	Epoch            uint64
+	SpecHash         []byte                       // hash of the spec that the guest runs with
+	RAMCopier        *memory.IncrementalRAMCopier // the caller fills its buffer, and the Sender drains it
+	Sequencer        SequenceSource
+	BandwidthArbiter *BandwidthArbiter // shared by this node's senders; may be nil
+	Rate             func() int64      // current rate limit in bytes per second; nil or 0 for no limit
+	AckTimeout       time.Duration     // 0 means defaultAckTimeout
+	Log              *slog.Logger      // nil disables logging
 
 	compressAlways bool // for tests; compress even if it is slower
 }
 
 // Sender sends the checkpoints of one guest in one epoch. A single goroutine owns it. A Sender
-// outlives its streams: after ErrLink, call Attach with a new stream.
+// outlives its streams: after ErrLinkLost, call Attach with a new stream.
 //
 // A failed checkpoint loses no pages. The Sender remembers which pages it has sent until it learns
 // the outcome, from the peer's reply or from the handshake of the next stream. If the checkpoint
@@ -82,8 +82,8 @@ type OutgoingCheckpoint struct {
 	Connections []byte
 	// Outdated means that the replica is durably outdated until this checkpoint is committed.
 	Outdated bool
-	// Awaited means that buffered output is waiting for the peer to commit this checkpoint.
-	Awaited bool
+	// OutputAwaitsCommit means that buffered output is waiting for the peer to commit this checkpoint.
+	OutputAwaitsCommit bool
 	// OutputBuffered means that the guest's network output after this checkpoint is buffered.
 	// ClockLag is the time that the guest's clock has lost in earlier pauses.
 	OutputBuffered bool
@@ -91,9 +91,9 @@ type OutgoingCheckpoint struct {
 	// BeforeCommit, if not nil, is called just before the checkpoint's last frame. An error
 	// prevents the commit and closes the stream.
 	BeforeCommit func() error
-	// Urgent means that the guest stays paused until the checkpoint has arrived, so the rate limit
+	// IgnoreRateLimit means that the guest stays paused until the checkpoint has arrived, so the rate limit
 	// does not apply.
-	Urgent bool
+	IgnoreRateLimit bool
 }
 
 // SendStats describes the cost of sending a checkpoint.
@@ -120,7 +120,7 @@ func NewSender(cfg SenderConfig) (*Sender, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Sender{cfg: cfg, encoder: encoder, unconfirmed: memory.NewPageSet(cfg.Copy.Image().PageCount()), limiter: rateLimiter{rate: cfg.Rate}}, nil
+	return &Sender{cfg: cfg, encoder: encoder, unconfirmed: memory.NewPageSet(cfg.RAMCopier.Image().PageCount()), limiter: rateLimiter{rate: cfg.Rate}}, nil
 }
 
 // Attach switches the Sender to a new stream and reads the replica's state.
@@ -149,7 +149,7 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (ReceiverHandshake, 
 	s.reconcile(ready)
 	s.peerSpace, s.peerAcceptsConnections, s.peerAcceptsCompressedState, s.peerAcceptsS2 = ready.Room, ready.Listens, ready.Unpacks, ready.Quick
 	s.peerAcceptsFullPrecopy, s.peerAcceptsPrecopy, s.peerHasImage, s.fullImageSize = ready.Drafts, ready.Precopy, ready.Memory, 0
-	fits := ready.Epoch == s.cfg.Epoch && ready.Memory && ready.RAMSize == s.cfg.Copy.Image().Size() && bytes.Equal(ready.Spec, s.cfg.SpecHash)
+	fits := ready.Epoch == s.cfg.Epoch && ready.Memory && ready.RAMSize == s.cfg.RAMCopier.Image().Size() && bytes.Equal(ready.Spec, s.cfg.SpecHash)
 	if s.root == 0 && s.peerAcceptsPrecopy && fits && !s.wantFull {
 		s.resetToFull()
 		return ready, s.adopt(ctx, ready)
@@ -180,7 +180,7 @@ func (s *Sender) resolvePending(committed bool) {
 	case committed:
 		s.base, s.root, s.fullImageSize, s.wantFull, s.peerHasImage = s.pending.Sequence, s.pending.Root, 0, false, true
 	case s.root != 0:
-		s.cfg.Copy.MarkForRecopy(s.unconfirmed)
+		s.cfg.RAMCopier.MarkForRecopy(s.unconfirmed)
 	case s.unconfirmed.Len() > 0:
 		s.resetToFull()
 	}
@@ -191,7 +191,7 @@ func (s *Sender) resolvePending(committed bool) {
 // resetToFull makes the next checkpoint a full image. The next pre-copy transfer replaces any open
 // transfer.
 func (s *Sender) resetToFull() {
-	s.cfg.Copy.ResetToEmptyDestination()
+	s.cfg.RAMCopier.ResetToEmptyDestination()
 	s.unconfirmed.Reset()
 	s.peerHasStalePrecopy = s.peerHasStalePrecopy || s.precopyTransfer != nil
 	s.pending, s.precopyTransfer, s.root, s.fullImageSize = beginMessage{}, nil, 0, 0
@@ -217,11 +217,11 @@ func (s *Sender) detach() {
 }
 
 // Close closes the stream and frees the buffer until the next Attach. The caller still owns
-// SenderConfig.Copy.
+// SenderConfig.RAMCopier.
 func (s *Sender) Close() error {
 	s.detach()
-	buffer := s.cfg.Copy.Buffer()
-	s.cfg.Copy.MarkForRecopy(buffer.Pages())
+	buffer := s.cfg.RAMCopier.Buffer()
+	s.cfg.RAMCopier.MarkForRecopy(buffer.Pages())
 	buffer.Reset()
 	buffer.FreeUnused(0)
 	return nil

@@ -64,7 +64,7 @@ func TestOneImageAtATime(t *testing.T) {
 			spare = c.spare
 			l, _ := dial(r)
 			ready, err := src.sender.Attach(t.Context(), l)
-			if want := max(1, c.spare+initial.Bytes); err != nil || ready.Room != want {
+			if want := max(1, c.spare+initial.AllocatedRAMBytes); err != nil || ready.Room != want {
 				t.Errorf("capacity for an image: %d, want %d, %v", ready.Room, want, err)
 			}
 			n, sent, err := src.checkpointOutdated(c.outdated)
@@ -72,10 +72,10 @@ func TestOneImageAtATime(t *testing.T) {
 				t.Errorf("%v, full %t; want %v", err, sent.Full, c.want)
 			}
 			status := mustStatus(t, r)
-			if lost := status.Sequence == initial.Sequence && !status.Complete; lost != (c.discards && c.want != nil) || (len(*kinds) > 0) != c.discards {
+			if lost := status.Sequence == initial.Sequence && !status.Resumable; lost != (c.discards && c.want != nil) || (len(*kinds) > 0) != c.discards {
 				t.Errorf("%+v, noted %q", status, *kinds)
 			}
-			if c.want == nil && (status.Sequence != n || !status.Complete) {
+			if c.want == nil && (status.Sequence != n || !status.Resumable) {
 				t.Errorf("status %+v, want checkpoint %d", status, n)
 			}
 			spare = ramBytes
@@ -107,7 +107,7 @@ func TestShortOfMemory(t *testing.T) {
 	if _, _, err := src.checkpointOutdated(true); !errors.Is(err, errNoMemory) || len(*kinds) != 1 {
 		t.Errorf("%v, noted %q", err, *kinds)
 	}
-	if s := mustStatus(t, r); s.HasMemory || s.Complete || s.Sequence != initial.Sequence {
+	if s := mustStatus(t, r); s.HasMemory || s.Resumable || s.Sequence != initial.Sequence {
 		t.Errorf("%+v", s)
 	}
 	files, err := os.ReadDir(cfg.RAMDir)
@@ -140,7 +140,7 @@ func TestOutOfMemoryDuringImage(t *testing.T) {
 		if _, _, err := src.checkpointOutdated(outdated); !errors.Is(err, errCommitFailed) {
 			t.Errorf("outdated %t: %v", outdated, err)
 		}
-		if s := mustStatus(t, r); s.Complete == outdated || (len(*kinds) == 1) != outdated {
+		if s := mustStatus(t, r); s.Resumable == outdated || (len(*kinds) == 1) != outdated {
 			t.Errorf("outdated %t: %+v, events %q", outdated, s, *kinds)
 		}
 		n, _, err := src.checkpointOutdated(outdated)

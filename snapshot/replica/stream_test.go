@@ -132,7 +132,7 @@ func TestSweptStageIsNotCommitted(t *testing.T) {
 	if err := l.Send(KindBegin, beginMessage{Epoch: 3, Sequence: 5, Root: 5, RAMSize: ramPages * memory.PageSize}); err != nil {
 		t.Fatal(err)
 	}
-	if err := l.Send(KindBlob, blobMessage{Epoch: 3, Sequence: 5}); err != nil { // proves that the Begin was handled
+	if err := l.Send(KindDeviceState, blobMessage{Epoch: 3, Sequence: 5}); err != nil { // proves that the Begin was handled
 		t.Fatal(err)
 	}
 	armed = true
@@ -147,7 +147,7 @@ func TestSweptStageIsNotCommitted(t *testing.T) {
 	if kind, _, err := l.Receive(); err != nil || kind != KindRefused {
 		t.Errorf("kind %d, %v", kind, err)
 	}
-	if s := mustStatus(t, r); s.Complete {
+	if s := mustStatus(t, r); s.Resumable {
 		t.Errorf("status %+v", s)
 	}
 }
@@ -163,14 +163,14 @@ func TestSilentPeer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s, err := NewSender(SenderConfig{Epoch: 1, Copy: src.copy, Sequencer: numbers, AckTimeout: time.Second})
+		s, err := NewSender(SenderConfig{Epoch: 1, RAMCopier: src.copy, Sequencer: numbers, AckTimeout: time.Second})
 		if err != nil {
 			t.Fatal(err)
 		}
 		near, far := net.Pipe()
 		defer far.Close()
 		started := time.Now()
-		if _, err := s.Attach(t.Context(), wire.NewConn(near, wire.Options{})); !errors.Is(err, ErrLink) {
+		if _, err := s.Attach(t.Context(), wire.NewConn(near, wire.Options{})); !errors.Is(err, ErrLinkLost) {
 			t.Errorf("attach: %v", err)
 		}
 		near, far = net.Pipe()
@@ -185,13 +185,13 @@ func TestSilentPeer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := s.SendCheckpoint(t.Context(), OutgoingCheckpoint{Sequence: n}); !errors.Is(err, ErrLink) || !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := s.SendCheckpoint(t.Context(), OutgoingCheckpoint{Sequence: n}); !errors.Is(err, ErrLinkLost) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("send: %v", err)
 		}
 		if took := time.Since(started); took != 2*time.Second {
 			t.Errorf("took %v", took)
 		}
-		if _, err := s.SendCheckpoint(t.Context(), OutgoingCheckpoint{Sequence: n}); !errors.Is(err, ErrLink) {
+		if _, err := s.SendCheckpoint(t.Context(), OutgoingCheckpoint{Sequence: n}); !errors.Is(err, ErrLinkLost) {
 			t.Errorf("send without a stream: %v", err)
 		}
 	})
@@ -224,7 +224,7 @@ func TestCounterNeverRepeats(t *testing.T) {
 	if err := os.WriteFile(path, []byte("something else"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := OpenSequenceCounter(path); !errors.Is(err, ErrRecord) {
+	if _, err := OpenSequenceCounter(path); !errors.Is(err, ErrRecordDamaged) {
 		t.Errorf("damaged counter: %v", err)
 	}
 }
@@ -244,24 +244,24 @@ func TestDamagedRecordIsNotTrusted(t *testing.T) {
 	for i := 0; i < len(good); i += 1 + len(good)/200 {
 		bad := bytes.Clone(good)
 		bad[i] ^= 4
-		if _, err := decodeRecord(bad); !errors.Is(err, ErrRecord) {
+		if _, err := decodeRecord(bad); !errors.Is(err, ErrRecordDamaged) {
 			t.Fatalf("byte %d: %v", i, err)
 		}
-		if _, err := decodeRecord(good[:i]); !errors.Is(err, ErrRecord) {
+		if _, err := decodeRecord(good[:i]); !errors.Is(err, ErrRecordDamaged) {
 			t.Fatalf("truncated at %d: %v", i, err)
 		}
 	}
 	if err := os.WriteFile(path, good[:len(good)-1], 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Open(t.Context(), cfg); !errors.Is(err, ErrRecord) {
+	if _, err := Open(t.Context(), cfg); !errors.Is(err, ErrRecordDamaged) {
 		t.Errorf("open: %v", err)
 	}
 	outside, err := (&record{Commit: &commit{RAM: "../x.ram", Begin: beginMessage{RAMSize: 4096}, End: endMessage{BlobSum: emptySum}}}).encode()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := decodeRecord(outside); !errors.Is(err, ErrRecord) {
+	if _, err := decodeRecord(outside); !errors.Is(err, ErrRecordDamaged) {
 		t.Errorf("record with a path outside its directory: got %v, want ErrRecord", err)
 	}
 	if err := Remove(cfg); err != nil {
@@ -323,8 +323,8 @@ func FuzzReceiver(f *testing.F) {
 	begin := beginMessage{Epoch: 1, Sequence: 5, Root: 5, RAMSize: 4 * memory.PageSize}
 	end := endMessage{Epoch: 1, Sequence: 5, Checksum: memory.NewChunkStreamChecksum().Sum(), BlobSum: emptySum}
 	f.Add(play(KindBegin, begin, KindEnd, end))
-	f.Add(play(KindBegin, begin, KindChunk, chunkMessage{Epoch: 1, Sequence: 5, Data: make([]byte, 40)}, KindEnd, end))
-	f.Add(play(KindBegin, begin, KindBlob, blobMessage{Epoch: 1, Sequence: 5, Data: []byte("x")}, KindEnd, end))
+	f.Add(play(KindBegin, begin, KindRAMChunk, chunkMessage{Epoch: 1, Sequence: 5, Data: make([]byte, 40)}, KindEnd, end))
+	f.Add(play(KindBegin, begin, KindDeviceState, blobMessage{Epoch: 1, Sequence: 5, Data: []byte("x")}, KindEnd, end))
 	f.Add(play(KindInvalidate, invalidationMessage{Epoch: 1, Sequence: 5, Reason: "off"}, KindBegin, begin))
 	f.Add([]byte{byte(KindEnd), 0, 1, 0xc0})
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -338,10 +338,10 @@ func FuzzReceiver(f *testing.F) {
 		_ = r.ReceiveCheckpoints(t.Context(), &script{data})
 		got := mustStatus(t, r)
 		left, err := filepath.Glob(filepath.Join(root, "r", "*"))
-		if err != nil || len(left) > 1 || (len(left) == 1) != got.Complete {
+		if err != nil || len(left) > 1 || (len(left) == 1) != got.Resumable {
 			t.Fatalf("%v left, status %+v", left, got)
 		}
-		if got.Complete && (got.Epoch == 0 || got.Sequence == 0 || got.RAMSize > 1<<20) {
+		if got.Resumable && (got.Epoch == 0 || got.Sequence == 0 || got.RAMSize > 1<<20) {
 			t.Fatalf("status %+v", got)
 		}
 	})

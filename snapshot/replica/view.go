@@ -12,14 +12,14 @@ import (
 // CheckpointCopy is a copy of a committed checkpoint. It can be stored as a snapshot while newer
 // checkpoints arrive.
 type CheckpointCopy struct {
-	Epoch       uint64
-	Sequence    uint64
-	Time        int64  // wall-clock time of the pause, in Unix nanoseconds
-	RunState    string // QEMU's run state before the pause
-	SpecHash    []byte // hash of the spec that the device state belongs to
-	DeviceState []byte
-	Memory      *memory.CapturedRAM
-	Since       string // ID of the snapshot that Memory builds on; empty if Memory is complete
+	Epoch          uint64
+	Sequence       uint64
+	Time           int64  // wall-clock time of the pause, in Unix nanoseconds
+	RunState       string // QEMU's run state before the pause
+	SpecHash       []byte // hash of the spec that the device state belongs to
+	DeviceState    []byte
+	Memory         *memory.CapturedRAM
+	BaseSnapshotID string // ID of the snapshot that Memory builds on; empty if Memory is complete
 }
 
 // errReplaced means that the replica's memory was replaced while OpenCheckpointCopy was copying it.
@@ -67,7 +67,7 @@ var errBusy = errors.New("the guest changes too much of its memory")
 // checkpoint's sequence number.
 //
 // If isUsableBase accepts the last stored snapshot as a base, the copy holds only the pages that
-// may have changed since, and the result's Since field names that snapshot. OpenCheckpointCopy
+// may have changed since, and the result's BaseSnapshotID field names that snapshot. OpenCheckpointCopy
 // returns ErrNoCheckpoint or ErrMemoryAbsent if there is no checkpoint with memory.
 func (r *Replica) OpenCheckpointCopy(ctx context.Context, snapshotID string, isUsableBase func(string) bool, openDisks func(sequence uint64) error) (view CheckpointCopy, err error) {
 	defer func() {
@@ -102,7 +102,7 @@ func (r *Replica) OpenCheckpointCopy(ctx context.Context, snapshotID string, isU
 		return view, err
 	}
 	view = c.view()
-	view.Since = spool.BaseSnapshotID()
+	view.BaseSnapshotID = spool.BaseSnapshotID()
 	r.views.pending.Close()
 	view.Memory, r.views.pending, err = spool.Finish(snapshotID)
 	return view, err

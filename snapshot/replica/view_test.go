@@ -63,13 +63,13 @@ func TestViewsDuringCheckpoints(t *testing.T) {
 		now := make([]byte, len(want))
 		runs, incremental := got.Memory.CopiedPageRuns()
 		if incremental {
-			copy(now, stored[got.Since])
+			copy(now, stored[got.BaseSnapshotID])
 			incrementals++
 		} else {
 			runs = []memory.PageRun{{First: 0, Count: ramPages}}
 		}
-		if incremental != (got.Since != "") {
-			t.Errorf("incremental is %v, but the base is %q", incremental, got.Since)
+		if incremental != (got.BaseSnapshotID != "") {
+			t.Errorf("incremental is %v, but the base is %q", incremental, got.BaseSnapshotID)
 		}
 		for _, run := range runs {
 			from, end := run.First*memory.PageSize, (run.First+run.Count)*memory.PageSize
@@ -78,7 +78,7 @@ func TestViewsDuringCheckpoints(t *testing.T) {
 			}
 		}
 		if !bytes.Equal(now, want) {
-			t.Fatalf("the memory (base %q) does not match checkpoint %d", got.Since, got.Sequence)
+			t.Fatalf("the memory (base %q) does not match checkpoint %d", got.BaseSnapshotID, got.Sequence)
 		}
 		if err := got.Memory.Close(); err != nil {
 			t.Error(err)

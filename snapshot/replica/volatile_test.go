@@ -38,7 +38,7 @@ func TestVolatileCommit(t *testing.T) {
 
 	booted := cfg
 	booted.BootID, booted.RAMDir = "boot-2", t.TempDir()
-	if s := mustStatus(t, mustOpen(t, booted)); s.HasMemory || s.Complete || s.Floor != 3 {
+	if s := mustStatus(t, mustOpen(t, booted)); s.HasMemory || s.Resumable || s.MinAcceptedEpoch != 3 {
 		t.Errorf("after a boot: %+v", s)
 	}
 }
@@ -61,7 +61,7 @@ func TestFenceAfterVolatileCommit(t *testing.T) {
 		t.Fatal(err)
 	}
 	r = mustOpen(t, cfg)
-	if s := mustStatus(t, r); s.Floor != 5 || s.Sequence != 3 || !s.Complete {
+	if s := mustStatus(t, r); s.MinAcceptedEpoch != 5 || s.Sequence != 3 || !s.Resumable {
 		t.Errorf("after the fence: %+v", s)
 	}
 	l, _ := dial(r)

@@ -38,8 +38,8 @@ var ErrNotArchive = errors.New("not a guest exported by vmctl")
 // TarArchive is a Backend that stores all files of a repository in a single tar file, to export a
 // guest.
 type TarArchive struct {
-	// Leave, if set, returns how many bytes to leave free on a file system of total bytes.
-	Leave func(total int64) int64
+	// ReservedBytesFor, if set, returns how many bytes to leave free on a file system of total bytes.
+	ReservedBytesFor func(total int64) int64
 
 	path string
 	file *os.File
@@ -246,14 +246,14 @@ func (f *TarArchive) Put(ctx context.Context, name string, data []byte) error {
 
 // checkSpace returns ErrFull if length more bytes would use the reserved free space.
 func (f *TarArchive) checkSpace(length int64) error {
-	if f.Leave == nil {
+	if f.ReservedBytesFor == nil {
 		return nil
 	}
 	var stat unix.Statfs_t
 	if err := unix.Fstatfs(int(f.file.Fd()), &stat); err != nil {
 		return err
 	}
-	free, reserved := int64(stat.Bavail)*stat.Bsize, f.Leave(int64(stat.Blocks)*stat.Bsize)
+	free, reserved := int64(stat.Bavail)*stat.Bsize, f.ReservedBytesFor(int64(stat.Blocks)*stat.Bsize)
 	if free-length < reserved {
 		return fmt.Errorf("%w for %s: %d MiB are free, and %d MiB are reserved", ErrFull, f.path, free>>20, reserved>>20)
 	}

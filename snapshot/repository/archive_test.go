@@ -160,7 +160,7 @@ func TestArchiveLeavesReserve(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	f.Leave = func(total int64) int64 { return total }
+	f.ReservedBytesFor = func(total int64) int64 { return total }
 	if err := f.Put(t.Context(), "packs/1", []byte("much")); !errors.Is(err, ErrFull) {
 		t.Errorf("written: %v", err)
 	}

@@ -41,13 +41,13 @@ func (f MissingDataReport) IsClean() bool {
 	return len(f.Missing)+len(f.Incomplete) == 0 && f.Orphaned == 0
 }
 
-// asError describes the findings as an ErrMissing.
+// asError describes the findings as an ErrFilesMissing.
 func (f MissingDataReport) asError() error {
 	var ids []string
 	for _, e := range slices.Concat(f.Missing, f.Incomplete) {
 		ids = append(ids, e.ID)
 	}
-	return fmt.Errorf("%w: snapshots [%s], and %d bytes without a record", ErrMissing, strings.Join(ids, " "), f.Orphaned)
+	return fmt.Errorf("%w: snapshots [%s], and %d bytes without a record", ErrFilesMissing, strings.Join(ids, " "), f.Orphaned)
 }
 
 // MissingSnapshots returns the snapshots whose metadata files are gone, although the repository's
@@ -321,7 +321,7 @@ func (a *auditor) countOrphans(packs []int, f *MissingDataReport) {
 // of a snapshot that has gone missing.
 func writerOf(id string) string { return id[len(id)/2:] }
 
-// auditBeforePrune returns ErrMissing if the repository lacks files. Otherwise it returns the
+// auditBeforePrune returns ErrFilesMissing if the repository lacks files. Otherwise it returns the
 // current catalog, whose files the prune later merges into one.
 func (r *Repository) auditBeforePrune(ctx context.Context) (catalog, error) {
 	f, err := r.FindMissingData(ctx, false)

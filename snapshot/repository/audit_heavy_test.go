@@ -17,7 +17,7 @@ import (
 func TestUnfinishedCopy(t *testing.T) {
 	t.Parallel()
 	for _, catalog := range []bool{true, false} {
-		r, backend := newRepository(t, Options{Key: withCatalog.Key, Catalog: catalog})
+		r, backend := newRepository(t, Options{Key: withCatalog.Key, MaintainCatalog: catalog})
 		disks := historyDisks()
 		var list []Snapshot
 		var files []string // in the order of creation, because their names are random
@@ -40,7 +40,7 @@ func TestUnfinishedCopy(t *testing.T) {
 			absent := slices.DeleteFunc(slices.Clone(files), func(string) bool { return random.Float64() > share })
 			other, copied := copyWithout(t, backend, absent...)
 			got(other.Check(t.Context(), false))(t)
-			if _, err := other.Prune(t.Context()); err != nil && !errors.Is(err, ErrMissing) {
+			if _, err := other.Prune(t.Context()); err != nil && !errors.Is(err, ErrFilesMissing) {
 				t.Fatalf("round %d: %v", round, err)
 			}
 			for _, name := range absent {

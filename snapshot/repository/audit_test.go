@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-var withCatalog = Options{Key: []byte("key"), Catalog: true}
+var withCatalog = Options{Key: []byte("key"), MaintainCatalog: true}
 
 // filesOf returns the names of a repository's files below the given directories.
 func filesOf(t *testing.T, backend *DirectoryBackend, directories ...string) (names []string) {
@@ -37,7 +37,7 @@ func copyWithout(t *testing.T, backend *DirectoryBackend, absent ...string) (*Re
 func checkPruneRefused(t *testing.T, r *Repository, backend *DirectoryBackend) {
 	t.Helper()
 	before := filesOf(t, backend, packsDir)
-	if _, err := r.Prune(t.Context()); !errors.Is(err, ErrMissing) {
+	if _, err := r.Prune(t.Context()); !errors.Is(err, ErrFilesMissing) {
 		t.Errorf("prune: %v", err)
 	}
 	if after := filesOf(t, backend, packsDir); !slices.Equal(before, after) {

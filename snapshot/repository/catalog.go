@@ -25,7 +25,7 @@ const (
 type CatalogEntry struct {
 	ID    string         `json:"id"` // name of the snapshot's metadata file
 	Guest string         `json:"guest,omitempty"`
-	Label string         `json:"label,omitempty"` // see Options.Label
+	Label string         `json:"label,omitempty"` // see Options.CatalogLabel
 	Time  time.Time      `json:"time,omitzero"`
 	Parts []SnapshotPart `json:"parts,omitempty"`
 	// Lost is set if the snapshot was not removed on purpose, but went missing and was accepted as
@@ -70,8 +70,8 @@ func parseCatalogFile(data []byte) (c catalogFile, err error) {
 
 func (r *Repository) entryOf(s Snapshot) CatalogEntry {
 	e := CatalogEntry{ID: s.ID, Guest: s.Guest, Time: s.Time, Parts: s.Parts}
-	if r.options.Label != nil {
-		e.Label = r.options.Label(s)
+	if r.options.CatalogLabel != nil {
+		e.Label = r.options.CatalogLabel(s)
 	}
 	return e
 }
@@ -188,7 +188,7 @@ func (r *Repository) putCatalogFile(ctx context.Context, c catalogFile) error {
 // writer committed, it also adds every snapshot that the catalog lacks: the new snapshot, and any
 // that an older vmctl wrote without updating the catalog.
 func (r *Repository) catalogWriterOutput(ctx context.Context, packs []packID, committed bool) error {
-	if !r.options.Catalog || !committed && len(packs) == 0 {
+	if !r.options.MaintainCatalog || !committed && len(packs) == 0 {
 		return nil
 	}
 	next := catalogFile{Packs: packNames(packs)}

@@ -21,12 +21,12 @@ import (
 // into an empty mount point.
 type DirectoryBackend struct {
 	Path string
-	// Spare is the number of bytes to leave free. Put returns ErrFull for a pack that would use
+	// ReservedFreeBytes is the number of bytes to leave free. Put returns ErrFull for a pack that would use
 	// them.
-	Spare int64
-	// Leave, if set, overrides Spare. It returns how many bytes to leave free on a file system of
+	ReservedFreeBytes int64
+	// ReservedBytesFor, if set, overrides ReservedFreeBytes. It returns how many bytes to leave free on a file system of
 	// total bytes.
-	Leave func(total int64) int64
+	ReservedBytesFor func(total int64) int64
 	// Files lets tests intercept file operations.
 	Files durable.FileSystem
 }
@@ -112,16 +112,16 @@ func (d *DirectoryBackend) hasRepository() bool {
 
 // checkSpace returns ErrFull if length more bytes would use the reserved free space.
 func (d *DirectoryBackend) checkSpace(length int64) error {
-	if d.Spare <= 0 && d.Leave == nil {
+	if d.ReservedFreeBytes <= 0 && d.ReservedBytesFor == nil {
 		return nil
 	}
 	var stat unix.Statfs_t
 	if err := unix.Statfs(d.Path, &stat); err != nil {
 		return err
 	}
-	reserved := d.Spare
-	if d.Leave != nil {
-		reserved = d.Leave(int64(stat.Blocks) * stat.Bsize)
+	reserved := d.ReservedFreeBytes
+	if d.ReservedBytesFor != nil {
+		reserved = d.ReservedBytesFor(int64(stat.Blocks) * stat.Bsize)
 	}
 	if free := int64(stat.Bavail) * stat.Bsize; free-length < reserved {
 		return fmt.Errorf("%w in %s: %d MiB are free, and %d MiB are reserved", ErrFull, d.Path, free>>20, reserved>>20)

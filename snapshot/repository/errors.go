@@ -16,13 +16,13 @@ var (
 	ErrWrongKey = errors.New("wrong key")
 	// ErrDamaged means that a file differs from what was written.
 	ErrDamaged = errors.New("damaged")
-	// ErrMissing means that the repository lacks snapshot metadata files or pack files; see
+	// ErrFilesMissing means that the repository lacks snapshot metadata files or pack files; see
 	// FindMissingData.
-	ErrMissing = errors.New("files are missing")
+	ErrFilesMissing = errors.New("files are missing")
 	// ErrFull means that the backend is out of space. The file being written is absent.
 	ErrFull = errors.New("not enough free space")
-	// ErrBusy means that another prune of the repository is running.
-	ErrBusy = errors.New("another prune is under way")
+	// ErrPruneRunning means that another prune of the repository is running.
+	ErrPruneRunning = errors.New("another prune is under way")
 	// ErrLockExpired means that a lock was not refreshed in time, so a prune may have removed data
 	// that its holder relies on.
 	ErrLockExpired = errors.New("the repository lock expired")

@@ -118,7 +118,7 @@ func TestFullDisk(t *testing.T) {
 	t.Parallel()
 	r, backend := newRepository(t, Options{})
 	const size = 20 << 20
-	backend.Files.Watch = func(c durable.FileChange) error {
+	backend.Files.BeforeChange = func(c durable.FileChange) error {
 		if c.Kind != durable.Write && c.Kind != durable.Create {
 			return nil
 		}

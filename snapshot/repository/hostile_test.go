@@ -69,7 +69,7 @@ func TestDirectoryLeavesReserve(t *testing.T) {
 	t.Parallel()
 	r, backend := newRepository(t, Options{})
 	s := storeSnapshot(t, r, nil, noise(1, 1<<20), nil)
-	backend.Spare = 1 << 60
+	backend.ReservedFreeBytes = 1 << 60
 	w := got(r.BeginSnapshot(t.Context(), &s))(t)
 	must(t, w.AddStream(t.Context(), "disk", 1<<20, BytesSource(noise(2, 1<<20)), nil))
 	if _, err := w.Commit(t.Context(), SnapshotDescription{}); !errors.Is(err, ErrFull) {

@@ -62,7 +62,7 @@ var errCrash = errors.New("the process has crashed")
 
 func (p *simProcess) open() {
 	w := p.w
-	backend := &DirectoryBackend{Path: w.root, Files: durable.FileSystem{Watch: p.watch}}
+	backend := &DirectoryBackend{Path: w.root, Files: durable.FileSystem{BeforeChange: p.watch}}
 	p.writers = nil
 	p.fail(-1, nil)
 	p.r = got(Open(w.t.Context(), backend, Options{Threads: 1}))(w.t)
@@ -157,7 +157,7 @@ func (w *simulation) step(p *simProcess) {
 	case n < 90:
 		done, err := p.r.Prune(ctx)
 		w.note("prune by %s: %+v %v", p.name, done, err)
-		w.handleError(p, err, ErrBusy)
+		w.handleError(p, err, ErrPruneRunning)
 		w.verify(p.r)
 	case n < 92 && !w.nested:
 		w.note("hours pass")

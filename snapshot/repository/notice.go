@@ -30,7 +30,7 @@ type notice struct {
 	Kind    noticeKind `json:"kind"`
 	Host    string     `json:"host,omitempty"` // only in unencrypted repositories
 	Process string     `json:"process"`
-	Writer  string     `json:"writer,omitempty"` // Options.Writer
+	Writer  string     `json:"writer,omitempty"` // Options.LockOwnerID
 	ProcessID
 	Time  time.Time `json:"time"`            // time of the last write or refresh
 	Packs []string  `json:"packs,omitempty"` // packs that a prune is about to delete, or that are damaged
@@ -60,7 +60,7 @@ func (r *Repository) putNotice(ctx context.Context, n *notice) error {
 		n.Host, _ = os.Hostname()
 	}
 	n.ProcessID = currentProcess()
-	n.Process, n.Writer, n.Time = r.process, r.options.Writer, r.now().UTC()
+	n.Process, n.Writer, n.Time = r.process, r.options.LockOwnerID, r.now().UTC()
 	return r.writeNotice(ctx, *n)
 }
 
@@ -134,7 +134,7 @@ func (r *Repository) isLive(n notice) bool {
 
 // holderExited reports whether a lock's holder is known to have exited.
 func (r *Repository) holderExited(n notice) bool {
-	return n.HasExited() || n.Writer != "" && n.Writer == r.options.Writer && n.Process != r.process
+	return n.HasExited() || n.Writer != "" && n.Writer == r.options.LockOwnerID && n.Process != r.process
 }
 
 // notices reads the lock files and pack lists in work/. A malformed file is skipped. It cannot be a

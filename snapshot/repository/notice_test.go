@@ -135,13 +135,13 @@ func TestPruneWithFastClock(t *testing.T) {
 	checkEqual(t, "the disk", readDisk(t, got(Open(t.Context(), backend, Options{}))(t), stored), disk)
 }
 
-// TestWriterAfterPowerFailure checks that a writer with the same Options.Writer name reuses its
+// TestWriterAfterPowerFailure checks that a writer with the same Options.LockOwnerID name reuses its
 // packs immediately after a reboot, and is not blocked by its own earlier prune lock.
 func TestWriterAfterPowerFailure(t *testing.T) {
 	t.Parallel()
 	_, backend := newRepository(t, Options{})
 	disk := noise(1, 4<<20)
-	was := got(Open(t.Context(), backend, Options{Writer: "a"}))(t)
+	was := got(Open(t.Context(), backend, Options{LockOwnerID: "a"}))(t)
 	cut := got(was.BeginSnapshot(t.Context(), nil))(t)
 	must(t, cut.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
 	must(t, cut.packer.flush())
@@ -157,7 +157,7 @@ func TestWriterAfterPowerFailure(t *testing.T) {
 		writer string
 		added  bool
 	}{{"b", true}, {"", true}, {"a", false}} {
-		r := got(Open(t.Context(), backend, Options{Writer: test.writer}))(t)
+		r := got(Open(t.Context(), backend, Options{LockOwnerID: test.writer}))(t)
 		w := got(r.BeginSnapshot(t.Context(), nil))(t)
 		must(t, w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
 		must(t, w.packer.flush())
@@ -165,7 +165,7 @@ func TestWriterAfterPowerFailure(t *testing.T) {
 			t.Errorf("writer %q added %d bytes", test.writer, w.BytesAdded())
 		}
 		must(t, w.Abort())
-		if _, err := r.Prune(t.Context()); errors.Is(err, ErrBusy) != test.added {
+		if _, err := r.Prune(t.Context()); errors.Is(err, ErrPruneRunning) != test.added {
 			t.Errorf("by %q: %v", test.writer, err)
 		}
 	}
@@ -182,7 +182,7 @@ func TestLockFromTheFuture(t *testing.T) {
 	}{{12 * time.Hour, true}, {10 * 365 * 24 * time.Hour, false}} {
 		n := notice{Kind: noticePruneLock, Process: "another", Time: time.Now().Add(test.ahead), id: newID()}
 		must(t, r.writeNotice(t.Context(), n))
-		if _, err := r.Prune(t.Context()); errors.Is(err, ErrBusy) != test.busy {
+		if _, err := r.Prune(t.Context()); errors.Is(err, ErrPruneRunning) != test.busy {
 			t.Errorf("%v ahead: %v", test.ahead, err)
 		}
 		must(t, r.removeNotice(t.Context(), n.id))

@@ -29,8 +29,8 @@ const (
 )
 
 // Prune removes the data that no snapshot references. Writers on this and other hosts may run
-// concurrently. Prune returns ErrBusy if another prune is running, and ErrMissing if
-// Options.Catalog is set and the repository lacks files; see FindMissingData.
+// concurrently. Prune returns ErrPruneRunning if another prune is running, and ErrFilesMissing if
+// Options.MaintainCatalog is set and the repository lacks files; see FindMissingData.
 func (r *Repository) Prune(ctx context.Context) (PruneResult, error) {
 	p := pruner{r: r, lock: notice{Kind: noticePruneLock}}
 	if err := r.putNotice(ctx, &p.lock); err != nil {
@@ -68,13 +68,13 @@ func (p *pruner) prune(ctx context.Context) (err error) {
 	}
 	for _, n := range p.seen.notices {
 		if n.Kind == noticePruneLock && r.isLive(n) {
-			return fmt.Errorf("%w, since %s %s", ErrBusy, n.Time.Format(time.RFC3339), n.Host)
+			return fmt.Errorf("%w, since %s %s", ErrPruneRunning, n.Time.Format(time.RFC3339), n.Host)
 		}
 	}
 	var listed catalog
 	// Check for missing files before the stale lock files are removed. The check needs them to
 	// recognize the packs that crashed writers left behind.
-	if r.options.Catalog {
+	if r.options.MaintainCatalog {
 		if listed, err = r.auditBeforePrune(ctx); err != nil {
 			return err
 		}
@@ -107,7 +107,7 @@ func (p *pruner) prune(ctx context.Context) (err error) {
 	if err := p.remove(ctx, moved); err != nil {
 		return err
 	}
-	if r.options.Catalog {
+	if r.options.MaintainCatalog {
 		if err := r.mergeCatalog(ctx, listed, p.rewritten); err != nil {
 			return err
 		}
@@ -118,12 +118,12 @@ func (p *pruner) prune(ctx context.Context) (err error) {
 	return p.compactIndex(ctx)
 }
 
-// explainUnreadableTree replaces err with ErrMissing if a snapshot's hash tree is unreadable
+// explainUnreadableTree replaces err with ErrFilesMissing if a snapshot's hash tree is unreadable
 // because a pack file is absent, as in an incompletely copied repository. The user must then finish
 // copying the repository, not remove the snapshot as err suggests. The quick audit before the prune
 // misses this case if the catalog file that lists the pack is absent too.
 func (p *pruner) explainUnreadableTree(ctx context.Context, err error) error {
-	if !p.r.options.Catalog || !errors.Is(err, ErrDamaged) {
+	if !p.r.options.MaintainCatalog || !errors.Is(err, ErrDamaged) {
 		return err
 	}
 	f, auditErr := p.r.FindMissingData(ctx, true)

@@ -34,23 +34,23 @@ type Options struct {
 	// Exclusive declares that no other process uses the backend, so the locks of other processes
 	// are stale immediately.
 	Exclusive bool
-	// Writer names the owner of the lock files that this process writes, and stays the same across
+	// LockOwnerID names the owner of the lock files that this process writes, and stays the same across
 	// restarts and reboots. Only one process at a time may use a name, so a lock file with this
-	// name from another process is treated as stale at once. If Writer is empty, the lock files
+	// name from another process is treated as stale at once. If LockOwnerID is empty, the lock files
 	// have no owner name.
-	Writer string
+	LockOwnerID string
 	// Threads is how many blocks are hashed or compressed concurrently. The default is GOMAXPROCS.
 	Threads int
 	// HighCompression takes twice the CPU time to save about 10% of the space. It suits slow or
 	// expensive backends.
 	HighCompression bool
-	// Catalog enables a list, stored in the repository, of the snapshots that the repository should
+	// MaintainCatalog enables a list, stored in the repository, of the snapshots that the repository should
 	// have. Prune then refuses to run while files are missing. The option is meant for repositories
 	// that users copy and share, where a copy may be incomplete.
-	Catalog bool
-	// Label, if not nil, returns a text to store in the catalog for a snapshot. The text tells the
+	MaintainCatalog bool
+	// CatalogLabel, if not nil, returns a text to store in the catalog for a snapshot. The text tells the
 	// user which snapshot was lost if the snapshot's metadata file goes missing.
-	Label func(Snapshot) string
+	CatalogLabel func(Snapshot) string
 }
 
 // Repository is an open repository. It is safe for concurrent use and does not need to be closed.

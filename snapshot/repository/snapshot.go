@@ -155,7 +155,7 @@ func (r *Repository) Remove(ctx context.Context, snapshotID string) error {
 	if _, err := readRange(ctx, r.backend, snapshotsDir+snapshotID, 0, 1); err != nil && !errors.Is(err, ErrDamaged) {
 		return fmt.Errorf("remove snapshot %s: %w", snapshotID, err)
 	}
-	if r.options.Catalog {
+	if r.options.MaintainCatalog {
 		return r.removeCatalogued(ctx, snapshotID)
 	}
 	return r.backend.Remove(ctx, snapshotsDir+snapshotID)

@@ -30,7 +30,7 @@ func (r *Repository) survey(ctx context.Context, ownLock string) (s survey, err 
 		return s, err
 	}
 	directories := []string{indexDir, snapshotsDir}
-	if r.options.Catalog {
+	if r.options.MaintainCatalog {
 		directories = append(directories, catalogDir)
 	}
 	for _, directory := range directories {

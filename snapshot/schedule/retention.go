@@ -23,10 +23,10 @@ const KeepAll = -1
 
 // RetentionCandidate holds what a Policy needs to know about a snapshot.
 type RetentionCandidate struct {
-	ID   string
-	Time time.Time // its time zone determines where days, weeks and other periods begin
-	Good bool      // restorable, as far as is known
-	Held bool      // exempt from removal by the policy
+	ID         string
+	Time       time.Time // its time zone determines where days, weeks and other periods begin
+	Restorable bool      // restorable, as far as is known
+	Held       bool      // exempt from removal by the policy
 }
 
 // RetentionDecision is a Policy's verdict on one snapshot.
@@ -61,7 +61,7 @@ func (p Policy) Decide(snapshots []RetentionCandidate) []RetentionDecision {
 		if s.Held {
 			d.Reasons = append(d.Reasons, "held")
 		}
-		if s.Good && !good {
+		if s.Restorable && !good {
 			good = true
 			d.Reasons = append(d.Reasons, "good")
 		}

@@ -56,7 +56,7 @@ func TestPolicy(t *testing.T) {
 
 func TestGoodAndHeldStay(t *testing.T) {
 	snapshots := snapshotsAged(1, 2, 3, 4, 5)
-	snapshots[2].Good, snapshots[3].Good, snapshots[4].Held = true, true, true
+	snapshots[2].Restorable, snapshots[3].Restorable, snapshots[4].Held = true, true, true
 	decisions := Policy{Last: 1}.Decide(snapshots)
 	if have := retainedIDs(decisions); have != "1 3 5" {
 		t.Errorf("retained %q, want 1 3 5", have)
@@ -75,7 +75,7 @@ func TestRotation(t *testing.T) {
 		if random.IntN(50) == 0 {
 			continue // the host was off
 		}
-		retained = append(retained, RetentionCandidate{ID: fmt.Sprint(hour), Good: true, Time: time.Date(2026, 1, 1, hour, 7, 0, 0, time.UTC)})
+		retained = append(retained, RetentionCandidate{ID: fmt.Sprint(hour), Restorable: true, Time: time.Date(2026, 1, 1, hour, 7, 0, 0, time.UTC)})
 		left := retained[:0]
 		for _, d := range policy.Decide(retained) {
 			if d.Keep() {

@@ -17,15 +17,15 @@ import (
 var (
 	// ErrClosed means that the disk was closed.
 	ErrClosed = errors.New("disk is closed")
-	// ErrRange means that an access lies outside the image.
-	ErrRange = errors.New("outside of the disk")
-	// ErrSize means that the existing image has an unexpected size.
-	ErrSize = errors.New("disk has another size")
+	// ErrOutsideDisk means that an access lies outside the image.
+	ErrOutsideDisk = errors.New("outside of the disk")
+	// ErrWrongDiskSize means that the existing image has an unexpected size.
+	ErrWrongDiskSize = errors.New("disk has another size")
 	// errInUse means that another Disk has the image open.
 	errInUse = errors.New("disk is in use")
-	// ErrMarker means that a new rollback marker is not newer than the last one, or that the
+	// ErrNoSuchMarker means that a new rollback marker is not newer than the last one, or that the
 	// rollback marker or pre-resync content that a call needs does not exist.
-	ErrMarker = errors.New("no such marker")
+	ErrNoSuchMarker = errors.New("no such marker")
 	// ErrDamaged means that an undo segment is corrupt or truncated. The image cannot be rolled
 	// back past that segment, and must be resynced with the other host.
 	ErrDamaged = errors.New("undo segment is damaged")
@@ -98,7 +98,7 @@ func (d *Disk) open() error {
 			return err
 		}
 	default:
-		return fmt.Errorf("%w: %d bytes, want %d", ErrSize, info.Size(), d.size)
+		return fmt.Errorf("%w: %d bytes, want %d", ErrWrongDiskSize, info.Size(), d.size)
 	}
 	if err := d.files.MakeDir(d.undoPath()); err != nil {
 		return err
@@ -222,7 +222,7 @@ func (d *Disk) zero(off, length int64) error {
 
 func (d *Disk) checkRange(off, length int64) error {
 	if off < 0 || length < 0 || off > d.size || length > d.size-off {
-		return fmt.Errorf("%d bytes at %d of %s (%d bytes): %w", length, off, d.path, d.size, ErrRange)
+		return fmt.Errorf("%d bytes at %d of %s (%d bytes): %w", length, off, d.path, d.size, ErrOutsideDisk)
 	}
 	return nil
 }

@@ -25,9 +25,9 @@ type DivergedBlockLogOptions struct {
 	// Limit is the size in bytes at which logging is abandoned. If it is 0, the log is unlimited,
 	// and each block is durable in the log before it is overwritten.
 	Limit int64
-	// Abandon is called with the reason when the old content of a block cannot be logged. If it
+	// OnLogFailure is called with the reason when the old content of a block cannot be logged. If it
 	// returns nil, logging stops and the block is overwritten. Otherwise the write fails.
-	Abandon func(why error) error
+	OnLogFailure func(why error) error
 }
 
 // retention is the state of an open diverged-block log. It is guarded by Disk.mu.
@@ -117,7 +117,7 @@ func (d *Disk) retain(off, length int64, flush bool) error {
 	if err == nil {
 		return nil
 	}
-	if err := r.Abandon(err); err != nil {
+	if err := r.OnLogFailure(err); err != nil {
 		return err
 	}
 	d.stopRetaining()

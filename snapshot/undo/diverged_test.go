@@ -52,7 +52,7 @@ func exportOldDisk(t *testing.T, d *Disk, log string) []byte {
 
 func TestRetainedBlocksReconstructOldDisk(t *testing.T) {
 	for seed := range uint64(4) {
-		r := DivergedBlockLogOptions{Abandon: func(why error) error { return why }}
+		r := DivergedBlockLogOptions{OnLogFailure: func(why error) error { return why }}
 		d, log, old := openRetaining(t, durable.FileSystem{}, r)
 		random := rand.New(rand.NewPCG(seed, 0))
 		for step := range 40 {
@@ -79,7 +79,7 @@ func TestRetainedBlocksReconstructOldDisk(t *testing.T) {
 
 func TestStrictRetentionIsDurableBeforeTheWrite(t *testing.T) {
 	var order []string
-	files := durable.FileSystem{Watch: func(c durable.FileChange) error {
+	files := durable.FileSystem{BeforeChange: func(c durable.FileChange) error {
 		if c.Kind == durable.Write && filepath.Base(c.Path) == "d" {
 			order = append(order, "image")
 		} else if c.Kind == durable.Sync && filepath.Base(c.Path) == "d.diverged" {
@@ -87,7 +87,7 @@ func TestStrictRetentionIsDurableBeforeTheWrite(t *testing.T) {
 		}
 		return nil
 	}}
-	d, _, _ := openRetaining(t, files, DivergedBlockLogOptions{Abandon: func(why error) error { return why }})
+	d, _, _ := openRetaining(t, files, DivergedBlockLogOptions{OnLogFailure: func(why error) error { return why }})
 	order = nil
 	_, err := d.WriteAt(bytes.Repeat([]byte{1}, 4096), 0)
 	must(t, err)
@@ -100,7 +100,7 @@ func TestRetentionAtItsLimit(t *testing.T) {
 	refusal := errors.New("the blocks must be kept")
 	for _, answer := range []error{nil, refusal} {
 		asked := 0
-		d, log, old := openRetaining(t, durable.FileSystem{}, DivergedBlockLogOptions{Limit: 8192, Abandon: func(error) error { asked++; return answer }})
+		d, log, old := openRetaining(t, durable.FileSystem{}, DivergedBlockLogOptions{Limit: 8192, OnLogFailure: func(error) error { asked++; return answer }})
 		var err error
 		for off := int64(0); off < retainedSize/2 && err == nil; off += 64 << 10 {
 			_, err = d.WriteAt(make([]byte, 64<<10), off)

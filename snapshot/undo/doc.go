@@ -19,7 +19,7 @@
 //     records are undone newest first.
 //   - Records hold contents, not deltas. Undoing is therefore idempotent, and an interrupted
 //     rollback is simply repeated.
-//   - MergeMarkers gives up rollback points. It moves their records into the segment of an older
+//   - MergeRollbackMarkers gives up rollback points. It moves their records into the segment of an older
 //     marker, and removes their segments once the merge is durable. Meanwhile a block may be in two
 //     segments; the older record is undone last and has the older content.
 //   - The pre-resync content (see Disk.PreservePreResyncContent) has its own undo log, which is made

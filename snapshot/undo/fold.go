@@ -15,14 +15,14 @@ import (
 // segment that is being appended to, for recovery after a crash.
 const foldName = "fold"
 
-// MergeMarkers removes the rollback markers whose numbers are greater than keep and less than
+// MergeRollbackMarkers removes the rollback markers whose numbers are greater than keep and less than
 // before, but never the newest marker. Their undo records move into the log segment of marker keep,
 // so the disk can still be rolled back to keep. The merged records take no more space than the
 // disk's size.
 //
 // The merge does not block writes. If it is interrupted or fails, for example on a full disk, the
 // log stays valid and the call may be repeated. It does nothing if marker keep does not exist.
-func (d *Disk) MergeMarkers(keep, before uint64) error {
+func (d *Disk) MergeRollbackMarkers(keep, before uint64) error {
 	d.syncMu.Lock() // excludes Rollback, DropRollbackMarkersBefore, Sync and Close
 	defer d.syncMu.Unlock()
 	into, between := d.foldable(keep, before)

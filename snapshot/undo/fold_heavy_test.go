@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// After MergeMarkers is interrupted at any byte, the disk still rolls back to every remaining marker.
+// After MergeRollbackMarkers is interrupted at any byte, the disk still rolls back to every remaining marker.
 func TestInterruptedFold(t *testing.T) {
 	dir := t.TempDir()
 	random := rand.New(rand.NewPCG(2, 1))
@@ -28,7 +28,7 @@ func TestInterruptedFold(t *testing.T) {
 		}
 	}
 	before := readDiskFiles(t, path)
-	must(t, d.MergeMarkers(1, 4))
+	must(t, d.MergeRollbackMarkers(1, 4))
 	must(t, d.Close())
 	after := readDiskFiles(t, path)
 	whole := after[segmentPath(path+".undo", 1)]

@@ -24,7 +24,7 @@ func TestFoldBoundsTheLog(t *testing.T) {
 		for range 20 {
 			changeRandomly(t, random, d, model)
 		}
-		must(t, d.MergeMarkers(1, mark))
+		must(t, d.MergeRollbackMarkers(1, mark))
 		must(t, d.SetRollbackMarker(mark))
 		if n := len(d.RollbackMarkers()); n > 3 {
 			t.Fatalf("markers %v", d.RollbackMarkers())
@@ -37,7 +37,7 @@ func TestFoldBoundsTheLog(t *testing.T) {
 	if !bytes.Equal(content(t, d), kept) {
 		t.Error("wrong content after rollback to the retained marker")
 	}
-	must(t, d.MergeMarkers(7, 9)) // no such marker
+	must(t, d.MergeRollbackMarkers(7, 9)) // no such marker
 }
 
 // readDiskFiles returns the contents of an image and its undo files by path.

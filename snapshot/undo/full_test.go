@@ -25,17 +25,17 @@ func TestNothingIsLeftOnAFullDisk(t *testing.T) {
 				path := filepath.Join(t.TempDir(), fmt.Sprint(fail))
 				changes := 0
 				full := durable.FileSystem{}
-				d, err := OpenWithFileSystem(durable.FileSystem{Watch: func(c durable.FileChange) error {
-					if full.Watch == nil {
+				d, err := OpenWithFileSystem(durable.FileSystem{BeforeChange: func(c durable.FileChange) error {
+					if full.BeforeChange == nil {
 						return nil
 					}
-					return full.Watch(c)
+					return full.BeforeChange(c)
 				}}, path, 1<<20)
 				must(t, err)
 				must(t, d.SetRollbackMarker(1))
 				must(t, d.Sync())
 				before := undoFileNames(t, d)
-				full.Watch = func(c durable.FileChange) error {
+				full.BeforeChange = func(c durable.FileChange) error {
 					if !strings.HasPrefix(c.Path, path) || c.Kind == durable.Remove {
 						return nil // removal needs no space
 					}

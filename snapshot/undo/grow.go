@@ -20,7 +20,7 @@ import (
 
 // GrowImage durably extends the image at path from one size to another. The new part reads as
 // zeroes. The image may already have the new size, so an interrupted GrowImage is simply repeated.
-// After ErrSize or errInUse nothing has changed.
+// After ErrWrongDiskSize or errInUse nothing has changed.
 func GrowImage(files durable.FileSystem, path string, oldSize, newSize int64) (err error) {
 	defer func() {
 		if err != nil {
@@ -43,7 +43,7 @@ func GrowImage(files durable.FileSystem, path string, oldSize, newSize int64) (e
 	case size == 0 && oldSize <= newSize: // creation was interrupted; Open completes it
 		return nil
 	case oldSize > newSize, size != oldSize && size != newSize:
-		return fmt.Errorf("%w: %d bytes", ErrSize, size)
+		return fmt.Errorf("%w: %d bytes", ErrWrongDiskSize, size)
 	case size == oldSize && oldSize < newSize:
 		if err := image.Truncate(newSize); err != nil {
 			return err

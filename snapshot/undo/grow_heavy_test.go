@@ -37,7 +37,7 @@ func TestGrownDiskRollsBack(t *testing.T) {
 			case 0:
 				mark()
 			case 1:
-				must(t, d.MergeMarkers(1, newest))
+				must(t, d.MergeRollbackMarkers(1, newest))
 				marks = map[uint64][]byte{1: marks[1], newest: marks[newest]}
 			case 2, 3:
 				must(t, d.Close())

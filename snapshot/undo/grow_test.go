@@ -18,7 +18,7 @@ func TestGrowRefuses(t *testing.T) {
 	}
 	must(t, d.Close())
 	for _, sizes := range [][2]int64{{5120, 20480}, {20480, 10240}, {5120, 8192}} {
-		if err := GrowImage(durable.FileSystem{}, path, sizes[0], sizes[1]); !errors.Is(err, ErrSize) {
+		if err := GrowImage(durable.FileSystem{}, path, sizes[0], sizes[1]); !errors.Is(err, ErrWrongDiskSize) {
 			t.Errorf("10240 bytes, from %d to %d: %v", sizes[0], sizes[1], err)
 		}
 	}

@@ -77,13 +77,13 @@ func (d *Disk) HasPreResyncContent() bool {
 }
 
 // CheckPreResyncContent checks, without I/O, the undo log that preserves the disk's content from
-// before a resync. It returns ErrMarker if there is no such log, and ErrDamaged if the log is known
+// before a resync. It returns ErrNoSuchMarker if there is no such log, and ErrDamaged if the log is known
 // to be damaged.
 func (d *Disk) CheckPreResyncContent() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.held == nil {
-		return fmt.Errorf("%s has no hold: %w", d.path, ErrMarker)
+		return fmt.Errorf("%s has no hold: %w", d.path, ErrNoSuchMarker)
 	}
 	return d.held.damage
 }
@@ -171,7 +171,7 @@ func (d *Disk) VerifyPreResyncContent() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.closed || d.held == nil {
-		return fmt.Errorf("%s has no hold: %w", d.path, ErrMarker)
+		return fmt.Errorf("%s has no hold: %w", d.path, ErrNoSuchMarker)
 	}
 	_, err := d.verifyHold(d.held)
 	return err
@@ -179,7 +179,7 @@ func (d *Disk) VerifyPreResyncContent() error {
 
 // RestorePreResyncContent durably rolls the image back to its content before the resync. The undo
 // log remains, so the call can be repeated, even after a power loss, if nothing is written in
-// between. The image is unchanged if the call returns ErrDamaged (the log is damaged) or ErrMarker
+// between. The image is unchanged if the call returns ErrDamaged (the log is damaged) or ErrNoSuchMarker
 // (there is no log).
 func (d *Disk) RestorePreResyncContent() error {
 	d.syncMu.Lock()
@@ -190,7 +190,7 @@ func (d *Disk) RestorePreResyncContent() error {
 	case d.closed:
 		return fmt.Errorf("restore %s: %w", d.path, ErrClosed)
 	case d.held == nil:
-		return fmt.Errorf("restore %s: there is no hold: %w", d.path, ErrMarker)
+		return fmt.Errorf("restore %s: there is no hold: %w", d.path, ErrNoSuchMarker)
 	}
 	all, err := d.verifyHold(d.held)
 	if err == nil {

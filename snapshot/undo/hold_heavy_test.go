@@ -31,7 +31,7 @@ func TestHoldRestoresContent(t *testing.T) {
 			case 0:
 				must(t, d.SetRollbackMarker(uint64(10+i)))
 			case 1:
-				must(t, d.MergeMarkers(1, uint64(10+i)))
+				must(t, d.MergeRollbackMarkers(1, uint64(10+i)))
 			case 2:
 				must(t, d.PreserveBlocksBeforeWrite(0, random.Int64N(size)))
 				must(t, d.SyncPreservedBlocks())
@@ -46,7 +46,7 @@ func TestHoldRestoresContent(t *testing.T) {
 			t.Fatalf("seed %d: the disk differs from the held content", seed)
 		}
 		must(t, d.DropPreResyncContent())
-		if d.HasPreResyncContent() || d.PreResyncLogBytes() != 0 || !errors.Is(d.RestorePreResyncContent(), ErrMarker) {
+		if d.HasPreResyncContent() || d.PreResyncLogBytes() != 0 || !errors.Is(d.RestorePreResyncContent(), ErrNoSuchMarker) {
 			t.Fatalf("seed %d: content is still held after the release", seed)
 		}
 		must(t, d.Rollback(1))

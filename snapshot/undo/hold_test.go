@@ -14,7 +14,7 @@ import (
 // The old content is durable before it is overwritten.
 func TestHoldIsDurableBeforeTheWrite(t *testing.T) {
 	var changes []durable.FileChange
-	files := durable.FileSystem{Watch: func(c durable.FileChange) error {
+	files := durable.FileSystem{BeforeChange: func(c durable.FileChange) error {
 		c.Data = bytes.Clone(c.Data)
 		changes = append(changes, c)
 		return nil
@@ -107,7 +107,7 @@ func TestTornHold(t *testing.T) {
 func TestFailedSyncDamagesHold(t *testing.T) {
 	broken := errors.New("input/output error")
 	fail := false
-	files := durable.FileSystem{Watch: func(c durable.FileChange) error {
+	files := durable.FileSystem{BeforeChange: func(c durable.FileChange) error {
 		if fail && c.Kind == durable.Sync && strings.HasPrefix(filepath.Base(c.Path), holdName) {
 			return broken
 		}

@@ -77,7 +77,7 @@ func (d *Disk) SetRollbackMarker(sequence uint64) error {
 	}
 	last := d.current()
 	if last != nil && sequence <= last.sequence {
-		return fmt.Errorf("mark %s with %d, after %d: %w", d.path, sequence, last.sequence, ErrMarker)
+		return fmt.Errorf("mark %s with %d, after %d: %w", d.path, sequence, last.sequence, ErrNoSuchMarker)
 	}
 	s, err := createSegment(d.files, d.undoPath(), sequence, d.size)
 	if err != nil {

@@ -18,7 +18,7 @@ import (
 const intentName = "rollback"
 
 // Rollback restores the image exactly to the given marker, makes it durable, and removes the newer
-// markers. After ErrMarker or ErrDamaged nothing has changed. If the process dies, the next Open
+// markers. After ErrNoSuchMarker or ErrDamaged nothing has changed. If the process dies, the next Open
 // finishes the rollback. After a power loss the caller must call Rollback again; see SyncLog.
 func (d *Disk) Rollback(marker uint64) error {
 	d.syncMu.Lock()
@@ -50,7 +50,7 @@ func (d *Disk) isAt(marker uint64) bool {
 func (d *Disk) rollback(to uint64) error {
 	first := slices.IndexFunc(d.segments, func(s *segment) bool { return s.sequence == to })
 	if first < 0 {
-		return fmt.Errorf("%w (there are %d)", ErrMarker, len(d.segments))
+		return fmt.Errorf("%w (there are %d)", ErrNoSuchMarker, len(d.segments))
 	}
 	d.invalidateViews()
 	if d.isAt(to) {

@@ -39,7 +39,7 @@ func TestRollbackEqualsTheCopy(t *testing.T) {
 					must(t, d.Close())
 					d = mustOpen(t, path, size)
 				case action < 19 && len(marks) > 3 && random.IntN(2) == 0:
-					must(t, d.MergeMarkers(marks[1], marks[len(marks)-1]))
+					must(t, d.MergeRollbackMarkers(marks[1], marks[len(marks)-1]))
 					marks = slices.Delete(marks, 2, len(marks)-1)
 				case action < 19 && len(marks) > 2:
 					must(t, d.DropRollbackMarkersBefore(marks[1]))

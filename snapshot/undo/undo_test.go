@@ -107,13 +107,13 @@ func TestRefusals(t *testing.T) {
 	d := mustOpen(t, path, 10000)
 	must(t, d.SetRollbackMarker(5))
 	for name, c := range map[string]struct{ err, want error }{
-		"same marker":      {d.SetRollbackMarker(5), ErrMarker},
-		"older marker":     {d.SetRollbackMarker(4), ErrMarker},
-		"rollback nowhere": {d.Rollback(4), ErrMarker},
-		"zero outside":     {d.Zero(9999, 2), ErrRange},
-		"negative":         {d.Zero(-1, 2), ErrRange},
-		"write outside":    {errorOf(d.WriteAt(make([]byte, 2), 9999)), ErrRange},
-		"offset overflows": {errorOf(d.ReadAt(make([]byte, 2), 1<<63-1)), ErrRange},
+		"same marker":      {d.SetRollbackMarker(5), ErrNoSuchMarker},
+		"older marker":     {d.SetRollbackMarker(4), ErrNoSuchMarker},
+		"rollback nowhere": {d.Rollback(4), ErrNoSuchMarker},
+		"zero outside":     {d.Zero(9999, 2), ErrOutsideDisk},
+		"negative":         {d.Zero(-1, 2), ErrOutsideDisk},
+		"write outside":    {errorOf(d.WriteAt(make([]byte, 2), 9999)), ErrOutsideDisk},
+		"offset overflows": {errorOf(d.ReadAt(make([]byte, 2), 1<<63-1)), ErrOutsideDisk},
 		"open twice":       {errorOf(Open(path, 10000)), errInUse},
 	} {
 		if !errors.Is(c.err, c.want) {
@@ -128,7 +128,7 @@ func TestClosedOrResizedDiskIsRejected(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "disk")
 	d := mustOpen(t, path, 10000)
 	must(t, d.Close())
-	if _, err := Open(path, 10001); !errors.Is(err, ErrSize) {
+	if _, err := Open(path, 10001); !errors.Is(err, ErrWrongDiskSize) {
 		t.Errorf("other size: %v", err)
 	}
 	if _, err := d.WriteAt([]byte{1}, 0); !errors.Is(err, ErrClosed) {
@@ -304,7 +304,7 @@ func BenchmarkOverwrite(b *testing.B) {
 // A rollback to the current state writes nothing, because a guest is waiting for it.
 func TestRollbackToCurrentStateWritesNothing(t *testing.T) {
 	var changes []durable.FileOperation
-	files := durable.FileSystem{Watch: func(c durable.FileChange) error { changes = append(changes, c.Kind); return nil }}
+	files := durable.FileSystem{BeforeChange: func(c durable.FileChange) error { changes = append(changes, c.Kind); return nil }}
 	d, err := OpenWithFileSystem(files, filepath.Join(t.TempDir(), "disk"), 1<<20)
 	must(t, err)
 	defer d.Close()

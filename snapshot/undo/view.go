@@ -96,7 +96,7 @@ func (v *PointInTimeView) begin(marker uint64, name string) (older []*segment, e
 	case d.closed:
 		return nil, ErrClosed
 	case first < 0:
-		return nil, ErrMarker
+		return nil, ErrNoSuchMarker
 	case d.view != nil:
 		return nil, errors.New("another view is already open")
 	}
@@ -189,7 +189,7 @@ func (v *PointInTimeView) Size() int64 { return v.size }
 // with new content is replaced in the second.
 func (v *PointInTimeView) ReadAt(p []byte, off int64) (n int, err error) {
 	if off < 0 || off > v.size {
-		return 0, fmt.Errorf("read: %w", ErrRange)
+		return 0, fmt.Errorf("read: %w", ErrOutsideDisk)
 	}
 	if n = int(min(int64(len(p)), v.size-off)); n < len(p) {
 		err = io.EOF

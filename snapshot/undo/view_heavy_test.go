@@ -61,7 +61,7 @@ func TestViewUnderRandomChanges(t *testing.T) {
 			was[sequence] = bytes.Clone(now)
 		case 1:
 			if marks := d.RollbackMarkers(); len(marks) > 3 {
-				if err := d.MergeMarkers(marks[0], marks[2]); err != nil {
+				if err := d.MergeRollbackMarkers(marks[0], marks[2]); err != nil {
 					t.Error(err)
 				}
 			}

@@ -37,7 +37,7 @@ func TestRollbackInvalidatesView(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer d.Close()
-	if _, err := d.OpenPointInTimeView(1, ""); !errors.Is(err, ErrMarker) {
+	if _, err := d.OpenPointInTimeView(1, ""); !errors.Is(err, ErrNoSuchMarker) {
 		t.Errorf("without a marker: %v", err)
 	}
 	writeOrZeroRandomly(t, d, make([]byte, 1<<20))

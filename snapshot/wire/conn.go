@@ -34,10 +34,10 @@ var (
 
 // Options configures a connection. The zero value has the default frame size limit and no timeouts.
 type Options struct {
-	MaxFrame     int           // bytes; 0 means defaultMaxFrame
-	Buffer       int           // read buffer size; 0 means 64 KiB, which suits bulk data
-	WriteTimeout time.Duration // a Send that takes longer fails; 0 means none
-	ReadTimeout  time.Duration // a Receive that waits longer fails; 0 means none
+	MaxFrame       int           // bytes; 0 means defaultMaxFrame
+	ReadBufferSize int           // read buffer size; 0 means 64 KiB, which suits bulk data
+	WriteTimeout   time.Duration // a Send that takes longer fails; 0 means none
+	ReadTimeout    time.Duration // a Receive that waits longer fails; 0 means none
 }
 
 // Conn carries frames over a byte stream. Send may be called from many goroutines, Receive from
@@ -63,10 +63,10 @@ func NewConn(raw net.Conn, opts Options) *Conn {
 	if opts.MaxFrame <= 0 {
 		opts.MaxFrame = defaultMaxFrame
 	}
-	if opts.Buffer <= 0 {
-		opts.Buffer = 64 << 10
+	if opts.ReadBufferSize <= 0 {
+		opts.ReadBufferSize = 64 << 10
 	}
-	c := &Conn{raw: raw, opts: opts, in: bufio.NewReaderSize(raw, opts.Buffer)}
+	c := &Conn{raw: raw, opts: opts, in: bufio.NewReaderSize(raw, opts.ReadBufferSize)}
 	// Merge writes only once the TLS handshake is complete, because its messages must not be
 	// delayed.
 	if secure, ok := raw.(*tls.Conn); ok && secure.ConnectionState().HandshakeComplete {

@@ -18,10 +18,10 @@ import (
 
 // Errors about the files of a guest. Test for them with errors.Is.
 var (
-	// ErrBadBundle means that the files cannot be imported.
-	ErrBadBundle = errors.New("not a usable guest")
-	// ErrOutsideBundle means that a filename or link leads outside the guest's files.
-	ErrOutsideBundle = errors.New("it leads outside the guest's own files")
+	// ErrInvalidImportSource means that the files cannot be imported.
+	ErrInvalidImportSource = errors.New("not a usable guest")
+	// ErrOutsideImportSource means that a filename or link leads outside the guest's files.
+	ErrOutsideImportSource = errors.New("it leads outside the guest's own files")
 	// ErrCompressed means that a disk must be decompressed first; see ImportSource.Unpack.
 	ErrCompressed = errors.New("it is compressed")
 )
@@ -79,7 +79,7 @@ func OpenImportSource(ctx context.Context, sourcePath, extraDiskDir string) (*Im
 	case info.IsDir():
 		err = s.openDirectory(sourcePath, "")
 	case !info.Mode().IsRegular():
-		err = fmt.Errorf("%w: it is neither a file nor a directory", ErrBadBundle)
+		err = fmt.Errorf("%w: it is neither a file nor a directory", ErrInvalidImportSource)
 	default:
 		err = s.openFile(ctx, sourcePath, info.Size())
 	}
@@ -98,7 +98,7 @@ func (s *ImportSource) openFile(ctx context.Context, name string, size int64) er
 	start := make([]byte, 512)
 	n, err := io.ReadFull(file, start)
 	if err != nil && !errors.Is(err, io.ErrUnexpectedEOF) {
-		return fmt.Errorf("%w: it is empty", ErrBadBundle)
+		return fmt.Errorf("%w: it is empty", ErrInvalidImportSource)
 	}
 	start = start[:n]
 	base := filepath.Base(name)
@@ -185,14 +185,14 @@ func (s *ImportSource) findDescription() error {
 	for _, kind := range descriptionExtensions {
 		if list := found[kind]; len(list) > 1 {
 			slices.Sort(list)
-			return fmt.Errorf("%w: it has %d guests: name the file of one of them, such as %s", ErrBadBundle, len(list), list[0])
+			return fmt.Errorf("%w: it has %d guests: name the file of one of them, such as %s", ErrInvalidImportSource, len(list), list[0])
 		} else if len(list) == 1 {
 			s.description = list[0]
 			return nil
 		}
 	}
 	if len(disks) != 1 {
-		return fmt.Errorf("%w: it has no description of a guest (a file that ends in %s), and %d disks", ErrBadBundle, strings.Join(descriptionExtensions, ", "), len(disks))
+		return fmt.Errorf("%w: it has no description of a guest (a file that ends in %s), and %d disks", ErrInvalidImportSource, strings.Join(descriptionExtensions, ", "), len(disks))
 	}
 	s.disk = disks[0]
 	return nil
@@ -231,7 +231,7 @@ func (s *ImportSource) readText(name string) ([]byte, error) {
 	defer r.Close()
 	text, err := io.ReadAll(io.LimitReader(r, maxDescriptionSize+1))
 	if err == nil && len(text) > maxDescriptionSize {
-		err = fmt.Errorf("%w: the text file %s has more than %d MiB", ErrBadBundle, name, maxDescriptionSize>>20)
+		err = fmt.Errorf("%w: the text file %s has more than %d MiB", ErrInvalidImportSource, name, maxDescriptionSize>>20)
 	}
 	return text, err
 }
@@ -254,7 +254,7 @@ func (m member) open() (io.ReadCloser, error) {
 // header uses for it.
 func (s *ImportSource) find(name string) (member, error) {
 	m, err := s.findLiteral(name)
-	if unescaped, unescapeErr := url.PathUnescape(name); errors.Is(err, ErrBadBundle) && unescapeErr == nil && unescaped != name { // OVF refers to files by URL
+	if unescaped, unescapeErr := url.PathUnescape(name); errors.Is(err, ErrInvalidImportSource) && unescapeErr == nil && unescaped != name { // OVF refers to files by URL
 		return s.findLiteral(unescaped)
 	}
 	return m, err
@@ -268,18 +268,18 @@ func (s *ImportSource) findLiteral(name string) (m member, err error) {
 		m, exists := s.members[slashed]
 		switch {
 		case path.IsAbs(slashed) || escapesRoot(slashed):
-			return m, fmt.Errorf("%w: %.100q", ErrOutsideBundle, name)
+			return m, fmt.Errorf("%w: %.100q", ErrOutsideImportSource, name)
 		case !exists && s.partial:
 			return member{compressed: true}, nil
 		case !exists:
-			return m, fmt.Errorf("%w: the file %.100q is not in it", ErrBadBundle, name)
+			return m, fmt.Errorf("%w: the file %.100q is not in it", ErrInvalidImportSource, name)
 		case m.link:
-			return m, fmt.Errorf("%w: %.100q is a link", ErrOutsideBundle, name)
+			return m, fmt.Errorf("%w: %.100q is a link", ErrOutsideImportSource, name)
 		}
 		return m, nil
 	}
 	if disk.IsDownloadedImage(s.Path) && name != filepath.Base(s.Path) && name != s.disk && !strings.HasSuffix(name, ".mf") {
-		return m, fmt.Errorf("%w, and this one refers to %.200q; download an archive that contains all the files", disk.ErrDownloadedReference, name)
+		return m, fmt.Errorf("%w, and this one refers to %.200q; download an archive that contains all the files", disk.ErrDownloadNotStandalone, name)
 	}
 	real, err := s.locate(name, slashed)
 	if err != nil {
@@ -287,7 +287,7 @@ func (s *ImportSource) findLiteral(name string) (m member, err error) {
 	}
 	info, err := os.Stat(real)
 	if err == nil && !info.Mode().IsRegular() {
-		err = fmt.Errorf("%w: %s is not a regular file", ErrBadBundle, real)
+		err = fmt.Errorf("%w: %s is not a regular file", ErrInvalidImportSource, real)
 	}
 	if err != nil {
 		return m, err
@@ -344,10 +344,10 @@ func (s *ImportSource) locate(name, slashed string) (string, error) {
 		escaped = real
 	}
 	if escaped != "" {
-		return "", fmt.Errorf("%w: %.200q is %s", ErrOutsideBundle, name, escaped)
+		return "", fmt.Errorf("%w: %.200q is %s", ErrOutsideImportSource, name, escaped)
 	}
 	if _, err := os.Stat(slashed); err == nil && path.IsAbs(slashed) {
-		return "", fmt.Errorf("%w: %.200q is in another directory", ErrOutsideBundle, name)
+		return "", fmt.Errorf("%w: %.200q is in another directory", ErrOutsideImportSource, name)
 	}
-	return "", fmt.Errorf("%w: the file %.200q is not there", ErrBadBundle, name)
+	return "", fmt.Errorf("%w: the file %.200q is not there", ErrInvalidImportSource, name)
 }

@@ -42,10 +42,10 @@ func zipName(f *zip.File) string {
 func (s *ImportSource) addMember(name string, m member) error {
 	clean := memberName(name)
 	if path.IsAbs(clean) || escapesRoot(clean) {
-		return fmt.Errorf("%w: the archive has a file %.100q", ErrOutsideBundle, name)
+		return fmt.Errorf("%w: the archive has a file %.100q", ErrOutsideImportSource, name)
 	}
 	if len(s.members) >= maxMembers {
-		return fmt.Errorf("%w: the archive has more than %d files", ErrBadBundle, maxMembers)
+		return fmt.Errorf("%w: the archive has more than %d files", ErrInvalidImportSource, maxMembers)
 	}
 	s.members[clean] = m
 	return nil
@@ -66,14 +66,14 @@ func (s *ImportSource) indexTar(file *os.File, name string, size int64) error {
 			return err
 		}
 		if header.Size > size-at {
-			return fmt.Errorf("%w: it is truncated: at least %d bytes are missing; copy or download it again", ErrBadBundle, header.Size-(size-at))
+			return fmt.Errorf("%w: it is truncated: at least %d bytes are missing; copy or download it again", ErrInvalidImportSource, header.Size-(size-at))
 		}
 		if header.Typeflag == tar.TypeDir {
 			continue
 		}
 		m := member{path: name, offset: at, size: header.Size, link: header.Typeflag != tar.TypeReg}
 		if isSparse(header) {
-			return fmt.Errorf("%w: the archive was created with tar --sparse: create it again without that flag", ErrBadBundle)
+			return fmt.Errorf("%w: the archive was created with tar --sparse: create it again without that flag", ErrInvalidImportSource)
 		}
 		if err := s.addMember(header.Name, m); err != nil {
 			return err
@@ -91,7 +91,7 @@ func isSparse(h *tar.Header) bool {
 }
 
 func damagedError(err error) error {
-	return fmt.Errorf("%w: it is damaged or truncated (%w); copy or download it again", ErrBadBundle, err)
+	return fmt.Errorf("%w: it is damaged or truncated (%w); copy or download it again", ErrInvalidImportSource, err)
 }
 
 // indexZip records the members of a zip. Stored (uncompressed) members are later read in place.
@@ -121,7 +121,7 @@ func (s *ImportSource) indexZip(file *os.File, name string, size int64) error {
 				return err
 			}
 			if textBytes += len(m.text); textBytes > maxMetadataBytes {
-				return fmt.Errorf("%w: the descriptions and manifests in the archive are too large", ErrBadBundle)
+				return fmt.Errorf("%w: the descriptions and manifests in the archive are too large", ErrInvalidImportSource)
 			}
 		}
 		if err := s.addMember(zipName(f), m); err != nil {
@@ -147,7 +147,7 @@ func readLimitedText(r io.Reader, name string) ([]byte, error) {
 		return nil, damagedError(err)
 	}
 	if len(text) > maxDescriptionSize {
-		return nil, fmt.Errorf("%w: the text file %.100q has more than %d MiB", ErrBadBundle, name, maxDescriptionSize>>20)
+		return nil, fmt.Errorf("%w: the text file %.100q has more than %d MiB", ErrInvalidImportSource, name, maxDescriptionSize>>20)
 	}
 	return text, nil
 }
@@ -169,7 +169,7 @@ func checkZipDirectorySize(file *os.File, size int64) error {
 		length = binary.LittleEndian.Uint64(tail[before+40:]) // ZIP64
 	}
 	if length > maxDirectorySize {
-		return fmt.Errorf("%w: the archive has too many files", ErrBadBundle)
+		return fmt.Errorf("%w: the archive has too many files", ErrInvalidImportSource)
 	}
 	return nil
 }
@@ -237,7 +237,7 @@ func (s *ImportSource) scanCompressedTar(ctx context.Context) (isArchive bool, e
 				return false, err
 			}
 			if textBytes += len(m.text); textBytes > maxMetadataBytes {
-				return false, fmt.Errorf("%w: the descriptions and manifests in the archive are too large", ErrBadBundle)
+				return false, fmt.Errorf("%w: the descriptions and manifests in the archive are too large", ErrInvalidImportSource)
 			}
 			described = described || path.Ext(h.Name) != ".mf" && !isAppleDouble(h.Name)
 		} else if described && h.Size > maxDescriptionSize {

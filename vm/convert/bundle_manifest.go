@@ -34,7 +34,7 @@ func (s *ImportSource) readManifest() (map[string]manifestEntry, error) {
 		}
 	}
 	text, err := s.readText(path.Base(name))
-	if errors.Is(err, ErrBadBundle) && text == nil {
+	if errors.Is(err, ErrInvalidImportSource) && text == nil {
 		return nil, nil
 	}
 	if err != nil {
@@ -101,7 +101,7 @@ func (s *ImportSource) verifyFile(ctx context.Context, name string, want manifes
 		}
 	}
 	if got := hex.EncodeToString(h.Sum(nil)); got != want.digest {
-		return fmt.Errorf("%w: %s has changed since the guest was exported: its %s differs from the manifest; copy or download it again", ErrBadBundle, name, want.algorithm)
+		return fmt.Errorf("%w: %s has changed since the guest was exported: its %s differs from the manifest; copy or download it again", ErrInvalidImportSource, name, want.algorithm)
 	}
 	return nil
 }

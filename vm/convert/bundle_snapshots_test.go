@@ -27,12 +27,12 @@ func readChain(t *testing.T, path string, d Disk) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	image, err := disk.Converter{}.CheckAndMeasure(t.Context(), source)
+	image, err := disk.UntrustedImageConverter{}.CheckAndMeasure(t.Context(), source)
 	if err != nil {
 		return nil, err
 	}
 	to := filepath.Join(t.TempDir(), "disk.raw")
-	if err := errors.Join(os.WriteFile(to, nil, 0o600), os.Truncate(to, image.Size), disk.Converter{}.CopyToRaw(t.Context(), source, to, func(float64) {})); err != nil {
+	if err := errors.Join(os.WriteFile(to, nil, 0o600), os.Truncate(to, image.Size), disk.UntrustedImageConverter{}.CopyToRaw(t.Context(), source, to, func(float64) {})); err != nil {
 		return nil, err
 	}
 	return os.ReadFile(to)
@@ -136,7 +136,7 @@ func TestUnpackKeepsTheReserve(t *testing.T) {
 		t.Fatal(err)
 	}
 	err = s.Unpack(t.Context(), small, []string{"a.raw"}, func(int64) {})
-	if free, _ := disk.FreeSpace(small); !errors.Is(err, disk.ErrReserve) || free == 0 {
+	if free, _ := disk.FreeSpace(small); !errors.Is(err, disk.ErrFreeSpaceReserved) || free == 0 {
 		t.Errorf("got %v with %d bytes free, want ErrReserve", err, free)
 	}
 }

@@ -24,8 +24,8 @@ func (s *ImportSource) ResolveDisk(d Disk) (disk.SourceImage, error) {
 	}
 	source, err := disk.ResolveSourceImage(chain[0], d.Format, chain[1:], bundleFinder{s})
 	if err != nil {
-		if !errors.Is(err, ErrBadBundle) && !errors.Is(err, ErrOutsideBundle) && !errors.Is(err, disk.ErrDownloadedReference) {
-			err = fmt.Errorf("%w: %w", ErrBadBundle, err)
+		if !errors.Is(err, ErrInvalidImportSource) && !errors.Is(err, ErrOutsideImportSource) && !errors.Is(err, disk.ErrDownloadNotStandalone) {
+			err = fmt.Errorf("%w: %w", ErrInvalidImportSource, err)
 		}
 		return source, fmt.Errorf("disk %s: %w", d.File, err)
 	}
@@ -47,7 +47,7 @@ func (s *ImportSource) CheckDistinctDisks(disks []Disk) error {
 		}
 		if other, taken := names[m.path]; taken && other != d.File {
 			return fmt.Errorf("%w: the disks %.200q and %.200q would both be read from %s: name the directory of the other file with --disk-dir, or give the files different names, in the description too",
-				ErrBadBundle, other, d.File, m.path)
+				ErrInvalidImportSource, other, d.File, m.path)
 		}
 		names[m.path] = d.File
 	}
@@ -76,9 +76,9 @@ func (s *ImportSource) unpackedFile(name string) (disk.SourceImageFile, error) {
 
 func (m member) file() (disk.SourceImageFile, error) {
 	if m.compressed {
-		return disk.SourceImageFile{}, fmt.Errorf("%w: a disk is in several compressed files: unpack the archive first, and import the directory", ErrBadBundle)
+		return disk.SourceImageFile{}, fmt.Errorf("%w: a disk is in several compressed files: unpack the archive first, and import the directory", ErrInvalidImportSource)
 	}
-	file, err := disk.Stat(m.path)
+	file, err := disk.StatSourceImageFile(m.path)
 	file.Offset, file.Size = m.offset, m.size
 	return file, err
 }
@@ -91,11 +91,11 @@ type bundleFinder struct{ *ImportSource }
 // there, FindBacking searches the same places as for a disk that the VM description names.
 func (s bundleFinder) FindBacking(referrer disk.SourceImageFile, name string) (disk.SourceImageFile, error) {
 	if s.dir == "" {
-		return disk.SourceImageFile{}, fmt.Errorf("%w: it is an overlay of %.100q: merge the two first, and export the guest again", ErrBadBundle, name)
+		return disk.SourceImageFile{}, fmt.Errorf("%w: it is an overlay of %.100q: merge the two first, and export the guest again", ErrInvalidImportSource, name)
 	}
 	name = strings.TrimPrefix(name, "file:")
 	if sibling, err := filepath.EvalSymlinks(filepath.Dir(referrer.Path) + "/" + name); err == nil && !path.IsAbs(name) && s.contains(sibling) {
-		return disk.Stat(sibling)
+		return disk.StatSourceImageFile(sibling)
 	}
 	m, err := s.find(name)
 	if err != nil {
@@ -107,7 +107,7 @@ func (s bundleFinder) FindBacking(referrer disk.SourceImageFile, name string) (d
 // FindExtent finds an extent file, which must be next to the image that refers to it.
 func (s bundleFinder) FindExtent(referrer disk.SourceImageFile, name string) (disk.SourceImageFile, error) {
 	if strings.ContainsAny(name, `/\:`) || name == ".." {
-		return disk.SourceImageFile{}, fmt.Errorf("%w: it names the file %.100q", ErrOutsideBundle, name)
+		return disk.SourceImageFile{}, fmt.Errorf("%w: it names the file %.100q", ErrOutsideImportSource, name)
 	}
 	if s.dir == "" {
 		m, err := s.find(name)
@@ -119,13 +119,13 @@ func (s bundleFinder) FindExtent(referrer disk.SourceImageFile, name string) (di
 	sibling := filepath.Join(filepath.Dir(referrer.Path), name)
 	info, err := os.Lstat(sibling)
 	if errors.Is(err, os.ErrNotExist) {
-		return disk.SourceImageFile{}, fmt.Errorf("%w: its data file %.100q is not next to it", ErrBadBundle, name)
+		return disk.SourceImageFile{}, fmt.Errorf("%w: its data file %.100q is not next to it", ErrInvalidImportSource, name)
 	}
 	if err == nil && !info.Mode().IsRegular() {
-		err = fmt.Errorf("%w: %s is a link or not a regular file", ErrOutsideBundle, sibling)
+		err = fmt.Errorf("%w: %s is a link or not a regular file", ErrOutsideImportSource, sibling)
 	}
 	if err != nil {
 		return disk.SourceImageFile{}, err
 	}
-	return disk.Stat(sibling)
+	return disk.StatSourceImageFile(sibling)
 }

@@ -57,7 +57,7 @@ func importDisk(ctx context.Context, t *testing.T, s *ImportSource, name string)
 	if err != nil {
 		return nil, err
 	}
-	info, err := disk.Converter{}.CheckAndMeasure(ctx, source)
+	info, err := disk.UntrustedImageConverter{}.CheckAndMeasure(ctx, source)
 	if err != nil {
 		return nil, err
 	}
@@ -65,7 +65,7 @@ func importDisk(ctx context.Context, t *testing.T, s *ImportSource, name string)
 	if err := (disk.QEMUImg{}).Create(ctx, disk.CreateOptions{Path: to, Format: "raw", Size: info.Size}); err != nil {
 		return nil, err
 	}
-	if err := (disk.Converter{}).CopyToRaw(ctx, source, to, func(float64) {}); err != nil {
+	if err := (disk.UntrustedImageConverter{}).CopyToRaw(ctx, source, to, func(float64) {}); err != nil {
 		return nil, err
 	}
 	return os.ReadFile(to)
@@ -136,30 +136,30 @@ func TestBundleRejectsBadInput(t *testing.T) {
 		want             error
 		say              string
 	}{
-		"up":               {"mv disk.raw ..; printf x >web.ovf", "web.ovf", "../disk.raw", ErrOutsideBundle, ""},
-		"absolute":         {"printf x >web.ovf", "web.ovf", secret, ErrOutsideBundle, "another directory"},
-		"link":             {"printf x >web.ovf; ln -s " + secret + " a.raw", "web.ovf", "a.raw", ErrOutsideBundle, ""},
-		"directory link":   {"printf x >web.ovf; ln -s " + filepath.Dir(secret) + " d", "web.ovf", "d/secret.raw", ErrOutsideBundle, ""},
-		"fifo":             {"printf x >web.ovf; mkfifo a.raw", "web.ovf", "a.raw", ErrBadBundle, "not a regular file"},
-		"backing":          {"qemu-img create -q -u -f qcow2 -F raw -b " + secret + " a.qcow2 4M", "a.qcow2", "a.qcow2", ErrOutsideBundle, ""},
-		"backing of json":  {`qemu-img create -q -u -f qcow2 -F raw -b 'json:{"driver":"file","filename":"` + secret + `"}' a.qcow2 4M`, "a.qcow2", "a.qcow2", ErrBadBundle, "not there"},
-		"based on itself":  {"qemu-img create -q -f qcow2 a.qcow2 4M; qemu-img rebase -u -F qcow2 -b a.qcow2 a.qcow2", "a.qcow2", "a.qcow2", ErrBadBundle, "itself"},
-		"extent":           {`printf '# Disk DescriptorFile\nversion=1\nRW 2048 FLAT "` + secret + `" 0\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutsideBundle, ""},
-		"extent, in lines": {`printf '# Disk DescriptorFile\nversion=1\nRW\n2048\nSPARSE\n"` + secret + `"\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutsideBundle, ""},
-		"extent, linked":   {`ln -s ` + secret + ` b.vmdk; printf '# Disk DescriptorFile\nversion=1\nRW 2048 FLAT "b.vmdk" 0\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutsideBundle, ""},
-		"extent, distant":  {`printf '# Disk DescriptorFile\nversion=1\nRW 2048 SPARSE "nbd:127.0.0.1:1"\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutsideBundle, ""},
-		"tar up":           {"printf x >web.ovf; tar -cPf a.ova web.ovf --transform 's|disk|../disk|' disk.raw", "a.ova", "", ErrOutsideBundle, ""},
-		"tar link":         {"printf x >web.ovf; ln -s " + secret + " b.raw; tar -cf a.ova web.ovf b.raw", "a.ova", "b.raw", ErrOutsideBundle, "link"},
-		"tar cut":          {"printf x >web.ovf; tar -cf b.ova web.ovf disk.raw; head -c 3000000 b.ova >a.ova", "a.ova", "", ErrBadBundle, "bytes are missing"},
-		"gzip cut":         {"printf x >web.ovf; tar -czf b.ova disk.raw web.ovf; head -c 900000 b.ova >a.ova", "a.ova", "", ErrBadBundle, "truncated"},
-		"packed disk cut":  {"gzip disk.raw; head -c 900000 disk.raw.gz >a.gz", "a.gz", "a.gz", ErrBadBundle, "truncated"},
-		"xz cut":           {"xz disk.raw; head -c 900000 disk.raw.xz >a.xz", "a.xz", "a.xz", ErrBadBundle, "truncated"},
-		"zip cut":          {"printf x >web.ovf; zip -q b.ova disk.raw web.ovf; head -c 900000 b.ova >a.ova", "a.ova", "", ErrBadBundle, "truncated"},
-		"much text":        {"truncate -s 10G web.ovf", "web.ovf", "", ErrBadBundle, "more than 2 MiB"},
-		"much packed text": {"truncate -s 30M web.ovf; tar -czf a.ova web.ovf", "a.ova", "", ErrBadBundle, "more than 2 MiB"},
-		"many guests":      {"touch a.ovf b.ovf", ".", "", ErrBadBundle, "2 guests"},
-		"nothing":          {"touch a.txt; rm disk.raw", ".", "", ErrBadBundle, "no description"},
-		"missing":          {"printf x >web.ovf", "web.ovf", "gone.vmdk", ErrBadBundle, "not there"},
+		"up":               {"mv disk.raw ..; printf x >web.ovf", "web.ovf", "../disk.raw", ErrOutsideImportSource, ""},
+		"absolute":         {"printf x >web.ovf", "web.ovf", secret, ErrOutsideImportSource, "another directory"},
+		"link":             {"printf x >web.ovf; ln -s " + secret + " a.raw", "web.ovf", "a.raw", ErrOutsideImportSource, ""},
+		"directory link":   {"printf x >web.ovf; ln -s " + filepath.Dir(secret) + " d", "web.ovf", "d/secret.raw", ErrOutsideImportSource, ""},
+		"fifo":             {"printf x >web.ovf; mkfifo a.raw", "web.ovf", "a.raw", ErrInvalidImportSource, "not a regular file"},
+		"backing":          {"qemu-img create -q -u -f qcow2 -F raw -b " + secret + " a.qcow2 4M", "a.qcow2", "a.qcow2", ErrOutsideImportSource, ""},
+		"backing of json":  {`qemu-img create -q -u -f qcow2 -F raw -b 'json:{"driver":"file","filename":"` + secret + `"}' a.qcow2 4M`, "a.qcow2", "a.qcow2", ErrInvalidImportSource, "not there"},
+		"based on itself":  {"qemu-img create -q -f qcow2 a.qcow2 4M; qemu-img rebase -u -F qcow2 -b a.qcow2 a.qcow2", "a.qcow2", "a.qcow2", ErrInvalidImportSource, "itself"},
+		"extent":           {`printf '# Disk DescriptorFile\nversion=1\nRW 2048 FLAT "` + secret + `" 0\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutsideImportSource, ""},
+		"extent, in lines": {`printf '# Disk DescriptorFile\nversion=1\nRW\n2048\nSPARSE\n"` + secret + `"\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutsideImportSource, ""},
+		"extent, linked":   {`ln -s ` + secret + ` b.vmdk; printf '# Disk DescriptorFile\nversion=1\nRW 2048 FLAT "b.vmdk" 0\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutsideImportSource, ""},
+		"extent, distant":  {`printf '# Disk DescriptorFile\nversion=1\nRW 2048 SPARSE "nbd:127.0.0.1:1"\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutsideImportSource, ""},
+		"tar up":           {"printf x >web.ovf; tar -cPf a.ova web.ovf --transform 's|disk|../disk|' disk.raw", "a.ova", "", ErrOutsideImportSource, ""},
+		"tar link":         {"printf x >web.ovf; ln -s " + secret + " b.raw; tar -cf a.ova web.ovf b.raw", "a.ova", "b.raw", ErrOutsideImportSource, "link"},
+		"tar cut":          {"printf x >web.ovf; tar -cf b.ova web.ovf disk.raw; head -c 3000000 b.ova >a.ova", "a.ova", "", ErrInvalidImportSource, "bytes are missing"},
+		"gzip cut":         {"printf x >web.ovf; tar -czf b.ova disk.raw web.ovf; head -c 900000 b.ova >a.ova", "a.ova", "", ErrInvalidImportSource, "truncated"},
+		"packed disk cut":  {"gzip disk.raw; head -c 900000 disk.raw.gz >a.gz", "a.gz", "a.gz", ErrInvalidImportSource, "truncated"},
+		"xz cut":           {"xz disk.raw; head -c 900000 disk.raw.xz >a.xz", "a.xz", "a.xz", ErrInvalidImportSource, "truncated"},
+		"zip cut":          {"printf x >web.ovf; zip -q b.ova disk.raw web.ovf; head -c 900000 b.ova >a.ova", "a.ova", "", ErrInvalidImportSource, "truncated"},
+		"much text":        {"truncate -s 10G web.ovf", "web.ovf", "", ErrInvalidImportSource, "more than 2 MiB"},
+		"much packed text": {"truncate -s 30M web.ovf; tar -czf a.ova web.ovf", "a.ova", "", ErrInvalidImportSource, "more than 2 MiB"},
+		"many guests":      {"touch a.ovf b.ovf", ".", "", ErrInvalidImportSource, "2 guests"},
+		"nothing":          {"touch a.txt; rm disk.raw", ".", "", ErrInvalidImportSource, "no description"},
+		"missing":          {"printf x >web.ovf", "web.ovf", "gone.vmdk", ErrInvalidImportSource, "not there"},
 		"a web page":       {"printf '<html>' >a.vmdk", "a.vmdk", "a.vmdk", nil, "web page"},
 		"differing VHD":    {"qemu-img convert -O vpc disk.raw a.vhd; printf '\\0\\0\\0\\4' | dd of=a.vhd bs=1 seek=60 conv=notrunc status=none", "a.vhd", "a.vhd", nil, "merge"},
 	} {

@@ -64,7 +64,7 @@ func newDecompressor(ctx context.Context, r io.Reader, compression string) (io.R
 	case "xz":
 		return unxz(ctx, r)
 	}
-	return nil, fmt.Errorf("%w: it is compressed with %s: unpack it first", ErrBadBundle, compression)
+	return nil, fmt.Errorf("%w: it is compressed with %s: unpack it first", ErrInvalidImportSource, compression)
 }
 
 // unxz decompresses r with the xz program, under a memory limit.
@@ -79,7 +79,7 @@ func unxz(ctx context.Context, r io.Reader) (io.ReadCloser, error) {
 		err = command.Start()
 	}
 	if errors.Is(err, exec.ErrNotFound) {
-		err = fmt.Errorf("%w: it is compressed with xz, which is not installed: install xz-utils, or unpack it first", ErrBadBundle)
+		err = fmt.Errorf("%w: it is compressed with xz, which is not installed: install xz-utils, or unpack it first", ErrInvalidImportSource)
 	}
 	if err != nil {
 		cancel()

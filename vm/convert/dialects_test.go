@@ -36,13 +36,13 @@ func TestNestedVApp(t *testing.T) {
 			t.Errorf("guest %q: %v", which, err)
 		}
 	}
-	if g, err := ParseVAppGuest("a.ovf", both, "db"); err != nil || g.Disks[0].File != "db.vmdk" || !slices.Equal(g.Omitted, []string{`the other guests of the vApp ("web")`}) {
+	if g, err := ParseVAppGuest("a.ovf", both, "db"); err != nil || g.Disks[0].File != "db.vmdk" || !slices.Equal(g.OmittedFeatures, []string{`the other guests of the vApp ("web")`}) {
 		t.Errorf("db: %+v, %v", g, err)
 	}
 	if g, err := ParseVMDescription("a.ovf", ovf(vApp(vApp(system("db"))))); err != nil || g.Name != "db" {
 		t.Errorf("one nested guest: %+v, %v", g, err)
 	}
-	if g, err := ParseVAppGuest("a.ovf", ovf(vApp(system("db")+vApp(system("db")))), "#2"); err != nil || len(g.Omitted) != 1 {
+	if g, err := ParseVAppGuest("a.ovf", ovf(vApp(system("db")+vApp(system("db")))), "#2"); err != nil || len(g.OmittedFeatures) != 1 {
 		t.Errorf("guests with the same name: %+v, %v", g, err)
 	}
 }
@@ -134,7 +134,7 @@ func TestVirtualBoxSnapshots(t *testing.T) {
 	g := mustParse(t, "a.vbox", `<VirtualBox><Machine stateFile="a.sav"><MediaRegistry><HardDisks><HardDisk uuid="0" location="base"><HardDisk uuid="1" location="first">
 		<HardDisk uuid="2" location="branch"/><HardDisk uuid="3" location="current"/></HardDisk></HardDisk></HardDisks></MediaRegistry>
 		<Snapshot>`+hardware(64, "0")+`</Snapshot>`+hardware(128, "3")+`</Machine></VirtualBox>`)
-	if len(g.Disks) != 1 || !slices.Equal(g.Disks[0].BackingChain(), []string{"current", "first", "base"}) || g.Memory != 128<<20 || !slices.Equal(g.Omitted, []string{omittedSnapshots, omittedMemory}) {
+	if len(g.Disks) != 1 || !slices.Equal(g.Disks[0].BackingChain(), []string{"current", "first", "base"}) || g.Memory != 128<<20 || !slices.Equal(g.OmittedFeatures, []string{omittedSnapshots, omittedMemory}) {
 		t.Errorf("got %+v", g)
 	}
 }

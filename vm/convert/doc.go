@@ -5,7 +5,7 @@
 //
 // ParseVMDescription turns an OVF, VMX, VirtualBox, libvirt or Proxmox VE description into a
 // SourceGuest. The parsers open no files and know nothing about this host. Invariants:
-//   - Features that cannot be imported are listed in SourceGuest.Omitted for the user.
+//   - Features that cannot be imported are listed in SourceGuest.OmittedFeatures for the user.
 //   - Parsing uses memory linear in the size of the description, which is limited.
 //
 // # Source files

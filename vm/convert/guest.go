@@ -21,22 +21,22 @@ const maxDescriptionSize = 2 << 20
 
 // SourceGuest is a virtual machine as another hypervisor describes it.
 type SourceGuest struct {
-	Kind     string // format of the description, for display
-	Name     string // original name; may be empty or contain any characters
-	UUID     string // empty if unspecified
-	CPUs     int    // 0 if unspecified
-	Memory   int64  // bytes; 0 if unspecified
-	Firmware string // BIOS or UEFI; empty if unspecified
-	OS       string // guest OS, in the source hypervisor's naming
-	Disks    []Disk
-	BootDisk int // index of the boot disk
-	NICs     []NIC
-	// Omitted lists the features that are not imported, as a short phrase each.
-	Omitted []string
+	DescriptionFormat string // format of the description, for display
+	Name              string // original name; may be empty or contain any characters
+	UUID              string // empty if unspecified
+	CPUs              int    // 0 if unspecified
+	Memory            int64  // bytes; 0 if unspecified
+	Firmware          string // BIOS or UEFI; empty if unspecified
+	OS                string // guest OS, in the source hypervisor's naming
+	Disks             []Disk
+	BootDisk          int // index of the boot disk
+	NICs              []NIC
+	// OmittedFeatures lists the features that are not imported, as a short phrase each.
+	OmittedFeatures []string
 	// Notes lists what was assumed or changed, as a sentence each.
 	Notes []string
-	// LocalTime is set if the guest's hardware clock runs in local time.
-	LocalTime bool
+	// RTCUsesLocalTime is set if the guest's hardware clock runs in local time.
+	RTCUsesLocalTime bool
 }
 
 // maxDevices limits the number of disks and of NICs in a description. No vmctl guest can have that
@@ -45,7 +45,7 @@ const maxDevices = 256
 
 var errTooManyDevices = fmt.Errorf("%w: it has more than %d disks or NICs", errBadDescription, maxDevices)
 
-// Texts for features that are not imported (SourceGuest.Omitted), shared by several parsers.
+// Texts for features that are not imported (SourceGuest.OmittedFeatures), shared by several parsers.
 const (
 	omittedSnapshots = "its snapshots (the current state is imported)"
 	omittedMemory    = "its saved memory (it boots as after a power cut)"
@@ -118,14 +118,14 @@ func ParseVAppGuest(filename string, data []byte, nameOrID string) (g SourceGues
 		return g, err
 	case len(g.Disks) > maxDevices || len(g.NICs) > maxDevices:
 		return g, errTooManyDevices
-	case nameOrID != "" && g.Kind != "OVF" && nameOrID != g.Name:
+	case nameOrID != "" && g.DescriptionFormat != "OVF" && nameOrID != g.Name:
 		return g, fmt.Errorf("%w: it has no guest %.80q, only %.80q: %w", errBadDescription, nameOrID, g.Name, ErrSelectGuest)
 	}
 	g.mergeBuses()
-	if g.Omitted = collapseDuplicates(g.Omitted); len(g.Omitted) > maxListed {
-		g.Omitted = append(g.Omitted[:maxListed:maxListed], fmt.Sprintf("%d more", len(g.Omitted)-maxListed))
+	if g.OmittedFeatures = collapseDuplicates(g.OmittedFeatures); len(g.OmittedFeatures) > maxListed {
+		g.OmittedFeatures = append(g.OmittedFeatures[:maxListed:maxListed], fmt.Sprintf("%d more", len(g.OmittedFeatures)-maxListed))
 	}
-	if g.LocalTime && !g.IsWindows() {
+	if g.RTCUsesLocalTime && !g.IsWindows() {
 		g.Notes = append(g.Notes, "its hardware clock ran in local time, and runs in UTC here")
 	}
 	for i := range g.NICs {
@@ -149,7 +149,7 @@ func (g SourceGuest) CanUseVirtioDisk(diskIndex int, format string) bool {
 	if bus == "virtio" || g.IsWindows() {
 		return bus == "virtio"
 	}
-	return bus != "ide" && bus != "sata" && slices.Contains([]string{"", "raw", "qcow2", "vma"}, format) && (bus == "" || g.Kind == "libvirt" || g.Kind == "Proxmox VE")
+	return bus != "ide" && bus != "sata" && slices.Contains([]string{"", "raw", "qcow2", "vma"}, format) && (bus == "" || g.DescriptionFormat == "libvirt" || g.DescriptionFormat == "Proxmox VE")
 }
 
 // IsWindows reports whether the guest runs Windows, which has no built-in virtio drivers.

@@ -17,40 +17,40 @@ func TestParse(t *testing.T) {
 	tpm, cd, floppy := "a TPM and the secrets sealed with it", "a CD-ROM drive", "a floppy drive"
 	for name, want := range map[string]SourceGuest{
 		"vmware.ovf": {
-			Kind: "OVF", Name: "Web Server (prod)", CPUs: 2, Memory: 2 * gib, Firmware: UEFI, OS: "debian11_64Guest",
-			Disks:   []Disk{{File: "web-disk1.vmdk", Size: 8 * gib, Bus: "scsi", Slot: "scsi0:0"}, {Size: gib, Bus: "sata", Slot: "sata0:1"}},
-			NICs:    []NIC{{MAC: "00:50:56:9a:12:34", Network: "VM Network", Model: "vmxnet3"}},
-			Omitted: []string{"settings for its first start (vApp properties)", cd, floppy},
+			DescriptionFormat: "OVF", Name: "Web Server (prod)", CPUs: 2, Memory: 2 * gib, Firmware: UEFI, OS: "debian11_64Guest",
+			Disks:           []Disk{{File: "web-disk1.vmdk", Size: 8 * gib, Bus: "scsi", Slot: "scsi0:0"}, {Size: gib, Bus: "sata", Slot: "sata0:1"}},
+			NICs:            []NIC{{MAC: "00:50:56:9a:12:34", Network: "VM Network", Model: "vmxnet3"}},
+			OmittedFeatures: []string{"settings for its first start (vApp properties)", cd, floppy},
 		},
 		"virtualbox.ovf": {
-			Kind: "OVF", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 1, Memory: gib, Firmware: BIOS, OS: "Debian_64",
-			Disks:   []Disk{{File: "web-disk001.vmdk", Size: 8 * gib, Bus: "sata", Slot: "sata0:0"}},
-			NICs:    []NIC{{MAC: "08:00:27:8d:5b:0f", Network: "NAT", Model: "e1000"}},
-			Omitted: []string{"a USB controller", cd, "a sound card"},
+			DescriptionFormat: "OVF", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 1, Memory: gib, Firmware: BIOS, OS: "Debian_64",
+			Disks:           []Disk{{File: "web-disk001.vmdk", Size: 8 * gib, Bus: "sata", Slot: "sata0:0"}},
+			NICs:            []NIC{{MAC: "08:00:27:8d:5b:0f", Network: "NAT", Model: "e1000"}},
+			OmittedFeatures: []string{"a USB controller", cd, "a sound card"},
 		},
 		"virt-v2v.ovf": {
-			Kind: "OVF", Name: "web", CPUs: 4, Memory: gib, OS: "other_linux",
+			DescriptionFormat: "OVF", Name: "web", CPUs: 4, Memory: gib, OS: "other_linux",
 			Disks: []Disk{{File: "6e1a/9c2b", Size: 512 << 20}}, NICs: []NIC{{MAC: "00:11:22:33:44:55", Network: "default"}},
 		},
-		"nameless.ovf": {Kind: "OVF", CPUs: 1, Memory: 256 << 20, Disks: []Disk{{File: "disk.vmdk", Size: 64 << 20, Bus: "ide", Slot: "ide0:0"}}},
+		"nameless.ovf": {DescriptionFormat: "OVF", CPUs: 1, Memory: 256 << 20, Disks: []Disk{{File: "disk.vmdk", Size: 64 << 20, Bus: "ide", Slot: "ide0:0"}}},
 		"esx.vmx": {
-			Kind: "VMware", Name: `say "web"`, UUID: "564d1234-5678-9abc-def0-123456789abc", CPUs: 2, Memory: 4 * gib, Firmware: UEFI, OS: "windows2019srv-64",
+			DescriptionFormat: "VMware", Name: `say "web"`, UUID: "564d1234-5678-9abc-def0-123456789abc", CPUs: 2, Memory: 4 * gib, Firmware: UEFI, OS: "windows2019srv-64",
 			Disks: []Disk{{File: "web.vmdk", Bus: "scsi", Slot: "scsi0:0"}, {File: "/vmfs/volumes/5e/data/web_1.vmdk", Bus: "scsi", Slot: "scsi0:10"}},
-			NICs:  []NIC{{MAC: "00:0c:29:12:34:56", Network: "LAN", Model: "vmxnet3"}}, Omitted: []string{cd, tpm},
+			NICs:  []NIC{{MAC: "00:0c:29:12:34:56", Network: "LAN", Model: "vmxnet3"}}, OmittedFeatures: []string{cd, tpm},
 		},
 		"machine.vbox": {
-			Kind: "VirtualBox", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 2, Memory: 2 * gib, Firmware: UEFI, OS: "Debian_64",
-			Disks: []Disk{{File: "web.vdi", Bus: "sata", Slot: "sata0:0"}}, NICs: []NIC{{MAC: "08:00:27:8d:5b:0f", Network: "eth0", Model: "82540em"}}, Omitted: []string{tpm, "shared folders", cd},
+			DescriptionFormat: "VirtualBox", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 2, Memory: 2 * gib, Firmware: UEFI, OS: "Debian_64",
+			Disks: []Disk{{File: "web.vdi", Bus: "sata", Slot: "sata0:0"}}, NICs: []NIC{{MAC: "08:00:27:8d:5b:0f", Network: "eth0", Model: "82540em"}}, OmittedFeatures: []string{tpm, "shared folders", cd},
 		},
 		"libvirt.xml": {
-			Kind: "libvirt", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 2, Memory: 2 * gib, Firmware: UEFI, OS: "http://debian.org/debian/12",
-			Disks: []Disk{{File: "/var/lib/libvirt/images/web.qcow2", Bus: "virtio", Slot: "vda"}}, NICs: []NIC{{MAC: "52:54:00:ab:cd:ef", Network: "br0", Model: "virtio"}}, Omitted: []string{cd, tpm},
+			DescriptionFormat: "libvirt", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 2, Memory: 2 * gib, Firmware: UEFI, OS: "http://debian.org/debian/12",
+			Disks: []Disk{{File: "/var/lib/libvirt/images/web.qcow2", Bus: "virtio", Slot: "vda"}}, NICs: []NIC{{MAC: "52:54:00:ab:cd:ef", Network: "br0", Model: "virtio"}}, OmittedFeatures: []string{cd, tpm},
 		},
 		"100.conf": {
-			Kind: "Proxmox VE", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 4, Memory: 2 * gib, Firmware: UEFI, OS: "l26",
+			DescriptionFormat: "Proxmox VE", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 4, Memory: 2 * gib, Firmware: UEFI, OS: "l26",
 			Disks: []Disk{{File: "vm-100-disk-1", Size: 528 << 10, Bus: "virtio", Slot: "virtio1"}, {File: "100/vm-100-disk-0.qcow2", Size: 8 * gib, Bus: "scsi", Slot: "scsi0"}}, BootDisk: 1,
-			NICs:    []NIC{{MAC: "bc:24:11:12:34:56", Network: "vmbr0", Model: "virtio"}, {MAC: "bc:24:11:12:34:57", Network: "vmbr1", Model: "e1000"}},
-			Omitted: []string{cd, "firewall rules", tpm, omittedSnapshots},
+			NICs:            []NIC{{MAC: "bc:24:11:12:34:56", Network: "vmbr0", Model: "virtio"}, {MAC: "bc:24:11:12:34:57", Network: "vmbr1", Model: "e1000"}},
+			OmittedFeatures: []string{cd, "firewall rules", tpm, omittedSnapshots},
 		},
 	} {
 		text, err := os.ReadFile(filepath.Join("testdata", name))

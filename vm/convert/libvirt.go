@@ -175,14 +175,14 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g SourceGuest, err err
 	if arch := v.OS.Type.Arch; arch != "" && arch != "x86_64" && arch != "i686" {
 		return g, fmt.Errorf("%w: the guest is built for %.20s processors, but this host is x86-64", errBadDescription, arch)
 	}
-	g = SourceGuest{Kind: "libvirt", Name: strings.TrimSpace(v.Name), UUID: strings.TrimSpace(v.UUID), OS: v.System.ID, CPUs: parseCount(firstNonEmpty(v.CPUs.Current, v.CPUs.Most)), Firmware: BIOS}
+	g = SourceGuest{DescriptionFormat: "libvirt", Name: strings.TrimSpace(v.Name), UUID: strings.TrimSpace(v.UUID), OS: v.System.ID, CPUs: parseCount(firstNonEmpty(v.CPUs.Current, v.CPUs.Most)), Firmware: BIOS}
 	if g.Memory, err = parseQuantity(v.Memory.Value, v.Memory.Unit, 1<<10); err != nil {
 		return g, err
 	}
 	if v.OS.Firmware == "efi" || v.OS.Loader.Type == "pflash" {
 		g.Firmware = UEFI
 	}
-	g.LocalTime = v.usesLocalTime()
+	g.RTCUsesLocalTime = v.usesLocalTime()
 	if hint := v.windowsHint(); hint != "" && (g.OS == "" || strings.HasSuffix(g.OS, "libosinfo.org/unknown")) {
 		g.OS = "Windows"
 		g.Notes = append(g.Notes, "it does not name its operating system, and is assumed to be Windows because it has "+hint)
@@ -195,13 +195,13 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g SourceGuest, err err
 	for _, d := range v.Devices.Disks {
 		switch d.Device {
 		case "cdrom":
-			g.Omitted = append(g.Omitted, "a CD-ROM drive")
+			g.OmittedFeatures = append(g.OmittedFeatures, "a CD-ROM drive")
 			continue
 		case "floppy":
-			g.Omitted = append(g.Omitted, "a floppy drive")
+			g.OmittedFeatures = append(g.OmittedFeatures, "a floppy drive")
 			continue
 		case "lun":
-			g.Omitted = append(g.Omitted, "a passed-through host device")
+			g.OmittedFeatures = append(g.OmittedFeatures, "a passed-through host device")
 			continue
 		}
 		file := firstNonEmpty(d.Source.File, d.Source.Dev, d.Source.Volume)
@@ -212,13 +212,13 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g SourceGuest, err err
 			g.BootDisk, first = len(g.Disks), order
 		}
 		if d.ReadOnly != nil {
-			g.Omitted = append(g.Omitted, "a disk's read-only flag")
+			g.OmittedFeatures = append(g.OmittedFeatures, "a disk's read-only flag")
 		}
 		if d.Encrypted != nil || d.Source.Encrypted != nil {
 			return g, fmt.Errorf("%w: disk %.80q is encrypted by its host: decrypt it with \"qemu-img convert\" first", errBadDescription, file)
 		}
 		if d.Limits != nil {
-			g.Omitted = append(g.Omitted, "a disk I/O limit")
+			g.OmittedFeatures = append(g.OmittedFeatures, "a disk I/O limit")
 		}
 		disk := Disk{File: file, Bus: d.bus(), Slot: d.Target.Dev}
 		if d.Driver.Type == "raw" {
@@ -229,10 +229,10 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g SourceGuest, err err
 	for _, n := range v.Devices.NICs {
 		nic := NIC{MAC: n.MAC.Address, Network: firstNonEmpty(n.Source.Bridge, n.Source.Network, n.Source.Dev), Model: n.Model.Type}
 		if n.Filter != nil {
-			g.Omitted = append(g.Omitted, "firewall rules")
+			g.OmittedFeatures = append(g.OmittedFeatures, "firewall rules")
 		}
 		if n.Limits != nil {
-			g.Omitted = append(g.Omitted, "a NIC bandwidth limit")
+			g.OmittedFeatures = append(g.OmittedFeatures, "a NIC bandwidth limit")
 		}
 		switch {
 		case n.Link.State == "down":
@@ -240,17 +240,17 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g SourceGuest, err err
 		case len(n.Tags) == 1:
 			nic.VLAN = parseCount(n.Tags[0].ID)
 		case len(n.Tags) > 1:
-			g.Omitted = append(g.Omitted, "a NIC's VLAN list (it receives all VLANs)")
+			g.OmittedFeatures = append(g.OmittedFeatures, "a NIC's VLAN list (it receives all VLANs)")
 		}
 		g.NICs = append(g.NICs, nic)
 	}
 	for _, element := range slices.Concat(v.Devices.Others, v.Others) {
 		if omitted := libvirtOmitted[element.XMLName.Local]; omitted != "" {
-			g.Omitted = append(g.Omitted, omitted)
+			g.OmittedFeatures = append(g.OmittedFeatures, omitted)
 		}
 	}
 	if v.OS.Kernel != "" {
-		g.Omitted = append(g.Omitted, "direct kernel boot: to keep it, create the guest with `vmctl vm create --kernel FILE --image DISK`")
+		g.OmittedFeatures = append(g.OmittedFeatures, "direct kernel boot: to keep it, create the guest with `vmctl vm create --kernel FILE --image DISK`")
 	}
 	return g, nil
 }

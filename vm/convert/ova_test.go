@@ -18,7 +18,7 @@ func TestWriteOVA(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := SourceGuest{
-		Kind: "OVF", Name: "web", CPUs: 2, Memory: 2 << 30, Firmware: BIOS, OS: "otherGuest64",
+		DescriptionFormat: "OVF", Name: "web", CPUs: 2, Memory: 2 << 30, Firmware: BIOS, OS: "otherGuest64",
 		Disks: []Disk{{File: "web-disk1.vmdk", Size: 1 << 30, Bus: "sata", Slot: "sata0:0"}, {File: "web-disk2.vmdk", Size: 1 << 20, Bus: "sata", Slot: "sata0:1"}},
 		NICs:  []NIC{{MAC: "52:54:00:12:34:56", Network: "a <b> & c", Model: "e1000"}},
 	}

@@ -148,9 +148,9 @@ func parseOVF(d *xml.Decoder, root xml.StartElement, selector string) (g SourceG
 			s.OS.Description = section.Description
 		}
 	}
-	g = SourceGuest{Kind: "OVF", Name: s.name(), Omitted: omitted, OS: firstNonEmpty(s.OS.Type, s.OS.VirtualBox, s.OS.Description)}
+	g = SourceGuest{DescriptionFormat: "OVF", Name: s.name(), OmittedFeatures: omitted, OS: firstNonEmpty(s.OS.Type, s.OS.VirtualBox, s.OS.Description)}
 	if len(s.Settings) > 0 {
-		g.Omitted = append(g.Omitted, "settings for its first start (vApp properties)")
+		g.OmittedFeatures = append(g.OmittedFeatures, "settings for its first start (vApp properties)")
 	}
 	if len(s.Hardware) == 0 {
 		return g, fmt.Errorf("%w: it does not describe the guest's hardware", errBadDescription)
@@ -170,12 +170,12 @@ func parseOVF(d *xml.Decoder, root xml.StartElement, selector string) (g SourceG
 		return g, err
 	}
 	if unused := len(e.Disks) - len(g.Disks); unused > 0 && len(all.guests) == 1 {
-		g.Omitted = append(g.Omitted, slices.Repeat([]string{"a disk that is not attached"}, unused)...)
+		g.OmittedFeatures = append(g.OmittedFeatures, slices.Repeat([]string{"a disk that is not attached"}, unused)...)
 	}
 	if m := s.Machine; m != nil {
 		g.UUID = strings.Trim(m.UUID, "{}")
 		g.Firmware = firstNonEmpty(g.Firmware, parseFirmware(m.Hardware.Firmware.Type))
-		g.Omitted = append(g.Omitted, m.omitted()...)
+		g.OmittedFeatures = append(g.OmittedFeatures, m.omitted()...)
 		nics := m.nics()
 		for i := range min(len(g.NICs), len(nics)) {
 			if g.NICs[i].MAC = firstNonEmpty(g.NICs[i].MAC, nics[i].MAC); nics[i].Isolated {
@@ -193,7 +193,7 @@ func (e ovfEnvelope) addHardware(g *SourceGuest, section ovfSection, boot []ovfB
 	}
 	for _, item := range items {
 		if (item.Resource == resourceCPU || item.Resource == resourceMemory) && parseCount(item.Limit)+parseCount(item.Reservation) > 0 {
-			g.Omitted = append(g.Omitted, "a limit or reservation of CPU or memory")
+			g.OmittedFeatures = append(g.OmittedFeatures, "a limit or reservation of CPU or memory")
 		}
 		switch item.Resource {
 		case resourceCPU:
@@ -215,7 +215,7 @@ func (e ovfEnvelope) addHardware(g *SourceGuest, section ovfSection, boot []ovfB
 			}
 		default:
 			if omitted := item.omitted(); omitted != "" {
-				g.Omitted = append(g.Omitted, omitted)
+				g.OmittedFeatures = append(g.OmittedFeatures, omitted)
 			}
 		}
 	}

@@ -33,8 +33,8 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 		return g, fmt.Errorf("%w: it is not the .conf file of a Proxmox VE guest", errBadDescription)
 	}
 	g = SourceGuest{
-		Kind: "Proxmox VE", Name: values["name"], OS: values["ostype"], CPUs: max(1, parseCount(values["cores"])) * max(1, parseCount(values["sockets"])),
-		Firmware: firstNonEmpty(parseFirmware(values["bios"]), BIOS), LocalTime: values["localtime"] == "1",
+		DescriptionFormat: "Proxmox VE", Name: values["name"], OS: values["ostype"], CPUs: max(1, parseCount(values["cores"])) * max(1, parseCount(values["sockets"])),
+		Firmware: firstNonEmpty(parseFirmware(values["bios"]), BIOS), RTCUsesLocalTime: values["localtime"] == "1",
 	}
 	if arch := values["arch"]; arch != "" && arch != "x86_64" {
 		return g, fmt.Errorf("%w: it is a container, or built for %.20s processors", errBadDescription, arch)
@@ -51,14 +51,14 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 		case proxmoxDisk.MatchString(key):
 			volume, media := proxmoxOption(value, "media")
 			if media == "cdrom" {
-				g.Omitted = append(g.Omitted, "a CD-ROM drive")
+				g.OmittedFeatures = append(g.OmittedFeatures, "a CD-ROM drive")
 				continue
 			}
 			if _, named := proxmoxOption(value, "file"); named != "" {
 				volume = named
 			}
 			if strings.HasSuffix(volume, "-cloudinit") || strings.HasSuffix(volume, ":cloudinit") {
-				g.Omitted = append(g.Omitted, "a CD-ROM drive")
+				g.OmittedFeatures = append(g.OmittedFeatures, "a CD-ROM drive")
 				continue
 			}
 			_, size := proxmoxOption(value, "size")
@@ -75,10 +75,10 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 				d.Format = "raw"
 			}
 			if strings.Contains(value, ",mbps") || strings.Contains(value, ",iops") || strings.Contains(value, ",bps") {
-				g.Omitted = append(g.Omitted, "a disk I/O limit")
+				g.OmittedFeatures = append(g.OmittedFeatures, "a disk I/O limit")
 			}
 			if _, readOnly := proxmoxOption(value, "ro"); readOnly == "1" {
-				g.Omitted = append(g.Omitted, "a disk's read-only flag")
+				g.OmittedFeatures = append(g.OmittedFeatures, "a disk's read-only flag")
 			}
 			g.Disks = append(g.Disks, d)
 		case proxmoxNIC.MatchString(key):
@@ -97,32 +97,32 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 				nic = nic.unplugged()
 			}
 			if _, firewall := proxmoxOption(value, "firewall"); firewall == "1" {
-				g.Omitted = append(g.Omitted, "firewall rules")
+				g.OmittedFeatures = append(g.OmittedFeatures, "firewall rules")
 			}
 			if _, trunks := proxmoxOption(value, "trunks"); trunks != "" {
-				g.Omitted = append(g.Omitted, "a NIC's VLAN list (it receives all VLANs)")
+				g.OmittedFeatures = append(g.OmittedFeatures, "a NIC's VLAN list (it receives all VLANs)")
 			}
 			if _, rate := proxmoxOption(value, "rate"); rate != "" {
-				g.Omitted = append(g.Omitted, "a NIC bandwidth limit")
+				g.OmittedFeatures = append(g.OmittedFeatures, "a NIC bandwidth limit")
 			}
 			g.NICs = append(g.NICs, nic)
 		case key == "cpulimit" && value != "0":
-			g.Omitted = append(g.Omitted, "a CPU limit")
+			g.OmittedFeatures = append(g.OmittedFeatures, "a CPU limit")
 		case key == "onboot" && value == "1":
-			g.Omitted = append(g.Omitted, "autostart with the host")
+			g.OmittedFeatures = append(g.OmittedFeatures, "autostart with the host")
 		case key == "ipconfig0":
-			g.Omitted = append(g.Omitted, "settings for cloud-init")
+			g.OmittedFeatures = append(g.OmittedFeatures, "settings for cloud-init")
 		case strings.HasPrefix(key, "unused"):
-			g.Omitted = append(g.Omitted, fmt.Sprintf("the unused disk %.100q", value))
+			g.OmittedFeatures = append(g.OmittedFeatures, fmt.Sprintf("the unused disk %.100q", value))
 		default:
 			if omitted := proxmoxOmitted[strings.TrimRight(key, "0123456789")]; omitted != "" {
-				g.Omitted = append(g.Omitted, omitted)
+				g.OmittedFeatures = append(g.OmittedFeatures, omitted)
 			}
 		}
 	}
 	for _, omitted := range []string{omittedSnapshots, "its pending changes"} {
 		if sections[omitted] {
-			g.Omitted = append(g.Omitted, omitted)
+			g.OmittedFeatures = append(g.OmittedFeatures, omitted)
 		}
 	}
 	_, order := proxmoxOption(values["boot"], "order")

@@ -18,9 +18,9 @@ func PostImportTuningScript(dryRun bool) string {
 	return "dry=\n" + tuneScript
 }
 
-// Step is the result of one step of the script that adapts an imported Linux guest to its new
+// TuningStepResult is the result of one step of the script that adapts an imported Linux guest to its new
 // virtual hardware.
-type Step struct {
+type TuningStepResult struct {
 	Name  string `json:"name"`
 	State string `json:"state"` // fine, changed, wanted (in a dry run) or failed
 	Text  string `json:"text"`
@@ -28,12 +28,12 @@ type Step struct {
 
 // ParsePostImportTuningOutput extracts the step results from the output of the script that
 // PostImportTuningScript returns.
-func ParsePostImportTuningOutput(output string) []Step {
-	steps := []Step{}
+func ParsePostImportTuningOutput(output string) []TuningStepResult {
+	steps := []TuningStepResult{}
 	for line := range strings.Lines(output) {
 		line = strings.Join(strings.FieldsFunc(line, func(r rune) bool { return !unicode.IsPrint(r) }), "")
 		if fields := strings.SplitN(line, " ", 4); len(fields) == 4 && fields[0] == "tune:" {
-			steps = append(steps, Step{fields[1], fields[2], fields[3]})
+			steps = append(steps, TuningStepResult{fields[1], fields[2], fields[3]})
 		}
 	}
 	return steps
@@ -41,7 +41,7 @@ func ParsePostImportTuningOutput(output string) []Step {
 
 // IsVirtioReady reports whether the results of the post-import tuning script show that the guest
 // can boot from virtio disks and find its NICs.
-func IsVirtioReady(steps []Step) bool {
+func IsVirtioReady(steps []TuningStepResult) bool {
 	good := map[string]bool{}
 	for _, s := range steps {
 		good[s.Name] = s.State == "fine" || s.State == "changed"

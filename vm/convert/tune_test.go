@@ -8,13 +8,13 @@ import (
 
 func TestParseTuneOutput(t *testing.T) {
 	got := ParsePostImportTuningOutput("Welcome\r\ntune: fstab changed UUIDs \x1b[2Jfor /dev/sda1\r\ntune: short\n")
-	if want := []Step{{"fstab", "changed", "UUIDs [2Jfor /dev/sda1"}}; !slices.Equal(got, want) {
+	if want := []TuningStepResult{{"fstab", "changed", "UUIDs [2Jfor /dev/sda1"}}; !slices.Equal(got, want) {
 		t.Errorf("%q", got)
 	}
 }
 
 func TestIsVirtioReady(t *testing.T) {
-	steps := []Step{{"drivers", "changed", ""}, {"fstab", "fine", ""}, {"root", "fine", ""}, {"network", "changed", ""}, {"agent", "failed", ""}}
+	steps := []TuningStepResult{{"drivers", "changed", ""}, {"fstab", "fine", ""}, {"root", "fine", ""}, {"network", "changed", ""}, {"agent", "failed", ""}}
 	if !IsVirtioReady(steps) {
 		t.Error("a failed guest agent step must not prevent virtio readiness")
 	}

@@ -131,21 +131,21 @@ func parseVBox(d *xml.Decoder, root xml.StartElement) (g SourceGuest, err error)
 		return g, fmt.Errorf("%w: %s", errBadDescription, why)
 	}
 	g = SourceGuest{
-		Kind: "VirtualBox", Name: m.Name, UUID: strings.Trim(m.UUID, "{}"), OS: m.System,
+		DescriptionFormat: "VirtualBox", Name: m.Name, UUID: strings.Trim(m.UUID, "{}"), OS: m.System,
 		CPUs: max(1, parseCount(m.Hardware.CPU.Count)), Memory: int64(parseCount(m.Hardware.Memory.MiB)) << 20,
 		Firmware: firstNonEmpty(parseFirmware(m.Hardware.Firmware.Type), BIOS), NICs: m.nics(),
 	}
 	if len(m.OldDisks) > 0 {
 		return g, fmt.Errorf("%w: it is from a VirtualBox older than 2.2: open it with a newer version first", errBadDescription)
 	}
-	if g.Omitted = m.omitted(); len(m.Hardware.USB) > 0 {
-		g.Omitted = append(g.Omitted, "a USB controller")
+	if g.OmittedFeatures = m.omitted(); len(m.Hardware.USB) > 0 {
+		g.OmittedFeatures = append(g.OmittedFeatures, "a USB controller")
 	}
 	if m.Hardware.Audio.Enabled {
-		g.Omitted = append(g.Omitted, "a sound card")
+		g.OmittedFeatures = append(g.OmittedFeatures, "a sound card")
 	}
 	if slices.Contains(m.Hardware.Serial, vboxSwitch{true}) {
-		g.Omitted = append(g.Omitted, "a serial port")
+		g.OmittedFeatures = append(g.OmittedFeatures, "a serial port")
 	}
 	err = m.addDisks(&g)
 	return g, err
@@ -200,9 +200,9 @@ func (m vboxMachine) addDisks(g *SourceGuest) error {
 				d.Slot = fmt.Sprintf("%s%d:%d", d.Bus, parseCount(device.Port), parseCount(device.Device))
 				g.Disks = append(g.Disks, d)
 			case "DVD":
-				g.Omitted = append(g.Omitted, "a CD-ROM drive")
+				g.OmittedFeatures = append(g.OmittedFeatures, "a CD-ROM drive")
 			case "Floppy":
-				g.Omitted = append(g.Omitted, "a floppy drive")
+				g.OmittedFeatures = append(g.OmittedFeatures, "a floppy drive")
 			}
 		}
 	}
@@ -251,7 +251,7 @@ func (r vboxRegistry) disk(g *SourceGuest, uuid string) (d Disk, err error) {
 			d.Parents = append(d.Parents, image.File)
 		}
 		if image.Type == "Immutable" {
-			g.Omitted = append(g.Omitted, "a disk's non-persistent mode")
+			g.OmittedFeatures = append(g.OmittedFeatures, "a disk's non-persistent mode")
 		}
 	}
 	return d, nil

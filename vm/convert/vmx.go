@@ -65,7 +65,7 @@ func parseVMX(data []byte) (g SourceGuest, err error) {
 	}
 	on := func(key string) bool { return strings.EqualFold(values[key], "true") }
 	g = SourceGuest{
-		Kind: "VMware", Name: values["displayname"], OS: values["guestos"], CPUs: max(1, parseCount(values["numvcpus"])),
+		DescriptionFormat: "VMware", Name: values["displayname"], OS: values["guestos"], CPUs: max(1, parseCount(values["numvcpus"])),
 		Memory: int64(parseCount(firstNonEmpty(values["memsize"], "256"))) << 20, Firmware: firstNonEmpty(parseFirmware(values["firmware"]), BIOS),
 	}
 	if id := strings.NewReplacer(" ", "", "-", "").Replace(values["uuid.bios"]); len(id) == 32 {
@@ -82,7 +82,7 @@ func parseVMX(data []byte) (g SourceGuest, err error) {
 			g.NICs = append(g.NICs, nic)
 		}
 		if m := vmxDevice.FindStringSubmatch(key); m != nil && on(key) && vmxOmitted[m[1]] != "" {
-			g.Omitted = append(g.Omitted, vmxOmitted[m[1]])
+			g.OmittedFeatures = append(g.OmittedFeatures, vmxOmitted[m[1]])
 		}
 		m := vmxDisk.FindStringSubmatch(key)
 		if m == nil {
@@ -93,16 +93,16 @@ func parseVMX(data []byte) (g SourceGuest, err error) {
 		switch {
 		case strings.EqualFold(values[device+".present"], "false"), strings.EqualFold(values[m[1]+m[2]+".present"], "false"):
 		case strings.Contains(kind, "passthru"):
-			g.Omitted = append(g.Omitted, "a passed-through host device")
+			g.OmittedFeatures = append(g.OmittedFeatures, "a passed-through host device")
 		case strings.Contains(kind, "cdrom") || values[key] == "auto detect" || strings.HasSuffix(strings.ToLower(values[key]), ".iso"):
-			g.Omitted = append(g.Omitted, "a CD-ROM drive")
+			g.OmittedFeatures = append(g.OmittedFeatures, "a CD-ROM drive")
 		case kind == "rawdisk":
 			return g, fmt.Errorf("%w: %s is a raw disk of the source host", errBadDescription, device)
 		default:
 			g.Disks = append(g.Disks, Disk{File: values[key], Bus: m[1], Slot: device})
 			snapshots = snapshots || vmxDelta.MatchString(values[key])
 			if strings.Contains(values[device+".mode"], "nonpersistent") {
-				g.Omitted = append(g.Omitted, "a disk's non-persistent mode")
+				g.OmittedFeatures = append(g.OmittedFeatures, "a disk's non-persistent mode")
 			}
 		}
 	}
@@ -110,11 +110,11 @@ func parseVMX(data []byte) (g SourceGuest, err error) {
 	// controller.
 	g.bootFrom(append(strings.Split(strings.ReplaceAll(strings.ToLower(values["bios.hddorder"]), " ", ""), ","), "scsi0:0", "nvme0:0")...)
 	if snapshots {
-		g.Omitted = append(g.Omitted, omittedSnapshots)
+		g.OmittedFeatures = append(g.OmittedFeatures, omittedSnapshots)
 	}
 	if values["checkpoint.vmstate"] != "" {
-		g.Omitted = append(g.Omitted, omittedMemory)
+		g.OmittedFeatures = append(g.OmittedFeatures, omittedMemory)
 	}
-	slices.Sort(g.Omitted)
+	slices.Sort(g.OmittedFeatures)
 	return g, nil
 }

@@ -26,9 +26,9 @@ var errDamaged = errors.New("it is damaged or incomplete: copy or download it ag
 // check.
 const exitCheckUnsupported = 63
 
-// Converter runs qemu-img on untrusted images, with limits on its memory. The zero value finds
+// UntrustedImageConverter runs qemu-img on untrusted images, with limits on its memory. The zero value finds
 // qemu-img in $PATH.
-type Converter struct {
+type UntrustedImageConverter struct {
 	Path string // path of the program; empty means "qemu-img"
 }
 
@@ -65,7 +65,7 @@ const sourceArgument = "SOURCE"
 
 // runLimited runs qemu-img with a memory limit on the untrusted image s, which may be nil. The
 // process is killed when ctx is done.
-func (t Converter) runLimited(ctx context.Context, s *SourceImage, stdout io.Writer, args ...string) (code int, err error) {
+func (t UntrustedImageConverter) runLimited(ctx context.Context, s *SourceImage, stdout io.Writer, args ...string) (code int, err error) {
 	g, memoryLimit := &graph{}, uint64(maxMemory)
 	if s != nil {
 		if g, err = openGraph(*s); err != nil {
@@ -118,7 +118,7 @@ func (t Converter) runLimited(ctx context.Context, s *SourceImage, stdout io.Wri
 }
 
 // CheckAndMeasure measures an image and checks that every layer contains all the data it refers to.
-func (t Converter) CheckAndMeasure(ctx context.Context, s SourceImage) (sizes SourceImageSizes, err error) {
+func (t UntrustedImageConverter) CheckAndMeasure(ctx context.Context, s SourceImage) (sizes SourceImageSizes, err error) {
 	if s.isDifferencing() {
 		if sizes, err = t.CheckAndMeasure(ctx, *s.Backing); err != nil {
 			return sizes, err
@@ -159,7 +159,7 @@ func (t Converter) CheckAndMeasure(ctx context.Context, s SourceImage) (sizes So
 
 // checkLayer checks the image s for damage, ignoring its backing files. DataSize in the result is
 // the space allocated to the file.
-func (t Converter) checkLayer(ctx context.Context, s SourceImage) (image SourceImageSizes, err error) {
+func (t UntrustedImageConverter) checkLayer(ctx context.Context, s SourceImage) (image SourceImageSizes, err error) {
 	s.Backing = nil
 	var info struct {
 		Size   int64 `json:"virtual-size"`
@@ -201,7 +201,7 @@ func (t Converter) checkLayer(ctx context.Context, s SourceImage) (image SourceI
 }
 
 // runJSON runs qemu-img and decodes its JSON output, which qemu-img may also print when it fails.
-func (t Converter) runJSON(ctx context.Context, s SourceImage, result any, args ...string) (code int, err error) {
+func (t UntrustedImageConverter) runJSON(ctx context.Context, s SourceImage, result any, args ...string) (code int, err error) {
 	var out bytes.Buffer
 	code, err = t.runLimited(ctx, &s, &out, args...)
 	if json.Unmarshal(out.Bytes(), result) == nil {
@@ -214,7 +214,7 @@ func (t Converter) runJSON(ctx context.Context, s SourceImage, result any, args 
 
 // CopyToRaw copies an image to a zeroed raw disk of the same size and syncs it. onProgress receives
 // the fraction completed.
-func (t Converter) CopyToRaw(ctx context.Context, s SourceImage, targetPath string, onProgress func(fraction float64)) (err error) {
+func (t UntrustedImageConverter) CopyToRaw(ctx context.Context, s SourceImage, targetPath string, onProgress func(fraction float64)) (err error) {
 	if !s.isDifferencing() {
 		err = t.Convert(ctx, s, targetPath, "raw", onProgress)
 	} else if err = t.CopyToRaw(ctx, *s.Backing, targetPath, onProgress); err == nil {
@@ -228,7 +228,7 @@ func (t Converter) CopyToRaw(ctx context.Context, s SourceImage, targetPath stri
 
 // Convert copies an image that QEMU can read to a blank disk that is large enough. It stops before
 // the file system is full, whatever size the image claims to have.
-func (t Converter) Convert(ctx context.Context, s SourceImage, targetPath, targetFormat string, onProgress func(fraction float64)) error {
+func (t UntrustedImageConverter) Convert(ctx context.Context, s SourceImage, targetPath, targetFormat string, onProgress func(fraction float64)) error {
 	return withFreeSpaceReserve(ctx, filepath.Dir(targetPath), func(ctx context.Context) error {
 		windows, total := s.windows(ctx)
 		if len(windows) == 1 || !utf8.ValidString(targetPath) { // JSON cannot represent a path that is not UTF-8
@@ -249,7 +249,7 @@ func (t Converter) Convert(ctx context.Context, s SourceImage, targetPath, targe
 	})
 }
 
-func (t Converter) convert(ctx context.Context, s SourceImage, target, format string, onProgress func(fraction float64)) error {
+func (t UntrustedImageConverter) convert(ctx context.Context, s SourceImage, target, format string, onProgress func(fraction float64)) error {
 	_, err := t.runLimited(ctx, &s, &progressParser{onProgress: onProgress}, "convert", "-p", "-n", "--target-is-zero", "-O", format, sourceArgument, target)
 	return err
 }
@@ -280,7 +280,7 @@ func (p *progressParser) Write(output []byte) (int, error) {
 
 // CopyFromNBD writes the contents of the NBD export at socket to a new image at targetPath,
 // replacing any existing file.
-func (t Converter) CopyFromNBD(ctx context.Context, socket, targetFormat, targetPath string, onProgress func(fraction float64)) error {
+func (t UntrustedImageConverter) CopyFromNBD(ctx context.Context, socket, targetFormat, targetPath string, onProgress func(fraction float64)) error {
 	name, err := json.Marshal(map[string]any{"driver": "raw", "file": map[string]any{"driver": "nbd", "server": map[string]string{"type": "unix", "path": socket}}})
 	if err != nil {
 		return err

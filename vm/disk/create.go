@@ -23,12 +23,15 @@ type CreateOptions struct {
 	// Image, so untrusted images must go through InspectImage and Image.CopyTo instead.
 	Image       string
 	ImageFormat string // format of Image, as reported by QEMUImg.Info
-	// ImageShared lets other processes open and write Image during the copy. If one does, the
-	// caller must discard the new disk.
-	ImageShared bool
+	// AllowImageWriters lets other processes open and write Image during the copy. If one does, the
+	// caller must discard the new disk or copy the written blocks again.
+	AllowImageWriters bool
+	// WriteThrough syncs each write of the copy. Unsynced data would delay the flushes of a running
+	// guest on the same file system.
+	WriteThrough bool
 
-	// Fill, if not nil, writes to the new disk before it gets its final name.
-	Fill func(ctx context.Context, path string) error
+	// WriteContents, if not nil, writes to the new disk before it gets its final name.
+	WriteContents func(ctx context.Context, path string) error
 
 	// Preallocate allocates the space now instead of when the guest writes.
 	Preallocate bool
@@ -62,8 +65,8 @@ func (t QEMUImg) Create(ctx context.Context, options CreateOptions) (err error) 
 	} else {
 		err = t.createBlank(ctx, options, file)
 	}
-	if err == nil && options.Fill != nil {
-		err = options.Fill(ctx, file.Name())
+	if err == nil && options.WriteContents != nil {
+		err = options.WriteContents(ctx, file.Name())
 	}
 	if err != nil {
 		return err
@@ -161,8 +164,11 @@ func (t QEMUImg) copyImage(ctx context.Context, r CreateOptions, file *os.File) 
 		return fmt.Errorf("%w: image %s has %d bytes, the disk would have %d", ErrShrink, r.Image, source.VirtualSize, r.Size)
 	}
 	args := []string{"convert", "-q", "-f", r.ImageFormat, "-O", r.Format}
-	if r.ImageShared {
+	if r.AllowImageWriters {
 		args = append(args, "-U")
+	}
+	if r.WriteThrough {
+		args = append(args, "-t", "writethrough")
 	}
 	if r.Preallocate {
 		args = append(args, "-o", "preallocation=falloc")

@@ -13,7 +13,7 @@
 // # Untrusted images
 //
 // InspectImage and ResolveSourceImage validate the images that disks are created from. Every image is
-// untrusted, so this package parses its header instead of letting qemu-img open it. Converter then
+// untrusted, so this package parses its header instead of letting qemu-img open it. UntrustedImageConverter then
 // runs qemu-img under a memory limit to import or export the data, and HostBlockDevice writes to a
 // block device of the host. Invariants:
 //   - An accepted image consists only of existing regular files on this host. Protocols, json:

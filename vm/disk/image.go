@@ -17,9 +17,9 @@ type Image struct {
 	Format   string // from the header
 	Size     int64  // virtual size in bytes
 	DataSize int64  // estimated size of a sparse copy in bytes
-	// Chain lists the paths of the image's VMDK extent files and backing files, nearest first, with
+	// ReferencedPaths lists the paths of the image's VMDK extent files and backing files, nearest first, with
 	// symlinks resolved. A copy of the image is flattened and needs none of them.
-	Chain []string
+	ReferencedPaths []string
 
 	source SourceImage
 }
@@ -40,7 +40,7 @@ func inspect(ctx context.Context, tool QEMUImg, path string) (Image, error) {
 	if !filepath.IsAbs(path) {
 		return Image{}, errors.New("the path must be absolute")
 	}
-	file, err := Stat(path)
+	file, err := StatSourceImageFile(path)
 	if err != nil {
 		return Image{}, err
 	}
@@ -51,12 +51,12 @@ func inspect(ctx context.Context, tool QEMUImg, path string) (Image, error) {
 	if err := rejectImportOnlyFormats(source); err != nil {
 		return Image{}, err
 	}
-	found, err := Converter(tool).CheckAndMeasure(ctx, source)
+	found, err := UntrustedImageConverter(tool).CheckAndMeasure(ctx, source)
 	if err != nil {
 		return Image{}, err
 	}
 	image := Image{Path: path, Format: source.Format, Size: found.Size, DataSize: found.DataSize, source: source}
-	image.Chain, err = realPaths(source.Files()[1:])
+	image.ReferencedPaths, err = realPaths(source.Files()[1:])
 	return image, err
 }
 
@@ -80,8 +80,8 @@ func (i Image) CopyTo(ctx context.Context, tool QEMUImg, options CreateOptions) 
 		return fmt.Errorf("create disk %s: %w: image %s has %d bytes, the disk would have %d", options.Path, ErrShrink, i.Path, i.Size, options.Size)
 	}
 	options.Size = max(options.Size, i.Size)
-	options.Fill = func(ctx context.Context, path string) error {
-		return Converter(tool).Convert(ctx, i.source, path, options.Format, func(float64) {})
+	options.WriteContents = func(ctx context.Context, path string) error {
+		return UntrustedImageConverter(tool).Convert(ctx, i.source, path, options.Format, func(float64) {})
 	}
 	return tool.Create(ctx, options)
 }
@@ -96,7 +96,7 @@ func (hostFiles) FindExtent(referrer SourceImageFile, name string) (SourceImageF
 		// resolved.
 		name = filepath.Dir(referrer.Path) + "/" + name
 	}
-	return Stat(name)
+	return StatSourceImageFile(name)
 }
 
 func (h hostFiles) FindBacking(referrer SourceImageFile, name string) (SourceImageFile, error) {

@@ -12,13 +12,13 @@ import (
 // other problem is reported when the guest starts.
 func InspectExistingDisk(ctx context.Context, tool QEMUImg, path, format string) (Image, error) {
 	image := Image{Path: path, Format: format}
-	if _, err := Stat(path); err != nil {
+	if _, err := StatSourceImageFile(path); err != nil {
 		return image, nil
 	}
 	deps, err := ResolveReferencedFiles(path, format, nil)
 	referenced := slices.Concat(deps.Writable, deps.ReadOnly)
 	if (err != nil || len(referenced) > 0) && IsDownloadedImage(path) {
-		return Image{}, fmt.Errorf("disk %s: %w", path, ErrDownloadedReference)
+		return Image{}, fmt.Errorf("disk %s: %w", path, ErrDownloadNotStandalone)
 	}
 	if err != nil {
 		return image, nil
@@ -26,11 +26,11 @@ func InspectExistingDisk(ctx context.Context, tool QEMUImg, path, format string)
 	if len(deps.ReadOnly) > 0 {
 		if inspected, err := inspect(ctx, tool, path); err == nil {
 			return inspected, nil
-		} else if errors.Is(err, ErrDownloadedReference) {
+		} else if errors.Is(err, ErrDownloadNotStandalone) {
 			return Image{}, fmt.Errorf("disk %s: %w", path, err)
 		}
 	}
-	image.Chain = referenced
+	image.ReferencedPaths = referenced
 	info, err := tool.InfoWithFormat(ctx, path, format) // opens no backing file
 	if err != nil {
 		return image, nil

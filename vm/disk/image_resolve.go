@@ -6,8 +6,8 @@ import (
 	"io"
 )
 
-// ErrDownloadedReference means that a downloaded image refers to another file.
-var ErrDownloadedReference = errors.New("a downloaded image may not refer to other files")
+// ErrDownloadNotStandalone means that a downloaded image refers to another file.
+var ErrDownloadNotStandalone = errors.New("a downloaded image may not refer to other files")
 
 // maxChainDepth limits the length of a backing chain.
 const maxChainDepth = 64
@@ -46,7 +46,7 @@ func resolve(file SourceImageFile, format string, parents []SourceImageFile, fin
 		return s, h, err
 	}
 	if reference := h.firstReference(); reference != "" && !file.InArchive() && IsDownloadedImage(file.Path) {
-		return s, h, fmt.Errorf("%w, and this one refers to %.200q; ask its publisher for a self-contained image", ErrDownloadedReference, reference)
+		return s, h, fmt.Errorf("%w, and this one refers to %.200q; ask its publisher for a self-contained image", ErrDownloadNotStandalone, reference)
 	}
 	s = SourceImage{SourceImageFile: file, Format: h.format}
 	if s.Extents, err = resolveExtents(file, h, find); err != nil {

@@ -79,8 +79,8 @@ func TestReferencedFiles(t *testing.T) {
 		}
 		imageShell(t, dir, "H="+host+"; "+test.make)
 		image, err := InspectImage(t.Context(), QEMUImg{}, dir+"/a")
-		if err != nil || !slices.Equal(image.Chain, []string{host + "/" + test.reads}) {
-			t.Errorf("%s, local: the chain is %q, %v", name, image.Chain, err)
+		if err != nil || !slices.Equal(image.ReferencedPaths, []string{host + "/" + test.reads}) {
+			t.Errorf("%s, local: the chain is %q, %v", name, image.ReferencedPaths, err)
 			continue
 		}
 		if data, err := copyToRaw(t, image); !bytes.HasPrefix(data, []byte("PRIVATE")) {
@@ -89,7 +89,7 @@ func TestReferencedFiles(t *testing.T) {
 		other := t.TempDir()
 		imageShell(t, other, fmt.Sprintf("echo {} >%[1]s/.entry.json; ln -s %[1]s/a link; qemu-img create -q -u -f qcow2 -F qcow2 -b %[1]s/a overlay 1M", dir))
 		for _, path := range []string{dir + "/a", other + "/link", other + "/overlay"} {
-			if _, err := InspectImage(t.Context(), QEMUImg{}, path); !errors.Is(err, ErrDownloadedReference) {
+			if _, err := InspectImage(t.Context(), QEMUImg{}, path); !errors.Is(err, ErrDownloadNotStandalone) {
 				t.Errorf("%s, fetched, as %s: %v", name, filepath.Base(path), err)
 			}
 		}
@@ -129,8 +129,8 @@ func TestRawBackingIsNotProbed(t *testing.T) {
 	dir := hostDir(t)
 	imageShell(t, dir, "qemu-img create -q -f qcow2 -F raw -b f guest.raw; truncate -s 1M guest.raw; qemu-img create -q -f qcow2 -F raw -b guest.raw a")
 	image, err := InspectImage(t.Context(), QEMUImg{}, dir+"/a")
-	if err != nil || !slices.Equal(image.Chain, []string{dir + "/guest.raw"}) {
-		t.Fatalf("reads %q, %v", image.Chain, err)
+	if err != nil || !slices.Equal(image.ReferencedPaths, []string{dir + "/guest.raw"}) {
+		t.Fatalf("reads %q, %v", image.ReferencedPaths, err)
 	}
 	if data, err := copyToRaw(t, image); !bytes.HasPrefix(data, []byte("QFI")) {
 		t.Errorf("the copy begins with %.8q: %v", data, err)
@@ -183,7 +183,7 @@ func TestCopyKeepsTheReserve(t *testing.T) {
 		t.Fatal(err)
 	}
 	err = image.CopyTo(t.Context(), QEMUImg{}, CreateOptions{Path: small + "/disk", Format: "raw"})
-	if left, _ := os.ReadDir(small); !errors.Is(err, ErrReserve) || len(left) != 1 {
+	if left, _ := os.ReadDir(small); !errors.Is(err, ErrFreeSpaceReserved) || len(left) != 1 {
 		t.Errorf("got %v, and the files %v", err, left)
 	}
 }
@@ -206,7 +206,7 @@ func TestInspectInPlaceRejectsOverlayOfDownload(t *testing.T) {
 	host, fetched, own := hostDir(t), t.TempDir(), t.TempDir()
 	imageShell(t, fetched, "echo {} >.entry.json; qemu-img create -q -f qcow2 -F raw -b "+host+"/f a")
 	imageShell(t, own, "qemu-img create -q -f qcow2 -F qcow2 -b "+fetched+"/a overlay")
-	if image, err := InspectExistingDisk(t.Context(), QEMUImg{}, own+"/overlay", "qcow2"); !errors.Is(err, ErrDownloadedReference) {
-		t.Errorf("the guest would read %q: %v", image.Chain, err)
+	if image, err := InspectExistingDisk(t.Context(), QEMUImg{}, own+"/overlay", "qcow2"); !errors.Is(err, ErrDownloadNotStandalone) {
+		t.Errorf("the guest would read %q: %v", image.ReferencedPaths, err)
 	}
 }

@@ -35,11 +35,11 @@ func TestInspect(t *testing.T) {
 		{Path: raw, Format: "raw", Size: imageMib},
 		{Path: base, Format: "qcow2", Size: 2 * imageMib},
 		{Path: dir + "/a.vmdk", Format: "vmdk", Size: imageMib},
-		{Path: top, Format: "qcow2", Size: 3 * imageMib, Chain: []string{middle, base}},
+		{Path: top, Format: "qcow2", Size: 3 * imageMib, ReferencedPaths: []string{middle, base}},
 	}
 	for _, want := range tests {
 		got, err := InspectImage(t.Context(), QEMUImg{}, want.Path)
-		if err != nil || got.Format != want.Format || got.Size != want.Size || !slices.Equal(got.Chain, want.Chain) {
+		if err != nil || got.Format != want.Format || got.Size != want.Size || !slices.Equal(got.ReferencedPaths, want.ReferencedPaths) {
 			t.Errorf("got %+v, %v, want %+v", got, err, want)
 		}
 	}

@@ -205,7 +205,7 @@ func (b *reserveWriter) Write(data []byte) (int, error) {
 		return 0, err
 	}
 	if left < int64(len(data)) {
-		return 0, fmt.Errorf("%w: %s is too full for it: the remaining space is reserved for guests", ErrReserve, filepath.Dir(filepath.Dir(b.Name())))
+		return 0, fmt.Errorf("%w: %s is too full for it: the remaining space is reserved for guests", ErrFreeSpaceReserved, filepath.Dir(filepath.Dir(b.Name())))
 	}
 	return b.File.Write(data)
 }

@@ -28,7 +28,7 @@ func TestUnpackStopsAtReserve(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err = unpack(t.Context(), file, small, "image")
-		if left, _ := os.ReadDir(small); !errors.Is(err, ErrReserve) || len(left) > 0 {
+		if left, _ := os.ReadDir(small); !errors.Is(err, ErrFreeSpaceReserved) || len(left) > 0 {
 			t.Errorf("%s: got %v, and the files %v", program, err, left)
 		}
 	}

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// ErrReserve means that writing more would take the free space that running guests need.
-var ErrReserve = errors.New("not enough free space")
+// ErrFreeSpaceReserved means that writing more would take the free space that running guests need.
+var ErrFreeSpaceReserved = errors.New("not enough free space")
 
 // CheckFreeSpaceReserve fails if writing the given number of bytes at path would use the free space
 // that is reserved for running guests. The reserve is 2 GiB or 2% of the file system, whichever is
@@ -16,7 +16,7 @@ var ErrReserve = errors.New("not enough free space")
 func CheckFreeSpaceReserve(path string, bytesToWrite int64) error {
 	free, total, err := FileSystemSpace(path)
 	if reserve := min(total/50, 2<<30); err == nil && free-bytesToWrite < reserve {
-		return fmt.Errorf("%w: %d MiB are free at %s, and guests need the last %d MiB; free some space", ErrReserve, free>>20, path, reserve>>20)
+		return fmt.Errorf("%w: %d MiB are free at %s, and guests need the last %d MiB; free some space", ErrFreeSpaceReserved, free>>20, path, reserve>>20)
 	}
 	return err
 }
@@ -35,7 +35,7 @@ func withFreeSpaceReserve(ctx context.Context, path string, write func(context.C
 		poll := time.NewTicker(reservePollInterval)
 		defer poll.Stop()
 		for ctx.Err() == nil {
-			if err := CheckFreeSpaceReserve(path, 0); errors.Is(err, ErrReserve) {
+			if err := CheckFreeSpaceReserve(path, 0); errors.Is(err, ErrFreeSpaceReserved) {
 				cancel(err)
 			}
 			select {
@@ -47,7 +47,7 @@ func withFreeSpaceReserve(ctx context.Context, path string, write func(context.C
 	err := write(ctx)
 	cancel(nil)
 	<-done
-	if cause := context.Cause(ctx); err != nil && errors.Is(cause, ErrReserve) {
+	if cause := context.Cause(ctx); err != nil && errors.Is(cause, ErrFreeSpaceReserved) {
 		return cause
 	}
 	return err

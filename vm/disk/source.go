@@ -20,8 +20,8 @@ type SourceImageFile struct {
 	Info os.FileInfo
 }
 
-// Stat returns the regular file at path.
-func Stat(path string) (SourceImageFile, error) {
+// StatSourceImageFile returns the regular file at path.
+func StatSourceImageFile(path string) (SourceImageFile, error) {
 	info, err := os.Stat(path) // opening a pipe would block
 	if err != nil {
 		return SourceImageFile{}, err
@@ -35,7 +35,7 @@ func Stat(path string) (SourceImageFile, error) {
 // InArchive reports whether f covers only part of the file at Path.
 func (f SourceImageFile) InArchive() bool { return f.Offset != 0 || f.Size != f.Info.Size() }
 
-// open fails if the file was replaced or modified since Stat, because its header may now refer to
+// open fails if the file was replaced or modified since StatSourceImageFile, because its header may now refer to
 // other files.
 func (f SourceImageFile) open() (*os.File, error) {
 	file, err := os.OpenFile(f.Path, os.O_RDONLY|unix.O_NONBLOCK, 0)

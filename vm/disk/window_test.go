@@ -39,7 +39,7 @@ func TestConvertSkipsLargeHoles(t *testing.T) {
 	} {
 		image, target := filepath.Join(t.TempDir(), "image"), filepath.Join(t.TempDir(), "a,b")
 		qemu(t, "qemu-img", "convert", "-O", c.format, "-o", c.options, original, image)
-		file, err := Stat(image)
+		file, err := StatSourceImageFile(image)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -47,12 +47,12 @@ func TestConvertSkipsLargeHoles(t *testing.T) {
 		if windows, total := source.windows(t.Context()); len(windows) != 4 || total > 300<<20 {
 			t.Fatalf("%v: the windows are %v, with %d bytes", c, windows, total)
 		}
-		if found, err := (Converter{}).CheckAndMeasure(t.Context(), source); err != nil || found.Size != size || found.DataSize < piece*int64(len(offsets)) {
+		if found, err := (UntrustedImageConverter{}).CheckAndMeasure(t.Context(), source); err != nil || found.Size != size || found.DataSize < piece*int64(len(offsets)) {
 			t.Errorf("%v: Examine returns %+v, %v", c, found, err)
 		}
 		qemu(t, "qemu-img", "create", "-f", c.target, target, fmt.Sprint(size))
 		var progress []float64
-		if err := (Converter{}).Convert(t.Context(), source, target, c.target, func(part float64) { progress = append(progress, part) }); err != nil {
+		if err := (UntrustedImageConverter{}).Convert(t.Context(), source, target, c.target, func(part float64) { progress = append(progress, part) }); err != nil {
 			t.Fatalf("%v: %v", c, err)
 		}
 		if !slices.IsSorted(progress) || progress[len(progress)-1] != 1 {
@@ -72,7 +72,7 @@ func TestDamagedTablesYieldTheWholeDisk(t *testing.T) {
 			if err := os.Truncate(image, length); err != nil {
 				t.Fatal(err)
 			}
-			file, err := Stat(image)
+			file, err := StatSourceImageFile(image)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -134,7 +134,7 @@ func (b *fixture) checkFrozenAtDeadline(shared *sharedState) {
 	b.assertFrozen()
 	last := b.shared.lastTick()
 	b.Logf("last tick %v after the deadline, stop sent after %v",
-		time.Duration(last-b.status().Deadline), time.Duration(b.status().FreezeNS))
+		time.Duration(last-b.status().Deadline), time.Duration(b.status().LastFreezeLatencyNS))
 }
 
 // No guard or fake QEMU outlives a killed test binary.

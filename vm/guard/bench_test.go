@@ -13,13 +13,13 @@ func BenchmarkFreeze(b *testing.B) {
 	guest.waitForTicks()
 	var late, sent []float64
 	for b.Loop() {
-		// A deadline can move earlier only from Forever, so set Forever first.
-		guest.renew(Forever)
+		// A deadline can move earlier only from NoLeaseDeadline, so set NoLeaseDeadline first.
+		guest.renew(NoLeaseDeadline)
 		deadline := deadlineIn(50 * time.Millisecond)
 		guest.renew(deadline)
 		guest.waitStopped()
 		late = append(late, float64(guest.shared.lastTick()-deadline)/1e3)
-		sent = append(sent, float64(guest.status().FreezeNS)/1e3)
+		sent = append(sent, float64(guest.status().LastFreezeLatencyNS)/1e3)
 	}
 	slices.Sort(late)
 	slices.Sort(sent)

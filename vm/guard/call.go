@@ -95,8 +95,8 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	return decodeStatus(fields)
 }
 
-// RenewLease extends the lease for epoch to deadline (CLOCK_BOOTTIME ns, or Forever) and thaws the
-// guest if it is frozen. The deadline never moves earlier, unless it was Forever. RenewLease fails
+// RenewLease extends the lease for epoch to deadline (CLOCK_BOOTTIME ns, or NoLeaseDeadline) and thaws the
+// guest if it is frozen. The deadline never moves earlier, unless it was NoLeaseDeadline. RenewLease fails
 // with errStaleEpoch, errUnknownEpoch, errPastDeadline or ErrGone, and with errUnclaimed for a
 // standby.
 func (c *Client) RenewLease(ctx context.Context, epoch uint64, deadlineBoottimeNS int64) error {

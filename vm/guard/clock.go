@@ -6,8 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Forever is the deadline of a guest that needs no lease.
-const Forever int64 = math.MaxInt64
+// NoLeaseDeadline is the deadline of a guest that needs no lease.
+const NoLeaseDeadline int64 = math.MaxInt64
 
 // BoottimeNS returns CLOCK_BOOTTIME in nanoseconds, the clock on which lease deadlines are
 // measured. The clock advances during suspend and never goes backwards. Its values are meaningless
@@ -30,11 +30,11 @@ func newTimerFD() (timerFD, error) {
 	return timerFD{fd}, err
 }
 
-// set arms the timer to fire at the absolute time at and then every interval ns. Forever disarms
+// set arms the timer to fire at the absolute time at and then every interval ns. NoLeaseDeadline disarms
 // the timer.
 func (a timerFD) set(at, interval int64) error {
 	var spec unix.ItimerSpec
-	if at != Forever {
+	if at != NoLeaseDeadline {
 		spec.Value = unix.NsecToTimespec(max(at, 1)) // zero would disarm
 		spec.Interval = unix.NsecToTimespec(interval)
 	}

@@ -29,17 +29,17 @@ var (
 	deadlineClaim  = flag.Duration("deadline.claim", 0, "fail if a guest ticks longer than this after its deadline; 0: no claim")
 )
 
-// agentFailures lists the ways the agent can fail before the lease expires. The Stop policy kills
+// agentFailures lists the ways the agent can fail before the lease expires. The KillOnLeaseExpiry policy kills
 // the guest, so that scenario needs a new guest for each deadline.
 var agentFailures = []struct {
 	name      string
 	isolation LeaseExpiryPolicy
 	inject    func(b *fixture, agent int) error
 }{
-	{"stopped (SIGSTOP)", Freeze, func(_ *fixture, agent int) error { return syscall.Kill(agent, stopSignal) }},
-	{"killed (SIGKILL)", Freeze, func(_ *fixture, agent int) error { return syscall.Kill(agent, syscall.SIGKILL) }},
-	{"paged out", Freeze, (*fixture).pageOut},
-	{"killed (SIGKILL)", Stop, func(_ *fixture, agent int) error { return syscall.Kill(agent, syscall.SIGKILL) }},
+	{"stopped (SIGSTOP)", FreezeOnLeaseExpiry, func(_ *fixture, agent int) error { return syscall.Kill(agent, stopSignal) }},
+	{"killed (SIGKILL)", FreezeOnLeaseExpiry, func(_ *fixture, agent int) error { return syscall.Kill(agent, syscall.SIGKILL) }},
+	{"paged out", FreezeOnLeaseExpiry, (*fixture).pageOut},
+	{"killed (SIGKILL)", KillOnLeaseExpiry, func(_ *fixture, agent int) error { return syscall.Kill(agent, syscall.SIGKILL) }},
 }
 
 // TestLastTick measures how long a busy guest runs past its deadline while two busy loops per CPU
@@ -54,7 +54,7 @@ func TestLastTick(t *testing.T) {
 		var b *fixture
 		var late []int64
 		for range *deadlineTrials {
-			if b == nil || s.isolation == Stop {
+			if b == nil || s.isolation == KillOnLeaseExpiry {
 				b = startWithOwnBinaries(t, s.isolation)
 			}
 			deadline := b.expireAfterFailure(s.inject)
@@ -96,14 +96,14 @@ func (b *fixture) expireAfterFailure(inject func(*fixture, int) error) int64 {
 	if err := inject(b, agent.Process.Pid); err != nil {
 		b.Fatal(err)
 	}
-	if b.launch.Isolation == Stop {
-		if r := b.waitForExit(); r.Reason != ReasonIsolated {
+	if b.launch.Isolation == KillOnLeaseExpiry {
+		if r := b.waitForExit(); r.Reason != ReasonKilledAtExpiry {
 			b.Errorf("%+v", r)
 		}
 		return shared.Deadline.Load()
 	}
 	var s Status
-	b.waitUntil("the guest is stopped", func() bool { s = b.status(); return s.Stopped })
+	b.waitUntil("the guest is stopped", func() bool { s = b.status(); return s.AllThreadsStopped })
 	if s.Deadline < shared.Deadline.Load() {
 		b.Errorf("frozen by deadline %d, the agent was granted %d", s.Deadline, shared.Deadline.Load())
 	}

@@ -13,7 +13,7 @@
 // A guard holds one epoch and one deadline (CLOCK_BOOTTIME nanoseconds, see [BoottimeNS]). At the
 // deadline the guard stops every QEMU thread, and it checks every 10 ms that they stay stopped. A
 // renewal for the same epoch thaws the same process, so no state is lost. [Client.KillQEMUOfEpoch]
-// and [Client.Kill] kill QEMU. A guest whose isolation policy is [Stop] is frozen and then killed
+// and [Client.Kill] kill QEMU. A guest whose isolation policy is [KillOnLeaseExpiry] is frozen and then killed
 // immediately.
 //
 // Only QEMU's own threads are frozen, not its child processes. QEMU must not change its user
@@ -62,7 +62,7 @@
 //   - The event loop's thread never blocks. Other goroutines handle logging, QMP and files until
 //     QEMU has exited.
 //   - The code that runs at a deadline has had a dry run and is locked in memory.
-//   - A deadline never moves earlier, except from Forever.
+//   - A deadline never moves earlier, except from NoLeaseDeadline.
 //   - A standby is never thawed or resumed: until it is claimed, the guard refuses renewals and
 //     pauses and therefore sends no `cont`.
 //   - No pause can begin while a `cont` from the guard may be in flight.

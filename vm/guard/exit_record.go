@@ -15,13 +15,13 @@ type ExitReason string
 
 // Values of ExitRecord.Reason.
 const (
-	ReasonExited     ExitReason = "exited"     // exited on its own or by a signal from outside the guard
-	ReasonRevoked    ExitReason = "revoked"    // killed because its lease was revoked
-	ReasonKilled     ExitReason = "killed"     // killed on request
-	ReasonIsolated   ExitReason = "isolated"   // killed because its lease expired and its LeaseExpiryPolicy is Stop
-	ReasonTerminated ExitReason = "terminated" // terminated by Terminate or by a signal to the guard
-	ReasonExpired    ExitReason = "expired"    // not started because the lease had already expired
-	ReasonFailed     ExitReason = "failed"     // not started; see ExitRecord.Message
+	ReasonExited             ExitReason = "exited"     // exited on its own or by a signal from outside the guard
+	ReasonRevoked            ExitReason = "revoked"    // killed because its lease was revoked
+	ReasonKilled             ExitReason = "killed"     // killed on request
+	ReasonKilledAtExpiry     ExitReason = "isolated"   // killed because its lease expired and its LeaseExpiryPolicy is KillOnLeaseExpiry
+	ReasonTerminated         ExitReason = "terminated" // terminated by Terminate or by a signal to the guard
+	ReasonExpiredBeforeStart ExitReason = "expired"    // not started because the lease had already expired
+	ReasonStartFailed        ExitReason = "failed"     // not started; see ExitRecord.Message
 )
 
 // ExitRecord describes how QEMU exited. The guard writes it to the file LaunchConfig.ExitPath.

@@ -21,10 +21,10 @@ func TestFreezeAtDeadlineAndThaw(t *testing.T) {
 	}
 	b.assertFrozen()
 	t.Logf("last tick %v after the deadline, stop sent after %v",
-		time.Duration(b.shared.lastTick()-deadline), time.Duration(s.FreezeNS))
-	b.renew(Forever)
+		time.Duration(b.shared.lastTick()-deadline), time.Duration(s.LastFreezeLatencyNS))
+	b.renew(NoLeaseDeadline)
 	b.waitForTicks()
-	if after := b.status(); after.PID != s.PID || after.StartTime != s.StartTime || after.Frozen || after.Stopped {
+	if after := b.status(); after.PID != s.PID || after.StartTime != s.StartTime || after.Frozen || after.AllThreadsStopped {
 		t.Errorf("status after the thaw: %+v", after)
 	}
 }
@@ -57,8 +57,8 @@ func TestRenewRefusals(t *testing.T) {
 		at    int64
 		want  error
 	}{
-		{"stale", 6, Forever, errStaleEpoch},
-		{"unknown", 8, Forever, errUnknownEpoch},
+		{"stale", 6, NoLeaseDeadline, errStaleEpoch},
+		{"unknown", 8, NoLeaseDeadline, errUnknownEpoch},
 		{"past", 7, BoottimeNS(), errPastDeadline},
 		{"negative", 7, -5, errPastDeadline},
 	} {
@@ -72,7 +72,7 @@ func TestRenewRefusals(t *testing.T) {
 	if err := b.client.KillQEMUOfEpoch(ctx, 8); !errors.Is(err, errUnknownEpoch) {
 		t.Errorf("unknown revoke: %v", err)
 	}
-	if err := b.client.ActivateStandbyWithLease(ctx, 8, Forever); !errors.Is(err, errNotStandby) {
+	if err := b.client.ActivateStandbyWithLease(ctx, 8, NoLeaseDeadline); !errors.Is(err, errNotStandby) {
 		t.Errorf("claim of a guest that is not a standby: %v", err)
 	}
 	// Rejected renewals must not thaw a frozen guest.
@@ -80,7 +80,7 @@ func TestRenewRefusals(t *testing.T) {
 	b.waitStopped()
 	for epoch := range uint64(10) {
 		if epoch != b.launch.Epoch {
-			_ = b.client.RenewLease(ctx, epoch, Forever)
+			_ = b.client.RenewLease(ctx, epoch, NoLeaseDeadline)
 		}
 	}
 	_ = b.client.RenewLease(ctx, b.launch.Epoch, BoottimeNS()-1)
@@ -140,7 +140,7 @@ func TestRevokeKillsAndRecords(t *testing.T) {
 			if _, ok := other.QEMUExitRecord(); !ok {
 				t.Error("the other client was not notified of the exit")
 			}
-			if err := b.client.RenewLease(t.Context(), 7, Forever); !errors.Is(err, ErrGone) {
+			if err := b.client.RenewLease(t.Context(), 7, NoLeaseDeadline); !errors.Is(err, ErrGone) {
 				t.Errorf("renewal of a guest that is gone: %v", err)
 			}
 			_, err := Attach(t.Context(), b.launch.ConfigPath)

@@ -138,13 +138,13 @@ func (g *eventLoop) currentStatus() Status {
 		GuardPID: os.Getpid(), PID: g.child.pid, StartTime: g.child.startTicks,
 		UUID: g.launch.Guest.UUID, LaunchID: g.launch.ID,
 		Epoch: g.lease.epoch, Deadline: g.lease.deadline, Standby: g.lease.standby,
-		Frozen: g.frozen, Freezes: g.freezes, FreezeNS: g.freezeNS, Ending: g.exitReason != "",
-		PauseEnded: g.pause.open && g.pause.aborted, LastPause: g.pause.lastID, Resuming: g.pause.resuming,
+		Frozen: g.frozen, Freezes: g.freezes, LastFreezeLatencyNS: g.freezeNS, Terminating: g.exitReason != "",
+		PauseAborted: g.pause.open && g.pause.aborted, LastPauseID: g.pause.lastID, Resuming: g.pause.resuming,
 		MemoryLocked: g.hardening.locked, RealTime: g.hardening.realTime,
 	}
 	if g.pause.open {
-		s.Pause = g.pause.id
+		s.OpenPauseID = g.pause.id
 	}
-	s.Stopped = g.frozen && g.child.isStopped()
+	s.AllThreadsStopped = g.frozen && g.child.isStopped()
 	return s
 }

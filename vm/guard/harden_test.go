@@ -130,7 +130,7 @@ func TestDeadlineBeforeRenewal(t *testing.T) {
 	for BoottimeNS() < l.DeadlineNS {
 		runtime.Gosched()
 	}
-	if got := send("1 1 renew 7 " + strconv.FormatInt(Forever, 10)); !strings.Contains(got, " ok ") {
+	if got := send("1 1 renew 7 " + strconv.FormatInt(NoLeaseDeadline, 10)); !strings.Contains(got, " ok ") {
 		t.Fatal(got)
 	}
 	if g.freezes != 1 || g.frozen {

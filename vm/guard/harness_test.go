@@ -108,7 +108,7 @@ func newFixture(t testing.TB, env ...string) *fixture {
 			"GUARD_TEST_ROLE=qemu", "FAKE_GAP_US=400", "FAKE_BOARD=" + path("board"), "FAKE_QMP=" + path("qmp"),
 		}, env...),
 		ConfigPath: path("guard.json"), LogPath: path("log"), Socket: path("guard.sock"),
-		QMPSocket: path("qmp"), ExitPath: path("exit.json"), Epoch: 7, DeadlineNS: Forever,
+		QMPSocket: path("qmp"), ExitPath: path("exit.json"), Epoch: 7, DeadlineNS: NoLeaseDeadline,
 	}}
 	if b.shared, err = openSharedState(path("board")); err != nil {
 		t.Fatal(err)
@@ -204,7 +204,7 @@ func (b *fixture) expireIn(d time.Duration) (deadline int64) {
 
 func (b *fixture) waitStopped() {
 	b.Helper()
-	b.waitUntil("guest confirmed stopped", func() bool { return b.status().Stopped })
+	b.waitUntil("guest confirmed stopped", func() bool { return b.status().AllThreadsStopped })
 }
 
 func (b *fixture) waitForTicks() {

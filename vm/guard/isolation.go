@@ -6,16 +6,16 @@ type LeaseExpiryPolicy string
 
 // Policies for a guest whose lease expires.
 const (
-	Freeze LeaseExpiryPolicy = "freeze" // a later renewal thaws the guest
-	Stop   LeaseExpiryPolicy = "stop"   // QEMU is killed with ReasonIsolated
+	FreezeOnLeaseExpiry LeaseExpiryPolicy = "freeze" // a later renewal thaws the guest
+	KillOnLeaseExpiry   LeaseExpiryPolicy = "stop"   // QEMU is killed with ReasonKilledAtExpiry
 )
 
 // isolations lists the policies, indexed by their number on the wire.
-var isolations = [...]LeaseExpiryPolicy{Freeze, Stop}
+var isolations = [...]LeaseExpiryPolicy{FreezeOnLeaseExpiry, KillOnLeaseExpiry}
 
 func (i LeaseExpiryPolicy) wireNumber() (uint64, bool) {
 	for n, known := range isolations {
-		if i == known || i == "" && known == Freeze {
+		if i == known || i == "" && known == FreezeOnLeaseExpiry {
 			return uint64(n), true
 		}
 	}

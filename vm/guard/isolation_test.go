@@ -16,10 +16,10 @@ func TestIsolation(t *testing.T) {
 		stopped bool
 	}{
 		{"default", "", "", false},
-		{"freeze", Freeze, "", false},
-		{"stop", Stop, "", true},
-		{"stop, said later", Freeze, Stop, true},
-		{"freeze, said later", Stop, Freeze, false},
+		{"freeze", FreezeOnLeaseExpiry, "", false},
+		{"stop", KillOnLeaseExpiry, "", true},
+		{"stop, said later", FreezeOnLeaseExpiry, KillOnLeaseExpiry, true},
+		{"freeze, said later", KillOnLeaseExpiry, FreezeOnLeaseExpiry, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -36,18 +36,18 @@ func TestIsolation(t *testing.T) {
 			if !c.stopped {
 				b.waitStopped()
 				b.assertFrozen()
-				b.renew(Forever)
+				b.renew(NoLeaseDeadline)
 				b.waitForTicks()
 				return
 			}
 			r := b.waitForExit()
-			if r.Reason != ReasonIsolated || r.Signal != int(syscall.SIGKILL) || r.PID != pid {
+			if r.Reason != ReasonKilledAtExpiry || r.Signal != int(syscall.SIGKILL) || r.PID != pid {
 				t.Errorf("record %+v", r)
 			}
 			if at := r.Time.Sub(time.Now().Add(time.Duration(deadline - BoottimeNS()))); at < -time.Millisecond {
 				t.Errorf("QEMU was killed %v before the deadline", -at)
 			}
-			if err := b.client.RenewLease(t.Context(), 7, Forever); !errors.Is(err, ErrGone) {
+			if err := b.client.RenewLease(t.Context(), 7, NoLeaseDeadline); !errors.Is(err, ErrGone) {
 				t.Errorf("renewal after QEMU exited: got %v, want ErrGone", err)
 			}
 		})

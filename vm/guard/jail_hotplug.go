@@ -26,9 +26,9 @@ type QMPExecutor interface {
 // unmounts them after QEMU has closed them.
 type JailMounter struct {
 	PID int
-	// Lent reports whether path is a user-supplied disk that must keep its owner, and returns the
+	// LookupExternalDisk reports whether path is a user-supplied disk that must keep its owner, and returns the
 	// disk's data and backing files.
-	Lent func(path string) (needs disk.ReferencedFiles, lent bool, err error)
+	LookupExternalDisk func(path string) (needs disk.ReferencedFiles, lent bool, err error)
 
 	mu sync.Mutex // keeps unmountClosed from removing a file before QEMU opens it
 }
@@ -64,7 +64,7 @@ func (m *JailMounter) ExecuteQMP(ctx context.Context, qemu QMPExecutor, command 
 
 func (m *JailMounter) grantAndMount(path string, user int) (err error) {
 	j := Jail{User: user}
-	if needs, lent, err := m.Lent(path); err != nil {
+	if needs, lent, err := m.LookupExternalDisk(path); err != nil {
 		return err
 	} else if lent {
 		j.AddExternalDisk(path, needs)

@@ -43,7 +43,7 @@ type LaunchConfig struct {
 	ExitPath   string `json:"exit_path"`   // where the ExitRecord is written
 
 	Epoch      uint64 `json:"epoch"`
-	DeadlineNS int64  `json:"deadline_ns"` // CLOCK_BOOTTIME, or Forever for no lease
+	DeadlineNS int64  `json:"deadline_ns"` // CLOCK_BOOTTIME, or NoLeaseDeadline for no lease
 	// Standby is set for a QEMU that waits with -incoming and does not run the guest yet.
 	// Client.ActivateStandbyWithLease later gives it a lease, whose epoch must not be lower than
 	// Epoch.
@@ -89,7 +89,7 @@ func (l *LaunchConfig) Validate() error {
 		bad("deadline %d is not positive", l.DeadlineNS)
 	}
 	if _, ok := l.Isolation.wireNumber(); !ok {
-		bad("isolation %q is neither %s nor %s", l.Isolation, Freeze, Stop)
+		bad("isolation %q is neither %s nor %s", l.Isolation, FreezeOnLeaseExpiry, KillOnLeaseExpiry)
 	}
 	if l.StopTimeout < 0 {
 		bad("stop timeout %v is negative", l.StopTimeout)

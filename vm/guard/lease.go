@@ -10,11 +10,11 @@ type lease struct {
 
 // isExpired reports whether the guest must be stopped at time now.
 func (l *lease) isExpired(now int64) bool {
-	return l.deadline != Forever && now >= l.deadline
+	return l.deadline != NoLeaseDeadline && now >= l.deadline
 }
 
 // renew extends the deadline. The deadline never moves earlier, so duplicate or reordered renewals
-// are harmless. The exception is the deadline Forever, which guests have in a cluster without a
+// are harmless. The exception is the deadline NoLeaseDeadline, which guests have in a cluster without a
 // witness: adding a witness replaces it with a finite deadline, and removing the witness restores
 // it.
 func (l *lease) renew(now int64, epoch uint64, deadline int64) error {
@@ -28,7 +28,7 @@ func (l *lease) renew(now int64, epoch uint64, deadline int64) error {
 	case deadline <= now:
 		return errPastDeadline
 	}
-	if deadline > l.deadline || l.deadline == Forever {
+	if deadline > l.deadline || l.deadline == NoLeaseDeadline {
 		l.deadline = deadline
 	}
 	return nil

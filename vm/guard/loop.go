@@ -46,16 +46,16 @@ type eventLoop struct {
 	auxTimerAt int64 // current setting of auxTimer
 
 	exitReason ExitReason // empty unless QEMU is being terminated
-	killAt     int64      // when to send SIGKILL, or Forever
+	killAt     int64      // when to send SIGKILL, or NoLeaseDeadline
 	status     syscall.WaitStatus
 	reaped     bool
 }
 
 func newEventLoop(l *LaunchConfig, p *server, s *background) (*eventLoop, error) {
 	g := &eventLoop{
-		launch: l, server: p, background: s, pause: newPauseTracker(), killAt: Forever, auxTimerAt: Forever, epoll: -1,
+		launch: l, server: p, background: s, pause: newPauseTracker(), killAt: NoLeaseDeadline, auxTimerAt: NoLeaseDeadline, epoll: -1,
 		lease:     lease{epoch: l.Epoch, deadline: l.DeadlineNS, standby: l.Standby},
-		isolation: l.Isolation, userfault: userfault{fd: -1, stallAt: Forever},
+		isolation: l.Isolation, userfault: userfault{fd: -1, stallAt: NoLeaseDeadline},
 	}
 	var err error
 	if g.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err != nil {
@@ -159,8 +159,8 @@ func (g *eventLoop) enforceLease(now int64) {
 	switch {
 	case g.exitReason != "":
 		g.kill(g.exitReason) // a frozen QEMU cannot handle SIGTERM
-	case g.isolation == Stop:
-		g.kill(ReasonIsolated)
+	case g.isolation == KillOnLeaseExpiry:
+		g.kill(ReasonKilledAtExpiry)
 		g.background.logAsync(slog.LevelWarn, "lease expired: guest stopped", g.freezeNS)
 	default:
 		g.background.logAsync(slog.LevelWarn, "lease expired: guest frozen", g.freezeNS)
@@ -196,7 +196,7 @@ func (g *eventLoop) applyDeadline() {
 		_ = g.child.signal(unix.SIGCONT)
 		g.background.logAsync(slog.LevelInfo, "lease renewed: guest thawed", 0)
 	}
-	if g.lease.deadline != Forever && g.lease.deadline-BoottimeNS() > int64(scanMargin) {
+	if g.lease.deadline != NoLeaseDeadline && g.lease.deadline-BoottimeNS() > int64(scanMargin) {
 		g.child.scanThreads() // cache the thread IDs while the deadline is still far off
 	}
 	if err := g.armLeaseTimer(); err != nil {
@@ -234,7 +234,7 @@ func (g *eventLoop) kill(reason ExitReason) {
 	if g.exitReason == "" {
 		g.exitReason = reason
 	}
-	g.killAt = Forever
+	g.killAt = NoLeaseDeadline
 	_ = g.child.signal(unix.SIGKILL)
 }
 
@@ -249,7 +249,7 @@ func (g *eventLoop) terminate(timeout int64) {
 		return
 	}
 	now := BoottimeNS()
-	g.killAt = min(g.killAt, now+min(timeout, Forever-1-now))
+	g.killAt = min(g.killAt, now+min(timeout, NoLeaseDeadline-1-now))
 	_ = g.child.signal(unix.SIGTERM)
 }
 

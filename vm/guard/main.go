@@ -140,9 +140,9 @@ func newExitRecord(l *LaunchConfig) ExitRecord {
 
 func startFailureRecord(l *LaunchConfig, err error) *ExitRecord {
 	r := newExitRecord(l)
-	r.Code, r.Reason, r.Message = -1, ReasonFailed, err.Error()
+	r.Code, r.Reason, r.Message = -1, ReasonStartFailed, err.Error()
 	if errors.Is(err, errPastDeadline) {
-		r.Reason = ReasonExpired
+		r.Reason = ReasonExpiredBeforeStart
 	}
 	return &r
 }

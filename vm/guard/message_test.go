@@ -58,8 +58,8 @@ func TestErrorRoundTrip(t *testing.T) {
 func sampleStatus() Status {
 	return Status{
 		GuardPID: 10, PID: 11, StartTime: 12, UUID: "a-b", LaunchID: "x", Epoch: 3, Deadline: 4, Standby: true,
-		Frozen: true, Stopped: true, Freezes: 5, FreezeNS: 6, Ending: true, Pause: 7, PauseEnded: true,
-		LastPause: 8, Resuming: true, MemoryLocked: true, RealTime: true,
+		Frozen: true, AllThreadsStopped: true, Freezes: 5, LastFreezeLatencyNS: 6, Terminating: true, OpenPauseID: 7, PauseAborted: true,
+		LastPauseID: 8, Resuming: true, MemoryLocked: true, RealTime: true,
 	}
 }
 
@@ -80,8 +80,8 @@ func TestStatusRoundTrip(t *testing.T) {
 	}
 	largest := Status{
 		GuardPID: math.MaxInt32, PID: math.MaxInt32, StartTime: math.MaxUint64, UUID: strings.Repeat("u", 64),
-		LaunchID: strings.Repeat("l", 64), Epoch: math.MaxUint64, Deadline: Forever, Freezes: math.MaxUint64,
-		FreezeNS: Forever, Pause: math.MaxUint64, LastPause: math.MaxUint64,
+		LaunchID: strings.Repeat("l", 64), Epoch: math.MaxUint64, Deadline: NoLeaseDeadline, Freezes: math.MaxUint64,
+		LastFreezeLatencyNS: NoLeaseDeadline, OpenPauseID: math.MaxUint64, LastPauseID: math.MaxUint64,
 	}
 	if n := len(largest.append(appendOK(nil, math.MaxUint64))); n > maxMessage {
 		t.Errorf("a status can be %d bytes, more than maxMessage", n)

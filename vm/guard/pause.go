@@ -16,7 +16,7 @@ type pauseTracker struct {
 	id      uint64
 	owner   uint64 // serial number of the client connection that began the pause
 	timeout int64
-	due     int64 // when to abort or recheck the pause; Forever if none is open
+	due     int64 // when to abort or recheck the pause; NoLeaseDeadline if none is open
 
 	resuming    bool       // the guard has sent the QMP command `cont` and it may not have completed
 	resumeAgain bool       // another `cont` must follow the one in flight
@@ -25,7 +25,7 @@ type pauseTracker struct {
 	lastID      uint64 // highest ID so far
 }
 
-func newPauseTracker() pauseTracker { return pauseTracker{due: Forever} }
+func newPauseTracker() pauseTracker { return pauseTracker{due: NoLeaseDeadline} }
 
 // begin opens a checkpoint pause. It fails while the guard's QMP `cont` for an earlier pause is in
 // flight, because that command could resume the guest in the middle of the new pause.
@@ -46,7 +46,7 @@ func (p *pauseTracker) begin(now int64, id uint64, timeout int64, owner uint64) 
 // end closes a checkpoint pause and reports whether the guard had aborted it by resuming the guest.
 func (p *pauseTracker) end(id uint64) (aborted bool, err error) {
 	if p.open && p.id == id {
-		p.open, p.due = false, Forever
+		p.open, p.due = false, NoLeaseDeadline
 		return p.aborted, nil
 	}
 	for i := range min(p.numAborted, uint64(len(p.abortedIDs))) {
@@ -76,7 +76,7 @@ func (p *pauseTracker) drop(owner uint64) bool {
 		return false
 	}
 	p.markAborted()
-	p.open, p.due = false, Forever
+	p.open, p.due = false, NoLeaseDeadline
 	return true
 }
 

@@ -31,7 +31,7 @@ func TestPauseEndedInTime(t *testing.T) {
 	second := b.attach()
 	_ = b.client.Close()
 	b.client = second
-	if s := b.status(); s.Resuming || s.Pause != 0 || b.shared.Conts.Load() != 0 {
+	if s := b.status(); s.Resuming || s.OpenPauseID != 0 || b.shared.Conts.Load() != 0 {
 		t.Errorf("the guard interfered with a deliberately paused guest: %+v", s)
 	}
 }
@@ -46,7 +46,7 @@ func TestPauseAbortedByGuard(t *testing.T) {
 		}
 		stopGuest(t, b.launch.QMPSocket)
 		b.waitForTicks()
-		if s := b.status(); !s.PauseEnded {
+		if s := b.status(); !s.PauseAborted {
 			t.Errorf("the guest runs, but PauseEnded is not set: %+v", s)
 		}
 		// A QMP `stop` that arrives after the guard has aborted the pause must not leave the guest
@@ -68,7 +68,7 @@ func TestPauseAbortedByGuard(t *testing.T) {
 		b := startFixture(t)
 		agent, _ := b.runRole("agent", "AGENT_PAUSE=1")
 		stopGuest(t, b.launch.QMPSocket)
-		b.renew(Forever)
+		b.renew(NoLeaseDeadline)
 		b.shared.LateStop.Store(1) // the agent's stop, which QEMU reads after the guard's cont
 		_ = agent.Process.Kill()
 		b.waitForTicks()
@@ -93,7 +93,7 @@ func TestHungMonitor(t *testing.T) {
 	if err := b.client.AnnouncePause(ctx, 1, 30*time.Millisecond); err != nil {
 		t.Fatal(err)
 	}
-	b.waitUntil("pause ended", func() bool { return b.status().PauseEnded })
+	b.waitUntil("pause ended", func() bool { return b.status().PauseAborted })
 	if b.shared.Conts.Load() != 0 {
 		t.Error("a hung QEMU has continued")
 	}
@@ -108,7 +108,7 @@ func TestHungMonitor(t *testing.T) {
 	b.expireIn(200 * time.Millisecond)
 	b.waitStopped()
 	b.assertFrozen()
-	b.renew(Forever)
+	b.renew(NoLeaseDeadline)
 	b.shared.Hang.Store(0)
 	b.waitForTicks()
 	b.waitUntil("settled", func() bool { return !b.status().Resuming })
@@ -135,7 +135,7 @@ func TestIOErrorStopIsNotResumed(t *testing.T) {
 	}
 	_ = second.Close()
 	// If EndPause arrived before the guard noticed the disconnect, the pause would end normally.
-	b.waitUntil("pause dropped", func() bool { return b.status().Pause == 0 })
+	b.waitUntil("pause dropped", func() bool { return b.status().OpenPauseID == 0 })
 	if aborted, err := b.client.EndPause(t.Context(), 2); !aborted || err != nil {
 		t.Fatalf("ended %v, %v", aborted, err)
 	}

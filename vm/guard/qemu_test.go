@@ -65,7 +65,7 @@ func TestRealQEMU(t *testing.T) {
 		t.Error("a frozen QEMU answers")
 	}
 	agent.close()
-	b.renew(Forever)
+	b.renew(NoLeaseDeadline)
 	if agent, err = dialMonitor(t.Context(), agentQMP); err != nil {
 		t.Fatal(err)
 	}
@@ -110,14 +110,14 @@ func TestGuardLeavesStandbyPaused(t *testing.T) {
 	if err := b.client.AnnouncePause(t.Context(), 1, time.Millisecond); !errors.Is(err, errUnclaimed) {
 		t.Errorf("pause: %v", err)
 	}
-	if err := b.client.RenewLease(t.Context(), 7, Forever); !errors.Is(err, errUnclaimed) {
+	if err := b.client.RenewLease(t.Context(), 7, NoLeaseDeadline); !errors.Is(err, errUnclaimed) {
 		t.Errorf("renewal: %v", err)
 	}
 	time.Sleep(2 * qmpRecheckDelay)
-	if s := b.status(); !is("paused") || s.Resuming || s.LastPause != 0 || !s.Standby {
+	if s := b.status(); !is("paused") || s.Resuming || s.LastPauseID != 0 || !s.Standby {
 		t.Errorf("the guard interfered with the standby: %+v", s)
 	}
-	if err := b.client.ActivateStandbyWithLease(t.Context(), 8, Forever); err != nil {
+	if err := b.client.ActivateStandbyWithLease(t.Context(), 8, NoLeaseDeadline); err != nil {
 		t.Fatal(err)
 	}
 	if err := b.client.AnnouncePause(t.Context(), 1, time.Millisecond); err != nil {

@@ -22,9 +22,9 @@ type ActivityLogInvalidator struct {
 	File   string `json:"file"`
 }
 
-// SentinelDelay is how long the guard waits, after the agent has disconnected, before it deletes
+// ActivityLogDeleteDelay is how long the guard waits, after the agent has disconnected, before it deletes
 // the activity log of recent disk writes. If QEMU exits within that time, the log is kept.
-const SentinelDelay = time.Second
+const ActivityLogDeleteDelay = time.Second
 
 type sentinelServer struct {
 	file     string
@@ -67,7 +67,7 @@ func (s *sentinelServer) run(ctx context.Context, log *slog.Logger) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(SentinelDelay):
+		case <-time.After(ActivityLogDeleteDelay):
 		}
 		if err := removeDurably(s.file); err != nil {
 			log.Error("cannot remove the activity log after the agent disconnected", "error", err)
@@ -88,9 +88,9 @@ func removeDurably(path string) error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-// ErrNoSentinel means that the guard is from a release that does not delete the activity log when
+// ErrNoActivityLogInvalidator means that the guard is from a release that does not delete the activity log when
 // the agent disconnects.
-var ErrNoSentinel = errors.New("the guest was started by an earlier version of vmctl")
+var ErrNoActivityLogInvalidator = errors.New("the guest was started by an earlier version of vmctl")
 
 // ConnectActivityLogInvalidator connects to the socket on which a guard watches for the agent's
 // exit. The caller may create the activity log of recent disk writes only while the connection is
@@ -98,7 +98,7 @@ var ErrNoSentinel = errors.New("the guest was started by an earlier version of v
 func ConnectActivityLogInvalidator(ctx context.Context, socket string) (io.Closer, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, ErrNoSentinel
+		return nil, ErrNoActivityLogInvalidator
 	}
 	if err != nil {
 		return nil, fmt.Errorf("connect to the guard's sentinel: %w", err)

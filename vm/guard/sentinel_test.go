@@ -38,8 +38,8 @@ func TestSentinel(t *testing.T) {
 		"the agent stays":      {func(net.Conn, func()) {}, true},
 		"the agent ends":       {func(agent net.Conn, _ func()) { agent.Close() }, false},
 		"QEMU ends":            {func(_ net.Conn, endQEMU func()) { endQEMU() }, true},
-		"QEMU ends soon after": {func(agent net.Conn, endQEMU func()) { agent.Close(); time.Sleep(SentinelDelay / 2); endQEMU() }, true},
-		"QEMU ends much later": {func(agent net.Conn, endQEMU func()) { agent.Close(); time.Sleep(2 * SentinelDelay); endQEMU() }, false},
+		"QEMU ends soon after": {func(agent net.Conn, endQEMU func()) { agent.Close(); time.Sleep(ActivityLogDeleteDelay / 2); endQEMU() }, true},
+		"QEMU ends much later": {func(agent net.Conn, endQEMU func()) { agent.Close(); time.Sleep(2 * ActivityLogDeleteDelay); endQEMU() }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

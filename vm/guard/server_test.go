@@ -53,7 +53,7 @@ func TestBrokenClientsDoNoHarm(t *testing.T) {
 	b.expireIn(200 * time.Millisecond)
 	b.waitStopped()
 	b.assertFrozen()
-	b.renew(Forever)
+	b.renew(NoLeaseDeadline)
 	b.waitForTicks()
 }
 

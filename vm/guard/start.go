@@ -184,9 +184,9 @@ func launchExitRecord(l LaunchConfig) (*ExitRecord, bool) {
 
 func startError(r *ExitRecord) error {
 	switch r.Reason {
-	case ReasonExpired:
+	case ReasonExpiredBeforeStart:
 		return fmt.Errorf("%w: the lease ended before QEMU was started; get a new one and start again", errPastDeadline)
-	case ReasonFailed:
+	case ReasonStartFailed:
 		return errors.New(r.Message)
 	}
 	return &QEMUExitedError{Record: r, Detail: "QEMU exited immediately"}

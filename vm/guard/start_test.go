@@ -23,8 +23,8 @@ func TestStartFailures(t *testing.T) {
 		wantText string
 		reason   ExitReason
 	}{
-		{"expired", func(l *LaunchConfig) { l.DeadlineNS = BoottimeNS() - 1 }, errPastDeadline, "get a new one and start again", ReasonExpired},
-		{"no program", func(l *LaunchConfig) { l.Argv = []string{"qemu-system-none"} }, nil, "qemu-system-none", ReasonFailed},
+		{"expired", func(l *LaunchConfig) { l.DeadlineNS = BoottimeNS() - 1 }, errPastDeadline, "get a new one and start again", ReasonExpiredBeforeStart},
+		{"no program", func(l *LaunchConfig) { l.Argv = []string{"qemu-system-none"} }, nil, "qemu-system-none", ReasonStartFailed},
 		{"QEMU fails", func(l *LaunchConfig) { l.Env = append(l.Env, "FAKE_EXIT=1") }, ErrGone, "cannot open disk", ReasonExited},
 		{"no log", func(l *LaunchConfig) { l.LogPath = "/nonexistent/log" }, nil, "/nonexistent/log", ""},
 		{"relative", func(l *LaunchConfig) { l.Socket = "guard.sock" }, nil, "absolute", ""},
@@ -47,7 +47,7 @@ func TestStartFailures(t *testing.T) {
 			if r, err := readExitRecord(b.launch.ExitPath); c.reason != r.Reason {
 				t.Errorf("record %+v, %v; want reason %q", r, err, c.reason)
 			}
-			if c.reason == ReasonExpired && b.shared.ticks() != 0 {
+			if c.reason == ReasonExpiredBeforeStart && b.shared.ticks() != 0 {
 				t.Error("QEMU was started without a lease")
 			}
 		})
@@ -122,10 +122,10 @@ func TestStandbyIsClaimedOnce(t *testing.T) {
 	b.launch.Standby = true
 	b.start()
 	ctx := t.Context()
-	if err := b.client.ActivateStandbyWithLease(ctx, 6, Forever); !errors.Is(err, errStaleEpoch) {
+	if err := b.client.ActivateStandbyWithLease(ctx, 6, NoLeaseDeadline); !errors.Is(err, errStaleEpoch) {
 		t.Errorf("stale claim: %v", err)
 	}
-	if err := b.client.RenewLease(ctx, 7, Forever); !errors.Is(err, errUnclaimed) {
+	if err := b.client.RenewLease(ctx, 7, NoLeaseDeadline); !errors.Is(err, errUnclaimed) {
 		t.Errorf("renewal before the claim: %v", err)
 	}
 	if err := b.client.AnnouncePause(ctx, 1, time.Millisecond); !errors.Is(err, errUnclaimed) {
@@ -140,13 +140,13 @@ func TestStandbyIsClaimedOnce(t *testing.T) {
 		}
 	}
 	b.waitStopped()
-	if err := b.client.RenewLease(ctx, 7, Forever); !errors.Is(err, errStaleEpoch) {
+	if err := b.client.RenewLease(ctx, 7, NoLeaseDeadline); !errors.Is(err, errStaleEpoch) {
 		t.Errorf("renewal under the standby's epoch: %v", err)
 	}
-	if err := b.client.ActivateStandbyWithLease(ctx, 10, Forever); !errors.Is(err, errNotStandby) {
+	if err := b.client.ActivateStandbyWithLease(ctx, 10, NoLeaseDeadline); !errors.Is(err, errNotStandby) {
 		t.Errorf("second claim: %v", err)
 	}
-	if err := b.client.RenewLease(ctx, 9, Forever); err != nil {
+	if err := b.client.RenewLease(ctx, 9, NoLeaseDeadline); err != nil {
 		t.Errorf("renewal: %v", err)
 	}
 	b.waitForTicks()

@@ -19,10 +19,10 @@ func TestLease(t *testing.T) {
 		{"earlier is kept out", 1500, 7, 1200, nil, 1500},
 		{"same", 1500, 7, 1500, nil, 1500},
 		{"after expiry", 900, 7, 1001, nil, 1001},
-		{"from Forever to a lease", Forever, 7, 1200, nil, 1200},
-		{"from a lease to Forever", 1500, 7, Forever, nil, Forever},
+		{"from Forever to a lease", NoLeaseDeadline, 7, 1200, nil, 1200},
+		{"from a lease to Forever", 1500, 7, NoLeaseDeadline, nil, NoLeaseDeadline},
 		{"at now", 1500, 7, now, errPastDeadline, 1500},
-		{"past, from Forever", Forever, 7, 999, errPastDeadline, Forever},
+		{"past, from Forever", NoLeaseDeadline, 7, 999, errPastDeadline, NoLeaseDeadline},
 		{"stale", 1500, 6, 2000, errStaleEpoch, 1500},
 		{"unknown", 1500, 8, 2000, errUnknownEpoch, 1500},
 		{"stale and past", 1500, 6, 1, errStaleEpoch, 1500},
@@ -38,7 +38,7 @@ func TestLease(t *testing.T) {
 			t.Errorf("deadline %d: expired(%d) is %v", now, at, !want)
 		}
 	}
-	if l.deadline = Forever; l.isExpired(Forever) {
+	if l.deadline = NoLeaseDeadline; l.isExpired(NoLeaseDeadline) {
 		t.Error("Forever expires")
 	}
 }
@@ -53,7 +53,7 @@ func TestClaim(t *testing.T) {
 		{true, 8, 2000, nil}, {true, 7, 2000, nil},
 		{true, 6, 2000, errStaleEpoch}, {true, 8, 1000, errPastDeadline}, {false, 8, 2000, errNotStandby},
 	} {
-		l := lease{epoch: 7, deadline: Forever, standby: c.standby}
+		l := lease{epoch: 7, deadline: NoLeaseDeadline, standby: c.standby}
 		err := l.claim(1000, c.epoch, c.deadline)
 		if !errors.Is(err, c.want) {
 			t.Errorf("%+v: %v", c, err)
@@ -61,7 +61,7 @@ func TestClaim(t *testing.T) {
 		if err == nil && (l.standby || l.epoch != c.epoch || l.deadline != c.deadline) {
 			t.Errorf("%+v: %+v", c, l)
 		}
-		if err != nil && (l.epoch != 7 || l.deadline != Forever) {
+		if err != nil && (l.epoch != 7 || l.deadline != NoLeaseDeadline) {
 			t.Errorf("a refused claim changed the lease: %+v", l)
 		}
 	}
@@ -77,7 +77,7 @@ func TestPauses(t *testing.T) {
 			t.Errorf("%s: %+v", what, p)
 		}
 	}
-	must("nothing is due", p.due == Forever && !p.expire(Forever))
+	must("nothing is due", p.due == NoLeaseDeadline && !p.expire(NoLeaseDeadline))
 	must("id 0", errors.Is(p.begin(0, 0, 5, 1), errMalformed))
 	must("bound 0", errors.Is(p.begin(0, 1, 0, 1), errMalformed))
 	must("bound too long", errors.Is(p.begin(0, 1, int64(maxPause)+1, 1), errMalformed))
@@ -88,7 +88,7 @@ func TestPauses(t *testing.T) {
 	must("looked at again later", p.due > 150+50 && !p.expire(151) && p.expire(p.due))
 	must("one after the other", !p.wantResume())
 	aborted, err := p.end(1)
-	must("ended", aborted && err == nil && p.due == Forever)
+	must("ended", aborted && err == nil && p.due == NoLeaseDeadline)
 	must("busy", errors.Is(p.begin(200, 2, 50, 1), errPauseBusy))
 	must("again", p.resumeDone() && p.resuming)
 	must("still busy", errors.Is(p.begin(200, 2, 50, 1), errPauseBusy))

@@ -18,16 +18,16 @@ type Status struct {
 	Deadline int64
 	Standby  bool // QEMU is a standby that has no lease and does not run the guest yet
 
-	Frozen   bool   // the lease has expired and every thread was sent SIGSTOP
-	Stopped  bool   // frozen, and the kernel confirms that all threads have stopped
-	Freezes  uint64 // how often the guest was frozen because its lease expired
-	FreezeNS int64  // latency of the last freeze, from the deadline to the last SIGSTOP
-	Ending   bool   // QEMU is being terminated
+	Frozen              bool   // the lease has expired and every thread was sent SIGSTOP
+	AllThreadsStopped   bool   // frozen, and the kernel confirms that all threads have stopped
+	Freezes             uint64 // how often the guest was frozen because its lease expired
+	LastFreezeLatencyNS int64  // latency of the last freeze, from the deadline to the last SIGSTOP
+	Terminating         bool   // QEMU is being terminated
 
-	Pause      uint64 // ID of the open checkpoint pause, or 0
-	PauseEnded bool   // the guard has aborted that checkpoint pause and resumes the guest itself
-	LastPause  uint64 // highest pause ID so far; the next must be higher
-	Resuming   bool   // the guard is resuming the guest after an aborted pause
+	OpenPauseID  uint64 // ID of the open checkpoint pause, or 0
+	PauseAborted bool   // the guard has aborted that checkpoint pause and resumes the guest itself
+	LastPauseID  uint64 // highest pause ID so far; the next must be higher
+	Resuming     bool   // the guard is resuming the guest after an aborted pause
 
 	MemoryLocked bool // mlockall succeeded, so swapping cannot delay the guard
 	RealTime     bool // SCHED_FIFO was granted, so CPU load cannot delay the guard
@@ -57,13 +57,13 @@ func (s *Status) append(b []byte) []byte {
 	number("deadline", uint64(s.Deadline))
 	flag("standby", s.Standby)
 	flag("frozen", s.Frozen)
-	flag("stopped", s.Stopped)
+	flag("stopped", s.AllThreadsStopped)
 	number("freezes", s.Freezes)
-	number("freeze-ns", uint64(s.FreezeNS))
-	flag("ending", s.Ending)
-	number("pause", s.Pause)
-	flag("pause-ended", s.PauseEnded)
-	number("last-pause", s.LastPause)
+	number("freeze-ns", uint64(s.LastFreezeLatencyNS))
+	flag("ending", s.Terminating)
+	number("pause", s.OpenPauseID)
+	flag("pause-ended", s.PauseAborted)
+	number("last-pause", s.LastPauseID)
 	flag("resuming", s.Resuming)
 	flag("locked", s.MemoryLocked)
 	flag("realtime", s.RealTime)
@@ -118,19 +118,19 @@ func (s *Status) set(key, value string) error {
 	case "frozen":
 		flag(&s.Frozen)
 	case "stopped":
-		flag(&s.Stopped)
+		flag(&s.AllThreadsStopped)
 	case "freezes":
 		number(&s.Freezes)
 	case "freeze-ns":
-		signed(&s.FreezeNS)
+		signed(&s.LastFreezeLatencyNS)
 	case "ending":
-		flag(&s.Ending)
+		flag(&s.Terminating)
 	case "pause":
-		number(&s.Pause)
+		number(&s.OpenPauseID)
 	case "pause-ended":
-		flag(&s.PauseEnded)
+		flag(&s.PauseAborted)
 	case "last-pause":
-		number(&s.LastPause)
+		number(&s.LastPauseID)
 	case "resuming":
 		flag(&s.Resuming)
 	case "locked":

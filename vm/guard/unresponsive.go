@@ -29,9 +29,9 @@ func KillUnresponsive(ctx context.Context, configPath string) error {
 	return nil
 }
 
-// DescribeUnresponsive returns a message for the user about the unresponsive guard of the QEMU with
+// UnresponsiveGuardMessage returns a message for the user about the unresponsive guard of the QEMU with
 // this pid.
-func DescribeUnresponsive(qemuPID int) string {
+func UnresponsiveGuardMessage(qemuPID int) string {
 	const text = "its guard does not answer"
 	if pid := parentPID(fmt.Sprintf("/proc/%d/stat", qemuPID)); pid > 1 {
 		return fmt.Sprintf("%s; if that process was stopped, resume it with `kill -CONT %d`", text, pid)

@@ -31,7 +31,7 @@ type userfault struct {
 
 	supervised  uffd.AddressRange // guest RAM whose writes wait for the agent's fault handler, in uffd.Sync mode
 	agentSerial uint64            // serial number of the connection of the agent that handles those faults
-	stallAt     int64             // when the agent is considered stalled, or Forever
+	stallAt     int64             // when the agent is considered stalled, or NoLeaseDeadline
 }
 
 // injection is the result of uffd.InjectIntoProcess.
@@ -43,7 +43,7 @@ func (g *eventLoop) createUserfault(p *clientConn, r *request) error {
 	if r.args[0] >= uint64(len(uffdModes)) || g.userfault.requested {
 		return errMalformed
 	}
-	g.userfault = userfault{fd: -1, stallAt: Forever, mode: r.args[0], requested: true, tag: r.tag, serial: p.serial}
+	g.userfault = userfault{fd: -1, stallAt: NoLeaseDeadline, mode: r.args[0], requested: true, tag: r.tag, serial: p.serial}
 	pid, pidfd, mode := g.child.pid, g.child.pidfd, uffdModes[r.args[0]]
 	g.background.jobs <- func() {
 		fd, err := uffd.InjectIntoProcess(pid, pidfd, mode)
@@ -73,14 +73,14 @@ func (g *eventLoop) userfaultCreated(fd int) {
 // agentStallTimeout is how long the agent may go without a heartbeat while it handles the write
 // faults of guest RAM. After that, the guard lifts the write protection so that the guest does not
 // hang. Lease expiry would do the same, but some guests have no lease.
-const agentStallTimeout = 3 * uffd.Heartbeat
+const agentStallTimeout = 3 * uffd.GuardHeartbeatInterval
 
 // unprotectMemory lifts the write protection of guest RAM, which wakes the QEMU threads that wait
 // for the agent's fault handler. A thread that waits inside KVM cannot be frozen, and a guest must
 // not hang because its agent died.
 func (g *eventLoop) unprotectMemory() {
 	u := &g.userfault
-	if u.stallAt = Forever; u.supervised.Length == 0 {
+	if u.stallAt = NoLeaseDeadline; u.supervised.Length == 0 {
 		return
 	}
 	select {
@@ -159,7 +159,7 @@ func (c *Client) dupGuardFD(guardFD int) (int, error) {
 }
 
 // RenewWriteFaultWatchdog tells the guard that this client handles the write faults of a memory
-// range. The client must repeat the call every uffd.Heartbeat, and an empty range cancels it. So
+// range. The client must repeat the call every uffd.GuardHeartbeatInterval, and an empty range cancels it. So
 // that the guest cannot hang, the guard lifts the range's write protection in these cases:
 //   - The guard freezes the guest or aborts a checkpoint pause.
 //   - This connection closes, or the call is not repeated.

@@ -281,7 +281,7 @@ func (w *testNet) setAttached(up bool) {
 }
 
 // run runs a tracker on the host until the test ends. It returns once the tracker is capturing.
-func (w *testNet) run(t *testing.T, resumed *ConnResetAfterResume) *ConnTracker {
+func (w *testNet) run(t *testing.T, resumed *ResumedGuestConfig) *ConnTracker {
 	t.Helper()
 	tracker := NewConnTracker(ConnTrackerConfig{Taps: []string{"", guestTap}, Resumed: resumed, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
 	ctx, cancel := context.WithCancel(t.Context())
@@ -374,7 +374,7 @@ func TestResumeResetsOnlyBrokenConnections(t *testing.T) {
 				}
 			})
 			resumed := time.Now()
-			w.run(t, &ConnResetAfterResume{Connections: list, WaitRunning: func(context.Context) error { return nil }, OnReset: func(n int) { ended.Add(int64(n)) }})
+			w.run(t, &ResumedGuestConfig{Connections: list, WaitRunning: func(context.Context) error { return nil }, OnReset: func(n int) { ended.Add(int64(n)) }})
 			late.expectRead(late.guest, "late") // the client retransmitted in time, so the connection was not reset
 			for _, c := range []*kernelConn{answered, busy, asked} {
 				_ = c.client.SetReadDeadline(time.Now().Add(5 * time.Second))

@@ -50,7 +50,7 @@ func openCapture(tap string, all bool) (*packetSocket, error) {
 	err = errors.Join(err, s.setFilter(all),
 		unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_AUXDATA, 1),
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, captureBufferSize),
-		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, InjectedMark),
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, InjectedFrameMark),
 		unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: htons(unix.ETH_P_ALL), Ifindex: s.tap}))
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("listen on tap %s: %w", tap, err), s.file.Close())

@@ -15,13 +15,13 @@ type ConnTrackerConfig struct {
 	Taps  []string       // by NIC index; empty for a NIC without a tap
 	VLANs map[string]int // VLAN ID by tap name
 	// Resumed is set for a guest that was resumed from a checkpoint.
-	Resumed *ConnResetAfterResume
+	Resumed *ResumedGuestConfig
 	Log     *slog.Logger
 }
 
-// ConnResetAfterResume holds what a ConnTracker needs to find and reset the TCP connections that
+// ResumedGuestConfig holds what a ConnTracker needs to find and reset the TCP connections that
 // broke when the guest resumed from a checkpoint.
-type ConnResetAfterResume struct {
+type ResumedGuestConfig struct {
 	// Connections lists the guest's open TCP connections, as EncodedConnections returned them at
 	// the checkpoint or later. It is empty if nothing is known.
 	Connections []byte

@@ -127,7 +127,7 @@ func (r NICRules) toGuest() asm.Instructions {
 		return constantProgram(tcPass)
 	}
 	p := newProgram()
-	p.add(asm.LoadMem(asm.R0, asm.R6, atMark, asm.Word), asm.JEq.Imm(asm.R0, InjectedMark, "pass"),
+	p.add(asm.LoadMem(asm.R0, asm.R6, atMark, asm.Word), asm.JEq.Imm(asm.R0, InjectedFrameMark, "pass"),
 		asm.LoadMem(asm.R0, asm.R6, atTagged, asm.Word), asm.JEq.Imm(asm.R0, 0, "drop"),
 		asm.LoadMem(asm.R0, asm.R6, atTag, asm.Word), asm.And.Imm(asm.R0, 0xfff), asm.JNE.Imm(asm.R0, int32(r.VLAN), "drop"),
 		asm.Mov.Reg(asm.R1, asm.R6), asm.FnSkbVlanPop.Call(), asm.JNE.Imm(asm.R0, 0, "drop"))

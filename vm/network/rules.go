@@ -14,39 +14,41 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Values of NICRules.Filter. Empty means FilterOff.
+// Values of NICRules.SourceMACFilter. Empty means FilterOff.
 const (
 	FilterMAC = "mac"
 	FilterOff = "off"
 )
 
-// InjectedMark is the skb mark of frames that vmctl injects into a guest. They bypass the VLAN
+// InjectedFrameMark is the skb mark of frames that vmctl injects into a guest. They bypass the VLAN
 // check.
-const InjectedMark = 0x766d63
+const InjectedFrameMark = 0x766d63
 
 const maxFilterAddresses = 16
 
 // NICRules configure anti-spoofing and VLAN tagging for a NIC. They are attached to the tap itself,
 // so they survive a firewall reload and need no bridge settings.
 type NICRules struct {
-	MAC    string   // the NIC's address
-	Filter string   // FilterMAC drops frames with any other source MAC
-	IP     []string // allowed source addresses and networks; if any, implies FilterMAC
-	VLAN   int      // access VLAN: the guest's frames get this tag, and it receives only frames with the tag; 0 means no VLAN
+	MAC              string   // the NIC's address
+	SourceMACFilter  string   // FilterMAC drops frames with any other source MAC
+	AllowedSourceIPs []string // allowed source addresses and networks; if any, implies FilterMAC
+	VLAN             int      // access VLAN: the guest's frames get this tag, and it receives only frames with the tag; 0 means no VLAN
 }
 
-func (r NICRules) filtersSource() bool { return r.Filter == FilterMAC || len(r.IP) > 0 }
+func (r NICRules) filtersSource() bool {
+	return r.SourceMACFilter == FilterMAC || len(r.AllowedSourceIPs) > 0
+}
 
 // Validate validates the rules of a NIC. bridged says whether the NIC is on a bridge or private
 // network.
 func (r NICRules) Validate(bridged bool) error {
 	switch {
-	case r.Filter != "" && r.Filter != FilterMAC && r.Filter != FilterOff:
-		return fmt.Errorf("filter %q: use mac or off", r.Filter)
+	case r.SourceMACFilter != "" && r.SourceMACFilter != FilterMAC && r.SourceMACFilter != FilterOff:
+		return fmt.Errorf("filter %q: use mac or off", r.SourceMACFilter)
 	case r.VLAN < 0 || r.VLAN > 4094:
 		return fmt.Errorf("vlan %d: use 1 to 4094", r.VLAN)
-	case len(r.IP) > maxFilterAddresses:
-		return fmt.Errorf("ip is given %d times: use at most %d", len(r.IP), maxFilterAddresses)
+	case len(r.AllowedSourceIPs) > maxFilterAddresses:
+		return fmt.Errorf("ip is given %d times: use at most %d", len(r.AllowedSourceIPs), maxFilterAddresses)
 	case !bridged && (r.filtersSource() || r.VLAN != 0):
 		return errors.New("vlan, filter and ip require a NIC on a bridge or a network")
 	}
@@ -55,7 +57,7 @@ func (r NICRules) Validate(bridged bool) error {
 }
 
 func (r NICRules) prefixes() (list []netip.Prefix, err error) {
-	for _, text := range r.IP {
+	for _, text := range r.AllowedSourceIPs {
 		first, _, network := strings.Cut(text, "/")
 		addr, err := netip.ParseAddr(first)
 		prefix := netip.PrefixFrom(addr, addr.BitLen())
@@ -160,6 +162,9 @@ func CanLoadNICFilter() bool { return CheckNICFilterSupport() == nil }
 // nil if it can.
 func CheckNICFilterSupport() error {
 	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.SchedCLS, Instructions: constantProgram(tcPass)})
+	if errors.Is(err, os.ErrPermission) { // the library's text gives advice to Go programmers
+		return fmt.Errorf("load a BPF program: %w; a container or a seccomp filter may forbid it", os.ErrPermission)
+	}
 	if err != nil {
 		return err
 	}

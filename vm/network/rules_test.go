@@ -39,8 +39,8 @@ func TestAntiSpoofingProgram(t *testing.T) {
 	dhcp := func(from string) []byte {
 		return guestFrame(testMAC, unix.ETH_P_IP, map[int][]byte{atIP4: ip(from), atProtocol: {unix.IPPROTO_UDP}, atPort: {0, 67}})
 	}
-	off, byMAC := NICRules{Filter: FilterOff}, NICRules{Filter: FilterMAC}
-	byIP := NICRules{IP: []string{"10.0.0.5/24", "10.0.1.0/25", "fd00:1::/64"}}
+	off, byMAC := NICRules{SourceMACFilter: FilterOff}, NICRules{SourceMACFilter: FilterMAC}
+	byIP := NICRules{AllowedSourceIPs: []string{"10.0.0.5/24", "10.0.1.0/25", "fd00:1::/64"}}
 	for _, test := range []struct {
 		what   string
 		rules  NICRules
@@ -85,7 +85,7 @@ func TestAntiSpoofingProgram(t *testing.T) {
 
 func TestInvalidRules(t *testing.T) {
 	for want, rules := range map[string]NICRules{
-		"use mac or off": {Filter: "on"}, "use 1 to 4094": {VLAN: 4095}, "use an address": {IP: []string{"10.0.0"}}, "at most 16": {IP: make([]string, 17)},
+		"use mac or off": {SourceMACFilter: "on"}, "use 1 to 4094": {VLAN: 4095}, "use an address": {AllowedSourceIPs: []string{"10.0.0"}}, "at most 16": {AllowedSourceIPs: make([]string, 17)},
 	} {
 		if err := rules.Validate(true); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: %v", rules, err)

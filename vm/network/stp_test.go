@@ -21,7 +21,7 @@ func ip(t *testing.T, args string) string {
 	return string(out)
 }
 
-// A bridge with STP blocks a new port for twice its forward delay. A tap in LinkReady has already
+// A bridge with STP blocks a new port for twice its forward delay. A tap in LinkUpDroppingFrames has already
 // passed that delay at failover, and delivers no stale frames to the guest.
 func TestReadyOnSpanningTree(t *testing.T) {
 	enterNewNetns(t)
@@ -29,7 +29,7 @@ func TestReadyOnSpanningTree(t *testing.T) {
 	ip(t, "addr add 192.0.2.1/24 broadcast + dev tree0")
 	ip(t, "link set tree0 up")
 	tap := TapName(testUUID, 0)
-	if err := errors.Join(AttachTap(tap, "tree0", testMAC, 1), SetTapLinkState(tap, LinkReady)); err != nil {
+	if err := errors.Join(AttachTap(tap, "tree0", testMAC, 1), SetTapLinkState(tap, LinkUpDroppingFrames)); err != nil {
 		t.Fatal(err)
 	}
 	guest, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)

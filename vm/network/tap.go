@@ -24,8 +24,8 @@ var (
 	ErrTapInUse = errors.New("tap is in use")
 )
 
-// BridgeAdvice tells the user how to give a bridge an uplink.
-const BridgeAdvice = `add the host's NIC to it, as described in /usr/share/doc/vmctl/docs/guides/production-hosts.md under "Bridge"`
+// BridgeUplinkAdvice tells the user how to give a bridge an uplink.
+const BridgeUplinkAdvice = `add the host's NIC to it, as described in /usr/share/doc/vmctl/docs/guides/production-hosts.md under "Bridge"`
 
 const tapPrefix = "vmc"
 
@@ -175,18 +175,18 @@ type TapLinkState int
 
 // States of a tap as a bridge port.
 const (
-	LinkDown  TapLinkState = iota
-	LinkReady              // the bridge port is up, but frames for the guest are dropped
+	LinkDown             TapLinkState = iota
+	LinkUpDroppingFrames              // the bridge port is up, but frames for the guest are dropped
 	LinkUp
 )
 
 // tapQueueLen is the number of packets queued for the tap's reader. It is the kernel's default.
 const tapQueueLen = 1000
 
-// SetTapLinkState sets the state of a tap created by AttachTap. In LinkDown and LinkReady, frames
-// for the guest are dropped, so none pile up before QEMU reads them. LinkReady is for a guest that
+// SetTapLinkState sets the state of a tap created by AttachTap. In LinkDown and LinkUpDroppingFrames, frames
+// for the guest are dropped, so none pile up before QEMU reads them. LinkUpDroppingFrames is for a guest that
 // may soon arrive on this host. A bridge with STP, the default of netplan and NetworkManager,
-// blocks a port for 30 seconds after it comes up, and LinkReady lets that time pass in advance.
+// blocks a port for 30 seconds after it comes up, and LinkUpDroppingFrames lets that time pass in advance.
 func SetTapLinkState(tap string, state TapLinkState) error {
 	if !managedTapPattern.MatchString(tap) {
 		return fmt.Errorf("set link of tap %s: not a name given by vmctl", tap)
@@ -196,7 +196,7 @@ func SetTapLinkState(tap string, state TapLinkState) error {
 		switch state {
 		case LinkDown:
 			err = netlink.LinkSetDown(link)
-		case LinkReady:
+		case LinkUpDroppingFrames:
 			err = errors.Join(netlink.LinkSetTxQLen(link, 0), netlink.LinkSetUp(link))
 		case LinkUp:
 			err = errors.Join(netlink.LinkSetTxQLen(link, tapQueueLen), netlink.LinkSetUp(link))
@@ -260,13 +260,13 @@ func findBridge(name string) (netlink.Link, error) {
 	}
 	link, err := netlink.LinkByName(name)
 	if isLinkNotFound(err) {
-		return nil, fmt.Errorf("%w: %s: create it, and %s", errNoBridge, name, BridgeAdvice)
+		return nil, fmt.Errorf("%w: %s: create it, and %s", errNoBridge, name, BridgeUplinkAdvice)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("look up bridge %s: %w", name, err)
 	}
 	if link.Type() != "bridge" {
-		return nil, fmt.Errorf("%w: %s is a %s, not a Linux bridge: create one, and %s", errNoBridge, name, link.Type(), BridgeAdvice)
+		return nil, fmt.Errorf("%w: %s is a %s, not a Linux bridge: create one, and %s", errNoBridge, name, link.Type(), BridgeUplinkAdvice)
 	}
 	return link, nil
 }

@@ -131,7 +131,7 @@ func TestAttachDuringLinkChurn(t *testing.T) {
 
 // A tap is reattached after a restart of the host's network has recreated its bridge.
 func TestReattachTap(t *testing.T) {
-	for name, link := range map[string]TapLinkState{"down": LinkDown, "waits for a guest": LinkReady} {
+	for name, link := range map[string]TapLinkState{"down": LinkDown, "waits for a guest": LinkUpDroppingFrames} {
 		t.Run(name, func(t *testing.T) { testReattachTap(t, link) })
 	}
 }
@@ -160,7 +160,7 @@ func testReattachTap(t *testing.T, link TapLinkState) {
 	}
 	before := mustLink(t, "br0").Attrs().HardwareAddr.String()
 	try("with a new bridge", true, nil)
-	if a := mustLink(t, tap).Attrs(); a.MasterIndex != mustLink(t, "br0").Attrs().Index || a.MTU != 1300 || (a.Flags&net.FlagUp != 0) != (link == LinkReady) || link == LinkReady && a.TxQLen != 0 {
+	if a := mustLink(t, tap).Attrs(); a.MasterIndex != mustLink(t, "br0").Attrs().Index || a.MTU != 1300 || (a.Flags&net.FlagUp != 0) != (link == LinkUpDroppingFrames) || link == LinkUpDroppingFrames && a.TxQLen != 0 {
 		t.Errorf("wrong tap attributes: %+v", a)
 	}
 	if now := mustLink(t, "br0").Attrs().HardwareAddr.String(); now != before {

@@ -23,7 +23,7 @@ func BridgesWithUplink() ([]string, error) {
 	}
 	hasUplink := map[int]bool{}
 	for _, link := range links {
-		if _, tap := link.(*netlink.Tuntap); !tap && !strings.HasPrefix(link.Attrs().Name, ServicePortPrefix) {
+		if _, tap := link.(*netlink.Tuntap); !tap && !strings.HasPrefix(link.Attrs().Name, VIPVethNamePrefix) {
 			hasUplink[link.Attrs().MasterIndex] = true
 		}
 	}

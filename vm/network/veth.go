@@ -9,9 +9,9 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// ServicePortPrefix is the name prefix of the veth ports that connect the network namespace of a
+// VIPVethNamePrefix is the name prefix of the veth ports that connect the network namespace of a
 // virtual IP to a bridge.
-const ServicePortPrefix = "vms-"
+const VIPVethNamePrefix = "vms-"
 
 // attachNamespace connects a network namespace to a bridge with a veth pair. The bridge end is
 // named port; the namespace end is eth0 and has the given MAC address.

@@ -68,7 +68,7 @@ func (s *serviceNamespace) inside(f func() error) error {
 
 func openServiceNamespace(node string, vip VIP) (_ *serviceNamespace, err error) {
 	sum := sha256.Sum256(fmt.Append(nil, node, vip.Address.Addr()))
-	s := &serviceNamespace{VIP: vip, port: fmt.Sprintf("%s%x", ServicePortPrefix, vip.Address.Addr().As4()), mac: slices.Concat(serviceMACPrefix, sum[:4]), seen: map[netip.AddrPort]bool{}}
+	s := &serviceNamespace{VIP: vip, port: fmt.Sprintf("%s%x", VIPVethNamePrefix, vip.Address.Addr().As4()), mac: slices.Concat(serviceMACPrefix, sum[:4]), seen: map[netip.AddrPort]bool{}}
 	if err := onLockedThread(func() (err error) { s.handle, err = netns.New(); return err }); err != nil {
 		return nil, fmt.Errorf("create a network namespace: %w", err)
 	}

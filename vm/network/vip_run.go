@@ -92,22 +92,22 @@ func runServiceOnce(ctx context.Context, node string, service func() *VIPService
 func (s *serviceNamespace) checkHealth(ctx context.Context, service *VIPService, failed map[netip.AddrPort]int) (healthy []netip.AddrPort, down []string) {
 	ctx, cancel := context.WithTimeout(ctx, healthCheckTimeout)
 	defer cancel()
-	good := make([]bool, len(service.Instances))
+	good := make([]bool, len(service.Backends))
 	var all sync.WaitGroup
-	for i, target := range service.Instances {
-		path := service.Check
-		if target.Port() != service.Instances[0].Port() { // send the HTTP check only to the first port, because the others may use TLS
+	for i, target := range service.Backends {
+		path := service.HealthCheckPath
+		if target.Port() != service.Backends[0].Port() { // send the HTTP check only to the first port, because the others may use TLS
 			path = ""
 		}
 		all.Go(func() { good[i] = s.isHealthy(ctx, target, path) })
 	}
 	all.Wait()
-	for i, target := range service.Instances {
+	for i, target := range service.Backends {
 		if failed[target]++; good[i] {
 			failed[target], s.seen[target] = 0, true
 		}
-		first := service.Instances[slices.IndexFunc(service.Instances, func(o netip.AddrPort) bool { return o.Addr() == target.Addr() })]
-		if failed[target] >= maxCheckFailures || service.Check != "" && failed[first] >= maxCheckFailures {
+		first := service.Backends[slices.IndexFunc(service.Backends, func(o netip.AddrPort) bool { return o.Addr() == target.Addr() })]
+		if failed[target] >= maxCheckFailures || service.HealthCheckPath != "" && failed[first] >= maxCheckFailures {
 			down = append(down, target.String())
 		} else if s.seen[target] {
 			healthy = append(healthy, target)

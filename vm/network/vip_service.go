@@ -22,14 +22,14 @@ type VIP struct {
 // balanced.
 type VIPService struct {
 	VIP
-	Instances []netip.AddrPort
-	Check     string // HTTP path of the health check; if empty, a TCP connect suffices
+	Backends        []netip.AddrPort
+	HealthCheckPath string // HTTP path of the health check; if empty, a TCP connect suffices
 }
 
 // ParseVIPService validates a service as users specify it. Each address in backendIPs becomes one
 // instance per port.
 func ParseVIPService(bridge, vipPrefix, gateway, healthCheckPath string, ports []int, backendIPs []string) (s VIPService, err error) {
-	s.Bridge, s.Check = bridge, healthCheckPath
+	s.Bridge, s.HealthCheckPath = bridge, healthCheckPath
 	if s.Address, err = netip.ParsePrefix(vipPrefix); err != nil || !s.Address.Addr().Is4() || !s.Address.Addr().IsGlobalUnicast() || s.Address == s.Address.Masked() {
 		return s, fmt.Errorf("address %q: use an IPv4 address with a prefix length, such as 192.168.1.80/24", vipPrefix)
 	}
@@ -58,8 +58,8 @@ func ParseVIPService(bridge, vipPrefix, gateway, healthCheckPath string, ports [
 			if err != nil {
 				return s, err
 			}
-			if instance := netip.AddrPortFrom(addr, uint16(port)); !slices.Contains(s.Instances, instance) {
-				s.Instances = append(s.Instances, instance)
+			if instance := netip.AddrPortFrom(addr, uint16(port)); !slices.Contains(s.Backends, instance) {
+				s.Backends = append(s.Backends, instance)
 			}
 		}
 	}

@@ -17,7 +17,7 @@ func TestParseService(t *testing.T) {
 		change(&w)
 		return ParseVIPService(w.bridge, w.address, w.gateway, w.check, w.ports, w.to)
 	}
-	if s, err := parse(func(*options) {}); err != nil || fmt.Sprint(s.Instances) != "[10.0.0.81:80 10.0.0.82:80 10.0.0.81:443 10.0.0.82:443]" {
+	if s, err := parse(func(*options) {}); err != nil || fmt.Sprint(s.Backends) != "[10.0.0.81:80 10.0.0.82:80 10.0.0.81:443 10.0.0.82:443]" {
 		t.Errorf("%+v, %v", s, err)
 	}
 	if s, err := parse(func(w *options) { w.gateway = "" }); err != nil || s.Gateway.IsValid() {

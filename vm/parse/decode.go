@@ -30,9 +30,9 @@ func (p Problems) Error() string { return strings.Join(p, "\n  ") }
 // ErrorHints holds the user-facing wording for error messages about the Go types that a file is
 // decoded into.
 type ErrorHints struct {
-	StructNames map[string]string // by Go struct name: what to call the struct in a message, such as "a disk"
-	Expected    map[string]string // by qualified type name: the kind of value expected
-	Synonyms    map[string]string // maps top-level keys that users know from other tools to vmctl's keys
+	StructNames         map[string]string // by Go struct name: what to call the struct in a message, such as "a disk"
+	ExpectedValueByType map[string]string // by qualified type name: the kind of value expected
+	Synonyms            map[string]string // maps top-level keys that users know from other tools to vmctl's keys
 }
 
 // builtinExpected describes, for error messages, the value that each built-in Go type expects.
@@ -104,7 +104,7 @@ var typeErrorPattern = regexp.MustCompile("^(line \\d+: )cannot unmarshal !!\\w+
 // explain rewrites a type error from the YAML decoder in user-facing terms.
 func (w ErrorHints) explain(text string) string {
 	all := maps.Clone(builtinExpected)
-	maps.Copy(all, w.Expected)
+	maps.Copy(all, w.ExpectedValueByType)
 	if m := typeErrorPattern.FindStringSubmatch(text); m != nil && all[m[3]] != "" {
 		return m[1] + strings.TrimPrefix(m[2]+": ", ": ") + all[m[3]] + " is expected here"
 	}

@@ -75,7 +75,7 @@ func TestDecodeRejects(t *testing.T) {
 		"[1]":                             "line 1: a thing is expected here",
 	} {
 		var w whole
-		err := DecodeYAML([]byte(file), &w, ErrorHints{StructNames: map[string]string{"whole": "a thing"}, Expected: map[string]string{"parse.whole": "a thing"}})
+		err := DecodeYAML([]byte(file), &w, ErrorHints{StructNames: map[string]string{"whole": "a thing"}, ExpectedValueByType: map[string]string{"parse.whole": "a thing"}})
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v; want %s", file, err, want)
 		}

@@ -7,8 +7,8 @@ import (
 
 // GuestLivenessSignals holds the signs of life that QEMU can observe without the guest's cooperation.
 type GuestLivenessSignals struct {
-	// PortOpen means that a program in the guest has the virtio-serial port open.
-	PortOpen bool
+	// SerialPortOpen means that a program in the guest has the virtio-serial port open.
+	SerialPortOpen bool
 	// DiskOps is the total number of the guest's reads, writes, flushes and discards.
 	DiskOps uint64
 }
@@ -24,7 +24,7 @@ func QueryGuestLivenessSignals(ctx context.Context, c Executor, portChardev stri
 		return activity, fmt.Errorf("query guest activity: %w", err)
 	}
 	for _, p := range ports {
-		activity.PortOpen = activity.PortOpen || p.Label == portChardev && p.Open
+		activity.SerialPortOpen = activity.SerialPortOpen || p.Label == portChardev && p.Open
 	}
 	var disks []struct {
 		Stats struct {

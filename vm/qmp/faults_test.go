@@ -74,7 +74,7 @@ func TestDialFailures(t *testing.T) {
 func TestDialSkipsStaleMessages(t *testing.T) {
 	s := qmptest.NewUnstartedServer(t)
 	s.Greeting = `{"return": {"status": "wrong"}, "id": "1"}` + "\r\n" + `{"event": "STOP"}` +
-		qmptest.Greeting72 + `{"error": {"class": "GenericError", "desc": "x"}, "id": "0"}`
+		qmptest.QEMU72Greeting + `{"error": {"class": "GenericError", "desc": "x"}, "id": "0"}`
 	s.Listen(t)
 	s.SetReply("query-status", map[string]any{"status": "running", "running": true})
 	status, err := qmp.QueryStatus(testContext(t), dial(t, s.SocketPath()))

@@ -9,10 +9,10 @@ import (
 // NICOutputRedirector redirects the frames that a NIC sends to another process, which sends back
 // those that may leave the host. It is the QEMU side of output buffering.
 type NICOutputRedirector struct {
-	Name   string // prefix of the QEMU object and chardev IDs
-	Netdev string // ID of the NIC's backend
-	Out    string // unix socket on which QEMU emits each frame
-	In     string // unix socket on which QEMU reinjects frames
+	Name           string // prefix of the QEMU object and chardev IDs
+	Netdev         string // ID of the NIC's backend
+	FromQEMUSocket string // unix socket on which QEMU emits each frame
+	ToQEMUSocket   string // unix socket on which QEMU reinjects frames
 }
 
 // chardevIDs returns the IDs of the filter's two chardevs.
@@ -26,7 +26,7 @@ func (f NICOutputRedirector) OpenSockets(ctx context.Context, c Executor) error 
 		return err
 	}
 	out, in := f.chardevIDs()
-	for name, path := range map[string]string{out: f.Out, in: f.In} {
+	for name, path := range map[string]string{out: f.FromQEMUSocket, in: f.ToQEMUSocket} {
 		if existing[name] {
 			continue
 		}

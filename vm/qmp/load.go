@@ -32,7 +32,7 @@ func LoadDeviceState(ctx context.Context, c FDPassingExecutor, deviceState io.Re
 	case err != nil:
 		return fmt.Errorf("qmp: read the device state to load: %w", err)
 	case len(state) > maxStateSize:
-		return fmt.Errorf("qmp: the device state is larger than %d MiB: %w", maxStateSize>>20, ErrNotState)
+		return fmt.Errorf("qmp: the device state is larger than %d MiB: %w", maxStateSize>>20, ErrNotDeviceState)
 	}
 	if err := checkState(state); err != nil {
 		return fmt.Errorf("qmp: the device state to load: %w", err)

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrNotState means that the data is not a device state saved by QEMU.
-var ErrNotState = errors.New("not a QEMU device state")
+// ErrNotDeviceState means that the data is not a device state saved by QEMU.
+var ErrNotDeviceState = errors.New("not a QEMU device state")
 
 // stateMagic ("QEVM") starts every device state and migration stream.
 const stateMagic = 0x5145564d
@@ -131,7 +131,7 @@ func (s *DeviceStateFile) Close(ctx context.Context) error {
 
 func checkState(state []byte) error {
 	if len(state) < 8 || binary.BigEndian.Uint32(state) != stateMagic {
-		return ErrNotState
+		return ErrNotDeviceState
 	}
 	return nil
 }

@@ -135,7 +135,7 @@ func TestLoadDeviceState(t *testing.T) {
 		// Unreadable or invalid data is never sent to QEMU.
 		broken := io.MultiReader(bytes.NewReader(state[:100]), iotest.ErrReader(io.ErrClosedPipe))
 		wantError(t, qmp.LoadDeviceState(ctx, c, broken), io.ErrClosedPipe)
-		wantError(t, qmp.LoadDeviceState(ctx, c, bytes.NewReader(make([]byte, 100))), qmp.ErrNotState)
+		wantError(t, qmp.LoadDeviceState(ctx, c, bytes.NewReader(make([]byte, 100))), qmp.ErrNotDeviceState)
 
 		check(t, qmp.LoadDeviceState(ctx, c, bytes.NewReader(state)))
 		status, err := qmp.QueryStatus(ctx, c)

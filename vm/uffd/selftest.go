@@ -15,6 +15,9 @@ import (
 // The kernel version is no guide, because distributions backport these features and containers
 // filter them.
 var SupportedMode = sync.OnceValues(func() (WriteFaultMode, error) {
+	if err := checkPidfdGetfd(); err != nil {
+		return "", err
+	}
 	asyncErr := SelfTest(Async)
 	if asyncErr == nil {
 		return Async, nil
@@ -24,6 +27,21 @@ var SupportedMode = sync.OnceValues(func() (WriteFaultMode, error) {
 	}
 	return Sync, nil
 })
+
+// checkPidfdGetfd tries the system call that fetches the userfaultfd from QEMU. The seccomp filters
+// of containers often block that call alone.
+func checkPidfdGetfd() error {
+	self, err := unix.PidfdOpen(os.Getpid(), 0)
+	if err != nil {
+		return os.NewSyscallError("pidfd_open", err)
+	}
+	defer unix.Close(self)
+	fd, err := unix.PidfdGetfd(self, self, 0)
+	if err != nil {
+		return os.NewSyscallError("pidfd_getfd", err)
+	}
+	return unix.Close(fd)
+}
 
 // Open creates a userfaultfd for the calling process.
 func Open(mode WriteFaultMode) (*os.File, error) {
@@ -99,7 +117,7 @@ func selfTest(mode WriteFaultMode) (err error) {
 	// Make the second 2 MiB of the region a huge page, if one is available.
 	p.ram[chunkSize] = 1
 	huge := unix.Madvise(p.ram[chunkSize:], unix.MADV_COLLAPSE) == nil
-	if p.tracker, err = TrackDirtyPages(DirtyTrackingTarget{PID: os.Getpid(), RAM: fmt.Sprintf("/proc/self/fd/%d", fd), Mode: mode, Descriptor: descriptor}); err != nil {
+	if p.tracker, err = TrackDirtyPages(DirtyTrackingTarget{PID: os.Getpid(), RAMPath: fmt.Sprintf("/proc/self/fd/%d", fd), Mode: mode, UserfaultFD: descriptor}); err != nil {
 		return err
 	}
 	p.tracker.huge = huge && mode == Async

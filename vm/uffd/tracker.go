@@ -13,15 +13,15 @@ import (
 
 // DirtyTrackingTarget identifies the process and the RAM file to track.
 type DirtyTrackingTarget struct {
-	PID  int
-	RAM  string
-	Mode WriteFaultMode
-	// Descriptor is a userfaultfd of the process. The tracker closes it, even if tracking fails to
+	PID     int
+	RAMPath string
+	Mode    WriteFaultMode
+	// UserfaultFD is a userfaultfd of the process. The tracker closes it, even if tracking fails to
 	// start.
-	Descriptor *os.File
-	// Supervise tells the guard which range to unprotect if this process stalls or dies. An empty
-	// range cancels that. Supervise is used only in Sync mode and may be nil.
-	Supervise func(AddressRange) error
+	UserfaultFD *os.File
+	// RenewGuardWatchdog tells the guard which range to unprotect if this process stalls or dies. An empty
+	// range cancels that. RenewGuardWatchdog is used only in Sync mode and may be nil.
+	RenewGuardWatchdog func(AddressRange) error
 }
 
 // chunkState is how a 2 MiB chunk of RAM is tracked.
@@ -84,7 +84,7 @@ type DirtyPageTracker struct {
 // TrackDirtyPages starts tracking the target's mapping of its RAM file. The first Collect reports
 // all memory that has data.
 func TrackDirtyPages(target DirtyTrackingTarget) (_ *DirtyPageTracker, err error) {
-	t := &DirtyPageTracker{target: target, fd: int(target.Descriptor.Fd()), pidfd: -1, now: time.Now, started: time.Now()}
+	t := &DirtyPageTracker{target: target, fd: int(target.UserfaultFD.Fd()), pidfd: -1, now: time.Now, started: time.Now()}
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("track the dirty pages of process %d: %w", target.PID, errors.Join(err, t.closeFiles()))
@@ -110,17 +110,17 @@ func TrackDirtyPages(target DirtyTrackingTarget) (_ *DirtyPageTracker, err error
 	return t, nil
 }
 
-// Heartbeat is the interval at which a tracker calls DirtyTrackingTarget.Supervise again, to show the
+// GuardHeartbeatInterval is the interval at which a tracker calls DirtyTrackingTarget.RenewGuardWatchdog again, to show the
 // guard that this process is not stalled.
-const Heartbeat = time.Second
+const GuardHeartbeatInterval = time.Second
 
-// startHeartbeat calls Supervise periodically, to show that this process is not stalled, until stop
+// startHeartbeat calls RenewGuardWatchdog periodically, to show that this process is not stalled, until stop
 // is called.
 func (t *DirtyPageTracker) startHeartbeat() (stop func()) {
 	end, done := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(done)
-		ticker := time.NewTicker(Heartbeat)
+		ticker := time.NewTicker(GuardHeartbeatInterval)
 		defer ticker.Stop()
 		for {
 			select {
@@ -138,7 +138,7 @@ func (t *DirtyPageTracker) open() (err error) {
 	if t.pidfd, err = unix.PidfdOpen(t.target.PID, 0); err != nil {
 		return os.NewSyscallError("pidfd_open", err)
 	}
-	if t.ram, err = os.Open(t.target.RAM); err != nil {
+	if t.ram, err = os.Open(t.target.RAMPath); err != nil {
 		return err
 	}
 	var file unix.Stat_t
@@ -147,7 +147,7 @@ func (t *DirtyPageTracker) open() (err error) {
 		return err
 	}
 	if fs.Type != unix.TMPFS_MAGIC {
-		return fmt.Errorf("%s is not on a tmpfs", t.target.RAM)
+		return fmt.Errorf("%s is not on a tmpfs", t.target.RAMPath)
 	}
 	areas, err := readVMAs(t.target.PID)
 	if err != nil {
@@ -164,10 +164,10 @@ func (t *DirtyPageTracker) open() (err error) {
 }
 
 func (t *DirtyPageTracker) supervise(r AddressRange) error {
-	if t.target.Mode != Sync || t.target.Supervise == nil {
+	if t.target.Mode != Sync || t.target.RenewGuardWatchdog == nil {
 		return nil
 	}
-	return t.target.Supervise(r)
+	return t.target.RenewGuardWatchdog(r)
 }
 
 // Name returns the name of the tracking mode.
@@ -445,7 +445,7 @@ func (t *DirtyPageTracker) Close() error {
 }
 
 func (t *DirtyPageTracker) closeFiles() error {
-	err := t.target.Descriptor.Close()
+	err := t.target.UserfaultFD.Close()
 	if t.pidfd >= 0 {
 		err = errors.Join(err, unix.Close(t.pidfd))
 	}

@@ -53,7 +53,7 @@ func newTrackedRAM(t testing.TB, mode WriteFaultMode, huge string, size int) *tr
 	descriptor, err := Open(mode)
 	must(t, err)
 	g := &trackedRAM{file: file, ram: ram}
-	g.DirtyPageTracker, err = TrackDirtyPages(DirtyTrackingTarget{PID: os.Getpid(), RAM: file.Name(), Mode: mode, Descriptor: descriptor})
+	g.DirtyPageTracker, err = TrackDirtyPages(DirtyTrackingTarget{PID: os.Getpid(), RAMPath: file.Name(), Mode: mode, UserfaultFD: descriptor})
 	must(t, err)
 	g.clock, g.now = g.started, func() time.Time { return g.clock }
 	t.Cleanup(func() {

@@ -18,11 +18,11 @@ const finalFeedLead = 2 * time.Millisecond
 
 // DaemonConfig configures the watchdog daemon.
 type DaemonConfig struct {
-	Device      string
-	Socket      string        // socket on which the daemon serves agents
-	StopTimeout time.Duration // how long a failover allows for stopping a guest after its lease has expired
-	Open        func(path string) (Device, error)
-	Log         *slog.Logger
+	Device           string
+	Socket           string        // socket on which the daemon serves agents
+	GuestStopTimeout time.Duration // how long a failover allows for stopping a guest after its lease has expired
+	Open             func(path string) (Device, error)
+	Log              *slog.Logger
 }
 
 // daemon feeds the watchdog device. Only the goroutine that executes run may access its fields,
@@ -63,7 +63,7 @@ func newDaemon(c DaemonConfig) *daemon {
 		config: c, reports: make(chan report), added: make(chan *guard.Client), stateRequests: make(chan chan DaemonState), agentDeltas: make(chan int), leases: make(chan time.Duration),
 		guests: map[int]guestState{}, idByLaunch: map[string]int{},
 		// Assume a 1 s timeout until the device reports its own.
-		timing: computeTiming(time.Second, c.StopTimeout, 0),
+		timing: computeTiming(time.Second, c.GuestStopTimeout, 0),
 	}
 }
 
@@ -88,7 +88,7 @@ func (d *daemon) run(ctx context.Context, stop <-chan struct{}) {
 		case answer := <-d.stateRequests:
 			answer <- d.state()
 		case d.lease = <-d.leases:
-			d.timing = computeTiming(time.Duration(d.timing.timeout), d.config.StopTimeout, d.lease)
+			d.timing = computeTiming(time.Duration(d.timing.timeout), d.config.GuestStopTimeout, d.lease)
 		case n := <-d.agentDeltas:
 			d.numAgents += n
 			waiting = false
@@ -135,8 +135,8 @@ func (d *daemon) open(now int64) {
 		return
 	}
 	d.device, d.lastFeed, d.lastError = device, 0, ""
-	d.timing = computeTiming(device.Timeout(), d.config.StopTimeout, d.lease)
-	d.shortestLease = ShortestSafeLease(device.Timeout(), d.config.StopTimeout)
+	d.timing = computeTiming(device.Timeout(), d.config.GuestStopTimeout, d.lease)
+	d.shortestLease = ShortestSafeLease(device.Timeout(), d.config.GuestStopTimeout)
 	d.config.Log.Info("watchdog armed", "device", d.config.Device, "timeout", device.Timeout(), "late", time.Duration(d.timing.late))
 }
 

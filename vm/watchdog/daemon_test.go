@@ -15,7 +15,7 @@ import (
 func TestArmedOnlyUnderALease(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
-	c := b.startGuest(guard.Forever)
+	c := b.startGuest(guard.NoLeaseDeadline)
 	b.mustNotFire(500 * time.Millisecond)
 	if _, opens, _ := b.device.snapshot(); opens != 0 {
 		t.Fatal("armed for a guest without a lease")
@@ -23,7 +23,7 @@ func TestArmedOnlyUnderALease(t *testing.T) {
 	b.renew(c, 300*time.Millisecond)
 	b.waitArmed(true)
 	b.renew(c, 1500*time.Millisecond)
-	if err := c.RenewLease(t.Context(), 7, guard.Forever); err != nil { // as when the witness is removed
+	if err := c.RenewLease(t.Context(), 7, guard.NoLeaseDeadline); err != nil { // as when the witness is removed
 		t.Fatal(err)
 	}
 	b.waitArmed(false)
@@ -44,7 +44,7 @@ func TestIsolatedHostIsNotReset(t *testing.T) {
 	c := b.startGuest(guard.BoottimeNS() + 2*second)
 	b.waitArmed(true)
 	b.renew(c, 500*time.Millisecond)
-	b.waitUntil("frozen", func() bool { s, err := c.Status(t.Context()); return err == nil && s.Stopped })
+	b.waitUntil("frozen", func() bool { s, err := c.Status(t.Context()); return err == nil && s.AllThreadsStopped })
 	b.mustNotFire(2500 * time.Millisecond)
 	b.renew(c, 1500*time.Millisecond)
 	b.mustNotFire(0)
@@ -57,7 +57,7 @@ func TestStoppedGuardResetsTheHost(t *testing.T) {
 	t.Parallel()
 	longestStall := measureStalls(t)
 	b := newFixture(t)
-	other := b.startGuest(guard.Forever)
+	other := b.startGuest(guard.NoLeaseDeadline)
 	c := b.startGuest(guard.BoottimeNS() + 2*second)
 	b.waitArmed(true)
 	pid := b.guardPID(c)
@@ -164,7 +164,7 @@ func TestBrokenDevice(t *testing.T) {
 func TestWatchTwice(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
-	c := b.startGuest(guard.Forever)
+	c := b.startGuest(guard.NoLeaseDeadline)
 	for range 3 {
 		if s, err := b.agent.WatchGuard(t.Context(), c.LaunchConfig().ConfigPath); err != nil || s.Guests != 1 {
 			t.Errorf("%+v, %v", s, err)
@@ -208,7 +208,7 @@ func TestLeaseCountsBeforeTheFirstPoll(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	d := newDaemon(DaemonConfig{StopTimeout: stopTimeout})
+	d := newDaemon(DaemonConfig{GuestStopTimeout: stopTimeout})
 	d.addGuest(ctx, attached)
 	d.tasks.Wait()
 	if got := d.guests[d.serial].deadline; got != deadline {

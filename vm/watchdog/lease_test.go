@@ -53,7 +53,7 @@ func TestThreeSecondDevice(t *testing.T) {
 	const timeout, stop, deadline = 3 * time.Second, 300 * time.Millisecond, 20 * second
 	for _, freezes := range []bool{true, false} {
 		k := &daemon{timing: computeTiming(timeout, stop, ShortestSafeLease(timeout, stop)), device: &fakeDevice{}, guests: map[int]guestState{}}
-		reset := guard.Forever
+		reset := guard.NoLeaseDeadline
 		for now := 10 * second; now < 30*second && now < reset; now += second / 1000 {
 			w := guestState{deadline: min(deadline, now+3300*second/1000)}
 			if freezes && now > deadline {

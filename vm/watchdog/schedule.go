@@ -50,13 +50,13 @@ type guestState struct {
 }
 
 // hasLease reports whether the guest has a lease and therefore needs the watchdog device.
-func (w guestState) hasLease() bool { return w.deadline != guard.Forever }
+func (w guestState) hasLease() bool { return w.deadline != guard.NoLeaseDeadline }
 
 // feedDeadline returns the latest time at which the watchdog may be fed, given this guest's lease.
 // That is shortly before the lease expires, or later if the guest was just seen frozen.
 func (w guestState) feedDeadline(t timing) int64 {
 	if !w.hasLease() {
-		return guard.Forever
+		return guard.NoLeaseDeadline
 	}
 	until := w.deadline - t.early
 	if w.stoppedAt != 0 {
@@ -68,7 +68,7 @@ func (w guestState) feedDeadline(t timing) int64 {
 // feedDeadline returns the latest time at which the leases of all guests allow the watchdog to be
 // fed, and whether any guest has a lease.
 func feedDeadline(guests map[int]guestState, t timing) (until int64, leased bool) {
-	until = guard.Forever
+	until = guard.NoLeaseDeadline
 	for _, w := range guests {
 		until = min(until, w.feedDeadline(t))
 		leased = leased || w.hasLease()
@@ -90,9 +90,9 @@ func canArm(guests map[int]guestState, t timing, now int64) bool {
 // nextPollDelay returns how long to wait before polling a guard again.
 func nextPollDelay(s guard.Status, now int64) time.Duration {
 	switch {
-	case s.Deadline == guard.Forever:
+	case s.Deadline == guard.NoLeaseDeadline:
 		return 100 * time.Millisecond
-	case s.Stopped:
+	case s.AllThreadsStopped:
 		return stoppedValidity / 5
 	case s.Deadline > now: // also poll right after the deadline, when the guard has frozen the guest
 		return min(100*time.Millisecond, time.Duration(s.Deadline-now)+2*time.Millisecond)

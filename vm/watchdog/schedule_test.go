@@ -39,10 +39,10 @@ func TestFeedDeadline(t *testing.T) {
 		until  int64
 		leased bool
 	}{
-		{"nobody", nil, guard.Forever, false},
-		{"no lease", map[int]guestState{1: {deadline: guard.Forever}}, guard.Forever, false},
+		{"nobody", nil, guard.NoLeaseDeadline, false},
+		{"no lease", map[int]guestState{1: {deadline: guard.NoLeaseDeadline}}, guard.NoLeaseDeadline, false},
 		{"a lease", map[int]guestState{1: {deadline: 9 * second}}, 9*second - early, true},
-		{"the earliest counts", map[int]guestState{1: {deadline: 9 * second}, 2: {deadline: 8 * second}, 3: {deadline: guard.Forever}}, 8*second - early, true},
+		{"the earliest counts", map[int]guestState{1: {deadline: 9 * second}, 2: {deadline: 8 * second}, 3: {deadline: guard.NoLeaseDeadline}}, 8*second - early, true},
 		{"stopped", map[int]guestState{1: {deadline: 9 * second, stoppedAt: 10 * second}}, 10*second + int64(stoppedValidity), true},
 		{"stopped long ago", map[int]guestState{1: {deadline: 9 * second, stoppedAt: 2 * second}}, 9*second - early, true},
 		{"one stopped, one not", map[int]guestState{1: {deadline: 9 * second, stoppedAt: 10 * second}, 2: {deadline: 9 * second}}, 9*second - early, true},
@@ -60,11 +60,11 @@ func TestNextPollDelay(t *testing.T) {
 		s    guard.Status
 		want time.Duration
 	}{
-		{"no lease", guard.Status{Deadline: guard.Forever}, 100 * time.Millisecond},
+		{"no lease", guard.Status{Deadline: guard.NoLeaseDeadline}, 100 * time.Millisecond},
 		{"a long lease", guard.Status{Deadline: now + second}, 100 * time.Millisecond},
 		{"right after the deadline", guard.Status{Deadline: now + second/100}, 12 * time.Millisecond},
 		{"expired, still running", guard.Status{Deadline: now - 1, Frozen: true}, 5 * time.Millisecond},
-		{"stopped", guard.Status{Deadline: now - 1, Frozen: true, Stopped: true}, 50 * time.Millisecond},
+		{"stopped", guard.Status{Deadline: now - 1, Frozen: true, AllThreadsStopped: true}, 50 * time.Millisecond},
 	} {
 		if got := nextPollDelay(c.s, now); got != c.want {
 			t.Errorf("%s: %v, want %v", c.name, got, c.want)
@@ -116,7 +116,7 @@ func TestNotArmedUnderShortLeases(t *testing.T) {
 		lease int64
 		opens int
 	}{{second / 2, 0}, {2 * second, 1}} {
-		k := newDaemon(DaemonConfig{StopTimeout: 300 * time.Millisecond, Open: device.Open, Log: slog.New(slog.DiscardHandler)})
+		k := newDaemon(DaemonConfig{GuestStopTimeout: 300 * time.Millisecond, Open: device.Open, Log: slog.New(slog.DiscardHandler)})
 		for now := 10 * second; now < 20*second; now += second / 10 {
 			w := guestState{deadline: now + c.lease}
 			if now > 12*second && now < 15*second {

@@ -35,7 +35,7 @@ func TestPlaybook(t *testing.T) {
 	l, err := lab.New(ctx, binary, t.Logf)
 	must(err)
 	defer l.Close()
-	must(errors.Join(l.A.PowerOn(ctx), l.B.PowerOn(ctx), l.W.PowerOn(ctx)))
+	must(errors.Join(l.A.PowerOn(ctx), l.B.PowerOn(ctx), l.Witness.PowerOn(ctx)))
 
 	type object = map[string]any
 	inventory, err := json.Marshal(object{"all": object{
@@ -43,7 +43,7 @@ func TestPlaybook(t *testing.T) {
 		"children": object{"nodes": object{"hosts": object{"a": object{"vmctl_socket": l.A.APISocket()}, "b": object{"vmctl_socket": l.B.APISocket()}}}},
 		"vars": object{
 			"ansible_connection": "local", "ansible_python_interpreter": "/usr/bin/python3", "ansible_pipelining": true,
-			"vmctl_cluster": "shop", "vmctl_witness": "w", "vmctl_witness_address": l.W.Addr + ":7441", "vmctl_witness_state_dir": l.W.Dir(),
+			"vmctl_cluster": "shop", "vmctl_witness": "w", "vmctl_witness_address": l.Witness.Addr + ":7441", "vmctl_witness_state_dir": l.Witness.Dir(),
 			"kernel": files.Kernel, "initrd": files.Initrd, "image": files.Disk, "line": lab.GuestKernelCmdline(),
 		},
 	}})

@@ -36,7 +36,7 @@ func measureIdle(ctx context.Context, binary string, files lab.GuestBootFiles) (
 		processes := []struct {
 			name string
 			pid  int
-		}{{"agent of the owner", l.A.AgentProcess().Pid}, {"agent of the peer", l.B.AgentProcess().Pid}, {"witness", l.W.AgentProcess().Pid}, {"guard", guard}}
+		}{{"agent of the owner", l.A.AgentProcess().Pid}, {"agent of the peer", l.B.AgentProcess().Pid}, {"witness", l.Witness.AgentProcess().Pid}, {"guard", guard}}
 		var before []time.Duration
 		for _, p := range processes {
 			used, err := cpuTime(p.pid)

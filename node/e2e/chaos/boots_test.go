@@ -13,7 +13,7 @@ import (
 func TestUnexplainedBoots(t *testing.T) {
 	at := func(s int) time.Time { return time.Unix(int64(s), 0) }
 	on := func(node, token string, first, last int) lab.GuestRunPeriod {
-		return lab.GuestRunPeriod{Node: node, Token: token, First: at(first), Last: at(last)}
+		return lab.GuestRunPeriod{Node: node, BootID: token, FirstSeen: at(first), LastSeen: at(last)}
 	}
 	for name, test := range map[string]struct {
 		runPeriods []lab.GuestRunPeriod

@@ -113,7 +113,7 @@ func (c *chaos) setUp() {
 	})
 	for _, h := range c.Hosts() {
 		c.must(h.MountStateTmpfs(diskSize))
-		if h != c.W {
+		if h != c.Witness {
 			c.must(h.MountGuestRAMTmpfs(diskSize))
 		}
 	}
@@ -182,7 +182,7 @@ func (c *chaos) saveLogs() {
 	c.mu.Unlock()
 	if c.recorder != nil {
 		for _, s := range c.recorder.GuestRunPeriods() {
-			lines = append(lines, fmt.Sprintf("stint on %s %s-%s counter %d-%d token %s", s.Node, s.First.Format("15:04:05.000"), s.Last.Format("15:04:05.000"), s.From, s.To, s.Token))
+			lines = append(lines, fmt.Sprintf("stint on %s %s-%s counter %d-%d token %s", s.Node, s.FirstSeen.Format("15:04:05.000"), s.LastSeen.Format("15:04:05.000"), s.FirstStep, s.LastStep, s.BootID))
 		}
 	}
 	_ = os.WriteFile(filepath.Join(dir, "faults.log"), []byte(strings.Join(lines, "\n")+"\n"), 0o644)

@@ -187,21 +187,21 @@ type bootChecker struct{ seen int }
 func (j *bootChecker) unexplainedBoots(runPeriods []lab.GuestRunPeriod, causes []bootCause, started func(node string, from, to time.Time) bool) (violations []string) {
 	for i := max(j.seen, 1); i < len(runPeriods); i++ {
 		before, now := runPeriods[i-1], runPeriods[i]
-		if before.Token == now.Token {
+		if before.BootID == now.BootID {
 			continue
 		}
 		found := slices.ContainsFunc(causes, func(k bootCause) bool {
-			return (k.host == now.Node || k.host == "") && k.at.After(before.Last.Add(-time.Second)) && k.at.Before(now.First)
+			return (k.host == now.Node || k.host == "") && k.at.After(before.LastSeen.Add(-time.Second)) && k.at.Before(now.FirstSeen)
 		}) || slices.ContainsFunc(causes, func(k bootCause) bool {
 			// The guest may have been terminated and rebooted on its previous host, and then failed
 			// over before it sent its first status record. A power cut explains the new boot only
 			// if the previous host logged a boot; otherwise the guest should have resumed.
-			return k.host == before.Node && k.at.After(before.Last.Add(-time.Second)) && k.at.Before(now.First) &&
-				(k.kind != "power-cut" || started(before.Node, k.at, now.First))
+			return k.host == before.Node && k.at.After(before.LastSeen.Add(-time.Second)) && k.at.Before(now.FirstSeen) &&
+				(k.kind != "power-cut" || started(before.Node, k.at, now.FirstSeen))
 		})
 		if !found {
 			violations = append(violations, fmt.Sprintf("the guest booted anew on %s at %s without cause; it was on %s until %s",
-				now.Node, now.First.Format("15:04:05.000"), before.Node, before.Last.Format("15:04:05.000")))
+				now.Node, now.FirstSeen.Format("15:04:05.000"), before.Node, before.LastSeen.Format("15:04:05.000")))
 		}
 	}
 	j.seen = len(runPeriods)

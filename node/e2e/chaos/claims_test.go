@@ -87,16 +87,16 @@ func (l *claims) check(runPeriods []lab.GuestRunPeriod, counterAt func(time.Time
 	defer l.mu.Unlock()
 	for i := max(l.checkedPeriods, 1); i < len(runPeriods); i++ {
 		before, now := runPeriods[i-1], runPeriods[i]
-		if before.Token != now.Token {
+		if before.BootID != now.BootID {
 			continue // the guest rebooted
 		}
 		for _, s := range l.checkpoints {
-			if s.taken.Before(before.First) || s.reported.After(now.First) {
+			if s.taken.Before(before.FirstSeen) || s.reported.After(now.FirstSeen) {
 				continue
 			}
-			if minCounter := counterAt(s.taken); now.From < minCounter {
+			if minCounter := counterAt(s.taken); now.FirstStep < minCounter {
 				violations = append(violations, fmt.Sprintf("the guest went on on %s at counter %d, but checkpoint %d of epoch %d, which %s reported at %s, has counter %d",
-					now.Node, now.From, s.sequence, s.epoch, s.node, s.reported.Format("15:04:05.000"), minCounter))
+					now.Node, now.FirstStep, s.sequence, s.epoch, s.node, s.reported.Format("15:04:05.000"), minCounter))
 			}
 		}
 	}
@@ -111,7 +111,7 @@ func (c *chaos) summary() string {
 	resumed, booted := 0, 0
 	runPeriods := c.recorder.GuestRunPeriods()
 	for i := 1; i < len(runPeriods); i++ {
-		if runPeriods[i].Token == runPeriods[i-1].Token {
+		if runPeriods[i].BootID == runPeriods[i-1].BootID {
 			resumed++
 		} else {
 			booted++
@@ -127,9 +127,9 @@ func (c *chaos) summary() string {
 func TestClaimsCheck(t *testing.T) {
 	at := func(s int) time.Time { return time.Unix(int64(s), 0) }
 	runPeriods := []lab.GuestRunPeriod{
-		{Node: "a", First: at(1), Last: at(10), From: 1, To: 90, Token: "x"},
-		{Node: "b", First: at(13), Last: at(20), From: 80, To: 160, Token: "x"},
-		{Node: "b", First: at(30), Last: at(40), From: 1, To: 100, Token: "y"},
+		{Node: "a", FirstSeen: at(1), LastSeen: at(10), FirstStep: 1, LastStep: 90, BootID: "x"},
+		{Node: "b", FirstSeen: at(13), LastSeen: at(20), FirstStep: 80, LastStep: 160, BootID: "x"},
+		{Node: "b", FirstSeen: at(30), LastSeen: at(40), FirstStep: 1, LastStep: 100, BootID: "y"},
 	}
 	counterAt := func(t time.Time) uint64 { return uint64(t.Unix()) * 10 }
 	for name, test := range map[string]struct {

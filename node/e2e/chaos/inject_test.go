@@ -113,7 +113,7 @@ func (c *chaos) injectEnvironmentFault(ctx context.Context, h *supervisedHost, f
 	begin, end := map[string]func() error{
 		"cable-cut":         func() error { return h.UnplugNetwork(ctx) },
 		"drop-from-peer":    func() error { return h.DropPacketsFrom(ctx, peer) },
-		"drop-from-witness": func() error { return h.DropPacketsFrom(ctx, c.W) },
+		"drop-from-witness": func() error { return h.DropPacketsFrom(ctx, c.Witness) },
 		"slow-link":         func() error { return h.LimitBandwidth(ctx, 4_000_000) },
 		"full-disk":         h.FillStateDir,
 		"full-ram":          h.FillGuestRAMDir,

@@ -88,7 +88,7 @@ func (u *user) testFailover() {
 func (u *user) testConsoleHostLost() {
 	u.pressKey("p", 0, 0)
 	u.awaitElement("h1", "Healthy")
-	must(u.t, u.W.PowerCut(u.t.Context()))
+	must(u.t, u.Witness.PowerCut(u.t.Context()))
 	u.awaitElement("h1", "Needs attention")
 	u.awaitElement(".alarms li", "witness-lost · on a") // an alarm of the peer
 	u.click("[data-plug=b]", "")

@@ -63,7 +63,7 @@ func (u *user) testCreateGuest() {
 
 	// The command that the form displayed must create an identical guest.
 	command = strings.NewReplacer("vmctl vm create till", `"$0" --socket "$1" vm create twin`, "--start", "").Replace(command)
-	if out, err := exec.Command("sh", "-c", command, u.Binary, u.B.APISocket()).CombinedOutput(); err != nil {
+	if out, err := exec.Command("sh", "-c", command, u.VmctlPath, u.B.APISocket()).CombinedOutput(); err != nil {
 		u.t.Fatalf("%s: %v: %s", command, err, out)
 	}
 	if form, typed := u.normalizedSpec("till"), u.normalizedSpec("twin"); form != typed {

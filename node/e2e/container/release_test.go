@@ -31,7 +31,7 @@ func TestPairOfARelease(t *testing.T) {
 	must(err)
 	tree, err := BuildQEMUHostRootFS(ctx, filepath.Join(root, ".cache", "systemd"), *release)
 	must(err)
-	built, err := packages.Build(ctx, packages.BuildOptions{Root: root, Version: "0.2.0", Out: t.TempDir()})
+	built, err := packages.Build(ctx, packages.BuildOptions{ModuleRoot: root, Version: "0.2.0", OutputDir: t.TempDir()})
 	must(err)
 	binary, files, err := lab.BuildVmctlAndGuest(ctx, root, t.TempDir())
 	must(err)
@@ -45,7 +45,7 @@ func TestPairOfARelease(t *testing.T) {
 	t.Log(a.run("grep PRETTY_NAME /etc/os-release; systemctl --version | head -1; qemu-system-x86_64 --version | head -1"))
 	a.run("vmctl cluster init shop")
 	b.run(fmt.Sprintf("vmctl cluster join %s:7440 --token %s", l.A.Addr, strings.TrimSpace(a.run("vmctl cluster token"))))
-	must(l.W.PowerOn(ctx))
+	must(l.Witness.PowerOn(ctx))
 	must(l.AddWitness(ctx))
 
 	for to, from := range map[string]string{"/root/kernel": files.Kernel, "/root/initrd": files.Initrd, "/root/disk": files.Disk} {

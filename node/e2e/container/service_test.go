@@ -74,7 +74,7 @@ func newService(t *testing.T) service {
 	if err != nil {
 		t.Fatal(err)
 	}
-	built, err := packages.Build(t.Context(), packages.BuildOptions{Root: root, Version: "0.2.0", Out: t.TempDir()})
+	built, err := packages.Build(t.Context(), packages.BuildOptions{ModuleRoot: root, Version: "0.2.0", OutputDir: t.TempDir()})
 	if err != nil {
 		t.Fatal(err)
 	}

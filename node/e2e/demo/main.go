@@ -125,13 +125,13 @@ func failover(ctx context.Context, l *lab.Lab, recorder *lab.SplitBrainDetector,
 	if proof.Token != first.Token || proof.Broken {
 		return fmt.Errorf("the guest on b has rebooted or is corrupted: %+v", proof)
 	}
-	if minCounter := recorder.WorkloadStepCountAt(v.Checkpoint.Time.Time); runPeriod.From < minCounter {
-		return fmt.Errorf("the guest resumed at counter %d, but checkpoint %d has counter %d", runPeriod.From, v.Checkpoint.Sequence, minCounter)
+	if minCounter := recorder.WorkloadStepCountAt(v.Checkpoint.Time.Time); runPeriod.FirstStep < minCounter {
+		return fmt.Errorf("the guest resumed at counter %d, but checkpoint %d has counter %d", runPeriod.FirstStep, v.Checkpoint.Sequence, minCounter)
 	}
-	lost := int64(before.Counter) - int64(runPeriod.From) + 1
-	logStep("b RESUMED the guest: first packet %.2f s after the power cut, first HTTP response after %.2f s (goal 3 s)", runPeriod.First.Sub(cut).Seconds(), answered.Seconds())
+	lost := int64(before.Counter) - int64(runPeriod.FirstStep) + 1
+	logStep("b RESUMED the guest: first packet %.2f s after the power cut, first HTTP response after %.2f s (goal 3 s)", runPeriod.FirstSeen.Sub(cut).Seconds(), answered.Seconds())
 	logStep("   same token %s, counter continues at %d, hash chain intact", proof.Token, proof.Counter)
-	logStep("   work lost: %d steps, %.2f s (one checkpoint interval is %.1f s)", max(lost, 0), float64(max(lost, 0))/lab.BenchStepsPerSecond, v.Protection.IntervalSeconds)
+	logStep("   work lost: %d steps, %.2f s (one checkpoint interval is %.1f s)", max(lost, 0), float64(max(lost, 0))/lab.BenchmarkWorkloadRate, v.Protection.IntervalSeconds)
 	return nil
 }
 

@@ -56,7 +56,7 @@ func TestNothingIsSilentlyDisabled(t *testing.T) {
 			}
 			dirs := map[string]string{"state-dir": s.A.StateDir(), "runtime-dir": filepath.Dir(s.A.APISocket()), "ram-dir": s.A.GuestRAMDir()}
 			dirs[option] = dir(s)
-			args := []string{"netns", "exec", s.A.NetNamespace(), s.Binary, "node", "run", "--name", "a", "--accel", "tcg"}
+			args := []string{"netns", "exec", s.A.NetNamespace(), s.VmctlPath, "node", "run", "--name", "a", "--accel", "tcg"}
 			for flag, value := range dirs {
 				args = append(args, "--"+flag, value)
 			}

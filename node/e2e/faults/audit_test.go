@@ -60,7 +60,7 @@ func (s *site) runOnTerminal(args ...string) string {
 	s.must(err)
 	terminal, err := os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|unix.O_NOCTTY, 0)
 	s.must(err)
-	cmd := exec.CommandContext(s.t.Context(), s.Binary, append([]string{"--socket", s.A.APISocket()}, args...)...)
+	cmd := exec.CommandContext(s.t.Context(), s.VmctlPath, append([]string{"--socket", s.A.APISocket()}, args...)...)
 	cmd.Stdout, cmd.Stderr = terminal, terminal
 	s.must(cmd.Start())
 	terminal.Close()

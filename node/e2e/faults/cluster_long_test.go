@@ -181,7 +181,7 @@ nft add rule ip filter FORWARD oifname docker0 accept`
 			expectSuccess("vm", "rm", "--force", "there")(s)           // this guest would move to host a and be unprotected there
 			s.startSmallGuest(s.A, "here", "--protection", "restart", "--disk", "1M")
 			s.awaitProtected(s.A, "here")
-			down := exec.Command(s.Binary, "--socket", s.B.APISocket(), "node", "shutdown")
+			down := exec.Command(s.VmctlPath, "--socket", s.B.APISocket(), "node", "shutdown")
 			s.must(down.Start())
 			for began := time.Now(); problem == "" && time.Since(began) < 3*time.Second; {
 				if out, _ := s.vmctl(s.A, "status"); strings.HasPrefix(out, "PROTECTED") && strings.Contains(out, "shut down on purpose") {

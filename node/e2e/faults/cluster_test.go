@@ -46,7 +46,7 @@ func TestSetupMistakes(t *testing.T) {
 	}
 	regressFirstRelease(t, func(s *site) { s.must(s.FormCluster(s.t.Context())) }, []fault{
 		{"a join token for a witness", "a witness token is needed", func(s *site) string {
-			return expectOutput("`vmctl witness token` prints", "witness", "add", s.W.Addr+":7441", "--token", token(s, s.A, "cluster", "token"))(s)
+			return expectOutput("`vmctl witness token` prints", "witness", "add", s.Witness.Addr+":7441", "--token", token(s, s.A, "cluster", "token"))(s)
 		}},
 		{"a fence agent that is not installed", "fence agent failed", func(s *site) string {
 			s.restartAgent(s.A, func() { s.must(s.A.WriteAgentConfig("fence: {agent: fence_nosuch}\n")) })
@@ -73,7 +73,7 @@ func (s *site) launchAgent(h *lab.Host, prelude string, flags ...string) {
 	if !h.HasAgentExited() {
 		s.must(h.KillAgent())
 	}
-	args := append([]string{"netns", "exec", h.NetNamespace(), "unshare", "--uts", "sh", "-c", prelude + `exec "$@"`, "sh", s.Binary, "node", "run",
+	args := append([]string{"netns", "exec", h.NetNamespace(), "unshare", "--uts", "sh", "-c", prelude + `exec "$@"`, "sh", s.VmctlPath, "node", "run",
 		"--state-dir", h.StateDir(), "--runtime-dir", filepath.Dir(h.APISocket()), "--ram-dir", h.GuestRAMDir(), "--accel", "tcg"}, flags...)
 	cmd := exec.Command("ip", args...)
 	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(h.DefaultQEMUPath())+":"+os.Getenv("PATH"))

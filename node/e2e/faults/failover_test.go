@@ -69,12 +69,12 @@ func TestFailovers(t *testing.T) {
 			if v.Owner != s.A.Name {
 				owner, other = s.B, s.A
 			}
-			s.must(s.W.PowerCut(ctx))
+			s.must(s.Witness.PowerCut(ctx))
 			s.must(owner.PowerCut(ctx))
 			time.Sleep(9 * time.Second) // let the peer persist that it is waiting on the unreachable owner
 			s.must(other.PowerCut(ctx))
 			s.must(other.PowerOn(ctx))
-			s.must(s.W.PowerOn(ctx))
+			s.must(s.Witness.PowerOn(ctx))
 			return s.eventually(2*defaultTimeout, s.checkRunning(other, "there"))
 		}},
 	})

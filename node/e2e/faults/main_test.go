@@ -123,7 +123,7 @@ func runFaults(t *testing.T, program string, prepare func(*site), faults []fault
 }
 
 // isRelease reports whether the hosts run a release rather than the current version.
-func (s *site) isRelease() bool { return s.Binary != currentBinary }
+func (s *site) isRelease() bool { return s.VmctlPath != currentBinary }
 
 func (s *site) must(err error) {
 	s.t.Helper()
@@ -137,7 +137,7 @@ func (s *site) vmctl(h *lab.Host, args ...string) (string, int) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, s.Binary, append([]string{"--socket", h.APISocket()}, args...)...)
+	cmd := exec.CommandContext(ctx, s.VmctlPath, append([]string{"--socket", h.APISocket()}, args...)...)
 	out, err := cmd.CombinedOutput()
 	if exit := (*exec.ExitError)(nil); err != nil && !errors.As(err, &exit) {
 		s.t.Fatalf("vmctl %s: %v: %s", strings.Join(args, " "), err, out)

@@ -20,7 +20,7 @@ func (s *site) useNewerQEMU(h *lab.Host) {
 	s.restartAgent(h, func() {
 		own, err := os.ReadFile(h.DefaultQEMUPath())
 		s.must(err)
-		h.NoJail = true
+		h.DisableQEMUSandbox = true
 		s.must(h.InstallScript("qemu-system-x86_64", execProgramRE.ReplaceAllLiteralString(string(own), "exec "+os.Getenv("VMCTL_NEWER_QEMU"))))
 	})
 }

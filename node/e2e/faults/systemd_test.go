@@ -41,8 +41,8 @@ func formWithSystemdHost(s *site) {
 	first, err := releasedPackage()
 	s.must(err)
 	s.upgradePackage = first
-	if s.Binary == currentBinary {
-		built, err := packages.Build(ctx, packages.BuildOptions{Root: root, Version: "0.2.0", Out: s.dir})
+	if s.VmctlPath == currentBinary {
+		built, err := packages.Build(ctx, packages.BuildOptions{ModuleRoot: root, Version: "0.2.0", OutputDir: s.dir})
 		s.must(err)
 		s.upgradePackage = built.Deb
 	}

@@ -211,7 +211,7 @@ func TestDiskAbandonedByRelease(t *testing.T) {
 			}
 			guests = append(guests, u)
 		}
-		s.Binary = currentBinary
+		s.VmctlPath = currentBinary
 		s.A.SetAgentBinary(currentBinary) // b stays on the release
 		s.must(s.A.KillAgent())
 		s.must(s.A.StartAgent(t.Context()))

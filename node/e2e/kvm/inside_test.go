@@ -71,7 +71,7 @@ func selectedSteps() []step {
 const waitTimeout = 2 * time.Minute
 
 // guestFiles are the test guest's files on the emulated host's second disk.
-var guestFiles = lab.GuestBootFiles{Kernel: "/inner/kernel", Initrd: "/inner/initrd", AgentInitrd: "/inner/initrd.agent", Disk: "/inner/guest.raw"}
+var guestFiles = lab.GuestBootFiles{Kernel: "/inner/kernel", Initrd: "/inner/initrd", GuestAgentInitrd: "/inner/initrd.agent", Disk: "/inner/guest.raw"}
 
 // kernelArgs selects a light workload, because guest work is expensive in an emulated host.
 var kernelArgs = lab.GuestKernelCmdline() + " guest.rate=2 guest.dirty=64K"
@@ -159,7 +159,7 @@ func (p *pair) checkKVMDetected() {
 	for _, f := range findings {
 		if f.Subject == "KVM" || f.Subject == "dirty pages" || f.Subject == "guest CPU" {
 			p.Logf("%s: %s, %s", f.Subject, f.Grade, f.Found)
-			if f.Grade != doctor.Good {
+			if f.Grade != doctor.GradeOK {
 				p.Errorf("%s is %s: %s", f.Subject, f.Grade, f.Found)
 			}
 		}
@@ -226,14 +226,14 @@ func (p *pair) expectResumed(since time.Time, saved api.VM) {
 	p.Helper()
 	runPeriod, err := p.recorder.WaitForGuestRunningOn(p.Context(), p.peer.Name, since, waitTimeout)
 	p.must(err)
-	p.Logf("on %s after %v", p.peer.Name, runPeriod.First.Sub(since).Round(time.Millisecond))
+	p.Logf("on %s after %v", p.peer.Name, runPeriod.FirstSeen.Sub(since).Round(time.Millisecond))
 	proof, err := p.WaitForGuestResponse(p.Context(), waitTimeout)
 	p.must(err)
-	if proof.Token != p.firstProof.Token || proof.Broken || proof.Counter < runPeriod.From {
+	if proof.Token != p.firstProof.Token || proof.Broken || proof.Counter < runPeriod.FirstStep {
 		p.Fatalf("not the guest that was started, or broken: first %+v, then %+v", p.firstProof, proof)
 	}
-	if minCounter := p.recorder.WorkloadStepCountAt(saved.Checkpoint.Time.Time); runPeriod.From < minCounter {
-		p.Errorf("it goes on at counter %d, but checkpoint %d has counter %d", runPeriod.From, saved.Checkpoint.Sequence, minCounter)
+	if minCounter := p.recorder.WorkloadStepCountAt(saved.Checkpoint.Time.Time); runPeriod.FirstStep < minCounter {
+		p.Errorf("it goes on at counter %d, but checkpoint %d has counter %d", runPeriod.FirstStep, saved.Checkpoint.Sequence, minCounter)
 	}
 	p.owner, p.peer = p.peer, p.owner
 }
@@ -278,7 +278,7 @@ func (p *pair) lastEventMessage(kind string) (text string) {
 }
 
 func (p *pair) startProtectedGuest() {
-	p.create("--initrd", guestFiles.AgentInitrd, "--append", kernelArgs+" guest.agent=1")
+	p.create("--initrd", guestFiles.GuestAgentInitrd, "--append", kernelArgs+" guest.agent=1")
 	p.awaitStandby()
 }
 
@@ -322,7 +322,7 @@ func (p *pair) checkSwitchover() {
 	p.must(err)
 	p.expectResumed(since, saved)
 	runPeriods := p.recorder.GuestRunPeriods()
-	if turn := runPeriods[len(runPeriods)-2:]; turn[1].From <= turn[0].To {
+	if turn := runPeriods[len(runPeriods)-2:]; turn[1].FirstStep <= turn[0].LastStep {
 		p.Errorf("work was lost: %+v", turn)
 	}
 	_, err = p.peer.RunVmctl(p.Context(), "node", "maintenance", "off")
@@ -344,10 +344,10 @@ func (p *pair) checkReboot() {
 	}))
 	runPeriod, err := p.recorder.WaitForGuestRunningOn(p.Context(), p.owner.Name, since, waitTimeout)
 	p.must(err)
-	if p.firstProof, err = p.WaitForGuestResponse(p.Context(), waitTimeout); err != nil || p.firstProof.Token != runPeriod.Token || p.firstProof.Broken || p.firstProof.Boots != 2 {
+	if p.firstProof, err = p.WaitForGuestResponse(p.Context(), waitTimeout); err != nil || p.firstProof.Token != runPeriod.BootID || p.firstProof.Broken || p.firstProof.Boots != 2 {
 		p.Fatalf("after its reboot: %+v, %v", p.firstProof, err)
 	}
-	p.Logf("booted after %v", runPeriod.First.Sub(since).Round(time.Millisecond))
+	p.Logf("booted after %v", runPeriod.FirstSeen.Sub(since).Round(time.Millisecond))
 }
 
 func (p *pair) checkFailoverWithoutStandby() {
@@ -402,7 +402,7 @@ func (p *pair) checkFastPath() {
 
 func (p *pair) checkLimits() {
 	ctx := p.Context()
-	p.owner.Cgroups = true
+	p.owner.ExposeCgroups = true
 	p.must(p.owner.KillAgent())
 	p.must(p.owner.StartAgent(ctx))
 	g, err := lab.StartSerialShellGuest(ctx, p.owner, "hog", lab.GuestAddr, guestFiles, "--max-cpus", "2", "--memory-max", "300M")

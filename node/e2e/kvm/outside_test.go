@@ -221,7 +221,7 @@ func createWorkDisk(ctx context.Context, root, dir string) error {
 	if err := os.Truncate(reader, 1<<20); err != nil {
 		return err
 	}
-	for name, from := range map[string]string{"test": self, "kernel": guest.Kernel, "initrd": guest.Initrd, "initrd.agent": guest.AgentInitrd, "guest.raw": guest.Disk} {
+	for name, from := range map[string]string{"test": self, "kernel": guest.Kernel, "initrd": guest.Initrd, "initrd.agent": guest.GuestAgentInitrd, "guest.raw": guest.Disk} {
 		if out, err := exec.CommandContext(ctx, "cp", "--sparse=always", from, filepath.Join(files, name)).CombinedOutput(); err != nil {
 			return fmt.Errorf("copy %s: %w: %s", from, err, out)
 		}

@@ -14,9 +14,9 @@ import (
 
 // EthernetFrame is an Ethernet frame as it leaves a guest's NIC.
 type EthernetFrame struct {
-	VLAN     int // 0 if untagged
-	Protocol int
-	Payload  []byte // the bytes after the EtherType
+	VLAN      int // 0 if untagged
+	EtherType int
+	Payload   []byte // the bytes after the EtherType
 }
 
 // FrameCapture captures the frames that leave a guest's NIC.
@@ -64,8 +64,8 @@ func (f *FrameCapture) NextFrame(etherType int, timeout time.Duration) (captured
 		if err != nil || n < 14 {
 			continue // receive timeout or short frame
 		}
-		frame := EthernetFrame{Protocol: int(binary.BigEndian.Uint16(data[12:])), Payload: data[14:n], VLAN: vlanTag(aux[:length])}
-		if frame.Protocol == etherType {
+		frame := EthernetFrame{EtherType: int(binary.BigEndian.Uint16(data[12:])), Payload: data[14:n], VLAN: vlanTag(aux[:length])}
+		if frame.EtherType == etherType {
 			return frame, true
 		}
 	}

@@ -19,7 +19,7 @@ import (
 
 // GuestBootFiles holds the paths of the test guest's kernel, initrds and base disk.
 type GuestBootFiles struct {
-	Kernel, Initrd, AgentInitrd, Disk string
+	Kernel, Initrd, GuestAgentInitrd, Disk string
 }
 
 // GuestName is the name of the test guest, the only guest in most scenarios.
@@ -28,16 +28,16 @@ const GuestName = "shop"
 // These are the rates at which the test guest runs its workload; each step dirties memory and
 // writes to disk. Tests use the lower rate to save CPU time, and benchmarks use the higher rate.
 const (
-	StepsPerSecond      = 10
-	BenchStepsPerSecond = 20
+	WorkloadStepsPerSecond = 10
+	BenchmarkWorkloadRate  = 20
 )
 
 // GuestKernelCmdline returns the test guest's kernel command line. It sets the guest's IP address,
 // the address to which the guest sends UDP status datagrams, and the size and rate of its workload.
-func GuestKernelCmdline() string { return kernelCmdline(StepsPerSecond) + " guest.memory=8M" }
+func GuestKernelCmdline() string { return kernelCmdline(WorkloadStepsPerSecond) + " guest.memory=8M" }
 
 // BenchKernelCmdline returns the test guest's kernel command line for benchmarks.
-func BenchKernelCmdline() string { return kernelCmdline(BenchStepsPerSecond) }
+func BenchKernelCmdline() string { return kernelCmdline(BenchmarkWorkloadRate) }
 
 func kernelCmdline(rate int) string {
 	return fmt.Sprintf("%s panic=-1 guest.ip=%s%s guest.record=%s:%d guest.rate=%d guest.dirty=%dK",
@@ -49,7 +49,7 @@ func kernelCmdline(rate int) string {
 // page.
 func (h *Host) CreateGuest(ctx context.Context, files GuestBootFiles, createFlags ...string) (v api.VM, err error) {
 	memory := "96M"
-	if slices.Contains(createFlags, files.AgentInitrd) { // the initrd with qemu-guest-agent is larger and may not unpack in 96M
+	if slices.Contains(createFlags, files.GuestAgentInitrd) { // the initrd with qemu-guest-agent is larger and may not unpack in 96M
 		memory = "112M"
 	}
 	return h.create(ctx, GuestName, memory, files, GuestKernelCmdline(), append(createFlags, "--nic", "bridge=br0")...)
@@ -65,7 +65,7 @@ const benchMemory = "128M"
 // CreateBenchGuestWithoutNIC creates and starts an additional guest that runs the benchmark
 // workload. The guest has no NIC, so it cannot clash with the first guest's IP address.
 func (h *Host) CreateBenchGuestWithoutNIC(ctx context.Context, name string, files GuestBootFiles, createFlags ...string) (v api.VM, err error) {
-	return h.create(ctx, name, benchMemory, files, fmt.Sprintf("%s panic=-1 guest.rate=%d", testguest.KernelArgs, BenchStepsPerSecond), createFlags...)
+	return h.create(ctx, name, benchMemory, files, fmt.Sprintf("%s panic=-1 guest.rate=%d", testguest.KernelArgs, BenchmarkWorkloadRate), createFlags...)
 }
 
 func (h *Host) create(ctx context.Context, name, memory string, files GuestBootFiles, cmdline string, flags ...string) (v api.VM, err error) {
@@ -87,7 +87,7 @@ func (h *Host) create(ctx context.Context, name, memory string, files GuestBootF
 // CreateGuestWithIP creates and starts an additional guest with its own IP address on the test
 // network and extra kernel arguments.
 func CreateGuestWithIP(ctx context.Context, h *Host, name, address, kernelArgs string, files GuestBootFiles, createFlags ...string) (v api.VM, err error) {
-	cmdline := fmt.Sprintf("%s panic=-1 guest.ip=%s%s guest.rate=%d %s", testguest.KernelArgs, address, subnetSuffix, StepsPerSecond, kernelArgs)
+	cmdline := fmt.Sprintf("%s panic=-1 guest.ip=%s%s guest.rate=%d %s", testguest.KernelArgs, address, subnetSuffix, WorkloadStepsPerSecond, kernelArgs)
 	return h.create(ctx, name, benchMemory, files, cmdline, append(createFlags, "--nic", "bridge=br0")...)
 }
 
@@ -183,7 +183,7 @@ func BuildVmctlAndGuest(ctx context.Context, repoRoot, outDir string) (binary st
 		return "", files, err
 	}
 	image, err := testguest.Build(ctx, filepath.Join(repoRoot, ".cache", "guest"))
-	return binary, GuestBootFiles{Kernel: image.Kernel, Initrd: image.Initrd, AgentInitrd: image.AgentInitrd, Disk: image.DiskBase}, err
+	return binary, GuestBootFiles{Kernel: image.Kernel, Initrd: image.Initrd, GuestAgentInitrd: image.GuestAgentInitrd, Disk: image.BaseDiskImage}, err
 }
 
 // BuildVmctl builds vmctl into outDir. If VMCTL_RACE is set it enables the race detector, whose

@@ -22,8 +22,8 @@ import (
 // Host is one simulated machine in an end-to-end test: a network namespace with its processes and
 // files.
 type Host struct {
-	Cgroups bool // let the agent see cgroups, which `ip netns exec` hides
-	NoJail  bool // disable the sandbox, for a QEMU wrapper that needs root
+	ExposeCgroups      bool // let the agent see cgroups, which `ip netns exec` hides
+	DisableQEMUSandbox bool // disable the sandbox, for a QEMU wrapper that needs root
 
 	lab  *Lab
 	Name string
@@ -37,7 +37,7 @@ type Host struct {
 
 	config string // config file for the agent's next start, or ""
 	kernel kernel
-	binary string // the host's vmctl; "" means Lab.Binary
+	binary string // the host's vmctl; "" means Lab.VmctlPath
 	agent  *exec.Cmd
 	exited chan struct{} // closed once agent has been reaped
 
@@ -80,7 +80,7 @@ func (h *Host) StartAgentNoWait() error {
 	if err != nil {
 		return err
 	}
-	args := []string{"netns", "exec", h.ns, "sh", "-c", `mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"`, bootID, cmp.Or(h.binary, h.lab.Binary)}
+	args := []string{"netns", "exec", h.ns, "sh", "-c", `mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"`, bootID, cmp.Or(h.binary, h.lab.VmctlPath)}
 	if h.Name == "w" {
 		args = append(args, "witness", "run", "--name", "w", "--state-dir", h.dir, "--listen", fmt.Sprintf("%s:%d", h.Addr, witnessPort))
 	} else {
@@ -91,14 +91,14 @@ func (h *Host) StartAgentNoWait() error {
 		}
 	}
 	agent := exec.Command("ip", args...)
-	if h.Cgroups { // use a private mount namespace, or the fake boot_id would be mounted for the whole machine
+	if h.ExposeCgroups { // use a private mount namespace, or the fake boot_id would be mounted for the whole machine
 		agent = exec.Command("nsenter", append([]string{"--net=/run/netns/" + h.ns, "unshare", "--mount", "--propagation=slave"}, args[3:]...)...)
 	}
 	if err := h.installQEMU(); err != nil {
 		return err
 	}
 	path := h.binDir() + ":" + filepath.Dir(h.DefaultQEMUPath()) + ":" + os.Getenv("PATH")
-	agent.Env = append(os.Environ(), "PATH="+path, "VMCTL_JAIL_PATHS="+h.binDir()+":"+h.traceDir(), fmt.Sprint("VMCTL_JAIL=", !h.NoJail))
+	agent.Env = append(os.Environ(), "PATH="+path, "VMCTL_JAIL_PATHS="+h.binDir()+":"+h.traceDir(), fmt.Sprint("VMCTL_JAIL=", !h.DisableQEMUSandbox))
 	return h.StartCommandAsAgent(agent)
 }
 
@@ -236,7 +236,7 @@ func (h *Host) dropServicePorts(ctx context.Context) error {
 	return Eventually(ctx, 2*time.Second, func() error {
 		out, err := exec.CommandContext(ctx, "ip", "-n", h.ns, "-br", "link", "show", "type", "veth").Output()
 		for line := range strings.Lines(string(out)) {
-			if port, _, _ := strings.Cut(line, "@"); strings.HasPrefix(port, network.ServicePortPrefix) {
+			if port, _, _ := strings.Cut(line, "@"); strings.HasPrefix(port, network.VIPVethNamePrefix) {
 				err = errors.Join(err, h.runInNamespace(ctx, "ip", "link", "del", port))
 			}
 		}
@@ -276,7 +276,7 @@ func (h *Host) findQEMU(pids []int, uuid string) int {
 // RunVmctl runs vmctl against the host's agent and returns its standard output. An error includes the
 // standard error output.
 func (h *Host) RunVmctl(ctx context.Context, args ...string) (stdout string, err error) {
-	cmd := exec.CommandContext(ctx, h.lab.Binary, append([]string{"--socket", h.APISocket()}, args...)...)
+	cmd := exec.CommandContext(ctx, h.lab.VmctlPath, append([]string{"--socket", h.APISocket()}, args...)...)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
@@ -291,7 +291,7 @@ func (h *Host) RunVmctl(ctx context.Context, args ...string) (stdout string, err
 func (h *Host) RunVmctlInNetNamespace(ctx context.Context, args ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
-	return h.runInNamespace(ctx, append([]string{h.lab.Binary}, args...)...)
+	return h.runInNamespace(ctx, append([]string{h.lab.VmctlPath}, args...)...)
 }
 
 // runInNamespace runs a command in the host's network namespace.

@@ -28,12 +28,12 @@ var hostAddrs = map[string]string{"a": "10.77.0.11", "b": "10.77.0.12", "w": "10
 // Lab is a simulated cluster for end-to-end tests: the hosts a and b and the witness w, connected
 // by a bridge called the switch.
 type Lab struct {
-	ID      string
-	Dir     string // root of the lab's files on disk
-	Binary  string // path of vmctl
-	Accel   string // the hosts' accelerator; "" means tcg
-	A, B, W *Host
-	Log     func(format string, args ...any)
+	ID            string
+	Dir           string // root of the lab's files on disk
+	VmctlPath     string // path of vmctl
+	Accel         string // the hosts' accelerator; "" means tcg
+	A, B, Witness *Host
+	Log           func(format string, args ...any)
 
 	janitor     *exec.Cmd
 	janitorPipe *os.File // when this pipe closes, even by a crash, the janitor process removes the lab
@@ -46,7 +46,7 @@ func New(ctx context.Context, vmctlPath string, log func(string, ...any)) (_ *La
 	if _, err := rand.Read(id); err != nil {
 		return nil, err
 	}
-	l := &Lab{ID: "vl" + hex.EncodeToString(id), Binary: vmctlPath, Log: log}
+	l := &Lab{ID: "vl" + hex.EncodeToString(id), VmctlPath: vmctlPath, Log: log}
 	if l.Dir, err = os.MkdirTemp("", l.ID+"-"); err != nil {
 		return nil, err
 	}
@@ -58,7 +58,7 @@ func New(ctx context.Context, vmctlPath string, log func(string, ...any)) (_ *La
 			err = errors.Join(err, l.Close())
 		}
 	}()
-	l.A, l.B, l.W = l.host("a"), l.host("b"), l.host("w")
+	l.A, l.B, l.Witness = l.host("a"), l.host("b"), l.host("w")
 	if err := l.createNetwork(ctx); err != nil {
 		return nil, fmt.Errorf("lay the lab's network: %w", err)
 	}
@@ -98,7 +98,7 @@ func (l *Lab) createNetwork(ctx context.Context) error {
 	return runScript(ctx, script)
 }
 
-func (l *Lab) hosts() []*Host { return []*Host{l.A, l.B, l.W} }
+func (l *Lab) hosts() []*Host { return []*Host{l.A, l.B, l.Witness} }
 
 // startJanitor starts a process that removes the lab when Close is called or this process exits for
 // any reason.
@@ -167,11 +167,11 @@ func (l *Lab) FormCluster(ctx context.Context) error {
 
 // AddWitness adds the host l.W to the cluster as its witness.
 func (l *Lab) AddWitness(ctx context.Context) error {
-	token, err := l.W.RunVmctl(ctx, "witness", "token", "--state-dir", l.W.dir)
+	token, err := l.Witness.RunVmctl(ctx, "witness", "token", "--state-dir", l.Witness.dir)
 	if err != nil {
 		return err
 	}
-	_, err = l.A.RunVmctl(ctx, "witness", "add", fmt.Sprintf("%s:%d", l.W.Addr, witnessPort), "--token", strings.TrimSpace(token))
+	_, err = l.A.RunVmctl(ctx, "witness", "add", fmt.Sprintf("%s:%d", l.Witness.Addr, witnessPort), "--token", strings.TrimSpace(token))
 	return err
 }
 

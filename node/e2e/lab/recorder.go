@@ -40,10 +40,10 @@ type receipt struct {
 
 // GuestRunPeriod is a period in which one host ran the guest without a reboot or a restore.
 type GuestRunPeriod struct {
-	Node        string
-	First, Last time.Time
-	From, To    uint64 // first and last step counter of the guest's workload
-	Token       string
+	Node                string
+	FirstSeen, LastSeen time.Time
+	FirstStep, LastStep uint64 // first and last step counter of the guest's workload
+	BootID              string
 }
 
 // StartSplitBrainDetector starts watching a guest for split brain and corruption.
@@ -97,22 +97,22 @@ func (r *SplitBrainDetector) addRecord(node string, status GuestStatus) {
 		r.violations = append(r.violations, fmt.Sprintf("%s: the guest on %s says that it is broken: %s", now.Format(time.StampMilli), node, status.Reason))
 	}
 	n := len(r.runPeriods)
-	rewound := n > 0 && r.allowedRewinds > 0 && r.runPeriods[n-1].Token == status.Token && (status.Counter < r.runPeriods[n-1].To || status.Counter > r.runPeriods[n-1].To+maxCounterJump)
+	rewound := n > 0 && r.allowedRewinds > 0 && r.runPeriods[n-1].BootID == status.Token && (status.Counter < r.runPeriods[n-1].LastStep || status.Counter > r.runPeriods[n-1].LastStep+maxCounterJump)
 	if rewound {
 		r.allowedRewinds--
 	}
-	if n == 0 || r.runPeriods[n-1].Node != node || r.runPeriods[n-1].Token != status.Token || rewound {
-		if n >= 2 && r.runPeriods[n-2].Node == node && r.runPeriods[n-2].Token == status.Token && status.Counter > r.runPeriods[n-2].To && now.Sub(r.runPeriods[n-1].First) < 500*time.Millisecond {
+	if n == 0 || r.runPeriods[n-1].Node != node || r.runPeriods[n-1].BootID != status.Token || rewound {
+		if n >= 2 && r.runPeriods[n-2].Node == node && r.runPeriods[n-2].BootID == status.Token && status.Counter > r.runPeriods[n-2].LastStep && now.Sub(r.runPeriods[n-1].FirstSeen) < 500*time.Millisecond {
 			r.violations = append(r.violations, fmt.Sprintf("%s: records from %s and %s at the same time", now.Format(time.StampMilli), node, r.runPeriods[n-1].Node))
 		}
-		r.runPeriods = append(r.runPeriods, GuestRunPeriod{Node: node, First: now, From: status.Counter, Token: status.Token})
+		r.runPeriods = append(r.runPeriods, GuestRunPeriod{Node: node, FirstSeen: now, FirstStep: status.Counter, BootID: status.Token})
 		n++
 	}
 	s := &r.runPeriods[n-1]
-	if status.Counter < s.To {
-		r.violations = append(r.violations, fmt.Sprintf("%s: the guest on %s went back from counter %d to %d", now.Format(time.StampMilli), node, s.To, status.Counter))
+	if status.Counter < s.LastStep {
+		r.violations = append(r.violations, fmt.Sprintf("%s: the guest on %s went back from counter %d to %d", now.Format(time.StampMilli), node, s.LastStep, status.Counter))
 	}
-	s.Last, s.To = now, status.Counter
+	s.LastSeen, s.LastStep = now, status.Counter
 	r.last, r.node, r.lastSeen = status, node, now
 }
 
@@ -245,7 +245,7 @@ func (r *SplitBrainDetector) WaitForGuestRunningOn(ctx context.Context, node str
 	var found GuestRunPeriod
 	err := eventually(ctx, fastPollInterval, timeout, func() error {
 		for _, s := range r.GuestRunPeriods() {
-			if s.Node == node && s.First.After(after) {
+			if s.Node == node && s.FirstSeen.After(after) {
 				found = s
 				return nil
 			}

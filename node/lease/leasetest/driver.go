@@ -34,8 +34,8 @@ func StartDriver(t *testing.T, db *store.DB, selfName string, cluster ha.Cluster
 type noGuests struct{}
 
 func (noGuests) SetOwner(ha.GuestRecord)                           {}
-func (noGuests) RenewLease(ha.Renew)                               {}
+func (noGuests) RenewLease(ha.RenewLease)                          {}
 func (noGuests) TakeOver(ha.TakeOver)                              {}
-func (noGuests) Yield(ha.Yield)                                    {}
+func (noGuests) Yield(ha.GiveUpOwnership)                          {}
 func (noGuests) ConfirmReplicaAttachment(ha.GuestID, uint64, bool) {}
-func (noGuests) CountAckedLeaseChange(ha.Settled)                  {}
+func (noGuests) CountAckedLeaseChange(ha.RecordChangeReplicated)   {}

@@ -19,8 +19,8 @@ const ID = "11111111-2222-4333-8444-555555555555"
 // recorder for its events and alarms.
 type Guest struct {
 	*state.Guest
-	Desk *eventstest.Fixture
-	Host state.NodeDeps
+	EventFixture *eventstest.Fixture
+	Host         state.NodeDeps
 }
 
 // NewGuest returns a Guest that owner owns at epoch 1.
@@ -29,7 +29,7 @@ func NewGuest(t *testing.T, owner ha.NodeID) *Guest {
 	dir := t.TempDir()
 	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
 	t.Cleanup(func() { _ = db.Close() })
-	g := &Guest{Desk: eventstest.NewFixture(t, db)}
+	g := &Guest{EventFixture: eventstest.NewFixture(t, db)}
 	g.Host = state.NodeDeps{
 		Name: "a", DB: db, Log: slog.New(slog.DiscardHandler), OnRecordWritten: func() {},
 		Layout: func(id string) vm.Layout { return vm.NewLayout(dir, dir, dir, id) },
@@ -40,8 +40,8 @@ func NewGuest(t *testing.T, owner ha.NodeID) *Guest {
 	return g
 }
 
-// SetLocal sets the guest's local state in memory, as if a previous agent had left it.
-func (g *Guest) SetLocal(local records.LocalState) {
+// SetLocalState sets the guest's local state in memory, as if a previous agent had left it.
+func (g *Guest) SetLocalState(local records.LocalState) {
 	SetState(g, func(s *StateFields) { s.Local = local })
 }
 

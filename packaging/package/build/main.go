@@ -28,7 +28,7 @@ func run(ctx context.Context, version, out string) error {
 	if err != nil {
 		return err
 	}
-	built, err := packages.Build(ctx, packages.BuildOptions{Root: root, Version: version, Out: out, Log: os.Stderr})
+	built, err := packages.Build(ctx, packages.BuildOptions{ModuleRoot: root, Version: version, OutputDir: out, Log: os.Stderr})
 	if err != nil {
 		return err
 	}

@@ -17,5 +17,5 @@ func main() {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
-	fmt.Println("test guest:", image.Kernel, image.Initrd, image.DiskBase)
+	fmt.Println("test guest:", image.Kernel, image.Initrd, image.BaseDiskImage)
 }

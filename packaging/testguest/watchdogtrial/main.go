@@ -29,7 +29,7 @@ func main() {
 	case len(os.Args) == 3 && os.Args[1] == "guard":
 		err = guard.Main(ctx, os.Args[2], log)
 	case len(os.Args) == 2 && os.Args[1] == "watchdog":
-		err = watchdog.RunDaemon(ctx, watchdog.DaemonConfig{Device: device, Socket: socket, StopTimeout: 300 * time.Millisecond, Open: watchdog.OpenAndArm, Log: log})
+		err = watchdog.RunDaemon(ctx, watchdog.DaemonConfig{Device: device, Socket: socket, GuestStopTimeout: 300 * time.Millisecond, Open: watchdog.OpenAndArm, Log: log})
 	default:
 		err = runSteps(ctx)
 	}
@@ -145,7 +145,7 @@ func renewFor(ctx context.Context, guest *guard.Client, duration time.Duration) 
 
 func checkFrozen(ctx context.Context, guest *guard.Client) error {
 	s, err := guest.Status(ctx)
-	if err == nil && !s.Stopped {
+	if err == nil && !s.AllThreadsStopped {
 		err = errors.New("the guest runs")
 	}
 	return err

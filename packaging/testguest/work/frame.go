@@ -5,20 +5,20 @@ import (
 	"encoding/binary"
 )
 
-// FrameCount is the number of Ethernet test frames that the guest sends for each entry of
-// FrameKinds.
-const FrameCount = 200
+// TestFramesPerKind is the number of Ethernet test frames that the guest sends for each entry of
+// PayloadSizeByKind.
+const TestFramesPerKind = 200
 
-// FrameKinds maps each kind of test frame to its approximate payload size in bytes.
-var FrameKinds = map[string]int{"plain": 600, "vlan": 600, "multicast": 600, "jumbo": 8900}
+// PayloadSizeByKind maps each kind of test frame to its approximate payload size in bytes.
+var PayloadSizeByKind = map[string]int{"plain": 600, "vlan": 600, "multicast": 600, "jumbo": 8900}
 
 // Test frames use the local experimental EtherType and, if tagged, this VLAN ID.
 const (
-	FrameProtocol = 0x88b5
-	FrameVLAN     = 42
+	TestFrameEtherType = 0x88b5
+	TestFrameVLAN      = 42
 )
 
-// BuildEthernetFrame returns the numbered Ethernet test frame of one of the FrameKinds.
+// BuildEthernetFrame returns the numbered Ethernet test frame of one of the PayloadSizeByKind.
 func BuildEthernetFrame(kind string, number int, sourceMAC []byte) []byte {
 	to := []byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 	if kind == "multicast" {
@@ -26,9 +26,9 @@ func BuildEthernetFrame(kind string, number int, sourceMAC []byte) []byte {
 	}
 	frame := append(to, sourceMAC...)
 	if kind == "vlan" {
-		frame = append(frame, 0x81, 0, 0, FrameVLAN)
+		frame = append(frame, 0x81, 0, 0, TestFrameVLAN)
 	}
-	frame = binary.BigEndian.AppendUint16(frame, FrameProtocol)
+	frame = binary.BigEndian.AppendUint16(frame, TestFrameEtherType)
 	return append(frame, framePayload(kind, number)...)
 }
 
@@ -36,7 +36,7 @@ func BuildEthernetFrame(kind string, number int, sourceMAC []byte) []byte {
 // derived from both.
 func framePayload(kind string, n int) []byte {
 	content := binary.BigEndian.AppendUint32(append([]byte(kind), 0), uint32(n))
-	return append(content, bytes.Repeat([]byte{byte(n), byte(n >> 8), 7}, FrameKinds[kind]/3)...)
+	return append(content, bytes.Repeat([]byte{byte(n), byte(n >> 8), 7}, PayloadSizeByKind[kind]/3)...)
 }
 
 // ParseFrameNumber returns the frame number in a payload built by framePayload. ok is false if the

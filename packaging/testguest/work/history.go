@@ -5,12 +5,12 @@ import (
 	"fmt"
 )
 
-// LogSlots is the number of records that fit into the workload's on-disk log, which is a ring
+// DiskLogMaxRecords is the number of records that fit into the workload's on-disk log, which is a ring
 // buffer.
-const LogSlots = 4096
+const DiskLogMaxRecords = 4096
 
-// LogSize is the size of a log in bytes.
-const LogSize = LogSlots * RecordSize
+// DiskLogBytes is the size of a log in bytes.
+const DiskLogBytes = DiskLogMaxRecords * RecordSize
 
 // DiskLogSummary summarizes the records in a log.
 type DiskLogSummary struct {

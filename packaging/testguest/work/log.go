@@ -81,7 +81,7 @@ func (l *SelfCheckingDiskLog) VerifyTail() error {
 	for _, r := range expected {
 		if have := sectors[:RecordSize]; !bytes.Equal(have, r.AppendEncoded(nil)) {
 			return fmt.Errorf("%s and memory are of different instants: memory wrote record %d (counter %d), the disk holds %s",
-				l.name, r.Sequence, r.Counter, describeSector(have))
+				l.name, r.Sequence, r.WorkloadSteps, describeSector(have))
 		}
 		sectors = sectors[RecordSize:]
 	}
@@ -104,7 +104,7 @@ func (l *SelfCheckingDiskLog) checkNext(at uint64) error {
 func (l *SelfCheckingDiskLog) checkZero(sector []byte) error {
 	if !isZero(sector) {
 		return fmt.Errorf("%s and memory are of different instants: after record %d (counter %d) the disk holds %s",
-			l.name, l.last.Sequence, l.last.Counter, describeSector(sector))
+			l.name, l.last.Sequence, l.last.WorkloadSteps, describeSector(sector))
 	}
 	return nil
 }
@@ -136,5 +136,5 @@ func describeSector(sector []byte) string {
 	if err != nil {
 		return err.Error()
 	}
-	return fmt.Sprintf("record %d (counter %d, boot %d, token %v)", r.Sequence, r.Counter, r.Boot, r.Token)
+	return fmt.Sprintf("record %d (counter %d, boot %d, token %v)", r.Sequence, r.WorkloadSteps, r.BootNumber, r.BootID)
 }

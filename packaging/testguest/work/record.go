@@ -19,16 +19,16 @@ var ErrInvalidRecord = errors.New("not a record")
 
 // DiskLogRecord is one entry of the on-disk log.
 type DiskLogRecord struct {
-	Sequence uint64 // record number since the disk was empty, starting at 1
-	Boot     uint32 // boot number since the disk was empty, starting at 1
-	Every    uint32 // workload steps between two records
-	Counter  uint64 // workload steps since this boot
-	Token    BootID
-	Written  uint64       // total number of pages rewritten
-	Pages    uint32       // memory size in pages
-	Previous ChainHash    // value of the hash chain before this step
-	Chain    ChainHash    // value of the hash chain after this step
-	Sample   MemorySample // the bytes of memory that this step added to the hash chain
+	Sequence          uint64 // record number since the disk was empty, starting at 1
+	BootNumber        uint32 // boot number since the disk was empty, starting at 1
+	StepsPerRecord    uint32 // workload steps between two records
+	WorkloadSteps     uint64 // workload steps since this boot
+	BootID            BootID
+	PagesWritten      uint64       // total number of pages rewritten
+	MemoryPages       uint32       // memory size in pages
+	PreviousChainHash ChainHash    // value of the hash chain before this step
+	ChainHash         ChainHash    // value of the hash chain after this step
+	MemorySample      MemorySample // the bytes of memory that this step added to the hash chain
 }
 
 // AppendEncoded appends the record's encoding, RecordSize bytes, to b.
@@ -37,15 +37,15 @@ func (r DiskLogRecord) AppendEncoded(b []byte) []byte {
 	le := binary.LittleEndian
 	b = append(b, magic[:]...)
 	b = le.AppendUint64(b, r.Sequence)
-	b = le.AppendUint32(b, r.Boot)
-	b = le.AppendUint32(b, r.Every)
-	b = le.AppendUint64(b, r.Counter)
-	b = append(b, r.Token[:]...)
-	b = le.AppendUint64(b, r.Written)
-	b = le.AppendUint32(b, r.Pages)
-	b = append(b, r.Previous[:]...)
-	b = append(b, r.Chain[:]...)
-	b = append(b, r.Sample[:]...)
+	b = le.AppendUint32(b, r.BootNumber)
+	b = le.AppendUint32(b, r.StepsPerRecord)
+	b = le.AppendUint64(b, r.WorkloadSteps)
+	b = append(b, r.BootID[:]...)
+	b = le.AppendUint64(b, r.PagesWritten)
+	b = le.AppendUint32(b, r.MemoryPages)
+	b = append(b, r.PreviousChainHash[:]...)
+	b = append(b, r.ChainHash[:]...)
+	b = append(b, r.MemorySample[:]...)
 	b = append(b, make([]byte, RecordSize-4-(len(b)-start))...)
 	return le.AppendUint32(b, crc32.Checksum(b[start:], castagnoli))
 }
@@ -65,15 +65,15 @@ func parseRecord(sector []byte) (DiskLogRecord, error) {
 		return r, fmt.Errorf("%w: checksum %08x, should be %08x", ErrInvalidRecord, have, want)
 	}
 	r.Sequence = le.Uint64(sector[8:])
-	r.Boot = le.Uint32(sector[16:])
-	r.Every = le.Uint32(sector[20:])
-	r.Counter = le.Uint64(sector[24:])
-	r.Token = BootID(sector[32:])
-	r.Written = le.Uint64(sector[48:])
-	r.Pages = le.Uint32(sector[56:])
-	r.Previous = ChainHash(sector[60:])
-	r.Chain = ChainHash(sector[92:])
-	r.Sample = MemorySample(sector[124:])
+	r.BootNumber = le.Uint32(sector[16:])
+	r.StepsPerRecord = le.Uint32(sector[20:])
+	r.WorkloadSteps = le.Uint64(sector[24:])
+	r.BootID = BootID(sector[32:])
+	r.PagesWritten = le.Uint64(sector[48:])
+	r.MemoryPages = le.Uint32(sector[56:])
+	r.PreviousChainHash = ChainHash(sector[60:])
+	r.ChainHash = ChainHash(sector[92:])
+	r.MemorySample = MemorySample(sector[124:])
 	return r, nil
 }
 
@@ -81,12 +81,12 @@ func parseRecord(sector []byte) (DiskLogRecord, error) {
 // match the expected memory content, and its hash chain value must follow from that sample.
 func (r DiskLogRecord) CheckConsistent() error {
 	switch {
-	case r.Sequence == 0 || r.Boot == 0 || r.Every == 0 || r.Pages == 0 || r.Counter == 0 || r.Counter%uint64(r.Every) != 0:
-		return fmt.Errorf("record %d: impossible numbers (boot %d, counter %d, every %d, pages %d)", r.Sequence, r.Boot, r.Counter, r.Every, r.Pages)
-	case r.Sample != expectedSample(r.Token, r.Previous, uint64(r.Pages), r.Written):
-		return fmt.Errorf("record %d: the memory sample is not of this instant (counter %d, %d pages written)", r.Sequence, r.Counter, r.Written)
-	case r.Chain != NextChainHash(r.Previous, r.Counter, r.Sample):
-		return fmt.Errorf("record %d: the chain does not follow from its own link (counter %d)", r.Sequence, r.Counter)
+	case r.Sequence == 0 || r.BootNumber == 0 || r.StepsPerRecord == 0 || r.MemoryPages == 0 || r.WorkloadSteps == 0 || r.WorkloadSteps%uint64(r.StepsPerRecord) != 0:
+		return fmt.Errorf("record %d: impossible numbers (boot %d, counter %d, every %d, pages %d)", r.Sequence, r.BootNumber, r.WorkloadSteps, r.StepsPerRecord, r.MemoryPages)
+	case r.MemorySample != expectedSample(r.BootID, r.PreviousChainHash, uint64(r.MemoryPages), r.PagesWritten):
+		return fmt.Errorf("record %d: the memory sample is not of this instant (counter %d, %d pages written)", r.Sequence, r.WorkloadSteps, r.PagesWritten)
+	case r.ChainHash != NextChainHash(r.PreviousChainHash, r.WorkloadSteps, r.MemorySample):
+		return fmt.Errorf("record %d: the chain does not follow from its own link (counter %d)", r.Sequence, r.WorkloadSteps)
 	}
 	return nil
 }
@@ -96,25 +96,25 @@ func (r DiskLogRecord) CheckFollows(earlier DiskLogRecord) error {
 	if r.Sequence != earlier.Sequence+1 {
 		return fmt.Errorf("record %d follows record %d", r.Sequence, earlier.Sequence)
 	}
-	last := earlier.Chain
-	switch r.Boot {
-	case earlier.Boot:
-		if r.Token != earlier.Token || r.Every != earlier.Every || r.Pages != earlier.Pages {
-			return fmt.Errorf("record %d: another token (%v after %v) without a boot", r.Sequence, r.Token, earlier.Token)
+	last := earlier.ChainHash
+	switch r.BootNumber {
+	case earlier.BootNumber:
+		if r.BootID != earlier.BootID || r.StepsPerRecord != earlier.StepsPerRecord || r.MemoryPages != earlier.MemoryPages {
+			return fmt.Errorf("record %d: another token (%v after %v) without a boot", r.Sequence, r.BootID, earlier.BootID)
 		}
-		if r.Counter != earlier.Counter+uint64(r.Every) || r.Written < earlier.Written {
-			return fmt.Errorf("record %d: counter %d follows %d (every %d)", r.Sequence, r.Counter, earlier.Counter, r.Every)
+		if r.WorkloadSteps != earlier.WorkloadSteps+uint64(r.StepsPerRecord) || r.PagesWritten < earlier.PagesWritten {
+			return fmt.Errorf("record %d: counter %d follows %d (every %d)", r.Sequence, r.WorkloadSteps, earlier.WorkloadSteps, r.StepsPerRecord)
 		}
-	case earlier.Boot + 1:
-		if r.Token == earlier.Token || r.Counter != uint64(r.Every) {
-			return fmt.Errorf("record %d: a new boot begins with token %v, counter %d", r.Sequence, r.Token, r.Counter)
+	case earlier.BootNumber + 1:
+		if r.BootID == earlier.BootID || r.WorkloadSteps != uint64(r.StepsPerRecord) {
+			return fmt.Errorf("record %d: a new boot begins with token %v, counter %d", r.Sequence, r.BootID, r.WorkloadSteps)
 		}
-		last = InitialChainHash(earlier.Chain, r.Token)
+		last = InitialChainHash(earlier.ChainHash, r.BootID)
 	default:
-		return fmt.Errorf("record %d: boot %d follows boot %d", r.Sequence, r.Boot, earlier.Boot)
+		return fmt.Errorf("record %d: boot %d follows boot %d", r.Sequence, r.BootNumber, earlier.BootNumber)
 	}
-	if r.Every == 1 && r.Previous != last {
-		return fmt.Errorf("record %d: the chain is broken: goes on from %v, the record before ended in %v", r.Sequence, r.Previous, last)
+	if r.StepsPerRecord == 1 && r.PreviousChainHash != last {
+		return fmt.Errorf("record %d: the chain is broken: goes on from %v, the record before ended in %v", r.Sequence, r.PreviousChainHash, last)
 	}
 	return nil
 }

@@ -68,7 +68,7 @@ func TestLogRecordsSteps(t *testing.T) {
 			runSteps(t, w, every)
 			sequence++
 			h := history(t, a)
-			if h.Last.Sequence != sequence || h.Last.Counter != sequence*uint64(every) || h.Last.Chain != w.chain {
+			if h.Last.Sequence != sequence || h.Last.WorkloadSteps != sequence*uint64(every) || h.Last.ChainHash != w.chain {
 				t.Fatalf("every %d: last record %+v, want number %d", every, h.Last, sequence)
 			}
 			if want := min(int(sequence), testSlots-1); h.Records != want {
@@ -188,19 +188,19 @@ func TestCorruptLogIsRejected(t *testing.T) {
 		"wrong slot":       {5, func(log []byte) { copy(log[at(9):], log[at(5):at(6)]) }, "slot"},
 		"rewritten record": {9, func(log []byte) {
 			r, _ := parseRecord(log[at(5):at(6)])
-			r.Chain[0]++
+			r.ChainHash[0]++
 			r.AppendEncoded(log[at(5):at(5)])
 		}, "own link"},
 		"forged chain": {9, func(log []byte) {
 			r, _ := parseRecord(log[at(9):at(10)])
-			r.Previous[20]++
-			r.Sample = expectedSample(r.Token, r.Previous, uint64(r.Pages), r.Written)
-			r.Chain = NextChainHash(r.Previous, r.Counter, r.Sample)
+			r.PreviousChainHash[20]++
+			r.MemorySample = expectedSample(r.BootID, r.PreviousChainHash, uint64(r.MemoryPages), r.PagesWritten)
+			r.ChainHash = NextChainHash(r.PreviousChainHash, r.WorkloadSteps, r.MemorySample)
 			r.AppendEncoded(log[at(9):at(9)])
 		}, "chain is broken"},
 		"memory of another instant": {9, func(log []byte) {
 			r, _ := parseRecord(log[at(9):at(10)])
-			r.Written -= 32
+			r.PagesWritten -= 32
 			r.AppendEncoded(log[at(9):at(9)])
 		}, "not of this instant"},
 	}
@@ -275,8 +275,8 @@ func TestGeneration(t *testing.T) {
 func FuzzParseRecord(f *testing.F) {
 	token := NewBootID()
 	m := NewSelfCheckingMemory(token, PageAlignedBuffer(PageSize))
-	r := DiskLogRecord{Sequence: 1, Boot: 1, Every: 1, Counter: 1, Token: token, Pages: 1, Sample: m.SampleForHashChain(ChainHash{})}
-	r.Chain = NextChainHash(r.Previous, 1, r.Sample)
+	r := DiskLogRecord{Sequence: 1, BootNumber: 1, StepsPerRecord: 1, WorkloadSteps: 1, BootID: token, MemoryPages: 1, MemorySample: m.SampleForHashChain(ChainHash{})}
+	r.ChainHash = NextChainHash(r.PreviousChainHash, 1, r.MemorySample)
 	f.Add(r.AppendEncoded(nil))
 	f.Add(make([]byte, RecordSize))
 	f.Fuzz(func(t *testing.T, sector []byte) {

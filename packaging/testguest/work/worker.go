@@ -22,9 +22,9 @@ func NewSelfCheckingWorkload(token BootID, memory *SelfCheckingMemory, stepsPerR
 	var last DiskLogRecord
 	if len(logs) > 0 {
 		last = logs[0].LastRecord()
-		w.boot = last.Boot + 1
+		w.boot = last.BootNumber + 1
 	}
-	w.chain = InitialChainHash(last.Chain, token)
+	w.chain = InitialChainHash(last.ChainHash, token)
 	for _, l := range logs[min(1, len(logs)):] {
 		if err := l.catchUp(last); err != nil {
 			w.MarkBroken(err)
@@ -74,9 +74,9 @@ func (w *SelfCheckingWorkload) step(dirty, sweep int) error {
 		return nil
 	}
 	r := DiskLogRecord{
-		Sequence: w.logs[0].LastRecord().Sequence + 1, Boot: w.boot, Every: uint32(w.every),
-		Counter: w.counter, Token: w.token, Written: w.memory.written, Pages: uint32(w.memory.pages),
-		Previous: previous, Chain: w.chain, Sample: sample,
+		Sequence: w.logs[0].LastRecord().Sequence + 1, BootNumber: w.boot, StepsPerRecord: uint32(w.every),
+		WorkloadSteps: w.counter, BootID: w.token, PagesWritten: w.memory.written, MemoryPages: uint32(w.memory.pages),
+		PreviousChainHash: previous, ChainHash: w.chain, MemorySample: sample,
 	}
 	if err := r.CheckConsistent(); err != nil {
 		return fmt.Errorf("memory is of another instant: %w", err)
@@ -113,8 +113,8 @@ func (w *SelfCheckingWorkload) Status() GuestStatus {
 	if len(w.logs) > 0 {
 		last := w.logs[0].LastRecord()
 		s.Disk.Records = last.Sequence
-		if last.Boot == w.boot {
-			s.Disk.Counter = last.Counter
+		if last.BootNumber == w.boot {
+			s.Disk.Counter = last.WorkloadSteps
 		}
 	}
 	return s

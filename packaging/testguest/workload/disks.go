@@ -42,7 +42,7 @@ func (d *disks) add(name, path string, create bool) error {
 		return fmt.Errorf("%s: %w", name, err)
 	}
 	d.files = append(d.files, file)
-	log, history, err := work.OpenSelfCheckingDiskLog(name, file, work.LogSlots, work.PageAlignedBuffer(work.PageSize))
+	log, history, err := work.OpenSelfCheckingDiskLog(name, file, work.DiskLogMaxRecords, work.PageAlignedBuffer(work.PageSize))
 	if err != nil {
 		return err
 	}
@@ -74,7 +74,7 @@ func exists(path string) bool {
 // createZeroedLog writes a zeroed log file under a temporary name and renames it, so that a crash
 // cannot leave a partial file.
 func createZeroedLog(path string) error {
-	if err := os.WriteFile(path+".new", make([]byte, work.LogSize), 0o644); err != nil {
+	if err := os.WriteFile(path+".new", make([]byte, work.DiskLogBytes), 0o644); err != nil {
 		return err
 	}
 	file, err := os.Open(path + ".new")

@@ -25,7 +25,7 @@ func sendFrames(nic, kind string) error {
 	}
 	defer unix.Close(fd)
 	to := unix.SockaddrLinklayer{Ifindex: link.Index}
-	for n := range work.FrameCount {
+	for n := range work.TestFramesPerKind {
 		if err := unix.Sendto(fd, work.BuildEthernetFrame(kind, n, link.HardwareAddr), 0, &to); err != nil {
 			return fmt.Errorf("send frame %d out of %s: %w", n, nic, err)
 		}

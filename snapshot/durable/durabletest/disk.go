@@ -28,8 +28,8 @@ var ErrCrashed = errors.New("the process has died")
 // The simulation can crash at a given change. That change and all later ones are then rejected,
 // except that a torn write stores half of its data.
 type CrashSimulator struct {
-	root string // paths outside root are treated as tmpfs: their changes are only counted
-	Slow func() // if set, called before each change to simulate a slow disk
+	root        string // paths outside root are treated as tmpfs: their changes are only counted
+	DelayChange func() // if set, called before each change to simulate a slow disk
 
 	mu      sync.Mutex
 	crashAt int
@@ -92,7 +92,9 @@ func New(t testing.TB, root string, crashAt int, torn bool) *CrashSimulator {
 }
 
 // FileSystem returns a durable.FileSystem that reports its changes to the disk.
-func (p *CrashSimulator) FileSystem() durable.FileSystem { return durable.FileSystem{Watch: p.watch} }
+func (p *CrashSimulator) FileSystem() durable.FileSystem {
+	return durable.FileSystem{BeforeChange: p.watch}
+}
 
 // ChangeDescriptions returns a description of each change so far.
 func (p *CrashSimulator) ChangeDescriptions() []string {
@@ -102,8 +104,8 @@ func (p *CrashSimulator) ChangeDescriptions() []string {
 }
 
 func (p *CrashSimulator) watch(c durable.FileChange) error {
-	if p.Slow != nil {
-		p.Slow()
+	if p.DelayChange != nil {
+		p.DelayChange()
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -120,7 +122,7 @@ func (p *CrashSimulator) watch(c durable.FileChange) error {
 	if p.torn && c.Kind == durable.Write {
 		c.Data = c.Data[:durable.TornWriteLength(c.Data)]
 		p.record(c)
-		return fmt.Errorf("%w (%w)", ErrCrashed, durable.ErrTorn)
+		return fmt.Errorf("%w (%w)", ErrCrashed, durable.ErrTornWrite)
 	}
 	return ErrCrashed
 }
@@ -183,7 +185,7 @@ func applyTo(content []byte, c durable.FileChange) []byte {
 	case durable.Write:
 		resize(c.Offset + int64(len(c.Data)))
 		copy(content[c.Offset:], c.Data)
-	case durable.Punch: // keeps the length
+	case durable.PunchHole: // keeps the length
 		clear(content[min(c.Offset, int64(len(content))):min(c.Offset+c.Length, int64(len(content)))])
 	case durable.Truncate:
 		resize(c.Offset)

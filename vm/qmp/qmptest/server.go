@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// Greeting72 is the greeting of Debian's QEMU 7.2.
-const Greeting72 = `{"QMP": {"version": {"qemu": {"micro": 22, "minor": 2, "major": 7}, ` +
+// QEMU72Greeting is the greeting of Debian's QEMU 7.2.
+const QEMU72Greeting = `{"QMP": {"version": {"qemu": {"micro": 22, "minor": 2, "major": 7}, ` +
 	`"package": "Debian 1:7.2+dfsg-7+deb12u18"}, "capabilities": ["oob"]}}`
 
 // ErrNoReply can be returned by a Handler to send no reply.
@@ -61,7 +61,7 @@ func NewUnstartedServer(t testing.TB) *Server {
 		t.Fatalf("qmptest: %v", err)
 	}
 	s := &Server{
-		Greeting: Greeting72,
+		Greeting: QEMU72Greeting,
 		dir:      dir,
 		path:     filepath.Join(dir, "qmp.sock"),
 		done:     make(chan struct{}),

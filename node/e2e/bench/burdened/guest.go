@@ -31,8 +31,8 @@ func BuildVmctlAndGuest(ctx context.Context, repoRoot, outDir string) (binary st
 	if err := os.MkdirAll(outDir, 0o700); err != nil {
 		return "", files, err
 	}
-	image, err := testguest.BuildLoadGenerator(ctx, filepath.Join(repoRoot, ".cache", "guest"), outDir)
-	return binary, lab.GuestBootFiles{Kernel: image.Kernel, Initrd: image.Initrd, Disk: image.DiskBase}, err
+	image, err := testguest.BuildLoadGeneratorImage(ctx, filepath.Join(repoRoot, ".cache", "guest"), outDir)
+	return binary, lab.GuestBootFiles{Kernel: image.Kernel, Initrd: image.Initrd, Disk: image.BaseDiskImage}, err
 }
 
 // BenchmarkGuest is the benchmark guest on host a, together with its lab.
@@ -67,7 +67,7 @@ func StartGuestWithSetup(ctx context.Context, binary string, files lab.GuestBoot
 		return nil, err
 	}
 	script := fmt.Sprintf("case \"$*\" in *guest=%s,*) set -- \"$@\" -qmp unix:%s,server=on,wait=off ;; esac\nexec %s \"$@\"\n", lab.GuestName, monitor, qemu)
-	l.A.NoJail = true
+	l.A.DisableQEMUSandbox = true
 	if err := l.A.InstallScript("qemu-system-x86_64", script); err != nil {
 		return nil, err
 	}

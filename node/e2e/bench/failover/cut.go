@@ -57,5 +57,5 @@ func cutPower(ctx context.Context, l *lab.Lab, uuid string, prober *caller.Guest
 // sample returns the measurements that vmctl and Pacemaker have in common.
 func (s outage) sample(contestant string, from, to *lab.Host) failoverSample {
 	return failoverSample{Of: contestant, Time: s.cut, From: from.Name, To: to.Name, Answer: secondsSince(s.cut, s.answer.At), HTTP: secondsSince(s.cut, s.firstHTTP),
-		Record: secondsSince(s.cut, s.runPeriod.First), Ran: seconds(s.ran), Waited: seconds(s.waited)}
+		Record: secondsSince(s.cut, s.runPeriod.FirstSeen), Ran: seconds(s.ran), Waited: seconds(s.waited)}
 }

@@ -67,7 +67,7 @@ func (t *pacemakerCluster) round(ctx context.Context) (s failoverSample, err err
 		return s, fmt.Errorf("the guest did not reboot exactly once or is corrupt: before %+v, after %+v", before, now)
 	}
 	s = seen.sample(map[bool]string{false: pacemakerDefault, true: pacemakerTuned}[t.tuned], owner, other)
-	s.Lost = float64(before.Counter) / lab.BenchStepsPerSecond
+	s.Lost = float64(before.Counter) / lab.BenchmarkWorkloadRate
 	fenceOps := t.pair.FenceRequests(seen.cut)
 	if len(fenceOps) == 0 || fenceOps[0].Host != owner.Name || fenceOps[0].WasOn {
 		return s, fmt.Errorf("host %s should have been fenced, once: %+v", owner.Name, fenceOps)

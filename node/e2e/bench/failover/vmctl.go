@@ -85,7 +85,7 @@ func (o *vmctlCluster) round(ctx context.Context) (s failoverSample, err error) 
 		return s, fmt.Errorf("the guest rebooted or is corrupt: before %+v, after %+v", seen.last, now)
 	}
 	s = seen.sample(map[bool]string{false: vmctl, true: vmctlShortLease}[o.shortLease], o.owner, o.peer)
-	s.Lost = float64(max(0, int64(seen.last.Counter)-int64(seen.runPeriod.From)+1)) / lab.BenchStepsPerSecond
+	s.Lost = float64(max(0, int64(seen.last.Counter)-int64(seen.runPeriod.FirstStep)+1)) / lab.BenchmarkWorkloadRate
 	if s.Decided, s.Running, err = resumeTimes(ctx, o.peer, seen.cut); err != nil {
 		return s, err
 	}

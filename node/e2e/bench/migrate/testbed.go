@@ -142,8 +142,8 @@ func (s *testbed) migrate(ctx context.Context, method string) (sample migrationS
 	}
 	runPeriods := recorder.GuestRunPeriods()
 	before := runPeriods[len(runPeriods)-2]
-	sample.Gap = milliseconds(runPeriod.First.Sub(before.Last))
-	if sample.Lost = runPeriod.Token != before.Token; sample.Lost && method != byQEMU {
+	sample.Gap = milliseconds(runPeriod.FirstSeen.Sub(before.LastSeen))
+	if sample.Lost = runPeriod.BootID != before.BootID; sample.Lost && method != byQEMU {
 		return sample, fmt.Errorf("the guest rebooted: before %+v, after %+v", before, runPeriod)
 	}
 	hosts.at, hosts.to = hosts.to, hosts.at

@@ -47,18 +47,20 @@ func runProtector(ctx, runCtx context.Context, qemuMirror *vm.DiskMirror, config
 	var synced atomic.Bool
 	settings := checkpoint.ProtectorConfig{
 		UUID: guestName, Epoch: 1, Outdated: true, Disks: []checkpoint.MirroredDisk{{Name: diskName, Size: config.Size}},
-		Mirror: qemuMirror, TargetSocket: config.Target, NBDSocket: config.Export, Machine: storageDaemon{},
-		CounterPath: filepath.Join(dir, "sequence"),
-		Degrade:     func(context.Context) error { return nil },
-		Synced:      func(context.Context) error { synced.Store(true); return nil },
-		Log:         slog.New(slog.DiscardHandler),
+		Mirror: qemuMirror, MirrorTargetSocket: config.Target, NBDSocket: config.Export, Machine: storageDaemon{},
+		SequenceCounterPath: filepath.Join(dir, "sequence"),
+		MarkReplicaOutdated: func(context.Context) error { return nil },
+		MarkReplicaInSync:   func(context.Context) error { synced.Store(true); return nil },
+		Log:                 slog.New(slog.DiscardHandler),
 	}
 	if config.Arm == armWithLog {
-		if settings.Activity, err = activityLogConfig(dir, qemuMirror.Monitor, config); err != nil {
+		if settings.ActivityLog, err = activityLogConfig(dir, qemuMirror.Monitor, config); err != nil {
 			return err
 		}
 		// The dirty bitmaps would slow down the next method too.
-		defer func() { err = errors.Join(err, settings.Activity.Tracking.DropBitmaps(context.WithoutCancel(ctx), "")) }()
+		defer func() {
+			err = errors.Join(err, settings.ActivityLog.WriteTracker.DropBitmaps(context.WithoutCancel(ctx), ""))
+		}()
 	}
 	p, err := checkpoint.NewProtector(settings)
 	if err != nil {
@@ -80,8 +82,8 @@ func runProtector(ctx, runCtx context.Context, qemuMirror *vm.DiskMirror, config
 		}, nil, nil) // a lost link fails the checks below
 	})
 	check := func() error {
-		if log := p.ActivityLogStatus(); log != nil && log.Reason != "" {
-			return fmt.Errorf("there is no activity log: %s", log.Reason)
+		if log := p.ActivityLogStatus(); log != nil && log.InactiveReason != "" {
+			return fmt.Errorf("there is no activity log: %s", log.InactiveReason)
 		}
 		if !synced.Load() || p.MirrorState().Phase != mirror.InSync {
 			return errors.New("the replica is not in sync")
@@ -99,13 +101,13 @@ func runProtector(ctx, runCtx context.Context, qemuMirror *vm.DiskMirror, config
 }
 
 func activityLogConfig(dir string, monitor qmp.Executor, config primaryConfig) (*checkpoint.ActivityLogConfig, error) {
-	l := ledger.Open(ledger.Options{Dir: dir, LogName: "activity", Guest: guestName, Path: func(string) string { return config.Image }, Log: slog.New(slog.DiscardHandler)})
+	l := ledger.Open(ledger.Options{Dir: dir, ActivityLogFileName: "activity", Guest: guestName, ImagePath: func(string) string { return config.Image }, Log: slog.New(slog.DiscardHandler)})
 	return &checkpoint.ActivityLogConfig{
 		Ledger: l,
-		Tracking: &vm.DiskWriteTracker{Monitor: monitor, Disks: []vm.BlockDevice{{Monitor: monitor, Name: diskName}},
+		WriteTracker: &vm.DiskWriteTracker{Monitor: monitor, Disks: []vm.BlockDevice{{Monitor: monitor, Name: diskName}},
 			ActivityLogSocket: filepath.Join(dir, "log"), NBDSocket: config.Export},
-		Watch:  func(context.Context) (io.Closer, error) { return io.NopCloser(nil), nil }, // a storage daemon has no guard
-		HotSet: vm.Protection{}.ActivityLogHotSetBytes,
+		ConnectToGuard:    func(context.Context) (io.Closer, error) { return io.NopCloser(nil), nil }, // a storage daemon has no guard
+		MaxHotExtentBytes: vm.Protection{}.ActivityLogHotSetBytes,
 	}, l.RecordQEMUStart()
 }
 

@@ -53,17 +53,17 @@ func runPrimary(ctx context.Context) (err error) {
 		return err
 	}
 	defer monitor.Close()
-	qemuMirror := &vm.DiskMirror{Monitor: monitor, Disks: []string{diskName}, Numbers: []int{0}, TargetSocket: config.Target, NBDSocket: config.Export}
+	qemuMirror := &vm.DiskMirror{Monitor: monitor, Disks: []string{diskName}, DiskSlotNumbers: []int{0}, TargetSocket: config.Target, NBDSocket: config.Export}
 	if config.Arm == armWithLog || config.Arm == armWithoutLog {
 		return runProtector(ctx, runCtx, qemuMirror, config)
 	}
 	r, err := mirror.New(mirror.Options{
 		Guest: guestName, Epoch: 1, Outdated: true,
 		Disks: []mirror.Disk{{Name: diskName, Size: config.Size, Socket: config.Target,
-			Source: func(ctx context.Context) (mirror.LiveDiskReader, error) {
+			OpenLiveDisk: func(ctx context.Context) (mirror.LiveDiskReader, error) {
 				return nbd.Dial(ctx, config.Export, diskName)
 			}}},
-		Degrade: func(context.Context) error { return nil }, InSync: func(context.Context) error { return nil },
+		MarkReplicaOutdated: func(context.Context) error { return nil }, MarkReplicaInSync: func(context.Context) error { return nil },
 	}, slog.New(slog.DiscardHandler))
 	if err != nil {
 		return err

@@ -56,7 +56,7 @@ func runSecondary(ctx context.Context) (err error) {
 		return err
 	}
 	server := &transport.Server{
-		Self: identity.Node, Gate: transport.NodeAuthorizer{Identity: func() *transport.TLSIdentity { return identity }, CheckMember: func(string) error { return nil }},
+		Self: identity.Node, Authorizer: transport.NodeAuthorizer{Identity: func() *transport.TLSIdentity { return identity }, CheckMember: func(string) error { return nil }},
 		Handlers: map[string]transport.ConnHandler{connPurpose: func(ctx context.Context, conn *wire.Conn, _ wire.Hello) { _ = receiver.Serve(ctx, conn) }},
 		Log:      quiet,
 	}

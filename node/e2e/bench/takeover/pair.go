@@ -43,7 +43,7 @@ func newPair(ctx context.Context, binary string, files lab.GuestBootFiles) (_ *p
 	if err := l.FormCluster(ctx); err != nil {
 		return nil, err
 	}
-	line := strings.Replace(lab.BenchKernelCmdline(), fmt.Sprintf("guest.rate=%d", lab.BenchStepsPerSecond), fmt.Sprintf("guest.rate=%d guest.every=%d", datagramRate, datagramRate/lab.BenchStepsPerSecond), 1)
+	line := strings.Replace(lab.BenchKernelCmdline(), fmt.Sprintf("guest.rate=%d", lab.BenchmarkWorkloadRate), fmt.Sprintf("guest.rate=%d guest.every=%d", datagramRate, datagramRate/lab.BenchmarkWorkloadRate), 1)
 	if p.vm, err = l.A.CreateBenchGuest(ctx, files, "--protection", "resume", "--append", line); err != nil {
 		return nil, err
 	}
@@ -76,7 +76,7 @@ func (p *pair) measurePowerCut(ctx context.Context, standby bool) (s takeoverSam
 	if err != nil {
 		return s, err
 	}
-	if runPeriod.Token != last.Token {
+	if runPeriod.BootID != last.Token {
 		return s, errors.New("the guest rebooted instead of resuming")
 	}
 	decided, running, err := p.resumeTimes(ctx, s.Time, standby)
@@ -84,7 +84,7 @@ func (p *pair) measurePowerCut(ctx context.Context, standby bool) (s takeoverSam
 		return s, err
 	}
 	s.Lease = milliseconds(decided.Sub(s.Time))
-	s.Running, s.Output = milliseconds(running.Sub(decided)), milliseconds(runPeriod.First.Sub(decided))
+	s.Running, s.Output = milliseconds(running.Sub(decided)), milliseconds(runPeriod.FirstSeen.Sub(decided))
 	if err := p.owner.PowerOn(ctx); err != nil {
 		return s, err
 	}

@@ -67,7 +67,7 @@ func newNode(ctx context.Context, id, other *transport.TLSIdentity, to transport
 		Mode: ha.ModeWitness, Witness: ha.NodeID(transport.WitnessID(to.Fingerprint)),
 	}
 	core, err := ha.NewLeaseCore(ha.LeaseCoreSetup{
-		Self: n.self, Boot: 1, Timing: ha.DefaultLeaseTiming(), Start: ha.Time(guard.BoottimeNS()), Cluster: cluster,
+		Self: n.self, AgentStartCount: 1, Timing: ha.DefaultLeaseTiming(), Start: ha.Time(guard.BoottimeNS()), Cluster: cluster,
 	})
 	if err != nil {
 		return nil, err
@@ -75,7 +75,7 @@ func newNode(ctx context.Context, id, other *transport.TLSIdentity, to transport
 	n.core = core
 	n.links = lease.NewVoterLinks(ctx,
 		func(ctx context.Context, _ ha.NodeID) (*wire.Conn, error) {
-			return id.Dial(ctx, to, lease.Purpose, "", lease.WitnessConnOptions())
+			return id.Dial(ctx, to, lease.ConnectionPurpose, "", lease.WitnessConnOptions())
 		},
 		n.onWitnessMessage,
 		func(_ ha.NodeID, up bool) { n.enqueue(ha.WitnessLink{Up: up}) },
@@ -137,11 +137,11 @@ func (n *node) step(event ha.Event) {
 		switch a := action.(type) {
 		case ha.Send:
 			n.send(a)
-		case ha.Renew:
+		case ha.RenewLease:
 			if a.Arm != 0 {
-				n.enqueue(ha.Armed{Guest: a.Guest, Arm: a.Arm})
+				n.enqueue(ha.GuardEnforcesLease{Guest: a.Guest, EnforcementRequestID: a.Arm})
 			}
-		case ha.Settled:
+		case ha.RecordChangeReplicated:
 			if a.Rev == 1 {
 				n.enqueue(ha.ReplicaState{Guest: a.Guest, Epoch: a.Epoch, InSync: true})
 			}
