@@ -175,7 +175,7 @@ func TestRelocatedDiskIsFound(t *testing.T) {
 // TestDiskRelocationSkipsHoles moves a 1 TiB sparse disk while the guest writes to it. The move must
 // copy only the data, and lose none of the writes.
 func TestDiskRelocationSkipsHoles(t *testing.T) {
-	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "resume"}})
+	b := disposableTestbed(t, &labKind{prepare: func(*lab.Lab) error { return nil }, flags: []string{"--protection", "resume"}})
 	_, err := b.A.RunVmctl(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "1T", "--force")
 	b.must(err)
 	b.waitSynced(b.A)
