@@ -42,9 +42,9 @@ func (c *LeaseCore) desiredArbiter(g *guest) NodeID {
 	return c.cluster.arbiter(c.self)
 }
 
-// bindArbiter begins to put a guest that has no tiebreaker (arbiter) under the tiebreaker want. The
-// guest's record may allow failover only after the tiebreaker has stored the record and granted a
-// lease, and the guard enforces that lease. onArmed completes the change.
+// bindArbiter begins to assign a tiebreaker (arbiter), the argument want, to a guest that has none.
+// The guest's record may allow failover only once three things hold: the tiebreaker has stored the
+// record, it has granted a lease, and the guard enforces that lease. onArmed completes the change.
 func (c *LeaseCore) bindArbiter(g *guest, want NodeID) {
 	h := &g.hold
 	if h.arm != 0 && h.armFor == want {

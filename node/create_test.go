@@ -230,7 +230,7 @@ func TestInvalidOperationsOnStoppedGuest(t *testing.T) {
 	if _, err := a.Create(ctx, []byte("{name: web, memory: 64M, disks: [{size: 10M}]}")); err != nil {
 		t.Fatal(err)
 	}
-	for _, verb := range []api.Verb{api.Stop, api.Kill, api.Reset, api.Pause, api.Unpause} {
+	for _, verb := range []api.LifecycleOperation{api.Stop, api.Kill, api.Reset, api.Pause, api.Unpause} {
 		wantError(t, string(verb)+" of a stopped guest", errOf(a.Act(ctx, "web", verb, 0)), api.Conflict, "stopped")
 		wantError(t, string(verb)+" of no guest", errOf(a.Act(ctx, "none", verb, 0)), api.NotFound, `"none"`)
 	}

@@ -20,14 +20,14 @@ type drainProgress struct {
 }
 
 // Emptying returns the progress of the current drain, which moves all guests off this node. It
-// implements api.Hosts.
-func (n *Node) Emptying(context.Context) (api.Emptying, error) {
+// implements api.MaintenanceManager.
+func (n *Node) Emptying(context.Context) (api.DrainProgress, error) {
 	e := &n.drain
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	moving := slices.Collect(maps.Values(e.migrations))
 	slices.SortFunc(moving, func(a, b api.Migration) int { return cmp.Compare(a.VM, b.VM) })
-	return api.Emptying{Guests: e.guests, Done: e.done, Moving: append([]api.Migration{}, moving...)}, nil
+	return api.DrainProgress{Guests: e.guests, Done: e.done, Moving: append([]api.Migration{}, moving...)}, nil
 }
 
 // addGuests increases the number of guests to migrate.

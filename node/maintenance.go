@@ -18,13 +18,13 @@ import (
 	"vmctl/node/task"
 )
 
-// Maintenance implements api.Hosts. Turning maintenance on drains the node: its guests migrate to
+// Maintenance implements api.MaintenanceManager. Turning maintenance on drains the node: its guests migrate to
 // the peer and no new guests are admitted. Guests that cannot be migrated stay and are listed in
 // the report.
-func (n *Node) Maintenance(ctx context.Context, enable bool) (api.Maintenance, error) {
-	report := api.Maintenance{Node: n.config.Name, On: enable, Moved: []string{}, Stay: []api.Stay{}, Stopped: []api.Stay{}}
+func (n *Node) Maintenance(ctx context.Context, enable bool) (api.MaintenanceResult, error) {
+	report := api.MaintenanceResult{Node: n.config.Name, On: enable, Moved: []string{}, Stay: []api.UnmigratedGuest{}, Stopped: []api.UnmigratedGuest{}}
 	if err := n.setMaintenance(enable); err != nil {
-		return api.Maintenance{}, err
+		return api.MaintenanceResult{}, err
 	}
 	if !enable {
 		n.journal.Record(events.Info, "maintenance-off", "", "maintenance is off: this node accepts guests again")
@@ -47,9 +47,9 @@ func (n *Node) Maintenance(ctx context.Context, enable bool) (api.Maintenance, e
 		case err == nil:
 			report.Moved = append(report.Moved, g.Name())
 		case g.IsRunning() || g.ShouldRun():
-			report.Stay = append(report.Stay, api.Stay{VM: g.Name(), Reason: err.Error()})
+			report.Stay = append(report.Stay, api.UnmigratedGuest{VM: g.Name(), Reason: err.Error()})
 		default:
-			report.Stopped = append(report.Stopped, api.Stay{VM: g.Name(), Reason: err.Error()})
+			report.Stopped = append(report.Stopped, api.UnmigratedGuest{VM: g.Name(), Reason: err.Error()})
 		}
 	}
 	for _, g := range n.guests.List() {

@@ -10,7 +10,7 @@ import (
 )
 
 // mustAct performs an action on a guest and fails the test on error.
-func (a *agent) mustAct(t *testing.T, name string, verb api.Verb) {
+func (a *agent) mustAct(t *testing.T, name string, verb api.LifecycleOperation) {
 	t.Helper()
 	if _, err := a.Act(t.Context(), name, verb, 0); err != nil {
 		t.Fatal(err)

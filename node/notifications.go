@@ -23,7 +23,7 @@ func (n *Node) notifyTargets() []api.NotifyTarget {
 	return list
 }
 
-// NotifyTest implements api.Hosts. It sends a test event to every notification target.
+// NotifyTest implements api.MaintenanceManager. It sends a test event to every notification target.
 func (n *Node) NotifyTest(ctx context.Context) ([]api.NotifyTest, error) {
 	if len(n.config.Notify) == 0 {
 		return nil, api.Errorf(api.Conflict, "send a test notification: the config file names no target").

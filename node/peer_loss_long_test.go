@@ -44,7 +44,7 @@ func TestUnreachablePeer(t *testing.T) {
 	if vms, err := a.VMs(ctx); err != nil || len(vms) != 3 {
 		t.Errorf("%d guests, %v", len(vms), err)
 	}
-	for _, verb := range []api.Verb{api.Start, api.Stop, api.Kill} {
+	for _, verb := range []api.LifecycleOperation{api.Start, api.Stop, api.Kill} {
 		wantError(t, string(verb)+" of the gone peer's guest", errOf(a.Act(ctx, "theirs", verb, 0)), api.Unreachable, "b")
 	}
 	wantError(t, "a change of the gone peer's guest", errOf(a.Change(ctx, "theirs", []byte("cpus: 1"))), api.Unreachable, "b")
@@ -116,7 +116,7 @@ func TestLeave(t *testing.T) {
 	b.stop()
 	b = runAgent(t, b.config)
 	waitForGuests(b, "theirs of b")
-	if _, err := (api.Gate{Client: b.Client}).SetAccount(ctx, api.Account{Name: "stranger", Role: api.Administer}); err != nil {
+	if _, err := (api.AccessClient{Client: b.Client}).SetAccount(ctx, api.Account{Name: "stranger", Role: api.Administer}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := b.Join(ctx, a.addr, a.token(t)); err != nil {
@@ -124,7 +124,7 @@ func TestLeave(t *testing.T) {
 	}
 	waitForGuests(b, "theirs of b", "web of a")
 	for _, n := range []*agent{a, b} {
-		if accounts, err := (api.Gate{Client: n.Client}).Accounts(ctx); err != nil || len(accounts) > 0 {
+		if accounts, err := (api.AccessClient{Client: n.Client}).Accounts(ctx); err != nil || len(accounts) > 0 {
 			t.Errorf("%s has the accounts of the joining node: %v, %v", n.config.Name, accounts, err)
 		}
 	}

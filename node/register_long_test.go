@@ -27,9 +27,9 @@ func TestRegister(t *testing.T) {
 	if _, err := a.Create(ctx, []byte("{name: web, memory: 16M}")); err != nil {
 		t.Fatal(err)
 	}
-	wantError(t, "a name that is taken", errOf(a.Register(ctx, "web", api.Registration{})), api.Conflict, "--name")
-	wantError(t, "another guest", errOf(a.Register(ctx, "nosuch", api.Registration{})), api.NotFound, "no files")
-	v, err := a.Register(ctx, was.UUID, api.Registration{Name: "web2"})
+	wantError(t, "a name that is taken", errOf(a.Register(ctx, "web", api.RegisterOptions{})), api.Conflict, "--name")
+	wantError(t, "another guest", errOf(a.Register(ctx, "nosuch", api.RegisterOptions{})), api.NotFound, "no files")
+	v, err := a.Register(ctx, was.UUID, api.RegisterOptions{Name: "web2"})
 	if err != nil || v.UUID != was.UUID || v.Name != "web2" || v.State != "stopped" || v.Owner != "a" || v.Memory != was.Memory {
 		t.Fatalf("%+v, %v", v, err)
 	}
@@ -38,7 +38,7 @@ func TestRegister(t *testing.T) {
 	}
 	wantDiskData(t, disk)
 	eventually(t, "the alarm to end", func() bool { return !alarm() })
-	wantError(t, "once more", errOf(a.Register(ctx, "web2", api.Registration{})), api.Conflict, "known")
+	wantError(t, "once more", errOf(a.Register(ctx, "web2", api.RegisterOptions{})), api.Conflict, "known")
 	if err := a.Remove(ctx, "web2", false); err != nil {
 		t.Error(err)
 	}

@@ -62,12 +62,12 @@ func TestRegisterInPair(t *testing.T) {
 		return err == nil
 	})
 	a = a.restartWithoutDatabase(t)
-	wantError(t, "out of its cluster", errOf(a.Register(ctx, "web", api.Registration{})), api.Unsafe, "Node b may run the guest")
+	wantError(t, "out of its cluster", errOf(a.Register(ctx, "web", api.RegisterOptions{})), api.Unsafe, "Node b may run the guest")
 	if _, err := a.Join(ctx, b.addr, b.token(t)); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "the guest to be heard of", func() bool { return errOf(a.VM(ctx, "web")) == nil })
-	v, err := a.Register(ctx, "web", api.Registration{})
+	v, err := a.Register(ctx, "web", api.RegisterOptions{})
 	if err != nil || v.Owner != "a" || v.State != "stopped" || v.Epoch < 2 {
 		t.Fatalf("%+v, %v", v, err)
 	}
@@ -130,13 +130,13 @@ func TestRegisterCopiedGuest(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	wantError(t, "without a word", errOf(b.Register(ctx, v.UUID, api.Registration{})), api.Unsafe, "Node a may run the guest")
-	wantError(t, "a second copy", errOf(b.Register(ctx, v.UUID+".old", api.Registration{ConfirmPeerOff: true})), api.Conflict, "a copy of the directory")
-	wantError(t, "without a label", errOf(b.Register(ctx, "00000000-0000-4000-8000-000000000000", api.Registration{})), api.Conflict, "has no readable label")
+	wantError(t, "without a word", errOf(b.Register(ctx, v.UUID, api.RegisterOptions{})), api.Unsafe, "Node a may run the guest")
+	wantError(t, "a second copy", errOf(b.Register(ctx, v.UUID+".old", api.RegisterOptions{ConfirmPeerOff: true})), api.Conflict, "a copy of the directory")
+	wantError(t, "without a label", errOf(b.Register(ctx, "00000000-0000-4000-8000-000000000000", api.RegisterOptions{})), api.Conflict, "has no readable label")
 	if list, err := b.Unregistered(ctx); err != nil || len(list) != 3 {
 		t.Errorf("%+v, %v", list, err)
 	}
-	if _, err := b.Register(ctx, v.UUID, api.Registration{ConfirmPeerOff: true}); err != nil {
+	if _, err := b.Register(ctx, v.UUID, api.RegisterOptions{ConfirmPeerOff: true}); err != nil {
 		t.Error(err)
 	}
 	wantDiskData(t, filepath.Join(copyDir, "disks", "disk0.raw"))

@@ -22,7 +22,7 @@ const purposeAPI = "api"
 // ownerWaitTimeout limits how long a request waits for its guest's owner to become known.
 const ownerWaitTimeout = 2 * time.Second
 
-// Route implements api.Router. It returns a transport to the peer if the peer owns the named guest,
+// Route implements api.GuestRequestRouter. It returns a transport to the peer if the peer owns the named guest,
 // or nil if this node should handle the request.
 func (n *Node) Route(guestName string) (toOwner http.RoundTripper, _ error) {
 	g, err := n.guests.Lookup(guestName)

@@ -62,7 +62,7 @@ func TestCanceledRequests(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = a.Remove(context.Background(), "web", true) })
-	actAndCancel := func(verb api.Verb, when func() bool) error {
+	actAndCancel := func(verb api.LifecycleOperation, when func() bool) error {
 		t.Helper()
 		requestCtx, cancel := context.WithCancel(ctx)
 		defer cancel()

@@ -41,10 +41,10 @@ type ServiceManager interface {
 	StopOwnService(ctx context.Context) (isService bool, err error)
 }
 
-// Shutdown implements api.Hosts. It migrates running guests to the peer, stops those that cannot be
+// Shutdown implements api.MaintenanceManager. It migrates running guests to the peer, stops those that cannot be
 // migrated, and then stops the agent. The guests' desired state is unchanged, so guests left on
 // this node start again with the next agent.
-func (n *Node) Shutdown(ctx context.Context) (api.Shutdown, error) {
+func (n *Node) Shutdown(ctx context.Context) (api.NodeShutdownResult, error) {
 	report, err := n.drainForShutdown(ctx, "because a user asked for it")
 	if err != nil {
 		return report, err
@@ -56,7 +56,7 @@ func (n *Node) Shutdown(ctx context.Context) (api.Shutdown, error) {
 
 // drainForShutdown migrates or stops all running guests within the shutdown timeout. It may be
 // called more than once.
-func (n *Node) drainForShutdown(ctx context.Context, cause string) (api.Shutdown, error) {
+func (n *Node) drainForShutdown(ctx context.Context, cause string) (api.NodeShutdownResult, error) {
 	n.shutdownMu.Lock()
 	defer n.shutdownMu.Unlock()
 	timeout := cmp.Or(n.config.ShutdownTimeout, defaultShutdownTimeout)
@@ -64,7 +64,7 @@ func (n *Node) drainForShutdown(ctx context.Context, cause string) (api.Shutdown
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	defer cancel()
 	defer task.Start(ctx, n.extendStopTimeout)()
-	report := api.Shutdown{Node: n.config.Name, Moved: []string{}, Stopped: []api.Stay{}, Stay: []api.Stay{}}
+	report := api.NodeShutdownResult{Node: n.config.Name, Moved: []string{}, Stopped: []api.UnmigratedGuest{}, Stay: []api.UnmigratedGuest{}}
 	n.journal.Record(events.Warning, "node-shutdown", "", "this node shuts down "+cause+": it migrates its guests to the peer and stops the rest")
 	if err := n.self.Update(func(r *cluster.LocalNodeRecord) { r.Down = true }); err != nil {
 		return report, err
@@ -97,7 +97,7 @@ func (n *Node) drainForShutdown(ctx context.Context, cause string) (api.Shutdown
 
 // drainGuests migrates or shuts down the guests, several at a time. Guests that must be copied
 // first do not delay the others.
-func (n *Node) drainGuests(ctx context.Context, pending []*guest.Guest, refusal error, copyDeadline time.Time, report *api.Shutdown) {
+func (n *Node) drainGuests(ctx context.Context, pending []*guest.Guest, refusal error, copyDeadline time.Time, report *api.NodeShutdownResult) {
 	n.drain.addGuests(len(pending))
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -128,9 +128,9 @@ func (n *Node) drainGuests(ctx context.Context, pending []*guest.Guest, refusal 
 			case moved:
 				report.Moved = append(report.Moved, g.Name())
 			case err == nil:
-				report.Stopped = append(report.Stopped, api.Stay{VM: g.Name(), Reason: reason})
+				report.Stopped = append(report.Stopped, api.UnmigratedGuest{VM: g.Name(), Reason: reason})
 			default:
-				report.Stay = append(report.Stay, api.Stay{VM: g.Name(), Reason: err.Error()})
+				report.Stay = append(report.Stay, api.UnmigratedGuest{VM: g.Name(), Reason: err.Error()})
 			}
 		})
 	}

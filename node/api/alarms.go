@@ -11,8 +11,8 @@ type NodeAlarms struct {
 	Alarms []Alarm `json:"alarms"`
 }
 
-// Alarmer is the part of the API that lists the active alarms.
-type Alarmer interface {
+// AlarmLister is the part of the API that lists the active alarms.
+type AlarmLister interface {
 	// Standing returns the active alarms of this node and of a reachable peer. If localOnly is
 	// true, it does not ask the peer.
 	Standing(ctx context.Context, localOnly bool) []NodeAlarms

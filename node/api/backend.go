@@ -10,8 +10,8 @@ import (
 	"vmctl/vm"
 )
 
-// Machines creates, changes, lists and removes guests.
-type Machines interface {
+// GuestManager creates, changes, lists and removes guests.
+type GuestManager interface {
 	// Create creates a guest. force skips the checks of failover capacity, disk space and MAC
 	// addresses.
 	Create(ctx context.Context, spec vm.Spec, force bool) (VM, error)
@@ -31,30 +31,30 @@ type Machines interface {
 	RemoveKept(ctx context.Context, name string, epoch uint64, localOnly bool) error
 }
 
-// Verb is a lifecycle operation on a guest.
-type Verb string
+// LifecycleOperation is a lifecycle operation on a guest.
+type LifecycleOperation string
 
 // Lifecycle operations. Stop requests a graceful shutdown and kills the guest after a timeout. Kill
 // powers the guest off immediately.
 const (
-	Start   Verb = "start"
-	Stop    Verb = "stop"
-	Kill    Verb = "kill"
-	Reset   Verb = "reset"
-	Pause   Verb = "pause"
-	Unpause Verb = "unpause"
+	Start   LifecycleOperation = "start"
+	Stop    LifecycleOperation = "stop"
+	Kill    LifecycleOperation = "kill"
+	Reset   LifecycleOperation = "reset"
+	Pause   LifecycleOperation = "pause"
+	Unpause LifecycleOperation = "unpause"
 )
 
-// Option holds the parameters of a guest's start, stop or other lifecycle operation.
-type Option struct {
+// LifecycleOptions holds the parameters of a guest's start, stop or other lifecycle operation.
+type LifecycleOptions struct {
 	Bound time.Duration // how long Stop waits for a clean shutdown before it kills the guest; 0 means the default
 	Force bool          // start the guest even if one node alone could then not run all protected guests
 }
 
-// Operator controls the lifecycle of guests and gives access to their consoles.
-type Operator interface {
+// LifecycleController controls the lifecycle of guests and gives access to their consoles.
+type LifecycleController interface {
 	// Act starts, stops, kills, resets, pauses or unpauses a guest.
-	Act(ctx context.Context, name string, verb Verb, option Option) (VM, error)
+	Act(ctx context.Context, name string, verb LifecycleOperation, option LifecycleOptions) (VM, error)
 	// Console connects to the guest's serial console or, if screen is set, to its VNC server.
 	Console(ctx context.Context, name string, screen bool) (io.ReadWriteCloser, error)
 	// SerialLog returns the path of the guest's serial log on this node.
@@ -64,12 +64,12 @@ type Operator interface {
 	Promote(ctx context.Context, name string, confirmPeerOff bool) (VM, error)
 }
 
-// Clusters manages cluster membership.
-type Clusters interface {
+// ClusterManager manages cluster membership.
+type ClusterManager interface {
 	// Init creates a cluster with this node as its first member.
 	Init(ctx context.Context, name string) (Cluster, error)
 	// NewToken creates a token with which another node can join.
-	NewToken(ctx context.Context) (Token, error)
+	NewToken(ctx context.Context) (JoinToken, error)
 	// Join adds this node to the cluster of the node at addr.
 	Join(ctx context.Context, addr, token string) (Cluster, error)
 	// Leave removes this node from its cluster.
@@ -78,17 +78,17 @@ type Clusters interface {
 	Cluster(ctx context.Context) (Cluster, error)
 }
 
-// Witnesses is the part of the API that adds and removes the cluster's witness.
-type Witnesses interface {
+// WitnessManager is the part of the API that adds and removes the cluster's witness.
+type WitnessManager interface {
 	// AddWitness enrolls the cluster with the witness at addr.
 	AddWitness(ctx context.Context, addr, token string) (Witness, error)
 	// RemoveWitness removes the witness from the cluster.
 	RemoveWitness(ctx context.Context) error
 }
 
-// Thirds is the part of the API that configures quorum. It sets the lease duration, and the
+// TiebreakerManager is the part of the API that configures quorum. It sets the lease duration, and the
 // tiebreaker of a cluster without a witness: a fencing device, a preferred node ("bias") or none.
-type Thirds interface {
+type TiebreakerManager interface {
 	// SetMode changes the tiebreaker.
 	SetMode(ctx context.Context, change ModeChange) (Cluster, error)
 	// SetLease changes the lease duration.
@@ -97,45 +97,45 @@ type Thirds interface {
 	CheckFence(ctx context.Context) (FenceCheck, error)
 }
 
-// Observer reports the state of the node and its guests.
-type Observer interface {
+// StatusReporter reports the state of the node and its guests.
+type StatusReporter interface {
 	// Status returns the status summary of the node, the cluster and the guests.
 	Status(ctx context.Context) (Status, error)
 	// HA returns each guest's owner and lease, as this node sees them.
 	HA(ctx context.Context) (HAStatus, error)
 	// Why explains why a guest does or does not run on this node.
-	Why(ctx context.Context, name string) (Why, error)
+	Why(ctx context.Context, name string) (FailoverExplanation, error)
 	// Events yields the events that match filter. If filter.Follow is set, it continues with new
 	// events until ctx is done.
 	Events(ctx context.Context, filter EventFilter) iter.Seq2[Event, error]
 }
 
-// Hosts is the part of the API that takes this node out of service and returns it to service.
-type Hosts interface {
+// MaintenanceManager is the part of the API that takes this node out of service and returns it to service.
+type MaintenanceManager interface {
 	// Maintenance drains the node or, if on is false, returns it to service.
-	Maintenance(ctx context.Context, on bool) (Maintenance, error)
+	Maintenance(ctx context.Context, on bool) (MaintenanceResult, error)
 	// Emptying returns the progress of moving all guests off this node for maintenance or shutdown.
-	Emptying(ctx context.Context) (Emptying, error)
+	Emptying(ctx context.Context) (DrainProgress, error)
 	// Shutdown drains the node and then stops its agent.
-	Shutdown(ctx context.Context) (Shutdown, error)
+	Shutdown(ctx context.Context) (NodeShutdownResult, error)
 	// NotifyTest sends a test notification to every configured webhook, mail address, program and
 	// system log.
 	NotifyTest(ctx context.Context) ([]NotifyTest, error)
 }
 
-// Registrar re-registers guests whose files are on this node but which are missing from its
+// GuestRegistrar re-registers guests whose files are on this node but which are missing from its
 // database.
-type Registrar interface {
+type GuestRegistrar interface {
 	// Unregistered lists the guests whose files are on this node but which are missing from its
 	// database.
-	Unregistered(ctx context.Context) ([]Unregistered, error)
+	Unregistered(ctx context.Context) ([]UnregisteredGuest, error)
 	// Register adds a guest whose files are on this node to the node's database, as a stopped
 	// guest. guest is a UUID or a name.
-	Register(ctx context.Context, guest string, option Registration) (VM, error)
+	Register(ctx context.Context, guest string, option RegisterOptions) (VM, error)
 }
 
-// Router locates the node that must serve a request about a guest.
-type Router interface {
+// GuestRequestRouter locates the node that must serve a request about a guest.
+type GuestRequestRouter interface {
 	// Route returns a transport to the peer if the peer owns the named guest, or an error if that
 	// peer is unreachable. Otherwise it returns nil, and this node serves the request.
 	Route(name string) (http.RoundTripper, error)

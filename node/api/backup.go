@@ -6,8 +6,8 @@ import (
 	"vmctl/snapshot/schedule"
 )
 
-// BackupPlace describes a backup target: a directory or S3 bucket that holds a backup repository.
-type BackupPlace struct {
+// BackupTarget describes a backup target: a directory or S3 bucket that holds a backup repository.
+type BackupTarget struct {
 	Name   string `json:"name"`
 	URL    string `json:"url"`
 	Sealed bool   `json:"sealed"`
@@ -30,26 +30,26 @@ type BackupPlace struct {
 
 // BackupPlan is the backup schedule and retention policy for a target.
 type BackupPlan struct {
-	VM       string     `json:"vm"`       // empty means all guests without their own plan on this target
-	Schedule string     `json:"schedule"` // empty means manual backups only
-	Keep     BackupKeep `json:"keep"`
-	NoMemory bool       `json:"no_memory,omitempty"`
-	Quiesce  bool       `json:"quiesce,omitempty"` // freeze the guest's file systems, if its guest agent responds
-	Off      bool       `json:"off,omitempty"`     // in a request, removes the plan
+	VM       string          `json:"vm"`       // empty means all guests without their own plan on this target
+	Schedule string          `json:"schedule"` // empty means manual backups only
+	Keep     BackupRetention `json:"keep"`
+	NoMemory bool            `json:"no_memory,omitempty"`
+	Quiesce  bool            `json:"quiesce,omitempty"` // freeze the guest's file systems, if its guest agent responds
+	Off      bool            `json:"off,omitempty"`     // in a request, removes the plan
 }
 
-// BackupKeep is a retention policy: how many of a guest's latest, hourly, daily, weekly, monthly
+// BackupRetention is a retention policy: how many of a guest's latest, hourly, daily, weekly, monthly
 // and yearly backups are retained. A count of -1 means unlimited. An empty policy retains all
 // backups.
-type BackupKeep = schedule.Policy
+type BackupRetention = schedule.Policy
 
 // MostCA is the maximum size in bytes of the CA certificates for an S3 backup target. Both nodes
 // store the certificates.
 const MostCA = 64 << 10
 
-// BackupPlaceOptions holds the location and credentials of a backup target. The API never returns
+// BackupTargetOptions holds the location and credentials of a backup target. The API never returns
 // the credentials.
-type BackupPlaceOptions struct {
+type BackupTargetOptions struct {
 	Name      string `json:"name"`
 	URL       string `json:"url"`           // dir:PATH or s3:URL
 	Key       string `json:"key,omitempty"` // encryption key; if empty, one is generated for a new repository
@@ -97,16 +97,16 @@ type BackupList struct {
 	Warnings []string `json:"warnings,omitempty"` // warnings about missing backups
 }
 
-// BackupWork is the progress or result of a backup operation. Its Phase is one of the phases of a
+// BackupProgress is the progress or result of a backup operation. Its Phase is one of the phases of a
 // snapshot operation, or BackupCopying or BackupPruning.
-type BackupWork struct {
+type BackupProgress struct {
 	SnapshotWork
 	Place  string  `json:"place"`
 	Backup *Backup `json:"backup,omitempty"` // the backup that was created or used
 
-	Check  *BackupCheck  `json:"check,omitempty"`
-	Pruned *BackupPruned `json:"pruned,omitempty"`
-	Trial  *BackupTrial  `json:"trial,omitempty"`
+	Check  *BackupCheck       `json:"check,omitempty"`
+	Pruned *BackupPruneResult `json:"pruned,omitempty"`
+	Trial  *RestoreTestResult `json:"trial,omitempty"`
 }
 
 // BackupTestOptions selects the backup for a restore test and defines when the test passes.
@@ -139,8 +139,8 @@ type BackupCheck struct {
 	Warnings   []string `json:"warnings,omitempty"`
 }
 
-// BackupPruned is the result of pruning a backup target.
-type BackupPruned struct {
+// BackupPruneResult is the result of pruning a backup target.
+type BackupPruneResult struct {
 	Removed []Backup `json:"removed"`
 	Kept    int      `json:"kept"`
 	// OtherOrigins is the number of backups that were skipped because they come from other
@@ -162,9 +162,9 @@ type BackupCheckOptions struct {
 
 // BackupPruneOptions selects the backups to prune and the retention policy.
 type BackupPruneOptions struct {
-	VM     string     `json:"vm,omitempty"` // empty means all guests
-	Keep   BackupKeep `json:"keep"`         // retention policy; if empty, each guest's BackupPlan supplies it
-	DryRun bool       `json:"dry_run,omitempty"`
+	VM     string          `json:"vm,omitempty"` // empty means all guests
+	Keep   BackupRetention `json:"keep"`         // retention policy; if empty, each guest's BackupPlan supplies it
+	DryRun bool            `json:"dry_run,omitempty"`
 	// Origin is the name or ID of the cluster whose backups are pruned, or "all". The default is
 	// this cluster.
 	Origin string `json:"origin,omitempty"`
@@ -186,14 +186,14 @@ type GuestBackup struct {
 	Waiting []string `json:"waiting,omitempty"`
 	// Tried is the result of a restore test, which boots a guest from a backup. It refers to the
 	// newest tested backup, and is null if no backup has been tested.
-	Tried *BackupTrial `json:"tried"`
+	Tried *RestoreTestResult `json:"tried"`
 	// Unscheduled is set if the guest was restored from another cluster's backup and has no
 	// schedule in this cluster.
 	Unscheduled bool `json:"unscheduled,omitempty"`
 }
 
-// BackupTrial is the result of a restore test, which starts a guest from a backup.
-type BackupTrial struct {
+// RestoreTestResult is the result of a restore test, which starts a guest from a backup.
+type RestoreTestResult struct {
 	ID    string `json:"id"`
 	Place string `json:"place"`
 	Made  Time   `json:"made"` // capture time of the backup
@@ -236,47 +236,47 @@ type BackupRestoreOptions struct {
 	Force          bool `json:"force,omitempty"`           // skip the checks of disk space and failover capacity
 }
 
-// BackupKeeper is the part of the API that manages backup targets and backups. Its methods may call
+// BackupManager is the part of the API that manages backup targets and backups. Its methods may call
 // their onProgress callback frequently.
-type BackupKeeper interface {
+type BackupManager interface {
 	// AddPlace adds a backup target to both nodes.
-	AddPlace(ctx context.Context, options BackupPlaceOptions) (BackupPlace, error)
+	AddPlace(ctx context.Context, options BackupTargetOptions) (BackupTarget, error)
 	// Places lists the backup targets.
-	Places(ctx context.Context) ([]BackupPlace, error)
+	Places(ctx context.Context) ([]BackupTarget, error)
 	// RemovePlace removes a target from both nodes. The data on the target is not deleted.
 	RemovePlace(ctx context.Context, name string) error
 
 	// Backups lists the backups of a guest, or of all guests if vm is empty.
 	Backups(ctx context.Context, vm string) (BackupList, error)
 	// Backup backs up a guest to a target.
-	Backup(ctx context.Context, vm string, options BackupOptions, onProgress func(BackupWork)) (BackupWork, error)
+	Backup(ctx context.Context, vm string, options BackupOptions, onProgress func(BackupProgress)) (BackupProgress, error)
 	// KeepReplica backs up a guest that runs on the peer from this node's replica of it. The peer
 	// makes this call.
-	KeepReplica(ctx context.Context, vm string, options ReplicaOptions, onProgress func(ReplicaWork)) (ReplicaWork, error)
+	KeepReplica(ctx context.Context, vm string, options ReplicaBackupOptions, onProgress func(ReplicaBackupProgress)) (ReplicaBackupProgress, error)
 	// RestoreBackup restores a guest from a backup or, if options.As is set, creates a new guest
 	// from the backup.
-	RestoreBackup(ctx context.Context, vm string, options BackupRestoreOptions, onProgress func(BackupWork)) (BackupWork, error)
+	RestoreBackup(ctx context.Context, vm string, options BackupRestoreOptions, onProgress func(BackupProgress)) (BackupProgress, error)
 
 	// RemoveBackup removes a backup and returns its description.
 	RemoveBackup(ctx context.Context, vm, id string, options BackupRemoveOptions) (Backup, error)
 
 	// TestBackup runs a restore test: it starts a guest from the backup on this node, without a
 	// network, and then removes that guest.
-	TestBackup(ctx context.Context, vm string, options BackupTestOptions, onProgress func(BackupWork)) (BackupWork, error)
+	TestBackup(ctx context.Context, vm string, options BackupTestOptions, onProgress func(BackupProgress)) (BackupProgress, error)
 
 	// PlanBackups sets the backup schedule and retention policy for a target.
 	PlanBackups(ctx context.Context, place string, plan BackupPlan) (BackupPlan, error)
 	// CheckPlace checks the integrity of the backups on a target.
-	CheckPlace(ctx context.Context, place string, options BackupCheckOptions, onProgress func(BackupWork)) (BackupWork, error)
+	CheckPlace(ctx context.Context, place string, options BackupCheckOptions, onProgress func(BackupProgress)) (BackupProgress, error)
 	// PrunePlace removes expired backups and unreferenced data from a target.
-	PrunePlace(ctx context.Context, place string, options BackupPruneOptions, onProgress func(BackupWork)) (BackupWork, error)
+	PrunePlace(ctx context.Context, place string, options BackupPruneOptions, onProgress func(BackupProgress)) (BackupProgress, error)
 }
 
-func (b *Backend) runBackup(r request, options BackupOptions, onProgress func(BackupWork)) (BackupWork, error) {
+func (b *Backend) runBackup(r request, options BackupOptions, onProgress func(BackupProgress)) (BackupProgress, error) {
 	return b.Backups.Backup(r.Context(), r.guest(), options, onProgress)
 }
 
-func (b *Backend) restoreBackup(r request, options BackupRestoreOptions, onProgress func(BackupWork)) (BackupWork, error) {
+func (b *Backend) restoreBackup(r request, options BackupRestoreOptions, onProgress func(BackupProgress)) (BackupProgress, error) {
 	return b.Backups.RestoreBackup(r.Context(), r.guest(), options, onProgress)
 }
 
@@ -284,7 +284,7 @@ func (b *Backend) listBackups(r request) (BackupList, error) {
 	return b.Backups.Backups(r.Context(), r.query("vm"))
 }
 
-func (b *Backend) testBackup(r request, options BackupTestOptions, onProgress func(BackupWork)) (BackupWork, error) {
+func (b *Backend) testBackup(r request, options BackupTestOptions, onProgress func(BackupProgress)) (BackupProgress, error) {
 	return b.Backups.TestBackup(r.Context(), r.guest(), options, onProgress)
 }
 
@@ -293,11 +293,11 @@ func (b *Backend) removeBackup(r request) (Backup, error) {
 	return b.Backups.RemoveBackup(r.Context(), r.guest(), r.PathValue("backup"), options)
 }
 
-func (b *Backend) listTargets(r request) ([]BackupPlace, error) {
+func (b *Backend) listTargets(r request) ([]BackupTarget, error) {
 	return b.Backups.Places(r.Context())
 }
 
-func (b *Backend) addTarget(r request, options BackupPlaceOptions) (BackupPlace, error) {
+func (b *Backend) addTarget(r request, options BackupTargetOptions) (BackupTarget, error) {
 	return b.Backups.AddPlace(r.Context(), options)
 }
 
@@ -309,10 +309,10 @@ func (b *Backend) planBackups(r request, plan BackupPlan) (BackupPlan, error) {
 	return b.Backups.PlanBackups(r.Context(), r.PathValue("place"), plan)
 }
 
-func (b *Backend) checkTarget(r request, options BackupCheckOptions, onProgress func(BackupWork)) (BackupWork, error) {
+func (b *Backend) checkTarget(r request, options BackupCheckOptions, onProgress func(BackupProgress)) (BackupProgress, error) {
 	return b.Backups.CheckPlace(r.Context(), r.PathValue("place"), options, onProgress)
 }
 
-func (b *Backend) pruneTarget(r request, options BackupPruneOptions, onProgress func(BackupWork)) (BackupWork, error) {
+func (b *Backend) pruneTarget(r request, options BackupPruneOptions, onProgress func(BackupProgress)) (BackupProgress, error) {
 	return b.Backups.PrunePlace(r.Context(), r.PathValue("place"), options, onProgress)
 }

@@ -6,20 +6,20 @@ import (
 	"net/url"
 )
 
-// Balance is the load balancer's recommendation: which guest should migrate, and why.
-type Balance struct {
-	Auto    bool              `json:"auto"`
-	Seconds float64           `json:"seconds"` // period over which the load was averaged
-	Hosts   []BalanceHost     `json:"hosts"`
-	VM      string            `json:"vm,omitempty"` // guest that should migrate
-	To      string            `json:"to,omitempty"`
-	Bytes   int64             `json:"bytes,omitempty"` // estimated amount of data to transfer
-	Reason  string            `json:"reason"`
-	Stay    map[string]string `json:"stay,omitempty"` // by guest name: why that guest is not recommended for migration
+// BalanceRecommendation is the load balancer's recommendation: which guest should migrate, and why.
+type BalanceRecommendation struct {
+	Auto    bool                     `json:"auto"`
+	Seconds float64                  `json:"seconds"` // period over which the load was averaged
+	Hosts   []BalanceHostUtilization `json:"hosts"`
+	VM      string                   `json:"vm,omitempty"` // guest that should migrate
+	To      string                   `json:"to,omitempty"`
+	Bytes   int64                    `json:"bytes,omitempty"` // estimated amount of data to transfer
+	Reason  string                   `json:"reason"`
+	Stay    map[string]string        `json:"stay,omitempty"` // by guest name: why that guest is not recommended for migration
 }
 
-// BalanceHost is a host's utilization, from 0 to 1, before and after the recommended migration.
-type BalanceHost struct {
+// BalanceHostUtilization is a host's utilization, from 0 to 1, before and after the recommended migration.
+type BalanceHostUtilization struct {
 	Name        string  `json:"name"`
 	CPU         float64 `json:"cpu"`
 	Memory      float64 `json:"memory"`
@@ -32,14 +32,14 @@ type BalanceHost struct {
 	Fits        bool  `json:"fits"`
 }
 
-// Switch is the body of a request that turns a setting on or off.
-type Switch struct {
+// OnOffRequest is the body of a request that turns a setting on or off.
+type OnOffRequest struct {
 	On bool `json:"on"`
 }
 
-// Service is a virtual IP address whose connections are load-balanced across several backends,
+// LoadBalancedService is a virtual IP address whose connections are load-balanced across several backends,
 // called instances.
-type Service struct {
+type LoadBalancedService struct {
 	Name    string   `json:"name"`
 	Address string   `json:"address"` // virtual IP address with its prefix length, such as 192.0.2.10/24
 	Gateway string   `json:"gateway,omitempty"`
@@ -54,23 +54,23 @@ type Service struct {
 }
 
 // Balancer is the part of the API for load balancing: of guests across the hosts, and of
-// connections to a virtual IP address (a Service) across its backends.
+// connections to a virtual IP address (a LoadBalancedService) across its backends.
 type Balancer interface {
 	// Balance returns which guest, if any, should migrate to even out the hosts' load.
-	Balance(ctx context.Context) (Balance, error)
+	Balance(ctx context.Context) (BalanceRecommendation, error)
 	// SetAuto turns automatic balancing on or off.
-	SetAuto(ctx context.Context, on bool) (Balance, error)
+	SetAuto(ctx context.Context, on bool) (BalanceRecommendation, error)
 	// Services lists the load-balanced virtual IP addresses. If localOnly is true, it returns this
 	// node's view without asking the peer.
-	Services(ctx context.Context, localOnly bool) ([]Service, error)
+	Services(ctx context.Context, localOnly bool) ([]LoadBalancedService, error)
 	// SetService adds a service, or replaces the service with the same name.
-	SetService(ctx context.Context, s Service) (Service, error)
+	SetService(ctx context.Context, s LoadBalancedService) (LoadBalancedService, error)
 	// RemoveService removes the named service.
 	RemoveService(ctx context.Context, name string) error
 }
 
-// Outlook predicts what happens to a guest if a host or the witness loses power.
-type Outlook struct {
+// FailoverPrediction predicts what happens to a guest if a host or the witness loses power.
+type FailoverPrediction struct {
 	VM      string  `json:"vm"`
 	Fate    string  `json:"fate"`              // goes-on (keeps running), halts (loses its lease), resumes or boots (fails over), or stays-down
 	Node    string  `json:"node"`              // node that made this prediction
@@ -78,31 +78,31 @@ type Outlook struct {
 	Reason  string  `json:"reason"`
 }
 
-// Forecaster is the part of the API that predicts what a host or witness failure would do to the
+// FailoverPredictor is the part of the API that predicts what a host or witness failure would do to the
 // guests.
-type Forecaster interface {
+type FailoverPredictor interface {
 	// Without predicts what happens to each guest if the node or witness named failedMember fails.
 	// If localOnly is true, only this node is asked for its prediction.
-	Without(ctx context.Context, failedMember string, localOnly bool) ([]Outlook, error)
+	Without(ctx context.Context, failedMember string, localOnly bool) ([]FailoverPrediction, error)
 }
 
-func (b *Backend) predictFailure(r request) ([]Outlook, error) {
+func (b *Backend) predictFailure(r request) ([]FailoverPrediction, error) {
 	return b.Forecaster.Without(r.Context(), r.query("lost"), r.fromPeer())
 }
 
-func (b *Backend) showBalance(r request) (Balance, error) {
+func (b *Backend) showBalance(r request) (BalanceRecommendation, error) {
 	return b.Balancer.Balance(r.Context())
 }
 
-func (b *Backend) setAutoBalance(r request, in Switch) (Balance, error) {
+func (b *Backend) setAutoBalance(r request, in OnOffRequest) (BalanceRecommendation, error) {
 	return b.Balancer.SetAuto(r.Context(), in.On)
 }
 
-func (b *Backend) listServices(r request) ([]Service, error) {
+func (b *Backend) listServices(r request) ([]LoadBalancedService, error) {
 	return b.Balancer.Services(r.Context(), r.fromPeer())
 }
 
-func (b *Backend) setService(r request, in Service) (Service, error) {
+func (b *Backend) setService(r request, in LoadBalancedService) (LoadBalancedService, error) {
 	return b.Balancer.SetService(r.Context(), in)
 }
 
@@ -112,29 +112,29 @@ func (b *Backend) removeService(r request) (empty, error) {
 
 // Balance returns which guest, if any, should migrate to even out the hosts' load. If setAuto is
 // not nil, Balance first turns automatic balancing on or off.
-func (l Loads) Balance(ctx context.Context, setAuto *bool) (out Balance, err error) {
+func (l LoadClient) Balance(ctx context.Context, setAuto *bool) (out BalanceRecommendation, err error) {
 	if setAuto != nil {
-		return out, l.Client.call(ctx, http.MethodPut, "/v1/balance/auto", Switch{*setAuto}, &out)
+		return out, l.Client.call(ctx, http.MethodPut, "/v1/balance/auto", OnOffRequest{*setAuto}, &out)
 	}
 	return out, l.Client.call(ctx, http.MethodGet, "/v1/balance", nil, &out)
 }
 
 // Services lists the load-balanced services.
-func (l Loads) Services(ctx context.Context) (out []Service, err error) {
+func (l LoadClient) Services(ctx context.Context) (out []LoadBalancedService, err error) {
 	return out, l.Client.call(ctx, http.MethodGet, "/v1/services", nil, &out)
 }
 
 // SetService adds a service, or replaces the service with the same name.
-func (l Loads) SetService(ctx context.Context, service Service) (out Service, err error) {
+func (l LoadClient) SetService(ctx context.Context, service LoadBalancedService) (out LoadBalancedService, err error) {
 	return out, l.Client.call(ctx, http.MethodPost, "/v1/services", service, &out)
 }
 
 // RemoveService removes the named service.
-func (l Loads) RemoveService(ctx context.Context, serviceName string) error {
+func (l LoadClient) RemoveService(ctx context.Context, serviceName string) error {
 	return l.Client.callVM(ctx, http.MethodDelete, "services", serviceName, "", nil, nil)
 }
 
 // WhatIf predicts what happens to each guest if the named node or witness fails.
-func WhatIf(ctx context.Context, c *Client, failedMember string) (out []Outlook, err error) {
+func WhatIf(ctx context.Context, c *Client, failedMember string) (out []FailoverPrediction, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/what-if?lost="+url.QueryEscape(failedMember), nil, &out)
 }

@@ -182,7 +182,7 @@ func (c *Client) HA(ctx context.Context) (out HAStatus, err error) {
 }
 
 // Why explains why a guest does or does not run on this node.
-func (c *Client) Why(ctx context.Context, guestName string) (out Why, err error) {
+func (c *Client) Why(ctx context.Context, guestName string) (out FailoverExplanation, err error) {
 	return out, c.callVM(ctx, http.MethodGet, "ha", guestName, "", nil, &out)
 }
 
@@ -198,7 +198,7 @@ func (c *Client) Init(ctx context.Context, clusterName string) (out Cluster, err
 }
 
 // NewToken creates a join token.
-func (c *Client) NewToken(ctx context.Context) (out Token, err error) {
+func (c *Client) NewToken(ctx context.Context) (out JoinToken, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/cluster/token", nil, &out)
 }
 
@@ -279,7 +279,7 @@ func (c *Client) sendSpec(ctx context.Context, method, path string, body []byte)
 
 // Act starts, stops, kills, resets, pauses or unpauses a guest. The timeout limits how long a stop
 // may take before the guest is killed; 0 means the default.
-func (c *Client) Act(ctx context.Context, guestName string, verb Verb, stopTimeout time.Duration) (out VM, err error) {
+func (c *Client) Act(ctx context.Context, guestName string, verb LifecycleOperation, stopTimeout time.Duration) (out VM, err error) {
 	params := url.Values{}
 	if stopTimeout > 0 {
 		params.Set("timeout", strconv.FormatFloat(stopTimeout.Seconds(), 'f', -1, 64))

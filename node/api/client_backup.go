@@ -11,12 +11,12 @@ import (
 type BackupClient struct{ *Client }
 
 // AddPlace adds a backup target to both nodes.
-func (c BackupClient) AddPlace(ctx context.Context, options BackupPlaceOptions) (out BackupPlace, err error) {
+func (c BackupClient) AddPlace(ctx context.Context, options BackupTargetOptions) (out BackupTarget, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/backup/places", options, &out)
 }
 
 // Places lists the backup targets.
-func (c BackupClient) Places(ctx context.Context) (out []BackupPlace, err error) {
+func (c BackupClient) Places(ctx context.Context) (out []BackupTarget, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/backup/places", nil, &out)
 }
 
@@ -50,20 +50,20 @@ func (c BackupClient) Plan(ctx context.Context, target string, plan BackupPlan) 
 
 // Check verifies that all backups on a target are readable. It calls onProgress with each progress
 // update, and finally with the result.
-func (c BackupClient) Check(ctx context.Context, target string, options BackupCheckOptions, onProgress func(BackupWork) error) (BackupWork, error) {
+func (c BackupClient) Check(ctx context.Context, target string, options BackupCheckOptions, onProgress func(BackupProgress) error) (BackupProgress, error) {
 	return c.streamTargetCall(ctx, target, "check", options, onProgress)
 }
 
 // Prune removes expired backups and unreferenced data from a target. It calls onProgress with each
 // progress update, and finally with the result.
-func (c BackupClient) Prune(ctx context.Context, target string, options BackupPruneOptions, onProgress func(BackupWork) error) (BackupWork, error) {
+func (c BackupClient) Prune(ctx context.Context, target string, options BackupPruneOptions, onProgress func(BackupProgress) error) (BackupProgress, error) {
 	return c.streamTargetCall(ctx, target, "prune", options, onProgress)
 }
 
-func (c BackupClient) streamTargetCall(ctx context.Context, target, verb string, options any, onProgress func(BackupWork) error) (BackupWork, error) {
+func (c BackupClient) streamTargetCall(ctx context.Context, target, verb string, options any, onProgress func(BackupProgress) error) (BackupProgress, error) {
 	path, err := targetPath(target, "/"+verb)
 	if err != nil {
-		return BackupWork{}, err
+		return BackupProgress{}, err
 	}
 	return requireBackupDone(streamCall(ctx, c.Client, path, verb+" target "+target, options, onProgress))
 }
@@ -74,19 +74,19 @@ func (c BackupClient) List(ctx context.Context, guestName string) (out BackupLis
 }
 
 // Run backs up a guest. It calls onProgress with each progress update, and finally with the result.
-func (c BackupClient) Run(ctx context.Context, guestName string, options BackupOptions, onProgress func(BackupWork) error) (BackupWork, error) {
+func (c BackupClient) Run(ctx context.Context, guestName string, options BackupOptions, onProgress func(BackupProgress) error) (BackupProgress, error) {
 	return requireBackupDone(streamGuestCall(ctx, c.Client, guestName, "backup", options, onProgress))
 }
 
 // Restore restores a guest from a backup. It calls onProgress with each progress update, and
 // finally with the result.
-func (c BackupClient) Restore(ctx context.Context, guestName string, options BackupRestoreOptions, onProgress func(BackupWork) error) (BackupWork, error) {
+func (c BackupClient) Restore(ctx context.Context, guestName string, options BackupRestoreOptions, onProgress func(BackupProgress) error) (BackupProgress, error) {
 	if options.As == "" {
 		return requireBackupDone(streamGuestCall(ctx, c.Client, guestName, "restore-backup", options, onProgress))
 	}
 	path, err := resourcePath("backup/backups", guestName, "/clone")
 	if err != nil {
-		return BackupWork{}, err
+		return BackupProgress{}, err
 	}
 	return requireBackupDone(streamCall(ctx, c.Client, path, "restore "+guestName, options, onProgress))
 }
@@ -102,15 +102,15 @@ func (c BackupClient) Remove(ctx context.Context, guestName, backupID string, op
 
 // Test runs a restore test on the node that receives the call: the node starts a guest from the
 // backup and then removes that guest. Test reports progress like Run.
-func (c BackupClient) Test(ctx context.Context, guestName string, options BackupTestOptions, onProgress func(BackupWork) error) (BackupWork, error) {
+func (c BackupClient) Test(ctx context.Context, guestName string, options BackupTestOptions, onProgress func(BackupProgress) error) (BackupProgress, error) {
 	path, err := resourcePath("backup/backups", guestName, "/test")
 	if err != nil {
-		return BackupWork{}, err
+		return BackupProgress{}, err
 	}
 	return requireBackupDone(streamCall(ctx, c.Client, path, "test "+guestName, options, onProgress))
 }
 
-func requireBackupDone(last BackupWork, err error) (BackupWork, error) {
+func requireBackupDone(last BackupProgress, err error) (BackupProgress, error) {
 	if err == nil && last.Phase != SnapshotDone {
 		err = Errorf(Unreachable, "the agent stopped reporting the progress").WithHint("See `vmctl backup ls` and `vmctl events`.")
 	}

@@ -6,20 +6,20 @@ import (
 	"slices"
 )
 
-// Role is the permission level of a web console or remote API account.
-type Role string
+// AccountRole is the permission level of a web console or remote API account.
+type AccountRole string
 
 // Roles in ascending order; each includes the permissions of the preceding ones. The first, Look,
 // is the read-only role that users know as "viewer".
 const (
-	Look       Role = "look"
-	Operate    Role = "operate"
-	Administer Role = "administer"
+	Look       AccountRole = "look"
+	Operate    AccountRole = "operate"
+	Administer AccountRole = "administer"
 )
 
 // May reports whether r includes the permissions of the given role.
-func (r Role) May(requiredRole Role) bool {
-	roles := []Role{Look, Operate, Administer}
+func (r AccountRole) May(requiredRole AccountRole) bool {
+	roles := []AccountRole{Look, Operate, Administer}
 	return slices.Contains(roles, requiredRole) && slices.Index(roles, r) >= slices.Index(roles, requiredRole)
 }
 
@@ -40,16 +40,16 @@ type ConsoleLink struct {
 
 // Account is either a user with a password or an API token.
 type Account struct {
-	Name    string `json:"name"`
-	Role    Role   `json:"role"`
-	User    bool   `json:"user"`
-	Expires *Time  `json:"expires,omitempty"`
+	Name    string      `json:"name"`
+	Role    AccountRole `json:"role"`
+	User    bool        `json:"user"`
+	Expires *Time       `json:"expires,omitempty"`
 	// Secret holds the user's password in a request, and the new token in a response.
 	Secret string `json:"secret,omitempty"`
 }
 
-// Gatekeeper controls network access: the web console's listener and the accounts.
-type Gatekeeper interface {
+// AccessManager controls network access: the web console's listener and the accounts.
+type AccessManager interface {
 	// Enable starts the web console and returns a new login link.
 	Enable(ctx context.Context, options ConsoleOptions) (ConsoleLink, error)
 	// Disable stops the web console and ends all sessions.
@@ -82,30 +82,30 @@ func (b *Backend) removeAccount(r request) (empty, error) {
 	return empty{}, b.Gatekeeper.RemoveAccount(r.PathValue("name"))
 }
 
-// Gate is the client for the web console and account API.
-type Gate struct{ *Client }
+// AccessClient is the client for the web console and account API.
+type AccessClient struct{ *Client }
 
 // Enable starts the web console and returns a new login link.
-func (c Gate) Enable(ctx context.Context, options ConsoleOptions) (out ConsoleLink, err error) {
+func (c AccessClient) Enable(ctx context.Context, options ConsoleOptions) (out ConsoleLink, err error) {
 	return out, c.call(ctx, http.MethodPut, "/v1/console", options, &out)
 }
 
 // Disable stops the web console and ends all sessions.
-func (c Gate) Disable(ctx context.Context) error {
+func (c AccessClient) Disable(ctx context.Context) error {
 	return c.call(ctx, http.MethodDelete, "/v1/console", nil, nil)
 }
 
 // Accounts lists the users and tokens.
-func (c Gate) Accounts(ctx context.Context) (out []Account, err error) {
+func (c AccessClient) Accounts(ctx context.Context) (out []Account, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/accounts", nil, &out)
 }
 
 // SetAccount creates an account, or replaces the account with the same name.
-func (c Gate) SetAccount(ctx context.Context, account Account) (out Account, err error) {
+func (c AccessClient) SetAccount(ctx context.Context, account Account) (out Account, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/accounts", account, &out)
 }
 
 // RemoveAccount removes the named account.
-func (c Gate) RemoveAccount(ctx context.Context, accountName string) error {
+func (c AccessClient) RemoveAccount(ctx context.Context, accountName string) error {
 	return c.callVM(ctx, http.MethodDelete, "accounts", accountName, "", nil, nil)
 }

@@ -5,17 +5,17 @@ import (
 	"strconv"
 )
 
-// KeptExportOptions holds the parameters for exporting diverged disks, the copy of a guest's disks
-// that its former owner set aside after a failover. Epoch selects the copy; see Kept. The copy and
+// DivergedExportOptions holds the parameters for exporting diverged disks, the copy of a guest's disks
+// that its former owner set aside after a failover. Epoch selects the copy; see DivergedDisks. The copy and
 // Directory are on the node that receives the call.
-type KeptExportOptions struct {
+type DivergedExportOptions struct {
 	Epoch     uint64 `json:"epoch"`
 	Directory string `json:"directory"`
 }
 
-// KeptExport is the progress or result of exporting diverged disks, which a guest's former owner
+// DivergedExportProgress is the progress or result of exporting diverged disks, which a guest's former owner
 // set aside after a failover.
-type KeptExport struct {
+type DivergedExportProgress struct {
 	VM         string   `json:"vm"`
 	DoneBytes  int64    `json:"done_bytes"` // progress within the current disk
 	TotalBytes int64    `json:"total_bytes"`
@@ -26,16 +26,16 @@ type KeptExport struct {
 	Exact bool `json:"exact"`
 }
 
-// KeptExporter exports diverged disks, the copy of a guest's disks that its former owner set aside
+// DivergedDiskExporter exports diverged disks, the copy of a guest's disks that its former owner set aside
 // after a failover. If the node has retained only the blocks that differ from its replica, the
 // export rebuilds complete images.
-type KeptExporter interface {
+type DivergedDiskExporter interface {
 	// ExportKept writes the disks that this node set aside after a failover of the named guest to
 	// image files.
-	ExportKept(ctx context.Context, name string, options KeptExportOptions, onProgress func(KeptExport)) (KeptExport, error)
+	ExportKept(ctx context.Context, name string, options DivergedExportOptions, onProgress func(DivergedExportProgress)) (DivergedExportProgress, error)
 }
 
-func (b *Backend) exportDiverged(r request, options KeptExportOptions, onProgress func(KeptExport)) (KeptExport, error) {
+func (b *Backend) exportDiverged(r request, options DivergedExportOptions, onProgress func(DivergedExportProgress)) (DivergedExportProgress, error) {
 	return b.KeptExporter.ExportKept(r.Context(), r.guest(), options, onProgress)
 }
 
@@ -49,7 +49,7 @@ func (b *Backend) removeDiverged(r request) (empty, error) {
 
 // ExportKept writes the disks that a node set aside after a guest's failover to image files. It
 // calls onProgress with each progress update, and finally with the result.
-func (c *Client) ExportKept(ctx context.Context, guestName string, options KeptExportOptions, onProgress func(KeptExport) error) (KeptExport, error) {
+func (c *Client) ExportKept(ctx context.Context, guestName string, options DivergedExportOptions, onProgress func(DivergedExportProgress) error) (DivergedExportProgress, error) {
 	last, err := streamGuestCall(ctx, c, guestName, "export-kept", options, onProgress)
 	if err == nil && !last.Done {
 		err = Errorf(Unreachable, "the agent stopped reporting the export of the diverged disks of %s", guestName)

@@ -17,9 +17,9 @@ type ExportedGuest struct {
 	QEMU    string         `json:"qemu"`
 }
 
-// ExportWork is the progress or result of an export or import. Its phases are those of
+// ImportExportProgress is the progress or result of an export or import. Its phases are those of
 // SnapshotWork, plus ExportWriting and ExportReading.
-type ExportWork struct {
+type ImportExportProgress struct {
 	SnapshotWork
 	Path  string         `json:"path"`
 	Guest *ExportedGuest `json:"guest,omitempty"`
@@ -33,7 +33,7 @@ type ExportWork struct {
 	RemainingSeconds float64 `json:"remaining_seconds,omitempty"`
 }
 
-// Values of ExportWork.Phase. The last phase of a dry run is "checked" (MigrationChecked).
+// Values of ImportExportProgress.Phase. The last phase of a dry run is "checked" (MigrationChecked).
 const (
 	ExportWriting = "writing"
 	ExportReading = "reading"
@@ -90,33 +90,33 @@ type ImportOptions struct {
 // Exporter exports guests to files and imports guests from files.
 type Exporter interface {
 	// ExportGuest writes a guest to a file or a block device of this node.
-	ExportGuest(ctx context.Context, vm string, options ExportOptions, onProgress func(ExportWork)) (ExportWork, error)
+	ExportGuest(ctx context.Context, vm string, options ExportOptions, onProgress func(ImportExportProgress)) (ImportExportProgress, error)
 	// ImportGuest creates a guest from a file or a running machine.
-	ImportGuest(ctx context.Context, options ImportOptions, onProgress func(ExportWork)) (ExportWork, error)
+	ImportGuest(ctx context.Context, options ImportOptions, onProgress func(ImportExportProgress)) (ImportExportProgress, error)
 }
 
-func (b *Backend) exportGuest(r request, options ExportOptions, onProgress func(ExportWork)) (ExportWork, error) {
+func (b *Backend) exportGuest(r request, options ExportOptions, onProgress func(ImportExportProgress)) (ImportExportProgress, error) {
 	return b.Exporter.ExportGuest(r.Context(), r.guest(), options, onProgress)
 }
 
-func (b *Backend) importGuest(r request, options ImportOptions, onProgress func(ExportWork)) (ExportWork, error) {
+func (b *Backend) importGuest(r request, options ImportOptions, onProgress func(ImportExportProgress)) (ImportExportProgress, error) {
 	return b.Exporter.ImportGuest(r.Context(), options, onProgress)
 }
 
 // ExportGuest writes a guest of this node to a file. It calls onProgress with each progress update,
 // and finally with the result.
-func (c *Client) ExportGuest(ctx context.Context, guestName string, options ExportOptions, onProgress func(ExportWork) error) (ExportWork, error) {
+func (c *Client) ExportGuest(ctx context.Context, guestName string, options ExportOptions, onProgress func(ImportExportProgress) error) (ImportExportProgress, error) {
 	last, err := streamGuestCall(ctx, c, guestName, "export", options, onProgress)
 	return last, requireExportDone(err, last)
 }
 
 // ImportGuest creates a guest from a file. It reports progress like ExportGuest.
-func (c *Client) ImportGuest(ctx context.Context, options ImportOptions, onProgress func(ExportWork) error) (ExportWork, error) {
+func (c *Client) ImportGuest(ctx context.Context, options ImportOptions, onProgress func(ImportExportProgress) error) (ImportExportProgress, error) {
 	last, err := streamCall(ctx, c, "/v1/import", "import "+options.Path, options, onProgress)
 	return last, requireExportDone(err, last)
 }
 
-func requireExportDone(err error, last ExportWork) error {
+func requireExportDone(err error, last ImportExportProgress) error {
 	if err == nil && last.Phase != SnapshotDone && last.Phase != MigrationChecked {
 		err = Errorf(Unreachable, "the agent stopped reporting the progress").WithHint("See `vmctl events`.")
 	}

@@ -30,7 +30,7 @@ type fakeBackend struct {
 	ended   chan struct{} // closed when a followed event stream ends
 	block   chan struct{} // if not nil, Act blocks on this channel
 
-	verifier Verifier
+	verifier ReplicaVerifier
 	migrator Migrator
 }
 
@@ -81,7 +81,7 @@ func (f *fakeBackend) RemoveKept(_ context.Context, name string, epoch uint64, l
 	return f.err
 }
 
-func (f *fakeBackend) Act(ctx context.Context, name string, verb Verb, option Option) (VM, error) {
+func (f *fakeBackend) Act(ctx context.Context, name string, verb LifecycleOperation, option LifecycleOptions) (VM, error) {
 	f.record("%s %s %s%s", verb, name, option.Bound, forceSuffix(option.Force))
 	if f.block != nil {
 		select {
@@ -121,9 +121,9 @@ func (f *fakeBackend) Init(_ context.Context, name string) (Cluster, error) {
 	return Cluster{Name: name}, f.err
 }
 
-func (f *fakeBackend) NewToken(context.Context) (Token, error) {
+func (f *fakeBackend) NewToken(context.Context) (JoinToken, error) {
 	f.record("token")
-	return Token{Token: "vmctl-x"}, f.err
+	return JoinToken{Token: "vmctl-x"}, f.err
 }
 
 func (f *fakeBackend) Join(_ context.Context, addr, token string) (Cluster, error) {
@@ -160,19 +160,19 @@ func (f *fakeBackend) CheckFence(context.Context) (FenceCheck, error) {
 	return FenceCheck{Power: "on"}, f.err
 }
 
-func (f *fakeBackend) Maintenance(_ context.Context, on bool) (Maintenance, error) {
+func (f *fakeBackend) Maintenance(_ context.Context, on bool) (MaintenanceResult, error) {
 	f.record("maintenance %t", on)
-	return Maintenance{On: on}, f.err
+	return MaintenanceResult{On: on}, f.err
 }
 
-func (f *fakeBackend) Emptying(context.Context) (Emptying, error) {
+func (f *fakeBackend) Emptying(context.Context) (DrainProgress, error) {
 	f.record("emptying")
-	return Emptying{Guests: 1}, f.err
+	return DrainProgress{Guests: 1}, f.err
 }
 
-func (f *fakeBackend) Shutdown(context.Context) (Shutdown, error) {
+func (f *fakeBackend) Shutdown(context.Context) (NodeShutdownResult, error) {
 	f.record("shutdown")
-	return Shutdown{Node: "a"}, f.err
+	return NodeShutdownResult{Node: "a"}, f.err
 }
 
 func (f *fakeBackend) NotifyTest(context.Context) ([]NotifyTest, error) {
@@ -190,9 +190,9 @@ func (f *fakeBackend) HA(context.Context) (HAStatus, error) {
 	return HAStatus{Node: "a"}, f.err
 }
 
-func (f *fakeBackend) Why(_ context.Context, name string) (Why, error) {
+func (f *fakeBackend) Why(_ context.Context, name string) (FailoverExplanation, error) {
 	f.record("why %s", name)
-	return Why{VM: name}, f.err
+	return FailoverExplanation{VM: name}, f.err
 }
 
 func (f *fakeBackend) Events(ctx context.Context, filter EventFilter) iter.Seq2[Event, error] {

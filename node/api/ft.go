@@ -4,67 +4,67 @@ import (
 	"context"
 )
 
-// HeldTrial is the progress or result of measuring the overhead of protection level ft, which
+// OutputBufferingMeasurement is the progress or result of measuring the overhead of protection level ft, which
 // buffers ("holds") a guest's network output until the peer has the next checkpoint. Before is the
 // overhead without buffering, and With is the overhead with it.
-type HeldTrial struct {
-	VM       string   `json:"vm"`
-	State    string   `json:"state"`    // measuring (without buffering), holding (with buffering) or done
-	Progress float64  `json:"progress"` // 0 to 1
-	Before   HeldCost `json:"before"`
-	With     HeldCost `json:"with"`
-	Latency  Output   `json:"latency"` // latency that buffering adds to the guest's output
-	Level    string   `json:"level"`   // recommended protection level
-	Reason   string   `json:"reason"`
+type OutputBufferingMeasurement struct {
+	VM       string               `json:"vm"`
+	State    string               `json:"state"`    // measuring (without buffering), holding (with buffering) or done
+	Progress float64              `json:"progress"` // 0 to 1
+	Before   CheckpointOverhead   `json:"before"`
+	With     CheckpointOverhead   `json:"with"`
+	Latency  OutputBufferingStats `json:"latency"` // latency that buffering adds to the guest's output
+	Level    string               `json:"level"`   // recommended protection level
+	Reason   string               `json:"reason"`
 
 	DroppedBytes int64 `json:"dropped_bytes"` // output dropped because the buffer was full
 }
 
-// Values of HeldTrial.State.
+// Values of OutputBufferingMeasurement.State.
 const (
 	HeldMeasuring = "measuring"
 	HeldHolding   = "holding"
 	HeldDone      = "done"
 )
 
-// HeldCost is the overhead of a guest's checkpoints, measured either with or without output
+// CheckpointOverhead is the overhead of a guest's checkpoints, measured either with or without output
 // buffering.
-type HeldCost struct {
+type CheckpointOverhead struct {
 	Checkpoints float64 `json:"checkpoints"`  // checkpoints per second
 	PauseMS     float64 `json:"pause_ms"`     // median time for which a checkpoint pauses the guest
 	Stopped     float64 `json:"stopped"`      // fraction of time that the guest is paused
 	BytesSecond int64   `json:"bytes_second"` // memory and device state sent to the peer
 	CPU         float64 `json:"cpu"`          // the agent's CPU use for all guests, in cores
 
-	Traffic *HeldTraffic `json:"traffic,omitempty"` // nil if unknown
+	Traffic *NICThroughput `json:"traffic,omitempty"` // nil if unknown
 }
 
-// HeldTraffic is the throughput of a guest's NICs, in bytes per second.
-type HeldTraffic struct {
+// NICThroughput is the throughput of a guest's NICs, in bytes per second.
+type NICThroughput struct {
 	Sent     float64 `json:"sent"`
 	Received float64 `json:"received"`
 }
 
-// HeldOptions sets the duration of an output buffering measurement.
-type HeldOptions struct {
+// OutputBufferingMeasureOptions sets the duration of an output buffering measurement.
+type OutputBufferingMeasureOptions struct {
 	Seconds float64 `json:"seconds"`
 }
 
-// Holder is the part of the API that measures the overhead of buffering a guest's network output,
+// OutputBufferingMeasurer is the part of the API that measures the overhead of buffering a guest's network output,
 // as protection level ft does.
-type Holder interface {
+type OutputBufferingMeasurer interface {
 	// TryHeld turns on the network output buffering of level ft for a limited time, measures its
 	// overhead and recommends a protection level.
-	TryHeld(ctx context.Context, name string, options HeldOptions, onProgress func(HeldTrial)) (HeldTrial, error)
+	TryHeld(ctx context.Context, name string, options OutputBufferingMeasureOptions, onProgress func(OutputBufferingMeasurement)) (OutputBufferingMeasurement, error)
 }
 
-func (b *Backend) measureFT(r request, options HeldOptions, onProgress func(HeldTrial)) (HeldTrial, error) {
+func (b *Backend) measureFT(r request, options OutputBufferingMeasureOptions, onProgress func(OutputBufferingMeasurement)) (OutputBufferingMeasurement, error) {
 	return b.Holder.TryHeld(r.Context(), r.guest(), options, onProgress)
 }
 
 // TryHeld buffers a guest's output for a limited time and measures the overhead. It calls
 // onProgress with each progress update, and finally with the result.
-func (c *Client) TryHeld(ctx context.Context, guestName string, options HeldOptions, onProgress func(HeldTrial) error) (HeldTrial, error) {
+func (c *Client) TryHeld(ctx context.Context, guestName string, options OutputBufferingMeasureOptions, onProgress func(OutputBufferingMeasurement) error) (OutputBufferingMeasurement, error) {
 	last, err := streamGuestCall(ctx, c, guestName, "try-ft", options, onProgress)
 	if err == nil && last.State != HeldDone {
 		err = Errorf(Unreachable, "the agent stopped reporting the progress of the measurement")

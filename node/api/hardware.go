@@ -11,13 +11,13 @@ import (
 	"vmctl/vm/convert"
 )
 
-// Tuned lists the changes that Fitter.Tune made to the operating system inside a guest.
-type Tuned struct {
+// GuestTuningResult lists the changes that DeviceManager.Tune made to the operating system inside a guest.
+type GuestTuningResult struct {
 	Steps []convert.TuningStepResult `json:"steps"`
 }
 
-// Fitter adds and removes the disks and NICs of guests, including running guests.
-type Fitter interface {
+// DeviceManager adds and removes the disks and NICs of guests, including running guests.
+type DeviceManager interface {
 	// AddDisk attaches a disk to a guest.
 	AddDisk(ctx context.Context, name string, d vm.Disk, force bool) (VM, error)
 	// RemoveDisk detaches a disk. The disk's file is deleted only if deleteFile is set.
@@ -28,7 +28,7 @@ type Fitter interface {
 	RemoveNIC(ctx context.Context, name, nic string) (VM, error)
 	// Tune adapts an imported Linux guest to QEMU, by running a script in it through the QEMU
 	// guest agent. If dryRun is true, it only reports the changes that it would make.
-	Tune(ctx context.Context, name string, dryRun bool) (Tuned, error)
+	Tune(ctx context.Context, name string, dryRun bool) (GuestTuningResult, error)
 }
 
 func (b *Backend) addDisk(r request) (VM, error) {
@@ -55,7 +55,7 @@ func (b *Backend) removeNIC(r request) (VM, error) {
 	return b.Fitter.RemoveNIC(r.Context(), r.guest(), r.PathValue("nic"))
 }
 
-func (b *Backend) tune(r request) (Tuned, error) {
+func (b *Backend) tune(r request) (GuestTuningResult, error) {
 	return b.Fitter.Tune(r.Context(), r.guest(), r.flag("dry_run"))
 }
 
@@ -73,17 +73,17 @@ func readSpecItem(r *http.Request, list string) (vm.Spec, error) {
 	return vm.ParseSpec(specJSON)
 }
 
-// Fitting is the client for adding and removing a guest's disks and NICs. Its methods take the kind
+// DeviceClient is the client for adding and removing a guest's disks and NICs. Its methods take the kind
 // of device as "disks" or "nics".
-type Fitting struct{ *Client }
+type DeviceClient struct{ *Client }
 
 // Add adds a disk or NIC to a guest.
-func (c Fitting) Add(ctx context.Context, guestName, disksOrNICs string, deviceSpec map[string]any) (out VM, err error) {
+func (c DeviceClient) Add(ctx context.Context, guestName, disksOrNICs string, deviceSpec map[string]any) (out VM, err error) {
 	return out, c.callVM(ctx, http.MethodPost, "vms", guestName, "/"+disksOrNICs+c.query(nil), deviceSpec, &out)
 }
 
 // Remove removes a disk or NIC from a guest.
-func (c Fitting) Remove(ctx context.Context, guestName, disksOrNICs, deviceID string, deleteDiskFile bool) (out VM, err error) {
+func (c DeviceClient) Remove(ctx context.Context, guestName, disksOrNICs, deviceID string, deleteDiskFile bool) (out VM, err error) {
 	if deviceID == "" || deviceID == "." || deviceID == ".." { // in a URL path, such a name would address a different API call
 		return out, Errorf(NotFound, "%s has no %q among its %s", guestName, deviceID, disksOrNICs)
 	}
@@ -91,6 +91,6 @@ func (c Fitting) Remove(ctx context.Context, guestName, disksOrNICs, deviceID st
 }
 
 // Tune adjusts the operating system inside a guest through the guest agent, and returns the steps.
-func (c Fitting) Tune(ctx context.Context, guestName string, dryRun bool) (out Tuned, err error) {
+func (c DeviceClient) Tune(ctx context.Context, guestName string, dryRun bool) (out GuestTuningResult, err error) {
 	return out, c.callVM(ctx, http.MethodPost, "vms", guestName, fmt.Sprintf("/tune?dry_run=%t", dryRun), nil, &out)
 }

@@ -22,18 +22,18 @@ type ImageOptions struct {
 	Checksum string `json:"checksum"` // empty means the checksum published next to the image
 }
 
-// ImageWork is the progress of an image download. Image is set when the download is complete.
-type ImageWork struct {
+// ImageDownloadProgress is the progress of an image download. Image is set when the download is complete.
+type ImageDownloadProgress struct {
 	URL        string `json:"url"`
 	DoneBytes  int64  `json:"done_bytes"`
 	TotalBytes int64  `json:"total_bytes"` // 0 if the server reports no size
 	Image      *Image `json:"image,omitempty"`
 }
 
-// ImageKeeper manages this node's image cache.
-type ImageKeeper interface {
+// ImageCacheManager manages this node's image cache.
+type ImageCacheManager interface {
 	// FetchImage downloads an image, unless the image is already cached.
-	FetchImage(ctx context.Context, options ImageOptions, onProgress func(ImageWork)) (ImageWork, error)
+	FetchImage(ctx context.Context, options ImageOptions, onProgress func(ImageDownloadProgress)) (ImageDownloadProgress, error)
 	// ListImages lists the cached images.
 	ListImages(ctx context.Context) ([]Image, error)
 	// RemoveImage deletes an image, identified by its name or URL.
@@ -44,7 +44,7 @@ func (b *Backend) listImages(r request) ([]Image, error) {
 	return b.Images.ListImages(r.Context())
 }
 
-func (b *Backend) fetchImage(r request, options ImageOptions, onProgress func(ImageWork)) (ImageWork, error) {
+func (b *Backend) fetchImage(r request, options ImageOptions, onProgress func(ImageDownloadProgress)) (ImageDownloadProgress, error) {
 	return b.Images.FetchImage(r.Context(), options, onProgress)
 }
 
@@ -54,7 +54,7 @@ func (b *Backend) removeImage(r request) (empty, error) {
 
 // FetchImage makes the node download an image, unless the image is already cached. It calls
 // onProgress with each progress update.
-func (c *Client) FetchImage(ctx context.Context, options ImageOptions, onProgress func(ImageWork) error) (ImageWork, error) {
+func (c *Client) FetchImage(ctx context.Context, options ImageOptions, onProgress func(ImageDownloadProgress) error) (ImageDownloadProgress, error) {
 	last, err := streamCall(ctx, c, "/v1/images", "fetch "+options.URL, options, onProgress)
 	if err == nil && last.Image == nil {
 		err = Errorf(Unreachable, "the agent stopped reporting the progress").WithHint("Run the same command again to resume the download.")

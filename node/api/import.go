@@ -34,7 +34,7 @@ type ForeignNIC struct {
 	VLAN    int    `json:"vlan,omitempty"`
 }
 
-// Additional phases of an ExportWork.
+// Additional phases of an ImportExportProgress.
 const (
 	ExportUnpacking = "unpacking" // unpacking disks that cannot be read in place
 	// These are the phases of importing a running physical machine (P2V). Changed blocks are

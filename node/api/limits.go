@@ -14,10 +14,10 @@ import (
 	"vmctl/node/throttle"
 )
 
-// Lanes holds three queues ("lanes") that limit concurrent API calls: one for reads, one for
+// RequestQueues holds three queues ("lanes") that limit concurrent API calls: one for reads, one for
 // long-lived streams and one for changes. A flood of one kind of call thus does not delay the
 // others. docs/reference/limits.md documents the limits.
-type Lanes struct {
+type RequestQueues struct {
 	Reads   *throttle.RequestQueue
 	Streams *throttle.RequestQueue // events, logs, serial consoles and VNC
 	Changes *throttle.RequestQueue
@@ -44,7 +44,7 @@ var streamRoutes = sync.OnceValue(func() *http.ServeMux {
 })
 
 // For returns the admission queue for the request's class: read, stream or change.
-func (l Lanes) For(r *http.Request) *throttle.RequestQueue {
+func (l RequestQueues) For(r *http.Request) *throttle.RequestQueue {
 	if _, pattern := streamRoutes().Handler(r); pattern != "" {
 		return l.Streams
 	}
@@ -57,7 +57,7 @@ func (l Lanes) For(r *http.Request) *throttle.RequestQueue {
 // socketLanes returns the queues that limit concurrent calls on the agent's Unix socket. The queues
 // are long, because older CLI releases fail instead of retrying when a full queue rejects a call. A
 // single client that makes one call at a time is never delayed.
-func socketLanes() Lanes {
+func socketLanes() RequestQueues {
 	base := throttle.RequestQueueLimits{
 		Active: throttle.ConcurrencyLimit{PerClient: 64, Total: 256}, Queued: throttle.ConcurrencyLimit{PerClient: 512, Total: 1024}, Timeout: time.Minute,
 		Workers: 3, IdleFactor: 2, MaxWorkerTime: 50 * time.Millisecond, MaxBodyBytes: MaxOtherBody,
@@ -66,7 +66,7 @@ func socketLanes() Lanes {
 	reads.Active, reads.MaxWorkerTime, reads.Bandwidth, reads.WriteTimeout = throttle.ConcurrencyLimit{PerClient: 16, Total: 32}, time.Second, 32<<20, time.Minute
 	streams.Bandwidth = 16 << 20 // streams have no write timeout, because output piped to a pager may stay unread indefinitely
 	changes.MaxBodyBytes = MaxBody
-	return Lanes{Reads: throttle.NewRequestQueue(reads), Streams: throttle.NewRequestQueue(streams), Changes: throttle.NewRequestQueue(changes)}
+	return RequestQueues{Reads: throttle.NewRequestQueue(reads), Streams: throttle.NewRequestQueue(streams), Changes: throttle.NewRequestQueue(changes)}
 }
 
 // LimitSocket limits the connections and concurrent calls on the agent's Unix socket, and returns
@@ -76,7 +76,7 @@ func LimitSocket(server *http.Server, listener net.Listener) net.Listener {
 	return limitSocket(server, listener, socketLanes(), throttle.RateLimitKeyOfProcess(os.Getpid()))
 }
 
-func limitSocket(server *http.Server, listener net.Listener, lanes Lanes, exempt string) net.Listener {
+func limitSocket(server *http.Server, listener net.Listener, lanes RequestQueues, exempt string) net.Listener {
 	next := server.Handler
 	server.MaxHeaderBytes = 32 << 10
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -58,8 +58,8 @@ func TestClientRetriesWhenOverloaded(t *testing.T) {
 
 // numberedBackend serves the events 1 to last, and three guests.
 type numberedBackend struct {
-	Observer
-	Machines
+	StatusReporter
+	GuestManager
 	last uint64
 }
 

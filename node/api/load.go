@@ -63,7 +63,7 @@ func (l *Load) Add(earlierSample, laterSample NodeUsage) {
 		host.Disk = 1 - float64(h.SpaceFreeBytes)/float64(h.SpaceBytes)
 	}
 	for _, now := range h.Cards {
-		if i := slices.IndexFunc(earlierSample.Host.Cards, func(c CardUsage) bool { return c.Name == now.Name }); i >= 0 {
+		if i := slices.IndexFunc(earlierSample.Host.Cards, func(c NICUsage) bool { return c.Name == now.Name }); i >= 0 {
 			host.Received += max(0, float64(now.ReceivedBytes-earlierSample.Host.Cards[i].ReceivedBytes)) / seconds
 			host.Errors += max(0, float64(now.Errors-earlierSample.Host.Cards[i].Errors)) / seconds * 60
 			host.Sent += max(0, float64(now.SentBytes-earlierSample.Host.Cards[i].SentBytes)) / seconds
@@ -130,8 +130,8 @@ const (
 	MostLoadPoints    = 1500
 )
 
-// Historian returns historical load.
-type Historian interface {
+// LoadHistoryReader returns historical load.
+type LoadHistoryReader interface {
 	// History returns the load of both nodes since the given time, with a resolution of the given
 	// number of points.
 	History(ctx context.Context, since time.Time, points int) (LoadHistory, error)
@@ -153,12 +153,12 @@ func (b *Backend) showLoadHistory(r request) (LoadHistory, error) {
 	return b.Historian.History(r.Context(), since, points)
 }
 
-// Loads is the client for load history, balancing and services.
-type Loads struct{ Client *Client }
+// LoadClient is the client for load history, balancing and services.
+type LoadClient struct{ Client *Client }
 
 // History returns the load of both nodes since the given time, with a resolution of the given
 // number of points.
-func (l Loads) History(ctx context.Context, since time.Time, maxPoints int) (out LoadHistory, err error) {
+func (l LoadClient) History(ctx context.Context, since time.Time, maxPoints int) (out LoadHistory, err error) {
 	query := url.Values{"since": {since.UTC().Format(time.RFC3339)}, "points": {strconv.Itoa(maxPoints)}}
 	return out, l.Client.call(ctx, http.MethodGet, "/v1/usage/history?"+query.Encode(), nil, &out)
 }

@@ -25,21 +25,21 @@ const (
 	MemberDown        = model.MemberDown
 )
 
-// Trial is the result of the compatibility check, which tests whether the peer's QEMU can load the
+// QEMUCompatCheck is the result of the compatibility check, which tests whether the peer's QEMU can load the
 // guest's machine state.
-type Trial = model.Trial
+type QEMUCompatCheck = model.Trial
 
-// Values of Trial.State.
+// Values of QEMUCompatCheck.State.
 const (
 	TrialUnknown = model.TrialUnknown
 	TrialLoads   = model.TrialLoads
 	TrialRefused = model.TrialRefused
 )
 
-// Verification is the progress or result of comparing a guest's replica with the owner's copy.
-type Verification = model.Verification
+// ReplicaVerification is the progress or result of comparing a guest's replica with the owner's copy.
+type ReplicaVerification = model.Verification
 
-// Values of Verification.State.
+// Values of ReplicaVerification.State.
 const (
 	VerifyComparing = model.VerifyComparing
 	VerifyRepairing = model.VerifyRepairing
@@ -54,15 +54,15 @@ const (
 	StandbyOff      = model.StandbyOff
 )
 
-// Values of Fallback.To, the kind of older guest state from which a manual failover could start.
+// Values of ReplicaFallbackState.To, the kind of older guest state from which a manual failover could start.
 const (
 	FallbackCheckpoint = model.FallbackCheckpoint
 	FallbackDisks      = model.FallbackDisks
 	FallbackNothing    = model.FallbackNothing
 )
 
-// Removal lists the files that removing a guest deleted and the files that it left in place.
-type Removal = model.Removal
+// GuestRemovalResult lists the files that removing a guest deleted and the files that it left in place.
+type GuestRemovalResult = model.Removal
 
-// RemovalFile is a file or directory of a removed guest.
-type RemovalFile = model.RemovalFile
+// RemovedGuestFile is a file or directory of a removed guest.
+type RemovedGuestFile = model.RemovalFile

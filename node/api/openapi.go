@@ -131,7 +131,8 @@ func (s schemaRegistry) schemaFor(t reflect.Type) object {
 
 // schemaName returns the name of a struct type in the OpenAPI document. That is the type's name,
 // prefixed with its package unless the package is api or model. Generated clients depend on the
-// names, so a type that is renamed or moved needs a case here to keep its released name.
+// names, so a type that is renamed or moved needs a case here, or an entry in releasedSchemaNames, to
+// keep its released name.
 func schemaName(t reflect.Type) string {
 	switch t {
 	case reflect.TypeFor[errorResponse]():
@@ -152,10 +153,13 @@ func schemaName(t reflect.Type) string {
 		return "SeedCloudInit"
 	case reflect.TypeFor[convert.TuningStepResult]():
 		return "TuneStep"
-	case reflect.TypeFor[BackupKeep]():
+	case reflect.TypeFor[BackupRetention]():
 		return "RetentionPolicy"
 	}
 	name := t.Name()
+	if released, ok := releasedSchemaNames[name]; ok && path.Base(t.PkgPath()) == "api" {
+		return released
+	}
 	if pkg := path.Base(t.PkgPath()); pkg != "api" && pkg != "model" {
 		name = pkg + name
 	}

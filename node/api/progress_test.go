@@ -39,14 +39,14 @@ func TestSuspendedClient(t *testing.T) {
 	})
 }
 
-// fakePruner is a BackupKeeper whose prune reports the given backups as removed.
+// fakePruner is a BackupManager whose prune reports the given backups as removed.
 type fakePruner struct {
-	BackupKeeper
+	BackupManager
 	removed []Backup
 }
 
-func (f fakePruner) PrunePlace(context.Context, string, BackupPruneOptions, func(BackupWork)) (BackupWork, error) {
-	return BackupWork{SnapshotWork: SnapshotWork{Phase: SnapshotDone}, Pruned: &BackupPruned{Removed: f.removed}}, nil
+func (f fakePruner) PrunePlace(context.Context, string, BackupPruneOptions, func(BackupProgress)) (BackupProgress, error) {
+	return BackupProgress{SnapshotWork: SnapshotProgress{Phase: SnapshotDone}, Pruned: &BackupPruneResult{Removed: f.removed}}, nil
 }
 
 // TestLargeResult checks that the client accepts a result line of any length. The result of a prune
@@ -56,7 +56,7 @@ func TestLargeResult(t *testing.T) {
 	for _, n := range []int{150, 5000} { // more than 64 KiB, and more than 1 MiB
 		backend := &Backend{Backups: fakePruner{removed: slices.Repeat([]Backup{backup}, n)}, Log: slog.New(slog.DiscardHandler)}
 		client := BackupClient{NewRemoteClient("a", handlerTransport(backend.Handler().ServeHTTP))}
-		last, err := client.Prune(t.Context(), "nas", BackupPruneOptions{}, func(BackupWork) error { return nil })
+		last, err := client.Prune(t.Context(), "nas", BackupPruneOptions{}, func(BackupProgress) error { return nil })
 		if err != nil || len(last.Pruned.Removed) != n {
 			t.Errorf("pruning %d backups: %v", n, err)
 		}

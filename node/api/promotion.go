@@ -1,8 +1,8 @@
 package api
 
-// Promotion describes a manual failover to this node. Only an operator can order it, because only
+// ManualFailoverAdvice describes a manual failover to this node. Only an operator can order it, because only
 // the operator can confirm that the guest does not run on the peer.
-type Promotion struct {
+type ManualFailoverAdvice struct {
 	Command string `json:"command"`  // exact command to run on this node
 	PeerOff string `json:"peer_off"` // node whose host must be powered off
 	Cost    string `json:"cost"`     // describes the data or state that the guest would lose in this failover

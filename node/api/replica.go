@@ -4,10 +4,10 @@ import (
 	"context"
 )
 
-// ReplicaOptions holds the parameters for backing up a guest from its replica. The node that runs
+// ReplicaBackupOptions holds the parameters for backing up a guest from its replica. The node that runs
 // the guest sends them to its peer, which either snapshots the replica or copies such a snapshot to
 // a backup target.
-type ReplicaOptions struct {
+type ReplicaBackupOptions struct {
 	// Snapshot is the ID of an existing snapshot to copy to the backup target that the field Place
 	// names. If Snapshot is empty, a new snapshot is taken.
 	Snapshot string `json:"snapshot,omitempty"`
@@ -19,8 +19,8 @@ type ReplicaOptions struct {
 	After       Time   `json:"after,omitzero"` // the replica's checkpoint must not be older than this, by the requesting node's clock
 }
 
-// ReplicaWork is the progress or result of backing up a guest from its replica; see ReplicaOptions.
-type ReplicaWork struct {
+// ReplicaBackupProgress is the progress or result of backing up a guest from its replica; see ReplicaBackupOptions.
+type ReplicaBackupProgress struct {
 	BackupWork
 	// Lacks says why nothing was copied: LacksSnapshot, LacksPlace or LacksRoom. Reason gives the
 	// details. These cases are not reported as errors, because the requesting node handles each,
@@ -29,7 +29,7 @@ type ReplicaWork struct {
 	Reason string `json:"reason,omitempty"`
 }
 
-// Values of ReplicaWork.Lacks.
+// Values of ReplicaBackupProgress.Lacks.
 const (
 	LacksSnapshot = "snapshot" // the snapshot no longer exists
 	LacksPlace    = "place"    // the target is unreachable from the replica's node
@@ -38,7 +38,7 @@ const (
 
 // KeepReplica asks the node that holds a guest's replica to snapshot the replica or to copy a
 // snapshot to a target. It reports progress like BackupClient.Run.
-func (c BackupClient) KeepReplica(ctx context.Context, guestName string, options ReplicaOptions, onProgress func(ReplicaWork) error) (last ReplicaWork, err error) {
+func (c BackupClient) KeepReplica(ctx context.Context, guestName string, options ReplicaBackupOptions, onProgress func(ReplicaBackupProgress) error) (last ReplicaBackupProgress, err error) {
 	path, err := resourcePath("backup/replicas", guestName, "")
 	if err != nil {
 		return last, err
@@ -50,6 +50,6 @@ func (c BackupClient) KeepReplica(ctx context.Context, guestName string, options
 	return last, err
 }
 
-func (b *Backend) backUpReplica(r request, options ReplicaOptions, onProgress func(ReplicaWork)) (ReplicaWork, error) {
+func (b *Backend) backUpReplica(r request, options ReplicaBackupOptions, onProgress func(ReplicaBackupProgress)) (ReplicaBackupProgress, error) {
 	return b.Backups.KeepReplica(r.Context(), r.guest(), options, onProgress)
 }

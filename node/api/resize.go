@@ -6,8 +6,8 @@ import (
 	"net/url"
 )
 
-// Resizer enlarges disks.
-type Resizer interface {
+// DiskResizer enlarges disks.
+type DiskResizer interface {
 	// ResizeDisk enlarges a guest's disk. size is either the new size, such as "20G", or an
 	// increment, such as "+5G". force skips the free space check.
 	ResizeDisk(ctx context.Context, name, disk, size string, force bool) (VM, error)

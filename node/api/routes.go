@@ -10,8 +10,8 @@ import (
 
 // Route is an entry of the API's route table.
 type Route struct {
-	Pattern string // method and path, in the syntax of http.ServeMux
-	Role    Role   // role that a client of the HTTPS API needs
+	Pattern string      // method and path, in the syntax of http.ServeMux
+	Role    AccountRole // role that a client of the HTTPS API needs
 
 	summary string
 	query   string // space-separated parameter names; a trailing "?" marks a boolean

@@ -48,15 +48,15 @@ func TestRouteTable(t *testing.T) {
 // are called, which shows that a handler has accepted the request.
 func panickingBackend() *Backend {
 	var all struct {
-		Machines
-		Operator
-		Observer
+		GuestManager
+		LifecycleController
+		StatusReporter
 		Snapshotter
-		BackupKeeper
+		BackupManager
 		Exporter
-		Measurer
-		Historian
-		ImageKeeper
+		UsageReporter
+		LoadHistoryReader
+		ImageCacheManager
 	}
 	return &Backend{
 		Machines: all, Operator: all, Observer: all, Snapshotter: all, Backups: all, Exporter: all, Measurer: all, Historian: all, Images: all,
@@ -112,7 +112,7 @@ func TestQueryParametersAreDocumented(t *testing.T) {
 		if documented["offset"] { // every list can be paginated, but only long lists advertise that
 			_, _ = paginate(request{r, record}, reflect.Zero(route.out).Interface())
 		}
-		if slices.Contains([]Verb{Start, Stop, Kill, Reset, Pause, Unpause}, Verb(strings.TrimPrefix(route.Pattern, "POST /v1/vms/{vm}/"))) {
+		if slices.Contains([]LifecycleOperation{Start, Stop, Kill, Reset, Pause, Unpause}, LifecycleOperation(strings.TrimPrefix(route.Pattern, "POST /v1/vms/{vm}/"))) {
 			documented["force"], documented["timeout"] = true, true // every lifecycle route reads these two, but only those that use them document them
 		}
 		if !maps.Equal(read, documented) {

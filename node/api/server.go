@@ -25,35 +25,35 @@ const forwardedHeader = "Vmctl-Forwarded-By"
 // Backend holds the implementations that the API server calls.
 type Backend struct {
 	Node         string // name of this node
-	Machines     Machines
-	Operator     Operator
-	Clusters     Clusters
-	Witnesses    Witnesses
-	Observer     Observer
-	Hosts        Hosts
-	Thirds       Thirds
-	Verifier     Verifier
-	KeptExporter KeptExporter
+	Machines     GuestManager
+	Operator     LifecycleController
+	Clusters     ClusterManager
+	Witnesses    WitnessManager
+	Observer     StatusReporter
+	Hosts        MaintenanceManager
+	Thirds       TiebreakerManager
+	Verifier     ReplicaVerifier
+	KeptExporter DivergedDiskExporter
 	Migrator     Migrator
-	Resizer      Resizer
+	Resizer      DiskResizer
 	DiskMover    DiskMover
-	Holder       Holder
-	Router       Router
-	Registrar    Registrar
-	Fitter       Fitter
+	Holder       OutputBufferingMeasurer
+	Router       GuestRequestRouter
+	Registrar    GuestRegistrar
+	Fitter       DeviceManager
 	Balancer     Balancer
-	Forecaster   Forecaster
-	Gatekeeper   Gatekeeper
-	Alarmer      Alarmer
+	Forecaster   FailoverPredictor
+	Gatekeeper   AccessManager
+	Alarmer      AlarmLister
 	Log          *slog.Logger
 
 	// The following implementations are optional. If one is nil, its routes are not served.
 	Snapshotter Snapshotter
-	Backups     BackupKeeper
+	Backups     BackupManager
 	Exporter    Exporter
-	Measurer    Measurer
-	Historian   Historian
-	Images      ImageKeeper
+	Measurer    UsageReporter
+	Historian   LoadHistoryReader
+	Images      ImageCacheManager
 
 	// Adopted is closed once the agent has reattached to the guests that were already running when
 	// it started. Requests that change state wait for that, because they would otherwise treat

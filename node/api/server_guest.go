@@ -31,12 +31,12 @@ func (b *Backend) updateVM(r request) (VM, error) {
 }
 
 // lifecycle returns the handler of a lifecycle operation.
-func lifecycle(verb Verb) func(*Backend, request) (VM, error) {
+func lifecycle(verb LifecycleOperation) func(*Backend, request) (VM, error) {
 	return func(b *Backend, r request) (VM, error) {
 		timeout, err := r.seconds("timeout")
 		if err != nil {
 			return VM{}, err
 		}
-		return b.Operator.Act(r.Context(), r.guest(), verb, Option{Bound: timeout, Force: r.flag("force")})
+		return b.Operator.Act(r.Context(), r.guest(), verb, LifecycleOptions{Bound: timeout, Force: r.flag("force")})
 	}
 }

@@ -22,7 +22,7 @@ func (b *Backend) showHA(r request) (HAStatus, error) {
 	return b.Observer.HA(r.Context())
 }
 
-func (b *Backend) explainPlacement(r request) (Why, error) {
+func (b *Backend) explainPlacement(r request) (FailoverExplanation, error) {
 	return b.Observer.Why(r.Context(), r.guest())
 }
 
@@ -30,15 +30,15 @@ func (b *Backend) promote(r request, in promoteRequest) (VM, error) {
 	return b.Operator.Promote(r.Context(), r.guest(), in.ConfirmPeerOff)
 }
 
-func (b *Backend) setMaintenance(r request, in Switch) (Maintenance, error) {
+func (b *Backend) setMaintenance(r request, in OnOffRequest) (MaintenanceResult, error) {
 	return b.Hosts.Maintenance(r.Context(), in.On)
 }
 
-func (b *Backend) showDrain(r request) (Emptying, error) {
+func (b *Backend) showDrain(r request) (DrainProgress, error) {
 	return b.Hosts.Emptying(r.Context())
 }
 
-func (b *Backend) shutDown(r request) (Shutdown, error) {
+func (b *Backend) shutDown(r request) (NodeShutdownResult, error) {
 	return b.Hosts.Shutdown(r.Context())
 }
 
@@ -46,11 +46,11 @@ func (b *Backend) testNotifications(r request) ([]NotifyTest, error) {
 	return b.Hosts.NotifyTest(r.Context())
 }
 
-func (b *Backend) listUnregistered(r request) ([]Unregistered, error) {
+func (b *Backend) listUnregistered(r request) ([]UnregisteredGuest, error) {
 	return b.Registrar.Unregistered(r.Context())
 }
 
-func (b *Backend) register(r request, in Registration) (VM, error) {
+func (b *Backend) register(r request, in RegisterOptions) (VM, error) {
 	return b.Registrar.Register(r.Context(), r.guest(), in)
 }
 
@@ -66,7 +66,7 @@ func (b *Backend) initCluster(r request, in initRequest) (Cluster, error) {
 	return b.Clusters.Init(r.Context(), in.Name)
 }
 
-func (b *Backend) createJoinToken(r request) (Token, error) {
+func (b *Backend) createJoinToken(r request) (JoinToken, error) {
 	return b.Clusters.NewToken(r.Context())
 }
 

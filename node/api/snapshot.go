@@ -45,8 +45,8 @@ type SnapshotDisk struct {
 	Size int64  `json:"size"`
 }
 
-// SnapshotWork is the progress or result of a snapshot operation.
-type SnapshotWork struct {
+// SnapshotProgress is the progress or result of a snapshot operation.
+type SnapshotProgress struct {
 	VM       string  `json:"vm"`
 	Snapshot string  `json:"snapshot"`
 	Phase    string  `json:"phase"`
@@ -68,7 +68,7 @@ type SnapshotWork struct {
 	Warnings []string          `json:"warnings,omitempty"`
 }
 
-// Values of SnapshotWork.Phase.
+// Values of SnapshotProgress.Phase.
 const (
 	SnapshotTaking    = "taking"    // memory is copied locally while the guest runs
 	SnapshotStoring   = "storing"   // the captured state is written to the snapshot store; the guest is unaffected
@@ -109,20 +109,20 @@ type CloneOptions struct {
 // Snapshotter manages snapshots. onProgress may be called frequently.
 type Snapshotter interface {
 	// TakeSnapshot takes a snapshot of a guest.
-	TakeSnapshot(ctx context.Context, vm string, options SnapshotOptions, onProgress func(SnapshotWork)) (SnapshotWork, error)
+	TakeSnapshot(ctx context.Context, vm string, options SnapshotOptions, onProgress func(SnapshotProgress)) (SnapshotProgress, error)
 	// Snapshots lists the snapshots of a guest, or of all guests if vm is empty.
 	Snapshots(ctx context.Context, vm string) ([]Snapshot, error)
 	// ShowSnapshot returns the named snapshot, including its spec.
 	ShowSnapshot(ctx context.Context, vm, name string) (Snapshot, error)
 	// RestoreSnapshot reverts a guest to the named snapshot.
-	RestoreSnapshot(ctx context.Context, vm, name string, options RestoreOptions, onProgress func(SnapshotWork)) (SnapshotWork, error)
+	RestoreSnapshot(ctx context.Context, vm, name string, options RestoreOptions, onProgress func(SnapshotProgress)) (SnapshotProgress, error)
 	// CloneSnapshot creates a new guest from the named snapshot.
-	CloneSnapshot(ctx context.Context, vm, name string, options CloneOptions, onProgress func(SnapshotWork)) (SnapshotWork, error)
+	CloneSnapshot(ctx context.Context, vm, name string, options CloneOptions, onProgress func(SnapshotProgress)) (SnapshotProgress, error)
 	// RemoveSnapshot removes the named snapshot.
 	RemoveSnapshot(ctx context.Context, vm, name string) error
 	// VerifySnapshots reads and checks all data of a snapshot, or of all the guest's snapshots if
 	// name is empty.
-	VerifySnapshots(ctx context.Context, vm, name string, onProgress func(SnapshotWork)) (SnapshotWork, error)
+	VerifySnapshots(ctx context.Context, vm, name string, onProgress func(SnapshotProgress)) (SnapshotProgress, error)
 }
 
 // listSnapshots lists the snapshots of all guests if the path names no guest.
@@ -130,7 +130,7 @@ func (b *Backend) listSnapshots(r request) ([]Snapshot, error) {
 	return b.Snapshotter.Snapshots(r.Context(), r.guest())
 }
 
-func (b *Backend) takeSnapshot(r request, options SnapshotOptions, onProgress func(SnapshotWork)) (SnapshotWork, error) {
+func (b *Backend) takeSnapshot(r request, options SnapshotOptions, onProgress func(SnapshotProgress)) (SnapshotProgress, error) {
 	return b.Snapshotter.TakeSnapshot(r.Context(), r.guest(), options, onProgress)
 }
 
@@ -142,15 +142,15 @@ func (b *Backend) removeSnapshot(r request) (empty, error) {
 	return empty{}, b.Snapshotter.RemoveSnapshot(r.Context(), r.guest(), r.PathValue("snapshot"))
 }
 
-func (b *Backend) restoreSnapshot(r request, options RestoreOptions, onProgress func(SnapshotWork)) (SnapshotWork, error) {
+func (b *Backend) restoreSnapshot(r request, options RestoreOptions, onProgress func(SnapshotProgress)) (SnapshotProgress, error) {
 	return b.Snapshotter.RestoreSnapshot(r.Context(), r.guest(), r.PathValue("snapshot"), options, onProgress)
 }
 
-func (b *Backend) cloneSnapshot(r request, options CloneOptions, onProgress func(SnapshotWork)) (SnapshotWork, error) {
+func (b *Backend) cloneSnapshot(r request, options CloneOptions, onProgress func(SnapshotProgress)) (SnapshotProgress, error) {
 	return b.Snapshotter.CloneSnapshot(r.Context(), r.guest(), r.PathValue("snapshot"), options, onProgress)
 }
 
-func (b *Backend) verifySnapshots(r request, name string, onProgress func(SnapshotWork)) (SnapshotWork, error) {
+func (b *Backend) verifySnapshots(r request, name string, onProgress func(SnapshotProgress)) (SnapshotProgress, error) {
 	return b.Snapshotter.VerifySnapshots(r.Context(), r.guest(), name, onProgress)
 }
 
@@ -190,13 +190,13 @@ func (c *Client) RemoveSnapshot(ctx context.Context, guestName, snapshotName str
 
 // TakeSnapshot takes a snapshot of a guest. It calls onProgress with each progress update, and
 // finally with the result.
-func (c *Client) TakeSnapshot(ctx context.Context, guestName string, options SnapshotOptions, onProgress func(SnapshotWork) error) (SnapshotWork, error) {
+func (c *Client) TakeSnapshot(ctx context.Context, guestName string, options SnapshotOptions, onProgress func(SnapshotProgress) error) (SnapshotProgress, error) {
 	return c.streamSnapshotCall(ctx, guestName, "snapshots", options, onProgress)
 }
 
 // RestoreSnapshot reverts a guest to a snapshot. It calls onProgress with each progress update, and
 // finally with the result.
-func (c *Client) RestoreSnapshot(ctx context.Context, guestName, snapshotName string, options RestoreOptions, onProgress func(SnapshotWork) error) (last SnapshotWork, err error) {
+func (c *Client) RestoreSnapshot(ctx context.Context, guestName, snapshotName string, options RestoreOptions, onProgress func(SnapshotProgress) error) (last SnapshotProgress, err error) {
 	path, err := snapshotPath(snapshotName, "/restore")
 	if err != nil {
 		return last, err
@@ -206,7 +206,7 @@ func (c *Client) RestoreSnapshot(ctx context.Context, guestName, snapshotName st
 
 // CloneSnapshot creates a guest from a snapshot. It calls onProgress with each progress update, and
 // finally with the result.
-func (c *Client) CloneSnapshot(ctx context.Context, guestName, snapshotName string, options CloneOptions, onProgress func(SnapshotWork) error) (last SnapshotWork, err error) {
+func (c *Client) CloneSnapshot(ctx context.Context, guestName, snapshotName string, options CloneOptions, onProgress func(SnapshotProgress) error) (last SnapshotProgress, err error) {
 	path, err := snapshotPath(snapshotName, "/clone")
 	if err != nil {
 		return last, err
@@ -216,11 +216,11 @@ func (c *Client) CloneSnapshot(ctx context.Context, guestName, snapshotName stri
 
 // VerifySnapshots reads and checks all data of a snapshot, or of all the guest's snapshots if the
 // snapshot name is empty. It reports progress like TakeSnapshot.
-func (c *Client) VerifySnapshots(ctx context.Context, guestName, snapshotName string, onProgress func(SnapshotWork) error) (SnapshotWork, error) {
+func (c *Client) VerifySnapshots(ctx context.Context, guestName, snapshotName string, onProgress func(SnapshotProgress) error) (SnapshotProgress, error) {
 	return c.streamSnapshotCall(ctx, guestName, "verify-snapshots", snapshotName, onProgress)
 }
 
-func (c *Client) streamSnapshotCall(ctx context.Context, vm, verb string, options any, onProgress func(SnapshotWork) error) (SnapshotWork, error) {
+func (c *Client) streamSnapshotCall(ctx context.Context, vm, verb string, options any, onProgress func(SnapshotProgress) error) (SnapshotProgress, error) {
 	last, err := streamGuestCall(ctx, c, vm, verb, options, onProgress)
 	if err == nil && last.Phase != SnapshotDone {
 		err = Errorf(Unreachable, "the agent stopped reporting the progress").WithHint("See `vmctl snapshot ls %s`.", vm)

@@ -35,25 +35,25 @@ type VM struct {
 	Booted bool `json:"booted,omitempty"`
 	// CPUModel is a short form of the spec's CPU model, including the name of its x86-64 feature
 	// level.
-	CPUModel string    `json:"cpu_model,omitempty"`
-	Home     string    `json:"home,omitempty"` // node on which the user prefers the guest to run
-	Recovery *Recovery `json:"recovery,omitempty"`
-	Warnings []string  `json:"warnings,omitempty"` // warnings about the operation just performed
-	Arriving *Arriving `json:"arriving,omitempty"` // post-copy progress; nil once all memory has arrived
-	Filling  *Filling  `json:"filling,omitempty"`  // progress of streaming the disks from a backup (instant restore); nil once they are complete
+	CPUModel string                  `json:"cpu_model,omitempty"`
+	Home     string                  `json:"home,omitempty"` // node on which the user prefers the guest to run
+	Recovery *RecoveryStatus         `json:"recovery,omitempty"`
+	Warnings []string                `json:"warnings,omitempty"` // warnings about the operation just performed
+	Arriving *PostCopyProgress       `json:"arriving,omitempty"` // post-copy progress; nil once all memory has arrived
+	Filling  *InstantRestoreProgress `json:"filling,omitempty"`  // progress of streaming the disks from a backup (instant restore); nil once they are complete
 	// Promote says how to fail the guest over to this node by hand. It is set only if no automatic
 	// failover is possible, so that an operator must decide.
-	Promote *Promotion `json:"promote,omitempty"`
+	Promote *ManualFailoverAdvice `json:"promote,omitempty"`
 
 	Disks     []DiskFile `json:"disks,omitempty"`     // disk files on the owner
 	Addresses []string   `json:"addresses,omitempty"` // known addresses of the running guest, preferred address first
 
-	Kept   []Kept       `json:"kept,omitempty"`   // copies of the disks that former owners set aside after failovers
-	Backup *GuestBackup `json:"backup,omitempty"` // omitted if the guest was never backed up
+	Kept   []DivergedDisks `json:"kept,omitempty"`   // copies of the disks that former owners set aside after failovers
+	Backup *GuestBackup    `json:"backup,omitempty"` // omitted if the guest was never backed up
 
 	// Verified is the result of the last comparison of the replica with the disks of the node that
 	// now owns the guest.
-	Verified *Verification `json:"verified,omitempty"`
+	Verified *ReplicaVerification `json:"verified,omitempty"`
 }
 
 // Covered returns the guest's effective protection level, which may be lower than the configured
@@ -83,9 +83,9 @@ type DiskFile struct {
 	Returning bool `json:"returning,omitempty"`
 }
 
-// Filling is the progress of an instant restore, in which a guest runs while its disks are streamed
+// InstantRestoreProgress is the progress of an instant restore, in which a guest runs while its disks are streamed
 // from a backup.
-type Filling struct {
+type InstantRestoreProgress struct {
 	Place    string  `json:"place"`
 	Backup   string  `json:"backup"`   // backup ID
 	Progress float64 `json:"progress"` // 0 to 1
@@ -93,17 +93,17 @@ type Filling struct {
 	Protection string `json:"protection,omitempty"`
 }
 
-// Arriving is the progress of a post-copy migration, in which a guest runs before all its memory
+// PostCopyProgress is the progress of a post-copy migration, in which a guest runs before all its memory
 // has arrived.
-type Arriving struct {
+type PostCopyProgress struct {
 	From     string  `json:"from"`     // node that holds the remaining memory
 	Progress float64 `json:"progress"` // 0 to 1
 }
 
-// Recovery is the progress of automatically starting a guest on this node, or of moving it back to
+// RecoveryStatus is the progress of automatically starting a guest on this node, or of moving it back to
 // its preferred node (failback). State is idle, waiting, starting, running, retrying, failed or
 // left. "left" means that the guest's policy is to wait for a manual start.
-type Recovery struct {
+type RecoveryStatus struct {
 	State  string `json:"state"`
 	Reason string `json:"reason,omitempty"`
 }
@@ -121,8 +121,8 @@ type Protection struct {
 	// limits the median delay.
 	LatencySeconds float64 `json:"latency_seconds,omitempty"`
 	// MaxSlowdown is the percentage of time that the guest may be paused to meet LatencySeconds.
-	MaxSlowdown float64 `json:"max_slowdown,omitempty"`
-	Output      *Output `json:"output,omitempty"` // set for a running guest with level ft
+	MaxSlowdown float64               `json:"max_slowdown,omitempty"`
+	Output      *OutputBufferingStats `json:"output,omitempty"` // set for a running guest with level ft
 	// DirtyTracking is the method by which checkpoints find a running guest's dirty pages:
 	// uffd-async, uffd-sync or hashing. DirtyTrackingReason explains why hashing is used.
 	DirtyTracking       string `json:"dirty_tracking,omitempty"`
@@ -138,9 +138,9 @@ type Protection struct {
 // Resumes reports whether a failover resumes the guest from its memory instead of booting it.
 func (p Protection) Resumes() bool { return p.Level == "resume" || p.Level == "ft" }
 
-// Output holds recent statistics of output buffering at level ft: how long the guest's network
+// OutputBufferingStats holds recent statistics of output buffering at level ft: how long the guest's network
 // packets waited for the peer to acknowledge a checkpoint.
-type Output struct {
+type OutputBufferingStats struct {
 	MedianMS float64 `json:"median_ms"`
 	P99MS    float64 `json:"p99_ms"`
 
@@ -165,26 +165,26 @@ type Replica struct {
 	SyncedSequence uint64  `json:"synced_sequence"`
 	Progress       float64 `json:"progress"` // resync progress, 0 to 1
 	// RemainingSeconds is the estimated time left for the resync, omitted if unknown.
-	RemainingSeconds float64 `json:"remaining_seconds,omitempty"`
-	Trial            *Trial  `json:"trial,omitempty"` // whether the peer's QEMU can load the guest's checkpoints, as reported by the owner
+	RemainingSeconds float64          `json:"remaining_seconds,omitempty"`
+	Trial            *QEMUCompatCheck `json:"trial,omitempty"` // whether the peer's QEMU can load the guest's checkpoints, as reported by the owner
 	// Standby is the state of the QEMU process that waits on the replica's node to resume the
 	// guest. It is empty if unknown, as when that node runs an older release.
-	Standby       string        `json:"standby,omitempty"`
-	StandbyReason string        `json:"standby_reason,omitempty"` // why there is no standby
-	Resync        *Resync       `json:"resync,omitempty"`         // disk resync
-	ActivityLog   *ActivityLog  `json:"activity_log,omitempty"`
-	Verifying     *Verification `json:"verifying,omitempty"` // verification in progress
+	Standby       string               `json:"standby,omitempty"`
+	StandbyReason string               `json:"standby_reason,omitempty"` // why there is no standby
+	Resync        *Resync              `json:"resync,omitempty"`         // disk resync
+	ActivityLog   *ActivityLog         `json:"activity_log,omitempty"`
+	Verifying     *ReplicaVerification `json:"verifying,omitempty"` // verification in progress
 	// Lacks names a prerequisite that is missing on the replica's node, such as a bridge. The guest
 	// cannot fail over while Lacks is set.
 	Lacks string `json:"lacks,omitempty"`
 
-	Fallback *Fallback `json:"fallback,omitempty"` // what a manual failover would start from; omitted while the replica is in sync
+	Fallback *ReplicaFallbackState `json:"fallback,omitempty"` // what a manual failover would start from; omitted while the replica is in sync
 }
 
-// Fallback describes the older guest state that an out-of-sync replica can still provide. The guest
+// ReplicaFallbackState describes the older guest state that an out-of-sync replica can still provide. The guest
 // would start from that state if a user forced a failover. Such a failover never happens
 // automatically.
-type Fallback struct {
+type ReplicaFallbackState struct {
 	To         string   `json:"to"`
 	Time       *Time    `json:"time,omitempty"`        // time of the fallback state
 	AgeSeconds *float64 `json:"age_seconds,omitempty"` // age of the fallback state
@@ -319,27 +319,27 @@ type Witness struct {
 	SeenAgo   *float64 `json:"seen_seconds_ago"`
 }
 
-// Token admits one node to a cluster, or enrolls one cluster with a witness.
-type Token struct {
+// JoinToken admits one node to a cluster, or enrolls one cluster with a witness.
+type JoinToken struct {
 	Token   string `json:"token"`
 	Expires Time   `json:"expires"`
 }
 
-// Why explains why a guest does or does not run on a node. It holds the lease protocol's current
+// FailoverExplanation explains why a guest does or does not run on a node. It holds the lease protocol's current
 // decision (Verdict) and the events that led to it.
-type Why struct {
+type FailoverExplanation struct {
 	VM      string `json:"vm"`
 	Verdict string `json:"verdict"`
 	Reason  string `json:"reason"`
 	// Recovery is the progress of automatically starting the guest, or of moving it back to its
 	// preferred node.
-	Recovery  *Recovery `json:"recovery,omitempty"`
-	Isolation string    `json:"isolation,omitempty"` // what happens to the guest when its lease expires
-	Fallback  *Fallback `json:"fallback,omitempty"`  // older guest state from which a manual failover to the peer would start
+	Recovery  *RecoveryStatus       `json:"recovery,omitempty"`
+	Isolation string                `json:"isolation,omitempty"` // what happens to the guest when its lease expires
+	Fallback  *ReplicaFallbackState `json:"fallback,omitempty"`  // older guest state from which a manual failover to the peer would start
 	// Promote says how to fail the guest over to this node by hand. It is set only if no automatic
 	// failover is possible, so that an operator must decide.
-	Promote *Promotion `json:"promote,omitempty"`
-	History []Event    `json:"history"`
+	Promote *ManualFailoverAdvice `json:"promote,omitempty"`
+	History []Event               `json:"history"`
 }
 
 // HAStatus is what `vmctl ha status` prints.

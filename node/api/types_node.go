@@ -24,44 +24,44 @@ const (
 	MovedStopped  = "stopped" // the desired state is stopped
 )
 
-// Shutdown reports what happened to a node's guests when the node was shut down.
-type Shutdown struct {
-	Node    string   `json:"node"`
-	Moved   []string `json:"moved"`
-	Stopped []Stay   `json:"stopped"` // guests that were shut down, each with how it stopped and why it was not migrated
-	Stay    []Stay   `json:"stay"`    // guests that could not be stopped
+// NodeShutdownResult reports what happened to a node's guests when the node was shut down.
+type NodeShutdownResult struct {
+	Node    string            `json:"node"`
+	Moved   []string          `json:"moved"`
+	Stopped []UnmigratedGuest `json:"stopped"` // guests that were shut down, each with how it stopped and why it was not migrated
+	Stay    []UnmigratedGuest `json:"stay"`    // guests that could not be stopped
 
 	MovedStates map[string]string `json:"moved_states,omitempty"` // states of migrated guests that are not running on the peer
 }
 
-// Maintenance reports what happened to a node's guests when maintenance mode was turned on or off.
-type Maintenance struct {
-	Node  string   `json:"node"`
-	On    bool     `json:"on"`
-	Moved []string `json:"moved"`
-	Stay  []Stay   `json:"stay"`
+// MaintenanceResult reports what happened to a node's guests when maintenance mode was turned on or off.
+type MaintenanceResult struct {
+	Node  string            `json:"node"`
+	On    bool              `json:"on"`
+	Moved []string          `json:"moved"`
+	Stay  []UnmigratedGuest `json:"stay"`
 
-	Stopped []Stay `json:"stopped,omitempty"` // stopped guests that were not migrated
+	Stopped []UnmigratedGuest `json:"stopped,omitempty"` // stopped guests that were not migrated
 
 	MovedStates map[string]string `json:"moved_states,omitempty"` // states of migrated guests that are not running on the peer
 }
 
-// Emptying is the progress of draining a node for maintenance or shutdown. The zero value means
+// DrainProgress is the progress of draining a node for maintenance or shutdown. The zero value means
 // that no drain is in progress.
-type Emptying struct {
+type DrainProgress struct {
 	Guests int         `json:"guests"` // total number of guests to drain
 	Done   int         `json:"done"`   // guests that were migrated, or were found to have to stay on the node
 	Moving []Migration `json:"moving"` // migrations in progress
 }
 
-// Stay names a guest that could not be migrated, and the reason.
-type Stay struct {
+// UnmigratedGuest names a guest that could not be migrated, and the reason.
+type UnmigratedGuest struct {
 	VM     string `json:"vm"`
 	Reason string `json:"reason"`
 }
 
-// Unregistered is a directory with the files of a guest that is missing from this node's database.
-type Unregistered struct {
+// UnregisteredGuest is a directory with the files of a guest that is missing from this node's database.
+type UnregisteredGuest struct {
 	UUID    string `json:"uuid"`
 	Name    string `json:"name"` // empty if the files record no name
 	Path    string `json:"path"`
@@ -69,15 +69,15 @@ type Unregistered struct {
 	Left    bool   `json:"left,omitempty"`    // the other node kept the guest when this node left the cluster
 }
 
-// Registration holds the parameters for registering an unregistered guest.
-type Registration struct {
+// RegisterOptions holds the parameters for registering an unregistered guest.
+type RegisterOptions struct {
 	Name           string `json:"name,omitempty"` // new name for the guest
 	ConfirmPeerOff bool   `json:"confirm_peer_off,omitempty"`
 }
 
-// Kept describes diverged disks: a guest's disks as a former owner last wrote them before a
+// DivergedDisks describes diverged disks: a guest's disks as a former owner last wrote them before a
 // failover. They may contain writes that the new owner never received.
-type Kept struct {
+type DivergedDisks struct {
 	Node  string `json:"node"`
 	Epoch uint64 `json:"epoch"`
 	Path  string `json:"path"` // path on Node

@@ -38,13 +38,13 @@ func TestGoldenJSON(t *testing.T) {
 			Witness: &Witness{Name: "w", Addr: "w:1"}, Guests: []HAGuest{{VM: "web", LastRenewal: &seenAgo}},
 		},
 		"cluster.json":     Cluster{Name: "shop", ID: "id", Mode: "none", Self: "a", Members: []Member{{Name: "a", Addr: "a:1"}}},
-		"maintenance.json": Maintenance{Node: "a", On: true, Moved: []string{"web"}, Stay: []Stay{{VM: "db", Reason: "r"}}, Stopped: []Stay{{VM: "x", Reason: "r"}}},
-		"shutdown.json":    Shutdown{Node: "a", Moved: []string{"web"}, Stopped: []Stay{{VM: "db", Reason: "guest; r"}}, Stay: []Stay{}},
+		"maintenance.json": MaintenanceResult{Node: "a", On: true, Moved: []string{"web"}, Stay: []UnmigratedGuest{{VM: "db", Reason: "r"}}, Stopped: []UnmigratedGuest{{VM: "x", Reason: "r"}}},
+		"shutdown.json":    NodeShutdownResult{Node: "a", Moved: []string{"web"}, Stopped: []UnmigratedGuest{{VM: "db", Reason: "guest; r"}}, Stay: []UnmigratedGuest{}},
 		"notify.json": struct {
 			Targets []NotifyTarget
 			Tests   []NotifyTest
 		}{[]NotifyTarget{{Target: "syslog", Waiting: 1}}, []NotifyTest{{Target: "syslog", Millis: 1.5, Error: "e"}}},
-		"token.json": Token{Token: "vmctl-x", Expires: exampleTime()},
+		"token.json": JoinToken{Token: "vmctl-x", Expires: exampleTime()},
 	} {
 		got, err := json.MarshalIndent(value, "", "  ")
 		if err != nil {

@@ -16,17 +16,17 @@ type NodeUsage struct {
 
 // HostUsage holds a host's resource counters and free capacity.
 type HostUsage struct {
-	CPUs           int         `json:"cpus"`
-	BusySeconds    float64     `json:"busy_seconds"`    // summed over all CPUs, including guest time
-	WaitingSeconds float64     `json:"waiting_seconds"` // I/O wait time
-	StolenSeconds  float64     `json:"stolen_seconds"`  // steal time, if this host is itself a virtual machine
-	MemoryBytes    int64       `json:"memory_bytes"`
-	AvailableBytes int64       `json:"available_bytes"`
-	MemoryPressure *float64    `json:"memory_pressure,omitempty"` // fraction of the last 10 s in which a task stalled on memory
-	Celsius        *float64    `json:"celsius,omitempty"`         // temperature of the hottest sensor
-	SpaceBytes     int64       `json:"space_bytes,omitempty"`     // size of the file system with the guests' disks
-	SpaceFreeBytes int64       `json:"space_free_bytes"`
-	Cards          []CardUsage `json:"cards"`
+	CPUs           int        `json:"cpus"`
+	BusySeconds    float64    `json:"busy_seconds"`    // summed over all CPUs, including guest time
+	WaitingSeconds float64    `json:"waiting_seconds"` // I/O wait time
+	StolenSeconds  float64    `json:"stolen_seconds"`  // steal time, if this host is itself a virtual machine
+	MemoryBytes    int64      `json:"memory_bytes"`
+	AvailableBytes int64      `json:"available_bytes"`
+	MemoryPressure *float64   `json:"memory_pressure,omitempty"` // fraction of the last 10 s in which a task stalled on memory
+	Celsius        *float64   `json:"celsius,omitempty"`         // temperature of the hottest sensor
+	SpaceBytes     int64      `json:"space_bytes,omitempty"`     // size of the file system with the guests' disks
+	SpaceFreeBytes int64      `json:"space_free_bytes"`
+	Cards          []NICUsage `json:"cards"`
 }
 
 // GuestUsage holds a guest's resource counters since it started on this node.
@@ -39,7 +39,7 @@ type GuestUsage struct {
 	CPUs          int         `json:"cpus"`
 	Busy          bool        `json:"busy,omitempty"` // an operation such as a snapshot is in progress
 	Disks         []DiskUsage `json:"disks"`
-	Cards         []CardUsage `json:"cards"`
+	Cards         []NICUsage  `json:"cards"`
 	// MemoryUsed is the fraction of guest memory that is in use, as reported by the guest agent.
 	MemoryUsed *float64 `json:"memory_used,omitempty"`
 	// CheckpointAge is the age of the newest checkpoint on the peer, in seconds.
@@ -60,8 +60,8 @@ type DiskUsage struct {
 	Failed       int64   `json:"failed"`
 }
 
-// CardUsage holds the traffic counters of a NIC.
-type CardUsage struct {
+// NICUsage holds the traffic counters of a NIC.
+type NICUsage struct {
 	Name            string `json:"name"` // interface name on a host, MAC address for a guest
 	ReceivedBytes   int64  `json:"received_bytes"`
 	SentBytes       int64  `json:"sent_bytes"`
@@ -71,8 +71,8 @@ type CardUsage struct {
 	Dropped         int64  `json:"dropped"`
 }
 
-// Measurer returns the resource counters of nodes and their guests.
-type Measurer interface {
+// UsageReporter returns the resource counters of nodes and their guests.
+type UsageReporter interface {
 	// Usage returns the counters of this node.
 	Usage(ctx context.Context) (NodeUsage, error)
 	// PeerUsage returns the counters that the peer reports.

@@ -11,11 +11,11 @@ import (
 // fakeVerifier reports a scripted series of updates. It then returns err, or the last update as the
 // result.
 type fakeVerifier struct {
-	updates []Verification
+	updates []ReplicaVerification
 	err     error
 }
 
-func (v *fakeVerifier) Verify(_ context.Context, name string, onProgress func(Verification)) (Verification, error) {
+func (v *fakeVerifier) Verify(_ context.Context, name string, onProgress func(ReplicaVerification)) (ReplicaVerification, error) {
 	for i := range v.updates {
 		v.updates[i].VM = name
 		if i < len(v.updates)-1 || v.err != nil {
@@ -23,30 +23,30 @@ func (v *fakeVerifier) Verify(_ context.Context, name string, onProgress func(Ve
 		}
 	}
 	if v.err != nil || len(v.updates) == 0 {
-		return Verification{}, v.err
+		return ReplicaVerification{}, v.err
 	}
 	return v.updates[len(v.updates)-1], nil
 }
 
 func TestVerify(t *testing.T) {
-	comparing := Verification{State: VerifyComparing, ComparedBytes: 1, TotalBytes: 2}
-	equal := Verification{State: VerifyEqual, ComparedBytes: 2, TotalBytes: 2}
+	comparing := ReplicaVerification{State: VerifyComparing, ComparedBytes: 1, TotalBytes: 2}
+	equal := ReplicaVerification{State: VerifyEqual, ComparedBytes: 2, TotalBytes: 2}
 	for _, test := range []struct {
 		name   string
 		does   fakeVerifier
 		states []string
 		code   Code
 	}{
-		{"equal", fakeVerifier{updates: []Verification{comparing, comparing, equal}}, []string{"comparing", "comparing", "equal"}, ""},
+		{"equal", fakeVerifier{updates: []ReplicaVerification{comparing, comparing, equal}}, []string{"comparing", "comparing", "equal"}, ""},
 		{"refused", fakeVerifier{err: Errorf(Conflict, "stopped")}, nil, Conflict},
-		{"fails on the way", fakeVerifier{updates: []Verification{comparing}, err: Errorf(Unsafe, "x")}, []string{"comparing"}, Unsafe},
-		{"cut off", fakeVerifier{updates: []Verification{comparing}}, []string{"comparing"}, Unreachable},
+		{"fails on the way", fakeVerifier{updates: []ReplicaVerification{comparing}, err: Errorf(Unsafe, "x")}, []string{"comparing"}, Unsafe},
+		{"cut off", fakeVerifier{updates: []ReplicaVerification{comparing}}, []string{"comparing"}, Unreachable},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			f := &fakeBackend{verifier: &test.does}
 			c := newTestClient(t, serve(t, f))
 			var states []string
-			last, err := c.Verify(t.Context(), "web", func(v Verification) error {
+			last, err := c.Verify(t.Context(), "web", func(v ReplicaVerification) error {
 				if v.VM != "web" {
 					t.Errorf("of %q", v.VM)
 				}
@@ -69,7 +69,7 @@ func TestVerify(t *testing.T) {
 // TestVerifyIsForwardedToOwner checks that a verification is routed to the guest's owner.
 func TestVerifyIsForwardedToOwner(t *testing.T) {
 	f := &fakeBackend{verifier: &fakeVerifier{}, route: func(string) (http.RoundTripper, error) { return nil, Errorf(Unreachable, "owner away") }}
-	_, err := newTestClient(t, serve(t, f)).Verify(t.Context(), "web", func(Verification) error { return errors.New("told") })
+	_, err := newTestClient(t, serve(t, f)).Verify(t.Context(), "web", func(ReplicaVerification) error { return errors.New("told") })
 	if asErrorOrZero(err).Code != Unreachable {
 		t.Errorf("%v", err)
 	}

@@ -15,7 +15,7 @@ import (
 // owner.
 func TestAlarms(t *testing.T) {
 	b := newFixture(t)
-	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir()})
+	_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + t.TempDir()})
 	b.must(err)
 	g := b.Commands.Guests.NewGuest(vm.Spec{Name: "web", UUID: "web-uuid"})
 	b.Commands.Guests.Add(g)

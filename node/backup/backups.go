@@ -15,7 +15,7 @@ import (
 	"vmctl/snapshot"
 )
 
-// Manager copies guests to backup targets and restores them. It implements api.BackupKeeper.
+// Manager copies guests to backup targets and restores them. It implements api.BackupManager.
 type Manager struct {
 	Commands  *service.GuestCommands
 	Snapshots *SnapshotManager

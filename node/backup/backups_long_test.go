@@ -45,7 +45,7 @@ func TestFullTarget(t *testing.T) {
 		t.Fatal("cannot mount a tmpfs: ", err)
 	}
 	t.Cleanup(func() { _ = unix.Unmount(dir, 0) })
-	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "small", URL: "dir:" + dir})
+	_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "small", URL: "dir:" + dir})
 	b.must(err)
 	small, large := randomBytes(4, 4<<20), randomBytes(5, 40<<20)
 	first, second := b.snapshot("web", "backup-1", small), b.snapshot("web", "backup-2", large)
@@ -64,7 +64,7 @@ func TestFullTarget(t *testing.T) {
 // TestCancelledCopy checks that a target is usable immediately after a copy is cancelled.
 func TestCancelledCopy(t *testing.T) {
 	b := newFixture(t)
-	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir()})
+	_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + t.TempDir()})
 	b.must(err)
 	disk := randomBytes(6, 80<<20)
 	snap := b.snapshot("web", "backup-1", disk)

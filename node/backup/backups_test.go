@@ -112,7 +112,7 @@ func (b *fixture) target(name string) records.BackupTarget {
 func (b *fixture) addDirectoryTarget(name string) string {
 	b.t.Helper()
 	dir := b.t.TempDir()
-	_, err := b.AddPlace(b.t.Context(), api.BackupPlaceOptions{Name: name, URL: "dir:" + dir, Key: "key"})
+	_, err := b.AddPlace(b.t.Context(), api.BackupTargetOptions{Name: name, URL: "dir:" + dir, Key: "key"})
 	b.must(err)
 	return dir
 }
@@ -148,7 +148,7 @@ func (b *fixture) corrupt(pattern ...string) {
 	}
 }
 
-func ignoreWork(api.BackupWork) {}
+func ignoreWork(api.BackupProgress) {}
 
 // memFile is an in-memory io.WriterAt that receives restored disks.
 type memFile []byte
@@ -188,8 +188,8 @@ func errorCode(err error) api.Code {
 func TestDirectoryTarget(t *testing.T) {
 	b, other := newFixture(t), newFixture(t)
 	dir := t.TempDir()
-	add := func(on *fixture, name, url, key string) (api.BackupPlace, error) {
-		return on.AddPlace(t.Context(), api.BackupPlaceOptions{Name: name, URL: url, Key: key})
+	add := func(on *fixture, name, url, key string) (api.BackupTarget, error) {
+		return on.AddPlace(t.Context(), api.BackupTargetOptions{Name: name, URL: url, Key: key})
 	}
 	added, err := add(b, "nas", "dir:"+dir, "")
 	b.must(err)
@@ -258,7 +258,7 @@ func startS3(t *testing.T) (url string, unavailable *atomic.Bool) {
 func TestBucketMustExist(t *testing.T) {
 	b := newFixture(t)
 	url, _ := startS3(t)
-	options := api.BackupPlaceOptions{Name: "cloud", URL: "s3:" + url + "/site/x", AccessKey: "a", SecretKey: "b", Region: "us-east-1"}
+	options := api.BackupTargetOptions{Name: "cloud", URL: "s3:" + url + "/site/x", AccessKey: "a", SecretKey: "b", Region: "us-east-1"}
 	if _, err := b.AddPlace(t.Context(), options); errorCode(err) != api.Unreachable || !strings.Contains(err.Error(), "there is no bucket") {
 		t.Fatalf("no bucket: %v", err)
 	}
@@ -285,7 +285,7 @@ func TestDiskUnpluggedDuringCopy(t *testing.T) {
 	b := newFixture(t)
 	dir := filepath.Join(t.TempDir(), "usb")
 	b.must(os.Mkdir(dir, 0o700))
-	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "usb", URL: "dir:" + dir})
+	_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "usb", URL: "dir:" + dir})
 	b.must(err)
 	disk := randomBytes(3, 20<<20)
 	snap := b.snapshot("web", "backup-1", disk)
@@ -333,7 +333,7 @@ func TestRotatingDisks(t *testing.T) {
 	b := newFixture(t)
 	dir := filepath.Join(t.TempDir(), "usb")
 	b.must(os.Mkdir(dir, 0o700))
-	options := api.BackupPlaceOptions{Name: "usb", URL: "dir:" + dir, Key: "of both"}
+	options := api.BackupTargetOptions{Name: "usb", URL: "dir:" + dir, Key: "of both"}
 	_, err := b.AddPlace(t.Context(), options)
 	b.must(err)
 	disk := randomBytes(10, 2<<20)
@@ -383,7 +383,7 @@ func TestShutdownDoesNotWaitForTarget(t *testing.T) {
 func TestStaleBackupSnapshotsAreRemoved(t *testing.T) {
 	b := newFixture(t)
 	for _, name := range []string{"nas", "usb"} {
-		_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: name, URL: "dir:" + t.TempDir()})
+		_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: name, URL: "dir:" + t.TempDir()})
 		b.must(err)
 	}
 	b.snapshot("web", userSnapshotName, randomBytes(7, 1<<20))

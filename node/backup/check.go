@@ -15,7 +15,7 @@ import (
 
 // CheckPlace checks the integrity of the backups in a target. It repairs damaged data from this
 // node's snapshots where they contain a good copy.
-func (b *Manager) CheckPlace(ctx context.Context, targetName string, o api.BackupCheckOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+func (b *Manager) CheckPlace(ctx context.Context, targetName string, o api.BackupCheckOptions, progress func(api.BackupProgress)) (work api.BackupProgress, err error) {
 	target, err := b.Catalog.target(targetName)
 	if err != nil {
 		return work, err

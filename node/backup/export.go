@@ -31,7 +31,7 @@ type ImportExporter struct {
 const exportSnapshotTTL = 24 * time.Hour
 
 // ExportGuest writes a guest to a file or a block device of this node.
-func (e *ImportExporter) ExportGuest(ctx context.Context, guestName string, o api.ExportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
+func (e *ImportExporter) ExportGuest(ctx context.Context, guestName string, o api.ExportOptions, progress func(api.ImportExportProgress)) (work api.ImportExportProgress, err error) {
 	if g, err := e.Commands.Guests.Lookup(guestName); err == nil && g.State().Owner() != "" && !g.IsOwner() {
 		return work, api.Errorf(api.Conflict, "export %s: its disks are on node %s", g.Name(), g.OwnerName()).
 			WithHint("Run the command on %s. The file is written there.", g.OwnerName())
@@ -71,9 +71,9 @@ func (e *ImportExporter) ExportGuest(ctx context.Context, guestName string, o ap
 	return work, nil
 }
 
-func (e *ImportExporter) export(ctx context.Context, name string, file *repository.TarArchive, o api.ExportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
+func (e *ImportExporter) export(ctx context.Context, name string, file *repository.TarArchive, o api.ExportOptions, progress func(api.ImportExportProgress)) (work api.ImportExportProgress, err error) {
 	work.Path = o.Path
-	from, snap, cleanup, err := e.snapshotForExport(ctx, name, o, func(s api.SnapshotWork) { work.SnapshotWork = s; progress(work) })
+	from, snap, cleanup, err := e.snapshotForExport(ctx, name, o, func(s api.SnapshotProgress) { work.SnapshotWork = s; progress(work) })
 	if err != nil {
 		return work, err
 	}
@@ -85,7 +85,7 @@ func (e *ImportExporter) export(ctx context.Context, name string, file *reposito
 	if err != nil {
 		return work, err
 	}
-	work.SnapshotWork = api.SnapshotWork{VM: name, Snapshot: snap.Name, Phase: api.ExportWriting, TotalBytes: snap.Bytes}
+	work.SnapshotWork = api.SnapshotProgress{VM: name, Snapshot: snap.Name, Phase: api.ExportWriting, TotalBytes: snap.Bytes}
 	progress(work)
 	copied, err := from.Copy(ctx, snap, snapshot.NewStore(repo), func(read int64) {
 		update := work
@@ -98,13 +98,13 @@ func (e *ImportExporter) export(ctx context.Context, name string, file *reposito
 
 // snapshotForExport returns the snapshot that the options name, or takes a temporary snapshot.
 // cleanup removes the temporary snapshot.
-func (e *ImportExporter) snapshotForExport(ctx context.Context, name string, o api.ExportOptions, progress func(api.SnapshotWork)) (from *snapshot.Store, snap snapshot.Snapshot, cleanup func() error, err error) {
+func (e *ImportExporter) snapshotForExport(ctx context.Context, name string, o api.ExportOptions, progress func(api.SnapshotProgress)) (from *snapshot.Store, snap snapshot.Snapshot, cleanup func() error, err error) {
 	var info api.Snapshot
 	cleanup = func() error { return nil }
 	if o.Snapshot != "" {
 		info, err = e.Snapshots.ShowSnapshot(ctx, name, o.Snapshot)
 	} else {
-		var taken api.SnapshotWork
+		var taken api.SnapshotProgress
 		taken, err = e.Snapshots.TakeSnapshot(ctx, name, api.SnapshotOptions{
 			Name: "export-" + time.Now().Format("20060102-150405.000"), Description: "being exported", NoMemory: o.NoMemory, ExpiresSeconds: exportSnapshotTTL.Seconds(), Passing: true,
 		}, progress)

@@ -39,7 +39,7 @@ type exportJob struct {
 }
 
 // exportForeign writes a guest as an OVA, or one of its disks as an image for another hypervisor.
-func (e *ImportExporter) exportForeign(ctx context.Context, g *guest.Guest, o api.ExportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
+func (e *ImportExporter) exportForeign(ctx context.Context, g *guest.Guest, o api.ExportOptions, progress func(api.ImportExportProgress)) (work api.ImportExportProgress, err error) {
 	op := fmt.Sprintf("export %s", g.Name())
 	if _, err := os.Lstat(o.Path); err == nil {
 		return work, fileError(op, o.Path, fs.ErrExist)
@@ -110,13 +110,13 @@ func renameNoReplace(part, path string) error {
 
 // beginExport returns a job for the snapshot that the options name, or for a new snapshot without
 // memory. cleanup removes the new snapshot.
-func (e *ImportExporter) beginExport(ctx context.Context, g *guest.Guest, o api.ExportOptions, progress func(api.ExportWork)) (l *exportJob, work api.ExportWork, cleanup func() error, err error) {
+func (e *ImportExporter) beginExport(ctx context.Context, g *guest.Guest, o api.ExportOptions, progress func(api.ImportExportProgress)) (l *exportJob, work api.ImportExportProgress, cleanup func() error, err error) {
 	work.Path, o.NoMemory = o.Path, true
-	from, snap, cleanup, err := e.snapshotForExport(ctx, g.Name(), o, func(s api.SnapshotWork) { work.SnapshotWork = s; progress(work) })
+	from, snap, cleanup, err := e.snapshotForExport(ctx, g.Name(), o, func(s api.SnapshotProgress) { work.SnapshotWork = s; progress(work) })
 	if err != nil {
 		return nil, work, cleanup, err
 	}
-	work.SnapshotWork, work.Guest = api.SnapshotWork{VM: g.Name(), Snapshot: snap.Name, Phase: api.ExportWriting}, exportedGuestView(snap)
+	work.SnapshotWork, work.Guest = api.SnapshotProgress{VM: g.Name(), Snapshot: snap.Name, Phase: api.ExportWriting}, exportedGuestView(snap)
 	work.Guest.Memory, work.Warnings = false, portabilityWarnings(snap.Spec)
 	for i, d := range snap.Disks {
 		onBoard := i < len(snap.Spec.Disks) && snap.Spec.Disks[i].IsFirmwareOrTPM()
@@ -274,7 +274,7 @@ func (l *exportJob) convertDisk(ctx context.Context, name, format, path string) 
 // boot from it. If o.Replace is empty, exportDevice only returns a description of the device. To
 // overwrite the device, the caller sets o.Replace to that description's Mark, a checksum that shows
 // that the device is still the same.
-func (e *ImportExporter) exportDevice(ctx context.Context, g *guest.Guest, o api.ExportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
+func (e *ImportExporter) exportDevice(ctx context.Context, g *guest.Guest, o api.ExportOptions, progress func(api.ImportExportProgress)) (work api.ImportExportProgress, err error) {
 	name, err := selectDisk(g, o.Disk)
 	if err != nil {
 		return work, err

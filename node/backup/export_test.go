@@ -66,7 +66,7 @@ func TestFailedImportLeavesNoSnapshot(t *testing.T) {
 	b := newFixture(t)
 	b.Commands.StateDir = filepath.Join(b.dir, "missing")
 	importer := &ImportExporter{Commands: b.Commands, Snapshots: b.Snapshots}
-	if _, err := importer.ImportGuest(t.Context(), api.ImportOptions{Path: path, Name: "copy"}, func(api.ExportWork) {}); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := importer.ImportGuest(t.Context(), api.ImportOptions{Path: path, Name: "copy"}, func(api.ImportExportProgress) {}); !errors.Is(err, fs.ErrNotExist) {
 		t.Fatalf("the import did not fail while it created the guest: %v", err)
 	}
 	if _, _, err := importer.findLocal(t.Context(), snap.ID); err == nil {

@@ -22,7 +22,7 @@ func TestLostHeader(t *testing.T) {
 			b.must(damage(filepath.Join(dir, headerFile)))
 			b.must(os.Remove(filepath.Join(dir, "index"))) // a copied repository may lack empty directories
 			snap := b.backup("nas", b.snapshot("web", "first", disk)).Snapshot
-			_, err := fresh.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + dir, Key: "key"})
+			_, err := fresh.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + dir, Key: "key"})
 			b.must(err)
 			fresh.expectBackup("nas", snap, disk)
 			_, err = b.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{}, ignoreWork)

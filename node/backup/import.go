@@ -13,7 +13,7 @@ import (
 
 // ImportGuest creates a guest from an export file, from another hypervisor's files or from a
 // running machine.
-func (e *ImportExporter) ImportGuest(ctx context.Context, o api.ImportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
+func (e *ImportExporter) ImportGuest(ctx context.Context, o api.ImportOptions, progress func(api.ImportExportProgress)) (work api.ImportExportProgress, err error) {
 	if strings.HasPrefix(o.Path, "ssh://") {
 		return e.importMachine(ctx, o, progress)
 	}
@@ -35,7 +35,7 @@ func (e *ImportExporter) ImportGuest(ctx context.Context, o api.ImportOptions, p
 	if err != nil {
 		return work, fileError("import", o.Path, err)
 	}
-	work = api.ExportWork{Path: o.Path, Guest: exportedGuestView(snap)}
+	work = api.ImportExportProgress{Path: o.Path, Guest: exportedGuestView(snap)}
 	work.VM = snap.Spec.Name
 	if o.Name != "" {
 		work.VM = o.Name
@@ -65,7 +65,7 @@ func (e *ImportExporter) ImportGuest(ctx context.Context, o api.ImportOptions, p
 		}
 	}
 	name := work.VM
-	snapshotProgress := func(s api.SnapshotWork) { work.SnapshotWork = s; progress(work) }
+	snapshotProgress := func(s api.SnapshotProgress) { work.SnapshotWork = s; progress(work) }
 	if o.Name != "" {
 		work.SnapshotWork, err = e.Snapshots.CloneSnapshot(ctx, snap.VM, snap.ID, api.CloneOptions{Name: o.Name, Start: o.Start, Force: o.Force}, snapshotProgress)
 	} else {
@@ -85,7 +85,7 @@ func (e *ImportExporter) ImportGuest(ctx context.Context, o api.ImportOptions, p
 		work.Warnings = append(work.Warnings, fmt.Sprintf("a copy of the imported data remains as a snapshot: %v", err))
 	}
 	if o.Start && o.Name == "" && !work.Resumed {
-		_, err = e.Commands.Act(ctx, work.VM, api.Start, api.Option{Force: o.Force})
+		_, err = e.Commands.Act(ctx, work.VM, api.Start, api.LifecycleOptions{Force: o.Force})
 	}
 	return work, err
 }

@@ -28,7 +28,7 @@ import (
 type importJob struct {
 	*ImportExporter
 	options  api.ImportOptions
-	progress func(api.ExportWork)
+	progress func(api.ImportExportProgress)
 
 	set       *convert.ImportSource
 	diskSizes map[string]int64 // disk sizes by name; only for a Proxmox VE backup or a running machine, which have no source files in set
@@ -37,11 +37,11 @@ type importJob struct {
 	dataBytes int64  // estimated space that the disks will use
 	sizes     []int64
 	noted     map[string]bool
-	work      api.ExportWork
+	work      api.ImportExportProgress
 }
 
 // importForeign creates a guest from the files of another hypervisor.
-func (e *ImportExporter) importForeign(ctx context.Context, o api.ImportOptions, progress func(api.ExportWork)) (api.ExportWork, error) {
+func (e *ImportExporter) importForeign(ctx context.Context, o api.ImportOptions, progress func(api.ImportExportProgress)) (api.ImportExportProgress, error) {
 	c := &importJob{ImportExporter: e, options: o, progress: progress}
 	if err := c.inspect(ctx); err != nil {
 		return c.work, c.apiError(ctx, err)
@@ -68,7 +68,7 @@ func (e *ImportExporter) importForeign(ctx context.Context, o api.ImportOptions,
 }
 
 // createGuest creates the guest and starts it if requested. fill writes the contents of its disks.
-func (c *importJob) createGuest(ctx context.Context, fill func(context.Context, vm.Layout) error) (api.ExportWork, error) {
+func (c *importJob) createGuest(ctx context.Context, fill func(context.Context, vm.Layout) error) (api.ImportExportProgress, error) {
 	e, o := c.ImportExporter, c.options
 	v, err := e.Commands.CreateWithDefaults(ctx, c.spec(), o.Force, fill)
 	if err != nil {
@@ -77,7 +77,7 @@ func (c *importJob) createGuest(ctx context.Context, fill func(context.Context, 
 	c.work.Warnings = append(c.work.Warnings, v.Warnings...)
 	e.Commands.Journal.Record(events.Info, "guest-imported", v.Name, fmt.Sprintf("%s was imported from %s", v.Name, o.Path))
 	if o.Start {
-		if _, err := e.Commands.Act(ctx, v.UUID, api.Start, api.Option{Force: o.Force}); err != nil {
+		if _, err := e.Commands.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: o.Force}); err != nil {
 			return c.work, fmt.Errorf("%s and its disks were imported, but it did not start: %w", v.Name, err)
 		}
 	}
@@ -421,13 +421,13 @@ func (c *importJob) apiError(ctx context.Context, err error) error {
 
 // progressMeter sends rate-limited progress reports with an estimate of the remaining time.
 type progressMeter struct {
-	send       func(api.ExportWork)
-	work       api.ExportWork
+	send       func(api.ImportExportProgress)
+	work       api.ImportExportProgress
 	began      time.Time
 	lastReport time.Time
 }
 
-func newProgressMeter(progress func(api.ExportWork), work api.ExportWork, phase string) *progressMeter {
+func newProgressMeter(progress func(api.ImportExportProgress), work api.ImportExportProgress, phase string) *progressMeter {
 	work.Phase = phase
 	return &progressMeter{send: progress, work: work, began: time.Now()}
 }

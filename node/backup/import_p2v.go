@@ -118,7 +118,7 @@ func firstNonEmpty(first, second string) string {
 
 // importMachine imports a running machine (P2V). It copies the disks while the machine runs, then
 // copies the remaining changes with the machine's file systems frozen.
-func (e *ImportExporter) importMachine(ctx context.Context, o api.ImportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
+func (e *ImportExporter) importMachine(ctx context.Context, o api.ImportOptions, progress func(api.ImportExportProgress)) (work api.ImportExportProgress, err error) {
 	if o.Start {
 		return work, api.Errorf(api.Usage, "import %s: the machine is running: shut it down before you start the guest", o.Path)
 	}

@@ -16,7 +16,7 @@ import (
 // RunInstantRestores serves the guest's reads from the backup target, and streams the remaining
 // blocks in the background. If this recreates a deleted guest and the backup includes RAM, the RAM
 // is loaded first and the guest resumes.
-func (b *Manager) restoreInstant(ctx context.Context, found storedBackup, o api.BackupRestoreOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+func (b *Manager) restoreInstant(ctx context.Context, found storedBackup, o api.BackupRestoreOptions, progress func(api.BackupProgress)) (work api.BackupProgress, err error) {
 	view, name := found.view(), found.Spec.Name
 	if o.As != "" {
 		name = o.As
@@ -24,8 +24,8 @@ func (b *Manager) restoreInstant(ctx context.Context, found storedBackup, o api.
 		return work, api.Errorf(api.Conflict, "instant restore of %s: the guest still exists", g.Name()).
 			WithHint("Omit --instant, or restore to a new guest with --as NAME.")
 	}
-	work = api.BackupWork{Place: found.target.Name, Backup: &view}
-	work.SnapshotWork = api.SnapshotWork{VM: name, Snapshot: found.Name, Phase: api.SnapshotStarting}
+	work = api.BackupProgress{Place: found.target.Name, Backup: &view}
+	work.SnapshotWork = api.SnapshotProgress{VM: name, Snapshot: found.Name, Phase: api.SnapshotStarting}
 	progress(work)
 	v, err := b.Snapshots.CreateForInstantRestore(ctx, found.Snapshot, found.store, name, o.As == "", o.Force)
 	if err != nil {
@@ -42,7 +42,7 @@ func (b *Manager) restoreInstant(ctx context.Context, found storedBackup, o api.
 	if found.Memory && !o.NoMemory && v.UUID == found.VM {
 		work.Resumed, err = b.Snapshots.ResumeFromMemory(ctx, found.Snapshot, found.target.Name)
 	} else {
-		_, err = b.Commands.Act(ctx, v.UUID, api.Start, api.Option{Force: o.Force})
+		_, err = b.Commands.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: o.Force})
 	}
 	if err != nil {
 		return work, notStartedError(name, err)

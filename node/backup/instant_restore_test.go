@@ -16,7 +16,7 @@ import (
 // that its target cannot be removed.
 func TestBackupInUseIsRetained(t *testing.T) {
 	b := newFixture(t)
-	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir()})
+	_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + t.TempDir()})
 	b.must(err)
 	var ids []string
 	for n, name := range []string{"first", "second", "third"} {
@@ -33,7 +33,7 @@ func TestBackupInUseIsRetained(t *testing.T) {
 	})
 	prune := func() (removed []string) {
 		t.Helper()
-		work, err := b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}}, func(api.BackupWork) {})
+		work, err := b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}}, func(api.BackupProgress) {})
 		b.must(err)
 		for _, snap := range work.Pruned.Removed {
 			removed = append(removed, snap.ID)

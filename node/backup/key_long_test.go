@@ -15,7 +15,7 @@ func TestOpenWithRetypedKey(t *testing.T) {
 		url := "dir:" + t.TempDir()
 		for _, key := range keys {
 			b := newFixture(t)
-			if _, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: url, Key: key}); err != nil {
+			if _, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: url, Key: key}); err != nil {
 				t.Errorf("%q: %v", key, err)
 			} else if stored := b.target("nas").Key; stored != keys[0] {
 				t.Errorf("%q was stored as %q", key, stored)

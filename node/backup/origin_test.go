@@ -17,7 +17,7 @@ import (
 func otherSite(t *testing.T, name, dir string) *fixture {
 	b := newFixture(t)
 	b.Commands.Node = name
-	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + dir, Key: "key"})
+	_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + dir, Key: "key"})
 	b.must(err)
 	return b
 }

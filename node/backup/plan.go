@@ -131,7 +131,7 @@ func (b *Manager) startScheduledBackup(ctx context.Context, target string, plan 
 	snap, err := b.findReusableSnapshot(ctx, g.ID, plan, since)
 	if errors.Is(err, errSnapshotGone) {
 		snap, err = b.takeWithQuiesceFallback(g.Name(), plan.Quiesce, func(quiesce bool) (snapshot.Snapshot, error) {
-			snap, _, err := b.take(ctx, g, api.BackupOptions{Place: target, NoMemory: plan.NoMemory, Quiesce: quiesce}, func(api.SnapshotWork) {})
+			snap, _, err := b.take(ctx, g, api.BackupOptions{Place: target, NoMemory: plan.NoMemory, Quiesce: quiesce}, func(api.SnapshotProgress) {})
 			return snap, err
 		})
 	}

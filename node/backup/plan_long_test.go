@@ -24,7 +24,7 @@ import (
 func TestCheckAndPrune(t *testing.T) {
 	b := newFixture(t)
 	dir := t.TempDir()
-	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + dir})
+	_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + dir})
 	b.must(err)
 	disks := [][]byte{randomBytes(1, 5<<20), randomBytes(2, 5<<20), randomBytes(3, 5<<20)}
 	var snapshots []snapshot.Snapshot
@@ -41,7 +41,7 @@ func TestCheckAndPrune(t *testing.T) {
 	b.must(err)
 	data[len(data)/2] ^= 1
 	b.must(os.WriteFile(packs[0], data, 0o600))
-	progress := func(api.BackupWork) {}
+	progress := func(api.BackupProgress) {}
 	work, err := b.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{ReadData: true}, progress)
 	b.must(err)
 	if c := work.Check; c.Backups != 3 || c.Damaged == 0 || c.Healed != c.Damaged || len(c.Broken) > 0 {
@@ -71,7 +71,7 @@ func TestCheckAndPrune(t *testing.T) {
 // damaged.
 func TestDamagedIsNotGood(t *testing.T) {
 	b, dir := newFixture(t), t.TempDir()
-	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + dir})
+	_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + dir})
 	b.must(err)
 	intact, damaged := b.snapshot("web", "s1", randomBytes(1, 1<<20)), b.snapshot("web", "s2", randomBytes(2, 3<<20))
 	for _, snap := range []snapshot.Snapshot{intact, damaged} {
@@ -86,7 +86,7 @@ func TestDamagedIsNotGood(t *testing.T) {
 	b.must(err)
 	data[len(data)/2] ^= 1
 	b.must(os.WriteFile(packs[0], data, 0o600))
-	progress := func(api.BackupWork) {}
+	progress := func(api.BackupProgress) {}
 	work, err := b.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{ReadData: true}, progress)
 	b.must(err)
 	if len(work.Check.Broken) != 1 {
@@ -113,7 +113,7 @@ func TestFullTargetIsPruned(t *testing.T) {
 		t.Fatal("cannot mount a tmpfs: ", err)
 	}
 	t.Cleanup(func() { _ = unix.Unmount(dir, 0) })
-	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "small", URL: "dir:" + dir})
+	_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "small", URL: "dir:" + dir})
 	b.must(err)
 	first, second, third := b.snapshot("web", "s1", randomBytes(1, 12<<20)), b.snapshot("web", "s2", randomBytes(2, 12<<20)), b.snapshot("web", "backup-3", randomBytes(3, 20<<20))
 	for _, snap := range []snapshot.Snapshot{first, second} {

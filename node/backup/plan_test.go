@@ -241,7 +241,7 @@ func TestDueForTest(t *testing.T) {
 // user would rely on backups that never run.
 func TestPastScheduleIsRejected(t *testing.T) {
 	b := newFixture(t)
-	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir()})
+	_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + t.TempDir()})
 	b.must(err)
 	if _, err := b.PlanBackups(t.Context(), "nas", api.BackupPlan{Schedule: "2026-01-02 22:00"}); errorCode(err) != api.Usage || !strings.Contains(fmt.Sprint(err), "is over") {
 		t.Errorf("%v", err)

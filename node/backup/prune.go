@@ -16,7 +16,7 @@ import (
 )
 
 // PrunePlace removes expired backups and unreferenced data from a target.
-func (b *Manager) PrunePlace(ctx context.Context, targetName string, o api.BackupPruneOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+func (b *Manager) PrunePlace(ctx context.Context, targetName string, o api.BackupPruneOptions, progress func(api.BackupProgress)) (work api.BackupProgress, err error) {
 	target, err := b.Catalog.target(targetName)
 	if err != nil {
 		return work, err
@@ -32,7 +32,7 @@ func (b *Manager) PrunePlace(ctx context.Context, targetName string, o api.Backu
 }
 
 // prune applies retention to a target and frees the space of unreferenced data.
-func (b *Manager) prune(ctx context.Context, target records.BackupTarget, o api.BackupPruneOptions) (result api.BackupPruned, err error) {
+func (b *Manager) prune(ctx context.Context, target records.BackupTarget, o api.BackupPruneOptions) (result api.BackupPruneResult, err error) {
 	if err := b.requireComplete(ctx, target, true, !o.DryRun); err != nil {
 		return result, err
 	}
@@ -53,7 +53,7 @@ func (b *Manager) prune(ctx context.Context, target records.BackupTarget, o api.
 // backups of one cluster, by default this one; see o.Origin. If o has no policy, each guest's
 // backup plan applies, and guests without a plan keep all backups. The newest good backup that a
 // cluster wrote of a guest is always kept.
-func (b *Manager) applyRetention(ctx context.Context, target records.BackupTarget, o api.BackupPruneOptions) (result api.BackupPruned, err error) {
+func (b *Manager) applyRetention(ctx context.Context, target records.BackupTarget, o api.BackupPruneOptions) (result api.BackupPruneResult, err error) {
 	list, _, err := listReadable(ctx, b, target)
 	if err != nil {
 		return result, err

@@ -16,7 +16,7 @@ import (
 func TestRemoveBackup(t *testing.T) {
 	b := newFixture(t)
 	for _, name := range []string{"nas", "usb"} {
-		_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: name, URL: "dir:" + t.TempDir()})
+		_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: name, URL: "dir:" + t.TempDir()})
 		b.must(err)
 	}
 	disks := [][]byte{randomBytes(1, 1<<20), randomBytes(2, 1<<20), randomBytes(3, 1<<20)}
@@ -65,7 +65,7 @@ func TestRemoveBackup(t *testing.T) {
 // one to retain.
 func TestDamageSurvivesRestart(t *testing.T) {
 	b := newFixture(t)
-	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir()})
+	_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + t.TempDir()})
 	b.must(err)
 	for i, name := range []string{"first", "second", "third"} {
 		_, err := b.copyAndRecord(t.Context(), b.target("nas"), b.snapshot("web", name, randomBytes(uint64(i), 1<<20)), ignoreProgress)
@@ -89,13 +89,13 @@ func TestDuplicateTargetIsRejected(t *testing.T) {
 	b, dir := newFixture(t), t.TempDir()
 	link := filepath.Join(t.TempDir(), "link")
 	b.must(os.Symlink(dir, link))
-	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + dir, Key: "key"})
+	_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + dir, Key: "key"})
 	b.must(err)
 	for _, url := range []string{"dir:" + dir, "dir:" + dir + "/", "dir:" + link} {
-		if _, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "usb", URL: url, Key: "key"}); errorCode(err) != api.Conflict || !strings.Contains(err.Error(), "is already target nas") {
+		if _, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "usb", URL: url, Key: "key"}); errorCode(err) != api.Conflict || !strings.Contains(err.Error(), "is already target nas") {
 			t.Errorf("%s: %v", url, err)
 		}
 	}
-	_, err = b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + dir, Key: "key"})
+	_, err = b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + dir, Key: "key"})
 	b.must(err)
 }

@@ -42,12 +42,12 @@ func (b *Manager) checkReplicaUsable(g *guest.Guest, o api.BackupOptions) error 
 }
 
 // takeOnPeer asks the peer to take a snapshot from the guest's replica.
-func (b *Manager) takeOnPeer(ctx context.Context, g *guest.Guest, o api.BackupOptions, progress func(api.SnapshotWork)) (snap snapshot.Snapshot, err error) {
+func (b *Manager) takeOnPeer(ctx context.Context, g *guest.Guest, o api.BackupOptions, progress func(api.SnapshotProgress)) (snap snapshot.Snapshot, err error) {
 	if err := b.checkReplicaUsable(g, o); err != nil {
 		return snap, err
 	}
-	options := api.ReplicaOptions{Name: backupSnapshotPrefix + time.Now().Format("20060102-150405.000"), Description: o.Description, NoMemory: o.NoMemory, After: api.Time{Time: time.Now().Add(-maxReplicaAge)}}
-	work, err := b.peer(g.ID).KeepReplica(ctx, g.ID, options, func(w api.ReplicaWork) error { progress(w.SnapshotWork); return nil })
+	options := api.ReplicaBackupOptions{Name: backupSnapshotPrefix + time.Now().Format("20060102-150405.000"), Description: o.Description, NoMemory: o.NoMemory, After: api.Time{Time: time.Now().Add(-maxReplicaAge)}}
+	work, err := b.peer(g.ID).KeepReplica(ctx, g.ID, options, func(w api.ReplicaBackupProgress) error { progress(w.SnapshotWork); return nil })
 	if err != nil {
 		return snap, err
 	}
@@ -65,7 +65,7 @@ func (b *Manager) peer(guest string) api.BackupClient {
 // KeepReplica backs up this node's replica of a guest on behalf of the guest's owner. The owner
 // calls it twice: first to snapshot the replica and then, with o.Snapshot set, to copy that
 // snapshot to a target.
-func (b *Manager) KeepReplica(ctx context.Context, guestName string, o api.ReplicaOptions, progress func(api.ReplicaWork)) (work api.ReplicaWork, err error) {
+func (b *Manager) KeepReplica(ctx context.Context, guestName string, o api.ReplicaBackupOptions, progress func(api.ReplicaBackupProgress)) (work api.ReplicaBackupProgress, err error) {
 	g, err := b.Commands.Guests.Lookup(guestName)
 	if err != nil {
 		return work, err
@@ -96,8 +96,8 @@ func (b *Manager) KeepReplica(ctx context.Context, guestName string, o api.Repli
 
 // copyReplicaSnapshot copies a local snapshot of a replica to a target. It does not update the
 // guest's backup status, which only the owner writes.
-func (b *Manager) copyReplicaSnapshot(ctx context.Context, g *guest.Guest, o api.ReplicaOptions, work api.ReplicaWork, progress func(api.ReplicaWork)) (api.ReplicaWork, error) {
-	reportMissing := func(what string, err error) (api.ReplicaWork, error) {
+func (b *Manager) copyReplicaSnapshot(ctx context.Context, g *guest.Guest, o api.ReplicaBackupOptions, work api.ReplicaBackupProgress, progress func(api.ReplicaBackupProgress)) (api.ReplicaBackupProgress, error) {
+	reportMissing := func(what string, err error) (api.ReplicaBackupProgress, error) {
 		work.Lacks, work.Reason = what, oneLine(err)
 		return work, nil
 	}
@@ -135,7 +135,7 @@ func (b *Manager) copyReplicaSnapshot(ctx context.Context, g *guest.Guest, o api
 // copyFromPeer asks the peer to copy its snapshot to the target. If the peer cannot reach the
 // target, this node relays the copy.
 func (b *Manager) copyFromPeer(ctx context.Context, p records.BackupTarget, snap SnapshotWithStore, progress func(read int64)) (view api.Backup, err error) {
-	work, err := b.peer(snap.VM).KeepReplica(ctx, snap.VM, api.ReplicaOptions{Snapshot: snap.ID, Place: p.Name}, func(w api.ReplicaWork) error {
+	work, err := b.peer(snap.VM).KeepReplica(ctx, snap.VM, api.ReplicaBackupOptions{Snapshot: snap.ID, Place: p.Name}, func(w api.ReplicaBackupProgress) error {
 		progress(w.DoneBytes)
 		return nil
 	})

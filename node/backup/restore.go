@@ -14,7 +14,7 @@ import (
 // RestoreBackup restores a guest from a backup or, if o.As is set, creates a new guest from the
 // backup. Data that is already on this node, for example from an interrupted attempt, is not
 // transferred again.
-func (b *Manager) RestoreBackup(ctx context.Context, guestName string, o api.BackupRestoreOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+func (b *Manager) RestoreBackup(ctx context.Context, guestName string, o api.BackupRestoreOptions, progress func(api.BackupProgress)) (work api.BackupProgress, err error) {
 	found, warnings, err := b.selectWithWarnings(ctx, guestName, o)
 	if err != nil {
 		return work, err
@@ -35,7 +35,7 @@ func (b *Manager) RestoreBackup(ctx context.Context, guestName string, o api.Bac
 	return work, err
 }
 
-func (b *Manager) restore(ctx context.Context, found storedBackup, o api.BackupRestoreOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+func (b *Manager) restore(ctx context.Context, found storedBackup, o api.BackupRestoreOptions, progress func(api.BackupProgress)) (work api.BackupProgress, err error) {
 	if o.As == "" || o.Start || o.Instant {
 		if err := b.Commands.CheckHostNetwork("restore "+found.Spec.Name, found.Spec, o.Force); err != nil {
 			return work, err
@@ -45,8 +45,8 @@ func (b *Manager) restore(ctx context.Context, found storedBackup, o api.BackupR
 		return b.restoreInstant(ctx, found, o, progress)
 	}
 	view := found.view()
-	work = api.BackupWork{Place: found.target.Name, Backup: &view}
-	work.SnapshotWork = api.SnapshotWork{VM: found.Spec.Name, Snapshot: found.Name, Phase: api.BackupCopying, TotalBytes: found.Bytes}
+	work = api.BackupProgress{Place: found.target.Name, Backup: &view}
+	work.SnapshotWork = api.SnapshotProgress{VM: found.Spec.Name, Snapshot: found.Name, Phase: api.BackupCopying, TotalBytes: found.Bytes}
 	progress(work)
 	snap, err := b.fetch(ctx, found, func(read int64) {
 		update := work
@@ -56,7 +56,7 @@ func (b *Manager) restore(ctx context.Context, found storedBackup, o api.BackupR
 	if err != nil {
 		return work, targetError("download the backup of "+found.Spec.Name+" from "+found.target.Name, err)
 	}
-	snapshotProgress := func(s api.SnapshotWork) { work.SnapshotWork = s; progress(work) }
+	snapshotProgress := func(s api.SnapshotProgress) { work.SnapshotWork = s; progress(work) }
 	restore := api.RestoreOptions{DiscardCurrent: o.DiscardCurrent, NoMemory: o.NoMemory, Force: o.Force}
 	g := b.Commands.Guests.Get(found.VM)
 	switch {
@@ -73,7 +73,7 @@ func (b *Manager) restore(ctx context.Context, found storedBackup, o api.BackupR
 	}
 	g, err = b.Commands.Guests.Lookup(found.Spec.Name)
 	if err == nil && !g.ShouldRun() {
-		_, err = b.Commands.Act(ctx, g.ID, api.Start, api.Option{Force: o.Force})
+		_, err = b.Commands.Act(ctx, g.ID, api.Start, api.LifecycleOptions{Force: o.Force})
 	}
 	if err != nil {
 		return work, notStartedError(found.Spec.Name, err)

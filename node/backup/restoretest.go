@@ -35,14 +35,14 @@ const (
 
 // TestBackup runs a restore test: it starts a guest from the backup on this node, without a
 // network, and then removes that guest.
-func (b *Manager) TestBackup(ctx context.Context, guestName string, o api.BackupTestOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+func (b *Manager) TestBackup(ctx context.Context, guestName string, o api.BackupTestOptions, progress func(api.BackupProgress)) (work api.BackupProgress, err error) {
 	found, err := b.selectBackup(ctx, guestName, api.BackupRestoreOptions{ID: o.ID, Place: o.Place, Origin: o.Origin})
 	if err != nil {
 		return work, err
 	}
 	view, op := found.view(), "test the backup of "+found.Spec.Name
-	work = api.BackupWork{Place: found.target.Name, Backup: &view}
-	work.SnapshotWork = api.SnapshotWork{VM: found.Spec.Name, Snapshot: found.Name, Phase: api.BackupCopying, TotalBytes: found.Bytes}
+	work = api.BackupProgress{Place: found.target.Name, Backup: &view}
+	work.SnapshotWork = api.SnapshotProgress{VM: found.Spec.Name, Snapshot: found.Name, Phase: api.BackupCopying, TotalBytes: found.Bytes}
 	progress(work)
 	if err := b.checkTestResources(found.Snapshot); err != nil && !o.Force {
 		return work, api.Errorf(api.Conflict, "%s: %v", op, err).WithHint("Test it on the other node, or when resources are free. --force tries anyway.")
@@ -57,7 +57,7 @@ func (b *Manager) TestBackup(ctx context.Context, guestName string, o api.Backup
 	if err == nil && failed == "" {
 		var snap snapshot.Snapshot
 		if snap, err = b.fetch(ctx, found, readProgress); err == nil {
-			took, failed, err = b.bootTestGuest(ctx, snap, o, func(s api.SnapshotWork) { work.SnapshotWork = s; progress(work) })
+			took, failed, err = b.bootTestGuest(ctx, snap, o, func(s api.SnapshotProgress) { work.SnapshotWork = s; progress(work) })
 		}
 	}
 	if errors.Is(err, errNoBootSignal) && lacksBootSignal(b, found.VM, o) {
@@ -80,7 +80,7 @@ func (b *Manager) TestBackup(ctx context.Context, guestName string, o api.Backup
 	}
 	b.Commands.Journal.Record(severity, "backup-tested", found.Spec.Name, text)
 	work.VM, work.Phase, work.Progress = found.Spec.Name, api.SnapshotDone, 1
-	work.Trial = &api.BackupTrial{ID: result.ID, Place: found.target.Name, Made: api.Time{Time: result.Made}, Time: api.Time{Time: result.Time}, Seconds: took.Seconds(), Failed: failed}
+	work.Trial = &api.RestoreTestResult{ID: result.ID, Place: found.target.Name, Made: api.Time{Time: result.Made}, Time: api.Time{Time: result.Time}, Seconds: took.Seconds(), Failed: failed}
 	return work, nil
 }
 
@@ -138,7 +138,7 @@ func (b *Manager) checkTestResources(snap snapshot.Snapshot) error {
 // bootTestGuest boots a local snapshot as a guest without a network, waits until it is up, and
 // removes it. failed describes why the backup does not work; an error means that the result is
 // unknown.
-func (b *Manager) bootTestGuest(ctx context.Context, snap snapshot.Snapshot, o api.BackupTestOptions, progress func(api.SnapshotWork)) (took time.Duration, failed string, err error) {
+func (b *Manager) bootTestGuest(ctx context.Context, snap snapshot.Snapshot, o api.BackupTestOptions, progress func(api.SnapshotProgress)) (took time.Duration, failed string, err error) {
 	b.restoreTestMu.Lock()
 	defer b.restoreTestMu.Unlock()
 	uuid, err := b.Snapshots.CreateRestoreTestGuest(ctx, snap.ID, testGuestPrefix+strings.ToLower(snap.ID[:min(shortIDLength, len(snap.ID))]), o.Force, progress)
@@ -152,9 +152,9 @@ func (b *Manager) bootTestGuest(ctx context.Context, snap snapshot.Snapshot, o a
 			err = fmt.Errorf("remove the test guest: %w", failed)
 		}
 	}()
-	progress(api.SnapshotWork{VM: snap.Spec.Name, Snapshot: snap.Name, Phase: api.SnapshotStarting})
+	progress(api.SnapshotProgress{VM: snap.Spec.Name, Snapshot: snap.Name, Phase: api.SnapshotStarting})
 	began := time.Now()
-	if _, err := b.Commands.Act(ctx, uuid, api.Start, api.Option{Force: o.Force}); err != nil {
+	if _, err := b.Commands.Act(ctx, uuid, api.Start, api.LifecycleOptions{Force: o.Force}); err != nil {
 		if ctx.Err() != nil {
 			return 0, "", ctx.Err()
 		}
@@ -276,7 +276,7 @@ func testNextDue(ctx context.Context, b *Manager, now time.Time) {
 		if g == nil || !g.IsOwner() || !hasBooted(g, loginPrompt) { // without a login prompt or guest agent, a test could not detect the boot
 			continue
 		}
-		_, err := b.TestBackup(ctx, r.VM, api.BackupTestOptions{Place: r.Place}, func(api.BackupWork) {})
+		_, err := b.TestBackup(ctx, r.VM, api.BackupTestOptions{Place: r.Place}, func(api.BackupProgress) {})
 		if err == nil || ctx.Err() != nil {
 			return // at most one test per call
 		}

@@ -21,7 +21,7 @@ import (
 const backupSnapshotPrefix = "backup-"
 
 // Backup takes a snapshot of a guest and copies it to a backup target.
-func (b *Manager) Backup(ctx context.Context, guestName string, o api.BackupOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+func (b *Manager) Backup(ctx context.Context, guestName string, o api.BackupOptions, progress func(api.BackupProgress)) (work api.BackupProgress, err error) {
 	g, err := b.Commands.OwnedGuest(guestName)
 	if err != nil {
 		return work, err
@@ -36,14 +36,14 @@ func (b *Manager) Backup(ctx context.Context, guestName string, o api.BackupOpti
 	}
 	defer unlock()
 	work.Place, work.VM = target.Name, g.Name()
-	snap, warnings, err := b.take(ctx, g, o, func(s api.SnapshotWork) { work.SnapshotWork = s; progress(work) })
+	snap, warnings, err := b.take(ctx, g, o, func(s api.SnapshotProgress) { work.SnapshotWork = s; progress(work) })
 	if err != nil {
 		return work, err
 	}
 	if err := b.queueCopy(ctx, g.ID, target.Name, snap); err != nil {
 		return work, err
 	}
-	work.SnapshotWork = api.SnapshotWork{VM: g.Name(), Snapshot: snap.Name, Phase: api.BackupCopying, TotalBytes: snap.Bytes, Warnings: warnings}
+	work.SnapshotWork = api.SnapshotProgress{VM: g.Name(), Snapshot: snap.Name, Phase: api.BackupCopying, TotalBytes: snap.Bytes, Warnings: warnings}
 	view, err := b.copyAndRecord(ctx, target, snap, func(read int64) {
 		update := work
 		update.DoneBytes, update.Progress = read, float64(read)/float64(max(snap.Bytes, 1))
@@ -68,7 +68,7 @@ func withPendingHint(err error, snapshotName string) error {
 }
 
 // take snapshots the guest from its replica on the peer if possible, and otherwise on this node.
-func (b *Manager) take(ctx context.Context, g *guest.Guest, o api.BackupOptions, progress func(api.SnapshotWork)) (snap snapshot.Snapshot, warnings []string, err error) {
+func (b *Manager) take(ctx context.Context, g *guest.Guest, o api.BackupOptions, progress func(api.SnapshotProgress)) (snap snapshot.Snapshot, warnings []string, err error) {
 	snap, peerErr := b.takeOnPeer(ctx, g, o, progress)
 	if peerErr == nil || ctx.Err() != nil {
 		return snap, nil, peerErr
@@ -83,7 +83,7 @@ func (b *Manager) take(ctx context.Context, g *guest.Guest, o api.BackupOptions,
 }
 
 // takeLocal snapshots the guest on this node.
-func (b *Manager) takeLocal(ctx context.Context, g *guest.Guest, o api.BackupOptions, progress func(api.SnapshotWork)) (snap snapshot.Snapshot, warnings []string, err error) {
+func (b *Manager) takeLocal(ctx context.Context, g *guest.Guest, o api.BackupOptions, progress func(api.SnapshotProgress)) (snap snapshot.Snapshot, warnings []string, err error) {
 	store, err := b.Snapshots.LocalStore.Open(ctx)
 	if err != nil {
 		return snap, nil, err

@@ -19,7 +19,7 @@ func TestNewestBackupUnreachable(t *testing.T) {
 	old, usb := t.TempDir(), filepath.Join(t.TempDir(), "usb")
 	b.must(os.Mkdir(usb, 0o700))
 	for name, dir := range map[string]string{"nas": old, "usb": usb} {
-		_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: name, URL: "dir:" + dir, Key: "key"})
+		_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: name, URL: "dir:" + dir, Key: "key"})
 		b.must(err)
 	}
 	first := b.snapshot("web", "first", randomBytes(1, 1<<20))
@@ -58,7 +58,7 @@ func TestReadOnlyTarget(t *testing.T) {
 		t.Fatal("cannot mount a tmpfs: ", err)
 	}
 	defer unix.Unmount(dir, unix.MNT_DETACH)
-	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + dir, Key: "key"})
+	_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + dir, Key: "key"})
 	b.must(err)
 	snap := b.snapshot("web", "first", randomBytes(1, 1<<20))
 	_, err = b.copyAndRecord(t.Context(), b.target("nas"), snap, ignoreProgress)
@@ -70,7 +70,7 @@ func TestReadOnlyTarget(t *testing.T) {
 	if found, err := b.selectBackup(t.Context(), "web", api.BackupRestoreOptions{}); err != nil || found.ID != snap.ID {
 		t.Errorf("%s, %v", found.ID, err)
 	}
-	work, err := b.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{ReadData: true}, func(api.BackupWork) {})
+	work, err := b.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{ReadData: true}, func(api.BackupProgress) {})
 	if err != nil || !work.Check.ReadOnly || work.Check.Backups != 1 || work.Check.ReadBytes < 1<<20 || len(work.Check.Broken) > 0 {
 		t.Errorf("check: %+v, %v", work.Check, err)
 	}

@@ -17,7 +17,7 @@ import (
 )
 
 // CloneSnapshot creates a new guest from the named snapshot.
-func (s *SnapshotManager) CloneSnapshot(ctx context.Context, vmName, snapshotName string, options api.CloneOptions, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
+func (s *SnapshotManager) CloneSnapshot(ctx context.Context, vmName, snapshotName string, options api.CloneOptions, progress func(api.SnapshotProgress)) (work api.SnapshotProgress, err error) {
 	if err := s.CheckNewGuestName(options.Name); err != nil {
 		return work, err
 	}
@@ -31,7 +31,7 @@ func (s *SnapshotManager) CloneSnapshot(ctx context.Context, vmName, snapshotNam
 	if options.Memory && !snap.Memory {
 		return work, api.Errorf(api.Usage, "clone %s: snapshot %s has no memory", vmName, snapshotName).WithHint("Omit --memory to boot the new guest instead.")
 	}
-	work = api.SnapshotWork{VM: options.Name, Snapshot: snap.Name, Phase: api.SnapshotRestoring}
+	work = api.SnapshotProgress{VM: options.Name, Snapshot: snap.Name, Phase: api.SnapshotRestoring}
 	dir, err := os.MkdirTemp(s.Commands.StateDir, clonePrefix) // if the agent is killed, its next start removes this directory
 	if err != nil {
 		return work, err
@@ -69,7 +69,7 @@ func (s *SnapshotManager) CloneSnapshot(ctx context.Context, vmName, snapshotNam
 	} else if options.Start {
 		work.Phase = api.SnapshotStarting
 		progress(work)
-		if _, err := s.Commands.Act(ctx, v.UUID, api.Start, api.Option{Force: options.Force}); err != nil {
+		if _, err := s.Commands.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: options.Force}); err != nil {
 			return work, notStartedError(v.Name, err)
 		}
 	}
@@ -149,7 +149,7 @@ func cloneSpec(ctx context.Context, snap storedSnapshot, name, dir string) (vm.S
 
 // VerifySnapshots reads and checks all data of a snapshot, or of all the guest's snapshots if
 // snapshotName is empty.
-func (s *SnapshotManager) VerifySnapshots(ctx context.Context, vmName, snapshotName string, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
+func (s *SnapshotManager) VerifySnapshots(ctx context.Context, vmName, snapshotName string, progress func(api.SnapshotProgress)) (work api.SnapshotProgress, err error) {
 	list, err := s.listForGuest(ctx, vmName)
 	if err != nil {
 		return work, err
@@ -161,7 +161,7 @@ func (s *SnapshotManager) VerifySnapshots(ctx context.Context, vmName, snapshotN
 		}
 		list = []storedSnapshot{snap}
 	}
-	work = api.SnapshotWork{VM: vmName, Snapshot: snapshotName, Phase: api.SnapshotVerifying, Damaged: map[string]string{}}
+	work = api.SnapshotProgress{VM: vmName, Snapshot: snapshotName, Phase: api.SnapshotVerifying, Damaged: map[string]string{}}
 	for _, snap := range list {
 		work.TotalBytes += snap.Bytes
 	}

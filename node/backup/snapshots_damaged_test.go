@@ -56,7 +56,7 @@ func TestRemoveDamagedRecord(t *testing.T) {
 	if err := s.prune(t.Context()); len(snapshot.UnreadableSnapshotKeys(err)) != 1 {
 		t.Errorf("prune with the damaged record: %v", err)
 	}
-	work, err := s.VerifySnapshots(t.Context(), "web", "", func(api.SnapshotWork) {})
+	work, err := s.VerifySnapshots(t.Context(), "web", "", func(api.SnapshotProgress) {})
 	if err != nil || !strings.Contains(strings.Join(work.Warnings, ""), "rm damaged "+damagedKey) {
 		t.Errorf("verify: %q, %v", work.Warnings, err)
 	}

@@ -18,7 +18,7 @@ import (
 // addresses. The guest resumes from the snapshot's memory, or stays stopped if there is none. The
 // old UUID cannot be reused until the peer and the witness have acknowledged the deletion. If they
 // have not, the guest gets a new UUID and boots instead of resuming.
-func (s *SnapshotManager) RecreateDeletedGuest(ctx context.Context, snapshotID string, options api.RestoreOptions, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
+func (s *SnapshotManager) RecreateDeletedGuest(ctx context.Context, snapshotID string, options api.RestoreOptions, progress func(api.SnapshotProgress)) (work api.SnapshotProgress, err error) {
 	snap, err := s.findLocalByID(ctx, snapshotID)
 	if err != nil {
 		return work, err
@@ -46,7 +46,7 @@ func (s *SnapshotManager) RecreateDeletedGuest(ctx context.Context, snapshotID s
 		work.Phase = api.SnapshotStarting
 		progress(work)
 		if !uuidFree {
-			_, err = s.Commands.Act(ctx, v.UUID, api.Start, api.Option{Force: options.Force})
+			_, err = s.Commands.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: options.Force})
 		} else {
 			if work.Resumed, err = s.ResumeFromMemory(ctx, snap.Snapshot, ""); err == nil && !work.Resumed {
 				work.Warnings = append(work.Warnings, fmt.Sprintf("%s has booted, because its saved memory cannot be used here: `vmctl events` shows why", name))
@@ -62,12 +62,12 @@ func (s *SnapshotManager) RecreateDeletedGuest(ctx context.Context, snapshotID s
 
 // CreateRestoreTestGuest creates a guest for a restore test from a local snapshot. The guest has a
 // new identity and no NICs, and is never failed over or restarted.
-func (s *SnapshotManager) CreateRestoreTestGuest(ctx context.Context, snapshotID, guestName string, skipAdmission bool, progress func(api.SnapshotWork)) (uuid string, err error) {
+func (s *SnapshotManager) CreateRestoreTestGuest(ctx context.Context, snapshotID, guestName string, skipAdmission bool, progress func(api.SnapshotProgress)) (uuid string, err error) {
 	snap, err := s.findLocalByID(ctx, snapshotID)
 	if err != nil {
 		return "", err
 	}
-	var work api.SnapshotWork
+	var work api.SnapshotProgress
 	v, err := s.createGuest(ctx, snap, guestName, skipAdmission, func(spec *vm.Spec) {
 		spec.NICs, spec.CPUs, spec.Autostart, spec.Recovery = nil, 1, false, vm.Recovery{}
 		spec.Protection, spec.Restart = vm.Protection{Level: vm.ProtectNone}, vm.Restart{Policy: vm.RestartNever}
@@ -90,8 +90,8 @@ func (s *SnapshotManager) findLocalByID(ctx context.Context, id string) (storedS
 
 // createGuest creates a guest with the snapshot's disks. adjust makes the final changes to its
 // spec.
-func (s *SnapshotManager) createGuest(ctx context.Context, snap storedSnapshot, name string, force bool, adjust func(*vm.Spec), work *api.SnapshotWork, progress func(api.SnapshotWork)) (v api.VM, err error) {
-	*work = api.SnapshotWork{VM: name, Snapshot: snap.Name, Phase: api.SnapshotRestoring}
+func (s *SnapshotManager) createGuest(ctx context.Context, snap storedSnapshot, name string, force bool, adjust func(*vm.Spec), work *api.SnapshotProgress, progress func(api.SnapshotProgress)) (v api.VM, err error) {
+	*work = api.SnapshotProgress{VM: name, Snapshot: snap.Name, Phase: api.SnapshotRestoring}
 	dir, err := os.MkdirTemp(s.Commands.StateDir, "clone-")
 	if err != nil {
 		return v, err
@@ -108,7 +108,7 @@ func (s *SnapshotManager) createGuest(ctx context.Context, snap storedSnapshot, 
 
 // diskWriter returns a function that writes the snapshot's disks to a new guest. The function fails
 // if free space falls below the reserve for the other guests.
-func (s *SnapshotManager) diskWriter(snap storedSnapshot, spec vm.Spec, work *api.SnapshotWork, progress func(api.SnapshotWork)) func(context.Context, vm.Layout) error {
+func (s *SnapshotManager) diskWriter(snap storedSnapshot, spec vm.Spec, work *api.SnapshotProgress, progress func(api.SnapshotProgress)) func(context.Context, vm.Layout) error {
 	return func(ctx context.Context, l vm.Layout) error {
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)

@@ -17,7 +17,7 @@ import (
 )
 
 // RestoreSnapshot reverts a guest to the named snapshot.
-func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotName string, options api.RestoreOptions, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
+func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotName string, options api.RestoreOptions, progress func(api.SnapshotProgress)) (work api.SnapshotProgress, err error) {
 	g, err := s.Commands.OwnedGuest(vmName)
 	if err != nil {
 		return work, err
@@ -49,7 +49,7 @@ func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotN
 			return work, api.AsError(err).WithHint("Nothing was changed. Stop another guest, or restore only the disks with --no-memory.")
 		}
 	}
-	work = api.SnapshotWork{VM: g.Name(), Snapshot: snap.Name, Phase: api.SnapshotRestoring}
+	work = api.SnapshotProgress{VM: g.Name(), Snapshot: snap.Name, Phase: api.SnapshotRestoring}
 	if !options.DiscardCurrent {
 		saved, warnings, err := s.take(ctx, g, api.SnapshotOptions{Description: "before " + snap.Name + " was restored"}, "before-restore-", progress)
 		if err != nil {
@@ -122,7 +122,7 @@ func restoredSpec(current, spec vm.Spec) vm.Spec {
 
 // restore writes the snapshot's disks next to the guest's current disks, then switches the guest
 // over to them.
-func (s *SnapshotManager) restore(ctx context.Context, g *guest.Guest, snap storedSnapshot, to placement, resumes bool, work *api.SnapshotWork, progress func(api.SnapshotWork)) error {
+func (s *SnapshotManager) restore(ctx context.Context, g *guest.Guest, snap storedSnapshot, to placement, resumes bool, work *api.SnapshotProgress, progress func(api.SnapshotProgress)) error {
 	plan := to.plan
 	plan.Snapshot, plan.Name, plan.From, plan.Memory = snap.Key, snap.Name, snap.SelfAndAncestorIDs(), resumes
 	return g.Primary.Relocator.CreateFilesWithCleanup(ctx, to.paths(), func(ctx context.Context) error {
@@ -148,7 +148,7 @@ func (s *SnapshotManager) restore(ctx context.Context, g *guest.Guest, snap stor
 }
 
 // writeDisks creates the files and durably writes the snapshot's disks to them.
-func (s *SnapshotManager) writeDisks(ctx context.Context, snap storedSnapshot, files []records.RelocatedDisk, work *api.SnapshotWork, progress func(api.SnapshotWork)) error {
+func (s *SnapshotManager) writeDisks(ctx context.Context, snap storedSnapshot, files []records.RelocatedDisk, work *api.SnapshotProgress, progress func(api.SnapshotProgress)) error {
 	for i, d := range snap.Disks {
 		request := disk.CreateOptions{Path: files[i].Path, Format: files[i].Format, Size: d.Size}
 		for _, spec := range snap.Spec.Disks {
@@ -163,7 +163,7 @@ func (s *SnapshotManager) writeDisks(ctx context.Context, snap storedSnapshot, f
 
 // fillDisks writes the snapshot's disks to existing raw files, which must have the right sizes and
 // contain only zeroes.
-func (s *SnapshotManager) fillDisks(ctx context.Context, snap storedSnapshot, files []records.RelocatedDisk, work *api.SnapshotWork, progress func(api.SnapshotWork)) error {
+func (s *SnapshotManager) fillDisks(ctx context.Context, snap storedSnapshot, files []records.RelocatedDisk, work *api.SnapshotProgress, progress func(api.SnapshotProgress)) error {
 	work.TotalBytes = 0
 	for _, d := range snap.Disks {
 		size, err := snap.store.DiskDataSize(ctx, snap.Key, d.Name)

@@ -21,7 +21,7 @@ func (s *SnapshotManager) RollBackCrashedGuest(ctx context.Context, uuid string,
 	}
 	name, err := s.rollbackSnapshot(ctx, uuid, g.State().Record().Snapshots, takenBefore)
 	if err == nil {
-		_, err = s.RestoreSnapshot(ctx, uuid, name, api.RestoreOptions{}, func(api.SnapshotWork) {})
+		_, err = s.RestoreSnapshot(ctx, uuid, name, api.RestoreOptions{}, func(api.SnapshotProgress) {})
 	}
 	if err != nil {
 		s.Commands.Journal.Record(events.Warning, "snapshot-booted", g.Name(), fmt.Sprintf("%s boots after its crash, because it cannot resume from a snapshot: %s", g.Name(), events.JoinLines(err.Error())))

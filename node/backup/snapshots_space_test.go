@@ -113,7 +113,7 @@ func TestCloneRespectsSpaceReserve(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := &SnapshotManager{Commands: &service.GuestCommands{StateDir: dir}}
-	fill := s.diskWriter(snap, spec, &api.SnapshotWork{}, func(api.SnapshotWork) {})
+	fill := s.diskWriter(snap, spec, &api.SnapshotProgress{}, func(api.SnapshotProgress) {})
 	if err := fill(t.Context(), layout); err != nil {
 		t.Errorf("with enough free space: %v", err)
 	}

@@ -22,25 +22,25 @@ import (
 )
 
 // TakeSnapshot takes a snapshot of a guest that this node owns.
-func (s *SnapshotManager) TakeSnapshot(ctx context.Context, guestName string, options api.SnapshotOptions, progress func(api.SnapshotWork)) (api.SnapshotWork, error) {
+func (s *SnapshotManager) TakeSnapshot(ctx context.Context, guestName string, options api.SnapshotOptions, progress func(api.SnapshotProgress)) (api.SnapshotProgress, error) {
 	g, err := s.Commands.OwnedGuest(guestName)
 	if err != nil {
-		return api.SnapshotWork{}, err
+		return api.SnapshotProgress{}, err
 	}
 	if !g.Primary.Relocator.TryReserveDisks() {
-		return api.SnapshotWork{}, disksBusyError("take a snapshot of", g)
+		return api.SnapshotProgress{}, disksBusyError("take a snapshot of", g)
 	}
 	defer g.Primary.Relocator.ReleaseDisks()
 	snap, warnings, err := s.take(ctx, g, options, "", progress)
 	if err != nil {
-		return api.SnapshotWork{}, snapshotError("take a snapshot of "+g.Name(), err)
+		return api.SnapshotProgress{}, snapshotError("take a snapshot of "+g.Name(), err)
 	}
 	list, err := s.list(ctx)
 	if err != nil {
-		return api.SnapshotWork{}, err
+		return api.SnapshotProgress{}, err
 	}
 	view := s.view(list, snap)
-	return api.SnapshotWork{VM: g.Name(), Snapshot: snap.Name, Phase: api.SnapshotDone, Progress: 1, DoneBytes: snap.Bytes, TotalBytes: snap.Bytes, Result: &view, Warnings: warnings}, nil
+	return api.SnapshotProgress{VM: g.Name(), Snapshot: snap.Name, Phase: api.SnapshotDone, Progress: 1, DoneBytes: snap.Bytes, TotalBytes: snap.Bytes, Result: &view, Warnings: warnings}, nil
 }
 
 func disksBusyError(verb string, g *guest.Guest) error {
@@ -48,7 +48,7 @@ func disksBusyError(verb string, g *guest.Guest) error {
 }
 
 // take snapshots a guest. If options has no name, take generates one that starts with prefix.
-func (s *SnapshotManager) take(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, prefix string, progress func(api.SnapshotWork)) (snap storedSnapshot, warnings []string, err error) {
+func (s *SnapshotManager) take(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, prefix string, progress func(api.SnapshotProgress)) (snap storedSnapshot, warnings []string, err error) {
 	c := s.Commands
 	store, err := s.LocalStore.Open(ctx)
 	if err != nil {
@@ -71,7 +71,7 @@ func (s *SnapshotManager) take(ctx context.Context, g *guest.Guest, options api.
 	if nameTaken(options.Name) {
 		return snap, nil, api.Errorf(api.Conflict, "%s has a snapshot %s already", g.Name(), options.Name).WithHint("Use another name, or remove that one with `vmctl snapshot rm %s %s`.", g.Name(), options.Name)
 	}
-	work := api.SnapshotWork{VM: g.Name(), Snapshot: options.Name, Phase: api.SnapshotTaking}
+	work := api.SnapshotProgress{VM: g.Name(), Snapshot: options.Name, Phase: api.SnapshotTaking}
 	progress(work)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -95,7 +95,7 @@ func (s *SnapshotManager) take(ctx context.Context, g *guest.Guest, options api.
 // captureAndStore captures the guest at one point in time and writes the capture to the store. It
 // fails with memory.ErrPageNotCaptured if the store needs a page that the incremental memory capture left
 // out. The next call then captures all of the memory.
-func (s *SnapshotManager) captureAndStore(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, store *snapshot.Store, work api.SnapshotWork, progress func(api.SnapshotWork)) (stored snapshot.Snapshot, err error) {
+func (s *SnapshotManager) captureAndStore(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, store *snapshot.Store, work api.SnapshotProgress, progress func(api.SnapshotProgress)) (stored snapshot.Snapshot, err error) {
 	c := s.Commands
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

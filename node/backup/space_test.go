@@ -18,7 +18,7 @@ import (
 // when the limit is raised, and that writes beyond the limit fail.
 func TestTargetLowAlarm(t *testing.T) {
 	b := newFixture(t)
-	options := api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir(), LimitBytes: 10 << 20}
+	options := api.BackupTargetOptions{Name: "nas", URL: "dir:" + t.TempDir(), LimitBytes: 10 << 20}
 	_, err := b.AddPlace(t.Context(), options)
 	b.must(err)
 	g := b.Commands.Guests.NewGuest(vm.Spec{Name: "web", UUID: "web-uuid"})

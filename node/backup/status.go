@@ -24,7 +24,7 @@ func (b *Manager) GuestBackupStatus(guestUUID string) *api.GuestBackup {
 			view.Place, view.Time, view.AgeSeconds = r.Place, &api.Time{Time: r.Last}, &age
 		}
 		if t := r.Tried; t != nil && (view.Tried == nil || t.Made.After(view.Tried.Made.Time) || t.Made.Equal(view.Tried.Made.Time) && t.Time.After(view.Tried.Time.Time)) {
-			view.Tried = &api.BackupTrial{ID: t.ID, Place: r.Place, Made: api.Time{Time: t.Made}, Time: api.Time{Time: t.Time}, Seconds: t.Took.Seconds(), Failed: t.Failed}
+			view.Tried = &api.RestoreTestResult{ID: t.ID, Place: r.Place, Made: api.Time{Time: t.Made}, Time: api.Time{Time: t.Time}, Seconds: t.Took.Seconds(), Failed: t.Failed}
 		}
 	}
 	return view

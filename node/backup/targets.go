@@ -22,23 +22,23 @@ import (
 var targetNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
 // AddPlace adds a backup target to both nodes.
-func (b *Manager) AddPlace(ctx context.Context, o api.BackupPlaceOptions) (api.BackupPlace, error) {
+func (b *Manager) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api.BackupTarget, error) {
 	op := "add target " + o.Name
 	if !targetNamePattern.MatchString(o.Name) {
-		return api.BackupPlace{}, api.Errorf(api.Usage, "%q is not a valid target name: use up to 63 letters, digits, dots, dashes and underscores", o.Name)
+		return api.BackupTarget{}, api.Errorf(api.Usage, "%q is not a valid target name: use up to 63 letters, digits, dots, dashes and underscores", o.Name)
 	}
 	if path, ok := strings.CutPrefix(o.URL, directoryScheme); ok {
 		if err := b.Commands.CheckOutsideGuestDirs(op, path); err != nil {
-			return api.BackupPlace{}, err
+			return api.BackupTarget{}, err
 		}
 	}
 	all, err := b.Catalog.targets()
 	if err != nil {
-		return api.BackupPlace{}, err
+		return api.BackupTarget{}, err
 	}
 	p := records.BackupTarget{Name: o.Name, URL: o.URL, Key: strings.TrimRight(o.Key, "\r\n"), AccessKey: o.AccessKey, SecretKey: o.SecretKey, Region: o.Region, Limit: o.LimitBytes}
 	if p.SessionToken, p.CA = o.SessionToken, o.CA; len(p.CA) > api.MostCA {
-		return api.BackupPlace{}, api.Errorf(api.Usage, "%s: the CA is %d bytes long, and the limit is %d", op, len(p.CA), api.MostCA).WithHint("Pass --ca-file a file that contains only this server's CA.")
+		return api.BackupTarget{}, api.Errorf(api.Usage, "%s: the CA is %d bytes long, and the limit is %d", op, len(p.CA), api.MostCA).WithHint("Pass --ca-file a file that contains only this server's CA.")
 	}
 	for _, old := range all {
 		if old.Name == p.Name && old.URL == p.URL && p.CA == "" { // the user is adding the target again, for example to change credentials, so keep its CA
@@ -51,21 +51,21 @@ func (b *Manager) AddPlace(ctx context.Context, o api.BackupPlaceOptions) (api.B
 			p.OtherKeys = strings.Join(slices.DeleteFunc(targetKeys(old), func(key string) bool { return key == p.Key }), "\x00")
 		}
 		if old.Name == p.Name && old.URL != p.URL {
-			return api.BackupPlace{}, api.Errorf(api.Conflict, "%s: a target of that name already exists at %s", op, old.URL).WithHint("Use another name, or remove the existing target: `vmctl backup target rm %s`. Its backups are not deleted.", o.Name)
+			return api.BackupTarget{}, api.Errorf(api.Conflict, "%s: a target of that name already exists at %s", op, old.URL).WithHint("Use another name, or remove the existing target: `vmctl backup target rm %s`. Its backups are not deleted.", o.Name)
 		}
 	}
 	if other, err := duplicateTarget(p, all); err != nil {
-		return api.BackupPlace{}, err
+		return api.BackupTarget{}, err
 	} else if other != "" {
-		return api.BackupPlace{}, api.Errorf(api.Conflict, "%s: %s is already target %s", op, o.URL, other).WithHint("Use that target, or give this one its own directory or prefix. Disks that rotate through one path are one target: add each under the same name.")
+		return api.BackupTarget{}, api.Errorf(api.Conflict, "%s: %s is already target %s", op, o.URL, other).WithHint("Use that target, or give this one its own directory or prefix. Disks that rotate through one path are one target: add each under the same name.")
 	}
 	created, err := b.repositories().openOrInit(ctx, &p, o.Key == "")
 	if err != nil {
-		return api.BackupPlace{}, targetError(op, err)
+		return api.BackupTarget{}, targetError(op, err)
 	}
 	// Store the target even if the client has disconnected, or a generated key would be lost.
 	if err := b.Catalog.update(records.BackupTargetKey(p.Name), func(r *records.BackupCatalogEntry) error { r.Place = &p; return nil }); err != nil {
-		return api.BackupPlace{}, err
+		return api.BackupTarget{}, err
 	}
 	b.Commands.Journal.Record(events.Info, "backup-place-added", "", fmt.Sprintf("added backup target %s at %s", p.Name, p.URL))
 	view := b.targetStatus(ctx, p)
@@ -104,8 +104,8 @@ func duplicateTarget(p records.BackupTarget, all []records.BackupTarget) (string
 }
 
 // targetStatus returns the API view of a target, with its plans, backup count and free space.
-func (b *Manager) targetStatus(ctx context.Context, p records.BackupTarget) api.BackupPlace {
-	view := api.BackupPlace{Name: p.Name, URL: p.URL, Sealed: p.Key != "", LimitBytes: p.Limit}
+func (b *Manager) targetStatus(ctx context.Context, p records.BackupTarget) api.BackupTarget {
+	view := api.BackupTarget{Name: p.Name, URL: p.URL, Sealed: p.Key != "", LimitBytes: p.Limit}
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	plans, err := b.Catalog.plans(p.Name)
@@ -139,9 +139,9 @@ func isReadOnly(p records.BackupTarget) bool {
 }
 
 // Places lists the backup targets.
-func (b *Manager) Places(ctx context.Context) ([]api.BackupPlace, error) {
+func (b *Manager) Places(ctx context.Context) ([]api.BackupTarget, error) {
 	all, err := b.Catalog.targets()
-	views := make([]api.BackupPlace, len(all))
+	views := make([]api.BackupTarget, len(all))
 	var wg sync.WaitGroup
 	for i, p := range all {
 		wg.Go(func() { views[i] = b.targetStatus(ctx, p) })

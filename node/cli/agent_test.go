@@ -168,14 +168,14 @@ func TestCreateSendsASpec(t *testing.T) {
 func TestJSONOutput(t *testing.T) {
 	lists := map[string]any{
 		"vm ls": []api.VM{exampleVM}, "status": api.Status{Summary: "s", VMs: []api.VM{exampleVM}}, "node status": api.Status{},
-		"cluster init shop": api.Cluster{}, "cluster token": api.Token{Token: "T"}, "cluster join a:1 --token T": api.Cluster{Name: "shop"},
+		"cluster init shop": api.Cluster{}, "cluster token": api.JoinToken{Token: "T"}, "cluster join a:1 --token T": api.Cluster{Name: "shop"},
 		"cluster status": api.Cluster{}, "cluster leave": struct{}{}, "witness add a:1 --token T": api.Witness{}, "witness remove": struct{}{},
-		"witness status": api.Cluster{Witness: &api.Witness{Name: "w"}}, "ha status": api.HAStatus{}, "ha why web": api.Why{Isolation: "stop: when its lease ends it is ended here"},
+		"witness status": api.Cluster{Witness: &api.Witness{Name: "w"}}, "ha status": api.HAStatus{}, "ha why web": api.FailoverExplanation{Isolation: "stop: when its lease ends it is ended here"},
 		"ha promote web": exampleVM, "vm show web": exampleVM, "vm create web": exampleVM, "vm set web --cpus 1": exampleVM,
 		"vm start web": exampleVM, "vm stop web": exampleVM, "vm rm web": struct{}{}, "vm wait web": exampleVM,
 		"vm wait web --state synced": exampleVM, "events": api.Event{Kind: "x"},
 		"vm disk resize web disk0 20G": exampleVM, "vm diverged web": exampleVM, "vm diverged web --rm 3": struct{}{},
-		"node maintenance on": api.Maintenance{On: true}, "node shutdown": api.Shutdown{Moved: []string{"web"}}, "node notify-test": []api.NotifyTest{{OK: true}},
+		"node maintenance on": api.MaintenanceResult{On: true}, "node shutdown": api.NodeShutdownResult{Moved: []string{"web"}}, "node notify-test": []api.NotifyTest{{OK: true}},
 	}
 	for line, answer := range lists {
 		startFakeAgent(t, answer)
@@ -260,15 +260,15 @@ func TestCreateThatDoesNotStart(t *testing.T) {
 // TestSingularAndPlural checks the grammar of messages that contain counts or a time that may be
 // "never".
 func TestSingularAndPlural(t *testing.T) {
-	one := api.Stay{VM: "db", Reason: "r"}
+	one := api.UnmigratedGuest{VM: "db", Reason: "r"}
 	for _, c := range []struct {
 		line   string
 		answer any
 		say    string
 	}{
-		{"node maintenance on", api.Maintenance{Node: "a", Stay: []api.Stay{one}}, "1 guest stays on a\n"},
-		{"node maintenance on", api.Maintenance{Node: "a", Stay: []api.Stay{one, one}}, "2 guests stay on a\n"},
-		{"node shutdown", api.Shutdown{Node: "a", Stay: []api.Stay{one}}, "1 guest could not be stopped on a\n"},
+		{"node maintenance on", api.MaintenanceResult{Node: "a", Stay: []api.UnmigratedGuest{one}}, "1 guest stays on a\n"},
+		{"node maintenance on", api.MaintenanceResult{Node: "a", Stay: []api.UnmigratedGuest{one, one}}, "2 guests stay on a\n"},
+		{"node shutdown", api.NodeShutdownResult{Node: "a", Stay: []api.UnmigratedGuest{one}}, "1 guest could not be stopped on a\n"},
 		{"node notify-test", []api.NotifyTest{{}}, "1 of 1 target failed"},
 		{"node notify-test", []api.NotifyTest{{}, {OK: true}}, "1 of 2 targets failed"},
 		{"node status", api.Status{Node: api.Node{CPUs: 1}}, "1 CPU, "},
@@ -350,11 +350,11 @@ func TestNodeProblemsAreReported(t *testing.T) {
 		say    string
 	}{
 		"node notify-test": {[]api.NotifyTest{{Target: "syslog", OK: true}, {Target: "webhook x", Error: "403 Forbidden"}}, 1, "webhook x  FAILED: 403 Forbidden"},
-		"node maintenance on": {api.Maintenance{Moved: []string{"web"}, Stay: []api.Stay{{VM: "db", Reason: "it is not protected"}},
-			Stopped: []api.Stay{{VM: "old", Reason: "its replica is outdated"}}}, 4, "old  is stopped and stays here: its replica is outdated"},
-		"node shutdown": {api.Shutdown{Stopped: []api.Stay{{VM: "db", Reason: "guest; it is not protected"}}, Stay: []api.Stay{{VM: "web", Reason: "hangs"}}}, 1,
+		"node maintenance on": {api.MaintenanceResult{Moved: []string{"web"}, Stay: []api.UnmigratedGuest{{VM: "db", Reason: "it is not protected"}},
+			Stopped: []api.UnmigratedGuest{{VM: "old", Reason: "its replica is outdated"}}}, 4, "old  is stopped and stays here: its replica is outdated"},
+		"node shutdown": {api.NodeShutdownResult{Stopped: []api.UnmigratedGuest{{VM: "db", Reason: "guest; it is not protected"}}, Stay: []api.UnmigratedGuest{{VM: "web", Reason: "hangs"}}}, 1,
 			"db   was stopped: guest; it is not protected"},
-		"vm diverged web": {api.VM{Kept: []api.Kept{{Node: "b", Epoch: 3, Path: "/p", Bytes: 3 << 20, ReplicaComplete: true}}}, 0, "b     3      complete"},
+		"vm diverged web": {api.VM{Kept: []api.DivergedDisks{{Node: "b", Epoch: 3, Path: "/p", Bytes: 3 << 20, ReplicaComplete: true}}}, 0, "b     3      complete"},
 		"node status": {api.Status{Node: api.Node{Notify: []api.NotifyTarget{{Target: "webhook x", Delivered: 3, Waiting: 2, Lost: 1, Error: "no route"}}}}, 0,
 			"webhook x: 3 delivered, 2 WAITING, 1 LOST: no route"},
 		"status":         {api.Status{Cluster: &api.Cluster{Members: []api.Member{{Name: "b", State: api.MemberMaintenance}}}}, 0, "in maintenance, not reachable"},

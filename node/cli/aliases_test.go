@@ -13,7 +13,7 @@ import (
 // TestFormerNames checks that a command line with a former command or flag name sends the same
 // request, and has the same result, as the command line with the current name.
 func TestFormerNames(t *testing.T) {
-	target := api.BackupPlace{Name: "nas"}
+	target := api.BackupTarget{Name: "nas"}
 	for _, test := range []struct {
 		former, current string
 		answer          any
@@ -21,11 +21,11 @@ func TestFormerNames(t *testing.T) {
 		request         string // a substring of the expected request
 	}{
 		{"backup place add nas dir:/mnt/nas", "backup target add nas dir:/mnt/nas", target, 0, "POST /v1/backup/places"},
-		{"backup place ls", "backup target ls", []api.BackupPlace{target}, 0, "GET /v1/backup/places"},
+		{"backup place ls", "backup target ls", []api.BackupTarget{target}, 0, "GET /v1/backup/places"},
 		{"backup place rm nas", "backup target rm nas", struct{}{}, 0, "DELETE /v1/backup/places/nas"},
 		{"vm kept web", "vm diverged web", exampleVM, 0, "GET /v1/vms/web"},
 		{"vm kept web --rm 3", "vm diverged web --rm 3", struct{}{}, 0, "DELETE /v1/vms/web/kept/3"},
-		{"ft try web --for 7s", "ft measure web --duration 7s", api.HeldTrial{State: api.HeldDone}, 0, `"seconds":7`},
+		{"ft try web --for 7s", "ft measure web --duration 7s", api.OutputBufferingMeasurement{State: api.HeldDone}, 0, `"seconds":7`},
 		{"vm create web --apart-from db", "vm create web --anti-affinity db", exampleVM, 0, "apart_from:"},
 		{"vm set web --apart-from=db", "vm set web --anti-affinity=db", exampleVM, 0, "apart_from:"},
 		{"vm set web --settle 5m", "vm set web --failback-delay 5m", exampleVM, 0, "settle_seconds: 300"},

@@ -23,9 +23,9 @@ func backupClient(c *cli.Context) api.BackupClient { return api.BackupClient{Cli
 
 // backupProgress returns a callback that shows the progress of a backup operation on a terminal,
 // and a function that clears the progress line.
-func backupProgress(c *cli.Context) (onProgress func(api.BackupWork) error, done func()) {
+func backupProgress(c *cli.Context) (onProgress func(api.BackupProgress) error, done func()) {
 	update, done := snapshotProgress(c)
-	return func(w api.BackupWork) error { return update(w.SnapshotWork) }, done
+	return func(w api.BackupProgress) error { return update(w.SnapshotWork) }, done
 }
 
 func backupRunCommand() *cli.Command {

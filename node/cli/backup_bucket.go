@@ -18,7 +18,7 @@ import (
 // addBucketSettings adds the access key, region, endpoint and CA of an S3 bucket to options. The
 // command must look them up, because the agents that connect to the bucket cannot see this user's
 // environment or files.
-func addBucketSettings(c *cli.Context, options *api.BackupPlaceOptions) error {
+func addBucketSettings(c *cli.Context, options *api.BackupTargetOptions) error {
 	s, err := resolveAWSSettings(awsOptions{File: c.String("credentials"), Profile: c.String("profile"), Region: c.String("region"), CAFile: c.String("ca-file"), Getenv: os.Getenv})
 	if err != nil {
 		return usageErrorf(c, "%v", err)

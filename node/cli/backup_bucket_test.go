@@ -41,12 +41,12 @@ func TestBucketSettingsReachTheAgent(t *testing.T) {
 	} {
 		t.Setenv(name, value)
 	}
-	a := startFakeAgent(t, api.BackupPlace{Name: "cloud"})
+	a := startFakeAgent(t, api.BackupTarget{Name: "cloud"})
 	if code, _, stderr := run("", "backup", "target", "add", "cloud", "s3://bucket/site"); code != 0 {
 		t.Fatal(stderr)
 	}
-	want := api.BackupPlaceOptions{Name: "cloud", URL: "s3:https://s3.example.com/bucket/site", AccessKey: "id", SecretKey: "secret", SessionToken: "token", Region: "eu-west-3", CA: certificate}
-	var got api.BackupPlaceOptions
+	want := api.BackupTargetOptions{Name: "cloud", URL: "s3:https://s3.example.com/bucket/site", AccessKey: "id", SecretKey: "secret", SessionToken: "token", Region: "eu-west-3", CA: certificate}
+	var got api.BackupTargetOptions
 	if err := json.Unmarshal([]byte(a.body), &got); err != nil || got != want {
 		t.Errorf("the agent got %+v, %v", got, err)
 	}

@@ -22,7 +22,7 @@ func retentionFlags() (flags []cli.Flag) {
 	return flags
 }
 
-func parseRetention(c *cli.Context) (keep api.BackupKeep, err error) {
+func parseRetention(c *cli.Context) (keep api.BackupRetention, err error) {
 	for name, n := range map[string]*int{
 		"last": &keep.Last, "hourly": &keep.Hourly, "daily": &keep.Daily, "weekly": &keep.Weekly, "monthly": &keep.Monthly, "yearly": &keep.Yearly,
 	} {
@@ -34,7 +34,7 @@ func parseRetention(c *cli.Context) (keep api.BackupKeep, err error) {
 }
 
 // retentionText formats a retention policy, such as "3 last, all weekly".
-func retentionText(k api.BackupKeep) string {
+func retentionText(k api.BackupRetention) string {
 	var rules []string
 	for _, rule := range []struct {
 		n    int
@@ -104,7 +104,7 @@ func backupSchedule(c *cli.Context) error {
 	})
 }
 
-func printScheduleTable(w *tabwriter.Writer, targets []api.BackupPlace) {
+func printScheduleTable(w *tabwriter.Writer, targets []api.BackupTarget) {
 	headerPrinted := false
 	for _, p := range targets {
 		for _, plan := range p.Plans {

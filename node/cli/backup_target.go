@@ -60,7 +60,7 @@ func targetAdd(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	options := api.BackupPlaceOptions{Name: args[0], URL: args[1]}
+	options := api.BackupTargetOptions{Name: args[0], URL: args[1]}
 	if limitText := c.String("limit"); limitText != "" {
 		limit, err := vm.ParseSize(limitText)
 		if err != nil || limit < 64*vm.MiB {
@@ -139,7 +139,7 @@ func targetList(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	return printResult(c, append([]api.BackupPlace{}, list...), func(w *tabwriter.Writer) {
+	return printResult(c, append([]api.BackupTarget{}, list...), func(w *tabwriter.Writer) {
 		if len(list) == 0 {
 			fmt.Fprintln(w, "there are no backup targets yet; see `vmctl backup target add --help`")
 			return

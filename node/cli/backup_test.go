@@ -53,7 +53,7 @@ func TestKeyFile(t *testing.T) {
 }
 
 func TestRetentionText(t *testing.T) {
-	for want, keep := range map[string]api.BackupKeep{"all": {}, "3 last, all weekly": {Last: 3, Weekly: -1}} {
+	for want, keep := range map[string]api.BackupRetention{"all": {}, "3 last, all weekly": {Last: 3, Weekly: -1}} {
 		if got := retentionText(keep); got != want {
 			t.Errorf("%+v: %s, not %s", keep, got, want)
 		}
@@ -78,7 +78,7 @@ func TestMissingKeyFile(t *testing.T) {
 
 // TestBackupInit checks that `backup init` adds a target and writes its key to --key-file.
 func TestBackupInit(t *testing.T) {
-	a := startFakeAgent(t, api.BackupPlace{Name: "nas", New: true, Key: "ABCD-EFGH"})
+	a := startFakeAgent(t, api.BackupTarget{Name: "nas", New: true, Key: "ABCD-EFGH"})
 	file := filepath.Join(t.TempDir(), "key")
 	code, stdout, stderr := run("", "backup", "init", "nas", "dir:/mnt/nas", "--key-file", file)
 	if code != 0 || !strings.Contains(stdout, "ABCD-EFGH") || !strings.Contains(a.body, `"dir:/mnt/nas"`) {
@@ -91,7 +91,7 @@ func TestBackupInit(t *testing.T) {
 
 // TestReadOnlyTarget checks that a read-only target is not listed as ready.
 func TestReadOnlyTarget(t *testing.T) {
-	startFakeAgent(t, []api.BackupPlace{{Name: "nas", URL: "dir:/mnt/nas", Sealed: true, ReadOnly: true, Backups: 3}})
+	startFakeAgent(t, []api.BackupTarget{{Name: "nas", URL: "dir:/mnt/nas", Sealed: true, ReadOnly: true, Backups: 3}})
 	if _, out, stderr := run("", "backup", "target", "ls"); !strings.Contains(out, "READ-ONLY") || strings.Contains(out, "ready") {
 		t.Errorf("%s%s", out, stderr)
 	}
@@ -101,7 +101,7 @@ func TestReadOnlyTarget(t *testing.T) {
 // agent is of this version or an older one.
 func TestUnreachableTarget(t *testing.T) {
 	for _, prefix := range []string{repository.ErrUnreachable.Error(), "the place is away"} {
-		startFakeAgent(t, []api.BackupPlace{{Name: "nas", URL: "dir:/mnt/nas", Reason: prefix + ": not mounted"}})
+		startFakeAgent(t, []api.BackupTarget{{Name: "nas", URL: "dir:/mnt/nas", Reason: prefix + ": not mounted"}})
 		if _, out, stderr := run("", "backup", "target", "ls"); !strings.Contains(out, "UNREACHABLE: not mounted\n") {
 			t.Errorf("%s: %s%s", prefix, out, stderr)
 		}

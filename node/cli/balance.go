@@ -36,7 +36,7 @@ func balanceAdvise(c *cli.Context) error {
 			return usageErrorf(c, "--auto %s: use on or off", c.String("auto"))
 		}
 	}
-	b, err := api.Loads{Client: agentClient(c)}.Balance(c.Context, auto)
+	b, err := api.LoadClient{Client: agentClient(c)}.Balance(c.Context, auto)
 	if err != nil {
 		return err
 	}

@@ -34,7 +34,7 @@ func setService(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	s, err := api.Loads{Client: agentClient(c)}.SetService(c.Context, api.Service{
+	s, err := api.LoadClient{Client: agentClient(c)}.SetService(c.Context, api.LoadBalancedService{
 		Name: args[0], Address: args[1], Bridge: c.String("bridge"), Ports: c.IntSlice("port"), To: c.StringSlice("to"), Gateway: c.String("gateway"), Check: c.String("check"),
 	})
 	if err != nil {
@@ -49,7 +49,7 @@ func listServices(c *cli.Context) error {
 	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	all, err := api.Loads{Client: agentClient(c)}.Services(c.Context)
+	all, err := api.LoadClient{Client: agentClient(c)}.Services(c.Context)
 	if err != nil {
 		return err
 	}
@@ -64,7 +64,7 @@ func listServices(c *cli.Context) error {
 func removeService(c *cli.Context) error {
 	args, err := exactArgs(c, "NAME")
 	if err == nil {
-		err = api.Loads{Client: agentClient(c)}.RemoveService(c.Context, args[0])
+		err = api.LoadClient{Client: agentClient(c)}.RemoveService(c.Context, args[0])
 	}
 	if err != nil {
 		return err

@@ -40,9 +40,9 @@ func exportCommand() *cli.Command {
 
 // transferProgress returns a callback that shows the progress and time left of an export or import
 // on a terminal, and a function that clears the progress line.
-func transferProgress(c *cli.Context) (onProgress func(api.ExportWork) error, done func()) {
+func transferProgress(c *cli.Context) (onProgress func(api.ImportExportProgress) error, done func()) {
 	line := newProgressLine(c)
-	return func(w api.ExportWork) error {
+	return func(w api.ImportExportProgress) error {
 		line.Set(snapshotProgressText(w.SnapshotWork) + remainingText(w.RemainingSeconds))
 		return nil
 	}, line.Clear

@@ -9,7 +9,7 @@ import (
 
 // fallbackText describes the older state from which a guest would start if the user forced a
 // failover to its out-of-sync replica with `vmctl ha promote`.
-func fallbackText(f api.Fallback) string {
+func fallbackText(f api.ReplicaFallbackState) string {
 	what := map[string]string{
 		api.FallbackCheckpoint: "its last checkpoint",
 		api.FallbackDisks:      "its disks as they were when they were last complete",

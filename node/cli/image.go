@@ -110,7 +110,7 @@ func diskImageNodes(document *yaml.Node) (images []*yaml.Node) {
 func downloadImage(c *cli.Context, options api.ImageOptions) (path string, err error) {
 	live := newProgressLine(c)
 	began, first := time.Now(), int64(-1)
-	work, err := agentClient(c).FetchImage(c.Context, options, func(w api.ImageWork) error {
+	work, err := agentClient(c).FetchImage(c.Context, options, func(w api.ImageDownloadProgress) error {
 		if first < 0 {
 			first = w.DoneBytes
 		}

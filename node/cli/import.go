@@ -88,7 +88,7 @@ func importGuest(c *cli.Context) error {
 	}
 	showProgress, done := transferProgress(c)
 	planPrinted := false
-	onProgress := func(w api.ExportWork) error {
+	onProgress := func(w api.ImportExportProgress) error {
 		if w.Foreign != nil && !planPrinted && !isJSONOutput(c) {
 			planPrinted = true
 			lines := newTable(sanitizeOutput(c.App.ErrWriter))

@@ -9,7 +9,7 @@ import (
 )
 
 // printImportPlan prints how a guest from another hypervisor will be converted.
-func printImportPlan(w io.Writer, work api.ExportWork) {
+func printImportPlan(w io.Writer, work api.ImportExportProgress) {
 	f := work.Foreign
 	from := f.Kind
 	if f.Name != "" && f.Name != work.VM {

@@ -46,7 +46,7 @@ func showDrainProgress(c *cli.Context) (done func()) {
 	}
 }
 
-func drainProgressText(e api.Emptying) string {
+func drainProgressText(e api.DrainProgress) string {
 	text := fmt.Sprintf("%d of %s done", e.Done, pluralize(e.Guests, "guest"))
 	if e.Done == e.Guests {
 		return text + "; they are starting on the peer"

@@ -8,7 +8,7 @@ import (
 )
 
 func TestProtectionTextShowsOutputBuffering(t *testing.T) {
-	v := api.VM{Protection: api.Protection{Level: "ft", Output: &api.Output{MedianMS: 20, P99MS: 50, DroppedBytes: 2048}}}
+	v := api.VM{Protection: api.Protection{Level: "ft", Output: &api.OutputBufferingStats{MedianMS: 20, P99MS: 50, DroppedBytes: 2048}}}
 	if got := protectionText(v); !strings.HasSuffix(got, "output buffered for 20 ms (p99 50 ms), 2.0 KiB dropped") {
 		t.Error(got)
 	}

@@ -9,7 +9,7 @@ import (
 
 // printPromotionAdvice explains how to fail guests over manually and what each guest would lose.
 // The text is kept short, because an operator reads it during an outage.
-func printPromotionAdvice(w io.Writer, promotions ...api.Promotion) {
+func printPromotionAdvice(w io.Writer, promotions ...api.ManualFailoverAdvice) {
 	if len(promotions) == 0 {
 		return
 	}

@@ -11,7 +11,7 @@ import (
 // TestStatusShowsPromotionAdvice checks that status shows the promote command, when to use it, and
 // what it costs.
 func TestStatusShowsPromotionAdvice(t *testing.T) {
-	promotion := &api.Promotion{Command: "vmctl ha promote till --confirm-peer-off", PeerOff: "node-a", Cost: "till boots"}
+	promotion := &api.ManualFailoverAdvice{Command: "vmctl ha promote till --confirm-peer-off", PeerOff: "node-a", Cost: "till boots"}
 	var out strings.Builder
 	w := tabwriter.NewWriter(&out, 0, 4, 2, ' ', 0)
 	printStatus(w, api.Status{VMs: []api.VM{{Name: "till", Promote: promotion}, {Name: "web"}}})

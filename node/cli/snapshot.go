@@ -19,13 +19,13 @@ func snapshotCommand() *cli.Command {
 
 // snapshotProgress returns a callback that shows the progress of a snapshot operation on a
 // terminal, and a function that clears the progress line.
-func snapshotProgress(c *cli.Context) (onProgress func(api.SnapshotWork) error, done func()) {
+func snapshotProgress(c *cli.Context) (onProgress func(api.SnapshotProgress) error, done func()) {
 	line := newProgressLine(c)
-	return func(w api.SnapshotWork) error { line.Set(snapshotProgressText(w)); return nil }, line.Clear
+	return func(w api.SnapshotProgress) error { line.Set(snapshotProgressText(w)); return nil }, line.Clear
 }
 
 // snapshotProgressText formats the phase and progress of a snapshot operation.
-func snapshotProgressText(w api.SnapshotWork) string {
+func snapshotProgressText(w api.SnapshotProgress) string {
 	text := fmt.Sprintf("%s: %s", w.VM, w.Phase)
 	if w.TotalBytes > 0 {
 		text += fmt.Sprintf(" %.0f %%, %s of %s", 100*w.Progress, formatBytes(w.DoneBytes), formatBytes(w.TotalBytes))

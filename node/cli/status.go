@@ -32,7 +32,7 @@ func statusCommand() *cli.Command {
 
 func printStatus(w *tabwriter.Writer, s api.Status) {
 	fmt.Fprintf(w, "%s %s\n\n", ifElse(s.Protected, "PROTECTED:", "NOT PROTECTED:"), s.Summary)
-	var promotions []api.Promotion
+	var promotions []api.ManualFailoverAdvice
 	for _, v := range s.VMs {
 		if v.Promote != nil {
 			promotions = append(promotions, *v.Promote)

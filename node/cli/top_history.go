@@ -18,7 +18,7 @@ const graphColumns = 48
 // showLoadHistory prints the average load, the peak load and a graph for the given window.
 func showLoadHistory(c *cli.Context, window time.Duration, sortKey string) error {
 	now := time.Now()
-	since, agent := now.Add(-window), api.Loads{Client: agentClient(c)}
+	since, agent := now.Add(-window), api.LoadClient{Client: agentClient(c)}
 	history, err := agent.History(c.Context, since, graphColumns)
 	if err != nil {
 		return err

@@ -36,7 +36,7 @@ func vmCommand() *cli.Command {
 	)
 }
 
-func vmVerbCommand(verb api.Verb, usage string, flags ...cli.Flag) *cli.Command {
+func vmVerbCommand(verb api.LifecycleOperation, usage string, flags ...cli.Flag) *cli.Command {
 	return &cli.Command{
 		Name: string(verb), Usage: usage, ArgsUsage: "NAME", Flags: flags,
 		Action: func(c *cli.Context) error {

@@ -55,7 +55,7 @@ func vmDiverged(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	diverged := append([]api.Kept{}, v.Kept...)
+	diverged := append([]api.DivergedDisks{}, v.Kept...)
 	return printResult(c, diverged, func(w *tabwriter.Writer) {
 		if len(diverged) == 0 {
 			fmt.Fprintf(w, "%s has no diverged disks\n", args[0])
@@ -75,7 +75,7 @@ func vmDivergedExport(c *cli.Context, name string) error {
 		return err
 	}
 	line := newProgressLine(c)
-	result, err := agentClient(c).ExportKept(c.Context, name, api.KeptExportOptions{Epoch: c.Uint64("export"), Directory: dir}, func(e api.KeptExport) error {
+	result, err := agentClient(c).ExportKept(c.Context, name, api.DivergedExportOptions{Epoch: c.Uint64("export"), Directory: dir}, func(e api.DivergedExportProgress) error {
 		line.Set(fmt.Sprintf("%s of %s copied", formatBytes(e.DoneBytes), formatBytes(e.TotalBytes)))
 		return nil
 	})
@@ -93,6 +93,6 @@ func vmDivergedExport(c *cli.Context, name string) error {
 	})
 }
 
-func divergedDisksText(k api.Kept) string {
+func divergedDisksText(k api.DivergedDisks) string {
 	return fmt.Sprintf("disks of epoch %d on %s since %s, %s, in %s", k.Epoch, k.Node, k.Since.Local().Format(time.DateTime), formatBytes(k.Bytes), k.Path)
 }

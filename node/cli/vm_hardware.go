@@ -32,7 +32,7 @@ func deviceAddCommand(kind, argument, example string) *cli.Command {
 			"Example:\n"+
 			"   vmctl vm %[2]s add web %[4]s", argument, kind, hotplugResyncNote, example),
 		Flags: flags,
-		Action: deviceAction(argument, func(c *cli.Context, agent api.Fitting, name, text string) (api.VM, error) {
+		Action: deviceAction(argument, func(c *cli.Context, agent api.DeviceClient, name, text string) (api.VM, error) {
 			options, err := parseDeviceOptions(kind, text)
 			if err != nil {
 				return api.VM{}, err
@@ -53,13 +53,13 @@ func deviceRemoveCommand(kind, argument, description string, flags ...cli.Flag) 
 	return &cli.Command{
 		Name: "rm", Usage: "remove the device from a guest", ArgsUsage: "NAME " + argument, Flags: flags,
 		Description: description + "\nA running guest is asked to release the device, if it was added later or has removable=true.\n" + hotplugResyncNote,
-		Action: deviceAction(argument, func(c *cli.Context, agent api.Fitting, name, device string) (api.VM, error) {
+		Action: deviceAction(argument, func(c *cli.Context, agent api.DeviceClient, name, device string) (api.VM, error) {
 			return agent.Remove(c.Context, name, kind+"s", device, c.Bool("delete"))
 		}),
 	}
 }
 
-func deviceAction(argument string, do func(c *cli.Context, agent api.Fitting, name, what string) (api.VM, error)) cli.ActionFunc {
+func deviceAction(argument string, do func(c *cli.Context, agent api.DeviceClient, name, what string) (api.VM, error)) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		args, err := exactArgs(c, "NAME", argument)
 		if err != nil {
@@ -68,7 +68,7 @@ func deviceAction(argument string, do func(c *cli.Context, agent api.Fitting, na
 		agent := agentClient(c)
 		defer agent.Close()
 		agent.Force = c.Bool("force")
-		v, err := do(c, api.Fitting{Client: agent}, args[0], args[1])
+		v, err := do(c, api.DeviceClient{Client: agent}, args[0], args[1])
 		if err != nil {
 			return err
 		}

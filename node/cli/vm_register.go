@@ -41,7 +41,7 @@ func vmRegister(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	v, err := agentClient(c).Register(c.Context, args[0], api.Registration{Name: c.String("name"), ConfirmPeerOff: c.Bool("confirm-peer-off")})
+	v, err := agentClient(c).Register(c.Context, args[0], api.RegisterOptions{Name: c.String("name"), ConfirmPeerOff: c.Bool("confirm-peer-off")})
 	if err != nil {
 		return err
 	}

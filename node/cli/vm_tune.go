@@ -63,9 +63,9 @@ func tuneGuest(c *cli.Context) error {
 	if spec.OS == vm.OSWindows {
 		return api.Errorf(api.Usage, "tune %s: only Linux guests are supported", name).WithHint("In Windows, run virtio-win-guest-tools.exe from the virtio-win CD.")
 	}
-	var result api.Tuned
+	var result api.GuestTuningResult
 	if !hasUser {
-		if result, err = (api.Fitting{Client: agent}).Tune(c.Context, name, dry); spec.CloudInit == nil || spec.CloudInit.User == "" {
+		if result, err = (api.DeviceClient{Client: agent}).Tune(c.Context, name, dry); spec.CloudInit == nil || spec.CloudInit.User == "" {
 			user = "root"
 		}
 	}
@@ -89,11 +89,11 @@ func tuneGuest(c *cli.Context) error {
 	return err
 }
 
-func tuneBySSH(c *cli.Context, agent *api.Client, v api.VM, user string) (api.Tuned, error) {
+func tuneBySSH(c *cli.Context, agent *api.Client, v api.VM, user string) (api.GuestTuningResult, error) {
 	const asRoot = `s=$(cat); if [ "$(id -u)" = 0 ]; then sh -c "$s"; else sudo -n sh -c "$s"; fi`
 	status, err := agent.Status(c.Context)
 	if err != nil {
-		return api.Tuned{}, err
+		return api.GuestTuningResult{}, err
 	}
 	argv, err := sshCommandLine(v, status.Node.Name, user, c.String("identity"), []string{asRoot})
 	var output []byte
@@ -103,10 +103,10 @@ func tuneBySSH(c *cli.Context, agent *api.Client, v api.VM, user string) (api.Tu
 		output, err = ssh.Output()
 	}
 	if err != nil {
-		return api.Tuned{}, api.Errorf(api.Conflict, "tune %s: cannot run the script through the guest agent or ssh: %s", v.Name, api.AsError(err).Message).
+		return api.GuestTuningResult{}, api.Errorf(api.Conflict, "tune %s: cannot run the script through the guest agent or ssh: %s", v.Name, api.AsError(err).Message).
 			WithHint("Give the guest an address from its console (`dhclient`) and specify a user: USER@%s. Or run the output of --print as root in the guest.", v.Name)
 	}
-	return api.Tuned{Steps: convert.ParsePostImportTuningOutput(string(output))}, nil
+	return api.GuestTuningResult{Steps: convert.ParsePostImportTuningOutput(string(output))}, nil
 }
 
 func restartWithVirtio(c *cli.Context, agent *api.Client, spec vm.Spec) error {

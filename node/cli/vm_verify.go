@@ -26,7 +26,7 @@ func vmVerify(c *cli.Context) error {
 		return err
 	}
 	lines, line := json.NewEncoder(c.App.Writer), newProgressLine(c)
-	v, err := agentClient(c).Verify(c.Context, args[0], func(v api.Verification) error {
+	v, err := agentClient(c).Verify(c.Context, args[0], func(v api.ReplicaVerification) error {
 		if isJSONOutput(c) {
 			return lines.Encode(v)
 		}
@@ -50,7 +50,7 @@ func vmVerify(c *cli.Context) error {
 	return nil
 }
 
-func verifyProgress(v api.Verification) string {
+func verifyProgress(v api.ReplicaVerification) string {
 	if v.State == api.VerifyRepairing {
 		return fmt.Sprintf("the replica of %s differs and is being repaired: %s sent", v.VM, formatBytes(v.RepairedBytes))
 	}
@@ -62,7 +62,7 @@ func verifyProgress(v api.Verification) string {
 }
 
 // verifiedText formats the result of a verification.
-func verifiedText(v api.Verification) string {
+func verifiedText(v api.ReplicaVerification) string {
 	text := fmt.Sprintf("%s, %s compared", v.State, formatBytes(v.ComparedBytes))
 	if v.State == api.VerifyRepaired {
 		text = fmt.Sprintf("the replica differed, %s repaired", formatBytes(v.RepairedBytes+v.MemoryDifferedBytes))
@@ -77,7 +77,7 @@ func verifiedText(v api.Verification) string {
 }
 
 // lastVerifiedText formats the time and result of the last verification for `vm show`.
-func lastVerifiedText(v *api.Verification) string {
+func lastVerifiedText(v *api.ReplicaVerification) string {
 	if v == nil {
 		return "never"
 	}

@@ -7,7 +7,7 @@ import (
 )
 
 func TestVerifiedText(t *testing.T) {
-	for want, v := range map[string]api.Verification{
+	for want, v := range map[string]api.ReplicaVerification{
 		"equal, 2.0 KiB compared":             {State: api.VerifyEqual, ComparedBytes: 2048, TotalBytes: 2048},
 		"the replica differed, 64 B repaired": {State: api.VerifyRepaired, ComparedBytes: 2048, RepairedBytes: 64},
 		"equal, 2.0 KiB compared, 10 B not checked because the guest kept writing there": {
@@ -18,7 +18,7 @@ func TestVerifiedText(t *testing.T) {
 			t.Errorf("%s, want %s", got, want)
 		}
 	}
-	if got := verifyProgress(api.Verification{VM: "web", State: api.VerifyComparing, ComparedBytes: 1, TotalBytes: 2048}); got != "web: 1 B of 2.0 KiB compared, 0 %" {
+	if got := verifyProgress(api.ReplicaVerification{VM: "web", State: api.VerifyComparing, ComparedBytes: 1, TotalBytes: 2048}); got != "web: 1 B of 2.0 KiB compared, 0 %" {
 		t.Error(got)
 	}
 	if got := lastVerifiedText(nil); got != "never" {

@@ -36,7 +36,7 @@ func webConsoleCommand() *cli.Command {
 	)
 }
 
-func webConsoleAction(do func(*cli.Context, api.Gate) error, arguments ...string) cli.ActionFunc {
+func webConsoleAction(do func(*cli.Context, api.AccessClient) error, arguments ...string) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		if c.Command.Name == "user" && c.NArg() > 1 { // the extra argument is probably the password: do not quote it
 			return usageErrorf(c, "too many arguments: give only the name; the password is prompted for, or read from standard input")
@@ -44,11 +44,11 @@ func webConsoleAction(do func(*cli.Context, api.Gate) error, arguments ...string
 		if _, err := exactArgs(c, arguments...); err != nil {
 			return err
 		}
-		return do(c, api.Gate{Client: agentClient(c)})
+		return do(c, api.AccessClient{Client: agentClient(c)})
 	}
 }
 
-func webConsoleEnable(c *cli.Context, gate api.Gate) error {
+func webConsoleEnable(c *cli.Context, gate api.AccessClient) error {
 	link, err := gate.Enable(c.Context, api.ConsoleOptions{Listen: c.String("listen"), Certificate: absPath(c.String("certificate")), Key: absPath(c.String("key"))})
 	if err != nil {
 		return err
@@ -61,7 +61,7 @@ func webConsoleEnable(c *cli.Context, gate api.Gate) error {
 	})
 }
 
-func webConsoleDisable(c *cli.Context, gate api.Gate) error {
+func webConsoleDisable(c *cli.Context, gate api.AccessClient) error {
 	if err := gate.Disable(c.Context); err != nil {
 		return err
 	}
@@ -71,12 +71,12 @@ func webConsoleDisable(c *cli.Context, gate api.Gate) error {
 // parseRole converts the --role flag (viewer, operator or admin) to the API's name for that role.
 // The flag may also give the API's name directly. Without the flag parseRole returns "", so that an
 // existing user keeps their role.
-func parseRole(c *cli.Context) (api.Role, error) {
+func parseRole(c *cli.Context) (api.AccountRole, error) {
 	given := c.String("role")
 	if given == "" {
 		return "", nil
 	}
-	for _, role := range []api.Role{api.Look, api.Operate, api.Administer} {
+	for _, role := range []api.AccountRole{api.Look, api.Operate, api.Administer} {
 		if given == web.RoleDisplayName(role) || given == string(role) {
 			return role, nil
 		}
@@ -84,7 +84,7 @@ func parseRole(c *cli.Context) (api.Role, error) {
 	return "", usageErrorf(c, "--role %q: use viewer, operator or admin", given)
 }
 
-func accountSet(c *cli.Context, gate api.Gate) (err error) {
+func accountSet(c *cli.Context, gate api.AccessClient) (err error) {
 	a := api.Account{Name: c.Args().First(), User: c.Command.Name == "user"}
 	if a.Role, err = parseRole(c); err != nil {
 		return err
@@ -117,7 +117,7 @@ func readAccountPassword(c *cli.Context) (string, error) {
 	return strings.TrimRight(string(parse.NormalizeText(data)), "\r\n"), err
 }
 
-func accountList(c *cli.Context, gate api.Gate) error {
+func accountList(c *cli.Context, gate api.AccessClient) error {
 	all, err := gate.Accounts(c.Context)
 	if err != nil {
 		return err
@@ -134,14 +134,14 @@ func accountList(c *cli.Context, gate api.Gate) error {
 	})
 }
 
-func accountRemove(c *cli.Context, gate api.Gate) error {
+func accountRemove(c *cli.Context, gate api.AccessClient) error {
 	if err := gate.RemoveAccount(c.Context, c.Args().First()); err != nil {
 		return err
 	}
 	return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, c.Args().First(), "removed") })
 }
 
-func printOpenAPI(c *cli.Context, _ api.Gate) error {
+func printOpenAPI(c *cli.Context, _ api.AccessClient) error {
 	document, err := api.OpenAPI()
 	if err == nil {
 		_, err = fmt.Fprintf(c.App.Writer, "%s\n", document)

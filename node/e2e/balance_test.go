@@ -22,11 +22,11 @@ func (b *testbed) cli(on *lab.Host, line string) string {
 
 // waitForAdvice waits until a node advises migrating the given guest ("" for none) and the advice
 // contains all the fragments.
-func (b *testbed) waitForAdvice(on *lab.Host, guest string, fragments ...string) (advice api.Balance) {
+func (b *testbed) waitForAdvice(on *lab.Host, guest string, fragments ...string) (advice api.BalanceRecommendation) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
 		out, err := on.RunVmctl(b.t.Context(), "--output", "json", "balance")
-		advice = api.Balance{}
+		advice = api.BalanceRecommendation{}
 		if err = errors.Join(err, json.Unmarshal([]byte(out), &advice)); err != nil {
 			return err
 		}

@@ -137,7 +137,7 @@ func TestImportV2V(t *testing.T) {
 	for _, file := range []string{"web.ova", "packed.ova", "disk.vhdx"} {
 		out, err := s.host.RunVmctl(t.Context(), "--output", "json", "import", filepath.Join(s.dir, file), "--start")
 		s.must(err)
-		var work api.ExportWork
+		var work api.ImportExportProgress
 		s.must(json.Unmarshal([]byte(out), &work))
 		v := s.expectBoots(work.VM)
 		if file == "web.ova" && (v.Memory != "32MiB" || !strings.Contains(fmt.Sprint(v.Spec), "mac:00:50:56:9a:12:34")) {

@@ -18,7 +18,7 @@ func (b *testbed) expectTracking(on *lab.Host, method string) {
 	b.t.Helper()
 	b.waitSynced(on)
 	lines := strings.Split(strings.TrimSpace(b.cli(on, "--output json vm verify "+lab.GuestName)), "\n")
-	var found api.Verification
+	var found api.ReplicaVerification
 	b.must(json.Unmarshal([]byte(lines[len(lines)-1]), &found))
 	if found.State != api.VerifyEqual || found.MemoryComparedBytes < 16<<20 {
 		b.t.Errorf("verified: %+v", found)

@@ -36,7 +36,7 @@ func TestExport(t *testing.T) {
 	}
 	out, err := b.A.RunVmctl(t.Context(), "--output", "json", "export", lab.GuestName, file)
 	b.must(err)
-	var work api.ExportWork
+	var work api.ImportExportProgress
 	b.must(json.Unmarshal([]byte(out), &work))
 	at := b.recorder.WorkloadStepCountAt(work.Guest.Time.Time)
 	page := filepath.Join(t.TempDir(), "disk.raw") // an error page saved in place of a download

@@ -78,7 +78,7 @@ func (b *testbed) waitForEvenSpread(want ...string) {
 func (b *testbed) waitForVIPHolder(asked *lab.Host) (holder, other *lab.Host) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
-		all, err := api.Loads{Client: asked.API()}.Services(b.t.Context())
+		all, err := api.LoadClient{Client: asked.API()}.Services(b.t.Context())
 		if err != nil || len(all) != 1 || all[0].Node == "" {
 			return errors.Join(err, fmt.Errorf("services: %+v", all))
 		}

@@ -35,7 +35,7 @@ func (b *testbed) waitForSteps(steps uint64) {
 
 // restoreAndCheck restores a snapshot, and checks that the guest resumes from it with matching
 // memory and disks.
-func (b *testbed) restoreAndCheck(on *lab.Host, to api.Snapshot, counter uint64, args ...string) (work api.SnapshotWork) {
+func (b *testbed) restoreAndCheck(on *lab.Host, to api.Snapshot, counter uint64, args ...string) (work api.SnapshotProgress) {
 	b.t.Helper()
 	b.recorder.ExpectSnapshotRestore()
 	began := time.Now()

@@ -21,7 +21,7 @@ func TestUpgradeFromTheFirstRelease(t *testing.T) {
 func TestLoadHistoryOfTheRelease(t *testing.T) {
 	b := releasedTestbed(t, lab.LatestRelease)
 	history := func() ([]api.LoadPoint, error) {
-		all, err := api.Loads{Client: b.A.API()}.History(t.Context(), b.began.Add(-time.Minute), api.MostLoadPoints)
+		all, err := api.LoadClient{Client: b.A.API()}.History(t.Context(), b.began.Add(-time.Minute), api.MostLoadPoints)
 		if err == nil && len(all.Points) == 0 {
 			err = errors.New("the history of load is empty")
 		}

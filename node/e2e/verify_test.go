@@ -37,7 +37,7 @@ func TestVerify(t *testing.T) {
 		t.Fatalf("a replica that differs: %v\n%s", err, out)
 	}
 	lines := strings.Split(strings.TrimSpace(out), "\n")
-	var v api.Verification
+	var v api.ReplicaVerification
 	b.must(json.Unmarshal([]byte(lines[len(lines)-1]), &v))
 	if v.State != api.VerifyRepaired || v.DifferedBytes == 0 || v.RepairedBytes == 0 {
 		t.Errorf("the outcome: %+v", v)

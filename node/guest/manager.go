@@ -268,7 +268,7 @@ func (a *Manager) loadLocalState(id string) records.LocalState {
 		switch {
 		case label.UUID != id:
 			return records.LocalState{}
-		case label.IsPeerReplica():
+		case label.IsReplicaOfPeersGuest():
 			return records.LocalState{Moved: label.Moved, UserFiles: label.UserFiles}
 		}
 		return label.LocalState()

@@ -235,7 +235,7 @@ func (t emitter) guestUsage(g api.GuestUsage) {
 	t.nics("guest", g.Cards, vmLabels)
 }
 
-func (t emitter) nics(prefix string, nics []api.CardUsage, vmLabels labels) {
+func (t emitter) nics(prefix string, nics []api.NICUsage, vmLabels labels) {
 	for _, c := range nics {
 		nicLabels := labels{{"card", cmp.Or(c.Name, "unknown")}}
 		t.counter(prefix+"_network_receive_bytes_total", "Bytes received on a NIC.", float64(c.ReceivedBytes), vmLabels, nicLabels)

@@ -39,7 +39,7 @@ var (
 // queries.
 type LoadHistoryRecorder struct {
 	Path     string // of the history database
-	Source   api.Measurer
+	Source   api.UsageReporter
 	OnSample func(api.Load) // called with each minute's load; may be nil
 	Log      *slog.Logger
 
@@ -175,7 +175,7 @@ func slotOf(r record) int64 { return r.Time / int64(coarseInterval/time.Second) 
 // With many guests, the response has fewer and coarser points.
 const maxEntries = 50_000
 
-// History implements api.Historian.
+// History implements api.LoadHistoryReader.
 func (k *LoadHistoryRecorder) History(_ context.Context, since time.Time, maxPoints int) (out api.LoadHistory, err error) {
 	out.Points = []api.LoadPoint{}
 	db, err := k.open()

@@ -28,7 +28,7 @@ func (k fakeSource) Usage(context.Context) (api.NodeUsage, error) { return k.usa
 // sampleSource returns a source with a fully populated protected guest and two unprotected ones.
 func sampleSource() fakeSource {
 	at, fits, age, pressure := api.Time{Time: time.Unix(1000, 0)}, true, 0.25, 0.5
-	card := api.CardUsage{Name: "52:54:00:00:00:01", ReceivedBytes: 7}
+	card := api.NICUsage{Name: "52:54:00:00:00:01", ReceivedBytes: 7}
 	return fakeSource{
 		status: api.Status{
 			Node:    api.Node{Name: "a", Version: `1"\`, Alarms: []api.Alarm{{Kind: "peer-lost", Since: at}}},
@@ -36,17 +36,17 @@ func sampleSource() fakeSource {
 			VMs: []api.VM{
 				{
 					Name: "till", PID: 1, State: "running", Run: true, Memory: "512M", RPOSeconds: &age, Lease: &api.Lease{Required: true, RemainingSeconds: 1.5},
-					Protection: api.Protection{Level: "ft", Now: "ft", Output: &api.Output{MedianMS: 20, P99MS: 50}},
+					Protection: api.Protection{Level: "ft", Now: "ft", Output: &api.OutputBufferingStats{MedianMS: 20, P99MS: 50}},
 					Checkpoint: &api.Checkpoint{Sequence: 9, PauseMS: 5}, Replica: &api.Replica{State: "synced", Resync: &api.Resync{}},
-					Backup: &api.GuestBackup{Time: &at, Tried: &api.BackupTrial{Made: at}}, GuestAgent: &api.GuestAgent{},
+					Backup: &api.GuestBackup{Time: &at, Tried: &api.RestoreTestResult{Made: at}}, GuestAgent: &api.GuestAgent{},
 				},
 				{Name: "spare", State: "stopped", Memory: "1G", Protection: api.Protection{Level: "none"}},
 				{Name: "silent", State: api.StateUnknown, Run: true, Memory: "1G", Protection: api.Protection{Level: "none"}},
 			},
 		},
 		usage: api.NodeUsage{
-			Host:   api.HostUsage{MemoryPressure: &pressure, Celsius: &age, SpaceBytes: 1, Cards: []api.CardUsage{card}},
-			Guests: []api.GuestUsage{{VM: "till", CPUSeconds: 3, MemoryUsed: &pressure, Disks: []api.DiskUsage{{Name: "disk0", WrittenBytes: 4096}}, Cards: []api.CardUsage{card}}},
+			Host:   api.HostUsage{MemoryPressure: &pressure, Celsius: &age, SpaceBytes: 1, Cards: []api.NICUsage{card}},
+			Guests: []api.GuestUsage{{VM: "till", CPUSeconds: 3, MemoryUsed: &pressure, Disks: []api.DiskUsage{{Name: "disk0", WrittenBytes: 4096}}, Cards: []api.NICUsage{card}}},
 		},
 	}
 }

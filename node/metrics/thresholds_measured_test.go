@@ -13,7 +13,7 @@ import (
 // set modifies the second sample.
 func minuteLoad(set func(*api.HostUsage, []api.GuestUsage)) (load api.Load) {
 	sample := func(seconds int64) api.NodeUsage {
-		u := api.NodeUsage{Node: "a", Time: api.Time{Time: time.Unix(seconds, 0)}, Host: api.HostUsage{CPUs: 8, Cards: []api.CardUsage{{Name: "eth0", Errors: 5000}}}}
+		u := api.NodeUsage{Node: "a", Time: api.Time{Time: time.Unix(seconds, 0)}, Host: api.HostUsage{CPUs: 8, Cards: []api.NICUsage{{Name: "eth0", Errors: 5000}}}}
 		for _, name := range []string{"web", "db"} {
 			u.Guests = append(u.Guests, api.GuestUsage{VM: name, UUID: name, CPUs: 2, Disks: []api.DiskUsage{{Name: "disk0"}}})
 		}

@@ -33,9 +33,9 @@ type GuestMetadataFile struct {
 // GuestMetadataFileName is the name of the metadata file in a guest's directory.
 const GuestMetadataFileName = "guest.json"
 
-// IsPeerReplica reports whether the directory holds a replica of the peer's guest, from which the
+// IsReplicaOfPeersGuest reports whether the directory holds a replica of the peer's guest, from which the
 // guest has never run on this node.
-func (l GuestMetadataFile) IsPeerReplica() bool { return l.Replica && l.Epoch == 0 }
+func (l GuestMetadataFile) IsReplicaOfPeersGuest() bool { return l.Replica && l.Epoch == 0 }
 
 // LocalState returns the local state that the metadata file records.
 func (l GuestMetadataFile) LocalState() LocalState {

@@ -43,7 +43,7 @@ type DivergedDisks struct {
 	Whole bool `msgpack:"whole,omitempty"`
 	// Blocks is set if the disks are not a full copy, but only the blocks that differ from this
 	// node's replica. Inexact is set if the replica has since changed without its old blocks being
-	// saved, so the disks cannot be rebuilt exactly. See api.Kept.
+	// saved, so the disks cannot be rebuilt exactly. See api.DivergedDisks.
 	Blocks  bool `msgpack:"blocks,omitempty"`
 	Inexact bool `msgpack:"inexact,omitempty"`
 }

@@ -10,7 +10,7 @@ import (
 // peerAlarmsTimeout limits the query of the peer's alarms.
 const peerAlarmsTimeout = 2 * time.Second
 
-// AlarmCollector collects the active alarms of both nodes. It implements api.Alarmer.
+// AlarmCollector collects the active alarms of both nodes. It implements api.AlarmLister.
 type AlarmCollector struct{ Commands *GuestCommands }
 
 // Standing returns the active alarms of this node and, unless localOnly is set, of a reachable

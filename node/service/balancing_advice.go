@@ -36,23 +36,23 @@ func (b *Balancer) isAuto() bool {
 }
 
 // SetAuto turns automatic load balancing on or off.
-func (b *Balancer) SetAuto(ctx context.Context, enabled bool) (api.Balance, error) {
+func (b *Balancer) SetAuto(ctx context.Context, enabled bool) (api.BalanceRecommendation, error) {
 	if err := sharedSettings[bool](b, "balance").Set("auto", &enabled); err != nil {
-		return api.Balance{}, err
+		return api.BalanceRecommendation{}, err
 	}
 	return b.Balance(ctx)
 }
 
 // Balance returns the current recommendation of which guest to migrate, if any. It migrates
 // nothing.
-func (b *Balancer) Balance(ctx context.Context) (api.Balance, error) {
+func (b *Balancer) Balance(ctx context.Context) (api.BalanceRecommendation, error) {
 	return b.advise(ctx, time.Second)
 }
 
 // advise returns the balancing recommendation. If the load history has no usable data, it samples
 // the load for sampleTime.
-func (b *Balancer) advise(ctx context.Context, sampleTime time.Duration) (api.Balance, error) {
-	out := api.Balance{Auto: b.isAuto(), Hosts: []api.BalanceHost{}}
+func (b *Balancer) advise(ctx context.Context, sampleTime time.Duration) (api.BalanceRecommendation, error) {
+	out := api.BalanceRecommendation{Auto: b.isAuto(), Hosts: []api.BalanceHostUtilization{}}
 	status, err := b.Commands.Status(ctx)
 	if err != nil {
 		return out, err
@@ -78,7 +78,7 @@ func (b *Balancer) advise(ctx context.Context, sampleTime time.Duration) (api.Ba
 	for i, h := range pair.Hosts {
 		need, fits := capacity.GuestsFitIfPeerFails(h.Name)
 		after := advice.HostsAfterMigration[i].Used
-		out.Hosts = append(out.Hosts, api.BalanceHost{
+		out.Hosts = append(out.Hosts, api.BalanceHostUtilization{
 			Name: h.Name, CPU: h.Used.CPU / h.Capacity.CPU, Memory: h.Used.Memory / h.Capacity.Memory, CPUAfter: after.CPU / h.Capacity.CPU, MemoryAfter: after.Memory / h.Capacity.Memory,
 			NeededBytes: int64(need.Memory), MemoryBytes: int64(capacity.Host(h.Name).Capacity.Memory), Fits: fits != nil && *fits,
 		})

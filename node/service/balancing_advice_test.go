@@ -20,7 +20,7 @@ func TestImmovableReason(t *testing.T) {
 		"pinned":                         func(f *facts) { f.spec.Recovery.Pinned = true },
 		"paused":                         func(f *facts) { f.v.State = "paused" },
 		"another operation":              func(f *facts) { f.used.Busy = true },
-		"being copied":                   func(f *facts) { f.v.Arriving = &api.Arriving{} },
+		"being copied":                   func(f *facts) { f.v.Arriving = &api.PostCopyProgress{} },
 		"replica is not":                 func(f *facts) { f.v.Protection.Level = vm.ProtectResume },
 		"tied to its host":               func(f *facts) { f.spec.NICs = []vm.NIC{{Type: vm.NICUser}} },
 		"user-supplied file on its host": func(f *facts) { f.spec.Disks = []vm.Disk{{Path: "/dev/sdb"}} },

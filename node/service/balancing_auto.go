@@ -39,7 +39,7 @@ func (b *Balancer) Run(ctx context.Context) {
 
 // migrateAdvised migrates the recommended guest. It records the attempt first, so that a migration
 // that fails or crashes the agent is not repeated every minute.
-func (b *Balancer) migrateAdvised(ctx context.Context, advice api.Balance) error {
+func (b *Balancer) migrateAdvised(ctx context.Context, advice api.BalanceRecommendation) error {
 	if err := sharedSettings[time.Time](b, "tried").Set(advice.VM, new(time.Now())); err != nil {
 		return fmt.Errorf("record the migration attempt of %s: %w", advice.VM, err)
 	}

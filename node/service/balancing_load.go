@@ -27,7 +27,7 @@ func (b *Balancer) measure(ctx context.Context, status api.Status, sampleTime ti
 	ctx, cancel := context.WithTimeout(ctx, sampleTime+20*time.Second)
 	defer cancel()
 	used, err := b.usage(ctx)
-	past, historyErr := api.Loads{Client: b.Agent}.History(ctx, time.Now().Add(-scheduler.GuestCooldown), api.MostLoadPoints)
+	past, historyErr := api.LoadClient{Client: b.Agent}.History(ctx, time.Now().Add(-scheduler.GuestCooldown), api.MostLoadPoints)
 	tried, failed := sharedSettings[time.Time](b, "tried").All()
 	if err := errors.Join(err, historyErr, failed); err != nil {
 		return p, 0, err

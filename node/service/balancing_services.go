@@ -22,12 +22,12 @@ const alarmService = "service-degraded"
 
 const maxServices = 32
 
-func parseService(s api.Service) (network.VIPService, error) {
+func parseService(s api.LoadBalancedService) (network.VIPService, error) {
 	return network.ParseVIPService(s.Bridge, s.Address, s.Gateway, s.Check, s.Ports, s.To)
 }
 
 // SetService adds a load-balanced service, or replaces the service with the same name.
-func (b *Balancer) SetService(_ context.Context, s api.Service) (api.Service, error) {
+func (b *Balancer) SetService(_ context.Context, s api.LoadBalancedService) (api.LoadBalancedService, error) {
 	s.Node, s.Healthy, s.Problem = "", nil, ""
 	parsed, err := parseService(s)
 	if vm.CheckGuestName(s.Name) != nil {
@@ -36,7 +36,7 @@ func (b *Balancer) SetService(_ context.Context, s api.Service) (api.Service, er
 	if err = cmp.Or(err, network.CheckBridgeExists(s.Bridge)); err != nil {
 		return s, api.Errorf(api.Usage, "service %q: %v", s.Name, err)
 	}
-	all, err := sharedSettings[api.Service](b, "service").All()
+	all, err := sharedSettings[api.LoadBalancedService](b, "service").All()
 	if delete(all, s.Name); err != nil || len(all) >= maxServices {
 		return s, cmp.Or(err, error(api.Errorf(api.Conflict, "the limit of %d services is reached", maxServices)))
 	}
@@ -45,34 +45,34 @@ func (b *Balancer) SetService(_ context.Context, s api.Service) (api.Service, er
 			return s, api.Errorf(api.Conflict, "service %s: %s has that address", s.Name, other.Name).WithHint("One service may have several ports.")
 		}
 	}
-	return s, sharedSettings[api.Service](b, "service").Set(s.Name, &s)
+	return s, sharedSettings[api.LoadBalancedService](b, "service").Set(s.Name, &s)
 }
 
 // RemoveService removes the named load-balanced service.
 func (b *Balancer) RemoveService(_ context.Context, name string) error {
-	if all, err := sharedSettings[api.Service](b, "service").All(); err == nil && all[name].Name == "" {
+	if all, err := sharedSettings[api.LoadBalancedService](b, "service").All(); err == nil && all[name].Name == "" {
 		return api.Errorf(api.NotFound, "no service is named %q", name).WithHint("`vmctl balance service ls` lists them.")
 	}
-	return sharedSettings[api.Service](b, "service").Set(name, nil)
+	return sharedSettings[api.LoadBalancedService](b, "service").Set(name, nil)
 }
 
 // Services lists the load-balanced services. If localOnly is set, it does not ask the peer.
-func (b *Balancer) Services(ctx context.Context, localOnly bool) ([]api.Service, error) {
-	all, err := sharedSettings[api.Service](b, "service").All()
-	var peerServices []api.Service
+func (b *Balancer) Services(ctx context.Context, localOnly bool) ([]api.LoadBalancedService, error) {
+	all, err := sharedSettings[api.LoadBalancedService](b, "service").All()
+	var peerServices []api.LoadBalancedService
 	if !localOnly && len(all) > 0 && b.Commands.Core.IsPeerReachable() {
 		peerCtx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
-		peerServices, _ = api.Loads{Client: b.Commands.PeerClient(b.Commands.Members.PeerName())}.Services(peerCtx) // on failure, a service that runs on the peer is shown without a node
+		peerServices, _ = api.LoadClient{Client: b.Commands.PeerClient(b.Commands.Members.PeerName())}.Services(peerCtx) // on failure, a service that runs on the peer is shown without a node
 	}
-	list := []api.Service{}
+	list := []api.LoadBalancedService{}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		s := all[name]
 		stored, _ := b.states.Load(name)
 		state, _ := stored.(network.VIPServiceState)
 		if s.Healthy, s.Problem = state.Healthy, state.Problem; state.Here {
 			s.Node = b.Commands.Node
-		} else if i := slices.IndexFunc(peerServices, func(o api.Service) bool { return o.Name == name && o.Node != "" }); i >= 0 {
+		} else if i := slices.IndexFunc(peerServices, func(o api.LoadBalancedService) bool { return o.Name == name && o.Node != "" }); i >= 0 {
 			s = peerServices[i]
 		}
 		list = append(list, s)
@@ -93,7 +93,7 @@ func (b *Balancer) RunLoadBalancedServices(ctx context.Context) {
 			return
 		}
 		for name, k := range running {
-			if !slices.ContainsFunc(all, func(s api.Service) bool { return s.Name == name }) {
+			if !slices.ContainsFunc(all, func(s api.LoadBalancedService) bool { return s.Name == name }) {
 				k.stop()
 				delete(running, name)
 				b.states.Delete(name)

@@ -26,9 +26,9 @@ func (c *Cluster) Init(ctx context.Context, clusterName string) (api.Cluster, er
 }
 
 // NewToken creates a token with which another node can join the cluster.
-func (c *Cluster) NewToken(context.Context) (api.Token, error) {
+func (c *Cluster) NewToken(context.Context) (api.JoinToken, error) {
 	token, expires, err := c.Members.NewJoinToken()
-	return api.Token{Token: token, Expires: api.Time{Time: expires}}, err
+	return api.JoinToken{Token: token, Expires: api.Time{Time: expires}}, err
 }
 
 // Join adds this node to the cluster of the node at addr.

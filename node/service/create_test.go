@@ -136,7 +136,7 @@ func TestUnavailableNodeTakesNoWork(t *testing.T) {
 			mustSucceed(t, n.Self.Update(change))
 			wantRefusal(t, n.createGuest(guestSpec("db", vm.ProtectNone), true), api.Conflict, says)
 			mustSucceed(t, n.do("web", api.Stop))
-			wantRefusal(t, errorOf(n.Act(t.Context(), "web", api.Start, api.Option{Force: true})), api.Conflict, says)
+			wantRefusal(t, errorOf(n.Act(t.Context(), "web", api.Start, api.LifecycleOptions{Force: true})), api.Conflict, says)
 			n.wantStopped("web")
 			mustSucceed(t, n.Remove(t.Context(), "web", false))
 			n.wantGuestDirs(0)

@@ -32,15 +32,15 @@ func (c *GuestCommands) LocalDivergedDisks() map[string][]records.DivergedDisks 
 }
 
 // viewDivergedDisks returns a guest's diverged disks on both nodes, as far as this node knows them.
-func (c *GuestCommands) viewDivergedDisks(g *guest.Guest) []api.Kept {
+func (c *GuestCommands) viewDivergedDisks(g *guest.Guest) []api.DivergedDisks {
 	list, err := g.Secondary.ListDivergedDisks()
 	if err != nil {
 		g.Log.Warn("cannot list the diverged disks", "error", err)
 	}
-	var view []api.Kept
+	var view []api.DivergedDisks
 	add := func(node string, list []records.DivergedDisks) {
 		for _, k := range list {
-			view = append(view, api.Kept{Node: node, Epoch: k.Epoch, Path: k.Path, Bytes: k.Bytes, Since: api.Time{Time: k.Since}, ReplicaComplete: k.Whole, Blocks: k.Blocks, Inexact: k.Inexact})
+			view = append(view, api.DivergedDisks{Node: node, Epoch: k.Epoch, Path: k.Path, Bytes: k.Bytes, Since: api.Time{Time: k.Since}, ReplicaComplete: k.Whole, Blocks: k.Blocks, Inexact: k.Inexact})
 		}
 	}
 	add(c.Node, list)
@@ -84,7 +84,7 @@ func (c *GuestCommands) RemoveKept(ctx context.Context, guestName string, epoch 
 
 // ExportKept writes a guest's diverged disks, which a former owner retained after a failover, to
 // image files.
-func (c *GuestCommands) ExportKept(ctx context.Context, guestName string, o api.KeptExportOptions, progress func(api.KeptExport)) (result api.KeptExport, err error) {
+func (c *GuestCommands) ExportKept(ctx context.Context, guestName string, o api.DivergedExportOptions, progress func(api.DivergedExportProgress)) (result api.DivergedExportProgress, err error) {
 	g, err := c.Guests.Lookup(guestName)
 	if err != nil {
 		return result, err

@@ -245,8 +245,8 @@ func (n *testNode) mustRun(spec vm.Spec) string {
 	return id
 }
 
-func (n *testNode) do(name string, verb api.Verb) error {
-	_, err := n.Act(n.t.Context(), name, verb, api.Option{})
+func (n *testNode) do(name string, verb api.LifecycleOperation) error {
+	_, err := n.Act(n.t.Context(), name, verb, api.LifecycleOptions{})
 	return err
 }
 

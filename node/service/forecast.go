@@ -12,12 +12,12 @@ import (
 )
 
 // FailoverPredictor predicts what happens to each guest if a node or the witness is lost. It
-// implements api.Forecaster.
+// implements api.FailoverPredictor.
 type FailoverPredictor struct{ Commands *GuestCommands }
 
 // Without predicts what happens to each guest if the named node or witness fails. If localOnly is
 // set, it does not ask the peer.
-func (o FailoverPredictor) Without(ctx context.Context, failedMember string, localOnly bool) ([]api.Outlook, error) {
+func (o FailoverPredictor) Without(ctx context.Context, failedMember string, localOnly bool) ([]api.FailoverPrediction, error) {
 	c := o.Commands
 	status, err := c.Status(ctx)
 	if err != nil {
@@ -28,7 +28,7 @@ func (o FailoverPredictor) Without(ctx context.Context, failedMember string, loc
 	if !self && !peer && (status.Cluster == nil || status.Cluster.Witness == nil || failedMember != "witness" && failedMember != status.Cluster.Witness.Name) {
 		return nil, api.Errorf(api.NotFound, "%q is neither a node nor the witness of this cluster", failedMember).WithHint("See `vmctl cluster status`.")
 	}
-	list := []api.Outlook{}
+	list := []api.FailoverPrediction{}
 	if !peer && !localOnly && paired && c.Core.IsPeerReachable() {
 		peerCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
@@ -43,22 +43,22 @@ func (o FailoverPredictor) Without(ctx context.Context, failedMember string, loc
 	for _, v := range status.VMs {
 		i := slices.IndexFunc(decided, func(d ha.VoterLossPrediction) bool { return string(d.Guest) == v.UUID })
 		switch {
-		case i < 0 || slices.ContainsFunc(list, func(o api.Outlook) bool { return o.VM == v.Name }):
+		case i < 0 || slices.ContainsFunc(list, func(o api.FailoverPrediction) bool { return o.VM == v.Name }):
 		case self:
-			list = append(list, api.Outlook{VM: v.Name, Fate: string(ha.StaysDown), Node: c.Node, Reason: "no other node is reachable for a failover"})
+			list = append(list, api.FailoverPrediction{VM: v.Name, Fate: string(ha.StaysDown), Node: c.Node, Reason: "no other node is reachable for a failover"})
 		default:
 			list = append(list, o.predict(v, decided[i], status))
 		}
 	}
-	slices.SortFunc(list, func(a, b api.Outlook) int { return strings.Compare(a.VM, b.VM) })
+	slices.SortFunc(list, func(a, b api.FailoverPrediction) int { return strings.Compare(a.VM, b.VM) })
 	return list, nil
 }
 
 // predict returns what would happen to guest v after the failure. decided says only whether the
 // guest would fail over. predict adds whether it would resume, boot or stay down, and how soon.
-func (o FailoverPredictor) predict(v api.VM, decided ha.VoterLossPrediction, status api.Status) api.Outlook {
+func (o FailoverPredictor) predict(v api.VM, decided ha.VoterLossPrediction, status api.Status) api.FailoverPrediction {
 	c := o.Commands
-	out := api.Outlook{VM: v.Name, Fate: string(decided.Outcome), Node: c.Node, Reason: c.Members.ReplaceWitnessIDsWithNames(decided.Reason)}
+	out := api.FailoverPrediction{VM: v.Name, Fate: string(decided.Outcome), Node: c.Node, Reason: c.Members.ReplaceWitnessIDsWithNames(decided.Reason)}
 	g := c.Guests.Get(v.UUID)
 	if decided.Outcome != ha.FailsOver || g == nil || status.Cluster == nil {
 		return out

@@ -30,9 +30,9 @@ const (
 
 // TryHeld buffers the guest's network output for a limited time, as level ft would, measures the
 // overhead and recommends a protection level.
-func (h *FTBenchmark) TryHeld(ctx context.Context, guestName string, options api.HeldOptions, progress func(api.HeldTrial)) (api.HeldTrial, error) {
+func (h *FTBenchmark) TryHeld(ctx context.Context, guestName string, options api.OutputBufferingMeasureOptions, progress func(api.OutputBufferingMeasurement)) (api.OutputBufferingMeasurement, error) {
 	span := time.Duration(options.Seconds * float64(time.Second))
-	result := api.HeldTrial{VM: guestName, State: api.HeldMeasuring}
+	result := api.OutputBufferingMeasurement{VM: guestName, State: api.HeldMeasuring}
 	if span < minFTBenchmark || span > maxFTBenchmark {
 		return result, api.Errorf(api.Usage, "the measurement must last from %v to %v, not %v", minFTBenchmark, maxFTBenchmark, span)
 	}
@@ -72,14 +72,14 @@ func (h *FTBenchmark) TryHeld(ctx context.Context, guestName string, options api
 	if !buffered {
 		return result, api.Errorf(api.Failed, "the output of %s could not be buffered", guestName).WithHint("`vmctl events --vm %s` says why.", guestName)
 	}
-	result.Latency = api.Output{MedianMS: milliseconds(median), P99MS: milliseconds(p99)}
+	result.Latency = api.OutputBufferingStats{MedianMS: milliseconds(median), P99MS: milliseconds(p99)}
 	result.State, result.Progress, result.DroppedBytes = api.HeldDone, 1, g.Primary.Output.DroppedBytes()
 	result.Level, result.Reason = recommendLevel(result, g.Spec().Protection.OutputLatencyTarget())
 	return result, nil
 }
 
 // recommendLevel returns the protection level that suits the measured guest, and the reason.
-func recommendLevel(result api.HeldTrial, latency time.Duration) (level, reason string) {
+func recommendLevel(result api.OutputBufferingMeasurement, latency time.Duration) (level, reason string) {
 	const maxPausedShare, maxLatencyFactor = 0.6, 2
 	wanted := milliseconds(latency)
 	switch {
@@ -96,7 +96,7 @@ func recommendLevel(result api.HeldTrial, latency time.Duration) (level, reason 
 }
 
 // measureOverhead measures the cost of the guest's checkpoints for the given time.
-func measureOverhead(ctx context.Context, g *guest.Guest, span time.Duration, progress func(time.Duration)) (cost api.HeldCost, err error) {
+func measureOverhead(ctx context.Context, g *guest.Guest, span time.Duration, progress func(time.Duration)) (cost api.CheckpointOverhead, err error) {
 	began, busy := time.Now(), processCPUTime()
 	sent, received, known := vm.GuestNetworkBytes(g.Spec())
 	var last uint64
@@ -126,7 +126,7 @@ func measureOverhead(ctx context.Context, g *guest.Guest, span time.Duration, pr
 	}
 	seconds := time.Since(began).Seconds()
 	if out, in, ok := vm.GuestNetworkBytes(g.Spec()); ok && known {
-		cost.Traffic = &api.HeldTraffic{Sent: float64(out-sent) / seconds, Received: float64(in-received) / seconds}
+		cost.Traffic = &api.NICThroughput{Sent: float64(out-sent) / seconds, Received: float64(in-received) / seconds}
 	}
 	cost.CPU = (processCPUTime() - busy).Seconds() / seconds
 	cost.BytesSecond = int64(float64(cost.BytesSecond) / seconds)

@@ -9,8 +9,8 @@ import (
 )
 
 func TestRecommendLevel(t *testing.T) {
-	quick := api.Output{MedianMS: 20, P99MS: 40}
-	for want, trial := range map[string]api.HeldTrial{
+	quick := api.OutputBufferingStats{MedianMS: 20, P99MS: 40}
+	for want, trial := range map[string]api.OutputBufferingMeasurement{
 		"ft: its replies are delayed by 20 ms": {Latency: quick},
 		"resume: it sent nothing":              {},
 		"resume: it sends more":                {Latency: quick, DroppedBytes: 1},

@@ -17,7 +17,7 @@ import (
 )
 
 // GuestHardwareEditor adds and removes disks and NICs, and tunes guests through the guest agent. It
-// implements api.Fitter.
+// implements api.DeviceManager.
 type GuestHardwareEditor struct{ Commands *GuestCommands }
 
 // AddDisk attaches a disk to a guest.

@@ -17,14 +17,14 @@ const tuneTimeout = 30 * time.Minute
 
 // Tune adapts an imported Linux guest to QEMU by running a script in it through the guest agent.
 // With dryRun it only reports the steps that it would take.
-func (h *GuestHardwareEditor) Tune(ctx context.Context, guestName string, dryRun bool) (api.Tuned, error) {
+func (h *GuestHardwareEditor) Tune(ctx context.Context, guestName string, dryRun bool) (api.GuestTuningResult, error) {
 	g, err := h.Commands.OwnedGuest(guestName)
 	if err != nil {
-		return api.Tuned{}, err
+		return api.GuestTuningResult{}, err
 	}
 	m := g.State().Machine()
 	if m == nil {
-		return api.Tuned{}, api.Errorf(api.Conflict, "tune %s: it does not run", guestName).WithHint("Start it with `vmctl vm start %s`.", guestName)
+		return api.GuestTuningResult{}, api.Errorf(api.Conflict, "tune %s: it does not run", guestName).WithHint("Start it with `vmctl vm start %s`.", guestName)
 	}
 	ctx, cancel := context.WithTimeout(ctx, tuneTimeout)
 	defer cancel()
@@ -43,7 +43,7 @@ func (h *GuestHardwareEditor) Tune(ctx context.Context, guestName string, dryRun
 		pid, err = agent.StartShell(ctx, convert.PostImportTuningScript(dryRun))
 		return err
 	}) != nil {
-		return api.Tuned{}, api.Errorf(api.Unreachable, "tune %s: the guest has no guest agent that runs commands", guestName)
+		return api.GuestTuningResult{}, api.Errorf(api.Unreachable, "tune %s: the guest has no guest agent that runs commands", guestName)
 	}
 	for {
 		var output []byte
@@ -51,13 +51,13 @@ func (h *GuestHardwareEditor) Tune(ctx context.Context, guestName string, dryRun
 		err := withAgent(func(agent *qga.Client) (err error) { output, exited, err = agent.ShellStatus(ctx, pid); return err })
 		var refused *qga.Error
 		if errors.As(err, &refused) || ctx.Err() != nil || g.State().Machine() != m {
-			return api.Tuned{}, api.Errorf(api.Failed, "tune %s: the guest did not report a result: %v", guestName, err).WithHint("It does no harm to run the command again.")
+			return api.GuestTuningResult{}, api.Errorf(api.Failed, "tune %s: the guest did not report a result: %v", guestName, err).WithHint("It does no harm to run the command again.")
 		}
 		if exited {
 			if !dryRun {
 				h.Commands.Journal.Record(events.Info, "guest-tuned", g.Name(), g.Name()+" was tuned")
 			}
-			return api.Tuned{Steps: convert.ParsePostImportTuningOutput(string(output))}, nil
+			return api.GuestTuningResult{Steps: convert.ParsePostImportTuningOutput(string(output))}, nil
 		}
 		task.Sleep(ctx, time.Second)
 	}

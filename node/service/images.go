@@ -8,7 +8,7 @@ import (
 	"vmctl/vm/disk"
 )
 
-// ImageCache manages the disk images that this node has downloaded. It implements api.ImageKeeper.
+// ImageCache manages the disk images that this node has downloaded. It implements api.ImageCacheManager.
 type ImageCache struct{ DownloadCache *disk.ImageDownloadCache }
 
 func viewImage(e disk.DownloadedImage) api.Image {
@@ -16,8 +16,8 @@ func viewImage(e disk.DownloadedImage) api.Image {
 }
 
 // FetchImage downloads a disk image, unless the image is already cached.
-func (i *ImageCache) FetchImage(ctx context.Context, options api.ImageOptions, progress func(api.ImageWork)) (api.ImageWork, error) {
-	work := api.ImageWork{URL: options.URL}
+func (i *ImageCache) FetchImage(ctx context.Context, options api.ImageOptions, progress func(api.ImageDownloadProgress)) (api.ImageDownloadProgress, error) {
+	work := api.ImageDownloadProgress{URL: options.URL}
 	entry, err := i.DownloadCache.Fetch(ctx, options.URL, options.Checksum, func(p disk.FetchProgress) {
 		work.DoneBytes, work.TotalBytes = p.Done, p.Total
 		progress(work)

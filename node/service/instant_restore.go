@@ -24,12 +24,12 @@ func refuseIfStreaming(verb string, g *guest.Guest) error {
 
 // viewInstantRestore returns the progress of the guest's instant restore, or nil if its disks are
 // complete.
-func viewInstantRestore(now state.State) *api.Filling {
+func viewInstantRestore(now state.State) *api.InstantRestoreProgress {
 	restore := now.Record().Filling
 	if restore == nil || restore.Whole {
 		return nil
 	}
-	view := &api.Filling{Place: restore.Place, Backup: restore.Backup, Progress: now.InstantRestoreProgress()}
+	view := &api.InstantRestoreProgress{Place: restore.Place, Backup: restore.Backup, Progress: now.InstantRestoreProgress()}
 	if level := restore.Protection.Level; level != vm.ProtectNone {
 		view.Protection = level
 	}

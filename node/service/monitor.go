@@ -20,7 +20,7 @@ import (
 // usageQueryTimeout limits the query of one guest's resource usage.
 const usageQueryTimeout = time.Second
 
-// NodeMonitor reports the status and resource usage of this node. It implements api.Measurer and
+// NodeMonitor reports the status and resource usage of this node. It implements api.UsageReporter and
 // feeds the Prometheus exporter.
 type NodeMonitor struct {
 	Commands *GuestCommands
@@ -54,7 +54,7 @@ func (m *NodeMonitor) Usage(ctx context.Context) (api.NodeUsage, error) {
 	}
 	out.Host = api.HostUsage{
 		CPUs: host.CPUs, BusySeconds: host.Busy.Seconds(), WaitingSeconds: host.IOWait.Seconds(), StolenSeconds: host.Stolen.Seconds(),
-		MemoryBytes: host.Memory, AvailableBytes: host.Available, MemoryPressure: host.MemoryPressure, Celsius: host.Celsius, Cards: []api.CardUsage{},
+		MemoryBytes: host.Memory, AvailableBytes: host.Available, MemoryPressure: host.MemoryPressure, Celsius: host.Celsius, Cards: []api.NICUsage{},
 	}
 	for _, name := range slices.Sorted(maps.Keys(host.NICs)) {
 		out.Host.Cards = append(out.Host.Cards, viewNICUsage(name, host.NICs[name]))
@@ -123,7 +123,7 @@ func viewGuestUsage(g *guest.Guest, used vm.GuestUsage) *api.GuestUsage {
 	spec := g.Spec()
 	out := &api.GuestUsage{
 		VM: spec.Name, UUID: g.ID, CPUs: spec.CPUs, CPUSeconds: used.CPU.Seconds(), ResidentBytes: used.Resident, Busy: isBusy(g),
-		Disks: []api.DiskUsage{}, Cards: []api.CardUsage{},
+		Disks: []api.DiskUsage{}, Cards: []api.NICUsage{},
 	}
 	for _, d := range spec.Disks {
 		var file unix.Stat_t
@@ -157,8 +157,8 @@ func isBusy(g *guest.Guest) bool {
 	return g.Primary.Relocator.AreDisksReserved()
 }
 
-func viewNICUsage(name string, c vm.NICStats) api.CardUsage {
-	return api.CardUsage{
+func viewNICUsage(name string, c vm.NICStats) api.NICUsage {
+	return api.NICUsage{
 		Name: name, ReceivedBytes: c.ReceivedBytes, SentBytes: c.SentBytes, ReceivedPackets: c.ReceivedPackets, SentPackets: c.SentPackets,
 		Errors: c.Errors, Dropped: c.Dropped,
 	}

@@ -19,7 +19,7 @@ import (
 const DefaultStopTimeout = time.Minute
 
 // Act starts, stops, kills, resets, pauses or unpauses a guest.
-func (c *GuestCommands) Act(ctx context.Context, guestName string, verb api.Verb, option api.Option) (api.VM, error) {
+func (c *GuestCommands) Act(ctx context.Context, guestName string, verb api.LifecycleOperation, option api.LifecycleOptions) (api.VM, error) {
 	g, err := c.OwnedGuest(guestName)
 	if err != nil {
 		return api.VM{}, err
@@ -33,7 +33,7 @@ func (c *GuestCommands) Act(ctx context.Context, guestName string, verb api.Verb
 		}
 	}
 	var warnings []string
-	acts := map[api.Verb]func(context.Context, *guest.Guest, time.Duration) error{
+	acts := map[api.LifecycleOperation]func(context.Context, *guest.Guest, time.Duration) error{
 		api.Start: func(ctx context.Context, g *guest.Guest, _ time.Duration) (err error) {
 			warnings, err = c.start(ctx, g, option.Force)
 			return err

@@ -32,12 +32,12 @@ func TestStartAndStop(t *testing.T) {
 		n.mustCreate(guestSpec("web", vm.ProtectNone))
 		wantRefusal(t, n.do("web", api.Stop), api.Conflict, "already stopped")
 		wantRefusal(t, n.do("web", api.Reset), api.Conflict, "vm start web")
-		v, err := n.Act(t.Context(), "web", api.Start, api.Option{})
+		v, err := n.Act(t.Context(), "web", api.Start, api.LifecycleOptions{})
 		if err != nil || v.State != string(vm.StateRunning) {
 			t.Fatalf("start returned a guest that is %s (%v)", v.State, err)
 		}
 		wantRefusal(t, n.do("web", api.Start), api.Conflict, "running")
-		v, err = n.Act(t.Context(), "web", api.Stop, api.Option{})
+		v, err = n.Act(t.Context(), "web", api.Stop, api.LifecycleOptions{})
 		if err != nil || v.State != string(vm.StateStopped) || len(v.Warnings) != 0 {
 			t.Fatalf("stop returned a guest that is %s, with the warnings %q (%v)", v.State, v.Warnings, err)
 		}
@@ -83,7 +83,7 @@ func TestStartingGuestHoldsItsMemory(t *testing.T) {
 		wantRefusal(t, n.do("db", api.Start), api.Conflict, "--force")
 		finishStart()
 		n.wantStopped("db")
-		v, err := n.Act(t.Context(), "db", api.Start, api.Option{Force: true})
+		v, err := n.Act(t.Context(), "db", api.Start, api.LifecycleOptions{Force: true})
 		if err != nil || len(v.Warnings) == 0 {
 			t.Errorf("with --force: error %v, warnings %q", err, v.Warnings)
 		}
@@ -113,7 +113,7 @@ func TestStopOutlastsItsClient(t *testing.T) {
 		finishStart := n.beginSlowStart("web")
 		ctx, disconnect := context.WithCancel(t.Context())
 		var client sync.WaitGroup
-		client.Go(func() { _, _ = n.Act(ctx, "web", api.Stop, api.Option{}) })
+		client.Go(func() { _, _ = n.Act(ctx, "web", api.Stop, api.LifecycleOptions{}) })
 		synctest.Wait()
 		disconnect()
 		synctest.Wait()
@@ -157,7 +157,7 @@ func TestStopKillsAfterTimeout(t *testing.T) {
 			}
 			return false
 		}
-		v, err := n.Act(t.Context(), "web", api.Stop, api.Option{Bound: 3 * time.Second})
+		v, err := n.Act(t.Context(), "web", api.Stop, api.LifecycleOptions{Bound: 3 * time.Second})
 		if waited := time.Since(firstPress); err != nil || waited != 3*time.Second || len(v.Warnings) != 1 || len(n.logged("guest-stopped-hard")) != 1 {
 			t.Errorf("stop waited %v for the guest; error %v, warnings %q", waited, err, v.Warnings)
 		}
@@ -174,7 +174,7 @@ func TestStartWithoutLeaseNeedsPromotion(t *testing.T) {
 		n.mustCreate(guestSpec("web", vm.ProtectRestart))
 		n.qemu.onLaunch = func() error { return errors.New("launched") } // fakeQEMU cannot run a protected guest
 
-		wantRefusal(t, errorOf(n.Act(t.Context(), "web", api.Start, api.Option{Force: true})), api.Unsafe, "ha why web")
+		wantRefusal(t, errorOf(n.Act(t.Context(), "web", api.Start, api.LifecycleOptions{Force: true})), api.Unsafe, "ha why web")
 		n.wantStopped("web")
 		wantRefusal(t, errorOf(n.Promote(t.Context(), "web", false)), api.Unsafe, "ha promote web --confirm-peer-off")
 		mustSucceed(t, errorOf(n.Promote(t.Context(), "web", true)))

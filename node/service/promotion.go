@@ -17,7 +17,7 @@ import (
 // promotionAdvice returns the command that forces a guest to run on this node, and what that would
 // lose. It applies to a guest that appears to be down and will not fail over automatically. It
 // returns nil if no such promotion is needed or possible.
-func promotionAdvice(ctx context.Context, c *GuestCommands, g *guest.Guest) *api.Promotion {
+func promotionAdvice(ctx context.Context, c *GuestCommands, g *guest.Guest) *api.ManualFailoverAdvice {
 	now := g.State()
 	if !now.ShouldRun() || now.Record().Spec.Protection.Level == vm.ProtectNone {
 		return nil
@@ -30,7 +30,7 @@ func promotionAdvice(ctx context.Context, c *GuestCommands, g *guest.Guest) *api
 	if !known || !needsManualPromotion(core, ha.GuestID(g.ID)) {
 		return nil
 	}
-	advice := &api.Promotion{Command: PromoteCommandLine(g.Name()), PeerOff: peer.Name, CutOff: isolationWarning(core, c.Node, peer.Name)}
+	advice := &api.ManualFailoverAdvice{Command: PromoteCommandLine(g.Name()), PeerOff: peer.Name, CutOff: isolationWarning(core, c.Node, peer.Name)}
 	if now.IsOwner() {
 		advice.Cost = ownerPromotionCost(g.Name(), peer.Name, now.IsRunning(), now.IsReplicaOutdatedConfirmed())
 		return advice

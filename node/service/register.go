@@ -30,7 +30,7 @@ type OrphanedGuestRegistrar struct {
 
 // orphanDir is the directory of a guest that is unknown or has no owner.
 type orphanDir struct {
-	api.Unregistered
+	api.UnregisteredGuest
 	label records.GuestMetadataFile
 	known *guest.Guest // set if the peer has sent its record of the guest
 }
@@ -79,7 +79,7 @@ func (r *OrphanedGuestRegistrar) findOrphans() (list []orphanDir, err error) {
 		return nil, fmt.Errorf("look for the files of guests: %w", err)
 	}
 	for _, entry := range entries {
-		f := orphanDir{Unregistered: api.Unregistered{UUID: entry.Name(), Path: filepath.Join(dir, entry.Name())}}
+		f := orphanDir{UnregisteredGuest: api.UnregisteredGuest{UUID: entry.Name(), Path: filepath.Join(dir, entry.Name())}}
 		f.known = r.Commands.Guests.Get(f.UUID)
 		if !entry.IsDir() || vm.IsStagingStateDir(f.Path) || f.known != nil && f.known.State().Owner() != "" || f.known == nil && r.isRecorded(f.UUID) {
 			continue
@@ -96,7 +96,7 @@ func (r *OrphanedGuestRegistrar) findOrphans() (list []orphanDir, err error) {
 			f.Problem = "it is a copy of the directory of guest " + f.label.UUID
 		case f.Left:
 			f.Problem = "this node left the guest to node " + f.label.Left
-		case f.label.IsPeerReplica():
+		case f.label.IsReplicaOfPeersGuest():
 			f.Problem = "it is a replica of another node's guest, and may lack writes; create a new guest with copies of its disks (--disk image=FILE)"
 		}
 		list = append(list, f)
@@ -114,17 +114,17 @@ func (r *OrphanedGuestRegistrar) isRecorded(id string) bool {
 }
 
 // Unregistered lists the guests that have files on this node but no record in its database.
-func (r *OrphanedGuestRegistrar) Unregistered(context.Context) ([]api.Unregistered, error) {
+func (r *OrphanedGuestRegistrar) Unregistered(context.Context) ([]api.UnregisteredGuest, error) {
 	list, err := r.findOrphans()
-	out := []api.Unregistered{}
+	out := []api.UnregisteredGuest{}
 	for _, f := range list {
-		out = append(out, f.Unregistered)
+		out = append(out, f.UnregisteredGuest)
 	}
 	return out, err
 }
 
 // Register creates a stopped guest from files that are already on this node.
-func (r *OrphanedGuestRegistrar) Register(ctx context.Context, nameOrUUID string, option api.Registration) (api.VM, error) {
+func (r *OrphanedGuestRegistrar) Register(ctx context.Context, nameOrUUID string, option api.RegisterOptions) (api.VM, error) {
 	c := r.Commands
 	if err := c.CheckNodeAcceptsGuests("register", nameOrUUID); err != nil {
 		return api.VM{}, err
@@ -241,7 +241,7 @@ func (r *OrphanedGuestRegistrar) reclaim(ctx context.Context, name string) error
 		return err
 	}
 	defer r.Commands.LockAdmission()()
-	f := orphanDir{Unregistered: api.Unregistered{UUID: g.ID, Name: g.Name()}, known: g}
+	f := orphanDir{UnregisteredGuest: api.UnregisteredGuest{UUID: g.ID, Name: g.Name()}, known: g}
 	epoch, err := r.lastEpoch(ctx, f, false)
 	if err != nil {
 		return err

@@ -47,7 +47,7 @@ func TestRegisterAsksPeerForOwner(t *testing.T) {
 			return api.NewRemoteClient(node, cannedResponse(`{"owner": "b", "epoch": 6}`))
 		},
 	}}
-	f := orphanDir{Unregistered: api.Unregistered{UUID: statetest.ID, Name: "web"}, known: &guest.Guest{Guest: statetest.NewGuest(t, "").Guest}}
+	f := orphanDir{UnregisteredGuest: api.UnregisteredGuest{UUID: statetest.ID, Name: "web"}, known: &guest.Guest{Guest: statetest.NewGuest(t, "").Guest}}
 	if _, err := r.lastEpoch(t.Context(), f, false); err == nil || !strings.Contains(err.Error(), "belongs to node b") {
 		t.Errorf("%v", err)
 	}

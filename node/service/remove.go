@@ -21,7 +21,7 @@ func (c *GuestCommands) Remove(ctx context.Context, guestName string, killIfRunn
 }
 
 // RemoveVM is like Remove, but also reports which files were deleted and which were left.
-func (c *GuestCommands) RemoveVM(ctx context.Context, guestName string, killIfRunning bool) (report api.Removal, err error) {
+func (c *GuestCommands) RemoveVM(ctx context.Context, guestName string, killIfRunning bool) (report api.GuestRemovalResult, err error) {
 	if killIfRunning {
 		if err := (&OrphanedGuestRegistrar{Commands: c}).reclaim(ctx, guestName); err != nil {
 			return report, err
@@ -59,12 +59,12 @@ func (c *GuestCommands) RemoveVM(ctx context.Context, guestName string, killIfRu
 	}
 	c.Journal.Record(events.Info, "guest-removed", g.Name(), g.Name()+" and its disks removed")
 	report = g.RemovalReport()
-	return api.Removal{Deleted: slices.Concat(report.Deleted, deleted), Left: slices.Concat(report.Left, left)}, nil
+	return api.GuestRemovalResult{Deleted: slices.Concat(report.Deleted, deleted), Left: slices.Concat(report.Left, left)}, nil
 }
 
 // peerRemovalFiles lists the files that the peer deletes, and those it leaves, when it learns of
 // the guest's removal.
-func (c *GuestCommands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.RemovalFile) {
+func (c *GuestCommands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.RemovedGuestFile) {
 	peer, paired := c.Members.Peer()
 	if !paired {
 		return nil, nil
@@ -74,11 +74,11 @@ func (c *GuestCommands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.Re
 		when = ", as soon as that node is back"
 	}
 	if now.Record().Spec.Protection.Level != vm.ProtectNone {
-		deleted = append(deleted, api.RemovalFile{Node: peer.Name, What: "the replica" + when})
+		deleted = append(deleted, api.RemovedGuestFile{Node: peer.Name, What: "the replica" + when})
 	}
 	_, diverged := c.Peer.DivergedDisks(g.ID)
 	for _, k := range diverged {
-		deleted = append(deleted, api.RemovalFile{Node: peer.Name, Path: k.Path, What: fmt.Sprintf("diverged disks of epoch %d%s", k.Epoch, when)})
+		deleted = append(deleted, api.RemovedGuestFile{Node: peer.Name, Path: k.Path, What: fmt.Sprintf("diverged disks of epoch %d%s", k.Epoch, when)})
 	}
 	for _, d := range now.Record().Spec.Disks {
 		if _, here := now.LocalState().UserSuppliedDiskFile(d.Name); d.Path != "" && !here && g.DiskFile(d).Path != d.Path {
@@ -86,7 +86,7 @@ func (c *GuestCommands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.Re
 			if !disk.IsMissing(d.Path) { // this node cannot tell which node has the user's file
 				node = c.Node + " or " + peer.Name
 			}
-			left = append(left, api.RemovalFile{Node: node, Path: d.Path, What: "your file of disk " + d.Name + ", which may be outdated"})
+			left = append(left, api.RemovedGuestFile{Node: node, Path: d.Path, What: "your file of disk " + d.Name + ", which may be outdated"})
 		}
 	}
 	return deleted, left

@@ -34,7 +34,7 @@ func TestRemoveWhilePeerIsLost(t *testing.T) {
 		n.wantGuestDirs(1)
 		report, err := n.RemoveVM(t.Context(), "web", true)
 		mustSucceed(t, err)
-		if !slices.ContainsFunc(report.Deleted, func(f api.RemovalFile) bool { return f.Node == "b" && strings.Contains(f.What, "back") }) {
+		if !slices.ContainsFunc(report.Deleted, func(f api.RemovedGuestFile) bool { return f.Node == "b" && strings.Contains(f.What, "back") }) {
 			t.Errorf("the report does not mention the deferred deletion of the replica: %+v", report)
 		}
 		n.wantGuestDirs(0)

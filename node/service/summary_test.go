@@ -48,7 +48,7 @@ func TestSummaryInstantRestore(t *testing.T) {
 	level := api.Protection{Level: "restart"}
 	s := api.Status{VMs: []api.VM{
 		{Name: "web", Run: true, Protection: level, Replica: &api.Replica{State: "synced"}},
-		{Name: "db", Run: true, Protection: api.Protection{Level: "none"}, Filling: &api.Filling{Progress: 0.42, Protection: "resume"}},
+		{Name: "db", Run: true, Protection: api.Protection{Level: "none"}, Filling: &api.InstantRestoreProgress{Progress: 0.42, Protection: "resume"}},
 	}, Cluster: &api.Cluster{Mode: "witness", Members: make([]api.Member, 2)}}
 	if protected, text := protectionSummary(s); protected || text != "1 of 2 protected guests have their full protection; db will be protected when its disks are restored (42 % done)" {
 		t.Errorf("%t, %s", protected, text)
@@ -91,13 +91,13 @@ func TestSummaryPlural(t *testing.T) {
 func TestSummaryCompatibilityCheck(t *testing.T) {
 	for name, test := range map[string]struct {
 		level     string
-		trial     *api.Trial
+		trial     *api.QEMUCompatCheck
 		protected bool
 		wantText  string
 	}{
-		"loads":            {vm.ProtectResume, &api.Trial{State: api.TrialLoads}, true, "1 of 1"},
-		"refused":          {vm.ProtectResume, &api.Trial{State: api.TrialRefused, Reason: "vring.num"}, false, "the peer cannot load its state: vring.num"},
-		"unknown":          {vm.ProtectResume, &api.Trial{State: api.TrialUnknown}, false, "not known yet"},
+		"loads":            {vm.ProtectResume, &api.QEMUCompatCheck{State: api.TrialLoads}, true, "1 of 1"},
+		"refused":          {vm.ProtectResume, &api.QEMUCompatCheck{State: api.TrialRefused, Reason: "vring.num"}, false, "the peer cannot load its state: vring.num"},
+		"unknown":          {vm.ProtectResume, &api.QEMUCompatCheck{State: api.TrialUnknown}, false, "not known yet"},
 		"not said":         {vm.ProtectResume, nil, false, "not known yet"},
 		"restart needs no": {vm.ProtectRestart, nil, true, "1 of 1"},
 	} {
@@ -174,7 +174,7 @@ func TestSummaryNamesTheHost(t *testing.T) {
 // TestSummaryIsolatedHost checks that a host that may itself be cut off does not suggest starting
 // guests.
 func TestSummaryIsolatedHost(t *testing.T) {
-	advice := &api.Promotion{Command: "vmctl ha promote web", CutOff: "b hears nobody"}
+	advice := &api.ManualFailoverAdvice{Command: "vmctl ha promote web", CutOff: "b hears nobody"}
 	s := api.Status{VMs: []api.VM{{Name: "web", Run: true, Node: "b", Owner: "a", State: api.StateUnknown, Protection: api.Protection{Level: "resume"}, Promote: advice}}}
 	if _, text := protectionSummary(s); !strings.HasPrefix(text, "b hears nobody") || strings.Contains(text, "start") {
 		t.Error(text)

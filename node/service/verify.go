@@ -12,10 +12,10 @@ import (
 )
 
 // Verify compares a guest's replica with the owner's copy and repairs any differences.
-func (c *GuestCommands) Verify(ctx context.Context, guestName string, progress func(api.Verification)) (api.Verification, error) {
+func (c *GuestCommands) Verify(ctx context.Context, guestName string, progress func(api.ReplicaVerification)) (api.ReplicaVerification, error) {
 	g, err := c.OwnedGuest(guestName)
 	if err != nil {
-		return api.Verification{}, err
+		return api.ReplicaVerification{}, err
 	}
 	return g.Primary.VerifyReplica(ctx, progress, false)
 }
@@ -48,7 +48,7 @@ func (c *GuestCommands) RunReplicaVerification(ctx context.Context) {
 }
 
 func (c *GuestCommands) verifyInBackground(ctx context.Context, g *guest.Guest) {
-	v, err := g.Primary.VerifyReplica(ctx, func(api.Verification) {}, true)
+	v, err := g.Primary.VerifyReplica(ctx, func(api.ReplicaVerification) {}, true)
 	switch {
 	case err != nil && ctx.Err() == nil:
 		c.Log.Info("cannot verify a replica; vmctl tries again later", "vm", g.Name(), "error", err)

@@ -65,7 +65,7 @@ func viewBrief(ctx context.Context, c *GuestCommands, g *guest.Guest, query stat
 		v.Booted = !now.Machine().StartedByPreviousAgent && now.Machine().ResumedConnections == nil && now.Machine().PostCopy == nil
 	}
 	start := c.Planner.GuestRecoveryStatus(g.ID)
-	v.Recovery = &api.Recovery{State: start.Phase, Reason: start.Text}
+	v.Recovery = &api.RecoveryStatus{State: start.Phase, Reason: start.Text}
 	if !now.IsRunning() && v.Run && v.Reason == "" {
 		v.Reason = start.Text
 	}
@@ -102,7 +102,7 @@ func (c *GuestCommands) viewProtection(g *guest.Guest, m *state.Machine, v *api.
 	}
 	v.Replica = &replica
 	if median, p99, buffered := g.Primary.Output.PacketDelay(); buffered {
-		v.Protection.Output = &api.Output{MedianMS: milliseconds(median), P99MS: milliseconds(p99), DroppedBytes: g.Primary.Output.DroppedBytes()}
+		v.Protection.Output = &api.OutputBufferingStats{MedianMS: milliseconds(median), P99MS: milliseconds(p99), DroppedBytes: g.Primary.Output.DroppedBytes()}
 	}
 	v.Protection.Now = v.Covered()
 	v.Verified = g.Primary.LastVerification()
@@ -156,13 +156,13 @@ func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 
 
 // viewPostCopy returns the progress of an incoming post-copy migration, or nil if all memory has
 // arrived.
-func viewPostCopy(g *guest.Guest, m *state.Machine) *api.Arriving {
+func viewPostCopy(g *guest.Guest, m *state.Machine) *api.PostCopyProgress {
 	memory := g.State().LocalState().Arriving
 	if m.PostCopy == nil || memory == nil {
 		return nil
 	}
 	received, total := m.PostCopy.Progress()
-	return &api.Arriving{From: memory.From, Progress: float64(received) / float64(max(total, 1))}
+	return &api.PostCopyProgress{From: memory.From, Progress: float64(received) / float64(max(total, 1))}
 }
 
 // viewAgent returns the status of the guest agent.
@@ -181,7 +181,7 @@ func viewAgent(k *clock.GuestClockSyncer) *api.GuestAgent {
 
 // viewFallback returns the earlier state from which the guest would start if its out-of-sync
 // replica were promoted, or nil if there is nothing to report. It works on both nodes.
-func (c *GuestCommands) viewFallback(g *guest.Guest) *api.Fallback {
+func (c *GuestCommands) viewFallback(g *guest.Guest) *api.ReplicaFallbackState {
 	now := g.State()
 	fallback, ok := replication.LastConsistentState(&now)
 	if now.IsOwner() {
@@ -192,7 +192,7 @@ func (c *GuestCommands) viewFallback(g *guest.Guest) *api.Fallback {
 	if !ok {
 		return nil
 	}
-	view := &api.Fallback{To: fallback.To, Bytes: fallback.Bytes, Unflushed: fallback.Unflushed}
+	view := &api.ReplicaFallbackState{To: fallback.To, Bytes: fallback.Bytes, Unflushed: fallback.Unflushed}
 	if !fallback.Time.IsZero() {
 		age := time.Since(fallback.Time).Seconds()
 		view.Time, view.AgeSeconds = &api.Time{Time: fallback.Time}, &age

@@ -49,20 +49,20 @@ func (c *GuestCommands) haGuest(g *guest.Guest, core ha.LeaseCoreStatus) api.HAG
 }
 
 // Why explains why a guest does or does not run on this node.
-func (c *GuestCommands) Why(ctx context.Context, guestName string) (api.Why, error) {
+func (c *GuestCommands) Why(ctx context.Context, guestName string) (api.FailoverExplanation, error) {
 	g, err := c.Guests.Lookup(guestName)
 	if err != nil {
-		return api.Why{}, err
+		return api.FailoverExplanation{}, err
 	}
 	now := g.State()
 	spec := now.Record().Spec
 	var core ha.LeaseCoreStatus
 	if err := c.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { core = c.Status() }); err != nil {
-		return api.Why{}, err
+		return api.FailoverExplanation{}, err
 	}
-	why := api.Why{VM: spec.Name, Verdict: string(now.LeaseVerdict().Verdict), Reason: currentReason(now.LeaseVerdict(), g.OwnerName(), core), Isolation: describeIsolation(spec), Fallback: c.viewFallback(g), Promote: promotionAdvice(ctx, c, g), History: []api.Event{}}
+	why := api.FailoverExplanation{VM: spec.Name, Verdict: string(now.LeaseVerdict().Verdict), Reason: currentReason(now.LeaseVerdict(), g.OwnerName(), core), Isolation: describeIsolation(spec), Fallback: c.viewFallback(g), Promote: promotionAdvice(ctx, c, g), History: []api.Event{}}
 	if start := c.Planner.GuestRecoveryStatus(g.ID); now.IsOwner() {
-		why.Recovery = &api.Recovery{State: start.Phase, Reason: start.Text}
+		why.Recovery = &api.RecoveryStatus{State: start.Phase, Reason: start.Text}
 	}
 	if note := c.maintenanceNote(g); note != "" {
 		why.Reason = strings.TrimPrefix(why.Reason+"; "+note, "; ")

@@ -26,14 +26,14 @@ const (
 
 var accountNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9._@-]*$`)
 
-var roleNames = map[api.Role]string{api.Look: "viewer", api.Operate: "operator", api.Administer: "admin"}
+var roleNames = map[api.AccountRole]string{api.Look: "viewer", api.Operate: "operator", api.Administer: "admin"}
 
 // RoleDisplayName returns the name of a role as users see and type it, such as "viewer". The JSON
-// API uses the values of api.Role instead.
-func RoleDisplayName(role api.Role) string { return cmp.Or(roleNames[role], string(role)) }
+// API uses the values of api.AccountRole instead.
+func RoleDisplayName(role api.AccountRole) string { return cmp.Or(roleNames[role], string(role)) }
 
 type account struct {
-	Role    api.Role
+	Role    api.AccountRole
 	Salt    string // empty for a token
 	Hash    string
 	Expires time.Time // zero if the account never expires
@@ -77,7 +77,7 @@ func (k *Authenticator) hashPassword(password, salt string) (string, error) {
 	return hex.EncodeToString(key), err
 }
 
-// Accounts lists the users and API tokens. It implements api.Gatekeeper.
+// Accounts lists the users and API tokens. It implements api.AccessManager.
 func (k *Authenticator) Accounts() ([]api.Account, error) {
 	all, err := k.accounts.All()
 	list := []api.Account{}
@@ -92,7 +92,7 @@ func (k *Authenticator) Accounts() ([]api.Account, error) {
 }
 
 // SetAccount creates a user or API token, or replaces the one with the same name. It implements
-// api.Gatekeeper.
+// api.AccessManager.
 func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 	all, err := k.accounts.All()
 	previous, exists := all[a.Name]
@@ -135,7 +135,7 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 	return a, nil
 }
 
-// RemoveAccount removes a user or API token. It implements api.Gatekeeper.
+// RemoveAccount removes a user or API token. It implements api.AccessManager.
 func (k *Authenticator) RemoveAccount(accountName string) error {
 	all, err := k.accounts.All()
 	if _, exists := all[accountName]; err == nil && !exists {

@@ -37,7 +37,7 @@ func TestAuthentication(t *testing.T) {
 			}
 			return session
 		}
-		wantRole := func(secret string, want api.Role) {
+		wantRole := func(secret string, want api.AccountRole) {
 			t.Helper()
 			if p, ok := k.Authenticate(secret); ok != (want != "") || ok && p.Role != want {
 				t.Errorf("%+v, %v; wanted %q", p, ok, want)

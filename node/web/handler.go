@@ -130,7 +130,7 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 
 // requireRole returns a handler that calls serve only for principals with the role. It cancels the
 // request when the session or token becomes invalid.
-func (s *Server) requireRole(role api.Role, serve func(http.ResponseWriter, *http.Request, Principal)) http.HandlerFunc {
+func (s *Server) requireRole(role api.AccountRole, serve func(http.ResponseWriter, *http.Request, Principal)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		secret := secretOf(r)
 		who, ok := s.Authenticate(secret)

@@ -13,8 +13,8 @@ import (
 func TestEveryCallNeedsItsRole(t *testing.T) {
 	var passed atomic.Int32
 	s := newSite(t, func(http.ResponseWriter, *http.Request) { passed.Add(1) })
-	callers := map[api.Role]http.Header{"": nil, api.Look: s.token(api.Look), api.Operate: s.token(api.Operate), api.Administer: s.token(api.Administer)}
-	rank := map[api.Role]int{api.Look: 1, api.Operate: 2, api.Administer: 3}
+	callers := map[api.AccountRole]http.Header{"": nil, api.Look: s.token(api.Look), api.Operate: s.token(api.Operate), api.Administer: s.token(api.Administer)}
+	rank := map[api.AccountRole]int{api.Look: 1, api.Operate: 2, api.Administer: 3}
 	for _, call := range api.Routes() {
 		if call.Role == api.Look && !strings.HasPrefix(call.Pattern, "GET ") {
 			t.Errorf("the viewer role may call %s, which is not a GET", call.Pattern)

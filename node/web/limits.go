@@ -19,7 +19,7 @@ const (
 
 // roleLanes returns the admission queues for the requests of one role. Each role has its own
 // queues, so viewers can never delay an administrator.
-func roleLanes() api.Lanes {
+func roleLanes() api.RequestQueues {
 	base := throttle.RequestQueueLimits{
 		Queued: throttle.ConcurrencyLimit{PerClient: 64, Total: 256}, Timeout: queueTimeout,
 		Workers: 1, IdleFactor: 3, MaxWorkerTime: 50 * time.Millisecond, MaxBodyBytes: api.MaxOtherBody, Bandwidth: 8 << 20, WriteTimeout: time.Minute,
@@ -30,7 +30,7 @@ func roleLanes() api.Lanes {
 	// Calls that change state have no write timeout, because the operation would be aborted if its
 	// client stopped reading the progress.
 	changes.Active, changes.MaxBodyBytes, changes.WriteTimeout = throttle.ConcurrencyLimit{PerClient: 16, Total: 32}, api.MaxBody, 0
-	return api.Lanes{Reads: throttle.NewRequestQueue(reads), Streams: throttle.NewRequestQueue(streams), Changes: throttle.NewRequestQueue(changes)}
+	return api.RequestQueues{Reads: throttle.NewRequestQueue(reads), Streams: throttle.NewRequestQueue(streams), Changes: throttle.NewRequestQueue(changes)}
 }
 
 // anonymousLanes returns the admission queues for unauthenticated clients, which are identified by
@@ -50,7 +50,7 @@ func anonymousLanes() (requests, logins *throttle.RequestQueue) {
 // limit applies the console's limits to its server, and returns the listener to serve.
 func (s *Server) limit(server *http.Server, listener net.Listener) net.Listener {
 	next := server.Handler
-	roles := map[api.Role]api.Lanes{api.Look: roleLanes(), api.Operate: roleLanes(), api.Administer: roleLanes()}
+	roles := map[api.AccountRole]api.RequestQueues{api.Look: roleLanes(), api.Operate: roleLanes(), api.Administer: roleLanes()}
 	anonymous, logins := anonymousLanes()
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		lane, client, user := anonymous, throttle.RateLimitKeyOfRequest(r.Context()), ""

@@ -20,7 +20,7 @@ import (
 func TestSpecSecretsAreRedactedForNonAdmins(t *testing.T) {
 	const guest = `{"epoch":18446744073709551615,"spec":{"name":"till","append":"key=secret","cloud_init":{"password":"secret"}}}`
 	s := newSite(t, respondWith(guest+"\n["+guest+"]\n"+`{"result":`+guest+"}\n"))
-	for role, secrets := range map[api.Role]int{api.Look: 0, api.Operate: 0, api.Administer: 6} {
+	for role, secrets := range map[api.AccountRole]int{api.Look: 0, api.Operate: 0, api.Administer: 6} {
 		got, _ := s.want(http.StatusOK, "GET /v1/vms/till", "", s.token(role))
 		if strings.Count(got, "secret") != secrets || strings.Count(got, `"name":"till"`) != 3 || strings.Count(got, "18446744073709551615") != 3 {
 			t.Errorf("role %s received %s", role, got)

@@ -23,7 +23,7 @@ const (
 	optionsKey    = "served"
 )
 
-// Server runs the web console and implements api.Gatekeeper.
+// Server runs the web console and implements api.AccessManager.
 type Server struct {
 	*Authenticator
 	Options        records.Settings[api.ConsoleOptions]
@@ -88,7 +88,7 @@ func (s *Server) serve(options api.ConsoleOptions) error {
 	return nil
 }
 
-// Enable starts serving the web console and returns a new login link. It implements api.Gatekeeper.
+// Enable starts serving the web console and returns a new login link. It implements api.AccessManager.
 func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api.ConsoleLink, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -130,7 +130,7 @@ func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api
 	}, nil
 }
 
-// Disable stops serving the web console and ends all sessions. It implements api.Gatekeeper.
+// Disable stops serving the web console and ends all sessions. It implements api.AccessManager.
 func (s *Server) Disable(context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

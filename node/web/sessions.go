@@ -32,8 +32,8 @@ var (
 
 // Principal is the authenticated user or token that makes a request.
 type Principal struct {
-	Name string   `json:"name"`
-	Role api.Role `json:"role"`
+	Name string          `json:"name"`
+	Role api.AccountRole `json:"role"`
 }
 
 // session is a login session or an unused login link. Sessions are not persisted, so logins work

@@ -85,7 +85,7 @@ func respondWith(text string) http.HandlerFunc {
 }
 
 // token creates a token named after its role and returns its Authorization header.
-func (s *site) token(role api.Role) http.Header {
+func (s *site) token(role api.AccountRole) http.Header {
 	s.t.Helper()
 	a, err := s.SetAccount(api.Account{Name: string(role), Role: role})
 	must(s.t, err)

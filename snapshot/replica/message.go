@@ -52,10 +52,10 @@ type ReceiverHandshake struct {
 	Unpacks bool `msgpack:"unpacks,omitempty"`
 	// Quick means that the receiver accepts pages compressed with S2.
 	Quick bool `msgpack:"quick,omitempty"`
-	// Drafts means that the receiver accepts pre-copy data before a full image.
+	// Drafts means that the receiver accepts pre-copy data for a full memory image.
 	Drafts bool `msgpack:"drafts,omitempty"`
-	// Precopy means that the receiver answers KindListHashes and accepts pre-copy data before any
-	// checkpoint, not only before a full image. It also accepts several passes, and new pre-copy
+	// Precopy means that the receiver answers KindListHashes and also accepts pre-copy data for
+	// incremental checkpoints. It also accepts several passes, and new pre-copy
 	// data that replaces earlier data. An older vmctl (release 74ae0454) does not set it.
 	Precopy bool `msgpack:"precopy,omitempty"`
 	// RAMSize and Spec describe the committed checkpoint. They are sent only together with Precopy.

@@ -41,7 +41,8 @@ func Duration(text string) (time.Duration, error) {
 	return span + more, nil
 }
 
-// scaleDuration returns count units, or the error invalid if the result is NaN or out of range.
+// scaleDuration multiplies count by unit. It returns the given error if the product is NaN or out of
+// range.
 func scaleDuration(count float64, unit time.Duration, invalid error) (time.Duration, error) {
 	span := count * float64(unit)
 	if math.IsNaN(span) || math.Abs(span) >= math.MaxInt64 {

@@ -30,9 +30,9 @@ func (s *site) dialFromHostA(ctx context.Context, network, address string) (conn
 
 // consoleClient enables the web console on host a, creates a token with the given role, and returns
 // a function that sends GET requests with that token.
-func (s *site) consoleClient(role api.Role) func(ctx context.Context, path string) (*http.Response, error) {
+func (s *site) consoleClient(role api.AccountRole) func(ctx context.Context, path string) (*http.Response, error) {
 	s.t.Helper()
-	gate := api.Gate{Client: s.A.API()}
+	gate := api.AccessClient{Client: s.A.API()}
 	_, err := gate.Enable(s.t.Context(), api.ConsoleOptions{Listen: consoleAddr})
 	s.must(err)
 	account, err := gate.SetAccount(s.t.Context(), api.Account{Name: string(role), Role: role})
