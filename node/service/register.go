@@ -28,7 +28,8 @@ type OrphanedGuestRegistrar struct {
 	Alarms   *events.Alarms
 }
 
-// orphanDir is the directory of a guest that is unknown or has no owner.
+// orphanDir is the directory of a guest that this node's database lacks, or whose owner it does not
+// know.
 type orphanDir struct {
 	api.UnregisteredGuest
 	label records.GuestMetadataFile
@@ -165,7 +166,7 @@ func (r *OrphanedGuestRegistrar) canSkipPeer(confirmed bool) bool {
 	return !paired || confirmed && !r.Commands.Core.IsPeerReachable()
 }
 
-// fetchPeerRecords exchanges records with the peer, unless the peer can be skipped.
+// fetchPeerRecords gets the peer's guest records, which tell whether the peer runs the guest.
 func (r *OrphanedGuestRegistrar) fetchPeerRecords(ctx context.Context, name string, confirmed bool) error {
 	if r.canSkipPeer(confirmed) {
 		return nil

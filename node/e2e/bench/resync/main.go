@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 
@@ -17,6 +18,7 @@ import (
 var (
 	sizes         = flag.String("gib", "2,20", "GiB of data on the guest's disk")
 	versions      = flag.String("versions", release+","+current, "versions to measure")
+	onlyEvents    = flag.String("events", "", "measure only these events (a regular expression)")
 	appendSamples = flag.Bool("append", false, "keep the existing samples")
 	out           = flag.String("out", "docs/benchmarks/resync", "path of the report, without .md")
 )
@@ -76,6 +78,11 @@ func measure(ctx context.Context, binary string, sample resyncSample, samplesPat
 		return err
 	}
 	for _, e := range events {
+		if wanted, err := regexp.MatchString(*onlyEvents, e.name); err != nil {
+			return fmt.Errorf("read -events: %w", err)
+		} else if !wanted {
+			continue
+		}
 		sample.Event = e.name
 		if err := p.measure(ctx, e, &sample); err != nil {
 			return fmt.Errorf("%s: %w", e.name, err)
