@@ -233,7 +233,7 @@ func (p *pair) expectResumed(since time.Time, saved api.VM) {
 		p.Fatalf("not the guest that was started, or broken: first %+v, then %+v", p.firstProof, proof)
 	}
 	if minCounter := p.recorder.WorkloadStepCountAt(saved.Checkpoint.Time.Time); runPeriod.FirstStep < minCounter {
-		p.Errorf("it goes on at counter %d, but checkpoint %d has counter %d", runPeriod.FirstStep, saved.Checkpoint.Sequence, minCounter)
+		p.Errorf("the guest resumes at counter %d, but checkpoint %d has counter %d", runPeriod.FirstStep, saved.Checkpoint.Sequence, minCounter)
 	}
 	p.owner, p.peer = p.peer, p.owner
 }

@@ -114,7 +114,7 @@ func (r DiskLogRecord) CheckFollows(earlier DiskLogRecord) error {
 		return fmt.Errorf("record %d: boot %d follows boot %d", r.Sequence, r.BootNumber, earlier.BootNumber)
 	}
 	if r.StepsPerRecord == 1 && r.PreviousChainHash != last {
-		return fmt.Errorf("record %d: the chain is broken: goes on from %v, the record before ended in %v", r.Sequence, r.PreviousChainHash, last)
+		return fmt.Errorf("record %d: the chain is broken: it continues from %v, but the previous record ended in %v", r.Sequence, r.PreviousChainHash, last)
 	}
 	return nil
 }
