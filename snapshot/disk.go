@@ -57,8 +57,7 @@ func DirtyExtents(bitmapExport *nbd.Client) (repository.Extents, error) {
 const maxReopens = 5
 
 // viewSource reads a point-in-time view of a disk over NBD, as a repository.SparseSource. It
-// reconnects after a failed request, because disk replication shares QEMU's NBD server and may stop
-// the server at any time.
+// reconnects after a failed request, so that a lost connection does not fail the snapshot.
 type viewSource struct {
 	ctx  context.Context
 	open func(context.Context) (PointInTimeDiskReader, error)

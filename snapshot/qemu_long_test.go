@@ -70,8 +70,8 @@ func (b *qemuFixture) write() {
 	}
 }
 
-// open opens the disk's point-in-time view. The second call first stops QEMU's NBD server, as the
-// start of replication does.
+// open opens the disk's point-in-time view. The second call first stops QEMU's NBD server, which
+// breaks the reader's connection.
 func (b *qemuFixture) open(ctx context.Context, _ int) (view PointInTimeDiskReader, err error) {
 	if b.opened++; b.opened == 2 {
 		b.must(b.qemu.Execute(ctx, "nbd-server-stop", nil, nil))

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"vmctl/vm/qmp"
@@ -47,8 +46,7 @@ func (m *DiskMirror) Start(ctx context.Context) error {
 	if err := m.Stop(ctx); err != nil {
 		return err
 	}
-	server := qmpObject{"addr": qmpObject{"type": "unix", "data": qmpObject{"path": m.NBDSocket}}}
-	if err := m.execute(ctx, "nbd-server-start", server); err != nil {
+	if err := (BlockDevice{Monitor: m.Monitor}).ensureNBDServer(ctx, m.NBDSocket); err != nil {
 		return fmt.Errorf("export the disks: %w", err)
 	}
 	nodes, _, err := queryDiskNodes(ctx, m.Monitor, m.DiskSlotNumbers...)
@@ -116,11 +114,13 @@ func (m *DiskMirror) cancelJobs(ctx context.Context, force bool) error {
 	return m.removeTargets(ctx)
 }
 
-// removeTargets removes the target nodes and the exports. The jobs must have ended.
+// removeTargets removes the target nodes, and all exports except those of a snapshot. The jobs must
+// have ended.
 func (m *DiskMirror) removeTargets(ctx context.Context) error {
-	// Stopping the server also removes its exports. The server may not be running.
-	if err := m.execute(ctx, "nbd-server-stop", nil); err != nil && !strings.Contains(err.Error(), "not running") {
-		return fmt.Errorf("stop QEMU's NBD server: %w", err)
+	// The NBD server keeps running: nbd-server-stop hangs QEMU 7.2 for good if a client, such as the
+	// reader of a snapshot, is in its handshake.
+	if _, err := (BlockDevice{Monitor: m.Monitor}).removeExports(ctx, func(id, _ string) bool { return !isViewExport(id) }); err != nil {
+		return err
 	}
 	var nodes []struct {
 		Name string `json:"node-name"`

@@ -61,6 +61,11 @@ func (d BlockDevice) viewExports() PointInTimeNBDExports {
 	return PointInTimeNBDExports{fmt.Sprintf("view%d", n), fmt.Sprintf("now%d", n), fmt.Sprintf("old%d", n), fmt.Sprintf("changed%d", n)}
 }
 
+// isViewExport reports whether id is one of the names that viewExports returns.
+func isViewExport(id string) bool {
+	return slices.Contains([]string{"view", "now", "old", "changed"}, strings.TrimRight(id, "0123456789"))
+}
+
 // errNoViews means that QEMU's driver whitelist excludes the block drivers that a point-in-time
 // view needs.
 var errNoViews = errors.New("QEMU on this host cannot capture the disks of a running guest (the builds of RHEL, Alma and Rocky lack the copy-before-write driver): shut the guest down first")
@@ -198,7 +203,7 @@ func (d BlockDevice) rawNode(name, child string) qmpObject {
 
 // ExportOverNBD exports the point-in-time view of a disk on QEMU's NBD server at nbdSocket. If
 // baseView names an earlier view, a bitmap of the writes since that view is exported too.
-// DiskMirror.Start restarts the NBD server, after which ExportOverNBD must be called again.
+// It may be called again for the same view.
 func (v PointInTimeViews) ExportOverNBD(ctx context.Context, diskIndex int, nbdSocket, baseView string) (PointInTimeNBDExports, error) {
 	names := v[diskIndex].viewExports()
 	if baseView == "" {

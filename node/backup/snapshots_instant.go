@@ -13,7 +13,7 @@ import (
 )
 
 // CreateForInstantRestore creates a guest from a snapshot in any store without copying its disks.
-// The disks are qcow2 overlays that read unwritten blocks from the NBD socket vm.Layout.Backing.
+// The disks are qcow2 overlays that read unwritten blocks from the NBD socket vm.Layout.InstantRestoreNBDSocket.
 // The caller must export each disk there under its name. The guest is unprotected until all blocks
 // have been streamed. With sameIdentity, the guest keeps the snapshot's UUID and MAC addresses, as
 // in RecreateDeletedGuest.

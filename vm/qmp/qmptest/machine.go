@@ -76,6 +76,7 @@ func StartFakeMachine(t testing.TB, runState string) *FakeMachine {
 	m.SetReply("query-qmp-schema", []string{strings.Repeat("x", 200_000)}) // as large as the real one
 	m.SetReply("query-migrate", struct{}{})
 	m.SetReply("query-block-jobs", []any{})
+	m.SetReply("query-block-exports", []any{})
 	m.SetReply("query-jobs", []any{})
 	t.Cleanup(m.release)
 	m.Listen(t)
