@@ -2,6 +2,7 @@ package network
 
 import (
 	"fmt"
+	"net/netip"
 	"strings"
 
 	"github.com/vishvananda/netlink"
@@ -39,4 +40,22 @@ func BridgesWithUplink() ([]string, error) {
 		}
 	}
 	return bridges, nil
+}
+
+// InterfaceWithAddr returns the name of the interface that has the given address, or "" if none has.
+func InterfaceWithAddr(ip netip.Addr) (string, error) {
+	addrs, err := retryDump(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
+	if err != nil {
+		return "", fmt.Errorf("list network addresses: %w", err)
+	}
+	for _, addr := range addrs {
+		if addr.IP.Equal(ip.AsSlice()) {
+			link, err := netlink.LinkByIndex(addr.LinkIndex)
+			if err != nil {
+				return "", fmt.Errorf("find the interface with the address %s: %w", ip, err)
+			}
+			return link.Attrs().Name, nil
+		}
+	}
+	return "", nil
 }

@@ -93,7 +93,7 @@ func openServiceNamespace(node string, vip VIP) (_ *serviceNamespace, err error)
 			return socketErr
 		}
 		s.arp = os.NewFile(uintptr(fd), "ARP")
-		return cmp.Or(err, netlink.LinkSetUp(s.eth0), unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: binary.NativeEndian.Uint16([]byte{8, 6}), Ifindex: s.eth0.Attrs().Index}))
+		return cmp.Or(err, netlink.LinkSetUp(s.eth0), bindARP(fd, s.eth0.Attrs().Index))
 	})
 }
 
@@ -111,7 +111,7 @@ func (s *serviceNamespace) probe(announce bool) (h probeResult, err error) {
 	address := s.Address.Addr().AsSlice()
 	request := func(from []byte) {
 		// Ignore write errors: an ARP probe that cannot be sent counts as unanswered.
-		_, _ = s.arp.Write(slices.Concat(bytes.Repeat([]byte{0xff}, 6), s.mac, []byte{8, 6, 0, 1, 8, 0, 6, 4, 0, 1}, s.mac, from, make([]byte, 6), address))
+		_, _ = s.arp.Write(arpRequest(s.mac, from, address))
 	}
 	if request(make([]byte, 4)); announce {
 		request(address)
