@@ -3,6 +3,7 @@ package disk
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
@@ -41,4 +42,38 @@ func missingMount(path, fstab, mountinfo string) (missing string) {
 		}
 	}
 	return missing
+}
+
+// FileServer returns the server of the NFS or SMB mount that holds path, or "" for any other file system.
+func FileServer(path string) string {
+	mountinfo, _ := os.ReadFile("/proc/self/mountinfo")
+	if real, err := filepath.EvalSymlinks(path); err == nil {
+		path = real
+	}
+	return fileServer(path, string(mountinfo))
+}
+
+func fileServer(path, mountinfo string) (server string) {
+	longest := 0
+	for line := range strings.Lines(mountinfo) {
+		mount, superblock, _ := strings.Cut(line, " - ")
+		fields, details := strings.Fields(mount), strings.Fields(superblock)
+		if len(fields) < 5 || len(details) < 3 {
+			continue
+		}
+		point := strings.TrimSuffix(fstabUnescaper.Replace(fields[4]), "/") + "/"
+		if !strings.HasPrefix(path+"/", point) || len(point) < longest { // of two mounts at one point, the later hides the earlier
+			continue
+		}
+		longest, server = len(point), ""
+		if !slices.Contains([]string{"nfs", "nfs4", "cifs", "smb3"}, details[0]) {
+			continue
+		}
+		for option := range strings.SplitSeq(details[2], ",") { // unlike the source, addr= does not depend on the name that a host used
+			if addr, ok := strings.CutPrefix(option, "addr="); ok {
+				server = addr
+			}
+		}
+	}
+	return server
 }

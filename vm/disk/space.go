@@ -1,10 +1,12 @@
 package disk
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -96,6 +98,39 @@ func AllocatedBytes(path string) (int64, error) {
 		return 0, fmt.Errorf("stat disk %s: %w", path, err)
 	}
 	return stat.Blocks * 512, nil
+}
+
+// DirSpace is the space of the file system that holds Dir, in bytes.
+type DirSpace struct {
+	Dir         string
+	Free, Total int64
+}
+
+// SpaceByFileSystem returns the space of each distinct file system of dirs, under the first of its
+// directories. It skips directories that are missing, or whose storage does not answer within timeout.
+func SpaceByFileSystem(ctx context.Context, dirs []string, timeout time.Duration) (list []DirSpace) {
+	type measured struct {
+		DirSpace
+		device uint64
+	}
+	seenDirs, seenDevices := map[string]bool{}, map[uint64]bool{}
+	for _, dir := range dirs {
+		if seenDirs[dir] {
+			continue
+		}
+		seenDirs[dir] = true
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		found, err := WithinDeadline(ctx, dir, func() (measured, error) {
+			var stat unix.Stat_t
+			free, total, err := FileSystemSpace(dir)
+			err = errors.Join(err, unix.Stat(dir, &stat))
+			return measured{DirSpace{dir, free, total}, stat.Dev}, err
+		})
+		if cancel(); err == nil && !seenDevices[found.device] {
+			seenDevices[found.device], list = true, append(list, found.DirSpace)
+		}
+	}
+	return list
 }
 
 // OneDirPerFileSystem returns the first of dirs on each distinct file system. Missing directories are

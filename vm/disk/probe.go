@@ -1,0 +1,62 @@
+package disk
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+
+	"golang.org/x/sys/unix"
+)
+
+// ProbeImage checks that an image can be opened for writing and read from its storage, bypassing the
+// page cache. With flush, it also checks that written data reaches the storage. It changes nothing.
+func ProbeImage(ctx context.Context, path string, flush bool) error {
+	_, err := WithinDeadline(ctx, path, func() (struct{}, error) { return struct{}{}, probeImage(path, flush) })
+	return err
+}
+
+func probeImage(path string, flush bool) error {
+	file, err := os.OpenFile(path, os.O_RDWR|unix.O_DIRECT, 0)
+	if errors.Is(err, unix.EINVAL) { // the file system has no direct I/O
+		file, err = os.OpenFile(path, os.O_RDWR, 0)
+	}
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	block, err := unix.Mmap(-1, 0, os.Getpagesize(), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS) // aligned for direct I/O
+	if err != nil {
+		return fmt.Errorf("probe %s: %w", path, err)
+	}
+	defer func() { _ = unix.Munmap(block) }()
+	if _, err := file.ReadAt(block, 0); err != nil && err != io.EOF && !errors.Is(err, unix.EINVAL) {
+		return err
+	}
+	if flush {
+		return file.Sync()
+	}
+	return nil
+}
+
+// IsStorageFailure reports whether err shows that a file's storage has failed, has become read-only or
+// has vanished. A lack of space or of permissions is no such failure.
+func IsStorageFailure(err error) bool {
+	return slices.ContainsFunc([]error{ErrNoAnswer, unix.EIO, unix.EROFS, unix.ENOENT, unix.ENODEV, unix.ENXIO, unix.ESTALE, unix.ENOTCONN, unix.EHOSTDOWN, unix.ETIMEDOUT, unix.EUCLEAN, unix.EBADMSG},
+		func(failure error) bool { return errors.Is(err, failure) })
+}
+
+// DropPageCache makes the next reads of an image come from its storage. After a failed write, the page
+// cache can hold data that the storage lacks.
+func DropPageCache(ctx context.Context, path string) error {
+	_, err := WithinDeadline(ctx, path, func() (struct{}, error) {
+		file, err := os.Open(path)
+		if err != nil {
+			return struct{}{}, err
+		}
+		return struct{}{}, errors.Join(file.Sync(), unix.Fadvise(int(file.Fd()), 0, 0, unix.FADV_DONTNEED), file.Close())
+	})
+	return err
+}
