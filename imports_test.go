@@ -24,7 +24,7 @@ var layers = []string{
 	"node/run",
 	"node/state",
 	"node/audit node/cluster",
-	"node/events node/lease node/admission node/clock node/doctor node/metrics node/web",
+	"node/events node/lease node/admission node/clock node/doctor node/pool node/metrics node/web",
 	"node/api node/records node/task node/transport",
 	"migrate node/model node/throttle",
 	"snapshot",

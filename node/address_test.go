@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"vmctl/node/api"
+	"vmctl/node/transport"
 )
 
 // TestPeerAddressChange checks that a node finds its peer at a new address without user action.
@@ -13,7 +14,7 @@ func TestPeerAddressChange(t *testing.T) {
 	t.Parallel()
 	a, b := startPair(t)
 	b.stop()
-	b.config.Listen = freeAddr(t)
+	b.config.Listen = transport.AddrList(freeAddr(t))
 	b = runAgent(t, b.config)
 	eventually(t, "the peer to be found at its new address", func() bool {
 		cluster, err := a.Cluster(t.Context())
@@ -34,7 +35,7 @@ func TestBothAddressesChange(t *testing.T) {
 	a, b := startPair(t)
 	a.stop()
 	b.stop()
-	a.config.Listen, b.config.Listen = freeAddr(t), freeAddr(t)
+	a.config.Listen, b.config.Listen = transport.AddrList(freeAddr(t)), transport.AddrList(freeAddr(t))
 	a, b = runAgent(t, a.config), runAgent(t, b.config)
 	wantError(t, "a join where nobody is", errOf(b.Join(t.Context(), freeAddr(t), a.token(t))), api.Conflict, "its peer a does not answer there")
 	if _, err := b.Join(t.Context(), a.addr, a.token(t)); err != nil {
@@ -76,15 +77,15 @@ func TestAgentStartsWithoutPeerListener(t *testing.T) {
 func TestListenNameResolvesToLoopback(t *testing.T) {
 	t.Parallel()
 	config := newConfig(t, "a")
-	_, port, err := net.SplitHostPort(config.Listen)
+	_, port, err := net.SplitHostPort(config.Listen.First())
 	if err != nil {
 		t.Fatal(err)
 	}
-	config.Listen = net.JoinHostPort("localhost", port)
+	config.Listen = transport.AddrList(net.JoinHostPort("localhost", port))
 	a := runAgent(t, config)
 	eventually(t, "an alarm", func() bool { return slices.Contains(a.alarmKinds(t), "peer-listener") })
 	a.stop()
-	config.Listen = net.JoinHostPort("127.0.0.1", port)
+	config.Listen = transport.AddrList(net.JoinHostPort("127.0.0.1", port))
 	a = runAgent(t, config)
 	eventually(t, "the alarm to end", func() bool { return !slices.Contains(a.alarmKinds(t), "peer-listener") })
 }

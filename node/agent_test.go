@@ -16,6 +16,7 @@ import (
 
 	"vmctl/node"
 	"vmctl/node/api"
+	"vmctl/node/transport"
 )
 
 // agent is a node that runs in the test process.
@@ -52,7 +53,7 @@ func newConfig(t *testing.T, name string) node.Config {
 	t.Cleanup(func() { os.RemoveAll(root); os.RemoveAll(ram) })
 	return node.Config{
 		Name: name, StateDir: filepath.Join(root, "s"), RuntimeDir: filepath.Join(root, "r"), RAMDir: filepath.Join(ram, "m"),
-		Listen: freeAddr(t), Accel: "tcg", Log: slog.New(slog.DiscardHandler),
+		Listen: transport.AddrList(freeAddr(t)), Accel: "tcg", Log: slog.New(slog.DiscardHandler),
 	}
 }
 
@@ -73,7 +74,7 @@ func runAgentWith(t *testing.T, config node.Config, start func(context.Context, 
 	ctx, cancel := context.WithCancel(context.Background())
 	ready, done := make(chan struct{}), make(chan error, 1)
 	go func() { done <- start(ctx, func(*node.Node) { close(ready) }) }()
-	a := &agent{Client: api.NewClient(config.APISocketPath()), config: config, addr: config.Listen}
+	a := &agent{Client: api.NewClient(config.APISocketPath()), config: config, addr: config.Listen.First()}
 	ended := false
 	a.stop = func() {
 		cancel()

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -26,10 +27,21 @@ type Config struct {
 	Name       string `yaml:"name"`
 	StateDir   string `yaml:"state-dir"`
 	RuntimeDir string `yaml:"runtime-dir"`
-	RAMDir     string `yaml:"ram-dir"`   // tmpfs that holds guest RAM
-	Listen     string `yaml:"listen"`    // address for peer connections; empty disables clustering
-	Advertise  string `yaml:"advertise"` // address advertised to the peer; defaults to Listen
+	RAMDir     string `yaml:"ram-dir"` // tmpfs that holds guest RAM
 	Accel      string `yaml:"accel"`
+
+	Listen        transport.AddrList `yaml:"listen"`         // addresses for peer connections, in order of preference; empty disables clustering
+	Advertise     transport.AddrList `yaml:"advertise"`      // addresses advertised to the peer; defaults to Listen
+	HeartbeatOnly transport.AddrList `yaml:"heartbeat-only"` // advertised addresses that carry no replication
+	paths         []transport.Path   // derived from Advertise and HeartbeatOnly
+
+	// UplinkCheck maps a bridge to IP addresses, one of which must answer through that bridge.
+	UplinkCheck   map[string]transport.AddrList `yaml:"uplink-check"`
+	uplinkTargets map[string][]netip.Addr       // derived from UplinkCheck
+	// DiskTimeout is how long a guest's disk request may hang before the disk counts as failed. Zero
+	// means guest.DefaultDiskTimeout.
+	DiskTimeout time.Duration `yaml:"disk-timeout"`
+
 	// DirtyTracking is auto (the default), uffd-sync or hashing.
 	DirtyTracking string `yaml:"dirty-tracking"`
 	// Fence is the device that powers off the peer, or nil if this node has none.
@@ -92,7 +104,8 @@ var configTypeNames = parse.ErrorHints{
 	StructNames: map[string]string{"Config": "the settings", "FenceDevice": "fence", "NotifyTarget": "a target of notify", "Thresholds": "thresholds", "GuestThresholds": "a guest of thresholds"},
 	ExpectedValueByType: map[string]string{
 		"node.Config": "a list of settings (name: NAME and so on)", "cluster.FenceDevice": "a mapping (agent: NAME and so on)",
-		"events.NotifyConfig": "a list of targets", "events.NotifyTarget": "a target (syslog: true and so on)",
+		"map[string]transport.AddrList": "a mapping from bridges to addresses (br0: 192.168.1.1)",
+		"events.NotifyConfig":           "a list of targets", "events.NotifyTarget": "a target (syslog: true and so on)",
 		"metrics.Thresholds": "a mapping (host-cpu: 90 and so on)", "[]metrics.GuestThresholds": "a list of guests", "metrics.GuestThresholds": "a guest (vm: NAME and so on)",
 	},
 }
@@ -134,13 +147,26 @@ func (c *Config) check() error {
 		return api.Errorf(api.Usage, "node name %q: use lower-case letters, digits, '-' and '.', 63 at most", c.Name).
 			WithHint("Give one with --name, or as `name` in the config file.")
 	}
-	for _, option := range []struct{ flag, addr string }{{"listen", c.Listen}, {"advertise", c.Advertise}} {
-		if err := transport.CheckAddr(option.addr, transport.NodePort); option.addr != "" && err != nil {
+	for _, option := range []struct {
+		flag  string
+		addrs transport.AddrList
+	}{{"listen", c.Listen}, {"advertise", c.Advertise}, {"heartbeat-only", c.HeartbeatOnly}} {
+		if err := option.addrs.Check(); err != nil {
 			return api.Errorf(api.Usage, "--%s: %v", option.flag, err).WithHint("In the config file it is `%s`.", option.flag)
 		}
 	}
 	if c.Advertise == "" {
 		c.Advertise = c.Listen
+	}
+	var err error
+	if c.paths, err = transport.Paths(c.Advertise, c.HeartbeatOnly); err != nil {
+		return api.Errorf(api.Usage, "--heartbeat-only: %v", err).WithHint("In the config file it is `heartbeat-only`.")
+	}
+	if c.uplinkTargets, err = uplinkTargets(c.UplinkCheck); err != nil {
+		return api.Errorf(api.Usage, "%v", err)
+	}
+	if c.DiskTimeout != 0 && (c.DiskTimeout < 5*time.Second || c.DiskTimeout > time.Hour) {
+		return api.Errorf(api.Usage, "disk-timeout %v: use 5 s to one hour", c.DiskTimeout)
 	}
 	if c.Accel != "" && c.Accel != vm.AccelAuto && c.Accel != vm.AccelKVM && c.Accel != vm.AccelTCG {
 		return api.Errorf(api.Usage, "--accel %q: use auto, kvm or tcg", c.Accel)

@@ -15,7 +15,7 @@ import (
 func TestInvalidConfigFallsBack(t *testing.T) {
 	t.Parallel()
 	w := newConfigFileAgent(t)
-	good := "name: a\nlisten: " + w.config.Listen + "\n"
+	good := "name: a\nlisten: " + w.config.Listen.First() + "\n"
 	w.write(t, good)
 	first := w.run(t)
 	if _, err := first.Init(t.Context(), "shop"); err != nil { // only a cluster member refuses a change of its name
@@ -36,7 +36,7 @@ func TestInvalidConfigFallsBack(t *testing.T) {
 		}
 		a := w.run(t)
 		status, err := a.Status(t.Context())
-		if err != nil || status.Node.Listen != w.config.Listen || len(status.Node.Alarms) != 1 {
+		if err != nil || status.Node.Listen != w.config.Listen.First() || len(status.Node.Alarms) != 1 {
 			t.Fatalf("%q: %+v, %v", text, status.Node, err)
 		}
 		if alarm := status.Node.Alarms[0]; alarm.Kind != "configuration" || !strings.Contains(alarm.Text, wantText) || strings.Contains(alarm.Text, "\n") {

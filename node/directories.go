@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"vmctl/node/api"
 	"vmctl/node/cluster"
@@ -214,9 +216,14 @@ func exists(path string) bool {
 // sameDir reports whether two paths refer to the same directory, even through symlinks or bind
 // mounts.
 func sameDir(a, b string) bool {
-	first, errA := os.Stat(a)
+	if a == b {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second) // a may be another agent's directory, on a dead mount
+	defer cancel()
+	first, errA := disk.WithinDeadline(ctx, a, func() (os.FileInfo, error) { return os.Stat(a) })
 	second, errB := os.Stat(b)
-	return a == b || errA == nil && errB == nil && os.SameFile(first, second)
+	return errA == nil && errB == nil && os.SameFile(first, second)
 }
 
 func ancestor(path string, levels int) string {

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"vmctl/node/api"
+	"vmctl/node/transport"
 )
 
 func TestJoinRefused(t *testing.T) {
@@ -72,7 +73,7 @@ func TestForeignNodeIsNotPeer(t *testing.T) {
 		return err == nil && !cluster.Members[1].Reachable
 	})
 	config := newConfig(t, "b")
-	config.Listen = b.addr
+	config.Listen = transport.AddrList(b.addr)
 	stranger := runAgent(t, config)
 	if _, err := stranger.Init(t.Context(), "shop"); err != nil {
 		t.Fatal(err)
@@ -143,7 +144,7 @@ func TestReplacedHost(t *testing.T) {
 	}
 	b.stop()
 	config := newConfig(t, "b")
-	config.Listen = b.addr
+	config.Listen = transport.AddrList(b.addr)
 	b = runAgent(t, config)
 	joined, err := b.Join(ctx, a.addr, a.token(t))
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"vmctl/node/api"
+	"vmctl/node/transport"
 )
 
 func TestInitTokenJoin(t *testing.T) {
@@ -71,7 +72,7 @@ func TestStartRefused(t *testing.T) {
 	wantError(t, "a second agent on a runtime directory", startError(t, second), api.Conflict, "--runtime-dir")
 
 	second = newConfig(t, "b")
-	second.Listen = a.addr
+	second.Listen = transport.AddrList(a.addr)
 	wantError(t, "a second agent on an address", startError(t, second), api.Conflict, "--listen")
 	if _, err := a.Status(t.Context()); err != nil {
 		t.Errorf("the first agent after the refused starts: %v", err)

@@ -7,6 +7,9 @@ import (
 	"maps"
 	"net"
 	"os"
+	"slices"
+	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -41,48 +44,70 @@ func (n *Node) listenAPI() (net.Listener, error) {
 	return listener, nil
 }
 
-// listenPeer opens the listener for peer connections. It returns nil if no address is configured or
-// if servePeer should retry later.
+// listenPeer opens the listeners for peer connections, by address. servePeer retries the addresses
+// that could not be bound.
 //
 // A bind failure is an error only on a node that has neither guests nor a cluster. Any other node
-// starts without the listener, because its guests must not stop just because the network was down
+// starts without that listener, because its guests must not stop just because the network was down
 // at boot.
-func (n *Node) listenPeer() (net.Listener, error) {
-	if n.config.Listen == "" {
-		return nil, nil
+func (n *Node) listenPeer() (map[string]net.Listener, error) {
+	listeners := map[string]net.Listener{}
+	for _, addr := range n.config.Listen.Addrs() {
+		listener, err := net.Listen("tcp", addr)
+		if err == nil {
+			listeners[addr] = listener
+		} else if n.members.Identity() == nil && len(n.guests.List()) == 0 {
+			return listeners, listenError(err)
+		}
 	}
-	listener, err := net.Listen("tcp", n.config.Listen)
-	if err == nil {
-		return listener, nil
+	return listeners, nil
+}
+
+func closeListeners(listeners map[string]net.Listener) {
+	for _, listener := range listeners {
+		listener.Close()
 	}
-	if n.members.Identity() != nil || len(n.guests.List()) > 0 {
-		return nil, nil
-	}
-	return nil, listenError(err)
 }
 
 // listenRetryInterval is the delay between attempts to bind the peer address.
 const listenRetryInterval = time.Second
 
-// servePeer serves peer connections until ctx is done. If listener is nil or fails, servePeer
-// retries until the address can be bound.
-func (n *Node) servePeer(ctx context.Context, listener net.Listener) {
-	server := n.peerServer()
-	for ctx.Err() == nil {
-		var err error
-		if listener == nil {
-			listener, err = net.Listen("tcp", n.config.Listen)
+// servePeer serves peer connections on every address until ctx is done. It retries an address whose
+// listener is missing or fails.
+func (n *Node) servePeer(ctx context.Context, listeners map[string]net.Listener) {
+	server, addrs := n.peerServer(), n.config.Listen.Addrs()
+	var mu sync.Mutex
+	problems := make([]string, len(addrs))
+	report := func(i int, problem string) {
+		mu.Lock()
+		defer mu.Unlock()
+		problems[i] = problem
+		found := slices.DeleteFunc(slices.Clone(problems), func(p string) bool { return p == "" })
+		text := "the peer cannot reach this node: "
+		if len(found) < len(addrs) {
+			text = "the peer cannot reach this node on every path: "
 		}
-		if err == nil {
-			warning := loopbackWarning(n.config.Listen, listener.Addr())
-			n.alarms.RaiseOrClear(alarmListener, "", warning != "", warning)
-			err = server.Serve(ctx, listener)
-			listener = nil
-		}
-		if err != nil && ctx.Err() == nil {
-			n.alarms.RaiseOrClear(alarmListener, "", true, "the peer cannot reach this node: "+err.Error()+listenAdvice(err))
-		}
-		task.Sleep(ctx, listenRetryInterval)
+		n.alarms.RaiseOrClear(alarmListener, "", len(found) > 0, text+strings.Join(found, "; "))
+	}
+	var serving sync.WaitGroup
+	defer serving.Wait()
+	for i, addr := range addrs {
+		serving.Go(func() {
+			for listener := listeners[addr]; ctx.Err() == nil; listener = nil {
+				var err error
+				if listener == nil {
+					listener, err = net.Listen("tcp", addr)
+				}
+				if err == nil {
+					report(i, loopbackWarning(addr, listener.Addr()))
+					err = server.Serve(ctx, listener)
+				}
+				if err != nil && ctx.Err() == nil {
+					report(i, err.Error()+listenAdvice(err))
+				}
+				task.Sleep(ctx, listenRetryInterval)
+			}
+		})
 	}
 }
 
@@ -97,7 +122,7 @@ func listenAdvice(err error) string {
 	return ""
 }
 
-// loopbackWarning returns an alarm text if the host name in listen resolved to a loopback address,
+// loopbackWarning describes the problem if the host name in listen resolved to a loopback address,
 // as a host's own name does on Debian. It returns "" for a literal loopback address, which is taken
 // as intentional.
 func loopbackWarning(listen string, boundAddr net.Addr) string {
@@ -106,7 +131,7 @@ func loopbackWarning(listen string, boundAddr net.Addr) string {
 	if !ok || !addr.IP.IsLoopback() || net.ParseIP(name) != nil {
 		return ""
 	}
-	return fmt.Sprintf("the peer cannot reach this node: %s resolves to the loopback address %s on this host; set `listen` to the host's network address", name, addr.IP)
+	return fmt.Sprintf("%s resolves to the loopback address %s on this host; set `listen` to the host's network address", name, addr.IP)
 }
 
 // alarmListener is active while the peer cannot reach this node.

@@ -154,6 +154,9 @@ func isReplicated(g *guest.Guest) bool {
 func (n *Node) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 	n.drain.begin(g)
 	defer n.drain.end(g)
+	if err := n.commands.CheckKeepsUplinks(g); err != nil && !n.isShuttingDown() {
+		return err
+	}
 	switch {
 	case service.RebootsOnSwitchover(g):
 		migrateErr := n.migration.Evacuate(ctx, g, n.drain.update)

@@ -20,6 +20,7 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/lease"
 	"vmctl/node/metrics"
+	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/replication"
 	"vmctl/node/service"
@@ -70,6 +71,8 @@ type Node struct {
 	console     *web.Server
 	balancing   *service.Balancer
 	networks    *cluster.PrivateNetworkTunnels
+	pools       *pool.Manager
+	uplinks     *cluster.UplinkMonitor
 	history     *metrics.LoadHistoryRecorder
 	snapshotter *backup.SnapshotManager
 	backups     *backup.Manager
@@ -154,7 +157,7 @@ func (n *Node) load(ctx context.Context) (err error) {
 		return err
 	}
 	n.peer = cluster.NewPeerMonitor(n.db, n.journal, n.alarms, n.log)
-	n.members = cluster.NewMembers(n.db, n.config.Name, n.config.Advertise)
+	n.members = cluster.NewMembers(n.db, n.config.Name, n.config.paths...)
 	if err := n.members.Load(); err != nil {
 		return err
 	}
@@ -162,6 +165,9 @@ func (n *Node) load(ctx context.Context) (err error) {
 		if err := n.peer.Load(other.Name); err != nil {
 			return err
 		}
+	}
+	if n.pools, err = pool.Open(n.db, n.config.Name, n.config.StateDir); err != nil {
+		return err
 	}
 	n.core = lease.NewDriver(n.db, n.log)
 	n.exchange = cluster.NewPeerRecordSyncer(n.db, n.members, n.log)
@@ -177,6 +183,8 @@ func (n *Node) load(ctx context.Context) (err error) {
 	}
 	n.planner.Guests, n.planner.Core, n.planner.Members, n.planner.RecordSyncer = n.guests, n.core, n.members, n.exchange
 	n.planner.Journal, n.planner.Alarms = n.journal, n.alarms
+	n.uplinks = &cluster.UplinkMonitor{Bridges: n.usedBridges, Targets: n.config.uplinkTargets, Alarms: n.alarms, OnChange: n.exchange.TriggerSync, Log: n.log}
+	n.planner.Uplinks = n.uplinks
 	n.wireServices()
 	if err := errors.Join(vm.RemoveStagingStateDirs(n.config.StateDir), backup.RemoveStaleTempDirs(n.config.StateDir)); err != nil {
 		n.log.Warn("cannot remove temporary files left by an earlier agent", "error", err)
@@ -215,12 +223,10 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 		return err
 	}
 	defer socket.Close()
-	peerListener, err := n.listenPeer()
+	peerListeners, err := n.listenPeer()
+	defer closeListeners(peerListeners)
 	if err != nil {
 		return err
-	}
-	if peerListener != nil {
-		defer peerListener.Close()
 	}
 
 	// The notifier and the event log must outlive everything that records events.
@@ -232,7 +238,7 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer n.tasks.Wait()
 	defer cancel()
-	n.runTasks(ctx, peerListener)
+	n.runTasks(ctx, peerListeners)
 	server := &http.Server{Handler: n.trail.AuditSocketCalls(n.backend().Handler()), ConnContext: audit.WithSocketCredentials, ReadHeaderTimeout: 10 * time.Second, BaseContext: func(net.Listener) context.Context { return ctx }}
 	served, limited := make(chan error, 1), api.LimitSocket(server, socket)
 	go func() { served <- server.Serve(limited) }()
@@ -264,9 +270,9 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 }
 
 // runTasks starts the background goroutines, which run until ctx is done.
-func (n *Node) runTasks(ctx context.Context, peerListener net.Listener) {
+func (n *Node) runTasks(ctx context.Context, peerListeners map[string]net.Listener) {
 	n.links = lease.NewVoterLinks(ctx, n.members.DialVoter, n.deliver, n.linkChanged, n.log)
-	n.links.LeaseDuration = n.core.LeaseDuration
+	n.links.LeaseDuration, n.links.PathCount = n.core.LeaseDuration, n.members.PathCount
 	n.core.Send = n.links.Send
 	n.core.Fence = func(order ha.Fence) { n.tasks.Go(func() { n.cluster.FencePeer(ctx, order) }) }
 	n.tasks.Go(n.links.WaitClosed)
@@ -299,9 +305,11 @@ func (n *Node) runTasks(ctx context.Context, peerListener net.Listener) {
 	n.tasks.Go(func() { n.balancing.Run(ctx) })
 	n.tasks.Go(func() { n.balancing.RunLoadBalancedServices(ctx) })
 	n.tasks.Go(func() { watchLoad(ctx, n) })
-	if n.config.Listen != "" {
-		n.tasks.Go(func() { n.servePeer(ctx, peerListener) })
-	}
+	n.tasks.Go(func() { n.servePeer(ctx, peerListeners) })
+	n.tasks.Go(func() { n.watchPaths(ctx) })
+	n.tasks.Go(func() { n.watchPools(ctx) })
+	n.tasks.Go(func() { n.uplinks.Run(ctx) })
+	n.tasks.Go(func() { n.migration.RunUplinkEvacuation(ctx) })
 	if n.config.Metrics != "" {
 		server := &metrics.Server{Addr: n.config.Metrics, Source: newMeasures(n).WithCachedStats(), Alarm: func(on bool, text string) { n.alarms.RaiseOrClear("metrics", "", on, text) }, Log: n.log}
 		n.tasks.Go(func() { server.Run(ctx) })
@@ -314,12 +322,13 @@ const adoptTimeout = 3 * time.Second
 
 // linkChanged notifies the lease state machine that the connection to the peer or a witness went up
 // or down.
-func (n *Node) linkChanged(to ha.NodeID, up bool) {
+func (n *Node) linkChanged(to ha.NodeID, path int, up bool) {
 	if other, ok := n.members.Peer(); ok && other.Name == string(to) {
+		anyUp := n.members.SetPathUp(path, up)
 		if up {
 			n.exchange.TriggerSync()
 		}
-		n.core.Submit(ha.PeerLink{Up: up})
+		n.core.Submit(ha.PeerLink{Up: anyUp})
 		return
 	}
 	n.core.Submit(ha.WitnessLink{Up: up})

@@ -53,7 +53,11 @@ func (n *Node) peerTransport(node string) http.RoundTripper {
 // purpose selects the service on that node, such as the API or the snapshot store.
 func peerDialer(members *cluster.Members, node, purpose string) func(ctx context.Context, _, _ string) (net.Conn, error) {
 	return func(ctx context.Context, _, _ string) (net.Conn, error) {
-		conn, err := members.Dial(ctx, node, purpose, "", wire.Options{})
+		dial := members.Dial
+		if purpose == purposeSnapshots {
+			dial = members.DialBulk
+		}
+		conn, err := dial(ctx, node, purpose, "", wire.Options{})
 		if err != nil {
 			return nil, err
 		}

@@ -16,6 +16,7 @@ import (
 	"vmctl/node"
 	"vmctl/node/api"
 	"vmctl/node/records"
+	"vmctl/node/transport"
 	"vmctl/node/witness"
 	"vmctl/store"
 	"vmctl/vm"
@@ -132,7 +133,7 @@ func newBenchAgent(b *testing.B, name string) *benchAgent {
 	ram, err := os.MkdirTemp("/dev/shm", "n")
 	mustSucceed(b, err)
 	a := &benchAgent{config: node.Config{
-		Name: name, StateDir: filepath.Join(root, "s"), RuntimeDir: filepath.Join(root, "r"), RAMDir: ram, Listen: freeAddr(b), Accel: "tcg",
+		Name: name, StateDir: filepath.Join(root, "s"), RuntimeDir: filepath.Join(root, "r"), RAMDir: ram, Listen: transport.AddrList(freeAddr(b)), Accel: "tcg",
 	}}
 	a.start(b)
 	b.Cleanup(func() { a.stop(); os.RemoveAll(root); os.RemoveAll(ram) })
@@ -166,7 +167,7 @@ func formPair(b *testing.B, first, second *benchAgent) {
 	mustSucceed(b, errOf(first.Init(ctx, "shop")))
 	token, err := first.NewToken(ctx)
 	mustSucceed(b, err)
-	mustSucceed(b, errOf(second.Join(ctx, first.config.Listen, token.Token)))
+	mustSucceed(b, errOf(second.Join(ctx, first.config.Listen.First(), token.Token)))
 	b.Cleanup(serveUntilStopped(b, func(ctx context.Context, ready func()) error {
 		return witness.Run(ctx, witness.Config{
 			Name: "w", StateDir: dir, Listen: addr, Log: slog.New(slog.DiscardHandler),

@@ -24,6 +24,7 @@ func (n *Node) backend() *api.Backend {
 		Snapshotter: n.snapshotter, Backups: n.backups, Measurer: newMeasures(n), Historian: n.history,
 		Gatekeeper: n.console, Balancer: n.balancing, Forecaster: service.FailoverPredictor{Commands: n.commands},
 		Adopted:  n.adopted,
+		Pools:    service.PoolService{Commands: n.commands},
 		Alarmer:  service.AlarmCollector{Commands: n.commands},
 		Fitter:   &service.GuestHardwareEditor{Commands: n.commands},
 		Images:   &service.ImageCache{DownloadCache: &disk.ImageDownloadCache{Dir: filepath.Join(n.config.StateDir, "images")}},
@@ -45,7 +46,10 @@ func (n *Node) advertisedInfo() cluster.NodeInfo {
 	info.Moves, info.Snapshots, info.Holds, info.Words = true, true, true, vm.SpecFieldsSinceRelease
 	info.Buckets = true
 	info.Ledgers = true
-	info.QEMU, info.Grows, info.Files, info.Addr = n.host.Capabilities.CachedCapabilities(), true, int64(n.commands.RAMDirSize()), n.config.Advertise
+	info.QEMU, info.Grows, info.Files, info.Addr = n.host.Capabilities.CachedCapabilities(), true, int64(n.commands.RAMDirSize()), n.config.Advertise.First()
+	info.Paths, info.ChecksReplicas = n.members.OwnPaths(), true
+	info.Pools, info.ReplicaPools = n.pools.Statuses(), n.commands.ReplicaPools()
+	info.Uplinks, info.WatchesUplinks = n.uplinks.States()
 	if free, err := n.commands.Space.UnreservedBytes(n.config.StateDir); err == nil {
 		info.Room, info.Short = free, n.commands.Space.OvercommittedBytes()
 	}
@@ -78,8 +82,10 @@ func (n *Node) describe() api.Node {
 			own++
 		}
 	}
+	uplinks, _ := n.uplinks.States()
 	return api.Node{
-		Name: n.config.Name, Version: n.config.Version, PID: os.Getpid(), Started: api.Time{Time: n.started}, Listen: n.config.Listen,
+		Uplinks: service.ViewUplinks(n.usedBridges(), uplinks), Pools: service.ViewPools(n.config.Name, n.pools.Statuses()),
+		Name: n.config.Name, Version: n.config.Version, PID: os.Getpid(), Started: api.Time{Time: n.started}, Listen: n.config.Listen.First(), ListenAddrs: n.config.Listen.Addrs(),
 		Accel: n.accelerator().Accel, QEMU: n.qemuVersion, CPUs: n.host.CPUs, MemoryBytes: int64(n.host.Memory),
 		Maintenance: n.self.InMaintenance(), Guests: own, Alarms: n.alarms.List(),
 		Notify: n.notifyTargets(), Watchdog: n.watchdog.DevicePath(context.Background()), WatchdogLeaseSeconds: n.watchdog.MinSafeLeaseDuration().Seconds(),

@@ -36,11 +36,8 @@ func (n *Node) watchSpace(ctx context.Context) {
 	low := map[string]bool{}
 	task.Every(ctx, spaceCheckInterval, func() {
 		var texts []string
-		for _, dir := range n.diskDirectories() {
-			free, total, err := disk.FileSystemSpace(dir)
-			if err != nil {
-				continue // writers to the directory report the error
-			}
+		for _, space := range disk.SpaceByFileSystem(ctx, n.diskDirectories(), spaceCheckInterval) { // writers to a failed directory report its error
+			dir, free, total := space.Dir, space.Free, space.Total
 			if low[dir] = isSpaceLow(free, total, low[dir]); low[dir] {
 				texts = append(texts, fmt.Sprintf("only %v of %v are free at %s", vm.Size(free)/vm.MiB*vm.MiB, vm.Size(total)/vm.MiB*vm.MiB, dir))
 			}
@@ -49,7 +46,7 @@ func (n *Node) watchSpace(ctx context.Context) {
 	})
 }
 
-// diskDirectories returns one directory on each file system that holds guest disks. It considers
+// diskDirectories returns the directories that hold guest disks:
 // the state directory and the directories of disks stored elsewhere.
 func (n *Node) diskDirectories() []string {
 	dirs := []string{n.config.StateDir}
@@ -58,5 +55,5 @@ func (n *Node) diskDirectories() []string {
 			dirs = append(dirs, filepath.Dir(d.Path))
 		}
 	}
-	return disk.OneDirPerFileSystem(dirs)
+	return dirs
 }

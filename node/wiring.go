@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -57,7 +56,7 @@ func (n *Node) wireGuests(ctx context.Context) error {
 	}
 	host := &guest.NodeDeps{
 		Name: n.config.Name, RAMDir: n.config.RAMDir, DB: n.db, Core: n.core, Planner: n.planner, Journal: n.journal, Alarms: n.alarms, Runner: runner,
-		IsShuttingDown: n.isShuttingDown, CheckPeerAcceptsGuests: n.peer.CheckAcceptsGuests, Snapshots: n.snapshots,
+		IsShuttingDown: n.isShuttingDown, CheckPeerAcceptsGuests: n.peer.CheckAcceptsGuests, Snapshots: n.snapshots, DiskTimeout: n.config.DiskTimeout,
 		OpenBackupStore: func(ctx context.Context, place string) (*snapshot.Store, error) {
 			return n.backups.OpenTargetStore(ctx, place)
 		},
@@ -68,16 +67,16 @@ func (n *Node) wireGuests(ctx context.Context) error {
 			Name: n.config.Name, Layout: n.layout, DB: n.db, Log: n.log, OnRecordWritten: n.exchange.TriggerSync,
 		},
 		Secondary: &replication.SecondaryService{
-			Runner: runner, Journal: n.journal, RAMDir: n.config.RAMDir, Compat: replication.NewQEMUCompatStateLoader(place, installed), NotifyPeer: n.exchange.TriggerSync,
+			Runner: runner, Pools: n.pools, Journal: n.journal, RAMDir: n.config.RAMDir, Compat: replication.NewQEMUCompatStateLoader(place, installed), NotifyPeer: n.exchange.TriggerSync,
 			PeerUnreachableSince: func() time.Time { return n.contact.LastContactLossTime(time.Now()) }, PeerLastSeen: n.contact.LastSeen,
 			PeerUplinkedBridges: func() []string { peerInfo, _ := n.exchange.PeerInfo(); return peerInfo.Leading },
 			SpareMemory:         func(g *state.Guest) int64 { return n.guests.SpareBytesForReplicaRAM(n.budget, g) },
 			FindSecondary:       func(id string) *replication.Secondary { return n.guests.SecondaryOf(id) },
 			PartnerOf:           n.members.PartnerOf,
-			Dial:                n.members.Dial, UnmountedMountPoint: disk.MissingFstabMount, WithLeaseCore: n.core.WithLeaseStateMachine,
+			Dial:                n.members.DialBulk, UnmountedMountPoint: disk.MissingFstabMount, WithLeaseCore: n.core.WithLeaseStateMachine,
 		},
 		Primary: &replication.PrimaryDeps{
-			Runner: runner, DB: n.db, Journal: n.journal, Alarms: n.alarms, Peer: cluster.PeerLink{Members: n.members, RecordSyncer: n.exchange, LeaseDriver: n.core},
+			Runner: runner, Pools: n.pools, DB: n.db, Journal: n.journal, Alarms: n.alarms, Peer: cluster.PeerLink{Members: n.members, RecordSyncer: n.exchange, LeaseDriver: n.core},
 			Compat: replication.NewQEMUCompatChecker(installed), CompatCheckEnv: place, BandwidthArbiter: replica.NewBandwidthArbiter(), PauseSerializer: checkpoint.NewGuestPauseSerializer(),
 			SpareMemory: func(g *state.Guest) int64 { return guest.SpareBytesForRAMCopy(n.budget, g) }, IsShuttingDown: func() bool { return n.guests.IsAgentStopping() }, RPOLimit: n.config.Thresholds.MaxCheckpointAge,
 		},
@@ -95,8 +94,8 @@ func (n *Node) layout(id string) vm.Layout {
 func (n *Node) wireServices() {
 	space := &service.DiskSpaceTracker{Node: n.config.Name, StateDir: n.config.StateDir, Guests: n.guests, PeerLastSeen: n.contact.LastSeen}
 	n.commands = &service.GuestCommands{
-		Space: space,
-		Node:  n.config.Name, StateDir: n.config.StateDir, RAMDir: n.config.RAMDir, Host: n.host, Accel: n.waitForAccelerator, Memory: n.memory, CheckpointRAMBudget: n.budget, DivergedPolicy: n.divergedPolicy,
+		Space: space, Uplinks: n.uplinks, Pools: n.pools,
+		Node: n.config.Name, StateDir: n.config.StateDir, RAMDir: n.config.RAMDir, Host: n.host, Accel: n.waitForAccelerator, Memory: n.memory, CheckpointRAMBudget: n.budget, DivergedPolicy: n.divergedPolicy,
 		DryRunChecker: n.starts, CheckHostPrerequisites: n.platform.CheckPrerequisites,
 		DB: n.db, Log: n.log, Journal: n.journal, Members: n.members, RecordSyncer: n.exchange, Peer: n.peer, Self: n.self, Core: n.core,
 		Planner: n.planner, Guests: n.guests, NodeStatus: n.describe, PeerClient: n.peerClient,
@@ -129,7 +128,7 @@ func (n *Node) wireServices() {
 
 func newWebConsole(n *Node) *web.Server {
 	record := n.trail.RecordWebConsoleEvent
-	host, _, _ := net.SplitHostPort(cmp.Or(n.config.Advertise, n.config.Listen))
+	host, _, _ := net.SplitHostPort(n.config.Advertise.Last()) // the first may be a direct cable, which no browser reaches
 	return &web.Server{
 		Authenticator: web.NewAuthenticator(n.db, n.exchange.TriggerSync, record), Options: records.Settings[api.ConsoleOptions]{DB: n.db, Kind: "console"},
 		Socket: n.APISocketPath(), CertificateDir: n.config.StateDir, Host: host, RecordEvent: record, Audit: n.trail, Alarm: func(on bool, text string) { n.alarms.RaiseOrClear("console", "", on, text) }, Log: n.log,

@@ -25,6 +25,9 @@ const SATAPorts = 6
 // bootCD stands for the CD-ROM drives in Spec.Boot.
 const bootCD = "cdrom"
 
+// cdromDrivePrefix starts the ID of the backend of each CD-ROM drive.
+const cdromDrivePrefix = "medium"
+
 // isTrue returns the value of an optional flag that defaults to false.
 func isTrue(b *bool) bool { return b != nil && *b }
 
@@ -170,22 +173,22 @@ func (s Spec) diskDeviceArguments(i int, l Layout) []string {
 		if s.Protection.Level != ProtectNone { // disable TRIM: QEMU before 10.0.10 hangs if it drains the disk during a TRIM, and the mirror job drops discards anyway
 			rest += ",discard_granularity=0"
 		}
-		return []string{"-device", fmt.Sprintf("ide-hd,id=vd%d,bus=ide.%d,drive=%s,%s", n, s.sataPort(i), top, rest)}
+		return []string{"-device", fmt.Sprintf("ide-hd,id=vd%d,bus=ide.%d,drive=%s,%s", n, s.sataPort(i), top, rest+","+errorPolicy(s))}
 	}
 	// Set num-queues explicitly. QEMU would default to one queue per vCPU, but a device state loads
 	// only into a device with the same number of queues.
-	return []string{"-device", pciDevice(deviceDisk, fmt.Sprintf("vd%d", n), slotDisk+n, d.Removable) + ",drive=" + top + fmt.Sprintf(",num-queues=%d,", max(s.Queues, 1)) + rest}
+	return []string{"-device", pciDevice(deviceDisk, fmt.Sprintf("vd%d", n), slotDisk+n, d.Removable) + ",drive=" + top + fmt.Sprintf(",num-queues=%d,", max(s.Queues, 1)) + rest + "," + errorPolicy(s)}
 }
 
 // boardArguments returns the QEMU arguments of the CD-ROM drives and the tablet.
 func boardArguments(s Spec, o StartOptions) (line []string) {
 	for i := range s.CDROMs {
-		drive := fmt.Sprintf("if=none,id=medium%d,media=cdrom,readonly=on", i)
+		drive := fmt.Sprintf("if=none,id=%s%d,media=cdrom,readonly=on", cdromDrivePrefix, i)
 		if i < len(o.CDs) && o.CDs[i] != "" {
 			drive += ",format=raw,file=" + escapeOption(o.CDs[i])
 		}
-		line = append(line, "-drive", drive, "-device", fmt.Sprintf("ide-cd,id=%s,bus=ide.%d,drive=medium%d,bootindex=%d",
-			cdromDeviceID(i), SATAPorts-len(s.CDROMs)+i, i, s.bootIndex(bootCD, len(s.Disks)+i)))
+		line = append(line, "-drive", drive, "-device", fmt.Sprintf("ide-cd,id=%s,bus=ide.%d,drive=%s%d,bootindex=%d",
+			cdromDeviceID(i), SATAPorts-len(s.CDROMs)+i, cdromDrivePrefix, i, s.bootIndex(bootCD, len(s.Disks)+i)))
 	}
 	if isTrue(s.Tablet) {
 		line = append(line, "-device", rootBusDevice("qemu-xhci", "usb0", slotUSB), "-device", "usb-tablet,id=tablet0,bus=usb0.0,port=1")

@@ -90,7 +90,7 @@ func (m *Machine) Unpause(ctx context.Context) error { return m.changeRunState(c
 // IsPausedByENOSPC reports whether the guest is paused because a disk write found no free space on
 // the host.
 func IsPausedByENOSPC(ctx context.Context, m *Machine) (bool, error) {
-	return pausedByENOSPC(ctx, m.monitor)
+	return pausedByENOSPC(ctx, m.monitor, m.onlyLacksSpace.Load())
 }
 
 // ResumeAfterENOSPC resumes the guest if, and only if, it is paused for lack of free space. QEMU

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"vmctl/vm/disk"
 )
@@ -32,15 +33,18 @@ func CreateGuestFiles(ctx context.Context, s Spec, l Layout, h Host, images Sour
 	}
 	finalDir := l.State
 	l.State = l.StagingStateDir()
-	if err := os.RemoveAll(l.State); err != nil {
+	if err := RemoveUnregisteredGuest(l.State); err != nil {
 		return err
 	}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, os.RemoveAll(l.State))
+			err = errors.Join(err, RemoveUnregisteredGuest(l.State))
 		}
 	}()
 	if err := os.MkdirAll(l.DisksDir(), 0o700); err != nil {
+		return err
+	}
+	if err := recordPendingFiles(l); err != nil {
 		return err
 	}
 	tool := disk.QEMUImg{Path: h.QEMUImg}
@@ -85,9 +89,11 @@ func IsStagingStateDir(dir string) bool { return strings.HasSuffix(dir, partialS
 // RemoveStagingStateDirs removes the directories of guests whose creation was interrupted by an
 // agent's exit. It must not run concurrently with CreateGuestFiles.
 func RemoveStagingStateDirs(stateDir string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), 500*time.Millisecond) // a dead pool must not cost the starting agent its leases
+	defer cancel()
 	parts, err := filepath.Glob(NewLayout(stateDir, "", "", "*"+partialSuffix).State)
 	for _, dir := range parts {
-		err = errors.Join(err, os.RemoveAll(dir))
+		err = errors.Join(err, removeUnregisteredGuest(ctx, dir))
 	}
 	if err != nil {
 		return fmt.Errorf("remove a partially created guest: %w", err)

@@ -40,6 +40,7 @@ type Machine struct {
 	broadcaster     eventBroadcaster[Event]
 	exclusive       chan struct{} // the lock of WithRunStateLock: receive to lock, send to unlock
 	failureReason   atomic.Value  // the ExitReason passed to KillWithExitReason, or nil
+	onlyLacksSpace  atomic.Bool   // every error that has paused the guest was a lack of space or quota
 	stopRequested   chan struct{} // closed once this agent has requested a stop
 	stopRequestOnce chan struct{} // holds one value; the caller that receives it closes stopRequested
 	closing         chan struct{}

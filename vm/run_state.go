@@ -36,6 +36,9 @@ const (
 	EventPanicked EventKind = "guest-panicked"
 	// EventUnplugged reports that the guest has released a device.
 	EventUnplugged EventKind = "unplugged"
+	// EventDiskError reports that a request to a disk has failed for another reason than a lack of
+	// space.
+	EventDiskError EventKind = "disk-error"
 	// EventExited reports that QEMU has exited. It is always the last event.
 	EventExited EventKind = "exited"
 	// EventMonitorLost reports that QEMU is running but the monitor connection is lost. The caller
@@ -49,6 +52,8 @@ type Event struct {
 	Time  time.Time
 	State RunState // the state after the event
 	Exit  Exit     // set for EventExited
+
+	DiskError DiskError // set for EventDiskError
 }
 
 // runStateDebounce is how long a guest must remain stopped before the change is reported.
@@ -61,6 +66,10 @@ type runStateTracker struct {
 	Reported RunState
 	Evidence exitEvidence
 	IOError  bool
+
+	DiskError DiskError // the error of the last EventDiskError
+	// Since the guest last resumed, an error has paused it for a lack of space or quota, or for another reason.
+	PausedForSpace, PausedForFailure bool
 }
 
 // Apply processes one QMP event. It returns the kind of event to publish immediately, or "" if
@@ -85,12 +94,21 @@ func (t *runStateTracker) Apply(name string, data json.RawMessage) (kind EventKi
 		}
 	case "RESUME", "WAKEUP":
 		t.State, t.IOError, t.Evidence.Panicked = StateRunning, false, false
+		t.PausedForSpace, t.PausedForFailure = false, false
 	case "DEVICE_DELETED":
 		return EventUnplugged
 	case "SUSPEND":
 		t.State = StateSuspended
 	case "BLOCK_IO_ERROR":
 		t.IOError, t.Evidence.DiskError = t.IOError || detail.Action == "stop", true
+		failure, ok := parseDiskError(data)
+		if detail.Action == "stop" {
+			t.PausedForSpace, t.PausedForFailure = t.PausedForSpace || !ok, t.PausedForFailure || ok
+		}
+		if ok {
+			t.DiskError = failure
+			return EventDiskError
+		}
 	case "BLOCK_JOB_ERROR":
 		t.Evidence.DiskError = true
 	case "GUEST_PANICKED":

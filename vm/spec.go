@@ -92,6 +92,11 @@ type Disk struct {
 	// bus, counted from 1; 0 means its position in the list.
 	Removable bool `yaml:"removable,omitempty" json:"removable,omitempty" msgpack:"removable,omitempty"`
 	Slot      int  `yaml:"slot,omitempty" json:"slot,omitempty" msgpack:"slot,omitempty"`
+	// Pool is the storage pool in which the disk is created; empty means the host's default pool.
+	// ReplicaPool is the peer's pool in which the replica is created; empty means the same as Pool. Like
+	// Format, they do not follow a later move of the disk.
+	Pool        string `yaml:"pool,omitempty" json:"pool,omitempty" msgpack:"pool,omitempty"`
+	ReplicaPool string `yaml:"replica_pool,omitempty" json:"replica_pool,omitempty" msgpack:"replica_pool,omitempty"`
 }
 
 // NIC is a virtual network interface.
@@ -264,4 +269,14 @@ func (s Spec) ResourceRequirements() ResourceRequirements {
 		memory = memory.Add(tcgCacheSize)
 	}
 	return ResourceRequirements{Memory: memory, TmpfsMemory: s.MemoryFileSize(), CPUs: s.CPUs}
+}
+
+// Bridges returns the host bridges to which the guest's NICs are attached.
+func (s Spec) Bridges() (bridges []string) {
+	for _, nic := range s.NICs {
+		if nic.Type == NICBridge {
+			bridges = append(bridges, nic.Bridge)
+		}
+	}
+	return bridges
 }

@@ -18,6 +18,7 @@ func (s Spec) newFieldUse() map[string]bool {
 		"queues": s.Queues != 0, "vhost": s.Vhost != nil,
 		"slot":           slices.ContainsFunc(s.Disks, func(d Disk) bool { return d.Slot != 0 }) || slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Slot != 0 }),
 		"rules of cards": slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Network+n.Filter != "" || n.VLAN != 0 || len(n.IP) > 0 }),
+		"pool":           slices.ContainsFunc(s.Disks, func(d Disk) bool { return d.Pool+d.ReplicaPool != "" }),
 		"bus":            slices.ContainsFunc(s.Disks, func(d Disk) bool { return d.Bus != "" }),
 		"model":          slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Model != "" }),
 	}

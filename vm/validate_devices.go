@@ -49,6 +49,14 @@ func (d Disk) check(f *problemList) {
 	}
 	checkPath(f, fmt.Sprintf("disk %q: image", d.Name), d.Image)
 	checkPath(f, fmt.Sprintf("disk %q: path", d.Name), d.Path)
+	for _, pool := range []string{d.Pool, d.ReplicaPool} {
+		if err := CheckPoolName(pool); pool != "" && err != nil {
+			f.add("disk %q: pool %q: %v", d.Name, pool, err)
+		}
+	}
+	if d.Path != "" && d.Pool != "" {
+		f.add("disk %q: path names an existing disk, which is in no pool; only its replica can be, with replica-pool", d.Name)
+	}
 	switch {
 	case d.Path != "" && (d.Image != "" || d.Size != 0 || d.Preallocate):
 		f.add("disk %q: path names an existing disk; leave out image, size and preallocate", d.Name)

@@ -67,8 +67,10 @@ func newStoppedTimer() *time.Timer {
 }
 
 func (w *watcher) handle(e qmp.Event) {
-	if kind := w.tracker.Apply(e.Name, e.Data); kind != "" {
-		w.publish(Event{Kind: kind, Time: e.Time})
+	kind := w.tracker.Apply(e.Name, e.Data)
+	w.machine.onlyLacksSpace.Store(w.tracker.PausedForSpace && !w.tracker.PausedForFailure)
+	if kind != "" {
+		w.publish(Event{Kind: kind, Time: e.Time, DiskError: w.tracker.DiskError})
 	}
 }
 

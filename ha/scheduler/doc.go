@@ -33,4 +33,13 @@
 //     migration.
 //   - A migration must lower the busier host's load by a margin, net of its own cost. The reverse
 //     migration therefore never qualifies.
+//
+// # Uplinks
+//
+// UplinkHistory turns the samples of a bridge's uplink into a state, and BetterOnPeer decides from
+// the states of both hosts whether a guest migrates.
+//
+//   - A guest migrates only from a host on which an uplink is down to a host on which it is up.
+//   - An outage that hits both hosts moves nothing, unless it lasts UplinkSettleTime longer on one.
+//   - A flapping uplink attracts no guest.
 package scheduler

@@ -78,10 +78,33 @@ type FailoverPrediction struct {
 	Reason  string  `json:"reason"`
 }
 
+// The failures of a node that WhatIfComponent can predict, and FailurePower, which WhatIf predicts.
+const (
+	FailurePower  = "power"
+	FailureUplink = "uplink" // the bridges of the node's guests lose their way to the LAN
+	FailureDisk   = "disk"   // the disks of the node's guests fail
+	FailureLink   = "link"   // the network path that replication uses fails
+)
+
+// Values of FailoverPrediction.Fate that only the failure of a component has.
+const (
+	FateMigrates    = "migrates"    // the guest is live-migrated to the peer
+	FateUnreachable = "unreachable" // the guest keeps running, but clients cannot reach it
+	FateIsolated    = "isolated"    // the nodes lose each other, so the tiebreaker decides
+	FatePauses      = "pauses"      // the guest is paused until an operator acts
+)
+
+// WhatIfComponent predicts what happens to each guest if a component of the named node fails.
+// failure is FailureUplink, FailureDisk or FailureLink.
+func WhatIfComponent(ctx context.Context, c *Client, node, failure string) ([]FailoverPrediction, error) {
+	return WhatIf(ctx, c, failure+":"+node)
+}
+
 // FailoverPredictor is the part of the API that predicts what a host or witness failure would do to the
 // guests.
 type FailoverPredictor interface {
 	// Without predicts what happens to each guest if the node or witness named failedMember fails.
+	// FAILURE:NODE, such as "disk:a", names a component of a node instead.
 	// If localOnly is true, only this node is asked for its prediction.
 	Without(ctx context.Context, failedMember string, localOnly bool) ([]FailoverPrediction, error)
 }

@@ -45,6 +45,9 @@ type DiskMoveOptions struct {
 	Directory string `json:"directory"` // an absolute path, DefaultDirectory or OriginalFile
 	Format    string `json:"format"`    // raw or qcow2; empty keeps the current format
 	Force     bool   `json:"force"`     // skip the check for free disk space
+
+	Pool    string `json:"pool,omitempty"`    // a storage pool, in place of Directory
+	Replica bool   `json:"replica,omitempty"` // move the disk's replica on the peer instead
 }
 
 // DiskMover relocates guest disks to other directories on the same host. onProgress may be called

@@ -47,6 +47,11 @@ func Routes() []Route {
 		{"GET /v1/node/unregistered", Administer, "list guests that have files on this node but no record", "", returnsJSON((*Backend).listUnregistered)},
 		{"POST /v1/node/unregistered/{vm}", Administer, "register a guest from its files", "", exchangesJSON((*Backend).register)},
 
+		// Storage pools
+		{"GET /v1/pools", Look, "list the storage pools of both nodes", "", returnsJSON((*Backend).listPools)},
+		{"POST /v1/pools", Administer, "map a storage pool on this node", "", exchangesJSON((*Backend).addPool)},
+		{"DELETE /v1/pools", Administer, "remove this node's mapping of a storage pool", "name", returnsJSON((*Backend).removePool)},
+
 		// Cluster membership and quorum
 		{"GET /v1/cluster", Look, "show the cluster", "", returnsJSON((*Backend).showCluster)},
 		{"DELETE /v1/cluster", Administer, "leave the cluster", "", returnsJSON((*Backend).leaveCluster)},

@@ -45,6 +45,7 @@ type Backend struct {
 	Forecaster   FailoverPredictor
 	Gatekeeper   AccessManager
 	Alarmer      AlarmLister
+	Pools        PoolManager
 	Log          *slog.Logger
 
 	// The following implementations are optional. If one is nil, its routes are not served.

@@ -81,6 +81,11 @@ type DiskFile struct {
 	// Returning is set while the disk is being copied back to the file that the user gave with the
 	// path= option.
 	Returning bool `json:"returning,omitempty"`
+	// Pool and ReplicaPool are the storage pools that hold the disk and its replica. Each is omitted if
+	// that copy is in no pool or does not exist.
+	Pool        string `json:"pool,omitempty"`
+	ReplicaPool string `json:"replica_pool,omitempty"`
+	Warning     string `json:"warning,omitempty"` // set if one failure of storage would take both copies
 }
 
 // InstantRestoreProgress is the progress of an instant restore, in which a guest runs while its disks are streamed
@@ -244,6 +249,11 @@ type Node struct {
 	Guests      int     `json:"guests"`
 	Alarms      []Alarm `json:"alarms"`
 	Watchdog    string  `json:"watchdog,omitempty"` // watchdog device that resets this host
+	// ListenAddrs lists all addresses for peer connections in order of preference. Listen is the first.
+	ListenAddrs []string `json:"listen_addrs,omitempty"`
+	// Uplinks describes the bridges that running guests of either node use.
+	Uplinks []Uplink `json:"uplinks,omitempty"`
+	Pools   []Pool   `json:"pools,omitempty"` // this node's storage pools
 	// WatchdogLeaseSeconds is the shortest lease duration with which the watchdog still resets a
 	// hung host before the peer starts its guests.
 	WatchdogLeaseSeconds float64 `json:"watchdog_lease_seconds,omitempty"`
@@ -309,6 +319,25 @@ type Member struct {
 	NeededFileBytes int64 `json:"needed_file_bytes"`
 
 	State MemberState `json:"state,omitempty"` // in service, in maintenance or shut down, as the peer last announced
+
+	// Paths describes the network paths to the peer in order of preference. It is empty for this node.
+	Paths []NetworkPath `json:"paths,omitempty"`
+}
+
+// Uplink says whether a bridge of a host reaches the LAN.
+type Uplink struct {
+	Bridge string `json:"bridge"`
+	Up     bool   `json:"up"`
+	Reason string `json:"reason,omitempty"` // why the uplink is lost; names the interface
+}
+
+// NetworkPath is one of the addresses at which this node reaches its peer.
+type NetworkPath struct {
+	Addr          string `json:"addr"`
+	Interface     string `json:"interface,omitempty"` // the local interface that the path last used
+	Up            bool   `json:"up"`                  // heartbeats are answered on this path
+	HeartbeatOnly bool   `json:"heartbeat_only"`      // replication is kept off this path
+	Replication   bool   `json:"replication"`         // new replication streams use this path
 }
 
 // Witness describes the cluster's witness, which acts as the tiebreaker.

@@ -52,7 +52,7 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 		},
 		Before: checkGlobalFlags,
 		Commands: setUsageHandlers([]*cli.Command{
-			nodeCommand(), clusterCommand(), witnessCommand(), vmCommand(), snapshotCommand(), backupCommand(), exportCommand(), importCommand(), imageCommand(), migrateCommand(), haCommand(), ftCommand(),
+			nodeCommand(), clusterCommand(), witnessCommand(), vmCommand(), snapshotCommand(), backupCommand(), exportCommand(), importCommand(), imageCommand(), poolCommand(), migrateCommand(), haCommand(), ftCommand(),
 			eventsCommand(), statusCommand(), topCommand(), balanceCommand(), webConsoleCommand(), doctorCommand(), guardCommand(), senderCommand(), watchdogCommand(),
 		}),
 		Reader:                 stdin,

@@ -104,6 +104,29 @@ func printClusterTable(w *tabwriter.Writer, cluster api.Cluster) {
 	default: // the cluster has no witness; a fencing device or a preferred node breaks ties
 		fmt.Fprintln(w, "\n"+modeText(cluster))
 	}
+	for _, m := range cluster.Members {
+		printPaths(w, m)
+	}
+}
+
+// printPaths lists the network paths to a node that has several.
+func printPaths(w *tabwriter.Writer, m api.Member) {
+	if len(m.Paths) < 2 {
+		return
+	}
+	fmt.Fprintf(w, "\nPATH TO %s\tINTERFACE\tSTATE\tCARRIES\n", m.Name)
+	for _, p := range m.Paths {
+		carries := "heartbeats"
+		switch {
+		case !p.Up:
+			carries = "-"
+		case p.Replication:
+			carries = "heartbeats, replication"
+		case p.HeartbeatOnly:
+			carries = "heartbeats only"
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", p.Addr, ifElse(p.Interface != "", p.Interface, "-"), ifElse(p.Up, "up", "DOWN"), carries)
+	}
 }
 
 // capacityText formats a node's CPUs and memory, and the memory that the node needs if its peer

@@ -29,9 +29,10 @@ const (
 // checkConfigFile validates a config file as the vmctl agent does at startup. It also checks that
 // the configured fence agent is installed and that the peer can reach the listen address.
 func checkConfigFile(file string) doctor.Finding {
-	listen, missing := "", ""
+	var listenAddrs []string
+	missing := ""
 	err := node.CheckConfigFile(file, func(config *node.Config) {
-		listen = config.Listen
+		listenAddrs = config.Listen.Addrs()
 		if config.Fence != nil && errors.Is(config.Fence.CheckFenceAgentInstalled(), cluster.ErrFenceAgentMissing) {
 			missing = config.Fence.Agent
 		}
@@ -45,9 +46,10 @@ func checkConfigFile(file string) doctor.Finding {
 		return doctor.Finding{Grade: doctor.GradeWarning, Subject: configurationSubject, Found: "fence: the agent " + missing + " is not installed",
 			Advice: "without it this node cannot fence its peer; install the package fence-agents"}
 	}
-	if addrs, err := net.InterfaceAddrs(); err == nil {
+	addrs, err := net.InterfaceAddrs()
+	for _, listen := range listenAddrs {
 		resolved, problem := resolveListenAddr(listen)
-		if problem = cmp.Or(problem, listenAddrProblem(resolved, addrs)); problem != "" {
+		if problem = cmp.Or(problem, listenAddrProblem(resolved, addrs)); problem != "" && err == nil {
 			return doctor.Finding{Grade: doctor.GradeWarning, Subject: configurationSubject, Found: problem,
 				Advice: "set `listen` to the address at which the peer reaches this host, and run `systemctl restart vmctl`; no change is needed if the address is assigned later"}
 		}
@@ -119,6 +121,51 @@ func checkCPUOvercommit(c *cli.Context) (findings []doctor.Finding) {
 	return findings
 }
 
+// checkRedundancy reports the uplinks, the paths to the peer and failed storage, as the running agent sees them.
+func checkRedundancy(c *cli.Context) []doctor.Finding {
+	ctx, cancel := context.WithTimeout(c.Context, agentQueryTimeout)
+	defer cancel()
+	status, err := agentClient(c).Status(ctx)
+	if err != nil {
+		return nil
+	}
+	return redundancyFindings(status)
+}
+
+func redundancyFindings(status api.Status) (findings []doctor.Finding) {
+	for _, u := range status.Node.Uplinks {
+		finding := doctor.Finding{Grade: doctor.GradeOK, Subject: "uplink", Found: u.Bridge + " reaches the LAN"}
+		if !u.Up {
+			finding.Grade, finding.Found, finding.Advice = doctor.GradeWarning, u.Bridge+": "+u.Reason, "guests on this bridge are unreachable on this host; check the cable and the switch port"
+		}
+		findings = append(findings, finding)
+	}
+	for i := 0; status.Cluster != nil && i < len(status.Cluster.Members); i++ {
+		peer := status.Cluster.Members[i]
+		for _, p := range peer.Paths {
+			finding := doctor.Finding{Grade: doctor.GradeOK, Subject: "path to " + peer.Name, Found: p.Addr + " answers"}
+			switch {
+			case !p.Up:
+				finding.Grade, finding.Found, finding.Advice = doctor.GradeWarning, p.Addr+" does not answer", "check the cable, the firewall, and `listen` on "+peer.Name
+			case len(peer.Paths) == 1:
+				finding.Found, finding.Advice = p.Addr+" answers, and is the only path", "if it fails, guests are not protected; `listen` takes a second address, such as one on a direct cable"
+			}
+			findings = append(findings, finding)
+		}
+	}
+	for _, p := range status.Node.Pools {
+		if p.Problem != "" {
+			findings = append(findings, doctor.Finding{Grade: doctor.GradeWarning, Subject: "pool " + p.Name, Found: p.Problem, Advice: "mount or repair its storage; its guests and replicas wait for it"})
+		}
+	}
+	for _, alarm := range status.Node.Alarms {
+		if alarm.Kind == "disk-failed" {
+			findings = append(findings, doctor.Finding{Grade: doctor.GradeWarning, Subject: "disks", Found: alarm.Text, Advice: "check the drive with `dmesg` and `smartctl -a`, or the file server"})
+		}
+	}
+	return findings
+}
+
 // checkWatchdogLease checks that the lease lasts long enough for the hardware watchdog to reset
 // this host before the peer takes over its guests.
 func checkWatchdogLease(c *cli.Context) []doctor.Finding {
@@ -156,7 +203,7 @@ func doctorCommand() *cli.Command {
 				if _, err := os.Stat(defaultConfig); err == nil {
 					findings = append(findings, checkConfigFile(defaultConfig))
 				}
-				findings = slices.Concat(findings, checkCPUOvercommit(c), checkWatchdogLease(c))
+				findings = slices.Concat(findings, checkCPUOvercommit(c), checkWatchdogLease(c), checkRedundancy(c))
 			}
 			err := printResult(c, findings, func(w *tabwriter.Writer) {
 				for _, f := range findings {

@@ -11,13 +11,19 @@ import (
 
 func haWhatIfCommand() *cli.Command {
 	return &cli.Command{
-		Name: "what-if", Usage: "show what would happen to each guest if a node or the witness lost power", ArgsUsage: "NODE|witness",
+		Name: "what-if", Usage: "show what would happen to each guest if a node, a part of it or the witness failed", ArgsUsage: "NODE|witness",
+		Flags: []cli.Flag{&cli.StringFlag{Name: "failure", Value: api.FailurePower, Usage: "the `PART` that the node loses: power, uplink, disk, or link (the path that replication uses)"}},
 		Action: func(c *cli.Context) error {
 			args, err := exactArgs(c, "NODE")
 			if err != nil {
 				return err
 			}
-			all, err := api.WhatIf(c.Context, agentClient(c), args[0])
+			var all []api.FailoverPrediction
+			if failure := c.String("failure"); failure == api.FailurePower {
+				all, err = api.WhatIf(c.Context, agentClient(c), args[0])
+			} else {
+				all, err = api.WhatIfComponent(c.Context, agentClient(c), args[0], failure)
+			}
 			if err != nil {
 				return err
 			}

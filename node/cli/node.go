@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 
 	"vmctl/node"
 	"vmctl/node/api"
+	"vmctl/node/transport"
 	"vmctl/vm/redact"
 )
 
@@ -37,8 +39,9 @@ func nodeCommand() *cli.Command {
 				&cli.StringFlag{Name: "state-dir", Value: defaultStateDir, Usage: "`DIR` for disks and the database"},
 				&cli.StringFlag{Name: "runtime-dir", Value: defaultRuntimeDir, Usage: "`DIR` for sockets; keep the path short"},
 				&cli.StringFlag{Name: "ram-dir", Usage: "`DIR` for guest memory; must be on a tmpfs; default: the agent mounts one at /dev/shm/vmctl-NAME"},
-				&cli.StringFlag{Name: "listen", Usage: "listen for the peer on `ADDR:PORT`; without it, this node cannot have a peer"},
-				&cli.StringFlag{Name: "advertise", Usage: "advertise `ADDR:PORT` to the peer instead of the --listen address"},
+				&cli.StringFlag{Name: "listen", Usage: "listen for the peer on `ADDR:PORT`, or on several, best first and separated by commas; required to have a peer"},
+				&cli.StringFlag{Name: "advertise", Usage: "advertise `ADDR:PORT`, or several, to the peer instead of the --listen addresses"},
+				&cli.StringFlag{Name: "heartbeat-only", Usage: "keep replication off the path `ADDR:PORT`, one of this node's advertised addresses"},
 				&cli.StringFlag{Name: "accel", Value: "auto", Usage: "accelerator `NAME`: auto, kvm or tcg"},
 				&cli.StringFlag{Name: "dirty-tracking", Value: "auto", EnvVars: []string{"VMCTL_DIRTY_TRACKING"}, Usage: "dirty page tracking `METHOD` for checkpoints: auto, uffd-sync or hashing"},
 				&cli.StringFlag{Name: "watchdog", Usage: "watchdog `DEVICE` that resets this host if a guest cannot be stopped on lease expiry; default: none"},
@@ -135,11 +138,16 @@ func feedSystemdWatchdog(c *cli.Context, n *node.Node) {
 func applyNodeFlags(c *cli.Context, config *node.Config) {
 	for name, field := range map[string]*string{
 		"name": &config.Name, "state-dir": &config.StateDir, "runtime-dir": &config.RuntimeDir, "ram-dir": &config.RAMDir,
-		"listen": &config.Listen, "advertise": &config.Advertise, "accel": &config.Accel, "watchdog": &config.Watchdog, "guest-memory": &config.GuestMemory,
+		"accel": &config.Accel, "watchdog": &config.Watchdog, "guest-memory": &config.GuestMemory,
 		"memory-reserve": &config.MemoryReserve, "metrics": &config.Metrics, "dirty-tracking": &config.DirtyTracking,
 	} {
 		if c.IsSet(name) || *field == "" {
 			*field = c.String(name)
+		}
+	}
+	for name, field := range map[string]*transport.AddrList{"listen": &config.Listen, "advertise": &config.Advertise, "heartbeat-only": &config.HeartbeatOnly} {
+		if c.IsSet(name) {
+			*field = transport.AddrList(c.String(name))
 		}
 	}
 	if c.IsSet("jail") {
@@ -188,8 +196,11 @@ func nodeStatus(c *cli.Context) error {
 
 func printNode(w *tabwriter.Writer, n api.Node) {
 	fmt.Fprintf(w, "name\t%s\nversion\t%s\nprocess\t%d, since %s\n", n.Name, n.Version, n.PID, n.Started.Local().Format(time.DateTime))
-	fmt.Fprintf(w, "listens\t%s\naccelerator\t%s\nQEMU\t%s\n", ifElse(n.Listen != "", n.Listen, "no: this node cannot have a peer (see --listen)"), n.Accel, n.QEMU)
+	fmt.Fprintf(w, "listens\t%s\naccelerator\t%s\nQEMU\t%s\n", ifElse(n.Listen != "", cmp.Or(strings.Join(n.ListenAddrs, ", "), n.Listen), "no: this node cannot have a peer (see --listen)"), n.Accel, n.QEMU)
 	fmt.Fprintf(w, "host\t%s, %s\nguests\t%d\nmaintenance\t%s\n", pluralize(n.CPUs, "CPU"), formatBytes(n.MemoryBytes), n.Guests, ifElse(n.Maintenance, "on", "off"))
+	for _, uplink := range n.Uplinks {
+		fmt.Fprintf(w, "uplink\t%s: %s\n", uplink.Bridge, ifElse(uplink.Up, "up", "LOST, "+uplink.Reason))
+	}
 	for _, alarm := range n.Alarms {
 		fmt.Fprintf(w, "alarm\t%s: %s\n", strings.TrimSpace(alarm.Kind+" "+alarm.VM), alarm.Text)
 	}

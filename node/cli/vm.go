@@ -149,7 +149,10 @@ func printVM(w *tabwriter.Writer, v api.VM) {
 		fmt.Fprintf(w, "backup\t%s\n", backupSummaryText(*v.Backup))
 	}
 	for _, d := range v.Disks {
-		fmt.Fprintf(w, "disk\t%s, %s, in %s%s\n", d.Name, d.Format, d.Path, displacedText(d))
+		fmt.Fprintf(w, "disk\t%s, %s, in %s%s\n", d.Name, d.Format, d.Path, displacedText(d)+poolsText(d))
+		if d.Warning != "" {
+			fmt.Fprintf(w, "warning\t%s\n", d.Warning)
+		}
 	}
 	if f := v.Filling; f != nil {
 		fmt.Fprintf(w, "filling\t%.0f %% of its disks are local, the rest is streaming from backup %s in %s\n", 100*f.Progress, shortID(f.Backup), f.Place)

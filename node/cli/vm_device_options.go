@@ -54,6 +54,9 @@ func addDeviceOption(options map[string]any, key, value string) error {
 	if value == "" {
 		return fmt.Errorf("%s has no value", key)
 	}
+	if key == "replica-pool" {
+		key = "replica_pool"
+	}
 	if key == "forward" || key == "ip" {
 		list, _ := options[key].([]string)
 		options[key] = append(list, value)

@@ -19,7 +19,7 @@ func TestNewerBackupRecordWins(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer db.Close()
-	x := NewPeerRecordSyncer(db, NewMembers(db, "a", ""), slog.New(slog.DiscardHandler))
+	x := NewPeerRecordSyncer(db, NewMembers(db, "a"), slog.New(slog.DiscardHandler))
 	x.members.identity = &transport.TLSIdentity{}
 	x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeAdminState, map[string][]records.DivergedDisks) { return NodeAdminState{}, nil }
 	at := func(seconds int, url string) records.BackupCatalogEntry {

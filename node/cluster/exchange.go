@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"vmctl/ha/scheduler"
+	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/task"
 	"vmctl/node/transport"
@@ -66,6 +68,19 @@ type NodeInfo struct {
 	QEMU        host.QEMUCapabilities `msgpack:"qemu,omitempty"`      // what the node's QEMU offers to guests
 	Alarm       string                `msgpack:"alarm"`               // text of an active alarm that blocks automatic migration to the node
 	Running     []string              `msgpack:"running"`             // UUIDs of the guests running on the node
+	// Paths lists all of the node's addresses if it has several. Addr is then the first of them.
+	Paths []transport.Path `msgpack:"paths,omitempty"`
+	// Uplinks holds the state of each of the node's bridges whose uplink is down, or has been lately.
+	// It is meaningful only if WatchesUplinks is set.
+	Uplinks        scheduler.Uplinks `msgpack:"uplinks,omitempty"`
+	WatchesUplinks bool              `msgpack:"watches_uplinks,omitempty"`
+	// Pools lists the node's storage pools. It is empty for an older agent. ReplicaPools has an entry
+	// for each guest of which the node has a replica, by UUID. The entry gives the pool of each disk that
+	// is not at its default path.
+	Pools        pool.Statuses                `msgpack:"pools,omitempty"`
+	ReplicaPools map[string]map[string]string `msgpack:"replica_pools,omitempty"`
+	// ChecksReplicas is set if the node serves records.PurposeReplicaCheck.
+	ChecksReplicas bool `msgpack:"checks_replicas,omitempty"`
 	// Standbys holds, for each guest of which the node has a replica, the state of the QEMU process
 	// that waits to resume the guest. The key is the guest's UUID.
 	Standbys map[string]records.StandbyStatus `msgpack:"standbys,omitempty"`
@@ -225,7 +240,8 @@ func (x *PeerRecordSyncer) ServeSync(_ context.Context, conn *wire.Conn, _ wire.
 
 // updatePeerAddr stores the peer's address, which may change with its configuration.
 func (x *PeerRecordSyncer) updatePeerAddr(theirs PeerSyncMessage, conn *wire.Conn) {
-	if err := x.members.UpdateMemberAddr(theirs.State.Node, theirs.Node.Addr, conn.RemoteAddr()); err != nil {
+	err := x.members.UpdateMemberAddr(theirs.State.Node, theirs.Node.Addr, conn.RemoteAddr())
+	if err = errors.Join(err, x.members.updateMemberPaths(theirs.State.Node, theirs.Node.Paths)); err != nil {
 		x.log.Warn("cannot store the peer's address", "error", err)
 	}
 }

@@ -19,7 +19,7 @@ func TestNoMergeAfterLeaving(t *testing.T) {
 	}
 	defer db.Close()
 	var added []string
-	x := NewPeerRecordSyncer(db, NewMembers(db, "a", ""), slog.New(slog.DiscardHandler))
+	x := NewPeerRecordSyncer(db, NewMembers(db, "a"), slog.New(slog.DiscardHandler))
 	x.OnGuestRecord = func(id string, _ records.Guest) { added = append(added, id) }
 	x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeAdminState, map[string][]records.DivergedDisks) { return NodeAdminState{}, nil }
 	message := PeerSyncMessage{Guests: map[string]records.Guest{"g": {Epoch: 1, Version: 1}}}

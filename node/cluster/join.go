@@ -76,7 +76,7 @@ func (m *Members) AdmitJoiningNode(request transport.JoinRequest, from net.Addr,
 		return transport.JoinReply{}, err
 	}
 	record := m.record
-	record.Members = []Member{{Name: m.self, Addr: m.addr, Told: m.addr}, {Name: request.Node, Addr: resolveAdvertised(request.Addr, from), Told: request.Addr}}
+	record.Members = []Member{m.ownMember(), {Name: request.Node, Addr: resolveAdvertised(request.Addr, from), Told: request.Addr, Paths: request.Paths}}
 	record.Joins++
 	extra, err := msgpack.Marshal(joinExtra{record.Members, record.Witnesses, record.Joins, quorumMode})
 	if err != nil {
@@ -113,7 +113,7 @@ func (m *Members) useToken(hash, node string) error {
 // the connection.
 func resolveAdvertised(advertised string, from net.Addr) string {
 	_, port, err := net.SplitHostPort(advertised)
-	if err != nil || !hasWildcardHost(advertised) {
+	if err != nil || !transport.HasWildcardHost(advertised) {
 		return advertised
 	}
 	seen, _, err := net.SplitHostPort(from.String())
@@ -121,13 +121,6 @@ func resolveAdvertised(advertised string, from net.Addr) string {
 		return advertised
 	}
 	return net.JoinHostPort(seen, port)
-}
-
-// hasWildcardHost reports whether the host of addr is empty or unspecified, such as 0.0.0.0.
-func hasWildcardHost(addr string) bool {
-	host, _, err := net.SplitHostPort(addr)
-	ip := net.ParseIP(host)
-	return err == nil && (host == "" || ip != nil && ip.IsUnspecified())
 }
 
 // isOwnAddr reports whether addr refers to this node, which listens on own. That is the case if
@@ -161,7 +154,7 @@ func (m *Members) Join(ctx context.Context, memberAddr, tokenText string) (ha.Ti
 		return "", model.Errorf(model.Conflict, "join through %s: this agent does not listen for a peer", memberAddr).
 			WithHint("Start the agent with --listen ADDR:PORT.")
 	}
-	if isOwnAddr(memberAddr, m.addr) {
+	if slices.ContainsFunc(m.paths, func(own transport.Path) bool { return isOwnAddr(memberAddr, own.Addr) }) {
 		return "", model.Errorf(model.Unreachable, "join through %s: that is the address of this node itself", memberAddr).
 			WithHint("Give the address of the other node, where the token is from.")
 	}
@@ -169,7 +162,7 @@ func (m *Members) Join(ctx context.Context, memberAddr, tokenText string) (ha.Ti
 	if err != nil {
 		return "", model.Errorf(model.Usage, "%v", err)
 	}
-	id, extraBytes, err := transport.JoinCluster(ctx, memberAddr, token, m.self, m.addr)
+	id, extraBytes, err := transport.JoinCluster(ctx, memberAddr, token, m.self, m.addr, m.OwnPaths()...)
 	if err != nil {
 		return "", ConnectErrorWithHint(err, "Check that the agent there runs, that `listen` is set in its /etc/vmctl/vmctl.yaml, and that the port is open.", "Get a token with `vmctl cluster token` on the node with that address.")
 	}
@@ -212,7 +205,7 @@ func (m *Members) SetPeerAddr(ctx context.Context, addr string) error {
 // preferDialedAddr returns the advertised address, or the address just dialed if the advertised one
 // is invalid or has a wildcard host.
 func preferDialedAddr(advertised, dialed string) string {
-	if _, _, err := net.SplitHostPort(advertised); err != nil || hasWildcardHost(advertised) {
+	if _, _, err := net.SplitHostPort(advertised); err != nil || transport.HasWildcardHost(advertised) {
 		return dialed
 	}
 	return advertised

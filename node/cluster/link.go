@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"net"
 
 	"vmctl/node/lease"
 	"vmctl/snapshot/wire"
@@ -19,10 +20,13 @@ type PeerLink struct {
 // owns the guest, and its owner otherwise.
 func (l PeerLink) PartnerOf(guest string) (nodeName string) { return l.Members.PartnerOf(guest) }
 
-// Dial opens a connection to the named node for the given purpose.
+// Dial opens a connection for replication to the named node.
 func (l PeerLink) Dial(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
-	return l.Members.Dial(ctx, node, purpose, guest, opts)
+	return l.Members.DialBulk(ctx, node, purpose, guest, opts)
 }
+
+// HasBetterPath reports whether replication should leave its connection to remote for another path.
+func (l PeerLink) HasBetterPath(remote net.Addr) bool { return l.Members.HasBetterPath(remote) }
 
 // SyncRecords synchronizes the guest records with the named node.
 func (l PeerLink) SyncRecords(ctx context.Context, node string) error {

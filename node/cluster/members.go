@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -13,11 +12,9 @@ import (
 	"github.com/google/uuid"
 
 	"vmctl/ha"
-	"vmctl/node/lease"
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 	"vmctl/store"
 )
 
@@ -31,7 +28,10 @@ func IsValidNodeOrClusterName(name string) bool { return namePattern.MatchString
 type Members struct {
 	db   *store.DB
 	self string
-	addr string // address that this node advertises to its peer
+	addr string // preferred address that this node advertises to its peer
+	// paths are all advertised addresses.
+	paths    []transport.Path
+	observed pathTable
 
 	mu         sync.Mutex
 	record     MembershipRecord
@@ -39,10 +39,14 @@ type Members struct {
 	dialFailed bool                   // the last dial of the peer got no answer
 }
 
-// NewMembers returns the cluster membership of this node, given its name and the address that it
+// NewMembers returns the cluster membership of this node, given its name and the paths that it
 // advertises. Call Load to read the stored state.
-func NewMembers(db *store.DB, selfName, advertisedAddr string) *Members {
-	return &Members{db: db, self: selfName, addr: advertisedAddr}
+func NewMembers(db *store.DB, selfName string, advertised ...transport.Path) *Members {
+	m := &Members{db: db, self: selfName, paths: advertised}
+	if len(advertised) > 0 {
+		m.addr = advertised[0].Addr
+	}
+	return m
 }
 
 // NotInClusterError returns the API error for an operation that requires a cluster.
@@ -68,7 +72,12 @@ func (m *Members) Load() error {
 	if m.identity, err = transport.ParseTLSIdentity(row.Value.Identity); err != nil {
 		return err
 	}
-	return m.UpdateMemberAddr(m.self, m.addr, nil)
+	return errors.Join(m.UpdateMemberAddr(m.self, m.addr, nil), m.updateMemberPaths(m.self, m.OwnPaths()))
+}
+
+// ownMember returns this node's entry in the membership record.
+func (m *Members) ownMember() Member {
+	return Member{Name: m.self, Addr: m.addr, Told: m.addr, Paths: m.OwnPaths()}
 }
 
 // save stores record durably and then makes it current. The caller must hold m.mu.
@@ -143,7 +152,7 @@ func (m *Members) UpdateMemberAddr(memberName, advertisedAddr string, from net.A
 	if i < 0 || advertisedAddr == "" {
 		return nil
 	}
-	if old := m.record.Members[i]; old.Told == advertisedAddr && !(m.dialFailed && from != nil && hasWildcardHost(advertisedAddr) && old.Addr != resolveAdvertised(advertisedAddr, from)) {
+	if old := m.record.Members[i]; old.Told == advertisedAddr && !(m.dialFailed && from != nil && transport.HasWildcardHost(advertisedAddr) && old.Addr != resolveAdvertised(advertisedAddr, from)) {
 		return nil
 	}
 	record := m.record
@@ -153,7 +162,7 @@ func (m *Members) UpdateMemberAddr(memberName, advertisedAddr string, from net.A
 	member.Told = advertisedAddr
 	// A wildcard host, such as 0.0.0.0, cannot be dialed. If the member's first advertisement has
 	// one, keep the stored address, at which this node has already reached the member.
-	if addr := advertisedAddr; from == nil || !hasWildcardHost(advertisedAddr) {
+	if addr := advertisedAddr; from == nil || !transport.HasWildcardHost(advertisedAddr) {
 		member.Addr = addr
 	} else if known {
 		member.Addr = resolveAdvertised(advertisedAddr, from)
@@ -168,21 +177,6 @@ func (m *Members) CheckIsMember(nodeName string) error {
 		return fmt.Errorf("node %q has left this cluster: %w", nodeName, transport.ErrUntrusted)
 	}
 	return nil
-}
-
-// Dial opens a connection to the named node for the given purpose. The node must be the current
-// peer, and must present a certificate for that name.
-func (m *Members) Dial(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
-	to, ok := m.Peer()
-	if !ok || to.Name != node {
-		return nil, model.Errorf(model.Unreachable, "this node has no peer")
-	}
-	conn, err := m.Identity().Dial(ctx, transport.DialTarget{Name: to.Name, Addr: to.Addr}, purpose, guest, opts)
-	var refused *wire.RefusedError
-	m.mu.Lock()
-	m.dialFailed = err != nil && !errors.As(err, &refused)
-	m.mu.Unlock()
-	return conn, err
 }
 
 func (m *Members) CreateCluster(name string) error {
@@ -203,7 +197,7 @@ func (m *Members) CreateCluster(name string) error {
 	if err != nil {
 		return err
 	}
-	return m.save(MembershipRecord{Identity: id.Credentials, Members: []Member{{Name: m.self, Addr: m.addr, Told: m.addr}}})
+	return m.save(MembershipRecord{Identity: id.Credentials, Members: []Member{m.ownMember()}})
 }
 
 // Witness returns the witness with the given ID and reports whether it exists.
@@ -249,21 +243,6 @@ func (m *Members) AddWitnesses(witnesses []Witness) error {
 		return nil
 	}
 	return m.save(record)
-}
-
-// DialVoter opens a connection for lease messages to the peer or to a witness.
-func (m *Members) DialVoter(ctx context.Context, to ha.NodeID) (*wire.Conn, error) {
-	record, id := m.MembershipAndTLSIdentity()
-	if id == nil {
-		return nil, transport.ErrNoCluster
-	}
-	if w, ok := record.Witness(to); ok {
-		return id.Dial(ctx, transport.DialTarget{Addr: w.Addr, Fingerprint: w.Fingerprint}, lease.ConnectionPurpose, "", lease.WitnessConnOptions())
-	}
-	if other, ok := record.PeerOf(m.self); ok && other.Name == string(to) {
-		return id.Dial(ctx, transport.DialTarget{Name: other.Name, Addr: other.Addr}, lease.ConnectionPurpose, "", lease.ConnOptions())
-	}
-	return nil, fmt.Errorf("connect to %s: its address is not known yet: %w", to, transport.ErrUnreachable)
 }
 
 // Leave takes this node out of its cluster, in one durable transaction. It deletes the membership

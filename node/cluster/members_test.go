@@ -23,7 +23,7 @@ func TestWildcardPeerChangesAddress(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer db.Close()
-	m := NewMembers(db, "a", "127.0.0.1:7440")
+	m := NewMembers(db, "a", transport.Path{Addr: "127.0.0.1:7440"})
 	if err := m.CreateCluster("shop"); err != nil {
 		t.Fatal(err)
 	}
@@ -70,7 +70,7 @@ func TestDialRefusesUnknownNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close() // the listener never answers, so a dial that is wrongly attempted fails as unreachable
-	m := NewMembers(db, "a", "127.0.0.1:7440")
+	m := NewMembers(db, "a", transport.Path{Addr: "127.0.0.1:7440"})
 	check := func(when, peer string) {
 		t.Helper()
 		if got := m.PartnerOf("guest"); got != peer {

@@ -24,6 +24,8 @@ type Member struct {
 	Addr string `msgpack:"addr"`
 	// Told is the address that the node last advertised, which may have a wildcard host.
 	Told string `msgpack:"told,omitempty"`
+	// Paths lists all of the node's addresses if it has several, and is empty otherwise. See AllPaths.
+	Paths []transport.Path `msgpack:"paths,omitempty"`
 }
 
 type Witness struct {

@@ -22,7 +22,7 @@ func TestSettingsSync(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { db.Close() })
-		x := NewPeerRecordSyncer(db, NewMembers(db, "a", ""), log)
+		x := NewPeerRecordSyncer(db, NewMembers(db, "a"), log)
 		x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeAdminState, map[string][]records.DivergedDisks) { return NodeAdminState{}, nil }
 		x.members.identity = &transport.TLSIdentity{}
 		return x, records.Settings[int]{DB: db, Kind: "k", NotifyPeer: func() {}}

@@ -51,7 +51,7 @@ func (f *diskFullHandler) onRunState(ctx context.Context, runState vm.RunState) 
 	if time.Since(f.lastRetry) > 2*maxRetryDelay {
 		f.backoff = 0
 	}
-	f.host.Alarms.RaiseOrClear("disk-error", name, runState == vm.StateIOError, fmt.Sprintf("%s is paused, because this host could not write to its disk. %s", name, advice))
+	f.host.Alarms.RaiseOrClear("disk-error", name, runState == vm.StateIOError, fmt.Sprintf("%s is paused, because this host could not read or write its disk. %s", name, advice))
 }
 
 // retryWrite continues the guest once there is free space, unless the user has paused it or it is

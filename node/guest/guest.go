@@ -16,6 +16,7 @@ import (
 	"vmctl/node/replication"
 	"vmctl/node/run"
 	"vmctl/node/state"
+	"vmctl/node/task"
 	"vmctl/snapshot"
 	"vmctl/store"
 	"vmctl/vm"
@@ -35,6 +36,9 @@ type NodeDeps struct {
 	Secondary *replication.SecondaryService
 	Primary   *replication.PrimaryDeps
 	State     state.NodeDeps
+	// DiskTimeout is how long a disk request may hang before the disk counts as failed. Zero means
+	// DefaultDiskTimeout.
+	DiskTimeout time.Duration
 	// Snapshots is this node's local snapshot store.
 	Snapshots *snapshot.LocalStore
 	// OpenBackupStore opens the snapshot store of a backup target.
@@ -138,6 +142,7 @@ func (g *Guest) runAsPeer(ctx context.Context) {
 		g.Primary.RecordUnobservedQEMUExit()
 	}
 	g.markProbed()
+	defer task.Start(roleCtx, g.alarmUntilResynced)()
 	g.Secondary.Run(roleCtx)
 }
 

@@ -343,9 +343,9 @@ func (a *Manager) NewGuestFromFiles(spec vm.Spec, local records.LocalState) *Gue
 // NewGuest returns a new Guest. The Manager does not know the guest until it is passed to Add.
 func (a *Manager) NewGuest(spec vm.Spec) *Guest { return a.NewGuestAtEpoch(spec, 1) }
 
-// NewGuestAtEpoch returns a new Guest that reuses the UUID of a removed guest. epoch must be higher
-// than all epochs of the removed guest. The Manager does not know the guest until it is passed to
-// Add.
-func (a *Manager) NewGuestAtEpoch(spec vm.Spec, epoch uint64) *Guest {
-	return New(a.host, spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: epoch, Version: 1}, records.LocalState{})
+// NewGuestAtEpoch returns a new Guest that may reuse the UUID of a removed guest. epoch must be higher
+// than all epochs of the removed guest, and is 1 if there was none. pooled lists the disks that are
+// outside the guest's directory. The Manager does not know the guest until it is passed to Add.
+func (a *Manager) NewGuestAtEpoch(spec vm.Spec, epoch uint64, pooled ...records.RelocatedDisk) *Guest {
+	return New(a.host, spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: epoch, Version: 1}, records.LocalState{Moved: pooled})
 }

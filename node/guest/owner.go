@@ -186,6 +186,9 @@ func (g *Guest) storeDesiredState(failover ha.TakeOver) error {
 // durably marked outdated first, because the guest's writes will not be replicated right away.
 func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	name := g.Name()
+	if err := g.failOverIfDiskUnusable(ctx); err != nil {
+		return nil, err
+	}
 	// Mark the replica outdated even for an unprotected guest. The guest may have been protected
 	// until recently, and the peer could take it over until the peer or the witness has learned of
 	// the change. After that, OutdatePeerReplica returns immediately.

@@ -2,6 +2,7 @@ package guest
 
 import (
 	"context"
+	"fmt"
 	"reflect"
 	"sync"
 	"time"
@@ -26,6 +27,7 @@ type StartPlanner struct {
 	RecordSyncer *cluster.PeerRecordSyncer
 	Journal      *events.Journal
 	Alarms       *events.Alarms
+	Uplinks      *cluster.UplinkMonitor
 
 	scheduler *scheduler.RecoveryPlanner
 
@@ -184,6 +186,7 @@ func (p *StartPlanner) observe(ctx context.Context) {
 		p.peer = peer
 		changes = append(changes, peer)
 	}
+	uplinks, _ := p.Uplinks.States()
 	nodeAlarm, guestAlarms := p.Alarms.MigrationBlockers()
 	if health := (scheduler.LocalNodeAlarmReport{Alarm: nodeAlarm}); health != p.health {
 		p.health = health
@@ -191,7 +194,11 @@ func (p *StartPlanner) observe(ctx context.Context) {
 		p.RecordSyncer.TriggerSync()
 	}
 	for _, g := range p.Guests.List() {
-		if text := guestAlarms[g.Name()]; g.State().AlarmText() != text {
+		text := guestAlarms[g.Name()]
+		if bridge := scheduler.WorseOnPeer(g.Spec().Bridges(), uplinks, info.Uplinks); bridge != "" && text == "" {
+			text = fmt.Sprintf("on node %s, %s", other.Name, cluster.UplinkText(bridge, info.Uplinks[bridge]))
+		}
+		if g.State().AlarmText() != text {
 			g.SetAlarmText(text)
 		}
 	}

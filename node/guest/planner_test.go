@@ -21,6 +21,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
 	"vmctl/node/task"
+	"vmctl/node/transport"
 	"vmctl/store"
 	"vmctl/vm"
 	"vmctl/vm/guard"
@@ -46,7 +47,7 @@ func withPlanner(t *testing.T, test func(*testing.T, *plannerFixture)) {
 		db, log := eventstest.OpenDB(t, filepath.Join(dir, "db")), slog.New(slog.DiscardHandler)
 		t.Cleanup(func() { _ = db.Close() })
 
-		f.Members = cluster.NewMembers(db, "a", "a:7440")
+		f.Members = cluster.NewMembers(db, "a", transport.Path{Addr: "a:7440"})
 		f.must(f.Members.CreateCluster("pair"))
 		record, _ := f.Members.MembershipAndTLSIdentity()
 		record.Members = []cluster.Member{{Name: "a"}, {Name: "b"}}

@@ -28,6 +28,8 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	g.host.Alarms.RaiseOrClear(alarmStart, g.Name(), false, "")
 	tasksCtx, cancel := context.WithCancel(ctx)
 	var tasks sync.WaitGroup
+	disks := g.newDiskWatcher(ctx, m)
+	tasks.Go(func() { disks.run(tasksCtx) })
 	tasks.Go(func() {
 		if g.awaitMemory(tasksCtx, m) {
 			g.Primary.Replicate(tasksCtx, m)
@@ -59,6 +61,7 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	if exited {
 		g.Primary.RecordQEMUExit(exit)
 	}
+	g.endDiskWatch(exited)
 	g.EndQEMUSupervision(exited)
 	if exited {
 		sweep(g)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -42,36 +43,46 @@ const (
 var errLeaseTimeChanged = errors.New("the lease duration has changed")
 
 // VoterLinks holds the connections that carry the lease protocol's messages to and from the other
-// voters: the peer and the witness. Sending never blocks: a message is dropped if its queue is full
+// voters: the peer and the witness. If there are several paths to the peer, every message is sent
+// on all of them, and the protocol discards the duplicates. Sending never blocks: a message is dropped if its queue is full
 // or its connection is down, which the protocol tolerates.
 type VoterLinks struct {
-	dial    func(ctx context.Context, to ha.NodeID) (*wire.Conn, error)
+	dial    func(ctx context.Context, to ha.NodeID, path int) (*wire.Conn, error)
 	deliver func(ha.Message)
-	status  func(to ha.NodeID, up bool)
+	status  func(to ha.NodeID, path int, up bool)
 	log     *slog.Logger
 	ctx     context.Context // closes the outgoing links when done
 
 	// LeaseDuration returns the lease duration. If it is nil, the default applies. It must be set
 	// before the first Send.
 	LeaseDuration func() time.Duration
+	// PathCount returns the number of paths to a voter. If it is nil, every voter has one. It must be
+	// set before the first Send.
+	PathCount func(to ha.NodeID) int
 
 	tasks sync.WaitGroup
 
 	mu       sync.Mutex
 	closed   bool // no new links may be opened
-	outgoing map[ha.NodeID]*sendQueue
-	incoming map[ha.NodeID]*sendQueue
+	outgoing map[link]*sendQueue
+	incoming map[ha.NodeID][]*sendQueue
+}
+
+// link identifies an outgoing connection: the voter, and the index of the path to it.
+type link struct {
+	to   ha.NodeID
+	path int
 }
 
 // NewVoterLinks returns a set of lease connections, none of which is open yet. dial connects to the
 // peer or a witness. deliver receives every incoming message, and status is called when an outgoing
 // connection comes up or goes down. deliver and status must not block. A witness never dials, so it
 // passes nil for dial and status. The connections close in the background when ctx is done.
-func NewVoterLinks(ctx context.Context, dial func(context.Context, ha.NodeID) (*wire.Conn, error),
-	deliver func(ha.Message), status func(ha.NodeID, bool), log *slog.Logger) *VoterLinks {
+func NewVoterLinks(ctx context.Context, dial func(ctx context.Context, to ha.NodeID, path int) (*wire.Conn, error),
+	deliver func(ha.Message), status func(to ha.NodeID, path int, up bool), log *slog.Logger) *VoterLinks {
 	return &VoterLinks{
 		ctx: ctx, dial: dial, deliver: deliver, status: status, log: log,
-		outgoing: map[ha.NodeID]*sendQueue{}, incoming: map[ha.NodeID]*sendQueue{},
+		outgoing: map[link]*sendQueue{}, incoming: map[ha.NodeID][]*sendQueue{},
 	}
 }
 
@@ -100,57 +111,72 @@ func newSendQueue() *sendQueue {
 	return &sendQueue{queue: make(chan queuedMessage, sendQueueSize), used: time.Now()}
 }
 
-// Send queues a message for the given node or witness. A request goes over an outgoing connection,
-// which Send opens if necessary. A reply goes over the connection that the recipient opened, and is
-// dropped if there is none.
+// push queues a message, unless the queue is full. The caller must hold VoterLinks.mu.
+func (q *sendQueue) push(message ha.Message) {
+	q.used = time.Now()
+	select {
+	case q.queue <- queuedMessage{message, q.used}:
+	default:
+	}
+}
+
+// Send queues a message for the given node or witness. A request goes over the outgoing connections,
+// which Send opens if necessary. A reply goes over the connections that the recipient opened, and is
+// dropped if there are none.
 func (l *VoterLinks) Send(to ha.NodeID, message ha.Message) {
+	paths := 1
+	if l.PathCount != nil {
+		paths = l.PathCount(to)
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	table := l.outgoing
 	if isReply(message) {
-		table = l.incoming
-	}
-	out := table[to]
-	if out == nil {
-		if isReply(message) || l.closed || l.dial == nil {
-			return
+		for _, out := range l.incoming[to] {
+			out.push(message)
 		}
-		out = newSendQueue()
-		out.dialed = true
-		l.outgoing[to] = out
-		l.tasks.Go(func() { l.maintainLink(to, out) })
+		return
 	}
-	out.used = time.Now()
-	select {
-	case out.queue <- queuedMessage{message, out.used}:
-	default:
+	for path := range paths {
+		target := link{to, path}
+		out := l.outgoing[target]
+		if out == nil {
+			if l.closed || l.dial == nil {
+				return
+			}
+			out = newSendQueue()
+			out.dialed = true
+			l.outgoing[target] = out
+			l.tasks.Go(func() { l.maintainLink(target, out) })
+		}
+		out.push(message)
 	}
 }
 
 // maintainLink keeps a connection open to the peer or a witness, and redials after failures. It
 // returns when no message has been sent for linkIdleTimeout.
-func (l *VoterLinks) maintainLink(to ha.NodeID, out *sendQueue) {
+func (l *VoterLinks) maintainLink(target link, out *sendQueue) {
+	to, path := target.to, target.path
 	defer func() {
 		l.mu.Lock()
-		delete(l.outgoing, to)
+		delete(l.outgoing, target)
 		l.mu.Unlock()
 	}()
 	var last string
 	delay := minRedialDelay
 	for l.ctx.Err() == nil && !l.isIdle(out) {
-		conn, err := l.dial(l.ctx, to)
+		conn, err := l.dial(l.ctx, to, path)
 		if err == nil {
 			last, delay = "", minRedialDelay
 			l.scaleTimeouts(conn)
-			l.status(to, true)
+			l.status(to, path, true)
 			err = l.runConn(conn, to, out)
-			l.status(to, false)
+			l.status(to, path, false)
 		}
 		if l.ctx.Err() != nil {
 			return
 		}
 		if text := err.Error(); text != last {
-			l.log.Info("the lease connection is down", "to", to, "error", text)
+			l.log.Info("the lease connection is down", "to", to, "path", path, "error", text)
 			last = text
 		}
 		select {
@@ -264,11 +290,11 @@ func (l *VoterLinks) Serve(_ context.Context, conn *wire.Conn, hello wire.Hello)
 	conn.SetTimeouts(peerTimeout, peerTimeout)
 	from, out := ha.NodeID(hello.Node), newSendQueue()
 	l.mu.Lock()
-	l.incoming[from] = out
+	l.incoming[from] = append(l.incoming[from], out)
 	l.mu.Unlock()
 	err := l.runConn(conn, from, out)
 	l.mu.Lock()
-	if l.incoming[from] == out {
+	if l.incoming[from] = slices.DeleteFunc(l.incoming[from], func(q *sendQueue) bool { return q == out }); len(l.incoming[from]) == 0 {
 		delete(l.incoming, from)
 	}
 	l.mu.Unlock()

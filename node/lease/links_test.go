@@ -29,9 +29,9 @@ type endpoint struct {
 
 func newEndpoint(ctx context.Context) *endpoint {
 	e := &endpoint{}
-	e.VoterLinks = NewVoterLinks(ctx, func(ctx context.Context, to ha.NodeID) (*wire.Conn, error) { return e.dial(ctx, to) },
+	e.VoterLinks = NewVoterLinks(ctx, func(ctx context.Context, to ha.NodeID, _ int) (*wire.Conn, error) { return e.dial(ctx, to) },
 		func(m ha.Message) { e.mu.Lock(); e.got = append(e.got, m); e.mu.Unlock() },
-		func(_ ha.NodeID, up bool) { e.mu.Lock(); e.ups = append(e.ups, up); e.mu.Unlock() },
+		func(_ ha.NodeID, _ int, up bool) { e.mu.Lock(); e.ups = append(e.ups, up); e.mu.Unlock() },
 		slog.New(slog.DiscardHandler))
 	return e
 }
@@ -220,7 +220,7 @@ func TestSendNeverWaits(t *testing.T) {
 		}
 		for to, out := range a.outgoing {
 			if len(out.queue) > sendQueueSize {
-				t.Errorf("%s has %d queued messages", to, len(out.queue))
+				t.Errorf("%v has %d queued messages", to, len(out.queue))
 			}
 		}
 	})
@@ -356,5 +356,30 @@ func TestWitnessTimeout(t *testing.T) {
 	if WitnessConnOptions().ReadTimeout < quiet+timing.Lease/10 || again > timing.Lease*3/4 {
 		t.Errorf("read timeout %s: heartbeats are sent every %s, and the link is redialled after %s with a lease of %s",
 			WitnessConnOptions().ReadTimeout, quiet, again, timing.Lease)
+	}
+}
+
+// TestEveryPathCarriesEveryMessage checks that a dead path delays nothing on the other.
+func TestEveryPathCarriesEveryMessage(t *testing.T) {
+	for dead, want := range []int{1, 1, 2} {
+		inBubble(t, func(t *testing.T, ctx context.Context) {
+			a, b := newEndpoint(ctx), newEndpoint(ctx)
+			connect(a, b, "a")
+			a.PathCount = func(ha.NodeID) int { return 2 }
+			a.VoterLinks.dial = func(ctx context.Context, to ha.NodeID, path int) (*wire.Conn, error) {
+				if path == dead {
+					return blackHole(ctx, false)(ctx, to)
+				}
+				time.Sleep(time.Duration(path) * time.Millisecond) // connect counts the dials without a lock
+				return a.dial(ctx, to)
+			}
+			a.Send("b", ha.Heartbeat{From: "a", Boot: 1, Seq: 1})
+			time.Sleep(10 * time.Millisecond)
+			b.Send("a", ha.Ack{From: "b", Boot: 1, Seq: 1})
+			synctest.Wait()
+			if heartbeats, acks := len(b.received()), len(a.received()); heartbeats != want || acks != want {
+				t.Errorf("with path %d dead: %d heartbeats and %d acknowledgements, want %d each", dead, heartbeats, acks, want)
+			}
+		})
 	}
 }

@@ -110,6 +110,17 @@ func (t emitter) node(s api.Status) {
 	for _, a := range s.Node.Alarms {
 		t.gauge("alarm_start_time_seconds", "Time at which an active alarm was raised, as a Unix timestamp.", float64(a.Since.Unix()), labels{{"kind", a.Kind}, {"vm", a.VM}})
 	}
+	for _, p := range s.Node.Pools {
+		pool := labels{{"pool", p.Name}}
+		t.gauge("pool_up", "Whether the storage of a pool is available.", boolValue(p.Problem == ""), pool)
+		if p.Problem == "" {
+			t.gauge("pool_free_bytes", "Free space of a storage pool.", float64(p.FreeBytes), pool)
+			t.gauge("pool_size_bytes", "Size of a storage pool.", float64(p.TotalBytes), pool)
+		}
+	}
+	for _, u := range s.Node.Uplinks {
+		t.gauge("uplink_up", "Whether a bridge that guests use reaches the LAN.", boolValue(u.Up), labels{{"bridge", u.Bridge}})
+	}
 	if s.Cluster == nil {
 		return
 	}
@@ -119,6 +130,9 @@ func (t emitter) node(s api.Status) {
 			continue
 		}
 		t.gauge("peer_up", "Whether the peer is reachable.", boolValue(m.Reachable), labels{{"peer", m.Name}})
+		for _, p := range m.Paths {
+			t.gauge("peer_path_up", "Whether the peer answers heartbeats at one of its addresses.", boolValue(p.Up), labels{{"peer", m.Name}, {"address", p.Addr}})
+		}
 		if m.Fits != nil {
 			t.gauge("peer_fits", "Whether the peer has capacity for all protected guests.", boolValue(*m.Fits), labels{{"peer", m.Name}})
 		}

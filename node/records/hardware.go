@@ -16,7 +16,7 @@ import (
 func HardwareHash(spec vm.Spec) []byte {
 	spec.Protection, spec.Restart, spec.Recovery, spec.Autostart = vm.Protection{}, vm.Restart{}, vm.Recovery{}, false
 	spec.Isolation, spec.Standby, spec.CDROMs = "", nil, vm.WithoutCDMedia(spec.CDROMs)
-	spec.Limits = vm.Limits{}
+	spec.Limits, spec.Disks = vm.Limits{}, vm.WithoutPools(spec.Disks)
 	if spec.CloudInit != nil { // the seed disk's content is not device state
 		spec.CloudInit = new(cloudinit.CloudInit)
 	}

@@ -12,7 +12,15 @@ const (
 	PurposeCheckpoint  = "checkpoint"
 	PurposeBoot        = "boot"  // copies the kernel and initrd, which QEMU needs as files
 	PurposeCompatCheck = "trial" // checks that the secondary's QEMU can load the guest's state
+
+	PurposeReplicaCheck = "replica-check" // checks the replica's storage before a failover for a failed disk
 )
+
+// ReplicaCheckRequest asks whether the guest could run from the replica of the given epoch. A refusal
+// says why not.
+type ReplicaCheckRequest struct {
+	Epoch uint64 `msgpack:"epoch"`
+}
 
 // OpenReplicaRequest is the primary's first message on a replication stream.
 type OpenReplicaRequest struct {
@@ -26,6 +34,9 @@ type OpenReplicaRequest struct {
 	From *SwitchoverPoint `msgpack:"from,omitempty"`
 	// Spec identifies the primary's record of the guest. Older versions do not send it.
 	Spec *GuestRecordRevision `msgpack:"spec,omitempty"`
+	// Pools names, by disk, the pool for a replica that the secondary has yet to create. A disk without
+	// an entry goes to the secondary's default pool.
+	Pools map[string]string `msgpack:"pools,omitempty"`
 }
 
 // GuestRecordRevision identifies one version of a guest's record.

@@ -137,6 +137,9 @@ type LocalState struct {
 	// Standing is set while the running guest is paused to finish moving a disk to another file.
 	// The pause lasts until QEMU has switched to the new file, which this record already names.
 	Standing bool `msgpack:"standing,omitempty"`
+	// DiskFailure says how the storage of a disk has failed while this node owned the guest. Until it is
+	// cleared, the disks may lack any write, and are not the source of a resync.
+	DiskFailure string `msgpack:"disk_failure,omitempty"`
 }
 
 // HasDisks reports whether this node has a replica of the guest's disks, or the disks of an epoch

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -14,6 +15,7 @@ import (
 
 	"vmctl/node/cluster"
 	"vmctl/node/events"
+	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/run"
 	"vmctl/node/state"
@@ -34,6 +36,7 @@ type PrimaryDeps struct {
 	Journal          *events.Journal
 	Alarms           *events.Alarms
 	Peer             Peer
+	Pools            *pool.Manager
 	Compat           *QEMUCompatChecker
 	CompatCheckEnv   vm.QEMUCompatCheckEnv
 	BandwidthArbiter *replica.BandwidthArbiter        // shares the link to the peer among guests
@@ -54,6 +57,8 @@ type Peer interface {
 	// no such node.
 	PartnerOf(guest string) string
 	Dial(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error)
+	// HasBetterPath reports whether a connection to remote should be replaced by one on another path.
+	HasBetterPath(remote net.Addr) bool
 	// SyncRecords synchronizes the guest records with the named node.
 	SyncRecords(ctx context.Context, node string) error
 	// IsReachable reports whether the lease core receives the peer's heartbeats.
@@ -239,7 +244,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 	s.host.Alarms.RaiseOrClear(alarmProtection, name, false, "")
 	defer task.Start(ctx, func(ctx context.Context) { s.watchCheckpoints(ctx, protector) })()
 	retry, mirrored, streak := minRetryDelay, s.adoptMirror(ctx, m, protector), failureStreak{}
-	for ctx.Err() == nil {
+	for s.awaitHealthyDisks(ctx) == nil && ctx.Err() == nil {
 		began, unreachable := time.Now(), !s.host.Peer.IsReachable()
 		if !mirrored {
 			err = s.startMirror(ctx, m, protector)
@@ -258,6 +263,10 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 		}
 		if ctx.Err() != nil {
 			return
+		}
+		if errors.Is(err, errBetterPath) {
+			s.leavePath(ctx, m)
+			continue
 		}
 		if time.Since(began) > maxRetryDelay {
 			retry = minRetryDelay
@@ -278,8 +287,14 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// markOutdated durably marks the peer's replica as outdated.
+// markOutdated durably marks the peer's replica as outdated. It first waits while the guest's own
+// disks are in trouble, unless the replica is outdated already.
 func (s *Primary) markOutdated(ctx context.Context) error {
+	if !s.guest.State().IsReplicaOutdatedConfirmed() {
+		if err := s.awaitHealthyDisks(ctx); err != nil {
+			return fmt.Errorf("keep the replica in sync while a disk of the guest has failed or hangs: %w", err)
+		}
+	}
 	return s.guest.OutdatePeerReplica(ctx, s.host.Runner.Core)
 }
 
@@ -361,6 +376,9 @@ func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkp
 			fail(err)
 		}
 	})()
+	var remote atomic.Pointer[net.Addr]
+	defer task.Start(ctx, func(ctx context.Context) { s.watchForBetterPath(ctx, &remote, fail) })()
+	defer task.Start(ctx, func(ctx context.Context) { s.abortResyncOnDiskFailure(ctx, fail) })()
 	dial := func(purpose string) checkpoint.DialFunc {
 		return func(ctx context.Context) (checkpoint.Stream, mirror.ReplicaInfo, error) {
 			if purpose == records.PurposeCheckpoint || !p.HasCheckpoints() {
@@ -369,21 +387,30 @@ func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkp
 			if err := context.Cause(ctx); err != nil {
 				return nil, mirror.ReplicaInfo{}, err
 			}
-			return s.openReplication(ctx, m, purpose)
+			conn, info, err := s.openReplication(ctx, m, purpose)
+			if err != nil {
+				return nil, info, err
+			}
+			remote.CompareAndSwap(nil, new(conn.RemoteAddr()))
+			return conn, info, nil
 		}
 	}
 	s.beginAttempt(state.Resync)
-	return p.ReplicateOverLink(ctx, dial(records.PurposeDisks), dial(records.PurposeCheckpoint), s.interval)
+	err := p.ReplicateOverLink(ctx, dial(records.PurposeDisks), dial(records.PurposeCheckpoint), s.interval)
+	if errors.Is(context.Cause(ctx), errBetterPath) && !errors.Is(err, checkpoint.ErrSwitchedOver) && !errors.Is(err, vm.ErrMirrorJobFailed) {
+		return errBetterPath
+	}
+	return err
 }
 
 // openReplication opens one stream to the peer's replica.
-func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose string) (checkpoint.Stream, mirror.ReplicaInfo, error) {
+func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose string) (*wire.Conn, mirror.ReplicaInfo, error) {
 	conn, err := s.dial(ctx, purpose, wire.Options{WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return nil, mirror.ReplicaInfo{}, err
 	}
 	now := s.guest.State()
-	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{Epoch: m.Epoch, Disks: s.disks, From: now.LocalState().From, Spec: now.Record().Revision()})
+	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{Epoch: m.Epoch, Disks: s.disks, From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.replicaPools()})
 	if err != nil {
 		return nil, mirror.ReplicaInfo{}, err
 	}

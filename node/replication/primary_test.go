@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"strings"
 	"testing"
@@ -31,6 +32,7 @@ func (p *silentPeer) Dial(context.Context, string, string, string, wire.Options)
 	return nil, errors.New("nobody answers")
 }
 func (p *silentPeer) SyncRecords(context.Context, string) error { return errors.New("nobody answers") }
+func (p *silentPeer) HasBetterPath(net.Addr) bool               { return false }
 func (p *silentPeer) IsReachable() bool                         { return p.reachable }
 func (p *silentPeer) Info() cluster.NodeInfo                    { return p.info }
 

@@ -12,6 +12,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/events"
+	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/run"
 	"vmctl/node/state"
@@ -29,6 +30,7 @@ type SecondaryService struct {
 	Runner  *run.Runner
 	Journal *events.Journal
 	RAMDir  string
+	Pools   *pool.Manager
 	Compat  *QEMUCompatStateLoader
 	// PartnerOf returns the name of the node with which this node shares a guest. That node either
 	// owns the guest or holds its replica.
@@ -70,6 +72,8 @@ type Secondary struct {
 	opened    map[string]os.FileInfo // the images as last opened, by path; guarded by replicaMu
 
 	firstCheckpoint chan struct{} // signals that a first checkpoint is on its way; capacity 1
+	storageFailure  atomic.Value  // a string that says how the replica's storage has failed; unset or "" if it works
+	lastDiverged    atomic.Value  // the last result of LastKnownDivergedDisks
 	servedBytes     atomic.Int64  // bytes of memory served in post-copy migrations
 }
 
@@ -93,6 +97,7 @@ func (s *Secondary) Run(ctx context.Context) {
 		defer task.Start(ctx, s.openWhenMounted)()
 	}
 	defer task.Start(ctx, s.watchPrerequisites)()
+	defer task.Start(ctx, s.watchStorage)()
 	defer task.Start(ctx, s.maintainStandby)()
 	ticker := time.NewTicker(replicaPollInterval)
 	defer ticker.Stop()

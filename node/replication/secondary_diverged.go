@@ -2,6 +2,7 @@ package replication
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -55,6 +56,23 @@ func (s *Secondary) ListDivergedDisks() ([]records.DivergedDisks, error) {
 	}
 	slices.SortFunc(list, func(a, b records.DivergedDisks) int { return cmp.Compare(b.Epoch, a.Epoch) })
 	return list, nil
+}
+
+// listTimeout limits LastKnownDivergedDisks.
+const listTimeout = 2 * time.Second
+
+// LastKnownDivergedDisks is like ListDivergedDisks, but returns the previous list if the storage hangs.
+// The node's status and its exchanges with the peer must not wait for a dead mount.
+func (s *Secondary) LastKnownDivergedDisks() ([]records.DivergedDisks, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), listTimeout)
+	defer cancel()
+	list, err := disk.WithinDeadline(ctx, filepath.Join(s.guest.Layout.State, divergedDirPrefix), s.ListDivergedDisks)
+	if errors.Is(err, disk.ErrNoAnswer) {
+		list, _ = s.lastDiverged.Load().([]records.DivergedDisks)
+		return slices.Clone(list), nil
+	}
+	s.lastDiverged.Store(slices.Clone(list))
+	return list, err
 }
 
 // statDiverged fills in k from its directory. k.Since becomes the directory's ctime, which is when

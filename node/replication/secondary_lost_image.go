@@ -46,11 +46,14 @@ func (s *Secondary) lostImages() (lost []string) {
 		return nil
 	}
 	for path, was := range s.opened {
-		if now, err := os.Stat(path); errors.Is(err, os.ErrNotExist) || err == nil && !os.SameFile(was, now) {
+		if now, err := statImage(path); errors.Is(err, os.ErrNotExist) || err == nil && !os.SameFile(was, now) {
 			lost = append(lost, path)
 		}
 	}
 	for path, was := range place.Inodes {
+		if _, err := statImage(path); errors.Is(err, disk.ErrNoAnswer) {
+			continue
+		}
 		if now := disk.FileID(path); now != was && (now != "" || disk.IsMissing(path)) {
 			lost = append(lost, path)
 		}

@@ -36,6 +36,8 @@ func (s *Secondary) RecheckHostPrerequisites() {
 	if err := s.host.Runner.Platform.CheckPrerequisites(spec); err != nil {
 		// Strip the prefix: the text is shown on the other node, where "this host" would mislead.
 		missing = events.JoinLines(strings.TrimPrefix(err.Error(), vm.ErrMissingPrerequisite.Error()+": "))
+	} else if failure, _ := s.storageFailure.Load().(string); failure != "" {
+		missing = failure
 	} else if unmounted := s.unmountedDisk(); unmounted != "" {
 		missing = unmounted
 	} else if slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Type == vm.NICBridge }) {

@@ -69,6 +69,13 @@ func (s *Secondary) rejoin(ctx context.Context, place records.LocalState, reques
 // their ledger, which tells the owner what to compare. Each step looks at the files themselves
 // instead of trusting the stored state, so an interrupted rebuild can be repeated.
 func (s *Secondary) rebuild(ctx context.Context, request records.OpenReplicaRequest) (*checkpoint.Replica, error) {
+	pooled, err := s.imagesInPools(ctx, request)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.guest.RecoverFromDiskFailure(ctx); err != nil {
+		return nil, err
+	}
 	if err := s.unseal(); err != nil {
 		return nil, err
 	}
@@ -110,7 +117,7 @@ func (s *Secondary) rebuild(ctx context.Context, request records.OpenReplicaRequ
 	} else if err := s.dropUnwanted(place, request.Disks, left != nil); err != nil {
 		return nil, err
 	}
-	moved = s.nonDefaultImages(s.withUserFiles(moved, place, files), request.Disks)
+	moved = s.nonDefaultImages(append(s.withUserFiles(moved, place, files), pooled...), request.Disks)
 	err = s.guest.UpdateLocalState(func(p *records.LocalState) {
 		*p = records.LocalState{Replica: true, Prepared: request.Epoch, Disks: request.Disks, Left: left, LeftAt: place.LeftAt, BootID: vm.HostBootID(), Moved: moved, UserFiles: files, Retained: retained}
 	})

@@ -32,12 +32,21 @@ func (s *Secondary) unmountedDisk() string {
 	disks := slices.Concat(place.Moved, place.Former)
 	for _, f := range place.UserFiles {
 		if !f.Outdated || !place.HasDisks() {
-			disks = append(disks, records.RelocatedDisk{Name: f.Name, Path: disk.FollowSymlinks(f.Path)})
+			path := f.Path
+			if _, err := statImage(path); !errors.Is(err, disk.ErrNoAnswer) {
+				path = disk.FollowSymlinks(path)
+			}
+			disks = append(disks, records.RelocatedDisk{Name: f.Name, Path: path})
 		}
 	}
 	for _, d := range disks {
-		if _, err := os.Stat(d.Path); !errors.Is(err, os.ErrNotExist) || s.host.UnmountedMountPoint == nil {
+		if _, err := statImage(d.Path); errors.Is(err, disk.ErrNoAnswer) {
+			return fmt.Sprintf("the storage of the replica of disk %s has failed: %v", d.Name, err)
+		} else if !errors.Is(err, os.ErrNotExist) || s.host.UnmountedMountPoint == nil {
 			continue
+		}
+		if problem := s.host.Pools.ProblemAt(context.Background(), d.Path); problem != "" {
+			return fmt.Sprintf("disk %s: %s", d.Name, problem)
 		}
 		if point := s.host.UnmountedMountPoint(d.Path); point != "" {
 			return fmt.Sprintf("disk %s: %s is in /etc/fstab and not mounted", d.Name, point)

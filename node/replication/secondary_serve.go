@@ -17,12 +17,13 @@ import (
 // Handlers returns the handlers for connections from the other node, keyed by purpose.
 func (h *SecondaryService) Handlers() map[string]transport.ConnHandler {
 	return map[string]transport.ConnHandler{
-		records.PurposeDisks:       h.streamHandler((*checkpoint.Replica).ReceiveDiskWrites),
-		records.PurposeCheckpoint:  h.streamHandler((*checkpoint.Replica).ReceiveCheckpoints),
-		records.PurposeBoot:        h.serveBoot,
-		records.PurposeCompatCheck: h.serveCompatCheck,
-		records.PurposePostCopy:    h.servePostCopy,
-		records.PurposePages:       h.servePages,
+		records.PurposeDisks:        h.streamHandler((*checkpoint.Replica).ReceiveDiskWrites),
+		records.PurposeCheckpoint:   h.streamHandler((*checkpoint.Replica).ReceiveCheckpoints),
+		records.PurposeBoot:         h.serveBoot,
+		records.PurposeCompatCheck:  h.serveCompatCheck,
+		records.PurposePostCopy:     h.servePostCopy,
+		records.PurposePages:        h.servePages,
+		records.PurposeReplicaCheck: h.serveReplicaCheck,
 	}
 }
 

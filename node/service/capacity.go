@@ -1,7 +1,7 @@
 package service
 
 import (
-	"path/filepath"
+	"context"
 	"slices"
 
 	"vmctl/ha/scheduler"
@@ -78,24 +78,22 @@ func (c *GuestCommands) admitForFailover(verb string, spec vm.Spec, force bool) 
 
 // admitDisks returns an error if a new guest's disks do not fit on this host or, for a protected
 // guest, on the peer.
-func (c *GuestCommands) admitDisks(spec vm.Spec, images vm.SourceImages, force bool) (warnings []string, err error) {
-	if err := images.CheckFileSizeLimit(spec, filepath.Join(c.StateDir, "vmctl.db")); err != nil {
-		return nil, specError(err)
-	}
-	free, err := c.Space.UnreservedBytes(c.StateDir)
+func (c *GuestCommands) admitDisks(ctx context.Context, spec vm.Spec, images vm.SourceImages, force bool) (warnings []string, err error) {
+	needs, err := c.localDemands(ctx, spec, images)
 	if err != nil {
 		return nil, err
 	}
-	local, replica := images.RequiredSpace(spec)
-	needs := []admission.DiskSpaceDemand{{FreeDiskSpace: admission.FreeDiskSpace{Node: c.Node, Free: free}, Required: local}}
-	if other, paired := c.Members.Peer(); paired && spec.Protection.Level != vm.ProtectNone {
-		if peerInfo, received := c.RecordSyncer.PeerInfo(); received != 0 && peerInfo.Grows { // older agents may not advertise free space
-			needs = append(needs, admission.DiskSpaceDemand{FreeDiskSpace: admission.FreeDiskSpace{Node: other.Name, Free: peerInfo.Room}, Required: replica})
+	_, paired := c.Members.Peer()
+	if peerInfo, received := c.RecordSyncer.PeerInfo(); paired && spec.Protection.Level != vm.ProtectNone && received != 0 && peerInfo.Grows { // older agents may not advertise free space
+		var replicas []admission.DiskSpaceDemand
+		if replicas, warnings, err = c.replicaDemands(spec, images); err != nil {
+			return nil, err
 		}
+		needs = append(needs, replicas...)
 	}
 	admitted, err := admission.CheckNewDisks(spec.Name, needs, force)
 	c.recordForced(spec.Name, admitted)
-	return admitted.Warnings, err
+	return append(warnings, admitted.Warnings...), err
 }
 
 // recordForced logs an event for each admission check that passed only because of --force.

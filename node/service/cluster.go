@@ -221,7 +221,7 @@ func (c *Cluster) Cluster(ctx context.Context) (api.Cluster, error) {
 		member := api.Member{Name: m.Name, Addr: m.Addr, Reachable: true}
 		if m.Name != c.Node {
 			member.Reachable, member.SeenAgo = lastContact(core, core.PeerLastSeen)
-			member.State = c.Peer.MemberState()
+			member.State, member.Paths = c.Peer.MemberState(), viewPaths(c.Members.PeerPaths())
 		}
 		has := capacity.Host(m.Name).Capacity
 		need, fits := capacity.GuestsFitIfPeerFails(m.Name)
@@ -238,6 +238,13 @@ func (c *Cluster) Cluster(ctx context.Context) (api.Cluster, error) {
 		out.Witness.Reachable, out.Witness.SeenAgo = lastContact(core, core.WitnessLastSeen)
 	}
 	return out, nil
+}
+
+func viewPaths(paths []cluster.PathStatus) (view []api.NetworkPath) {
+	for i, p := range paths {
+		view = append(view, api.NetworkPath{Addr: p.Addr, Interface: p.Interface, Up: p.Up, HeartbeatOnly: p.HeartbeatOnly, Replication: i == cluster.ReplicationPath(paths)})
+	}
+	return view
 }
 
 // AddWitness enrols the cluster with the witness at addr and makes that witness the tiebreaker.

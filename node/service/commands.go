@@ -10,6 +10,7 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/node/lease"
+	"vmctl/node/pool"
 	"vmctl/node/replication"
 	"vmctl/store"
 	"vmctl/vm"
@@ -45,6 +46,8 @@ type GuestCommands struct {
 	Core         *lease.Driver
 	Planner      *guest.StartPlanner
 	Guests       *guest.Manager
+	Pools        *pool.Manager
+	Uplinks      *cluster.UplinkMonitor
 
 	// Cluster reports the cluster's members.
 	Cluster interface {

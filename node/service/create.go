@@ -76,6 +76,10 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	if spec.Recovery.Home == "" {
 		spec.Recovery.Home = c.Node
 	}
+	var poolNotes []string
+	if !opts.fresh {
+		spec, poolNotes = c.dropUnknownPools(spec)
+	}
 	spec, notes, err := opts.complete(spec, host)
 	if err != nil {
 		return api.VM{}, err
@@ -121,7 +125,7 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	if err := c.CheckUserDiskPaths("create "+spec.Name, spec.Disks...); err != nil {
 		return api.VM{}, err
 	}
-	warnings, err := c.admit(spec, images, force)
+	warnings, err := c.admit(ctx, spec, images, force)
 	if err != nil {
 		return api.VM{}, err
 	}
@@ -129,20 +133,25 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	if err != nil {
 		return api.VM{}, err
 	}
-	g := c.Guests.NewGuest(spec)
+	epoch := uint64(1)
 	if former > 0 {
-		g = c.Guests.NewGuestAtEpoch(spec, former+2) // a removed guest had this UUID up to epoch former, and a failover of it may have used former+1
+		epoch = former + 2 // a removed guest had this UUID up to epoch former, and a failover of it may have used former+1
 	}
-	local, _ := images.RequiredSpace(spec)
-	defer c.Space.Reserve(c.StateDir, local.Initial, func() int64 { return dirUsage(g.Layout.StagingStateDir()) })()
-	if short := c.Space.OvercommittedBytes(); short > 0 && local.Initial > 0 && !force { // space was reserved for another guest meanwhile
+	pooled, err := c.placeNewDisks(ctx, spec, spec.Disks...)
+	if err != nil {
+		return api.VM{}, err
+	}
+	g := c.Guests.NewGuestAtEpoch(spec, epoch, pooled...)
+	reserved, unreserve := c.reserveNewDisks(spec, images, g.DiskLayout())
+	defer unreserve()
+	if short := c.Space.OvercommittedBytes(); short > 0 && reserved > 0 && !force { // space was reserved for another guest meanwhile
 		return api.VM{}, api.Errorf(api.Unsafe, "create %s: its disks need %v immediately, but node %s has reserved its free space for incoming migrations and is short by %v",
-			spec.Name, vm.Size(local.Initial), c.Node, vm.Size(short)).WithHint("Try again when those migrations have finished.")
+			spec.Name, vm.Size(reserved), c.Node, vm.Size(short)).WithHint("Try again when those migrations have finished.")
 	}
 	files := append(c.Guests.UsedDiskPaths(""), c.Provisioning.DiskPaths()...)
-	endProvisioning := c.Provisioning.Track(spec, vm.DiskPaths(spec, g.Layout, false))
+	endProvisioning := c.Provisioning.Track(spec, vm.DiskPaths(spec, g.DiskLayout(), false))
 	release() // do not block the admission of other guests: creating the disks may take hours
-	err = vm.CreateGuestFiles(ctx, spec, g.Layout, c.Host, images, files, fill)
+	err = vm.CreateGuestFiles(ctx, spec, g.DiskLayout(), c.Host, images, files, fill)
 	release = c.LockAdmission()
 	endProvisioning()
 	if err != nil {
@@ -152,7 +161,7 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 		warnings = append(warnings, fmt.Sprintf("node %s entered maintenance meanwhile: %s stays on it, stopped", c.Node, spec.Name))
 	}
 	if err := g.WriteMetadataFile((&OrphanedGuestRegistrar{Commands: c}).membership()); err != nil {
-		return api.VM{}, errors.Join(err, vm.RemoveGuestFiles(g.Layout))
+		return api.VM{}, errors.Join(err, vm.RemoveUnregisteredGuest(g.Layout.State))
 	}
 	// Finish even if the client disconnects, so that no half-created guest remains.
 	if err := c.register(context.WithoutCancel(ctx), g); err != nil {
@@ -169,7 +178,7 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	if missing := peerPrerequisiteWarning(c, g); missing != "" {
 		warnings = append(warnings, missing)
 	}
-	warnings = slices.Concat(warnings, notes, c.warnUnfiltered(spec.Name, requested, nil))
+	warnings = slices.Concat(warnings, notes, poolNotes, c.warnUnfiltered(spec.Name, requested, nil))
 	v := c.view(ctx, g)
 	v.Warnings = append(warnings, ftRecoveryWarnings(spec)...)
 	return v, nil
@@ -206,7 +215,7 @@ func peerPrerequisiteWarning(c *GuestCommands, g *guest.Guest) string {
 }
 
 // admit runs the capacity and MAC address checks for a new guest.
-func (c *GuestCommands) admit(spec vm.Spec, images vm.SourceImages, force bool) (warnings []string, err error) {
+func (c *GuestCommands) admit(ctx context.Context, spec vm.Spec, images vm.SourceImages, force bool) (warnings []string, err error) {
 	if spec.Protection.Level != vm.ProtectNone { // unprotected guests are checked when they start
 		if warnings, err = c.admitForFailover("create", spec, force); err != nil {
 			return nil, err
@@ -220,7 +229,7 @@ func (c *GuestCommands) admit(spec vm.Spec, images vm.SourceImages, force bool) 
 		return nil, err
 	}
 	c.recordForced(spec.Name, addresses)
-	disks, err := c.admitDisks(spec, images, force)
+	disks, err := c.admitDisks(ctx, spec, images, force)
 	return slices.Concat(images.ReferencedFileWarnings(spec), warnings, addresses.Warnings, disks), err
 }
 
@@ -262,6 +271,11 @@ func (c *GuestCommands) register(ctx context.Context, g *guest.Guest) error {
 				return err
 			}
 		}
+		if local := g.State().LocalState(); len(local.Moved) > 0 {
+			if _, err := records.LocalStates.Put(tx, g.ID, local); err != nil {
+				return err
+			}
+		}
 		if row, err := records.Guests.Get(tx, g.ID); err == nil && row.Value.Removed {
 			former = &row.Value
 			_, err := records.Guests.Put(tx, g.ID, record)
@@ -271,7 +285,10 @@ func (c *GuestCommands) register(ctx context.Context, g *guest.Guest) error {
 		return err
 	})
 	if err != nil {
-		return errors.Join(err, vm.RemoveGuestFiles(g.Layout))
+		return errors.Join(err, vm.RemoveUnregisteredGuest(g.Layout.State))
+	}
+	if err := vm.ForgetPendingFiles(g.Layout); err != nil {
+		g.Log.Info("cannot delete the list of the new guest's files", "error", err)
 	}
 	g.SetOwner(ha.NodeID(c.Node), record.Epoch)
 	c.Guests.Add(g)

@@ -1,8 +1,11 @@
 package service
 
 import (
+	"context"
 	"io/fs"
+	"maps"
 	"path/filepath"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -73,12 +76,13 @@ func (s *DiskSpaceTracker) Reserve(dir string, bytes int64, writtenBytes func() 
 // for incoming migrations.
 func (s *DiskSpaceTracker) reservationsOn(path string) (list []admission.DiskReservation) {
 	s.mu.Lock()
-	for reservation := range s.reservations {
+	reservations := slices.Collect(maps.Keys(s.reservations))
+	s.mu.Unlock()
+	for _, reservation := range reservations {
 		if sameFileSystem(reservation.dir, path) {
 			list = append(list, admission.DiskReservation{Bytes: reservation.bytes, Used: reservation.used()})
 		}
 	}
-	s.mu.Unlock()
 	if !sameFileSystem(s.StateDir, path) {
 		return list
 	}
@@ -91,16 +95,32 @@ func (s *DiskSpaceTracker) reservationsOn(path string) (list []admission.DiskRes
 	return list
 }
 
-// sameFileSystem reports whether two paths are on the same file system.
-func sameFileSystem(a, b string) bool { return len(disk.OneDirPerFileSystem([]string{a, b})) < 2 }
+// reservationStatTimeout keeps a reservation on a dead mount from blocking the queries for other file
+// systems.
+const reservationStatTimeout = time.Second
+
+// sameFileSystem reports whether two paths are on the same file system. It returns false if the first is
+// on a dead mount.
+func sameFileSystem(a, b string) bool {
+	if a == b {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), reservationStatTimeout)
+	defer cancel()
+	same, _ := disk.WithinDeadline(ctx, a, func() (bool, error) { return len(disk.OneDirPerFileSystem([]string{a, b})) < 2, nil })
+	return same
+}
 
 // replicaUsage returns the bytes allocated to a replica's disks on this host.
 func replicaUsage(g *guest.Guest, local records.LocalState) (bytes int64) {
 	if local.Prepared == 0 {
 		return 0
 	}
+	ctx, cancel := context.WithTimeout(context.Background(), reservationStatTimeout)
+	defer cancel()
 	for _, d := range g.Spec().Disks {
-		used, _ := disk.AllocatedBytes(g.DiskFile(d).Path) // 0 if the file does not exist yet
+		path := g.DiskFile(d).Path
+		used, _ := disk.WithinDeadline(ctx, path, func() (int64, error) { return disk.AllocatedBytes(path) }) // 0 if the file does not exist yet
 		bytes += used
 	}
 	return bytes

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/pool"
 	"vmctl/node/replication"
 	"vmctl/vm"
 	"vmctl/vm/disk"
@@ -27,6 +29,9 @@ type DiskMover struct{ Commands *GuestCommands }
 // MoveDisk relocates a guest's disk on this host. The guest is not locked during the copy, so the
 // user may stop or start it meanwhile.
 func (d *DiskMover) MoveDisk(ctx context.Context, guestName, diskName string, options api.DiskMoveOptions, progress func(api.DiskMove)) (api.DiskMove, error) {
+	if options.Replica {
+		return d.moveReplica(ctx, guestName, diskName, options, progress)
+	}
 	c := d.Commands
 	g, err := c.OwnedGuest(guestName)
 	if err != nil {
@@ -40,17 +45,16 @@ func (d *DiskMover) MoveDisk(ctx context.Context, guestName, diskName string, op
 	if err != nil || status.State == api.DiskMoved {
 		return status, relocationError(g.Name(), diskName, err)
 	}
-	status, err = d.execute(ctx, g, status, relocation, progress)
+	if status, err = d.execute(ctx, g, status, relocation, progress); err == nil {
+		status.Warnings = append(status.Warnings, c.diskWarnings(g, diskName)...)
+	}
 	return status, relocationError(g.Name(), diskName, err)
 }
 
 // execute performs a planned relocation.
 func (d *DiskMover) execute(ctx context.Context, g *guest.Guest, status api.DiskMove, relocation replication.DiskRelocation, progress func(api.DiskMove)) (_ api.DiskMove, err error) {
 	c := d.Commands
-	defer c.Space.Reserve(filepath.Dir(relocation.To.Path), relocation.RequiredBytes, func() int64 {
-		taken, _ := disk.AllocatedBytes(relocation.To.Path)
-		return taken + disk.BytesAllocatedDuringCreate(relocation.To.Path)
-	})()
+	defer c.Space.Reserve(filepath.Dir(relocation.To.Path), relocation.RequiredBytes, func() int64 { return writtenBytes(relocation.To.Path) })()
 	progress(status)
 	began, lastReport, last := time.Now(), time.Now(), int64(0)
 	relocation.OnProgress = func(done, total int64) {
@@ -58,15 +62,7 @@ func (d *DiskMover) execute(ctx context.Context, g *guest.Guest, status api.Disk
 			return
 		}
 		lastReport = time.Now()
-		now := status
-		now.CopiedBytes, now.TotalBytes = done, total
-		if now.Progress = 1; total > 0 {
-			now.Progress = float64(done) / float64(total)
-		}
-		if spent := time.Since(began).Seconds(); spent > 1 && now.Progress > 0.01 {
-			now.RemainingSeconds = spent * (1 - now.Progress) / now.Progress
-		}
-		progress(now)
+		progress(copyingStatus(status, done, total, time.Since(began)))
 	}
 	relocation.OnDowntime = func(pause time.Duration) { status.PauseMS = float64(pause.Microseconds()) / 1000 }
 	if m := g.State().Machine(); m != nil {
@@ -87,6 +83,24 @@ func (d *DiskMover) execute(ctx context.Context, g *guest.Guest, status api.Disk
 	c.Journal.Record(events.Info, "disk-moved", g.Name(), text)
 	status.State, status.Progress, status.CopiedBytes, status.TotalBytes = api.DiskMoved, 1, last, last
 	return status, nil
+}
+
+// writtenBytes returns the space that a disk file occupies, also while it is being created.
+func writtenBytes(path string) int64 {
+	allocated, _ := disk.AllocatedBytes(path) // 0 until the file has its final name
+	return allocated + disk.BytesAllocatedDuringCreate(path)
+}
+
+// copyingStatus returns status with the progress of a copy that has run for spent.
+func copyingStatus(status api.DiskMove, done, total int64, spent time.Duration) api.DiskMove {
+	status.State, status.CopiedBytes, status.TotalBytes = api.DiskCopying, done, total
+	if status.Progress = 1; total > 0 {
+		status.Progress = float64(done) / float64(total)
+	}
+	if spent > time.Second && status.Progress > 0.01 {
+		status.RemainingSeconds = spent.Seconds() * (1 - status.Progress) / status.Progress
+	}
+	return status
 }
 
 // relocationError adds the attempted operation to err, with a hint that the disk was not moved.
@@ -129,9 +143,9 @@ func (d *DiskMover) plan(ctx context.Context, g *guest.Guest, diskName string, o
 	if format != vm.FormatRaw && format != vm.FormatQcow2 {
 		return status, relocation, api.Errorf(api.Usage, "move disk %s of %s: there is no disk format %q: use raw or qcow2", diskName, spec.Name, format)
 	}
-	dir, err := d.directory(g, options.Directory)
+	dir, err := d.destination(ctx, g, diskName, options)
 	if err != nil {
-		return status, relocation, api.Errorf(api.Usage, "move disk %s of %s: %v", diskName, spec.Name, err)
+		return status, relocation, err
 	}
 	status = api.DiskMove{VM: spec.Name, Disk: diskName, Node: c.Node, From: from.Path, To: from.Path, Format: format, State: api.DiskCopying}
 	if format == from.Format && sameDirectory(dir, filepath.Dir(from.Path)) {
@@ -144,6 +158,9 @@ func (d *DiskMover) plan(ctx context.Context, g *guest.Guest, diskName string, o
 		file = diskSpec.Name
 	}
 	relocation.To = vm.DiskFile{Path: vm.UnusedDiskPath(dir, file, format), Format: format}
+	if options.Pool != "" && dir != g.Layout.DisksDir() {
+		relocation.To = pool.NewFile(dir, spec, diskSpec.Name, format)
+	}
 	if relocation.To.Path == diskSpec.Path { // the spec names this path for the user's own file, so avoid it even though that file is gone
 		relocation.To.Path = vm.UnusedDiskPath(dir, file+"-moved", format)
 	}
@@ -183,6 +200,23 @@ func (d *DiskMover) admit(ctx context.Context, g *guest.Guest, status *api.DiskM
 		err = api.Errorf(api.Unsafe, "move disk %s of %s: %s is in the host's memory: the disk would be lost when the host restarts", status.Disk, spec.Name, dir)
 	}
 	return err
+}
+
+// destination returns the directory of the pool, or the directory, that options name.
+func (d *DiskMover) destination(ctx context.Context, g *guest.Guest, diskName string, options api.DiskMoveOptions) (dir string, err error) {
+	switch {
+	case options.Pool == "":
+		dir, err = d.directory(g, options.Directory)
+	case options.Directory != "":
+		err = errors.New("give a pool or a directory, not both")
+	default:
+		dir, err := d.Commands.Pools.Dir(ctx, options.Pool)
+		return cmp.Or(dir, g.Layout.DisksDir()), err
+	}
+	if err != nil {
+		return "", api.Errorf(api.Usage, "move disk %s of %s: %v", diskName, g.Name(), err)
+	}
+	return dir, nil
 }
 
 // directory resolves and validates the destination directory. Directories of other guests are

@@ -20,7 +20,7 @@ import (
 func (c *GuestCommands) LocalDivergedDisks() map[string][]records.DivergedDisks {
 	all := map[string][]records.DivergedDisks{}
 	for _, g := range c.Guests.List() {
-		list, err := g.Secondary.ListDivergedDisks()
+		list, err := g.Secondary.LastKnownDivergedDisks()
 		if err != nil {
 			g.Log.Warn("cannot list the diverged disks", "error", err)
 		}
@@ -33,7 +33,7 @@ func (c *GuestCommands) LocalDivergedDisks() map[string][]records.DivergedDisks 
 
 // viewDivergedDisks returns a guest's diverged disks on both nodes, as far as this node knows them.
 func (c *GuestCommands) viewDivergedDisks(g *guest.Guest) []api.DivergedDisks {
-	list, err := g.Secondary.ListDivergedDisks()
+	list, err := g.Secondary.LastKnownDivergedDisks()
 	if err != nil {
 		g.Log.Warn("cannot list the diverged disks", "error", err)
 	}

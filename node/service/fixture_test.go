@@ -84,7 +84,7 @@ func newTestNode(t *testing.T, name, addr string) *testNode {
 
 	n := &testNode{t: t, dir: dir, desk: eventstest.NewFixture(t, db), qemu: &fakeHypervisor{}}
 	journal, alarms := n.desk.Journal, n.desk.Alarms
-	members, peer := cluster.NewMembers(db, name, addr), cluster.NewPeerMonitor(db, journal, alarms, log)
+	members, peer := cluster.NewMembers(db, name, transport.Path{Addr: addr}), cluster.NewPeerMonitor(db, journal, alarms, log)
 	exchange, core, planner := cluster.NewPeerRecordSyncer(db, members, log), lease.NewDriver(db, log), guest.NewStartPlanner(name)
 	n.peer = &fakePeer{deliver: core.Deliver, replies: map[string]any{}}
 	machine := vm.Host{CPUs: 4, Memory: testHostMemory, QEMUImg: filepath.Join(dir, "qemu-img")}

@@ -8,6 +8,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/api"
+	"vmctl/node/cluster"
 	"vmctl/vm"
 )
 
@@ -19,6 +20,9 @@ type FailoverPredictor struct{ Commands *GuestCommands }
 // set, it does not ask the peer.
 func (o FailoverPredictor) Without(ctx context.Context, failedMember string, localOnly bool) ([]api.FailoverPrediction, error) {
 	c := o.Commands
+	if component, node, ok := strings.Cut(failedMember, ":"); ok {
+		return o.withoutComponent(ctx, component, node)
+	}
 	status, err := c.Status(ctx)
 	if err != nil {
 		return nil, err
@@ -72,6 +76,10 @@ func (o FailoverPredictor) predict(v api.VM, decided ha.VoterLossPrediction, sta
 		out.Fate, out.Seconds = "boots", status.Cluster.TakeoverSeconds
 	default:
 		out.Fate, out.Seconds = "resumes", status.Cluster.TakeoverSeconds
+	}
+	if local, _ := c.Uplinks.States(); local.FirstLost(g.Spec().Bridges()) != "" {
+		bridge := local.FirstLost(g.Spec().Bridges())
+		out.Reason += "; but it would be unreachable, because " + cluster.UplinkText(bridge, local[bridge])
 	}
 	if _, fits := c.AdmissionInput().GuestsFitIfPeerFails(c.Node); fits != nil && !*fits {
 		out.Reason += "; but not all guests fit into " + c.Node

@@ -67,11 +67,19 @@ func (h *GuestHardwareEditor) createDiskFile(ctx context.Context, g *guest.Guest
 		return nil, errors.Unwrap(err)
 	}
 	diskOnly.Protection = g.Spec().Protection
-	if warnings, err = c.CheckDiskSpace(diskOnly, images, force); err != nil {
+	if warnings, err = c.CheckDiskSpace(ctx, diskOnly, images, force); err != nil {
 		return nil, err
 	}
 	warnings = append(images.ReferencedFileWarnings(diskOnly), warnings...)
-	if err := g.UpdateLocalState(func(p *records.LocalState) { p.SetDiskFile(d.Name, vm.DiskFile{}) }); err != nil {
+	pooled, err := c.placeNewDisks(ctx, g.Spec(), diskOnly.Disks[0])
+	if err != nil {
+		return nil, err
+	}
+	var inPool vm.DiskFile
+	if len(pooled) > 0 {
+		inPool = vm.DiskFile{Path: pooled[0].Path, Format: pooled[0].Format}
+	}
+	if err := g.UpdateLocalState(func(p *records.LocalState) { p.SetDiskFile(d.Name, inPool) }); err != nil {
 		return nil, err
 	}
 	file, used := g.DiskFile(d), c.Guests.UsedDiskPaths("")

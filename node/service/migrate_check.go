@@ -3,9 +3,11 @@ package service
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
+	"vmctl/node/admission"
 	"vmctl/node/api"
 	"vmctl/node/guest"
 	"vmctl/node/records"
@@ -46,7 +48,12 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	if missing := peerInfo.Lacks[j.guest.ID]; missing != "" {
 		problems = append(problems, fmt.Sprintf("node %s is missing prerequisites: %s", j.status.To, missing))
 	}
-	if problem := j.checkDiskSpace(ctx, peerInfo.Room); problem != "" {
+	if err := c.CheckKeepsUplinks(j.guest); err != nil && options.Force {
+		warnings = append(warnings, err.Error())
+	} else if err != nil {
+		problems = append(problems, err.Error())
+	}
+	if problem := j.checkDiskSpace(ctx); problem != "" {
 		problems = append(problems, problem)
 	}
 	if _, diverged := c.Peer.DivergedDisks(j.guest.ID); !options.Force && !j.draining {
@@ -110,23 +117,30 @@ func divergedAtRisk(guest, destination string, diverged []records.DivergedDisks)
 }
 
 // checkDiskSpace returns why the disks of a guest without a replica do not fit on the destination,
-// or "". It also sets diskBytes.
-func (j *migrationJob) checkDiskSpace(ctx context.Context, free int64) string {
+// or "". It also sets diskBytes, which the destination reserves in its state directory.
+func (j *migrationJob) checkDiskSpace(ctx context.Context) string {
 	if j.guest.Spec().Protection.Level != vm.ProtectNone {
 		return ""
 	}
-	j.diskBytes = 0
+	needed, spaces := map[string]int64{}, map[string]admission.FreeDiskSpace{}
 	for _, d := range j.guest.Spec().Disks {
 		info, err := j.guest.InspectDisk(ctx, d)
 		if err != nil {
 			return err.Error()
 		}
-		j.diskBytes += info.ActualSize
+		space, pool, err := j.Commands.peerSpace(d.PoolForCopy(j.Commands.Pools.Of(j.guest.DiskFile(d).Path)))
+		if err != nil {
+			return api.AsError(err).Message
+		}
+		needed[pool], spaces[pool] = needed[pool]+info.ActualSize, space
 	}
-	if j.diskBytes <= free {
-		return ""
+	j.diskBytes = needed[vm.LocalPool]
+	for _, pool := range slices.Sorted(maps.Keys(needed)) {
+		if space := spaces[pool]; needed[pool] > space.Free {
+			return fmt.Sprintf("its disks need %v, but %s has only %v free", vm.Size(needed[pool]), poolLabel(pool, "node "+j.status.To), vm.Size(space.Free))
+		}
 	}
-	return fmt.Sprintf("its disks need %v, but node %s has only %v free", vm.Size(j.diskBytes), j.status.To, vm.Size(free))
+	return ""
 }
 
 func errStillStarting(g *guest.Guest) error {

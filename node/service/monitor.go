@@ -15,6 +15,7 @@ import (
 	"vmctl/node/replication"
 	"vmctl/node/state"
 	"vmctl/vm"
+	"vmctl/vm/disk"
 )
 
 // usageQueryTimeout limits the query of one guest's resource usage.
@@ -78,7 +79,7 @@ func (m *NodeMonitor) Usage(ctx context.Context) (api.NodeUsage, error) {
 		ctx, cancel := context.WithTimeout(ctx, usageQueryTimeout)
 		defer cancel()
 		if used, err := m.usageOf(ctx, guests[i].machine, nics); err == nil {
-			found[i] = viewGuestUsage(guests[i].Guest, used)
+			found[i] = viewGuestUsage(ctx, guests[i].Guest, used)
 			found[i].MemoryUsed = guests[i].machine.MemoryUsage.UsedFraction()
 			if age := replication.CurrentRPO(guests[i].State().Protector()); age > 0 {
 				seconds := age.Seconds()
@@ -119,17 +120,16 @@ func (m *NodeMonitor) PeerUsage(ctx context.Context) (api.NodeUsage, error) {
 
 // viewGuestUsage converts a guest's usage for the API, labelling disks by name and NICs by MAC
 // address.
-func viewGuestUsage(g *guest.Guest, used vm.GuestUsage) *api.GuestUsage {
+func viewGuestUsage(ctx context.Context, g *guest.Guest, used vm.GuestUsage) *api.GuestUsage {
 	spec := g.Spec()
 	out := &api.GuestUsage{
 		VM: spec.Name, UUID: g.ID, CPUs: spec.CPUs, CPUSeconds: used.CPU.Seconds(), ResidentBytes: used.Resident, Busy: isBusy(g),
 		Disks: []api.DiskUsage{}, Cards: []api.NICUsage{},
 	}
 	for _, d := range spec.Disks {
-		var file unix.Stat_t
-		if unix.Stat(g.DiskFile(d).Path, &file) == nil {
-			out.DiskBytes += file.Blocks * 512
-		}
+		path := g.DiskFile(d).Path
+		allocated, _ := disk.WithinDeadline(ctx, path, func() (int64, error) { return disk.AllocatedBytes(path) }) // 0 on failed storage
+		out.DiskBytes += allocated
 	}
 	for i, d := range used.Disks {
 		if i < len(spec.Disks) {

@@ -12,6 +12,7 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/node/state"
+	"vmctl/node/task"
 	"vmctl/vm"
 )
 
@@ -58,6 +59,12 @@ func (c *GuestCommands) Act(ctx context.Context, guestName string, verb api.Life
 		return api.VM{}, specError(err)
 	}
 	v := c.view(ctx, g)
+	if verb == api.Start && !g.IsOwner() {
+		warnings = append(warnings, fmt.Sprintf("%s has failed over to node %s; see `vmctl ha why %s`", v.Name, v.Owner, v.Name))
+		if there, ok := c.peerVMs(ctx)[g.ID]; ok {
+			v = there
+		}
+	}
 	v.Warnings = warnings
 	return v, nil
 }
@@ -127,7 +134,13 @@ func (c *GuestCommands) awaitStarted(ctx context.Context, g *guest.Guest, wanted
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var failure string
-	err := g.Await(ctx, func(s *state.State) bool { failure = s.FailureReason(); return s.IsRunning() || failure != "" })
+	err := g.Await(ctx, func(s *state.State) bool {
+		failure = s.FailureReason()
+		return s.IsRunning() || failure != "" || !s.IsOwner()
+	})
+	if err == nil && !g.IsOwner() { // the guest has failed over, for example because its disk here is unusable
+		return c.awaitStartedOnPeer(ctx, g)
+	}
 	if err == nil && failure == "" {
 		return nil
 	}
@@ -140,6 +153,18 @@ func (c *GuestCommands) awaitStarted(ctx context.Context, g *guest.Guest, wanted
 		}
 	}
 	return api.Errorf(api.Failed, "start %s: %s", g.Name(), failure)
+}
+
+// awaitStartedOnPeer waits until a guest runs on the peer, which has become its owner.
+func (c *GuestCommands) awaitStartedOnPeer(ctx context.Context, g *guest.Guest) error {
+	peer := c.PeerClient(g.OwnerName())
+	defer peer.Close()
+	for ; ctx.Err() == nil; task.Sleep(ctx, finalizeInterval) {
+		if v, err := peer.VM(ctx, g.ID); err == nil && v.PID != 0 {
+			return nil
+		}
+	}
+	return api.Errorf(api.Failed, "start %s: it has failed over to node %s, but does not run there yet", g.Name(), g.OwnerName()).WithHint("See `vmctl ha why %s`.", g.Name())
 }
 
 // awaitLease waits briefly for the guest's lease, and returns an error with the reason if none is

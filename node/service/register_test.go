@@ -14,6 +14,7 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/lease"
 	"vmctl/node/state/statetest"
+	"vmctl/node/transport"
 	"vmctl/store"
 )
 
@@ -28,7 +29,7 @@ func (a cannedResponse) RoundTrip(r *http.Request) (*http.Response, error) {
 func TestRegisterAsksPeerForOwner(t *testing.T) {
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
-	members := cluster.NewMembers(db, "a", "a:1")
+	members := cluster.NewMembers(db, "a", transport.Path{Addr: "a:1"})
 	if err := members.CreateCluster("two"); err != nil {
 		t.Fatal(err)
 	}

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -186,7 +187,11 @@ func (c *GuestCommands) admitGrowth(ctx context.Context, g *guest.Guest, i int, 
 				WithHint("First upgrade vmctl on that node.")
 		}
 		if received != 0 {
-			spaces = append(spaces, admission.FreeDiskSpace{Node: other.Name, Free: peerInfo.Room})
+			space, _, err := c.peerSpace(cmp.Or(c.replicaPool(g, spec.Disks[i].Name), vm.LocalPool))
+			if err != nil {
+				return nil, err
+			}
+			spaces = append(spaces, space)
 		}
 	}
 	admitted, err := admission.CheckDiskGrowth(spec.Name, spec.Disks[i].Name, more, spaces, force)

@@ -31,8 +31,8 @@ func (c *GuestCommands) WithNewGuestDefaults(spec vm.Spec) vm.Spec {
 
 // CheckDiskSpace returns an error if new disks do not fit on this host or, if replicated, on the
 // peer.
-func (c *GuestCommands) CheckDiskSpace(spec vm.Spec, images vm.SourceImages, allowOvercommit bool) ([]string, error) {
-	return c.admitDisks(spec, images, allowOvercommit)
+func (c *GuestCommands) CheckDiskSpace(ctx context.Context, spec vm.Spec, images vm.SourceImages, allowOvercommit bool) ([]string, error) {
+	return c.admitDisks(ctx, spec, images, allowOvercommit)
 }
 
 // checkHardwareChange returns an error if the guest's hardware cannot be changed in its current

@@ -53,7 +53,7 @@ func viewBrief(ctx context.Context, c *GuestCommands, g *guest.Guest, query stat
 		}
 		return v
 	}
-	v.Disks = diskFiles(g)
+	v.Disks = c.viewDisks(g)
 	if now.LeaseDeadline() != 0 {
 		v.Lease = &api.Lease{Required: now.LeaseDeadline() != guard.NoLeaseDeadline}
 		if v.Lease.Required {
@@ -94,7 +94,7 @@ func (c *GuestCommands) viewProtection(g *guest.Guest, m *state.Machine, v *api.
 	peerInfo, _ := c.RecordSyncer.PeerInfo()
 	standby, now := peerInfo.Standbys[g.ID], g.State()
 	replica := viewReplica(now, c.Core.IsPeerReachable())
-	replica.Lacks = peerInfo.Lacks[g.ID]
+	replica.Lacks = cmp.Or(peerInfo.Lacks[g.ID], c.peerUplinkLoss(g.Spec()))
 	replica.Node, replica.Standby, replica.StandbyReason, replica.Fallback = other.Name, standby.State, standby.Reason, c.viewFallback(g)
 	if g.Spec().Protection.ResumesOnFailover() {
 		compat := now.QEMUCompatCheckResult()

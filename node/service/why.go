@@ -64,8 +64,10 @@ func (c *GuestCommands) Why(ctx context.Context, guestName string) (api.Failover
 	if start := c.Planner.GuestRecoveryStatus(g.ID); now.IsOwner() {
 		why.Recovery = &api.RecoveryStatus{State: start.Phase, Reason: start.Text}
 	}
-	if note := c.maintenanceNote(g); note != "" {
-		why.Reason = strings.TrimPrefix(why.Reason+"; "+note, "; ")
+	for _, note := range []string{c.maintenanceNote(g), c.uplinkNote(g), diskFailureNote(g)} {
+		if note != "" {
+			why.Reason = strings.TrimPrefix(why.Reason+"; "+note, "; ")
+		}
 	}
 	c.Journal.Flush()
 	for event, err := range c.Journal.Events(ctx, api.EventFilter{VM: why.VM}) {
@@ -114,6 +116,14 @@ func (c *GuestCommands) maintenanceNote(g *guest.Guest) string {
 		return fmt.Sprintf("%s: guests cannot be switched over to it, but %s would still fail over to it if this node died", peer, g.Name())
 	case !own && inMaintenance:
 		return fmt.Sprintf("this node is in maintenance: %s cannot be switched over to it, but %s would still fail over to it if %s died", g.Name(), g.Name(), g.OwnerName())
+	}
+	return ""
+}
+
+// diskFailureNote describes the failure of a guest's disk on this node, or returns "".
+func diskFailureNote(g *guest.Guest) string {
+	if failure := g.State().DiskHealth().Failure; failure != "" {
+		return "a disk has failed on this node: " + failure + "; see the alarm disk-failed"
 	}
 	return ""
 }

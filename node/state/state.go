@@ -63,8 +63,9 @@ type State struct {
 	streamedFraction float64   // fraction of the disks streamed so far in an instant restore
 
 	// State that is used while this node owns the guest.
-	phase          ReplicationPhase    // replication state of the peer's replica
-	reason         string              // why replication is in that phase
+	phase          ReplicationPhase // replication state of the peer's replica
+	reason         string           // why replication is in that phase
+	diskHealth     DiskHealth
 	resyncFailure  string              // why resync keeps failing; empty otherwise
 	replicaDiffers bool                // an in-sync replica was found to differ; set until repaired
 	verifying      *model.Verification // the verification in progress, or nil

@@ -27,6 +27,7 @@ type JoinRequest struct {
 	Node      string `msgpack:"node"`
 	Addr      string `msgpack:"addr"`
 	PublicKey []byte `msgpack:"public_key"`
+	Paths     []Path `msgpack:"paths,omitempty"` // all of the node's addresses, if it has several
 }
 
 // JoinReply admits a node to the cluster. Sealed holds the joining node's certificate and the
@@ -39,7 +40,7 @@ type JoinReply struct {
 
 // JoinCluster asks the cluster member at memberAddr to admit this node. It returns this node's new
 // TLS identity, and the cluster's members and settings in encoded form.
-func JoinCluster(ctx context.Context, memberAddr string, token OneTimeToken, ownName, ownAddr string) (_ *TLSIdentity, clusterState []byte, _ error) {
+func JoinCluster(ctx context.Context, memberAddr string, token OneTimeToken, ownName, ownAddr string, ownPaths ...Path) (_ *TLSIdentity, clusterState []byte, _ error) {
 	key, err := NewPrivateKeyDER()
 	if err != nil {
 		return nil, nil, err
@@ -52,7 +53,7 @@ func JoinCluster(ctx context.Context, memberAddr string, token OneTimeToken, own
 	if err != nil {
 		return nil, nil, fmt.Errorf("encode the new key: %w", err)
 	}
-	request := JoinRequest{Secret: token.Secret, Node: ownName, Addr: ownAddr, PublicKey: public}
+	request := JoinRequest{Secret: token.Secret, Node: ownName, Addr: ownAddr, PublicKey: public, Paths: ownPaths}
 	var reply JoinReply
 	if err := callPinned(ctx, memberAddr, nil, token.Fingerprint, wire.Hello{Node: ownName, Purpose: PurposeJoin}, request, &reply); err != nil {
 		return nil, nil, fmt.Errorf("join through %s: %w", memberAddr, err)

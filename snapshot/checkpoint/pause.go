@@ -8,6 +8,7 @@ import (
 
 	"vmctl/snapshot/memory"
 	"vmctl/snapshot/replica"
+	"vmctl/vm"
 )
 
 // errPauseExpired means that the guard resumed the guest before the capture was complete.
@@ -144,6 +145,9 @@ func (p *Protector) pauseGuest(ctx context.Context, captured *capturedState, tim
 	}
 	captured.RunState = state
 	running := state == "running"
+	if state == string(vm.StateIOError) { // keep the link: the replica is intact, and the guest may fail over to it
+		return fmt.Errorf("%w: the guest is paused by a disk error", ErrCaptureNotReady)
+	}
 	if !running && state != "paused" {
 		return fmt.Errorf("the guest is %s", state)
 	}

@@ -161,6 +161,13 @@ func (r *Replica) PrepareDiskHandshake() (mirror.ReplicaInfo, error) {
 	return r.receiver.PrepareForStream()
 }
 
+// WaitForWrites returns once every write that the ledger has recorded has reached its image.
+func (r *Replica) WaitForWrites() {
+	for _, disk := range r.disks {
+		disk.WaitForWrite()
+	}
+}
+
 // MarkDisksConsistent durably records that the disks hold the guest's consistent state as of the
 // given time. Use it when the disks on which this host ran the guest become the replica, before the
 // new owner has written to them.

@@ -118,6 +118,12 @@ func (o WriteObserver) notify(off, length int64, undone bool) {
 	}
 }
 
+// WaitForWrite returns once every write that the observer has seen has reached the image.
+func (d *Disk) WaitForWrite() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+}
+
 // SetWriteObserver sets the disk's observer.
 func (d *Disk) SetWriteObserver(o WriteObserver) {
 	d.mu.Lock()

@@ -257,6 +257,9 @@ func (c *Conn) Close() error {
 // RemoteAddr returns the peer's address.
 func (c *Conn) RemoteAddr() net.Addr { return c.raw.RemoteAddr() }
 
+// LocalAddr returns the address of this end.
+func (c *Conn) LocalAddr() net.Addr { return c.raw.LocalAddr() }
+
 // UnframedConn returns the underlying byte stream, including any bytes read ahead, for a protocol
 // that continues without frames (HTTP between agents). Afterwards, no method of c but Close may be
 // called.

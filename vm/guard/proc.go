@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"syscall"
 )
 
 // IsProcessStopped reports whether every thread of a process is stopped by a signal, as in a frozen
@@ -19,6 +20,16 @@ func IsProcessStopped(pid int) bool {
 		}
 	}
 	return err == nil && len(threads) > 0
+}
+
+// IsProcessKilled reports whether SIGKILL was sent to a process that has not exited yet, because one
+// of its threads waits for a dead disk. No thread of such a process ever runs user or guest code again.
+func IsProcessKilled(pid int) bool {
+	status, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status")
+	var pending uint64
+	_, signals, _ := bytes.Cut(status, []byte("\nShdPnd:"))
+	_, err := fmt.Sscanf(string(signals), "%x", &pending)
+	return err == nil && pending&(1<<(syscall.SIGKILL-1)) != 0
 }
 
 // startTime returns the start time of a process in clock ticks since boot. The pid and start time

@@ -49,7 +49,7 @@ func (d *daemon) pollGuard(ctx context.Context, id int, c *guard.Client) time.Du
 // records at, the time of the status request.
 func stateOf(s guard.Status, at int64) guestState {
 	state := guestState{deadline: s.Deadline}
-	if s.AllThreadsStopped {
+	if s.AllThreadsStopped || guard.IsProcessKilled(s.PID) {
 		state.stoppedAt = at
 	}
 	return state

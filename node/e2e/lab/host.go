@@ -28,9 +28,11 @@ type Host struct {
 	lab  *Lab
 	Name string
 	Addr string
-	ns   string
-	dir  string
-	ram  string
+	// DirectAddr is the host's address on the direct cable, or "" if it has none.
+	DirectAddr string
+	ns         string
+	dir        string
+	ram        string
 
 	ramSize int64 // size of the tmpfs that the test mounted for guest RAM, or 0 if there is none
 	hugeRAM bool
@@ -61,7 +63,7 @@ func (h *Host) API() *api.Client { return api.NewClient(h.APISocket()) }
 // PowerOn brings the host's network link up, starts its agent and waits until the agent serves
 // requests. On the witness host, the witness takes the place of the agent.
 func (h *Host) PowerOn(ctx context.Context) error {
-	return errors.Join(h.setLink(ctx, "up"), h.StartAgent(ctx))
+	return errors.Join(h.setLink(ctx, "up"), h.setDirectLink(ctx, "up"), h.StartAgent(ctx))
 }
 
 // StartAgent starts the host's agent and waits until it serves requests. On the witness host, it
@@ -85,7 +87,7 @@ func (h *Host) StartAgentNoWait() error {
 		args = append(args, "witness", "run", "--name", "w", "--state-dir", h.dir, "--listen", fmt.Sprintf("%s:%d", h.Addr, witnessPort))
 	} else {
 		args = append(args, "node", "run", "--name", h.Name, "--state-dir", filepath.Join(h.dir, "s"),
-			"--runtime-dir", filepath.Join(h.dir, "r"), "--ram-dir", h.ram, "--listen", h.Addr+":7440", "--accel", cmp.Or(h.lab.Accel, "tcg"))
+			"--runtime-dir", filepath.Join(h.dir, "r"), "--ram-dir", h.ram, "--listen", h.listenAddrs(), "--accel", cmp.Or(h.lab.Accel, "tcg"))
 		if h.config != "" {
 			args = append(args, "--config", h.config)
 		}
@@ -210,7 +212,7 @@ func (h *Host) kill(ctx context.Context) (failed error) {
 			_ = syscall.Kill(pid, syscall.SIGKILL)
 		}
 		if round == 0 {
-			failed = h.setLink(ctx, "down")
+			failed = errors.Join(h.setLink(ctx, "down"), h.setDirectLink(ctx, "down"))
 		}
 		time.Sleep(10 * time.Millisecond)
 	}

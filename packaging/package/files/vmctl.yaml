@@ -10,10 +10,23 @@
 
 # Address on which the peer reaches this node. Without it, the node does not listen on
 # the network and cannot have a peer: guests run here, but are not protected.
+# With a second network, such as a direct cable, give a list, best first:
+# [10.0.0.1:7440, 192.168.1.10:7440]
 #listen: 192.168.1.10:7440
 
 # Address to advertise to the peer, if it is not the one above (for example, if that is :7440).
 #advertise: 192.168.1.10:7440
+
+# Addresses of this node that carry heartbeats, but no replication. Default: none.
+#heartbeat-only: 192.168.1.10:7440
+
+# Addresses that must answer through a bridge. If none does, guests migrate to the peer.
+# Default: only the carrier of the bridge's ports is checked.
+#uplink-check:
+#  br0: 192.168.1.1
+
+# How long a guest's disk request may hang before the guest fails over. Default: 30s.
+#disk-timeout: 30s
 
 # How guests run: auto, kvm or tcg (slow, but works on every host).
 #accel: auto

@@ -74,11 +74,11 @@ func newNode(ctx context.Context, id, other *transport.TLSIdentity, to transport
 	}
 	n.core = core
 	n.links = lease.NewVoterLinks(ctx,
-		func(ctx context.Context, _ ha.NodeID) (*wire.Conn, error) {
+		func(ctx context.Context, _ ha.NodeID, _ int) (*wire.Conn, error) {
 			return id.Dial(ctx, to, lease.ConnectionPurpose, "", lease.WitnessConnOptions())
 		},
 		n.onWitnessMessage,
-		func(_ ha.NodeID, up bool) { n.enqueue(ha.WitnessLink{Up: up}) },
+		func(_ ha.NodeID, _ int, up bool) { n.enqueue(ha.WitnessLink{Up: up}) },
 		slog.New(slog.DiscardHandler))
 	return n, nil
 }

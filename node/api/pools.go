@@ -1,0 +1,64 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+)
+
+// Pool is a storage pool as one node maps it.
+type Pool struct {
+	Name       string `json:"name"`
+	Node       string `json:"node"`
+	Location   string `json:"location"` // dir:PATH
+	Default    bool   `json:"default"`  // disks that name no pool are created here
+	FreeBytes  int64  `json:"free_bytes"`
+	TotalBytes int64  `json:"total_bytes"`
+	Problem    string `json:"problem,omitempty"` // why the pool is unavailable
+	// Warnings are set only in the reply to a request that adds the pool.
+	Warnings []string `json:"warnings,omitempty"`
+}
+
+// PoolOptions maps the name of a storage pool to a location on one node.
+type PoolOptions struct {
+	Name     string `json:"name"`
+	Location string `json:"location"` // dir:PATH
+	Default  bool   `json:"default"`
+	// Replace accepts new, empty storage at the location of an existing pool.
+	Replace bool `json:"replace,omitempty"`
+}
+
+// PoolManager manages storage pools.
+type PoolManager interface {
+	// ListPools lists the pools of both nodes.
+	ListPools(ctx context.Context) ([]Pool, error)
+	// AddPool maps a pool on this node.
+	AddPool(ctx context.Context, options PoolOptions) (Pool, error)
+	// RemovePool removes this node's mapping of a pool that holds no disk.
+	RemovePool(ctx context.Context, name string) error
+}
+
+func (b *Backend) listPools(r request) ([]Pool, error) { return b.Pools.ListPools(r.Context()) }
+
+func (b *Backend) addPool(r request, options PoolOptions) (Pool, error) {
+	return b.Pools.AddPool(r.Context(), options)
+}
+
+func (b *Backend) removePool(r request) (empty, error) {
+	return empty{}, b.Pools.RemovePool(r.Context(), r.query("name"))
+}
+
+// Pools lists the storage pools of both nodes.
+func (c *Client) Pools(ctx context.Context) (out []Pool, err error) {
+	return out, c.call(ctx, http.MethodGet, "/v1/pools", nil, &out)
+}
+
+// AddPool maps a storage pool on the node.
+func (c *Client) AddPool(ctx context.Context, options PoolOptions) (out Pool, err error) {
+	return out, c.call(ctx, http.MethodPost, "/v1/pools", options, &out)
+}
+
+// RemovePool removes the node's mapping of a storage pool.
+func (c *Client) RemovePool(ctx context.Context, name string) error {
+	return c.call(ctx, http.MethodDelete, "/v1/pools?"+url.Values{"name": {name}}.Encode(), nil, nil)
+}

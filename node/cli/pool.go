@@ -1,0 +1,90 @@
+package cli
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/urfave/cli/v2"
+
+	"vmctl/node/api"
+)
+
+func poolCommand() *cli.Command {
+	return commandGroup("pool", "manage the storage pools that hold disks and replicas",
+		&cli.Command{
+			Name: "add", Usage: "map a pool name to a directory of this host", ArgsUsage: "NAME dir:PATH",
+			Description: "PATH is an existing directory, for example on a second disk, a ZFS dataset or an NFS or SMB\n" +
+				"mount. Run the command on each host; the paths may differ. Each host keeps its files in a\n" +
+				"subdirectory with its name, so both can use the same share.\n\n" +
+				"The pool 'local' is the state directory, and is the default until another pool is. To change\n" +
+				"the default, add a pool again with or without --default.\n\n" +
+				"Examples:\n   vmctl pool add fast dir:/srv/fast --default\n" +
+				"   vmctl vm create till --disk 20G,pool=fast,replica-pool=nas --protection resume",
+			Flags: []cli.Flag{
+				&cli.BoolFlag{Name: "default", Usage: "create disks and replicas that name no pool in this one", DisableDefaultText: true},
+				&cli.BoolFlag{Name: "replace", Usage: "accept new, empty storage at the path of an existing pool", DisableDefaultText: true},
+			},
+			Action: poolAdd,
+		},
+		&cli.Command{Name: "ls", Usage: "list the pools of both nodes, with their free space", Action: poolList},
+		&cli.Command{Name: "rm", Usage: "remove this host's mapping of a pool that holds no disk", ArgsUsage: "NAME", Action: poolRemove},
+	)
+}
+
+func poolAdd(c *cli.Context) error {
+	args, err := exactArgs(c, "NAME", "LOCATION")
+	if err != nil {
+		return err
+	}
+	location := args[1]
+	if path, ok := strings.CutPrefix(location, "dir:"); ok {
+		location = "dir:" + absPath(path)
+	}
+	pool, err := agentClient(c).AddPool(c.Context, api.PoolOptions{Name: args[0], Location: location, Default: c.Bool("default"), Replace: c.Bool("replace")})
+	if err != nil {
+		return err
+	}
+	printWarnings(c, pool.Warnings...)
+	return printResult(c, pool, func(w *tabwriter.Writer) {
+		fmt.Fprintf(w, "pool %s is %s on %s, with %s free%s\n", pool.Name, pool.Location, pool.Node, formatBytes(pool.FreeBytes), ifElse(pool.Default, "; it is the default", ""))
+	})
+}
+
+func poolList(c *cli.Context) error {
+	if _, err := exactArgs(c); err != nil {
+		return err
+	}
+	pools, err := agentClient(c).Pools(c.Context)
+	if err != nil {
+		return err
+	}
+	return printResult(c, pools, func(w *tabwriter.Writer) {
+		fmt.Fprintln(w, "NAME\tNODE\tLOCATION\tDEFAULT\tFREE\tSIZE\tSTATE")
+		for _, p := range pools {
+			space := formatBytes(p.FreeBytes) + "\t" + formatBytes(p.TotalBytes) + "\tavailable"
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", p.Name, p.Node, p.Location, ifElse(p.Default, "yes", "-"), ifElse(p.Problem == "", space, "-\t-\tUNAVAILABLE: "+p.Problem))
+		}
+	})
+}
+
+func poolRemove(c *cli.Context) error {
+	args, err := exactArgs(c, "NAME")
+	if err != nil {
+		return err
+	}
+	if err := agentClient(c).RemovePool(c.Context, args[0]); err != nil {
+		return err
+	}
+	return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintf(w, "pool %s removed from this node\n", args[0]) })
+}
+
+// isPoolName reports whether either node has a pool of this name. An agent of the last release has none.
+func isPoolName(c *cli.Context, name string) bool {
+	if strings.Contains(name, "/") {
+		return false
+	}
+	pools, _ := agentClient(c).Pools(c.Context)
+	return slices.ContainsFunc(pools, func(p api.Pool) bool { return p.Name == name })
+}

@@ -1,0 +1,251 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/lease"
+	"vmctl/node/model"
+	"vmctl/node/transport"
+	"vmctl/snapshot/wire"
+	"vmctl/vm/network"
+)
+
+// A path is one of the peer's addresses. Every path has a lease connection of its own, whose
+// heartbeats show whether the path works. All other connections use the best path that works.
+
+// PathStatus describes one path to the peer.
+type PathStatus struct {
+	transport.Path // HeartbeatOnly is set if either node keeps replication off the path
+	Up             bool
+	Since          time.Time // when Up last changed or a connection failed; zero if the path has never been up
+	Interface      string    // the local interface that the path last used, or "" if unknown
+
+	remote string // the resolved address of the last lease connection
+}
+
+// pathTable holds what the lease connections have shown about each path, by the path's position in
+// the peer's list.
+type pathTable struct {
+	mu    sync.Mutex
+	paths [transport.MaxPaths]PathStatus
+}
+
+// AllPaths returns the member's paths in order of preference.
+func (m Member) AllPaths() []transport.Path {
+	if len(m.Paths) < 2 {
+		return []transport.Path{{Addr: m.Addr}}
+	}
+	paths := slices.Clone(m.Paths[:min(len(m.Paths), transport.MaxPaths)])
+	paths[0].Addr = m.Addr // `cluster join` may have corrected the advertised address
+	return paths
+}
+
+// OwnPaths returns the paths that this node advertises in addition to its preferred address: all
+// of them if it has several, and nil otherwise.
+func (m *Members) OwnPaths() []transport.Path {
+	if len(m.paths) < 2 {
+		return nil
+	}
+	return m.paths
+}
+
+// updateMemberPaths stores the paths that a member advertises, if they have changed.
+func (m *Members) updateMemberPaths(memberName string, paths []transport.Path) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	i := slices.IndexFunc(m.record.Members, func(member Member) bool { return member.Name == memberName })
+	if i < 0 || slices.Equal(m.record.Members[i].Paths, paths) {
+		return nil
+	}
+	record := m.record
+	record.Members = slices.Clone(record.Members)
+	record.Members[i].Paths = paths
+	return m.save(record)
+}
+
+// PeerPaths returns the status of each path to the peer, in order of preference.
+func (m *Members) PeerPaths() (list []PathStatus) {
+	peer, ok := m.Peer()
+	if !ok {
+		return nil
+	}
+	m.observed.mu.Lock()
+	defer m.observed.mu.Unlock()
+	for i, path := range peer.AllPaths() {
+		status := m.observed.paths[i]
+		if status.Addr != path.Addr { // the peer has changed its list, and the path has not reconnected yet
+			status = PathStatus{}
+		}
+		status.Addr, status.HeartbeatOnly = path.Addr, status.HeartbeatOnly || path.HeartbeatOnly
+		list = append(list, status)
+	}
+	return list
+}
+
+// ReplicationPath returns the index of the path that a new replication stream would use, or -1 if
+// no such path is up.
+func ReplicationPath(paths []PathStatus) int {
+	return slices.IndexFunc(paths, func(p PathStatus) bool { return p.Up && !p.HeartbeatOnly })
+}
+
+// PathCount returns the number of paths to a voter. A witness has one.
+func (m *Members) PathCount(to ha.NodeID) int {
+	if peer, ok := m.Peer(); ok && peer.Name == string(to) {
+		return max(1, min(len(peer.Paths), transport.MaxPaths))
+	}
+	return 1
+}
+
+// SetPathUp records that the lease connection on a path to the peer came up or went down. It
+// reports whether any path is up.
+func (m *Members) SetPathUp(path int, up bool) (anyUp bool) {
+	m.observed.mu.Lock()
+	defer m.observed.mu.Unlock()
+	m.observed.paths[path].Up, m.observed.paths[path].Since = up, time.Now()
+	return slices.ContainsFunc(m.observed.paths[:], func(p PathStatus) bool { return p.Up })
+}
+
+// DialVoter opens a connection for lease messages to a witness, or to the peer on the given path.
+func (m *Members) DialVoter(ctx context.Context, to ha.NodeID, path int) (*wire.Conn, error) {
+	record, id := m.MembershipAndTLSIdentity()
+	if id == nil {
+		return nil, transport.ErrNoCluster
+	}
+	if w, ok := record.Witness(to); ok {
+		return id.Dial(ctx, transport.DialTarget{Addr: w.Addr, Fingerprint: w.Fingerprint}, lease.ConnectionPurpose, "", lease.WitnessConnOptions())
+	}
+	peer, ok := record.PeerOf(m.self)
+	paths := peer.AllPaths()
+	if !ok || peer.Name != string(to) || path >= len(paths) {
+		return nil, fmt.Errorf("connect to %s: its address is not known yet: %w", to, transport.ErrUnreachable)
+	}
+	conn, err := id.Dial(ctx, transport.DialTarget{Name: peer.Name, Addr: paths[path].Addr}, lease.ConnectionPurpose, "", lease.ConnOptions())
+	if err != nil {
+		return nil, err
+	}
+	status := PathStatus{Path: transport.Path{Addr: paths[path].Addr, HeartbeatOnly: m.isHeartbeatOnly(conn.LocalAddr())}, Interface: interfaceWithAddr(conn.LocalAddr()), remote: conn.RemoteAddr().String()}
+	m.observed.mu.Lock()
+	defer m.observed.mu.Unlock()
+	m.observed.paths[path] = status
+	return conn, nil
+}
+
+// Dial opens a connection to the named node for the given purpose, on the best path that works. The
+// node must be the current peer, and must present a certificate for that name.
+func (m *Members) Dial(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
+	return m.dial(ctx, node, purpose, guest, opts, false)
+}
+
+// DialBulk is like Dial, but never uses a path that is reserved for heartbeats. Replication,
+// migration and copies of snapshots use it.
+func (m *Members) DialBulk(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
+	return m.dial(ctx, node, purpose, guest, opts, true)
+}
+
+var errHeartbeatOnly = fmt.Errorf("every path to the peer is reserved for heartbeats; see `heartbeat-only` in the config files of both nodes (%w)", transport.ErrUnreachable)
+
+func (m *Members) dial(ctx context.Context, node, purpose, guest string, opts wire.Options, bulk bool) (conn *wire.Conn, err error) {
+	if peer, ok := m.Peer(); !ok || peer.Name != node {
+		return nil, model.Errorf(model.Unreachable, "this node has no peer")
+	}
+	var refused *wire.RefusedError
+	err = errHeartbeatOnly
+	for _, addr := range dialOrder(m.PeerPaths(), bulk) {
+		conn, err = m.Identity().Dial(ctx, transport.DialTarget{Name: node, Addr: addr}, purpose, guest, opts)
+		if err == nil && bulk && m.isHeartbeatOnly(conn.LocalAddr()) { // the path has had no lease connection yet, which would have shown this
+			conn.Close()
+			conn, err = nil, errHeartbeatOnly
+		}
+		if err == nil || errors.As(err, &refused) || ctx.Err() != nil {
+			break
+		}
+		m.distrustPath(addr)
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.dialFailed = err != nil && refused == nil
+	return conn, err
+}
+
+// distrustPath restarts a path's pathSettleTime. Its lease connection can outlive a firewall rule that
+// stops new connections.
+func (m *Members) distrustPath(addr string) {
+	m.observed.mu.Lock()
+	defer m.observed.mu.Unlock()
+	for i, path := range m.observed.paths {
+		if path.Addr == addr && path.Up {
+			m.observed.paths[i].Since = time.Now()
+		}
+	}
+}
+
+// dialOrder returns the addresses to try: those of the usable paths that are up or, if none is, of
+// all usable paths.
+func dialOrder(paths []PathStatus, bulk bool) []string {
+	var up, all []string
+	for _, p := range paths {
+		if bulk && p.HeartbeatOnly {
+			continue
+		}
+		if all = append(all, p.Addr); p.Up {
+			up = append(up, p.Addr)
+		}
+	}
+	if len(up) > 0 {
+		return up
+	}
+	return all
+}
+
+// pathSettleTime is how long a path must be up before replication returns to it. Each change of
+// path costs a short resync, so a flapping path must not attract replication.
+const pathSettleTime = 30 * time.Second
+
+// HasBetterPath reports whether replication should leave its connection to remote, because a
+// preferred path has been up for pathSettleTime or its own path is now reserved for heartbeats.
+func (m *Members) HasBetterPath(remote net.Addr) bool {
+	return hasBetterPath(m.PeerPaths(), remote.String(), time.Now())
+}
+
+func hasBetterPath(paths []PathStatus, remote string, now time.Time) bool {
+	best, current := ReplicationPath(paths), slices.IndexFunc(paths, func(p PathStatus) bool { return p.remote == remote })
+	if best < 0 || current < 0 || paths[best].remote == remote {
+		return false
+	}
+	return paths[current].HeartbeatOnly || best < current && now.Sub(paths[best].Since) >= pathSettleTime
+}
+
+// isHeartbeatOnly reports whether this node keeps replication off the local address of a
+// connection. One node's setting thereby covers both directions.
+func (m *Members) isHeartbeatOnly(local net.Addr) bool {
+	reserved := false
+	for _, path := range m.paths {
+		if ip := ipOf(path.Addr); ip.IsValid() && ip == ipOf(local.String()) {
+			if !path.HeartbeatOnly {
+				return false
+			}
+			reserved = true
+		}
+	}
+	return reserved
+}
+
+// ipOf returns the IP address of ADDR:PORT, or the zero Addr if ADDR is a host name.
+func ipOf(addr string) netip.Addr {
+	parsed, _ := netip.ParseAddrPort(addr)
+	return parsed.Addr().Unmap().WithZone("")
+}
+
+// interfaceWithAddr returns the name of the interface that has a local address, or "".
+func interfaceWithAddr(local net.Addr) string {
+	name, _ := network.InterfaceWithAddr(ipOf(local.String()))
+	return name
+}

@@ -1,0 +1,271 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/events"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// When a guest's disk fails, this node hands the guest to the peer, which continues as after a host
+// failure. The lease core refuses the handover if the replica is outdated, and otherwise kills QEMU
+// before the peer learns of it. So QEMU need not respond, and keeps running if the handover fails.
+
+// alarmDiskFailed is raised while a guest's disk on this node has failed, and after the guest has left
+// for that reason, until the disk has been resynced in full.
+const alarmDiskFailed = "disk-failed"
+
+const (
+	// DefaultDiskTimeout is how long a disk request may hang before the disk counts as failed. It
+	// equals the timeout of a Linux guest's SCSI layer.
+	DefaultDiskTimeout = 30 * time.Second
+	diskCheckInterval  = time.Second
+	// suspectStall is how long a disk request must hang before the replica is no longer marked outdated.
+	// It is shorter than the timeouts with which the hang would otherwise break replication.
+	suspectStall = 2 * time.Second
+	// diskErrorMemory is for how long a failover is tried after an error that did not pause the guest.
+	diskErrorMemory = 5 * time.Second
+	// diskFailoverTimeout limits one attempt to hand the guest to the peer.
+	diskFailoverTimeout = 10 * time.Second
+)
+
+// diskWatcher detects the failure of a running guest's disk.
+type diskWatcher struct {
+	*Guest
+	machine *state.Machine
+
+	stalls    vm.IOStallDetector
+	resolved  map[string]string // the disks' paths without symbolic links, as /proc shows them
+	lastError string
+	errorAt   time.Time
+	pausedAt  time.Time // when QEMU paused the guest for any I/O error; zero if it has not
+	mustQuery bool      // QEMU was adopted, and has not yet said whether an error has paused the guest
+}
+
+// newDiskWatcher must be called before replication starts. An adopted guest may already be paused by
+// a disk error, and replication would begin by marking its replica outdated.
+func (g *Guest) newDiskWatcher(ctx context.Context, m *state.Machine) *diskWatcher {
+	w := &diskWatcher{Guest: g, machine: m, resolved: map[string]string{}, mustQuery: m.StartedByPreviousAgent}
+	if w.mustQuery {
+		w.assess(ctx, time.Now())
+	}
+	return w
+}
+
+// run fails the guest over when its disk fails, until ctx is done.
+func (w *diskWatcher) run(ctx context.Context) {
+	qemuEvents, cancel := w.machine.Events()
+	defer cancel()
+	ticker := time.NewTicker(diskCheckInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case event, open := <-qemuEvents:
+			if !open {
+				return
+			}
+			w.handle(event)
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+		failure, name := w.assess(ctx, time.Now()), w.Name()
+		if failure == "" {
+			w.forgetFailure(ctx)
+			continue
+		}
+		err := w.failOverForDisk(ctx, failure, true)
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		w.host.Alarms.RaiseOrClear(alarmDiskFailed, name, true, fmt.Sprintf("a disk of %s has failed on this node: %s. The guest cannot fail over, because %s", name, failure, events.JoinLines(err.Error())))
+	}
+}
+
+func (w *diskWatcher) handle(event vm.Event) {
+	switch {
+	case event.Kind == vm.EventDiskError:
+		w.lastError, w.errorAt = event.DiskError.String(), time.Now()
+	case event.Kind == vm.EventRunState && event.State == vm.StateIOError:
+		w.pausedAt = time.Now()
+	case event.Kind == vm.EventRunState && event.State == vm.StateRunning:
+		w.pausedAt = time.Time{}
+	}
+}
+
+// queryPause finds out whether an error that the previous agent saw has paused the guest. Failing storage
+// can block QEMU's monitor, so the query may have to be repeated.
+func (w *diskWatcher) queryPause(ctx context.Context, now time.Time) {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	runState, err := w.machine.RunState(ctx)
+	noSpace := false
+	if err == nil && runState == vm.StateIOError {
+		noSpace, err = vm.IsPausedByENOSPC(ctx, w.machine.Machine)
+	}
+	if w.mustQuery = err != nil; err == nil && runState == vm.StateIOError && !noSpace {
+		w.errorAt, w.pausedAt = now, now
+	}
+}
+
+// assess stores the health of the guest's disks in its state, and returns why one has failed, or "".
+func (w *diskWatcher) assess(ctx context.Context, now time.Time) (failure string) {
+	if w.mustQuery {
+		w.queryPause(ctx, now)
+	}
+	var stall vm.IOStall
+	if w.State().LocalState().Arriving == nil { // during post-copy, a write can wait for its memory page
+		stall = w.stalls.Sample(w.machine.Guard().QEMUPID(), w.diskPaths(ctx), now)
+	}
+	// An error counts for a while, and for as long as the pause that it has caused.
+	switch timeout := cmp.Or(w.host.DiskTimeout, DefaultDiskTimeout); {
+	case cmp.Or(w.pausedAt, now).Sub(w.errorAt) < diskErrorMemory:
+		failure = cmp.Or(w.lastError, "QEMU has paused the guest for an I/O error")
+	case stall.For >= timeout:
+		failure = fmt.Sprintf("I/O to %s has hung for more than %v", stall.Path, timeout)
+	}
+	w.SetDiskHealth(state.DiskHealth{Failure: failure, Stalled: stall.For >= suspectStall})
+	return failure
+}
+
+// diskPaths returns the names under which QEMU may have the guest's disks open. Its other files, such as
+// the target of a disk move or a CD image, can hang without harm to the disks.
+func (w *diskWatcher) diskPaths(ctx context.Context) (paths []string) {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	for _, d := range w.Spec().Disks {
+		path := w.DiskFile(d).Path
+		if w.resolved[path] == "" {
+			w.resolved[path], _ = disk.WithinDeadline(ctx, path, func() (string, error) { return filepath.EvalSymlinks(path) }) // tried again if it fails
+		}
+		paths = append(paths, path, w.resolved[path])
+	}
+	return paths
+}
+
+// forgetFailure ends a failure once the guest runs again: a hang has ended, or an operator has repaired
+// the storage and QEMU has repeated the failed requests.
+func (w *diskWatcher) forgetFailure(ctx context.Context) {
+	if w.State().LocalState().DiskFailure != "" {
+		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+		defer cancel()
+		if runState, err := w.machine.RunState(ctx); err != nil || runState != vm.StateRunning && runState != vm.StatePaused || w.State().DiskHealth().Stalled || w.StoreDiskFailure("") != nil {
+			return
+		}
+	}
+	w.host.Alarms.RaiseOrClear(alarmDiskFailed, w.Name(), false, "")
+}
+
+// failOverForDisk hands the guest to the peer because a local disk has failed. If the disk was in use, it
+// may have lost writes, so the failure is stored even if the handover is impossible.
+func (g *Guest) failOverForDisk(ctx context.Context, failure string, inUse bool) error {
+	if st := g.State(); st.ProtectionLevel() == vm.ProtectNone {
+		return errors.New("it is not protected")
+	}
+	if inUse {
+		g.storeDiskFailure(ctx, failure)
+	}
+	ctx, cancel := context.WithTimeout(ctx, diskFailoverTimeout)
+	defer cancel()
+	if !g.isReplicaEligible(ctx) {
+		return errors.New("its replica is not in sync")
+	}
+	if err := g.Primary.CheckReplicaWorks(ctx); err != nil {
+		return err
+	}
+	g.storeDiskFailure(ctx, failure)
+	if err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} }); err != nil {
+		return err
+	}
+	g.host.Journal.Record(events.Warning, "disk-failover", g.Name(), g.diskFailoverText(failure))
+	return nil
+}
+
+// storeDiskFailure does not stop at a database that has failed or hangs too. The lease core must get to
+// its write of the handover and fail there, so that the node's leases expire and the peer takes over.
+func (g *Guest) storeDiskFailure(ctx context.Context, failure string) {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	_, err := disk.WithinDeadline(ctx, "the record of "+g.ID, func() (struct{}, error) { return struct{}{}, g.StoreDiskFailure(failure) })
+	if err != nil {
+		g.Log.Warn("cannot store that a disk has failed", "error", err)
+	}
+}
+
+func (g *Guest) diskFailoverText(failure string) string {
+	return fmt.Sprintf("a disk of %s has failed on this node: %s. The guest has failed over to %s", g.Name(), failure, g.OwnerName())
+}
+
+// isReplicaEligible reports whether the lease record shows the peer's replica as in sync.
+func (g *Guest) isReplicaEligible(ctx context.Context) bool {
+	var leases []ha.GuestStatus
+	err := g.host.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { leases = c.StatusForGuest(ha.GuestID(g.ID)).Guests })
+	return err == nil && len(leases) == 1 && !leases[0].Outdated
+}
+
+// failOverIfDiskUnusable hands a guest that is about to boot to the peer if one of its disks has failed,
+// and then returns errYielded. It must be called before the boot marks the replica outdated. Without a
+// replica that is in sync, the boot proceeds and reports any error of the disk.
+func (g *Guest) failOverIfDiskUnusable(ctx context.Context) error {
+	if st := g.State(); st.ProtectionLevel() != vm.ProtectNone && st.PendingRestore() == nil && !st.IsReplicaOutdatedConfirmed() && g.isReplicaEligible(ctx) {
+		failure := st.LocalState().DiskFailure
+		if failure == "" {
+			failure = g.probeDisks(ctx)
+		}
+		if failure != "" {
+			err := g.failOverForDisk(ctx, failure, false)
+			if err == nil {
+				return errYielded
+			}
+			return fmt.Errorf("start %s: %w: a disk has failed: %s. The guest cannot fail over, because %w. To give up the replica and start from this node's disks, run `vmctl vm set %[1]s --protection none`",
+				g.Name(), vm.ErrMissingPrerequisite, failure, err)
+		}
+	}
+	if err := g.RecoverFromDiskFailure(ctx); err != nil {
+		return fmt.Errorf("start %s: %w: %w", g.Name(), vm.ErrMissingPrerequisite, err)
+	}
+	return nil
+}
+
+// probeDisks describes the first disk whose storage has failed, or returns "".
+func (g *Guest) probeDisks(ctx context.Context) string {
+	probeCtx, cancel := context.WithTimeout(ctx, cmp.Or(g.host.DiskTimeout, DefaultDiskTimeout))
+	defer cancel()
+	for _, d := range g.Spec().Disks {
+		if err := disk.ProbeImage(probeCtx, g.DiskFile(d).Path, false); disk.IsStorageFailure(err) && ctx.Err() == nil {
+			return err.Error()
+		}
+	}
+	return ""
+}
+
+// endDiskWatch is called when the agent stops supervising QEMU.
+func (g *Guest) endDiskWatch(qemuExited bool) {
+	g.SetDiskHealth(state.DiskHealth{})
+	if qemuExited && g.State().LocalState().DiskFailure == "" {
+		g.host.Alarms.RaiseOrClear(alarmDiskFailed, g.Name(), false, "")
+	}
+}
+
+// alarmUntilResynced keeps alarmDiskFailed raised on a node that has lost the guest with a failed disk,
+// until that disk is an in-sync replica.
+func (g *Guest) alarmUntilResynced(ctx context.Context) {
+	failure := g.State().LocalState().DiskFailure
+	if failure == "" {
+		return
+	}
+	g.host.Alarms.RaiseOrClear(alarmDiskFailed, g.Name(), true, g.diskFailoverText(failure))
+	defer g.host.Alarms.RaiseOrClear(alarmDiskFailed, g.Name(), false, "")
+	for ctx.Err() == nil && g.Spec().Protection.Level != vm.ProtectNone && (g.State().LocalState().DiskFailure != "" || !g.IsReplicaInSync(ctx)) {
+		task.Sleep(ctx, diskCheckInterval)
+	}
+}

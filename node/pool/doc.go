@@ -1,0 +1,11 @@
+// Package pool maps the names of storage pools to directories of this host, and watches their free
+// space and availability.
+//
+// Each host maps a name itself. A host keeps its files in a subdirectory with the node's name, so both
+// hosts can use the same network share. That subdirectory holds a marker file with the pool's ID.
+//
+// Invariants:
+//   - A pool without its marker is unavailable. A share that is not mounted is therefore never taken
+//     for an empty one, and nothing is created below its mount point.
+//   - No method waits for dead storage longer than its context or checkTimeout allows.
+package pool

@@ -1,0 +1,121 @@
+package pool
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"vmctl/node/records"
+	"vmctl/store"
+	"vmctl/vm"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// newManager returns the pools of a new node, and a function that loads them again.
+func newManager(t *testing.T, node string) (*Manager, func() *Manager) {
+	dir := t.TempDir()
+	db, err := store.Open(filepath.Join(dir, "vmctl.db"), store.Options{Schema: records.Schema})
+	must(t, err)
+	t.Cleanup(func() { _ = db.Close() })
+	reopen := func() *Manager {
+		m, err := Open(db, node, dir)
+		must(t, err)
+		return m
+	}
+	return reopen(), reopen
+}
+
+func TestDefaultPool(t *testing.T) {
+	m, reopen := newManager(t, "a")
+	root := t.TempDir()
+	for _, step := range []struct {
+		change func() error
+		want   string
+	}{
+		{func() error { return m.Add(t.Context(), "fast", "dir:"+root, true) }, filepath.Join(root, "a")},
+		{func() error { return m.Add(t.Context(), "fast", "dir:"+root, false) }, ""},
+		{func() error { return m.Add(t.Context(), "fast", "dir:"+root+"/", true) }, filepath.Join(root, "a")},
+		{func() error { return m.Remove(t.Context(), "fast") }, ""},
+	} {
+		must(t, step.change())
+		if dir, err := reopen().Dir(t.Context(), ""); dir != step.want || err != nil {
+			t.Errorf("new disks go to %q (%v), want %q", dir, err, step.want)
+		}
+	}
+	if left, _ := os.ReadDir(root); len(left) > 0 {
+		t.Errorf("the removed pool has left %v", left)
+	}
+}
+
+// TestUnmountedPool checks that neither an empty mount point nor another file system passes for the pool.
+func TestUnmountedPool(t *testing.T) {
+	m, _ := newManager(t, "a")
+	root := filepath.Join(t.TempDir(), "nas")
+	must(t, os.Mkdir(root, 0o700))
+	must(t, m.Add(t.Context(), "nas", "dir:"+root, false))
+	must(t, os.Rename(root, root+".share"))
+	must(t, os.Mkdir(root, 0o700))
+	must(t, m.Add(t.Context(), "nas", "dir:"+root, true)) // must not write a new marker
+	if _, err := m.Dir(t.Context(), "nas"); err == nil || !strings.Contains(err.Error(), "not mounted") {
+		t.Errorf("an empty mount point: %v", err)
+	}
+	_, err := claim(root, "a")
+	must(t, err)
+	if status, _ := m.Refresh(t.Context()).Find("nas"); !strings.Contains(status.Problem, "another file system") {
+		t.Errorf("another pool at the mount point: %+v", status)
+	}
+	must(t, os.Rename(root, root+".new"))
+	must(t, os.Rename(root+".share", root))
+	if problem := m.ProblemAt(t.Context(), filepath.Join(root, "a", "disk.raw")); problem != "" {
+		t.Errorf("the share is back, but %s", problem)
+	}
+	must(t, os.RemoveAll(filepath.Join(root, "a")))
+	must(t, m.Replace(t.Context(), "nas", "dir:"+root, false))
+	if _, err := m.Dir(t.Context(), "nas"); err != nil {
+		t.Errorf("the replaced storage: %v", err)
+	}
+}
+
+func TestCommonStorage(t *testing.T) {
+	share := t.TempDir()
+	var statuses []Statuses
+	for _, node := range []string{"a", "b"} {
+		m, _ := newManager(t, node)
+		must(t, m.Add(t.Context(), "nas", "dir:"+share, false))
+		must(t, m.Add(t.Context(), "fast", "dir:"+t.TempDir(), false))
+		statuses = append(statuses, m.Refresh(t.Context()))
+	}
+	for _, here := range statuses[0] {
+		for _, there := range statuses[1] {
+			if common := CommonStorage(here, there); (common != "") != (here.Name == "nas" && there.Name == "nas") {
+				t.Errorf("%s and %s have %q in common", here.Name, there.Name, common)
+			}
+		}
+	}
+}
+
+func TestAddRefusals(t *testing.T) {
+	m, _ := newManager(t, "a")
+	root := t.TempDir()
+	must(t, m.Add(t.Context(), "fast", "dir:"+root, false))
+	for _, c := range [][3]string{
+		{"../x", "dir:" + root, "use a name"}, {"default", "dir:" + root, "another meaning"}, {vm.LocalPool, "dir:/srv", "built-in"},
+		{"fast", "dir:/srv", "remove it first"}, {"twin", "dir:" + root, "pool fast already"}, {"x", root, "dir:PATH"},
+		{"x", "dir:srv", "absolute"}, {"x", "zfs:tank", "not supported"}, {"x", "dir:" + root + "/none", "no such file"},
+		{"x", "dir:" + filepath.Join(m.stateDir, "guests"), "managed by vmctl"},
+	} {
+		if err := m.Add(t.Context(), c[0], c[1], true); err == nil || !strings.Contains(err.Error(), c[2]) {
+			t.Errorf("add %s %s: %v, want %q", c[0], c[1], err, c[2])
+		}
+	}
+	if list := m.Refresh(t.Context()); len(list) != 2 || !list[0].Default {
+		t.Errorf("the refusals have changed the pools: %+v", list)
+	}
+}

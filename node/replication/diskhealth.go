@@ -1,0 +1,137 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"vmctl/node/events"
+	"vmctl/node/model"
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/node/transport"
+	"vmctl/snapshot/wire"
+	"vmctl/vm/disk"
+)
+
+// errOwnDiskFailed ends a resync whose source has failed.
+var errOwnDiskFailed = errors.New("a disk of the guest has failed on its owner, so it is not copied to the replica")
+
+// awaitHealthyDisks waits while the guest's own disks have failed or hang. A failed disk also breaks
+// replication, but the replica is then the good copy: it must be neither marked outdated nor resynced.
+func (s *Primary) awaitHealthyDisks(ctx context.Context) error {
+	return s.guest.Await(ctx, func(now *state.State) bool {
+		return now.DiskHealth() == state.DiskHealth{} && now.LocalState().DiskFailure == ""
+	})
+}
+
+// abortResyncOnDiskFailure ends the link if the guest's own disk fails before the replica is in sync.
+func (s *Primary) abortResyncOnDiskFailure(ctx context.Context, endLink func(error)) {
+	if s.guest.Await(ctx, func(now *state.State) bool {
+		return now.DiskHealth().Failure != "" && now.ReplicationPhase() != state.Synced
+	}) == nil {
+		endLink(errOwnDiskFailed)
+	}
+}
+
+// replicaCheckTimeout limits the test of a replica's storage before a failover to it.
+const replicaCheckTimeout = 4 * time.Second
+
+// CheckReplicaWorks asks the peer whether it could run the guest from its replica now. The cause of a
+// local disk failure, such as a file server, may have hit the replica too.
+func (s *Primary) CheckReplicaWorks(ctx context.Context) error {
+	if !s.host.Peer.IsReachable() {
+		return errors.New("the peer is unreachable")
+	}
+	if !s.host.Peer.Info().ChecksReplicas {
+		return nil
+	}
+	timeout := replicaCheckTimeout + time.Second
+	conn, err := s.dial(ctx, records.PurposeReplicaCheck, wire.Options{ReadTimeout: timeout, WriteTimeout: timeout})
+	if err == nil {
+		defer conn.Close()
+		err = transport.Call(conn, records.ReplicaCheckRequest{Epoch: s.guest.State().Epoch()}, &struct{}{})
+	}
+	if err != nil {
+		return fmt.Errorf("its replica on node %s is not usable: %w", s.ReplicaNode(), err)
+	}
+	return nil
+}
+
+// serveReplicaCheck answers Primary.CheckReplicaWorks.
+func (h *SecondaryService) serveReplicaCheck(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+	conn.SetTimeouts(replicaCheckTimeout, replicaCheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, replicaCheckTimeout)
+	defer cancel()
+	var request records.ReplicaCheckRequest
+	_ = transport.ServeCall(conn, &request, func() (any, error) { // the owner reports any error
+		s, err := h.lookup(hello)
+		if err != nil {
+			return nil, err
+		}
+		if problem := s.probeImages(ctx, true); problem != "" {
+			return nil, refuse(model.Conflict, "%s", problem)
+		}
+		now := s.guest.State()
+		if missing := now.MissingHostPrerequisites(); missing != "" {
+			return nil, refuse(model.Conflict, "%s", missing)
+		}
+		// A stopped guest has no checkpoint, and boots from the disks.
+		hasDisks := now.Replica() != nil && now.LocalState().Prepared == request.Epoch && now.Replica().DiskConsistency().Consistent
+		if report := s.candidate(ctx); !hasDisks && (!report.Ready || report.Epoch != request.Epoch) {
+			return nil, refuse(model.Conflict, "it is not complete")
+		}
+		return struct{}{}, nil
+	})
+}
+
+// probeImages describes the first image of the replica whose storage has failed, or returns "".
+func (s *Secondary) probeImages(ctx context.Context, flush bool) string {
+	for _, d := range s.guest.State().LocalState().Disks {
+		if err := disk.ProbeImage(ctx, s.replicaDisk(d.Name), flush); disk.IsStorageFailure(err) {
+			return fmt.Sprintf("the storage of the replica of disk %s has failed: %s", d.Name, events.JoinLines(err.Error()))
+		}
+	}
+	return ""
+}
+
+const (
+	storageProbeInterval = 5 * time.Second
+	storageProbeTimeout  = 15 * time.Second
+)
+
+// statImage is like os.Stat, but returns disk.ErrNoAnswer on a dead mount.
+func statImage(path string) (os.FileInfo, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), storageProbeTimeout)
+	defer cancel()
+	return disk.WithinDeadline(ctx, filepath.Dir(path), func() (os.FileInfo, error) { return os.Stat(path) })
+}
+
+// watchStorage probes the replica's images until ctx is canceled. Without it, the replica of a guest
+// that writes nothing would count as protection although its storage has failed.
+func (s *Secondary) watchStorage(ctx context.Context) {
+	defer s.storageFailure.Store("")
+	for failedBefore := false; ctx.Err() == nil; {
+		now, changed := s.guest.Watch()
+		problem := ""
+		if now.LocalState().Prepared != 0 && now.ShouldRun() {
+			probeCtx, cancel := context.WithTimeout(ctx, storageProbeTimeout)
+			problem = s.probeImages(probeCtx, false)
+			cancel()
+		}
+		// The images of a closed replica are also missing for a moment while it is rebuilt.
+		stayedOpen, failed := now.Replica() != nil && s.guest.State().Replica() == now.Replica(), problem != ""
+		if !stayedOpen && !failedBefore {
+			problem = ""
+		}
+		failedBefore = failed
+		if s.storageFailure.Store(problem); !now.ShouldRun() {
+			awaitChange(ctx, changed, nil)
+		}
+		task.Sleep(ctx, storageProbeInterval)
+	}
+}

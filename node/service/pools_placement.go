@@ -1,0 +1,159 @@
+package service
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+
+	"vmctl/node/admission"
+	"vmctl/node/api"
+	"vmctl/node/pool"
+	"vmctl/node/records"
+	"vmctl/vm"
+)
+
+// poolOfNewDisk returns the pool in which this host creates a disk.
+func (c *GuestCommands) poolOfNewDisk(d vm.Disk) string {
+	if d.IsFirmwareOrTPM() || d.Path != "" {
+		return vm.LocalPool
+	}
+	return c.Pools.OrDefault(d.Pool)
+}
+
+// placeNewDisks returns the files of those disks of a guest that are to be created outside its own
+// directory.
+func (c *GuestCommands) placeNewDisks(ctx context.Context, guest vm.Spec, disks ...vm.Disk) (placed []records.RelocatedDisk, err error) {
+	for _, d := range disks {
+		dir, err := c.Pools.Dir(ctx, c.poolOfNewDisk(d))
+		if err != nil {
+			return nil, err
+		}
+		if dir != "" {
+			file := pool.NewFile(dir, guest, d.Name, d.Format)
+			placed = append(placed, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: file.Format})
+		}
+	}
+	return placed, nil
+}
+
+// dropUnknownPools clears the pools that the hosts do not have from the spec of a restored or cloned
+// guest. A backup must be restorable at another site.
+func (c *GuestCommands) dropUnknownPools(spec vm.Spec) (_ vm.Spec, warnings []string) {
+	info, _ := c.RecordSyncer.PeerInfo()
+	spec.Disks = slices.Clone(spec.Disks)
+	for i := range spec.Disks {
+		d := &spec.Disks[i]
+		if d.Pool != "" && !c.Pools.Has(d.Pool) {
+			warnings = append(warnings, fmt.Sprintf("node %s has no pool %s, so disk %s is in pool %s", c.Node, d.Pool, d.Name, c.Pools.OrDefault("")))
+			d.Pool = ""
+		}
+		if name := d.PoolForCopy(c.poolOfNewDisk(*d)); name != "" && len(info.Pools) > 0 {
+			if _, mapped := info.Pools.Find(name); !mapped {
+				fallback, _ := info.Pools.Find("")
+				warnings = append(warnings, fmt.Sprintf("node %s has no pool %s, so a replica of disk %s goes to pool %s", c.Members.PeerName(), name, d.Name, fallback.Name))
+				d.ReplicaPool = fallback.Name
+			}
+		}
+	}
+	return spec, warnings
+}
+
+// peerSpace returns the free space of the peer's pool, and the pool's name. An empty name selects the
+// peer's default pool.
+func (c *GuestCommands) peerSpace(name string) (space admission.FreeDiskSpace, poolName string, err error) {
+	peer := c.Members.PeerName()
+	info, _ := c.RecordSyncer.PeerInfo()
+	status, mapped := info.Pools.Find(name)
+	switch {
+	case status.Name == vm.LocalPool || !mapped && (name == "" || name == vm.LocalPool): // an older agent has only its state directory
+		return admission.FreeDiskSpace{Node: peer, Free: info.Room}, vm.LocalPool, nil
+	case !mapped:
+		return space, name, api.Errorf(api.NotFound, "node %s has no pool %q for its copy of the disk", peer, name).
+			WithHint("Add the pool there with `vmctl pool add`, or name one of its pools with replica-pool=.")
+	case status.Problem != "":
+		return space, name, api.Errorf(api.Conflict, "pool %s is unavailable on node %s: %s", status.Name, peer, status.Problem)
+	}
+	return admission.FreeDiskSpace{Node: poolLabel(status.Name, peer), Free: status.Free}, status.Name, nil
+}
+
+// poolLabel names a pool of a node in messages about free space.
+func poolLabel(name, node string) string {
+	if name == vm.LocalPool {
+		return node
+	}
+	return fmt.Sprintf("pool %s on %s", name, node)
+}
+
+// localDemands returns what the new disks of a spec need in each of this host's pools.
+func (c *GuestCommands) localDemands(ctx context.Context, spec vm.Spec, images vm.SourceImages) (needs []admission.DiskSpaceDemand, err error) {
+	groups := groupDisks(spec, c.poolOfNewDisk)
+	for _, name := range slices.Sorted(maps.Keys(groups)) {
+		dir, err := c.Pools.Dir(ctx, name)
+		if err != nil {
+			return nil, err
+		}
+		dir = cmp.Or(dir, c.StateDir)
+		if err := images.CheckFileSizeLimit(groups[name], pool.ExistingFile(name, dir)); err != nil {
+			return nil, specError(err)
+		}
+		free, err := c.Space.UnreservedBytes(dir)
+		if err != nil {
+			return nil, err
+		}
+		required, _ := images.RequiredSpace(groups[name])
+		needs = append(needs, admission.DiskSpaceDemand{FreeDiskSpace: admission.FreeDiskSpace{Node: poolLabel(name, c.Node), Free: free}, Required: required})
+	}
+	return needs, nil
+}
+
+// replicaDemands returns what the replicas of the new disks of a spec need in each of the peer's pools.
+func (c *GuestCommands) replicaDemands(spec vm.Spec, images vm.SourceImages) (needs []admission.DiskSpaceDemand, warnings []string, err error) {
+	spaces := map[string]admission.FreeDiskSpace{}
+	groups := groupDisks(spec, func(d vm.Disk) string {
+		space, name, failure := c.peerSpace(d.PoolForCopy(c.poolOfNewDisk(d)))
+		spaces[name], err = space, cmp.Or(err, failure)
+		if text := c.commonStorageWarning(d.Name, c.poolOfNewDisk(d), name); text != "" {
+			warnings = append(warnings, text)
+		}
+		return name
+	})
+	for _, name := range slices.Sorted(maps.Keys(groups)) {
+		_, required := images.RequiredSpace(groups[name])
+		needs = append(needs, admission.DiskSpaceDemand{FreeDiskSpace: spaces[name], Required: required})
+	}
+	return needs, warnings, err
+}
+
+// groupDisks splits a spec into one spec for each pool, which has that pool's disks.
+func groupDisks(spec vm.Spec, poolOf func(vm.Disk) string) map[string]vm.Spec {
+	groups := map[string]vm.Spec{}
+	for _, d := range spec.Disks {
+		name := poolOf(d)
+		groups[name] = vm.Spec{Name: spec.Name, Disks: append(groups[name].Disks, d)}
+	}
+	return groups
+}
+
+// reserveNewDisks reserves the initial space of a new guest's disks until release is called. It returns
+// the bytes that it has reserved in the state directory.
+func (c *GuestCommands) reserveNewDisks(spec vm.Spec, images vm.SourceImages, layout vm.Layout) (inStateDir int64, release func()) {
+	var releases []func()
+	for _, d := range spec.Disks {
+		required, _ := images.RequiredSpace(vm.Spec{Disks: []vm.Disk{d}})
+		file, inPool := layout.Relocated[d.Name]
+		if !inPool {
+			inStateDir += required.Initial
+			continue
+		}
+		releases = append(releases, c.Space.Reserve(filepath.Dir(file.Path), required.Initial, func() int64 { return writtenBytes(file.Path) }))
+	}
+	releases = append(releases, c.Space.Reserve(c.StateDir, inStateDir, func() int64 { return dirUsage(layout.StagingStateDir()) }))
+	return inStateDir, func() {
+		for _, release := range releases {
+			release()
+		}
+	}
+}

@@ -1,0 +1,114 @@
+package service
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"time"
+
+	"vmctl/node/admission"
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/pool"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// moveReplica relocates the replica of a disk. The guest's owner checks the guest, and then passes the
+// request to the node that has the replica.
+func (d *DiskMover) moveReplica(ctx context.Context, guestName, diskName string, options api.DiskMoveOptions, progress func(api.DiskMove)) (api.DiskMove, error) {
+	c := d.Commands
+	g, err := c.Guests.Lookup(guestName)
+	if err != nil {
+		return api.DiskMove{}, err
+	}
+	if _, err := findDisk("move", g.Spec(), diskName); err != nil {
+		return api.DiskMove{}, err
+	}
+	what := fmt.Sprintf("move the replica of disk %s of %s", diskName, g.Name())
+	if options.Format != "" && options.Format != vm.FormatRaw || options.Directory == api.OriginalFile {
+		return api.DiskMove{}, api.Errorf(api.Usage, "%s: a replica is a raw file in a pool or directory", what)
+	}
+	if !g.IsOwner() {
+		status, err := d.moveLocalReplica(ctx, g, diskName, options, progress)
+		return status, relocationError(g.Name(), diskName, err)
+	}
+	peer := c.Members.PartnerOf(g.ID)
+	switch info, _ := c.RecordSyncer.PeerInfo(); {
+	case g.Spec().Protection.Level == vm.ProtectNone || peer == "":
+		return api.DiskMove{}, api.Errorf(api.Conflict, "%s: the guest is not protected, so it has no replica", what)
+	case !c.Core.IsPeerReachable():
+		return api.DiskMove{}, api.Errorf(api.Unreachable, "%s: node %s does not answer", what, peer)
+	case len(info.Pools) == 0:
+		return api.DiskMove{}, api.Errorf(api.Conflict, "%s: node %s runs an older vmctl", what, peer).WithHint("Upgrade it first.")
+	}
+	status, err := c.PeerClient(peer).MoveDisk(ctx, g.ID, diskName, options, func(m api.DiskMove) error {
+		if m.State != api.DiskMoved {
+			progress(m)
+		}
+		return nil
+	})
+	if err == nil && c.refreshPeerInfo(ctx) {
+		status.Warnings = append(status.Warnings, c.diskWarnings(g, diskName)...)
+	}
+	return status, err
+}
+
+// diskWarnings returns the warning about the storage of one disk, if there is one.
+func (c *GuestCommands) diskWarnings(g *guest.Guest, diskName string) (warnings []string) {
+	for _, f := range c.viewDisks(g) {
+		if f.Name == diskName && f.Warning != "" {
+			warnings = append(warnings, f.Warning)
+		}
+	}
+	return warnings
+}
+
+func (d *DiskMover) moveLocalReplica(ctx context.Context, g *guest.Guest, diskName string, options api.DiskMoveOptions, progress func(api.DiskMove)) (api.DiskMove, error) {
+	c := d.Commands
+	if !g.Primary.Relocator.TryReserveDisks() {
+		return api.DiskMove{}, api.Errorf(api.Conflict, "move the replica of disk %s of %s: a replica of the guest is being moved already", diskName, g.Name())
+	}
+	defer g.Primary.Relocator.ReleaseDisks()
+	dir, err := d.destination(ctx, g, diskName, options)
+	if err != nil {
+		return api.DiskMove{}, err
+	}
+	from := g.DiskLayout().DiskFile(vm.Disk{Name: diskName}, true).Path
+	status := api.DiskMove{VM: g.Name(), Disk: diskName, Node: c.Node, From: from, To: from, Format: vm.FormatRaw, State: api.DiskMoved, Progress: 1}
+	if sameDirectory(dir, filepath.Dir(from)) {
+		status.Warnings = []string{"the replica is there already"}
+		return status, nil
+	}
+	if status.To = pool.NewFile(dir, g.Spec(), diskName, vm.FormatRaw).Path; dir == g.Layout.DisksDir() {
+		status.To = vm.UnusedDiskPath(dir, diskName, vm.FormatRaw)
+	}
+	need, err := disk.AllocatedBytes(from)
+	if err != nil {
+		return status, err
+	}
+	free, err := c.Space.UnreservedBytes(dir)
+	if err != nil {
+		return status, err
+	}
+	admitted, err := admission.CheckDiskRelocation(g.Name(), diskName, dir, need, need, free, options.Force)
+	if err != nil {
+		return status, err
+	}
+	status.Warnings, status.TotalBytes = admitted.Warnings, need
+	defer c.Space.Reserve(dir, need, func() int64 { return writtenBytes(status.To) })()
+	began, reported := time.Now(), time.Time{}
+	err = g.Secondary.RelocateImage(ctx, diskName, status.To, func(done, total int64) {
+		if time.Since(reported) >= relocationProgressInterval {
+			reported = time.Now()
+			progress(copyingStatus(status, done, total, time.Since(began)))
+		}
+	})
+	if err != nil {
+		return status, err
+	}
+	status.CopiedBytes = need
+	c.Journal.Record(events.Info, "replica-moved", g.Name(), fmt.Sprintf("the replica of disk %s of %s is in %s now; before it was in %s", diskName, g.Name(), status.To, from))
+	return status, nil
+}

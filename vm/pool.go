@@ -1,0 +1,92 @@
+package vm
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"vmctl/vm/disk"
+)
+
+// LocalPool is the storage pool that every host has: the guests' own directories in the state directory.
+const LocalPool = "local"
+
+var poolNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,31}$`)
+
+// CheckPoolName returns an error if name cannot be the name of a storage pool.
+func CheckPoolName(name string) error {
+	switch {
+	case !poolNamePattern.MatchString(name):
+		return errors.New("use a name of 1 to 32 of a-z, 0-9, '-' and '_'")
+	case name == "default" || name == "original":
+		return errors.New("`vmctl vm disk move` gives that name another meaning")
+	}
+	return nil
+}
+
+// WithoutPools returns the disks without their pools, which are no part of the virtual hardware.
+func WithoutPools(disks []Disk) []Disk {
+	disks = slices.Clone(disks)
+	for i := range disks {
+		disks[i].Pool, disks[i].ReplicaPool = "", ""
+	}
+	return disks
+}
+
+// PoolForCopy returns the pool in which the other host creates its copy of the disk, or "" for that
+// host's default pool. ownPool is the pool that holds the disk on this host. After a failover that is
+// the replica's pool, and the other copy then belongs in the disk's.
+func (d Disk) PoolForCopy(ownPool string) string {
+	switch {
+	case d.IsFirmwareOrTPM():
+		return LocalPool
+	case d.ReplicaPool == "" || d.ReplicaPool == ownPool && d.Pool != "":
+		return d.Pool
+	}
+	return d.ReplicaPool
+}
+
+// pendingFilesName is a file in the directory of a guest that is being created. It lists the disks
+// that are created outside that directory, so that they are deleted if the creation is interrupted.
+const pendingFilesName = "pending-files"
+
+func recordPendingFiles(l Layout) error {
+	var paths []string
+	for _, file := range l.Relocated {
+		paths = append(paths, file.Path)
+	}
+	if len(paths) == 0 {
+		return nil
+	}
+	list := filepath.Join(l.State, pendingFilesName)
+	if err := os.WriteFile(list, []byte(strings.Join(paths, "\x00")), 0o600); err != nil {
+		return err
+	}
+	return errors.Join(disk.Sync(list), disk.SyncDirectory(l.State), disk.SyncDirectory(filepath.Dir(l.State)))
+}
+
+// RemoveUnregisteredGuest deletes the files of a guest whose creation has failed, including its disks in
+// pools. dir is its state directory, staging or final.
+func RemoveUnregisteredGuest(dir string) error {
+	return removeUnregisteredGuest(context.Background(), dir)
+}
+
+func removeUnregisteredGuest(ctx context.Context, dir string) error {
+	list, _ := os.ReadFile(filepath.Join(dir, pendingFilesName)) // missing if all disks are in dir
+	for path := range strings.SplitSeq(string(list), "\x00") {
+		if path == "" {
+			continue
+		}
+		if _, err := disk.WithinDeadline(ctx, path, func() (struct{}, error) { return struct{}{}, disk.Remove(path) }); err != nil {
+			return err // keep the list for another attempt
+		}
+	}
+	return os.RemoveAll(dir)
+}
+
+// ForgetPendingFiles marks a new guest's disks as owned by the registered guest.
+func ForgetPendingFiles(l Layout) error { return removeFile(filepath.Join(l.State, pendingFilesName)) }
