@@ -49,6 +49,11 @@ func (u *user) testWhatIf() {
 	u.awaitElement("[data-fate=stays-down]", "kiosk")
 	u.awaitElement("[data-fate=goes-on]", "stock")
 	u.checkPage("what-if")
+	u.click("[data-failure=disk]", "")
+	u.awaitElement("[data-fate=pauses]", "kiosk pauses")
+	u.awaitElement("[data-fate=resumes]", "till resumes on b.")
+	u.click("[data-failure=power]", "")
+	u.awaitElement("[data-fate=stays-down]", "kiosk")
 }
 
 // testFailover cuts the power of host a while the guest's serial console is open in the browser. An

@@ -29,6 +29,8 @@ export const t = {
   // Diagram of the pair
   up: 'up', silent: 'unreachable', silentFor: time => `unreachable for ${time}`, shutDown: 'shut down', maintenance: 'in maintenance',
   servesPage: 'serves this page', wouldNotFit: 'too small for all guests', linkUp: 'leases', linkDown: 'no link',
+  pathsUp: (up, all) => `${up} of ${all} paths up`,
+  hostFaults: { 'uplink-lost': 'uplink lost', 'disk-failed': 'disk failed', 'pool-unavailable': 'pool unavailable' },
   size: (cpus, memory) => `${count(cpus, 'CPU', 'CPUs')} · ${memory}`,
   witnessNamed: name => `Witness ${name}`,
   modes: { none: 'No tiebreaker', fence: 'Tiebreaker: fencing device', bias: 'Tiebreaker: host' },
@@ -39,15 +41,24 @@ export const t = {
   behind: (age, size) => `${size} · ${age} ago`, diskWrites: 'disk writes', noGuests: 'There are no guests yet.',
 
   // Failure simulation
-  whatIf: 'What if?', whatIfOf: name => `What if? Simulate a power loss of ${name}`,
-  ifLost: name => `If ${name} lost power:`, onlyAsked: 'This is only a simulation.',
+  whatIf: 'What if?', whatIfOf: name => `What if? Simulate a failure of ${name}`,
+  failures: { power: 'Power', uplink: 'Uplink', disk: 'Disk', link: 'Replication link' },
+  ifLost: {
+    power: name => `If ${name} lost power:`, uplink: name => `If ${name} lost its uplink:`,
+    disk: name => `If the disks of ${name} failed:`, link: name => `If the replication link of ${name} failed:`,
+  },
+  onlyAsked: 'This is only a simulation.',
   outcome: (down, all) => !all ? 'no guest is running.' : down ? `${down} of ${count(all, 'guest', 'guests')} would be down.` : 'every guest would run.',
   because: reason => `Reason: ${reason}.`,
   fates: {
     'goes-on': guest => `${guest} keeps running.`,
+    migrates: guest => `${guest} migrates to the peer.`,
+    unreachable: guest => `${guest} keeps running, but is unreachable.`,
+    isolated: guest => `The tiebreaker decides where ${guest} runs.`,
+    pauses: guest => `${guest} pauses.`,
     halts: guest => `${guest} halts.`,
-    resumes: (guest, node, time) => `${guest} resumes on ${node} after about ${time}.`,
-    boots: (guest, node, time) => `${guest} boots on ${node} after about ${time}.`,
+    resumes: (guest, node, time) => `${guest} resumes on ${node}${time ? ` after about ${time}` : ''}.`,
+    boots: (guest, node, time) => `${guest} boots on ${node}${time ? ` after about ${time}` : ''}.`,
     'stays-down': guest => `${guest} stays down.`,
   },
 
@@ -89,6 +100,7 @@ export const t = {
     none: { name: 'None', text: 'If its host fails, the guest is down until that host returns.' },
   },
   machine: 'Hardware', cpus: 'CPUs', addresses: 'Addresses', home: 'Home node',
+  inPools: (pool, replicaPool) => [pool && `pool ${pool}`, replicaPool && `replica in ${replicaPool}`].filter(Boolean).join(', '),
   cd: 'CD', cdImage: 'CD image', emptyDrive: 'The drive is empty', insert: 'Insert', eject: 'Eject', insertCD: 'Insert a CD', ejectCD: 'Eject the CD',
   fileOn: node => `The absolute path of a file on ${node}.`,
 

@@ -11,6 +11,12 @@ import { t } from '../words.js';
 const List = ({ rows }) => html`<dl class="facts">${rows.filter(([, value]) => value).map(([name, value]) => html`<dt>${name}</dt><dd>${value}</dd>`)}</dl>`;
 const lines = list => list?.length > 0 && list.map(line => html`<div>${line}</div>`);
 
+// poolsOf names the pools of a disk and its replica, unless both are in the built-in pool.
+function poolsOf(guest, name) {
+  const { pool, replica_pool: replicaPool } = guest.disks?.find(disk => disk.name === name) ?? {};
+  return [pool, replicaPool].some(one => one && one !== 'local') && t.inPools(pool, replicaPool);
+}
+
 // PATCH replaces the whole list of drives, so setDrive fetches the current list first.
 function setDrive(guest, number, drive, title) {
   run({ title }, async () => {
@@ -50,7 +56,7 @@ export function Facts({ guest, spec, may }) {
       <h2>${t.machine}</h2>
       <${List} rows=${[
         [t.cpus, guest.cpus], [t.memory, guest.memory],
-        [t.disks, lines(spec?.disks?.map(disk => [disk.name, disk.size].filter(Boolean).join(' · ')))],
+        [t.disks, lines(spec?.disks?.map(disk => [disk.name, disk.size, poolsOf(guest, disk.name)].filter(Boolean).join(' · ')))],
         [t.network, lines(spec?.nics?.map(nic => [nic.bridge ?? nic.network ?? nic.tap ?? nic.type, nic.mac].filter(Boolean).join(' · ')))],
         [t.addresses, lines(guest.addresses)],
         [t.home, guest.home],

@@ -22,7 +22,8 @@ function turnLight() {
 }
 
 function Silence({ pair: { self, peer, at } }) {
-  const other = peer?.addr && `https://${peer.addr.replace(/:\d+$/, '')}:${location.port || 443}/`;
+  const addr = peer?.paths?.at(-1)?.addr ?? peer?.addr; // the first path may be a direct cable
+  const other = addr && `https://${addr.replace(/:\d+$/, '')}:${location.port || 443}/`;
   return html`<div class="note bad silence" role="alert">
     <strong>${t.noContact}</strong>
     <p>${at ? t.stale(self, clock(at)) : t.noAnswer}</p>

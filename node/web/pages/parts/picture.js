@@ -9,7 +9,7 @@ import { Icon } from './icon.js';
 import { t } from '../words.js';
 
 const sides = ['left', 'right'];
-export const fateTones = { 'goes-on': 'good', resumes: 'good', boots: 'warn', halts: 'bad', 'stays-down': 'bad' };
+export const fateTones = { 'goes-on': 'good', resumes: 'good', migrates: 'good', boots: 'warn', isolated: 'warn', halts: 'bad', pauses: 'bad', unreachable: 'bad', 'stays-down': 'bad' };
 
 function healthOf(member) {
   if (member.state === 'down') return { tone: 'idle', text: t.shutDown };
@@ -25,8 +25,9 @@ const Plug = ({ name, pulled, pull }) => html`
 const Meter = ({ label, part, tone = part > 0.9 ? 'warn' : '' }) => html`
   <div class="meter ${tone}"><span>${label}</span><b>${part === undefined ? '–' : percent(part)}</b><${Bar} part=${part ?? 0} label=${label} /></div>`;
 
-function Host({ host, side, self, load, plug }) {
+function Host({ host, side, self, load, alarms, plug }) {
   const health = healthOf(host), now = host.reachable ? load : undefined;
+  const faults = Object.entries(t.hostFaults).filter(([kind]) => alarms.some(alarm => alarm.node === host.name && alarm.kind === kind));
   return html`<div class="host ${side}">
     <div class="row"><h3><${Icon} name="host" />${host.name}</h3><${Badge} tone=${health.tone}>${health.text}<//></div>
     <p class="quiet">${[host.cpus && t.size(host.cpus, bytes(host.memory_bytes)), host.name === self && t.servesPage].filter(Boolean).join(' · ')}</p>
@@ -36,6 +37,7 @@ function Host({ host, side, self, load, plug }) {
     <div class="row">
       ${host.reachable && html`<${Plug} name=${host.name} ...${plug} />`}
       ${host.reachable && host.fits === false && html`<${Badge} tone="warn">${t.wouldNotFit}<//>`}
+      ${faults.map(([, text]) => html`<${Badge} tone="bad">${text}<//>`)}
     </div>
   </div>`;
 }
@@ -80,20 +82,26 @@ function Lane({ guest, row, hosts, move, outlook }) {
         ${progress !== undefined && html`<${Bar} part=${progress} label=${t.replicaOf(guest.name)} />`}
       </div>`}
     ${outlook && html`<p class="fate note ${fateTones[outlook.fate]}" style=${{ gridRow: row + 1 }} data-fate=${outlook.fate}>
-      <strong>${t.fates[outlook.fate]?.(guest.name, outlook.node, seconds(outlook.seconds ?? 0)) ?? outlook.fate}</strong> ${t.because(outlook.reason)}
+      <strong>${t.fates[outlook.fate]?.(guest.name, hosts[1 - at]?.name, outlook.seconds && seconds(outlook.seconds)) ?? outlook.fate}</strong> ${t.because(outlook.reason)}
     </p>`}`;
+}
+
+function linkOf(hosts) {
+  if (!hosts.every(host => host.reachable)) return { tone: 'bad', text: t.linkDown };
+  const paths = hosts.flatMap(host => host.paths ?? []), up = paths.filter(path => path.up).length;
+  return paths.length < 2 ? { tone: 'good', text: t.linkUp } : { tone: up < paths.length ? 'warn' : 'good', text: t.pathsUp(up, paths.length) };
 }
 
 export function Picture({ pair: { status, hosts, self, alarms }, loads, outlooks, plug }) {
   const moves = jobs.use().filter(job => job.moves && !job.over), paired = hosts.length > 1;
-  const link = hosts.every(host => host.reachable), rows = 2 * status.vms.length + 2;
+  const link = linkOf(hosts), rows = 2 * status.vms.length + 2;
   return html`<div class="picture ${paired ? '' : 'alone'}">
     ${paired && html`<${Third} cluster=${status.cluster} ...${{ hosts, self, alarms, plug }} />`}
     <div class="lanes" style=${{ gridTemplateRows: `repeat(${rows}, auto)` }}>
       ${hosts.map((host, i) => html`
         <div class="ground card ${sides[i]} ${host.reachable ? '' : 'silent'} ${plug.pulled === host.name ? 'pulled' : ''}"></div>
-        <${Host} side=${sides[i]} load=${loads?.find(load => load.name === host.name)} ...${{ host, self, plug }} />`)}
-      ${paired && html`<div class="flow link ${link ? 'good' : 'bad'}"><small>${link ? t.linkUp : t.linkDown}</small><div></div></div>`}
+        <${Host} side=${sides[i]} load=${loads?.find(load => load.name === host.name)} ...${{ host, self, alarms, plug }} />`)}
+      ${paired && html`<div class="flow link ${link.tone}"><small>${link.text}</small><div></div></div>`}
       ${status.vms.map((guest, i) => html`<${Lane} key=${guest.uuid} row=${2 * i + 2} ...${{ guest, hosts }}
         move=${moves.find(job => job.moves === guest.name)} outlook=${outlooks?.find(one => one.vm === guest.name)} />`)}
       <div class="foot" style=${{ gridRow: rows }}></div>

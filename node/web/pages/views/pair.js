@@ -29,26 +29,30 @@ function Verdict({ pair }) {
   </section>`;
 }
 
-function WhatIf({ pulled, pull, outlooks, error }) {
+function WhatIf({ pulled, pull, failure, setFailure, outlooks, error }) {
   const down = outlooks?.filter(one => fateTones[one.fate] === 'bad').length;
   return html`<div class="what-if row" role="status">
     <${Icon} name="plug" />
-    <p class="grow"><strong>${t.ifLost(pulled)}</strong> ${outlooks && t.outcome(down, outlooks.length)} <span class="quiet">${t.onlyAsked}</span></p>
+    <p class="grow"><strong>${t.ifLost[failure ?? 'power'](pulled)}</strong> ${outlooks && t.outcome(down, outlooks.length)} <span class="quiet">${t.onlyAsked}</span></p>
+    ${failure && Object.entries(t.failures).map(([kind, text]) => html`
+      <button class="small" data-failure=${kind} aria-pressed=${kind === failure} onClick=${() => setFailure(kind)}>${text}</button>`)}
     <button class="small" onClick=${() => pull(null)}>${t.close}</button>
     <${Failure} error=${error} />
   </div>`;
 }
 
 export function Pair({ pair, may }) {
-  const [pulled, pull] = useState(null);
-  const ask = async signal => ({ pulled, list: await call('GET', `/v1/what-if?lost=${encodeURIComponent(pulled)}`, undefined, signal) });
-  const { value, error } = usePoll(pulled && ask, 2000, [pulled]);
-  const outlooks = value?.pulled === pulled && !error ? value.list : undefined;
+  const [pulled, pull] = useState(null), [chosen, setFailure] = useState('power');
+  const failure = pair.hosts.some(host => host.name === pulled) ? chosen : undefined; // a witness can only lose power
+  const lost = failure && failure !== 'power' ? `${failure}:${pulled}` : pulled;
+  const ask = async signal => ({ lost, list: await call('GET', `/v1/what-if?lost=${encodeURIComponent(lost)}`, undefined, signal) });
+  const { value, error } = usePoll(lost && ask, 2000, [lost]);
+  const outlooks = value?.lost === lost && !error ? value.list : undefined;
   return html`
     <${Verdict} pair=${pair} />
     <section class="stack">
       <h2 class="unseen">${t.pair}</h2>
-      ${pulled && html`<${WhatIf} ...${{ pulled, pull, outlooks, error }} />`}
+      ${pulled && html`<${WhatIf} ...${{ pulled, pull, failure, setFailure, outlooks, error }} />`}
       <${Picture} loads=${useHistory(0.05, 3).at(-1)?.hosts} plug=${{ pulled, pull }} ...${{ pair, outlooks }} />
       ${!pair.status.vms.length && html`<${Empty}>
         <p>${t.noGuests}</p>
