@@ -16,6 +16,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/e2e/lab"
+	"vmctl/node/e2e/lab/faultyfs"
 	"vmctl/store/seedtest"
 )
 
@@ -36,6 +37,7 @@ type chaos struct {
 	vm            api.VM
 	recorder      *lab.SplitBrainDetector
 	hosts         map[string]*supervisedHost
+	storage       map[string]*faultyfs.FS // by host; empty unless disks can fail
 	began         time.Time
 	bootChecker   bootChecker
 	baselineFiles map[bool][]string // baseline file lists of the owner (true) and the standby (false)
@@ -58,13 +60,32 @@ func (c *chaos) logf(format string, args ...any) {
 	fmt.Println(line)
 }
 
+// TestChaos injects overlapping faults of processes, hosts and the network into a pair with one link.
 func TestChaos(t *testing.T) {
+	c := newChaos(t)
+	c.setUp(c.mountSmallFileSystems)
+	c.run(newSchedule(*seed, hostFaults, 2, 5))
+}
+
+// TestComponentChaos injects single and double faults of uplinks, the replication link and disks into a
+// pair that has a direct cable beside the LAN.
+func TestComponentChaos(t *testing.T) {
+	c := newChaos(t)
+	c.setUp(c.addFallibleComponents)
+	c.run(newSchedule(*seed, componentFaults, 1, 2))
+}
+
+func newChaos(t *testing.T) *chaos {
 	if *seed == 0 {
 		*seed = seedtest.Seed()
 	}
-	c := &chaos{t: t, began: time.Now(), hosts: map[string]*supervisedHost{}, hitsByKind: map[string]int{}, batchKinds: map[string]bool{}}
-	c.logf("seed %d: again with -chaos.seed=%d -chaos.faults=%d -chaos.time=%v", *seed, *seed, *maxFaults, *timeBudget)
-	c.setUp()
+	c := &chaos{t: t, began: time.Now(), hosts: map[string]*supervisedHost{}, storage: map[string]*faultyfs.FS{}, hitsByKind: map[string]int{}, batchKinds: map[string]bool{}}
+	c.logf("seed %d: again with -run %s -chaos.seed=%d -chaos.faults=%d -chaos.time=%v", *seed, t.Name(), *seed, *maxFaults, *timeBudget)
+	return c
+}
+
+func (c *chaos) run(schedule schedule) {
+	t := c.t
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
@@ -75,7 +96,6 @@ func TestChaos(t *testing.T) {
 		tasks.Go(func() { p.supervise(ctx) })
 	}
 	tasks.Go(func() { c.watchClaims(ctx) })
-	schedule := newSchedule(*seed)
 	began, injected := time.Now(), 0
 	for n := 1; injected < *maxFaults && time.Since(began) < *timeBudget && !t.Failed(); n++ {
 		faults := schedule.batch(*maxFaults - injected)
@@ -94,8 +114,30 @@ func TestChaos(t *testing.T) {
 	c.logf("%s", c.summary())
 }
 
-// setUp creates the lab, the cluster and the protected guest.
-func (c *chaos) setUp() {
+// mountSmallFileSystems gives the hosts file systems that a fault can fill.
+func (c *chaos) mountSmallFileSystems() {
+	for _, h := range c.Hosts() {
+		c.must(h.MountStateTmpfs(diskSize))
+		if h != c.Witness {
+			c.must(h.MountGuestRAMTmpfs(diskSize))
+		}
+	}
+}
+
+// addFallibleComponents gives the nodes a direct cable, and storage for guests that can fail.
+func (c *chaos) addFallibleComponents() {
+	c.must(c.AddDirectCable(c.t.Context()))
+	for _, h := range []*lab.Host{c.A, c.B} {
+		storage, err := faultyfs.Mount(filepath.Join(h.Dir(), "backing"), filepath.Join(h.StateDir(), "guests"))
+		c.must(err)
+		c.t.Cleanup(func() { _ = storage.Close() })
+		c.storage[h.Name] = storage
+		c.must(h.WriteAgentConfig("disk-timeout: 5s\n"))
+	}
+}
+
+// setUp creates the lab, lets prepare equip its hosts, and creates the cluster and the protected guest.
+func (c *chaos) setUp(prepare func()) {
 	t, ctx := c.t, c.t.Context()
 	root, err := filepath.Abs("../../..")
 	c.must(err)
@@ -111,12 +153,7 @@ func (c *chaos) setUp() {
 			t.Error(err)
 		}
 	})
-	for _, h := range c.Hosts() {
-		c.must(h.MountStateTmpfs(diskSize))
-		if h != c.Witness {
-			c.must(h.MountGuestRAMTmpfs(diskSize))
-		}
-	}
+	prepare()
 	c.must(c.FormCluster(ctx))
 	c.vm, err = c.A.CreateGuest(ctx, files, "--protection", "resume")
 	c.must(err)

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -120,14 +121,25 @@ func (c *chaos) checkHealthy(ctx context.Context, since time.Time) error {
 }
 
 // resumeIfExpected starts or unpauses the guest if the last batch of faults included a stop, a
-// pause or a full disk that explains the guest's state. Otherwise it does nothing, and checkHealthy
+// pause or a full or failed disk that explains the guest's state. Otherwise it does nothing, and checkHealthy
 // reports that state as an error.
 func (c *chaos) resumeIfExpected(ctx context.Context, owner *lab.Host, v api.VM) error {
 	c.mu.Lock()
 	paused, stopped := c.batchKinds["pause"] || c.batchKinds["full-disk"], c.batchKinds["stop"]
+	diskFailed := slices.ContainsFunc(slices.Collect(maps.Keys(diskFaults)), func(kind string) bool { return c.batchKinds[kind] })
+	if v.State == "io-error" && diskFailed && c.batchKinds["unpause"] {
+		c.batchKinds["stop"] = true
+	}
+	retried := c.batchKinds["unpause"]
+	c.batchKinds["unpause"] = retried || v.State == "io-error"
 	c.mu.Unlock()
 	verb := ""
 	switch {
+	case v.State == "io-error" && diskFailed && retried: // QEMU fails every flush after one that has failed
+		verb = "kill"
+		c.recordBootCause(fault{kind: "stop"})
+	case v.State == "io-error" && diskFailed: // the disk failed while the replica was not in sync
+		verb = "unpause"
 	case !v.Run && stopped:
 		verb = "start"
 	case (v.State == "paused" || v.State == "io-error") && paused:
@@ -136,6 +148,7 @@ func (c *chaos) resumeIfExpected(ctx context.Context, owner *lab.Host, v api.VM)
 		return nil
 	}
 	_, err := owner.RunVmctl(ctx, "vm", verb, lab.GuestName)
+	time.Sleep(time.Second) // until a new I/O error would show
 	c.logf("    it is %s: vm %s on %s: %v", v.State, verb, owner.Name, err)
 	return err
 }

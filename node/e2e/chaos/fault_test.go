@@ -20,15 +20,18 @@ func (f fault) String() string {
 	return fmt.Sprintf("%s on %s, ended after %v", f.kind, f.host, f.duration.Round(time.Millisecond))
 }
 
-// faultKinds lists all kinds of fault. Each letter in targets is a role: o (owner), s (standby) or
+// faultKind is a kind of fault. Each letter in targets is a role: o (owner), s (standby) or
 // w (witness). A fault hits the role of a randomly chosen letter, so repeating a letter makes that
 // role more likely.
-var faultKinds = []struct {
+type faultKind struct {
 	name        string
 	weight      int
 	targets     string
 	maxDuration time.Duration // the minimum is a tenth of this
-}{
+}
+
+// hostFaults are the faults of TestChaos.
+var hostFaults = []faultKind{
 	{"kill-agent", 3, "oos", 6 * time.Second},
 	{"stop-agent", 3, "oos", 6 * time.Second},
 	{"restart-agent", 2, "oos", time.Second},
@@ -54,6 +57,20 @@ var faultKinds = []struct {
 	{"maintenance", 2, "oos", 6 * time.Second},
 }
 
+// componentFaults are the faults of TestComponentChaos. Most of them last for long enough that vmctl
+// acts.
+var componentFaults = []faultKind{
+	{"uplink-cut", 4, "oos", 16 * time.Second},
+	{"direct-cable-cut", 3, "o", 10 * time.Second},
+	{"disk-errors", 3, "oos", 6 * time.Second},
+	{"disk-read-only", 1, "oos", 6 * time.Second},
+	{"disk-vanished", 1, "oos", 6 * time.Second},
+	{"disk-hang", 3, "oos", 16 * time.Second},
+	{"power-cut", 2, "oos", 8 * time.Second},
+	{"kill-agent", 1, "oos", 6 * time.Second},
+	{"kill-witness", 1, "w", 6 * time.Second},
+}
+
 // isExclusive reports whether a fault of this kind must be alone in its batch, because vmctl does
 // not claim to tolerate it in combination with other faults.
 func isExclusive(kind string) bool { return kind == "stop-guard" }
@@ -62,17 +79,23 @@ func isExclusive(kind string) bool { return kind == "stop-guard" }
 const maxGap = 4 * time.Second
 
 // schedule generates random faults from a seed.
-type schedule struct{ *rand.Rand }
+type schedule struct {
+	*rand.Rand
+	kinds              []faultKind
+	minBatch, maxBatch int
+}
 
-func newSchedule(seed uint64) schedule { return schedule{rand.New(rand.NewPCG(seed, 1))} }
+func newSchedule(seed uint64, kinds []faultKind, minBatch, maxBatch int) schedule {
+	return schedule{rand.New(rand.NewPCG(seed, 1)), kinds, minBatch, maxBatch}
+}
 
 func (s schedule) next() fault {
 	total := 0
-	for _, k := range faultKinds {
+	for _, k := range s.kinds {
 		total += k.weight
 	}
 	draw := s.IntN(total)
-	for _, k := range faultKinds {
+	for _, k := range s.kinds {
 		if draw -= k.weight; draw >= 0 {
 			continue
 		}
@@ -88,7 +111,7 @@ func (s schedule) next() fault {
 
 // batch returns up to n faults that are injected and then healed together.
 func (s schedule) batch(n int) (faults []fault) {
-	for range min(n, 2+s.IntN(4)) {
+	for range min(n, s.minBatch+s.IntN(s.maxBatch-s.minBatch+1)) {
 		f := s.next()
 		if isExclusive(f.kind) && len(faults) > 0 {
 			break

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"vmctl/node/e2e/lab"
+	"vmctl/node/e2e/lab/faultyfs"
 )
 
 // bootCause is a fault that may have terminated the guest, and so justifies a reboot.
@@ -104,7 +105,19 @@ func (c *chaos) inject(ctx context.Context, f fault) (hit bool, err error) {
 	case "maintenance":
 		return c.toggleMaintenance(ctx, h, f), nil
 	}
+	if fault, found := diskFaults[f.kind]; found {
+		c.recordBootCause(f) // a guest boots if its checkpoint cannot be read
+		defer c.recordBootCause(f)
+		c.storage[f.host].Set(fault)
+		time.Sleep(f.duration)
+		c.storage[f.host].Set(faultyfs.Healthy)
+		return true, nil
+	}
 	return c.injectEnvironmentFault(ctx, h, f)
+}
+
+var diskFaults = map[string]faultyfs.Fault{
+	"disk-errors": faultyfs.IOErrors, "disk-read-only": faultyfs.ReadOnly, "disk-vanished": faultyfs.Vanished, "disk-hang": faultyfs.Hang,
 }
 
 // injectEnvironmentFault injects a network fault, or fills the host's disk or RAM directory.
@@ -112,16 +125,20 @@ func (c *chaos) injectEnvironmentFault(ctx context.Context, h *supervisedHost, f
 	peer := map[string]*lab.Host{"a": c.B, "b": c.A}[f.host]
 	begin, end := map[string]func() error{
 		"cable-cut":         func() error { return h.UnplugNetwork(ctx) },
+		"uplink-cut":        func() error { return h.UnplugNetwork(ctx) },
+		"direct-cable-cut":  func() error { return c.UnplugDirectCable(ctx) },
 		"drop-from-peer":    func() error { return h.DropPacketsFrom(ctx, peer) },
 		"drop-from-witness": func() error { return h.DropPacketsFrom(ctx, c.Witness) },
 		"slow-link":         func() error { return h.LimitBandwidth(ctx, 4_000_000) },
 		"full-disk":         h.FillStateDir,
 		"full-ram":          h.FillGuestRAMDir,
 	}[f.kind], map[string]func() error{
-		"cable-cut": func() error { return c.plug(ctx, h) },
-		"slow-link": func() error { return h.RemoveBandwidthLimit(ctx) },
-		"full-disk": h.RemoveFillerFiles,
-		"full-ram":  h.RemoveFillerFiles,
+		"cable-cut":        func() error { return c.plug(ctx, h) },
+		"uplink-cut":       func() error { return c.plug(ctx, h) },
+		"direct-cable-cut": func() error { return c.PlugDirectCable(ctx) },
+		"slow-link":        func() error { return h.RemoveBandwidthLimit(ctx) },
+		"full-disk":        h.RemoveFillerFiles,
+		"full-ram":         h.RemoveFillerFiles,
 	}[f.kind]
 	if f.kind == "full-ram" {
 		c.recordBootCause(f) // the kernel kills a guest that needs a new page meanwhile
