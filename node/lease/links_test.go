@@ -366,11 +366,13 @@ func TestEveryPathCarriesEveryMessage(t *testing.T) {
 			a, b := newEndpoint(ctx), newEndpoint(ctx)
 			connect(a, b, "a")
 			a.PathCount = func(ha.NodeID) int { return 2 }
+			var dialMu sync.Mutex // connect counts the dials without a lock
 			a.VoterLinks.dial = func(ctx context.Context, to ha.NodeID, path int) (*wire.Conn, error) {
 				if path == dead {
 					return blackHole(ctx, false)(ctx, to)
 				}
-				time.Sleep(time.Duration(path) * time.Millisecond) // connect counts the dials without a lock
+				dialMu.Lock()
+				defer dialMu.Unlock()
 				return a.dial(ctx, to)
 			}
 			a.Send("b", ha.Heartbeat{From: "a", Boot: 1, Seq: 1})
