@@ -26,6 +26,7 @@ import (
 // fakeGuest simulates a guest without QEMU. A goroutine writes to its memory unless the guest is
 // paused.
 type fakeGuest struct {
+	ioError      bool       // QEMU has paused the guest for a disk error
 	runLock      sync.Mutex // held during a pause and during each write
 	ram          []byte
 	path         string
@@ -74,6 +75,9 @@ func (g *fakeGuest) work(ctx context.Context) {
 }
 
 func (g *fakeGuest) QueryStatus(context.Context) (string, error) {
+	if g.ioError {
+		return "io-error", nil
+	}
 	if g.paused {
 		return "paused", nil
 	}

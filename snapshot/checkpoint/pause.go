@@ -71,7 +71,9 @@ func (p *Protector) pauseAndCapture(ctx context.Context, captured *capturedState
 			}
 			expired, endErr := p.resumeGuest(ctx, captured)
 			p.cpu.markResumed(p.config.PID)
-			captured.pause = p.cpu.resumedAt.Sub(captured.requestedAt) // measured from the request, because QEMU stops the vCPUs before it flushes the disks and replies
+			if !captured.requestedAt.IsZero() { // otherwise the capture failed before it paused the guest
+				captured.pause = p.cpu.resumedAt.Sub(captured.requestedAt) // measured from the request, because QEMU stops the vCPUs before it flushes the disks and replies
+			}
 			if err == nil && endErr == nil && expired {
 				endErr = errPauseExpired
 			}

@@ -68,6 +68,18 @@ func TestVideoRAMIsPartOfACheckpoint(t *testing.T) {
 	}
 }
 
+// TestSkippedCheckpointCostsNoPause checks that a guest with a disk error is not charged a pause. The
+// next attempt is delayed by that cost.
+func TestSkippedCheckpointCostsNoPause(t *testing.T) {
+	g := newFakeGuest(t, 1<<20, nil)
+	g.ioError = true
+	p, _ := g.protect(t, nil)
+	var captured capturedState
+	if err := p.pauseAndCapture(t.Context(), &captured, pauseTimeout, nil); !errors.Is(err, ErrCaptureNotReady) || captured.pause != 0 {
+		t.Errorf("got %v and a pause of %v, want ErrCaptureNotReady and none", err, captured.pause)
+	}
+}
+
 // TestPausedGuestIsLeftPaused checks that a checkpoint of a guest paused by the user records that
 // state, does not stop or resume the guest, and does not involve the guard. A running guest is
 // paused under the guard's supervision.
