@@ -186,6 +186,7 @@ func (g *Guest) failOverForDisk(ctx context.Context, failure string, inUse bool)
 	if err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} }); err != nil {
 		return err
 	}
+	g.host.Alarms.RaiseOrClear(alarmDiskFailed, g.Name(), true, g.diskFailoverText(failure)) // alarmUntilResynced starts only once a hung QEMU has exited
 	g.host.Journal.Record(events.Warning, "disk-failover", g.Name(), g.diskFailoverText(failure))
 	return nil
 }
