@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/ha/scheduler"
 	"vmctl/node/api"
 	"vmctl/node/e2e/lab"
 	"vmctl/node/e2e/lab/faultyfs"
@@ -29,7 +30,7 @@ func TestUplinkFaultsThatMoveNothing(t *testing.T) {
 	s.must(s.A.PlugNetwork(ctx))
 	s.waitForAlarm(s.A, "uplink-lost", false)
 	s.expectStillOwner(s.vm.Epoch)
-	time.Sleep(time.Minute)
+	time.Sleep(scheduler.UplinkSettleTime) // the outage must not count toward the flapping
 
 	for range 5 {
 		s.must(s.A.UnplugNetwork(ctx))

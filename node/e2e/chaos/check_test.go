@@ -148,7 +148,6 @@ func (c *chaos) resumeIfExpected(ctx context.Context, owner *lab.Host, v api.VM)
 		return nil
 	}
 	_, err := owner.RunVmctl(ctx, "vm", verb, lab.GuestName)
-	time.Sleep(time.Second) // until a new I/O error would show
 	c.logf("    it is %s: vm %s on %s: %v", v.State, verb, owner.Name, err)
 	return err
 }
