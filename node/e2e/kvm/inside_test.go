@@ -24,8 +24,8 @@ import (
 	"vmctl/vm/guard"
 )
 
-// step is one stage of the test that runs inside the emulated KVM host. It starts from the state
-// that the previous step left.
+// step is one stage of the test that runs inside the emulated KVM host. A KVM step starts from the
+// state that the previous step left.
 type step struct {
 	name string
 	run  func(*pair)
@@ -58,10 +58,14 @@ var suites = map[string][]step{
 	"trixie": {detectKVMStep, fastPathStep, readOnlyGuestStep},
 }
 
-// selectedSteps returns the steps of the chosen suite that match -kvm.steps. The first step, which
-// creates the lab, is always included.
+// selectedSteps returns the steps of the chosen suite that match -kvm.steps. The first KVM step,
+// which creates the lab, is always included.
 func selectedSteps() []step {
-	return slices.DeleteFunc(slices.Clone(suites[*suite]), func(s step) bool {
+	steps := suites[*suite]
+	if *storage {
+		steps = storageSteps
+	}
+	return slices.DeleteFunc(slices.Clone(steps), func(s step) bool {
 		return s.name != detectKVMStep.name && !regexp.MustCompile(*stepFilter).MatchString(s.name)
 	})
 }
@@ -104,12 +108,16 @@ func runInside(t *testing.T) {
 			}
 			s.run(p)
 		})
-		if !passed {
+		switch {
+		case passed:
+			fmt.Printf("\n%s%s passed\n", stepResultPrefix, s.name)
+		case *storage: // the step has printed its logs, and the next one gets a new lab
+			fmt.Printf("\n%s%s failed\n", stepResultPrefix, s.name)
+		default:
 			p.dumpLogs()
 			fmt.Printf("\n%s%s failed\n", stepResultPrefix, s.name)
 			return
 		}
-		fmt.Printf("\n%s%s passed\n", stepResultPrefix, s.name)
 	}
 }
 

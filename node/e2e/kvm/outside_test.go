@@ -52,7 +52,8 @@ var wantPowerCuts = flag.Int("kvm.cuts", 5, "cut the power under one guest so ma
 
 var (
 	suite      = flag.String("kvm.suite", "bookworm", "the emulated host's release of Debian: bookworm or trixie")
-	stepFilter = flag.String("kvm.steps", "", "take only the first step and those whose names match this")
+	stepFilter = flag.String("kvm.steps", "", "run only the steps whose names match this, and the first KVM step, which the other KVM steps need")
+	storage    = flag.Bool("kvm.storage", false, "run the storage and network steps instead of the KVM steps")
 )
 
 func TestKVM(t *testing.T) {
@@ -62,6 +63,9 @@ func TestKVM(t *testing.T) {
 	}
 	if suites[*suite] == nil {
 		t.Fatalf("-kvm.suite %q: use bookworm or trixie", *suite)
+	}
+	if len(selectedSteps()) == 0 {
+		t.Fatalf("-kvm.steps %q matches no step", *stepFilter)
 	}
 	root, err := filepath.Abs("../../..")
 	must(t, err)
@@ -80,7 +84,7 @@ func TestKVM(t *testing.T) {
 				t.Fatal("not run, because the previous step failed")
 			}
 			t.Log(result.logs[i])
-			if i < result.passed {
+			if result.passed[i] {
 				return
 			}
 			t.Errorf("failed; the host's console:\n%s", result.console)
@@ -88,11 +92,11 @@ func TestKVM(t *testing.T) {
 	}
 }
 
-// hostResult is the outcome of the steps in one emulated host. If a step failed, its log is the
-// last in logs.
+// hostResult is the outcome of the steps in one emulated host. logs and passed have an entry for
+// each step that ran.
 type hostResult struct {
 	logs    []string
-	passed  int
+	passed  []bool
 	console string
 }
 
@@ -116,7 +120,8 @@ func runHost(t *testing.T, host, work string) (result hostResult, err error) {
 	}
 }
 
-// bootAndReadSteps boots the emulated host and collects the result of each step until one fails.
+// bootAndReadSteps boots the emulated host and collects the result of each step. A failed KVM step
+// ends the run, because the next one depends on it.
 func bootAndReadSteps(ctx context.Context, host, work, console string) (result hostResult, err error) {
 	timeout := hostTimeout * time.Duration(*slowdown)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -138,10 +143,10 @@ func bootAndReadSteps(ctx context.Context, host, work, console string) (result h
 			log += fmt.Sprintf("\nthe emulated host was ended after %v", timeout)
 		}
 		result.logs = append(result.logs, log)
-		if !passed {
+		result.passed = append(result.passed, passed)
+		if !passed && !*storage {
 			break
 		}
-		result.passed++
 	}
 	return result, nil
 }
@@ -210,16 +215,18 @@ func createWorkDisk(ctx context.Context, root, dir string) error {
 	// state, QEMU rewrites the flags of CPU 0 without a lock (cpu_clear_ignne). That can undo the
 	// change of CPU 0's global interrupt flag at a VM exit, and the host's kernel panics.
 	run := "#!/bin/bash\nfor cpu in 0 1 2; do taskset -c $cpu sleep 0.05; done\necho " + stepResultPrefix + bootStep + " passed\n" +
-		"cd /inner && exec taskset -c 1,2 env " + insideHostEnv + "=1 ./test -test.run '^TestKVM$' -test.v -test.timeout " + hostTimeout.String() + fmt.Sprintf(" -kvm.cuts=%d -kvm.suite=%s -kvm.steps=%q\n", *wantPowerCuts, *suite, *stepFilter)
+		"cd /inner && exec taskset -c 1,2 env " + insideHostEnv + "=1 ./test -test.run '^TestKVM$' -test.v -test.timeout " + hostTimeout.String() + fmt.Sprintf(" -kvm.cuts=%d -kvm.suite=%s -kvm.storage=%t -kvm.steps=%q\n", *wantPowerCuts, *suite, *storage, *stepFilter)
 	if err := os.WriteFile(filepath.Join(files, "run"), []byte(run), 0o755); err != nil {
 		return err
 	}
-	reader := filepath.Join(files, "reader.raw")
-	if out, err := exec.CommandContext(ctx, "gcc", "-nostdlib", "-static", "-Wl,-Ttext=0x7c00,--oformat=binary,--build-id=none", "-o", reader, "files/reader.S").CombinedOutput(); err != nil {
-		return fmt.Errorf("assemble the reading guest: %w: %s", err, out)
-	}
-	if err := os.Truncate(reader, 1<<20); err != nil {
-		return err
+	for name, size := range map[string]int64{"reader": 1 << 20, "writer": 4 << 20} {
+		image := filepath.Join(files, name+".raw")
+		if out, err := exec.CommandContext(ctx, "gcc", "-nostdlib", "-static", "-Wl,-Ttext=0x7c00,--oformat=binary,--build-id=none", "-o", image, "files/"+name+".S").CombinedOutput(); err != nil {
+			return fmt.Errorf("assemble the guest %s: %w: %s", name, err, out)
+		}
+		if err := os.Truncate(image, size); err != nil {
+			return err
+		}
 	}
 	for name, from := range map[string]string{"test": self, "kernel": guest.Kernel, "initrd": guest.Initrd, "initrd.agent": guest.GuestAgentInitrd, "guest.raw": guest.Disk} {
 		if out, err := exec.CommandContext(ctx, "cp", "--sparse=always", from, filepath.Join(files, name)).CombinedOutput(); err != nil {
