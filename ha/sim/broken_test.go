@@ -5,6 +5,7 @@ package sim
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"vmctl/ha"
 )
@@ -35,20 +36,79 @@ func TestBrokenWorlds(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			for seed := uint64(1); seed <= 2000; seed++ {
-				opt := Options{Seed: seed, InjectedViolations: c.broken, Mode: c.mode, OnlyFailoverRaces: c.races, FaultKinds: c.mix}
-				if _, err := Run(opt); err != nil {
-					checkViolation(t, err.Error(), c.want)
-					opt.InjectedViolations = InjectedProtocolViolations{}
-					if _, err := Run(opt); err != nil && !c.broken.LossyStore && !c.broken.JumpingClock {
-						t.Errorf("the schedule also fails with all assumptions intact: %v", err)
-					}
-					return
-				}
-			}
-			t.Fatal("not detected in 2000 schedules")
+			requireViolation(t, Options{InjectedViolations: c.broken, Mode: c.mode, OnlyFailoverRaces: c.races, FaultKinds: c.mix}, c.want...)
 		})
 	}
+}
+
+// TestBrokenStorageRules does the same for the rules for failed disks and shared storage.
+func TestBrokenStorageRules(t *testing.T) {
+	for name, c := range map[string]struct {
+		broken  InjectedProtocolViolations
+		storage Storage
+		mix     []FaultKind
+		want    string
+	}{
+		"resync from the failed disk":        {InjectedProtocolViolations{ResyncFromFailedDisk: true}, Replicated, nil, "copy of a failed disk"},
+		"QEMU survives a stored switchover":  {InjectedProtocolViolations{QEMUSurvivesSwitchover: true}, Replicated, []FaultKind{FailDisk, SlowStore, CrashAgent}, "split brain"},
+		"no blocklisting":                    {InjectedProtocolViolations{NoStorageFence: true}, SharedRBD, []FaultKind{HangDisk, Isolate}, "late write"},
+		"no fence":                           {InjectedProtocolViolations{NoStorageFence: true}, SharedDirectory, nil, "late write"},
+		"release without drain":              {InjectedProtocolViolations{ReleaseWithoutDrain: true}, SharedDirectory, nil, "late write"},
+		"boot without drain":                 {InjectedProtocolViolations{BootWithoutDrain: true}, SharedDirectory, nil, "late write"},
+		"blocklist request names no clients": {InjectedProtocolViolations{BlocklistUnnamedClients: true}, SharedRBD, nil, "on its current owner"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			requireViolation(t, Options{InjectedViolations: c.broken, Mode: ha.ModeWitness, ComponentFaults: true, Storage: c.storage, FaultKinds: c.mix}, c.want)
+		})
+	}
+}
+
+// TestPeerInSyncDuringBoot shows why the peer must stay outdated until QEMU has opened the disk: an owner
+// that stalls during the boot would be replaced, and then blocklist its successor. Random schedules
+// rarely hit that moment.
+func TestPeerInSyncDuringBoot(t *testing.T) {
+	opt := sharedScript(SharedRBD,
+		Fault{At: 5 * time.Second, Kind: KillQEMU},
+		Fault{At: 5200 * time.Millisecond, Kind: Isolate, For: 8 * time.Second},
+		Fault{At: 5200 * time.Millisecond, Kind: PauseAgent, For: 5 * time.Second})
+	opt.InjectedViolations.InSyncDuringBoot = true
+	requireViolation(t, opt, "on its current owner")
+}
+
+// TestPromotedFormerOwner confirms a known limit of shared directories. An operator promotes the former
+// owner while the new owner is off. The new owner returns and boots the guest without a takeover.
+func TestPromotedFormerOwner(t *testing.T) {
+	opt := sharedScript(SharedDirectory,
+		Fault{At: 5 * time.Second, Kind: Isolate, For: 30 * time.Second},
+		Fault{At: 16 * time.Second, Kind: PowerOffAndPromote, Where: 1, For: 8 * time.Second})
+	for opt.Seed = 1; opt.Seed <= 300; opt.Seed++ {
+		if _, err := Run(opt); err != nil {
+			checkViolation(t, err.Error(), []string{"late write"})
+			return
+		}
+	}
+	t.Fatal("no late write: remove the limit from ha/DESIGN.md")
+}
+
+func sharedScript(storage Storage, script ...Fault) Options {
+	return Options{Guests: 1, Mode: ha.ModeWitness, Length: 30 * time.Second, NoBackgroundPacketLoss: true, ComponentFaults: true, Storage: storage, Script: script}
+}
+
+// requireViolation tries seeds until one fails, which must pass without the injected violations.
+func requireViolation(t *testing.T, opt Options, want ...string) {
+	broken := opt.InjectedViolations
+	for opt.Seed = 1; opt.Seed <= 2000; opt.Seed++ {
+		if _, err := Run(opt); err != nil {
+			checkViolation(t, err.Error(), want)
+			opt.InjectedViolations = InjectedProtocolViolations{}
+			if _, err := Run(opt); err != nil && !broken.LossyStore && !broken.JumpingClock {
+				t.Errorf("the schedule also fails with all assumptions intact: %v", err)
+			}
+			return
+		}
+	}
+	t.Fatal("not detected in 2000 schedules")
 }
 
 func checkViolation(t *testing.T, text string, want []string) {

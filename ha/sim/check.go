@@ -37,6 +37,8 @@ func (v *volume) checkExecution(h *host, epoch uint64) {
 func (v *volume) checkTakeOver(h *host, epoch uint64) {
 	r, e := &v.replica[h.index], &v.engine
 	switch {
+	case r.corrupt:
+		v.w.violate("%s became the owner of %s at epoch %d with a copy of a failed disk", h.id, v.id, epoch)
 	case v.manual:
 	case r.version != v.acked:
 		v.w.violate("%s became the owner of %s at epoch %d with version %d, but %d was acknowledged", h.id, v.id, epoch, r.version, v.acked)

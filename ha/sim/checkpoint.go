@@ -24,7 +24,11 @@ type replica struct {
 	hasMemory    bool       // the checkpoint's memory exists; a host reboot loses it
 	replicatedAt int64      // the last time at which the owner's writes could reach this replica
 	flushed      bool       // all writes were durable when the host lost power
+	corrupt      bool       // the images were copied from a failed disk
 }
+
+// isReady reports whether a guest could resume or boot from the replica.
+func (r *replica) isReady() bool { return r.complete && (r.hasMemory || r.flushed) }
 
 // flushDelay is how long a standby waits for an unreachable owner before it flushes the replica.
 // The standby records the flush, so that it can trust the replica after a reboot.
@@ -33,7 +37,7 @@ const flushDelay = 6 * time.Second
 // noteReplication records that the owner's writes can currently reach the standby.
 func (v *volume) noteReplication() {
 	if h := v.activeHost(); h != nil && v.engine.attached {
-		if peer := v.w.hosts[1-h.index]; peer.running() && v.w.linked(h, peer) {
+		if peer := v.w.hosts[1-h.index]; h.reachesStorageOf(peer) {
 			v.replica[peer.index].replicatedAt = v.w.now
 		}
 	}
@@ -55,7 +59,7 @@ func (v *volume) sendCheckpoint() {
 		return
 	}
 	peer := w.hosts[1-h.index]
-	if !w.linked(h, peer) || !v.acceptsReplication(peer, e.epoch) {
+	if !h.diskWorks() || !h.reachesStorageOf(peer) || !v.acceptsReplication(peer, e.epoch) {
 		return
 	}
 	c, ok := v.capture(h)
@@ -77,7 +81,7 @@ func (v *volume) sendCheckpoint() {
 		if v.activeHost() == h && h.agentGen == life && e.epoch == c.epoch {
 			e.inFlight = false
 		}
-		if v.commit(peer, c) && v.activeHost() == h && h.agentGen == life && w.linked(h, peer) {
+		if v.commit(peer, c) && v.activeHost() == h && h.agentGen == life && w.hasReplicationPath(h, peer) {
 			e.lastAcked, v.released = c.number, max(v.released, c.ram)
 		}
 	})
@@ -108,7 +112,7 @@ func (v *volume) capture(h *host) (checkpoint, bool) {
 // store must work.
 func (v *volume) commit(peer *host, c checkpoint) bool {
 	r := &v.replica[peer.index]
-	if !peer.running() || peer.storeFaults > 0 || peer.full > 0 || !v.acceptsReplication(peer, c.epoch) {
+	if !peer.running() || !peer.diskWorks() || peer.storeFaults > 0 || peer.full > 0 || !v.acceptsReplication(peer, c.epoch) {
 		return false
 	}
 	if !r.complete || r.epoch != c.epoch || r.version < c.disk || (r.last.epoch == c.epoch && r.last.number > c.number) {
@@ -125,7 +129,7 @@ func (v *volume) commit(peer *host, c checkpoint) bool {
 // could fail over to the replica.
 func (v *volume) reportCandidate(h *host) {
 	r := v.replica[h.index]
-	h.deliverSoon(ha.StandbyReplicaReport{Guest: v.id, Ready: r.complete && (r.hasMemory || r.flushed), Epoch: r.epoch, Sequence: r.last.number}, 5*time.Millisecond)
+	h.deliverSoon(ha.StandbyReplicaReport{Guest: v.id, Ready: r.isReady(), Epoch: r.epoch, Sequence: r.last.number}, 5*time.Millisecond)
 }
 
 // restore promotes a host's replica at a takeover, and reports whether the guest resumes with its

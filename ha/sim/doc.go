@@ -10,6 +10,8 @@
 //   - agents that crash or are paused, and hosts that are suspended or lose power;
 //   - a guard per guest that enforces the lease deadline, with the agent as its fallback;
 //   - a fencing device;
+//   - disks that fail or hang, lost uplinks and a lost replication path;
+//   - shared storage, on which writes can outlive their QEMU;
 //   - a replication engine with writes and checkpoints;
 //   - agents of the release before configurable lease lengths, which neither send, receive nor
 //     store a length.

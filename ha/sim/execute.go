@@ -106,6 +106,10 @@ func (h *host) takeOver(v *volume, a ha.TakeOver) {
 		w.scripted.takeOver(h, v, a)
 		return
 	}
+	if v.shared != nil {
+		v.takeOverShared(h, a)
+		return
+	}
 	h.deliverSoon(ha.TakeOverCompleted{Guest: a.Guest, Epoch: a.Epoch}, 300*time.Millisecond)
 	if m := &h.machine[v.index]; m.alive && m.epoch == a.Epoch {
 		return // a restarted agent found the guest running

@@ -42,11 +42,22 @@ const (
 	UnsafePromote      FaultKind = "tempt"    // promote guest Other while its owner may be alive
 	PowerOffAndPromote FaultKind = "promote"  // node Where is powered off and stays off; after For, an operator promotes its guests on the peer
 
+	// Faults that require Options.ComponentFaults. With shared storage, a node's disk is its access to
+	// that storage.
+	FailDisk         FaultKind = "eio"      // the disk of node Where returns errors
+	FailDiskAndStore FaultKind = "rootdisk" // the disk of node Where returns errors, and its store fails with it
+	HangDisk         FaultKind = "hang"     // the disk of node Where hangs
+	HangBothDisks    FaultKind = "hang2"    // the disks of both nodes hang, as when a file server is down
+	LoseUplink       FaultKind = "uplink"   // the guests' bridge on node Where loses its uplink
+	CutReplication   FaultKind = "path"     // the replication path is cut, but heartbeats continue
+
 	// Faults that the protocol does not claim to survive. They occur only if Options.InjectedViolations enables
 	// them.
 	LossyStore FaultKind = "lie"  // the store of Where loses its last writes on power loss
 	ClockJump  FaultKind = "jump" // the clock of Where jumps forward by For
 )
+
+var componentFaults = []FaultKind{FailDisk, FailDiskAndStore, HangDisk, HangBothDisks, LoseUplink, CutReplication}
 
 // Fault is one entry in a schedule. It begins at At and usually lasts For. Where is the index of a
 // host, and Other is the index of a second host or of a guest, depending on Kind.
@@ -106,6 +117,8 @@ func (w *world) applyFault(f Fault) bool {
 		return w.applyProcessFault(f, h, end)
 	case FailStore, FullStore, SlowStore, LossyStore, StaleClock, ClockRate, ClockJump, FailFence:
 		w.applyHostFault(f, h, end)
+	case FailDisk, FailDiskAndStore, HangDisk, HangBothDisks, LoseUplink, CutReplication:
+		w.applyComponentFault(f, h, end)
 	default:
 		return w.operate(f)
 	}

@@ -133,6 +133,12 @@ func (h *host) wake() {
 func (v *volume) start(h *host, epoch uint64, deadline ha.Time) {
 	s := &v.starting[h.index]
 	again := s.on && s.epoch == epoch
+	if !again && !h.diskWorks() {
+		return // the boot would outdate the only usable copy
+	}
+	if !again && v.shared != nil {
+		v.shared.attempts[h.index]++
+	}
 	*s = pendingBoot{on: true, epoch: epoch, deadline: deadline}
 	switch {
 	case again:
@@ -143,18 +149,20 @@ func (v *volume) start(h *host, epoch uint64, deadline ha.Time) {
 	}
 }
 
-// finishBoot completes a pending boot of the guest on host h, unless its lease has expired or the
-// user has stopped it.
+// finishBoot completes a pending boot of the guest on host h, unless its lease has expired, the
+// user has stopped it or its disk does not work.
 func (v *volume) finishBoot(h *host, detached bool) {
 	s := v.starting[h.index]
 	v.starting[h.index] = pendingBoot{}
-	if s.deadline <= h.local() || !v.wantRunning {
+	if s.deadline <= h.local() || !v.wantRunning || !h.diskWorks() {
 		return
 	}
 	v.resetEngine(h, s.epoch)
 	v.engine.detached = detached
 	if v.revived {
-		v.acked = v.replica[h.index].version
+		if v.shared == nil {
+			v.acked = v.replica[h.index].version
+		}
 		v.revived = s.epoch < v.topEpoch
 	}
 	v.boots++
@@ -162,4 +170,7 @@ func (v *volume) finishBoot(h *host, detached bool) {
 	v.w.stats.Starts++
 	h.machine[v.index] = machine{alive: true, epoch: s.epoch, deadline: s.deadline, ram: v.replica[h.index].version, boot: v.boots}
 	v.checkExecution(h, s.epoch)
+	if v.shared != nil {
+		v.openShared(h)
+	}
 }

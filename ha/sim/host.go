@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/ha/scheduler"
 )
 
 // stepper is the state machine of a node or of a witness.
@@ -43,6 +44,7 @@ type host struct {
 	core        stepper
 	inbox       []ha.Event
 	machine     []machine // indexed by guest
+	components
 }
 
 func (h *host) running() bool { return h.power && h.agent && h.paused <= 0 && h.suspended <= 0 }
@@ -73,9 +75,21 @@ func (h *host) startAgent() {
 		w.violate("%v", err)
 		return
 	}
+	h.uplink, h.uplinks = scheduler.UplinkHistory{}, nil
+	h.killSwitchedOver()
 	h.tick(h.agentGen)
 	for _, v := range w.guests {
 		v.agentStarted(h)
+	}
+}
+
+// killSwitchedOver kills the guests whose switchover the previous agent stored but did not execute.
+// It must precede the first heartbeat, on which the peer starts them without waiting for a lease to expire.
+func (h *host) killSwitchedOver() {
+	for _, v := range h.w.guests {
+		if h.records[v.id].Handed && !h.w.opt.InjectedViolations.QEMUSurvivesSwitchover {
+			h.killGuest(v)
+		}
 	}
 }
 
@@ -130,6 +144,9 @@ func (h *host) powerOff() {
 	if !h.isWitness() {
 		for _, v := range h.w.guests {
 			v.replica[h.index].powerOff(h.w.now)
+			if v.shared != nil {
+				v.shared.powerOff(h)
+			}
 		}
 	}
 	h.rollBackStore()

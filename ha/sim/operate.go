@@ -9,10 +9,11 @@ import (
 // Request IDs, from which the simulator tells what a reply answers. A Promote request adds the
 // guest's index to its base ID, and a create request adds the attempt's number.
 const (
-	idSwitchover = 7
-	idUnsafe     = 100 // promote without confirming that the peer is off
-	idPromotion  = 200 // promote and confirm that the peer is off
-	idCreate     = 1000
+	idSwitchover   = 7
+	idDiskFailover = 8
+	idUnsafe       = 100 // promote without confirming that the peer is off
+	idPromotion    = 200 // promote and confirm that the peer is off
+	idCreate       = 1000
 )
 
 // operate performs a user or operator action, such as changing the witness or stopping, switching
@@ -142,6 +143,8 @@ func (w *world) promoteUnsafely(v *volume) bool {
 // onReply checks a node's reply to a request to promote or create a guest.
 func (w *world) onReply(h *host, r ha.Reply) {
 	switch i := int(r.ID); {
+	case i == idDiskFailover && r.Code == ha.OK:
+		w.stats.DiskFailovers++
 	case i >= idCreate:
 		w.onCreateReply(h, i-idCreate, r)
 	case i >= idUnsafe && i < idUnsafe+len(w.guests):
@@ -228,14 +231,16 @@ func (w *world) switchOver(v *volume) bool {
 		return false
 	}
 	peer := w.hosts[1-h.index]
-	if !w.linked(h, peer) || !v.acceptsReplication(peer, v.engine.epoch) || h.busy {
+	if !h.diskWorks() || !h.reachesStorageOf(peer) || !v.acceptsReplication(peer, v.engine.epoch) || h.busy {
 		return false
 	}
-	c, ok := v.capture(h)
-	if !ok || !v.commit(peer, c) {
-		return false
+	if v.shared == nil {
+		c, ok := v.capture(h)
+		if !ok || !v.commit(peer, c) {
+			return false
+		}
+		v.engine.lastAcked = c.number
 	}
-	v.engine.lastAcked = c.number
 	w.stats.Handovers++
 	w.logf("switchover of %s from %s", v.id, h.id)
 	h.killGuest(v)

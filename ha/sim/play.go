@@ -72,6 +72,11 @@ func (w *world) play() {
 		w.after(w.between(0, 500*time.Millisecond), func() { w.create(v) })
 		w.after(w.between(0, 50*time.Millisecond), v.serve)
 	}
+	if w.opt.ComponentFaults {
+		for _, h := range w.hosts[:nodes] {
+			h.watchComponents()
+		}
+	}
 	faults := w.plan()
 	end := int64(w.opt.Length)
 	for _, f := range faults {
@@ -140,6 +145,7 @@ func (w *world) heal() {
 	}
 	for _, h := range w.hosts {
 		h.storeFaults, h.full, h.fenceFaults, h.stale = -1<<20, -1<<20, -1<<20, -1<<20
+		h.diskErrors, h.diskHangs, h.uplinkFaults, h.pathFaults = -1<<20, -1<<20, -1<<20, -1<<20
 		h.slow, h.paused, h.rollback = 0, 0, nil
 		for i := range h.machine {
 			h.machine[i].stopped = 0

@@ -16,6 +16,7 @@ var faultWeights = []struct {
 	{Suspend, 4}, {LaggyLink, 5}, {NoisyLink, 4}, {DuplicateLink, 2}, {FailStore, 4}, {FullStore, 3}, {SlowStore, 3},
 	{StaleClock, 3}, {ClockRate, 3}, {StopGuard, 4}, {KillQEMU, 3}, {StopGuest, 2}, {Unprotect, 3},
 	{Switchover, 5}, {ReplaceGuest, 2}, {UnsafePromote, 3}, {FailFence, 4}, {LossyStore, 5}, {ClockJump, 5},
+	{FailDisk, 5}, {FailDiskAndStore, 4}, {HangDisk, 5}, {HangBothDisks, 1}, {LoseUplink, 8}, {CutReplication, 4},
 }
 
 // minFaults is the minimum number of faults in a run, unless Options sets a length or a script.
@@ -43,6 +44,9 @@ func (w *world) schedule(changeModes bool) []Fault {
 			continue
 		}
 		list = append(list, w.draw(at, changeModes))
+		if w.opt.ComponentFaults && w.chance(0.15) {
+			at += maxComponentFault / 2 // without calm periods, the peer would rarely be eligible
+		}
 		at += steps[w.rng.IntN(len(steps))] + time.Duration(w.between(0, 300*time.Millisecond))
 	}
 	return list
@@ -53,12 +57,14 @@ func (w *world) isEnabled(k FaultKind) bool {
 	switch {
 	case w.opt.FaultKinds != nil:
 		return slices.Contains(w.opt.FaultKinds, k)
+	case slices.Contains(componentFaults, k):
+		return w.opt.ComponentFaults
 	case k == LossyStore:
 		return w.opt.InjectedViolations.LossyStore
 	case k == ClockJump:
 		return w.opt.InjectedViolations.JumpingClock
 	case k == FailFence:
-		return w.opt.Mode == ha.ModeFence
+		return w.opt.Mode == ha.ModeFence || w.opt.Storage == SharedDirectory
 	case k == Unprotect:
 		return !w.falseConfirm
 	}
@@ -99,6 +105,8 @@ func (w *world) draw(at time.Duration, changeModes bool) Fault {
 		f.For = time.Duration(w.between(500*time.Millisecond, 6*time.Second))
 	case DropWitness, AddWitness, LoseWitness, SetFence, SetBias:
 		f.Where, f.Other = w.rng.IntN(nodes), nodes+w.rng.IntN(witnesses)
+	case FailDisk, FailDiskAndStore, HangDisk, LoseUplink, CutReplication:
+		f.Where, f.For = w.rng.IntN(nodes), time.Duration(w.between(20*time.Millisecond, maxComponentFault))
 	case FailFence:
 		f.Where = w.rng.IntN(nodes)
 	case StopGuard, KillQEMU:

@@ -6,6 +6,7 @@ import (
 	"os"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"testing"
 	"time"
 
@@ -44,9 +45,9 @@ func TestSchedules(t *testing.T) {
 	}
 	if len(failures) > 0 {
 		t.Logf("replay with: go test ./ha/sim -run TestSchedules -ha.schedules=1 -ha.seed=%d", failures[0].Seed)
-		replay(t, failures[0].Seed)
+		replay(t, OptionsForSeed(failures[0].Seed))
 	} else if count == 1 {
-		replay(t, *seed)
+		replay(t, OptionsForSeed(*seed))
 	}
 }
 
@@ -69,7 +70,7 @@ func checkCoverage(t *testing.T, s Stats) {
 		t.Errorf("the lease length changed only %d times", n)
 	}
 	for _, m := range faultWeights {
-		if n := s.Kinds[m.kind]; n < 10 && m.kind != LossyStore && m.kind != ClockJump {
+		if n := s.Kinds[m.kind]; n < 10 && m.kind != LossyStore && m.kind != ClockJump && !slices.Contains(componentFaults, m.kind) {
 			t.Errorf("only %d faults of the kind %s", n, m.kind)
 		}
 	}
@@ -124,9 +125,8 @@ func TestFailoverTime(t *testing.T) {
 	}
 }
 
-func replay(t *testing.T, seed uint64) {
+func replay(t *testing.T, opt Options) {
 	var log bytes.Buffer
-	opt := OptionsForSeed(seed)
 	opt.Log = &log
 	_, err := Run(opt)
 	file, ferr := os.CreateTemp("", "ha-sim-*.log")
@@ -137,5 +137,5 @@ func replay(t *testing.T, seed uint64) {
 	if _, werr := file.Write(log.Bytes()); werr != nil {
 		t.Fatal(werr)
 	}
-	t.Logf("seed %d: %v; log of %d bytes in %s", seed, err, log.Len(), file.Name())
+	t.Logf("seed %d: %v; log of %d bytes in %s", opt.Seed, err, log.Len(), file.Name())
 }

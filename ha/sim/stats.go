@@ -17,6 +17,13 @@ type Stats struct {
 	Orphans                                                                    int // create requests that were never confirmed
 	LongestOutage, LongestHealing                                              time.Duration
 	Kinds                                                                      map[FaultKind]int // faults by kind
+
+	DiskFailovers, UplinkMigrations int
+	DiskFailoversBlocked            int // checks that found a failed disk but no eligible peer
+	OutdatedByDisk, OutdatedByPath  int // replicas outdated by their own disk, or by the replication path
+	Blocklistings, RefusedWrites    int
+	OrphanedWrites                  int // writes that landed after their QEMU was killed
+	Releases, StorageFences         int // how former owners were shut out of a shared directory
 }
 
 // Add adds the counters of other to s.
@@ -36,6 +43,11 @@ func (s *Stats) Add(other Stats) {
 		{&s.Checkpoints, other.Checkpoints}, {&s.Resumes, other.Resumes}, {&s.Restarts, other.Restarts},
 		{&s.GuardStops, other.GuardStops}, {&s.AgentKills, other.AgentKills}, {&s.Suspensions, other.Suspensions}, {&s.Shots, other.Shots},
 		{&s.Orphans, other.Orphans},
+		{&s.DiskFailovers, other.DiskFailovers}, {&s.DiskFailoversBlocked, other.DiskFailoversBlocked},
+		{&s.UplinkMigrations, other.UplinkMigrations}, {&s.OutdatedByDisk, other.OutdatedByDisk},
+		{&s.OutdatedByPath, other.OutdatedByPath}, {&s.Blocklistings, other.Blocklistings},
+		{&s.RefusedWrites, other.RefusedWrites}, {&s.OrphanedWrites, other.OrphanedWrites},
+		{&s.Releases, other.Releases}, {&s.StorageFences, other.StorageFences},
 	} {
 		*n.sum += n.add
 	}
@@ -59,6 +71,14 @@ func (s Stats) Summary(violations int) string {
 		s.Detached, s.Attached, s.Checkpoints, s.Starts, s.Freezes, s.Rebinds, s.PersistFailures, s.Orphans)
 	text += fmt.Sprintf("  %d guards stopped, %d guests killed by the agent as a result; recovery took at most %v after the last fault\n",
 		s.GuardStops, s.AgentKills, s.LongestHealing)
+	if s.DiskFailovers+s.DiskFailoversBlocked+s.UplinkMigrations > 0 {
+		text += fmt.Sprintf("  %d disk failovers, %d attempts blocked, %d uplink migrations, %d replicas outdated by their disk and %d by the path\n",
+			s.DiskFailovers, s.DiskFailoversBlocked, s.UplinkMigrations, s.OutdatedByDisk, s.OutdatedByPath)
+	}
+	if s.Blocklistings+s.Releases+s.StorageFences > 0 {
+		text += fmt.Sprintf("  shared storage: %d clients blocklisted, %d writes refused, %d writes outlived QEMU, %d releases, %d power-offs\n",
+			s.Blocklistings, s.RefusedWrites, s.OrphanedWrites, s.Releases, s.StorageFences)
+	}
 	kinds := slices.Sorted(maps.Keys(s.Kinds))
 	text += "  faults:"
 	for _, k := range kinds {

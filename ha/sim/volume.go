@@ -40,6 +40,7 @@ type volume struct {
 	// storeFailed is set once any store has failed in this run. A write that reported failure may
 	// have reached the disk, so the checks then allow an older record to overwrite a newer one.
 	storeFailed bool
+	shared      *sharedDisk // nil if the disk is replicated
 }
 
 // engine is the owner's replication engine, whose state lives in the agent's memory.
@@ -58,6 +59,9 @@ func newVolume(w *world, index int) *volume {
 	v := &volume{w: w, index: index, id: ha.GuestID(fmt.Sprintf("g%d", index)), owners: map[uint64]ha.NodeID{}, protectedLevel: ha.LevelResume}
 	if w.chance(0.25) {
 		v.protectedLevel = ha.LevelRestart
+	}
+	if w.opt.Storage != Replicated {
+		v.shared, v.protectedLevel = &sharedDisk{}, ha.LevelRestart
 	}
 	v.writeRate = []float64{1, 0.1, 0.01, 0}[w.rng.IntN(4)]
 	return v
@@ -105,7 +109,7 @@ func (v *volume) agentStarted(h *host) {
 		return
 	}
 	v.starting[h.index] = pendingBoot{}
-	if r := v.replica[h.index]; r.complete && (r.hasMemory || r.flushed) {
+	if v.replica[h.index].isReady() {
 		v.reportCandidate(h)
 	}
 	if m := h.machine[v.index]; m.alive && m.epoch >= v.engine.epoch {
@@ -130,18 +134,19 @@ func (v *volume) activeHost() *host {
 func (v *volume) write() {
 	w, e := v.w, &v.engine
 	h := v.activeHost()
-	if h == nil || !h.executes(v.index) {
+	if h == nil || !h.executes(v.index) || !h.diskWorks() { // a failed disk must not outdate the replica
 		return
 	}
 	peer := w.hosts[1-h.index]
 	peerReplica := &v.replica[peer.index]
-	accepts := peer.full <= 0 && w.linked(h, peer) && v.acceptsReplication(peer, e.epoch)
+	accepts := peer.full <= 0 && h.reachesStorageOf(peer) && v.acceptsReplication(peer, e.epoch)
 	switch {
 	case e.detached:
 	case e.attached && accepts:
 		peerReplica.version = v.writes + 1
 	case !e.detachRequested:
 		e.detachRequested, e.attached = true, false
+		h.countOutdating(peer)
 		h.deliver(ha.ReplicaState{Guest: v.id, Epoch: e.epoch})
 		return
 	default:
@@ -167,7 +172,11 @@ func (v *volume) acceptsReplication(peer *host, epoch uint64) bool {
 func (v *volume) onDetached(h *host, epoch uint64) {
 	e := &v.engine
 	if s := v.starting[h.index]; s.on && s.epoch == epoch {
-		v.finishBoot(h, true)
+		if v.shared != nil {
+			v.bootShared(h, epoch)
+		} else {
+			v.finishBoot(h, true)
+		}
 		return
 	}
 	if e.host == h && e.agentGen == h.agentGen && e.epoch == epoch && e.detachRequested {
@@ -184,14 +193,17 @@ func (v *volume) resync() {
 		return
 	}
 	peer := w.hosts[1-h.index]
-	if !w.linked(h, peer) || !v.acceptsReplication(peer, e.epoch) || peer.full > 0 || peer.storeFaults > 0 {
+	if !h.reachesStorageOf(peer) || !v.acceptsReplication(peer, e.epoch) || peer.full > 0 || peer.storeFaults > 0 {
+		return
+	}
+	if h.diskHangs > 0 || h.diskErrors > 0 && !w.opt.InjectedViolations.ResyncFromFailedDisk {
 		return
 	}
 	c, ok := v.capture(h)
 	if !ok {
 		return
 	}
-	v.replica[peer.index] = replica{version: v.replica[h.index].version, epoch: e.epoch, complete: true}
+	v.replica[peer.index] = replica{version: v.replica[h.index].version, epoch: e.epoch, complete: true, corrupt: h.diskErrors > 0}
 	if !v.commit(peer, c) {
 		return
 	}
@@ -201,6 +213,16 @@ func (v *volume) resync() {
 
 // serve runs the guest's writes, checkpoints and resyncs until the run ends.
 func (v *volume) serve() {
+	if v.shared != nil {
+		v.serveShared()
+	} else {
+		v.serveReplicated()
+	}
+	v.measureDowntime()
+	v.w.after(v.w.between(20*time.Millisecond, 60*time.Millisecond), v.serve)
+}
+
+func (v *volume) serveReplicated() {
 	v.noteReplication()
 	if v.w.chance(v.writeRate) {
 		v.write()
@@ -211,8 +233,6 @@ func (v *volume) serve() {
 	if v.w.chance(0.1) || v.lostMemory() {
 		v.sendCheckpoint()
 	}
-	v.measureDowntime()
-	v.w.after(v.w.between(20*time.Millisecond, 60*time.Millisecond), v.serve)
 }
 
 // lostMemory reports whether the standby has rebooted since the last checkpoint.

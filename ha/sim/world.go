@@ -28,6 +28,9 @@ type Options struct {
 	// FalselyConfirmPeerOff has operators falsely confirm that the peer is off, for guests that run under
 	// leases. If it is not set, the seed decides.
 	FalselyConfirmPeerOff bool
+	// ComponentFaults adds faults of disks, uplinks and the replication path, and the agents' reactions.
+	ComponentFaults bool
+	Storage         Storage
 
 	InjectedViolations InjectedProtocolViolations
 
@@ -57,6 +60,13 @@ type InjectedProtocolViolations struct {
 	DisksNotRolledBack        bool // memory is restored, but the disks are not rolled back to match
 	ReusedCheckpointNumber    bool // a checkpoint's number is not stored before use
 	BootBeforeReplicaOutdated bool // a guest boots before its replica is marked outdated
+	ResyncFromFailedDisk      bool // a disk that returns errors is copied to the replica
+	QEMUSurvivesSwitchover    bool // a restarted agent announces a stored switchover without killing QEMU
+	NoStorageFence            bool // a former owner is neither blocklisted nor powered off
+	ReleaseWithoutDrain       bool // a former owner releases a shared disk with writes in flight
+	BootWithoutDrain          bool // an owner boots a guest while writes of its previous QEMU are in flight
+	InSyncDuringBoot          bool // the peer is marked in sync before QEMU has opened the shared disk
+	BlocklistUnnamedClients   bool // a blocklist request hits the clients that exist when it arrives
 }
 
 // world is the state of one run. Times are global nanoseconds unless they are called local.
