@@ -31,7 +31,7 @@ const writtenPrefix = "written-"
 // been sent to the replica.
 func (t *DiskWriteTracker) RotateBitmaps(ctx context.Context) (name string, err error) {
 	name = writtenPrefix + rand.Text()
-	var actions []qmpObject
+	actions := []qmpObject{}
 	for _, d := range t.Disks {
 		bitmap := qmpObject{"node": InitialBlockNodes(d.SlotNumber).Top, "name": name, "granularity": dirtyChunk}
 		actions = append(actions, qmpObject{"type": "block-dirty-bitmap-add", "data": bitmap})

@@ -10,6 +10,7 @@ import (
 type DiskError struct {
 	Operation string `json:"operation"` // read or write
 	Reason    string `json:"reason"`    // strerror's text
+	Node      string `json:"node-name"`
 }
 
 // parseDiskError decodes a BLOCK_IO_ERROR event. ok is false for a lack of space or quota, and for a
@@ -34,8 +35,8 @@ func (e DiskError) String() string {
 // errorPolicy returns the device options that pause the guest when a disk request fails, so that the
 // guest does not see the error and can fail over. A read error reaches an unprotected guest, which
 // could otherwise never get past a bad sector.
-func errorPolicy(s Spec) string {
-	if s.Protection.Level == ProtectNone {
+func errorPolicy(s Spec, d Disk) string {
+	if s.Protection.Level == ProtectNone && !d.IsShared() {
 		return "werror=stop"
 	}
 	return "werror=stop,rerror=stop"

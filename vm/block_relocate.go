@@ -227,14 +227,15 @@ func (d BlockDevice) runJob(ctx context.Context, pollInterval time.Duration, com
 // on the command line. If copying is set, the nodes ignore flushes, so that checkpoint pauses do
 // not wait for the new file.
 func (d BlockDevice) fileNodes(n BlockNodeNames, path, format string, copying bool) []qmpObject {
-	file := qmpObject{"driver": "file", "node-name": n.File, "filename": path, "aio": "threads"}
+	file := disk.ProtocolNode(path)
+	file["node-name"], file["aio"] = n.File, "threads"
 	base := qmpObject{"driver": format, "node-name": n.Format, "file": n.File, "detect-zeroes": "unmap"}
 	if d.Preallocated {
 		delete(base, "detect-zeroes")
 	}
 	for _, o := range []qmpObject{file, base} {
 		d.withCommonOptions(o)
-		o["cache"] = qmpObject{"direct": false, "no-flush": copying}
+		o["cache"] = qmpObject{"direct": disk.IsDevice(path), "no-flush": copying}
 	}
 	return []qmpObject{file, base}
 }

@@ -173,11 +173,11 @@ func (s Spec) diskDeviceArguments(i int, l Layout) []string {
 		if s.Protection.Level != ProtectNone { // disable TRIM: QEMU before 10.0.10 hangs if it drains the disk during a TRIM, and the mirror job drops discards anyway
 			rest += ",discard_granularity=0"
 		}
-		return []string{"-device", fmt.Sprintf("ide-hd,id=vd%d,bus=ide.%d,drive=%s,%s", n, s.sataPort(i), top, rest+","+errorPolicy(s))}
+		return []string{"-device", fmt.Sprintf("ide-hd,id=vd%d,bus=ide.%d,drive=%s,%s", n, s.sataPort(i), top, rest+","+errorPolicy(s, d))}
 	}
 	// Set num-queues explicitly. QEMU would default to one queue per vCPU, but a device state loads
 	// only into a device with the same number of queues.
-	return []string{"-device", pciDevice(deviceDisk, fmt.Sprintf("vd%d", n), slotDisk+n, d.Removable) + ",drive=" + top + fmt.Sprintf(",num-queues=%d,", max(s.Queues, 1)) + rest + "," + errorPolicy(s)}
+	return []string{"-device", pciDevice(deviceDisk, fmt.Sprintf("vd%d", n), slotDisk+n, d.Removable) + ",drive=" + top + fmt.Sprintf(",num-queues=%d,", max(s.Queues, 1)) + rest + "," + errorPolicy(s, d)}
 }
 
 // boardArguments returns the QEMU arguments of the CD-ROM drives and the tablet.

@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 
+	"vmctl/vm/disk"
 	"vmctl/vm/network"
 )
 
@@ -91,7 +92,7 @@ func Cmdline(s Spec, l Layout, h Host, options StartOptions) []string {
 	line = append(line, displayArguments(s, l, h, options)...)
 	line = append(line, slotArguments(s)...)
 	for i, d := range s.Disks {
-		line = append(line, diskArguments(s.DiskSlotNumber(i), d, l.DiskFile(d, options.UseReplicaDisks))...)
+		line = append(line, diskArguments(s.DiskSlotNumber(i), d, l.DiskFile(d, options.UseReplicaDisks), l)...)
 		line = append(line, s.diskDeviceArguments(i, l)...)
 	}
 	line = append(line, boardArguments(s, options)...)
@@ -182,7 +183,7 @@ func controlArguments(s Spec, l Layout) []string {
 // diskArguments returns the QEMU arguments of a disk's block graph: top -> low -> format -> file.
 // top and low are raw pass-through nodes that let the graph change while the guest runs.
 // Replication attaches to top. Disk snapshots and moves to another file replace the child of low.
-func diskArguments(i int, d Disk, file DiskFile) []string {
+func diskArguments(i int, d Disk, file DiskFile, l Layout) []string {
 	// Use the page cache and honour the guest's flushes. That is safe on every file system,
 	// including tmpfs.
 	common := ",cache.direct=off,cache.no-flush=off,discard=unmap"
@@ -191,8 +192,20 @@ func diskArguments(i int, d Disk, file DiskFile) []string {
 		common, zeroes = ",cache.direct=off,cache.no-flush=off,discard=ignore", ""
 	}
 	node := InitialBlockNodes(i)
+	protocol := disk.ProtocolNode(file.Path)
+	source, sourceOptions := "filename="+escapeOption(file.Path)+",aio=threads", common
+	switch {
+	case disk.IsRBD(file.Path):
+		source = fmt.Sprintf("pool=%s,image=%s,user=%s,conf=%s", protocol["pool"], protocol["image"], protocol["user"], escapeOption(l.CephConfigPath()))
+	case d.IsShared(): // an NFS server would keep a dead host's locks for 90 s or for good
+		source += ",locking=off"
+	}
+	// A host's cache of a shared disk would go stale. A cached write to a full thin pool would be lost.
+	if d.IsShared() || disk.IsDevice(file.Path) {
+		sourceOptions = strings.Replace(common, "direct=off", "direct=on", 1)
+	}
 	line := []string{
-		"-blockdev", fmt.Sprintf("driver=file,node-name=%s,filename=%s,aio=threads%s", node.File, escapeOption(file.Path), common),
+		"-blockdev", fmt.Sprintf("driver=%s,node-name=%s,%s%s", protocol["driver"], node.File, source, sourceOptions),
 		"-blockdev", fmt.Sprintf("driver=%s,node-name=%s,file=%s%s%s", file.Format, node.Format, node.File, common, zeroes),
 		"-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.BelowFilter, node.Format, common),
 	}

@@ -191,7 +191,7 @@ func CheckExistingGuestFiles(s Spec, l Layout, isReplica bool, usedDisks []strin
 	if isGuardRunning(l) {
 		return fmt.Errorf("%w: its QEMU process still exists", ErrRunning)
 	}
-	files := DiskPaths(s, l, isReplica)
+	files := DiskPaths(Spec{Disks: s.LocalDisks()}, l, isReplica)
 	if s.Kernel != "" {
 		files = append(files, l.KernelPath())
 	}

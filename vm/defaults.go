@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strconv"
 
+	"vmctl/vm/disk"
 	"vmctl/vm/network"
 
 	"github.com/google/uuid"
@@ -67,7 +68,7 @@ func (s Spec) WithDefaults(h Host) Spec {
 	s.Disks, s.NICs = nil, nil
 	for i, d := range disks {
 		d.Name = orDefault(d.Name, "disk"+strconv.Itoa(i))
-		if d.Path == "" {
+		if d.Path == "" || disk.IsHostDevice(d.Path) {
 			d.Format = orDefault(d.Format, FormatRaw)
 		}
 		s.Disks = append(s.Disks, d)

@@ -86,7 +86,11 @@ func (m *Machine) GrowDisk(ctx context.Context, diskIndex int, file DiskFile, si
 		return disk.ErrShrink
 	}
 	d := m.Spec().Disks[diskIndex]
-	if d.Preallocate && file.Format == FormatRaw { // block_resize does not allocate space
+	if disk.IsThinVolume(file.Path) {
+		if err := disk.GrowThinVolume(ctx, file.Path, size); err != nil {
+			return err
+		}
+	} else if d.Preallocate && file.Format == FormatRaw && !disk.IsRBD(file.Path) { // block_resize does not allocate space
 		if err := disk.Preallocate(file.Path, current[diskIndex], size); err != nil {
 			return err
 		}

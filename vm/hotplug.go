@@ -109,6 +109,11 @@ func (m Hotplugger) addBackends(ctx context.Context, d hotplugDevice, current ma
 	if current[d.args["drive"]] {
 		return nil
 	}
+	if len(d.backends) > 0 && d.backends[0]["driver"] == "rbd" {
+		if err := writeCephConfig(ctx, m.Spec(), m.DiskLayout); err != nil {
+			return err
+		}
+	}
 	for _, node := range d.backends {
 		if !current[node["node-name"]] {
 			if err := m.runCommand(ctx, "blockdev-add", node); err != nil {

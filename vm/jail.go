@@ -38,9 +38,14 @@ func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 		}
 	}
 	for _, d := range s.Disks {
-		if file := l.DiskFile(d, r.Options.UseReplicaDisks); file.Path != d.Path {
+		switch file := l.DiskFile(d, r.Options.UseReplicaDisks); {
+		case disk.IsRBD(file.Path):
+			j.Network = true
+		case disk.IsDevice(file.Path):
+			j.Devices = append(j.Devices, file.Path)
+		case file.Path != d.Path:
 			j.Own = append(j.Own, file.Path)
-		} else {
+		default:
 			needs, needsErr := disk.ResolveReferencedFiles(d.Path, d.Format, r.OtherGuestsDisks)
 			j.AddExternalDisk(d.Path, needs)
 			err = cmp.Or(err, needsErr)

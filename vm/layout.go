@@ -1,6 +1,7 @@
 package vm
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -18,6 +19,8 @@ type Layout struct {
 	// Relocated maps the name of each disk that was moved to another image file to that file. The
 	// guest owns these files like those in its state directory.
 	Relocated map[string]DiskFile
+	// SharedPools maps the name of each shared pool to the directory of its volumes.
+	SharedPools map[string]string
 }
 
 // maxSocketPath is the maximum length of a unix socket path, including the terminating NUL.
@@ -76,6 +79,9 @@ func (l Layout) ActivityLogPath() string { return filepath.Join(l.State, "activi
 // CloudInitSeedPath returns the path of the cloud-init seed disk.
 func (l Layout) CloudInitSeedPath() string { return filepath.Join(l.Runtime, "seed.iso") }
 
+// CephConfigPath returns the path of the Ceph configuration that QEMU reads.
+func (l Layout) CephConfigPath() string { return filepath.Join(l.Runtime, "ceph.conf") }
+
 // TPMSocket returns the path of swtpm's control socket.
 func (l Layout) TPMSocket() string { return filepath.Join(l.Runtime, "tpm.sock") }
 
@@ -130,6 +136,10 @@ type DiskFile struct {
 // to this host and is a raw file in the guest's state directory, whatever path and format d gives.
 // An entry in Relocated takes precedence in either case.
 func (l Layout) DiskFile(d Disk, isReplica bool) DiskFile {
+	if d.IsShared() {
+		dir := cmp.Or(l.SharedPools[d.Pool], filepath.Join(l.State, "unknown-pool", d.Pool)) // the latter never exists
+		return DiskFile{filepath.Join(dir, d.Volume), FormatRaw}
+	}
 	if file, ok := l.Relocated[d.Name]; ok {
 		return file
 	}

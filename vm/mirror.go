@@ -6,26 +6,35 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// DiskMirror returns a DiskMirror for the machine's disks. It does not contact QEMU.
+// DiskMirror returns a DiskMirror for the machine's local disks. It does not contact QEMU.
 func (m *Machine) DiskMirror(targetSocket, nbdSocket string) *DiskMirror {
-	mirror := &DiskMirror{Monitor: lazyMonitor{m}, TargetSocket: targetSocket, NBDSocket: nbdSocket, DiskSlotNumbers: m.Spec().diskNumbers()}
-	for _, d := range m.Spec().Disks {
-		mirror.Disks = append(mirror.Disks, d.Name)
+	mirror := &DiskMirror{Monitor: lazyMonitor{m}, TargetSocket: targetSocket, NBDSocket: nbdSocket}
+	for _, d := range m.localDevices() {
+		mirror.Disks, mirror.DiskSlotNumbers = append(mirror.Disks, d.Name), append(mirror.DiskSlotNumbers, d.SlotNumber)
 	}
 	return mirror
 }
 
-// DiskWriteTracker returns a DiskWriteTracker for the machine's disks. It does not contact QEMU.
+// DiskWriteTracker returns a DiskWriteTracker for the machine's local disks. It does not contact QEMU.
 func (m *Machine) DiskWriteTracker(activityLogSocket, nbdSocket string) *DiskWriteTracker {
 	return m.writeTrackerOn(lazyMonitor{m}, activityLogSocket, nbdSocket)
 }
 
 func (m *Machine) writeTrackerOn(monitor qmp.Executor, activityLogSocket, nbdSocket string) *DiskWriteTracker {
-	t := &DiskWriteTracker{Monitor: monitor, ActivityLogSocket: activityLogSocket, NBDSocket: nbdSocket, Disks: m.PointInTimeViews()}
+	t := &DiskWriteTracker{Monitor: monitor, ActivityLogSocket: activityLogSocket, NBDSocket: nbdSocket, Disks: m.localDevices()}
 	for i := range t.Disks {
 		t.Disks[i].Monitor = monitor
 	}
 	return t
+}
+
+func (m *Machine) localDevices() (devices []BlockDevice) {
+	for i, d := range m.Spec().Disks {
+		if !d.IsShared() {
+			devices = append(devices, m.blockDevice(i))
+		}
+	}
+	return devices
 }
 
 // lazyMonitor looks up the machine's monitor on each call, because the monitor is nil until

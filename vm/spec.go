@@ -97,6 +97,8 @@ type Disk struct {
 	// Format, they do not follow a later move of the disk.
 	Pool        string `yaml:"pool,omitempty" json:"pool,omitempty" msgpack:"pool,omitempty"`
 	ReplicaPool string `yaml:"replica_pool,omitempty" json:"replica_pool,omitempty" msgpack:"replica_pool,omitempty"`
+	// Volume is the disk's name in Pool if that pool is shared, and empty otherwise. vmctl chooses it.
+	Volume string `yaml:"volume,omitempty" json:"volume,omitempty" msgpack:"volume,omitempty"`
 }
 
 // NIC is a virtual network interface.

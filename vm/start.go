@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 	"vmctl/vm/network"
 	"vmctl/vm/uffd"
@@ -69,7 +70,7 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 		return nil, err
 	}
 	undo.add(func() error { return clearRuntime(request.Layout) })
-	if err := errors.Join(WriteCloudInitSeed(request.Spec, request.Layout), prepareTPM(ctx, request)); err != nil {
+	if err := errors.Join(WriteCloudInitSeed(request.Spec, request.Layout), prepareTPM(ctx, request), writeCephConfig(ctx, request.Spec, request.Layout)); err != nil {
 		return nil, err
 	}
 	request.Options.CDs = CDImagePaths(request.Spec, request.Layout)
@@ -102,7 +103,7 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 	// uffd.Sync mode, QEMU has /dev/userfaultfd open during that setup, and no guest code may run
 	// meanwhile.
 	tracking := p.trackingMode()
-	tracked := request.OnWritesTracked != nil && len(request.Spec.Disks) > 0
+	tracked := request.OnWritesTracked != nil && len(request.Spec.LocalDisks()) > 0
 	pausedForSetup := (tracking == uffd.Sync || tracked) && !request.Options.Paused && !request.Options.Incoming
 	request.Options.Paused = request.Options.Paused || pausedForSetup
 	launch := launchConfig(request)
@@ -190,8 +191,13 @@ func checkStart(r StartRequest) error {
 		}
 	}
 	for _, path := range DiskPaths(r.Spec, r.Layout, r.Options.UseReplicaDisks) {
-		if _, err := os.Stat(path); err != nil {
+		if _, err := os.Stat(path); err != nil && !disk.IsRBD(path) {
 			return diskError(r, path, err)
+		}
+		if disk.IsDevice(path) {
+			if err := disk.CheckDeviceUnused(path); err != nil {
+				return fmt.Errorf("%w: disk: %w", ErrMissingPrerequisite, err)
+			}
 		}
 	}
 	return checkConflicts(r.Spec, r.Layout, r.Options, r.OtherGuestsDisks)
@@ -230,7 +236,7 @@ func prepareRuntime(l Layout) error {
 
 func clearRuntime(l Layout) error {
 	return errors.Join(removeFile(l.AgentQMPSocket()), removeFile(l.GuardQMPSocket()), removeFile(l.SerialSocket()),
-		removeFile(l.GuestAgentSocket()), removeFile(l.VNCSocket()), removeFile(l.CloudInitSeedPath()), removeFile(l.TPMSocket()), removeFile(l.GuardConfigPath()), removeFile(l.UnreliableDirtyTrackingMarker()), removeFile(l.ActivityLogInvalidatorSocket()))
+		removeFile(l.GuestAgentSocket()), removeFile(l.VNCSocket()), removeFile(l.CloudInitSeedPath()), removeFile(l.TPMSocket()), removeFile(l.CephConfigPath()), removeFile(l.GuardConfigPath()), removeFile(l.UnreliableDirtyTrackingMarker()), removeFile(l.ActivityLogInvalidatorSocket()))
 }
 
 func attachNICs(n TapManager, s Spec, reuse bool, undo *undoList) error {

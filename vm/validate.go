@@ -58,6 +58,7 @@ func (s Spec) check(h Host) problemList {
 	s.checkIdentity(&f)
 	s.checkMachine(&f, h)
 	s.checkDisks(&f)
+	s.checkSharedDisks(&f)
 	s.checkNICs(&f)
 	s.checkBoot(&f)
 	s.checkBoard(&f)

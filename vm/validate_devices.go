@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"strings"
 
+	"vmctl/vm/disk"
 	"vmctl/vm/network"
 )
 
@@ -152,6 +153,14 @@ func (s Spec) checkFiles(f *problemList) {
 	}
 	for _, d := range s.Disks {
 		checkFile(f, fmt.Sprintf("disk %q: image", d.Name), d.Image)
+		if disk.IsHostDevice(d.Path) {
+			if err := cmp.Or(disk.CheckDeviceName(d.Path), disk.CheckDeviceUnused(d.Path)); err != nil {
+				f.add("disk %q: path: %v", d.Name, err)
+			} else if d.Format != FormatRaw {
+				f.add("disk %q: a block device must have the format raw", d.Name)
+			}
+			continue
+		}
 		magic := checkFile(f, fmt.Sprintf("disk %q: path", d.Name), d.Path)
 		// A qcow2 image opened as raw shows the guest garbage. A raw image opened as qcow2 would
 		// let the guest write a header that refers to a host file.

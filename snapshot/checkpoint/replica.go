@@ -1,6 +1,7 @@
 package checkpoint
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,6 +28,8 @@ type DiskImage struct {
 	// PreviousSize, if not 0, is a smaller size that the image may still have. OpenReplica grows
 	// such an image to Size.
 	PreviousSize int64
+	// UndoBase, if set, replaces Path as the name that locates the undo logs.
+	UndoBase string
 }
 
 // ReplicaConfig describes a guest's replica and where it is stored.
@@ -131,7 +134,7 @@ func openDisk(files durable.FileSystem, d DiskImage) (*undo.Disk, error) {
 			return nil, err
 		}
 	}
-	return undo.OpenWithFileSystem(files, d.Path, d.Size)
+	return undo.OpenWithLogAt(files, d.Path, cmp.Or(d.UndoBase, d.Path), d.Size)
 }
 
 // ReceiveDiskWrites applies the owner's disk writes until the stream ends.

@@ -3,6 +3,8 @@ package ledger
 import (
 	"fmt"
 
+	"vmctl/vm/disk"
+
 	"golang.org/x/sys/unix"
 )
 
@@ -10,10 +12,17 @@ import (
 // outside vmctl.
 type ImageFingerprint struct {
 	File    string `msgpack:"file"`    // inode and birth time; empty if the file is missing
-	Changed int64  `msgpack:"changed"` // ctime in nanoseconds, which no user can set
+	Changed int64  `msgpack:"changed"` // ctime in nanoseconds, which no user can set; for a device, see deviceUnwritten
 }
 
+// deviceUnwritten is ImageFingerprint.Changed of a block device that nothing has written since it appeared,
+// as after a reboot. A device has no ctime, so each changed sector lowers that value instead.
+const deviceUnwritten = -1
+
 func statSeal(path string) ImageFingerprint {
+	if disk.IsDevice(path) {
+		return ImageFingerprint{disk.DeviceID(path), deviceUnwritten - disk.SectorsChanged(path)}
+	}
 	var info unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO|unix.STATX_BTIME|unix.STATX_CTIME, &info); err != nil {
 		return ImageFingerprint{}
@@ -63,7 +72,7 @@ func (l *Ledger) checkSeals() (tampered bool) {
 		switch now := l.stat(disk); {
 		case now.File != e.Seal.File || now.File == "":
 			l.Reason = fmt.Sprintf("disk %s is in another file", disk)
-		case l.State == idle && now.Changed != e.Seal.Changed:
+		case l.State == idle && now.Changed != e.Seal.Changed && now.Changed != deviceUnwritten:
 			l.Reason = modifiedReason(disk)
 		default:
 			continue
@@ -87,7 +96,7 @@ func (l *Ledger) checkSinceBoot() {
 		return
 	}
 	for disk := range l.disks {
-		if l.stat(disk).Changed >= booted {
+		if changed := l.stat(disk).Changed; changed >= booted || changed < deviceUnwritten {
 			l.Reason = modifiedReason(disk)
 			l.forget(disk)
 		}

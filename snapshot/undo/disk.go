@@ -3,6 +3,7 @@ package undo
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"vmctl/snapshot/durable"
+	"vmctl/vm/disk"
 
 	"golang.org/x/sys/unix"
 )
@@ -34,9 +36,10 @@ var (
 // Disk is a raw image with its undo log. It is safe for concurrent use. Overlapping writes are
 // applied in the order in which they acquire the lock.
 type Disk struct {
-	path  string
-	size  int64
-	files durable.FileSystem
+	logBase string
+	path    string
+	size    int64
+	files   durable.FileSystem
 
 	mu       sync.Mutex // serializes writes, and orders each log record before its data
 	image    *durable.File
@@ -64,7 +67,13 @@ func Open(path string, size int64) (*Disk, error) {
 
 // OpenWithFileSystem is like Open, but makes all file changes through files.
 func OpenWithFileSystem(files durable.FileSystem, path string, size int64) (*Disk, error) {
-	d := &Disk{path: path, size: size, files: files}
+	return OpenWithLogAt(files, path, path, size)
+}
+
+// OpenWithLogAt is like OpenWithFileSystem, but keeps the undo log where an image at logBase would have it.
+// The directory of a block device does not survive a reboot.
+func OpenWithLogAt(files durable.FileSystem, path, logBase string, size int64) (*Disk, error) {
+	d := &Disk{path: path, logBase: logBase, size: size, files: files}
 	if err := d.open(); err != nil {
 		d.closeFiles()
 		return nil, fmt.Errorf("open replica disk %s: %w", path, err)
@@ -74,7 +83,11 @@ func OpenWithFileSystem(files durable.FileSystem, path string, size int64) (*Dis
 
 func (d *Disk) open() error {
 	var err error
-	if d.image, err = d.files.Open(d.path, os.O_CREATE); err != nil {
+	flags := os.O_CREATE
+	if disk.IsDevice(d.path) {
+		flags = 0
+	}
+	if d.image, err = d.files.Open(d.path, flags); err != nil {
 		return err
 	}
 	if err := unix.Flock(int(d.image.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
@@ -84,10 +97,14 @@ func (d *Disk) open() error {
 	if err != nil {
 		return err
 	}
-	if !info.Mode().IsRegular() {
-		return fmt.Errorf("%w: not a regular file", fs.ErrInvalid)
+	if !info.Mode().IsRegular() && info.Mode().Type() != fs.ModeDevice {
+		return fmt.Errorf("%w: not a regular file or a block device", fs.ErrInvalid)
 	}
-	switch info.Size() {
+	size, err := d.image.Seek(0, io.SeekEnd)
+	if err != nil {
+		return err
+	}
+	switch size {
 	case d.size:
 	case 0:
 		d.created = true
@@ -98,7 +115,7 @@ func (d *Disk) open() error {
 			return err
 		}
 	default:
-		return fmt.Errorf("%w: %d bytes, want %d", ErrWrongDiskSize, info.Size(), d.size)
+		return fmt.Errorf("%w: %d bytes, want %d", ErrWrongDiskSize, size, d.size)
 	}
 	if err := d.files.MakeDir(d.undoPath()); err != nil {
 		return err
@@ -106,7 +123,7 @@ func (d *Disk) open() error {
 	return d.loadSegments()
 }
 
-func (d *Disk) undoPath() string { return d.path + ".undo" }
+func (d *Disk) undoPath() string { return d.logBase + ".undo" }
 
 // WriteObserver is called before each change to the image. undone is set if the change restores older
 // content.
@@ -212,11 +229,13 @@ func (d *Disk) zero(off, length int64) error {
 		return nil
 	}
 	err := d.image.PunchHole(off, length)
-	if errors.Is(err, unix.EOPNOTSUPP) {
-		blank := make([]byte, min(length, maxRecord))
+	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EINVAL) { // a block device takes only whole sectors
+		blank, old := make([]byte, min(length, ChunkSize)), make([]byte, min(length, ChunkSize))
 		for err = nil; length > 0 && err == nil; {
 			part := blank[:min(length, int64(len(blank)))]
-			_, err = d.image.WriteAt(part, off)
+			if _, err = d.image.ReadAt(old[:len(part)], off); err != nil || !IsZero(old[:len(part)]) { // keep a thin volume thin
+				_, err = d.image.WriteAt(part, off)
+			}
 			off, length = off+int64(len(part)), length-int64(len(part))
 		}
 	}

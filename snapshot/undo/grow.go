@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"os"
+	"io"
 
 	"vmctl/snapshot/durable"
 
@@ -35,11 +35,11 @@ func GrowImage(files durable.FileSystem, path string, oldSize, newSize int64) (e
 	if err := unix.Flock(int(image.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		return fmt.Errorf("%w (%w)", errInUse, err)
 	}
-	info, err := os.Stat(path)
+	size, err := image.Seek(0, io.SeekEnd)
 	if err != nil {
 		return err
 	}
-	switch size := info.Size(); {
+	switch {
 	case size == 0 && oldSize <= newSize: // creation was interrupted; Open completes it
 		return nil
 	case oldSize > newSize, size != oldSize && size != newSize:

@@ -77,6 +77,9 @@ func (t UntrustedImageConverter) runLimited(ctx context.Context, s *SourceImage,
 			memoryLimit += memoryPerLayer
 		}
 	}
+	if opensRBD(args[len(args)-1]) { // librbd starts dozens of threads
+		memoryLimit += maxMemory
+	}
 	program := t.Path
 	if program == "" {
 		program = "qemu-img"
@@ -232,11 +235,11 @@ func (t UntrustedImageConverter) Convert(ctx context.Context, s SourceImage, tar
 	return withFreeSpaceReserve(ctx, filepath.Dir(targetPath), func(ctx context.Context) error {
 		windows, total := s.windows(ctx)
 		if len(windows) == 1 || !utf8.ValidString(targetPath) { // JSON cannot represent a path that is not UTF-8
-			return t.convert(ctx, s, targetPath, targetFormat, onProgress)
+			return t.convert(ctx, s, qemuName(targetPath), targetFormat, onProgress)
 		}
 		done := int64(0)
 		for _, s.window = range windows {
-			node := map[string]any{"driver": targetFormat, "file": map[string]string{"driver": "file", "filename": targetPath}}
+			node := map[string]any{"driver": targetFormat, "file": ProtocolNode(targetPath)}
 			target, _ := json.Marshal(s.window.options(node)) // strings and numbers cannot fail to marshal
 			length := cmp.Or(s.window.length, total-done)
 			report := func(fraction float64) { onProgress((float64(done) + fraction*float64(length)) / float64(total)) }
@@ -250,7 +253,11 @@ func (t UntrustedImageConverter) Convert(ctx context.Context, s SourceImage, tar
 }
 
 func (t UntrustedImageConverter) convert(ctx context.Context, s SourceImage, target, format string, onProgress func(fraction float64)) error {
-	_, err := t.runLimited(ctx, &s, &progressParser{onProgress: onProgress}, "convert", "-p", "-n", "--target-is-zero", "-O", format, sourceArgument, target)
+	cache := "unsafe" // the caller syncs a file
+	if opensRBD(target) {
+		cache = "none"
+	}
+	_, err := t.runLimited(ctx, &s, &progressParser{onProgress: onProgress}, "convert", "-p", "-n", "-t", cache, "--target-is-zero", "-O", format, sourceArgument, target)
 	return err
 }
 

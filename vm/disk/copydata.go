@@ -26,6 +26,9 @@ func CopySparse(ctx context.Context, sourcePath string, target *os.File, size in
 		return err
 	}
 	defer source.Close()
+	if IsDevice(sourcePath) { // a device does not report its holes
+		return copyDifferences(ctx, source, target, size, progress)
+	}
 	buf := make([]byte, 4<<20)
 	for at, done := int64(0), int64(0); ; {
 		if at, err = source.Seek(at, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) || err == nil && at >= size {

@@ -54,6 +54,9 @@ func (t QEMUImg) Create(ctx context.Context, options CreateOptions) (err error) 
 	if options.Size < 0 || options.Size%512 != 0 || options.Size == 0 && options.Image == "" {
 		return fmt.Errorf("size %d is not a positive multiple of 512", options.Size)
 	}
+	if store := storeOf(options.Path); store != nil {
+		return t.createVolume(ctx, store, options)
+	}
 	file, err := os.CreateTemp(filepath.Dir(options.Path), partialPrefix(options.Path)+"*"+partialSuffix)
 	if err != nil {
 		return err
@@ -101,10 +104,8 @@ func partialFiles(path string) (list []string, err error) {
 func BytesAllocatedDuringCreate(path string) (bytes int64) {
 	list, _ := partialFiles(path)
 	for _, part := range list {
-		var stat unix.Stat_t
-		if unix.Stat(part, &stat) == nil {
-			bytes += stat.Blocks * 512
-		}
+		allocated, _ := AllocatedBytes(part) // 0 if it was renamed meanwhile
+		bytes += allocated
 	}
 	return bytes
 }
@@ -112,6 +113,14 @@ func BytesAllocatedDuringCreate(path string) (bytes int64) {
 // Remove deletes a disk and any temporary files left by an interrupted Create. A missing disk or
 // directory is not an error.
 func Remove(path string) error {
+	if store := storeOf(path); store != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), volumeChangeTimeout)
+		defer cancel()
+		if err := store.remove(ctx, path); err != nil {
+			return fmt.Errorf("remove disk %s: %w", path, err)
+		}
+		return nil
+	}
 	list, err := partialFiles(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -173,7 +182,7 @@ func (t QEMUImg) copyImage(ctx context.Context, r CreateOptions, file *os.File) 
 	if r.Preallocate {
 		args = append(args, "-o", "preallocation=falloc")
 	}
-	if _, _, err := t.run(ctx, append(args, r.Image, file.Name())...); err != nil {
+	if _, _, err := t.run(ctx, append(args, qemuName(r.Image), file.Name())...); err != nil {
 		return err
 	}
 	if r.Size <= source.VirtualSize {

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 
 	"golang.org/x/sys/unix"
 )
@@ -164,7 +163,7 @@ func examineDifferencing(ctx context.Context, s SourceImage, base SourceImageSiz
 
 // applyDifferencing writes a differencing image over the raw copy of its base at path.
 func applyDifferencing(ctx context.Context, s SourceImage, path string) (err error) {
-	target, err := os.OpenFile(path, os.O_WRONLY, 0)
+	target, err := OpenWriter(ctx, path)
 	if err != nil {
 		return err
 	}
@@ -182,7 +181,7 @@ func applyDifferencing(ctx context.Context, s SourceImage, path string) (err err
 					}
 				}
 				const punch = unix.FALLOC_FL_PUNCH_HOLE | unix.FALLOC_FL_KEEP_SIZE
-				if bytes.Equal(part, zeroes[:length]) && unix.Fallocate(int(target.Fd()), punch, span.to+done, length) == nil {
+				if file, ok := target.(fileWriter); ok && bytes.Equal(part, zeroes[:length]) && unix.Fallocate(int(file.Fd()), punch, span.to+done, length) == nil {
 					continue
 				}
 				if err := CheckFreeSpaceReserve(path, length); err != nil {

@@ -10,6 +10,12 @@
 //   - Creating a disk never overwrites an existing file.
 //   - qemu-img is always given the format. Only QEMUImg.Info, which just reads, probes it.
 //
+// # Volumes and devices
+//
+// A path can also name an RBD image (RBDPool), an LVM thin volume (ThinPool) or a block device of the
+// user. They are always raw. An RBD image has its final name from the start, so the caller must record
+// the name first, and remove the image after a crash.
+//
 // # Untrusted images
 //
 // InspectImage and ResolveSourceImage validate the images that disks are created from. Every image is

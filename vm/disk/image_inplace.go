@@ -12,6 +12,10 @@ import (
 // other problem is reported when the guest starts.
 func InspectExistingDisk(ctx context.Context, tool QEMUImg, path, format string) (Image, error) {
 	image := Image{Path: path, Format: format}
+	if IsHostDevice(path) {
+		image.Size, _ = RawSize(path)
+		return image, nil
+	}
 	if _, err := StatSourceImageFile(path); err != nil {
 		return image, nil
 	}

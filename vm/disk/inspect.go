@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // Info is the metadata of an image file, as reported by qemu-img info.
@@ -32,8 +33,7 @@ func (t QEMUImg) Info(ctx context.Context, path string) (Info, error) {
 // InfoWithFormat is like Info but does not probe. Use it for guest disks, because a guest may have
 // written something that looks like another format's header.
 func (t QEMUImg) InfoWithFormat(ctx context.Context, path, format string) (Info, error) {
-	// The "file:" prefix keeps a name with a colon from being parsed as a protocol.
-	args := []string{"info", "-U", "--output=json", "file:" + path}
+	args := []string{"info", "-U", "--output=json", qemuName(path)}
 	if format != "" {
 		args = append(args, "-f", format)
 	}
@@ -48,6 +48,9 @@ func (t QEMUImg) InfoWithFormat(ctx context.Context, path, format string) (Info,
 	info, err := parseInfo(output)
 	if err != nil {
 		return Info{}, fmt.Errorf("inspect %s: %w", path, err)
+	}
+	if IsDevice(path) {
+		info.ActualSize, _ = AllocatedBytes(path) // QEMU reports 0
 	}
 	if info.Backing != "" && !filepath.IsAbs(info.Backing) {
 		info.Backing = filepath.Join(filepath.Dir(path), info.Backing)
@@ -111,6 +114,9 @@ func (t QEMUImg) Grow(ctx context.Context, path, format string, size int64, prea
 }
 
 func (t QEMUImg) grow(ctx context.Context, path, format string, size int64, preallocate bool) error {
+	if store := storeOf(path); store != nil {
+		return store.grow(ctx, path, size)
+	}
 	args := []string{"resize", "-q", "-f", format}
 	if preallocate {
 		args = append(args, "--preallocation=falloc")
@@ -134,14 +140,15 @@ func FindSameFile(path string, candidates []string) (string, error) {
 		if pathInfo == nil {
 			continue
 		}
-		otherInfo, err := os.Stat(other)
-		if errors.Is(err, os.ErrNotExist) {
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		otherInfo, err := WithinDeadline(ctx, filepath.Dir(other), func() (os.FileInfo, error) { return os.Stat(other) })
+		if cancel(); IsStorageFailure(err) { // path answers, so it is on other storage
 			continue
 		}
 		if err != nil {
 			return "", fmt.Errorf("compare disks: %w", err)
 		}
-		if os.SameFile(pathInfo, otherInfo) {
+		if os.SameFile(pathInfo, otherInfo) || devicesOverlap(path, other) {
 			return other, nil
 		}
 	}

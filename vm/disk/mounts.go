@@ -53,7 +53,29 @@ func FileServer(path string) string {
 	return fileServer(path, string(mountinfo))
 }
 
-func fileServer(path, mountinfo string) (server string) {
+// IsSoftNFSMount reports whether path is on an NFS mount that gives up on a request, which the server may
+// still carry out later.
+func IsSoftNFSMount(path string) bool {
+	mountinfo, _ := os.ReadFile("/proc/self/mountinfo")
+	if real, err := filepath.EvalSymlinks(path); err == nil {
+		path = real
+	}
+	kind, options := mountOf(path, string(mountinfo))
+	return strings.HasPrefix(kind, "nfs") && (slices.Contains(options, "soft") || slices.Contains(options, "softerr"))
+}
+
+func fileServer(path, mountinfo string) string {
+	kind, options := mountOf(path, mountinfo)
+	for _, option := range options { // unlike the source, addr= does not depend on the name that a host used
+		if addr, ok := strings.CutPrefix(option, "addr="); ok && slices.Contains([]string{"nfs", "nfs4", "cifs", "smb3"}, kind) {
+			return addr
+		}
+	}
+	return ""
+}
+
+// mountOf returns the type and the options of the file system that holds path.
+func mountOf(path, mountinfo string) (kind string, options []string) {
 	longest := 0
 	for line := range strings.Lines(mountinfo) {
 		mount, superblock, _ := strings.Cut(line, " - ")
@@ -65,15 +87,7 @@ func fileServer(path, mountinfo string) (server string) {
 		if !strings.HasPrefix(path+"/", point) || len(point) < longest { // of two mounts at one point, the later hides the earlier
 			continue
 		}
-		longest, server = len(point), ""
-		if !slices.Contains([]string{"nfs", "nfs4", "cifs", "smb3"}, details[0]) {
-			continue
-		}
-		for option := range strings.SplitSeq(details[2], ",") { // unlike the source, addr= does not depend on the name that a host used
-			if addr, ok := strings.CutPrefix(option, "addr="); ok {
-				server = addr
-			}
-		}
+		longest, kind, options = len(point), details[0], strings.Split(details[2], ",")
 	}
-	return server
+	return kind, options
 }

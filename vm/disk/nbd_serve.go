@@ -25,9 +25,9 @@ func (t QEMUImg) ServeNBD(ctx context.Context, path, format, socket string, allo
 		program = filepath.Join(filepath.Dir(t.Path), program)
 	}
 	var stderr bytes.Buffer
-	image := []string{"--format=" + format, "file:" + path}
-	if allowWriters {
-		image = []string{"--image-opts", "driver=" + format + ",file.driver=file,file.locking=off,file.filename=" + strings.ReplaceAll(path, ",", ",,")}
+	image := []string{"--format=" + format, qemuName(path)}
+	if allowWriters && !IsRBD(path) {
+		image = []string{"--image-opts", fmt.Sprintf("driver=%s,file.driver=%s,file.locking=off,file.filename=%s", format, ProtocolNode(path)["driver"], strings.ReplaceAll(path, ",", ",,"))}
 	}
 	command := exec.CommandContext(ctx, program, append([]string{"--read-only", "--socket=" + socket}, image...)...)
 	command.Stderr = &stderr

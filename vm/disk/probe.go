@@ -14,12 +14,19 @@ import (
 // ProbeImage checks that an image can be opened for writing and read from its storage, bypassing the
 // page cache. With flush, it also checks that written data reaches the storage. It changes nothing.
 func ProbeImage(ctx context.Context, path string, flush bool) error {
+	if pool, ok := rbdPoolOf(path); ok {
+		return pool.probe(ctx, path)
+	}
 	_, err := WithinDeadline(ctx, path, func() (struct{}, error) { return struct{}{}, probeImage(path, flush) })
 	return err
 }
 
 func probeImage(path string, flush bool) error {
-	file, err := os.OpenFile(path, os.O_RDWR|unix.O_DIRECT, 0)
+	mode := os.O_RDWR
+	if IsDevice(path) { // udev probes a device again whenever a writer closes it
+		mode = os.O_RDONLY
+	}
+	file, err := os.OpenFile(path, mode|unix.O_DIRECT, 0)
 	if errors.Is(err, unix.EINVAL) { // the file system has no direct I/O
 		file, err = os.OpenFile(path, os.O_RDWR, 0)
 	}
@@ -57,6 +64,20 @@ func DropPageCache(ctx context.Context, path string) error {
 			return struct{}{}, err
 		}
 		return struct{}{}, errors.Join(file.Sync(), unix.Fadvise(int(file.Fd()), 0, 0, unix.FADV_DONTNEED), file.Close())
+	})
+	return err
+}
+
+// DrainWrites returns nil once this host has no write to a file in flight, not even one of a killed process.
+// Linux's NFS client lets a buffered read wait for all direct I/O to the same file.
+func DrainWrites(ctx context.Context, path string) error {
+	_, err := WithinDeadline(ctx, path, func() (struct{}, error) {
+		file, err := os.OpenFile(path, os.O_RDWR, 0)
+		if err != nil {
+			return struct{}{}, err
+		}
+		_, err = file.ReadAt(make([]byte, 1), 0)
+		return struct{}{}, errors.Join(err, file.Sync(), file.Close())
 	})
 	return err
 }

@@ -3,6 +3,7 @@ package disk
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -23,7 +25,7 @@ const maxLinks = 40
 func FollowSymlinks(path string) string {
 	for range maxLinks {
 		next, err := os.Readlink(path)
-		if err != nil {
+		if err != nil || IsDevice(path) { // only the link to a device is stable
 			break
 		}
 		if !filepath.IsAbs(next) {
@@ -46,17 +48,28 @@ func SizeAndMtimeStamp(path string) string {
 	if err != nil {
 		return ""
 	}
+	if IsDevice(path) {
+		return fmt.Sprint(DeviceID(path), " ", SectorsChanged(path))
+	}
 	return fmt.Sprintf("%d %d", info.Size(), info.ModTime().UnixNano())
 }
 
 // IsMissing reports whether path is known not to exist.
 func IsMissing(path string) bool {
+	if IsRBD(path) {
+		ctx, cancel := context.WithTimeout(context.Background(), volumeQueryTimeout)
+		defer cancel()
+		return errors.Is(ProbeImage(ctx, path, false), os.ErrNotExist)
+	}
 	_, err := os.Stat(path)
 	return errors.Is(err, os.ErrNotExist)
 }
 
 // UnusedPath returns path, with a number appended if a file of that name exists.
 func UnusedPath(path string) string {
+	if IsRBD(path) {
+		return fmt.Sprint(path, "-", time.Now().UnixMilli())
+	}
 	name := path
 	for n := 2; ; n++ {
 		if _, err := os.Lstat(name); err != nil {
@@ -98,6 +111,14 @@ func renameIfAbsent(from, to string) error {
 
 // DurableReplace durably renames the file at stagedPath over path. It can be repeated after a crash.
 func DurableReplace(stagedPath, path string) error {
+	if store := storeOf(path); store != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), volumeChangeTimeout)
+		defer cancel()
+		return store.replace(ctx, stagedPath, path)
+	}
+	if IsHostDevice(path) {
+		return moveOntoDevice(stagedPath, path)
+	}
 	if !IsMissing(stagedPath) || IsMissing(path) {
 		if err := os.Rename(stagedPath, path); err != nil {
 			return fmt.Errorf("replace disk %s: %w", path, err)
@@ -119,7 +140,7 @@ func CheckNotMountPoint(path string) error {
 // nothing if from does not exist.
 func CopyPermissions(from, to string) error {
 	old, err := os.Stat(from)
-	if errors.Is(err, os.ErrNotExist) {
+	if errors.Is(err, os.ErrNotExist) || IsDevice(from) {
 		return nil
 	}
 	now, statErr := os.Stat(to)
@@ -187,8 +208,8 @@ func BackingOrDataFile(path, format string) string {
 // VirtualSize returns the size that a guest sees, or 0 if it is unknown. It does not run qemu-img.
 func VirtualSize(path, format string) int64 {
 	if format == "raw" {
-		if info, err := os.Stat(path); err == nil {
-			return info.Size()
+		if size, err := RawSize(path); err == nil {
+			return size
 		}
 	} else if header := readQcow2Prefix(path); header != nil {
 		return max(0, int64(binary.BigEndian.Uint64(header[qcow2SizeOffset:])))

@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,9 @@ import (
 // Sync fsyncs an image, including its size. If a guest has the image open, this covers whatever
 // QEMU has written to the file.
 func Sync(path string) error {
+	if IsRBD(path) { // the host caches nothing of it
+		return nil
+	}
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return fmt.Errorf("sync disk: %w", err)
@@ -41,6 +45,9 @@ func Preallocate(path string, from, to int64) error {
 // regardless of free space. It tests that with an O_TMPFILE file, which leaves no trace, and
 // returns nil if it cannot create one.
 func CheckMaxFileSize(path string, size int64) error {
+	if IsVolume(path) || IsDevice(path) {
+		return nil
+	}
 	real, err := filepath.EvalSymlinks(path)
 	if err != nil {
 		return fmt.Errorf("check the file system of %s: %w", path, err)
@@ -59,6 +66,9 @@ func CheckMaxFileSize(path string, size int64) error {
 // TmpfsSize returns the size of the tmpfs that path is on. It fails for an unlimited tmpfs and for
 // any other file system.
 func TmpfsSize(path string) (int64, error) {
+	if storeAt(path) != nil {
+		return 0, fmt.Errorf("%s is not a file system", path)
+	}
 	var stat unix.Statfs_t
 	if err := unix.Statfs(path, &stat); err != nil {
 		return 0, fmt.Errorf("get the size of the file system of %s: %w", path, err)
@@ -75,8 +85,13 @@ func FreeSpace(path string) (int64, error) {
 	return free, err
 }
 
-// FileSystemSpace returns the free and total bytes of the file system of path.
+// FileSystemSpace returns the free and total bytes of the file system or the volume store of path.
 func FileSystemSpace(path string) (free, total int64, err error) {
+	if store := cmp.Or(storeAt(path), storeOf(path)); store != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), volumeQueryTimeout)
+		defer cancel()
+		return store.space(ctx)
+	}
 	var stat unix.Statfs_t
 	if err := unix.Statfs(path, &stat); err != nil {
 		return 0, 0, fmt.Errorf("get the free space for %s: %w", path, err)
@@ -87,12 +102,32 @@ func FileSystemSpace(path string) (free, total int64, err error) {
 // OnSameFileSystem reports whether two paths are known to be on the same file system, and so share
 // its free space.
 func OnSameFileSystem(one, other string) bool {
-	var a, b unix.Stat_t
-	return unix.Stat(one, &a) == nil && unix.Stat(other, &b) == nil && a.Dev == b.Dev
+	id := spaceID(one)
+	return id != nil && id == spaceID(other)
+}
+
+// spaceID returns a value that is equal for paths that share their free space, or nil if path is missing.
+func spaceID(path string) any {
+	if store := cmp.Or(storeAt(path), storeOf(path)); store != nil {
+		return store
+	}
+	var stat unix.Stat_t
+	if unix.Stat(path, &stat) != nil {
+		return nil
+	}
+	return stat.Dev
 }
 
 // AllocatedBytes returns the space that a file occupies on its file system.
 func AllocatedBytes(path string) (int64, error) {
+	if store := storeOf(path); store != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), volumeQueryTimeout)
+		defer cancel()
+		return store.allocated(ctx, path)
+	}
+	if IsDevice(path) {
+		return RawSize(path)
+	}
 	var stat unix.Stat_t
 	if err := unix.Stat(path, &stat); err != nil {
 		return 0, fmt.Errorf("stat disk %s: %w", path, err)
@@ -111,9 +146,9 @@ type DirSpace struct {
 func SpaceByFileSystem(ctx context.Context, dirs []string, timeout time.Duration) (list []DirSpace) {
 	type measured struct {
 		DirSpace
-		device uint64
+		device any
 	}
-	seenDirs, seenDevices := map[string]bool{}, map[uint64]bool{}
+	seenDirs, seenDevices := map[string]bool{}, map[any]bool{}
 	for _, dir := range dirs {
 		if seenDirs[dir] {
 			continue
@@ -121,10 +156,8 @@ func SpaceByFileSystem(ctx context.Context, dirs []string, timeout time.Duration
 		seenDirs[dir] = true
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		found, err := WithinDeadline(ctx, dir, func() (measured, error) {
-			var stat unix.Stat_t
 			free, total, err := FileSystemSpace(dir)
-			err = errors.Join(err, unix.Stat(dir, &stat))
-			return measured{DirSpace{dir, free, total}, stat.Dev}, err
+			return measured{DirSpace{dir, free, total}, spaceID(dir)}, err
 		})
 		if cancel(); err == nil && !seenDevices[found.device] {
 			seenDevices[found.device], list = true, append(list, found.DirSpace)
@@ -136,11 +169,10 @@ func SpaceByFileSystem(ctx context.Context, dirs []string, timeout time.Duration
 // OneDirPerFileSystem returns the first of dirs on each distinct file system. Missing directories are
 // skipped.
 func OneDirPerFileSystem(dirs []string) (first []string) {
-	seen := map[uint64]bool{}
+	seen := map[any]bool{}
 	for _, dir := range dirs {
-		var stat unix.Stat_t
-		if unix.Stat(dir, &stat) == nil && !seen[stat.Dev] {
-			seen[stat.Dev], first = true, append(first, dir)
+		if id := spaceID(dir); id != nil && !seen[id] {
+			seen[id], first = true, append(first, dir)
 		}
 	}
 	return first

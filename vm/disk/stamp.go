@@ -17,7 +17,7 @@ func InodeChangeStamp(path string) string { return changeStampAt(path, time.Now(
 
 func changeStampAt(path string, now time.Time) string {
 	info, err := os.Stat(path)
-	if err != nil {
+	if err != nil || IsDevice(path) {
 		return ""
 	}
 	stat, ok := info.Sys().(*syscall.Stat_t)

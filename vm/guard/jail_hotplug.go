@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -63,6 +64,10 @@ func (m *JailMounter) ExecuteQMP(ctx context.Context, qemu QMPExecutor, command 
 }
 
 func (m *JailMounter) grantAndMount(path string, user int) (err error) {
+	var device unix.Stat_t
+	if disk.IsDevice(path) && unix.Stat(path, &device) == nil {
+		return m.runInJail(func() error { return createDeviceNode(path, device, user) })
+	}
 	j := Jail{User: user}
 	if needs, lent, err := m.LookupExternalDisk(path); err != nil {
 		return err
@@ -116,7 +121,31 @@ func (m *JailMounter) unmountClosed() {
 				_ = unix.Unmount(path, unix.MNT_DETACH)
 			}
 		}
+		return removeClosedDevices(open, string(mounts))
+	})
+}
+
+// removeClosedDevices deletes the jail's block device nodes that are not among the open files. The kernel
+// reuses their numbers, perhaps for another guest's volume. It must run in the jail.
+func removeClosedDevices(open []os.FileInfo, mountinfo string) error {
+	isMount := map[string]bool{}
+	for line := range strings.Lines(mountinfo) {
+		isMount[mountinfoUnescaper.Replace(strings.Split(line, " ")[4])] = true
+	}
+	if !isMount["/"] { // QEMU has exited
 		return nil
+	}
+	return filepath.WalkDir("/", func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() && path != "/" && isMount[path] {
+			return fs.SkipDir
+		}
+		if entry.Type() != fs.ModeDevice {
+			return nil
+		}
+		if info, err := entry.Info(); err != nil || slices.ContainsFunc(open, func(o os.FileInfo) bool { return os.SameFile(o, info) }) {
+			return err
+		}
+		return os.Remove(path)
 	})
 }
 

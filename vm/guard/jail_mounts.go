@@ -79,7 +79,7 @@ func (j *Jail) buildRoot() error {
 		if unix.Stat(path, &stat) != nil {
 			continue
 		}
-		if err := cmp.Or(os.MkdirAll(filepath.Dir(root+path), 0o755), unix.Mknod(root+path, unix.S_IFCHR|0o600, int(stat.Rdev)), chownToUser(root+path, j.User)); err != nil {
+		if err := createDeviceNode(root+path, stat, j.User); err != nil {
 			return fmt.Errorf("create device %s: %w", path, err)
 		}
 	}
@@ -117,4 +117,13 @@ func createMountPoint(path string, dir bool) error {
 	}
 	parent, _ := filepath.Split(path) // unlike filepath.Dir, does not clean the path
 	return cmp.Or(os.MkdirAll(parent, 0o755), os.WriteFile(path, nil, 0))
+}
+
+// createDeviceNode gives the jail's user a node of its own for a device, so that the host's node keeps its
+// permissions.
+func createDeviceNode(path string, device unix.Stat_t, user int) error {
+	if err := cmp.Or(os.MkdirAll(filepath.Dir(path), 0o755), unix.Mknod(path, device.Mode&unix.S_IFMT|0o600, int(device.Rdev))); err != nil {
+		return err
+	}
+	return chownToUser(path, user)
 }
