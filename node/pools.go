@@ -35,3 +35,32 @@ func (n *Node) watchPools(ctx context.Context) {
 		}
 	}
 }
+
+// storageFence returns the function that powers the peer off before this node opens a disk in a shared
+// directory, or nil if there is no fence device.
+func (n *Node) storageFence() func(context.Context) error {
+	if n.config.Fence == nil {
+		return nil
+	}
+	device := *n.config.Fence
+	device.Delay = 0               // the delay settles a fence race, but here the lease protocol has chosen the owner
+	turn := make(chan struct{}, 1) // a BMC or PDU serves few sessions
+	var offAt time.Time
+	return func(ctx context.Context) error {
+		requested := time.Now()
+		select {
+		case turn <- struct{}{}:
+			defer func() { <-turn }()
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+		if offAt.After(requested) {
+			return nil
+		}
+		err := device.PowerOff(ctx, n.log)
+		if err == nil {
+			offAt = time.Now()
+		}
+		return err
+	}
+}

@@ -3,7 +3,9 @@ package node
 import (
 	"context"
 	"fmt"
+	"maps"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -52,8 +54,10 @@ func (n *Node) diskDirectories() []string {
 	dirs := []string{n.config.StateDir}
 	for _, g := range n.guests.List() {
 		for _, d := range g.State().LocalState().DiskFiles() {
-			dirs = append(dirs, filepath.Dir(d.Path))
+			if !disk.IsHostDevice(d.Path) {
+				dirs = append(dirs, filepath.Dir(d.Path))
+			}
 		}
 	}
-	return dirs
+	return append(dirs, slices.Sorted(maps.Values(n.pools.SharedDirs()))...)
 }

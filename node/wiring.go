@@ -64,7 +64,7 @@ func (n *Node) wireGuests(ctx context.Context) error {
 			n.tasks.Go(func() { n.snapshotter.RollBackCrashedGuest(ctx, id, before) })
 		},
 		State: state.NodeDeps{
-			Name: n.config.Name, Layout: n.layout, DB: n.db, Log: n.log, OnRecordWritten: n.exchange.TriggerSync,
+			Name: n.config.Name, Layout: n.layout, DB: n.db, Pools: n.pools, Log: n.log, OnRecordWritten: n.exchange.TriggerSync,
 		},
 		Secondary: &replication.SecondaryService{
 			Runner: runner, Pools: n.pools, Journal: n.journal, RAMDir: n.config.RAMDir, Compat: replication.NewQEMUCompatStateLoader(place, installed), NotifyPeer: n.exchange.TriggerSync,
@@ -74,6 +74,7 @@ func (n *Node) wireGuests(ctx context.Context) error {
 			FindSecondary:       func(id string) *replication.Secondary { return n.guests.SecondaryOf(id) },
 			PartnerOf:           n.members.PartnerOf,
 			Dial:                n.members.DialBulk, UnmountedMountPoint: disk.MissingFstabMount, WithLeaseCore: n.core.WithLeaseStateMachine,
+			DialAnyPath: n.members.Dial, IsPeerReachable: n.core.IsPeerReachable, PowerOffPeer: n.storageFence(),
 		},
 		Primary: &replication.PrimaryDeps{
 			Runner: runner, Pools: n.pools, DB: n.db, Journal: n.journal, Alarms: n.alarms, Peer: cluster.PeerLink{Members: n.members, RecordSyncer: n.exchange, LeaseDriver: n.core},
@@ -94,7 +95,7 @@ func (n *Node) layout(id string) vm.Layout {
 func (n *Node) wireServices() {
 	space := &service.DiskSpaceTracker{Node: n.config.Name, StateDir: n.config.StateDir, Guests: n.guests, PeerLastSeen: n.contact.LastSeen}
 	n.commands = &service.GuestCommands{
-		Space: space, Uplinks: n.uplinks, Pools: n.pools,
+		Space: space, Uplinks: n.uplinks, Pools: n.pools, HasFenceDevice: n.config.Fence != nil,
 		Node: n.config.Name, StateDir: n.config.StateDir, RAMDir: n.config.RAMDir, Host: n.host, Accel: n.waitForAccelerator, Memory: n.memory, CheckpointRAMBudget: n.budget, DivergedPolicy: n.divergedPolicy,
 		DryRunChecker: n.starts, CheckHostPrerequisites: n.platform.CheckPrerequisites,
 		DB: n.db, Log: n.log, Journal: n.journal, Members: n.members, RecordSyncer: n.exchange, Peer: n.peer, Self: n.self, Core: n.core,

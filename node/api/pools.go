@@ -10,10 +10,11 @@ import (
 type Pool struct {
 	Name       string `json:"name"`
 	Node       string `json:"node"`
-	Location   string `json:"location"` // dir:PATH
+	Location   string `json:"location"` // dir:PATH, lvmthin:VG/POOL or rbd:[USER@]POOL
+	Shared     bool   `json:"shared"`   // both nodes use the same copy of each disk
 	Default    bool   `json:"default"`  // disks that name no pool are created here
 	FreeBytes  int64  `json:"free_bytes"`
-	TotalBytes int64  `json:"total_bytes"`
+	TotalBytes int64  `json:"total_bytes"`       // 0 if the storage does not report its space
 	Problem    string `json:"problem,omitempty"` // why the pool is unavailable
 	// Warnings are set only in the reply to a request that adds the pool.
 	Warnings []string `json:"warnings,omitempty"`
@@ -22,7 +23,8 @@ type Pool struct {
 // PoolOptions maps the name of a storage pool to a location on one node.
 type PoolOptions struct {
 	Name     string `json:"name"`
-	Location string `json:"location"` // dir:PATH
+	Location string `json:"location"` // dir:PATH, lvmthin:VG/POOL or rbd:[USER@]POOL
+	Shared   bool   `json:"shared"`   // both nodes use the same copy of each disk
 	Default  bool   `json:"default"`
 	// Replace accepts new, empty storage at the location of an existing pool.
 	Replace bool `json:"replace,omitempty"`

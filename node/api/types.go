@@ -86,6 +86,7 @@ type DiskFile struct {
 	Pool        string `json:"pool,omitempty"`
 	ReplicaPool string `json:"replica_pool,omitempty"`
 	Warning     string `json:"warning,omitempty"` // set if one failure of storage would take both copies
+	Shared      bool   `json:"shared,omitempty"`  // the disk has one copy, in a shared pool
 }
 
 // InstantRestoreProgress is the progress of an instant restore, in which a guest runs while its disks are streamed

@@ -16,6 +16,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/vm"
 	"vmctl/vm/convert"
+	"vmctl/vm/disk"
 )
 
 // p2vSource is an SSH connection to a running machine that is being imported.
@@ -189,7 +190,7 @@ func (c *importJob) copyInPasses(ctx context.Context, r p2vSource, disks []conve
 	defer cancel(nil)
 	defer watchTransferSpace(ctx, c.Commands.StateDir, cancel)()
 	var copies []*convert.IncrementalDiskCopy
-	var files []*os.File
+	var files []disk.Writer
 	defer func() {
 		for _, file := range files {
 			file.Close()
@@ -197,7 +198,7 @@ func (c *importJob) copyInPasses(ctx context.Context, r p2vSource, disks []conve
 	}()
 	for i, d := range disks {
 		path := l.DiskFile(vm.Disk{Name: c.work.Foreign.Disks[i].Name, Format: vm.FormatRaw}, false).Path
-		file, err := os.OpenFile(path, os.O_WRONLY, 0)
+		file, err := disk.OpenWriter(ctx, path)
 		if err != nil {
 			return err
 		}
@@ -237,7 +238,8 @@ func (c *importJob) copyInPasses(ctx context.Context, r p2vSource, disks []conve
 	}
 	c.work.Warnings = append(c.work.Warnings, fmt.Sprintf("the machine's file systems were frozen for %v; later writes are not in the guest", took.Round(time.Millisecond)))
 	for _, file := range files {
-		err = errors.Join(err, file.Sync())
+		err = errors.Join(err, file.Close())
 	}
+	files = nil
 	return err
 }

@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 
 	"vmctl/vm"
 	"vmctl/vm/convert"
+	"vmctl/vm/disk"
 )
 
 // inspectVMA reads the disk sizes and guest configuration of a Proxmox VE backup, which may be
@@ -45,15 +45,15 @@ func (c *importJob) restoreVMA(ctx context.Context, l vm.Layout) (err error) {
 	if err != nil {
 		return err
 	}
-	targets := map[string]*os.File{}
+	targets := map[string]disk.Writer{}
 	defer func() {
 		for _, file := range targets {
-			err = errors.Join(err, file.Sync(), file.Close())
+			err = errors.Join(err, file.Close())
 		}
 	}()
 	for i, d := range c.guest.Disks {
 		path := l.DiskFile(vm.Disk{Name: c.work.Foreign.Disks[i].Name, Format: vm.FormatRaw}, false).Path
-		if targets["drive-"+d.Slot], err = os.OpenFile(path, os.O_WRONLY, 0); err != nil {
+		if targets["drive-"+d.Slot], err = disk.OpenWriter(ctx, path); err != nil {
 			delete(targets, "drive-"+d.Slot)
 			return err
 		}

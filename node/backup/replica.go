@@ -31,7 +31,7 @@ var errReplicaNotApplicable = errors.New("the guest has no replica with its memo
 func (b *Manager) checkReplicaUsable(g *guest.Guest, o api.BackupOptions) error {
 	now := g.State()
 	switch {
-	case o.Quiesce, !now.Record().Spec.Protection.ResumesOnFailover(), !now.IsRunning():
+	case o.Quiesce, now.Record().Spec.HasSharedDisks(), !now.Record().Spec.Protection.ResumesOnFailover(), !now.IsRunning():
 		return errReplicaNotApplicable
 	case !b.Commands.Core.IsPeerReachable():
 		return errors.New("the other node does not answer")

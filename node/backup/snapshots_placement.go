@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -50,6 +51,12 @@ func planPlacement(g *guest.Guest, snap snapshot.Snapshot) (p placement, err err
 				return p, err
 			}
 			written.Path, replaced[final.Path] = disk.UnusedPath(target+".restoring"), true
+			if disk.IsHostDevice(target) { // the device is overwritten only once all data has been read and verified
+				if size, err := disk.RawSize(target); err != nil || size < d.Size {
+					return p, cmp.Or(err, fmt.Errorf("the device %s is smaller than disk %s in the snapshot", target, d.Name))
+				}
+				written.Path = p.unusedPath(g.Layout.DisksDir(), d.Name+"-restoring", vm.FormatRaw)
+			}
 			p.plan.Staged = append(p.plan.Staged, records.StagedDisk{From: written.Path, To: target})
 		}
 		switch {

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
+	"slices"
 	"sync/atomic"
 
 	"vmctl/node/api"
@@ -115,6 +115,20 @@ func restoredSpec(current, spec vm.Spec) vm.Spec {
 	if spec.Protection.Level == vm.ProtectFT && spec.UsesVhost() {
 		spec.Vhost = nil
 	}
+	spec.Disks = slices.Clone(spec.Disks)
+	for i, d := range spec.Disks { // a disk is restored to where it is now
+		var now vm.Disk
+		if at := slices.IndexFunc(current.Disks, func(o vm.Disk) bool { return o.Name == d.Name }); at >= 0 {
+			now = current.Disks[at]
+		}
+		if d.IsShared() || now.IsShared() {
+			d.Pool, d.ReplicaPool, d.Volume, d.Format = now.Pool, now.ReplicaPool, now.Volume, vm.FormatRaw
+			if d.Path != "" {
+				d.Path, d.Size = "", now.Size
+			}
+			spec.Disks[i] = d
+		}
+	}
 	spec.CDROMs = vm.WithoutCDMedia(spec.CDROMs)
 	copy(spec.CDROMs, current.CDROMs) // keep the CDs that are inserted now, because snapshots do not include CD images
 	return spec
@@ -151,6 +165,9 @@ func (s *SnapshotManager) restore(ctx context.Context, g *guest.Guest, snap stor
 func (s *SnapshotManager) writeDisks(ctx context.Context, snap storedSnapshot, files []records.RelocatedDisk, work *api.SnapshotProgress, progress func(api.SnapshotProgress)) error {
 	for i, d := range snap.Disks {
 		request := disk.CreateOptions{Path: files[i].Path, Format: files[i].Format, Size: d.Size}
+		if disk.IsThinVolume(request.Path) { // the snapshot may be from before the disk moved there
+			request.Size = s.Commands.RoundedSize(d.Size, s.Commands.Pools.Of(request.Path), vm.LocalPool)
+		}
 		for _, spec := range snap.Spec.Disks {
 			request.Preallocate = request.Preallocate || spec.Name == d.Name && spec.Preallocate
 		}
@@ -182,14 +199,12 @@ func (s *SnapshotManager) fillDisks(ctx context.Context, snap storedSnapshot, fi
 		})
 	})()
 	for i, d := range snap.Disks {
-		file, err := os.OpenFile(files[i].Path, os.O_WRONLY, 0)
+		file, err := disk.OpenWriter(ctx, files[i].Path)
 		if err != nil {
 			return err
 		}
 		err = snap.store.RestoreDisk(ctx, snap.Key, d.Name, snapshot.LimitRestoreTargetSize(file, d.Size), func(n int) { done.Add(int64(n)) })
-		if err == nil {
-			err = file.Sync()
-		}
+
 		if err = errors.Join(err, file.Close()); err != nil {
 			return err
 		}

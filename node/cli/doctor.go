@@ -159,7 +159,7 @@ func redundancyFindings(status api.Status) (findings []doctor.Finding) {
 		}
 	}
 	for _, alarm := range status.Node.Alarms {
-		if alarm.Kind == "disk-failed" {
+		if alarm.Kind == "disk-failed" || alarm.Kind == "shared-storage-lost" {
 			findings = append(findings, doctor.Finding{Grade: doctor.GradeWarning, Subject: "disks", Found: alarm.Text, Advice: "check the drive with `dmesg` and `smartctl -a`, or the file server"})
 		}
 	}

@@ -14,16 +14,22 @@ import (
 func poolCommand() *cli.Command {
 	return commandGroup("pool", "manage the storage pools that hold disks and replicas",
 		&cli.Command{
-			Name: "add", Usage: "map a pool name to a directory of this host", ArgsUsage: "NAME dir:PATH",
-			Description: "PATH is an existing directory, for example on a second disk, a ZFS dataset or an NFS or SMB\n" +
-				"mount. Run the command on each host; the paths may differ. Each host keeps its files in a\n" +
-				"subdirectory with its name, so both can use the same share.\n\n" +
+			Name: "add", Usage: "map a pool name to storage of this host", ArgsUsage: "NAME dir:PATH|lvmthin:VG/POOL|rbd:[USER@]POOL",
+			Description: "Run the command on each host; the locations may differ.\n\n" +
+				"   dir:      an existing directory, as on a second disk, a ZFS dataset or an NFS or SMB mount.\n" +
+				"             Each host has a subdirectory with its name, so both can use the same share.\n" +
+				"   lvmthin:  an existing LVM thin pool, with a thin volume for each disk.\n" +
+				"   rbd:      a pool of the Ceph cluster in /etc/ceph/ceph.conf. It is always shared.\n\n" +
+				"A disk in a shared pool has one copy, which both hosts use, and protection restart at most.\n" +
+				"A shared directory needs a fence device.\n\n" +
 				"The pool 'local' is the state directory, and is the default until another pool is. To change\n" +
 				"the default, add a pool again with or without --default.\n\n" +
 				"Examples:\n   vmctl pool add fast dir:/srv/fast --default\n" +
+				"   vmctl pool add ceph rbd:vmctl@guests --shared\n" +
 				"   vmctl vm create till --disk 20G,pool=fast,replica-pool=nas --protection resume",
 			Flags: []cli.Flag{
 				&cli.BoolFlag{Name: "default", Usage: "create disks and replicas that name no pool in this one", DisableDefaultText: true},
+				&cli.BoolFlag{Name: "shared", Usage: "keep one copy of each disk, which both hosts use", DisableDefaultText: true},
 				&cli.BoolFlag{Name: "replace", Usage: "accept new, empty storage at the path of an existing pool", DisableDefaultText: true},
 			},
 			Action: poolAdd,
@@ -42,13 +48,13 @@ func poolAdd(c *cli.Context) error {
 	if path, ok := strings.CutPrefix(location, "dir:"); ok {
 		location = "dir:" + absPath(path)
 	}
-	pool, err := agentClient(c).AddPool(c.Context, api.PoolOptions{Name: args[0], Location: location, Default: c.Bool("default"), Replace: c.Bool("replace")})
+	pool, err := agentClient(c).AddPool(c.Context, api.PoolOptions{Name: args[0], Location: location, Default: c.Bool("default"), Shared: c.Bool("shared"), Replace: c.Bool("replace")})
 	if err != nil {
 		return err
 	}
 	printWarnings(c, pool.Warnings...)
 	return printResult(c, pool, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "pool %s is %s on %s, with %s free%s\n", pool.Name, pool.Location, pool.Node, formatBytes(pool.FreeBytes), ifElse(pool.Default, "; it is the default", ""))
+		fmt.Fprintf(w, "pool %s is %s on %s%s%s\n", pool.Name, pool.Location, pool.Node, ifElse(pool.TotalBytes > 0, ", with "+formatBytes(pool.FreeBytes)+" free", ""), ifElse(pool.Default, "; it is the default", ""))
 	})
 }
 
@@ -61,10 +67,10 @@ func poolList(c *cli.Context) error {
 		return err
 	}
 	return printResult(c, pools, func(w *tabwriter.Writer) {
-		fmt.Fprintln(w, "NAME\tNODE\tLOCATION\tDEFAULT\tFREE\tSIZE\tSTATE")
+		fmt.Fprintln(w, "NAME\tNODE\tLOCATION\tSHARED\tDEFAULT\tFREE\tSIZE\tSTATE")
 		for _, p := range pools {
-			space := formatBytes(p.FreeBytes) + "\t" + formatBytes(p.TotalBytes) + "\tavailable"
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", p.Name, p.Node, p.Location, ifElse(p.Default, "yes", "-"), ifElse(p.Problem == "", space, "-\t-\tUNAVAILABLE: "+p.Problem))
+			space := ifElse(p.TotalBytes > 0, formatBytes(p.FreeBytes)+"\t"+formatBytes(p.TotalBytes), "-\t-") + "\tavailable"
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", p.Name, p.Node, p.Location, ifElse(p.Shared, "yes", "-"), ifElse(p.Default, "yes", "-"), ifElse(p.Problem == "", space, "-\t-\tUNAVAILABLE: "+p.Problem))
 		}
 	})
 }

@@ -84,6 +84,9 @@ func poolsText(d api.DiskFile) (text string) {
 	if d.Pool != "" && d.Pool != vm.LocalPool {
 		text = "; pool " + d.Pool
 	}
+	if d.Shared {
+		text += "; shared"
+	}
 	if d.ReplicaPool != "" && (d.ReplicaPool != vm.LocalPool || text != "") {
 		text += "; replica in pool " + d.ReplicaPool
 	}

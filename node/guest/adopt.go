@@ -126,6 +126,9 @@ func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status g
 		m.StopLeaseForwarding()
 		return nil, err
 	}
+	if err := g.endStoragePause(ctx, m); err != nil {
+		g.Log.Warn("cannot resume the guest after an outage of its shared storage", "error", err)
+	}
 	if err := g.reconcileRunState(ctx, m); err != nil {
 		g.Log.Warn("cannot find out whether the guest is paused as the user asked", "error", err)
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"vmctl/ha"
@@ -45,6 +46,8 @@ type diskWatcher struct {
 
 	stalls    vm.IOStallDetector
 	resolved  map[string]string // the disks' paths without symbolic links, as /proc shows them
+	shared    *sharedStorageWatcher
+	onShared  bool // the last error was one of a shared disk
 	lastError string
 	errorAt   time.Time
 	pausedAt  time.Time // when QEMU paused the guest for any I/O error; zero if it has not
@@ -55,6 +58,7 @@ type diskWatcher struct {
 // a disk error, and replication would begin by marking its replica outdated.
 func (g *Guest) newDiskWatcher(ctx context.Context, m *state.Machine) *diskWatcher {
 	w := &diskWatcher{Guest: g, machine: m, resolved: map[string]string{}, mustQuery: m.StartedByPreviousAgent}
+	w.shared = &sharedStorageWatcher{Guest: g, machine: m}
 	if w.mustQuery {
 		w.assess(ctx, time.Now())
 	}
@@ -67,6 +71,8 @@ func (w *diskWatcher) run(ctx context.Context) {
 	defer cancel()
 	ticker := time.NewTicker(diskCheckInterval)
 	defer ticker.Stop()
+	defer w.shared.pauses.Wait()
+	defer w.host.Alarms.RaiseOrClear(alarmSharedStorage, w.Name(), false, "")
 	for {
 		select {
 		case event, open := <-qemuEvents:
@@ -79,6 +85,11 @@ func (w *diskWatcher) run(ctx context.Context) {
 			return
 		}
 		failure, name := w.assess(ctx, time.Now()), w.Name()
+		if lost := w.State().DiskHealth().SharedLost; lost == "" {
+			w.host.Alarms.RaiseOrClear(alarmSharedStorage, name, false, "")
+		} else if len(qemuEvents) == 0 && w.shared.recover(ctx, lost, !w.pausedAt.IsZero()) {
+			return
+		}
 		if failure == "" {
 			w.forgetFailure(ctx)
 			continue
@@ -94,7 +105,7 @@ func (w *diskWatcher) run(ctx context.Context) {
 func (w *diskWatcher) handle(event vm.Event) {
 	switch {
 	case event.Kind == vm.EventDiskError:
-		w.lastError, w.errorAt = event.DiskError.String(), time.Now()
+		w.lastError, w.errorAt, w.onShared = event.DiskError.String(), time.Now(), w.Spec().IsSharedNode(event.DiskError.Node)
 	case event.Kind == vm.EventRunState && event.State == vm.StateIOError:
 		w.pausedAt = time.Now()
 	case event.Kind == vm.EventRunState && event.State == vm.StateRunning:
@@ -114,6 +125,7 @@ func (w *diskWatcher) queryPause(ctx context.Context, now time.Time) {
 	}
 	if w.mustQuery = err != nil; err == nil && runState == vm.StateIOError && !noSpace {
 		w.errorAt, w.pausedAt = now, now
+		w.onShared = w.Spec().HasSharedDisks() && w.State().LocalState().DiskFailure == "" // if not, the retry shows it
 	}
 }
 
@@ -127,14 +139,20 @@ func (w *diskWatcher) assess(ctx context.Context, now time.Time) (failure string
 		stall = w.stalls.Sample(w.machine.Guard().QEMUPID(), w.diskPaths(ctx), now)
 	}
 	// An error counts for a while, and for as long as the pause that it has caused.
-	switch timeout := cmp.Or(w.host.DiskTimeout, DefaultDiskTimeout); {
-	case cmp.Or(w.pausedAt, now).Sub(w.errorAt) < diskErrorMemory:
-		failure = cmp.Or(w.lastError, "QEMU has paused the guest for an I/O error")
+	onShared := false
+	switch timeout := w.diskTimeout(); {
+	case cmp.Or(w.pausedAt, now).Sub(w.errorAt) < diskErrorMemory && !(w.onShared && w.pausedAt.IsZero()):
+		failure, onShared = cmp.Or(w.lastError, "QEMU has paused the guest for an I/O error"), w.onShared
 	case stall.For >= timeout:
 		failure = fmt.Sprintf("I/O to %s has hung for more than %v", stall.Path, timeout)
+		onShared = slices.ContainsFunc(w.Spec().SharedDisks(), func(d vm.Disk) bool { return filepath.Base(stall.Path) == d.Volume })
 	}
-	w.SetDiskHealth(state.DiskHealth{Failure: failure, Stalled: stall.For >= suspectStall})
-	return failure
+	health := state.DiskHealth{Failure: failure, Stalled: stall.For >= suspectStall, SharedLost: w.shared.poolOutage(ctx, now)}
+	if onShared {
+		health.Failure, health.SharedLost = "", failure
+	}
+	w.SetDiskHealth(health)
+	return health.Failure
 }
 
 // diskPaths returns the names under which QEMU may have the guest's disks open. Its other files, such as
@@ -144,7 +162,7 @@ func (w *diskWatcher) diskPaths(ctx context.Context) (paths []string) {
 	defer cancel()
 	for _, d := range w.Spec().Disks {
 		path := w.DiskFile(d).Path
-		if w.resolved[path] == "" {
+		if w.resolved[path] == "" && !disk.IsRBD(path) {
 			w.resolved[path], _ = disk.WithinDeadline(ctx, path, func() (string, error) { return filepath.EvalSymlinks(path) }) // tried again if it fails
 		}
 		paths = append(paths, path, w.resolved[path])
@@ -239,9 +257,12 @@ func (g *Guest) failOverIfDiskUnusable(ctx context.Context) error {
 
 // probeDisks describes the first disk whose storage has failed, or returns "".
 func (g *Guest) probeDisks(ctx context.Context) string {
-	probeCtx, cancel := context.WithTimeout(ctx, cmp.Or(g.host.DiskTimeout, DefaultDiskTimeout))
+	probeCtx, cancel := context.WithTimeout(ctx, g.diskTimeout())
 	defer cancel()
-	for _, d := range g.Spec().Disks {
+	for _, d := range g.Spec().LocalDisks() {
+		if path := g.DiskFile(d).Path; disk.IsThinVolume(path) {
+			g.host.Primary.Pools.ProblemAt(probeCtx, path) // activates the volume after a reboot
+		}
 		if err := disk.ProbeImage(probeCtx, g.DiskFile(d).Path, false); disk.IsStorageFailure(err) && ctx.Err() == nil {
 			return err.Error()
 		}

@@ -28,7 +28,7 @@ func (g *Guest) deleteFiles() error {
 		return err
 	}
 	toDelete := g.managedFiles()
-	err = errors.Join(g.Secondary.RemoveReplica(), g.Secondary.RemoveRelocatedAndDivergedDisks(), vm.CleanUpAfterExit(g.host.Runner.Platform, g.Spec(), g.Layout, false), vm.RemoveGuestFiles(g.Layout))
+	err = errors.Join(g.deleteSharedDisks(), g.Secondary.RemoveReplica(), g.Secondary.RemoveRelocatedAndDivergedDisks(), vm.CleanUpAfterExit(g.host.Runner.Platform, g.Spec(), g.Layout, false), vm.RemoveGuestFiles(g.Layout))
 	for _, f := range toDelete {
 		if disk.IsMissing(f.Path) {
 			g.removal.Deleted = append(g.removal.Deleted, f)
@@ -44,6 +44,24 @@ func (g *Guest) deleteFiles() error {
 		g.host.Journal.Record(events.Info, "files-left", g.Name(), fmt.Sprintf("the removal of %s left %s", g.Name(), strings.Join(texts, " and ")))
 	}
 	return err
+}
+
+// deleteSharedDisks deletes the shared disks if this is the node that has removed the guest.
+func (g *Guest) deleteSharedDisks() (failures error) {
+	for _, d := range g.Spec().SharedDisks() {
+		file := g.removalFile(g.DiskFile(d).Path, "shared disk "+d.Name)
+		deleted := g.State().LocalState().DeletesShared
+		if deleted {
+			err := disk.Remove(file.Path)
+			deleted, failures = err == nil, errors.Join(failures, err)
+		}
+		if deleted {
+			g.removal.Deleted = append(g.removal.Deleted, file)
+		} else {
+			g.removal.Left = append(g.removal.Left, file)
+		}
+	}
+	return failures
 }
 
 func (g *Guest) removalFile(path, what string) model.RemovalFile {
@@ -102,7 +120,7 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 
 // managedFiles returns the disks and diverged disks that a removal deletes.
 func (g *Guest) managedFiles() (files []model.RemovalFile) {
-	for _, d := range g.Spec().Disks {
+	for _, d := range g.Spec().LocalDisks() {
 		if path := g.DiskFile(d).Path; path != d.Path && !disk.IsMissing(path) {
 			files = append(files, g.removalFile(path, "disk "+d.Name))
 		}

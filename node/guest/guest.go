@@ -74,6 +74,7 @@ type Guest struct {
 	attempt          *scheduler.AttemptGuestStart // the current or last start attempt; only the guest's goroutine uses it
 	lastLabel        labelInputs                  // what the guest's metadata file was last written from; guarded by WithRecordWritesBlocked
 	retainedAt       time.Time                    // when QEMU's RAM file and taps were kept for a snapshot restore, or zero; only the guest's goroutine uses it
+	storageLostAt    time.Time                    // since when only the peer has had the shared storage of a guest that is due to boot; only the guest's goroutine uses it
 	retainedTaps     vm.Spec                      // spec of the taps kept for a snapshot restore; only the guest's goroutine uses it
 }
 

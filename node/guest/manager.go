@@ -65,7 +65,7 @@ func (a *Manager) Load() error {
 // loadRemoved queues the cleanup of a removed guest that a previous agent did not finish.
 func (a *Manager) loadRemoved(id string, record records.Guest, local records.LocalState) {
 	g := New(a.host, id, record, records.LocalState{
-		Replica: local.Replica, Epoch: local.Epoch, Left: local.Left, Moved: local.Moved, UserFiles: local.UserFiles, Unused: local.Unused,
+		Replica: local.Replica, Epoch: local.Epoch, Left: local.Left, Moved: local.Moved, UserFiles: local.UserFiles, Unused: local.Unused, DeletesShared: local.DeletesShared,
 	})
 	if _, err := os.Stat(g.Layout.State); errors.Is(err, fs.ErrNotExist) {
 		return

@@ -186,6 +186,9 @@ func (g *Guest) storeDesiredState(failover ha.TakeOver) error {
 // durably marked outdated first, because the guest's writes will not be replicated right away.
 func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	name := g.Name()
+	if err := g.failOverIfSharedStorageLost(ctx); err != nil {
+		return nil, err
+	}
 	if err := g.failOverIfDiskUnusable(ctx); err != nil {
 		return nil, err
 	}
@@ -194,6 +197,9 @@ func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	// the change. After that, OutdatePeerReplica returns immediately.
 	if err := g.OutdatePeerReplica(ctx, g.host.Core); err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
+	}
+	if err := g.prepareSharedDisks(ctx); err != nil {
+		return nil, err
 	}
 	if m, err := (SnapshotRestorer{g}).startPending(ctx); m != nil || err != nil {
 		return m, err

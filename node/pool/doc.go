@@ -1,8 +1,9 @@
-// Package pool maps the names of storage pools to directories of this host, and watches their free
-// space and availability.
+// Package pool maps the names of storage pools to directories, LVM thin pools and Ceph pools, and
+// watches their free space and availability.
 //
 // Each host maps a name itself. A host keeps its files in a subdirectory with the node's name, so both
 // hosts can use the same network share. That subdirectory holds a marker file with the pool's ID.
+// In a shared pool, both hosts use the same files and the same marker.
 //
 // Invariants:
 //   - A pool without its marker is unavailable. A share that is not mounted is therefore never taken

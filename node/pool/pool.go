@@ -5,37 +5,42 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
-	"github.com/google/uuid"
-
 	"vmctl/node/model"
 	"vmctl/node/records"
-	"vmctl/snapshot/durable"
 	"vmctl/store"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 )
 
 const (
-	markerName   = ".vmctl-pool"
 	maxPools     = 32
 	checkTimeout = 5 * time.Second
+	addTimeout   = 20 * time.Second
+)
+
+// Values of definition.Kind. A directory has none.
+const (
+	kindThin = "lvmthin"
+	kindRBD  = "rbd"
 )
 
 // definition is the stored mapping of one pool.
 type definition struct {
-	Path string `msgpack:"path"`
-	ID   string `msgpack:"id"` // the content of the marker file
+	Kind   string `msgpack:"kind,omitempty"`
+	Path   string `msgpack:"path"` // the location without its kind
+	Shared bool   `msgpack:"shared,omitempty"`
+	ID     string `msgpack:"id"` // identifies the storage
 }
+
+func (d definition) location() string { return cmp.Or(d.Kind, "dir") + ":" + d.Path }
 
 // Manager holds this host's pools. A nil Manager has only the pool vm.LocalPool.
 type Manager struct {
@@ -48,7 +53,8 @@ type Manager struct {
 	mu          sync.Mutex
 	pools       map[string]definition // replaced, never modified
 	defaultName string
-	statuses    Statuses // from the last check; replaced, never modified
+	sharedDirs  map[string]string // replaced, never modified
+	statuses    Statuses          // from the last check; replaced, never modified
 }
 
 // Open loads the pools of a node. It does not touch their storage.
@@ -65,7 +71,12 @@ func (m *Manager) load() error {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.pools, m.defaultName = pools, ""
+	m.pools, m.defaultName, m.sharedDirs = pools, "", map[string]string{}
+	for name, pool := range pools {
+		if pool.Shared {
+			m.sharedDirs[name] = m.storage(pool).dir()
+		}
+	}
 	if _, exists := pools[defaults["disks"]]; exists {
 		m.defaultName = defaults["disks"]
 	}
@@ -81,8 +92,36 @@ func (m *Manager) current() (pools map[string]definition, defaultName string) {
 	return m.pools, cmp.Or(m.defaultName, vm.LocalPool)
 }
 
-// dir returns the directory of a node's files in a pool.
-func (d definition) dir(node string) string { return filepath.Join(d.Path, node) }
+// SharedDirs returns the directory of each shared pool by name. The caller must not modify the map.
+func (m *Manager) SharedDirs() map[string]string {
+	if m == nil {
+		return nil
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.sharedDirs
+}
+
+// IsShared reports whether this host maps the name to a shared pool.
+func (m *Manager) IsShared(name string) bool { return m.SharedDirs()[name] != "" }
+
+// HoldsOnlyRaw reports whether the disks of a pool must have the format raw.
+func (m *Manager) HoldsOnlyRaw(name string) bool {
+	pools, _ := m.current()
+	return pools[name].Shared || pools[name].Kind != ""
+}
+
+// ReplicaDir is like Dir for a replica, which cannot be in a shared pool. If the default pool is shared, the
+// default for replicas is vm.LocalPool.
+func (m *Manager) ReplicaDir(ctx context.Context, name string) (string, error) {
+	switch {
+	case m.IsShared(name):
+		return "", model.Errorf(model.Usage, "pool %s is shared on node %s, so it holds no replicas", name, m.node)
+	case m.IsShared(m.OrDefault(name)):
+		return "", nil
+	}
+	return m.Dir(ctx, name)
+}
 
 // OrDefault returns name or, if that is empty, the name of this host's default pool.
 func (m *Manager) OrDefault(name string) string {
@@ -112,7 +151,7 @@ func (m *Manager) Dir(ctx context.Context, name string) (string, error) {
 	if problem := m.check(ctx, name, pool).Problem; problem != "" {
 		return "", model.Errorf(model.Conflict, "pool %s is unavailable on node %s: %s", name, m.node, problem)
 	}
-	return pool.dir(m.node), nil
+	return m.storage(pool).dir(), nil
 }
 
 func (m *Manager) unknown(name string) error {
@@ -127,7 +166,7 @@ func (m *Manager) unknown(name string) error {
 func (m *Manager) Of(path string) string {
 	pools, _ := m.current()
 	for name, pool := range pools {
-		if filepath.Dir(path) == pool.dir(m.node) {
+		if filepath.Dir(path) == m.storage(pool).dir() {
 			return name
 		}
 	}
@@ -152,50 +191,54 @@ func ExistingFile(name, dir string) string {
 	return filepath.Join(dir, markerName)
 }
 
-var kindPattern = regexp.MustCompile(`^([a-z]+):(.*)$`)
-
-// parseLocation returns the directory of a location of the form dir:PATH.
-func parseLocation(location string) (path string, err error) {
-	parts := kindPattern.FindStringSubmatch(location)
-	switch {
-	case parts == nil:
-		return "", fmt.Errorf("%q is not of the form dir:PATH", location)
-	case parts[1] != "dir":
-		return "", fmt.Errorf("pools of the kind %q are not supported: mount a file system on that storage, and use dir:PATH", parts[1])
-	case !filepath.IsAbs(parts[2]):
-		return "", fmt.Errorf("%q is not an absolute path", parts[2])
+// parseLocation returns the definition of a new pool, without its ID.
+func parseLocation(location string, shared bool) (pool definition, err error) {
+	pool.Kind, pool.Path, _ = strings.Cut(location, ":")
+	switch pool.Shared = shared; pool.Kind {
+	case "dir":
+		if !filepath.IsAbs(pool.Path) {
+			return pool, fmt.Errorf("%q is not an absolute path", pool.Path)
+		}
+		pool.Kind, pool.Path = "", filepath.Clean(pool.Path)
+	case kindThin:
+		if _, err = disk.ParseThinPool(pool.Path); shared {
+			err = errors.New("an LVM thin pool cannot be shared, because two hosts would corrupt its metadata")
+		}
+	case kindRBD:
+		_, err = disk.ParseRBDPool(location)
+		pool.Shared = true
+	default:
+		err = fmt.Errorf("%q is not of the form dir:PATH, lvmthin:VG/POOL or rbd:POOL", location)
 	}
-	return filepath.Clean(parts[2]), nil
+	return pool, err
+}
+
+// Options are the properties of a pool apart from its location.
+type Options struct {
+	Default bool
+	Shared  bool // both hosts use the same copy of each disk; implied for RBD
+	// Replace accepts the storage that is at the location of an existing pool now, although it has another ID.
+	Replace bool
 }
 
 // Add maps a name to a location. Adding the same mapping again only changes whether the pool is the
 // default.
-func (m *Manager) Add(ctx context.Context, name, location string, asDefault bool) error {
-	return m.add(ctx, name, location, asDefault, false)
-}
-
-// Replace is like Add, but accepts the storage that is at the location of an existing pool now, although
-// it lacks the pool's marker.
-func (m *Manager) Replace(ctx context.Context, name, location string, asDefault bool) error {
-	return m.add(ctx, name, location, asDefault, true)
-}
-
-func (m *Manager) add(ctx context.Context, name, location string, asDefault, replace bool) error {
+func (m *Manager) Add(ctx context.Context, name, location string, options Options) error {
 	m.changeMu.Lock()
 	defer m.changeMu.Unlock()
-	path, err := parseLocation(location)
+	pool, err := parseLocation(location, options.Shared)
 	if err = cmp.Or(vm.CheckPoolName(name), err); err != nil {
 		return model.Errorf(model.Usage, "add pool %q: %v", name, err)
 	}
 	pools, defaultName := m.current()
-	if err := m.checkAddable(pools, name, path); err != nil {
+	if err := m.checkAddable(pools, name, pool, options.Replace); err != nil {
 		return model.Errorf(model.Conflict, "add pool %s: %v", name, err)
 	}
-	if _, exists := pools[name]; !exists || replace {
-		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	if _, exists := pools[name]; !exists || options.Replace {
+		ctx, cancel := context.WithTimeout(ctx, addTimeout)
 		defer cancel()
-		pool := definition{Path: path}
-		if pool.ID, err = disk.WithinDeadline(ctx, path, func() (string, error) { return claim(path, m.node) }); err != nil {
+		storage := m.storage(pool)
+		if pool.ID, err = disk.WithinDeadline(ctx, pool.Path, func() (string, error) { return storage.claim(ctx) }); err != nil {
 			return model.Errorf(model.Usage, "add pool %s on node %s: %v", name, m.node, err)
 		}
 		if err := m.definitions.Set(name, &pool); err != nil {
@@ -203,7 +246,7 @@ func (m *Manager) add(ctx context.Context, name, location string, asDefault, rep
 		}
 	}
 	switch {
-	case asDefault:
+	case options.Default:
 		err = m.defaults.Set("disks", &name)
 	case defaultName == name:
 		err = m.defaults.Set("disks", nil)
@@ -211,15 +254,19 @@ func (m *Manager) add(ctx context.Context, name, location string, asDefault, rep
 	return errors.Join(err, m.load())
 }
 
-func (m *Manager) checkAddable(pools map[string]definition, name, path string) error {
-	if existing, exists := pools[name]; exists && existing.Path != path {
-		return fmt.Errorf("node %s already maps it to %s; remove it first", m.node, existing.Path)
-	} else if exists {
+func (m *Manager) checkAddable(pools map[string]definition, name string, pool definition, replace bool) error {
+	switch existing, exists := pools[name]; {
+	case !exists:
+	case existing.Shared != pool.Shared:
+		return fmt.Errorf("node %s already maps it to %s, and --shared cannot change; remove it first", m.node, existing.location())
+	case existing.location() == pool.location(), replace && pool.Shared && pool.Kind == existing.Kind: // no record has the paths of shared disks
 		return nil
+	default:
+		return fmt.Errorf("node %s already maps it to %s; remove it first", m.node, existing.location())
 	}
-	for other, pool := range pools {
-		if pool.Path == path {
-			return fmt.Errorf("%s is pool %s already", path, other)
+	for other, existing := range pools {
+		if m.storage(existing).dir() == m.storage(pool).dir() {
+			return fmt.Errorf("%s is pool %s already", pool.Path, other)
 		}
 	}
 	switch {
@@ -227,42 +274,10 @@ func (m *Manager) checkAddable(pools map[string]definition, name, path string) e
 		return errors.New("that is the name of the built-in pool in the state directory")
 	case len(pools) >= maxPools:
 		return fmt.Errorf("the limit of %d pools is reached", maxPools)
-	case strings.HasPrefix(path+"/", filepath.Join(m.stateDir, "guests")+"/"):
-		return fmt.Errorf("%s is managed by vmctl", path)
+	case strings.HasPrefix(pool.Path+"/", filepath.Join(m.stateDir, "guests")+"/"):
+		return fmt.Errorf("%s is managed by vmctl", pool.Path)
 	}
 	return nil
-}
-
-// claim creates a node's directory and marker in a pool, and returns the pool's ID. It keeps an
-// existing marker, as after the loss of the node's database.
-func claim(path, node string) (id string, err error) {
-	if point := disk.MissingFstabMount(filepath.Join(path, node)); point != "" {
-		return "", fmt.Errorf("%s is in /etc/fstab, but is not mounted", point)
-	}
-	if info, err := os.Stat(path); err != nil || !info.IsDir() {
-		return "", cmp.Or(err, fmt.Errorf("%s is not a directory", path))
-	}
-	dir := definition{Path: path}.dir(node)
-	if id, err = readMarker(dir); !errors.Is(err, fs.ErrNotExist) {
-		return id, err
-	}
-	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-		return "", err
-	}
-	id = uuid.NewString()
-	marker, err := durable.FileSystem{}.WriteAtomic(filepath.Join(dir, markerName), func(f *durable.File) error {
-		_, err := f.Write([]byte(id + "\n"))
-		return errors.Join(err, f.Sync())
-	})
-	if err != nil {
-		return "", err
-	}
-	return id, errors.Join(marker.Close(), disk.SyncDirectory(dir), disk.SyncDirectory(path))
-}
-
-func readMarker(dir string) (id string, err error) {
-	data, err := os.ReadFile(filepath.Join(dir, markerName))
-	return strings.TrimSpace(string(data)), err
 }
 
 // Remove forgets a pool, in which no guest may have a file. It deletes the node's directory only if
@@ -282,12 +297,12 @@ func (m *Manager) Remove(ctx context.Context, name string) error {
 			return err
 		}
 	}
-	if err := errors.Join(m.definitions.Set(name, nil), m.load()); err != nil {
+	if err := errors.Join(m.definitions.Set(name, nil), m.load()); err != nil || pool.Shared || pool.Kind != "" { // the other host needs a shared pool's marker
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	dir := pool.dir(m.node)
+	dir := m.storage(pool).dir()
 	_, _ = disk.WithinDeadline(ctx, dir, func() (struct{}, error) { // a pool on dead storage must be removable too
 		if entries, err := os.ReadDir(dir); err != nil || len(entries) != 1 {
 			return struct{}{}, err

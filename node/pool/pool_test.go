@@ -39,9 +39,9 @@ func TestDefaultPool(t *testing.T) {
 		change func() error
 		want   string
 	}{
-		{func() error { return m.Add(t.Context(), "fast", "dir:"+root, true) }, filepath.Join(root, "a")},
-		{func() error { return m.Add(t.Context(), "fast", "dir:"+root, false) }, ""},
-		{func() error { return m.Add(t.Context(), "fast", "dir:"+root+"/", true) }, filepath.Join(root, "a")},
+		{func() error { return m.Add(t.Context(), "fast", "dir:"+root, Options{Default: true}) }, filepath.Join(root, "a")},
+		{func() error { return m.Add(t.Context(), "fast", "dir:"+root, Options{}) }, ""},
+		{func() error { return m.Add(t.Context(), "fast", "dir:"+root+"/", Options{Default: true}) }, filepath.Join(root, "a")},
 		{func() error { return m.Remove(t.Context(), "fast") }, ""},
 	} {
 		must(t, step.change())
@@ -59,14 +59,14 @@ func TestUnmountedPool(t *testing.T) {
 	m, _ := newManager(t, "a")
 	root := filepath.Join(t.TempDir(), "nas")
 	must(t, os.Mkdir(root, 0o700))
-	must(t, m.Add(t.Context(), "nas", "dir:"+root, false))
+	must(t, m.Add(t.Context(), "nas", "dir:"+root, Options{}))
 	must(t, os.Rename(root, root+".share"))
 	must(t, os.Mkdir(root, 0o700))
-	must(t, m.Add(t.Context(), "nas", "dir:"+root, true)) // must not write a new marker
+	must(t, m.Add(t.Context(), "nas", "dir:"+root, Options{Default: true})) // must not write a new marker
 	if _, err := m.Dir(t.Context(), "nas"); err == nil || !strings.Contains(err.Error(), "not mounted") {
 		t.Errorf("an empty mount point: %v", err)
 	}
-	_, err := claim(root, "a")
+	_, err := directory{root, "a"}.claim(t.Context())
 	must(t, err)
 	if status, _ := m.Refresh(t.Context()).Find("nas"); !strings.Contains(status.Problem, "another file system") {
 		t.Errorf("another pool at the mount point: %+v", status)
@@ -88,8 +88,8 @@ func TestCommonStorage(t *testing.T) {
 	var statuses []Statuses
 	for _, node := range []string{"a", "b"} {
 		m, _ := newManager(t, node)
-		must(t, m.Add(t.Context(), "nas", "dir:"+share, false))
-		must(t, m.Add(t.Context(), "fast", "dir:"+t.TempDir(), false))
+		must(t, m.Add(t.Context(), "nas", "dir:"+share, Options{}))
+		must(t, m.Add(t.Context(), "fast", "dir:"+t.TempDir(), Options{}))
 		statuses = append(statuses, m.Refresh(t.Context()))
 	}
 	for _, here := range statuses[0] {
@@ -104,14 +104,14 @@ func TestCommonStorage(t *testing.T) {
 func TestAddRefusals(t *testing.T) {
 	m, _ := newManager(t, "a")
 	root := t.TempDir()
-	must(t, m.Add(t.Context(), "fast", "dir:"+root, false))
+	must(t, m.Add(t.Context(), "fast", "dir:"+root, Options{}))
 	for _, c := range [][3]string{
 		{"../x", "dir:" + root, "use a name"}, {"default", "dir:" + root, "another meaning"}, {vm.LocalPool, "dir:/srv", "built-in"},
 		{"fast", "dir:/srv", "remove it first"}, {"twin", "dir:" + root, "pool fast already"}, {"x", root, "dir:PATH"},
 		{"x", "dir:srv", "absolute"}, {"x", "zfs:tank", "not supported"}, {"x", "dir:" + root + "/none", "no such file"},
 		{"x", "dir:" + filepath.Join(m.stateDir, "guests"), "managed by vmctl"},
 	} {
-		if err := m.Add(t.Context(), c[0], c[1], true); err == nil || !strings.Contains(err.Error(), c[2]) {
+		if err := m.Add(t.Context(), c[0], c[1], Options{Default: true}); err == nil || !strings.Contains(err.Error(), c[2]) {
 			t.Errorf("add %s %s: %v, want %q", c[0], c[1], err, c[2])
 		}
 	}

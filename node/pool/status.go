@@ -2,15 +2,9 @@ package pool
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
 	"slices"
 	"sync"
-
-	"golang.org/x/sys/unix"
 
 	"vmctl/vm"
 	"vmctl/vm/disk"
@@ -19,15 +13,17 @@ import (
 // Status describes one pool of a host. The nodes exchange it.
 type Status struct {
 	Name     string `msgpack:"name"`
-	Location string `msgpack:"location"` // dir:PATH
+	Location string `msgpack:"location"`
+	Shared   bool   `msgpack:"shared,omitempty"`
 	Default  bool   `msgpack:"default,omitempty"`
 	Free     int64  `msgpack:"free"`
 	Total    int64  `msgpack:"total"`
 	Problem  string `msgpack:"problem,omitempty"` // why the pool is unavailable, or ""
 
-	InMemory bool   `msgpack:"in_memory,omitempty"` // the pool is on a tmpfs
-	ID       string `msgpack:"id,omitempty"`
-	Server   string `msgpack:"server,omitempty"` // the file server, or "" for a local file system
+	Granularity int64  `msgpack:"granularity,omitempty"` // if not 0, every disk's size must be a multiple
+	InMemory    bool   `msgpack:"in_memory,omitempty"`   // the pool is on a tmpfs
+	ID          string `msgpack:"id,omitempty"`
+	Server      string `msgpack:"server,omitempty"` // the file server, or "" for a local file system
 	// Neighbours are the IDs of other nodes' pools in the same directory, which is therefore shared.
 	Neighbours []string `msgpack:"neighbours,omitempty"`
 }
@@ -42,6 +38,14 @@ func (list Statuses) Find(name string) (Status, bool) {
 		return Status{}, false
 	}
 	return list[i], true
+}
+
+// FindForReplica is like Find, but follows Manager.ReplicaDir if the default pool is shared.
+func (list Statuses) FindForReplica(name string) (Status, bool) {
+	if status, found := list.Find(name); name != "" || !status.Shared {
+		return status, found
+	}
+	return list.Find(vm.LocalPool)
 }
 
 // CommonStorage names what two pools of different hosts have in common, so that one failure would take
@@ -104,63 +108,24 @@ func (m *Manager) ProblemAt(ctx context.Context, path string) string {
 func (m *Manager) check(ctx context.Context, name string, pool definition) Status {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	dir := pool.dir(m.node)
+	storage := m.storage(pool)
 	if name == vm.LocalPool {
-		pool.Path, dir = m.stateDir, m.stateDir
+		pool.Path, storage = m.stateDir, directory{path: m.stateDir}
 	}
-	status, err := disk.WithinDeadline(ctx, dir, func() (Status, error) { return inspect(dir, pool) })
-	if status.Name, status.Location, status.ID = name, "dir:"+pool.Path, pool.ID; err != nil {
+	status, err := disk.WithinDeadline(ctx, storage.dir(), func() (Status, error) { return storage.inspect(ctx, pool.ID) })
+	if status.Name, status.Location, status.ID, status.Shared = name, pool.location(), pool.ID, pool.Shared; err != nil {
 		status.Problem = err.Error()
 	}
 	return status
 }
 
-// maxNeighbours limits the entries of a pool's directory that are searched for other nodes' markers.
-const maxNeighbours = 64
-
-// inspect reads the state of a pool's storage. It blocks on dead storage.
-func inspect(dir string, pool definition) (status Status, err error) {
-	if pool.ID != "" {
-		switch id, err := readMarker(dir); {
-		case errors.Is(err, fs.ErrNotExist):
-			return status, fmt.Errorf("%s is missing, so its file system is probably not mounted", filepath.Join(dir, markerName))
-		case err != nil:
-			return status, err
-		case id != pool.ID:
-			return status, fmt.Errorf("another file system is mounted at %s: its marker %s differs", pool.Path, markerName)
-		}
-		ctx, cancel := context.WithTimeout(context.Background(), checkTimeout/5) // a subdirectory may be another mount, and dead
-		defer cancel()
-		status.Neighbours, _ = disk.WithinDeadline(ctx, pool.Path+"/*", func() ([]string, error) { return neighbours(pool), nil })
+// SharedProblem returns why this host cannot use a shared pool, as of the last Refresh, or "".
+func (m *Manager) SharedProblem(name string) string {
+	if !m.IsShared(name) {
+		return fmt.Sprintf("it has no shared pool %s", name)
 	}
-	var stat unix.Statfs_t
-	if err := unix.Statfs(dir, &stat); err != nil {
-		return status, fmt.Errorf("get the free space of %s: %w", dir, err)
+	if status, _ := m.Statuses().Find(name); status.Problem != "" {
+		return fmt.Sprintf("pool %s is unavailable: %s", name, status.Problem)
 	}
-	status.Free, status.Total = int64(stat.Bavail)*stat.Bsize, int64(stat.Blocks)*stat.Bsize
-	if pool.ID != "" {
-		status.Server, status.InMemory = disk.FileServer(dir), stat.Type == unix.TMPFS_MAGIC
-	}
-	if stat.Flags&unix.ST_RDONLY != 0 {
-		return status, fmt.Errorf("the file system of %s is read-only", dir)
-	}
-	return status, nil
-}
-
-func neighbours(pool definition) (ids []string) {
-	root, err := os.Open(pool.Path)
-	if err != nil {
-		return nil
-	}
-	defer root.Close()
-	entries, _ := root.ReadDir(maxNeighbours)
-	for _, entry := range entries {
-		if !entry.IsDir() {
-			continue
-		}
-		if id, err := readMarker(filepath.Join(pool.Path, entry.Name())); err == nil && id != pool.ID && len(id) == len(pool.ID) {
-			ids = append(ids, id)
-		}
-	}
-	return ids
+	return ""
 }

@@ -14,7 +14,22 @@ const (
 	PurposeCompatCheck = "trial" // checks that the secondary's QEMU can load the guest's state
 
 	PurposeReplicaCheck = "replica-check" // checks the replica's storage before a failover for a failed disk
+	PurposeRelease      = "release"       // asks the former owner to confirm that it has stopped writing to shared disks
 )
+
+// SharedDiskReleaseRequest is sent by the node that owns a guest at Epoch. A refusal means that the former
+// owner may have writes in flight.
+type SharedDiskReleaseRequest struct {
+	Epoch uint64 `msgpack:"epoch"`
+}
+
+// SharedDiskRelease confirms that the former owner has no write to a shared directory in flight.
+type SharedDiskRelease struct {
+	// Quiesced is set after a live switchover: the guest was paused, its disks were flushed, and it has not
+	// run since. Checkpoint is the checkpoint taken in that pause, or 0 with post-copy.
+	Quiesced   bool   `msgpack:"quiesced"`
+	Checkpoint uint64 `msgpack:"checkpoint"`
+}
 
 // ReplicaCheckRequest asks whether the guest could run from the replica of the given epoch. A refusal
 // says why not.

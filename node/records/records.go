@@ -140,6 +140,13 @@ type LocalState struct {
 	// DiskFailure says how the storage of a disk has failed while this node owned the guest. Until it is
 	// cleared, the disks may lack any write, and are not the source of a resync.
 	DiskFailure string `msgpack:"disk_failure,omitempty"`
+	// WriterBoot is the ID of the host boot during which a QEMU may have left writes to a shared directory in
+	// flight. It is empty after a clean exit.
+	WriterBoot string `msgpack:"writer_boot,omitempty"`
+	// StoragePause is set while the agent has paused the guest because its shared storage hangs.
+	StoragePause bool `msgpack:"storage_pause,omitempty"`
+	// DeletesShared is set on the node that removes the guest. The other node leaves the shared disks alone.
+	DeletesShared bool `msgpack:"deletes_shared,omitempty"`
 }
 
 // HasDisks reports whether this node has a replica of the guest's disks, or the disks of an epoch

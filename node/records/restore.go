@@ -34,6 +34,9 @@ type StagedDisk struct {
 // pending restore is cleared too.
 func (r PendingRestore) SwitchToRestoredDisks(local *LocalState) {
 	local.Moved, local.Sizes = r.Disks, nil
+	for _, d := range r.Spec.SharedDisks() { // Moved lists files that belong to this host alone
+		local.SetDiskFile(d.Name, vm.DiskFile{})
+	}
 	local.UserFiles = slices.DeleteFunc(slices.Clone(local.UserFiles), func(f UserSuppliedDiskFile) bool { return !f.Outdated || !f.IsInSpec(r.Spec) })
 	for _, d := range r.Spec.Disks {
 		if slices.Contains(r.Disks, RelocatedDisk{d.Name, d.Path, d.Format}) {

@@ -34,7 +34,7 @@ func (f UserSuppliedDiskFile) IsInSpec(spec vm.Spec) bool {
 // that still exists.
 func (f UserSuppliedDiskFile) IsSafeToOverwrite() bool {
 	if f.Path != "" && disk.IsMissing(f.Path) {
-		return !disk.IsMissing(filepath.Dir(disk.FollowSymlinks(f.Path)))
+		return !disk.IsHostDevice(f.Path) && !disk.IsMissing(filepath.Dir(disk.FollowSymlinks(f.Path)))
 	}
 	return f.Fingerprint != "" && f.Fingerprint == disk.SizeAndMtimeStamp(f.Path)
 }

@@ -63,7 +63,7 @@ func (s *Primary) screenRefresher(m *state.Machine) func(context.Context) error 
 }
 
 func (s *Primary) diskFiles() (paths []string) {
-	for _, d := range s.guest.Spec().Disks {
+	for _, d := range s.guest.Spec().LocalDisks() {
 		paths = append(paths, s.guest.DiskFile(d).Path)
 	}
 	return paths

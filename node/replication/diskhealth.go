@@ -56,6 +56,9 @@ func (s *Primary) CheckReplicaWorks(ctx context.Context) error {
 		defer conn.Close()
 		err = transport.Call(conn, records.ReplicaCheckRequest{Epoch: s.guest.State().Epoch()}, &struct{}{})
 	}
+	if err != nil && s.guest.Spec().HasSharedDisks() {
+		return fmt.Errorf("node %s cannot use its disks: %w", s.ReplicaNode(), err)
+	}
 	if err != nil {
 		return fmt.Errorf("its replica on node %s is not usable: %w", s.ReplicaNode(), err)
 	}
@@ -75,6 +78,9 @@ func (h *SecondaryService) serveReplicaCheck(ctx context.Context, conn *wire.Con
 		}
 		if problem := s.probeImages(ctx, true); problem != "" {
 			return nil, refuse(model.Conflict, "%s", problem)
+		}
+		if err := s.ProbeSharedDisks(ctx); err != nil {
+			return nil, refuse(model.Conflict, "%v", err)
 		}
 		now := s.guest.State()
 		if missing := now.MissingHostPrerequisites(); missing != "" {

@@ -61,7 +61,7 @@ func (s *Primary) reconcileDiskSizes(ctx context.Context, m *state.Machine) {
 		}
 		return
 	}
-	if s.guest.State().Protector() != nil && !slices.Equal(s.disks, sizes) {
+	if s.guest.State().Protector() != nil && !slices.Equal(s.disks, s.localSizes(sizes)) {
 		// A previous agent died in the middle of a resize. Replication was set up from the old disk
 		// sizes that it had stored, so close it and start anew.
 		s.CloseProtector()
@@ -127,6 +127,6 @@ func (s *Primary) GrowReplica(ctx context.Context, sizes []records.DiskSize) err
 		return err
 	}
 	defer conn.Close()
-	_, err = openStream(ctx, conn, records.OpenReplicaRequest{Epoch: s.guest.State().Epoch(), Disks: sizes, Grow: true})
+	_, err = openStream(ctx, conn, records.OpenReplicaRequest{Epoch: s.guest.State().Epoch(), Disks: s.localSizes(sizes), Grow: true})
 	return err
 }

@@ -3,7 +3,9 @@ package replication
 import (
 	"context"
 	"errors"
+	"slices"
 
+	"vmctl/node/records"
 	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/snapshot/checkpoint"
@@ -22,6 +24,11 @@ func (s *Primary) RecordQEMUExit(exit vm.Exit) {
 	clean := exit.DisksFlushed() || s.quiesced && !exit.DiskError
 	s.quiesced = false
 	s.endRun(clean)
+	if exit.DisksFlushed() && s.guest.Spec().HasSharedDisks() {
+		if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.WriterBoot = "" }); err != nil {
+			s.guest.Log.Warn("cannot store that no write is in flight", "error", err)
+		}
+	}
 }
 
 // RecordUnobservedQEMUExit records in the disk ledger that no QEMU is running. If the ledger still
@@ -121,7 +128,7 @@ func (s *SnapshotCapturer) trackChanges(ctx context.Context, m *state.Machine, i
 		}
 	}
 	var disks []string
-	for _, d := range s.guest.Spec().Disks {
+	for _, d := range s.guest.Spec().LocalDisks() {
 		disks = append(disks, d.Name)
 	}
 	diskLedger.TrackChangesSinceSnapshot(id, disks)
@@ -133,10 +140,13 @@ var errUntracked = errors.New("the changed blocks since that snapshot are unknow
 // snapshot. The parameter earlier is that snapshot's ID.
 func (i *SnapshotCapture) changedExtentsFromLedger(ctx context.Context, diskIndex int, earlier string) (repository.Extents, error) {
 	name := i.capturer.guest.Spec().Disks[diskIndex].Name
+	if i.capturer.guest.Spec().Disks[diskIndex].IsShared() { // the other host writes to it too
+		return nil, errUntracked
+	}
 	var recent ledger.ChunksByDisk
 	if i.machine != nil { // read QEMU's dirty bitmaps first: bits can move from them into the ledger at any time
 		t := i.capturer.primary.diskTracking(i.machine)
-		t.Disks = t.Disks[diskIndex : diskIndex+1]
+		t.Disks = slices.DeleteFunc(t.Disks, func(d vm.BlockDevice) bool { return d.Name != name })
 		var err error
 		if recent, err = checkpoint.ReadDirtyBitmaps(ctx, t, "snapshot"); err != nil || len(recent) == 0 {
 			return nil, errors.Join(errUntracked, err)

@@ -42,7 +42,7 @@ func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.S
 	if err != nil {
 		return err
 	}
-	if len(sizes) == 0 {
+	if sizes = s.localSizes(sizes); len(sizes) == 0 {
 		err = s.connectOffline(ctx, nil, nil)
 	} else {
 		err = s.copyDisks(ctx, sizes, progress)
@@ -75,7 +75,7 @@ func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, progr
 	}
 	defer os.RemoveAll(dir)
 	for i, d := range sizes {
-		specDisk := s.guest.Spec().Disks[i]
+		specDisk := s.guest.Spec().LocalDisks()[i]
 		socket := filepath.Join(dir, strconv.Itoa(i))
 		options.Disks = append(options.Disks, mirror.Disk{
 			Name: d.Name, Size: d.Size,

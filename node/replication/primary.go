@@ -242,6 +242,10 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 		return
 	}
 	s.host.Alarms.RaiseOrClear(alarmProtection, name, false, "")
+	if spec := s.guest.Spec(); len(s.disks) == 0 && spec.HasSharedDisks() && !protector.HasCheckpoints() {
+		s.keepPeerPrepared(ctx, m)
+		return
+	}
 	defer task.Start(ctx, func(ctx context.Context) { s.watchCheckpoints(ctx, protector) })()
 	retry, mirrored, streak := minRetryDelay, s.adoptMirror(ctx, m, protector), failureStreak{}
 	for s.awaitHealthyDisks(ctx) == nil && ctx.Err() == nil {
@@ -457,7 +461,7 @@ func (s *Primary) ServeAdoptedQEMUDiskMirrors(m *state.Machine) error {
 		return err
 	}
 	now := s.guest.State()
-	if m.PostCopy != nil || len(now.LocalState().Sizes) != len(now.Record().Spec.Disks) {
+	if m.PostCopy != nil || len(now.LocalState().Sizes) != len(now.Record().Spec.LocalDisks()) {
 		return nil
 	}
 	if now.Record().Spec.Protection.Level == vm.ProtectNone && len(now.LocalState().Sizes) == 0 { // disk sizes stay stored until the mirrors are stopped, so there are no mirrors
@@ -481,6 +485,7 @@ func (s *Primary) ensureProtector(ctx context.Context, m *state.Machine) (*check
 	if err != nil {
 		return nil, err
 	}
+	sizes = s.localSizes(sizes)
 	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Sizes = sizes }); err != nil {
 		return nil, err
 	}

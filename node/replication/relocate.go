@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -32,6 +33,8 @@ type DiskRelocation struct {
 	// ToUserFile is set if To is the file that the user originally supplied (path=). That file's
 	// old content is deleted after the move, unless KeepOldUserFile is set.
 	ToUserFile, KeepOldUserFile bool
+	// NewSpec replaces the disk's spec in a move into or out of a shared pool, and is nil otherwise.
+	NewSpec *vm.Disk
 	// OnProgress receives the bytes copied and the total. OnDowntime receives how long a running
 	// guest was paused to switch files.
 	OnProgress func(done, total int64)
@@ -172,8 +175,8 @@ func (s *DiskRelocator) startLive(ctx context.Context, m *state.Machine, r DiskR
 	}
 	options := s.createOptions(r, path)
 	from := s.guest.DiskFile(s.guest.Spec().Disks[r.Disk])
-	// qemu-img cannot read a qcow2 image that QEMU is changing.
-	if allocated, err := disk.AllocatedBytes(from.Path); err != nil || from.Format != vm.FormatRaw || !isMostlyHoles(r.Size, allocated) {
+	// qemu-img cannot read a qcow2 image that QEMU is changing. The mirror job would fill a thin volume with zeroes.
+	if allocated, err := disk.AllocatedBytes(from.Path); err != nil || from.Format != vm.FormatRaw || !isMostlyHoles(r.Size, allocated) && !disk.IsThinVolume(path) {
 		if err := s.create(ctx, r, options); err != nil {
 			return err
 		}
@@ -297,8 +300,10 @@ func (s *DiskRelocator) settle(ctx context.Context, m *state.Machine) error {
 		return nil
 	}
 	var all []int
-	for i := range s.guest.Spec().Disks {
-		all = append(all, i)
+	for i, d := range s.guest.Spec().Disks {
+		if !d.IsShared() {
+			all = append(all, i)
+		}
 	}
 	for tries := 1; ; tries++ {
 		err := s.settleAndResume(ctx, m, all...)
@@ -411,11 +416,49 @@ func (s *DiskRelocator) RelocateOffline(ctx context.Context, r DiskRelocation) e
 	if _, err := s.copyImage(ctx, r, s.createOptions(r, path), checkStillStopped); err != nil {
 		return err
 	}
+	if r.NewSpec != nil {
+		return s.commitSharedMove(r)
+	}
 	s.guest.Ledger().InvalidateModifiedImages()
 	if err := s.guest.UpdateLocalStateIf(checkStillStopped, s.commitFunc(r)); err != nil {
 		return err
 	}
 	return s.reseal(r)
+}
+
+// commitSharedMove switches a stopped guest to the new copy of a disk that enters or leaves a shared pool.
+// Storing the spec decides which copy counts, and the next sweep deletes the other.
+func (s *DiskRelocator) commitSharedMove(r DiskRelocation) error {
+	d := s.guest.Spec().Disks[r.Disk]
+	from := s.guest.DiskFile(d)
+	if err := s.guest.Ledger().Invalidate("disk " + d.Name + " was moved into or out of a shared pool"); err != nil {
+		return err
+	}
+	err := s.guest.UpdateLocalStateIf(checkStillStopped, func(p *records.LocalState) {
+		if p.Sizes, p.From = nil, nil; from.Path != d.Path {
+			p.Unused = append(slices.Clone(p.Unused), from.Path)
+		}
+		if !r.NewSpec.IsShared() {
+			p.SetDiskFile(d.Name, r.To)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	started := false
+	err = s.guest.UpdateRecord(func(record *records.Guest) {
+		if started = record.Run; !started {
+			record.Spec.Disks = slices.Clone(record.Spec.Disks)
+			record.Spec.Disks[r.Disk] = *r.NewSpec
+		}
+	})
+	if started {
+		err = ErrGuestNoLongerStopped
+	}
+	if s.guest.Spec().Disks[r.Disk].IsShared() {
+		err = errors.Join(err, s.guest.UpdateLocalState(func(p *records.LocalState) { p.SetDiskFile(d.Name, vm.DiskFile{}) }))
+	}
+	return err
 }
 
 // reseal tells the ledger that the new file of a disk has the content of the old one.

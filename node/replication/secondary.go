@@ -21,6 +21,7 @@ import (
 	"vmctl/snapshot/replica"
 	"vmctl/snapshot/wire"
 	"vmctl/vm"
+	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 )
 
@@ -37,6 +38,12 @@ type SecondaryService struct {
 	PartnerOf func(guest string) string
 	// Dial connects to the named node.
 	Dial func(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error)
+	// DialAnyPath is like Dial, but may use a path that is reserved for heartbeats.
+	DialAnyPath func(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error)
+	// IsPeerReachable reports whether the lease core receives the peer's heartbeats.
+	IsPeerReachable func() bool
+	// PowerOffPeer returns nil once the fence device confirms that the peer is off. It is nil without a device.
+	PowerOffPeer func(context.Context) error
 	// NotifyPeer schedules sending this node's state to the peer. It does not block.
 	NotifyPeer func()
 	// PeerUnreachableSince returns when the owner last became unreachable, or the zero Time if it never
@@ -75,6 +82,7 @@ type Secondary struct {
 	storageFailure  atomic.Value  // a string that says how the replica's storage has failed; unset or "" if it works
 	lastDiverged    atomic.Value  // the last result of LastKnownDivergedDisks
 	servedBytes     atomic.Int64  // bytes of memory served in post-copy migrations
+	formerOwnerOff  atomic.Uint64 // the epoch of this node whose former owner is known to have been powered off
 }
 
 // NewSecondary returns the secondary for a guest. It does not open the replica.
@@ -164,7 +172,7 @@ func (s *Secondary) candidate(ctx context.Context) ha.StandbyReplicaReport {
 		// this host erased the memory image. A failover would boot the guest from the replica's
 		// disks. The owner tracks whether those are in sync, so only check here that they exist
 		// and, after a reboot, that they were flushed before this host went down.
-		candidate.Ready, candidate.Epoch = now.LocalState().Prepared != 0 && (!rebooted || now.Replica().DiskConsistency().Consistent), now.LocalState().Prepared
+		candidate.Ready, candidate.Epoch = now.LocalState().Prepared != 0 && (!rebooted || len(now.LocalState().Disks) == 0 || now.Replica().DiskConsistency().Consistent), now.LocalState().Prepared
 		return candidate
 	}
 	candidate.Ready, candidate.Epoch, candidate.Sequence = status.Resumable, status.Epoch, status.Sequence
@@ -203,7 +211,12 @@ func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error)
 		OwnerSilentSince: s.host.PeerUnreachableSince, OwnerLastSeen: s.host.PeerLastSeen, OnEvent: s.warn, Ledger: s.guest.Ledger(), DivergedBlockLog: s.retention(place),
 	}
 	for i, d := range place.Disks {
-		image := checkpoint.DiskImage{Name: d.Name, Path: s.replicaDisk(d.Name), Size: d.Size}
+		image := checkpoint.DiskImage{Name: d.Name, Path: s.replicaDisk(d.Name), Size: d.Size, UndoBase: s.undoBase(d.Name)}
+		if place.Was != nil && disk.IsThinVolume(image.Path) {
+			if err := disk.GrowThinVolume(ctx, image.Path, d.Size); err != nil {
+				return nil, fmt.Errorf("open the replica: %w", err)
+			}
+		}
 		if place.Was != nil {
 			image.PreviousSize = place.Was[i].Size
 		}
@@ -233,6 +246,14 @@ func (s *Secondary) replicaDir() string { return filepath.Join(s.guest.Layout.St
 
 func (s *Secondary) replicaDisk(name string) string {
 	return s.guest.DiskLayout().DiskFile(vm.Disk{Name: name}, true).Path
+}
+
+// undoBase returns the path that locates the undo logs of a replica's disk.
+func (s *Secondary) undoBase(name string) string {
+	if path := s.replicaDisk(name); !disk.IsHostDevice(path) {
+		return path
+	}
+	return filepath.Join(s.guest.Layout.State, "device-"+name)
 }
 
 // Close closes the replica, which ends its streams.
@@ -281,7 +302,7 @@ func (s *Secondary) discardUndo() {
 		return
 	}
 	for _, d := range now.Record().Spec.Disks {
-		if err := checkpoint.DiscardUndoLogs(s.replicaDisk(d.Name)); err != nil {
+		if err := checkpoint.DiscardUndoLogs(s.undoBase(d.Name)); err != nil {
 			s.guest.Log.Warn("cannot delete the undo logs of the guest's former replica", "error", err)
 		}
 	}

@@ -91,6 +91,10 @@ func statDiverged(k *records.DivergedDisks) error {
 		if isRelocatedLink(path) && syscall.Stat(path, &stat) != nil {
 			return nil // the target's file system is not mounted
 		}
+		if target := linkTarget(path); disk.IsThinVolume(target) {
+			allocated, _ := disk.AllocatedBytes(target)
+			k.Bytes += allocated
+		}
 		k.Bytes, k.Blocks = k.Bytes+stat.Blocks*512, k.Blocks || strings.HasSuffix(path, divergedSuffix)
 		if path == k.Path {
 			k.Since = time.Unix(stat.Ctim.Unix())
@@ -109,7 +113,7 @@ func (s *Secondary) clearForReplica(place records.LocalState, request records.Op
 		return err
 	}
 	for _, d := range request.Disks {
-		if err := checkpoint.DiscardUndoLogs(s.replicaDisk(d.Name)); err != nil {
+		if err := checkpoint.DiscardUndoLogs(s.undoBase(d.Name)); err != nil {
 			return err
 		}
 	}
@@ -117,6 +121,9 @@ func (s *Secondary) clearForReplica(place records.LocalState, request records.Op
 		return nil
 	}
 	disks, name, dir := s.guest.Layout.DisksDir(), s.guest.Name(), s.divergedDir(place.Epoch)
+	if entries, _ := os.ReadDir(disks); len(entries)+len(place.Moved)+len(reused) == 0 && s.guest.Spec().HasSharedDisks() { // shared disks do not diverge
+		return nil
+	}
 	if _, err := os.Stat(disks); errors.Is(err, os.ErrNotExist) && len(reused) == 0 {
 		if disk.IsMissing(dir) {
 			return nil

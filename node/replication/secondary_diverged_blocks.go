@@ -35,11 +35,11 @@ func (s *Secondary) divergedDir(epoch uint64) string {
 // reusableDisks returns the former owner's disks that can become the replica in place.
 func (s *Secondary) reusableDisks(place records.LocalState, request records.OpenReplicaRequest) (disks []records.DiskSize) {
 	for _, d := range request.Disks {
-		info, err := os.Lstat(s.replicaImage(d.Name))
-		if err != nil || info.Size() == 0 || info.Size() > d.Size {
+		size, ok := imageSize(s.replicaImage(d.Name))
+		if !ok || size == 0 || size > d.Size || size < d.Size && disk.IsHostDevice(s.replicaImage(d.Name)) {
 			continue
 		}
-		if d.Size = info.Size(); s.isUsableAsReplica(d, place.Replica) {
+		if d.Size = size; s.isUsableAsReplica(d, place.Replica) {
 			disks = append(disks, d)
 		}
 	}
@@ -243,7 +243,11 @@ func (s *Secondary) rescueDiverged(name string) error {
 		if !s.hasUnreplicatedWrites(place.Retained.Epoch) || isUserFile {
 			return s.endRetention(removed)
 		}
-		switch err := disk.DurableRenameNoReplace(s.replicaImage(name), image); {
+		err := errors.New("it is a thin volume")
+		if !disk.IsThinVolume(s.replicaImage(name)) {
+			err = disk.DurableRenameNoReplace(s.replicaImage(name), image)
+		}
+		switch {
 		case err != nil && place.Retained.Resynced:
 			return s.endRetention(removed)
 		case err != nil: // the resync is incomplete, so diverged blocks that it has not reached exist only in the image

@@ -39,6 +39,15 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 	began, name := time.Now(), s.guest.Name()
 	var how string
 	var failure error
+	var finalCheckpoint uint64
+	if s.guest.Spec().HasSharedDisks() {
+		if finalCheckpoint, err = s.acquireSharedDisks(ctx, failover.Epoch); err != nil {
+			return nil, err
+		}
+		if mode == ResumeFromCheckpoint && finalCheckpoint == 0 {
+			mode = BootFromDisks
+		}
+	}
 	s.guest.Ledger().PromoteReplica()
 	defer func(was *records.DivergedBlockLog) {
 		if s.guest.State().LocalState().Retained == nil {
@@ -53,7 +62,7 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 		}
 	}
 	if m == nil && mode == ResumeFromCheckpoint {
-		m, how, failure = s.resumeFromReplica(ctx, failover)
+		m, how, failure = s.resumeFromReplica(ctx, failover, finalCheckpoint)
 	}
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
@@ -91,8 +100,9 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 }
 
 // resumeFromReplica resumes the guest from its last checkpoint, or from the previous one if QEMU
-// rejects the last. The returned string describes the method for the event log.
-func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver) (*state.Machine, string, error) {
+// rejects the last. The returned string describes the method for the event log. If only is not 0, no
+// other checkpoint may be used, because shared disks cannot be rolled back.
+func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver, only uint64) (*state.Machine, string, error) {
 	if s.standby == nil { // a running standby proves that this host can run the guest
 		if err := s.host.Runner.Platform.CheckPrerequisites(s.guest.Spec()); err != nil {
 			return nil, "", fmt.Errorf("resume %s: %w", s.guest.Name(), err)
@@ -103,6 +113,9 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver)
 		return nil, "", err
 	}
 	last, err := rep.Promote(ctx, failover.Epoch)
+	if err == nil && only != 0 && (last.Sequence != only || last.SourceEpoch+1 != failover.Epoch) {
+		err = fmt.Errorf("checkpoint %d is older than the guest's shared disks", last.Sequence)
+	}
 	if err != nil {
 		return nil, "", err
 	}
@@ -114,7 +127,7 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver)
 		return nil, "", err
 	}
 	m, how, err := s.resumeFromCheckpoint(ctx, failover.Epoch, last, rep)
-	if errors.Is(err, vm.ErrDeviceStateLoad) && ctx.Err() == nil {
+	if errors.Is(err, vm.ErrDeviceStateLoad) && ctx.Err() == nil && only == 0 {
 		if full := s.checkMemorySpace(last); full != nil {
 			return nil, "", fmt.Errorf("%w: %w", full, err)
 		}
@@ -237,7 +250,7 @@ func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...fun
 // warnIfUnflushed logs a warning if this host has rebooted since the replica was last written. The
 // replica is flushed once a second, so a power loss may have dropped the last writes.
 func (s *Secondary) warnIfUnflushed() {
-	if place := s.guest.State().LocalState(); place.BootID == "" || place.BootID == vm.HostBootID() {
+	if place := s.guest.State().LocalState(); len(place.Disks) == 0 || place.BootID == "" || place.BootID == vm.HostBootID() {
 		return
 	}
 	s.warn("disks-unflushed", fmt.Sprintf(

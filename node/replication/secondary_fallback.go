@@ -14,13 +14,13 @@ import (
 // computeFallback returns the last consistent state that the local replica can be rolled back to.
 func computeFallback(ctx context.Context, spec vm.Spec, replica *checkpoint.Replica) records.ReplicaRecoveryPoint {
 	content := replica.DiskConsistency()
-	if spec.Protection.ResumesOnFailover() {
+	if spec.Protection.ResumesOnFailover() && !spec.HasSharedDisks() {
 		if status, err := replica.Status(ctx); err == nil && status.Resumable {
 			return records.ReplicaRecoveryPoint{To: model.FallbackCheckpoint, Time: time.Unix(0, status.Time), Bytes: content.UndoLogBytes}
 		}
 	}
 	switch {
-	case len(spec.Disks) == 0, content.Consistent && content.Replicating:
+	case len(spec.LocalDisks()) == 0, content.Consistent && content.Replicating:
 		return records.ReplicaRecoveryPoint{}
 	case content.Consistent, content.HasPreResyncContent, content.Unflushed:
 		return records.ReplicaRecoveryPoint{To: model.FallbackDisks, Time: content.Time, Bytes: content.UndoLogBytes, Unflushed: content.Unflushed && !content.HasPreResyncContent}

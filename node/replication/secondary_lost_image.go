@@ -58,6 +58,11 @@ func (s *Secondary) lostImages() (lost []string) {
 			lost = append(lost, path)
 		}
 	}
+	for _, d := range place.Moved {
+		if disk.IsThinVolume(d.Path) && disk.IsMissing(d.Path) { // unlike a file, opening it would not create it
+			lost = append(lost, d.Path)
+		}
+	}
 	slices.Sort(lost)
 	return slices.Compact(lost)
 }

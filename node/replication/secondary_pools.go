@@ -26,7 +26,7 @@ import (
 // replicaPools returns the pool in which the peer is to create the replica of each disk that names one.
 func (s *Primary) replicaPools() map[string]string {
 	pools := map[string]string{}
-	for _, d := range s.guest.Spec().Disks {
+	for _, d := range s.guest.Spec().LocalDisks() {
 		if name := d.PoolForCopy(s.host.Pools.Of(s.guest.DiskFile(d).Path)); name != "" {
 			pools[d.Name] = name
 		}
@@ -44,7 +44,7 @@ func (s *Secondary) imagesInPools(ctx context.Context, request records.OpenRepli
 		if isUserFile || hasImage(place.Moved, d.Name) || hasImage(place.Former, d.Name) || !disk.IsMissing(ownFile+"."+vm.FormatRaw) || !disk.IsMissing(ownFile+"."+vm.FormatQcow2) {
 			continue
 		}
-		dir, err := s.host.Pools.Dir(ctx, request.Pools[d.Name])
+		dir, err := s.host.Pools.ReplicaDir(ctx, request.Pools[d.Name])
 		if err != nil {
 			return nil, refuse(model.Conflict, "%v", err)
 		}
@@ -83,7 +83,10 @@ func (s *Secondary) RelocateImage(ctx context.Context, diskName, to string, prog
 		return err
 	}
 	defer func() { err = errors.Join(err, s.guest.DeleteUnusedDiskFiles()) }()
-	target, err := os.OpenFile(to, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	if err := (disk.QEMUImg{}).Create(ctx, disk.CreateOptions{Path: to, Format: vm.FormatRaw, Size: local.Disks[i].Size}); err != nil {
+		return err
+	}
+	target, err := os.OpenFile(to, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
@@ -148,7 +151,7 @@ func (s *Secondary) switchImage(ctx context.Context, move *imageMove) error {
 		s.opened = nil
 		err = move.ledger.UpdateImageFingerprint(move.disk.Name)
 		for _, d := range s.guest.State().LocalState().Disks {
-			err = errors.Join(err, checkpoint.DiscardUndoLogs(s.replicaDisk(d.Name)))
+			err = errors.Join(err, checkpoint.DiscardUndoLogs(s.undoBase(d.Name)))
 		}
 	}
 	reopened, openErr := s.openLocked(context.WithoutCancel(ctx))
@@ -179,7 +182,7 @@ func (m *imageMove) beginPass() (previous string) {
 
 func (m *imageMove) copyWhileOpen(ctx context.Context, progress func(done, total int64)) error {
 	m.beginPass()
-	if err := errors.Join(m.target.Truncate(m.disk.Size), disk.CopySparse(ctx, m.from, m.target, m.disk.Size, progress), m.target.Sync()); err != nil {
+	if err := errors.Join(disk.CopySparse(ctx, m.from, m.target, m.disk.Size, progress), m.target.Sync()); err != nil {
 		return err
 	}
 	for range maxCopyPasses {

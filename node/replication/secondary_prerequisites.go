@@ -38,6 +38,8 @@ func (s *Secondary) RecheckHostPrerequisites() {
 		missing = events.JoinLines(strings.TrimPrefix(err.Error(), vm.ErrMissingPrerequisite.Error()+": "))
 	} else if failure, _ := s.storageFailure.Load().(string); failure != "" {
 		missing = failure
+	} else if problem := s.sharedStorageProblem(); problem != "" {
+		missing = problem
 	} else if unmounted := s.unmountedDisk(); unmounted != "" {
 		missing = unmounted
 	} else if slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Type == vm.NICBridge }) {

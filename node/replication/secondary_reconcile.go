@@ -128,7 +128,7 @@ func (s *Secondary) rebuild(ctx context.Context, request records.OpenReplicaRequ
 		return nil, err
 	}
 	for _, d := range request.Disks {
-		if err := resizeImage(s.replicaImage(d.Name), d.Size); err != nil {
+		if err := resizeImage(ctx, s.replicaImage(d.Name), d.Size); err != nil {
 			return nil, err
 		}
 	}
@@ -205,7 +205,10 @@ func (s *Secondary) nonDefaultImages(moved []records.RelocatedDisk, wanted []rec
 
 // resizeImage sets an existing image of the replica to the size of the owner's disk. That disk may
 // have grown, or may have been restored from a snapshot taken when it was smaller.
-func resizeImage(path string, size int64) error {
+func resizeImage(ctx context.Context, path string, size int64) error {
+	if disk.IsThinVolume(path) {
+		return disk.FitThinVolume(ctx, path, size)
+	}
 	info, err := os.Lstat(path)
 	if errors.Is(err, os.ErrNotExist) || err == nil && (!info.Mode().IsRegular() || info.Size() == size) {
 		return nil

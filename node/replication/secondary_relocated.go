@@ -8,12 +8,14 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"vmctl/node/records"
 	"vmctl/node/task"
 	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/guard"
 )
 
 // This file handles disks that the user moved to other directories while this node owned the guest.
@@ -24,6 +26,9 @@ import (
 func (s *Secondary) isExternal(d records.RelocatedDisk) bool {
 	return filepath.Dir(d.Path) != s.guest.Layout.DisksDir()
 }
+
+// deviceWait is how long after the host's boot a missing block device counts as late rather than lost.
+const deviceWait = 5 * time.Minute
 
 // unmountedDisk describes a disk whose file system is not mounted yet, or returns "". Creating a
 // new image there would fill the wrong file system, and the mount would later hide the image.
@@ -44,6 +49,9 @@ func (s *Secondary) unmountedDisk() string {
 			return fmt.Sprintf("the storage of the replica of disk %s has failed: %v", d.Name, err)
 		} else if !errors.Is(err, os.ErrNotExist) || s.host.UnmountedMountPoint == nil {
 			continue
+		}
+		if disk.IsHostDevice(d.Path) && time.Duration(guard.BoottimeNS()) < deviceWait {
+			return fmt.Sprintf("disk %s: the device %s has not appeared yet", d.Name, d.Path)
 		}
 		if problem := s.host.Pools.ProblemAt(context.Background(), d.Path); problem != "" {
 			return fmt.Sprintf("disk %s: %s", d.Name, problem)
@@ -74,7 +82,7 @@ func (s *Secondary) openWhenMounted(ctx context.Context) {
 func (s *Secondary) newImagesNextTo(moved []records.RelocatedDisk) (images []records.RelocatedDisk) {
 	for _, d := range moved {
 		dir := filepath.Dir(d.Path)
-		if info, err := os.Stat(dir); err != nil || !info.IsDir() || !s.isExternal(d) {
+		if info, err := os.Stat(dir); err != nil || !info.IsDir() || !s.isExternal(d) || disk.IsHostDevice(d.Path) {
 			continue
 		}
 		path := vm.UnusedDiskPath(dir, s.guest.Name()+"-"+d.Name, vm.FormatRaw)
@@ -135,7 +143,9 @@ func (s *Secondary) removeRelocated(place records.LocalState) (err error) {
 		err = errors.Join(err, checkpoint.DiscardUndoLogs(d.Path), disk.Remove(d.Path))
 	}
 	for _, path := range place.Unused {
-		err = errors.Join(err, disk.Remove(path))
+		if place.DeletesShared || !s.host.Pools.IsShared(s.host.Pools.Of(path)) { // the owner may be using a shared volume
+			err = errors.Join(err, disk.Remove(path))
+		}
 	}
 	return err
 }

@@ -24,6 +24,7 @@ func (h *SecondaryService) Handlers() map[string]transport.ConnHandler {
 		records.PurposePostCopy:     h.servePostCopy,
 		records.PurposePages:        h.servePages,
 		records.PurposeReplicaCheck: h.serveReplicaCheck,
+		records.PurposeRelease:      h.serveRelease,
 	}
 }
 
@@ -67,6 +68,9 @@ func (h *SecondaryService) streamHandler(serve func(*checkpoint.Replica, context
 			info, err := replica.PrepareDiskHandshake()
 			return records.OpenReplicaResponse{Replica: info.Replica, Holds: info.SupportsHold, Holes: info.SupportsHoles, Ledger: info.Ledger}, err
 		})
+		if err == nil && hello.Purpose == records.PurposeDisks && len(request.Disks) == 0 {
+			return
+		}
 		if err == nil && !request.Grow {
 			err = serve(replica, ctx, conn)
 		}

@@ -14,6 +14,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
+	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 )
 
@@ -25,6 +26,7 @@ type standbyQEMU struct {
 	startedAt time.Time
 	hardware  string                 // hash of the spec it was started with
 	files     map[string]os.FileInfo // memory image, disks and QEMU binary at the time of the start
+	sizes     map[string]int64       // their sizes, which stat does not report for a block device
 	cds       []string               // CD images in its drives
 	incoming  *incomingMigration     // the post-copy migration it waits for; nil if it waits for a failover
 }
@@ -144,7 +146,7 @@ func (s *Secondary) standbyRAM(ctx context.Context) (ram, reason string) {
 		return "", "the replica does not answer: " + err.Error()
 	case !status.Resumable && status.IncomingRAMPath == "":
 		return "", "the replica has no checkpoint yet"
-	case len(now.LocalState().Disks) != len(now.Record().Spec.Disks):
+	case len(now.LocalState().Disks) != len(now.Record().Spec.LocalDisks()):
 		return "", "the guest's disks differ from those of its replica"
 	case now.MissingHostPrerequisites() != "":
 		return "", now.MissingHostPrerequisites()
@@ -170,7 +172,7 @@ func (s *Secondary) startStandby(ctx context.Context, ram string) error {
 	// Remember the QEMU binary along with the disks and the memory image, so that a QEMU upgrade
 	// restarts the standby. Only the installed QEMU is tested for whether it can load the guest's
 	// state.
-	w, err := newStandbyQEMU(request.Spec, append(vm.DiskPaths(request.Spec, request.Layout, true), ram, s.host.Runner.Host.QEMU))
+	w, err := newStandbyQEMU(request.Spec, append(vm.DiskPaths(vm.Spec{Disks: request.Spec.LocalDisks()}, request.Layout, true), ram, s.host.Runner.Host.QEMU))
 	if err != nil {
 		return err
 	}
@@ -190,13 +192,13 @@ func (s *Secondary) startStandby(ctx context.Context, ram string) error {
 // newStandbyQEMU returns a standbyQEMU that has no process yet. It notes the inodes and sizes of
 // files before QEMU opens them, so that a later replacement is detected.
 func newStandbyQEMU(spec vm.Spec, files []string) (*standbyQEMU, error) {
-	w := &standbyQEMU{startedAt: time.Now(), hardware: string(records.HardwareHash(spec)), files: map[string]os.FileInfo{}}
+	w := &standbyQEMU{startedAt: time.Now(), hardware: string(records.HardwareHash(spec)), files: map[string]os.FileInfo{}, sizes: map[string]int64{}}
 	for _, path := range files {
 		info, err := os.Stat(path)
 		if err != nil {
 			return nil, err
 		}
-		w.files[path] = info
+		w.files[path], w.sizes[path] = info, disk.VirtualSize(path, vm.FormatRaw)
 	}
 	return w, nil
 }
@@ -221,7 +223,7 @@ func (w *standbyQEMU) mismatch(spec vm.Spec, ram string) string {
 	}
 	for path, was := range w.files {
 		now, err := os.Stat(path)
-		if err != nil || !os.SameFile(was, now) || was.Size() != now.Size() {
+		if err != nil || !os.SameFile(was, now) || w.sizes[path] != disk.VirtualSize(path, vm.FormatRaw) {
 			return fmt.Sprintf("the file %s was replaced", path)
 		}
 	}

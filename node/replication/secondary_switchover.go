@@ -8,6 +8,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
+	"vmctl/vm/disk"
 )
 
 // After a switchover, the former owner's disks are identical to those that the new owner started
@@ -31,11 +32,10 @@ func (s *Secondary) switchoverMoment(place records.LocalState, request records.O
 	return place.Left
 }
 
-// isUsableAsReplica reports whether the guest's disk d is a regular raw file with the path and size
+// isUsableAsReplica reports whether the guest's disk d is a raw file or device with the path and size
 // that its replica would have.
 func (s *Secondary) isUsableAsReplica(d records.DiskSize, replica bool) bool {
-	info, err := os.Lstat(s.replicaImage(d.Name))
-	if err != nil || !info.Mode().IsRegular() || info.Size() != d.Size {
+	if size, ok := imageSize(s.replicaImage(d.Name)); !ok || size != d.Size {
 		return false
 	}
 	for _, specDisk := range s.guest.Spec().Disks {
@@ -61,4 +61,13 @@ func (s *Secondary) markSwitchoverDisksConsistent(place records.LocalState, repl
 		return fmt.Errorf("turn the disks that the guest left here into a replica: %w", err)
 	}
 	return s.guest.UpdateLocalState(func(p *records.LocalState) { p.Left = nil })
+}
+
+// imageSize returns the size of a regular file or a block device. ok is false for anything else.
+func imageSize(path string) (size int64, ok bool) {
+	if info, err := os.Lstat(path); err != nil || !info.Mode().IsRegular() && !disk.IsDevice(path) {
+		return 0, false
+	}
+	size, err := disk.RawSize(path)
+	return size, err == nil
 }

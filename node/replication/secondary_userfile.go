@@ -108,6 +108,13 @@ func (s *Secondary) replicaUserFiles(place records.LocalState, request records.O
 	files := slices.Clone(place.UserFiles)
 	for i := range files {
 		f := &files[i]
+		if size, _ := disk.RawSize(f.Path); disk.IsHostDevice(f.Path) && !slices.Contains(request.Disks, records.DiskSize{Name: f.Name, Size: size}) {
+			if !f.Outdated {
+				s.warn("disk-displaced", fmt.Sprintf("the replica of disk %s of %s is a file, because %s is missing or has another size than the disk", f.Name, s.guest.Name(), f.Path))
+			}
+			f.Outdated, f.Fingerprint = true, ""
+			continue
+		}
 		if f.Outdated {
 			f.Outdated = f.Format != vm.FormatRaw || place.HasDisks() || !f.IsSafeToOverwrite()
 			continue
@@ -132,6 +139,9 @@ func (s *Secondary) replicaUserFiles(place records.LocalState, request records.O
 // copying it. It reports whether the file may be overwritten.
 func (s *Secondary) retainDiverged(f records.UserSuppliedDiskFile, epoch uint64) (bool, error) {
 	target, preserved := disk.FollowSymlinks(f.Path), s.divergedPath(f, epoch)
+	if disk.IsHostDevice(target) {
+		return false, nil
+	}
 	if disk.IsMissing(preserved) {
 		if disk.IsMissing(target) {
 			return true, nil

@@ -35,7 +35,7 @@ func (s *Primary) ClearSwitchoverRecord() error {
 
 // FsyncDisks fsyncs the guest's disk files. They must be durable before a switchover is recorded.
 func (s *Primary) FsyncDisks() (err error) {
-	for _, d := range s.guest.Spec().Disks {
+	for _, d := range s.guest.Spec().LocalDisks() {
 		file, openErr := os.Open(s.guest.DiskFile(d).Path)
 		if openErr != nil {
 			err = errors.Join(err, openErr)

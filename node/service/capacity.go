@@ -119,6 +119,9 @@ func (c *GuestCommands) checkClusterConstraints(verb string, spec vm.Spec, befor
 			return api.Errorf(api.Conflict, "%s %s: %v", verb, spec.Name, err).WithHint("Until then the guest can run without protection.")
 		}
 	}
+	if mismatch := c.sharedDiskMismatch(spec); mismatch != "" && spec.Protection.Level != vm.ProtectNone {
+		return api.Errorf(api.Conflict, "%s %s: %s", verb, spec.Name, mismatch).WithHint("Map the same storage on both hosts with `vmctl pool add --shared`.")
+	}
 	after := spec.Recovery.After
 	if before == nil || !slices.Equal(before.Recovery.After, after) {
 		known := map[string][]string{}

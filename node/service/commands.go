@@ -47,7 +47,9 @@ type GuestCommands struct {
 	Planner      *guest.StartPlanner
 	Guests       *guest.Manager
 	Pools        *pool.Manager
-	Uplinks      *cluster.UplinkMonitor
+	// HasFenceDevice is set if this node can power off its peer.
+	HasFenceDevice bool
+	Uplinks        *cluster.UplinkMonitor
 
 	// Cluster reports the cluster's members.
 	Cluster interface {

@@ -29,6 +29,8 @@ func (c *GuestCommands) Create(ctx context.Context, spec vm.Spec, skipAdmission 
 type createOptions struct {
 	fresh bool // the guest is not a clone or restore, so vmctl may choose its CPU and I/O settings
 	force bool
+
+	withVolumes func(vm.Spec) vm.Spec // names the disks in shared pools; may be nil
 }
 
 // complete applies defaults to a spec and validates it. It also returns warnings about those
@@ -36,6 +38,9 @@ type createOptions struct {
 func (opts createOptions) complete(requested vm.Spec, host vm.Host) (spec vm.Spec, warnings []string, err error) {
 	if spec = requested.WithDefaults(host); opts.fresh {
 		spec = spec.WithPhysBitsAndHyperV(host).WithMultiqueueAndVhost(requested, host)
+	}
+	if opts.withVolumes != nil {
+		spec = opts.withVolumes(spec)
 	}
 	if err := spec.Validate(host); err != nil {
 		return spec, nil, err
@@ -80,6 +85,7 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	if !opts.fresh {
 		spec, poolNotes = c.dropUnknownPools(spec)
 	}
+	opts.withVolumes = c.withVolumes
 	spec, notes, err := opts.complete(spec, host)
 	if err != nil {
 		return api.VM{}, err
@@ -122,6 +128,9 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	if err != nil {
 		return api.VM{}, specError(err)
 	}
+	for i, d := range spec.Disks {
+		spec.Disks[i] = c.withRoundedSize(d, images[d.Name].Size)
+	}
 	if err := c.CheckUserDiskPaths("create "+spec.Name, spec.Disks...); err != nil {
 		return api.VM{}, err
 	}
@@ -142,16 +151,16 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 		return api.VM{}, err
 	}
 	g := c.Guests.NewGuestAtEpoch(spec, epoch, pooled...)
-	reserved, unreserve := c.reserveNewDisks(spec, images, g.DiskLayout())
+	reserved, unreserve := c.reserveNewDisks(spec, images, creationLayout(g))
 	defer unreserve()
 	if short := c.Space.OvercommittedBytes(); short > 0 && reserved > 0 && !force { // space was reserved for another guest meanwhile
 		return api.VM{}, api.Errorf(api.Unsafe, "create %s: its disks need %v immediately, but node %s has reserved its free space for incoming migrations and is short by %v",
 			spec.Name, vm.Size(reserved), c.Node, vm.Size(short)).WithHint("Try again when those migrations have finished.")
 	}
 	files := append(c.Guests.UsedDiskPaths(""), c.Provisioning.DiskPaths()...)
-	endProvisioning := c.Provisioning.Track(spec, vm.DiskPaths(spec, g.DiskLayout(), false))
+	endProvisioning := c.Provisioning.Track(spec, vm.DiskPaths(spec, creationLayout(g), false))
 	release() // do not block the admission of other guests: creating the disks may take hours
-	err = vm.CreateGuestFiles(ctx, spec, g.DiskLayout(), c.Host, images, files, fill)
+	err = vm.CreateGuestFiles(ctx, spec, creationLayout(g), c.Host, images, files, fill)
 	release = c.LockAdmission()
 	endProvisioning()
 	if err != nil {

@@ -118,7 +118,7 @@ func replicaUsage(g *guest.Guest, local records.LocalState) (bytes int64) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), reservationStatTimeout)
 	defer cancel()
-	for _, d := range g.Spec().Disks {
+	for _, d := range g.Spec().LocalDisks() {
 		path := g.DiskFile(d).Path
 		used, _ := disk.WithinDeadline(ctx, path, func() (int64, error) { return disk.AllocatedBytes(path) }) // 0 if the file does not exist yet
 		bytes += used

@@ -65,7 +65,7 @@ func (d *DiskMover) execute(ctx context.Context, g *guest.Guest, status api.Disk
 		progress(copyingStatus(status, done, total, time.Since(began)))
 	}
 	relocation.OnDowntime = func(pause time.Duration) { status.PauseMS = float64(pause.Microseconds()) / 1000 }
-	if m := g.State().Machine(); m != nil {
+	if m := g.State().Machine(); m != nil && relocation.NewSpec == nil {
 		err = g.Primary.Relocator.RelocateLive(ctx, m, relocation)
 	} else {
 		err = g.Primary.Relocator.RelocateOffline(ctx, relocation)
@@ -137,9 +137,12 @@ func (d *DiskMover) plan(ctx context.Context, g *guest.Guest, diskName string, o
 	diskSpec := spec.Disks[relocation.Disk]
 	from := g.DiskFile(diskSpec)
 	format := options.Format
-	if format == "" {
-		format = from.Format
+	if c.Pools.HoldsOnlyRaw(options.Pool) {
+		if format = cmp.Or(format, vm.FormatRaw); format != vm.FormatRaw {
+			return status, relocation, api.Errorf(api.Usage, "move disk %s of %s: the disks of pool %s have the format raw", diskName, spec.Name, options.Pool)
+		}
 	}
+	format = cmp.Or(format, from.Format)
 	if format != vm.FormatRaw && format != vm.FormatQcow2 {
 		return status, relocation, api.Errorf(api.Usage, "move disk %s of %s: there is no disk format %q: use raw or qcow2", diskName, spec.Name, format)
 	}
@@ -163,6 +166,14 @@ func (d *DiskMover) plan(ctx context.Context, g *guest.Guest, diskName string, o
 	}
 	if relocation.To.Path == diskSpec.Path { // the spec names this path for the user's own file, so avoid it even though that file is gone
 		relocation.To.Path = vm.UnusedDiskPath(dir, file+"-moved", format)
+	}
+	if diskSpec.IsShared() || c.Pools.IsShared(options.Pool) {
+		if relocation.NewSpec, err = c.planSharedMove(ctx, g, relocation.Disk, options.Pool, format); err != nil {
+			return status, relocation, err
+		}
+		if relocation.NewSpec.IsShared() {
+			relocation.To = g.DiskFile(*relocation.NewSpec)
+		}
 	}
 	status.To = relocation.To.Path
 	err = d.admit(ctx, g, &status, &relocation, options.Force)
@@ -209,6 +220,9 @@ func (d *DiskMover) destination(ctx context.Context, g *guest.Guest, diskName st
 		dir, err = d.directory(g, options.Directory)
 	case options.Directory != "":
 		err = errors.New("give a pool or a directory, not both")
+	case options.Replica:
+		dir, err := d.Commands.Pools.ReplicaDir(ctx, options.Pool)
+		return cmp.Or(dir, g.Layout.DisksDir()), err
 	default:
 		dir, err := d.Commands.Pools.Dir(ctx, options.Pool)
 		return cmp.Or(dir, g.Layout.DisksDir()), err
@@ -248,7 +262,7 @@ func (d *DiskMover) directory(g *guest.Guest, dir string) (string, error) {
 func sameDirectory(a, b string) bool {
 	one, err := os.Stat(a)
 	other, failed := os.Stat(b)
-	return err == nil && failed == nil && os.SameFile(one, other)
+	return a == b || err == nil && failed == nil && os.SameFile(one, other)
 }
 
 // refuseIfDisksBusy cancels a background relocation, and returns an error if another operation is

@@ -77,6 +77,9 @@ func (o FailoverPredictor) predict(v api.VM, decided ha.VoterLossPrediction, sta
 	default:
 		out.Fate, out.Seconds = "resumes", status.Cluster.TakeoverSeconds
 	}
+	if fencing := describeStorageFencing(g, v.Owner); fencing != "" && out.Fate != string(ha.StaysDown) {
+		out.Fate, out.Reason = "boots", out.Reason+"; "+fencing
+	}
 	if local, _ := c.Uplinks.States(); local.FirstLost(g.Spec().Bridges()) != "" {
 		bridge := local.FirstLost(g.Spec().Bridges())
 		out.Reason += "; but it would be unreachable, because " + cluster.UplinkText(bridge, local[bridge])

@@ -86,6 +86,8 @@ func (o FailoverPredictor) withoutDisk(g *guest.Guest, v api.VM) (fate, reason s
 		return api.FatePauses, "it " + unprotectedReason(v, "")
 	case g.Spec().Recovery.Action == vm.RecoverLeaveStopped:
 		return string(ha.StaysDown), "its recovery action is leave"
+	case g.Spec().HasSharedDisks():
+		return "boots", fmt.Sprintf("it would restart on %s if that node still has the shared storage, and otherwise pause until the storage is back; %s", peer, describeStorageFencing(g, v.Owner))
 	case covered == vm.ProtectRestart || g.Spec().Recovery.Action == vm.RecoverRestart:
 		return "boots", "it would fail over to its replica on " + peer
 	}

@@ -32,6 +32,14 @@ func (h *GuestHardwareEditor) AddDisk(ctx context.Context, guestName string, d v
 		if spec.HasHotplug() && (d.Bus == vm.BusVirtio || d.Bus == "" && (spec.OS != vm.OSWindows || g.IsRunning())) {
 			d.Bus, d.Removable = vm.BusVirtio, true
 		}
+		var source disk.Image
+		if d.Image != "" && h.Commands.withRoundedSize(d, 1) != d {
+			source, _ = disk.InspectImage(ctx, disk.QEMUImg{Path: h.Commands.Host.QEMUImg}, d.Image) // createDiskFile reports any error
+		}
+		d = h.Commands.withVolume(spec.Name, h.Commands.withRoundedSize(d, source.Size))
+		if g.IsRunning() && disk.IsRBD(g.DiskFile(d).Path) && !g.Layout.CanOpenRBD() {
+			return SpecChange{}, api.Errorf(api.Conflict, "add a disk to %s: its QEMU has no access to Ceph, so it can get its first RBD disk only while it is stopped", spec.Name)
+		}
 		return SpecChange{Spec: vm.EditDisks(spec, -1, d), WithDiskFileChanges: func(spec vm.Spec, change func() error) ([]string, error) {
 			d := spec.Disks[len(spec.Disks)-1]
 			warnings, err := h.createDiskFile(ctx, g, d, skipAdmission)
@@ -79,7 +87,11 @@ func (h *GuestHardwareEditor) createDiskFile(ctx context.Context, g *guest.Guest
 	if len(pooled) > 0 {
 		inPool = vm.DiskFile{Path: pooled[0].Path, Format: pooled[0].Format}
 	}
-	if err := g.UpdateLocalState(func(p *records.LocalState) { p.SetDiskFile(d.Name, inPool) }); err != nil {
+	if err := g.UpdateLocalState(func(p *records.LocalState) {
+		if p.SetDiskFile(d.Name, inPool); d.IsShared() {
+			p.WriterBoot = vm.HostBootID()
+		}
+	}); err != nil {
 		return nil, err
 	}
 	file, used := g.DiskFile(d), c.Guests.UsedDiskPaths("")
@@ -127,6 +139,11 @@ func (h *GuestHardwareEditor) RemoveDisk(ctx context.Context, guestName, diskNam
 		d := spec.Disks[i]
 		file := g.DiskFile(d)
 		return SpecChange{Spec: vm.EditDisks(spec, i), WithDiskFileChanges: func(_ vm.Spec, change func() error) ([]string, error) {
+			if d.IsShared() && !g.IsRunning() {
+				if err := h.Commands.reserveSharedDisks(ctx, g, "remove a disk of"); err != nil {
+					return nil, err
+				}
+			}
 			if err := change(); err != nil {
 				return nil, err
 			}

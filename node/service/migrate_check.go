@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -48,6 +49,14 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	if missing := peerInfo.Lacks[j.guest.ID]; missing != "" {
 		problems = append(problems, fmt.Sprintf("node %s is missing prerequisites: %s", j.status.To, missing))
 	}
+	if spec := j.guest.Spec(); spec.HasSharedDisks() {
+		if options.Protect {
+			problems = append(problems, "--protect means protection resume, which shared disks rule out")
+		}
+		if problem := cmp.Or(c.sharedDiskMismatch(spec), now.DiskHealth().SharedLost); problem != "" {
+			problems = append(problems, problem)
+		}
+	}
 	if err := c.CheckKeepsUplinks(j.guest); err != nil && options.Force {
 		warnings = append(warnings, err.Error())
 	} else if err != nil {
@@ -59,7 +68,7 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	if _, diverged := c.Peer.DivergedDisks(j.guest.ID); !options.Force && !j.draining {
 		problems = append(problems, divergedAtRisk(name, j.status.To, diverged)...)
 	}
-	if j.guest.Spec().Protection.Level != vm.ProtectNone && j.guest.Ledger().NeedsReplicaVerification() {
+	if j.guest.Spec().Protection.Level != vm.ProtectNone && len(j.guest.Spec().LocalDisks()) > 0 && j.guest.Ledger().NeedsReplicaVerification() {
 		warnings = append(warnings, fmt.Sprintf("the replica of %s has not been verified since the last crash; if its image on node %s may have been modified or damaged, run `vmctl vm verify %s` before a migration", name, j.status.To, name))
 	}
 	if now.IsRunning() {
@@ -123,7 +132,7 @@ func (j *migrationJob) checkDiskSpace(ctx context.Context) string {
 		return ""
 	}
 	needed, spaces := map[string]int64{}, map[string]admission.FreeDiskSpace{}
-	for _, d := range j.guest.Spec().Disks {
+	for _, d := range j.guest.Spec().LocalDisks() {
 		info, err := j.guest.InspectDisk(ctx, d)
 		if err != nil {
 			return err.Error()

@@ -108,7 +108,7 @@ func (m *Migrator) resumeAfterMigration(g *guest.Guest, migration *records.Migra
 
 // flushDisks syncs the guest's disk files to stable storage.
 func flushDisks(g *guest.Guest) (err error) {
-	for _, d := range g.Spec().Disks {
+	for _, d := range g.Spec().LocalDisks() {
 		file, failed := os.Open(g.DiskFile(d).Path)
 		if failed == nil {
 			failed = errors.Join(file.Sync(), file.Close())

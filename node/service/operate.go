@@ -273,12 +273,16 @@ func (c *GuestCommands) Promote(ctx context.Context, guestName string, confirmPe
 		return api.VM{}, api.Errorf(api.Conflict, "promote %s: node %s has no replica of its disks", g.Name(), c.Node).
 			WithHint("Bring node %s back, or restore a backup with `vmctl backup restore`.", now.Owner())
 	}
-	err = g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
-		return ha.Promote{ID: id, Guest: guest, ConfirmPeerOff: confirmPeerOff, AcceptOutdated: confirmPeerOff}
-	})
+	now := g.State()
+	if awaitsFence := now.PendingFailover() != nil && now.HasLease() && g.Spec().HasSharedDisks(); !awaitsFence || !confirmPeerOff || c.Core.IsPeerReachable() {
+		err = g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
+			return ha.Promote{ID: id, Guest: guest, ConfirmPeerOff: confirmPeerOff, AcceptOutdated: confirmPeerOff}
+		})
+	}
 	if err != nil {
 		return api.VM{}, promoteError(g.Name(), confirmPeerOff, c.Members.ReplaceWitnessIDsWithNames(api.AsError(err).Message), err)
 	}
+	g.Secondary.ConfirmFormerOwnerOff(g.State().Epoch())
 	guestName = g.Name()
 	c.Planner.Submit(scheduler.UserRequestedStart{ID: ha.GuestID(g.ID)}) // promotion implies that the guest should run
 	c.Journal.Record(events.Warning, "promoted-by-hand", guestName, fmt.Sprintf("a user promoted %s manually and confirmed that the peer is off", guestName))

@@ -46,7 +46,7 @@ func (c *GuestCommands) refreshPeerInfo(ctx context.Context) bool {
 func ViewPools(node string, statuses pool.Statuses) []api.Pool {
 	list := []api.Pool{}
 	for _, s := range statuses {
-		list = append(list, api.Pool{Name: s.Name, Node: node, Location: s.Location, Default: s.Default, FreeBytes: s.Free, TotalBytes: s.Total, Problem: s.Problem})
+		list = append(list, api.Pool{Name: s.Name, Node: node, Location: s.Location, Shared: s.Shared, Default: s.Default, FreeBytes: s.Free, TotalBytes: s.Total, Problem: s.Problem})
 	}
 	return list
 }
@@ -54,17 +54,17 @@ func ViewPools(node string, statuses pool.Statuses) []api.Pool {
 // AddPool maps a pool on this node.
 func (s PoolService) AddPool(ctx context.Context, options api.PoolOptions) (api.Pool, error) {
 	c := s.Commands
-	add := c.Pools.Add
-	if options.Replace {
-		add = c.Pools.Replace
+	warnings, err := c.checkSharedPoolAddable(ctx, options)
+	if err != nil {
+		return api.Pool{}, err
 	}
-	if err := add(ctx, options.Name, options.Location, options.Default); err != nil {
+	if err := c.Pools.Add(ctx, options.Name, options.Location, pool.Options{Default: options.Default, Shared: options.Shared, Replace: options.Replace}); err != nil {
 		return api.Pool{}, err
 	}
 	status, _ := c.Pools.Refresh(context.WithoutCancel(ctx)).Find(options.Name)
 	c.Journal.Record(events.Info, "pool-added", "", fmt.Sprintf("pool %s is %s on this node", status.Name, status.Location))
 	view := ViewPools(c.Node, pool.Statuses{status})[0]
-	if status.Problem != "" {
+	if view.Warnings = warnings; status.Problem != "" {
 		view.Warnings = append(view.Warnings, "the pool is unavailable: "+status.Problem+". If its storage is new, add it with --replace")
 	}
 	if status.InMemory {
@@ -73,7 +73,11 @@ func (s PoolService) AddPool(ctx context.Context, options api.PoolOptions) (api.
 	if c.refreshPeerInfo(ctx) {
 		info, _ := c.RecordSyncer.PeerInfo()
 		peer := c.Members.PeerName()
-		if other, mapped := info.Pools.Find(status.Name); !mapped {
+		if other, mapped := info.Pools.Find(status.Name); status.Shared {
+			if mismatch := c.sharedPoolMismatch(status.Name); mismatch != "" {
+				view.Warnings = append(view.Warnings, mismatch+": until both nodes map the same storage, its guests cannot migrate or fail over")
+			}
+		} else if !mapped {
 			view.Warnings = append(view.Warnings, fmt.Sprintf("node %s has no pool %s yet: add it there too, or give protected disks a replica-pool", peer, status.Name))
 		} else if common := pool.CommonStorage(status, other); common != "" {
 			view.Warnings = append(view.Warnings, fmt.Sprintf("both nodes have this pool on %s: give protected disks another replica-pool, or one failure takes both copies", common))
@@ -113,6 +117,9 @@ func (s PoolService) RemovePool(ctx context.Context, name string) error {
 func externalFiles(g *guest.Guest) []string {
 	local := g.State().LocalState()
 	paths := slices.Clone(local.Unused)
+	if g.IsOwner() || g.Spec().Protection.Level != vm.ProtectNone {
+		paths = append(paths, vm.DiskPaths(vm.Spec{Disks: g.Spec().SharedDisks()}, g.DiskLayout(), false)...)
+	}
 	for _, d := range local.Moved {
 		paths = append(paths, d.Path)
 	}
@@ -162,7 +169,7 @@ func (c *GuestCommands) viewDisks(g *guest.Guest) []api.DiskFile {
 	files := diskFiles(g)
 	for i := range files {
 		f := &files[i]
-		if f.Pool = c.Pools.Of(f.Path); g.Spec().Protection.Level != vm.ProtectNone {
+		if f.Pool = c.Pools.Of(f.Path); g.Spec().Protection.Level != vm.ProtectNone && !f.Shared {
 			f.ReplicaPool = c.replicaPool(g, f.Name)
 		}
 		if f.Pool != "" && f.ReplicaPool != "" {

@@ -10,9 +10,11 @@ import (
 
 	"vmctl/node/admission"
 	"vmctl/node/api"
+	"vmctl/node/guest"
 	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/vm"
+	"vmctl/vm/disk"
 )
 
 // poolOfNewDisk returns the pool in which this host creates a disk.
@@ -31,12 +33,42 @@ func (c *GuestCommands) placeNewDisks(ctx context.Context, guest vm.Spec, disks 
 		if err != nil {
 			return nil, err
 		}
-		if dir != "" {
+		if dir != "" && !d.IsShared() {
 			file := pool.NewFile(dir, guest, d.Name, d.Format)
 			placed = append(placed, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: file.Format})
 		}
 	}
 	return placed, nil
+}
+
+// RoundedSize rounds the size of a disk up to whole extents of the LVM pools that hold it and its replica.
+func (c *GuestCommands) RoundedSize(size int64, localPool, peerPool string) int64 {
+	info, _ := c.RecordSyncer.PeerInfo()
+	here, _ := c.Pools.Statuses().Find(localPool)
+	there, _ := info.Pools.FindForReplica(peerPool)
+	if extent := max(here.Granularity, there.Granularity); extent > 0 {
+		return (size + extent - 1) / extent * extent
+	}
+	return size
+}
+
+// withRoundedSize applies RoundedSize to a new disk, whose source image has imageSize bytes.
+func (c *GuestCommands) withRoundedSize(d vm.Disk, imageSize int64) vm.Disk {
+	size, name := cmp.Or(int64(d.Size), imageSize), c.poolOfNewDisk(d)
+	if rounded := c.RoundedSize(size, name, d.PoolForCopy(name)); rounded != size && d.Path == "" {
+		d.Size = vm.Size(rounded)
+	}
+	return d
+}
+
+// creationLayout returns the layout in which a new guest's files are created. It lists the shared disks as
+// relocated, so that they are deleted if the creation fails.
+func creationLayout(g *guest.Guest) vm.Layout {
+	layout := g.DiskLayout()
+	for _, d := range g.Spec().SharedDisks() {
+		layout.Relocated[d.Name] = g.DiskFile(d)
+	}
+	return layout
 }
 
 // dropUnknownPools clears the pools that the hosts do not have from the spec of a restored or cloned
@@ -50,9 +82,15 @@ func (c *GuestCommands) dropUnknownPools(spec vm.Spec) (_ vm.Spec, warnings []st
 			warnings = append(warnings, fmt.Sprintf("node %s has no pool %s, so disk %s is in pool %s", c.Node, d.Pool, d.Name, c.Pools.OrDefault("")))
 			d.Pool = ""
 		}
-		if name := d.PoolForCopy(c.poolOfNewDisk(*d)); name != "" && len(info.Pools) > 0 {
-			if _, mapped := info.Pools.Find(name); !mapped {
-				fallback, _ := info.Pools.Find("")
+		if name := c.poolOfNewDisk(*d); c.Pools.HoldsOnlyRaw(name) && d.Format != vm.FormatRaw || c.Pools.IsShared(name) && spec.Protection.ResumesOnFailover() {
+			warnings = append(warnings, fmt.Sprintf("pool %s does not allow the format or the protection of disk %s, so it is in pool %s", name, d.Name, vm.LocalPool))
+			d.Pool = vm.LocalPool
+		}
+		if c.Pools.IsShared(c.poolOfNewDisk(*d)) {
+			d.ReplicaPool = ""
+		} else if name := d.PoolForCopy(c.poolOfNewDisk(*d)); name != "" && len(info.Pools) > 0 {
+			if status, mapped := info.Pools.Find(name); !mapped || status.Shared {
+				fallback, _ := info.Pools.FindForReplica("")
 				warnings = append(warnings, fmt.Sprintf("node %s has no pool %s, so a replica of disk %s goes to pool %s", c.Members.PeerName(), name, d.Name, fallback.Name))
 				d.ReplicaPool = fallback.Name
 			}
@@ -66,13 +104,15 @@ func (c *GuestCommands) dropUnknownPools(spec vm.Spec) (_ vm.Spec, warnings []st
 func (c *GuestCommands) peerSpace(name string) (space admission.FreeDiskSpace, poolName string, err error) {
 	peer := c.Members.PeerName()
 	info, _ := c.RecordSyncer.PeerInfo()
-	status, mapped := info.Pools.Find(name)
+	status, mapped := info.Pools.FindForReplica(name)
 	switch {
 	case status.Name == vm.LocalPool || !mapped && (name == "" || name == vm.LocalPool): // an older agent has only its state directory
 		return admission.FreeDiskSpace{Node: peer, Free: info.Room}, vm.LocalPool, nil
 	case !mapped:
 		return space, name, api.Errorf(api.NotFound, "node %s has no pool %q for its copy of the disk", peer, name).
 			WithHint("Add the pool there with `vmctl pool add`, or name one of its pools with replica-pool=.")
+	case status.Shared:
+		return space, name, api.Errorf(api.Usage, "pool %s is shared on node %s, so it holds no replicas", name, peer)
 	case status.Problem != "":
 		return space, name, api.Errorf(api.Conflict, "pool %s is unavailable on node %s: %s", status.Name, peer, status.Problem)
 	}
@@ -95,6 +135,11 @@ func (c *GuestCommands) localDemands(ctx context.Context, spec vm.Spec, images v
 		if err != nil {
 			return nil, err
 		}
+		for _, d := range groups[name].Disks {
+			if c.Pools.HoldsOnlyRaw(name) && d.Format != vm.FormatRaw || d.Preallocate && disk.IsVolume(filepath.Join(dir, d.Name)) {
+				return nil, api.Errorf(api.Usage, "disk %s: the disks of pool %s are raw and thin; leave out format and preallocate", d.Name, name)
+			}
+		}
 		dir = cmp.Or(dir, c.StateDir)
 		if err := images.CheckFileSizeLimit(groups[name], pool.ExistingFile(name, dir)); err != nil {
 			return nil, specError(err)
@@ -112,6 +157,7 @@ func (c *GuestCommands) localDemands(ctx context.Context, spec vm.Spec, images v
 // replicaDemands returns what the replicas of the new disks of a spec need in each of the peer's pools.
 func (c *GuestCommands) replicaDemands(spec vm.Spec, images vm.SourceImages) (needs []admission.DiskSpaceDemand, warnings []string, err error) {
 	spaces := map[string]admission.FreeDiskSpace{}
+	spec.Disks = spec.LocalDisks()
 	groups := groupDisks(spec, func(d vm.Disk) string {
 		space, name, failure := c.peerSpace(d.PoolForCopy(c.poolOfNewDisk(d)))
 		spaces[name], err = space, cmp.Or(err, failure)

@@ -44,6 +44,9 @@ func (c *GuestCommands) RemoveVM(ctx context.Context, guestName string, killIfRu
 	if err := c.stopForRemoval(ctx, g, killIfRunning); err != nil {
 		return report, err
 	}
+	if err := c.claimSharedDisksForRemoval(ctx, g, killIfRunning); err != nil {
+		return report, err
+	}
 	deleted, left := c.peerRemovalFiles(g)
 	err = g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.RemoveGuest{ID: id, Guest: guest} })
 	if err != nil && api.AsError(err).Code != api.NotFound { // NotFound means that an earlier attempt removed the lease record
@@ -73,7 +76,7 @@ func (c *GuestCommands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.Re
 	if !c.Core.IsPeerReachable() {
 		when = ", as soon as that node is back"
 	}
-	if now.Record().Spec.Protection.Level != vm.ProtectNone {
+	if spec := now.Record().Spec; spec.Protection.Level != vm.ProtectNone && len(spec.LocalDisks()) > 0 {
 		deleted = append(deleted, api.RemovedGuestFile{Node: peer.Name, What: "the replica" + when})
 	}
 	_, diverged := c.Peer.DivergedDisks(g.ID)

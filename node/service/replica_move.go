@@ -23,8 +23,10 @@ func (d *DiskMover) moveReplica(ctx context.Context, guestName, diskName string,
 	if err != nil {
 		return api.DiskMove{}, err
 	}
-	if _, err := findDisk("move", g.Spec(), diskName); err != nil {
+	if i, err := findDisk("move", g.Spec(), diskName); err != nil {
 		return api.DiskMove{}, err
+	} else if g.Spec().Disks[i].IsShared() {
+		return api.DiskMove{}, api.Errorf(api.Conflict, "move the replica of disk %s of %s: a shared disk has no replica", diskName, g.Name())
 	}
 	what := fmt.Sprintf("move the replica of disk %s of %s", diskName, g.Name())
 	if options.Format != "" && options.Format != vm.FormatRaw || options.Directory == api.OriginalFile {

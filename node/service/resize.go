@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"strings"
 
 	"vmctl/node/admission"
@@ -14,6 +15,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/vm"
+	"vmctl/vm/disk"
 )
 
 // ResizeDisk enlarges a guest's disk. size is either the new size, such as "20G", or an increment,
@@ -88,6 +90,17 @@ func (c *GuestCommands) resize(ctx context.Context, g *guest.Guest, diskName str
 			WithHint("Nothing was changed.")
 	case newSize == oldSize:
 		return nil, g.Primary.RecordDiskSize(i, newSize)
+	}
+	d := g.Spec().Disks[i]
+	if path := g.DiskFile(d).Path; !disk.IsHostDevice(path) {
+		newSize = c.RoundedSize(newSize, cmp.Or(c.Pools.Of(path), vm.LocalPool), cmp.Or(c.replicaPool(g, d.Name), vm.LocalPool))
+	} else if size, _ := disk.RawSize(path); size != newSize {
+		return nil, api.Errorf(api.Conflict, "resize disk %s of %s: the device %s has %v", diskName, g.Name(), path, vm.Size(size)).WithHint("First enlarge the device, and then give its exact size.")
+	}
+	if d.IsShared() && m == nil {
+		if err := c.reserveSharedDisks(ctx, g, "resize a disk of"); err != nil {
+			return nil, err
+		}
 	}
 	if warnings, err = c.admitGrowth(ctx, g, i, newSize-oldSize, force); err != nil {
 		return nil, err
@@ -174,8 +187,11 @@ func (c *GuestCommands) admitGrowth(ctx context.Context, g *guest.Guest, i int, 
 	if err != nil {
 		return nil, err
 	}
+	if disk.IsHostDevice(g.DiskFile(spec.Disks[i]).Path) { // the device has grown already
+		free = math.MaxInt64 / 4
+	}
 	spaces := []admission.FreeDiskSpace{{Node: c.Node, Free: free}}
-	if other, paired := c.Members.Peer(); paired && spec.Protection.Level != vm.ProtectNone {
+	if other, paired := c.Members.Peer(); paired && spec.Protection.Level != vm.ProtectNone && !spec.Disks[i].IsShared() {
 		if c.Core.IsPeerReachable() {
 			if err := c.RecordSyncer.SyncWith(ctx, c.Members.PartnerOf(g.ID)); err != nil {
 				c.Log.Info("cannot exchange the list of guests with the peer before a disk is enlarged", "error", err)

@@ -99,7 +99,7 @@ func unprotectedReason(v api.VM, peerDown string) string {
 		return fmt.Sprintf("cannot be judged, because its owner %s does not answer", v.Owner)
 	case v.State == api.StateUnknown && v.Reason != "":
 		return "cannot be judged: " + v.Reason
-	case v.State == string(vm.StateStopped) && v.Reason != "":
+	case (v.State == string(vm.StateStopped) || v.State == string(vm.StateIOError)) && v.Reason != "":
 		return "does not run: " + v.Reason
 	case v.Covered() == vm.ProtectRestart:
 		return "would be booted, not resumed: " + v.Replica.Trial.Why()

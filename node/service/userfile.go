@@ -71,7 +71,7 @@ func diskFiles(g *guest.Guest) (files []api.DiskFile) {
 		file := g.DiskFile(d)
 		user, _ := now.LocalState().UserSuppliedDiskFile(d.Name)
 		files = append(files, api.DiskFile{
-			Name: d.Name, Path: file.Path, Format: file.Format, Displaced: d.Path != "" && file.Path != d.Path, Returning: user.Outdated,
+			Name: d.Name, Path: file.Path, Format: file.Format, Displaced: d.Path != "" && file.Path != d.Path, Returning: user.Outdated, Shared: d.IsShared(),
 		})
 	}
 	return files
@@ -140,6 +140,10 @@ func (d *DiskMover) returnDisk(ctx context.Context, g *guest.Guest) error {
 	if err := g.UndoUserDiskFileRenames(); err != nil {
 		return err
 	}
+	if disk.IsHostDevice(diskSpec.Path) {
+		d.Commands.Journal.Record(events.Warning, "disk-displaced", g.Name(), fmt.Sprintf("disk %s of %s stays in %s; the device %s is outdated", diskSpec.Name, g.Name(), g.DiskFile(diskSpec).Path, diskSpec.Path))
+		return g.UpdateLocalState(func(p *records.LocalState) { p.ForgetUserSuppliedDiskFile(diskSpec.Name) })
+	}
 	if f, _ := now.LocalState().UserSuppliedDiskFile(diskSpec.Name); !f.IsSafeToOverwrite() && !disk.IsMissing(f.Path) {
 		d.Commands.Journal.Record(events.Warning, "disk-displaced", g.Name(), fmt.Sprintf(
 			"disk %s of %s stays in %s, because %s was changed while the guest did not use it; `vmctl vm disk move %s %s %s` returns the disk and keeps that file under another name",
@@ -201,6 +205,8 @@ func (d *DiskMover) checkReplaceable(g *guest.Guest, path string) error {
 	}
 	info, err := os.Stat(path)
 	switch {
+	case disk.IsHostDevice(path):
+		return fmt.Errorf("vmctl does not overwrite the device %s; copy the stopped guest's disk to it with `qemu-img convert -n`, and attach it again", path)
 	case errors.Is(err, os.ErrNotExist):
 		return nil
 	case err != nil:

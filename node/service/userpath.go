@@ -52,7 +52,7 @@ func (c *GuestCommands) CheckUserDiskPaths(operation string, added ...vm.Disk) e
 			continue // the caller reports a file that is already in use as a disk
 		}
 		const hint = "Use image= for a copy of it, or move the file to a directory of your own."
-		if c.CheckOutsideGuestDirs(operation, d.Path) != nil || disk.IsDownloadedImage(d.Path) {
+		if c.CheckOutsideGuestDirs(operation, d.Path) != nil || disk.IsDownloadedImage(d.Path) || disk.IsThinVolume(d.Path) {
 			return api.Errorf(api.Conflict, "%s: %s is in a directory whose files vmctl deletes", operation, d.Path).WithHint(hint)
 		}
 		for _, overlay := range all {

@@ -83,7 +83,11 @@ func (c *GuestCommands) viewMachine(ctx context.Context, g *guest.Guest, m *stat
 	if g.Spec().Display == vm.DisplayVNC {
 		v.VNCSocket = g.Layout.VNCSocket()
 	}
-	query(ctx, m, v)
+	if lost := g.State().DiskHealth().SharedLost; lost != "" { // QEMU's monitor may wait for the storage
+		v.State, v.Reason = string(vm.StateIOError), "it is paused until its shared storage is back: "+lost
+	} else {
+		query(ctx, m, v)
+	}
 	if v.Protection.Level != vm.ProtectNone {
 		c.viewProtection(g, m, v)
 	}
@@ -94,7 +98,7 @@ func (c *GuestCommands) viewProtection(g *guest.Guest, m *state.Machine, v *api.
 	peerInfo, _ := c.RecordSyncer.PeerInfo()
 	standby, now := peerInfo.Standbys[g.ID], g.State()
 	replica := viewReplica(now, c.Core.IsPeerReachable())
-	replica.Lacks = cmp.Or(peerInfo.Lacks[g.ID], c.peerUplinkLoss(g.Spec()))
+	replica.Lacks = cmp.Or(peerInfo.Lacks[g.ID], c.sharedDiskMismatch(g.Spec()), c.peerUplinkLoss(g.Spec()))
 	replica.Node, replica.Standby, replica.StandbyReason, replica.Fallback = other.Name, standby.State, standby.Reason, c.viewFallback(g)
 	if g.Spec().Protection.ResumesOnFailover() {
 		compat := now.QEMUCompatCheckResult()

@@ -125,5 +125,11 @@ func diskFailureNote(g *guest.Guest) string {
 	if failure := g.State().DiskHealth().Failure; failure != "" {
 		return "a disk has failed on this node: " + failure + "; see the alarm disk-failed"
 	}
+	if lost := g.State().DiskHealth().SharedLost; lost != "" {
+		return "this node has lost the shared storage: " + lost + "; see the alarm shared-storage-lost"
+	}
+	if now := g.State(); now.PendingFailover() != nil && now.Record().Spec.HasSharedDisks() {
+		return now.FailureReason()
+	}
 	return ""
 }

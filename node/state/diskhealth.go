@@ -16,6 +16,8 @@ import (
 type DiskHealth struct {
 	Failure string // why a disk counts as failed, or ""
 	Stalled bool   // a request has been hanging for a while, so the disk may be about to count as failed
+	// SharedLost says why this host counts as having lost the guest's shared storage, or is "".
+	SharedLost string
 }
 
 // DiskHealth returns the health of the running guest's disks.
@@ -53,7 +55,7 @@ func (g *Guest) RecoverFromDiskFailure(ctx context.Context) error {
 	_, err := disk.WithinDeadline(ctx, g.Layout.State, func() (struct{}, error) {
 		return struct{}{}, g.Ledger().Invalidate("a disk had failed: " + failure)
 	})
-	for _, d := range g.Spec().Disks {
+	for _, d := range g.Spec().LocalDisks() {
 		if dropErr := disk.DropPageCache(ctx, g.DiskFile(d).Path); !errors.Is(dropErr, os.ErrNotExist) { // the storage may have been replaced
 			err = errors.Join(err, dropErr)
 		}

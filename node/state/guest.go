@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"vmctl/ha"
+	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/snapshot/ledger"
 	"vmctl/store"
@@ -38,6 +39,7 @@ type NodeDeps struct {
 	Layout func(id string) vm.Layout
 	DB     *store.DB
 	Log    *slog.Logger
+	Pools  *pool.Manager
 	// OnRecordWritten is called after this node has changed a guest record, so that the change can
 	// be sent to the peer.
 	OnRecordWritten func()
@@ -124,7 +126,7 @@ func (g *Guest) Spec() vm.Spec {
 // DiskLayout returns the guest's layout, including the paths of relocated disks.
 func (g *Guest) DiskLayout() vm.Layout {
 	layout := g.Layout
-	layout.Relocated = g.State().local.DiskFiles()
+	layout.Relocated, layout.SharedPools = g.State().local.DiskFiles(), g.host.Pools.SharedDirs()
 	return layout
 }
 

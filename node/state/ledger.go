@@ -24,7 +24,7 @@ func (g *Guest) openLedger(local records.LocalState) *ledger.Ledger {
 
 // diskPath returns the image path of the named disk, which may not be in this node's spec yet.
 func (g *Guest) diskPath(name string) string {
-	for _, d := range g.Spec().Disks {
+	for _, d := range g.Spec().LocalDisks() {
 		if d.Name == name {
 			return g.DiskFile(d).Path
 		}
@@ -47,6 +47,9 @@ func (g *Guest) referencedFiles(name string) (data, backing []string) {
 // DiskFileChangeToken returns a string that changes whenever the disk's image, data file or backing
 // file changes. It returns "" if changes of one of these files cannot be detected.
 func (g *Guest) DiskFileChangeToken(d vm.Disk) string {
+	if d.IsShared() { // this host may have cached the attributes
+		return ""
+	}
 	data, backing := g.referencedFiles(d.Name)
 	var stamps []string
 	for _, path := range slices.Concat([]string{g.DiskFile(d).Path}, data, backing) {

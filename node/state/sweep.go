@@ -33,7 +33,7 @@ func (g *Guest) DeleteUnusedDiskFiles() (err error) {
 		if slices.Contains(restoreFiles, path) {
 			continue
 		}
-		if slices.Contains(used, path) {
+		if slices.Contains(used, path) || g.host.Pools.IsShared(g.host.Pools.Of(path)) && !st.IsOwner() { // only the owner's spec is certainly current
 			done = append(done, path)
 			continue
 		}

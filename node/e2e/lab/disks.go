@@ -72,7 +72,12 @@ func copyRelocatedDisks(ctx context.Context, h *Host, uuid, dir string) error {
 		if filepath.Dir(d.Path) == h.diskDir(uuid) {
 			continue
 		}
-		out, cmdErr := exec.CommandContext(ctx, "cp", "--sparse=always", d.Path, filepath.Join(dir, d.Name+"."+d.Format)).CombinedOutput()
+		target := filepath.Join(dir, d.Name+"."+d.Format)
+		command := exec.CommandContext(ctx, "cp", "--sparse=always", d.Path, target)
+		if strings.HasPrefix(d.Path, "rbd:") {
+			command = h.lab.CephCommand(ctx, nil, "rbd", "export", CephPool+"/"+filepath.Base(d.Path), target)
+		}
+		out, cmdErr := command.CombinedOutput()
 		if cmdErr != nil {
 			err = errors.Join(err, fmt.Errorf("copy disk %s of host %s: %w: %s", d.Name, h.Name, cmdErr, out))
 		}

@@ -101,6 +101,7 @@ func (h *Host) StartAgentNoWait() error {
 	}
 	path := h.binDir() + ":" + filepath.Dir(h.DefaultQEMUPath()) + ":" + os.Getenv("PATH")
 	agent.Env = append(os.Environ(), "PATH="+path, "VMCTL_JAIL_PATHS="+h.binDir()+":"+h.traceDir(), fmt.Sprint("VMCTL_JAIL=", !h.DisableQEMUSandbox))
+	agent.Env = append(agent.Env, "CEPH_CONF="+h.lab.cephConfig())
 	return h.StartCommandAsAgent(agent)
 }
 

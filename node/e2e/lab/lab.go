@@ -117,7 +117,7 @@ while [ $i -lt 100 ]; do
   i=$((i + 1))
 done
 for n in s a b w; do ip netns del "$1$n" 2>/dev/null; done
-for n in share fast-a fast-b a/s/guests b/s/guests a/s b/s w a/small b/small; do umount -l "$2/$n" 2>/dev/null; done
+for n in share share-a share-b fast-a fast-b a/s/guests b/s/guests a/s b/s w a/small b/small; do umount -l "$2/$n" 2>/dev/null; done
 for n in a b; do umount -l "/dev/shm/$1$n" 2>/dev/null; done
 for n in a b; do # hosts that are containers
   rmdir "/run/systemd/nspawn/propagate/$1$n" 2>/dev/null

@@ -30,7 +30,7 @@ export const t = {
   up: 'up', silent: 'unreachable', silentFor: time => `unreachable for ${time}`, shutDown: 'shut down', maintenance: 'in maintenance',
   servesPage: 'serves this page', wouldNotFit: 'too small for all guests', linkUp: 'leases', linkDown: 'no link',
   pathsUp: (up, all) => `${up} of ${all} paths up`,
-  hostFaults: { 'uplink-lost': 'uplink lost', 'disk-failed': 'disk failed', 'pool-unavailable': 'pool unavailable' },
+  hostFaults: { 'uplink-lost': 'uplink lost', 'disk-failed': 'disk failed', 'pool-unavailable': 'pool unavailable', 'shared-storage-lost': 'shared storage lost' },
   size: (cpus, memory) => `${count(cpus, 'CPU', 'CPUs')} · ${memory}`,
   witnessNamed: name => `Witness ${name}`,
   modes: { none: 'No tiebreaker', fence: 'Tiebreaker: fencing device', bias: 'Tiebreaker: host' },
@@ -100,7 +100,7 @@ export const t = {
     none: { name: 'None', text: 'If its host fails, the guest is down until that host returns.' },
   },
   machine: 'Hardware', cpus: 'CPUs', addresses: 'Addresses', home: 'Home node',
-  inPools: (pool, replicaPool) => [pool && `pool ${pool}`, replicaPool && `replica in ${replicaPool}`].filter(Boolean).join(', '),
+  inPools: (pool, replicaPool, shared) => [pool && `${shared ? 'shared pool' : 'pool'} ${pool}`, replicaPool && `replica in ${replicaPool}`].filter(Boolean).join(', '),
   cd: 'CD', cdImage: 'CD image', emptyDrive: 'The drive is empty', insert: 'Insert', eject: 'Eject', insertCD: 'Insert a CD', ejectCD: 'Eject the CD',
   fileOn: node => `The absolute path of a file on ${node}.`,
 

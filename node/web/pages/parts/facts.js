@@ -13,8 +13,8 @@ const lines = list => list?.length > 0 && list.map(line => html`<div>${line}</di
 
 // poolsOf names the pools of a disk and its replica, unless both are in the built-in pool.
 function poolsOf(guest, name) {
-  const { pool, replica_pool: replicaPool } = guest.disks?.find(disk => disk.name === name) ?? {};
-  return [pool, replicaPool].some(one => one && one !== 'local') && t.inPools(pool, replicaPool);
+  const { pool, replica_pool: replicaPool, shared } = guest.disks?.find(disk => disk.name === name) ?? {};
+  return [pool, replicaPool].some(one => one && one !== 'local') && t.inPools(pool, replicaPool, shared);
 }
 
 // PATCH replaces the whole list of drives, so setDrive fetches the current list first.

@@ -1,0 +1,180 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/events"
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/vm"
+)
+
+// alarmSharedStorage is raised while a guest is paused because this node has lost its shared storage.
+const alarmSharedStorage = "shared-storage-lost"
+
+// sharedRetryInterval is the time between two attempts to get a guest without its shared storage running.
+const sharedRetryInterval = 2 * time.Second
+
+// sharedStorageWatcher detects that this host has lost the shared storage of a running guest. It restarts the
+// guest on the peer if the peer has the storage. Otherwise it pauses the guest until the storage is back.
+type sharedStorageWatcher struct {
+	*Guest
+	machine *state.Machine
+
+	requests   int64     // requests to the shared disks that had completed at the last sample
+	stuckSince time.Time // since when a pool is unavailable and no request has completed; otherwise zero
+	retriedAt  time.Time // when QEMU last repeated failed requests
+	refusedAt  time.Time // when the peer could last not take the guest
+	pausing    atomic.Bool
+	pauses     sync.WaitGroup
+}
+
+func (g *Guest) diskTimeout() time.Duration { return cmp.Or(g.host.DiskTimeout, DefaultDiskTimeout) }
+
+// poolOutage returns why a shared pool counts as lost, or "". librbd waits inside QEMU, where no system call
+// shows a hang, and an idle guest has no request that could hang.
+func (w *sharedStorageWatcher) poolOutage(ctx context.Context, now time.Time) (problem string) {
+	for _, d := range w.Spec().SharedDisks() {
+		problem = cmp.Or(problem, w.host.Primary.Pools.SharedProblem(d.Pool))
+	}
+	if problem == "" {
+		w.stuckSince = time.Time{}
+		return ""
+	}
+	if w.stuckSince.IsZero() {
+		w.stuckSince = now
+	}
+	if !w.pausing.Load() {
+		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+		defer cancel()
+		if requests, err := w.machine.SharedDiskRequests(ctx); err == nil && requests != w.requests { // for example, only Ceph's monitors are down
+			w.requests, w.stuckSince = requests, now
+		}
+	}
+	if now.Sub(w.stuckSince) < w.diskTimeout() {
+		return ""
+	}
+	return problem
+}
+
+// recover makes one attempt to end the outage for the guest, and reports whether the peer has taken the guest.
+func (w *sharedStorageWatcher) recover(ctx context.Context, failure string, pausedByError bool) (failedOver bool) {
+	if pausedByError && time.Since(w.retriedAt) > w.diskTimeout() && w.retryFailedIO(ctx) {
+		w.retriedAt = time.Now()
+		return false
+	}
+	err := w.checkPeerHasSharedStorage(ctx)
+	switch {
+	case err != nil:
+		w.refusedAt = time.Now()
+	case time.Since(w.refusedAt) < 2*w.diskTimeout(): // storage that returns does not reach both hosts at once
+		err = errors.New("the peer has only just regained access, and this node may be about to")
+	default:
+		err = w.failOverForSharedStorage(ctx, failure)
+	}
+	if err == nil || ctx.Err() != nil {
+		return err == nil
+	}
+	name := w.Name()
+	w.host.Alarms.RaiseOrClear(alarmSharedStorage, name, true, fmt.Sprintf("%s is paused until its shared storage is back: %s. It cannot restart on the peer, because %s", name, failure, events.JoinLines(err.Error())))
+	if !pausedByError && w.pausing.CompareAndSwap(false, true) {
+		w.pauses.Go(func() { w.pause(ctx) })
+	}
+	task.Sleep(ctx, sharedRetryInterval)
+	return false
+}
+
+// retryFailedIO resumes the guest if this host can use the storage again, and reports whether it did.
+func (w *sharedStorageWatcher) retryFailedIO(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, diskFailoverTimeout/2)
+	defer cancel()
+	paused := w.State().Record().Paused
+	return (paused == nil || !*paused) && w.Secondary.ProbeSharedDisks(ctx) == nil && w.machine.RetryFailedIO(ctx) == nil
+}
+
+func (w *sharedStorageWatcher) pause(ctx context.Context) {
+	defer w.pausing.Store(false)
+	if err := w.machine.PauseWhileIOHangs(ctx, w.storeStoragePause); err != nil && ctx.Err() == nil {
+		w.Log.Info("cannot pause the guest while its shared storage hangs", "error", err)
+	}
+}
+
+func (g *Guest) storeStoragePause(paused bool) error {
+	if g.State().LocalState().StoragePause == paused {
+		return nil
+	}
+	return g.UpdateLocalState(func(p *records.LocalState) { p.StoragePause = paused })
+}
+
+// endStoragePause resumes an adopted guest that the previous agent paused while its storage hung.
+func (g *Guest) endStoragePause(ctx context.Context, m *state.Machine) error {
+	st := g.State()
+	if paused := st.Record().Paused; st.LocalState().StoragePause && (paused == nil || !*paused) {
+		if err := restoreRunState(ctx, m, string(vm.StateRunning)); err != nil {
+			return err
+		}
+	}
+	return g.storeStoragePause(false)
+}
+
+func (g *Guest) checkPeerHasSharedStorage(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, diskFailoverTimeout)
+	defer cancel()
+	switch st := g.State(); {
+	case st.ProtectionLevel() == vm.ProtectNone:
+		return errors.New("it is not protected")
+	case !g.isReplicaEligible(ctx):
+		return errors.New("the peer is not prepared for it")
+	}
+	return g.Primary.CheckReplicaWorks(ctx)
+}
+
+func (g *Guest) failOverForSharedStorage(ctx context.Context, failure string) error {
+	ctx, cancel := context.WithTimeout(ctx, diskFailoverTimeout)
+	defer cancel()
+	if err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} }); err != nil {
+		return err
+	}
+	g.host.Journal.Record(events.Warning, "disk-failover", g.Name(), fmt.Sprintf("this node has lost the shared storage of %s: %s. The guest restarts on %s", g.Name(), failure, g.OwnerName()))
+	return nil
+}
+
+// failOverIfSharedStorageLost hands a guest that is about to boot to the peer if only the peer has its shared
+// storage, and then returns errYielded. It first waits for the disk timeout, because a host that has just
+// booted may still be mounting its shares.
+func (g *Guest) failOverIfSharedStorageLost(ctx context.Context) error {
+	failure := g.Secondary.ProbeSharedDisks(ctx)
+	if st := g.State(); failure == nil || st.PendingRestore() != nil { // a restore may be about to replace a missing disk
+		g.storageLostAt = time.Time{}
+		return nil
+	}
+	if g.storageLostAt.IsZero() || g.checkPeerHasSharedStorage(ctx) != nil {
+		g.storageLostAt = time.Now()
+	}
+	if time.Since(g.storageLostAt) >= g.diskTimeout() && g.failOverForSharedStorage(ctx, events.JoinLines(failure.Error())) == nil {
+		g.storageLostAt = time.Time{}
+		return errYielded
+	}
+	return fmt.Errorf("start %s: %w: %w", g.Name(), vm.ErrMissingPrerequisite, failure)
+}
+
+// prepareSharedDisks makes the next QEMU the only writer of the shared disks. The peer must be marked outdated.
+func (g *Guest) prepareSharedDisks(ctx context.Context) error {
+	if !g.Spec().HasSharedDisks() {
+		return nil
+	}
+	if st := g.State(); st.PendingRestore() == nil { // a restore replaces the disks
+		if err := g.Secondary.ShutOutEarlierQEMUs(ctx); err != nil {
+			return fmt.Errorf("start %s: %w: %w", g.Name(), vm.ErrMissingPrerequisite, err)
+		}
+	}
+	return g.UpdateLocalState(func(p *records.LocalState) { p.WriterBoot, p.StoragePause, p.Giving = vm.HostBootID(), false, 0 })
+}

@@ -1,0 +1,264 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"vmctl/node/events"
+	"vmctl/node/model"
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/node/transport"
+	"vmctl/snapshot/wire"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// A shared disk has one copy, and a lease does not stop the writes that a former owner has in flight. The
+// new owner therefore shuts the former owner out before the guest runs; see docs/design/shared-storage.md.
+
+const (
+	// releaseTimeout is how long a former owner may take to end its QEMU and drain its writes.
+	releaseTimeout = 5 * time.Second
+	// releasePatience is how long a former owner that has handed the guest over may be unreachable, as during a
+	// restart of its agent, before it is fenced.
+	releasePatience = 10 * time.Second
+	// sharedAccessTimeout limits probing, draining or blocklisting.
+	sharedAccessTimeout = 20 * time.Second
+	// handshakeInterval is the time between two checks that the peer is still prepared for a failover.
+	handshakeInterval = time.Minute
+)
+
+// keepPeerPrepared protects a guest whose disks are all shared, until ctx is canceled. The peer needs only
+// the spec and the boot files, so it stays eligible for a failover while it is unreachable.
+func (s *Primary) keepPeerPrepared(ctx context.Context, m *state.Machine) {
+	if m.StartedByPreviousAgent {
+		if err := m.ResumeIfLeftPausedByAgent(ctx); err != nil {
+			s.guest.Log.Warn("cannot resume the guest that this agent adopted", "error", err)
+		}
+	}
+	s.beginAttempt(state.Connecting)
+	for retry := minRetryDelay; ctx.Err() == nil; {
+		delay := handshakeInterval
+		if err := s.preparePeer(ctx); err == nil {
+			retry = minRetryDelay
+		} else if ctx.Err() == nil {
+			s.onReplicationLost(err)
+			delay, retry = retry, min(2*retry, maxRetryDelay)
+		}
+		s.waitBeforeRetry(ctx, delay, false)
+	}
+}
+
+func (s *Primary) preparePeer(ctx context.Context) error {
+	if err := s.connectOffline(ctx, nil, nil); err != nil || s.guest.State().ReplicationPhase() == state.Synced {
+		return err
+	}
+	if err := s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core); err != nil {
+		return err
+	}
+	s.setStopReason("")
+	s.guest.MarkReplicaSynced()
+	name := s.guest.Name()
+	s.host.Journal.Record(events.Info, "replica-synced", name, fmt.Sprintf("%s can restart %s from its shared disks", s.ReplicaNode(), name))
+	return nil
+}
+
+// localSizes returns the sizes of the disks that are replicated.
+func (s *Primary) localSizes(sizes []records.DiskSize) []records.DiskSize {
+	shared := s.guest.Spec().SharedDisks()
+	return slices.DeleteFunc(slices.Clone(sizes), func(size records.DiskSize) bool {
+		return slices.ContainsFunc(shared, func(d vm.Disk) bool { return d.Name == size.Name })
+	})
+}
+
+// forSharedDisks calls do concurrently for the path of each shared disk.
+func (s *Secondary) forSharedDisks(ctx context.Context, do func(ctx context.Context, path string) error) error {
+	ctx, cancel := context.WithTimeout(ctx, sharedAccessTimeout)
+	defer cancel()
+	disks := s.guest.Spec().SharedDisks()
+	failures := make([]error, len(disks))
+	var calls sync.WaitGroup
+	for i, d := range disks {
+		calls.Go(func() {
+			if !s.host.Pools.IsShared(d.Pool) {
+				failures[i] = fmt.Errorf("there is no shared pool %s; add it with `vmctl pool add`", d.Pool)
+			} else {
+				failures[i] = do(ctx, s.guest.DiskFile(d).Path)
+			}
+		})
+	}
+	calls.Wait()
+	return errors.Join(failures...)
+}
+
+// ProbeSharedDisks returns an error unless this host can use all shared disks of the guest now.
+func (s *Secondary) ProbeSharedDisks(ctx context.Context) error {
+	return s.forSharedDisks(ctx, func(ctx context.Context, path string) error { return disk.ProbeImage(ctx, path, false) })
+}
+
+// inSharedDirectory reports whether the guest has a shared disk that only a fence device can protect.
+func (s *Secondary) inSharedDirectory() bool {
+	return slices.ContainsFunc(s.guest.Spec().SharedDisks(), func(d vm.Disk) bool { return !disk.IsRBD(s.guest.DiskFile(d).Path) })
+}
+
+// sharedStorageProblem returns why this host could not take the guest's shared disks over, or "". It does
+// not touch the storage.
+func (s *Secondary) sharedStorageProblem() string {
+	for _, d := range s.guest.Spec().SharedDisks() {
+		if problem := s.host.Pools.SharedProblem(d.Pool); problem != "" {
+			return problem
+		}
+	}
+	if s.host.PowerOffPeer == nil && s.inSharedDirectory() {
+		return "it has no fence device, which a shared directory needs"
+	}
+	return ""
+}
+
+// ShutOutEarlierQEMUs ensures before a boot that no earlier QEMU can still write to a shared
+// disk. The peer must be marked outdated, or its QEMU could be blocklisted.
+func (s *Secondary) ShutOutEarlierQEMUs(ctx context.Context) error {
+	// An operator may have promoted the guest on the peer while this host was down.
+	if now := s.guest.State(); now.Epoch() > 1 && now.LocalState().WriterBoot != vm.HostBootID() && s.inSharedDirectory() {
+		_, err := s.requestRelease(ctx, now.Epoch())
+		if refused := new(wire.RefusedError); errors.As(err, &refused) && refused.Code == string(model.Conflict) {
+			return fmt.Errorf("%s may still write to the shared disks: %w. Repair its storage, or power it off", s.host.PartnerOf(s.guest.ID), err)
+		}
+	}
+	return s.forSharedDisks(ctx, func(ctx context.Context, path string) error {
+		if disk.IsRBD(path) {
+			return disk.FenceRBD(ctx, path, true)
+		}
+		return disk.DrainWrites(ctx, path)
+	})
+}
+
+// ConfirmFormerOwnerOff records the operator's word that the owner before the given epoch is powered off. It
+// replaces the fence device, which may have lost its power together with the host.
+func (s *Secondary) ConfirmFormerOwnerOff(epoch uint64) {
+	s.formerOwnerOff.Store(epoch)
+	s.guest.WakeWaiters()
+}
+
+// acquireSharedDisks shuts the former owner out of the guest's shared disks. It returns the checkpoint at
+// which that owner has paused the guest for good, or 0. No other checkpoint matches the disks.
+func (s *Secondary) acquireSharedDisks(ctx context.Context, epoch uint64) (finalCheckpoint uint64, err error) {
+	release, refusal := s.requestRelease(ctx, epoch)
+	if !release.Quiesced {
+		s.StopStandbyQEMU("the former owner has not handed over the guest's memory")
+		err = s.ProbeSharedDisks(ctx) // a host that could not run the guest must not power off the other
+	}
+	if err == nil && refusal != nil && s.inSharedDirectory() {
+		err = s.powerOffFormerOwner(ctx, epoch, refusal)
+	}
+	if err == nil {
+		err = s.forSharedDisks(ctx, func(ctx context.Context, path string) error {
+			if !disk.IsRBD(path) {
+				return nil
+			}
+			return disk.FenceRBD(ctx, path, !release.Quiesced) // in a migration, this host's own QEMU watches the image
+		})
+	}
+	if err != nil {
+		return 0, fmt.Errorf("take over the shared disks of %s: %w: %w", s.guest.Name(), vm.ErrMissingPrerequisite, err)
+	}
+	return release.Checkpoint, s.guest.UpdateLocalState(func(p *records.LocalState) { p.WriterBoot = vm.HostBootID() })
+}
+
+// requestRelease asks the former owner to confirm that it has no write in flight.
+func (s *Secondary) requestRelease(ctx context.Context, epoch uint64) (release records.SharedDiskRelease, err error) {
+	if time.Since(s.host.PeerLastSeen()) >= switchoverWindow && !s.host.IsPeerReachable() {
+		return release, errors.New("it is unreachable")
+	}
+	ctx, cancel := context.WithTimeout(ctx, releasePatience)
+	defer cancel()
+	for ; ; task.Sleep(ctx, minRetryDelay) {
+		var conn *wire.Conn
+		conn, err = s.host.DialAnyPath(ctx, s.host.PartnerOf(s.guest.ID), records.PurposeRelease, s.guest.ID, wire.Options{ReadTimeout: releasePatience, WriteTimeout: releaseTimeout})
+		if err == nil {
+			err = transport.Call(conn, records.SharedDiskReleaseRequest{Epoch: epoch}, &release)
+			conn.Close()
+		}
+		if refused := new(wire.RefusedError); err == nil || errors.As(err, &refused) || ctx.Err() != nil {
+			return release, err
+		}
+	}
+}
+
+func (s *Secondary) powerOffFormerOwner(ctx context.Context, epoch uint64, refusal error) error {
+	name, peer := s.guest.Name(), s.host.PartnerOf(s.guest.ID)
+	isOff := func(*state.State) bool { return s.formerOwnerOff.Load() == epoch }
+	err := errors.New("this node has no fence device")
+	if s.host.PowerOffPeer != nil && !isOff(nil) {
+		ctx, cancel := context.WithCancel(ctx)
+		defer task.Start(ctx, func(ctx context.Context) { _ = s.guest.Await(ctx, isOff); cancel() })()
+		if err = s.host.PowerOffPeer(ctx); err == nil {
+			s.formerOwnerOff.Store(epoch)
+			s.warn("fenced", fmt.Sprintf("%s is powered off, because it may have had writes to the shared disks of %s in flight: %s", peer, name, events.JoinLines(refusal.Error())))
+		}
+	}
+	if isOff(nil) {
+		return nil
+	}
+	return fmt.Errorf("%s may still write to them, and cannot be powered off: %w. Power it off, and run `vmctl ha promote %s --confirm-peer-off`", peer, err, name)
+}
+
+// serveRelease answers requestRelease.
+func (h *SecondaryService) serveRelease(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+	conn.SetTimeouts(releaseTimeout, releaseTimeout)
+	var request records.SharedDiskReleaseRequest
+	_ = transport.ServeCall(conn, &request, func() (any, error) { // the new owner reports any error
+		s, err := h.lookup(hello)
+		if err != nil {
+			return nil, err
+		}
+		return s.releaseSharedDisks(ctx, request.Epoch)
+	})
+}
+
+// releaseSharedDisks succeeds once this host, the owner before epoch, cannot write to a shared directory any
+// more. RBD images need no release, because the new owner blocklists their clients in any case.
+func (s *Secondary) releaseSharedDisks(ctx context.Context, epoch uint64) (records.SharedDiskRelease, error) {
+	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
+	defer cancel()
+	var release records.SharedDiskRelease
+	var qemuGone bool
+	_ = s.guest.Await(ctx, func(now *state.State) bool {
+		if now.IsOwner() || now.Epoch() < epoch {
+			return false
+		}
+		local := now.LocalState()
+		live := local.Giving+1 == epoch // a live switchover is recorded shortly after it has happened
+		if live && local.Left != nil && local.Left.Epoch == local.Giving {
+			release = records.SharedDiskRelease{Quiesced: true, Checkpoint: local.Left.Sequence}
+		}
+		qemuGone = now.CheckedForLeftoverQEMU() && !now.IsRunning() && !now.Starting()
+		return release.Quiesced || qemuGone && !live
+	})
+	switch {
+	case release.Quiesced:
+		return release, nil
+	case !qemuGone:
+		return release, refuse(model.Conflict, "its QEMU has not exited")
+	case s.guest.State().LocalState().WriterBoot != vm.HostBootID():
+		return release, nil
+	}
+	ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout-time.Second)
+	defer cancel()
+	err := s.forSharedDisks(ctx, func(ctx context.Context, path string) error {
+		if disk.IsRBD(path) {
+			return nil
+		}
+		return disk.DrainWrites(ctx, path)
+	})
+	if err != nil {
+		return release, refuse(model.Conflict, "%v", err)
+	}
+	return release, nil
+}
