@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -23,6 +24,8 @@ import (
 // storageSteps are the steps that -kvm.storage selects.
 var storageSteps = []step{
 	storageStep("a VLAN on a bond", (*site).checkBondedUplink),
+	storageStep("a late write on NFS", (*site).checkLateWrite),
+	storageStep("a replica on NFS", (*site).checkReplicaOnNFS),
 }
 
 const (
@@ -47,6 +50,7 @@ func storageStep(name string, run func(*site)) step {
 		defer func() {
 			if s.Failed() {
 				s.dumpLogs()
+				dumpBlockedThreads()
 			}
 		}()
 		l.Accel = "kvm"
@@ -55,6 +59,19 @@ func storageStep(name string, run func(*site)) step {
 		}
 		run(s)
 	}}
+}
+
+// dumpBlockedThreads prints the kernel stack of each thread in uninterruptible sleep, which shows what
+// waits for dead storage.
+func dumpBlockedThreads() {
+	threads, _ := filepath.Glob("/proc/[0-9]*/task/*") // the pattern is valid
+	for _, thread := range threads {
+		stat, _ := os.ReadFile(thread + "/stat") // the thread may have exited
+		if name, _, blocked := strings.Cut(string(stat), " D "); blocked {
+			stack, _ := os.ReadFile(thread + "/stack")
+			fmt.Printf("--- blocked thread %s at %s\n%s", name, thread, stack)
+		}
+	}
 }
 
 func (s *site) nodes() []*lab.Host { return []*lab.Host{s.A, s.B} }
