@@ -57,7 +57,9 @@ func CreateGuestFiles(ctx context.Context, s Spec, l Layout, h Host, images Sour
 		return err
 	}
 	if writeDisks != nil {
-		if err := writeDisks(ctx, l); err != nil {
+		own := l
+		own.SharedPools = nil // only Relocated leads to shared disks, so a copied spec cannot lead to the original's
+		if err := writeDisks(ctx, own); err != nil {
 			return err
 		}
 	}

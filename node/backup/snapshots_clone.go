@@ -129,6 +129,7 @@ func cloneSpec(ctx context.Context, snap storedSnapshot, name, dir string) (vm.S
 	for i, d := range snap.Disks {
 		diskSpec := snap.Spec.Disks[i] // start from the snapshot's disk spec: QEMU loads the saved device state only if the disk keeps its bus address
 		diskSpec.Name, diskSpec.Size, diskSpec.Format, diskSpec.Path, diskSpec.Image = d.Name, vm.Size(d.Size), vm.FormatRaw, "", ""
+		diskSpec.Volume = "" // it belongs to the original
 		spec.Disks = append(spec.Disks, diskSpec)
 	}
 	for part, path := range map[string]*string{snapshot.KernelPartName: &spec.Kernel, snapshot.InitrdPartName: &spec.Initrd} {

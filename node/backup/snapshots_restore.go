@@ -33,6 +33,7 @@ func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotN
 		return work, disksBusyError("restore", g)
 	}
 	defer g.Primary.Relocator.ReleaseDisks()
+	s.Commands.AwaitMigrationFinalized(ctx, g)
 	if err := s.Commands.CheckGuestNotBusy(ctx, g, "restore"); err != nil {
 		return work, err
 	}

@@ -146,6 +146,7 @@ func causeOr(ctx context.Context, err error) error {
 
 // capture takes a point-in-time capture of the guest. The caller must close the capture.
 func (s *SnapshotManager) capture(ctx context.Context, g *guest.Guest, store *snapshot.Store, options api.SnapshotOptions) (t snapshot.PutRequest, captured *replication.SnapshotCapture, err error) {
+	s.Commands.AwaitMigrationFinalized(ctx, g)
 	g.OpLock.Lock()
 	defer g.OpLock.Unlock()
 	if err := s.Commands.CheckGuestNotBusy(ctx, g, "take a snapshot of"); err != nil {

@@ -134,3 +134,9 @@ func forEachParallel(n int, do func(i int)) {
 	}
 	all.Wait()
 }
+
+// AwaitMigrationFinalized waits briefly if the guest has only just been migrated here, so that a script's next
+// command is not refused. The caller must not hold the guest's OpLock.
+func (c *GuestCommands) AwaitMigrationFinalized(ctx context.Context, g *guest.Guest) {
+	awaitFinalized(ctx, g, c.Node)
+}
