@@ -140,7 +140,7 @@ sim-long: deps
 # Scenarios that have a target of their own below.
 APART := $(addprefix ./node/e2e/,chaos kvm cloud console ansible)
 .PHONY: e2e-long
-e2e-long: PACKAGES += systemd-container openssh-server
+e2e-long: PACKAGES += systemd-container openssh-server qemu-block-extra ceph-common ceph-mon ceph-osd
 e2e-long: guest newer-qemu s3 prometheus
 	$(GOTEST) -tags long -p 1 -parallel 3 $(call tagged,$(call without,$(E2E),$(APART)))
 

@@ -19,6 +19,7 @@ import (
 // lab.
 type labKind struct {
 	prepare   func(*lab.Lab) error // runs before the hosts start
+	configure func(*testbed)       // runs before the guest is created; may be nil
 	flags     []string             // flags for `vmctl vm create`
 	extraData int64                // bytes of extra data on the guest's disk
 }

@@ -103,6 +103,9 @@ func (b *testbed) create() {
 	b.must(err)
 	b.must(b.kind.prepare(b.Lab))
 	b.must(b.FormCluster(ctx))
+	if b.kind.configure != nil {
+		b.kind.configure(b)
+	}
 	files := files
 	if b.kind.extraData > 0 {
 		files.Disk, err = files.CopyDiskWithRandomData(ctx, b.Lab.Dir, b.kind.extraData)

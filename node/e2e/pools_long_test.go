@@ -63,6 +63,7 @@ func TestPools(t *testing.T) {
 	if out := b.cli(b.A, "pool ls"); strings.Count(out, "available") != 6 {
 		t.Errorf("pool ls:\n%s", out)
 	}
+	b.expectRefusal(b.A, "pool add one dir:"+shareDir+" --shared", "without --shared")
 	b.expectRefusal(b.A, "vm create x --disk 1G,pool=slow", `no pool "slow"`)
 	b.expectRefusal(b.A, "vm create x --disk 1G,replica-pool=slow --protection restart", `node b has no pool "slow"`)
 	b.expectRefusal(b.A, "vm create x --memory 64M --disk 10T,pool=fast,format=qcow2,preallocate=true", "pool fast on a has only")

@@ -108,7 +108,7 @@ func TestAddRefusals(t *testing.T) {
 	for _, c := range [][3]string{
 		{"../x", "dir:" + root, "use a name"}, {"default", "dir:" + root, "another meaning"}, {vm.LocalPool, "dir:/srv", "built-in"},
 		{"fast", "dir:/srv", "remove it first"}, {"twin", "dir:" + root, "pool fast already"}, {"x", root, "dir:PATH"},
-		{"x", "dir:srv", "absolute"}, {"x", "zfs:tank", "not supported"}, {"x", "dir:" + root + "/none", "no such file"},
+		{"x", "dir:srv", "absolute"}, {"x", "zfs:tank", "lvmthin:VG/POOL"}, {"x", "lvmthin:-f/x", "VG/POOL"}, {"x", "rbd:a/b", "USER@POOL"}, {"x", "dir:" + root + "/none", "no such file"},
 		{"x", "dir:" + filepath.Join(m.stateDir, "guests"), "managed by vmctl"},
 	} {
 		if err := m.Add(t.Context(), c[0], c[1], Options{Default: true}); err == nil || !strings.Contains(err.Error(), c[2]) {
@@ -117,5 +117,29 @@ func TestAddRefusals(t *testing.T) {
 	}
 	if list := m.Refresh(t.Context()); len(list) != 2 || !list[0].Default {
 		t.Errorf("the refusals have changed the pools: %+v", list)
+	}
+}
+
+func TestSharedDirectory(t *testing.T) {
+	share := t.TempDir()
+	a, _ := newManager(t, "a")
+	b, _ := newManager(t, "b")
+	for _, m := range []*Manager{a, b} {
+		must(t, m.Add(t.Context(), "nas", "dir:"+share, Options{Shared: true, Default: true}))
+	}
+	one, _ := a.Refresh(t.Context()).Find("nas")
+	other, _ := b.Refresh(t.Context()).Find("nas")
+	if one.ID != other.ID || !one.Shared || a.SharedDirs()["nas"] != b.SharedDirs()["nas"] {
+		t.Errorf("the hosts see %+v and %+v", one, other)
+	}
+	if dir, err := a.ReplicaDir(t.Context(), ""); dir != "" || err != nil {
+		t.Errorf("a replica goes to %q, %v", dir, err)
+	}
+	if err := a.Add(t.Context(), "nas", "dir:"+share, Options{Replace: true}); err == nil {
+		t.Error("the pool stopped being shared")
+	}
+	must(t, a.Remove(t.Context(), "nas"))
+	if b.Refresh(t.Context()); b.SharedProblem("nas") != "" || a.SharedProblem("nas") == "" {
+		t.Errorf("after the removal on a: %q on a, %q on b", a.SharedProblem("nas"), b.SharedProblem("nas"))
 	}
 }
