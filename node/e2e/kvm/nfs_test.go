@@ -57,7 +57,7 @@ func (s *site) mountShare() share {
 // startNFSServer starts the server that all steps use. It exports a file system of its own, which a
 // step can freeze. The lease time is the default, so a dead client keeps its locks for 90 s.
 func (s *site) startNFSServer() {
-	s.shell(`modprobe --all loop nfsd nfsv4
+	s.shell(`modprobe --all loop nfsd nfsv4 tcp_diag
 		ip link add san address 02:00:00:00:79:01 up type bridge
 		ip addr add %[1]s/24 dev san
 		mkdir -p %[2]s /var/lib/nfs/v4recovery

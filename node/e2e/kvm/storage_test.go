@@ -26,6 +26,9 @@ var storageSteps = []step{
 	storageStep("a VLAN on a bond", (*site).checkBondedUplink),
 	storageStep("a late write on NFS", (*site).checkLateWrite),
 	storageStep("a replica on NFS", (*site).checkReplicaOnNFS),
+	storageStep("shared NFS: migrations and a power cut", (*site).checkSharedMigrations),
+	storageStep("shared NFS: lost by the owner", (*site).checkSharedLostByOwner),
+	storageStep("shared NFS: lost by both hosts", (*site).checkSharedLostByBoth),
 }
 
 const (
