@@ -52,6 +52,9 @@ func planPlacement(g *guest.Guest, snap snapshot.Snapshot) (p placement, err err
 			}
 			written.Path, replaced[final.Path] = disk.UnusedPath(target+".restoring"), true
 			if disk.IsHostDevice(target) { // the device is overwritten only once all data has been read and verified
+				if err := disk.CheckDeviceUnused(target); err != nil {
+					return p, err
+				}
 				if size, err := disk.RawSize(target); err != nil || size < d.Size {
 					return p, cmp.Or(err, fmt.Errorf("the device %s is smaller than disk %s in the snapshot", target, d.Name))
 				}

@@ -10,6 +10,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
+	"vmctl/vm/disk"
 )
 
 // isGrowth reports whether request names the existing replica and only enlarges its disks.
@@ -29,6 +30,13 @@ func (s *Secondary) grow(ctx context.Context, place records.LocalState, request 
 	if place.Was != nil { // finish an interrupted resize first
 		if _, err := s.openLocked(ctx); err != nil {
 			return nil, err
+		}
+	}
+	for _, d := range request.Disks {
+		if path := s.replicaDisk(d.Name); request.Grow && disk.IsHostDevice(path) {
+			if size, _ := disk.RawSize(path); size != d.Size {
+				return nil, fmt.Errorf("the replica of disk %s is the device %s, which must first be enlarged to exactly %v", d.Name, path, vm.Size(d.Size))
+			}
 		}
 	}
 	if err := s.unseal(); err != nil {

@@ -90,6 +90,11 @@ func (s *Secondary) releaseLost() error {
 		for _, path := range lost {
 			err = errors.Join(err, checkpoint.DiscardUndoLogs(path))
 		}
+		for _, f := range s.guest.State().LocalState().UserFiles {
+			if slices.Contains(lost, f.Path) {
+				err = errors.Join(err, s.discardUserFileUndo(f))
+			}
+		}
 		if err != nil {
 			return err
 		}

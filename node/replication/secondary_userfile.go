@@ -52,7 +52,7 @@ func (s *Secondary) releaseDetached(request records.OpenReplicaRequest) error {
 	}
 	for _, f := range s.detachedUserFiles(request) {
 		s.closeLocked()
-		if err := errors.Join(s.RemoveReplica(), checkpoint.DiscardUndoLogs(f.Path), s.restoreDivergedName(f)); err != nil {
+		if err := errors.Join(s.RemoveReplica(), s.discardUserFileUndo(f), s.restoreDivergedName(f)); err != nil {
 			return err
 		}
 		// Clearing Disks ensures that a rebuild interrupted here is repeated.
@@ -63,6 +63,14 @@ func (s *Secondary) releaseDetached(request records.OpenReplicaRequest) error {
 		s.host.Journal.Record(events.Info, "disk-removed", name, fmt.Sprintf("%s is no longer disk %s of %s; the file stays, and may lack the last writes", f.Path, f.Name, name))
 	}
 	return nil
+}
+
+// discardUserFileUndo deletes the undo logs that a path= file or device has from its time as the replica.
+func (s *Secondary) discardUserFileUndo(f records.UserSuppliedDiskFile) error {
+	if s.replicaDisk(f.Name) == f.Path {
+		return checkpoint.DiscardUndoLogs(s.undoBase(f.Name))
+	}
+	return checkpoint.DiscardUndoLogs(f.Path)
 }
 
 // restoreDivergedName renames a user-supplied (path=) file back to its original name if an
@@ -196,7 +204,7 @@ func (s *Secondary) withUserFiles(moved []records.RelocatedDisk, place records.L
 // permissions that they had in the given former epoch.
 func (s *Secondary) createUserFiles(epoch uint64) error {
 	for _, f := range s.guest.State().LocalState().UserFiles {
-		if f.Outdated || !disk.IsMissing(f.Path) {
+		if f.Outdated || disk.IsHostDevice(f.Path) || !disk.IsMissing(f.Path) {
 			continue
 		}
 		err := os.WriteFile(f.Path, nil, 0o600)
@@ -222,7 +230,7 @@ func (s *Secondary) forgetReplica() error {
 		if f.Outdated {
 			continue
 		}
-		if err := checkpoint.DiscardUndoLogs(f.Path); err != nil {
+		if err := s.discardUserFileUndo(f); err != nil {
 			return err
 		}
 		remaining.UserFiles[i].Outdated, remaining.UserFiles[i].Fingerprint = true, disk.SizeAndMtimeStamp(f.Path)

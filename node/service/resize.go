@@ -96,6 +96,8 @@ func (c *GuestCommands) resize(ctx context.Context, g *guest.Guest, diskName str
 		newSize = c.RoundedSize(newSize, cmp.Or(c.Pools.Of(path), vm.LocalPool), cmp.Or(c.replicaPool(g, d.Name), vm.LocalPool))
 	} else if size, _ := disk.RawSize(path); size != newSize {
 		return nil, api.Errorf(api.Conflict, "resize disk %s of %s: the device %s has %v", diskName, g.Name(), path, vm.Size(size)).WithHint("First enlarge the device, and then give its exact size.")
+	} else {
+		g.Ledger().InvalidateModifiedImages() // the resync must not assume that the new part is empty
 	}
 	if d.IsShared() && m == nil {
 		if err := c.reserveSharedDisks(ctx, g, "resize a disk of"); err != nil {

@@ -21,7 +21,12 @@ const deviceUnwritten = -1
 
 func statSeal(path string) ImageFingerprint {
 	if disk.IsDevice(path) {
-		return ImageFingerprint{disk.DeviceID(path), deviceUnwritten - disk.SectorsChanged(path)}
+		id := disk.DeviceID(path)
+		if id != "" && disk.IsHostDevice(path) { // the new part of an enlarged device need not read as zeroes
+			size, _ := disk.RawSize(path)
+			id += fmt.Sprint(" ", size)
+		}
+		return ImageFingerprint{id, deviceUnwritten - disk.SectorsChanged(path)}
 	}
 	var info unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO|unix.STATX_BTIME|unix.STATX_CTIME, &info); err != nil {

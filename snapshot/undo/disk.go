@@ -90,8 +90,8 @@ func (d *Disk) open() error {
 	if d.image, err = d.files.Open(d.path, flags); err != nil {
 		return err
 	}
-	if err := unix.Flock(int(d.image.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return fmt.Errorf("%w (%w)", errInUse, err)
+	if err := lockImage(d.image, d.path); err != nil {
+		return err
 	}
 	info, err := d.image.Stat()
 	if err != nil {
@@ -121,6 +121,30 @@ func (d *Disk) open() error {
 		return err
 	}
 	return d.loadSegments()
+}
+
+// udevLockTimeout limits the wait for udev, which locks and probes a device whenever a writer closes it.
+const udevLockTimeout = 3 * time.Second
+
+// lockImage locks an image until it is closed. It refuses a device that the host has mounted or otherwise uses.
+func lockImage(image *durable.File, path string) error {
+	var deadline time.Time
+	if disk.IsDevice(path) {
+		if err := disk.CheckDeviceUnused(path); err != nil {
+			return err
+		}
+		deadline = time.Now().Add(udevLockTimeout)
+	}
+	for {
+		err := unix.Flock(int(image.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+		if err == nil {
+			return nil
+		}
+		if time.Now().After(deadline) {
+			return fmt.Errorf("%w (%w)", errInUse, err)
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
 }
 
 func (d *Disk) undoPath() string { return d.logBase + ".undo" }
@@ -278,6 +302,8 @@ func (d *Disk) syncImage() error {
 	}
 	d.syncRetained()
 	if err := d.image.SyncData(); err != nil {
+		// The kernel retains pages that it failed to write, as to a full thin pool. A resync would find them equal.
+		_ = unix.Fadvise(int(d.image.Fd()), 0, 0, unix.FADV_DONTNEED)
 		return fmt.Errorf("sync %s: %w", d.path, err)
 	}
 	return nil

@@ -7,8 +7,7 @@ import (
 	"io"
 
 	"vmctl/snapshot/durable"
-
-	"golang.org/x/sys/unix"
+	"vmctl/vm/disk"
 )
 
 // A disk grows only while it is closed, and only if the caller states the old size. An image that
@@ -32,8 +31,8 @@ func GrowImage(files durable.FileSystem, path string, oldSize, newSize int64) (e
 		return err
 	}
 	defer func() { err = errors.Join(err, image.Close()) }()
-	if err := unix.Flock(int(image.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return fmt.Errorf("%w (%w)", errInUse, err)
+	if err := lockImage(image, path); err != nil {
+		return err
 	}
 	size, err := image.Seek(0, io.SeekEnd)
 	if err != nil {
@@ -42,7 +41,7 @@ func GrowImage(files durable.FileSystem, path string, oldSize, newSize int64) (e
 	switch {
 	case size == 0 && oldSize <= newSize: // creation was interrupted; Open completes it
 		return nil
-	case oldSize > newSize, size != oldSize && size != newSize:
+	case oldSize > newSize, size != newSize && (size != oldSize || disk.IsDevice(path)): // a device must have grown already
 		return fmt.Errorf("%w: %d bytes", ErrWrongDiskSize, size)
 	case size == oldSize && oldSize < newSize:
 		if err := image.Truncate(newSize); err != nil {

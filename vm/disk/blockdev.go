@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -41,7 +42,7 @@ func CheckDeviceUnused(path string) error {
 	if err != nil {
 		return err
 	}
-	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_EXCL, 0)
+	file, err := openExclusive(path, os.O_RDONLY)
 	if errors.Is(err, unix.EBUSY) {
 		return fmt.Errorf("the host uses %s", strings.Join(append([]string{path}, deviceUsers(sysfsDir)...), ": "))
 	}
@@ -49,6 +50,18 @@ func CheckDeviceUnused(path string) error {
 		return err
 	}
 	return file.Close()
+}
+
+// openExclusive claims a device, as a mount does. It retries briefly, because a concurrent
+// CheckDeviceUnused holds such a claim for a moment.
+func openExclusive(path string, mode int) (*os.File, error) {
+	for attempt := 1; ; attempt++ {
+		file, err := os.OpenFile(path, mode|unix.O_EXCL, 0)
+		if !errors.Is(err, unix.EBUSY) || attempt == 10 {
+			return file, err
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
 }
 
 func sysfsDirOf(path string) (string, error) {
@@ -158,7 +171,7 @@ func moveOntoDevice(staged, path string) error {
 	if err != nil {
 		return err
 	}
-	device, err := os.OpenFile(path, os.O_RDWR|unix.O_EXCL, 0)
+	device, err := openExclusive(path, os.O_RDWR)
 	if err != nil {
 		return err
 	}
