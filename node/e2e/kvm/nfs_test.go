@@ -113,10 +113,13 @@ func (s *site) checkReplicaOnNFS() {
 	expectUnavailable := func(fault string, since time.Time) {
 		s.expectWritingOn(s.A, fault, since)
 		s.Logf("%s: %s", fault, s.awaitAlarm(s.B, "pool-unavailable", true))
-		ctx, cancel := context.WithTimeout(s.Context(), 15*time.Second)
+		ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
 		defer cancel()
-		_, err := s.B.RunVmctl(ctx, "pool", "ls")
-		s.must(err)
+		// Creating a guest starts programs, which must not wait for the replica's dirty pages.
+		for _, line := range []string{"pool ls", "vm create other --memory 32M --disk 1M", "vm rm other"} {
+			_, err := s.B.RunVmctl(ctx, strings.Fields(line)...)
+			s.must(err)
+		}
 		s.awaitGuest(func(v api.VM) error {
 			if lab.ReplicaSynced(v) == nil {
 				return errors.New(fault + ": the replica still counts as in sync")
