@@ -131,6 +131,11 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buffer []byte) (resul
 	return result, status
 }
 
+// Writev makes the server call Write instead.
+func (f *FS) Writev(<-chan struct{}, *fuse.WriteIn, [][]byte) (uint32, fuse.Status) {
+	return 0, fuse.ENOSYS
+}
+
 func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (written uint32, status fuse.Status) {
 	status = f.serve(write, func() (status fuse.Status) {
 		written, status = f.RawFileSystem.Write(cancel, in, data)
