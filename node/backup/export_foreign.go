@@ -60,6 +60,7 @@ func (e *ImportExporter) exportForeign(ctx context.Context, g *guest.Guest, o ap
 	if err != nil {
 		return work, fileError(op, o.Path, err)
 	}
+	disk.BypassNFSCache(file)
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, os.Remove(part))

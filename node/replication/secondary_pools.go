@@ -91,6 +91,7 @@ func (s *Secondary) RelocateImage(ctx context.Context, diskName, to string, prog
 		return err
 	}
 	defer target.Close()
+	disk.BypassNFSCache(target)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer task.Start(ctx, func(ctx context.Context) {

@@ -5,6 +5,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"vmctl/vm/disk"
 )
 
 // FileOperation is the type of a file operation, such as a write, sync or rename.
@@ -69,6 +71,7 @@ func (f FileSystem) Open(path string, flag int) (*File, error) {
 	if file.File, err = os.OpenFile(path, os.O_RDWR|flag, 0o600); err != nil {
 		return nil, err
 	}
+	disk.BypassNFSCache(file.File)
 	return file, nil
 }
 

@@ -13,6 +13,8 @@ import (
 	"sync"
 	"time"
 
+	"vmctl/vm/disk"
+
 	"golang.org/x/sys/unix"
 )
 
@@ -69,6 +71,7 @@ func CreateArchive(path, introText string) (*TarArchive, error) {
 	if err != nil {
 		return nil, err
 	}
+	disk.BypassNFSCache(file)
 	f := newArchive(path, file)
 	if err := f.resume(introText); err != nil {
 		return nil, errors.Join(fmt.Errorf("write %s: %w", path, err), file.Close())

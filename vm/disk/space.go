@@ -18,7 +18,7 @@ func Sync(path string) error {
 	if IsRBD(path) { // the host caches nothing of it
 		return nil
 	}
-	file, err := os.OpenFile(path, os.O_RDWR, 0)
+	file, err := os.Open(path) // not for writing; see BypassNFSCache
 	if err != nil {
 		return fmt.Errorf("sync disk: %w", err)
 	}

@@ -112,6 +112,7 @@ func OpenWriter(ctx context.Context, path string) (Writer, error) {
 	if err != nil {
 		return nil, err
 	}
+	BypassNFSCache(file)
 	return fileWriter{file}, nil
 }
 
