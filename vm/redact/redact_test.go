@@ -27,6 +27,7 @@ func TestText(t *testing.T) {
 		"dir:/mnt/pool/@backups, mail ops@example.com, a:7440":       "",
 		"wrong key: no key was given; --password: EOF":               "",
 		"is https://host/a there?":                                   "",
+		"pool ceph is rbd:vmctl@guests":                              "",
 		"vmctl-guest-651268ef-3396-4761-8958-0b177f74e163":           "",
 	} {
 		if want == "" {
