@@ -91,6 +91,11 @@ func (n *Node) drainForShutdown(ctx context.Context, cause string) (api.NodeShut
 		n.drainGuests(ctx, pending, refusal, copyDeadline, &report)
 	}
 	n.guests.WaitForPostCopy(ctx)
+	for _, g := range n.guests.List() {
+		if tried[g.ID] {
+			g.Secondary.AwaitReleaseFetched(ctx)
+		}
+	}
 	n.journal.Record(events.Info, "node-empty", "", fmt.Sprintf("guests moved to the peer: %d; stopped: %d; still running: %d", len(report.Moved), len(report.Stopped), len(report.Stay)))
 	return report, nil
 }

@@ -115,17 +115,46 @@ func (m *Machine) RetryFailedIO(ctx context.Context) error {
 	})
 }
 
-// SharedDiskRequests returns how many reads and writes of the shared disks have completed.
-func (m *Machine) SharedDiskRequests(ctx context.Context) (requests int64, err error) {
-	var devices []string
+func (m *Machine) sharedDevices() (ids []string) {
 	for i, d := range m.Spec().Disks {
 		if d.IsShared() {
-			devices = append(devices, fmt.Sprint("vd", m.Spec().DiskSlotNumber(i)))
+			ids = append(ids, fmt.Sprint("vd", m.Spec().DiskSlotNumber(i)))
 		}
 	}
-	stats, err := queryDiskStats(ctx, m.monitor, devices)
+	return ids
+}
+
+// SharedDiskRequests returns how many reads and writes of the shared disks have completed.
+func (m *Machine) SharedDiskRequests(ctx context.Context) (requests int64, err error) {
+	stats, err := queryDiskStats(ctx, m.monitor, m.sharedDevices())
 	for _, s := range stats {
 		requests += s.Reads + s.Writes
 	}
 	return requests, err
+}
+
+// BusySharedQueues returns the virtqueues of the shared disks that have requests in flight, each with its
+// count of completions. It finds none on other buses, or before QEMU 7.2.
+func (m *Machine) BusySharedQueues(ctx context.Context) (busy []VirtqueuePosition) {
+	for _, id := range m.sharedDevices() {
+		for queue := 0; ; queue++ {
+			var status struct {
+				InFlight int `json:"inuse"`
+				Used     int `json:"used-idx"`
+			}
+			if m.monitor.Execute(ctx, "x-query-virtio-queue-status", map[string]any{"path": "/machine/peripheral/" + id + "/virtio-backend", "queue": queue}, &status) != nil {
+				break
+			}
+			if status.InFlight > 0 {
+				busy = append(busy, VirtqueuePosition{id, queue, status.Used})
+			}
+		}
+	}
+	return busy
+}
+
+// VirtqueuePosition changes whenever a request of the virtqueue completes.
+type VirtqueuePosition struct {
+	device      string
+	queue, used int
 }

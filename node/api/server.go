@@ -122,7 +122,7 @@ func (b *Backend) recoverPanics(next http.Handler) http.Handler {
 func (b *Backend) writeError(w http.ResponseWriter, r *http.Request, err error) {
 	e := AsError(err)
 	if r.Context().Err() != nil { // either the client is gone or the agent is stopping
-		e = Errorf(Unreachable, "%s %s: the agent is stopping", r.Method, r.URL.Path)
+		e = Errorf(Unreachable, "%s %s: the client has gone, or the agent is stopping", r.Method, r.URL.Path)
 	}
 	if errors.Is(err, vm.ErrBadSpec) {
 		e = &Error{Code: Usage, Message: err.Error()}

@@ -40,6 +40,8 @@ func planPlacement(g *guest.Guest, snap snapshot.Snapshot) (p placement, err err
 		final := vm.DiskFile{Path: g.Layout.DiskFile(vm.Disk{Name: d.Name}, true).Path, Format: vm.FormatRaw}
 		if at >= 0 {
 			final = g.DiskFile(current.Disks[at])
+		} else if was := snap.Spec.Disks[i]; was.IsShared() {
+			p.warnings = append(p.warnings, fmt.Sprintf("the removed disk %s is restored to pool %s; move it back with `vmctl vm disk move %s %s %s`", d.Name, vm.LocalPool, current.Name, d.Name, was.Pool))
 		}
 		written := final
 		if filepath.Dir(final.Path) == g.Layout.DisksDir() {
@@ -47,7 +49,7 @@ func planPlacement(g *guest.Guest, snap snapshot.Snapshot) (p placement, err err
 			written = final
 		} else {
 			target := disk.FollowSymlinks(final.Path)
-			if err := disk.CheckNotMountPoint(target); err != nil {
+			if err := errors.Join(disk.CheckNotMountPoint(target), disk.CheckNoCephSnapshots(target)); err != nil {
 				return p, err
 			}
 			written.Path, replaced[final.Path] = disk.UnusedPath(target+".restoring"), true

@@ -183,10 +183,24 @@ func TestSharedRBD(t *testing.T) {
 	s.must(errors.Join(s.B.CutOffCeph(ctx), s.A.CutOffCeph(ctx)))
 	s.expectPausedUntil(epoch, func() { s.must(s.HealFaults(ctx)) })
 
+	for _, level := range []string{"nearfull", "backfillfull", "full"} { // writes hang, but reads and probes work
+		s.ceph(nil, "ceph", "osd", "set-"+level+"-ratio", "0.00001")
+	}
+	s.expectPausedUntil(epoch, func() { s.ceph(nil, "ceph", "osd", "set-full-ratio", "0.95") })
+
 	failed := time.Now()
 	s.must(s.A.CutOffCeph(ctx))
+	s.expectRefusal(s.A, "migrate shop", "cannot reach its shared storage")
 	s.expectOnPeer("the owner lost Ceph", failed, false)
 	s.expectSummary(s.A, false, "pool san is unavailable")
+	s.must(s.HealFaults(ctx))
+
+	s.protectedEpoch()
+	s.must(errors.Join(s.B.CutOffCeph(ctx), s.A.CutOffCeph(ctx)))
+	s.expectAlarm(s.A, "shared-storage-lost", "is paused until")
+	s.expectSummary(s.A, false, "shared storage")
+	s.must(errors.Join(s.A.KillAgent(), s.A.StartAgent(ctx), s.B.ReconnectCeph(ctx)))
+	s.expectOnPeer("only the peer regained Ceph, after an agent restart", time.Now(), false)
 	s.must(s.HealFaults(ctx))
 
 	s.protectedEpoch()
@@ -235,7 +249,10 @@ func (s *sharedSite) raceWriters(image string, takeOver func()) string {
 	input, err := writer.StdinPipe()
 	output, outputErr := writer.StdoutPipe()
 	s.must(errors.Join(err, outputErr, writer.Start()))
-	defer func() { _ = writer.Process.Signal(syscall.SIGCONT); input.Close(); _ = writer.Wait() }()
+	defer func() {
+		defer time.AfterFunc(10*time.Second, func() { _ = writer.Process.Kill() }).Stop()
+		_ = errors.Join(writer.Process.Signal(syscall.SIGCONT), input.Close(), writer.Wait())
+	}()
 	waitForSendQueue := func(filled bool) {
 		queued := regexp.MustCompile(fmt.Sprintf(`ESTAB +\d+ +\d{4,} .*pid=%d,`, writer.Process.Pid))
 		s.must(lab.Eventually(ctx, time.Minute, func() error {

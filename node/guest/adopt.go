@@ -19,6 +19,7 @@ const guardTimeout = time.Second
 // adopt attaches to the QEMU process that a previous agent left running. It returns a nil machine
 // if there is no process, or if the process has exited or had to be killed.
 func (g *Guest) adopt(ctx context.Context) (*state.Machine, error) {
+	g.killIfOnlyPeerHasStorage(ctx)
 	client, err := g.attachGuard(ctx)
 	if errors.Is(err, guard.ErrNoGuard) {
 		return nil, nil

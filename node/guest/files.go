@@ -53,7 +53,9 @@ func (g *Guest) deleteSharedDisks() (failures error) {
 		deleted := g.State().LocalState().DeletesShared
 		if deleted {
 			err := disk.Remove(file.Path)
-			deleted, failures = err == nil, errors.Join(failures, err)
+			if deleted, failures = err == nil, errors.Join(failures, err); !deleted {
+				file.What += ", which could not be deleted: " + events.JoinLines(err.Error())
+			}
 		}
 		if deleted {
 			g.removal.Deleted = append(g.removal.Deleted, file)

@@ -78,6 +78,7 @@ func (g *Guest) bringUp(ctx context.Context) (*state.Machine, error) {
 		g.Log.Error("cannot finish a restore that was interrupted", "error", err)
 	}
 	g.markProbed()
+	g.awaitLeaseForSharedLeftovers(ctx)
 	g.Primary.Relocator.RemoveLeftoverFiles()
 	for {
 		failover, err := g.waitForStartPermission(ctx)
@@ -125,6 +126,7 @@ func (g *Guest) waitForStartPermission(ctx context.Context) (failover *ha.TakeOv
 			if err := g.storeDesiredState(*failover); err != nil {
 				return nil, err
 			}
+			g.Secondary.PrefetchRelease(ctx, failover.Epoch)
 		}
 		wait := time.Until(st.NoStartBefore())
 		switch {

@@ -42,7 +42,10 @@ func (g *Guest) SwitchOverPostCopy(ctx context.Context, onPhase func(migrate.Pha
 			onPhase(migrate.Commitment)
 			return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
 		},
-		OnOwnershipTransferred: func() { onPhase(migrate.Activation) },
+		OnOwnershipTransferred: func() {
+			g.Secondary.MarkHandedOver(records.SwitchoverPoint{Epoch: m.Epoch})
+			onPhase(migrate.Activation)
+		},
 	})
 	if err != nil {
 		return err

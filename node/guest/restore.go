@@ -81,10 +81,10 @@ func (g SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 
 // finishInterrupted completes an interrupted snapshot restore of a guest that is meant to stay
 // stopped. Such a guest may already have the snapshot's spec while some of its disks are still the
-// old ones.
+// old ones. Shared disks wait for the next start, because this node may have lost them to the peer meanwhile.
 func (g SnapshotRestorer) finishInterrupted() error {
 	st := g.State()
-	if restore := st.PendingRestore(); restore != nil && !st.InPlannedStop() && !st.ShouldRun() {
+	if restore := st.PendingRestore(); restore != nil && !st.InPlannedStop() && !st.ShouldRun() && !g.Spec().HasSharedDisks() {
 		return g.applyDisks(*restore)
 	}
 	return nil

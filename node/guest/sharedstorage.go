@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/guard"
 )
 
 // alarmSharedStorage is raised while a guest is paused because this node has lost its shared storage.
@@ -29,10 +31,12 @@ type sharedStorageWatcher struct {
 	*Guest
 	machine *state.Machine
 
-	requests   int64     // requests to the shared disks that had completed at the last sample
-	stuckSince time.Time // since when a pool is unavailable and no request has completed; otherwise zero
-	retriedAt  time.Time // when QEMU last repeated failed requests
-	refusedAt  time.Time // when the peer could last not take the guest
+	requests   int64                  // requests to the shared disks that had completed at the last sample
+	stuckSince time.Time              // since when a pool is unavailable and no request has completed; otherwise zero
+	retriedAt  time.Time              // when QEMU last repeated failed requests
+	refusedAt  time.Time              // when the peer could last not take the guest
+	busy       []vm.VirtqueuePosition // at sampledAt
+	sampledAt  time.Time
 	pausing    atomic.Bool
 	pauses     sync.WaitGroup
 }
@@ -47,6 +51,9 @@ func (w *sharedStorageWatcher) poolOutage(ctx context.Context, now time.Time) (p
 	}
 	if problem == "" {
 		w.stuckSince = time.Time{}
+		if w.rbdHangs(ctx, now) {
+			return rbdHang
+		}
 		return ""
 	}
 	if w.stuckSince.IsZero() {
@@ -65,13 +72,35 @@ func (w *sharedStorageWatcher) poolOutage(ctx context.Context, now time.Time) (p
 	return problem
 }
 
+const rbdHang = "Ceph answers, but does not complete the guest's requests; see `ceph health detail`"
+
+// rbdHangs reports whether a request has been in flight for the disk timeout, as in a Ceph cluster that is full
+// or has an inactive placement group.
+func (w *sharedStorageWatcher) rbdHangs(ctx context.Context, now time.Time) bool {
+	st := w.State()
+	if w.pausing.Load() {
+		return st.DiskHealth().SharedLost == rbdHang
+	}
+	if now.Sub(w.sampledAt) < w.diskTimeout() || st.LocalState().Arriving != nil || !w.Spec().HasSharedDisks() || !w.Layout.CanOpenRBD() {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	before := w.busy
+	w.busy, w.sampledAt = w.machine.BusySharedQueues(ctx), now
+	return slices.ContainsFunc(w.busy, func(at vm.VirtqueuePosition) bool { return slices.Contains(before, at) })
+}
+
 // recover makes one attempt to end the outage for the guest, and reports whether the peer has taken the guest.
 func (w *sharedStorageWatcher) recover(ctx context.Context, failure string, pausedByError bool) (failedOver bool) {
 	if pausedByError && time.Since(w.retriedAt) > w.diskTimeout() && w.retryFailedIO(ctx) {
 		w.retriedAt = time.Now()
 		return false
 	}
-	err := w.checkPeerHasSharedStorage(ctx)
+	err := errors.New("the requests would hang there too")
+	if failure != rbdHang {
+		err = w.checkPeerHasSharedStorage(ctx)
+	}
 	switch {
 	case err != nil:
 		w.refusedAt = time.Now()
@@ -131,8 +160,13 @@ func (g *Guest) checkPeerHasSharedStorage(ctx context.Context) error {
 	switch st := g.State(); {
 	case st.ProtectionLevel() == vm.ProtectNone:
 		return errors.New("it is not protected")
-	case !g.isReplicaEligible(ctx):
-		return errors.New("the peer is not prepared for it")
+	case g.isReplicaEligible(ctx):
+	case len(g.Spec().LocalDisks()) > 0:
+		return errors.New("its replica is not in sync")
+	default: // a migration or a boot has marked the peer outdated, but there is no replica that could lack a write
+		if err := g.Primary.SendSpecToPeer(ctx); err != nil {
+			return fmt.Errorf("the peer cannot be prepared for it: %w", err)
+		}
 	}
 	return g.Primary.CheckReplicaWorks(ctx)
 }
@@ -140,7 +174,9 @@ func (g *Guest) checkPeerHasSharedStorage(ctx context.Context) error {
 func (g *Guest) failOverForSharedStorage(ctx context.Context, failure string) error {
 	ctx, cancel := context.WithTimeout(ctx, diskFailoverTimeout)
 	defer cancel()
-	if err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} }); err != nil {
+	if err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
+		return ha.Switchover{ID: id, Guest: guest, StateFullyMigrated: len(g.Spec().LocalDisks()) == 0}
+	}); err != nil {
 		return err
 	}
 	g.host.Journal.Record(events.Warning, "disk-failover", g.Name(), fmt.Sprintf("this node has lost the shared storage of %s: %s. The guest restarts on %s", g.Name(), failure, g.OwnerName()))
@@ -177,4 +213,28 @@ func (g *Guest) prepareSharedDisks(ctx context.Context) error {
 		}
 	}
 	return g.UpdateLocalState(func(p *records.LocalState) { p.WriterBoot, p.StoragePause, p.Giving = vm.HostBootID(), false, 0 })
+}
+
+// awaitLeaseForSharedLeftovers waits briefly for the lease without which no volume in a shared pool is deleted.
+func (g *Guest) awaitLeaseForSharedLeftovers(ctx context.Context) {
+	pools := g.host.Primary.Pools
+	if slices.ContainsFunc(g.State().LocalState().Unused, func(path string) bool { return pools.IsShared(pools.Of(path)) }) {
+		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+		defer cancel()
+		_ = g.Await(ctx, func(now *state.State) bool { return now.HasLease() }) // otherwise the next start or stop deletes them
+	}
+}
+
+// killIfOnlyPeerHasStorage kills a QEMU that the previous agent paused for hanging storage, so that the guest
+// can restart on the peer. Such a QEMU cannot be adopted, because its monitor waits for the storage.
+func (g *Guest) killIfOnlyPeerHasStorage(ctx context.Context) {
+	if !g.State().LocalState().StoragePause || g.checkPeerHasSharedStorage(ctx) != nil || g.Secondary.ProbeSharedDisks(ctx) == nil || ctx.Err() != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, guardTimeout)
+	defer cancel()
+	if guard.KillUnresponsive(ctx, g.Layout.GuardConfigPath()) == nil {
+		g.host.Journal.Record(events.Warning, "process-ended", g.Name(), fmt.Sprintf("killed the paused QEMU of %s, because only the peer has its shared storage", g.Name()))
+		g.storageLostAt = time.Now().Add(-g.diskTimeout())
+	}
 }

@@ -98,7 +98,11 @@ func (g *Guest) switchOverLive(ctx context.Context, m *state.Machine, onPhase fu
 	}
 	transfer := func(ctx context.Context, sequence uint64) error {
 		onPhase(migrate.Commitment)
-		return g.TransferOwnership(ctx, records.SwitchoverPoint{Epoch: m.Epoch, Sequence: sequence}, func() { onPhase(migrate.Activation) })
+		point := records.SwitchoverPoint{Epoch: m.Epoch, Sequence: sequence}
+		return g.TransferOwnership(ctx, point, func() {
+			g.Secondary.MarkHandedOver(point)
+			onPhase(migrate.Activation)
+		})
 	}
 	if err := g.setSwitchoverEpoch(m.Epoch); err != nil {
 		return err

@@ -77,7 +77,7 @@ func TestUnmountedPool(t *testing.T) {
 		t.Errorf("the share is back, but %s", problem)
 	}
 	must(t, os.RemoveAll(filepath.Join(root, "a")))
-	must(t, m.Replace(t.Context(), "nas", "dir:"+root, false))
+	must(t, m.Add(t.Context(), "nas", "dir:"+root, Options{Replace: true}))
 	if _, err := m.Dir(t.Context(), "nas"); err != nil {
 		t.Errorf("the replaced storage: %v", err)
 	}

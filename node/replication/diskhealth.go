@@ -87,7 +87,7 @@ func (h *SecondaryService) serveReplicaCheck(ctx context.Context, conn *wire.Con
 			return nil, refuse(model.Conflict, "%s", missing)
 		}
 		// A stopped guest has no checkpoint, and boots from the disks.
-		hasDisks := now.Replica() != nil && now.LocalState().Prepared == request.Epoch && now.Replica().DiskConsistency().Consistent
+		hasDisks := now.Replica() != nil && now.LocalState().Prepared == request.Epoch && (len(now.LocalState().Disks) == 0 || now.Replica().DiskConsistency().Consistent)
 		if report := s.candidate(ctx); !hasDisks && (!report.Ready || report.Epoch != request.Epoch) {
 			return nil, refuse(model.Conflict, "it is not complete")
 		}
@@ -128,6 +128,7 @@ func (s *Secondary) watchStorage(ctx context.Context) {
 			probeCtx, cancel := context.WithTimeout(ctx, storageProbeTimeout)
 			problem = s.probeImages(probeCtx, false)
 			cancel()
+			s.recallDelegations(ctx)
 		}
 		// The images of a closed replica are also missing for a moment while it is rebuilt.
 		stayedOpen, failed := now.Replica() != nil && s.guest.State().Replica() == now.Replica(), problem != ""

@@ -11,6 +11,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/snapshot/wire"
+	"vmctl/vm"
 )
 
 // resizeTimeout limits how long QEMU and the file system may take to query or resize disks.
@@ -106,8 +107,14 @@ func (s *Primary) DiskSizes(ctx context.Context) ([]records.DiskSize, error) {
 	if m := s.guest.State().Machine(); m != nil {
 		return queryDiskSizes(ctx, m)
 	}
-	var sizes []records.DiskSize
-	for _, d := range s.guest.Spec().Disks {
+	return s.imageSizes(ctx, s.guest.Spec().Disks)
+}
+
+// imageSizes returns the sizes of disks of a stopped guest.
+func (s *Primary) imageSizes(ctx context.Context, disks []vm.Disk) (sizes []records.DiskSize, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, resizeTimeout)
+	defer cancel()
+	for _, d := range disks {
 		info, err := s.host.Runner.InspectDisk(ctx, s.guest, d)
 		if err != nil {
 			return nil, err

@@ -38,11 +38,11 @@ func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.S
 			return err
 		}
 	}
-	sizes, err := s.DiskSizes(ctx)
+	sizes, err := s.imageSizes(ctx, s.guest.Spec().LocalDisks())
 	if err != nil {
 		return err
 	}
-	if sizes = s.localSizes(sizes); len(sizes) == 0 {
+	if len(sizes) == 0 {
 		err = s.connectOffline(ctx, nil, nil)
 	} else {
 		err = s.copyDisks(ctx, sizes, progress)

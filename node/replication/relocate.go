@@ -435,7 +435,7 @@ func (s *DiskRelocator) commitSharedMove(r DiskRelocation) error {
 		return err
 	}
 	err := s.guest.UpdateLocalStateIf(checkStillStopped, func(p *records.LocalState) {
-		if p.Sizes, p.From = nil, nil; from.Path != d.Path {
+		if p.Sizes = nil; from.Path != d.Path {
 			p.Unused = append(slices.Clone(p.Unused), from.Path)
 		}
 		if !r.NewSpec.IsShared() {

@@ -78,11 +78,14 @@ type Secondary struct {
 	ages      ageEstimator
 	opened    map[string]os.FileInfo // the images as last opened, by path; guarded by replicaMu
 
-	firstCheckpoint chan struct{} // signals that a first checkpoint is on its way; capacity 1
-	storageFailure  atomic.Value  // a string that says how the replica's storage has failed; unset or "" if it works
-	lastDiverged    atomic.Value  // the last result of LastKnownDivergedDisks
-	servedBytes     atomic.Int64  // bytes of memory served in post-copy migrations
-	formerOwnerOff  atomic.Uint64 // the epoch of this node whose former owner is known to have been powered off
+	firstCheckpoint chan struct{}                           // signals that a first checkpoint is on its way; capacity 1
+	storageFailure  atomic.Value                            // a string that says how the replica's storage has failed; unset or "" if it works
+	lastDiverged    atomic.Value                            // the last result of LastKnownDivergedDisks
+	servedBytes     atomic.Int64                            // bytes of memory served in post-copy migrations
+	formerOwnerOff  atomic.Uint64                           // the epoch of this node whose former owner is known to have been powered off
+	release         releaseAnswer                           // belongs to the goroutine of the owner role
+	handedOver      atomic.Pointer[records.SwitchoverPoint] // the last live switchover from this node
+	releasedTo      atomic.Uint64                           // the epoch of the last owner that has received a release from this node
 }
 
 // NewSecondary returns the secondary for a guest. It does not open the replica.

@@ -143,7 +143,7 @@ func (s *Secondary) removeRelocated(place records.LocalState) (err error) {
 		err = errors.Join(err, checkpoint.DiscardUndoLogs(d.Path), disk.Remove(d.Path))
 	}
 	for _, path := range place.Unused {
-		if place.DeletesShared || !s.host.Pools.IsShared(s.host.Pools.Of(path)) { // the owner may be using a shared volume
+		if place.DeletesShared && s.guest.State().Removed() || !s.host.Pools.IsShared(s.host.Pools.Of(path)) { // the owner may be using a shared volume
 			err = errors.Join(err, disk.Remove(path))
 		}
 	}

@@ -101,6 +101,7 @@ func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records
 	if err := s.awaitSpec(wait, request); err != nil {
 		return nil, err
 	}
+	s.recallDelegations(ctx)
 	s.replicaMu.Lock()
 	defer s.replicaMu.Unlock()
 	now := s.guest.State()

@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -55,8 +56,11 @@ func (s *Primary) keepPeerPrepared(ctx context.Context, m *state.Machine) {
 	}
 }
 
+// SendSpecToPeer gives the peer all that it needs to boot a guest whose disks are all shared.
+func (s *Primary) SendSpecToPeer(ctx context.Context) error { return s.connectOffline(ctx, nil, nil) }
+
 func (s *Primary) preparePeer(ctx context.Context) error {
-	if err := s.connectOffline(ctx, nil, nil); err != nil || s.guest.State().ReplicationPhase() == state.Synced {
+	if err := s.SendSpecToPeer(ctx); err != nil || s.guest.State().ReplicationPhase() == state.Synced {
 		return err
 	}
 	if err := s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core); err != nil {
@@ -102,9 +106,33 @@ func (s *Secondary) ProbeSharedDisks(ctx context.Context) error {
 	return s.forSharedDisks(ctx, func(ctx context.Context, path string) error { return disk.ProbeImage(ctx, path, false) })
 }
 
+// CheckCanRelease returns an error if a planned handover would hang on this host's shared storage, or would
+// get this host fenced.
+func (s *Secondary) CheckCanRelease(ctx context.Context) error {
+	if !s.guest.IsRunning() && !s.inSharedDirectory() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
+	defer cancel()
+	if err := s.ProbeSharedDisks(ctx); err != nil {
+		return fmt.Errorf("this node cannot reach its shared storage: %w", err)
+	}
+	return nil
+}
+
 // inSharedDirectory reports whether the guest has a shared disk that only a fence device can protect.
 func (s *Secondary) inSharedDirectory() bool {
 	return slices.ContainsFunc(s.guest.Spec().SharedDisks(), func(d vm.Disk) bool { return !disk.IsRBD(s.guest.DiskFile(d).Path) })
+}
+
+// recallDelegations opens the guest's files in shared directories. That makes an NFS server recall the owner's
+// write delegation, which would block this host for a whole NFS lease after the owner has died.
+func (s *Secondary) recallDelegations(ctx context.Context) {
+	if s.inSharedDirectory() {
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		_ = s.ProbeSharedDisks(ctx) // the pool's own probe reports a failure
+	}
 }
 
 // sharedStorageProblem returns why this host could not take the guest's shared disks over, or "". It does
@@ -149,7 +177,10 @@ func (s *Secondary) ConfirmFormerOwnerOff(epoch uint64) {
 // acquireSharedDisks shuts the former owner out of the guest's shared disks. It returns the checkpoint at
 // which that owner has paused the guest for good, or 0. No other checkpoint matches the disks.
 func (s *Secondary) acquireSharedDisks(ctx context.Context, epoch uint64) (finalCheckpoint uint64, err error) {
-	release, refusal := s.requestRelease(ctx, epoch)
+	if s.release.epoch != epoch || s.release.err != nil && time.Since(s.release.at) > time.Second {
+		s.fetchRelease(ctx, epoch)
+	}
+	release, refusal := s.release.SharedDiskRelease, s.release.err
 	if !release.Quiesced {
 		s.StopStandbyQEMU("the former owner has not handed over the guest's memory")
 		err = s.ProbeSharedDisks(ctx) // a host that could not run the guest must not power off the other
@@ -169,6 +200,43 @@ func (s *Secondary) acquireSharedDisks(ctx context.Context, epoch uint64) (final
 		return 0, fmt.Errorf("take over the shared disks of %s: %w: %w", s.guest.Name(), vm.ErrMissingPrerequisite, err)
 	}
 	return release.Checkpoint, s.guest.UpdateLocalState(func(p *records.LocalState) { p.WriterBoot = vm.HostBootID() })
+}
+
+// releaseAnswer is the outcome of requestRelease.
+type releaseAnswer struct {
+	records.SharedDiskRelease
+	err   error
+	epoch uint64
+	at    time.Time
+}
+
+func (s *Secondary) fetchRelease(ctx context.Context, epoch uint64) {
+	release, err := s.requestRelease(ctx, epoch)
+	s.release = releaseAnswer{release, err, epoch, time.Now()}
+}
+
+// PrefetchRelease asks for the release of a shared directory before it is the guest's turn to start. By then, a
+// former owner that reboots would be unreachable, and would be fenced.
+func (s *Secondary) PrefetchRelease(ctx context.Context, epoch uint64) {
+	if s.release.epoch != epoch && s.inSharedDirectory() {
+		s.fetchRelease(ctx, epoch)
+	}
+}
+
+// AwaitReleaseFetched is the former owner's counterpart of PrefetchRelease.
+func (s *Secondary) AwaitReleaseFetched(ctx context.Context) {
+	if s.inSharedDirectory() {
+		ctx, cancel := context.WithTimeout(ctx, releasePatience)
+		defer cancel()
+		_ = s.guest.Await(ctx, func(now *state.State) bool { return now.IsOwner() || s.releasedTo.Load() >= now.Epoch() })
+	}
+}
+
+// MarkHandedOver records that the guest is paused for good at point. The durable record follows only after the
+// replicated disks are flushed, which the new owner must not wait for.
+func (s *Secondary) MarkHandedOver(point records.SwitchoverPoint) {
+	s.handedOver.Store(&point)
+	s.guest.WakeWaiters()
 }
 
 // requestRelease asks the former owner to confirm that it has no write in flight.
@@ -213,13 +281,17 @@ func (s *Secondary) powerOffFormerOwner(ctx context.Context, epoch uint64, refus
 func (h *SecondaryService) serveRelease(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(releaseTimeout, releaseTimeout)
 	var request records.SharedDiskReleaseRequest
+	s, err := h.lookup(hello)
 	_ = transport.ServeCall(conn, &request, func() (any, error) { // the new owner reports any error
-		s, err := h.lookup(hello)
 		if err != nil {
 			return nil, err
 		}
 		return s.releaseSharedDisks(ctx, request.Epoch)
 	})
+	if err == nil {
+		s.releasedTo.Store(request.Epoch)
+		s.guest.WakeWaiters()
+	}
 }
 
 // releaseSharedDisks succeeds once this host, the owner before epoch, cannot write to a shared directory any
@@ -235,8 +307,8 @@ func (s *Secondary) releaseSharedDisks(ctx context.Context, epoch uint64) (recor
 		}
 		local := now.LocalState()
 		live := local.Giving+1 == epoch // a live switchover is recorded shortly after it has happened
-		if live && local.Left != nil && local.Left.Epoch == local.Giving {
-			release = records.SharedDiskRelease{Quiesced: true, Checkpoint: local.Left.Sequence}
+		if point := cmp.Or(s.handedOver.Load(), local.Left); live && point != nil && point.Epoch == local.Giving {
+			release = records.SharedDiskRelease{Quiesced: true, Checkpoint: point.Sequence}
 		}
 		qemuGone = now.CheckedForLeftoverQEMU() && !now.IsRunning() && !now.Starting()
 		return release.Quiesced || qemuGone && !live

@@ -65,6 +65,8 @@ func (o FailoverPredictor) withoutUplink(g *guest.Guest, v api.VM) (fate, reason
 	}
 	remaining := slices.DeleteFunc(c.Members.PeerPaths(), func(p cluster.PathStatus) bool { return !p.Up || slices.Contains(bridges, p.Interface) })
 	switch {
+	case cluster.ReplicationPath(remaining) >= 0 && g.Spec().HasSharedDisks():
+		return api.FateMigrates, fmt.Sprintf("its live migration to %s would start after %v; if its shared storage is behind the same uplink, see `--failure %s` instead", c.Members.PartnerOf(g.ID), scheduler.UplinkLossDelay, api.FailureDisk)
 	case cluster.ReplicationPath(remaining) >= 0:
 		return api.FateMigrates, fmt.Sprintf("its live migration to %s would start after %v", c.Members.PartnerOf(g.ID), scheduler.UplinkLossDelay)
 	case len(remaining) > 0:

@@ -42,6 +42,16 @@ func (h *GuestHardwareEditor) AddDisk(ctx context.Context, guestName string, d v
 		}
 		return SpecChange{Spec: vm.EditDisks(spec, -1, d), WithDiskFileChanges: func(spec vm.Spec, change func() error) ([]string, error) {
 			d := spec.Disks[len(spec.Disks)-1]
+			if d.IsShared() { // nothing else would find the volume after a crash
+				var warnings []string
+				err := g.Primary.Relocator.CreateFilesWithCleanup(ctx, []string{g.DiskFile(d).Path}, func(ctx context.Context) (err error) {
+					if warnings, err = h.createDiskFile(ctx, g, d, skipAdmission); err != nil {
+						return err
+					}
+					return change()
+				})
+				return warnings, err
+			}
 			warnings, err := h.createDiskFile(ctx, g, d, skipAdmission)
 			if err != nil {
 				return nil, err
@@ -109,7 +119,7 @@ func (h *GuestHardwareEditor) createDiskFile(ctx context.Context, g *guest.Guest
 	}
 	// After a restore or relocation, the default path may belong to another disk or be awaiting
 	// deletion.
-	if taken := slices.Concat(used, g.State().LocalState().Unused); slices.Contains(taken, file.Path) {
+	if taken := slices.Concat(used, g.State().LocalState().Unused); slices.Contains(taken, file.Path) && !d.IsShared() {
 		for n := 2; slices.Contains(taken, file.Path); n++ {
 			file.Path = vm.UnusedDiskPath(g.Layout.DisksDir(), fmt.Sprintf("%s-%d", d.Name, n), file.Format)
 		}

@@ -75,6 +75,8 @@ func (c *GuestCommands) CheckGuestNotBusy(ctx context.Context, g *guest.Guest, o
 		return api.Errorf(api.Conflict, "%s %s: its memory is still arriving from the other node", operation, g.Name()).WithHint("Try again in a moment.")
 	case now.MigratingOffline():
 		return refuseIfMigratingOffline(operation, g)
+	case now.DiskHealth().SharedLost != "":
+		return api.Errorf(api.Conflict, "%s %s: it waits for its shared storage: %s", operation, g.Name(), now.DiskHealth().SharedLost)
 	}
 	return refuseIfStreaming(operation, g)
 }

@@ -55,6 +55,8 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 		}
 		if problem := cmp.Or(c.sharedDiskMismatch(spec), now.DiskHealth().SharedLost); problem != "" {
 			problems = append(problems, problem)
+		} else if err := j.guest.Secondary.CheckCanRelease(ctx); err != nil && (now.IsRunning() || !options.Force) {
+			problems = append(problems, err.Error())
 		}
 	}
 	if err := c.CheckKeepsUplinks(j.guest); err != nil && options.Force {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"vmctl/ha"
@@ -152,7 +153,7 @@ func (c *GuestCommands) awaitStarted(ctx context.Context, g *guest.Guest, wanted
 			c.Log.Warn("cannot undo a failed start", "error", err)
 		}
 	}
-	return api.Errorf(api.Failed, "start %s: %s", g.Name(), failure)
+	return api.Errorf(api.Failed, "start %s: %s", g.Name(), strings.TrimPrefix(failure, "start "+g.Name()+": "))
 }
 
 // awaitStartedOnPeer waits until a guest runs on the peer, which has become its owner.

@@ -2,6 +2,7 @@ package service
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -18,7 +19,7 @@ import (
 // checkSharedPoolAddable returns an error if this host could not shut the other out of a new shared pool.
 func (c *GuestCommands) checkSharedPoolAddable(ctx context.Context, options api.PoolOptions) (warnings []string, _ error) {
 	if ceph, err := disk.ParseRBDPool(options.Location); err == nil {
-		if err := (disk.QEMUImg{Path: c.Host.QEMUImg}).CheckRBDDriver(ctx); err != nil {
+		if err := errors.Join(disk.QEMUImg{Path: c.Host.QEMUImg}.CheckRBDDriver(ctx), ceph.CheckMayBlocklist(ctx)); err != nil {
 			return nil, api.Errorf(api.Usage, "add pool %s: %v", options.Name, err)
 		}
 		if ceph.UsesAdminKey() {
@@ -27,6 +28,12 @@ func (c *GuestCommands) checkSharedPoolAddable(ctx context.Context, options api.
 	} else if options.Shared && !c.HasFenceDevice && strings.HasPrefix(options.Location, "dir:") {
 		return nil, api.Errorf(api.Unsafe, "add pool %s: a shared directory needs a fence device, and node %s has none. Only a power-off keeps a failed host's late writes from corrupting the disk", options.Name, c.Node).
 			WithHint("Configure `fence` in the settings of both hosts. Or add the pool without --shared: each host then keeps its own copy of a disk there, which needs no fence and allows protection resume.")
+	} else if dir, isDir := strings.CutPrefix(options.Location, "dir:"); options.Shared && isDir {
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		if nfs, err := disk.IsOnNFS(ctx, dir); err == nil && !nfs {
+			warnings = append(warnings, dir+" is not on NFS, the only file system on which a shared directory is known to be safe; on others, QEMU can corrupt a 4 KiB block after a read error")
+		}
 	}
 	return warnings, nil
 }
@@ -96,6 +103,9 @@ func (c *GuestCommands) claimSharedDisksForRemoval(ctx context.Context, g *guest
 		if err == nil {
 			_, err = c.Pools.Dir(ctx, d.Pool)
 		}
+		if err == nil {
+			err = disk.CheckNoCephSnapshots(g.DiskFile(d).Path)
+		}
 	}
 	if err != nil && !force {
 		return api.AsError(err).WithHint("With --force, the guest is removed and its shared disks stay.")
@@ -121,6 +131,10 @@ func (c *GuestCommands) planSharedMove(ctx context.Context, g *guest.Guest, i in
 	d.Path, d.Pool, d.ReplicaPool, d.Volume, d.Format, d.Size = "", "", "", "", format, vm.Size(sizes[i].Size)
 	if c.Pools.IsShared(pool) {
 		d.Pool, d.Volume = pool, vm.NewVolumeName(spec.Name, d.Name)
+	} else if peer, _ := c.RecordSyncer.PeerInfo(); pool != vm.LocalPool {
+		if there, found := peer.Pools.Find(pool); found && !there.Shared { // the new replica goes there too
+			d.Pool = pool
+		}
 	}
 	spec.Disks = slices.Clone(spec.Disks)
 	spec.Disks[i] = d

@@ -60,8 +60,11 @@ func (c *GuestCommands) RemoveVM(ctx context.Context, guestName string, killIfRu
 	case <-ctx.Done():
 		return report, ctx.Err()
 	}
-	c.Journal.Record(events.Info, "guest-removed", g.Name(), g.Name()+" and its disks removed")
-	report = g.RemovalReport()
+	text := g.Name() + " and its disks removed"
+	if report = g.RemovalReport(); len(report.Left) > 0 {
+		text = g.Name() + " removed, but not all of its disks"
+	}
+	c.Journal.Record(events.Info, "guest-removed", g.Name(), text)
 	return api.GuestRemovalResult{Deleted: slices.Concat(report.Deleted, deleted), Left: slices.Concat(report.Left, left)}, nil
 }
 
@@ -76,7 +79,7 @@ func (c *GuestCommands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.Re
 	if !c.Core.IsPeerReachable() {
 		when = ", as soon as that node is back"
 	}
-	if spec := now.Record().Spec; spec.Protection.Level != vm.ProtectNone && len(spec.LocalDisks()) > 0 {
+	if spec := now.Record().Spec; spec.Protection.Level != vm.ProtectNone && (len(spec.LocalDisks()) > 0 || !spec.HasSharedDisks()) {
 		deleted = append(deleted, api.RemovedGuestFile{Node: peer.Name, What: "the replica" + when})
 	}
 	_, diverged := c.Peer.DivergedDisks(g.ID)

@@ -125,6 +125,9 @@ func (m *Migrator) migrateToUplink(ctx context.Context, g *guest.Guest, copies c
 	if bridge == "" {
 		return nil
 	}
+	if err := g.Secondary.CheckCanRelease(ctx); err != nil { // the guest's disk watcher restarts it on the peer instead
+		return err
+	}
 	local, _ := c.Uplinks.States()
 	c.Journal.Record(events.Warning, "uplink-migration", g.Name(), fmt.Sprintf("migrating %s to %s, because %s", g.Name(), peer, cluster.UplinkText(bridge, local[bridge])))
 	return m.Evacuate(ctx, g, func(api.Migration) {})

@@ -98,7 +98,7 @@ func (c *GuestCommands) viewProtection(g *guest.Guest, m *state.Machine, v *api.
 	peerInfo, _ := c.RecordSyncer.PeerInfo()
 	standby, now := peerInfo.Standbys[g.ID], g.State()
 	replica := viewReplica(now, c.Core.IsPeerReachable())
-	replica.Lacks = cmp.Or(peerInfo.Lacks[g.ID], c.sharedDiskMismatch(g.Spec()), c.peerUplinkLoss(g.Spec()))
+	replica.Lacks = cmp.Or(peerInfo.Lacks[g.ID], c.sharedDiskMismatch(g.Spec()), c.peerUplinkLoss(g.Spec()), now.DiskHealth().SharedLost)
 	replica.Node, replica.Standby, replica.StandbyReason, replica.Fallback = other.Name, standby.State, standby.Reason, c.viewFallback(g)
 	if g.Spec().Protection.ResumesOnFailover() {
 		compat := now.QEMUCompatCheckResult()

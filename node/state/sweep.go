@@ -33,8 +33,16 @@ func (g *Guest) DeleteUnusedDiskFiles() (err error) {
 		if slices.Contains(restoreFiles, path) {
 			continue
 		}
-		if slices.Contains(used, path) || g.host.Pools.IsShared(g.host.Pools.Of(path)) && !st.IsOwner() { // only the owner's spec is certainly current
+		// Only the spec of an owner with a lease is certainly current.
+		switch shared := g.host.Pools.IsShared(g.host.Pools.Of(path)); {
+		case slices.Contains(used, path):
 			done = append(done, path)
+			continue
+		case shared && !st.IsOwner():
+			g.Log.Warn("an interrupted operation may have left a volume in a shared pool; delete it unless `vmctl vm show` lists it", "path", path)
+			done = append(done, path)
+			continue
+		case shared && !st.HasLease():
 			continue
 		}
 		// The file may have belonged to a replica, and so have an undo log.

@@ -119,6 +119,9 @@ func (p RBDPool) probe(ctx context.Context, path string) error {
 
 func (p RBDPool) create(ctx context.Context, path string, size int64, fill func(string) error) error {
 	defer rbdSpace.forget(p.Name)
+	if p.isFull(ctx) { // Ceph would block instead of failing
+		return fmt.Errorf("the Ceph pool %s is full: %w", p.Name, unix.ENOSPC)
+	}
 	// Fencing needs exclusive-lock. With fast-diff, QEMU finds the image's holes.
 	if err := p.rbd(ctx, nil, "create", p.image(path), "--size", fmt.Sprint(size, "B"), "--image-feature", "layering,exclusive-lock,object-map,fast-diff"); err != nil {
 		return err
@@ -150,17 +153,42 @@ func (p RBDPool) remove(ctx context.Context, path string) error {
 	return p.rbd(ctx, nil, "rm", "--no-progress", p.image(path))
 }
 
+// replace deletes the old image last, because that takes minutes for a large one.
 func (p RBDPool) replace(ctx context.Context, staged, path string) error {
-	switch err := p.probe(ctx, staged); {
-	case errors.Is(err, unix.ENOENT): // an earlier attempt has renamed it
-		return p.probe(ctx, path)
-	case err != nil:
+	old := staged + ".old"
+	err := p.probe(ctx, staged)
+	if errors.Is(err, unix.ENOENT) { // an earlier attempt has renamed it
+		err = p.probe(ctx, path)
+	} else if err == nil {
+		if err = p.fence(ctx, path, true); err == nil {
+			err = p.rbd(ctx, nil, "rename", p.image(path), p.image(old))
+		}
+		if err == nil || errors.Is(err, unix.ENOENT) {
+			err = p.rbd(ctx, nil, "rename", p.image(staged), p.image(path))
+		}
+	}
+	if rbdAllocated.forget(path); err != nil {
 		return err
 	}
-	if err := p.remove(ctx, path); err != nil {
-		return err
+	return p.remove(ctx, old)
+}
+
+// CheckNoCephSnapshots returns an error if path is an RBD image that Ceph would refuse to delete.
+func CheckNoCephSnapshots(path string) error {
+	pool, ok := rbdPoolOf(path)
+	if !ok {
+		return nil
 	}
-	return p.rbd(ctx, nil, "rename", p.image(staged), p.image(path))
+	ctx, cancel := context.WithTimeout(context.Background(), volumeQueryTimeout)
+	defer cancel()
+	var snapshots []struct{}
+	if err := pool.rbd(ctx, &snapshots, "snap", "ls", pool.image(path)); err != nil && !errors.Is(err, unix.ENOENT) {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	if len(snapshots) > 0 {
+		return fmt.Errorf("%s has snapshots in Ceph; delete them with `rbd snap purge %s`", path, pool.image(path))
+	}
+	return nil
 }
 
 var (
@@ -181,6 +209,22 @@ func (p RBDPool) allocated(ctx context.Context, path string) (int64, error) {
 		}
 		return bytes, err
 	})
+}
+
+func (p RBDPool) isFull(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, volumeQueryTimeout)
+	defer cancel()
+	var pools []struct {
+		Name  string `json:"pool_name"`
+		Flags string `json:"flags_names"`
+	}
+	_, _ = p.tool(ctx, "ceph", "osd", "pool", "ls", "detail", "--format", "json").output(ctx, &pools) // the caller's next command reports a failure
+	for _, pool := range pools {
+		if pool.Name == p.Name {
+			return slices.Contains(strings.Split(pool.Flags, ","), "full")
+		}
+	}
+	return false
 }
 
 // space reports a total of 0 and no limit if Ceph has no statistics, as when no manager daemon runs.
@@ -233,6 +277,11 @@ func (p RBDPool) fence(ctx context.Context, path string, watchers bool) error {
 			return err
 		}
 		for _, lock := range locks {
+			if watchers { // the settings of a pool or an image override the options below
+				if err := p.blocklist(ctx, lock.Address, seconds); err != nil {
+					return err
+				}
+			}
 			if err := p.rbd(ctx, nil, "lock", "rm", "--rbd-blocklist-on-break-lock=true", "--rbd-blocklist-expire-seconds="+seconds, p.image(path), lock.ID, lock.Locker); err != nil {
 				return err
 			}
@@ -250,7 +299,7 @@ func (p RBDPool) fence(ctx context.Context, path string, watchers bool) error {
 			if blocked[watcher.Address] {
 				continue
 			}
-			if _, err := p.tool(ctx, "ceph", "osd", "blocklist", "add", watcher.Address, seconds).output(ctx, nil); err != nil {
+			if err := p.blocklist(ctx, watcher.Address, seconds); err != nil {
 				return err
 			}
 			blocked[watcher.Address] = true
@@ -259,6 +308,22 @@ func (p RBDPool) fence(ctx context.Context, path string, watchers bool) error {
 			return nil
 		}
 	}
+}
+
+func (p RBDPool) blocklist(ctx context.Context, client, seconds string) error {
+	_, err := p.tool(ctx, "ceph", "osd", "blocklist", "add", client, seconds).output(ctx, nil)
+	return err
+}
+
+// CheckMayBlocklist returns an error if Ceph does not let the pool's user fence a client. It blocklists an
+// address that is reserved for documentation, for a second.
+func (p RBDPool) CheckMayBlocklist(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, volumeQueryTimeout)
+	defer cancel()
+	if err := p.blocklist(ctx, "192.0.2.1:0/1", "1"); err != nil && strings.Contains(err.Error(), "EACCES") { // the pool's probe reports other errors
+		return fmt.Errorf("client.%s may not blocklist clients, which a failover needs; give it the capability mon 'profile rbd'", p.user())
+	}
+	return nil
 }
 
 // CephConfigWithKeys returns this host's Ceph configuration with the keys that the RBD images among paths
@@ -286,8 +351,15 @@ func CephConfigWithKeys(ctx context.Context, paths []string) (config []byte, err
 	return config, nil
 }
 
-// key returns the user's key from the first keyring that Ceph would use, or "" if there is no keyring.
+// key looks for the user's key where Ceph would, and returns "" if there is none.
 func (p RBDPool) key(ctx context.Context) (string, error) {
+	if key, err := p.tool(ctx, "ceph-conf", "--show-config-value", "key").output(ctx, nil); key != "" || err != nil {
+		return key, err
+	}
+	if file, _ := p.tool(ctx, "ceph-conf", "--show-config-value", "keyfile").output(ctx, nil); file != "" {
+		key, err := os.ReadFile(file)
+		return strings.TrimSpace(string(key)), err
+	}
 	keyrings, err := p.tool(ctx, "ceph-conf", "--show-config-value", "keyring").output(ctx, nil)
 	for keyring := range strings.FieldsFuncSeq(keyrings, func(r rune) bool { return strings.ContainsRune(",; ", r) }) {
 		if !IsMissing(keyring) {
@@ -305,7 +377,8 @@ type rbdWriter struct {
 }
 
 func (p RBDPool) openWriter(ctx context.Context, path string) (Writer, error) {
-	tool := p.tool(ctx, "rbd", "import-diff", "--no-progress", "-", p.image(path))
+	// With its cache, rbd would exit successfully before the writes have completed.
+	tool := p.tool(ctx, "rbd", "import-diff", "--no-progress", "--rbd-cache=false", "--sparse-size", "4M", "-", p.image(path))
 	input, err := tool.StdinPipe()
 	if err == nil {
 		err = tool.explain(ctx, tool.Start())

@@ -95,3 +95,8 @@ func (l *Lab) CephCommand(ctx context.Context, from *Host, args ...string) *exec
 func (h *Host) CutOffCeph(ctx context.Context) error {
 	return h.runInNamespace(ctx, "nft", "add table inet lab; add chain inet lab out { type filter hook output priority 0; }; add rule inet lab out ip daddr "+SwitchAddr+" tcp dport { 3300, 6800-7300 } drop")
 }
+
+// ReconnectCeph undoes CutOffCeph.
+func (h *Host) ReconnectCeph(ctx context.Context) error {
+	return h.runInNamespace(ctx, "nft", "flush chain inet lab out")
+}
