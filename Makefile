@@ -111,7 +111,7 @@ e2e: guest prometheus
 # Everything with the build tag "long". Each part also works alone.
 .PHONY: test-long
 test-long:
-	@$(MAKE) --no-print-directory -j1 $(addprefix part-,e2e-long test-kvm unit-long test-console test-ansible chaos newer)
+	@$(MAKE) --no-print-directory -j1 $(addprefix part-,e2e-long test-kvm test-storage unit-long test-console test-ansible chaos newer)
 	@$(MAKE) --no-print-directory -j2 --output-sync=none part-test-cloud idle-sim-long
 
 # Each part gets a make of its own, because one make installs packages only once.
@@ -163,6 +163,12 @@ test-kvm: guest
 	$(GOTEST) -tags long ./node/e2e/kvm $(KVM)
 	$(GOTEST) -tags long ./node/e2e/kvm $(KVM) -kvm.suite=trixie
 
+# Pools and shared storage on the LVM and NFS of an emulated host's kernel, and a bonded uplink.
+.PHONY: test-storage
+test-storage: guest
+	$(GOTEST) -tags long ./node/e2e/kvm -kvm.storage -kvm.slow 2
+	$(GOTEST) -tags long ./node/e2e/kvm -kvm.storage -kvm.slow 2 -kvm.suite=trixie -kvm.steps 'by the owner'
+
 # Cloud images: Debian with cloud-init, built once from its packages, which takes some minutes.
 # Under emulation, each boot takes one or two minutes.
 .PHONY: test-cloud
@@ -184,9 +190,10 @@ test-console: guest
 	@test -f $(AXE)/axe.min.js || { mkdir -p $(AXE) && cd $(AXE) && tar -xzf "$$(npm pack --silent axe-core@4.14.1)" --strip-components 1; }
 	$(GOTEST) -tags long -v ./node/e2e/console -console.axe $(AXE)/axe.min.js | grep -v '^=== '
 
-# Three minutes of random faults; CHAOS="-chaos.time=30m -chaos.faults=60" runs more.
+# Three times three minutes of random faults; CHAOS="-chaos.time=30m -chaos.faults=60" runs more.
 CHAOS ?=
 .PHONY: chaos
+chaos: PACKAGES += qemu-block-extra ceph-common ceph-mon ceph-osd
 chaos: guest
 	$(GOTEST) -tags long ./node/e2e/chaos $(CHAOS)
 

@@ -38,6 +38,7 @@ type chaos struct {
 	recorder      *lab.SplitBrainDetector
 	hosts         map[string]*supervisedHost
 	storage       map[string]*faultyfs.FS // by host; empty unless disks can fail
+	shared        bool                    // the guest has its disk in Ceph, and protection restart
 	began         time.Time
 	bootChecker   bootChecker
 	baselineFiles map[bool][]string // baseline file lists of the owner (true) and the standby (false)
@@ -73,6 +74,17 @@ func TestComponentChaos(t *testing.T) {
 	c := newChaos(t)
 	c.setUp(c.addFallibleComponents)
 	c.run(newSchedule(*seed, componentFaults, 1, 2))
+}
+
+// TestSharedStorageChaos injects single and double faults into a pair whose guest has its disk in Ceph. The
+// hosts have a direct cable, and reach Ceph over the LAN.
+func TestSharedStorageChaos(t *testing.T) {
+	c := newChaos(t)
+	c.shared = true
+	c.setUp(func() {
+		c.must(errors.Join(c.AddDirectCable(t.Context()), c.StartCeph(t.Context()), c.A.WriteAgentConfig("disk-timeout: 5s\n"), c.B.WriteAgentConfig("disk-timeout: 5s\n")))
+	})
+	c.run(newSchedule(*seed, sharedStorageFaults, 1, 2))
 }
 
 func newChaos(t *testing.T) *chaos {
@@ -155,7 +167,15 @@ func (c *chaos) setUp(prepare func()) {
 	})
 	prepare()
 	c.must(c.FormCluster(ctx))
-	c.vm, err = c.A.CreateGuest(ctx, files, "--protection", "resume")
+	protection := "resume"
+	if c.shared {
+		protection = "restart"
+		for _, h := range []*lab.Host{c.A, c.B} {
+			_, err = h.RunVmctl(ctx, "pool", "add", "san", lab.CephLocation, "--shared", "--default")
+			c.must(err)
+		}
+	}
+	c.vm, err = c.A.CreateGuest(ctx, files, "--protection", protection)
 	c.must(err)
 	_, err = c.A.API().Change(ctx, lab.GuestName, []byte("restart: {attempts: 1000, backoff_seconds: 0.01}"))
 	c.must(err)
@@ -168,9 +188,7 @@ func (c *chaos) setUp(prepare func()) {
 	})
 	_, err = c.WaitForGuestResponse(ctx, time.Minute)
 	c.must(err)
-	_, err = c.A.WaitForGuestState(ctx, time.Minute, lab.ReplicaSyncedSince(time.Now()))
-	c.must(err)
-	_, err = c.A.WaitForGuestState(ctx, time.Minute, lab.StandbyQEMUReady)
+	_, err = c.A.WaitForGuestState(ctx, 2*time.Minute, c.protectedSince(time.Now()))
 	c.must(err)
 	c.logf("%s runs on a", c.vm.Name)
 	c.must(errors.Join(c.checkFiles(c.A, true), c.checkFiles(c.B, false)))

@@ -103,7 +103,7 @@ func (c *chaos) checkHealthy(ctx context.Context, since time.Time) error {
 	if err := c.resumeIfExpected(ctx, owner, v); err != nil {
 		return err
 	}
-	if err := errors.Join(lab.ReplicaSyncedSince(since)(v), lab.StandbyQEMUReady(v)); err != nil {
+	if err := c.protectedSince(since)(v); err != nil {
 		return fmt.Errorf("on %s: %w", owner.Name, err)
 	}
 	if other := views[standby.Name].VMs[0]; other.State != v.State || other.Replica == nil || other.Replica.State != v.Replica.State {
@@ -118,6 +118,14 @@ func (c *chaos) checkHealthy(ctx context.Context, since time.Time) error {
 		return fmt.Errorf("the guest was last heard from %s, %v ago; %s owns it", node, time.Since(lastSeen), owner.Name)
 	}
 	return errors.Join(c.checkResources(ctx, owner, true), c.checkResources(ctx, standby, false))
+}
+
+// protectedSince returns a check that the guest has all of its protection.
+func (c *chaos) protectedSince(since time.Time) func(api.VM) error {
+	if c.shared {
+		return lab.ReplicaSynced
+	}
+	return func(v api.VM) error { return errors.Join(lab.ReplicaSyncedSince(since)(v), lab.StandbyQEMUReady(v)) }
 }
 
 // resumeIfExpected starts or unpauses the guest if the last batch of faults included a stop, a
@@ -159,8 +167,10 @@ func (c *chaos) checkResources(ctx context.Context, h *lab.Host, isOwner bool) e
 	if err != nil {
 		return err
 	}
-	want := []string{"guard", "node", "qemu"} // the guest's QEMU or the standby QEMU
-	if h.HasStandbyQEMU(ctx, c.vm.UUID) == isOwner {
+	want, wantTaps := []string{"guard", "node", "qemu"}, 1 // the guest's QEMU or the standby QEMU
+	if c.shared && !isOwner {
+		want, wantTaps = []string{"node"}, 0
+	} else if h.HasStandbyQEMU(ctx, c.vm.UUID) == isOwner {
 		return fmt.Errorf("the guest's QEMU on %s (owner: %v) waits to take it: %v", h.Name, isOwner, !isOwner)
 	}
 	var have []string
@@ -182,7 +192,7 @@ func (c *chaos) checkResources(ctx context.Context, h *lab.Host, isOwner bool) e
 	if err != nil {
 		return err
 	}
-	if len(taps) != 1 {
+	if len(taps) != wantTaps {
 		return fmt.Errorf("tap devices on %s: %v", h.Name, taps)
 	}
 	return c.checkFiles(h, isOwner)

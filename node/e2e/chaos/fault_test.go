@@ -71,6 +71,18 @@ var componentFaults = []faultKind{
 	{"kill-witness", 1, "w", 6 * time.Second},
 }
 
+// sharedStorageFaults are the faults of TestSharedStorageChaos.
+var sharedStorageFaults = []faultKind{
+	{"storage-cut", 4, "oos", 25 * time.Second},
+	{"uplink-cut", 3, "oos", 25 * time.Second},
+	{"direct-cable-cut", 1, "o", 10 * time.Second},
+	{"power-cut", 3, "oos", 8 * time.Second},
+	{"kill-agent", 2, "oos", 6 * time.Second},
+	{"kill-qemu", 1, "o", 0},
+	{"kill-witness", 1, "w", 6 * time.Second},
+	{"migration", 3, "o", 0},
+}
+
 // isExclusive reports whether a fault of this kind must be alone in its batch, because vmctl does
 // not claim to tolerate it in combination with other faults.
 func isExclusive(kind string) bool { return kind == "stop-guard" }

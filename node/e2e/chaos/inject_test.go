@@ -11,6 +11,7 @@ import (
 
 	"vmctl/node/e2e/lab"
 	"vmctl/node/e2e/lab/faultyfs"
+	"vmctl/node/task"
 )
 
 // bootCause is a fault that may have terminated the guest, and so justifies a reboot.
@@ -76,7 +77,21 @@ func (c *chaos) recordBootCause(f fault) {
 func (c *chaos) inject(ctx context.Context, f fault) (hit bool, err error) {
 	c.logf("  %v", f)
 	h := c.hosts[f.host]
+	if c.shared && f.kind != "migration" && f.kind != "direct-cable-cut" && f.kind != "kill-witness" { // with protection restart, a failover is a boot
+		defer task.Start(ctx, func(ctx context.Context) {
+			for ; ctx.Err() == nil; task.Sleep(ctx, 500*time.Millisecond) {
+				c.recordBootCause(fault{kind: f.kind})
+			}
+		})()
+	}
 	switch f.kind {
+	case "migration":
+		ctx, cancel := context.WithTimeout(ctx, time.Minute)
+		defer cancel()
+		if _, err = h.RunVmctl(ctx, "migrate", lab.GuestName); err != nil {
+			c.logf("    refused: %v", err)
+		}
+		return err == nil, nil
 	case "kill-agent", "kill-witness":
 		return h.killAgent(syscall.SIGKILL, f.duration), nil
 	case "restart-agent":
@@ -130,6 +145,7 @@ func (c *chaos) injectEnvironmentFault(ctx context.Context, h *supervisedHost, f
 		"drop-from-peer":    func() error { return h.DropPacketsFrom(ctx, peer) },
 		"drop-from-witness": func() error { return h.DropPacketsFrom(ctx, c.Witness) },
 		"slow-link":         func() error { return h.LimitBandwidth(ctx, 4_000_000) },
+		"storage-cut":       func() error { return h.CutOffCeph(ctx) },
 		"full-disk":         h.FillStateDir,
 		"full-ram":          h.FillGuestRAMDir,
 	}[f.kind], map[string]func() error{
@@ -137,6 +153,7 @@ func (c *chaos) injectEnvironmentFault(ctx context.Context, h *supervisedHost, f
 		"uplink-cut":       func() error { return c.plug(ctx, h) },
 		"direct-cable-cut": func() error { return c.PlugDirectCable(ctx) },
 		"slow-link":        func() error { return h.RemoveBandwidthLimit(ctx) },
+		"storage-cut":      func() error { return h.ReconnectCeph(ctx) },
 		"full-disk":        h.RemoveFillerFiles,
 		"full-ram":         h.RemoveFillerFiles,
 	}[f.kind]
