@@ -219,6 +219,9 @@ func (c *chaos) finish() {
 	report, err := owner.VerifyStoppedGuestDisks(ctx, c.vm.UUID)
 	c.must(err)
 	c.logf("disk of the owner: %s", report)
+	if c.shared {
+		return
+	}
 	report, err = c.hosts[map[string]string{"a": "b", "b": "a"}[v.Owner]].VerifyStoppedGuestDisks(ctx, c.vm.UUID)
 	c.must(err)
 	c.logf("disk of the replica: %s", report)
