@@ -11,7 +11,6 @@ import (
 
 	"vmctl/node/e2e/lab"
 	"vmctl/node/e2e/lab/faultyfs"
-	"vmctl/node/task"
 )
 
 // bootCause is a fault that may have terminated the guest, and so justifies a reboot.
@@ -72,17 +71,22 @@ func (c *chaos) recordBootCause(f fault) {
 	c.causes = append(c.causes, k)
 }
 
+// allowBootDuring records that the guest may be terminated at any time until f has ended.
+func (c *chaos) allowBootDuring(f fault) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for after := time.Duration(0); after <= f.duration; after += 500 * time.Millisecond {
+		c.causes = append(c.causes, bootCause{at: time.Now().Add(after), kind: f.kind})
+	}
+}
+
 // inject starts one fault and ends it after its duration. It reports whether the fault found a
 // target.
 func (c *chaos) inject(ctx context.Context, f fault) (hit bool, err error) {
 	c.logf("  %v", f)
 	h := c.hosts[f.host]
 	if c.shared && f.kind != "migration" && f.kind != "direct-cable-cut" && f.kind != "kill-witness" { // with protection restart, a failover is a boot
-		defer task.Start(ctx, func(ctx context.Context) {
-			for ; ctx.Err() == nil; task.Sleep(ctx, 500*time.Millisecond) {
-				c.recordBootCause(fault{kind: f.kind})
-			}
-		})()
+		c.allowBootDuring(f)
 	}
 	switch f.kind {
 	case "migration":
