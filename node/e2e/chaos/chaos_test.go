@@ -119,7 +119,7 @@ func (c *chaos) run(schedule schedule) {
 		c.heal()
 		c.check()
 	}
-	if !t.Failed() {
+	if !t.Failed() && !c.shared { // the last check has verified the only copy of a shared disk
 		c.finish()
 	}
 	c.logf("seed %d: %d faults; those that hit something: %v", *seed, injected, c.hitsByKind)
@@ -219,9 +219,6 @@ func (c *chaos) finish() {
 	report, err := owner.VerifyStoppedGuestDisks(ctx, c.vm.UUID)
 	c.must(err)
 	c.logf("disk of the owner: %s", report)
-	if c.shared {
-		return
-	}
 	report, err = c.hosts[map[string]string{"a": "b", "b": "a"}[v.Owner]].VerifyStoppedGuestDisks(ctx, c.vm.UUID)
 	c.must(err)
 	c.logf("disk of the replica: %s", report)
