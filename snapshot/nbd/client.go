@@ -113,6 +113,9 @@ func (c *Client) Close() error {
 	c.writeMu.Unlock()
 	err := c.conn.Close()
 	<-c.done
+	if errors.Is(err, net.ErrClosed) { // the server hung up first, and receive has closed the connection
+		return nil
+	}
 	return err
 }
 
