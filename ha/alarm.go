@@ -69,10 +69,10 @@ func (c *LeaseCore) updateAlarms() {
 		mine := r.Owner == c.self && !r.Gone
 		modePending = modePending || (mine && c.desiredArbiter(g) != "" && r.Bound != c.desiredArbiter(g))
 		c.setAlarm(AlarmUnprotected, r.Guest, mine && peer != "" && r.Run && r.Level != LevelNone && r.Outdated,
-			"the replica on the peer is not in sync, so the guest cannot fail over")
+			unprotectedText)
 		remaining := c.deadline(g) - c.now
 		leased := mine && r.Run && c.now-max(c.start, g.hold.since) > c.timers.lease && !inStartupGrace(c, g)
-		c.setAlarmLazy(AlarmLeaseExpired, r.Guest, leased && remaining <= 0, func() string { return "the guest must not run: " + c.noLeaseReason(g) })
+		c.setAlarmLazy(AlarmLeaseExpired, r.Guest, leased && remaining <= 0, func() string { return c.leaseExpiredText(g) })
 		c.setAlarm(AlarmLeaseExpiring, r.Guest, leased && remaining > 0 && remaining < g.hold.leaseLength/2, "the lease expires soon, because neither the peer nor the witness renews it")
 		c.updateNotTakenOverAlarm(g)
 		stuck := r.Promised != 0 && g.cand.claimID != 0 && !c.isReachable(r.Arbiter)
@@ -92,12 +92,50 @@ func (c *LeaseCore) updateNotTakenOverAlarm(g *guest) {
 	r := &g.rec
 	unreachableFor := c.now - max(c.contact(r.Owner).lastSeen, c.configuredAt, g.hold.since)
 	lost := r.Owner != c.self && r.Owner == c.peer() && !r.Gone && r.Run && r.Level != LevelNone && unreachableFor > c.timers.failureTimeout+c.timers.lease
-	c.setAlarmLazy(AlarmNotTakenOver, r.Guest, lost, func() string {
-		if _, reason := c.failoverBlocker(g); reason != nil {
-			return fmt.Sprintf("%s is unreachable, but its guest is not taken over: %s", r.Owner, reason())
+	c.setAlarmLazy(AlarmNotTakenOver, r.Guest, lost, func() string { return c.notTakenOverText(g) })
+}
+
+const unprotectedText = "the replica on the peer is not in sync, so the guest cannot fail over"
+
+func (c *LeaseCore) leaseExpiredText(g *guest) string {
+	return "the guest must not run: " + c.noLeaseReason(g)
+}
+
+func (c *LeaseCore) notTakenOverText(g *guest) string {
+	if _, reason := c.failoverBlocker(g); reason != nil {
+		return fmt.Sprintf("%s is unreachable, but its guest is not taken over: %s", g.rec.Owner, reason())
+	}
+	return fmt.Sprintf("%s is unreachable, but its guest is not taken over yet", g.rec.Owner)
+}
+
+func (c *LeaseCore) unreachableText(id NodeID) string {
+	return fmt.Sprintf("%s has been unreachable for %s", id, formatAge(c.now, max(c.contact(id).lastSeen, c.configuredAt)))
+}
+
+// CurrentAlarms returns the active alarms that describe a lasting state, worded for the present. An Alarm action
+// has the text of the moment at which the alarm was raised.
+func (c *LeaseCore) CurrentAlarms() (alarms []Alarm) {
+	for _, key := range c.alarms {
+		alarm := Alarm{Kind: key.kind, Guest: key.guest, On: true}
+		switch g := c.find(key.guest); {
+		case key.kind == AlarmPeerLost:
+			alarm.Text = c.unreachableText(c.peer())
+		case key.kind == AlarmWitnessLost:
+			alarm.Text = c.unreachableText(c.cluster.witness())
+		case key.kind == AlarmTiebreakerPending:
+			alarm.Text = c.modePendingText()
+		case key.kind == AlarmUnprotected:
+			alarm.Text = unprotectedText
+		case key.kind == AlarmLeaseExpired && g != nil:
+			alarm.Text = c.leaseExpiredText(g)
+		case key.kind == AlarmNotTakenOver && g != nil:
+			alarm.Text = c.notTakenOverText(g)
+		default:
+			continue
 		}
-		return fmt.Sprintf("%s is unreachable, but its guest is not taken over yet", r.Owner)
-	})
+		alarms = append(alarms, alarm)
+	}
+	return alarms
 }
 
 func (c *LeaseCore) modePendingText() string {
@@ -117,7 +155,7 @@ func (c *LeaseCore) updateContactAlarm(kind AlarmKind, id NodeID) {
 		c.setAlarm(kind, "", false, "")
 		return
 	}
-	c.setAlarmLazy(kind, "", true, func() string { return fmt.Sprintf("%s has been unreachable for %s", id, formatAge(c.now, at)) })
+	c.setAlarmLazy(kind, "", true, func() string { return c.unreachableText(id) })
 }
 
 // clearAlarms clears all alarms of a removed guest.

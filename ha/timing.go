@@ -65,5 +65,8 @@ func (t LeaseTiming) validate() error {
 }
 
 func formatAge(now, since Time) string {
+	if age := time.Duration(now - since); age >= 10*time.Minute {
+		return age.Truncate(time.Second).String()
+	}
 	return fmt.Sprintf("%.1f s", float64(now-since)/1e9)
 }
