@@ -114,14 +114,14 @@ func TestToolsSeeEveryFile(t *testing.T) {
 	}
 	onlyAConstant := regexp.MustCompile(`^//go:build race\n\npackage \w+\n\n(//.*\n)*const underRace = true\n$`)
 	for path := range strings.Lines(string(out)) {
-		if path = strings.TrimSpace(path); path == "" || strings.HasSuffix(path, "_arm64.go") {
+		if path = strings.TrimSpace(path); path == "" || strings.HasSuffix(path, "_arm64.go") || strings.HasSuffix(path, "_arm.go") {
 			continue
 		}
 		data, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !onlyAConstant.Match(data) {
+		if !onlyAConstant.Match(data) && !bytes.HasPrefix(data, []byte("//go:build !amd64\n")) {
 			t.Errorf("%s: vet and staticcheck do not see this file", path)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 var layers = []string{
 	".",
 	"node/cli node/e2e packaging",
-	"node node/witness",
+	"node node/witness node/apply node/remote",
 	"node/backup",
 	"node/service",
 	"node/guest",
@@ -24,7 +24,7 @@ var layers = []string{
 	"node/run",
 	"node/state",
 	"node/audit node/cluster",
-	"node/events node/lease node/admission node/clock node/doctor node/pool node/metrics node/web",
+	"node/events node/lease node/admission node/clock node/doctor node/pool node/metrics node/support node/web",
 	"node/api node/records node/task node/transport",
 	"migrate node/model node/throttle",
 	"snapshot",
@@ -58,7 +58,7 @@ var allowedImporters = map[string][]string{
 // packages and package node may import node/api. All other packages use node/model instead, so that
 // HTTP types do not become the domain model.
 var edge = []string{
-	"node/api", "node/audit", "node/backup", "node/cli", "node/e2e", "node/metrics", "node/service", "node/web", "node/witness", "packaging",
+	"node/api", "node/apply", "node/remote", "node/audit", "node/backup", "node/cli", "node/e2e", "node/metrics", "node/service", "node/web", "node/witness", "packaging",
 }
 
 // isEdge reports whether a package may import node/api. A package below node/ may do so only if the

@@ -26,6 +26,7 @@ const alarmPeerLacks = "peer-lacks"
 func (n *Node) watchFailoverCapacity(ctx context.Context) {
 	task.Every(ctx, capacityCheckInterval, func() {
 		n.delayedAlarms.release(shouldDelayAlarm(n), n.raiseCoreAlarm)
+		n.refreshCoreAlarms(ctx)
 		if text, known := n.commands.AdmissionInput().FailoverCapacityProblem(); known {
 			n.alarms.RaiseOrClear(alarmWouldNotFit, "", text != "", text)
 		}

@@ -30,7 +30,7 @@ type Config struct {
 	RAMDir     string `yaml:"ram-dir"` // tmpfs that holds guest RAM
 	Accel      string `yaml:"accel"`
 
-	Listen        transport.AddrList `yaml:"listen"`         // addresses for peer connections, in order of preference; empty disables clustering
+	Listen        transport.AddrList `yaml:"listen"`         // addresses for peer connections, in order of preference; empty lets `cluster init` or `cluster join` choose
 	Advertise     transport.AddrList `yaml:"advertise"`      // addresses advertised to the peer; defaults to Listen
 	HeartbeatOnly transport.AddrList `yaml:"heartbeat-only"` // advertised addresses that carry no replication
 	paths         []transport.Path   // derived from Advertise and HeartbeatOnly

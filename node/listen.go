@@ -74,8 +74,8 @@ const listenRetryInterval = time.Second
 
 // servePeer serves peer connections on every address until ctx is done. It retries an address whose
 // listener is missing or fails.
-func (n *Node) servePeer(ctx context.Context, listeners map[string]net.Listener) {
-	server, addrs := n.peerServer(), n.config.Listen.Addrs()
+func (n *Node) servePeer(ctx context.Context, addrs []string, listeners map[string]net.Listener) {
+	server := n.peerServer()
 	var mu sync.Mutex
 	problems := make([]string, len(addrs))
 	report := func(i int, problem string) {

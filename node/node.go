@@ -77,6 +77,10 @@ type Node struct {
 	snapshotter *backup.SnapshotManager
 	backups     *backup.Manager
 
+	chosen chosenListener
+	jobs   api.JobList
+	images *service.ImageCache
+
 	tasks         sync.WaitGroup
 	drain         drainProgress
 	shutdownMu    sync.Mutex // held during a drain for shutdown
@@ -161,6 +165,9 @@ func (n *Node) load(ctx context.Context) (err error) {
 	if err := n.members.Load(); err != nil {
 		return err
 	}
+	if err := n.loadChosenListen(); err != nil {
+		return err
+	}
 	if other, ok := n.members.Peer(); ok {
 		if err := n.peer.Load(other.Name); err != nil {
 			return err
@@ -186,7 +193,7 @@ func (n *Node) load(ctx context.Context) (err error) {
 	n.uplinks = &cluster.UplinkMonitor{Bridges: n.usedBridges, Targets: n.config.uplinkTargets, Alarms: n.alarms, OnChange: n.exchange.TriggerSync, Log: n.log}
 	n.planner.Uplinks = n.uplinks
 	n.wireServices()
-	if err := errors.Join(vm.RemoveStagingStateDirs(n.config.StateDir), backup.RemoveStaleTempDirs(n.config.StateDir)); err != nil {
+	if err := errors.Join(vm.RemoveStagingStateDirs(n.config.StateDir), backup.RemoveStaleTempDirs(n.config.StateDir), n.images.DownloadCache.RemoveInterruptedUploads()); err != nil {
 		n.log.Warn("cannot remove temporary files left by an earlier agent", "error", err)
 	}
 	if err := n.guests.Load(); err != nil {
@@ -263,6 +270,7 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 		served <- nil
 	}
 	cancel()
+	n.jobs.CancelAll()
 	_ = server.Close()
 	<-served
 	n.journal.Record(events.Info, "agent-stopping", "", stopMessage)
@@ -305,7 +313,7 @@ func (n *Node) runTasks(ctx context.Context, peerListeners map[string]net.Listen
 	n.tasks.Go(func() { n.balancing.Run(ctx) })
 	n.tasks.Go(func() { n.balancing.RunLoadBalancedServices(ctx) })
 	n.tasks.Go(func() { watchLoad(ctx, n) })
-	n.tasks.Go(func() { n.servePeer(ctx, peerListeners) })
+	n.tasks.Go(func() { n.runPeerListeners(ctx, peerListeners) })
 	n.tasks.Go(func() { n.watchPaths(ctx) })
 	n.tasks.Go(func() { n.watchPools(ctx) })
 	n.tasks.Go(func() { n.uplinks.Run(ctx) })

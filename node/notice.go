@@ -3,9 +3,11 @@ package node
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"vmctl/ha"
+	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/service"
 )
@@ -49,4 +51,21 @@ func (n *Node) raiseCoreAlarm(a ha.Alarm) {
 func (n *Node) coreStatus(ctx context.Context) (core ha.LeaseCoreStatus, err error) {
 	err = n.core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { core = c.Status() })
 	return core, err
+}
+
+// refreshCoreAlarms updates the texts of the lease state machine's active alarms, which name durations and reasons.
+func (n *Node) refreshCoreAlarms(ctx context.Context) {
+	active := n.alarms.List()
+	if len(active) == 0 {
+		return
+	}
+	_ = n.core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { // on its goroutine, so that no alarm ends meanwhile
+		for _, a := range c.CurrentAlarms() {
+			name := n.guests.NameOf(a.Guest)
+			if slices.ContainsFunc(active, func(shown api.Alarm) bool { return shown.Kind == string(a.Kind) && shown.VM == name }) {
+				a.Text = n.members.ReplaceWitnessIDsWithNames(a.Text)
+				n.raiseCoreAlarm(a)
+			}
+		}
+	})
 }

@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -44,6 +46,20 @@ func (n *Node) Route(guestName string) (toOwner http.RoundTripper, _ error) {
 	return n.peerTransport(owner), nil
 }
 
+// PeerNames implements api.PeerRouter.
+func (n *Node) PeerNames() []string { return strings.Fields(n.members.PeerName()) }
+
+// RouteToNode implements api.PeerRouter.
+func (n *Node) RouteToNode(name string) (http.RoundTripper, error) {
+	if !slices.Contains(n.PeerNames(), name) {
+		return nil, api.Errorf(api.NotFound, "no node is named %.70q", name).WithHint("`vmctl cluster status` lists them.")
+	}
+	if !n.core.IsPeerReachable() {
+		return nil, api.Errorf(api.Unreachable, "node %s does not answer", name)
+	}
+	return n.peerTransport(name), nil
+}
+
 // peerTransport returns an HTTP transport to the named node's agent.
 func (n *Node) peerTransport(node string) http.RoundTripper {
 	return &http.Transport{DisableKeepAlives: true, DialContext: peerDialer(n.members, node, purposeAPI)}
@@ -67,7 +83,13 @@ func peerDialer(members *cluster.Members, node, purpose string) func(ctx context
 
 // serveAPI serves the API requests that the peer forwards on one connection.
 func (n *Node) serveAPI(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
-	serveHTTP(service.MarkRequestFromPeer(ctx), conn, n.trail.AuditForwardedCalls(hello.Node, n.backend().Handler()), n.log)
+	handler := n.trail.AuditForwardedCalls(hello.Node, n.backend().Handler())
+	serveHTTP(ctx, conn, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get(api.NodeHeader) == "" { // a user who addresses this node gets its full view
+			r = r.WithContext(service.MarkRequestFromPeer(r.Context()))
+		}
+		handler.ServeHTTP(w, r)
+	}), n.log)
 }
 
 func serveHTTP(ctx context.Context, conn *wire.Conn, handler http.Handler, log *slog.Logger) {

@@ -1,9 +1,9 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"os"
-	"path/filepath"
 
 	"vmctl/node/api"
 	"vmctl/node/backup"
@@ -12,7 +12,6 @@ import (
 	"vmctl/node/replication"
 	"vmctl/node/service"
 	"vmctl/vm"
-	"vmctl/vm/disk"
 	"vmctl/vm/network"
 )
 
@@ -23,11 +22,13 @@ func (n *Node) backend() *api.Backend {
 		Clusters: n.cluster, Witnesses: n.cluster, Thirds: n.cluster, Hosts: n, Router: n, Registrar: n.register, Log: n.log,
 		Snapshotter: n.snapshotter, Backups: n.backups, Measurer: newMeasures(n), Historian: n.history,
 		Gatekeeper: n.console, Balancer: n.balancing, Forecaster: service.FailoverPredictor{Commands: n.commands},
-		Adopted:  n.adopted,
-		Pools:    service.PoolService{Commands: n.commands},
-		Alarmer:  service.AlarmCollector{Commands: n.commands},
-		Fitter:   &service.GuestHardwareEditor{Commands: n.commands},
-		Images:   &service.ImageCache{DownloadCache: &disk.ImageDownloadCache{Dir: filepath.Join(n.config.StateDir, "images")}},
+		Adopted: n.adopted,
+		Pools:   service.PoolService{Commands: n.commands},
+		Alarmer: service.AlarmCollector{Commands: n.commands},
+		Fitter:  &service.GuestHardwareEditor{Commands: n.commands},
+		Images:  n.images, Uploader: n.images,
+		HostDevices: service.HostDeviceService{Commands: n.commands},
+		Editor:      n.commands, Logins: n.commands, Cloner: n.snapshotter, Support: n, Jobs: &n.jobs, Peers: n, WithPeerListener: n.withPeerListener,
 		Exporter: &backup.ImportExporter{Commands: n.commands, Snapshots: n.snapshotter},
 	}
 }
@@ -46,7 +47,11 @@ func (n *Node) advertisedInfo() cluster.NodeInfo {
 	info.Moves, info.Snapshots, info.Holds, info.Words = true, true, true, vm.SpecFieldsSinceRelease
 	info.Buckets = true
 	info.Ledgers = true
-	info.QEMU, info.Grows, info.Files, info.Addr = n.host.Capabilities.CachedCapabilities(), true, int64(n.commands.RAMDirSize()), n.config.Advertise.First()
+	info.QEMU, info.Grows, info.Files, info.Addr = n.host.Capabilities.CachedCapabilities(), true, int64(n.commands.RAMDirSize()), cmp.Or(n.config.Advertise, n.listenAddrs()).First()
+	info.Version, info.QEMUVersion = n.config.Version, n.qemuVersion
+	if console := n.console.Status(); console != nil {
+		info.Console = &cluster.ConsoleInfo{URL: console.URL, Expires: console.CertificateExpires.Time, KeyPin: console.KeyPin}
+	}
 	info.Paths, info.ChecksReplicas = n.members.OwnPaths(), true
 	info.Pools, info.ReplicaPools = n.pools.Statuses(), n.commands.ReplicaPools()
 	info.Uplinks, info.WatchesUplinks = n.uplinks.States()
@@ -85,7 +90,7 @@ func (n *Node) describe() api.Node {
 	uplinks, _ := n.uplinks.States()
 	return api.Node{
 		Uplinks: service.ViewUplinks(n.usedBridges(), uplinks), Pools: service.ViewPools(n.config.Name, n.pools.Statuses()),
-		Name: n.config.Name, Version: n.config.Version, PID: os.Getpid(), Started: api.Time{Time: n.started}, Listen: n.config.Listen.First(), ListenAddrs: n.config.Listen.Addrs(),
+		Name: n.config.Name, Version: n.config.Version, PID: os.Getpid(), Started: api.Time{Time: n.started}, Listen: n.listenAddrs().First(), ListenAddrs: n.listenAddrs().Addrs(), Console: n.console.Status(),
 		Accel: n.accelerator().Accel, QEMU: n.qemuVersion, CPUs: n.host.CPUs, MemoryBytes: int64(n.host.Memory),
 		Maintenance: n.self.InMaintenance(), Guests: own, Alarms: n.alarms.List(),
 		Notify: n.notifyTargets(), Watchdog: n.watchdog.DevicePath(context.Background()), WatchdogLeaseSeconds: n.watchdog.MinSafeLeaseDuration().Seconds(),

@@ -26,6 +26,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"
+	"vmctl/vm/hostdev"
 )
 
 // wireGuests builds the guest manager and the components that guests depend on.
@@ -49,6 +50,7 @@ func (n *Node) wireGuests(ctx context.Context) error {
 		return err
 	}
 	n.platform.Jail, n.platform.JailPaths = n.config.Jail == nil || *n.config.Jail, n.config.JailPaths
+	n.platform.LocateDevice = func(name string) (hostdev.Location, error) { return n.commands.LocateDevice(name) }
 	n.snapshots = snapshot.NewLocalStore(filepath.Join(n.config.StateDir, "snapshots"))
 	runner := &run.Runner{
 		Host: n.host, Platform: n.platform, Core: n.core, Journal: n.journal, Log: n.log,
@@ -64,7 +66,7 @@ func (n *Node) wireGuests(ctx context.Context) error {
 			n.tasks.Go(func() { n.snapshotter.RollBackCrashedGuest(ctx, id, before) })
 		},
 		State: state.NodeDeps{
-			Name: n.config.Name, Layout: n.layout, DB: n.db, Pools: n.pools, Log: n.log, OnRecordWritten: n.exchange.TriggerSync,
+			Name: n.config.Name, Layout: n.layout, DB: n.db, Pools: n.pools, Log: n.log, OnRecordWritten: n.exchange.TriggerSync, OnRenamed: n.alarms.RenameGuest,
 		},
 		Secondary: &replication.SecondaryService{
 			Runner: runner, Pools: n.pools, Journal: n.journal, RAMDir: n.config.RAMDir, Compat: replication.NewQEMUCompatStateLoader(place, installed), NotifyPeer: n.exchange.TriggerSync,
@@ -95,7 +97,7 @@ func (n *Node) layout(id string) vm.Layout {
 func (n *Node) wireServices() {
 	space := &service.DiskSpaceTracker{Node: n.config.Name, StateDir: n.config.StateDir, Guests: n.guests, PeerLastSeen: n.contact.LastSeen}
 	n.commands = &service.GuestCommands{
-		Space: space, Uplinks: n.uplinks, Pools: n.pools, HasFenceDevice: n.config.Fence != nil,
+		Jobs: &n.jobs, Space: space, Uplinks: n.uplinks, Pools: n.pools, HasFenceDevice: n.config.Fence != nil,
 		Node: n.config.Name, StateDir: n.config.StateDir, RAMDir: n.config.RAMDir, Host: n.host, Accel: n.waitForAccelerator, Memory: n.memory, CheckpointRAMBudget: n.budget, DivergedPolicy: n.divergedPolicy,
 		DryRunChecker: n.starts, CheckHostPrerequisites: n.platform.CheckPrerequisites,
 		DB: n.db, Log: n.log, Journal: n.journal, Members: n.members, RecordSyncer: n.exchange, Peer: n.peer, Self: n.self, Core: n.core,
@@ -112,6 +114,9 @@ func (n *Node) wireServices() {
 		Node: n.config.Name, Log: n.log, Journal: n.journal, Alarms: n.alarms, Members: n.members, RecordSyncer: n.exchange, Peer: n.peer, Self: n.self,
 		Core: n.core, Guests: n.guests, Fence: n.config.Fence, Watchdog: n.watchdog.DevicePath, NodeStatus: n.describe, LockAdmission: n.commands.LockAdmission, AdmissionState: n.commands.AdmissionInput, ReloadLeaseCore: n.loadCore, PeerClient: n.peerClient,
 	}
+	n.cluster.DescribeSelf = func(m *api.Member) {
+		m.Version, m.QEMU, m.Console = n.config.Version, n.qemuVersion, n.console.Status()
+	}
 	n.commands.Cluster = n.cluster
 	n.networks = &cluster.PrivateNetworkTunnels{Peer: n.members.PeerName, Dial: n.members.Dial, Log: n.log, GuestSpecs: func() (specs []vm.Spec) {
 		for _, g := range n.guests.List() {
@@ -121,6 +126,7 @@ func (n *Node) wireServices() {
 		}
 		return specs
 	}}
+	n.images = &service.ImageCache{DownloadCache: &disk.ImageDownloadCache{Dir: filepath.Join(n.config.StateDir, "images")}}
 	n.trail = newAuditTrail(n)
 	n.console = newWebConsole(n)
 	n.balancing = &service.Balancer{Commands: n.commands, Agent: api.NewClient(n.APISocketPath()), Alarms: n.alarms, Thresholds: n.config.Thresholds.BalancerThresholds()}
@@ -132,6 +138,6 @@ func newWebConsole(n *Node) *web.Server {
 	host, _, _ := net.SplitHostPort(n.config.Advertise.Last()) // the first may be a direct cable, which no browser reaches
 	return &web.Server{
 		Authenticator: web.NewAuthenticator(n.db, n.exchange.TriggerSync, record), Options: records.Settings[api.ConsoleOptions]{DB: n.db, Kind: "console"},
-		Socket: n.APISocketPath(), CertificateDir: n.config.StateDir, Host: host, RecordEvent: record, Audit: n.trail, Alarm: func(on bool, text string) { n.alarms.RaiseOrClear("console", "", on, text) }, Log: n.log,
+		Socket: n.APISocketPath(), CertificateDir: n.config.StateDir, Host: host, RecordEvent: record, Audit: n.trail, OnStatusChange: n.exchange.TriggerSync, Alarm: func(on bool, text string) { n.alarms.RaiseOrClear("console", "", on, text) }, Log: n.log,
 	}
 }

@@ -2,6 +2,7 @@ package vm
 
 import (
 	"errors"
+	"maps"
 	"slices"
 
 	"go.yaml.in/yaml/v3"
@@ -16,6 +17,7 @@ func PatchSpec(s Spec, patch []byte) (Spec, error) {
 		return Spec{}, &SpecError{Name: s.Name, Problems: []string{"the change is too large"}}
 	}
 	s.Disks, s.NICs, s.CloudInit = slices.Clone(s.Disks), slices.Clone(s.NICs), s.CloudInit.Clone()
+	s.Labels = maps.Clone(s.Labels)
 	for _, b := range []**bool{&s.PVPanic, &s.RNG, &s.GuestAgent, &s.Standby, &s.SecureBoot, &s.TPM, &s.Tablet, &s.Hotplug, &s.Vhost} {
 		if *b != nil { // copy the value, or the decoder would modify the caller's spec
 			value := **b
@@ -34,6 +36,9 @@ func PatchSpec(s Spec, patch []byte) (Spec, error) {
 		}
 		if _, ok := fields["cdroms"]; ok {
 			s.CDROMs = nil
+		}
+		if _, ok := fields["devices"]; ok {
+			s.Devices = nil
 		}
 		if _, ok := fields["boot"]; ok {
 			s.Boot = nil

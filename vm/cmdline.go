@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"vmctl/vm/disk"
+	"vmctl/vm/hostdev"
 	"vmctl/vm/network"
 )
 
@@ -35,11 +36,14 @@ type StartOptions struct {
 	NoVhost bool
 	// CDs holds the path of the image in each CD-ROM drive. Start fills it in.
 	CDs []string
+	// Cards holds the PCI cards that this host has, by device name. Start fills it in.
+	Cards map[string]hostdev.Device
 }
 
 // PCI slots on the root bus. They must never change, because a device state loads only into the
-// same devices at the same addresses. The machine type reserves 0, 1 and 0x1f.
+// same devices at the same addresses. The machine type reserves 0 and 0x1f.
 const (
+	slotCards         = 0x1 // one function for the root port of each PCI card
 	slotSerialBus     = 0x2
 	slotRNG           = 0x3
 	slotPanic         = 0x4
@@ -50,6 +54,7 @@ const (
 	slotNIC           = 0x14 // NICs use the slots from here to 0x1b
 	slotSeed          = 0x1c
 	slotBalloon       = 0x1d
+	slotHostUSB       = 0x1e
 )
 
 // Cmdline returns the QEMU command line of a guest, starting with the program. It is a pure
@@ -97,6 +102,7 @@ func Cmdline(s Spec, l Layout, h Host, options StartOptions) []string {
 	}
 	line = append(line, boardArguments(s, options)...)
 	line = append(line, seedArguments(s, l)...)
+	line = append(line, passthroughArguments(s, options)...)
 	for i, n := range s.NICs {
 		line = append(line, nicArguments(s, i, n, options)...)
 	}

@@ -46,7 +46,7 @@ func HardwareOnlySpec(s Spec) Spec {
 		Name: "trial", Machine: s.Machine, CPU: s.CPU, CPUs: s.CPUs, Memory: s.Memory, Accel: s.Accel, Display: s.Display,
 		Hotplug: s.Hotplug, MaxCPUs: s.MaxCPUs, MaxMemory: s.MaxMemory, Queues: s.Queues, Vhost: s.Vhost,
 		PVPanic: s.PVPanic, RNG: s.RNG, GuestAgent: s.GuestAgent,
-		Firmware: s.Firmware, SecureBoot: s.SecureBoot, TPM: s.TPM, Tablet: s.Tablet, CDROMs: WithoutCDMedia(s.CDROMs),
+		Firmware: s.Firmware, SecureBoot: s.SecureBoot, TPM: s.TPM, Tablet: s.Tablet, CDROMs: WithoutCDMedia(s.CDROMs), Devices: s.EmptyPorts(),
 	}
 	if s.CloudInit != nil {
 		shape.CloudInit = new(cloudinit.CloudInit)

@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"vmctl/vm/disk"
+	"vmctl/vm/hostdev"
 	"vmctl/vm/network"
 
 	"github.com/google/uuid"
@@ -54,6 +55,10 @@ func (s Spec) WithDefaults(h Host) Spec {
 	s.Protection = s.Protection.defaults()
 	s.Restart = s.Restart.defaults()
 	s.CloudInit = s.CloudInit.Normalized()
+	s.Labels = withoutEmptyLabels(s.Labels)
+	if s.HasDevice(hostdev.PCI) {
+		s.Isolation = orDefault(s.Isolation, OnLeaseExpiryKill)
+	}
 	s.Isolation = orDefault(s.Isolation, OnLeaseExpiryFreeze)
 	s.Recovery = s.Recovery.WithDefaults()
 	for device, p := range map[string]**bool{devicePanic: &s.PVPanic, deviceRNG: &s.RNG, deviceSerialBus: &s.GuestAgent} {

@@ -129,6 +129,8 @@ func WhyChangeNeedsRestart(oldSpec, newSpec Spec) string {
 		return "vhost-net bypasses the output buffering of ft, so it can get that protection only " + whileStopped
 	case !reflect.DeepEqual(oldSpec.Vhost, newSpec.Vhost) || oldSpec.Queues != newSpec.Queues:
 		return "vhost-net and the number of its queues can change only " + whileStopped
+	case !slices.Equal(oldSpec.DeviceHardware(), newSpec.DeviceHardware()):
+		return "its serial ports, its PCI cards and the controller for its first USB device can change only " + whileStopped
 	case oldSpec.CPUs != newSpec.CPUs && oldSpec.MaxCPUs == 0:
 		return "without --max-cpus the number of its CPUs can change only " + whileStopped
 	case oldSpec.CPUs > newSpec.CPUs && oldSpec.Accel != AccelKVM:

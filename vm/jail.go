@@ -10,6 +10,7 @@ import (
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 	"vmctl/vm/host"
+	"vmctl/vm/hostdev"
 )
 
 // jailFor returns the sandbox for the QEMU of a start request, or nil if sandboxing is disabled.
@@ -50,6 +51,10 @@ func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 			j.AddExternalDisk(d.Path, needs)
 			err = cmp.Or(err, needsErr)
 		}
+	}
+	j.Uevents = s.HasDevice(hostdev.USB)
+	for _, card := range r.Options.Cards {
+		j.Devices, j.Shown, j.LockMemory = append(j.Devices, card.VFIONodes()...), append(j.Shown, card.Paths...), true
 	}
 	for _, n := range s.NICs {
 		j.Network = j.Network || n.Type == NICUser

@@ -3,6 +3,7 @@ package vm
 import (
 	"errors"
 	"fmt"
+	"maps"
 
 	"vmctl/vm/parse"
 )
@@ -31,11 +32,12 @@ func ParseSpec(data []byte) (Spec, error) {
 // keyed by Go type name.
 var specTerms = parse.ErrorHints{
 	StructNames: map[string]string{
-		"Spec": "a guest", "Disk": "a disk", "NIC": "a nic", "Drive": "a cdrom", "Limits": "limits", "Protection": "protection", "Restart": "restart", "Recovery": "recovery", "CloudInit": "cloud_init",
+		"Spec": "a guest", "Disk": "a disk", "NIC": "a nic", "Drive": "a cdrom", "Device": "a device", "Limits": "limits", "Protection": "protection", "Restart": "restart", "Recovery": "recovery", "CloudInit": "cloud_init",
 	},
 	ExpectedValueByType: map[string]string{
 		"vm.Spec": "a guest (name: NAME and so on)", "vm.Protection": "a mapping (level: resume and so on)", "vm.Restart": "a mapping (policy: always and so on)",
 		"vm.Recovery": "a mapping (action: resume and so on)", "[]vm.Disk": "a list of disks", "vm.Disk": "a disk (size: 10G and so on)",
+		"[]vm.Device": "a list of devices", "vm.Device": "a device (name: NAME)",
 		"vm.Limits": "a mapping (cpu: 1.5 and so on)", "[]vm.Drive": "a list of CD drives", "vm.Drive": "a CD drive (image: FILE)",
 		"cloudinit.CloudInit": "a mapping (user: NAME and so on)", "[]vm.NIC": "a list of NICs", "vm.NIC": "a NIC (bridge: br0 and so on)",
 	},
@@ -44,6 +46,11 @@ var specTerms = parse.ErrorHints{
 		"network": "nics: [{bridge: BRIDGE}]", "net": "nics: [{bridge: BRIDGE}]", "bridge": "nics: [{bridge: BRIDGE}]", "cmdline": "append",
 		"shutdown-timeout": "shutdown-timeout` in `/etc/vmctl/vmctl.yaml", // not a spec field, so the hint points to the host's configuration file
 	},
+}
+
+// SpecErrorHints returns the wording of parse errors, for a document that embeds a spec.
+func SpecErrorHints() parse.ErrorHints {
+	return parse.ErrorHints{StructNames: maps.Clone(specTerms.StructNames), ExpectedValueByType: maps.Clone(specTerms.ExpectedValueByType), Synonyms: specTerms.Synonyms}
 }
 
 func parseError(name string, err error) error {

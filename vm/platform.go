@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"vmctl/vm/guard"
+	"vmctl/vm/hostdev"
 	"vmctl/vm/network"
 	"vmctl/vm/qmp"
 	"vmctl/vm/uffd"
@@ -76,7 +77,10 @@ type Platform struct {
 	// DirtyPageMode returns the dirty page tracking mode for new QEMU processes, or the reason why
 	// tracking is unavailable. If it is nil, tracking is disabled.
 	DirtyPageMode func() (uffd.WriteFaultMode, error)
-	Log           *slog.Logger
+	// LocateDevice returns where this host has the named device.
+	LocateDevice func(name string) (hostdev.Location, error)
+	HostDevices  hostdev.Host
+	Log          *slog.Logger
 }
 
 // NewPlatform returns the Platform of this host. launcher starts each guard by running the vmctl

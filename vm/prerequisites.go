@@ -42,6 +42,14 @@ func (p Platform) CheckPrerequisites(s Spec) error {
 			missing = append(missing, fmt.Errorf("nic %d: %w", i, err))
 		}
 	}
+	for _, d := range s.Devices {
+		if !d.Required {
+			continue
+		}
+		if _, err := p.FindDevice(d); err != nil {
+			missing = append(missing, fmt.Errorf("required device %s: %w", d.Name, err))
+		}
+	}
 	if len(missing) == 0 {
 		return nil
 	}

@@ -74,6 +74,16 @@ type Spec struct {
 	PVPanic    *bool `yaml:"pvpanic,omitempty" json:"pvpanic,omitempty" msgpack:"pvpanic,omitempty"`
 	RNG        *bool `yaml:"rng,omitempty" json:"rng,omitempty" msgpack:"rng,omitempty"`
 	GuestAgent *bool `yaml:"guest_agent,omitempty" json:"guest_agent,omitempty" msgpack:"guest_agent,omitempty"`
+
+	Devices []Device `yaml:"devices,omitempty" json:"devices,omitempty" msgpack:"devices,omitempty"`
+
+	Description string            `yaml:"description,omitempty" json:"description,omitempty" msgpack:"description,omitempty"`
+	Labels      map[string]string `yaml:"labels,omitempty" json:"labels,omitempty" msgpack:"labels,omitempty"`
+	// Template marks a guest that is only cloned, and cannot be started.
+	Template bool `yaml:"template,omitempty" json:"template,omitempty" msgpack:"template,omitempty"`
+	// OriginalName is the name before the first rename. Checkpoints carry a hash that covers the name, and
+	// must stay valid over a rename.
+	OriginalName string `yaml:"-" json:"-" msgpack:"original_name,omitempty"`
 }
 
 // Disk is a virtual disk. It is created empty with Size, or copied from Image, or is the existing

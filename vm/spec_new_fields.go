@@ -15,6 +15,7 @@ func (s Spec) newFieldUse() map[string]bool {
 		"cloud_init": s.CloudInit != nil, "os": s.OS != "", "firmware": s.Firmware != "", "tpm": s.TPM != nil, "tablet": s.Tablet != nil,
 		"cdroms": len(s.CDROMs) > 0, "boot": len(s.Boot) > 0,
 		"hotplug": s.Hotplug != nil, "max_cpus": s.MaxCPUs != 0, "max_memory": s.MaxMemory != 0, "limits": !s.Limits.IsZero(),
+		"devices": len(s.Devices) > 0, "description": s.Description != "", "labels": len(s.Labels) > 0, "template": s.Template, "rename": s.OriginalName != "",
 		"queues": s.Queues != 0, "vhost": s.Vhost != nil,
 		"slot":           slices.ContainsFunc(s.Disks, func(d Disk) bool { return d.Slot != 0 }) || slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Slot != 0 }),
 		"rules of cards": slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Network+n.Filter != "" || n.VLAN != 0 || len(n.IP) > 0 }),

@@ -170,6 +170,9 @@ func TestTagsAgree(t *testing.T) {
 		for i := range typ.NumField() {
 			field := typ.Field(i)
 			tagName := func(key string) string { w, _, _ := strings.Cut(field.Tag.Get(key), ","); return w }
+			if tagName("yaml") == "-" && tagName("json") == "-" {
+				continue // Users never see this field.
+			}
 			if tagName("yaml") == "" || tagName("yaml") != tagName("json") || tagName("yaml") != tagName("msgpack") {
 				t.Errorf("%s.%s: tags differ: %s", typ.Name(), field.Name, field.Tag)
 			}

@@ -74,6 +74,9 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 		return nil, err
 	}
 	request.Options.CDs = CDImagePaths(request.Spec, request.Layout)
+	if request.Options.Cards, err = p.bindCards(ctx, request.Spec); err != nil {
+		return nil, err
+	}
 	if request.Options.NoVhost = isTrue(request.Spec.Vhost) && !request.Host.Capabilities.HasVhost(); request.Options.NoVhost {
 		p.Log.Warn("the guest's NICs run without vhost-net; load the module vhost_net", "vm", request.Spec.Name)
 	}

@@ -62,6 +62,8 @@ func (s Spec) check(h Host) problemList {
 	s.checkNICs(&f)
 	s.checkBoot(&f)
 	s.checkBoard(&f)
+	s.checkDevices(&f)
+	s.checkLabels(&f)
 	s.checkSlots(&f, h)
 	s.checkDataPath(&f)
 	f = append(f, s.Limits.Check(s.ResourceRequirements().Memory, slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Type != NICBridge }))...)
@@ -195,6 +197,9 @@ func (s Spec) checkProtection(f *problemList) {
 func (s Spec) checkRestart(f *problemList) {
 	if s.Isolation != OnLeaseExpiryFreeze && s.Isolation != OnLeaseExpiryKill && s.Isolation != "" {
 		f.add("isolation %q: use freeze or stop", s.Isolation)
+	}
+	if s.Template && s.Autostart {
+		f.add("autostart: a template cannot be started")
 	}
 	r := s.Restart
 	switch r.Policy {

@@ -133,7 +133,8 @@ func (m *VRAMMirror) refreshRun(at, size int, present bool, written func(int64))
 // reads one byte through the open /proc/PID/mem, which fails if QEMU has exited.
 func (m *VRAMMirror) fetch(at, size int) error {
 	address := m.address + uint64(at)
-	local := []unix.Iovec{{Base: &m.readBuf[0], Len: uint64(size)}}
+	local := []unix.Iovec{{Base: &m.readBuf[0]}}
+	local[0].SetLen(size)
 	if n, _ := unix.ProcessVMReadv(m.pid, local, []unix.RemoteIovec{{Base: uintptr(address), Len: size}}, 0); n == size {
 		size = 1
 	}

@@ -61,6 +61,7 @@ type BackupTargetOptions struct {
 	CA           string `json:"ca,omitempty"`            // PEM certificates trusted in addition to the host's; at most MostCA bytes
 
 	LimitBytes int64 `json:"limit_bytes,omitempty"` // quota for backups on the target; 0 means unlimited
+	DryRun     bool  `json:"dry_run,omitempty"`     // check the location and the key, and change nothing
 }
 
 // Backup describes a point-in-time copy of a guest on a backup target.

@@ -25,6 +25,7 @@ type Client struct {
 	Caller Caller
 
 	socket       string
+	node         string // the node that must serve the calls; empty means the agent's own
 	http         *http.Client
 	pingInterval time.Duration // interval between liveness pings during a call
 }
@@ -113,6 +114,12 @@ func (c *Client) open(ctx context.Context, method, path string, body io.Reader, 
 	for key, values := range header {
 		request.Header[key] = values
 	}
+	if length, err := strconv.ParseInt(header.Get("Content-Length"), 10, 64); err == nil {
+		request.ContentLength = length
+	}
+	if c.node != "" {
+		request.Header.Set(NodeHeader, c.node)
+	}
 	c.Caller.set(request.Header)
 	SetCaller(ctx, request.Header)
 	response, err := c.do(request)
@@ -135,6 +142,9 @@ func (c *Client) open(ctx context.Context, method, path string, body io.Reader, 
 }
 
 func (c *Client) unreachable(err error) error {
+	if explained, ok := errors.AsType[*Error](err); ok { // from a custom transport
+		return explained
+	}
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
@@ -194,7 +204,20 @@ func (c *Client) Promote(ctx context.Context, guestName string, confirmPeerOff b
 
 // Init creates a cluster with this node as its first member.
 func (c *Client) Init(ctx context.Context, clusterName string) (out Cluster, err error) {
-	return out, c.call(ctx, http.MethodPost, "/v1/cluster/init", map[string]string{"name": clusterName}, &out)
+	return c.InitListening(ctx, clusterName, "")
+}
+
+// InitListening is like Init, and names the address on which the node listens for its peer.
+func (c *Client) InitListening(ctx context.Context, clusterName, listen string) (out Cluster, err error) {
+	return out, c.call(ctx, http.MethodPost, "/v1/cluster/init", withListen(map[string]string{"name": clusterName}, listen), &out)
+}
+
+// withListen omits an empty address, because an older agent rejects the field.
+func withListen(fields map[string]string, listen string) map[string]string {
+	if listen != "" {
+		fields["listen"] = listen
+	}
+	return fields
 }
 
 // NewToken creates a join token.
@@ -204,7 +227,12 @@ func (c *Client) NewToken(ctx context.Context) (out JoinToken, err error) {
 
 // Join adds this node to the cluster of the node at the given address.
 func (c *Client) Join(ctx context.Context, memberAddr, token string) (out Cluster, err error) {
-	return out, c.call(ctx, http.MethodPost, "/v1/cluster/join", map[string]string{"addr": memberAddr, "token": token}, &out)
+	return c.JoinListening(ctx, memberAddr, token, "")
+}
+
+// JoinListening is like Join, and names the address on which the node listens for its peer.
+func (c *Client) JoinListening(ctx context.Context, memberAddr, token, listen string) (out Cluster, err error) {
+	return out, c.call(ctx, http.MethodPost, "/v1/cluster/join", withListen(map[string]string{"addr": memberAddr, "token": token}, listen), &out)
 }
 
 // Cluster returns the cluster's configuration and members.

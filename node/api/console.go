@@ -2,8 +2,13 @@ package api
 
 import (
 	"context"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/base64"
+	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 )
 
 // AccountRole is the permission level of a web console or remote API account.
@@ -108,4 +113,15 @@ func (c AccessClient) SetAccount(ctx context.Context, account Account) (out Acco
 // RemoveAccount removes the named account.
 func (c AccessClient) RemoveAccount(ctx context.Context, accountName string) error {
 	return c.callVM(ctx, http.MethodDelete, "accounts", accountName, "", nil, nil)
+}
+
+// CertificateFingerprint returns the SHA-256 fingerprint that browsers show.
+func CertificateFingerprint(certificate *x509.Certificate) string {
+	return strings.ReplaceAll(fmt.Sprintf("% X", sha256.Sum256(certificate.Raw)), " ", ":")
+}
+
+// KeyPin identifies a certificate's public key, in the syntax of curl's --pinnedpubkey. It survives a renewal.
+func KeyPin(certificate *x509.Certificate) string {
+	sum := sha256.Sum256(certificate.RawSubjectPublicKeyInfo)
+	return "sha256//" + base64.StdEncoding.EncodeToString(sum[:])
 }

@@ -125,9 +125,12 @@ func onOwner(e endpoint) endpoint {
 	return e
 }
 
-// handler binds the endpoint to a backend.
-func (e endpoint) handler(b *Backend) http.HandlerFunc {
+// handler binds the route's endpoint to a backend.
+func (e Route) handler(b *Backend) http.HandlerFunc {
 	local := func(w http.ResponseWriter, r *http.Request) { e.serve(b, w, request{r, r.URL.Query().Get}) }
+	if e.ChangesState() && !e.longLived {
+		local = b.asJob(e.summary, local)
+	}
 	if e.forwarded {
 		return b.forwardToOwner(local)
 	}

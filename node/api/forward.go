@@ -42,7 +42,7 @@ func (b *Backend) forwardToOwner(local http.HandlerFunc) http.HandlerFunc {
 		case show:
 			b.showFromOwner(w, r, peer, local)
 		default:
-			b.forward(w, r, peer)
+			b.forward(w, r, b.proxy(peer), "the owner of the guest", func() (http.RoundTripper, error) { return b.Router.Route(r.PathValue("vm")) })
 		}
 	}
 }
@@ -81,36 +81,36 @@ func (b *Backend) showFromOwner(w http.ResponseWriter, r *http.Request, peer htt
 	proxy.ServeHTTP(w, r.WithContext(ctx))
 }
 
-// forward proxies a request to the node that owns the guest, and aborts the request if that node
-// becomes unreachable.
-func (b *Backend) forward(w http.ResponseWriter, r *http.Request, peer http.RoundTripper) {
+// forward proxies a request to another node, and aborts the request once route reports that node
+// unreachable.
+func (b *Backend) forward(w http.ResponseWriter, r *http.Request, proxy *httputil.ReverseProxy, destination string, route func() (http.RoundTripper, error)) {
 	// Buffer the request body first. net/http closes it when the response starts, and a proxy that
 	// was still reading the body would then abort the request.
-	body, err := readBody(r)
-	if err != nil {
-		b.writeError(w, r, err)
-		return
+	if !IsUpload(r) {
+		body, err := readBody(r)
+		if err != nil {
+			b.writeError(w, r, err)
+			return
+		}
+		r = r.Clone(r.Context())
+		r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
 	}
-	r = r.Clone(r.Context())
-	r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
 	ctx, cancel := context.WithCancelCause(r.Context())
 	watched := make(chan struct{})
-	go func() { defer close(watched); b.watchOwner(ctx, r.PathValue("vm"), cancel) }()
+	go func() { defer close(watched); watchRoute(ctx, route, cancel) }()
 	defer func() { cancel(nil); <-watched }()
-	proxy := b.proxy(peer)
 	proxy.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, err error) {
 		if cause := context.Cause(ctx); cause != nil {
 			err = cause
 		}
-		b.writeError(w, r, Errorf(Unreachable, "forward the request to the owner of the guest: %v", err).
+		b.writeError(w, r, Errorf(Unreachable, "forward the request to %s: %v", destination, err).
 			WithHint("The command may or may not have taken effect. See `vmctl cluster status`."))
 	}
 	proxy.ServeHTTP(w, r.WithContext(ctx))
 }
 
-// watchOwner calls cancel when two consecutive checks find that the node that owns the named guest
-// is unreachable.
-func (b *Backend) watchOwner(ctx context.Context, name string, cancel context.CancelCauseFunc) {
+// watchRoute calls cancel when two consecutive calls of route fail.
+func watchRoute(ctx context.Context, route func() (http.RoundTripper, error), cancel context.CancelCauseFunc) {
 	ticker := time.NewTicker(ownerCheckInterval)
 	defer ticker.Stop()
 	for failures := 0; ; {
@@ -119,7 +119,7 @@ func (b *Backend) watchOwner(ctx context.Context, name string, cancel context.Ca
 			return
 		case <-ticker.C:
 		}
-		if _, err := b.Router.Route(name); err == nil {
+		if _, err := route(); err == nil {
 			failures = 0
 		} else if failures++; failures == 2 {
 			cancel(err)

@@ -21,6 +21,7 @@ type RequestQueues struct {
 	Reads   *throttle.RequestQueue
 	Streams *throttle.RequestQueue // events, logs, serial consoles and VNC
 	Changes *throttle.RequestQueue
+	Uploads *throttle.RequestQueue // nil for clients that may not upload
 }
 
 // MaxBody is the maximum request body size of a call that changes state. MaxOtherBody applies to
@@ -45,6 +46,9 @@ var streamRoutes = sync.OnceValue(func() *http.ServeMux {
 
 // For returns the admission queue for the request's class: read, stream or change.
 func (l RequestQueues) For(r *http.Request) *throttle.RequestQueue {
+	if IsUpload(r) && l.Uploads != nil {
+		return l.Uploads
+	}
 	if _, pattern := streamRoutes().Handler(r); pattern != "" {
 		return l.Streams
 	}
@@ -66,7 +70,13 @@ func socketLanes() RequestQueues {
 	reads.Active, reads.MaxWorkerTime, reads.Bandwidth, reads.WriteTimeout = throttle.ConcurrencyLimit{PerClient: 16, Total: 32}, time.Second, 32<<20, time.Minute
 	streams.Bandwidth = 16 << 20 // streams have no write timeout, because output piped to a pager may stay unread indefinitely
 	changes.MaxBodyBytes = MaxBody
-	return RequestQueues{Reads: throttle.NewRequestQueue(reads), Streams: throttle.NewRequestQueue(streams), Changes: throttle.NewRequestQueue(changes)}
+	return RequestQueues{Reads: throttle.NewRequestQueue(reads), Streams: throttle.NewRequestQueue(streams), Changes: throttle.NewRequestQueue(changes), Uploads: NewUploadQueue()}
+}
+
+// NewUploadQueue returns the admission queue for uploads.
+func NewUploadQueue() *throttle.RequestQueue {
+	few := throttle.ConcurrencyLimit{PerClient: 2, Total: 4}
+	return throttle.NewRequestQueue(throttle.RequestQueueLimits{Active: few, Queued: few, Timeout: 5 * time.Second, Workers: 1, StreamsBody: true})
 }
 
 // LimitSocket limits the connections and concurrent calls on the agent's Unix socket, and returns

@@ -28,6 +28,7 @@ type PoolOptions struct {
 	Default  bool   `json:"default"`
 	// Replace accepts new, empty storage at the location of an existing pool.
 	Replace bool `json:"replace,omitempty"`
+	DryRun  bool `json:"dry_run,omitempty"` // only check the name and the location
 }
 
 // PoolManager manages storage pools.

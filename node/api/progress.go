@@ -29,6 +29,7 @@ func streamProgress[T any](b *Backend, w http.ResponseWriter, r *http.Request, w
 			writer.Go(func() { writeLines(w, lines) })
 		}
 		if line, err := json.Marshal(value); err == nil {
+			ReportJobProgress(r.Context(), json.RawMessage(line))
 			pushLine(lines, append(line, '\n'))
 		}
 	}

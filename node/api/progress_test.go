@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"log/slog"
+	"net/http"
 	"net/http/httptest"
 	"slices"
 	"strings"
@@ -26,7 +27,7 @@ func (s suspendedClient) Write(p []byte) (int, error) {
 func TestSuspendedClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client := suspendedClient{httptest.NewRecorder(), make(chan struct{})}
-		streamProgress(nil, client, nil, func(onProgress func(int)) (int, error) {
+		streamProgress(nil, client, new(http.Request), func(onProgress func(int)) (int, error) {
 			for n := range 1000 {
 				onProgress(n)
 			}

@@ -134,11 +134,38 @@ func Routes() []Route {
 		{"GET /v1/images", Administer, "list downloaded images", "", returnsJSON((*Backend).listImages)},
 		{"POST /v1/images", Administer, "download an image", "", reportsProgress((*Backend).fetchImage)},
 		{"DELETE /v1/images", Administer, "remove an image", "name", returnsJSON((*Backend).removeImage)},
+	}), optional(func(b *Backend) bool { return b.Uploader != nil }, []Route{
+		{"PUT " + uploadPath, Administer, "upload an image; the request body is the file", "name", returnsJSON((*Backend).uploadImage)},
+	}), optional(func(b *Backend) bool { return b.HostDevices != nil }, []Route{
+		{"GET /v1/devices", Look, "list the mappings of host devices", "", returnsJSON((*Backend).listDevices)},
+		{"GET /v1/devices/scan", Administer, "list the hardware that is plugged into both nodes", "", returnsJSON((*Backend).scanDevices)},
+		{"POST /v1/devices", Administer, "map a host device", "", exchangesJSON((*Backend).addDevice)},
+		{"DELETE /v1/devices", Administer, "remove the mapping of a host device", "name", returnsJSON((*Backend).removeDevice)},
+	}), optional(func(b *Backend) bool { return b.Editor != nil }, []Route{
+		{"POST /v1/vms/{vm}/rename", Administer, "rename a guest", "", onOwner(exchangesJSON((*Backend).renameVM))},
+		{previewPattern, Administer, "show the outcome of a spec without applying it", "", onOwner(parsing[vm.Spec](returnsJSON((*Backend).previewVM)))},
+	}), optional(func(b *Backend) bool { return b.Cloner != nil }, []Route{
+		{"POST /v1/vms/{vm}/clone", Administer, "clone a guest", "", onOwner(reportsProgress((*Backend).cloneVM))},
+	}), optional(func(b *Backend) bool { return b.Logins != nil }, []Route{
+		{"GET /v1/vms/{vm}/login", Operate, "probe whether a guest accepts a login", "", onOwner(returnsJSON((*Backend).showLoginStatus))},
+	}), optional(func(b *Backend) bool { return b.Jobs != nil }, []Route{
+		{"GET /v1/jobs", Look, "list the operations in progress on both nodes", "offset limit", returnsJSON((*Backend).listJobs)},
+		{"DELETE /v1/jobs/{id}", Administer, "cancel a job", "", returnsJSON((*Backend).cancelJob)},
+	}), optional(func(b *Backend) bool { return b.Support != nil }, []Route{
+		{"GET /v1/node/doctor", Administer, "check whether this host can run guests", "", returnsJSON((*Backend).examineHost)},
+		{"GET /v1/node/support", Administer, "collect this node's diagnostics for a bug report", "", returnsJSON((*Backend).showSupportReport)},
 	}), optional(func(b *Backend) bool { return b.Measurer != nil }, []Route{
 		{"GET /v1/usage", Look, "show the resource counters of a node and its guests", "peer?", returnsJSON((*Backend).showUsage)},
 	}), optional(func(b *Backend) bool { return b.Historian != nil }, []Route{
 		{"GET /v1/usage/history", Look, "show the load history", "since points", returnsJSON((*Backend).showLoadHistory)},
 	}))
+}
+
+const previewPattern = "POST /v1/vms/{vm}/preview"
+
+// ChangesState reports whether a call of the route can have an effect.
+func (r Route) ChangesState() bool {
+	return !strings.HasPrefix(r.Pattern, "GET ") && r.Pattern != previewPattern
 }
 
 // optional marks routes as depending on an optional feature. A Backend serves them only if

@@ -57,9 +57,16 @@ func panickingBackend() *Backend {
 		UsageReporter
 		LoadHistoryReader
 		ImageCacheManager
+		ImageUploader
+		HostDeviceManager
+		GuestEditor
+		GuestCloner
+		SupportReporter
+		LoginProber
 	}
 	return &Backend{
 		Machines: all, Operator: all, Observer: all, Snapshotter: all, Backups: all, Exporter: all, Measurer: all, Historian: all, Images: all,
+		Uploader: all, HostDevices: all, Editor: all, Cloner: all, Support: all, Logins: all, Jobs: &JobList{},
 		Log: slog.New(slog.DiscardHandler),
 	}
 }
@@ -88,6 +95,9 @@ func documentedRequest(route Route) *http.Request {
 func TestServerAcceptsDocumentedRequests(t *testing.T) {
 	server := panickingBackend().Handler()
 	for _, route := range Routes() {
+		if strings.Contains(route.Pattern, "/v1/jobs") {
+			continue // The server answers these itself; see TestJobs.
+		}
 		response := httptest.NewRecorder()
 		if server.ServeHTTP(response, documentedRequest(route)); !strings.Contains(response.Body.String(), "a bug in the agent") {
 			t.Errorf("%s does not reach the backend: %s", route.Pattern, response.Body)

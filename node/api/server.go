@@ -55,6 +55,17 @@ type Backend struct {
 	Measurer    UsageReporter
 	Historian   LoadHistoryReader
 	Images      ImageCacheManager
+	Uploader    ImageUploader
+	HostDevices HostDeviceManager
+	Editor      GuestEditor
+	Cloner      GuestCloner
+	Support     SupportReporter
+	Logins      LoginProber
+	Jobs        *JobList
+	Peers       PeerRouter
+	// WithPeerListener runs enter, which creates or joins a cluster, once the node listens for a peer. listen is
+	// the address that the user has asked for, or "".
+	WithPeerListener func(listen string, enter func() (Cluster, error)) (Cluster, error)
 
 	// Adopted is closed once the agent has reattached to the guests that were already running when
 	// it started. Requests that change state wait for that, because they would otherwise treat
@@ -71,7 +82,7 @@ func (b *Backend) Handler() http.Handler {
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		b.writeError(w, r, Errorf(NotFound, "unknown API call: %s %s", r.Method, r.URL.Path))
 	})
-	return b.recoverPanics(b.waitForAdoption(mux))
+	return b.recoverPanics(b.forwardToNode(b.waitForAdoption(mux)))
 }
 
 func (b *Backend) waitForAdoption(next http.Handler) http.Handler {
@@ -122,7 +133,7 @@ func (b *Backend) recoverPanics(next http.Handler) http.Handler {
 func (b *Backend) writeError(w http.ResponseWriter, r *http.Request, err error) {
 	e := AsError(err)
 	if r.Context().Err() != nil { // either the client is gone or the agent is stopping
-		e = Errorf(Unreachable, "%s %s: the client has gone, or the agent is stopping", r.Method, r.URL.Path)
+		e = Errorf(Unreachable, "%s %s: the client has gone, the job was cancelled, or the agent is stopping", r.Method, r.URL.Path)
 	}
 	if errors.Is(err, vm.ErrBadSpec) {
 		e = &Error{Code: Usage, Message: err.Error()}

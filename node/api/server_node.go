@@ -6,11 +6,17 @@ type (
 		ConfirmPeerOff bool `json:"confirm_peer_off"`
 	}
 	initRequest struct {
-		Name string `json:"name"`
+		Name   string `json:"name"`
+		Listen string `json:"listen,omitempty"`
 	}
-	joinRequest struct {
+	witnessRequest struct {
 		Addr  string `json:"addr"`
 		Token string `json:"token"`
+	}
+	joinRequest struct {
+		Listen string `json:"listen,omitempty"`
+		Addr   string `json:"addr"`
+		Token  string `json:"token"`
 	}
 )
 
@@ -63,7 +69,7 @@ func (b *Backend) leaveCluster(r request) (empty, error) {
 }
 
 func (b *Backend) initCluster(r request, in initRequest) (Cluster, error) {
-	return b.Clusters.Init(r.Context(), in.Name)
+	return b.enterCluster(in.Listen, func() (Cluster, error) { return b.Clusters.Init(r.Context(), in.Name) })
 }
 
 func (b *Backend) createJoinToken(r request) (JoinToken, error) {
@@ -71,7 +77,7 @@ func (b *Backend) createJoinToken(r request) (JoinToken, error) {
 }
 
 func (b *Backend) joinCluster(r request, in joinRequest) (Cluster, error) {
-	return b.Clusters.Join(r.Context(), in.Addr, in.Token)
+	return b.enterCluster(in.Listen, func() (Cluster, error) { return b.Clusters.Join(r.Context(), in.Addr, in.Token) })
 }
 
 func (b *Backend) setMode(r request, in ModeChange) (Cluster, error) {
@@ -86,10 +92,17 @@ func (b *Backend) checkFence(r request) (FenceCheck, error) {
 	return b.Thirds.CheckFence(r.Context())
 }
 
-func (b *Backend) addWitness(r request, in joinRequest) (Witness, error) {
+func (b *Backend) addWitness(r request, in witnessRequest) (Witness, error) {
 	return b.Witnesses.AddWitness(r.Context(), in.Addr, in.Token)
 }
 
 func (b *Backend) removeWitness(r request) (empty, error) {
 	return empty{}, b.Witnesses.RemoveWitness(r.Context())
+}
+
+func (b *Backend) enterCluster(listen string, enter func() (Cluster, error)) (Cluster, error) {
+	if b.WithPeerListener == nil {
+		return enter()
+	}
+	return b.WithPeerListener(listen, enter)
 }

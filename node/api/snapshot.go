@@ -104,6 +104,10 @@ type CloneOptions struct {
 	Memory bool `json:"memory"`
 	Start  bool `json:"start"`
 	Force  bool `json:"force"`
+	// IP, Gateway and DNS are as in the cloud_init section of a spec.
+	IP      []string `json:"ip,omitempty"`
+	Gateway string   `json:"gateway,omitempty"`
+	DNS     []string `json:"dns,omitempty"`
 }
 
 // Snapshotter manages snapshots. onProgress may be called frequently.

@@ -45,6 +45,11 @@ type VM struct {
 	// failover is possible, so that an operator must decide.
 	Promote *ManualFailoverAdvice `json:"promote,omitempty"`
 
+	Description string            `json:"description,omitempty"`
+	Labels      map[string]string `json:"labels,omitempty"`
+	Template    bool              `json:"template,omitempty"`
+	Devices     []GuestDevice     `json:"devices,omitempty"`
+
 	Disks     []DiskFile `json:"disks,omitempty"`     // disk files on the owner
 	Addresses []string   `json:"addresses,omitempty"` // known addresses of the running guest, preferred address first
 
@@ -259,7 +264,8 @@ type Node struct {
 	// hung host before the peer starts its guests.
 	WatchdogLeaseSeconds float64 `json:"watchdog_lease_seconds,omitempty"`
 
-	Notify []NotifyTarget `json:"notify,omitempty"` // notification targets for events and alarms
+	Console *ConsoleStatus `json:"console,omitempty"` // omitted if the node serves no web console
+	Notify  []NotifyTarget `json:"notify,omitempty"`  // notification targets for events and alarms
 }
 
 // Cluster describes the cluster that this node belongs to.
@@ -323,6 +329,18 @@ type Member struct {
 
 	// Paths describes the network paths to the peer in order of preference. It is empty for this node.
 	Paths []NetworkPath `json:"paths,omitempty"`
+
+	// Version and QEMU are empty until the node has reported them.
+	Version string         `json:"version,omitempty"`
+	QEMU    string         `json:"qemu,omitempty"`
+	Console *ConsoleStatus `json:"console,omitempty"` // omitted if the node serves no web console
+}
+
+// ConsoleStatus describes the web console of a node.
+type ConsoleStatus struct {
+	URL                string `json:"url"`
+	CertificateExpires Time   `json:"certificate_expires"`
+	KeyPin             string `json:"key_pin"` // see KeyPin
 }
 
 // Uplink says whether a bridge of a host reaches the LAN.
@@ -353,6 +371,7 @@ type Witness struct {
 type JoinToken struct {
 	Token   string `json:"token"`
 	Expires Time   `json:"expires"`
+	Command string `json:"command,omitempty"` // the command that uses the token
 }
 
 // FailoverExplanation explains why a guest does or does not run on a node. It holds the lease protocol's current

@@ -82,7 +82,7 @@ func (t *Trail) handler(next http.Handler, identify func(*http.Request) origin) 
 		mux := http.NewServeMux()
 		mux.Handle("/", next)
 		for _, route := range api.Routes() {
-			if !strings.HasPrefix(route.Pattern, "GET ") {
+			if route.ChangesState() {
 				mux.HandleFunc(route.Pattern, func(w http.ResponseWriter, r *http.Request) { t.serve(w, r, route, identify(r), next) })
 			}
 		}
@@ -130,7 +130,10 @@ const maxBodyBytes = 1<<20 + 1
 // keep failing, serve records the call only once it is accepted; otherwise refused calls could fill
 // the log.
 func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route api.Route, who origin, next http.Handler) {
-	body, _ := io.ReadAll(io.LimitReader(r.Body, maxBodyBytes)) // ignore a read error: the API handler reads the same body and reports it
+	var body []byte
+	if !api.IsUpload(r) {
+		body, _ = io.ReadAll(io.LimitReader(r.Body, maxBodyBytes)) // ignore a read error: the API handler reads the same body and reports it
+	}
 	r = r.Clone(api.WithCaller(r.Context(), who.Caller))
 	r.Body = struct {
 		io.Reader

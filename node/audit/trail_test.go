@@ -91,12 +91,12 @@ func TestEveryRoute(t *testing.T) {
 				if got, _ := io.ReadAll(r.Body); string(got) != string(body) {
 					t.Errorf("%s: the handler read %s", call, got)
 				}
-				if r.Method != http.MethodGet && len(j.events) == 0 {
+				if route.ChangesState() && len(j.events) == 0 {
 					t.Errorf("%s was executed before it was recorded", call)
 				}
 				respondWith(status, map[int]string{409: `{"error": {"code": "conflict", "message": "https://anna:hunter2@host is busy"}}`}[status])(w, r)
 			}), call, string(body))
-			if strings.HasPrefix(call, "GET ") {
+			if strings.HasPrefix(call, "GET ") || strings.HasSuffix(call, "/preview") {
 				kinds = nil
 			}
 			if len(j.events) != len(kinds) {

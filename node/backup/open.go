@@ -170,7 +170,7 @@ func (o *repositoryCache) store(ctx context.Context, p records.BackupTarget) (*s
 // openOrInit opens the target's repository, or initializes one if none exists. If a new repository
 // has no key, openOrInit generates a key and stores it in p. With anyKey, the target's other keys
 // are tried too.
-func (o *repositoryCache) openOrInit(ctx context.Context, p *records.BackupTarget, anyKey bool) (created bool, err error) {
+func (o *repositoryCache) openOrInit(ctx context.Context, p *records.BackupTarget, anyKey, dryRun bool) (created bool, err error) {
 	backend, err := newBackend(*p)
 	if err != nil {
 		return false, err
@@ -187,7 +187,7 @@ func (o *repositoryCache) openOrInit(ctx context.Context, p *records.BackupTarge
 		r, err = o.openByAnyKey(ctx, *p, withQuota(*p, backend))
 	}
 	if errors.Is(err, repository.ErrUnreachable) {
-		if err := checkEmpty(ctx, backend); err != nil {
+		if err := checkEmpty(ctx, backend); err != nil || dryRun {
 			return false, err
 		}
 		if p.Key == "" {
@@ -197,7 +197,7 @@ func (o *repositoryCache) openOrInit(ctx context.Context, p *records.BackupTarge
 		created, backend = true, withQuota(*p, backend)
 		r, err = repository.Init(ctx, backend, options)
 	}
-	if err != nil {
+	if err != nil || dryRun {
 		return false, err
 	}
 	_, err = o.add(ctx, *p, backend, r)

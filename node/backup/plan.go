@@ -37,6 +37,20 @@ func (b *Manager) PlanBackups(_ context.Context, target string, plan api.BackupP
 	if plan.Off {
 		return plan, b.Catalog.remove(key)
 	}
+	if err := CheckPlan(plan); err != nil {
+		return plan, err
+	}
+	return plan, b.Catalog.update(key, func(r *records.BackupCatalogEntry) error {
+		r.Plan = &records.BackupPlan{Place: p.Name, VM: plan.VM, Schedule: plan.Schedule, Keep: plan.Keep, NoMemory: plan.NoMemory, Quiesce: plan.Quiesce, Since: time.Now()}
+		return nil
+	})
+}
+
+// CheckPlan validates a schedule and its retention policy.
+func CheckPlan(plan api.BackupPlan) error {
+	if k := plan.Keep; min(k.Last, k.Hourly, k.Daily, k.Weekly, k.Monthly, k.Yearly) < schedule.KeepAll {
+		return api.Errorf(api.Usage, "keep: use counts of 0 or more, or -1 for all")
+	}
 	if plan.Schedule != "" {
 		calendar, err := schedule.ParseCalendar(plan.Schedule)
 		if err == nil {
@@ -46,13 +60,10 @@ func (b *Manager) PlanBackups(_ context.Context, target string, plan api.BackupP
 			err = fmt.Errorf("schedule %q: that time is over and never recurs", plan.Schedule)
 		}
 		if err != nil {
-			return plan, api.Errorf(api.Usage, "%v", err)
+			return api.Errorf(api.Usage, "%v", err)
 		}
 	}
-	return plan, b.Catalog.update(key, func(r *records.BackupCatalogEntry) error {
-		r.Plan = &records.BackupPlan{Place: p.Name, VM: plan.VM, Schedule: plan.Schedule, Keep: plan.Keep, NoMemory: plan.NoMemory, Quiesce: plan.Quiesce, Since: time.Now()}
-		return nil
-	})
+	return nil
 }
 
 // effectivePlan returns the backup plan that applies to a guest. It returns nil if the guest has no
@@ -127,6 +138,8 @@ func (b *Manager) startScheduledBackup(ctx context.Context, target string, plan 
 		return nil // another backup of the guest is running; the scheduler tries again later
 	}
 	defer unlock()
+	ctx, done := b.Commands.Jobs.Track(ctx, "take the snapshot for a scheduled backup", g.Name())
+	defer done()
 	plan.Quiesce = plan.Quiesce && hasGuestAgent(g)
 	snap, err := b.findReusableSnapshot(ctx, g.ID, plan, since)
 	if errors.Is(err, errSnapshotGone) {

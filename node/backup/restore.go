@@ -71,7 +71,9 @@ func (b *Manager) restore(ctx context.Context, found storedBackup, o api.BackupR
 	if err != nil || !o.Start {
 		return work, err
 	}
-	g, err = b.Commands.Guests.Lookup(found.Spec.Name)
+	if g == nil {
+		g, err = b.Commands.Guests.Lookup(found.Spec.Name)
+	}
 	if err == nil && !g.ShouldRun() {
 		_, err = b.Commands.Act(ctx, g.ID, api.Start, api.LifecycleOptions{Force: o.Force})
 	}

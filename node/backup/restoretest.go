@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"vmctl/ha"
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
@@ -276,7 +277,9 @@ func testNextDue(ctx context.Context, b *Manager, now time.Time) {
 		if g == nil || !g.IsOwner() || !hasBooted(g, loginPrompt) { // without a login prompt or guest agent, a test could not detect the boot
 			continue
 		}
-		_, err := b.TestBackup(ctx, r.VM, api.BackupTestOptions{Place: r.Place}, func(api.BackupProgress) {})
+		job, done := b.Commands.Jobs.Track(ctx, "run a scheduled restore test", b.Commands.Guests.NameOf(ha.GuestID(r.VM)))
+		_, err := b.TestBackup(job, r.VM, api.BackupTestOptions{Place: r.Place}, func(update api.BackupProgress) { api.ReportJobProgress(job, update) })
+		done()
 		if err == nil || ctx.Err() != nil {
 			return // at most one test per call
 		}

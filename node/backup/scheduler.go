@@ -186,7 +186,9 @@ func (w *targetWorker) copyAllPending(ctx context.Context, target records.Backup
 		if r.Place != target.Name || r.Waiting == "" || g == nil || !g.IsOwner() || w.isBackingOff(copyRetryKey(r), now) || ctx.Err() != nil {
 			continue
 		}
-		err := w.copyPending(ctx, target, r)
+		job, done := w.Commands.Jobs.Track(ctx, "copy a backup to "+target.Name, g.Name())
+		err := w.copyPending(job, target, r)
+		done()
 		if w.recordAttempt(copyRetryKey(r), err); err != nil {
 			w.Commands.Log.Info("cannot copy a backup to its target yet", "vm", g.Name(), "target", target.Name, "reason", err)
 		}

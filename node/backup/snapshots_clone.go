@@ -41,6 +41,9 @@ func (s *SnapshotManager) CloneSnapshot(ctx context.Context, vmName, snapshotNam
 	if err != nil {
 		return work, snapshotError("clone "+vmName, err)
 	}
+	if spec, err = withCloneAddresses(spec, snap.Spec, options); err != nil {
+		return work, err
+	}
 	for i, nic := range spec.NICs {
 		if options.Memory && (nic.Filter != "" || len(nic.IP) > 0) {
 			spec.NICs[i].Filter, spec.NICs[i].IP = "", nil
@@ -122,6 +125,7 @@ func cloneSpec(ctx context.Context, snap storedSnapshot, name, dir string) (vm.S
 	spec := snap.Spec
 	spec.Name, spec.UUID, spec.Recovery.Home, spec.CloudInit = name, "", "", snap.Spec.CloudInit.ForClonedGuest()
 	spec.Disks, spec.NICs = nil, append([]vm.NIC{}, snap.Spec.NICs...)
+	spec.Devices, spec.Template, spec.OriginalName = spec.EmptyPorts(), false, ""
 	spec.CDROMs = vm.WithoutCDMedia(spec.CDROMs) // snapshots do not include CD images
 	for i := range spec.NICs {
 		spec.NICs[i].MAC = ""

@@ -41,7 +41,7 @@ func (s *SnapshotManager) CreateForInstantRestore(ctx context.Context, snap snap
 		spec.Restart.OnCrash = ""
 	}
 	if sameIdentity {
-		spec.NICs, spec.CloudInit = snap.Spec.NICs, snap.Spec.CloudInit
+		spec.NICs, spec.CloudInit, spec.Devices = snap.Spec.NICs, snap.Spec.CloudInit, snap.Spec.Devices
 	}
 	if uuidFree {
 		spec.UUID = snap.VM

@@ -29,6 +29,7 @@ func (s *SnapshotManager) RecreateDeletedGuest(ctx context.Context, snapshotID s
 		return work, err
 	}
 	v, err := s.createGuest(ctx, snap, name, options.Force, func(spec *vm.Spec) {
+		spec.Devices, spec.Template = snap.Spec.Devices, snap.Spec.Template
 		if spec.NICs, spec.CloudInit = snap.Spec.NICs, snap.Spec.CloudInit; uuidFree {
 			spec.UUID = snap.VM
 		}
@@ -69,6 +70,7 @@ func (s *SnapshotManager) CreateRestoreTestGuest(ctx context.Context, snapshotID
 	}
 	var work api.SnapshotProgress
 	v, err := s.createGuest(ctx, snap, guestName, skipAdmission, func(spec *vm.Spec) {
+		spec.Labels = nil // a selector must not match the test guest
 		spec.NICs, spec.CPUs, spec.Autostart, spec.Recovery = nil, 1, false, vm.Recovery{}
 		spec.Protection, spec.Restart = vm.Protection{Level: vm.ProtectNone}, vm.Restart{Policy: vm.RestartNever}
 	}, &work, progress)

@@ -41,6 +41,9 @@ func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotN
 		return work, err
 	}
 	resumes := snap.Memory && !options.NoMemory
+	if resumes && !slices.Equal(restoredSpec(g.Spec(), snap.Spec).DeviceHardware(), snap.Spec.DeviceHardware()) {
+		return work, api.Errorf(api.Conflict, "restore %s: it has devices that the memory of snapshot %s does not know", g.Name(), snap.Name).WithHint("Restore with --no-memory, which boots the guest.")
+	}
 	if resumes && snap.Spec.UsesVhost() && g.Spec().Protection.Level == vm.ProtectFT {
 		return work, api.Errorf(api.Conflict, "restore %s: snapshot %s was taken with vhost-net, which protection ft rules out", g.Name(), snap.Name).
 			WithHint("Nothing was changed. Set --protection resume first, or restore only the disks with --no-memory.")
@@ -113,6 +116,9 @@ func (s *SnapshotManager) checkRestoreSpace(g *guest.Guest, dir string, need int
 func restoredSpec(current, spec vm.Spec) vm.Spec {
 	spec.Name, spec.Protection, spec.Restart, spec.Isolation = current.Name, current.Protection, current.Restart, current.Isolation
 	spec.Recovery, spec.Autostart, spec.Standby, spec.Limits = current.Recovery, current.Autostart, current.Standby, current.Limits
+	spec.OriginalName, spec.Description, spec.Labels, spec.Template = current.OriginalName, current.Description, current.Labels, current.Template
+	// The guest keeps its devices, because those of the snapshot may belong to other guests by now.
+	spec.Devices = current.WithPortsOf(spec).Devices
 	if spec.Protection.Level == vm.ProtectFT && spec.UsesVhost() {
 		spec.Vhost = nil
 	}

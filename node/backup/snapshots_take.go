@@ -19,6 +19,7 @@ import (
 	"vmctl/snapshot/repository"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/hostdev"
 )
 
 // TakeSnapshot takes a snapshot of a guest that this node owns.
@@ -70,6 +71,11 @@ func (s *SnapshotManager) take(ctx context.Context, g *guest.Guest, options api.
 	}
 	if nameTaken(options.Name) {
 		return snap, nil, api.Errorf(api.Conflict, "%s has a snapshot %s already", g.Name(), options.Name).WithHint("Use another name, or remove that one with `vmctl snapshot rm %s %s`.", g.Name(), options.Name)
+	}
+	if g.Spec().HasDevice(hostdev.PCI) && !options.NoMemory {
+		if options.NoMemory = true; g.IsRunning() {
+			warnings = append(warnings, "the snapshot has no memory, because "+vm.WhyPCIRulesOutMemoryCapture)
+		}
 	}
 	work := api.SnapshotProgress{VM: g.Name(), Snapshot: options.Name, Phase: api.SnapshotTaking}
 	progress(work)

@@ -24,8 +24,8 @@ var targetNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 // AddPlace adds a backup target to both nodes.
 func (b *Manager) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api.BackupTarget, error) {
 	op := "add target " + o.Name
-	if !targetNamePattern.MatchString(o.Name) {
-		return api.BackupTarget{}, api.Errorf(api.Usage, "%q is not a valid target name: use up to 63 letters, digits, dots, dashes and underscores", o.Name)
+	if err := CheckTarget(o); err != nil {
+		return api.BackupTarget{}, err
 	}
 	if path, ok := strings.CutPrefix(o.URL, directoryScheme); ok {
 		if err := b.Commands.CheckOutsideGuestDirs(op, path); err != nil {
@@ -59,9 +59,12 @@ func (b *Manager) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api.
 	} else if other != "" {
 		return api.BackupTarget{}, api.Errorf(api.Conflict, "%s: %s is already target %s", op, o.URL, other).WithHint("Use that target, or give this one its own directory or prefix. Disks that rotate through one path are one target: add each under the same name.")
 	}
-	created, err := b.repositories().openOrInit(ctx, &p, o.Key == "")
+	created, err := b.repositories().openOrInit(ctx, &p, o.Key == "", o.DryRun)
 	if err != nil {
 		return api.BackupTarget{}, targetError(op, err)
+	}
+	if o.DryRun {
+		return api.BackupTarget{Name: p.Name, URL: p.URL}, nil
 	}
 	// Store the target even if the client has disconnected, or a generated key would be lost.
 	if err := b.Catalog.update(records.BackupTargetKey(p.Name), func(r *records.BackupCatalogEntry) error { r.Place = &p; return nil }); err != nil {
@@ -77,6 +80,15 @@ func (b *Manager) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api.
 		view.Warnings = append(view.Warnings, path+" is on the same file system as this node's guests: losing that file system loses their backups too. If a disk or share belongs there, it is not mounted")
 	}
 	return view, nil
+}
+
+// CheckTarget validates the name and URL of a target without contacting it.
+func CheckTarget(o api.BackupTargetOptions) error {
+	if !targetNamePattern.MatchString(o.Name) {
+		return api.Errorf(api.Usage, "%q is not a valid target name: use up to 63 letters, digits, dots, dashes and underscores", o.Name)
+	}
+	_, err := newBackend(records.BackupTarget{Name: o.Name, URL: o.URL, AccessKey: o.AccessKey, SecretKey: o.SecretKey, Region: o.Region})
+	return err
 }
 
 // duplicateTarget returns the name of another target with the same location as p, or "".

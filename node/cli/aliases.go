@@ -25,14 +25,3 @@ func withCurrentFlagName(flags []cli.Flag, arg string) string {
 	}
 	return arg
 }
-
-// completeWithoutAliases prints the shell completions for a command: its flags and subcommands,
-// without the aliases of the subcommands. The manual page is built from these completions, and must
-// describe each command only once.
-func completeWithoutAliases(c *cli.Context) {
-	offered := &cli.Command{Flags: c.Command.Flags}
-	for _, command := range c.Command.VisibleCommands() {
-		offered.Subcommands = append(offered.Subcommands, &cli.Command{Name: command.Name, Usage: command.Usage})
-	}
-	cli.DefaultCompleteWithFlags(offered)(c)
-}

@@ -19,9 +19,17 @@ import (
 // command must look them up, because the agents that connect to the bucket cannot see this user's
 // environment or files.
 func addBucketSettings(c *cli.Context, options *api.BackupTargetOptions) error {
-	s, err := resolveAWSSettings(awsOptions{File: c.String("credentials"), Profile: c.String("profile"), Region: c.String("region"), CAFile: c.String("ca-file"), Getenv: os.Getenv})
+	err := resolveBucket(awsOptions{File: c.String("credentials"), Profile: c.String("profile"), Region: c.String("region"), CAFile: c.String("ca-file"), Getenv: os.Getenv}, options)
 	if err != nil {
 		return usageErrorf(c, "%v", err)
+	}
+	return nil
+}
+
+func resolveBucket(from awsOptions, options *api.BackupTargetOptions) error {
+	s, err := resolveAWSSettings(from)
+	if err != nil {
+		return err
 	}
 	options.AccessKey, options.SecretKey, options.SessionToken, options.Region = s.AccessKey, s.SecretKey, s.SessionToken, s.Region
 	if path, ok := strings.CutPrefix(options.URL, "s3://"); ok { // s3://BUCKET, as in the AWS CLI, names no endpoint, so add one
@@ -29,7 +37,7 @@ func addBucketSettings(c *cli.Context, options *api.BackupTargetOptions) error {
 	}
 	if s.CAFile != "" && !strings.HasPrefix(options.URL, "s3:http://") {
 		if options.CA, err = readCA(s.CAFile); err != nil {
-			return usageErrorf(c, "read the bucket's CA file: %v", err)
+			return fmt.Errorf("read the bucket's CA file: %w", err)
 		}
 	}
 	return nil

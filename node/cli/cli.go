@@ -2,9 +2,11 @@ package cli
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"os"
 	"os/signal"
+	"slices"
 	"syscall"
 
 	"github.com/urfave/cli/v2"
@@ -27,6 +29,12 @@ func Main(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	context.AfterFunc(ctx, stop) // a second signal kills the process immediately
 	stdout, stderr = filterTerminal(stdout, false), filterTerminal(stderr, true)
 	app := newApp(stdin, stdout, stderr)
+	if n := len(args); n > 1 && args[n-1] == completionFlag && !slices.Contains(args, "--") {
+		for _, word := range completions(ctx, app, args[1:n-1]) {
+			fmt.Fprintln(stdout, word)
+		}
+		return 0
+	}
 	ordered, err := reorderArgs(app, args)
 	if err == nil {
 		err = app.RunContext(ctx, ordered)
@@ -42,25 +50,26 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 		Description: "vmctl runs virtual machines (guests) on a pair of hosts. It replicates each protected guest to\n" +
 			"the other host as checkpoints: consistent copies of memory, device state and disks. If a host\n" +
 			"fails, the other host resumes its guests from their last checkpoints.\n\n" +
-			"Results go to standard output, messages to standard error. --socket and --output can be given\n" +
+			"Results go to standard output, messages to standard error. Global options can be given\n" +
 			"before or after the command.\n\n" +
 			"Exit codes: 0 success; 1 failure; 2 usage error; 3 not found; 4 conflict with the current\n" +
 			"state; 5 node unreachable; 6 refused for safety.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "socket", Value: defaultRuntimeDir + "/" + socketName, EnvVars: []string{"VMCTL_SOCKET"}, Usage: "`PATH` of the agent's socket"},
 			&cli.StringFlag{Name: "output", Value: "table", EnvVars: []string{"VMCTL_OUTPUT"}, Usage: "print results in this `FORMAT`: table or json"},
+			&cli.StringFlag{Name: "remote", Usage: "run the command at the site `NAME`; see 'vmctl remote'"},
+			&cli.StringFlag{Name: "node", Usage: "run the command on the cluster's node `NAME`"},
 		},
 		Before: checkGlobalFlags,
-		Commands: setUsageHandlers([]*cli.Command{
-			nodeCommand(), clusterCommand(), witnessCommand(), vmCommand(), snapshotCommand(), backupCommand(), exportCommand(), importCommand(), imageCommand(), poolCommand(), migrateCommand(), haCommand(), ftCommand(),
-			eventsCommand(), statusCommand(), topCommand(), balanceCommand(), webConsoleCommand(), doctorCommand(), guardCommand(), senderCommand(), watchdogCommand(),
-		}),
+		Commands: setUsageHandlers(withConnection("", []*cli.Command{
+			nodeCommand(), clusterCommand(), witnessCommand(), vmCommand(), snapshotCommand(), backupCommand(), exportCommand(), importCommand(), imageCommand(), poolCommand(), deviceCommand(), applyCommand(), migrateCommand(), haCommand(), ftCommand(),
+			eventsCommand(), statusCommand(), jobCommand(), topCommand(), balanceCommand(), webConsoleCommand(), remoteCommand(), doctorCommand(), supportCommand(), guardCommand(), senderCommand(), watchdogCommand(),
+		})),
 		Reader:                 stdin,
 		Writer:                 stdout,
 		ErrWriter:              stderr,
 		HideHelpCommand:        true,
 		UseShortOptionHandling: false,
-		EnableBashCompletion:   true,
 		// Do not split the values of repeatable flags at commas, as in --nic bridge=br0,vlan=20.
 		DisableSliceFlagSeparator: true,
 		ExitErrHandler:            func(*cli.Context, error) {}, // do not let the parser exit: Main prints the error and returns the exit code

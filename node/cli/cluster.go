@@ -1,25 +1,34 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 	"text/tabwriter"
+	"time"
 
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/admission"
 	"vmctl/node/api"
+	"vmctl/node/transport"
 )
 
 func clusterCommand() *cli.Command {
+	listen := &cli.StringFlag{Name: "listen", Usage: "listen for the peer on `ADDR[:PORT]`", DefaultText: "as configured, or port 7440 of all addresses"}
 	return commandGroup("cluster", "create, join and inspect a two-node cluster",
-		&cli.Command{Name: "init", Usage: "create a cluster with this node as its only member", ArgsUsage: "NAME", Action: clusterInit},
+		&cli.Command{
+			Name: "init", Usage: "create a cluster, and print the command with which the other host joins", ArgsUsage: "NAME",
+			Description: "On a new host, 'init' and 'join' also enable and start the agent's service.",
+			Flags:       []cli.Flag{listen}, Action: clusterInit,
+		},
 		&cli.Command{Name: "token", Usage: "create a join token, valid for one node and one hour", Action: clusterToken},
 		&cli.Command{
-			Name: "join", Usage: "join the cluster of the node at ADDR:PORT", ArgsUsage: "ADDR:PORT",
-			Description: "Example, with the first node at 10.0.0.1:\n" +
-				"   first#  vmctl cluster init shop && vmctl cluster token\n" +
+			Name: "join", Usage: "join the cluster of the node at ADDR:PORT", ArgsUsage: "[ADDR:PORT]",
+			Description: "ADDR:PORT defaults to the address in the token.\n\nExample, with the first node at 10.0.0.1:\n" +
+				"   first#  vmctl cluster init shop\n" +
 				"   second# vmctl cluster join 10.0.0.1:7440 --token vmctl-...",
-			Flags:  []cli.Flag{&cli.StringFlag{Name: "token", Usage: "join `TOKEN`, as printed by `vmctl cluster token` on that node"}},
+			Flags:  []cli.Flag{&cli.StringFlag{Name: "token", Usage: "join `TOKEN`, as printed by `vmctl cluster token` on that node"}, listen},
 			Action: clusterJoin,
 		},
 		&cli.Command{Name: "status", Usage: "show the nodes and the witness", Action: clusterStatus},
@@ -38,12 +47,19 @@ func clusterInit(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	cluster, err := agentClient(c).Init(c.Context, args[0])
+	if err := startPackagedAgent(c); err != nil {
+		return err
+	}
+	cluster, err := agentClient(c).InitListening(c.Context, args[0], c.String("listen"))
 	if err != nil {
 		return err
 	}
 	return printResult(c, cluster, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "cluster %s created; this node is %s\n", cluster.Name, cluster.Self)
+		if token, err := agentClient(c).NewToken(c.Context); err == nil && token.Command != "" {
+			fmt.Fprintf(w, "On the other host, run within an hour:\n  %s\n", token.Command)
+			return
+		}
 		fmt.Fprintln(w, "next: `vmctl cluster token` here, then `vmctl cluster join ADDR:PORT --token TOKEN` on the other node")
 	})
 }
@@ -56,19 +72,42 @@ func clusterToken(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	defer printTokenCommand(c, "On the other host, run within an hour", token.Command)
 	return printResult(c, token, func(w *tabwriter.Writer) { fmt.Fprintln(w, token.Token) })
 }
 
+// printTokenCommand writes to standard error, because scripts read the bare token from standard output.
+func printTokenCommand(c *cli.Context, instruction, command string) {
+	if command != "" && !isJSONOutput(c) {
+		fmt.Fprintf(c.App.ErrWriter, "%s:\n  %s\n", instruction, command)
+	}
+}
+
+// addrAndToken returns the address and the token of `cluster join` or `witness add`.
+func addrAndToken(c *cli.Context, kind transport.OneTimeTokenKind) (addr, token string, err error) {
+	if addr, err = optionalArg(c, "ADDR:PORT"); err != nil {
+		return "", "", err
+	}
+	if _, err := transport.ParseOneTimeToken(addr, kind); err == nil && !c.IsSet("token") { // the token alone, as an argument
+		addr, token = "", addr
+	} else if token, err = requiredFlag(c, "token"); err != nil {
+		return "", "", err
+	}
+	if addr, err = transport.AddrOrFromToken(addr, token, kind); err != nil {
+		return "", "", usageErrorf(c, "%v", err)
+	}
+	return addr, token, nil
+}
+
 func clusterJoin(c *cli.Context) error {
-	args, err := exactArgs(c, "ADDR:PORT")
+	addr, token, err := addrAndToken(c, transport.JoinToken)
+	if err == nil {
+		err = startPackagedAgent(c)
+	}
 	if err != nil {
 		return err
 	}
-	token, err := requiredFlag(c, "token")
-	if err != nil {
-		return err
-	}
-	cluster, err := agentClient(c).Join(c.Context, args[0], token)
+	cluster, err := agentClient(c).JoinListening(c.Context, addr, token, c.String("listen"))
 	if err != nil {
 		return err
 	}
@@ -106,6 +145,23 @@ func printClusterTable(w *tabwriter.Writer, cluster api.Cluster) {
 	}
 	for _, m := range cluster.Members {
 		printPaths(w, m)
+	}
+	printVersions(w, cluster.Members)
+}
+
+// printVersions lists the software and the web console of each node.
+func printVersions(w *tabwriter.Writer, members []api.Member) {
+	if !slices.ContainsFunc(members, func(m api.Member) bool { return m.Version != "" }) { // an older agent
+		return
+	}
+	fmt.Fprintln(w, "\nNODE\tVMCTL\tQEMU\tCONSOLE\tCERTIFICATE EXPIRES")
+	for _, m := range members {
+		console := ifElse(m.Version == "", "unknown\t-", "off\t-")
+		if m.Console != nil {
+			left := time.Until(m.Console.CertificateExpires.Time)
+			console = fmt.Sprintf("%s\t%s, %s", m.Console.URL, m.Console.CertificateExpires.Local().Format(time.DateOnly), ifElse(left < 0, "EXPIRED", "in "+pluralize(int(left.Hours()/24), "day")))
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", m.Name, cmp.Or(m.Version, "unknown"), cmp.Or(m.QEMU, "unknown"), console)
 	}
 }
 

@@ -198,6 +198,15 @@ func doctorCommand() *cli.Command {
 			var findings []doctor.Finding
 			if c.IsSet("config") {
 				findings = append(findings, checkConfigFile(c.String("config")))
+			} else if isElsewhere(c) {
+				reported, err := agentClient(c).ExamineHost(c.Context)
+				if err != nil {
+					return err
+				}
+				for _, f := range reported {
+					findings = append(findings, doctor.Finding{Grade: doctor.Grade(f.Grade), Subject: f.Subject, Found: f.Found, Advice: f.Advice})
+				}
+				findings = slices.Concat(findings, checkCPUOvercommit(c), checkWatchdogLease(c), checkRedundancy(c))
 			} else {
 				findings = doctor.ExamineHost(c.Context)
 				if _, err := os.Stat(defaultConfig); err == nil {

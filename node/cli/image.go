@@ -15,7 +15,7 @@ import (
 )
 
 func imageCommand() *cli.Command {
-	return commandGroup("image", "list and remove downloaded guest images",
+	return commandGroup("image", "upload, list and remove the images on a node", imageUploadCommand(),
 		&cli.Command{Name: "ls", Usage: "list the images stored on this node", Action: imageList},
 		&cli.Command{
 			Name: "rm", Usage: "remove an image; guests created from it are not affected", ArgsUsage: "NAME",

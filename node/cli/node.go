@@ -39,7 +39,7 @@ func nodeCommand() *cli.Command {
 				&cli.StringFlag{Name: "state-dir", Value: defaultStateDir, Usage: "`DIR` for disks and the database"},
 				&cli.StringFlag{Name: "runtime-dir", Value: defaultRuntimeDir, Usage: "`DIR` for sockets; keep the path short"},
 				&cli.StringFlag{Name: "ram-dir", Usage: "`DIR` for guest memory; must be on a tmpfs; default: the agent mounts one at /dev/shm/vmctl-NAME"},
-				&cli.StringFlag{Name: "listen", Usage: "listen for the peer on `ADDR:PORT`, or on several, best first and separated by commas; required to have a peer"},
+				&cli.StringFlag{Name: "listen", Usage: "listen for the peer on `ADDR:PORT`, or on several, best first and separated by commas; in a cluster, default :7440"},
 				&cli.StringFlag{Name: "advertise", Usage: "advertise `ADDR:PORT`, or several, to the peer instead of the --listen addresses"},
 				&cli.StringFlag{Name: "heartbeat-only", Usage: "keep replication off the path `ADDR:PORT`, one of this node's advertised addresses"},
 				&cli.StringFlag{Name: "accel", Value: "auto", Usage: "accelerator `NAME`: auto, kvm or tcg"},

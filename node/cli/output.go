@@ -18,8 +18,11 @@ import (
 	"vmctl/vm/redact"
 )
 
-// agentClient returns a client for the agent at --socket.
+// agentClient returns a client for the agent at --socket, or the one that --remote and --node select.
 func agentClient(c *cli.Context) *api.Client {
+	if selected, ok := c.App.Metadata[clientKey].(*api.Client); ok {
+		return new(*selected)
+	}
 	client := api.NewClient(c.String("socket"))
 	client.Caller.SudoUser = cmp.Or(os.Getenv("SUDO_USER"), os.Getenv("DOAS_USER"))
 	if u, err := user.LookupId(strconv.Itoa(os.Geteuid())); err == nil { // send the user name too, because an older agent does not look it up before it forwards a request to the peer

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
+	"time"
 
 	"github.com/urfave/cli/v2"
 
@@ -17,9 +18,16 @@ func statusCommand() *cli.Command {
 		Usage: "show an overview of protection, nodes, alarms and guests",
 		Description: "The first line shows whether all guests are protected. The exit code does not reflect this: it\n" +
 			"is 0 whenever the agent responds. Scripts can read the `protected` field of --output json.",
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "all-remotes", Usage: "print one line for each remote, worst first", DisableDefaultText: true},
+			&cli.DurationFlag{Name: "timeout", Value: 4 * time.Second, Usage: "with --all-remotes: wait at most `TIME` for the sites"},
+		},
 		Action: func(c *cli.Context) error {
 			if _, err := exactArgs(c); err != nil {
 				return err
+			}
+			if c.Bool("all-remotes") {
+				return statusOfAllRemotes(c)
 			}
 			status, err := agentClient(c).Status(c.Context)
 			if err != nil {

@@ -15,7 +15,7 @@ func commandGroup(name, usage string, commands ...*cli.Command) *cli.Command {
 // completion and "help".
 func setUsageHandlers(commands []*cli.Command) []*cli.Command {
 	for _, command := range commands {
-		command.OnUsageError, command.BashComplete = onUsageError, completeWithoutAliases
+		command.OnUsageError = onUsageError
 		// A guest may be named "help", so "help" is a command only where no argument can follow, as
 		// in `vmctl status help`.
 		command.HideHelpCommand = command.ArgsUsage != "" || len(command.Subcommands) > 0 || command.Hidden

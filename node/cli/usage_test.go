@@ -30,7 +30,7 @@ func TestWrongUsage(t *testing.T) {
 		{"list", "did you mean `vmctl vm ls`?"},
 		{"start web", "did you mean `vmctl vm start`?"},
 		{"statsu", "did you mean `vmctl status`?"},
-		{"vm", "a command is missing; use one of: create, set, ls"},
+		{"vm", "a command is missing; use one of: create, set, rename"},
 		{"cluster", "a command is missing"},
 		{"--nope", "unknown flag --nope"},
 		{"vm ls --nope", "vmctl vm ls: unknown flag --nope"},
@@ -240,9 +240,10 @@ func TestNoAgent(t *testing.T) {
 		"backup init": {"nas", "dir:/mnt/nas"}, "backup target add": {"nas", "dir:/mnt/nas"}, "backup rm": {"web", "0123"}, "export": {"web", "web.vmctl"}, "vm cdrom": {"web", "eject"},
 		"vm set": {"web", "--cpus", "2"}, "vm disk resize": {"web", "disk0", "+1G"}, "vm disk move": {"web", "disk0", "/srv"}, "node maintenance": {"on"}, "ha timing": {"1s"},
 		"pool add": {"fast", "dir:/srv/fast"}, "vm disk add": {"web", "1G"}, "vm disk rm": {"web", "disk1"}, "vm nic add": {"web", "bridge=br0"}, "vm nic rm": {"web", "0"},
+		"vm rename": {"web", "shop"}, "vm clone": {"web", "shop"}, "image upload": {"doc.go"}, "device add": {"scale", "--on", "a=serial:/dev/ttyS1"}, "apply": {"-f", "-"},
 		"balance service set": {"shop", "10.0.0.9/24", "--bridge", "br0", "--port", "80", "--to", "10.0.0.5"},
 	}
-	offline := map[string]bool{"node run": true, "witness run": true, "witness token": true, "doctor": true, "console openapi": true}
+	offline := map[string]bool{"node run": true, "witness run": true, "witness token": true, "doctor": true, "console openapi": true, "remote add": true, "remote ls": true, "remote rm": true, "support": true}
 	var visit func(command *cli.Command, path ...string)
 	visit = func(command *cli.Command, path ...string) {
 		for _, sub := range command.Subcommands {
@@ -260,7 +261,7 @@ func TestNoAgent(t *testing.T) {
 			args = []string{"web"}
 		}
 		for _, form := range []string{"table", "json"} {
-			code, stdout, stderr := run("", append(append(path, args...), "--output", form)...)
+			code, stdout, stderr := run("name: web", append(append(path, args...), "--output", form)...)
 			if code != 5 || stdout != "" || !strings.Contains(stderr, "vmctl node run") {
 				t.Errorf("vmctl %s %v: exit code %d, out %q, err %q", name, args, code, stdout, stderr)
 			}

@@ -17,8 +17,8 @@ import (
 
 func vmCommand() *cli.Command {
 	return commandGroup("vm", "create, run and inspect guests",
-		vmCreateCommand(), vmSetCommand(),
-		&cli.Command{Name: "ls", Usage: "list guests", Action: vmList},
+		vmCreateCommand(), vmSetCommand(), vmRenameCommand(), vmCloneCommand(),
+		&cli.Command{Name: "ls", Usage: "list guests", Flags: []cli.Flag{selectorFlag()}, Action: vmList},
 		&cli.Command{Name: "show", Usage: "show the state and the spec of a guest", ArgsUsage: "NAME", Action: vmShow},
 		vmVerbCommand(api.Start, "start a guest and wait until it runs", forceFlag("skip the failover capacity check")),
 		vmVerbCommand(api.Stop, "shut a guest down; kill it if it does not stop in time",
@@ -38,23 +38,30 @@ func vmCommand() *cli.Command {
 
 func vmVerbCommand(verb api.LifecycleOperation, usage string, flags ...cli.Flag) *cli.Command {
 	return &cli.Command{
-		Name: string(verb), Usage: usage, ArgsUsage: "NAME", Flags: flags,
+		Name: string(verb), Usage: usage, ArgsUsage: "NAME", Flags: append(flags, selectorFlag()),
 		Action: func(c *cli.Context) error {
-			args, err := exactArgs(c, "NAME")
-			if err != nil {
-				return err
-			}
 			timeout, err := nonNegativeDuration(c, "timeout")
 			if err != nil {
 				return err
 			}
 			agent := agentClient(c)
 			agent.Force = c.Bool("force")
-			v, err := agent.Act(c.Context, args[0], verb, timeout)
+			act := func(guest string) (api.VM, error) {
+				v, err := agent.Act(c.Context, guest, verb, timeout)
+				printWarnings(c, v.Warnings...)
+				return v, err
+			}
+			if c.IsSet("label") {
+				return actOnSelected(c, verb, act)
+			}
+			args, err := exactArgs(c, "NAME")
 			if err != nil {
 				return err
 			}
-			printWarnings(c, v.Warnings...)
+			v, err := act(args[0])
+			if err != nil {
+				return err
+			}
 			return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s is %s on %s\n", v.Name, v.State, v.Owner) })
 		},
 	}
@@ -64,13 +71,13 @@ func vmList(c *cli.Context) error {
 	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	vms, err := agentClient(c).VMs(c.Context)
+	vms, err := selectGuests(c)
 	if err != nil {
 		return err
 	}
 	return printResult(c, vms, func(w *tabwriter.Writer) {
 		if len(vms) == 0 {
-			fmt.Fprintln(w, "no guests yet; see `vmctl vm create --help`")
+			fmt.Fprintln(w, ifElse(c.IsSet("label"), "no guest matches", "no guests yet; see `vmctl vm create --help`"))
 			return
 		}
 		printVMTable(w, vms)
@@ -79,14 +86,15 @@ func vmList(c *cli.Context) error {
 
 func printVMTable(w *tabwriter.Writer, vms []api.VM) {
 	hasAddresses := slices.ContainsFunc(vms, func(v api.VM) bool { return len(v.Addresses) > 0 })
+	hasLabels := slices.ContainsFunc(vms, func(v api.VM) bool { return len(v.Labels) > 0 })
 	hasBackups := slices.ContainsFunc(vms, func(v api.VM) bool { return v.Backup != nil })
-	fmt.Fprintf(w, "NAME\tSTATE\tOWNER\tEPOCH\tCPUS\tMEMORY\tPROTECTION%s%s\n", ifElse(hasAddresses, "\tADDRESS", ""), ifElse(hasBackups, "\tBACKUP", ""))
+	fmt.Fprintf(w, "NAME\tSTATE\tOWNER\tEPOCH\tCPUS\tMEMORY\tPROTECTION%s%s\n", ifElse(hasAddresses, "\tADDRESS", ""), ifElse(hasBackups, "\tBACKUP", "")+ifElse(hasLabels, "\tLABELS", ""))
 	for _, v := range vms {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%s\t%s", v.Name, v.State, v.Owner, v.Epoch, v.CPUs, v.Memory, protectionText(v))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%s\t%s", v.Name, ifElse(v.Template, "template", v.State), v.Owner, v.Epoch, v.CPUs, v.Memory, protectionText(v))
 		if hasAddresses {
 			fmt.Fprint(w, "\t", strings.Join(v.Addresses[:min(1, len(v.Addresses))], ""))
 		}
-		fmt.Fprintln(w, ifElse(hasBackups, "\t"+backupAgeText(v.Backup), ""))
+		fmt.Fprintln(w, ifElse(hasBackups, "\t"+backupAgeText(v.Backup), "")+ifElse(hasLabels, "\t"+labelsText(v.Labels), ""))
 	}
 }
 
@@ -106,6 +114,12 @@ func printVM(w *tabwriter.Writer, v api.VM) {
 	fmt.Fprintf(w, "name\t%s\nuuid\t%s\nstate\t%s\n", v.Name, v.UUID, v.State)
 	if v.Reason != "" {
 		fmt.Fprintf(w, "reason\t%s\n", v.Reason)
+	}
+	if v.Description != "" {
+		fmt.Fprintf(w, "description\t%s\n", singleLine(v.Description))
+	}
+	if len(v.Labels) > 0 {
+		fmt.Fprintf(w, "labels\t%s\n", labelsText(v.Labels))
 	}
 	fmt.Fprintf(w, "owner\t%s, epoch %d\nprotection\t%s\n", v.Owner, v.Epoch, protectionText(v))
 	fmt.Fprintf(w, "lease\t%s\n", leaseText(v.Lease))
@@ -153,6 +167,9 @@ func printVM(w *tabwriter.Writer, v api.VM) {
 		if d.Warning != "" {
 			fmt.Fprintf(w, "warning\t%s\n", d.Warning)
 		}
+	}
+	for _, d := range v.Devices {
+		fmt.Fprintf(w, "device\t%s\n", guestDeviceText(d))
 	}
 	if f := v.Filling; f != nil {
 		fmt.Fprintf(w, "filling\t%.0f %% of its disks are local, the rest is streaming from backup %s in %s\n", 100*f.Progress, shortID(f.Backup), f.Place)

@@ -18,7 +18,7 @@ const consoleEscape = 0x1d
 func vmConsoleCommand() *cli.Command {
 	return &cli.Command{
 		Name: "console", Usage: "connect to the serial console of a guest; Ctrl-] disconnects", ArgsUsage: "NAME",
-		Description: "Only one user can be connected at a time. If standard input is not a terminal, it is sent to\n" +
+		Description: "Several users can be connected at once. If standard input is not a terminal, it is sent to\n" +
 			"the guest, and the console stays open after the input ends. `vmctl vm logs` also shows all\n" +
 			"console output.",
 		Flags: []cli.Flag{&cli.BoolFlag{Name: "vnc", Usage: "connect standard input and output to the guest's VNC display, for a VNC viewer", DisableDefaultText: true}},

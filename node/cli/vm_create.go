@@ -173,6 +173,7 @@ Examples:
    vmctl vm set web --protection resume --interval 0.5
    vmctl vm set web --memory 2G`,
 		Flags: append(specFlags(true),
+			&cli.StringFlag{Name: "remove-device", Usage: "take these host `DEVICES` from the guest, such as printer,scale"},
 			&cli.StringFlag{Name: "bus", Usage: "attach all disks to `BUS` (virtio or sata), or a single disk, as in disk1=virtio", DefaultText: "unchanged"},
 			forceFlag("skip the failover capacity and MAC address checks")),
 		Action: func(c *cli.Context) error {

@@ -28,6 +28,10 @@ func specFlags(change bool) []cli.Flag {
 		&cli.StringFlag{Name: "image", Usage: "copy the first disk from the image `FILE` or https URL; append ,size=20G to enlarge it", Hidden: change},
 		&cli.StringSliceFlag{Name: "disk", Usage: "add a `DISK`; see above", Hidden: change},
 		&cli.StringSliceFlag{Name: "nic", Usage: "network interface (`NIC`); see above"},
+		&cli.StringSliceFlag{Name: "device", Usage: "add the host device `NAME`, or NAME,required; see 'vmctl device'; can be repeated"},
+		&cli.StringFlag{Name: "description", Usage: "free `TEXT` about the guest"},
+		&cli.StringSliceFlag{Name: "label", Usage: "set a `LABEL`, as KEY=VALUE" + ifElse(change, "; KEY= removes it", "") + "; can be repeated"},
+		&cli.BoolFlag{Name: "template", Usage: "keep the guest only for 'vmctl vm clone'; it cannot be started", DisableDefaultText: true},
 		&cli.StringFlag{Name: "kernel", Usage: "boot this kernel `FILE` directly", Hidden: change},
 		&cli.StringFlag{Name: "initrd", Usage: "initrd `FILE` for --kernel", Hidden: change},
 		&cli.StringFlag{Name: "append", Usage: "kernel command `LINE` for --kernel"},
@@ -86,7 +90,7 @@ func specFields(c *cli.Context) (map[string]any, error) {
 		return nil, err
 	}
 	fields := map[string]any{}
-	for _, name := range []string{"cpus", "memory", "append", "display", "machine", "cpu", "accel", "queues", "vhost", "isolation", "standby", "autostart"} {
+	for _, name := range []string{"cpus", "memory", "append", "display", "machine", "cpu", "accel", "queues", "vhost", "isolation", "standby", "autostart", "description", "template"} {
 		if c.IsSet(name) {
 			fields[name] = c.Value(name)
 		}
@@ -97,6 +101,23 @@ func specFields(c *cli.Context) (map[string]any, error) {
 		}
 	}
 	addPlatformFields(c, fields)
+	var err error
+	if c.IsSet("label") {
+		if fields["labels"], err = labelFields(c); err != nil {
+			return nil, err
+		}
+	}
+	if c.IsSet("device") || c.IsSet("remove-device") {
+		var current vm.Spec
+		if c.Command.Name == "set" {
+			if current, err = fetchSpec(c, c.Args().First()); err != nil {
+				return nil, err
+			}
+		}
+		if fields["devices"], err = editDevices(c, current.Devices); err != nil {
+			return nil, err
+		}
+	}
 	if err := addLimitFields(c, fields); err != nil {
 		return nil, err
 	}
@@ -206,7 +227,7 @@ func checkSpecFlags(c *cli.Context) error {
 	for _, flag := range specFlags(false) {
 		name := flag.Names()[0]
 		_, isBool := flag.(*cli.BoolFlag)
-		clears := name == "kernel" || name == "initrd" || name == "append" || name == "cloud-init" || name == "gateway" || name == "boot"
+		clears := name == "kernel" || name == "initrd" || name == "append" || name == "cloud-init" || name == "gateway" || name == "boot" || name == "description"
 		if !c.IsSet(name) || isBool || clears && c.Command.Name == "set" {
 			continue
 		}

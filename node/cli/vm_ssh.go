@@ -1,14 +1,19 @@
 package cli
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
+	"vmctl/node/task"
+	"vmctl/vm"
 )
 
 func vmSSHCommand() *cli.Command {
@@ -16,7 +21,10 @@ func vmSSHCommand() *cli.Command {
 		Name: "ssh", Usage: "log in to a guest over SSH, or run a command in it", ArgsUsage: "[USER@]NAME [-- COMMAND]",
 		Description: "USER defaults to the user created by `vmctl vm create --user`. This host must be able to reach\n" +
 			"the guest's address, which `vmctl vm show` prints. The exit code is that of ssh.",
-		Flags: []cli.Flag{&cli.StringFlag{Name: "identity", Aliases: []string{"i"}, Usage: "use the private key in `FILE`"}},
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "identity", Aliases: []string{"i"}, Usage: "use the private key in `FILE`"},
+			&cli.DurationFlag{Name: "wait", Value: defaultLoginTimeout, Usage: "wait up to `TIME` for the guest's SSH server; 0 runs ssh at once"},
+		},
 		Action: func(c *cli.Context) error {
 			if c.NArg() == 0 {
 				return usageErrorf(c, "NAME is missing")
@@ -34,6 +42,12 @@ func vmSSHCommand() *cli.Command {
 			if err != nil {
 				return err
 			}
+			if isElsewhere(c) {
+				status.Node = "" // a port that the owner forwards is not on this machine
+			}
+			if v, err = awaitSSH(c, v, status.Node, user); err != nil {
+				return err
+			}
 			argv, err := sshCommandLine(v, status.Node, user, c.String("identity"), c.Args().Tail())
 			if err != nil {
 				return err
@@ -45,4 +59,33 @@ func vmSSHCommand() *cli.Command {
 			return syscall.Exec(program, argv, os.Environ())
 		},
 	}
+}
+
+// nologinGrace covers the moment in which sshd already listens but PAM still refuses users.
+const nologinGrace = 2 * time.Second
+
+// awaitSSH waits until the guest's SSH server answers its host or this machine. It returns at once if waiting cannot
+// help, so that sshCommandLine explains why.
+func awaitSSH(c *cli.Context, v api.VM, localNode, user string) (api.VM, error) {
+	timeout, err := nonNegativeDuration(c, "wait")
+	spec, _ := decodeSpec(v)
+	hasUser := user != "" || spec.CloudInit != nil && spec.CloudInit.User != ""
+	reachable := spec.SSHEndpoint(v.Addresses, v.Owner == localNode) != "" || slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Type != vm.NICUser })
+	if timeout == 0 || !v.Run || v.State == "paused" || !hasUser || !reachable {
+		return v, err
+	}
+	announced := ""
+	return awaitLogin(c, v.Name, timeout, func(v api.VM, status api.LoginStatus) bool {
+		if endpoint := spec.SSHEndpoint(v.Addresses, v.Owner == localNode); endpoint != "" && v.State == "running" && (status.SSH || vm.AnswersSSH(c.Context, endpoint)) {
+			if announced != "" {
+				task.Sleep(c.Context, nologinGrace)
+			}
+			return true
+		}
+		if status.Reason != announced {
+			fmt.Fprintf(c.App.ErrWriter, "waiting up to %v for %s to boot: %s\n", timeout, v.Name, status.Reason)
+			announced = status.Reason
+		}
+		return false
+	})
 }

@@ -1,7 +1,7 @@
 package cli
 
 import (
-	"strings"
+	"net"
 
 	"vmctl/node/api"
 	"vmctl/vm"
@@ -26,17 +26,7 @@ func sshCommandLine(v api.VM, localNode, user, identity string, command []string
 	if identity != "" {
 		argv = append(argv, "-i", identity)
 	}
-	host, port := "", ""
-	for _, n := range spec.NICs {
-		for _, forward := range n.Forward { // such as tcp:127.0.0.1:2222:22
-			if parts := strings.Split(forward, ":"); len(parts) == 4 && parts[0] == "tcp" && parts[3] == "22" && v.Owner == localNode {
-				host, port = strings.Replace(parts[1], "0.0.0.0", "127.0.0.1", 1), parts[2]
-			}
-		}
-	}
-	if host == "" && len(v.Addresses) > 0 {
-		host, port = v.Addresses[0], "22"
-	}
+	host, port, _ := net.SplitHostPort(spec.SSHEndpoint(v.Addresses, v.Owner == localNode))
 	if host == "" {
 		return nil, api.Errorf(api.Conflict, "log in to %s: its address is not known yet", v.Name).
 			WithHint("The guest may still be booting: see `vmctl vm logs %s`. Install qemu-guest-agent in it, or give it an address with --ip. `vmctl vm console %s` works without an address.", v.Name, v.Name)

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,12 +30,13 @@ const waitPollInterval = 100 * time.Millisecond
 
 func vmWaitCommand() *cli.Command {
 	return &cli.Command{
-		Name: "wait", Usage: "wait until a guest reaches a state or its replica is synced", ArgsUsage: "NAME",
+		Name: "wait", Usage: "wait until a guest reaches a state, accepts a login, or has a synced replica", ArgsUsage: "NAME",
 		Description: "The exit code is 0 if the guest reached the state, and 1 on timeout.\n\n" +
-			"Examples:\n   vmctl vm wait till --state synced --timeout 5m\n   vmctl vm wait till --state stopped",
+			"Examples:\n   vmctl vm wait till --state synced --timeout 5m\n   vmctl vm wait till --for login",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "state", Value: "running", Usage: "wait for this `STATE`: running, paused, stopped, or synced for the replica"},
-			&cli.DurationFlag{Name: "timeout", Value: time.Minute, Usage: "give up after `TIME`, such as 30s"},
+			&cli.StringFlag{Name: "for", Usage: "wait for this `CONDITION`: login (SSH answers, or the serial console prompts), or a state"},
+			&cli.DurationFlag{Name: "timeout", Value: time.Minute, Usage: "give up after `TIME`, such as 30s", DefaultText: "1m, for a login 5m"},
 		},
 		Action: vmWait,
 	}
@@ -45,13 +47,25 @@ func vmWait(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	want := c.String("state")
-	if want != replicaSynced && !slices.Contains(guestStates, want) {
+	if err := rejectEmpty(c, "for"); err != nil || c.IsSet("for") && c.IsSet("state") {
+		return cmp.Or(err, usageErrorf(c, "give --for or --state, not both"))
+	}
+	want := cmp.Or(c.String("for"), c.String("state"))
+	if c.IsSet("for") && want != "login" && want != replicaSynced && !slices.Contains(guestStates, want) {
+		return usageErrorf(c, "--for %q: use login, running, paused, stopped or synced", want)
+	}
+	if !c.IsSet("for") && want != replicaSynced && !slices.Contains(guestStates, want) {
 		return usageErrorf(c, "--state %q is not a state: use running, paused, stopped, synced or another state that `vmctl vm show` prints", want)
 	}
 	timeout, err := nonNegativeDuration(c, "timeout")
 	if err != nil {
 		return err
+	}
+	if want == "login" {
+		if !c.IsSet("timeout") {
+			timeout = defaultLoginTimeout
+		}
+		return vmWaitForLogin(c, args[0], timeout)
 	}
 	ctx, cancel := context.WithTimeout(c.Context, timeout)
 	defer cancel()

@@ -9,16 +9,12 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
+	"vmctl/node/transport"
 	"vmctl/node/witness"
 )
 
-const (
-	defaultWitnessDir    = "/var/lib/vmctl-witness"
-	defaultWitnessListen = ":7441"
-)
-
 func witnessCommand() *cli.Command {
-	stateDir := &cli.StringFlag{Name: "state-dir", Value: defaultWitnessDir, Usage: "`DIR` for the witness's votes and identity"}
+	stateDir := &cli.StringFlag{Name: "state-dir", Value: witness.DefaultStateDir, Usage: "`DIR` for the witness's votes and identity"}
 	return commandGroup("witness", "run and manage the witness, a third machine that provides quorum",
 		&cli.Command{
 			Name: "run", Usage: "run a witness in the foreground; one witness can serve many clusters",
@@ -27,7 +23,7 @@ func witnessCommand() *cli.Command {
 				"Examples:\n   vmctl witness run\n   vmctl witness token        (prints the token that `vmctl witness add` needs on a node)",
 			Flags: []cli.Flag{
 				stateDir,
-				&cli.StringFlag{Name: "listen", Value: defaultWitnessListen, Usage: "listen for nodes on `ADDR:PORT`"},
+				&cli.StringFlag{Name: "listen", Value: witness.DefaultListen, Usage: "listen for nodes on `ADDR:PORT`"},
 				&cli.StringFlag{Name: "name", Usage: "`NAME` of this witness; default: the host name"},
 			},
 			Action: witnessRun,
@@ -37,9 +33,10 @@ func witnessCommand() *cli.Command {
 			Flags: []cli.Flag{stateDir}, Action: witnessToken,
 		},
 		&cli.Command{
-			Name: "add", Usage: "add the witness at ADDR:PORT to this cluster", ArgsUsage: "ADDR:PORT",
-			Flags:  []cli.Flag{&cli.StringFlag{Name: "token", Usage: "the `TOKEN` that `vmctl witness token` printed on the witness"}},
-			Action: witnessAdd,
+			Name: "add", Usage: "add the witness at ADDR:PORT to this cluster", ArgsUsage: "[ADDR:PORT]",
+			Description: "ADDR:PORT defaults to the address in the token.",
+			Flags:       []cli.Flag{&cli.StringFlag{Name: "token", Usage: "the `TOKEN` that `vmctl witness token` printed on the witness"}},
+			Action:      witnessAdd,
 		},
 		&cli.Command{Name: "remove", Usage: "remove the witness, which disables automatic failover", Action: witnessRemove},
 		&cli.Command{Name: "status", Usage: "show the witness of this cluster", Action: witnessStatus},
@@ -69,23 +66,20 @@ func witnessToken(c *cli.Context) error {
 	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	token, err := witness.ReadEnrolToken(c.String("state-dir"))
+	token, command, err := witness.Invitation(c.String("state-dir"))
 	if err != nil {
-		return api.Errorf(api.NotFound, "%v", err).WithHint("Run this command on the witness's machine, after the witness has started once. Give its directory with --state-dir.")
+		return err
 	}
-	return printResult(c, map[string]string{"token": token}, func(w *tabwriter.Writer) { fmt.Fprintln(w, token) })
+	defer printTokenCommand(c, "On one of the two hosts, run", command)
+	return printResult(c, map[string]string{"token": token, "command": command}, func(w *tabwriter.Writer) { fmt.Fprintln(w, token) })
 }
 
 func witnessAdd(c *cli.Context) error {
-	args, err := exactArgs(c, "ADDR:PORT")
+	addr, token, err := addrAndToken(c, transport.WitnessToken)
 	if err != nil {
 		return err
 	}
-	token, err := requiredFlag(c, "token")
-	if err != nil {
-		return err
-	}
-	added, err := agentClient(c).AddWitness(c.Context, args[0], token)
+	added, err := agentClient(c).AddWitness(c.Context, addr, token)
 	if err != nil {
 		return err
 	}

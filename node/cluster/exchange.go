@@ -93,6 +93,17 @@ type NodeInfo struct {
 	// Fallbacks holds, for each of the node's out-of-sync replicas, the older guest state from
 	// which a manual failover could start. The key is the guest's UUID.
 	Fallbacks map[string]records.ReplicaRecoveryPoint `msgpack:"fallbacks,omitempty"`
+
+	Version     string       `msgpack:"version,omitempty"`
+	QEMUVersion string       `msgpack:"qemu_version,omitempty"`
+	Console     *ConsoleInfo `msgpack:"console,omitempty"`
+}
+
+// ConsoleInfo describes a node's web console and its certificate.
+type ConsoleInfo struct {
+	URL     string    `msgpack:"url"`
+	Expires time.Time `msgpack:"expires"`
+	KeyPin  string    `msgpack:"key_pin"`
 }
 
 // PeerRecordSyncer synchronizes the guest records, settings and backup records of the two nodes.

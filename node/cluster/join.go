@@ -30,6 +30,9 @@ func (m *Members) NewJoinToken() (tokenText string, expiresAt time.Time, _ error
 	if err != nil {
 		return "", time.Time{}, err
 	}
+	m.mu.Lock()
+	token.Addr = transport.DialableAddr(m.addr)
+	m.mu.Unlock()
 	expires := time.Now().Add(tokenTTL)
 	err = m.db.Update(func(tx *store.Tx) error {
 		_, err := tokenTable.Create(tx, token.SecretHash(), joinToken{Expires: expires})
@@ -70,7 +73,8 @@ func (m *Members) AdmitJoiningNode(request transport.JoinRequest, from net.Addr,
 		return refuse(model.Conflict, "this cluster already has a node named %s; start the agent here with another --name, or `name` in /etc/vmctl/vmctl.yaml", request.Node)
 	}
 	if other, ok := m.record.PeerOf(m.self); ok && other.Name != request.Node {
-		return refuse(model.Conflict, "the cluster already has two nodes: %s and %s", m.self, other.Name)
+		return refuse(model.Conflict, "the cluster already has two nodes: %s and %s. If %s replaces %[2]s, it must take over that node name, whatever its host name: "+
+			"make sure that the old host stays off, set `name: %[2]s` in /etc/vmctl/vmctl.yaml on the new one, run `systemctl restart vmctl`, and join with the same token", m.self, other.Name, request.Node)
 	}
 	if err := m.useToken(transport.OneTimeToken{Secret: request.Secret}.SecretHash(), request.Node); err != nil {
 		return transport.JoinReply{}, err
@@ -154,7 +158,7 @@ func (m *Members) Join(ctx context.Context, memberAddr, tokenText string) (ha.Ti
 		return "", model.Errorf(model.Conflict, "join through %s: this agent does not listen for a peer", memberAddr).
 			WithHint("Start the agent with --listen ADDR:PORT.")
 	}
-	if slices.ContainsFunc(m.paths, func(own transport.Path) bool { return isOwnAddr(memberAddr, own.Addr) }) {
+	if isOwnAddr(memberAddr, m.addr) || slices.ContainsFunc(m.paths, func(own transport.Path) bool { return isOwnAddr(memberAddr, own.Addr) }) {
 		return "", model.Errorf(model.Unreachable, "join through %s: that is the address of this node itself", memberAddr).
 			WithHint("Give the address of the other node, where the token is from.")
 	}
@@ -164,7 +168,7 @@ func (m *Members) Join(ctx context.Context, memberAddr, tokenText string) (ha.Ti
 	}
 	id, extraBytes, err := transport.JoinCluster(ctx, memberAddr, token, m.self, m.addr, m.OwnPaths()...)
 	if err != nil {
-		return "", ConnectErrorWithHint(err, "Check that the agent there runs, that `listen` is set in its /etc/vmctl/vmctl.yaml, and that the port is open.", "Get a token with `vmctl cluster token` on the node with that address.")
+		return "", ConnectErrorWithHint(err, "Check that the agent there runs, that it listens on that address (`vmctl cluster status`), and that the port is open.", "Get a token with `vmctl cluster token` on the node with that address.")
 	}
 	var extra joinExtra
 	if err := wire.Decode(extraBytes, &extra); err != nil {

@@ -49,6 +49,13 @@ func NewMembers(db *store.DB, selfName string, advertised ...transport.Path) *Me
 	return m
 }
 
+// SetOwnAddr sets the advertised address of a node that has none in its configuration.
+func (m *Members) SetOwnAddr(addr string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.addr = addr
+}
+
 // NotInClusterError returns the API error for an operation that requires a cluster.
 func NotInClusterError(operation string) error {
 	return model.Errorf(model.Conflict, "%s: this node is not in a cluster", operation).

@@ -178,6 +178,16 @@ func (a *Alarms) ClearGuestAlarms(guest string) {
 	}
 }
 
+// RenameGuest raises a guest's active alarms under its new name, and clears them under the old one.
+func (a *Alarms) RenameGuest(oldName, newName string) {
+	for _, alarm := range a.List() {
+		if alarm.VM == oldName {
+			a.RaiseOrClear(alarm.Kind, oldName, false, "")
+			a.RaiseOrClear(alarm.Kind, newName, true, strings.TrimSpace(strings.Replace(" "+alarm.Text+" ", " "+oldName+" ", " "+newName+" ", 1)))
+		}
+	}
+}
+
 // leaseAlarmKinds lists the alarms that the lease state machine raises and clears, except for the
 // peer alarm, which cluster.PeerMonitor handles.
 var leaseAlarmKinds = []ha.AlarmKind{ha.AlarmWitnessLost, ha.AlarmTiebreakerPending, ha.AlarmUnprotected, ha.AlarmLeaseExpiring, ha.AlarmLeaseExpired,
@@ -211,10 +221,11 @@ func (a *Alarms) List() []model.Alarm {
 var migrationBlockingKinds = []ha.AlarmKind{ha.AlarmPeerLost, ha.AlarmWitnessLost, ha.AlarmTiebreakerPending, ha.AlarmStorage, ha.AlarmClock}
 
 // These guest alarms do not prevent automatic migration: all whose kind starts with
-// backupAlarmPrefix, and guestMemoryAlarm.
+// backupAlarmPrefix, and the other two.
 const (
 	backupAlarmPrefix = "backup-"
 	guestMemoryAlarm  = "guest-memory"
+	deviceAlarm       = "device-missing" // a failback may bring the guest to its device
 )
 
 // MigrationBlockers returns the texts of the active alarms that prevent automatic migration: one
@@ -223,7 +234,7 @@ func (a *Alarms) MigrationBlockers() (nodeAlarmText string, alarmTextByGuest map
 	alarmTextByGuest = map[string]string{}
 	for _, alarm := range a.List() {
 		switch {
-		case strings.HasPrefix(alarm.Kind, backupAlarmPrefix), alarm.Kind == guestMemoryAlarm:
+		case strings.HasPrefix(alarm.Kind, backupAlarmPrefix), alarm.Kind == guestMemoryAlarm, alarm.Kind == deviceAlarm:
 		case alarm.VM != "":
 			alarmTextByGuest[alarm.VM] = alarm.Text
 		case slices.Contains(migrationBlockingKinds, ha.AlarmKind(alarm.Kind)):

@@ -24,7 +24,7 @@ func (g *Guest) newClockSyncer(m *state.Machine) *clock.GuestClockSyncer {
 	if on := g.Spec().GuestAgent; on != nil && !*on {
 		return nil
 	}
-	name, record := g.Name(), g.host.Journal.Record
+	record := g.host.Journal.Record
 	resumed := m.RestoredFromSnapshot || !m.StartedByPreviousAgent && g.attempt != nil && g.attempt.Method == scheduler.Resume
 	syncer := clock.NewGuestClockSyncer(clock.Config{
 		Dial: func(ctx context.Context) (clock.GuestAgent, error) {
@@ -38,7 +38,7 @@ func (g *Guest) newClockSyncer(m *state.Machine) *clock.GuestClockSyncer {
 				if _, err := client.Thaw(ctx); err != nil {
 					return nil, errors.Join(err, client.Close())
 				}
-				record(events.Info, "guest-thawed", name, fmt.Sprintf("thawed the file systems of %s, which were still frozen for a snapshot", name))
+				record(events.Info, "guest-thawed", g.Name(), fmt.Sprintf("thawed the file systems of %s, which were still frozen for a snapshot", g.Name()))
 			}
 			return client, nil
 		},
@@ -49,17 +49,17 @@ func (g *Guest) newClockSyncer(m *state.Machine) *clock.GuestClockSyncer {
 			return err == nil && runState == vm.StateRunning
 		},
 		OnClockCorrected: func(late time.Duration) {
-			record(events.Info, "clock-set", name, fmt.Sprintf("the clock of %s was %.1f s behind; the guest agent has set it", name, late.Seconds()))
+			record(events.Info, "clock-set", g.Name(), fmt.Sprintf("the clock of %s was %.1f s behind; the guest agent has set it", g.Name(), late.Seconds()))
 		},
 		OnCorrectionFailed: func(lost time.Duration, cause error) {
 			behind := fmt.Sprintf("%.1f s behind because of checkpoints", lost.Seconds())
 			if resumed {
 				behind = "behind by its downtime"
 			}
-			record(events.Warning, "clock-behind", name, fmt.Sprintf("the clock of %s is %s, unless the guest uses NTP. Install qemu-guest-agent in the guest: %v", name, behind, cause))
+			record(events.Warning, "clock-behind", g.Name(), fmt.Sprintf("the clock of %s is %s, unless the guest uses NTP. Install qemu-guest-agent in the guest: %v", g.Name(), behind, cause))
 		},
 		OnUnexplainedLag: func(behind time.Duration) {
-			record(events.Warning, "clock-behind", name, fmt.Sprintf("the clock of %s stays %.1f s behind that of node %s, because vmctl adds only the time that the guest is known to have lost. Check NTP on the host and in the guest", name, behind.Seconds(), g.host.Name))
+			record(events.Warning, "clock-behind", g.Name(), fmt.Sprintf("the clock of %s stays %.1f s behind that of node %s, because vmctl adds only the time that the guest is known to have lost. Check NTP on the host and in the guest", g.Name(), behind.Seconds(), g.host.Name))
 		},
 		OnPoll: func(ctx context.Context, agent clock.GuestAgent) {
 			if client, ok := agent.(*qga.Client); ok {

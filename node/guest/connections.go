@@ -15,7 +15,7 @@ import (
 
 // newConnectionWatch returns a tracker for the TCP connections of a running guest.
 func (g *Guest) newConnectionWatch(m *state.Machine, resumed bool) *network.ConnTracker {
-	spec, name := g.Spec(), g.Name()
+	spec := g.Spec()
 	config := network.ConnTrackerConfig{Log: g.Log, VLANs: map[string]int{}}
 	for i, n := range spec.NICs {
 		config.VLANs[spec.TapName(i)] = n.VLAN
@@ -26,7 +26,7 @@ func (g *Guest) newConnectionWatch(m *state.Machine, resumed bool) *network.Conn
 			Connections: m.ResumedConnections, OutputBuffered: m.OutputWasBuffered,
 			WaitRunning: func(ctx context.Context) error { return awaitRunning(ctx, m) },
 			OnReset: func(number int) {
-				g.host.Journal.Record(events.Info, "connections-ended", name, fmt.Sprintf("reset %d TCP connections of %s that could not continue from its last checkpoint", number, name))
+				g.host.Journal.Record(events.Info, "connections-ended", g.Name(), fmt.Sprintf("reset %d TCP connections of %s that could not continue from its last checkpoint", number, g.Name()))
 			},
 		}
 	}

@@ -72,7 +72,7 @@ func (w *diskWatcher) run(ctx context.Context) {
 	ticker := time.NewTicker(diskCheckInterval)
 	defer ticker.Stop()
 	defer w.shared.pauses.Wait()
-	defer w.host.Alarms.RaiseOrClear(alarmSharedStorage, w.Name(), false, "")
+	defer func() { w.host.Alarms.RaiseOrClear(alarmSharedStorage, w.Name(), false, "") }()
 	for {
 		select {
 		case event, open := <-qemuEvents:
@@ -286,7 +286,7 @@ func (g *Guest) alarmUntilResynced(ctx context.Context) {
 		return
 	}
 	g.host.Alarms.RaiseOrClear(alarmDiskFailed, g.Name(), true, g.diskFailoverText(failure))
-	defer g.host.Alarms.RaiseOrClear(alarmDiskFailed, g.Name(), false, "")
+	defer func() { g.host.Alarms.RaiseOrClear(alarmDiskFailed, g.Name(), false, "") }()
 	for ctx.Err() == nil && g.Spec().Protection.Level != vm.ProtectNone && (g.State().LocalState().DiskFailure != "" || !g.IsReplicaInSync(ctx)) {
 		task.Sleep(ctx, diskCheckInterval)
 	}

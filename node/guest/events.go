@@ -15,7 +15,7 @@ import (
 func (g *Guest) watchEvents(ctx context.Context, m *state.Machine) {
 	qemuEvents, cancel := m.Events()
 	defer cancel()
-	name, record := g.Name(), g.host.Journal.Record
+	record := g.host.Journal.Record
 	full := diskFullHandler{Guest: g, machine: m}
 	defer func() {
 		if !g.host.Primary.IsShuttingDown() { // clear the disk-error alarm, unless the next agent is to inherit it
@@ -49,11 +49,12 @@ func (g *Guest) watchEvents(ctx context.Context, m *state.Machine) {
 		case vm.EventRunState:
 			full.onRunState(ctx, event.State)
 		case vm.EventReset:
-			g.host.Journal.RecordThrottled(events.Info, "guest-reset", name, name+" reboots")
+			m.MarkBootInSerialLog()
+			g.host.Journal.RecordThrottled(events.Info, "guest-reset", g.Name(), g.Name()+" reboots")
 		case vm.EventShutdown:
 			g.Primary.InvalidateCheckpoints(ctx, "the guest shut itself down")
 		case vm.EventMonitorLost:
-			record(events.Alarm, "monitor-lost", name, fmt.Sprintf("%s runs, but its QEMU has stopped answering", name))
+			record(events.Alarm, "monitor-lost", g.Name(), fmt.Sprintf("%s runs, but its QEMU has stopped answering", g.Name()))
 		}
 	}
 }

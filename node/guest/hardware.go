@@ -25,11 +25,10 @@ const alarmLimits = "not-limited"
 func reconcileHardware(ctx context.Context, g *Guest, m *state.Machine) {
 	qemuEvents, cancel := m.Events()
 	defer cancel()
-	name := g.Name()
 	if _, ended := m.Exited(); g.host.Runner.Platform.Jail && !m.StartedByPreviousAgent && !ended && guard.JailUIDOfProcess(m.Guard().QEMUPID()) == 0 {
-		g.host.Journal.RecordThrottled(events.Warning, "not-jailed", name, fmt.Sprintf("the QEMU of %s runs as the agent's user; %s says why", name, g.Layout.QEMULogPath()))
+		g.host.Journal.RecordThrottled(events.Warning, "not-jailed", g.Name(), fmt.Sprintf("the QEMU of %s runs as the agent's user; %s says why", g.Name(), g.Layout.QEMULogPath()))
 	}
-	defer g.host.Alarms.RaiseOrClear(alarmLimits, name, false, "")
+	defer func() { g.host.Alarms.RaiseOrClear(alarmLimits, g.Name(), false, "") }()
 	for ctx.Err() == nil {
 		spec := g.Spec()
 		unlimited := vm.Spec{NICs: spec.NICs}
@@ -41,7 +40,7 @@ func reconcileHardware(ctx context.Context, g *Guest, m *state.Machine) {
 		if g.Spec().Limits != spec.Limits || g.Spec().Memory != spec.Memory { // the spec changed in the meantime
 			err = vm.ApplyResourceLimits(ctx, m.Machine, spec, g.Spec())
 		}
-		g.host.Alarms.RaiseOrClear(alarmLimits, name, err != nil, fmt.Sprintf("%s runs without its limits: %s", name, events.JoinLines(fmt.Sprint(err))))
+		g.host.Alarms.RaiseOrClear(alarmLimits, g.Name(), err != nil, fmt.Sprintf("%s runs without its limits: %s", g.Name(), events.JoinLines(fmt.Sprint(err))))
 		if err != nil || !plugged {
 			task.Sleep(ctx, 5*time.Second)
 			continue

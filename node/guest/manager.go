@@ -229,7 +229,10 @@ func (a *Manager) MergeRecord(uuid string, record records.Guest) {
 		a.Add(g)
 		a.loadOwner(g)
 	case g != nil:
-		g.MergeRecord(record)
+		devices := g.Spec().Devices
+		if g.MergeRecord(record); !g.IsOwner() && !slices.Equal(devices, g.Spec().Devices) {
+			g.Secondary.RecheckHostPrerequisites()
+		}
 	}
 }
 

@@ -66,7 +66,11 @@ func (g SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 			return fmt.Errorf("restore %s: %w", g.Name(), err)
 		}
 	}
-	err := g.UpdateRecord(func(r *records.Guest) { r.Spec, r.Paused, r.Snapshots = restore.Spec, nil, restore.From })
+	err := g.UpdateRecord(func(r *records.Guest) {
+		spec := restore.Spec
+		spec.Name, spec.OriginalName = r.Spec.Name, r.Spec.OriginalName // the guest may have been renamed while the restore was pending
+		r.Spec, r.Paused, r.Snapshots = spec, nil, restore.From
+	})
 	if err == nil {
 		err = g.UpdateLocalState(func(p *records.LocalState) {
 			restore.SwitchToRestoredDisks(p)

@@ -40,6 +40,7 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	tasks.Go(func() { g.watchEvents(tasksCtx, m) })
 	tasks.Go(func() { g.syncClock(tasksCtx, m) })
 	tasks.Go(func() { reconcileHardware(tasksCtx, g, m) })
+	tasks.Go(func() { g.attachDevices(tasksCtx, m) })
 	tasks.Go(func() { persistTPM(tasksCtx, g, m) })
 	tasks.Go(func() { watchForHang(tasksCtx, g, m) })
 	tasks.Go(func() { g.watchConnections(tasksCtx, m) })

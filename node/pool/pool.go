@@ -221,6 +221,25 @@ type Options struct {
 	Replace bool
 }
 
+// Check makes the checks of Add that write nothing to the storage. It returns the canonical location, and whether the
+// pool would be shared.
+func (m *Manager) Check(ctx context.Context, name, location string, options Options) (canonical string, shared bool, _ error) {
+	pool, err := parseLocation(location, options.Shared)
+	if err = cmp.Or(vm.CheckPoolName(name), err); err == nil {
+		pools, _ := m.current()
+		err = m.checkAddable(pools, name, pool, options.Replace)
+	}
+	if err == nil && pool.Kind == "" {
+		ctx, cancel := context.WithTimeout(ctx, addTimeout)
+		defer cancel()
+		_, err = disk.WithinDeadline(ctx, pool.Path, func() (os.FileInfo, error) { return os.Stat(pool.Path + "/") })
+	}
+	if err != nil {
+		return "", false, model.Errorf(model.Usage, "on node %s: %v", m.node, err)
+	}
+	return pool.location(), pool.Shared, nil
+}
+
 // Add maps a name to a location. Adding the same mapping again only changes whether the pool is the
 // default.
 func (m *Manager) Add(ctx context.Context, name, location string, options Options) error {

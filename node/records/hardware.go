@@ -2,6 +2,7 @@ package records
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 
 	"github.com/vmihailenco/msgpack/v5"
@@ -17,6 +18,8 @@ func HardwareHash(spec vm.Spec) []byte {
 	spec.Protection, spec.Restart, spec.Recovery, spec.Autostart = vm.Protection{}, vm.Restart{}, vm.Recovery{}, false
 	spec.Isolation, spec.Standby, spec.CDROMs = "", nil, vm.WithoutCDMedia(spec.CDROMs)
 	spec.Limits, spec.Disks = vm.Limits{}, vm.WithoutPools(spec.Disks)
+	spec.Name, spec.OriginalName = cmp.Or(spec.OriginalName, spec.Name), ""
+	spec.Description, spec.Labels, spec.Template, spec.Devices = "", nil, false, spec.DeviceHardware()
 	if spec.CloudInit != nil { // the seed disk's content is not device state
 		spec.CloudInit = new(cloudinit.CloudInit)
 	}

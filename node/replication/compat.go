@@ -73,7 +73,6 @@ func (t *QEMUCompatChecker) store(key compatKey, verdict records.QEMUCompatCheck
 // WatchPeerQEMUCompat periodically checks whether the peer could resume the running guest, until
 // ctx is canceled.
 func (s *Primary) WatchPeerQEMUCompat(ctx context.Context) {
-	name := s.guest.Name()
 	defer s.clearAlarms(alarmIncompatible)
 	s.guest.SetQEMUCompatCheckResult(model.Trial{State: model.TrialUnknown})
 	retry := minCompatRetryDelay
@@ -96,7 +95,7 @@ func (s *Primary) WatchPeerQEMUCompat(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		s.reportCompat(name, result)
+		s.reportCompat(s.guest.Name(), result)
 		waitCtx, cancel := context.WithTimeout(ctx, wait)
 		_ = s.guest.Await(waitCtx, func(now *state.State) bool {
 			peerIsBack := result.Reason != "" && !wasSynced && now.ReplicationPhase() == state.Synced // check again as soon as the replica is back in sync

@@ -229,19 +229,18 @@ func (s *Primary) CloseProtector() {
 func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 	defer s.clearAlarms(alarmProtection, alarmResync, alarmCheckpoint)
 	defer s.setFailing("")
-	name := s.guest.Name()
 	s.Capturer.pauseMu.Lock() // wait for any snapshot: snapshots and checkpoints number their pauses from one counter
 	protector, err := s.ensureProtector(ctx, m)
 	s.Capturer.pauseMu.Unlock()
 	if err != nil {
 		if ctx.Err() == nil {
-			s.host.Alarms.RaiseOrClear(alarmProtection, name, true, fmt.Sprintf("%s cannot be protected: %v", name, err))
+			s.host.Alarms.RaiseOrClear(alarmProtection, s.guest.Name(), true, fmt.Sprintf("%s cannot be protected: %v", s.guest.Name(), err))
 			s.setFailing(events.JoinLines(err.Error()))
 			<-ctx.Done()
 		}
 		return
 	}
-	s.host.Alarms.RaiseOrClear(alarmProtection, name, false, "")
+	s.host.Alarms.RaiseOrClear(alarmProtection, s.guest.Name(), false, "")
 	if spec := s.guest.Spec(); len(s.disks) == 0 && spec.HasSharedDisks() && !protector.HasCheckpoints() {
 		s.keepPeerPrepared(ctx, m)
 		return

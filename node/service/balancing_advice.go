@@ -123,6 +123,8 @@ func immovableReason(v api.VM, spec vm.Spec, used api.GuestUsage, capacity admis
 	switch _, fits := withOwner(capacity, v.Name, to).GuestsFitIfPeerFails(to); {
 	case spec.Recovery.Pinned:
 		return "it is pinned"
+	case len(v.Devices) > 0:
+		return "it has host devices"
 	case v.State != string(vm.StateRunning):
 		return "it is " + v.State
 	case used.Busy:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"reflect"
+	"slices"
 
 	"vmctl/ha"
 	"vmctl/node/api"
@@ -11,16 +12,28 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/records"
 	"vmctl/vm"
+	"vmctl/vm/hostdev"
 )
 
 // Change applies a partial spec, in YAML or JSON, to a guest. skipAdmission turns failed checks of
 // failover capacity and MAC addresses into warnings.
 func (c *GuestCommands) Change(ctx context.Context, guestName string, specPatch []byte, skipAdmission bool) (api.VM, error) {
 	return c.Reconfigure(ctx, guestName, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
-		spec, err := vm.PatchSpec(g.Spec(), specPatch)
-		spec.Disks = storedDisks(spec.Disks, shownSpec(g).Disks, g.Spec().Disks)
-		return SpecChange{Spec: vm.InheritNICSettings(g.Spec(), spec)}, err
+		spec, err := patchedSpec(g, specPatch)
+		if err == nil {
+			spec, err = c.resolveDevices(spec, g.Spec())
+		}
+		if spec = spec.WithEmptyPortsFilled(g.Spec()); g.IsRunning() {
+			spec = spec.WithPortsOf(g.Spec())
+		}
+		return SpecChange{Spec: spec}, err
 	})
+}
+
+func patchedSpec(g *guest.Guest, patch []byte) (vm.Spec, error) {
+	spec, err := vm.PatchSpec(g.Spec(), patch)
+	spec.Disks = storedDisks(spec.Disks, shownSpec(g).Disks, g.Spec().Disks)
+	return vm.InheritNICSettings(g.Spec(), spec), err
 }
 
 // Reconfigure changes a guest's spec as planChange describes. planChange is called with the guest's
@@ -78,7 +91,7 @@ func (c *GuestCommands) Reconfigure(ctx context.Context, guestName string, skipA
 			return api.VM{}, err
 		}
 	}
-	if spec.Protection.Level != vm.ProtectNone { // the peer must know the new spec before the command returns
+	if spec.Protection.Level != vm.ProtectNone || !slices.Equal(spec.Devices, old.Devices) { // the peer must know the new spec before the command returns
 		if err := c.syncWithPeer(ctx, c.Members.PartnerOf(g.ID)); err != nil {
 			g.Log.Info("the peer will learn of the change later", "reason", err)
 		}
@@ -137,37 +150,13 @@ func changeLeaseLevel(ctx context.Context, g *guest.Guest, from, to string) erro
 // validateChange returns the changed spec with defaults applied, or an error if the change is not
 // allowed now.
 func (c *GuestCommands) validateChange(ctx context.Context, g *guest.Guest, old vm.Spec, requested SpecChange) (_ vm.Spec, warnings []string, _ error) {
-	spec := requested.Spec
-	if spec.Name != old.Name || spec.UUID != old.UUID {
-		return spec, nil, api.Errorf(api.Usage, "change %s: the name and the uuid of a guest cannot change", old.Name)
-	}
-	host, warnNoKVM := c.hostFor(ctx, spec)
-	host = c.withPeer(host)
-	if spec = spec.WithDefaults(host); spec.CPU != old.CPU {
-		spec = spec.WithPhysBitsAndHyperV(host)
-	}
-	if spec.Protection.Level == vm.ProtectFT && old.Protection.Level != vm.ProtectFT && old.UsesVhost() {
-		spec.Vhost = nil // vhost was only a default, and level ft cannot use it
-	}
-	spec.CloudInit = spec.CloudInit.WithRevisionBumpedIfChanged(old.CloudInit)
-	if err := spec.ValidateChange(old, host); err != nil {
+	host, warnNoKVM := c.hostFor(ctx, requested.Spec)
+	spec, warnings, err := completeChange(old, requested.Spec, c.withPeer(host))
+	if err != nil {
 		return spec, nil, err
 	}
-	asked := requested.Spec
-	asked.Accel = spec.Accel
-	if err := asked.CheckAutoCPUModelResolvable(host); err != nil {
-		return spec, nil, err
-	}
-	protects := old.Protection.Level == vm.ProtectNone && spec.Protection.Level != vm.ProtectNone
-	if err := spec.CheckHostsSupportCPUModel(host); err != nil && (spec.CPU != old.CPU || spec.Accel != old.Accel || protects) {
-		return spec, nil, err
-	}
-	if text := asked.CPUModelWarning(host); text != "" {
-		warnings = append(warnings, text)
-	}
-	if spec.Firmware != old.Firmware || !reflect.DeepEqual([]any{spec.SecureBoot, spec.TPM}, []any{old.SecureBoot, old.TPM}) {
-		return spec, nil, api.Errorf(api.Usage, "change %s: firmware, Secure Boot and TPM are chosen when a guest is created", old.Name).
-			WithHint("Create a new guest with `--disk image=FILE`; `vmctl vm show %s` names the files of its disks.", old.Name)
+	if spec.Template && !old.Template && (g.ShouldRun() || g.IsRunning()) {
+		return spec, nil, api.Errorf(api.Conflict, "make %s a template: it is running", old.Name).WithHint("First stop it with `vmctl vm stop %s`.", old.Name)
 	}
 	if requested.WithDiskFileChanges == nil && !vm.HaveSameKernelAndDisks(old, spec) {
 		return spec, nil, api.Errorf(api.Usage, "change %s: the disks, kernel and initrd of a guest cannot change", old.Name).
@@ -185,5 +174,46 @@ func (c *GuestCommands) validateChange(ctx context.Context, g *guest.Guest, old 
 		return spec, nil, err
 	}
 	warnNoKVM()
+	return spec, warnings, nil
+}
+
+// completeChange applies defaults to a changed spec, and makes the checks that depend only on the specs and the
+// hosts.
+func completeChange(old, requested vm.Spec, host vm.Host) (spec vm.Spec, warnings []string, _ error) {
+	spec = requested
+	if spec.Name != old.Name || spec.UUID != old.UUID {
+		return spec, nil, api.Errorf(api.Usage, "change %s: the name and the uuid of a guest cannot change in its spec", old.Name).WithHint("`vmctl vm rename` renames a guest.")
+	}
+	if spec.HasDevice(hostdev.PCI) && !old.HasDevice(hostdev.PCI) && spec.Isolation != vm.OnLeaseExpiryKill {
+		spec.Isolation = vm.OnLeaseExpiryKill
+		warnings = append(warnings, spec.Name+" has isolation stop now, because a PCI card keeps working while its guest is frozen")
+	}
+	spec.CloudInit = spec.CloudInit.WithPasswordHashOf(old.CloudInit)
+	if spec = spec.WithDefaults(host); spec.CPU != old.CPU {
+		spec = spec.WithPhysBitsAndHyperV(host)
+	}
+	if spec.Protection.Level == vm.ProtectFT && old.Protection.Level != vm.ProtectFT && old.UsesVhost() {
+		spec.Vhost = nil // vhost was only a default, and level ft cannot use it
+	}
+	spec.CloudInit = spec.CloudInit.WithRevisionBumpedIfChanged(old.CloudInit)
+	if err := spec.ValidateChange(old, host); err != nil {
+		return spec, nil, err
+	}
+	asked := requested
+	asked.Accel = spec.Accel
+	if err := asked.CheckAutoCPUModelResolvable(host); err != nil {
+		return spec, nil, err
+	}
+	protects := old.Protection.Level == vm.ProtectNone && spec.Protection.Level != vm.ProtectNone
+	if err := spec.CheckHostsSupportCPUModel(host); err != nil && (spec.CPU != old.CPU || spec.Accel != old.Accel || protects) {
+		return spec, nil, err
+	}
+	if text := asked.CPUModelWarning(host); text != "" {
+		warnings = append(warnings, text)
+	}
+	if spec.Firmware != old.Firmware || !reflect.DeepEqual([]any{spec.SecureBoot, spec.TPM}, []any{old.SecureBoot, old.TPM}) {
+		return spec, nil, api.Errorf(api.Usage, "change %s: firmware, Secure Boot and TPM are chosen when a guest is created", old.Name).
+			WithHint("Create a new guest with `--disk image=FILE`; `vmctl vm show %s` names the files of its disks.", old.Name)
+	}
 	return spec, warnings, nil
 }

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,12 +29,13 @@ func (c *Cluster) Init(ctx context.Context, clusterName string) (api.Cluster, er
 // NewToken creates a token with which another node can join the cluster.
 func (c *Cluster) NewToken(context.Context) (api.JoinToken, error) {
 	token, expires, err := c.Members.NewJoinToken()
-	return api.JoinToken{Token: token, Expires: api.Time{Time: expires}}, err
+	return api.JoinToken{Token: token, Expires: api.Time{Time: expires}, Command: transport.CommandForToken(token, transport.JoinToken)}, err
 }
 
 // Join adds this node to the cluster of the node at addr.
 func (c *Cluster) Join(ctx context.Context, addr, token string) (api.Cluster, error) {
-	if err := transport.CheckAddr(addr, transport.NodePort); err != nil {
+	addr, err := transport.AddrOrFromToken(addr, token, transport.JoinToken)
+	if err = cmp.Or(err, transport.CheckAddr(addr, transport.NodePort)); err != nil {
 		return api.Cluster{}, api.Errorf(api.Usage, "join: %v", err)
 	}
 	if _, paired := c.Members.Peer(); paired && !c.Core.IsPeerReachable() {
@@ -222,6 +224,12 @@ func (c *Cluster) Cluster(ctx context.Context) (api.Cluster, error) {
 		if m.Name != c.Node {
 			member.Reachable, member.SeenAgo = lastContact(core, core.PeerLastSeen)
 			member.State, member.Paths = c.Peer.MemberState(), viewPaths(c.Members.PeerPaths())
+			info, _ := c.RecordSyncer.PeerInfo()
+			if member.Version, member.QEMU = info.Version, info.QEMUVersion; info.Console != nil {
+				member.Console = &api.ConsoleStatus{URL: info.Console.URL, CertificateExpires: api.Time{Time: info.Console.Expires}, KeyPin: info.Console.KeyPin}
+			}
+		} else if c.DescribeSelf != nil {
+			c.DescribeSelf(&member)
 		}
 		has := capacity.Host(m.Name).Capacity
 		need, fits := capacity.GuestsFitIfPeerFails(m.Name)
@@ -257,7 +265,8 @@ func (c *Cluster) AddWitness(ctx context.Context, addr, witnessToken string) (ap
 	if err != nil {
 		return api.Witness{}, api.Errorf(api.Usage, "%v", err)
 	}
-	if err := transport.CheckAddr(addr, transport.WitnessPort); err != nil {
+	addr, err = transport.AddrOrFromToken(addr, witnessToken, transport.WitnessToken)
+	if err = cmp.Or(err, transport.CheckAddr(addr, transport.WitnessPort)); err != nil {
 		return api.Witness{}, api.Errorf(api.Usage, "add a witness: %v", err)
 	}
 	if err := c.checkTiebreakerChange(ctx, "add a witness"); err != nil {

@@ -16,6 +16,9 @@ import (
 // Cluster manages this node's cluster membership and the cluster's tiebreaker: the witness, fencing
 // or preferred node that prevents split brain. It is safe for concurrent use.
 type Cluster struct {
+	// DescribeSelf, if not nil, fills in this node's versions and web console.
+	DescribeSelf func(*api.Member)
+
 	Node         string
 	Log          *slog.Logger
 	Journal      *events.Journal

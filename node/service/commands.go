@@ -47,6 +47,7 @@ type GuestCommands struct {
 	Planner      *guest.StartPlanner
 	Guests       *guest.Manager
 	Pools        *pool.Manager
+	Jobs         *api.JobList
 	// HasFenceDevice is set if this node can power off its peer.
 	HasFenceDevice bool
 	Uplinks        *cluster.UplinkMonitor

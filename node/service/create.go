@@ -81,9 +81,13 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	if spec.Recovery.Home == "" {
 		spec.Recovery.Home = c.Node
 	}
-	var poolNotes []string
+	var poolNotes, deviceNotes []string
 	if !opts.fresh {
 		spec, poolNotes = c.dropUnknownPools(spec)
+		spec, deviceNotes = c.dropUnavailableDevices(spec)
+	}
+	if spec, err = c.resolveDevices(spec, vm.Spec{}); err != nil {
+		return api.VM{}, err
 	}
 	opts.withVolumes = c.withVolumes
 	spec, notes, err := opts.complete(spec, host)
@@ -117,6 +121,9 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 		if other.Name == spec.Name || other.UUID == spec.UUID {
 			return api.VM{}, api.Errorf(api.Conflict, "create %s: a guest with that name or UUID is being created: %s", spec.Name, other.Name)
 		}
+	}
+	if _, err := c.resolveDevices(spec, vm.Spec{}); err != nil { // another guest may have taken a device meanwhile
+		return api.VM{}, err
 	}
 	if err := c.checkClusterConstraints("create", spec, nil); err != nil {
 		return api.VM{}, err
@@ -187,7 +194,7 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	if missing := peerPrerequisiteWarning(c, g); missing != "" {
 		warnings = append(warnings, missing)
 	}
-	warnings = slices.Concat(warnings, notes, poolNotes, c.warnUnfiltered(spec.Name, requested, nil))
+	warnings = slices.Concat(warnings, notes, poolNotes, deviceNotes, c.warnUnfiltered(spec.Name, requested, nil))
 	v := c.view(ctx, g)
 	v.Warnings = append(warnings, ftRecoveryWarnings(spec)...)
 	return v, nil

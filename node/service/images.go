@@ -3,6 +3,7 @@ package service
 import (
 	"context"
 	"errors"
+	"io"
 
 	"vmctl/node/api"
 	"vmctl/vm/disk"
@@ -50,4 +51,13 @@ func (i *ImageCache) RemoveImage(ctx context.Context, name string) error {
 		return api.Errorf(api.NotFound, "remove image %s: there is none of that name", name).WithHint("`vmctl image ls` lists them.")
 	}
 	return err
+}
+
+// UploadImage stores an uploaded file. It implements api.ImageUploader.
+func (i *ImageCache) UploadImage(ctx context.Context, name string, size int64, content io.Reader) (api.Image, error) {
+	entry, err := i.DownloadCache.Upload(ctx, name, size, content)
+	if errors.Is(err, disk.ErrInvalidRequest) {
+		return api.Image{}, api.Errorf(api.Usage, "%v", err)
+	}
+	return viewImage(entry), specError(err)
 }

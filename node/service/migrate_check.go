@@ -13,6 +13,7 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/records"
 	"vmctl/vm"
+	"vmctl/vm/hostdev"
 )
 
 // Check returns one error that lists all the problems that would keep the guest from running on the
@@ -30,6 +31,9 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	}
 	if err := refuseIfStreaming("migrate", j.guest); err != nil {
 		return nil, err
+	}
+	if j.guest.Spec().HasDevice(hostdev.PCI) && (now.IsRunning() || options.Protect) {
+		return nil, api.Errorf(api.Conflict, "migrate %s: %s", name, vm.WhyPCIRulesOutMemoryCapture).WithHint("Stop the guest, and migrate it without --protect.")
 	}
 	var problems []string
 	exchangeCtx, cancel := context.WithTimeout(ctx, requestTimeout)

@@ -118,6 +118,9 @@ func (c *GuestCommands) start(ctx context.Context, g *guest.Guest, force bool) (
 // orderStart sets a guest's desired state to "running" if admit allows it. Concurrent starts are
 // admitted one at a time, so that two guests are not promised the same memory.
 func (c *GuestCommands) orderStart(ctx context.Context, g *guest.Guest, admit func() error) error {
+	if g.Spec().Template {
+		return api.Errorf(api.Conflict, "start %s: it is a template", g.Name()).WithHint("Clone it with `vmctl vm clone`, or run `vmctl vm set %s --template=false`.", g.Name())
+	}
 	c.startMu.Lock()
 	defer c.startMu.Unlock()
 	if err := admit(); err != nil {

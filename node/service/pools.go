@@ -58,6 +58,10 @@ func (s PoolService) AddPool(ctx context.Context, options api.PoolOptions) (api.
 	if err != nil {
 		return api.Pool{}, err
 	}
+	if options.DryRun {
+		location, shared, err := c.Pools.Check(ctx, options.Name, options.Location, pool.Options{Shared: options.Shared, Replace: options.Replace})
+		return api.Pool{Name: options.Name, Node: c.Node, Location: location, Shared: shared, Default: options.Default}, err
+	}
 	if err := c.Pools.Add(ctx, options.Name, options.Location, pool.Options{Default: options.Default, Shared: options.Shared, Replace: options.Replace}); err != nil {
 		return api.Pool{}, err
 	}

@@ -60,6 +60,8 @@ func (c *GuestCommands) RemoveVM(ctx context.Context, guestName string, killIfRu
 	case <-ctx.Done():
 		return report, ctx.Err()
 	}
+	// The user's next command may go to the peer, and reuse the guest's devices. A failed sync is repeated in the background.
+	_ = c.syncWithPeer(ctx, c.Members.PeerName())
 	text := g.Name() + " and its disks removed"
 	if report = g.RemovalReport(); len(report.Left) > 0 {
 		text = g.Name() + " removed, but not all of its disks"

@@ -42,6 +42,7 @@ func viewBrief(ctx context.Context, c *GuestCommands, g *guest.Guest, query stat
 			Degraded: spec.Protection.Degraded, LatencySeconds: spec.Protection.LatencySeconds, MaxSlowdown: spec.Protection.MaxSlowdown},
 		SerialLog: g.Layout.SerialLogPath(), Restarts: len(now.RestartTimes()), Kept: c.viewDivergedDisks(g), Promote: promotionAdvice(ctx, c, g), Filling: viewInstantRestore(now),
 	}
+	v.Description, v.Labels, v.Template, v.Devices = spec.Description, spec.Labels, spec.Template, viewDevices(spec, nil)
 	if c.BackupStatus != nil {
 		v.Backup = c.BackupStatus(g.ID)
 	}
@@ -80,6 +81,7 @@ func (c *GuestCommands) viewMachine(ctx context.Context, g *guest.Guest, m *stat
 	defer cancel()
 	v.PID, v.QMPSocket, v.Reason = m.Guard().QEMUPID(), g.Layout.AgentQMPSocket(), ""
 	v.State, v.GuestAgent, v.Arriving = api.StateUnknown, viewAgent(m.GuestClockSyncer), viewPostCopy(g, m)
+	v.Devices = viewDevices(g.Spec(), m.Devices.Load())
 	if g.Spec().Display == vm.DisplayVNC {
 		v.VNCSocket = g.Layout.VNCSocket()
 	}

@@ -35,6 +35,8 @@ type Guest struct {
 
 // NodeDeps holds the node-level dependencies of a Guest.
 type NodeDeps struct {
+	OnRenamed func(oldName, newName string) // may be nil
+
 	Name   string
 	Layout func(id string) vm.Layout
 	DB     *store.DB
@@ -138,13 +140,17 @@ func (g *Guest) DiskFile(d vm.Disk) vm.DiskFile {
 // MergeRecord applies an already stored record if it is newer than the current one. Records may
 // arrive out of order.
 func (g *Guest) MergeRecord(record records.Guest) {
+	oldName := record.Spec.Name
 	g.update(func(s *State) {
 		if !record.NewerThan(s.record) {
 			return
 		}
-		s.record = record
+		oldName, s.record = s.record.Spec.Name, record
 		s.removed = s.removed || record.Removed
 	})
+	if oldName != record.Spec.Name && !record.Removed && g.host.OnRenamed != nil {
+		g.host.OnRenamed(oldName, record.Spec.Name)
+	}
 }
 
 // UpdateRecord durably changes the guest record and notifies the peer. If the database has a newer

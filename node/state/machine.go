@@ -37,7 +37,13 @@ type Machine struct {
 	// needed, or once replication has taken the buffer over.
 	StartupOutputBuffer *vm.OutputBuffer
 
-	serialInUse atomic.Bool // a client is connected to the serial console
+	// Devices says for each host device why it is not attached, or holds nil if it is.
+	Devices atomic.Pointer[map[string]error]
+
+	// SerialLogSizeAtBoot is where the output of the guest's current boot begins, or 0 if that is unknown.
+	SerialLogSizeAtBoot atomic.Int64
+
+	serial serialConsole
 }
 
 // KillNow kills QEMU through its pidfd without waiting.
@@ -54,6 +60,7 @@ func (m *Machine) Close() {
 	if m.StartupOutputBuffer != nil {
 		_ = m.StartupOutputBuffer.Close()
 	}
+	m.serial.close()
 	_ = m.Machine.Close()
 	_ = m.Guard().Close()
 }

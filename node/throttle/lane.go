@@ -28,6 +28,7 @@ type RequestQueueLimits struct {
 	MaxWorkerTime       time.Duration
 
 	MaxBodyBytes int           // maximum request body size in bytes
+	StreamsBody  bool          // the handler reads the body, which has no limit on size or rate
 	Bandwidth    int           // bytes per second for all responses; 0 is unlimited
 	WriteTimeout time.Duration // a write of the response that takes longer aborts the request; 0 disables this
 	Anonymous    bool          // clients are not authenticated, so their connections may be closed mid-request to make room for others
@@ -79,7 +80,7 @@ func (l *RequestQueue) Serve(w http.ResponseWriter, r *http.Request, clientKey s
 	// Read a small body before admission. A client that then withholds the body occupies only its
 	// connection, which can be evicted, and not a request slot.
 	early := l.limits.MaxBodyBytes <= smallBody || r.ContentLength >= 0 && r.ContentLength <= smallBody
-	if early {
+	if early && !l.limits.StreamsBody {
 		if _, err := l.readBody(w, r); err != nil {
 			return err
 		}
@@ -92,7 +93,12 @@ func (l *RequestQueue) Serve(w http.ResponseWriter, r *http.Request, clientKey s
 	if !l.limits.Anonymous {
 		defer PreventConnEviction(r.Context())()
 	}
-	if !early {
+	if l.limits.StreamsBody {
+		if e := entryOf(r.Context()); e != nil {
+			e.uploads.Add(1)
+			defer e.uploads.Add(-1)
+		}
+	} else if !early {
 		release := func() {}
 		if r.ContentLength < 0 || r.ContentLength > largeBody {
 			leave, err := l.large.Enter(r.Context(), clientKey)

@@ -121,7 +121,7 @@ func (c *conn) Write(p []byte) (int, error) {
 // that never becomes a request.
 func (c *conn) Read(p []byte) (int, error) {
 	limit := c.entry.table.InboundBytesPerSecond
-	if limit == 0 {
+	if limit == 0 || c.entry.uploads.Load() > 0 {
 		return c.Conn.Read(p)
 	}
 	n, err := c.Conn.Read(p[:min(len(p), limit, 4<<10)])

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 	"golang.org/x/time/rate"
@@ -36,6 +37,8 @@ type source struct {
 
 // TrackedConn is a connection in a ConnLimiter.
 type TrackedConn struct {
+	uploads atomic.Int32 // requests in progress that lift the inbound rate limit
+
 	table  *ConnLimiter
 	name   string
 	source *source

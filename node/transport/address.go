@@ -62,3 +62,23 @@ func checkHost(host string) error {
 	}
 	return fmt.Errorf("%q is neither an address, such as 192.168.1.10, nor a host name", host)
 }
+
+// DialableAddr replaces the wildcard host of a listen address with this host's address on the default route, or else
+// with its first global address.
+func DialableAddr(listen string) string {
+	if !HasWildcardHost(listen) {
+		return listen
+	}
+	_, port, _ := net.SplitHostPort(listen)
+	if conn, err := net.Dial("udp", "192.0.2.1:9"); err == nil { // only looks the route up, and sends nothing
+		defer conn.Close()
+		return net.JoinHostPort(conn.LocalAddr().(*net.UDPAddr).IP.String(), port)
+	}
+	addrs, _ := net.InterfaceAddrs()
+	for _, addr := range addrs {
+		if network, ok := addr.(*net.IPNet); ok && network.IP.IsGlobalUnicast() {
+			return net.JoinHostPort(network.IP.String(), port)
+		}
+	}
+	return listen
+}

@@ -31,7 +31,8 @@ var ErrToken = errors.New("token not accepted")
 type OneTimeToken struct {
 	Kind        OneTimeTokenKind `msgpack:"k"`
 	Secret      []byte           `msgpack:"s"`
-	Fingerprint []byte           `msgpack:"f"` // fingerprint of the cluster's CA certificate, or of the witness's certificate
+	Fingerprint []byte           `msgpack:"f"`           // fingerprint of the cluster's CA certificate, or of the witness's certificate
+	Addr        string           `msgpack:"a,omitempty"` // where the issuer listens
 }
 
 const tokenPrefix = "vmctl-"
@@ -85,4 +86,35 @@ func (k OneTimeTokenKind) describe() string {
 		return "a witness token, which `vmctl witness token` prints on the witness's machine"
 	}
 	return "a join token, which `vmctl cluster token` prints on a node, for another node"
+}
+
+// AddrOrFromToken returns addr, or the issuer's address from the token if addr is empty.
+func AddrOrFromToken(addr, tokenText string, kind OneTimeTokenKind) (string, error) {
+	if addr != "" {
+		return addr, nil
+	}
+	token, err := ParseOneTimeToken(tokenText, kind)
+	if err == nil && (token.Addr == "" || HasWildcardHost(token.Addr)) {
+		err = errors.New("this token carries no address")
+	}
+	if err != nil {
+		return "", fmt.Errorf("ADDR:PORT is missing: %w", err)
+	}
+	return token.Addr, nil
+}
+
+// CommandForToken returns the command line that uses a token. It spells the address out, so that a user can see
+// and correct it, and an older release accepts the command.
+func CommandForToken(tokenText string, kind OneTimeTokenKind) string {
+	addr, err := AddrOrFromToken("", tokenText, kind)
+	if err != nil {
+		addr = "ADDR:PORT"
+	} else if strings.HasPrefix(addr, "[") { // a shell would take the brackets for a pattern
+		addr = "'" + addr + "'"
+	}
+	command := "cluster join"
+	if kind == WitnessToken {
+		command = "witness add"
+	}
+	return fmt.Sprintf("vmctl %s %s --token %s", command, addr, tokenText)
 }

@@ -2,6 +2,7 @@ package web
 
 import (
 	"cmp"
+	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -59,8 +60,11 @@ func loadKeyPair(certFile, keyFile string) (*tls.Certificate, error) {
 }
 
 func (s *Server) writeSelfSigned(certFile, keyFile string) error {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
+	var key crypto.Signer
+	expired, err := loadKeyPair(certFile, keyFile)
+	if err == nil { // a renewal keeps the key, because `vmctl remote` pins it
+		key = expired.PrivateKey.(crypto.Signer)
+	} else if key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader); err != nil {
 		return err
 	}
 	name, _ := os.Hostname()

@@ -50,7 +50,9 @@ func anonymousLanes() (requests, logins *throttle.RequestQueue) {
 // limit applies the console's limits to its server, and returns the listener to serve.
 func (s *Server) limit(server *http.Server, listener net.Listener) net.Listener {
 	next := server.Handler
-	roles := map[api.AccountRole]api.RequestQueues{api.Look: roleLanes(), api.Operate: roleLanes(), api.Administer: roleLanes()}
+	admin := roleLanes()
+	admin.Uploads = api.NewUploadQueue()
+	roles := map[api.AccountRole]api.RequestQueues{api.Look: roleLanes(), api.Operate: roleLanes(), api.Administer: admin}
 	anonymous, logins := anonymousLanes()
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		lane, client, user := anonymous, throttle.RateLimitKeyOfRequest(r.Context()), ""

@@ -23,12 +23,14 @@ import (
 // an administrator.
 func (s *Server) proxyToAgent(w http.ResponseWriter, r *http.Request, who Principal) {
 	// Buffer the request body, because net/http closes it as soon as the response begins.
-	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 1<<20))
-	if err != nil {
-		writeError(w, http.StatusBadRequest, api.Errorf(api.Usage, "read the request: %v", err))
-		return
+	if !api.IsUpload(r) {
+		body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 1<<20))
+		if err != nil {
+			writeError(w, http.StatusBadRequest, api.Errorf(api.Usage, "read the request: %v", err))
+			return
+		}
+		r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
 	}
-	r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
 	proxy := httputil.ReverseProxy{
 		Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "unix", s.Socket)
@@ -36,7 +38,7 @@ func (s *Server) proxyToAgent(w http.ResponseWriter, r *http.Request, who Princi
 		FlushInterval: -1, ErrorLog: slog.NewLogLogger(s.Log.Handler(), slog.LevelDebug),
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(&url.URL{Scheme: "http", Host: "vmctl"})
-			p.Out.Header = http.Header{"Connection": p.Out.Header["Connection"], "Upgrade": p.Out.Header["Upgrade"]}
+			p.Out.Header = http.Header{"Connection": p.Out.Header["Connection"], "Upgrade": p.Out.Header["Upgrade"], api.NodeHeader: p.In.Header[api.NodeHeader], api.DetachHeader: p.In.Header[api.DetachHeader]}
 			api.SetCaller(p.In.Context(), p.Out.Header)
 		},
 		ModifyResponse: func(response *http.Response) error {
@@ -131,7 +133,7 @@ func (s *Server) serveGuestConsole(w http.ResponseWriter, r *http.Request, _ Pri
 	defer context.AfterFunc(ctx, func() { guest.Close() })()
 	browser := websocket.NetConn(ctx, socket, websocket.MessageBinary)
 	defer task.Start(ctx, func(context.Context) { _, _ = io.Copy(guest, browser); cancel() })()
-	defer task.Start(ctx, func(ctx context.Context) { // ping the browser, or a client that went to sleep would occupy the guest's console forever
+	defer task.Start(ctx, func(ctx context.Context) { // ping the browser, or a client that went to sleep would keep its connection forever
 		task.Every(ctx, 20*time.Second, func() {
 			pingCtx, done := context.WithTimeout(ctx, time.Minute)
 			defer done()

@@ -3,14 +3,15 @@ package web
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
-	"strings"
+	"reflect"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"vmctl/node/api"
@@ -33,11 +34,13 @@ type Server struct {
 	RecordEvent    func(kind, text string)
 	Audit          DeniedRequestAuditor // if nil, rejected requests are not recorded
 	Alarm          func(on bool, text string)
+	OnStatusChange func() // may be nil
 	Log            *slog.Logger
 
 	mu     sync.Mutex
 	served api.ConsoleOptions
 	stop   func() // nil while not serving
+	status atomic.Pointer[api.ConsoleStatus]
 }
 
 // Run serves the console whenever it is enabled, until ctx is done. If the address cannot be bound,
@@ -49,6 +52,7 @@ func (s *Server) Run(ctx context.Context) {
 		if options, enabled := all[optionsKey]; enabled && s.stop == nil {
 			err = s.serve(options)
 		}
+		s.refreshStatus()
 		s.Alarm(err != nil, fmt.Sprint("the web console is not served: ", err))
 		s.mu.Unlock()
 	}
@@ -92,6 +96,7 @@ func (s *Server) serve(options api.ConsoleOptions) error {
 func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api.ConsoleLink, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	defer s.refreshStatus()
 	all, err := s.Options.All()
 	if err != nil {
 		return link, err
@@ -100,7 +105,7 @@ func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api
 	if options.Listen = cmp.Or(options.Listen, previous.Listen, defaultListen); options.Certificate+options.Key == "" {
 		options.Certificate, options.Key = previous.Certificate, previous.Key
 	}
-	host, port, err := net.SplitHostPort(options.Listen)
+	_, port, err := net.SplitHostPort(options.Listen)
 	if err != nil || port == "" || port == "0" {
 		return link, api.Errorf(api.Usage, "enable the console: listen %q: use ADDRESS:PORT, or :PORT", options.Listen)
 	}
@@ -121,12 +126,9 @@ func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api
 		}
 		s.RecordEvent("console-changed", "the web console is served at "+options.Listen)
 	}
-	if host == "" || net.ParseIP(host).IsUnspecified() {
-		host = s.linkHost(certificate.Leaf)
-	}
 	return api.ConsoleLink{
-		URL: "https://" + net.JoinHostPort(host, port) + "/#link=" + s.NewLoginLinkSecret(), Expires: api.Time{Time: time.Now().Add(LoginLinkLifetime)},
-		Fingerprint: strings.ReplaceAll(fmt.Sprintf("% X", sha256.Sum256(certificate.Leaf.Raw)), " ", ":"),
+		URL: s.url(certificate.Leaf) + "/#link=" + s.NewLoginLinkSecret(), Expires: api.Time{Time: time.Now().Add(LoginLinkLifetime)},
+		Fingerprint: api.CertificateFingerprint(certificate.Leaf),
 	}, nil
 }
 
@@ -138,7 +140,32 @@ func (s *Server) Disable(context.Context) error {
 		return err
 	}
 	s.stopServing()
+	s.refreshStatus()
 	s.EndAllSessions()
 	s.RecordEvent("console-changed", "the web console is off")
 	return nil
+}
+
+// Status describes the console, or returns nil if it is not served.
+func (s *Server) Status() *api.ConsoleStatus { return s.status.Load() }
+
+// refreshStatus must be called with s.mu held.
+func (s *Server) refreshStatus() {
+	var status *api.ConsoleStatus
+	if s.stop != nil {
+		if certificate, err := s.certificate(s.served); err == nil {
+			status = &api.ConsoleStatus{URL: s.url(certificate.Leaf), CertificateExpires: api.Time{Time: certificate.Leaf.NotAfter}, KeyPin: api.KeyPin(certificate.Leaf)}
+		}
+	}
+	if !reflect.DeepEqual(s.status.Swap(status), status) && s.OnStatusChange != nil {
+		s.OnStatusChange()
+	}
+}
+
+func (s *Server) url(leaf *x509.Certificate) string {
+	host, port, _ := net.SplitHostPort(s.served.Listen)
+	if host == "" || net.ParseIP(host).IsUnspecified() {
+		host = s.linkHost(leaf)
+	}
+	return "https://" + net.JoinHostPort(host, port)
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/google/uuid"
 
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
 	"vmctl/store"
@@ -32,7 +32,7 @@ func (w *witnessServer) serveEnrol(_ context.Context, conn *wire.Conn, hello wir
 	var request transport.WitnessEnrolRequest
 	err := transport.ServeCall(conn, &request, func() (any, error) {
 		if request.Cluster != hello.Cluster {
-			return nil, refuse(api.Usage, "the request names two clusters")
+			return nil, refuse(model.Usage, "the request names two clusters")
 		}
 		return transport.WitnessEnrolReply{Witness: w.self.Name}, w.enrol(request)
 	})
@@ -71,14 +71,14 @@ func (w *witnessServer) enrol(request transport.WitnessEnrolRequest) error {
 // match the keys of another cluster.
 func checkRequest(request transport.WitnessEnrolRequest) error {
 	if id, err := uuid.Parse(request.Cluster); err != nil || id.String() != request.Cluster {
-		return refuse(api.Usage, "the request has no cluster id")
+		return refuse(model.Usage, "the request has no cluster id")
 	}
 	if _, err := x509.ParseCertificate(request.CACert); err != nil {
-		return refuse(api.Usage, "the request has no certificate of the cluster")
+		return refuse(model.Usage, "the request has no certificate of the cluster")
 	}
 	name := request.ClusterName
 	if name == "" || len(name) > maxNameLength || strings.ContainsFunc(name, unicode.IsControl) {
-		return refuse(api.Usage, "the request has no cluster name")
+		return refuse(model.Usage, "the request has no cluster name")
 	}
 	return nil
 }
@@ -93,7 +93,7 @@ func (w *witnessServer) checkIDUnclaimed(request transport.WitnessEnrolRequest) 
 	case err != nil:
 		return err
 	case !bytes.Equal(enrolled.CACert, request.CACert):
-		return refuse(api.Unsafe, "this witness already knows the cluster, but with another certificate")
+		return refuse(model.Unsafe, "this witness already knows the cluster, but with another certificate")
 	}
 	return nil
 }
@@ -108,6 +108,6 @@ func (w *witnessServer) loadClusterRecord(id string) (record clusterRecord, err 
 	return record, err
 }
 
-func refuse(code api.Code, text string) error {
+func refuse(code model.Code, text string) error {
 	return &wire.RefusedError{Code: string(code), Message: text}
 }

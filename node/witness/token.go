@@ -8,7 +8,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/node/transport"
 )
 
@@ -24,6 +24,19 @@ func ReadEnrolToken(stateDir string) (string, error) {
 	return string(bytes.TrimSpace(data)), nil
 }
 
+// Invitation returns the token for the next enrolment with this machine's present address, and the command that
+// uses it.
+func Invitation(stateDir string) (tokenText, command string, err error) {
+	if tokenText, err = ReadEnrolToken(stateDir); err != nil {
+		return "", "", model.Errorf(model.NotFound, "%v", err).WithHint("Run this command on the witness's machine, after the witness has started once. Give its directory with --state-dir.")
+	}
+	if token, err := transport.ParseOneTimeToken(tokenText, transport.WitnessToken); err == nil {
+		token.Addr = transport.DialableAddr(token.Addr)
+		tokenText = token.String()
+	}
+	return tokenText, transport.CommandForToken(tokenText, transport.WitnessToken), nil
+}
+
 // ensureToken creates a token unless the file holds a valid one for this witness. A power failure
 // can leave the file empty.
 func (w *witnessServer) ensureToken() error {
@@ -33,6 +46,9 @@ func (w *witnessServer) ensureToken() error {
 	}
 	token, err := transport.ParseOneTimeToken(text, transport.WitnessToken)
 	if err == nil && bytes.Equal(token.Fingerprint, transport.CertFingerprint(w.self.Cert)) {
+		if token.Addr != w.config.Listen {
+			return w.writeToken(token)
+		}
 		return nil
 	}
 	return w.newToken()
@@ -43,6 +59,11 @@ func (w *witnessServer) newToken() error {
 	if err != nil {
 		return err
 	}
+	return w.writeToken(token)
+}
+
+func (w *witnessServer) writeToken(token transport.OneTimeToken) error {
+	token.Addr = w.config.Listen
 	path := filepath.Join(w.config.StateDir, tokenFile)
 	if err := os.WriteFile(path+".new", []byte(token.String()+"\n"), 0o600); err != nil {
 		return fmt.Errorf("write the witness's token: %w", err)
@@ -65,7 +86,7 @@ func (w *witnessServer) useToken(secret []byte, check func() error) error {
 		return fmt.Errorf("the token file of the witness is damaged; remove the file and restart the witness: %w", err)
 	}
 	if subtle.ConstantTimeCompare(token.Secret, secret) != 1 {
-		return refuse(api.Unsafe, "the token is not valid, or not valid any more; get a new one with `vmctl witness token` on the witness")
+		return refuse(model.Unsafe, "the token is not valid, or not valid any more; get a new one with `vmctl witness token` on the witness")
 	}
 	if err := check(); err != nil {
 		return err

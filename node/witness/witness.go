@@ -14,8 +14,8 @@ import (
 	"unicode"
 
 	"vmctl/ha"
-	"vmctl/node/api"
 	"vmctl/node/lease"
+	"vmctl/node/model"
 	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
 	"vmctl/store"
@@ -31,16 +31,22 @@ type Config struct {
 
 func (c *Config) check() error {
 	if c.StateDir == "" {
-		return api.Errorf(api.Usage, "start the witness: --state-dir is empty")
+		return model.Errorf(model.Usage, "start the witness: --state-dir is empty")
 	}
 	if _, port, err := net.SplitHostPort(c.Listen); err != nil || port == "" {
-		return api.Errorf(api.Usage, "start the witness: --listen: %v", transport.CheckAddr(c.Listen, transport.WitnessPort))
+		return model.Errorf(model.Usage, "start the witness: --listen: %v", transport.CheckAddr(c.Listen, transport.WitnessPort))
 	}
 	if c.Name == "" || len(c.Name) > maxNameLength || strings.ContainsFunc(c.Name, unicode.IsControl) {
-		return api.Errorf(api.Usage, "start the witness: --name %q is not a name of 1 to %d characters", c.Name, maxNameLength)
+		return model.Errorf(model.Usage, "start the witness: --name %q is not a name of 1 to %d characters", c.Name, maxNameLength)
 	}
 	return nil
 }
+
+// Defaults of `vmctl witness run`.
+const (
+	DefaultStateDir = "/var/lib/vmctl-witness"
+	DefaultListen   = ":" + transport.WitnessPort
+)
 
 // maxNameLength limits the display names of witnesses and clusters.
 const maxNameLength = 63
@@ -94,7 +100,7 @@ func Run(ctx context.Context, config Config, onListening func(addr string)) (err
 	}
 	db, err := store.Open(filepath.Join(config.StateDir, "witness.db"), store.Options{Log: config.Log})
 	if errors.Is(err, store.ErrLocked) {
-		return api.Errorf(api.Conflict, "start the witness: %v", err).WithHint("Another witness uses this --state-dir.")
+		return model.Errorf(model.Conflict, "start the witness: %v", err).WithHint("Another witness uses this --state-dir.")
 	}
 	if err != nil {
 		return fmt.Errorf("start the witness: %w", err)
@@ -106,10 +112,10 @@ func Run(ctx context.Context, config Config, onListening func(addr string)) (err
 	}
 	listener, err := net.Listen("tcp", config.Listen)
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return api.Errorf(api.Conflict, "listen for clusters: %v", err).WithHint("Another program uses this address. Give this witness another --listen.")
+		return model.Errorf(model.Conflict, "listen for clusters: %v", err).WithHint("Another program uses this address. Give this witness another --listen.")
 	}
 	if err != nil {
-		return api.Errorf(api.Usage, "listen for clusters: %v", err).WithHint("Check that --listen is an address of this machine.")
+		return model.Errorf(model.Usage, "listen for clusters: %v", err).WithHint("Check that --listen is an address of this machine.")
 	}
 	onListening(listener.Addr().String())
 	return w.serve(ctx, listener)

@@ -188,11 +188,25 @@ func (p *Protector) abortPause(ctx context.Context, id uint64) {
 	}
 }
 
-// capturePaused performs the steps that need the guest to be paused. It saves device state and
-// memory concurrently. That is safe because saving a device never writes to guest memory: QEMU's
-// own migration saves devices after it has sent all memory.
+// capturePaused performs the steps that need the guest to be paused.
 func (p *Protector) capturePaused(ctx context.Context, captured *capturedState) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	if _, has := p.hostUSB(); has {
+		err = p.captureUntilUSBIdle(ctx, captured)
+	} else {
+		err = p.captureConcurrently(ctx, captured)
+	}
+	if err != nil || p.replicator == nil || captured.captureDisks != nil {
+		return err
+	}
+	return p.replicator.QueueRollbackMarker(ctx, captured.Sequence)
+}
+
+// captureConcurrently saves device state and memory at the same time. That is safe because saving a device
+// never writes to guest memory: QEMU's own migration saves devices after it has sent all memory.
+func (p *Protector) captureConcurrently(ctx context.Context, captured *capturedState) (err error) {
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	devices := make(chan error, 1)
 	go func() {
@@ -214,10 +228,7 @@ func (p *Protector) capturePaused(ctx context.Context, captured *capturedState) 
 	if deviceErr := <-devices; deviceErr != nil {
 		return deviceErr
 	}
-	if err != nil || p.replicator == nil || captured.captureDisks != nil {
-		return err
-	}
-	return p.replicator.QueueRollbackMarker(ctx, captured.Sequence)
+	return err
 }
 
 // captureMemory copies guest memory, including video memory.

@@ -45,6 +45,11 @@ func (p *Protector) switchOverPostCopy(ctx context.Context, load func(context.Co
 				err = errors.Join(err, endErr)
 			}
 		}()
+		if m, has := p.hostUSB(); has { // the memory must not change while the peer pulls it
+			if err := m.DetachHostUSB(ctx); err != nil {
+				return err
+			}
+		}
 		if err := p.pauseGuest(ctx, &captured, switchoverTimeout); err != nil {
 			return err
 		}

@@ -10,12 +10,12 @@ import (
 // each of the most recent hours, days, ISO weeks, months and years that have any. One snapshot can
 // satisfy several rules. A count of KeepAll means no limit.
 type Policy struct {
-	Last    int `json:"last,omitempty"`
-	Hourly  int `json:"hourly,omitempty"`
-	Daily   int `json:"daily,omitempty"`
-	Weekly  int `json:"weekly,omitempty"`
-	Monthly int `json:"monthly,omitempty"`
-	Yearly  int `json:"yearly,omitempty"`
+	Last    int `json:"last,omitempty" yaml:"last,omitempty"`
+	Hourly  int `json:"hourly,omitempty" yaml:"hourly,omitempty"`
+	Daily   int `json:"daily,omitempty" yaml:"daily,omitempty"`
+	Weekly  int `json:"weekly,omitempty" yaml:"weekly,omitempty"`
+	Monthly int `json:"monthly,omitempty" yaml:"monthly,omitempty"`
+	Yearly  int `json:"yearly,omitempty" yaml:"yearly,omitempty"`
 }
 
 // KeepAll is a Policy count without a limit.

@@ -69,7 +69,7 @@ func TestWithRevisionAfter(t *testing.T) {
 // revision.
 func TestForClone(t *testing.T) {
 	first := &CloudInit{User: "anna", SSHKeys: []string{key}, IP: []string{"10.0.0.5/24"}, Gateway: "10.0.0.1", DNS: []string{"10.0.0.1"}, Revision: 2}
-	if got := first.ForClonedGuest(); !reflect.DeepEqual(got, &CloudInit{User: "anna", SSHKeys: []string{key}}) || first.Revision != 2 {
+	if got := first.ForClonedGuest(); !reflect.DeepEqual(got, &CloudInit{User: "anna", SSHKeys: []string{key}, Cloned: true}) || first.Revision != 2 {
 		t.Errorf("the clone's cloud-init settings are %+v", got)
 	}
 	if got := (*CloudInit)(nil).ForClonedGuest(); got != nil {

@@ -1,6 +1,7 @@
 package cloudinit
 
 import (
+	"cmp"
 	"net/netip"
 	"reflect"
 	"slices"
@@ -24,6 +25,8 @@ type CloudInit struct {
 	// Revision increases with every change. It is part of the instance ID, so cloud-init reruns its
 	// once-per-instance steps.
 	Revision int `yaml:"revision,omitempty" json:"revision,omitempty" msgpack:"revision,omitempty"`
+	// Cloned makes cloud-init replace the machine ID that the disk has inherited.
+	Cloned bool `yaml:"cloned,omitempty" json:"cloned,omitempty" msgpack:"cloned,omitempty"`
 }
 
 // Clone returns a deep copy.
@@ -69,7 +72,7 @@ func (c *CloudInit) WithRevisionBumpedIfChanged(previous *CloudInit) *CloudInit 
 // stay with the original guest.
 func (c *CloudInit) ForClonedGuest() *CloudInit {
 	if c = c.Clone(); c != nil {
-		c.IP, c.Gateway, c.DNS, c.Revision = nil, "", nil, 0
+		c.IP, c.Gateway, c.DNS, c.Revision, c.Cloned = nil, "", nil, 0, true
 	}
 	return c
 }
@@ -82,6 +85,35 @@ func (c *CloudInit) WithoutNIC(nicIndex int) *CloudInit {
 	}
 	c = c.Clone()
 	c.IP = slices.Delete(c.IP, nicIndex, nicIndex+1)
+	return c.dropUnreachable()
+}
+
+// ForCloneAt is like ForClonedGuest for a clone with its own addresses. Without gateway or dns, the clone inherits
+// those that it can reach.
+func (c *CloudInit) ForCloneAt(ip []string, gateway string, dns []string) *CloudInit {
+	c = cmp.Or(c.Clone(), new(CloudInit))
+	c.IP, c.Revision, c.Cloned = ip, 0, true
+	if c.Gateway = cmp.Or(gateway, c.dropUnreachable().Gateway); len(dns) > 0 {
+		c.DNS = dns
+	}
+	return c
+}
+
+// WithPasswordHashOf keeps the hash of previous if c has the same password in plain text. A new salt would count
+// as a change, and make cloud-init run again.
+func (c *CloudInit) WithPasswordHashOf(previous *CloudInit) *CloudInit {
+	if c == nil || previous == nil || c.Password == "" || isHash(c.Password) {
+		return c
+	}
+	if parts := strings.Split(previous.Password, "$"); len(parts) == 4 && parts[2] != "" && hashPassword(c.Password, parts[2]) == previous.Password {
+		c = c.Clone()
+		c.Password = previous.Password
+	}
+	return c
+}
+
+// dropUnreachable removes from c the gateways and DNS servers that its addresses cannot reach, and returns c.
+func (c *CloudInit) dropUnreachable() *CloudInit {
 	var nets []netip.Prefix
 	for nicIndex := range c.IP {
 		for _, text := range c.addresses(nicIndex) {

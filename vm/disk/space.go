@@ -76,7 +76,7 @@ func TmpfsSize(path string) (int64, error) {
 	if stat.Type != unix.TMPFS_MAGIC || stat.Blocks == 0 {
 		return 0, fmt.Errorf("get the size of the file system of %s: it is not a tmpfs, or has no size limit", path)
 	}
-	return int64(stat.Blocks) * stat.Bsize, nil
+	return int64(stat.Blocks) * int64(stat.Bsize), nil
 }
 
 // FreeSpace returns the free bytes on the file system of path.
@@ -96,7 +96,7 @@ func FileSystemSpace(path string) (free, total int64, err error) {
 	if err := unix.Statfs(path, &stat); err != nil {
 		return 0, 0, fmt.Errorf("get the free space for %s: %w", path, err)
 	}
-	return int64(stat.Bavail) * stat.Bsize, int64(stat.Blocks) * stat.Bsize, nil
+	return int64(stat.Bavail) * int64(stat.Bsize), int64(stat.Blocks) * int64(stat.Bsize), nil
 }
 
 // OnSameFileSystem reports whether two paths are known to be on the same file system, and so share

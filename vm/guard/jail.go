@@ -29,6 +29,9 @@ type Jail struct {
 	Network  bool `json:"network"`   // allows sockets other than AF_UNIX
 	LowPorts bool `json:"low_ports"` // allows listening on ports below 1024
 	Faults   bool `json:"faults"`    // allows userfaultfd for kernel-mode faults, for post-copy
+
+	Uevents    bool `json:"uevents,omitempty"`     // allows the uevent socket, without which libusb does not initialize
+	LockMemory bool `json:"lock_memory,omitempty"` // allows pinning guest memory, for VFIO
 }
 
 // AddExternalDisk gives the jail access to a user-supplied disk image and to its data and backing
@@ -94,12 +97,15 @@ func (j *Jail) StartProcess(attr *syscall.SysProcAttr, start func() error) (err 
 	if err := j.buildRoot(); err != nil {
 		return jailSetupError(err)
 	}
-	if err := installSeccompFilter(j.Network); err != nil {
+	if err := installSeccompFilter(j.Network, j.Uevents); err != nil {
 		return jailSetupError(err)
 	}
 	attr.Credential = &syscall.Credential{Uid: uint32(j.User), Gid: uint32(j.User)}
 	if j.LowPorts {
 		attr.AmbientCaps = append(attr.AmbientCaps, unix.CAP_NET_BIND_SERVICE)
+	}
+	if j.LockMemory {
+		attr.AmbientCaps = append(attr.AmbientCaps, unix.CAP_IPC_LOCK)
 	}
 	if j.Faults { // userfaultfd needs CAP_SYS_PTRACE, which is otherwise useless in a sandbox without /proc or tracing syscalls
 		attr.AmbientCaps = append(attr.AmbientCaps, unix.CAP_SYS_PTRACE)

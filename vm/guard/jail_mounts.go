@@ -74,7 +74,7 @@ func (j *Jail) buildRoot() error {
 			return err
 		}
 	}
-	for _, path := range j.Devices {
+	for _, path := range slices.Compact(slices.Sorted(slices.Values(j.Devices))) {
 		var stat unix.Stat_t
 		if unix.Stat(path, &stat) != nil {
 			continue

@@ -19,8 +19,8 @@ var deniedSyscalls = []uint32{
 
 // installSeccompFilter installs the jail's filter on the current thread. Child processes inherit
 // the filter.
-func installSeccompFilter(network bool) error {
-	const nrOffset, archOffset, arg0Offset, x32 = 0, 4, 16, 0x40000000
+func installSeccompFilter(network, uevents bool) error {
+	const nrOffset, archOffset, arg0Offset, arg2Offset, x32 = 0, 4, 16, 32, 0x40000000
 	load := func(at uint32) unix.SockFilter {
 		return unix.SockFilter{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: at}
 	}
@@ -34,6 +34,10 @@ func installSeccompFilter(network bool) error {
 		program = append(program, skip(unix.BPF_JEQ, call, 0, 1), refuse)
 	}
 	program = append(program, skip(unix.BPF_JEQ, unix.SYS_CLONE, 0, 4), load(arg0Offset), skip(unix.BPF_JSET, unix.CLONE_NEWUSER, 0, 1), refuse, allow)
+	if uevents {
+		program = append(program, skip(unix.BPF_JEQ, unix.SYS_SOCKET, 0, 5), load(arg0Offset), skip(unix.BPF_JEQ, unix.AF_NETLINK, 0, 3),
+			load(arg2Offset), skip(unix.BPF_JEQ, unix.NETLINK_KOBJECT_UEVENT, 0, 1), allow, load(nrOffset))
+	}
 	if !network {
 		program = append(program, skip(unix.BPF_JEQ, unix.SYS_SOCKET, 0, 3), load(arg0Offset), skip(unix.BPF_JEQ, unix.AF_UNIX, 1, 0), refuse)
 	}

@@ -16,8 +16,10 @@ func yamlFields(typ reflect.Type) map[string]reflect.Type {
 	known := map[string]reflect.Type{}
 	for i := range typ.NumField() {
 		field := typ.Field(i)
-		name, _, _ := strings.Cut(field.Tag.Get("yaml"), ",")
-		if name != "" && name != "-" {
+		name, options, _ := strings.Cut(field.Tag.Get("yaml"), ",")
+		if options == "inline" && field.Type.Kind() == reflect.Struct {
+			maps.Copy(known, yamlFields(field.Type))
+		} else if name != "" && name != "-" {
 			known[name] = field.Type
 		}
 	}

@@ -2,6 +2,7 @@ package qmp
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 
@@ -74,4 +75,14 @@ func reopenWriteOnly(f *os.File) (*os.File, error) {
 		return nil, fmt.Errorf("open %s for writing: %w", f.Name(), err)
 	}
 	return os.NewFile(uintptr(fd), f.Name()), nil
+}
+
+// WithFile passes a file to QEMU, and calls use with the path under which QEMU can open it. The guest must be
+// running; see removeFD.
+func WithFile(ctx context.Context, c FDPassingExecutor, f *os.File, use func(path string) error) error {
+	set, err := addFD(ctx, c, f)
+	if err != nil {
+		return err
+	}
+	return errors.Join(use(fdsetPath(set)), removeFD(ctx, c, set))
 }

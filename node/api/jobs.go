@@ -1,0 +1,165 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// DetachHeader, with any value, lets an operation continue when its client disconnects.
+const DetachHeader = "Vmctl-Detach"
+
+// Job is an operation in progress.
+type Job struct {
+	ID        string  `json:"id"`
+	Node      string  `json:"node"`
+	Operation string  `json:"operation"`
+	VM        string  `json:"vm,omitempty"`
+	User      string  `json:"user,omitempty"` // empty if the agent started the job
+	Started   Time    `json:"started"`
+	Phase     string  `json:"phase,omitempty"`
+	Progress  float64 `json:"progress"` // of the phase, 0 to 1
+}
+
+// JobList tracks the running jobs of one node. It is safe for concurrent use. A nil JobList tracks nothing.
+type JobList struct {
+	mu      sync.Mutex
+	running []*runningJob
+}
+
+type runningJob struct {
+	Job
+	cancel   context.CancelFunc
+	progress atomic.Pointer[any]
+}
+
+type jobKey struct{}
+
+// Track lists a job until done is called. Cancelling the job cancels the returned context.
+func (l *JobList) Track(ctx context.Context, operation, guestName string) (_ context.Context, done func()) {
+	if l == nil {
+		return ctx, func() {}
+	}
+	caller, _ := ctx.Value(callerKey{}).(Caller)
+	job := &runningJob{Job: Job{ID: strings.ToLower(rand.Text()[:8]), Operation: operation, VM: guestName, User: cmp.Or(caller.SudoUser, caller.User), Started: Time{Time: time.Now()}}}
+	ctx, job.cancel = context.WithCancel(context.WithValue(ctx, jobKey{}, job))
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.running = append(l.running, job)
+	return ctx, func() {
+		job.cancel()
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.running = slices.DeleteFunc(l.running, func(other *runningJob) bool { return other == job })
+	}
+}
+
+// ReportJobProgress stores a progress update, such as a BackupProgress, for the job of ctx.
+func ReportJobProgress(ctx context.Context, update any) {
+	if job, ok := ctx.Value(jobKey{}).(*runningJob); ok {
+		job.progress.Store(&update)
+	}
+}
+
+// CancelAll cancels the jobs of an agent that stops.
+func (l *JobList) CancelAll() {
+	for _, job := range l.snapshot() {
+		job.cancel()
+	}
+}
+
+func (l *JobList) snapshot() []*runningJob {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Clone(l.running)
+}
+
+func (j *runningJob) view(node string) Job {
+	var common struct { // the fields that the progress types share
+		VM, Phase, State string
+		Progress         float64
+		DoneBytes        float64 `json:"done_bytes"`
+		TotalBytes       float64 `json:"total_bytes"`
+	}
+	line, _ := json.Marshal(j.progress.Load())
+	if _ = json.Unmarshal(line, &common); common.Progress == 0 && common.TotalBytes > 0 {
+		common.Progress = common.DoneBytes / common.TotalBytes
+	}
+	view := j.Job
+	view.Node, view.VM, view.Phase, view.Progress = node, cmp.Or(view.VM, common.VM), cmp.Or(common.Phase, common.State), common.Progress
+	return view
+}
+
+// asJob wraps the handler of a route that changes state.
+func (b *Backend) asJob(operation string, next http.HandlerFunc) http.HandlerFunc {
+	operation, _, _ = strings.Cut(operation, ";")
+	return func(w http.ResponseWriter, r *http.Request) {
+		ctx := r.Context()
+		if r.Header.Get(DetachHeader) != "" {
+			ctx = context.WithoutCancel(ctx)
+		}
+		ctx, done := b.Jobs.Track(ctx, operation, r.PathValue("vm"))
+		defer done()
+		next(w, r.WithContext(ctx))
+	}
+}
+
+// askPeers calls each reachable peer, unless the request came from a peer.
+func (b *Backend) askPeers(r request, call func(context.Context, *Client)) {
+	if r.fromPeer() || b.Peers == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), showTimeout)
+	defer cancel()
+	for _, name := range b.Peers.PeerNames() {
+		if transport, err := b.Peers.RouteToNode(name); err == nil {
+			call(ctx, NewRemoteClient(name, transport))
+		}
+	}
+}
+
+func (b *Backend) listJobs(r request) ([]Job, error) {
+	jobs := []Job{}
+	for _, job := range b.Jobs.snapshot() {
+		jobs = append(jobs, job.view(b.Node))
+	}
+	b.askPeers(r, func(ctx context.Context, peer *Client) {
+		more, _ := peer.Jobs(ctx) // an older peer has no job list
+		jobs = append(jobs, more...)
+	})
+	return jobs, nil
+}
+
+func (b *Backend) cancelJob(r request) (_ empty, err error) {
+	id := r.PathValue("id")
+	for _, job := range b.Jobs.snapshot() {
+		if job.ID == id {
+			job.cancel()
+			return empty{}, nil
+		}
+	}
+	err = Errorf(NotFound, "no job with the ID %q is running", id).WithHint("`vmctl job ls` lists them.")
+	b.askPeers(r, func(ctx context.Context, peer *Client) {
+		if peer.CancelJob(ctx, id) == nil {
+			err = nil
+		}
+	})
+	return empty{}, err
+}
+
+// Jobs lists the operations in progress on both nodes.
+func (c *Client) Jobs(ctx context.Context) (out []Job, err error) {
+	return out, c.call(ctx, http.MethodGet, "/v1/jobs", nil, &out)
+}
+
+// CancelJob interrupts a job, as Ctrl-C interrupts its command.
+func (c *Client) CancelJob(ctx context.Context, id string) error {
+	return c.callVM(ctx, http.MethodDelete, "jobs", id, "", nil, nil)
+}

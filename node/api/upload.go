@@ -1,0 +1,35 @@
+package api
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"net/url"
+	"strconv"
+)
+
+const uploadPath = "/v1/images/upload"
+
+// IsUpload reports whether a request's body is a file, which must be streamed and has no size limit.
+func IsUpload(r *http.Request) bool { return r.Method == http.MethodPut && r.URL.Path == uploadPath }
+
+// ImageUploader receives files.
+type ImageUploader interface {
+	// UploadImage stores a disk image, ISO image or export file. size is -1 if it is unknown.
+	UploadImage(ctx context.Context, name string, size int64, content io.Reader) (Image, error)
+}
+
+func (b *Backend) uploadImage(r request) (Image, error) {
+	return b.Uploader.UploadImage(r.Context(), r.query("name"), r.ContentLength, r.Body)
+}
+
+// UploadImage stores size bytes as an image on the node.
+func (c *Client) UploadImage(ctx context.Context, name string, size int64, content io.Reader) (out Image, err error) {
+	header := http.Header{"Content-Length": {strconv.FormatInt(size, 10)}}
+	response, err := c.open(ctx, http.MethodPut, uploadPath+"?"+url.Values{"name": {name}}.Encode(), content, header)
+	if err != nil {
+		return out, err
+	}
+	defer response.Body.Close()
+	return out, c.decode(response.Body, &out)
+}

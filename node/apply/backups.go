@@ -1,0 +1,120 @@
+package apply
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"vmctl/node/api"
+	"vmctl/node/backup"
+	"vmctl/vm"
+	"vmctl/vm/parse"
+)
+
+func (p *planner) planTargets(ctx context.Context, desired *Desired) error {
+	if len(desired.targets)+len(desired.schedules) == 0 { // listing contacts every target
+		return nil
+	}
+	backups := api.BackupClient{Client: p.agent}
+	existing, err := backups.Places(ctx)
+	for _, target := range existing {
+		p.targets[target.Name] = target
+	}
+	for _, d := range desired.targets {
+		current, exists := p.targets[d.Name]
+		if p.targets[d.Name] = current; d.absent() {
+			if delete(p.targets, d.Name); exists {
+				p.add(d.Header, Change{Action: Remove, Reason: "its backups stay", run: func(ctx context.Context) ([]string, error) { return nil, backups.RemovePlace(ctx, d.Name) }})
+			}
+			continue
+		}
+		options, err := p.targetOptions(d, current)
+		if err != nil {
+			p.refuse(d.Header, "%s", api.AsError(err).Message)
+			continue
+		}
+		differences := diff(fields{"url": current.URL, "limit": vm.Size(current.LimitBytes)}, fields{"url": options.URL, "limit": vm.Size(options.LimitBytes)})
+		if len(differences) == 0 {
+			continue
+		}
+		check := options
+		check.DryRun = true
+		if _, err := backups.AddPlace(ctx, check); err != nil {
+			p.refuse(d.Header, "%s", api.AsError(err).Message)
+		} else {
+			p.add(d.Header, Change{Action: createOrUpdate(exists), Differences: differences, run: func(ctx context.Context) ([]string, error) {
+				target, err := backups.AddPlace(ctx, options)
+				return target.Warnings, err
+			}})
+		}
+	}
+	return err
+}
+
+func (p *planner) targetOptions(d *Target, current api.BackupTarget) (api.BackupTargetOptions, error) {
+	options := api.BackupTargetOptions{Name: d.Name, URL: d.URL, LimitBytes: current.LimitBytes}
+	if d.Limit != nil {
+		if options.LimitBytes = int64(*d.Limit); *d.Limit != 0 && *d.Limit < 64*vm.MiB {
+			return options, errors.New("limit: use 64M or more, or 0 for none")
+		}
+	}
+	if current.URL != "" && options.URL == current.URL && options.LimitBytes == current.LimitBytes {
+		return options, nil // the secrets need not be on this machine
+	}
+	if strings.HasPrefix(d.URL, "s3:") {
+		if err := p.AddBucketSettings(*d, &options); err != nil {
+			return options, err
+		}
+	}
+	if current.URL != "" && options.URL != current.URL {
+		return options, fmt.Errorf("it is at %s, and cannot move; give the new location another name", current.URL)
+	}
+	if err := backup.CheckTarget(options); err != nil || current.URL != "" {
+		return options, err
+	}
+	// A key that vmctl generated would be printed once, into the log of an unattended run.
+	key, err := parse.ReadTextFile(d.KeyFile)
+	if options.Key = strings.TrimRight(string(key), "\r\n"); d.KeyFile == "" || err == nil && options.Key == "" {
+		err = errors.New("a new target needs a file with its encryption key")
+	}
+	if err != nil {
+		return options, fmt.Errorf("key_file: %v; `openssl rand -hex 32 > FILE` creates one", err)
+	}
+	return options, nil
+}
+
+func (p *planner) planSchedules(_ context.Context, desired *Desired) error {
+	for _, d := range desired.schedules {
+		target, hasTarget := p.targets[d.Target]
+		_, hasGuest := p.guests[d.VM]
+		current := api.BackupPlan{VM: d.VM}
+		i := slices.IndexFunc(target.Plans, func(plan api.BackupPlan) bool { return plan.VM == d.VM })
+		if i >= 0 {
+			current = target.Plans[i]
+		}
+		wanted := api.BackupPlan{VM: d.VM, Schedule: d.Schedule, Keep: d.Keep, NoMemory: d.NoMemory, Quiesce: d.Quiesce, Off: d.absent()}
+		run := func(ctx context.Context) ([]string, error) {
+			_, err := api.BackupClient{Client: p.agent}.Plan(ctx, d.Target, wanted)
+			return nil, err
+		}
+		switch err := backup.CheckPlan(wanted); {
+		case d.absent() && i >= 0:
+			p.add(d.Header, Change{Action: Remove, run: run})
+		case d.absent():
+		case !hasTarget:
+			p.refuse(d.Header, "no backup target is named %q", d.Target)
+		case d.VM != "" && !hasGuest:
+			p.refuse(d.Header, "no guest is named %q", d.VM)
+		case d.Schedule == "":
+			p.refuse(d.Header, "schedule is missing")
+		case wanted == current:
+		case err != nil:
+			p.refuse(d.Header, "%s", api.AsError(err).Message)
+		default:
+			p.add(d.Header, Change{Action: createOrUpdate(i >= 0), Differences: diff(current, wanted), run: run})
+		}
+	}
+	return nil
+}

@@ -1,0 +1,275 @@
+package apply
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+
+	"vmctl/node/api"
+	"vmctl/vm"
+)
+
+func (d *Desired) removesGuest(name string) bool {
+	return slices.ContainsFunc(d.guests, func(g *guestDocument) bool { return g.Name == name && g.absent() })
+}
+
+func (p *planner) planGuests(ctx context.Context, desired *Desired) error {
+	existing := map[string]api.VM{}
+	for _, v := range p.status.VMs {
+		existing[v.Name], p.guests[v.Name] = v, v
+	}
+	for _, d := range desired.guests {
+		if p.guests[d.Name] = existing[d.Name]; d.absent() {
+			delete(p.guests, d.Name)
+		}
+	}
+	p.checkRemovedPools(desired)
+	for _, d := range p.inStartOrder(desired.guests) {
+		switch current, exists := existing[d.Name]; {
+		case d.absent() && !exists:
+		case !d.absent() && !p.resolveReferences(d):
+		case !exists:
+			p.planNewGuest(ctx, d)
+		case current.State == api.StateUnknown || current.State == api.StateFrozen:
+			p.add(d.Header, Change{Action: Skip, Reason: "its state is " + current.State + "; see `vmctl ha why " + d.Name + "`"})
+		case d.absent() && current.Run:
+			p.refuse(d.Header, "it is running, and removal deletes its disks; apply `state: stopped` first")
+		case d.absent():
+			p.add(d.Header, Change{Action: Remove, Reason: "with its disks", run: func(ctx context.Context) ([]string, error) { return nil, p.agent.Remove(ctx, current.UUID, false) }})
+		default:
+			p.planExistingGuest(ctx, d, current)
+		}
+	}
+	return nil
+}
+
+func (p *planner) checkRemovedPools(desired *Desired) {
+	for _, d := range desired.pools {
+		for _, v := range p.status.VMs {
+			if d.absent() && !desired.removesGuest(v.Name) && slices.ContainsFunc(v.Disks, func(f api.DiskFile) bool { return f.Pool == d.id || f.ReplicaPool == d.id }) {
+				p.refuse(d.Header, "it holds a disk of %s", v.Name)
+			}
+		}
+	}
+}
+
+// inStartOrder sorts each guest behind those that it starts after.
+func (p *planner) inStartOrder(guests []*guestDocument) (sorted []*guestDocument) {
+	waiting := map[string]bool{}
+	for _, d := range guests {
+		waiting[d.Name] = true
+	}
+	for rest := slices.Clone(guests); len(rest) > 0; {
+		i := slices.IndexFunc(rest, func(d *guestDocument) bool {
+			return !slices.ContainsFunc(d.Recovery.After, func(name string) bool { return waiting[name] })
+		})
+		if i < 0 {
+			p.refuse(rest[0].Header, "recovery.after leads into a cycle")
+			return sorted
+		}
+		sorted, waiting[rest[i].Name] = append(sorted, rest[i]), false
+		rest = slices.Delete(rest, i, i+1)
+	}
+	return sorted
+}
+
+// resolveReferences checks what a guest names against the site as it will be, and fills in the devices' types.
+func (p *planner) resolveReferences(d *guestDocument) (ok bool) {
+	before := len(p.problems)
+	devices, _ := d.fields["devices"].([]any)
+	for _, item := range devices {
+		entry, _ := item.(fields)
+		name, _ := entry["name"].(string)
+		device, mapped := p.devices[name]
+		switch _, userStays := p.guests[device.VM]; {
+		case name == "":
+		case !mapped:
+			p.refuse(d.Header, "no device is named %q", name)
+		case userStays && device.VM != d.Name:
+			p.refuse(d.Header, "device %s belongs to guest %s", name, device.VM)
+		default:
+			device.VM, entry["type"] = d.Name, device.Type
+			p.devices[name] = device
+		}
+	}
+	for _, name := range d.Recovery.After {
+		if _, exists := p.guests[name]; !exists {
+			p.refuse(d.Header, "recovery.after: no guest is named %q", name)
+		}
+	}
+	if home := d.Recovery.Home; home != "" && !slices.Contains(p.nodes, home) {
+		p.refuse(d.Header, "recovery.home: no node is named %q", home)
+	}
+	if d.Template && d.State == stateRunning {
+		p.refuse(d.Header, "a template cannot run")
+	}
+	return len(p.problems) == before
+}
+
+func isURL(image any) bool {
+	text, _ := image.(string)
+	return strings.HasPrefix(text, "https://") || strings.HasPrefix(text, "http://")
+}
+
+// previewDisk checks a new disk's pools, and returns the disk without an image that has yet to be downloaded.
+func (p *planner) previewDisk(h Header, disk fields) fields {
+	for _, key := range []string{"pool", "replica_pool"} {
+		if name, _ := disk[key].(string); name != "" && !p.pools[name] {
+			p.refuse(h, "no pool is named %q", name)
+		}
+	}
+	if isURL(disk["image"]) {
+		disk = overlay(fields{"size": "1G"}, disk)
+		delete(disk, "image")
+	}
+	return disk
+}
+
+func downloadImage(ctx context.Context, agent *api.Client, disk fields) (warnings []string, err error) {
+	if !isURL(disk["image"]) {
+		return nil, nil
+	}
+	work, err := agent.FetchImage(ctx, api.ImageOptions{URL: disk["image"].(string)}, func(api.ImageDownloadProgress) error { return nil })
+	if err != nil {
+		return nil, err
+	}
+	if disk["image"] = work.Image.Path; work.Image.Checksum == "" {
+		warnings = append(warnings, work.Image.Name+" was not checked, because its server publishes no checksum for it")
+	}
+	return warnings, nil
+}
+
+func (p *planner) planNewGuest(ctx context.Context, d *guestDocument) {
+	for _, v := range p.status.VMs {
+		if strings.EqualFold(v.UUID, d.UUID) {
+			p.refuse(d.Header, "guest %s has its uuid; correct the name, or remove the uuid", v.Name)
+		}
+	}
+	node := cmp.Or(d.Recovery.Home, p.status.Node.Name)
+	disks, previewDisks := objects(d.fields["disks"]), []fields{}
+	for _, disk := range disks {
+		previewDisks = append(previewDisks, p.previewDisk(d.Header, disk))
+	}
+	agent, err := p.agent.OnNode(ctx, node)
+	if err == nil {
+		_, err = agent.Preview(ctx, d.Name, overlay(d.fields, fields{"disks": previewDisks}))
+	}
+	if !p.accepted(d.Header, err) {
+		return
+	}
+	p.add(d.Header, Change{Action: Create, Node: node, Differences: diff(fields{"name": d.Name}, d.fields), run: func(ctx context.Context) (warnings []string, err error) {
+		for _, disk := range disks {
+			more, err := downloadImage(ctx, agent, disk)
+			if warnings = append(warnings, more...); err != nil {
+				return warnings, err
+			}
+		}
+		spec, _ := json.Marshal(overlay(d.fields, fields{"disks": append([]fields{}, disks...)}))
+		v, err := agent.Create(ctx, spec)
+		return append(warnings, v.Warnings...), err
+	}})
+	if d.State == stateRunning {
+		p.add(d.Header, Change{Action: Start, run: p.act(d.Name, api.Start)})
+	}
+}
+
+func (p *planner) act(guest string, verb api.LifecycleOperation) step {
+	return func(ctx context.Context) ([]string, error) {
+		v, err := p.agent.Act(ctx, guest, verb, p.StopTimeout)
+		return v.Warnings, err
+	}
+}
+
+// sequence runs steps in order until one fails.
+func sequence(steps ...step) step {
+	return func(ctx context.Context) (warnings []string, err error) {
+		for i := 0; err == nil && i < len(steps); i++ {
+			var more []string
+			more, err = steps[i](ctx)
+			warnings = append(warnings, more...)
+		}
+		return warnings, err
+	}
+}
+
+func (p *planner) planExistingGuest(ctx context.Context, d *guestDocument, v api.VM) {
+	unchanged, err := p.agent.Preview(ctx, v.UUID, fields{})
+	if !p.accepted(d.Header, err) || unchanged.Current == nil {
+		return
+	}
+	current := unchanged.Spec // with today's defaults, like every other preview
+	patch := p.patchFor(d, current)
+	whole, err := p.agent.Preview(ctx, v.UUID, patch)
+	if !p.accepted(d.Header, err) {
+		return
+	}
+	stops := d.State == stateStopped && v.Run
+	if stops {
+		p.add(d.Header, Change{Action: Stop, run: p.act(v.UUID, api.Stop)})
+	}
+	if whole.Spec.Template && !stops && (v.Run || d.State == stateRunning) {
+		p.refuse(d.Header, "a template cannot run; set `state: stopped`")
+	}
+	var changes []Change
+	if whole.NeedsRestart != "" && !stops && !p.Restart {
+		livePatch, live := p.livePart(ctx, v.UUID, patch, current)
+		changes = append(changes, Change{Differences: diff(current, live), run: p.change(v.UUID, livePatch)})
+		current = live
+	}
+	changes = append(changes, Change{Differences: diff(current, whole.Spec), Reason: whole.NeedsRestart, run: p.change(v.UUID, patch)})
+	restart, whileStopped := Change{Action: NeedsRestart}, []step{p.act(v.UUID, api.Stop)}
+	for _, c := range append(changes, p.diskChanges(ctx, d, v, unchanged.Spec)...) {
+		switch {
+		case len(c.Differences) == 0:
+		case c.Reason == "" || stops:
+			c.Action, c.Reason = Update, ""
+			p.add(d.Header, c)
+		default:
+			restart.Differences, restart.Reason, whileStopped = append(restart.Differences, c.Differences...), cmp.Or(restart.Reason, c.Reason), append(whileStopped, c.run)
+		}
+	}
+	if p.Restart {
+		restart.Action, restart.run = Restart, func(ctx context.Context) ([]string, error) {
+			warnings, err := sequence(whileStopped...)(ctx)
+			more, startErr := p.act(v.UUID, api.Start)(context.WithoutCancel(ctx)) // a refused change must not leave the guest stopped
+			return append(warnings, more...), errors.Join(err, startErr)
+		}
+	}
+	if restart.Reason != "" {
+		p.add(d.Header, restart)
+	}
+	// Run is the desired state. It stays set during a failover, so a guest that is being recovered is left alone.
+	if d.State == stateRunning && !v.Run {
+		p.add(d.Header, Change{Action: Start, run: p.act(v.UUID, api.Start)})
+	}
+}
+
+func (p *planner) change(uuid string, patch fields) step {
+	return func(ctx context.Context) ([]string, error) {
+		text, _ := json.Marshal(patch)
+		v, err := p.agent.Change(ctx, uuid, text)
+		return v.Warnings, err
+	}
+}
+
+// livePart returns the keys of a patch that a running guest accepts, and the spec that results.
+func (p *planner) livePart(ctx context.Context, uuid string, patch fields, current vm.Spec) (fields, vm.Spec) {
+	live := fields{}
+	for size := -1; size != len(live); { // a key may be valid only together with a later one
+		size = len(live)
+		for _, key := range slices.Sorted(maps.Keys(patch)) {
+			if _, taken := live[key]; taken {
+				continue
+			}
+			candidate := overlay(live, fields{key: patch[key]})
+			if preview, err := p.agent.Preview(ctx, uuid, candidate); err == nil && preview.NeedsRestart == "" {
+				live, current = candidate, preview.Spec
+			}
+		}
+	}
+	return live, current
+}

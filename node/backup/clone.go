@@ -1,0 +1,76 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/vm"
+)
+
+// CloneGuest creates a guest from a temporary snapshot of another guest's disks.
+func (s *SnapshotManager) CloneGuest(ctx context.Context, guestName string, options api.CloneOptions, progress func(api.SnapshotProgress)) (work api.SnapshotProgress, err error) {
+	g, err := s.Commands.OwnedGuest(guestName)
+	if err != nil {
+		return work, err
+	}
+	if options.Memory {
+		return work, api.Errorf(api.Usage, "clone %s: a clone with a new identity must boot", guestName).WithHint("`vmctl snapshot clone --memory` resumes a copy.")
+	}
+	if _, err := withCloneAddresses(g.Spec(), g.Spec(), options); err != nil {
+		return work, err
+	}
+	if err := errors.Join(s.CheckNewGuestName(options.Name), s.Commands.CheckNodeAcceptsGuests("create", options.Name)); err != nil {
+		return work, err
+	}
+	taken, err := s.TakeSnapshot(ctx, g.ID, api.SnapshotOptions{
+		Name: "clone-" + time.Now().Format("20060102-150405.000"), Description: "being cloned to " + options.Name,
+		NoMemory: true, Quiesce: hasGuestAgent(g), ExpiresSeconds: exportSnapshotTTL.Seconds(), Passing: true,
+	}, progress)
+	if err != nil {
+		return work, err
+	}
+	work, err = s.CloneSnapshot(ctx, g.ID, taken.Result.ID, options, progress)
+	if failed := s.RemoveSnapshot(context.WithoutCancel(ctx), g.ID, taken.Result.ID); failed != nil {
+		work.Warnings = append(work.Warnings, fmt.Sprintf("the temporary snapshot %s stays until it expires: %v", taken.Snapshot, failed))
+	}
+	if source := g.Spec(); source.CloudInit == nil && len(source.NICs) > 0 {
+		work.Warnings = append(work.Warnings, fmt.Sprintf("%s has no cloud-init, so the host name, SSH host keys and any static address inside %s are those of %s", source.Name, options.Name, source.Name))
+	}
+	return work, err
+}
+
+// withCloneAddresses gives a clone the requested addresses. It inherits the original's DNS servers, and the
+// gateways that it can reach.
+func withCloneAddresses(clone, original vm.Spec, options api.CloneOptions) (vm.Spec, error) {
+	if len(options.IP)+len(options.DNS) == 0 && options.Gateway == "" {
+		return clone, nil
+	}
+	clone.CloudInit = original.CloudInit.ForCloneAt(options.IP, options.Gateway, options.DNS)
+	if problems := clone.CloudInit.Check(len(clone.NICs)); len(problems) > 0 {
+		return clone, &vm.SpecError{Name: options.Name, Problems: problems}
+	}
+	for _, address := range clone.CloudInit.StaticAddresses() {
+		if slices.Contains(original.CloudInit.StaticAddresses(), address) && !original.Template && !options.Force {
+			return clone, api.Errorf(api.Conflict, "clone %s: it has the address %s itself", original.Name, address).WithHint("Give another --ip, or use --force.")
+		}
+	}
+	clone.NICs = slices.Clone(clone.NICs)
+	for i, addresses := range options.IP {
+		if len(clone.NICs[i].IP) == 0 {
+			continue
+		}
+		clone.NICs[i].IP = nil // the source address filter must follow
+		for address := range strings.SplitSeq(addresses, ",") {
+			if prefix, err := netip.ParsePrefix(address); err == nil {
+				clone.NICs[i].IP = append(clone.NICs[i].IP, prefix.Addr().String())
+			}
+		}
+	}
+	return clone, nil
+}

@@ -1,0 +1,45 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"text/tabwriter"
+	"time"
+
+	"github.com/urfave/cli/v2"
+)
+
+func jobCommand() *cli.Command {
+	return commandGroup("job", "list and cancel the operations in progress",
+		&cli.Command{Name: "ls", Usage: "list the running jobs of both nodes", Action: jobList},
+		&cli.Command{Name: "cancel", Usage: "interrupt a job, as Ctrl-C interrupts its command", ArgsUsage: "ID", Action: jobCancel},
+	)
+}
+
+func jobList(c *cli.Context) error {
+	if _, err := exactArgs(c); err != nil {
+		return err
+	}
+	jobs, err := agentClient(c).Jobs(c.Context)
+	if err != nil {
+		return err
+	}
+	return printResult(c, jobs, func(w *tabwriter.Writer) {
+		fmt.Fprintln(w, ifElse(len(jobs) == 0, "no job is running", "ID\tNODE\tGUEST\tOPERATION\tUSER\tSTARTED\tPROGRESS"))
+		for _, j := range jobs {
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", j.ID, j.Node, cmp.Or(j.VM, "-"), j.Operation, cmp.Or(j.User, "-"), j.Started.Local().Format(time.DateTime),
+				j.Phase+ifElse(j.Progress > 0, " "+formatProgress(j.Progress, 0, 0), ""))
+		}
+	})
+}
+
+func jobCancel(c *cli.Context) error {
+	args, err := exactArgs(c, "ID")
+	if err == nil {
+		err = agentClient(c).CancelJob(c.Context, args[0])
+	}
+	if err != nil {
+		return err
+	}
+	return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintf(w, "job %s is being cancelled\n", args[0]) })
+}

@@ -1,0 +1,198 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"vmctl/node/api"
+	"vmctl/node/remote"
+)
+
+func remoteCommand() *cli.Command {
+	return commandGroup("remote", "manage the sites that --remote reaches over HTTPS",
+		&cli.Command{
+			Name: "add", Usage: "store the URL, certificate and token of a site", ArgsUsage: "NAME URL [URL]",
+			Description: "At the site, run 'vmctl console enable' on both hosts, and 'vmctl console token' on one. The\n" +
+				"certificate's key is pinned. The other host is found through the first; give its URL too if it\n" +
+				"is behind NAT. The list is in ~/.config/vmctl/remotes.\n\n" +
+				"Examples:\n   vmctl remote add leeds https://10.8.1.10:7443 --token - --fingerprint 3F:A2:...\n" +
+				"   vmctl --remote leeds vm ls\n   vmctl status --all-remotes",
+			Flags: []cli.Flag{
+				&cli.StringFlag{Name: "token", Usage: "API `TOKEN` of the site; - reads it from standard input"},
+				&cli.StringFlag{Name: "fingerprint", Usage: "accept only the certificate with this `SHA256`, as 'vmctl console enable' prints it", DefaultText: "trust on first use"},
+				&cli.BoolFlag{Name: "system-ca", Usage: "pin nothing, and verify the certificates with this machine's CAs", DisableDefaultText: true},
+				&cli.BoolFlag{Name: "replace", Usage: "update an existing remote; without --token it keeps its token", DisableDefaultText: true},
+			},
+			Action: remoteAdd,
+		},
+		&cli.Command{Name: "ls", Usage: "list the remotes without contacting them", Action: remoteList},
+		&cli.Command{Name: "rm", Usage: "remove a remote; its token stays valid at the site", ArgsUsage: "NAME", Action: remoteRemove},
+	)
+}
+
+func remoteAdd(c *cli.Context) error {
+	args, err := exactArgs(c, []string{"NAME", "URL", "URL"}[:min(max(c.NArg(), 2), 3)]...)
+	for i := 1; err == nil && i < len(args); i++ {
+		args[i], err = remote.NormalizeURL(args[i])
+	}
+	store, storeErr := remote.UserStore()
+	if err = cmp.Or(err, storeErr, rejectEmpty(c, "token", "fingerprint")); err != nil {
+		return err
+	}
+	old, err := store.Get(args[0])
+	switch {
+	case err == nil && !c.Bool("replace"):
+		return api.Errorf(api.Conflict, "remote %s already exists", old.Name).WithHint("Use --replace to update it.")
+	case err != nil && api.AsError(err).Code != api.NotFound:
+		return err
+	case c.Bool("system-ca") && c.IsSet("fingerprint"):
+		return usageErrorf(c, "give --fingerprint or --system-ca, not both")
+	}
+	site := remote.Site{Name: args[0], Token: cmp.Or(c.String("token"), old.Token), Hosts: []remote.Host{{URL: args[1]}}}
+	if site.Token == "-" {
+		if site.Token, err = readToken(c); err != nil {
+			return err
+		}
+	}
+	if site.Token = strings.TrimSpace(site.Token); site.Token == "" {
+		return usageErrorf(c, "--token is missing")
+	}
+	if !c.Bool("system-ca") {
+		if site.Hosts[0].Pin, err = acceptCertificate(c, site.Hosts[0], old); err != nil {
+			return err
+		}
+	}
+	site, warnings, err := site.Complete(c.Context, args[2:])
+	if err == nil {
+		err = store.Put(site)
+	}
+	if err != nil {
+		return err
+	}
+	printWarnings(c, warnings...)
+	return printResult(c, site, func(w *tabwriter.Writer) { printRemotes(w, site) })
+}
+
+func readToken(c *cli.Context) (string, error) {
+	if terminal := terminalFile(c.App.Reader); terminal != nil {
+		typed, err := promptSecrets(terminal, c.App.ErrWriter, "Token: ")
+		return strings.Join(typed, ""), err
+	}
+	text, err := readSpecFile(c, "-")
+	return string(text), err
+}
+
+// acceptCertificate returns the pin for a host. Trust on first use does not extend to a site that was pinned before.
+func acceptCertificate(c *cli.Context, host remote.Host, old remote.Site) (pin string, err error) {
+	leaf, err := host.Certificate(c.Context)
+	if err != nil {
+		return "", err
+	}
+	pin, fingerprint, digits := api.KeyPin(leaf), api.CertificateFingerprint(leaf), strings.NewReplacer(":", "", " ", "")
+	if c.IsSet("fingerprint") {
+		if !strings.EqualFold(digits.Replace(c.String("fingerprint")), digits.Replace(fingerprint)) {
+			return "", api.Errorf(api.Unsafe, "the certificate of %s has another fingerprint: %s", host.URL, fingerprint).WithHint("Nothing was sent. Each host has its own certificate.")
+		}
+		return pin, nil
+	}
+	for _, known := range old.Hosts {
+		if known.Pin == pin {
+			return pin, nil
+		}
+	}
+	if len(old.Hosts) > 0 {
+		return "", api.Errorf(api.Unsafe, "the certificate of %s is new to remote %s", host.URL, old.Name).WithHint("Give the --fingerprint that `vmctl console enable` prints on that host.")
+	}
+	fmt.Fprintf(c.App.ErrWriter, "the certificate of %s has the fingerprint\n  %s\n", host.URL, fingerprint)
+	if isTerminal(c.App.Reader) {
+		if fmt.Fprint(c.App.ErrWriter, "Did `vmctl console enable` print the same? [y/N] "); !readConfirmation(c.App.Reader) {
+			return "", api.Errorf(api.Unsafe, "the certificate was not accepted, and nothing was sent")
+		}
+	}
+	return pin, nil
+}
+
+func printRemotes(w *tabwriter.Writer, sites ...remote.Site) {
+	fmt.Fprintln(w, "REMOTE\tNODE\tURL\tPINNED KEY")
+	for _, site := range sites {
+		for _, host := range site.Hosts {
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", site.Name, host.Node, host.URL, cmp.Or(host.Pin, "none; system CAs"))
+		}
+	}
+}
+
+func remoteList(c *cli.Context) error {
+	_, err := exactArgs(c)
+	store, storeErr := remote.UserStore()
+	if err = cmp.Or(err, storeErr); err != nil {
+		return err
+	}
+	names, err := store.Names()
+	if err != nil {
+		return err
+	}
+	sites := []remote.Site{}
+	for _, name := range names {
+		if site, err := store.Get(name); err != nil {
+			printWarnings(c, api.AsError(err).Message)
+		} else {
+			sites = append(sites, site)
+		}
+	}
+	return printResult(c, sites, func(w *tabwriter.Writer) { printRemotes(w, sites...) })
+}
+
+func remoteRemove(c *cli.Context) error {
+	args, err := exactArgs(c, "NAME")
+	store, storeErr := remote.UserStore()
+	if err = cmp.Or(err, storeErr); err == nil {
+		err = store.Remove(args[0])
+	}
+	if err != nil {
+		return err
+	}
+	return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintf(w, "remote %s removed\n", args[0]) })
+}
+
+func statusOfAllRemotes(c *cli.Context) error {
+	timeout, err := nonNegativeDuration(c, "timeout")
+	store, storeErr := remote.UserStore()
+	if err = cmp.Or(err, storeErr); err != nil {
+		return err
+	}
+	sites, err := store.Survey(c.Context, timeout)
+	if err = cmp.Or(c.Context.Err(), err); err != nil {
+		return err
+	}
+	if len(sites) == 0 {
+		return api.Errorf(api.NotFound, "there are no remotes").WithHint("See `vmctl remote add --help`.")
+	}
+	return printResult(c, sites, func(w *tabwriter.Writer) {
+		fmt.Fprintln(w, "REMOTE\tSTATE\tRUNNING\tALARMS\tVERSION\tOLDEST BACKUP\tSUMMARY")
+		for _, s := range sites {
+			figures := fmt.Sprintf("%d of %d\t%d\t%s\t%s", s.Running, s.Guests, s.Alarms, singleLine(strings.Join(s.Versions, ", ")), oldestBackupText(s))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", s.Name, strings.ToUpper(strings.ReplaceAll(string(s.Health), "-", " ")), ifElse(len(s.Versions) > 0, figures, "-\t-\t-\t-"), singleLine(s.Summary))
+		}
+	})
+}
+
+func singleLine(text string) string { return strings.Join(strings.Fields(text), " ") }
+
+func oldestBackupText(s remote.Summary) string {
+	if s.BackupAgeSeconds == nil {
+		return ifElse(s.Guests > 0, "NONE", "-")
+	}
+	age := time.Duration(*s.BackupAgeSeconds) * time.Second
+	text := fmt.Sprintf("%.0f min", age.Minutes())
+	if age >= 48*time.Hour {
+		text = fmt.Sprintf("%.0f days", age.Hours()/24)
+	} else if age >= 2*time.Hour {
+		text = fmt.Sprintf("%.0f h", age.Hours())
+	}
+	return text + ifElse(s.WithoutBackup > 0, fmt.Sprintf(", %d without", s.WithoutBackup), "")
+}

@@ -1,0 +1,62 @@
+package guest
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"vmctl/node/events"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/vm"
+)
+
+const (
+	// alarmDevice is raised while a guest runs without one of its host devices.
+	alarmDevice = "device-missing"
+	// deviceAlarmDelay keeps a replug, or a serial server that is freed after a migration, from raising it.
+	deviceAlarmDelay   = 3 * time.Second
+	devicePollInterval = 500 * time.Millisecond
+)
+
+// attachDevices keeps a running guest connected to its host devices, and follows replugs and changes of the
+// mappings.
+func (g *Guest) attachDevices(ctx context.Context, m *state.Machine) {
+	if len(g.Spec().Devices) == 0 { // ports cannot be added to a running guest
+		return
+	}
+	attacher := vm.NewDeviceAttacher(m.Machine)
+	defer attacher.Close()
+	var previous map[string]error
+	for completeAt := time.Now(); ctx.Err() == nil; task.Sleep(ctx, devicePollInterval) {
+		if !g.hasLease() {
+			attacher.ReleaseSerialServers()
+			continue
+		}
+		results := attacher.Reconcile(ctx, g.Spec())
+		if results == nil || ctx.Err() != nil {
+			continue
+		}
+		m.Devices.Store(&results)
+		var missing []string
+		for _, name := range slices.Sorted(maps.Keys(results)) {
+			if before, known := previous[name]; results[name] != nil {
+				missing = append(missing, fmt.Sprintf("device %s: %s", name, events.JoinLines(results[name].Error())))
+			} else if before != nil || !known && (previous != nil || !m.StartedByPreviousAgent) {
+				g.host.Journal.RecordThrottled(events.Info, "device-attached", g.Name(), fmt.Sprintf("device %s is attached to %s", name, g.Name()))
+			}
+		}
+		if previous = results; len(missing) == 0 {
+			completeAt = time.Now()
+		}
+		if len(missing) == 0 || time.Since(completeAt) > deviceAlarmDelay {
+			g.host.Alarms.RaiseOrClear(alarmDevice, g.Name(), len(missing) > 0, g.Name()+" runs without "+strings.Join(missing, "; "))
+		}
+	}
+	if !g.host.Primary.IsShuttingDown() {
+		g.host.Alarms.RaiseOrClear(alarmDevice, g.Name(), false, "")
+	}
+}

@@ -1,0 +1,217 @@
+package remote
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"time"
+
+	"vmctl/node/api"
+)
+
+const (
+	// fallbackDelay is the head start of a host over the next one.
+	fallbackDelay = 500 * time.Millisecond
+	dialTimeout   = 10 * time.Second
+)
+
+// Client returns an API client for the site.
+func (s Site) Client() *api.Client {
+	return api.NewClientWithTransport("remote "+s.Name, &transport{site: s})
+}
+
+type transport struct {
+	site Site
+
+	mu   sync.Mutex
+	host Host
+	http *http.Transport // nil until a host is chosen
+}
+
+func (t *transport) RoundTrip(r *http.Request) (*http.Response, error) {
+	if err := t.chooseHost(r.Context()); err != nil {
+		return nil, err
+	}
+	r = r.Clone(r.Context())
+	r.URL.Scheme, r.URL.Host, r.Host = "https", t.host.address(), ""
+	r.Header.Set("Authorization", "Bearer "+t.site.Token)
+	response, err := t.http.RoundTrip(r)
+	if err == nil && response.StatusCode == http.StatusUnauthorized {
+		response.Body.Close()
+		return nil, api.Errorf(api.Failed, "remote %s does not accept the token: it is wrong, has expired or was revoked", t.site.Name).
+			WithHint("Create one with `vmctl console token NAME` at the site, and store it with `vmctl remote add --replace`.")
+	}
+	return response, err
+}
+
+func (t *transport) CloseIdleConnections() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.http != nil {
+		t.http.CloseIdleConnections()
+	}
+}
+
+func (t *transport) chooseHost(ctx context.Context) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.http != nil {
+		return nil
+	}
+	host, conn, err := t.site.dialAny(ctx)
+	if err != nil {
+		return err
+	}
+	unused := make(chan net.Conn, 1)
+	unused <- conn
+	t.host, t.http = host, &http.Transport{IdleConnTimeout: 30 * time.Second, DialTLSContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		select {
+		case conn := <-unused:
+			return conn, nil
+		default:
+			_, conn, err := Site{Name: t.site.Name, Hosts: []Host{host}}.dialAny(ctx)
+			return conn, err
+		}
+	}}
+	return nil
+}
+
+// dialAny returns the first host that completes a handshake. A changed key ends the attempt, because the user
+// must learn of it.
+func (s Site) dialAny(ctx context.Context) (Host, net.Conn, error) {
+	type attempt struct {
+		host Host
+		conn net.Conn
+		err  error
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	attempts, started, pending := make(chan attempt), 0, 0
+	defer func() {
+		for cancel(); pending > 0; pending-- {
+			if late := <-attempts; late.err == nil {
+				late.conn.Close()
+			}
+		}
+	}()
+	var failures []string
+	for started < len(s.Hosts) || pending > 0 {
+		if started < len(s.Hosts) {
+			host := s.Hosts[started]
+			started, pending = started+1, pending+1
+			go func() {
+				conn, err := host.dial(ctx, s.pinCheck(host))
+				attempts <- attempt{host, conn, err}
+			}()
+		}
+		select {
+		case <-time.After(fallbackDelay):
+		case a := <-attempts:
+			pending--
+			if _, untrusted := errors.AsType[*tls.CertificateVerificationError](a.err); untrusted {
+				a.err = api.Errorf(api.Unsafe, "remote %s: the certificate of %s is not trusted: %v", s.Name, a.host.URL, a.err)
+			}
+			if _, refused := errors.AsType[*api.Error](a.err); refused || a.err == nil {
+				return a.host, a.conn, a.err
+			}
+			failures = append(failures, a.host.address()+": "+dialFailure(a.err))
+		}
+	}
+	if errors.Is(ctx.Err(), context.Canceled) {
+		return Host{}, nil, ctx.Err()
+	}
+	return Host{}, nil, api.Errorf(api.Unreachable, "no host of remote %s answers: %s", s.Name, strings.Join(failures, "; "))
+}
+
+func dialFailure(err error) string {
+	if errors.Is(err, context.DeadlineExceeded) {
+		return "timeout"
+	}
+	if op, ok := errors.AsType[*net.OpError](err); ok {
+		err = op.Err
+	}
+	return err.Error()
+}
+
+func (s Site) pinCheck(host Host) func(*x509.Certificate) error {
+	if host.Pin == "" {
+		return nil
+	}
+	return func(leaf *x509.Certificate) error {
+		if api.KeyPin(leaf) == host.Pin {
+			return nil
+		}
+		return api.Errorf(api.Unsafe, "remote %s: the certificate of %s has changed, so nothing was sent", s.Name, host.URL).
+			WithHint("It now has the fingerprint %s. If `vmctl console enable` on that host prints the same, run `vmctl remote add %s %s --replace --fingerprint FINGERPRINT`.", api.CertificateFingerprint(leaf), s.Name, host.URL)
+	}
+}
+
+func (h Host) address() string { return strings.TrimPrefix(h.URL, "https://") }
+
+// dial connects with TLS. accept, if not nil, replaces the check against this machine's CAs.
+func (h Host) dial(ctx context.Context, accept func(*x509.Certificate) error) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	config := &tls.Config{InsecureSkipVerify: accept != nil}
+	if accept != nil {
+		config.VerifyConnection = func(state tls.ConnectionState) error { return accept(state.PeerCertificates[0]) }
+	}
+	return (&tls.Dialer{Config: config}).DialContext(ctx, "tcp", h.address())
+}
+
+// Certificate returns the certificate that the host presents, without trusting it.
+func (h Host) Certificate(ctx context.Context) (leaf *x509.Certificate, err error) {
+	conn, err := h.dial(ctx, func(presented *x509.Certificate) error { leaf = presented; return nil })
+	if err != nil {
+		return nil, api.Errorf(api.Unreachable, "connect to %s: %s", h.URL, dialFailure(err)).WithHint("Run `vmctl console enable` on that host, and check that its port is open.")
+	}
+	conn.Close()
+	return leaf, nil
+}
+
+// Complete checks the token at the site's first host, and adds the site's other hosts that this machine reaches.
+// The first host vouches for their keys. otherURLs replace the addresses that those hosts report, as behind NAT.
+func (s Site) Complete(ctx context.Context, otherURLs []string) (_ Site, warnings []string, err error) {
+	ask := func(host Host) (api.Status, error) {
+		client := Site{Name: s.Name, Token: s.Token, Hosts: []Host{host}}.Client()
+		defer client.Close()
+		return client.Status(ctx)
+	}
+	status, err := ask(s.Hosts[0])
+	if err != nil {
+		return s, nil, err
+	}
+	s.Hosts[0].Node = status.Node.Name
+	for i := 0; status.Cluster != nil && i < len(status.Cluster.Members); i++ {
+		member := status.Cluster.Members[i]
+		if member.Name == status.Node.Name {
+			continue
+		}
+		problem := errors.New("it reports no web console; run `vmctl console enable` there")
+		if member.Console != nil {
+			host := Host{Node: member.Name, URL: member.Console.URL}
+			if s.Hosts[0].Pin != "" {
+				host.Pin = member.Console.KeyPin
+			}
+			if len(otherURLs) > 0 {
+				host.URL, otherURLs = otherURLs[0], otherURLs[1:]
+			}
+			var other api.Status
+			if other, problem = ask(host); problem == nil && other.Node.Name == member.Name {
+				s.Hosts = append(s.Hosts, host)
+				continue
+			}
+			problem = fmt.Errorf("it does not answer at %s; give its URL after the first", host.URL)
+		}
+		warnings = append(warnings, fmt.Sprintf("node %s cannot stand in for %s: %v, and add the remote again with --replace", member.Name, status.Node.Name, problem))
+	}
+	for _, url := range otherURLs {
+		warnings = append(warnings, url+" is not used, because the site reports no further web console")
+	}
+	return s, warnings, nil
+}

@@ -1,0 +1,65 @@
+package service
+
+import (
+	"cmp"
+	"context"
+	"reflect"
+
+	"vmctl/node/api"
+	"vmctl/node/records"
+	"vmctl/vm"
+)
+
+// Preview returns what a patch would make of an existing guest's spec, or the complete spec of a new guest.
+func (c *GuestCommands) Preview(ctx context.Context, guestName string, patch []byte) (preview api.SpecPreview, err error) {
+	g, err := c.OwnedGuest(guestName)
+	if err != nil && api.AsError(err).Code == api.NotFound {
+		return c.previewNew(ctx, patch)
+	}
+	if err != nil {
+		return preview, err
+	}
+	if awaitFinalized(ctx, g, c.Node); g.State().Record().Move != nil || g.State().Record().Filling != nil {
+		return preview, api.Errorf(api.Conflict, "%s is being migrated or restored, which changes its spec for the time", guestName)
+	}
+	old := g.Spec()
+	requested, err := patchedSpec(g, patch)
+	if err != nil {
+		return preview, err
+	}
+	host, _ := c.hostFor(ctx, requested)
+	preview.Current = &old
+	if preview.Spec, _, err = completeChange(old, requested.WithEmptyPortsFilled(old), c.withPeer(host)); err != nil {
+		return preview, err
+	}
+	if !reflect.DeepEqual(old.NICs, preview.Spec.NICs) {
+		err = c.checkBridges(preview.Spec)
+	}
+	if (g.IsRunning() || g.ShouldRun()) && records.HardwareDiffers(old, preview.Spec) {
+		preview.NeedsRestart = vm.WhyChangeNeedsRestart(old, preview.Spec)
+	}
+	return preview, err
+}
+
+func (c *GuestCommands) previewNew(ctx context.Context, text []byte) (preview api.SpecPreview, err error) {
+	spec, err := vm.ParseSpec(text)
+	if err != nil {
+		return preview, err
+	}
+	host, _ := c.hostFor(ctx, spec)
+	spec.Recovery.Home = cmp.Or(spec.Recovery.Home, c.Node)
+	if preview.Spec, _, err = (createOptions{fresh: true, withVolumes: c.withVolumes}).complete(c.WithNewGuestDefaults(spec), c.withPeer(host)); err != nil {
+		return preview, err
+	}
+	if _, err := vm.InspectSourceImages(ctx, preview.Spec, c.Host); err != nil {
+		return preview, specError(err)
+	}
+	return preview, c.checkBridges(preview.Spec)
+}
+
+func (c *GuestCommands) checkBridges(spec vm.Spec) error {
+	if err := c.CheckHostNetwork(spec.Name, spec, false); err != nil {
+		return api.Errorf(api.Usage, "%s", api.AsError(err).Message)
+	}
+	return nil
+}

@@ -1,0 +1,88 @@
+package service
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/vm"
+)
+
+// Rename renames a guest, which may be running, and updates the guests that refer to it.
+func (c *GuestCommands) Rename(ctx context.Context, guestName, newName string) (api.VM, error) {
+	g, err := c.OwnedGuest(guestName)
+	if err = cmp.Or(err, vm.CheckGuestName(newName)); err != nil {
+		return api.VM{}, err
+	}
+	oldName := g.Name()
+	if err := c.storeName(ctx, g, newName); err != nil {
+		return api.VM{}, err
+	}
+	ctx = context.WithoutCancel(ctx)
+	c.refreshPeerInfo(ctx)
+	c.Journal.Record(events.Info, "guest-renamed", newName, oldName+" was renamed to "+newName)
+	v := c.view(ctx, g)
+	if _, err := c.Guests.Lookup(oldName); err != nil { // after a partition, a second guest may still have the name
+		v.Warnings = c.renameReferences(ctx, oldName, newName)
+	}
+	return v, nil
+}
+
+func (c *GuestCommands) storeName(ctx context.Context, g *guest.Guest, name string) error {
+	awaitFinalized(ctx, g, c.Node)
+	if !g.Primary.Relocator.TryReserveDisks() { // a restore in progress would bring the old name back
+		return api.Errorf(api.Conflict, "rename %s: a snapshot, backup, restore or disk move is in progress", g.Name()).WithHint("Try again when that is done.")
+	}
+	defer g.Primary.Relocator.ReleaseDisks()
+	g.OpLock.Lock()
+	defer g.OpLock.Unlock()
+	if err := c.CheckGuestNotBusy(ctx, g, "rename"); err != nil {
+		return err
+	}
+	defer c.LockAdmission()()
+	c.refreshPeerInfo(ctx)
+	if _, err := c.Guests.Lookup(name); err == nil || api.AsError(err).Code != api.NotFound || slices.ContainsFunc(c.Provisioning.Specs(), func(s vm.Spec) bool { return s.Name == name }) {
+		return api.Errorf(api.Conflict, "rename %s: a guest named %s already exists", g.Name(), name)
+	}
+	old := g.Spec()
+	spec := old
+	spec.Name, spec.OriginalName = name, cmp.Or(old.OriginalName, old.Name)
+	if err := c.checkClusterConstraints("rename "+old.Name+" to", spec, &old); err != nil {
+		return err
+	}
+	if err := g.UpdateRecord(func(r *records.Guest) { r.Spec.Name, r.Spec.OriginalName = spec.Name, spec.OriginalName }); err != nil || !g.IsRunning() {
+		return err
+	}
+	return vm.WriteCloudInitSeed(spec, g.Layout)
+}
+
+// renameReferences updates the start order and anti-affinity of the other guests.
+func (c *GuestCommands) renameReferences(ctx context.Context, oldName, newName string) (warnings []string) {
+	for _, other := range c.Guests.List() {
+		policy, changes := other.Spec().Recovery, map[string][]string{}
+		for key, names := range map[string][]string{"after": policy.After, "apart_from": policy.ApartFrom} {
+			if i := slices.Index(names, oldName); i >= 0 {
+				changes[key] = slices.Concat(names[:i], []string{newName}, names[i+1:])
+			}
+		}
+		if len(changes) == 0 {
+			continue
+		}
+		patch, err := json.Marshal(map[string]any{"recovery": changes})
+		if err == nil && other.IsOwner() {
+			_, err = c.Change(ctx, other.ID, patch, false)
+		} else if err == nil {
+			_, err = callPeer(ctx, c, other.OwnerName(), func(peer *api.Client, ctx context.Context) (api.VM, error) { return peer.Change(ctx, other.ID, patch) })
+		}
+		if err != nil {
+			warnings = append(warnings, fmt.Sprintf("%s still names %s in --after or --anti-affinity: %v", other.Name(), oldName, err))
+		}
+	}
+	return warnings
+}

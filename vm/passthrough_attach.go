@@ -1,0 +1,281 @@
+package vm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"vmctl/vm/hostdev"
+	"vmctl/vm/qmp"
+)
+
+const (
+	usbController = "hostusb"
+	noHostPort    = "none" // a filter of usb-host that matches no device
+
+	// The ID of a port's QEMU device ends in its content, so that a restarted agent knows what is attached.
+	usbInitial = "initial" // a placeholder; a resumed guest may still take the port for occupied
+	usbEmpty   = "empty"   // a placeholder, and the guest has seen the unplug
+)
+
+func serialChardevID(port int) string             { return fmt.Sprint("com", port+2) }
+func usbDeviceID(port int, content string) string { return fmt.Sprintf("hostusb%d-%s", port, content) }
+
+// usbContent names a USB device by the bus and device numbers of its node.
+func usbContent(node string) string {
+	return filepath.Base(filepath.Dir(node)) + "." + filepath.Base(node)
+}
+
+// errNotRunning postpones an attachment. QEMU 7.2 closes no passed descriptor while the guest is paused.
+var errNotRunning = errors.New("the guest is not running")
+
+// DeviceAttacher connects the serial and USB ports of a running guest to this host's devices. The agent opens
+// each device and passes the descriptor, so QEMU's sandbox needs no access to /dev or the network. One
+// goroutine owns a DeviceAttacher.
+type DeviceAttacher struct {
+	machine *Machine
+	serial  map[int]attachedSerial // by port; a port without an entry may have a previous agent's device
+}
+
+type attachedSerial struct {
+	path string
+	file *os.File // shared with QEMU; nil for an empty port
+}
+
+// NewDeviceAttacher returns the attacher of a machine. The caller must close it.
+func NewDeviceAttacher(m *Machine) *DeviceAttacher {
+	return &DeviceAttacher{machine: m, serial: map[int]attachedSerial{}}
+}
+
+// Close closes the agent's descriptors. The guest keeps its devices.
+func (a *DeviceAttacher) Close() {
+	for _, port := range a.serial {
+		port.file.Close()
+	}
+}
+
+// ReleaseSerialServers disconnects from the serial servers without QEMU's help. Most accept only one client,
+// so a frozen guest would lock out its successor on the peer.
+func (a *DeviceAttacher) ReleaseSerialServers() {
+	for _, port := range a.serial {
+		hostdev.Disconnect(port.file)
+	}
+}
+
+// Reconcile attaches the devices of spec that this host has, and detaches all others. It returns an entry
+// for each device: nil if it is attached, or else the reason. It returns no entries if the guest is paused
+// and a change is due.
+func (a *DeviceAttacher) Reconcile(ctx context.Context, spec Spec) map[string]error {
+	results := map[string]error{}
+	a.reconcileUSB(ctx, spec.DevicesOfType(hostdev.USB), results)
+	for port, d := range spec.DevicesOfType(hostdev.Serial) {
+		results[d.Name] = a.reconcileSerial(ctx, port, d)
+	}
+	for _, d := range spec.DevicesOfType(hostdev.PCI) {
+		results[d.Name] = a.checkCard(d)
+	}
+	for _, err := range results {
+		if errors.Is(err, errNotRunning) {
+			return nil
+		}
+	}
+	delete(results, "")
+	return results
+}
+
+func (a *DeviceAttacher) checkCard(d Device) error {
+	if slices.ContainsFunc(a.machine.guard.LaunchConfig().Argv, func(arg string) bool { return strings.Contains(arg, ",bus=card-"+d.Name+",") }) {
+		return nil
+	}
+	if _, err := a.machine.platform.FindDevice(d); err != nil {
+		return err
+	}
+	return errors.New("the card was not usable when the guest started; stop and start the guest")
+}
+
+// betweenCheckpoints runs f while the guest runs and cannot be captured.
+func (a *DeviceAttacher) betweenCheckpoints(ctx context.Context, f func(context.Context) error) error {
+	return a.machine.WithRunStateLock(ctx, func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commandTimeout)
+		defer cancel()
+		if state, err := a.machine.queryRunState(ctx); err != nil || state != StateRunning {
+			return errors.Join(errNotRunning, err)
+		}
+		return f(ctx)
+	})
+}
+
+func (a *DeviceAttacher) reconcileSerial(ctx context.Context, port int, d Device) error {
+	found, problem := a.machine.platform.FindDevice(d)
+	current, known := a.serial[port]
+	if problem == nil && current.path == found.Paths[0] && !hostdev.HasHungUp(current.file) {
+		return nil
+	}
+	// Open a port before QEMU closes it, so that DTR stays up over an agent restart.
+	var file *os.File
+	if problem == nil && !found.Location.TCP {
+		file, problem = found.Open(ctx)
+	}
+	defer func() { file.Close() }()
+	change := func(ctx context.Context, backend string, data hotplugArgs) error {
+		return a.machine.monitor.Execute(ctx, "chardev-change", hotplugArgs{"id": serialChardevID(port), "backend": hotplugArgs{"type": backend, "data": data}}, nil)
+	}
+	if !known || current.file != nil {
+		if err := a.betweenCheckpoints(ctx, func(ctx context.Context) error { return change(ctx, "file", hotplugArgs{"out": os.DevNull}) }); err != nil {
+			return err
+		}
+		current.file.Close()
+		a.serial[port] = attachedSerial{}
+	}
+	if problem == nil && found.Location.TCP {
+		file, problem = found.Open(ctx)
+	} else if problem == nil {
+		problem = hostdev.Lock(file)
+	}
+	if problem != nil {
+		return problem
+	}
+	err := a.betweenCheckpoints(ctx, func(ctx context.Context) error {
+		delete(a.serial, port) // after a timeout, the port's state is unknown
+		if !found.Location.TCP {
+			return qmp.WithFile(ctx, a.machine.monitor, file, func(path string) error { return change(ctx, "serial", hotplugArgs{"device": path}) })
+		}
+		if err := a.machine.monitor.ExecuteWithFile(ctx, "getfd", hotplugArgs{"fdname": "serial-server"}, nil, file); err != nil {
+			return err
+		}
+		return change(ctx, "socket", hotplugArgs{"server": false, "addr": hotplugArgs{"type": "fd", "data": hotplugArgs{"str": "serial-server"}}})
+	})
+	if err == nil {
+		a.serial[port], file = attachedSerial{found.Paths[0], file}, nil
+	}
+	return err
+}
+
+func (a *DeviceAttacher) reconcileUSB(ctx context.Context, devices []Device, results map[string]error) {
+	if len(devices) == 0 {
+		return
+	}
+	m := a.machine
+	contents, err := m.usbPortContents(ctx)
+	if err != nil {
+		results[""] = errors.Join(errNotRunning, err)
+		return
+	}
+	// A device stays in its port when the list changes, or when an identical one is plugged in.
+	var occupied [usbPorts]bool
+	missing := map[string]hostdev.Device{}
+	for _, d := range devices {
+		found, problem := m.platform.FindDevice(d)
+		port := slices.IndexFunc(contents[:], func(content string) bool {
+			return slices.ContainsFunc(found.Paths, func(node string) bool { return usbContent(node) == content })
+		})
+		if results[d.Name] = problem; port >= 0 && m.isUSBAttached(ctx, usbDeviceID(port, contents[port])) {
+			occupied[port], results[d.Name] = true, nil
+		} else if problem == nil {
+			missing[d.Name] = found
+		}
+	}
+	for port, content := range contents {
+		if occupied[port] || content == usbEmpty {
+			continue
+		}
+		if err := a.betweenCheckpoints(ctx, func(ctx context.Context) error { return m.emptyUSBPort(ctx, port, content) }); err != nil {
+			occupied[port], results[""] = true, err
+		}
+	}
+	for port, d := range devices {
+		found, isMissing := missing[d.Name]
+		if !isMissing {
+			continue
+		}
+		if occupied[port] {
+			port = slices.Index(occupied[:], false)
+		}
+		if port < 0 {
+			results[d.Name] = fmt.Errorf("no USB port is free: %w", results[""])
+			continue
+		}
+		occupied[port], results[d.Name] = true, a.attachUSB(ctx, port, found)
+	}
+}
+
+func (a *DeviceAttacher) attachUSB(ctx context.Context, port int, found hostdev.Device) error {
+	file, err := found.Open(ctx)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	if err := hostdev.Lock(file); err != nil {
+		return err
+	}
+	return a.betweenCheckpoints(ctx, func(ctx context.Context) error {
+		return qmp.WithFile(ctx, a.machine.monitor, file, func(path string) error {
+			return a.machine.replaceUSB(ctx, port, usbEmpty, usbContent(found.Paths[0]), hotplugArgs{"driver": "usb-host", "hostdevice": path})
+		})
+	})
+}
+
+// usbPortContents returns the content of each port, or "" for a port without a QEMU device.
+func (m *Machine) usbPortContents(ctx context.Context) (contents [usbPorts]string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	var devices []struct{ Name string }
+	err = m.monitor.Execute(ctx, "qom-list", hotplugArgs{"path": "/machine/peripheral"}, &devices)
+	for _, d := range devices {
+		for port := range contents {
+			if content, ok := strings.CutPrefix(d.Name, usbDeviceID(port, "")); ok {
+				contents[port] = content
+			}
+		}
+	}
+	return contents, err
+}
+
+// isUSBAttached returns false if QEMU has given a device up, as it does after a failed reset.
+func (m *Machine) isUSBAttached(ctx context.Context, id string) (attached bool) {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	return m.monitor.Execute(ctx, "qom-get", hotplugArgs{"path": "/machine/peripheral/" + id, "property": "attached"}, &attached) != nil || attached
+}
+
+func (m *Machine) emptyUSBPort(ctx context.Context, port int, content string) error {
+	// A loaded controller state says that the former host's device is connected. Only the removal of an attached
+	// device corrects that. The guest's debounce interval hides the stand-in.
+	if content == usbInitial && m.guard.LaunchConfig().Standby {
+		content = "standin"
+		if err := m.replaceUSB(ctx, port, usbInitial, content, hotplugArgs{"driver": "usb-tablet"}); err != nil {
+			return err
+		}
+	}
+	return m.replaceUSB(ctx, port, content, usbEmpty, hotplugArgs{"driver": "usb-host", "hostport": noHostPort})
+}
+
+// replaceUSB exchanges the QEMU device in a port. A USB unplug is synchronous and needs no help from the guest.
+func (m *Machine) replaceUSB(ctx context.Context, port int, oldContent, newContent string, device hotplugArgs) error {
+	if oldContent != "" {
+		if err := m.monitor.Execute(ctx, "device_del", hotplugArgs{"id": usbDeviceID(port, oldContent)}, nil); err != nil {
+			return err
+		}
+	}
+	device["id"], device["bus"], device["port"] = usbDeviceID(port, newContent), usbController+".0", fmt.Sprint(port+1)
+	return m.monitor.Execute(ctx, "device_add", device, nil)
+}
+
+// HasHostUSB reports whether host USB devices may write to the guest's memory while it is paused.
+func (m *Machine) HasHostUSB() bool { return m.Spec().HasDevice(hostdev.USB) }
+
+// DetachHostUSB unplugs all host USB devices. The caller must hold the run state lock. The DeviceAttacher
+// plugs them in again if the guest keeps running here.
+func (m *Machine) DetachHostUSB(ctx context.Context) error {
+	contents, err := m.usbPortContents(ctx)
+	for port, content := range contents {
+		if err == nil && content != usbEmpty {
+			err = m.emptyUSBPort(ctx, port, content)
+		}
+	}
+	return err
+}
