@@ -5,14 +5,17 @@ import { usePair } from './lib/pair.js';
 import { useRoute } from './lib/route.js';
 import { Frame } from './parts/frame.js';
 import { Access } from './views/access.js';
+import { Backups } from './views/backups.js';
 import { Create } from './views/create.js';
 import { Guest } from './views/guest.js';
+import { Hosts } from './views/hosts.js';
+import { RunningJobs } from './views/jobs.js';
 import { Login } from './views/login.js';
 import { Pair } from './views/pair.js';
 import { Timeline } from './views/timeline.js';
 import { t } from './words.js';
 
-const views = { guests: Guest, new: Create, timeline: Timeline, access: Access };
+const views = { guests: Guest, new: Create, timeline: Timeline, access: Access, hosts: Hosts, backups: Backups, jobs: RunningJobs };
 const roles = ['look', 'operate', 'administer'];
 
 function Inside({ who, leave }) {

@@ -9,7 +9,7 @@ export const t = {
   logIn: 'Log in', logOut: 'Log out', lightOrDark: 'Toggle dark mode', name: 'Name', password: 'Password',
   noPassword: 'No password? Run this on the host to get a one-time login link:',
   cancel: 'Cancel', close: 'Close', open: 'Open', save: 'Save', change: 'Edit', remove: 'Remove', copy: 'Copy', copied: 'Copied',
-  jobs: 'Tasks', done: 'Done.', cancelled: 'Cancelled. Steps that had already finished were not undone.',
+  jobs: 'Your jobs', done: 'Done.', cancelled: 'Cancelled. Steps that had already finished were not undone.',
   brokenOff: 'The host stopped reporting progress. Check the timeline for the result.',
   noAnswer: 'The host is not responding.', refused: status => `The request failed with HTTP status ${status}.`,
   administratorsOnly: 'This page requires the admin role', cannotUndo: 'This cannot be undone.',
@@ -71,7 +71,7 @@ export const t = {
 
   // Guest page
   noSuchGuest: name => `No guest is named ${name}`, backToPair: 'Back to the overview', stateOn: (state, node) => `${state} on ${node}`,
-  tabs: { screen: 'Screen', serial: 'Serial', graphs: 'Graphs', snapshots: 'Snapshots', events: 'Events' },
+  tabs: { screen: 'Screen', serial: 'Serial', graphs: 'Graphs', settings: 'Settings', snapshots: 'Snapshots', backups: 'Backups', events: 'Events' },
   verbs: { start: 'Start', stop: 'Shut down', kill: 'Force off', reset: 'Reset', pause: 'Pause', unpause: 'Resume' },
   acts: {
     start: name => `Start ${name}`, stop: name => `Shut down ${name}`, kill: name => `Force off ${name}`,
@@ -91,6 +91,7 @@ export const t = {
     'pre-migration': 'Checking', reservation: 'Reserving resources', 'pre-copy': 'Pre-copy', 'stop-and-copy': 'Copying the remaining state',
     commitment: 'Switching over', activation: 'Resuming on the destination', 'post-copy': 'Post-copy', done: 'Done.',
     taking: 'Capturing memory', storing: 'Storing', restoring: 'Restoring disks', starting: 'Starting the guest', verifying: 'Verifying',
+    copying: 'Copying', pruning: 'Pruning', reading: 'Reading', unpacking: 'Unpacking',
   },
   protection: 'Protection', level: 'Level', replica: 'Replica', why: 'Reason', wouldLose: 'At risk', workOf: time => `the last ${time} of work`, checkpointPause: 'Last pause',
   levels: {
@@ -119,12 +120,68 @@ export const t = {
 
   // New guest
   system: 'Operating system', systems: { linux: 'Linux', windows: 'Windows' }, sizeHint: 'For example, 512M or 4G.',
-  diskImage: 'Disk image', imageHint: node => `An absolute path on ${node}, or an HTTPS URL. Leave empty for a blank disk.`, diskSize: 'Disk size', diskSizeHint: 'Default: the size of the image.',
+  diskImage: 'Disk image', imageHint: node => `An uploaded image, a path on ${node} or an HTTPS URL. Leave empty for a blank disk.`, diskSize: 'Disk size', diskSizeHint: 'Default: the size of the image.',
   cdHint: 'An installer ISO, if the disk is blank.', bridge: 'Bridge', networks: { bridge: 'Bridged', user: 'User-mode NAT', none: 'None' },
   more: 'Cloud-init and direct kernel boot', firstUser: 'User', firstUserHint: 'Created by cloud-init, if the image includes it.', sshKey: 'SSH public key',
   kernel: 'Kernel', initrd: 'Initrd', kernelLine: 'Kernel command line',
   sameAsCommand: 'Equivalent command', withScreen: 'Add a VNC display', startAtOnce: 'Start after creation',
   createOn: node => `Create on ${node}`, createNamed: name => `Create ${name}`, fetching: 'Downloading the image',
+
+  // Settings of a guest
+  general: 'General', add: 'Add', none: 'None.', yes: 'yes', settingsOf: (group, name) => `${group} of ${name}`,
+  rename: 'Rename', renameNamed: name => `Rename ${name}`, labels: 'Labels', labelsHint: 'Write one KEY=VALUE on each line.',
+  template: 'Template', isTemplate: 'Template: can be cloned, but not started',
+  clone: 'Clone', cloneNamed: name => `Clone ${name}`, cloneText: 'The clone gets copies of the disks, its own identity, and no host devices.', cloneGatewayHint: 'Default: that of the original.',
+  cpuAndMemory: 'CPUs and memory', maxCPUs: 'Maximum CPUs', maxMemory: 'Maximum memory', maxHint: 'Allows changes while the guest runs.', display: 'Display',
+  interval: 'Checkpoint interval (s)', failback: 'Failback', priority: 'Start priority', autostart: 'Start with the host',
+  limits: 'Limits', cpuLimit: 'Host CPUs', cpuWeight: 'CPU weight', memoryLimit: 'Host memory', ioRead: 'Disk reads per second', ioWrite: 'Disk writes per second',
+  netRate: 'Network per second', rateHint: 'Bytes, such as 50M. Empty means no limit.',
+  addDisk: 'Add a disk', addDrive: 'Add a CD drive', blankDiskHint: 'Leave empty for a blank disk.', deleteData: 'Also delete its data',
+  resize: 'Resize', resizeNamed: name => `Resize ${name}`, resizeHint: 'A size such as 40G, or an increase such as +10G. A disk cannot shrink.',
+  moveDisk: 'Move', moveNamed: name => `Move ${name} to another pool`, moveReplica: 'Move its replica instead',
+  nics: 'NICs', addNIC: 'Add a NIC', nicKinds: { bridge: 'Bridged', network: 'Guest-only network', user: 'User-mode NAT' }, bridgeOrNetwork: 'Name of the bridge or network',
+  connection: 'Connection', vlan: 'VLAN', mac: 'MAC address', macHint: 'Leave empty to generate one.',
+  ipAddress: 'IP address', ipHint: 'Such as 192.168.1.50/24, set by cloud-init. Default: DHCP.', gateway: 'Gateway', dns: 'DNS servers',
+  device: 'Device', attachDevice: 'Attach a device', isRequired: 'Required: never start on a host that lacks it', required: 'required', attached: 'attached', missing: 'missing',
+  noFreeDevice: 'No device is free. Add one on the Hosts page.',
+
+  // Hosts, pools, devices and images
+  hosts: 'Hosts', host: 'Host', allHosts: 'All hosts', state: 'State', guest: 'Guest', guests: 'Guests', certificate: 'Certificate',
+  startMaintenance: 'Start maintenance', drainNamed: node => `Put ${node} into maintenance`, drainText: 'Its guests migrate to the other host. A protected guest with a PCI card reboots there.',
+  endMaintenance: 'End maintenance', returnNamed: node => `Return ${node} to service`, returnText: 'The host accepts guests again.',
+  drained: names => `Migrated: ${names}.`, stays: (guest, node, reason) => `${guest} stays on ${node}: ${reason}.`,
+  pool: 'Pool', pools: 'Storage pools', addPool: 'Add a pool', location: 'Location', poolHint: 'dir:PATH, lvmthin:VG/POOL or rbd:POOL', defaultPool: 'default pool', sharedPool: 'shared',
+  isDefaultPool: 'Default for new disks', isSharedPool: 'Shared: both hosts use one copy of each disk',
+  available: 'available', unavailable: 'unavailable', free: size => `${size} free`, partOf: (part, all) => `${part} of ${all}`,
+  devices: 'Devices', addDevice: 'Add a device', noDevices: 'No devices yet. A guest can use a serial port, a USB device or a PCI card of its host.',
+  locationOn: node => `Location on ${node}`, deviceHint: 'Choose what is plugged in, or type serial:PATH, tcp:HOST:PORT, usb:VID:PID or pci:ADDRESS.',
+  evenIfAbsent: 'Accept a device that is not plugged in', usedBy: guest => `used by ${guest}`,
+  imagesOn: node => `Images on ${node}`, noImages: 'No images yet.', imageOn: node => `An uploaded image, or an absolute path on ${node}.`, removeImageText: 'Guests have their own copies, and are not affected.',
+  file: 'File', upload: 'Upload', uploadImage: 'Upload an image', uploadTo: node => `Upload to ${node}`, uploadText: 'An ISO image, a disk image, an OVA or an export file. Keep this page open meanwhile.',
+  importVerb: 'Import', importGuest: 'Import a guest', importOn: node => `Import a guest on ${node}`, importText: 'From vmctl, VMware, VirtualBox, Proxmox VE, libvirt or Hyper-V.',
+  importHint: node => `An uploaded file, a path on ${node} or an HTTPS URL.`, importNameHint: 'Default: the name in the file.', importBridgeHint: 'For a guest of another hypervisor.',
+  notImported: feature => `Not imported: ${feature}`,
+
+  // Backups
+  backups: 'Backups', backUp: 'Back up', backUpNamed: name => `Back up ${name}`, quiesce: 'Freeze the file systems through the guest agent', olderBackups: 'Show older backups',
+  neverBackedUp: 'never backed up', backedUp: (age, target) => `backed up ${age} ago to ${target}`, waitingFor: targets => `A backup waits to be copied to ${targets}.`,
+  neverVerified: 'never verified', verified: time => `verified on ${time}`, testFailed: reason => `restore test failed: ${reason}`,
+  test: 'Verify', testNamed: name => `Verify a backup of ${name}`, testText: 'A temporary guest boots from the backup, without NICs or devices.', testConsole: 'Serial output that shows a successful boot',
+  restoreBackupText: time => `The guest is reverted to its backup of ${time}.`, recreateText: time => `The guest is recreated from its backup of ${time}.`,
+  restoreAs: 'Restore as a new guest', restoreAsHint: 'With a name, the original is not changed.', bootInstead: 'Restore only the disks', startAfter: 'Start the guest even if it was stopped',
+  removeBackup: (name, time) => `Remove the backup of ${name} from ${time}`, evenIfLast: 'Even if it is the last good backup', orphans: 'Backups of removed guests and other sites',
+  target: 'Target', targets: 'Targets', targetHint: 'Optional if there is only one.', addTarget: 'Add a target', noTargets: 'Add a backup target on the Backups page first.',
+  targetsText: 'No targets yet. A target is a directory or an S3 bucket that holds encrypted backups.', targetURLHint: 'dir:/mnt/nas/vmctl, or s3: and the URL of a bucket',
+  encryptionKey: 'Encryption key', keyHint: 'Leave empty for a new target.', keyShownOnce: 'Store this key somewhere other than the two hosts. It is shown only once, and the backups cannot be recovered without it.',
+  bucket: 'S3 credentials', accessKey: 'Access key', secretKey: 'Secret key', region: 'Region', readOnly: 'read-only', backupCount: n => count(n, 'backup', 'backups'),
+  check: 'Check', checkNamed: name => `Check ${name}`, readData: 'Read all data and verify its checksums', intact: n => `Intact backups: ${n}.`, targetDamaged: 'The target is damaged.',
+  removeTargetText: 'Its schedules end. Its backups stay, and need the encryption key.',
+  schedule: 'Schedule', schedules: 'Schedules', addSchedule: 'Add a schedule', scheduleBackups: 'Schedule backups', removeSchedule: 'Remove the schedule', noSchedules: 'No backups are scheduled.',
+  scheduleHint: 'hourly, daily, weekly, or a time such as Mon..Fri 22:00', allOthers: 'All other guests', toTarget: (guest, target) => `${guest} to ${target}`,
+  keep: { last: 'Keep last', hourly: 'Keep hourly', daily: 'Keep daily', weekly: 'Keep weekly', monthly: 'Keep monthly', yearly: 'Keep yearly' },
+
+  // Jobs
+  jobsPage: 'Jobs', inProgress: 'In progress', noJobs: 'No job is running.', cancelJob: 'Cancel the job', resyncJob: 'resync the replica', streamJob: 'stream the disks from a backup',
 
   // Timeline
   failovers: 'Failovers', noFailovers: 'No failovers in this period.', events: 'Events', noEvents: 'No events.',

@@ -10,10 +10,13 @@ const failure = said => Object.assign(new Error(said.message), said);
 
 export const ofGuest = (name, ...more) => '/v1/vms/' + [name, ...more].map(encodeURIComponent).join('/');
 
-export async function request(method, path, body, signal) {
+const headersFor = ({ node, detach } = {}) => ({ ...node && { 'Vmctl-Node': node }, ...detach && { 'Vmctl-Detach': 'true' } });
+
+// request sends a call. routing may name the node that serves it, and detach it from this page.
+export async function request(method, path, body, signal, routing) {
   let answer;
   try {
-    answer = await fetch(path, { method, signal, body: body === undefined ? body : JSON.stringify(body) });
+    answer = await fetch(path, { method, signal, headers: headersFor(routing), body: body === undefined ? body : JSON.stringify(body) });
   } catch (error) {
     throw error.name === 'AbortError' ? error : new Error(t.noAnswer);
   }
@@ -26,8 +29,8 @@ export async function request(method, path, body, signal) {
 export const call = async (...what) => (await request(...what)).json();
 
 // stream passes each line of a newline-delimited JSON response to each, and returns the last line.
-export async function stream(method, path, body, signal, each) {
-  const reader = (await request(method, path, body, signal)).body.pipeThrough(new TextDecoderStream()).getReader();
+export async function stream(method, path, body, signal, each, routing) {
+  const reader = (await request(method, path, body, signal, routing)).body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = '', last;
   for (let piece; !(piece = await reader.read()).done;) {
     const lines = (rest + piece.value).split('\n');
@@ -40,5 +43,17 @@ export async function stream(method, path, body, signal, each) {
   }
   return last;
 }
+
+// upload stores a file as an image on a node. It uses XMLHttpRequest, because fetch reports no progress.
+export const upload = (file, node, signal, onSent) => new Promise((done, fail) => {
+  const sender = Object.assign(new XMLHttpRequest(), { responseType: 'json' });
+  sender.open('PUT', `/v1/images/upload?name=${encodeURIComponent(file.name)}`);
+  sender.setRequestHeader('Vmctl-Node', node);
+  sender.upload.onprogress = ({ loaded }) => onSent(loaded);
+  sender.onloadend = () => sender.status === 200 ? done(sender.response)
+    : fail(failure(sender.response?.error ?? { message: sender.status ? t.refused(sender.status) : t.noAnswer }));
+  signal.addEventListener('abort', () => sender.abort());
+  sender.send(file);
+});
 
 export const lineOf = (name, which) => `wss://${location.host}/lines/${encodeURIComponent(name)}/${which}`;

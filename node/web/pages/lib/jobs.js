@@ -10,8 +10,8 @@ export const changes = shared(0);
 
 const shownFor = 6000;
 
-// The agent cancels an operation when its client disconnects, so warn before the page closes.
-addEventListener('beforeunload', event => jobs.get().some(job => !job.over) && event.preventDefault());
+// The agent cancels an operation when its client disconnects, unless it is detached, so warn before the page closes.
+addEventListener('beforeunload', event => jobs.get().some(job => !job.over && !job.detached) && event.preventDefault());
 
 export const dismiss = id => jobs.set(jobs.get().filter(job => job.id !== id));
 

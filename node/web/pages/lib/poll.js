@@ -20,7 +20,7 @@ function rest(ms, signal) {
 // usePoll calls ask periodically and returns { value, error, at }; value keeps the last good result.
 // A change of keys triggers a call at once. Without every, usePoll repeats only a failed call. Without
 // ask, it does nothing.
-export function usePoll(ask, every, keys) {
+export function usePoll(ask, every, keys, timeout = patience) {
   const [state, setState] = useState({});
   useEffect(() => {
     if (!ask) return undefined;
@@ -28,7 +28,7 @@ export function usePoll(ask, every, keys) {
     (async () => {
       while (!end.signal.aborted) {
         try {
-          const value = await ask(AbortSignal.any([end.signal, AbortSignal.timeout(patience)]));
+          const value = await ask(AbortSignal.any([end.signal, AbortSignal.timeout(timeout)]));
           if (!end.signal.aborted) setState({ value, at: Date.now() });
           if (!every) return;
         } catch (error) {

@@ -1,6 +1,5 @@
 // Converts the form for a new guest into an API spec and the equivalent command line.
-
-const quoted = word => /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
+import { optionList, quoted, withoutEmpty, wordsOf } from './command.js';
 
 export function wishOf(form) {
   const spec = { name: form.name }, lines = [`vmctl vm create ${quoted(form.name || 'NAME')}`];
@@ -11,6 +10,7 @@ export function wishOf(form) {
   plain('memory');
   const disk = Object.entries({ image: form.image, size: form.size }).filter(([, value]) => value);
   if (disk.length) {
+    if (form.pool) disk.push(['pool', form.pool]);
     spec.disks = [Object.fromEntries(disk)];
     say('disk', disk.map(word => word.join('=')).join(','));
   }
@@ -19,8 +19,13 @@ export function wishOf(form) {
     say('cdrom', form.cdrom);
   }
   if (form.network === 'bridge') {
-    spec.nics = [{ type: 'bridge', bridge: form.bridge }];
-    say('nic', `bridge=${form.bridge}`);
+    const nic = withoutEmpty({ bridge: form.bridge, vlan: Number(form.vlan) });
+    spec.nics = [{ type: 'bridge', ...nic }];
+    say('nic', optionList(nic));
+    for (const [key, value] of Object.entries(withoutEmpty({ ip: form.ip && [form.ip], gateway: form.gateway, dns: form.dns && wordsOf(form.dns) }))) {
+      spec.cloud_init = { ...spec.cloud_init, [key]: value };
+      [value].flat().forEach(one => say(key, one));
+    }
   } else if (form.network === 'user') {
     spec.nics = [{ type: 'user' }];
     say('nic', 'user');
@@ -28,8 +33,12 @@ export function wishOf(form) {
   plain('display', form.screen ? 'vnc' : 'none');
   ['kernel', 'initrd', 'append'].forEach(word => plain(word));
   if (form.user) {
-    spec.cloud_init = { user: form.user };
+    spec.cloud_init = { ...spec.cloud_init, user: form.user };
     say('user', form.user);
+  }
+  if (form.password) {
+    spec.cloud_init = { ...spec.cloud_init, password: form.password };
+    say('password', '-');
   }
   if (form.key) {
     spec.cloud_init = { ...spec.cloud_init, ssh_keys: [form.key] };

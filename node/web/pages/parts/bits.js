@@ -16,11 +16,13 @@ export const Failure = ({ error }) => error && html`
 
 export const Empty = ({ children }) => html`<div class="empty">${children}</div>`;
 
+export const List = ({ rows }) => html`<dl class="facts">${rows.filter(([, value]) => value).map(([name, value]) => html`<dt>${name}</dt><dd>${value}</dd>`)}</dl>`;
+
 // Field is a labelled input. With options, given as { value: label }, it is a drop-down list.
 export function Field({ label, hint, options, lines, ...rest }) {
   const id = useId(), all = { id, 'aria-describedby': hint && `${id}-hint`, ...rest };
   const typed = { autocomplete: 'off', autocapitalize: 'none', spellcheck: false, ...all };
-  const choice = () => html`<select ...${all}>${Object.entries(options).map(([value, words]) => html`<option value=${value}>${words}</option>`)}</select>`;
+  const choice = () => html`<select ...${all}>${Object.entries(options).map(([value, words]) => html`<option value=${value} defaultSelected=${value === rest.defaultValue}>${words}</option>`)}</select>`;
   return html`<div class="field">
     <label for=${id}>${label}</label>
     ${options ? choice() : lines ? html`<textarea rows=${lines} ...${typed} />` : html`<input ...${typed} />`}
@@ -47,8 +49,10 @@ export function Code({ text }) {
   </div>`;
 }
 
+export const valuesOf = form => Object.fromEntries(new FormData(form));
+
 // submitted returns a submit handler that passes the form's values to then.
 export const submitted = then => event => {
   event.preventDefault();
-  then(Object.fromEntries(new FormData(event.target)));
+  then(valuesOf(event.target));
 };

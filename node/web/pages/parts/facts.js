@@ -1,14 +1,15 @@
 // A guest's protection, hardware and CD drives.
 import { html } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
+import { commandLine } from '../lib/command.js';
 import { seconds } from '../lib/format.js';
 import { run } from '../lib/jobs.js';
 import { coverOf, isProtected } from '../lib/pair.js';
-import { Badge, Field } from './bits.js';
+import { Badge, List } from './bits.js';
 import { ask } from './dialog.js';
+import { ImageField } from './images.js';
 import { t } from '../words.js';
 
-const List = ({ rows }) => html`<dl class="facts">${rows.filter(([, value]) => value).map(([name, value]) => html`<dt>${name}</dt><dd>${value}</dd>`)}</dl>`;
 const lines = list => list?.length > 0 && list.map(line => html`<div>${line}</div>`);
 
 // poolsOf names the pools of a disk and its replica, unless both are in the built-in pool.
@@ -26,8 +27,8 @@ function setDrive(guest, number, drive, title) {
 }
 
 async function insert(guest, number) {
-  const fields = html`<${Field} label=${t.cdImage} hint=${t.fileOn(guest.owner)} name="image" pattern="/.+" required />`;
-  const drive = await ask({ title: t.insertCD, fields, verb: t.insert });
+  const fields = html`<${ImageField} label=${t.cdImage} node=${guest.owner} name="image" pattern="/.+" required />`;
+  const drive = await ask({ title: t.insertCD, fields, verb: t.insert, command: ({ image }) => commandLine('vm cdrom', [guest.name, image || 'FILE'], { drive: number && number + 1 }) });
   if (drive) setDrive(guest, number, drive, t.insertCD);
 }
 
@@ -58,6 +59,7 @@ export function Facts({ guest, spec, may }) {
         [t.cpus, guest.cpus], [t.memory, guest.memory],
         [t.disks, lines(spec?.disks?.map(disk => [disk.name, disk.size, poolsOf(guest, disk.name)].filter(Boolean).join(' · ')))],
         [t.network, lines(spec?.nics?.map(nic => [nic.bridge ?? nic.network ?? nic.tap ?? nic.type, nic.mac].filter(Boolean).join(' · ')))],
+        [t.devices, lines(guest.devices?.map(device => [device.name, device.problem && t.missing].filter(Boolean).join(' · ')))],
         [t.addresses, lines(guest.addresses)],
         [t.home, guest.home],
       ]} />

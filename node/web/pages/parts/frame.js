@@ -33,7 +33,10 @@ function Silence({ pair: { self, peer, at } }) {
 
 export function Frame({ who, leave, pair, page, name, may, children }) {
   const verdict = verdictOf(pair), main = useRef(), cluster = pair.status?.cluster?.name ?? pair.self;
-  const places = [['', 'pair', t.pair], ['timeline', 'time', t.timeline], ...may('administer') ? [['new', 'plus', t.newGuest], ['access', 'key', t.access]] : []];
+  const places = [
+    ['', 'pair', t.pair], ['hosts', 'host', t.hosts], ['backups', 'archive', t.backups], ['jobs', 'list', t.jobsPage], ['timeline', 'time', t.timeline],
+    ...may('administer') ? [['new', 'plus', t.newGuest], ['access', 'key', t.access]] : [],
+  ];
   useShortcuts(pair);
   useEffect(() => { document.title = [verdict.text, cluster, 'vmctl'].filter(Boolean).join(' · '); }, [verdict.text, cluster]);
   useLayoutEffect(() => { main.current.focus({ preventScroll: true }); scrollTo(0, 0); }, [page, name]);

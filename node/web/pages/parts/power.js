@@ -1,6 +1,7 @@
 // The buttons that start, stop, migrate and remove a guest.
 import { html } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
+import { commandLine } from '../lib/command.js';
 import { seconds } from '../lib/format.js';
 import { carryOut, jobs, run } from '../lib/jobs.js';
 import { isUp } from '../lib/pair.js';
@@ -8,11 +9,12 @@ import { go } from '../lib/route.js';
 import { Field } from './bits.js';
 import { ask } from './dialog.js';
 import { Icon } from './icon.js';
+import { clone } from './settings.js';
 import { t } from '../words.js';
 
 async function act(guest, verb) {
   const title = t.acts[verb](guest.name), text = t.actWarnings[verb];
-  if (text && !await ask({ title, text, verb: t.verbs[verb], danger: verb !== 'stop' })) return;
+  if (text && !await ask({ title, text, verb: t.verbs[verb], danger: verb !== 'stop', command: () => commandLine(`vm ${verb}`, [guest.name]) })) return;
   run({ title }, () => call('POST', ofGuest(guest.name, verb)));
 }
 
@@ -24,7 +26,7 @@ function partOf(move) {
 
 async function migrate(guest, peer) {
   const title = t.moveGuest(guest.name, peer);
-  if (!await ask({ title, text: t.moveText, verb: t.move })) return;
+  if (!await ask({ title, text: t.moveText, verb: t.move, command: () => commandLine('migrate', [guest.name]) })) return;
   run({ title, moves: guest.name, cancellable: true, progress: 0 }, async (tell, signal) => {
     const last = await carryOut(ofGuest(guest.name, 'migrate'), {}, signal, move => tell({
       progress: partOf(move), text: (t.phases[move.phase] ?? move.phase) + (move.remaining_seconds ? t.left(seconds(move.remaining_seconds)) : ''),
@@ -36,7 +38,7 @@ async function migrate(guest, peer) {
 async function remove(guest) {
   const title = t.removeNamed(guest.name), pattern = guest.name.replace(/[^\w-]/g, '\\$&');
   const fields = html`<${Field} label=${t.typeName} name="name" pattern=${pattern} required />`;
-  if (!await ask({ title, text: t.removeGuestText, fields, verb: t.remove, danger: true })) return;
+  if (!await ask({ title, text: t.removeGuestText, fields, verb: t.remove, danger: true, command: () => commandLine('vm rm', [guest.name]) })) return;
   go();
   run({ title }, () => call('DELETE', ofGuest(guest.name)));
 }
@@ -46,12 +48,13 @@ export function Power({ guest, pair, may }) {
   const button = (verb, icon, kind) => html`<button class=${kind} onClick=${() => act(guest, verb)}>${icon && html`<${Icon} name=${icon} />`}${t.verbs[verb]}</button>`;
   if (!may('operate') || guest.state === 'unknown') return null;
   return html`<div class="row">
-    ${guest.state === 'stopped' && button('start', 'play', 'primary')}
+    ${guest.state === 'stopped' && !guest.template && button('start', 'play', 'primary')}
     ${guest.state === 'paused' && button('unpause', 'play', 'primary')}
     ${guest.state === 'running' && [button('stop', 'power'), button('pause', 'pause')]}
     ${isUp(guest) && button('reset')}
     ${(guest.state !== 'stopped' || guest.run) && button('kill')}
     ${other?.reachable && html`<button disabled=${moving} onClick=${() => migrate(guest, other.name)}><${Icon} name="move" />${t.moveTo(other.name)}</button>`}
+    ${may('administer') && html`<button onClick=${() => clone(guest)}><${Icon} name="copy" />${t.clone}</button>`}
     ${guest.state === 'stopped' && may('administer') && html`<button onClick=${() => remove(guest)}>${t.remove}</button>`}
   </div>`;
 }

@@ -31,7 +31,8 @@ export function Serial({ guest }) {
     await shown.current.ready;
     signal.throwIfAborted();
     const { terminal } = shown.current, socket = new WebSocket(lineOf(guest.name, 'serial'));
-    const typing = terminal.onData(keys => socket.readyState === WebSocket.OPEN && socket.send(new TextEncoder().encode(keys)));
+    // A terminal also answers the guest's queries. Those of a person who only watches would garble the typist's input.
+    const typing = terminal.onData(keys => inside.current.contains(document.activeElement) && socket.readyState === WebSocket.OPEN && socket.send(new TextEncoder().encode(keys)));
     const hangUp = () => { typing.dispose(); socket.onmessage = null; socket.close(); };
     signal.addEventListener('abort', hangUp);
     Object.assign(socket, { binaryType: 'arraybuffer', onopen: opened, onmessage: ({ data }) => terminal.write(new Uint8Array(data)) });

@@ -1,6 +1,7 @@
 // A guest's snapshots as a tree, each below its parent.
 import { html } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
+import { commandLine } from '../lib/command.js';
 import { bytes, moment } from '../lib/format.js';
 import { carryOut, changes, run } from '../lib/jobs.js';
 import { usePoll } from '../lib/poll.js';
@@ -17,19 +18,21 @@ const work = (title, path, options) => run({ title, cancellable: true }, async (
 async function take(guest) {
   const fields = html`<${Field} label=${t.name} hint=${t.snapshotNameHint} name="name" /><${Field} label=${t.description} name="description" />
     <${Check} label=${t.withMemory} name="memory" defaultChecked />`;
-  const said = await ask({ title: t.takeSnapshot, fields, verb: t.take });
+  const command = ({ name, description, memory }) => commandLine('snapshot create', [guest.name, name].filter(Boolean), { description, 'no-memory': !memory });
+  const said = await ask({ title: t.takeSnapshot, fields, command, verb: t.take });
   if (said) work(t.takeSnapshot, ofGuest(guest.name, 'snapshots'), { name: said.name, description: said.description, no_memory: !said.memory });
 }
 
 async function restore({ vm, name }) {
   const title = t.restoreNamed(name);
-  const said = await ask({ title, text: t.restoreText, fields: html`<${Check} label=${t.keepCurrent} name="keep" defaultChecked />`, verb: t.restore, danger: true });
+  const command = ({ keep }) => commandLine('snapshot restore', [vm, name], { 'discard-current': !keep });
+  const said = await ask({ title, text: t.restoreText, command, fields: html`<${Check} label=${t.keepCurrent} name="keep" defaultChecked />`, verb: t.restore, danger: true });
   if (said) work(title, ofGuest(vm, 'snapshots', name, 'restore'), { discard_current: !said.keep });
 }
 
 async function remove({ vm, name }) {
-  const title = t.removeNamed(name);
-  if (await ask({ title, text: t.cannotUndo, verb: t.remove, danger: true })) run({ title }, () => call('DELETE', ofGuest(vm, 'snapshots', name)));
+  const title = t.removeNamed(name), command = () => commandLine('snapshot rm', [vm, name]);
+  if (await ask({ title, command, text: t.cannotUndo, verb: t.remove, danger: true })) run({ title }, () => call('DELETE', ofGuest(vm, 'snapshots', name)));
 }
 
 const Node = ({ snapshot, may }) => html`<div class="snapshot row" data-snapshot=${snapshot.name}>

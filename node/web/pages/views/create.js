@@ -1,22 +1,16 @@
 // The form for a new guest, next to the equivalent command.
 import { html, useState } from '../lib/ui.js';
-import { call, ofGuest, stream } from '../lib/api.js';
+import { call, ofGuest } from '../lib/api.js';
 import { run } from '../lib/jobs.js';
 import { go } from '../lib/route.js';
 import { wishOf } from '../lib/spec.js';
 import { Check, Code, Empty, Failure, Field } from '../parts/bits.js';
+import { fetched, ImageField, importGuest, uploadImage } from '../parts/images.js';
+import { choices, useList } from '../parts/operate.js';
 import { t } from '../words.js';
 
 const sizes = { linux: { cpus: '1', memory: '1G', size: '10G' }, windows: { cpus: '2', memory: '4G', size: '64G' } };
 const usual = { name: '', os: 'linux', ...sizes.linux, network: 'bridge', bridge: 'br0', screen: true, start: true };
-
-// fetched downloads an image URL, as the CLI does, and returns the local path. A path is returned unchanged.
-async function fetched(url, tell, signal) {
-  if (!/^https?:\/\//.test(url)) return url;
-  const last = await stream('POST', '/v1/images', { url }, signal, now => tell({ text: t.fetching, progress: now.total_bytes ? now.done_bytes / now.total_bytes : undefined }));
-  if (!last?.image) throw new Error(t.brokenOff);
-  return last.image.path;
-}
 
 // create returns the error that prevented the guest's creation, if any, for display in the form.
 async function create(form) {
@@ -41,8 +35,9 @@ async function create(form) {
 export function Create({ pair, may }) {
   const [typed, setTyped] = useState({ ...usual, protection: pair.peer ? 'resume' : 'none' });
   const [attempt, setAttempt] = useState({});
+  const pools = choices(useList('/v1/pools', 0).value?.filter(pool => pool.node === pair.self).map(pool => pool.name) ?? []);
   if (!may('administer')) return html`<${Empty}><h1>${t.administratorsOnly}</h1><//>`;
-  const form = Object.fromEntries(Object.entries(typed).map(([word, value]) => [word, value.trim?.() ?? value]));
+  const form = Object.fromEntries(Object.entries(typed).map(([word, value]) => [word, word === 'password' ? value : value.trim?.() ?? value]));
   const set = (name, value) => setTyped(was => ({ ...was, ...name === 'os' && sizes[value], [name]: value }));
   const bind = name => ({ name, value: typed[name] ?? '', onInput: event => set(name, event.target.value) });
   const tick = name => ({ name, checked: typed[name], onChange: event => set(name, event.target.checked) });
@@ -51,7 +46,10 @@ export function Create({ pair, may }) {
     setAttempt({ busy: true });
     setAttempt({ error: await create(form) });
   };
-  return html`<h1>${t.newGuest}</h1>
+  return html`<div class="row">
+      <h1 class="grow">${t.newGuest}</h1>
+      <button onClick=${() => uploadImage(pair.self)}>${t.uploadImage}</button><button onClick=${() => importGuest(pair.self)}>${t.importGuest}</button>
+    </div>
     <form class="beside wide" onSubmit=${submit}>
       <div class="stack">
         <section class="card fields">
@@ -60,11 +58,19 @@ export function Create({ pair, may }) {
           <${Field} label=${t.system} options=${t.systems} ...${bind('os')} />
           <${Field} label=${t.cpus} type="number" min="1" required ...${bind('cpus')} />
           <${Field} label=${t.memory} hint=${t.sizeHint} required ...${bind('memory')} />
-          <${Field} label=${t.diskImage} hint=${t.imageHint(pair.self)} ...${bind('image')} />
+          <${ImageField} node=${pair.self} label=${t.diskImage} hint=${t.imageHint(pair.self)} ...${bind('image')} />
           <${Field} label=${t.diskSize} hint=${t.diskSizeHint} ...${bind('size')} />
-          <${Field} label=${t.network} options=${t.networks} ...${bind('network')} />
+          <${ImageField} node=${pair.self} label=${t.cdImage} hint=${t.cdHint} ...${bind('cdrom')} />
+          <${Field} label=${t.pool} options=${{ '': t.defaultPool, ...pools }} ...${bind('pool')} />
+        </section>
+        <section class="card fields">
+          <h2>${t.network}</h2>
+          <${Field} label=${t.connection} options=${t.networks} ...${bind('network')} />
           <${Field} label=${t.bridge} required disabled=${form.network !== 'bridge'} ...${bind('bridge')} />
-          <${Field} label=${t.cdImage} hint=${t.cdHint} ...${bind('cdrom')} />
+          <${Field} label=${t.ipAddress} hint=${t.ipHint} disabled=${form.network !== 'bridge'} ...${bind('ip')} />
+          <${Field} label=${t.vlan} type="number" min="1" max="4094" disabled=${form.network !== 'bridge'} ...${bind('vlan')} />
+          <${Field} label=${t.gateway} disabled=${form.network !== 'bridge'} ...${bind('gateway')} />
+          <${Field} label=${t.dns} disabled=${form.network !== 'bridge'} ...${bind('dns')} />
         </section>
         <section class="card fields" role="radiogroup" aria-labelledby="protection">
           <h2 id="protection">${t.protection}</h2>
@@ -78,6 +84,7 @@ export function Create({ pair, may }) {
           <div class="fields">
             <${Field} label=${t.firstUser} hint=${t.firstUserHint} ...${bind('user')} />
             <${Field} label=${t.sshKey} ...${bind('key')} />
+            <${Field} label=${t.password} type="password" autocomplete="new-password" ...${bind('password')} />
             <${Field} label=${t.kernel} hint=${t.fileOn(pair.self)} ...${bind('kernel')} />
             <${Field} label=${t.initrd} ...${bind('initrd')} />
             <${Field} label=${t.kernelLine} ...${bind('append')} />

@@ -7,6 +7,7 @@ import { toneOf } from '../lib/pair.js';
 import { usePoll } from '../lib/poll.js';
 import { to } from '../lib/route.js';
 import { Alarms } from '../parts/alarms.js';
+import { GuestBackups } from '../parts/backups.js';
 import { Badge, Code, Empty } from '../parts/bits.js';
 import { Events } from '../parts/events.js';
 import { Facts } from '../parts/facts.js';
@@ -14,6 +15,7 @@ import { GuestLoad } from '../parts/load.js';
 import { Power } from '../parts/power.js';
 import { Screen } from '../parts/screen.js';
 import { Serial } from '../parts/serial.js';
+import { Settings } from '../parts/settings.js';
 import { Snapshots } from '../parts/snapshots.js';
 import { t } from '../words.js';
 
@@ -31,23 +33,24 @@ const ByHand = ({ promote, here }) => html`<div class="note bad stack tight">
   <p>${promote.cost}</p>
 </div>`;
 
-const parts = { screen: Screen, serial: Serial, graphs: GuestLoad, snapshots: Snapshots, events: History };
+const parts = { screen: Screen, serial: Serial, graphs: GuestLoad, settings: Settings, snapshots: Snapshots, backups: GuestBackups, events: History };
 
 export function Guest({ pair, may, name, tab }) {
   const guest = pair.status.vms.find(one => one.name === name);
   const spec = usePoll(guest && (signal => call('GET', ofGuest(name), undefined, signal)), 10000, [changes.use()]).value?.spec;
   if (!guest) return html`<${Empty}><h1>${t.noSuchGuest(name)}</h1><a href=${to()}>${t.backToPair}</a><//>`;
-  const tabs = Object.keys(parts).filter(one => ({ screen: may('operate') && spec?.display === 'vnc', serial: may('operate') })[one] ?? true);
+  const tabs = Object.keys(parts).filter(one => ({ screen: may('operate') && spec?.display === 'vnc', serial: may('operate'), settings: may('administer') })[one] ?? true);
   const shown = tabs.includes(tab) ? tab : tabs[0], alarms = pair.alarms.filter(alarm => alarm.vm === name);
   return html`
     <div class="row heading">
       <div class="row grow">
         <h1>${name}</h1>
-        <${Badge} tone=${toneOf(guest)}>${t.stateOn(t.states[guest.state] ?? guest.state, guest.owner)}<//>
+        <${Badge} tone=${toneOf(guest)}>${t.stateOn(guest.template ? t.template : t.states[guest.state] ?? guest.state, guest.owner)}<//>
         ${guest.reason && html`<span class="quiet">${guest.reason}</span>`}
       </div>
       <${Power} ...${{ guest, pair, may }} />
     </div>
+    ${(guest.description || guest.labels) && html`<p class="row quiet">${guest.description}${Object.entries(guest.labels ?? {}).map(label => html`<code class="label">${label.join('=')}</code>`)}</p>`}
     ${alarms.length > 0 && html`<div class="note warn"><${Alarms} alarms=${alarms} /></div>`}
     ${guest.promote && html`<${ByHand} promote=${guest.promote} here=${guest.node} />`}
     ${spec && html`<div class="beside">
@@ -55,7 +58,7 @@ export function Guest({ pair, may, name, tab }) {
         <nav class="tabs" aria-label=${name}>
           ${tabs.map(one => html`<a href=${to('guests', name, one)} aria-current=${one === shown ? 'page' : undefined}>${t.tabs[one]}</a>`)}
         </nav>
-        <${parts[shown]} ...${{ guest, pair, may }} />
+        <${parts[shown]} ...${{ guest, spec, pair, may }} />
       </div>
       <${Facts} ...${{ guest, spec, may }} />
     </div>`}`;

@@ -1,0 +1,131 @@
+// A guest's disks, NICs and host devices, with their forms.
+import { html } from '../lib/ui.js';
+import { call, ofGuest } from '../lib/api.js';
+import { commandLine, optionList, withoutEmpty } from '../lib/command.js';
+import { Badge, Check, Field } from './bits.js';
+import { ImageField } from './images.js';
+import { Card, choices, detached, Item, operate, useList } from './operate.js';
+import { t } from '../words.js';
+
+const addDisk = (guest, pools) => operate({
+  title: t.addDisk, verb: t.add,
+  fields: html`<${Field} label=${t.diskSize} hint=${t.sizeHint} name="size" /><${ImageField} label=${t.diskImage} hint=${t.blankDiskHint} name="image" node=${guest.owner} />
+    <${Field} label=${t.pool} name="pool" options=${{ '': t.defaultPool, ...pools }} />`,
+  command: values => commandLine('vm disk add', [guest.name, optionList(values) || 'SIZE']),
+  work: values => call('POST', ofGuest(guest.uuid, 'disks'), withoutEmpty(values)),
+});
+
+const resizeDisk = (guest, disk) => operate({
+  title: t.resizeNamed(disk.name), verb: t.resize,
+  fields: html`<${Field} label=${t.diskSize} hint=${t.resizeHint} name="size" defaultValue=${disk.size ?? ''} required />`,
+  command: ({ size }) => commandLine('vm disk resize', [guest.name, disk.name, size || 'SIZE']),
+  work: values => call('POST', ofGuest(guest.uuid, 'disks', disk.name, 'resize'), values),
+});
+
+const moveDisk = (guest, disk, pools) => operate({
+  title: t.moveNamed(disk.name), verb: t.moveDisk,
+  fields: html`<${Field} label=${t.pool} name="pool" options=${pools} /><${Check} label=${t.moveReplica} name="replica" />`,
+  command: ({ pool, replica }) => commandLine('vm disk move', [guest.name, disk.name, pool], { replica: Boolean(replica) }),
+  work: ({ pool, replica }, tell) => detached(ofGuest(guest.name, 'disks', disk.name, 'move'), { pool, replica: Boolean(replica) }, tell),
+});
+
+const removeDisk = (guest, disk) => operate({
+  title: t.removeNamed(disk.name), verb: t.remove, danger: true,
+  fields: html`<${Check} label=${t.deleteData} name="erase" />`,
+  command: ({ erase }) => commandLine('vm disk rm', [guest.name, disk.name], { delete: Boolean(erase) }),
+  work: ({ erase }) => call('DELETE', `${ofGuest(guest.uuid, 'disks', disk.name)}?delete=${Boolean(erase)}`),
+});
+
+const addDrive = guest => operate({
+  title: t.addDrive, verb: t.add,
+  fields: html`<${ImageField} label=${t.cdImage} name="image" node=${guest.owner} required />`,
+  command: ({ image }) => commandLine('vm set', [guest.name], { cdrom: image || 'FILE' }),
+  work: drive => call('PATCH', ofGuest(guest.uuid), { cdroms: [drive] }),
+});
+
+export function Disks({ guest, spec }) {
+  const pools = choices(useList('/v1/pools', 60000).value?.map(pool => pool.name) ?? []);
+  return html`<${Card} title=${t.disks} actions=${[[t.addDisk, () => addDisk(guest, pools)], !spec.cdroms?.length && [t.addDrive, () => addDrive(guest)]]}>
+    ${spec.disks?.filter(disk => !['firmware', 'tpm'].includes(disk.bus)).map(disk => {
+      const file = guest.disks?.find(one => one.name === disk.name) ?? {};
+      return html`<${Item} name=${disk.name} details=${[[disk.size, disk.bus ?? 'virtio', t.inPools(file.pool, file.replica_pool, file.shared)]]} actions=${[
+        [t.resize, () => resizeDisk(guest, disk)], Object.keys(pools).length > 1 && [t.moveDisk, () => moveDisk(guest, disk, pools)], [t.remove, () => removeDisk(guest, disk)],
+      ]} />`;
+    })}
+  <//>`;
+}
+
+const nicFields = (nic = { bridge: 'br0' }) => html`
+  <${Field} label=${t.network} name="kind" options=${t.nicKinds} defaultValue=${nic.network ? 'network' : nic.type} />
+  <${Field} label=${t.bridgeOrNetwork} name="attachment" defaultValue=${nic.network ?? nic.bridge ?? ''} />
+  <${Field} label=${t.vlan} name="vlan" type="number" min="1" max="4094" defaultValue=${nic.vlan ?? ''} />
+  <${Field} label=${t.mac} hint=${t.macHint} name="mac" defaultValue=${nic.mac ?? ''} />`;
+
+const nicOf = ({ kind, attachment, vlan, mac }) => withoutEmpty({ ...kind === 'user' ? { type: kind } : { type: 'bridge', [kind]: attachment }, vlan: Number(vlan), mac });
+
+const nicOptions = ({ type, ...nic }) => [type === 'user' && type, ...Object.entries(nic).flatMap(([key, value]) => [value].flat().map(one => `${key}=${one}`))].filter(Boolean).join(',');
+
+const addNIC = spec => operate({
+  title: t.addNIC, verb: t.add, fields: nicFields(),
+  command: values => commandLine('vm nic add', [spec.name, nicOptions(nicOf(values))]),
+  work: values => call('POST', ofGuest(spec.uuid, 'nics'), nicOf(values)),
+});
+
+// patchList edits the current list, because PATCH replaces all of it.
+async function patchList(uuid, key, change) {
+  const { spec } = await call('GET', ofGuest(uuid));
+  return call('PATCH', ofGuest(uuid), { [key]: change(spec[key] ?? []) });
+}
+
+function editNIC(spec, nic) {
+  const { type, bridge, network, vlan, ...rest } = nic;
+  const edited = values => nics => nics.map(one => one.mac !== nic.mac ? one
+    : { ...nicOf(values).type === type ? rest : withoutEmpty({ model: nic.model, slot: nic.slot }), ...nicOf(values) });
+  operate({
+    title: t.changeNamed(nic.mac), fields: nicFields(nic),
+    command: values => commandLine('vm set', [spec.name], { nic: edited(values)(spec.nics).map(({ slot, ...one }) => nicOptions(one)) }),
+    work: values => patchList(spec.uuid, 'nics', edited(values)),
+  });
+}
+
+const removeNIC = (spec, { mac }) => operate({
+  title: t.removeNamed(mac), verb: t.remove, danger: true,
+  command: () => commandLine('vm nic rm', [spec.name, mac]),
+  work: () => call('DELETE', ofGuest(spec.uuid, 'nics', mac)),
+});
+
+export const NICs = ({ spec }) => html`<${Card} title=${t.nics} actions=${[[t.addNIC, () => addNIC(spec)]]}>
+  ${spec.nics?.map(nic => html`<${Item} name=${nic.network ?? nic.bridge ?? nic.tap ?? t.networks.user} details=${[[nic.mac, nic.model ?? 'virtio', nic.vlan && `${t.vlan} ${nic.vlan}`]]}
+    actions=${[!nic.tap && [t.change, () => editNIC(spec, nic)], [t.remove, () => removeNIC(spec, nic)]]} />`)}
+<//>`;
+
+const attach = (spec, names, device) => operate({
+  title: device ? t.changeNamed(device.name) : t.attachDevice,
+  fields: html`<${Field} label=${t.device} name="name" options=${choices(names)} /><${Check} label=${t.isRequired} name="required" defaultChecked=${device?.required} />`,
+  command: ({ name, required }) => commandLine('vm set', [spec.name], { device: required ? `${name},required` : name }),
+  work: ({ name, required }) => patchList(spec.uuid, 'devices', list => {
+    const entry = { name, required: Boolean(required) };
+    return device ? list.map(one => one.name === name ? entry : one) : [...list, entry];
+  }),
+});
+
+// An empty port keeps the later serial devices on their COM ports.
+const withoutDevice = name => list => list.flatMap((one, i) => one.name !== name ? one
+  : one.type === 'serial' && list.slice(i + 1).some(later => later.type === 'serial') ? { type: 'serial' } : []);
+
+const detach = (spec, { name }) => operate({
+  title: t.removeNamed(name), verb: t.remove, danger: true,
+  command: () => commandLine('vm set', [spec.name], { 'remove-device': name }),
+  work: () => patchList(spec.uuid, 'devices', withoutDevice(name)),
+});
+
+export function Devices({ guest, spec }) {
+  const free = useList('/v1/devices').value?.filter(device => !device.vm).map(device => device.name) ?? [];
+  return html`<${Card} title=${t.devices} actions=${[free.length > 0 && [t.attachDevice, () => attach(spec, free)]]}>
+    ${!guest.devices && html`<p class="quiet">${free.length ? t.none : t.noFreeDevice}</p>`}
+    ${guest.devices?.map(device => html`<${Item} name=${device.name} details=${[[device.type, device.required && t.required], device.problem]}
+      actions=${[[t.change, () => attach(spec, [device.name], device)], [t.remove, () => detach(spec, device)]]}>
+      ${(device.attached || device.problem) && html`<${Badge} tone=${device.attached ? 'good' : 'warn'}>${device.attached ? t.attached : t.missing}<//>`}
+    <//>`)}
+  <//>`;
+}

@@ -1,0 +1,136 @@
+// A guest's settings, each group with its form.
+import { html } from '../lib/ui.js';
+import { call, ofGuest } from '../lib/api.js';
+import { commandLine, quoted, wordsOf } from '../lib/command.js';
+import { go } from '../lib/route.js';
+import { Check, Field, List } from './bits.js';
+import { Devices, Disks, NICs } from './hardware.js';
+import { Card, choices, detached, operate } from './operate.js';
+import { t } from '../words.js';
+
+const number = { type: 'number', step: 'any' };
+
+// A setting has the name of its flag, and the path of its field in the spec. One that may be left empty has a value for
+// that case, unset.
+const groups = hosts => ({
+  [t.cpuAndMemory]: [
+    { flag: 'cpus', path: 'cpus', label: t.cpus, input: { type: 'number', min: 1 } },
+    { flag: 'memory', path: 'memory', label: t.memory, input: { hint: t.sizeHint } },
+    { flag: 'max-cpus', path: 'max_cpus', label: t.maxCPUs, unset: 0, input: { type: 'number', hint: t.maxHint } },
+    { flag: 'max-memory', path: 'max_memory', label: t.maxMemory, unset: 0, input: { hint: t.maxHint } },
+    { flag: 'display', path: 'display', label: t.display, input: { options: choices(['none', 'vnc']) } },
+  ],
+  [t.protection]: [
+    { flag: 'protection', path: 'protection.level', label: t.level, input: { options: Object.fromEntries(Object.entries(t.levels).map(([level, { name }]) => [level, name])) } },
+    { flag: 'interval', path: 'protection.interval_seconds', label: t.interval, unset: 0.5, input: number },
+    { flag: 'home', path: 'recovery.home', label: t.home, input: { options: choices(hosts.map(host => host.name)) } },
+    { flag: 'failback', path: 'recovery.failback', label: t.failback, input: { options: choices(['never', 'when-synced']) } },
+    { flag: 'priority', path: 'recovery.priority', label: t.priority, unset: 0, input: number },
+    { flag: 'autostart', path: 'autostart', label: t.autostart, check: true },
+  ],
+  [t.limits]: [
+    { flag: 'cpu-limit', path: 'limits.cpu', label: t.cpuLimit, unset: 0, input: number },
+    { flag: 'cpu-weight', path: 'limits.cpu_weight', label: t.cpuWeight, unset: 0, input: number },
+    { flag: 'memory-max', path: 'limits.memory', label: t.memoryLimit, unset: 0 },
+    { flag: 'io-read', path: 'limits.io_read', label: t.ioRead, unset: 0, input: { hint: t.rateHint } },
+    { flag: 'io-write', path: 'limits.io_write', label: t.ioWrite, unset: 0 },
+    { flag: 'net-rate', path: 'limits.net_rate', label: t.netRate, unset: 0 },
+  ],
+});
+
+const valueOf = (spec, { path }) => path.split('.').reduce((part, key) => part?.[key], spec);
+
+// changedSettings lists only what the user has changed, so that a form does not undo another person's edit.
+function changedSettings(spec, settings, values) {
+  return settings.flatMap(setting => {
+    const before = valueOf(spec, setting), typed = values[setting.flag]?.trim() ?? '';
+    if (setting.check) return Boolean(typed) === Boolean(before) ? [] : [[setting, Boolean(typed)]];
+    if (typed === String(before ?? '')) return [];
+    return [[setting, !typed ? setting.unset ?? '' : setting.input?.type === 'number' ? Number(typed) : typed]];
+  });
+}
+
+const flagText = ([{ flag, check }, value]) => check ? `--${flag}=${value}` : `--${flag} ${quoted(value)}`;
+
+function patchOf(changed) {
+  const patch = {};
+  for (const [{ path }, value] of changed) {
+    const [key, inner] = path.split('.');
+    patch[key] = inner ? { ...patch[key], [inner]: value } : value;
+  }
+  return patch;
+}
+
+const inputOf = spec => setting => setting.check
+  ? html`<${Check} label=${setting.label} name=${setting.flag} defaultChecked=${valueOf(spec, setting)} />`
+  : html`<${Field} label=${setting.label} name=${setting.flag} defaultValue=${valueOf(spec, setting) ?? ''} required=${setting.unset === undefined} ...${setting.input} />`;
+
+const edit = (spec, title, settings) => operate({
+  title: t.settingsOf(title, spec.name),
+  fields: html`<div class="fields">${settings.map(inputOf(spec))}</div>`,
+  command: values => [commandLine('vm set', [spec.name]), ...changedSettings(spec, settings, values).map(flagText)].join(' '),
+  work: values => call('PATCH', ofGuest(spec.uuid), patchOf(changedSettings(spec, settings, values))),
+});
+
+const labelLines = labels => Object.entries(labels ?? {}).map(label => label.join('='));
+
+function changedLabels(spec, text = '') {
+  const typed = new Map(text.split('\n').filter(line => line.trim()).map(line => line.match(/^([^=]*)=?(.*)/).slice(1).map(part => part.trim())));
+  const before = new Map(Object.entries(spec.labels ?? {}));
+  return Object.fromEntries([...before.keys(), ...typed.keys()].filter(key => before.get(key) !== typed.get(key)).map(key => [key, typed.get(key) ?? '']));
+}
+
+function describe(spec) {
+  const settings = [
+    { flag: 'description', path: 'description', label: t.description, unset: '', input: { lines: 3 } },
+    { flag: 'template', path: 'template', label: t.isTemplate, check: true },
+  ];
+  operate({
+    title: t.changeNamed(spec.name),
+    fields: html`<${Field} label=${t.labels} hint=${t.labelsHint} name="labels" lines="3" defaultValue=${labelLines(spec.labels).join('\n')} />${settings.map(inputOf(spec))}`,
+    command: values => [commandLine('vm set', [spec.name], { label: labelLines(changedLabels(spec, values.labels)) }), ...changedSettings(spec, settings, values).map(flagText)].join(' '),
+    work: values => {
+      if (values.labels.split('\n').some(line => line.trim() && !line.includes('='))) throw new Error(t.labelsHint);
+      return call('PATCH', ofGuest(spec.uuid), { labels: changedLabels(spec, values.labels), ...patchOf(changedSettings(spec, settings, values)) });
+    },
+  });
+}
+
+const rename = spec => operate({
+  title: t.renameNamed(spec.name), verb: t.rename,
+  fields: html`<${Field} label=${t.name} name="name" defaultValue=${spec.name} required />`,
+  command: ({ name }) => commandLine('vm rename', [spec.name, name]),
+  work: async ({ name }) => {
+    const renamed = await call('POST', ofGuest(spec.uuid, 'rename'), { name });
+    go('guests', renamed.name, 'settings');
+    return renamed;
+  },
+});
+
+export function clone(guest) {
+  const options = ({ ip, gateway, start }) => ({ ip: wordsOf(ip), gateway, start: Boolean(start) });
+  operate({
+    title: t.cloneNamed(guest.name), text: t.cloneText, verb: t.clone,
+    fields: html`<${Field} label=${t.name} name="name" required />
+      <${Field} label=${t.ipAddress} hint=${t.ipHint} name="ip" /><${Field} label=${t.gateway} hint=${t.cloneGatewayHint} name="gateway" />
+      <${Check} label=${t.startAtOnce} name="start" />`,
+    command: values => commandLine('vm clone', [guest.name, values.name || 'NEW'], options(values)),
+    work: (values, tell) => detached(ofGuest(guest.name, 'clone'), { name: values.name, ...options(values) }, tell),
+  });
+}
+
+export function Settings({ guest, spec, pair }) {
+  const shown = setting => {
+    const value = valueOf(spec, setting);
+    return [setting.label, setting.check ? value && t.yes : setting.input?.options?.[value] ?? value];
+  };
+  const group = ([title, settings]) => html`<${Card} title=${title} actions=${[[t.change, () => edit(spec, title, settings)]]}>
+    ${settings.some(setting => valueOf(spec, setting)) ? html`<${List} rows=${settings.map(shown)} />` : html`<p class="quiet">${t.none}</p>`}
+  <//>`;
+  const [machine, ...others] = Object.entries(groups(pair.hosts)).map(group);
+  return html`
+    <${Card} title=${t.general} actions=${[[t.rename, () => rename(spec)], [t.change, () => describe(spec)]]}>
+      <${List} rows=${[[t.name, spec.name], [t.description, spec.description], [t.labels, labelLines(spec.labels).join(', ')], [t.template, spec.template && t.yes]]} />
+    <//>
+    ${machine}<${Disks} ...${{ guest, spec }} /><${NICs} spec=${spec} /><${Devices} ...${{ guest, spec }} />${others}`;
+}
