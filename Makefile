@@ -111,7 +111,7 @@ e2e: guest prometheus
 # Everything with the build tag "long". Each part also works alone.
 .PHONY: test-long
 test-long:
-	@$(MAKE) --no-print-directory -j1 $(addprefix part-,e2e-long test-kvm test-storage unit-long test-console test-ansible chaos newer)
+	@$(MAKE) --no-print-directory -j1 $(addprefix part-,e2e-long test-kvm test-storage test-devices unit-long test-console test-ansible chaos newer)
 	@$(MAKE) --no-print-directory -j2 --output-sync=none part-test-cloud idle-sim-long
 
 # Each part gets a make of its own, because one make installs packages only once.
@@ -140,7 +140,7 @@ sim-long: deps
 # Scenarios that have a target of their own below.
 APART := $(addprefix ./node/e2e/,chaos kvm cloud console ansible)
 .PHONY: e2e-long
-e2e-long: PACKAGES += systemd-container openssh-server qemu-block-extra ceph-common ceph-mon ceph-osd
+e2e-long: PACKAGES += systemd-container openssh-server qemu-user-static qemu-block-extra ceph-common ceph-mon ceph-osd
 e2e-long: guest newer-qemu s3 prometheus
 	$(GOTEST) -tags long -p 1 -parallel 3 $(call tagged,$(call without,$(E2E),$(APART)))
 
@@ -168,6 +168,11 @@ test-kvm: guest
 test-storage: guest
 	$(GOTEST) -tags long ./node/e2e/kvm -kvm.storage -kvm.slow 2
 	$(GOTEST) -tags long ./node/e2e/kvm -kvm.storage -kvm.slow 2 -kvm.suite=trixie -kvm.steps 'by the owner'
+
+# A USB gadget, a serial port and a PCI card behind an IOMMU, in an emulated host with Debian's generic kernel.
+.PHONY: test-devices
+test-devices: guest
+	$(GOTEST) -tags long ./node/e2e/kvm -kvm.devices
 
 # Cloud images: Debian with cloud-init, built once from its packages, which takes some minutes.
 # Under emulation, each boot takes one or two minutes.
@@ -282,7 +287,7 @@ bench-postgres: deps guest
 
 .PHONY: package
 package:
-	@rm -f dist/vmctl_*.deb dist/vmctl-*.rpm
+	@rm -rf dist/vmctl_*.deb dist/vmctl-*.rpm dist/witness
 	go run ./packaging/package/build -version "$(VERSION)" -out dist
 
 .PHONY: fuzz

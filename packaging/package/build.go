@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"compress/gzip"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -25,6 +27,7 @@ type BuildOptions struct {
 // BuildResult holds the paths and versions of the built packages.
 type BuildResult struct {
 	Deb, RPM string
+	Binary   string // the bare witness
 	Program  string // the version that `vmctl --version` prints
 	Version  string // the package version
 }
@@ -44,52 +47,66 @@ var verbatimFiles = []string{
 // Build compiles vmctl and builds both packages. It needs Go, network access on first use to
 // install nfpm, and git to derive a default version and date.
 func Build(ctx context.Context, opts BuildOptions) (BuildResult, error) {
+	p, stage, date, err := prepareBuild(ctx, &opts, verbatimFiles)
+	if stage != "" {
+		defer os.RemoveAll(stage)
+	}
+	if err == nil {
+		err = populateStage(ctx, opts, stage, date)
+	}
+	if err != nil {
+		return p, err
+	}
+	p.Deb = filepath.Join(opts.OutputDir, "vmctl_"+p.Version+"_amd64.deb")
+	p.RPM = filepath.Join(opts.OutputDir, "vmctl-"+p.Version+"-1.x86_64.rpm")
+	return p, runPackager(ctx, opts, stage, date, p, "nfpm.yaml")
+}
+
+// prepareBuild fills in the default options, and creates a staging directory with the given files and the
+// third-party licences. The caller must remove that directory, also after an error.
+func prepareBuild(ctx context.Context, opts *BuildOptions, files []string) (p BuildResult, stage string, date time.Time, err error) {
 	if opts.Log == nil {
 		opts.Log = io.Discard
 	}
 	if opts.Version == "" {
 		opts.Version = gitDescribe(ctx, opts.ModuleRoot)
 	}
-	date, err := sourceDate(ctx, opts.ModuleRoot)
-	if err != nil {
-		return BuildResult{}, err
+	p.Program = opts.Version
+	if date, err = sourceDate(ctx, opts.ModuleRoot); err != nil {
+		return p, "", date, err
 	}
-	p := BuildResult{Program: opts.Version}
 	if p.Version, err = packageVersion(opts.Version, date); err != nil {
-		return p, err
+		return p, "", date, err
 	}
-	stage, err := os.MkdirTemp("", "vmctl-package")
+	notices, err := thirdPartyLicences(ctx, opts.ModuleRoot)
 	if err != nil {
-		return p, fmt.Errorf("create the staging directory: %w", err)
+		return p, "", date, err
 	}
-	defer os.RemoveAll(stage)
-	if err := populateStage(ctx, opts, stage, date); err != nil {
-		return p, err
+	if stage, err = os.MkdirTemp("", "vmctl-package"); err != nil {
+		return p, "", date, fmt.Errorf("create the staging directory: %w", err)
 	}
-	if err := os.MkdirAll(opts.OutputDir, 0o755); err != nil {
-		return p, fmt.Errorf("create the output directory: %w", err)
+	err = errors.Join(os.MkdirAll(opts.OutputDir, 0o755), os.WriteFile(filepath.Join(stage, "THIRD-PARTY"), notices, 0o644))
+	for _, name := range files {
+		err = errors.Join(err, copyFile(filepath.Join(opts.ModuleRoot, name), filepath.Join(stage, filepath.Base(name)), 0o644))
 	}
-	p.Deb = filepath.Join(opts.OutputDir, "vmctl_"+p.Version+"_amd64.deb")
-	p.RPM = filepath.Join(opts.OutputDir, "vmctl-"+p.Version+"-1.x86_64.rpm")
-	return p, runPackager(ctx, opts, stage, date, p)
+	return p, stage, date, err
 }
 
-// populateStage creates every file that nfpm.yaml refers to in the staging directory.
-func populateStage(ctx context.Context, o BuildOptions, stage string, date time.Time) error {
-	for _, name := range verbatimFiles {
-		data, err := os.ReadFile(filepath.Join(o.ModuleRoot, name))
-		if err != nil {
-			return fmt.Errorf("copy a file to the staging directory: %w", err)
-		}
-		if err := os.WriteFile(filepath.Join(stage, filepath.Base(name)), data, 0o644); err != nil {
-			return fmt.Errorf("copy a file to the staging directory: %w", err)
-		}
+func copyFile(from, to string, mode os.FileMode) error {
+	data, err := os.ReadFile(from)
+	if err != nil {
+		return err
 	}
+	return os.WriteFile(to, data, mode)
+}
+
+// populateStage adds the generated files that nfpm.yaml refers to.
+func populateStage(ctx context.Context, o BuildOptions, stage string, date time.Time) error {
 	if err := stageDocs(o.ModuleRoot, stage); err != nil {
 		return err
 	}
 	program := filepath.Join(stage, "vmctl")
-	if err := compile(ctx, o, program); err != nil {
+	if err := compile(ctx, o, program, ".", "vmctl/node/cli.version"); err != nil {
 		return err
 	}
 	page, err := renderManPage(ctx, program, o.ModuleRoot, date)
@@ -103,13 +120,6 @@ func populateStage(ctx context.Context, o BuildOptions, stage string, date time.
 	if err := os.WriteFile(filepath.Join(stage, "vmctl.8.gz"), compressed.Bytes(), 0o644); err != nil {
 		return fmt.Errorf("write the manual page: %w", err)
 	}
-	notices, err := thirdPartyLicences(ctx, o.ModuleRoot)
-	if err != nil {
-		return err
-	}
-	if err := os.WriteFile(filepath.Join(stage, "THIRD-PARTY"), notices, 0o644); err != nil {
-		return fmt.Errorf("write the third-party licences: %w", err)
-	}
 	return nil
 }
 
@@ -120,19 +130,19 @@ var targetEnv = []string{"CGO_ENABLED=0", "GOOS=linux", "GOARCH=amd64", "GOAMD64
 // anyway.
 const noDWARFFlag = "-gcflags=all=-dwarf=false"
 
-func compile(ctx context.Context, o BuildOptions, program string) error {
+func compile(ctx context.Context, o BuildOptions, program, mainPackage, versionVariable string, env ...string) error {
 	// Without -buildvcs=false, an untracked file would change the binary.
 	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-buildvcs=false", noDWARFFlag,
-		"-ldflags", "-s -w -X vmctl/node/cli.version="+o.Version, "-o", program, ".")
+		"-ldflags", "-s -w -X "+versionVariable+"="+o.Version, "-o", program, mainPackage)
 	cmd.Dir = o.ModuleRoot
-	cmd.Env = append(os.Environ(), targetEnv...)
+	cmd.Env = slices.Concat(os.Environ(), targetEnv, env)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("compile vmctl: %w: %s", err, strings.TrimSpace(string(out)))
 	}
 	return nil
 }
 
-func runPackager(ctx context.Context, o BuildOptions, stage string, date time.Time, p BuildResult) error {
+func runPackager(ctx context.Context, o BuildOptions, stage string, date time.Time, p BuildResult, config string, env ...string) error {
 	program, err := ensureNfpm(ctx, o.ModuleRoot, o.Log)
 	if err != nil {
 		return err
@@ -142,9 +152,9 @@ func runPackager(ctx context.Context, o BuildOptions, stage string, date time.Ti
 		if err != nil {
 			return fmt.Errorf("build %s: %w", file, err)
 		}
-		cmd := exec.CommandContext(ctx, program, "package", "--config", "nfpm.yaml", "--packager", packager, "--target", absolute)
+		cmd := exec.CommandContext(ctx, program, "package", "--config", config, "--packager", packager, "--target", absolute)
 		cmd.Dir = stage
-		cmd.Env = append(os.Environ(), "VERSION="+p.Version, "SOURCE_DATE_EPOCH="+strconv.FormatInt(date.Unix(), 10))
+		cmd.Env = append(append(os.Environ(), env...), "VERSION="+p.Version, "SOURCE_DATE_EPOCH="+strconv.FormatInt(date.Unix(), 10))
 		if out, err := cmd.CombinedOutput(); err != nil {
 			return fmt.Errorf("build %s: %w: %s", file, err, strings.TrimSpace(string(out)))
 		}

@@ -51,6 +51,9 @@ func describeCommands(ctx context.Context, page *bytes.Buffer, program string, p
 			return err
 		}
 		fmt.Fprintf(page, ".SS \"vmctl %s\"\n%s", strings.Join(command, " "), helpToRoff(help))
+		if !strings.Contains(help, "\nCOMMANDS:") {
+			continue // Completion would list the values of its arguments.
+		}
 		if err := describeCommands(ctx, page, program, command); err != nil {
 			return err
 		}

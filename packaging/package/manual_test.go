@@ -104,14 +104,17 @@ func TestCompletion(t *testing.T) {
 	const script = `source "$1"; shift
 COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); _vmctl; printf '%s\n' "${COMPREPLY[@]}"`
 	for line, want := range map[string]string{
-		"vmctl vm cr":             "create",
-		"vmctl wit":               "witness",
-		"vmctl vm create --me":    "--memory",
-		"vmctl vm rm web --":      "--force",
-		"vmctl --output json hel": "",
-		"vmctl vm rm -- ":         "",
-		"vmctl vm rm $(reboot) ":  "",
-		"vmctl guar":              "",
+		"vmctl vm cr":                      "create",
+		"vmctl vm set a --protection resu": "resume",
+		"vmctl vm set a --display = v":     "vnc",
+		"vmctl node maintenance of":        "off",
+		"vmctl wit":                        "witness",
+		"vmctl vm create --me":             "--memory",
+		"vmctl vm rm web --":               "--force",
+		"vmctl --output json hel":          "",
+		"vmctl vm rm -- ":                  "",
+		"vmctl vm rm $(reboot) ":           "",
+		"vmctl guar":                       "",
 	} {
 		args := append([]string{"--norc", "-c", script, "-", filepath.Join(b.tree, "usr/share/bash-completion/completions/vmctl")}, strings.Split(line, " ")...)
 		cmd := exec.Command("bash", args...)

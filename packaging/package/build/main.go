@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"path/filepath"
+	"strings"
 
 	packages "vmctl/packaging/package"
 )
@@ -13,9 +15,10 @@ import (
 func main() {
 	version := flag.String("version", "", "version in `git describe` format, such as 1.2.3; default: ask git")
 	out := flag.String("out", "dist", "output `directory` for the packages")
+	witness := flag.String("witness", strings.Join(packages.WitnessArchitectures, " "), "`architectures` of the witness")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
-	err := run(ctx, *version, *out)
+	err := run(ctx, *version, *out, strings.Fields(*witness))
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "build packages:", err)
@@ -23,7 +26,7 @@ func main() {
 	}
 }
 
-func run(ctx context.Context, version, out string) error {
+func run(ctx context.Context, version, out string, witnessArchitectures []string) error {
 	root, err := packages.FindModuleRoot()
 	if err != nil {
 		return err
@@ -33,5 +36,13 @@ func run(ctx context.Context, version, out string) error {
 		return err
 	}
 	fmt.Printf("%s\n%s\n", built.Deb, built.RPM)
+	for _, architecture := range witnessArchitectures {
+		// The directory keeps these packages apart from vmctl-*.rpm, with which they conflict.
+		built, err := packages.BuildWitness(ctx, packages.BuildOptions{ModuleRoot: root, Version: version, OutputDir: filepath.Join(out, "witness"), Log: os.Stderr}, architecture)
+		if err != nil {
+			return err
+		}
+		fmt.Printf("%s\n%s\n%s\n", built.Deb, built.RPM, built.Binary)
+	}
 	return nil
 }

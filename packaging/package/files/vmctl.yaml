@@ -8,8 +8,8 @@
 # Do not change it after the node has joined a cluster. Default: the host name.
 #name: node-a
 
-# Address on which the peer reaches this node. Without it, the node does not listen on
-# the network and cannot have a peer: guests run here, but are not protected.
+# Address on which the peer reaches this node. Without it, `vmctl cluster init` or
+# `vmctl cluster join` chooses one, and until then the node does not listen on the network.
 # With a second network, such as a direct cable, give a list, best first:
 # [10.0.0.1:7440, 192.168.1.10:7440]
 #listen: 192.168.1.10:7440
