@@ -4,6 +4,7 @@ package cloud
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -40,11 +41,8 @@ func TestLogin(t *testing.T) {
 		}
 		return l.A.SerialLogTail(v.UUID)
 	}
-	var out string
-	if err := lab.Eventually(t.Context(), 20*time.Minute, func() (err error) {
-		out, err = anna.ssh(l.A, "web", "hostname; id -un; sudo id -un; ip -o -4 addr show eth0")
-		return err
-	}); err != nil {
+	out, err := anna.ssh(l.A, "web", "hostname; id -un; sudo id -un; ip -o -4 addr show eth0") // it waits for the boot
+	if err != nil {
 		t.Fatalf("%v\n%s", err, console())
 	}
 	t.Logf("logged in after %v: %s", time.Since(began).Round(time.Second), out)
@@ -80,5 +78,29 @@ func TestLogin(t *testing.T) {
 	t.Logf("logged in again after %v", time.Since(cut).Round(time.Second/10))
 	if out != "kept" {
 		t.Errorf("the data stored only in guest memory is %q after the failover", out)
+	}
+	checkClone(t, l.B, anna)
+}
+
+// checkClone clones the running guest, which must then share nothing of its identity with the clone.
+func checkClone(t *testing.T, h *lab.Host, anna sshUser) {
+	const identity = "sync; hostname; cat /etc/machine-id /sys/class/net/eth0/address; cut -d' ' -f2 /etc/ssh/ssh_host_ed25519_key.pub; ip -o -4 addr show eth0 | cut -d' ' -f7"
+	original, err := anna.ssh(h, "web", identity)
+	for _, line := range []string{"vm clone web copy --ip 10.77.0.99/24 --start", "vm kill web", "vm wait copy --for login --timeout 20m"} {
+		if err == nil {
+			_, err = h.RunVmctl(t.Context(), strings.Fields(line)...)
+		}
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	clone, err := anna.ssh(h, "copy", identity)
+	if t.Logf("the clone reports %q", clone); err != nil || len(strings.Fields(clone)) != 5 {
+		t.Fatal("the report is incomplete: ", err)
+	}
+	for part := range strings.FieldsSeq(clone) {
+		if slices.Contains(strings.Fields(original), part) {
+			t.Errorf("the clone and the original both have %s", part)
+		}
 	}
 }

@@ -68,10 +68,10 @@ func (p sshUser) keyPath() string { return filepath.Join(p.home, "key") }
 
 // ssh runs a command in a guest through `vmctl vm ssh` on h, and returns its standard output.
 func (p sshUser) ssh(h *lab.Host, guest string, command ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(p.t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(p.t.Context(), 20*time.Minute)
 	defer cancel()
 	// Pass the key explicitly: ssh takes the home directory from the user database, not from $HOME.
-	line := append([]string{"netns", "exec", h.NetNamespace(), binary, "--socket", h.APISocket(), "vm", "ssh", "-i", p.keyPath(), guest, "--"}, command...)
+	line := append([]string{"netns", "exec", h.NetNamespace(), binary, "--socket", h.APISocket(), "vm", "ssh", "--wait", "15m", "-i", p.keyPath(), guest, "--"}, command...)
 	cmd := exec.CommandContext(ctx, "ip", line...)
 	var stderr strings.Builder // separate, because ssh reports each new host key there
 	cmd.Stderr = &stderr

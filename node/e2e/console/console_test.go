@@ -45,7 +45,8 @@ func TestConsole(t *testing.T) {
 	}{
 		{"standalone host", u.testStandaloneHost}, {"login link", u.testLoginLink}, {"create a guest", u.testCreateGuest},
 		{"serial console", u.testSerialConsole}, {"VNC screen", u.testScreen},
-		{"change the CD", u.testChangeCD}, {"take snapshots", u.testTakeSnapshots}, {"live migration", u.testMigration}, {"what-if simulation", u.testWhatIf},
+		{"change the CD", u.testChangeCD}, {"hosts", u.testHostsPage}, {"edit a guest", u.testEditGuest}, {"backups", u.testBackups},
+		{"take snapshots", u.testTakeSnapshots}, {"live migration", u.testMigration}, {"what-if simulation", u.testWhatIf},
 		{"failover", u.testFailover}, {"restore a snapshot", u.testRestoreSnapshot}, {"graphs", u.testGraphs}, {"power", u.testPowerButtons},
 		{"users and tokens", u.testAccounts}, {"lose the console's host", u.testConsoleHostLost}, {"manual failover", u.testManualFailover},
 	} {

@@ -52,7 +52,7 @@ func (u *user) testCreateGuest() {
 	u.awaitElement("details[open]", "")
 	for name, value := range map[string]string{
 		"name": "till", "memory": "160M", "image": u.files.Disk, "size": "", "cdrom": u.createISO("installer.iso"),
-		"kernel": u.files.Kernel, "initrd": u.files.Initrd, "append": line,
+		"kernel": u.files.Kernel, "initrd": u.files.Initrd, "append": line, "ip": lab.GuestAddr + "/24", "gateway": lab.SwitchAddr,
 	} {
 		u.fill(name, value)
 	}

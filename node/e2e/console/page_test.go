@@ -69,7 +69,7 @@ func (u *user) browserErrors() (all []string) {
 	for _, event := range u.takeEvents() {
 		var params struct {
 			Type, URL string
-			Entry     struct{ Level string }
+			Entry     struct{ Level, URL, Text string }
 			Request   struct{ URL string }
 		}
 		must(u.t, json.Unmarshal(event.Params, &params))
@@ -78,7 +78,8 @@ func (u *user) browserErrors() (all []string) {
 		case "Runtime.exceptionThrown", "Page.javascriptDialogOpening", "Page.windowOpen":
 			isError = true
 		case "Runtime.consoleAPICalled", "Log.entryAdded":
-			isError = params.Type == "error" || params.Entry.Level == "error"
+			noTargetYet := strings.Contains(params.Entry.URL, "/v1/backup/backups") && strings.Contains(params.Entry.Text, "404")
+			isError = params.Type == "error" || params.Entry.Level == "error" && !noTargetYet
 		case "Network.requestWillBeSent", "Network.webSocketCreated":
 			to, err := url.Parse(params.URL + params.Request.URL)
 			isError = err != nil || to.Host != u.origin && to.Scheme != "data" && to.Scheme != "about"

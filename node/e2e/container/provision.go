@@ -26,6 +26,18 @@ const bootTimeout = 2 * time.Minute
 // BootAndInstallVmctl boots the host, installs the given vmctl package, and starts the agent as a
 // systemd service. Tests reach the agent at h.APISocket(), as on a host that is not a container.
 func (h *Host) BootAndInstallVmctl(ctx context.Context, debPath string) error {
+	if err := h.BootBare(ctx); err != nil {
+		return err
+	}
+	if _, err := h.InstallPackage(ctx, debPath); err != nil {
+		return err
+	}
+	_, err := h.RunShellf(ctx, "printf 'listen: %s:7440\\naccel: tcg\\nshutdown-timeout: 15s\\n' >/etc/vmctl/vmctl.yaml; systemctl enable --now vmctl", h.Addr)
+	return err
+}
+
+// BootBare boots the host without vmctl, and waits for systemd.
+func (h *Host) BootBare(ctx context.Context) error {
 	runtime := filepath.Dir(h.APISocket())
 	h.Binds = append(h.Binds, runtime+":/run/vmctl")
 	name := filepath.Join(h.OverlayUpperDir(), "etc/hostname")
@@ -45,20 +57,13 @@ func (h *Host) BootAndInstallVmctl(ctx context.Context, debPath string) error {
 	if err := h.Boot(ctx); err != nil {
 		return err
 	}
-	if err := lab.Eventually(ctx, bootTimeout, func() error {
+	return lab.Eventually(ctx, bootTimeout, func() error {
 		out, err := h.RunCommand(ctx, "systemctl", "is-active", "multi-user.target")
 		if err != nil {
 			err = fmt.Errorf("systemd on %s: %w: %s", h.Name, err, out)
 		}
 		return err
-	}); err != nil {
-		return err
-	}
-	if _, err := h.InstallPackage(ctx, debPath); err != nil {
-		return err
-	}
-	_, err := h.RunShellf(ctx, "printf 'listen: %s:7440\\naccel: tcg\\nshutdown-timeout: 15s\\n' >/etc/vmctl/vmctl.yaml; systemctl enable --now vmctl", h.Addr)
-	return err
+	})
 }
 
 // InstallPackage copies a package from the test machine to the host, and installs or upgrades it with

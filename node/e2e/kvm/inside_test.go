@@ -64,6 +64,8 @@ func selectedSteps() []step {
 	steps := suites[*suite]
 	if *storage {
 		steps = storageSteps
+	} else if *devices {
+		steps = deviceSteps
 	}
 	return slices.DeleteFunc(slices.Clone(steps), func(s step) bool {
 		return s.name != detectKVMStep.name && !regexp.MustCompile(*stepFilter).MatchString(s.name)
@@ -111,7 +113,7 @@ func runInside(t *testing.T) {
 		switch {
 		case passed:
 			fmt.Printf("\n%s%s passed\n", stepResultPrefix, s.name)
-		case *storage: // the step has printed its logs, and the next one gets a new lab
+		case *storage || *devices: // the step has printed its logs, and the next one gets a new lab
 			fmt.Printf("\n%s%s failed\n", stepResultPrefix, s.name)
 		default:
 			p.dumpLogs()

@@ -15,6 +15,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -54,6 +55,7 @@ var (
 	suite      = flag.String("kvm.suite", "bookworm", "the emulated host's release of Debian: bookworm or trixie")
 	stepFilter = flag.String("kvm.steps", "", "run only the steps whose names match this, and the first KVM step, which the other KVM steps need")
 	storage    = flag.Bool("kvm.storage", false, "run the storage and network steps instead of the KVM steps")
+	devices    = flag.Bool("kvm.devices", false, "run the steps with host devices instead of the KVM steps")
 )
 
 func TestKVM(t *testing.T) {
@@ -73,7 +75,7 @@ func TestKVM(t *testing.T) {
 	host, err := buildHost(t.Context(), filepath.Join(root, ".cache", "kvm"))
 	must(t, err)
 	work := t.TempDir()
-	must(t, createWorkDisk(t.Context(), root, work))
+	must(t, createWorkDisk(t.Context(), root, host, work))
 	t.Logf("the emulated host is ready after %v", time.Since(began).Round(time.Second))
 
 	result, err := runHost(t, host, work)
@@ -144,7 +146,7 @@ func bootAndReadSteps(ctx context.Context, host, work, console string) (result h
 		}
 		result.logs = append(result.logs, log)
 		result.passed = append(result.passed, passed)
-		if !passed && !*storage {
+		if !passed && !*storage && !*devices {
 			break
 		}
 	}
@@ -180,7 +182,11 @@ func buildHost(ctx context.Context, cache string) (dir string, err error) {
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX); err != nil {
 		return "", fmt.Errorf("wait for another maker of the emulated host: %w", err)
 	}
-	dir = filepath.Join(cache, *suite+"-"+hex.EncodeToString(hash.Sum(nil)[:8]))
+	name, kernel := *suite, "linux-image-cloud-amd64"
+	if *devices {
+		name, kernel = name+"-generic", "linux-image-amd64"
+	}
+	dir = filepath.Join(cache, name+"-"+hex.EncodeToString(hash.Sum(nil)[:8]))
 	if _, err := os.Stat(dir); err == nil {
 		return dir, nil
 	}
@@ -190,7 +196,7 @@ func buildHost(ctx context.Context, cache string) (dir string, err error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, buildTimeout)
 	defer cancel()
-	if out, err := exec.CommandContext(ctx, "files/build.sh", partial, *suite).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(ctx, "files/build.sh", partial, *suite, kernel).CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build the emulated host from Debian's packages: %w: %s", err, out)
 	}
 	return dir, os.Rename(partial, dir)
@@ -198,7 +204,7 @@ func buildHost(ctx context.Context, cache string) (dir string, err error) {
 
 // createWorkDisk creates the emulated host's second disk, which holds vmctl, the test guests and
 // this test binary.
-func createWorkDisk(ctx context.Context, root, dir string) error {
+func createWorkDisk(ctx context.Context, root, host, dir string) error {
 	files := filepath.Join(dir, "files")
 	if err := os.Mkdir(files, 0o755); err != nil {
 		return err
@@ -215,7 +221,7 @@ func createWorkDisk(ctx context.Context, root, dir string) error {
 	// state, QEMU rewrites the flags of CPU 0 without a lock (cpu_clear_ignne). That can undo the
 	// change of CPU 0's global interrupt flag at a VM exit, and the host's kernel panics.
 	run := "#!/bin/bash\nfor cpu in 0 1 2; do taskset -c $cpu sleep 0.05; done\necho " + stepResultPrefix + bootStep + " passed\n" +
-		"cd /inner && exec taskset -c 1,2 env " + insideHostEnv + "=1 ./test -test.run '^TestKVM$' -test.v -test.timeout " + hostTimeout.String() + fmt.Sprintf(" -kvm.cuts=%d -kvm.suite=%s -kvm.storage=%t -kvm.steps=%q\n", *wantPowerCuts, *suite, *storage, *stepFilter)
+		"cd /inner && exec taskset -c 1,2 env " + insideHostEnv + "=1 ./test -test.run '^TestKVM$' -test.v -test.timeout " + hostTimeout.String() + fmt.Sprintf(" -kvm.cuts=%d -kvm.suite=%s -kvm.storage=%t -kvm.devices=%t -kvm.steps=%q\n", *wantPowerCuts, *suite, *storage, *devices, *stepFilter)
 	if err := os.WriteFile(filepath.Join(files, "run"), []byte(run), 0o755); err != nil {
 		return err
 	}
@@ -228,7 +234,7 @@ func createWorkDisk(ctx context.Context, root, dir string) error {
 			return err
 		}
 	}
-	for name, from := range map[string]string{"test": self, "kernel": guest.Kernel, "initrd": guest.Initrd, "initrd.agent": guest.GuestAgentInitrd, "guest.raw": guest.Disk} {
+	for name, from := range map[string]string{"test": self, "host-kernel": filepath.Join(host, "kernel"), "kernel": guest.Kernel, "initrd": guest.Initrd, "initrd.agent": guest.GuestAgentInitrd, "guest.raw": guest.Disk} {
 		if out, err := exec.CommandContext(ctx, "cp", "--sparse=always", from, filepath.Join(files, name)).CombinedOutput(); err != nil {
 			return fmt.Errorf("copy %s: %w: %s", from, err, out)
 		}
@@ -243,7 +249,7 @@ func createWorkDisk(ctx context.Context, root, dir string) error {
 // is done and the host has exited.
 func boot(ctx context.Context, host, work, console string) (output *bufio.Reader, wait func() error, err error) {
 	// Without tsc=reliable, the kernel reads an emulated timer device for every timestamp.
-	cmdline := "console=ttyS0 quiet panic=-1 mitigations=off tsc=reliable"
+	cmdline := "console=ttyS0 quiet panic=-1 mitigations=off tsc=reliable intel_iommu=on iommu=pt"
 	disk := func(path string) string { return "if=virtio,format=raw,cache=unsafe,snapshot=on,file=" + path }
 	cmd := exec.CommandContext(ctx, filepath.Join(host, "qemu"),
 		"-accel", "tcg,thread=multi", "-cpu", "max", "-smp", "3", "-m", "5G", "-M", "q35", "-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
@@ -251,6 +257,9 @@ func boot(ctx context.Context, host, work, console string) (output *bufio.Reader
 		"-drive", disk(filepath.Join(host, "disk.raw")), "-drive", disk(filepath.Join(work, "work.raw")),
 		"-drive", "if=virtio,driver=raw,cache=unsafe,snapshot=on,file.driver=null-co,file.size=1G,file.read-zeroes=on", // swap
 		"-serial", "file:"+console, "-serial", "stdio")
+	if *devices {
+		cmd.Args = slices.Insert(cmd.Args, 1, "-device", "intel-iommu,intremap=on", "-device", "edu,addr=0x10", "-device", "edu,addr=0x11")
+	}
 	cmd.Env = append(os.Environ(), fmt.Sprintf("SLOW=%d", *slowdown))
 	cmd.Stderr = os.Stderr
 	pipe, err := cmd.StdoutPipe()

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# build.sh DIR SUITE: makes in DIR, from the packages of a Debian release, what an emulated host needs:
+# build.sh DIR SUITE KERNEL-PACKAGE: makes in DIR, from the packages of a Debian release, what an emulated host needs:
 #   qemu      a program that starts the QEMU outside: 7.2 panics the host's kernel
 #   kernel, initrd, disk.raw   the host; it runs /inner/run of its second disk
 set -euo pipefail
@@ -14,7 +14,7 @@ unpack() { # DIR SUITE PACKAGES
 unpack outside trixie qemu-system-x86,seabios &
 outside=$!
 storage=lvm2,thin-provisioning-tools,dmsetup,nfs-kernel-server,nfs-common,netbase
-unpack root "$2" "$storage",linux-image-cloud-amd64,base-files,busybox-static,bash,dash,coreutils,findutils,grep,sed,procps,mount,util-linux,kmod,e2fsprogs,iproute2,nftables,qemu-system-x86,qemu-utils,seabios
+unpack root "$2" "$storage","$3",base-files,busybox-static,bash,dash,coreutils,findutils,grep,sed,procps,mount,util-linux,kmod,e2fsprogs,iproute2,nftables,qemu-system-x86,qemu-utils,seabios
 wait "$outside"
 
 lib='$dir/outside/usr/lib/x86_64-linux-gnu'
