@@ -109,7 +109,7 @@ func (b *Manager) listTargets(ctx context.Context, target string) (list []stored
 }
 
 // filterByGuest returns the backups of one guest, which may have been deleted. name is the guest's
-// UUID, its current name, or its name at the time of the backup.
+// UUID, its current name, or a name that a deleted guest had at one of its backups.
 func (b *Manager) filterByGuest(list []storedBackup, name string) []storedBackup {
 	uuid := name
 	if g, err := b.Commands.Guests.Lookup(name); err == nil {
@@ -119,7 +119,25 @@ func (b *Manager) filterByGuest(list []storedBackup, name string) []storedBackup
 	if len(byUUID) > 0 {
 		return byUUID
 	}
-	return slices.DeleteFunc(slices.Clone(list), func(t storedBackup) bool { return t.Spec.Name != name })
+	deleted := b.deletedGuestsNamed(list, name)
+	return slices.DeleteFunc(slices.Clone(list), func(t storedBackup) bool { return !deleted[t.VM] })
+}
+
+// deletedGuestsNamed returns the UUIDs of the deleted guests that had a name in their newest backup, or else in any
+// backup. A former name never selects a guest that still exists, because a restore would overwrite that guest.
+func (b *Manager) deletedGuestsNamed(oldestFirst []storedBackup, name string) map[string]bool {
+	last, ever := map[string]bool{}, map[string]bool{}
+	for _, t := range oldestFirst {
+		if t.Spec.Name == name && b.Commands.Guests.Get(t.VM) == nil {
+			last[t.VM], ever[t.VM] = true, true
+		} else {
+			delete(last, t.VM)
+		}
+	}
+	if len(last) > 0 {
+		return last
+	}
+	return ever
 }
 
 // Backups lists the backups of a guest, or of all guests if guestName is empty.
@@ -140,8 +158,9 @@ func (b *Manager) Backups(ctx context.Context, guestName string) (out api.Backup
 	}
 	if guestName != "" {
 		g, err := b.Commands.Guests.Lookup(guestName)
+		deleted := b.deletedGuestsNamed(list, guestName)
 		list = slices.DeleteFunc(list, func(t storedBackup) bool {
-			return t.VM != guestName && t.Spec.Name != guestName && (g == nil || t.VM != g.ID)
+			return t.VM != guestName && !deleted[t.VM] && (g == nil || t.VM != g.ID)
 		})
 		if len(list) == 0 && len(unreachable)+len(warnings) == 0 {
 			if err != nil {

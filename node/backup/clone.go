@@ -22,7 +22,7 @@ func (s *SnapshotManager) CloneGuest(ctx context.Context, guestName string, opti
 	if options.Memory {
 		return work, api.Errorf(api.Usage, "clone %s: a clone with a new identity must boot", guestName).WithHint("`vmctl snapshot clone --memory` resumes a copy.")
 	}
-	if _, err := withCloneAddresses(g.Spec(), g.Spec(), options); err != nil {
+	if _, err := s.withCloneAddresses(g.Spec(), g.Spec(), options); err != nil {
 		return work, err
 	}
 	if err := errors.Join(s.CheckNewGuestName(options.Name), s.Commands.CheckNodeAcceptsGuests("create", options.Name)); err != nil {
@@ -41,13 +41,20 @@ func (s *SnapshotManager) CloneGuest(ctx context.Context, guestName string, opti
 	}
 	if source := g.Spec(); source.CloudInit == nil && len(source.NICs) > 0 {
 		work.Warnings = append(work.Warnings, fmt.Sprintf("%s has no cloud-init, so the host name, SSH host keys and any static address inside %s are those of %s", source.Name, options.Name, source.Name))
+	} else if source.CloudInit != nil && strings.Contains(source.CloudInit.UserData, "bootcmd") {
+		work.Warnings = append(work.Warnings, fmt.Sprintf("the bootcmd in the user data replaces vmctl's, so %s keeps the machine ID of %s; reset /etc/machine-id in it", options.Name, source.Name))
+	}
+	if c := g.Spec().CloudInit; c != nil && c.Gateway != "" {
+		if cloned := c.ForCloneAt(options.IP, options.Gateway, options.DNS); cloned.Gateway == "" && len(cloned.StaticAddresses()) > 0 {
+			work.Warnings = append(work.Warnings, fmt.Sprintf("%s has no gateway, because %s is outside its network; set one with `vmctl vm set %[1]s --gateway`", options.Name, c.Gateway))
+		}
 	}
 	return work, err
 }
 
 // withCloneAddresses gives a clone the requested addresses. It inherits the original's DNS servers, and the
 // gateways that it can reach.
-func withCloneAddresses(clone, original vm.Spec, options api.CloneOptions) (vm.Spec, error) {
+func (s *SnapshotManager) withCloneAddresses(clone, original vm.Spec, options api.CloneOptions) (vm.Spec, error) {
 	if len(options.IP)+len(options.DNS) == 0 && options.Gateway == "" {
 		return clone, nil
 	}
@@ -55,9 +62,11 @@ func withCloneAddresses(clone, original vm.Spec, options api.CloneOptions) (vm.S
 	if problems := clone.CloudInit.Check(len(clone.NICs)); len(problems) > 0 {
 		return clone, &vm.SpecError{Name: options.Name, Problems: problems}
 	}
-	for _, address := range clone.CloudInit.StaticAddresses() {
-		if slices.Contains(original.CloudInit.StaticAddresses(), address) && !original.Template && !options.Force {
-			return clone, api.Errorf(api.Conflict, "clone %s: it has the address %s itself", original.Name, address).WithHint("Give another --ip, or use --force.")
+	for _, g := range s.Commands.Guests.List() {
+		for _, address := range clone.CloudInit.StaticAddresses() {
+			if other := g.Spec(); slices.Contains(other.CloudInit.StaticAddresses(), address) && !other.Template && !options.Force {
+				return clone, api.Errorf(api.Conflict, "clone %s: guest %s has the address %s", original.Name, other.Name, address).WithHint("Give another --ip, or use --force.")
+			}
 		}
 	}
 	clone.NICs = slices.Clone(clone.NICs)

@@ -41,7 +41,7 @@ func (s *SnapshotManager) CloneSnapshot(ctx context.Context, vmName, snapshotNam
 	if err != nil {
 		return work, snapshotError("clone "+vmName, err)
 	}
-	if spec, err = withCloneAddresses(spec, snap.Spec, options); err != nil {
+	if spec, err = s.withCloneAddresses(spec, snap.Spec, options); err != nil {
 		return work, err
 	}
 	for i, nic := range spec.NICs {

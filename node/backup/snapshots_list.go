@@ -150,7 +150,7 @@ func (s *SnapshotManager) listForGuest(ctx context.Context, name string) ([]stor
 	}
 	var uuids []string
 	for _, snap := range all {
-		if (snap.Spec.Name == name || snap.VM == name) && !slices.Contains(uuids, snap.VM) {
+		if (snap.Spec.Name == name || snap.VM == name) && s.Commands.Guests.Get(snap.VM) == nil && !slices.Contains(uuids, snap.VM) {
 			uuids = append(uuids, snap.VM)
 		}
 	}
@@ -176,7 +176,7 @@ func (s *SnapshotManager) find(ctx context.Context, vmName, name string) (snap s
 	notFound := api.Errorf(api.NotFound, "%s has no snapshot %q", vmName, name)
 	_, all, _ := s.listLocal(ctx) // the list only improves the error's hint
 	if i := slices.IndexFunc(all, func(k storedSnapshot) bool { return k.Spec.Name == vmName && k.Name == name }); i >= 0 {
-		return snap, notFound.WithHint("A removed guest of that name has such a snapshot: use its UUID, %s, instead of the name.", all[i].VM)
+		return snap, notFound.WithHint("A guest that had that name has such a snapshot: use its UUID, %s, instead of the name.", all[i].VM)
 	}
 	if other, paired := s.Commands.Members.Peer(); paired && s.Peer.ReachablePeerName() == "" {
 		return snap, notFound.WithHint("Node %s may have it, but is unreachable. `vmctl snapshot ls %s` lists the snapshots on this node.", other.Name, vmName)

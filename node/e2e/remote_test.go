@@ -54,6 +54,13 @@ func TestRemote(t *testing.T) {
 		}
 	}
 
+	// A former name must not select the renamed guest.
+	s.expect(0, "snapshot create pos first")
+	s.expect(0, "vm rename pos archive")
+	s.expect(3, "snapshot rm pos first")
+	s.expect(0, "vm create pos --memory 16M --disk 8M")
+	s.expect(3, "backup restore pos --discard-current")
+
 	s.must(os.Remove(filepath.Join(s.A.StateDir(), "console.key")))
 	s.expect(6, "--remote shop vm rm pos", "has changed")
 	s.expect(6, "remote add shop "+s.A.Addr+" --replace", "--fingerprint")
