@@ -2,6 +2,7 @@ package apply
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -85,6 +86,18 @@ func (p *planner) targetOptions(d *Target, current api.BackupTarget) (api.Backup
 	return options, nil
 }
 
+// appliedTo keeps the settings that the document omits. A shorter retention would delete backups.
+func (d *scheduleDocument) appliedTo(plan api.BackupPlan) api.BackupPlan {
+	if d.absent() {
+		return api.BackupPlan{VM: d.VM, Off: true}
+	}
+	typed := toFields(api.BackupPlan{Schedule: d.Schedule, Keep: d.Keep, NoMemory: d.NoMemory, Quiesce: d.Quiesce})
+	typed["no_memory"], typed["quiesce"] = d.NoMemory, d.Quiesce // YAML's "no" is a string until it is typed
+	text, _ := json.Marshal(overlay(typedFields(d.fields, typed).(fields), fields{"vm": d.VM}))
+	_ = json.Unmarshal(text, &plan) // the strict decoder has checked the types
+	return plan
+}
+
 func (p *planner) planSchedules(_ context.Context, desired *Desired) error {
 	for _, d := range desired.schedules {
 		target, hasTarget := p.targets[d.Target]
@@ -94,7 +107,7 @@ func (p *planner) planSchedules(_ context.Context, desired *Desired) error {
 		if i >= 0 {
 			current = target.Plans[i]
 		}
-		wanted := api.BackupPlan{VM: d.VM, Schedule: d.Schedule, Keep: d.Keep, NoMemory: d.NoMemory, Quiesce: d.Quiesce, Off: d.absent()}
+		wanted := d.appliedTo(current)
 		run := func(ctx context.Context) ([]string, error) {
 			_, err := api.BackupClient{Client: p.agent}.Plan(ctx, d.Target, wanted)
 			return nil, err
@@ -107,7 +120,7 @@ func (p *planner) planSchedules(_ context.Context, desired *Desired) error {
 			p.refuse(d.Header, "no backup target is named %q", d.Target)
 		case d.VM != "" && !hasGuest:
 			p.refuse(d.Header, "no guest is named %q", d.VM)
-		case d.Schedule == "":
+		case wanted.Schedule == "":
 			p.refuse(d.Header, "schedule is missing")
 		case wanted == current:
 		case err != nil:

@@ -32,12 +32,6 @@ func typedFields(raw, typed any) any {
 			}
 		}
 		return result
-	case map[any]any: // a key looks like a number
-		named := fields{}
-		for key, value := range raw {
-			named[fmt.Sprint(key)] = value
-		}
-		return typedFields(named, typed)
 	case []any:
 		if known, _ := typed.([]any); len(known) == len(raw) {
 			for i := range raw {

@@ -28,9 +28,12 @@ func (p *planner) planGuests(ctx context.Context, desired *Desired) error {
 		}
 	}
 	p.checkRemovedPools(desired)
+	p.checkUniqueMACs(desired)
 	for _, d := range p.inStartOrder(desired.guests) {
 		switch current, exists := existing[d.Name]; {
 		case d.absent() && !exists:
+		case exists && d.UUID != "" && !strings.EqualFold(d.UUID, current.UUID):
+			p.refuse(d.Header, "the guest of that name has another uuid, %s", current.UUID)
 		case !d.absent() && !p.resolveReferences(d):
 		case !exists:
 			p.planNewGuest(ctx, d)
@@ -45,6 +48,20 @@ func (p *planner) planGuests(ctx context.Context, desired *Desired) error {
 		}
 	}
 	return nil
+}
+
+func (p *planner) checkUniqueMACs(desired *Desired) {
+	users := map[string]string{}
+	for _, d := range desired.guests {
+		for _, nic := range objects(d.fields["nics"]) {
+			if mac := macOf(nic); mac != "" && !d.absent() {
+				if users[mac] != "" && !p.agent.Force {
+					p.refuse(d.Header, "guest %s has the MAC address %s too", users[mac], mac)
+				}
+				users[mac] = d.Name
+			}
+		}
+	}
 }
 
 func (p *planner) checkRemovedPools(desired *Desired) {

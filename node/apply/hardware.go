@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"vmctl/node/api"
 	"vmctl/vm"
@@ -23,7 +24,7 @@ func (p *planner) patchFor(d *guestDocument, current vm.Spec) fields {
 		}
 	}
 	for key, merge := range map[string]func(existing, wanted []fields) []fields{
-		"nics":    func(existing, wanted []fields) []fields { return mergeNICs(current, existing, wanted) },
+		"nics":    func(existing, wanted []fields) []fields { return p.mergeNICs(d.Header, current, existing, wanted) },
 		"cdroms":  mergeCDROMs,
 		"devices": mergeDevices,
 	} {
@@ -43,16 +44,37 @@ func (p *planner) patchFor(d *guestDocument, current vm.Spec) fields {
 	return patch
 }
 
-// mergeNICs matches NICs by MAC address, or else by position.
-func mergeNICs(spec vm.Spec, existing, wanted []fields) []fields {
+func macOf(nic fields) string {
+	mac, _ := nic["mac"].(string)
+	return strings.ToLower(mac)
+}
+
+// matchNICs returns the index of the existing NIC for each wanted one, or -1 for a new NIC. An entry with a MAC
+// address matches only that address. The other entries take the remaining NICs in order.
+func matchNICs(existing, wanted []fields) (indexes []int) {
+	for _, nic := range wanted {
+		indexes = append(indexes, slices.IndexFunc(existing, func(other fields) bool { return macOf(nic) != "" && macOf(other) == macOf(nic) }))
+	}
 	for i, nic := range wanted {
-		if same := slices.IndexFunc(existing, func(other fields) bool { return nic["mac"] != nil && other["mac"] == nic["mac"] }); same >= 0 {
-			i = same
+		for next := 0; macOf(nic) == "" && indexes[i] < 0 && next < len(existing); next++ {
+			if !slices.Contains(indexes, next) {
+				indexes[i] = next
+			}
 		}
-		if i >= len(existing) {
+	}
+	return indexes
+}
+
+func (p *planner) mergeNICs(h Header, spec vm.Spec, existing, wanted []fields) []fields {
+	for n, i := range matchNICs(existing, wanted) {
+		nic := wanted[n]
+		if i < 0 {
 			spec = vm.EditNICs(spec, -1, vm.NIC{Removable: spec.HasHotplug() && (nic["bridge"] != nil || nic["network"] != nil)})
 			existing = append(existing, overlay(toFields(spec.NICs[len(spec.NICs)-1]), nic))
 			continue
+		}
+		if macOf(nic) == "" && len(wanted) < len(existing) && len(diff(existing[i], overlay(existing[i], nic))) > 0 {
+			p.refuse(h, "the file lists fewer NICs than the guest has, so a NIC that changes needs its mac")
 		}
 		backend := []string{"type", "bridge", "network", "tap"}
 		if slices.ContainsFunc(backend, func(key string) bool { return nic[key] != nil }) {
@@ -106,6 +128,8 @@ func (p *planner) diskChanges(ctx context.Context, d *guestDocument, v api.VM, c
 		case wanted.Size == 0 || wanted.Size == size:
 		case wanted.Size < size:
 			p.warn(d.Header, "disk %s keeps its size of %v, because a disk cannot shrink", name, size)
+		case wanted.Name == "" && slices.ContainsFunc(current.Disks, func(disk vm.Disk) bool { return disk.Name == fmt.Sprint("disk", len(d.Disks)) }):
+			p.refuse(d.Header, "the file lists fewer disks than the guest has, so a disk that grows needs its name")
 		default:
 			changes = append(changes, Change{Differences: []Difference{{"disks." + name + ".size", size.String(), wanted.Size.String()}}, run: func(ctx context.Context) ([]string, error) {
 				resized, err := p.agent.ResizeDisk(ctx, v.UUID, name, wanted.Size.String())

@@ -93,6 +93,7 @@ type scheduleDocument struct {
 	Keep     api.BackupRetention `yaml:"keep"`
 	NoMemory bool                `yaml:"no_memory"`
 	Quiesce  bool                `yaml:"quiesce"`
+	fields   fields              // the keys that the document sets
 }
 
 // Desired is the content of a set of files.
@@ -149,30 +150,34 @@ func Load(paths []string, read func(path string) ([]byte, error)) (*Desired, err
 	return d, d.problems.err()
 }
 
-func listFiles(root string) (files []string, err error) {
-	if info, err := os.Stat(root); err != nil || !info.IsDir() {
-		return []string{root}, nil
-	}
-	err = fs.WalkDir(os.DirFS(root), ".", func(path string, entry fs.DirEntry, err error) error {
-		switch {
-		case err != nil || path == ".":
-		case strings.HasPrefix(entry.Name(), "."): // .git, editors' lock files and macOS's ._ files
-			if entry.IsDir() {
-				return fs.SkipDir
-			}
-		case !entry.IsDir() && slices.Contains([]string{".yaml", ".yml", ".json"}, strings.ToLower(filepath.Ext(path))):
-			files = append(files, filepath.Join(root, path))
+// listFiles follows symlinks, because sites often link to a common directory.
+func listFiles(path string, ancestors ...fs.FileInfo) (files []string, _ error) {
+	info, err := os.Stat(path)
+	if err != nil || !info.IsDir() {
+		if err != nil || len(ancestors) == 0 || slices.Contains([]string{".yaml", ".yml", ".json"}, strings.ToLower(filepath.Ext(path))) {
+			return []string{path}, nil // reading it reports the error
 		}
-		return err
-	})
+		return nil, nil
+	}
+	if slices.ContainsFunc(ancestors, func(ancestor fs.FileInfo) bool { return os.SameFile(ancestor, info) }) {
+		return nil, fmt.Errorf("%s links to a directory that contains it", path)
+	}
+	entries, err := os.ReadDir(path)
+	for _, entry := range entries {
+		if err == nil && !strings.HasPrefix(entry.Name(), ".") { // .git, editors' lock files and macOS's ._ files
+			var more []string
+			more, err = listFiles(filepath.Join(path, entry.Name()), append(ancestors, info)...)
+			files = append(files, more...)
+		}
+	}
 	return files, err
 }
 
-var documentSeparator = regexp.MustCompile(`(?m)^---[ \t]*(#.*)?\r?$`)
+var documentSeparator = regexp.MustCompile(`(?m)^---[ \t]*(#.*)?$`)
 
 func (d *Desired) addFile(file string, text []byte) {
 	line := 0
-	for _, document := range documentSeparator.Split(string(parse.NormalizeText(text)), maxDocuments+2) {
+	for _, document := range documentSeparator.Split(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(parse.NormalizeText(text))), maxDocuments+2) {
 		padded := append(bytes.Repeat([]byte("\n"), line), document...) // errors must name the file's line
 		if err := d.addDocument(file, padded); err != nil && !errors.Is(err, parse.ErrEmpty) {
 			d.problems.add(Header{file: file}, "%v", err)
@@ -226,7 +231,7 @@ func (d *Desired) addDocument(file string, text []byte) error {
 			}
 		}
 	case kindSchedule:
-		s := new(scheduleDocument)
+		s := &scheduleDocument{fields: raw}
 		err = parse.DecodeYAML(text, s, hints)
 		h, s.id, d.schedules = &s.Header, s.Target+"/"+cmp.Or(s.VM, "*"), append(d.schedules, s)
 	default:

@@ -2,8 +2,10 @@ package e2e
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"vmctl/node/e2e/lab"
 )
@@ -87,10 +89,25 @@ func TestApply(t *testing.T) {
 	s.write("less.yaml", "name: till\ndisks: []\nnics: []\ndevices: []")
 	s.expect(0, "apply -f less.yaml", "nothing to change", "it keeps disk disk0")
 
+	for mistake, message := range map[string]string{
+		"disks: [{size: 1G}]": "needs its name", "state: absent\nuuid: 11111111-1111-4111-8111-111111111111": "another uuid",
+	} {
+		s.write("less.yaml", "name: till\n"+mistake)
+		s.expect(2, "apply -f less.yaml", message)
+	}
+
 	s.must(s.A.PowerCut(t.Context()))
 	onB := " --socket " + s.B.APISocket()
 	s.awaitGuest(s.B, "till", lab.GuestInState("running"))
 	s.expect(0, "apply -f site"+onB, "nothing to change")
+	texts := map[string]bool{}
+	s.must(lab.Eventually(t.Context(), time.Minute, func() error {
+		texts[regexp.MustCompile(`a has been unreachable for \S+`).FindString(s.expect(0, "status"+onB))] = true
+		if delete(texts, ""); len(texts) < 2 {
+			return fmt.Errorf("the alarm's text is stale: %v", texts)
+		}
+		return nil
+	}))
 	s.must(s.A.PowerOn(t.Context()))
 	s.awaitGuest(s.B, "till", lab.ReplicaSynced)
 
