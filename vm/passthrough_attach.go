@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"vmctl/vm/hostdev"
 	"vmctl/vm/qmp"
@@ -37,8 +38,16 @@ var errNotRunning = errors.New("the guest is not running")
 // each device and passes the descriptor, so QEMU's sandbox needs no access to /dev or the network. One
 // goroutine owns a DeviceAttacher.
 type DeviceAttacher struct {
-	machine *Machine
-	serial  map[int]attachedSerial // by port; a port without an entry may have a previous agent's device
+	machine     *Machine
+	serial      map[int]attachedSerial // by port; a port without an entry may have a previous agent's device
+	usbFailures map[string]usbFailure  // by device node
+}
+
+// usbFailure spaces out the attempts to attach a device, because QEMU leaks a descriptor in each failed one.
+type usbFailure struct {
+	err     error
+	at      time.Time
+	backoff time.Duration
 }
 
 type attachedSerial struct {
@@ -48,7 +57,7 @@ type attachedSerial struct {
 
 // NewDeviceAttacher returns the attacher of a machine. The caller must close it.
 func NewDeviceAttacher(m *Machine) *DeviceAttacher {
-	return &DeviceAttacher{machine: m, serial: map[int]attachedSerial{}}
+	return &DeviceAttacher{machine: m, serial: map[int]attachedSerial{}, usbFailures: map[string]usbFailure{}}
 }
 
 // Close closes the agent's descriptors. The guest keeps its devices.
@@ -60,10 +69,31 @@ func (a *DeviceAttacher) Close() {
 
 // ReleaseSerialServers disconnects from the serial servers without QEMU's help. Most accept only one client,
 // so a frozen guest would lock out its successor on the peer.
-func (a *DeviceAttacher) ReleaseSerialServers() {
-	for _, port := range a.serial {
-		hostdev.Disconnect(port.file)
+func (a *DeviceAttacher) ReleaseSerialServers(ctx context.Context, spec Spec) {
+	for port, d := range spec.DevicesOfType(hostdev.Serial) {
+		if _, known := a.serial[port]; !known {
+			if found, err := a.machine.platform.FindDevice(d); err == nil && found.Location.TCP {
+				a.adoptSerial(ctx, port, found)
+			}
+		}
+		hostdev.Disconnect(a.serial[port].file)
 	}
+}
+
+// adoptSerial takes over the device that a previous agent has attached. Attaching it again would drop output.
+func (a *DeviceAttacher) adoptSerial(ctx context.Context, port int, found hostdev.Device) {
+	if file := found.Adopt(ctx, a.machine.guard.QEMUPID()); file != nil {
+		a.serial[port] = attachedSerial{found.Paths[0], file}
+	}
+}
+
+// hasSerialDevice reports whether a serial port has a backend other than its placeholder.
+func (m *Machine) hasSerialDevice(ctx context.Context, port int) bool {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	var backend string
+	err := m.monitor.Execute(ctx, "qom-get", hotplugArgs{"path": "/chardevs/" + serialChardevID(port), "property": "type"}, &backend)
+	return err == nil && backend != "chardev-file"
 }
 
 // Reconcile attaches the devices of spec that this host has, and detaches all others. It returns an entry
@@ -71,10 +101,11 @@ func (a *DeviceAttacher) ReleaseSerialServers() {
 // and a change is due.
 func (a *DeviceAttacher) Reconcile(ctx context.Context, spec Spec) map[string]error {
 	results := map[string]error{}
-	a.reconcileUSB(ctx, spec.DevicesOfType(hostdev.USB), results)
+	// Serial ports come first, because a placeholder discards output.
 	for port, d := range spec.DevicesOfType(hostdev.Serial) {
 		results[d.Name] = a.reconcileSerial(ctx, port, d)
 	}
+	a.reconcileUSB(ctx, spec.DevicesOfType(hostdev.USB), results)
 	for _, d := range spec.DevicesOfType(hostdev.PCI) {
 		results[d.Name] = a.checkCard(d)
 	}
@@ -111,35 +142,42 @@ func (a *DeviceAttacher) betweenCheckpoints(ctx context.Context, f func(context.
 
 func (a *DeviceAttacher) reconcileSerial(ctx context.Context, port int, d Device) error {
 	found, problem := a.machine.platform.FindDevice(d)
+	if _, known := a.serial[port]; !known && problem == nil && a.machine.hasSerialDevice(ctx, port) {
+		a.adoptSerial(ctx, port, found)
+	}
 	current, known := a.serial[port]
 	if problem == nil && current.path == found.Paths[0] && !hostdev.HasHungUp(current.file) {
 		return nil
 	}
-	// Open a port before QEMU closes it, so that DTR stays up over an agent restart.
-	var file *os.File
-	if problem == nil && !found.Location.TCP {
-		file, problem = found.Open(ctx)
+	if problem != nil && known && current.file == nil {
+		return problem
 	}
-	defer func() { file.Close() }()
 	change := func(ctx context.Context, backend string, data hotplugArgs) error {
 		return a.machine.monitor.Execute(ctx, "chardev-change", hotplugArgs{"id": serialChardevID(port), "backend": hotplugArgs{"type": backend, "data": data}}, nil)
 	}
-	if !known || current.file != nil {
-		if err := a.betweenCheckpoints(ctx, func(ctx context.Context) error { return change(ctx, "file", hotplugArgs{"out": os.DevNull}) }); err != nil {
-			return err
+	// This step also keeps the device closed while the guest is paused.
+	err := a.betweenCheckpoints(ctx, func(ctx context.Context) error {
+		if known && current.file == nil {
+			return nil
 		}
-		current.file.Close()
-		a.serial[port] = attachedSerial{}
+		return change(ctx, "file", hotplugArgs{"out": os.DevNull})
+	})
+	if err != nil {
+		return err
 	}
-	if problem == nil && found.Location.TCP {
-		file, problem = found.Open(ctx)
-	} else if problem == nil {
-		problem = hostdev.Lock(file)
-	}
-	if problem != nil {
+	current.file.Close()
+	if a.serial[port] = (attachedSerial{}); problem != nil {
 		return problem
 	}
-	err := a.betweenCheckpoints(ctx, func(ctx context.Context) error {
+	file, err := found.Open(ctx)
+	defer func() { file.Close() }()
+	if err == nil && !found.Location.TCP {
+		err = hostdev.Lock(file)
+	}
+	if err != nil {
+		return err
+	}
+	err = a.betweenCheckpoints(ctx, func(ctx context.Context) error {
 		delete(a.serial, port) // after a timeout, the port's state is unknown
 		if !found.Location.TCP {
 			return qmp.WithFile(ctx, a.machine.monitor, file, func(path string) error { return change(ctx, "serial", hotplugArgs{"device": path}) })
@@ -204,6 +242,10 @@ func (a *DeviceAttacher) reconcileUSB(ctx context.Context, devices []Device, res
 }
 
 func (a *DeviceAttacher) attachUSB(ctx context.Context, port int, found hostdev.Device) error {
+	last := a.usbFailures[found.Paths[0]]
+	if time.Since(last.at) < last.backoff {
+		return last.err
+	}
 	file, err := found.Open(ctx)
 	if err != nil {
 		return err
@@ -213,9 +255,14 @@ func (a *DeviceAttacher) attachUSB(ctx context.Context, port int, found hostdev.
 		return err
 	}
 	return a.betweenCheckpoints(ctx, func(ctx context.Context) error {
-		return qmp.WithFile(ctx, a.machine.monitor, file, func(path string) error {
+		err := qmp.WithFile(ctx, a.machine.monitor, file, func(path string) error {
 			return a.machine.replaceUSB(ctx, port, usbEmpty, usbContent(found.Paths[0]), hotplugArgs{"driver": "usb-host", "hostdevice": path})
 		})
+		if delete(a.usbFailures, found.Paths[0]); err != nil {
+			hostdev.Unlock(file)
+			a.usbFailures[found.Paths[0]] = usbFailure{err, time.Now(), max(time.Second, 2*last.backoff)}
+		}
+		return err
 	})
 }
 

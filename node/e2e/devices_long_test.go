@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -14,7 +15,7 @@ import (
 )
 
 // startSerialServer serves one client at a time, as most serial servers do.
-func (s site) startSerialServer() (addr string) {
+func (s site) startSerialServer(connections *atomic.Int32) (addr string) {
 	var listener net.Listener
 	s.must(lab.RunInNetNamespace(s.SwitchNetNamespace(), func() (err error) {
 		listener, err = net.Listen("tcp", lab.SwitchAddr+":4001")
@@ -23,6 +24,7 @@ func (s site) startSerialServer() (addr string) {
 	s.Cleanup(func() { listener.Close() })
 	go func() { // ends with the lab
 		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+			connections.Add(1)
 			lab.AnswerLines(conn, "server")
 			conn.Close()
 		}
@@ -34,7 +36,8 @@ func (s site) startSerialServer() (addr string) {
 // clone, a restore, a migration and a partition.
 func TestSerialDevices(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
-	unplugA, unplugB, server := s.plug("scale-a"), s.plug("scale-b"), s.startSerialServer()
+	var connections atomic.Int32
+	unplugA, unplugB, server := s.plug("scale-a"), s.plug("scale-b"), s.startSerialServer(&connections)
 	s.expect(3, "device add scale --on a=serial:DESK/scale-a --on b=serial:/dev/ttyUSB9", "node b", "not plugged in")
 	s.expect(3, "device add scale --on a=serial:/dev/zero", "not a serial port")
 	s.expect(2, "device add scale --on a=serial:DESK/scale-a --on b=usb:04b8:0202", "on another")
@@ -96,10 +99,16 @@ func TestSerialDevices(t *testing.T) {
 	}
 
 	s.expect(0, "snapshot restore pos before --discard-current")
+	expectDevicesOn(s.A)
+	before := connections.Load()
 	s.must(s.A.KillAgent())
 	s.must(s.A.StartAgent(ctx))
 	expectDevicesOn(s.A)
 	s.awaitGuest(s.A, "pos", lab.ReplicaSynced)
+	s.awaitGuest(s.A, "pos", peerLacks(false))
+	if expectDevicesOn(s.A); connections.Load() != before {
+		t.Error("the agent's restart interrupted the connection to the serial server")
+	}
 	s.expect(0, "migrate pos")
 	expectDevicesOn(s.B)
 

@@ -33,7 +33,9 @@ func (g *Guest) attachDevices(ctx context.Context, m *state.Machine) {
 	var previous map[string]error
 	for completeAt := time.Now(); ctx.Err() == nil; task.Sleep(ctx, devicePollInterval) {
 		if !g.hasLease() {
-			attacher.ReleaseSerialServers()
+			if previous != nil || time.Since(completeAt) > deviceAlarmDelay { // a restarted agent has yet to renew the lease
+				attacher.ReleaseSerialServers(ctx, g.Spec())
+			}
 			continue
 		}
 		results := attacher.Reconcile(ctx, g.Spec())

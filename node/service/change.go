@@ -18,8 +18,14 @@ import (
 // Change applies a partial spec, in YAML or JSON, to a guest. skipAdmission turns failed checks of
 // failover capacity and MAC addresses into warnings.
 func (c *GuestCommands) Change(ctx context.Context, guestName string, specPatch []byte, skipAdmission bool) (api.VM, error) {
+	unlock := func() {}
+	defer func() { unlock() }()
 	return c.Reconfigure(ctx, guestName, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
 		spec, err := patchedSpec(g, specPatch)
+		if !slices.Equal(spec.Devices, g.Spec().Devices) {
+			c.devicesMu.Lock()
+			unlock = c.devicesMu.Unlock
+		}
 		if err == nil {
 			spec, err = c.resolveDevices(spec, g.Spec())
 		}

@@ -63,8 +63,9 @@ type GuestCommands struct {
 	// PeerClient returns a client for the named node's agent.
 	PeerClient func(node string) *api.Client
 
-	admitMu sync.Mutex // serializes the admission of new guests
-	startMu sync.Mutex // held from a guest's memory check until its desired state is "running"
+	admitMu   sync.Mutex // serializes the admission of new guests
+	devicesMu sync.Mutex // held from the check that a host device is free until the change is stored
+	startMu   sync.Mutex // held from a guest's memory check until its desired state is "running"
 }
 
 // LockAdmission blocks the admission and registration of guests until release is called. Guests

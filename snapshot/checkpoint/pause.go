@@ -79,6 +79,11 @@ func (p *Protector) pauseAndCapture(ctx context.Context, captured *capturedState
 			}
 			err = errors.Join(err, endErr)
 		}()
+		if m, has := p.hostUSB(); has && transfer != nil { // a switchover reads memory after the device state is saved
+			if err := m.DetachHostUSB(ctx); err != nil {
+				return err
+			}
+		}
 		if err := p.pauseGuest(ctx, captured, timeout); err != nil {
 			return err
 		}

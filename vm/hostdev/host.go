@@ -103,11 +103,21 @@ func Lock(file *os.File) error {
 	return nil
 }
 
+// Unlock ends the reservation, even if QEMU still has a descriptor.
+func Unlock(file *os.File) {
+	_ = control(file, func(fd int) error { return unix.Flock(fd, unix.LOCK_UN) })
+}
+
+// maxRetransmits is reached after about 13 s on a LAN.
+const maxRetransmits = 6
+
 // HasHungUp reports whether an open serial port was unplugged, or a serial server has disconnected.
 func HasHungUp(file *os.File) (hungUp bool) {
 	_ = control(file, func(fd int) error {
 		ready, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, 0)
-		hungUp = ready > 0
+		// Keepalive probes pause while data is unacknowledged. TCP_USER_TIMEOUT would also drop a printer that is out of paper.
+		tcp, notTCP := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+		hungUp = ready > 0 || notTCP == nil && tcp.Retransmits >= maxRetransmits
 		return err
 	})
 	return hungUp
@@ -139,7 +149,7 @@ func resolve(path string) string {
 	return resolved
 }
 
-// hostUse describes how the host uses a NIC or disk below a sysfs directory, or returns "". Taking such a
+// hostUse describes how the host uses a NIC, disk or tty below a sysfs directory, or returns "". Taking such a
 // device away could cut the host off or corrupt a file system.
 func (h Host) hostUse(dir string) (use string) {
 	_ = filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
@@ -151,6 +161,10 @@ func (h Host) hostUse(dir string) (use string) {
 		case "net":
 			if flags, _ := strconv.ParseUint(attribute(device, "flags"), 0, 32); flags&unix.IFF_UP != 0 || linkName(device, "master") != "" {
 				use = "the host uses its NIC " + name
+			}
+		case "tty":
+			if slices.Contains(strings.Fields(attribute(h.Root+"/sys/class/tty/console", "active")), name) {
+				use = "the host uses its port " + name + " as a console"
 			}
 		case "block":
 			// The node of a multipath NVMe namespace, such as nvme0c0n1, is named without the controller.

@@ -69,13 +69,26 @@ func iommuProblem(dir string, passed []string) string {
 	return ""
 }
 
+func (h Host) loadVFIO(ctx context.Context) error {
+	isLoaded := func() bool { return resolve(h.Root+"/sys/bus/pci/drivers/"+vfioDriver) != "" }
+	if isLoaded() {
+		return nil
+	}
+	out, err := exec.CommandContext(ctx, "modprobe", "--all", vfioDriver, "vfio_iommu_type1").CombinedOutput()
+	if err != nil { // the packaged service lacks CAP_SYS_MODULE
+		_ = exec.CommandContext(ctx, "systemctl", "start", "modprobe@vfio_pci", "modprobe@vfio_iommu_type1").Run()
+	}
+	if err != nil && !isLoaded() {
+		return fmt.Errorf("load the kernel module %s: %w: %s; load it, and list it in /etc/modules-load.d", vfioDriver, err, strings.TrimSpace(string(out)))
+	}
+	return nil
+}
+
 // BindVFIO takes a card's functions from the host's drivers. They stay with vfio-pci until the host reboots,
 // because many GPU drivers do not survive a second bind.
 func (h Host) BindVFIO(ctx context.Context, d Device) error {
-	if resolve(h.Root+"/sys/bus/pci/drivers/"+vfioDriver) == "" {
-		if out, err := exec.CommandContext(ctx, "modprobe", "--all", vfioDriver, "vfio_iommu_type1").CombinedOutput(); err != nil {
-			return fmt.Errorf("load the kernel module %s: %w: %s", vfioDriver, err, strings.TrimSpace(string(out)))
-		}
+	if err := h.loadVFIO(ctx); err != nil {
+		return err
 	}
 	for _, dir := range d.Paths {
 		address, driver := filepath.Base(dir), linkName(dir, "driver")
