@@ -137,7 +137,16 @@ func newWebConsole(n *Node) *web.Server {
 	record := n.trail.RecordWebConsoleEvent
 	host, _, _ := net.SplitHostPort(n.config.Advertise.Last()) // the first may be a direct cable, which no browser reaches
 	return &web.Server{
-		Authenticator: web.NewAuthenticator(n.db, n.exchange.TriggerSync, record), Options: records.Settings[api.ConsoleOptions]{DB: n.db, Kind: "console"},
+		Authenticator: web.NewAuthenticator(n.db, n.shareAccounts, record), Options: records.Settings[api.ConsoleOptions]{DB: n.db, Kind: "console"},
 		Socket: n.APISocketPath(), CertificateDir: n.config.StateDir, Host: host, RecordEvent: record, Audit: n.trail, OnStatusChange: n.exchange.TriggerSync, Alarm: func(on bool, text string) { n.alarms.RaiseOrClear("console", "", on, text) }, Log: n.log,
+	}
+}
+
+// shareAccounts waits briefly for the peer to learn of a change, because a new token may be used there at once.
+func (n *Node) shareAccounts() {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	if !n.commands.Core.IsPeerReachable() || n.exchange.SyncWith(ctx, n.commands.Members.PeerName()) != nil {
+		n.exchange.TriggerSync()
 	}
 }

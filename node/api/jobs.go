@@ -32,6 +32,7 @@ type Job struct {
 type JobList struct {
 	mu      sync.Mutex
 	running []*runningJob
+	stopped bool
 }
 
 type runningJob struct {
@@ -53,6 +54,9 @@ func (l *JobList) Track(ctx context.Context, operation, guestName string) (_ con
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.running = append(l.running, job)
+	if l.stopped {
+		job.cancel()
+	}
 	return ctx, func() {
 		job.cancel()
 		l.mu.Lock()
@@ -70,7 +74,10 @@ func ReportJobProgress(ctx context.Context, update any) {
 
 // CancelAll cancels the jobs of an agent that stops.
 func (l *JobList) CancelAll() {
-	for _, job := range l.snapshot() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.stopped = true
+	for _, job := range l.running {
 		job.cancel()
 	}
 }

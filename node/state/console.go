@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"time"
 
 	"vmctl/vm"
 )
@@ -109,6 +110,23 @@ func (c *serialClient) Read(p []byte) (int, error) {
 		c.readable.Wait()
 	}
 	return c.backlog.Read(p)
+}
+
+// Write blocks while the guest does not read. It wakes regularly, because Close leaves the shared connection open.
+func (c *serialClient) Write(p []byte) (written int, err error) {
+	for {
+		c.console.mu.Lock()
+		err = c.err
+		c.console.mu.Unlock()
+		if err != nil {
+			return written, err
+		}
+		_ = c.SetWriteDeadline(time.Now().Add(time.Second))
+		n, err := c.Conn.Write(p[written:])
+		if written += n; !errors.Is(err, os.ErrDeadlineExceeded) {
+			return written, err
+		}
+	}
 }
 
 func (c *serialClient) Close() error {

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"regexp"
 	"strings"
 	"sync"
 	"time"
@@ -32,6 +33,14 @@ var hostCommands = map[string]string{
 
 var hostFiles = map[string]string{"os-release": "/etc/os-release", "meminfo": "/proc/meminfo", "loadavg": "/proc/loadavg", "uptime": "/proc/uptime"}
 
+// auditedCall matches a line of the agent's log from an API call to the end of the line.
+var auditedCall = regexp.MustCompile(`((?:POST|PUT|PATCH|DELETE) /v1/[^\s:]*).*`)
+
+// withoutRequestFields removes the values that the audit log quotes, because they include free text.
+func withoutRequestFields(log []byte) []byte {
+	return auditedCall.ReplaceAll(log, []byte("$1 (omitted)"))
+}
+
 // Report holds the content of files by relative path.
 type Report map[string]string
 
@@ -53,7 +62,7 @@ func OfHost(ctx context.Context) Report {
 			out, err := cmd.CombinedOutput()
 			mu.Lock()
 			defer mu.Unlock()
-			report.add("host/"+name+".txt", out, err)
+			report.add("host/"+name+".txt", withoutRequestFields(out), err)
 		})
 	}
 	running.Wait()

@@ -15,3 +15,10 @@ func TestReportHasNoSecrets(t *testing.T) {
 		t.Error(all)
 	}
 }
+
+func TestJournalHasNoRequestFields(t *testing.T) {
+	got := withoutRequestFields([]byte("root: POST /v1/vms: description=\"PIN 4711\" event=requested\ntill started\n"))
+	if string(got) != "root: POST /v1/vms (omitted)\ntill started\n" {
+		t.Errorf("got %q", got)
+	}
+}

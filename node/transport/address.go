@@ -64,7 +64,7 @@ func checkHost(host string) error {
 }
 
 // DialableAddr replaces the wildcard host of a listen address with this host's address on the default route, or else
-// with its first global address.
+// with the first global address of an interface that has a carrier.
 func DialableAddr(listen string) string {
 	if !HasWildcardHost(listen) {
 		return listen
@@ -74,10 +74,13 @@ func DialableAddr(listen string) string {
 		defer conn.Close()
 		return net.JoinHostPort(conn.LocalAddr().(*net.UDPAddr).IP.String(), port)
 	}
-	addrs, _ := net.InterfaceAddrs()
-	for _, addr := range addrs {
-		if network, ok := addr.(*net.IPNet); ok && network.IP.IsGlobalUnicast() {
-			return net.JoinHostPort(network.IP.String(), port)
+	interfaces, _ := net.Interfaces()
+	for _, link := range interfaces {
+		addrs, _ := link.Addrs()
+		for _, addr := range addrs {
+			if network, ok := addr.(*net.IPNet); ok && network.IP.IsGlobalUnicast() && link.Flags&net.FlagRunning != 0 {
+				return net.JoinHostPort(network.IP.String(), port)
+			}
 		}
 	}
 	return listen

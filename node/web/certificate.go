@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/transport"
 	"vmctl/vm/parse"
 )
 
@@ -95,7 +96,8 @@ func (s *Server) writeSelfSigned(certFile, keyFile string) error {
 // is valid for.
 func (s *Server) linkHost(leaf *x509.Certificate) string {
 	hostname, _ := os.Hostname()
-	names := []string{s.Host}
+	routed, _, _ := net.SplitHostPort(transport.DialableAddr(":0"))
+	names := []string{s.Host, routed}
 	for _, address := range leaf.IPAddresses {
 		if address.IsGlobalUnicast() {
 			names = append(names, address.String())

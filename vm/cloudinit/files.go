@@ -40,7 +40,7 @@ func (c *CloudInit) files(g GuestIdentity) []seedFile {
 // DHCP client ID of systemd-networkd derives from it, so the clone would get the original's lease. The script also
 // deletes the SSH host keys, which a revision before the first boot would preserve.
 func newIdentityScript(uuid string) string {
-	return "id=" + strings.ReplaceAll(uuid, "-", "") + `; if [ -f /etc/machine-id ] && [ "$(cat /etc/machine-id)" != $id ]; then ` +
+	return "id=" + strings.ReplaceAll(uuid, "-", "") + `; if [ -f /etc/machine-id ] && mkdir /var/lib/cloud/vmctl-$id 2>/dev/null; then ` +
 		`rm -f /etc/ssh/ssh_host_*; echo $id > /etc/machine-id; [ ! -f /var/lib/dbus/machine-id ] || echo $id > /var/lib/dbus/machine-id; ` +
 		`systemctl --no-block try-restart systemd-journald systemd-networkd || true; fi`
 }

@@ -22,6 +22,7 @@ func (l *ImageDownloadCache) Upload(ctx context.Context, name string, size int64
 	if name == "" || len(name) > maxUploadNameBytes || name[0] == '.' || strings.ContainsAny(name, `/\`) || !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl) {
 		return e, fmt.Errorf("%w: upload %.80q: use a file name of at most %d bytes that does not begin with a dot", ErrInvalidRequest, name, maxUploadNameBytes)
 	}
+	name = strings.ReplaceAll(name, ",", "_") // a comma would separate the options of --disk
 	source := &url.URL{Scheme: "upload", Opaque: url.PathEscape(name)}
 	dir := l.imageDir(source)
 	release, err := l.lockImage(ctx, dir)

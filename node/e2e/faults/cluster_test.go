@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -42,7 +43,7 @@ func expectOutputWithin(want string, timeout time.Duration, args ...string) func
 func TestSetupMistakes(t *testing.T) {
 	token := func(s *site, h *lab.Host, args ...string) string {
 		out, _ := s.vmctl(h, args...)
-		return strings.TrimSpace(out)
+		return regexp.MustCompile(`vmctl-\S+`).FindString(out) // standard error has the command to paste
 	}
 	regressFirstRelease(t, func(s *site) { s.must(s.FormCluster(s.t.Context())) }, []fault{
 		{"a join token for a witness", "a witness token is needed", func(s *site) string {
