@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -154,7 +155,7 @@ func isReplicated(g *guest.Guest) bool {
 func (n *Node) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 	n.drain.begin(g)
 	defer n.drain.end(g)
-	if err := n.commands.CheckKeepsUplinks(g); err != nil && !n.isShuttingDown() {
+	if err := cmp.Or(n.commands.CheckKeepsUplinks(g), n.commands.CheckPeerCanRun(g)); err != nil && !n.isShuttingDown() {
 		return err
 	}
 	switch {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/snapshot/checkpoint"
+	"vmctl/vm"
 )
 
 // Limits of a planned shutdown.
@@ -110,6 +112,10 @@ func (n *Node) drainGuests(ctx context.Context, pending []*guest.Guest, refusal 
 	for _, g := range pending {
 		wg.Go(func() {
 			switchoverErr := refusal
+			// A guest that needs a device of this host stays, so that it runs again when the host returns.
+			if slices.ContainsFunc(g.Spec().Devices, func(d vm.Device) bool { return d.Required }) {
+				switchoverErr = cmp.Or(refusal, n.commands.CheckPeerCanRun(g))
+			}
 			// A guest without a complete replica needs a live migration. A paused guest with
 			// protection level restart also tries one, because the alternative is to unpause it,
 			// shut it down and boot it on the peer.

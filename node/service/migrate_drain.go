@@ -3,6 +3,7 @@ package service
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 
 	"vmctl/migrate"
@@ -63,4 +64,13 @@ func RebootsOnSwitchover(g *guest.Guest) bool {
 func IsPausedByUser(g *guest.Guest) bool {
 	paused := g.State().Record().Paused
 	return paused != nil && *paused
+}
+
+// CheckPeerCanRun fails if the peer lacks something that a running guest needs, so that a switchover would take
+// the guest down.
+func (c *GuestCommands) CheckPeerCanRun(g *guest.Guest) error {
+	if peerInfo, _ := c.RecordSyncer.PeerInfo(); peerInfo.Lacks[g.ID] != "" && g.IsRunning() {
+		return fmt.Errorf("the peer is missing prerequisites: %s", peerInfo.Lacks[g.ID])
+	}
+	return nil
 }
