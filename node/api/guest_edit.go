@@ -18,6 +18,8 @@ type SpecPreview struct {
 	Spec    vm.Spec  `json:"spec"`    // with all defaults
 	// NeedsRestart says why the change is possible only while the guest is stopped.
 	NeedsRestart string `json:"needs_restart,omitempty"`
+	// CannotRestart says why the guest would not start again with such a change.
+	CannotRestart string `json:"cannot_restart,omitempty"`
 }
 
 // GuestEditor renames guests and previews changes.

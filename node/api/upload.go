@@ -20,7 +20,20 @@ type ImageUploader interface {
 }
 
 func (b *Backend) uploadImage(r request) (Image, error) {
-	return b.Uploader.UploadImage(r.Context(), r.query("name"), r.ContentLength, r.Body)
+	return b.Uploader.UploadImage(r.Context(), r.query("name"), r.ContentLength, &uploadReader{request: r.Request})
+}
+
+// uploadReader reports how much of a request's body has arrived as the progress of its job.
+type uploadReader struct {
+	request *http.Request
+	read    int64
+}
+
+func (u *uploadReader) Read(p []byte) (int, error) {
+	n, err := u.request.Body.Read(p)
+	u.read += int64(n)
+	ReportJobProgress(u.request.Context(), map[string]int64{"done_bytes": u.read, "total_bytes": u.request.ContentLength})
+	return n, err
 }
 
 // UploadImage stores size bytes as an image on the node.

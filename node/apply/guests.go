@@ -18,8 +18,9 @@ func (d *Desired) removesGuest(name string) bool {
 }
 
 func (p *planner) planGuests(ctx context.Context, desired *Desired) error {
-	existing := map[string]api.VM{}
+	existing, ambiguous := map[string]api.VM{}, map[string]bool{}
 	for _, v := range p.status.VMs {
+		_, ambiguous[v.Name] = existing[v.Name]
 		existing[v.Name], p.guests[v.Name] = v, v
 	}
 	for _, d := range desired.guests {
@@ -32,6 +33,8 @@ func (p *planner) planGuests(ctx context.Context, desired *Desired) error {
 	for _, d := range p.inStartOrder(desired.guests) {
 		switch current, exists := existing[d.Name]; {
 		case d.absent() && !exists:
+		case ambiguous[d.Name]:
+			p.refuse(d.Header, "two guests have that name; rename one by its UUID")
 		case exists && d.UUID != "" && !strings.EqualFold(d.UUID, current.UUID):
 			p.refuse(d.Header, "the guest of that name has another uuid, %s", current.UUID)
 		case !d.absent() && !p.resolveReferences(d):
@@ -231,6 +234,9 @@ func (p *planner) planExistingGuest(ctx context.Context, d *guestDocument, v api
 	if whole.Spec.Template && !stops && (v.Run || d.State == stateRunning) {
 		p.refuse(d.Header, "a template cannot run; set `state: stopped`")
 	}
+	if whole.CannotRestart != "" && p.Restart && !stops && !p.agent.Force {
+		p.refuse(d.Header, "it would not start again: %s", whole.CannotRestart)
+	}
 	var changes []Change
 	if whole.NeedsRestart != "" && !stops && !p.Restart {
 		livePatch, live := p.livePart(ctx, v.UUID, patch, current)
@@ -239,7 +245,7 @@ func (p *planner) planExistingGuest(ctx context.Context, d *guestDocument, v api
 	}
 	changes = append(changes, Change{Differences: diff(current, whole.Spec), Reason: whole.NeedsRestart, run: p.change(v.UUID, patch)})
 	restart, whileStopped := Change{Action: NeedsRestart}, []step{p.act(v.UUID, api.Stop)}
-	for _, c := range append(changes, p.diskChanges(ctx, d, v, unchanged.Spec)...) {
+	for _, c := range append(changes, p.diskChanges(ctx, d, v, *unchanged.Current)...) {
 		switch {
 		case len(c.Differences) == 0:
 		case c.Reason == "" || stops:

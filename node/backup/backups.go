@@ -10,6 +10,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/guest"
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/snapshot"
@@ -140,6 +141,14 @@ func (b *Manager) deletedGuestsNamed(oldestFirst []storedBackup, name string) ma
 	return ever
 }
 
+// currentName returns the name of a guest, or storedName if the guest is nil because it was deleted.
+func currentName(g *guest.Guest, storedName string) string {
+	if g == nil {
+		return storedName
+	}
+	return g.Name()
+}
+
 // Backups lists the backups of a guest, or of all guests if guestName is empty.
 func (b *Manager) Backups(ctx context.Context, guestName string) (out api.BackupList, err error) {
 	list, unreachable, err := b.listTargets(ctx, "")
@@ -168,12 +177,18 @@ func (b *Manager) Backups(ctx context.Context, guestName string) (out api.Backup
 			}
 		}
 	}
+	names := map[string]string{} // by UUID
+	for _, t := range list {
+		names[t.VM] = currentName(b.Commands.Guests.Get(t.VM), t.Spec.Name)
+	}
 	slices.SortStableFunc(list, func(x, y storedBackup) int {
-		return cmp.Or(cmp.Compare(x.Spec.Name, y.Spec.Name), cmp.Compare(x.VM, y.VM))
+		return cmp.Or(cmp.Compare(names[x.VM], names[y.VM]), cmp.Compare(x.VM, y.VM))
 	})
 	out = api.BackupList{Backups: []api.Backup{}, Away: map[string]string{}, Warnings: warnings}
 	for _, t := range list {
-		out.Backups = append(out.Backups, t.view())
+		view := t.view()
+		view.VM = names[t.VM]
+		out.Backups = append(out.Backups, view)
 	}
 	for target, err := range unreachable {
 		out.Away[target] = oneLine(err)

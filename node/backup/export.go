@@ -34,7 +34,7 @@ const exportSnapshotTTL = 24 * time.Hour
 func (e *ImportExporter) ExportGuest(ctx context.Context, guestName string, o api.ExportOptions, progress func(api.ImportExportProgress)) (work api.ImportExportProgress, err error) {
 	if g, err := e.Commands.Guests.Lookup(guestName); err == nil && g.State().Owner() != "" && !g.IsOwner() {
 		return work, api.Errorf(api.Conflict, "export %s: its disks are on node %s", g.Name(), g.OwnerName()).
-			WithHint("Run the command on %s. The file is written there.", g.OwnerName())
+			WithHint("Run the command on %s, or with --node %[1]s. The file is written there.", g.OwnerName())
 	}
 	g, err := e.Commands.OwnedGuest(guestName)
 	if err != nil {

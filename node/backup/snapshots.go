@@ -47,8 +47,12 @@ func (s *SnapshotManager) Snapshots(ctx context.Context, guestName string) ([]ap
 	if err != nil {
 		return nil, err
 	}
+	names := map[string]string{} // by UUID, so that the snapshots of a renamed guest stay together
+	for _, snap := range list {
+		names[snap.VM] = currentName(s.Commands.Guests.Get(snap.VM), snap.Spec.Name)
+	}
 	slices.SortStableFunc(list, func(a, b storedSnapshot) int {
-		return cmp.Or(cmp.Compare(a.Spec.Name, b.Spec.Name), cmp.Compare(a.VM, b.VM))
+		return cmp.Or(cmp.Compare(names[a.VM], names[b.VM]), cmp.Compare(a.VM, b.VM))
 	})
 	views := []api.Snapshot{}
 	for _, snap := range list {

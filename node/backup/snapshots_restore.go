@@ -40,7 +40,7 @@ func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotN
 	if err := s.Commands.CheckHostNetwork("restore "+g.Name(), snap.Spec, options.Force); err != nil {
 		return work, err
 	}
-	resumes := snap.Memory && !options.NoMemory
+	resumes := snap.Memory && !options.NoMemory && !g.Spec().Template
 	if resumes && !slices.Equal(restoredSpec(g.Spec(), snap.Spec).DeviceHardware(), snap.Spec.DeviceHardware()) {
 		return work, api.Errorf(api.Conflict, "restore %s: it has devices that the memory of snapshot %s does not know", g.Name(), snap.Name).WithHint("Restore with --no-memory, which boots the guest.")
 	}

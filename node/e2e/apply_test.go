@@ -86,6 +86,9 @@ func TestApply(t *testing.T) {
 	s.expect(0, "apply -f site --restart --timeout 1s", "restart guest till")
 	s.awaitGuest(s.A, "till", lab.ReplicaSynced)
 
+	s.write("less.yaml", "name: till\nmemory: 900G")
+	s.expect(2, "apply -f less.yaml --restart", "nothing was changed")
+
 	s.write("less.yaml", "name: till\ndisks: []\nnics: []\ndevices: []")
 	s.expect(0, "apply -f less.yaml", "nothing to change", "it keeps disk disk0")
 

@@ -75,6 +75,8 @@ func TestSerialDevices(t *testing.T) {
 	s.awaitGuest(s.A, "till", peerLacks(true))
 	s.expect(0, "status", "NOT PROTECTED", "required device scale")
 	s.expect(4, "migrate till", "required device scale")
+	s.expect(4, "node maintenance on", "required device scale")
+	s.expect(0, "node maintenance off")
 	s.plug("scale-a")
 	s.plug("scale-b")
 	s.awaitGuest(s.A, "till", peerLacks(false))
@@ -118,4 +120,12 @@ func TestSerialDevices(t *testing.T) {
 	s.must(s.Partition(ctx, s.B, s.A))
 	s.awaitGuest(s.A, "pos", lab.GuestInState("running"))
 	expectDevicesOn(s.A)
+
+	// A template gets only the disks of a snapshot with memory.
+	s.expect(0, "vm kill pos")
+	s.expect(0, "vm set pos --template")
+	s.expect(0, "snapshot restore pos before --discard-current")
+	s.expect(0, "vm set pos --template=false")
+	s.expect(0, "vm start pos")
+	s.expect(0, "vm ls", "!template")
 }

@@ -58,6 +58,7 @@ func TestRemote(t *testing.T) {
 	s.expect(0, "snapshot create pos first")
 	s.expect(0, "vm rename pos archive")
 	s.expect(3, "snapshot rm pos first")
+	s.expect(0, "backup ls", "archive")
 	s.expect(0, "vm create pos --memory 16M --disk 8M")
 	s.expect(3, "backup restore pos --discard-current")
 

@@ -68,7 +68,8 @@ func (g SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 	}
 	err := g.UpdateRecord(func(r *records.Guest) {
 		spec := restore.Spec
-		spec.Name, spec.OriginalName = r.Spec.Name, r.Spec.OriginalName // the guest may have been renamed while the restore was pending
+		// These may have changed while the restore was pending.
+		spec.Name, spec.OriginalName, spec.Description, spec.Labels, spec.Template = r.Spec.Name, r.Spec.OriginalName, r.Spec.Description, r.Spec.Labels, r.Spec.Template
 		r.Spec, r.Paused, r.Snapshots = spec, nil, restore.From
 	})
 	if err == nil {

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"reflect"
+	"slices"
 
 	"vmctl/node/api"
+	"vmctl/node/guest"
 	"vmctl/node/records"
 	"vmctl/vm"
 )
@@ -28,7 +30,7 @@ func (c *GuestCommands) Preview(ctx context.Context, guestName string, patch []b
 		return preview, err
 	}
 	host, _ := c.hostFor(ctx, requested)
-	preview.Current = &old
+	preview.Current = withActualDiskSizes(ctx, g, old)
 	if preview.Spec, _, err = completeChange(old, requested.WithEmptyPortsFilled(old), c.withPeer(host)); err != nil {
 		return preview, err
 	}
@@ -37,8 +39,30 @@ func (c *GuestCommands) Preview(ctx context.Context, guestName string, patch []b
 	}
 	if (g.IsRunning() || g.ShouldRun()) && records.HardwareDiffers(old, preview.Spec) {
 		preview.NeedsRestart = vm.WhyChangeNeedsRestart(old, preview.Spec)
+		if err := c.checkCouldStart(preview.Spec); err != nil {
+			preview.CannotRestart = api.AsError(err).Message
+		}
 	}
 	return preview, err
+}
+
+// withActualDiskSizes fills in the sizes of disks that have theirs from an image.
+func withActualDiskSizes(ctx context.Context, g *guest.Guest, spec vm.Spec) *vm.Spec {
+	if slices.ContainsFunc(spec.Disks, func(d vm.Disk) bool { return d.Size == 0 }) {
+		if sizes, err := g.Primary.DiskSizes(ctx); err == nil && len(sizes) == len(spec.Disks) {
+			spec.Disks = slices.Clone(spec.Disks)
+			for i := range sizes {
+				spec.Disks[i].Size = cmp.Or(spec.Disks[i].Size, vm.Size(sizes[i].Size))
+			}
+		}
+	}
+	return &spec
+}
+
+func (c *GuestCommands) checkCouldStart(spec vm.Spec) error {
+	_, local := c.admitHere("start", spec, false)
+	_, failover := c.admitForFailover("start", spec, false)
+	return cmp.Or(local, failover)
 }
 
 func (c *GuestCommands) previewNew(ctx context.Context, text []byte) (preview api.SpecPreview, err error) {

@@ -26,6 +26,10 @@ func (c *GuestCommands) Rename(ctx context.Context, guestName, newName string) (
 	}
 	ctx = context.WithoutCancel(ctx)
 	c.refreshPeerInfo(ctx)
+	if _, err := c.Guests.Lookup(newName); err != nil && c.storeName(ctx, g, oldName) == nil {
+		c.refreshPeerInfo(ctx)
+		return api.VM{}, api.Errorf(api.Conflict, "rename %s: the peer has just given the name %s to another guest", oldName, newName)
+	}
 	c.Journal.Record(events.Info, "guest-renamed", newName, oldName+" was renamed to "+newName)
 	v := c.view(ctx, g)
 	if _, err := c.Guests.Lookup(oldName); err != nil { // after a partition, a second guest may still have the name
@@ -81,7 +85,7 @@ func (c *GuestCommands) renameReferences(ctx context.Context, oldName, newName s
 			_, err = callPeer(ctx, c, other.OwnerName(), func(peer *api.Client, ctx context.Context) (api.VM, error) { return peer.Change(ctx, other.ID, patch) })
 		}
 		if err != nil {
-			warnings = append(warnings, fmt.Sprintf("%s still names %s in --after or --anti-affinity: %v", other.Name(), oldName, err))
+			warnings = append(warnings, fmt.Sprintf("%s still names %s in --after or --anti-affinity (%s); correct that with `vmctl vm set`", other.Name(), oldName, api.AsError(err).Message))
 		}
 	}
 	return warnings
