@@ -7,6 +7,10 @@ type Event interface{ event() }
 // Tick reports the passing of time. The caller must send one at least every LeaseTiming.Tick.
 type Tick struct{}
 
+// ForgetGuest deletes a record on a Witness. The caller must know that neither node will use the guest's ID again,
+// because a witness grants a lease for any guest that it does not know.
+type ForgetGuest struct{ Guest GuestID }
+
 // Received delivers a message. The caller must have verified the sender's identity.
 type Received struct{ Message Message }
 
@@ -128,6 +132,7 @@ type Switchover struct {
 }
 
 func (Tick) event()                 {}
+func (ForgetGuest) event()          {}
 func (Received) event()             {}
 func (PersistFailed) event()        {}
 func (PeerLink) event()             {}

@@ -78,7 +78,9 @@ func (v *voter) acknowledge(hb Heartbeat) Ack {
 			ack.Records = append(ack.Records, rec.shared())
 		}
 	}
-	v.dropTombstones(hb)
+	if !v.keepTombstones {
+		v.dropTombstones(hb)
+	}
 	return ack
 }
 

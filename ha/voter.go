@@ -22,6 +22,8 @@ type voter struct {
 	storeFailed bool      // the last durable action failed
 	didPersist  bool      // the previous step had durable actions
 
+	keepTombstones bool // see WitnessSetup
+
 	out []Action
 
 	mutant mutant

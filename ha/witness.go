@@ -2,6 +2,7 @@ package ha
 
 import (
 	"fmt"
+	"slices"
 	"sort"
 	"sync"
 )
@@ -15,6 +16,9 @@ type WitnessSetup struct {
 	Timing     LeaseTiming
 	Start      Time
 	Records    []GuestRecord
+	// KeepTombstones leaves the deletion of records to ForgetGuest. Otherwise a heartbeat that omits a removed guest
+	// deletes its record, even an old heartbeat that arrives after a restart of the witness.
+	KeepTombstones bool
 }
 
 // Witness is the state machine of the cluster's tiebreaker. It grants leases and decides whether a
@@ -43,11 +47,13 @@ func NewWitness(setup WitnessSetup) (*Witness, error) {
 	if err := setup.Timing.validate(); err != nil {
 		return nil, err
 	}
-	return &Witness{voter: newVoter(setup.Self, setup.StartCount, setup.Timing, setup.Start, setup.Records)}, nil
+	w := &Witness{voter: newVoter(setup.Self, setup.StartCount, setup.Timing, setup.Start, setup.Records)}
+	w.keepTombstones = setup.KeepTombstones
+	return w, nil
 }
 
 // Step handles one event and returns the actions to execute. It ignores all events except Tick,
-// PersistFailed and Received with a Heartbeat, FailoverPreVote or OwnershipClaim.
+// PersistFailed, ForgetGuest and Received with a Heartbeat, FailoverPreVote or OwnershipClaim.
 func (w *Witness) Step(now Time, event Event) []Action {
 	if failed, ok := event.(PersistFailed); ok {
 		return w.rollBack(failed)
@@ -60,6 +66,10 @@ func (w *Witness) Step(now Time, event Event) []Action {
 	if w.didPersist && w.storeFailed {
 		w.storeFailed = false
 		w.emit(Alarm{Kind: AlarmStorage, On: false, Text: "the store works again"})
+	}
+	if forget, ok := event.(ForgetGuest); ok {
+		w.remove(forget.Guest)
+		w.claims = slices.DeleteFunc(w.claims, func(c lastClaim) bool { return c.guest == forget.Guest })
 	}
 	if in, ok := event.(Received); ok {
 		switch m := in.Message.(type) {
