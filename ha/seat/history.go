@@ -1,0 +1,128 @@
+package seat
+
+import (
+	"maps"
+	"slices"
+
+	"vmctl/ha"
+)
+
+// Seat is a host's record of a guest in one pair.
+type Seat struct {
+	ID      ID
+	Partner ha.NodeID
+	Record  ha.GuestRecord
+}
+
+// history is what a host has stored about one guest. It is immutable, so that a step can be undone.
+type history struct {
+	floor uint64 // all seats below it have ended
+	seats []Seat
+}
+
+func (h history) find(number uint64) (Seat, bool) {
+	if i := slices.IndexFunc(h.seats, func(s Seat) bool { return s.ID.Number == number }); i >= 0 {
+		return h.seats[i], true
+	}
+	return Seat{}, false
+}
+
+func (h history) without(id ID) history {
+	return history{h.floor, slices.DeleteFunc(slices.Clone(h.seats), func(s Seat) bool { return s.ID == id })}
+}
+
+func (h history) with(s Seat) history { return history{h.floor, append(h.without(s.ID).seats, s)} }
+
+func (h history) ended(id ID) history { return history{max(h.floor, id.Number+1), h.without(id).seats} }
+
+func (h history) newest() uint64 {
+	newest := h.floor
+	for _, s := range h.seats {
+		newest = max(newest, s.ID.Number)
+	}
+	return newest
+}
+
+func (h history) current() (Seat, bool) {
+	s, found := h.find(h.newest())
+	return s, found && !s.Record.Gone
+}
+
+// Current returns the guest's seat in which this host is the owner or the standby, as far as it knows. A starting
+// agent kills a guest's QEMU unless it owns that seat at the QEMU's epoch.
+func (n *Node) Current(uuid string) (Seat, bool) { return n.guests[uuid].current() }
+
+// Newest returns the number below which this host knows all of a guest's seats to have ended.
+func (n *Node) Newest(uuid string) uint64 { return n.guests[uuid].newest() }
+
+// HasRetired reports whether this host will never use a seat again. Once both hosts of the pair say so, a third vote
+// may get ha.ForgetGuest. The answer never reverts, so it cannot be stale.
+func (n *Node) HasRetired(id ID) bool {
+	_, held := n.guests[id.UUID].find(id.Number)
+	return !held && id.Number < n.guests[id.UUID].floor
+}
+
+func (n *Node) update(uuid string, h history) {
+	if _, saved := n.before[uuid]; !saved {
+		n.before[uuid] = n.guests[uuid]
+	}
+	n.guests[uuid] = h
+}
+
+// trackWrite applies an action to the histories, and reports whether it is a write.
+func (n *Node) trackWrite(partner ha.NodeID, action ha.Action) bool {
+	switch write := action.(type) {
+	case ha.PersistGuestRecord:
+		id := Of(write.Record.Guest)
+		n.update(id.UUID, n.guests[id.UUID].with(Seat{id, partner, write.Record}))
+	case ha.EraseGuestRecord:
+		id := Of(write.Guest)
+		if s, _ := n.guests[id.UUID].find(id.Number); s.Partner == partner && s.Record.Gone { // otherwise it corrects a failed write
+			n.update(id.UUID, n.guests[id.UUID].ended(id))
+		}
+	case ha.PersistCluster:
+	default:
+		return false
+	}
+	return true
+}
+
+// screen removes retired seats from a heartbeat. A core accepts any guest that it does not know, so a delayed
+// heartbeat would revive them.
+func (n *Node) screen(event ha.Event) ha.Event {
+	received, _ := event.(ha.Received)
+	heartbeat, ok := received.Message.(ha.Heartbeat)
+	if !ok {
+		return event
+	}
+	for _, r := range heartbeat.Renewals {
+		id := Of(r.Guest)
+		if _, held := n.guests[id.UUID].find(id.Number); r.Gone && !held { // the core acknowledges it without a write
+			n.update(id.UUID, n.guests[id.UUID].ended(id))
+		}
+	}
+	heartbeat.Renewals = slices.DeleteFunc(slices.Clone(heartbeat.Renewals), func(r ha.GuestRecord) bool {
+		return !r.Gone && n.HasRetired(Of(r.Guest)) && n.mutant != mutantNoFloor
+	})
+	return ha.Received{Message: heartbeat}
+}
+
+// changes returns the floors that the step has raised, and the seats that it has ended.
+func (n *Node) changes() (floors, ended []ID) {
+	if len(n.before) == 0 {
+		return nil, nil
+	}
+	for _, uuid := range slices.Sorted(maps.Keys(n.before)) {
+		before, after := n.before[uuid], n.guests[uuid]
+		if after.floor > before.floor {
+			floors = append(floors, ID{uuid, after.floor})
+		}
+		was, wasLive := before.current()
+		is, isLive := after.current()
+		continues := is.ID == was.ID || is.Record.Owner == n.setup.Self && is.Record.Epoch == was.Record.Epoch
+		if wasLive && !(isLive && continues) {
+			ended = append(ended, was.ID)
+		}
+	}
+	return floors, ended
+}

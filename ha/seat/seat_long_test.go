@@ -1,0 +1,11 @@
+//go:build long
+
+package seat
+
+import "testing"
+
+func TestManySchedules(t *testing.T) { checkSchedules(t, 0, 5000) }
+
+func TestEveryTwoFaultsDuringAChange(t *testing.T) {
+	t.Log(explore(t, nil, faultsDuringChange(), 2), "runs")
+}
