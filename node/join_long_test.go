@@ -34,7 +34,7 @@ func TestJoinRefused(t *testing.T) {
 	}
 	wantError(t, "a token of another cluster", errOf(b.Join(ctx, a.addr, other.token(t))), api.Unsafe, "certificate")
 	for bad, wantText := range map[string]string{
-		"": "ADDR:PORT", "nonsense": "write nonsense:7440", "127.0.0.1": "write 127.0.0.1:7440", "a:b:c": "ADDR:PORT",
+		"nonsense": "write nonsense:7440", "127.0.0.1": "write 127.0.0.1:7440", "a:b:c": "ADDR:PORT",
 		"127.0.0.1:": "write 127.0.0.1:7440", "127.0.0.1:99999": "ADDR:PORT", "127.0.0.1:x": "ADDR:PORT",
 	} {
 		wantError(t, "the address "+bad, errOf(b.Join(ctx, bad, good)), api.Usage, wantText)

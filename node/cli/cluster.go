@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"fmt"
+	"os"
 	"slices"
 	"text/tabwriter"
 	"time"
@@ -76,9 +77,11 @@ func clusterToken(c *cli.Context) error {
 	return printResult(c, token, func(w *tabwriter.Writer) { fmt.Fprintln(w, token.Token) })
 }
 
-// printTokenCommand writes to standard error, because scripts read the bare token from standard output.
+// printTokenCommand prints nothing if a pipe or file takes the token, because scripts may capture standard error too.
 func printTokenCommand(c *cli.Context, instruction, command string) {
-	if command != "" && !isJSONOutput(c) {
+	info, err := os.Stdout.Stat()
+	isCaptured := err != nil || info.Mode()&os.ModeCharDevice == 0
+	if command != "" && !isJSONOutput(c) && !isCaptured {
 		fmt.Fprintf(c.App.ErrWriter, "%s:\n  %s\n", instruction, command)
 	}
 }

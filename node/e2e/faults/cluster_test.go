@@ -5,7 +5,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -43,7 +42,7 @@ func expectOutputWithin(want string, timeout time.Duration, args ...string) func
 func TestSetupMistakes(t *testing.T) {
 	token := func(s *site, h *lab.Host, args ...string) string {
 		out, _ := s.vmctl(h, args...)
-		return regexp.MustCompile(`vmctl-\S+`).FindString(out) // standard error has the command to paste
+		return strings.TrimSpace(out)
 	}
 	regressFirstRelease(t, func(s *site) { s.must(s.FormCluster(s.t.Context())) }, []fault{
 		{"a join token for a witness", "a witness token is needed", func(s *site) string {
