@@ -175,8 +175,14 @@ func (a *Manager) Get(uuid string) *Guest {
 	return a.byID[uuid]
 }
 
-// List returns all guests, sorted by name.
+// List returns all guests, sorted by name. A removed guest is omitted at once, although its
+// processes take a moment to exit, so that no command sees it after the removal has returned.
 func (a *Manager) List() []*Guest {
+	return slices.DeleteFunc(a.listWithRemoved(), func(g *Guest) bool { return g.State().Removed() })
+}
+
+// listWithRemoved is like List, but includes the removed guests that may still have a QEMU process.
+func (a *Manager) listWithRemoved() []*Guest {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.sorted == nil {
@@ -190,7 +196,7 @@ func (a *Manager) List() []*Guest {
 // Lookup finds a guest by name or UUID. During a partition each node may have created a guest with
 // the same name. Lookup then fails with a conflict, and only the UUID identifies the guest.
 func (a *Manager) Lookup(nameOrUUID string) (found *Guest, err error) {
-	if g := a.Get(nameOrUUID); g != nil {
+	if g := a.Get(nameOrUUID); g != nil && !g.State().Removed() {
 		return g, nil
 	}
 	for _, g := range a.List() {
@@ -300,7 +306,7 @@ func (a *Manager) loadOwner(g *Guest) {
 
 // UsedDiskPaths returns the disk files of all guests on this node except the one with UUID exceptID.
 func (a *Manager) UsedDiskPaths(exceptID string) (used []string) {
-	for _, g := range a.List() {
+	for _, g := range a.listWithRemoved() {
 		if g.ID == exceptID {
 			continue
 		}

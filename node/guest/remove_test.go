@@ -41,3 +41,26 @@ func TestRemovalEndsOwnerRole(t *testing.T) {
 		t.Error("the owner role did not end")
 	}
 }
+
+// TestRemovedGuestIsHiddenBeforeCleanup checks that commands do not find a guest between the peer's
+// report of its removal and the exit of its standby QEMU.
+func TestRemovedGuestIsHiddenBeforeCleanup(t *testing.T) {
+	t.Parallel()
+	g := newTestGuest(t, "b")
+	manager := NewManager(g.host) // not running, so the cleanup never starts
+	manager.Add(g.Guest)
+	if _, err := manager.Lookup(g.Name()); err != nil {
+		t.Fatal(err)
+	}
+	record := g.State().Record()
+	record.Removed, record.Version = true, record.Version+1
+	manager.MergeRecord(g.ID, record)
+	if list := manager.List(); len(list) != 0 {
+		t.Errorf("List returns %d guests after the removal", len(list))
+	}
+	for _, key := range []string{g.Name(), g.ID} {
+		if _, err := manager.Lookup(key); err == nil {
+			t.Errorf("Lookup(%q) finds the removed guest", key)
+		}
+	}
+}

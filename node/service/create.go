@@ -117,6 +117,9 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 			return api.VM{}, refused
 		}
 	}
+	if c.Guests.Get(spec.UUID) != nil {
+		return api.VM{}, api.Errorf(api.Conflict, "create %s: the guest with that UUID is still being removed", spec.Name).WithHint("Try again in a moment.")
+	}
 	for _, other := range c.Provisioning.Specs() {
 		if other.Name == spec.Name || other.UUID == spec.UUID {
 			return api.VM{}, api.Errorf(api.Conflict, "create %s: a guest with that name or UUID is being created: %s", spec.Name, other.Name)

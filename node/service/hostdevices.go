@@ -40,9 +40,7 @@ func (c *GuestCommands) LocateDevice(name string) (hostdev.Location, error) {
 func (c *GuestCommands) deviceUser(name, exceptUUID string) string {
 	specs := c.Provisioning.Specs()
 	for _, g := range c.Guests.List() {
-		if !g.State().Record().Removed {
-			specs = append(specs, g.Spec())
-		}
+		specs = append(specs, g.Spec())
 	}
 	for _, spec := range specs {
 		if spec.UUID != exceptUUID && slices.ContainsFunc(spec.Devices, func(d vm.Device) bool { return d.Name == name }) {

@@ -18,11 +18,13 @@ import (
 const uuidReleaseTimeout = 5 * time.Second
 
 // AwaitUUIDFree reports whether a new guest may use uuid: either no guest has had it, or the peer
-// and the witness know that its guest was removed. It waits briefly for a removal to propagate.
+// and the witness know that its guest was removed, and this node has deleted its files. It waits
+// briefly for a removal to propagate.
 func (c *GuestCommands) AwaitUUIDFree(ctx context.Context, uuid string) (free bool, err error) {
-	if free, err = c.isUUIDFree(ctx, uuid); free || err != nil || c.Guests.Get(uuid) != nil {
-		return free, err
+	if g := c.Guests.Get(uuid); g != nil && !g.State().Removed() {
+		return false, nil
 	}
+	free, err = c.isUUIDFree(ctx, uuid)
 	ctx, cancel := context.WithTimeout(ctx, uuidReleaseTimeout)
 	defer cancel()
 	for !free && err == nil {
