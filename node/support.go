@@ -72,14 +72,11 @@ func (n *Node) configWithoutSecrets() (settings map[string]any, err error) {
 	return settings, err
 }
 
-// recentEvents returns the newest events, without the request fields that the audit log quotes.
+// recentEvents returns the newest events.
 func (n *Node) recentEvents(ctx context.Context) (list []api.Event, _ error) {
 	for event, err := range n.commands.Events(ctx, api.EventFilter{}) {
 		if err != nil {
 			return nil, err
-		}
-		if changes := event.Detail["changes"]; changes != "" {
-			event.Message, event.Detail = strings.ReplaceAll(event.Message, changes, "(omitted)"), nil
 		}
 		list = append(list[max(0, len(list)-supportEvents+1):], event)
 	}

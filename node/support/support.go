@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -33,13 +34,17 @@ var hostCommands = map[string]string{
 
 var hostFiles = map[string]string{"os-release": "/etc/os-release", "meminfo": "/proc/meminfo", "loadavg": "/proc/loadavg", "uptime": "/proc/uptime"}
 
-// auditedCall matches a line of the agent's log from an API call to the end of the line.
+// auditedCall matches an audit event or a line of the agent's log, from an API call to the end of the line.
 var auditedCall = regexp.MustCompile(`((?:POST|PUT|PATCH|DELETE) /v1/[^\s:]*).*`)
 
-// withoutRequestFields removes the values that the audit log quotes, because they include free text.
-func withoutRequestFields(log []byte) []byte {
-	return auditedCall.ReplaceAll(log, []byte("$1 (omitted)"))
+// withoutRequestFields removes the values that the audit log quotes, because they include free text. So does the
+// reason for a refusal.
+func withoutRequestFields(text string) string {
+	return auditedCall.ReplaceAllString(text, "$1 (omitted)")
 }
+
+// freeTextFields are the JSON keys whose values a user can fill with anything.
+var freeTextFields = []string{"cloud_init", "description", "labels", "changes"}
 
 // Report holds the content of files by relative path.
 type Report map[string]string
@@ -62,7 +67,7 @@ func OfHost(ctx context.Context) Report {
 			out, err := cmd.CombinedOutput()
 			mu.Lock()
 			defer mu.Unlock()
-			report.add("host/"+name+".txt", withoutRequestFields(out), err)
+			report.add("host/"+name+".txt", []byte(withoutRequestFields(string(out))), err)
 		})
 	}
 	running.Wait()
@@ -102,7 +107,7 @@ func (r Report) AddJSON(name string, value any, err error) {
 	var tree any
 	data, _ := json.Marshal(value)
 	_ = json.Unmarshal(data, &tree)
-	data, _ = json.MarshalIndent(mapStrings(tree, true, redact.Text), "", "  ")
+	data, _ = json.MarshalIndent(mapStrings(tree, true, func(text string) string { return redact.Text(withoutRequestFields(text)) }), "", "  ")
 	r[name] = string(data) + "\n"
 }
 
@@ -116,7 +121,7 @@ func mapStrings(value any, maskFields bool, change func(string) string) any {
 		}
 	case map[string]any:
 		for key := range v {
-			if v[key] = mapStrings(v[key], maskFields, change); maskFields && (redact.IsSecretName(key) || key == "cloud_init" || key == "description") {
+			if v[key] = mapStrings(v[key], maskFields, change); maskFields && (redact.IsSecretName(key) || slices.Contains(freeTextFields, key)) {
 				v[key] = "(omitted)"
 			}
 		}

@@ -17,8 +17,19 @@ func TestReportHasNoSecrets(t *testing.T) {
 }
 
 func TestJournalHasNoRequestFields(t *testing.T) {
-	got := withoutRequestFields([]byte("root: POST /v1/vms: description=\"PIN 4711\" event=requested\ntill started\n"))
-	if string(got) != "root: POST /v1/vms (omitted)\ntill started\n" {
+	got := withoutRequestFields("root: POST /v1/vms: description=\"PIN 4711\" event=requested\ntill started\n")
+	if got != "root: POST /v1/vms (omitted)\ntill started\n" {
 		t.Errorf("got %q", got)
+	}
+}
+
+func TestReportHasNoFreeText(t *testing.T) {
+	report := Report{}
+	report.AddJSON("all.json", []map[string]any{
+		{"message": `the call of root was refused: POST /v1/vms: name=till; ssh key "PIN 4711" is not valid`, "detail": map[string]string{"changes": "labels.pin=4711", "code": "usage"}},
+		{"labels": map[string]string{"pin": "4711"}},
+	}, nil)
+	if got := report["all.json"]; strings.Contains(got, "4711") || !strings.Contains(got, "refused: POST /v1/vms") || !strings.Contains(got, "usage") {
+		t.Error(got)
 	}
 }
