@@ -17,6 +17,8 @@ conflicts: [vmctl]
 contents:
   - {src: vmctl, dst: /usr/bin/vmctl, file_info: {mode: 0755}}
   - {src: vmctl-witness.service, dst: /usr/lib/systemd/system/vmctl-witness.service, file_info: {mode: 0644}}
+  # Removing or purging the package vmctl deletes the link that `systemctl enable` creates in /etc.
+  - {src: ../vmctl-witness.service, dst: /usr/lib/systemd/system/multi-user.target.wants/vmctl-witness.service, type: symlink}
   - {dst: /usr/share/doc/vmctl-witness, type: dir, file_info: {mode: 0755}}
   - {src: LICENSE, dst: /usr/share/doc/vmctl-witness/LICENSE, file_info: {mode: 0644}}
   - {src: THIRD-PARTY, dst: /usr/share/doc/vmctl-witness/THIRD-PARTY, file_info: {mode: 0644}}
@@ -25,5 +27,6 @@ contents:
 scripts: {postinstall: witness-postinst, preremove: witness-prerm}
 
 rpm:
+  scripts: {posttrans: witness-posttrans}
   buildhost: localhost
   summary: tiebreaker for pairs of vmctl hosts

@@ -17,7 +17,8 @@ var witnessTargets = map[string]struct{ goarch, nfpm, rpm string }{
 
 var witnessFiles = []string{
 	"LICENSE", "packaging/systemd/vmctl-witness.service", "packaging/package/files/copyright",
-	"packaging/package/scripts/witness-postinst", "packaging/package/scripts/witness-prerm", "packaging/package/nfpm-witness.yaml",
+	"packaging/package/scripts/witness-postinst", "packaging/package/scripts/witness-prerm", "packaging/package/scripts/witness-posttrans",
+	"packaging/package/nfpm-witness.yaml",
 }
 
 // BuildWitness builds the witness for one of WitnessArchitectures, as a .deb, an .rpm and a bare binary.
