@@ -60,12 +60,33 @@ func loadKeyPair(certFile, keyFile string) (*tls.Certificate, error) {
 	return &pair, nil
 }
 
+// loadOrCreateKey returns the key of the self-signed certificate. A new certificate keeps the key, because
+// `vmctl remote` pins it.
+func loadOrCreateKey(keyFile string) (crypto.Signer, error) {
+	text, err := os.ReadFile(keyFile)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return nil, err
+	}
+	if block, _ := pem.Decode(text); block != nil {
+		parsed, _ := x509.ParsePKCS8PrivateKey(block.Bytes) // a damaged key is replaced
+		if key, ok := parsed.(crypto.Signer); ok {
+			return key, nil
+		}
+	}
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, err
+	}
+	secret, err := x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		return nil, err
+	}
+	return key, os.WriteFile(keyFile, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), 0o600)
+}
+
 func (s *Server) writeSelfSigned(certFile, keyFile string) error {
-	var key crypto.Signer
-	expired, err := loadKeyPair(certFile, keyFile)
-	if err == nil { // a renewal keeps the key, because `vmctl remote` pins it
-		key = expired.PrivateKey.(crypto.Signer)
-	} else if key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader); err != nil {
+	key, err := loadOrCreateKey(keyFile)
+	if err != nil {
 		return err
 	}
 	name, _ := os.Hostname()
@@ -84,12 +105,10 @@ func (s *Server) writeSelfSigned(certFile, keyFile string) error {
 		}
 	}
 	signed, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	secret, keyErr := x509.MarshalPKCS8PrivateKey(key)
-	if err := errors.Join(err, keyErr); err != nil {
+	if err != nil {
 		return err
 	}
-	return errors.Join(os.WriteFile(keyFile, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), 0o600),
-		os.WriteFile(certFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: signed}), 0o644))
+	return os.WriteFile(certFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: signed}), 0o644)
 }
 
 // linkHost returns the host name or address for a login link, preferring one that the certificate

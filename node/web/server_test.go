@@ -68,3 +68,15 @@ func TestDisableEndsSessionsAndKeepsTokens(t *testing.T) {
 	s.want(http.StatusUnauthorized, "GET /v1/status", "", session)
 	s.want(http.StatusOK, "GET /v1/status", "", token)
 }
+
+func TestDeletedCertificateKeepsItsKey(t *testing.T) {
+	s := &Server{CertificateDir: t.TempDir()}
+	first, err := s.certificate(api.ConsoleOptions{})
+	must(t, err)
+	must(t, os.Remove(filepath.Join(s.CertificateDir, "console.crt")))
+	second, err := s.certificate(api.ConsoleOptions{})
+	must(t, err)
+	if first.Leaf.Equal(second.Leaf) || api.KeyPin(first.Leaf) != api.KeyPin(second.Leaf) {
+		t.Error("want a new certificate for the same key")
+	}
+}
