@@ -11,6 +11,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/vm"
+	"vmctl/vm/cloudinit"
 )
 
 // CloneGuest creates a guest from a temporary snapshot of another guest's disks.
@@ -69,17 +70,34 @@ func (s *SnapshotManager) withCloneAddresses(clone, original vm.Spec, options ap
 			}
 		}
 	}
+	return clone, nil
+}
+
+// withCloneFilters makes the source address filters follow a clone's addresses. The original's addresses would cut
+// the clone off. A network in the filter of a NIC without a static address stays, because it can cover a DHCP range.
+func withCloneFilters(clone vm.Spec, ip []string) (_ vm.Spec, warnings []string) {
 	clone.NICs = slices.Clone(clone.NICs)
-	for i, addresses := range options.IP {
-		if len(clone.NICs[i].IP) == 0 {
+	for i, nic := range clone.NICs {
+		if len(nic.IP) == 0 {
 			continue
 		}
-		clone.NICs[i].IP = nil // the source address filter must follow
-		for address := range strings.SplitSeq(addresses, ",") {
-			if prefix, err := netip.ParsePrefix(address); err == nil {
-				clone.NICs[i].IP = append(clone.NICs[i].IP, prefix.Addr().String())
+		var allowed, dropped []string
+		if i < len(ip) {
+			allowed = (&cloudinit.CloudInit{IP: ip[i : i+1]}).StaticAddresses()
+		}
+		if clone.NICs[i].IP = allowed; len(allowed) > 0 {
+			continue
+		}
+		for _, entry := range nic.IP {
+			if network, err := netip.ParsePrefix(entry); err == nil && !network.IsSingleIP() {
+				allowed = append(allowed, entry)
+			} else {
+				dropped = append(dropped, entry)
 			}
 		}
+		if clone.NICs[i].IP = allowed; len(dropped) > 0 {
+			warnings = append(warnings, fmt.Sprintf("nic %d of %s does not inherit the address filter ip=%s; set its own with `vmctl vm set --nic`", i, clone.Name, strings.Join(dropped, ",")))
+		}
 	}
-	return clone, nil
+	return clone, warnings
 }

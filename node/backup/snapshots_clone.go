@@ -50,6 +50,8 @@ func (s *SnapshotManager) CloneSnapshot(ctx context.Context, vmName, snapshotNam
 			work.Warnings = append(work.Warnings, fmt.Sprintf("nic %d of %s has no filter: until the guest reboots, it sends with the MAC address of %s", i, options.Name, snap.Spec.Name))
 		}
 	}
+	spec, unfiltered := withCloneFilters(spec, options.IP)
+	work.Warnings = append(work.Warnings, unfiltered...)
 	v, err := s.Commands.CreateGuestFromExactSpec(ctx, spec, options.Force, s.diskWriter(snap, spec, &work, progress))
 	if err != nil {
 		return work, snapshotError("clone "+vmName, err)

@@ -40,8 +40,11 @@ func (s *SnapshotManager) CreateForInstantRestore(ctx context.Context, snap snap
 	if spec.Restart.OnCrash == vm.OnCrashResumeCheckpoint { // resuming after a crash needs checkpoints, which start only once the disks are complete
 		spec.Restart.OnCrash = ""
 	}
+	var unfiltered []string
 	if sameIdentity {
 		spec.NICs, spec.CloudInit, spec.Devices = snap.Spec.NICs, snap.Spec.CloudInit, snap.Spec.Devices
+	} else {
+		spec, unfiltered = withCloneFilters(spec, nil)
 	}
 	if uuidFree {
 		spec.UUID = snap.VM
@@ -73,6 +76,7 @@ func (s *SnapshotManager) CreateForInstantRestore(ctx context.Context, snap snap
 		}
 		return nil
 	})
+	v.Warnings = append(v.Warnings, unfiltered...)
 	if sameIdentity {
 		v.Warnings = append(v.Warnings, userFileWarnings(snap.Spec)...)
 	}
