@@ -63,3 +63,25 @@ func checkForwardPortFree(text string) error {
 	}
 	return nil
 }
+
+// SharedForward returns a port forward of s whose host port other forwards too, or "".
+func (s Spec) SharedForward(other Spec) string {
+	for _, text := range s.forwards() {
+		mine, _ := parsePortForward(text)
+		for _, otherText := range other.forwards() {
+			theirs, err := parsePortForward(otherText)
+			a, b := mine.Host.Addr(), theirs.Host.Addr()
+			if err == nil && mine.Protocol == theirs.Protocol && mine.Host.Port() == theirs.Host.Port() && (a == b || a.IsUnspecified() || b.IsUnspecified()) {
+				return text
+			}
+		}
+	}
+	return ""
+}
+
+func (s Spec) forwards() (all []string) {
+	for _, nic := range s.NICs {
+		all = append(all, nic.Forward...)
+	}
+	return all
+}

@@ -2,6 +2,7 @@ package admission
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"vmctl/node/model"
@@ -49,4 +50,20 @@ func hasNIC(spec vm.Spec, nic vm.NIC) bool {
 		}
 	}
 	return false
+}
+
+// SharedIPWarnings warns about each static address that another guest has too. It is no error, because the guests
+// may be on separate networks, or never run together. The addresses of oldSpec, if any, are skipped.
+func (p HostPair) SharedIPWarnings(spec vm.Spec, oldSpec *vm.Spec) (warnings []string) {
+	for _, address := range spec.CloudInit.StaticAddresses() {
+		if spec.Template || oldSpec != nil && slices.Contains(oldSpec.CloudInit.StaticAddresses(), address) {
+			continue
+		}
+		for _, g := range p.Guests {
+			if other := g.Spec; other.UUID != spec.UUID && !other.Template && slices.Contains(other.CloudInit.StaticAddresses(), address) {
+				warnings = append(warnings, fmt.Sprintf("%s has the address %s, which guest %s has too", spec.Name, address, other.Name))
+			}
+		}
+	}
+	return warnings
 }

@@ -5,10 +5,12 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
+	"vmctl/node/admission"
 	"vmctl/node/api"
 	"vmctl/vm"
 )
@@ -50,7 +52,7 @@ func (p *planner) planGuests(ctx context.Context, desired *Desired) error {
 			p.planExistingGuest(ctx, d, current)
 		}
 	}
-	return nil
+	return p.checkSite(ctx)
 }
 
 func (p *planner) checkUniqueMACs(desired *Desired) {
@@ -174,13 +176,16 @@ func (p *planner) planNewGuest(ctx context.Context, d *guestDocument) {
 	for _, disk := range disks {
 		previewDisks = append(previewDisks, p.previewDisk(d.Header, disk))
 	}
+	var preview api.SpecPreview
 	agent, err := p.agent.OnNode(ctx, node)
 	if err == nil {
-		_, err = agent.Preview(ctx, d.Name, overlay(d.fields, fields{"disks": previewDisks}))
+		preview, err = agent.Preview(ctx, d.Name, overlay(d.fields, fields{"disks": previewDisks}))
 	}
 	if !p.accepted(d.Header, err) {
 		return
 	}
+	runs := d.State == stateRunning
+	p.planned = append(p.planned, plannedGuest{Guest: admission.Guest{Spec: preview.Spec, Owner: node, ShouldRun: runs}, Header: d.Header, starts: runs})
 	p.add(d.Header, Change{Action: Create, Node: node, Differences: diff(fields{"name": d.Name}, d.fields), run: func(ctx context.Context) (warnings []string, err error) {
 		for _, disk := range disks {
 			more, err := downloadImage(ctx, agent, disk)
@@ -192,7 +197,7 @@ func (p *planner) planNewGuest(ctx context.Context, d *guestDocument) {
 		v, err := agent.Create(ctx, spec)
 		return append(warnings, v.Warnings...), err
 	}})
-	if d.State == stateRunning {
+	if runs {
 		p.add(d.Header, Change{Action: Start, run: p.act(d.Name, api.Start)})
 	}
 }
@@ -266,9 +271,19 @@ func (p *planner) planExistingGuest(ctx context.Context, d *guestDocument, v api
 		p.add(d.Header, restart)
 	}
 	// Run is the desired state. It stays set during a failover, so a guest that is being recovered is left alone.
-	if d.State == stateRunning && !v.Run {
+	starts := d.State == stateRunning && !v.Run
+	if starts {
 		p.add(d.Header, Change{Action: Start, run: p.act(v.UUID, api.Start)})
 	}
+	for i, disk := range d.Disks {
+		if !slices.ContainsFunc(whole.Spec.Disks, func(old vm.Disk) bool { return old.Name == cmp.Or(disk.Name, fmt.Sprint("disk", i)) }) {
+			whole.Spec.Disks = append(whole.Spec.Disks, disk)
+		}
+	}
+	p.planned = append(p.planned, plannedGuest{
+		Guest:  admission.Guest{Spec: whole.Spec, Owner: v.Owner, ShouldRun: starts || v.Run && !stops},
+		Header: d.Header, old: unchanged.Spec, starts: starts || p.Restart && restart.Reason != "",
+	})
 }
 
 func (p *planner) change(uuid string, patch fields) step {

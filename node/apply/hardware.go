@@ -150,7 +150,8 @@ func (p *planner) newDisk(ctx context.Context, d *guestDocument, v api.VM, curre
 	scratch := "new-disk-" + v.UUID
 	owner, err := p.agent.OnNode(ctx, v.Owner)
 	if err == nil {
-		_, err = owner.Preview(ctx, scratch, fields{"name": d.Name, "disks": []fields{p.previewDisk(d.Header, disk)}})
+		protection := fields{"level": cmp.Or(d.Protection.Level, current.Protection.Level)} // the peer must know a protected disk's settings
+		_, err = owner.Preview(ctx, scratch, fields{"name": d.Name, "protection": protection, "disks": []fields{p.previewDisk(d.Header, disk)}})
 	}
 	if !p.accepted(d.Header, err) {
 		return Change{}

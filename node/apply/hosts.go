@@ -142,15 +142,29 @@ func (p *planner) planDevices(ctx context.Context, desired *Desired) error {
 		if p.devices[d.id] = current; maps.Equal(before, wanted) {
 			continue
 		}
-		if _, err := p.agent.AddHostDevice(ctx, api.HostDeviceOptions{Name: d.id, On: wanted, Force: d.Force, DryRun: true}); !p.accepted(d.Header, err) {
+		planned, err := p.agent.AddHostDevice(ctx, api.HostDeviceOptions{Name: d.id, On: wanted, Force: d.Force, DryRun: true})
+		if !p.accepted(d.Header, err) {
 			continue
 		}
+		for i, m := range planned.Mappings {
+			if old := mappingOn(current, m.Node); old.Location == m.Location { // the agent checks only new locations
+				planned.Mappings[i] = old
+			}
+		}
+		p.devices[d.id] = planned
 		p.add(d.Header, Change{Action: createOrUpdate(exists), Differences: diff(fields{"on": before}, fields{"on": wanted}), run: func(ctx context.Context) ([]string, error) {
 			device, err := p.agent.AddHostDevice(ctx, api.HostDeviceOptions{Name: d.id, On: wanted, Force: d.Force})
 			return device.Warnings, err
 		}})
 	}
 	return nil
+}
+
+func mappingOn(device api.HostDevice, node string) api.DeviceMapping {
+	if i := slices.IndexFunc(device.Mappings, func(m api.DeviceMapping) bool { return m.Node == node }); i >= 0 {
+		return device.Mappings[i]
+	}
+	return api.DeviceMapping{Problem: "the node has no mapping for it"}
 }
 
 func createOrUpdate(exists bool) Action {

@@ -67,6 +67,7 @@ type planner struct {
 	devices map[string]api.HostDevice
 	targets map[string]api.BackupTarget
 	guests  map[string]api.VM
+	planned []plannedGuest
 }
 
 // NewPlan compares the desired state with the site.
@@ -145,6 +146,7 @@ func (p *Plan) Run(ctx context.Context, report func(Change)) error {
 		}
 		if c.run != nil {
 			warnings, err := c.run(ctx)
+			warnings = slices.DeleteFunc(warnings, func(text string) bool { return slices.Contains(p.Warnings, text) })
 			if p.Warnings = append(p.Warnings, warnings...); err != nil {
 				e := api.AsError(err)
 				return cmp.Or(ctx.Err(), error(api.Errorf(e.Code, "apply: %s %s %s: %s", c.Action, c.Kind, c.Name, e.Message).

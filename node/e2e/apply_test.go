@@ -50,6 +50,7 @@ func TestApply(t *testing.T) {
 	for name, content := range map[string]string{"fast/.keep": "", "nas/lost+found/.keep": "", "key": "a key\n", "site/hosts.yaml": hostsFile, "site/till.yaml": tillFile} {
 		s.write(name, content)
 	}
+	s.write("own.raw", strings.Repeat("\x00", 1<<20))
 	for i := range 10 {
 		s.write(fmt.Sprint("good/", i, ".yml"), fmt.Sprint("memory: 16M\nname: g", i))
 	}
@@ -62,6 +63,9 @@ func TestApply(t *testing.T) {
 		"name: x\ndevices: [{name: scale}]":                             "belongs to guest till",
 		"kind: backup-target\nname: x\nurl: dir:/absent\nkey_file: key": "no directory",
 		"name: till": "is also in",
+		"name: x\ndisks: [{path: DESK/own.raw, format: raw}]\n---\nname: y\ndisks: [{path: DESK/own.raw, format: raw}]":                                                           "has the disk",
+		"name: x\nstate: running\nnics: [{type: user, forward: ['tcp:127.0.0.1:2222:22']}]\n---\nname: y\nstate: running\nnics: [{type: user, forward: ['tcp:0.0.0.0:2222:22']}]": "runs with that port",
+		"kind: device\nname: d\nlocation: 'usb:dead:beef'\nforce: true\n---\nname: x\nstate: running\ndevices: [{name: d, required: true}]":                                       "without its required device d",
 		"kind: device\nname: x\non: {b: 'usb:dead:beef'}":        "not plugged in",
 		"kind: pool\nname: x\nlocation: dir:/absent":             "no such file",
 		"kind: backup-schedule\ntarget: nas\nschedule: sometime": "sometime",
@@ -98,6 +102,21 @@ func TestApply(t *testing.T) {
 		s.write("less.yaml", "name: till\n"+mistake)
 		s.expect(2, "apply -f less.yaml", message)
 	}
+
+	// Guests outside the files count too.
+	const other = " --memory 16M --after till --ip 10.9.0.5/24 --nic bridge=br0"
+	s.expect(0, "vm create other"+other+",mac=52:54:00:00:09:05")
+	s.expect(0, "vm create twin"+other, "which guest other has too")
+	for mistake, message := range map[string]string{
+		"name: x\nnics: [{bridge: br0, mac: '52:54:00:00:09:05'}]": "which guest other", "name: till\nrecovery: {after: [other]}": "wait for each other",
+	} {
+		s.write("less.yaml", mistake)
+		s.expect(2, "apply -f good -f less.yaml", message, "nothing was changed")
+	}
+	s.write("less.yaml", "name: x\nnics: [{bridge: br0}]\ncloud_init: {ip: [10.9.0.5/24]}")
+	s.expect(0, "apply -f less.yaml --dry-run", "which guest other has too")
+	s.write("less.yaml", "name: other\nstate: absent\n---\nname: twin\nstate: absent")
+	s.expect(0, "apply -f less.yaml")
 
 	s.must(s.A.PowerCut(t.Context()))
 	onB := " --socket " + s.B.APISocket()

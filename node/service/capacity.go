@@ -110,14 +110,8 @@ func isMember(record cluster.MembershipRecord, node string) bool {
 // checkClusterConstraints validates the parts of a spec that depend on the cluster: peer support,
 // start order and home node. before is the spec being replaced, or nil.
 func (c *GuestCommands) checkClusterConstraints(verb string, spec vm.Spec, before *vm.Spec) error {
-	if peerInfo, received := c.RecordSyncer.PeerInfo(); received != 0 && !peerInfo.Holds && spec.Protection.Level == vm.ProtectFT {
-		return api.Errorf(api.Conflict, "%s %s: the other node's version of vmctl does not know protection ft", verb, spec.Name).
-			WithHint("Upgrade it first, or use protection resume.")
-	}
-	if peerInfo, received := c.RecordSyncer.PeerInfo(); received != 0 && spec.Protection.Level != vm.ProtectNone {
-		if err := peerInfo.CheckSupportsSpec(spec); err != nil {
-			return api.Errorf(api.Conflict, "%s %s: %v", verb, spec.Name, err).WithHint("Until then the guest can run without protection.")
-		}
+	if err := c.checkPeerSupports(verb, spec); err != nil {
+		return err
 	}
 	if mismatch := c.sharedDiskMismatch(spec); mismatch != "" && spec.Protection.Level != vm.ProtectNone {
 		return api.Errorf(api.Conflict, "%s %s: %s", verb, spec.Name, mismatch).WithHint("Map the same storage on both hosts with `vmctl pool add --shared`.")
@@ -139,6 +133,20 @@ func (c *GuestCommands) checkClusterConstraints(verb string, spec vm.Spec, befor
 	}
 	if record, _ := c.Members.MembershipAndTLSIdentity(); !isMember(record, home) {
 		return api.Errorf(api.Usage, "%s %s: the recovery home %q is not a node of this cluster", verb, spec.Name, home)
+	}
+	return nil
+}
+
+// checkPeerSupports fails if a protected guest uses a setting that the peer's release lacks.
+func (c *GuestCommands) checkPeerSupports(verb string, spec vm.Spec) error {
+	if peerInfo, received := c.RecordSyncer.PeerInfo(); received != 0 && !peerInfo.Holds && spec.Protection.Level == vm.ProtectFT {
+		return api.Errorf(api.Conflict, "%s %s: the other node's version of vmctl does not know protection ft", verb, spec.Name).
+			WithHint("Upgrade it first, or use protection resume.")
+	}
+	if peerInfo, received := c.RecordSyncer.PeerInfo(); received != 0 && spec.Protection.Level != vm.ProtectNone {
+		if err := peerInfo.CheckSupportsSpec(spec); err != nil {
+			return api.Errorf(api.Conflict, "%s %s: %v", verb, spec.Name, err).WithHint("Until then the guest can run without protection.")
+		}
 	}
 	return nil
 }

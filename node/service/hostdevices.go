@@ -226,7 +226,7 @@ func (s HostDeviceService) AddDevice(ctx context.Context, options api.HostDevice
 		return view, api.Errorf(api.Conflict, "change device %s: guest %s has it as a %s device", options.Name, view.VM, old.Type).
 			WithHint("First run `vmctl vm set %s --remove-device %s`.", view.VM, options.Name)
 	}
-	for _, m := range view.Mappings {
+	for i, m := range view.Mappings {
 		switch err = nil; {
 		case m.Location == old.On[m.Node]:
 		case m.Node == c.Node:
@@ -240,6 +240,7 @@ func (s HostDeviceService) AddDevice(ctx context.Context, options api.HostDevice
 		if err != nil && (!options.Force || api.AsError(err).Code == api.Conflict) {
 			return view, err
 		} else if err != nil {
+			view.Mappings[i].Problem = api.AsError(err).Message
 			view.Warnings = append(view.Warnings, api.AsError(err).Message)
 		}
 	}

@@ -37,6 +37,9 @@ func (c *GuestCommands) Preview(ctx context.Context, guestName string, patch []b
 	if !reflect.DeepEqual(old.NICs, preview.Spec.NICs) {
 		err = c.checkBridges(preview.Spec)
 	}
+	if unchanged, _, _ := completeChange(old, old, c.withPeer(host)); err == nil && !reflect.DeepEqual(unchanged, preview.Spec) {
+		err = asMistake(c.checkPeerSupports("change", preview.Spec))
+	}
 	if (g.IsRunning() || g.ShouldRun()) && records.HardwareDiffers(old, preview.Spec) {
 		preview.NeedsRestart = vm.WhyChangeNeedsRestart(old, preview.Spec)
 		if err := c.checkCouldStart(preview.Spec); err != nil {
@@ -78,11 +81,16 @@ func (c *GuestCommands) previewNew(ctx context.Context, text []byte) (preview ap
 	if _, err := vm.InspectSourceImages(ctx, preview.Spec, c.Host); err != nil {
 		return preview, specError(err)
 	}
-	return preview, c.checkBridges(preview.Spec)
+	return preview, cmp.Or(c.checkBridges(preview.Spec), asMistake(c.checkPeerSupports("create", preview.Spec)))
 }
 
 func (c *GuestCommands) checkBridges(spec vm.Spec) error {
-	if err := c.CheckHostNetwork(spec.Name, spec, false); err != nil {
+	return asMistake(c.CheckHostNetwork(spec.Name, spec, false))
+}
+
+// asMistake turns a refusal into a usage error. apply takes a conflict for a busy guest, and would skip that guest.
+func asMistake(err error) error {
+	if err != nil {
 		return api.Errorf(api.Usage, "%s", api.AsError(err).Message)
 	}
 	return nil
