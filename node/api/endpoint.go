@@ -127,7 +127,7 @@ func onOwner(e endpoint) endpoint {
 
 // handler binds the route's endpoint to a backend.
 func (e Route) handler(b *Backend) http.HandlerFunc {
-	local := func(w http.ResponseWriter, r *http.Request) { e.serve(b, w, request{r, r.URL.Query().Get}) }
+	local := limitUploadStalls(func(w http.ResponseWriter, r *http.Request) { e.serve(b, w, request{r, r.URL.Query().Get}) })
 	if e.ChangesState() && !e.longLived {
 		local = b.asJob(e.summary, local)
 	}

@@ -6,6 +6,8 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+	"sync"
+	"time"
 )
 
 const uploadPath = "/v1/images/upload"
@@ -34,6 +36,48 @@ func (u *uploadReader) Read(p []byte) (int, error) {
 	u.read += int64(n)
 	ReportJobProgress(u.request.Context(), map[string]int64{"done_bytes": u.read, "total_bytes": u.request.ContentLength})
 	return n, err
+}
+
+// uploadIdleTimeout ends an upload whose client has stopped sending.
+const uploadIdleTimeout = time.Minute
+
+// limitUploadStalls makes a read of an upload fail after uploadIdleTimeout, and as soon as the request is cancelled.
+func limitUploadStalls(next http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if IsUpload(r) && r.ContentLength != 0 {
+			body := &deadlineBody{ReadCloser: r.Body, control: http.NewResponseController(w)}
+			expire := func() { body.setDeadline(time.Unix(1, 0), true) }
+			defer expire() // otherwise the server waits for the rest of a refused upload before it responds
+			defer context.AfterFunc(r.Context(), expire)()
+			r = r.WithContext(r.Context())
+			r.Body = body
+		}
+		next(w, r)
+	}
+}
+
+type deadlineBody struct {
+	io.ReadCloser
+	mu      sync.Mutex
+	control *http.ResponseController // nil once the deadline is final, because a proxy can read after its handler has returned
+}
+
+func (b *deadlineBody) Read(p []byte) (int, error) {
+	b.setDeadline(time.Now().Add(uploadIdleTimeout), false)
+	n, err := b.ReadCloser.Read(p)
+	b.setDeadline(time.Time{}, err == io.EOF) // HTTP/2 would also count the time between reads
+	return n, err
+}
+
+func (b *deadlineBody) setDeadline(deadline time.Time, final bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.control != nil {
+		_ = b.control.SetReadDeadline(deadline) // fails only on a closed connection
+	}
+	if final {
+		b.control = nil
+	}
 }
 
 // UploadImage stores size bytes as an image on the node.

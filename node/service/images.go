@@ -59,5 +59,8 @@ func (i *ImageCache) UploadImage(ctx context.Context, name string, size int64, c
 	if errors.Is(err, disk.ErrInvalidRequest) {
 		return api.Image{}, api.Errorf(api.Usage, "%v", err)
 	}
+	if errors.Is(err, disk.ErrImageBusy) {
+		return api.Image{}, api.Errorf(api.Conflict, "%v", err).WithHint("`vmctl job ls` lists it, and `vmctl job cancel` ends it.")
+	}
 	return viewImage(entry), specError(err)
 }

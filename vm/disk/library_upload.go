@@ -16,6 +16,9 @@ import (
 
 const maxUploadNameBytes = 200
 
+// ErrImageBusy refuses an upload while another operation holds the image of that name.
+var ErrImageBusy = errors.New("an image of that name is being uploaded or removed")
+
 // Upload stores content as an image, in place of an earlier upload of that name. Like a download, the image is
 // decompressed and may not refer to other files. size is -1 if it is unknown. A failed upload leaves nothing behind.
 func (l *ImageDownloadCache) Upload(ctx context.Context, name string, size int64, content io.Reader) (e DownloadedImage, err error) {
@@ -25,9 +28,11 @@ func (l *ImageDownloadCache) Upload(ctx context.Context, name string, size int64
 	name = strings.ReplaceAll(name, ",", "_") // a comma would separate the options of --disk
 	source := &url.URL{Scheme: "upload", Opaque: url.PathEscape(name)}
 	dir := l.imageDir(source)
-	release, err := l.lockImage(ctx, dir)
+	noWait, cancel := context.WithCancelCause(ctx)
+	cancel(ErrImageBusy)
+	release, err := l.lockImage(noWait, dir)
 	if err != nil {
-		return e, err
+		return e, fmt.Errorf("upload %s: %w", name, err)
 	}
 	defer release()
 	if err := os.MkdirAll(dir, 0o700); err != nil {
