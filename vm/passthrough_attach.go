@@ -172,7 +172,7 @@ func (a *DeviceAttacher) reconcileSerial(ctx context.Context, port int, d Device
 	file, err := found.Open(ctx)
 	defer func() { file.Close() }()
 	if err == nil && !found.Location.TCP {
-		err = hostdev.Lock(file)
+		err = hostdev.LockSerial(file)
 	}
 	if err != nil {
 		return err

@@ -3,11 +3,13 @@ package hostdev
 import (
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
+	"golang.org/x/term"
 )
 
 const ptyMajor = 136
@@ -63,4 +65,18 @@ func (h Host) findSerial(l Location) (Device, error) {
 		return h.serialPort(dir, node), nil
 	}
 	return Device{}, errors.New("is not a serial port")
+}
+
+// LockSerial is like Lock, and also sets raw mode. A tty starts with echo, so until QEMU sets raw mode, the host
+// would send the device's input back to it. LockSerial discards what was received and echoed so far.
+func LockSerial(file *os.File) error {
+	if err := Lock(file); err != nil {
+		return err
+	}
+	return control(file, func(fd int) error {
+		if _, err := term.MakeRaw(fd); err != nil {
+			return fmt.Errorf("set %s to raw mode: %w", file.Name(), err)
+		}
+		return unix.IoctlSetInt(fd, unix.TCFLSH, unix.TCIOFLUSH)
+	})
 }
