@@ -42,6 +42,9 @@ func (c *Client) withLivenessCheck(ctx context.Context) (_ context.Context, stop
 	return ctx, func() { cancel(nil); <-done }
 }
 
+// IsPing reports whether a request is a liveness ping.
+func IsPing(r *http.Request) bool { return r.URL.Path == "/v1" }
+
 // isResponsive reports whether the agent returns any HTTP response to a ping.
 func (c *Client) isResponsive(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, c.pingInterval)

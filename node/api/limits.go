@@ -91,7 +91,7 @@ func limitSocket(server *http.Server, listener net.Listener, lanes RequestQueues
 	server.MaxHeaderBytes = 32 << 10
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		client := throttle.RateLimitKeyOfRequest(r.Context())
-		if client == exempt || r.URL.Path == "/v1" { // /v1 is the liveness ping, which must be answered while the client's real call is queued
+		if client == exempt || IsPing(r) { // a ping must be answered while the client's real call is queued
 			defer throttle.PreventConnEviction(r.Context())()
 			next.ServeHTTP(w, r)
 		} else if err := lanes.For(r).Serve(w, r, client, next); err != nil {

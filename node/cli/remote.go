@@ -68,7 +68,7 @@ func remoteAdd(c *cli.Context) error {
 		}
 	}
 	site, warnings, err := site.Complete(c.Context, args[2:])
-	if err == nil {
+	if site = site.InOrderOf(old); err == nil {
 		err = store.Put(site)
 	}
 	if err != nil {

@@ -19,15 +19,14 @@ const (
 
 // awaitLogin polls until ready accepts the guest's login status. It waits through a boot or a failover, but not for
 // a guest that nobody has started.
-func awaitLogin(c *cli.Context, name string, timeout time.Duration, ready func(api.VM, api.LoginStatus) bool) (api.VM, error) {
+func awaitLogin(c *cli.Context, name string, timeout time.Duration, ready func(api.VM, api.LoginStatus) bool) (v api.VM, err error) {
 	agent := agentClient(c)
 	defer agent.Close()
 	for end := time.Now().Add(timeout); ; task.Sleep(c.Context, loginPollInterval) {
-		v, err := agent.VM(c.Context, name)
-		if err != nil {
+		if v, err = pollGuest(c.Context, agent, name, v); err != nil {
 			return v, err
 		}
-		ctx, cancel := context.WithTimeout(c.Context, 10*time.Second)
+		ctx, cancel := context.WithTimeout(c.Context, pollTimeout)
 		status, err := agent.LoginStatus(ctx, name)
 		if cancel(); err != nil {
 			status.Reason = api.AsError(err).Message
@@ -35,7 +34,7 @@ func awaitLogin(c *cli.Context, name string, timeout time.Duration, ready func(a
 		switch {
 		case !v.Run && v.State == "stopped":
 			return v, api.Errorf(api.Conflict, "log in to %s: it is stopped", v.Name).WithHint("Start it with `vmctl vm start %s`.", v.Name)
-		case ready(v, status):
+		case v.State != "" && ready(v, status):
 			return v, nil
 		case !time.Now().Before(end):
 			return v, api.Errorf(api.Failed, "%s accepts no login after %v: %s", v.Name, timeout, status.Reason).WithHint("See `vmctl vm logs %s`.", v.Name)

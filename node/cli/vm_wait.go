@@ -88,7 +88,7 @@ func awaitState(ctx context.Context, agent *api.Client, name, want string) (last
 	ticker := time.NewTicker(waitPollInterval)
 	defer ticker.Stop()
 	for {
-		v, err := agent.VM(ctx, name)
+		v, err := pollGuest(ctx, agent, name, last)
 		if err != nil {
 			return last, err
 		}
@@ -102,6 +102,24 @@ func awaitState(ctx context.Context, agent *api.Client, name, want string) (last
 			return last, ctx.Err()
 		}
 	}
+}
+
+// pollTimeout limits one request of a wait, because a host that has lost power does not close its connections.
+const pollTimeout = 10 * time.Second
+
+// pollGuest returns the guest's current state. last is the previous result, if any. Once an agent has answered, its
+// absence is no error, because it may return, or another host of a remote may stand in. The state is then "".
+func pollGuest(ctx context.Context, agent *api.Client, name string, last api.VM) (api.VM, error) {
+	if last.Name == "" {
+		return agent.VM(ctx, name)
+	}
+	attempt, cancel := context.WithTimeout(ctx, pollTimeout)
+	defer cancel()
+	v, err := agent.VM(attempt, name)
+	if err != nil && ctx.Err() == nil && (attempt.Err() != nil || api.AsError(err).Code == api.Unreachable) {
+		return api.VM{Name: last.Name}, nil
+	}
+	return v, err
 }
 
 func stateText(v api.VM, want string) string {

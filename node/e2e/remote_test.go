@@ -25,6 +25,7 @@ func TestRemote(t *testing.T) {
 	s.expect(1, add+"wrong", "does not accept the token")
 	s.expect(6, add+account.Secret+" --fingerprint 00:11", "another fingerprint")
 	s.expect(0, add+account.Secret, s.B.Addr, "!warning")
+	s.expect(0, "remote add shop "+s.B.Addr+" --replace") // a stays the first host, which the last command checks
 	s.expect(0, "remote ls --output json", "!"+account.Secret)
 	s.expect(0, "--remote shop cluster status", "CERTIFICATE EXPIRES", "days", "!unknown")
 	s.expect(0, "vm rename till pos --remote shop")

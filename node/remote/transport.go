@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -8,8 +9,10 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"vmctl/node/api"
@@ -29,19 +32,25 @@ func (s Site) Client() *api.Client {
 type transport struct {
 	site Site
 
-	mu   sync.Mutex
-	host Host
-	http *http.Transport // nil until a host is chosen
+	mu     sync.Mutex
+	host   Host
+	http   *http.Transport // nil until a host is chosen
+	failed atomic.Bool     // the last request to host got no response
 }
 
 func (t *transport) RoundTrip(r *http.Request) (*http.Response, error) {
-	if err := t.chooseHost(r.Context()); err != nil {
+	// A ping asks about the host of a call in progress. A request for one node stays with the host that is known to
+	// reach that node.
+	pinned := api.IsPing(r) || r.Header.Get(api.NodeHeader) != ""
+	host, connections, err := t.chooseHost(r.Context(), !pinned && t.failed.Load())
+	if err != nil {
 		return nil, err
 	}
 	r = r.Clone(r.Context())
-	r.URL.Scheme, r.URL.Host, r.Host = "https", t.host.address(), ""
+	r.URL.Scheme, r.URL.Host, r.Host = "https", host.address(), ""
 	r.Header.Set("Authorization", "Bearer "+t.site.Token)
-	response, err := t.http.RoundTrip(r)
+	response, err := connections.RoundTrip(r)
+	t.failed.Store(err != nil)
 	if err == nil && response.StatusCode == http.StatusUnauthorized {
 		response.Body.Close()
 		return nil, api.Errorf(api.Failed, "remote %s does not accept the token: it is wrong, has expired or was revoked", t.site.Name).
@@ -58,15 +67,19 @@ func (t *transport) CloseIdleConnections() {
 	}
 }
 
-func (t *transport) chooseHost(ctx context.Context) error {
+// chooseHost returns the host in use. It looks for one that answers at the first request, or if again is set.
+func (t *transport) chooseHost(ctx context.Context, again bool) (Host, *http.Transport, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.http != nil {
-		return nil
+	if t.http != nil && !again {
+		return t.host, t.http, nil
 	}
 	host, conn, err := t.site.dialAny(ctx)
 	if err != nil {
-		return err
+		return host, nil, err
+	}
+	if t.http != nil {
+		t.http.CloseIdleConnections()
 	}
 	unused := make(chan net.Conn, 1)
 	unused <- conn
@@ -79,7 +92,7 @@ func (t *transport) chooseHost(ctx context.Context) error {
 			return conn, err
 		}
 	}}
-	return nil
+	return t.host, t.http, nil
 }
 
 // dialAny returns the first host that completes a handshake. A changed key ends the attempt, because the user
@@ -172,6 +185,16 @@ func (h Host) Certificate(ctx context.Context) (leaf *x509.Certificate, err erro
 	}
 	conn.Close()
 	return leaf, nil
+}
+
+// InOrderOf returns the site with its hosts in the order that they have in old, followed by new hosts. The first
+// host is the default of the commands that change one host.
+func (s Site) InOrderOf(old Site) Site {
+	rank := func(h Host) uint { // -1 sorts last
+		return uint(slices.IndexFunc(old.Hosts, func(known Host) bool { return known.Node == h.Node }))
+	}
+	s.Hosts = slices.SortedStableFunc(slices.Values(s.Hosts), func(a, b Host) int { return cmp.Compare(rank(a), rank(b)) })
+	return s
 }
 
 // Complete checks the token at the site's first host, and adds the site's other hosts that this machine reaches.
