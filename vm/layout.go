@@ -108,6 +108,9 @@ func (l Layout) GuardConfigPath() string { return filepath.Join(l.Runtime, "guar
 // ExitRecordPath returns the path of the file in which the guard records how QEMU exited.
 func (l Layout) ExitRecordPath() string { return filepath.Join(l.State, "exit.json") }
 
+// serialBootMarkPath returns the path of the file with the offset of the current boot in the serial log.
+func (l Layout) serialBootMarkPath() string { return filepath.Join(l.State, "serial.boot") }
+
 // SerialLogPath returns the path of the serial console log.
 func (l Layout) SerialLogPath() string { return filepath.Join(l.State, "serial.log") }
 

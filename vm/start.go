@@ -109,6 +109,7 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 	tracked := request.OnWritesTracked != nil && len(request.Spec.LocalDisks()) > 0
 	pausedForSetup := (tracking == uffd.Sync || tracked) && !request.Options.Paused && !request.Options.Incoming
 	request.Options.Paused = request.Options.Paused || pausedForSetup
+	request.Layout.MarkBootInSerialLog()
 	launch := launchConfig(request)
 	if launch.Jail, err = jailFor(p, request); err != nil {
 		return nil, err

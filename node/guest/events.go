@@ -49,7 +49,7 @@ func (g *Guest) watchEvents(ctx context.Context, m *state.Machine) {
 		case vm.EventRunState:
 			full.onRunState(ctx, event.State)
 		case vm.EventReset:
-			m.MarkBootInSerialLog()
+			g.Layout.MarkBootInSerialLog()
 			g.host.Journal.RecordThrottled(events.Info, "guest-reset", g.Name(), g.Name()+" reboots")
 		case vm.EventShutdown:
 			g.Primary.InvalidateCheckpoints(ctx, "the guest shut itself down")

@@ -218,7 +218,6 @@ func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	if err != nil {
 		return nil, err
 	}
-	m.MarkBootInSerialLog()
 	g.host.Journal.Record(events.Info, "guest-started", name, fmt.Sprintf("%s started on this node, epoch %d", name, epoch))
 	return m, nil
 }

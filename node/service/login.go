@@ -2,7 +2,6 @@ package service
 
 import (
 	"context"
-	"os"
 	"regexp"
 
 	"vmctl/node/api"
@@ -22,11 +21,7 @@ func (c *GuestCommands) LoginStatus(ctx context.Context, guestName string) (stat
 	if m == nil || v.State != string(vm.StateRunning) {
 		return api.LoginStatus{Reason: "it is " + v.State}, nil
 	}
-	log, _ := os.ReadFile(g.Layout.SerialLogPath()) // the agent keeps the log small
-	if start := m.SerialLogSizeAtBoot.Load(); start <= int64(len(log)) {
-		log = log[start:]
-	}
-	status.Prompt = loginPrompt.Match(log)
+	status.Prompt = loginPrompt.Match(g.Layout.SerialOutputSinceBoot())
 	if endpoint := g.Spec().SSHEndpoint(v.Addresses, true); endpoint == "" {
 		status.Reason = "its address is not known yet"
 	} else if status.SSH = vm.AnswersSSH(ctx, endpoint); !status.SSH {

@@ -144,10 +144,3 @@ func (m *Machine) DialVNC(ctx context.Context, socketPath string) (io.ReadWriteC
 	}
 	return vm.NewPauseAwareVNCConn(ctx, m, conn), nil
 }
-
-// MarkBootInSerialLog records that the guest boots now.
-func (m *Machine) MarkBootInSerialLog() {
-	if info, err := os.Stat(m.Layout().SerialLogPath()); err == nil {
-		m.SerialLogSizeAtBoot.Store(info.Size())
-	}
-}

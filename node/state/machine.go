@@ -40,9 +40,6 @@ type Machine struct {
 	// Devices says for each host device why it is not attached, or holds nil if it is.
 	Devices atomic.Pointer[map[string]error]
 
-	// SerialLogSizeAtBoot is where the output of the guest's current boot begins, or 0 if that is unknown.
-	SerialLogSizeAtBoot atomic.Int64
-
 	serial serialConsole
 }
 
