@@ -110,7 +110,7 @@ func (b *Manager) listTargets(ctx context.Context, target string) (list []stored
 }
 
 // filterByGuest returns the backups of one guest, which may have been deleted. name is the guest's
-// UUID, its current name, or a name that a deleted guest had at one of its backups.
+// UUID, its current name, or the name of a deleted guest.
 func (b *Manager) filterByGuest(list []storedBackup, name string) []storedBackup {
 	uuid := name
 	if g, err := b.Commands.Guests.Lookup(name); err == nil {
@@ -124,12 +124,13 @@ func (b *Manager) filterByGuest(list []storedBackup, name string) []storedBackup
 	return slices.DeleteFunc(slices.Clone(list), func(t storedBackup) bool { return !deleted[t.VM] })
 }
 
-// deletedGuestsNamed returns the UUIDs of the deleted guests that had a name in their newest backup, or else in any
-// backup. A former name never selects a guest that still exists, because a restore would overwrite that guest.
+// deletedGuestsNamed returns the UUIDs of the deleted guests that had a name at their removal. Where that name is not
+// known, as after the loss of both hosts, the name in the newest backup counts, or else that in any backup. A former
+// name never selects a guest that still exists, because a restore would overwrite that guest.
 func (b *Manager) deletedGuestsNamed(oldestFirst []storedBackup, name string) map[string]bool {
-	last, ever := map[string]bool{}, map[string]bool{}
+	last, ever, removed := map[string]bool{}, map[string]bool{}, b.Commands.RemovedGuestNames()
 	for _, t := range oldestFirst {
-		if t.Spec.Name == name && b.Commands.Guests.Get(t.VM) == nil {
+		if cmp.Or(removed[t.VM], t.Spec.Name) == name && b.Commands.Guests.Get(t.VM) == nil {
 			last[t.VM], ever[t.VM] = true, true
 		} else {
 			delete(last, t.VM)
@@ -177,9 +178,9 @@ func (b *Manager) Backups(ctx context.Context, guestName string) (out api.Backup
 			}
 		}
 	}
-	names := map[string]string{} // by UUID
+	names, removed := map[string]string{}, b.Commands.RemovedGuestNames() // by UUID
 	for _, t := range list {
-		names[t.VM] = currentName(b.Commands.Guests.Get(t.VM), t.Spec.Name)
+		names[t.VM] = currentName(b.Commands.Guests.Get(t.VM), cmp.Or(removed[t.VM], t.Spec.Name))
 	}
 	slices.SortStableFunc(list, func(x, y storedBackup) int {
 		return cmp.Or(cmp.Compare(names[x.VM], names[y.VM]), cmp.Compare(x.VM, y.VM))

@@ -69,7 +69,7 @@ func (e *ImportExporter) ImportGuest(ctx context.Context, o api.ImportOptions, p
 	if o.Name != "" {
 		work.SnapshotWork, err = e.Snapshots.CloneSnapshot(ctx, snap.VM, snap.ID, api.CloneOptions{Name: o.Name, Start: o.Start, Force: o.Force}, snapshotProgress)
 	} else {
-		work.SnapshotWork, err = e.Snapshots.RecreateDeletedGuest(ctx, snap.ID, api.RestoreOptions{NoMemory: o.NoMemory, Force: o.Force}, snapshotProgress)
+		work.SnapshotWork, err = e.Snapshots.RecreateDeletedGuest(ctx, snap.ID, name, api.RestoreOptions{NoMemory: o.NoMemory, Force: o.Force}, snapshotProgress)
 	}
 	if err != nil {
 		// Remove the copied snapshot only if no guest was created. A guest that exists but did not

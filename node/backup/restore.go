@@ -19,6 +19,9 @@ func (b *Manager) RestoreBackup(ctx context.Context, guestName string, o api.Bac
 	if err != nil {
 		return work, err
 	}
+	if b.Commands.Guests.Get(found.VM) == nil {
+		found.Spec.Name = cmp.Or(b.Commands.RemovedGuestNames()[found.VM], found.Spec.Name)
+	}
 	if err := b.checkRestoreName(found, o.As); err != nil {
 		return work, err
 	}
@@ -64,7 +67,7 @@ func (b *Manager) restore(ctx context.Context, found storedBackup, o api.BackupR
 		work.SnapshotWork, err = b.Snapshots.CloneSnapshot(ctx, found.VM, snap.ID, api.CloneOptions{Name: o.As, Start: o.Start, Force: o.Force}, snapshotProgress)
 		return work, err
 	case g == nil:
-		work.SnapshotWork, err = b.Snapshots.RecreateDeletedGuest(ctx, snap.ID, restore, snapshotProgress)
+		work.SnapshotWork, err = b.Snapshots.RecreateDeletedGuest(ctx, snap.ID, found.Spec.Name, restore, snapshotProgress)
 	default:
 		work.SnapshotWork, err = b.Snapshots.RestoreSnapshot(ctx, found.VM, snap.ID, restore, snapshotProgress)
 	}

@@ -47,9 +47,10 @@ func (s *SnapshotManager) Snapshots(ctx context.Context, guestName string) ([]ap
 	if err != nil {
 		return nil, err
 	}
+	removed := s.Commands.RemovedGuestNames()
 	names := map[string]string{} // by UUID, so that the snapshots of a renamed guest stay together
 	for _, snap := range list {
-		names[snap.VM] = currentName(s.Commands.Guests.Get(snap.VM), snap.Spec.Name)
+		names[snap.VM] = currentName(s.Commands.Guests.Get(snap.VM), cmp.Or(removed[snap.VM], snap.Spec.Name))
 	}
 	slices.SortStableFunc(list, func(a, b storedSnapshot) int {
 		return cmp.Or(cmp.Compare(names[a.VM], names[b.VM]), cmp.Compare(a.VM, b.VM))
@@ -57,7 +58,7 @@ func (s *SnapshotManager) Snapshots(ctx context.Context, guestName string) ([]ap
 	views := []api.Snapshot{}
 	for _, snap := range list {
 		v := s.view(list, snap)
-		v.Spec = nil
+		v.VM, v.Spec = names[snap.VM], nil
 		views = append(views, v)
 	}
 	return views, nil

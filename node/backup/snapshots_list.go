@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -149,8 +150,9 @@ func (s *SnapshotManager) listForGuest(ctx context.Context, name string) ([]stor
 		return nil, err
 	}
 	var uuids []string
+	removed := s.Commands.RemovedGuestNames()
 	for _, snap := range all {
-		if (snap.Spec.Name == name || snap.VM == name) && s.Commands.Guests.Get(snap.VM) == nil && !slices.Contains(uuids, snap.VM) {
+		if (cmp.Or(removed[snap.VM], snap.Spec.Name) == name || snap.VM == name) && s.Commands.Guests.Get(snap.VM) == nil && !slices.Contains(uuids, snap.VM) {
 			uuids = append(uuids, snap.VM)
 		}
 	}

@@ -14,16 +14,15 @@ import (
 	"vmctl/vm"
 )
 
-// RecreateDeletedGuest restores a deleted guest from a local snapshot, with its name, UUID and MAC
+// RecreateDeletedGuest restores a deleted guest from a local snapshot under name, with its UUID and MAC
 // addresses. The guest resumes from the snapshot's memory, or stays stopped if there is none. The
 // old UUID cannot be reused until the peer and the witness have acknowledged the deletion. If they
 // have not, the guest gets a new UUID and boots instead of resuming.
-func (s *SnapshotManager) RecreateDeletedGuest(ctx context.Context, snapshotID string, options api.RestoreOptions, progress func(api.SnapshotProgress)) (work api.SnapshotProgress, err error) {
+func (s *SnapshotManager) RecreateDeletedGuest(ctx context.Context, snapshotID, name string, options api.RestoreOptions, progress func(api.SnapshotProgress)) (work api.SnapshotProgress, err error) {
 	snap, err := s.findLocalByID(ctx, snapshotID)
 	if err != nil {
 		return work, err
 	}
-	name := snap.Spec.Name
 	uuidFree, err := s.Commands.AwaitUUIDFree(ctx, snap.VM)
 	if err != nil {
 		return work, err

@@ -63,6 +63,13 @@ func TestRemote(t *testing.T) {
 	s.expect(0, "vm create pos --memory 16M --disk 8M")
 	s.expect(3, "backup restore pos --discard-current")
 
+	// A removed guest is known by its last name, not by that in its backups.
+	s.expect(0, "vm rm archive")
+	s.expect(3, "backup restore pos")
+	s.expect(0, "snapshot ls archive", "first")
+	s.expect(0, "backup restore archive")
+	s.expect(0, "vm show archive")
+
 	s.must(os.Remove(filepath.Join(s.A.StateDir(), "console.key")))
 	s.expect(6, "--remote shop vm rm pos", "has changed")
 	s.expect(6, "remote add shop "+s.A.Addr+" --replace", "--fingerprint")

@@ -47,6 +47,9 @@ func (c *GuestCommands) RemoveVM(ctx context.Context, guestName string, killIfRu
 	if err := c.claimSharedDisksForRemoval(ctx, g, killIfRunning); err != nil {
 		return report, err
 	}
+	if err := c.rememberName(g.Spec()); err != nil {
+		return report, err
+	}
 	deleted, left := c.peerRemovalFiles(g)
 	err = g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.RemoveGuest{ID: id, Guest: guest} })
 	if err != nil && api.AsError(err).Code != api.NotFound { // NotFound means that an earlier attempt removed the lease record
