@@ -226,3 +226,13 @@ func TestImage(t *testing.T) {
 		t.Error("an oversized seed was accepted")
 	}
 }
+
+func TestCloneIdentifiesItselfToDHCPByMAC(t *testing.T) {
+	for nic, ip := range [][]string{nil, {"", "dhcp"}} {
+		nics, _ := parseSeedFile(t, new(CloudInit).ForCloneAt(ip, "", nil), "network-config")["ethernets"].(map[string]any)
+		got, _ := nics[[]string{"eth0", "eth1"}[nic]].(map[string]any)
+		if len(nics) != 1 || got["dhcp4"] != true || got["dhcp-identifier"] != "mac" || !reflect.DeepEqual(got["match"], map[string]any{"macaddress": testGuest.MACs[nic]}) {
+			t.Errorf("with the addresses %q: %v", ip, nics)
+		}
+	}
+}

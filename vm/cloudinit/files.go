@@ -76,6 +76,9 @@ func (c *CloudInit) cloudConfig() string {
 
 // networkConfig returns the network-config file, or "" to keep the image's default.
 func (c *CloudInit) networkConfig(g GuestIdentity) string {
+	if c.Cloned && len(g.MACs) > 0 && len(c.StaticAddresses()) == 0 {
+		return c.cloneDHCPConfig(g)
+	}
 	if len(c.IP) == 0 {
 		return ""
 	}
@@ -113,6 +116,23 @@ func (c *CloudInit) networkConfig(g GuestIdentity) string {
 					text += "          - " + quoteYAML(server) + "\n"
 				}
 			}
+		}
+	}
+	return text
+}
+
+// cloneDHCPConfig keeps a clone from requesting the original's lease, which it would do before newIdentityScript runs.
+// Only version 2 has dhcp-identifier. cloud-init passes the key on to netplan, and its other renderers ignore it.
+func (c *CloudInit) cloneDHCPConfig(g GuestIdentity) string {
+	text := "version: 2\nethernets:\n"
+	for i, mac := range g.MACs {
+		requested := len(c.addresses(i)) > 0
+		if !requested && (i > 0 || strings.Join(c.IP, "") != "") { // like cloud-init, default to the first NIC
+			continue
+		}
+		text += fmt.Sprintf("  eth%d:\n    match: {macaddress: %s}\n    dhcp4: true\n    dhcp-identifier: mac\n", i, quoteYAML(strings.ToLower(mac)))
+		if requested {
+			text += fmt.Sprintf("    set-name: eth%d\n", i)
 		}
 	}
 	return text
