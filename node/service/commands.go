@@ -15,6 +15,7 @@ import (
 	"vmctl/store"
 	"vmctl/vm"
 	"vmctl/vm/host"
+	"vmctl/vm/hostdev"
 )
 
 // GuestCommands implements the API's operations on guests. It is safe for concurrent use.
@@ -31,6 +32,8 @@ type GuestCommands struct {
 	Provisioning        ProvisioningGuests
 	// CheckHostPrerequisites returns an error if this host lacks something that a guest needs; see vm.Platform.
 	CheckHostPrerequisites func(vm.Spec) error
+	// DeviceHost gives access to the devices of this host.
+	DeviceHost hostdev.Host
 	// DryRunChecker checks whether QEMU can start a guest's machine configuration.
 	DryRunChecker *vm.QEMUDryRunChecker
 	// DivergedPolicy determines when a former owner's diverged disks may be deleted.

@@ -19,7 +19,6 @@ const maxHostDevices = 256
 // HostDeviceService manages the mappings of host devices. It implements api.HostDeviceManager.
 type HostDeviceService struct {
 	Commands *GuestCommands
-	Host     hostdev.Host
 }
 
 func (c *GuestCommands) deviceMappings() records.Settings[records.HostDevice] {
@@ -65,7 +64,7 @@ func (c *GuestCommands) checkDeviceAvailable(spec vm.Spec, d vm.Device) (hostdev
 	case user != "":
 		return "", api.Errorf(api.Conflict, "device %s belongs to guest %s", d.Name, user).WithHint("Remove it there with `vmctl vm set %s --remove-device %s`.", user, d.Name)
 	}
-	return mapping.Type, nil
+	return mapping.Type, c.checkIOMMUGroup(spec.Name, d.Name, mapping.On[c.Node], all)
 }
 
 // resolveDevices fills in the types of a spec's devices. It fails for a device that old does not have and that
@@ -134,7 +133,7 @@ func (s HostDeviceService) find(location string) (hostdev.Device, error) {
 	if err != nil {
 		return hostdev.Device{}, err
 	}
-	return s.Host.Find(parsed)
+	return s.Commands.DeviceHost.Find(parsed)
 }
 
 func (s HostDeviceService) view(name string, stored records.HostDevice) api.HostDevice {
@@ -192,7 +191,7 @@ func (s HostDeviceService) ScanDevices(ctx context.Context, localOnly bool) (api
 	c := s.Commands
 	all, err := c.deviceMappings().All()
 	scan := api.DeviceScan{Devices: []api.DeviceMapping{}}
-	for _, d := range s.Host.Scan() {
+	for _, d := range s.Commands.DeviceHost.Scan() {
 		sameType := maps.Clone(all)
 		maps.DeleteFunc(sameType, func(_ string, m records.HostDevice) bool { return m.Type != d.Location.Type })
 		scan.Devices = append(scan.Devices, api.DeviceMapping{Node: c.Node, Location: d.Location.String(), Description: d.Description, Device: s.nameOf(d, sameType), Problem: d.Problem})
@@ -293,6 +292,9 @@ func (s HostDeviceService) checkLocal(ctx context.Context, name, location string
 	found, err := s.find(location)
 	if other := s.nameOf(found, others); other != "" {
 		return api.Errorf(api.Conflict, "device %s on node %s: the hardware of %s is already mapped as device %s", name, s.Commands.Node, location, other)
+	}
+	if refusal := s.Commands.checkIOMMUGroup(s.Commands.deviceUser(name, ""), name, location, others); refusal != nil {
+		return refusal
 	}
 	if err == nil && found.Location.TCP && !inUse {
 		conn, dialErr := found.Open(ctx)

@@ -46,6 +46,14 @@ func (h Host) findPCI(l Location) (d Device, err error) {
 	return d, nil
 }
 
+// SharesIOMMUGroup reports whether two PCI devices have an IOMMU group in common. VFIO gives a group to one process.
+func (d Device) SharesIOMMUGroup(other Device) bool {
+	return d.Location.Type == PCI && slices.ContainsFunc(d.Paths, func(dir string) bool {
+		group := linkName(dir, "iommu_group")
+		return group != "" && slices.ContainsFunc(other.Paths, func(dir string) bool { return linkName(dir, "iommu_group") == group })
+	})
+}
+
 // iommuProblem returns why VFIO would refuse a function, given the functions that are passed with it.
 func iommuProblem(dir string, passed []string) string {
 	if strings.HasPrefix(attribute(dir, "class"), "0x06") {
