@@ -2,7 +2,9 @@ package cli
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 
@@ -51,9 +53,28 @@ func vmConsoleCommand() *cli.Command {
 			if c.Context.Err() != nil {
 				return c.Context.Err()
 			}
+			if errors.Is(err, errConsoleClosed) {
+				fmt.Fprintf(c.App.ErrWriter, "\r\nthe console of %s has closed%s\r\n", args[0], whyConsoleClosed(c, args[0]))
+				return nil
+			}
 			return err
 		},
 	}
+}
+
+var errConsoleClosed = errors.New("the guest's side has closed the console")
+
+// whyConsoleClosed returns the end of the message about a closed console.
+func whyConsoleClosed(c *cli.Context, name string) string {
+	ctx, cancel := context.WithTimeout(c.Context, pollTimeout)
+	defer cancel()
+	switch v, err := agentClient(c).VM(ctx, name); {
+	case err != nil:
+		return ": " + api.AsError(err).Message
+	case !v.Run:
+		return ", because the guest was stopped"
+	}
+	return ", as it does at a migration, a failover, or a restart of the guest or its agent; run the command again to reconnect"
 }
 
 // relayVNC connects standard input and output to the guest's VNC server until either side closes.
@@ -104,6 +125,6 @@ func relayConsole(in io.Reader, out io.Writer, conn io.ReadWriteCloser) error {
 	case <-escaped:
 		return nil
 	default:
-		return err
+		return cmp.Or(err, errConsoleClosed)
 	}
 }

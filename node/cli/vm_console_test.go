@@ -3,8 +3,10 @@ package cli
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"os"
 	"strings"
 	"testing"
@@ -35,7 +37,7 @@ func TestRelayConsole(t *testing.T) {
 		guest.Close()
 	}()
 	var out bytes.Buffer
-	if err := relayConsole(strings.NewReader("ls"), &out, local); err != nil || out.String() != "LS" {
+	if err := relayConsole(strings.NewReader("ls"), &out, local); !errors.Is(err, errConsoleClosed) || out.String() != "LS" {
 		t.Errorf("%q, %v", &out, err)
 	}
 
@@ -48,7 +50,23 @@ func TestRelayConsole(t *testing.T) {
 	}
 	defer reader.Close()
 	defer writer.Close()
-	if err := relayConsole(reader, io.Discard, local); err != nil && !errors.Is(err, io.ErrClosedPipe) {
+	if err := relayConsole(reader, io.Discard, local); !errors.Is(err, errConsoleClosed) && !errors.Is(err, io.ErrClosedPipe) {
 		t.Error(err)
+	}
+}
+
+func TestConsoleSaysWhyItClosed(t *testing.T) {
+	for running, want := range map[bool]string{true: "migration", false: "was stopped"} {
+		serveAgent(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.Header.Get("Upgrade") == "" {
+				fmt.Fprintf(w, `{"run": %t}`, running)
+			} else if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
+				fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n\r\n", r.Header.Get("Upgrade"))
+				conn.Close()
+			}
+		}), nil)
+		if code, _, stderr := run("", "vm", "console", "web"); code != 0 || !strings.Contains(stderr, want) {
+			t.Errorf("exit code %d, %q; want %q", code, stderr, want)
+		}
 	}
 }
