@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 
@@ -18,8 +19,21 @@ type SpecPreview struct {
 	Spec    vm.Spec  `json:"spec"`    // with all defaults
 	// NeedsRestart says why the change is possible only while the guest is stopped.
 	NeedsRestart string `json:"needs_restart,omitempty"`
-	// CannotRestart says why the guest would not start again with such a change.
+	// CannotRestart says why a running guest would lack the capacity to start again. --force skips that check.
 	CannotRestart string `json:"cannot_restart,omitempty"`
+	// CannotStart says why the guest's host would not start it, even with --force.
+	CannotStart string `json:"cannot_start,omitempty"`
+	// MissingDevices names the required devices that the guest's host lacks. It is separate from CannotStart,
+	// because a plan may map those devices first.
+	MissingDevices string `json:"missing_devices,omitempty"`
+}
+
+// RestartBlocker returns why a running guest that is stopped now would not start again, or "".
+func (p SpecPreview) RestartBlocker(force bool) string {
+	if force {
+		p.CannotRestart = ""
+	}
+	return cmp.Or(p.CannotStart, p.MissingDevices, p.CannotRestart)
 }
 
 // GuestEditor renames guests and previews changes.

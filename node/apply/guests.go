@@ -239,9 +239,6 @@ func (p *planner) planExistingGuest(ctx context.Context, d *guestDocument, v api
 	if whole.Spec.Template && !stops && (v.Run || d.State == stateRunning) {
 		p.refuse(d.Header, "a template cannot run; set `state: stopped`")
 	}
-	if whole.CannotRestart != "" && p.Restart && !stops && !p.agent.Force {
-		p.refuse(d.Header, "it would not start again: %s", whole.CannotRestart)
-	}
 	var changes []Change
 	if whole.NeedsRestart != "" && !stops && !p.Restart {
 		livePatch, live := p.livePart(ctx, v.UUID, patch, current)
@@ -260,8 +257,15 @@ func (p *planner) planExistingGuest(ctx context.Context, d *guestDocument, v api
 			restart.Differences, restart.Reason, whileStopped = append(restart.Differences, c.Differences...), cmp.Or(restart.Reason, c.Reason), append(whileStopped, c.run)
 		}
 	}
-	if p.Restart {
+	if p.Restart && restart.Reason != "" {
+		whole.MissingDevices = "" // checkSite knows the mappings that the plan adds
+		if why := whole.RestartBlocker(p.agent.Force); why != "" {
+			p.refuse(d.Header, "it would not start again: %s", why)
+		}
 		restart.Action, restart.run = Restart, func(ctx context.Context) ([]string, error) {
+			if err := p.checkRestart(ctx, v.UUID, patch); err != nil {
+				return nil, err
+			}
 			warnings, err := sequence(whileStopped...)(ctx)
 			more, startErr := p.act(v.UUID, api.Start)(context.WithoutCancel(ctx)) // a refused change must not leave the guest stopped
 			return append(warnings, more...), errors.Join(err, startErr)
@@ -272,7 +276,9 @@ func (p *planner) planExistingGuest(ctx context.Context, d *guestDocument, v api
 	}
 	// Run is the desired state. It stays set during a failover, so a guest that is being recovered is left alone.
 	starts := d.State == stateRunning && !v.Run
-	if starts {
+	if starts && whole.CannotStart != "" {
+		p.refuse(d.Header, "it cannot start: %s", whole.CannotStart)
+	} else if starts {
 		p.add(d.Header, Change{Action: Start, run: p.act(v.UUID, api.Start)})
 	}
 	for i, disk := range d.Disks {
@@ -284,6 +290,15 @@ func (p *planner) planExistingGuest(ctx context.Context, d *guestDocument, v api
 		Guest:  admission.Guest{Spec: whole.Spec, Owner: v.Owner, ShouldRun: starts || v.Run && !stops},
 		Header: d.Header, old: unchanged.Spec, starts: starts || p.Restart && restart.Reason != "",
 	})
+}
+
+// checkRestart repeats the plan's check just before the stop, because the earlier steps may have taken long.
+func (p *planner) checkRestart(ctx context.Context, uuid string, patch fields) error {
+	preview, err := p.agent.Preview(ctx, uuid, patch)
+	if why := preview.RestartBlocker(p.agent.Force); err == nil && why != "" {
+		return api.Errorf(api.Conflict, "it keeps running, because it would not start again: %s", why)
+	}
+	return err
 }
 
 func (p *planner) change(uuid string, patch fields) step {

@@ -41,6 +41,10 @@ func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotN
 		return work, err
 	}
 	resumes := snap.Memory && !options.NoMemory && !g.Spec().Template
+	if missing := s.Commands.MissingDevices(g.Spec()); missing != "" && (resumes || g.ShouldRun()) {
+		return work, api.Errorf(api.Conflict, "restore %s: it would not start afterwards: %s", g.Name(), missing).
+			WithHint("Nothing was changed. Plug the device in, or stop the guest and restore with --no-memory.")
+	}
 	if resumes && !slices.Equal(restoredSpec(g.Spec(), snap.Spec).DeviceHardware(), snap.Spec.DeviceHardware()) {
 		return work, api.Errorf(api.Conflict, "restore %s: it has devices that the memory of snapshot %s does not know", g.Name(), snap.Name).WithHint("Restore with --no-memory, which boots the guest.")
 	}

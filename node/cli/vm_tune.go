@@ -118,7 +118,12 @@ func restartWithVirtio(c *cli.Context, agent *api.Client, spec vm.Spec) error {
 	for i := range spec.NICs {
 		spec.NICs[i].Model = vm.ModelVirtio
 	}
-	change, err := json.Marshal(map[string]any{"disks": append([]vm.Disk{}, spec.Disks...), "nics": append([]vm.NIC{}, spec.NICs...)})
+	patch := map[string]any{"disks": append([]vm.Disk{}, spec.Disks...), "nics": append([]vm.NIC{}, spec.NICs...)}
+	preview, _ := agent.Preview(c.Context, spec.Name, patch) // an older agent has no preview
+	if why := preview.RestartBlocker(false); why != "" {
+		return api.Errorf(api.Conflict, "restart %s: it would not start again: %s", spec.Name, why).WithHint("The guest keeps running. Fix that, and run the command again.")
+	}
+	change, err := json.Marshal(patch)
 	if err == nil {
 		_, err = agent.Act(c.Context, spec.Name, api.Stop, 5*time.Minute)
 	}

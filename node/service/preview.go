@@ -40,8 +40,11 @@ func (c *GuestCommands) Preview(ctx context.Context, guestName string, patch []b
 	if unchanged, _, _ := completeChange(old, old, c.withPeer(host)); err == nil && !reflect.DeepEqual(unchanged, preview.Spec) {
 		err = asMistake(c.checkPeerSupports("change", preview.Spec))
 	}
-	if (g.IsRunning() || g.ShouldRun()) && records.HardwareDiffers(old, preview.Spec) {
-		preview.NeedsRestart = vm.WhyChangeNeedsRestart(old, preview.Spec)
+	preview.CannotStart, preview.MissingDevices = c.startBlocker(preview.Spec), c.MissingDevices(preview.Spec)
+	if g.IsRunning() || g.ShouldRun() {
+		if records.HardwareDiffers(old, preview.Spec) {
+			preview.NeedsRestart = vm.WhyChangeNeedsRestart(old, preview.Spec)
+		}
 		if err := c.checkCouldStart(preview.Spec); err != nil {
 			preview.CannotRestart = api.AsError(err).Message
 		}

@@ -1,0 +1,85 @@
+package apply
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"vmctl/node/api"
+	"vmctl/vm"
+)
+
+// fakeAgent is node a. It runs the guest till, which requires the device printer. Any change of till needs a restart.
+type fakeAgent struct {
+	preview       api.SpecPreview
+	deviceProblem string
+	plans         []api.BackupPlan
+	changes       []string // the requests that would have changed something
+}
+
+func (a *fakeAgent) RoundTrip(r *http.Request) (*http.Response, error) {
+	var reply any = fields{}
+	var body []byte
+	if r.Body != nil {
+		body, _ = io.ReadAll(r.Body)
+	}
+	switch path := r.URL.Path; {
+	case strings.HasSuffix(path, "/preview"):
+		current := vm.Spec{Name: "till", UUID: "u", Devices: []vm.Device{{Name: "printer", Required: true}}}
+		preview := a.preview
+		if preview.Current, preview.Spec = &current, current; string(body) != "{}" {
+			preview.Spec.CPUs, preview.NeedsRestart = 2, "its CPUs change"
+		}
+		reply = preview
+	case r.Method != http.MethodGet:
+		a.changes = append(a.changes, path+" "+string(body))
+	case path == "/v1/status":
+		reply = api.Status{Node: api.Node{Name: "a"}, VMs: []api.VM{{Name: "till", UUID: "u", Owner: "a", State: "running", Run: true}}}
+	case strings.HasSuffix(path, "/pools"):
+		reply = []api.Pool{}
+	case strings.HasSuffix(path, "/devices"):
+		reply = []api.HostDevice{{Name: "printer", VM: "till", Mappings: []api.DeviceMapping{{Node: "a", Problem: a.deviceProblem}}}}
+	case strings.HasSuffix(path, "/places"):
+		reply = []api.BackupTarget{{Name: "nas", Plans: a.plans}}
+	default:
+		reply = fields{"node": "a"}
+	}
+	w := httptest.NewRecorder()
+	err := json.NewEncoder(w).Encode(reply)
+	return w.Result(), err
+}
+
+func (a *fakeAgent) plan(t *testing.T, document string) (*Plan, error) {
+	t.Helper()
+	desired, err := Load([]string{"-"}, func(string) ([]byte, error) { return []byte(document), nil })
+	if err != nil {
+		t.Fatal(err)
+	}
+	return NewPlan(t.Context(), api.NewRemoteClient("a", a), desired, Options{Restart: true})
+}
+
+func TestRestartIsRefusedBeforeTheStop(t *testing.T) {
+	const document = "name: till\ncpus: 2"
+	for want, agent := range map[string]*fakeAgent{
+		"maintenance": {preview: api.SpecPreview{CannotStart: "maintenance"}},
+		"no memory":   {preview: api.SpecPreview{CannotRestart: "no memory"}},
+		"unplugged":   {deviceProblem: "unplugged"},
+	} {
+		if _, err := agent.plan(t, document); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: got %v", want, err)
+		}
+	}
+	agent := new(fakeAgent)
+	plan, err := agent.plan(t, document)
+	if err != nil {
+		t.Fatal(err)
+	}
+	agent.preview.MissingDevices = "unplugged meanwhile"
+	if err := plan.Run(t.Context(), func(Change) {}); !strings.Contains(fmt.Sprint(err), "unplugged meanwhile") || len(agent.changes) > 0 {
+		t.Errorf("got %v after the requests %q", err, agent.changes)
+	}
+}
