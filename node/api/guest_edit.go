@@ -21,6 +21,8 @@ type SpecPreview struct {
 	NeedsRestart string `json:"needs_restart,omitempty"`
 	// CannotRestart says why a running guest would lack the capacity to start again. --force skips that check.
 	CannotRestart string `json:"cannot_restart,omitempty"`
+	// CannotCreate says why the node would not create a new guest now.
+	CannotCreate string `json:"cannot_create,omitempty"`
 	// CannotStart says why the guest's host would not start it, even with --force.
 	CannotStart string `json:"cannot_start,omitempty"`
 	// MissingDevices names the required devices that the guest's host lacks. It is separate from CannotStart,

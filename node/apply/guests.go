@@ -185,6 +185,11 @@ func (p *planner) planNewGuest(ctx context.Context, d *guestDocument) {
 		return
 	}
 	runs := d.State == stateRunning
+	if preview.CannotCreate != "" {
+		p.refuse(d.Header, "it cannot be created: %s", preview.CannotCreate)
+	} else if runs && preview.CannotStart != "" {
+		p.refuse(d.Header, "it cannot start: %s", preview.CannotStart)
+	}
 	p.planned = append(p.planned, plannedGuest{Guest: admission.Guest{Spec: preview.Spec, Owner: node, ShouldRun: runs}, Header: d.Header, starts: runs})
 	p.add(d.Header, Change{Action: Create, Node: node, Differences: diff(fields{"name": d.Name}, d.fields), run: func(ctx context.Context) (warnings []string, err error) {
 		for _, disk := range disks {

@@ -83,3 +83,10 @@ func TestRestartIsRefusedBeforeTheStop(t *testing.T) {
 		t.Errorf("got %v after the requests %q", err, agent.changes)
 	}
 }
+
+func TestNewGuestIsRefusedInMaintenance(t *testing.T) {
+	agent := fakeAgent{preview: api.SpecPreview{CannotCreate: "maintenance"}}
+	if _, err := agent.plan(t, "name: new"); !strings.Contains(fmt.Sprint(err), "it cannot be created: maintenance") {
+		t.Errorf("got %v", err)
+	}
+}

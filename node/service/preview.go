@@ -84,6 +84,7 @@ func (c *GuestCommands) previewNew(ctx context.Context, text []byte) (preview ap
 	if _, err := vm.InspectSourceImages(ctx, preview.Spec, c.Host); err != nil {
 		return preview, specError(err)
 	}
+	preview.CannotCreate, preview.CannotStart = c.whyNodeRefusesGuests(spec.Name), c.startBlocker(preview.Spec)
 	return preview, cmp.Or(c.checkBridges(preview.Spec), asMistake(c.checkPeerSupports("create", preview.Spec)))
 }
 

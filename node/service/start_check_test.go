@@ -29,5 +29,8 @@ func TestPreviewReportsWhatBlocksAStart(t *testing.T) {
 		if why := blocker(); !strings.Contains(why, "maintenance off") {
 			t.Errorf("in maintenance: %q", why)
 		}
+		if preview, err := n.Preview(t.Context(), "new", []byte("name: new")); err != nil || !strings.Contains(preview.CannotCreate, "in maintenance") {
+			t.Errorf("a new guest in maintenance: %q, %v", preview.CannotCreate, err)
+		}
 	})
 }
