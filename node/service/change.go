@@ -74,7 +74,7 @@ func (c *GuestCommands) Reconfigure(ctx context.Context, guestName string, skipA
 		return api.VM{}, err
 	}
 	c.recordForced(spec.Name, addresses)
-	warnings := slices.Concat(notes, addresses.Warnings, c.AdmissionInput().SharedIPWarnings(spec, &old))
+	warnings := slices.Concat(notes, addresses.Warnings, c.AdmissionInput().SharedIPWarnings(spec, &old), spec.IPFilterWarnings(old))
 	if g.ShouldRun() && (records.HardwareDiffers(old, spec) || spec.Protection.Level != old.Protection.Level) {
 		more, err := c.admitForFailover("change", spec, skipAdmission)
 		if err != nil {

@@ -249,7 +249,7 @@ func (c *GuestCommands) admit(ctx context.Context, spec vm.Spec, images vm.Sourc
 	}
 	c.recordForced(spec.Name, addresses)
 	disks, err := c.admitDisks(ctx, spec, images, force)
-	return slices.Concat(images.ReferencedFileWarnings(spec), warnings, addresses.Warnings, c.AdmissionInput().SharedIPWarnings(spec, nil), disks), err
+	return slices.Concat(images.ReferencedFileWarnings(spec), warnings, addresses.Warnings, c.AdmissionInput().SharedIPWarnings(spec, nil), spec.IPFilterWarnings(vm.Spec{}), disks), err
 }
 
 // resolveNameConflict handles the case that the peer created a guest with the same name as g at the
