@@ -36,6 +36,10 @@ type BackupPlan struct {
 	NoMemory bool            `json:"no_memory,omitempty"`
 	Quiesce  bool            `json:"quiesce,omitempty"` // freeze the guest's file systems, if its guest agent responds
 	Off      bool            `json:"off,omitempty"`     // in a request, removes the plan
+	// RemovedVM is the last name of a guest that has been removed, if known. VM is then its UUID.
+	RemovedVM string `json:"removed_vm,omitempty"`
+	// WasOff is set in the response to Off if there was no plan to remove.
+	WasOff bool `json:"was_off,omitempty"`
 }
 
 // BackupRetention is a retention policy: how many of a guest's latest, hourly, daily, weekly, monthly

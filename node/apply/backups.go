@@ -88,9 +88,6 @@ func (p *planner) targetOptions(d *Target, current api.BackupTarget) (api.Backup
 
 // appliedTo keeps the settings that the document omits. A shorter retention would delete backups.
 func (d *scheduleDocument) appliedTo(plan api.BackupPlan) api.BackupPlan {
-	if d.absent() {
-		return api.BackupPlan{VM: d.VM, Off: true}
-	}
 	typed := toFields(api.BackupPlan{Schedule: d.Schedule, Keep: d.Keep, NoMemory: d.NoMemory, Quiesce: d.Quiesce})
 	typed["no_memory"], typed["quiesce"] = d.NoMemory, d.Quiesce // YAML's "no" is a string until it is typed
 	text, _ := json.Marshal(overlay(typedFields(d.fields, typed).(fields), fields{"vm": d.VM}))
@@ -101,6 +98,10 @@ func (d *scheduleDocument) appliedTo(plan api.BackupPlan) api.BackupPlan {
 func (p *planner) planSchedules(_ context.Context, desired *Desired) error {
 	for _, d := range desired.schedules {
 		target, hasTarget := p.targets[d.Target]
+		if d.absent() {
+			p.removeSchedules(d, target.Plans)
+			continue
+		}
 		_, hasGuest := p.guests[d.VM]
 		current := api.BackupPlan{VM: d.VM}
 		i := slices.IndexFunc(target.Plans, func(plan api.BackupPlan) bool { return plan.VM == d.VM })
@@ -113,9 +114,6 @@ func (p *planner) planSchedules(_ context.Context, desired *Desired) error {
 			return nil, err
 		}
 		switch err := backup.CheckPlan(wanted); {
-		case d.absent() && i >= 0:
-			p.add(d.Header, Change{Action: Remove, run: run})
-		case d.absent():
 		case !hasTarget:
 			p.refuse(d.Header, "no backup target is named %q", d.Target)
 		case d.VM != "" && !hasGuest:
@@ -130,4 +128,16 @@ func (p *planner) planSchedules(_ context.Context, desired *Desired) error {
 		}
 	}
 	return nil
+}
+
+// removeSchedules removes the schedule of the document's guest, and those of removed guests that had its name.
+func (p *planner) removeSchedules(d *scheduleDocument, plans []api.BackupPlan) {
+	for _, plan := range plans {
+		if plan.VM == d.VM || d.VM != "" && plan.RemovedVM == d.VM {
+			p.add(d.Header, Change{Action: Remove, run: func(ctx context.Context) ([]string, error) {
+				_, err := api.BackupClient{Client: p.agent}.Plan(ctx, d.Target, api.BackupPlan{VM: plan.VM, Off: true})
+				return nil, err
+			}})
+		}
+	}
 }

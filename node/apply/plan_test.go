@@ -90,3 +90,14 @@ func TestNewGuestIsRefusedInMaintenance(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+func TestScheduleOfRemovedGuestIsRemoved(t *testing.T) {
+	agent := fakeAgent{plans: []api.BackupPlan{{}, {VM: "till"}, {VM: "web-uuid", RemovedVM: "web"}}}
+	plan, err := agent.plan(t, "kind: backup-schedule\ntarget: nas\nvm: web\nstate: absent")
+	if err == nil {
+		err = plan.Run(t.Context(), func(Change) {})
+	}
+	if err != nil || len(agent.changes) != 1 || !strings.Contains(agent.changes[0], "web-uuid") {
+		t.Errorf("got %v after the requests %q", err, agent.changes)
+	}
+}

@@ -21,27 +21,28 @@ import (
 const minPlanInterval = 5 * time.Minute
 
 // PlanBackups sets the backup schedule and retention policy for a target.
-func (b *Manager) PlanBackups(_ context.Context, target string, plan api.BackupPlan) (api.BackupPlan, error) {
+func (b *Manager) PlanBackups(ctx context.Context, target string, plan api.BackupPlan) (api.BackupPlan, error) {
 	p, err := b.Catalog.target(target)
 	if err != nil {
 		return plan, err
 	}
+	if plan.Off {
+		return b.removePlan(ctx, p, plan)
+	}
+	var name string
 	if plan.VM != "" {
 		g, err := b.Commands.Guests.Lookup(plan.VM)
 		if err != nil {
 			return plan, err
 		}
-		plan.VM = g.ID
+		plan.VM, name = g.ID, g.Name()
 	}
 	key := records.BackupPlanKey(p.Name, plan.VM)
-	if plan.Off {
-		return plan, b.Catalog.remove(key)
-	}
 	if err := CheckPlan(plan); err != nil {
 		return plan, err
 	}
 	return plan, b.Catalog.update(key, func(r *records.BackupCatalogEntry) error {
-		r.Plan = &records.BackupPlan{Place: p.Name, VM: plan.VM, Schedule: plan.Schedule, Keep: plan.Keep, NoMemory: plan.NoMemory, Quiesce: plan.Quiesce, Since: time.Now()}
+		r.Plan = &records.BackupPlan{Place: p.Name, VM: plan.VM, VMName: name, Schedule: plan.Schedule, Keep: plan.Keep, NoMemory: plan.NoMemory, Quiesce: plan.Quiesce, Since: time.Now()}
 		return nil
 	})
 }

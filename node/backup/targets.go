@@ -124,7 +124,7 @@ func (b *Manager) targetStatus(ctx context.Context, p records.BackupTarget) api.
 	for _, plan := range plans {
 		planView := api.BackupPlan{Schedule: plan.Schedule, Keep: plan.Keep, NoMemory: plan.NoMemory, Quiesce: plan.Quiesce}
 		if plan.VM != "" {
-			planView.VM = b.Commands.Guests.NameOf(ha.GuestID(plan.VM))
+			planView.VM, planView.RemovedVM = b.Commands.Guests.NameOf(ha.GuestID(plan.VM)), b.removedGuestName(ctx, p, plan)
 		}
 		view.Plans = append(view.Plans, planView)
 	}

@@ -96,6 +96,10 @@ func backupSchedule(c *cli.Context) error {
 		if name == "" {
 			name = "every guest without a schedule of its own"
 		}
+		if plan.WasOff {
+			fmt.Fprintf(w, "%s: no backup schedule to remove from target %s\n", name, target)
+			return
+		}
 		if plan.Off {
 			fmt.Fprintf(w, "%s: backup schedule removed\n", name)
 			return
@@ -111,6 +115,9 @@ func printScheduleTable(w *tabwriter.Writer, targets []api.BackupTarget) {
 			if !headerPrinted {
 				fmt.Fprintln(w, "\nTARGET\tVM\tSCHEDULE\tRETENTION")
 				headerPrinted = true
+			}
+			if plan.RemovedVM != "" {
+				plan.VM = plan.RemovedVM + " (removed)"
 			}
 			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", p.Name, ifElse(plan.VM == "", "all others", plan.VM), plan.Schedule, retentionText(plan.Keep))
 		}

@@ -16,6 +16,8 @@ type BackupPlan struct {
 	NoMemory bool            `msgpack:"no_memory,omitempty"`
 	Quiesce  bool            `msgpack:"quiesce,omitempty"`
 	Since    time.Time       `msgpack:"since"` // runs due before this time do not count as missed
+	// VMName is the guest's name when the plan was set. It identifies the plan after the guest's removal.
+	VMName string `msgpack:"vm_name,omitempty"`
 }
 
 // RestoreTest is the result of the last attempt to start a guest from a backup.
