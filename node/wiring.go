@@ -50,7 +50,7 @@ func (n *Node) wireGuests(ctx context.Context) error {
 		return err
 	}
 	n.platform.Jail, n.platform.JailPaths = n.config.Jail == nil || *n.config.Jail, n.config.JailPaths
-	n.platform.LocateDevice = func(name string) (hostdev.Location, error) { return n.commands.LocateDevice(name) }
+	n.platform.LocateDevice = func(uuid, name string) (hostdev.Location, error) { return n.commands.LocateGuestDevice(uuid, name) }
 	n.snapshots = snapshot.NewLocalStore(filepath.Join(n.config.StateDir, "snapshots"))
 	runner := &run.Runner{
 		Host: n.host, Platform: n.platform, Core: n.core, Journal: n.journal, Log: n.log,

@@ -145,11 +145,11 @@ func passthroughArguments(s Spec, o StartOptions) (line []string) {
 }
 
 // FindDevice returns this host's hardware for a guest's device, without opening it.
-func (p Platform) FindDevice(d Device) (hostdev.Device, error) {
+func (p Platform) FindDevice(guestUUID string, d Device) (hostdev.Device, error) {
 	if p.LocateDevice == nil {
 		return hostdev.Device{}, errors.New("no devices are mapped")
 	}
-	location, err := p.LocateDevice(d.Name)
+	location, err := p.LocateDevice(guestUUID, d.Name)
 	if err != nil {
 		return hostdev.Device{}, err
 	}
@@ -163,7 +163,7 @@ func (p Platform) FindDevice(d Device) (hostdev.Device, error) {
 func (p Platform) bindCards(ctx context.Context, s Spec) (map[string]hostdev.Device, error) {
 	cards := map[string]hostdev.Device{}
 	for _, d := range s.DevicesOfType(hostdev.PCI) {
-		card, err := p.FindDevice(d)
+		card, err := p.FindDevice(s.UUID, d)
 		if err == nil {
 			err = p.HostDevices.BindVFIO(ctx, card)
 		}

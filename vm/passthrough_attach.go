@@ -72,7 +72,7 @@ func (a *DeviceAttacher) Close() {
 func (a *DeviceAttacher) ReleaseSerialServers(ctx context.Context, spec Spec) {
 	for port, d := range spec.DevicesOfType(hostdev.Serial) {
 		if _, known := a.serial[port]; !known {
-			if found, err := a.machine.platform.FindDevice(d); err == nil && found.Location.TCP {
+			if found, err := a.machine.findDevice(d); err == nil && found.Location.TCP {
 				a.adoptSerial(ctx, port, found)
 			}
 		}
@@ -118,11 +118,15 @@ func (a *DeviceAttacher) Reconcile(ctx context.Context, spec Spec) map[string]er
 	return results
 }
 
+func (m *Machine) findDevice(d Device) (hostdev.Device, error) {
+	return m.platform.FindDevice(m.spec.Load().UUID, d)
+}
+
 func (a *DeviceAttacher) checkCard(d Device) error {
 	if slices.ContainsFunc(a.machine.guard.LaunchConfig().Argv, func(arg string) bool { return strings.Contains(arg, ",bus=card-"+d.Name+",") }) {
 		return nil
 	}
-	if _, err := a.machine.platform.FindDevice(d); err != nil {
+	if _, err := a.machine.findDevice(d); err != nil {
 		return err
 	}
 	return errors.New("the card was not usable when the guest started; stop and start the guest")
@@ -141,7 +145,7 @@ func (a *DeviceAttacher) betweenCheckpoints(ctx context.Context, f func(context.
 }
 
 func (a *DeviceAttacher) reconcileSerial(ctx context.Context, port int, d Device) error {
-	found, problem := a.machine.platform.FindDevice(d)
+	found, problem := a.machine.findDevice(d)
 	if _, known := a.serial[port]; !known && problem == nil && a.machine.hasSerialDevice(ctx, port) {
 		a.adoptSerial(ctx, port, found)
 	}
@@ -207,7 +211,7 @@ func (a *DeviceAttacher) reconcileUSB(ctx context.Context, devices []Device, res
 	var occupied [usbPorts]bool
 	missing := map[string]hostdev.Device{}
 	for _, d := range devices {
-		found, problem := m.platform.FindDevice(d)
+		found, problem := m.findDevice(d)
 		port := slices.IndexFunc(contents[:], func(content string) bool {
 			return slices.ContainsFunc(found.Paths, func(node string) bool { return usbContent(node) == content })
 		})

@@ -77,8 +77,8 @@ type Platform struct {
 	// DirtyPageMode returns the dirty page tracking mode for new QEMU processes, or the reason why
 	// tracking is unavailable. If it is nil, tracking is disabled.
 	DirtyPageMode func() (uffd.WriteFaultMode, error)
-	// LocateDevice returns where this host has the named device.
-	LocateDevice func(name string) (hostdev.Location, error)
+	// LocateDevice returns where this host has the named device, or why the guest cannot use it.
+	LocateDevice func(guestUUID, name string) (hostdev.Location, error)
 	HostDevices  hostdev.Host
 	Log          *slog.Logger
 }

@@ -46,7 +46,7 @@ func (p Platform) CheckPrerequisites(s Spec) error {
 		if !d.Required {
 			continue
 		}
-		if _, err := p.FindDevice(d); err != nil {
+		if _, err := p.FindDevice(s.UUID, d); err != nil {
 			missing = append(missing, fmt.Errorf("required device %s: %w", d.Name, err))
 		}
 	}

@@ -104,6 +104,7 @@ func (c *GuestCommands) Reconfigure(ctx context.Context, guestName string, skipA
 	}
 	c.Journal.Record(events.Info, "guest-changed", spec.Name, spec.Name+" changed")
 	warnings = append(warnings, c.warnUnfiltered(spec.Name, requested.Spec.NICs, old.NICs)...)
+	warnings = append(warnings, c.deviceConflictWarnings(spec)...)
 	v := c.view(ctx, g)
 	v.Warnings = append(warnings, ftRecoveryWarnings(spec)...)
 	return v, nil

@@ -197,7 +197,7 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	if missing := peerPrerequisiteWarning(c, g); missing != "" {
 		warnings = append(warnings, missing)
 	}
-	warnings = slices.Concat(warnings, notes, poolNotes, deviceNotes, c.warnUnfiltered(spec.Name, requested, nil))
+	warnings = slices.Concat(warnings, notes, poolNotes, deviceNotes, c.deviceConflictWarnings(spec), c.warnUnfiltered(spec.Name, requested, nil))
 	v := c.view(ctx, g)
 	v.Warnings = append(warnings, ftRecoveryWarnings(spec)...)
 	return v, nil
