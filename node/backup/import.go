@@ -43,6 +43,9 @@ func (e *ImportExporter) ImportGuest(ctx context.Context, o api.ImportOptions, p
 	if err := errors.Join(e.checkImportName(work.VM, snap, o), e.Commands.CheckHostNetwork("import "+work.VM, snap.Spec, o.Force)); err != nil {
 		return work, err
 	}
+	if o.Start && o.Name == "" && snap.Spec.Template {
+		return work, api.Errorf(api.Conflict, "import %s: it is a template, which cannot be started", work.VM).WithHint("Omit --start, or import a new guest with --name NAME.")
+	}
 	if o.DryRun {
 		work.Phase = api.MigrationChecked
 		return work, nil

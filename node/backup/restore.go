@@ -19,10 +19,8 @@ func (b *Manager) RestoreBackup(ctx context.Context, guestName string, o api.Bac
 	if err != nil {
 		return work, err
 	}
-	if b.Commands.Guests.Get(found.VM) == nil {
-		found.Spec.Name = cmp.Or(b.Commands.RemovedGuestNames()[found.VM], found.Spec.Name)
-	}
-	if err := b.checkRestoreName(found, o.As); err != nil {
+	found = b.withCurrentName(found)
+	if err := cmp.Or(b.checkRestoreName(found, o.As), b.checkRestoreCanStart(found, o)); err != nil {
 		return work, err
 	}
 	creates := o.As != "" || b.Commands.Guests.Get(found.VM) == nil
@@ -94,6 +92,25 @@ func (b *Manager) checkRestoreName(found storedBackup, as string) error {
 	}
 	if other, err := b.Commands.Guests.Lookup(found.Spec.Name); err == nil && b.Commands.Guests.Get(found.VM) == nil {
 		return api.Errorf(api.Conflict, "restore %s: another guest has that name, with UUID %s", found.Spec.Name, other.ID).WithHint("Restore under a new name with --as NAME.")
+	}
+	return nil
+}
+
+// withCurrentName gives a backup the name by which the user knows its guest now.
+func (b *Manager) withCurrentName(found storedBackup) storedBackup {
+	found.Spec.Name = currentName(b.Commands.Guests.Get(found.VM), cmp.Or(b.Commands.RemovedGuestNames()[found.VM], found.Spec.Name))
+	return found
+}
+
+// checkRestoreCanStart refuses to start a template, before anything is downloaded or overwritten.
+func (b *Manager) checkRestoreCanStart(found storedBackup, o api.BackupRestoreOptions) error {
+	template := found.Spec.Template
+	if g := b.Commands.Guests.Get(found.VM); g != nil { // a restore keeps the current setting
+		template = g.Spec().Template
+	}
+	if template && o.As == "" && (o.Start || o.Instant) {
+		return api.Errorf(api.Conflict, "restore %s: it is a template, which cannot be started", found.Spec.Name).
+			WithHint("Nothing was changed. Omit --start and --instant, or restore to a new guest with --as NAME.")
 	}
 	return nil
 }

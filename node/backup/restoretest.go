@@ -41,6 +41,7 @@ func (b *Manager) TestBackup(ctx context.Context, guestName string, o api.Backup
 	if err != nil {
 		return work, err
 	}
+	found = b.withCurrentName(found)
 	view, op := found.view(), "test the backup of "+found.Spec.Name
 	work = api.BackupProgress{Place: found.target.Name, Backup: &view}
 	work.SnapshotWork = api.SnapshotProgress{VM: found.Spec.Name, Snapshot: found.Name, Phase: api.BackupCopying, TotalBytes: found.Bytes}

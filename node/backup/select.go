@@ -54,7 +54,7 @@ func (b *Manager) selectWithWarnings(ctx context.Context, name string, o api.Bac
 	if o.ID != "" {
 		return newest, nil, nil
 	}
-	if err := b.checkNoNewerMissing(ctx, newest, o.Place, unreachable); err != nil {
+	if err := b.checkNoNewerMissing(ctx, b.withCurrentName(newest), o.Place, unreachable); err != nil {
 		return storedBackup{}, nil, err
 	}
 	if other := list[len(list)-1]; other.origin != newest.origin && other.VM == newest.VM {
@@ -72,10 +72,10 @@ func (b *Manager) selectWithWarnings(ctx context.Context, name string, o api.Bac
 	}
 	for _, r := range rows {
 		if unreachable[r.Place] == nil && (o.Place == "" || o.Place == r.Place) && r.Last.After(newest.Time) && !slices.ContainsFunc(list, func(t storedBackup) bool { return t.ID == r.LastID }) {
-			warnings = append(warnings, absentText(newest.Spec.Name, r))
+			warnings = append(warnings, absentText(b.withCurrentName(newest).Spec.Name, r))
 		}
 	}
-	return newest, warnings, b.checkNoNewerUnreachable(newest, unreachable)
+	return newest, warnings, b.checkNoNewerUnreachable(b.withCurrentName(newest), unreachable)
 }
 
 // noBackupError returns the error that explains why no backup of the guest was found.
