@@ -23,8 +23,10 @@ func (s Spec) checkLabels(f *problemList) {
 	isText := func(text string) bool {
 		return utf8.ValidString(text) && !strings.ContainsFunc(text, unicode.IsControl)
 	}
-	if len(s.Description) > maxDescriptionBytes || !isText(strings.Join(strings.Fields(s.Description), " ")) {
+	if len(s.Description) > maxDescriptionBytes {
 		f.add("description: use at most %d bytes of UTF-8 text", maxDescriptionBytes)
+	} else if !isText(strings.Join(strings.Fields(s.Description), " ")) {
+		f.add("description: use UTF-8 text without control characters other than tabs and line breaks")
 	}
 	if len(s.Labels) > maxLabels {
 		f.add("%d labels: use at most %d", len(s.Labels), maxLabels)
@@ -34,7 +36,7 @@ func (s Spec) checkLabels(f *problemList) {
 		if len(key) > maxLabelKeyBytes || !labelKeyPattern.MatchString(key) {
 			f.add("label %.70q: a key has 1 to %d letters, digits, '.', '_', '/' and '-', and begins with a letter or digit", key, maxLabelKeyBytes)
 		} else if value := s.Labels[key]; len(value) > maxLabelValueBytes || !isText(value) {
-			f.add("label %s: a value is one line of at most %d bytes", key, maxLabelValueBytes)
+			f.add("label %s: a value is one line of at most %d bytes, without control characters", key, maxLabelValueBytes)
 		}
 	}
 }
@@ -53,6 +55,9 @@ func withoutEmptyLabels(labels map[string]string) map[string]string {
 func ParseLabelSelector(terms []string) (matches func(labels map[string]string) bool, err error) {
 	var tests []func(map[string]string) bool
 	for _, term := range terms {
+		if strings.Contains(term, ",") { // read as one value, a!=b,c=d would select every guest
+			return nil, fmt.Errorf("label selector %q: a comma is not allowed; repeat --label for each condition", term)
+		}
 		key, value, hasValue := strings.Cut(term, "=")
 		var negated bool
 		if hasValue {

@@ -286,6 +286,9 @@ func (p *planner) planExistingGuest(ctx context.Context, d *guestDocument, v api
 	} else if starts {
 		p.add(d.Header, Change{Action: Start, run: p.act(v.UUID, api.Start)})
 	}
+	if d.State == stateRunning && v.State == string(vm.StatePaused) && !(p.Restart && restart.Reason != "") {
+		p.warn(d.Header, "it stays paused; `vmctl vm unpause %s` resumes it", d.Name)
+	}
 	for i, disk := range d.Disks {
 		if !slices.ContainsFunc(whole.Spec.Disks, func(old vm.Disk) bool { return old.Name == cmp.Or(disk.Name, fmt.Sprint("disk", i)) }) {
 			whole.Spec.Disks = append(whole.Spec.Disks, disk)

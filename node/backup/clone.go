@@ -40,7 +40,9 @@ func (s *SnapshotManager) CloneGuest(ctx context.Context, guestName string, opti
 	if failed := s.RemoveSnapshot(context.WithoutCancel(ctx), g.ID, taken.Result.ID); failed != nil {
 		work.Warnings = append(work.Warnings, fmt.Sprintf("the temporary snapshot %s stays until it expires: %v", taken.Snapshot, failed))
 	}
-	if source := g.Spec(); source.CloudInit == nil && len(source.NICs) > 0 {
+	if source := g.Spec(); source.CloudInit == nil && len(options.IP) > 0 {
+		work.Warnings = append(work.Warnings, fmt.Sprintf("%s has no cloud-init settings: --ip takes effect only if cloud-init is installed in it; otherwise %s keeps its address, host name and SSH host keys", source.Name, options.Name))
+	} else if source.CloudInit == nil && len(source.NICs) > 0 {
 		work.Warnings = append(work.Warnings, fmt.Sprintf("%s has no cloud-init, so the host name, SSH host keys and any static address inside %s are those of %s", source.Name, options.Name, source.Name))
 	} else if source.CloudInit != nil && strings.Contains(source.CloudInit.UserData, "bootcmd") {
 		work.Warnings = append(work.Warnings, fmt.Sprintf("the bootcmd in the user data replaces vmctl's, so %s keeps the machine ID of %s; reset /etc/machine-id in it", options.Name, source.Name))

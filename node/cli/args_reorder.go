@@ -62,7 +62,7 @@ type argSorter struct {
 }
 
 // checkDuplicates fails if a command flag was given twice. Global flags may be repeated, so that a
-// typed flag can override one in a shell alias.
+// typed flag can override one in a shell alias. --remote may not, because it reads like a list of sites.
 func (s *argSorter) checkDuplicates() error {
 	for i, flag := range s.seenFlags {
 		if slices.Contains(s.seenFlags[:i], flag) {
@@ -85,6 +85,9 @@ func (s *argSorter) consumeFlag(args []string) []string {
 		}
 	} else if flag := findFlag(s.global, args[0]); flag != nil {
 		target, length = &s.out, flagLength(flag, args[0])
+	}
+	if flag := findFlag(s.global, args[0]); flag != nil && flag.Names()[0] == "remote" {
+		s.seenFlags = append(s.seenFlags, "remote")
 	}
 	if len(s.names) == 0 {
 		target = &s.out

@@ -32,6 +32,8 @@ func awaitLogin(c *cli.Context, name string, timeout time.Duration, ready func(a
 			status.Reason = api.AsError(err).Message
 		}
 		switch {
+		case v.Template:
+			return v, templateWaitError(v.Name)
 		case !v.Run && v.State == "stopped":
 			return v, api.Errorf(api.Conflict, "log in to %s: it is stopped", v.Name).WithHint("Start it with `vmctl vm start %s`.", v.Name)
 		case v.State != "" && ready(v, status):

@@ -96,12 +96,19 @@ func awaitState(ctx context.Context, agent *api.Client, name, want string) (last
 		if v.State == want || want == replicaSynced && v.Replica != nil && v.Replica.State == want {
 			return last, nil
 		}
+		if v.Template && want != replicaSynced && want != "stopped" {
+			return last, templateWaitError(v.Name)
+		}
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
 			return last, ctx.Err()
 		}
 	}
+}
+
+func templateWaitError(name string) error {
+	return api.Errorf(api.Conflict, "wait for %s: it is a template, which never runs", name).WithHint("Create a guest from it with `vmctl vm clone %s NEW --start`.", name)
 }
 
 // pollTimeout limits one request of a wait, because a host that has lost power does not close its connections.
