@@ -2,9 +2,11 @@ package backup
 
 import (
 	"encoding/json"
+	"path/filepath"
 	"testing"
 	"time"
 
+	"vmctl/node/events/eventstest"
 	"vmctl/node/guest"
 	"vmctl/node/service"
 	"vmctl/snapshot"
@@ -20,8 +22,10 @@ func TestCrashAfterRestore(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
+	defer db.Close()
 	s := &SnapshotManager{
-		Commands:   &service.GuestCommands{Node: "a", Guests: guest.NewManager(&guest.NodeDeps{})},
+		Commands:   &service.GuestCommands{Node: "a", DB: db, Guests: guest.NewManager(&guest.NodeDeps{})},
 		LocalStore: snapshot.NewLocalStore(t.TempDir()), Peer: &PeerSnapshotStore{ReachablePeerName: func() string { return "" }},
 	}
 	r, err := repository.Init(t.Context(), s.LocalStore.Backend(), repository.Options{})
