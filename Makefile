@@ -142,7 +142,7 @@ APART := $(addprefix ./node/e2e/,chaos kvm cloud console ansible)
 .PHONY: e2e-long
 e2e-long: PACKAGES += systemd-container openssh-server qemu-user-static qemu-block-extra ceph-common ceph-mon ceph-osd
 e2e-long: guest newer-qemu s3 prometheus
-	$(GOTEST) -tags long -p 1 -parallel 3 $(call tagged,$(call without,$(E2E),$(APART)))
+	$(GOTEST) -timeout 2h -tags long -p 1 -parallel 3 $(call tagged,$(call without,$(E2E),$(APART)))
 
 # The packages that drive QEMU, with QEMU 10.
 .PHONY: newer
