@@ -194,6 +194,8 @@ func TestBackupsOfRelease(t *testing.T) {
 		}
 		s.must(os.CopyFS(filepath.Join(s.dir, "copy"), os.DirFS(filepath.Join(s.dir, "nas"))))
 		s.mustVmctl(s.A, "backup", "rm", "db", s.listBackups(s.A)[0].ID) // its data remains until the next prune
+		// The removal's event explains that data later. Reading the events stores them before the agent is killed.
+		s.mustVmctl(s.A, "events")
 		s.restartAgent(s.A, func() { s.A.SetAgentBinary(currentBinary) })
 	}, []fault{
 		{name: "a record is missing in a copy without a catalog", reproduce: func(s *site) string {
