@@ -32,6 +32,8 @@ type Options struct {
 	// Schema lists every migration, oldest first; its length is the schema version. Append only,
 	// never reorder.
 	Schema []SchemaMigration
+	// Features lists the features that this program knows; see Tx.RequireFeature.
+	Features []string
 	// Log may be nil.
 	Log *slog.Logger
 }
@@ -42,6 +44,8 @@ type DB struct {
 	file *os.File
 	bolt *bolt.DB
 	log  *slog.Logger
+
+	features []string
 
 	broken  atomic.Pointer[error] // set once: the reason why writes are rejected
 	backups sync.Mutex            // serializes backups, which remove each other's temporary files
@@ -79,7 +83,7 @@ func open(path string, o Options) (*DB, error) {
 		o.Log.Warn("store: one of the two meta pages is damaged, as after a power cut during a commit; using the other",
 			"path", path, "transaction", current.txid)
 	}
-	db := &DB{path: path, file: file, log: o.Log}
+	db := &DB{path: path, file: file, log: o.Log, features: o.Features}
 	if err := db.openBolt(); err != nil {
 		_ = release(file)
 		return nil, err

@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
+	"strings"
 
 	bolt "go.etcd.io/bbolt"
 )
@@ -19,11 +21,31 @@ type SchemaMigration struct {
 // fileFormat is the version of this package's bucket and record layout.
 const fileFormat = 1
 
+// featureFormat has the layout of fileFormat. It marks a file that requires features, because
+// releases that predate features check only the format.
+const featureFormat = 2
+
 var (
 	systemBucket = []byte("store")
 	formatKey    = []byte("format")
 	schemaKey    = []byte("schema")
+	featuresKey  = []byte("features")
 )
+
+// RequireFeature marks the file, so that only a program that lists the feature in Options.Features
+// opens it. It is for data that only some installations have, where a migration would keep all of
+// them from a downgrade.
+func (tx *Tx) RequireFeature(name string) error {
+	b, err := tx.write(systemBucket)
+	if err != nil {
+		return err
+	}
+	features := strings.Fields(string(b.Get(featuresKey)))
+	if !slices.Contains(features, name) {
+		features = append(features, name)
+	}
+	return errors.Join(b.Put(featuresKey, []byte(strings.Join(features, " "))), b.Put(formatKey, []byte(strconv.Itoa(featureFormat))))
+}
 
 // upgrade rejects a file of a newer version before anything is written. For an older file, it takes
 // a backup and then runs the pending migrations.
@@ -77,9 +99,14 @@ func (db *DB) version() (version int, empty bool, err error) {
 		if err := errors.Join(err1, err2); err != nil || number < 0 {
 			return corruptError(db.path, "its version cannot be read (%v)", err)
 		}
-		if format != fileFormat {
+		if format != fileFormat && format != featureFormat {
 			return fmt.Errorf("%s has %w: its file format is %d, this vmctl knows %d; install the vmctl that wrote it",
 				db.path, ErrSchema, format, fileFormat)
+		}
+		for _, feature := range strings.Fields(string(b.Get(featuresKey))) {
+			if !slices.Contains(db.features, feature) {
+				return fmt.Errorf("%s has %w: it requires the feature %q; install the vmctl that wrote it", db.path, ErrSchema, feature)
+			}
 		}
 		version, empty = number, true
 		return tx.bolt.ForEach(func(bucket []byte, _ *bolt.Bucket) error {
@@ -95,8 +122,10 @@ func setVersion(tx *bolt.Tx, version int) error {
 	if err != nil {
 		return err
 	}
-	if err := b.Put(formatKey, []byte(strconv.Itoa(fileFormat))); err != nil {
-		return err
+	if b.Get(formatKey) == nil {
+		if err := b.Put(formatKey, []byte(strconv.Itoa(fileFormat))); err != nil {
+			return err
+		}
 	}
 	return b.Put(schemaKey, []byte(strconv.Itoa(version)))
 }

@@ -114,10 +114,26 @@ func TestNewerFileIsNotModified(t *testing.T) {
 func TestANewerFormatIsRefused(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "test.db")
 	db := openTest(t, path)
-	update(t, db, func(tx *Tx) error { return tx.bolt.Bucket(systemBucket).Put(formatKey, []byte("2")) })
+	update(t, db, func(tx *Tx) error { return tx.bolt.Bucket(systemBucket).Put(formatKey, []byte("3")) })
 	closeTest(t, db)
 	_, err := Open(path, Options{})
-	wantErr(t, err, ErrSchema, "file format is 2")
+	wantErr(t, err, ErrSchema, "file format is 3")
+}
+
+func TestARequiredFeatureMustBeKnown(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "test.db")
+	db := openTest(t, path)
+	update(t, db, func(tx *Tx) error { return tx.RequireFeature("seats") })
+	closeTest(t, db)
+	_, err := Open(path, Options{Features: []string{"other"}})
+	wantErr(t, err, ErrSchema, `feature "seats"`)
+	db, err = Open(path, Options{Features: []string{"seats"}, Schema: []SchemaMigration{step("1")}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	closeTest(t, db)
+	_, err = Open(path, Options{Schema: []SchemaMigration{step("1")}})
+	wantErr(t, err, ErrSchema, `feature "seats"`) // a migration keeps the requirement
 }
 
 // The corruption error advises against restoring a backup, whose missing votes could let a guest
