@@ -1,0 +1,148 @@
+package placement
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+)
+
+// Host is a candidate for a guest.
+type Host struct {
+	Name     string
+	Capacity Resources
+	Load     float64 // the busy fraction of its CPUs
+	// Unfit says why the host cannot take the guest whatever its capacity, such as a missing bridge.
+	Unfit string
+}
+
+// Choice is the result of Choose.
+type Choice struct {
+	Host     string            // "" if no host fits
+	Reason   string            // why Host was chosen, or why each host was rejected
+	Rejected map[string]string // by host
+}
+
+// maxPartners is the number of partners beyond which a host prefers those that it has. Each partner
+// costs a stream of heartbeats.
+const maxPartners = 4
+
+// candidate is a host that fits, with the criteria by which it is ranked, most important first.
+type candidate struct {
+	name      string
+	conflicts []string // guests with anti-affinity that could end up on the host
+	crowded   bool     // the host would be a new partner beyond maxPartners
+	strain    float64
+	shared    int // the owner's other guests that would fail over to the host
+}
+
+// Choose returns the best partner for a guest: the host of its replica, or the destination of its
+// migration. guests may include the guest itself.
+func Choose(hosts []Host, guests []Guest, guest Guest) Choice {
+	others := slices.DeleteFunc(slices.Clone(guests), func(g Guest) bool { return g.UUID == guest.UUID })
+	choice, partners := Choice{Rejected: map[string]string{}}, partnersOf(others, guest.Owner)
+	var fitting []candidate
+	var rejections []string
+	for _, h := range hosts {
+		if h.Name == guest.Owner {
+			continue
+		}
+		guest.Replica = h.Name
+		with := append(others, guest)
+		need := Need(with, h.Name)
+		if why := cmp.Or(h.Unfit, shortage(need, h.Capacity)); why != "" {
+			choice.Rejected[h.Name], rejections = why, append(rejections, h.Name+": "+why)
+			continue
+		}
+		fitting = append(fitting, candidate{
+			name: h.Name, conflicts: conflicts(others, guest), shared: partners[h.Name], strain: strain(with, h, guest.Owner, need),
+			crowded: partners[h.Name] == 0 && len(partners) >= maxPartners,
+		})
+	}
+	if len(fitting) == 0 {
+		choice.Reason = cmp.Or(strings.Join(rejections, "; "), "there is no other host")
+		return choice
+	}
+	best := slices.MinFunc(fitting, compare)
+	choice.Host = best.name
+	choice.Reason = fmt.Sprintf("%s would be at %.0f %% of its capacity after a failover", best.name, 100*best.strain)
+	if len(fitting) > 1 {
+		choice.Reason += fmt.Sprintf(", and ranks first of %d hosts that fit", len(fitting))
+	}
+	if len(best.conflicts) > 0 {
+		choice.Reason += "; no host that fits keeps the guest apart from " + strings.Join(best.conflicts, ", ")
+	}
+	choice.Reason = strings.Join(append([]string{choice.Reason}, rejections...), "; ")
+	return choice
+}
+
+// compare ranks candidates. Strain counts in steps of 10 %, so that similar hosts share the guests
+// of a failed host.
+func compare(a, b candidate) int {
+	crowding := func(c candidate) int {
+		if c.crowded {
+			return 1
+		}
+		return 0
+	}
+	return cmp.Or(
+		cmp.Compare(len(a.conflicts), len(b.conflicts)), cmp.Compare(crowding(a), crowding(b)),
+		cmp.Compare(math.Floor(10*a.strain), math.Floor(10*b.strain)), cmp.Compare(a.shared, b.shared),
+		cmp.Compare(a.strain, b.strain), cmp.Compare(a.name, b.name),
+	)
+}
+
+// partnersOf returns the hosts with which a host shares guests. Each value is one more than the
+// number of the host's own guests that would fail over there.
+func partnersOf(guests []Guest, host string) map[string]int {
+	partners := map[string]int{}
+	for _, g := range guests {
+		if g.Owner == host && g.Replica != "" {
+			partners[g.Replica] = max(partners[g.Replica], 1) + 1
+		} else if g.Replica == host {
+			partners[g.Owner] = max(partners[g.Owner], 1)
+		}
+	}
+	return partners
+}
+
+// strain returns the fraction of a host's scarcest resource that is in use after failed has failed.
+// A guest that is taken over counts as a quarter busy, because its load is not known here.
+func strain(guests []Guest, h Host, failed string, need Resources) float64 {
+	cpus := 0
+	for _, g := range guests {
+		if g.Owner == failed && g.Replica == h.Name {
+			cpus += g.Uses.CPUs
+		}
+	}
+	fraction := func(part, whole int64) float64 {
+		if whole == 0 {
+			return 0
+		}
+		return float64(part) / float64(whole)
+	}
+	return max(fraction(need.Memory, h.Capacity.Memory), fraction(need.Tmpfs, h.Capacity.Tmpfs), h.Load+fraction(int64(cpus), 4*int64(h.Capacity.CPUs)))
+}
+
+// conflicts returns the guests that must be apart from guest, but would share its replica's host
+// after one failure.
+func conflicts(others []Guest, guest Guest) (names []string) {
+	for _, o := range others {
+		apart := slices.Contains(guest.ApartFrom, o.Name) || slices.Contains(o.ApartFrom, guest.Name)
+		if apart && (o.Owner == guest.Replica || o.Replica == guest.Replica) {
+			names = append(names, o.Name)
+		}
+	}
+	return names
+}
+
+func shortage(need, has Resources) string {
+	switch {
+	case has.Memory > 0 && need.Memory > has.Memory:
+		return fmt.Sprintf("it would need %d MiB of memory, but has %d MiB", need.Memory>>20, has.Memory>>20)
+	case has.Tmpfs > 0 && need.Tmpfs > has.Tmpfs:
+		return fmt.Sprintf("it would need %d MiB on its tmpfs, but has %d MiB", need.Tmpfs>>20, has.Tmpfs>>20)
+	}
+	return ""
+}
