@@ -160,6 +160,12 @@ func (c *LeaseCore) onAskReply(m FailoverPreVoteReply) {
 	if verdict, _ := c.failoverBlocker(g); verdict != "" {
 		return // stepStandby reports the blocker at the end of this step
 	}
+	if g.cand.force && m.Verdict == UnknownGuest && g.rec.Arbiter != m.From {
+		// This witness has never granted a lease for the guest, so it says no more than an unreachable one.
+		g.cand.force = false
+		c.forcePromote(g, Promote{ID: g.cand.promoteID})
+		return
+	}
 	if !m.Would {
 		verdict := WitnessRefuses
 		if m.Verdict == ReplicaOutdated { // lasts until the owner resyncs the replica or a user intervenes

@@ -2,6 +2,7 @@ package ha
 
 import (
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -468,5 +469,31 @@ func TestRepeatedPromote(t *testing.T) {
 				t.Errorf("replies %v, want %v", got, want)
 			}
 		})
+	}
+}
+
+// A witness that was added after the owner's death cannot vote on its guests, and must not block the operator.
+func TestPromoteWithAWitnessThatNeverKnewTheGuest(t *testing.T) {
+	b := newHarness(t, ModeNone)
+	b.addProtectedGuest()
+	b.stop(nodeA)
+	c := b.cluster[nodeB]
+	c.Gen, c.By, c.Mode, c.Witness = 2, nodeB, ModeWitness, witness1
+	b.feed(nodeB, SetCluster{ID: 2, Cluster: c})
+	b.run(5 * time.Second)
+	if g := b.core[nodeB].Status().Guests[0]; g.Owner != nodeA {
+		t.Fatalf("the guest has failed over by itself: %+v", g)
+	}
+	b.actions[nodeB] = nil
+	b.feed(nodeB, Promote{ID: 5, Guest: "web", ConfirmPeerOff: true})
+	b.run(time.Second)
+	var codes []ReplyCode
+	for _, a := range b.actions[nodeB] {
+		if r, ok := a.(Reply); ok {
+			codes = append(codes, r.Code)
+		}
+	}
+	if g := b.core[nodeB].Status().Guests[0]; !slices.Equal(codes, []ReplyCode{OK}) || g.Owner != nodeB {
+		t.Errorf("the replies are %v, and the guest is %+v", codes, g)
 	}
 }
