@@ -52,6 +52,10 @@ guest: deps
 demo: deps
 	go run ./node/e2e/demo
 
+.PHONY: demo-cluster
+demo-cluster: deps
+	go run ./node/e2e/demo -cluster
+
 GOTEST := go test -count=1 -vet=off -ldflags=-w -timeout 60m
 # Memory is plentiful and processors are not: compilers collect no garbage, tests less. A process
 # under the race detector would sleep for a second when it exits.
@@ -91,7 +95,7 @@ check:
 
 .PHONY: unit
 unit: deps
-	$(RACETEST) -p 3 $(call without,./...,. ./packaging/package $(LEASED) $(E2E))
+	$(RACETEST) -p 3 $(call without,./...,. ./packaging/package ./node/registry/member $(LEASED) $(E2E))
 	$(RACETEST) $(SERIAL) $(LEASED)
 
 # The lease protocol's simulator, scenarios, mutants and a shallow search of its model, and

@@ -24,6 +24,7 @@ var layers = []string{
 	"node/run",
 	"node/state",
 	"node/audit node/cluster",
+	"node/vote node/registry",
 	"node/events node/lease node/admission node/clock node/doctor node/pool node/metrics node/support node/web",
 	"node/api node/records node/task node/transport",
 	"migrate node/model node/throttle",
@@ -47,6 +48,8 @@ var layerLevels = func() map[string]int {
 // internal helper package, and its value lists the only layers that may import it.
 var allowedImporters = map[string][]string{
 	"go.etcd.io/bbolt":                    {"store"},
+	"go.etcd.io/etcd":                     {"node/registry"},
+	"vmctl/node/registry/member":          {"."},
 	"github.com/urfave/cli/v2":            {"node/cli"},
 	"github.com/vishvananda/netlink":      {"vm", "node/e2e"},
 	"github.com/digitalocean/go-qemu/qmp": {"vm"},

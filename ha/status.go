@@ -77,3 +77,14 @@ func (w *Witness) GuestCount() int { return len(w.guests) }
 
 // HasGuest reports whether the witness has a record for the guest.
 func (w *Witness) HasGuest(id GuestID) bool { return w.find(id) != nil }
+
+// GuestCount returns the number of guests that the core has records for, including removed ones.
+func (c *LeaseCore) GuestCount() int { return len(c.guests) }
+
+// Guests returns the IDs of the guests that the witness has records for.
+func (w *Witness) Guests() (ids []GuestID) {
+	for i := range w.guests {
+		ids = append(ids, w.guests[i].rec.Guest)
+	}
+	return ids
+}

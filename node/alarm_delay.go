@@ -75,7 +75,7 @@ func shouldDelayAlarm(n *Node) func(heldAlarm) bool {
 			return time.Since(pending.since) < modeAlarmDelay
 		case ha.AlarmUnprotected:
 			g := n.guests.Get(string(pending.alarm.Guest))
-			return g != nil && (!service.HasConfiguredProtection(g) || time.Since(pending.since) < initialSyncGrace && isInitialSync(g.State()) && isPeerAvailable(n))
+			return g != nil && (!service.HasConfiguredProtection(g) || time.Since(pending.since) < initialSyncGrace && isInitialSync(g.State()) && isPeerAvailable(n, n.members.PartnerOf(g.ID)))
 		}
 		return false
 	}
@@ -94,6 +94,6 @@ func isInitialSync(now state.State) bool {
 
 // isPeerAvailable reports whether the peer was seen within the last two seconds and has not
 // announced maintenance or a shutdown.
-func isPeerAvailable(n *Node) bool {
-	return time.Since(n.contact.LastSeen()) < 2*time.Second && n.peer.DescribeMaintenanceOrShutdown() == ""
+func isPeerAvailable(n *Node, node string) bool {
+	return time.Since(n.lastSeen(node)) < 2*time.Second && n.peer.DescribeMaintenanceOrShutdown(node) == ""
 }

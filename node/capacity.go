@@ -30,8 +30,8 @@ func (n *Node) watchFailoverCapacity(ctx context.Context) {
 		if text, known := n.commands.AdmissionInput().FailoverCapacityProblem(); known {
 			n.alarms.RaiseOrClear(alarmWouldNotFit, "", text != "", text)
 		}
-		peerInfo, received := n.exchange.PeerInfo()
 		for _, g := range n.guests.List() {
+			peerInfo, received := n.exchange.PeerInfo(n.members.PartnerOf(g.ID))
 			now, missing := g.State(), peerInfo.Lacks[g.ID]
 			active := received != 0 && now.IsOwner() && now.IsRunning() && now.Record().Spec.Protection.Level != vm.ProtectNone && missing != ""
 			name, text := now.Record().Spec.Name, ""

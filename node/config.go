@@ -45,6 +45,9 @@ type Config struct {
 	// DirtyTracking is auto (the default), uffd-sync or hashing.
 	DirtyTracking string `yaml:"dirty-tracking"`
 	// Fence is the device that powers off the peer, or nil if this node has none.
+	// Labels describe this host. A guest with host_labels is placed only on hosts that have them.
+	Labels map[string]string `yaml:"labels"`
+
 	Fence    *cluster.FenceDevice `yaml:"fence"`
 	Watchdog string               `yaml:"watchdog"` // device that resets this host; empty disables it
 	// GuestMemory limits the total memory of guests and replicas, for example 6G. The default is

@@ -23,9 +23,23 @@ func (n *Node) waitForMigratedGuests(ctx context.Context, names []string) map[st
 	}
 	ctx, cancel := context.WithTimeout(ctx, peerStartTimeout)
 	defer cancel()
-	peer := n.peerClient(n.members.PeerName())
-	defer peer.Close()
-	return pollMigratedGuests(ctx, names, peer.VM)
+	peers := map[string]*api.Client{}
+	defer func() {
+		for _, peer := range peers {
+			peer.Close()
+		}
+	}()
+	return pollMigratedGuests(ctx, names, func(ctx context.Context, name string) (api.VM, error) {
+		g, err := n.guests.Lookup(name)
+		if err != nil {
+			return api.VM{}, err
+		}
+		owner := g.OwnerName()
+		if peers[owner] == nil {
+			peers[owner] = n.peerClient(owner)
+		}
+		return peers[owner].VM(ctx, name)
+	})
 }
 
 // pollMigratedGuests polls each guest until it is running, turns out to be stopped on purpose, or

@@ -150,6 +150,8 @@ func (n *Node) peerServer() *transport.Server {
 		transport.PurposeJoin: n.cluster.ServeJoin, lease.ConnectionPurpose: n.links.Serve, cluster.ConnPurposeRecordSync: n.exchange.ServeSync, purposeAPI: n.serveAPI,
 		purposeSnapshots: snapshotSharing{n}.serve, cluster.ConnPurposePrivateNetwork: n.networks.ReceivePeerFrames,
 	}
+	handlers[cluster.ConnPurposePresence] = n.presence.Serve
+	maps.Copy(handlers, n.votes.Handlers())
 	maps.Copy(handlers, n.guests.ReplicationHandlers())
 	return &transport.Server{
 		Self: n.config.Name, Authorizer: transport.NodeAuthorizer{Identity: n.members.Identity, CheckMember: n.members.CheckIsMember},

@@ -123,7 +123,7 @@ func (n *Node) evacuateAll(ctx context.Context, refusal error) (all []*drainResu
 	n.drain.addGuests(len(all))
 	var copies []*drainResult
 	for _, result := range all {
-		if !isReplicated(result.guest) || service.RebootsOnSwitchover(result.guest) {
+		if !n.isReplicated(result.guest) || service.RebootsOnSwitchover(result.guest) {
 			copies = append(copies, result)
 			continue
 		}
@@ -142,11 +142,11 @@ func (n *Node) evacuateAll(ctx context.Context, refusal error) (all []*drainResu
 	return all
 }
 
-// isReplicated reports whether the guest is protected and the peer has the data to resume it
+// isReplicated reports whether the guest is protected and its replica's node can resume it
 // immediately. It returns false for a running guest whose replica is still resyncing.
-func isReplicated(g *guest.Guest) bool {
+func (n *Node) isReplicated(g *guest.Guest) bool {
 	now := g.State()
-	return service.HasConfiguredProtection(g) && (!now.IsRunning() || now.ReplicationPhase() == state.Synced)
+	return service.HasConfiguredProtection(g) && (!now.IsRunning() || now.ReplicationPhase() == state.Synced) && n.commands.CanSwitchOver(g)
 }
 
 // evacuateGuest moves a running or stopped guest to the peer. If the live migration of a guest with
@@ -155,7 +155,7 @@ func isReplicated(g *guest.Guest) bool {
 func (n *Node) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 	n.drain.begin(g)
 	defer n.drain.end(g)
-	if err := cmp.Or(n.commands.CheckKeepsUplinks(g), n.commands.CheckPeerCanRun(g)); err != nil && !n.isShuttingDown() {
+	if err := cmp.Or(n.commands.CheckKeepsUplinks(g), n.commands.CheckPeerCanRun(g)); err != nil && !n.isShuttingDown() && !n.members.IsGrown() { // a grown cluster has other nodes
 		return err
 	}
 	switch {
@@ -169,7 +169,7 @@ func (n *Node) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 		defer cancel()
 		_ = g.Await(synced, func(s *state.State) bool { return s.ReplicationPhase() == state.Synced || !s.IsRunning() })
 		return g.SwitchOver(ctx)
-	case isReplicated(g):
+	case n.isReplicated(g):
 		if g.IsRunning() || g.ShouldRun() {
 			return g.SwitchOver(ctx)
 		}
@@ -189,10 +189,14 @@ const peerSyncTimeout = 3 * time.Second
 func (n *Node) checkPeerAcceptsGuests(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, peerSyncTimeout)
 	defer cancel()
+	if n.members.IsGrown() { // each guest finds its own destination
+		n.commands.SyncWithPeers(ctx)
+		return nil
+	}
 	if err := n.exchange.SyncWith(ctx, n.members.PeerName()); err != nil {
 		return fmt.Errorf("the peer does not answer: %w", err)
 	}
-	return n.peer.CheckAcceptsGuests()
+	return n.peer.CheckAcceptsGuests(n.members.PeerName())
 }
 
 // advertisedState returns the state that this node advertises to the peer.
@@ -205,7 +209,7 @@ func (n *Node) advertisedState() cluster.NodeAdminState {
 // disks that it set aside after failovers.
 func (n *Node) onPeerState(state cluster.NodeAdminState, diverged map[string][]records.DivergedDisks) {
 	n.peer.SetAdminState(state)
-	n.peer.SetDivergedDisks(diverged)
+	n.peer.SetDivergedDisks(state.Node, diverged)
 }
 
 // notifyPeer sends this node's state to the peer immediately. If the peer is unreachable, a later
@@ -215,6 +219,7 @@ func (n *Node) notifyPeer(ctx context.Context) {
 	defer cancel()
 	other, paired := n.members.Peer()
 	if !paired {
+		n.commands.SyncWithPeers(ctx)
 		return
 	}
 	if err := n.exchange.SyncWith(ctx, other.Name); err != nil {

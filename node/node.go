@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/ha/seat"
 	"vmctl/node/api"
 	"vmctl/node/audit"
 	"vmctl/node/backup"
@@ -22,9 +23,11 @@ import (
 	"vmctl/node/metrics"
 	"vmctl/node/pool"
 	"vmctl/node/records"
+	"vmctl/node/registry"
 	"vmctl/node/replication"
 	"vmctl/node/service"
 	"vmctl/node/task"
+	"vmctl/node/vote"
 	"vmctl/node/web"
 	"vmctl/snapshot"
 	"vmctl/store"
@@ -51,15 +54,19 @@ type Node struct {
 	trail          *audit.Trail
 	alarms         *events.Alarms
 	delayedAlarms  delayedAlarms
+	pendingSince   time.Time // since when a pair of a grown cluster has waited for its third vote; belongs to refreshCoreAlarms
 	peer           *cluster.PeerMonitor
 	members        *cluster.Members
 	exchange       *cluster.PeerRecordSyncer
 	core           *lease.Driver
-	links          *lease.VoterLinks
+	links          *lease.PairLinks
 	planner        *guest.StartPlanner
 	guests         *guest.Manager
 	budget         *host.CheckpointRAMBudget
-	contact        cluster.PeerLastSeenTracker
+	presence       *cluster.Presence
+	registry       *registry.Registry
+	votes          *vote.Service
+	cpuLoad        cpuLoadMeter
 	watchdog       *cluster.Watchdog
 	commands       *service.GuestCommands
 	register       *service.OrphanedGuestRegistrar
@@ -109,7 +116,7 @@ func Run(ctx context.Context, config Config, onReady func(*Node)) (err error) {
 	if err := makeDir("state-dir", config.StateDir); err != nil {
 		return err
 	}
-	db, err := store.Open(filepath.Join(config.StateDir, "vmctl.db"), store.Options{Schema: records.Schema, Log: config.Log})
+	db, err := store.Open(filepath.Join(config.StateDir, "vmctl.db"), store.Options{Schema: records.Schema, Features: records.Features, Log: config.Log})
 	if errors.Is(err, store.ErrLocked) {
 		return api.Errorf(api.Conflict, "start the agent: %v", err)
 	}
@@ -168,16 +175,16 @@ func (n *Node) load(ctx context.Context) (err error) {
 	if err := n.loadChosenListen(); err != nil {
 		return err
 	}
-	if other, ok := n.members.Peer(); ok {
-		if err := n.peer.Load(other.Name); err != nil {
-			return err
-		}
+	if err := n.peer.Load(n.members.Peers()...); err != nil {
+		return err
 	}
 	if n.pools, err = pool.Open(n.db, n.config.Name, n.config.StateDir); err != nil {
 		return err
 	}
 	n.core = lease.NewDriver(n.db, n.log)
 	n.exchange = cluster.NewPeerRecordSyncer(n.db, n.members, n.log)
+	n.presence = &cluster.Presence{Members: n.members, OnReturn: n.exchange.TriggerSyncWith, Started: n.started}
+	n.core.IsPresent, n.exchange.IsPresent = n.presence.IsPresent, n.presence.IsPresent
 	n.planner = guest.NewStartPlanner(n.config.Name)
 	if err := n.wireGuests(ctx); err != nil {
 		return err
@@ -191,8 +198,11 @@ func (n *Node) load(ctx context.Context) (err error) {
 	n.planner.Guests, n.planner.Core, n.planner.Members, n.planner.RecordSyncer = n.guests, n.core, n.members, n.exchange
 	n.planner.Journal, n.planner.Alarms = n.journal, n.alarms
 	n.uplinks = &cluster.UplinkMonitor{Bridges: n.usedBridges, Targets: n.config.uplinkTargets, Alarms: n.alarms, OnChange: n.exchange.TriggerSync, Log: n.log}
-	n.planner.Uplinks = n.uplinks
+	n.planner.Uplinks, n.planner.LastSeen = n.uplinks, n.lastSeen
 	n.wireServices()
+	if err := n.wireGrownCluster(); err != nil {
+		return err
+	}
 	if err := errors.Join(vm.RemoveStagingStateDirs(n.config.StateDir), backup.RemoveStaleTempDirs(n.config.StateDir), n.images.DownloadCache.RemoveInterruptedUploads()); err != nil {
 		n.log.Warn("cannot remove temporary files left by an earlier agent", "error", err)
 	}
@@ -204,19 +214,33 @@ func (n *Node) load(ctx context.Context) (err error) {
 
 // loadCore builds the lease state machine (ha.LeaseCore) from the stored lease records.
 func (n *Node) loadCore() error {
-	owned, err := n.core.Load(n.config.Name, n.self.Record().Boot)
+	roster := n.members.Roster()
+	owned, err := n.core.Load(n.config.Name, n.self.Record().Boot, roster.IsActive())
 	if err != nil {
 		return err
 	}
 	n.delayedAlarms.reset()
+	seated := map[string]bool{}
 	for _, record := range owned {
+		g := n.guests.Get(seat.Of(record.Guest).UUID)
+		isRestored := g != nil && g.State().Record().Epoch > record.Epoch
+		if roster.IsActive() && record.Gone && (string(record.Owner) != n.config.Name || isRestored) {
+			continue
+		}
+		seated[seat.Of(record.Guest).UUID] = true
 		n.guests.KillIfSwitchedOver(record)
 		n.guests.SetOwner(record)
 		if err := n.guests.FinishRemoval(record); err != nil {
 			return err
 		}
 	}
+	if roster.IsActive() {
+		n.core.SetLeaseDuration(roster.Lease)
+	}
 	for _, g := range n.guests.List() {
+		if roster.IsActive() && !seated[g.ID] {
+			g.LeaveSeat()
+		}
 		g.WakeWaiters() // trigger each guest's reconcile loop only after all guests are loaded
 	}
 	return nil
@@ -279,12 +303,17 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 
 // runTasks starts the background goroutines, which run until ctx is done.
 func (n *Node) runTasks(ctx context.Context, peerListeners map[string]net.Listener) {
-	n.links = lease.NewVoterLinks(ctx, n.members.DialVoter, n.deliver, n.linkChanged, n.log)
-	n.links.LeaseDuration, n.links.PathCount = n.core.LeaseDuration, n.members.PathCount
+	n.links = &lease.PairLinks{New: func(partner ha.NodeID) *lease.VoterLinks { return n.newPairLinks(ctx, partner) }}
 	n.core.Send = n.links.Send
 	n.core.Fence = func(order ha.Fence) { n.tasks.Go(func() { n.cluster.FencePeer(ctx, order) }) }
-	n.tasks.Go(n.links.WaitClosed)
-	n.tasks.Go(func() { n.core.Run(ctx) })
+	n.tasks.Go(func() { n.core.Run(ctx); n.links.WaitClosed() })
+	n.tasks.Go(func() { n.presence.Run(ctx) })
+	n.tasks.Go(func() { n.registry.Run(ctx) })
+	n.tasks.Go(func() { n.commands.ThirdVotes.Run(ctx) })
+	n.tasks.Go(func() { n.cluster.WatchMembers(ctx) })
+	n.tasks.Go(func() {
+		(&service.Placer{Commands: n.commands, Alarms: n.alarms, Silence: n.presence.Silence}).Run(ctx)
+	})
 	n.tasks.Go(func() { n.exchange.Run(ctx) })
 	n.tasks.Go(func() { n.watchdog.Run(ctx) })
 	n.tasks.Go(func() { n.watchAccelerator(ctx) })
@@ -327,20 +356,6 @@ func (n *Node) runTasks(ctx context.Context, peerListeners map[string]net.Listen
 // adoptTimeout limits how long a starting agent tries to reattach to already running guests before
 // it reports that it is ready.
 const adoptTimeout = 3 * time.Second
-
-// linkChanged notifies the lease state machine that the connection to the peer or a witness went up
-// or down.
-func (n *Node) linkChanged(to ha.NodeID, path int, up bool) {
-	if other, ok := n.members.Peer(); ok && other.Name == string(to) {
-		anyUp := n.members.SetPathUp(path, up)
-		if up {
-			n.exchange.TriggerSync()
-		}
-		n.core.Submit(ha.PeerLink{Up: anyUp})
-		return
-	}
-	n.core.Submit(ha.WitnessLink{Up: up})
-}
 
 // APISocketPath returns the path of the API socket.
 func (n *Node) APISocketPath() string { return n.config.APISocketPath() }

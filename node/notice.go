@@ -33,11 +33,14 @@ func (n *Node) onCoreNotice(action ha.Action) {
 // maintenance or a shutdown.
 func (n *Node) raiseCoreAlarm(a ha.Alarm) {
 	if a.Kind == ha.AlarmPeerLost {
-		n.peer.SetContactLost(a.On, a.Text)
+		n.peer.SetContactLost(n.members.PeerName(), a.On, a.Text)
+		return
+	}
+	if g := n.guests.Get(string(a.Guest)); a.Kind == ha.AlarmUnprotected && !a.On && g != nil && g.IsChangingPair() {
 		return
 	}
 	text := a.Text
-	if state := n.peer.DescribeMaintenanceOrShutdown(); a.Kind == ha.AlarmUnprotected && a.On && state != "" {
+	if state := n.peer.DescribeMaintenanceOrShutdown(n.members.PartnerOf(string(a.Guest))); a.Kind == ha.AlarmUnprotected && a.On && state != "" {
 		text += ": " + state
 	}
 	name := n.guests.NameOf(a.Guest)
@@ -48,24 +51,42 @@ func (n *Node) raiseCoreAlarm(a ha.Alarm) {
 	n.alarms.RaiseOrClear(string(a.Kind), name, a.On, text, advice...)
 }
 
-func (n *Node) coreStatus(ctx context.Context) (core ha.LeaseCoreStatus, err error) {
-	err = n.core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { core = c.Status() })
-	return core, err
+// coreStatus merges the status of all lease cores, for the alarms that an earlier agent has left.
+func (n *Node) coreStatus(ctx context.Context) (merged ha.LeaseCoreStatus, err error) {
+	pairs, err := n.core.Pairs(ctx)
+	if len(pairs) == 1 {
+		return pairs[0].LeaseCoreStatus, err
+	}
+	for _, pair := range pairs {
+		merged.Self, merged.Now, merged.Guests = pair.Self, pair.Now, append(merged.Guests, pair.Guests...)
+	}
+	return merged, err
 }
 
 // refreshCoreAlarms updates the texts of the lease state machine's active alarms, which name durations and reasons.
 func (n *Node) refreshCoreAlarms(ctx context.Context) {
+	if n.members.IsGrown() {
+		alarms, _ := n.core.NodeAlarms(ctx)
+		for _, a := range alarms {
+			if a.Kind == ha.AlarmTiebreakerPending && a.On && n.pendingSince.IsZero() {
+				n.pendingSince = time.Now()
+			} else if a.Kind == ha.AlarmTiebreakerPending && !a.On {
+				n.pendingSince = time.Time{}
+			}
+			a.On = a.On && (a.Kind != ha.AlarmTiebreakerPending || time.Since(n.pendingSince) > modeAlarmDelay)
+			a.Text = n.members.ReplaceWitnessIDsWithNames(a.Text)
+			n.raiseCoreAlarm(a)
+		}
+	}
 	active := n.alarms.List()
 	if len(active) == 0 {
 		return
 	}
-	_ = n.core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { // on its goroutine, so that no alarm ends meanwhile
-		for _, a := range c.CurrentAlarms() {
-			name := n.guests.NameOf(a.Guest)
-			if slices.ContainsFunc(active, func(shown api.Alarm) bool { return shown.Kind == string(a.Kind) && shown.VM == name }) {
-				a.Text = n.members.ReplaceWitnessIDsWithNames(a.Text)
-				n.raiseCoreAlarm(a)
-			}
+	_ = n.core.WithCurrentAlarms(ctx, func(a ha.Alarm) {
+		name := n.guests.NameOf(a.Guest)
+		if slices.ContainsFunc(active, func(shown api.Alarm) bool { return shown.Kind == string(a.Kind) && shown.VM == name }) {
+			a.Text = n.members.ReplaceWitnessIDsWithNames(a.Text)
+			n.raiseCoreAlarm(a)
 		}
 	})
 }

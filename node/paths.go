@@ -25,7 +25,13 @@ const (
 func (n *Node) watchPaths(ctx context.Context) {
 	var degradedSince time.Time
 	task.Every(ctx, pathCheckInterval, func() {
-		text := lostPathsText(n.members.PeerName(), n.members.PeerPaths())
+		var texts []string
+		for _, node := range n.members.Peers() {
+			if text := lostPathsText(node, n.members.PeerPaths(node)); text != "" {
+				texts = append(texts, text)
+			}
+		}
+		text := strings.Join(texts, "; ")
 		if text == "" {
 			degradedSince = time.Time{}
 			n.alarms.RaiseOrClear(alarmPathLost, "", false, "")

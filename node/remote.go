@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/http"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -36,10 +35,10 @@ func (n *Node) Route(guestName string) (toOwner http.RoundTripper, _ error) {
 	defer cancel()
 	owner := ""
 	_ = g.Await(wait, func(s *state.State) bool { owner = string(s.Owner()); return owner != "" })
-	if owner == n.config.Name || owner == "" {
+	if owner == n.config.Name || owner == "" || n.members.IsExpelled(owner) {
 		return nil, nil
 	}
-	if !n.core.IsPeerReachable() {
+	if !n.core.IsReachable(owner) {
 		return nil, api.Errorf(api.Unreachable, "%s belongs to node %s, and that node does not answer", guestName, owner).
 			WithHint("See `vmctl ha why %s`.", guestName)
 	}
@@ -47,14 +46,14 @@ func (n *Node) Route(guestName string) (toOwner http.RoundTripper, _ error) {
 }
 
 // PeerNames implements api.PeerRouter.
-func (n *Node) PeerNames() []string { return strings.Fields(n.members.PeerName()) }
+func (n *Node) PeerNames() []string { return n.members.Peers() }
 
 // RouteToNode implements api.PeerRouter.
 func (n *Node) RouteToNode(name string) (http.RoundTripper, error) {
 	if !slices.Contains(n.PeerNames(), name) {
 		return nil, api.Errorf(api.NotFound, "no node is named %.70q", name).WithHint("`vmctl cluster status` lists them.")
 	}
-	if !n.core.IsPeerReachable() {
+	if !n.core.IsReachable(name) {
 		return nil, api.Errorf(api.Unreachable, "node %s does not answer", name)
 	}
 	return n.peerTransport(name), nil

@@ -19,7 +19,7 @@ import (
 func (n *Node) backend() *api.Backend {
 	return &api.Backend{
 		Node: n.config.Name, Machines: n.commands, Operator: n.commands, Observer: n.commands, Verifier: n.commands, KeptExporter: n.commands, Migrator: n.migration, Resizer: n.commands, DiskMover: &service.DiskMover{Commands: n.commands}, Holder: &service.FTBenchmark{GuestCommands: n.commands},
-		Clusters: n.cluster, Witnesses: n.cluster, Thirds: n.cluster, Hosts: n, Router: n, Registrar: n.register, Log: n.log,
+		Clusters: n.cluster, Witnesses: n.cluster, Thirds: n.cluster, Grower: n.cluster, Promoter: n.commands, OthersMeasurer: newMeasures(n), Hosts: n, Router: n, Registrar: n.register, Log: n.log,
 		Snapshotter: n.snapshotter, Backups: n.backups, Measurer: newMeasures(n), Historian: n.history,
 		Gatekeeper: n.console, Balancer: n.balancing, Forecaster: service.FailoverPredictor{Commands: n.commands},
 		Adopted: n.adopted,
@@ -76,6 +76,7 @@ func (n *Node) advertisedInfo() cluster.NodeInfo {
 			info.Fallbacks[g.ID] = f
 		}
 	}
+	n.advertisePlacement(&info)
 	return info
 }
 

@@ -119,7 +119,7 @@ func (n *Node) drainGuests(ctx context.Context, pending []*guest.Guest, refusal 
 			// A guest without a complete replica needs a live migration. A paused guest with
 			// protection level restart also tries one, because the alternative is to unpause it,
 			// shut it down and boot it on the peer.
-			copied := isReplicated(g)
+			copied := n.isReplicated(g)
 			if switchoverErr == nil && (!copied || service.RebootsOnSwitchover(g) && service.IsPausedByUser(g)) {
 				copies <- struct{}{}
 				if err := n.migrateBefore(ctx, g, copyDeadline); !copied {

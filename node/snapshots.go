@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"net/http"
+	"slices"
 	"time"
 
 	"vmctl/node/backup"
@@ -22,18 +23,17 @@ type snapshotSharing struct{ *Node }
 
 // peer returns a client for the peer's snapshot store.
 func (n snapshotSharing) peer() *backup.PeerSnapshotStore {
-	return &backup.PeerSnapshotStore{ReachablePeerName: n.peerName, Transport: func(node string) http.RoundTripper {
+	return &backup.PeerSnapshotStore{Reachable: n.reachable, Transport: func(node string) http.RoundTripper {
 		return &http.Transport{DialContext: peerDialer(n.members, node, purposeSnapshots), IdleConnTimeout: snapshotIdleTimeout}
 	}}
 }
 
-// peerName returns the peer's name, or "" if there is no reachable peer that supports snapshots.
-func (n snapshotSharing) peerName() string {
-	other, paired := n.members.Peer()
-	if peerInfo, _ := n.exchange.PeerInfo(); !paired || !peerInfo.Snapshots || !n.core.IsPeerReachable() {
-		return ""
-	}
-	return other.Name
+// reachable returns the other nodes that answer and support snapshots.
+func (n snapshotSharing) reachable() []string {
+	return slices.DeleteFunc(n.commands.ReachablePeers(), func(node string) bool {
+		info, _ := n.exchange.PeerInfo(node)
+		return !info.Snapshots
+	})
 }
 
 // serve serves this node's snapshot store to the peer on one connection.

@@ -66,17 +66,17 @@ func (n *Node) wireGuests(ctx context.Context) error {
 			n.tasks.Go(func() { n.snapshotter.RollBackCrashedGuest(ctx, id, before) })
 		},
 		State: state.NodeDeps{
-			Name: n.config.Name, Layout: n.layout, DB: n.db, Pools: n.pools, Log: n.log, OnRecordWritten: n.exchange.TriggerSync, OnRenamed: n.alarms.RenameGuest,
+			Name: n.config.Name, Layout: n.layout, DB: n.db, Pools: n.pools, Log: n.log, OnRecordWritten: n.exchange.TriggerSync, OnRenamed: n.alarms.RenameGuest, IsGrown: n.members.IsGrown,
 		},
 		Secondary: &replication.SecondaryService{
 			Runner: runner, Pools: n.pools, Journal: n.journal, RAMDir: n.config.RAMDir, Compat: replication.NewQEMUCompatStateLoader(place, installed), NotifyPeer: n.exchange.TriggerSync,
-			PeerUnreachableSince: func() time.Time { return n.contact.LastContactLossTime(time.Now()) }, PeerLastSeen: n.contact.LastSeen,
-			PeerUplinkedBridges: func() []string { peerInfo, _ := n.exchange.PeerInfo(); return peerInfo.Leading },
-			SpareMemory:         func(g *state.Guest) int64 { return n.guests.SpareBytesForReplicaRAM(n.budget, g) },
-			FindSecondary:       func(id string) *replication.Secondary { return n.guests.SecondaryOf(id) },
-			PartnerOf:           n.members.PartnerOf,
-			Dial:                n.members.DialBulk, UnmountedMountPoint: disk.MissingFstabMount, WithLeaseCore: n.core.WithLeaseStateMachine,
-			DialAnyPath: n.members.Dial, IsPeerReachable: n.core.IsPeerReachable, PowerOffPeer: n.storageFence(),
+			UnreachableSince: func(node string) time.Time { return n.presence.Of(node).LastContactLossTime(time.Now()) }, LastSeen: n.lastSeen,
+			UplinkedBridges: func(node string) []string { peerInfo, _ := n.exchange.PeerInfo(node); return peerInfo.Leading },
+			SpareMemory:     func(g *state.Guest) int64 { return n.guests.SpareBytesForReplicaRAM(n.budget, g) },
+			FindSecondary:   func(id string) *replication.Secondary { return n.guests.SecondaryOf(id) },
+			PartnerOf:       n.members.PartnerOf,
+			Dial:            n.members.DialBulk, UnmountedMountPoint: disk.MissingFstabMount, LeaseStatus: n.core.GuestStatus,
+			DialAnyPath: n.members.Dial, IsReachable: n.core.IsReachable, PowerOffPeer: n.storageFence(),
 		},
 		Primary: &replication.PrimaryDeps{
 			Runner: runner, Pools: n.pools, DB: n.db, Journal: n.journal, Alarms: n.alarms, Peer: cluster.PeerLink{Members: n.members, RecordSyncer: n.exchange, LeaseDriver: n.core},
@@ -95,7 +95,7 @@ func (n *Node) layout(id string) vm.Layout {
 
 // wireServices builds the services behind the API.
 func (n *Node) wireServices() {
-	space := &service.DiskSpaceTracker{Node: n.config.Name, StateDir: n.config.StateDir, Guests: n.guests, PeerLastSeen: n.contact.LastSeen}
+	space := &service.DiskSpaceTracker{Node: n.config.Name, StateDir: n.config.StateDir, Guests: n.guests, LastSeen: n.lastSeen}
 	n.commands = &service.GuestCommands{
 		Jobs: &n.jobs, Space: space, Uplinks: n.uplinks, Pools: n.pools, HasFenceDevice: n.config.Fence != nil,
 		Node: n.config.Name, StateDir: n.config.StateDir, RAMDir: n.config.RAMDir, Host: n.host, Accel: n.waitForAccelerator, Memory: n.memory, CheckpointRAMBudget: n.budget, DivergedPolicy: n.divergedPolicy,
@@ -118,7 +118,7 @@ func (n *Node) wireServices() {
 		m.Version, m.QEMU, m.Console = n.config.Version, n.qemuVersion, n.console.Status()
 	}
 	n.commands.Cluster = n.cluster
-	n.networks = &cluster.PrivateNetworkTunnels{Peer: n.members.PeerName, Dial: n.members.Dial, Log: n.log, GuestSpecs: func() (specs []vm.Spec) {
+	n.networks = &cluster.PrivateNetworkTunnels{Peers: n.members.Peers, Dial: n.members.Dial, Log: n.log, GuestSpecs: func() (specs []vm.Spec) {
 		for _, g := range n.guests.List() {
 			if spec := g.Spec(); slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Network != "" }) {
 				specs = append(specs, spec)
@@ -130,7 +130,7 @@ func (n *Node) wireServices() {
 	n.trail = newAuditTrail(n)
 	n.console = newWebConsole(n)
 	n.balancing = &service.Balancer{Commands: n.commands, Agent: api.NewClient(n.APISocketPath()), Alarms: n.alarms, Thresholds: n.config.Thresholds.BalancerThresholds()}
-	n.history = &metrics.LoadHistoryRecorder{Path: filepath.Join(n.config.StateDir, "history.db"), Source: newMeasures(n), Log: n.log}
+	n.history = &metrics.LoadHistoryRecorder{Path: filepath.Join(n.config.StateDir, "history.db"), Source: newMeasures(n), Others: newMeasures(n), Log: n.log}
 }
 
 func newWebConsole(n *Node) *web.Server {
@@ -146,7 +146,7 @@ func newWebConsole(n *Node) *web.Server {
 func (n *Node) shareAccounts() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	if !n.commands.Core.IsPeerReachable() || n.exchange.SyncWith(ctx, n.commands.Members.PeerName()) != nil {
+	if len(n.commands.SyncWithPeers(ctx)) < len(n.members.Peers()) {
 		n.exchange.TriggerSync()
 	}
 }

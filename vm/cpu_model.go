@@ -14,6 +14,11 @@ func (h Host) cpuTarget(accel string) host.ClusterCPUs {
 	if h.HasPeer {
 		t.Hosts = append(t.Hosts, h.PeerCapabilities.CPUSupportFor(accel))
 	}
+	for _, other := range h.OtherCapabilities {
+		if support := other.CPUSupportFor(accel); support.FeaturesKnown() {
+			t.Hosts = append(t.Hosts, support)
+		}
+	}
 	return t
 }
 

@@ -2,6 +2,7 @@ package vm
 
 import (
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -31,6 +32,8 @@ type Recovery struct {
 	// the guests named in ApartFrom (anti-affinity).
 	Pinned    bool     `yaml:"pinned,omitempty" json:"pinned,omitempty" msgpack:"pinned,omitempty"`
 	ApartFrom []string `yaml:"apart_from,omitempty" json:"apart_from,omitempty" msgpack:"apart_from,omitempty"`
+	// HostLabels lists the labels, as KEY=VALUE, that a node must have for vmctl to choose it for the guest.
+	HostLabels []string `yaml:"host_labels,omitempty" json:"host_labels,omitempty" msgpack:"host_labels,omitempty"`
 }
 
 // Values of Recovery.Action.
@@ -79,6 +82,9 @@ func (s Spec) checkRecovery(f *problemList) {
 	r := s.Recovery
 	if len(r.ApartFrom) > maxAfter || slices.ContainsFunc(r.ApartFrom, func(name string) bool { return CheckGuestName(name) != nil || name == s.Name }) {
 		f.add("recovery apart_from (--anti-affinity): use up to %d names of other guests", maxAfter)
+	}
+	if len(r.HostLabels) > maxAfter || slices.ContainsFunc(r.HostLabels, func(label string) bool { return strings.Index(label, "=") < 1 || len(label) > 255 }) {
+		f.add("recovery host_labels (--host-label): use up to %d labels of the form KEY=VALUE", maxAfter)
 	}
 	switch r.Action {
 	case RecoverResume, RecoverRestart, RecoverLeaveStopped:

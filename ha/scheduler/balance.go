@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"time"
 )
@@ -72,7 +73,7 @@ func (p LoadBalancingInput) ChooseMigration(now time.Time) LoadBalancingAdvice {
 	}
 	host := p.Hosts[busier]
 	if !(p.LoadToThresholdRatio(host) > 1) {
-		a.Reason = "both hosts are below their thresholds"
+		a.Reason = belowThresholds
 		return a
 	}
 	if i := slices.IndexFunc(p.Guests, func(g LoadBalancingGuest) bool { return now.Sub(g.LastMigrated) < p.Thresholds.Window }); i >= 0 {
@@ -87,7 +88,7 @@ func (p LoadBalancingInput) ChooseMigration(now time.Time) LoadBalancingAdvice {
 		}
 		after := p.hostsAfter(g)
 		pressureAfter := max(p.LoadToThresholdRatio(after[0]), p.LoadToThresholdRatio(after[1]))
-		cost := g.CopyBytes / copyRate / paybackPeriod.Seconds() / host.Capacity.CPU
+		withCost := p.pressureWithCost(g)
 		switch why := p.stayReason(g, now); {
 		case why != "":
 			a.StayReasons[g.Name] = why
@@ -95,10 +96,10 @@ func (p LoadBalancingInput) ChooseMigration(now time.Time) LoadBalancingAdvice {
 			a.StayReasons[g.Name] = "the other host would be short of memory"
 		case pressureAfter >= p.LoadToThresholdRatio(host)-minImprovement:
 			a.StayReasons[g.Name] = "the busier host would be no better off"
-		case pressureAfter+cost >= p.LoadToThresholdRatio(host)-minImprovement:
+		case withCost >= p.LoadToThresholdRatio(host)-minImprovement:
 			a.StayReasons[g.Name] = "migrating it would cost more than it gains"
-		case pressureAfter+cost < best:
-			best, a.Guest, a.HostsAfterMigration = pressureAfter+cost, i, after
+		case withCost < best:
+			best, a.Guest, a.HostsAfterMigration = withCost, i, after
 			a.Reason = fmt.Sprintf("%s is above a threshold, and this migration balances the hosts best for its cost", host.Name)
 		}
 	}
@@ -125,4 +126,34 @@ func (p LoadBalancingInput) stayReason(g LoadBalancingGuest, now time.Time) stri
 		}
 	}
 	return ""
+}
+
+// ChooseMigrationAmong returns the best migration within any of the pairs, which all include the
+// busiest host of a cluster, and the index of its pair.
+func ChooseMigrationAmong(pairs []LoadBalancingInput, now time.Time) (index int, best LoadBalancingAdvice) {
+	lowest := math.Inf(1)
+	for i, p := range pairs {
+		advice := p.ChooseMigration(now)
+		if advice.Guest < 0 {
+			if i == 0 {
+				best = advice
+			}
+			continue
+		}
+		if pressure := p.pressureWithCost(p.Guests[advice.Guest]); pressure < lowest {
+			index, best, lowest = i, advice, pressure
+		}
+	}
+	if len(pairs) > 1 && best.Reason == belowThresholds {
+		best.Reason = "all hosts are below their thresholds"
+	}
+	return index, best
+}
+
+const belowThresholds = "both hosts are below their thresholds"
+
+// pressureWithCost returns the busier host's load after a guest's migration, plus the migration's own cost.
+func (p LoadBalancingInput) pressureWithCost(g LoadBalancingGuest) float64 {
+	after := p.hostsAfter(g)
+	return max(p.LoadToThresholdRatio(after[0]), p.LoadToThresholdRatio(after[1])) + g.CopyBytes/copyRate/paybackPeriod.Seconds()/p.Hosts[g.Host].Capacity.CPU
 }

@@ -21,10 +21,12 @@ type GuestStateReport struct {
 	Policy RecoveryPolicy
 	Home   string // the node where the guest was created or last placed; "" if unknown
 	Run    bool   // the user wants the guest running
+	// Partner is the other node of the guest's pair or, outside that pair, its owner.
+	Partner string
 
 	Mine  bool   // this node is the owner
 	Epoch uint64 // the current owner's epoch
-	// Covered is set if the guest's protection level lets it fail over.
+	// Covered is set if the guest's protection level lets it fail over, and this node is in its pair.
 	Covered bool
 	// Taking is set if this node has just become the owner and has not yet started the guest from
 	// its replica. If the peer is up at that moment, the planner assumes a switchover rather than a
@@ -47,9 +49,10 @@ type GuestStateReport struct {
 // GuestRemoved reports that the guest was removed.
 type GuestRemoved struct{ ID ha.GuestID }
 
-// PeerNodeStateReport reports the current state of the other node.
+// PeerNodeStateReport reports the current state of another node.
 type PeerNodeStateReport struct {
 	Name        string
+	Removed     bool // the node has left the cluster
 	Up          bool // the peer is reachable
 	Maintenance bool // the peer accepts no guests
 	Running     []ha.GuestID

@@ -49,20 +49,20 @@ func (p *RecoveryPlanner) planFailback() {
 // wantsFailback reports whether the guest runs here and its policy wants it on the peer. That is
 // never true on the home node, so a guest cannot bounce between the nodes.
 func (p *RecoveryPlanner) wantsFailback(g *guest) bool {
-	return g.phase == running && g.Running && g.Policy.Failback == FailbackWhenSynced && g.Home != "" && g.Home != p.self && g.Home == p.peer.Name
+	return g.phase == running && g.Running && g.Policy.Failback == FailbackWhenSynced && g.Home != "" && g.Home != p.self && g.Home == p.partnerOf(g).Name
 }
 
 // failbackBlocker returns what prevents a guest's failback, or "" if nothing does.
 func (p *RecoveryPlanner) failbackBlocker(g *guest) string {
 	switch {
-	case !p.peer.Up:
+	case !p.partnerOf(g).Up:
 		return fmt.Sprintf("its home node %s is not back", g.Home)
-	case p.peer.Maintenance:
+	case p.partnerOf(g).Maintenance:
 		return fmt.Sprintf("its home node %s is in maintenance", g.Home)
 	case !g.Synced:
 		return fmt.Sprintf("its replica on its home node %s is not in sync", g.Home)
-	case p.peer.Alarm != "":
-		return fmt.Sprintf("its home node %s has an alarm: %s", g.Home, p.peer.Alarm)
+	case p.partnerOf(g).Alarm != "":
+		return fmt.Sprintf("its home node %s has an alarm: %s", g.Home, p.partnerOf(g).Alarm)
 	case g.Alarm != "":
 		return "there is an alarm: " + g.Alarm
 	case p.health.Alarm != "":

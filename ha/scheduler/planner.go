@@ -15,7 +15,7 @@ type RecoveryPlanner struct {
 	timing RecoveryTiming
 	now    ha.Time
 	guests []*guest // sorted by ID
-	peer   PeerNodeStateReport
+	peers  []PeerNodeStateReport
 	health LocalNodeAlarmReport
 
 	failingBack      ha.GuestID // the guest that is failing back, or ""
@@ -80,7 +80,9 @@ func (p *RecoveryPlanner) handle(ev Event) {
 	case GuestRemoved:
 		p.removeGuest(e.ID)
 	case PeerNodeStateReport:
-		p.peer = e
+		if p.peers = slices.DeleteFunc(p.peers, func(known PeerNodeStateReport) bool { return known.Name == e.Name }); !e.Removed {
+			p.peers = append(p.peers, e)
+		}
 	case LocalNodeAlarmReport:
 		p.health = e
 	case StartFailed:
@@ -117,7 +119,7 @@ func (p *RecoveryPlanner) updateGuest(e GuestStateReport) {
 		p.resetToIdle(g)
 	}
 	if e.Taking && (!before.Taking || before.Epoch != e.Epoch) {
-		g.switchedOver = p.peer.Up
+		g.switchedOver = p.partnerOf(g).Up
 	}
 	switch {
 	case !e.Mine || !e.Run || e.Looking:
@@ -261,4 +263,15 @@ func (p *RecoveryPlanner) clearAlarm(g *guest) {
 		p.emit(Alarm{Kind: g.alarm, ID: g.ID})
 		g.alarm, g.alarmText = "", ""
 	}
+}
+
+// partnerOf returns the state of the other node of a guest's pair. A guest that names none has the
+// node that was reported last.
+func (p *RecoveryPlanner) partnerOf(g *guest) PeerNodeStateReport {
+	for _, peer := range slices.Backward(p.peers) {
+		if g.Partner == "" || g.Partner == peer.Name {
+			return peer
+		}
+	}
+	return PeerNodeStateReport{}
 }

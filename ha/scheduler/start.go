@@ -146,10 +146,10 @@ func (p *RecoveryPlanner) isUp(g *guest) bool {
 	if g.Mine {
 		return g.Running
 	}
-	if !p.peer.Up {
+	if !p.partnerOf(g).Up {
 		return false
 	}
-	for _, id := range p.peer.Running {
+	for _, id := range p.partnerOf(g).Running {
 		if id == g.ID {
 			return true
 		}
@@ -165,5 +165,5 @@ func (p *RecoveryPlanner) willNotStart(g *guest) bool {
 
 // isFailoverPending reports whether this node is about to take the guest over.
 func (p *RecoveryPlanner) isFailoverPending(g *guest) bool {
-	return !g.Mine && g.Run && g.Covered && !p.peer.Up && g.Policy.Action != LeaveStopped
+	return !g.Mine && g.Run && g.Covered && !p.partnerOf(g).Up && g.Policy.Action != LeaveStopped
 }

@@ -116,7 +116,9 @@ func (w *world) injectFault() {
 		g.reserved = w.Uint64N(g.reserved + 1)
 	case kind < 26 && w.IntN(5) == 0:
 		w.remove(h, g)
-	case kind < 33:
+	case kind < 28 && h.node != nil: // the guest's record arrives, however late
+		w.execute(h, h.node.Supersede(w.now(h), ID{g.uuid, w.Uint64N(g.left + 1)}))
+	case kind < 34:
 		w.place(g, other)
 	default:
 		w.switchOver(h, g)

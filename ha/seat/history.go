@@ -126,3 +126,37 @@ func (n *Node) changes() (floors, ended []ID) {
 	}
 	return floors, ended
 }
+
+// Supersede records that a seat exists, or has existed, which ends all earlier seats of its guest. A host learns
+// that way of a change of pair that it has missed, even if its former partner never returns.
+func (n *Node) Supersede(now ha.Time, id ID) Output {
+	clear(n.before)
+	if h := n.guests[id.UUID]; id.Number > h.floor {
+		n.update(id.UUID, history{id.Number, h.seats})
+	}
+	return n.finishStep(now, nil)
+}
+
+// DropPair deletes the core of a partner that never returns, unless it has a current seat. The caller's store function
+// deletes the core's stored state and raises the floors, in one transaction.
+func (n *Node) DropPair(partner ha.NodeID, store func(seats []ID) error) (dropped bool, err error) {
+	if n.cores[partner] == nil || len(n.unsynced) > 0 {
+		return false, nil
+	}
+	var seats []ID
+	for _, held := range n.cores[partner].Status().Guests {
+		id := Of(held.Guest)
+		if current, live := n.Current(id.UUID); live && current.ID == id {
+			return false, nil
+		}
+		seats = append(seats, id)
+	}
+	if err := store(seats); err != nil {
+		return false, err
+	}
+	for _, id := range seats {
+		n.guests[id.UUID] = n.guests[id.UUID].ended(id)
+	}
+	delete(n.cores, partner)
+	return true, nil
+}

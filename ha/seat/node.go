@@ -104,6 +104,9 @@ func (n *Node) addCore(now ha.Time, partner ha.NodeID, stored StoredPair) error 
 // Partners returns the sorted partners. The core of each needs its own ha.Tick events.
 func (n *Node) Partners() []ha.NodeID { return slices.Sorted(maps.Keys(n.cores)) }
 
+// Core returns the core for a partner, or nil. The caller may only query it.
+func (n *Node) Core(partner ha.NodeID) *ha.LeaseCore { return n.cores[partner] }
+
 // Step passes an event to the core for a partner, if there is one. It refuses ha.Promote; see Node.Promote.
 func (n *Node) Step(now ha.Time, partner ha.NodeID, event ha.Event) Output {
 	if request, ok := event.(ha.Promote); ok {
@@ -121,7 +124,13 @@ type input struct {
 }
 
 // step gives each core at most one event, because a core can undo only one.
-func (n *Node) step(now ha.Time, inputs ...input) (out Output) {
+func (n *Node) step(now ha.Time, inputs ...input) Output {
+	clear(n.before)
+	return n.finishStep(now, inputs)
+}
+
+// finishStep is like step, but includes the changes that the caller has made to the histories.
+func (n *Node) finishStep(now ha.Time, inputs []input) (out Output) {
 	// A failed transaction may have reached the disk, so its cores must also correct it together.
 	for _, partner := range n.unsynced {
 		if !slices.ContainsFunc(inputs, func(in input) bool { return in.partner == partner }) && n.mutant != mutantRepairSeparately {
@@ -129,7 +138,6 @@ func (n *Node) step(now ha.Time, inputs ...input) (out Output) {
 		}
 	}
 	n.unsynced = nil
-	clear(n.before)
 	for _, in := range inputs {
 		for _, action := range n.cores[in.partner].Step(now, n.screen(in.event)) {
 			if n.trackWrite(in.partner, action) {

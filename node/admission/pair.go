@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"vmctl/ha/placement"
 	"vmctl/vm"
 )
 
@@ -11,7 +12,8 @@ import (
 type Guest struct {
 	Spec      vm.Spec
 	Owner     string
-	ShouldRun bool // the guest runs or is meant to run
+	Partner   string // the other node of the guest's pair; empty means every other node
+	ShouldRun bool   // the guest runs or is meant to run
 }
 
 // Host is a node's capacity for guests.
@@ -21,11 +23,13 @@ type Host struct {
 	CapacityKnown bool                    // the node has reported its capacity
 }
 
-// HostPair describes both hosts and all guests as seen from one node.
+// HostPair describes the hosts and all guests as seen from one node.
 type HostPair struct {
 	Self   string
 	Hosts  []Host // a single entry if this node has no peer
 	Guests []Guest
+	// PartnerOf returns the partner of a guest that this node adds. It is nil in a pair.
+	PartnerOf func(uuid string) string
 }
 
 // Host returns the named host. An unknown name yields a host of unknown capacity.
@@ -38,28 +42,50 @@ func (p HostPair) Host(name string) Host {
 	return Host{Name: name}
 }
 
-// ResourcesNeededIfPeerFails returns the resources that a node needs if its peer fails: those of
-// its own guests plus the peer's protected guests, not counting stopped guests. To test a new or
+// ResourcesNeededIfPeerFails returns the resources that a node needs in the worst failure of another
+// node (see placement.Need), not counting stopped guests. To test a new or
 // edited guest, pass its spec as addedGuest; it then counts as running on p.Self. Otherwise pass a
 // spec without a name.
 func (p HostPair) ResourcesNeededIfPeerFails(node string, addedGuest vm.Spec) (need vm.ResourceRequirements) {
-	add := func(spec vm.Spec, owner string) {
-		if owner == node || spec.Protection.Level != vm.ProtectNone {
-			use := spec.ResourceRequirements()
-			need.Memory += use.Memory
-			need.TmpfsMemory += use.TmpfsMemory
-			need.CPUs += use.CPUs
+	var guests []placement.Guest
+	add := func(g Guest) {
+		if g.Partner == "" { // in a pair, every other owner is the peer, even an unknown one
+			if g.Partner = node; g.Owner != node {
+				g.Owner = ""
+			}
 		}
+		guests = append(guests, g.ForPlacement())
 	}
 	for _, g := range p.Guests {
-		if g.ShouldRun && g.Spec.UUID != addedGuest.UUID {
-			add(g.Spec, g.Owner)
+		if g.ShouldRun && g.Spec.UUID != addedGuest.UUID && (g.Owner == node || g.Partner == node || g.Partner == "") {
+			add(g)
 		}
 	}
-	if addedGuest.Name != "" {
-		add(addedGuest, p.Self)
+	if added := (Guest{Spec: addedGuest, Owner: p.Self}); addedGuest.Name != "" {
+		if p.PartnerOf != nil {
+			added.Partner = p.PartnerOf(addedGuest.UUID)
+		}
+		add(added)
 	}
-	return need
+	total := placement.Need(guests, node)
+	return vm.ResourceRequirements{Memory: vm.Size(total.Memory), TmpfsMemory: vm.Size(total.Tmpfs), CPUs: total.CPUs}
+}
+
+// PlacementResources converts resources to the form of package placement.
+func PlacementResources(r vm.ResourceRequirements) placement.Resources {
+	return placement.Resources{Memory: int64(r.Memory), Tmpfs: int64(r.TmpfsMemory), CPUs: r.CPUs}
+}
+
+// ForPlacement returns the guest as package placement sees it.
+func (g Guest) ForPlacement() placement.Guest {
+	out := placement.Guest{
+		UUID: g.Spec.UUID, Name: g.Spec.Name, Owner: g.Owner, Uses: PlacementResources(g.Spec.ResourceRequirements()),
+		Resident: g.Spec.Protection.ResumesOnFailover(), ApartFrom: g.Spec.Recovery.ApartFrom,
+	}
+	if g.Spec.Protection.Level != vm.ProtectNone {
+		out.Replica = g.Partner
+	}
+	return out
 }
 
 // GuestsFitIfPeerFails returns what a node needs without its peer and whether its capacity suffices.

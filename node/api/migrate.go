@@ -49,6 +49,7 @@ func (m Migration) Over() bool { return m.Phase == MigrationDone || m.Phase == M
 
 // MigrationOptions holds the parameters of a migration.
 type MigrationOptions struct {
+	To string `json:"to,omitempty"` // the destination; by default the node of the replica, or the best one
 	// Protect keeps replicating the guest after the migration. A live migration uses the same
 	// checkpoints as protection level resume, and without Protect an unprotected guest loses its
 	// replica afterwards.

@@ -58,6 +58,11 @@ func Routes() []Route {
 		{"POST /v1/cluster/init", Administer, "create a cluster", "", exchangesJSON((*Backend).initCluster)},
 		{"POST /v1/cluster/token", Administer, "create a join token for the other node", "", returnsJSON((*Backend).createJoinToken)},
 		{"POST /v1/cluster/join", Administer, "join a cluster", "", exchangesJSON((*Backend).joinCluster)},
+		{"POST /v1/cluster/grow", Administer, "turn a pair into a cluster that more nodes can join", "", exchangesJSON((*Backend).growCluster)},
+		{"POST /v1/cluster/shrink", Administer, "turn a cluster of two nodes into a pair", "", returnsJSON((*Backend).shrinkCluster)},
+		{"POST /v1/cluster/rebuild", Administer, "replace the cluster's etcd", "", exchangesJSON((*Backend).rebuildCluster)},
+		{"DELETE /v1/cluster/nodes", Administer, "remove a node from a grown cluster", "name confirm_off?", returnsJSON((*Backend).removeNode)},
+		{"PUT /v1/cluster/options", Administer, "change the settings of a grown cluster", "", exchangesJSON((*Backend).setClusterOptions)},
 		{"PUT /v1/cluster/mode", Administer, "choose the tiebreaker", "", exchangesJSON((*Backend).setMode)},
 		{"PUT /v1/cluster/lease", Administer, "set the lease duration", "", exchangesJSON((*Backend).setLease)},
 		{"POST /v1/cluster/fence/check", Operate, "query the peer's power state through the fencing device", "", returnsJSON((*Backend).checkFence)},
@@ -156,6 +161,7 @@ func Routes() []Route {
 		{"GET /v1/node/support", Administer, "collect this node's diagnostics for a bug report", "", returnsJSON((*Backend).showSupportReport)},
 	}), optional(func(b *Backend) bool { return b.Measurer != nil }, []Route{
 		{"GET /v1/usage", Look, "show the resource counters of a node and its guests", "peer?", returnsJSON((*Backend).showUsage)},
+		{"GET /v1/usage/others", Look, "show the resource counters of all other nodes", "", returnsJSON((*Backend).showOthersUsage)},
 	}), optional(func(b *Backend) bool { return b.Historian != nil }, []Route{
 		{"GET /v1/usage/history", Look, "show the load history", "since points", returnsJSON((*Backend).showLoadHistory)},
 	}))

@@ -24,29 +24,32 @@ const forwardedHeader = "Vmctl-Forwarded-By"
 
 // Backend holds the implementations that the API server calls.
 type Backend struct {
-	Node         string // name of this node
-	Machines     GuestManager
-	Operator     LifecycleController
-	Clusters     ClusterManager
-	Witnesses    WitnessManager
-	Observer     StatusReporter
-	Hosts        MaintenanceManager
-	Thirds       TiebreakerManager
-	Verifier     ReplicaVerifier
-	KeptExporter DivergedDiskExporter
-	Migrator     Migrator
-	Resizer      DiskResizer
-	DiskMover    DiskMover
-	Holder       OutputBufferingMeasurer
-	Router       GuestRequestRouter
-	Registrar    GuestRegistrar
-	Fitter       DeviceManager
-	Balancer     Balancer
-	Forecaster   FailoverPredictor
-	Gatekeeper   AccessManager
-	Alarmer      AlarmLister
-	Pools        PoolManager
-	Log          *slog.Logger
+	Node           string // name of this node
+	Machines       GuestManager
+	Operator       LifecycleController
+	Clusters       ClusterManager
+	Witnesses      WitnessManager
+	Observer       StatusReporter
+	Hosts          MaintenanceManager
+	Thirds         TiebreakerManager
+	Grower         ClusterGrower
+	Promoter       ClusterPromoter
+	OthersMeasurer OthersUsageReporter
+	Verifier       ReplicaVerifier
+	KeptExporter   DivergedDiskExporter
+	Migrator       Migrator
+	Resizer        DiskResizer
+	DiskMover      DiskMover
+	Holder         OutputBufferingMeasurer
+	Router         GuestRequestRouter
+	Registrar      GuestRegistrar
+	Fitter         DeviceManager
+	Balancer       Balancer
+	Forecaster     FailoverPredictor
+	Gatekeeper     AccessManager
+	Alarmer        AlarmLister
+	Pools          PoolManager
+	Log            *slog.Logger
 
 	// The following implementations are optional. If one is nil, its routes are not served.
 	Snapshotter Snapshotter

@@ -3,7 +3,8 @@ package api
 // Request bodies that have no exported type.
 type (
 	promoteRequest struct {
-		ConfirmPeerOff bool `json:"confirm_peer_off"`
+		ConfirmPeerOff bool     `json:"confirm_peer_off"`
+		ConfirmOff     []string `json:"confirm_off,omitempty"` // further nodes of a grown cluster that are powered off
 	}
 	initRequest struct {
 		Name   string `json:"name"`
@@ -33,6 +34,9 @@ func (b *Backend) explainPlacement(r request) (FailoverExplanation, error) {
 }
 
 func (b *Backend) promote(r request, in promoteRequest) (VM, error) {
+	if len(in.ConfirmOff) > 0 {
+		return b.Promoter.PromoteWithHostsOff(r.Context(), r.guest(), in.ConfirmPeerOff, in.ConfirmOff)
+	}
 	return b.Operator.Promote(r.Context(), r.guest(), in.ConfirmPeerOff)
 }
 

@@ -188,6 +188,10 @@ type Replica struct {
 	// Lacks names a prerequisite that is missing on the replica's node, such as a bridge. The guest
 	// cannot fail over while Lacks is set.
 	Lacks string `json:"lacks,omitempty"`
+	// ThirdVote names the node or witness that decides the guest's failover in a grown cluster.
+	// NoThirdVote says why it could not do so now.
+	ThirdVote   string `json:"third_vote,omitempty"`
+	NoThirdVote string `json:"no_third_vote,omitempty"`
 
 	Fallback *ReplicaFallbackState `json:"fallback,omitempty"` // what a manual failover would start from; omitted while the replica is in sync
 }
@@ -284,6 +288,14 @@ type Cluster struct {
 	// TakeoverSeconds is how long a node must be unreachable before its guests fail over. During a
 	// change of the lease duration, it is based on the longer of the old and new durations.
 	TakeoverSeconds float64 `json:"takeover_seconds"`
+
+	// Grown is set if more than two nodes can join. The next two fields are set only then. The mode is then
+	// witness if pairs can have a third vote, from a node or from Witness.
+	Grown                 bool        `json:"grown,omitempty"`
+	Etcd                  *EtcdStatus `json:"etcd,omitempty"`
+	ReprotectAfterSeconds float64     `json:"reprotect_after_seconds,omitempty"`
+
+	Warnings []string `json:"warnings,omitempty"` // about the change that returns the cluster
 }
 
 // LeaseChange is a request to change the lease duration.
@@ -326,6 +338,12 @@ type Member struct {
 	NeededFileBytes int64 `json:"needed_file_bytes"`
 
 	State MemberState `json:"state,omitempty"` // in service, in maintenance or shut down, as the peer last announced
+
+	// In a grown cluster, Votes counts the guests for which the node holds a third vote. EndedSeats counts its lease
+	// records of former replicas and removed guests, which wait for another node's confirmation.
+	Votes      int               `json:"votes,omitempty"`
+	EndedSeats int               `json:"ended_seats,omitempty"`
+	Labels     map[string]string `json:"labels,omitempty"`
 
 	// Paths describes the network paths to the peer in order of preference. It is empty for this node.
 	Paths []NetworkPath `json:"paths,omitempty"`
@@ -389,13 +407,19 @@ type FailoverExplanation struct {
 	// failover is possible, so that an operator must decide.
 	Promote *ManualFailoverAdvice `json:"promote,omitempty"`
 	History []Event               `json:"history"`
+
+	// Placement says which nodes of a grown cluster have the guest, and why. Seat increases whenever the
+	// guest's replica is placed anew; it is the highest number that this node knows of.
+	Placement string `json:"placement,omitempty"`
+	Seat      uint64 `json:"seat,omitempty"`
 }
 
 // HAStatus is what `vmctl ha status` prints.
 type HAStatus struct {
 	Node    string    `json:"node"`
 	Mode    string    `json:"mode"`
-	Peer    *Member   `json:"peer"`
+	Peer    *Member   `json:"peer"` // null unless there is exactly one other node
+	Peers   []Member  `json:"peers,omitempty"`
 	Witness *Witness  `json:"witness"`
 	Guests  []HAGuest `json:"guests"`
 }
@@ -408,6 +432,8 @@ type HAGuest struct {
 	Run         bool     `json:"run"`
 	Protection  string   `json:"protection"`
 	Outdated    bool     `json:"replica_outdated"`
+	Partner     string   `json:"partner,omitempty"`    // in a grown cluster: the node of the replica
+	ThirdVote   string   `json:"third_vote,omitempty"` // in a grown cluster, if this node is in the guest's pair
 	Lease       *Lease   `json:"lease"`
 	Verdict     string   `json:"verdict"`
 	Reason      string   `json:"reason"`

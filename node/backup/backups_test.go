@@ -21,6 +21,7 @@ import (
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
 
 	"vmctl/node/api"
+	"vmctl/node/cluster"
 	"vmctl/node/events/eventstest"
 	"vmctl/node/guest"
 	"vmctl/node/records"
@@ -50,10 +51,10 @@ func newFixture(t *testing.T) *fixture {
 	desk, log := eventstest.NewFixture(t, db), slog.New(slog.DiscardHandler)
 	layout := func(id string) vm.Layout { return vm.NewLayout(dir, dir, dir, id) }
 	host := &guest.NodeDeps{Planner: guest.NewStartPlanner("a"), State: state.NodeDeps{Name: "a", Layout: layout, DB: db, Log: log}, Secondary: &replication.SecondaryService{}, Primary: &replication.PrimaryDeps{}}
-	beside := &service.GuestCommands{Node: "a", StateDir: dir, DB: db, Log: log, Journal: desk.Journal, Guests: guest.NewManager(host)}
+	beside := &service.GuestCommands{Node: "a", StateDir: dir, DB: db, Log: log, Journal: desk.Journal, Guests: guest.NewManager(host), Members: cluster.NewMembers(db, "a")}
 	b := &fixture{t: t, desk: desk, dir: dir, Manager: &Manager{
 		Commands: beside, Alarms: desk.Alarms, Catalog: &Catalog{DB: db, TriggerPeerSync: func() {}},
-		Snapshots: &SnapshotManager{Commands: beside, LocalStore: snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Peer: &PeerSnapshotStore{ReachablePeerName: func() string { return "" }}},
+		Snapshots: &SnapshotManager{Commands: beside, LocalStore: snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Peer: &PeerSnapshotStore{Reachable: func() []string { return nil }}},
 	}}
 	return b
 }

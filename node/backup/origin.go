@@ -81,9 +81,7 @@ func (b *Manager) site(ctx context.Context) (s site, err error) {
 	}
 	if members := b.Commands.Members; members != nil {
 		if id := members.Identity(); id != nil {
-			if peer, paired := members.Peer(); paired {
-				s.nodes = append(s.nodes, peer.Name)
-			}
+			s.nodes = append(s.nodes, members.Peers()...)
 			s.origin, s.clustered = origin{id.Cluster, id.ClusterName}, true
 			return s, nil
 		}

@@ -33,7 +33,7 @@ func (b *Manager) checkReplicaUsable(g *guest.Guest, o api.BackupOptions) error 
 	switch {
 	case o.Quiesce, now.Record().Spec.HasSharedDisks(), !now.Record().Spec.Protection.ResumesOnFailover(), !now.IsRunning():
 		return errReplicaNotApplicable
-	case !b.Commands.Core.IsPeerReachable():
+	case !b.Commands.Core.IsReachable(b.Commands.Members.PartnerOf(g.ID)):
 		return errors.New("the other node does not answer")
 	case now.ReplicationPhase() != state.Synced:
 		return errors.New("its replica is not in sync")
@@ -135,7 +135,11 @@ func (b *Manager) copyReplicaSnapshot(ctx context.Context, g *guest.Guest, o api
 // copyFromPeer asks the peer to copy its snapshot to the target. If the peer cannot reach the
 // target, this node relays the copy.
 func (b *Manager) copyFromPeer(ctx context.Context, p records.BackupTarget, snap SnapshotWithStore, progress func(read int64)) (view api.Backup, err error) {
-	work, err := b.peer(snap.VM).KeepReplica(ctx, snap.VM, api.ReplicaBackupOptions{Snapshot: snap.ID, Place: p.Name}, func(w api.ReplicaBackupProgress) error {
+	holder := b.peer(snap.VM)
+	if snap.Holder != "" { // the guest may have changed its pair since the snapshot
+		holder = api.BackupClient{Client: b.Commands.PeerClient(snap.Holder)}
+	}
+	work, err := holder.KeepReplica(ctx, snap.VM, api.ReplicaBackupOptions{Snapshot: snap.ID, Place: p.Name}, func(w api.ReplicaBackupProgress) error {
 		progress(w.DoneBytes)
 		return nil
 	})

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"encoding/json"
 	"log/slog"
 	"os"
@@ -9,11 +10,14 @@ import (
 	"testing"
 
 	"vmctl/node/api"
+	"vmctl/node/cluster"
 	"vmctl/node/events/eventstest"
 	"vmctl/node/guest"
 	"vmctl/node/service"
+	"vmctl/node/transport"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
+	"vmctl/store"
 	"vmctl/vm"
 )
 
@@ -32,8 +36,8 @@ func withDamage(t *testing.T) (s *SnapshotManager, goodKey string) {
 	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
 	t.Cleanup(func() { _ = db.Close() })
 	s = &SnapshotManager{
-		Commands:   &service.GuestCommands{Node: "a", DB: db, Guests: &guest.Manager{}, Log: slog.New(slog.DiscardHandler), Journal: eventstest.NewFixture(t, db).Journal},
-		LocalStore: snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Peer: &PeerSnapshotStore{ReachablePeerName: func() string { return "" }},
+		Commands:   &service.GuestCommands{Node: "a", DB: db, Members: pairOfAAndB(t, db), Guests: &guest.Manager{}, Log: slog.New(slog.DiscardHandler), Journal: eventstest.NewFixture(t, db).Journal},
+		LocalStore: snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Peer: &PeerSnapshotStore{Reachable: func() []string { return nil }},
 	}
 	_, err := s.LocalStore.Open(t.Context())
 	must(err)
@@ -80,11 +84,28 @@ func TestPeerSyncWithDamagedRecord(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.Peer = &PeerSnapshotStore{ReachablePeerName: func() string { return "b" }, storeNode: "b", store: store}
+	s.Peer = &PeerSnapshotStore{Reachable: func() []string { return []string{"b"} }}
+	s.Peer.stores.Store("b", store)
 	if err := s.RemoveSnapshot(t.Context(), "web", "good"); err != nil {
 		t.Fatal(err)
 	}
 	if left, _ := store.List(t.Context()); len(left) != 0 {
 		t.Errorf("the other node still has %s", left[0].Name)
 	}
+}
+
+func pairOfAAndB(t *testing.T, db *store.DB) *cluster.Members {
+	t.Helper()
+	members := cluster.NewMembers(db, "a", transport.Path{Addr: "a:7440"})
+	err := members.CreateCluster("pair")
+	record, _ := members.MembershipAndTLSIdentity()
+	record.Members = []cluster.Member{{Name: "a"}, {Name: "b"}}
+	err = cmp.Or(err, db.Update(func(tx *store.Tx) error {
+		_, err := cluster.MembershipTable.Put(tx, store.SingletonKey, record)
+		return err
+	}), members.Load())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return members
 }

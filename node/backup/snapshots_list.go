@@ -24,41 +24,32 @@ type storedSnapshot struct {
 
 func (k storedSnapshot) isOn(node string) bool { return slices.Contains(k.nodes, node) }
 
-// PeerSnapshotStore gives access to the other node's snapshot store.
+// PeerSnapshotStore gives access to the snapshot stores of the other nodes.
 type PeerSnapshotStore struct {
-	// ReachablePeerName returns the peer's name, or "" if there is no reachable peer that supports snapshots.
-	ReachablePeerName func() string
-	Transport         func(node string) http.RoundTripper // connects to the named node's snapshot store
+	// Reachable returns the other nodes that answer and support snapshots.
+	Reachable func() []string
+	Transport func(node string) http.RoundTripper // connects to the named node's snapshot store
 
-	mu        sync.Mutex
-	storeNode string // name of the node for which transport and store were opened
-	transport http.RoundTripper
-	store     *snapshot.Store // cached by open
+	stores sync.Map // *snapshot.Store by node; cached by open
 }
 
-// errNoPeer means that there is no reachable peer that supports snapshots.
+// errNoPeer means that a node does not answer, or does not support snapshots.
 var errNoPeer = errors.New("the other node does not answer")
 
-// open returns the peer's snapshot store and the peer's name.
-func (p *PeerSnapshotStore) open(ctx context.Context) (*snapshot.Store, string, error) {
-	name := p.ReachablePeerName()
-	if name == "" {
-		return nil, "", errNoPeer
+// open returns a node's snapshot store.
+func (p *PeerSnapshotStore) open(ctx context.Context, node string) (*snapshot.Store, error) {
+	if !slices.Contains(p.Reachable(), node) {
+		return nil, errNoPeer
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.storeNode != name {
-		p.storeNode, p.transport, p.store = name, p.Transport(name), nil
+	store, ok := p.stores.Load(node)
+	if !ok {
+		repo, err := repository.Open(ctx, repository.NewRemoteBackend(node, p.Transport(node)), repository.Options{})
+		if err != nil {
+			return nil, err
+		}
+		store, _ = p.stores.LoadOrStore(node, snapshot.NewStore(repo))
 	}
-	if p.store != nil {
-		return p.store, name, nil
-	}
-	repo, err := repository.Open(ctx, repository.NewRemoteBackend(name, p.transport), repository.Options{})
-	if err != nil {
-		return nil, "", err
-	}
-	p.store = snapshot.NewStore(repo)
-	return p.store, name, nil
+	return store.(*snapshot.Store), nil
 }
 
 // peerListTimeout limits how long a listing waits for the peer.
@@ -84,8 +75,7 @@ func (s *SnapshotManager) listLocal(ctx context.Context) (*snapshot.Store, []sto
 	return store, all, nil
 }
 
-// list returns the snapshots of both nodes, oldest first. If the peer is unreachable, list returns
-// only the local snapshots.
+// list returns the snapshots of this node and of all reachable ones, oldest first.
 func (s *SnapshotManager) list(ctx context.Context) ([]storedSnapshot, error) {
 	_, all, err := s.listLocal(ctx)
 	if err != nil {
@@ -93,24 +83,30 @@ func (s *SnapshotManager) list(ctx context.Context) ([]storedSnapshot, error) {
 	}
 	peerCtx, cancel := context.WithTimeout(ctx, peerListTimeout)
 	defer cancel()
-	store, name, err := s.Peer.open(peerCtx)
-	if errors.Is(err, errNoPeer) {
-		return all, nil
+	nodes := s.Peer.Reachable()
+	stores, lists := make([]*snapshot.Store, len(nodes)), make([][]snapshot.Snapshot, len(nodes))
+	var queries sync.WaitGroup
+	for n, node := range nodes {
+		queries.Go(func() {
+			var err error
+			if stores[n], err = s.Peer.open(peerCtx, node); err == nil {
+				lists[n], err = stores[n].List(peerCtx)
+			}
+			if err != nil {
+				s.Commands.Log.Info("cannot list the snapshots of another node", "node", node, "reason", err)
+			}
+		})
 	}
-	var peerSnapshots []snapshot.Snapshot
-	if err == nil {
-		peerSnapshots, err = store.List(peerCtx)
-	}
-	if err != nil {
-		s.Commands.Log.Info("cannot list the snapshots of the other node", "reason", err)
-	}
-	for _, snap := range peerSnapshots {
-		i := slices.IndexFunc(all, func(k storedSnapshot) bool { return k.ID == snap.ID })
-		switch {
-		case i < 0:
-			all = append(all, storedSnapshot{snap, store, []string{name}})
-		case !all[i].isOn(name):
-			all[i].nodes = append(all[i].nodes, name)
+	queries.Wait()
+	for n, node := range nodes {
+		for _, snap := range lists[n] {
+			i := slices.IndexFunc(all, func(k storedSnapshot) bool { return k.ID == snap.ID })
+			switch {
+			case i < 0:
+				all = append(all, storedSnapshot{snap, stores[n], []string{node}})
+			case !all[i].isOn(node):
+				all[i].nodes = append(all[i].nodes, node)
+			}
 		}
 	}
 	slices.SortStableFunc(all, func(a, b storedSnapshot) int { return a.Time.Compare(b.Time) })
@@ -120,8 +116,9 @@ func (s *SnapshotManager) list(ctx context.Context) ([]storedSnapshot, error) {
 // SnapshotWithStore is a snapshot on either node, with the store from which it can be read.
 type SnapshotWithStore struct {
 	snapshot.Snapshot
-	Store *snapshot.Store // this node's store if Local is set, otherwise the peer's
-	Local bool
+	Store  *snapshot.Store // this node's store if Local is set, otherwise the peer's
+	Local  bool
+	Holder string // the node that has Store
 }
 
 // ListOnBothNodes returns the snapshots of both nodes, oldest first. The peer's snapshots are
@@ -129,7 +126,7 @@ type SnapshotWithStore struct {
 func (s *SnapshotManager) ListOnBothNodes(ctx context.Context) (all []SnapshotWithStore, err error) {
 	list, err := s.list(ctx)
 	for _, snap := range list {
-		all = append(all, SnapshotWithStore{snap.Snapshot, snap.store, snap.isOn(s.Commands.Node)})
+		all = append(all, SnapshotWithStore{snap.Snapshot, snap.store, snap.isOn(s.Commands.Node), snap.nodes[0]})
 	}
 	return all, err
 }
@@ -180,8 +177,10 @@ func (s *SnapshotManager) find(ctx context.Context, vmName, name string) (snap s
 	if i := slices.IndexFunc(all, func(k storedSnapshot) bool { return k.Spec.Name == vmName && k.Name == name }); i >= 0 {
 		return snap, notFound.WithHint("A guest that had that name has such a snapshot: use its UUID, %s, instead of the name.", all[i].VM)
 	}
-	if other, paired := s.Commands.Members.Peer(); paired && s.Peer.ReachablePeerName() == "" {
-		return snap, notFound.WithHint("Node %s may have it, but is unreachable. `vmctl snapshot ls %s` lists the snapshots on this node.", other.Name, vmName)
+	for _, node := range s.Commands.Members.Peers() {
+		if !slices.Contains(s.Peer.Reachable(), node) {
+			return snap, notFound.WithHint("Node %s may have it, but is unreachable. `vmctl snapshot ls %s` lists the snapshots on this node.", node, vmName)
+		}
 	}
 	return snap, notFound.WithHint("`vmctl snapshot ls %s` lists them.", vmName)
 }

@@ -1,11 +1,13 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"vmctl/node/records"
 	"vmctl/snapshot"
@@ -20,20 +22,39 @@ func (s *SnapshotManager) syncToPeer(ctx context.Context) error {
 		return nil
 	}
 	defer s.peerSyncMu.Unlock()
-	copies, err := s.copyRecords()
-	if err != nil {
-		return err
-	}
 	_, local, err := s.listLocal(ctx)
 	if err != nil {
 		return err
 	}
-	missing := slices.DeleteFunc(slices.Clone(local), func(k storedSnapshot) bool { return copies[k.ID].Made || !s.needsPeerCopy(k) })
+	for _, node := range s.Commands.Members.Peers() {
+		if failure := s.syncToNode(ctx, node, local); err == nil || errors.Is(err, errNoPeer) {
+			err = cmp.Or(failure, err)
+		}
+	}
+	return err
+}
+
+// copyKey returns the key of the status of a snapshot's copy on a node. A pair needs no node in it.
+func (s *SnapshotManager) copyKey(id, node string) string {
+	if s.Commands.Members.IsGrown() {
+		return id + "@" + node
+	}
+	return id
+}
+
+func (s *SnapshotManager) syncToNode(ctx context.Context, name string, local []storedSnapshot) error {
+	copies, keys, err := s.copyRecords(name)
+	if err != nil {
+		return err
+	}
+	missing := slices.DeleteFunc(slices.Clone(local), func(k storedSnapshot) bool {
+		return copies[k.ID].Made || copies[k.ID].Remove || !s.needsPeerCopy(k) || s.Commands.Members.PartnerOf(k.VM) != name
+	})
 	stale := slices.ContainsFunc(slices.Collect(maps.Values(copies)), func(c records.PeerSnapshotCopyStatus) bool { return c.Remove })
 	if len(missing) == 0 && !stale {
 		return nil
 	}
-	peerStore, name, err := s.Peer.open(ctx)
+	peerStore, err := s.Peer.open(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -56,16 +77,19 @@ func (s *SnapshotManager) syncToPeer(ctx context.Context) error {
 	for id, c := range copies {
 		gone := !slices.ContainsFunc(local, func(k storedSnapshot) bool { return k.ID == id }) && !slices.ContainsFunc(peerSnapshots, func(o snapshot.Snapshot) bool { return o.ID == id })
 		if (c.Remove || gone) && !partial { // if the peer has unreadable snapshot records (partial), one may be this copy, so keep tracking it
-			if err := s.setCopyRecord(id, nil); err != nil {
+			if err := s.setCopyRecord(keys[id], nil); err != nil {
 				return err
 			}
 		}
 	}
 	for _, snap := range missing {
-		if _, err := snap.store.Copy(ctx, snap.Snapshot, peerStore, func(int64) {}); err != nil {
+		if !slices.ContainsFunc(peerSnapshots, func(o snapshot.Snapshot) bool { return o.ID == snap.ID }) {
+			_, err = snap.store.Copy(ctx, snap.Snapshot, peerStore, func(int64) {})
+		}
+		if err != nil {
 			return fmt.Errorf("copy snapshot %s of %s to node %s: %w", snap.Name, snap.Spec.Name, name, err)
 		}
-		if err := s.markCopied(snap.ID); err != nil {
+		if err := s.markCopied(s.copyKey(snap.ID, name)); err != nil {
 			return err
 		}
 		s.Commands.Log.Info("the other node has a copy of the snapshot", "vm", snap.Spec.Name, "snapshot", snap.Name, "node", name)
@@ -79,21 +103,27 @@ func (s *SnapshotManager) needsPeerCopy(k storedSnapshot) bool {
 	if k.Replica && g != nil && !g.IsOwner() { // a snapshot of a replica is not copied to the owner, which has the guest itself
 		return false
 	}
-	return k.Node == s.Commands.Node && !k.Passing && g != nil && g.Spec().Protection.Level != vm.ProtectNone
+	isSource := k.Node == s.Commands.Node || g != nil && g.IsOwner() && s.Commands.Members.IsGrown() // a new replica's node gets the older snapshots too
+	return isSource && !k.Passing && g != nil && g.Spec().Protection.Level != vm.ProtectNone
 }
 
-func (s *SnapshotManager) copyRecords() (map[string]records.PeerSnapshotCopyStatus, error) {
-	copies := map[string]records.PeerSnapshotCopyStatus{}
-	err := s.Commands.DB.View(func(tx *store.Tx) error {
+// copyRecords returns the status of each copy on a node, and its key, by snapshot ID. In a grown cluster
+// it omits the copies that the former pair has made, which may be on any node.
+func (s *SnapshotManager) copyRecords(node string) (copies map[string]records.PeerSnapshotCopyStatus, keys map[string]string, err error) {
+	copies, keys = map[string]records.PeerSnapshotCopyStatus{}, map[string]string{}
+	grown := s.Commands.Members.IsGrown()
+	err = s.Commands.DB.View(func(tx *store.Tx) error {
 		for row, err := range records.SnapshotCopies.ScanPrefix(tx, "") {
 			if err != nil {
 				return err
 			}
-			copies[row.Key] = row.Value
+			if id, on, _ := strings.Cut(row.Key, "@"); on == node || on == "" && (!grown || row.Value.Remove) {
+				copies[id], keys[id] = records.PeerSnapshotCopyStatus{Made: row.Value.Made, Remove: row.Value.Remove || copies[id].Remove}, row.Key
+			}
 		}
 		return nil
 	})
-	return copies, err
+	return copies, keys, err
 }
 
 // markCopied records that the peer has a copy of a snapshot. It leaves the record's Remove flag as
@@ -134,13 +164,18 @@ func (s *SnapshotManager) RemoveLocalCopy(ctx context.Context, snapshotKey strin
 
 // remove deletes a snapshot from both nodes. If the peer is unreachable, its copy is deleted later.
 func (s *SnapshotManager) remove(ctx context.Context, snap storedSnapshot) error {
-	copies, err := s.copyRecords()
-	if err != nil {
-		return err
-	}
-	onPeer := copies[snap.ID].Made || len(snap.nodes) > 1 || snap.Node != s.Commands.Node
-	if onPeer { // record the removal first, or syncToPeer would copy the snapshot again
-		if err := s.setCopyRecord(snap.ID, &records.PeerSnapshotCopyStatus{Remove: true}); err != nil {
+	onPeer, reachable := false, s.Peer.Reachable()
+	for _, node := range s.Commands.Members.Peers() {
+		copies, _, err := s.copyRecords(node)
+		if err != nil {
+			return err
+		}
+		mayHaveIt := !slices.Contains(reachable, node) && (snap.Node != s.Commands.Node || len(snap.nodes) > 1)
+		if !copies[snap.ID].Made && !snap.isOn(node) && !mayHaveIt && snap.Node != node {
+			continue
+		}
+		onPeer = true // record the removal first, or syncToPeer would copy the snapshot again
+		if err := s.setCopyRecord(s.copyKey(snap.ID, node), &records.PeerSnapshotCopyStatus{Remove: true}); err != nil {
 			return err
 		}
 	}

@@ -156,7 +156,7 @@ func (s *SnapshotManager) restore(ctx context.Context, g *guest.Guest, snap stor
 		for _, dir := range to.directories() {
 			defer watchSpace(ctx, dir, cancel)()
 		}
-		if err := s.writeDisks(ctx, snap, to.raw, work, progress); err != nil {
+		if err := s.writeDisks(ctx, g.ID, snap, to.raw, work, progress); err != nil {
 			return causeOr(ctx, err)
 		}
 		if err := to.finish(ctx, disk.QEMUImg{Path: s.Commands.Host.QEMUImg}); err != nil {
@@ -173,11 +173,11 @@ func (s *SnapshotManager) restore(ctx context.Context, g *guest.Guest, snap stor
 }
 
 // writeDisks creates the files and durably writes the snapshot's disks to them.
-func (s *SnapshotManager) writeDisks(ctx context.Context, snap storedSnapshot, files []records.RelocatedDisk, work *api.SnapshotProgress, progress func(api.SnapshotProgress)) error {
+func (s *SnapshotManager) writeDisks(ctx context.Context, guestID string, snap storedSnapshot, files []records.RelocatedDisk, work *api.SnapshotProgress, progress func(api.SnapshotProgress)) error {
 	for i, d := range snap.Disks {
 		request := disk.CreateOptions{Path: files[i].Path, Format: files[i].Format, Size: d.Size}
 		if disk.IsThinVolume(request.Path) { // the snapshot may be from before the disk moved there
-			request.Size = s.Commands.RoundedSize(d.Size, s.Commands.Pools.Of(request.Path), vm.LocalPool)
+			request.Size = s.Commands.RoundedSize(guestID, d.Size, s.Commands.Pools.Of(request.Path), vm.LocalPool)
 		}
 		for _, spec := range snap.Spec.Disks {
 			request.Preallocate = request.Preallocate || spec.Name == d.Name && spec.Preallocate

@@ -25,8 +25,8 @@ func TestCrashAfterRestore(t *testing.T) {
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
 	s := &SnapshotManager{
-		Commands:   &service.GuestCommands{Node: "a", DB: db, Guests: guest.NewManager(&guest.NodeDeps{})},
-		LocalStore: snapshot.NewLocalStore(t.TempDir()), Peer: &PeerSnapshotStore{ReachablePeerName: func() string { return "" }},
+		Commands:   &service.GuestCommands{Node: "a", DB: db, Members: pairOfAAndB(t, db), Guests: guest.NewManager(&guest.NodeDeps{})},
+		LocalStore: snapshot.NewLocalStore(t.TempDir()), Peer: &PeerSnapshotStore{Reachable: func() []string { return nil }},
 	}
 	r, err := repository.Init(t.Context(), s.LocalStore.Backend(), repository.Options{})
 	must(err)

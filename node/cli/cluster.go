@@ -17,14 +17,14 @@ import (
 
 func clusterCommand() *cli.Command {
 	listen := &cli.StringFlag{Name: "listen", Usage: "listen for the peer on `ADDR[:PORT]`", DefaultText: "as configured, or port 7440 of all addresses"}
-	return commandGroup("cluster", "create, join and inspect a two-node cluster",
-		&cli.Command{
+	return commandGroup("cluster", "create, join, grow and inspect a cluster", append([]*cli.Command{
+		{
 			Name: "init", Usage: "create a cluster, and print the command with which the other host joins", ArgsUsage: "NAME",
 			Description: "On a new host, 'init' and 'join' also enable and start the agent's service.",
 			Flags:       []cli.Flag{listen}, Action: clusterInit,
 		},
-		&cli.Command{Name: "token", Usage: "create a join token, valid for one node and one hour", Action: clusterToken},
-		&cli.Command{
+		{Name: "token", Usage: "create a join token, valid for one node and one hour", Action: clusterToken},
+		{
 			Name: "join", Usage: "join the cluster of the node at ADDR:PORT", ArgsUsage: "[ADDR:PORT]",
 			Description: "ADDR:PORT defaults to the address in the token.\n\nExample, with the first node at 10.0.0.1:\n" +
 				"   first#  vmctl cluster init shop\n" +
@@ -32,15 +32,15 @@ func clusterCommand() *cli.Command {
 			Flags:  []cli.Flag{&cli.StringFlag{Name: "token", Usage: "join `TOKEN`, as printed by `vmctl cluster token` on that node"}, listen},
 			Action: clusterJoin,
 		},
-		&cli.Command{Name: "status", Usage: "show the nodes and the witness", Action: clusterStatus},
-		&cli.Command{
+		{Name: "status", Usage: "show the nodes and the witness", Action: clusterStatus},
+		{
 			Name: "leave", Usage: "remove this node from its cluster",
 			Description: "First turn off protection for every guest on both nodes ('vmctl vm set NAME --protection none').\n" +
 				"The guests keep running where they are, and this node forgets the guests of its peer.\n\n" +
 				"The peer is not notified. It reports this node as lost until it also leaves the cluster.",
 			Action: clusterLeave,
 		},
-	)
+	}, growthCommands()...)...)
 }
 
 func clusterInit(c *cli.Context) error {
@@ -130,7 +130,7 @@ func clusterStatus(c *cli.Context) error {
 
 func printClusterTable(w *tabwriter.Writer, cluster api.Cluster) {
 	fmt.Fprintf(w, "cluster %s, mode %s\n", cluster.Name, cluster.Mode)
-	fmt.Fprintln(w, "ROLE\tNAME\tADDRESS\tREACHABLE\tLAST HEARD\tCPUS\tMEMORY\tNEEDED IF ALONE")
+	fmt.Fprintln(w, "ROLE\tNAME\tADDRESS\tREACHABLE\tLAST HEARD\tCPUS\tMEMORY\t"+ifElse(cluster.Grown, "NEEDED AFTER A FAILURE", "NEEDED IF ALONE"))
 	for _, m := range cluster.Members {
 		if m.Name == cluster.Self {
 			fmt.Fprintf(w, "node\t%s\t%s\tthis node\t-\t%s\n", m.Name, m.Addr, capacityText(m))
@@ -146,6 +146,7 @@ func printClusterTable(w *tabwriter.Writer, cluster api.Cluster) {
 	default: // the cluster has no witness; a fencing device or a preferred node breaks ties
 		fmt.Fprintln(w, "\n"+modeText(cluster))
 	}
+	printGrown(w, cluster)
 	for _, m := range cluster.Members {
 		printPaths(w, m)
 	}

@@ -59,21 +59,29 @@ func (m eventMerger) Events(ctx context.Context, filter api.EventFilter, each fu
 	return local.readNew(ctx, true, deliver)
 }
 
-// eventCursor tracks how far one node's event log has been read.
+// eventCursor tracks how far the event logs in one stream have been read.
 type eventCursor struct {
 	read   eventReader
 	filter api.EventFilter
-	last   uint64 // sequence number of the last delivered event
+	last   map[string]api.Event // the last delivered event of each node
 }
 
 // readNew delivers the events after the cursor and advances the cursor.
 func (cur *eventCursor) readNew(ctx context.Context, follow bool, each func(api.Event) error) error {
 	cur.filter.Follow = follow
+	if cur.last == nil {
+		cur.last = map[string]api.Event{}
+	}
 	return cur.read(ctx, cur.filter, func(event api.Event) error {
-		if cur.last != 0 && event.Sequence <= cur.last {
+		if last, seen := cur.last[event.Node]; seen && event.Sequence <= last.Sequence {
 			return nil
 		}
-		cur.last, cur.filter.Since = event.Sequence, event.Time.Time
+		cur.last[event.Node], cur.filter.Since = event, event.Time.Time
+		for _, last := range cur.last { // the next read must not skip events of a node that was unreachable
+			if last.Time.Before(cur.filter.Since) {
+				cur.filter.Since = last.Time.Time
+			}
+		}
 		return each(event)
 	})
 }

@@ -28,7 +28,7 @@ func haCommand() *cli.Command {
 				"   - a local guest is frozen because neither the peer nor the witness confirms its lease.\n\n" +
 				"The command is refused while the peer is reachable. If a witness is reachable, it must agree.\n\n" +
 				"Example:\n   vmctl ha promote till --confirm-peer-off",
-			Flags:  []cli.Flag{&cli.BoolFlag{Name: "confirm-peer-off", Usage: "confirm that you have checked that the peer is powered off", DisableDefaultText: true}},
+			Flags:  []cli.Flag{&cli.BoolFlag{Name: "confirm-peer-off", Usage: "confirm that you have checked that the peer is powered off", DisableDefaultText: true}, confirmOffFlag()},
 			Action: haPromote,
 		},
 		&cli.Command{
@@ -138,6 +138,9 @@ func timingText(cluster api.Cluster) string {
 func modeText(cluster api.Cluster) string {
 	switch cluster.Mode {
 	case "witness":
+		if cluster.Grown {
+			return "each pair of nodes has its third vote on another node" + ifElse(cluster.Witness != nil, ", or on the witness", "")
+		}
 		if cluster.Witness == nil {
 			return "witness: this node does not know the witness yet"
 		}
@@ -180,8 +183,12 @@ func haStatus(c *cli.Context) error {
 		fmt.Fprintln(w, "VM\tOWNER\tEPOCH\tPROTECTION\tREPLICA\tLEASE\tVERDICT")
 		for _, g := range status.Guests {
 			replica := "-"
-			if g.Protection != "none" {
-				replica = ifElse(g.Outdated, "outdated", "current")
+			switch {
+			case g.Protection == "none":
+			case g.Verdict == "elsewhere":
+				replica = "on " + g.Partner
+			default:
+				replica = ifElse(g.Outdated, "outdated", "current") + ifElse(g.Partner != "", " on "+g.Partner, "")
 			}
 			fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", g.VM, g.Owner, g.Epoch, g.Protection, replica, leaseText(g.Lease), g.Reason)
 		}
@@ -211,6 +218,9 @@ func haWhy(c *cli.Context) error {
 	}
 	return printResult(c, why, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s: %s\n%s\n", why.VM, why.Verdict, why.Reason)
+		if why.Placement != "" {
+			fmt.Fprintf(w, "placement: %s\n", why.Placement)
+		}
 		if why.Isolation != "" {
 			fmt.Fprintf(w, "isolation %s\n", why.Isolation)
 		}
@@ -237,7 +247,7 @@ func haPromote(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	v, err := agentClient(c).Promote(c.Context, args[0], c.Bool("confirm-peer-off"))
+	v, err := agentClient(c).PromoteWithHostsOff(c.Context, args[0], c.Bool("confirm-peer-off"), commaList(c.StringSlice("confirm-off")...))
 	if err != nil {
 		return err
 	}

@@ -23,6 +23,7 @@ func migrateCommand() *cli.Command {
 			"With --output json, progress and result are printed as one JSON object per line.\n\n" +
 			"Examples:\n   vmctl migrate till --dry-run\n   vmctl migrate till",
 		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "to", Usage: "migrate to `NODE`; default: the node of the replica, or the best one"},
 			&cli.BoolFlag{Name: "dry-run", Usage: "check whether the guest can be migrated and list all obstacles, without migrating", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "protect", Usage: "keep the guest protected at level resume after the migration", DisableDefaultText: true},
 			&cli.StringFlag{Name: "mode", Value: api.MovePrecopy, Usage: "`MODE`: precopy (copy while running), stop (copy while paused) or postcopy (switch over first)"},
@@ -112,7 +113,7 @@ func interruptedMigrationText(name, mode string, last api.Migration) string {
 }
 
 func migrationOptions(c *cli.Context) (api.MigrationOptions, error) {
-	options := api.MigrationOptions{Protect: c.Bool("protect"), DryRun: c.Bool("dry-run"), Force: c.Bool("force"), Mode: c.String("mode")}
+	options := api.MigrationOptions{To: c.String("to"), Protect: c.Bool("protect"), DryRun: c.Bool("dry-run"), Force: c.Bool("force"), Mode: c.String("mode")}
 	for name, into := range map[string]*float64{
 		"timeout": &options.TimeoutSeconds, "downtime": &options.DowntimeSeconds, "max-downtime": &options.MaxDowntimeSeconds,
 	} {

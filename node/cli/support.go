@@ -75,6 +75,9 @@ func collectSupportReports(c *cli.Context) (reports map[string]support.Report, w
 	if status.Peer != nil {
 		reports[status.Peer.Name] = nil
 	}
+	for _, peer := range status.Peers {
+		reports[peer.Name] = nil
+	}
 	for node := range reports {
 		var report api.SupportReport
 		agent, err := agentClient(c).OnNode(ctx, node)

@@ -88,6 +88,11 @@ func (l *usageSampler) sample(ctx context.Context) error {
 	}
 	l.last = []api.NodeUsage{local}
 	peer, err := l.agent.PeerUsage(ctx)
+	if err != nil && api.AsError(err).Code == api.Conflict { // there are several peers
+		others, err := l.agent.OthersUsage(ctx)
+		l.last, l.peerUnreachable = append(l.last, others...), len(others) == 0
+		return err
+	}
 	if l.peerUnreachable = err != nil && api.AsError(err).Code != api.NotFound; err == nil {
 		l.last = append(l.last, peer)
 	}

@@ -139,7 +139,7 @@ func TestWrongUsage(t *testing.T) {
 		{"ha timing soon", "not a time"},
 		{"migrate", "VM is missing"},
 		{"migrate help --mode live", `unknown mode "live"`},
-		{"migrate web --to node-b", "vmctl migrate: unknown flag --to"},
+		{"migrate web --host node-b", "vmctl migrate: unknown flag --host"},
 		{"migrate web --down-time 1", "did you mean --downtime?"},
 		{"migrate web --downtime 100", "a downtime of 100 s is above 15 s: for milliseconds write 100ms"},
 		{"migrate web --downtime 3s --max-downtime 2s", "a longest downtime of 2 s is shorter than the downtime aimed at, 3 s"},
@@ -235,7 +235,7 @@ func TestUnknownFlag(t *testing.T) {
 func TestNoAgent(t *testing.T) {
 	t.Setenv("VMCTL_SOCKET", filepath.Join(t.TempDir(), "none"))
 	arguments := map[string][]string{
-		"cluster init": {"shop"}, "cluster join": {"a:1", "--token", "T"}, "witness add": {"a:1", "--token", "T"},
+		"cluster init": {"shop"}, "cluster set": {"--reprotect-after", "1m"}, "cluster join": {"a:1", "--token", "T"}, "witness add": {"a:1", "--token", "T"},
 		"snapshot show": {"web", "first"}, "snapshot restore": {"web", "first"}, "snapshot clone": {"web", "first", "web2"}, "snapshot rm": {"web", "first"},
 		"backup init": {"nas", "dir:/mnt/nas"}, "backup target add": {"nas", "dir:/mnt/nas"}, "backup rm": {"web", "0123"}, "export": {"web", "web.vmctl"}, "vm cdrom": {"web", "eject"},
 		"vm set": {"web", "--cpus", "2"}, "vm disk resize": {"web", "disk0", "+1G"}, "vm disk move": {"web", "disk0", "/srv"}, "node maintenance": {"on"}, "ha timing": {"1s"},

@@ -45,6 +45,7 @@ func specFlags(change bool) []cli.Flag {
 		&cli.Float64Flag{Name: "interval", Usage: "checkpoint interval in `SECONDS`", DefaultText: defaultText("0.5")},
 		&cli.StringFlag{Name: "latency", Usage: "with ft: target median `TIME` that network output is buffered, such as 25ms", DefaultText: defaultText("25ms")},
 		&cli.Float64Flag{Name: "max-slowdown", Usage: "with ft: pause the guest for at most `PERCENT` of the time", DefaultText: defaultText("33, more if it is mostly idle")},
+		&cli.StringFlag{Name: "replica-on", Usage: "in a grown cluster: keep the replica on `NODE`; empty lets vmctl choose"},
 		&cli.StringFlag{Name: "degraded", Usage: "with ft: `ACTION` while there is no peer: run (send output unbuffered) or hold (block it)", DefaultText: defaultText("run")},
 		&cli.StringFlag{Name: "activity-log", Usage: "limit the activity log, which a resync compares after a crash, to `SIZE`", DefaultText: defaultText("4G")},
 		&cli.StringFlag{Name: "resync-rate", Usage: "limit disk resync to `SIZE` per second; 0: no limit", DefaultText: defaultText("0")},
@@ -61,6 +62,7 @@ func specFlags(change bool) []cli.Flag {
 		&cli.Float64Flag{Name: "failback-delay", Usage: "fail back only after `SECONDS` without problems", DefaultText: defaultText("60")},
 		&cli.StringFlag{Name: "home", Usage: "home `NODE` of the guest", DefaultText: defaultText("the node that creates it")},
 		&cli.BoolFlag{Name: "pinned", Usage: "exclude the guest from migration by 'vmctl balance'", DisableDefaultText: true},
+		&cli.StringFlag{Name: "host-label", Usage: "in a grown cluster: place the guest only on nodes with these `LABELS`, such as rack=1,gpu=yes"},
 		&cli.StringFlag{Name: "anti-affinity", Usage: "'vmctl balance' never moves the guest next to these `GUESTS`, such as db1,db2"},
 		&cli.BoolFlag{Name: "standby", Usage: "keep a standby QEMU on the peer for faster failover; uses 53 MB there", DefaultText: defaultText("true"), Value: true},
 		&cli.BoolFlag{Name: "autostart", Usage: "start the guest when its home node boots, even if it was stopped", DisableDefaultText: true},
@@ -143,6 +145,9 @@ func specFields(c *cli.Context) (map[string]any, error) {
 	if c.IsSet("max-slowdown") {
 		protection["max_slowdown"] = c.Float64("max-slowdown")
 	}
+	if c.IsSet("replica-on") {
+		protection["replica_on"] = c.String("replica-on")
+	}
 	if c.IsSet("degraded") {
 		protection["degraded"] = c.String("degraded")
 	}
@@ -205,8 +210,11 @@ func recoveryFields(c *cli.Context) map[string]any {
 			fields[field] = c.Value(flag)
 		}
 	}
+	if c.IsSet("host-label") {
+		fields["host_labels"] = append([]string{}, commaList(c.String("host-label"))...)
+	}
 	if c.IsSet("anti-affinity") {
-		fields["apart_from"] = append([]string{}, strings.Fields(strings.ReplaceAll(c.String("anti-affinity"), ",", " "))...)
+		fields["apart_from"] = append([]string{}, commaList(c.String("anti-affinity"))...)
 	}
 	if c.IsSet("after") {
 		after := []string{}
@@ -227,7 +235,7 @@ func checkSpecFlags(c *cli.Context) error {
 	for _, flag := range specFlags(false) {
 		name := flag.Names()[0]
 		_, isBool := flag.(*cli.BoolFlag)
-		clears := name == "kernel" || name == "initrd" || name == "append" || name == "cloud-init" || name == "gateway" || name == "boot" || name == "description"
+		clears := slices.Contains([]string{"kernel", "initrd", "append", "cloud-init", "gateway", "boot", "description", "replica-on", "host-label"}, name)
 		if !c.IsSet(name) || isBool || clears && c.Command.Name == "set" {
 			continue
 		}

@@ -29,7 +29,7 @@ func TestNewerBackupRecordWins(t *testing.T) {
 		said records.BackupCatalogEntry
 		want string
 	}{{at(2, "dir:/b"), "dir:/b"}, {at(1, "dir:/a"), "dir:/b"}, {at(3, ""), ""}, {at(2, "dir:/b"), ""}, {at(4, "dir:/c"), "dir:/c"}} {
-		if err := x.MergeFromPeer(PeerSyncMessage{Backups: map[string]records.BackupCatalogEntry{"place/nas": step.said}}); err != nil {
+		if err := x.MergeFromPeer("b", PeerSyncMessage{Backups: map[string]records.BackupCatalogEntry{"place/nas": step.said}}); err != nil {
 			t.Fatal(err)
 		}
 		ours, err := x.collect()

@@ -69,3 +69,15 @@ func (k PeerSyncMessage) hasUnsent(peerVersions map[string]records.GuestRecordVe
 	}
 	return false
 }
+
+// HighestEpoch returns the highest epoch in any other node's record of a guest, as of the last sync.
+// A node does not store the removal of a guest that it never knew.
+func (x *PeerRecordSyncer) HighestEpoch(uuid string) (epoch uint64) {
+	nodes := x.members.Peers()
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for _, node := range nodes {
+		epoch = max(epoch, x.peer(node).versions[uuid].Epoch)
+	}
+	return epoch
+}

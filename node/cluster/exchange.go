@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -45,6 +46,8 @@ type PeerSyncMessage struct {
 	Versions map[string]records.GuestRecordVersion `msgpack:"versions,omitempty"`
 	// More is set if the receiver is missing more records than fit into one message.
 	More bool `msgpack:"more,omitempty"`
+	// Roster is nil if the cluster has never grown.
+	Roster *records.Roster `msgpack:"roster,omitempty"`
 }
 
 // NodeInfo is what a node advertises about itself. Older agents advertise nothing, in which case
@@ -97,6 +100,18 @@ type NodeInfo struct {
 	Version     string       `msgpack:"version,omitempty"`
 	QEMUVersion string       `msgpack:"qemu_version,omitempty"`
 	Console     *ConsoleInfo `msgpack:"console,omitempty"`
+
+	// Seats is set if the node can be a member of a grown cluster. GrowBlocker says why its pair cannot grow.
+	Seats       bool   `msgpack:"seats,omitempty"`
+	GrowBlocker string `msgpack:"grow_blocker,omitempty"`
+	// The remaining fields are set only in a grown cluster.
+	Bridges []string          `msgpack:"bridges,omitempty"`
+	Labels  map[string]string `msgpack:"labels,omitempty"`
+	Load    float64           `msgpack:"load,omitempty"` // the busy fraction of the CPUs
+	// EndedSeats counts the node's lease records of former seats and of removed guests. Votes counts the
+	// records that it holds as a third vote.
+	EndedSeats int `msgpack:"ended_seats,omitempty"`
+	Votes      int `msgpack:"votes,omitempty"`
 }
 
 // ConsoleInfo describes a node's web console and its certificate.
@@ -106,41 +121,58 @@ type ConsoleInfo struct {
 	KeyPin  string    `msgpack:"key_pin"`
 }
 
-// PeerRecordSyncer synchronizes the guest records, settings and backup records of the two nodes.
+// PeerRecordSyncer synchronizes the guest records, settings and backup records of all nodes.
+// Each node syncs with every other one.
 type PeerRecordSyncer struct {
 	// These fields must be set before the first sync.
 	OnGuestRecord func(id string, record records.Guest)                       // receives a newer guest record from the peer
 	LocalInfo     func() NodeInfo                                             // returns this node's info
 	LocalState    func() (NodeAdminState, map[string][]records.DivergedDisks) // returns this node's state and diverged disks
 	OnPeerState   func(NodeAdminState, map[string][]records.DivergedDisks)    // receives the peer's state and diverged disks
+	OnRoster      func(*records.Roster) error                                 // receives the peer's roster, if it is newer
+	// IsPresent reports whether a node of a grown cluster is worth dialing.
+	IsPresent func(node string) bool
 
 	db      *store.DB
 	members *Members
 	log     *slog.Logger
-	kick    chan struct{} // capacity 1; requests a sync
 
 	// mergeMu is held during a merge and while this node leaves its cluster, so that a sync in
 	// progress cannot add records after the node has left.
 	mergeMu sync.Mutex
 
 	mu             sync.Mutex
-	tombstoneSince map[string]time.Time                  // by guest ID: when this node first saw that both nodes know of the guest's removal
-	peerInfo       NodeInfo                              // the peer's latest advertised info
-	peerVersions   map[string]records.GuestRecordVersion // the peer's record versions at the last sync; replaced, never modified
-	peerInfoSeq    uint64                                // counts the updates of peerInfo
+	tombstoneSince map[string]time.Time // by guest ID: when this node first saw that both nodes know of the guest's removal
+	peers          map[string]*peerSync
+}
+
+// peerSync is what the syncer knows about one other node.
+type peerSync struct {
+	info     NodeInfo                              // its latest advertised info
+	infoSeq  uint64                                // counts the updates of info
+	versions map[string]records.GuestRecordVersion // its record versions at the last sync; replaced, never modified
+	kick     chan struct{}                         // capacity 1; requests a sync
+}
+
+// peer returns the state of a node. The caller must hold x.mu.
+func (x *PeerRecordSyncer) peer(node string) *peerSync {
+	if x.peers[node] == nil {
+		x.peers[node] = &peerSync{kick: make(chan struct{}, 1)}
+	}
+	return x.peers[node]
 }
 
 // NewPeerRecordSyncer returns a syncer that is idle until Run starts the periodic syncs.
 func NewPeerRecordSyncer(db *store.DB, members *Members, log *slog.Logger) *PeerRecordSyncer {
-	return &PeerRecordSyncer{db: db, members: members, log: log, kick: make(chan struct{}, 1), tombstoneSince: map[string]time.Time{}}
+	return &PeerRecordSyncer{db: db, members: members, log: log, peers: map[string]*peerSync{}, tombstoneSince: map[string]time.Time{}}
 }
 
-// PeerInfo returns what the peer last advertised about itself, and how many such updates have
+// PeerInfo returns what a node last advertised about itself, and how many such updates have
 // arrived. The count is 0 if nothing has arrived yet.
-func (x *PeerRecordSyncer) PeerInfo() (info NodeInfo, sequence uint64) {
+func (x *PeerRecordSyncer) PeerInfo(node string) (info NodeInfo, sequence uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.peerInfo, x.peerInfoSeq
+	return x.peer(node).info, x.peer(node).infoSeq
 }
 
 // SuspendPeerRecordMerges keeps this node from merging the peer's records until release is called.
@@ -149,34 +181,48 @@ func (x *PeerRecordSyncer) SuspendPeerRecordMerges() (release func()) {
 	return x.mergeMu.Unlock
 }
 
-// TriggerSync requests a sync in the background. It never blocks.
+// TriggerSync requests a sync with every node in the background. It never blocks.
 func (x *PeerRecordSyncer) TriggerSync() {
+	for _, node := range x.members.Peers() {
+		x.TriggerSyncWith(node)
+	}
+}
+
+// TriggerSyncWith is like TriggerSync for one node.
+func (x *PeerRecordSyncer) TriggerSyncWith(node string) {
 	select {
-	case x.kick <- struct{}{}:
+	case x.kickOf(node) <- struct{}{}:
 	default:
 	}
 }
 
-// Run syncs with the peer periodically and whenever a sync is requested, until ctx is done.
+func (x *PeerRecordSyncer) kickOf(node string) chan struct{} {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.peer(node).kick
+}
+
+// Run syncs with each node periodically and whenever a sync is requested, until ctx is done.
 func (x *PeerRecordSyncer) Run(ctx context.Context) {
-	ticker := time.NewTicker(syncInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		case <-x.kick:
+	task.ForEachOn(ctx, x.members.Changed, x.members.Peers, func(ctx context.Context, node string) {
+		ticker := time.NewTicker(syncInterval)
+		defer ticker.Stop()
+		for kick := x.kickOf(node); ; {
+			select {
+			case <-ctx.Done():
+				return
+			case <-ticker.C:
+			case <-kick:
+			}
+			if x.members.IsGrown() && !x.IsPresent(node) {
+				continue
+			}
+			if err := x.SyncWith(ctx, node); err != nil {
+				x.log.Debug("cannot exchange the list of guests with a peer", "node", node, "error", err)
+			}
+			task.Sleep(ctx, minSyncGap*time.Duration(len(x.members.Peers()))) // the same total rate in a cluster of any size
 		}
-		other, ok := x.members.Peer()
-		if !ok {
-			continue
-		}
-		if err := x.SyncWith(ctx, other.Name); err != nil {
-			x.log.Debug("cannot exchange the list of guests with the peer", "error", err)
-		}
-		task.Sleep(ctx, minSyncGap)
-	}
+	})
 }
 
 // SyncWith synchronizes once with the named node and returns when each node has the other's records.
@@ -203,7 +249,7 @@ func (x *PeerRecordSyncer) round(ctx context.Context, node string) (done bool, e
 		return false, err
 	}
 	x.mu.Lock()
-	peerVersions := x.peerVersions
+	peerVersions := x.peer(node).versions
 	x.mu.Unlock()
 	ours, err := all.delta(peerVersions)
 	if err != nil {
@@ -218,20 +264,20 @@ func (x *PeerRecordSyncer) round(ctx context.Context, node string) (done bool, e
 	if err := transport.Call(conn, ours, &theirs); err != nil {
 		return false, err
 	}
-	if err := x.MergeFromPeer(theirs); err != nil {
+	if err := x.MergeFromPeer(node, theirs); err != nil {
 		return false, err
 	}
 	x.updatePeerAddr(theirs, conn)
-	return !theirs.More && !ours.hasUnsent(theirs.versions()), x.pruneTombstones(ours, theirs)
+	return !theirs.More && !ours.hasUnsent(theirs.versions()), x.pruneTombstones(ours)
 }
 
 // ServeSync answers a sync request from the peer.
-func (x *PeerRecordSyncer) ServeSync(_ context.Context, conn *wire.Conn, _ wire.Hello) {
+func (x *PeerRecordSyncer) ServeSync(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 	var theirs, ours PeerSyncMessage
 	err := transport.ServeCall(conn, &theirs, func() (any, error) {
 		// Merge the peer's records before collecting the answer, so that the answer reflects the
 		// changes of both nodes.
-		if err := x.MergeFromPeer(theirs); err != nil {
+		if err := x.MergeFromPeer(hello.Node, theirs); err != nil {
 			return nil, err
 		}
 		x.updatePeerAddr(theirs, conn)
@@ -242,7 +288,7 @@ func (x *PeerRecordSyncer) ServeSync(_ context.Context, conn *wire.Conn, _ wire.
 		return ours, err
 	})
 	if err == nil {
-		err = x.pruneTombstones(ours, theirs)
+		err = x.pruneTombstones(ours)
 	}
 	if err != nil {
 		x.log.Debug("cannot exchange the list of guests with the peer", "error", err)
@@ -259,7 +305,7 @@ func (x *PeerRecordSyncer) updatePeerAddr(theirs PeerSyncMessage, conn *wire.Con
 
 func (x *PeerRecordSyncer) collect() (PeerSyncMessage, error) {
 	record, _ := x.members.MembershipAndTLSIdentity()
-	k := PeerSyncMessage{Guests: map[string]records.Guest{}, Backups: map[string]records.BackupCatalogEntry{}, Settings: map[string]records.Setting{}, Witnesses: record.Witnesses, Node: x.LocalInfo()}
+	k := PeerSyncMessage{Guests: map[string]records.Guest{}, Backups: map[string]records.BackupCatalogEntry{}, Settings: map[string]records.Setting{}, Witnesses: record.Witnesses, Roster: record.Roster, Node: x.LocalInfo()}
 	k.State, k.Kept = x.LocalState()
 	err := x.db.View(func(tx *store.Tx) error {
 		for row, err := range records.Guests.ScanPrefix(tx, "") {
@@ -286,7 +332,7 @@ func (x *PeerRecordSyncer) collect() (PeerSyncMessage, error) {
 }
 
 // MergeFromPeer stores the records in a message from the peer that are newer than this node's.
-func (x *PeerRecordSyncer) MergeFromPeer(theirs PeerSyncMessage) error {
+func (x *PeerRecordSyncer) MergeFromPeer(node string, theirs PeerSyncMessage) error {
 	x.mergeMu.Lock()
 	defer x.mergeMu.Unlock()
 	if x.members.Identity() == nil {
@@ -295,7 +341,12 @@ func (x *PeerRecordSyncer) MergeFromPeer(theirs PeerSyncMessage) error {
 	if err := x.members.AddWitnesses(theirs.Witnesses); err != nil {
 		return err
 	}
-	if other, ok := x.members.Peer(); ok && other.Name == theirs.State.Node {
+	if theirs.Roster.NewerThan(x.members.Roster()) {
+		if err := x.OnRoster(theirs.Roster); err != nil {
+			return err
+		}
+	}
+	if _, ok := x.members.Member(node); ok && node == theirs.State.Node {
 		x.OnPeerState(theirs.State, theirs.Kept)
 	}
 	updated := map[string]records.Guest{}
@@ -337,7 +388,8 @@ func (x *PeerRecordSyncer) MergeFromPeer(theirs PeerSyncMessage) error {
 		x.OnGuestRecord(id, record)
 	}
 	x.mu.Lock()
-	x.peerInfo, x.peerVersions, x.peerInfoSeq = theirs.Node, theirs.versions(), x.peerInfoSeq+1
+	peer := x.peer(node)
+	peer.info, peer.versions, peer.infoSeq = theirs.Node, theirs.versions(), peer.infoSeq+1
 	x.mu.Unlock()
 	return nil
 }
@@ -346,16 +398,19 @@ func (x *PeerRecordSyncer) MergeFromPeer(theirs PeerSyncMessage) error {
 // removal. Without that record, a sync that began before the removal could bring the guest back.
 const tombstoneTTL = 10 * time.Minute
 
-// pruneTombstones deletes the records of removed guests. Each is deleted tombstoneTTL after a
-// message from the peer first showed that the peer knows of the removal.
-func (x *PeerRecordSyncer) pruneTombstones(ours, theirs PeerSyncMessage) error {
+// pruneTombstones deletes the records of removed guests. Each is deleted tombstoneTTL after the
+// other nodes' messages first showed that all of them know of the removal.
+func (x *PeerRecordSyncer) pruneTombstones(ours PeerSyncMessage) error {
+	nodes := x.members.Peers()
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	var expired []string
-	peerVersions := theirs.versions()
 	for id, record := range ours.versions() {
-		other, known := peerVersions[id]
-		if !record.Removed || known && !other.Removed {
+		isUnaware := func(node string) bool {
+			other, known := x.peer(node).versions[id]
+			return x.peer(node).infoSeq == 0 || known && !other.Removed
+		}
+		if !record.Removed || slices.ContainsFunc(nodes, isUnaware) {
 			delete(x.tombstoneSince, id) // the guest may have been recreated
 			continue
 		}

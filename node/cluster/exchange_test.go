@@ -27,7 +27,7 @@ func TestNoMergeAfterLeaving(t *testing.T) {
 		if member {
 			x.members.identity = &transport.TLSIdentity{}
 		}
-		err := x.MergeFromPeer(message)
+		err := x.MergeFromPeer("b", message)
 		stored, failed := x.collect()
 		if failed != nil {
 			t.Fatal(failed)

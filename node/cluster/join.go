@@ -8,10 +8,13 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cespare/xxhash/v2"
 	"github.com/vmihailenco/msgpack/v5"
 
 	"vmctl/ha"
+	"vmctl/node/lease"
 	"vmctl/node/model"
+	"vmctl/node/records"
 	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
 	"vmctl/store"
@@ -53,6 +56,9 @@ type joinExtra struct {
 	// release. It does not configure the joining node, which learns the tiebreaker from the peer's
 	// heartbeats. The join command only waits until the node has learned this value.
 	Mode ha.TiebreakerMode `msgpack:"mode,omitempty"`
+	// Roster is set by a cluster that has grown. Sponsor is the member that admits the node.
+	Roster  *records.Roster `msgpack:"roster,omitempty"`
+	Sponsor string          `msgpack:"sponsor,omitempty"`
 }
 
 // AdmitJoiningNode handles a join request. The token is consumed and the node is durably recorded
@@ -73,16 +79,16 @@ func (m *Members) AdmitJoiningNode(request transport.JoinRequest, from net.Addr,
 		return refuse(model.Conflict, "this cluster already has a node named %s; start the agent here with another --name, or `name` in /etc/vmctl/vmctl.yaml", request.Node)
 	}
 	if other, ok := m.record.PeerOf(m.self); ok && other.Name != request.Node {
-		return refuse(model.Conflict, "the cluster already has two nodes: %s and %s. If %s replaces %[2]s, it must take over that node name, whatever its host name: "+
+		return refuse(model.Conflict, "the cluster already has two nodes: %s and %s. To add a third, first run `vmctl cluster grow` on %[1]s. If %s replaces %[2]s, it must take over that node name, whatever its host name: "+
 			"make sure that the old host stays off, set `name: %[2]s` in /etc/vmctl/vmctl.yaml on the new one, run `systemctl restart vmctl`, and join with the same token", m.self, other.Name, request.Node)
 	}
-	if err := m.useToken(transport.OneTimeToken{Secret: request.Secret}.SecretHash(), request.Node); err != nil {
+	if err := m.useToken(request, false); err != nil {
 		return transport.JoinReply{}, err
 	}
 	record := m.record
 	record.Members = []Member{m.ownMember(), {Name: request.Node, Addr: resolveAdvertised(request.Addr, from), Told: request.Addr, Paths: request.Paths}}
 	record.Joins++
-	extra, err := msgpack.Marshal(joinExtra{record.Members, record.Witnesses, record.Joins, quorumMode})
+	extra, err := msgpack.Marshal(joinExtra{Members: record.Members, Witnesses: record.Witnesses, Joins: record.Joins, Mode: quorumMode, Roster: record.Roster})
 	if err != nil {
 		return transport.JoinReply{}, fmt.Errorf("encode the members: %w", err)
 	}
@@ -93,24 +99,70 @@ func (m *Members) AdmitJoiningNode(request transport.JoinRequest, from net.Addr,
 	return reply, m.save(record)
 }
 
-// useToken marks a token as used, or returns why it is invalid.
-func (m *Members) useToken(hash, node string) error {
-	return m.db.Update(func(tx *store.Tx) error {
-		row, err := tokenTable.Get(tx, hash)
-		switch {
-		case errors.Is(err, store.ErrNotFound):
-			return &wire.RefusedError{Code: string(model.Unsafe), Message: "the token is not from this cluster; create one with `vmctl cluster token`"}
-		case err != nil:
-			return err
-		case row.Value.UsedBy != "":
-			return &wire.RefusedError{Code: string(model.Unsafe), Message: fmt.Sprintf("the token was used already, by %s; create a new one with `vmctl cluster token`", row.Value.UsedBy)}
-		case time.Now().After(row.Value.Expires):
-			return &wire.RefusedError{Code: string(model.Unsafe), Message: "the token has expired; create a new one with `vmctl cluster token`"}
-		}
-		row.Value.UsedBy = node
-		_, err = tokenTable.Put(tx, hash, row.Value)
+// AdmitToRoster handles a request to join a grown cluster. enrol adds the node to the roster, and is
+// called only for a valid token. A node that was never heard from may repeat its request.
+func (m *Members) AdmitToRoster(request transport.JoinRequest, from net.Addr, enrol func(member records.RosterMember, isRepeated bool) error) (transport.JoinReply, error) {
+	if !IsValidNodeOrClusterName(request.Node) {
+		return transport.JoinReply{}, &wire.RefusedError{Code: string(model.Usage), Message: fmt.Sprintf("node name %q is not usable", request.Node)}
+	}
+	usedBy, err := m.checkToken(request)
+	if err == nil {
+		err = enrol(records.RosterMember{Name: request.Node, Addr: resolveAdvertised(request.Addr, from)}, usedBy == request.Node)
+	}
+	if err == nil {
+		err = m.useToken(request, true)
+	}
+	if err != nil {
+		return transport.JoinReply{}, err
+	}
+	record, id := m.MembershipAndTLSIdentity()
+	if id == nil {
+		return transport.JoinReply{}, transport.ErrNoCluster
+	}
+	extra, err := msgpack.Marshal(joinExtra{Members: record.Members, Witnesses: record.Witnesses, Joins: record.Joins, Roster: record.Roster, Sponsor: m.self})
+	if err != nil {
+		return transport.JoinReply{}, fmt.Errorf("encode the members: %w", err)
+	}
+	return id.IssueJoinReply(request, extra)
+}
+
+// checkToken is like useToken, but leaves the token valid. It returns the node that has used it.
+func (m *Members) checkToken(request transport.JoinRequest) (usedBy string, err error) {
+	err = m.db.View(func(tx *store.Tx) error {
+		token, err := validToken(tx, request, true)
+		usedBy = token.UsedBy
 		return err
 	})
+	return usedBy, err
+}
+
+// useToken marks a token as used, or returns why it is invalid.
+func (m *Members) useToken(request transport.JoinRequest, mayRepeat bool) error {
+	return m.db.Update(func(tx *store.Tx) error {
+		token, err := validToken(tx, request, mayRepeat)
+		if token.UsedBy = request.Node; err == nil {
+			_, err = tokenTable.Put(tx, tokenKey(request), token)
+		}
+		return err
+	})
+}
+
+func tokenKey(request transport.JoinRequest) string {
+	return transport.OneTimeToken{Secret: request.Secret}.SecretHash()
+}
+
+func validToken(tx *store.Tx, request transport.JoinRequest, mayRepeat bool) (joinToken, error) {
+	row, err := tokenTable.Get(tx, tokenKey(request))
+	switch {
+	case errors.Is(err, store.ErrNotFound):
+		err = &wire.RefusedError{Code: string(model.Unsafe), Message: "the token is not from this cluster; create one with `vmctl cluster token`"}
+	case err != nil:
+	case row.Value.UsedBy != "" && !(mayRepeat && row.Value.UsedBy == request.Node):
+		err = &wire.RefusedError{Code: string(model.Unsafe), Message: fmt.Sprintf("the token was used already, by %s; create a new one with `vmctl cluster token`", row.Value.UsedBy)}
+	case time.Now().After(row.Value.Expires):
+		err = &wire.RefusedError{Code: string(model.Unsafe), Message: "the token has expired; create a new one with `vmctl cluster token`"}
+	}
+	return row.Value, err
 }
 
 // resolveAdvertised replaces a wildcard host in an advertised address with the source address of
@@ -145,42 +197,67 @@ func isOwnAddr(addr, own string) bool {
 	})
 }
 
-// Join joins the cluster of the node at the given address and returns the cluster's tiebreaker
-// mode, or "" if that is not known yet.
-func (m *Members) Join(ctx context.Context, memberAddr, tokenText string) (ha.TiebreakerMode, error) {
+// Admission is a cluster's consent to a join. It takes effect with Enter.
+type Admission struct {
+	Mode    ha.TiebreakerMode // the pair's tiebreaker, or "" if that is not known
+	record  MembershipRecord
+	sponsor string
+}
+
+// RequestAdmission asks the node at the given address to admit this node. guestNames are the
+// names of this node's guests.
+func (m *Members) RequestAdmission(ctx context.Context, memberAddr, tokenText string, guestNames []string) (Admission, error) {
 	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.identity != nil {
-		return "", model.Errorf(model.Conflict, "join through %s: this node is already in cluster %s", memberAddr, m.record.Identity.ClusterName).
+	record, addr := m.record, m.addr
+	m.mu.Unlock()
+	if len(record.Members) > 0 {
+		return Admission{}, model.Errorf(model.Conflict, "join through %s: this node is already in cluster %s", memberAddr, record.Identity.ClusterName).
 			WithHint("To leave that cluster, use `vmctl cluster leave`.")
 	}
-	if m.addr == "" {
-		return "", model.Errorf(model.Conflict, "join through %s: this agent does not listen for a peer", memberAddr).
+	if addr == "" {
+		return Admission{}, model.Errorf(model.Conflict, "join through %s: this agent does not listen for a peer", memberAddr).
 			WithHint("Start the agent with --listen ADDR:PORT.")
 	}
-	if isOwnAddr(memberAddr, m.addr) || slices.ContainsFunc(m.paths, func(own transport.Path) bool { return isOwnAddr(memberAddr, own.Addr) }) {
-		return "", model.Errorf(model.Unreachable, "join through %s: that is the address of this node itself", memberAddr).
+	if isOwnAddr(memberAddr, addr) || slices.ContainsFunc(m.paths, func(own transport.Path) bool { return isOwnAddr(memberAddr, own.Addr) }) {
+		return Admission{}, model.Errorf(model.Unreachable, "join through %s: that is the address of this node itself", memberAddr).
 			WithHint("Give the address of the other node, where the token is from.")
 	}
 	token, err := transport.ParseOneTimeToken(tokenText, transport.JoinToken)
 	if err != nil {
-		return "", model.Errorf(model.Usage, "%v", err)
+		return Admission{}, model.Errorf(model.Usage, "%v", err)
 	}
-	id, extraBytes, err := transport.JoinCluster(ctx, memberAddr, token, m.self, m.addr, m.OwnPaths()...)
+	id, extraBytes, err := transport.JoinCluster(ctx, memberAddr, token, transport.JoinRequest{Node: m.self, Addr: addr, Paths: m.OwnPaths(), Seats: true, GuestNames: nameHashes(guestNames)})
 	if err != nil {
-		return "", ConnectErrorWithHint(err, "Check that the agent there runs, that it listens on that address (`vmctl cluster status`), and that the port is open.", "Get a token with `vmctl cluster token` on the node with that address.")
+		return Admission{}, ConnectErrorWithHint(err, "Check that the agent there runs, that it listens on that address (`vmctl cluster status`), and that the port is open.", "Get a token with `vmctl cluster token` on the node with that address.")
 	}
 	var extra joinExtra
 	if err := wire.Decode(extraBytes, &extra); err != nil {
-		return "", fmt.Errorf("read the members from %s: %w", memberAddr, err)
+		return Admission{}, fmt.Errorf("read the members from %s: %w", memberAddr, err)
 	}
 	for i := range extra.Members {
 		if extra.Members[i].Name != m.self {
 			extra.Members[i].Addr = preferDialedAddr(extra.Members[i].Addr, memberAddr)
 		}
 	}
-	return extra.Mode, m.save(MembershipRecord{Identity: id.Credentials, Members: extra.Members, Witnesses: extra.Witnesses, Joins: extra.Joins})
+	record = MembershipRecord{Identity: id.Credentials, Members: extra.Members, Witnesses: extra.Witnesses, Joins: extra.Joins, Roster: extra.Roster}
+	return Admission{extra.Mode, record, extra.Sponsor}, nil
 }
+
+// Enter makes this node a member. The caller must be on the lease core's goroutine, and reload the core.
+func (m *Members) Enter(a Admission) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.identity != nil {
+		return model.Errorf(model.Conflict, "join: this node has entered cluster %s meanwhile", m.record.Identity.ClusterName)
+	}
+	if !a.record.Roster.IsActive() {
+		return m.save(a.record)
+	}
+	return m.save(a.record, func(tx *store.Tx) error { return lease.MigrateToSeats(tx, ha.NodeID(m.self), ha.NodeID(a.sponsor)) })
+}
+
+// Joins returns how often a node has joined the cluster.
+func (a Admission) Joins() uint64 { return a.record.Joins }
 
 // SetPeerAddr stores a new address for the peer, after verifying that the peer answers there.
 func (m *Members) SetPeerAddr(ctx context.Context, addr string) error {
@@ -231,4 +308,14 @@ func ConnectErrorWithHint(err error, unreachableHint, wrongPeerHint string) erro
 		return &model.Error{Code: model.Unreachable, Message: err.Error(), Hint: unreachableHint}
 	}
 	return err
+}
+
+// GuestNameHash shortens a name for a JoinRequest, which must fit into a small frame with a thousand of them.
+func GuestNameHash(name string) uint64 { return xxhash.Sum64String(name) }
+
+func nameHashes(names []string) (hashes []uint64) {
+	for _, name := range names {
+		hashes = append(hashes, GuestNameHash(name))
+	}
+	return hashes
 }

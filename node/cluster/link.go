@@ -26,18 +26,20 @@ func (l PeerLink) Dial(ctx context.Context, node, purpose, guest string, opts wi
 }
 
 // HasBetterPath reports whether replication should leave its connection to remote for another path.
-func (l PeerLink) HasBetterPath(remote net.Addr) bool { return l.Members.HasBetterPath(remote) }
+func (l PeerLink) HasBetterPath(node string, remote net.Addr) bool {
+	return l.Members.HasBetterPath(node, remote)
+}
 
 // SyncRecords synchronizes the guest records with the named node.
 func (l PeerLink) SyncRecords(ctx context.Context, node string) error {
 	return l.RecordSyncer.SyncWith(ctx, node)
 }
 
-// IsReachable reports whether a lease protocol message has recently arrived from the peer.
-func (l PeerLink) IsReachable() bool { return l.LeaseDriver.IsPeerReachable() }
+// IsReachable reports whether a message has recently arrived from the named node.
+func (l PeerLink) IsReachable(node string) bool { return l.LeaseDriver.IsReachable(node) }
 
-// Info returns the peer's latest advertised info.
-func (l PeerLink) Info() NodeInfo {
-	info, _ := l.RecordSyncer.PeerInfo()
+// Info returns the named node's latest advertised info.
+func (l PeerLink) Info(node string) NodeInfo {
+	info, _ := l.RecordSyncer.PeerInfo(node)
 	return info
 }

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -12,9 +13,12 @@ import (
 	"github.com/google/uuid"
 
 	"vmctl/ha"
+	"vmctl/ha/seat"
+	"vmctl/node/lease"
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/transport"
+	"vmctl/node/vote"
 	"vmctl/store"
 )
 
@@ -26,6 +30,9 @@ func IsValidNodeOrClusterName(name string) bool { return namePattern.MatchString
 // Members holds this node's cluster membership. The stored membership record is replaced as a whole
 // under mu, and is durable before it is used.
 type Members struct {
+	// SeatPartner implements PartnerOf in a grown cluster. It must be set before that is called.
+	SeatPartner func(guest string) string
+
 	db   *store.DB
 	self string
 	addr string // preferred address that this node advertises to its peer
@@ -36,13 +43,14 @@ type Members struct {
 	mu         sync.Mutex
 	record     MembershipRecord
 	identity   *transport.TLSIdentity // nil if the node is not in a cluster
-	dialFailed bool                   // the last dial of the peer got no answer
+	changed    chan struct{}          // closed and replaced when record changes
+	dialFailed map[string]bool        // by node: the last dial got no answer
 }
 
 // NewMembers returns the cluster membership of this node, given its name and the paths that it
 // advertises. Call Load to read the stored state.
 func NewMembers(db *store.DB, selfName string, advertised ...transport.Path) *Members {
-	m := &Members{db: db, self: selfName, paths: advertised}
+	m := &Members{db: db, self: selfName, paths: advertised, dialFailed: map[string]bool{}, changed: make(chan struct{})}
 	if len(advertised) > 0 {
 		m.addr = advertised[0].Addr
 	}
@@ -87,21 +95,49 @@ func (m *Members) ownMember() Member {
 	return Member{Name: m.self, Addr: m.addr, Told: m.addr, Paths: m.OwnPaths()}
 }
 
-// save stores record durably and then makes it current. The caller must hold m.mu.
-func (m *Members) save(record MembershipRecord) error {
+// save stores record durably, in one transaction with the given changes, and then makes it current.
+// The caller must hold m.mu.
+func (m *Members) save(record MembershipRecord, with ...func(*store.Tx) error) error {
 	identity, err := transport.ParseTLSIdentity(record.Identity)
 	if err != nil {
 		return err
 	}
 	err = m.db.Update(func(tx *store.Tx) error {
 		_, err := MembershipTable.Put(tx, store.SingletonKey, record)
+		for _, change := range with {
+			err = errors.Join(err, change(tx))
+		}
 		return err
 	})
 	if err != nil {
 		return fmt.Errorf("store the cluster: %w", err)
 	}
-	m.record, m.identity = record, identity
+	m.setLocked(record, identity)
 	return nil
+}
+
+func (m *Members) setLocked(record MembershipRecord, identity *transport.TLSIdentity) {
+	close(m.changed)
+	m.record, m.identity, m.changed = record, identity, make(chan struct{})
+}
+
+// Changed returns a channel that is closed at the next change of the membership.
+func (m *Members) Changed() <-chan struct{} {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.changed
+}
+
+// AwaitRoster waits until the cluster has grown or ctx is done, so that the tasks of a grown cluster
+// cost a pair nothing.
+func (m *Members) AwaitRoster(ctx context.Context) {
+	for changed := m.Changed(); m.Roster() == nil; changed = m.Changed() {
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return
+		}
+	}
 }
 
 func (m *Members) MembershipAndTLSIdentity() (MembershipRecord, *transport.TLSIdentity) {
@@ -116,10 +152,10 @@ func (m *Members) Identity() *transport.TLSIdentity {
 	return id
 }
 
-// Peer returns the other node and reports whether there is one.
+// Peer returns the other node of a pair, and reports whether there is one. A grown cluster has none; see Peers.
 func (m *Members) Peer() (peer Member, ok bool) {
 	record, id := m.MembershipAndTLSIdentity()
-	if id == nil {
+	if id == nil || record.Roster.IsActive() {
 		return Member{}, false
 	}
 	return record.PeerOf(m.self)
@@ -132,10 +168,38 @@ func (m *Members) PeerName() string {
 	return other.Name
 }
 
+// Peers returns the names of all other nodes.
+func (m *Members) Peers() (names []string) {
+	record, _ := m.MembershipAndTLSIdentity()
+	for _, member := range record.Members {
+		if member.Name != m.self {
+			names = append(names, member.Name)
+		}
+	}
+	return names
+}
+
+// HasPeers reports whether there is any other node.
+func (m *Members) HasPeers() bool { return len(m.Peers()) > 0 }
+
+// Member returns the named node, and reports whether it is a member.
+func (m *Members) Member(name string) (member Member, ok bool) {
+	record, _ := m.MembershipAndTLSIdentity()
+	if i := slices.IndexFunc(record.Members, func(member Member) bool { return member.Name == name }); i >= 0 {
+		return record.Members[i], true
+	}
+	return Member{}, false
+}
+
 // PartnerOf returns the name of the node that shares a guest with this node: the guest's replica
-// node if this node owns the guest, and its owner otherwise. In a cluster of two nodes that is the
-// peer for every guest, or "" if there is no peer.
-func (m *Members) PartnerOf(guest string) (nodeName string) { return m.PeerName() }
+// node if this node owns the guest, and its owner otherwise. In a pair that is the peer for every
+// guest, or "" if there is no peer.
+func (m *Members) PartnerOf(guest string) (nodeName string) {
+	if m.IsGrown() {
+		return m.SeatPartner(guest)
+	}
+	return m.PeerName()
+}
 
 func (r MembershipRecord) PeerOf(selfName string) (peer Member, ok bool) {
 	for _, member := range r.Members {
@@ -159,7 +223,7 @@ func (m *Members) UpdateMemberAddr(memberName, advertisedAddr string, from net.A
 	if i < 0 || advertisedAddr == "" {
 		return nil
 	}
-	if old := m.record.Members[i]; old.Told == advertisedAddr && !(m.dialFailed && from != nil && transport.HasWildcardHost(advertisedAddr) && old.Addr != resolveAdvertised(advertisedAddr, from)) {
+	if old := m.record.Members[i]; old.Told == advertisedAddr && !(m.dialFailed[memberName] && from != nil && transport.HasWildcardHost(advertisedAddr) && old.Addr != resolveAdvertised(advertisedAddr, from)) {
 		return nil
 	}
 	record := m.record
@@ -226,7 +290,7 @@ func (m *Members) ReplaceWitnessIDsWithNames(text string) string {
 			text = strings.ReplaceAll(text, w.ID, w.Name)
 		}
 	}
-	return text
+	return vote.WithPlainNames(text)
 }
 
 // AddWitnesses stores witnesses learned from the peer or from an enrollment.
@@ -259,16 +323,20 @@ func (m *Members) Leave(standaloneConfig ha.ClusterConfig, peerGuestIDs []string
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	err := m.db.Update(func(tx *store.Tx) error {
-		_, err := records.ClusterConfig.Put(tx, store.SingletonKey, standaloneConfig)
+		err := lease.MigrateToSingleCore(tx, standaloneConfig, func(r ha.GuestRecord) bool {
+			id := seat.Of(r.Guest)
+			floor, _ := records.SeatFloors.Get(tx, id.UUID)
+			return !slices.Contains(peerGuestIDs, id.UUID) && id.Number >= floor.Value && !(r.Gone && m.record.Roster.IsActive())
+		})
 		err = errors.Join(err, MembershipTable.DeleteIfExists(tx, store.SingletonKey))
 		for _, id := range peerGuestIDs {
-			err = errors.Join(err, records.Guests.DeleteIfExists(tx, id), records.Leases.DeleteIfExists(tx, id), records.FailoverWriteLossRecords.DeleteIfExists(tx, id), records.Verifications.DeleteIfExists(tx, id))
+			err = errors.Join(err, records.Guests.DeleteIfExists(tx, id), records.FailoverWriteLossRecords.DeleteIfExists(tx, id), records.Verifications.DeleteIfExists(tx, id))
 		}
 		return err
 	})
 	if err != nil {
 		return fmt.Errorf("forget the cluster: %w", err)
 	}
-	m.record, m.identity = MembershipRecord{}, nil
+	m.setLocked(MembershipRecord{}, nil)
 	return nil
 }

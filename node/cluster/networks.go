@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"log/slog"
-	"os"
 	"slices"
 	"sync"
 	"time"
@@ -24,78 +23,106 @@ const (
 	networkTimeout                     = 3 * time.Second // silence after which a connection is closed
 )
 
-// PrivateNetworkTunnels connects the private guest networks of the two nodes.
+// PrivateNetworkTunnels connects the private guest networks of all nodes. Each node has one trunk on a
+// network's bridge, and a tunnel to every other node. A frame from a tunnel goes only to the trunk,
+// so the mesh has no loops.
 type PrivateNetworkTunnels struct {
 	GuestSpecs func() []vm.Spec
-	Peer       func() string // returns the name of the node to connect the networks to
+	Peers      func() []string // returns the names of the nodes to connect the networks to
 	Dial       func(ctx context.Context, node, purpose, name string, opts wire.Options) (*wire.Conn, error)
 	Log        *slog.Logger
 
-	trunks sync.Map // maps a network's name to the tap device (*os.File) through which frames pass to and from the peer
+	trunks sync.Map // *trunk by network name
 }
 
-// Run keeps every network that a guest uses connected to the peer, until ctx is done.
+// Run keeps every network that a guest uses connected to the other nodes, until ctx is done.
 func (n *PrivateNetworkTunnels) Run(ctx context.Context) {
-	joined := map[string]func(){}
-	task.Every(ctx, networkPollInterval, func() {
-		var wanted []string
-		for _, spec := range n.GuestSpecs() {
-			for _, nic := range spec.NICs {
-				if wanted = append(wanted, nic.Network); nic.Network != "" && joined[nic.Network] == nil {
-					joined[nic.Network] = task.Start(ctx, func(ctx context.Context) { n.join(ctx, nic.Network) })
-				}
+	task.ForEach(ctx, networkPollInterval, n.networks, func(networkCtx context.Context, name string) {
+		for ; networkCtx.Err() == nil; task.Sleep(networkCtx, networkPollInterval) {
+			if len(n.Peers()) == 0 {
+				continue
+			}
+			if err := n.join(networkCtx, name); err != nil {
+				n.Log.Warn("cannot connect a network to the other nodes", "network", name, "error", err)
+				task.Sleep(networkCtx, networkTimeout)
 			}
 		}
-		for name, leave := range joined {
-			if !slices.Contains(wanted, name) {
-				leave()
-				delete(joined, name)
-				if err := network.RemovePrivateNetwork(name); err != nil {
-					n.Log.Warn("cannot remove an unused network", "network", name, "error", err)
-				}
-			}
+		if ctx.Err() != nil {
+			return
+		}
+		if err := network.RemovePrivateNetwork(name); err != nil {
+			n.Log.Warn("cannot remove an unused network", "network", name, "error", err)
 		}
 	})
-	for _, leave := range joined {
-		leave()
-	}
 }
 
-func (n *PrivateNetworkTunnels) join(ctx context.Context, name string) {
-	for ; ctx.Err() == nil; task.Sleep(ctx, networkPollInterval) {
-		conn, err := n.Dial(ctx, n.Peer(), ConnPurposePrivateNetwork, name, wire.Options{ReadTimeout: networkTimeout, WriteTimeout: networkTimeout})
-		if err != nil {
-			continue // retry silently, because another alarm already reports an unreachable peer
-		}
-		if err := n.send(ctx, name, conn); err != nil {
-			n.Log.Warn("cannot connect a network to the other node", "network", name, "error", err)
-			task.Sleep(ctx, networkTimeout)
+func (n *PrivateNetworkTunnels) networks() (names []string) {
+	for _, spec := range n.GuestSpecs() {
+		for _, nic := range spec.NICs {
+			if nic.Network != "" && !slices.Contains(names, nic.Network) {
+				names = append(names, nic.Network)
+			}
 		}
 	}
+	return names
 }
 
-// send forwards the Ethernet frames of one private network to the peer, for as long as the peer
-// answers. It reads them from a tap device on that network. Each call opens a new tap, so that no
-// stale frames are queued.
-func (n *PrivateNetworkTunnels) send(ctx context.Context, name string, conn *wire.Conn) error {
-	defer conn.Close()
-	trunk, err := network.OpenPrivateNetworkTap(name)
+// join forwards the Ethernet frames of one network to the other nodes, until ctx is done or the trunk fails.
+func (n *PrivateNetworkTunnels) join(ctx context.Context, name string) error {
+	tap, err := network.OpenPrivateNetworkTap(name)
 	if err != nil {
 		return err
 	}
-	n.trunks.Store(name, trunk)
+	defer tap.Close()
+	defer context.AfterFunc(ctx, func() { tap.Close() })()
+	t := newTrunk(tap)
+	n.trunks.Store(name, t)
 	defer n.trunks.Delete(name)
 	defer task.Start(ctx, func(ctx context.Context) {
-		defer trunk.Close()
+		task.ForEach(ctx, networkPollInterval, n.Peers, func(ctx context.Context, node string) {
+			for ; ctx.Err() == nil; task.Sleep(ctx, networkPollInterval) {
+				if n.tunnel(ctx, name, node, t) && t.isIsolated() {
+					tap.Close() // opening it again repairs a deleted bridge or a detached tap
+				}
+			}
+		})
+	})()
+	for frame := make([]byte, 64<<10); ; {
+		size, err := tap.Read(frame)
+		if err != nil {
+			return nil
+		}
+		t.forward(frame[:size])
+	}
+}
+
+// tunnel sends a trunk's frames to one node, for as long as that node answers. Each call has a new
+// queue, so that no stale frames are sent.
+func (n *PrivateNetworkTunnels) tunnel(ctx context.Context, name, node string, t *trunk) (wasConnected bool) {
+	conn, err := n.Dial(ctx, node, ConnPurposePrivateNetwork, name, wire.Options{ReadTimeout: networkTimeout, WriteTimeout: networkTimeout})
+	if err != nil {
+		return false // another alarm reports an unreachable node
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer task.Start(ctx, func(ctx context.Context) {
+		defer cancel()
+		defer conn.Close()
 		defer context.AfterFunc(ctx, func() { conn.Close() })()
 		for err := error(nil); err == nil; {
 			_, _, err = conn.Receive()
 		}
 	})()
-	for frame := make([]byte, 64<<10); ; {
-		size, err := trunk.Read(frame)
-		if err != nil || conn.Send(kindFrame, frame[:size]) != nil {
-			return nil
+	queue := t.connect(node)
+	defer t.disconnect(node)
+	for {
+		select {
+		case <-ctx.Done():
+			return true
+		case frame := <-queue:
+			if conn.Send(kindFrame, frame) != nil {
+				return true
+			}
 		}
 	}
 }
@@ -115,8 +142,8 @@ func (n *PrivateNetworkTunnels) ReceivePeerFrames(ctx context.Context, conn *wir
 		if _, body, err := conn.Receive(); err != nil || wire.Decode(body, &frame) != nil {
 			return
 		}
-		if trunk, ok := n.trunks.Load(hello.Guest); ok {
-			_, _ = trunk.(*os.File).Write(frame)
+		if t, ok := n.trunks.Load(hello.Guest); ok {
+			t.(*trunk).receive(hello.Node, frame)
 		}
 	}
 }

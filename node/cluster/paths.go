@@ -14,6 +14,7 @@ import (
 	"vmctl/node/lease"
 	"vmctl/node/model"
 	"vmctl/node/transport"
+	"vmctl/node/vote"
 	"vmctl/snapshot/wire"
 	"vmctl/vm/network"
 )
@@ -34,8 +35,19 @@ type PathStatus struct {
 // pathTable holds what the lease connections have shown about each path, by the path's position in
 // the peer's list.
 type pathTable struct {
-	mu    sync.Mutex
-	paths [transport.MaxPaths]PathStatus
+	mu     sync.Mutex
+	byNode map[string]*[transport.MaxPaths]PathStatus
+}
+
+// of returns the paths to a node. The caller must hold t.mu.
+func (t *pathTable) of(node string) *[transport.MaxPaths]PathStatus {
+	if t.byNode == nil {
+		t.byNode = map[string]*[transport.MaxPaths]PathStatus{}
+	}
+	if t.byNode[node] == nil {
+		t.byNode[node] = new([transport.MaxPaths]PathStatus)
+	}
+	return t.byNode[node]
 }
 
 // AllPaths returns the member's paths in order of preference.
@@ -71,16 +83,16 @@ func (m *Members) updateMemberPaths(memberName string, paths []transport.Path) e
 	return m.save(record)
 }
 
-// PeerPaths returns the status of each path to the peer, in order of preference.
-func (m *Members) PeerPaths() (list []PathStatus) {
-	peer, ok := m.Peer()
+// PeerPaths returns the status of each path to another node, in order of preference.
+func (m *Members) PeerPaths(node string) (list []PathStatus) {
+	peer, ok := m.Member(node)
 	if !ok {
 		return nil
 	}
 	m.observed.mu.Lock()
 	defer m.observed.mu.Unlock()
 	for i, path := range peer.AllPaths() {
-		status := m.observed.paths[i]
+		status := m.observed.of(node)[i]
 		if status.Addr != path.Addr { // the peer has changed its list, and the path has not reconnected yet
 			status = PathStatus{}
 		}
@@ -98,7 +110,7 @@ func ReplicationPath(paths []PathStatus) int {
 
 // PathCount returns the number of paths to a voter. A witness has one.
 func (m *Members) PathCount(to ha.NodeID) int {
-	if peer, ok := m.Peer(); ok && peer.Name == string(to) {
+	if peer, ok := m.Member(string(to)); ok {
 		return max(1, min(len(peer.Paths), transport.MaxPaths))
 	}
 	return 1
@@ -106,25 +118,30 @@ func (m *Members) PathCount(to ha.NodeID) int {
 
 // SetPathUp records that the lease connection on a path to the peer came up or went down. It
 // reports whether any path is up.
-func (m *Members) SetPathUp(path int, up bool) (anyUp bool) {
+func (m *Members) SetPathUp(node string, path int, up bool) (anyUp bool) {
 	m.observed.mu.Lock()
 	defer m.observed.mu.Unlock()
-	m.observed.paths[path].Up, m.observed.paths[path].Since = up, time.Now()
-	return slices.ContainsFunc(m.observed.paths[:], func(p PathStatus) bool { return p.Up })
+	paths := m.observed.of(node)
+	paths[path].Up, paths[path].Since = up, time.Now()
+	return slices.ContainsFunc(paths[:], func(p PathStatus) bool { return p.Up })
 }
 
-// DialVoter opens a connection for lease messages to a witness, or to the peer on the given path.
-func (m *Members) DialVoter(ctx context.Context, to ha.NodeID, path int) (*wire.Conn, error) {
+// DialVoter opens a connection for lease messages to the third vote of the pair with partner,
+// or to the partner on the given path.
+func (m *Members) DialVoter(ctx context.Context, partner, to ha.NodeID, path int) (*wire.Conn, error) {
 	record, id := m.MembershipAndTLSIdentity()
 	if id == nil {
 		return nil, transport.ErrNoCluster
 	}
+	if voter, ok := vote.Voter(to); ok {
+		return m.DialThirdVote(ctx, voter, vote.PurposeVote, string(partner))
+	}
 	if w, ok := record.Witness(to); ok {
 		return id.Dial(ctx, transport.DialTarget{Addr: w.Addr, Fingerprint: w.Fingerprint}, lease.ConnectionPurpose, "", lease.WitnessConnOptions())
 	}
-	peer, ok := record.PeerOf(m.self)
+	peer, ok := m.Member(string(to))
 	paths := peer.AllPaths()
-	if !ok || peer.Name != string(to) || path >= len(paths) {
+	if !ok || path >= len(paths) {
 		return nil, fmt.Errorf("connect to %s: its address is not known yet: %w", to, transport.ErrUnreachable)
 	}
 	conn, err := id.Dial(ctx, transport.DialTarget{Name: peer.Name, Addr: paths[path].Addr}, lease.ConnectionPurpose, "", lease.ConnOptions())
@@ -134,12 +151,21 @@ func (m *Members) DialVoter(ctx context.Context, to ha.NodeID, path int) (*wire.
 	status := PathStatus{Path: transport.Path{Addr: paths[path].Addr, HeartbeatOnly: m.isHeartbeatOnly(conn.LocalAddr())}, Interface: interfaceWithAddr(conn.LocalAddr()), remote: conn.RemoteAddr().String()}
 	m.observed.mu.Lock()
 	defer m.observed.mu.Unlock()
-	m.observed.paths[path] = status
+	m.observed.of(peer.Name)[path] = status
 	return conn, nil
 }
 
+// DialThirdVote connects to a node or, given its ID, a witness that votes in a grown cluster.
+func (m *Members) DialThirdVote(ctx context.Context, voter, purpose, partner string) (*wire.Conn, error) {
+	record, id := m.MembershipAndTLSIdentity()
+	if w, ok := record.Witness(ha.NodeID(voter)); ok {
+		return id.Dial(ctx, transport.DialTarget{Addr: w.Addr, Fingerprint: w.Fingerprint}, purpose, partner, lease.WitnessConnOptions())
+	}
+	return m.Dial(ctx, voter, purpose, partner, lease.WitnessConnOptions())
+}
+
 // Dial opens a connection to the named node for the given purpose, on the best path that works. The
-// node must be the current peer, and must present a certificate for that name.
+// node must be a member, and must present a certificate for that name.
 func (m *Members) Dial(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
 	return m.dial(ctx, node, purpose, guest, opts, false)
 }
@@ -153,13 +179,16 @@ func (m *Members) DialBulk(ctx context.Context, node, purpose, guest string, opt
 var errHeartbeatOnly = fmt.Errorf("every path to the peer is reserved for heartbeats; see `heartbeat-only` in the config files of both nodes (%w)", transport.ErrUnreachable)
 
 func (m *Members) dial(ctx context.Context, node, purpose, guest string, opts wire.Options, bulk bool) (conn *wire.Conn, err error) {
-	if peer, ok := m.Peer(); !ok || peer.Name != node {
+	id := m.Identity()
+	if _, ok := m.Member(node); node != "" && m.IsGrown() && !ok {
+		return nil, model.Errorf(model.Unreachable, "node %s is not a member of the cluster", node)
+	} else if !ok || id == nil || node == m.self {
 		return nil, model.Errorf(model.Unreachable, "this node has no peer")
 	}
 	var refused *wire.RefusedError
 	err = errHeartbeatOnly
-	for _, addr := range dialOrder(m.PeerPaths(), bulk) {
-		conn, err = m.Identity().Dial(ctx, transport.DialTarget{Name: node, Addr: addr}, purpose, guest, opts)
+	for _, addr := range dialOrder(m.PeerPaths(node), bulk) {
+		conn, err = id.Dial(ctx, transport.DialTarget{Name: node, Addr: addr}, purpose, guest, opts)
 		if err == nil && bulk && m.isHeartbeatOnly(conn.LocalAddr()) { // the path has had no lease connection yet, which would have shown this
 			conn.Close()
 			conn, err = nil, errHeartbeatOnly
@@ -167,22 +196,22 @@ func (m *Members) dial(ctx context.Context, node, purpose, guest string, opts wi
 		if err == nil || errors.As(err, &refused) || ctx.Err() != nil {
 			break
 		}
-		m.distrustPath(addr)
+		m.distrustPath(node, addr)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.dialFailed = err != nil && refused == nil
+	m.dialFailed[node] = err != nil && refused == nil
 	return conn, err
 }
 
 // distrustPath restarts a path's pathSettleTime. Its lease connection can outlive a firewall rule that
 // stops new connections.
-func (m *Members) distrustPath(addr string) {
+func (m *Members) distrustPath(node, addr string) {
 	m.observed.mu.Lock()
 	defer m.observed.mu.Unlock()
-	for i, path := range m.observed.paths {
+	for i, path := range m.observed.of(node) {
 		if path.Addr == addr && path.Up {
-			m.observed.paths[i].Since = time.Now()
+			m.observed.of(node)[i].Since = time.Now()
 		}
 	}
 }
@@ -211,8 +240,8 @@ const pathSettleTime = 30 * time.Second
 
 // HasBetterPath reports whether replication should leave its connection to remote, because a
 // preferred path has been up for pathSettleTime or its own path is now reserved for heartbeats.
-func (m *Members) HasBetterPath(remote net.Addr) bool {
-	return hasBetterPath(m.PeerPaths(), remote.String(), time.Now())
+func (m *Members) HasBetterPath(node string, remote net.Addr) bool {
+	return hasBetterPath(m.PeerPaths(node), remote.String(), time.Now())
 }
 
 func hasBetterPath(paths []PathStatus, remote string, now time.Time) bool {

@@ -4,6 +4,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
+	"slices"
+	"strings"
 	"sync"
 
 	"vmctl/ha"
@@ -48,8 +51,8 @@ func (s NodeAdminState) remedy() string {
 	}
 }
 
-// PeerMonitor tracks whether the peer is in maintenance, shut down or unreachable, so that its alarms
-// distinguish a planned absence from a failure. It makes no decisions about guests; the lease
+// PeerMonitor tracks whether each other node is in maintenance, shut down or unreachable, so that its
+// alarms distinguish a planned absence from a failure. It makes no decisions about guests; the lease
 // protocol does.
 type PeerMonitor struct {
 	db      *store.DB
@@ -59,73 +62,119 @@ type PeerMonitor struct {
 
 	storeMu sync.Mutex // serializes updates of the stored state
 
-	mu             sync.Mutex
-	state          NodeAdminState
-	lost           bool   // no lease protocol messages arrive from the peer
-	lostText       string // text of the lease state machine's alarm about the unreachable peer
-	plannedAbsence bool   // the peer is unreachable, and had announced maintenance or a shutdown
+	mu    sync.Mutex
+	peers map[string]peerState
+}
+
+type peerState struct {
+	NodeAdminState
+	lost           bool   // no messages arrive from the node
+	lostText       string // text of the alarm about the unreachable node
+	plannedAbsence bool   // the node is unreachable, and had announced maintenance or a shutdown
 	diverged       map[string][]records.DivergedDisks
 }
 
-// NewPeerMonitor returns a monitor that knows nothing about the peer yet. Call Load to read the
-// stored state.
+// NewPeerMonitor returns a monitor that knows no node yet. Call Load to read the stored state.
 func NewPeerMonitor(db *store.DB, journal *events.Journal, alarms *events.Alarms, log *slog.Logger) *PeerMonitor {
-	return &PeerMonitor{db: db, alarms: alarms, journal: journal, log: log}
+	return &PeerMonitor{db: db, alarms: alarms, journal: journal, log: log, peers: map[string]peerState{}}
 }
 
-// SetDivergedDisks stores the peer's list of diverged disks: the copies of guests' disks that the
-// peer set aside after failovers.
-func (p *PeerMonitor) SetDivergedDisks(disksByGuest map[string][]records.DivergedDisks) {
+func (p *PeerMonitor) get(node string) peerState {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.diverged = disksByGuest
+	return p.peers[node]
 }
 
-// DivergedDisks returns the peer's name and the diverged disks that it last reported for a guest.
-func (p *PeerMonitor) DivergedDisks(guest string) (peerName string, list []records.DivergedDisks) {
+// update changes a node's state, and then raises and clears all alarms about other nodes.
+func (p *PeerMonitor) update(node string, change func(*peerState)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.state.Node, p.diverged[guest]
-}
-
-// Load reads the peer's last advertised state, which a previous agent may have stored.
-func (p *PeerMonitor) Load(peerName string) error {
-	err := p.db.View(func(tx *store.Tx) error {
-		row, err := peerTable.Get(tx, peerName)
-		p.state = row.Value
-		return err
-	})
-	if errors.Is(err, store.ErrNotFound) {
-		return nil
+	peer := p.peers[node]
+	change(&peer)
+	// A returning node may advertise that it is back in service before its heartbeats arrive. Its
+	// absence still counts as planned until they do.
+	planned := peer.lost && (peer.describe() != "" || peer.plannedAbsence)
+	switch {
+	case planned && !peer.plannedAbsence:
+		p.journal.Record(events.Info, "peer-away", "", fmt.Sprintf("%s, as planned: %s", peer.lostText, peer.describe()))
+	case !planned && peer.plannedAbsence:
+		p.journal.Record(events.Info, "peer-back", "", node+" answers again")
 	}
-	if err != nil {
-		return fmt.Errorf("load the peer's last known state: %w", err)
+	peer.plannedAbsence = planned
+	p.peers[node] = peer
+	p.setAlarm(string(ha.AlarmPeerLost), "", func(s peerState) (bool, string) { return s.lost && !s.plannedAbsence, s.lostText })
+	p.updatePlannedAlarms()
+}
+
+// setAlarm raises one alarm for all nodes to which it applies. The caller must hold p.mu.
+func (p *PeerMonitor) setAlarm(kind, prefix string, applies func(peerState) (bool, string)) {
+	var texts []string
+	for _, node := range slices.Sorted(maps.Keys(p.peers)) {
+		if on, text := applies(p.peers[node]); on {
+			texts = append(texts, text)
+		}
 	}
+	p.alarms.RaiseOrClear(kind, "", len(texts) > 0, prefix+strings.Join(texts, "; "))
+}
+
+// updatePlannedAlarms raises and clears the alarms about maintenance and deliberate shutdowns. The
+// caller must hold p.mu.
+func (p *PeerMonitor) updatePlannedAlarms() {
+	const prefix = "protection is reduced: "
+	p.setAlarm("peer-off", prefix, func(s peerState) (bool, string) { return s.Down && !s.Maintenance, s.describe() + " on purpose" })
+	p.setAlarm("peer-maintenance", prefix, func(s peerState) (bool, string) { return s.Maintenance, s.describe() })
+}
+
+// SetDivergedDisks stores a node's list of diverged disks: the copies of guests' disks that it set
+// aside after failovers.
+func (p *PeerMonitor) SetDivergedDisks(node string, disksByGuest map[string][]records.DivergedDisks) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.updatePlannedAlarms() // leave the peer-lost alarm alone, because it is not yet known whether the peer is reachable
+	peer := p.peers[node]
+	peer.diverged = disksByGuest
+	p.peers[node] = peer
+}
+
+// DivergedDisks returns the diverged disks that a node last reported for a guest.
+func (p *PeerMonitor) DivergedDisks(node, guest string) []records.DivergedDisks {
+	return p.get(node).diverged[guest]
+}
+
+// Load reads the last advertised state of the named nodes, which a previous agent may have stored.
+func (p *PeerMonitor) Load(nodes ...string) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, node := range nodes {
+		err := p.db.View(func(tx *store.Tx) error {
+			row, err := peerTable.Get(tx, node)
+			p.peers[node] = peerState{NodeAdminState: row.Value}
+			return err
+		})
+		if err != nil && !errors.Is(err, store.ErrNotFound) {
+			return fmt.Errorf("load the last known state of node %s: %w", node, err)
+		}
+	}
+	p.updatePlannedAlarms() // leave the peer-lost alarm alone, because it is not yet known who is reachable
 	return nil
 }
 
-// Forget drops the peer's state. It is called when the peer is replaced or reinstalled.
-func (p *PeerMonitor) Forget(peerName string) error {
+// Forget drops a node's state. It is called when the node is replaced, reinstalled or removed.
+func (p *PeerMonitor) Forget(node string) error {
 	p.storeMu.Lock()
 	defer p.storeMu.Unlock()
-	p.mu.Lock()
-	p.state, p.diverged = NodeAdminState{}, nil
-	p.updateAlarms()
-	p.mu.Unlock()
-	return p.db.Update(func(tx *store.Tx) error { return peerTable.DeleteIfExists(tx, peerName) })
+	p.update(node, func(s *peerState) { s.NodeAdminState, s.diverged = NodeAdminState{}, nil })
+	return p.db.Update(func(tx *store.Tx) error { return peerTable.DeleteIfExists(tx, node) })
 }
 
-// SetAdminState stores the peer's advertised state, unless a newer version is already known.
+// HasAdvertised reports whether a node has ever sent its state to this one.
+func (p *PeerMonitor) HasAdvertised(node string) bool { return p.get(node).Node != "" }
+
+// SetAdminState stores a node's advertised state, unless a newer version is already known.
 func (p *PeerMonitor) SetAdminState(state NodeAdminState) {
 	p.storeMu.Lock()
 	defer p.storeMu.Unlock()
-	if state.Version <= p.state.Version && state.Node == p.state.Node {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		p.updateAlarms() // the state is not new, but the peer-lost alarm from before an agent restart may need clearing
+	if known := p.get(state.Node); state.Version <= known.Version && state.Node == known.Node {
+		p.update(state.Node, func(*peerState) {}) // the state is not new, but the peer-lost alarm from before an agent restart may need clearing
 		return
 	}
 	err := p.db.Update(func(tx *store.Tx) error {
@@ -135,76 +184,47 @@ func (p *PeerMonitor) SetAdminState(state NodeAdminState) {
 	if err != nil {
 		p.log.Error("cannot store the peer's state", "error", err)
 	}
+	p.update(state.Node, func(s *peerState) { s.NodeAdminState = state })
+}
+
+// SetContactLost records whether messages from a node have stopped arriving.
+func (p *PeerMonitor) SetContactLost(node string, lost bool, alarmText string) {
+	p.update(node, func(s *peerState) { s.lost, s.lostText = lost, alarmText })
+}
+
+// ResetContacts forgets which nodes are unreachable. It is called when the lease core is replaced.
+func (p *PeerMonitor) ResetContacts() {
 	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.state = state
-	p.updateAlarms()
-}
-
-// SetContactLost records whether lease protocol messages from the peer have stopped arriving.
-func (p *PeerMonitor) SetContactLost(lost bool, alarmText string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.lost, p.lostText = lost, alarmText
-	p.updateAlarms()
-}
-
-// updateAlarms raises and clears all alarms about the peer. The caller must hold p.mu.
-func (p *PeerMonitor) updateAlarms() {
-	state := p.state.describe()
-	// A returning peer may advertise that it is back in service before its heartbeats arrive. Its
-	// absence still counts as planned until they do.
-	planned := p.lost && (state != "" || p.plannedAbsence)
-	if planned != p.plannedAbsence {
-		p.plannedAbsence = planned
-		if planned {
-			p.journal.Record(events.Info, "peer-away", "", fmt.Sprintf("%s, as planned: %s", p.lostText, state))
-		} else {
-			p.journal.Record(events.Info, "peer-back", "", "the peer answers again")
-		}
-	}
-	p.alarms.RaiseOrClear(string(ha.AlarmPeerLost), "", p.lost && !planned, p.lostText)
-	p.updatePlannedAlarms()
-}
-
-// updatePlannedAlarms raises and clears the alarms about the peer's maintenance or deliberate
-// shutdown. The caller must hold p.mu.
-func (p *PeerMonitor) updatePlannedAlarms() {
-	state := p.state.describe()
-	p.alarms.RaiseOrClear("peer-off", "", p.state.Down && !p.state.Maintenance, "protection is reduced: "+state+" on purpose")
-	p.alarms.RaiseOrClear("peer-maintenance", "", p.state.Maintenance, "protection is reduced: "+state)
-}
-
-// DescribeMaintenanceOrShutdown describes the peer's maintenance or shutdown for display. It
-// returns "" if the peer is in service.
-func (p *PeerMonitor) DescribeMaintenanceOrShutdown() string {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.state.describe()
-}
-
-// CheckAcceptsGuests returns an error if guests may not be migrated to the peer, because it is in
-// maintenance or shut down. This does not affect failover: a running peer still takes over if this
-// node fails, because no other node could.
-func (p *PeerMonitor) CheckAcceptsGuests() error {
-	p.mu.Lock()
-	state := p.state
+	nodes := slices.Collect(maps.Keys(p.peers))
 	p.mu.Unlock()
+	for _, node := range nodes {
+		p.SetContactLost(node, false, "")
+	}
+}
+
+// DescribeMaintenanceOrShutdown describes a node's maintenance or shutdown for display. It returns ""
+// if the node is in service.
+func (p *PeerMonitor) DescribeMaintenanceOrShutdown(node string) string {
+	return p.get(node).describe()
+}
+
+// CheckAcceptsGuests returns an error if guests may not be migrated to a node, because it is in
+// maintenance or shut down. This does not affect failover: a running node still takes over the guests
+// whose replicas it has, because no other node could.
+func (p *PeerMonitor) CheckAcceptsGuests(node string) error {
+	state := p.get(node)
 	if state.describe() == "" {
 		return nil
 	}
 	return fmt.Errorf("the peer does not accept guests: %s (%s)", state.describe(), state.remedy())
 }
 
-// MemberState returns whether the peer is in service, in maintenance or shut down, as it last
-// announced.
-func (p *PeerMonitor) MemberState() model.MemberState {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	switch {
-	case p.state.Down:
+// MemberState returns whether a node is in service, in maintenance or shut down, as it last announced.
+func (p *PeerMonitor) MemberState(node string) model.MemberState {
+	switch state := p.get(node); {
+	case state.Down:
 		return model.MemberDown
-	case p.state.Maintenance:
+	case state.Maintenance:
 		return model.MemberMaintenance
 	}
 	return model.MemberInService

@@ -3,6 +3,7 @@ package cluster
 import (
 	"time"
 
+	"vmctl/node/records"
 	"vmctl/node/transport"
 	"vmctl/store"
 )
@@ -17,6 +18,8 @@ type MembershipRecord struct {
 	// Joins counts how often a node has joined this cluster. The count tells a replacement node
 	// from the failed node that had the same name.
 	Joins uint64 `msgpack:"joins,omitempty"`
+	// Roster is nil unless the cluster has ever grown beyond a pair. While it is active, it decides who is in Members.
+	Roster *records.Roster `msgpack:"roster,omitempty"`
 }
 
 type Member struct {

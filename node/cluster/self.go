@@ -26,7 +26,7 @@ func ReadNodeName(dbPath string) (name string) {
 	if _, err := os.Stat(dbPath); err != nil {
 		return ""
 	}
-	db, err := store.Open(dbPath, store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
+	db, err := store.Open(dbPath, store.Options{Schema: records.Schema, Features: records.Features, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return "" // the agent reports the error when it opens the database itself
 	}

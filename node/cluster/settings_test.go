@@ -40,8 +40,8 @@ func TestSettingsSync(t *testing.T) {
 		for _, direction := range [][2]*PeerRecordSyncer{{a, b}, {b, a}} {
 			message, err := direction[0].collect()
 			must(err)
-			must(direction[1].MergeFromPeer(message))
-			must(direction[1].MergeFromPeer(PeerSyncMessage{})) // the previous release sends no settings
+			must(direction[1].MergeFromPeer("b", message))
+			must(direction[1].MergeFromPeer("b", PeerSyncMessage{})) // the previous release sends no settings
 		}
 		for _, s := range []records.Settings[int]{onA, onB} {
 			if all, err := s.All(); err != nil || fmt.Sprint(all) != want {
@@ -53,7 +53,7 @@ func TestSettingsSync(t *testing.T) {
 	must(onB.Set("y", new(2)))
 	must(records.Settings[int]{DB: onA.DB, Kind: "k"}.Set("own", new(3)))
 	both("map[x:1 y:2]")
-	must(a.MergeFromPeer(PeerSyncMessage{Settings: map[string]records.Setting{"k/y": {Changed: time.Now().Add(time.Hour), Value: []byte{4}}}}))
+	must(a.MergeFromPeer("b", PeerSyncMessage{Settings: map[string]records.Setting{"k/y": {Changed: time.Now().Add(time.Hour), Value: []byte{4}}}}))
 	both("map[x:1 y:4]")
 	must(onB.Set("x", nil))
 	must(onB.Set("y", new(5)))

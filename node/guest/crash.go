@@ -67,7 +67,7 @@ func (g crashHandler) resumeOnPeer(ctx context.Context, spec vm.Spec) error {
 	if !spec.Protection.ResumesOnFailover() {
 		return errors.New("it has no checkpoint, because its protection is " + spec.Protection.Level)
 	}
-	if err := g.host.CheckPeerAcceptsGuests(); err != nil {
+	if err := g.host.CheckPeerAcceptsGuests(g.Primary.ReplicaNode()); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, crashSwitchoverTimeout)

@@ -226,8 +226,8 @@ func (g *Guest) diskFailoverText(failure string) string {
 
 // isReplicaEligible reports whether the lease record shows the peer's replica as in sync.
 func (g *Guest) isReplicaEligible(ctx context.Context) bool {
-	var leases []ha.GuestStatus
-	err := g.host.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { leases = c.StatusForGuest(ha.GuestID(g.ID)).Guests })
+	status, err := g.host.Core.GuestStatus(ctx, g.ID)
+	leases := status.Guests
 	return err == nil && len(leases) == 1 && !leases[0].Outdated
 }
 

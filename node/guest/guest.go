@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"vmctl/ha"
@@ -49,9 +50,9 @@ type NodeDeps struct {
 	// IsShuttingDown reports whether this node is being shut down, in which case no guest is
 	// started.
 	IsShuttingDown func() bool
-	// CheckPeerAcceptsGuests returns an error if the peer, by its last known state, does not accept
+	// CheckPeerAcceptsGuests returns an error if the named node, by its last known state, does not accept
 	// guests.
-	CheckPeerAcceptsGuests func() error
+	CheckPeerAcceptsGuests func(node string) error
 }
 
 // StartPlannerEventSink receives guest events and decides when guests are started.
@@ -64,6 +65,8 @@ type Guest struct {
 	Secondary *replication.Secondary // replication role while the peer owns the guest
 	Primary   *replication.Primary   // replication role while this node owns the guest
 	OpLock    sync.Mutex             // serializes operator commands
+
+	changingPair atomic.Bool
 
 	host             *NodeDeps
 	removal          model.Removal                // the files that the guest's removal deleted and left; set by clean

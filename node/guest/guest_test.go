@@ -59,7 +59,7 @@ func newTestGuest(t *testing.T, owner ha.NodeID) *testGuest {
 	}
 	host := &NodeDeps{
 		Name: "a", RAMDir: t.TempDir(), DB: fixture.Host.DB, Core: core, Planner: planner, Journal: desk.Journal, Alarms: desk.Alarms, Runner: runner,
-		State: fixture.Host, IsShuttingDown: func() bool { return false }, CheckPeerAcceptsGuests: func() error { return nil },
+		State: fixture.Host, IsShuttingDown: func() bool { return false }, CheckPeerAcceptsGuests: func(string) error { return nil },
 		Secondary: &replication.SecondaryService{Runner: runner, Journal: desk.Journal, NotifyPeer: func() {}},
 		Primary: &replication.PrimaryDeps{
 			Runner: runner, DB: fixture.Host.DB, Journal: desk.Journal, Alarms: desk.Alarms, BandwidthArbiter: replica.NewBandwidthArbiter(), PauseSerializer: checkpoint.NewGuestPauseSerializer(),

@@ -3,7 +3,6 @@ package guest
 import (
 	"context"
 
-	"vmctl/ha"
 	"vmctl/node/lease"
 	"vmctl/node/state"
 	"vmctl/vm"
@@ -16,14 +15,9 @@ func (g *Guest) IsReplicaInSync(ctx context.Context) bool {
 	if owned := st.IsOwner(); owned || st.Record().Spec.Protection.Level == vm.ProtectNone {
 		return owned && st.ReplicationPhase() == state.Synced
 	}
-	inSync := false
-	err := g.host.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) {
-		status := c.Status()
-		for _, k := range status.Guests {
-			if string(k.Guest) == g.ID {
-				inSync = k.ReplicaResumable && !k.Outdated && lease.IsVoterReachable(status, status.PeerLastSeen)
-			}
-		}
-	})
-	return err == nil && inSync
+	if p := st.Record().Placement; st.IsUnseated() { // only the guest's pair knows more
+		return p != nil && p.Settled
+	}
+	status, err := g.host.Core.GuestStatus(ctx, g.ID)
+	return err == nil && len(status.Guests) > 0 && status.Guests[0].ReplicaResumable && !status.Guests[0].Outdated && lease.IsVoterReachable(status, status.PeerLastSeen)
 }

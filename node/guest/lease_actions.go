@@ -2,6 +2,7 @@ package guest
 
 import (
 	"vmctl/ha"
+	"vmctl/ha/seat"
 )
 
 // The lease core (package ha) decides which node may run each guest. The methods in this file
@@ -10,8 +11,24 @@ import (
 
 // SetOwner updates a guest's owner and epoch from its lease record.
 func (a *Manager) SetOwner(record ha.GuestRecord) {
-	if g := a.Get(string(record.Guest)); g != nil {
-		g.SetOwner(record.Owner, record.Epoch)
+	if g := a.Get(seat.Of(record.Guest).UUID); g != nil {
+		g.setLeaseRecord(record)
+	}
+}
+
+func (g *Guest) setLeaseRecord(record ha.GuestRecord) {
+	partner := record.Owner
+	if string(partner) == g.host.Name {
+		partner = record.Standby
+	}
+	g.SetSeat(seat.Of(record.Guest).Number, string(partner))
+	g.SetOwner(record.Owner, record.Epoch)
+}
+
+// LeaveSeat takes this node out of a guest's pair.
+func (a *Manager) LeaveSeat(uuid string) {
+	if g := a.Get(uuid); g != nil {
+		g.LeaveSeat()
 	}
 }
 

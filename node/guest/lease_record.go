@@ -69,10 +69,10 @@ func (g *Guest) reconcileLeaseRecord(ctx context.Context) error {
 }
 
 func (g *Guest) leaseRecordDiffers(ctx context.Context) bool {
-	var leases []ha.GuestStatus
-	if ctx.Err() != nil || g.host.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { leases = c.StatusForGuest(ha.GuestID(g.ID)).Guests }) != nil || len(leases) == 0 {
+	status, err := g.host.Core.GuestStatus(ctx, g.ID)
+	if ctx.Err() != nil || err != nil || len(status.Guests) == 0 {
 		return false
 	}
-	lease, record := leases[0], g.State().Record()
+	lease, record := status.Guests[0], g.State().Record()
 	return lease.Level != ha.ProtectionLevel(record.Spec.Protection.Level) || record.Run && !lease.Run
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/ha/seat"
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/replication"
@@ -239,6 +240,26 @@ func (a *Manager) MergeRecord(uuid string, record records.Guest) {
 		if g.MergeRecord(record); !g.IsOwner() && !slices.Equal(devices, g.Spec().Devices) {
 			g.Secondary.RecheckHostPrerequisites()
 		}
+		if p := record.Placement; p != nil && (p.Seat > g.State().Seat() || g.State().IsUnseated()) {
+			a.ObserveSeat(g)
+		}
+	}
+}
+
+func (a *Manager) isGrown() bool { return a.host.State.IsGrown != nil && a.host.State.IsGrown() }
+
+// ObserveSeat tells the lease core of a grown cluster which seat the guest's record names. That ends
+// any earlier seat on this node.
+func (a *Manager) ObserveSeat(g *Guest) {
+	if !a.isGrown() {
+		return
+	}
+	id := seat.ID{UUID: g.ID}
+	if p := g.State().Record().Placement; p != nil {
+		id.Number = p.Seat
+	}
+	if err := a.host.Core.Observe(context.Background(), id); err != nil {
+		g.Log.Info("cannot pass the guest's seat to the lease core", "error", err)
 	}
 }
 
@@ -251,14 +272,14 @@ func (a *Manager) addAfterCleanup(id string) {
 	if ctx == nil || a.WaitForCleanup(ctx, id) != nil {
 		return // the next agent adds the guest
 	}
-	err := a.host.DB.View(func(tx *store.Tx) error {
-		row, err := records.Guests.Get(tx, id)
-		if err == nil {
-			a.MergeRecord(id, row.Value)
-		}
+	var row store.Row[records.Guest]
+	err := a.host.DB.View(func(tx *store.Tx) (err error) {
+		row, err = records.Guests.Get(tx, id)
 		return err
 	})
-	if err != nil && !errors.Is(err, store.ErrNotFound) {
+	if err == nil {
+		a.MergeRecord(id, row.Value)
+	} else if !errors.Is(err, store.ErrNotFound) {
 		a.host.Runner.Log.Error("cannot read the record of a guest", "guest", id, "error", err)
 	}
 }
@@ -292,14 +313,18 @@ func (a *Manager) loadLocalState(id string) records.LocalState {
 // peer before the guest's own record. Call it after Add, so that a lease record that arrives
 // meanwhile is not missed.
 func (a *Manager) loadOwner(g *Guest) {
+	if a.isGrown() {
+		a.ObserveSeat(g)
+		return
+	}
 	err := a.host.DB.View(func(tx *store.Tx) error {
-		row, err := records.Leases.Get(tx, g.ID)
-		if err == nil {
-			g.SetOwner(row.Value.Owner, row.Value.Epoch)
+		rows, err := records.Leases.List(tx, g.ID)
+		for _, row := range rows {
+			g.setLeaseRecord(row.Value)
 		}
 		return err
 	})
-	if err != nil && !errors.Is(err, store.ErrNotFound) {
+	if err != nil {
 		g.Log.Error("cannot read the lease record of the guest", "error", err)
 	}
 }

@@ -28,6 +28,8 @@ type StartPlanner struct {
 	Journal      *events.Journal
 	Alarms       *events.Alarms
 	Uplinks      *cluster.UplinkMonitor
+	// LastSeen returns when a node of a grown cluster was last heard from.
+	LastSeen func(node string) time.Time
 
 	scheduler *scheduler.RecoveryPlanner
 
@@ -37,8 +39,8 @@ type StartPlanner struct {
 	wake   chan struct{} // capacity 1
 
 	// These fields belong to the Run goroutine.
-	peer         scheduler.PeerNodeStateReport
-	staleInfoSeq uint64 // the peer's status reports up to this number predate its last outage and are stale
+	peers        map[string]scheduler.PeerNodeStateReport
+	staleInfoSeq map[string]uint64 // a node's status reports up to this number predate its last outage and are stale
 	health       scheduler.LocalNodeAlarmReport
 	running      map[string]bool
 	failbacks    sync.WaitGroup
@@ -56,6 +58,7 @@ func NewStartPlanner(nodeName string) *StartPlanner {
 	return &StartPlanner{
 		scheduler: scheduler.NewRecoveryPlanner(nodeName, scheduler.DefaultRecoveryTiming()),
 		states:    map[ha.GuestID]scheduler.RecoveryStatus{}, wake: make(chan struct{}, 1), running: map[string]bool{},
+		peers: map[string]scheduler.PeerNodeStateReport{}, staleInfoSeq: map[string]uint64{},
 	}
 }
 
@@ -167,24 +170,18 @@ func (p *StartPlanner) failBack(ctx context.Context, a scheduler.StartFailback) 
 
 // observe queues events for changes of the peer and of the alarms.
 func (p *StartPlanner) observe(ctx context.Context) {
-	var core ha.LeaseCoreStatus
-	if p.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { core = c.StatusForGuest("") }) != nil {
-		return
-	}
-	info, seq := p.RecordSyncer.PeerInfo()
-	up := core.PeerLastSeen != 0 && time.Duration(core.Now-core.PeerLastSeen) < peerDownTimeout
-	if !up {
-		p.staleInfoSeq = seq
-	}
-	other, _ := p.Members.Peer()
-	peer := scheduler.PeerNodeStateReport{Name: other.Name, Up: up, Maintenance: info.Maintenance, Alarm: info.Alarm}
-	if seq > p.staleInfoSeq {
-		peer.Running = p.runningOnPeer(info)
-	}
 	var changes []scheduler.Event
-	if !reflect.DeepEqual(peer, p.peer) {
-		p.peer = peer
-		changes = append(changes, peer)
+	for _, node := range p.Members.Peers() {
+		if peer := p.observePeer(ctx, node); !reflect.DeepEqual(peer, p.peers[node]) {
+			p.peers[node] = peer
+			changes = append(changes, peer)
+		}
+	}
+	for node := range p.peers {
+		if _, isMember := p.Members.Member(node); !isMember {
+			delete(p.peers, node)
+			changes = append(changes, scheduler.PeerNodeStateReport{Name: node, Removed: true})
+		}
 	}
 	uplinks, _ := p.Uplinks.States()
 	nodeAlarm, guestAlarms := p.Alarms.MigrationBlockers()
@@ -194,9 +191,10 @@ func (p *StartPlanner) observe(ctx context.Context) {
 		p.RecordSyncer.TriggerSync()
 	}
 	for _, g := range p.Guests.List() {
-		text := guestAlarms[g.Name()]
+		text, partner := guestAlarms[g.Name()], p.Members.PartnerOf(g.ID)
+		info, _ := p.RecordSyncer.PeerInfo(partner)
 		if bridge := scheduler.WorseOnPeer(g.Spec().Bridges(), uplinks, info.Uplinks); bridge != "" && text == "" {
-			text = fmt.Sprintf("on node %s, %s", other.Name, cluster.UplinkText(bridge, info.Uplinks[bridge]))
+			text = fmt.Sprintf("on node %s, %s", partner, cluster.UplinkText(bridge, info.Uplinks[bridge]))
 		}
 		if g.State().AlarmText() != text {
 			g.SetAlarmText(text)
@@ -207,6 +205,23 @@ func (p *StartPlanner) observe(ctx context.Context) {
 	p.mu.Lock()
 	p.queue = append(changes, p.queue...)
 	p.mu.Unlock()
+}
+
+func (p *StartPlanner) observePeer(ctx context.Context, node string) scheduler.PeerNodeStateReport {
+	info, seq := p.RecordSyncer.PeerInfo(node)
+	peer := scheduler.PeerNodeStateReport{Name: node, Maintenance: info.Maintenance, Alarm: info.Alarm}
+	if p.Members.IsGrown() {
+		peer.Up = time.Since(p.LastSeen(node)) < peerDownTimeout
+	} else if core, err := p.Core.GuestStatus(ctx, ""); err == nil {
+		peer.Up = core.PeerLastSeen != 0 && time.Duration(core.Now-core.PeerLastSeen) < peerDownTimeout
+	}
+	if !peer.Up {
+		p.staleInfoSeq[node] = seq
+	}
+	if seq > p.staleInfoSeq[node] {
+		peer.Running = p.runningOnPeer(info)
+	}
+	return peer
 }
 
 // runningOnPeer returns the guests that run on the peer. An older agent does not report them, so

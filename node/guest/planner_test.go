@@ -94,12 +94,12 @@ func (f *plannerFixture) settle() {
 }
 
 func (f *plannerFixture) hearFromPeer() {
-	f.Core.Deliver(ha.Ack{From: "b", FromBoot: 1})
+	f.Core.Deliver("", ha.Ack{From: "b", FromBoot: 1})
 	f.settle()
 }
 
 func (f *plannerFixture) syncFromPeer(info cluster.NodeInfo) {
-	f.must(f.RecordSyncer.MergeFromPeer(cluster.PeerSyncMessage{Node: info}))
+	f.must(f.RecordSyncer.MergeFromPeer("b", cluster.PeerSyncMessage{Node: info}))
 	f.settle()
 }
 
@@ -256,7 +256,7 @@ func TestPlannerStoresGivingUp(t *testing.T) {
 // and that a failed failback is reported and not repeated at once.
 func TestPlannerFailsBackOnlyWhenHealthy(t *testing.T) {
 	withPlanner(t, func(t *testing.T, f *plannerFixture) {
-		f.host.CheckPeerAcceptsGuests = func() error { return errors.New("the peer refuses") } // makes every failback fail
+		f.host.CheckPeerAcceptsGuests = func(string) error { return errors.New("the peer refuses") } // makes every failback fail
 		f.Alarms.RaiseOrClear(string(ha.AlarmWitnessLost), "", true, "alarm of the node")
 		f.Alarms.RaiseOrClear(alarmLimits, "web", true, "alarm of the guest")
 		f.syncFromPeer(cluster.NodeInfo{Memory: 1, Maintenance: true})

@@ -31,8 +31,8 @@ func (g *Guest) SwitchOverPostCopy(ctx context.Context, onPhase func(migrate.Pha
 	switch {
 	case m == nil:
 		return errors.New("it does not run")
-	case g.host.CheckPeerAcceptsGuests() != nil:
-		return g.host.CheckPeerAcceptsGuests()
+	case g.host.CheckPeerAcceptsGuests(g.Primary.ReplicaNode()) != nil:
+		return g.host.CheckPeerAcceptsGuests(g.Primary.ReplicaNode())
 	case st.ReplicationPhase() != state.Synced:
 		return errors.New("its replica is not complete")
 	}

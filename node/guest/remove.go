@@ -9,6 +9,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/ha/scheduler"
+	"vmctl/ha/seat"
 	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/node/state"
@@ -19,7 +20,7 @@ import (
 // previous agent marked the guest's lease record as Gone, but exited before it marked the guest
 // record as Removed.
 func (a *Manager) FinishRemoval(leaseRecord ha.GuestRecord) error {
-	g := a.Get(string(leaseRecord.Guest))
+	g := a.Get(seat.Of(leaseRecord.Guest).UUID)
 	if g == nil || !leaseRecord.Gone || !g.IsOwner() {
 		return nil
 	}
@@ -59,7 +60,7 @@ func (g *Guest) clean(ctx context.Context, onRemoved func(*Guest)) {
 		g.host.Journal.Record(events.Warning, "guest-files", g.Name(), "cannot delete all files of a removed guest: "+err.Error())
 	}
 	err = g.host.DB.Update(func(tx *store.Tx) error {
-		return errors.Join(records.LocalStates.DeleteIfExists(tx, g.ID), records.Verifications.DeleteIfExists(tx, g.ID))
+		return errors.Join(records.LocalStates.DeleteIfExists(tx, g.ID), records.Verifications.DeleteIfExists(tx, g.ID), records.FailoverWriteLossRecords.DeleteIfExists(tx, g.ID))
 	})
 	if err != nil {
 		g.Log.Warn("cannot delete the record of a removed guest", "error", err)

@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"vmctl/ha"
+	"vmctl/ha/seat"
 	"vmctl/vm/guard"
 )
 
@@ -13,7 +14,7 @@ import (
 // handover was stored, and continued the guest. Call KillIfSwitchedOver before the peer is told of
 // the handover, or the guest would run twice.
 func (a *Manager) KillIfSwitchedOver(leaseRecord ha.GuestRecord) {
-	g := a.Get(string(leaseRecord.Guest))
+	g := a.Get(seat.Of(leaseRecord.Guest).UUID)
 	if g == nil || !leaseRecord.Handed {
 		return
 	}

@@ -1,16 +1,16 @@
 package lease
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"sync/atomic"
 	"time"
 
 	"vmctl/ha"
+	"vmctl/ha/seat"
 	"vmctl/node/model"
-	"vmctl/node/records"
 	"vmctl/store"
 	"vmctl/vm/guard"
 )
@@ -22,29 +22,48 @@ import (
 type Driver struct {
 	// These fields must be set before Run.
 	Guests          GuestActionHandler
-	Send            func(to ha.NodeID, m ha.Message)
+	Send            func(partner, to ha.NodeID, m ha.Message) // to is the partner, or their pair's third vote
 	Fence           func(ha.Fence)
 	OnClusterChange func(ha.ClusterConfig)
 	OnNotice        func(ha.Action) // receives the core's informational actions, such as alarms and the reasons for decisions
+	// IsPresent reports whether a node of a grown cluster is reachable, even if it shares no guest with this one.
+	IsPresent func(node string) bool
 
-	core      *ha.LeaseCore
+	self      ha.NodeID
+	core      *ha.LeaseCore // the only core of a pair; it has no guests in a grown cluster
+	seats     *seat.Node    // nil in a pair
+	engine    engine
+	grown     atomic.Bool
 	db        *store.DB
 	tick      time.Duration
 	leaseTime atomic.Int64 // current lease duration
 	log       *slog.Logger
-	events    chan ha.Event
+	events    chan input
 	queries   chan func(*ha.LeaseCore)
 	done      chan struct{}
 	fatal     chan error // capacity 1
 
 	nextID  uint64
 	waiting map[uint64]chan ha.Reply
+	guests  map[string]*guestEvents // by UUID
+	lastArm uint64
+	pairs   map[ha.NodeID]*pairActivity
+}
+
+// input is an event for the core of a partner. Without a partner, an event about a guest goes to the
+// core of the guest's current seat.
+type input struct {
+	partner ha.NodeID
+	event   ha.Event
 }
 
 // GuestActionHandler executes the lease state machine's decisions about the guests on this node.
-// Its methods must not block.
+// Its methods must not block. The actions name guests by UUID.
 type GuestActionHandler interface {
+	// SetOwner receives the record of the guest's current seat, under the seat's ID.
 	SetOwner(ha.GuestRecord)
+	// LeaveSeat reports that this node has no current seat of the guest, and must not run or resume it.
+	LeaveSeat(uuid string)
 	RenewLease(ha.RenewLease)
 	TakeOver(ha.TakeOver)
 	Yield(ha.GiveUpOwnership)
@@ -56,49 +75,17 @@ type GuestActionHandler interface {
 func NewDriver(db *store.DB, log *slog.Logger) *Driver {
 	return &Driver{
 		db: db, log: log,
-		events:  make(chan ha.Event, 1024),
+		events:  make(chan input, 1024),
 		queries: make(chan func(*ha.LeaseCore)),
 		done:    make(chan struct{}),
 		fatal:   make(chan error, 1),
 		waiting: map[uint64]chan ha.Reply{},
+		guests:  map[string]*guestEvents{},
 	}
-}
-
-// Load creates the lease state machine from the stored state and returns the stored lease records.
-// Once Run has started, Load may only be called on the state machine's goroutine.
-func (d *Driver) Load(selfName string, agentStartCount uint64) ([]ha.GuestRecord, error) {
-	setup := ha.LeaseCoreSetup{Self: ha.NodeID(selfName), AgentStartCount: agentStartCount, Timing: ha.DefaultLeaseTiming(), Start: ha.Time(guard.BoottimeNS())}
-	err := d.db.View(func(tx *store.Tx) error {
-		shared, err := records.ClusterConfig.Get(tx, store.SingletonKey)
-		if err != nil && !errors.Is(err, store.ErrNotFound) {
-			return err
-		}
-		setup.Cluster = shared.Value
-		rows, err := records.Leases.List(tx, "")
-		for _, row := range rows {
-			setup.Records = append(setup.Records, row.Value)
-		}
-		return err
-	})
-	if err != nil {
-		return nil, fmt.Errorf("load the leases: %w", err)
-	}
-	d.tick = setup.Timing.Tick
-	if d.core, err = ha.NewLeaseCore(setup); err == nil {
-		d.updateLeaseTime(d.core.Status().Cluster)
-	}
-	return setup.Records, err
 }
 
 // LeaseDuration returns the current lease duration.
 func (d *Driver) LeaseDuration() time.Duration { return time.Duration(d.leaseTime.Load()) }
-
-func (d *Driver) updateLeaseTime(c ha.ClusterConfig) {
-	if c.Lease == 0 {
-		c.Lease = ha.DefaultLeaseTiming().Lease
-	}
-	d.leaseTime.Store(int64(c.Lease))
-}
 
 // FatalErrors returns a channel that receives an error if a database write of the lease protocol
 // may or may not have reached the disk. The agent must then exit, because only reopening the
@@ -119,31 +106,36 @@ func (d *Driver) Run(ctx context.Context) {
 		case query := <-d.queries:
 			query(d.core)
 		case <-ticker.C:
-			d.step(ha.Tick{})
+			for _, partner := range d.engine.Partners() {
+				d.step(input{partner, ha.Tick{}})
+			}
 		}
 	}
 }
 
 // Deliver queues a received message for the lease state machine. If the queue is full the message
 // is dropped, which the protocol tolerates like any packet loss.
-func (d *Driver) Deliver(m ha.Message) {
+func (d *Driver) Deliver(partner ha.NodeID, m ha.Message) {
 	select {
-	case d.events <- ha.Received{Message: m}:
+	case d.events <- input{partner, ha.Received{Message: m}}:
 	default:
 	}
 }
 
 // Submit queues a local event for the lease state machine. Local events must not be lost, so Submit
 // blocks while the queue is full.
-func (d *Driver) Submit(event ha.Event) {
+func (d *Driver) Submit(event ha.Event) { d.SubmitToPair("", event) }
+
+// SubmitToPair is like Submit for an event that is about a pair rather than a guest.
+func (d *Driver) SubmitToPair(partner ha.NodeID, event ha.Event) {
 	select {
-	case d.events <- event:
+	case d.events <- input{partner, event}:
 	case <-d.done:
 	}
 }
 
 // WithLeaseStateMachine calls query on the goroutine that owns the lease state machine, and waits for it to
-// return.
+// return. In a grown cluster, the core that it passes has no peer and no guests.
 func (d *Driver) WithLeaseStateMachine(ctx context.Context, query func(*ha.LeaseCore)) error {
 	ran := make(chan struct{})
 	select {
@@ -160,11 +152,16 @@ func (d *Driver) WithLeaseStateMachine(ctx context.Context, query func(*ha.Lease
 // SubmitAndWait sends a request to the lease state machine and waits for the reply. newRequestEvent
 // builds the request, which must carry the given ID.
 func (d *Driver) SubmitAndWait(ctx context.Context, newRequestEvent func(id uint64) ha.Event) error {
+	return d.request(ctx, func(id uint64) { d.step(input{event: newRequestEvent(id)}) })
+}
+
+// request calls submit on the state machine's goroutine, and waits for the reply with that ID.
+func (d *Driver) request(ctx context.Context, submit func(id uint64)) error {
 	reply := d.newReplyChan()
 	err := d.WithLeaseStateMachine(ctx, func(*ha.LeaseCore) {
 		d.nextID++
 		d.waiting[d.nextID] = reply
-		d.step(newRequestEvent(d.nextID))
+		submit(d.nextID)
 	})
 	if err != nil {
 		return err
@@ -203,122 +200,81 @@ func replyError(r ha.Reply) error {
 	return &model.Error{Code: code, Message: r.Text}
 }
 
-// step feeds one event to the lease state machine and executes the resulting actions. If an action
-// that writes to the database fails, step drops the remaining actions and reports the failure to
-// the state machine.
-func (d *Driver) step(event ha.Event) {
-	for event != nil {
-		actions := d.core.Step(ha.Time(guard.BoottimeNS()), event)
-		event = nil
-		rest, err := d.persist(actions)
-		if err != nil {
-			d.log.Error("cannot store a decision", "error", err)
-			if errors.Is(err, store.ErrUncertain) {
-				// The write may or may not have reached the disk, and only a restart of the agent
-				// can find out.
-				select {
-				case d.fatal <- err:
-				default:
-				}
-			}
-			event = ha.PersistFailed{Err: err.Error()}
-			continue
-		}
-		for _, action := range rest {
-			d.execute(action)
-		}
+// SetLeaseDuration sets the result of LeaseDuration. Zero means the default.
+func (d *Driver) SetLeaseDuration(lease time.Duration) {
+	d.leaseTime.Store(int64(cmp.Or(lease, ha.DefaultLeaseTiming().Lease)))
+}
+
+func now() ha.Time { return ha.Time(guard.BoottimeNS()) }
+
+// step feeds one event to the lease state machine and executes the resulting actions.
+func (d *Driver) step(in input) {
+	if in, ok := d.route(in); ok {
+		d.apply(d.engine.Step(now(), in.partner, in.event))
 	}
 }
 
-// persist executes the actions that write to the database, in one transaction, and returns the
-// other actions. The database actions are always at the start of the list.
-func (d *Driver) persist(actions []ha.Action) ([]ha.Action, error) {
-	n := 0
-	for n < len(actions) && isDurable(actions[n]) {
-		n++
-	}
-	if n == 0 {
-		return actions, nil
-	}
-	err := d.db.Update(func(tx *store.Tx) error {
-		for _, action := range actions[:n] {
-			if err := storeDecision(tx, action); err != nil {
-				return err
+// apply stores the output of a step in one transaction, and then executes its actions. If the
+// transaction fails, the state machine undoes the step.
+func (d *Driver) apply(out seat.Output) {
+	if err := d.persist(out); err != nil {
+		d.log.Error("cannot store a decision", "error", err)
+		if errors.Is(err, store.ErrUncertain) {
+			// The write may or may not have reached the disk, and only a restart of the agent
+			// can find out.
+			select {
+			case d.fatal <- err:
+			default:
 			}
 		}
-		return nil
-	})
-	if err != nil {
-		return nil, err
+		out = seat.Output{Actions: d.engine.PersistFailed(now(), err.Error())}
 	}
-	for _, action := range actions[:n] {
-		switch a := action.(type) {
+	for _, id := range out.Ended {
+		d.endSeat(id, out.Writes)
+	}
+	for _, write := range out.Writes {
+		switch a := write.Action.(type) {
 		case ha.PersistCluster:
-			d.updateLeaseTime(a.Cluster)
-			d.OnClusterChange(a.Cluster)
+			if d.seats == nil {
+				d.SetLeaseDuration(a.Cluster.Lease)
+				d.OnClusterChange(a.Cluster)
+			}
 		case ha.PersistGuestRecord:
-			d.Guests.SetOwner(a.Record)
+			if id := seat.Of(a.Record.Guest); d.isCurrent(id) {
+				d.enterSeat(id)
+				d.Guests.SetOwner(a.Record)
+			}
 		}
 	}
-	return actions[n:], nil
+	for _, action := range out.Actions {
+		d.execute(action.Partner, action.Action)
+	}
 }
 
-func isDurable(action ha.Action) bool {
-	switch action.(type) {
-	case ha.PersistGuestRecord, ha.PersistCluster, ha.EraseGuestRecord:
-		return true
-	}
-	return false
-}
-
-func storeDecision(tx *store.Tx, action ha.Action) error {
-	switch a := action.(type) {
-	case ha.PersistGuestRecord:
-		if err := storeEpochEnd(tx, a.Record); err != nil {
-			return err
-		}
-		_, err := records.Leases.PutWithEpoch(tx, string(a.Record.Guest), a.Record, a.Record.Epoch)
-		return err
-	case ha.PersistCluster:
-		_, err := records.ClusterConfig.Put(tx, store.SingletonKey, a.Cluster)
-		return err
-	case ha.EraseGuestRecord:
-		return errors.Join(records.Leases.DeleteIfExists(tx, string(a.Guest)), records.FailoverWriteLossRecords.DeleteIfExists(tx, string(a.Guest)))
-	}
-	return fmt.Errorf("no way to store %T", action)
-}
-
-// storeEpochEnd does nothing unless the lease record next gives a guest a new owner. It then stores
-// the old owner's epoch and whether the replica was in sync, which later shows whether the failover
-// lost any writes.
-func storeEpochEnd(tx *store.Tx, next ha.GuestRecord) error {
-	before, err := records.Leases.Get(tx, string(next.Guest))
-	if errors.Is(err, store.ErrNotFound) || err == nil && before.Value.Owner == next.Owner {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	_, err = records.FailoverWriteLossRecords.Put(tx, string(next.Guest), records.FailoverWriteLossRecord{Epoch: before.Value.Epoch, Whole: !before.Value.Outdated})
-	return err
-}
-
-func (d *Driver) execute(action ha.Action) {
+func (d *Driver) execute(partner ha.NodeID, action ha.Action) {
 	switch a := action.(type) {
 	case ha.Send:
-		d.Send(a.To, a.Message)
+		if !d.suppresses(partner, a) {
+			d.Send(partner, a.To, a.Message)
+		}
 	case ha.RenewLease:
+		a.Guest, a.Arm = uuidOf(a.Guest), d.publicArm(seat.Of(a.Guest), a.Arm)
 		d.Guests.RenewLease(a)
 	case ha.TakeOver:
+		a.Guest = uuidOf(a.Guest)
 		d.Guests.TakeOver(a)
 	case ha.GiveUpOwnership:
+		a.Guest = uuidOf(a.Guest)
 		d.Guests.Yield(a)
 	case ha.ReplicaMarkedOutdated:
-		d.Guests.ConfirmReplicaAttachment(a.Guest, a.Epoch, false)
+		d.Guests.ConfirmReplicaAttachment(uuidOf(a.Guest), a.Epoch, false)
 	case ha.ReplicaMarkedInSync:
-		d.Guests.ConfirmReplicaAttachment(a.Guest, a.Epoch, true)
+		d.Guests.ConfirmReplicaAttachment(uuidOf(a.Guest), a.Epoch, true)
 	case ha.RecordChangeReplicated:
-		d.Guests.CountAckedLeaseChange(a)
+		if d.isCurrent(seat.Of(a.Guest)) {
+			a.Guest = uuidOf(a.Guest)
+			d.Guests.CountAckedLeaseChange(a)
+		}
 	case ha.Fence:
 		d.Fence(a)
 	case ha.Reply:
@@ -326,7 +282,20 @@ func (d *Driver) execute(action ha.Action) {
 			waiting <- a
 			delete(d.waiting, a.ID)
 		}
-	default:
-		d.OnNotice(action)
+	case ha.GuestRemoved:
+		if d.seats == nil { // in a grown cluster, the end of a seat is not the end of its guest
+			delete(d.guests, seat.Of(a.Guest).UUID)
+			d.OnNotice(ha.GuestRemoved{Guest: uuidOf(a.Guest)})
+		}
+	case ha.DecisionExplanation:
+		if d.isCurrent(seat.Of(a.Guest)) {
+			a.Guest = uuidOf(a.Guest)
+			d.OnNotice(a)
+		}
+	case ha.Alarm:
+		if d.seats == nil || a.Guest != "" && d.isCurrent(seat.Of(a.Guest)) { // see NodeAlarms
+			a.Guest = uuidOf(a.Guest)
+			d.OnNotice(a)
+		}
 	}
 }

@@ -31,8 +31,10 @@ const (
 	minRedialDelay = 100 * time.Millisecond
 	// maxRedialDelay caps the backoff while a target is unreachable. The backoff keeps a thousand
 	// clusters from overwhelming a witness that has just come back.
-	maxRedialDelay  = 400 * time.Millisecond
-	linkIdleTimeout = 30 * time.Second
+	maxRedialDelay = 400 * time.Millisecond
+	// linkIdleTimeout is how long a broken link is redialed after its last message. A link in use has
+	// at least one message a second.
+	linkIdleTimeout = 2 * time.Second
 	sendQueueSize   = 32
 	// maxMessageAge is how long a message may wait to be sent. An older message is dropped, because
 	// the receiver would take it for current.

@@ -18,8 +18,11 @@ func IsVoterReachable(coreStatus ha.LeaseCoreStatus, lastSeen ha.Time) bool {
 	return lastSeen != 0 && coreStatus.Now-lastSeen <= min(coreStatus.FailureTimeout, defaultWindow)
 }
 
-// IsPeerReachable reports whether a lease protocol message has recently arrived from the peer.
-func (d *Driver) IsPeerReachable() bool {
+// IsReachable reports whether a message has recently arrived from another node.
+func (d *Driver) IsReachable(node string) bool {
+	if d.grown.Load() {
+		return d.IsPresent(node)
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	reachable := false

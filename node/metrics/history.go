@@ -35,11 +35,12 @@ var (
 	coarseLog = store.NewLog[record]("ten-minutes")
 )
 
-// LoadHistoryRecorder samples the load of both nodes every minute, stores it, and answers history
+// LoadHistoryRecorder samples the load of all nodes every minute, stores it, and answers history
 // queries.
 type LoadHistoryRecorder struct {
 	Path     string // of the history database
 	Source   api.UsageReporter
+	Others   api.OthersUsageReporter
 	OnSample func(api.Load) // called with each minute's load; may be nil
 	Log      *slog.Logger
 
@@ -75,14 +76,12 @@ func (k *LoadHistoryRecorder) Run(ctx context.Context) {
 	})
 }
 
-// sample queries the usage of both nodes, and omits a node that does not respond.
+// sample queries the usage of all nodes, and omits a node that does not respond.
 func (k *LoadHistoryRecorder) sample(ctx context.Context) (all []api.NodeUsage) {
-	for _, query := range []func(context.Context) (api.NodeUsage, error){k.Source.Usage, k.Source.PeerUsage} {
-		if usage, err := query(ctx); err == nil {
-			all = append(all, usage)
-		}
+	if usage, err := k.Source.Usage(ctx); err == nil {
+		all = append(all, usage)
 	}
-	return all
+	return append(all, k.Others.OthersUsage(ctx)...)
 }
 
 // open returns the database, opening it if necessary. A corrupt file is renamed and replaced,

@@ -53,7 +53,7 @@ func TestHistory(t *testing.T) {
 	k := newTestRecorder(t)
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		k.Source = fakeMeasurer{
+		measurer := fakeMeasurer{
 			began: began,
 			owner: func(passed time.Duration) string {
 				if passed > 60*time.Minute {
@@ -63,6 +63,7 @@ func TestHistory(t *testing.T) {
 			},
 			peerDown: func(passed time.Duration) bool { return passed < 30*time.Minute },
 		}
+		k.Source, k.Others = measurer, measurer
 		samples := 0
 		k.OnSample = func(api.Load) { samples++ }
 		for range 2 { // the second run is the restarted agent
@@ -114,4 +115,11 @@ func TestCorruptHistoryIsReplaced(t *testing.T) {
 	if _, err := os.Stat(k.Path + ".damaged"); err != nil {
 		t.Error(err)
 	}
+}
+
+func (m fakeMeasurer) OthersUsage(ctx context.Context) []api.NodeUsage {
+	if usage, err := m.PeerUsage(ctx); err == nil {
+		return []api.NodeUsage{usage}
+	}
+	return nil
 }

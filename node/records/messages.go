@@ -39,6 +39,7 @@ type ReplicaCheckRequest struct {
 
 // OpenReplicaRequest is the primary's first message on a replication stream.
 type OpenReplicaRequest struct {
+	Seat  uint64     `msgpack:"seat,omitempty"` // successive seats of a guest have the same epoch
 	Epoch uint64     `msgpack:"epoch"`
 	Disks []DiskSize `msgpack:"disks"`
 	// Grow asks only to enlarge the replica's disks to the given sizes. No stream follows.

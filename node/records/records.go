@@ -34,6 +34,8 @@ type Guest struct {
 	Back *time.Time `msgpack:"back,omitempty"`
 	// Filling is the instant restore that is streaming the guest's disks, if any.
 	Filling *InstantRestore `msgpack:"filling,omitempty"`
+	// Placement is nil in a pair.
+	Placement *Placement `msgpack:"placement,omitempty"`
 }
 
 // Migration records a migration in progress. A migration temporarily changes the guest's protection
@@ -83,6 +85,8 @@ type LocalState struct {
 	// ran from these disks, or 0 if it never did. Replicated writes of a later epoch must not be
 	// mixed into these disks.
 	Epoch uint64 `msgpack:"epoch"`
+	// Seat is the number of the guest's seat (package ha/seat) to which these disks and their ledger belong.
+	Seat uint64 `msgpack:"seat,omitempty"`
 	// Sizes are the disk sizes when the guest last ran here with protection.
 	Sizes []DiskSize `msgpack:"sizes"`
 	// From is the switchover or failover at which these disks were identical to the previous

@@ -50,7 +50,7 @@ type failureStreak struct {
 // unreachable resets the streak, because an unreachable peer has its own alarm. The streak also
 // starts anew if the replica has been in sync since the last failure.
 func (s *Primary) countFailure(f failureStreak, err error, wasUnreachable bool, now time.Time) failureStreak {
-	if wasUnreachable || !s.host.Peer.IsReachable() {
+	if wasUnreachable || !s.host.Peer.IsReachable(s.ReplicaNode()) {
 		return failureStreak{}
 	}
 	if s.lastStopReason() == "" || f.count == 0 {

@@ -35,7 +35,7 @@ func syncRecords(ctx context.Context, s *Primary) error {
 	if err := s.host.Peer.SyncRecords(ctx, s.ReplicaNode()); err != nil {
 		return err
 	}
-	return s.host.Peer.Info().CheckSupportsSpec(s.guest.Spec())
+	return s.host.Peer.Info(s.ReplicaNode()).CheckSupportsSpec(s.guest.Spec())
 }
 
 // sendCurrentBootFiles calls SendBootFiles with the guest's current spec.

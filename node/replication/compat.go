@@ -144,7 +144,7 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompa
 			err = fmt.Errorf("test whether the peer can resume the guest: %w", err)
 		}
 	}()
-	if err := s.host.Peer.Info().CheckSupportsSpec(s.guest.Spec()); err != nil {
+	if err := s.host.Peer.Info(s.ReplicaNode()).CheckSupportsSpec(s.guest.Spec()); err != nil {
 		return verdict, err
 	}
 	record := s.guest.State().Record()

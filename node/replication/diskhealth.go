@@ -44,10 +44,10 @@ const replicaCheckTimeout = 4 * time.Second
 // CheckReplicaWorks asks the peer whether it could run the guest from its replica now. The cause of a
 // local disk failure, such as a file server, may have hit the replica too.
 func (s *Primary) CheckReplicaWorks(ctx context.Context) error {
-	if !s.host.Peer.IsReachable() {
+	if !s.host.Peer.IsReachable(s.ReplicaNode()) {
 		return errors.New("the peer is unreachable")
 	}
-	if !s.host.Peer.Info().ChecksReplicas {
+	if !s.host.Peer.Info(s.ReplicaNode()).ChecksReplicas {
 		return nil
 	}
 	timeout := replicaCheckTimeout + time.Second

@@ -58,13 +58,13 @@ type Peer interface {
 	PartnerOf(guest string) string
 	Dial(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error)
 	// HasBetterPath reports whether a connection to remote should be replaced by one on another path.
-	HasBetterPath(remote net.Addr) bool
+	HasBetterPath(node string, remote net.Addr) bool
 	// SyncRecords synchronizes the guest records with the named node.
 	SyncRecords(ctx context.Context, node string) error
-	// IsReachable reports whether the lease core receives the peer's heartbeats.
-	IsReachable() bool
-	// Info returns what the peer last advertised about itself.
-	Info() cluster.NodeInfo
+	// IsReachable reports whether the named node's heartbeats arrive.
+	IsReachable(node string) bool
+	// Info returns what the named node last advertised about itself.
+	Info(node string) cluster.NodeInfo
 }
 
 // Primary replicates one guest to the peer while this node owns the guest.
@@ -248,7 +248,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 	defer task.Start(ctx, func(ctx context.Context) { s.watchCheckpoints(ctx, protector) })()
 	retry, mirrored, streak := minRetryDelay, s.adoptMirror(ctx, m, protector), failureStreak{}
 	for s.awaitHealthyDisks(ctx) == nil && ctx.Err() == nil {
-		began, unreachable := time.Now(), !s.host.Peer.IsReachable()
+		began, unreachable := time.Now(), !s.host.Peer.IsReachable(s.ReplicaNode())
 		if !mirrored {
 			err = s.startMirror(ctx, m, protector)
 			mirrored = err == nil
@@ -332,7 +332,7 @@ func (s *Primary) lastStopReason() string {
 // reachable, it also clears the previous attempt's error from the status. Any other reason for the
 // outdated replica, such as a disk resize, stays in the status.
 func (s *Primary) beginAttempt(phase state.ReplicationPhase) {
-	stopReason, reachable := s.lastStopReason(), phase == state.Resync || s.host.Peer.IsReachable()
+	stopReason, reachable := s.lastStopReason(), phase == state.Resync || s.host.Peer.IsReachable(s.ReplicaNode())
 	s.guest.BeginReplicationAttempt(phase, reachable, stopReason)
 }
 
@@ -341,7 +341,7 @@ func (s *Primary) waitBeforeRetry(ctx context.Context, delay time.Duration, unre
 	ctx, cancel := context.WithTimeout(ctx, delay)
 	defer cancel()
 	for ctx.Err() == nil {
-		reachable := s.host.Peer.IsReachable()
+		reachable := s.host.Peer.IsReachable(s.ReplicaNode())
 		if reachable && unreachable {
 			return true
 		}
@@ -413,7 +413,7 @@ func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose
 		return nil, mirror.ReplicaInfo{}, err
 	}
 	now := s.guest.State()
-	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{Epoch: m.Epoch, Disks: s.disks, From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.replicaPools()})
+	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{Seat: now.Seat(), Epoch: m.Epoch, Disks: s.disks, From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.replicaPools()})
 	if err != nil {
 		return nil, mirror.ReplicaInfo{}, err
 	}

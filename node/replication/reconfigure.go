@@ -90,3 +90,9 @@ func (s *Primary) applyPendingReconfig(ctx context.Context, stopErr error) {
 	}
 	request.done <- err
 }
+
+// WithoutReplication calls do while the running guest has no mirrors and no link to a replica. reason
+// is shown as the reason for the outdated replica.
+func (s *Primary) WithoutReplication(ctx context.Context, m *state.Machine, reason string, do func(context.Context) error) error {
+	return s.reconfigure(ctx, m, reason, do)
+}

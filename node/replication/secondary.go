@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/ha/seat"
 	"vmctl/node/events"
 	"vmctl/node/pool"
 	"vmctl/node/records"
@@ -40,28 +41,27 @@ type SecondaryService struct {
 	Dial func(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error)
 	// DialAnyPath is like Dial, but may use a path that is reserved for heartbeats.
 	DialAnyPath func(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error)
-	// IsPeerReachable reports whether the lease core receives the peer's heartbeats.
-	IsPeerReachable func() bool
+	// IsReachable reports whether the named node's heartbeats arrive.
+	IsReachable func(node string) bool
 	// PowerOffPeer returns nil once the fence device confirms that the peer is off. It is nil without a device.
 	PowerOffPeer func(context.Context) error
 	// NotifyPeer schedules sending this node's state to the peer. It does not block.
 	NotifyPeer func()
-	// PeerUnreachableSince returns when the owner last became unreachable, or the zero Time if it never
-	// did.
-	PeerUnreachableSince func() time.Time
-	// PeerLastSeen returns when the last message from the owner arrived.
-	PeerLastSeen func() time.Time
-	// PeerUplinkedBridges returns the names of the owner's network bridges that have an uplink,
+	// UnreachableSince returns when the named node last became unreachable, or the zero Time if it
+	// never did.
+	UnreachableSince func(node string) time.Time
+	// LastSeen returns when the last message from the named node arrived.
+	LastSeen func(node string) time.Time
+	// UplinkedBridges returns the names of a node's network bridges that have an uplink,
 	// which is a port that does not belong to a guest.
-	PeerUplinkedBridges func() []string
+	UplinkedBridges func(node string) []string
 	// SpareMemory returns how many more bytes the guest's memory image may use on this host.
 	SpareMemory func(g *state.Guest) int64
 	// UnmountedMountPoint returns the mount point of the file system that should contain path if that file
 	// system is not mounted, and "" otherwise.
 	UnmountedMountPoint func(path string) string
-	// WithLeaseCore calls query with the lease core, the state machine that decides which node may run
-	// each guest.
-	WithLeaseCore func(ctx context.Context, query func(*ha.LeaseCore)) error
+	// LeaseStatus returns what the lease core, which decides where guests may run, knows about a guest.
+	LeaseStatus func(ctx context.Context, guest string) (ha.LeaseCoreStatus, error)
 	// FindSecondary returns the secondary of a guest, or nil if the guest is unknown.
 	FindSecondary func(id string) *Secondary
 }
@@ -74,6 +74,7 @@ type Secondary struct {
 	replicaMu sync.Mutex   // held while the replica is opened, closed or prepared
 	standby   *standbyQEMU // needs no lock: maintainStandby owns it while running, and the guest's goroutine otherwise
 	incoming  incomingSlot
+	released  bool // the replica of an ended seat has given up its memory; only the guest's goroutine uses it
 	reported  bool // Run has been called before; only the guest's goroutine uses it
 	ages      ageEstimator
 	opened    map[string]os.FileInfo // the images as last opened, by path; guarded by replicaMu
@@ -92,6 +93,10 @@ type Secondary struct {
 func NewSecondary(host *SecondaryService, guest *state.Guest) *Secondary {
 	return &Secondary{guest: guest, host: host, firstCheckpoint: make(chan struct{}, 1)}
 }
+
+func (s *Secondary) partner() string { return s.host.PartnerOf(s.guest.ID) }
+
+func (s *Secondary) partnerLastSeen() time.Time { return s.host.LastSeen(s.partner()) }
 
 // replicaPollInterval is how often the replica is checked for changes to report to the lease core.
 const replicaPollInterval = 200 * time.Millisecond
@@ -119,6 +124,7 @@ func (s *Secondary) Run(ctx context.Context) {
 	var last lastCheckpoint
 	for {
 		s.closeIfImageLost()
+		s.releaseEndedSeat()
 		current, changed := s.guest.Watch()
 		if state := s.candidate(ctx); state != lastReport {
 			lastReport = state
@@ -158,8 +164,8 @@ func awaitChange(ctx context.Context, changed, wake <-chan struct{}) (woken bool
 
 // candidate returns the replica's readiness for failover, in the form that the lease core expects.
 func (s *Secondary) candidate(ctx context.Context) ha.StandbyReplicaReport {
-	candidate := ha.StandbyReplicaReport{Guest: ha.GuestID(s.guest.ID)}
 	now := s.guest.State()
+	candidate := ha.StandbyReplicaReport{Guest: seat.ID{UUID: s.guest.ID, Number: now.LocalState().Seat}.Guest()}
 	if now.Replica() == nil {
 		return candidate
 	}
@@ -199,7 +205,7 @@ func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error)
 		return now.Replica(), nil
 	}
 	place := now.LocalState()
-	if place.Prepared == 0 {
+	if place.Prepared == 0 || hasEndedSeat(now) {
 		return nil, errNoReplica
 	}
 	if unmounted := s.unmountedDisk(); unmounted != "" {
@@ -211,7 +217,7 @@ func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error)
 	config := checkpoint.ReplicaConfig{
 		UUID: s.guest.ID, Epoch: place.Prepared, Dir: s.replicaDir(), RAMDir: s.host.RAMDir,
 		MaxRAM: func() int64 { return int64(s.guest.Spec().MemoryFileSize()) }, SpareMemory: func() int64 { return s.host.SpareMemory(s.guest) }, BootID: vm.HostBootID(), Log: s.guest.Log,
-		OwnerSilentSince: s.host.PeerUnreachableSince, OwnerLastSeen: s.host.PeerLastSeen, OnEvent: s.warn, Ledger: s.guest.Ledger(), DivergedBlockLog: s.retention(place),
+		OwnerSilentSince: func() time.Time { return s.host.UnreachableSince(s.partner()) }, OwnerLastSeen: s.partnerLastSeen, OnEvent: s.warn, Ledger: s.guest.Ledger(), DivergedBlockLog: s.retention(place),
 	}
 	for i, d := range place.Disks {
 		image := checkpoint.DiskImage{Name: d.Name, Path: s.replicaDisk(d.Name), Size: d.Size, UndoBase: s.undoBase(d.Name)}
@@ -329,7 +335,7 @@ func (s *Secondary) IsFailoverIncomplete(ctx context.Context) (bool, error) {
 // StandbyStatus returns the state of the local standby, as reported to the guest's owner. ok
 // is false if this node owns the guest or has no state to report.
 func StandbyStatus(guestState *state.State) (standby records.StandbyStatus, ok bool) {
-	return guestState.StandbyStatus(), !guestState.IsOwner() && guestState.StandbyStatus().State != ""
+	return guestState.StandbyStatus(), !guestState.IsOwner() && !guestState.IsUnseated() && guestState.StandbyStatus().State != ""
 }
 
 // RemoveReplica deletes the replica's metadata and memory image, but not its disk images.

@@ -4,13 +4,42 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 
 	"vmctl/node/events"
 	"vmctl/node/model"
+	"vmctl/node/state"
+	"vmctl/vm"
+	"vmctl/vm/disk"
 )
 
-// discardUnneededCopy deletes the local files of an unprotected guest that has migrated away, once
-// its owner has declared that it needs none of them. Disks with writes that may not have reached
+// hasEndedSeat reports whether this node's files of the guest belong to a pair that the guest has left.
+func hasEndedSeat(now state.State) bool {
+	return now.IsUnseated() || now.LocalState().Seat != now.Seat()
+}
+
+// releaseEndedSeat frees the memory of a replica whose guest has left the pair. The disks stay until
+// the guest's new replica is in sync.
+func (s *Secondary) releaseEndedSeat() {
+	isDue := func() bool { now := s.guest.State(); return hasEndedSeat(now) && now.LocalState().Prepared != 0 }
+	if !isDue() { // without the lock, so that the caller's report does not wait for a slow disk
+		s.released = false
+		return
+	}
+	s.replicaMu.Lock()
+	defer s.replicaMu.Unlock()
+	if s.released || !isDue() {
+		return
+	}
+	s.closeLocked()
+	err := s.RemoveReplica()
+	if s.released = err == nil; err != nil {
+		s.guest.Log.Warn("cannot free the memory of a former replica; will retry", "error", err)
+	}
+}
+
+// discardUnneededCopy deletes the local files of a guest that has migrated away without protection or
+// has left this node's pair, once its owner has declared that it needs none of them. Disks with writes that may not have reached
 // the current owner are left alone.
 func (s *Secondary) discardUnneededCopy() {
 	if !s.isCopyUnneeded() {
@@ -39,17 +68,22 @@ func (s *Secondary) discardUnneededCopy() {
 		s.guest.Log.Warn("cannot delete the local files of a migrated guest; will retry", "error", err)
 		return
 	}
-	s.host.Journal.Record(events.Info, "copy-removed", now.Record().Spec.Name, fmt.Sprintf("deleted this node's copy of %s: it runs on node %s, and is not protected", now.Record().Spec.Name, now.OwnerName()))
+	protection := "is not protected"
+	if p := now.Record().Placement; p != nil && now.Record().Spec.Protection.Level != vm.ProtectNone {
+		protection = "has its replica on node " + p.Partner
+	}
+	s.host.Journal.Record(events.Info, "copy-removed", now.Record().Spec.Name, fmt.Sprintf("deleted this node's copy of %s: it runs on node %s, and %s", now.Record().Spec.Name, now.OwnerName(), protection))
 }
 
-// isCopyUnneeded reports whether the guest runs on the peer without protection, and this node has
+// isCopyUnneeded reports whether the guest needs no copy on this node, and this node has
 // files of it that are safe to delete. Those are:
 //   - a replica;
 //   - disks from which the guest ran here, if all their acknowledged writes reached the peer;
 //   - the kernel, initrd and CD images from a migration that ended before any disk was copied.
 func (s *Secondary) isCopyUnneeded() bool {
 	now := s.guest.State()
-	if !now.Record().Single || now.IsOwner() || now.Owner() == "" || now.IsRunning() || now.Record().Epoch != now.Epoch() {
+	isElsewhere := now.IsUnseated() && now.Record().Placement != nil && now.Record().Placement.Settled && now.Record().Placement.Seat > now.LocalState().Seat && !s.backsDivergedWrites(now)
+	if !now.Record().Single && !isElsewhere || now.IsOwner() || now.Owner() == "" || now.IsRunning() || now.Record().Epoch != now.Epoch() {
 		return false
 	}
 	place := now.LocalState()
@@ -58,4 +92,11 @@ func (s *Secondary) isCopyUnneeded() bool {
 	}
 	_, err := os.Stat(s.guest.Layout.BootFilesDir())
 	return err == nil
+}
+
+// backsDivergedWrites reports whether the replica is the base of diverged blocks that hold the only
+// copy of acknowledged writes.
+func (s *Secondary) backsDivergedWrites(now state.State) bool {
+	retained := now.LocalState().Retained
+	return retained != nil && disk.IsMissing(filepath.Join(s.divergedDir(retained.Epoch), inSyncMarker))
 }

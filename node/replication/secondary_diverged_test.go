@@ -37,8 +37,8 @@ func newTestSecondary(t *testing.T, owner ha.NodeID) *testSecondary {
 	g := statetest.NewGuest(t, owner)
 	host := &SecondaryService{
 		Runner:  &run.Runner{Core: &statetest.FakeLeaseCore{}, Journal: g.EventFixture.Journal, Log: slog.New(slog.DiscardHandler)},
-		Journal: g.EventFixture.Journal, RAMDir: t.TempDir(), NotifyPeer: func() {}, PeerUnreachableSince: func() time.Time { return time.Time{} },
-		PeerLastSeen: func() time.Time { return time.Time{} }, SpareMemory: func(*state.Guest) int64 { return 1 << 40 },
+		Journal: g.EventFixture.Journal, RAMDir: t.TempDir(), NotifyPeer: func() {}, PartnerOf: func(string) string { return "b" }, UnreachableSince: func(string) time.Time { return time.Time{} },
+		LastSeen: func(string) time.Time { return time.Time{} }, SpareMemory: func(*state.Guest) int64 { return 1 << 40 },
 	}
 	s := &testSecondary{NewSecondary(host, g.Guest), g}
 	for _, epoch := range []int{9, 10, 3} { // numeric order differs from name order

@@ -45,7 +45,7 @@ func (s *Secondary) RecheckHostPrerequisites() {
 	} else if slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Type == vm.NICBridge }) {
 		if localUplinked, err := network.BridgesWithUplink(); err == nil {
 			firewalled, _ := network.BridgesBlockedByFirewall() // an unreadable firewall is not reported as a problem
-			missing = findIsolatedNIC(spec, s.host.PeerUplinkedBridges(), localUplinked, firewalled)
+			missing = findIsolatedNIC(spec, s.host.UplinkedBridges(s.partner()), localUplinked, firewalled)
 		}
 	}
 	if s.guest.State().MissingHostPrerequisites() == missing {

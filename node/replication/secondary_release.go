@@ -3,8 +3,6 @@ package replication
 import (
 	"context"
 	"time"
-
-	"vmctl/ha"
 )
 
 // releaseDelay is how long a stopped guest's last checkpoint is retained. Checkpoints keep arriving
@@ -39,12 +37,8 @@ func (s *Secondary) releaseImage(ctx context.Context, last *lastCheckpoint) (pen
 	}
 	// The local guest record may be stale. Confirm that the guest is stopped with the lease core
 	// (package ha), whose view decides whether a failover would resume the guest.
-	stopped := false
-	err = s.host.WithLeaseCore(ctx, func(c *ha.LeaseCore) {
-		known := c.StatusForGuest(ha.GuestID(s.guest.ID)).Guests
-		stopped = len(known) == 1 && !known[0].Run
-	})
-	if err == nil && stopped {
+	leases, err := s.host.LeaseStatus(ctx, s.guest.ID)
+	if err == nil && len(leases.Guests) == 1 && !leases.Guests[0].Run {
 		err = now.Replica().InvalidateCheckpoints(ctx, status.Epoch, status.Sequence, "the guest was stopped")
 	}
 	if err != nil && ctx.Err() == nil {

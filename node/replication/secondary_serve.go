@@ -95,7 +95,9 @@ func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records
 	wait, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	// The heartbeat that announces the new epoch may arrive slightly after the request.
-	if err := s.guest.Await(wait, func(s *state.State) bool { return s.Owner() == from && s.Epoch() >= request.Epoch }); err != nil {
+	if err := s.guest.Await(wait, func(s *state.State) bool {
+		return s.Owner() == from && s.Epoch() >= request.Epoch && s.Seat() >= request.Seat && !s.IsUnseated()
+	}); err != nil {
 		return nil, refuse(model.Conflict, "this node does not know %s as the owner at epoch %d", from, request.Epoch)
 	}
 	if err := s.awaitSpec(wait, request); err != nil {
@@ -108,6 +110,8 @@ func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records
 	switch {
 	case now.Epoch() != request.Epoch:
 		return nil, refuse(model.Conflict, "epoch %d is over; the current epoch is %d", request.Epoch, now.Epoch())
+	case now.Seat() != request.Seat || now.IsUnseated():
+		return nil, refuse(model.Conflict, "the guest has changed its pair since")
 	case now.IsRunning():
 		return nil, refuse(model.Conflict, "the process of the former owner still runs")
 	case s.unmountedDisk() != "":

@@ -241,7 +241,7 @@ func (s *Secondary) MarkHandedOver(point records.SwitchoverPoint) {
 
 // requestRelease asks the former owner to confirm that it has no write in flight.
 func (s *Secondary) requestRelease(ctx context.Context, epoch uint64) (release records.SharedDiskRelease, err error) {
-	if time.Since(s.host.PeerLastSeen()) >= switchoverWindow && !s.host.IsPeerReachable() {
+	if time.Since(s.partnerLastSeen()) >= switchoverWindow && !s.host.IsReachable(s.partner()) {
 		return release, errors.New("it is unreachable")
 	}
 	ctx, cancel := context.WithTimeout(ctx, releasePatience)

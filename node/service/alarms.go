@@ -2,6 +2,7 @@ package service
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"vmctl/node/api"
@@ -18,11 +19,11 @@ type AlarmCollector struct{ Commands *GuestCommands }
 func (a AlarmCollector) Standing(ctx context.Context, localOnly bool) []api.NodeAlarms {
 	c := a.Commands
 	all := []api.NodeAlarms{{Node: c.Node, Alarms: c.NodeStatus().Alarms}}
-	if localOnly || !c.Core.IsPeerReachable() {
+	if localOnly {
 		return all
 	}
 	ctx, cancel := context.WithTimeout(ctx, peerAlarmsTimeout)
 	defer cancel()
-	peerAlarms, _ := api.StandingAlarms(ctx, c.PeerClient(c.Members.PeerName())) // a peer that does not answer is omitted
-	return append(all, peerAlarms...)
+	others := askAll(c.ReachablePeers(), func(node string) ([]api.NodeAlarms, error) { return api.StandingAlarms(ctx, c.PeerClient(node)) })
+	return append(all, slices.Concat(others...)...)
 }

@@ -15,7 +15,7 @@ import (
 	"vmctl/vm"
 )
 
-// Balancer balances guests between the two hosts and runs load-balanced services. It implements
+// Balancer balances guests between the hosts and runs load-balanced services. It implements
 // api.Balancer.
 type Balancer struct {
 	Commands   *GuestCommands
@@ -60,7 +60,7 @@ func (b *Balancer) advise(ctx context.Context, sampleTime time.Duration) (api.Ba
 	if out.Reason = b.blockedReason(status); out.Reason != "" {
 		return out, nil
 	}
-	pair, seconds, err := b.measure(ctx, status, sampleTime)
+	pairs, seconds, err := b.measure(ctx, status, sampleTime)
 	if err != nil && api.AsError(err).Code == api.NotFound {
 		out.Reason = "the peer runs an older vmctl that does not report its load"
 		return out, nil
@@ -68,16 +68,28 @@ func (b *Balancer) advise(ctx context.Context, sampleTime time.Duration) (api.Ba
 	if err != nil {
 		return out, fmt.Errorf("measure the load of both hosts: %w", err)
 	}
-	advice, capacity := pair.ChooseMigration(time.Now()), b.Commands.AdmissionInput()
+	best, advice := scheduler.ChooseMigrationAmong(pairs, time.Now())
+	pair, capacity := pairs[best], b.Commands.AdmissionInput()
 	out.Seconds, out.Reason, out.Stay = seconds, advice.Reason, advice.StayReasons
 	if advice.Guest >= 0 {
 		g := pair.Guests[advice.Guest]
 		out.VM, out.To, out.Bytes = g.Name, pair.Hosts[1-g.Host].Name, int64(g.CopyBytes)
 		capacity = withOwner(capacity, out.VM, out.To)
 	}
-	for i, h := range pair.Hosts {
+	hosts := pair.Hosts[:]
+	for _, p := range pairs {
+		for _, h := range p.Hosts {
+			if !slices.Contains(hosts, h) {
+				hosts = append(hosts, h)
+			}
+		}
+	}
+	for i, h := range hosts {
 		need, fits := capacity.GuestsFitIfPeerFails(h.Name)
-		after := advice.HostsAfterMigration[i].Used
+		after := h.Used
+		if i < len(pair.Hosts) {
+			after = advice.HostsAfterMigration[i].Used
+		}
 		out.Hosts = append(out.Hosts, api.BalanceHostUtilization{
 			Name: h.Name, CPU: h.Used.CPU / h.Capacity.CPU, Memory: h.Used.Memory / h.Capacity.Memory, CPUAfter: after.CPU / h.Capacity.CPU, MemoryAfter: after.Memory / h.Capacity.Memory,
 			NeededBytes: int64(need.Memory), MemoryBytes: int64(capacity.Host(h.Name).Capacity.Memory), Fits: fits != nil && *fits,
@@ -92,12 +104,12 @@ func (b *Balancer) blockedReason(status api.Status) string {
 	switch {
 	case status.Cluster == nil || len(status.Cluster.Members) < 2:
 		return "this node has no peer"
-	case !c.Core.IsPeerReachable():
+	case len(c.ReachablePeers()) == 0:
 		return "the other node does not answer"
 	case status.Node.Maintenance:
 		return "this node is in maintenance"
 	}
-	if err := c.Peer.CheckAcceptsGuests(); err != nil {
+	if err := c.Peer.CheckAcceptsGuests(c.Members.PeerName()); err != nil {
 		return err.Error()
 	}
 	for _, g := range c.Guests.List() {
@@ -112,7 +124,9 @@ func withOwner(capacity admission.HostPair, guest, to string) admission.HostPair
 	capacity.Guests = slices.Clone(capacity.Guests)
 	for i, g := range capacity.Guests {
 		if g.Spec.Name == guest {
-			capacity.Guests[i].Owner = to
+			if capacity.Guests[i].Owner = to; g.Partner != "" {
+				capacity.Guests[i].Partner = g.Owner
+			}
 		}
 	}
 	return capacity

@@ -3,6 +3,7 @@ package service
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"vmctl/node/api"
@@ -18,7 +19,7 @@ func (b *Balancer) Run(ctx context.Context) {
 		sampleTime = window
 	}
 	task.Every(ctx, min(window, time.Minute), func() {
-		if other, paired := c.Members.Peer(); !paired || other.Name < c.Node || !b.isAuto() {
+		if peers := c.ReachablePeers(); len(peers) == 0 || slices.Min(peers) < c.Node || !b.isAuto() {
 			return
 		}
 		advice, err := b.advise(ctx, sampleTime)
@@ -44,6 +45,10 @@ func (b *Balancer) migrateAdvised(ctx context.Context, advice api.BalanceRecomme
 		return fmt.Errorf("record the migration attempt of %s: %w", advice.VM, err)
 	}
 	b.Commands.Journal.Record(events.Info, "balance-moves", advice.VM, fmt.Sprintf("migrating %s to %s: %s", advice.VM, advice.To, advice.Reason))
-	_, err := b.Agent.Migrate(ctx, advice.VM, api.MigrationOptions{TimeoutSeconds: time.Hour.Seconds()}, func(api.Migration) error { return nil })
+	options := api.MigrationOptions{TimeoutSeconds: time.Hour.Seconds()}
+	if b.Commands.Members.IsGrown() { // the peer of a pair may be too old for the field
+		options.To = advice.To
+	}
+	_, err := b.Agent.Migrate(ctx, advice.VM, options, func(api.Migration) error { return nil })
 	return err
 }

@@ -15,33 +15,48 @@ import (
 // minHistoryWindow is the shortest period over which the per-minute load history gives an average.
 const minHistoryWindow = 2 * time.Minute
 
-func (b *Balancer) usage(ctx context.Context) ([2]api.NodeUsage, error) {
+// usage returns the counters of this node and of the nodes that may take part in a migration.
+func (b *Balancer) usage(ctx context.Context) ([]api.NodeUsage, error) {
 	own, err := b.Agent.Usage(ctx)
-	other, failed := b.Agent.PeerUsage(ctx)
-	return [2]api.NodeUsage{own, other}, errors.Join(err, failed)
+	if !b.Commands.Members.IsGrown() {
+		other, failed := b.Agent.PeerUsage(ctx)
+		return []api.NodeUsage{own, other}, errors.Join(err, failed)
+	}
+	others, failed := b.Agent.OthersUsage(ctx)
+	others = slices.DeleteFunc(others, func(u api.NodeUsage) bool { return b.Commands.Peer.CheckAcceptsGuests(u.Node) != nil })
+	if failed == nil && len(others) == 0 {
+		failed = api.Errorf(api.Unreachable, "no other node answers")
+	}
+	return append([]api.NodeUsage{own}, others...), errors.Join(err, failed)
 }
 
-// measure collects the scheduler's input. It also returns the number of seconds over which the CPU
+// measure collects the scheduler's input for the busiest host paired with each other host.
+// It also returns the number of seconds over which the CPU
 // load was averaged.
-func (b *Balancer) measure(ctx context.Context, status api.Status, sampleTime time.Duration) (p scheduler.LoadBalancingInput, seconds float64, err error) {
+func (b *Balancer) measure(ctx context.Context, status api.Status, sampleTime time.Duration) (pairs []scheduler.LoadBalancingInput, seconds float64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, sampleTime+20*time.Second)
 	defer cancel()
 	used, err := b.usage(ctx)
 	past, historyErr := api.LoadClient{Client: b.Agent}.History(ctx, time.Now().Add(-scheduler.GuestCooldown), api.MostLoadPoints)
 	tried, failed := sharedSettings[time.Time](b, "tried").All()
 	if err := errors.Join(err, historyErr, failed); err != nil {
-		return p, 0, err
+		return nil, 0, err
 	}
-	recent := slices.DeleteFunc(slices.Clone(past.Points), func(p api.LoadPoint) bool { return len(p.Hosts) < 2 || time.Since(p.Time.Time) > b.Thresholds.Window })
+	recent := slices.DeleteFunc(slices.Clone(past.Points), func(p api.LoadPoint) bool {
+		return len(p.Hosts) < len(used) || time.Since(p.Time.Time) > b.Thresholds.Window
+	})
 	if len(recent) == 0 || b.Thresholds.Window < minHistoryWindow {
 		task.Sleep(ctx, sampleTime)
 		later, err := b.usage(ctx)
 		if err != nil {
-			return p, 0, err
+			return nil, 0, err
 		}
 		recent = []api.LoadPoint{{Seconds: sampleTime.Seconds()}}
-		recent[0].Add(used[0], later[0])
-		recent[0].Add(used[1], later[1])
+		for _, after := range later {
+			if i := slices.IndexFunc(used, func(u api.NodeUsage) bool { return u.Node == after.Node }); i >= 0 {
+				recent[0].Add(used[i], after)
+			}
+		}
 		used = later
 	}
 	busy := map[[2]string]float64{} // keyed by {host} and by {host, guest}
@@ -54,11 +69,16 @@ func (b *Balancer) measure(ctx context.Context, status api.Status, sampleTime ti
 			busy[[2]string{g.Node, g.VM}] += g.CPU * point.Seconds
 		}
 	}
-	p.Thresholds = b.Thresholds
-	capacity := b.Commands.AdmissionInput()
+	base, hosts, busiest := scheduler.LoadBalancingInput{Thresholds: b.Thresholds}, make([]scheduler.HostLoad, len(used)), 0
 	for i, u := range used {
 		has := scheduler.CPUAndMemory{CPU: float64(max(u.Host.CPUs, 1)), Memory: float64(max(u.Host.MemoryBytes, 1))}
-		p.Hosts[i] = scheduler.HostLoad{Name: u.Node, Capacity: has, Used: scheduler.CPUAndMemory{CPU: has.CPU * busy[[2]string{u.Node}] / seconds, Memory: has.Memory - float64(u.Host.AvailableBytes)}}
+		hosts[i] = scheduler.HostLoad{Name: u.Node, Capacity: has, Used: scheduler.CPUAndMemory{CPU: has.CPU * busy[[2]string{u.Node}] / seconds, Memory: has.Memory - float64(u.Host.AvailableBytes)}}
+		if base.LoadToThresholdRatio(hosts[i]) > base.LoadToThresholdRatio(hosts[busiest]) {
+			busiest = i
+		}
+	}
+	capacity := b.Commands.AdmissionInput()
+	guestsOn := func(u api.NodeUsage, side int, to string) (guests []scheduler.LoadBalancingGuest) {
 		for _, v := range status.VMs {
 			g := b.Commands.Guests.Get(v.UUID)
 			if g == nil || v.Owner != u.Node {
@@ -68,20 +88,33 @@ func (b *Balancer) measure(ctx context.Context, status api.Status, sampleTime ti
 			if at := slices.IndexFunc(u.Guests, func(g api.GuestUsage) bool { return g.UUID == v.UUID }); at >= 0 {
 				own = u.Guests[at]
 			}
-			p.Guests = append(p.Guests, scheduler.LoadBalancingGuest{
-				Name: v.Name, Host: i, Usage: scheduler.CPUAndMemory{CPU: busy[[2]string{u.Node, v.Name}] / seconds, Memory: float64(own.ResidentBytes)},
-				CopyBytes: float64(migrationBytes(v, own)), LastMigrated: lastSeenOnPeer(v, tried[v.Name], past.Points), AntiAffinity: g.Spec().Recovery.ApartFrom, PinReason: immovableReason(v, g.Spec(), own, capacity, used[1-i].Node),
+			pinned := immovableReason(v, g.Spec(), own, capacity, to)
+			if pinned == "" && b.Commands.Members.IsGrown() && to != b.Commands.Node {
+				pinned = b.Commands.whyUnfit(placementRequest{spec: g.Spec()}, to)
+			}
+			guests = append(guests, scheduler.LoadBalancingGuest{
+				Name: v.Name, Host: side, Usage: scheduler.CPUAndMemory{CPU: busy[[2]string{u.Node, v.Name}] / seconds, Memory: float64(own.ResidentBytes)},
+				CopyBytes: float64(migrationBytes(v, own, to)), LastMigrated: lastSeenOnPeer(v, tried[v.Name], past.Points), AntiAffinity: g.Spec().Recovery.ApartFrom, PinReason: pinned,
 			})
 		}
+		return guests
 	}
-	return p, seconds, nil
+	for other := range used {
+		if first, second := min(busiest, other), max(busiest, other); first != second {
+			p := base
+			p.Hosts = [2]scheduler.HostLoad{hosts[first], hosts[second]}
+			p.Guests = append(guestsOn(used[first], 0, used[second].Node), guestsOn(used[second], 1, used[first].Node)...)
+			pairs = append(pairs, p)
+		}
+	}
+	return pairs, seconds, nil
 }
 
-// migrationBytes estimates how many bytes migrating the guest sends. An unprotected guest sends its
-// memory and its disks. A protected guest costs only its memory, which is sent during the migration
+// migrationBytes estimates how many bytes migrating the guest sends. A guest sends its memory and its
+// disks, unless the destination has its replica. It then costs only its memory, which is sent during the migration
 // or, if the peer has checkpoints, back to the new replica afterwards.
-func migrationBytes(v api.VM, used api.GuestUsage) int64 {
-	if v.Protection.Level == vm.ProtectNone {
+func migrationBytes(v api.VM, used api.GuestUsage, to string) int64 {
+	if v.Protection.Level == vm.ProtectNone || v.Replica != nil && v.Replica.Node != to {
 		return used.ResidentBytes + used.DiskBytes
 	}
 	return used.ResidentBytes

@@ -60,10 +60,12 @@ func (b *Balancer) RemoveService(_ context.Context, name string) error {
 func (b *Balancer) Services(ctx context.Context, localOnly bool) ([]api.LoadBalancedService, error) {
 	all, err := sharedSettings[api.LoadBalancedService](b, "service").All()
 	var peerServices []api.LoadBalancedService
-	if !localOnly && len(all) > 0 && b.Commands.Core.IsPeerReachable() {
+	if !localOnly && len(all) > 0 {
 		peerCtx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
-		peerServices, _ = api.LoadClient{Client: b.Commands.PeerClient(b.Commands.Members.PeerName())}.Services(peerCtx) // on failure, a service that runs on the peer is shown without a node
+		peerServices = slices.Concat(askAll(b.Commands.ReachablePeers(), func(node string) ([]api.LoadBalancedService, error) {
+			return api.LoadClient{Client: b.Commands.PeerClient(node)}.Services(peerCtx)
+		})...) // on failure, a service that runs on the peer is shown without a node
 	}
 	list := []api.LoadBalancedService{}
 	for _, name := range slices.Sorted(maps.Keys(all)) {

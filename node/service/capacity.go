@@ -9,6 +9,8 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 )
@@ -19,7 +21,7 @@ func (c *GuestCommands) hostCapacity(node string) admission.Host {
 	if node == c.Node {
 		return admission.Host{Name: node, Capacity: vm.ResourceRequirements{Memory: c.Host.Memory, TmpfsMemory: c.RAMDirSize(), CPUs: c.Host.CPUs}, CapacityKnown: c.Host.Memory > 0}
 	}
-	peerInfo, _ := c.RecordSyncer.PeerInfo()
+	peerInfo, _ := c.RecordSyncer.PeerInfo(node)
 	return admission.Host{Name: node, Capacity: vm.ResourceRequirements{Memory: vm.Size(peerInfo.Memory), TmpfsMemory: vm.Size(peerInfo.Files), CPUs: peerInfo.CPUs}, CapacityKnown: peerInfo.Memory > 0}
 }
 
@@ -45,13 +47,37 @@ func (c *GuestCommands) AdmissionInput() admission.HostPair {
 		p.Hosts = append(p.Hosts, c.hostCapacity(c.Node))
 	}
 	for _, g := range guests {
-		now := g.State()
-		p.Guests = append(p.Guests, admission.Guest{Spec: now.Record().Spec, Owner: string(now.Owner()), ShouldRun: (now.ShouldRun() || now.IsRunning()) && !now.Removed()})
+		p.Guests = append(p.Guests, c.admissionGuest(g))
+	}
+	if record.Roster.IsActive() {
+		p.PartnerOf = c.SeatPartner
 	}
 	for _, spec := range c.Provisioning.Specs() {
 		p.Guests = append(p.Guests, admission.Guest{Spec: spec, Owner: c.Node})
 	}
 	return p
+}
+
+func (c *GuestCommands) admissionGuest(g *guest.Guest) admission.Guest {
+	now := g.State()
+	out := admission.Guest{Spec: now.Record().Spec, Owner: string(now.Owner()), Partner: c.standbyOf(now), ShouldRun: now.ShouldRun() || now.IsRunning()}
+	if !c.Members.IsGrown() {
+		out.Partner = ""
+	}
+	return out
+}
+
+// standbyOf returns the node of a guest's pair that does not own it, as far as this node knows.
+func (c *GuestCommands) standbyOf(now state.State) string {
+	switch p := now.Record().Placement; {
+	case now.IsOwner():
+		return now.Partner()
+	case !now.IsUnseated():
+		return c.Node
+	case p != nil:
+		return p.Partner
+	}
+	return now.OwnerName() // no node has to leave room for the guest
 }
 
 // admitHere returns an error if this host lacks the memory to run the guest.
@@ -64,7 +90,7 @@ func (c *GuestCommands) admitHere(verb string, spec vm.Spec, force bool) (warnin
 // admitForFailover returns an error if, with this guest, one node could no longer run all protected
 // guests alone. A node without a peer checks only its own memory.
 func (c *GuestCommands) admitForFailover(verb string, spec vm.Spec, force bool) (warnings []string, err error) {
-	if _, paired := c.Members.Peer(); !paired {
+	if !c.Members.HasPeers() {
 		return c.admitHere(verb, spec, force)
 	}
 	pair := c.AdmissionInput()
@@ -83,8 +109,8 @@ func (c *GuestCommands) admitDisks(ctx context.Context, spec vm.Spec, images vm.
 	if err != nil {
 		return nil, err
 	}
-	_, paired := c.Members.Peer()
-	if peerInfo, received := c.RecordSyncer.PeerInfo(); paired && spec.Protection.Level != vm.ProtectNone && received != 0 && peerInfo.Grows { // older agents may not advertise free space
+	paired := c.Members.HasPeers()
+	if peerInfo, received := c.RecordSyncer.PeerInfo(c.partnerOf(spec.UUID)); paired && spec.Protection.Level != vm.ProtectNone && received != 0 && peerInfo.Grows { // older agents may not advertise free space
 		var replicas []admission.DiskSpaceDemand
 		if replicas, warnings, err = c.replicaDemands(spec, images); err != nil {
 			return nil, err
@@ -127,6 +153,11 @@ func (c *GuestCommands) checkClusterConstraints(verb string, spec vm.Spec, befor
 			return api.Errorf(api.Usage, "%s %s: %s", verb, spec.Name, problem)
 		}
 	}
+	if node := spec.Protection.ReplicaOn; node != "" && (before == nil || before.Protection.ReplicaOn != node) {
+		if !slices.Contains(c.Members.Peers(), node) {
+			return api.Errorf(api.Usage, "%s %s: its replica cannot be on %.70q, which is not another node of this cluster", verb, spec.Name, node)
+		}
+	}
 	home := spec.Recovery.Home
 	if home == c.Node || before != nil && before.Recovery.Home == home {
 		return nil
@@ -139,11 +170,11 @@ func (c *GuestCommands) checkClusterConstraints(verb string, spec vm.Spec, befor
 
 // checkPeerSupports fails if a protected guest uses a setting that the peer's release lacks.
 func (c *GuestCommands) checkPeerSupports(verb string, spec vm.Spec) error {
-	if peerInfo, received := c.RecordSyncer.PeerInfo(); received != 0 && !peerInfo.Holds && spec.Protection.Level == vm.ProtectFT {
+	if peerInfo, received := c.RecordSyncer.PeerInfo(c.partnerOf(spec.UUID)); received != 0 && !peerInfo.Holds && spec.Protection.Level == vm.ProtectFT {
 		return api.Errorf(api.Conflict, "%s %s: the other node's version of vmctl does not know protection ft", verb, spec.Name).
 			WithHint("Upgrade it first, or use protection resume.")
 	}
-	if peerInfo, received := c.RecordSyncer.PeerInfo(); received != 0 && spec.Protection.Level != vm.ProtectNone {
+	if peerInfo, received := c.RecordSyncer.PeerInfo(c.partnerOf(spec.UUID)); received != 0 && spec.Protection.Level != vm.ProtectNone {
 		if err := peerInfo.CheckSupportsSpec(spec); err != nil {
 			return api.Errorf(api.Conflict, "%s %s: %v", verb, spec.Name, err).WithHint("Until then the guest can run without protection.")
 		}

@@ -60,6 +60,9 @@ func (c *GuestCommands) Reconfigure(ctx context.Context, guestName string, skipA
 	if err != nil {
 		return api.VM{}, err
 	}
+	if err := c.placeForChange(ctx, g, old, requested.Spec, skipAdmission); err != nil {
+		return api.VM{}, prefixed("change "+old.Name, err)
+	}
 	spec, notes, err := c.validateChange(ctx, g, old, requested)
 	if err != nil {
 		return api.VM{}, err
@@ -92,6 +95,15 @@ func (c *GuestCommands) Reconfigure(ctx context.Context, guestName string, skipA
 	if err != nil {
 		return api.VM{}, specError(err)
 	}
+	if wanted := spec.Protection.ReplicaOn; c.Members.IsGrown() && wanted != old.Protection.ReplicaOn && wanted != "" {
+		r := c.requestFor(ctx, g, wanted)
+		r.force = skipAdmission
+		if changed, err := c.changePartner(ctx, g, r, "its spec has replica_on "+wanted); err != nil {
+			warnings = append(warnings, fmt.Sprintf("the replica moves to node %s later: %s", wanted, api.AsError(err).Message))
+		} else if changed && spec.Protection.Level != vm.ProtectNone {
+			warnings = append(warnings, unprotectedUntilSynced(spec.Name, wanted))
+		}
+	}
 	if g.IsRunning() {
 		if err := vm.WriteCloudInitSeed(spec, g.Layout); err != nil {
 			return api.VM{}, err
@@ -108,6 +120,34 @@ func (c *GuestCommands) Reconfigure(ctx context.Context, guestName string, skipA
 	v := c.view(ctx, g)
 	v.Warnings = append(warnings, ftRecoveryWarnings(spec)...)
 	return v, nil
+}
+
+// placeForChange checks the node that a change names for the replica. If the change protects a guest
+// of a grown cluster, it chooses the replica's node anew, which costs nothing yet.
+func (c *GuestCommands) placeForChange(ctx context.Context, g *guest.Guest, old, spec vm.Spec, force bool) error {
+	protects := old.Protection.Level == vm.ProtectNone && spec.Protection.Level != vm.ProtectNone && spec.Protection.Level != ""
+	names := spec.Protection.ReplicaOn != old.Protection.ReplicaOn && spec.Protection.ReplicaOn != ""
+	if !c.Members.IsGrown() || !protects && !names {
+		return nil
+	}
+	r := c.requestFor(ctx, g, spec.Protection.ReplicaOn)
+	r.spec.Protection, r.spec.Recovery, r.force = spec.Protection, spec.Recovery, force
+	if r.only == c.Node && !names {
+		r.only = ""
+	}
+	if !protects {
+		_, err := c.choosePartner(r, nil)
+		return err
+	}
+	_, err := c.changePartner(ctx, g, r, "it has got protection")
+	if err != nil && !names && c.CanSwitchOver(g) { // the present partner will do, as when etcd is unavailable
+		return nil
+	}
+	return err
+}
+
+func unprotectedUntilSynced(guest, node string) string {
+	return fmt.Sprintf("%s is unprotected until its new replica on node %s is in sync", guest, node)
 }
 
 // applySpec applies a new spec to the guest and stores it.
@@ -158,7 +198,7 @@ func changeLeaseLevel(ctx context.Context, g *guest.Guest, from, to string) erro
 // allowed now.
 func (c *GuestCommands) validateChange(ctx context.Context, g *guest.Guest, old vm.Spec, requested SpecChange) (_ vm.Spec, warnings []string, _ error) {
 	host, warnNoKVM := c.hostFor(ctx, requested.Spec)
-	spec, warnings, err := completeChange(old, requested.Spec, c.withPeer(host))
+	spec, warnings, err := completeChange(old, requested.Spec, c.withPeer(host, g.ID))
 	if err != nil {
 		return spec, nil, err
 	}

@@ -3,8 +3,8 @@ package service
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -13,6 +13,7 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/lease"
+	"vmctl/node/records"
 	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
 )
@@ -38,7 +39,7 @@ func (c *Cluster) Join(ctx context.Context, addr, token string) (api.Cluster, er
 	if err = cmp.Or(err, transport.CheckAddr(addr, transport.NodePort)); err != nil {
 		return api.Cluster{}, api.Errorf(api.Usage, "join: %v", err)
 	}
-	if _, paired := c.Members.Peer(); paired && !c.Core.IsPeerReachable() {
+	if peer, paired := c.Members.Peer(); paired && !c.Core.IsReachable(peer.Name) {
 		return c.reconnect(ctx, addr)
 	}
 	mode, err := c.enter(ctx, addr, token)
@@ -46,9 +47,6 @@ func (c *Cluster) Join(ctx context.Context, addr, token string) (api.Cluster, er
 		return api.Cluster{}, err
 	}
 	ctx = context.WithoutCancel(ctx) // already a member: finish even if the client left
-	if err := c.newIncarnation(ctx); err != nil {
-		return api.Cluster{}, err
-	}
 	if err := c.configureMembers(ctx); err != nil {
 		return api.Cluster{}, err
 	}
@@ -61,7 +59,15 @@ func (c *Cluster) Join(ctx context.Context, addr, token string) (api.Cluster, er
 // enter makes this node a member and replaces its users, tokens and services with the cluster's.
 func (c *Cluster) enter(ctx context.Context, addr, token string) (mode ha.TiebreakerMode, err error) {
 	defer c.RecordSyncer.SuspendPeerRecordMerges()()
-	if mode, err = c.Members.Join(ctx, addr, token); err != nil {
+	var names []string
+	for _, g := range c.Guests.List() {
+		names = append(names, g.Name())
+	}
+	admission, err := c.Members.RequestAdmission(ctx, addr, token, names)
+	if err == nil {
+		err = c.reloadCoreAfter(context.WithoutCancel(ctx), admission.Joins(), func() error { return c.Members.Enter(admission) })
+	}
+	if mode = admission.Mode; err != nil {
 		return mode, err
 	}
 	dropped, err := c.RecordSyncer.DeleteClusterSettingsLocally()
@@ -87,19 +93,22 @@ func (c *Cluster) reconnect(ctx context.Context, addr string) (api.Cluster, erro
 // the cluster.
 const joinBits = 32
 
-// newIncarnation restarts the lease core with an incarnation number (a count of agent starts) that
-// is higher than any that a node of this name has used in the cluster. A replacement host would
+// reloadCoreAfter calls change on the lease core's goroutine, and then restarts the core from the store
+// with a new incarnation number (a count of agent starts). joins is the cluster's count of joins. It
+// makes the number higher than any that a node of this name has used: a replacement host would
 // otherwise count from one, and the peer and the witness would discard its messages as stale.
-func (c *Cluster) newIncarnation(ctx context.Context) error {
-	record, _ := c.Members.MembershipAndTLSIdentity()
+func (c *Cluster) reloadCoreAfter(ctx context.Context, joins uint64, change func() error) error {
 	var failed error
 	err := c.Core.WithLeaseStateMachine(ctx, func(*ha.LeaseCore) {
-		failed = c.Self.Update(func(r *cluster.LocalNodeRecord) { r.Boot = max(r.Boot, record.Joins<<joinBits) + 1 })
+		failed = c.Self.Update(func(r *cluster.LocalNodeRecord) { r.Boot = max(r.Boot, joins<<joinBits) + 1 })
+		if failed == nil {
+			failed = change()
+		}
 		if failed == nil {
 			failed = c.reloadCore()
 		}
 	})
-	return errors.Join(err, failed)
+	return cmp.Or(err, failed)
 }
 
 // reloadCore replaces the lease core with one loaded from the store. It must be called inside
@@ -109,7 +118,8 @@ func (c *Cluster) reloadCore() error {
 		return err
 	}
 	c.Alarms.ClearLeaseAlarms()
-	c.Peer.SetContactLost(false, "")
+	c.Peer.ResetContacts()
+	c.Core.Replay()
 	return nil
 }
 
@@ -126,7 +136,11 @@ func (c *Cluster) awaitPeer(ctx context.Context, mode ha.TiebreakerMode) {
 	ticker := time.NewTicker(20 * time.Millisecond)
 	defer ticker.Stop()
 	for {
-		if _, received := c.RecordSyncer.PeerInfo(); received > 0 && c.Core.IsPeerReachable() && (mode == "" || c.mode(ctx) == mode) {
+		isUnknown := func(node string) bool {
+			_, received := c.RecordSyncer.PeerInfo(node)
+			return received == 0 || !c.Core.IsReachable(node)
+		}
+		if !slices.ContainsFunc(c.Members.Peers(), isUnknown) && (mode == "" || c.mode(ctx) == mode) {
 			return
 		}
 		select {
@@ -149,6 +163,9 @@ func (c *Cluster) mode(ctx context.Context) (mode ha.TiebreakerMode) {
 func (c *Cluster) ServeJoin(ctx context.Context, conn *wire.Conn, _ wire.Hello) {
 	var request transport.JoinRequest
 	err := transport.ServeCall(conn, &request, func() (any, error) {
+		if c.Members.IsGrown() {
+			return c.admitToRoster(ctx, request, conn)
+		}
 		reply, err := c.Members.AdmitJoiningNode(request, conn.RemoteAddr(), c.mode(ctx))
 		if err != nil {
 			return nil, err
@@ -172,7 +189,9 @@ func (c *Cluster) configureMembers(ctx context.Context) error {
 			return err
 		}
 	}
-	c.invalidateStoppedReplicas()
+	if c.invalidateStoppedReplicas(); c.Members.IsGrown() {
+		return nil
+	}
 	var nodes [2]ha.NodeID
 	for i, member := range record.Members {
 		nodes[i] = ha.NodeID(member.Name)
@@ -223,8 +242,11 @@ func (c *Cluster) Cluster(ctx context.Context) (api.Cluster, error) {
 		member := api.Member{Name: m.Name, Addr: m.Addr, Reachable: true}
 		if m.Name != c.Node {
 			member.Reachable, member.SeenAgo = lastContact(core, core.PeerLastSeen)
-			member.State, member.Paths = c.Peer.MemberState(), viewPaths(c.Members.PeerPaths())
-			info, _ := c.RecordSyncer.PeerInfo()
+			member.State, member.Paths = c.Peer.MemberState(m.Name), viewPaths(c.Members.PeerPaths(m.Name))
+			if record.Roster.IsActive() && !slices.ContainsFunc(member.Paths, func(p api.NetworkPath) bool { return p.Up }) {
+				member.Paths = nil // only nodes that share a guest watch their paths
+			}
+			info, _ := c.RecordSyncer.PeerInfo(m.Name)
 			if member.Version, member.QEMU = info.Version, info.QEMUVersion; info.Console != nil {
 				member.Console = &api.ConsoleStatus{URL: info.Console.URL, CertificateExpires: api.Time{Time: info.Console.Expires}, KeyPin: info.Console.KeyPin}
 			}
@@ -244,6 +266,9 @@ func (c *Cluster) Cluster(ctx context.Context) (api.Cluster, error) {
 		w, _ := record.Witness(core.Cluster.Witness)
 		out.Witness = &api.Witness{Name: w.Name, Addr: w.Addr}
 		out.Witness.Reachable, out.Witness.SeenAgo = lastContact(core, core.WitnessLastSeen)
+	}
+	if record.Roster.IsActive() {
+		c.describeGrown(&out, record.Roster)
 	}
 	return out, nil
 }
@@ -280,17 +305,19 @@ func (c *Cluster) AddWitness(ctx context.Context, addr, witnessToken string) (ap
 	if err := c.Members.AddWitnesses([]cluster.Witness{witness}); err != nil {
 		return api.Witness{}, err
 	}
-	if c.Core.IsPeerReachable() { // the peer needs the address before using the witness
-		if err := c.RecordSyncer.SyncWith(ctx, c.Members.PeerName()); err != nil {
-			c.Log.Warn("the peer does not know the witness yet; it will learn of it later", "error", err)
-		}
-	}
-	err = c.configure(ctx, func(c *ha.ClusterConfig) { c.Mode, c.Witness = ha.ModeWitness, ha.NodeID(witness.ID) })
-	if err != nil {
+	c.Commands.SyncWithPeers(ctx) // the other nodes need the address before they use the witness
+	if err := c.setWitness(ctx, "add a witness", ha.ModeWitness, witness.ID); err != nil {
 		return api.Witness{}, err
 	}
 	c.Journal.Record(events.Info, "witness-added", "", fmt.Sprintf("the witness %s at %s is now the tiebreaker", witness.Name, addr))
 	return api.Witness{Name: witness.Name, Addr: addr, Reachable: true}, nil
+}
+
+func (c *Cluster) setWitness(ctx context.Context, attempt string, mode ha.TiebreakerMode, id string) error {
+	if c.Members.IsGrown() {
+		return c.updateRoster(ctx, attempt, func(roster *records.Roster) error { roster.Witness = id; return nil })
+	}
+	return c.configure(ctx, func(c *ha.ClusterConfig) { c.Mode, c.Witness = mode, ha.NodeID(id) })
 }
 
 // RemoveWitness removes the witness from the cluster.
@@ -305,8 +332,10 @@ func (c *Cluster) RemoveWitness(ctx context.Context) error {
 	if err := c.checkTiebreakerChange(ctx, "remove the witness"); err != nil {
 		return err
 	}
-	err = c.configure(ctx, func(c *ha.ClusterConfig) { c.Mode, c.Witness = ha.ModeNone, "" })
-	if err == nil {
+	err = c.setWitness(ctx, "remove the witness", ha.ModeNone, "")
+	if err == nil && len(cluster.Members) > 2 {
+		c.Journal.Record(events.Warning, "witness-removed", "", "the witness was removed: only nodes cast third votes now")
+	} else if err == nil {
 		c.Journal.Record(events.Warning, "witness-removed", "", "the witness was removed: there is no automatic failover when a node dies")
 	}
 	return err

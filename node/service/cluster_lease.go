@@ -9,6 +9,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
+	"vmctl/node/records"
 )
 
 // SetLease changes the lease duration, which determines how soon the guests of an unreachable node
@@ -32,7 +33,12 @@ func (c *Cluster) SetLease(ctx context.Context, change api.LeaseChange) (api.Clu
 	if length == ha.DefaultLeaseTiming().Lease {
 		length = 0
 	}
-	err := c.configure(ctx, func(c *ha.ClusterConfig) { c.Lease = length })
+	var err error
+	if c.Members.IsGrown() {
+		err = c.updateRoster(ctx, "set the lease duration", func(roster *records.Roster) error { roster.Lease = length; return nil })
+	} else {
+		err = c.configure(ctx, func(c *ha.ClusterConfig) { c.Lease = length })
+	}
 	if err != nil {
 		return api.Cluster{}, err
 	}
@@ -51,8 +57,11 @@ func (c *Cluster) checkWatchdogMinimum(ctx context.Context, length time.Duration
 		return nil
 	}
 	nodes := []api.Node{c.NodeStatus()}
-	if c.Core.IsPeerReachable() {
-		if status, err := c.PeerClient(c.Members.PeerName()).Status(ctx); err == nil {
+	for _, node := range c.Members.Peers() {
+		if !c.Core.IsReachable(node) {
+			continue
+		}
+		if status, err := c.PeerClient(node).Status(ctx); err == nil {
 			nodes = append(nodes, status.Node)
 		}
 	}
@@ -69,13 +78,13 @@ func (c *Cluster) checkWatchdogMinimum(ctx context.Context, length time.Duration
 // short that a watchdog would reset a healthy host.
 func (c *Cluster) requireNoWatchdog(ctx context.Context, length time.Duration) error {
 	devices := map[string]string{c.Node: c.Watchdog(ctx)}
-	if other, paired := c.Members.Peer(); paired {
-		status, err := c.PeerClient(other.Name).Status(ctx)
+	for _, other := range c.Members.Peers() {
+		status, err := c.PeerClient(other).Status(ctx)
 		if err != nil {
 			return api.Errorf(api.Unreachable, "a lease of %v: node %s must answer first, because a host with a watchdog needs at least %v: %v",
-				length, other.Name, cluster.MinWatchdogLease, err)
+				length, other, cluster.MinWatchdogLease, err)
 		}
-		devices[other.Name] = status.Node.Watchdog
+		devices[other] = status.Node.Watchdog
 	}
 	for node, device := range devices {
 		if device != "" {

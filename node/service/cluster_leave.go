@@ -21,12 +21,17 @@ func (c *Cluster) Leave(ctx context.Context) error {
 	if id == nil {
 		return api.Errorf(api.Conflict, "leave the cluster: this node is not in a cluster").WithHint("There is nothing to do.")
 	}
+	if record.Roster.IsActive() && len(c.Commands.ReachablePeers()) > 0 {
+		return api.Errorf(api.Conflict, "leave the cluster: the other nodes depend on this one").
+			WithHint("Run `vmctl node maintenance on` here, and then `vmctl cluster remove %s` on another node.", c.Node)
+	}
+	peers := c.Members.Peers()
 	peerGuests, err := c.forgetCluster(ctx)
 	if err != nil {
 		return err
 	}
-	if other, ok := record.PeerOf(c.Node); ok {
-		if err := c.Peer.Forget(other.Name); err != nil {
+	for _, node := range peers {
+		if err := c.Peer.Forget(node); err != nil {
 			return err
 		}
 	}
@@ -48,10 +53,13 @@ func (c *Cluster) Leave(ctx context.Context) error {
 func (c *Cluster) forgetCluster(ctx context.Context) (peerGuests []*guest.Guest, err error) {
 	defer c.RecordSyncer.SuspendPeerRecordMerges()()
 	for _, g := range c.Guests.List() {
-		if err := c.checkCanLeave(g); err != nil {
+		// In a grown cluster, a protected guest without a lease may run elsewhere, so it counts as another node's.
+		now := g.State()
+		isLost := c.Members.IsGrown() && (!now.IsOwner() || !now.HasLease() && HasConfiguredProtection(g))
+		if err := c.checkCanLeave(g); err != nil && !isLost {
 			return nil, err
 		}
-		if !g.IsOwner() {
+		if !now.IsOwner() || isLost {
 			peerGuests = append(peerGuests, g)
 		}
 	}

@@ -3,6 +3,7 @@ package service
 import (
 	"context"
 	"log/slog"
+	"sync"
 
 	"vmctl/ha"
 	"vmctl/node/admission"
@@ -11,6 +12,7 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/node/lease"
+	"vmctl/node/vote"
 )
 
 // Cluster manages this node's cluster membership and the cluster's tiebreaker: the witness, fencing
@@ -43,10 +45,17 @@ type Cluster struct {
 	NodeStatus func() api.Node
 	// PeerClient returns a client for the named node's agent.
 	PeerClient func(node string) *api.Client
+
+	Commands *GuestCommands
+	Presence *cluster.Presence
+	Votes    *vote.Service
+	Labels   map[string]string // this node's labels
+
+	changeMu sync.Mutex // held while this node grows, shrinks or rebuilds the cluster
+	rosterMu sync.Mutex // held while this node adopts a roster
 }
 
-// coreStatus returns the status of the lease core.
-func (c *Cluster) coreStatus(ctx context.Context) (core ha.LeaseCoreStatus, err error) {
-	err = c.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { core = c.Status() })
-	return core, err
+// coreStatus returns the status of a pair's lease core, without its guests.
+func (c *Cluster) coreStatus(ctx context.Context) (ha.LeaseCoreStatus, error) {
+	return c.Core.GuestStatus(ctx, "")
 }

@@ -114,7 +114,7 @@ func TestReplacedPeerStartsAfresh(t *testing.T) {
 		id := n.mustCreate(guestSpec("web", vm.ProtectRestart))
 		mustSucceed(t, n.Guests.Get(id).EnableFailoverToReplica(t.Context(), n.Core))
 		n.syncFromPeer(cluster.PeerSyncMessage{Node: currentPeerInfo(), State: cluster.NodeAdminState{Version: 7, Maintenance: true}})
-		if n.leaseStatus().Guests[0].Outdated || n.Peer.CheckAcceptsGuests() == nil {
+		if n.leaseStatus().Guests[0].Outdated || n.Peer.CheckAcceptsGuests("b") == nil {
 			t.Fatal("the old host must have a replica and be in maintenance")
 		}
 
@@ -136,7 +136,7 @@ func TestReplacedPeerStartsAfresh(t *testing.T) {
 		if !n.leaseStatus().Guests[0].Outdated {
 			t.Error("the empty replacement host is eligible for failover")
 		}
-		mustSucceed(t, n.Peer.CheckAcceptsGuests())
+		mustSucceed(t, n.Peer.CheckAcceptsGuests("b"))
 	})
 }
 

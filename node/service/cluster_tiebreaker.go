@@ -60,7 +60,7 @@ func (c *Cluster) CheckFence(ctx context.Context) (api.FenceCheck, error) {
 		return check, api.Errorf(api.Failed, "the fencing device of node %s does not report whether %s is on: %v", c.Node, other.Name, err)
 	}
 	check.Power = power.String()
-	if power == cluster.PowerOff && c.Core.IsPeerReachable() {
+	if power == cluster.PowerOff && c.Core.IsReachable(other.Name) {
 		return check, api.Errorf(api.Failed, "the fencing device of node %s says that %s is off, but that node is on: the device belongs to another machine", c.Node, other.Name)
 	}
 	return check, nil
@@ -112,6 +112,8 @@ func (c *Cluster) SetMode(ctx context.Context, change api.ModeChange) (api.Clust
 	switch {
 	case c.Members.Identity() == nil:
 		return api.Cluster{}, cluster.NotInClusterError("set the mode " + change.Mode)
+	case c.Members.IsGrown():
+		return api.Cluster{}, api.Errorf(api.Conflict, "set the mode %s: in a grown cluster, the nodes cast each other's third votes", mode).WithHint("See `vmctl cluster shrink --help`.")
 	case mode == ha.ModeWitness:
 		return api.Cluster{}, api.Errorf(api.Usage, "set the mode witness: add a witness instead").
 			WithHint("Use `vmctl witness add ADDR:PORT --token TOKEN`.")
@@ -171,7 +173,7 @@ func (c *Cluster) checkBothFences(ctx context.Context, other string) error {
 	if _, err := c.CheckFence(ctx); err != nil {
 		return err
 	}
-	if !c.Core.IsPeerReachable() {
+	if !c.Core.IsReachable(other) {
 		return api.Errorf(api.Unreachable, "set the mode fence: node %s does not answer, so its fencing device cannot be checked", other)
 	}
 	_, err := c.PeerClient(other).CheckFence(ctx)

@@ -11,6 +11,7 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/lease"
 	"vmctl/node/pool"
+	"vmctl/node/registry"
 	"vmctl/node/replication"
 	"vmctl/store"
 	"vmctl/vm"
@@ -66,6 +67,11 @@ type GuestCommands struct {
 	// PeerClient returns a client for the named node's agent.
 	PeerClient func(node string) *api.Client
 
+	// Registry is the etcd of a grown cluster.
+	Registry   *registry.Registry
+	ThirdVotes *ThirdVotes
+
+	claims    sync.Map   // the claim of each guest that is being created in a grown cluster, by UUID
 	admitMu   sync.Mutex // serializes the admission of new guests
 	devicesMu sync.Mutex // held from the check that a host device is free until the change is stored
 	startMu   sync.Mutex // held from a guest's memory check until its desired state is "running"
@@ -106,11 +112,16 @@ func (c *GuestCommands) hostFor(ctx context.Context, spec vm.Spec) (host vm.Host
 	return host, warnNoKVM
 }
 
-// withPeer adds the peer's QEMU capabilities, because a guest's hardware must suit both hosts.
-func (c *GuestCommands) withPeer(host vm.Host) vm.Host {
-	if _, host.HasPeer = c.Members.Peer(); host.HasPeer {
-		peerInfo, _ := c.RecordSyncer.PeerInfo()
-		host.PeerCapabilities = peerInfo.QEMU
+// withPeer adds the QEMU capabilities of the guest's partner, because its hardware must suit both
+// hosts. A default CPU model suits all other hosts too.
+func (c *GuestCommands) withPeer(host vm.Host, uuid string) vm.Host {
+	partner := c.partnerOf(uuid)
+	for _, node := range c.Members.Peers() {
+		if info, _ := c.RecordSyncer.PeerInfo(node); node == partner {
+			host.HasPeer, host.PeerCapabilities = true, info.QEMU
+		} else {
+			host.OtherCapabilities = append(host.OtherCapabilities, info.QEMU)
+		}
 	}
 	return host
 }

@@ -1,12 +1,15 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"slices"
 	"time"
+
+	"github.com/google/uuid"
 
 	"vmctl/ha"
 	"vmctl/node/api"
@@ -73,10 +76,39 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 		spec.UUID = ""
 	}
 	if opts.fresh {
-		c.awaitPeerCPU(ctx)
+		limited, cancel := context.WithTimeout(ctx, 10*time.Second)
+		for _, node := range c.Members.Peers() {
+			c.awaitPeerCPU(limited, node)
+		}
+		cancel()
 	}
 	host, warnNoKVM := c.hostFor(ctx, spec)
-	host = c.withPeer(host)
+	if c.Members.IsGrown() {
+		if spec.UUID == "" {
+			spec.UUID = uuid.NewString()
+		} else { // only other nodes may know that a guest has had this UUID
+			c.syncWithPeersWithin(ctx, thoroughSyncTimeout)
+		}
+		if err := cmp.Or(vm.CheckGuestName(spec.Name), c.checkNotDefined(spec)); err != nil {
+			return api.VM{}, specError(err)
+		}
+		if !opts.fresh && !slices.Contains(c.Members.Peers(), spec.Protection.ReplicaOn) { // a backup may come from another node or site
+			spec.Protection.ReplicaOn = ""
+		}
+		tentative := spec
+		if !opts.fresh {
+			tentative, _ = c.dropUnknownPools(spec)
+			tentative, _ = c.dropUnavailableDevices(tentative)
+		}
+		unclaim, err := c.claimGuest(ctx, "create", tentative.WithDefaults(c.withPeer(host, spec.UUID)), force)
+		if err != nil {
+			return api.VM{}, err
+		}
+		defer unclaim()
+	} else if !opts.fresh {
+		spec.Protection.ReplicaOn = ""
+	}
+	host = c.withPeer(host, spec.UUID)
 	requested := spec.NICs
 	if spec.Recovery.Home == "" {
 		spec.Recovery.Home = c.Node
@@ -102,23 +134,11 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	if err := c.CheckNodeAcceptsGuests("create", spec.Name); err != nil { // the node's state may have changed meanwhile
 		return api.VM{}, err
 	}
-	if c.Core.IsPeerReachable() {
-		// The peer may have a guest of this name that this node has not learned of yet.
-		if err := c.RecordSyncer.SyncWith(ctx, c.Members.PeerName()); err != nil {
-			c.Log.Info("cannot exchange the list of guests with the peer before a guest is created", "error", err)
-		}
+	if !c.Members.IsGrown() { // the peer may have a guest of this name that this node has not learned of yet
+		c.syncWithPeersWithin(ctx, thoroughSyncTimeout)
 	}
-	for _, g := range c.Guests.List() {
-		if g.Name() == spec.Name || g.ID == spec.UUID {
-			refused := api.Errorf(api.Conflict, "create %s: a guest with that name or UUID already exists: %s on node %s", spec.Name, g.Name(), g.OwnerName())
-			if g.Name() != spec.Name {
-				refused = refused.WithHint("Leave out the `uuid` of the spec, and the guest gets one of its own.")
-			}
-			return api.VM{}, refused
-		}
-	}
-	if c.Guests.Get(spec.UUID) != nil {
-		return api.VM{}, api.Errorf(api.Conflict, "create %s: the guest with that UUID is still being removed", spec.Name).WithHint("Try again in a moment.")
+	if err := c.checkNotDefined(spec); err != nil {
+		return api.VM{}, err
 	}
 	for _, other := range c.Provisioning.Specs() {
 		if other.Name == spec.Name || other.UUID == spec.UUID {
@@ -139,7 +159,7 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 		return api.VM{}, specError(err)
 	}
 	for i, d := range spec.Disks {
-		spec.Disks[i] = c.withRoundedSize(d, images[d.Name].Size)
+		spec.Disks[i] = c.withRoundedSize(spec.UUID, d, images[d.Name].Size)
 	}
 	if err := c.CheckUserDiskPaths("create "+spec.Name, spec.Disks...); err != nil {
 		return api.VM{}, err
@@ -151,6 +171,9 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	former, _, err := lastRecordedEpoch(c, spec.UUID)
 	if err != nil {
 		return api.VM{}, err
+	}
+	if c.Members.IsGrown() {
+		former = max(former, c.RecordSyncer.HighestEpoch(spec.UUID))
 	}
 	epoch := uint64(1)
 	if former > 0 {
@@ -203,20 +226,35 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	return v, nil
 }
 
+// checkNotDefined returns an error if this node knows a guest with the name or UUID of a new one.
+func (c *GuestCommands) checkNotDefined(spec vm.Spec) error {
+	for _, g := range c.Guests.List() {
+		if g.Name() == spec.Name || g.ID == spec.UUID {
+			refused := api.Errorf(api.Conflict, "create %s: a guest with that name or UUID already exists: %s on node %s", spec.Name, g.Name(), g.OwnerName())
+			if g.Name() != spec.Name {
+				refused = refused.WithHint("Leave out the `uuid` of the spec, and the guest gets one of its own.")
+			}
+			return refused
+		}
+	}
+	if c.Guests.Get(spec.UUID) != nil {
+		return api.Errorf(api.Conflict, "create %s: the guest with that UUID is still being removed", spec.Name).WithHint("Try again in a moment.")
+	}
+	return nil
+}
+
 // awaitPeerCPU waits briefly for a peer that has just started to report its CPU features. A new
 // guest's CPU model is chosen from the features of both hosts.
-func (c *GuestCommands) awaitPeerCPU(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-	defer cancel()
-	for requested := false; c.Core.IsPeerReachable() && ctx.Err() == nil; requested = true {
-		peerInfo, received := c.RecordSyncer.PeerInfo()
+func (c *GuestCommands) awaitPeerCPU(ctx context.Context, node string) {
+	for requested := false; c.Core.IsReachable(node) && ctx.Err() == nil; requested = true {
+		peerInfo, received := c.RecordSyncer.PeerInfo(node)
 		if reports := peerInfo.CheckSupportsSpec(vm.Spec{Queues: 2}) == nil; peerInfo.QEMU.TCG.FeaturesKnown() || received != 0 && !reports {
 			return
 		}
 		if requested {
 			task.Sleep(ctx, 100*time.Millisecond)
 		}
-		if c.RecordSyncer.SyncWith(ctx, c.Members.PeerName()) != nil {
+		if c.RecordSyncer.SyncWith(ctx, node) != nil {
 			return
 		}
 	}
@@ -225,10 +263,10 @@ func (c *GuestCommands) awaitPeerCPU(ctx context.Context) {
 // peerPrerequisiteWarning returns why the peer could not run a protected guest that it has just
 // learned of, or "" if it could.
 func peerPrerequisiteWarning(c *GuestCommands, g *guest.Guest) string {
-	other, _ := c.Members.Peer()
-	peerInfo, _ := c.RecordSyncer.PeerInfo()
+	partner := c.partnerOf(g.ID)
+	peerInfo, _ := c.RecordSyncer.PeerInfo(partner)
 	if missing := peerInfo.Lacks[g.ID]; missing != "" && g.Spec().Protection.Level != vm.ProtectNone {
-		return fmt.Sprintf("%s is not protected yet, because it would not work on %s: %s", g.Name(), other.Name, missing)
+		return fmt.Sprintf("%s is not protected yet, because it would not work on %s: %s", g.Name(), partner, missing)
 	}
 	return ""
 }
@@ -239,7 +277,7 @@ func (c *GuestCommands) admit(ctx context.Context, spec vm.Spec, images vm.Sourc
 		if warnings, err = c.admitForFailover("create", spec, force); err != nil {
 			return nil, err
 		}
-		if _, paired := c.Members.Peer(); paired {
+		if c.Members.HasPeers() {
 			warnings = append(warnings, c.AdmissionInput().CPUOvercommitWarnings(spec)...)
 		}
 	}
@@ -256,12 +294,8 @@ func (c *GuestCommands) admit(ctx context.Context, spec vm.Spec, images vm.Sourc
 // same time. The guest with the lower UUID wins. If g loses, it is removed before it has been
 // started, and an error is returned.
 func (c *GuestCommands) resolveNameConflict(ctx context.Context, g *guest.Guest) error {
-	if !c.Core.IsPeerReachable() {
+	if len(c.syncWithPeersWithin(ctx, thoroughSyncTimeout)) == 0 {
 		c.RecordSyncer.TriggerSync()
-		return nil
-	}
-	if err := c.RecordSyncer.SyncWith(ctx, c.Members.PeerName()); err != nil {
-		c.Log.Info("cannot exchange the list of guests with the peer after a guest was created", "error", err)
 		return nil
 	}
 	for _, other := range c.Guests.List() {
@@ -311,10 +345,7 @@ func (c *GuestCommands) register(ctx context.Context, g *guest.Guest) error {
 	}
 	g.SetOwner(ha.NodeID(c.Node), record.Epoch)
 	c.Guests.Add(g)
-	err = g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
-		return ha.AddGuest{ID: id, Record: ha.GuestRecord{Guest: guest, Level: ha.ProtectionLevel(record.Spec.Protection.Level), Epoch: record.Epoch}}
-	})
-	if err == nil {
+	if err = c.addToLeaseCore(ctx, g, record.Epoch); err == nil {
 		return nil
 	}
 	g.MarkRemoved()
@@ -358,6 +389,10 @@ func (c *GuestCommands) OwnedGuest(name string) (*guest.Guest, error) {
 	if g.State().Owner() == "" {
 		return nil, api.Errorf(api.Conflict, "it is not known which node owns %s", name).
 			WithHint("Try again. If its host has lost its database, `vmctl vm register %s` on that host recovers the guest, and `vmctl vm rm %s --force` removes it.", name, name)
+	}
+	if c.Members.IsExpelled(g.OwnerName()) && !g.IsOwner() {
+		return nil, api.Errorf(api.Conflict, "%s belongs to node %s, which was removed", g.Name(), g.OwnerName()).
+			WithHint("Use `vmctl ha promote %s` on the node of its replica. If it has none, `vmctl vm rm %[1]s --force` removes it.", g.Name())
 	}
 	if !g.IsOwner() {
 		return nil, api.Errorf(api.Conflict, "%s belongs to node %s now", g.Name(), g.OwnerName()).WithHint("Try again.")

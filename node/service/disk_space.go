@@ -18,10 +18,10 @@ import (
 
 // DiskSpaceTracker tracks this host's free space for guest disks, net of reservations.
 type DiskSpaceTracker struct {
-	Node         string
-	StateDir     string
-	Guests       *guest.Manager
-	PeerLastSeen func() time.Time // returns when the peer was last seen
+	Node     string
+	StateDir string
+	Guests   *guest.Manager
+	LastSeen func(node string) time.Time // returns when a node was last seen
 
 	mu           sync.Mutex
 	reservations map[*spaceReservation]bool
@@ -88,8 +88,8 @@ func (s *DiskSpaceTracker) reservationsOn(path string) (list []admission.DiskRes
 	}
 	for _, g := range s.Guests.List() {
 		now := g.State()
-		if migration := now.Record().Move; migration != nil && migration.From != s.Node && !now.IsOwner() && !now.Removed() {
-			list = append(list, admission.DiskReservation{Bytes: migration.Takes, Used: replicaUsage(g, now.LocalState()), Unreachable: time.Since(s.PeerLastSeen())})
+		if migration := now.Record().Move; migration != nil && migration.From != s.Node && !now.IsOwner() && !now.IsUnseated() {
+			list = append(list, admission.DiskReservation{Bytes: migration.Takes, Used: replicaUsage(g, now.LocalState()), Unreachable: time.Since(s.LastSeen(migration.From))})
 		}
 	}
 	return list

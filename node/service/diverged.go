@@ -3,6 +3,7 @@ package service
 import (
 	"context"
 	"fmt"
+	"iter"
 	"os"
 	"path/filepath"
 	"slices"
@@ -44,8 +45,31 @@ func (c *GuestCommands) viewDivergedDisks(g *guest.Guest) []api.DivergedDisks {
 		}
 	}
 	add(c.Node, list)
-	add(c.Peer.DivergedDisks(g.ID))
+	for node, list := range c.divergedOnPeers(g) {
+		add(node, list)
+	}
 	return view
+}
+
+// divergedOnPeers yields each other node that has diverged disks of a guest, with their list.
+func (c *GuestCommands) divergedOnPeers(g *guest.Guest) iter.Seq2[string, []records.DivergedDisks] {
+	return func(yield func(string, []records.DivergedDisks) bool) {
+		for _, node := range c.Members.Peers() {
+			if list := c.Peer.DivergedDisks(node, g.ID); len(list) > 0 && !yield(node, list) {
+				return
+			}
+		}
+	}
+}
+
+// peerWithDiverged returns the other node that has a guest's diverged disks of an epoch, or "".
+func (c *GuestCommands) peerWithDiverged(g *guest.Guest, epoch uint64) string {
+	for node, list := range c.divergedOnPeers(g) {
+		if slices.ContainsFunc(list, func(k records.DivergedDisks) bool { return k.Epoch == epoch }) {
+			return node
+		}
+	}
+	return ""
 }
 
 // RemoveKept deletes the diverged disks of an epoch, which a former owner retained after a
@@ -65,18 +89,17 @@ func (c *GuestCommands) RemoveKept(ctx context.Context, guestName string, epoch 
 			return g.Secondary.RemoveDivergedDisks(k, "by the user")
 		}
 	}
-	_, peerDisks := c.Peer.DivergedDisks(g.ID)
-	isOnPeer := slices.ContainsFunc(peerDisks, func(k records.DivergedDisks) bool { return k.Epoch == epoch })
+	peer := c.peerWithDiverged(g, epoch)
 	switch {
-	case !isOnPeer || localOnly:
+	case peer == "" || localOnly:
 		return api.Errorf(api.NotFound, "remove diverged disks of %s: there are none of epoch %d", guestName, epoch).WithHint("`vmctl vm diverged %s` lists them.", guestName)
-	case !c.Core.IsPeerReachable():
+	case !c.Core.IsReachable(peer):
 		return api.Errorf(api.Unreachable, "remove diverged disks of %s: they are on the peer, and the peer does not answer", guestName)
 	}
-	if err := c.PeerClient(c.Members.PartnerOf(g.ID)).RemoveKept(ctx, g.ID, epoch, true); err != nil {
+	if err := c.PeerClient(peer).RemoveKept(ctx, g.ID, epoch, true); err != nil {
 		return err
 	}
-	if err := c.RecordSyncer.SyncWith(ctx, c.Members.PartnerOf(g.ID)); err != nil { // so the removed disks are no longer listed
+	if err := c.RecordSyncer.SyncWith(ctx, peer); err != nil { // so the removed disks are no longer listed
 		c.Log.Info("cannot exchange the list of guests with the peer after diverged disks were removed", "error", err)
 	}
 	return nil
@@ -95,9 +118,9 @@ func (c *GuestCommands) ExportKept(ctx context.Context, guestName string, o api.
 	}
 	what, isWanted := "export diverged disks of "+g.Name(), func(k records.DivergedDisks) bool { return k.Epoch == o.Epoch }
 	i := slices.IndexFunc(list, isWanted)
-	peer, peerDisks := c.Peer.DivergedDisks(g.ID)
+	peer := c.peerWithDiverged(g, o.Epoch)
 	switch info, err := os.Stat(o.Directory); {
-	case i < 0 && slices.ContainsFunc(peerDisks, isWanted):
+	case i < 0 && peer != "":
 		return result, api.Errorf(api.Conflict, "%s: those of epoch %d are on node %s", what, o.Epoch, peer).WithHint("Run the command there.")
 	case i < 0:
 		return result, api.Errorf(api.NotFound, "%s: there are none of epoch %d", what, o.Epoch).WithHint("`vmctl vm diverged %s` lists them.", guestName)
@@ -133,7 +156,10 @@ func (c *GuestCommands) RunDivergedDiskPruning(ctx context.Context) {
 	}
 	task.Every(ctx, pruneInterval, func() {
 		for _, g := range c.Guests.List() {
-			_, elsewhere := c.Peer.DivergedDisks(g.ID)
+			var elsewhere []records.DivergedDisks
+			for _, list := range c.divergedOnPeers(g) {
+				elsewhere = append(elsewhere, list...)
+			}
 			g.Secondary.PruneDivergedDisks(c.DivergedPolicy, elsewhere, func() bool { return g.IsReplicaInSync(ctx) })
 		}
 	})

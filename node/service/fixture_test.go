@@ -86,7 +86,7 @@ func newTestNode(t *testing.T, name, addr string) *testNode {
 	journal, alarms := n.desk.Journal, n.desk.Alarms
 	members, peer := cluster.NewMembers(db, name, transport.Path{Addr: addr}), cluster.NewPeerMonitor(db, journal, alarms, log)
 	exchange, core, planner := cluster.NewPeerRecordSyncer(db, members, log), lease.NewDriver(db, log), guest.NewStartPlanner(name)
-	n.peer = &fakePeer{deliver: core.Deliver, replies: map[string]any{}}
+	n.peer = &fakePeer{deliver: func(m ha.Message) { core.Deliver("", m) }, replies: map[string]any{}}
 	machine := vm.Host{CPUs: 4, Memory: testHostMemory, QEMUImg: filepath.Join(dir, "qemu-img")}
 	runner := &run.Runner{
 		Host: machine, Platform: vm.Platform{LaunchGuard: n.qemu.launch, DialMonitor: n.qemu.dial, Network: noTaps{}, Log: log}, Core: core, Journal: journal, Log: log,
@@ -98,8 +98,8 @@ func newTestNode(t *testing.T, name, addr string) *testNode {
 		IsShuttingDown: never, CheckPeerAcceptsGuests: peer.CheckAcceptsGuests,
 		State: state.NodeDeps{Name: name, DB: db, Log: log, Layout: n.layout, OnRecordWritten: func() {}},
 		Secondary: &replication.SecondaryService{
-			Runner: runner, Journal: journal, RAMDir: dir, NotifyPeer: func() {}, UnmountedMountPoint: func(string) string { return "" },
-			PeerLastSeen: func() time.Time { return time.Time{} }, PeerUnreachableSince: func() time.Time { return time.Time{} },
+			Runner: runner, Journal: journal, RAMDir: dir, NotifyPeer: func() {}, PartnerOf: members.PartnerOf, UnmountedMountPoint: func(string) string { return "" },
+			LastSeen: func(string) time.Time { return time.Time{} }, UnreachableSince: func(string) time.Time { return time.Time{} },
 		},
 		Primary: &replication.PrimaryDeps{
 			Runner: runner, DB: db, Journal: journal, Alarms: alarms, Peer: cluster.PeerLink{Members: members, RecordSyncer: exchange, LeaseDriver: core}, IsShuttingDown: never,
@@ -122,10 +122,11 @@ func newTestNode(t *testing.T, name, addr string) *testNode {
 		PeerClient: func(node string) *api.Client { return api.NewRemoteClient(node, n.peer) },
 	}
 	n.cluster = &Cluster{
-		Node: name, Log: log, Journal: journal, Alarms: alarms, Members: members, RecordSyncer: exchange, Peer: peer, Self: self, Core: core, Guests: guests,
+		Commands: n.GuestCommands,
+		Node:     name, Log: log, Journal: journal, Alarms: alarms, Members: members, RecordSyncer: exchange, Peer: peer, Self: self, Core: core, Guests: guests,
 		LockAdmission: n.LockAdmission, AdmissionState: n.AdmissionInput, NodeStatus: n.NodeStatus, PeerClient: n.PeerClient,
 		Watchdog:        func(context.Context) string { return "" },
-		ReloadLeaseCore: func() error { _, err := core.Load(name, self.Record().Boot); return err },
+		ReloadLeaseCore: func() error { _, err := core.Load(name, self.Record().Boot, false); return err },
 	}
 	mustSucceed(t, n.cluster.ReloadLeaseCore())
 	t.Cleanup(task.Start(t.Context(), core.Run))
@@ -156,9 +157,9 @@ func (n *testNode) advanceLeaseClock(d time.Duration) {
 // leaseStatus returns the status of the node's lease core.
 func (n *testNode) leaseStatus() ha.LeaseCoreStatus {
 	n.t.Helper()
-	status, err := n.cluster.coreStatus(n.t.Context())
+	pairs, err := n.Core.Pairs(n.t.Context())
 	mustSucceed(n.t, err)
-	return status
+	return pairs[0].LeaseCoreStatus
 }
 
 // pair creates a cluster with node b. Node b has no address, so every connection to it fails before
@@ -191,7 +192,7 @@ func currentPeerInfo() cluster.NodeInfo {
 func (n *testNode) syncFromPeer(message cluster.PeerSyncMessage) {
 	n.t.Helper()
 	message.State.Node = "b"
-	mustSucceed(n.t, n.RecordSyncer.MergeFromPeer(message))
+	mustSucceed(n.t, n.RecordSyncer.MergeFromPeer("b", message))
 	synctest.Wait()
 }
 
@@ -300,7 +301,7 @@ func (p *fakePeer) setCore(core *ha.LeaseCore) {
 	p.core = core
 }
 
-func (p *fakePeer) receive(to ha.NodeID, m ha.Message) {
+func (p *fakePeer) receive(_, to ha.NodeID, m ha.Message) {
 	if to == "b" {
 		p.step(ha.Received{Message: m})
 	}

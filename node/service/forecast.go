@@ -9,6 +9,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/api"
 	"vmctl/node/cluster"
+	"vmctl/node/vote"
 	"vmctl/vm"
 )
 
@@ -27,21 +28,28 @@ func (o FailoverPredictor) Without(ctx context.Context, failedMember string, loc
 	if err != nil {
 		return nil, err
 	}
-	other, paired := c.Members.Peer()
-	self, peer := failedMember == c.Node, paired && failedMember == other.Name
+	self, peer := failedMember == c.Node, slices.Contains(c.Members.Peers(), failedMember)
 	if !self && !peer && (status.Cluster == nil || status.Cluster.Witness == nil || failedMember != "witness" && failedMember != status.Cluster.Witness.Name) {
 		return nil, api.Errorf(api.NotFound, "%q is neither a node nor the witness of this cluster", failedMember).WithHint("See `vmctl cluster status`.")
 	}
 	list := []api.FailoverPrediction{}
-	if !peer && !localOnly && paired && c.Core.IsPeerReachable() {
-		peerCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
-		defer cancel()
-		if list, err = api.WhatIf(peerCtx, c.PeerClient(other.Name), failedMember); err != nil {
-			return nil, api.Errorf(api.Unreachable, "ask node %s, which would decide: %v", other.Name, err)
+	for _, node := range c.ReachablePeers() {
+		if localOnly || node == failedMember {
+			continue
 		}
+		peerCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
+		theirs, err := api.WhatIf(peerCtx, c.PeerClient(node), failedMember)
+		if cancel(); err != nil {
+			return nil, api.Errorf(api.Unreachable, "ask node %s, which would decide: %v", node, err)
+		}
+		list = append(list, theirs...)
 	}
-	var decided []ha.VoterLossPrediction
-	if err := c.Core.WithLeaseStateMachine(ctx, func(core *ha.LeaseCore) { decided = ha.PredictVoterLoss(core, peer) }); err != nil {
+	decided, err := c.Core.PredictLoss(ctx, func(partner string, thirdVote ha.NodeID) (partnerLost, voteLost bool) {
+		voter, _ := vote.Voter(thirdVote)
+		_, isNode := c.Members.Member(voter)
+		return partner == failedMember, voter == failedMember || !peer && !isNode
+	})
+	if err != nil {
 		return nil, err
 	}
 	for _, v := range status.VMs {

@@ -24,7 +24,7 @@ func (o FailoverPredictor) withoutComponent(ctx context.Context, component, node
 	switch {
 	case !known:
 		return nil, api.Errorf(api.Usage, "unknown failure %q: use %s, %s, %s or %s", component, api.FailurePower, api.FailureUplink, api.FailureDisk, api.FailureLink)
-	case node != c.Node && node != c.Members.PeerName():
+	case node != c.Node && !slices.Contains(c.Members.Peers(), node):
 		return nil, api.Errorf(api.NotFound, "%q is not a node of this cluster", node).WithHint("See `vmctl cluster status`.")
 	case node != c.Node:
 		peerCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
@@ -44,7 +44,7 @@ func (o FailoverPredictor) withoutComponent(ctx context.Context, component, node
 		switch {
 		case g.IsOwner():
 			out.Fate, out.Reason = predict(g, c.view(ctx, g))
-		case g.Spec().Protection.Level == vm.ProtectNone:
+		case g.Spec().Protection.Level == vm.ProtectNone || g.State().IsUnseated():
 		case component == api.FailureLink:
 			_, out.Reason = o.withoutReplicationLink(g, api.VM{})
 		case component == api.FailureDisk || len(g.Spec().Bridges()) > 0:
@@ -63,7 +63,7 @@ func (o FailoverPredictor) withoutUplink(g *guest.Guest, v api.VM) (fate, reason
 	if blocker := c.uplinkEvacuationBlocker(g); blocker != "" {
 		return api.FateUnreachable, "it would not migrate, because " + blocker
 	}
-	remaining := slices.DeleteFunc(c.Members.PeerPaths(), func(p cluster.PathStatus) bool { return !p.Up || slices.Contains(bridges, p.Interface) })
+	remaining := slices.DeleteFunc(c.Members.PeerPaths(c.partnerOf(g.ID)), func(p cluster.PathStatus) bool { return !p.Up || slices.Contains(bridges, p.Interface) })
 	switch {
 	case cluster.ReplicationPath(remaining) >= 0 && g.Spec().HasSharedDisks():
 		return api.FateMigrates, fmt.Sprintf("its live migration to %s would start after %v; if its shared storage is behind the same uplink, see `--failure %s` instead", c.Members.PartnerOf(g.ID), scheduler.UplinkLossDelay, api.FailureDisk)
@@ -98,7 +98,7 @@ func (o FailoverPredictor) withoutDisk(g *guest.Guest, v api.VM) (fate, reason s
 
 // withoutReplicationLink predicts the failure of the path that replication uses now.
 func (o FailoverPredictor) withoutReplicationLink(g *guest.Guest, _ api.VM) (fate, reason string) {
-	paths := o.Commands.Members.PeerPaths()
+	paths := o.Commands.Members.PeerPaths(o.Commands.partnerOf(g.ID))
 	if i := cluster.ReplicationPath(paths); i >= 0 {
 		paths = slices.Delete(paths, i, i+1)
 	}

@@ -33,10 +33,10 @@ func (h *GuestHardwareEditor) AddDisk(ctx context.Context, guestName string, d v
 			d.Bus, d.Removable = vm.BusVirtio, true
 		}
 		var source disk.Image
-		if d.Image != "" && h.Commands.withRoundedSize(d, 1) != d {
+		if d.Image != "" && h.Commands.withRoundedSize(spec.UUID, d, 1) != d {
 			source, _ = disk.InspectImage(ctx, disk.QEMUImg{Path: h.Commands.Host.QEMUImg}, d.Image) // createDiskFile reports any error
 		}
-		d = h.Commands.withVolume(spec.Name, h.Commands.withRoundedSize(d, source.Size))
+		d = h.Commands.withVolume(spec.Name, h.Commands.withRoundedSize(spec.UUID, d, source.Size))
 		if g.IsRunning() && disk.IsRBD(g.DiskFile(d).Path) && !g.Layout.CanOpenRBD() {
 			return SpecChange{}, api.Errorf(api.Conflict, "add a disk to %s: its QEMU has no access to Ceph, so it can get its first RBD disk only while it is stopped", spec.Name)
 		}

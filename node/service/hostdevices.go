@@ -120,7 +120,7 @@ func viewDevices(spec vm.Spec, attached *map[string]error) (list []api.GuestDevi
 
 // callPeer calls another node's agent, and fails at once if that node is unreachable.
 func callPeer[T any](ctx context.Context, c *GuestCommands, node string, call func(*api.Client, context.Context) (T, error)) (result T, err error) {
-	if !c.Core.IsPeerReachable() {
+	if !c.Core.IsReachable(node) {
 		return result, api.Errorf(api.Unreachable, "node %s does not answer", node)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*requestTimeout)
@@ -149,11 +149,16 @@ func (s HostDeviceService) ListDevices(ctx context.Context, localOnly bool) ([]a
 	c := s.Commands
 	all, err := c.deviceMappings().All()
 	peerProblems := map[[2]string]string{}
-	if peer := c.Members.PeerName(); peer != "" && !localOnly && len(all) > 0 {
+	for _, peer := range c.Members.Peers() {
+		if localOnly || len(all) == 0 {
+			break
+		}
 		devices, _ := callPeer(ctx, c, peer, (*api.Client).HostDevices) // a failure shows as a problem below
 		for _, d := range devices {
 			for _, m := range d.Mappings {
-				peerProblems[[2]string{d.Name, m.Node}] = m.Problem
+				if m.Node == peer {
+					peerProblems[[2]string{d.Name, m.Node}] = m.Problem
+				}
 			}
 		}
 	}
@@ -196,7 +201,10 @@ func (s HostDeviceService) ScanDevices(ctx context.Context, localOnly bool) (api
 		maps.DeleteFunc(sameType, func(_ string, m records.HostDevice) bool { return m.Type != d.Location.Type })
 		scan.Devices = append(scan.Devices, api.DeviceMapping{Node: c.Node, Location: d.Location.String(), Description: d.Description, Device: s.nameOf(d, sameType), Problem: d.Problem})
 	}
-	if peer := c.Members.PeerName(); peer != "" && !localOnly {
+	for _, peer := range c.Members.Peers() {
+		if localOnly {
+			break
+		}
 		more, err := callPeer(ctx, c, peer, (*api.Client).ScanDevices)
 		if scan.Devices = append(scan.Devices, more.Devices...); err != nil {
 			scan.Warnings = append(scan.Warnings, fmt.Sprintf("the devices of node %s are not listed: %v", peer, err))
@@ -243,8 +251,8 @@ func (s HostDeviceService) AddDevice(ctx context.Context, options api.HostDevice
 			view.Warnings = append(view.Warnings, api.AsError(err).Message)
 		}
 	}
-	for _, node := range []string{c.Node, c.Members.PeerName()} {
-		if node != "" && device.On[node] == "" {
+	for _, node := range append([]string{c.Node}, c.Members.Peers()...) {
+		if device.On[node] == "" {
 			view.Warnings = append(view.Warnings, fmt.Sprintf("node %s has no mapping for %s: a guest runs there without it, or not at all if the device is required", node, options.Name))
 		}
 	}
@@ -309,7 +317,7 @@ func (s HostDeviceService) checkLocal(ctx context.Context, name, location string
 
 // RemoveDevice removes a name that no guest uses.
 func (s HostDeviceService) RemoveDevice(ctx context.Context, name string) error {
-	s.Commands.refreshPeerInfo(ctx)
+	s.Commands.SyncWithPeers(ctx)
 	defer s.Commands.LockAdmission()()
 	if _, refusal := s.Commands.checkDeviceAvailable(vm.Spec{}, vm.Device{Name: name}); refusal != nil {
 		return refusal
@@ -322,6 +330,6 @@ func (s HostDeviceService) store(ctx context.Context, name string, device *recor
 		return err
 	}
 	s.Commands.Journal.Record(events.Info, eventKind, "", "device "+name+" was "+outcome)
-	s.Commands.refreshPeerInfo(ctx) // the user's next command may go to the peer
+	s.Commands.SyncWithPeers(ctx) // the user's next command may go to the peer
 	return nil
 }

@@ -68,13 +68,59 @@ func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api
 			return initial, err
 		}
 	}
+	var warnings []string
+	if options.To == m.Commands.Node {
+		return initial, api.Errorf(api.Conflict, "migrate %s: it is on node %s already", g.Name(), options.To)
+	} else if m.Commands.Members.IsGrown() {
+		var err error
+		if initial.To, warnings, err = m.prepareDestination(ctx, g, options); err != nil {
+			return initial, prefixed("migrate "+g.Name(), err)
+		}
+		if initial.To != m.Commands.partnerOf(g.ID) { // a dry run has not changed the pair, which the other checks need
+			initial.Phase, initial.Warnings = string(migrate.DryRunPassed), warnings
+			return initial, nil
+		}
+	} else if options.To != "" && options.To != initial.To {
+		return initial, api.Errorf(api.NotFound, "migrate %s: no other node is named %.70q", g.Name(), options.To).WithHint("`vmctl cluster status` lists them.")
+	}
 	job := &migrationJob{Migrator: m, guest: g, options: options, draining: draining, status: initial, progress: progress}
 	status, err := migrate.Run(ctx, migrate.Migration{
 		Guest: initial.VM, From: initial.From, To: initial.To, Options: machineOptions(options, draining), StartTimeout: guest.StartTimeout,
 		Source: job, Reserver: job, Throttler: job, PreCopy: job, PostCopy: job, Offline: job, Destination: job, Observer: job,
 		Log: g.Log, CapacityLock: &m.capacityMu,
 	})
+	status.Warnings = append(warnings, status.Warnings...)
 	return job.apiStatus(status), migrationAPIError(err)
+}
+
+// prepareDestination returns the destination of a migration in a grown cluster. Except in a dry run, it
+// makes that node the guest's partner. A protected guest goes to its replica, if it can.
+func (m *Migrator) prepareDestination(ctx context.Context, g *guest.Guest, options api.MigrationOptions) (to string, warnings []string, _ error) {
+	c := m.Commands
+	c.SyncWithPeers(ctx)
+	g.OpLock.Lock()
+	defer g.OpLock.Unlock()
+	partner, isProtected := c.partnerOf(g.ID), HasConfiguredProtection(g)
+	if options.To == partner || options.To == "" && isProtected && c.CanSwitchOver(g) {
+		return partner, nil, nil
+	}
+	r := c.requestFor(ctx, g, options.To)
+	r.force = options.Force && options.To != ""
+	choice, err := c.choosePartner(r, nil)
+	if err != nil || choice.Host == partner {
+		return partner, nil, err
+	}
+	if isProtected {
+		warnings = append(warnings, fmt.Sprintf("node %s has no replica of %s, so the guest is unprotected while it is copied there", choice.Host, g.Name()))
+	}
+	if options.DryRun {
+		return choice.Host, warnings, nil
+	}
+	r.only = choice.Host
+	if _, err = c.changePartner(ctx, g, r, "it was migrated"); err != nil && options.To == "" && c.CanSwitchOver(g) { // as when etcd is unavailable
+		return partner, nil, nil
+	}
+	return choice.Host, warnings, err
 }
 
 func (m *Migrator) begin(id string) bool {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"vmctl/ha"
 	"vmctl/node/lease"
 	"vmctl/vm/guard"
 )
@@ -35,9 +34,6 @@ func (j *migrationJob) DescribeStateAfterAbort() (text, hint string) {
 
 // isIsolated reports whether this node can reach neither the peer nor the witness.
 func (j *migrationJob) isIsolated(ctx context.Context) (isolated bool) {
-	err := j.Commands.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) {
-		now := c.Status()
-		isolated = !lease.IsVoterReachable(now, now.PeerLastSeen) && !lease.IsVoterReachable(now, now.WitnessLastSeen)
-	})
-	return err == nil && isolated
+	now, err := j.Commands.Core.GuestStatus(ctx, j.guest.ID)
+	return err == nil && !lease.IsVoterReachable(now, now.PeerLastSeen) && !lease.IsVoterReachable(now, now.WitnessLastSeen)
 }

@@ -41,10 +41,10 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	if err := c.RecordSyncer.SyncWith(exchangeCtx, j.status.To); err != nil {
 		return nil, api.Errorf(api.Unreachable, "migrate %s: node %s does not answer: %v", name, j.status.To, err)
 	}
-	if err := c.Peer.CheckAcceptsGuests(); err != nil {
+	if err := c.Peer.CheckAcceptsGuests(j.status.To); err != nil {
 		problems = append(problems, err.Error())
 	}
-	peerInfo, _ := c.RecordSyncer.PeerInfo()
+	peerInfo, _ := c.RecordSyncer.PeerInfo(j.status.To)
 	if !peerInfo.Moves {
 		if flags := requiredFlags(options, j.guest.Spec().Protection, now.IsRunning()); flags != "" {
 			problems = append(problems, fmt.Sprintf("node %s runs an older vmctl: upgrade it first, or use %s", j.status.To, flags))
@@ -71,7 +71,7 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	if problem := j.checkDiskSpace(ctx); problem != "" {
 		problems = append(problems, problem)
 	}
-	if _, diverged := c.Peer.DivergedDisks(j.guest.ID); !options.Force && !j.draining {
+	if diverged := c.Peer.DivergedDisks(j.status.To, j.guest.ID); !options.Force && !j.draining {
 		problems = append(problems, divergedAtRisk(name, j.status.To, diverged)...)
 	}
 	if j.guest.Spec().Protection.Level != vm.ProtectNone && len(j.guest.Spec().LocalDisks()) > 0 && j.guest.Ledger().NeedsReplicaVerification() {
@@ -143,7 +143,7 @@ func (j *migrationJob) checkDiskSpace(ctx context.Context) string {
 		if err != nil {
 			return err.Error()
 		}
-		space, pool, err := j.Commands.peerSpace(d.PoolForCopy(j.Commands.Pools.Of(j.guest.DiskFile(d).Path)))
+		space, pool, err := j.Commands.peerSpace(j.status.To, d.PoolForCopy(j.Commands.Pools.Of(j.guest.DiskFile(d).Path)))
 		if err != nil {
 			return api.AsError(err).Message
 		}

@@ -12,12 +12,12 @@ import (
 )
 
 // IsReachable implements migrate.Destination.
-func (j *migrationJob) IsReachable() bool { return j.Commands.Core.IsPeerReachable() }
+func (j *migrationJob) IsReachable() bool { return j.Commands.Core.IsReachable(j.status.To) }
 
 // Standby reports whether the destination has yet to start a standby QEMU for the guest, and why
 // its latest attempt failed, if it did.
 func (j *migrationJob) Standby() (pending bool, failure string) {
-	peerInfo, _ := j.Commands.RecordSyncer.PeerInfo()
+	peerInfo, _ := j.Commands.RecordSyncer.PeerInfo(j.status.To)
 	standby := peerInfo.Standbys[j.guest.ID]
 	if strings.HasPrefix(standby.Reason, records.StandbyFailed) {
 		failure = standby.Reason

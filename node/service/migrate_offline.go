@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"vmctl/ha"
 	"vmctl/migrate"
 	"vmctl/node/api"
 	"vmctl/node/guest"
@@ -19,7 +18,7 @@ import (
 // replica is already up to date. Only a peer on an older release without ledgers qualifies. With
 // ledgers, a resync is cheap and also detects edits made outside vmctl.
 func (j *migrationJob) ReuseReplica(ctx context.Context) bool {
-	peerInfo, _ := j.Commands.RecordSyncer.PeerInfo()
+	peerInfo, _ := j.Commands.RecordSyncer.PeerInfo(j.status.To)
 	return !peerInfo.Ledgers && !j.mayBeEdited() && j.isReplicaCurrent(ctx) && j.growPeer(ctx)
 }
 
@@ -62,18 +61,14 @@ func (j *migrationJob) isReplicaCurrent(ctx context.Context) (current bool) {
 	if j.guest.Spec().Protection.Level == vm.ProtectNone {
 		return false
 	}
-	err := j.Commands.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) {
-		for _, s := range c.Status().Guests {
-			current = current || string(s.Guest) == j.guest.ID && !s.Outdated
-		}
-	})
-	return err == nil && current
+	status, err := j.Commands.Core.GuestStatus(ctx, j.guest.ID)
+	return err == nil && len(status.Guests) > 0 && !status.Guests[0].Outdated
 }
 
 // growPeer enlarges the peer's replica of any disk that was resized while the guest was stopped. It
 // reports whether the replica now has all of the guest's disks at their current sizes.
 func (j *migrationJob) growPeer(ctx context.Context) bool {
-	if peerInfo, _ := j.Commands.RecordSyncer.PeerInfo(); !peerInfo.Grows {
+	if peerInfo, _ := j.Commands.RecordSyncer.PeerInfo(j.status.To); !peerInfo.Grows {
 		return true // the peer's release cannot enlarge replicas, so no resize was allowed
 	}
 	sizes, err := j.guest.Primary.DiskSizes(ctx)

@@ -83,7 +83,7 @@ func (j *migrationJob) CheckCapacity(ctx context.Context) error {
 	if err := j.Commands.RecordSyncer.SyncWith(ctx, j.status.To); err != nil {
 		return fmt.Errorf("node %s does not answer: %w", j.status.To, err)
 	}
-	if peerInfo, _ := j.Commands.RecordSyncer.PeerInfo(); peerInfo.Short > 0 && j.diskBytes > 0 {
+	if peerInfo, _ := j.Commands.RecordSyncer.PeerInfo(j.status.To); peerInfo.Short > 0 && j.diskBytes > 0 {
 		return fmt.Errorf("its disks need %v, but node %s has reserved its free space for other guests and is short by %v", vm.Size(j.diskBytes), j.status.To, vm.Size(peerInfo.Short))
 	}
 	if !j.guest.IsRunning() {

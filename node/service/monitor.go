@@ -107,15 +107,19 @@ func (m *NodeMonitor) usageOf(ctx context.Context, machine *state.Machine, nics 
 
 // PeerUsage returns the resource counters that the peer reports.
 func (m *NodeMonitor) PeerUsage(ctx context.Context) (api.NodeUsage, error) {
-	if _, paired := m.Commands.Members.Peer(); !paired {
+	peers := m.Commands.Members.Peers()
+	if len(peers) > 1 {
+		return api.NodeUsage{}, api.Errorf(api.Conflict, "get the peer's resource usage: the cluster has more than two nodes").WithHint("Use /v1/usage/others.")
+	}
+	if len(peers) == 0 {
 		return api.NodeUsage{}, api.Errorf(api.NotFound, "get the peer's resource usage: this node has no peer")
 	}
-	if !m.Commands.Core.IsPeerReachable() {
+	if !m.Commands.Core.IsReachable(peers[0]) {
 		return api.NodeUsage{}, api.Errorf(api.Unreachable, "get the peer's resource usage: the peer does not answer")
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	return m.Commands.PeerClient(m.Commands.Members.PeerName()).Usage(ctx)
+	return m.Commands.PeerClient(peers[0]).Usage(ctx)
 }
 
 // viewGuestUsage converts a guest's usage for the API, labelling disks by name and NICs by MAC
@@ -162,4 +166,11 @@ func viewNICUsage(name string, c vm.NICStats) api.NICUsage {
 		Name: name, ReceivedBytes: c.ReceivedBytes, SentBytes: c.SentBytes, ReceivedPackets: c.ReceivedPackets, SentPackets: c.SentPackets,
 		Errors: c.Errors, Dropped: c.Dropped,
 	}
+}
+
+// OthersUsage returns the resource counters of all other nodes that answer.
+func (m *NodeMonitor) OthersUsage(ctx context.Context) []api.NodeUsage {
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+	return askAll(m.Commands.ReachablePeers(), func(node string) (api.NodeUsage, error) { return m.Commands.PeerClient(node).Usage(ctx) })
 }

@@ -1,10 +1,12 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"iter"
 	"slices"
+	"sync"
 	"time"
 
 	"vmctl/node/api"
@@ -14,6 +16,13 @@ import (
 // List describes all guests. The peer describes its own guests if it is reachable.
 func (c *GuestCommands) List(ctx context.Context) ([]api.VM, error) {
 	guests := c.Guests.List()
+	if ctx.Value(fromPeer{}) != nil && c.Members.IsGrown() { // the caller asks every owner
+		guests = slices.DeleteFunc(guests, func(g *guest.Guest) bool { return !g.IsOwner() })
+	}
+	return c.viewAll(ctx, guests), nil
+}
+
+func (c *GuestCommands) viewAll(ctx context.Context, guests []*guest.Guest) []api.VM {
 	var peerViews map[string]api.VM
 	if ctx.Value(fromPeer{}) == nil && slices.ContainsFunc(guests, func(g *guest.Guest) bool { return !g.IsOwner() }) {
 		peerViews = c.peerVMs(ctx)
@@ -27,7 +36,7 @@ func (c *GuestCommands) List(ctx context.Context) ([]api.VM, error) {
 		v.Spec = nil
 		list[i] = v
 	})
-	return list, nil
+	return list
 }
 
 type fromPeer struct{}
@@ -38,18 +47,26 @@ func MarkRequestFromPeer(ctx context.Context) context.Context {
 	return context.WithValue(ctx, fromPeer{}, true)
 }
 
-// peerVMs returns the peer's description of its own guests by UUID. The map is empty if the peer is
-// unreachable.
+// peerVMs returns the reachable nodes' descriptions of their own guests, by UUID.
 func (c *GuestCommands) peerVMs(ctx context.Context) map[string]api.VM {
-	views := map[string]api.VM{}
-	if !c.Core.IsPeerReachable() {
-		return views
+	all := map[string]api.VM{}
+	for _, views := range askAll(c.ReachablePeers(), func(node string) (map[string]api.VM, error) { return c.vmsOf(ctx, node), nil }) {
+		for id, v := range views {
+			if v.Epoch >= all[id].Epoch { // a former owner may not know of the failover yet
+				all[id] = v
+			}
+		}
 	}
+	return all
+}
+
+func (c *GuestCommands) vmsOf(ctx context.Context, node string) map[string]api.VM {
+	views := map[string]api.VM{}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	peer := c.PeerClient(c.Members.PeerName())
+	peer := c.PeerClient(node)
 	defer peer.Close()
-	if peerInfo, _ := c.RecordSyncer.PeerInfo(); peerInfo.Lists {
+	if peerInfo, _ := c.RecordSyncer.PeerInfo(node); peerInfo.Lists {
 		list, _ := peer.VMs(ctx) // on failure the guests are shown as unknown
 		for _, v := range list {
 			if v.Owner == v.Node {
@@ -87,11 +104,7 @@ func (c *GuestCommands) Show(ctx context.Context, guestName string) (api.VM, err
 
 // Status returns the status summary of the node, the cluster and the guests.
 func (c *GuestCommands) Status(ctx context.Context) (api.Status, error) {
-	vms, err := c.List(ctx)
-	if err != nil {
-		return api.Status{}, err
-	}
-	status := api.Status{Node: c.NodeStatus(), VMs: vms}
+	status := api.Status{Node: c.NodeStatus(), VMs: c.viewAll(ctx, c.Guests.List())}
 	if cluster, err := c.Cluster.Cluster(ctx); err == nil {
 		status.Cluster = &cluster
 	}
@@ -115,14 +128,15 @@ var errStopIteration = errors.New("no more events are wanted")
 func peerEvents(ctx context.Context, c *GuestCommands, filter api.EventFilter) iter.Seq2[api.Event, error] {
 	filter.Peer = false
 	return func(yield func(api.Event, error) bool) {
-		if _, paired := c.Members.Peer(); !paired {
+		if !c.Members.HasPeers() {
 			return
 		}
-		if !c.Core.IsPeerReachable() {
+		nodes := c.ReachablePeers()
+		if len(nodes) == 0 {
 			yield(api.Event{}, api.Errorf(api.Unreachable, "read the events of the other node: it does not answer"))
 			return
 		}
-		err := c.PeerClient(c.Members.PeerName()).Events(ctx, filter, func(event api.Event) error {
+		err := c.readEvents(ctx, nodes, filter, func(event api.Event) error {
 			if !yield(event, nil) {
 				return errStopIteration
 			}
@@ -132,4 +146,40 @@ func peerEvents(ctx context.Context, c *GuestCommands, filter api.EventFilter) i
 			yield(api.Event{}, err)
 		}
 	}
+}
+
+// readEvents passes on the events of several nodes: sorted by time or, when following, as they arrive.
+// It fails only if no node answers.
+func (c *GuestCommands) readEvents(ctx context.Context, nodes []string, filter api.EventFilter, each func(api.Event) error) error {
+	if len(nodes) == 1 {
+		return c.PeerClient(nodes[0]).Events(ctx, filter, each)
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	var mu sync.Mutex
+	var past []api.Event
+	answered := askAll(nodes, func(node string) (string, error) {
+		return node, c.PeerClient(node).Events(ctx, filter, func(event api.Event) error {
+			mu.Lock()
+			defer mu.Unlock()
+			if !filter.Follow {
+				past = append(past, event)
+			} else if ctx.Err() == nil {
+				if err := each(event); err != nil {
+					cancel(err)
+				}
+			}
+			return context.Cause(ctx)
+		})
+	})
+	if ctx.Err() != nil || len(answered) == 0 {
+		return cmp.Or(context.Cause(ctx), error(api.Errorf(api.Unreachable, "read the events of the other nodes: none answers")))
+	}
+	slices.SortStableFunc(past, func(a, b api.Event) int { return a.Time.Compare(b.Time.Time) })
+	for _, event := range past {
+		if err := each(event); err != nil {
+			return err
+		}
+	}
+	return nil
 }

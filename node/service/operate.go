@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -266,6 +267,12 @@ func (c *GuestCommands) onRunning(g *guest.Guest, verb string, act func(*state.M
 // Promote fails a guest over to this node at an operator's request. confirmPeerOff is the
 // operator's confirmation that the peer's host is powered off.
 func (c *GuestCommands) Promote(ctx context.Context, guestName string, confirmPeerOff bool) (api.VM, error) {
+	return c.PromoteWithHostsOff(ctx, guestName, confirmPeerOff, nil)
+}
+
+// PromoteWithHostsOff is like Promote. off names further nodes of a grown cluster that the operator has
+// confirmed to be powered off.
+func (c *GuestCommands) PromoteWithHostsOff(ctx context.Context, guestName string, confirmPeerOff bool, off []string) (api.VM, error) {
 	g, err := c.Guests.Lookup(guestName)
 	if err != nil {
 		return api.VM{}, err
@@ -273,15 +280,25 @@ func (c *GuestCommands) Promote(ctx context.Context, guestName string, confirmPe
 	// Refuse if this node has no disks of the guest. The lease protocol treats a missing replica
 	// like an outdated one, which the operator may force, so it would take the guest from the only
 	// node that has its disks.
-	if now := g.State(); confirmPeerOff && !c.Core.IsPeerReachable() && string(now.Owner()) != c.Node && !now.LocalState().HasDisks() {
+	partner := c.partnerOf(g.ID)
+	confirmPeerOff = confirmPeerOff || slices.Contains(off, partner)
+	if now := g.State(); now.IsUnseated() {
+		return api.VM{}, api.Errorf(api.Conflict, "promote %s: its replica is on node %s", g.Name(), c.standbyOf(now)).WithHint("Run the command there.")
+	} else if confirmPeerOff && !c.Core.IsReachable(partner) && !now.IsOwner() && (!now.LocalState().HasDisks() || now.LocalState().Seat != now.Seat()) {
 		return api.VM{}, api.Errorf(api.Conflict, "promote %s: node %s has no replica of its disks", g.Name(), c.Node).
 			WithHint("Bring node %s back, or restore a backup with `vmctl backup restore`.", now.Owner())
+	} else if confirmPeerOff && !c.Core.IsReachable(partner) && c.Members.IsGrown() && hasUnfinishedFirstCopy(now) {
+		return api.VM{}, api.Errorf(api.Conflict, "promote %s: the first copy of its disks to node %s is incomplete", g.Name(), c.Node).
+			WithHint("Bring node %s back, or restore a backup. The host of an earlier replica still has older disks, in guests/%s/disks of its state directory.", now.Owner(), g.ID)
 	}
 	now := g.State()
-	if awaitsFence := now.PendingFailover() != nil && now.HasLease() && g.Spec().HasSharedDisks(); !awaitsFence || !confirmPeerOff || c.Core.IsPeerReachable() {
-		err = g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
-			return ha.Promote{ID: id, Guest: guest, ConfirmPeerOff: confirmPeerOff, AcceptOutdated: confirmPeerOff}
-		})
+	if awaitsFence := now.PendingFailover() != nil && now.HasLease() && g.Spec().HasSharedDisks(); !awaitsFence || !confirmPeerOff || c.Core.IsReachable(partner) {
+		request := ha.Promote{Guest: ha.GuestID(g.ID), ConfirmPeerOff: confirmPeerOff, AcceptOutdated: confirmPeerOff}
+		if c.Members.IsGrown() {
+			err = c.promoteInCluster(ctx, g, request, off)
+		} else {
+			err = c.Core.SubmitAndWait(ctx, func(id uint64) ha.Event { request.ID = id; return request })
+		}
 	}
 	if err != nil {
 		return api.VM{}, promoteError(g.Name(), confirmPeerOff, c.Members.ReplaceWitnessIDsWithNames(api.AsError(err).Message), err)

@@ -53,7 +53,7 @@ const syncTimeout = 2 * time.Second
 
 // syncWithPeer exchanges records with the named node now. It fails if that node is unreachable.
 func (c *GuestCommands) syncWithPeer(ctx context.Context, node string) error {
-	if !c.Core.IsPeerReachable() {
+	if !c.Core.IsReachable(node) {
 		return errors.New("the peer is unreachable")
 	}
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)

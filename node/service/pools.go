@@ -21,11 +21,11 @@ type PoolService struct{ Commands *GuestCommands }
 func (s PoolService) ListPools(ctx context.Context) ([]api.Pool, error) {
 	c := s.Commands
 	list := ViewPools(c.Node, c.Pools.Refresh(ctx))
-	if peer := c.Members.PeerName(); peer != "" {
-		reachable := c.refreshPeerInfo(ctx)
-		info, _ := c.RecordSyncer.PeerInfo()
+	synced := c.SyncWithPeers(ctx)
+	for _, peer := range c.Members.Peers() {
+		info, _ := c.RecordSyncer.PeerInfo(peer)
 		for _, p := range ViewPools(peer, info.Pools) {
-			if !reachable {
+			if !slices.Contains(synced, peer) {
 				p.Problem = "the node does not answer"
 			}
 			list = append(list, p)
@@ -33,13 +33,6 @@ func (s PoolService) ListPools(ctx context.Context) ([]api.Pool, error) {
 	}
 	slices.SortFunc(list, func(a, b api.Pool) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Node, b.Node)) })
 	return list, nil
-}
-
-// refreshPeerInfo exchanges state with the peer, and reports whether that worked.
-func (c *GuestCommands) refreshPeerInfo(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	return c.Core.IsPeerReachable() && c.RecordSyncer.SyncWith(ctx, c.Members.PeerName()) == nil
 }
 
 // ViewPools describes a node's pools for the API.
@@ -74,11 +67,10 @@ func (s PoolService) AddPool(ctx context.Context, options api.PoolOptions) (api.
 	if status.InMemory {
 		view.Warnings = append(view.Warnings, "the pool is in the host's memory: its disks are lost when the host restarts")
 	}
-	if c.refreshPeerInfo(ctx) {
-		info, _ := c.RecordSyncer.PeerInfo()
-		peer := c.Members.PeerName()
+	for _, peer := range c.SyncWithPeers(ctx) {
+		info, _ := c.RecordSyncer.PeerInfo(peer)
 		if other, mapped := info.Pools.Find(status.Name); status.Shared {
-			if mismatch := c.sharedPoolMismatch(status.Name); mismatch != "" {
+			if mismatch := c.sharedPoolMismatch(peer, status.Name); mismatch != "" {
 				view.Warnings = append(view.Warnings, mismatch+": until both nodes map the same storage, its guests cannot migrate or fail over")
 			}
 		} else if !mapped {
@@ -121,7 +113,7 @@ func (s PoolService) RemovePool(ctx context.Context, name string) error {
 func externalFiles(g *guest.Guest) []string {
 	local := g.State().LocalState()
 	paths := slices.Clone(local.Unused)
-	if g.IsOwner() || g.Spec().Protection.Level != vm.ProtectNone {
+	if g.IsOwner() || g.Spec().Protection.Level != vm.ProtectNone && !g.State().IsUnseated() {
 		paths = append(paths, vm.DiskPaths(vm.Spec{Disks: g.Spec().SharedDisks()}, g.DiskLayout(), false)...)
 	}
 	for _, d := range local.Moved {
@@ -148,7 +140,7 @@ func (c *GuestCommands) ReplicaPools() map[string]map[string]string {
 // replicaPool returns the peer's pool that holds the replica of a disk, or "" if there is no replica or
 // it is in no pool.
 func (c *GuestCommands) replicaPool(g *guest.Guest, diskName string) string {
-	info, _ := c.RecordSyncer.PeerInfo()
+	info, _ := c.RecordSyncer.PeerInfo(c.partnerOf(g.ID))
 	disks, hasReplica := info.ReplicaPools[g.ID]
 	if name, listed := disks[diskName]; listed || !hasReplica {
 		return name
@@ -158,8 +150,8 @@ func (c *GuestCommands) replicaPool(g *guest.Guest, diskName string) string {
 
 // commonStorageWarning returns a warning if one failure would take both a local pool and a pool of the
 // peer, which hold the copies of a disk. Otherwise it returns "".
-func (c *GuestCommands) commonStorageWarning(diskName, localPool, peerPool string) string {
-	info, _ := c.RecordSyncer.PeerInfo()
+func (c *GuestCommands) commonStorageWarning(peer, diskName, localPool, peerPool string) string {
+	info, _ := c.RecordSyncer.PeerInfo(peer)
 	here, _ := c.Pools.Statuses().Find(localPool)
 	there, _ := info.Pools.Find(peerPool)
 	if common := pool.CommonStorage(here, there); common != "" {
@@ -177,7 +169,7 @@ func (c *GuestCommands) viewDisks(g *guest.Guest) []api.DiskFile {
 			f.ReplicaPool = c.replicaPool(g, f.Name)
 		}
 		if f.Pool != "" && f.ReplicaPool != "" {
-			f.Warning = c.commonStorageWarning(f.Name, f.Pool, f.ReplicaPool)
+			f.Warning = c.commonStorageWarning(c.partnerOf(g.ID), f.Name, f.Pool, f.ReplicaPool)
 		}
 	}
 	return files

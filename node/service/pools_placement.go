@@ -42,8 +42,8 @@ func (c *GuestCommands) placeNewDisks(ctx context.Context, guest vm.Spec, disks 
 }
 
 // RoundedSize rounds the size of a disk up to whole extents of the LVM pools that hold it and its replica.
-func (c *GuestCommands) RoundedSize(size int64, localPool, peerPool string) int64 {
-	info, _ := c.RecordSyncer.PeerInfo()
+func (c *GuestCommands) RoundedSize(uuid string, size int64, localPool, peerPool string) int64 {
+	info, _ := c.RecordSyncer.PeerInfo(c.partnerOf(uuid))
 	here, _ := c.Pools.Statuses().Find(localPool)
 	there, _ := info.Pools.FindForReplica(peerPool)
 	if extent := max(here.Granularity, there.Granularity); extent > 0 {
@@ -53,9 +53,9 @@ func (c *GuestCommands) RoundedSize(size int64, localPool, peerPool string) int6
 }
 
 // withRoundedSize applies RoundedSize to a new disk, whose source image has imageSize bytes.
-func (c *GuestCommands) withRoundedSize(d vm.Disk, imageSize int64) vm.Disk {
+func (c *GuestCommands) withRoundedSize(uuid string, d vm.Disk, imageSize int64) vm.Disk {
 	size, name := cmp.Or(int64(d.Size), imageSize), c.poolOfNewDisk(d)
-	if rounded := c.RoundedSize(size, name, d.PoolForCopy(name)); rounded != size && d.Path == "" {
+	if rounded := c.RoundedSize(uuid, size, name, d.PoolForCopy(name)); rounded != size && d.Path == "" {
 		d.Size = vm.Size(rounded)
 	}
 	return d
@@ -74,7 +74,7 @@ func creationLayout(g *guest.Guest) vm.Layout {
 // dropUnknownPools clears the pools that the hosts do not have from the spec of a restored or cloned
 // guest. A backup must be restorable at another site.
 func (c *GuestCommands) dropUnknownPools(spec vm.Spec) (_ vm.Spec, warnings []string) {
-	info, _ := c.RecordSyncer.PeerInfo()
+	info, _ := c.RecordSyncer.PeerInfo(c.partnerOf(spec.UUID))
 	spec.Disks = slices.Clone(spec.Disks)
 	for i := range spec.Disks {
 		d := &spec.Disks[i]
@@ -91,7 +91,7 @@ func (c *GuestCommands) dropUnknownPools(spec vm.Spec) (_ vm.Spec, warnings []st
 		} else if name := d.PoolForCopy(c.poolOfNewDisk(*d)); name != "" && len(info.Pools) > 0 {
 			if status, mapped := info.Pools.Find(name); !mapped || status.Shared {
 				fallback, _ := info.Pools.FindForReplica("")
-				warnings = append(warnings, fmt.Sprintf("node %s has no pool %s, so a replica of disk %s goes to pool %s", c.Members.PeerName(), name, d.Name, fallback.Name))
+				warnings = append(warnings, fmt.Sprintf("node %s has no pool %s, so a replica of disk %s goes to pool %s", c.partnerOf(spec.UUID), name, d.Name, fallback.Name))
 				d.ReplicaPool = fallback.Name
 			}
 		}
@@ -101,9 +101,8 @@ func (c *GuestCommands) dropUnknownPools(spec vm.Spec) (_ vm.Spec, warnings []st
 
 // peerSpace returns the free space of the peer's pool, and the pool's name. An empty name selects the
 // peer's default pool.
-func (c *GuestCommands) peerSpace(name string) (space admission.FreeDiskSpace, poolName string, err error) {
-	peer := c.Members.PeerName()
-	info, _ := c.RecordSyncer.PeerInfo()
+func (c *GuestCommands) peerSpace(peer, name string) (space admission.FreeDiskSpace, poolName string, err error) {
+	info, _ := c.RecordSyncer.PeerInfo(peer)
 	status, mapped := info.Pools.FindForReplica(name)
 	switch {
 	case status.Name == vm.LocalPool || !mapped && (name == "" || name == vm.LocalPool): // an older agent has only its state directory
@@ -159,9 +158,9 @@ func (c *GuestCommands) replicaDemands(spec vm.Spec, images vm.SourceImages) (ne
 	spaces := map[string]admission.FreeDiskSpace{}
 	spec.Disks = spec.LocalDisks()
 	groups := groupDisks(spec, func(d vm.Disk) string {
-		space, name, failure := c.peerSpace(d.PoolForCopy(c.poolOfNewDisk(d)))
+		space, name, failure := c.peerSpace(c.partnerOf(spec.UUID), d.PoolForCopy(c.poolOfNewDisk(d)))
 		spaces[name], err = space, cmp.Or(err, failure)
-		if text := c.commonStorageWarning(d.Name, c.poolOfNewDisk(d), name); text != "" {
+		if text := c.commonStorageWarning(c.partnerOf(spec.UUID), d.Name, c.poolOfNewDisk(d), name); text != "" {
 			warnings = append(warnings, text)
 		}
 		return name

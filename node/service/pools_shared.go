@@ -25,6 +25,9 @@ func (c *GuestCommands) checkSharedPoolAddable(ctx context.Context, options api.
 		if ceph.UsesAdminKey() {
 			warnings = append(warnings, "each guest's QEMU gets the key of client.admin; prefer rbd:USER@POOL with a Ceph user that has only `profile rbd`")
 		}
+	} else if options.Shared && c.Members.IsGrown() && strings.HasPrefix(options.Location, "dir:") {
+		return nil, api.Errorf(api.Unsafe, "add pool %s: a shared directory needs a fence device, which only a pair can use", options.Name).
+			WithHint("Use Ceph RBD, or add the pool without --shared.")
 	} else if options.Shared && !c.HasFenceDevice && strings.HasPrefix(options.Location, "dir:") {
 		return nil, api.Errorf(api.Unsafe, "add pool %s: a shared directory needs a fence device, and node %s has none. Only a power-off keeps a failed host's late writes from corrupting the disk", options.Name, c.Node).
 			WithHint("Configure `fence` in the settings of both hosts. Or add the pool without --shared: each host then keeps its own copy of a disk there, which needs no fence and allows protection resume.")
@@ -58,23 +61,27 @@ func (c *GuestCommands) withVolumes(spec vm.Spec) vm.Spec {
 }
 
 // sharedPoolMismatch returns why the peer's pool of the given name is not this node's shared pool, or "".
-func (c *GuestCommands) sharedPoolMismatch(name string) string {
-	info, received := c.RecordSyncer.PeerInfo()
+func (c *GuestCommands) sharedPoolMismatch(peer, name string) string {
+	info, received := c.RecordSyncer.PeerInfo(peer)
 	here, checked := c.Pools.Statuses().Find(name)
 	switch there, _ := info.Pools.Find(name); {
 	case received == 0 || !checked:
 	case !there.Shared:
-		return fmt.Sprintf("node %s has no shared pool %s", c.Members.PeerName(), name)
+		return fmt.Sprintf("node %s has no shared pool %s", peer, name)
 	case there.ID != here.ID:
-		return fmt.Sprintf("pool %s is different storage on nodes %s and %s", name, c.Node, c.Members.PeerName())
+		return fmt.Sprintf("pool %s is different storage on nodes %s and %s", name, c.Node, peer)
 	}
 	return ""
 }
 
 // sharedDiskMismatch returns the first sharedPoolMismatch of a guest's disks, or "".
 func (c *GuestCommands) sharedDiskMismatch(spec vm.Spec) string {
+	return c.sharedDiskMismatchOn(c.partnerOf(spec.UUID), spec)
+}
+
+func (c *GuestCommands) sharedDiskMismatchOn(peer string, spec vm.Spec) string {
 	for _, d := range spec.SharedDisks() {
-		if text := c.sharedPoolMismatch(d.Pool); text != "" {
+		if text := c.sharedPoolMismatch(peer, d.Pool); text != "" {
 			return text
 		}
 	}
@@ -131,7 +138,7 @@ func (c *GuestCommands) planSharedMove(ctx context.Context, g *guest.Guest, i in
 	d.Path, d.Pool, d.ReplicaPool, d.Volume, d.Format, d.Size = "", "", "", "", format, vm.Size(sizes[i].Size)
 	if c.Pools.IsShared(pool) {
 		d.Pool, d.Volume = pool, vm.NewVolumeName(spec.Name, d.Name)
-	} else if peer, _ := c.RecordSyncer.PeerInfo(); pool != vm.LocalPool {
+	} else if peer, _ := c.RecordSyncer.PeerInfo(c.partnerOf(g.ID)); pool != vm.LocalPool {
 		if there, found := peer.Pools.Find(pool); found && !there.Shared { // the new replica goes there too
 			d.Pool = pool
 		}

@@ -31,13 +31,13 @@ func (c *GuestCommands) Preview(ctx context.Context, guestName string, patch []b
 	}
 	host, _ := c.hostFor(ctx, requested)
 	preview.Current = withActualDiskSizes(ctx, g, old)
-	if preview.Spec, _, err = completeChange(old, requested.WithEmptyPortsFilled(old), c.withPeer(host)); err != nil {
+	if preview.Spec, _, err = completeChange(old, requested.WithEmptyPortsFilled(old), c.withPeer(host, old.UUID)); err != nil {
 		return preview, err
 	}
 	if !reflect.DeepEqual(old.NICs, preview.Spec.NICs) {
 		err = c.checkBridges(preview.Spec)
 	}
-	if unchanged, _, _ := completeChange(old, old, c.withPeer(host)); err == nil && !reflect.DeepEqual(unchanged, preview.Spec) {
+	if unchanged, _, _ := completeChange(old, old, c.withPeer(host, old.UUID)); err == nil && !reflect.DeepEqual(unchanged, preview.Spec) {
 		err = asMistake(c.checkPeerSupports("change", preview.Spec))
 	}
 	preview.CannotStart, preview.MissingDevices = c.startBlocker(preview.Spec), c.MissingDevices(preview.Spec)
@@ -78,7 +78,7 @@ func (c *GuestCommands) previewNew(ctx context.Context, text []byte) (preview ap
 	}
 	host, _ := c.hostFor(ctx, spec)
 	spec.Recovery.Home = cmp.Or(spec.Recovery.Home, c.Node)
-	if preview.Spec, _, err = (createOptions{fresh: true, withVolumes: c.withVolumes}).complete(c.WithNewGuestDefaults(spec), c.withPeer(host)); err != nil {
+	if preview.Spec, _, err = (createOptions{fresh: true, withVolumes: c.withVolumes}).complete(c.WithNewGuestDefaults(spec), c.withPeer(host, "")); err != nil {
 		return preview, err
 	}
 	if _, err := vm.InspectSourceImages(ctx, preview.Spec, c.Host); err != nil {

@@ -7,10 +7,12 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/ha/seat"
 	"vmctl/node/api"
 	"vmctl/node/guest"
 	"vmctl/node/records"
 	"vmctl/node/replication"
+	"vmctl/node/state"
 	"vmctl/vm"
 )
 
@@ -19,20 +21,17 @@ import (
 // returns nil if no such promotion is needed or possible.
 func promotionAdvice(ctx context.Context, c *GuestCommands, g *guest.Guest) *api.ManualFailoverAdvice {
 	now := g.State()
-	if !now.ShouldRun() || now.Record().Spec.Protection.Level == vm.ProtectNone {
+	if !now.ShouldRun() || now.Record().Spec.Protection.Level == vm.ProtectNone || now.IsUnseated() {
 		return nil
 	}
-	var core ha.LeaseCoreStatus
-	if err := c.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { core = c.StatusForGuest(ha.GuestID(g.ID)) }); err != nil {
+	core, err := c.Core.GuestStatus(ctx, g.ID)
+	peer := c.partnerOf(g.ID)
+	if err != nil || peer == "" || !needsManualPromotion(core, ha.GuestID(g.ID)) {
 		return nil
 	}
-	peer, known := c.Members.Peer()
-	if !known || !needsManualPromotion(core, ha.GuestID(g.ID)) {
-		return nil
-	}
-	advice := &api.ManualFailoverAdvice{Command: PromoteCommandLine(g.Name()), PeerOff: peer.Name, CutOff: isolationWarning(core, c.Node, peer.Name)}
+	advice := &api.ManualFailoverAdvice{Command: PromoteCommandLine(g.Name()), PeerOff: peer, CutOff: isolationWarning(core, c.Node, peer)}
 	if now.IsOwner() {
-		advice.Cost = ownerPromotionCost(g.Name(), peer.Name, now.IsRunning(), now.IsReplicaOutdatedConfirmed())
+		advice.Cost = ownerPromotionCost(g.Name(), peer, now.IsRunning(), now.IsReplicaOutdatedConfirmed())
 		return advice
 	}
 	if now.LocalState().Prepared == 0 {
@@ -44,7 +43,7 @@ func promotionAdvice(ctx context.Context, c *GuestCommands, g *guest.Guest) *api
 	if core.PeerLastSeen != 0 && !core.Guests[i].Outdated {
 		lastSeen = time.Now().Add(-time.Duration(core.Now - core.PeerLastSeen))
 	}
-	advice.Cost = replicaPromotionCost(g.Name(), peer.Name, fallback, core.Guests[i].Outdated, lastSeen, time.Now())
+	advice.Cost = replicaPromotionCost(g.Name(), peer, fallback, core.Guests[i].Outdated, lastSeen, time.Now())
 	return advice
 }
 
@@ -135,4 +134,45 @@ func replicaPromotionCost(name, owner string, from records.ReplicaRecoveryPoint,
 			"and up to a second before: let it check its file systems", name, at)
 	}
 	return fmt.Sprintf("%s boots from its disks as they were at %s. What was in its memory is lost, and what it wrote after that", name, at)
+}
+
+// promoteInCluster asks every other node what it knows of the guest, and then has the lease core
+// decide. off names the silent nodes that the operator has confirmed to be powered off.
+func (c *GuestCommands) promoteInCluster(ctx context.Context, g *guest.Guest, request ha.Promote, off []string) error {
+	survey := seat.Survey{Newest: map[ha.NodeID]uint64{}}
+	if request.ConfirmPeerOff {
+		off = append(off, c.partnerOf(g.ID))
+	}
+	for _, node := range off {
+		survey.Off = append(survey.Off, ha.NodeID(node))
+	}
+	c.SyncWithPeers(ctx)
+	for _, m := range c.Members.Roster().Members {
+		survey.Members = append(survey.Members, ha.NodeID(m.Name))
+	}
+	type answer struct {
+		node string
+		seat uint64
+	}
+	for _, a := range askAll(c.ReachablePeers(), func(node string) (answer, error) {
+		why, err := callPeer(ctx, c, node, func(peer *api.Client, ctx context.Context) (api.FailoverExplanation, error) {
+			return peer.Why(ctx, g.ID)
+		})
+		return answer{node, why.Seat}, err
+	}) {
+		survey.Newest[ha.NodeID(a.node)] = a.seat
+	}
+	if entries, err := c.Registry.Guests(ctx); err == nil {
+		if e, ok := entries[g.ID]; ok {
+			survey.Reserved = &e.Seat
+		}
+	}
+	return c.Core.Promote(ctx, request, survey)
+}
+
+// hasUnfinishedFirstCopy reports whether the local replica has never been complete. Promoting it would
+// end with the deletion of the guest's previous replica.
+func hasUnfinishedFirstCopy(now state.State) bool {
+	point, _ := replication.LastConsistentState(&now)
+	return !now.IsOwner() && !isSettled(now) && point.To == api.FallbackNothing
 }

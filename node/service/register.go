@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -70,6 +71,9 @@ func (r *OrphanedGuestRegistrar) membership() (w guest.ClusterMembership) {
 		return w
 	}
 	other, _ := record.PeerOf(r.Commands.Node)
+	if record.Roster.IsActive() {
+		other.Name = ""
+	}
 	return guest.ClusterMembership{Cluster: id.Cluster, Peer: other.Name}
 }
 
@@ -82,7 +86,7 @@ func (r *OrphanedGuestRegistrar) findOrphans() (list []orphanDir, err error) {
 	for _, entry := range entries {
 		f := orphanDir{UnregisteredGuest: api.UnregisteredGuest{UUID: entry.Name(), Path: filepath.Join(dir, entry.Name())}}
 		f.known = r.Commands.Guests.Get(f.UUID)
-		if !entry.IsDir() || vm.IsStagingStateDir(f.Path) || f.known != nil && f.known.State().Owner() != "" || f.known == nil && r.isRecorded(f.UUID) {
+		if !entry.IsDir() || vm.IsStagingStateDir(f.Path) || f.known != nil && !r.isOwnerless(f.known) || f.known == nil && r.isRecorded(f.UUID) {
 			continue
 		}
 		f.label, err = records.ReadGuestMetadataFile(f.Path)
@@ -103,6 +107,12 @@ func (r *OrphanedGuestRegistrar) findOrphans() (list []orphanDir, err error) {
 		list = append(list, f)
 	}
 	return list, nil
+}
+
+// isOwnerless reports whether no node is known to own a guest, or only removed nodes have had it.
+func (r *OrphanedGuestRegistrar) isOwnerless(g *guest.Guest) bool {
+	now, members := g.State(), r.Commands.Members
+	return now.Owner() == "" || members.IsExpelled(string(now.Owner())) && (!HasConfiguredProtection(g) || members.IsExpelled(r.Commands.standbyOf(now)))
 }
 
 // isRecorded reports whether the database has a record of the guest, as it does during a removal.
@@ -162,8 +172,7 @@ func (r *OrphanedGuestRegistrar) Register(ctx context.Context, nameOrUUID string
 // canSkipPeer reports whether there is no peer to consult: the node has none, or the peer is
 // unreachable and the user has confirmed that it is off. Being unreachable alone proves nothing.
 func (r *OrphanedGuestRegistrar) canSkipPeer(confirmed bool) bool {
-	_, paired := r.Commands.Members.Peer()
-	return !paired || confirmed && !r.Commands.Core.IsPeerReachable()
+	return !r.Commands.Members.HasPeers() || confirmed && len(r.Commands.ReachablePeers()) == 0
 }
 
 // fetchPeerRecords gets the peer's guest records, which tell whether the peer runs the guest.
@@ -171,10 +180,11 @@ func (r *OrphanedGuestRegistrar) fetchPeerRecords(ctx context.Context, name stri
 	if r.canSkipPeer(confirmed) {
 		return nil
 	}
-	other, _ := r.Commands.Members.Peer()
-	if err := r.Commands.RecordSyncer.SyncWith(ctx, other.Name); err != nil {
-		return api.Errorf(api.Unsafe, "register %s: node %s does not answer, and may run the guest: %v", name, other.Name, err).
-			WithHint("Wait for it. If it is switched off, and stays so, give --confirm-peer-off.")
+	for _, node := range r.Commands.Members.Peers() {
+		if err := r.Commands.RecordSyncer.SyncWith(ctx, node); err != nil && (!confirmed || r.Commands.Core.IsReachable(node)) {
+			return api.Errorf(api.Unsafe, "register %s: node %s does not answer, and may run the guest: %v", name, node, err).
+				WithHint("Wait for it. If it is switched off, and stays so, give --confirm-peer-off.")
+		}
 	}
 	return nil
 }
@@ -209,6 +219,12 @@ func (r *OrphanedGuestRegistrar) findOrphan(name string) (match orphanDir, err e
 // another host owns the guest or may be running it.
 func (r *OrphanedGuestRegistrar) lastEpoch(ctx context.Context, f orphanDir, confirmed bool) (uint64, error) {
 	c, here := r.Commands, r.membership()
+	if f.known != nil && c.Members.IsGrown() {
+		if owner := f.known.State().Owner(); !c.Members.IsExpelled(string(owner)) && !r.hasNoOwner(ctx, f) {
+			return 0, api.Errorf(api.Conflict, "register %s: the cluster knows the guest, and node %s may run it", f.Name, f.known.OwnerName())
+		}
+		return max(f.known.State().Epoch(), f.label.Epoch), nil
+	}
 	if f.known != nil && !r.canSkipPeer(confirmed) {
 		v, err := c.PeerClient(c.Members.PartnerOf(f.UUID)).VM(ctx, f.UUID)
 		if err != nil {
@@ -238,8 +254,11 @@ func (r *OrphanedGuestRegistrar) lastEpoch(ctx context.Context, f orphanDir, con
 // unreachable.
 func (r *OrphanedGuestRegistrar) reclaim(ctx context.Context, name string) error {
 	g, err := r.Commands.Guests.Lookup(name)
-	if err != nil || g.State().Owner() != "" || !r.Commands.Core.IsPeerReachable() {
+	if err != nil {
 		return err
+	}
+	if owner := g.State().Owner(); owner != "" && !r.Commands.Members.IsExpelled(string(owner)) || len(r.Commands.ReachablePeers()) == 0 {
+		return nil
 	}
 	defer r.Commands.LockAdmission()()
 	f := orphanDir{UnregisteredGuest: api.UnregisteredGuest{UUID: g.ID, Name: g.Name()}, known: g}
@@ -301,6 +320,11 @@ func (r *OrphanedGuestRegistrar) takeOwnership(ctx context.Context, f orphanDir,
 	defer g.OpLock.Unlock()
 	c, record := r.Commands, g.State().Record()
 	ctx = context.WithoutCancel(ctx) // must run to completion from here
+	unclaim, err := c.claimGuest(ctx, "register", g.Spec(), true)
+	if err != nil {
+		return err
+	}
+	defer unclaim()
 	if f.known == nil {
 		record.Epoch = epoch
 		err := c.DB.Update(func(tx *store.Tx) error {
@@ -316,9 +340,7 @@ func (r *OrphanedGuestRegistrar) takeOwnership(ctx context.Context, f orphanDir,
 	} else if err := g.UpdateRecord(func(r *records.Guest) { r.Run = false }); err != nil {
 		return err
 	}
-	err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
-		return ha.AddGuest{ID: id, Record: ha.GuestRecord{Guest: guest, Level: ha.ProtectionLevel(record.Spec.Protection.Level), Epoch: epoch}}
-	})
+	err = c.addToLeaseCore(ctx, g, epoch)
 	if err != nil && f.known == nil {
 		return errors.Join(err, c.DB.Update(func(tx *store.Tx) error { return records.Guests.DeleteIfExists(tx, g.ID) }))
 	}
@@ -329,9 +351,10 @@ func (r *OrphanedGuestRegistrar) takeOwnership(ctx context.Context, f orphanDir,
 	if f.known == nil {
 		g.MergeRecord(record)
 		c.Guests.Add(g)
+		c.Guests.ObserveSeat(g)
 		return nil
 	}
-	if r.canSkipPeer(confirmed) {
+	if r.canSkipPeer(confirmed) || c.Members.IsGrown() { // a new seat ends the former one
 		return nil
 	}
 	return r.awaitPeerAck(ctx, g, epoch)
@@ -354,4 +377,23 @@ func (r *OrphanedGuestRegistrar) awaitPeerAck(ctx context.Context, g *guest.Gues
 		task.Sleep(ctx, 100*time.Millisecond)
 	}
 	return api.Errorf(api.Unreachable, "register %s: the peer has not confirmed the new owner yet", g.Name()).WithHint("See `vmctl vm show %s`.", g.Name())
+}
+
+// hasNoOwner reports whether every node confirms that a guest of this node has no owner, as after a
+// crash during its creation or removal.
+func (r *OrphanedGuestRegistrar) hasNoOwner(ctx context.Context, f orphanDir) bool {
+	c := r.Commands
+	peers := c.Members.Peers()
+	if len(c.SyncWithPeers(ctx)) < len(peers) {
+		return false
+	}
+	now := f.known.State()
+	if p := now.Record().Placement; now.Owner() != "" || p != nil && p.Owner != c.Node || p == nil && f.label.Node != c.Node {
+		return false
+	}
+	owners := askAll(peers, func(node string) (string, error) {
+		v, err := callPeer(ctx, c, node, func(peer *api.Client, ctx context.Context) (api.VM, error) { return peer.VM(ctx, f.UUID) })
+		return v.Owner, err
+	})
+	return len(owners) == len(peers) && !slices.ContainsFunc(owners, func(owner string) bool { return owner != "" && owner != c.Node })
 }

@@ -31,7 +31,7 @@ func (c *GuestCommands) RemoveVM(ctx context.Context, guestName string, killIfRu
 	if err != nil {
 		return report, err
 	}
-	if _, paired := c.Members.Peer(); paired && !c.Core.IsPeerReachable() && !killIfRunning {
+	if partner := c.partnerOf(g.ID); partner != "" && !c.Core.IsReachable(partner) && (!c.Members.IsGrown() || HasConfiguredProtection(g) && !c.Members.IsExpelled(partner)) && !killIfRunning {
 		return report, api.Errorf(api.Unreachable, "remove %s: the peer does not answer, so the replica there cannot be removed", guestName).
 			WithHint("Wait for the peer, or give --force. Then the replica is removed when the peer is back.")
 	}
@@ -64,7 +64,7 @@ func (c *GuestCommands) RemoveVM(ctx context.Context, guestName string, killIfRu
 		return report, ctx.Err()
 	}
 	// The user's next command may go to the peer, and reuse the guest's devices. A failed sync is repeated in the background.
-	_ = c.syncWithPeer(ctx, c.Members.PeerName())
+	c.SyncWithPeers(ctx)
 	text := g.Name() + " and its disks removed"
 	if report = g.RemovalReport(); len(report.Left) > 0 {
 		text = g.Name() + " removed, but not all of its disks"
@@ -76,26 +76,27 @@ func (c *GuestCommands) RemoveVM(ctx context.Context, guestName string, killIfRu
 // peerRemovalFiles lists the files that the peer deletes, and those it leaves, when it learns of
 // the guest's removal.
 func (c *GuestCommands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.RemovedGuestFile) {
-	peer, paired := c.Members.Peer()
-	if !paired {
+	peer := c.partnerOf(g.ID)
+	if peer == "" {
 		return nil, nil
 	}
 	now, when := g.State(), ""
-	if !c.Core.IsPeerReachable() {
+	if !c.Core.IsReachable(peer) {
 		when = ", as soon as that node is back"
 	}
 	if spec := now.Record().Spec; spec.Protection.Level != vm.ProtectNone && (len(spec.LocalDisks()) > 0 || !spec.HasSharedDisks()) {
-		deleted = append(deleted, api.RemovedGuestFile{Node: peer.Name, What: "the replica" + when})
+		deleted = append(deleted, api.RemovedGuestFile{Node: peer, What: "the replica" + when})
 	}
-	_, diverged := c.Peer.DivergedDisks(g.ID)
-	for _, k := range diverged {
-		deleted = append(deleted, api.RemovedGuestFile{Node: peer.Name, Path: k.Path, What: fmt.Sprintf("diverged disks of epoch %d%s", k.Epoch, when)})
+	for node, diverged := range c.divergedOnPeers(g) {
+		for _, k := range diverged {
+			deleted = append(deleted, api.RemovedGuestFile{Node: node, Path: k.Path, What: fmt.Sprintf("diverged disks of epoch %d%s", k.Epoch, when)})
+		}
 	}
 	for _, d := range now.Record().Spec.Disks {
 		if _, here := now.LocalState().UserSuppliedDiskFile(d.Name); d.Path != "" && !here && g.DiskFile(d).Path != d.Path {
-			node := peer.Name
+			node := peer
 			if !disk.IsMissing(d.Path) { // this node cannot tell which node has the user's file
-				node = c.Node + " or " + peer.Name
+				node = c.Node + " or " + peer
 			}
 			left = append(left, api.RemovedGuestFile{Node: node, Path: d.Path, What: "your file of disk " + d.Name + ", which may be outdated"})
 		}

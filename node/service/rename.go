@@ -25,9 +25,9 @@ func (c *GuestCommands) Rename(ctx context.Context, guestName, newName string) (
 		return api.VM{}, err
 	}
 	ctx = context.WithoutCancel(ctx)
-	c.refreshPeerInfo(ctx)
+	c.SyncWithPeers(ctx)
 	if _, err := c.Guests.Lookup(newName); err != nil && c.storeName(ctx, g, oldName) == nil {
-		c.refreshPeerInfo(ctx)
+		c.SyncWithPeers(ctx)
 		return api.VM{}, api.Errorf(api.Conflict, "rename %s: the peer has just given the name %s to another guest", oldName, newName)
 	}
 	c.Journal.Record(events.Info, "guest-renamed", newName, oldName+" was renamed to "+newName)
@@ -50,7 +50,7 @@ func (c *GuestCommands) storeName(ctx context.Context, g *guest.Guest, name stri
 		return err
 	}
 	defer c.LockAdmission()()
-	c.refreshPeerInfo(ctx)
+	c.SyncWithPeers(ctx)
 	if _, err := c.Guests.Lookup(name); err == nil || api.AsError(err).Code != api.NotFound || slices.ContainsFunc(c.Provisioning.Specs(), func(s vm.Spec) bool { return s.Name == name }) {
 		return api.Errorf(api.Conflict, "rename %s: a guest named %s already exists", g.Name(), name)
 	}
@@ -59,6 +59,9 @@ func (c *GuestCommands) storeName(ctx context.Context, g *guest.Guest, name stri
 	spec.Name, spec.OriginalName = name, cmp.Or(old.OriginalName, old.Name)
 	if err := c.checkClusterConstraints("rename "+old.Name+" to", spec, &old); err != nil {
 		return err
+	}
+	if err := c.claimName(ctx, g, name); err != nil {
+		return prefixed("rename "+old.Name, err)
 	}
 	if err := g.UpdateRecord(func(r *records.Guest) { r.Spec.Name, r.Spec.OriginalName = spec.Name, spec.OriginalName }); err != nil || !g.IsRunning() {
 		return err

@@ -37,10 +37,10 @@ func (d *DiskMover) moveReplica(ctx context.Context, guestName, diskName string,
 		return status, relocationError(g.Name(), diskName, err)
 	}
 	peer := c.Members.PartnerOf(g.ID)
-	switch info, _ := c.RecordSyncer.PeerInfo(); {
+	switch info, _ := c.RecordSyncer.PeerInfo(peer); {
 	case g.Spec().Protection.Level == vm.ProtectNone || peer == "":
 		return api.DiskMove{}, api.Errorf(api.Conflict, "%s: the guest is not protected, so it has no replica", what)
-	case !c.Core.IsPeerReachable():
+	case !c.Core.IsReachable(peer):
 		return api.DiskMove{}, api.Errorf(api.Unreachable, "%s: node %s does not answer", what, peer)
 	case len(info.Pools) == 0:
 		return api.DiskMove{}, api.Errorf(api.Conflict, "%s: node %s runs an older vmctl", what, peer).WithHint("Upgrade it first.")
@@ -51,7 +51,7 @@ func (d *DiskMover) moveReplica(ctx context.Context, guestName, diskName string,
 		}
 		return nil
 	})
-	if err == nil && c.refreshPeerInfo(ctx) {
+	if err == nil && c.syncWithPeer(ctx, peer) == nil {
 		status.Warnings = append(status.Warnings, c.diskWarnings(g, diskName)...)
 	}
 	return status, err

@@ -93,7 +93,7 @@ func (c *GuestCommands) resize(ctx context.Context, g *guest.Guest, diskName str
 	}
 	d := g.Spec().Disks[i]
 	if path := g.DiskFile(d).Path; !disk.IsHostDevice(path) {
-		newSize = c.RoundedSize(newSize, cmp.Or(c.Pools.Of(path), vm.LocalPool), cmp.Or(c.replicaPool(g, d.Name), vm.LocalPool))
+		newSize = c.RoundedSize(g.ID, newSize, cmp.Or(c.Pools.Of(path), vm.LocalPool), cmp.Or(c.replicaPool(g, d.Name), vm.LocalPool))
 	} else if size, _ := disk.RawSize(path); size != newSize {
 		return nil, api.Errorf(api.Conflict, "resize disk %s of %s: the device %s has %v", diskName, g.Name(), path, vm.Size(size)).WithHint("First enlarge the device, and then give its exact size.")
 	} else {
@@ -167,7 +167,7 @@ func (c *GuestCommands) growStopped(ctx context.Context, g *guest.Guest, i int, 
 	if err := errors.Join(g.Ledger().UpdateImageFingerprint(spec.Disks[i].Name), g.Primary.RecordDiskSize(i, size)); err != nil {
 		return err
 	}
-	if spec.Protection.Level == vm.ProtectNone || !c.Core.IsPeerReachable() {
+	if spec.Protection.Level == vm.ProtectNone || !c.Core.IsReachable(c.partnerOf(g.ID)) {
 		return nil
 	}
 	sizes[i].Size = size
@@ -193,19 +193,19 @@ func (c *GuestCommands) admitGrowth(ctx context.Context, g *guest.Guest, i int, 
 		free = math.MaxInt64 / 4
 	}
 	spaces := []admission.FreeDiskSpace{{Node: c.Node, Free: free}}
-	if other, paired := c.Members.Peer(); paired && spec.Protection.Level != vm.ProtectNone && !spec.Disks[i].IsShared() {
-		if c.Core.IsPeerReachable() {
+	if partner := c.partnerOf(g.ID); partner != "" && spec.Protection.Level != vm.ProtectNone && !spec.Disks[i].IsShared() {
+		if c.Core.IsReachable(partner) {
 			if err := c.RecordSyncer.SyncWith(ctx, c.Members.PartnerOf(g.ID)); err != nil {
 				c.Log.Info("cannot exchange the list of guests with the peer before a disk is enlarged", "error", err)
 			}
 		}
-		peerInfo, received := c.RecordSyncer.PeerInfo()
+		peerInfo, received := c.RecordSyncer.PeerInfo(partner)
 		if received != 0 && !peerInfo.Grows {
-			return nil, api.Errorf(api.Conflict, "resize disk %s of %s: node %s runs an older version of vmctl, which cannot enlarge the replica", spec.Disks[i].Name, spec.Name, other.Name).
+			return nil, api.Errorf(api.Conflict, "resize disk %s of %s: node %s runs an older version of vmctl, which cannot enlarge the replica", spec.Disks[i].Name, spec.Name, partner).
 				WithHint("First upgrade vmctl on that node.")
 		}
 		if received != 0 {
-			space, _, err := c.peerSpace(cmp.Or(c.replicaPool(g, spec.Disks[i].Name), vm.LocalPool))
+			space, _, err := c.peerSpace(partner, cmp.Or(c.replicaPool(g, spec.Disks[i].Name), vm.LocalPool))
 			if err != nil {
 				return nil, err
 			}

@@ -21,8 +21,8 @@ type SpecChange struct {
 // WithNewGuestDefaults applies the defaults for new guests (see vm.WithNewGuestDefaults). In a
 // cluster, it does so only if the peer is known to support them.
 func (c *GuestCommands) WithNewGuestDefaults(spec vm.Spec) vm.Spec {
-	if _, paired := c.Members.Peer(); paired {
-		if peerInfo, _ := c.RecordSyncer.PeerInfo(); peerInfo.CheckSupportsSpec(vm.WithNewGuestDefaults(vm.Spec{})) != nil {
+	if peer, paired := c.Members.Peer(); paired {
+		if peerInfo, _ := c.RecordSyncer.PeerInfo(peer.Name); peerInfo.CheckSupportsSpec(vm.WithNewGuestDefaults(vm.Spec{})) != nil {
 			return spec
 		}
 	}

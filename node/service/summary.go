@@ -36,15 +36,21 @@ func protectionSummary(s api.Status) (bool, string) {
 			needsPromotion = v
 		}
 		now := v.Covered()
+		if now == v.Protection.Level && v.Replica != nil && v.Replica.NoThirdVote != "" && s.Cluster != nil && s.Cluster.Mode != string(ha.ModeNone) {
+			if missing == "" {
+				missing, reason = v.Name, "is replicated, but cannot fail over, because "+v.Replica.NoThirdVote
+			}
+			continue
+		}
 		if now == v.Protection.Level {
 			covered++
 			continue
 		}
 		if missing == "" {
-			missing, reason = v.Name, unprotectedReason(v, peerDownReason(s.Cluster))
+			missing, reason = v.Name, unprotectedReason(v, peerDownReason(s.Cluster, v))
 		}
 		if p := v.Protection; p.Level == vm.ProtectFT && p.Degraded == vm.DegradedBlockOutput && v.State == string(vm.StateRunning) && v.Replica != nil && v.Replica.State != "synced" {
-			missing, reason = v.Name, fmt.Sprintf("%s. Its network output is blocked meanwhile; `vmctl vm set %s --degraded run` unblocks it", unprotectedReason(v, peerDownReason(s.Cluster)), v.Name)
+			missing, reason = v.Name, fmt.Sprintf("%s. Its network output is blocked meanwhile; `vmctl vm set %s --degraded run` unblocks it", unprotectedReason(v, peerDownReason(s.Cluster, v)), v.Name)
 		}
 	}
 	switch {
@@ -68,17 +74,18 @@ func protectionSummary(s api.Status) (bool, string) {
 		return false, admission.FailoverShortageText(undersized.Name, vm.ResourceRequirements{Memory: vm.Size(undersized.NeededBytes), TmpfsMemory: vm.Size(undersized.NeededFileBytes)}, vm.ResourceRequirements{Memory: vm.Size(undersized.MemoryBytes), TmpfsMemory: vm.Size(undersized.FileBytes)}) + ": some of these guests would not start"
 	case s.Cluster.Mode == string(ha.ModeNone):
 		return false, replicatedText(covered) + ", but without a witness, fencing or bias there is no automatic failover"
-	case s.Cluster.Witness != nil && !s.Cluster.Witness.Reachable:
+	case s.Cluster.Witness != nil && !s.Cluster.Witness.Reachable && !s.Cluster.Grown:
 		return false, replicatedText(covered) + ", but there is no automatic failover while the witness cannot be reached"
 	}
 	return true, fmt.Sprintf("%d of %d protected guests will fail over if their host dies", covered, wanted)
 }
 
-// peerDownReason returns why the peer is unreachable, or "" if it is reachable.
-func peerDownReason(c *api.Cluster) string {
+// peerDownReason returns why the other node of a guest's pair is unreachable, or "" if it is reachable.
+func peerDownReason(c *api.Cluster, v api.VM) string {
 	for i := 0; c != nil && i < len(c.Members); i++ {
 		switch m := c.Members[i]; {
 		case m.Name == c.Self || m.Reachable:
+		case c.Grown && (v.Replica == nil || v.Replica.Node != m.Name):
 		case m.State == api.MemberDown:
 			return m.Name + " was shut down"
 		default:
@@ -120,7 +127,7 @@ func unprotectedReason(v api.VM, peerDown string) string {
 func shutDownPeer(s api.Status) string {
 	for _, m := range s.Cluster.Members {
 		if m.State == api.MemberDown && slices.ContainsFunc(s.VMs, func(v api.VM) bool {
-			return v.Run && v.Protection.Level != vm.ProtectNone && v.Owner != m.Name
+			return v.Run && v.Protection.Level != vm.ProtectNone && v.Owner != m.Name && (!s.Cluster.Grown || v.Replica != nil && v.Replica.Node == m.Name)
 		}) {
 			return m.Name
 		}

@@ -35,7 +35,7 @@ func (c *GuestCommands) whyNoFilter() string {
 		return fmt.Sprintf("node %s cannot load the filter (%s); see `vmctl doctor`", c.Node, events.JoinLines(err.Error()))
 	}
 	if other, paired := c.Members.Peer(); paired {
-		if peerInfo, _ := c.RecordSyncer.PeerInfo(); peerInfo.CheckSupportsSpec(vm.WithNewGuestDefaults(vm.Spec{})) != nil {
+		if peerInfo, _ := c.RecordSyncer.PeerInfo(other.Name); peerInfo.CheckSupportsSpec(vm.WithNewGuestDefaults(vm.Spec{})) != nil {
 			return fmt.Sprintf("node %s is not known to support the filter; it runs an earlier vmctl, or has not answered since this agent started", other.Name)
 		}
 	}

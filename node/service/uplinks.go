@@ -64,8 +64,8 @@ func (c *GuestCommands) isCutOff(g *guest.Guest) bool {
 // uplinkToGain returns the bridge for whose sake the guest should migrate to the peer now, or "".
 func (c *GuestCommands) uplinkToGain(g *guest.Guest) string {
 	local, _ := c.Uplinks.States()
-	peer, _ := c.RecordSyncer.PeerInfo()
-	if !peer.WatchesUplinks || peer.Lacks[g.ID] != "" || c.Peer.CheckAcceptsGuests() != nil || !c.Core.IsPeerReachable() || c.divergedAtRiskOnPeer(g) != "" {
+	peer, _ := c.RecordSyncer.PeerInfo(c.partnerOf(g.ID))
+	if !peer.WatchesUplinks || peer.Lacks[g.ID] != "" || c.Peer.CheckAcceptsGuests(c.partnerOf(g.ID)) != nil || !c.Core.IsReachable(c.partnerOf(g.ID)) || c.divergedAtRiskOnPeer(g) != "" {
 		return ""
 	}
 	return scheduler.BetterOnPeer(g.Spec().Bridges(), local, peer.Uplinks)
@@ -74,8 +74,8 @@ func (c *GuestCommands) uplinkToGain(g *guest.Guest) string {
 // divergedAtRiskOnPeer describes the acknowledged writes that a migration would make unrecoverable, or
 // returns "".
 func (c *GuestCommands) divergedAtRiskOnPeer(g *guest.Guest) string {
-	peer, diverged := c.Peer.DivergedDisks(g.ID)
-	return strings.Join(divergedAtRisk(g.Name(), peer, diverged), "; ")
+	peer := c.partnerOf(g.ID)
+	return strings.Join(divergedAtRisk(g.Name(), peer, c.Peer.DivergedDisks(peer, g.ID)), "; ")
 }
 
 // evacuateCutOffGuest tries to migrate a guest until it has left this node or has its uplink again.
@@ -135,7 +135,7 @@ func (m *Migrator) migrateToUplink(ctx context.Context, g *guest.Guest, copies c
 
 // peerUplinkLoss describes an uplink of the guest that the peer has lost, or returns "".
 func (c *GuestCommands) peerUplinkLoss(spec vm.Spec) string {
-	peer, _ := c.RecordSyncer.PeerInfo()
+	peer, _ := c.RecordSyncer.PeerInfo(c.partnerOf(spec.UUID))
 	if bridge := peer.Uplinks.FirstLost(spec.Bridges()); bridge != "" {
 		return cluster.UplinkText(bridge, peer.Uplinks[bridge])
 	}
@@ -145,7 +145,7 @@ func (c *GuestCommands) peerUplinkLoss(spec vm.Spec) string {
 // CheckKeepsUplinks returns an error if the running guest would lose an uplink on the peer.
 func (c *GuestCommands) CheckKeepsUplinks(g *guest.Guest) error {
 	local, _ := c.Uplinks.States()
-	peer, _ := c.RecordSyncer.PeerInfo()
+	peer, _ := c.RecordSyncer.PeerInfo(c.partnerOf(g.ID))
 	for _, bridge := range g.Spec().Bridges() {
 		if there := peer.Uplinks[bridge]; g.IsRunning() && there.Lost && !there.Up && !local[bridge].Lost {
 			return fmt.Errorf("it would be unreachable on node %s, where %s", c.Members.PartnerOf(g.ID), cluster.UplinkText(bridge, there))
@@ -170,11 +170,11 @@ func (c *GuestCommands) uplinkNote(g *guest.Guest) string {
 // uplinkEvacuationBlocker returns why the guest would not migrate if it lost an uplink, or "".
 func (c *GuestCommands) uplinkEvacuationBlocker(g *guest.Guest) string {
 	name := c.Members.PartnerOf(g.ID)
-	peer, _ := c.RecordSyncer.PeerInfo()
+	peer, _ := c.RecordSyncer.PeerInfo(name)
 	switch {
 	case c.uplinkToGain(g) != "":
 		return ""
-	case name == "" || !c.Core.IsPeerReachable():
+	case name == "" || !c.Core.IsReachable(name):
 		return "no other node is reachable"
 	case !peer.WatchesUplinks:
 		return fmt.Sprintf("node %s runs an older vmctl, which does not report its uplinks", name)
@@ -183,7 +183,7 @@ func (c *GuestCommands) uplinkEvacuationBlocker(g *guest.Guest) string {
 	case c.divergedAtRiskOnPeer(g) != "":
 		return c.divergedAtRiskOnPeer(g)
 	}
-	if err := c.Peer.CheckAcceptsGuests(); err != nil {
+	if err := c.Peer.CheckAcceptsGuests(name); err != nil {
 		return err.Error()
 	}
 	if bridge := scheduler.WorseOnPeer(g.Spec().Bridges(), nil, peer.Uplinks); bridge != "" {

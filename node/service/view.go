@@ -9,6 +9,7 @@ import (
 	"vmctl/node/clock"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/lease"
 	"vmctl/node/replication"
 	"vmctl/node/state"
 	"vmctl/snapshot/mirror"
@@ -48,6 +49,12 @@ func viewBrief(ctx context.Context, c *GuestCommands, g *guest.Guest, query stat
 	}
 	if !now.IsOwner() {
 		v.State, v.SerialLog = api.StateUnknown, ""
+		if now.IsUnseated() {
+			if spec.Protection.Level != vm.ProtectNone {
+				v.Replica = &api.Replica{Node: c.standbyOf(now), State: api.StateUnknown}
+			}
+			return v
+		}
 		v.Replica = &api.Replica{
 			Node: c.Node, State: "standby", SyncedSequence: now.CheckpointSequence(),
 			Standby: now.StandbyStatus().State, StandbyReason: now.StandbyStatus().Reason, Fallback: c.viewFallback(g),
@@ -96,15 +103,18 @@ func (c *GuestCommands) viewMachine(ctx context.Context, g *guest.Guest, m *stat
 }
 
 func (c *GuestCommands) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
-	other, _ := c.Members.Peer()
-	peerInfo, _ := c.RecordSyncer.PeerInfo()
+	partner := c.partnerOf(g.ID)
+	peerInfo, _ := c.RecordSyncer.PeerInfo(partner)
 	standby, now := peerInfo.Standbys[g.ID], g.State()
-	replica := viewReplica(now, c.Core.IsPeerReachable())
+	replica := viewReplica(now, c.Core.IsReachable(partner))
 	replica.Lacks = cmp.Or(peerInfo.Lacks[g.ID], c.sharedDiskMismatch(g.Spec()), c.peerUplinkLoss(g.Spec()), now.DiskHealth().SharedLost)
-	replica.Node, replica.Standby, replica.StandbyReason, replica.Fallback = other.Name, standby.State, standby.Reason, c.viewFallback(g)
+	replica.Node, replica.Standby, replica.StandbyReason, replica.Fallback = partner, standby.State, standby.Reason, c.viewFallback(g)
 	if g.Spec().Protection.ResumesOnFailover() {
 		compat := now.QEMUCompatCheckResult()
 		replica.Trial = &compat
+	}
+	if c.Members.IsGrown() {
+		replica.ThirdVote, replica.NoThirdVote = c.viewThirdVote(g)
 	}
 	v.Replica = &replica
 	if median, p99, buffered := g.Primary.Output.PacketDelay(); buffered {
@@ -128,6 +138,21 @@ func (c *GuestCommands) viewProtection(g *guest.Guest, m *state.Machine, v *api.
 		age := time.Since(last.Time).Seconds()
 		v.RPOSeconds, v.Replica.SyncedSequence = &age, last.Sequence
 	}
+}
+
+// viewThirdVote returns the third vote of a guest that this node owns, and why it would not decide a failover now, or "".
+func (c *GuestCommands) viewThirdVote(g *guest.Guest) (voter, problem string) {
+	core, err := c.Core.GuestStatus(context.Background(), g.ID)
+	voter = c.Members.ReplaceWitnessIDsWithNames(string(core.Cluster.Witness))
+	switch {
+	case err != nil || len(core.Guests) == 0 || voter == "":
+		return "", "its pair has no third vote"
+	case !lease.IsVoterReachable(core, core.WitnessLastSeen):
+		return voter, "its third vote " + voter + " does not answer"
+	case core.Guests[0].Arbiter != core.Cluster.Witness:
+		return voter, "its third vote " + voter + " is not in force yet"
+	}
+	return voter, ""
 }
 
 // viewReplica describes the peer's replica as far as the owner's own state tells.
@@ -191,7 +216,7 @@ func (c *GuestCommands) viewFallback(g *guest.Guest) *api.ReplicaFallbackState {
 	now := g.State()
 	fallback, ok := replication.LastConsistentState(&now)
 	if now.IsOwner() {
-		peerInfo, _ := c.RecordSyncer.PeerInfo()
+		peerInfo, _ := c.RecordSyncer.PeerInfo(c.partnerOf(g.ID))
 		fallback, ok = peerInfo.Fallbacks[g.ID]
 		ok = ok && now.ReplicationPhase() != state.Synced && now.Record().Spec.Protection.Level != vm.ProtectNone
 	}

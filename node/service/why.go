@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -15,17 +16,26 @@ import (
 // HA returns the state of the lease protocol as this node sees it.
 func (c *GuestCommands) HA(ctx context.Context) (api.HAStatus, error) {
 	cluster, _ := c.Cluster.Cluster(ctx)
-	var core ha.LeaseCoreStatus
-	if err := c.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { core = c.Status() }); err != nil {
+	core, err := c.Core.GuestStatus(ctx, "")
+	if err != nil {
 		return api.HAStatus{}, err
 	}
-	status := api.HAStatus{Node: c.Node, Mode: string(core.Cluster.Mode), Witness: cluster.Witness, Guests: []api.HAGuest{}}
+	status := api.HAStatus{Node: c.Node, Mode: cmp.Or(cluster.Mode, string(core.Cluster.Mode)), Witness: cluster.Witness, Guests: []api.HAGuest{}}
 	for i := range cluster.Members {
 		if cluster.Members[i].Name != c.Node {
-			status.Peer = &cluster.Members[i]
+			status.Peers = append(status.Peers, cluster.Members[i])
 		}
 	}
+	if len(status.Peers) == 1 {
+		status.Peer = &status.Peers[0]
+	}
+	if !cluster.Grown {
+		status.Peers = nil
+	}
 	for _, g := range c.Guests.List() {
+		if core, err = c.Core.GuestStatus(ctx, g.ID); err != nil {
+			return api.HAStatus{}, err
+		}
 		status.Guests = append(status.Guests, c.haGuest(g, core))
 	}
 	return status, nil
@@ -36,6 +46,11 @@ func (c *GuestCommands) haGuest(g *guest.Guest, core ha.LeaseCoreStatus) api.HAG
 	out := api.HAGuest{VM: v.Name, Owner: v.Owner, Epoch: v.Epoch, Run: v.Run, Protection: v.Protection.Level, Lease: v.Lease}
 	verdict := g.State().LeaseVerdict()
 	out.Verdict, out.Reason = string(verdict.Verdict), currentReason(verdict, v.Owner, core)
+	if now := g.State(); c.Members.IsGrown() {
+		if out.Partner, out.ThirdVote = c.standbyOf(now), c.Members.ReplaceWitnessIDsWithNames(string(core.Cluster.Witness)); now.IsUnseated() {
+			out.Verdict, out.Reason = verdictElsewhere, reasonElsewhere
+		}
+	}
 	for _, k := range core.Guests {
 		if string(k.Guest) == g.ID {
 			out.Outdated = k.Outdated
@@ -56,13 +71,21 @@ func (c *GuestCommands) Why(ctx context.Context, guestName string) (api.Failover
 	}
 	now := g.State()
 	spec := now.Record().Spec
-	var core ha.LeaseCoreStatus
-	if err := c.Core.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) { core = c.Status() }); err != nil {
+	core, err := c.Core.GuestStatus(ctx, g.ID)
+	if err != nil {
 		return api.FailoverExplanation{}, err
 	}
 	why := api.FailoverExplanation{VM: spec.Name, Verdict: string(now.LeaseVerdict().Verdict), Reason: currentReason(now.LeaseVerdict(), g.OwnerName(), core), Isolation: describeIsolation(spec), Fallback: c.viewFallback(g), Promote: promotionAdvice(ctx, c, g), History: []api.Event{}}
 	if start := c.Planner.GuestRecoveryStatus(g.ID); now.IsOwner() {
 		why.Recovery = &api.RecoveryStatus{State: start.Phase, Reason: start.Text}
+	}
+	if c.Members.IsGrown() {
+		if why.Placement = c.describePlacement(g, core); now.IsUnseated() {
+			why.Verdict, why.Reason = verdictElsewhere, reasonElsewhere
+		}
+		if why.Seat, err = c.Core.NewestSeat(ctx, g.ID); err != nil {
+			return why, err
+		}
 	}
 	for _, note := range []string{c.maintenanceNote(g), c.uplinkNote(g), diskFailureNote(g)} {
 		if note != "" {
@@ -80,6 +103,29 @@ func (c *GuestCommands) Why(ctx context.Context, guestName string) (api.Failover
 		}
 	}
 	return why, nil
+}
+
+// The verdict and the reason for a guest of another pair.
+const (
+	verdictElsewhere = "elsewhere"
+	reasonElsewhere  = "this node neither owns the guest nor has its replica"
+)
+
+// describePlacement says which nodes have a guest of a grown cluster, and why.
+func (c *GuestCommands) describePlacement(g *guest.Guest, core ha.LeaseCoreStatus) string {
+	now := g.State()
+	text := "node " + now.OwnerName() + " owns the guest"
+	if !HasConfiguredProtection(g) {
+		return text
+	}
+	text += ", and node " + c.standbyOf(now) + " has its replica"
+	if core.Cluster.Witness != "" {
+		text += "; the third vote is " + c.Members.ReplaceWitnessIDsWithNames(string(core.Cluster.Witness))
+	}
+	if p := now.Record().Placement; p != nil && p.Reason != "" {
+		text += ". The replica was placed there for these reasons: " + p.Reason
+	}
+	return text
 }
 
 // currentReason returns the text that explains why this node does or does not run a guest. If this
@@ -110,11 +156,11 @@ func describeIsolation(spec vm.Spec) string {
 // maintenanceNote describes how maintenance or shutdown of either node affects a guest, or returns
 // "".
 func (c *GuestCommands) maintenanceNote(g *guest.Guest) string {
-	peer, inMaintenance := c.Peer.DescribeMaintenanceOrShutdown(), c.Self.InMaintenance()
+	peer, inMaintenance := c.Peer.DescribeMaintenanceOrShutdown(c.partnerOf(g.ID)), c.Self.InMaintenance()
 	switch own := g.IsOwner(); {
 	case own && peer != "":
 		return fmt.Sprintf("%s: guests cannot be switched over to it, but %s would still fail over to it if this node died", peer, g.Name())
-	case !own && inMaintenance:
+	case !own && inMaintenance && !g.State().IsUnseated():
 		return fmt.Sprintf("this node is in maintenance: %s cannot be switched over to it, but %s would still fail over to it if %s died", g.Name(), g.Name(), g.OwnerName())
 	}
 	return ""

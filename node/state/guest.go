@@ -45,6 +45,8 @@ type NodeDeps struct {
 	// OnRecordWritten is called after this node has changed a guest record, so that the change can
 	// be sent to the peer.
 	OnRecordWritten func()
+	// IsGrown reports whether this node is in a cluster of more than a pair. It may be nil.
+	IsGrown func() bool
 }
 
 // New returns a Guest with the given stored state. onChange is called for every update, in order
@@ -147,6 +149,7 @@ func (g *Guest) MergeRecord(record records.Guest) {
 		}
 		oldName, s.record = s.record.Spec.Name, record
 		s.removed = s.removed || record.Removed
+		s.followPlacement()
 	})
 	if oldName != record.Spec.Name && !record.Removed && g.host.OnRenamed != nil {
 		g.host.OnRenamed(oldName, record.Spec.Name)
@@ -160,7 +163,7 @@ func (g *Guest) UpdateRecord(change func(*records.Guest)) error {
 	g.storeMu.Lock()
 	defer g.storeMu.Unlock()
 	s := g.State()
-	record := s.record
+	record, grown := s.record, g.host.IsGrown != nil && g.host.IsGrown()
 	err := g.host.DB.Update(func(tx *store.Tx) error {
 		stored, err := records.Guests.Get(tx, g.ID)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
@@ -168,6 +171,9 @@ func (g *Guest) UpdateRecord(change func(*records.Guest)) error {
 		}
 		if stored.Value.NewerThan(record) {
 			record = stored.Value
+		}
+		if record.Placement = s.placement(record.Placement); !grown {
+			record.Placement = nil
 		}
 		change(&record)
 		if s.epoch > record.Epoch {

@@ -31,6 +31,9 @@ type State struct {
 	local  records.LocalState
 
 	// Decisions of the lease core.
+	seat            uint64 // the number of the guest's seat (package ha/seat)
+	partner         string // the other node of that seat
+	unseated        bool   // this node is in a grown cluster, and outside the guest's pair
 	owner           ha.NodeID
 	epoch           uint64
 	deadline        int64 // lease expiry in CLOCK_BOOTTIME; 0 if there is no lease yet

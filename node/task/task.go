@@ -2,6 +2,7 @@ package task
 
 import (
 	"context"
+	"slices"
 	"time"
 )
 
@@ -35,5 +36,37 @@ func Sleep(ctx context.Context, duration time.Duration) {
 	select {
 	case <-timer.C:
 	case <-ctx.Done():
+	}
+}
+
+// ForEach keeps one goroutine running for each key that keys returns, until ctx is done. It calls keys
+// at once and then once per period, and cancels the goroutine of a key that has disappeared.
+func ForEach[K comparable](ctx context.Context, period time.Duration, keys func() []K, run func(context.Context, K)) {
+	ForEachOn(ctx, func() <-chan time.Time { return time.After(period) }, keys, run)
+}
+
+// ForEachOn is like ForEach, but calls keys again when the channel that changed returns is ready.
+func ForEachOn[K comparable, T any](ctx context.Context, changed func() <-chan T, keys func() []K, run func(context.Context, K)) {
+	running := map[K]func(){}
+	for ctx.Err() == nil {
+		next, wanted := changed(), keys()
+		for _, key := range wanted {
+			if running[key] == nil {
+				running[key] = Start(ctx, func(ctx context.Context) { run(ctx, key) })
+			}
+		}
+		for key, stop := range running {
+			if !slices.Contains(wanted, key) {
+				stop()
+				delete(running, key)
+			}
+		}
+		select {
+		case <-next:
+		case <-ctx.Done():
+		}
+	}
+	for _, stop := range running {
+		stop()
 	}
 }

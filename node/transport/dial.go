@@ -61,14 +61,7 @@ func greet(raw net.Conn, hello wire.Hello, opts wire.Options, timeout time.Durat
 // dialTLS establishes a mutual-TLS connection and verifies the server's certificate chain with
 // check. TLS 1.3 proves that the server holds the private key.
 func dialTLS(ctx context.Context, addr string, cert *tls.Certificate, check func([]*x509.Certificate) error, timeout time.Duration) (net.Conn, error) {
-	config := &tls.Config{
-		MinVersion:         tls.VersionTLS13,
-		InsecureSkipVerify: true, // VerifyConnection checks instead, without host names or clocks
-		VerifyConnection:   func(s tls.ConnectionState) error { return check(s.PeerCertificates) },
-	}
-	if cert != nil {
-		config.Certificates = []tls.Certificate{*cert}
-	}
+	config := clientConfig(cert, check)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	dialer := &net.Dialer{KeepAlive: 5 * time.Second}

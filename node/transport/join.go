@@ -28,6 +28,9 @@ type JoinRequest struct {
 	Addr      string `msgpack:"addr"`
 	PublicKey []byte `msgpack:"public_key"`
 	Paths     []Path `msgpack:"paths,omitempty"` // all of the node's addresses, if it has several
+	// Seats is set if the node can be a member of a grown cluster. GuestNames holds the hashes of its guests' names.
+	Seats      bool     `msgpack:"seats,omitempty"`
+	GuestNames []uint64 `msgpack:"guest_names,omitempty"`
 }
 
 // JoinReply admits a node to the cluster. Sealed holds the joining node's certificate and the
@@ -38,9 +41,9 @@ type JoinReply struct {
 	Extra  []byte      `msgpack:"extra"`
 }
 
-// JoinCluster asks the cluster member at memberAddr to admit this node. It returns this node's new
+// JoinCluster asks the cluster member at memberAddr to admit the node that request describes. It returns this node's new
 // TLS identity, and the cluster's members and settings in encoded form.
-func JoinCluster(ctx context.Context, memberAddr string, token OneTimeToken, ownName, ownAddr string, ownPaths ...Path) (_ *TLSIdentity, clusterState []byte, _ error) {
+func JoinCluster(ctx context.Context, memberAddr string, token OneTimeToken, request JoinRequest) (_ *TLSIdentity, clusterState []byte, _ error) {
 	key, err := NewPrivateKeyDER()
 	if err != nil {
 		return nil, nil, err
@@ -53,7 +56,8 @@ func JoinCluster(ctx context.Context, memberAddr string, token OneTimeToken, own
 	if err != nil {
 		return nil, nil, fmt.Errorf("encode the new key: %w", err)
 	}
-	request := JoinRequest{Secret: token.Secret, Node: ownName, Addr: ownAddr, PublicKey: public, Paths: ownPaths}
+	request.Secret, request.PublicKey = token.Secret, public
+	ownName := request.Node
 	var reply JoinReply
 	if err := callPinned(ctx, memberAddr, nil, token.Fingerprint, wire.Hello{Node: ownName, Purpose: PurposeJoin}, request, &reply); err != nil {
 		return nil, nil, fmt.Errorf("join through %s: %w", memberAddr, err)

@@ -56,7 +56,7 @@ func TestJoinOverSlowLink(t *testing.T) {
 	t.Parallel()
 	a := startNode(t, newTestIdentity(t, "a"), "b")
 	addr := startSlowProxy(t, a.addr, dialTimeout/2+dialTimeout/10)
-	id, _, err := JoinCluster(t.Context(), addr, joinToken(a.id), "b", "10.0.0.2:7440")
+	id, _, err := JoinCluster(t.Context(), addr, joinToken(a.id), JoinRequest{Node: "b", Addr: "10.0.0.2:7440"})
 	if err != nil {
 		t.Fatal(err)
 	}

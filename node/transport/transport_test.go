@@ -88,7 +88,7 @@ func joinToken(id *TLSIdentity) OneTimeToken {
 
 func TestJoinThenDial(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "b")
-	id, extra, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), "b", "10.0.0.2:7440")
+	id, extra, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), JoinRequest{Node: "b", Addr: "10.0.0.2:7440"})
 	if err != nil || string(extra) != "extra" || id.Node != "b" || id.Cluster != a.id.Cluster {
 		t.Fatal(id, extra, err)
 	}
@@ -111,24 +111,24 @@ func TestJoinRefused(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"))
 	used := joinToken(a.id)
 	used.Secret = []byte("ffffffffffffffff")
-	_, _, err := JoinCluster(t.Context(), a.addr, used, "b", "")
+	_, _, err := JoinCluster(t.Context(), a.addr, used, JoinRequest{Node: "b"})
 	var refused *wire.RefusedError
 	if !errors.As(err, &refused) || refused.Code != "conflict" {
 		t.Fatalf("a used token: %v", err)
 	}
 	other := joinToken(newTestIdentity(t, "x"))
-	if _, _, err := JoinCluster(t.Context(), a.addr, other, "b", ""); !errors.Is(err, ErrUntrusted) {
+	if _, _, err := JoinCluster(t.Context(), a.addr, other, JoinRequest{Node: "b"}); !errors.Is(err, ErrUntrusted) {
 		t.Fatalf("another cluster's token: got %v, want ErrUntrusted", err)
 	}
 }
 
 func TestUntrustedNodesAreRefused(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "b")
-	b, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), "b", "")
+	b, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), JoinRequest{Node: "b"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	gone, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), "gone", "")
+	gone, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), JoinRequest{Node: "gone"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -351,7 +351,7 @@ func FuzzParseToken(f *testing.F) {
 // do not lock out another address.
 func TestIdleConnectionsFromOneAddress(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "b")
-	b, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), "b", "")
+	b, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), JoinRequest{Node: "b"})
 	if err != nil {
 		t.Fatal(err)
 	}

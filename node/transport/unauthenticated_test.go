@@ -13,7 +13,7 @@ import (
 // from many addresses or from its own.
 func TestIdleConnectionsDoNotKeepThePeerOut(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "b")
-	b, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), "b", "")
+	b, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), JoinRequest{Node: "b"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,7 +38,7 @@ func TestIdleConnectionsDoNotKeepThePeerOut(t *testing.T) {
 // handler would otherwise quote its contents in the rejection and in an event.
 func TestLargeJoinRequestIsNotRead(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "b")
-	_, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), "b", strings.Repeat("x", 1<<20))
+	_, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), JoinRequest{Node: "b", Addr: strings.Repeat("x", 1<<20)})
 	if err == nil || errors.Is(err, wire.ErrRefused) {
 		t.Errorf("got %.100v, want a closed connection", err)
 	}

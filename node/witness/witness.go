@@ -17,6 +17,7 @@ import (
 	"vmctl/node/lease"
 	"vmctl/node/model"
 	"vmctl/node/transport"
+	"vmctl/node/vote"
 	"vmctl/snapshot/wire"
 	"vmctl/store"
 )
@@ -143,10 +144,12 @@ func (w *witnessServer) serve(ctx context.Context, listener net.Listener) error 
 	if err != nil {
 		return err
 	}
+	handlers := (&vote.Service{DB: w.db, ID: vote.ID(w.self.ID), StartCount: w.self.Boot, Log: w.config.Log}).Handlers()
+	handlers[lease.ConnectionPurpose], handlers[transport.PurposeEnrol] = w.serveLink, w.serveEnrol
 	server := &transport.Server{
 		Self:       w.self.Name,
 		Authorizer: transport.WitnessAuthorizer{KeyPair: keyPair, LookupCA: w.lookupCA},
-		Handlers:   map[string]transport.ConnHandler{lease.ConnectionPurpose: w.serveLink, transport.PurposeEnrol: w.serveEnrol},
+		Handlers:   handlers,
 		Options:    wire.Options{ReadBufferSize: readSize, ReadTimeout: linkTimeout, WriteTimeout: linkTimeout},
 		LowMemory:  true,
 		Log:        w.config.Log,

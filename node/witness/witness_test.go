@@ -141,7 +141,7 @@ func joinNode(t *testing.T, id *transport.TLSIdentity, node string) *transport.T
 	done := make(chan error, 1)
 	go func() { done <- server.Serve(ctx, listener) }()
 	defer func() { cancel(); <-done }()
-	other, _, err := transport.JoinCluster(ctx, listener.Addr().String(), token, node, "")
+	other, _, err := transport.JoinCluster(ctx, listener.Addr().String(), token, transport.JoinRequest{Node: node})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -59,3 +59,17 @@ func InterfaceWithAddr(ip netip.Addr) (string, error) {
 	}
 	return "", nil
 }
+
+// Bridges returns the names of the host's bridges.
+func Bridges() (names []string, _ error) {
+	links, err := retryDump(netlink.LinkList)
+	if err != nil {
+		return nil, fmt.Errorf("list network interfaces: %w", err)
+	}
+	for _, link := range links {
+		if link.Type() == "bridge" {
+			names = append(names, link.Attrs().Name)
+		}
+	}
+	return names, nil
+}

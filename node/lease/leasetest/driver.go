@@ -23,10 +23,10 @@ func StartDriver(t *testing.T, db *store.DB, selfName string, cluster ha.Cluster
 		t.Fatal(err)
 	}
 	d := lease.NewDriver(db, slog.New(slog.DiscardHandler))
-	if _, err := d.Load(selfName, 1); err != nil {
+	if _, err := d.Load(selfName, 1, false); err != nil {
 		t.Fatal(err)
 	}
-	d.Guests, d.OnNotice, d.Send, d.OnClusterChange = noGuests{}, func(ha.Action) {}, func(ha.NodeID, ha.Message) {}, func(ha.ClusterConfig) {}
+	d.Guests, d.OnNotice, d.Send, d.OnClusterChange = noGuests{}, func(ha.Action) {}, func(_, _ ha.NodeID, _ ha.Message) {}, func(ha.ClusterConfig) {}
 	t.Cleanup(task.Start(t.Context(), d.Run))
 	return d
 }
@@ -34,6 +34,7 @@ func StartDriver(t *testing.T, db *store.DB, selfName string, cluster ha.Cluster
 type noGuests struct{}
 
 func (noGuests) SetOwner(ha.GuestRecord)                           {}
+func (noGuests) LeaveSeat(string)                                  {}
 func (noGuests) RenewLease(ha.RenewLease)                          {}
 func (noGuests) TakeOver(ha.TakeOver)                              {}
 func (noGuests) Yield(ha.GiveUpOwnership)                          {}

@@ -25,6 +25,10 @@
 #uplink-check:
 #  br0: 192.168.1.1
 
+# Labels of this host in a cluster of more than two, for guests with --host-label. Default: none.
+#labels:
+#  rack: left
+
 # How long a guest's disk request may hang before the guest fails over. Default: 30s.
 #disk-timeout: 30s
 

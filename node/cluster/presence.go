@@ -1,0 +1,115 @@
+package cluster
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/task"
+	"vmctl/snapshot/wire"
+)
+
+// ConnPurposePresence identifies the connections on which the nodes of a grown cluster show each
+// other that they are up. Lease heartbeats flow only between nodes that share a guest.
+const ConnPurposePresence = "presence"
+
+const (
+	kindPing     wire.FrameKind = 16
+	pingInterval                = 800 * time.Millisecond
+	pingTimeout                 = 1500 * time.Millisecond
+	redialDelay                 = 200 * time.Millisecond
+)
+
+// absenceThreshold equals the failover delay at the default lease length.
+var absenceThreshold = ha.DefaultLeaseTiming().LeaseExpiryWait()
+
+// Presence records when each other node was last heard from. It informs placement and display, but
+// never a failover. It is safe for concurrent use.
+type Presence struct {
+	Members *Members
+	// OnReturn is called when a node is heard from for the first time, or after an absence.
+	OnReturn func(node string)
+	Started  time.Time
+
+	contacts sync.Map // *PeerLastSeenTracker by node
+}
+
+// Of returns the tracker of a node.
+func (p *Presence) Of(node string) *PeerLastSeenTracker {
+	tracker, ok := p.contacts.Load(node)
+	if !ok {
+		tracker, _ = p.contacts.LoadOrStore(node, new(PeerLastSeenTracker))
+	}
+	return tracker.(*PeerLastSeenTracker)
+}
+
+// MarkSeen records that a message from a node has arrived.
+func (p *Presence) MarkSeen(node string) {
+	wasPresent := p.IsPresent(node)
+	if p.Of(node).MarkSeen(time.Now()); !wasPresent {
+		p.OnReturn(node)
+	}
+}
+
+// IsPresent reports whether a node was heard from recently.
+func (p *Presence) IsPresent(node string) bool {
+	return time.Since(p.Of(node).LastSeen()) <= absenceThreshold
+}
+
+// Silence returns 0 for a node that is present. Otherwise it returns the time since the node was last
+// heard from, or since this agent has started.
+func (p *Presence) Silence(node string) time.Duration {
+	switch last := p.Of(node).LastSeen(); {
+	case node == p.Members.self || p.IsPresent(node):
+		return 0
+	case last.IsZero():
+		return time.Since(p.Started)
+	default:
+		return time.Since(last)
+	}
+}
+
+// Run pings the members of a grown cluster until ctx is done. Of two nodes, the one with the lower name dials.
+func (p *Presence) Run(ctx context.Context) {
+	task.ForEachOn(ctx, p.Members.Changed, func() (nodes []string) {
+		for _, node := range p.Members.Peers() {
+			if node > p.Members.self && p.Members.IsGrown() {
+				nodes = append(nodes, node)
+			}
+		}
+		return nodes
+	}, func(ctx context.Context, node string) {
+		for ; ctx.Err() == nil; task.Sleep(ctx, redialDelay) {
+			p.ping(ctx, node)
+		}
+	})
+}
+
+func (p *Presence) ping(ctx context.Context, node string) {
+	conn, err := p.Members.Dial(ctx, node, ConnPurposePresence, "", wire.Options{ReadBufferSize: 256, ReadTimeout: pingTimeout, WriteTimeout: pingTimeout})
+	if err != nil {
+		return
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	for ; conn.Send(kindPing, nil) == nil; task.Sleep(ctx, pingInterval) {
+		if _, _, err := conn.Receive(); err != nil {
+			return
+		}
+		p.MarkSeen(node)
+	}
+}
+
+// Serve answers a node's pings. It is a transport.ConnHandler.
+func (p *Presence) Serve(_ context.Context, conn *wire.Conn, hello wire.Hello) {
+	conn.SetTimeouts(pingInterval+pingTimeout, pingTimeout)
+	for p.Members.CheckIsMember(hello.Node) == nil {
+		if _, _, err := conn.Receive(); err != nil {
+			return
+		}
+		if p.MarkSeen(hello.Node); conn.Send(kindPing, nil) != nil {
+			return
+		}
+	}
+}

@@ -1,0 +1,89 @@
+package lease
+
+import (
+	"context"
+	"slices"
+
+	"vmctl/ha"
+	"vmctl/ha/seat"
+)
+
+// PairStatus is the status of one lease core. It lists the guests' current seats, by UUID.
+type PairStatus struct {
+	ha.LeaseCoreStatus
+	Partner string
+	// EndedSeats counts the records of former seats and removed guests that are not listed.
+	EndedSeats int
+}
+
+func (d *Driver) pairStatus(partner ha.NodeID, status ha.LeaseCoreStatus) PairStatus {
+	records := len(status.Guests)
+	status.Guests = slices.DeleteFunc(status.Guests, func(g ha.GuestStatus) bool { return !d.isCurrent(seat.Of(g.Guest)) })
+	for i := range status.Guests {
+		status.Guests[i].Guest = uuidOf(status.Guests[i].Guest)
+	}
+	status.Alarms = slices.DeleteFunc(status.Alarms, func(a ha.AlarmStatus) bool { return a.Guest != "" && !d.isCurrent(seat.Of(a.Guest)) })
+	for i := range status.Alarms {
+		status.Alarms[i].Guest = uuidOf(status.Alarms[i].Guest)
+	}
+	return PairStatus{status, string(partner), records - len(status.Guests)}
+}
+
+// GuestStatus returns the status of the core that has a guest's current seat, with only that guest.
+// It lists no guest if this node has no seat.
+func (d *Driver) GuestStatus(ctx context.Context, uuid string) (status ha.LeaseCoreStatus, err error) {
+	err = d.WithLeaseStateMachine(ctx, func(core *ha.LeaseCore) {
+		current, live := d.engine.Current(uuid)
+		if live {
+			core = d.engine.Core(current.Partner)
+		}
+		status = d.pairStatus(current.Partner, core.StatusForGuest(current.ID.Guest())).LeaseCoreStatus
+	})
+	return status, err
+}
+
+// Pairs returns the status of all cores. A node that is not in a grown cluster has exactly one.
+func (d *Driver) Pairs(ctx context.Context) (pairs []PairStatus, err error) {
+	err = d.WithLeaseStateMachine(ctx, func(*ha.LeaseCore) {
+		for _, partner := range d.engine.Partners() {
+			pairs = append(pairs, d.pairStatus(partner, d.engine.Core(partner).Status()))
+		}
+	})
+	return pairs, err
+}
+
+// PredictLoss returns what would happen to each guest of this node's pairs if a voter failed. isLost
+// reports whether a pair's partner, or else its third vote, is that voter.
+func (d *Driver) PredictLoss(ctx context.Context, isLost func(partner string, thirdVote ha.NodeID) (partnerLost, voteLost bool)) (list []ha.VoterLossPrediction, err error) {
+	err = d.WithLeaseStateMachine(ctx, func(*ha.LeaseCore) {
+		for _, partner := range d.engine.Partners() {
+			core := d.engine.Core(partner)
+			partnerLost, voteLost := isLost(string(partner), core.StatusForGuest("").Cluster.Witness)
+			for _, p := range ha.PredictVoterLoss(core, partnerLost) {
+				if !d.isCurrent(seat.Of(p.Guest)) {
+					continue
+				}
+				if p.Guest = uuidOf(p.Guest); !partnerLost && !voteLost {
+					p.Outcome, p.Reason = ha.KeepsRunning, "neither its replica nor its third vote is there"
+				}
+				list = append(list, p)
+			}
+		}
+	})
+	return list, err
+}
+
+// WithCurrentAlarms calls raise for each lasting alarm, worded for the present. It does so on the
+// state machine's goroutine, so that no alarm ends meanwhile.
+func (d *Driver) WithCurrentAlarms(ctx context.Context, raise func(ha.Alarm)) error {
+	return d.WithLeaseStateMachine(ctx, func(*ha.LeaseCore) {
+		for _, partner := range d.engine.Partners() {
+			for _, a := range d.engine.Core(partner).CurrentAlarms() {
+				if d.seats == nil || a.Guest != "" && d.isCurrent(seat.Of(a.Guest)) {
+					a.Guest = uuidOf(a.Guest)
+					raise(a)
+				}
+			}
+		}
+	})
+}

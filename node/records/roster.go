@@ -1,0 +1,98 @@
+package records
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/store"
+)
+
+// FeatureSeats marks the database of a node that is or was in a grown cluster. An older vmctl would
+// mistake the lease records of such a node for those of other guests.
+const FeatureSeats = "seats"
+
+// Features lists the database features that this version knows.
+var Features = []string{FeatureSeats}
+
+// Roster is the membership and the settings of a cluster that has grown beyond a pair. It changes
+// only in etcd, by compare-and-swap. Each node stores a copy and passes it on, and so works without etcd.
+type Roster struct {
+	// Generation counts the etcd clusters that this cluster has had. Seed is the node that has
+	// created the current one.
+	Generation uint64 `msgpack:"generation"`
+	Seed       string `msgpack:"seed"`
+	Version    uint64 `msgpack:"version"`
+
+	Members []RosterMember `msgpack:"members"`
+	// Expelled lists the removed nodes. Their names are never used again, because a node's third
+	// votes are identified by its name.
+	Expelled []string `msgpack:"expelled,omitempty"`
+	// Shrunk is set if the cluster is a pair again.
+	Shrunk bool `msgpack:"shrunk,omitempty"`
+
+	Etcd     []EtcdMember  `msgpack:"etcd,omitempty"`
+	External *ExternalEtcd `msgpack:"external,omitempty"` // replaces the embedded etcd
+
+	Witness        string        `msgpack:"witness,omitempty"` // ID of the witness that pairs may use
+	Lease          time.Duration `msgpack:"lease,omitempty"`   // 0 means the default
+	ReprotectAfter time.Duration `msgpack:"reprotect_after"`
+}
+
+// RosterMember is a node, with the address at which it has joined.
+type RosterMember struct {
+	Name string `msgpack:"name"`
+	Addr string `msgpack:"addr"`
+}
+
+// EtcdMember is a node that runs a member of the embedded etcd.
+type EtcdMember struct {
+	Node string `msgpack:"node"`
+	Addr string `msgpack:"addr"` // the node's address, from which etcd's ports follow
+	// Added is the roster's version when the member was added. It tells a node's data directory from
+	// that of an earlier membership.
+	Added   uint64 `msgpack:"added"`
+	Learner bool   `msgpack:"learner,omitempty"`
+}
+
+// ExternalEtcd describes an etcd that vmctl does not run. The certificates and the key are in PEM format.
+type ExternalEtcd struct {
+	URLs []string `msgpack:"urls"`
+	CA   string   `msgpack:"ca,omitempty"`
+	Cert string   `msgpack:"cert,omitempty"`
+	Key  string   `msgpack:"key,omitempty"`
+}
+
+// IsActive reports whether the roster belongs to a cluster rather than a pair. r may be nil.
+func (r *Roster) IsActive() bool { return r != nil && !r.Shrunk }
+
+// NewerThan reports whether r supersedes other. Either may be nil.
+func (r *Roster) NewerThan(other *Roster) bool {
+	if r == nil || other == nil {
+		return r != nil
+	}
+	return cmp.Or(cmp.Compare(r.Generation, other.Generation), cmp.Compare(r.Seed, other.Seed), cmp.Compare(r.Version, other.Version)) > 0
+}
+
+// Has reports whether the named node is a member.
+func (r *Roster) Has(node string) bool {
+	return slices.ContainsFunc(r.Members, func(m RosterMember) bool { return m.Name == node })
+}
+
+// Placement tells the nodes outside a guest's pair where the guest is. It is for display and
+// routing: only the pair's lease records decide where the guest may run.
+type Placement struct {
+	Seat    uint64 `msgpack:"seat"`
+	Owner   string `msgpack:"owner"`
+	Partner string `msgpack:"partner"`
+	// Settled is set once the copies that earlier seats have left on other nodes are not needed any more.
+	Settled bool   `msgpack:"settled,omitempty"`
+	Reason  string `msgpack:"reason,omitempty"` // why Partner was chosen
+}
+
+// The lease state of a node in a grown cluster. Leases holds the records of all its pairs.
+var (
+	PairConfigs = store.NewTable[ha.ClusterConfig]("pairs") // by partner
+	SeatFloors  = store.NewTable[uint64]("floors")          // by UUID; see package ha/seat
+)

@@ -1,0 +1,82 @@
+package member
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/url"
+
+	"go.etcd.io/etcd/client/pkg/v3/transport"
+	"go.etcd.io/etcd/server/v3/embed"
+
+	"vmctl/node/registry"
+)
+
+// Main reads a registry.MemberConfig from stdin, and runs the member until stdin is closed. It
+// returns the exit code.
+func Main(stdin io.Reader, stderr io.Writer) int {
+	if err := run(stdin); err != nil {
+		fmt.Fprintln(stderr, err)
+		return 1
+	}
+	return 0
+}
+
+func run(stdin io.Reader) error {
+	var c registry.MemberConfig
+	if err := json.NewDecoder(stdin).Decode(&c); err != nil {
+		return fmt.Errorf("read the configuration of etcd, which only the agent can start: %w", err)
+	}
+	config, err := etcdConfig(c)
+	if err != nil {
+		return err
+	}
+	// Both goroutines end with the process. etcd blocks while it starts without a quorum, and needs
+	// no clean shutdown.
+	done := make(chan error, 2)
+	go func() {
+		_, err := io.Copy(io.Discard, stdin)
+		done <- err
+	}()
+	go func() { done <- serve(config) }()
+	return <-done
+}
+
+func serve(config *embed.Config) error {
+	etcd, err := embed.StartEtcd(config)
+	if err != nil {
+		return err
+	}
+	select {
+	case err := <-etcd.Err():
+		return err
+	case <-etcd.Server.StopNotify():
+		return fmt.Errorf("etcd member %s has stopped", config.Name)
+	}
+}
+
+func etcdConfig(c registry.MemberConfig) (*embed.Config, error) {
+	config := embed.NewConfig()
+	config.Name, config.Dir, config.InitialCluster, config.InitialClusterToken = c.Name, c.DataDir, c.InitialCluster, c.Token
+	if !c.Bootstrap {
+		config.ClusterState = embed.ClusterStateFlagExisting
+	}
+	for field, text := range map[*[]url.URL]string{
+		&config.ListenClientUrls: c.ListenClient, &config.AdvertiseClientUrls: c.ClientURL, &config.ListenPeerUrls: c.ListenPeer, &config.AdvertisePeerUrls: c.PeerURL,
+	} {
+		parsed, err := url.Parse(text)
+		if err != nil {
+			return nil, err
+		}
+		*field = []url.URL{*parsed}
+	}
+	// The cluster's certificates name no addresses, which may change.
+	config.PeerTLSInfo = transport.TLSInfo{
+		TrustedCAFile: c.CAFile, CertFile: c.CertFile, KeyFile: c.KeyFile, ClientCertAuth: true, ServerName: registry.ServerName, SkipClientSANVerify: true,
+	}
+	config.ClientTLSInfo, config.TlsMinVersion = config.PeerTLSInfo, "TLS1.3"
+	config.EnableGRPCGateway, config.LogLevel = false, "error"
+	config.AutoCompactionMode, config.AutoCompactionRetention = embed.CompactorModeRevision, "1000"
+	config.TickMs, config.ElectionMs = 200, 2000 // half the idle wake-ups; no failover waits for an election
+	return config, nil
+}

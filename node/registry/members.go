@@ -1,0 +1,196 @@
+package registry
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"vmctl/node/records"
+	"vmctl/node/task"
+)
+
+// wantedMembers returns the size of etcd for a number of hosts. Two members would only double the
+// chance of losing the quorum.
+func wantedMembers(hosts int) int {
+	switch {
+	case hosts < 3:
+		return 1
+	case hosts < 7:
+		return 3
+	}
+	return 5
+}
+
+// brokenTimeout is how long a member on a reachable host may fail to answer before it is replaced,
+// for example because its data is damaged.
+const brokenTimeout = time.Minute
+
+// memberChange names the node whose member is to be added or removed. At most one field is set.
+type memberChange struct{ add, remove string }
+
+// planMembers returns the next step towards the wanted members. silence and broken return for how
+// long a host has been unreachable, and for how long its member has not answered.
+func planMembers(roster *records.Roster, leader string, silence, broken func(node string) time.Duration) memberChange {
+	spare := ""
+	for _, host := range roster.Members {
+		if spare == "" && silence(host.Name) == 0 && !slices.ContainsFunc(roster.Etcd, func(m records.EtcdMember) bool { return m.Node == host.Name }) {
+			spare = host.Name
+		}
+	}
+	surplus, isLearning := "", false
+	for _, m := range roster.Etcd {
+		if m.Node == leader {
+			continue
+		}
+		isLost := silence(m.Node) > 0 && spare != "" && (m.Learner || silence(m.Node) > roster.ReprotectAfter)
+		if !roster.Has(m.Node) || isLost || silence(m.Node) == 0 && broken(m.Node) > brokenTimeout {
+			return memberChange{remove: m.Node}
+		}
+		if isLearning = isLearning || m.Learner; surplus == "" || silence(m.Node) > 0 {
+			surplus = m.Node
+		}
+	}
+	switch wanted := wantedMembers(len(roster.Members)); {
+	case len(roster.Etcd) > wanted:
+		return memberChange{remove: surplus}
+	case len(roster.Etcd) < wanted && !isLearning:
+		return memberChange{add: spare}
+	}
+	return memberChange{}
+}
+
+const (
+	memberCheckInterval = time.Second
+	// steadyCheckInterval applies while nothing has to be done.
+	steadyCheckInterval = 10 * time.Second
+)
+
+// maintainMembers adds, promotes and replaces etcd's members, one at a time. Only the host of etcd's
+// leader acts.
+func (r *Registry) maintainMembers(ctx context.Context) {
+	answered := map[records.EtcdMember]time.Time{}
+	var checked *records.Roster
+	var checkedAt time.Time
+	task.Every(ctx, memberCheckInterval, func() {
+		roster := r.Roster()
+		config, isMember := r.memberConfig(roster)
+		if !isMember || roster == checked && time.Since(checkedAt) < steadyCheckInterval {
+			return
+		}
+		steady := true
+		err := r.do(ctx, roster, func(ctx context.Context, s session) error {
+			status, err := s.Status(ctx, config.ClientURL)
+			if err != nil || status.Leader != status.Header.MemberId {
+				clear(answered)
+				return nil
+			}
+			steady, err = r.stepMembers(ctx, s, roster, answered)
+			return err
+		})
+		if err != nil {
+			r.Log.Debug("cannot change etcd's members yet", "error", err)
+		} else if steady {
+			checked, checkedAt = roster, time.Now()
+		}
+	})
+}
+
+// stepMembers takes one step. A change goes to etcd's own member list first and to the roster second,
+// so the first part repairs an interrupted change.
+func (r *Registry) stepMembers(ctx context.Context, s session, local *records.Roster, answered map[records.EtcdMember]time.Time) (steady bool, _ error) {
+	roster, _, err := s.readRoster(ctx, local)
+	if err != nil {
+		return false, err
+	}
+	list, err := s.MemberList(ctx)
+	if err != nil {
+		return false, err
+	}
+	actual := map[string]*etcdserverpb.Member{} // by node
+	for _, member := range list.Members {
+		i := slices.IndexFunc(roster.Etcd, func(m records.EtcdMember) bool { return slices.Contains(member.PeerURLs, peerURL(m.Addr)) })
+		if i < 0 {
+			_, err := s.MemberRemove(ctx, member.ID)
+			return false, err
+		}
+		actual[roster.Etcd[i].Node] = member
+	}
+	learning := false
+	for _, m := range roster.Etcd {
+		switch member := actual[m.Node]; {
+		case member == nil:
+			return false, r.setMember(ctx, m.Node, nil)
+		case member.IsLearner:
+			_, err := s.MemberPromote(ctx, member.ID) // refused until the learner has caught up
+			if learning = true; err == nil {
+				return false, nil
+			}
+		case m.Learner:
+			m.Learner = false
+			return false, r.setMember(ctx, m.Node, &m)
+		}
+	}
+	if !roster.Has(r.Node) { // this host was removed, so another one must remove its member
+		return false, r.handOverLeadership(ctx, roster, actual)
+	}
+	change := planMembers(roster, r.Node, r.Silence, func(node string) time.Duration {
+		m := roster.Etcd[slices.IndexFunc(roster.Etcd, func(m records.EtcdMember) bool { return m.Node == node })]
+		probe, cancel := context.WithTimeout(ctx, time.Second/2)
+		defer cancel()
+		if _, err := s.Status(probe, clientURL(m.Addr)); err == nil || answered[m].IsZero() {
+			answered[m] = time.Now()
+		}
+		return time.Since(answered[m])
+	})
+	for m := range answered {
+		if r.Silence(m.Node) > 0 || !slices.Contains(roster.Etcd, m) {
+			delete(answered, m)
+		}
+	}
+	switch {
+	case change.remove != "":
+		r.Log.Info("removing an etcd member", "node", change.remove)
+		_, err = s.MemberRemove(ctx, actual[change.remove].ID)
+	case change.add != "":
+		m := records.EtcdMember{Node: change.add, Addr: r.AddrOf(change.add), Learner: true}
+		if _, err = s.MemberAddAsLearner(ctx, []string{peerURL(m.Addr)}); err == nil {
+			r.Log.Info("adding an etcd member", "node", change.add)
+			err = r.setMember(ctx, m.Node, &m)
+		}
+	}
+	return change == memberChange{} && !learning, err
+}
+
+// setMember replaces a node's etcd member in the roster, or deletes it if member is nil.
+func (r *Registry) setMember(ctx context.Context, node string, member *records.EtcdMember) error {
+	return r.UpdateRoster(ctx, func(roster *records.Roster) error {
+		roster.Etcd = slices.DeleteFunc(roster.Etcd, func(m records.EtcdMember) bool { return m.Node == node })
+		if member != nil {
+			m := *member
+			if m.Learner {
+				m.Added = roster.Version
+			}
+			roster.Etcd = append(roster.Etcd, m)
+		}
+		return nil
+	})
+}
+
+// handOverLeadership needs a client of its own, because only the leader accepts the request.
+func (r *Registry) handOverLeadership(ctx context.Context, roster *records.Roster, actual map[string]*etcdserverpb.Member) error {
+	config, _ := r.memberConfig(roster)
+	client, err := newClient([]string{config.ClientURL}, r.Identity().ServiceClientConfig(ServerName))
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	for node, member := range actual {
+		if roster.Has(node) && !member.IsLearner && r.Silence(node) == 0 {
+			_, err = client.MoveLeader(ctx, member.ID)
+			break
+		}
+	}
+	return err
+}

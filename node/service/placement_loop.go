@@ -1,0 +1,248 @@
+package service
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/registry"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/vm"
+)
+
+const (
+	placementInterval = 500 * time.Millisecond
+	// placementRetryDelay is how long a guest waits after a failed attempt to move its replica.
+	placementRetryDelay = 3 * time.Second
+	// maxFirstSyncs limits the new replicas that one owner fills at a time. A sync that takes longer
+	// than firstSyncPatience stops counting, so that a large guest does not starve the others.
+	maxFirstSyncs     = 2
+	firstSyncPatience = 10 * time.Minute
+	// registryCheckInterval is how often etcd's entries are compared with unchanged guests.
+	registryCheckInterval = time.Minute
+
+	// alarmUnplaced is active while a guest needs a new replica, but cannot get one.
+	alarmUnplaced = "replica-unplaced"
+)
+
+// Placer gives this node's guests new replicas, and keeps their records and etcd's entries up to date.
+// Each node places only the guests that it owns. All fields below Silence belong to Run's goroutine.
+type Placer struct {
+	Commands *GuestCommands
+	Alarms   *events.Alarms
+	// Silence returns for how long a node has been unreachable, or 0.
+	Silence func(node string) time.Duration
+
+	triedAt      map[string]time.Time // by UUID
+	lackingSince map[string]time.Time // by UUID: since when the partner cannot run the guest
+	homeSince    map[string]time.Time // by node: since when it has been available
+	registered   map[string]registry.Entry
+	registeredAt time.Time
+}
+
+// Run places guests until ctx is done. It does nothing in a pair.
+func (p *Placer) Run(ctx context.Context) {
+	c := p.Commands
+	p.triedAt, p.lackingSince, p.homeSince = map[string]time.Time{}, map[string]time.Time{}, map[string]time.Time{}
+	if c.Members.Roster() == nil {
+		p.clearAlarmsExcept(nil)
+		if c.Members.AwaitRoster(ctx); ctx.Err() != nil {
+			return
+		}
+	}
+	for _, g := range c.Guests.List() { // an earlier agent may have stored a record, but not its consequence
+		c.Guests.ObserveSeat(g)
+	}
+	defer task.Start(ctx, func(ctx context.Context) {
+		task.Every(ctx, 2*placementInterval, func() { p.updateRegistry(ctx) })
+	})()
+	task.Every(ctx, placementInterval, func() {
+		if roster := c.Members.Roster(); roster.IsActive() {
+			p.placeAll(ctx, roster)
+		} else {
+			p.clearAlarmsExcept(nil)
+		}
+	})
+}
+
+// ownedGuests returns the guests that this node owns and may run, highest priority first.
+func (p *Placer) ownedGuests() []*guest.Guest {
+	owned := slices.DeleteFunc(p.Commands.Guests.List(), func(g *guest.Guest) bool {
+		now := g.State()
+		return !now.HasLease() || now.PendingFailover() != nil
+	})
+	slices.SortStableFunc(owned, func(a, b *guest.Guest) int {
+		return cmp.Compare(b.Spec().Recovery.Priority, a.Spec().Recovery.Priority)
+	})
+	return owned
+}
+
+func (p *Placer) placeAll(ctx context.Context, roster *records.Roster) {
+	c, owned, syncing := p.Commands, p.ownedGuests(), 0
+	for _, node := range c.Members.Peers() {
+		if p.Silence(node) > 0 || c.Peer.CheckAcceptsGuests(node) != nil {
+			delete(p.homeSince, node)
+		} else if p.homeSince[node].IsZero() {
+			p.homeSince[node] = time.Now()
+		}
+	}
+	for _, g := range owned {
+		p.updateRecord(g)
+		if now := g.State(); now.IsRunning() && !isSettled(now) && now.ResyncFailure() == "" && p.Silence(now.Partner()) == 0 && time.Since(p.triedAt[g.ID]) < firstSyncPatience {
+			syncing++
+		}
+	}
+	unplaced := map[string]bool{}
+	for _, g := range owned {
+		only, cause, isUrgent := p.reasonToMove(g, roster)
+		unplaced[g.Name()] = cause != ""
+		if cause == "" || syncing >= maxFirstSyncs && g.IsRunning() || time.Since(p.triedAt[g.ID]) < placementRetryDelay || !g.OpLock.TryLock() {
+			continue
+		}
+		changed, err := c.changePartner(ctx, g, c.requestFor(ctx, g, only), cause)
+		g.OpLock.Unlock()
+		if p.triedAt[g.ID] = time.Now(); changed && g.IsRunning() {
+			syncing++
+		}
+		if err != nil && ctx.Err() == nil && isUrgent && g.ShouldRun() {
+			p.Alarms.RaiseOrClear(alarmUnplaced, g.Name(), true, fmt.Sprintf("%s needs a new replica, because %s, but cannot get one: %s", g.Name(), cause, api.AsError(err).Message))
+		}
+		if err != nil && api.AsError(err).Code == api.Unreachable { // etcd would keep every other guest waiting too
+			unplaced = nil
+			break
+		}
+	}
+	if unplaced != nil {
+		p.clearAlarmsExcept(unplaced)
+	}
+	maps.DeleteFunc(p.triedAt, func(_ string, at time.Time) bool { return time.Since(at) > firstSyncPatience })
+	maps.DeleteFunc(p.lackingSince, func(uuid string, _ time.Time) bool { return c.Guests.Get(uuid) == nil })
+}
+
+func (p *Placer) clearAlarmsExcept(unplaced map[string]bool) {
+	for _, alarm := range p.Alarms.List() {
+		if alarm.Kind == alarmUnplaced && !unplaced[alarm.VM] {
+			p.Alarms.RaiseOrClear(alarmUnplaced, alarm.VM, false, "")
+		}
+	}
+}
+
+func isSettled(now state.State) bool {
+	return now.Record().Placement != nil && now.Record().Placement.Settled
+}
+
+// updateRecord tells the other nodes where a guest is, and when its former replica may be deleted.
+func (p *Placer) updateRecord(g *guest.Guest) {
+	now := g.State()
+	isStale := now.HasStalePlacement() || now.LocalState().Seat != now.Seat()
+	settles := !isSettled(now) && now.Record().Move == nil && (now.ReplicationPhase() == state.Synced || now.Record().Spec.Protection.Level == vm.ProtectNone)
+	if !isStale && !settles || !g.OpLock.TryLock() {
+		return
+	}
+	defer g.OpLock.Unlock()
+	var err error
+	if current := g.State(); isStale && current.IsOwner() {
+		err = g.RecordSeat("")
+	} else if current.IsOwner() && current.Seat() == now.Seat() {
+		err = g.UpdateRecord(func(r *records.Guest) {
+			if r.Placement != nil {
+				placement := *r.Placement
+				placement.Settled, r.Placement = true, &placement
+			}
+		})
+	}
+	if err != nil {
+		g.Log.Warn("cannot store the guest's placement; will retry", "error", err)
+	}
+}
+
+// reasonToMove returns why a guest needs another partner, or "". only is the node that it must be, if
+// any. isUrgent is set if the guest is unprotected meanwhile.
+func (p *Placer) reasonToMove(g *guest.Guest, roster *records.Roster) (only, cause string, isUrgent bool) {
+	c, now := p.Commands, g.State()
+	spec, partner := now.Record().Spec, now.Partner()
+	isProtected, isAvailable := spec.Protection.Level != vm.ProtectNone, func(node string) bool { return !p.homeSince[node].IsZero() && roster.Has(node) }
+	info, _ := c.RecordSyncer.PeerInfo(partner)
+	lacks := cmp.Or(info.Lacks[g.ID], missingLabel(spec, info.Labels))
+	if lacks == "" || !isAvailable(partner) {
+		delete(p.lackingSince, g.ID)
+	} else if p.lackingSince[g.ID].IsZero() {
+		p.lackingSince[g.ID] = time.Now()
+	}
+	wanted, home := spec.Protection.ReplicaOn, spec.Recovery.Home
+	fits := func(node string) bool {
+		_, err := c.choosePartner(placementRequest{spec: spec, only: node}, nil)
+		return err == nil
+	}
+	switch {
+	case now.Record().Move != nil:
+	case roster.Has(partner) && !now.IsRunning(): // only a running guest fills a new replica, so the old one is the better copy
+	case isProtected && wanted != partner && isAvailable(wanted) && (roster.Has(partner) && p.Silence(partner) == 0 || fits(wanted)):
+		return wanted, "its spec has replica_on " + wanted, false
+	case !roster.Has(partner):
+		return "", "node " + partner + " was removed", isProtected
+	case !isProtected:
+	case p.Silence(partner) > roster.ReprotectAfter:
+		return "", fmt.Sprintf("node %s has been unreachable for more than %v", partner, roster.ReprotectAfter), true
+	case wanted == partner:
+	case !p.lackingSince[g.ID].IsZero() && time.Since(p.lackingSince[g.ID]) > roster.ReprotectAfter:
+		return "", fmt.Sprintf("it would not work on node %s: %s", partner, lacks), true
+	case spec.Recovery.Failback == vm.FailbackWhenSynced && wanted == "" && home != partner && isAvailable(home) && time.Since(p.homeSince[home]) > spec.Recovery.FailbackDelay():
+		return home, "it fails back to its home node " + home, false
+	}
+	return "", "", false
+}
+
+// updateRegistry makes etcd's entries match this node's guests. That also fills a rebuilt etcd.
+func (p *Placer) updateRegistry(ctx context.Context) {
+	c, roster := p.Commands, p.Commands.Members.Roster()
+	if problem, _ := c.Registry.Health(); !roster.IsActive() || problem != "" {
+		p.registered = nil
+		return
+	}
+	owned := p.ownedGuests()
+	wanted := map[string]registry.Entry{"": {Seat: roster.Generation, Owner: roster.Seed}} // a new generation counts as a change
+	for _, g := range owned {
+		wanted[g.ID], _ = c.entryOf(g, registry.Entry{})
+	}
+	if maps.Equal(wanted, p.registered) && time.Since(p.registeredAt) < registryCheckInterval {
+		return
+	}
+	stored, err := c.Registry.Guests(ctx)
+	for _, g := range owned {
+		if err == nil && stored[g.ID] != wanted[g.ID] && !p.updateEntry(ctx, g, &err) {
+			delete(wanted, g.ID) // try again in the next round
+		}
+	}
+	for uuid, e := range stored {
+		if e.Name != "" && c.Guests.Get(uuid) == nil && (e.Owner == c.Node || !c.isReserved(uuid, e)) && err == nil {
+			c.releaseEntry(ctx, uuid)
+		}
+	}
+	if err == nil {
+		p.registered, p.registeredAt = wanted, time.Now()
+	}
+}
+
+// updateEntry reports whether it had the chance to update a guest's entry. The OpLock keeps it from
+// undoing the reservation of a rename or a change of pair.
+func (p *Placer) updateEntry(ctx context.Context, g *guest.Guest, failure *error) bool {
+	c := p.Commands
+	if _, claimed := c.claims.Load(g.ID); claimed || !g.OpLock.TryLock() {
+		return false
+	}
+	defer g.OpLock.Unlock()
+	err := c.Registry.UpdateGuest(ctx, g.ID, func(all map[string]registry.Entry) (registry.Entry, error) { return c.entryOf(g, all[g.ID]) })
+	if err != error(errSuperseded) {
+		*failure = err
+	}
+	return true
+}

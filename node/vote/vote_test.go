@@ -1,0 +1,68 @@
+package vote
+
+import (
+	"log/slog"
+	"path/filepath"
+	"testing"
+
+	"vmctl/ha"
+	"vmctl/store"
+)
+
+// start returns the votes of one cluster, as a voter has them after a start.
+func start(t *testing.T, db *store.DB, count uint64) *cluster {
+	t.Helper()
+	c, err := (&Service{DB: db, ID: ID("c"), StartCount: count, Log: slog.New(slog.DiscardHandler)}).cluster("shop")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// votedFor returns a database in which the voter has granted a lease to a, for its pair with b.
+func votedFor(t *testing.T, seat ha.GuestID) *store.DB {
+	t.Helper()
+	db, err := store.Open(filepath.Join(t.TempDir(), "votes.db"), store.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { db.Close() })
+	replies, err := start(t, db, 1).handle(pairOf("a", "b"), renewal(seat))
+	if err != nil || len(replies) != 1 || !replies[0].(ha.Ack).Grants[0].OK {
+		t.Fatalf("the renewal got %+v, %v", replies, err)
+	}
+	return db
+}
+
+func renewal(seat ha.GuestID) ha.Heartbeat {
+	return ha.Heartbeat{From: "a", Boot: 1, Seq: 1, Renewals: []ha.GuestRecord{
+		{Guest: seat, Epoch: 1, Rev: 1, Owner: "a", Standby: "b", Arbiter: ID("c"), Run: true, Level: ha.LevelResume},
+	}}
+}
+
+func TestASeatIsForgottenWhenBothNodesHaveRetiredIt(t *testing.T) {
+	db := votedFor(t, "g#1")
+	c := start(t, db, 2)
+	for _, step := range []struct {
+		node, partner string
+		left          int
+	}{{"a", "b", 1}, {"d", "a", 1}, {"b", "a", 0}} {
+		if _, err := c.sweep(step.node, sweepRequest{Retired: []Seat{{step.partner, "g#1"}}}); err != nil {
+			t.Fatal(err)
+		}
+		if left := start(t, db, 3).seatCount(); left != step.left {
+			t.Fatalf("after the sweep of %s, %d seats are stored, want %d", step.node, left, step.left)
+		}
+	}
+}
+
+func TestAnExpelledNodeGetsNoLease(t *testing.T) {
+	db := votedFor(t, "g#1")
+	held, err := start(t, db, 2).sweep("b", sweepRequest{Expelled: []string{"a"}, Retired: []Seat{{"a", "g#1"}}})
+	if err != nil || len(held) != 0 {
+		t.Fatalf("the voter still holds %v, %v", held, err)
+	}
+	if replies, err := start(t, db, 3).handle(pairOf("a", "b"), renewal("g#1")); err == nil {
+		t.Errorf("after a restart, the expelled node got %+v", replies)
+	}
+}
