@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"os"
 	"os/signal"
@@ -14,7 +15,10 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
+var showCluster = flag.Bool("cluster", false, "show a cluster of four hosts instead of a pair")
+
 func main() {
+	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	if err := run(ctx); err != nil {
@@ -40,7 +44,11 @@ func run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	l, err := lab.New(ctx, binary, logStep)
+	nodes, scenario := 2, pairScenario
+	if *showCluster {
+		nodes, scenario = 4, clusterScenario
+	}
+	l, err := lab.NewWithNodes(ctx, binary, nodes, logStep)
 	if err != nil {
 		return err
 	}
@@ -49,7 +57,7 @@ func run(ctx context.Context) (err error) {
 		err = errors.Join(err, l.Close())
 	}()
 	if err := scenario(ctx, l, files); err != nil {
-		for _, h := range []*lab.Host{l.A, l.B} {
+		for _, h := range l.Nodes() {
 			fmt.Fprintf(os.Stderr, "--- end of host %s's log\n%s", h.Name, lab.TailFile(h.AgentLogPath(), 15))
 		}
 		return err
@@ -57,7 +65,7 @@ func run(ctx context.Context) (err error) {
 	return nil
 }
 
-func scenario(ctx context.Context, l *lab.Lab, files lab.GuestBootFiles) error {
+func pairScenario(ctx context.Context, l *lab.Lab, files lab.GuestBootFiles) error {
 	logStep("forming a cluster of nodes a and b and a witness, each in its own network namespace")
 	if err := l.FormCluster(ctx); err != nil {
 		return err

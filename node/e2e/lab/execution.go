@@ -81,7 +81,7 @@ func (r *SplitBrainDetector) checkOverlap(at time.Time, both []busyQEMU) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if executions == len(both) {
+	if executions >= 2 {
 		r.violations = append(r.violations, text)
 	} else {
 		r.benignOverlaps = append(r.benignOverlaps, text)

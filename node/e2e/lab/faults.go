@@ -177,7 +177,7 @@ func (h *Host) TapDevices(ctx context.Context) ([]string, error) {
 	return taps, nil
 }
 
-// Hosts returns the two nodes, a and b, and the witness, w.
+// Hosts returns the nodes and then the witness, w.
 func (l *Lab) Hosts() []*Host { return l.hosts() }
 
 // GuestRAMDir returns the directory that holds the RAM files of the host's guests.

@@ -35,13 +35,20 @@ type Lab struct {
 	A, B, Witness *Host
 	Log           func(format string, args ...any)
 
+	further []*Host // the nodes c, d, ... of a grown cluster
+
 	janitor     *exec.Cmd
 	janitorPipe *os.File // when this pipe closes, even by a crash, the janitor process removes the lab
 }
 
 // New creates the network of a simulated cluster, with all hosts powered off. The hosts run the
 // given vmctl binary.
-func New(ctx context.Context, vmctlPath string, log func(string, ...any)) (_ *Lab, err error) {
+func New(ctx context.Context, vmctlPath string, log func(string, ...any)) (*Lab, error) {
+	return NewWithNodes(ctx, vmctlPath, 2, log)
+}
+
+// NewWithNodes is like New, for 2 to 16 nodes. They are named a, b, c, and so on.
+func NewWithNodes(ctx context.Context, vmctlPath string, nodes int, log func(string, ...any)) (_ *Lab, err error) {
 	id := make([]byte, 3)
 	if _, err := rand.Read(id); err != nil {
 		return nil, err
@@ -49,6 +56,12 @@ func New(ctx context.Context, vmctlPath string, log func(string, ...any)) (_ *La
 	l := &Lab{ID: "vl" + hex.EncodeToString(id), VmctlPath: vmctlPath, Log: log}
 	if l.Dir, err = os.MkdirTemp("", l.ID+"-"); err != nil {
 		return nil, err
+	}
+	l.A, l.B, l.Witness = l.host("a"), l.host("b"), l.host("w")
+	for i := 2; i < nodes; i++ {
+		h := l.host(string(rune('a' + i)))
+		h.Addr = fmt.Sprintf("10.77.0.%d", 200+i)
+		l.further = append(l.further, h)
 	}
 	if err := l.startJanitor(); err != nil {
 		return nil, err
@@ -58,7 +71,6 @@ func New(ctx context.Context, vmctlPath string, log func(string, ...any)) (_ *La
 			err = errors.Join(err, l.Close())
 		}
 	}()
-	l.A, l.B, l.Witness = l.host("a"), l.host("b"), l.host("w")
 	if err := l.createNetwork(ctx); err != nil {
 		return nil, fmt.Errorf("lay the lab's network: %w", err)
 	}
@@ -98,7 +110,10 @@ func (l *Lab) createNetwork(ctx context.Context) error {
 	return runScript(ctx, script)
 }
 
-func (l *Lab) hosts() []*Host { return []*Host{l.A, l.B, l.Witness} }
+func (l *Lab) hosts() []*Host { return append(l.Nodes(), l.Witness) }
+
+// Nodes returns the hosts that run an agent.
+func (l *Lab) Nodes() []*Host { return append([]*Host{l.A, l.B}, l.further...) }
 
 // startJanitor starts a process that removes the lab when Close is called or this process exits for
 // any reason.
@@ -110,13 +125,14 @@ func (l *Lab) startJanitor() error {
 	script := `cat >/dev/null
 i=0 # a process that is killed may have just started another
 while [ $i -lt 100 ]; do
-  pids=$(for n in s a b w; do ip netns pids "$1$n" 2>/dev/null; done)
+  pids=$(for n in s a b w $3; do ip netns pids "$1$n" 2>/dev/null; done)
   [ -n "$pids" ] || break
   kill -9 $pids 2>/dev/null
   sleep 0.1
   i=$((i + 1))
 done
-for n in s a b w; do ip netns del "$1$n" 2>/dev/null; done
+for n in s a b w $3; do ip netns del "$1$n" 2>/dev/null; done
+for n in $3; do rm -rf "/dev/shm/$1$n"; done
 for n in share share-a share-b fast-a fast-b a/s/guests b/s/guests a/s b/s w a/small b/small; do umount -l "$2/$n" 2>/dev/null; done
 for n in a b; do umount -l "/dev/shm/$1$n" 2>/dev/null; done
 for n in a b; do # hosts that are containers
@@ -126,7 +142,11 @@ for n in a b; do # hosts that are containers
   done
 done
 rm -rf "$2" "/dev/shm/$1a" "/dev/shm/$1b" "/dev/shm/$1w"`
-	l.janitor = exec.Command("setsid", "sh", "-c", script, "janitor", l.ID, l.Dir)
+	further := ""
+	for _, h := range l.further {
+		further += " " + h.Name
+	}
+	l.janitor = exec.Command("setsid", "sh", "-c", script, "janitor", l.ID, l.Dir, further)
 	l.janitor.Stdin = r
 	if err := l.janitor.Start(); err != nil {
 		return errors.Join(err, r.Close(), w.Close())

@@ -49,8 +49,9 @@ type GuestRunPeriod struct {
 // StartSplitBrainDetector starts watching a guest for split brain and corruption.
 func (l *Lab) StartSplitBrainDetector(ctx context.Context, guestUUID string) (*SplitBrainDetector, error) {
 	ctx, cancel := context.WithCancel(ctx)
-	r := &SplitBrainDetector{cancel: cancel, hosts: []*watchedHost{l.A.watch(guestUUID), l.B.watch(guestUUID)}}
-	for _, h := range []*Host{l.A, l.B} {
+	r := &SplitBrainDetector{cancel: cancel}
+	for _, h := range l.Nodes() {
+		r.hosts = append(r.hosts, h.watch(guestUUID))
 		fd, err := l.sniff("p" + h.Name)
 		if err != nil {
 			cancel()
@@ -152,7 +153,7 @@ func (r *SplitBrainDetector) sample(ctx context.Context) {
 			}
 			seen[h.name] = now
 		}
-		if len(busy) == 2 {
+		if len(busy) >= 2 {
 			r.checkOverlap(time.Now(), busy)
 		}
 	}

@@ -1,0 +1,2 @@
+// Package grown holds the end-to-end tests of clusters with more than two nodes.
+package grown

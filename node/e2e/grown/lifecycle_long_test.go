@@ -1,0 +1,188 @@
+//go:build long
+
+package grown
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"vmctl/node/e2e/lab"
+)
+
+// TestUpgradeGrowAndShrink takes a pair of the latest release to three nodes and back to a pair. Its
+// guest must never stop.
+func TestUpgradeGrowAndShrink(t *testing.T) {
+	c, ctx := newLab(t, 3), t.Context()
+	third, founders := c.Node("c"), []*lab.Host{c.B, c.Witness, c.A}
+	released, err := lab.LatestRelease.BuildVmctl(ctx, repoRoot)
+	c.must(err)
+	for _, h := range founders {
+		h.SetAgentBinary(released)
+	}
+	c.must(c.FormCluster(ctx))
+	c.must(third.KillAgent()) // it is no member yet
+	c.applyLeaseFlag()
+	c.startShop(c.A)
+	for _, h := range founders {
+		if h == c.A {
+			c.expectRefusal(c.B, "cluster grow", "older vmctl")
+		}
+		c.waitProtected()
+		c.must(h.KillAgent())
+		h.SetAgentBinary(binary)
+		c.must(h.StartAgent(ctx))
+	}
+	pid := c.waitProtected()[lab.GuestName].PID
+	c.run(c.A, "cluster grow")
+	c.waitProtected()
+
+	c.must(third.StartAgent(ctx))
+	_, err = third.CreateFirmwareGuest(ctx, "own", "--start")
+	c.must(err)
+	c.must(third.JoinVia(ctx, c.B))
+	c.runSoon(c.A, "vm set own --protection restart")
+	c.guests++
+	if v := c.waitProtected()[lab.GuestName]; v.PID != pid || len(c.detector.GuestRunPeriods()) != 1 {
+		t.Fatalf("the guest was disturbed: %+v", c.detector.GuestRunPeriods())
+	}
+	c.must(c.A.WaitForEtcd(ctx, patience))
+
+	c.run(c.A, "vm set shop --replica-on c")
+	c.eventually(func() error {
+		if _, replica := c.shopHosts(); replica != third {
+			return fmt.Errorf("the replica is on %s", replica.Name)
+		}
+		return nil
+	})
+	c.expectRefusal(c.B, "cluster remove a", "maintenance")
+	began := time.Now()
+	c.run(c.A, "node maintenance on")
+	c.expectShopOn(third, began)
+	c.run(c.B, "cluster remove a")
+	c.waitProtected()
+	c.run(c.B, "cluster shrink")
+	c.powerCut(c.A)
+	c.waitProtected()
+	c.eventually(func() error {
+		if members := c.signalEtcd(0); members > 0 {
+			return fmt.Errorf("the pair still runs %d etcd members", members)
+		}
+		return nil
+	})
+	c.expectShopOn(c.B, c.powerCut(third))
+}
+
+// TestCommandsOnAnyNode runs commands on a node that has neither the guest nor its replica.
+func TestCommandsOnAnyNode(t *testing.T) {
+	c := newCluster(t, 4)
+	third, outsider := c.Node("c"), c.Node("d")
+	c.startShop(c.A, "--replica-on", "b")
+	c.waitProtected()
+	for command, want := range map[string]string{"status": "PROTECTED", "vm ls": "synced", "ha why shop": "node b has its replica", "ha what-if a": "resumes", "events": "shop", "ha status": "shop", "cluster status": "etcd runs on"} {
+		if out := c.run(outsider, command); !strings.Contains(out, want) || strings.Contains(out, "NOT PROTECTED") {
+			t.Errorf("%q printed no %q:\n%s", command, want, out)
+		}
+	}
+	c.run(outsider, "snapshot create shop first")
+	dir := t.TempDir()
+	c.run(outsider, "backup target add nas dir:"+t.TempDir()+" --key-file "+dir+"/key")
+	c.runSoon(outsider, "backup run shop")
+	c.run(outsider, "vm set shop --replica-on=")
+
+	began := time.Now()
+	c.run(outsider, "migrate shop --to c")
+	c.expectShopOn(third, began)
+	c.waitProtected()
+	if out := c.run(outsider, "snapshot ls shop"); !strings.Contains(out, "first") {
+		t.Errorf("the snapshot is lost:\n%s", out)
+	}
+	c.detector.ExpectSnapshotRestore()
+	c.run(outsider, "snapshot restore shop first --discard-current")
+	c.waitTidy()
+
+	c.removeAllGuests()
+	c.startFirmwareGuest(outsider, lab.GuestName, "restart") // the name is free again
+}
+
+// TestRemoveADeadNode checks that the guests of a removed node get new replicas at once, and that
+// the node cannot come back.
+func TestRemoveADeadNode(t *testing.T) {
+	c := newCluster(t, 4)
+	c.startFirmwareGuest(c.A, "till", "restart")
+	replica := c.Node(c.waitProtected()["till"].Replica.Node)
+	c.startFirmwareGuest(replica, "scale", "restart")
+	c.waitProtected()
+	c.powerCut(replica)
+	c.eventually(func() error {
+		v, err := c.A.API().VM(t.Context(), "scale")
+		if err == nil && (v.Owner == replica.Name || v.State != "running") {
+			err = fmt.Errorf("scale is %s on %s", v.State, v.Owner)
+		}
+		return err
+	})
+	c.expectRefusal(c.A, "cluster remove "+replica.Name, "--confirm-off")
+	c.runSoon(c.A, "cluster remove --confirm-off "+replica.Name)
+	c.waitTidy()
+	c.must(c.A.WaitForEtcd(t.Context(), patience))
+	scale := c.waitProtected()["scale"]
+	c.must(replica.PowerOn(t.Context()))
+	time.Sleep(8 * time.Second) // longer than it takes a node to start its guests
+	if pid := replica.ActiveQEMUPID(t.Context(), scale.UUID); pid != 0 {
+		t.Errorf("the removed node runs scale as process %d", pid)
+	}
+}
+
+// TestRestoreOnANewNode restores a removed guest on a node that never knew it, after etcd has forgotten it too.
+// The other nodes' records of the removal must not remove it again.
+func TestRestoreOnANewNode(t *testing.T) {
+	c, ctx, file := newLab(t, 3), t.Context(), t.TempDir()+"/till.vmctl"
+	for _, h := range c.Nodes() {
+		c.must(h.PowerOn(ctx))
+	}
+	c.run(c.A, "cluster init lab")
+	c.must(c.B.JoinVia(ctx, c.A))
+	c.run(c.A, "cluster grow")
+	c.applyLeaseFlag()
+	_, err := c.A.CreateFirmwareGuest(ctx, "till", "--protection", "restart")
+	c.must(err)
+	c.run(c.A, "migrate till")
+	c.run(c.B, "export till "+file)
+	c.run(c.B, "vm rm till")
+	c.run(c.A, "cluster rebuild")
+	third := c.Node("c")
+	c.eventually(func() error { return third.JoinVia(ctx, c.A) })
+	c.runSoon(third, "import --start "+file)
+	c.guests++
+	c.waitTidy()
+}
+
+// TestStoppedGuestKeepsItsReplica checks that the replica of a stopped guest is still usable after its host
+// was away for longer than the re-protection delay.
+func TestStoppedGuestKeepsItsReplica(t *testing.T) {
+	c := newCluster(t, 3)
+	c.run(c.A, "cluster set --reprotect-after 5s")
+	c.startFirmwareGuest(c.A, "till", "restart")
+	replica := c.Node(c.waitProtected()["till"].Replica.Node)
+	c.run(c.A, "vm kill till")
+	c.powerCut(replica)
+	time.Sleep(10 * time.Second)
+	c.must(replica.PowerOn(t.Context()))
+	c.must(c.A.WaitForEtcd(t.Context(), patience))
+	c.powerCut(c.A)
+	c.runSoon(replica, "ha promote till --confirm-peer-off")
+}
+
+// TestGuestOnlyNetwork checks that two guests reach each other before and after one has moved to a third node.
+func TestGuestOnlyNetwork(t *testing.T) {
+	c, ctx := newCluster(t, 3), t.Context()
+	one, err := lab.StartSerialShellGuest(ctx, c.A, "one", "10.2.0.1", files, "--nic", "network=back", "--protection", "resume", "--replica-on", "b")
+	c.must(err)
+	_, err = lab.StartSerialShellGuest(ctx, c.B, "two", "10.2.0.2", files, "--nic", "network=back")
+	c.must(err)
+	const ping = "ping -c1 -W2 10.2.0.2 >/dev/null; echo $?"
+	c.must(one.WaitForOutput(ctx, ping, "0"))
+	c.run(c.A, "migrate two --to c")
+	c.must(one.WaitForOutput(ctx, ping, "0"))
+}
