@@ -5,7 +5,7 @@ export const t = {
   language: 'en-GB',
 
   // All pages
-  pages: 'Pages', pair: 'Pair', timeline: 'Timeline', newGuest: 'New guest', access: 'Access',
+  pages: 'Pages', pair: 'Pair', cluster: 'Cluster', timeline: 'Timeline', newGuest: 'New guest', access: 'Access',
   logIn: 'Log in', logOut: 'Log out', lightOrDark: 'Toggle dark mode', name: 'Name', password: 'Password',
   noPassword: 'No password? Run this on the host to get a one-time login link:',
   cancel: 'Cancel', close: 'Close', open: 'Open', save: 'Save', change: 'Edit', remove: 'Remove', copy: 'Copy', copied: 'Copied',
@@ -35,7 +35,8 @@ export const t = {
   witnessNamed: name => `Witness ${name}`,
   modes: { none: 'No tiebreaker', fence: 'Tiebreaker: fencing device', bias: 'Tiebreaker: host' },
   states: { running: 'running', paused: 'paused', stopped: 'stopped', frozen: 'frozen', unknown: 'unknown' },
-  replicaOf: name => `Replica of ${name}`,
+  replicaOf: name => `Replica of ${name}`, replicaOn: (node, state) => `Replica on ${node}: ${state}`,
+  replicasHere: names => `Replicas of ${names.join(', ')}`, etcdMember: 'etcd member',
   replicaStates: { none: 'not in sync', connecting: 'not connected', outdated: 'outdated', synced: 'in sync' },
   notProtected: 'not protected', ownerSilent: 'owner unreachable', catchingUp: 'resyncing', readyToResume: 'ready to resume', readyToBoot: 'ready to boot', memoryFollows: 'post-copy in progress',
   behind: (age, size) => `${size} · ${age} ago`, diskWrites: 'disk writes', noGuests: 'There are no guests yet.',
@@ -85,6 +86,8 @@ export const t = {
   onlyIfOff: (off, here) => `Only if host ${off} is powered off, run this on ${here}:`,
   removeGuestText: 'The guest and its disks are removed from both hosts. This cannot be undone.', typeName: 'Type the name of the guest to confirm',
   move: 'Migrate', moveTo: node => `Migrate to ${node}`, moveGuest: (name, node) => `Migrate ${name} to ${node}`,
+  moveAnywhere: name => `Migrate ${name}`, destination: 'Destination', bestHost: 'The best host',
+  destinationHint: 'A protected guest is unprotected while it is copied to a host that does not have its replica.',
   moveText: 'A running guest keeps running while it is copied, and pauses briefly for the switchover. Keep this page open until the migration has finished.',
   moved: (node, pause) => `Migrated to ${node}.${pause ? ` The downtime was ${pause}.` : ''}`, left: time => `, about ${time} left`,
   phases: {

@@ -1,25 +1,26 @@
-// Live event streams of both nodes.
+// Live event streams of all nodes.
 import { stream } from './api.js';
 import { pause } from './poll.js';
 import { useEffect, useState } from './ui.js';
 
 const mostKept = 20000;
 
-// useSource follows the events of one node, and resumes after the last event when it reconnects.
+// useSource follows the events of this node or of all others, and resumes after the last event when it reconnects.
 function useSource(query, hours, wanted) {
   const [events, setEvents] = useState([]);
   useEffect(() => {
     if (!wanted) return undefined;
-    const end = new AbortController(), all = [];
+    const end = new AbortController(), all = [], last = new Map();
     let drawing;
     const add = event => {
-      if (event.sequence <= all.at(-1)?.sequence) return;
+      if (event.sequence <= last.get(event.node)?.sequence) return;
       if (all.push({ ...event, at: Date.parse(event.time) }) > mostKept) all.shift();
+      last.set(event.node, all.at(-1));
       drawing ??= setTimeout(() => { drawing = null; setEvents([...all]); }, 100);
     };
     (async () => {
       while (!end.signal.aborted) {
-        const since = all.at(-1)?.time ?? new Date(Date.now() - hours * 3600e3).toISOString();
+        const since = [...last.values()].sort((a, b) => a.at - b.at)[0]?.time ?? new Date(Date.now() - hours * 3600e3).toISOString();
         // Errors are ignored here because Frame reports an unreachable node.
         await stream('GET', `/v1/events?follow=true&since=${since}${query}`, undefined, end.signal, add).catch(() => {});
         await pause(3000);
@@ -30,7 +31,7 @@ function useSource(query, hours, wanted) {
   return events;
 }
 
-// useEvents returns the events of the last hours from both nodes, oldest first.
+// useEvents returns the events of the last hours from all nodes, oldest first.
 export function useEvents(pair, hours) {
   const own = useSource('', hours, !pair.error);
   const theirs = useSource('&peer=true', hours, !pair.error && Boolean(pair.peer?.reachable));

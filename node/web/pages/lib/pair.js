@@ -12,10 +12,10 @@ export function usePair() {
   const alone = [{ name: self, reachable: true, cpus: status.node.cpus, memory_bytes: status.node.memory_bytes }];
   const hosts = [...status.cluster?.members ?? alone].sort((a, b) => a.name.localeCompare(b.name))
     .map(host => host.name === self ? { ...host, reachable: true, state: status.node.maintenance ? 'maintenance' : host.state } : host);
-  const peer = hosts.find(host => host.name !== self);
+  const others = hosts.filter(host => host.name !== self), isUntold = host => host.reachable && !standing.some(({ node }) => node === host.name);
+  const peer = others.find(isUntold) ?? others.find(host => host.reachable) ?? others[0];
   const alarms = standing.flatMap(({ node, alarms }) => (alarms ?? []).map(alarm => ({ ...alarm, node })));
-  const untold = peer?.reachable && !standing.some(({ node }) => node === peer.name);
-  return { status, self, hosts, peer, alarms, untold, error, at };
+  return { status, self, hosts, peer, alarms, untold: peer && isUntold(peer), error, at };
 }
 
 export const isUp = guest => guest.state === 'running' || guest.state === 'paused';

@@ -1,4 +1,5 @@
-// The diagram of the pair: one column per host, one row per guest, and replication traffic in between.
+// The diagram of a pair has one column per host, one row per guest, and replication traffic in between.
+// That of a larger cluster has one card per host.
 import { html } from '../lib/ui.js';
 import { bytes, percent, seconds } from '../lib/format.js';
 import { jobs } from '../lib/jobs.js';
@@ -81,9 +82,36 @@ function Lane({ guest, row, hosts, move, outlook }) {
         <small>${move?.text ?? (guest.arriving ? t.memoryFollows : cover.text)}</small>
         ${progress !== undefined && html`<${Bar} part=${progress} label=${t.replicaOf(guest.name)} />`}
       </div>`}
-    ${outlook && html`<p class="fate note ${fateTones[outlook.fate]}" style=${{ gridRow: row + 1 }} data-fate=${outlook.fate}>
-      <strong>${t.fates[outlook.fate]?.(guest.name, hosts[1 - at]?.name, outlook.seconds && seconds(outlook.seconds)) ?? outlook.fate}</strong> ${t.because(outlook.reason)}
-    </p>`}`;
+    <${Fate} style=${{ gridRow: row + 1 }} partner=${hosts[1 - at]?.name} ...${{ guest, outlook }} />`;
+}
+
+const Fate = ({ guest, partner, outlook, style }) => outlook && html`
+  <p class="fate note ${fateTones[outlook.fate]}" style=${style} data-fate=${outlook.fate}>
+    <strong>${t.fates[outlook.fate]?.(guest.name, partner, outlook.seconds && seconds(outlook.seconds)) ?? outlook.fate}</strong> ${t.because(outlook.reason)}
+  </p>`;
+
+function Resident({ guest, move, outlook }) {
+  const cover = coverOf(guest), partner = guest.replica?.node, progress = move ? move.progress ?? 0 : cover.progress;
+  return html`
+    <a class="tile ${toneOf(guest)}" href=${to('guests', guest.name)} data-guest=${guest.name} data-host=${guest.owner}>
+      <strong>${guest.name}</strong>
+      <${Badge} tone=${toneOf(guest)}>${t.states[guest.state] ?? guest.state}<//>
+      <small>${[t.size(guest.cpus, guest.memory), guest.addresses?.[0]].filter(Boolean).join(' · ')}</small>
+      <small class="cover ${cover.tone}">${move?.text ?? (partner && isProtected(guest) ? t.replicaOn(partner, cover.text) : cover.text)}</small>
+      ${progress !== undefined && html`<${Bar} part=${progress} label=${t.replicaOf(guest.name)} />`}
+    </a>
+    <${Fate} ...${{ guest, partner, outlook }} />`;
+}
+
+function HostCard({ host, status, self, alarms, load, moves, outlooks, plug }) {
+  const replicas = status.vms.filter(guest => isProtected(guest) && guest.replica?.node === host.name).map(guest => guest.name);
+  const notes = [replicas.length && t.replicasHere(replicas), status.cluster.etcd?.members.includes(host.name) && t.etcdMember].filter(Boolean);
+  return html`<div class="ground card ${host.reachable ? '' : 'silent'} ${plug.pulled === host.name ? 'pulled' : ''}">
+    <${Host} side="" ...${{ host, self, load, alarms, plug }} />
+    ${status.vms.filter(guest => guest.owner === host.name).map(guest => html`<${Resident} key=${guest.uuid} guest=${guest}
+      move=${moves.find(job => job.moves === guest.name)} outlook=${outlooks?.find(one => one.vm === guest.name)} />`)}
+    <p class="quiet holds">${notes.join(' · ')}</p>
+  </div>`;
 }
 
 function linkOf(hosts) {
@@ -94,6 +122,10 @@ function linkOf(hosts) {
 
 export function Picture({ pair: { status, hosts, self, alarms }, loads, outlooks, plug }) {
   const moves = jobs.use().filter(job => job.moves && !job.over), paired = hosts.length > 1;
+  if (hosts.length > 2) {
+    return html`<div class="picture many">${hosts.map(host => html`
+      <${HostCard} key=${host.name} load=${loads?.find(load => load.name === host.name)} ...${{ host, status, self, alarms, moves, outlooks, plug }} />`)}</div>`;
+  }
   const link = linkOf(hosts), rows = 2 * status.vms.length + 2;
   return html`<div class="picture ${paired ? '' : 'alone'}">
     ${paired && html`<${Third} cluster=${status.cluster} ...${{ hosts, self, alarms, plug }} />`}

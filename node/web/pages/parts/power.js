@@ -1,7 +1,7 @@
 // The buttons that start, stop, migrate and remove a guest.
 import { html } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
-import { commandLine } from '../lib/command.js';
+import { commandLine, withoutEmpty } from '../lib/command.js';
 import { seconds } from '../lib/format.js';
 import { carryOut, jobs, run } from '../lib/jobs.js';
 import { isUp } from '../lib/pair.js';
@@ -24,11 +24,15 @@ function partOf(move) {
   return move.phase === 'pre-copy' ? 0.05 + 0.45 * move.progress + 0.4 * move.memory_progress : 0.95;
 }
 
-async function migrate(guest, peer) {
-  const title = t.moveGuest(guest.name, peer);
-  if (!await ask({ title, text: t.moveText, verb: t.move, command: () => commandLine('migrate', [guest.name]) })) return;
+// migrate asks for the destination unless the guest can only go to peer.
+async function migrate(guest, peer, destinations) {
+  const title = peer ? t.moveGuest(guest.name, peer) : t.moveAnywhere(guest.name);
+  const options = { '': t.bestHost, ...Object.fromEntries(destinations.map(({ name }) => [name, name])) };
+  const fields = !peer && html`<${Field} label=${t.destination} hint=${t.destinationHint} name="to" options=${options} />`;
+  const chosen = await ask({ title, text: t.moveText, fields, verb: t.move, command: ({ to }) => commandLine('migrate', [guest.name], { to }) });
+  if (!chosen) return;
   run({ title, moves: guest.name, cancellable: true, progress: 0 }, async (tell, signal) => {
-    const last = await carryOut(ofGuest(guest.name, 'migrate'), {}, signal, move => tell({
+    const last = await carryOut(ofGuest(guest.name, 'migrate'), withoutEmpty(chosen), signal, move => tell({
       progress: partOf(move), text: (t.phases[move.phase] ?? move.phase) + (move.remaining_seconds ? t.left(seconds(move.remaining_seconds)) : ''),
     }));
     return { text: t.moved(last.to, last.downtime_seconds && seconds(last.downtime_seconds)), warnings: last.warnings };
@@ -44,7 +48,8 @@ async function remove(guest) {
 }
 
 export function Power({ guest, pair, may }) {
-  const other = pair.hosts.find(host => host.name !== guest.owner), moving = jobs.use().some(job => job.moves === guest.name && !job.over);
+  const destinations = pair.hosts.filter(host => host.name !== guest.owner && host.reachable), peer = pair.hosts.length === 2 && destinations[0]?.name;
+  const moving = jobs.use().some(job => job.moves === guest.name && !job.over);
   const button = (verb, icon, kind) => html`<button class=${kind} onClick=${() => act(guest, verb)}>${icon && html`<${Icon} name=${icon} />`}${t.verbs[verb]}</button>`;
   if (!may('operate') || guest.state === 'unknown') return null;
   return html`<div class="row">
@@ -53,7 +58,7 @@ export function Power({ guest, pair, may }) {
     ${guest.state === 'running' && [button('stop', 'power'), button('pause', 'pause')]}
     ${isUp(guest) && button('reset')}
     ${(guest.state !== 'stopped' || guest.run) && button('kill')}
-    ${other?.reachable && html`<button disabled=${moving} onClick=${() => migrate(guest, other.name)}><${Icon} name="move" />${t.moveTo(other.name)}</button>`}
+    ${destinations.length > 0 && html`<button disabled=${moving} onClick=${() => migrate(guest, peer, destinations)}><${Icon} name="move" />${peer ? t.moveTo(peer) : t.move}</button>`}
     ${may('administer') && html`<button onClick=${() => clone(guest)}><${Icon} name="copy" />${t.clone}</button>`}
     ${guest.state === 'stopped' && may('administer') && html`<button onClick=${() => remove(guest)}>${t.remove}</button>`}
   </div>`;

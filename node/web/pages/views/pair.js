@@ -51,7 +51,7 @@ export function Pair({ pair, may }) {
   return html`
     <${Verdict} pair=${pair} />
     <section class="stack">
-      <h2 class="unseen">${t.pair}</h2>
+      <h2 class="unseen">${pair.hosts.length > 2 ? t.cluster : t.pair}</h2>
       ${pulled && html`<${WhatIf} ...${{ pulled, pull, failure, setFailure, outlooks, error }} />`}
       <${Picture} loads=${useHistory(0.05, 3).at(-1)?.hosts} plug=${{ pulled, pull }} ...${{ pair, outlooks }} />
       ${!pair.status.vms.length && html`<${Empty}>

@@ -20,7 +20,7 @@ export function Timeline({ pair }) {
       <h1 class="grow">${t.timeline}</h1>
       <${Switch} label=${t.range} options=${[[24, t.day], [168, t.week], [744, t.month]]} value=${hours} choose=${setHours} />
     </div>
-    ${pair.peer && !pair.peer.reachable && html`<p class="note warn">${t.eventsMissing(pair.peer.name)}</p>`}
+    ${pair.hosts.filter(host => !host.reachable).map(host => html`<p class="note warn">${t.eventsMissing(host.name)}</p>`)}
     <section class="stack">
       <h2>${t.failovers}</h2>
       ${!failovers.length && html`<${Empty}>${t.noFailovers}<//>`}
