@@ -42,7 +42,7 @@ func (c *chaos) checkFiles(h *lab.Host, isOwner bool) error {
 // optionalFiles may exist in addition to the files that the first check found on a host (the
 // baseline). They are harmless remains of earlier activity.
 var optionalFiles = []string{
-	"s/guests/UUID/exit.json", "s/guests/UUID/serial.log", "s/guests/UUID/qemu.log", "s/guests/UUID/sequence",
+	"s/guests/UUID/exit.json", "s/guests/UUID/serial.log", "s/guests/UUID/serial.boot", "s/guests/UUID/qemu.log", "s/guests/UUID/sequence",
 	"s/guests/UUID/ledger", "s/guests/UUID/activity.log", "r/g/UUID8/watch.sock",
 	"s/guests/UUID/exit.json.new", // left by a guard killed while writing it; the next guard replaces it
 	"s/guests/UUID/guest.json",    // written every few seconds, so the baseline may predate it
