@@ -7,6 +7,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/cluster"
+	"vmctl/node/cluster/clustertest"
 	"vmctl/node/events/eventstest"
 	"vmctl/node/guest"
 )
@@ -17,7 +18,7 @@ func TestUnprotectedAlarmIncludesPeerState(t *testing.T) {
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
 	d := eventstest.NewFixture(t, db)
-	n := &Node{alarms: d.Alarms, journal: d.Journal, peer: cluster.NewPeerMonitor(db, d.Journal, d.Alarms, slog.New(slog.DiscardHandler)), members: cluster.NewMembers(db, "a")}
+	n := &Node{alarms: d.Alarms, journal: d.Journal, peer: cluster.NewPeerMonitor(db, d.Journal, d.Alarms, slog.New(slog.DiscardHandler)), members: clustertest.Pair(t, db)}
 	n.guests = guest.NewManager(&guest.NodeDeps{})
 	n.peer.SetAdminState(cluster.NodeAdminState{Node: "b", Maintenance: true, Version: 1})
 	n.onCoreNotice(ha.Alarm{Kind: ha.AlarmUnprotected, Guest: "u", On: true, Text: "not in sync"})

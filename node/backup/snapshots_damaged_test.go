@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"cmp"
 	"encoding/json"
 	"log/slog"
 	"os"
@@ -10,14 +9,12 @@ import (
 	"testing"
 
 	"vmctl/node/api"
-	"vmctl/node/cluster"
+	"vmctl/node/cluster/clustertest"
 	"vmctl/node/events/eventstest"
 	"vmctl/node/guest"
 	"vmctl/node/service"
-	"vmctl/node/transport"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
-	"vmctl/store"
 	"vmctl/vm"
 )
 
@@ -36,7 +33,7 @@ func withDamage(t *testing.T) (s *SnapshotManager, goodKey string) {
 	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
 	t.Cleanup(func() { _ = db.Close() })
 	s = &SnapshotManager{
-		Commands:   &service.GuestCommands{Node: "a", DB: db, Members: pairOfAAndB(t, db), Guests: &guest.Manager{}, Log: slog.New(slog.DiscardHandler), Journal: eventstest.NewFixture(t, db).Journal},
+		Commands:   &service.GuestCommands{Node: "a", DB: db, Members: clustertest.Pair(t, db), Guests: &guest.Manager{}, Log: slog.New(slog.DiscardHandler), Journal: eventstest.NewFixture(t, db).Journal},
 		LocalStore: snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Peer: &PeerSnapshotStore{Reachable: func() []string { return nil }},
 	}
 	_, err := s.LocalStore.Open(t.Context())
@@ -92,20 +89,4 @@ func TestPeerSyncWithDamagedRecord(t *testing.T) {
 	if left, _ := store.List(t.Context()); len(left) != 0 {
 		t.Errorf("the other node still has %s", left[0].Name)
 	}
-}
-
-func pairOfAAndB(t *testing.T, db *store.DB) *cluster.Members {
-	t.Helper()
-	members := cluster.NewMembers(db, "a", transport.Path{Addr: "a:7440"})
-	err := members.CreateCluster("pair")
-	record, _ := members.MembershipAndTLSIdentity()
-	record.Members = []cluster.Member{{Name: "a"}, {Name: "b"}}
-	err = cmp.Or(err, db.Update(func(tx *store.Tx) error {
-		_, err := cluster.MembershipTable.Put(tx, store.SingletonKey, record)
-		return err
-	}), members.Load())
-	if err != nil {
-		t.Fatal(err)
-	}
-	return members
 }

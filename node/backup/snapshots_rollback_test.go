@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/node/cluster/clustertest"
 	"vmctl/node/events/eventstest"
 	"vmctl/node/guest"
 	"vmctl/node/service"
@@ -25,7 +26,7 @@ func TestCrashAfterRestore(t *testing.T) {
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
 	s := &SnapshotManager{
-		Commands:   &service.GuestCommands{Node: "a", DB: db, Members: pairOfAAndB(t, db), Guests: guest.NewManager(&guest.NodeDeps{})},
+		Commands:   &service.GuestCommands{Node: "a", DB: db, Members: clustertest.Pair(t, db), Guests: guest.NewManager(&guest.NodeDeps{})},
 		LocalStore: snapshot.NewLocalStore(t.TempDir()), Peer: &PeerSnapshotStore{Reachable: func() []string { return nil }},
 	}
 	r, err := repository.Init(t.Context(), s.LocalStore.Backend(), repository.Options{})

@@ -1,0 +1,2 @@
+// Package clustertest provides cluster memberships for tests.
+package clustertest
