@@ -14,15 +14,15 @@ import (
 	"vmctl/ha"
 	"vmctl/ha/scheduler"
 	"vmctl/node/cluster"
+	"vmctl/node/cluster/clustertest"
 	"vmctl/node/events"
 	"vmctl/node/events/eventstest"
 	"vmctl/node/lease/leasetest"
 	"vmctl/node/records"
+	"vmctl/node/replication"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
 	"vmctl/node/task"
-	"vmctl/node/transport"
-	"vmctl/store"
 	"vmctl/vm"
 	"vmctl/vm/guard"
 )
@@ -47,20 +47,12 @@ func withPlanner(t *testing.T, test func(*testing.T, *plannerFixture)) {
 		db, log := eventstest.OpenDB(t, filepath.Join(dir, "db")), slog.New(slog.DiscardHandler)
 		t.Cleanup(func() { _ = db.Close() })
 
-		f.Members = cluster.NewMembers(db, "a", transport.Path{Addr: "a:7440"})
-		f.must(f.Members.CreateCluster("pair"))
-		record, _ := f.Members.MembershipAndTLSIdentity()
-		record.Members = []cluster.Member{{Name: "a"}, {Name: "b"}}
-		f.must(db.Update(func(tx *store.Tx) error {
-			_, err := cluster.MembershipTable.Put(tx, store.SingletonKey, record)
-			return err
-		}))
-		f.must(f.Members.Load())
-
+		f.Members = clustertest.Pair(t, db)
 		f.desk = eventstest.NewFixture(t, db)
 		f.host = &NodeDeps{Name: "a", DB: db, Planner: f.StartPlanner, Journal: f.desk.Journal, Alarms: f.desk.Alarms, State: state.NodeDeps{
 			Name: "a", DB: db, Log: log, OnRecordWritten: func() {}, Layout: func(id string) vm.Layout { return vm.NewLayout(dir, dir, dir, id) },
 		}}
+		f.host.Primary = &replication.PrimaryDeps{Peer: cluster.PeerLink{Members: f.Members}}
 		f.Guests, f.RecordSyncer, f.Journal, f.Alarms = NewManager(f.host), cluster.NewPeerRecordSyncer(db, f.Members, log), f.desk.Journal, f.desk.Alarms
 		f.Core = leasetest.StartDriver(t, db, "a", ha.ClusterConfig{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone})
 		f.advanceLeaseClock(24 * time.Hour)
