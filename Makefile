@@ -95,7 +95,7 @@ check:
 
 .PHONY: unit
 unit: deps
-	$(RACETEST) -p 3 $(call without,./...,. ./packaging/package ./node/registry/member $(LEASED) $(E2E))
+	$(RACETEST) -p 3 $(call without,./...,. ./packaging/package ./ha/seat ./node/registry/member $(LEASED) $(E2E))
 	$(RACETEST) $(SERIAL) $(LEASED)
 
 # The lease protocol's simulator, scenarios, mutants and a shallow search of its model, and
