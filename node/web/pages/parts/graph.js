@@ -1,4 +1,4 @@
-// A graph of one or two time series. Missing samples appear as gaps.
+// A graph of time series. Missing samples appear as gaps.
 import { html, useState } from '../lib/ui.js';
 import { clock, weekTime } from '../lib/format.js';
 import { t } from '../words.js';
@@ -28,13 +28,13 @@ export function Graph({ title, series, format, least, from, until, step }) {
   return html`<figure class="graph card">
     <figcaption class="row">
       <strong class="grow">${title}</strong>
-      ${series.map((one, i) => html`<span class="series-${i}">${one.label && html`<i></i>${one.label} `}<b>${shown(one) ? format(shown(one)[1]) : '–'}</b></span>`)}
+      ${series.map((one, i) => html`<span class="series-${i % 8}">${one.label && html`<i></i>${one.label} `}<b>${shown(one) ? format(shown(one)[1]) : '–'}</b></span>`)}
     </figcaption>
     <small>${all.length ? format(top) : t.noFigures}</small>
     <svg viewBox="0 0 ${width} ${height}" preserveAspectRatio="none" role="img" aria-label=${all.length ? t.highest(title, format(most)) : t.noFigures}
       onPointerMove=${follow} onPointerLeave=${() => point()}>
       <path class="grid" d="M0 0H${width}M0 ${height / 2}H${width}M0 ${height}H${width}${pointed ? `M${x(pointed)} 0V${height}` : ''}" />
-      ${series.map((one, i) => runsOf(one.points, step).map(run => html`<g class="series-${i}">
+      ${series.map((one, i) => runsOf(one.points, step).map(run => html`<g class="series-${i % 8}">
         <path class="area" d="${line(run)}V${height}H${x(run[0][0])}z" /><path class=${run.length > 1 ? 'line' : 'line dot'} d=${line(run)} />
       </g>`))}
     </svg>
