@@ -32,7 +32,7 @@ func TestNewerBackupRecordWins(t *testing.T) {
 		if err := x.MergeFromPeer("b", PeerSyncMessage{Backups: map[string]records.BackupCatalogEntry{"place/nas": step.said}}); err != nil {
 			t.Fatal(err)
 		}
-		ours, err := x.collect()
+		ours, err := x.messageFor("", false)
 		if err != nil {
 			t.Fatal(err)
 		}

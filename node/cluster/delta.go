@@ -30,12 +30,14 @@ func needsRecord(peerVersions map[string]records.GuestRecordVersion, id string, 
 	return known && v.NewerThan(theirs) || !known && !v.Removed
 }
 
-// delta returns a copy of the message k without the guest records that the peer already has. k must
-// hold all guest records, and peerVersions lists the peer's versions of them.
-func (k PeerSyncMessage) delta(peerVersions map[string]records.GuestRecordVersion) (PeerSyncMessage, error) {
-	all, size := k.Guests, 0
-	k.Versions, k.Guests = k.versions(), map[string]records.Guest{}
-	for id, version := range k.Versions {
+// delta returns a message with the guest records that the peer lacks, given its versions of them. Unless
+// it is brief, the message also has all versions, settings and backup records.
+func (s *sharedRecords) delta(peerVersions map[string]records.GuestRecordVersion, brief bool) (PeerSyncMessage, error) {
+	k, all, size := PeerSyncMessage{Guests: map[string]records.Guest{}, Brief: brief}, s.guests, 0
+	if !brief {
+		k.Versions, k.Settings, k.Backups = s.versions, s.settings, s.backups
+	}
+	for id, version := range s.versions {
 		if !needsRecord(peerVersions, id, version) {
 			continue
 		}
@@ -43,18 +45,18 @@ func (k PeerSyncMessage) delta(peerVersions map[string]records.GuestRecordVersio
 		// record can look outdated forever. Such records do not count toward maxBatchBytes, or they
 		// would crowd out the others in every message.
 		if theirs, known := peerVersions[id]; known && theirs.Epoch == version.Epoch && theirs.Number == version.Number {
-			k.Guests[id] = all[id]
+			k.Guests[id] = all[id].Value
 			continue
 		}
 		if size >= maxBatchBytes {
 			k.More = true
 			continue
 		}
-		encoded, err := wire.Encode(all[id])
+		encoded, err := wire.Encode(all[id].Value)
 		if err != nil {
 			return k, fmt.Errorf("encode the record of guest %s: %w", id, err)
 		}
-		k.Guests[id], size = all[id], size+len(encoded)
+		k.Guests[id], size = all[id].Value, size+len(encoded)
 	}
 	return k, nil
 }

@@ -8,18 +8,20 @@ import (
 
 	"vmctl/node/records"
 	"vmctl/snapshot/wire"
+	"vmctl/store"
 	"vmctl/vm"
 )
 
 // TestDeltaSendsMissingRecords checks that 8 MB of records, which do not fit into one frame, arrive
 // in several messages, and that later messages carry only changed records.
 func TestDeltaSendsMissingRecords(t *testing.T) {
-	all, other := PeerSyncMessage{Guests: map[string]records.Guest{}}, PeerSyncMessage{Guests: map[string]records.Guest{}}
+	rows, other := map[string]*store.Row[records.Guest]{}, PeerSyncMessage{Guests: map[string]records.Guest{}}
+	put := func(id string, record records.Guest) { rows[id] = &store.Row[records.Guest]{Value: record} }
 	for i := range 1000 {
-		all.Guests[strconv.Itoa(i)] = records.Guest{Epoch: 1, Version: 1, Spec: vm.Spec{Name: strings.Repeat("x", 8<<10)}}
+		put(strconv.Itoa(i), records.Guest{Epoch: 1, Version: 1, Spec: vm.Spec{Name: strings.Repeat("x", 8<<10)}})
 	}
 	send := func() PeerSyncMessage {
-		message, err := all.delta(other.versions())
+		message, err := newSharedRecords(rows, nil, nil, nil).delta(other.versions(), false)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -34,11 +36,11 @@ func TestDeltaSendsMissingRecords(t *testing.T) {
 	}
 	for rounds := 0; send().More && rounds < maxRounds; rounds++ {
 	}
-	if len(other.Guests) != len(all.Guests) {
+	if len(other.Guests) != len(rows) {
 		t.Fatalf("the peer has %d records", len(other.Guests))
 	}
-	all.Guests["7"] = records.Guest{Epoch: 1, Version: 2, Removed: true}
-	all.Guests["never seen"] = records.Guest{Epoch: 1, Version: 2, Removed: true}
+	put("7", records.Guest{Epoch: 1, Version: 2, Removed: true})
+	put("never seen", records.Guest{Epoch: 1, Version: 2, Removed: true})
 	last := send()
 	if len(last.Guests) != 1 || !last.Guests["7"].Removed {
 		t.Errorf("%d records were sent after one change", len(last.Guests))

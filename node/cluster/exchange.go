@@ -48,6 +48,11 @@ type PeerSyncMessage struct {
 	More bool `msgpack:"more,omitempty"`
 	// Roster is nil if the cluster has never grown.
 	Roster *records.Roster `msgpack:"roster,omitempty"`
+	// Digest summarizes the sender's records, settings and backup records. Only a grown cluster uses it.
+	Digest uint64 `msgpack:"digest,omitempty"`
+	// Brief is set if Versions, Settings and Backups are left out, in the expectation that the digests
+	// match once Guests is merged. If they do not, a complete message follows.
+	Brief bool `msgpack:"brief,omitempty"`
 }
 
 // NodeInfo is what a node advertises about itself. Older agents advertise nothing, in which case
@@ -107,7 +112,8 @@ type NodeInfo struct {
 	// The remaining fields are set only in a grown cluster.
 	Bridges []string          `msgpack:"bridges,omitempty"`
 	Labels  map[string]string `msgpack:"labels,omitempty"`
-	Load    float64           `msgpack:"load,omitempty"` // the busy fraction of the CPUs
+	Load    float64           `msgpack:"load,omitempty"`  // the busy fraction of the CPUs
+	Seeds   []string          `msgpack:"seeds,omitempty"` // UUIDs of the guests whose disks are being copied ahead to the node
 	// EndedSeats counts the node's lease records of former seats and of removed guests. Votes counts the
 	// records that it holds as a third vote.
 	EndedSeats int `msgpack:"ended_seats,omitempty"`
@@ -136,6 +142,7 @@ type PeerRecordSyncer struct {
 	db      *store.DB
 	members *Members
 	log     *slog.Logger
+	cache   sharedRecordCache
 
 	// mergeMu is held during a merge and while this node leaves its cluster, so that a sync in
 	// progress cannot add records after the node has left.
@@ -151,6 +158,7 @@ type peerSync struct {
 	info     NodeInfo                              // its latest advertised info
 	infoSeq  uint64                                // counts the updates of info
 	versions map[string]records.GuestRecordVersion // its record versions at the last sync; replaced, never modified
+	digests  bool                                  // it accepts brief messages
 	kick     chan struct{}                         // capacity 1; requests a sync
 }
 
@@ -173,6 +181,14 @@ func (x *PeerRecordSyncer) PeerInfo(node string) (info NodeInfo, sequence uint64
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.peer(node).info, x.peer(node).infoSeq
+}
+
+// InfoOf is like PeerInfo, but also accepts this node's name.
+func (x *PeerRecordSyncer) InfoOf(node string) (info NodeInfo, sequence uint64) {
+	if node == x.members.self {
+		return x.LocalInfo(), 1
+	}
+	return x.PeerInfo(node)
 }
 
 // SuspendPeerRecordMerges keeps this node from merging the peer's records until release is called.
@@ -230,10 +246,14 @@ func (x *PeerRecordSyncer) SyncWith(ctx context.Context, nodeName string) error 
 	// Take and release the merge lock, to wait for a cluster join in progress. The join must delete
 	// this node's old settings before a sync can send them to the new peer.
 	x.SuspendPeerRecordMerges()()
+	x.mu.Lock()
+	brief := x.peer(nodeName).digests
+	x.mu.Unlock()
 	for range maxRounds {
-		if done, err := x.round(ctx, nodeName); done || err != nil {
+		if done, err := x.round(ctx, nodeName, brief); done || err != nil {
 			return err
 		}
+		brief = false
 	}
 	return fmt.Errorf("the guest records of the nodes still differ after %d rounds", maxRounds)
 }
@@ -242,16 +262,9 @@ func (x *PeerRecordSyncer) SyncWith(ctx context.Context, nodeName string) error 
 const maxRounds = 256
 
 // round performs one step of a sync: it sends one message to the peer and merges the answer. done
-// is false if either node is still missing records.
-func (x *PeerRecordSyncer) round(ctx context.Context, node string) (done bool, err error) {
-	all, err := x.collect()
-	if err != nil {
-		return false, err
-	}
-	x.mu.Lock()
-	peerVersions := x.peer(node).versions
-	x.mu.Unlock()
-	ours, err := all.delta(peerVersions)
+// is false if either node may still be missing records.
+func (x *PeerRecordSyncer) round(ctx context.Context, node string, brief bool) (done bool, err error) {
+	ours, err := x.messageFor(node, brief)
 	if err != nil {
 		return false, err
 	}
@@ -264,16 +277,30 @@ func (x *PeerRecordSyncer) round(ctx context.Context, node string) (done bool, e
 	if err := transport.Call(conn, ours, &theirs); err != nil {
 		return false, err
 	}
+	if done, err = x.conclude(node, ours, theirs); err == nil {
+		x.updatePeerAddr(theirs, conn)
+	}
+	return done, err
+}
+
+// conclude merges the answer to the message ours, and reports whether the sync is complete.
+func (x *PeerRecordSyncer) conclude(node string, ours, theirs PeerSyncMessage) (done bool, _ error) {
 	if err := x.MergeFromPeer(node, theirs); err != nil {
 		return false, err
 	}
-	x.updatePeerAddr(theirs, conn)
-	return !theirs.More && !ours.hasUnsent(theirs.versions()), x.pruneTombstones(ours)
+	now, err := x.cache.load(x.db)
+	if err != nil {
+		return false, err
+	}
+	if ours.Brief {
+		return theirs.Digest != 0 && (theirs.Digest == ours.Digest || theirs.Digest == now.digest), x.pruneTombstones()
+	}
+	return !theirs.More && !ours.hasUnsent(theirs.versions()), x.pruneTombstones()
 }
 
 // ServeSync answers a sync request from the peer.
 func (x *PeerRecordSyncer) ServeSync(_ context.Context, conn *wire.Conn, hello wire.Hello) {
-	var theirs, ours PeerSyncMessage
+	var theirs PeerSyncMessage
 	err := transport.ServeCall(conn, &theirs, func() (any, error) {
 		// Merge the peer's records before collecting the answer, so that the answer reflects the
 		// changes of both nodes.
@@ -281,14 +308,10 @@ func (x *PeerRecordSyncer) ServeSync(_ context.Context, conn *wire.Conn, hello w
 			return nil, err
 		}
 		x.updatePeerAddr(theirs, conn)
-		all, err := x.collect()
-		if err == nil {
-			ours, err = all.delta(theirs.versions())
-		}
-		return ours, err
+		return x.messageFor(hello.Node, theirs.Brief)
 	})
 	if err == nil {
-		err = x.pruneTombstones(ours)
+		err = x.pruneTombstones()
 	}
 	if err != nil {
 		x.log.Debug("cannot exchange the list of guests with the peer", "error", err)
@@ -303,31 +326,23 @@ func (x *PeerRecordSyncer) updatePeerAddr(theirs PeerSyncMessage, conn *wire.Con
 	}
 }
 
-func (x *PeerRecordSyncer) collect() (PeerSyncMessage, error) {
+// messageFor returns this node's state, with the records that the named node lacked at the last sync.
+func (x *PeerRecordSyncer) messageFor(node string, brief bool) (PeerSyncMessage, error) {
 	record, _ := x.members.MembershipAndTLSIdentity()
-	k := PeerSyncMessage{Guests: map[string]records.Guest{}, Backups: map[string]records.BackupCatalogEntry{}, Settings: map[string]records.Setting{}, Witnesses: record.Witnesses, Roster: record.Roster, Node: x.LocalInfo()}
-	k.State, k.Kept = x.LocalState()
-	err := x.db.View(func(tx *store.Tx) error {
-		for row, err := range records.Guests.ScanPrefix(tx, "") {
-			if err != nil {
-				return err
-			}
-			k.Guests[row.Key] = row.Value
-		}
-		for row, err := range records.SharedSettings.ScanPrefix(tx, "") {
-			if err != nil {
-				return err
-			}
-			k.Settings[row.Key] = row.Value
-		}
-		for row, err := range records.Backups.ScanPrefix(tx, "") {
-			if err != nil {
-				return err
-			}
-			k.Backups[row.Key] = row.Value
-		}
-		return nil
-	})
+	info := x.LocalInfo()
+	state, diverged := x.LocalState()
+	all, err := x.cache.load(x.db)
+	if err != nil {
+		return PeerSyncMessage{}, err
+	}
+	x.mu.Lock()
+	peerVersions := x.peer(node).versions
+	x.mu.Unlock()
+	k, err := all.delta(peerVersions, brief)
+	k.Witnesses, k.Roster, k.Node, k.State, k.Kept = record.Witnesses, record.Roster, info, state, diverged
+	if record.Roster.IsActive() {
+		k.Digest = all.digest
+	}
 	return k, err
 }
 
@@ -387,10 +402,20 @@ func (x *PeerRecordSyncer) MergeFromPeer(node string, theirs PeerSyncMessage) er
 	for id, record := range updated {
 		x.OnGuestRecord(id, record)
 	}
+	ours, err := x.cache.load(x.db)
+	if err != nil {
+		return err
+	}
 	x.mu.Lock()
+	defer x.mu.Unlock()
 	peer := x.peer(node)
-	peer.info, peer.versions, peer.infoSeq = theirs.Node, theirs.versions(), peer.infoSeq+1
-	x.mu.Unlock()
+	switch {
+	case theirs.Digest == ours.digest:
+		peer.versions = ours.versions
+	case !theirs.Brief:
+		peer.versions = theirs.versions()
+	}
+	peer.info, peer.digests, peer.infoSeq = theirs.Node, theirs.Digest != 0, peer.infoSeq+1
 	return nil
 }
 
@@ -400,15 +425,19 @@ const tombstoneTTL = 10 * time.Minute
 
 // pruneTombstones deletes the records of removed guests. Each is deleted tombstoneTTL after the
 // other nodes' messages first showed that all of them know of the removal.
-func (x *PeerRecordSyncer) pruneTombstones(ours PeerSyncMessage) error {
+func (x *PeerRecordSyncer) pruneTombstones() error {
+	ours, err := x.cache.load(x.db)
+	if err != nil {
+		return err
+	}
 	nodes := x.members.Peers()
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	var expired []string
-	for id, record := range ours.versions() {
+	for id, record := range ours.versions {
 		isUnaware := func(node string) bool {
 			other, known := x.peer(node).versions[id]
-			return x.peer(node).infoSeq == 0 || known && !other.Removed
+			return x.peer(node).versions == nil || known && !other.Removed
 		}
 		if !record.Removed || slices.ContainsFunc(nodes, isUnaware) {
 			delete(x.tombstoneSince, id) // the guest may have been recreated

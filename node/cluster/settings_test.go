@@ -38,7 +38,7 @@ func TestSettingsSync(t *testing.T) {
 	both := func(want string) {
 		t.Helper()
 		for _, direction := range [][2]*PeerRecordSyncer{{a, b}, {b, a}} {
-			message, err := direction[0].collect()
+			message, err := direction[0].messageFor("", false)
 			must(err)
 			must(direction[1].MergeFromPeer("b", message))
 			must(direction[1].MergeFromPeer("b", PeerSyncMessage{})) // the previous release sends no settings

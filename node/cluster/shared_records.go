@@ -1,0 +1,92 @@
+package cluster
+
+import (
+	"encoding/binary"
+	"errors"
+	"sync"
+
+	"github.com/cespare/xxhash/v2"
+
+	"vmctl/node/records"
+	"vmctl/store"
+)
+
+// sharedRecords is an immutable copy of the records that the nodes synchronize.
+type sharedRecords struct {
+	guests   map[string]*store.Row[records.Guest]
+	versions map[string]records.GuestRecordVersion
+	settings map[string]records.Setting
+	backups  map[string]records.BackupCatalogEntry
+	// digest is equal on two nodes if neither has anything to send to the other.
+	digest uint64
+}
+
+// sharedRecordCache keeps the cost of a sync independent of the number of unchanged records.
+type sharedRecordCache struct {
+	mu       sync.Mutex
+	current  *sharedRecords
+	commitID int
+	guests   store.Cache[records.Guest]
+	settings store.Cache[records.Setting]
+	backups  store.Cache[records.BackupCatalogEntry]
+}
+
+func (c *sharedRecordCache) load(db *store.DB) (*sharedRecords, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	err := db.View(func(tx *store.Tx) error {
+		if c.current != nil && c.commitID == tx.CommitID() {
+			return nil
+		}
+		guests, guestsChanged, guestsErr := c.guests.Refresh(tx, records.Guests)
+		settings, settingsChanged, settingsErr := c.settings.Refresh(tx, records.SharedSettings)
+		backups, backupsChanged, backupsErr := c.backups.Refresh(tx, records.Backups)
+		if err := errors.Join(guestsErr, settingsErr, backupsErr); err != nil {
+			c.current = nil
+			return err
+		}
+		if c.commitID = tx.CommitID(); c.current == nil || guestsChanged || settingsChanged || backupsChanged {
+			c.current = newSharedRecords(guests, settings, backups, c.current)
+		}
+		return nil
+	})
+	return c.current, err
+}
+
+// newSharedRecords takes the versions of unchanged guests from previous, which may be nil.
+func newSharedRecords(guests map[string]*store.Row[records.Guest], settings map[string]*store.Row[records.Setting],
+	backups map[string]*store.Row[records.BackupCatalogEntry], previous *sharedRecords,
+) *sharedRecords {
+	s := &sharedRecords{
+		guests: guests, versions: make(map[string]records.GuestRecordVersion, len(guests)),
+		settings: make(map[string]records.Setting, len(settings)), backups: make(map[string]records.BackupCatalogEntry, len(backups)),
+	}
+	var buf []byte
+	add := func(table byte, key string, version ...uint64) { // a sum does not depend on the order
+		buf = append(append(buf[:0], table), key...)
+		for _, n := range version {
+			buf = binary.BigEndian.AppendUint64(buf, n)
+		}
+		s.digest += xxhash.Sum64(buf)
+	}
+	for id, row := range guests {
+		var v records.GuestRecordVersion
+		if previous != nil && previous.guests[id] == row {
+			v = previous.versions[id]
+		} else {
+			v = records.VersionOf(row.Value)
+		}
+		s.versions[id] = v
+		add('g', id, v.Epoch, v.Number, uint64(v.Words))
+	}
+	for key, row := range settings {
+		s.settings[key] = row.Value
+		add('s', key, uint64(row.Value.Changed.UnixNano()))
+	}
+	for key, row := range backups {
+		s.backups[key] = row.Value
+		add('b', key, uint64(row.Value.Changed.UnixNano()))
+	}
+	s.digest |= 1 // 0 means that a node sends no digest
+	return s
+}
