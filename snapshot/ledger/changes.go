@@ -14,6 +14,7 @@ type snapshot struct {
 	id      string
 	changed ChunksByDisk
 	pending bool // the snapshot is still being taken
+	isSeed  bool // it is a pass of a seed, and stays pending
 }
 
 // BlocksChangedSinceSnapshot is the stored and transmitted form of a snapshot's changed blocks.

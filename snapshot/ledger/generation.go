@@ -67,6 +67,10 @@ func (l *Ledger) match(r *ReplicaResyncState, noLostWrites bool) (m ReplicaCompa
 			m.Generation = id
 		}
 	}
+	var seed *snapshot
+	if l.fold(); m.Generation == "" && theirsErr == nil && l.hasSeeded(r) {
+		seed, m.Generation = l.takeSeed(), r.Generation
+	}
 	switch {
 	case m.Generation != "":
 	case r.Generation == "":
@@ -76,10 +80,14 @@ func (l *Ledger) match(r *ReplicaResyncState, noLostWrites bool) (m ReplicaCompa
 	default:
 		return ReplicaComparison{FullResyncReason: cmp.Or(m.FullResyncReason, "the replica has another generation than the owner's disks")}
 	}
-	l.fold()
 	m.ChunksToResync = ChunksByDisk{}
 	for disk, e := range l.disks {
 		s, known := theirs[disk]
+		if seed != nil {
+			changed, isTracked := seed.changed[disk]
+			s.Union(changed)
+			known = known && isTracked
+		}
 		if !known {
 			s.Add(0, e.Size)
 		}
