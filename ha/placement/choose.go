@@ -32,7 +32,7 @@ const maxPartners = 4
 type candidate struct {
 	name      string
 	conflicts []string // guests with anti-affinity that could end up on the host
-	crowded   bool     // the host would be a new partner beyond maxPartners
+	crowded   bool     // the new pair would give one of its hosts more than maxPartners
 	strain    float64
 	shared    int // the owner's other guests that would fail over to the host
 }
@@ -57,7 +57,7 @@ func Choose(hosts []Host, guests []Guest, guest Guest) Choice {
 		}
 		fitting = append(fitting, candidate{
 			name: h.Name, conflicts: conflicts(others, guest), shared: partners[h.Name], strain: strain(with, h, guest.Owner, need),
-			crowded: partners[h.Name] == 0 && len(partners) >= maxPartners,
+			crowded: partners[h.Name] == 0 && max(len(partners), len(partnersOf(others, h.Name))) >= maxPartners,
 		})
 	}
 	if len(fitting) == 0 {
@@ -66,15 +66,19 @@ func Choose(hosts []Host, guests []Guest, guest Guest) Choice {
 	}
 	best := slices.MinFunc(fitting, compare)
 	choice.Host = best.name
-	choice.Reason = fmt.Sprintf("%s would be at %.0f %% of its capacity after a failover", best.name, 100*best.strain)
-	if len(fitting) > 1 {
-		choice.Reason += fmt.Sprintf(", and ranks first of %d hosts that fit", len(fitting))
-	}
-	if len(best.conflicts) > 0 {
-		choice.Reason += "; no host that fits keeps the guest apart from " + strings.Join(best.conflicts, ", ")
-	}
-	choice.Reason = strings.Join(append([]string{choice.Reason}, rejections...), "; ")
+	choice.Reason = explain(fmt.Sprintf("%s would be at %.0f %% of its capacity after a failover", best.name, 100*best.strain), len(fitting), best.conflicts, rejections)
 	return choice
+}
+
+// explain completes the reason for a choice.
+func explain(reason string, fitting int, conflicts, rejections []string) string {
+	if fitting > 1 {
+		reason += fmt.Sprintf(", and ranks first of %d hosts that fit", fitting)
+	}
+	if len(conflicts) > 0 {
+		reason += "; no host that fits keeps the guest apart from " + strings.Join(conflicts, ", ")
+	}
+	return strings.Join(append([]string{reason}, rejections...), "; ")
 }
 
 // compare ranks candidates. Strain counts in steps of 10 %, so that similar hosts share the guests
@@ -129,12 +133,15 @@ func strain(guests []Guest, h Host, failed string, need Resources) float64 {
 // after one failure.
 func conflicts(others []Guest, guest Guest) (names []string) {
 	for _, o := range others {
-		apart := slices.Contains(guest.ApartFrom, o.Name) || slices.Contains(o.ApartFrom, guest.Name)
-		if apart && (o.Owner == guest.Replica || o.Replica == guest.Replica) {
+		if mustBeApart(o, guest) && (o.Owner == guest.Replica || o.Replica == guest.Replica) {
 			names = append(names, o.Name)
 		}
 	}
 	return names
+}
+
+func mustBeApart(a, b Guest) bool {
+	return slices.Contains(a.ApartFrom, b.Name) || slices.Contains(b.ApartFrom, a.Name)
 }
 
 func shortage(need, has Resources) string {
