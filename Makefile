@@ -4,7 +4,8 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 S3 := $(CURDIR)/.cache/s3
 PROMETHEUS := $(CURDIR)/.cache/prometheus
-export PATH := $(PATH):/usr/local/go/bin:/usr/sbin:/sbin:$(S3)/bin:$(PROMETHEUS)/usr/bin
+ETCD := $(CURDIR)/.cache/etcd
+export PATH := $(PATH):/usr/local/go/bin:/usr/sbin:/sbin:$(S3)/bin:$(PROMETHEUS)/usr/bin:$(ETCD)/usr/bin
 export CGO_ENABLED ?= 0
 # Use the flags of release and test guest builds everywhere, so that the build cache is shared.
 # No debugger reads these programs.
@@ -43,6 +44,11 @@ s3:
 .PHONY: prometheus
 prometheus: deps
 	@command -v prometheus >/dev/null || { mkdir -p $(PROMETHEUS) && cd $(PROMETHEUS) && { apt-get -qq download prometheus || { apt-get -qq update && apt-get -qq download prometheus; }; } && dpkg -x prometheus_*.deb . && rm prometheus_*.deb; }
+
+# An etcd server for the test of `cluster grow --etcd`, unpacked for the same reason.
+.PHONY: etcd
+etcd: deps
+	@command -v etcd >/dev/null || { mkdir -p $(ETCD) && cd $(ETCD) && { apt-get -qq download etcd-server || { apt-get -qq update && apt-get -qq download etcd-server; }; } && dpkg -x etcd-server_*.deb . && rm etcd-server_*.deb; }
 
 .PHONY: guest
 guest: deps
@@ -145,7 +151,7 @@ sim-long: deps
 APART := $(addprefix ./node/e2e/,chaos kvm cloud console ansible)
 .PHONY: e2e-long
 e2e-long: PACKAGES += systemd-container openssh-server qemu-user-static qemu-block-extra ceph-common ceph-mon ceph-osd
-e2e-long: guest newer-qemu s3 prometheus
+e2e-long: guest newer-qemu s3 prometheus etcd
 	$(GOTEST) -timeout 2h -tags long -p 1 -parallel 3 $(call tagged,$(call without,$(E2E),$(APART)))
 
 # The packages that drive QEMU, with QEMU 10.

@@ -28,7 +28,7 @@ func (n *Node) backend() *api.Backend {
 		Fitter:  &service.GuestHardwareEditor{Commands: n.commands},
 		Images:  n.images, Uploader: n.images,
 		HostDevices: service.HostDeviceService{Commands: n.commands},
-		Editor:      n.commands, Logins: n.commands, Cloner: n.snapshotter, Support: n, Jobs: &n.jobs, Peers: n, WithPeerListener: n.withPeerListener,
+		Editor:      n.commands, Placer: n.commands, Logins: n.commands, Cloner: n.snapshotter, Support: n, Jobs: &n.jobs, Peers: n, WithPeerListener: n.withPeerListener,
 		Exporter: &backup.ImportExporter{Commands: n.commands, Snapshots: n.snapshotter},
 	}
 }
@@ -68,6 +68,9 @@ func (n *Node) advertisedInfo() cluster.NodeInfo {
 		now := g.State()
 		if now.MissingHostPrerequisites() != "" && !now.IsOwner() {
 			info.Lacks[g.ID] = now.MissingHostPrerequisites()
+		}
+		if now.LocalState().Seed {
+			info.Seeds = append(info.Seeds, g.ID)
 		}
 		if s, ok := replication.StandbyStatus(&now); ok {
 			info.Standbys[g.ID] = s

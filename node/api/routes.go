@@ -149,6 +149,8 @@ func Routes() []Route {
 	}), optional(func(b *Backend) bool { return b.Editor != nil }, []Route{
 		{"POST /v1/vms/{vm}/rename", Administer, "rename a guest", "", onOwner(exchangesJSON((*Backend).renameVM))},
 		{previewPattern, Administer, "show the outcome of a spec without applying it", "", onOwner(parsing[vm.Spec](returnsJSON((*Backend).previewVM)))},
+	}), optional(func(b *Backend) bool { return b.Placer != nil }, []Route{
+		{placementPattern, Administer, "choose the node for a new guest", "", parsing[vm.Spec](returnsJSON((*Backend).placeGuest))},
 	}), optional(func(b *Backend) bool { return b.Cloner != nil }, []Route{
 		{"POST /v1/vms/{vm}/clone", Administer, "clone a guest", "", onOwner(reportsProgress((*Backend).cloneVM))},
 	}), optional(func(b *Backend) bool { return b.Logins != nil }, []Route{
@@ -171,7 +173,7 @@ const previewPattern = "POST /v1/vms/{vm}/preview"
 
 // ChangesState reports whether a call of the route can have an effect.
 func (r Route) ChangesState() bool {
-	return !strings.HasPrefix(r.Pattern, "GET ") && r.Pattern != previewPattern
+	return !strings.HasPrefix(r.Pattern, "GET ") && r.Pattern != previewPattern && r.Pattern != placementPattern
 }
 
 // optional marks routes as depending on an optional feature. A Backend serves them only if

@@ -60,13 +60,14 @@ func panickingBackend() *Backend {
 		ImageUploader
 		HostDeviceManager
 		GuestEditor
+		GuestPlacer
 		GuestCloner
 		SupportReporter
 		LoginProber
 	}
 	return &Backend{
 		Machines: all, Operator: all, Observer: all, Snapshotter: all, Backups: all, Exporter: all, Measurer: all, Historian: all, Images: all,
-		Uploader: all, HostDevices: all, Editor: all, Cloner: all, Support: all, Logins: all, Jobs: &JobList{},
+		Uploader: all, HostDevices: all, Editor: all, Placer: all, Cloner: all, Support: all, Logins: all, Jobs: &JobList{},
 		Log: slog.New(slog.DiscardHandler),
 	}
 }

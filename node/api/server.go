@@ -61,6 +61,7 @@ type Backend struct {
 	Uploader    ImageUploader
 	HostDevices HostDeviceManager
 	Editor      GuestEditor
+	Placer      GuestPlacer
 	Cloner      GuestCloner
 	Support     SupportReporter
 	Logins      LoginProber

@@ -192,8 +192,17 @@ type Replica struct {
 	// NoThirdVote says why it could not do so now.
 	ThirdVote   string `json:"third_vote,omitempty"`
 	NoThirdVote string `json:"no_third_vote,omitempty"`
+	// Seed is set while the disks are copied to the node that is to hold the replica next.
+	Seed *ReplicaSeed `json:"seed,omitempty"`
 
 	Fallback *ReplicaFallbackState `json:"fallback,omitempty"` // what a manual failover would start from; omitted while the replica is in sync
+}
+
+// ReplicaSeed is the progress of a copy to a guest's next replica node.
+type ReplicaSeed struct {
+	Node             string  `json:"node"`
+	Progress         float64 `json:"progress"` // 0 to 1
+	RemainingSeconds float64 `json:"remaining_seconds,omitempty"`
 }
 
 // ReplicaFallbackState describes the older guest state that an out-of-sync replica can still provide. The guest

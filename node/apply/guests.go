@@ -172,6 +172,13 @@ func (p *planner) planNewGuest(ctx context.Context, d *guestDocument) {
 		}
 	}
 	node := cmp.Or(d.Recovery.Home, p.status.Node.Name)
+	requested, _ := json.Marshal(d.fields)
+	_, placement := p.agent.ForNewGuest(ctx, requested)
+	isPlaced := d.Recovery.Home == "" && placement.Node != ""
+	shownNode := node
+	if isPlaced {
+		node, shownNode = placement.Node, ""
+	}
 	disks, previewDisks := objects(d.fields["disks"]), []fields{}
 	for _, disk := range disks {
 		previewDisks = append(previewDisks, p.previewDisk(d.Header, disk))
@@ -191,7 +198,10 @@ func (p *planner) planNewGuest(ctx context.Context, d *guestDocument) {
 		p.refuse(d.Header, "it cannot start: %s", preview.CannotStart)
 	}
 	p.planned = append(p.planned, plannedGuest{Guest: admission.Guest{Spec: preview.Spec, Owner: node, ShouldRun: runs}, Header: d.Header, starts: runs})
-	p.add(d.Header, Change{Action: Create, Node: node, Differences: diff(fields{"name": d.Name}, d.fields), run: func(ctx context.Context) (warnings []string, err error) {
+	p.add(d.Header, Change{Action: Create, Node: shownNode, Differences: diff(fields{"name": d.Name}, d.fields), run: func(ctx context.Context) (warnings []string, err error) {
+		if isPlaced { // the earlier steps have changed the hosts' load
+			agent, _ = p.agent.ForNewGuest(ctx, requested)
+		}
 		for _, disk := range disks {
 			more, err := downloadImage(ctx, agent, disk)
 			if warnings = append(warnings, more...); err != nil {

@@ -113,9 +113,12 @@ func ifElse(b bool, yes, no string) string {
 	return no
 }
 
-// resyncProgressText formats the progress of a replica's resync or verification, to be appended to
-// the replica's state. It returns "" if neither is running.
+// resyncProgressText formats the progress of a replica's resync, verification or seed, to be
+// appended to the replica's state. It returns "" if none is running.
 func resyncProgressText(r *api.Replica) string {
+	if s := r.Seed; r.State == "synced" && s != nil {
+		return ", copying to " + s.Node + " " + formatProgress(s.Progress, 0, s.RemainingSeconds)
+	}
 	if v := r.Verifying; r.State == "synced" && v != nil {
 		return ", verifying " + formatProgress(v.Progress(), v.BytesPerSecond, v.RemainingSeconds)
 	}

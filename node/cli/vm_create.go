@@ -29,6 +29,9 @@ of the failed node. A guest that would not fit is refused (exit code 6) unless y
 The same applies if a host has too little free space to create the disks, or if another guest
 on the same bridge has the same MAC address.
 
+In a cluster of more than two nodes, vmctl chooses the guest's node, unless the guest uses files
+of this host. To choose it yourself, use 'vmctl --node NAME vm create'.
+
 Examples:
    vmctl vm create web --memory 1G --disk image=debian.qcow2 --nic bridge=br0 --protection resume --start
    vmctl vm create -f web.yaml`,
@@ -43,14 +46,15 @@ Examples:
 
 func vmCreate(c *cli.Context) error {
 	spec, err := requestedSpec(c)
-	if err == nil {
-		spec, err = downloadSpecImages(c, spec, c.String("checksum"))
-	}
 	if err != nil {
 		return err
 	}
-	agent := agentClient(c)
+	agent, placement := agentClient(c).ForNewGuest(c.Context, spec)
 	defer agent.Close()
+	c.App.Metadata[clientKey] = agent // the owner downloads the images
+	if spec, err = downloadSpecImages(c, spec, c.String("checksum")); err != nil {
+		return err
+	}
 	agent.Force = c.Bool("force")
 	v, err := agent.Create(c.Context, spec)
 	if err != nil {
@@ -67,7 +71,9 @@ func vmCreate(c *cli.Context) error {
 		printWarnings(c, v.Warnings...)
 		v.Warnings = append(created.Warnings, v.Warnings...) // JSON output lists the warnings from both creating and starting
 	}
-	return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s created, %s\n", v.Name, v.State) })
+	return printResult(c, v, func(w *tabwriter.Writer) {
+		fmt.Fprintf(w, "%s created%s, %s\n", v.Name, ifElse(placement.Node == "", "", " on node "+placement.Node), v.State)
+	})
 }
 
 // withCreatedHint extends the error from a failed `vm create --start` with a hint that the guest

@@ -44,6 +44,8 @@ type OpenReplicaRequest struct {
 	Disks []DiskSize `msgpack:"disks"`
 	// Grow asks only to enlarge the replica's disks to the given sizes. No stream follows.
 	Grow bool `msgpack:"grow,omitempty"`
+	// Seed asks a node outside the guest's pair for a copy that becomes the replica of the next seat.
+	Seed bool `msgpack:"seed,omitempty"`
 	// From identifies the switchover at which this primary received the guest from the secondary,
 	// when both had identical disks. It is nil unless all of the primary's disks derive from that
 	// state; the secondary may then have writes that the primary lacks.

@@ -87,6 +87,8 @@ type LocalState struct {
 	Epoch uint64 `msgpack:"epoch"`
 	// Seat is the number of the guest's seat (package ha/seat) to which these disks and their ledger belong.
 	Seat uint64 `msgpack:"seat,omitempty"`
+	// Seed is set if the disks were copied ahead for that seat, and replication has not begun yet.
+	Seed bool `msgpack:"seed,omitempty"`
 	// Sizes are the disk sizes when the guest last ran here with protection.
 	Sizes []DiskSize `msgpack:"sizes"`
 	// From is the switchover or failover at which these disks were identical to the previous

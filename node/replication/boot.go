@@ -46,11 +46,15 @@ func (s *Primary) sendCurrentBootFiles(ctx context.Context) error {
 // SendBootFiles sends the kernel, initrd and CD images of spec that the peer is missing. spec may
 // be a new spec that has not been stored yet.
 func (s *Primary) SendBootFiles(ctx context.Context, spec vm.Spec) error {
+	return s.sendBootFilesTo(ctx, s.ReplicaNode(), spec)
+}
+
+func (s *Primary) sendBootFilesTo(ctx context.Context, node string, spec vm.Spec) error {
 	files, err := bootFiles(spec, s.guest.Layout)
 	if err != nil || len(files)+len(spec.CDROMs) == 0 { // offer even an empty list if there are CD drives: the peer deletes CD images that are not offered
 		return err
 	}
-	conn, err := s.dial(ctx, records.PurposeBoot, wire.Options{ReadTimeout: time.Minute, WriteTimeout: 10 * time.Second})
+	conn, err := s.host.Peer.Dial(ctx, node, records.PurposeBoot, s.guest.ID, wire.Options{ReadTimeout: time.Minute, WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return err
 	}

@@ -89,6 +89,9 @@ type Primary struct {
 	// running.
 	backgroundVerify atomic.Pointer[backgroundJob]
 
+	seedMu sync.Mutex // held by SeedReplica
+	seed   atomic.Pointer[activeSeed]
+
 	mu         sync.Mutex
 	stopReason string // why replication last stopped; cleared when the replica is in sync again
 }
@@ -445,11 +448,15 @@ func (p MigrationThrottler) UpdateThrottle(change func(*checkpoint.MigrationThro
 // diskRate returns the lower of the guest's resync rate and its migration bandwidth, or 0 for no
 // limit.
 func (p MigrationThrottler) diskRate() int64 {
-	resyncRate, migrationRate := int64(p.guest.Spec().Protection.ResyncRate), p.current().Rate
-	if resyncRate == 0 || migrationRate == 0 {
-		return max(resyncRate, migrationRate)
+	return lowerLimit(int64(p.guest.Spec().Protection.ResyncRate), p.current().Rate)
+}
+
+// lowerLimit returns the lower of two limits, of which 0 means none.
+func lowerLimit(a, b int64) int64 {
+	if a == 0 || b == 0 {
+		return max(a, b)
 	}
-	return min(resyncRate, migrationRate)
+	return min(a, b)
 }
 
 // ServeAdoptedQEMUDiskMirrors starts serving the disk mirrors that a previous agent set up in an

@@ -77,6 +77,7 @@ type Secondary struct {
 	released  bool // the replica of an ended seat has given up its memory; only the guest's goroutine uses it
 	reported  bool // Run has been called before; only the guest's goroutine uses it
 	ages      ageEstimator
+	seeding   seedActivity
 	opened    map[string]os.FileInfo // the images as last opened, by path; guarded by replicaMu
 
 	firstCheckpoint chan struct{}                           // signals that a first checkpoint is on its way; capacity 1
@@ -91,7 +92,11 @@ type Secondary struct {
 
 // NewSecondary returns the secondary for a guest. It does not open the replica.
 func NewSecondary(host *SecondaryService, guest *state.Guest) *Secondary {
-	return &Secondary{guest: guest, host: host, firstCheckpoint: make(chan struct{}, 1)}
+	s := &Secondary{guest: guest, host: host, firstCheckpoint: make(chan struct{}, 1)}
+	if guest.State().LocalState().Seed { // the owner may be about to reconnect to this new agent
+		s.seeding.endedAt = time.Now()
+	}
+	return s
 }
 
 func (s *Secondary) partner() string { return s.host.PartnerOf(s.guest.ID) }
@@ -166,7 +171,7 @@ func awaitChange(ctx context.Context, changed, wake <-chan struct{}) (woken bool
 func (s *Secondary) candidate(ctx context.Context) ha.StandbyReplicaReport {
 	now := s.guest.State()
 	candidate := ha.StandbyReplicaReport{Guest: seat.ID{UUID: s.guest.ID, Number: now.LocalState().Seat}.Guest()}
-	if now.Replica() == nil {
+	if now.Replica() == nil || now.LocalState().Seed {
 		return candidate
 	}
 	status, err := now.Replica().Status(ctx)

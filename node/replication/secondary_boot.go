@@ -27,10 +27,15 @@ func (h *SecondaryService) serveBoot(_ context.Context, conn *wire.Conn, hello w
 	conn.SetTimeouts(time.Minute, 10*time.Second)
 	var offered, missing []records.BootFile
 	var dir string
+	end := func() {}
+	defer func() { end() }()
 	err := transport.ServeCall(conn, &offered, func() (any, error) {
 		s, err := h.lookup(hello)
 		if err != nil {
 			return nil, err
+		}
+		if s.guest.State().IsUnseated() {
+			end = s.seeding.begin()
 		}
 		s.replicaMu.Lock() // keeps files that are being deleted from being reported as present
 		defer s.replicaMu.Unlock()

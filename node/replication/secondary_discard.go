@@ -15,7 +15,7 @@ import (
 
 // hasEndedSeat reports whether this node's files of the guest belong to a pair that the guest has left.
 func hasEndedSeat(now state.State) bool {
-	return now.IsUnseated() || now.LocalState().Seat != now.Seat()
+	return !now.LocalState().Seed && (now.IsUnseated() || now.LocalState().Seat != now.Seat())
 }
 
 // releaseEndedSeat frees the memory of a replica whose guest has left the pair. The disks stay until
@@ -82,7 +82,9 @@ func (s *Secondary) discardUnneededCopy() {
 //   - the kernel, initrd and CD images from a migration that ended before any disk was copied.
 func (s *Secondary) isCopyUnneeded() bool {
 	now := s.guest.State()
-	isElsewhere := now.IsUnseated() && now.Record().Placement != nil && now.Record().Placement.Settled && now.Record().Placement.Seat > now.LocalState().Seat && !s.backsDivergedWrites(now)
+	p := now.Record().Placement
+	isReplaced := now.IsUnseated() && p != nil && p.Settled && p.Seat > now.LocalState().Seat && !s.isAwaitingSeed(now)
+	isElsewhere := (isReplaced || s.hasAbandonedSeed(now)) && !s.backsDivergedWrites(now)
 	if !now.Record().Single && !isElsewhere || now.IsOwner() || now.Owner() == "" || now.IsRunning() || now.Record().Epoch != now.Epoch() {
 		return false
 	}

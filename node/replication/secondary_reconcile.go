@@ -25,13 +25,15 @@ import (
 // that only enlarges the disks (Grow) comes without that mark, so it never causes a rebuild.
 func (s *Secondary) reconcile(ctx context.Context, request records.OpenReplicaRequest) (replica *checkpoint.Replica, err error) {
 	switch place := s.guest.State().LocalState(); {
-	case place.Seat != request.Seat && request.Grow:
+	case (place.Seat != request.Seat || place.Seed) && request.Grow:
 		return nil, refuse(model.Conflict, "this node has no replica yet")
 	case place.Seat != request.Seat && place.HasDisks(): // the owner's ledger has tracked another node's copy meanwhile
 		s.closeLocked()
 		if err := s.guest.Ledger().Invalidate("the replica was on another node meanwhile"); err != nil {
 			return nil, err
 		}
+		return s.rebuild(ctx, request)
+	case place.Seed != request.Seed: // a rebuild keeps the images and their ledger
 		return s.rebuild(ctx, request)
 	case request.Grow && len(s.lostImages()) > 0:
 		return nil, refuse(model.Conflict, "a file of the replica was deleted or replaced")
@@ -127,7 +129,7 @@ func (s *Secondary) rebuild(ctx context.Context, request records.OpenReplicaRequ
 	}
 	moved = s.nonDefaultImages(append(s.withUserFiles(moved, place, files), pooled...), request.Disks)
 	err = s.guest.UpdateLocalState(func(p *records.LocalState) {
-		*p = records.LocalState{Replica: true, Seat: request.Seat, Prepared: request.Epoch, Disks: request.Disks, Left: left, LeftAt: place.LeftAt, BootID: vm.HostBootID(), Moved: moved, UserFiles: files, Retained: retained}
+		*p = records.LocalState{Replica: true, Seat: request.Seat, Seed: request.Seed, Prepared: request.Epoch, Disks: request.Disks, Left: left, LeftAt: place.LeftAt, BootID: vm.HostBootID(), Moved: moved, UserFiles: files, Retained: retained}
 	})
 	if err == nil {
 		err = s.createUserFiles(place.Epoch)

@@ -49,14 +49,19 @@ func (h *SecondaryService) streamHandler(serve func(*checkpoint.Replica, context
 		conn.SetTimeouts(0, 10*time.Second)
 		var request records.OpenReplicaRequest
 		var replica *checkpoint.Replica
-		name := hello.Guest
+		name, end := hello.Guest, func() {}
+		defer func() { end() }()
 		err := transport.ServeCall(conn, &request, func() (any, error) {
 			s, err := h.lookup(hello)
 			if err != nil {
 				return nil, err
 			}
 			name = s.guest.Name()
-			if replica, err = s.prepare(ctx, ha.NodeID(hello.Node), request); err != nil {
+			prepare := s.prepare
+			if request.Seed {
+				prepare, end = s.prepareSeed, s.seeding.begin()
+			}
+			if replica, err = prepare(ctx, ha.NodeID(hello.Node), request); err != nil {
 				return nil, err
 			}
 			if hello.Purpose == records.PurposeCheckpoint {

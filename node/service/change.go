@@ -96,13 +96,7 @@ func (c *GuestCommands) Reconfigure(ctx context.Context, guestName string, skipA
 		return api.VM{}, specError(err)
 	}
 	if wanted := spec.Protection.ReplicaOn; c.Members.IsGrown() && wanted != old.Protection.ReplicaOn && wanted != "" {
-		r := c.requestFor(ctx, g, wanted)
-		r.force = skipAdmission
-		if changed, err := c.changePartner(ctx, g, r, "its spec has replica_on "+wanted); err != nil {
-			warnings = append(warnings, fmt.Sprintf("the replica moves to node %s later: %s", wanted, api.AsError(err).Message))
-		} else if changed && spec.Protection.Level != vm.ProtectNone {
-			warnings = append(warnings, unprotectedUntilSynced(spec.Name, wanted))
-		}
+		warnings = append(warnings, c.requestPartner(ctx, g, wanted, skipAdmission)...)
 	}
 	if g.IsRunning() {
 		if err := vm.WriteCloudInitSeed(spec, g.Layout); err != nil {
@@ -144,10 +138,6 @@ func (c *GuestCommands) placeForChange(ctx context.Context, g *guest.Guest, old,
 		return nil
 	}
 	return err
-}
-
-func unprotectedUntilSynced(guest, node string) string {
-	return fmt.Sprintf("%s is unprotected until its new replica on node %s is in sync", guest, node)
 }
 
 // applySpec applies a new spec to the guest and stores it.

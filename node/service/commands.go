@@ -71,10 +71,11 @@ type GuestCommands struct {
 	Registry   *registry.Registry
 	ThirdVotes *ThirdVotes
 
-	claims    sync.Map   // the claim of each guest that is being created in a grown cluster, by UUID
-	admitMu   sync.Mutex // serializes the admission of new guests
-	devicesMu sync.Mutex // held from the check that a host device is free until the change is stored
-	startMu   sync.Mutex // held from a guest's memory check until its desired state is "running"
+	claims         sync.Map   // the claim of each guest that is being created in a grown cluster, by UUID
+	forcedPartners sync.Map   // by UUID: the node that the user has named for the replica with --force
+	admitMu        sync.Mutex // serializes the admission of new guests
+	devicesMu      sync.Mutex // held from the check that a host device is free until the change is stored
+	startMu        sync.Mutex // held from a guest's memory check until its desired state is "running"
 }
 
 // LockAdmission blocks the admission and registration of guests until release is called. Guests

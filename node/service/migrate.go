@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/snapshot/mirror"
 )
 
 // Migrator migrates guests to the peer. A live migration copies memory by sending checkpoints, so a
@@ -39,7 +41,7 @@ type migrationJob struct {
 	guest     *guest.Guest
 	options   api.MigrationOptions
 	draining  bool          // the node is being drained
-	status    api.Migration // names the guest, source and destination; never changed
+	status    api.Migration // the guest, source and destination, and the outcome of the seeding; never changed
 	progress  func(api.Migration)
 	diskBytes int64 // bytes that the disks need on the destination
 }
@@ -68,16 +70,14 @@ func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api
 			return initial, err
 		}
 	}
-	var warnings []string
 	if options.To == m.Commands.Node {
 		return initial, api.Errorf(api.Conflict, "migrate %s: it is on node %s already", g.Name(), options.To)
 	} else if m.Commands.Members.IsGrown() {
-		var err error
-		if initial.To, warnings, err = m.prepareDestination(ctx, g, options); err != nil {
+		if err := m.prepareDestination(ctx, g, options, &initial, progress); err != nil {
 			return initial, prefixed("migrate "+g.Name(), err)
 		}
 		if initial.To != m.Commands.partnerOf(g.ID) { // a dry run has not changed the pair, which the other checks need
-			initial.Phase, initial.Warnings = string(migrate.DryRunPassed), warnings
+			initial.Phase = string(migrate.DryRunPassed)
 			return initial, nil
 		}
 	} else if options.To != "" && options.To != initial.To {
@@ -89,38 +89,70 @@ func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api
 		Source: job, Reserver: job, Throttler: job, PreCopy: job, PostCopy: job, Offline: job, Destination: job, Observer: job,
 		Log: g.Log, CapacityLock: &m.capacityMu,
 	})
-	status.Warnings = append(warnings, status.Warnings...)
 	return job.apiStatus(status), migrationAPIError(err)
 }
 
-// prepareDestination returns the destination of a migration in a grown cluster. Except in a dry run, it
-// makes that node the guest's partner. A protected guest goes to its replica, if it can.
-func (m *Migrator) prepareDestination(ctx context.Context, g *guest.Guest, options api.MigrationOptions) (to string, warnings []string, _ error) {
+// prepareDestination sets status.To to the destination of a migration in a grown cluster. Except in a
+// dry run, it makes that node the guest's partner. A protected guest goes to its replica, if it can.
+func (m *Migrator) prepareDestination(ctx context.Context, g *guest.Guest, options api.MigrationOptions, status *api.Migration, progress func(api.Migration)) error {
 	c := m.Commands
 	c.SyncWithPeers(ctx)
-	g.OpLock.Lock()
-	defer g.OpLock.Unlock()
 	partner, isProtected := c.partnerOf(g.ID), HasConfiguredProtection(g)
-	if options.To == partner || options.To == "" && isProtected && c.CanSwitchOver(g) {
-		return partner, nil, nil
+	if status.To = partner; options.To == partner || options.To == "" && isProtected && c.CanSwitchOver(g) {
+		return nil
 	}
 	r := c.requestFor(ctx, g, options.To)
 	r.force = options.Force && options.To != ""
 	choice, err := c.choosePartner(r, nil)
 	if err != nil || choice.Host == partner {
-		return partner, nil, err
+		return err
 	}
-	if isProtected {
-		warnings = append(warnings, fmt.Sprintf("node %s has no replica of %s, so the guest is unprotected while it is copied there", choice.Host, g.Name()))
+	isSeeded := needsSeed(g.State())
+	if status.To, r.only = choice.Host, choice.Host; isProtected && g.IsRunning() {
+		status.Warnings = []string{fmt.Sprintf("node %s has no replica of %s; at the end of the copy, the guest is unprotected %s", choice.Host, g.Name(), unprotectedUntil(g.Spec(), true))}
+		if !isSeeded {
+			status.Warnings = []string{fmt.Sprintf("node %s has no replica of %s, so the guest is unprotected while it is copied there", choice.Host, g.Name())}
+		}
 	}
 	if options.DryRun {
-		return choice.Host, warnings, nil
+		return nil
 	}
-	r.only = choice.Host
+	if isSeeded {
+		if err := refuseIfDisksBusy("move the replica of", g); err != nil {
+			return err
+		}
+		if err := m.seedDestination(ctx, g, options, status, progress); err != nil {
+			return err
+		}
+		r = r.afterSeed(choice.Host)
+	}
+	g.OpLock.Lock()
+	defer g.OpLock.Unlock()
 	if _, err = c.changePartner(ctx, g, r, "it was migrated"); err != nil && options.To == "" && c.CanSwitchOver(g) { // as when etcd is unavailable
-		return partner, nil, nil
+		status.To, status.Warnings = partner, nil
+		return nil
 	}
-	return choice.Host, warnings, err
+	return err
+}
+
+// phaseSeeding names the time that a migration spends before its change of pair.
+const phaseSeeding = "seeding"
+
+// seedDestination copies the guest's disks to status.To. Clients see that as a part of the pre-copy phase.
+func (m *Migrator) seedDestination(ctx context.Context, g *guest.Guest, options api.MigrationOptions, status *api.Migration, progress func(api.Migration)) error {
+	if timeout := secondsToDuration(options.TimeoutSeconds); timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, timeout, fmt.Errorf("it took longer than the timeout of %v", timeout))
+		defer cancel()
+	}
+	began, update := time.Now(), *status
+	update.Phase = string(migrate.PreCopy)
+	err := m.Commands.seedPartner(ctx, g, status.To, options.MaxBandwidth, func(now mirror.State) {
+		update.Progress, update.RemainingSeconds = min(now.ResyncProgress(), 0.99), now.ResyncTimeLeft(time.Now()).Seconds()
+		progress(update)
+	})
+	status.Phases = []api.MigrationPhase{{Phase: phaseSeeding, Seconds: time.Since(began).Seconds()}}
+	return err
 }
 
 func (m *Migrator) begin(id string) bool {
@@ -157,12 +189,12 @@ func machineOptions(o api.MigrationOptions, draining bool) migrate.Options {
 func secondsToDuration(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }
 
 func (j *migrationJob) apiStatus(s migrate.Status) api.Migration {
-	phases := []api.MigrationPhase{}
+	phases := append([]api.MigrationPhase{}, j.status.Phases...)
 	for _, p := range s.Completed {
 		phases = append(phases, api.MigrationPhase{Phase: string(p.Phase), Seconds: p.Took.Seconds()})
 	}
 	return api.Migration{
-		VM: j.status.VM, From: j.status.From, To: j.status.To, Phase: string(s.Phase), Phases: phases, Warnings: s.Warnings,
+		VM: j.status.VM, From: j.status.From, To: j.status.To, Phase: string(s.Phase), Phases: phases, Warnings: slices.Concat(j.status.Warnings, s.Warnings),
 		Stopped: s.Offline, Paused: s.Paused,
 		Progress: s.Disks.Fraction, RemainingSeconds: s.Disks.RemainingSeconds, MemoryProgress: s.MemoryFractionCopied, SentBytes: s.SentBytes,
 		Rounds: s.Rounds, WrittenPerSecond: s.DirtyRate, LinkPerSecond: s.LinkRate, Slowdown: s.Slowdown,

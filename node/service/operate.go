@@ -284,7 +284,7 @@ func (c *GuestCommands) PromoteWithHostsOff(ctx context.Context, guestName strin
 	confirmPeerOff = confirmPeerOff || slices.Contains(off, partner)
 	if now := g.State(); now.IsUnseated() {
 		return api.VM{}, api.Errorf(api.Conflict, "promote %s: its replica is on node %s", g.Name(), c.standbyOf(now)).WithHint("Run the command there.")
-	} else if confirmPeerOff && !c.Core.IsReachable(partner) && !now.IsOwner() && (!now.LocalState().HasDisks() || now.LocalState().Seat != now.Seat()) {
+	} else if confirmPeerOff && !c.Core.IsReachable(partner) && !now.IsOwner() && (!now.LocalState().HasDisks() || now.LocalState().Seed || now.LocalState().Seat != now.Seat()) {
 		return api.VM{}, api.Errorf(api.Conflict, "promote %s: node %s has no replica of its disks", g.Name(), c.Node).
 			WithHint("Bring node %s back, or restore a backup with `vmctl backup restore`.", now.Owner())
 	} else if confirmPeerOff && !c.Core.IsReachable(partner) && c.Members.IsGrown() && hasUnfinishedFirstCopy(now) {

@@ -32,12 +32,16 @@ type placementRequest struct {
 	force bool   // accept a node that does not fit
 	// diskBytes is the space that each disk of an existing guest uses, by name.
 	diskBytes map[string]int64
+	isSeeded  bool // the node has the guest's disks already
 }
 
 // whyUnfit returns why a node cannot take a guest whatever its free memory, or "".
 func (c *GuestCommands) whyUnfit(r placementRequest, node string) string {
-	info, received := c.RecordSyncer.PeerInfo(node)
+	info, received := c.RecordSyncer.InfoOf(node)
 	switch away := c.Peer.DescribeMaintenanceOrShutdown(node); {
+	case node == c.Node && info.Maintenance:
+		return "it is in maintenance or shutting down"
+	case node == c.Node:
 	case away != "":
 		return "it " + strings.TrimPrefix(away, node+" ")
 	case received == 0 || !c.Core.IsReachable(node):
@@ -94,6 +98,9 @@ func (c *GuestCommands) missingDevice(spec vm.Spec, node string) string {
 
 func (c *GuestCommands) missingStorage(r placementRequest, node string) string {
 	needed := map[string]int64{}
+	if info, _ := c.RecordSyncer.PeerInfo(node); slices.Contains(info.Seeds, r.spec.UUID) { // the seed occupies the space that the guest needs
+		r.diskBytes = nil
+	}
 	for _, d := range r.spec.LocalDisks() {
 		space, pool, err := c.peerSpace(node, d.PoolForCopy(c.poolOfNewDisk(d)))
 		if err != nil {
@@ -106,25 +113,36 @@ func (c *GuestCommands) missingStorage(r placementRequest, node string) string {
 	return c.sharedDiskMismatchOn(node, r.spec)
 }
 
-// choosePartner returns the best partner. reserved holds the choices that other nodes have made, but
-// that may not have reached this node yet.
-func (c *GuestCommands) choosePartner(r placementRequest, reserved map[string]registry.Entry) (placement.Choice, error) {
-	var hosts []placement.Host
-	for _, node := range c.Members.Peers() {
-		if info, _ := c.RecordSyncer.PeerInfo(node); r.only == "" || r.only == node {
-			hosts = append(hosts, placement.Host{Name: node, Capacity: admission.PlacementResources(c.hostCapacity(node).Capacity), Load: info.Load, Unfit: c.whyUnfit(r, node)})
-		}
-	}
-	var all, running []placement.Guest
+func (c *GuestCommands) placementHost(r placementRequest, node string) placement.Host {
+	info, _ := c.RecordSyncer.InfoOf(node)
+	return placement.Host{Name: node, Capacity: admission.PlacementResources(c.hostCapacity(node).Capacity), Load: info.Load, Unfit: c.whyUnfit(r, node)}
+}
+
+// placedGuests returns all guests, and those that are meant to run.
+func (c *GuestCommands) placedGuests(reserved map[string]registry.Entry) (all, running []placement.Guest) {
 	for _, g := range c.Guests.List() {
 		known := c.admissionGuest(g)
 		if p, e := g.State().Record().Placement, reserved[g.ID]; p != nil && e.Seat > p.Seat {
 			known.Owner, known.Partner = e.Owner, e.Partner
 		}
-		if all = append(all, known.ForPlacement()); known.ShouldRun {
-			running = append(running, known.ForPlacement())
+		placed := known.ForPlacement()
+		if all = append(all, placed); known.ShouldRun {
+			running = append(running, placed)
 		}
 	}
+	return all, running
+}
+
+// choosePartner returns the best partner. reserved holds the choices that other nodes have made, but
+// that may not have reached this node yet.
+func (c *GuestCommands) choosePartner(r placementRequest, reserved map[string]registry.Entry) (placement.Choice, error) {
+	var hosts []placement.Host
+	for _, node := range c.Members.Peers() {
+		if r.only == "" || r.only == node {
+			hosts = append(hosts, c.placementHost(r, node))
+		}
+	}
+	all, running := c.placedGuests(reserved)
 	placed := admission.Guest{Spec: r.spec, Owner: c.Node}.ForPlacement()
 	choice := placement.Choose(hosts, all, placed) // leave room for the stopped guests too, if possible
 	if choice.Host == "" {
@@ -144,6 +162,9 @@ func (c *GuestCommands) choosePartner(r placementRequest, reserved map[string]re
 	}
 	return choice, nil
 }
+
+// replicaReasonPrefix separates the reason for a new guest's partner from that for its owner.
+const replicaReasonPrefix = ". For the replica, "
 
 // claim is a new guest's reservation in etcd.
 type claim struct {
@@ -178,6 +199,7 @@ func (c *GuestCommands) claimGuest(ctx context.Context, verb string, spec vm.Spe
 		c.claims.Delete(spec.UUID)
 		return nil, prefixed(verb+" "+spec.Name, err)
 	}
+	made.reason = c.explainOwner(spec) + replicaReasonPrefix + made.reason
 	c.claims.Store(spec.UUID, made)
 	return func() {
 		if c.claims.Delete(spec.UUID); c.Guests.Get(spec.UUID) == nil {
@@ -281,6 +303,9 @@ func (c *GuestCommands) addToLeaseCore(ctx context.Context, g *guest.Guest, epoc
 // requestFor returns the request for a new partner of an existing guest.
 func (c *GuestCommands) requestFor(ctx context.Context, g *guest.Guest, only string) placementRequest {
 	r := placementRequest{spec: g.Spec(), only: only, diskBytes: map[string]int64{}}
+	if forced, _ := c.forcedPartners.Load(g.ID); forced == only {
+		r.force = true
+	}
 	for i, d := range r.spec.Disks {
 		path := g.DiskFile(d).Path
 		r.diskBytes[d.Name], _ = disk.WithinDeadline(ctx, path, func() (int64, error) { return disk.AllocatedBytes(path) })
@@ -328,7 +353,8 @@ func (c *GuestCommands) changePartner(ctx context.Context, g *guest.Guest, r pla
 		return false, err
 	}
 	if g.Spec().Protection.Level != vm.ProtectNone {
-		c.Journal.Record(events.Warning, "replica-reassigned", g.Name(), fmt.Sprintf("the replica of %s moves from node %s to node %s, and the guest is unprotected until it is in sync: %s", g.Name(), old, choice.Host, reason))
+		c.Journal.Record(events.Warning, "replica-reassigned", g.Name(), fmt.Sprintf("the replica of %s moves from node %s to node %s, and the guest is unprotected %s: %s",
+			g.Name(), old, choice.Host, unprotectedUntil(g.Spec(), r.isSeeded), reason))
 	}
 	return true, nil
 }

@@ -3,6 +3,7 @@ package service
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -41,17 +42,32 @@ type Placer struct {
 	// Silence returns for how long a node has been unreachable, or 0.
 	Silence func(node string) time.Duration
 
-	triedAt      map[string]time.Time // by UUID
-	lackingSince map[string]time.Time // by UUID: since when the partner cannot run the guest
-	homeSince    map[string]time.Time // by node: since when it has been available
+	triedAt      map[string]time.Time    // by UUID
+	lackingSince map[string]time.Time    // by UUID: since when the partner cannot run the guest
+	homeSince    map[string]time.Time    // by node: since when it has been available
+	moves        map[string]*replicaMove // by UUID
 	registered   map[string]registry.Entry
 	registeredAt time.Time
+}
+
+// replicaMove is a call of moveReplica in the background.
+type replicaMove struct {
+	from, to string
+	began    time.Time
+	cancel   context.CancelFunc
+	result   chan error // capacity 1
 }
 
 // Run places guests until ctx is done. It does nothing in a pair.
 func (p *Placer) Run(ctx context.Context) {
 	c := p.Commands
 	p.triedAt, p.lackingSince, p.homeSince = map[string]time.Time{}, map[string]time.Time{}, map[string]time.Time{}
+	p.moves = map[string]*replicaMove{}
+	defer func() {
+		for _, move := range p.moves { // ctx is done, which cancels them
+			<-move.result
+		}
+	}()
 	if c.Members.Roster() == nil {
 		p.clearAlarmsExcept(nil)
 		if c.Members.AwaitRoster(ctx); ctx.Err() != nil {
@@ -100,19 +116,32 @@ func (p *Placer) placeAll(ctx context.Context, roster *records.Roster) {
 			syncing++
 		}
 	}
+	failures, seeding := p.collectMoves()
 	unplaced := map[string]bool{}
 	for _, g := range owned {
 		only, cause, isUrgent := p.reasonToMove(g, roster)
 		unplaced[g.Name()] = cause != ""
-		if cause == "" || syncing >= maxFirstSyncs && g.IsRunning() || time.Since(p.triedAt[g.ID]) < placementRetryDelay || !g.OpLock.TryLock() {
-			continue
+		err, isSeeded := failures[g.ID], needsSeed(g.State())
+		switch move := p.moves[g.ID]; {
+		case move != nil:
+			if g.State().Partner() == move.from && (cause == "" || only != "" && only != move.to) {
+				move.cancel()
+			}
+		case cause == "" || time.Since(p.triedAt[g.ID]) < placementRetryDelay:
+		case !isUrgent && c.isCatchingUp(g.State()):
+		case isSeeded && syncing+seeding < maxFirstSyncs: // an unprotected guest does not wait for seeds, but they wait for it
+			if err = p.startMove(ctx, g, only, cause); err == nil {
+				seeding++
+			}
+		case !isSeeded && (syncing < maxFirstSyncs || !g.IsRunning()) && g.OpLock.TryLock():
+			var changed bool
+			changed, err = c.changePartner(ctx, g, c.requestFor(ctx, g, only), cause)
+			g.OpLock.Unlock()
+			if p.triedAt[g.ID] = time.Now(); changed && g.IsRunning() {
+				syncing++
+			}
 		}
-		changed, err := c.changePartner(ctx, g, c.requestFor(ctx, g, only), cause)
-		g.OpLock.Unlock()
-		if p.triedAt[g.ID] = time.Now(); changed && g.IsRunning() {
-			syncing++
-		}
-		if err != nil && ctx.Err() == nil && isUrgent && g.ShouldRun() {
+		if err != nil && ctx.Err() == nil && cause != "" && (isUrgent && (g.ShouldRun() || isSeeded) || only != "" && only == g.Spec().Protection.ReplicaOn && isSeeded) {
 			p.Alarms.RaiseOrClear(alarmUnplaced, g.Name(), true, fmt.Sprintf("%s needs a new replica, because %s, but cannot get one: %s", g.Name(), cause, api.AsError(err).Message))
 		}
 		if err != nil && api.AsError(err).Code == api.Unreachable { // etcd would keep every other guest waiting too
@@ -125,6 +154,45 @@ func (p *Placer) placeAll(ctx context.Context, roster *records.Roster) {
 	}
 	maps.DeleteFunc(p.triedAt, func(_ string, at time.Time) bool { return time.Since(at) > firstSyncPatience })
 	maps.DeleteFunc(p.lackingSince, func(uuid string, _ time.Time) bool { return c.Guests.Get(uuid) == nil })
+}
+
+// startMove chooses a guest's next partner, and moves the replica there in the background.
+func (p *Placer) startMove(ctx context.Context, g *guest.Guest, only, cause string) error {
+	c := p.Commands
+	p.triedAt[g.ID] = time.Now()
+	choice, err := c.choosePartner(c.requestFor(ctx, g, only), nil)
+	if err != nil || choice.Host == g.State().Partner() {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	move := &replicaMove{from: g.State().Partner(), to: choice.Host, began: time.Now(), cancel: cancel, result: make(chan error, 1)}
+	p.moves[g.ID] = move
+	go func() {
+		defer cancel()
+		move.result <- c.moveReplica(ctx, g, move.to, cause)
+	}()
+	return nil
+}
+
+// collectMoves returns the errors of the moves that have just ended, by UUID, and the number of
+// others that count towards maxFirstSyncs.
+func (p *Placer) collectMoves() (failures map[string]error, active int) {
+	failures = map[string]error{}
+	for uuid, move := range p.moves {
+		select {
+		case err := <-move.result:
+			delete(p.moves, uuid)
+			if p.triedAt[uuid] = time.Now(); err != nil && !errors.Is(err, context.Canceled) {
+				failures[uuid] = err
+				p.Commands.Log.Warn("cannot move a guest's replica; will retry", "guest", uuid, "node", move.to, "error", err)
+			}
+		default:
+			if time.Since(move.began) < firstSyncPatience {
+				active++
+			}
+		}
+	}
+	return failures, active
 }
 
 func (p *Placer) clearAlarmsExcept(unplaced map[string]bool) {
@@ -143,21 +211,15 @@ func isSettled(now state.State) bool {
 func (p *Placer) updateRecord(g *guest.Guest) {
 	now := g.State()
 	isStale := now.HasStalePlacement() || now.LocalState().Seat != now.Seat()
-	settles := !isSettled(now) && now.Record().Move == nil && (now.ReplicationPhase() == state.Synced || now.Record().Spec.Protection.Level == vm.ProtectNone)
-	if !isStale && !settles || !g.OpLock.TryLock() {
+	if !isStale && !isDueToSettle(now) || !g.OpLock.TryLock() {
 		return
 	}
 	defer g.OpLock.Unlock()
 	var err error
-	if current := g.State(); isStale && current.IsOwner() {
+	if isStale && g.IsOwner() {
 		err = g.RecordSeat("")
-	} else if current.IsOwner() && current.Seat() == now.Seat() {
-		err = g.UpdateRecord(func(r *records.Guest) {
-			if r.Placement != nil {
-				placement := *r.Placement
-				placement.Settled, r.Placement = true, &placement
-			}
-		})
+	} else if isDueToSettle(g.State()) {
+		err = markSettled(g)
 	}
 	if err != nil {
 		g.Log.Warn("cannot store the guest's placement; will retry", "error", err)
@@ -184,7 +246,7 @@ func (p *Placer) reasonToMove(g *guest.Guest, roster *records.Roster) (only, cau
 	}
 	switch {
 	case now.Record().Move != nil:
-	case roster.Has(partner) && !now.IsRunning(): // only a running guest fills a new replica, so the old one is the better copy
+	case roster.Has(partner) && !now.IsRunning() && !needsSeed(now): // it would fill a new replica only at its next start
 	case isProtected && wanted != partner && isAvailable(wanted) && (roster.Has(partner) && p.Silence(partner) == 0 || fits(wanted)):
 		return wanted, "its spec has replica_on " + wanted, false
 	case !roster.Has(partner):
@@ -195,7 +257,7 @@ func (p *Placer) reasonToMove(g *guest.Guest, roster *records.Roster) (only, cau
 	case wanted == partner:
 	case !p.lackingSince[g.ID].IsZero() && time.Since(p.lackingSince[g.ID]) > roster.ReprotectAfter:
 		return "", fmt.Sprintf("it would not work on node %s: %s", partner, lacks), true
-	case spec.Recovery.Failback == vm.FailbackWhenSynced && wanted == "" && home != partner && isAvailable(home) && time.Since(p.homeSince[home]) > spec.Recovery.FailbackDelay():
+	case now.IsRunning() && spec.Recovery.Failback == vm.FailbackWhenSynced && wanted == "" && home != partner && isAvailable(home) && time.Since(p.homeSince[home]) > spec.Recovery.FailbackDelay():
 		return home, "it fails back to its home node " + home, false
 	}
 	return "", "", false

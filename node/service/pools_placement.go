@@ -102,7 +102,7 @@ func (c *GuestCommands) dropUnknownPools(spec vm.Spec) (_ vm.Spec, warnings []st
 // peerSpace returns the free space of the peer's pool, and the pool's name. An empty name selects the
 // peer's default pool.
 func (c *GuestCommands) peerSpace(peer, name string) (space admission.FreeDiskSpace, poolName string, err error) {
-	info, _ := c.RecordSyncer.PeerInfo(peer)
+	info, _ := c.RecordSyncer.InfoOf(peer)
 	status, mapped := info.Pools.FindForReplica(name)
 	switch {
 	case status.Name == vm.LocalPool || !mapped && (name == "" || name == vm.LocalPool): // an older agent has only its state directory

@@ -23,6 +23,9 @@ const (
 	// outlasts the restart of an agent.
 	voterPatience = 5 * time.Second
 	sweepInterval = 20 * time.Second
+	// partnerFreshness is how recently the partner must have been heard for a change of the third vote,
+	// which a dead partner could not confirm. It spans two heartbeats.
+	partnerFreshness = 500 * time.Millisecond
 )
 
 // ThirdVotes gives each pair of this node a third vote and the cluster's lease duration, and has the
@@ -113,7 +116,7 @@ type voterSituation struct {
 }
 
 func (t *ThirdVotes) situation(roster *records.Roster, partner string) voterSituation {
-	s := voterSituation{pair: min(t.Node, partner) + "/" + max(t.Node, partner), isPartnerPresent: t.Presence.IsPresent(partner), witness: roster.Witness}
+	s := voterSituation{pair: min(t.Node, partner) + "/" + max(t.Node, partner), isPartnerPresent: time.Since(t.Presence.Of(partner).LastSeen()) < partnerFreshness, witness: roster.Witness}
 	patience := voterPatience
 	if t.Node > partner { // the partner acts first, if it has lost the voter too
 		patience *= 2

@@ -115,6 +115,9 @@ func (c *GuestCommands) viewProtection(g *guest.Guest, m *state.Machine, v *api.
 	}
 	if c.Members.IsGrown() {
 		replica.ThirdVote, replica.NoThirdVote = c.viewThirdVote(g)
+		if node, seed := g.Primary.SeedProgress(); node != "" {
+			replica.Seed = &api.ReplicaSeed{Node: node, Progress: seed.ResyncProgress(), RemainingSeconds: seed.ResyncTimeLeft(time.Now()).Seconds()}
+		}
 	}
 	v.Replica = &replica
 	if median, p99, buffered := g.Primary.Output.PacketDelay(); buffered {

@@ -115,17 +115,19 @@ const (
 func (c *GuestCommands) describePlacement(g *guest.Guest, core ha.LeaseCoreStatus) string {
 	now := g.State()
 	text := "node " + now.OwnerName() + " owns the guest"
+	reason := ""
+	if p := now.Record().Placement; p != nil && p.Reason != "" {
+		reason = ". Reasons: " + p.Reason
+	}
 	if !HasConfiguredProtection(g) {
-		return text
+		ownerReason, _, _ := strings.Cut(reason, replicaReasonPrefix)
+		return text + ownerReason
 	}
 	text += ", and node " + c.standbyOf(now) + " has its replica"
 	if core.Cluster.Witness != "" {
 		text += "; the third vote is " + c.Members.ReplaceWitnessIDsWithNames(string(core.Cluster.Witness))
 	}
-	if p := now.Record().Placement; p != nil && p.Reason != "" {
-		text += ". The replica was placed there for these reasons: " + p.Reason
-	}
-	return text
+	return text + reason
 }
 
 // currentReason returns the text that explains why this node does or does not run a guest. If this

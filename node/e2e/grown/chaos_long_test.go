@@ -17,12 +17,13 @@ import (
 var chaosRounds = flag.Int("rounds", 8, "how many rounds of faults TestChaos injects")
 
 // TestChaos combines random faults of four hosts with moves of guests and replicas. No guest may run
-// twice. After each round the faults end, and all guests must be protected again without an operator.
+// twice or lose an acknowledged write. After each round the faults end, and all guests must be protected
+// again without an operator.
 func TestChaos(t *testing.T) {
 	c, ctx, random := newCluster(t, 4), t.Context(), seedtest.NewRand()
 	c.run(c.A, "cluster set --reprotect-after 5s")
 	c.startShop(c.A)
-	c.startFirmwareGuest(c.B, "till", "restart")
+	c.startWriter(c.B, "till")
 	c.startFirmwareGuest(c.Node("c"), "scale", "resume")
 	names := []string{lab.GuestName, "till", "scale"}
 	try := func(h *lab.Host, command string) string { // the faults may well defeat a command
@@ -69,5 +70,6 @@ func TestChaos(t *testing.T) {
 	c.must(err)
 	_, err = owner.VerifyRunningGuestDisks(ctx, c.shop.UUID)
 	c.must(err)
+	c.expectNoWriteLost("till")
 	c.removeAllGuests()
 }

@@ -125,13 +125,19 @@ func BenchmarkFailover(b *testing.B) {
 				c = newCluster(b, 3)
 			}
 			c.startShop(c.A)
+			if setup == "cluster-without-etcd" {
+				for _, h := range c.Nodes() { // a member without data exits whenever its agent restarts it
+					c.must(h.DeleteEtcdData())
+				}
+				c.signalEtcd(syscall.SIGKILL)
+			}
 			var total time.Duration
 			for b.Loop() {
 				owner, replica := c.shopHosts()
 				_, err := owner.WaitForGuestState(b.Context(), patience, lab.StandbyQEMUReady)
 				c.must(err)
 				if setup == "cluster-without-etcd" {
-					c.signalEtcd(syscall.SIGSTOP)
+					c.expectRefusal(owner, "cluster set --reprotect-after 1m", "etcd is unavailable")
 				}
 				total += c.expectShopOn(replica, c.powerCut(owner))
 				c.must(owner.PowerOn(b.Context()))

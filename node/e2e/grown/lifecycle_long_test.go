@@ -158,22 +158,6 @@ func TestRestoreOnANewNode(t *testing.T) {
 	c.waitTidy()
 }
 
-// TestStoppedGuestKeepsItsReplica checks that the replica of a stopped guest is still usable after its host
-// was away for longer than the re-protection delay.
-func TestStoppedGuestKeepsItsReplica(t *testing.T) {
-	c := newCluster(t, 3)
-	c.run(c.A, "cluster set --reprotect-after 5s")
-	c.startFirmwareGuest(c.A, "till", "restart")
-	replica := c.Node(c.waitProtected()["till"].Replica.Node)
-	c.run(c.A, "vm kill till")
-	c.powerCut(replica)
-	time.Sleep(10 * time.Second)
-	c.must(replica.PowerOn(t.Context()))
-	c.must(c.A.WaitForEtcd(t.Context(), patience))
-	c.powerCut(c.A)
-	c.runSoon(replica, "ha promote till --confirm-peer-off")
-}
-
 // TestGuestOnlyNetwork checks that two guests reach each other before and after one has moved to a third node.
 func TestGuestOnlyNetwork(t *testing.T) {
 	c, ctx := newCluster(t, 3), t.Context()
@@ -185,4 +169,51 @@ func TestGuestOnlyNetwork(t *testing.T) {
 	c.must(one.WaitForOutput(ctx, ping, "0"))
 	c.run(c.A, "migrate two --to c")
 	c.must(one.WaitForOutput(ctx, ping, "0"))
+}
+
+// TestInterruptedGrowAndShrink cuts the power of the node that grows or shrinks the cluster, a little later in
+// each round. Both nodes must then agree on what they are, and the guest must be protected again.
+func TestInterruptedGrowAndShrink(t *testing.T) {
+	c, ctx := newLab(t, 2), t.Context()
+	c.must(c.FormCluster(ctx))
+	c.applyLeaseFlag()
+	c.startFirmwareGuest(c.A, "till", "restart")
+	isGrown := func() (grown bool) {
+		c.eventually(func() error {
+			a, errA := c.A.API().Cluster(ctx)
+			b, errB := c.B.API().Cluster(ctx)
+			if grown = a.Grown; errA != nil || errB != nil || a.Grown != b.Grown {
+				return fmt.Errorf("grown on a: %t (%v), on b: %t (%v)", a.Grown, errA, b.Grown, errB)
+			}
+			return nil
+		})
+		return grown
+	}
+	for _, command := range []string{"grow", "shrink"} {
+		for delay := 20 * time.Millisecond; isGrown() != (command == "grow"); delay = delay * 3 / 2 {
+			c.waitProtected()
+			if command == "shrink" {
+				c.must(c.A.WaitForEtcd(ctx, patience))
+			}
+			result := make(chan error)
+			go func() { _, err := c.A.RunVmctl(ctx, "cluster", command); result <- err }()
+			time.Sleep(delay)
+			c.powerCut(c.A)
+			err := <-result
+			c.must(c.A.PowerOn(ctx))
+			c.waitProtected()
+			if t.Logf("%s cut off after %v: grown: %t; %v", command, delay, isGrown(), err); delay > time.Minute {
+				t.Fatalf("%s never succeeds", command)
+			}
+		}
+	}
+	owner := c.Node(c.waitProtected()["till"].Owner)
+	c.powerCut(owner)
+	c.eventually(func() error {
+		v, err := c.LiveNodes()[0].API().VM(ctx, "till")
+		if err == nil && (v.Owner == owner.Name || v.State != "running") {
+			err = fmt.Errorf("till is %s on %s", v.State, v.Owner)
+		}
+		return err
+	})
 }

@@ -83,10 +83,10 @@ func (l *Lab) LiveNodes() []*Host {
 	return slices.DeleteFunc(l.Nodes(), func(h *Host) bool { return h.agent == nil || h.HasAgentExited() })
 }
 
-// CreateFirmwareGuest creates a guest without an operating system. It idles in its firmware, so two
-// cores can run dozens of them.
+// CreateFirmwareGuest creates a guest without an operating system on this host. It idles in its firmware,
+// so two cores can run dozens of them.
 func (h *Host) CreateFirmwareGuest(ctx context.Context, name string, createFlags ...string) (v api.VM, err error) {
-	out, err := h.RunVmctl(ctx, append([]string{"--output", "json", "vm", "create", name, "--memory", "32M", "--disk", "size=16M"}, createFlags...)...)
+	out, err := h.RunVmctl(ctx, append([]string{"--output", "json", "--node", h.Name, "vm", "create", name, "--memory", "32M", "--disk", "size=16M"}, createFlags...)...)
 	if err != nil {
 		return v, err
 	}

@@ -18,8 +18,9 @@ async function create(form) {
   let made, refusal;
   await run({ title: t.createNamed(form.name), cancellable: true }, async (tell, signal) => {
     try {
-      for (const drive of [...spec.disks ?? [], ...spec.cdroms ?? []].filter(one => one.image)) drive.image = await fetched(drive.image, tell, signal);
-      made = await call('POST', '/v1/vms', spec, signal);
+      const { node } = await call('POST', '/v1/placement', spec, signal);
+      for (const drive of [...spec.disks ?? [], ...spec.cdroms ?? []].filter(one => one.image)) drive.image = await fetched(drive.image, tell, signal, node);
+      made = await call('POST', '/v1/vms', spec, signal, { node });
     } catch (error) {
       refusal = error;
       tell({ hidden: true });

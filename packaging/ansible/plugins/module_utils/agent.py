@@ -14,13 +14,13 @@ class Agent:
         self.module = module
         self.changed = False
 
-    def call(self, method, path, body=None, missing_ok=False):
+    def call(self, method, path, body=None, missing_ok=False, node=None):
         where = self.module.params["socket"]
         connection = http.client.HTTPConnection("vmctl")
         connection.sock = socket.socket(socket.AF_UNIX)
         try:
             connection.sock.connect(where)
-            connection.request(method, "/v1" + path, None if body is None else json.dumps(body))
+            connection.request(method, "/v1" + path, None if body is None else json.dumps(body), {"Vmctl-Node": node} if node else {})
             response = connection.getresponse()
             answer = json.load(response)
         except (OSError, ValueError, http.client.HTTPException) as error:
@@ -34,9 +34,9 @@ class Agent:
             return None
         self.fail(" ".join(filter(None, [error["message"], error.get("hint")])))
 
-    def change(self, method, path, body=None):
+    def change(self, method, path, body=None, node=None):
         """Makes a modifying call. In check mode it only records that a change is due."""
-        answer = {} if self.module.check_mode else self.call(method, path, body)
+        answer = {} if self.module.check_mode else self.call(method, path, body, node=node)
         self.changed = True
         for warning in answer.get("warnings", []):
             self.module.warn(warning)

@@ -130,7 +130,9 @@ def main():
         if vm:
             refit(agent, path, spec, vm["spec"])
         else:
-            agent.change("POST", "/vms", dict(spec, name=name))
+            spec = dict(spec, name=name)
+            placement = agent.call("POST", "/placement", spec, missing_ok=True) or {}  # an older agent lacks the route
+            agent.change("POST", "/vms", spec, node=placement.get("node"))
         if state == "started" and not (vm and vm["run"]):
             agent.change("POST", path + "/start")
     vm = agent.call("GET", path, missing_ok=True)

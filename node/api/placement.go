@@ -1,0 +1,58 @@
+package api
+
+import (
+	"bytes"
+	"context"
+	"net/http"
+
+	"vmctl/vm"
+)
+
+// GuestPlacement names the node on which a new guest should be created.
+type GuestPlacement struct {
+	Node   string `json:"node"`
+	Reason string `json:"reason,omitempty"` // empty in a pair, where it is the node that was asked
+}
+
+// GuestPlacer chooses the owners of new guests.
+type GuestPlacer interface {
+	// PlaceGuest changes nothing. The spec may have URLs in place of images that are not downloaded yet.
+	PlaceGuest(ctx context.Context, spec vm.Spec) (GuestPlacement, error)
+}
+
+const placementPattern = "POST /v1/placement"
+
+func (b *Backend) placeGuest(r request) (GuestPlacement, error) {
+	body, err := readBody(r.Request)
+	if err != nil {
+		return GuestPlacement{}, err
+	}
+	spec, err := vm.ParseSpec(body)
+	if err != nil {
+		return GuestPlacement{}, err
+	}
+	return b.Placer.PlaceGuest(r.Context(), spec)
+}
+
+// ForNewGuest returns a client of the node that should own a guest with the given YAML or JSON spec.
+// That is c itself in a pair, if c is bound to a node, or if the agent gives no advice. The creation
+// then reports what is wrong with the agent or the spec.
+func (c *Client) ForNewGuest(ctx context.Context, guestSpec []byte) (*Client, GuestPlacement) {
+	var chosen GuestPlacement
+	if c.node != "" {
+		return c, chosen
+	}
+	ctx, stop := c.withLivenessCheck(ctx)
+	defer stop()
+	response, err := c.open(ctx, http.MethodPost, "/v1/placement", bytes.NewReader(guestSpec), nil)
+	if err != nil {
+		return c, chosen
+	}
+	defer response.Body.Close()
+	if c.decode(response.Body, &chosen) != nil || chosen.Reason == "" {
+		return c, GuestPlacement{}
+	}
+	addressed := *c
+	addressed.node = chosen.Node
+	return &addressed, chosen
+}

@@ -1,0 +1,130 @@
+//go:build long
+
+package grown
+
+import (
+	"flag"
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+
+	"vmctl/node/api"
+	"vmctl/node/e2e/lab"
+)
+
+var moveDisk = flag.Int64("move.disk", 256<<20, "the size of the full disk that TestPlannedMove copies, in bytes")
+
+// lastEvent returns a host's latest event of a kind, or the zero Event.
+func (c *cluster) lastEvent(h *lab.Host, kind string) (last api.Event) {
+	c.t.Helper()
+	c.must(h.API().Events(c.t.Context(), api.EventFilter{}, func(e api.Event) error {
+		if e.Kind == kind && e.Node == h.Name {
+			last = e
+		}
+		return nil
+	}))
+	return last
+}
+
+// waitForPair waits until all guests are protected, and one of them has the given hosts.
+func (c *cluster) waitForPair(name string, owner, replica *lab.Host) api.VM {
+	c.t.Helper()
+	var v api.VM
+	c.eventually(func() error {
+		if v = c.waitProtected()[name]; v.Owner != owner.Name || v.Replica.Node != replica.Name {
+			return fmt.Errorf("%s runs on %s and has its replica on %s", name, v.Owner, v.Replica.Node)
+		}
+		return nil
+	})
+	return v
+}
+
+// expectShortResync checks that the owner's last change of pair was followed by a resync of a small
+// part of the disk only.
+func (c *cluster) expectShortResync(owner *lab.Host) {
+	c.t.Helper()
+	changed, synced := c.lastEvent(owner, "replica-reassigned"), c.lastEvent(owner, "replica-synced")
+	c.t.Logf("unprotected for %v: %s", synced.Time.Sub(changed.Time.Time), synced.Message)
+	if compared, _ := strconv.ParseInt(regexp.MustCompile(`\d+`).FindString(synced.Message), 10, 64); compared > 32<<20 {
+		c.t.Errorf("the seed was not used: %s", synced.Message)
+	}
+}
+
+// TestPlannedMove moves the replica of a writing guest, and then the guest, to hosts that have none of its
+// data. The old replica must stay usable for the duration of the copy.
+func TestPlannedMove(t *testing.T) {
+	c, ctx, image := newCluster(t, 4), t.Context(), filepath.Join(t.TempDir(), "disk.raw")
+	third, fourth := c.Node("c"), c.Node("d")
+	c.must(lab.WriteRandomBootDisk(image, *moveDisk, 16<<20))
+	c.run(c.A, "vm create till --memory 32M --firmware bios --protection restart --replica-on b --start --disk image="+image)
+	c.guests++
+	till := c.waitForPair("till", c.A, c.B)
+
+	c.run(c.A, "vm set till --resync-rate 1M --replica-on c")
+	c.eventually(func() error {
+		if third.CheckHasNoCopyOf(ctx, till.UUID) == nil {
+			return fmt.Errorf("the copy has not begun")
+		}
+		return nil
+	})
+	if shown := c.run(fourth, "vm ls"); !strings.Contains(shown, "synced, copying to c") {
+		t.Errorf("the guest is not protected during the copy:\n%s", shown)
+	}
+	c.expectRefusal(third, "ha promote till --confirm-peer-off", "its replica is on node b")
+	c.powerCut(c.A)
+	c.runSoon(c.B, "vm set till --resync-rate 0")
+	c.waitForPair("till", c.B, third)
+	c.must(c.A.PowerOn(ctx))
+
+	c.run(c.A, "vm set till --replica-on d")
+	c.waitForPair("till", c.B, fourth)
+	c.expectShortResync(c.B)
+	c.run(c.A, "vm verify till")
+	c.run(c.A, "vm set till --replica-on=")
+	c.waitTidy()
+
+	if out := c.run(c.A, "--output json migrate till --to c"); !strings.Contains(out, `"seeding"`) {
+		t.Errorf("the migration reports no seeding:\n%s", out)
+	}
+	c.expectShortResync(c.B)
+	c.waitForPair("till", third, c.B)
+	c.run(c.A, "vm verify till")
+	c.waitTidy()
+}
+
+// TestStoppedGuestGetsANewReplica loses first the replica's host of a stopped guest, and then its owner.
+func TestStoppedGuestGetsANewReplica(t *testing.T) {
+	c, ctx, image := newCluster(t, 4), t.Context(), filepath.Join(t.TempDir(), "disk.raw")
+	c.run(c.A, "cluster set --reprotect-after 5s")
+	c.must(lab.WriteBootDisk(image, "intact", 64<<20))
+	c.run(c.A, "vm create till --memory 32M --firmware bios --protection restart --start --disk image="+image)
+	c.guests++
+	till := c.waitProtected()["till"]
+	former := c.Node(till.Replica.Node)
+	c.run(c.A, "vm kill till")
+	c.powerCut(former)
+	var replica *lab.Host
+	c.eventually(func() error {
+		status, err := c.A.API().HA(ctx)
+		c.must(err)
+		if replica = c.Node(status.Guests[0].Partner); replica == former || status.Guests[0].Outdated {
+			return fmt.Errorf("the guest has no new replica: %+v", status.Guests[0])
+		}
+		return nil
+	})
+	c.must(former.PowerOn(ctx))
+	c.eventually(func() error { return former.CheckHasNoCopyOf(ctx, till.UUID) })
+	c.must(c.A.WaitForEtcd(ctx, patience))
+	c.powerCut(c.A)
+	c.runSoon(replica, "ha promote till --confirm-peer-off")
+	c.runSoon(replica, "vm start till")
+	c.eventually(func() error {
+		if log := c.run(replica, "vm logs till"); !strings.Contains(log, "intact") {
+			return fmt.Errorf("the guest has printed %q", log)
+		}
+		return nil
+	})
+}

@@ -1,0 +1,64 @@
+//go:build long
+
+package grown
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+
+	"vmctl/node/e2e/lab"
+)
+
+// startWriter starts a guest that appends numbered sectors, and prints each number once the write is acknowledged.
+func (c *cluster) startWriter(h *lab.Host, name string) {
+	c.t.Helper()
+	image := filepath.Join(c.t.TempDir(), "writer.raw")
+	out, err := exec.Command("gcc", "-nostdlib", "-static", "-Wl,-Ttext=0x7c00,--oformat=binary,--build-id=none", "-o", image, "../kvm/files/writer.S").CombinedOutput()
+	if err != nil {
+		c.t.Fatalf("assemble the guest: %v: %s", err, out)
+	}
+	c.must(os.Truncate(image, 32<<20))
+	c.run(h, "vm create "+name+" --memory 32M --firmware bios --protection restart --start --disk image="+image)
+	c.guests++
+}
+
+var writerReport = regexp.MustCompile(`[BWE][0-9a-f]{4}\n`)
+
+// expectNoWriteLost reboots the writer, which then continues at the first sector that its disk lacks. A lost write or
+// a second copy of the guest therefore shows as a number that was printed twice.
+func (c *cluster) expectNoWriteLost(name string) {
+	c.t.Helper()
+	uuid := c.waitProtected()[name].UUID
+	reports := func() (boots int, writes map[string]int) {
+		writes = map[string]int{}
+		for _, h := range c.Nodes() {
+			for _, line := range writerReport.FindAllString(string(lab.ReadFileFrom(filepath.Join(h.StateDir(), "guests", uuid, "serial.log"), 0)), -1) {
+				if line[0] == 'B' {
+					boots++
+				} else {
+					writes[line[:5]]++
+				}
+			}
+		}
+		return boots, writes
+	}
+	c.run(c.A, "vm kill "+name)
+	boots, before := reports()
+	c.run(c.A, "vm start "+name)
+	c.eventually(func() error {
+		if now, writes := reports(); now == boots || len(writes) <= len(before) {
+			return fmt.Errorf("%s has not continued after %d writes", name, len(before))
+		}
+		return nil
+	})
+	boots, writes := reports()
+	c.t.Logf("%s acknowledged %d writes in %d boots", name, len(writes), boots)
+	for report, count := range writes {
+		if count > 1 || report[0] == 'E' {
+			c.t.Errorf("%s printed %s %d times: a write has failed or was lost, or the guest ran twice", name, report, count)
+		}
+	}
+}

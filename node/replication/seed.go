@@ -1,0 +1,166 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"time"
+
+	"vmctl/node/records"
+	"vmctl/node/run"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/snapshot/mirror"
+	"vmctl/snapshot/nbd"
+	"vmctl/snapshot/wire"
+	"vmctl/vm"
+)
+
+// seedStallTimeout is how long a seed may make no progress. It outlasts the restart of an agent.
+const seedStallTimeout = time.Minute
+
+// SeedReplica copies the guest's disks to the node of its next replica. The present replica stays in
+// sync meanwhile, and the first resync after the change of pair compares only the last writes.
+// bandwidth limits the copy in bytes per second, unless it is 0.
+func (s *Primary) SeedReplica(ctx context.Context, node string, bandwidth int64, progress func(mirror.State)) error {
+	if !s.seedMu.TryLock() {
+		return errors.New("its disks are being copied to another node already")
+	}
+	defer s.seedMu.Unlock()
+	began := s.guest.State()
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	defer task.Start(ctx, func(ctx context.Context) {
+		var reason string
+		if s.guest.Await(ctx, func(now *state.State) bool { reason = seedInterruption(&began, now); return reason != "" }) == nil {
+			fail(errors.New(reason))
+		}
+	})()
+	dir, err := os.MkdirTemp(s.host.CompatCheckEnv.RuntimeDir, "t-") // if this agent crashes, the next one removes the directory
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	sizes, disks, err := s.seedSources(ctx, began, dir)
+	if err != nil {
+		return err
+	}
+	seeder, err := mirror.NewSeeder(mirror.SeedOptions{
+		Guest: s.guest.ID, Epoch: began.Epoch(), Disks: disks, Ledger: s.guest.Ledger(),
+		RateLimit: func() int64 { return lowerLimit(bandwidth, s.Pacer.diskRate()) },
+	}, s.guest.Log.With("seed", node))
+	if err != nil {
+		return err
+	}
+	s.seed.Store(&activeSeed{node, seeder})
+	defer s.seed.Store(nil)
+	if err := s.sendBootFilesTo(ctx, node, began.Record().Spec); err != nil {
+		return err
+	}
+	defer task.Start(ctx, func(ctx context.Context) { watchSeed(ctx, seeder, progress, fail) })()
+	request := records.OpenReplicaRequest{
+		Seed: true, Seat: began.Seat() + 1, Epoch: began.Epoch(), Disks: sizes, From: began.LocalState().From, Spec: began.Record().Revision(), Pools: s.replicaPools(),
+	}
+	for {
+		err = s.seedOnce(ctx, node, request, seeder)
+		if refused := new(*wire.RefusedError); err == nil || errors.As(err, refused) {
+			return err
+		}
+		s.guest.Log.Info("cannot copy the disks to the next replica; will retry", "node", node, "error", err)
+		if task.Sleep(ctx, time.Second); errors.Is(context.Cause(ctx), errSeedStalled) && !errors.Is(err, errSeedStalled) {
+			return fmt.Errorf("%w: %w", errSeedStalled, err)
+		} else if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+	}
+}
+
+type activeSeed struct {
+	node   string
+	seeder *mirror.Seeder
+}
+
+// SeedProgress returns the node that SeedReplica is copying to and the state of the copy, or "".
+func (s *Primary) SeedProgress() (node string, _ mirror.State) {
+	if active := s.seed.Load(); active != nil {
+		return active.node, active.seeder.State()
+	}
+	return "", mirror.State{}
+}
+
+// seedInterruption returns why a seed that was started in the state began cannot continue, or "".
+func seedInterruption(began, now *state.State) string {
+	sameName := func(a, b vm.Disk) bool { return a.Name == b.Name }
+	switch {
+	case now.Removed():
+		return "the guest was removed"
+	case !now.IsOwner() || now.Epoch() != began.Epoch() || now.Seat() != began.Seat() || now.Record().Move != nil:
+		return "the guest was migrated or has failed over"
+	case now.Machine() != began.Machine() || began.Machine() == nil && checkStillStopped(*now) != nil:
+		return "the guest was started or stopped"
+	case now.Record().Spec.Protection.Level == vm.ProtectNone:
+		return "the guest's protection was turned off"
+	case !slices.EqualFunc(now.Record().Spec.Disks, began.Record().Spec.Disks, sameName):
+		return "the guest's disks were changed"
+	}
+	return ""
+}
+
+// seedSources returns the local disks, which are read through QEMU or, if the guest is stopped,
+// through qemu-nbd with sockets in dir.
+func (s *Primary) seedSources(ctx context.Context, began state.State, dir string) (sizes []records.DiskSize, disks []mirror.Disk, err error) {
+	if sizes, err = s.DiskSizes(ctx); err != nil {
+		return nil, nil, err
+	}
+	sizes = s.localSizes(sizes)
+	local := began.Record().Spec.LocalDisks()
+	if len(local) != len(sizes) {
+		return nil, nil, errors.New("the guest's disks are being changed")
+	}
+	for i, d := range sizes {
+		disks = append(disks, mirror.Disk{Name: d.Name, Size: d.Size, OpenLiveDisk: func(ctx context.Context) (mirror.LiveDiskReader, error) {
+			if began.Machine() != nil {
+				return nbd.Dial(ctx, run.NBDExportSocket(s.guest.Layout), d.Name)
+			}
+			return s.openOfflineDisk(ctx, local[i], filepath.Join(dir, strconv.Itoa(i)), true)
+		}})
+	}
+	return sizes, disks, nil
+}
+
+var errSeedStalled = fmt.Errorf("the copy has made no progress for %v", seedStallTimeout)
+
+// watchSeed reports the progress of a seed, and fails it if there is none.
+func watchSeed(ctx context.Context, seeder *mirror.Seeder, progress func(mirror.State), fail context.CancelCauseFunc) {
+	dirty, changedAt := int64(-1), time.Now()
+	task.Every(ctx, minRetryDelay, func() {
+		now := seeder.State()
+		if now.Dirty != dirty {
+			dirty, changedAt = now.Dirty, time.Now()
+		} else if time.Since(changedAt) > seedStallTimeout {
+			fail(errSeedStalled)
+		}
+		if now.Phase != mirror.Detached {
+			progress(now)
+		}
+	})
+}
+
+func (s *Primary) seedOnce(ctx context.Context, node string, request records.OpenReplicaRequest, seeder *mirror.Seeder) error {
+	if err := s.host.Peer.SyncRecords(ctx, node); err != nil {
+		return err
+	}
+	conn, err := s.host.Peer.Dial(ctx, node, records.PurposeDisks, s.guest.ID, wire.Options{WriteTimeout: 10 * time.Second})
+	if err != nil {
+		return err
+	}
+	answer, err := openStream(ctx, conn, request)
+	if err != nil {
+		return err
+	}
+	return seeder.Copy(ctx, conn, mirrorPeerFrom(answer))
+}
