@@ -89,6 +89,8 @@ type Primary struct {
 	// running.
 	backgroundVerify atomic.Pointer[backgroundJob]
 
+	backgroundResync atomic.Pointer[offlineResync]
+
 	seedMu sync.Mutex // held by SeedReplica
 	seed   atomic.Pointer[activeSeed]
 

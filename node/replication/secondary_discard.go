@@ -83,8 +83,8 @@ func (s *Secondary) discardUnneededCopy() {
 func (s *Secondary) isCopyUnneeded() bool {
 	now := s.guest.State()
 	p := now.Record().Placement
-	isReplaced := now.IsUnseated() && p != nil && p.Settled && p.Seat > now.LocalState().Seat && !s.isAwaitingSeed(now)
-	isElsewhere := (isReplaced || s.hasAbandonedSeed(now)) && !s.backsDivergedWrites(now)
+	isElsewhere := now.IsUnseated() && p != nil && p.Settled && !s.backsDivergedWrites(now) &&
+		(p.Seat > now.LocalState().Seat && !s.isAwaitingSeed(now) || s.hasAbandonedSeed(now))
 	if !now.Record().Single && !isElsewhere || now.IsOwner() || now.Owner() == "" || now.IsRunning() || now.Record().Epoch != now.Epoch() {
 		return false
 	}

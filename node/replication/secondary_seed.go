@@ -58,7 +58,7 @@ func (s *Secondary) prepareSeed(ctx context.Context, from ha.NodeID, request rec
 
 // hasAbandonedSeed reports whether the local files are a seed that its owner has not used.
 func (s *Secondary) hasAbandonedSeed(now state.State) bool {
-	return now.LocalState().Seed && now.IsUnseated() && !s.seeding.isRecent()
+	return now.LocalState().Seed && !s.seeding.isRecent()
 }
 
 // isAwaitingSeed reports whether the owner has sent the boot files of a seed, but no disks yet.

@@ -67,7 +67,7 @@ func (s *Primary) SeedReplica(ctx context.Context, node string, bandwidth int64,
 	}
 	for {
 		err = s.seedOnce(ctx, node, request, seeder)
-		if refused := new(*wire.RefusedError); err == nil || errors.As(err, refused) {
+		if refused := new(*wire.RefusedError); err == nil || errors.Is(err, mirror.ErrSeedUntracked) || errors.As(err, refused) {
 			return err
 		}
 		s.guest.Log.Info("cannot copy the disks to the next replica; will retry", "node", node, "error", err)
@@ -102,6 +102,8 @@ func seedInterruption(began, now *state.State) string {
 		return "the guest was migrated or has failed over"
 	case now.Machine() != began.Machine() || began.Machine() == nil && checkStillStopped(*now) != nil:
 		return "the guest was started or stopped"
+	case now.LocalState().DiskFailure != began.LocalState().DiskFailure:
+		return "a disk of the guest has failed"
 	case now.Record().Spec.Protection.Level == vm.ProtectNone:
 		return "the guest's protection was turned off"
 	case !slices.EqualFunc(now.Record().Spec.Disks, began.Record().Spec.Disks, sameName):

@@ -67,6 +67,7 @@ func (c *GuestCommands) CheckGuestNotBusy(ctx context.Context, g *guest.Guest, o
 	if err := g.WaitForExitHandling(ctx); err != nil {
 		return err
 	}
+	g.Primary.CancelBackgroundResync()
 	now := g.State()
 	switch {
 	case now.Record().Move != nil:

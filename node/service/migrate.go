@@ -97,6 +97,7 @@ func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api
 func (m *Migrator) prepareDestination(ctx context.Context, g *guest.Guest, options api.MigrationOptions, status *api.Migration, progress func(api.Migration)) error {
 	c := m.Commands
 	c.SyncWithPeers(ctx)
+	g.Primary.CancelBackgroundResync()
 	partner, isProtected := c.partnerOf(g.ID), HasConfiguredProtection(g)
 	if status.To = partner; options.To == partner || options.To == "" && isProtected && c.CanSwitchOver(g) {
 		return nil

@@ -128,6 +128,7 @@ func awaitFinalized(ctx context.Context, g *guest.Guest, node string) {
 
 // refuseIfMigrating returns an error if the guest has a migration that is not finalized.
 func refuseIfMigrating(verb string, g *guest.Guest, node string) error {
+	g.Primary.CancelBackgroundResync()
 	now := g.State()
 	migration := now.Record().Move
 	switch {

@@ -94,7 +94,7 @@ func (m *Migrator) detachReplica(ctx context.Context, g *guest.Guest, from strin
 // refuseIfMigratingOffline returns an error during an offline migration, when the guest's disks
 // must not change.
 func refuseIfMigratingOffline(verb string, g *guest.Guest) error {
-	if !g.State().MigratingOffline() {
+	if g.Primary.CancelBackgroundResync(); !g.State().MigratingOffline() {
 		return nil
 	}
 	return api.Errorf(api.Conflict, "%s %s: it is being migrated to the other node", verb, g.Name()).

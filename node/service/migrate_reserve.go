@@ -57,7 +57,7 @@ func (j *migrationJob) reserveLive(ctx context.Context, spec vm.Spec, record *re
 // reserveOffline keeps the guest stopped during the migration, and stores record.
 func (j *migrationJob) reserveOffline(record *records.Migration) error {
 	g := j.guest
-	if !g.BeginOfflineMigration() {
+	if g.Primary.CancelBackgroundResync(); !g.BeginOfflineMigration() {
 		return errStillStarting(g)
 	}
 	err := g.UpdateRecord(func(r *records.Guest) { r.Single, r.Move = false, record })

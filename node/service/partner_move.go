@@ -55,7 +55,7 @@ func (c *GuestCommands) seedPartner(ctx context.Context, g *guest.Guest, node st
 	if problem, _ := c.Registry.Health(); problem != "" { // the change of pair would fail afterwards
 		return api.Errorf(api.Unreachable, "%s", problem)
 	}
-	if err := c.CheckGuestNotBusy(ctx, g, "move the replica of"); err != nil {
+	if err := cmp.Or(c.checkDisksTrusted(g.State()), c.CheckGuestNotBusy(ctx, g, "move the replica of")); err != nil {
 		return err
 	}
 	for ; ctx.Err() == nil; task.Sleep(ctx, placementRetryDelay) {
@@ -81,16 +81,45 @@ func (c *GuestCommands) moveReplica(ctx context.Context, g *guest.Guest, node, c
 		return err
 	}
 	g.OpLock.Lock()
-	defer g.OpLock.Unlock()
-	changed, err := c.changePartner(ctx, g, c.requestFor(ctx, g, node).afterSeed(node), cause)
-	if !changed || !g.BeginOfflineMigration() {
+	_, err := c.changePartner(ctx, g, c.requestFor(ctx, g, node).afterSeed(node), cause)
+	if g.OpLock.Unlock(); err != nil {
 		return err
 	}
-	defer g.EndOfflineMigration()
-	if err := g.Primary.ResyncStoppedGuest(ctx, func(mirror.State) {}); err != nil {
-		return fmt.Errorf("complete its replica on node %s: %w", node, cmp.Or(context.Cause(ctx), err))
+	return c.completeStoppedReplica(ctx, g)
+}
+
+// hasIncompleteReplica reports whether a stopped guest has data, but no complete replica on its partner yet.
+func hasIncompleteReplica(now state.State) bool {
+	return now.IsOwner() && now.IsStoppedAndIdle() && needsSeed(now) && !isSettled(now) && now.LocalState().DiskFailure == "" && now.PendingRestore() == nil
+}
+
+// completeStoppedReplica resyncs such a guest's replica. It gives way to any command for the guest.
+func (c *GuestCommands) completeStoppedReplica(ctx context.Context, g *guest.Guest) error {
+	var resync func() error
+	g.OpLock.Lock()
+	core, err := c.Core.GuestStatus(ctx, g.ID)
+	switch {
+	case err != nil || len(core.Guests) == 0 || !hasIncompleteReplica(g.State()) || g.Primary.Relocator.AreDisksReserved():
+	case !core.Guests[0].Outdated: // only the record is behind, as after `cluster grow`
+		err = markSettled(g)
+	default:
+		resync = g.Primary.BeginBackgroundResync(ctx, func() error { return markSettled(g) })
 	}
-	return markSettled(g)
+	if g.OpLock.Unlock(); resync == nil {
+		return err
+	}
+	if err := resync(); err != nil {
+		return fmt.Errorf("complete its replica on node %s: %w", g.State().Partner(), err)
+	}
+	return nil
+}
+
+// checkDisksTrusted fails if the guest's replica may have writes that its own disks have lost.
+func (c *GuestCommands) checkDisksTrusted(now state.State) error {
+	if failure := now.LocalState().DiskFailure; failure != "" && !c.Members.IsExpelled(now.Partner()) {
+		return api.Errorf(api.Conflict, "its replica stays on node %s, because a disk has failed here: %s", now.Partner(), failure)
+	}
+	return nil
 }
 
 // isDueToSettle reports whether the guest's replica has become complete, or is not needed.

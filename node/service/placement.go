@@ -320,7 +320,7 @@ func (c *GuestCommands) requestFor(ctx context.Context, g *guest.Guest, only str
 // changePartner moves a guest of this node to the best partner for a request, unless that is its
 // partner already. The caller must hold the guest's OpLock. cause begins the explanation.
 func (c *GuestCommands) changePartner(ctx context.Context, g *guest.Guest, r placementRequest, cause string) (changed bool, _ error) {
-	if err := cmp.Or(refuseIfDisksBusy("move the replica of", g), c.CheckGuestNotBusy(ctx, g, "move the replica of")); err != nil {
+	if err := cmp.Or(c.checkDisksTrusted(g.State()), refuseIfDisksBusy("move the replica of", g), c.CheckGuestNotBusy(ctx, g, "move the replica of")); err != nil {
 		return false, err
 	}
 	old := g.State().Partner()

@@ -3,7 +3,6 @@ package service
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -46,23 +45,16 @@ type Placer struct {
 	lackingSince map[string]time.Time    // by UUID: since when the partner cannot run the guest
 	homeSince    map[string]time.Time    // by node: since when it has been available
 	moves        map[string]*replicaMove // by UUID
+	failedMoves  map[string]failedMove   // by UUID
 	registered   map[string]registry.Entry
 	registeredAt time.Time
-}
-
-// replicaMove is a call of moveReplica in the background.
-type replicaMove struct {
-	from, to string
-	began    time.Time
-	cancel   context.CancelFunc
-	result   chan error // capacity 1
 }
 
 // Run places guests until ctx is done. It does nothing in a pair.
 func (p *Placer) Run(ctx context.Context) {
 	c := p.Commands
 	p.triedAt, p.lackingSince, p.homeSince = map[string]time.Time{}, map[string]time.Time{}, map[string]time.Time{}
-	p.moves = map[string]*replicaMove{}
+	p.moves, p.failedMoves = map[string]*replicaMove{}, map[string]failedMove{}
 	defer func() {
 		for _, move := range p.moves { // ctx is done, which cancels them
 			<-move.result
@@ -119,17 +111,22 @@ func (p *Placer) placeAll(ctx context.Context, roster *records.Roster) {
 	failures, seeding := p.collectMoves()
 	unplaced := map[string]bool{}
 	for _, g := range owned {
+		now, err := g.State(), failures[g.ID]
 		only, cause, isUrgent := p.reasonToMove(g, roster)
-		unplaced[g.Name()] = cause != ""
-		err, isSeeded := failures[g.ID], needsSeed(g.State())
+		isSeeded, isIncomplete := needsSeed(now), cause == "" && hasIncompleteReplica(now) && p.Silence(now.Partner()) == 0
+		mayCopy := syncing+seeding < maxFirstSyncs && !p.isBackingOff(g.ID, only) // an unprotected guest does not wait for seeds, but they wait for it
+		unplaced[g.Name()] = cause != "" || isIncomplete || p.moves[g.ID] != nil
 		switch move := p.moves[g.ID]; {
 		case move != nil:
-			if g.State().Partner() == move.from && (cause == "" || only != "" && only != move.to) {
+			if move.isObsolete(now, only, cause, p.Silence(move.to) > 0) {
 				move.cancel()
 			}
-		case cause == "" || time.Since(p.triedAt[g.ID]) < placementRetryDelay:
-		case !isUrgent && c.isCatchingUp(g.State()):
-		case isSeeded && syncing+seeding < maxFirstSyncs: // an unprotected guest does not wait for seeds, but they wait for it
+		case time.Since(p.triedAt[g.ID]) < placementRetryDelay:
+		case isIncomplete && mayCopy:
+			p.startInBackground(ctx, g, now.Partner(), func(ctx context.Context) error { return c.completeStoppedReplica(ctx, g) })
+			seeding++
+		case cause == "" || !isUrgent && c.isCatchingUp(now):
+		case isSeeded && mayCopy:
 			if err = p.startMove(ctx, g, only, cause); err == nil {
 				seeding++
 			}
@@ -140,6 +137,9 @@ func (p *Placer) placeAll(ctx context.Context, roster *records.Roster) {
 			if p.triedAt[g.ID] = time.Now(); changed && g.IsRunning() {
 				syncing++
 			}
+		}
+		if isIncomplete {
+			cause, isUrgent = "its present one is incomplete", true
 		}
 		if err != nil && ctx.Err() == nil && cause != "" && (isUrgent && (g.ShouldRun() || isSeeded) || only != "" && only == g.Spec().Protection.ReplicaOn && isSeeded) {
 			p.Alarms.RaiseOrClear(alarmUnplaced, g.Name(), true, fmt.Sprintf("%s needs a new replica, because %s, but cannot get one: %s", g.Name(), cause, api.AsError(err).Message))
@@ -153,46 +153,8 @@ func (p *Placer) placeAll(ctx context.Context, roster *records.Roster) {
 		p.clearAlarmsExcept(unplaced)
 	}
 	maps.DeleteFunc(p.triedAt, func(_ string, at time.Time) bool { return time.Since(at) > firstSyncPatience })
+	maps.DeleteFunc(p.failedMoves, func(uuid string, _ failedMove) bool { return c.Guests.Get(uuid) == nil })
 	maps.DeleteFunc(p.lackingSince, func(uuid string, _ time.Time) bool { return c.Guests.Get(uuid) == nil })
-}
-
-// startMove chooses a guest's next partner, and moves the replica there in the background.
-func (p *Placer) startMove(ctx context.Context, g *guest.Guest, only, cause string) error {
-	c := p.Commands
-	p.triedAt[g.ID] = time.Now()
-	choice, err := c.choosePartner(c.requestFor(ctx, g, only), nil)
-	if err != nil || choice.Host == g.State().Partner() {
-		return err
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	move := &replicaMove{from: g.State().Partner(), to: choice.Host, began: time.Now(), cancel: cancel, result: make(chan error, 1)}
-	p.moves[g.ID] = move
-	go func() {
-		defer cancel()
-		move.result <- c.moveReplica(ctx, g, move.to, cause)
-	}()
-	return nil
-}
-
-// collectMoves returns the errors of the moves that have just ended, by UUID, and the number of
-// others that count towards maxFirstSyncs.
-func (p *Placer) collectMoves() (failures map[string]error, active int) {
-	failures = map[string]error{}
-	for uuid, move := range p.moves {
-		select {
-		case err := <-move.result:
-			delete(p.moves, uuid)
-			if p.triedAt[uuid] = time.Now(); err != nil && !errors.Is(err, context.Canceled) {
-				failures[uuid] = err
-				p.Commands.Log.Warn("cannot move a guest's replica; will retry", "guest", uuid, "node", move.to, "error", err)
-			}
-		default:
-			if time.Since(move.began) < firstSyncPatience {
-				active++
-			}
-		}
-	}
-	return failures, active
 }
 
 func (p *Placer) clearAlarmsExcept(unplaced map[string]bool) {

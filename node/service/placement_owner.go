@@ -57,14 +57,23 @@ func hostBoundResource(spec vm.Spec) string {
 	return ""
 }
 
+// thinDiskAllowance is the free space that a host needs for a new thin disk to be chosen as its owner.
+const thinDiskAllowance = 4 * vm.GiB
+
 // chooseOwner ranks all nodes for a new guest. spec must have its defaults.
 func (c *GuestCommands) chooseOwner(spec vm.Spec) placement.Choice {
 	var candidates, replicaHosts []placement.Host
+	r := placementRequest{spec: spec, diskBytes: map[string]int64{}}
+	for _, d := range spec.Disks {
+		if r.diskBytes[d.Name] = int64(d.Size); !d.Preallocate {
+			r.diskBytes[d.Name] = int64(min(cmp.Or(d.Size, thinDiskAllowance), thinDiskAllowance))
+		}
+	}
 	if spec.Protection.Level != vm.ProtectNone {
 		replicaHosts = []placement.Host{}
 	}
 	for _, node := range append([]string{c.Node}, c.Members.Peers()...) {
-		h := c.placementHost(placementRequest{spec: spec}, node)
+		h := c.placementHost(r, node)
 		if only := spec.Protection.ReplicaOn; replicaHosts != nil && (only == "" || only == node) {
 			replicaHosts = append(replicaHosts, h)
 		}

@@ -108,7 +108,7 @@ func (c *GuestCommands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.Re
 // running, stopForRemoval kills it if force is set, and fails otherwise. A QEMU that this agent has
 // not adopted yet, such as a frozen one, exits when its files are removed.
 func (c *GuestCommands) stopForRemoval(ctx context.Context, g *guest.Guest, force bool) error {
-	if !force {
+	if g.Primary.CancelBackgroundResync(); !force {
 		if err := refuseIfMigratingOffline("remove", g); err != nil {
 			return err
 		}

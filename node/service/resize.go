@@ -126,6 +126,7 @@ func (c *GuestCommands) resize(ctx context.Context, g *guest.Guest, diskName str
 // state.
 func checkDisksChangeable(g *guest.Guest, verb string) error {
 	awaitAdopted(g)
+	g.Primary.CancelBackgroundResync()
 	now := g.State()
 	switch {
 	case now.MigratingOffline():

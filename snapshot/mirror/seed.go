@@ -19,6 +19,10 @@ const (
 	seedPollInterval = 20 * time.Millisecond
 )
 
+// ErrSeedUntracked means that the ledger has lost track of a disk, as after a snapshot restore. The Seeder
+// must not be used again.
+var ErrSeedUntracked = errors.New("a disk was replaced or modified during the copy")
+
 // SeedOptions configure a Seeder.
 type SeedOptions struct {
 	Guest     string
@@ -75,7 +79,9 @@ func (s *Seeder) Copy(ctx context.Context, stream Stream, peer ReplicaInfo) erro
 		if s.isLast {
 			return s.storeGeneration(ctx, l)
 		}
-		s.beginNextPass(l)
+		if err := s.beginNextPass(l); err != nil {
+			return err
+		}
 	}
 }
 
@@ -91,10 +97,13 @@ func (s *Seeder) beginFirstPass(peer ReplicaInfo) {
 
 // beginNextPass queues what the guest has written during the last pass. The new pass is the last if
 // it is short, or if the guest writes about as fast as the seed is copied.
-func (s *Seeder) beginNextPass(l *link) {
+func (s *Seeder) beginNextPass(l *link) error {
 	r, previous := s.r, s.size
 	var changed ledger.ChunksByDisk
 	s.pass, changed = s.ledger.BeginSeedPass(r.diskNames())
+	if len(changed) < len(r.opts.Disks) { // the open readers may belong to replaced files
+		return ErrSeedUntracked
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s.size, s.passes = s.queue(changed), s.passes+1
@@ -102,6 +111,7 @@ func (s *Seeder) beginNextPass(l *link) {
 	l.resyncBytes += s.size
 	l.requeues++
 	l.wakeWorkers()
+	return nil
 }
 
 // queue marks chunks dirty, and all of each disk that has no entry. s.r.mu must be held.

@@ -140,3 +140,14 @@ func TestSeedUnderWrites(t *testing.T) {
 		p.expectResync(changed, "")
 	})
 }
+
+func TestSeedFailsIfADiskIsReplaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		defer p.stop()
+		time.AfterFunc(time.Second, func() { _ = p.ownerLedger.Invalidate("a snapshot was restored") })
+		if err := p.thirdHost(t).seed(p.newSeeder(), time.Minute); !errors.Is(err, ErrSeedUntracked) {
+			t.Error(err)
+		}
+	})
+}
