@@ -149,7 +149,7 @@ func (a *Manager) drop(g *Guest) {
 func (a *Manager) pendingRemoval(id string) *Guest {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if g := a.byID[id]; g != nil && g.State().Removed() {
+	if g := a.byID[id]; g != nil && g.IsRemoved() {
 		return g
 	}
 	return a.cleaning[id]
@@ -179,7 +179,12 @@ func (a *Manager) Get(uuid string) *Guest {
 // List returns all guests, sorted by name. A removed guest is omitted at once, although its
 // processes take a moment to exit, so that no command sees it after the removal has returned.
 func (a *Manager) List() []*Guest {
-	return slices.DeleteFunc(a.listWithRemoved(), func(g *Guest) bool { return g.State().Removed() })
+	return slices.DeleteFunc(a.listWithRemoved(), func(g *Guest) bool { return g.IsRemoved() })
+}
+
+// ListInvolved is like List, but omits the guests for which this node is a bystander.
+func (a *Manager) ListInvolved() []*Guest {
+	return slices.DeleteFunc(a.List(), (*Guest).IsBystander)
 }
 
 // listWithRemoved is like List, but includes the removed guests that may still have a QEMU process.
@@ -197,7 +202,7 @@ func (a *Manager) listWithRemoved() []*Guest {
 // Lookup finds a guest by name or UUID. During a partition each node may have created a guest with
 // the same name. Lookup then fails with a conflict, and only the UUID identifies the guest.
 func (a *Manager) Lookup(nameOrUUID string) (found *Guest, err error) {
-	if g := a.Get(nameOrUUID); g != nil && !g.State().Removed() {
+	if g := a.Get(nameOrUUID); g != nil && !g.IsRemoved() {
 		return g, nil
 	}
 	for _, g := range a.List() {

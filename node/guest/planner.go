@@ -119,7 +119,7 @@ func (p *StartPlanner) step(ctx context.Context, event scheduler.Event) {
 // publish copies the scheduler's state of each guest to where GuestRecoveryStatus reads it.
 func (p *StartPlanner) publish() {
 	states := map[ha.GuestID]scheduler.RecoveryStatus{}
-	for _, g := range p.Guests.List() {
+	for _, g := range p.Guests.ListInvolved() {
 		states[ha.GuestID(g.ID)] = p.scheduler.RecoveryStatus(ha.GuestID(g.ID))
 	}
 	p.mu.Lock()
@@ -190,7 +190,7 @@ func (p *StartPlanner) observe(ctx context.Context) {
 		changes = append(changes, health)
 		p.RecordSyncer.TriggerSync()
 	}
-	for _, g := range p.Guests.List() {
+	for _, g := range p.Guests.ListInvolved() {
 		text, partner := guestAlarms[g.Name()], p.Members.PartnerOf(g.ID)
 		info, _ := p.RecordSyncer.PeerInfo(partner)
 		if bridge := scheduler.WorseOnPeer(g.Spec().Bridges(), uplinks, info.Uplinks); bridge != "" && text == "" {

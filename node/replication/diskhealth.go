@@ -136,7 +136,7 @@ func (s *Secondary) watchStorage(ctx context.Context) {
 			problem = ""
 		}
 		failedBefore = failed
-		if s.storageFailure.Store(problem); !now.ShouldRun() || now.IsUnseated() && now.LocalState().Prepared == 0 {
+		if s.storageFailure.Store(problem); !now.ShouldRun() {
 			awaitChange(ctx, changed, nil)
 		}
 		task.Sleep(ctx, storageProbeInterval)

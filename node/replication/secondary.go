@@ -13,6 +13,7 @@ import (
 	"vmctl/ha"
 	"vmctl/ha/seat"
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/run"
@@ -83,6 +84,7 @@ type Secondary struct {
 	firstCheckpoint chan struct{}                           // signals that a first checkpoint is on its way; capacity 1
 	storageFailure  atomic.Value                            // a string that says how the replica's storage has failed; unset or "" if it works
 	lastDiverged    atomic.Value                            // the last result of LastKnownDivergedDisks
+	hasNoDiverged   atomic.Bool                             // that result was empty, and this node was a bystander
 	servedBytes     atomic.Int64                            // bytes of memory served in post-copy migrations
 	formerOwnerOff  atomic.Uint64                           // the epoch of this node whose former owner is known to have been powered off
 	release         releaseAnswer                           // belongs to the goroutine of the owner role
@@ -110,6 +112,27 @@ const replicaPollInterval = 200 * time.Millisecond
 // maintains the standby, and reports to the lease core whether failover is possible. The
 // replication streams themselves are served by SecondaryService.Handlers.
 func (s *Secondary) Run(ctx context.Context) {
+	for ctx.Err() == nil {
+		if s.guest.IsBystander() {
+			s.standBy(ctx)
+		} else {
+			s.holdReplica(ctx)
+		}
+	}
+}
+
+// standBy does the little that a bystander must do, and waits for a change. It needs no further goroutines.
+func (s *Secondary) standBy(ctx context.Context) {
+	s.hasNoDiverged.Store(false)
+	for _, changed := s.guest.Watch(); s.guest.IsBystander() && ctx.Err() == nil; _, changed = s.guest.Watch() {
+		s.RecheckHostPrerequisites()
+		s.discardUnneededCopy()
+		awaitChange(ctx, changed, nil)
+	}
+}
+
+// holdReplica returns when ctx is done or this node has become a bystander.
+func (s *Secondary) holdReplica(ctx context.Context) {
 	_, err := s.open(ctx)
 	if err != nil && !errors.Is(err, errNoReplica) {
 		s.guest.Log.Error("cannot open the replica", "error", err)
@@ -136,7 +159,9 @@ func (s *Secondary) Run(ctx context.Context) {
 			s.host.Runner.Core.Submit(state)
 		}
 		s.refreshFallback(ctx)
-		s.discardUnneededCopy()
+		if s.discardUnneededCopy(); s.guest.IsBystander() && current.Replica() == nil && current.ReplicaRecoveryPoint().To == "" && current.StandbyStatus().State != model.StandbyReady {
+			return
+		}
 		if pending := s.releaseImage(ctx, &last); !pending && (current.Replica() == nil || current.IsStoppedAndIdle()) {
 			awaitChange(ctx, changed, nil)
 		}

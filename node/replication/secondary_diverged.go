@@ -64,6 +64,10 @@ const listTimeout = 2 * time.Second
 // LastKnownDivergedDisks is like ListDivergedDisks, but returns the previous list if the storage hangs.
 // The node's status and its exchanges with the peer must not wait for a dead mount.
 func (s *Secondary) LastKnownDivergedDisks() ([]records.DivergedDisks, error) {
+	isBystander := s.guest.IsBystander() // its disks cannot diverge, so an empty list stays empty
+	if isBystander && s.hasNoDiverged.Load() {
+		return nil, nil
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), listTimeout)
 	defer cancel()
 	list, err := disk.WithinDeadline(ctx, filepath.Join(s.guest.Layout.State, divergedDirPrefix), s.ListDivergedDisks)
@@ -72,6 +76,7 @@ func (s *Secondary) LastKnownDivergedDisks() ([]records.DivergedDisks, error) {
 		return slices.Clone(list), nil
 	}
 	s.lastDiverged.Store(slices.Clone(list))
+	s.hasNoDiverged.Store(isBystander && err == nil && len(list) == 0)
 	return list, err
 }
 

@@ -22,7 +22,7 @@ func (s *Secondary) watchPrerequisites(ctx context.Context) {
 	for ctx.Err() == nil {
 		_, changed := s.guest.Watch()
 		s.RecheckHostPrerequisites()
-		if now := s.guest.State(); now.IsUnseated() || now.IsStoppedAndIdle() && now.MissingHostPrerequisites() == "" {
+		if now := s.guest.State(); now.IsStoppedAndIdle() && now.MissingHostPrerequisites() == "" {
 			awaitChange(ctx, changed, nil)
 		}
 		task.Sleep(ctx, hostCheckInterval)

@@ -86,7 +86,7 @@ func (s *DiskSpaceTracker) reservationsOn(path string) (list []admission.DiskRes
 	if !sameFileSystem(s.StateDir, path) {
 		return list
 	}
-	for _, g := range s.Guests.List() {
+	for _, g := range s.Guests.ListInvolved() {
 		now := g.State()
 		if migration := now.Record().Move; migration != nil && migration.From != s.Node && !now.IsOwner() && !now.IsUnseated() {
 			list = append(list, admission.DiskReservation{Bytes: migration.Takes, Used: replicaUsage(g, now.LocalState()), Unreachable: time.Since(s.LastSeen(migration.From))})

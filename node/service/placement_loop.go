@@ -83,7 +83,7 @@ func (p *Placer) Run(ctx context.Context) {
 
 // ownedGuests returns the guests that this node owns and may run, highest priority first.
 func (p *Placer) ownedGuests() []*guest.Guest {
-	owned := slices.DeleteFunc(p.Commands.Guests.List(), func(g *guest.Guest) bool {
+	owned := slices.DeleteFunc(p.Commands.Guests.ListInvolved(), func(g *guest.Guest) bool {
 		now := g.State()
 		return !now.HasLease() || now.PendingFailover() != nil
 	})

@@ -126,7 +126,7 @@ func externalFiles(g *guest.Guest) []string {
 // at its default path. The pool is "" for a directory outside all pools.
 func (c *GuestCommands) ReplicaPools() map[string]map[string]string {
 	pools := map[string]map[string]string{}
-	for _, g := range c.Guests.List() {
+	for _, g := range c.Guests.ListInvolved() {
 		if now := g.State(); !now.IsOwner() && now.LocalState().HasDisks() {
 			pools[g.ID] = map[string]string{}
 			for name, file := range now.LocalState().DiskFiles() {

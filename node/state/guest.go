@@ -245,18 +245,37 @@ func (g *Guest) OwnerName() string {
 
 // IsOwner reports whether this node owns the guest.
 func (g *Guest) IsOwner() bool {
-	st := g.State()
-	return st.IsOwner()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.state.IsOwner()
 }
 
 // ShouldRun reports whether the guest's desired state is running.
 func (g *Guest) ShouldRun() bool {
-	st := g.State()
-	return st.ShouldRun()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.state.ShouldRun()
 }
 
 // IsRunning reports whether the guest has a QEMU process on this node.
 func (g *Guest) IsRunning() bool {
-	st := g.State()
-	return st.IsRunning()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.state.IsRunning()
+}
+
+// IsRemoved reports whether the guest was removed. Like the methods above it avoids a copy of the state,
+// which matters in loops over all guests.
+func (g *Guest) IsRemoved() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.state.removed
+}
+
+// IsBystander reports whether this node is outside the guest's pair and has no disks of it. That holds
+// for most guests of a large cluster.
+func (g *Guest) IsBystander() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.state.unseated && !g.state.local.HasDisks() && g.state.machine == nil
 }

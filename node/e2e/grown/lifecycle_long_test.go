@@ -193,7 +193,7 @@ func TestInterruptedGrowAndShrink(t *testing.T) {
 		for delay := 20 * time.Millisecond; isGrown() != (command == "grow"); delay = delay * 3 / 2 {
 			c.waitProtected()
 			if command == "shrink" {
-				c.must(c.A.WaitForEtcd(ctx, patience))
+				_ = c.A.WaitForEtcd(ctx, 20*time.Second) // etcd is gone if it had stored the last attempt
 			}
 			result := make(chan error)
 			go func() { _, err := c.A.RunVmctl(ctx, "cluster", command); result <- err }()
