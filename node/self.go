@@ -45,7 +45,7 @@ func (n *Node) advertisedInfo() cluster.NodeInfo {
 	info.Alarm, _ = n.alarms.MigrationBlockers()
 	info.Lists = true
 	info.Moves, info.Snapshots, info.Holds, info.Words = true, true, true, vm.SpecFieldsSinceRelease
-	info.Buckets = true
+	info.Buckets, info.ConfigGeneration = true, n.cluster.ConfigGeneration(context.Background())
 	info.Ledgers = true
 	info.QEMU, info.Grows, info.Files, info.Addr = n.host.Capabilities.CachedCapabilities(), true, int64(n.commands.RAMDirSize()), cmp.Or(n.config.Advertise, n.listenAddrs()).First()
 	info.Version, info.QEMUVersion = n.config.Version, n.qemuVersion

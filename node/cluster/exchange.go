@@ -106,6 +106,9 @@ type NodeInfo struct {
 	QEMUVersion string       `msgpack:"qemu_version,omitempty"`
 	Console     *ConsoleInfo `msgpack:"console,omitempty"`
 
+	// ConfigGeneration is the Gen of the pair's ha.ClusterConfig on the node, or 0 if it is unknown.
+	ConfigGeneration uint64 `msgpack:"config_generation,omitempty"`
+
 	// Seats is set if the node can be a member of a grown cluster. GrowBlocker says why its pair cannot grow.
 	Seats       bool   `msgpack:"seats,omitempty"`
 	GrowBlocker string `msgpack:"grow_blocker,omitempty"`

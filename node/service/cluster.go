@@ -14,6 +14,7 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/lease"
 	"vmctl/node/records"
+	"vmctl/node/task"
 	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
 )
@@ -211,6 +212,41 @@ func (c *Cluster) invalidateStoppedReplicas() {
 	}
 }
 
+// changeConfig is configure for a user's command. The nodes exchange their configuration as a whole, so a
+// change that is based on an old one would undo what the user has just changed on the peer.
+func (c *Cluster) changeConfig(ctx context.Context, change func(*ha.ClusterConfig)) error {
+	peer, paired := c.Members.Peer()
+	if !paired {
+		return c.configure(ctx, change)
+	}
+	limited, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	if c.RecordSyncer.SyncWith(limited, peer.Name) != nil { // a new peer answers before its heartbeats arrive, so always try
+		return c.configure(ctx, change)
+	}
+	info, _ := c.RecordSyncer.PeerInfo(peer.Name)
+	for deadline := time.Now().Add(2 * requestTimeout); c.ConfigGeneration(ctx) < info.ConfigGeneration; task.Sleep(ctx, 20*time.Millisecond) {
+		if time.Now().After(deadline) || ctx.Err() != nil {
+			return api.Errorf(api.Conflict, "change the cluster's settings: a change on node %s has not arrived here yet", peer.Name).WithHint("Try again, or run the command there.")
+		}
+	}
+	return c.configure(ctx, change)
+}
+
+// ConfigGeneration returns the generation of a pair's configuration, or 0 if it is unknown.
+func (c *Cluster) ConfigGeneration(ctx context.Context) uint64 {
+	if c.Members.IsGrown() {
+		return 0
+	}
+	ctx, cancel := context.WithTimeout(ctx, 200*time.Millisecond) // a sync must not wait for a lease core whose disk hangs
+	defer cancel()
+	core, err := c.Core.GuestStatus(ctx, "")
+	if err != nil {
+		return 0
+	}
+	return core.Cluster.Gen
+}
+
 // configure changes the lease core's configuration.
 func (c *Cluster) configure(ctx context.Context, change func(*ha.ClusterConfig)) error {
 	var cluster ha.ClusterConfig
@@ -317,7 +353,7 @@ func (c *Cluster) setWitness(ctx context.Context, attempt string, mode ha.Tiebre
 	if c.Members.IsGrown() {
 		return c.updateRoster(ctx, attempt, func(roster *records.Roster) error { roster.Witness = id; return nil })
 	}
-	return c.configure(ctx, func(c *ha.ClusterConfig) { c.Mode, c.Witness = mode, ha.NodeID(id) })
+	return c.changeConfig(ctx, func(c *ha.ClusterConfig) { c.Mode, c.Witness = mode, ha.NodeID(id) })
 }
 
 // RemoveWitness removes the witness from the cluster.

@@ -37,7 +37,7 @@ func (c *Cluster) SetLease(ctx context.Context, change api.LeaseChange) (api.Clu
 	if c.Members.IsGrown() {
 		err = c.updateRoster(ctx, "set the lease duration", func(roster *records.Roster) error { roster.Lease = length; return nil })
 	} else {
-		err = c.configure(ctx, func(c *ha.ClusterConfig) { c.Lease = length })
+		err = c.changeConfig(ctx, func(c *ha.ClusterConfig) { c.Lease = length })
 	}
 	if err != nil {
 		return api.Cluster{}, err

@@ -132,7 +132,7 @@ func (c *Cluster) SetMode(ctx context.Context, change api.ModeChange) (api.Clust
 			return api.Cluster{}, err
 		}
 	}
-	err := c.configure(ctx, func(c *ha.ClusterConfig) {
+	err := c.changeConfig(ctx, func(c *ha.ClusterConfig) {
 		c.Mode, c.Witness, c.Bias, c.FenceDelay = mode, "", "", 0
 		switch mode {
 		case ha.ModePreferredNode:

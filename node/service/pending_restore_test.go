@@ -6,6 +6,7 @@ import (
 
 	"vmctl/node/guest"
 	"vmctl/node/records"
+	"vmctl/node/replication"
 	"vmctl/node/state/statetest"
 )
 
@@ -14,7 +15,7 @@ import (
 func TestPendingRestoreBlocksDiskChanges(t *testing.T) {
 	fixture := statetest.NewGuest(t, "a")
 	statetest.SetState(fixture, func(s *statetest.StateFields) { s.Probed, s.Owner, s.Record.Run = true, "a", false })
-	g := &guest.Guest{Guest: fixture.Guest}
+	g := &guest.Guest{Primary: new(replication.Primary), Guest: fixture.Guest}
 	if err := checkDisksChangeable(g, "move"); err != nil {
 		t.Fatal(err)
 	}

@@ -217,3 +217,20 @@ func TestInterruptedGrowAndShrink(t *testing.T) {
 		return err
 	})
 }
+
+// TestSettingsInQuickSuccession changes a pair's settings on one node right after the other, before the first
+// heartbeat between them.
+func TestSettingsInQuickSuccession(t *testing.T) {
+	c := newLab(t, 2)
+	c.must(c.FormCluster(t.Context()))
+	c.run(c.B, "ha timing 4s")
+	for _, h := range c.Nodes() {
+		c.eventually(func() error {
+			view, err := h.API().Cluster(t.Context())
+			if err == nil && (view.Witness == nil || view.LeaseSeconds != 4) {
+				err = fmt.Errorf("%s has the mode %s and a lease of %v s", h.Name, view.Mode, view.LeaseSeconds)
+			}
+			return err
+		})
+	}
+}
