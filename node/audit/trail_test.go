@@ -96,7 +96,7 @@ func TestEveryRoute(t *testing.T) {
 				}
 				respondWith(status, map[int]string{409: `{"error": {"code": "conflict", "message": "https://anna:hunter2@host is busy"}}`}[status])(w, r)
 			}), call, string(body))
-			if strings.HasPrefix(call, "GET ") || strings.HasSuffix(call, "/preview") {
+			if strings.HasPrefix(call, "GET ") || strings.HasSuffix(call, "/preview") || call == "POST /v1/placement" {
 				kinds = nil
 			}
 			if len(j.events) != len(kinds) {
