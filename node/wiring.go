@@ -69,7 +69,7 @@ func (n *Node) wireGuests(ctx context.Context) error {
 			Name: n.config.Name, Layout: n.layout, DB: n.db, Pools: n.pools, Log: n.log, OnRecordWritten: n.exchange.TriggerSync, OnRenamed: n.alarms.RenameGuest, IsGrown: n.members.IsGrown,
 		},
 		Secondary: &replication.SecondaryService{
-			Runner: runner, Pools: n.pools, Journal: n.journal, RAMDir: n.config.RAMDir, Compat: replication.NewQEMUCompatStateLoader(place, installed), NotifyPeer: n.exchange.TriggerSync,
+			Runner: runner, Pools: n.pools, Journal: n.journal, RAMDir: n.config.RAMDir, Compat: replication.NewQEMUCompatStateLoader(place, installed), NotifyPeer: n.exchange.TriggerSync, NotifyNode: n.exchange.TriggerSyncWith,
 			UnreachableSince: func(node string) time.Time { return n.presence.Of(node).LastContactLossTime(time.Now()) }, LastSeen: n.lastSeen,
 			UplinkedBridges: func(node string) []string { peerInfo, _ := n.exchange.PeerInfo(node); return peerInfo.Leading },
 			SpareMemory:     func(g *state.Guest) int64 { return n.guests.SpareBytesForReplicaRAM(n.budget, g) },

@@ -48,6 +48,8 @@ type SecondaryService struct {
 	PowerOffPeer func(context.Context) error
 	// NotifyPeer schedules sending this node's state to the peer. It does not block.
 	NotifyPeer func()
+	// NotifyNode is like NotifyPeer for one node of a cluster.
+	NotifyNode func(node string)
 	// UnreachableSince returns when the named node last became unreachable, or the zero Time if it
 	// never did.
 	UnreachableSince func(node string) time.Time

@@ -37,7 +37,7 @@ func newTestSecondary(t *testing.T, owner ha.NodeID) *testSecondary {
 	g := statetest.NewGuest(t, owner)
 	host := &SecondaryService{
 		Runner:  &run.Runner{Core: &statetest.FakeLeaseCore{}, Journal: g.EventFixture.Journal, Log: slog.New(slog.DiscardHandler)},
-		Journal: g.EventFixture.Journal, RAMDir: t.TempDir(), NotifyPeer: func() {}, PartnerOf: func(string) string { return "b" }, UnreachableSince: func(string) time.Time { return time.Time{} },
+		Journal: g.EventFixture.Journal, RAMDir: t.TempDir(), NotifyPeer: func() {}, NotifyNode: func(string) {}, PartnerOf: func(string) string { return "b" }, UnreachableSince: func(string) time.Time { return time.Time{} },
 		LastSeen: func(string) time.Time { return time.Time{} }, SpareMemory: func(*state.Guest) int64 { return 1 << 40 },
 	}
 	s := &testSecondary{NewSecondary(host, g.Guest), g}

@@ -276,5 +276,8 @@ func (s *Secondary) setStandbyStatus(standbyState, reason string) {
 		return
 	}
 	s.guest.SetStandbyStatus(status)
-	s.host.NotifyPeer() // the owner displays the status
+	// Only the owner displays the status. Every node sets it for a new guest, so telling all would cost N² syncs.
+	if owner := s.partner(); owner != "" {
+		s.host.NotifyNode(owner)
+	}
 }

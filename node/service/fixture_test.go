@@ -98,7 +98,7 @@ func newTestNode(t *testing.T, name, addr string) *testNode {
 		IsShuttingDown: never, CheckPeerAcceptsGuests: peer.CheckAcceptsGuests,
 		State: state.NodeDeps{Name: name, DB: db, Log: log, Layout: n.layout, OnRecordWritten: func() {}},
 		Secondary: &replication.SecondaryService{
-			Runner: runner, Journal: journal, RAMDir: dir, NotifyPeer: func() {}, PartnerOf: members.PartnerOf, UnmountedMountPoint: func(string) string { return "" },
+			Runner: runner, Journal: journal, RAMDir: dir, NotifyPeer: func() {}, NotifyNode: func(string) {}, PartnerOf: members.PartnerOf, UnmountedMountPoint: func(string) string { return "" },
 			LastSeen: func(string) time.Time { return time.Time{} }, UnreachableSince: func(string) time.Time { return time.Time{} },
 		},
 		Primary: &replication.PrimaryDeps{

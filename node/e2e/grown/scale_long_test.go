@@ -15,7 +15,7 @@ import (
 // BenchmarkScale measures `vmctl status`, the creation of a guest, and the idle cost of a host, in
 // clusters whose protected guests are stopped.
 func BenchmarkScale(b *testing.B) {
-	for _, size := range []struct{ nodes, guests int }{{4, 50}, {4, 500}, {16, 500}} {
+	for _, size := range []struct{ nodes, guests int }{{4, 50}, {16, 500}} {
 		b.Run(fmt.Sprintf("%d-nodes-%d-guests", size.nodes, size.guests), func(b *testing.B) {
 			c := newCluster(b, size.nodes)
 			const timedCreations = 10
