@@ -5,12 +5,13 @@ module: cluster
 short_description: Make a node a member of a cluster
 description:
   - Creates the cluster, or joins it. Fails if the node is in another cluster; the module never leaves a cluster.
-  - The role vmctl.hosts.pair uses it, and fetches the tokens.
+  - The role vmctl.hosts.cluster uses it, and fetches the tokens.
 options:
   name: {description: Name of the cluster., type: str, required: true}
-  join: {description: Address and port of the other node. Without it the cluster is created., type: str}
+  join: {description: Address and port of a member. Without it the cluster is created., type: str}
   witness: {description: Address and port of the cluster's witness., type: str}
-  token: {description: Token from the other node or from the witness; needed only for a change., type: str}
+  grown: {description: "Run `vmctl cluster grow`, so that more than two nodes can join. The module never shrinks a cluster.", type: bool, default: false}
+  token: {description: Token from that member or from the witness; needed only for a change., type: str}
   socket: {description: Socket of the agent., type: path, default: /run/vmctl/vmctl.sock}
 author: the maintainers of vmctl
 """
@@ -25,7 +26,7 @@ from ansible_collections.vmctl.hosts.plugins.module_utils.agent import SOCKET, A
 
 def main():
     module = AnsibleModule(
-        dict(name=dict(required=True), join=dict(), witness=dict(), token=dict(no_log=True), socket=SOCKET),
+        dict(name=dict(required=True), join=dict(), witness=dict(), grown=dict(type="bool", default=False), token=dict(no_log=True), socket=SOCKET),
         mutually_exclusive=[("join", "witness")],
         supports_check_mode=True,
     )
@@ -42,6 +43,8 @@ def main():
         agent.change("POST", "/witness", dict(addr=wanted["witness"], token=wanted["token"]))
     elif wanted["witness"] and witness["addr"] != wanted["witness"]:
         agent.fail("add the witness %s: the cluster has %s. Use that, or `vmctl witness remove`." % (wanted["witness"], witness["addr"]))
+    if wanted["grown"] and not cluster.get("grown"):
+        agent.change("POST", "/cluster/grow", {})
     module.exit_json(changed=agent.changed, cluster=agent.call("GET", "/status")["cluster"])
 
 

@@ -1,4 +1,4 @@
-# The play has the two nodes. vmctl_cluster, the name of the cluster, must be given.
+# The play has all nodes. vmctl_cluster, the name of the cluster, must be given.
 vmctl_socket: /run/vmctl/vmctl.sock
 # The inventory's name of the witness's machine, and the address and port that the nodes reach it at.
 vmctl_witness: ""
