@@ -140,6 +140,9 @@ func (t emitter) node(s api.Status) {
 	if w := s.Cluster.Witness; w != nil {
 		t.gauge("witness_up", "Whether the witness is reachable.", boolValue(w.Reachable), labels{{"witness", w.Name}})
 	}
+	if etcd := s.Cluster.Etcd; etcd != nil {
+		t.gauge("etcd_up", "Whether this node reaches a quorum of the cluster's etcd.", boolValue(etcd.Problem == ""))
+	}
 }
 
 func (t emitter) guest(v api.VM) {

@@ -32,7 +32,7 @@ func sampleSource() fakeSource {
 	return fakeSource{
 		status: api.Status{
 			Node:    api.Node{Name: "a", Version: `1"\`, Alarms: []api.Alarm{{Kind: "peer-lost", Since: at}}},
-			Cluster: &api.Cluster{Members: []api.Member{{Name: "a"}, {Name: "b", Fits: &fits}}, Witness: &api.Witness{Name: "w", Reachable: true}},
+			Cluster: &api.Cluster{Members: []api.Member{{Name: "a"}, {Name: "b", Fits: &fits}}, Witness: &api.Witness{Name: "w", Reachable: true}, Etcd: &api.EtcdStatus{Problem: "no quorum"}},
 			VMs: []api.VM{
 				{
 					Name: "till", PID: 1, State: "running", Run: true, Memory: "512M", RPOSeconds: &age, Lease: &api.Lease{Required: true, RemainingSeconds: 1.5},
@@ -64,7 +64,7 @@ func scrape(t *testing.T, source StatusAndUsageSource) string {
 func TestMetrics(t *testing.T) {
 	all := scrape(t, sampleSource())
 	for _, line := range []string{
-		`vmctl_build_info{accel="",qemu="",version="1\"\\"} 1`, `vmctl_alarm_start_time_seconds{kind="peer-lost",vm=""} 1000`, `vmctl_peer_up{peer="b"} 0`, `vmctl_witness_up{witness="w"} 1`,
+		`vmctl_build_info{accel="",qemu="",version="1\"\\"} 1`, `vmctl_alarm_start_time_seconds{kind="peer-lost",vm=""} 1000`, `vmctl_peer_up{peer="b"} 0`, `vmctl_witness_up{witness="w"} 1`, `vmctl_etcd_up 0`,
 		`vmctl_guest_up{vm="till"} 1`, `vmctl_guest_up{vm="spare"} 0`, `vmctl_guest_memory_bytes{vm="spare"} 1.073741824e+09`, `vmctl_guest_protected{vm="till"} 1`,
 		`vmctl_guest_checkpoint_age_seconds{vm="till"} 0.25`, `vmctl_guest_checkpoints_total{vm="till"} 9`, `vmctl_guest_tried_backup_works{vm="till"} 1`, `vmctl_guest_memory_used_ratio{vm="till"} 0.5`,
 		`vmctl_guest_disk_written_bytes_total{disk="disk0",vm="till"} 4096`, `vmctl_guest_network_receive_bytes_total{card="52:54:00:00:00:01",vm="till"} 7`,

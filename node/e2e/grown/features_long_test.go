@@ -3,10 +3,15 @@
 package grown
 
 import (
+	"context"
 	"fmt"
+	"io"
+	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -139,4 +144,82 @@ func TestExternalEtcd(t *testing.T) {
 	c.run(c.B, "cluster rebuild")
 	c.must(c.A.WaitForEtcd(ctx, patience))
 	c.startFirmwareGuest(c.A, "other", "restart")
+}
+
+// expectMetric waits until exactly the given hosts export a sample.
+func (c *cluster) expectMetric(sample string, hosts ...*lab.Host) {
+	c.t.Helper()
+	c.eventually(func() error {
+		for _, h := range c.LiveNodes() {
+			dial := func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", c.metricsSocket(h)) }
+			response, err := (&http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}).Get("http://node/metrics")
+			if err != nil {
+				return err
+			}
+			all, err := io.ReadAll(response.Body)
+			if response.Body.Close(); err != nil || strings.Contains(string(all), "\n"+sample+"\n") != slices.Contains(hosts, h) {
+				return fmt.Errorf("%s is wrongly present or absent on %s (%v):\n%s", sample, h.Name, err, all)
+			}
+		}
+		return nil
+	})
+}
+
+func (c *cluster) metricsSocket(h *lab.Host) string { return filepath.Join(c.Dir, "metrics-"+h.Name) }
+
+// TestMetricsOfThreeHosts checks that only a guest's owner exports it, and that every node exports the state of the others and of etcd.
+func TestMetricsOfThreeHosts(t *testing.T) {
+	c := newLab(t, 3)
+	for _, h := range c.Nodes() {
+		c.must(h.WriteAgentConfig("metrics: " + c.metricsSocket(h) + "\n"))
+	}
+	c.must(c.FormGrownCluster(t.Context()))
+	c.applyLeaseFlag()
+	third := c.Node("c")
+	c.run(c.B, "--node a vm create till --memory 32M --disk 16M --protection restart --replica-on c --start")
+	c.expectMetric(`vmctl_guest_protected{vm="till"} 1`, c.A)
+	c.expectMetric(`vmctl_peer_up{peer="a"} 1`, c.B, third)
+	c.expectMetric(`vmctl_peer_fits{peer="c"} 1`, c.A, c.B)
+	c.powerCut(c.A)
+	c.expectMetric(`vmctl_guest_up{vm="till"} 1`, third)
+	c.expectMetric(`vmctl_peer_up{peer="a"} 0`, c.B, third)
+	c.expectMetric(`vmctl_etcd_up 1`, c.B, third)
+	c.powerCut(c.B)
+	c.expectMetric(`vmctl_etcd_up 0`, third)
+}
+
+// TestCephOnFourHosts takes a writing guest with a shared disk to a third host, and through two power cuts.
+func TestCephOnFourHosts(t *testing.T) {
+	c, ctx := newLab(t, 4), t.Context()
+	c.must(c.StartCeph(ctx))
+	c.must(c.FormGrownCluster(ctx))
+	c.applyLeaseFlag()
+	c.run(c.A, "cluster set --reprotect-after 5s")
+	for _, h := range c.Nodes() {
+		c.run(h, "pool add san "+lab.CephLocation+" --shared --default")
+	}
+	c.startWriter(c.A, "till")
+	till := c.waitProtected()["till"]
+	for _, h := range c.Nodes() {
+		if h.Name != till.Owner && h.Name != till.Replica.Node {
+			c.run(h, "migrate till --to "+h.Name)
+			break
+		}
+	}
+	for range 2 {
+		owner := c.Node(c.waitProtected()["till"].Owner)
+		c.powerCut(owner)
+		c.waitProtected()
+		c.must(owner.PowerOn(ctx))
+		c.must(owner.WaitForEtcd(ctx, patience))
+	}
+	c.expectNoWriteLost("till")
+	c.removeAllGuests()
+	c.eventually(func() error {
+		out, err := c.CephCommand(ctx, nil, "rbd", "ls", lab.CephPool).CombinedOutput()
+		if err == nil && strings.Contains(string(out), till.UUID) {
+			err = fmt.Errorf("the removed guest has left images: %s", out)
+		}
+		return err
+	})
 }

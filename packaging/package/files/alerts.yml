@@ -1,6 +1,6 @@
 # Alert rules for vmctl. In prometheus.yml:
 #   rule_files: [/usr/share/vmctl/prometheus/alerts.yml]
-# The rules expect a job named vmctl that scrapes both nodes. Runbook: /usr/share/doc/vmctl/docs/reference/alarms.md.
+# The rules expect a job named vmctl that scrapes every node. Runbook: /usr/share/doc/vmctl/docs/reference/alarms.md.
 groups:
   - name: vmctl
     rules:
