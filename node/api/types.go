@@ -65,6 +65,8 @@ type VM struct {
 // level.
 func (v VM) Covered() (effectiveLevel string) {
 	switch {
+	case v.Replica != nil && v.Replica.Bootable && v.Replica.Lacks == "":
+		return "restart"
 	case v.Replica == nil || v.Replica.State != "synced" || v.Replica.Lacks != "":
 		return "none"
 	case v.Protection.Level == "ft" && v.Protection.Output == nil && v.Replica.Trial != nil && v.Replica.Trial.State == TrialLoads:
@@ -192,6 +194,8 @@ type Replica struct {
 	// NoThirdVote says why it could not do so now.
 	ThirdVote   string `json:"third_vote,omitempty"`
 	NoThirdVote string `json:"no_third_vote,omitempty"`
+	// Bootable is set while a new replica has all disk writes, but not the guest's memory yet. A failover would boot the guest.
+	Bootable bool `json:"bootable,omitempty"`
 	// Seed is set while the disks are copied to the node that is to hold the replica next.
 	Seed *ReplicaSeed `json:"seed,omitempty"`
 

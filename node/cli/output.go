@@ -125,6 +125,9 @@ func resyncProgressText(r *api.Replica) string {
 	if r.State != "resync" {
 		return ""
 	}
+	if r.Bootable {
+		return " of memory"
+	}
 	var rate int64
 	if r.Resync != nil {
 		rate = r.Resync.BytesPerSecond

@@ -540,6 +540,7 @@ func (s *Primary) newProtector(m *state.Machine) (*checkpoint.Protector, error) 
 	if spec.Protection.ResumesOnFailover() {
 		config.RAMPath, config.RAMSize = layout.RAMPath(), int64(spec.MemoryFileSize())
 		config.Output, config.OutputBufferingBudget = s.Output, s.Output.budget
+		config.MarkReplicaBootable = s.markBootable
 		config.ClockLag = m.GuestClockLostTime
 		config.Connections = func() []byte { return m.Connections.Load().EncodedConnections() } // m.Connections is set before the first checkpoint
 		config.DirtyPageLog, config.SyncVideoRAM = s.dirtyLog(m), s.screenRefresher(m)
@@ -567,6 +568,26 @@ func (s *Primary) onSynced(ctx context.Context) error {
 	}
 	s.host.Journal.Record(events.Info, "replica-synced", name, text)
 	return nil
+}
+
+// markBootable enables a failover to a new replica whose disks are in sync, while the guest's memory is still being copied.
+func (s *Primary) markBootable(ctx context.Context) (marked bool, _ error) {
+	if !mayBootBeforeCheckpoint(s.guest.State()) {
+		return false, nil
+	}
+	if err := s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core); err != nil {
+		return false, err
+	}
+	s.host.Journal.Record(events.Info, "replica-bootable", s.guest.Name(),
+		fmt.Sprintf("the disks of %s are in sync on node %s; until its memory is copied too, a failover boots the guest", s.guest.Name(), s.ReplicaNode()))
+	return true, nil
+}
+
+// mayBootBeforeCheckpoint reports whether a guest's replica is the first one of its pair in a grown cluster. Owner and
+// standby then treat it as with protection restart until it has a checkpoint, which keeps the gap of a planned move short.
+func mayBootBeforeCheckpoint(now state.State) bool {
+	record := now.Record()
+	return record.Placement != nil && !record.Placement.Settled && record.Spec.Protection.ResumesOnFailover() && !record.Spec.HasSharedDisks()
 }
 
 // InvalidateCheckpoints tells the peer that the guest was stopped on purpose, so that a failover

@@ -208,11 +208,11 @@ func (s *Secondary) candidate(ctx context.Context) ha.StandbyReplicaReport {
 	s.ages.observe(status.Time, guard.BoottimeNS())
 	rebooted := now.LocalState().BootID != vm.HostBootID()
 	s.guest.SetReplicaMemoryLost(rebooted && !status.Resumable)
-	if now.Record().Spec.Protection.Level == vm.ProtectRestart || rebooted && !status.Resumable {
-		// There is no checkpoint, because the protection level is restart or because a reboot of
-		// this host erased the memory image. A failover would boot the guest from the replica's
-		// disks. The owner tracks whether those are in sync, so only check here that they exist
-		// and, after a reboot, that they were flushed before this host went down.
+	if now.Record().Spec.Protection.Level == vm.ProtectRestart || (rebooted || mayBootBeforeCheckpoint(now)) && !status.Resumable {
+		// There is no checkpoint, because the protection level is restart, the replica is new, or a
+		// reboot of this host erased the memory image. A failover would boot the guest from the
+		// replica's disks. The owner tracks whether those are in sync, so only check here that they
+		// exist and, after a reboot, that they were flushed before this host went down.
 		candidate.Ready, candidate.Epoch = now.LocalState().Prepared != 0 && (!rebooted || len(now.LocalState().Disks) == 0 || now.Replica().DiskConsistency().Consistent), now.LocalState().Prepared
 		return candidate
 	}

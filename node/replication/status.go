@@ -12,6 +12,7 @@ import (
 type PeerReplicaStatus struct {
 	State            state.ReplicationPhase
 	Reason           string       // explains State
+	IsBootable       bool         // the disks are in sync, and a failover would boot the guest
 	Disks            mirror.State // zero if the guest is not being replicated
 	Progress         float64      // resync progress, 0 to 1
 	RemainingSeconds float64      // estimated time left for the resync; 0 if unknown
@@ -28,6 +29,7 @@ func ReplicaStatus(guestState state.State, peerReachable bool) PeerReplicaStatus
 		return status
 	}
 	status.Disks = guestState.Protector().MirrorState()
+	status.IsBootable = status.State == state.Resync && peerReachable && guestState.IsReplicaInSyncConfirmed() && mayBootBeforeCheckpoint(guestState)
 	if guestState.ReplicationPhase() == state.Resync && status.Disks.Phase != mirror.Detached {
 		status.Progress, status.RemainingSeconds = status.Disks.ResyncProgress(), status.Disks.ResyncTimeLeft(time.Now()).Seconds()
 	}

@@ -80,7 +80,7 @@ func (o FailoverPredictor) predict(v api.VM, decided ha.VoterLossPrediction, sta
 		out.Fate, out.Reason = string(ha.StaysDown), "its recovery action is leave"
 	case g.State().MissingHostPrerequisites() != "":
 		out.Fate, out.Reason = string(ha.StaysDown), g.State().MissingHostPrerequisites()
-	case action == vm.RecoverRestart || !v.Protection.Resumes() || v.Replica != nil && v.Replica.Trial != nil && v.Replica.Trial.State == api.TrialRefused:
+	case action == vm.RecoverRestart || !v.Protection.Resumes() || v.Replica != nil && (v.Replica.Bootable || v.Replica.Trial != nil && v.Replica.Trial.State == api.TrialRefused):
 		out.Fate, out.Seconds = "boots", status.Cluster.TakeoverSeconds
 	default:
 		out.Fate, out.Seconds = "resumes", status.Cluster.TakeoverSeconds

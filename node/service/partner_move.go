@@ -143,7 +143,7 @@ func unprotectedUntil(spec vm.Spec, isSeeded bool) string {
 	case !isSeeded:
 		return "until its new replica is in sync"
 	case spec.Protection.ResumesOnFailover():
-		return "until its last disk writes and its memory are copied"
+		return "until its last disk writes are copied, and a failover boots it until its memory is copied too"
 	}
 	return "until its last disk writes are copied"
 }

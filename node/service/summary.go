@@ -108,6 +108,8 @@ func unprotectedReason(v api.VM, peerDown string) string {
 		return "cannot be judged: " + v.Reason
 	case (v.State == string(vm.StateStopped) || v.State == string(vm.StateIOError)) && v.Reason != "":
 		return "does not run: " + v.Reason
+	case v.Covered() == vm.ProtectRestart && v.Replica.Bootable:
+		return "would be booted, not resumed, until its memory is copied to " + v.Replica.Node
 	case v.Covered() == vm.ProtectRestart:
 		return "would be booted, not resumed: " + v.Replica.Trial.Why()
 	case v.Replica != nil && v.Replica.Lacks != "":

@@ -161,7 +161,7 @@ func (c *GuestCommands) viewThirdVote(g *guest.Guest) (voter, problem string) {
 // viewReplica describes the peer's replica as far as the owner's own state tells.
 func viewReplica(now state.State, peerReachable bool) api.Replica {
 	status := replication.ReplicaStatus(now, peerReachable)
-	view := api.Replica{State: string(status.State), Reason: status.Reason, Progress: status.Progress, RemainingSeconds: status.RemainingSeconds}
+	view := api.Replica{State: string(status.State), Reason: status.Reason, Progress: status.Progress, RemainingSeconds: status.RemainingSeconds, Bootable: status.IsBootable}
 	if now.Protector() == nil {
 		return view
 	}
@@ -221,7 +221,7 @@ func (c *GuestCommands) viewFallback(g *guest.Guest) *api.ReplicaFallbackState {
 	if now.IsOwner() {
 		peerInfo, _ := c.RecordSyncer.PeerInfo(c.partnerOf(g.ID))
 		fallback, ok = peerInfo.Fallbacks[g.ID]
-		ok = ok && now.ReplicationPhase() != state.Synced && now.Record().Spec.Protection.Level != vm.ProtectNone
+		ok = ok && now.ReplicationPhase() != state.Synced && !replication.ReplicaStatus(now, c.Core.IsReachable(c.partnerOf(g.ID))).IsBootable && now.Record().Spec.Protection.Level != vm.ProtectNone
 	}
 	if !ok {
 		return nil

@@ -262,15 +262,16 @@ func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (
 	defer mirrorCheck.Wait()
 	var checkErr error
 	mirrorCheck.Go(func() { checkErr = p.checkMirrors(ctx) })
-	captured.BeforeCommit = func() error { mirrorCheck.Wait(); return checkErr }
+	captured.BeforeCommit = func() error { mirrorCheck.Wait(); return cmp.Or(checkErr, p.beforeCommit(ctx)) }
 	captured.Outdated, captured.OutputAwaitsCommit = isOutdated != nil && isOutdated(), p.budget().Latency > 0
 	sent, err := p.sender.SendCheckpoint(ctx, captured.OutgoingCheckpoint)
-	if mirrorErr := captured.BeforeCommit(); mirrorErr != nil {
-		return Stats{}, fmt.Errorf("take a checkpoint: %w", mirrorErr)
+	if mirrorCheck.Wait(); checkErr != nil {
+		return Stats{}, fmt.Errorf("take a checkpoint: %w", checkErr)
 	}
 	if err != nil {
 		return Stats{}, err
 	}
+	p.stopBootableWatch()
 	if p.config.Output != nil {
 		p.config.Output.ReleaseCheckpoint(captured.Sequence)
 	}

@@ -130,7 +130,10 @@ type ProtectorConfig struct {
 	// MarkReplicaInSync is called when the replica is in sync: after the first checkpoint is committed or, for
 	// a guest without checkpoints, after the disks are resynced.
 	MarkReplicaInSync func(ctx context.Context) error
-	Log               *slog.Logger
+	// MarkReplicaBootable, if set, is called when the disks are in sync and the peer has no checkpoint. It reports
+	// whether it has enabled a failover that boots the guest.
+	MarkReplicaBootable func(ctx context.Context) (bool, error)
+	Log                 *slog.Logger
 
 	ackDeadline    time.Duration // for tests; sets mirror.Options.AckTimeout; 0 for the default
 	testAckTimeout time.Duration // for tests; replaces ackTimeout unless 0
@@ -150,10 +153,11 @@ type Protector struct {
 	lastPrecopy        precopyHistory
 	buffersOutput      bool // output buffering has started on this link; owned by the checkpoint loop
 	auditor            auditor
-	cpu                cpuUsage         // owned by the checkpoint loop
-	outputWaitingSince time.Time        // when output started to wait for the next checkpoint; zero if none waits
-	timing             checkpointTiming // owned by the checkpoint loop
-	sentConnections    []byte           // last sent to the peer; owned by the checkpoint loop
+	cpu                cpuUsage           // owned by the checkpoint loop
+	outputWaitingSince time.Time          // when output started to wait for the next checkpoint; zero if none waits
+	timing             checkpointTiming   // owned by the checkpoint loop
+	sentConnections    []byte             // last sent to the peer; owned by the checkpoint loop
+	endBootable        context.CancelFunc // set while the replica is only bootable; owned by the checkpoint loop
 	serving            sync.WaitGroup
 	stop               context.CancelFunc
 	replicatorErr      chan error // receives the error if the replicator stops unexpectedly
@@ -353,8 +357,23 @@ func (p *Protector) ReplicateOverLink(ctx context.Context, dialDisks, dialCheckp
 		return err
 	}
 	defer p.sender.Close()
-	if _, err := p.sender.Attach(ctx, stream); err != nil {
+	peer, err := p.sender.Attach(ctx, stream)
+	if err != nil {
 		return err
+	}
+	if !peer.Memory {
+		watch, err := p.markBootable(ctx)
+		if err != nil {
+			return err
+		}
+		if watch != nil {
+			defer p.stopBootableWatch()
+			parts.Go(func() {
+				if err := watch(); err != nil {
+					cancel(err)
+				}
+			})
+		}
 	}
 	p.lastPrecopy = precopyHistory{changed: unknownPages}
 	defer p.setStrain("")

@@ -128,3 +128,36 @@ func TestStoppedGuestGetsANewReplica(t *testing.T) {
 		return nil
 	})
 }
+
+// TestFailoverDuringTheMemoryCopy cuts the owner's power after a change of pair, when the new replica has the guest's
+// disks but not its memory. The guest must boot there.
+func TestFailoverDuringTheMemoryCopy(t *testing.T) {
+	c, ctx := newCluster(t, 3), t.Context()
+	third := c.Node("c")
+	c.run(c.A, "ha timing 6s") // heartbeats queue behind the copy
+	c.startShop(c.A, "--replica-on", "b")
+	c.must(third.LimitBandwidth(ctx, 8e6))
+	c.run(c.B, "vm set shop --replica-on c")
+	_, err := c.A.WaitForGuestState(ctx, patience, func(v api.VM) error {
+		if v.Replica == nil || v.Replica.Node != "c" || !v.Replica.Bootable {
+			return fmt.Errorf("the replica is %+v", v.Replica)
+		}
+		return nil
+	})
+	c.must(err)
+	for command, want := range map[string]string{"status": "until its memory is copied to c", "vm ls": "resync of memory, now only restart", "ha what-if a": "boots"} {
+		if out := c.run(c.B, command); !strings.Contains(out, want) {
+			t.Errorf("%q printed no %q:\n%s", command, want, out)
+		}
+	}
+	cut := c.powerCut(c.A)
+	c.must(third.RemoveBandwidthLimit(ctx))
+	period, err := c.detector.WaitForGuestRunningOn(ctx, "c", cut, patience)
+	if c.must(err); period.BootID == c.bootID {
+		t.Error("the memory copy had ended before the power cut")
+	}
+	t.Log(c.run(third, "events"))
+	c.must(c.A.PowerOn(ctx))
+	c.waitTidy()
+	c.run(third, "vm verify shop")
+}
