@@ -238,6 +238,8 @@ type Entry struct {
 	Seat    uint64 `msgpack:"seat"`
 	Owner   string `msgpack:"owner"`
 	Partner string `msgpack:"partner"`
+	// Epoch tells a restored guest's entry from the one that its removal has not released yet.
+	Epoch uint64 `msgpack:"epoch,omitempty"`
 }
 
 func (s session) readGuests(ctx context.Context) (entries map[string]Entry, revision int64, _ error) {

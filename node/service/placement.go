@@ -183,6 +183,8 @@ func (c *GuestCommands) claimGuest(ctx context.Context, verb string, spec vm.Spe
 		return nil, api.Errorf(api.Conflict, "%s %s: a guest with that UUID is being created", verb, spec.Name)
 	}
 	var made claim
+	former, _, _ := lastRecordedEpoch(c, spec.UUID)
+	former = max(former, c.RecordSyncer.HighestEpoch(spec.UUID))
 	newest, err := c.Core.NewestSeat(ctx, spec.UUID)
 	newest = max(newest, (c.Members.Roster().Generation-1)<<32) // a rebuilt etcd has forgotten the seats of removed guests
 	if err == nil {
@@ -192,7 +194,7 @@ func (c *GuestCommands) claimGuest(ctx context.Context, verb string, spec vm.Spe
 			}
 			choice, err := c.choosePartner(placementRequest{spec: spec, only: spec.Protection.ReplicaOn, force: force || spec.Protection.Level == vm.ProtectNone}, all)
 			made = claim{choice.Host, choice.Reason, max(newest, all[spec.UUID].Seat) + 1}
-			return registry.Entry{Name: spec.Name, Seat: made.seat, Owner: c.Node, Partner: made.partner}, cmp.Or(c.checkNameFree(all, spec.UUID, spec.Name), err)
+			return registry.Entry{Name: spec.Name, Seat: made.seat, Owner: c.Node, Partner: made.partner, Epoch: former + 1}, cmp.Or(c.checkNameFree(all, spec.UUID, spec.Name), err)
 		})
 	}
 	if err != nil {
@@ -221,7 +223,7 @@ func (c *GuestCommands) isReserved(uuid string, e registry.Entry) bool {
 		return false
 	}
 	epoch, alive, _ := lastRecordedEpoch(c, uuid)
-	return alive || epoch == 0 && !c.Members.IsExpelled(e.Owner)
+	return alive || (epoch == 0 || e.Epoch > epoch) && !c.Members.IsExpelled(e.Owner)
 }
 
 func (c *GuestCommands) checkNameFree(all map[string]registry.Entry, uuid, name string) error {
@@ -254,7 +256,7 @@ func (c *GuestCommands) entryOf(g *guest.Guest, stored registry.Entry) (registry
 	if !now.HasLease() || stored.Seat > now.Seat() && stored.Owner != c.Node {
 		return stored, errSuperseded
 	}
-	return registry.Entry{Name: g.Name(), Seat: now.Seat(), Owner: c.Node, Partner: now.Partner()}, nil
+	return registry.Entry{Name: g.Name(), Seat: now.Seat(), Owner: c.Node, Partner: now.Partner(), Epoch: now.Epoch()}, nil
 }
 
 var errEntryInUse = errors.New("the entry is in use")
