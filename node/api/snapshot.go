@@ -22,8 +22,10 @@ type Snapshot struct {
 	Expires     *Time    `json:"expires,omitempty"`
 	// Parent is the name of the snapshot from which this one descends, or empty if no ancestor
 	// remains. Current is set if the guest's present state descends directly from this snapshot.
-	Parent  string `json:"parent"`
-	Current bool   `json:"current"`
+	Parent string `json:"parent"`
+	// ParentID identifies Parent. A name can occur twice if it was used again while its first node was unreachable.
+	ParentID string `json:"parent_id,omitempty"`
+	Current  bool   `json:"current"`
 
 	State    string  `json:"state"`    // guest state at the time of the snapshot
 	Memory   bool    `json:"memory"`   // includes RAM, so a restore resumes instead of booting

@@ -94,6 +94,7 @@ func (s *SnapshotManager) view(list []storedSnapshot, snap storedSnapshot) api.S
 		snapshots = append(snapshots, k.Snapshot)
 	}
 	if parent := snapshot.NearestAncestorID(snapshots, snap.Before); parent != "" {
+		v.ParentID = parent
 		v.Parent = snapshots[slices.IndexFunc(snapshots, func(s snapshot.Snapshot) bool { return s.ID == parent })].Name
 	}
 	if g := s.Commands.Guests.Get(snap.VM); g != nil {

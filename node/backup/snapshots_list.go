@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -168,9 +169,19 @@ func (s *SnapshotManager) find(ctx context.Context, vmName, name string) (snap s
 	if err != nil {
 		return snap, err
 	}
-	i := slices.IndexFunc(list, func(k storedSnapshot) bool { return k.Name == name || k.ID == name })
-	if i >= 0 {
+	if i := slices.IndexFunc(list, func(k storedSnapshot) bool { return k.ID == name }); i >= 0 {
 		return list[i], nil
+	}
+	var namesakes []string // a name can be used again while the node that has its first snapshot is unreachable
+	for _, k := range list {
+		if k.Name == name {
+			snap, namesakes = k, append(namesakes, fmt.Sprintf("%s (%s)", k.ID, k.Time.Local().Format(time.DateTime)))
+		}
+	}
+	if len(namesakes) == 1 {
+		return snap, nil
+	} else if len(namesakes) > 1 {
+		return storedSnapshot{}, api.Errorf(api.Conflict, "%s has %d snapshots named %q", vmName, len(namesakes), name).WithHint("Give an ID instead of the name: %s.", strings.Join(namesakes, ", "))
 	}
 	notFound := api.Errorf(api.NotFound, "%s has no snapshot %q", vmName, name)
 	_, all, _ := s.listLocal(ctx) // the list only improves the error's hint

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"text/tabwriter"
 
@@ -38,24 +39,35 @@ func snapshotList(c *cli.Context) error {
 			end := i + 1
 			for ; end < len(list) && list[end].UUID == list[i].UUID; end++ {
 			}
-			printSnapshotTree(w, list[i:end], "", "")
+			printSnapshotTree(w, list[i:end], noParent, "")
 			i = end
 		}
 	})
 }
 
-// printSnapshotTree prints the children of parent, each followed by its descendants. Only side
+// noParent is the index of the parent of a root snapshot.
+const noParent = -1
+
+// parentIndex returns the index of a snapshot's parent in a list that is sorted by age.
+func parentIndex(all []api.Snapshot, child int) int {
+	if id := all[child].ParentID; id != "" {
+		return slices.IndexFunc(all, func(s api.Snapshot) bool { return s.ID == id })
+	}
+	return slices.IndexFunc(all[:child], func(s api.Snapshot) bool { return s.Name == all[child].Parent }) // an older agent sends only the name
+}
+
+// printSnapshotTree prints the children of the snapshot at index parent, each followed by its descendants. Only side
 // branches are indented; an only child or last child stays in its parent's column.
-func printSnapshotTree(w *tabwriter.Writer, all []api.Snapshot, parent, indent string) {
-	var children []api.Snapshot
-	for _, s := range all {
-		if s.Parent == parent {
-			children = append(children, s)
+func printSnapshotTree(w *tabwriter.Writer, all []api.Snapshot, parent int, indent string) {
+	var children []int
+	for i, s := range all {
+		if (parent == noParent || s.Parent == all[parent].Name) && parentIndex(all, i) == parent {
+			children = append(children, i)
 		}
 	}
-	for i, s := range children {
-		childIndent := indent
-		if len(children) > 1 && parent != "" && i < len(children)-1 {
+	for i, child := range children {
+		s, childIndent := all[child], indent
+		if parent != noParent && i < len(children)-1 {
 			childIndent += "  "
 		}
 		name := childIndent + s.Name
@@ -64,7 +76,7 @@ func printSnapshotTree(w *tabwriter.Writer, all []api.Snapshot, parent, indent s
 		}
 		fmt.Fprint(w, s.VM+"\t")
 		printSnapshotRow(w, name, s)
-		printSnapshotTree(w, all, s.Name, childIndent)
+		printSnapshotTree(w, all, child, childIndent)
 	}
 }
 

@@ -14,10 +14,11 @@ import (
 func TestSnapshotTree(t *testing.T) {
 	list := []api.Snapshot{
 		{Name: "a"}, {Name: "b", Parent: "a"}, {Name: "c", Parent: "b"}, {Name: "try", Parent: "b"}, {Name: "d", Parent: "c", Current: true}, {Name: "other"},
+		{Name: "twice", ID: "1", Parent: "other"}, {Name: "twice", ID: "2", Parent: "twice", ParentID: "1"}, {Name: "twice", ID: "3", Parent: "twice", ParentID: "2"},
 	}
 	var out bytes.Buffer
 	w := tabwriter.NewWriter(&out, 0, 4, 1, ' ', 0)
-	printSnapshotTree(w, list, "", "")
+	printSnapshotTree(w, list, noParent, "")
 	if err := w.Flush(); err != nil {
 		t.Fatal(err)
 	}
@@ -26,7 +27,7 @@ func TestSnapshotTree(t *testing.T) {
 		name, _, _ := strings.Cut(line[1:], "0001")
 		names = append(names, strings.TrimRight(name, " "))
 	}
-	if got, want := strings.Join(names, "|"), "a|b|  c|  d *|try|other"; got != want {
+	if got, want := strings.Join(names, "|"), "a|b|  c|  d *|try|other|twice|twice|twice"; got != want {
 		t.Errorf("%s\n%s, not %s", &out, got, want)
 	}
 }
