@@ -33,7 +33,7 @@ func (n *Node) wireGrownCluster() error {
 	n.commands.ThirdVotes = &service.ThirdVotes{Node: n.config.Name, Members: n.members, Presence: n.presence, Peer: n.peer, Core: n.core, Journal: n.journal}
 	n.cluster.Commands, n.cluster.Presence, n.cluster.Votes, n.cluster.Labels = n.commands, n.presence, n.votes, n.config.Labels
 	n.members.SeatPartner = n.commands.SeatPartner
-	n.exchange.OnRoster = func(roster *records.Roster) error { return n.cluster.AdoptRoster(context.Background(), roster) }
+	n.exchange.OnRoster = func(roster *records.Roster) error { return n.cluster.AdoptPeerRoster(context.Background(), roster) }
 	return nil
 }
 

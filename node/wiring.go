@@ -117,7 +117,7 @@ func (n *Node) wireServices() {
 	n.cluster.DescribeSelf = func(m *api.Member) {
 		m.Version, m.QEMU, m.Console = n.config.Version, n.qemuVersion, n.console.Status()
 	}
-	n.commands.Cluster = n.cluster
+	n.commands.Cluster, n.cluster.FetchSoleSnapshots = n.cluster, n.snapshotter.FetchSoleCopies
 	n.networks = &cluster.PrivateNetworkTunnels{Peers: n.members.Peers, Dial: n.members.Dial, Log: n.log, GuestSpecs: func() (specs []vm.Spec) {
 		for _, g := range n.guests.List() {
 			if spec := g.Spec(); slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Network != "" }) {

@@ -193,3 +193,29 @@ func (s *SnapshotManager) remove(ctx context.Context, snap storedSnapshot) error
 	}
 	return nil
 }
+
+// FetchSoleCopies copies the snapshots that only the given node has to this node, and returns their number.
+func (s *SnapshotManager) FetchSoleCopies(ctx context.Context, node string) (fetched int, _ error) {
+	peerStore, err := s.Peer.open(ctx, node)
+	if err != nil {
+		return 0, err
+	}
+	theirs, err := peerStore.List(ctx) // unlike list, this fails if the node does not answer
+	if err != nil && len(snapshot.UnreadableSnapshotKeys(err)) == 0 {
+		return 0, err
+	}
+	all, err := s.list(ctx)
+	if err != nil {
+		return 0, err
+	}
+	for _, snap := range theirs {
+		if snap.Passing || slices.ContainsFunc(all, func(k storedSnapshot) bool { return k.ID == snap.ID && !slices.Equal(k.nodes, []string{node}) }) {
+			continue
+		}
+		if _, err := s.fetch(ctx, storedSnapshot{snap, peerStore, []string{node}}); err != nil {
+			return fetched, fmt.Errorf("snapshot %s of %s: %w", snap.Name, snap.Spec.Name, err)
+		}
+		fetched++
+	}
+	return fetched, nil
+}

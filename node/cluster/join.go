@@ -105,6 +105,8 @@ func (m *Members) AdmitToRoster(request transport.JoinRequest, from net.Addr, en
 	if !IsValidNodeOrClusterName(request.Node) {
 		return transport.JoinReply{}, &wire.RefusedError{Code: string(model.Usage), Message: fmt.Sprintf("node name %q is not usable", request.Node)}
 	}
+	m.admitMu.Lock()
+	defer m.admitMu.Unlock()
 	usedBy, err := m.checkToken(request)
 	if err == nil {
 		err = enrol(records.RosterMember{Name: request.Node, Addr: resolveAdvertised(request.Addr, from)}, usedBy == request.Node)

@@ -19,6 +19,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/transport"
 	"vmctl/node/vote"
+	"vmctl/snapshot/wire"
 	"vmctl/store"
 )
 
@@ -40,11 +41,14 @@ type Members struct {
 	paths    []transport.Path
 	observed pathTable
 
-	mu         sync.Mutex
-	record     MembershipRecord
-	identity   *transport.TLSIdentity // nil if the node is not in a cluster
-	changed    chan struct{}          // closed and replaced when record changes
-	dialFailed map[string]bool        // by node: the last dial got no answer
+	admitMu sync.Mutex // held from the check of a join token until its use
+
+	mu           sync.Mutex
+	record       MembershipRecord
+	identity     *transport.TLSIdentity // nil if the node is not in a cluster
+	changed      chan struct{}          // closed and replaced when record changes
+	dialFailed   map[string]bool        // by node: the last dial got no answer
+	expelledFrom string                 // the ID of the cluster whose member has refused this node with codeExpelled
 }
 
 // NewMembers returns the cluster membership of this node, given its name and the paths that it
@@ -244,6 +248,9 @@ func (m *Members) UpdateMemberAddr(memberName, advertisedAddr string, from net.A
 // CheckIsMember returns an error if the named node is not currently a member of the cluster.
 func (m *Members) CheckIsMember(nodeName string) error {
 	record, _ := m.MembershipAndTLSIdentity()
+	if nodeName != m.self && m.IsExpelled(nodeName) {
+		return errors.Join(&wire.RefusedError{Code: codeExpelled, Message: fmt.Sprintf("node %q was removed from this cluster", nodeName)}, transport.ErrUntrusted)
+	}
 	if !slices.ContainsFunc(record.Members, func(i Member) bool { return i.Name == nodeName }) {
 		return fmt.Errorf("node %q has left this cluster: %w", nodeName, transport.ErrUntrusted)
 	}

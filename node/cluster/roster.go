@@ -32,6 +32,16 @@ func (m *Members) IsExpelled(node string) bool {
 	return roster != nil && slices.Contains(roster.Expelled, node)
 }
 
+// codeExpelled is the code with which a node refuses the connections of a removed one.
+const codeExpelled = "expelled"
+
+// WasRefusedAsExpelled reports whether a member has said that the cluster has removed this node.
+func (m *Members) WasRefusedAsExpelled() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.identity != nil && m.expelledFrom == m.identity.Cluster
+}
+
 // AdoptRoster stores a roster unless this node has a newer one. If the roster turns a pair into a
 // cluster or back, the lease records are migrated in the same transaction. The caller must then be on
 // the lease core's goroutine, and reload the core.

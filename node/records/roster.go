@@ -80,6 +80,29 @@ func (r *Roster) Has(node string) bool {
 	return slices.ContainsFunc(r.Members, func(m RosterMember) bool { return m.Name == node })
 }
 
+// Expel removes a node for good. It does not modify the slices, which copies of the roster may share.
+func (r *Roster) Expel(node string) {
+	r.Members = slices.DeleteFunc(slices.Clone(r.Members), func(m RosterMember) bool { return m.Name == node })
+	if !slices.Contains(r.Expelled, node) {
+		r.Expelled = append(slices.Clone(r.Expelled), node)
+	}
+}
+
+// MergeMembership applies the joins and removals that only other has, and reports whether there were any. Names are
+// never used twice, so the result does not depend on their order.
+func (r *Roster) MergeMembership(other *Roster) (changed bool) {
+	for _, m := range other.Members {
+		if !r.Has(m.Name) && !slices.Contains(r.Expelled, m.Name) {
+			r.Members, changed = append(slices.Clone(r.Members), m), true
+		}
+	}
+	for _, node := range other.Expelled {
+		changed = changed || !slices.Contains(r.Expelled, node)
+		r.Expel(node)
+	}
+	return changed
+}
+
 // Placement tells the nodes outside a guest's pair where the guest is. It is for display and
 // routing: only the pair's lease records decide where the guest may run.
 type Placement struct {

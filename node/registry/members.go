@@ -23,6 +23,20 @@ func wantedMembers(hosts int) int {
 	return 5
 }
 
+// HasQuorumWithout reports whether a majority of the embedded etcd's members would be reachable after a node's removal.
+func HasQuorumWithout(roster *records.Roster, node string, silence func(node string) time.Duration) bool {
+	members, reachable := 0, 0
+	for _, m := range roster.Etcd {
+		if m.Learner || m.Node == node {
+			continue
+		}
+		if members++; silence(m.Node) == 0 && roster.Has(m.Node) {
+			reachable++
+		}
+	}
+	return roster.External != nil || 2*reachable > members
+}
+
 // brokenTimeout is how long a member on a reachable host may fail to answer before it is replaced,
 // for example because its data is damaged.
 const brokenTimeout = time.Minute
@@ -32,10 +46,11 @@ type memberChange struct{ add, remove string }
 
 // planMembers returns the next step towards the wanted members. silence and broken return for how
 // long a host has been unreachable, and for how long its member has not answered.
-func planMembers(roster *records.Roster, leader string, silence, broken func(node string) time.Duration) memberChange {
+// failures counts how often a host's member had to be removed.
+func planMembers(roster *records.Roster, leader string, failures map[string]int, silence, broken func(node string) time.Duration) memberChange {
 	spare := ""
 	for _, host := range roster.Members {
-		if spare == "" && silence(host.Name) == 0 && !slices.ContainsFunc(roster.Etcd, func(m records.EtcdMember) bool { return m.Node == host.Name }) {
+		if (spare == "" || failures[host.Name] < failures[spare]) && silence(host.Name) == 0 && !slices.ContainsFunc(roster.Etcd, func(m records.EtcdMember) bool { return m.Node == host.Name }) {
 			spare = host.Name
 		}
 	}
@@ -70,7 +85,7 @@ const (
 // maintainMembers adds, promotes and replaces etcd's members, one at a time. Only the host of etcd's
 // leader acts.
 func (r *Registry) maintainMembers(ctx context.Context) {
-	answered := map[records.EtcdMember]time.Time{}
+	answered, failures := map[records.EtcdMember]time.Time{}, map[string]int{}
 	var checked *records.Roster
 	var checkedAt time.Time
 	task.Every(ctx, memberCheckInterval, func() {
@@ -86,7 +101,7 @@ func (r *Registry) maintainMembers(ctx context.Context) {
 				clear(answered)
 				return nil
 			}
-			steady, err = r.stepMembers(ctx, s, roster, answered)
+			steady, err = r.stepMembers(ctx, s, roster, answered, failures)
 			return err
 		})
 		if err != nil {
@@ -99,7 +114,7 @@ func (r *Registry) maintainMembers(ctx context.Context) {
 
 // stepMembers takes one step. A change goes to etcd's own member list first and to the roster second,
 // so the first part repairs an interrupted change.
-func (r *Registry) stepMembers(ctx context.Context, s session, local *records.Roster, answered map[records.EtcdMember]time.Time) (steady bool, _ error) {
+func (r *Registry) stepMembers(ctx context.Context, s session, local *records.Roster, answered map[records.EtcdMember]time.Time, failures map[string]int) (steady bool, _ error) {
 	roster, _, err := s.readRoster(ctx, local)
 	if err != nil {
 		return false, err
@@ -135,7 +150,7 @@ func (r *Registry) stepMembers(ctx context.Context, s session, local *records.Ro
 	if !roster.Has(r.Node) { // this host was removed, so another one must remove its member
 		return false, r.handOverLeadership(ctx, roster, actual)
 	}
-	change := planMembers(roster, r.Node, r.Silence, func(node string) time.Duration {
+	change := planMembers(roster, r.Node, failures, r.Silence, func(node string) time.Duration {
 		m := roster.Etcd[slices.IndexFunc(roster.Etcd, func(m records.EtcdMember) bool { return m.Node == node })]
 		probe, cancel := context.WithTimeout(ctx, time.Second/2)
 		defer cancel()
@@ -152,6 +167,7 @@ func (r *Registry) stepMembers(ctx context.Context, s session, local *records.Ro
 	switch {
 	case change.remove != "":
 		r.Log.Info("removing an etcd member", "node", change.remove)
+		failures[change.remove]++
 		_, err = s.MemberRemove(ctx, actual[change.remove].ID)
 	case change.add != "":
 		m := records.EtcdMember{Node: change.add, Addr: r.AddrOf(change.add), Learner: true}

@@ -167,6 +167,24 @@ const (
 	maxLogSize   = 4 << 20
 )
 
+const (
+	// stableUptime is how long a member must run to count as working, and how long it must keep exiting to count as failed.
+	stableUptime = 20 * time.Second
+	// failureMemory outlasts the time in which the leader removes a failed member and adds it again.
+	failureMemory = 30 * time.Second
+)
+
+// memberFailure is a series of exits of the local member.
+type memberFailure struct{ since, last time.Time }
+
+// MemberProblem describes the local member if it keeps exiting, or returns "".
+func (r *Registry) MemberProblem() string {
+	if f := r.memberFailure.Load(); f != nil && f.last.Sub(f.since) > stableUptime && time.Since(f.last) < failureMemory {
+		return "this node's etcd member keeps exiting; see " + r.logPath()
+	}
+	return ""
+}
+
 // superviseMember starts, restarts or stops the local member as the roster says, and deletes the
 // data of former memberships.
 func (r *Registry) superviseMember() {
@@ -177,10 +195,18 @@ func (r *Registry) superviseMember() {
 		if info, err := os.Stat(r.logPath()); err == nil && info.Size() > maxLogSize {
 			_ = os.Truncate(r.logPath(), 0)
 		}
+		if !p.hasExited() && time.Since(p.started) > stableUptime {
+			r.memberFailure.Store(nil)
+		}
 		if !p.hasExited() || time.Since(p.started) < restartDelay {
 			return
 		}
 		r.Log.Warn("the etcd member has exited; restarting it", "status", p.cmd.ProcessState.String(), "log", r.logPath())
+		failure := memberFailure{since: time.Now(), last: time.Now()}
+		if earlier := r.memberFailure.Load(); earlier != nil && time.Since(earlier.last) < failureMemory {
+			failure.since = earlier.since
+		}
+		r.memberFailure.Store(&failure)
 	}
 	r.stopMember()
 	dirs, _ := filepath.Glob(filepath.Join(r.Dir, "data-*"))

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/vmihailenco/msgpack/v5"
@@ -44,6 +45,8 @@ type Registry struct {
 
 	memberMu sync.Mutex // guards member, and is held during a bootstrap
 	member   *process
+
+	memberFailure atomic.Pointer[memberFailure]
 
 	mu        sync.Mutex
 	client    *clientv3.Client
@@ -211,10 +214,15 @@ func (s session) putIf(ctx context.Context, condition clientv3.Cmp, key string, 
 // UpdateRoster changes the roster in etcd, and then has this node adopt it. change may be called
 // more than once.
 func (r *Registry) UpdateRoster(ctx context.Context, change func(*records.Roster) error) error {
+	return r.UpdateRosterOf(ctx, r.Roster(), change)
+}
+
+// UpdateRosterOf is like UpdateRoster, but uses the etcd of a roster that this node may not have adopted.
+func (r *Registry) UpdateRosterOf(ctx context.Context, known *records.Roster, change func(*records.Roster) error) error {
 	var next *records.Roster
-	err := r.do(ctx, r.Roster(), func(ctx context.Context, s session) (err error) {
+	err := r.do(ctx, known, func(ctx context.Context, s session) (err error) {
 		for written, revision := false, int64(0); !written && err == nil; {
-			if next, revision, err = s.readRoster(ctx, r.Roster()); err != nil {
+			if next, revision, err = s.readRoster(ctx, known); err != nil {
 				return err
 			}
 			next.Version++

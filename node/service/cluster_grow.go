@@ -112,6 +112,16 @@ func (c *Cluster) afterChange(ctx context.Context) (api.Cluster, error) {
 	return c.Cluster(ctx)
 }
 
+// AdoptPeerRoster adopts another node's roster. If this node has missed a rebuild, it may have gone on changing the
+// membership in the former etcd. Those changes go into the new etcd first.
+func (c *Cluster) AdoptPeerRoster(ctx context.Context, roster *records.Roster) error {
+	old, merged := c.Members.Roster(), *roster
+	if old.IsActive() && roster.IsActive() && old.Has(c.Node) && roster.NewerThan(old) && merged.MergeMembership(old) && merged.Has(c.Node) {
+		return c.Commands.Registry.UpdateRosterOf(ctx, roster, func(stored *records.Roster) error { stored.MergeMembership(old); return nil })
+	}
+	return c.AdoptRoster(ctx, roster)
+}
+
 // AdoptRoster makes a roster this node's, unless it has a newer one.
 func (c *Cluster) AdoptRoster(ctx context.Context, roster *records.Roster) error {
 	c.rosterMu.Lock()
@@ -160,6 +170,9 @@ func (c *Cluster) admitToRoster(ctx context.Context, request transport.JoinReque
 				return errNotGrown("join")
 			case roster.Has(member.Name) && isRepeated && !c.Peer.HasAdvertised(member.Name): // the first reply was lost
 				return nil
+			case roster.Has(member.Name) && !c.Peer.HasAdvertised(member.Name):
+				return api.Errorf(api.Conflict, "a node named %s has joined, but this node has never heard from it", member.Name).
+					WithHint("If that join was interrupted, repeat it with the same token. Otherwise set another `name` in /etc/vmctl/vmctl.yaml, and restart the agent.")
 			case roster.Has(member.Name) || slices.Contains(roster.Expelled, member.Name):
 				return api.Errorf(api.Conflict, "this cluster has or had a node named %s, and never uses a name twice", member.Name).
 					WithHint("Set another `name` in /etc/vmctl/vmctl.yaml, and restart the agent. If this host replaces that node, also run `vmctl cluster remove %s` on a member.", member.Name)
@@ -209,64 +222,6 @@ func (c *Cluster) updateRoster(ctx context.Context, attempt string, change func(
 		return prefixed(attempt, err)
 	}
 	return nil
-}
-
-// RemoveNode expels a node from a grown cluster.
-func (c *Cluster) RemoveNode(ctx context.Context, node string, confirmOff bool) (api.Cluster, error) {
-	attempt := "remove node " + node
-	_, isMember := c.Members.Member(node)
-	isUp := slices.Contains(c.Commands.SyncWithPeers(ctx), node) || c.Members.IsGrown() && c.Core.IsReachable(node)
-	var owned, replicated []string
-	dependent := "" // a guest whose only lease may come from that node's third vote
-	for _, g := range c.Guests.List() {
-		if p := g.State().Record().Placement; p != nil && g.ShouldRun() && HasConfiguredProtection(g) && c.Presence.Silence(p.Owner)+c.Presence.Silence(p.Partner) > 0 {
-			dependent = g.Name()
-		}
-		if p := g.State().Record().Placement; g.OwnerName() == node {
-			owned = append(owned, g.Name())
-		} else if p != nil && p.Partner == node && HasConfiguredProtection(g) {
-			replicated = append(replicated, g.Name())
-		}
-	}
-	switch {
-	case !c.Members.IsGrown():
-		return api.Cluster{}, api.Errorf(api.Conflict, "%s: a pair has no such command", attempt).WithHint("See `vmctl cluster leave --help`.")
-	case !isMember:
-		return api.Cluster{}, api.Errorf(api.NotFound, "no node is named %.70q", node).WithHint("`vmctl cluster status` lists them.")
-	case node == c.Node:
-		return api.Cluster{}, api.Errorf(api.Conflict, "%s: that is this node", attempt).WithHint("Run the command on another node.")
-	case isUp && confirmOff:
-		return api.Cluster{}, api.Errorf(api.Unsafe, "%s: it answers, so it is not off", attempt)
-	case isUp && (len(owned) > 0 || c.Peer.MemberState(node) != api.MemberMaintenance):
-		return api.Cluster{}, api.Errorf(api.Conflict, "%s: it must be in maintenance and own no guest, but owns %d", attempt, len(owned)).WithHint("Run `vmctl --node %s node maintenance on`.", node)
-	case isUp && dependent != "":
-		return api.Cluster{}, api.Errorf(api.Conflict, "%s: a node of %s is unreachable, so that guest may need this one's third vote", attempt, dependent).
-			WithHint("Wait until the guest is protected again, or first remove the unreachable node.")
-	case !isUp && !confirmOff:
-		return api.Cluster{}, api.Errorf(api.Unsafe, "%s: it does not answer, and may still run guests", attempt).WithHint("Make sure that the host is off and stays off, then give --confirm-off.")
-	}
-	err := c.updateRoster(ctx, attempt, func(roster *records.Roster) error {
-		if len(roster.Members) <= 2 {
-			return api.Errorf(api.Conflict, "a cluster needs two nodes").WithHint("First add its replacement. Or use `vmctl cluster shrink` and then `vmctl cluster leave`.")
-		}
-		roster.Members = slices.DeleteFunc(roster.Members, func(m records.RosterMember) bool { return m.Name == node })
-		if !slices.Contains(roster.Expelled, node) {
-			roster.Expelled = append(roster.Expelled, node)
-		}
-		return nil
-	})
-	if err != nil {
-		return api.Cluster{}, err
-	}
-	c.Journal.Record(events.Warning, "node-removed", "", "node "+node+" was removed from the cluster")
-	view, err := c.afterChange(ctx)
-	if len(owned) > 0 {
-		view.Warnings = append(view.Warnings, fmt.Sprintf("node %s owned %s: use `vmctl ha promote` on the node of a guest's replica, or `vmctl vm rm --force` if it has none", node, strings.Join(owned, ", ")))
-	}
-	if len(replicated) > 0 {
-		view.Warnings = append(view.Warnings, "until they have new replicas, these guests are unprotected: "+strings.Join(replicated, ", "))
-	}
-	return view, err
 }
 
 // shrinkTimeout is how long Shrink waits for the traces of removed nodes to disappear.

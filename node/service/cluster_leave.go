@@ -53,9 +53,14 @@ func (c *Cluster) Leave(ctx context.Context) error {
 func (c *Cluster) forgetCluster(ctx context.Context) (peerGuests []*guest.Guest, err error) {
 	defer c.RecordSyncer.SuspendPeerRecordMerges()()
 	for _, g := range c.Guests.List() {
-		// In a grown cluster, a protected guest without a lease may run elsewhere, so it counts as another node's.
+		// In a grown cluster, a guest without a lease may run elsewhere, so it counts as another node's.
 		now := g.State()
-		isLost := c.Members.IsGrown() && (!now.IsOwner() || !now.HasLease() && HasConfiguredProtection(g))
+		isLost := c.Members.IsGrown() && (!now.IsOwner() || !now.HasLease())
+		if isLost && !c.Members.IsExpelled(c.Node) && (now.IsOwner() || HasConfiguredProtection(g) && !now.IsUnseated()) {
+			return nil, api.Errorf(api.Conflict, "leave the cluster: this node may have the only copy of %s", g.Name()).
+				WithHint("If the other nodes are lost for good, run `vmctl cluster rebuild`, remove them with `vmctl cluster remove`, and run `vmctl ha promote %s`. "+
+					"If the cluster has removed this node, connect it to a member, so that it learns of that.", g.Name())
+		}
 		if err := c.checkCanLeave(g); err != nil && !isLost {
 			return nil, err
 		}

@@ -46,6 +46,9 @@ type Cluster struct {
 	// PeerClient returns a client for the named node's agent.
 	PeerClient func(node string) *api.Client
 
+	// FetchSoleSnapshots copies the snapshots that only the named node has to this node, and returns their number.
+	FetchSoleSnapshots func(ctx context.Context, node string) (int, error)
+
 	Commands *GuestCommands
 	Presence *cluster.Presence
 	Votes    *vote.Service

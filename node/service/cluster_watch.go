@@ -18,6 +18,10 @@ const (
 	alarmEtcd = "etcd-unavailable"
 	// alarmExpelled is active on a node that was removed, and has not left the cluster yet.
 	alarmExpelled = "node-expelled"
+	// alarmEtcdMember is active while this node's etcd member cannot run.
+	alarmEtcdMember = "etcd-member-failed"
+	// memberHandoverTimeout is how long a removed node keeps its etcd member, which may be needed to vote for its own removal.
+	memberHandoverTimeout = 30 * time.Second
 	// etcdAlarmDelay outlasts an election and the restart of a member.
 	etcdAlarmDelay = 15 * time.Second
 )
@@ -25,14 +29,21 @@ const (
 // WatchMembers raises the alarms of a grown cluster about its nodes and etcd, until ctx is done.
 func (c *Cluster) WatchMembers(ctx context.Context) {
 	joinedAt := map[string]time.Time{}
+	memberAt := time.Now() // when this node was last a member
 	check := func() {
+		c.adoptExpulsion(ctx)
 		roster := c.Members.Roster()
 		isExpelled := roster.IsActive() && !roster.Has(c.Node)
 		problem, duration := c.Commands.Registry.Health()
 		c.Alarms.RaiseOrClear(alarmEtcd, "", roster.IsActive() && !isExpelled && problem != "" && duration > etcdAlarmDelay,
 			problem+". Guests still run and fail over, but none can be created or get a new replica")
-		if isExpelled && !slices.ContainsFunc(c.Guests.List(), (*guest.Guest).IsOwner) {
-			isExpelled = c.Leave(ctx) != nil
+		memberProblem := c.Commands.Registry.MemberProblem()
+		c.Alarms.RaiseOrClear(alarmEtcdMember, "", memberProblem != "" && roster.IsActive() && !isExpelled, memberProblem)
+		if !isExpelled {
+			memberAt = time.Now()
+		} else if !slices.ContainsFunc(c.Guests.List(), (*guest.Guest).IsOwner) {
+			isVoting := problem == "" && time.Since(memberAt) < memberHandoverTimeout && slices.ContainsFunc(roster.Etcd, func(m records.EtcdMember) bool { return m.Node == c.Node })
+			isExpelled = !isVoting && c.Leave(ctx) != nil
 		}
 		c.Alarms.RaiseOrClear(alarmExpelled, "", isExpelled, "the cluster has removed this node; `vmctl cluster leave` makes it a standalone node with its unprotected guests")
 		if !roster.IsActive() {
@@ -52,6 +63,21 @@ func (c *Cluster) WatchMembers(ctx context.Context) {
 		c.Members.AwaitRoster(ctx)
 	}
 	task.Every(ctx, placementInterval, check)
+}
+
+// adoptExpulsion removes this node from its own roster if another node has refused it as expelled. A node that was
+// off during its removal gets no newer roster, because nobody talks to it.
+func (c *Cluster) adoptExpulsion(ctx context.Context) {
+	roster := c.Members.Roster()
+	if !c.Members.WasRefusedAsExpelled() || !roster.IsActive() || !roster.Has(c.Node) {
+		return
+	}
+	next := *roster
+	next.Version++
+	next.Expel(c.Node)
+	if err := c.AdoptRoster(ctx, &next); err != nil {
+		c.Log.Warn("cannot store that the cluster has removed this node", "error", err)
+	}
 }
 
 // describeGrown fills in what the lease core of a pair would report.

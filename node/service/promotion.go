@@ -21,7 +21,7 @@ import (
 // returns nil if no such promotion is needed or possible.
 func promotionAdvice(ctx context.Context, c *GuestCommands, g *guest.Guest) *api.ManualFailoverAdvice {
 	now := g.State()
-	if !now.ShouldRun() || now.Record().Spec.Protection.Level == vm.ProtectNone || now.IsUnseated() {
+	if !now.ShouldRun() || now.Record().Spec.Protection.Level == vm.ProtectNone || now.IsUnseated() || c.Members.IsExpelled(c.Node) {
 		return nil
 	}
 	core, err := c.Core.GuestStatus(ctx, g.ID)

@@ -99,6 +99,8 @@ func (r *OrphanedGuestRegistrar) findOrphans() (list []orphanDir, err error) {
 			f.Problem = "it has no readable label that describes the guest; create a new guest with copies of its disks (--disk image=FILE)"
 		case f.label.UUID != f.UUID:
 			f.Problem = "it is a copy of the directory of guest " + f.label.UUID
+		case f.Left && f.label.Left == r.Commands.Node:
+			f.Problem = "it may run elsewhere in the cluster that this node has left; create a new guest with copies of its disks (--disk image=FILE)"
 		case f.Left:
 			f.Problem = "this node left the guest to node " + f.label.Left
 		case f.label.IsReplicaOfPeersGuest():
