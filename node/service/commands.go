@@ -73,6 +73,7 @@ type GuestCommands struct {
 
 	claims         sync.Map   // the claim of each guest that is being created in a grown cluster, by UUID
 	forcedPartners sync.Map   // by UUID: the node that the user has named for the replica with --force
+	migrating      sync.Map   // has the UUIDs of the guests that this agent is migrating
 	admitMu        sync.Mutex // serializes the admission of new guests
 	devicesMu      sync.Mutex // held from the check that a host device is free until the change is stored
 	startMu        sync.Mutex // held from a guest's memory check until its desired state is "running"

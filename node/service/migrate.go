@@ -23,9 +23,6 @@ type Migrator struct {
 	Commands *GuestCommands
 
 	capacityMu sync.Mutex // makes concurrent migrations check the destination's capacity one at a time
-
-	mu     sync.Mutex
-	active map[string]bool // UUIDs that this agent is migrating
 }
 
 const (
@@ -58,10 +55,10 @@ func (m *Migrator) Migrate(ctx context.Context, guestName string, options api.Mi
 
 func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api.MigrationOptions, draining bool, progress func(api.Migration)) (api.Migration, error) {
 	initial := api.Migration{VM: g.Name(), From: m.Commands.Node, To: m.Commands.Members.PartnerOf(g.ID), Phases: []api.MigrationPhase{}}
-	if !m.begin(g.ID) {
+	if _, active := m.Commands.migrating.LoadOrStore(g.ID, true); active {
 		return initial, api.Errorf(api.Conflict, "migrate %s: it is already being migrated", g.Name())
 	}
-	defer m.end(g.ID)
+	defer m.Commands.migrating.Delete(g.ID)
 	if err := options.Check(); err != nil {
 		return initial, err
 	}
@@ -98,12 +95,16 @@ func (m *Migrator) prepareDestination(ctx context.Context, g *guest.Guest, optio
 	c := m.Commands
 	c.SyncWithPeers(ctx)
 	g.Primary.CancelBackgroundResync()
+	if !options.DryRun { // wait for a change of pair that began before the migration; later ones are refused
+		g.OpLock.Lock()
+		g.OpLock.Unlock() //lint:ignore SA2001 the lock is only awaited
+	}
 	partner, isProtected := c.partnerOf(g.ID), HasConfiguredProtection(g)
 	if status.To = partner; options.To == partner || options.To == "" && isProtected && c.CanSwitchOver(g) {
 		return nil
 	}
 	r := c.requestFor(ctx, g, options.To)
-	r.force = options.Force && options.To != ""
+	r.force, r.isMigration = options.Force && options.To != "", true
 	choice, err := c.choosePartner(r, nil)
 	if err != nil || choice.Host == partner {
 		return err
@@ -156,27 +157,10 @@ func (m *Migrator) seedDestination(ctx context.Context, g *guest.Guest, options 
 	return err
 }
 
-func (m *Migrator) begin(id string) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.active == nil {
-		m.active = map[string]bool{}
-	}
-	free := !m.active[id]
-	m.active[id] = true
-	return free
-}
-
-func (m *Migrator) end(id string) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	delete(m.active, id)
-}
-
-func (m *Migrator) isMigrating(id string) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.active[id]
+// isMigrating reports whether this agent is migrating the guest with that UUID.
+func (c *GuestCommands) isMigrating(id string) bool {
+	_, active := c.migrating.Load(id)
+	return active
 }
 
 func machineOptions(o api.MigrationOptions, draining bool) migrate.Options {

@@ -21,7 +21,7 @@ var drainOptions = api.MigrationOptions{MaxSlowdown: migrate.DefaultSlowdown}
 // home node, so it can fail back. Evacuate first waits for any migration in progress. It does not
 // wait until the guest runs on the peer, because the caller waits for all guests at the end.
 func (m *Migrator) Evacuate(ctx context.Context, g *guest.Guest, progress func(api.Migration)) error {
-	for m.isMigrating(g.ID) {
+	for m.Commands.isMigrating(g.ID) {
 		if task.Sleep(ctx, evacuatePollInterval); ctx.Err() != nil {
 			return context.Cause(ctx)
 		}

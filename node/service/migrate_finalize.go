@@ -25,7 +25,7 @@ func (m *Migrator) RunPostMigrationCleanup(ctx context.Context) {
 	workers.Go(func() { (&DiskMover{Commands: m.Commands}).RunCopyBackToUserFiles(ctx) })
 	task.Every(ctx, finalizeInterval, func() {
 		for _, g := range m.Commands.Guests.List() {
-			if !needsFinalizing(g.State()) || m.isMigrating(g.ID) {
+			if !needsFinalizing(g.State()) || m.Commands.isMigrating(g.ID) {
 				continue
 			}
 			if _, inProgress := finalizing.LoadOrStore(g.ID, true); inProgress {

@@ -33,6 +33,10 @@ type placementRequest struct {
 	// diskBytes is the space that each disk of an existing guest uses, by name.
 	diskBytes map[string]int64
 	isSeeded  bool // the node has the guest's disks already
+	// isMigration is set if the guest's migration makes the request.
+	isMigration bool
+	// promised is the space that copies in progress may still need, by node.
+	promised map[string]int64
 }
 
 // whyUnfit returns why a node cannot take a guest whatever its free memory, or "".
@@ -324,6 +328,9 @@ func (c *GuestCommands) requestFor(ctx context.Context, g *guest.Guest, only str
 func (c *GuestCommands) changePartner(ctx context.Context, g *guest.Guest, r placementRequest, cause string) (changed bool, _ error) {
 	if err := cmp.Or(c.checkDisksTrusted(g.State()), refuseIfDisksBusy("move the replica of", g), c.CheckGuestNotBusy(ctx, g, "move the replica of")); err != nil {
 		return false, err
+	}
+	if !r.isMigration && c.isMigrating(g.ID) { // the migration would hand the guest to the wrong node
+		return false, api.Errorf(api.Conflict, "it is being migrated")
 	}
 	old := g.State().Partner()
 	if _, err := c.choosePartner(r, nil); err != nil { // spare etcd a guest that fits nowhere

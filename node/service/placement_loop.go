@@ -121,7 +121,7 @@ func (p *Placer) placeAll(ctx context.Context, roster *records.Roster) {
 			if move.isObsolete(now, only, cause, p.Silence(move.to) > 0) {
 				move.cancel()
 			}
-		case time.Since(p.triedAt[g.ID]) < placementRetryDelay:
+		case time.Since(p.triedAt[g.ID]) < placementRetryDelay || c.isMigrating(g.ID):
 		case isIncomplete && mayCopy:
 			p.startInBackground(ctx, g, now.Partner(), func(ctx context.Context) error { return c.completeStoppedReplica(ctx, g) })
 			seeding++

@@ -91,7 +91,7 @@ func (m *Migrator) evacuateCutOffGuest(ctx context.Context, g *guest.Guest, copi
 		})
 	})()
 	for retry := minUplinkRetry; ctx.Err() == nil && g.IsOwner(); task.Sleep(ctx, uplinkCheckInterval) {
-		if c.uplinkToGain(g) == "" || m.isMigrating(g.ID) {
+		if c.uplinkToGain(g) == "" || m.Commands.isMigrating(g.ID) {
 			continue
 		}
 		if err := m.migrateToUplink(ctx, g, copies); err != nil && ctx.Err() == nil {
