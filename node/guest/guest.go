@@ -66,6 +66,8 @@ type Guest struct {
 	Primary   *replication.Primary   // replication role while this node owns the guest
 	OpLock    sync.Mutex             // serializes operator commands
 
+	// CopyBytes is how much disk space the guest's last change of pair needed on the new partner.
+	CopyBytes    atomic.Int64
 	changingPair atomic.Bool
 
 	host             *NodeDeps

@@ -248,6 +248,8 @@ type Entry struct {
 	Partner string `msgpack:"partner"`
 	// Epoch tells a restored guest's entry from the one that its removal has not released yet.
 	Epoch uint64 `msgpack:"epoch,omitempty"`
+	// CopyBytes is the size of the disks while they are first copied to Partner.
+	CopyBytes int64 `msgpack:"copy_bytes,omitempty"`
 }
 
 func (s session) readGuests(ctx context.Context) (entries map[string]Entry, revision int64, _ error) {

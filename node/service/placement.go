@@ -112,6 +112,8 @@ func (c *GuestCommands) missingStorage(r placementRequest, node string) string {
 		}
 		if needed[pool] += r.diskBytes[d.Name]; needed[pool] > space.Free {
 			return fmt.Sprintf("the disks need %v, but its pool %s has only %v free", vm.Size(needed[pool]), pool, vm.Size(space.Free))
+		} else if needed[pool] > 0 && needed[pool]+r.promised[node] > space.Free {
+			return fmt.Sprintf("the disks need %v, and other guests' copies need up to %v of the %v that its pool %s has free", vm.Size(needed[pool]), vm.Size(r.promised[node]), vm.Size(space.Free), pool)
 		}
 	}
 	return c.sharedDiskMismatchOn(node, r.spec)
@@ -140,6 +142,12 @@ func (c *GuestCommands) placedGuests(reserved map[string]registry.Entry) (all, r
 // choosePartner returns the best partner. reserved holds the choices that other nodes have made, but
 // that may not have reached this node yet.
 func (c *GuestCommands) choosePartner(r placementRequest, reserved map[string]registry.Entry) (placement.Choice, error) {
+	r.promised = map[string]int64{}
+	for uuid, e := range reserved {
+		if uuid != r.spec.UUID {
+			r.promised[e.Partner] += e.CopyBytes
+		}
+	}
 	var hosts []placement.Host
 	for _, node := range c.Members.Peers() {
 		if r.only == "" || r.only == node {
@@ -260,7 +268,11 @@ func (c *GuestCommands) entryOf(g *guest.Guest, stored registry.Entry) (registry
 	if !now.HasLease() || stored.Seat > now.Seat() && stored.Owner != c.Node {
 		return stored, errSuperseded
 	}
-	return registry.Entry{Name: g.Name(), Seat: now.Seat(), Owner: c.Node, Partner: now.Partner(), Epoch: now.Epoch()}, nil
+	e := registry.Entry{Name: g.Name(), Seat: now.Seat(), Owner: c.Node, Partner: now.Partner(), Epoch: now.Epoch()}
+	if !isSettled(now) {
+		e.CopyBytes = g.CopyBytes.Load()
+	}
+	return e, nil
 }
 
 var errEntryInUse = errors.New("the entry is in use")
@@ -347,7 +359,10 @@ func (c *GuestCommands) changePartner(ctx context.Context, g *guest.Guest, r pla
 			choice, err = c.choosePartner(r, all)
 		}
 		if choice.Host != old {
-			next.Seat, next.Partner = next.Seat+1, choice.Host
+			next.Seat, next.Partner, next.CopyBytes = next.Seat+1, choice.Host, 0
+			for _, d := range r.spec.LocalDisks() {
+				next.CopyBytes += r.diskBytes[d.Name]
+			}
 		}
 		return next, err
 	})
@@ -358,6 +373,7 @@ func (c *GuestCommands) changePartner(ctx context.Context, g *guest.Guest, r pla
 		return false, api.Errorf(api.Unreachable, "node %s does not answer: %v", choice.Host, err)
 	}
 	reason := cause + "; " + choice.Reason
+	g.CopyBytes.Store(next.CopyBytes)
 	if err := g.ChangePair(ctx, choice.Host, next.Seat, reason); err != nil {
 		return false, err
 	}

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
+	"syscall"
 	"time"
 
 	"vmctl/node/api"
@@ -196,6 +198,9 @@ func (p *Placer) reasonToMove(g *guest.Guest, roster *records.Roster) (only, cau
 	isProtected, isAvailable := spec.Protection.Level != vm.ProtectNone, func(node string) bool { return !p.homeSince[node].IsZero() && roster.Has(node) }
 	info, _ := c.RecordSyncer.PeerInfo(partner)
 	lacks := cmp.Or(info.Lacks[g.ID], missingLabel(spec, info.Labels))
+	if lacks == "" && strings.Contains(now.ResyncFailure(), syscall.ENOSPC.Error()) { // the partner reports only the text of its errors
+		lacks = "it has no space for the replica"
+	}
 	if lacks == "" || !isAvailable(partner) {
 		delete(p.lackingSince, g.ID)
 	} else if p.lackingSince[g.ID].IsZero() {
