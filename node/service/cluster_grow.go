@@ -235,11 +235,14 @@ func (c *Cluster) Shrink(ctx context.Context) (api.Cluster, error) {
 	if !c.Members.IsGrown() {
 		return api.Cluster{}, errNotGrown(attempt)
 	}
-	tooMany := func(nodes int) error {
+	wrongSize := func(nodes int) error {
+		if nodes == 1 {
+			return api.Errorf(api.Conflict, "it has only this node").WithHint("Join a second one, or use `vmctl cluster leave`.")
+		}
 		return api.Errorf(api.Conflict, "it has %d nodes", nodes).WithHint("Remove all but two with `vmctl cluster remove`.")
 	}
 	if nodes := len(c.Members.Peers()) + 1; nodes != 2 {
-		return api.Cluster{}, prefixed(attempt, tooMany(nodes))
+		return api.Cluster{}, prefixed(attempt, wrongSize(nodes))
 	}
 	limited, cancel := context.WithTimeout(ctx, shrinkTimeout)
 	defer cancel()
@@ -251,7 +254,7 @@ func (c *Cluster) Shrink(ctx context.Context) (api.Cluster, error) {
 	}
 	err := c.updateRoster(ctx, attempt, func(roster *records.Roster) error {
 		if roster.Shrunk = true; len(roster.Members) != 2 {
-			return tooMany(len(roster.Members))
+			return wrongSize(len(roster.Members))
 		}
 		return nil
 	})

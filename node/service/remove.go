@@ -64,7 +64,12 @@ func (c *GuestCommands) RemoveVM(ctx context.Context, guestName string, killIfRu
 		return report, ctx.Err()
 	}
 	// The user's next command may go to the peer, and reuse the guest's devices. A failed sync is repeated in the background.
-	c.SyncWithPeers(ctx)
+	informed := c.SyncWithPeers(ctx)
+	for i, file := range deleted {
+		if !slices.Contains(informed, file.Node) {
+			deleted[i].What += ", as soon as that node is back"
+		}
+	}
 	text := g.Name() + " and its disks removed"
 	if report = g.RemovalReport(); len(report.Left) > 0 {
 		text = g.Name() + " removed, but not all of its disks"
@@ -80,16 +85,13 @@ func (c *GuestCommands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.Re
 	if peer == "" {
 		return nil, nil
 	}
-	now, when := g.State(), ""
-	if !c.Core.IsReachable(peer) {
-		when = ", as soon as that node is back"
-	}
+	now := g.State()
 	if spec := now.Record().Spec; spec.Protection.Level != vm.ProtectNone && (len(spec.LocalDisks()) > 0 || !spec.HasSharedDisks()) {
-		deleted = append(deleted, api.RemovedGuestFile{Node: peer, What: "the replica" + when})
+		deleted = append(deleted, api.RemovedGuestFile{Node: peer, What: "the replica"})
 	}
 	for node, diverged := range c.divergedOnPeers(g) {
 		for _, k := range diverged {
-			deleted = append(deleted, api.RemovedGuestFile{Node: node, Path: k.Path, What: fmt.Sprintf("diverged disks of epoch %d%s", k.Epoch, when)})
+			deleted = append(deleted, api.RemovedGuestFile{Node: node, Path: k.Path, What: fmt.Sprintf("diverged disks of epoch %d", k.Epoch)})
 		}
 	}
 	for _, d := range now.Record().Spec.Disks {
