@@ -115,6 +115,17 @@ func (c *cluster) runSoon(h *lab.Host, command string) {
 	c.eventually(func() error { _, err := h.RunVmctl(c.t.Context(), strings.Fields(command)...); return err })
 }
 
+// expectOutput repeats a command until it prints a text.
+func (c *cluster) expectOutput(h *lab.Host, command, text string) {
+	c.t.Helper()
+	c.eventually(func() error {
+		if out, err := h.RunVmctl(c.t.Context(), strings.Fields(command)...); !strings.Contains(out, text) {
+			return fmt.Errorf("%q on %s printed no %q: %s (%v)", command, h.Name, text, out, err)
+		}
+		return nil
+	})
+}
+
 func (c *cluster) expectRefusal(h *lab.Host, command, reason string) {
 	c.t.Helper()
 	if _, err := h.RunVmctl(c.t.Context(), strings.Fields(command)...); err == nil || !strings.Contains(err.Error(), reason) {

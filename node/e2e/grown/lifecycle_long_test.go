@@ -107,7 +107,7 @@ func TestCommandsOnAnyNode(t *testing.T) {
 }
 
 // TestRemoveADeadNode checks that the guests of a removed node get new replicas at once, and that
-// the node cannot come back.
+// the node learns of its removal when it returns.
 func TestRemoveADeadNode(t *testing.T) {
 	c := newCluster(t, 4)
 	c.startFirmwareGuest(c.A, "till", "restart")
@@ -128,7 +128,11 @@ func TestRemoveADeadNode(t *testing.T) {
 	c.must(c.A.WaitForEtcd(t.Context(), patience))
 	scale := c.waitProtected()["scale"]
 	c.must(replica.PowerOn(t.Context()))
-	time.Sleep(8 * time.Second) // longer than it takes a node to start its guests
+	c.expectOutput(replica, "status", "node-expelled")
+	if out := c.run(replica, "status"); strings.Contains(out, "ha promote") {
+		t.Errorf("the removed node advises a promotion:\n%s", out)
+	}
+	c.run(replica, "cluster leave")
 	if pid := replica.ActiveQEMUPID(t.Context(), scale.UUID); pid != 0 {
 		t.Errorf("the removed node runs scale as process %d", pid)
 	}

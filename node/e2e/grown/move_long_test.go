@@ -161,3 +161,16 @@ func TestFailoverDuringTheMemoryCopy(t *testing.T) {
 	c.waitTidy()
 	c.run(third, "vm verify shop")
 }
+
+// TestMigrationIgnoresReplicaOn migrates a guest to a third host while its replica, which belongs elsewhere, is out of sync.
+func TestMigrationIgnoresReplicaOn(t *testing.T) {
+	c := newCluster(t, 3)
+	for range 4 {
+		c.run(c.A, "--node a vm create till --memory 32M --disk 16M --protection resume --replica-on b --start")
+		c.run(c.A, "vm disk add till 8M")
+		c.run(c.A, "migrate till --to c")
+		c.guests = 1
+		c.waitForPair("till", c.Node("c"), c.B)
+		c.run(c.A, "vm rm --force till")
+	}
+}

@@ -1,0 +1,138 @@
+//go:build long
+
+package grown
+
+import (
+	"fmt"
+	"net"
+	"strings"
+	"sync"
+	"testing"
+
+	"vmctl/node/e2e/lab"
+)
+
+// newClusterWithSpare returns a cluster of three nodes, and a running host that has not joined it.
+func newClusterWithSpare(t *testing.T) (c *cluster, spare *lab.Host) {
+	c = newGrownPair(t, 4)
+	c.must(c.Node("c").JoinVia(t.Context(), c.A))
+	c.expectOutput(c.B, "cluster status", "etcd runs on a, b, c")
+	return c, c.Node("d")
+}
+
+// newGrownPair returns a lab of running hosts, of which only the first two are in the cluster.
+func newGrownPair(t *testing.T, hosts int) *cluster {
+	c := newLab(t, hosts)
+	for _, h := range c.Nodes() {
+		c.must(h.PowerOn(t.Context()))
+	}
+	c.run(c.A, "cluster init lab")
+	c.must(c.B.JoinVia(t.Context(), c.A))
+	c.run(c.A, "cluster grow")
+	c.applyLeaseFlag()
+	return c
+}
+
+// runAtOnce runs a command on several hosts at the same time, and returns the hosts on which it has failed.
+func (c *cluster) runAtOnce(command string, hosts ...*lab.Host) (failed []*lab.Host) {
+	var commands sync.WaitGroup
+	results := make([]error, len(hosts))
+	for i, h := range hosts {
+		commands.Go(func() { _, results[i] = h.RunVmctl(c.t.Context(), strings.Fields(command)...) })
+	}
+	commands.Wait()
+	for i, err := range results {
+		if err != nil {
+			failed = append(failed, hosts[i])
+		}
+	}
+	return failed
+}
+
+// TestLastSurvivor follows the manual after two of three hosts are lost for good.
+func TestLastSurvivor(t *testing.T) {
+	c, spare := newClusterWithSpare(t)
+	c.run(c.A, "--node a vm create till --memory 32M --disk 16M --protection restart --replica-on b --start")
+	c.expectOutput(c.B, "status", "will fail over")
+	c.powerCut(c.Node("c"))
+	c.powerCut(c.A)
+	c.expectOutput(c.B, "status", "ha promote")
+	c.expectRefusal(c.B, "cluster leave", "only copy of till")
+	c.expectRefusal(c.B, "ha promote till --confirm-peer-off --confirm-off c", "cluster rebuild")
+	for _, command := range []string{"cluster rebuild --confirm-off a --confirm-off c", "cluster remove a --confirm-off", "cluster remove c --confirm-off", "ha promote till --confirm-peer-off"} {
+		c.run(c.B, command)
+	}
+	c.must(spare.JoinVia(t.Context(), c.B))
+	c.expectOutput(spare, "vm ls", "restart, synced")
+}
+
+// TestRemovalKeepsEtcdAndSnapshots removes a live host that has an etcd member and the only copy of a snapshot.
+func TestRemovalKeepsEtcdAndSnapshots(t *testing.T) {
+	c, spare := newClusterWithSpare(t)
+	third := c.Node("c")
+	c.must(spare.JoinVia(t.Context(), c.A))
+	for _, command := range []string{"vm create till --memory 32M --disk 16M --start", "snapshot create till only", "node maintenance on"} {
+		c.run(c.A, "--node b "+command)
+	}
+	c.run(c.A, "vm rm --force till")
+	c.powerCut(third)
+	c.expectOutput(c.A, "status", "c has been unreachable")
+	c.expectRefusal(c.A, "cluster remove b", "no quorum without it")
+	c.must(third.PowerOn(t.Context()))
+	c.runSoon(c.A, "cluster remove b")
+	c.expectOutput(c.B, "events", "cluster-left")
+	c.powerCut(c.B)
+	c.expectOutput(c.A, "cluster status", "etcd runs on a, c, d")
+	c.run(spare, "snapshot clone till only copy")
+}
+
+// TestMissedRebuild has a host join the former etcd, while the node that has rebuilt etcd is off.
+func TestMissedRebuild(t *testing.T) {
+	c, spare := newClusterWithSpare(t)
+	ctx, third := t.Context(), c.Node("c")
+	c.powerCut(c.B)
+	c.powerCut(third)
+	c.runSoon(c.A, "cluster rebuild --confirm-off b --confirm-off c")
+	c.powerCut(c.A)
+	c.must(c.B.PowerOn(ctx))
+	c.must(third.PowerOn(ctx))
+	c.eventually(func() error { return spare.JoinVia(ctx, c.B) })
+	c.startFirmwareGuest(spare, "till", "restart")
+	c.must(c.A.PowerOn(ctx))
+	c.expectOutput(c.A, "status", "peer  d")
+	c.waitProtected()
+	c.must(spare.WaitForEtcd(ctx, patience))
+	c.runSoon(c.A, "vm rename till scale")
+}
+
+// TestJoinsWithOneToken checks that the loser can join later. One of the hosts cannot run an etcd member, so another must.
+func TestJoinsWithOneToken(t *testing.T) {
+	c := newGrownPair(t, 4)
+	third := c.Node("c")
+	var squatter net.Listener
+	c.must(lab.RunInNetNamespace(third.NetNamespace(), func() (err error) { squatter, err = net.Listen("tcp", third.Addr+":7445"); return err }))
+	defer squatter.Close()
+	failed := c.runAtOnce("cluster join --token "+c.run(c.A, "cluster token"), third, c.Node("d"))
+	if len(failed) != 1 {
+		t.Fatalf("%d joins have failed", len(failed))
+	}
+	c.must(failed[0].JoinVia(t.Context(), c.B))
+	c.expectOutput(c.A, "cluster status", "etcd runs on a, b, d")
+}
+
+// TestConcurrentRestores restores a removed guest on two nodes at once.
+func TestConcurrentRestores(t *testing.T) {
+	c := newCluster(t, 3)
+	c.startFirmwareGuest(c.A, "till", "restart")
+	c.run(c.A, fmt.Sprintf("backup target add nas dir:%s --key-file %s/key", t.TempDir(), t.TempDir()))
+	c.runSoon(c.A, "backup run till")
+	for range 6 {
+		c.run(c.A, "vm rm --force till")
+		if failed := c.runAtOnce("backup restore till", c.B, c.Node("c")); len(failed) != 1 {
+			t.Fatalf("%d restores have failed", len(failed))
+		}
+		c.waitProtected()
+		c.run(c.A, "vm rename till scale") // this needs the guest's own entry in etcd
+		c.run(c.A, "vm rename scale till")
+	}
+}
