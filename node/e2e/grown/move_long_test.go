@@ -5,17 +5,22 @@ package grown
 import (
 	"flag"
 	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
 	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"vmctl/node/api"
 	"vmctl/node/e2e/lab"
+	"vmctl/vm"
 )
 
-var moveDisk = flag.Int64("move.disk", 256<<20, "the size of the full disk that TestPlannedMove copies, in bytes")
+var moveDisk = flag.Int64("move.disk", 256<<20, "the size of the full disk that a planned move copies, in bytes")
 
 // lastEvent returns a host's latest event of a kind, or the zero Event.
 func (c *cluster) lastEvent(h *lab.Host, kind string) (last api.Event) {
@@ -172,5 +177,45 @@ func TestMigrationIgnoresReplicaOn(t *testing.T) {
 		c.guests = 1
 		c.waitForPair("till", c.Node("c"), c.B)
 		c.run(c.A, "vm rm --force till")
+	}
+}
+
+// BenchmarkPlannedMove moves the replica of a writing guest with 4 GiB of memory, half of it filled, from host to host.
+func BenchmarkPlannedMove(b *testing.B) {
+	c, image := newCluster(b, 3), filepath.Join(b.TempDir(), "disk.raw")
+	c.must(lab.WriteRandomBootDisk(image, *moveDisk, 16<<20))
+	c.run(c.A, "vm create till --memory 4G --firmware bios --protection restart --replica-on b --start --disk image="+image)
+	c.must(os.Remove(image))
+	waitForReplica := func(node string) (till api.VM) {
+		c.must(lab.Eventually(b.Context(), time.Hour, func() (err error) {
+			if till, err = c.A.API().VM(b.Context(), "till"); err == nil && (till.Covered() != till.Protection.Level || till.Replica.Node != node) {
+				err = fmt.Errorf("the replica is %+v", till.Replica)
+			}
+			return err
+		}))
+		return till
+	}
+	memory, err := os.OpenFile(vm.NewLayout("", "", c.A.GuestRAMDir(), waitForReplica("b").UUID).RAMPath(), os.O_WRONLY, 0)
+	c.must(err)
+	defer memory.Close()
+	_, err = io.CopyN(io.NewOffsetWriter(memory, 1<<30), rand.NewChaCha8([32]byte{}), 2<<30) // the guest never uses that range
+	c.must(err)
+	c.run(c.A, "vm set till --protection resume")
+	waitForReplica("b")
+
+	var seeding, unprotected, bootOnly time.Duration
+	for next, previous := "c", "b"; b.Loop(); next, previous = previous, next {
+		c.eventually(func() error { return c.Node(next).CheckHasNoCopyOf(b.Context(), waitForReplica(previous).UUID) })
+		began := time.Now()
+		c.run(c.A, "vm set till --replica-on "+next)
+		waitForReplica(next)
+		outdated, bootable := c.lastEvent(c.A, "unprotected").Time.Time, c.lastEvent(c.A, "replica-bootable").Time.Time
+		if outdated.Before(began) || bootable.Before(outdated) {
+			b.Fatalf("the events do not describe this move:\n%s", c.run(c.A, "events"))
+		}
+		seeding, unprotected, bootOnly = seeding+outdated.Sub(began), unprotected+bootable.Sub(outdated), bootOnly+c.lastEvent(c.A, "replica-synced").Time.Sub(bootable)
+	}
+	for unit, total := range map[string]time.Duration{"s-seeding": seeding, "s-unprotected": unprotected, "s-boot-only": bootOnly} {
+		b.ReportMetric(total.Seconds()/float64(b.N), unit)
 	}
 }
