@@ -76,9 +76,16 @@ const (
 )
 
 // watchCheckpoints raises an alarm while the replica is in sync but its newest checkpoint is long
-// overdue.
+// overdue, or its first one is.
 func (s *Primary) watchCheckpoints(ctx context.Context, p *checkpoint.Protector) {
+	bootableSince := time.Now()
 	task.Every(ctx, checkpointWatchInterval, func() {
+		if !ReplicaStatus(s.guest.State(), true).IsBootable {
+			bootableSince = time.Now()
+		} else if time.Since(bootableSince) > minLateAge {
+			s.host.Alarms.RaiseOrClear(alarmCheckpoint, s.guest.Name(), true, fmt.Sprintf("the new replica of %s has no checkpoint yet: a failover would boot the guest", s.guest.Name()))
+			return
+		}
 		age, late := checkpointLateness(s.guest.State().ReplicationPhase() == state.Synced, p.LastCheckpoint().Time, s.interval(), time.Now())
 		s.host.Alarms.RaiseOrClear(alarmCheckpoint, s.guest.Name(), late,
 			fmt.Sprintf("the newest checkpoint of %s on the peer was %s old: a failover would lose that much work", s.guest.Name(), age.Round(time.Second)))

@@ -572,7 +572,7 @@ func (s *Primary) onSynced(ctx context.Context) error {
 
 // markBootable enables a failover to a new replica whose disks are in sync, while the guest's memory is still being copied.
 func (s *Primary) markBootable(ctx context.Context) (marked bool, _ error) {
-	if !mayBootBeforeCheckpoint(s.guest.State()) {
+	if now := s.guest.State(); !mayBootBeforeCheckpoint(now) || now.ResyncFailure() != "" { // a link that keeps failing would clear and raise the alarms each time
 		return false, nil
 	}
 	if err := s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core); err != nil {

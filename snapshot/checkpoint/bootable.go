@@ -15,6 +15,9 @@ func (p *Protector) markBootable(ctx context.Context) (watch func() error, _ err
 	if p.config.MarkReplicaBootable == nil {
 		return nil, nil
 	}
+	if err := p.checkMirrors(ctx); err != nil { // the boot files may have taken long since the end of the resync
+		return nil, err
+	}
 	if marked, err := p.config.MarkReplicaBootable(ctx); !marked || err != nil {
 		return nil, err
 	}
