@@ -202,8 +202,8 @@ func (r *Registry) handOverLeadership(ctx context.Context, roster *records.Roste
 		return err
 	}
 	defer client.Close()
-	for node, member := range actual {
-		if roster.Has(node) && !member.IsLearner && r.Silence(node) == 0 {
+	for node, member := range actual { // a removed host cannot tell who is reachable; each round starts with a random member
+		if roster.Has(node) && !member.IsLearner {
 			_, err = client.MoveLeader(ctx, member.ID)
 			break
 		}

@@ -116,10 +116,32 @@ func (c *Cluster) afterChange(ctx context.Context) (api.Cluster, error) {
 // membership in the former etcd. Those changes go into the new etcd first.
 func (c *Cluster) AdoptPeerRoster(ctx context.Context, roster *records.Roster) error {
 	old, merged := c.Members.Roster(), *roster
-	if old.IsActive() && roster.IsActive() && old.Has(c.Node) && roster.NewerThan(old) && merged.MergeMembership(old) && merged.Has(c.Node) {
-		return c.Commands.Registry.UpdateRosterOf(ctx, roster, func(stored *records.Roster) error { stored.MergeMembership(old); return nil })
+	if !old.IsActive() || !roster.IsActive() || !old.Has(c.Node) || !roster.NewerThan(old) || !merged.MergeMembership(old) || !merged.Has(c.Node) {
+		return c.AdoptRoster(ctx, roster)
 	}
-	return c.AdoptRoster(ctx, roster)
+	if last := c.unmerged.Load(); last != nil && time.Since(last.triedAt) < mergeRetryDelay {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, mergeTimeout)
+	defer cancel()
+	if err := c.Commands.Registry.UpdateRosterOf(ctx, roster, func(stored *records.Roster) error { stored.MergeMembership(old); return nil }); err != nil {
+		c.unmerged.Store(&unmergedRoster{roster, time.Now()})
+		c.Journal.RecordThrottled(events.Warning, "etcd-diverged", "",
+			fmt.Sprintf("node %s has rebuilt etcd, but that etcd is unavailable, so this node keeps the former one. If this lasts, run `vmctl cluster rebuild` here", roster.Seed))
+	}
+	return nil // the guests' records must be merged either way
+}
+
+// The record syncs wait for an attempt to merge two rosters, so attempts are short and rare.
+const (
+	mergeTimeout    = 2 * time.Second
+	mergeRetryDelay = 10 * time.Second
+)
+
+// unmergedRoster is a newer roster that this node could not adopt, because its etcd did not answer.
+type unmergedRoster struct {
+	roster  *records.Roster
+	triedAt time.Time
 }
 
 // AdoptRoster makes a roster this node's, unless it has a newer one.
@@ -300,6 +322,10 @@ func (c *Cluster) Rebuild(ctx context.Context, options api.RebuildOptions) (api.
 		}
 	}
 	roster := *old
+	if other := c.unmerged.Load(); other != nil && other.roster.NewerThan(old) { // the new etcd replaces that one too
+		roster.Generation = other.roster.Generation
+		roster.MergeMembership(other.roster)
+	}
 	if err := c.bootstrap(ctx, &roster, options.Etcd); err != nil {
 		return api.Cluster{}, prefixed(attempt, err)
 	}

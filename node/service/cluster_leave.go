@@ -3,12 +3,14 @@ package service
 import (
 	"context"
 	"errors"
+	"time"
 
 	"vmctl/ha"
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/state"
 	"vmctl/vm"
 )
 
@@ -24,6 +26,11 @@ func (c *Cluster) Leave(ctx context.Context) error {
 	if record.Roster.IsActive() && len(c.Commands.ReachablePeers()) > 0 {
 		return api.Errorf(api.Conflict, "leave the cluster: the other nodes depend on this one").
 			WithHint("Run `vmctl node maintenance on` here, and then `vmctl cluster remove %s` on another node.", c.Node)
+	}
+	if record.Roster.IsActive() {
+		if c.awaitStartupGrace(ctx); ctx.Err() != nil {
+			return ctx.Err()
+		}
 	}
 	peers := c.Members.Peers()
 	peerGuests, err := c.forgetCluster(ctx)
@@ -45,6 +52,18 @@ func (c *Cluster) Leave(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// awaitStartupGrace waits until this node's unprotected guests may run. An agent that has just started
+// first gives the other nodes time to answer, and such a guest would count as lost meanwhile.
+func (c *Cluster) awaitStartupGrace(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, ha.DefaultLeaseTiming().StartupPeerWait+time.Second)
+	defer cancel()
+	for _, g := range c.Guests.List() {
+		if !HasConfiguredProtection(g) {
+			_ = g.Await(ctx, func(now *state.State) bool { return !now.IsOwner() || now.HasLease() })
+		}
+	}
 }
 
 // forgetCluster deletes this node's cluster membership and its records of the peer's guests, and

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 
 	"vmctl/ha"
 	"vmctl/node/admission"
@@ -56,6 +57,7 @@ type Cluster struct {
 
 	changeMu sync.Mutex // held while this node grows, shrinks or rebuilds the cluster
 	rosterMu sync.Mutex // held while this node adopts a roster
+	unmerged atomic.Pointer[unmergedRoster]
 }
 
 // coreStatus returns the status of a pair's lease core, without its guests.
