@@ -223,3 +223,24 @@ func TestCephOnFourHosts(t *testing.T) {
 		return err
 	})
 }
+
+// TestRequiredDeviceOnThreeHosts checks that a guest's replica goes to the only other host with its serial port.
+func TestRequiredDeviceOnThreeHosts(t *testing.T) {
+	c, ctx, desk := newCluster(t, 3), t.Context(), t.TempDir()
+	for _, node := range []string{"a", "c"} {
+		unplug, err := lab.PlugSerialDevice(filepath.Join(desk, node), "scale-"+node)
+		c.must(err)
+		defer unplug()
+	}
+	c.run(c.B, fmt.Sprintf("device add scale --on a=serial:%s/a --on c=serial:%[1]s/c", desk))
+	guest, err := lab.StartSerialShellGuest(ctx, c.A, "till", lab.GuestAddr+"/24", files, "--protection", "resume", "--device", "scale,required")
+	c.must(err)
+	c.guests++
+	c.must(guest.AwaitAnswerFrom(ctx, "/dev/ttyS1", "scale-a"))
+	c.waitForPair("till", c.A, c.Node("c"))
+	c.expectRefusal(c.B, "migrate till --to b", "required device scale")
+	c.powerCut(c.A)
+	guest.Host = c.Node("c")
+	c.expectOutput(guest.Host, "events", "guest-resumed")
+	c.must(guest.AwaitAnswerFrom(ctx, "/dev/ttyS1", "scale-c"))
+}
