@@ -9,6 +9,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/api"
 	"vmctl/node/cluster"
+	"vmctl/node/guest"
 	"vmctl/node/vote"
 	"vmctl/vm"
 )
@@ -59,7 +60,7 @@ func (o FailoverPredictor) Without(ctx context.Context, failedMember string, loc
 		case self:
 			list = append(list, api.FailoverPrediction{VM: v.Name, Fate: string(ha.StaysDown), Node: c.Node, Reason: "no other node is reachable for a failover"})
 		default:
-			list = append(list, o.predict(v, decided[i], status))
+			list = append(list, o.predict(ctx, v, decided[i], status))
 		}
 	}
 	slices.SortFunc(list, func(a, b api.FailoverPrediction) int { return strings.Compare(a.VM, b.VM) })
@@ -68,7 +69,7 @@ func (o FailoverPredictor) Without(ctx context.Context, failedMember string, loc
 
 // predict returns what would happen to guest v after the failure. decided says only whether the
 // guest would fail over. predict adds whether it would resume, boot or stay down, and how soon.
-func (o FailoverPredictor) predict(v api.VM, decided ha.VoterLossPrediction, status api.Status) api.FailoverPrediction {
+func (o FailoverPredictor) predict(ctx context.Context, v api.VM, decided ha.VoterLossPrediction, status api.Status) api.FailoverPrediction {
 	c := o.Commands
 	out := api.FailoverPrediction{VM: v.Name, Fate: string(decided.Outcome), Node: c.Node, Reason: c.Members.ReplaceWitnessIDsWithNames(decided.Reason)}
 	g := c.Guests.Get(v.UUID)
@@ -80,7 +81,7 @@ func (o FailoverPredictor) predict(v api.VM, decided ha.VoterLossPrediction, sta
 		out.Fate, out.Reason = string(ha.StaysDown), "its recovery action is leave"
 	case g.State().MissingHostPrerequisites() != "":
 		out.Fate, out.Reason = string(ha.StaysDown), g.State().MissingHostPrerequisites()
-	case action == vm.RecoverRestart || !v.Protection.Resumes() || v.Replica != nil && (v.Replica.Bootable || v.Replica.Trial != nil && v.Replica.Trial.State == api.TrialRefused):
+	case action == vm.RecoverRestart || !v.Protection.Resumes() || v.Replica != nil && v.Replica.Trial != nil && v.Replica.Trial.State == api.TrialRefused || lacksCheckpoint(ctx, g):
 		out.Fate, out.Seconds = "boots", status.Cluster.TakeoverSeconds
 	default:
 		out.Fate, out.Seconds = "resumes", status.Cluster.TakeoverSeconds
@@ -96,4 +97,14 @@ func (o FailoverPredictor) predict(v api.VM, decided ha.VoterLossPrediction, sta
 		out.Reason += "; but not all guests fit into " + c.Node
 	}
 	return out
+}
+
+// lacksCheckpoint reports whether this node's replica of a guest has only its disks.
+func lacksCheckpoint(ctx context.Context, g *guest.Guest) bool {
+	replica := g.State().Replica()
+	if replica == nil {
+		return false
+	}
+	status, err := replica.Status(ctx)
+	return err == nil && !status.Resumable
 }
