@@ -83,6 +83,7 @@ func TestPlannedMove(t *testing.T) {
 	c.runSoon(c.B, "vm set till --resync-rate 0")
 	c.waitForPair("till", c.B, third)
 	c.must(c.A.PowerOn(ctx))
+	c.waitForPair("till", c.B, third) // until then, a takes itself for the owner
 
 	c.run(c.A, "vm set till --replica-on d")
 	c.waitForPair("till", c.B, fourth)
