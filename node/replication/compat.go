@@ -77,7 +77,12 @@ func (s *Primary) WatchPeerQEMUCompat(ctx context.Context) {
 	s.guest.SetQEMUCompatCheckResult(model.Trial{State: model.TrialUnknown})
 	retry := minCompatRetryDelay
 	waitAfterResume(ctx, s.guest.State().Machine())
-	for ctx.Err() == nil {
+	for partner := ""; ctx.Err() == nil; {
+		former := partner
+		if partner = s.guest.State().Partner(); former != "" && partner != "" && partner != former { // the last result describes another node's QEMU
+			s.guest.SetQEMUCompatCheckResult(model.Trial{State: model.TrialUnknown})
+			retry = minCompatRetryDelay
+		}
 		result, wait := model.Trial{State: model.TrialUnknown}, compatCheckInterval
 		shape := vm.HardwareOnlySpec(s.guest.Spec())
 		level, wasSynced := s.level(), s.guest.State().ReplicationPhase() == state.Synced
@@ -99,7 +104,7 @@ func (s *Primary) WatchPeerQEMUCompat(ctx context.Context) {
 		waitCtx, cancel := context.WithTimeout(ctx, wait)
 		_ = s.guest.Await(waitCtx, func(now *state.State) bool {
 			peerIsBack := result.Reason != "" && !wasSynced && now.ReplicationPhase() == state.Synced // check again as soon as the replica is back in sync
-			return now.ProtectionLevel() != level || peerIsBack || !reflect.DeepEqual(shape, vm.HardwareOnlySpec(now.Record().Spec))
+			return now.ProtectionLevel() != level || peerIsBack || now.Partner() != partner || !reflect.DeepEqual(shape, vm.HardwareOnlySpec(now.Record().Spec))
 		})
 		cancel()
 	}

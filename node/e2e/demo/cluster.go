@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"vmctl/node/api"
 	"vmctl/node/e2e/lab"
 )
 
@@ -52,7 +53,15 @@ func loseOwner(ctx context.Context, l *lab.Lab, detector *lab.SplitBrainDetector
 	if err != nil {
 		return err
 	}
-	v := guests[lab.GuestName]
+	v, err := l.Node(guests[lab.GuestName].Owner).WaitForGuestState(ctx, time.Minute, func(v api.VM) error {
+		if v.Covered() != v.Protection.Level {
+			return fmt.Errorf("the guest has only protection %s", v.Covered())
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
 	logStep("the guest is protected: it runs on %s, its replica is on %s, and %s has the third vote", v.Owner, v.Replica.Node, v.Replica.ThirdVote)
 	out, err := l.Node(v.Owner).RunVmctl(ctx, "status")
 	if err != nil {
