@@ -51,17 +51,22 @@ func measureIdle(ctx context.Context, binary string, files lab.GuestBootFiles) (
 			if err != nil {
 				return err
 			}
-			rss, err := residentBytes(p.pid)
+			rss, err := memoryBytes(p.pid, "VmRSS")
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(&rows, "| %s | %.1f | %.2f |\n", p.name, float64(rss)/1e6, 100*float64(used-before[i])/float64(idleTime))
+			private, err := memoryBytes(p.pid, "RssAnon")
+			if err != nil {
+				return err
+			}
+			fmt.Fprintf(&rows, "| %s | %.1f | %.1f | %.2f |\n", p.name, float64(rss)/1e6, float64(private)/1e6, 100*float64(used-before[i])/float64(idleTime))
 		}
 		table = "# Idle cluster\n" +
 			"\n" +
 			"A cluster of two nodes and a witness runs one unprotected Linux guest on node a. Leases are renewed five times per second.\n" +
-			"The table shows resident memory (VmRSS) at the end of the run and CPU time (utime+stime) over " + idleTime.String() + ". Command: `make bench`.\n\n" +
-			"| process | resident memory, MB | CPU, % of a core |\n|---|---|---|\n" + rows.String()
+			"The table shows resident memory (VmRSS) at the end of the run and CPU time (utime+stime) over " + idleTime.String() + ". Command: `make bench`.\n" +
+			"The private part is RssAnon. The rest is mostly pages of the binary, which all vmctl processes on a host share.\n\n" +
+			"| process | resident memory, MB | private, MB | CPU, % of a core |\n|---|---|---|---|\n" + rows.String()
 		return nil
 	})
 	return table, err
@@ -94,17 +99,17 @@ func cpuTime(pid int) (time.Duration, error) {
 	return time.Duration(ticks) * 10 * time.Millisecond, nil
 }
 
-// residentBytes returns a process's VmRSS in bytes.
-func residentBytes(pid int) (int64, error) {
+// memoryBytes returns a field of a process's status in bytes.
+func memoryBytes(pid int, field string) (int64, error) {
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
 		return 0, err
 	}
 	for _, line := range strings.Split(string(data), "\n") {
-		if value, ok := strings.CutPrefix(line, "VmRSS:"); ok {
+		if value, ok := strings.CutPrefix(line, field+":"); ok {
 			kb, err := strconv.ParseInt(strings.Fields(value)[0], 10, 64)
 			return kb * 1024, err
 		}
 	}
-	return 0, fmt.Errorf("process %d has no VmRSS", pid)
+	return 0, fmt.Errorf("process %d has no %s", pid, field)
 }
