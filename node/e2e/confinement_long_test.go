@@ -133,8 +133,8 @@ func TestCompromisedQEMU(t *testing.T) {
 	h := s.host
 	s.sh("chmod 666 disk.raw; chmod 755 . ..; qemu-img create -q -f qcow2 base 1M; qemu-img create -q -f qcow2 -b base -F qcow2 own; chmod 600 base own")
 	s.must(h.InstallScript("qemu-system-x86_64", fmt.Sprintf(`case "$*" in *guest=taken,*)
-		try() { ! (eval "$2") >/dev/null 2>&1 || echo -n " $1"; }
-		cd %[1]s/r/g/*; echo -n reaches
+		try() { ! (eval "$2") >/dev/null 2>&1 || reached="$reached $1"; }
+		cd %[1]s/r/g/*
 		try its-disk ': <>%[2]s/own'
 		try its-base ': <%[2]s/base'
 		try writing-its-base ': <>%[2]s/base'
@@ -147,7 +147,7 @@ func TestCompromisedQEMU(t *testing.T) {
 		try links 'ln -s qmp.sock link'
 		try processes '[ -e /proc/self ]'
 		try the-network ': >/dev/udp/%[5]s/9'
-		echo .; exit 1; esac; exec %[6]s "$@"`, h.Dir(), s.dir, h.StateDir(), h.APISocket(), h.Addr, h.DefaultQEMUPath())))
+		echo "reaches$reached."; exit 1; esac; exec %[6]s "$@"`, h.Dir(), s.dir, h.StateDir(), h.APISocket(), h.Addr, h.DefaultQEMUPath())))
 	s.must(h.PowerOn(t.Context()))
 	s.vmctl("vm", "create", "other", "--memory", "32M", "--disk", "format=raw,path="+s.dir+"/disk.raw", "--disk", "1M", "--start")
 	s.expectRefusal("reaches its-disk its-base.", "vm", "create", "taken", "--memory", "32M", "--disk", "format=qcow2,path="+s.dir+"/own", "--start")
