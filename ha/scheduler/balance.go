@@ -129,14 +129,15 @@ func (p LoadBalancingInput) stayReason(g LoadBalancingGuest, now time.Time) stri
 }
 
 // ChooseMigrationAmong returns the best migration within any of the pairs, which all include the
-// busiest host of a cluster, and the index of its pair.
+// busiest host of a cluster, and the index of its pair. If there is none, it explains that for the least loaded host.
 func ChooseMigrationAmong(pairs []LoadBalancingInput, now time.Time) (index int, best LoadBalancingAdvice) {
-	lowest := math.Inf(1)
+	lowest, idlest := math.Inf(1), math.Inf(1)
 	for i, p := range pairs {
 		advice := p.ChooseMigration(now)
 		if advice.Guest < 0 {
-			if i == 0 {
-				best = advice
+			load := min(p.LoadToThresholdRatio(p.Hosts[0]), p.LoadToThresholdRatio(p.Hosts[1]))
+			if i == 0 || best.Guest < 0 && load < idlest {
+				index, best, idlest = i, advice, load
 			}
 			continue
 		}
