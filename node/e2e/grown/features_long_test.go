@@ -61,12 +61,13 @@ func TestOwnersArePlaced(t *testing.T) {
 func TestBalanceOverThreeHosts(t *testing.T) {
 	c := newLab(t, 3)
 	for _, h := range c.Nodes() {
-		c.must(h.WriteAgentConfig("thresholds: {balance-memory: 20, balance-after: 2s}\n"))
+		// A migration must free 5 % of the threshold, here 10 MB. An idle QEMU may have little more than 30 MB resident.
+		c.must(h.WriteAgentConfig("thresholds: {balance-memory: 5, balance-after: 2s}\n"))
 	}
 	c.must(c.FormGrownCluster(t.Context()))
 	c.applyLeaseFlag()
 	c.run(c.A, "--node b vm create till --memory 256M --disk size=16M --start")
-	c.fakeLoads(0.3, 0.6, 0.05)
+	c.fakeLoads(0.3, 0.6, 0.01)
 	c.run(c.B, "balance --auto on")
 	c.eventually(func() error {
 		v, err := c.A.API().VM(t.Context(), "till")
