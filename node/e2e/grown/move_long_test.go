@@ -121,9 +121,9 @@ func TestStoppedGuestGetsANewReplica(t *testing.T) {
 		}
 		return nil
 	})
+	c.must(c.A.WaitForEtcd(ctx, patience)) // until the lost member is replaced, etcd would not survive the next power cut
 	c.must(former.PowerOn(ctx))
 	c.eventually(func() error { return former.CheckHasNoCopyOf(ctx, till.UUID) })
-	c.must(c.A.WaitForEtcd(ctx, patience))
 	c.powerCut(c.A)
 	c.runSoon(replica, "ha promote till --confirm-peer-off")
 	c.runSoon(replica, "vm start till")
