@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/e2e/lab/drive"
 
 	"vmctl/vm/network"
 )
@@ -36,6 +37,7 @@ type Host struct {
 
 	ramSize int64 // size of the tmpfs that the test mounted for guest RAM, or 0 if there is none
 	hugeRAM bool
+	drives  []*drive.Drive
 
 	config string // config file for the agent's next start, or ""
 	kernel kernel
@@ -187,17 +189,19 @@ func (h *Host) KillAgent() error {
 func (h *Host) SignalAgent(s syscall.Signal) error { return h.agent.Process.Signal(s) }
 
 // PowerCut kills every process of the host and takes its link down at the same time. The RAM and
-// runtime directories are cleared, as by a reboot.
+// runtime directories are cleared, as by a reboot. The host's drives lose what was not flushed, and
+// are then mounted again, so that a test can look at what is left.
 func (h *Host) PowerCut(ctx context.Context) error {
 	if err := h.kill(ctx); err != nil {
 		return err
 	}
 	<-h.exited
 	h.kernel.running = false
-	return errors.Join(h.dropTaps(ctx), h.dropServicePorts(ctx), h.clearRAM(), os.RemoveAll(filepath.Join(h.dir, "r")))
+	return errors.Join(h.dropTaps(ctx), h.dropServicePorts(ctx), h.clearRAM(), os.RemoveAll(filepath.Join(h.dir, "r")), h.eachDrive((*drive.Drive).PowerOn))
 }
 
-// kill kills all processes of the host, and takes the link down after the first round of signals.
+// kill kills all processes of the host, and takes the drives and the link down after the first round
+// of signals. In that order, no process sees an I/O error, and none finishes a slow flush.
 func (h *Host) kill(ctx context.Context) (failed error) {
 	h.commandMu.Lock()
 	defer h.commandMu.Unlock()
@@ -213,11 +217,11 @@ func (h *Host) kill(ctx context.Context) (failed error) {
 			_ = syscall.Kill(pid, syscall.SIGKILL)
 		}
 		if round == 0 {
-			failed = errors.Join(h.setLink(ctx, "down"), h.setDirectLink(ctx, "down"))
+			failed = errors.Join(h.eachDrive((*drive.Drive).PowerCut), h.setLink(ctx, "down"), h.setDirectLink(ctx, "down"))
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
-	return failed
+	return errors.Join(failed, h.eachDrive((*drive.Drive).PowerCut)) // for a host that had no process
 }
 
 // dropTaps deletes the host's tap devices, which would not survive a real power cut. It retries,

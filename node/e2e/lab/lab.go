@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"vmctl/node/e2e/lab/drive"
 )
 
 // These are the addresses and ports of the test network.
@@ -133,7 +135,7 @@ while [ $i -lt 100 ]; do
 done
 for n in s a b w $3; do ip netns del "$1$n" 2>/dev/null; done
 for n in $3; do rm -rf "/dev/shm/$1$n"; done
-for n in share share-a share-b fast-a fast-b a/s/guests b/s/guests a/s b/s w a/small b/small; do umount -l "$2/$n" 2>/dev/null; done
+cut -d ' ' -f 2 /proc/mounts | grep -F "/${2##*/}/" | sort -r | while read -r point; do umount -c -l "$point" 2>/dev/null; done
 for n in a b; do umount -l "/dev/shm/$1$n" 2>/dev/null; done
 for n in a b; do # hosts that are containers
   rmdir "/run/systemd/nspawn/propagate/$1$n" 2>/dev/null
@@ -160,7 +162,11 @@ func (l *Lab) Close() error {
 	if l.janitorPipe == nil {
 		return nil
 	}
-	err := l.janitorPipe.Close()
+	var err error
+	for _, h := range l.hosts() { // first, because a process that waits for a slow drive cannot be killed
+		err = errors.Join(err, h.eachDrive((*drive.Drive).Close))
+	}
+	err = errors.Join(err, l.janitorPipe.Close())
 	l.janitorPipe = nil
 	return errors.Join(err, l.janitor.Wait())
 }
