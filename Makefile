@@ -5,7 +5,8 @@ SHELL := /bin/bash
 S3 := $(CURDIR)/.cache/s3
 PROMETHEUS := $(CURDIR)/.cache/prometheus
 ETCD := $(CURDIR)/.cache/etcd
-export PATH := $(PATH):/usr/local/go/bin:/usr/sbin:/sbin:$(S3)/bin:$(PROMETHEUS)/usr/bin:$(ETCD)/usr/bin
+SSHD := $(CURDIR)/.cache/sshd
+export PATH := $(PATH):/usr/local/go/bin:/usr/sbin:/sbin:$(S3)/bin:$(PROMETHEUS)/usr/bin:$(ETCD)/usr/bin:$(SSHD)/usr/sbin
 export CGO_ENABLED ?= 0
 # Use the flags of release and test guest builds everywhere, so that the build cache is shared.
 # No debugger reads these programs.
@@ -14,7 +15,8 @@ export GOFLAGS := $(filter-out $(FLAGS),$(GOFLAGS)) $(FLAGS)
 
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo 0.0.0)
 FUZZTIME ?= 10s
-PACKAGES := qemu-system-x86 qemu-utils seabios busybox-static iproute2 lz4 nftables iptables e2fsprogs kmod gcc libc6-dev rpm fence-agents openssl mmdebstrap xz-utils ovmf swtpm xorriso dosfstools util-linux-extra systemd
+PACKAGES := qemu-system-x86 qemu-utils seabios busybox-static iproute2 lz4 nftables iptables e2fsprogs kmod gcc libc6-dev rpm \
+  fence-agents openssl mmdebstrap xz-utils zip ovmf swtpm xorriso dosfstools util-linux-extra systemd tzdata openssh-client libwrap0
 
 .PHONY: all
 all: dist/vmctl
@@ -26,29 +28,28 @@ dist/vmctl:
 
 .PHONY: deps
 deps:
-	@missing=(); for p in $(PACKAGES); do \
-	  [ "$$(dpkg-query -W -f '$${db:Status-Status}' "$$p" 2>/dev/null)" = installed ] || missing+=("$$p"); done; \
-	if [ $${#missing[@]} -gt 0 ]; then \
-	  echo "installing $${missing[*]}"; \
-	  apt-get update -qq; DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$${missing[@]}" >/dev/null; fi
+	@packaging/testenv/install.sh $(PACKAGES)
 
 # A real S3 server for the tests of backups. Where SeaweedFS cannot be installed, versitygw is
 # built, which takes minutes.
 .PHONY: s3
 s3:
-	@command -v weed versitygw >/dev/null || micromamba create -y -q -p $(S3) -c conda-forge seaweedfs || \
+	@command -v weed versitygw >/dev/null || { command -v micromamba >/dev/null && micromamba create -y -q -p $(S3) -c conda-forge seaweedfs; } || \
 	  GOBIN=$(S3)/bin go install github.com/versity/versitygw/cmd/versitygw@v1.8.0
 
-# A Prometheus server for the tests of metrics. Its package is only unpacked, because installing
-# it would start a server.
-.PHONY: prometheus
-prometheus: deps
-	@command -v prometheus >/dev/null || { mkdir -p $(PROMETHEUS) && cd $(PROMETHEUS) && { apt-get -qq download prometheus || { apt-get -qq update && apt-get -qq download prometheus; }; } && dpkg -x prometheus_*.deb . && rm prometheus_*.deb; }
+# $(call unpack,PACKAGE,DIR) extracts a server's package into a new directory, and does not install it.
+unpack = { rm -rf $(2).half && mkdir -p $(2).half && cd $(2).half && \
+  { $(DOWNLOAD) $(1) || { apt-get -qq update && $(DOWNLOAD) $(1); }; } && dpkg -x $(1)_*.deb . && rm $(1)_*.deb && rm -rf $(2) && mv $(2).half $(2); }
+DOWNLOAD := apt-get -qq -o APT::Sandbox::User=root download
 
-# An etcd server for the test of `cluster grow --etcd`, unpacked for the same reason.
-.PHONY: etcd
+# Servers for the tests of metrics, of `cluster grow --etcd` and of P2V.
+.PHONY: prometheus etcd sshd
+prometheus: deps
+	@command -v prometheus >/dev/null || $(call unpack,prometheus,$(PROMETHEUS))
 etcd: deps
-	@command -v etcd >/dev/null || { mkdir -p $(ETCD) && cd $(ETCD) && { apt-get -qq download etcd-server || { apt-get -qq update && apt-get -qq download etcd-server; }; } && dpkg -x etcd-server_*.deb . && rm etcd-server_*.deb; }
+	@command -v etcd >/dev/null || $(call unpack,etcd-server,$(ETCD))
+sshd: deps
+	@command -v sshd >/dev/null || $(call unpack,openssh-server,$(SSHD))
 
 .PHONY: guest
 guest: deps
@@ -62,7 +63,8 @@ demo: deps
 demo-cluster: deps
 	go run ./node/e2e/demo -cluster
 
-GOTEST := go test -count=1 -vet=off -ldflags=-w -timeout 60m
+# RUN=REGEXP selects tests by name.
+GOTEST := go test -count=1 -vet=off -ldflags=-w -timeout 60m $(if $(RUN),-run '$(RUN)')
 # Memory is plentiful and processors are not: compilers collect no garbage, tests less. A process
 # under the race detector would sleep for a second when it exits.
 RACETEST := GOGC=off GOMEMLIMIT=512MiB CGO_ENABLED=1 $(GOTEST) -race -exec 'env -u GOMEMLIMIT GOGC=400 GORACE=atexit_sleep_ms=0'
@@ -84,7 +86,7 @@ tagged = $$(go list -e -tags long -f '{{.Dir}}' $(1) | while read -r dir; do ! g
 
 # The gate: at most 15 minutes on two cores with a warm build cache.
 .PHONY: test
-test: guest prometheus
+test: guest prometheus sshd
 	@$(MAKE) --no-print-directory -j2 --output-sync=line e2e background
 	@$(MAKE) --no-print-directory unit
 
@@ -115,8 +117,16 @@ packages: prometheus
 	$(GOTEST) ./packaging/package
 
 .PHONY: e2e
-e2e: guest prometheus
+e2e: guest prometheus sshd
 	$(GOTEST) $(SERIAL) $(E2E)
+
+# README's two commands on a new machine. Each word of FRESH is one call of make there, for example
+# FRESH="demo 'e2e RUN=TestImportP2V'".
+FRESH ?= demo test
+.PHONY: test-fresh
+test-fresh:
+	@packaging/testenv/install.sh mmdebstrap ca-certificates
+	@exec packaging/testenv/fresh.sh $(FRESH)
 
 # Everything with the build tag "long". Each part also works alone.
 .PHONY: test-long
@@ -150,8 +160,8 @@ sim-long: deps
 # Scenarios that have a target of their own below.
 APART := $(addprefix ./node/e2e/,chaos kvm cloud console ansible)
 .PHONY: e2e-long
-e2e-long: PACKAGES += systemd-container openssh-server qemu-user-static qemu-block-extra ceph-common ceph-mon ceph-osd
-e2e-long: guest newer-qemu s3 prometheus etcd
+e2e-long: PACKAGES += systemd-container qemu-user-static qemu-block-extra ceph-common ceph-mon ceph-osd
+e2e-long: guest newer-qemu s3 prometheus etcd sshd
 	$(GOTEST) -timeout 2h -tags long -p 1 -parallel 3 $(call tagged,$(call without,$(E2E),$(APART)))
 
 # The packages that drive QEMU, with QEMU 10.
@@ -187,7 +197,7 @@ test-devices: guest
 # Cloud images: Debian with cloud-init, built once from its packages, which takes some minutes.
 # Under emulation, each boot takes one or two minutes.
 .PHONY: test-cloud
-test-cloud: PACKAGES += mtools fdisk openssh-client openssh-server isolinux syslinux-common debian-installer-12-netboot-amd64
+test-cloud: PACKAGES += mtools fdisk isolinux syslinux-common debian-installer-12-netboot-amd64
 test-cloud: deps
 	$(GOTEST) -tags long -v ./node/e2e/cloud | grep -v '^=== '
 
@@ -292,7 +302,7 @@ PGBENCH := $(CURDIR)/.cache/pgbench
 .PHONY: bench-postgres
 bench-postgres: PACKAGES += postgresql-client
 bench-postgres: deps guest
-	@test -d $(PGBENCH) || { mkdir -p $(PGBENCH).half && cd $(PGBENCH).half && apt-get -qq download postgresql-15 && dpkg -x postgresql-15_*.deb . && mv $(PGBENCH).half $(PGBENCH); }
+	@test -d $(PGBENCH) || $(call unpack,postgresql-15,$(PGBENCH))
 	PATH=$(PGBENCH)/usr/lib/postgresql/15/bin:$$PATH go run ./node/e2e/bench/postgres $(POSTGRES)
 
 .PHONY: package

@@ -212,7 +212,8 @@ func TestImportP2V(t *testing.T) {
 		losetup --find --show disk.raw >loop
 		ssh-keygen -q -t ed25519 -N '' -f host; ssh-keygen -q -t ed25519 -N '' -f key; cp key.pub authorized
 		echo "* $(cat host.pub)" >known
-		mkdir -p /run/sshd tmp
+		mkdir tmp
+		printf 'root:*:0:0::%s:/bin/sh\nsshd:*:65534:65534::/run/sshd:/bin/false\n' "$PWD" >passwd
 		printf 'Port 2222\nListenAddress 127.0.0.1\nHostKey %s/host\nAuthorizedKeysFile %s/authorized\nStrictModes no\nUsePAM no\nPidFile none\nPermitRootLogin prohibit-password\nSetEnv TMPDIR=%s/tmp\n' "$PWD" "$PWD" "$PWD" >sshd
 		printf 'Host *\n IdentityFile %s/key\n IdentitiesOnly yes\n UserKnownHostsFile %s/known\n GlobalKnownHostsFile none\n' "$PWD" "$PWD" >ssh`)
 	name, err := os.ReadFile(filepath.Join(s.dir, "loop"))
@@ -224,7 +225,15 @@ func TestImportP2V(t *testing.T) {
 		}
 	})
 	s.must(s.host.InstallScript("ssh", fmt.Sprintf("exec /usr/bin/ssh -F %s/ssh \"$@\"\n", s.dir)))
-	server := exec.CommandContext(t.Context(), "ip", "netns", "exec", s.host.NetNamespace(), "/usr/sbin/sshd", "-D", "-e", "-f", filepath.Join(s.dir, "sshd"))
+	sshd, err := exec.LookPath("sshd")
+	if err != nil {
+		t.Fatalf("%v; `make e2e` unpacks it", err)
+	}
+	// The server gets its own accounts, because this machine may lack the user sshd or have root locked.
+	server := exec.CommandContext(t.Context(), "ip", "netns", "exec", s.host.NetNamespace(), "sh", "-ec", `
+		mount --bind passwd /etc/passwd; mount --bind /dev/null /etc/shadow; mount -t tmpfs tmpfs /run; mkdir -m 755 /run/sshd
+		exec "$0" -D -e -f "$PWD/sshd"`, sshd)
+	server.Dir, server.Stderr = s.dir, t.Output()
 	s.must(server.Start())
 	t.Cleanup(func() { _ = server.Process.Kill(); _ = server.Wait() })
 	const machine = "ssh://root@127.0.0.1:2222"
@@ -235,7 +244,6 @@ func TestImportP2V(t *testing.T) {
 	out, err := s.host.RunVmctl(t.Context(), "import", machine, "--disk", loop, "--name", "old", "--memory", "64M", "--cpus", "1")
 	s.must(err)
 	t.Log(out)
-	s.must(err)
 	_, err = s.host.RunVmctl(t.Context(), "vm", "start", "old")
 	s.must(err)
 	s.expectBoots("old")

@@ -1,0 +1,6 @@
+// Package testenv holds the scripts with which the Makefile prepares and runs the tests, and the tests of those scripts.
+//
+//   - install.sh installs Debian packages, and neither starts nor enables their services.
+//   - fresh.sh runs make targets in a minimal Debian root.
+//   - parts.sh runs the parts of a long suite that have not yet passed for the current tree.
+package testenv

@@ -1,0 +1,2 @@
+#!/bin/sh
+# Starts and stops no service.
