@@ -31,6 +31,7 @@ outside() {
 	mkdir "$root"
 	tar -xf "$work/base.tar" -C "$root" --exclude='./dev/*'
 	cp "$work/apt.conf" "$root/etc/apt/apt.conf.d/99mmdebstrap"
+	echo force-unsafe-io >"$root/etc/dpkg/dpkg.cfg.d/temporary-root"
 	cp --remove-destination /etc/hosts /etc/resolv.conf "$root/etc"
 	cp "${SSL_CERT_FILE:-/etc/ssl/certs/ca-certificates.crt}" "$root/etc/host-certificates.crt"
 	git -c advice.detachedHead=false clone --quiet --no-hardlinks . "$root$clone"
