@@ -3,11 +3,16 @@ package main
 import (
 	"bytes"
 	"errors"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
 	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -138,6 +143,117 @@ func TestNoTestSkips(t *testing.T) {
 		}
 		if bytes.Contains(data, []byte(`"testing"`)) && skip.Match(data) {
 			t.Errorf("%s skips a test: fail if a dependency is missing, and select tests by build tag", path)
+		}
+	}
+}
+
+// TestNoSilentSkips forbids the ways to skip a test without t.Skip.
+func TestNoSilentSkips(t *testing.T) {
+	files := token.NewFileSet()
+	for _, path := range goFiles(t) {
+		file, err := parser.ParseFile(files, path, nil, parser.SkipObjectResolution)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, at := range silentSkips(file) {
+			t.Errorf("%s: the test passes without having checked anything: fail if a dependency is missing", files.Position(at))
+		}
+	}
+}
+
+// silentSkips finds the branches in which a test or its helper logs and returns without failing, and
+// those in which a test returns before it has done anything with its testing.T.
+func silentSkips(file *ast.File) (found []token.Pos) {
+	ast.Inspect(file, func(node ast.Node) bool {
+		switch n := node.(type) {
+		case *ast.IfStmt:
+			found = append(found, logsAndReturns(n.Body.List)...)
+			if otherwise, ok := n.Else.(*ast.BlockStmt); ok {
+				found = append(found, logsAndReturns(otherwise.List)...)
+			}
+		case *ast.CaseClause:
+			found = append(found, logsAndReturns(n.Body)...)
+		case *ast.CommClause:
+			found = append(found, logsAndReturns(n.Body)...)
+		case *ast.FuncDecl:
+			if strings.HasPrefix(n.Name.Name, "Test") {
+				found = append(found, returnsAtOnce(n.Type, n.Body)...)
+			}
+		case *ast.FuncLit:
+			found = append(found, returnsAtOnce(n.Type, n.Body)...)
+		}
+		return true
+	})
+	return found
+}
+
+var (
+	logsToTest = regexp.MustCompile(`^(\w+\.)*(t|b|f|tb)\.Logf?\(|^\w+\.Logf\(`)
+	failsTest  = regexp.MustCompile(`^[\w.]+\.(Errorf?|Fatalf?|Fail|FailNow)\(`)
+)
+
+func logsAndReturns(branch []ast.Stmt) []token.Pos {
+	calls := func(pattern *regexp.Regexp) bool {
+		return slices.ContainsFunc(branch, func(s ast.Stmt) bool {
+			call, ok := s.(*ast.ExprStmt)
+			return ok && pattern.MatchString(types.ExprString(call.X))
+		})
+	}
+	if len(branch) == 0 || !isBareReturn(branch[len(branch)-1]) || !calls(logsToTest) || calls(failsTest) {
+		return nil
+	}
+	return []token.Pos{branch[0].Pos()}
+}
+
+// returnsAtOnce ignores fuzz targets, which have more parameters and may reject their input.
+func returnsAtOnce(signature *ast.FuncType, body *ast.BlockStmt) []token.Pos {
+	parameters := signature.Params.List
+	if len(parameters) != 1 || len(parameters[0].Names) == 0 || types.ExprString(parameters[0].Type) != "*testing.T" {
+		return nil
+	}
+	for _, statement := range body.List {
+		used := false
+		ast.Inspect(statement, func(node ast.Node) bool {
+			if call, ok := node.(*ast.CallExpr); ok && slices.Contains([]string{"t.Parallel", "t.Helper", "t.Context"}, types.ExprString(call.Fun)) {
+				return false
+			}
+			name, ok := node.(*ast.Ident)
+			used = used || ok && name.Name == parameters[0].Names[0].Name
+			return true
+		})
+		if used {
+			break
+		}
+		if branch, ok := statement.(*ast.IfStmt); ok && len(branch.Body.List) == 1 && isBareReturn(branch.Body.List[0]) {
+			return []token.Pos{branch.Pos()}
+		}
+	}
+	return nil
+}
+
+func isBareReturn(s ast.Stmt) bool {
+	r, ok := s.(*ast.ReturnStmt)
+	return ok && len(r.Results) == 0
+}
+
+func TestSilentSkips(t *testing.T) {
+	for body, want := range map[string]int{
+		`if err != nil { t.Log(err); return }; check(t)`:                      1,
+		`b := lab(t); if ok { check(t) } else { b.t.Logf("no"); return }`:     1,
+		`switch { case old: t.Log("old"); clean(); return }`:                  1,
+		`t.Parallel(); if os.Geteuid() != 0 { return }; check(t)`:             1,
+		`t.Run("a", func(t *testing.T) { if missing { return }; check(t) })`:  1,
+		`if err != nil { t.Log(output); t.Error(err); return }`:               0,
+		`check(t); if last { return }; check(t)`:                              0,
+		`if isChild { serve(); return }; check(t)`:                            0,
+		`go func() { if err != nil { return } }(); if slow { t.Log("slow") }`: 0,
+	} {
+		file, err := parser.ParseFile(token.NewFileSet(), "", "package p; func TestIt(t *testing.T) {"+body+"}", 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := len(silentSkips(file)); got != want {
+			t.Errorf("%s: found %d skips, want %d", body, got, want)
 		}
 	}
 }

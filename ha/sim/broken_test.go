@@ -3,6 +3,7 @@
 package sim
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -112,11 +113,8 @@ func requireViolation(t *testing.T, opt Options, want ...string) {
 }
 
 func checkViolation(t *testing.T, text string, want []string) {
-	for _, w := range want {
-		if strings.Contains(text, w) {
-			t.Log(strings.SplitN(text, "\n", 2)[0])
-			return
-		}
+	if !slices.ContainsFunc(want, func(w string) bool { return strings.Contains(text, w) }) {
+		t.Errorf("%s: unexpected violation for this broken assumption, want one of %q", text, want)
 	}
-	t.Errorf("%s: unexpected violation for this broken assumption, want one of %q", text, want)
+	t.Log(strings.SplitN(text, "\n", 2)[0])
 }

@@ -77,12 +77,11 @@ func TestWitnessUnit(t *testing.T) {
 	}
 }
 
-// TestUnitsVerify checks the units with systemd-analyze, if it is installed.
+// TestUnitsVerify checks the units with systemd-analyze.
 func TestUnitsVerify(t *testing.T) {
 	analyze, err := exec.LookPath("systemd-analyze")
 	if err != nil {
-		t.Log("no systemd-analyze here: only the settings above are checked")
-		return
+		t.Fatalf("%v; `make deps` installs it", err)
 	}
 	b := sharedBuild(t)
 	for _, name := range []string{"vmctl.service", "vmctl-witness.service"} {

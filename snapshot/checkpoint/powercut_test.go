@@ -42,15 +42,14 @@ var (
 //   - Disks that are reported consistent, or restored to their state before a resync, match the
 //     guest's disks at some point in time.
 func TestPowerCutAtAnyMoment(t *testing.T) {
-	if *momentSeed != 0 {
-		t.Log(newPowerCutRun(t, *momentSeed).run())
-		return
-	}
 	count := uint64(*moments)
 	if underRace {
 		count = min(count, 40) // "make sim-long" runs the full count
 	}
 	first := seedtest.Seed() * 1000
+	if *momentSeed != 0 {
+		first, count = *momentSeed, 1
+	}
 	t.Logf("seeds start at %d; run a single one with -moments.seed=N", first)
 	var mu sync.Mutex
 	outcomes := map[string]int{}

@@ -66,8 +66,26 @@ func crashTwice(t *testing.T, awaited bool, first, second *crashInjector) bool {
 	return second.n >= second.at && first.at%7 == 0
 }
 
+// runUntilKilled is the child process of TestKilledAtEveryChange.
+func runUntilKilled(t *testing.T, dir string) {
+	at, err := strconv.Atoi(os.Getenv("VMCTL_TEST_KILL"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg := configIn(t, dir)
+	runScenario(t, withCrashInjector(cfg, &crashInjector{at: at, kill: true}), newSource(t, 1, 3, cfg.Disks.(testDisks)), func(n uint64) {
+		if err := os.WriteFile(filepath.Join(dir, "acked"), strconv.AppendUint(nil, n, 10), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	})
+}
+
 // TestKilledAtEveryChange is like TestCrashAtEveryChange, but kills a real process.
 func TestKilledAtEveryChange(t *testing.T) {
+	if dir := os.Getenv("VMCTL_TEST_CHILD"); dir != "" {
+		runUntilKilled(t, dir)
+		return
+	}
 	trace := traceChanges(t)
 	// The simulated guest is seeded, so its memory at each checkpoint is the same in every process.
 	reference := configIn(t, t.TempDir())
@@ -75,7 +93,7 @@ func TestKilledAtEveryChange(t *testing.T) {
 	runScenario(t, reference, src, func(uint64) {})
 	for at := 1; at <= len(trace)+1; at += 3 {
 		dir := t.TempDir()
-		child := exec.Command(os.Args[0], "-test.run=^TestChildOfKilled$", "-test.count=1")
+		child := exec.Command(os.Args[0], "-test.run=^TestKilledAtEveryChange$", "-test.count=1")
 		child.Env = append(os.Environ(), "VMCTL_TEST_CHILD="+dir, "VMCTL_TEST_KILL="+strconv.Itoa(at))
 		out, err := child.CombinedOutput()
 		var exit *exec.ExitError

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -95,24 +94,6 @@ func traceChangesFor(t *testing.T, awaited bool) []string {
 		t.Fatalf("without faults, the replica has checkpoint %d, want 5", n)
 	}
 	return count.trace
-}
-
-// TestChildOfKilled is the child process of TestKilledAtEveryChange.
-func TestChildOfKilled(t *testing.T) {
-	dir := os.Getenv("VMCTL_TEST_CHILD")
-	if dir == "" {
-		return
-	}
-	at, err := strconv.Atoi(os.Getenv("VMCTL_TEST_KILL"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	cfg := configIn(t, dir)
-	runScenario(t, withCrashInjector(cfg, &crashInjector{at: at, kill: true}), newSource(t, 1, 3, cfg.Disks.(testDisks)), func(n uint64) {
-		if err := os.WriteFile(filepath.Join(dir, "acked"), strconv.AppendUint(nil, n, 10), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	})
 }
 
 // TestOrderOfACommit checks that a commit performs its file operations in the only safe order.

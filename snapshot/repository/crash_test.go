@@ -122,8 +122,10 @@ func TestCrashAtEveryChange(t *testing.T) {
 		failed := s.runWorkload(t, r)
 		trace := disk.ChangeDescriptions()
 		if failed == nil && len(trace) < at {
-			t.Logf("%d changes", len(trace))
-			return
+			if at == 1 {
+				t.Fatal("the workload has changed no file")
+			}
+			break
 		}
 		if failed != nil && !errors.Is(failed, durabletest.ErrCrashed) {
 			t.Fatalf("change %d: %v", at, failed)

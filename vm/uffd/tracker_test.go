@@ -69,18 +69,32 @@ func (g *trackedRAM) collect(t testing.TB) (pages uint64) {
 	return pages
 }
 
+// modesOfThisKernel returns the modes that must work here, the best one first. Debian 12's kernel has only Sync.
+// The version decides, so that a broken self-test cannot hide a mode from the tests.
+func modesOfThisKernel(t *testing.T) []WriteFaultMode {
+	t.Helper()
+	var name unix.Utsname
+	must(t, unix.Uname(&name))
+	var major, minor int
+	_, err := fmt.Sscanf(unix.ByteSliceToString(name.Release[:]), "%d.%d", &major, &minor)
+	must(t, err)
+	if backported := SelfTest(Async) == nil; backported || major > 6 || major == 6 && minor >= 7 {
+		return []WriteFaultMode{Async, Sync}
+	}
+	return []WriteFaultMode{Sync}
+}
+
+func TestTheBestModeIsChosen(t *testing.T) {
+	if got, err := SupportedMode(); got != modesOfThisKernel(t)[0] {
+		t.Errorf("the chosen mode is %q (%v), but this kernel has %q", got, err, modesOfThisKernel(t))
+	}
+}
+
 func forEachMode(t *testing.T, test func(t *testing.T, mode WriteFaultMode, huge string)) {
-	for _, mode := range []WriteFaultMode{Async, Sync} {
+	for _, mode := range modesOfThisKernel(t) {
 		for _, huge := range []string{"never", "within_size"} {
 			t.Run(string(mode)+"/"+huge, func(t *testing.T) {
-				if err := SelfTest(mode); err != nil {
-					// A kernel may lack a mode, but then SupportedMode must not select it.
-					if chosen, err := SupportedMode(); err != nil || chosen == mode {
-						t.Fatalf("the chosen mode is %q: %v", chosen, err)
-					}
-					t.Log(err)
-					return
-				}
+				must(t, SelfTest(mode))
 				test(t, mode, huge)
 			})
 		}
