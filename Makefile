@@ -128,18 +128,15 @@ test-fresh:
 	@packaging/testenv/install.sh mmdebstrap ca-certificates
 	@exec packaging/testenv/fresh.sh $(FRESH)
 
-# Everything with the build tag "long". Each part also works alone.
-.PHONY: test-long
+# Everything with the build tag "long", in parts that also work alone. A second run makes only the parts
+# that have not yet passed for the current tree. A+B runs B at idle priority beside A.
+PARTS = $(E2E_PARTS) test-kvm-bookworm test-kvm-trixie test-storage-bookworm test-storage-trixie test-devices \
+  unit-long test-console test-ansible chaos newer test-cloud+sim-long
+.PHONY: test-long test-long-status
 test-long:
-	@$(MAKE) --no-print-directory -j1 $(addprefix part-,e2e-long test-kvm test-storage test-devices unit-long test-console test-ansible chaos newer)
-	@$(MAKE) --no-print-directory -j2 --output-sync=none part-test-cloud idle-sim-long
-
-# Each part gets a make of its own, because one make installs packages only once.
-part-%:
-	@$(MAKE) --no-print-directory $*
-
-idle-%:
-	@MAKEFLAGS= chrt --idle 0 $(MAKE) --no-print-directory $*
+	@packaging/testenv/parts.sh run $(PARTS)
+test-long-status:
+	@packaging/testenv/parts.sh list $(PARTS)
 
 # Debian 13's QEMU, unpacked beside this host's own.
 NEWER := $(CURDIR)/.cache/newer-qemu
@@ -157,12 +154,25 @@ unit-long: deps s3 newer-qemu
 sim-long: deps
 	GOGC=400 GOMEMLIMIT=4GiB $(GOTEST) -tags long $(call tagged,./ha/...) $(CRASHES)
 
-# Scenarios that have a target of their own below.
-APART := $(addprefix ./node/e2e/,chaos kvm cloud console ansible)
+# The other end-to-end packages are parts by themselves, and the large ones are cut further:
+# e2e-long-faults.2of4 runs every fourth test of node/e2e/faults, beginning with the second.
+APART := chaos kvm cloud console ansible
+SHARES.e2e := 12
+SHARES.faults := 4
+SHARES.grown := 4
+E2E_LONG = $(shell grep -rl --include='*.go' '^//go:build long' $(E2E:/...=) | xargs dirname | sort -u)
+shares = $(if $(SHARES.$(1)),$(shell seq -f '$(1).%gof$(SHARES.$(1))' $(SHARES.$(1))),$(1))
+E2E_PARTS = $(addprefix e2e-long-,$(foreach name,$(filter-out $(APART),$(notdir $(E2E_LONG))),$(call shares,$(name))))
 .PHONY: e2e-long
-e2e-long: PACKAGES += systemd-container qemu-user-static qemu-block-extra ceph-common ceph-mon ceph-osd
-e2e-long: guest newer-qemu s3 prometheus etcd sshd
-	$(GOTEST) -timeout 2h -tags long -p 1 -parallel 3 $(call tagged,$(call without,$(E2E),$(APART)))
+e2e-long:
+	@packaging/testenv/parts.sh run $(E2E_PARTS)
+
+e2e-long-%: PACKAGES += systemd-container qemu-user-static qemu-block-extra ceph-common ceph-mon ceph-osd
+e2e-long-%: package = $(or $(filter %/$(basename $*),$(E2E_LONG)),$(error no end-to-end package is named $(basename $*)))
+e2e-long-%: share = $(or $(subst of,~,$(subst .,,$(suffix $*))),1~1)
+e2e-long-%: guest newer-qemu s3 prometheus etcd sshd
+	tests=$$($(GOTEST) -tags long -list '$(or $(RUN),.)' $(package) | grep -E '^(Test|Fuzz|Example)' | sed -n '$(share)p' | paste -sd '|'); \
+	  $(GOTEST) -tags long -v -p 1 -parallel 3 -run "^($$tests)\$$" $(package)
 
 # The packages that drive QEMU, with QEMU 10.
 .PHONY: newer
@@ -179,14 +189,16 @@ soak:
 # KVM=-kvm.cuts=5 cuts the power more often, a minute each. The host is built once, in .cache/kvm.
 KVM ?= -kvm.cuts=2
 .PHONY: test-kvm
-test-kvm: guest
-	$(GOTEST) -tags long ./node/e2e/kvm $(KVM)
-	$(GOTEST) -tags long ./node/e2e/kvm $(KVM) -kvm.suite=trixie
+test-kvm: test-kvm-bookworm test-kvm-trixie
+test-kvm-%: guest
+	$(GOTEST) -tags long ./node/e2e/kvm $(KVM) -kvm.suite=$*
 
 # Pools and shared storage on the LVM and NFS of an emulated host's kernel, and a bonded uplink.
-.PHONY: test-storage
-test-storage: guest
+.PHONY: test-storage test-storage-bookworm test-storage-trixie
+test-storage: test-storage-bookworm test-storage-trixie
+test-storage-bookworm: guest
 	$(GOTEST) -tags long ./node/e2e/kvm -kvm.storage -kvm.slow 2
+test-storage-trixie: guest
 	$(GOTEST) -tags long ./node/e2e/kvm -kvm.storage -kvm.slow 2 -kvm.suite=trixie -kvm.steps 'by the owner'
 
 # A USB gadget, a serial port and a PCI card behind an IOMMU, in an emulated host with Debian's generic kernel.
