@@ -51,7 +51,7 @@ func serve(image, mountPoint string) error {
 	}
 	s, root := &server{size: size, cache: cache{medium: file}}, &fs.Inode{}
 	_, err = fs.Mount(mountPoint, root, &fs.Options{
-		MountOptions: fuse.MountOptions{AllowOther: true, DirectMountStrict: true, FsName: serverName, MaxWrite: 1 << 20, DisableXAttrs: true},
+		MountOptions: fuse.MountOptions{AllowOther: true, DirectMountStrict: true, FsName: serverName, MaxWrite: 1 << 20, DisableSplice: true},
 		OnAdd: func(ctx context.Context) {
 			root.AddChild(servedFile, root.NewPersistentInode(ctx, s, fs.StableAttr{}), false)
 		},
