@@ -181,6 +181,7 @@ func (n *Node) load(ctx context.Context) (err error) {
 	if n.pools, err = pool.Open(n.db, n.config.Name, n.config.StateDir); err != nil {
 		return err
 	}
+	n.pools.OnLeft = func(text string) { n.journal.Record(events.Warning, "files-left", "", text) }
 	n.core = lease.NewDriver(n.db, n.log)
 	n.exchange = cluster.NewPeerRecordSyncer(n.db, n.members, n.log)
 	n.presence = &cluster.Presence{Members: n.members, OnReturn: n.exchange.TriggerSyncWith, Started: n.started}
@@ -203,7 +204,8 @@ func (n *Node) load(ctx context.Context) (err error) {
 	if err := n.wireGrownCluster(); err != nil {
 		return err
 	}
-	if err := errors.Join(vm.RemoveStagingStateDirs(n.config.StateDir), backup.RemoveStaleTempDirs(n.config.StateDir), n.images.DownloadCache.RemoveInterruptedUploads()); err != nil {
+	err = vm.RemoveStagingStateDirs(n.config.StateDir, func(ctx context.Context, path string) error { _, err := n.pools.Delete(ctx, path); return err })
+	if err := errors.Join(err, backup.RemoveStaleTempDirs(n.config.StateDir), n.images.DownloadCache.RemoveInterruptedUploads()); err != nil {
 		n.log.Warn("cannot remove temporary files left by an earlier agent", "error", err)
 	}
 	if err := n.guests.Load(); err != nil {

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"vmctl/node/events"
 	"vmctl/node/task"
 	"vmctl/vm"
 )
@@ -18,6 +19,7 @@ const (
 
 // watchPools checks the storage pools until ctx is done.
 func (n *Node) watchPools(ctx context.Context) {
+	defer task.Start(ctx, n.deleteDeferredDisks)()
 	for last := ""; ctx.Err() == nil; task.Sleep(ctx, poolCheckInterval) {
 		var problems []string
 		for _, s := range n.pools.Refresh(ctx) {
@@ -34,6 +36,19 @@ func (n *Node) watchPools(ctx context.Context) {
 			n.exchange.TriggerSync()
 		}
 	}
+}
+
+// deleteDeferredDisks deletes the disks that wait for their pool, until ctx is done.
+func (n *Node) deleteDeferredDisks(ctx context.Context) {
+	task.Every(ctx, poolCheckInterval, func() {
+		deleted, err := n.pools.DeleteDeferred(ctx, func() []string { return n.guests.UsedDiskPaths("") })
+		for _, path := range deleted {
+			n.journal.Record(events.Info, "file-deleted", "", path+" is deleted, now that its pool is back")
+		}
+		if err != nil {
+			n.journal.RecordThrottled(events.Warning, "files-left", "", "cannot delete a disk whose pool is back; will retry: "+events.JoinLines(err.Error()))
+		}
+	})
 }
 
 // storageFence returns the function that powers the peer off before this node opens a disk in a shared

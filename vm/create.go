@@ -89,13 +89,14 @@ func (l Layout) StagingStateDir() string { return l.State + partialSuffix }
 func IsStagingStateDir(dir string) bool { return strings.HasSuffix(dir, partialSuffix) }
 
 // RemoveStagingStateDirs removes the directories of guests whose creation was interrupted by an
-// agent's exit. It must not run concurrently with CreateGuestFiles.
-func RemoveStagingStateDirs(stateDir string) error {
+// agent's exit. It must not run concurrently with CreateGuestFiles. removeDisk deletes their disks in
+// pools, which may not be mounted yet.
+func RemoveStagingStateDirs(stateDir string, removeDisk func(ctx context.Context, path string) error) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 500*time.Millisecond) // a dead pool must not cost the starting agent its leases
 	defer cancel()
 	parts, err := filepath.Glob(NewLayout(stateDir, "", "", "*"+partialSuffix).State)
 	for _, dir := range parts {
-		err = errors.Join(err, removeUnregisteredGuest(ctx, dir))
+		err = errors.Join(err, removeUnregisteredGuest(ctx, dir, removeDisk))
 	}
 	if err != nil {
 		return fmt.Errorf("remove a partially created guest: %w", err)

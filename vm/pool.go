@@ -72,16 +72,16 @@ func recordPendingFiles(l Layout) error {
 // RemoveUnregisteredGuest deletes the files of a guest whose creation has failed, including its disks in
 // pools. dir is its state directory, staging or final.
 func RemoveUnregisteredGuest(dir string) error {
-	return removeUnregisteredGuest(context.Background(), dir)
+	return removeUnregisteredGuest(context.Background(), dir, func(_ context.Context, path string) error { return disk.Remove(path) })
 }
 
-func removeUnregisteredGuest(ctx context.Context, dir string) error {
+func removeUnregisteredGuest(ctx context.Context, dir string, removeDisk func(context.Context, string) error) error {
 	list, _ := os.ReadFile(filepath.Join(dir, pendingFilesName)) // missing if all disks are in dir
 	for path := range strings.SplitSeq(string(list), "\x00") {
 		if path == "" {
 			continue
 		}
-		if _, err := disk.WithinDeadline(ctx, path, func() (struct{}, error) { return struct{}{}, disk.Remove(path) }); err != nil {
+		if _, err := disk.WithinDeadline(ctx, path, func() (struct{}, error) { return struct{}{}, removeDisk(ctx, path) }); err != nil {
 			return err // keep the list for another attempt
 		}
 	}

@@ -1,8 +1,10 @@
 package guest
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -27,7 +29,8 @@ func (g *Guest) deleteFiles() error {
 		g.removal.Left = append(left, g.removalFile(g.Layout.State, "all files of the guest: "+events.JoinLines(err.Error())))
 		return err
 	}
-	toDelete := g.managedFiles()
+	toDelete, unreachable := g.managedFiles()
+	g.removal.Left = append(g.removal.Left, unreachable...)
 	err = errors.Join(g.deleteSharedDisks(), g.Secondary.RemoveReplica(), g.Secondary.RemoveRelocatedAndDivergedDisks(), vm.CleanUpAfterExit(g.host.Runner.Platform, g.Spec(), g.Layout, false), vm.RemoveGuestFiles(g.Layout))
 	for _, f := range toDelete {
 		if disk.IsMissing(f.Path) {
@@ -52,9 +55,11 @@ func (g *Guest) deleteSharedDisks() (failures error) {
 		file := g.removalFile(g.DiskFile(d).Path, "shared disk "+d.Name)
 		deleted := g.State().LocalState().DeletesShared
 		if deleted {
-			err := disk.Remove(file.Path)
-			if deleted, failures = err == nil, errors.Join(failures, err); !deleted {
+			left, err := g.host.State.Pools.Delete(context.Background(), file.Path)
+			if deleted, failures = err == nil && left == "", errors.Join(failures, err); err != nil {
 				file.What += ", which could not be deleted: " + events.JoinLines(err.Error())
+			} else if left != "" {
+				file.What += ": " + left
 			}
 		}
 		if deleted {
@@ -120,16 +125,26 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 	return left, nil
 }
 
-// managedFiles returns the disks and diverged disks that a removal deletes.
-func (g *Guest) managedFiles() (files []model.RemovalFile) {
+// managedFiles returns the disks and diverged disks that a removal deletes, and the disks that it cannot reach.
+func (g *Guest) managedFiles() (files, unreachable []model.RemovalFile) {
+	pools := g.host.State.Pools
 	for _, d := range g.Spec().LocalDisks() {
-		if path := g.DiskFile(d).Path; path != d.Path && !disk.IsMissing(path) {
+		path := g.DiskFile(d).Path
+		if path == d.Path {
+			continue
+		}
+		switch problem, inPool := pools.Unreachable(context.Background(), path), pools.Of(path) != ""; {
+		case problem != "" && inPool:
+			unreachable = append(unreachable, g.removalFile(path, fmt.Sprintf("disk %s, which will be deleted when its pool is back; %s", d.Name, problem)))
+		case !disk.IsMissing(path):
 			files = append(files, g.removalFile(path, "disk "+d.Name))
+		case !inPool && filepath.Dir(path) != g.Layout.DisksDir():
+			unreachable = append(unreachable, g.removalFile(path, fmt.Sprintf("disk %s, which was not found; if its file system is not mounted, delete it yourself", d.Name)))
 		}
 	}
 	diverged, _ := g.Secondary.ListDivergedDisks() // the deletion itself reports any error
 	for _, k := range diverged {
 		files = append(files, g.removalFile(k.Path, fmt.Sprintf("diverged disks of epoch %d", k.Epoch)))
 	}
-	return files
+	return files, unreachable
 }

@@ -41,6 +41,9 @@ func (g *Guest) runAsOwner(ctx context.Context) {
 	if err := g.RecordUserSuppliedDiskFiles(); err != nil {
 		g.Log.Error("cannot record the path= files; the disks will not return to them after a migration", "error", err)
 	}
+	if err := g.KeepRemovedDisksIfIdle(roleCtx); err != nil { // a migration or removal tries again
+		g.Log.Error("cannot finish the removal of a disk", "error", err)
+	}
 	defer g.clearStartAlarm() // starting the guest is now up to the next owner
 	defer sweepRetained(g)
 	for roleCtx.Err() == nil {

@@ -8,5 +8,8 @@
 // Invariants:
 //   - A pool without its marker is unavailable. A share that is not mounted is therefore never taken
 //     for an empty one, and nothing is created below its mount point.
-//   - No method waits for dead storage longer than its context or checkTimeout allows.
+//   - A disk in an unavailable pool never counts as deleted. Its deletion is stored, and carried out
+//     when the same storage is back.
+//   - No method waits for dead storage longer than its context or checkTimeout allows, unless the storage
+//     dies while a disk is being deleted.
 package pool

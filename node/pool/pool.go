@@ -44,9 +44,13 @@ func (d definition) location() string { return cmp.Or(d.Kind, "dir") + ":" + d.P
 
 // Manager holds this host's pools. A nil Manager has only the pool vm.LocalPool.
 type Manager struct {
+	// OnLeft receives a message for each disk that cannot be deleted now. It may be nil.
+	OnLeft func(text string)
+
 	node, stateDir string
 	definitions    records.Settings[definition]
 	defaults       records.Settings[string]
+	deferred       records.Settings[deferredDeletion]
 
 	changeMu sync.Mutex // serializes Add and Remove
 
@@ -60,6 +64,7 @@ type Manager struct {
 // Open loads the pools of a node. It does not touch their storage.
 func Open(db *store.DB, node, stateDir string) (*Manager, error) {
 	m := &Manager{node: node, stateDir: stateDir, definitions: records.Settings[definition]{DB: db, Kind: "pool"}, defaults: records.Settings[string]{DB: db, Kind: "default-pool"}}
+	m.deferred = records.Settings[deferredDeletion]{DB: db, Kind: "deferred-deletion"}
 	return m, m.load()
 }
 
@@ -151,7 +156,7 @@ func (m *Manager) Dir(ctx context.Context, name string) (string, error) {
 	if problem := m.check(ctx, name, pool).Problem; problem != "" {
 		return "", model.Errorf(model.Conflict, "pool %s is unavailable on node %s: %s", name, m.node, problem)
 	}
-	return m.storage(pool).dir(), nil
+	return m.storage(pool).dir(), m.freeDeferredNames(ctx, pool)
 }
 
 func (m *Manager) unknown(name string) error {

@@ -181,7 +181,7 @@ func (s *Secondary) RemoveDivergedDisks(diverged records.DivergedDisks, reason s
 	if err := os.Rename(diverged.Path, tombstone); err != nil {
 		return fmt.Errorf("remove the diverged disks: %w", err)
 	}
-	if err := removeDivergedDir(tombstone); err != nil {
+	if err := s.removeDivergedDir(tombstone); err != nil {
 		return fmt.Errorf("remove the diverged disks: %w", err)
 	}
 	return nil
@@ -203,7 +203,7 @@ func (s *Secondary) stopRetaining() error {
 func (s *Secondary) FinishRemovingDivergedDisks() {
 	leftovers, err := filepath.Glob(filepath.Join(s.guest.Layout.State, divergedDirPrefix+"*"+removedSuffix))
 	for _, path := range leftovers {
-		err = errors.Join(err, removeDivergedDir(path))
+		err = errors.Join(err, s.removeDivergedDir(path))
 	}
 	if err != nil {
 		s.guest.Log.Warn("cannot delete the files of removed disks", "error", err)

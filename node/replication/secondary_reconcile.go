@@ -182,7 +182,7 @@ func (s *Secondary) dropUnwanted(place records.LocalState, wanted []records.Disk
 		if needed[path] {
 			continue
 		}
-		if err := errors.Join(checkpoint.DiscardUndoLogs(path), disk.Remove(path)); err != nil {
+		if err := s.guest.DeleteDiskFile(path); err != nil {
 			return err
 		}
 	}

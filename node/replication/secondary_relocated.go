@@ -12,7 +12,6 @@ import (
 
 	"vmctl/node/records"
 	"vmctl/node/task"
-	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"
@@ -115,7 +114,7 @@ func isRelocatedLink(path string) bool {
 
 // removeDivergedDir deletes a directory of diverged disks. It deletes the targets of its links
 // first.
-func removeDivergedDir(dir string) error {
+func (s *Secondary) removeDivergedDir(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -127,7 +126,7 @@ func removeDivergedDir(dir string) error {
 		}
 		path, linkErr := os.Readlink(link)
 		if linkErr == nil {
-			linkErr = errors.Join(checkpoint.DiscardUndoLogs(path), disk.Remove(path))
+			linkErr = s.guest.DeleteDiskFile(path)
 		}
 		err = errors.Join(err, linkErr)
 	}
@@ -140,11 +139,11 @@ func removeDivergedDir(dir string) error {
 // removeRelocated deletes the relocated disks and the files left over from relocations.
 func (s *Secondary) removeRelocated(place records.LocalState) (err error) {
 	for _, d := range place.Moved {
-		err = errors.Join(err, checkpoint.DiscardUndoLogs(d.Path), disk.Remove(d.Path))
+		err = errors.Join(err, s.guest.DeleteDiskFile(d.Path))
 	}
 	for _, path := range place.Unused {
 		if place.DeletesShared && s.guest.State().Removed() || !s.host.Pools.IsShared(s.host.Pools.Of(path)) { // the owner may be using a shared volume
-			err = errors.Join(err, disk.Remove(path))
+			err = errors.Join(err, s.guest.DeleteDiskFile(path))
 		}
 	}
 	return err
@@ -155,7 +154,7 @@ func (s *Secondary) removeRelocated(place records.LocalState) (err error) {
 func (s *Secondary) RemoveRelocatedAndDivergedDisks() error {
 	list, err := filepath.Glob(filepath.Join(s.guest.Layout.State, divergedDirPrefix+"*"))
 	for _, dir := range list {
-		err = errors.Join(err, removeDivergedDir(dir))
+		err = errors.Join(err, s.removeDivergedDir(dir))
 	}
 	return errors.Join(err, s.removeRelocated(s.guest.State().LocalState()))
 }

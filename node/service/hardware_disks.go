@@ -128,7 +128,7 @@ func (h *GuestHardwareEditor) createDiskFile(ctx context.Context, g *guest.Guest
 		}
 	}
 	if _, err := os.Lstat(file.Path); err == nil { // left by an interrupted attempt
-		message, err := h.preserveFile(g, d, file)
+		message, err := g.KeepDiskFile(d.Name, file)
 		if warnings = append(warnings, message); err != nil {
 			return nil, err
 		}
@@ -147,7 +147,12 @@ func (h *GuestHardwareEditor) RemoveDisk(ctx context.Context, guestName, diskNam
 			return SpecChange{}, api.Errorf(api.NotFound, "remove disk %s of %s: it has no removable disk of that name", diskName, guestName).WithHint("See `vmctl vm show %s`.", guestName)
 		}
 		d := spec.Disks[i]
-		file := g.DiskFile(d)
+		file, keeps := g.DiskFile(d), !deleteFile || d.Path != ""
+		if !deleteFile {
+			if err := h.checkDiskKeepable(ctx, g, d); err != nil {
+				return SpecChange{}, err
+			}
+		}
 		return SpecChange{Spec: vm.EditDisks(spec, i), WithDiskFileChanges: func(_ vm.Spec, change func() error) ([]string, error) {
 			if d.IsShared() && !g.IsRunning() {
 				if err := h.Commands.reserveSharedDisks(ctx, g, "remove a disk of"); err != nil {
@@ -157,32 +162,58 @@ func (h *GuestHardwareEditor) RemoveDisk(ctx context.Context, guestName, diskNam
 			if err := change(); err != nil {
 				return nil, err
 			}
-			if err := g.UpdateLocalState(func(p *records.LocalState) { p.SetDiskFile(d.Name, vm.DiskFile{}) }); err != nil {
-				return nil, err
+			dispose := g.KeepDiskFile
+			if !keeps {
+				dispose = func(name string, file vm.DiskFile) (string, error) { return h.deleteDiskFile(ctx, g, name, file) }
 			}
-			if deleteFile && d.Path == "" {
-				text := fmt.Sprintf("disk %s of %s is deleted: %s on node %s", d.Name, g.Name(), file.Path, h.Commands.Node)
-				h.Commands.Journal.Record(events.Info, "disk-removed", g.Name(), text)
-				return []string{text}, disk.Remove(file.Path)
+			message, err := dispose(d.Name, file)
+			if err != nil {
+				return nil, fmt.Errorf("disk %s is removed from %s, but its data is still in %s: %w", d.Name, g.Name(), file.Path, err)
 			}
-			message, err := h.preserveFile(g, d, file)
+			messages := []string{message}
 			if d.Path != "" && file.Path != d.Path {
-				return []string{message, fmt.Sprintf("%s is kept too, and may be outdated: the guest was no longer using it", d.Path)}, err
+				messages = append(messages, fmt.Sprintf("%s is kept too, and may be outdated: the guest was no longer using it", d.Path))
 			}
-			return []string{message}, err
+			return messages, g.ForgetDiskFile(d.Name, file) // last, so that the next agent finds the file after a crash
 		}}, nil
 	})
 }
 
-// preserveFile moves a disk's file to where no operation on the guest touches it. It logs and
-// returns a message with the new path.
-func (h *GuestHardwareEditor) preserveFile(g *guest.Guest, d vm.Disk, file vm.DiskFile) (text string, err error) {
-	path, err := g.MoveDiskFileOutOfGuestDir(d.Name, file)
-	if err != nil {
-		return "", err
+// checkDiskKeepable refuses to remove a protected disk whose file this node cannot reach. The peer deletes
+// the replica of a removed disk, which may then be the only copy.
+func (h *GuestHardwareEditor) checkDiskKeepable(ctx context.Context, g *guest.Guest, d vm.Disk) error {
+	if d.IsShared() || g.Spec().Protection.Level == vm.ProtectNone {
+		return nil
 	}
-	text = fmt.Sprintf("the data of disk %s of %s is kept in %s on node %s until you delete it", d.Name, g.Name(), path, h.Commands.Node)
-	h.Commands.Journal.Record(events.Info, "disk-removed", g.Name(), text)
+	path := g.DiskFile(d).Path
+	problem := h.Commands.Pools.Unreachable(ctx, path)
+	if problem == "" && disk.IsMissing(path) {
+		problem = path + " is missing"
+	}
+	if problem == "" {
+		return nil
+	}
+	return api.Errorf(api.Unsafe, "remove disk %s of %s: node %s cannot keep its data, and its replica would be deleted: %s", d.Name, g.Name(), h.Commands.Node, problem).
+		WithHint("Bring the storage back, or give up the data with --delete.")
+}
+
+// deleteDiskFile deletes the file of a removed disk. It logs and returns a message that says so.
+func (h *GuestHardwareEditor) deleteDiskFile(ctx context.Context, g *guest.Guest, diskName string, file vm.DiskFile) (text string, err error) {
+	c := h.Commands
+	ctx = context.WithoutCancel(ctx)
+	wasMissing := c.Pools.Of(file.Path) == "" && disk.IsMissing(file.Path)
+	left, err := c.Pools.Delete(ctx, file.Path)
+	switch {
+	case err != nil:
+		return "", err
+	case left != "":
+		text = fmt.Sprintf("disk %s of %s is left in %s on node %s: %s", diskName, g.Name(), file.Path, c.Node, left)
+	case wasMissing:
+		text = fmt.Sprintf("disk %s of %s was not found in %s on node %s; if its file system is not mounted, delete it yourself", diskName, g.Name(), file.Path, c.Node)
+	default:
+		text = fmt.Sprintf("disk %s of %s is deleted: %s on node %s", diskName, g.Name(), file.Path, c.Node)
+	}
+	c.Journal.Record(events.Info, "disk-removed", g.Name(), text)
 	return text, nil
 }
 

@@ -67,6 +67,9 @@ func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api
 			return initial, err
 		}
 	}
+	if err := g.KeepRemovedDisksIfIdle(ctx); err != nil {
+		return initial, prefixed("migrate "+g.Name(), err)
+	}
 	if options.To == m.Commands.Node {
 		return initial, api.Errorf(api.Conflict, "migrate %s: it is on node %s already", g.Name(), options.To)
 	} else if m.Commands.Members.IsGrown() {

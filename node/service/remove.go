@@ -41,6 +41,9 @@ func (c *GuestCommands) RemoveVM(ctx context.Context, guestName string, killIfRu
 		return report, err
 	}
 	g.Primary.Relocator.CancelBackgroundRelocation()
+	if err := g.KeepRemovedDisks(ctx); err != nil {
+		return report, prefixed("remove "+g.Name(), err)
+	}
 	if err := c.stopForRemoval(ctx, g, killIfRunning); err != nil {
 		return report, err
 	}
@@ -88,6 +91,14 @@ func (c *GuestCommands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.Re
 	now := g.State()
 	if spec := now.Record().Spec; spec.Protection.Level != vm.ProtectNone && (len(spec.LocalDisks()) > 0 || !spec.HasSharedDisks()) {
 		deleted = append(deleted, api.RemovedGuestFile{Node: peer, What: "the replica"})
+		info, _ := c.RecordSyncer.PeerInfo(peer)
+		for _, d := range spec.LocalDisks() {
+			if name := c.replicaPool(g, d.Name); name != "" {
+				if status, _ := info.Pools.Find(name); status.Problem != "" {
+					left = append(left, api.RemovedGuestFile{Node: peer, What: fmt.Sprintf("the replica of disk %s, until pool %s is back", d.Name, name)})
+				}
+			}
+		}
 	}
 	for node, diverged := range c.divergedOnPeers(g) {
 		for _, k := range diverged {

@@ -1,13 +1,18 @@
 package state
 
 import (
+	"context"
 	"errors"
 	"slices"
 
 	"vmctl/node/records"
-	"vmctl/snapshot/checkpoint"
-	"vmctl/vm/disk"
 )
+
+// DeleteDiskFile deletes a disk file and its undo log, at once or when its pool is available again.
+func (g *Guest) DeleteDiskFile(path string) error {
+	_, err := g.host.Pools.Delete(context.Background(), path)
+	return err
+}
 
 // DeleteUnusedDiskFiles deletes the files left over from moving disks to other files: the old file
 // after a successful move, and the new file after a failed one. No move may be in progress.
@@ -45,8 +50,7 @@ func (g *Guest) DeleteUnusedDiskFiles() (err error) {
 		case shared && !st.HasLease():
 			continue
 		}
-		// The file may have belonged to a replica, and so have an undo log.
-		if failed := errors.Join(checkpoint.DiscardUndoLogs(path), disk.Remove(path)); failed != nil {
+		if failed := g.DeleteDiskFile(path); failed != nil {
 			err = errors.Join(err, failed)
 			continue
 		}

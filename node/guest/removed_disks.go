@@ -1,0 +1,113 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"vmctl/node/events"
+	"vmctl/node/records"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// A disk leaves the spec before its file is kept or deleted. If the agent dies in between, nothing says
+// which of the two the user wanted, so the file is kept. That must happen before a migration or the
+// guest's removal deletes this node's files.
+
+// KeepDiskFile moves the file of a disk that the guest does not have to where no operation on the guest
+// touches it. It logs and returns a message with the new path.
+func (g *Guest) KeepDiskFile(diskName string, file vm.DiskFile) (text string, err error) {
+	path, err := g.MoveDiskFileOutOfGuestDir(diskName, file)
+	if err != nil {
+		return "", err
+	}
+	text = fmt.Sprintf("the data of disk %s of %s is kept in %s on node %s until you delete it", diskName, g.Name(), path, g.host.Name)
+	g.host.Journal.Record(events.Info, "disk-removed", g.Name(), text)
+	g.host.Journal.Flush()
+	return text, nil
+}
+
+// ForgetDiskFile drops every reference to the file of a removed disk, so that no cleanup deletes it.
+func (g *Guest) ForgetDiskFile(diskName string, file vm.DiskFile) error {
+	return g.UpdateLocalState(func(p *records.LocalState) {
+		p.SetDiskFile(diskName, vm.DiskFile{})
+		p.Unused = slices.DeleteFunc(slices.Clone(p.Unused), func(path string) bool { return path == file.Path })
+	})
+}
+
+// KeepRemovedDisks keeps the files of all disks whose removal was interrupted. The caller must hold
+// OpLock, because a disk that is being added is not in the spec either.
+func (g *Guest) KeepRemovedDisks(ctx context.Context) error {
+	files, err := g.filesOfRemovedDisks()
+	for name, file := range files {
+		var failed error
+		if !g.isKnownMissing(ctx, file.Path) {
+			_, failed = g.KeepDiskFile(name, file)
+		}
+		if failed == nil {
+			failed = g.ForgetDiskFile(name, file)
+		}
+		err = errors.Join(err, failed)
+	}
+	if err != nil {
+		return fmt.Errorf("keep the data of a disk that was removed from %s: %w", g.Name(), err)
+	}
+	return nil
+}
+
+// KeepRemovedDisksIfIdle calls KeepRemovedDisks unless a command holds OpLock.
+func (g *Guest) KeepRemovedDisksIfIdle(ctx context.Context) error {
+	if !g.OpLock.TryLock() {
+		return nil
+	}
+	defer g.OpLock.Unlock()
+	return g.KeepRemovedDisks(ctx)
+}
+
+// filesOfRemovedDisks returns, by disk name, this node's files of disks that the spec does not list.
+func (g *Guest) filesOfRemovedDisks() (map[string]vm.DiskFile, error) {
+	entries, err := os.ReadDir(g.Layout.DisksDir()) // before the state, which lists a new file before it is created
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	st := g.State()
+	local, record := st.LocalState(), st.Record()
+	if local.Prepared != 0 || st.PendingRestore() != nil || record.Filling != nil { // the spec and the files may disagree until a promotion or restore ends
+		return nil, nil
+	}
+	files, known := local.DiskFiles(), slices.Clone(local.Unused)
+	for _, file := range files {
+		known = append(known, file.Path)
+	}
+	for _, entry := range entries {
+		path, format := filepath.Join(g.Layout.DisksDir(), entry.Name()), strings.TrimPrefix(filepath.Ext(entry.Name()), ".")
+		name := strings.TrimSuffix(entry.Name(), "."+format)
+		if _, placed := files[name]; !placed && entry.Type().IsRegular() && (format == vm.FormatRaw || format == vm.FormatQcow2) && !slices.Contains(known, path) {
+			files[name] = vm.DiskFile{Path: path, Format: format}
+		}
+	}
+	for _, d := range record.Spec.Disks {
+		used := g.DiskFile(d).Path
+		maps.DeleteFunc(files, func(name string, file vm.DiskFile) bool { return name == d.Name || file.Path == used })
+	}
+	return files, nil
+}
+
+// isKnownMissing reports whether a file is absent from storage that works. It does not wait for dead
+// storage, which must not keep a starting agent from its guest.
+func (g *Guest) isKnownMissing(ctx context.Context, path string) bool {
+	ctx, cancel := context.WithTimeout(ctx, time.Second/2)
+	defer cancel()
+	missing, _ := disk.WithinDeadline(ctx, path, func() (bool, error) {
+		return g.host.State.Pools.Unreachable(ctx, path) == "" && disk.IsMissing(path), nil // in this order, because the check activates thin volumes
+	})
+	return missing
+}
