@@ -55,6 +55,8 @@ type provenance struct {
 	// the guest had a schedule.
 	Plan        *api.BackupPlan `json:"plan,omitempty"`
 	OtherPlaces []string        `json:"other_places,omitempty"`
+	// Sequence numbers the guest's backups in this target, from 1. It is 0 in those of release 0.3.0 and earlier.
+	Sequence uint64 `json:"sequence,omitempty"`
 }
 
 // provenanceOf returns a backup's provenance, or the zero value if it has none.

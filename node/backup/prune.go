@@ -142,13 +142,23 @@ func guestExists(b *Manager, vm string) bool { return b.Commands.Guests.Get(vm) 
 //   - A schedule never deletes a backup that has a description.
 //   - Backups dated in the future are neither deleted nor counted. Otherwise they would displace
 //     the newest backup, or all backups if this node's clock is the wrong one.
+//   - If dates contradict the order, every backup that may be the newest is retained.
 func expiredBackups(policy schedule.Policy, bySchedule bool, backups []storedBackup, results []records.BackupStatus, now time.Time) (expired []storedBackup) {
 	var list []schedule.RetentionCandidate
+	ordered := inOrderTaken(backups)
+	doubtful := slices.ContainsFunc(ordered, func(t orderedBackup) bool { return t.misdated })
+	var latestDate time.Time
 	for _, t := range backups {
+		if t.Time.After(latestDate) && !isInFuture(t.Time, now) {
+			latestDate = t.Time
+		}
+	}
+	for i, t := range ordered {
 		if isInFuture(t.Time, now) {
 			continue
 		}
-		s := schedule.RetentionCandidate{ID: t.Key, Time: t.Time.Local(), Restorable: true, Held: bySchedule && t.Description != ""}
+		mayBeNewest := doubtful && !t.superseded && (t.misdated || t.Time.Equal(latestDate))
+		s := schedule.RetentionCandidate{ID: t.Key, Sequence: i, Time: t.Time.Local(), Restorable: true, Held: mayBeNewest || bySchedule && t.Description != ""}
 		for _, r := range results {
 			if r.Tried != nil && r.Tried.ID == t.ID {
 				s.Restorable, s.Held = s.Restorable && r.Tried.Failed == "", s.Held || r.Tried.Failed == ""

@@ -81,7 +81,7 @@ func goodBackups(b *Manager, list []storedBackup) (good []storedBackup, err erro
 }
 
 // forgetBackup removes the Catalog's references to a deleted backup. others are the guest's
-// remaining backups, oldest first.
+// remaining backups.
 func forgetBackup(b *Manager, removed storedBackup, others []storedBackup) error {
 	rows, err := b.Catalog.guestStatuses(removed.VM)
 	if err != nil {
@@ -100,9 +100,9 @@ func forgetBackup(b *Manager, removed storedBackup, others []storedBackup) error
 		return err
 	}
 	var last storedBackup
-	for _, t := range others {
+	for _, t := range inOrderTaken(others) {
 		if t.target.Name == removed.target.Name && !t.foreign {
-			last = t
+			last = t.storedBackup
 		}
 	}
 	return b.Catalog.updateStatus(removed.VM, removed.target.Name, func(r *records.BackupStatus) { r.Last, r.LastID = last.Time, last.ID })

@@ -88,7 +88,7 @@ func (b *Manager) KeepReplica(ctx context.Context, guestName string, o api.Repli
 	if err != nil {
 		return work, api.Errorf(api.Conflict, "%v", err)
 	}
-	b.removeStaleSnapshots(ctx, g.ID)
+	b.removeStaleSnapshots(ctx, created)
 	work.Phase, work.Snapshot, work.Progress = api.SnapshotDone, created.Name, 1
 	work.Result = &api.Snapshot{VM: g.Name(), UUID: g.ID, Name: created.Name, ID: created.ID, Node: created.Node, Time: api.Time{Time: created.Time}, Bytes: created.Bytes, StoredBytes: created.AddedBytes}
 	return work, nil
@@ -126,7 +126,7 @@ func (b *Manager) copyReplicaSnapshot(ctx context.Context, g *guest.Guest, o api
 	case err != nil:
 		return work, targetError("copy the backup of "+g.Name()+" from node "+b.Commands.Node+" to "+target.Name, err)
 	}
-	b.removeStaleSnapshots(ctx, g.ID)
+	b.removeStaleSnapshots(ctx, snap.Snapshot)
 	view := created.view()
 	work.Backup, work.Phase, work.Progress = &view, api.SnapshotDone, 1
 	return work, nil

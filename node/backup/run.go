@@ -140,7 +140,7 @@ func (b *Manager) queueCopy(ctx context.Context, vm, target string, snap snapsho
 		r.Waiting = snap.ID
 	})
 	if err == nil {
-		b.removeStaleSnapshots(ctx, vm)
+		b.removeStaleSnapshots(ctx, snap)
 	}
 	return err
 }
@@ -165,16 +165,16 @@ func (b *Manager) copyAndRecord(ctx context.Context, p records.BackupTarget, sna
 		return view, err
 	}
 	err = b.Catalog.updateStatus(snap.VM, p.Name, func(r *records.BackupStatus) {
+		if r.Waiting == snap.ID || snap.Time.After(r.Last) || isInFuture(r.Last, time.Now()) { // the snapshot that was queued last is the newest, whatever its date
+			r.Last, r.LastID = snap.Time, snap.ID
+		}
 		if r.Waiting == snap.ID {
 			r.Waiting, r.Failure, r.Full, r.Since = "", "", false, time.Time{}
-		}
-		if snap.Time.After(r.Last) || isInFuture(r.Last, time.Now()) {
-			r.Last, r.LastID = snap.Time, snap.ID
 		}
 	})
 	name := snap.Spec.Name
 	b.Commands.Journal.Record(events.Info, "backup-made", name, fmt.Sprintf("%s was backed up to target %s with its state as of %s", name, p.Name, snap.Time.Local().Format(time.DateTime)))
-	b.removeStaleSnapshots(ctx, snap.VM)
+	b.removeStaleSnapshots(ctx, snap)
 	return view, err
 }
 
@@ -199,6 +199,7 @@ func (b *Manager) copyToTarget(ctx context.Context, p records.BackupTarget, snap
 	if err != nil {
 		return created, err
 	}
+	source.Sequence = nextSequence(list, snap.VM)
 	text, err := json.Marshal(source)
 	if err != nil {
 		return created, err
@@ -212,26 +213,32 @@ func (b *Manager) copyToTarget(ctx context.Context, p records.BackupTarget, snap
 	return storedBackup{Snapshot: copied, target: p, store: to, provenance: source, origin: source.Origin}, err
 }
 
-// removeStaleSnapshots deletes the guest's backup snapshots, except those pending for a target and
-// the newest, which is the base of the next incremental backup. Snapshots that the user took are
-// never deleted, whatever their names.
-func (b *Manager) removeStaleSnapshots(ctx context.Context, vm string) {
+// removeStaleSnapshots deletes the backup snapshots of current's guest, except current, those pending
+// for a target and the newest, which is the base of the next incremental backup. Snapshots that the
+// user took are never deleted, whatever their names.
+func (b *Manager) removeStaleSnapshots(ctx context.Context, current snapshot.Snapshot) {
 	store, err := b.Snapshots.LocalStore.Open(ctx)
 	if err != nil {
 		return
 	}
 	all, _ := store.List(ctx)
-	waiting, err := b.Catalog.guestStatuses(vm)
+	waiting, err := b.Catalog.guestStatuses(current.VM)
 	if err != nil {
 		return
 	}
-	candidates := slices.DeleteFunc(all, func(s snapshot.Snapshot) bool { return s.VM != vm || !s.Backup })
-	newest := len(candidates) - 1
-	for newest > 0 && isInFuture(candidates[newest].Time, time.Now()) { // a snapshot that a wrong clock dated in the future does not count as the newest
+	var candidates []storedBackup
+	for _, snap := range all {
+		if snap.VM == current.VM && snap.Backup {
+			candidates = append(candidates, storedBackup{Snapshot: snap})
+		}
+	}
+	ordered := inOrderTaken(candidates)
+	newest := len(ordered) - 1
+	for newest > 0 && isInFuture(ordered[newest].Time, time.Now()) { // a snapshot that a wrong clock dated in the future does not count as the newest
 		newest--
 	}
-	for i, snap := range candidates {
-		if i == newest || slices.ContainsFunc(waiting, func(r records.BackupStatus) bool { return r.Waiting == snap.ID }) {
+	for i, snap := range ordered {
+		if i == newest || snap.ID == current.ID || slices.ContainsFunc(waiting, func(r records.BackupStatus) bool { return r.Waiting == snap.ID }) {
 			continue
 		}
 		if err := b.Snapshots.RemoveSnapshot(ctx, snap.VM, snap.ID); err != nil {

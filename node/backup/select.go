@@ -124,25 +124,6 @@ func (b *Manager) findMissing(ctx context.Context, from string, unreachable map[
 	return catalogEntry{}, ""
 }
 
-// newestBackup returns the newest of a guest's backups, which must be sorted oldest first. Ancestry
-// overrides timestamps: a backup is older than its descendants even if a clock was wrong.
-func newestBackup(list []storedBackup) storedBackup {
-	newest := list[len(list)-1]
-	for range list {
-		descendant := newest
-		for _, t := range list {
-			if slices.Contains(t.Before, newest.ID) {
-				descendant = t
-			}
-		}
-		if descendant.ID == newest.ID {
-			break
-		}
-		newest = descendant
-	}
-	return newest
-}
-
 // checkNoNewerUnreachable fails if a newer backup is known to be in an unreachable target. A user
 // who asks for the newest backup must not silently get an older one.
 func (b *Manager) checkNoNewerUnreachable(found storedBackup, unreachable map[string]error) error {

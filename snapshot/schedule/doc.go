@@ -10,6 +10,7 @@
 // # Retention
 //
 //   - The newest good snapshot and all held snapshots are retained, regardless of the policy.
+//   - The sequence says which snapshots are the newest. Dates only assign them to periods.
 //   - An empty policy retains everything.
 //   - The counts have the same meaning as in restic: a day without a snapshot does not count.
 package schedule

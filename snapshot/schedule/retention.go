@@ -24,6 +24,7 @@ const KeepAll = -1
 // RetentionCandidate holds what a Policy needs to know about a snapshot.
 type RetentionCandidate struct {
 	ID         string
+	Sequence   int       // higher for a snapshot that was taken later; among equals, Time decides
 	Time       time.Time // its time zone determines where days, weeks and other periods begin
 	Restorable bool      // restorable, as far as is known
 	Held       bool      // exempt from removal by the policy
@@ -39,34 +40,48 @@ type RetentionDecision struct {
 func (d RetentionDecision) Keep() bool { return len(d.Reasons) > 0 }
 
 // Decide applies the policy to the snapshots of one guest and returns the decisions, newest first.
+//
+// A wrong clock makes the dates contradict the sequence. The periods are then counted in both orders: in
+// that of the sequence to retain the recent snapshots, and in that of the dates to retain the old ones.
 func (p Policy) Decide(snapshots []RetentionCandidate) []RetentionDecision {
-	snapshots = slices.Clone(snapshots)
-	slices.SortStableFunc(snapshots, func(a, b RetentionCandidate) int {
-		return cmp.Or(b.Time.Compare(a.Time), cmp.Compare(a.ID, b.ID))
-	})
-	rules := p.rules()
 	decisions := make([]RetentionDecision, len(snapshots))
-	good := false
 	for i, s := range snapshots {
+		decisions[i].RetentionCandidate = s
+	}
+	slices.SortStableFunc(decisions, func(a, b RetentionDecision) int {
+		return cmp.Or(b.Time.Compare(a.Time), cmp.Compare(b.Sequence, a.Sequence), cmp.Compare(a.ID, b.ID))
+	})
+	periods := p
+	periods.Last = 0
+	periods.applyRules(decisions)
+	slices.SortStableFunc(decisions, func(a, b RetentionDecision) int { return cmp.Compare(b.Sequence, a.Sequence) })
+	p.applyRules(decisions)
+	good := false
+	for i := range decisions {
 		d := &decisions[i]
-		d.RetentionCandidate = s
-		for r := range rules {
-			if rules[r].retains(i, s.Time, i == len(snapshots)-1) {
-				d.Reasons = append(d.Reasons, rules[r].name)
-			}
-		}
 		if p == (Policy{}) {
 			d.Reasons = append(d.Reasons, "no policy")
 		}
-		if s.Held {
+		if d.Held {
 			d.Reasons = append(d.Reasons, "held")
 		}
-		if s.Restorable && !good {
+		if d.Restorable && !good {
 			good = true
 			d.Reasons = append(d.Reasons, "good")
 		}
 	}
 	return decisions
+}
+
+// applyRules adds to each decision the names of the rules that retain its snapshot.
+func (p Policy) applyRules(newestFirst []RetentionDecision) {
+	for _, r := range p.rules() {
+		for i := range newestFirst {
+			if d := &newestFirst[i]; r.retains(i, d.Time, i == len(newestFirst)-1) && !slices.Contains(d.Reasons, r.name) {
+				d.Reasons = append(d.Reasons, r.name)
+			}
+		}
+	}
 }
 
 // rule is one count of a Policy, such as Daily. It retains the newest snapshot of each period until

@@ -1,0 +1,86 @@
+package backup
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+// A backup's date comes from a host's clock, which may have been wrong. Two things prove that one backup
+// of a guest is newer than another: it descends from the other, or it has a higher sequence number in the
+// same target. Dates decide only where there is no such proof.
+
+// orderedBackup is a backup and what its place in the order says about it.
+type orderedBackup struct {
+	storedBackup
+	superseded bool // another backup is proven to be newer
+	misdated   bool // it is dated before a backup that is proven to be older
+}
+
+// inOrderTaken returns the backups of one guest, oldest first.
+func inOrderTaken(backups []storedBackup) []orderedBackup {
+	older, dates, superseded := provenOlder(backups), map[string]time.Time{}, map[string]bool{}
+	for _, t := range backups {
+		dates[t.ID] = t.Time
+	}
+	corrected := map[string]time.Time{} // the earliest date that follows those of all older backups
+	var correct func(id string) time.Time
+	correct = func(id string) time.Time {
+		if _, visited := corrected[id]; visited { // also ends a cycle in forged records
+			return corrected[id]
+		}
+		corrected[id] = dates[id]
+		for _, other := range older[id] {
+			if _, exists := dates[other]; !exists {
+				continue
+			}
+			superseded[other] = true
+			if date := correct(other); !corrected[id].After(date) {
+				corrected[id] = date.Add(time.Nanosecond)
+			}
+		}
+		return corrected[id]
+	}
+	for _, t := range backups {
+		correct(t.ID)
+	}
+	var list []orderedBackup
+	for _, t := range backups {
+		list = append(list, orderedBackup{t, superseded[t.ID], !corrected[t.ID].Equal(t.Time)})
+	}
+	slices.SortStableFunc(list, func(x, y orderedBackup) int { return corrected[x.ID].Compare(corrected[y.ID]) })
+	return list
+}
+
+// provenOlder returns, by ID, each backup's ancestors and its predecessor in each target.
+func provenOlder(backups []storedBackup) map[string][]string {
+	backups = slices.Clone(backups)
+	slices.SortStableFunc(backups, func(x, y storedBackup) int { return cmp.Compare(x.provenance.Sequence, y.provenance.Sequence) })
+	older, last := map[string][]string{}, map[[2]string]storedBackup{}
+	for _, t := range backups {
+		older[t.ID] = append(older[t.ID], t.Before...)
+		series := [2]string{t.target.Name, t.origin.ID}
+		previous := last[series]
+		if n := previous.provenance.Sequence; n > 0 && n < t.provenance.Sequence && !slices.Contains(previous.Before, t.ID) { // an ancestor may be copied late
+			older[t.ID] = append(older[t.ID], previous.ID)
+		}
+		last[series] = t
+	}
+	return older
+}
+
+// newestBackup returns the newest of a guest's backups.
+func newestBackup(backups []storedBackup) storedBackup {
+	return inOrderTaken(backups)[len(backups)-1].storedBackup
+}
+
+// nextSequence returns the sequence number for a guest's next backup, given all backups in the target.
+func nextSequence(inTarget []storedBackup, vm string) uint64 {
+	var highest uint64
+	for _, t := range inTarget {
+		if t.VM == vm {
+			highest = max(highest, t.provenance.Sequence)
+		}
+	}
+	return highest + 1
+}
