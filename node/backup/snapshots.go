@@ -30,7 +30,8 @@ type SnapshotManager struct {
 	Alarms      *events.Alarms
 
 	lowSpace   bool         // low-space alarm state; used only by Run
-	clock      clockMonitor // used only by Run
+	ages       snapshotAges // used only by Run
+	agesSaved  time.Time    // when ages was last stored; used only by Run
 	needsPrune atomic.Bool  // the store may hold unreferenced data
 	peerSyncMu sync.Mutex   // held during syncToPeer
 }

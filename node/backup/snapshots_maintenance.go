@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"time"
 
 	"vmctl/node/events"
+	"vmctl/node/records"
 	"vmctl/node/task"
 	"vmctl/snapshot"
+	"vmctl/vm"
 	"vmctl/vm/guard"
 )
 
@@ -19,12 +22,15 @@ const maintenanceInterval = 10 * time.Second
 // updates the low-space alarm, syncs copies to the peer and frees unreferenced data.
 func (s *SnapshotManager) Run(ctx context.Context) {
 	s.needsPrune.Store(true) // prune once at startup, because a crash during a snapshot leaves unreferenced data
+	if !s.LocalStore.Exists() {
+		_ = s.measureAges(nil) // before the first snapshot; the first round reports an error
+	}
 	task.Every(ctx, maintenanceInterval, func() {
-		if !s.LocalStore.Exists() {
-			return
-		}
 		if err := s.expire(ctx); err != nil && ctx.Err() == nil {
 			s.Commands.Log.Warn("cannot remove expired snapshots", "error", err)
+		}
+		if !s.LocalStore.Exists() {
+			return
 		}
 		if err := s.updateSpaceAlarm(ctx); err != nil && ctx.Err() == nil {
 			s.Commands.Log.Warn("cannot check the free space for snapshots", "error", err)
@@ -42,15 +48,18 @@ func (s *SnapshotManager) Run(ctx context.Context) {
 }
 
 // expire deletes this node's expired snapshots. The peer expires its own copies.
-func (s *SnapshotManager) expire(ctx context.Context) error {
-	_, list, err := s.listLocal(ctx)
-	if err != nil {
+func (s *SnapshotManager) expire(ctx context.Context) (err error) {
+	var list []storedSnapshot
+	if s.LocalStore.Exists() {
+		if _, list, err = s.listLocal(ctx); err != nil {
+			return err
+		}
+	}
+	if err := s.measureAges(list); err != nil {
 		return err
 	}
-	now, uptime := time.Now(), time.Duration(guard.BoottimeNS())
-	s.clock.observe(now, uptime)
 	for _, snap := range list {
-		if snap.Expires.IsZero() || !s.clock.hasExpired(snap.Time, snap.Expires, now, uptime) || s.isInUse(snap) {
+		if !s.ages.hasExpired(snap.Record) || s.isInUse(snap) {
 			continue
 		}
 		if err := snap.store.Remove(ctx, snap.Key); err != nil {
@@ -59,6 +68,35 @@ func (s *SnapshotManager) expire(ctx context.Context) error {
 		s.needsPrune.Store(true)
 		s.Commands.Journal.Record(events.Info, "snapshot-expired", snap.Spec.Name, fmt.Sprintf("snapshot %s of %s removed, because it expired", snap.Name, snap.Spec.Name))
 	}
+	return nil
+}
+
+// measureAges brings s.ages up to date. It stores them even without snapshots, because a node that has
+// stored none believes the dates.
+func (s *SnapshotManager) measureAges(list []storedSnapshot) error {
+	const key = "local"
+	stored := records.Settings[snapshotAges]{DB: s.Commands.DB, Kind: "snapshot-ages"}
+	if s.ages.Ages == nil {
+		all, err := stored.All()
+		if err != nil {
+			return fmt.Errorf("load the ages of the snapshots: %w", err)
+		}
+		s.ages = all[key]
+	}
+	var snapshots []snapshot.Record
+	for _, snap := range list {
+		snapshots = append(snapshots, snap.Record)
+	}
+	now, before := clockReading{vm.HostBootID(), time.Duration(guard.BoottimeNS()), time.Now().Round(0)}, s.ages.Ages
+	s.ages = s.ages.advance(now, snapshots)
+	sameSnapshots := maps.EqualFunc(before, s.ages.Ages, func(_, _ time.Duration) bool { return true })
+	if sameSnapshots && now.Wall.Sub(s.agesSaved).Abs() < agesSaveInterval {
+		return nil
+	}
+	if err := stored.Set(key, &s.ages); err != nil { // not fatal, because a full disk needs its snapshots to expire
+		s.Commands.Log.Warn("cannot store the ages of the snapshots", "error", err)
+	}
+	s.agesSaved = now.Wall
 	return nil
 }
 
