@@ -335,7 +335,6 @@ func (c *importJob) spec() vm.Spec {
 }
 
 // spoolPrefix starts the names of the temporary directories into which imported disks are unpacked.
-// It begins with clonePrefix, so that RemoveStaleTempDirs also removes these directories.
 const spoolPrefix = "clone-import-"
 
 // unpack extracts archived or compressed disks to the spool directory and inspects them again.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"vmctl/node/api"
@@ -111,12 +112,18 @@ const maxBootFileSize = 2 << 30
 // created.
 const clonePrefix = "clone-"
 
+// tempDirName matches only the names that os.MkdirTemp makes, because the user may keep disks in the
+// state directory too.
+var tempDirName = regexp.MustCompile(`^(` + clonePrefix + `|` + spoolPrefix + `)\d+$`)
+
 // RemoveStaleTempDirs removes the temporary clone and import directories that a previous agent left
 // in stateDir. No clone or import may run concurrently.
 func RemoveStaleTempDirs(stateDir string) error {
-	stale, err := filepath.Glob(filepath.Join(stateDir, clonePrefix+"*"))
-	for _, dir := range stale {
-		err = errors.Join(err, os.RemoveAll(dir))
+	entries, err := os.ReadDir(stateDir)
+	for _, entry := range entries {
+		if entry.IsDir() && tempDirName.MatchString(entry.Name()) {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(stateDir, entry.Name())))
+		}
 	}
 	return err
 }
