@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"time"
 
 	"vmctl/vm/qmp"
 	"vmctl/vm/uffd"
@@ -91,11 +92,31 @@ func (m *Machine) TrackDirtyPages(ramPath string) (*uffd.DirtyPageTracker, error
 		return nil, err
 	}
 	return uffd.TrackDirtyPages(uffd.DirtyTrackingTarget{
-		PID: m.guard.QEMUPID(), RAMPath: ramPath, Mode: mode, UserfaultFD: descriptor,
+		PID: m.guard.QEMUPID(), RAMPath: ramPath, Mode: mode, UserfaultFD: descriptor, NonReaders: m.nonReaders,
 		RenewGuardWatchdog: func(memory uffd.AddressRange) error {
 			ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
 			defer cancel()
 			return m.guard.RenewWriteFaultWatchdog(ctx, memory)
 		},
 	})
+}
+
+// nonReadersTimeout is short, because the tracker can do without the answer.
+const nonReadersTimeout = time.Second
+
+// nonReaders returns the threads of QEMU's main loop and vCPUs, which leave disk I/O to worker threads.
+func (m *Machine) nonReaders() ([]int, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), nonReadersTimeout)
+	defer cancel()
+	var cpus []struct {
+		Thread int `json:"thread-id"`
+	}
+	if err := m.monitor.Execute(ctx, "query-cpus-fast", nil, &cpus); err != nil {
+		return nil, err
+	}
+	threads := []int{m.guard.QEMUPID()}
+	for _, cpu := range cpus {
+		threads = append(threads, cpu.Thread)
+	}
+	return threads, nil
 }

@@ -15,6 +15,7 @@ var deniedSyscalls = []uint32{
 	unix.SYS_PTRACE, unix.SYS_PROCESS_VM_READV, unix.SYS_PROCESS_VM_WRITEV, unix.SYS_PIDFD_GETFD, unix.SYS_KCMP, unix.SYS_GET_ROBUST_LIST,
 	unix.SYS_MOVE_PAGES, unix.SYS_MIGRATE_PAGES, unix.SYS_KEYCTL, unix.SYS_ADD_KEY, unix.SYS_REQUEST_KEY,
 	unix.SYS_IO_URING_SETUP, unix.SYS_CLONE3, // denied outright, because seccomp cannot inspect what these two do; programs fall back to older calls
+	unix.SYS_IO_SETUP, // dirty page tracking finds direct reads in flight only if they block a thread
 }
 
 // installSeccompFilter installs the jail's filter on the current thread. Child processes inherit

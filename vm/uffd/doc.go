@@ -15,6 +15,8 @@
 //     afterwards therefore learns of every later write.
 //   - Peek does not change protection, so an abandoned checkpoint loses no dirty pages.
 //   - Memory that the guest has never touched is not protected and costs nothing.
-//   - Writes that bypass QEMU's page tables are not tracked: pwrite to the file, punched holes,
-//     O_DIRECT reads, vhost-user and VFIO.
+//   - A page stays dirty until a Collect finds no read in flight into it, because direct I/O writes
+//     past the page tables. This requires that QEMU reads with blocking system calls (aio=threads).
+//   - Other writes that bypass QEMU's page tables are not tracked: pwrite to the file, punched holes,
+//     vhost-user and VFIO.
 package uffd

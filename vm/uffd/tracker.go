@@ -22,6 +22,8 @@ type DirtyTrackingTarget struct {
 	// RenewGuardWatchdog tells the guard which range to unprotect if this process stalls or dies. An empty
 	// range cancels that. RenewGuardWatchdog is used only in Sync mode and may be nil.
 	RenewGuardWatchdog func(AddressRange) error
+	// NonReaders returns the threads that never read from a disk. If it is nil, none of them does.
+	NonReaders func() (threadIDs []int, err error)
 }
 
 // chunkState is how a 2 MiB chunk of RAM is tracked.
@@ -74,6 +76,9 @@ type DirtyPageTracker struct {
 	pagemap       *pagemap
 	stopHeartbeat func()        // set only in Sync mode
 	faults        *faultHandler // set only in Sync mode
+
+	pins   *pinFinder // nil if the process reads from no disk
+	pinned []pageRun  // pages that reads in flight at the last Collect may have written since
 
 	huge      bool // the file system allocates huge pages, and the mapping is aligned for them
 	now       func() time.Time
@@ -156,6 +161,11 @@ func (t *DirtyPageTracker) open() (err error) {
 	if t.mapping, err = findMapping(areas, &file); err != nil {
 		return err
 	}
+	if t.target.NonReaders != nil {
+		if t.pins, err = newPinFinder(t.target.PID, t.mapping, t.target.NonReaders); err != nil {
+			return err
+		}
+	}
 	t.chunks = make([]chunk, (t.mapping.Length+chunkSize-1)/chunkSize)
 	t.huge = t.target.Mode == Async && file.Blksize == chunkSize && t.mapping.Start%chunkSize == 0
 	t.pagemap = &pagemap{}
@@ -174,11 +184,22 @@ func (t *DirtyPageTracker) supervise(r AddressRange) error {
 func (t *DirtyPageTracker) Name() string { return string(t.target.Mode) }
 
 // Collect calls add for the pages that may have been written since the last Collect, and
-// write-protects them again.
+// write-protects them again. Pages that a read in flight has pinned stay dirty.
 func (t *DirtyPageTracker) Collect(add func(first, count uint64)) error {
-	err := t.collect(add)
+	var reported []pageRun
+	report := func(first, count uint64) {
+		reported = append(reported, pageRun{first, count})
+		add(first, count)
+	}
+	for _, run := range t.pinned {
+		report(run.first, run.count)
+	}
+	err := t.collect(report)
 	if t.faults != nil && errors.Is(err, unix.ENOENT) { // the guard unregistered guest RAM from the userfaultfd during the call; a retry registers it again
-		err = t.collect(add)
+		err = t.collect(report)
+	}
+	if err == nil && t.pins != nil { // a read that begins from now on causes a write fault
+		t.pinned, err = t.pins.find(reported)
 	}
 	return t.wrapError(err)
 }
@@ -218,6 +239,11 @@ func (t *DirtyPageTracker) collect(add func(first, count uint64)) error {
 func (t *DirtyPageTracker) Peek(firstPage, endPage uint64, add func(firstPage, count uint64)) error {
 	if err := t.checkRegistration(); err != nil {
 		return t.wrapError(err)
+	}
+	for _, run := range t.pinned {
+		if run.first < endPage && run.first+run.count > firstPage {
+			add(run.first, run.count)
+		}
 	}
 	from, to := min(firstPage/chunkPages, uint64(len(t.chunks))), min((endPage+chunkPages-1)/chunkPages, uint64(len(t.chunks)))
 	return t.wrapError(t.findDirty(int(from), int(to), false,
