@@ -46,6 +46,15 @@ func (s Spec) WithPhysBitsAndHyperV(h Host) Spec {
 	return s
 }
 
+// WithDefaultsForChange is like WithDefaults for a changed spec, and also completes a newly chosen CPU model.
+func (s Spec) WithDefaultsForChange(old Spec, h Host) Spec {
+	requested := s.CPU
+	if s = s.WithDefaults(h); s.CPU != old.CPU {
+		s.CPU = host.KeepStoredModel(old.CPU, requested, s.WithPhysBitsAndHyperV(h).CPU)
+	}
+	return s
+}
+
 // cpuArgument returns the value of -cpu. If the guest's physical address width exceeds this host's,
 // the width is reduced. The firmware would otherwise map devices at addresses that this host cannot
 // reach.

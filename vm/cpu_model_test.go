@@ -44,3 +44,30 @@ func TestStoredWindowsCPU(t *testing.T) {
 		}
 	}
 }
+
+// TestAddressWidthOnRHEL checks that a new guest overrides RHEL's host-phys-bits=on, and that a guest of
+// release 00eeec51 keeps its CPU model until its user chooses another.
+func TestAddressWidthOnRHEL(t *testing.T) {
+	h := Host{Accel: AccelKVM, PhysBits: 46, HasPeer: true}
+	h.PeerCapabilities.KVM = host.CPUSupport{Vendor: "GenuineIntel", PhysBits: 39}
+	const stored, fixed = "qemu64,phys-bits=39", "qemu64,host-phys-bits=off,phys-bits=39"
+	if got := (Spec{CPU: "x86-64-v1"}).WithDefaults(h).cpuArgument(h); got != fixed {
+		t.Errorf("a new guest gets -cpu %s", got)
+	}
+	old := Spec{Accel: AccelKVM, CPU: stored}.WithDefaults(h)
+	for requested, want := range map[string]string{
+		stored: stored, "x86-64-v1": stored, "x86-64-v1,host-phys-bits=off": fixed, "Haswell": "Haswell,host-phys-bits=off,phys-bits=39",
+	} {
+		changed := old
+		changed.CPU = requested
+		if got := changed.WithDefaultsForChange(old, h).cpuArgument(h); got != want {
+			t.Errorf("after --cpu %s, an earlier guest gets -cpu %s, want %s", requested, got, want)
+		}
+	}
+	if got := host.KeepStoredModel(stored, host.AutoCPU, fixed); got != fixed {
+		t.Errorf("--cpu auto chooses %s", got)
+	}
+	if got := (Spec{Accel: AccelKVM, CPU: "qemu64,host-phys-bits=off"}).cpuArgument(Host{PhysBits: 39}); got != fixed {
+		t.Errorf("a guest of wide hosts boots on a narrow one with -cpu %s", got)
+	}
+}

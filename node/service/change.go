@@ -226,9 +226,7 @@ func completeChange(old, requested vm.Spec, host vm.Host) (spec vm.Spec, warning
 		warnings = append(warnings, spec.Name+" has isolation stop now, because a PCI card keeps working while its guest is frozen")
 	}
 	spec.CloudInit = spec.CloudInit.WithPasswordHashOf(old.CloudInit)
-	if spec = spec.WithDefaults(host); spec.CPU != old.CPU {
-		spec = spec.WithPhysBitsAndHyperV(host)
-	}
+	spec = spec.WithDefaultsForChange(old, host)
 	if spec.Protection.Level == vm.ProtectFT && old.Protection.Level != vm.ProtectFT && old.UsesVhost() {
 		spec.Vhost = nil // vhost was only a default, and level ft cannot use it
 	}

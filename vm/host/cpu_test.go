@@ -115,9 +115,16 @@ func TestSynICAddresses(t *testing.T) {
 
 func TestWithPhysBits(t *testing.T) {
 	narrow, wide := ClusterCPUs{Hosts: []CPUSupport{{PhysBits: 46}, {PhysBits: 39}}}, ClusterCPUs{Hosts: []CPUSupport{{PhysBits: 46}, {}}}
-	for model, want := range map[string]string{"Haswell": "Haswell,phys-bits=39", "max,host-phys-bits=on": "max,host-phys-bits=on", "qemu64,phys_bits=36": "qemu64,phys_bits=36"} {
-		if got := narrow.LimitPhysBits(model); got != want || wide.LimitPhysBits(model) != model {
-			t.Errorf("%s became %s, and on wide hosts %s", model, got, wide.LimitPhysBits(model))
+	for model, want := range map[string][2]string{
+		"Haswell":                         {"Haswell,host-phys-bits=off,phys-bits=39", "Haswell,host-phys-bits=off"},
+		"Haswell,host-phys-bits=off":      {"Haswell,host-phys-bits=off,phys-bits=39", "Haswell,host-phys-bits=off"},
+		"qemu64,phys_bits=36":             {"qemu64,phys_bits=36,host-phys-bits=off", "qemu64,phys_bits=36,host-phys-bits=off"},
+		"max,host-phys-bits=on":           {"max,host-phys-bits=on", "max,host-phys-bits=on"},
+		"Haswell,host-phys-bits-limit=39": {"Haswell,host-phys-bits-limit=39", "Haswell,host-phys-bits-limit=39"},
+		"host":                            {"host", "host"},
+	} {
+		if got := [2]string{narrow.LimitPhysBits(model), wide.LimitPhysBits(model)}; got != want || narrow.LimitPhysBits(got[0]) != got[0] {
+			t.Errorf("on narrow and on wide hosts, %s became %q", model, got)
 		}
 	}
 	if bits := PhysBits(); bits < 32 || bits > 57 {
