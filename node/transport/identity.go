@@ -15,9 +15,10 @@ import (
 )
 
 // Certificates are valid for so long that they are accepted whatever a host's clock plausibly
-// shows.
+// shows. Those of vmctl 0.3.0 and earlier begin a day later, so nodes verify them as of verifiedAt.
 var (
-	validFrom  = time.Date(1970, 1, 2, 0, 0, 0, 0, time.UTC)
+	validFrom  = time.Date(1970, 1, 1, 0, 0, 0, 0, time.UTC)
+	verifiedAt = time.Date(1970, 1, 2, 1, 0, 0, 0, time.UTC)
 	validUntil = time.Date(2199, 12, 31, 0, 0, 0, 0, time.UTC)
 )
 
@@ -171,7 +172,7 @@ func verifySignedBy(authority, cert *x509.Certificate) error {
 	roots.AddCert(authority)
 	_, err := cert.Verify(x509.VerifyOptions{
 		Roots:       roots,
-		CurrentTime: validFrom.Add(time.Hour),
+		CurrentTime: verifiedAt,
 		KeyUsages:   []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
 	})
 	if err != nil {
