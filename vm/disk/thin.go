@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"vmctl/vm/kmod"
 )
 
 // ThinPool is an LVM thin pool, in which each disk is a thin volume. The path of such a disk is a symbolic
@@ -65,6 +67,7 @@ type logicalVolume struct {
 	Extent   int64  `json:"vg_extent_size,string"`
 	Data     string `json:"data_percent"` // empty for an inactive volume
 	Metadata string `json:"metadata_percent"`
+	Modules  string `json:"lv_modules"` // the device-mapper targets that it needs, such as "thin-pool,raid"
 }
 
 // Positions in lv_attr; see lvs(8).
@@ -98,7 +101,7 @@ func (p ThinPool) volumes(ctx context.Context) (map[string]logicalVolume, error)
 			Report []struct{ LV []logicalVolume }
 		}
 		_, err := newStorageTool(ctx, "lvm2", "lvm", "lvs", "--reportformat", "json", "--units", "b", "--nosuffix",
-			"-o", "lv_name,lv_uuid,lv_attr,pool_lv,lv_size,vg_extent_size,data_percent,metadata_percent", p.Group).output(ctx, &output)
+			"-o", "lv_name,lv_uuid,lv_attr,pool_lv,lv_size,vg_extent_size,data_percent,metadata_percent,lv_modules", p.Group).output(ctx, &output)
 		volumes := map[string]logicalVolume{}
 		for _, report := range output.Report {
 			for _, v := range report.LV {
@@ -151,12 +154,26 @@ func (p ThinPool) Inspect(ctx context.Context, linkDir string) (ThinPoolInfo, er
 		}
 	}
 	if len(inactive) > 0 {
-		if err = p.change(ctx, append([]string{"lvchange", "--activate", "y", "--ignoreactivationskip"}, inactive...)...); err == nil {
+		if err = p.activate(ctx, volumes[p.Name], inactive); err == nil {
 			volumes, err = p.volumes(ctx)
 		}
 	}
 	pool := volumes[p.Name]
 	return ThinPoolInfo{pool.UUID, pool.free(), pool.Size, pool.Extent}, err
+}
+
+// activate activates volumes of the pool. It loads the pool's kernel modules first, because LVM runs modprobe
+// with the agent's capabilities, which do not suffice.
+func (p ThinPool) activate(ctx context.Context, pool logicalVolume, names []string) error {
+	var modules []string
+	for target := range strings.FieldsFuncSeq(pool.Modules, func(r rune) bool { return r == ',' }) {
+		modules = append(modules, "dm-"+target)
+	}
+	loadErr := kmod.Load(ctx, modules...) // harmless if LVM can do without
+	if err := p.change(ctx, append([]string{"lvchange", "--activate", "y", "--ignoreactivationskip"}, names...)...); err != nil {
+		return errors.Join(err, loadErr)
+	}
+	return nil
 }
 
 // volumeName returns the name of the logical volume behind a link, or "".

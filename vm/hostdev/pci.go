@@ -5,10 +5,11 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"vmctl/vm/kmod"
 )
 
 const vfioDriver = "vfio-pci"
@@ -82,12 +83,8 @@ func (h Host) loadVFIO(ctx context.Context) error {
 	if isLoaded() {
 		return nil
 	}
-	out, err := exec.CommandContext(ctx, "modprobe", "--all", vfioDriver, "vfio_iommu_type1").CombinedOutput()
-	if err != nil { // the packaged service lacks CAP_SYS_MODULE
-		_ = exec.CommandContext(ctx, "systemctl", "start", "modprobe@vfio_pci", "modprobe@vfio_iommu_type1").Run()
-	}
-	if err != nil && !isLoaded() {
-		return fmt.Errorf("load the kernel module %s: %w: %s; load it, and list it in /etc/modules-load.d", vfioDriver, err, strings.TrimSpace(string(out)))
+	if err := kmod.Load(ctx, vfioDriver, "vfio_iommu_type1"); err != nil && !isLoaded() {
+		return err
 	}
 	return nil
 }
