@@ -42,7 +42,7 @@ type Finding struct {
 
 // ExamineHost runs all checks and returns their findings.
 func ExamineHost(ctx context.Context) []Finding {
-	return []Finding{checkQEMU(), checkGuestHardware(ctx), checkSnapshots(ctx), checkKVM(ctx), checkCPULevel(), checkMemory(), checkShm(), checkSwap(), checkTun(), checkMACFilter(network.CheckNICFilterSupport()), checkBridgeFirewall("/proc/sys/net/bridge", network.BridgesBlockedByFirewall), checkBridgePorts("/sys/class/net"), checkSpanningTree("/sys/class/net"), checkDirtyTracking(uffd.SupportedMode()), checkWatchdog("/dev/watchdog"), checkClock()}
+	return []Finding{checkQEMU(), checkGuestHardware(ctx), checkSnapshots(ctx), checkKVM(ctx), checkCPULevel(), checkMemory(), checkShm(), checkSwap(), checkTun(), checkSwtpmProfile("/"), checkMACFilter(network.CheckNICFilterSupport()), checkBridgeFirewall("/proc/sys/net/bridge", network.BridgesBlockedByFirewall), checkBridgePorts("/sys/class/net"), checkSpanningTree("/sys/class/net"), checkDirtyTracking(uffd.SupportedMode()), checkWatchdog("/dev/watchdog"), checkClock()}
 }
 
 func checkQEMU() Finding {

@@ -37,7 +37,7 @@ var verbatimFiles = []string{
 	"LICENSE",
 	"packaging/systemd/vmctl.service", "packaging/systemd/vmctl-witness.service",
 	"packaging/package/files/vmctl.yaml", "packaging/package/files/vmctl.bash", "packaging/package/files/copyright",
-	"packaging/package/files/needrestart.conf",
+	"packaging/package/files/needrestart.conf", "packaging/package/files/swtpm.apparmor",
 	"packaging/package/files/alerts.yml", "packaging/package/files/dashboard.json",
 	"packaging/package/scripts/deb-postinst", "packaging/package/scripts/deb-prerm", "packaging/package/scripts/deb-postrm",
 	"packaging/package/scripts/rpm-post", "packaging/package/scripts/rpm-preun", "packaging/package/scripts/rpm-postun",

@@ -36,6 +36,7 @@ var commonFiles = map[string]string{
 	"/usr/share/vmctl/grafana/dashboard.json":       "-rw-r--r--",
 	"/usr/share/vmctl/prometheus/":                  "drwxr-xr-x",
 	"/usr/share/vmctl/prometheus/alerts.yml":        "-rw-r--r--",
+	"/usr/share/vmctl/swtpm.apparmor":               "-rw-r--r--",
 	"/usr/share/vmctl/vmctl.yaml":                   "-rw-r--r--",
 }
 

@@ -27,6 +27,7 @@ contents:
   - {src: vmctl.bash, dst: /usr/share/bash-completion/completions/vmctl, file_info: {mode: 0644}}
   - {src: vmctl.8.gz, dst: /usr/share/man/man8/vmctl.8.gz, file_info: {mode: 0644}}
   - {dst: /usr/share/vmctl, type: dir, file_info: {mode: 0755}}
+  - {src: swtpm.apparmor, dst: /usr/share/vmctl/swtpm.apparmor, file_info: {mode: 0644}}
   - {dst: /usr/share/vmctl/prometheus, type: dir, file_info: {mode: 0755}}
   - {dst: /usr/share/vmctl/grafana, type: dir, file_info: {mode: 0755}}
   - {src: alerts.yml, dst: /usr/share/vmctl/prometheus/alerts.yml, file_info: {mode: 0644}}
