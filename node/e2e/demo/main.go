@@ -154,10 +154,11 @@ func rejoin(ctx context.Context, l *lab.Lab, uuid string) error {
 	if err := l.A.PowerOn(ctx); err != nil {
 		return err
 	}
-	v, err := l.B.WaitForGuestState(ctx, time.Minute, lab.ReplicaSynced)
+	guests, err := l.WaitUntilProtected(ctx, 1, time.Minute)
 	if err != nil {
 		return err
 	}
+	v := guests[lab.GuestName]
 	logStep("a is the standby now: replica synced at checkpoint %d of epoch %d", v.Checkpoint.Sequence, v.Checkpoint.Epoch)
 	out, err := l.B.RunVmctl(ctx, "status")
 	if err != nil {

@@ -49,25 +49,33 @@ func (h *Host) JoinVia(ctx context.Context, member *Host) error {
 func (h *Host) WaitForEtcd(ctx context.Context, timeout time.Duration) error {
 	return eventually(ctx, 300*time.Millisecond, timeout, func() error {
 		c, err := h.API().Cluster(ctx)
-		if err != nil || c.Etcd == nil {
-			return fmt.Errorf("node %s knows of no etcd: %v", h.Name, err)
+		if err != nil {
+			return err
 		}
-		wanted, reachable := 1, 0
-		if len(c.Members) >= 7 {
-			wanted = 5
-		} else if len(c.Members) >= 3 {
-			wanted = 3
-		}
-		for _, m := range c.Members {
-			if m.Reachable && slices.Contains(c.Etcd.Members, m.Name) {
-				reachable++
-			}
-		}
-		if c.Etcd.Problem != "" || len(c.Etcd.Members) != wanted || reachable != wanted {
-			return fmt.Errorf("etcd has %d of %d members on reachable hosts: %+v", reachable, wanted, *c.Etcd)
-		}
-		return nil
+		return CheckEtcdComplete(c)
 	})
+}
+
+// CheckEtcdComplete fails unless a node's view shows a working embedded etcd, with all its members on reachable hosts.
+func CheckEtcdComplete(c api.Cluster) error {
+	if c.Etcd == nil {
+		return fmt.Errorf("node %s knows of no etcd", c.Self)
+	}
+	wanted, reachable := 1, 0
+	if len(c.Members) >= 7 {
+		wanted = 5
+	} else if len(c.Members) >= 3 {
+		wanted = 3
+	}
+	for _, m := range c.Members {
+		if m.Reachable && slices.Contains(c.Etcd.Members, m.Name) {
+			reachable++
+		}
+	}
+	if c.Etcd.Problem != "" || len(c.Etcd.Members) != wanted || reachable != wanted {
+		return fmt.Errorf("node %s sees %d of %d members of etcd on reachable hosts: %+v", c.Self, reachable, wanted, *c.Etcd)
+	}
+	return nil
 }
 
 // Node returns the node of that name, or nil.
@@ -93,7 +101,7 @@ func (h *Host) CreateFirmwareGuest(ctx context.Context, name string, createFlags
 	return v, json.Unmarshal([]byte(out), &v)
 }
 
-// WaitUntilProtected waits until the live nodes run count guests, each with a replica in sync on
+// WaitUntilProtected waits until the live nodes run count guests, each with its full protection, a replica on
 // another live node and a third vote. It returns the guests by name, as their owners see them.
 func (l *Lab) WaitUntilProtected(ctx context.Context, count int, timeout time.Duration) (guests map[string]api.VM, _ error) {
 	err := eventually(ctx, 300*time.Millisecond, timeout, func() error {
@@ -110,6 +118,9 @@ func (l *Lab) WaitUntilProtected(ctx context.Context, count int, timeout time.Du
 				}
 				if err := ReplicaSynced(v); err != nil {
 					return fmt.Errorf("%s on %s: %w", v.Name, h.Name, err)
+				}
+				if v.Covered() != v.Protection.Level {
+					return fmt.Errorf("%s on %s has only the protection %s: %+v", v.Name, h.Name, v.Covered(), *v.Replica)
 				}
 				thirdVote := l.Node(v.Replica.ThirdVote)
 				if !slices.Contains(live, l.Node(v.Replica.Node)) || v.Replica.NoThirdVote != "" || thirdVote != nil && !slices.Contains(live, thirdVote) {
