@@ -50,8 +50,9 @@ type cluster struct {
 	t        testing.TB
 	guests   int // how many should run
 	detector *lab.SplitBrainDetector
-	shop     api.VM // the test guest
-	bootID   string // of the test guest
+	shop     api.VM    // the test guest
+	bootID   string    // of the test guest
+	apart    *lab.Host // runs, but is unplugged or was removed
 }
 
 // newLab returns a lab whose nodes are powered off.
@@ -79,9 +80,16 @@ func newLab(t testing.TB, nodes int) *cluster {
 func newCluster(t testing.TB, nodes int) *cluster {
 	t.Helper()
 	c := newLab(t, nodes)
-	c.must(c.FormGrownCluster(t.Context()))
-	c.applyLeaseFlag()
+	c.form()
 	return c
+}
+
+// form joins all nodes into a grown cluster.
+func (c *cluster) form() {
+	c.t.Helper()
+	c.must(c.FormGrownCluster(c.t.Context()))
+	c.applyLeaseFlag()
+	c.waitForEtcd()
 }
 
 func (c *cluster) applyLeaseFlag() {
@@ -126,11 +134,19 @@ func (c *cluster) expectOutput(h *lab.Host, command, text string) {
 	})
 }
 
+// expectRefusal repeats a command until it is refused for a reason. The command must never succeed.
 func (c *cluster) expectRefusal(h *lab.Host, command, reason string) {
 	c.t.Helper()
-	if _, err := h.RunVmctl(c.t.Context(), strings.Fields(command)...); err == nil || !strings.Contains(err.Error(), reason) {
-		c.t.Fatalf("%q on %s: got %v, want a refusal with %q", command, h.Name, err, reason)
-	}
+	c.eventually(func() error {
+		out, err := h.RunVmctl(c.t.Context(), strings.Fields(command)...)
+		if err == nil {
+			c.t.Fatalf("%q on %s has succeeded, but must be refused with %q: %s", command, h.Name, reason, out)
+		}
+		if !strings.Contains(err.Error(), reason) {
+			return fmt.Errorf("want a refusal with %q: %w", reason, err)
+		}
+		return nil
+	})
 }
 
 // startShop starts the test guest, and watches it for split brain and corruption until the test ends.
@@ -159,13 +175,6 @@ func (c *cluster) startFirmwareGuest(h *lab.Host, name, protection string) {
 	_, err := h.CreateFirmwareGuest(c.t.Context(), name, "--start", "--protection", protection)
 	c.must(err)
 	c.guests++
-}
-
-func (c *cluster) waitProtected() map[string]api.VM {
-	c.t.Helper()
-	guests, err := c.WaitUntilProtected(c.t.Context(), c.guests, patience)
-	c.must(err)
-	return guests
 }
 
 // shopHosts waits until all guests are protected, and returns the test guest's owner and replica node.
@@ -213,9 +222,9 @@ func (c *cluster) signalEtcd(signal syscall.Signal) (members int) {
 // has a lease record of an ended seat.
 func (c *cluster) waitTidy() {
 	c.t.Helper()
-	guests := c.waitProtected()
-	for _, h := range c.LiveNodes() {
-		c.eventually(func() (err error) {
+	c.eventually(func() (err error) {
+		guests := c.waitProtected() // a replica may still move
+		for _, h := range c.connected() {
 			if ended := c.ownEntry(h).EndedSeats; ended > 0 {
 				return fmt.Errorf("%s has %d ended seats", h.Name, ended)
 			}
@@ -224,9 +233,9 @@ func (c *cluster) waitTidy() {
 					err = cmp.Or(err, h.CheckHasNoCopyOf(c.t.Context(), v.UUID))
 				}
 			}
-			return err
-		})
-	}
+		}
+		return err
+	})
 }
 
 // removeAllGuests checks that nothing is left of the guests, not even at their former third votes.

@@ -16,14 +16,15 @@ import (
 // others without a reboot, and be protected again.
 func TestFiveHostsTwelveGuests(t *testing.T) {
 	c := newCluster(t, 5)
+	c.fakeLoads(0, 0, 0, 0, 0) // each node samples this machine's load at another time, which would decide the placement
 	c.run(c.A, "cluster set --reprotect-after 5s")
 	c.startShop(c.A)
 	for i, name := range strings.Split("aabbbccddee", "") {
 		c.startFirmwareGuest(c.Node(name), fmt.Sprint("guest", i), "resume")
 	}
 	for _, failed := range []*lab.Host{c.A, c.B} {
+		c.waitForEtcd()
 		before := c.waitProtected()
-		c.must(failed.WaitForEtcd(t.Context(), patience))
 		c.powerCut(failed)
 		destinations := map[string]bool{}
 		for name, v := range c.waitProtected() {
@@ -39,8 +40,7 @@ func TestFiveHostsTwelveGuests(t *testing.T) {
 			t.Errorf("all guests of %s went to %v", failed.Name, destinations)
 		}
 	}
-	c.must(c.A.PowerOn(t.Context()))
-	c.must(c.B.PowerOn(t.Context()))
+	c.powerOn(c.A, c.B)
 	c.waitTidy()
 	c.removeAllGuests()
 }
@@ -62,8 +62,8 @@ func TestWithoutEtcd(t *testing.T) {
 	c.expectShopOn(replica, c.powerCut(owner))
 	c.expectRefusal(replica, "cluster rebuild", "--confirm-off")
 	c.run(replica, "cluster rebuild --confirm-off "+owner.Name)
-	c.must(owner.PowerOn(t.Context()))
-	c.must(owner.WaitForEtcd(t.Context(), patience))
+	c.powerOn(owner)
+	c.waitForEtcd()
 	c.expectRefusal(owner, "vm create till --memory 32M --disk size=16M", "exists")
 	c.startFirmwareGuest(owner, "other", "restart")
 	c.waitProtected()
@@ -80,12 +80,10 @@ func TestSitePowerCut(t *testing.T) {
 		c.powerCut(h)
 		c.must(h.DeleteEtcdData())
 	}
-	for _, h := range c.Nodes() {
-		c.must(h.PowerOn(t.Context()))
-	}
+	c.powerOn(c.Nodes()...)
 	c.waitProtected()
 	c.run(c.B, "cluster rebuild")
-	c.must(c.A.WaitForEtcd(t.Context(), patience))
+	c.waitForEtcd()
 }
 
 // TestPromoteOnAFormerReplica cuts off the replica's host until the guest has another replica. Its
@@ -96,6 +94,7 @@ func TestPromoteOnAFormerReplica(t *testing.T) {
 	c.startShop(c.A)
 	owner, former := c.shopHosts()
 	c.must(former.UnplugNetwork(t.Context()))
+	c.apart = former
 	c.eventually(func() error {
 		v, err := owner.GetTestGuest(t.Context())
 		if err == nil && (lab.ReplicaSynced(v) != nil || v.Replica.Node == former.Name) {
@@ -109,7 +108,8 @@ func TestPromoteOnAFormerReplica(t *testing.T) {
 		c.expectRefusal(former, "ha promote shop --confirm-peer-off"+confirmation, "may have changed its pair")
 	}
 	c.must(former.PlugNetwork(t.Context()))
-	c.must(owner.PowerOn(t.Context()))
+	c.apart = nil
+	c.powerOn(owner)
 	c.waitTidy()
 }
 
@@ -140,7 +140,7 @@ func BenchmarkFailover(b *testing.B) {
 					c.expectRefusal(owner, "cluster set --reprotect-after 1m", "etcd is unavailable")
 				}
 				total += c.expectShopOn(replica, c.powerCut(owner))
-				c.must(owner.PowerOn(b.Context()))
+				c.powerOn(owner)
 				time.Sleep(11 * time.Second) // an earlier second failover would count as a failed recovery
 			}
 			b.ReportMetric(total.Seconds()/float64(b.N), "s/failover")

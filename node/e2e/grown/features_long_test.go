@@ -49,9 +49,8 @@ func TestOwnersArePlaced(t *testing.T) {
 	if owned["a"] != 2 || owned["b"] != 2 || owned["c"] != 2 {
 		t.Errorf("the nodes own %v guests", owned)
 	}
-	if why := c.run(c.A, "ha why typed1"); !strings.Contains(why, "as the owner") || !strings.Contains(why, "d: it is in maintenance") {
-		t.Errorf("the choice is not explained:\n%s", why)
-	}
+	c.expectOutput(c.A, "ha why typed1", "as the owner")
+	c.expectOutput(c.A, "ha why typed1", "d: it is in maintenance")
 	if out := c.run(c.Node("d"), "apply --dry-run -f "+site); strings.Contains(out, "applied") {
 		t.Errorf("a second run would change something:\n%s", out)
 	}
@@ -64,8 +63,7 @@ func TestBalanceOverThreeHosts(t *testing.T) {
 		// A migration must free 5 % of the threshold, here 10 MB. An idle QEMU may have little more than 30 MB resident.
 		c.must(h.WriteAgentConfig("thresholds: {balance-memory: 5, balance-after: 2s}\n"))
 	}
-	c.must(c.FormGrownCluster(t.Context()))
-	c.applyLeaseFlag()
+	c.form()
 	c.run(c.A, "--node b vm create till --memory 256M --disk size=16M --start")
 	c.fakeLoads(0.3, 0.6, 0.01)
 	c.run(c.B, "balance --auto on")
@@ -85,11 +83,14 @@ func TestServiceAddressOnThreeHosts(t *testing.T) {
 	c.run(c.A, "balance service set web "+address+"/24 --bridge br0 --port 80 --to "+lab.GuestAddr)
 	holder := func() (found *lab.Host) {
 		c.eventually(func() error {
-			services, err := api.LoadClient{Client: c.LiveNodes()[0].API()}.Services(t.Context())
-			if err != nil || len(services) != 1 || c.Node(services[0].Node) == nil || c.Node(services[0].Node).HasAgentExited() {
-				return fmt.Errorf("the services are %+v: %v", services, err)
+			found = nil
+			for _, h := range c.LiveNodes() {
+				services, err := api.LoadClient{Client: h.API()}.Services(t.Context())
+				if err != nil || len(services) != 1 || !slices.Contains(c.LiveNodes(), c.Node(services[0].Node)) || found != nil && found.Name != services[0].Node {
+					return fmt.Errorf("the services on %s are %+v: %v", h.Name, services, err)
+				}
+				found = c.Node(services[0].Node)
 			}
-			found = c.Node(services[0].Node)
 			return nil
 		})
 		return found
@@ -120,15 +121,13 @@ func TestExternalEtcd(t *testing.T) {
 	if err != nil {
 		t.Fatalf("openssl: %v: %s", err, out)
 	}
-	etcd := exec.Command("ip", "netns", "exec", c.SwitchNetNamespace(), "etcd", "--data-dir", dir+"/data", "--listen-client-urls", url, "--advertise-client-urls", url,
+	program, err := exec.LookPath("etcd") // `make etcd` unpacks it
+	c.must(err)
+	etcd := exec.Command("ip", "netns", "exec", c.SwitchNetNamespace(), program, "--data-dir", dir+"/data", "--listen-client-urls", url, "--advertise-client-urls", url,
 		"--listen-peer-urls", "http://"+lab.SwitchAddr+":2380", "--cert-file", cert, "--key-file", key, "--trusted-ca-file", cert, "--client-cert-auth")
 	c.must(etcd.Start())
 	defer func() { _ = etcd.Process.Kill(); _ = etcd.Wait() }()
-	for _, h := range c.Nodes() {
-		c.must(h.PowerOn(ctx))
-	}
-	c.run(c.A, "cluster init lab")
-	c.must(c.B.JoinVia(ctx, c.A))
+	c.formPair()
 	grow := "cluster grow --etcd " + url + " --etcd-ca " + cert
 	c.expectRefusal(c.A, grow, "Nothing has changed")
 	c.runSoon(c.A, grow+" --etcd-cert "+cert+" --etcd-key "+key)
@@ -143,7 +142,7 @@ func TestExternalEtcd(t *testing.T) {
 	c.must(etcd.Process.Kill())
 	c.expectRefusal(c.B, "vm create other --memory 32M", "etcd is unavailable")
 	c.run(c.B, "cluster rebuild")
-	c.must(c.A.WaitForEtcd(ctx, patience))
+	c.waitForEtcd()
 	c.startFirmwareGuest(c.A, "other", "restart")
 }
 
@@ -174,13 +173,14 @@ func TestMetricsOfThreeHosts(t *testing.T) {
 	for _, h := range c.Nodes() {
 		c.must(h.WriteAgentConfig("metrics: " + c.metricsSocket(h) + "\n"))
 	}
-	c.must(c.FormGrownCluster(t.Context()))
-	c.applyLeaseFlag()
+	c.form()
 	third := c.Node("c")
 	c.run(c.B, "--node a vm create till --memory 32M --disk 16M --protection restart --replica-on c --start")
 	c.expectMetric(`vmctl_guest_protected{vm="till"} 1`, c.A)
 	c.expectMetric(`vmctl_peer_up{peer="a"} 1`, c.B, third)
 	c.expectMetric(`vmctl_peer_fits{peer="c"} 1`, c.A, c.B)
+	c.guests++
+	c.waitProtected()
 	c.powerCut(c.A)
 	c.expectMetric(`vmctl_guest_up{vm="till"} 1`, third)
 	c.expectMetric(`vmctl_peer_up{peer="a"} 0`, c.B, third)
@@ -193,8 +193,7 @@ func TestMetricsOfThreeHosts(t *testing.T) {
 func TestCephOnFourHosts(t *testing.T) {
 	c, ctx := newLab(t, 4), t.Context()
 	c.must(c.StartCeph(ctx))
-	c.must(c.FormGrownCluster(ctx))
-	c.applyLeaseFlag()
+	c.form()
 	c.run(c.A, "cluster set --reprotect-after 5s")
 	for _, h := range c.Nodes() {
 		c.run(h, "pool add san "+lab.CephLocation+" --shared --default")
@@ -211,8 +210,8 @@ func TestCephOnFourHosts(t *testing.T) {
 		owner := c.Node(c.waitProtected()["till"].Owner)
 		c.powerCut(owner)
 		c.waitProtected()
-		c.must(owner.PowerOn(ctx))
-		c.must(owner.WaitForEtcd(ctx, patience))
+		c.waitForEtcd() // the lost member is replaced
+		c.powerOn(owner)
 	}
 	c.expectNoWriteLost("till")
 	c.removeAllGuests()

@@ -26,10 +26,9 @@ func TestUpgradeGrowAndShrink(t *testing.T) {
 	c.applyLeaseFlag()
 	c.startShop(c.A)
 	for _, h := range founders {
-		if h == c.A {
+		if c.waitProtected(); h == c.A {
 			c.expectRefusal(c.B, "cluster grow", "older vmctl")
 		}
-		c.waitProtected()
 		c.must(h.KillAgent())
 		h.SetAgentBinary(binary)
 		c.must(h.StartAgent(ctx))
@@ -47,21 +46,19 @@ func TestUpgradeGrowAndShrink(t *testing.T) {
 	if v := c.waitProtected()[lab.GuestName]; v.PID != pid || len(c.detector.GuestRunPeriods()) != 1 {
 		t.Fatalf("the guest was disturbed: %+v", c.detector.GuestRunPeriods())
 	}
-	c.must(c.A.WaitForEtcd(ctx, patience))
+	c.waitForEtcd()
 
 	c.run(c.A, "vm set shop --replica-on c")
-	c.eventually(func() error {
-		if _, replica := c.shopHosts(); replica != third {
-			return fmt.Errorf("the replica is on %s", replica.Name)
-		}
-		return nil
-	})
+	c.waitForPair(lab.GuestName, c.A, third)
 	c.expectRefusal(c.B, "cluster remove a", "maintenance")
 	began := time.Now()
 	c.run(c.A, "node maintenance on")
 	c.expectShopOn(third, began)
-	c.run(c.B, "cluster remove a")
 	c.waitProtected()
+	c.run(c.B, "cluster remove a")
+	c.apart = c.A
+	c.waitProtected()
+	c.waitForEtcd()
 	c.run(c.B, "cluster shrink")
 	c.powerCut(c.A)
 	c.waitProtected()
@@ -74,16 +71,31 @@ func TestUpgradeGrowAndShrink(t *testing.T) {
 	c.expectShopOn(c.B, c.powerCut(third))
 }
 
+// waitFailedOver waits until every node knows that a guest runs on another host than before.
+func (c *cluster) waitFailedOver(name string, former *lab.Host) {
+	c.t.Helper()
+	for _, h := range c.connected() {
+		c.eventually(func() error {
+			v, err := h.API().VM(c.t.Context(), name)
+			if err == nil && (v.Owner == former.Name || v.State != "running") {
+				err = fmt.Errorf("%s sees %s %s on %s", h.Name, name, v.State, v.Owner)
+			}
+			return err
+		})
+	}
+}
+
 // TestCommandsOnAnyNode runs commands on a node that has neither the guest nor its replica.
 func TestCommandsOnAnyNode(t *testing.T) {
 	c := newCluster(t, 4)
 	third, outsider := c.Node("c"), c.Node("d")
 	c.startShop(c.A, "--replica-on", "b")
 	c.waitProtected()
-	for command, want := range map[string]string{"status": "PROTECTED", "vm ls": "synced", "ha why shop": "node b has its replica", "ha what-if a": "resumes", "events": "shop", "ha status": "shop", "cluster status": "etcd runs on"} {
-		if out := c.run(outsider, command); !strings.Contains(out, want) || strings.Contains(out, "NOT PROTECTED") {
-			t.Errorf("%q printed no %q:\n%s", command, want, out)
-		}
+	for command, want := range map[string]string{
+		"status": "1 of 1 protected guests will fail over", "vm ls": "synced", "ha why shop": "node b has its replica", "ha what-if a": "resumes",
+		"events": "shop", "ha status": "shop", "cluster status": "etcd runs on",
+	} {
+		c.expectOutput(outsider, command, want)
 	}
 	c.run(outsider, "snapshot create shop first")
 	dir := t.TempDir()
@@ -95,9 +107,7 @@ func TestCommandsOnAnyNode(t *testing.T) {
 	c.run(outsider, "migrate shop --to c")
 	c.expectShopOn(third, began)
 	c.waitProtected()
-	if out := c.run(outsider, "snapshot ls shop"); !strings.Contains(out, "first") {
-		t.Errorf("the snapshot is lost:\n%s", out)
-	}
+	c.expectOutput(outsider, "snapshot ls shop", "first")
 	c.detector.ExpectSnapshotRestore()
 	c.run(outsider, "snapshot restore shop first --discard-current")
 	c.waitTidy()
@@ -114,18 +124,12 @@ func TestRemoveADeadNode(t *testing.T) {
 	replica := c.Node(c.waitProtected()["till"].Replica.Node)
 	c.startFirmwareGuest(replica, "scale", "restart")
 	c.waitProtected()
-	c.powerCut(replica)
-	c.eventually(func() error {
-		v, err := c.A.API().VM(t.Context(), "scale")
-		if err == nil && (v.Owner == replica.Name || v.State != "running") {
-			err = fmt.Errorf("scale is %s on %s", v.State, v.Owner)
-		}
-		return err
-	})
+	c.lose(replica)
+	c.waitFailedOver("scale", replica)
 	c.expectRefusal(c.A, "cluster remove "+replica.Name, "--confirm-off")
 	c.runSoon(c.A, "cluster remove --confirm-off "+replica.Name)
 	c.waitTidy()
-	c.must(c.A.WaitForEtcd(t.Context(), patience))
+	c.waitForEtcd()
 	scale := c.waitProtected()["scale"]
 	c.must(replica.PowerOn(t.Context()))
 	c.expectOutput(replica, "status", "node-expelled")
@@ -141,14 +145,7 @@ func TestRemoveADeadNode(t *testing.T) {
 // TestRestoreOnANewNode restores a removed guest on a node that never knew it, after etcd has forgotten it too.
 // The other nodes' records of the removal must not remove it again.
 func TestRestoreOnANewNode(t *testing.T) {
-	c, ctx, file := newLab(t, 3), t.Context(), t.TempDir()+"/till.vmctl"
-	for _, h := range c.Nodes() {
-		c.must(h.PowerOn(ctx))
-	}
-	c.run(c.A, "cluster init lab")
-	c.must(c.B.JoinVia(ctx, c.A))
-	c.run(c.A, "cluster grow")
-	c.applyLeaseFlag()
+	c, ctx, file := newGrownPair(t, 3), t.Context(), t.TempDir()+"/till.vmctl"
 	_, err := c.A.CreateFirmwareGuest(ctx, "till", "--protection", "restart")
 	c.must(err)
 	c.run(c.A, "migrate till")
@@ -204,7 +201,7 @@ func TestInterruptedGrowAndShrink(t *testing.T) {
 			time.Sleep(delay)
 			c.powerCut(c.A)
 			err := <-result
-			c.must(c.A.PowerOn(ctx))
+			c.powerOn(c.A)
 			c.waitProtected()
 			if t.Logf("%s cut off after %v: grown: %t; %v", command, delay, isGrown(), err); delay > time.Minute {
 				t.Fatalf("%s never succeeds", command)
@@ -213,13 +210,7 @@ func TestInterruptedGrowAndShrink(t *testing.T) {
 	}
 	owner := c.Node(c.waitProtected()["till"].Owner)
 	c.powerCut(owner)
-	c.eventually(func() error {
-		v, err := c.LiveNodes()[0].API().VM(ctx, "till")
-		if err == nil && (v.Owner == owner.Name || v.State != "running") {
-			err = fmt.Errorf("till is %s on %s", v.State, v.Owner)
-		}
-		return err
-	})
+	c.waitFailedOver("till", owner)
 }
 
 // TestSettingsInQuickSuccession changes a pair's settings on one node right after the other, before the first

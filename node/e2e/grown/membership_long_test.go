@@ -16,21 +16,27 @@ import (
 func newClusterWithSpare(t *testing.T) (c *cluster, spare *lab.Host) {
 	c = newGrownPair(t, 4)
 	c.must(c.Node("c").JoinVia(t.Context(), c.A))
-	c.expectOutput(c.B, "cluster status", "etcd runs on a, b, c")
+	c.waitForEtcd()
 	return c, c.Node("d")
 }
 
 // newGrownPair returns a lab of running hosts, of which only the first two are in the cluster.
 func newGrownPair(t *testing.T, hosts int) *cluster {
 	c := newLab(t, hosts)
-	for _, h := range c.Nodes() {
-		c.must(h.PowerOn(t.Context()))
-	}
-	c.run(c.A, "cluster init lab")
-	c.must(c.B.JoinVia(t.Context(), c.A))
+	c.formPair()
 	c.run(c.A, "cluster grow")
 	c.applyLeaseFlag()
+	c.waitForEtcd()
 	return c
+}
+
+// formPair starts all hosts, and joins the first two.
+func (c *cluster) formPair() {
+	c.t.Helper()
+	c.powerOn(c.Nodes()...)
+	c.run(c.A, "cluster init lab")
+	c.must(c.B.JoinVia(c.t.Context(), c.A))
+	c.waitNoticed()
 }
 
 // runAtOnce runs a command on several hosts at the same time, and returns the hosts on which it has failed.
@@ -43,6 +49,7 @@ func (c *cluster) runAtOnce(command string, hosts ...*lab.Host) (failed []*lab.H
 	commands.Wait()
 	for i, err := range results {
 		if err != nil {
+			c.t.Log(err)
 			failed = append(failed, hosts[i])
 		}
 	}
@@ -53,9 +60,9 @@ func (c *cluster) runAtOnce(command string, hosts ...*lab.Host) (failed []*lab.H
 func TestLastSurvivor(t *testing.T) {
 	c, spare := newClusterWithSpare(t)
 	c.run(c.A, "--node a vm create till --memory 32M --disk 16M --protection restart --replica-on b --start")
-	c.expectOutput(c.B, "status", "will fail over")
-	c.powerCut(c.Node("c"))
-	c.powerCut(c.A)
+	c.guests++
+	c.waitProtected()
+	c.lose(c.Node("c"), c.A)
 	c.expectOutput(c.B, "status", "ha promote")
 	c.expectRefusal(c.B, "cluster leave", "only copy of till")
 	c.expectRefusal(c.B, "ha promote till --confirm-peer-off --confirm-off c", "cluster rebuild")
@@ -71,17 +78,19 @@ func TestRemovalKeepsEtcdAndSnapshots(t *testing.T) {
 	c, spare := newClusterWithSpare(t)
 	third := c.Node("c")
 	c.must(spare.JoinVia(t.Context(), c.A))
+	c.waitNoticed()
 	for _, command := range []string{"vm create till --memory 32M --disk 16M --start", "snapshot create till only", "node maintenance on"} {
 		c.run(c.A, "--node b "+command)
 	}
 	c.run(c.A, "vm rm --force till")
-	c.powerCut(third)
+	c.lose(third)
 	c.expectOutput(c.A, "status", "c has been unreachable")
 	c.expectRefusal(c.A, "cluster remove b", "no quorum without it")
-	c.must(third.PowerOn(t.Context()))
+	c.powerOn(third)
 	c.runSoon(c.A, "cluster remove b")
 	c.expectOutput(c.B, "events", "cluster-left")
 	c.powerCut(c.B)
+	c.waitForEtcd()
 	c.expectOutput(c.A, "cluster status", "etcd runs on a, c, d")
 	c.run(spare, "snapshot clone till only copy")
 }
@@ -90,18 +99,16 @@ func TestRemovalKeepsEtcdAndSnapshots(t *testing.T) {
 func TestMissedRebuild(t *testing.T) {
 	c, spare := newClusterWithSpare(t)
 	ctx, third := t.Context(), c.Node("c")
-	c.powerCut(c.B)
-	c.powerCut(third)
-	c.runSoon(c.A, "cluster rebuild --confirm-off b --confirm-off c")
+	c.lose(c.B, third)
+	c.run(c.A, "cluster rebuild --confirm-off b --confirm-off c")
 	c.powerCut(c.A)
-	c.must(c.B.PowerOn(ctx))
-	c.must(third.PowerOn(ctx))
+	c.powerOn(c.B, third)
 	c.eventually(func() error { return spare.JoinVia(ctx, c.B) })
 	c.startFirmwareGuest(spare, "till", "restart")
-	c.must(c.A.PowerOn(ctx))
-	c.expectOutput(c.A, "status", "peer  d")
+	c.powerOn(c.A)
+	c.expectOutput(c.A, "cluster status", spare.Addr)
 	c.waitProtected()
-	c.must(spare.WaitForEtcd(ctx, patience))
+	c.waitForEtcd()
 	c.runSoon(c.A, "vm rename till scale")
 }
 
@@ -124,6 +131,7 @@ func TestJoinsWithOneToken(t *testing.T) {
 func TestConcurrentRestores(t *testing.T) {
 	c := newCluster(t, 3)
 	c.startFirmwareGuest(c.A, "till", "restart")
+	c.waitProtected()
 	c.run(c.A, fmt.Sprintf("backup target add nas dir:%s --key-file %s/key", t.TempDir(), t.TempDir()))
 	c.runSoon(c.A, "backup run till")
 	for range 6 {

@@ -51,7 +51,13 @@ func (c *cluster) waitForPair(name string, owner, replica *lab.Host) api.VM {
 // part of the disk only.
 func (c *cluster) expectShortResync(owner *lab.Host) {
 	c.t.Helper()
-	changed, synced := c.lastEvent(owner, "replica-reassigned"), c.lastEvent(owner, "replica-synced")
+	var changed, synced api.Event
+	c.eventually(func() error { // the event follows the change of state
+		if changed, synced = c.lastEvent(owner, "replica-reassigned"), c.lastEvent(owner, "replica-synced"); !synced.Time.After(changed.Time.Time) {
+			return fmt.Errorf("%s has reported no resync since: %s", owner.Name, changed.Message)
+		}
+		return nil
+	})
 	c.t.Logf("unprotected for %v: %s", synced.Time.Sub(changed.Time.Time), synced.Message)
 	if compared, _ := strconv.ParseInt(regexp.MustCompile(`\d+`).FindString(synced.Message), 10, 64); compared > 32<<20 {
 		c.t.Errorf("the seed was not used: %s", synced.Message)
@@ -75,15 +81,13 @@ func TestPlannedMove(t *testing.T) {
 		}
 		return nil
 	})
-	if shown := c.run(fourth, "vm ls"); !strings.Contains(shown, "synced, copying to c") {
-		t.Errorf("the guest is not protected during the copy:\n%s", shown)
-	}
+	c.expectOutput(fourth, "vm ls", "synced, copying to c")
 	c.expectRefusal(third, "ha promote till --confirm-peer-off", "its replica is on node b")
 	c.powerCut(c.A)
 	c.runSoon(c.B, "vm set till --resync-rate 0")
 	c.waitForPair("till", c.B, third)
-	c.must(c.A.PowerOn(ctx))
-	c.waitForPair("till", c.B, third) // until then, a takes itself for the owner
+	c.powerOn(c.A)
+	c.waitForPair("till", c.B, third)
 
 	c.run(c.A, "vm set till --replica-on d")
 	c.waitForPair("till", c.B, fourth)
@@ -116,23 +120,18 @@ func TestStoppedGuestGetsANewReplica(t *testing.T) {
 	c.eventually(func() error {
 		status, err := c.A.API().HA(ctx)
 		c.must(err)
-		if replica = c.Node(status.Guests[0].Partner); replica == former || status.Guests[0].Outdated {
+		if replica = c.Node(status.Guests[0].Partner); replica == nil || replica == former || status.Guests[0].Outdated {
 			return fmt.Errorf("the guest has no new replica: %+v", status.Guests[0])
 		}
 		return nil
 	})
-	c.must(c.A.WaitForEtcd(ctx, patience)) // until the lost member is replaced, etcd would not survive the next power cut
-	c.must(former.PowerOn(ctx))
+	c.waitForEtcd() // until the lost member is replaced, etcd would not survive the next power cut
+	c.powerOn(former)
 	c.eventually(func() error { return former.CheckHasNoCopyOf(ctx, till.UUID) })
-	c.powerCut(c.A)
+	c.lose(c.A)
 	c.runSoon(replica, "ha promote till --confirm-peer-off")
 	c.runSoon(replica, "vm start till")
-	c.eventually(func() error {
-		if log := c.run(replica, "vm logs till"); !strings.Contains(log, "intact") {
-			return fmt.Errorf("the guest has printed %q", log)
-		}
-		return nil
-	})
+	c.expectOutput(replica, "vm logs till", "intact")
 }
 
 // TestFailoverDuringTheMemoryCopy cuts the owner's power after a change of pair, when the new replica has the guest's
@@ -142,6 +141,7 @@ func TestFailoverDuringTheMemoryCopy(t *testing.T) {
 	third := c.Node("c")
 	c.run(c.A, "ha timing 6s") // heartbeats queue behind the copy
 	c.startShop(c.A, "--replica-on", "b")
+	c.waitProtected()
 	c.must(third.LimitBandwidth(ctx, 8e6))
 	c.run(c.B, "vm set shop --replica-on c")
 	_, err := c.A.WaitForGuestState(ctx, patience, func(v api.VM) error {
@@ -152,9 +152,7 @@ func TestFailoverDuringTheMemoryCopy(t *testing.T) {
 	})
 	c.must(err)
 	for command, want := range map[string]string{"status": "until its memory is copied to c", "vm ls": "resync of memory, now only restart", "ha what-if a": "boots"} {
-		if out := c.run(c.B, command); !strings.Contains(out, want) {
-			t.Errorf("%q printed no %q:\n%s", command, want, out)
-		}
+		c.expectOutput(c.B, command, want)
 	}
 	cut := c.powerCut(c.A)
 	c.must(third.RemoveBandwidthLimit(ctx))
@@ -163,7 +161,7 @@ func TestFailoverDuringTheMemoryCopy(t *testing.T) {
 		t.Error("the memory copy had ended before the power cut")
 	}
 	t.Log(c.run(third, "events"))
-	c.must(c.A.PowerOn(ctx))
+	c.powerOn(c.A)
 	c.waitTidy()
 	c.run(third, "vm verify shop")
 }

@@ -32,10 +32,14 @@ var writerReport = regexp.MustCompile(`[BWE][0-9a-f]{4}\n`)
 func (c *cluster) expectNoWriteLost(name string) {
 	c.t.Helper()
 	uuid := c.waitProtected()[name].UUID
+	logs := map[*lab.Host]string{} // a former host may delete its log at any time
 	reports := func() (boots int, writes map[string]int) {
 		writes = map[string]int{}
 		for _, h := range c.Nodes() {
-			for _, line := range writerReport.FindAllString(string(lab.ReadFileFrom(filepath.Join(h.StateDir(), "guests", uuid, "serial.log"), 0)), -1) {
+			if log := lab.ReadFileFrom(filepath.Join(h.StateDir(), "guests", uuid, "serial.log"), 0); len(log) > len(logs[h]) {
+				logs[h] = string(log)
+			}
+			for _, line := range writerReport.FindAllString(logs[h], -1) {
 				if line[0] == 'B' {
 					boots++
 				} else {
