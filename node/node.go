@@ -272,6 +272,7 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 	defer n.tasks.Wait()
 	defer cancel()
 	n.runTasks(ctx, peerListeners)
+	n.catchUpWithCluster(callerCtx)
 	server := &http.Server{Handler: n.trail.AuditSocketCalls(n.backend().Handler()), ConnContext: audit.WithSocketCredentials, ReadHeaderTimeout: 10 * time.Second, BaseContext: func(net.Listener) context.Context { return ctx }}
 	served, limited := make(chan error, 1), api.LimitSocket(server, socket)
 	go func() { served <- server.Serve(limited) }()
