@@ -27,14 +27,8 @@ func VerifyDisk(ctx context.Context, imagePath string) (summary string, err erro
 	if err := run(ctx, "", nil, "cp", "--sparse=always", imagePath, disk); err != nil {
 		return "", err
 	}
-	// Exit status 1 means that e2fsck changed the file system, here by replaying the journal.
-	if out, err := exec.CommandContext(ctx, "e2fsck", "-y", "-E", "journal_only", disk).CombinedOutput(); err != nil {
-		if exit, ok := err.(*exec.ExitError); !ok || exit.ExitCode() != 1 {
-			return "", fmt.Errorf("replay the journal of %s: %w: %s", imagePath, err, out)
-		}
-	}
-	if out, err := exec.CommandContext(ctx, "e2fsck", "-fn", disk).CombinedOutput(); err != nil {
-		return "", fmt.Errorf("%s: the file system is not clean: %w: %s", imagePath, err, out)
+	if err := CheckFileSystem(ctx, disk); err != nil {
+		return "", fmt.Errorf("%s: %w", imagePath, err)
 	}
 	if err := run(ctx, "", nil, "debugfs", "-R", "dump /"+WorkloadLogFileName+" "+log, disk); err != nil {
 		return "", err
@@ -44,6 +38,21 @@ func VerifyDisk(ctx context.Context, imagePath string) (summary string, err erro
 		return "", fmt.Errorf("%s: %w", imagePath, err)
 	}
 	return "file system clean, " + found, nil
+}
+
+// CheckFileSystem replays the journal of an ext4 image, in place, and fails unless the file system is
+// then clean.
+func CheckFileSystem(ctx context.Context, disk string) error {
+	// Exit status 1 means that e2fsck changed the file system, here by replaying the journal.
+	if out, err := exec.CommandContext(ctx, "e2fsck", "-y", "-E", "journal_only", disk).CombinedOutput(); err != nil {
+		if exit, ok := err.(*exec.ExitError); !ok || exit.ExitCode() != 1 {
+			return fmt.Errorf("replay the journal: %w: %s", err, out)
+		}
+	}
+	if out, err := exec.CommandContext(ctx, "e2fsck", "-fn", disk).CombinedOutput(); err != nil {
+		return fmt.Errorf("the file system is not clean: %w: %s", err, out)
+	}
+	return nil
 }
 
 // VerifyWorkloadLog checks that the records in a workload log form an unbroken chain, and returns a

@@ -10,6 +10,7 @@ import (
 
 	"vmctl/node/e2e/bench/samples"
 	"vmctl/node/e2e/lab"
+	"vmctl/node/e2e/lab/postgres"
 )
 
 var (
@@ -24,6 +25,9 @@ var (
 	cutLevels      = []string{"resume", "ft", "restart"}
 	pgbenchClients = []int{4, 32}
 )
+
+// server has 13 million accounts in 1.9 GiB.
+var server = postgres.Server{Scale: 130, DiskMiB: 3 << 10, Settings: []string{"shared_buffers=512MB", "max_wal_size=256MB"}}
 
 func main() {
 	flag.Parse()
@@ -44,7 +48,7 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if files, err = serverFiles(ctx, root, dir, files); err != nil {
+	if files, err = server.BootFiles(ctx, root, dir, files); err != nil {
 		return err
 	}
 	return samples.MeasureAndReport(*out, *appendSamples, func(samplesPath string) error {

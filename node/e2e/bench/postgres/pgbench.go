@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"vmctl/node/e2e/lab"
+	"vmctl/node/e2e/lab/postgres"
 )
 
 // pgbenchTime is how long pgbench runs in a round. The run must span the power cut and the
@@ -27,12 +28,12 @@ type pgbench struct {
 }
 
 func pgbenchCommand(ctx context.Context, l *lab.Lab, args ...string) *exec.Cmd {
-	return exec.CommandContext(ctx, "ip", append(append([]string{"netns", "exec", l.SwitchNetNamespace(), "pgbench"}, args...), connInfo)...)
+	return postgres.Command(ctx, l, "pgbench", append(args, postgres.ConnInfo)...)
 }
 
 // warmCache reads pgbench's accounts table into the guest's page cache.
 func warmCache(ctx context.Context, l *lab.Lab) error {
-	_, err := query(ctx, l, "select pg_prewarm(oid, 'read') from pg_class where relname like 'pgbench_accounts%'")
+	_, err := postgres.Query(ctx, l, "select pg_prewarm(oid, 'read') from pg_class where relname like 'pgbench_accounts%'")
 	return err
 }
 
@@ -55,7 +56,7 @@ func (p *pair) throughput(ctx context.Context, level string, clients int) (s pos
 
 // startPgbench starts pgbench and returns after its first commit.
 func startPgbench(ctx context.Context, l *lab.Lab) (*pgbench, error) {
-	if _, err := query(ctx, l, "truncate pgbench_history"); err != nil {
+	if _, err := postgres.Query(ctx, l, "truncate pgbench_history"); err != nil {
 		return nil, err
 	}
 	p := &pgbench{lab: l, deadline: time.Now().Add(pgbenchTime), cmd: pgbenchCommand(ctx, l, "--no-vacuum", "--client=2", fmt.Sprint("--time=", pgbenchTime.Seconds()))}
@@ -73,7 +74,7 @@ func startPgbench(ctx context.Context, l *lab.Lab) (*pgbench, error) {
 }
 
 func (p *pgbench) historyRows(ctx context.Context) (int, error) {
-	out, err := query(ctx, p.lab, "select count(*) from pgbench_history")
+	out, err := postgres.Query(ctx, p.lab, "select count(*) from pgbench_history")
 	if err != nil {
 		return 0, err
 	}

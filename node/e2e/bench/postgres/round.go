@@ -12,6 +12,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/e2e/lab"
+	"vmctl/node/e2e/lab/postgres"
 )
 
 // waitTimeout limits every wait for a host or the server.
@@ -49,10 +50,10 @@ func newPair(ctx context.Context, binary string, files lab.GuestBootFiles) (_ *p
 	}
 	p.uuid = v.UUID
 	tables := fmt.Sprintf("create table account as select client, 0 as n from generate_series(1, %d) client; create table done (client int, n int)", numClients)
-	if err := lab.Eventually(ctx, waitTimeout, func() error { _, err := query(ctx, l, "select 1"); return err }); err != nil {
+	if err := lab.Eventually(ctx, waitTimeout, func() error { _, err := postgres.Query(ctx, l, "select 1"); return err }); err != nil {
 		return nil, err
 	}
-	if _, err := query(ctx, l, tables); err != nil {
+	if _, err := postgres.Query(ctx, l, tables); err != nil {
 		return nil, err
 	}
 	for id := range numClients {
@@ -68,8 +69,8 @@ func (p *pair) protect(ctx context.Context, level string) error {
 	}
 	p.level = level
 	for _, c := range p.clients {
-		if c.connInfo = connInfo; level == "restart" { // a rebooted server cannot reset connections that it has forgotten
-			c.connInfo += keepalives
+		if c.connInfo = postgres.ConnInfo; level == "restart" { // a rebooted server cannot reset connections that it has forgotten
+			c.connInfo += postgres.Keepalives
 		}
 	}
 	return p.waitProtected(ctx)
@@ -168,7 +169,7 @@ func (p *pair) stopClients() {
 // restart, at which the rebooted server first responded.
 func (p *pair) waitRecovered(ctx context.Context, cut time.Time) (recovered time.Time, err error) {
 	if p.level == "restart" {
-		err := lab.Eventually(ctx, waitTimeout, func() error { _, err := query(ctx, p.lab, "select 1"); return err })
+		err := lab.Eventually(ctx, waitTimeout, func() error { _, err := postgres.Query(ctx, p.lab, "select 1"); return err })
 		return time.Now(), err
 	}
 	err = lab.Eventually(ctx, waitTimeout, func() error {
@@ -210,7 +211,7 @@ func (p *pair) measureStalls(ctx context.Context, recovered time.Time, s *postgr
 // countLockedRows counts the rows that are still locked after all clients have exited.
 func (p *pair) countLockedRows(ctx context.Context) (n int, err error) {
 	for _, c := range p.clients {
-		_, err := query(ctx, p.lab, fmt.Sprintf("set lock_timeout = '2s'; select * from account where client = %d for update", c.id))
+		_, err := postgres.Query(ctx, p.lab, fmt.Sprintf("set lock_timeout = '2s'; select * from account where client = %d for update", c.id))
 		switch {
 		case err != nil && strings.Contains(err.Error(), "lock timeout"):
 			n++
@@ -224,7 +225,7 @@ func (p *pair) countLockedRows(ctx context.Context) (n int, err error) {
 // countLostCommits compares the commits acknowledged to the clients with the server's table, and
 // records the result in s. It then clears the clients' lists and the table for the next round.
 func (p *pair) countLostCommits(ctx context.Context, s *postgresSample) error {
-	out, err := query(ctx, p.lab, "select client, n from done")
+	out, err := postgres.Query(ctx, p.lab, "select client, n from done")
 	if err != nil {
 		return err
 	}
@@ -248,6 +249,6 @@ func (p *pair) countLostCommits(ctx context.Context, s *postgresSample) error {
 		}
 		clear(c.commits)
 	}
-	_, err = query(ctx, p.lab, "truncate done")
+	_, err = postgres.Query(ctx, p.lab, "truncate done")
 	return err
 }

@@ -9,4 +9,4 @@ exec chroot /data /bin/sh -c '
   chown postgres:postgres /run/postgresql
   rm -f /var/lib/postgresql/15/main/postmaster.pid # of the boot before
   exec setpriv --reuid=postgres --regid=postgres --clear-groups /usr/lib/postgresql/15/bin/postgres \
-    -D /etc/postgresql/15/main -c listen_addresses="*" -c shared_buffers=512MB -c max_wal_size=256MB -c ssl=off -c jit=off -c autovacuum=off -c logging_collector=off'
+    -D /etc/postgresql/15/main -c listen_addresses="*" -c ssl=off -c jit=off -c autovacuum=off -c logging_collector=off SETTINGS'
