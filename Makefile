@@ -131,7 +131,7 @@ test-fresh:
 # Everything with the build tag "long", in parts that also work alone. A second run makes only the parts
 # that have not yet passed for the current tree. A+B runs B at idle priority beside A.
 PARTS = $(E2E_PARTS) test-kvm-bookworm test-kvm-trixie test-storage-bookworm test-storage-trixie test-devices \
-  unit-long test-console test-ansible chaos newer test-cloud+sim-long
+  unit-long test-console test-ansible test-powercuts chaos newer test-cloud+sim-long
 .PHONY: test-long test-long-status
 test-long:
 	@packaging/testenv/parts.sh run $(PARTS)
@@ -156,7 +156,7 @@ sim-long: deps
 
 # The other end-to-end packages are parts by themselves, and the large ones are cut further:
 # e2e-long-faults.2of4 runs every fourth test of node/e2e/faults, beginning with the second.
-APART := chaos kvm cloud console ansible
+APART := chaos kvm cloud console ansible powercuts
 SHARES.e2e := 12
 SHARES.faults := 4
 SHARES.grown := 4
@@ -226,6 +226,14 @@ test-console: PACKAGES += chromium fonts-inter fonts-dejavu-core $(if $(shell co
 test-console: guest
 	@test -f $(AXE)/axe.min.js || { mkdir -p $(AXE) && cd $(AXE) && tar -xzf "$$(npm pack --silent axe-core@4.14.1)" --strip-components 1; }
 	$(GOTEST) -tags long -v ./node/e2e/console -console.axe $(AXE)/axe.min.js | grep -v '^=== '
+
+# Forty power cuts under PostgreSQL, on drives that lose what was not flushed.
+# POWERCUTS="-level ft -kind migration -cuts 10 -seed 2" selects others.
+POWERCUTS ?=
+.PHONY: test-powercuts
+test-powercuts: PACKAGES += postgresql-client
+test-powercuts: guest
+	$(GOTEST) -tags long -v ./node/e2e/powercuts $(POWERCUTS) | grep --line-buffered -v '^=== '
 
 # Three times three minutes of random faults; CHAOS="-chaos.time=30m -chaos.faults=60" runs more.
 CHAOS ?=

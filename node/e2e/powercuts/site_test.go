@@ -1,0 +1,196 @@
+//go:build long
+
+package powercuts
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"regexp"
+	"testing"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/e2e/lab"
+	"vmctl/node/e2e/lab/drive"
+	"vmctl/node/e2e/lab/postgres"
+)
+
+const (
+	repoRoot    = "../../.."
+	guestMemory = 4 << 30
+	waitTimeout = 90 * time.Second
+)
+
+// server is small, because the guest is emulated and boots after most cuts. It does not sync its
+// files one by one before crash recovery for the same reason.
+var server = postgres.Server{Scale: 1, DiskMiB: 512, Checksums: true,
+	Settings: []string{"shared_buffers=32MB", "max_connections=30", "recovery_init_sync_method=syncfs", "max_parallel_workers_per_gather=0"}}
+
+func build(t *testing.T) (binary string, files lab.GuestBootFiles) {
+	ctx, dir := t.Context(), t.TempDir()
+	binary, files, err := lab.BuildVmctlAndGuest(ctx, repoRoot, dir)
+	if err == nil && *release != "" {
+		binary, err = lab.ReleaseCommit(*release).BuildVmctl(ctx, repoRoot)
+	}
+	if err == nil {
+		files, err = server.BootFiles(ctx, repoRoot, dir, files)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return binary, files
+}
+
+// site is a lab with the server, in which every host has a drive with a volatile write cache.
+type site struct {
+	*lab.Lab
+	t             *testing.T
+	random        *rand.Rand
+	level, uuid   string
+	owner         *lab.Host
+	migrationTime time.Duration // of the last complete migration
+	ledger        ledger
+}
+
+func newSite(t *testing.T, binary string, files lab.GuestBootFiles, level string, random *rand.Rand) *site {
+	ctx := t.Context()
+	l, err := lab.New(ctx, binary, t.Logf)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &site{Lab: l, t: t, random: random, level: level, owner: l.A}
+	t.Cleanup(func() {
+		if t.Failed() {
+			s.logHosts()
+		}
+		s.must(l.Close())
+	})
+	for _, h := range l.Hosts() {
+		_, err := h.MountStateDrive(drive.Config{Size: 32 << 30, Seed: random.Uint64(), Speed: drive.Speed{FlushTime: time.Millisecond}})
+		s.must(err)
+	}
+	s.must(errors.Join(l.MountHugePageTmpfsOnNodes(guestMemory), l.FormCluster(ctx)))
+	s.vmctl("ha", "timing", lease.String())
+	v, err := l.A.CreateGuest(ctx, files, "--memory", fmt.Sprint(guestMemory>>30, "G"), "--protection", level)
+	s.must(err)
+	s.uuid = v.UUID
+	detector, err := l.StartSplitBrainDetector(ctx, v.UUID)
+	s.must(err)
+	t.Cleanup(func() {
+		for _, violation := range detector.Stop() {
+			t.Error(violation)
+		}
+	})
+	s.awaitServer()
+	s.query("create table done (id int primary key)")
+	return s
+}
+
+func (s *site) must(err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func (s *site) vmctl(args ...string) {
+	s.t.Helper()
+	_, err := s.owner.RunVmctl(s.t.Context(), args...)
+	s.must(err)
+}
+
+func (s *site) peer() *lab.Host {
+	if s.owner == s.A {
+		return s.B
+	}
+	return s.A
+}
+
+// powerOn powers on those of the hosts that are off.
+func (s *site) powerOn(hosts ...*lab.Host) {
+	for _, h := range hosts {
+		if h.HasAgentExited() {
+			s.must(h.PowerOn(s.t.Context()))
+		}
+	}
+}
+
+// awaitGuest waits until the guest runs and meets a condition, and notes its owner.
+func (s *site) awaitGuest(condition func(api.VM) error) api.VM {
+	s.t.Helper()
+	v, err := s.findGuest(waitTimeout, condition)
+	s.must(err)
+	return v
+}
+
+func isRunning(api.VM) error { return nil }
+
+func (s *site) findGuest(timeout time.Duration, condition func(api.VM) error) (v api.VM, err error) {
+	err = lab.Eventually(s.t.Context(), timeout, func() (failed error) {
+		for _, h := range s.LiveNodes() {
+			var err error
+			if v, err = h.GetTestGuest(s.t.Context()); err == nil && (v.Owner != h.Name || v.State != "running") {
+				err = fmt.Errorf("the guest does not run on %s: it is %s on %s: %s", h.Name, v.State, v.Owner, v.Reason)
+			}
+			if err == nil {
+				s.owner = h
+				return condition(v)
+			}
+			failed = errors.Join(failed, err)
+		}
+		return failed
+	})
+	return v, err
+}
+
+// awaitRecovery fails unless the guest runs again by itself. If it does not, the test goes on as an
+// operator would, to show what that costs.
+func (s *site) awaitRecovery() {
+	s.t.Helper()
+	if _, err := s.findGuest(*lease+20*time.Second, isRunning); err != nil {
+		s.owner = s.LiveNodes()[0]
+		status, _ := s.owner.RunVmctl(s.t.Context(), "status")
+		s.t.Errorf("the guest does not start by itself: %v\n%s", err, status)
+		s.vmctl("ha", "promote", lab.GuestName, "--confirm-peer-off")
+	}
+}
+
+func (s *site) awaitProtected() {
+	s.t.Helper()
+	s.awaitGuest(func(v api.VM) error {
+		if v.Protection.Now != s.level {
+			return fmt.Errorf("the guest's protection is %q", v.Protection.Now)
+		}
+		return lab.ReplicaSynced(v)
+	})
+}
+
+// awaitServer waits until the server answers.
+func (s *site) awaitServer() {
+	s.t.Helper()
+	s.awaitGuest(isRunning)
+	s.must(lab.Eventually(s.t.Context(), waitTimeout, func() error {
+		// A refused connection costs the booting guest a process, so ask seldom.
+		out, err := postgres.Command(s.t.Context(), s.Lab, "pg_isready", "--timeout=1", "-d", postgres.ConnInfo).CombinedOutput()
+		if err != nil {
+			time.Sleep(200 * time.Millisecond)
+			return fmt.Errorf("the server does not answer: %w: %s", err, out)
+		}
+		return nil
+	}))
+}
+
+// retryLine is logged every second while a host is off.
+var retryLine = regexp.MustCompile(`(?m)^.*the lease connection is down.*dial tcp.*\n`)
+
+func (s *site) logHosts() {
+	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	defer cancel()
+	for _, h := range s.Nodes() {
+		status, _ := h.RunVmctl(ctx, "status")
+		log := lab.LastLines(retryLine.ReplaceAll(lab.ReadFileFrom(h.AgentLogPath(), 0), nil), 50)
+		s.t.Logf("host %s\n%s\nits log:\n%s\nthe guest's console:\n%s", h.Name, status, log, h.SerialLogTail(s.uuid))
+	}
+}
