@@ -21,6 +21,8 @@
 //     took its lock. Prune first condemns a pack, then lists the locks, then the snapshots, and
 //     removes only packs that neither can need. Writers and a prune may therefore run concurrently
 //     on several hosts.
+//   - A wrong clock can expire a lock, but loses no data. The lock's holder then deletes no more packs
+//     and commits no snapshot.
 //   - With Options.MaintainCatalog, Prune frees nothing while records or packs are missing. A record is
 //     added to the catalog after it is written, and its removal is added before it is deleted.
 //   - The index is only a copy of the directory at the end of each pack. An index entry for an

@@ -115,6 +115,27 @@ func (r *Repository) refreshLock(ctx context.Context, n *notice) error {
 	return r.putNotice(ctx, n)
 }
 
+// checkLockHeld returns ErrLockExpired if a prune has removed a lock as stale. It needs no clock.
+func (r *Repository) checkLockHeld(ctx context.Context, n notice) error {
+	_, err := r.backend.Get(ctx, workDir+n.id, 0, 1)
+	if errors.Is(err, ErrNotFound) {
+		return fmt.Errorf("%w according to a host whose clock differs by hours; correct the clocks and start again", ErrLockExpired)
+	}
+	return err
+}
+
+// discardPacks deletes the packs of a writer or prune that has failed. If its lock is gone, others may
+// have adopted them, and they are left to the next prune.
+func (r *Repository) discardPacks(ctx context.Context, p *packer, lock notice) error {
+	if p.waitForUploads(); len(p.attemptedPacks()) == 0 {
+		return nil
+	}
+	if err := r.checkLockHeld(ctx, lock); err != nil {
+		return err
+	}
+	return p.removePacks(ctx)
+}
+
 // refreshLockIfDue refreshes a lock unless it was written recently.
 func (r *Repository) refreshLockIfDue(ctx context.Context, n *notice) error {
 	if r.now().Sub(n.Time) < lockTimeout/20 {
@@ -130,6 +151,11 @@ func (r *Repository) isLive(n notice) bool {
 	}
 	age := r.now().Sub(n.Time)
 	return !r.holderExited(n) && age < lockTimeout && age > -maxFutureSkew
+}
+
+// mayBeHeld is like isLive, but ignores the lock's age, which depends on the hosts' clocks.
+func (r *Repository) mayBeHeld(n notice) bool {
+	return !r.holderExited(n) && (!r.options.Exclusive || r.isLive(n))
 }
 
 // holderExited reports whether a lock's holder is known to have exited.

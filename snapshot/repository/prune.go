@@ -63,13 +63,8 @@ type pruner struct {
 
 func (p *pruner) prune(ctx context.Context) (err error) {
 	r := p.r
-	if p.seen, err = r.survey(ctx, p.lock.id); err != nil {
+	if err := p.surveyAlone(ctx); err != nil {
 		return err
-	}
-	for _, n := range p.seen.notices {
-		if n.Kind == noticePruneLock && r.isLive(n) {
-			return fmt.Errorf("%w, since %s %s", ErrPruneRunning, n.Time.Format(time.RFC3339), n.Host)
-		}
 	}
 	var listed catalog
 	// Check for missing files before the stale lock files are removed. The check needs them to
@@ -79,12 +74,8 @@ func (p *pruner) prune(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	for _, n := range p.seen.notices {
-		if (n.Kind == noticePruneLock || n.Kind == noticeWriteLock) && !r.isLive(n) {
-			if err := r.removeNotice(ctx, n.id); err != nil {
-				return err
-			}
-		}
+	if err := p.removeStaleLocks(ctx); err != nil {
+		return err
 	}
 	r.mu.RLock()
 	p.table, p.blockCount = r.table, len(r.table.blocks)
@@ -116,6 +107,37 @@ func (p *pruner) prune(ctx context.Context) (err error) {
 		return err
 	}
 	return p.compactIndex(ctx)
+}
+
+// surveyAlone surveys the repository, and fails if another prune is running.
+func (p *pruner) surveyAlone(ctx context.Context) (err error) {
+	if p.seen, err = p.r.survey(ctx, p.lock.id); err != nil {
+		return err
+	}
+	for _, n := range p.seen.notices {
+		if n.Kind == noticePruneLock && p.r.isLive(n) {
+			return fmt.Errorf("%w, since %s %s", ErrPruneRunning, n.Time.Format(time.RFC3339), n.Host)
+		}
+	}
+	return nil
+}
+
+// removeStaleLocks removes the locks that have expired, and then surveys again. If a clock is wrong, their
+// holders are alive, and a prune among them deletes the packs that it has condemned until now.
+func (p *pruner) removeStaleLocks(ctx context.Context) error {
+	removed := false
+	for _, n := range p.seen.notices {
+		if (n.Kind == noticePruneLock || n.Kind == noticeWriteLock) && !p.r.isLive(n) {
+			if err := p.r.removeNotice(ctx, n.id); err != nil {
+				return err
+			}
+			removed = true
+		}
+	}
+	if !removed {
+		return nil
+	}
+	return p.surveyAlone(ctx)
 }
 
 // explainUnreadableTree replaces err with ErrFilesMissing if a snapshot's hash tree is unreadable
@@ -223,14 +245,14 @@ func (p *pruner) rewrite(ctx context.Context, packs []int) (moved []int, err err
 		}
 		complete, err := p.copyLive(ctx, packer, i)
 		if err != nil {
-			return nil, errors.Join(err, packer.removePacks(context.WithoutCancel(ctx)))
+			return nil, errors.Join(err, p.r.discardPacks(context.WithoutCancel(ctx), packer, p.lock))
 		}
 		if complete {
 			moved = append(moved, i)
 		}
 	}
 	if err := packer.flush(); err != nil {
-		return nil, errors.Join(err, packer.removePacks(context.WithoutCancel(ctx)))
+		return nil, errors.Join(err, p.r.discardPacks(context.WithoutCancel(ctx), packer, p.lock))
 	}
 	if len(packer.packs) > 0 {
 		files, err := p.r.putIndex(ctx, packer.packs)
@@ -305,6 +327,9 @@ func (p *pruner) remove(ctx context.Context, packs []int) error {
 	if err != nil {
 		return err
 	}
+	if err := r.checkLockHeld(ctx, p.lock); err != nil { // a prune that removes the lock later sees the list
+		return err
+	}
 	d.Packs, d.After = nil, writers
 	for _, i := range packs {
 		pack := p.table.packs[i]
@@ -332,7 +357,7 @@ func (p *pruner) remove(ctx context.Context, packs []int) error {
 func (p *pruner) activeWriters(ctx context.Context) (ids []string, err error) {
 	notices, err := p.r.notices(ctx)
 	for _, n := range notices {
-		if n.Kind == noticeWriteLock && !p.r.holderExited(n) && (!p.r.options.Exclusive || p.r.isLive(n)) {
+		if n.Kind == noticeWriteLock && p.r.mayBeHeld(n) {
 			ids = append(ids, n.id)
 		}
 	}

@@ -49,7 +49,7 @@ func (r *Repository) survey(ctx context.Context, ownLock string) (s survey, err 
 	condemned, damaged := map[packID]bool{}, map[packID]bool{}
 	busy := false
 	for _, n := range s.notices {
-		busy = busy || (n.Kind == noticeWriteLock || n.Kind == noticePruneLock) && r.isLive(n)
+		busy = busy || (n.Kind == noticeWriteLock || n.Kind == noticePruneLock) && r.mayBeHeld(n)
 		for _, id := range n.packs() {
 			condemned[id] = true
 			damaged[id] = damaged[id] || n.Kind == noticeDamaged

@@ -205,8 +205,7 @@ func (w *SnapshotWriter) commit(ctx context.Context, s *Snapshot) error {
 	// Check that this writer's lock file still exists. A prune on a host with a skewed clock may
 	// have removed the lock as stale. That prune may then have deleted packs that the new snapshot
 	// needs, so the snapshot must be withdrawn.
-	if _, err := w.r.backend.Get(ctx, workDir+w.lock.id, 0, 1); errors.Is(err, ErrNotFound) {
-		err = fmt.Errorf("%w according to a host whose clock differs by hours; correct the clocks and start again", ErrLockExpired)
+	if err := w.r.checkLockHeld(ctx, w.lock); errors.Is(err, ErrLockExpired) {
 		return errors.Join(err, w.r.backend.Remove(ctx, snapshotsDir+s.ID))
 	}
 	return nil
@@ -225,7 +224,9 @@ func (w *SnapshotWriter) Abort() error {
 	defer cancel()
 	var err error
 	if !w.packsShared {
-		err = w.packer.removePacks(ctx)
+		if err = w.r.discardPacks(ctx, w.packer, w.lock); errors.Is(err, ErrLockExpired) {
+			w.packsShared, err = true, nil
+		}
 	}
 	if w.packsShared || err != nil {
 		if failed := w.r.catalogWriterOutput(ctx, w.packer.attemptedPacks(), false); failed != nil {
