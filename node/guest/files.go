@@ -139,7 +139,8 @@ func (g *Guest) managedFiles() (files, unreachable []model.RemovalFile) {
 		case !disk.IsMissing(path):
 			files = append(files, g.removalFile(path, "disk "+d.Name))
 		case !inPool && filepath.Dir(path) != g.Layout.DisksDir():
-			unreachable = append(unreachable, g.removalFile(path, fmt.Sprintf("disk %s, which was not found; if its file system is not mounted, delete it yourself", d.Name)))
+			what := fmt.Sprintf("disk %s, which was not found; if its file system is not mounted, delete it yourself", d.Name)
+			unreachable = append(unreachable, g.removalFile(path, what))
 		}
 	}
 	diverged, _ := g.Secondary.ListDivergedDisks() // the deletion itself reports any error

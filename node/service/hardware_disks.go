@@ -193,8 +193,8 @@ func (h *GuestHardwareEditor) checkDiskKeepable(ctx context.Context, g *guest.Gu
 	if problem == "" {
 		return nil
 	}
-	return api.Errorf(api.Unsafe, "remove disk %s of %s: node %s cannot keep its data, and its replica would be deleted: %s", d.Name, g.Name(), h.Commands.Node, problem).
-		WithHint("Bring the storage back, or give up the data with --delete.")
+	return api.Errorf(api.Unsafe, "remove disk %s of %s: node %s cannot keep its data, and its replica would be deleted: %s",
+		d.Name, g.Name(), h.Commands.Node, problem).WithHint("Bring the storage back, or give up the data with --delete.")
 }
 
 // deleteDiskFile deletes the file of a removed disk. It logs and returns a message that says so.
@@ -209,7 +209,8 @@ func (h *GuestHardwareEditor) deleteDiskFile(ctx context.Context, g *guest.Guest
 	case left != "":
 		text = fmt.Sprintf("disk %s of %s is left in %s on node %s: %s", diskName, g.Name(), file.Path, c.Node, left)
 	case wasMissing:
-		text = fmt.Sprintf("disk %s of %s was not found in %s on node %s; if its file system is not mounted, delete it yourself", diskName, g.Name(), file.Path, c.Node)
+		text = fmt.Sprintf("disk %s of %s was not found in %s on node %s; if its file system is not mounted, delete it yourself",
+			diskName, g.Name(), file.Path, c.Node)
 	default:
 		text = fmt.Sprintf("disk %s of %s is deleted: %s on node %s", diskName, g.Name(), file.Path, c.Node)
 	}
