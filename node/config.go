@@ -238,19 +238,13 @@ func makeDir(flag, dir string) error {
 // APISocketPath returns the path of the API socket.
 func (c *Config) APISocketPath() string { return filepath.Join(c.RuntimeDir, "vmctl.sock") }
 
-// Default retention of diverged disks, which a guest's former owner sets aside after a failover.
-const (
-	defaultDivergedCopies    = 2
-	defaultDivergedRetention = 7 * 24 * time.Hour
-)
+// defaultDivergedCopies is how many sets of diverged disks, which a guest's former owner sets aside after a failover, are always retained.
+const defaultDivergedCopies = 2
 
 func (c *Config) divergedDiskPolicy() (replication.DivergedDiskRetentionPolicy, error) {
-	p := replication.DivergedDiskRetentionPolicy{KeepNewest: defaultDivergedCopies, MinAge: defaultDivergedRetention}
+	p := replication.DivergedDiskRetentionPolicy{KeepNewest: defaultDivergedCopies, MinAge: c.KeptFor}
 	if c.KeptFor < 0 {
 		return p, fmt.Errorf("kept-for %v: use a duration of zero or more", c.KeptFor)
-	}
-	if c.KeptFor > 0 {
-		p.MinAge, p.MinAgeForAll = c.KeptFor, true
 	}
 	switch c.KeptCopies {
 	case "":

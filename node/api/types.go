@@ -69,6 +69,8 @@ func (v VM) Covered() (effectiveLevel string) {
 		return "restart"
 	case v.Replica == nil || v.Replica.State != "synced" || v.Replica.Lacks != "":
 		return "none"
+	case v.Protection.Configured != "":
+		return "restart"
 	case v.Protection.Level == "ft" && v.Protection.Output == nil && v.Replica.Trial != nil && v.Replica.Trial.State == TrialLoads:
 		return "resume"
 	case v.Protection.Resumes() && (v.Replica.Trial == nil || v.Replica.Trial.State != TrialLoads):
@@ -127,6 +129,9 @@ type Protection struct {
 	Now             string  `json:"now,omitempty"` // protection level in effect right now, as reported by the guest's owner
 	IntervalSeconds float64 `json:"interval_seconds"`
 	ResyncRate      int64   `json:"resync_rate,omitempty"` // bytes per second; 0 means unlimited
+	// Configured is the guest's own level, none or restart, while a migration has raised Level. A failover then
+	// boots the guest from its newest disks.
+	Configured string `json:"configured,omitempty"`
 	// Degraded says what level ft does with the guest's network output while the peer is
 	// unavailable: "run" sends it unbuffered, and "hold" blocks it.
 	Degraded string `json:"degraded,omitempty"`

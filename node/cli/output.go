@@ -163,15 +163,19 @@ func protectionText(v api.VM) string {
 		return "none"
 	}
 	parts := []string{v.Protection.Level}
+	isBorrowed := v.Protection.Configured != ""
+	if isBorrowed {
+		parts = []string{v.Protection.Configured, "migrating"}
+	}
 	if v.Replica != nil && v.Replica.State == "none" { // "none" alone would read as a protection level
 		parts = append(parts, "no usable replica"+resyncProgressText(v.Replica))
 	} else if v.Replica != nil {
 		parts = append(parts, v.Replica.State+resyncProgressText(v.Replica))
 	}
-	if v.Covered() == "restart" && v.Protection.Resumes() {
+	if v.Covered() == "restart" && v.Protection.Resumes() && !isBorrowed {
 		parts = append(parts, "now only restart")
 	}
-	if v.RPOSeconds != nil {
+	if v.RPOSeconds != nil && !isBorrowed {
 		parts = append(parts, fmt.Sprintf("RPO %s", formatSeconds(*v.RPOSeconds)))
 	}
 	if p := v.Protection; p.Level == "ft" && p.Degraded == "hold" && v.State == "running" && v.Replica != nil && v.Replica.State != "synced" {

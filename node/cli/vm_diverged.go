@@ -19,8 +19,8 @@ func vmDivergedCommand() *cli.Command {
 			"Raw disks are reused in place as the new replica, and only the differing blocks are kept.\n--export rebuilds full images from these blocks, on the node that holds them. The images are\n" +
 			"exact until the guest runs on that node again or the kept blocks reach their size limit.\n\n" +
 			"Once the guest's replica is complete again, vmctl removes all but the two newest copies\n(kept-copies in the config file). " +
-			"Copies whose REPLICA was not complete are retained for a\n" +
-			"week (kept-for). Each removal is recorded in the event log.\n" +
+			"Copies whose REPLICA was not complete stay until you\n" +
+			"remove them, unless kept-for is set. Each removal is recorded in the event log.\n" +
 			"\n" +
 			"Examples:\n   vmctl vm diverged till\n   vmctl vm diverged till --export 3 --to /mnt/usb\n   vmctl vm diverged till --rm 3",
 		Flags: []cli.Flag{

@@ -89,6 +89,9 @@ type NodeInfo struct {
 	ReplicaPools map[string]map[string]string `msgpack:"replica_pools,omitempty"`
 	// ChecksReplicas is set if the node serves records.PurposeReplicaCheck.
 	ChecksReplicas bool `msgpack:"checks_replicas,omitempty"`
+	// KeepsWrites is set if the node never resumes a round of a migration in a failover, and deletes the disks of
+	// a guest that it has owned only if the guest's record has a records.Takeover with all their writes.
+	KeepsWrites bool `msgpack:"keeps_writes,omitempty"`
 	// Standbys holds, for each guest of which the node has a replica, the state of the QEMU process
 	// that waits to resume the guest. The key is the guest's UUID.
 	Standbys map[string]records.StandbyStatus `msgpack:"standbys,omitempty"`

@@ -50,7 +50,7 @@ func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from s
 		return from, err
 	}
 	if from == "checkpoint" {
-		err = g.resumeOnPeer(ctx, record.Spec)
+		err = g.resumeOnPeer(ctx, record.OwnProtection())
 	} else {
 		g.DelayStartUntil(now.Add(rollbackTimeout))
 		g.host.RestoreLatestSnapshot(g.ID, lastAlive)
@@ -63,9 +63,9 @@ func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from s
 }
 
 // resumeOnPeer transfers ownership to the peer, which resumes the guest from its last checkpoint.
-func (g crashHandler) resumeOnPeer(ctx context.Context, spec vm.Spec) error {
-	if !spec.Protection.ResumesOnFailover() {
-		return errors.New("it has no checkpoint, because its protection is " + spec.Protection.Level)
+func (g crashHandler) resumeOnPeer(ctx context.Context, protection vm.Protection) error {
+	if !protection.ResumesOnFailover() {
+		return errors.New("it has no checkpoint, because its protection is " + protection.Level)
 	}
 	if err := g.host.CheckPeerAcceptsGuests(g.Primary.ReplicaNode()); err != nil {
 		return err

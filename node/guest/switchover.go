@@ -61,7 +61,10 @@ func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate
 // pausedAt. The peer must already have all of the guest's data. onTransferred is called as soon as
 // the peer is the owner, before the local disks are flushed, which may be slow.
 func (g *Guest) TransferOwnership(ctx context.Context, pausedAt records.SwitchoverPoint, onTransferred func()) error {
-	err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
+	isMigrated := pausedAt.Sequence != 0 && g.State().Record().BorrowsCheckpoints() // the replica may be marked outdated; see Primary.WithholdsFailover
+	err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
+		return ha.Switchover{ID: id, Guest: guest, StateFullyMigrated: isMigrated}
+	})
 	if err == nil {
 		onTransferred()
 		g.Primary.RecordSwitchover(pausedAt)

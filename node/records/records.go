@@ -36,6 +36,21 @@ type Guest struct {
 	Filling *InstantRestore `msgpack:"filling,omitempty"`
 	// Placement is nil in a pair.
 	Placement *Placement `msgpack:"placement,omitempty"`
+	// Takeovers are the latest changes of owner, oldest first. An owner with an older release drops them.
+	Takeovers []Takeover `msgpack:"takeovers,omitempty"`
+}
+
+// OwnProtection returns the protection that the user has configured. During a migration, the spec may have a higher level.
+func (r Guest) OwnProtection() vm.Protection {
+	if r.Move != nil {
+		return r.Move.Protection
+	}
+	return r.Spec.Protection
+}
+
+// BorrowsCheckpoints reports whether the guest has checkpoints only as the rounds of a migration.
+func (r Guest) BorrowsCheckpoints() bool {
+	return r.Spec.Protection.ResumesOnFailover() && !r.OwnProtection().ResumesOnFailover()
 }
 
 // Migration records a migration in progress. A migration temporarily changes the guest's protection
@@ -51,6 +66,9 @@ type Migration struct {
 	// Takes is the number of bytes that the destination reserves for the disks, or 0 if it already
 	// had a replica.
 	Takes int64 `msgpack:"takes,omitempty"`
+	// KeepsMirrors is set if the disk replication of a guest with protection restart goes on unchanged, and the
+	// rounds of the migration are sent beside it.
+	KeepsMirrors bool `msgpack:"keeps_mirrors,omitempty"`
 }
 
 // NewerThan reports whether guest record r supersedes other. Of two copies of the same version, the
@@ -64,9 +82,9 @@ func (r Guest) NewerThan(other Guest) bool {
 }
 
 // newerSettings counts the settings in the record that a node on the previous release does not know
-// and would drop: new hardware settings, plus new load balancing and protection settings.
+// and would drop: new hardware settings, new load balancing and protection settings, and the takeovers.
 func (r Guest) newerSettings() int {
-	n := len(r.Spec.FieldsUnknownToLastRelease()) + len(r.Spec.Recovery.ApartFrom)
+	n := len(r.Spec.FieldsUnknownToLastRelease()) + len(r.Spec.Recovery.ApartFrom) + len(r.Takeovers)
 	if r.Spec.Recovery.Pinned {
 		n++
 	}
@@ -94,6 +112,8 @@ type LocalState struct {
 	// From is the switchover or failover at which these disks were identical to the previous
 	// owner's. If From is nil, the disks may lack some of that owner's writes.
 	From *SwitchoverPoint `msgpack:"from,omitempty"`
+	// Takeover says what these disks have kept of the previous owner's writes. It is final once Prepared is 0.
+	Takeover *Takeover `msgpack:"takeover,omitempty"`
 	// Left is the point at which this node switched the guest over to the peer. It is nil if there
 	// was no switchover, or if the disks here have been written to since.
 	Left *SwitchoverPoint `msgpack:"left,omitempty"`
@@ -195,7 +215,7 @@ var (
 // acknowledged writes, as far as this node knows.
 type FailoverWriteLossRecord struct {
 	Epoch uint64 `msgpack:"epoch"`
-	// Whole is set if the replica that took over had every acknowledged write.
+	// Whole is set if the replica had received every acknowledged write. See Takeover for what became of them.
 	Whole bool `msgpack:"whole"`
 }
 

@@ -80,7 +80,7 @@ const (
 func (s *Primary) watchCheckpoints(ctx context.Context, p *checkpoint.Protector) {
 	bootableSince := time.Now()
 	task.Every(ctx, checkpointWatchInterval, func() {
-		if !ReplicaStatus(s.guest.State(), true).IsBootable {
+		if now := s.guest.State(); !ReplicaStatus(now, true).IsBootable || now.Record().BorrowsCheckpoints() {
 			bootableSince = time.Now()
 		} else if time.Since(bootableSince) > minLateAge {
 			s.host.Alarms.RaiseOrClear(alarmCheckpoint, s.guest.Name(), true, fmt.Sprintf("the new replica of %s has no checkpoint yet: a failover would boot the guest", s.guest.Name()))

@@ -32,6 +32,11 @@ func openStream(ctx context.Context, conn *wire.Conn, request records.OpenReplic
 // syncRecords synchronizes the guest records with the peer. It fails if the peer does not support
 // every field of the guest's spec, because such a peer must not get a replica.
 func syncRecords(ctx context.Context, s *Primary) error {
+	if now := s.guest.State(); now.UnlistedTakeover() != nil { // the former owner needs it before its disks become the replica
+		if err := s.guest.UpdateRecord(func(*records.Guest) {}); err != nil {
+			return err
+		}
+	}
 	if err := s.host.Peer.SyncRecords(ctx, s.ReplicaNode()); err != nil {
 		return err
 	}

@@ -85,7 +85,8 @@ func (s *Primary) WatchPeerQEMUCompat(ctx context.Context) {
 		}
 		result, wait := model.Trial{State: model.TrialUnknown}, compatCheckInterval
 		shape := vm.HardwareOnlySpec(s.guest.Spec())
-		level, wasSynced := s.level(), s.guest.State().ReplicationPhase() == state.Synced
+		current := s.guest.State()
+		level, wasSynced := current.ProtectionLevel(), current.ReplicationPhase() == state.Synced
 		if (vm.Protection{Level: level}).ResumesOnFailover() {
 			verdict, err := s.runCompatCheck(ctx)
 			switch {

@@ -148,7 +148,7 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 		modeCtx, cancelMode := context.WithCancel(ctx)
 		stopWatcher := task.Start(modeCtx, func(ctx context.Context) {
 			if s.guest.Await(ctx, func(now *state.State) bool {
-				return replicationMode(now.ProtectionLevel()) != replicationMode(level) || s.reconfig.pending.Load() != nil
+				return replicationMode(now.MirroredLevel()) != replicationMode(level) || s.reconfig.pending.Load() != nil
 			}) == nil {
 				cancelMode()
 			}
@@ -194,7 +194,7 @@ func waitAfterResume(ctx context.Context, m *state.Machine) {
 
 func (s *Primary) level() string {
 	now := s.guest.State()
-	return now.ProtectionLevel()
+	return now.MirroredLevel()
 }
 
 // runUnprotected marks the guest as unreplicated, resumes it if a previous agent left it paused,
@@ -404,7 +404,16 @@ func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkp
 		}
 	}
 	s.beginAttempt(state.Resync)
+	var roundsErr error
+	stopRounds := task.Start(ctx, func(ctx context.Context) {
+		if roundsErr = s.serveMigrations(ctx, m, p, dial(records.PurposeCheckpoint)); roundsErr != nil {
+			fail(roundsErr)
+		}
+	})
 	err := p.ReplicateOverLink(ctx, dial(records.PurposeDisks), dial(records.PurposeCheckpoint), s.interval)
+	if stopRounds(); errors.Is(roundsErr, checkpoint.ErrSwitchedOver) || errors.Is(roundsErr, vm.ErrMirrorJobFailed) {
+		return roundsErr
+	}
 	if errors.Is(context.Cause(ctx), errBetterPath) && !errors.Is(err, checkpoint.ErrSwitchedOver) && !errors.Is(err, vm.ErrMirrorJobFailed) {
 		return errBetterPath
 	}
@@ -514,8 +523,17 @@ func (s *Primary) isOutdatedIn(epoch uint64) bool {
 // newProtector creates the checkpoint.Protector that replicates the running guest. The protector
 // immediately listens for QEMU's disk mirror connections.
 func (s *Primary) newProtector(m *state.Machine) (*checkpoint.Protector, error) {
+	now := s.guest.State()
+	level := now.Record().Spec.Protection.Level
+	if mirrored := now.MirroredLevel(); mirrored != vm.ProtectNone {
+		level = mirrored
+	}
+	s.mode = replicationMode(level)
+	return checkpoint.NewProtector(s.protectorConfig(m, level))
+}
+
+func (s *Primary) protectorConfig(m *state.Machine, level string) checkpoint.ProtectorConfig {
 	spec, layout, pid := s.guest.Spec(), s.guest.Layout, m.Guard().QEMUPID()
-	s.mode = replicationMode(spec.Protection.Level)
 	target, export := run.DiskMirrorSocket(layout), run.NBDExportSocket(layout)
 	config := checkpoint.ProtectorConfig{
 		UUID: s.guest.ID, Epoch: m.Epoch, SpecHash: records.HardwareHash(spec), SequenceCounterPath: filepath.Join(layout.State, "sequence"),
@@ -537,21 +555,24 @@ func (s *Primary) newProtector(m *state.Machine) (*checkpoint.Protector, error) 
 	for _, d := range s.disks {
 		config.Disks = append(config.Disks, checkpoint.MirroredDisk{Name: d.Name, Size: d.Size})
 	}
-	if spec.Protection.ResumesOnFailover() {
+	if (vm.Protection{Level: level}).ResumesOnFailover() {
 		config.RAMPath, config.RAMSize = layout.RAMPath(), int64(spec.MemoryFileSize())
 		config.Output, config.OutputBufferingBudget = s.Output, s.Output.budget
 		config.MarkReplicaBootable = s.markBootable
+		config.IsMigrationRound = func() bool { return !s.guest.State().Record().OwnProtection().ResumesOnFailover() }
 		config.ClockLag = m.GuestClockLostTime
 		config.Connections = func() []byte { return m.Connections.Load().EncodedConnections() } // m.Connections is set before the first checkpoint
 		config.DirtyPageLog, config.SyncVideoRAM = s.dirtyLog(m), s.screenRefresher(m)
 	}
-	return checkpoint.NewProtector(config)
+	return config
 }
 
 // onSynced is called when a resync has completed. It marks the replica as in sync.
 func (s *Primary) onSynced(ctx context.Context) error {
-	if err := s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core); err != nil {
-		return err
+	if !s.WithholdsFailover(s.guest.State().Record()) {
+		if err := s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core); err != nil {
+			return err
+		}
 	}
 	s.setStopReason("")
 	s.guest.MarkReplicaSynced()
@@ -572,22 +593,23 @@ func (s *Primary) onSynced(ctx context.Context) error {
 
 // markBootable enables a failover to a new replica whose disks are in sync, while the guest's memory is still being copied.
 func (s *Primary) markBootable(ctx context.Context) (marked bool, _ error) {
-	if now := s.guest.State(); !mayBootBeforeCheckpoint(now) || now.ResyncFailure() != "" { // a link that keeps failing would clear and raise the alarms each time
+	now := s.guest.State()
+	if !mayBootBeforeCheckpoint(now) || s.WithholdsFailover(now.Record()) {
+		return false, nil
+	}
+	if now.ResyncFailure() != "" { // a link that keeps failing would clear and raise the alarms each time
 		return false, nil
 	}
 	if err := s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core); err != nil {
 		return false, err
 	}
+	until := "its memory is copied too"
+	if now.Record().BorrowsCheckpoints() {
+		until = "the switchover"
+	}
 	s.host.Journal.Record(events.Info, "replica-bootable", s.guest.Name(),
-		fmt.Sprintf("the disks of %s are in sync on node %s; until its memory is copied too, a failover boots the guest", s.guest.Name(), s.ReplicaNode()))
+		fmt.Sprintf("the disks of %s are in sync on node %s; until %s, a failover boots the guest", s.guest.Name(), s.ReplicaNode(), until))
 	return true, nil
-}
-
-// mayBootBeforeCheckpoint reports whether a guest's replica is the first one of its pair in a grown cluster. Owner and
-// standby then treat it as with protection restart until it has a checkpoint, which keeps the gap of a planned move short.
-func mayBootBeforeCheckpoint(now state.State) bool {
-	record := now.Record()
-	return record.Placement != nil && !record.Placement.Settled && record.Spec.Protection.ResumesOnFailover() && !record.Spec.HasSharedDisks()
 }
 
 // InvalidateCheckpoints tells the peer that the guest was stopped on purpose, so that a failover

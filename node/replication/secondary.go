@@ -83,6 +83,7 @@ type Secondary struct {
 	seeding   seedActivity
 	opened    map[string]os.FileInfo // the images as last opened, by path; guarded by replicaMu
 
+	divergedAges    retentionAges                           // belongs to PruneDivergedDisks
 	firstCheckpoint chan struct{}                           // signals that a first checkpoint is on its way; capacity 1
 	storageFailure  atomic.Value                            // a string that says how the replica's storage has failed; unset or "" if it works
 	lastDiverged    atomic.Value                            // the last result of LastKnownDivergedDisks
@@ -159,6 +160,11 @@ func (s *Secondary) holdReplica(ctx context.Context) {
 		if state := s.candidate(ctx); state != lastReport {
 			lastReport = state
 			s.host.Runner.Core.Submit(state)
+		}
+		if rep := current.Replica(); rep != nil && !current.IsOwner() {
+			if err := s.dropObsoleteCheckpoint(ctx, rep); err != nil && ctx.Err() == nil {
+				s.guest.Log.Debug("cannot invalidate an obsolete checkpoint; will retry", "error", err)
+			}
 		}
 		s.refreshFallback(ctx)
 		if s.discardUnneededCopy(); s.guest.IsBystander() && current.Replica() == nil && current.ReplicaRecoveryPoint().To == "" && current.StandbyStatus().State != model.StandbyReady {

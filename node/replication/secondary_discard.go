@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"vmctl/node/events"
 	"vmctl/node/model"
+	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/disk"
@@ -39,8 +41,8 @@ func (s *Secondary) releaseEndedSeat() {
 }
 
 // discardUnneededCopy deletes the local files of a guest that has migrated away without protection or
-// has left this node's pair, once its owner has declared that it needs none of them. Disks with writes that may not have reached
-// the current owner are left alone.
+// has left this node's pair, once its owner has declared that it needs none of them. Disks from which the guest ran here
+// become diverged disks instead, unless a later owner is known to have all their writes.
 func (s *Secondary) discardUnneededCopy() {
 	if !s.isCopyUnneeded() {
 		return
@@ -56,6 +58,12 @@ func (s *Secondary) discardUnneededCopy() {
 	}
 	s.closeLocked()
 	err := os.RemoveAll(s.guest.Layout.BootFilesDir())
+	if place := now.LocalState(); place.Epoch != 0 && len(now.Record().Spec.LocalDisks()) > 0 && !s.guest.HasNextOwnerAllWrites(place.Epoch) {
+		if err = errors.Join(err, s.keepAsDiverged(place)); err != nil {
+			s.guest.Log.Warn("cannot set aside the disks of a guest that has left this node; will retry", "error", err)
+		}
+		return
+	}
 	if now.LocalState().HasDisks() {
 		if err = errors.Join(err, s.rescueBeforeRemoval(nil), s.guest.Ledger().Invalidate("")); err == nil {
 			err = errors.Join(s.RemoveReplica(), s.removeRelocated(now.LocalState()), os.RemoveAll(s.guest.Layout.DisksDir()))
@@ -76,9 +84,9 @@ func (s *Secondary) discardUnneededCopy() {
 }
 
 // isCopyUnneeded reports whether the guest needs no copy on this node, and this node has
-// files of it that are safe to delete. Those are:
+// files of it. Those are:
 //   - a replica;
-//   - disks from which the guest ran here, if all their acknowledged writes reached the peer;
+//   - disks from which the guest ran here;
 //   - the kernel, initrd and CD images from a migration that ended before any disk was copied.
 func (s *Secondary) isCopyUnneeded() bool {
 	now := s.guest.State()
@@ -88,12 +96,35 @@ func (s *Secondary) isCopyUnneeded() bool {
 	if !now.Record().Single && !isElsewhere || now.IsOwner() || now.Owner() == "" || now.IsRunning() || now.Record().Epoch != now.Epoch() {
 		return false
 	}
-	place := now.LocalState()
-	if place.HasDisks() {
-		return place.Prepared != 0 || place.Left != nil || s.guest.FailoverKeptAllWrites(place.Epoch)
+	if now.LocalState().HasDisks() {
+		return true
 	}
 	_, err := os.Stat(s.guest.Layout.BootFilesDir())
 	return err == nil
+}
+
+// keepAsDiverged sets the disks from which the guest ran here aside, on a node that gets no replica. A file that
+// the user supplied (path=) stays in place, and is never overwritten. It can be repeated until its result is stored.
+func (s *Secondary) keepAsDiverged(place records.LocalState) error {
+	if err := s.guest.Ledger().Invalidate(""); err != nil {
+		return err
+	}
+	if len(place.Moved) > 0 && disk.IsMissing(s.divergedDir(place.Epoch)) { // the links to relocated disks need a directory
+		if err := os.MkdirAll(s.guest.Layout.DisksDir(), 0o700); err != nil {
+			return err
+		}
+	}
+	if err := s.clearForReplica(place, records.OpenReplicaRequest{Disks: place.Disks}, false, nil); err != nil {
+		return err
+	}
+	remaining := records.LocalState{UserFiles: slices.Clone(place.UserFiles), Former: place.Moved}
+	for i, f := range remaining.UserFiles {
+		if !f.Outdated {
+			remaining.UserFiles[i].Outdated, remaining.UserFiles[i].Fingerprint = true, ""
+			s.warn("disks-kept", fmt.Sprintf("%s may contain writes of %s that its new owner lacks; vmctl will not overwrite that file", f.Path, s.guest.Name()))
+		}
+	}
+	return s.guest.UpdateLocalState(func(p *records.LocalState) { *p = remaining })
 }
 
 // backsDivergedWrites reports whether the replica is the base of diverged blocks that hold the only

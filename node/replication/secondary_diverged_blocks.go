@@ -240,7 +240,9 @@ func (s *Secondary) rescueDiverged(name string) error {
 	_, isUserFile := place.UserSuppliedDiskFile(name)
 	if disk.IsMissing(image) {
 		removed := "the replica of disk " + name + " was removed"
-		if !s.hasUnreplicatedWrites(place.Retained.Epoch) || isUserFile {
+		// Until the resync has moved them into the log, only the image has the writes that a failover has rolled back.
+		hasUndoneWrites := !place.Retained.Resynced && s.guest.State().Record().KeptOf(place.Retained.Epoch) == records.KeptToCheckpoint
+		if !s.hasUnreplicatedWrites(place.Retained.Epoch) && !hasUndoneWrites || isUserFile {
 			return s.endRetention(removed)
 		}
 		err := errors.New("it is a thin volume")

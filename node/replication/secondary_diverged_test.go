@@ -75,12 +75,8 @@ func (s *testSecondary) divergedEpochs(t *testing.T) (epochs []uint64) {
 
 func TestDivergedPolicy(t *testing.T) {
 	const day = 24 * time.Hour
-	now := time.Unix(1e9, 0)
-	ages := []time.Duration{time.Hour, 3 * day, 8 * day, 30 * day, 60 * day}
-	var list []records.DivergedDisks // newest first
-	for i, age := range ages {
-		list = append(list, records.DivergedDisks{Epoch: uint64(10 - i), Since: now.Add(-age)})
-	}
+	ages := map[uint64]time.Duration{10: time.Hour, 9: 3 * day, 8: 8 * day, 7: 30 * day, 6: 60 * day}
+	list := []records.DivergedDisks{{Epoch: 10}, {Epoch: 9}, {Epoch: 8}, {Epoch: 7, Whole: true}, {Epoch: 6}}
 	for _, c := range []struct {
 		policy DivergedDiskRetentionPolicy
 		want   string // epochs that may be pruned
@@ -88,9 +84,10 @@ func TestDivergedPolicy(t *testing.T) {
 		{DivergedDiskRetentionPolicy{KeepNewest: 2, MinAge: 7 * day}, "[8 7 6]"}, {DivergedDiskRetentionPolicy{KeepNewest: 4, MinAge: 7 * day}, "[6]"}, {DivergedDiskRetentionPolicy{KeepNewest: 0, MinAge: 7 * day}, "[8 7 6]"},
 		{DivergedDiskRetentionPolicy{KeepNewest: 0, MinAge: time.Minute}, "[10 9 8 7 6]"}, {DivergedDiskRetentionPolicy{KeepNewest: 2, MinAge: 31 * day}, "[6]"},
 		{DivergedDiskRetentionPolicy{KeepNewest: -1, MinAge: 7 * day}, "[]"}, {DivergedDiskRetentionPolicy{KeepNewest: -1, MinAge: time.Minute}, "[]"},
+		{DivergedDiskRetentionPolicy{KeepNewest: 2}, "[7]"}, // without kept-for, the only copy of acknowledged writes stays at any age
 	} {
 		got := []uint64{}
-		for _, k := range c.policy.removable(list, nil, now) {
+		for _, k := range c.policy.removable(list, nil, ages) {
 			got = append(got, k.Epoch)
 		}
 		if text := fmt.Sprint(got); text != c.want {
@@ -102,10 +99,9 @@ func TestDivergedPolicy(t *testing.T) {
 // TestDivergedPolicyAfterRepeatedFailovers checks that five failovers back and forth leave two
 // copies in total, plus the one with unreplicated writes.
 func TestDivergedPolicyAfterRepeatedFailovers(t *testing.T) {
-	now := time.Unix(1e9, 0)
 	local, onPeer := []records.DivergedDisks{}, []records.DivergedDisks{}
 	for epoch := uint64(1); epoch <= 5; epoch++ {
-		k := records.DivergedDisks{Epoch: epoch, Since: now.Add(time.Duration(epoch) * time.Minute), Whole: epoch != 1}
+		k := records.DivergedDisks{Epoch: epoch, Whole: epoch != 1}
 		if epoch%2 == 1 {
 			local = append(local, k)
 		} else {
@@ -113,10 +109,10 @@ func TestDivergedPolicyAfterRepeatedFailovers(t *testing.T) {
 		}
 	}
 	for _, c := range []struct {
-		any  bool
-		want string
-	}{{false, "[3] [2]"}, {true, "[] []"}} {
-		policy := DivergedDiskRetentionPolicy{KeepNewest: 2, MinAge: 7 * 24 * time.Hour, MinAgeForAll: c.any}
+		minAge time.Duration
+		want   string
+	}{{0, "[3] [2]"}, {time.Hour, "[] []"}} {
+		policy := DivergedDiskRetentionPolicy{KeepNewest: 2, MinAge: c.minAge}
 		epochs := func(list []records.DivergedDisks) string {
 			all := []uint64{}
 			for _, k := range list {
@@ -124,8 +120,7 @@ func TestDivergedPolicyAfterRepeatedFailovers(t *testing.T) {
 			}
 			return fmt.Sprint(all)
 		}
-		now := now.Add(15 * time.Minute)
-		if got := epochs(policy.removable(local, onPeer, now)) + " " + epochs(policy.removable(onPeer, local, now)); got != c.want {
+		if got := epochs(policy.removable(local, onPeer, nil)) + " " + epochs(policy.removable(onPeer, local, nil)); got != c.want {
 			t.Errorf("%+v: removable epochs %s, want %s", policy, got, c.want)
 		}
 	}
@@ -136,6 +131,11 @@ func TestDivergedPolicyAfterRepeatedFailovers(t *testing.T) {
 func TestPruneDiverged(t *testing.T) {
 	s := newTestSecondary(t, "a")
 	d, inSync, outdated := s.test.EventFixture, func() bool { return true }, func() bool { return false }
+	for _, epoch := range s.divergedEpochs(t) {
+		if err := os.WriteFile(filepath.Join(s.divergedDir(epoch), inSyncMarker), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
 	s.PruneDivergedDisks(DivergedDiskRetentionPolicy{KeepNewest: 1}, nil, outdated)
 	if got := s.divergedEpochs(t); !slices.Equal(got, []uint64{10, 9, 3}) {
 		t.Errorf("without an in-sync replica, retained epochs %v", got)

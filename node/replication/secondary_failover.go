@@ -13,6 +13,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/snapshot/checkpoint"
 	"vmctl/snapshot/memory"
+	"vmctl/snapshot/mirror"
 	"vmctl/snapshot/replica"
 	"vmctl/vm"
 	"vmctl/vm/disk"
@@ -62,7 +63,10 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 		}
 	}
 	if m == nil && mode == ResumeFromCheckpoint {
-		m, how, failure = s.resumeFromReplica(ctx, failover, finalCheckpoint)
+		if m, how, failure = s.resumeFromReplica(ctx, failover, finalCheckpoint); errors.Is(failure, errMustBoot) {
+			s.host.Journal.Record(events.Info, "guest-taken", name, fmt.Sprintf("%s boots from its newest disks, because %v", name, failure))
+			failure = nil
+		}
 	}
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
@@ -101,7 +105,8 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 
 // resumeFromReplica resumes the guest from its last checkpoint, or from the previous one if QEMU
 // rejects the last. The returned string describes the method for the event log. If only is not 0, no
-// other checkpoint may be used, because shared disks cannot be rolled back.
+// other checkpoint may be used, because shared disks cannot be rolled back. It returns errMustBoot if
+// the guest's own protection level rules the checkpoint out.
 func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver, only uint64) (*state.Machine, string, error) {
 	if s.standby == nil { // a running standby proves that this host can run the guest
 		if err := s.host.Runner.Platform.CheckPrerequisites(s.guest.Spec()); err != nil {
@@ -112,14 +117,27 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver,
 	if err != nil {
 		return nil, "", err
 	}
+	own := s.guest.State().Record().OwnProtection()
 	last, err := rep.Promote(ctx, failover.Epoch)
+	if !own.ResumesOnFailover() && (errors.Is(err, replica.ErrNoCheckpoint) || errors.Is(err, replica.ErrInvalidated)) {
+		return nil, "", errMustBoot
+	}
 	if err == nil && only != 0 && (last.Sequence != only || last.SourceEpoch+1 != failover.Epoch) {
 		err = fmt.Errorf("checkpoint %d is older than the guest's shared disks", last.Sequence)
 	}
 	if err != nil {
 		return nil, "", err
 	}
+	rollsBack := rep.HasWritesAfter(last.Sequence)
+	if !mayResume(own, last, rollsBack) {
+		return nil, "", errMustBoot
+	}
 	err = s.guest.UpdateLocalState(func(p *records.LocalState) {
+		if rollsBack {
+			p.Takeover = &records.Takeover{Epoch: p.Prepared, Kept: records.KeptToCheckpoint}
+		} else if p.Takeover == nil { // an earlier attempt may have rolled the disks back already
+			p.Takeover = &records.Takeover{Epoch: p.Prepared, Kept: records.KeptAll}
+		}
 		p.Replica, p.Epoch, p.Resuming = true, failover.Epoch, s.runStateAfterResume(last)
 		p.From, p.Left, p.Arriving, p.Retained = momentOf(last), nil, nil, nil
 	})
@@ -127,7 +145,7 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver,
 		return nil, "", err
 	}
 	m, how, err := s.resumeFromCheckpoint(ctx, failover.Epoch, last, rep)
-	if errors.Is(err, vm.ErrDeviceStateLoad) && ctx.Err() == nil && only == 0 {
+	if errors.Is(err, vm.ErrDeviceStateLoad) && ctx.Err() == nil && only == 0 && mayResumePrevious(own) {
 		if full := s.checkMemorySpace(last); full != nil {
 			return nil, "", fmt.Errorf("%w: %w", full, err)
 		}
@@ -210,7 +228,10 @@ func (s *Secondary) resumeFromPrevious(ctx context.Context, epoch uint64, last r
 		return nil, "", errors.Join(loadErr, err)
 	}
 	why := fmt.Sprintf("checkpoint %d was not usable: %s", last.Sequence, events.JoinLines(loadErr.Error()))
-	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.From = momentOf(previous) }); err != nil {
+	err = s.guest.UpdateLocalState(func(p *records.LocalState) {
+		p.From, p.Takeover = momentOf(previous), &records.Takeover{Epoch: p.Prepared, Kept: records.KeptToCheckpoint}
+	})
+	if err != nil {
 		return nil, "", errors.Join(loadErr, err)
 	}
 	s.warn("checkpoint-failed", fmt.Sprintf("resuming %s from checkpoint %d, the one before the last: %s", s.guest.Name(), previous.Sequence, why))
@@ -230,21 +251,41 @@ func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...fun
 	if err != nil {
 		return err
 	}
-	consistent := rep.DiskConsistency().Consistent
+	place, content := s.guest.State().LocalState(), rep.DiskConsistency()
 	if err := rep.PromoteDisks(ctx, epoch); err != nil && !errors.Is(err, replica.ErrPromoted) {
 		return err
 	}
 	s.Close()
-	if !consistent {
+	for _, d := range place.Disks { // the former owner gives up its disks on the word of the record below
+		if err := disk.Sync(s.replicaDisk(d.Name)); err != nil {
+			return err
+		}
+	}
+	if !content.Consistent {
 		s.warnIfUnflushed()
 	}
 	return s.guest.UpdateLocalState(func(p *records.LocalState) {
-		p.From, p.Left, p.Retained = &records.SwitchoverPoint{Epoch: p.Prepared}, nil, nil
+		p.Takeover = &records.Takeover{Epoch: p.Prepared, Kept: keptByBoot(place, content)}
+		if p.From, p.Left, p.Retained = nil, nil, nil; p.Takeover.Kept == records.KeptAll {
+			p.From = &records.SwitchoverPoint{Epoch: p.Prepared}
+		}
 		p.Replica, p.Epoch, p.Prepared, p.Resuming, p.Arriving = true, epoch, 0, "", nil
 		for _, change := range extra {
 			change(p)
 		}
 	})
+}
+
+// keptByBoot returns which of the replica's writes a guest has if it boots from the replica's disks.
+func keptByBoot(place records.LocalState, content mirror.ReplicaConsistency) records.KeptWrites {
+	hasRebooted := len(place.Disks) > 0 && place.BootID != vm.HostBootID()
+	switch {
+	case content.HasPreResyncContent, !content.Consistent && (content.Unflushed || hasRebooted):
+		return records.KeptUnknown
+	case place.Takeover != nil: // a resume has failed, possibly after its rollback
+		return place.Takeover.Kept
+	}
+	return records.KeptAll
 }
 
 // warnIfUnflushed logs a warning if this host has rebooted since the replica was last written. The

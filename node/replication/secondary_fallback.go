@@ -8,13 +8,12 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/snapshot/checkpoint"
-	"vmctl/vm"
 )
 
 // computeFallback returns the last consistent state that the local replica can be rolled back to.
-func computeFallback(ctx context.Context, spec vm.Spec, replica *checkpoint.Replica) records.ReplicaRecoveryPoint {
-	content := replica.DiskConsistency()
-	if spec.Protection.ResumesOnFailover() && !spec.HasSharedDisks() {
+func computeFallback(ctx context.Context, record records.Guest, replica *checkpoint.Replica) records.ReplicaRecoveryPoint {
+	spec, content := record.Spec, replica.DiskConsistency()
+	if record.OwnProtection().ResumesOnFailover() && !spec.HasSharedDisks() {
 		if status, err := replica.Status(ctx); err == nil && status.Resumable {
 			return records.ReplicaRecoveryPoint{To: model.FallbackCheckpoint, Time: time.Unix(0, status.Time), Bytes: content.UndoLogBytes}
 		}
@@ -35,7 +34,7 @@ func (s *Secondary) refreshFallback(ctx context.Context) {
 	var fallback records.ReplicaRecoveryPoint
 	current := s.guest.State()
 	if current.Replica() != nil {
-		fallback = computeFallback(ctx, current.Record().Spec, current.Replica())
+		fallback = computeFallback(ctx, current.Record(), current.Replica())
 	}
 	previous := current.ReplicaRecoveryPoint()
 	if fallback == previous {

@@ -146,7 +146,9 @@ func TestRelocatedDisksRemovedWithGuest(t *testing.T) {
 // behind.
 func TestRelocatedDiskDiscardedAfterMigration(t *testing.T) {
 	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
-	statetest.SetState(s.guest, func(s *statetest.StateFields) { s.Record.Single, s.Record.Epoch = true, s.Epoch })
+	statetest.SetState(s.guest, func(s *statetest.StateFields) {
+		s.Record.Single, s.Record.Epoch, s.Record.Takeovers = true, s.Epoch, []records.Takeover{{Epoch: 3, Kept: records.KeptAll}}
+	})
 	s.discardUnneededCopy()
 	if files := dirNames(t, dir); len(files) != 0 || len(s.place().Moved) != 0 {
 		t.Errorf("leftover files: %v, local state %+v", files, s.place())

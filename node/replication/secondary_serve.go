@@ -70,6 +70,9 @@ func (h *SecondaryService) streamHandler(serve func(*checkpoint.Replica, context
 			if hello.Purpose != records.PurposeDisks || request.Grow {
 				return records.OpenReplicaResponse{}, nil
 			}
+			if err := s.dropObsoleteCheckpoint(ctx, replica); err != nil {
+				return nil, err
+			}
 			info, err := replica.PrepareDiskHandshake()
 			return records.OpenReplicaResponse{Replica: info.Replica, Holds: info.SupportsHold, Holes: info.SupportsHoles, Ledger: info.Ledger}, err
 		})

@@ -159,7 +159,8 @@ func TestPromoteDisksWithoutCheckpoint(t *testing.T) {
 	if d.Notified == nil || !slices.Contains(d.Notified, "web/disks-unflushed") {
 		t.Errorf("notified %q", d.Notified)
 	}
-	if s.place().From == nil || *s.place().From != (records.SwitchoverPoint{Epoch: 4, Sequence: 0}) || s.place().Left != nil || s.place().Epoch != 5 {
+	// The power cut may have dropped writes, so the former owner must not take its disks for identical.
+	if s.place().From != nil || *s.place().Takeover != (records.Takeover{Epoch: 4, Kept: records.KeptUnknown}) || s.place().Left != nil || s.place().Epoch != 5 {
 		t.Errorf("the local state is %+v", s.place())
 	}
 	// The agent that promoted the disks may have been killed before the lease core stored the

@@ -81,6 +81,8 @@ func (o FailoverPredictor) predict(ctx context.Context, v api.VM, decided ha.Vot
 		out.Fate, out.Reason = string(ha.StaysDown), "its recovery action is leave"
 	case g.State().MissingHostPrerequisites() != "":
 		out.Fate, out.Reason = string(ha.StaysDown), g.State().MissingHostPrerequisites()
+	case g.State().Record().BorrowsCheckpoints():
+		out.Fate, out.Seconds, out.Reason = "boots", status.Cluster.TakeoverSeconds, out.Reason+"; "+migrationNote(g)
 	case action == vm.RecoverRestart || !v.Protection.Resumes() || v.Replica != nil && v.Replica.Trial != nil && v.Replica.Trial.State == api.TrialRefused || lacksCheckpoint(ctx, g):
 		out.Fate, out.Seconds = "boots", status.Cluster.TakeoverSeconds
 	default:

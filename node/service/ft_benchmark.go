@@ -43,7 +43,7 @@ func (h *FTBenchmark) TryHeld(ctx context.Context, guestName string, options api
 	switch now := g.State(); {
 	case now.ProtectionLevel() == vm.ProtectFT:
 		return result, api.Errorf(api.Conflict, "%s has protection ft", guestName).WithHint("`vmctl vm show %s` shows how long its output is buffered.", guestName)
-	case now.ProtectionLevel() != vm.ProtectResume:
+	case now.Record().OwnProtection().Level != vm.ProtectResume:
 		return result, api.Errorf(api.Conflict, "try ft with %s: it is not currently protected at level resume", guestName).
 			WithHint("Run `vmctl vm set %s --protection resume`, and then `vmctl vm wait %s --state synced`.", guestName, guestName)
 	case now.Record().Spec.UsesVhost():

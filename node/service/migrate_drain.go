@@ -46,11 +46,7 @@ func migrationFailureReason(name, node string, err error) string {
 // HasConfiguredProtection reports whether the user has configured protection for the guest. It
 // ignores the temporary level used during a migration.
 func HasConfiguredProtection(g *guest.Guest) bool {
-	record := g.State().Record()
-	if record.Move != nil {
-		return record.Move.Protection.Level != vm.ProtectNone
-	}
-	return record.Spec.Protection.Level != vm.ProtectNone
+	return g.State().Record().OwnProtection().Level != vm.ProtectNone
 }
 
 // RebootsOnSwitchover reports whether a switchover would lose the running guest's memory, because

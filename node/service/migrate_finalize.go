@@ -85,12 +85,25 @@ func (m *Migrator) finalize(g *guest.Guest) error {
 	if err := changeLeaseLevel(ctx, g, g.Spec().Protection.Level, migration.Protection.Level); err != nil {
 		return err
 	}
+	single := unprotected && m.mayReleaseOtherCopy(g)
 	return g.UpdateRecord(func(r *records.Guest) {
-		r.Spec.Protection, r.Move, r.Single = migration.Protection, nil, unprotected
+		r.Spec.Protection, r.Move, r.Single = migration.Protection, nil, single
 		if migration.From != m.Commands.Node && r.Spec.Recovery.Home == migration.From && !migration.Away {
 			r.Spec.Recovery.Home = m.Commands.Node // the user moved the guest here, so it must not fail back to the source
 		}
 	})
+}
+
+// mayReleaseOtherCopy reports whether the other node may be told that an unprotected guest needs no copy there. A source
+// with an older release then deletes its disks without asking what this node has kept of them.
+func (m *Migrator) mayReleaseOtherCopy(g *guest.Guest) bool {
+	now := g.State()
+	local, source := now.LocalState(), now.Record().Move.From
+	if local.DiskFailure != "" {
+		return false
+	}
+	peerInfo, _ := m.Commands.RecordSyncer.PeerInfo(source)
+	return source == m.Commands.Node || peerInfo.KeepsWrites || local.Takeover != nil && local.Takeover.Kept == records.KeptAll
 }
 
 // resumeAfterMigration unpauses a guest that was paused for its migration. It does nothing if the

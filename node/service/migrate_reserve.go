@@ -51,6 +51,13 @@ func (j *migrationJob) Reserve(ctx context.Context, kind migrate.Kind) error {
 
 // reserveLive gives a running guest the spec that it has during the migration, and stores record.
 func (j *migrationJob) reserveLive(ctx context.Context, spec vm.Spec, record *records.Migration) error {
+	if g := j.guest; record.Protection.Level == vm.ProtectRestart && spec.Protection.ResumesOnFailover() {
+		if !g.Primary.WithholdsFailover(records.Guest{Spec: spec, Move: record}) {
+			record.KeepsMirrors = len(spec.LocalDisks()) > 0
+		} else if err := g.OutdatePeerReplica(ctx, j.Commands.Core); err != nil { // the new level would let the peer resume a round of an earlier migration
+			return err
+		}
+	}
 	return storeWithLevel(ctx, j.guest, spec.Protection.Level, func(r *records.Guest) { r.Spec, r.Single, r.Move = spec, false, record })
 }
 

@@ -32,6 +32,9 @@ func (c *GuestCommands) viewAll(ctx context.Context, guests []*guest.Guest) []ap
 		v, ok := peerViews[guests[i].ID]
 		if !ok || guests[i].IsOwner() {
 			v = c.view(ctx, guests[i])
+		} else if own := configuredLevel(guests[i].State().Record(), v.Protection.Level); own != "" && v.Protection.Configured == "" { // the owner has an older release
+			v.Protection.Configured = own
+			v.Protection.Now = v.Covered()
 		}
 		v.Spec = nil
 		list[i] = v

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -19,7 +20,8 @@ func protectionSummary(s api.Status) (bool, string) {
 	var firstFrozen, needsPromotion api.VM // the first frozen guest, and the first that needs promotion
 	for _, v := range s.VMs {
 		streaming := v.Filling != nil && v.Filling.Protection != ""
-		if v.Protection.Level == vm.ProtectNone && !streaming || !v.Run {
+		level := cmp.Or(v.Protection.Configured, v.Protection.Level)
+		if level == vm.ProtectNone && !streaming || !v.Run {
 			continue
 		}
 		wanted++
@@ -36,13 +38,13 @@ func protectionSummary(s api.Status) (bool, string) {
 			needsPromotion = v
 		}
 		now := v.Covered()
-		if now == v.Protection.Level && v.Replica != nil && v.Replica.NoThirdVote != "" && s.Cluster != nil && s.Cluster.Mode != string(ha.ModeNone) {
+		if now == level && v.Replica != nil && v.Replica.NoThirdVote != "" && s.Cluster != nil && s.Cluster.Mode != string(ha.ModeNone) {
 			if missing == "" {
 				missing, reason = v.Name, "is replicated, but cannot fail over, because "+v.Replica.NoThirdVote
 			}
 			continue
 		}
-		if now == v.Protection.Level {
+		if now == level {
 			covered++
 			continue
 		}

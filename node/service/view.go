@@ -10,6 +10,7 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/node/lease"
+	"vmctl/node/records"
 	"vmctl/node/replication"
 	"vmctl/node/state"
 	"vmctl/snapshot/mirror"
@@ -43,6 +44,7 @@ func viewBrief(ctx context.Context, c *GuestCommands, g *guest.Guest, query stat
 			Degraded: spec.Protection.Degraded, LatencySeconds: spec.Protection.LatencySeconds, MaxSlowdown: spec.Protection.MaxSlowdown},
 		SerialLog: g.Layout.SerialLogPath(), Restarts: len(now.RestartTimes()), Kept: c.viewDivergedDisks(g), Promote: promotionAdvice(ctx, c, g), Filling: viewInstantRestore(now),
 	}
+	v.Protection.Configured = configuredLevel(now.Record(), spec.Protection.Level)
 	v.Description, v.Labels, v.Template, v.Devices = spec.Description, spec.Labels, spec.Template, viewDevices(spec, nil)
 	if c.BackupStatus != nil {
 		v.Backup = c.BackupStatus(g.ID)
@@ -83,6 +85,14 @@ func viewBrief(ctx context.Context, c *GuestCommands, g *guest.Guest, query stat
 	return v
 }
 
+// configuredLevel returns the guest's own protection level if a migration has raised it to level, and otherwise "".
+func configuredLevel(record records.Guest, level string) string {
+	if own := record.OwnProtection().Level; record.Move != nil && record.Spec.Protection.Level == level && own != level {
+		return own
+	}
+	return ""
+}
+
 func (c *GuestCommands) viewMachine(ctx context.Context, g *guest.Guest, m *state.Machine, query stateQuery, v *api.VM) {
 	ctx, cancel := context.WithTimeout(ctx, stateQueryTimeout)
 	defer cancel()
@@ -102,12 +112,17 @@ func (c *GuestCommands) viewMachine(ctx context.Context, g *guest.Guest, m *stat
 	}
 }
 
+const reasonFailoverWithheld = "its older vmctl would lose acknowledged writes in a failover, so there is none until the migration has ended"
+
 func (c *GuestCommands) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
 	partner := c.partnerOf(g.ID)
 	peerInfo, _ := c.RecordSyncer.PeerInfo(partner)
 	standby, now := peerInfo.Standbys[g.ID], g.State()
 	replica := viewReplica(now, c.Core.IsReachable(partner))
 	replica.Lacks = cmp.Or(peerInfo.Lacks[g.ID], c.sharedDiskMismatch(g.Spec()), c.peerUplinkLoss(g.Spec()), now.DiskHealth().SharedLost)
+	if g.Primary.WithholdsFailover(now.Record()) {
+		replica.Lacks = cmp.Or(replica.Lacks, reasonFailoverWithheld)
+	}
 	replica.Node, replica.Standby, replica.StandbyReason, replica.Fallback = partner, standby.State, standby.Reason, c.viewFallback(g)
 	if g.Spec().Protection.ResumesOnFailover() {
 		compat := now.QEMUCompatCheckResult()

@@ -87,7 +87,7 @@ func (c *GuestCommands) Why(ctx context.Context, guestName string) (api.Failover
 			return why, err
 		}
 	}
-	for _, note := range []string{c.maintenanceNote(g), c.uplinkNote(g), diskFailureNote(g)} {
+	for _, note := range []string{c.maintenanceNote(g), c.uplinkNote(g), diskFailureNote(g), migrationNote(g)} {
 		if note != "" {
 			why.Reason = strings.TrimPrefix(why.Reason+"; "+note, "; ")
 		}
@@ -166,6 +166,18 @@ func (c *GuestCommands) maintenanceNote(g *guest.Guest) string {
 		return fmt.Sprintf("this node is in maintenance: %s cannot be switched over to it, but %s would still fail over to it if %s died", g.Name(), g.Name(), g.OwnerName())
 	}
 	return ""
+}
+
+// migrationNote says what a failover does to a guest that has checkpoints only for its migration, or returns "".
+func migrationNote(g *guest.Guest) string {
+	switch now := g.State(); {
+	case !now.Record().BorrowsCheckpoints():
+		return ""
+	case now.IsOwner() && g.Primary.WithholdsFailover(now.Record()):
+		return "it is being migrated to node " + g.Primary.ReplicaNode() + ": " + reasonFailoverWithheld
+	default:
+		return "it is being migrated, and has protection " + now.Record().OwnProtection().Level + ", so a failover boots it from its newest disks"
+	}
 }
 
 // diskFailureNote describes the failure of a guest's disk on this node, or returns "".

@@ -139,6 +139,11 @@ func (s State) ReplicaMemoryLost() bool {
 	return s.memoryLost && (s.replica == nil || !s.replica.HasCommittedSinceOpen())
 }
 
+// ReplicaHasMigrationRound reports whether the replica's checkpoint is a round of a migration that must not be resumed.
+func (s State) ReplicaHasMigrationRound() bool {
+	return s.replica != nil && s.replica.IsReceivingMigrationRounds()
+}
+
 // StandbyStatus returns the status of the standby, the QEMU process on this node that waits to take
 // the guest over.
 func (s State) StandbyStatus() records.StandbyStatus { return s.standby }

@@ -175,6 +175,9 @@ func (g *Guest) UpdateRecord(change func(*records.Guest)) error {
 		if record.Placement = s.placement(record.Placement); !grown {
 			record.Placement = nil
 		}
+		if takeover := s.UnlistedTakeover(); takeover != nil {
+			record.AddTakeover(*takeover)
+		}
 		change(&record)
 		if s.epoch > record.Epoch {
 			record.Epoch, record.Version = s.epoch, 0
@@ -216,18 +219,6 @@ func (g *Guest) UpdateLocalStateIf(check func(State) error, change func(*records
 	}
 	g.update(func(s *State) { s.local = local })
 	return nil
-}
-
-// FailoverKeptAllWrites reports whether the failover that ended the given ownership epoch went to a
-// replica that had every acknowledged write. It returns false if that is unknown.
-func (g *Guest) FailoverKeptAllWrites(epoch uint64) bool {
-	inSync := false
-	_ = g.host.DB.View(func(tx *store.Tx) error {
-		row, err := records.FailoverWriteLossRecords.Get(tx, g.ID)
-		inSync = err == nil && row.Value.Whole && row.Value.Epoch == epoch
-		return err
-	})
-	return inSync
 }
 
 // WithRecordWritesBlocked calls do while writes of the guest's record and local state are blocked.

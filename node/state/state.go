@@ -127,6 +127,21 @@ func (s *State) ProtectionLevel() string {
 	return s.record.Spec.Protection.Level
 }
 
+// MirroredLevel returns the protection level for which the guest's disk mirrors are set up.
+func (s *State) MirroredLevel() string {
+	if migration := s.record.Move; migration != nil && migration.KeepsMirrors {
+		return migration.Protection.Level
+	}
+	return s.ProtectionLevel()
+}
+
+// NeedsRoundsBesideMirrors reports whether this node is the source of a migration that needs checkpoints, although
+// MirroredLevel has none.
+func (s *State) NeedsRoundsBesideMirrors() bool {
+	migration := s.record.Move
+	return migration != nil && migration.KeepsMirrors && migration.From == string(s.self)
+}
+
 // MustBufferOutput reports whether the guest's network output must be buffered until the peer has the
 // corresponding checkpoint.
 func (s *State) MustBufferOutput() bool {

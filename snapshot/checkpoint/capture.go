@@ -264,6 +264,7 @@ func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (
 	mirrorCheck.Go(func() { checkErr = p.checkMirrors(ctx) })
 	captured.BeforeCommit = func() error { mirrorCheck.Wait(); return cmp.Or(checkErr, p.beforeCommit(ctx)) }
 	captured.Outdated, captured.OutputAwaitsCommit = isOutdated != nil && isOutdated(), p.budget().Latency > 0
+	captured.IsMigrationRound = p.config.IsMigrationRound != nil && p.config.IsMigrationRound()
 	sent, err := p.sender.SendCheckpoint(ctx, captured.OutgoingCheckpoint)
 	if mirrorCheck.Wait(); checkErr != nil {
 		return Stats{}, fmt.Errorf("take a checkpoint: %w", checkErr)

@@ -111,6 +111,8 @@ type ProtectorConfig struct {
 	// MigrationThrottle returns the checkpoint interval and throttling for a live migration in progress. If MigrationThrottle
 	// is nil, checkpoints always use the normal settings.
 	MigrationThrottle func() MigrationThrottle
+	// IsMigrationRound reports whether a failover must not resume the next checkpoint. It may be nil.
+	IsMigrationRound func() bool
 	// Connections returns the guest's open network connections. It is nil if they are not tracked.
 	Connections func() []byte
 	// ClockLag returns the time that the guest's clock has lost in pauses. It is nil if that time
@@ -145,6 +147,7 @@ type Protector struct {
 	config             ProtectorConfig
 	log                *slog.Logger
 	replicator         *mirror.Replicator // nil if the guest has no disks
+	diskOwner          *Protector         // lends replicator and activity; nil unless this Protector is from WithCheckpoints
 	sender             *replica.Sender    // nil if the guest has no checkpoints
 	activity           *activityLogger    // nil without disks or without a ledger
 	quiesced           atomic.Bool        // the guest is permanently paused and all its writes are mirrored
@@ -339,7 +342,7 @@ func (p *Protector) ReplicateOverLink(ctx context.Context, dialDisks, dialCheckp
 	case <-p.mirrorErr: // left over from an earlier link; the caller has repaired the mirrors
 	default:
 	}
-	if p.replicator != nil {
+	if p.replicator != nil && p.diskOwner == nil {
 		stream, peer, err := dialDisks(ctx)
 		if err != nil {
 			return err
@@ -454,12 +457,13 @@ func (p *Protector) MirrorState() mirror.State {
 func (p *Protector) Close() error {
 	close(p.closed)
 	p.captureLock <- struct{}{} // never released
-	if p.activity != nil {
+	ownsActivity := p.activity != nil && p.diskOwner == nil
+	if ownsActivity {
 		p.activity.halt()
 	}
 	p.stop()
 	p.serving.Wait()
-	if p.activity != nil {
+	if ownsActivity {
 		return errors.Join(p.activity.close(), p.closeMemory())
 	}
 	return p.closeMemory()

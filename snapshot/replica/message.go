@@ -88,6 +88,8 @@ type beginMessage struct {
 	// Held means that the guest's network output after this checkpoint is buffered until the next
 	// checkpoint.
 	Held bool `msgpack:"held,omitempty"`
+	// Round marks a pre-copy round of a guest whose disks must not be rolled back. Older releases do not set it.
+	Round bool `msgpack:"round,omitempty"`
 	// Lost is how far the guest's clock had fallen behind at this checkpoint because of earlier
 	// pauses.
 	Lost time.Duration `msgpack:"lost,omitempty"`

@@ -28,6 +28,8 @@ type Checkpoint struct {
 	Connections    []byte        // connections open at the checkpoint or since; empty if none are known
 	OutputBuffered bool          // the guest's network output after this checkpoint was buffered
 	ClockLag       time.Duration // how far the guest's clock had fallen behind because of earlier pauses
+
+	IsMigrationRound bool // see OutgoingCheckpoint
 }
 
 // FenceOlderEpochs durably refuses all epochs below epoch. A commit that has started to write its
@@ -107,7 +109,7 @@ func (r *Replica) Promote(ctx context.Context, newEpoch uint64) (Checkpoint, err
 	return Checkpoint{Epoch: newEpoch, SourceEpoch: c.Begin.Epoch, Sequence: c.Begin.Sequence,
 		RAMPath: r.ramPath(c.RAM), RAMSize: c.Begin.RAMSize, DeviceState: c.BlobData, DiskPaths: r.cfg.DiskPaths,
 		RunState: c.Begin.RunState, Time: c.Begin.Time, SpecHash: c.Begin.Spec,
-		Connections: slices.Concat(c.Begin.Connections, r.connections), OutputBuffered: c.Begin.Held, ClockLag: c.Begin.Lost}, nil
+		Connections: slices.Concat(c.Begin.Connections, r.connections), OutputBuffered: c.Begin.Held, ClockLag: c.Begin.Lost, IsMigrationRound: c.Begin.Round}, nil
 }
 
 // resumable returns the committed checkpoint if all of its parts are available. The record's

@@ -136,6 +136,9 @@ func (in *receiver) handleBegin(ctx context.Context, body []byte) error {
 	if err := wire.Decode(body, &b); err != nil {
 		return err
 	}
+	if !b.Draft {
+		in.replica.inRounds.Store(b.Round)
+	}
 	if in.inPrecopy() && !b.Draft {
 		return in.continueFromPrecopy(ctx, b)
 	}

@@ -74,6 +74,7 @@ type Replica struct {
 	floor atomic.Uint64
 
 	committed atomic.Bool // a checkpoint has been committed since Open
+	inRounds  atomic.Bool // the newest checkpoint that has begun to arrive is a round of a migration
 
 	lock           chan struct{} // the commit lock; holds one token
 	rec            *record

@@ -76,7 +76,7 @@ func (s *Sender) send(ctx context.Context, out OutgoingCheckpoint) (SendStats, e
 	defer end()
 	b := s.header(out.Sequence, out.Outdated)
 	b.RunState, b.Time, b.Connections, b.Awaited, b.Held = out.RunState, out.Time, out.Connections, out.OutputAwaitsCommit, out.OutputBuffered
-	b.Lost = out.ClockLag
+	b.Lost, b.Round = out.ClockLag, out.IsMigrationRound
 	pages, flow := s.cfg.RAMCopier.Buffer().Pages().Len(), s.precopyTransfer
 	if flow == nil {
 		flow = newTransfer(b)

@@ -88,6 +88,8 @@ type OutgoingCheckpoint struct {
 	// ClockLag is the time that the guest's clock has lost in earlier pauses.
 	OutputBuffered bool
 	ClockLag       time.Duration
+	// IsMigrationRound means that the checkpoint only carries memory for a migration, and that a failover must not resume it.
+	IsMigrationRound bool
 	// BeforeCommit, if not nil, is called just before the checkpoint's last frame. An error
 	// prevents the commit and closes the stream.
 	BeforeCommit func() error

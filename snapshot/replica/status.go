@@ -60,3 +60,7 @@ func (r *Replica) Status(ctx context.Context) (Status, error) {
 // HasCommittedSinceOpen reports whether this Replica has committed a checkpoint. It is true before
 // the owner receives the acknowledgement. Unlike Status, it does not wait for the commit lock.
 func (r *Replica) HasCommittedSinceOpen() bool { return r.committed.Load() }
+
+// IsReceivingMigrationRounds reports whether the newest checkpoint that has begun to arrive is a round of a
+// migration. It does not wait for the commit lock.
+func (r *Replica) IsReceivingMigrationRounds() bool { return r.inRounds.Load() }

@@ -149,8 +149,8 @@
 
 # A node that returns after a failover retains the guest's diverged disks, as it last
 # wrote them. kept-copies: how many such copies per guest are always retained, on both
-# nodes together (a number, or all). kept-for: the minimum retention of each copy. Default:
-# 168h for copies with writes that the peer lacked at the failover, 0 for others. See
+# nodes together (a number, or all). kept-for: the minimum retention of each copy. Without it,
+# a copy with writes that the peer lacked at the failover stays until you remove it. See
 # `vmctl vm diverged --help`.
 #kept-copies: 2
 #kept-for: 168h

@@ -1,0 +1,59 @@
+package replication
+
+import (
+	"context"
+	"errors"
+
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/snapshot/checkpoint"
+	"vmctl/snapshot/replica"
+	"vmctl/vm"
+)
+
+// Resuming a checkpoint rolls the disks back to it. This file decides when a guest's own protection level allows
+// that. The level in its spec may be another one, which a migration has borrowed.
+
+// errMustBoot means that the guest boots from its newest disks, although nothing is wrong with the replica.
+var errMustBoot = errors.New("its protection level keeps every acknowledged write, and so rules out a rollback to a checkpoint")
+
+// mayResume reports whether a guest may continue from the replica's last checkpoint. rollsBack is set if the
+// replica has later writes. The final checkpoint of a switchover has none, unless the switchover was abandoned.
+//
+// The owner marks the rounds of a migration, because this node's record may be stale. The record is checked as
+// well, because an owner with an older release marks nothing.
+func mayResume(own vm.Protection, last replica.Checkpoint, rollsBack bool) bool {
+	return !last.IsMigrationRound && (own.ResumesOnFailover() || !rollsBack)
+}
+
+// mayResumePrevious reports whether a guest may continue from the checkpoint before last. With protection ft, that
+// would undo writes behind replies that have left.
+func mayResumePrevious(own vm.Protection) bool { return own.Level == vm.ProtectResume }
+
+// WithholdsFailover reports whether the replica of a migrating guest stays marked outdated up to the switchover. A
+// peer with an older release would resume a round of the migration in a failover, and so lose acknowledged writes.
+func (s *Primary) WithholdsFailover(record records.Guest) bool {
+	return record.BorrowsCheckpoints() && !record.Spec.HasSharedDisks() && !s.host.Peer.Info(s.ReplicaNode()).KeepsWrites
+}
+
+// mayBootBeforeCheckpoint reports whether owner and standby treat a guest's replica as with protection restart until it has
+// a checkpoint. That holds if restart is the guest's own level, and for the first replica of a pair in a grown cluster,
+// where it keeps the gap of a planned move short.
+func mayBootBeforeCheckpoint(now state.State) bool {
+	record := now.Record()
+	isNewPair := record.Placement != nil && !record.Placement.Settled && !record.Spec.HasSharedDisks()
+	return record.Spec.Protection.ResumesOnFailover() && (record.OwnProtection().Level == vm.ProtectRestart || isNewPair)
+}
+
+// dropObsoleteCheckpoint invalidates a checkpoint that a migration or an earlier protection level has left, once
+// the disks are replicated without checkpoints. A later change of level must not make it resumable again.
+func (s *Secondary) dropObsoleteCheckpoint(ctx context.Context, rep *checkpoint.Replica) error {
+	if s.guest.Spec().Protection.ResumesOnFailover() {
+		return nil
+	}
+	status, err := rep.Status(ctx)
+	if err != nil || !status.HasMemory {
+		return err
+	}
+	return rep.InvalidateCheckpoints(ctx, status.Epoch, status.Sequence, "the guest's protection level has no checkpoints")
+}

@@ -1,0 +1,56 @@
+package replication
+
+import (
+	"testing"
+
+	"vmctl/node/records"
+	"vmctl/snapshot/mirror"
+	"vmctl/snapshot/replica"
+	"vmctl/vm"
+)
+
+func TestMayResume(t *testing.T) {
+	for name, c := range map[string]struct {
+		own                      string
+		isRound, rollsBack, want bool
+	}{
+		"a failover with resume":                   {own: vm.ProtectResume, rollsBack: true, want: true},
+		"a failover with ft":                       {own: vm.ProtectFT, rollsBack: true, want: true},
+		"a round, although the record says resume": {own: vm.ProtectResume, isRound: true, rollsBack: true},
+		"a round of an idle guest":                 {own: vm.ProtectRestart, isRound: true},
+		"an unmarked round with restart":           {own: vm.ProtectRestart, rollsBack: true},
+		"an unmarked round with none":              {own: vm.ProtectNone, rollsBack: true},
+		"a switchover with restart":                {own: vm.ProtectRestart, want: true},
+		"a switchover with none":                   {own: vm.ProtectNone, want: true},
+	} {
+		if got := mayResume(vm.Protection{Level: c.own}, replica.Checkpoint{IsMigrationRound: c.isRound}, c.rollsBack); got != c.want {
+			t.Errorf("%s: %t", name, got)
+		}
+	}
+	for level, want := range map[string]bool{vm.ProtectNone: false, vm.ProtectRestart: false, vm.ProtectResume: true, vm.ProtectFT: false} {
+		if got := mayResumePrevious(vm.Protection{Level: level}); got != want {
+			t.Errorf("the previous checkpoint with %s: %t", level, got)
+		}
+	}
+}
+
+func TestKeptByBoot(t *testing.T) {
+	for name, c := range map[string]struct {
+		bootID  string
+		earlier *records.Takeover
+		content mirror.ReplicaConsistency
+		want    records.KeptWrites
+	}{
+		"in sync":                   {bootID: vm.HostBootID(), content: mirror.ReplicaConsistency{Consistent: true}, want: records.KeptAll},
+		"flushed before a reboot":   {content: mirror.ReplicaConsistency{Consistent: true}, want: records.KeptAll},
+		"written up to a power cut": {content: mirror.ReplicaConsistency{Unflushed: true}, want: records.KeptUnknown},
+		"in a resync":               {bootID: vm.HostBootID(), content: mirror.ReplicaConsistency{HasPreResyncContent: true}, want: records.KeptUnknown},
+		"after a failed resume": {
+			bootID: vm.HostBootID(), earlier: &records.Takeover{Kept: records.KeptToCheckpoint}, content: mirror.ReplicaConsistency{Consistent: true}, want: records.KeptToCheckpoint,
+		},
+	} {
+		if got := keptByBoot(records.LocalState{Disks: diskSizes(kib), BootID: c.bootID, Takeover: c.earlier}, c.content); got != c.want {
+			t.Errorf("%s: %q, want %q", name, got, c.want)
+		}
+	}
+}

@@ -1,0 +1,67 @@
+package replication
+
+import (
+	"context"
+	"errors"
+
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/snapshot/checkpoint"
+	"vmctl/vm"
+)
+
+// A guest with protection restart keeps its disk mirrors and their link throughout a migration. Restarting them for the
+// level resume would outdate the replica, and the writes until the end of the resync would exist only on this host.
+
+// serveMigrations sends the rounds of such migrations beside the link of disks, until ctx ends or a round fails.
+func (s *Primary) serveMigrations(ctx context.Context, m *state.Machine, disks *checkpoint.Protector, dial checkpoint.DialFunc) error {
+	for !disks.HasCheckpoints() && s.guest.Await(ctx, (*state.State).NeedsRoundsBesideMirrors) == nil {
+		if err := s.sendRounds(ctx, m, disks, dial); err != nil || ctx.Err() != nil {
+			return err
+		}
+		s.endFirstRound()
+	}
+	return nil
+}
+
+// endFirstRound shows the replica as synced again. Only the link of the disks changes its state in the lease record.
+func (s *Primary) endFirstRound() {
+	if now := s.guest.State(); now.ReplicationPhase() == state.Resync && now.IsReplicaInSyncConfirmed() {
+		s.guest.MarkReplicaSynced()
+	}
+}
+
+// sendRounds takes checkpoints until the migration has ended. It returns nil if it was aborted, or if ctx has ended.
+func (s *Primary) sendRounds(ctx context.Context, m *state.Machine, disks *checkpoint.Protector, dial checkpoint.DialFunc) (err error) {
+	if s.guest.State().ReplicationPhase() == state.Synced {
+		s.beginAttempt(state.Resync)
+	}
+	if err := syncRecords(ctx, s); err != nil {
+		return err
+	}
+	config := s.protectorConfig(m, vm.ProtectResume)
+	config.Output, config.MarkReplicaInSync = nil, func(context.Context) error { s.endFirstRound(); return nil }
+	s.Capturer.pauseMu.Lock() // see runProtected
+	rounds, err := disks.WithCheckpoints(config)
+	if err == nil {
+		s.guest.SetProtector(rounds)
+	}
+	if s.Capturer.pauseMu.Unlock(); err != nil {
+		return err
+	}
+	defer func() {
+		s.guest.SetProtector(disks)
+		if err := rounds.Close(); err != nil {
+			s.guest.Log.Warn("cannot release the guest's memory after its migration", "error", err)
+		}
+	}()
+	ctx, abort := context.WithCancel(ctx)
+	defer task.Start(ctx, func(ctx context.Context) {
+		defer abort()
+		_ = s.guest.Await(ctx, func(now *state.State) bool { return !now.NeedsRoundsBesideMirrors() })
+	})()
+	if err = rounds.ReplicateCheckpoints(ctx, dial, s.interval); ctx.Err() != nil && !errors.Is(err, checkpoint.ErrSwitchedOver) {
+		return nil
+	}
+	return err
+}
