@@ -16,9 +16,9 @@ import (
 // which discards the data and stores one bit. The agent unlocks a range by discarding it through
 // the snapshot-access node. Writes to an unlocked range bypass the agent.
 //
-//	top -> intent (copy-before-write) -> low
-//	       |  `-> log (NBD client of the agent)
-//	unlock (snapshot-access, exported)
+//	mirror job's source -> intent (copy-before-write) -> low
+//	                       |  `-> log (NBD client of the agent)
+//	                unlock (snapshot-access, exported)
 //
 // QEMU cannot lock a range again. To shrink the set of unlocked ranges, the agent therefore
 // replaces the whole filter.
@@ -63,7 +63,7 @@ func (t *DiskWriteTracker) InstallActivityLogFilters(ctx context.Context) (unloc
 		if err := errors.Join(d.removeUnlock(ctx, graph), t.addFilter(ctx, d, suffix)); err != nil {
 			return nil, fmt.Errorf("add the activity log filter of disk %s: %w", d.Name, err)
 		}
-		options = append(options, d.rawNode(InitialBlockNodes(d.SlotNumber).Top, d.intentPrefix()+suffix))
+		options = append(options, d.rawNode(d.mirrorSource(graph), d.intentPrefix()+suffix))
 	}
 	if err := t.Monitor.Execute(ctx, "blockdev-reopen", qmpObject{"options": options}, nil); err != nil {
 		return nil, fmt.Errorf("insert the activity log filters: %w", err)
@@ -121,22 +121,25 @@ func (t *DiskWriteTracker) RemoveActivityLogFilters(ctx context.Context) error {
 		return err
 	}
 	for _, d := range t.Disks {
-		if len(nodesWithPrefix(graph, d.logPrefix())) == 0 {
-			continue
-		}
-		nodes := InitialBlockNodes(d.SlotNumber)
-		err := d.removeUnlock(ctx, graph)
-		if err == nil {
-			err = d.execute(ctx, "blockdev-reopen", qmpObject{"options": []qmpObject{d.rawNode(nodes.Top, nodes.BelowFilter)}})
-		}
-		if err == nil {
-			err = d.removeFilters(ctx, graph)
-		}
-		if err != nil {
+		if err := d.removeActivityLogFilter(ctx, graph); err != nil {
 			return fmt.Errorf("remove the activity log filter of disk %s: %w", d.Name, err)
 		}
 	}
 	return nil
+}
+
+func (d BlockDevice) removeActivityLogFilter(ctx context.Context, graph map[string]blockNodeInfo) error {
+	if len(nodesWithPrefix(graph, d.logPrefix())) == 0 {
+		return nil
+	}
+	if err := d.removeUnlock(ctx, graph); err != nil {
+		return err
+	}
+	unfiltered := d.rawNode(d.mirrorSource(graph), InitialBlockNodes(d.SlotNumber).BelowFilter)
+	if err := d.execute(ctx, "blockdev-reopen", qmpObject{"options": []qmpObject{unfiltered}}); err != nil {
+		return err
+	}
+	return d.removeFilters(ctx, graph)
 }
 
 func (d BlockDevice) removeUnlock(ctx context.Context, graph map[string]blockNodeInfo) error {

@@ -1,6 +1,7 @@
 package vm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,19 +12,20 @@ import (
 )
 
 // DiskMirror is the QEMU side of disk replication. Each disk has a write-blocking mirror job to an
-// NBD server, and a read-only export for resync comparisons.
+// NBD server, a request log for its flushes and discards, and a read-only export for resync comparisons.
 type DiskMirror struct {
 	Monitor         qmp.Executor
 	Disks           []string // disk names, in command line order
 	DiskSlotNumbers []int    // disk numbers, parallel to Disks
-	TargetSocket    string   // the target NBD server, with one export per disk
+	Preallocated    []string // the disks that ignore discards
+	TargetSocket    string   // the target NBD server, with each disk's export and its RequestLogExport
 	NBDSocket       string   // QEMU's NBD server, with the same export names
 }
 
 // MirrorReconnectSeconds is how long QEMU blocks mirrored writes while the agent is unreachable. It
 // exceeds the longest lease, so the guard freezes the guest before QEMU gives up and allows
 // unreplicated writes. A write may also wait ActivityLogReconnectSeconds for the activity log,
-// which makes at most 40 s in total.
+// and as long again as for the mirror for the request log.
 const MirrorReconnectSeconds = 36
 
 // mirrorCancelTimeout limits the wait for cancelled mirror jobs to end.
@@ -34,6 +36,10 @@ func (m *DiskMirror) execute(ctx context.Context, command string, args qmpObject
 		args = qmpObject{}
 	}
 	return m.Monitor.Execute(ctx, command, args, nil)
+}
+
+func (m *DiskMirror) device(i int) BlockDevice {
+	return BlockDevice{Monitor: m.Monitor, SlotNumber: m.DiskSlotNumbers[i], Name: m.Disks[i], Preallocated: slices.Contains(m.Preallocated, m.Disks[i])}
 }
 
 func targetNode(i int) string   { return fmt.Sprintf("t%d", i) }
@@ -74,10 +80,10 @@ func (m *DiskMirror) startDisk(ctx context.Context, i int, name string, disk Blo
 		return err
 	}
 	job := qmpObject{
-		"job-id": mirrorJobID(i), "device": disk.Top, "target": targetNode(i), "sync": "none",
+		"job-id": mirrorJobID(i), "target": targetNode(i), "sync": "none",
 		"copy-mode": "write-blocking", "on-target-error": "stop", "auto-dismiss": true,
 	}
-	if err := m.execute(ctx, "blockdev-mirror", job); err != nil {
+	if err := m.device(i).startMirrorJob(ctx, job, m.TargetSocket); err != nil {
 		return err
 	}
 	export := qmpObject{"type": "nbd", "id": diskExportID(i), "node-name": disk.Format, "name": name, "writable": false}
@@ -114,28 +120,26 @@ func (m *DiskMirror) cancelJobs(ctx context.Context, force bool) error {
 	return m.removeTargets(ctx)
 }
 
-// removeTargets removes the target nodes, and all exports except those of a snapshot. The jobs must
-// have ended.
+// removeTargets removes the target nodes, the request logs, and all exports except those of a
+// snapshot. The jobs must have ended.
 func (m *DiskMirror) removeTargets(ctx context.Context) error {
 	// The NBD server keeps running: nbd-server-stop hangs QEMU 7.2 for good if a client, such as the
 	// reader of a snapshot, is in its handshake.
 	if _, err := (BlockDevice{Monitor: m.Monitor}).removeExports(ctx, func(id, _ string) bool { return !isViewExport(id) }); err != nil {
 		return err
 	}
-	var nodes []struct {
-		Name string `json:"node-name"`
+	graph, err := queryBlockNodes(ctx, m.Monitor)
+	if err != nil {
+		return err
 	}
-	if err := m.Monitor.Execute(ctx, "query-named-block-nodes", qmpObject{"flat": true}, &nodes); err != nil {
-		return fmt.Errorf("list block nodes: %w", err)
-	}
-	for i := range m.Disks {
-		for _, node := range nodes {
-			if node.Name != targetNode(i) {
-				continue
-			}
+	for i, name := range m.Disks {
+		if graph[targetNode(i)].Name != "" {
 			if err := m.execute(ctx, "blockdev-del", qmpObject{"node-name": targetNode(i)}); err != nil {
 				return fmt.Errorf("remove mirror target %s: %w", targetNode(i), err)
 			}
+		}
+		if err := m.device(i).removeRequestLog(ctx, graph); err != nil {
+			return fmt.Errorf("remove the request log of disk %s: %w", name, err)
 		}
 	}
 	return nil
@@ -223,7 +227,7 @@ func (m *DiskMirror) Check(ctx context.Context) error {
 
 // DiskWaitingForTarget returns the name of a disk on which a guest write is blocked because the mirror job
 // has no connection to its NBD target, or "" if there is none. The caller lists the disks without a
-// connection in disconnected. DiskWaitingForTarget fails if a mirror job has failed or an export is missing.
+// connection in disconnected. DiskWaitingForTarget fails if a mirror job has failed, or an export or a request log is missing.
 func (m *DiskMirror) DiskWaitingForTarget(ctx context.Context, disconnected []string) (blocked string, err error) {
 	if err := m.Check(ctx); err != nil {
 		return "", err
@@ -236,7 +240,16 @@ func (m *DiskMirror) DiskWaitingForTarget(ctx context.Context, disconnected []st
 	if err != nil {
 		return "", err
 	}
+	graph, err := queryBlockNodes(ctx, m.Monitor)
+	if err != nil {
+		return "", err
+	}
 	for i, name := range m.Disks {
+		if d := m.device(i); graph[d.requestLogNode()].Name == "" {
+			if can, err := d.canLogRequests(ctx, graph); can || err != nil {
+				return "", fmt.Errorf("disk %s: %w", name, cmp.Or(err, errNoRequestLog))
+			}
+		}
 		if !slices.ContainsFunc(exports, func(e struct{ ID string }) bool { return e.ID == diskExportID(i) }) {
 			return "", fmt.Errorf("disk %s is not exported", name)
 		}

@@ -21,6 +21,8 @@ type BlockDevice struct {
 	// ThrottleID is the device ID for block_set_io_throttle, or "" if the disk cannot be throttled.
 	ThrottleID string
 	Limits     Limits // shared by all of the guest's disks
+
+	images *discardableImages // nil if nothing changes the image without QEMU
 }
 
 // relocationJobID and sourceNode name the job and the temporary read-only node that copy the disk
@@ -101,6 +103,7 @@ func (d BlockDevice) StartRelocationByCopy(ctx context.Context, targetPath, form
 // trackRelocationWrites adds the dirty bitmap of the writes that must be copied again. It returns
 // the names of the disk's current nodes and of those for its new file.
 func (d BlockDevice) trackRelocationWrites(ctx context.Context) (used, target BlockNodeNames, err error) {
+	d.images.hold(d, heldForRelocation)
 	graph, err := queryBlockNodes(ctx, d.Monitor)
 	if err != nil {
 		return used, target, err

@@ -15,6 +15,7 @@ import (
 // currentPath and format describe the image in use, and are empty if that is unknown. An error that
 // comes with a nonempty currentPath concerns only the cleanup, such as closing the other image.
 func (d BlockDevice) CommitOrAbortRelocation(ctx context.Context, wantedPath string) (currentPath, format string, err error) {
+	defer d.images.release(ctx, d, heldForRelocation)
 	if err := d.cancelRelocationJob(ctx); err != nil {
 		return "", "", err
 	}

@@ -73,6 +73,7 @@ var errNoViews = errors.New("QEMU on this host cannot capture the disks of a run
 // prepareView adds an inactive copy-before-write filter for the disk to QEMU, with a new, empty
 // scratch file as its target.
 func (d BlockDevice) prepareView(ctx context.Context, tool disk.QEMUImg, scratch string) error {
+	d.images.hold(d, heldForView)
 	graph, err := queryBlockNodes(ctx, d.Monitor)
 	if err != nil {
 		return err
@@ -270,6 +271,7 @@ func (d BlockDevice) copyBitmap(ctx context.Context, node, from string) error {
 }
 
 func (d BlockDevice) endView(ctx context.Context) error {
+	defer d.images.release(ctx, d, heldForView)
 	graph, err := queryBlockNodes(ctx, d.Monitor)
 	if err != nil || graph[d.scratchNode()].Name == "" {
 		return err

@@ -36,6 +36,7 @@ type Machine struct {
 	guard    Guard
 	devices  deviceStateSaver
 	screen   screenCopier
+	images   discardableImages
 
 	broadcaster     eventBroadcaster[Event]
 	exclusive       chan struct{} // the lock of WithRunStateLock: receive to lock, send to unlock

@@ -11,6 +11,9 @@ func (m *Machine) DiskMirror(targetSocket, nbdSocket string) *DiskMirror {
 	mirror := &DiskMirror{Monitor: lazyMonitor{m}, TargetSocket: targetSocket, NBDSocket: nbdSocket}
 	for _, d := range m.localDevices() {
 		mirror.Disks, mirror.DiskSlotNumbers = append(mirror.Disks, d.Name), append(mirror.DiskSlotNumbers, d.SlotNumber)
+		if d.Preallocated {
+			mirror.Preallocated = append(mirror.Preallocated, d.Name)
+		}
 	}
 	return mirror
 }

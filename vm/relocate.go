@@ -12,7 +12,10 @@ var ErrMonitorClosed = qmp.ErrClosed
 
 func (m *Machine) blockDevice(i int) BlockDevice {
 	d := m.Spec().Disks[i]
-	return BlockDevice{Monitor: m.monitor, SlotNumber: m.Spec().DiskSlotNumber(i), Name: d.Name, Preallocated: d.Preallocate, ThrottleID: m.Spec().DiskThrottleID(i), Limits: m.Spec().Limits}
+	return BlockDevice{
+		Monitor: m.monitor, SlotNumber: m.Spec().DiskSlotNumber(i), Name: d.Name, Preallocated: d.Preallocate,
+		ThrottleID: m.Spec().DiskThrottleID(i), Limits: m.Spec().Limits, images: &m.images,
+	}
 }
 
 // StartRelocation starts to move a disk to an existing empty image of the same size, while the

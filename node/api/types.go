@@ -201,6 +201,9 @@ type Replica struct {
 	NoThirdVote string `json:"no_third_vote,omitempty"`
 	// Bootable is set while a new replica has all disk writes, but not the guest's memory yet. A failover would boot the guest.
 	Bootable bool `json:"bootable,omitempty"`
+	// IgnoresFlushes is set if the replica's node runs release 0.3.0 or earlier. A power cut of both hosts can then
+	// cost the replica any writes of the last second.
+	IgnoresFlushes bool `json:"ignores_flushes,omitempty"`
 	// Seed is set while the disks are copied to the node that is to hold the replica next.
 	Seed *ReplicaSeed `json:"seed,omitempty"`
 
@@ -222,8 +225,8 @@ type ReplicaFallbackState struct {
 	Time       *Time    `json:"time,omitempty"`        // time of the fallback state
 	AgeSeconds *float64 `json:"age_seconds,omitempty"` // age of the fallback state
 	Bytes      int64    `json:"bytes"`                 // disk space that the fallback state uses on the peer
-	// Unflushed is set if the replica's host lost power or crashed while the disks were being
-	// written. Up to one second of the last writes is then missing.
+	// Unflushed is set if the replica's host lost power or crashed while release 0.3.0 or earlier was
+	// writing to the disks. Up to one second of the last writes is then missing.
 	Unflushed bool `json:"unflushed,omitempty"`
 }
 

@@ -15,6 +15,12 @@ const (
 	mirrorAdoptTimeout = 5 * time.Second
 )
 
+// mayDeferFlush reports whether the guest is promised only its last checkpoint, and the replica has one.
+func (s *Primary) mayDeferFlush() bool {
+	now := s.guest.State()
+	return now.ReplicationPhase() == state.Synced && now.Record().OwnProtection().ResumesOnFailover()
+}
+
 // stopMirror marks the replica outdated and stops the mirrors of a guest that keeps running.
 func (s *Primary) stopMirror(ctx context.Context) error {
 	protector := s.guest.State().Protector()

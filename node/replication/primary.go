@@ -435,7 +435,7 @@ func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose
 }
 
 func mirrorPeerFrom(answer records.OpenReplicaResponse) mirror.ReplicaInfo {
-	return mirror.ReplicaInfo{Replica: answer.Replica, SupportsHold: answer.Holds, SupportsHoles: answer.Holes, Ledger: answer.Ledger}
+	return mirror.ReplicaInfo{Replica: answer.Replica, SupportsHold: answer.Holds, SupportsHoles: answer.Holes, SupportsFlush: answer.Flushes, Ledger: answer.Ledger}
 }
 
 func (s *Primary) interval() time.Duration { return s.guest.Spec().Protection.CheckpointInterval() }
@@ -543,7 +543,7 @@ func (s *Primary) protectorConfig(m *state.Machine, level string) checkpoint.Pro
 		SpareMemory: func() int64 { return s.host.SpareMemory(s.guest) },
 		Outdated:    s.isOutdatedIn(m.Epoch), IsOutdated: func() bool { return s.isOutdatedIn(m.Epoch) }, MarkReplicaOutdated: s.markOutdated, MarkReplicaInSync: s.onSynced,
 		BandwidthArbiter: s.host.BandwidthArbiter, MigrationThrottle: s.Pacer.current, PauseSerializer: s.host.PauseSerializer, PID: pid, Log: s.guest.Log,
-		DiskFiles: s.diskFiles,
+		DiskFiles: s.diskFiles, Discarder: m.ImageDiscarder(), MayDeferFlush: s.mayDeferFlush,
 		ActivityLog: &checkpoint.ActivityLogConfig{
 			Ledger: s.guest.Ledger(), WriteTracker: s.diskTracking(m),
 			ConnectToGuard: func(ctx context.Context) (io.Closer, error) {

@@ -152,15 +152,18 @@ func (s *Secondary) holdReplica(ctx context.Context) {
 	if !s.reported { // the lease core starts out assuming "no replica", so do not report that: each report makes it scan all guests
 		lastReport, s.reported = ha.StandbyReplicaReport{Guest: ha.GuestID(s.guest.ID)}, true
 	}
+	report := func(state ha.StandbyReplicaReport) {
+		if state != lastReport {
+			lastReport = state
+			s.host.Runner.Core.Submit(state)
+		}
+	}
 	var last lastCheckpoint
 	for {
 		s.closeIfImageLost()
 		s.releaseEndedSeat()
 		current, changed := s.guest.Watch()
-		if state := s.candidate(ctx); state != lastReport {
-			lastReport = state
-			s.host.Runner.Core.Submit(state)
-		}
+		s.syncBeforeClaim(report, s.candidate(ctx))
 		if rep := current.Replica(); rep != nil && !current.IsOwner() {
 			if err := s.dropObsoleteCheckpoint(ctx, rep); err != nil && ctx.Err() == nil {
 				s.guest.Log.Debug("cannot invalidate an obsolete checkpoint; will retry", "error", err)
@@ -218,7 +221,7 @@ func (s *Secondary) candidate(ctx context.Context) ha.StandbyReplicaReport {
 		// There is no checkpoint, because the protection level is restart, the replica is new, or a
 		// reboot of this host erased the memory image. A failover would boot the guest from the
 		// replica's disks. The owner tracks whether those are in sync, so only check here that they
-		// exist and, after a reboot, that they were flushed before this host went down.
+		// exist and, after a reboot, that they are consistent.
 		candidate.Ready, candidate.Epoch = now.LocalState().Prepared != 0 && (!rebooted || len(now.LocalState().Disks) == 0 || now.Replica().DiskConsistency().Consistent), now.LocalState().Prepared
 		return candidate
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
 	"vmctl/vm"
+	"vmctl/vm/disk"
 )
 
 // Limits on the size of a kernel or initrd, and on the number of boot files.
@@ -119,5 +121,8 @@ func receiveFile(conn *wire.Conn, dir string, f records.BootFile) error {
 	if err := file.Sync(); err != nil {
 		return err
 	}
-	return os.Rename(path+".new", path)
+	if err := os.Rename(path+".new", path); err != nil {
+		return err
+	}
+	return errors.Join(disk.SyncDirectory(dir), disk.SyncDirectory(filepath.Dir(dir))) // the replica must be bootable after a power cut
 }

@@ -187,7 +187,7 @@ func (s *Secondary) checkRetention(place records.LocalState, rep *checkpoint.Rep
 	if place.Retained == nil || !isFromEarlierBoot(*place.Retained) {
 		return nil
 	}
-	if !rep.DiskConsistency().Consistent {
+	if content := rep.DiskConsistency(); !content.Consistent || content.Crashed {
 		rep.StopLoggingDivergedBlocks()
 		return s.endRetention("this host lost power while the replica was written to")
 	}

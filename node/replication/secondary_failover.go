@@ -280,7 +280,7 @@ func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...fun
 func keptByBoot(place records.LocalState, content mirror.ReplicaConsistency) records.KeptWrites {
 	hasRebooted := len(place.Disks) > 0 && place.BootID != vm.HostBootID()
 	switch {
-	case content.HasPreResyncContent, !content.Consistent && (content.Unflushed || hasRebooted):
+	case content.HasPreResyncContent, content.Crashed, !content.Consistent && (content.Unflushed || hasRebooted):
 		return records.KeptUnknown
 	case place.Takeover != nil: // a resume has failed, possibly after its rollback
 		return place.Takeover.Kept
@@ -288,8 +288,8 @@ func keptByBoot(place records.LocalState, content mirror.ReplicaConsistency) rec
 	return records.KeptAll
 }
 
-// warnIfUnflushed logs a warning if this host has rebooted since the replica was last written. The
-// replica is flushed once a second, so a power loss may have dropped the last writes.
+// warnIfUnflushed logs a warning if this host has rebooted since an inconsistent replica was last written.
+// A power loss may have dropped any of its last writes.
 func (s *Secondary) warnIfUnflushed() {
 	if place := s.guest.State().LocalState(); len(place.Disks) == 0 || place.BootID == "" || place.BootID == vm.HostBootID() {
 		return

@@ -79,7 +79,17 @@ func protectionSummary(s api.Status) (bool, string) {
 	case s.Cluster.Witness != nil && !s.Cluster.Witness.Reachable && !s.Cluster.Grown:
 		return false, replicatedText(covered) + ", but there is no automatic failover while the witness cannot be reached"
 	}
-	return true, fmt.Sprintf("%d of %d protected guests will fail over if their host dies", covered, wanted)
+	return true, fmt.Sprintf("%d of %d protected guests will fail over if their host dies", covered, wanted) + ignoredFlushesText(s.VMs)
+}
+
+// ignoredFlushesText qualifies the summary if a replica is on a node whose release ignores flushes.
+func ignoredFlushesText(guests []api.VM) string {
+	for _, v := range guests {
+		if v.Replica != nil && v.Replica.IgnoresFlushes {
+			return fmt.Sprintf(". Until %s is upgraded, its replicas can lose the last second of writes if both hosts lose power", v.Replica.Node)
+		}
+	}
+	return ""
 }
 
 // peerDownReason returns why the other node of a guest's pair is unreachable, or "" if it is reachable.

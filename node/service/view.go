@@ -180,7 +180,7 @@ func viewReplica(now state.State, peerReachable bool) api.Replica {
 	if now.Protector() == nil {
 		return view
 	}
-	view.Resync, view.Verifying = viewResync(status.Disks), now.ActiveReplicaVerification()
+	view.Resync, view.Verifying, view.IgnoresFlushes = viewResync(status.Disks), now.ActiveReplicaVerification(), status.Disks.PeerIgnoresFlushes
 	if log := now.Protector().ActivityLogStatus(); log != nil {
 		view.ActivityLog = &api.ActivityLog{HotBytes: log.HotExtentBytes, LimitBytes: now.Record().Spec.Protection.ActivityLogHotSetBytes(), Reason: log.InactiveReason}
 	}

@@ -87,6 +87,7 @@ func (p *Protector) beforeMirrorsStop(reason string) error {
 // afterMirrorsStart resumes write tracking once the mirrors are running. adopted means that a
 // previous agent started them.
 func (p *Protector) afterMirrorsStart(ctx context.Context, adopted bool) error {
+	p.openDiscarder(ctx)
 	if p.activity == nil {
 		return nil
 	}

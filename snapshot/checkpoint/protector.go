@@ -94,6 +94,8 @@ type ProtectorConfig struct {
 	// DiskFiles returns the current paths of the disk images. It may be nil.
 	DiskFiles          func() []string
 	Mirror             DiskMirror                     // mirrors Disks
+	Discarder          ImageDiscarder                 // if nil, the guest's discards free no space
+	MayDeferFlush      func() bool                    // see mirror.Options.MayDeferFlush
 	MirrorTargetSocket string                         // Unix socket on which the replicator serves the mirror
 	NBDSocket          string                         // Unix socket on which QEMU exports the disks
 	ResyncBitmapFile   mirror.ResyncBitmapFileOptions // where the map of out-of-sync chunks is stored
@@ -214,6 +216,10 @@ func (p *Protector) serveDisks(ctx context.Context) (err error) {
 		Guest: config.UUID, Epoch: config.Epoch, Disks: config.replicatorDisks(), Outdated: config.Outdated,
 		ResyncBitmapFile: config.ResyncBitmapFile, RateLimit: config.ResyncRate, MarkReplicaOutdated: config.MarkReplicaOutdated, MarkReplicaInSync: p.onDisksSynced, AckTimeout: config.ackDeadline,
 	}
+	options.MayDeferFlush, options.OnFlush = config.MayDeferFlush, p.startWriteBack
+	if config.Discarder != nil {
+		options.Discard = p.discard
+	}
 	if config.ActivityLog != nil {
 		if p.activity, err = newActivityLogger(p); err != nil {
 			return err
@@ -250,7 +256,7 @@ func (c *ProtectorConfig) replicatorDisks() []mirror.Disk {
 	export := c.NBDSocket
 	for _, d := range c.Disks {
 		disks = append(disks, mirror.Disk{
-			Name: d.Name, Size: d.Size, Socket: c.MirrorTargetSocket,
+			Name: d.Name, Size: d.Size, Socket: c.MirrorTargetSocket, RequestLog: vm.RequestLogExport(d.Name),
 			OpenLiveDisk: func(ctx context.Context) (mirror.LiveDiskReader, error) { return nbd.Dial(ctx, export, d.Name) },
 		})
 	}
@@ -463,6 +469,9 @@ func (p *Protector) Close() error {
 	}
 	p.stop()
 	p.serving.Wait()
+	if p.config.Discarder != nil && p.diskOwner == nil {
+		p.config.Discarder.Close()
+	}
 	if ownsActivity {
 		return errors.Join(p.activity.close(), p.closeMemory())
 	}

@@ -193,6 +193,17 @@ func (r *Replica) DiskConsistency() mirror.ReplicaConsistency {
 	return r.receiver.Consistency()
 }
 
+// AreDisksSynced reports whether all writes to the disks are durable.
+func (r *Replica) AreDisksSynced() bool { return r.receiver == nil || r.receiver.IsSynced() }
+
+// SyncDisks makes all writes to the disks durable.
+func (r *Replica) SyncDisks() error {
+	if r.receiver == nil {
+		return nil
+	}
+	return r.receiver.Sync()
+}
+
 // Status returns the state of the replica's checkpoint.
 func (r *Replica) Status(ctx context.Context) (replica.Status, error) { return r.replica.Status(ctx) }
 
@@ -231,6 +242,9 @@ func (r *Replica) PromoteDisks(ctx context.Context, newEpoch uint64) error {
 	}
 	if r.receiver != nil {
 		r.receiver.Stop()
+		if err := r.receiver.Sync(); err != nil && !errors.Is(err, undo.ErrClosed) {
+			return err
+		}
 		asOf, err := r.receiver.RestorePreResyncContent()
 		if err != nil {
 			return fmt.Errorf("restore the disks to their state before the resync: %w", err)
@@ -275,7 +289,7 @@ func (r *replicaDisks) WaitForRollbackMarker(ctx context.Context, sequence uint6
 	return r.receiver.WaitForMarker(ctx, sequence)
 }
 
-func (r *replicaDisks) Sync() error { return r.receiver.Sync() }
+func (r *replicaDisks) Sync() error { return r.receiver.SyncToMarker() }
 
 // Rollback stops the receiver first, so that a write that was received but not yet applied cannot
 // land after the rollback. If nothing was written since the marker, as in a switchover, Rollback

@@ -32,7 +32,7 @@ func (p *Protector) writeBehind(ctx context.Context) {
 		for range 3 {
 			began := time.Now()
 			for _, path := range p.config.DiskFiles() {
-				writeBackFile(path)
+				writeBackFile(path, unix.SYNC_FILE_RANGE_WRITE_AND_WAIT)
 			}
 			if time.Since(began) < longPass {
 				return
@@ -47,13 +47,24 @@ func (p *Protector) writeBehind(ctx context.Context) {
 	}
 }
 
+// startWriteBack starts to write the disks' page cache back, so that a guest's flush keeps the drives of both
+// hosts busy at once.
+func (p *Protector) startWriteBack() {
+	if p.config.DiskFiles == nil {
+		return
+	}
+	for _, path := range p.config.DiskFiles() {
+		writeBackFile(path, unix.SYNC_FILE_RANGE_WRITE)
+	}
+}
+
 // writeBackFile writes back a file's dirty page cache, which costs nothing for a clean file. It
 // ignores errors, because QEMU's own sync still reports them.
-func writeBackFile(path string) {
+func writeBackFile(path string, flags int) {
 	file, err := os.Open(path)
 	if err != nil {
 		return
 	}
 	defer file.Close()
-	_ = unix.SyncFileRange(int(file.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WRITE_AND_WAIT)
+	_ = unix.SyncFileRange(int(file.Fd()), 0, 0, flags)
 }

@@ -10,6 +10,11 @@ import (
 // no more input is buffered, it sends the ack itself, which is faster than waking ackLoop.
 func (s *session) markApplied(id uint64) error {
 	s.applied.Store(id)
+	if s.writeThrough {
+		s.syncWanted.Store(true)
+		s.wakeSyncLoop()
+		return nil
+	}
 	if buffered, ok := s.stream.(interface{ Buffered() int }); ok && buffered.Buffered() == 0 {
 		return s.sendAck(false)
 	}
@@ -29,11 +34,15 @@ func (s *session) wakeAckLoop() {
 func (s *session) sendAck(force bool) error {
 	s.ackMu.Lock()
 	defer s.ackMu.Unlock()
+	synced := s.synced.Load() // before applied, which it must not exceed
 	id := s.applied.Load()
+	if s.writeThrough {
+		id = synced
+	}
 	if id <= s.lastAcked && !force {
 		return nil
 	}
-	if err := s.stream.Send(KindAck, &Ack{ID: id}); err != nil {
+	if err := s.stream.Send(KindAck, &Ack{ID: id, Synced: synced}); err != nil {
 		return fmt.Errorf("send an acknowledgement to the owner: %w", err)
 	}
 	s.lastAcked = id
@@ -55,7 +64,7 @@ func (s *session) ackLoop(ctx context.Context) error {
 		select {
 		case <-s.wake:
 		case <-repeat.C:
-			again = s.syncing.Load()
+			again = s.syncing.Load() > 0
 		case <-ctx.Done():
 			return nil
 		}

@@ -121,7 +121,7 @@ func (s *session) submitChange(ctx context.Context, c change) error {
 	if err := s.backlog.waitDrained(ctx); err != nil {
 		return err
 	}
-	if err := s.r.apply(s.streamID, c.apply); err != nil {
+	if err := s.applyChange(c); err != nil {
 		return err
 	}
 	s.lastID = c.id
@@ -143,24 +143,29 @@ func (s *session) applyBacklog(ctx context.Context) error {
 }
 
 func (s *session) applyBatch(batch []change) error {
-	s.syncing.Store(true)
-	defer s.syncing.Store(false)
+	s.syncing.Add(1)
+	defer s.syncing.Add(-1)
 	if err := s.r.prepareBatch(s.streamID, batch); err != nil {
 		return err
 	}
 	for _, c := range batch {
-		err := s.r.apply(s.streamID, c.apply)
+		err := s.applyChange(c)
 		if err != nil && !errors.Is(err, errStopped) && s.r.isHolding() { // for example, a full disk
 			if err := s.r.abandonHold(s.streamID, err); err != nil {
 				return err
 			}
-			err = s.r.apply(s.streamID, c.apply)
+			err = s.applyChange(c)
 		}
 		if err != nil {
 			return err
 		}
 	}
 	s.applied.Store(batch[len(batch)-1].id)
+	if s.writeThrough {
+		if err := s.syncAll(); err != nil {
+			return err
+		}
+	}
 	s.wakeAckLoop()
 	return nil
 }

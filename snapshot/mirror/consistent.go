@@ -20,8 +20,8 @@ func (s *session) handleHold(ctx context.Context, body []byte) error {
 	if err := s.backlog.waitDrained(ctx); err != nil {
 		return err
 	}
-	s.syncing.Store(true)
-	defer s.syncing.Store(false)
+	s.syncing.Add(1)
+	defer s.syncing.Add(-1)
 	return s.r.beginHold(s.streamID, m.Keep)
 }
 
@@ -78,6 +78,7 @@ func (l *link) awaitConsistent(ctx context.Context) error {
 	}
 	l.r.mu.Lock()
 	l.lastConsistentID++
+	l.inconsistent = false
 	replied := make(chan struct{})
 	l.awaitedConsistentID, l.consistentAck = l.lastConsistentID, replied
 	l.push(frame{KindResyncEnd, &ResyncEnd{ID: l.lastConsistentID}})
@@ -111,6 +112,7 @@ func (l *link) deliverConsistent(m ResyncEnd) error {
 // because an automatic failover would not restore that content. r.mu must be held.
 func (l *link) beginHold(keep bool) {
 	if l.peer.SupportsHold {
+		l.inconsistent = true
 		l.push(frame{KindResyncBegin, &ResyncBegin{Keep: keep}})
 	}
 }

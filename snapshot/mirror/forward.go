@@ -31,6 +31,7 @@ func (r *Replicator) forwardAsync(disk int, off int64, data []byte, done func(er
 	if l := r.link; l != nil && !r.closed && length <= maxData {
 		l.touch(disk, off, length)
 		r.recordWrite(disk, off, length)
+		r.forwarded++
 		p := l.expectAck(since)
 		p.done = nil
 		p.onDone = func(acked bool) {
@@ -67,6 +68,7 @@ func (r *Replicator) replicateWrite(disk int, off, length int64, data []byte, si
 		case r.link != nil:
 			r.link.touch(disk, off, length)
 			r.recordWrite(disk, off, length)
+			r.forwarded++
 			wait := r.link.pushWrite(disk, off, length, data, sending)
 			r.mu.Unlock()
 			<-wait.done
@@ -119,12 +121,12 @@ func (r *Replicator) delayUnrecorded(err error) {
 const unrecordedRetryDelay = 100 * time.Millisecond
 
 // recheckRange marks a range for resync over the current link, or over the next link if there is
-// none.
-func (r *Replicator) recheckRange(disk int, off, length int64) {
+// none. It fails only if the replicator is closed before the mark is stored.
+func (r *Replicator) recheckRange(disk int, off, length int64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if length == 0 {
-		return
+		return nil
 	}
 	r.recordWrite(disk, off, length)
 	added, err := r.bitmap.add(disk, off, length)
@@ -138,4 +140,5 @@ func (r *Replicator) recheckRange(disk int, off, length int64) {
 		l.wakeWorkers()
 		r.wakeCallbackLoop()
 	}
+	return err
 }

@@ -207,10 +207,13 @@ func (r *Receiver) observeDisks() {
 // PrepareForStream prepares the replica for a replication stream. It returns the description of the
 // replica that the owner passes to Replicator.AttachStream.
 func (r *Receiver) PrepareForStream() (ReplicaInfo, error) {
+	if err := r.Sync(); err != nil { // an earlier release may have left writes that no flush has ordered
+		return ReplicaInfo{}, err
+	}
 	if _, err := r.opts.StateFile.MarkDirty(); err != nil {
 		return ReplicaInfo{}, err
 	}
-	peer := ReplicaInfo{Replica: r.opts.StateFile.ContentID(), SupportsHold: true, SupportsHoles: true}
+	peer := ReplicaInfo{Replica: r.opts.StateFile.ContentID(), SupportsHold: true, SupportsHoles: true, SupportsFlush: true}
 	if diskLedger := r.opts.Ledger; diskLedger != nil {
 		sizes := map[string]int64{}
 		for name, disk := range r.opts.Disks {

@@ -218,7 +218,7 @@ func (g *replicationFixture) attachTo(play func(peer *wire.Conn)) *connection {
 		g.t.Error(err)
 	}
 	c.owner, c.peer = owner, &mutableStream{Conn: peer}
-	link, info := g.owner, ReplicaInfo{Replica: g.identity.ContentID(), SupportsHold: true}
+	link, info := g.owner, ReplicaInfo{Replica: g.identity.ContentID(), SupportsHold: true, SupportsFlush: true}
 	go func() {
 		defer close(c.attachDone)
 		c.attachErr <- link.AttachStream(context.Background(), c.owner, info)

@@ -50,11 +50,17 @@ func (l *link) extendIfHole(b *batch, sources *sources) bool {
 // resyncHole compares an all-zero batch with the replica and zeroes the chunks that differ, at most
 // batchSize bytes at a time.
 func (l *link) resyncHole(b *batch) error {
-	call := l.requestHashes(b)
-	select {
-	case <-call.done:
-	case <-l.ctx.Done():
-		return l.ctx.Err()
+	l.r.mu.Lock()
+	wasDiscarded := l.ready
+	l.r.mu.Unlock()
+	call := &peerRequest{chunks: int(chunksOf(b.length)), sums: make([]undo.ContentHash, chunksOf(b.length))}
+	if !wasDiscarded { // a discarded range had data, which the peer need not read to prove that
+		call = l.requestHashes(b)
+		select {
+		case <-call.done:
+		case <-l.ctx.Done():
+			return l.ctx.Err()
+		}
 	}
 	for i := 0; i < call.chunks; {
 		from := i

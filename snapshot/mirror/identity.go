@@ -21,7 +21,7 @@ import (
 // disks. An unchanged ID tells the owner that only replication has modified the disks.
 // RotateContentID replaces the ID, and so does OpenReplicaStateFile in two cases:
 //   - The host has rebooted and the replica was not marked clean (see MarkClean), so applied writes
-//     may have been lost.
+//     that the guest had not flushed may have been lost.
 //   - An image was replaced by another file.
 //
 // The same file records whether the disks are consistent, which they are not during a resync, and
@@ -49,6 +49,10 @@ type identityRecord struct {
 	Until int64 `json:"until,omitempty"` // last time the content was known to be current, in Unix ns
 	Held  int64 `json:"held,omitempty"`  // time of the content preserved during a resync, in Unix ns; 0 if none
 
+	// Ordered is set if the guest's flushes were honoured, so that a crash of the host leaves the content consistent.
+	Ordered bool `json:"ordered,omitempty"`
+
+	crashed   bool  // see ReplicaConsistency.Crashed
 	unflushed int64 // time of the consistent content if the host crashed with unflushed writes
 }
 
@@ -80,7 +84,9 @@ func OpenReplicaStateFile(files durable.FileSystem, path, bootID string, imagePa
 	case i.rec.Boot != bootID && !i.rec.Rests:
 		previous := i.rec
 		i.rec = identityRecord{ID: newID(), Held: previous.Held}
-		if previous.Whole {
+		if previous.Whole && previous.Ordered {
+			i.rec.Whole, i.rec.Ordered, i.rec.crashed, i.rec.Until = true, true, true, max(previous.Until, written)
+		} else if previous.Whole {
 			i.rec.unflushed = max(previous.Until, written)
 		}
 	}
@@ -162,7 +168,7 @@ func (i *ReplicaStateFile) MarkDirty() (token uint64, err error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.writeToken++ // invalidates earlier tokens even if this call fails
-	i.rec.unflushed = 0
+	i.rec.unflushed, i.rec.crashed = 0, false
 	if i.ledger != nil && !i.closed {
 		tampered, err := i.ledger.BeginReplicaWrites()
 		if err != nil {
@@ -172,10 +178,10 @@ func (i *ReplicaStateFile) MarkDirty() (token uint64, err error) {
 			i.rec.ID, i.rec.Whole, i.stale = newID(), false, true
 		}
 	}
-	if !i.rec.Rests && !i.stale {
+	if !i.rec.Rests && !i.stale && i.rec.Ordered {
 		return i.writeToken, nil
 	}
-	i.rec.Rests = false
+	i.rec.Rests, i.rec.Ordered = false, true
 	return i.writeToken, i.write()
 }
 

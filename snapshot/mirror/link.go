@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -53,6 +54,10 @@ type link struct {
 	sending       bool          // a goroutine is sending frames
 	sendDone      sync.Cond     // signaled when sending becomes false
 	pending       []*pendingAck // ordered by id
+	flushes       []*pendingAck // ordered by id; they wait for Ack.Synced
+	synced        uint64
+	lastProgress  time.Time // when acked or synced last advanced
+	inconsistent  bool      // the start of a resync was sent, and its end was not
 	lastID        uint64
 	acked         uint64
 	lastHeard     time.Time // time of the peer's last message
@@ -89,6 +94,7 @@ type ReplicaInfo struct {
 	Replica       []byte // the replica's identity
 	SupportsHold  bool   // the peer accepts the messages that start and end a resync
 	SupportsHoles bool   // the peer answers HoleMapRequest
+	SupportsFlush bool   // the peer accepts Flush
 	// Ledger is nil if the peer has no ledger. Such a peer does not accept KindGenerationProposal.
 	Ledger *ledger.ReplicaResyncState
 }
@@ -173,13 +179,16 @@ func (r *Replicator) install(ctx context.Context, stream Stream, peer ReplicaInf
 	if err != nil {
 		return nil, fmt.Errorf("attach a replication link to %s: %w", r.opts.Guest, err)
 	}
-	hello := &Hello{Guest: r.opts.Guest, Epoch: r.opts.Epoch, Replica: peer.Replica, Holds: peer.SupportsHold, Generation: match.Generation}
+	hello := &Hello{Guest: r.opts.Guest, Epoch: r.opts.Epoch, Replica: peer.Replica, Holds: peer.SupportsHold, Flushes: peer.SupportsFlush, Generation: match.Generation}
 	for _, d := range r.opts.Disks {
 		hello.Disks = append(hello.Disks, DiskInfo{Name: d.Name, Size: d.Size})
 	}
 	l.lastHeard = time.Now()
 	l.began = l.lastHeard
 	l.push(frame{KindHello, hello})
+	if peer.SupportsFlush { // a barrier may have been lost with the previous link
+		l.push(frame{KindFlush, &Flush{ID: l.expectAck(l.began).id, Barrier: true}})
+	}
 	if r.bitmap.dirtyBytes > 0 {
 		l.beginHold(r.outdated && !r.maybeInconsistent)
 	}
@@ -220,21 +229,22 @@ func (r *Replicator) failPending(l *link) {
 		l.sendDone.Wait()
 	}
 	var callbacks []func(bool)
-	for _, p := range l.pending {
+	for _, p := range slices.Concat(l.pending, l.flushes) {
 		if call := p.complete(false); call != nil {
 			callbacks = append(callbacks, call)
 		}
 	}
-	l.pending, l.queue = nil, nil
+	l.pending, l.flushes, l.queue = nil, nil, nil
 	r.mu.Unlock()
 	for _, call := range callbacks {
 		call(false)
 	}
 }
 
-// phase returns the link's replication phase. r.mu must be held.
+// phase returns the link's replication phase. Chunks that the guest has discarded since the last resync
+// do not count, because their content is undefined. r.mu must be held.
 func (l *link) phase() ReplicaSyncPhase {
-	if l.ready && l.r.bitmap.isClean() && !l.mismatch {
+	if l.ready && !l.mismatch {
 		return InSync
 	}
 	return Resync

@@ -27,6 +27,7 @@ const (
 	KindHoleReply
 	KindGenerationProposal // from the owner: a ledger.DataGenerationProposal
 	KindGenerationAccepted // the reply to KindGenerationProposal
+	KindFlush              // from the owner, if ReplicaInfo.SupportsFlush is set
 )
 
 // Stream is an ordered connection between owner and peer, such as a wire.Conn. Close must unblock
@@ -65,13 +66,15 @@ type Hello struct {
 	Disks   []DiskInfo
 	Replica []byte `msgpack:",omitempty"`
 	Holds   bool   `msgpack:",omitempty"`
+	// Flushes is set if the owner forwards the guest's flushes. Otherwise the peer acknowledges only durable writes.
+	Flushes bool `msgpack:",omitempty"`
 	// Generation is the ID of the last state that both hosts flushed and recorded in their ledgers,
 	// or empty if the ledgers have no ID in common.
 	Generation string `msgpack:",omitempty"`
 }
 
-// Write stores Data at Offset. ID increases by one with every data write, zero write and marker in
-// a stream.
+// Write stores Data at Offset. ID increases by one with every data write, zero write, flush and
+// marker in a stream.
 type Write struct {
 	Disk   uint32
 	ID     uint64
@@ -85,6 +88,13 @@ type WriteZeroes struct {
 	ID     uint64
 	Offset int64
 	Length int64
+}
+
+// Flush asks the peer to make all earlier writes durable, and to report that in Ack.Synced. With
+// Barrier, the peer applies no later write until then, so the guest need not wait.
+type Flush struct {
+	ID      uint64
+	Barrier bool `msgpack:",omitempty"`
 }
 
 // RollbackMarker names this position in the stream as a point to which all disks can be rolled back.
@@ -129,9 +139,10 @@ type DataGenerationAccepted struct {
 	Generation string
 }
 
-// Ack reports that all frames up to ID were applied.
+// Ack reports that all frames up to ID were applied, and that those up to Synced are durable.
 type Ack struct {
-	ID uint64
+	ID     uint64
+	Synced uint64 `msgpack:",omitempty"`
 }
 
 // ResyncBegin starts a resync, during which the replica is inconsistent. If Keep is set and the

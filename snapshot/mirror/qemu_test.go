@@ -28,6 +28,7 @@ type machine struct {
 	t     *testing.T
 	dir   string
 	image string
+	pid   int
 	conn  net.Conn
 	in    *json.Decoder
 }
@@ -46,6 +47,7 @@ func startQemu(t *testing.T) *machine {
 		"-device", "virtio-blk-pci,drive=top0,id=vd0")
 	qemu.Stderr = os.Stderr
 	must(t, qemu.Start())
+	m.pid = qemu.Process.Pid
 	t.Cleanup(func() {
 		_ = qemu.Process.Kill()
 		_ = qemu.Wait()

@@ -70,21 +70,22 @@ type Receiver struct {
 	marked    bool
 	mark      uint64        // newest rollback marker that is set on all disks
 	changed   chan struct{} // closed and replaced when stream, stopped or mark changes
-	dirty     bool          // written since the last flush began
-	holding   bool          // undo logs preserve the disks' content from before a resync
-	retaining bool          // OnResynced has yet to be called
-	holdCount uint64        // number of resyncs that the owner has announced
+	syncs     syncState
+	holding   bool   // undo logs preserve the disks' content from before a resync
+	retaining bool   // OnResynced has yet to be called
+	holdCount uint64 // number of resyncs that the owner has announced
 
 	lastFrame atomic.Int64 // arrival time of the last frame, in Unix ns
 
-	holdMu sync.Mutex // locked while the holding field changes; taken before mu
-	syncMu sync.Mutex // serializes Sync, including its failure handling
+	holdMu   sync.Mutex    // locked while the holding field changes; taken before mu
+	syncTurn chan struct{} // holds a value during a sync, including its failure handling
 }
 
 // NewReceiver returns a Receiver that is idle until Serve is called.
 func NewReceiver(opts ReceiverOptions, log *slog.Logger) *Receiver {
 	setDefault(&opts.FlushInterval, time.Second)
 	r := &Receiver{opts: opts, epoch: opts.Epoch, log: log.With("guest", opts.Guest), changed: make(chan struct{}), retaining: opts.OnResynced != nil}
+	r.syncs, r.syncTurn = newSyncState(opts.Disks), make(chan struct{}, 1)
 	if opts.Ledger != nil {
 		r.observeDisks()
 	}
@@ -103,32 +104,6 @@ func (r *Receiver) Stop() {
 		r.stream = nil
 	}
 	r.broadcast()
-}
-
-// Sync makes all applied writes durable. A failed sync may have lost any of those writes, so it
-// gives the replica a new identity. The markers' undo logs stay in the page cache: a power cut also
-// takes the memory of the checkpoints that they belong to.
-func (r *Receiver) Sync() error { return r.syncDisks((*undo.Disk).SyncImage) }
-
-// syncForFailover is like Sync, but also flushes the undo logs. A rollback must flush them first,
-// and that would otherwise add to the downtime.
-func (r *Receiver) syncForFailover() error { return r.syncDisks((*undo.Disk).Sync) }
-
-func (r *Receiver) syncDisks(sync func(*undo.Disk) error) error {
-	r.syncMu.Lock()
-	defer r.syncMu.Unlock()
-	r.mu.Lock()
-	r.dirty = false
-	r.mu.Unlock()
-	for name, disk := range r.opts.Disks {
-		if err := sync(disk); err != nil {
-			r.mu.Lock()
-			r.dirty = true
-			r.mu.Unlock()
-			return r.invalidateContent(fmt.Errorf("flush replica disk %s: %w", name, err))
-		}
-	}
-	return nil
 }
 
 // WaitForMarker waits until the rollback marker with this sequence number is set on all disks. It
@@ -209,9 +184,8 @@ func (r *Receiver) currentUntil(now time.Time) time.Time {
 const silenceTolerance = time.Second
 
 // ownerSilenceTimeout is how long the owner may be silent before the peer ends the stream and
-// flushes the replica. The network would report the failure much later, and this host may lose
-// power before then. After a reboot, the replica is trusted only if it was flushed and no stream
-// could write to it.
+// marks the replica clean. The network would report the failure much later, and this host may lose
+// power before then. After a reboot, only a clean replica keeps its identity.
 const ownerSilenceTimeout = 5 * time.Second
 
 // isOwnerSilent reports whether the owner has been silent for longer than ownerSilenceTimeout.
@@ -275,7 +249,7 @@ func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, streamID, 
 			return nil, 0, 0, err
 		}
 	}
-	r.epoch = hello.Epoch
+	r.epoch, r.syncs.failure = hello.Epoch, nil
 	r.streamID++
 	if r.stream != nil {
 		r.stream.Close()
@@ -303,7 +277,6 @@ func (r *Receiver) apply(streamID uint64, change func() error) error {
 	if r.streamID != streamID {
 		return errStopped
 	}
-	r.dirty = true
 	return change()
 }
 
@@ -314,7 +287,7 @@ func (r *Receiver) setMark(sequence uint64) error {
 			return fmt.Errorf("disk %s: %w", name, err)
 		}
 	}
-	r.mark, r.marked = sequence, true
+	r.mark, r.marked, r.syncs.atMarker = sequence, true, r.syncs.written
 	r.broadcast()
 	return nil
 }

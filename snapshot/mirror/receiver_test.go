@@ -30,7 +30,7 @@ func newReceiver(t testing.TB) (*Receiver, *undo.Disk) {
 }
 
 func hello() *Hello {
-	return &Hello{Guest: "g", Epoch: 3, Disks: []DiskInfo{{Name: "d", Size: replicaSize}}}
+	return &Hello{Guest: "g", Epoch: 3, Flushes: true, Disks: []DiskInfo{{Name: "d", Size: replicaSize}}}
 }
 
 // sendFrames sends messages to a receiver. It returns the text of the last failure that the
@@ -193,7 +193,7 @@ func TestWritesAreFlushedSoon(t *testing.T) {
 			synctest.Wait()
 			r.mu.Lock()
 			defer r.mu.Unlock()
-			return r.dirty
+			return r.syncs.synced != r.syncs.written
 		}
 		if !dirty() {
 			t.Error("not dirty after a write")
@@ -229,7 +229,9 @@ func TestUndoLogsAreFlushedOnlyInAPause(t *testing.T) {
 		served := make(chan error, 1)
 		go func() { served <- r.Serve(context.Background(), peer) }()
 		must(t, owner.Send(KindHello, hello()))
+		synctest.Wait()
 		imageSyncs.Store(0)
+		r.syncs.limit = maxUnsyncedLimit
 		for id := range uint64(35) {
 			must(t, owner.Send(KindWrite, &Write{ID: id + 1, Data: []byte("x")}))
 			_, _, err := owner.Receive()

@@ -41,6 +41,9 @@ type Disk struct {
 	Name   string // NBD export name, and the disk's name on the peer
 	Size   int64  // in bytes
 	Socket string // Unix socket that QEMU's mirror connects to; may be shared
+	// RequestLog, if set, is the NBD export name for QEMU's log of the disk's flushes and discards. While QEMU
+	// is not connected to it, each write waits for the peer's drive.
+	RequestLog string
 	// OpenLiveDisk opens the live disk for comparison. It is called once per link, and again after a
 	// failed read.
 	OpenLiveDisk func(ctx context.Context) (LiveDiskReader, error)
@@ -57,11 +60,20 @@ type Options struct {
 	Ledger *ledger.Ledger
 	// OnWrite, if set, is called for each guest write before the write is acknowledged.
 	OnWrite func(disk int, off, length int64)
+	// OnFlush, if set, is called when a guest's flush begins to wait for the peer. QEMU flushes its own
+	// disk only afterwards, so this is the time to start writing that back.
+	OnFlush func()
+	// MayDeferFlush, if set, reports whether a guest's flush may complete before the peer's drive has the writes,
+	// because the guest is promised only its last checkpoint. The peer then still keeps their order.
+	MayDeferFlush func() bool
+	// Discard, if set, frees a range of the guest's own disk that the guest is discarding. It must pass each
+	// part that it changes to before first, and stop if that fails.
+	Discard func(disk int, off, length int64, before func(off, length int64) error) error
 	// CheckMirrors, if set, returns nil if QEMU's mirror jobs have forwarded every guest write.
 	CheckMirrors func(ctx context.Context) error
 
 	AckTimeout          time.Duration // how long the peer may stay silent while guest writes wait (default 1 s)
-	MaxWriteStall       time.Duration // how long one write may wait for a slow but responsive peer (default 5 s)
+	MaxWriteStall       time.Duration // how long a write may wait for a responsive peer that makes no progress (default 5 s)
 	MarkOutdatedTimeout time.Duration // timeout for one MarkReplicaOutdated call (default 3 s)
 
 	// Outdated is set if, at startup, the replica is durably outdated or does not exist.
@@ -104,6 +116,7 @@ type State struct {
 	Dirty                int64     // bytes that may differ, rounded up to chunks
 	UnacknowledgedWrites int       // guest writes that are not acknowledged yet
 	ResyncStartedAt      time.Time // start of the current resync
+	PeerIgnoresFlushes   bool      // the peer is connected, and runs a release that does not pass flushes to its drive
 }
 
 // ResyncTimeLeft estimates the time left in the resync from its average rate. It returns 0 if there
@@ -157,6 +170,10 @@ type Replicator struct {
 	mirrored          bool          // QEMU's mirror jobs are running, so bitmap has every write that the replica lacks
 	stalled           stalledWrites
 	waiting           int
+	forwarded         uint64 // counts the guest's writes, starting at 1 for those of a previous agent
+	flushed           uint64 // the value of forwarded that the last flush covers
+	requestLogs       []int  // per disk: the number of QEMU's connections to its request log
+	discarding        int    // discards that are changing the guest's disks
 }
 
 // stalledWrites counts the guest writes that are waiting without a link.
@@ -175,7 +192,7 @@ func New(opts Options, log *slog.Logger) (*Replicator, error) {
 	}
 	r := &Replicator{
 		opts: opts, log: log.With("guest", opts.Guest), outdated: opts.Outdated, forwardDelay: time.Second,
-		wake: make(chan struct{}, 1), changed: make(chan struct{}),
+		wake: make(chan struct{}, 1), changed: make(chan struct{}), forwarded: 1, requestLogs: make([]int, len(opts.Disks)),
 	}
 	names := map[string]bool{}
 	for _, d := range opts.Disks {
@@ -275,6 +292,7 @@ func (r *Replicator) state() State {
 		s.Phase = l.phase()
 		s.Compared, s.Total, s.Full, s.Sent, s.ResyncStartedAt = l.resyncBytes-r.bitmap.dirtyBytes, l.resyncBytes, l.full, l.sent, l.began
 		s.SkippedHoleBytes, s.FullResyncReason = l.skipped, l.reason
+		s.PeerIgnoresFlushes = !l.peer.SupportsFlush
 	}
 	return s
 }

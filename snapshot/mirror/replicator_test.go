@@ -210,14 +210,13 @@ func TestTrimIsComparedAfterwards(t *testing.T) {
 		g.live[0].slow = func() { <-hold }
 		g.live[0].set(make([]byte, 10000), 1<<20) // the result of the TRIM in QEMU's drivers
 		must(t, (&device{g.owner, 0}).Discard(1<<20-500, 12000, false))
-		expectPhase(g, Resync)
-		if err := g.owner.QueueRollbackMarker(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
-			t.Errorf("mark before the trimmed range was compared: %v", err)
+		if s := expectPhase(g, InSync); s.Dirty == 0 {
+			t.Error("the trimmed range is not marked for comparison")
 		}
+		must(t, g.owner.QueueRollbackMarker(t.Context(), 1)) // its content is undefined, so checkpoints continue
 		close(hold)
 		expectPhase(g, InSync)
 		must(t, g.checkEqual())
-		must(t, g.owner.QueueRollbackMarker(t.Context(), 1))
 		if _, synced := g.counts(); synced != 1 {
 			t.Errorf("InSync called %d times", synced)
 		}

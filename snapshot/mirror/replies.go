@@ -28,7 +28,7 @@ func (l *link) handleMessage(kind wire.FrameKind, body []byte) error {
 		if err := decode(body, &ack); err != nil {
 			return err
 		}
-		return l.handleAck(ack.ID)
+		return l.handleAck(ack)
 	case KindHashReply:
 		var reply HashReply
 		if err := decode(body, &reply); err != nil {
@@ -63,23 +63,31 @@ func (l *link) handleMessage(kind wire.FrameKind, body []byte) error {
 	return fmt.Errorf("%w: kind %d from the peer", errMessage, kind)
 }
 
-// handleAck completes the writes that wait for frames up to id.
-func (l *link) handleAck(id uint64) error {
-	callbacks, err := l.completeUpTo(id)
+// handleAck completes the writes and flushes that wait for an ack.
+func (l *link) handleAck(ack Ack) error {
+	callbacks, err := l.completeUpTo(ack.ID, ack.Synced)
 	for _, call := range callbacks {
 		call(true)
 	}
 	return err
 }
 
-// completeUpTo completes the pending acks up to id, and returns the callbacks to run without r.mu.
-func (l *link) completeUpTo(id uint64) (callbacks []func(bool), err error) {
+// completeUpTo completes the pending acks up to id and the flushes up to synced, and returns the callbacks
+// to run without r.mu.
+func (l *link) completeUpTo(id, synced uint64) (callbacks []func(bool), err error) {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
-	if id > l.lastID || id < l.acked {
+	if id > l.lastID || id < l.acked || synced > id {
 		return nil, fmt.Errorf("%w: acknowledgement of frame %d, but %d was acknowledged and %d was sent last", errMessage, id, l.acked, l.lastID)
 	}
-	l.acked, l.lastHeard = id, time.Now()
+	l.lastHeard = time.Now()
+	if id > l.acked || synced > l.synced {
+		l.acked, l.synced, l.lastProgress = id, max(synced, l.synced), l.lastHeard
+	}
+	for len(l.flushes) > 0 && l.flushes[0].id <= synced {
+		l.flushes[0].complete(true)
+		l.flushes = l.flushes[1:]
+	}
 	done := 0
 	for ; done < len(l.pending) && l.pending[done].id <= id; done++ {
 		if call := l.pending[done].complete(true); call != nil {
@@ -139,16 +147,24 @@ func (l *link) watchTimeouts() error {
 // have to read a cold disk, and no guest write waits for the reply.
 const hashTimeoutFactor = 10
 
+// slowPeerFactor is how long a request may wait for a peer that makes progress, as a multiple of MaxWriteStall.
+const slowPeerFactor = 6
+
 func (l *link) checkTimeouts(now time.Time) error {
+	// A checkpoint's pause waits for the requests in flight, so a slow peer would freeze such a guest.
+	isPatient := !l.r.mayDeferFlush()
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
-	limit := l.r.opts.AckTimeout
-	if len(l.pending) > 0 {
-		first := l.pending[0].since
+	limit, stall := l.r.opts.AckTimeout, l.r.opts.MaxWriteStall
+	for _, queue := range [][]*pendingAck{l.pending, l.flushes} {
+		if len(queue) == 0 {
+			continue
+		}
+		first := queue[0].since
 		if waited := now.Sub(later(first, l.lastHeard)); waited >= limit {
 			return fmt.Errorf("%w: a write has been waiting for %v", ErrPeerTimeout, now.Sub(first).Round(time.Millisecond))
 		}
-		if waited := now.Sub(first); waited >= l.r.opts.MaxWriteStall {
+		if waited := now.Sub(first); waited >= stall && (!isPatient || now.Sub(l.lastProgress) >= stall || waited >= slowPeerFactor*stall) {
 			return fmt.Errorf("%w fast enough: a write has been waiting for %v", ErrPeerTimeout, waited.Round(time.Millisecond))
 		}
 	}

@@ -103,6 +103,9 @@ func (l *link) beginBatch() (b *batch, wait time.Duration) {
 	if l.mismatch { // Verify found a difference: outdate the replica before repairing it
 		return nil, 0
 	}
+	if l.r.discarding > 0 {
+		return nil, 0
+	}
 	disk, off, length, ok := l.r.bitmap.take()
 	if !ok {
 		return nil, 0

@@ -69,7 +69,10 @@ func (r *Replicator) Serve(ctx context.Context, listeners NBDListeners) error {
 		if servers[d.Socket] == nil {
 			servers[d.Socket] = map[string]nbd.Export{}
 		}
-		servers[d.Socket][d.Name] = nbd.Export{Device: &device{r: r, index: i}, Exclusive: true, OnConnect: r.onConnect(i)}
+		servers[d.Socket][d.Name] = nbd.Export{Device: &device{r: r, index: i}, Exclusive: true, NoFlush: true, OnConnect: r.onConnect(i)}
+		if d.RequestLog != "" {
+			servers[d.Socket][d.RequestLog] = requestLog{r, i}.export()
+		}
 	}
 	var running sync.WaitGroup
 	failures := make(chan error, len(listeners))
@@ -165,27 +168,45 @@ func (d *device) Size() int64 { return d.r.opts.Disks[d.index].Size }
 func (d *device) ReadAt([]byte, int64) (int, error) { return 0, nbd.ErrNotSupported }
 
 func (d *device) WriteAt(p []byte, off int64) (int, error) {
-	if err := d.r.forward(d.index, off, int64(len(p)), p); err != nil {
+	if err := d.write(off, int64(len(p)), p); err != nil {
 		return 0, err
 	}
 	return len(p), nil
 }
 
+func (d *device) write(off, length int64, data []byte) error {
+	if err := d.r.forward(d.index, off, length, data); err != nil || !d.r.mustWriteThrough(d.index) {
+		return err
+	}
+	return d.r.flush(false)
+}
+
 // StartWrite is the asynchronous form of WriteAt.
 func (d *device) StartWrite(p []byte, off int64, done func(error)) {
-	d.r.forwardAsync(d.index, off, p, done)
+	if !d.r.mustWriteThrough(d.index) {
+		d.r.forwardAsync(d.index, off, p, done)
+		return
+	}
+	d.r.forwardAsync(d.index, off, p, func(err error) {
+		if err != nil {
+			done(err)
+			return
+		}
+		go func() { done(d.r.flush(false)) }() // the NBD server waits for done
+	})
 }
 
 // Discard forwards a write of zeroes if zero is set. Otherwise the request is a TRIM, after which
 // the disk's content depends on QEMU's block drivers, so the range is queued for resync.
 func (d *device) Discard(off, length int64, zero bool) error {
 	if zero {
-		return d.r.forward(d.index, off, length, nil)
+		return d.write(off, length, nil)
 	}
-	d.r.recheckRange(d.index, off, length)
+	if err := d.r.recheckRange(d.index, off, length); err != nil {
+		return fmt.Errorf("%w: %w", err, nbd.ErrCloseWithoutReply)
+	}
 	return nil
 }
 
-// Flush does nothing. The guest relies on its own disk, which QEMU has flushed, and the peer
-// flushes every second and at every checkpoint.
+// Flush does nothing, because the mirror job does not forward the guest's flushes; see requestLog.
 func (d *device) Flush() error { return nil }

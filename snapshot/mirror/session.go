@@ -31,8 +31,12 @@ type session struct {
 	holes              chan HoleMapRequest
 	consistentRequests chan consistentRequest
 	proposals          chan *ledger.DataGenerationProposal
-	backlog            backlog     // writes that wait until the data they overwrite is durable in an undo log
-	syncing            atomic.Bool // frames are waiting for a sync
+	backlog            backlog       // writes that wait until the data they overwrite is durable in an undo log
+	syncing            atomic.Int32  // number of syncs that frames may be waiting for
+	syncWake           chan struct{} // wakes syncLoop
+	syncWanted         atomic.Bool   // the owner waits for a sync that has not begun
+	synced             atomic.Uint64 // ID of the last durable frame
+	writeThrough       bool          // the owner forwards no flushes, so only durable frames are acknowledged
 }
 
 // Serve applies the owner's frames until the stream fails, ctx is canceled, Stop is called or a
@@ -42,7 +46,7 @@ func (r *Receiver) Serve(ctx context.Context, stream Stream) error {
 	stop := context.AfterFunc(ctx, func() { stream.Close() })
 	defer stop()
 	s := &session{r: r, stream: stream, wake: make(chan struct{}, 1), hashes: make(chan HashRequest, 64), consistentRequests: make(chan consistentRequest, 4),
-		holes: make(chan HoleMapRequest, 4), proposals: make(chan *ledger.DataGenerationProposal, 1)}
+		holes: make(chan HoleMapRequest, 4), proposals: make(chan *ledger.DataGenerationProposal, 1), syncWake: make(chan struct{}, 1)}
 	s.backlog.init()
 	hello, err := receiveHello(stream)
 	if err == nil {
@@ -52,6 +56,7 @@ func (r *Receiver) Serve(ctx context.Context, stream Stream) error {
 	if admitted {
 		r.lastFrame.Store(time.Now().UnixNano())
 		r.log.Info("replication stream from the owner started", "epoch", hello.Epoch)
+		s.writeThrough = !hello.Flushes
 		err = s.run(ctx)
 		r.endStream(s.streamID)
 	}
@@ -100,7 +105,7 @@ func (s *session) run(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var background sync.WaitGroup
-	for _, part := range []func(context.Context) error{s.ackLoop, s.hashLoop, s.flushLoop, s.applyBacklog, s.consistentLoop, s.acceptGenerations} {
+	for _, part := range []func(context.Context) error{s.ackLoop, s.hashLoop, s.syncLoop, s.flushLoop, s.applyBacklog, s.consistentLoop, s.acceptGenerations} {
 		background.Go(func() {
 			if err := part(ctx); err != nil {
 				cancel(err)
@@ -136,6 +141,8 @@ func (s *session) receiveFrame(ctx context.Context) error {
 		return s.handleWrite(ctx, body)
 	case KindWriteZeroes:
 		return s.handleZero(ctx, body)
+	case KindFlush:
+		return s.handleFlush(ctx, body)
 	case KindRollbackMarker:
 		return s.handleMarker(ctx, body)
 	case KindHashRequest:
@@ -252,36 +259,6 @@ func (s *session) hashLoop(ctx context.Context) error {
 		}
 		if err := s.stream.Send(wire.FrameKind(KindHashReply), &reply); err != nil {
 			return fmt.Errorf("send hashes to the owner: %w", err)
-		}
-	}
-}
-
-// flushLoop flushes applied writes every FlushInterval. When the frames pause, the owner may have
-// failed, so the loop flushes the undo logs too. It ends the session if the owner has gone silent.
-func (s *session) flushLoop(ctx context.Context) error {
-	tick := time.NewTicker(s.r.opts.FlushInterval)
-	defer tick.Stop()
-	preparedAt := s.r.lastFrame.Load() // the value of lastFrame at the last syncForFailover
-	for {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return nil
-		}
-		if s.r.isOwnerSilent(time.Now()) {
-			return errSilentOwner
-		}
-		s.r.mu.Lock()
-		dirty := s.r.dirty
-		s.r.mu.Unlock()
-		var err error
-		if last := s.r.lastFrame.Load(); last != preparedAt && time.Since(time.Unix(0, last)) >= s.r.opts.FlushInterval/4 {
-			preparedAt, err = last, s.r.syncForFailover()
-		} else if dirty {
-			err = s.r.Sync()
-		}
-		if err != nil {
-			return err
 		}
 	}
 }

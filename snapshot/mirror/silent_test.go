@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"bytes"
 	"path/filepath"
 	"testing"
 	"testing/synctest"
@@ -44,15 +45,15 @@ func TestCurrentUntil(t *testing.T) {
 	}
 }
 
-// If the hosts lose power one after the other, the replica is still consistent after a reboot. If
-// they lose power together, the replica is reported as unflushed.
+// The replica is consistent after a reboot. It also keeps its identity if the hosts lost power one after
+// the other, because it had ended the stream by then.
 func TestSilentOwnerIsLeft(t *testing.T) {
 	for name, c := range map[string]struct {
-		gone time.Duration // from the owner's last message until this host loses power
-		want ReplicaConsistency
+		gone          time.Duration // from the owner's last message until this host loses power
+		keepsIdentity bool
 	}{
-		"together":            {gone: 0, want: ReplicaConsistency{Unflushed: true}},
-		"one after the other": {gone: ownerSilenceTimeout + 2*time.Second, want: ReplicaConsistency{Consistent: true}},
+		"together":            {gone: 0},
+		"one after the other": {gone: ownerSilenceTimeout + 2*time.Second, keepsIdentity: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -86,8 +87,8 @@ func TestSilentOwnerIsLeft(t *testing.T) {
 				after, err := OpenReplicaStateFile(durable.FileSystem{}, path, "2", []string{image})
 				must(t, err)
 				got := after.Consistency()
-				if got.Consistent != c.want.Consistent || got.Unflushed != c.want.Unflushed || got.Time.IsZero() {
-					t.Errorf("consistency after the next boot is %+v, want %+v", got, c.want)
+				if kept := bytes.Equal(after.rec.ID, identity.ContentID()); !got.Consistent || got.Unflushed || got.Time.IsZero() || kept != c.keepsIdentity {
+					t.Errorf("consistency after the next boot is %+v; the identity is kept: %v", got, kept)
 				}
 				owner.Close()
 				<-served

@@ -1,6 +1,7 @@
 package nbd
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -149,7 +150,8 @@ func sendExportInfo(to io.Writer, option uint32, export *exportState) error {
 		return err
 	}
 	sizes := binary.BigEndian.AppendUint16(nil, infoBlockSize)
-	for _, size := range []uint32{1, 4096, maxRequest} { // minimum, preferred, maximum
+	longest := cmp.Or(export.MaxRequest, maxRequest)
+	for _, size := range []uint32{1, min(4096, longest), longest} { // minimum, preferred, maximum
 		sizes = binary.BigEndian.AppendUint32(sizes, size)
 	}
 	if err := reply(to, option, repInfo, sizes); err != nil {
@@ -159,7 +161,10 @@ func sendExportInfo(to io.Writer, option uint32, export *exportState) error {
 }
 
 func (e *exportState) flags() uint16 {
-	flags := uint16(transHasFlags | transFlush | transFUA)
+	flags := uint16(transHasFlags)
+	if !e.NoFlush {
+		flags |= transFlush | transFUA
+	}
 	if e.ReadOnly {
 		return flags | transReadOnly
 	}

@@ -34,8 +34,12 @@ type Export struct {
 	// Exclusive admits one connection to the transmission phase at a time. A new connection closes
 	// the previous one and waits for its requests to complete.
 	Exclusive bool
-	// OnConnect, if set, is called when a connection enters the transmission phase.
-	OnConnect func()
+	// NoFlush tells clients not to send flushes.
+	NoFlush bool
+	// MaxRequest, if not 0, tells clients to split reads and writes into requests of at most this many bytes.
+	MaxRequest uint32
+	// OnConnect and OnDisconnect, if set, are called when a connection enters and leaves the transmission phase.
+	OnConnect, OnDisconnect func()
 }
 
 // Server serves exports by name. It may serve several listeners.
@@ -117,6 +121,9 @@ func (s *Server) ServeConn(ctx context.Context, conn net.Conn) error {
 	}
 	if export.OnConnect != nil {
 		export.OnConnect()
+	}
+	if export.OnDisconnect != nil {
+		defer export.OnDisconnect()
 	}
 	return transmit(conn, export, agreed)
 }

@@ -168,10 +168,8 @@ func (r *Replica) commit(ctx context.Context, s *staged, end *endMessage, commit
 		return err
 	}
 	volatile := r.canCommitVolatile(s)
-	if !volatile { // sync under the commit lock, because a promotion closes the disks under that lock
-		if err := r.cfg.Disks.Sync(); err != nil {
-			return fmt.Errorf("flush disks before the commit: %w", err)
-		}
+	if err := r.cfg.Disks.Sync(); err != nil { // under the commit lock, because a promotion closes the disks under that lock
+		return fmt.Errorf("flush disks before the commit: %w", err)
 	}
 	next := *r.rec
 	next.Floor, next.Rolling = max(next.Floor, s.begin.Epoch), 0

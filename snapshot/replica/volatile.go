@@ -15,7 +15,7 @@ import "errors"
 func (r *Replica) volatilePath() string { return r.ramPath(r.fileName(beginMessage{}, "record")) }
 
 // canCommitVolatile reports whether a staged checkpoint can be committed with a record on tmpfs,
-// without any disk sync. The caller holds the commit lock.
+// which needs no sync. The caller holds the commit lock.
 func (r *Replica) canCommitVolatile(s *staged) bool {
 	return s.begin.Awaited && s.delta != nil && s.begin.Epoch == r.rec.Floor && r.rec.Rolling == 0
 }

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// TestVolatileCommit checks that a checkpoint that buffered output waits for needs no sync, and
+// TestVolatileCommit checks that a checkpoint that buffered output waits for syncs only the disks, and
 // survives a process restart but not a host reboot. An older release must treat its memory as lost.
 func TestVolatileCommit(t *testing.T) {
 	cfg := configIn(t, t.TempDir())
@@ -23,10 +23,16 @@ func TestVolatileCommit(t *testing.T) {
 		src.mustCheckpoint()
 	}
 	mustStatus(t, r)
+	diskSyncs := 0
 	for _, change := range changes.trace[begun:] {
-		if strings.Contains(change, "sync") {
+		if change == "disksync disks" {
+			diskSyncs++
+		} else if strings.Contains(change, "sync") {
 			t.Errorf("a volatile commit waited for %q", change)
 		}
+	}
+	if diskSyncs != 3 {
+		t.Errorf("three commits synced the disks %d times, so replies left before the writes behind them were durable", diskSyncs)
 	}
 	if err := r.Close(); err != nil {
 		t.Fatal(err)

@@ -254,6 +254,9 @@ func (d *Disk) zero(off, length int64) error {
 	}
 	err := d.image.PunchHole(off, length)
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EINVAL) { // a block device takes only whole sectors
+		if disk.IsThinVolume(d.path) { // this frees the pool's whole chunks in the range; the loop zeroes the rest
+			_ = d.image.WithDescriptor(func(fd int) error { return disk.DiscardOnDevice(fd, off, length) })
+		}
 		blank, old := make([]byte, min(length, ChunkSize)), make([]byte, min(length, ChunkSize))
 		for err = nil; length > 0 && err == nil; {
 			part := blank[:min(length, int64(len(blank)))]

@@ -13,7 +13,10 @@ import (
 )
 
 // RealQEMU is a real QEMU with one disk, whose guest never runs.
-type RealQEMU struct{ *qmp.Client }
+type RealQEMU struct {
+	*qmp.Client
+	PID int
+}
 
 // StartRealQEMU runs QEMU until the test ends. The disk has the same block node names as a guest's
 // first disk. The image is raw unless its name ends in .qcow2.
@@ -48,7 +51,7 @@ func StartRealQEMU(t testing.TB, dir, image string) RealQEMU {
 		client, err := qmp.Dial(t.Context(), socket, slog.New(slog.DiscardHandler))
 		if err == nil {
 			t.Cleanup(func() { _ = client.Close() })
-			return RealQEMU{client}
+			return RealQEMU{client, qemu.Process.Pid}
 		}
 		if time.Now().After(deadline) {
 			t.Fatal(err)

@@ -78,7 +78,7 @@ func runProtector(ctx, runCtx context.Context, qemuMirror *vm.DiskMirror, config
 	link.Go(func() {
 		_ = p.ReplicateOverLink(linkCtx, func(ctx context.Context) (checkpoint.Stream, mirror.ReplicaInfo, error) {
 			conn, err := dialSecondary(ctx, config)
-			return conn, mirror.ReplicaInfo{SupportsHoles: true}, err
+			return conn, mirror.ReplicaInfo{SupportsHoles: true, SupportsFlush: true}, err
 		}, nil, nil) // a lost link fails the checks below
 	})
 	check := func() error {

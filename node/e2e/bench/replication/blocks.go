@@ -183,7 +183,7 @@ func (b *blockRig) start(ctx context.Context, arm string) (err error) {
 	}
 	node := "top0"
 	if arm != armNone {
-		if node, err = near.mirrorFilter(ctx); err != nil {
+		if node, err = near.mirroredRoot(ctx); err != nil {
 			return err
 		}
 	}

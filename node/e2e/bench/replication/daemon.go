@@ -110,8 +110,9 @@ func (b blockGraph) stopMirror(ctx context.Context, i int) error {
 	return errors.Join(err, b.do(ctx, "blockdev-del", object{"node-name": mirrorTarget(i)}))
 }
 
-// mirrorFilter returns the name of the filter node that a mirror job has inserted above its source.
-func (b blockGraph) mirrorFilter(ctx context.Context) (string, error) {
+// mirroredRoot returns the name of the node that a guest's device would use while the disk is mirrored: the
+// job's filter, or the top node if vmctl's request log lies between the two.
+func (b blockGraph) mirroredRoot(ctx context.Context) (string, error) {
 	var nodes []struct {
 		Name   string `json:"node-name"`
 		Driver string `json:"drv"`
@@ -119,10 +120,17 @@ func (b blockGraph) mirrorFilter(ctx context.Context) (string, error) {
 	if err := b.Execute(ctx, "query-named-block-nodes", object{"flat": true}, &nodes); err != nil {
 		return "", err
 	}
+	root := ""
 	for _, n := range nodes {
-		if n.Driver == "mirror_top" {
-			return n.Name, nil
+		switch n.Driver {
+		case "blklogwrites":
+			return "top0", nil
+		case "mirror_top":
+			root = n.Name
 		}
 	}
-	return "", errors.New("the block graph has no mirror_top node")
+	if root == "" {
+		return "", errors.New("the block graph has no mirror_top node")
+	}
+	return root, nil
 }

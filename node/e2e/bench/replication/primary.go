@@ -59,7 +59,7 @@ func runPrimary(ctx context.Context) (err error) {
 	}
 	r, err := mirror.New(mirror.Options{
 		Guest: guestName, Epoch: 1, Outdated: true,
-		Disks: []mirror.Disk{{Name: diskName, Size: config.Size, Socket: config.Target,
+		Disks: []mirror.Disk{{Name: diskName, Size: config.Size, Socket: config.Target, RequestLog: vm.RequestLogExport(diskName),
 			OpenLiveDisk: func(ctx context.Context) (mirror.LiveDiskReader, error) {
 				return nbd.Dial(ctx, config.Export, diskName)
 			}}},
@@ -87,7 +87,9 @@ func serveMirror(ctx, runCtx context.Context, r *mirror.Replicator, qemuMirror *
 	if err != nil {
 		return err
 	}
-	go func() { detached <- r.AttachStream(serving, conn, mirror.ReplicaInfo{SupportsHoles: true}) }()
+	go func() {
+		detached <- r.AttachStream(serving, conn, mirror.ReplicaInfo{SupportsHoles: true, SupportsFlush: true})
+	}()
 	err = lab.Eventually(ctx, time.Minute, func() error {
 		if r.State().Phase != mirror.InSync {
 			return errors.New("the replica is not in sync yet")

@@ -84,7 +84,7 @@ func commitMarkers(ctx context.Context, receiver *mirror.Receiver, disk *undo.Di
 		}
 		marks := disk.RollbackMarkers()
 		newest = marks[len(marks)-1]
-		if err := errors.Join(receiver.Sync(), disk.DropRollbackMarkersBefore(newest)); err != nil {
+		if err := errors.Join(receiver.SyncToMarker(), disk.DropRollbackMarkersBefore(newest)); err != nil {
 			return err
 		}
 	}

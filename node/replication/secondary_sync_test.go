@@ -1,0 +1,84 @@
+package replication
+
+import (
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/records"
+	"vmctl/node/state/statetest"
+	"vmctl/snapshot/checkpoint"
+	"vmctl/vm"
+)
+
+// newRestartReplica opens a replica of a guest with protection restart. It has unsynced writes, as far as it knows.
+func newRestartReplica(t *testing.T) (*testSecondary, *checkpoint.Replica) {
+	s := newTestSecondary(t, "b")
+	statetest.SetState(s.guest, func(g *statetest.StateFields) { g.Record.Spec.Protection.Level = vm.ProtectRestart })
+	s.put(func(p *records.LocalState) {
+		*p = records.LocalState{Replica: true, Prepared: 1, BootID: vm.HostBootID(), Disks: []records.DiskSize{{Name: "disk0", Size: 1 << 20}}}
+	})
+	rep, err := s.open(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(s.Close)
+	return s, rep
+}
+
+func TestNoClaimBeforeTheReplicaIsDurable(t *testing.T) {
+	s, rep := newRestartReplica(t)
+	type moment struct{ ready, synced bool }
+	poll := func(lastSeen time.Time) (reports []moment) {
+		s.host.LastSeen = func(string) time.Time { return lastSeen }
+		s.syncBeforeClaim(func(r ha.StandbyReplicaReport) { reports = append(reports, moment{r.Ready, rep.AreDisksSynced()}) }, s.candidate(t.Context()))
+		return reports
+	}
+	if got := poll(time.Now().Add(time.Hour)); !slices.Equal(got, []moment{{true, false}}) {
+		t.Errorf("while the owner is heard, the reports are %+v", got)
+	}
+	if got := poll(time.Now().Add(-time.Second)); !slices.Equal(got, []moment{{false, false}, {true, true}}) {
+		t.Errorf("once the owner is silent, the reports are %+v", got)
+	}
+}
+
+// TestReplicaAfterAPowerCut reopens a replica that was being written when its host lost power. It can take over, but
+// proves nothing about writes that were not synced.
+func TestReplicaAfterAPowerCut(t *testing.T) {
+	s, rep := newRestartReplica(t)
+	_, err := rep.PrepareDiskHandshake()
+	err = errors.Join(err, rep.MarkDisksConsistent(time.Now()))
+	path := filepath.Join(s.replicaDir(), "identity")
+	whileWritten, readErr := os.ReadFile(path)
+	s.Close()
+	var identity map[string]any
+	if err := errors.Join(err, readErr, json.Unmarshal(whileWritten, &identity)); err != nil {
+		t.Fatal(err)
+	}
+	identity["boot"] = "an earlier one"
+	afterCut, err := json.Marshal(identity)
+	if err := errors.Join(err, os.WriteFile(path, afterCut, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	s.put(func(p *records.LocalState) {
+		p.BootID, p.Retained = "an earlier one", &records.DivergedBlockLog{Epoch: 9, Resynced: true, BootID: "an earlier one"}
+	})
+	if rep, err = s.open(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	place := s.guest.State().LocalState()
+	if !s.candidate(t.Context()).Ready {
+		t.Error("the replica cannot take over")
+	}
+	if kept := keptByBoot(place, rep.DiskConsistency()); kept != records.KeptUnknown {
+		t.Errorf("a takeover would tell the former owner that it has kept %q", kept)
+	}
+	if place.Retained != nil {
+		t.Error("the log of diverged blocks counts as exact, although the power cut may have cost its end")
+	}
+}
