@@ -12,12 +12,16 @@ import (
 	"time"
 
 	"vmctl/node/e2e/bench/burdened"
+	"vmctl/node/e2e/lab"
 )
 
 // Replication methods (arms) that are measured only inside a guest.
 const (
 	armRestart = "vmctl, restart"
 	armResume  = "vmctl, resume"
+	// The last release whose replica ignores the guest's flushes.
+	armReleaseRestart = "release 0.3.0, restart"
+	armReleaseResume  = "release 0.3.0, resume"
 )
 
 // sqliteLoad runs SQLite transactions instead of single writes; see packaging/testguest/burden.
@@ -33,10 +37,21 @@ const remotePort = "10809"
 // guest has two disks; all loads except sqliteLoad write to the second.
 type guestRig struct {
 	*burdened.BenchmarkGuest
-	remote *exec.Cmd
+	remote  *exec.Cmd
+	release *burdened.BenchmarkGuest // the same guest in a lab of release 0.3.0; nil if it is not measured
+	active  *burdened.BenchmarkGuest // the guest that runs the loads
 }
 
-func newGuestRig(ctx context.Context, work string) (_ rig, err error) {
+// newGuestRigWithRelease is like newGuestRig, but can also measure release 0.3.0.
+func newGuestRigWithRelease(ctx context.Context, work string) (rig, error) {
+	return startGuestRig(ctx, work, true)
+}
+
+func newGuestRig(ctx context.Context, work string) (rig, error) {
+	return startGuestRig(ctx, work, false)
+}
+
+func startGuestRig(ctx context.Context, work string, withRelease bool) (_ rig, err error) {
 	root, err := os.Getwd()
 	if err != nil {
 		return nil, err
@@ -71,15 +86,33 @@ func newGuestRig(ctx context.Context, work string) (_ rig, err error) {
 	if err := g.remote.Start(); err != nil {
 		return nil, errors.Join(err, g.close())
 	}
+	if !withRelease {
+		return g, nil
+	}
+	if binary, err = lab.ReleaseCommit("00eeec51").BuildVmctl(ctx, root); err == nil {
+		g.release, err = burdened.StartGuest(ctx, binary, files, "--disk", "image="+second)
+	}
+	if err != nil {
+		return nil, errors.Join(err, g.close())
+	}
 	return g, nil
 }
 
 func (g *guestRig) start(ctx context.Context, arm string) error {
+	idle := g.release
+	if g.active = g.BenchmarkGuest; arm == armReleaseRestart || arm == armReleaseResume {
+		g.active, idle = idle, g.active
+	}
+	if idle != nil { // its checkpoints would use the processors and the drive
+		if err := idle.SetProtection(ctx, "none"); err != nil {
+			return err
+		}
+	}
 	switch arm {
-	case armRestart:
-		return g.SetProtection(ctx, "restart")
-	case armResume:
-		return g.SetProtection(ctx, "resume")
+	case armRestart, armReleaseRestart:
+		return g.active.SetProtection(ctx, "restart")
+	case armResume, armReleaseResume:
+		return g.active.SetProtection(ctx, "resume")
 	}
 	if err := g.SetProtection(ctx, "none"); err != nil || arm == armNone {
 		return err
@@ -113,7 +146,7 @@ func (g *guestRig) run(ctx context.Context, l load, duration time.Duration) (res
 		query.Set("random", strconv.FormatBool(l.pattern == patternRandom))
 	}
 	began := time.Now()
-	took, err := g.RunLoad(ctx, path, query)
+	took, err := g.active.RunLoad(ctx, path, query)
 	return resultOf(took, time.Since(began)), err
 }
 
@@ -124,6 +157,9 @@ func (g *guestRig) close() error {
 	if g.remote.Process != nil {
 		err = g.remote.Process.Kill()
 		_ = g.remote.Wait() // reports the kill
+	}
+	if g.release != nil {
+		err = errors.Join(err, g.release.Close())
 	}
 	return errors.Join(err, g.BenchmarkGuest.Close())
 }

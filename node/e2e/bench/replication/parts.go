@@ -27,7 +27,8 @@ var parts = []part{
 	{partBlocks, "At the block layer, on tmpfs", blocksText, dir, newBlockRig, blockArms, []load{random1, random16, sequential, sequentialDepth4}, mirrorBaselines},
 	{"guest", "In a guest, on tmpfs", guestText, dir, newGuestRig, guestArms, []load{random1, random16, sequential, sqliteLoad}, mirrorBaselines},
 	{"blocks-drive", "At the block layer, on a drive", blocksDriveText, driveDir, newBlockRig, []string{armNone, armQEMUMirror, armVmctl, armOtherBuild}, []load{sequential}, mirrorBaselines},
-	{"guest-drive", "In a guest, on a drive", guestDriveText, driveDir, newGuestRig, guestArms, []load{sequential}, mirrorBaselines},
+	{"guest-drive", "In a guest, on a drive", guestDriveText, driveDir, newGuestRigWithRelease, append([]string{armReleaseRestart, armReleaseResume}, guestArms...),
+		[]load{sequential, sqliteLoad}, append([]baseline{{armReleaseRestart, "release 0.3.0, restart"}}, mirrorBaselines...)},
 	// The first load leaves all of the disk's data hot for the next two.
 	{"activity-log", "The activity log, on a drive", activityLogText, driveDir, newBlockRig, []string{armWithoutLog, armWithLog},
 		[]load{coldSequential, sequential, random1, coldRandom}, []baseline{{armWithoutLog, "no activity log"}}},
@@ -47,7 +48,7 @@ and ratios compare samples from the same round.
   the cost of an extra process in the data path, which vmctl also has.
 - *vmctl*: the mirror to vmctl's replicator, and mutual TLS from there to the peer. The peer keeps the undo log and commits two rollback points per second.
 
-No method forwards a guest's flush to the secondary. See [replication-notes.md](replication-notes.md) for CPU profiles.
+Only vmctl forwards a guest's flush to the secondary's drive. See [replication-notes.md](replication-notes.md) for CPU profiles.
 `
 
 const blocksText = `qemu-storage-daemon runs QEMU's block layer with the block graph of a guest's disk (256 MiB). An NBD client on a Unix socket takes the place
@@ -64,7 +65,8 @@ the results include their pauses. Rates are measured by the host's clock, latenc
 const blocksDriveText = `The images of both hosts are files on the same drive. The NBD client never flushes, so only vmctl's secondary waits for the drive.
 `
 
-const guestDriveText = `The images of both hosts are files on the same drive, and the guest flushes after each write.
+const guestDriveText = `The images of both hosts are files on the same drive, and the guest flushes after each write. Release 0.3.0 and QEMU's mirror acknowledge
+from the secondary's page cache, so that drive stores each write once while the guest waits; with vmctl it stores both copies.
 `
 
 const activityLogText = `The setup is the one at the block layer, with protection restart. Each round starts with an empty [activity log](../design/resync.md#the-activity-log).

@@ -17,7 +17,7 @@ func testSamples(vmctlSlowdown float64) (list []writeSample) {
 			for _, arm := range p.arms {
 				for _, l := range p.loads {
 					us := slow * 100 * map[string]float64{armNone: 1, armLocalMirror: 2, armQEMUMirror: 4, armProxied: 5, armVmctl: vmctlSlowdown, armRestart: 3, armResume: vmctlSlowdown,
-						armOtherBuild: 6, armWithoutLog: 2, armWithLog: 2.1}[arm]
+						armReleaseRestart: 2.5, armReleaseResume: 3, armOtherBuild: 6, armWithoutLog: 2, armWithLog: 2.1}[arm]
 					list = append(list, writeSample{Run: "r", Round: round, Time: at, Part: p.name, Arm: arm, Load: l.name,
 						result: result{Ops: 1000, Seconds: us / 1000, Median: us, P99: 2 * us, CPU: map[string]float64{partBlocks: 3 * us}[p.name]}})
 				}
