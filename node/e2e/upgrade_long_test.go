@@ -16,10 +16,16 @@ func TestUpgradeFromTheFirstRelease(t *testing.T) {
 	upgradeHostByHost(releasedTestbed(t, lab.FirstRelease))
 }
 
+func TestUpgradeFromTheSecondRelease(t *testing.T) {
+	upgradeHostByHost(releasedTestbed(t, lab.SecondRelease))
+}
+
+func TestRepositoriesOfTheSecondRelease(t *testing.T) { restoreFromRelease(t, lab.SecondRelease) }
+
 // TestLoadHistoryOfTheRelease waits for the release's first load sample, which takes up to two
 // minutes, and checks that the sample is unchanged after the upgrade.
 func TestLoadHistoryOfTheRelease(t *testing.T) {
-	b := releasedTestbed(t, lab.LatestRelease)
+	b := releasedTestbed(t, lab.SecondRelease)
 	history := func() ([]api.LoadPoint, error) {
 		all, err := api.LoadClient{Client: b.A.API()}.History(t.Context(), b.began.Add(-time.Minute), api.MostLoadPoints)
 		if err == nil && len(all.Points) == 0 {

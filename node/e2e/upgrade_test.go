@@ -35,10 +35,12 @@ func TestUpgradeFromTheRelease(t *testing.T) {
 	upgradeHostByHost(releasedTestbed(t, lab.LatestRelease))
 }
 
-// TestRepositoriesOfTheRelease restores a snapshot, a backup and an export file that the
-// latest release wrote. Each must resume the guest with its memory and matching disks.
-func TestRepositoriesOfTheRelease(t *testing.T) {
-	b := releasedTestbed(t, lab.LatestRelease)
+func TestRepositoriesOfTheRelease(t *testing.T) { restoreFromRelease(t, lab.LatestRelease) }
+
+// restoreFromRelease restores a snapshot, a backup and an export file that a release wrote. Each must
+// resume the guest with its memory and matching disks.
+func restoreFromRelease(t *testing.T, release lab.ReleaseCommit) {
+	b := releasedTestbed(t, release)
 	dir := t.TempDir()
 	b.cli(b.A, "backup place add nas dir:"+t.TempDir()+" --key-file "+dir+"/key")
 	snapshot, counter := b.takeSnapshot(b.A, "before")

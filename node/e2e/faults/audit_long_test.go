@@ -14,7 +14,7 @@ import (
 // Host b runs the latest release and is upgraded in the last case.
 func TestAuditAndS3WithOlderPeer(t *testing.T) {
 	t.Setenv("SUDO_USER", "anna")
-	release, err := lab.LatestRelease.BuildVmctl(t.Context(), "../../..")
+	release, err := lab.SecondRelease.BuildVmctl(t.Context(), "../../..")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -178,7 +178,7 @@ func checkDiskRotation(s *site, secondKey string) string {
 // TestBackupsOfRelease checks that the current version and the latest release can share a
 // repository that the release created. Host a is upgraded; host b stays on the release.
 func TestBackupsOfRelease(t *testing.T) {
-	release, err := lab.LatestRelease.BuildVmctl(t.Context(), "../../..")
+	release, err := lab.SecondRelease.BuildVmctl(t.Context(), "../../..")
 	if err != nil {
 		t.Fatal(err)
 	}

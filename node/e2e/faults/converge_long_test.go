@@ -65,7 +65,7 @@ func TestAgentKilledWhileUnprotecting(t *testing.T) {
 // TestUpgradeRepairsReplica checks that upgrading the peer repairs a replica that the latest
 // release has broken.
 func TestUpgradeRepairsReplica(t *testing.T) {
-	release, err := lab.LatestRelease.BuildVmctl(t.Context(), "../../..")
+	release, err := lab.SecondRelease.BuildVmctl(t.Context(), "../../..")
 	if err != nil {
 		t.Fatal(err)
 	}

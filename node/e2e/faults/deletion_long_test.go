@@ -8,11 +8,13 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"vmctl/node/e2e/lab"
 )
 
 func TestUnmountedPools(t *testing.T) {
 	const stays = "stays in the pool"
-	compareWithRelease(t, releaseWithPools, formWithLongLeases, []fault{
+	compareWithRelease(t, lab.ThirdRelease, formWithLongLeases, []fault{
 		{"the peer forgets the replica of a removed guest", stays, func(s *site) string {
 			pool := addRemovablePool(s, s.B, "nas")
 			u := createWithData(s, "mirrored", ",replica-pool=nas", "--protection", "restart", "--start")

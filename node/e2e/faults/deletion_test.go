@@ -13,9 +13,6 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// releaseWithPools is the first release with storage pools.
-const releaseWithPools lab.ReleaseCommit = "00eeec51"
-
 // createWithData creates a stopped guest on host a whose second disk, data, is filled with the guest's name.
 func createWithData(s *site, guest, diskOptions string, flags ...string) userDisk {
 	image := s.writeFile(guest+".raw", string(dataOf(guest)))
@@ -82,7 +79,7 @@ func (p removablePool) expectEmptied() string {
 }
 
 func TestNothingDeletedWithoutProof(t *testing.T) {
-	compareWithRelease(t, releaseWithPools, formWithLongLeases, []fault{
+	compareWithRelease(t, lab.ThirdRelease, formWithLongLeases, []fault{
 		{"a migration deletes a disk whose removal was cut", "the data is gone", func(s *site) string {
 			u := createWithData(s, "cut", "")
 			u.cutDiskRemoval()

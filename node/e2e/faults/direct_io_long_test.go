@@ -93,7 +93,7 @@ func TestDirectReads(t *testing.T) {
 	for _, method := range []string{"auto", "uffd-sync"} {
 		t.Run(method, func(t *testing.T) {
 			t.Setenv("VMCTL_DIRTY_TRACKING", method)
-			compareWithRelease(t, unsyncedRelease, formWithLongLeases, directReadFaults)
+			compareWithRelease(t, lab.ThirdRelease, formWithLongLeases, directReadFaults)
 		})
 	}
 }

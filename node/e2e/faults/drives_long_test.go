@@ -24,7 +24,7 @@ import (
 
 func regressOnDrives(t *testing.T, name, symptom, level, lease string, reproduce func(driveSite) string) {
 	t.Run(name, func(t *testing.T) {
-		compareWithRelease(t, unsyncedRelease, unprepared, onDrives(name, symptom, level, lease, reproduce))
+		compareWithRelease(t, lab.ThirdRelease, unprepared, onDrives(name, symptom, level, lease, reproduce))
 	})
 }
 

@@ -19,9 +19,6 @@ import (
 	"vmctl/packaging/testguest"
 )
 
-// unsyncedRelease acknowledges replicated writes from the peer's page cache, and drops discards.
-const unsyncedRelease lab.ReleaseCommit = "00eeec51"
-
 // driveSite is a cluster whose hosts have drives with a volatile write cache: one for the state
 // directory, and one for the pool with the disk of the only guest. That guest does nothing but run
 // the shell commands that it gets over the network.

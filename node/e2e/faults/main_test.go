@@ -79,7 +79,7 @@ func regressFirstRelease(t *testing.T, prepare func(*site), faults []fault) {
 // lab, and must show each symptom.
 func regress(t *testing.T, prepare func(*site), faults []fault) {
 	t.Helper()
-	compareWithRelease(t, lab.LatestRelease, prepare, faults)
+	compareWithRelease(t, lab.SecondRelease, prepare, faults)
 }
 
 func compareWithRelease(t *testing.T, release lab.ReleaseCommit, prepare func(*site), faults []fault) {

@@ -31,7 +31,7 @@ func (g tallyGuest) awaitEvent(h *lab.Host, kind string) string {
 
 // TestSourceOfUnprotectedGuestDies checks that the guest keeps every write, and that the source keeps its disks.
 func TestSourceOfUnprotectedGuestDies(t *testing.T) {
-	compareWithRelease(t, releaseWithRollback, formWithStallingQEMU, []fault{
+	compareWithRelease(t, lab.ThirdRelease, formWithStallingQEMU, []fault{
 		{"the guest is rolled back, and the only disk with its writes is deleted", "acknowledged writes are lost", func(s *site) string {
 			g := startTallyGuest(s, s.A, "db", "none")
 			g.duringRounds(g.cutSource)
@@ -47,7 +47,7 @@ func TestSourceOfUnprotectedGuestDies(t *testing.T) {
 
 // TestSourceDiesBeforeFirstRound checks that a guest with protection restart fails over while its memory is first copied.
 func TestSourceDiesBeforeFirstRound(t *testing.T) {
-	compareWithRelease(t, releaseWithRollback, formWithStallingQEMU, []fault{
+	compareWithRelease(t, lab.ThirdRelease, formWithStallingQEMU, []fault{
 		{"the guest stays down", "db is unknown", func(s *site) string {
 			g := startTallyGuest(s, s.A, "db", "restart")
 			ram, err := os.OpenFile(filepath.Join(s.A.GuestRAMDir(), g.uuid+".ram"), os.O_WRONLY, 0)
@@ -76,7 +76,7 @@ func TestSourceDiesBeforeFirstRound(t *testing.T) {
 // TestAbortedMigrationKeepsReplicaInSync checks that a guest with protection restart can fail over at every moment of
 // a migration that is canceled, and that it can be migrated afterwards.
 func TestAbortedMigrationKeepsReplicaInSync(t *testing.T) {
-	compareWithRelease(t, releaseWithRollback, formWithStallingQEMU, []fault{
+	compareWithRelease(t, lab.ThirdRelease, formWithStallingQEMU, []fault{
 		{"the replica is outdated at the start and at the end", "was outdated", func(s *site) string {
 			g, outdated := startTallyGuest(s, s.A, "db", "restart"), 0
 			stopWatching := task.Start(s.t.Context(), func(ctx context.Context) {
@@ -105,9 +105,9 @@ func TestAbortedMigrationKeepsReplicaInSync(t *testing.T) {
 	})
 }
 
-// runMixedPair runs cases on a pair in which the host that older returns has releaseWithRollback.
+// runMixedPair runs cases on a pair in which the host that older returns has lab.ThirdRelease.
 func runMixedPair(t *testing.T, older func(*site) *lab.Host, faults []fault) {
-	release, err := releaseWithRollback.BuildVmctl(t.Context(), "../../..")
+	release, err := lab.ThirdRelease.BuildVmctl(t.Context(), "../../..")
 	if err != nil {
 		t.Fatal(err)
 	}

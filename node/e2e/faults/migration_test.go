@@ -16,9 +16,6 @@ import (
 	"vmctl/node/task"
 )
 
-// releaseWithRollback is the release in which a failover resumes the rounds of a migration.
-const releaseWithRollback lab.ReleaseCommit = "00eeec51"
-
 // tallyCode is a boot sector that increments a number in sector 1 without pause, and prints "#" on the serial
 // port whenever the write has been acknowledged. Its disk address packet is at 0x7d00.
 var tallyCode = []byte{
@@ -156,7 +153,7 @@ func (g tallyGuest) expectBootPredicted() (problem string) {
 
 // TestSourceDiesDuringMigration checks that a migration does not lower the promise of protection restart.
 func TestSourceDiesDuringMigration(t *testing.T) {
-	compareWithRelease(t, releaseWithRollback, formWithStallingQEMU, []fault{
+	compareWithRelease(t, lab.ThirdRelease, formWithStallingQEMU, []fault{
 		{"a guest with protection restart is rolled back", "acknowledged writes are lost", func(s *site) string {
 			g := startTallyGuest(s, s.A, "db", "restart")
 			prediction := g.duringRounds(func() string { return g.expectBootPredicted() + g.cutSource() })

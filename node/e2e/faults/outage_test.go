@@ -2,10 +2,14 @@
 
 package faults
 
-import "testing"
+import (
+	"testing"
+
+	"vmctl/node/e2e/lab"
+)
 
 // TestOnlyThePeerReturns cuts the power of the whole site. The guest boots on the peer with every
 // write that it has flushed.
 func TestOnlyThePeerReturns(t *testing.T) {
-	compareWithRelease(t, unsyncedRelease, unprepared, onDrives("restart, at once", staysDown, "restart", "2s", outage(0)))
+	compareWithRelease(t, lab.ThirdRelease, unprepared, onDrives("restart, at once", staysDown, "restart", "2s", outage(0)))
 }

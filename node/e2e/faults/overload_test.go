@@ -67,7 +67,7 @@ var leaseTroubleRE = regexp.MustCompile(`event=(lease-expir[a-z]*|guard-failed|r
 // or replication by making the most expensive API calls. Meanwhile an administrator must be served,
 // and both the current and the released CLI must receive every event.
 func TestReadersDoNotStarveLeases(t *testing.T) {
-	release, err := lab.LatestRelease.BuildVmctl(t.Context(), "../../..")
+	release, err := lab.SecondRelease.BuildVmctl(t.Context(), "../../..")
 	if err != nil {
 		t.Fatal(err)
 	}

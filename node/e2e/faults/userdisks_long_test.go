@@ -196,7 +196,7 @@ func TestDiskStaysInPlaceLong(t *testing.T) {
 // the user's file. After an upgrade, the disk's data must be intact, and it must be possible to
 // move the disk back to that file.
 func TestDiskAbandonedByRelease(t *testing.T) {
-	release, err := lab.LatestRelease.BuildVmctl(t.Context(), "../../..")
+	release, err := lab.SecondRelease.BuildVmctl(t.Context(), "../../..")
 	if err != nil {
 		t.Fatal(err)
 	}

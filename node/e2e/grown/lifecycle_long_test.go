@@ -11,12 +11,12 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestUpgradeGrowAndShrink takes a pair of the latest release to three nodes and back to a pair. Its
+// TestUpgradeGrowAndShrink takes a pair of the last release without clusters to three nodes and back to a pair. Its
 // guest must never stop.
 func TestUpgradeGrowAndShrink(t *testing.T) {
 	c, ctx := newLab(t, 3), t.Context()
 	third, founders := c.Node("c"), []*lab.Host{c.B, c.Witness, c.A}
-	released, err := lab.LatestRelease.BuildVmctl(ctx, repoRoot)
+	released, err := lab.SecondRelease.BuildVmctl(ctx, repoRoot)
 	c.must(err)
 	for _, h := range founders {
 		h.SetAgentBinary(released)

@@ -17,8 +17,12 @@ type ReleaseCommit string
 // The released versions, oldest first.
 const (
 	FirstRelease  ReleaseCommit = "a99b0c0"
-	LatestRelease ReleaseCommit = "74ae0454"
+	SecondRelease ReleaseCommit = "74ae0454"
+	ThirdRelease  ReleaseCommit = "00eeec51"
 )
+
+// LatestRelease is the release from which users upgrade to the current version.
+const LatestRelease = ThirdRelease
 
 // BuildVmctl builds the release's vmctl from the Git history in repoRoot, and caches it there.
 func (r ReleaseCommit) BuildVmctl(ctx context.Context, repoRoot string) (path string, err error) {

@@ -33,7 +33,7 @@ var (
 
 // ofRelease and ofPresent are the values of Sample.Of for the latest release and the current tree.
 const (
-	ofRelease = string(lab.LatestRelease)
+	ofRelease = string(lab.SecondRelease)
 	ofPresent = "present"
 )
 
@@ -44,7 +44,7 @@ func (b *bench) measureSizes(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	release, err := lab.LatestRelease.BuildVmctl(ctx, b.root)
+	release, err := lab.SecondRelease.BuildVmctl(ctx, b.root)
 	if err != nil {
 		return err
 	}

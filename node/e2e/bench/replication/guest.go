@@ -89,7 +89,7 @@ func startGuestRig(ctx context.Context, work string, withRelease bool) (_ rig, e
 	if !withRelease {
 		return g, nil
 	}
-	if binary, err = lab.ReleaseCommit("00eeec51").BuildVmctl(ctx, root); err == nil {
+	if binary, err = lab.ThirdRelease.BuildVmctl(ctx, root); err == nil {
 		g.release, err = burdened.StartGuest(ctx, binary, files, "--disk", "image="+second)
 	}
 	if err != nil {

@@ -48,7 +48,7 @@ func run(ctx context.Context) error {
 	if binaries[current], err = lab.BuildVmctl(ctx, root, filepath.Join(root, "dist")); err != nil {
 		return err
 	}
-	if binaries[release], err = lab.LatestRelease.BuildVmctl(ctx, root); err != nil {
+	if binaries[release], err = lab.SecondRelease.BuildVmctl(ctx, root); err != nil {
 		return err
 	}
 	return samples.MeasureAndReport(*out, *appendSamples, func(samplesPath string) error {
