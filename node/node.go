@@ -348,6 +348,7 @@ func (n *Node) runTasks(ctx context.Context, peerListeners map[string]net.Listen
 	n.tasks.Go(func() { n.runPeerListeners(ctx, peerListeners) })
 	n.tasks.Go(func() { n.watchPaths(ctx) })
 	n.tasks.Go(func() { n.watchPools(ctx) })
+	n.tasks.Go(func() { n.holdStorage(ctx) })
 	n.tasks.Go(func() { n.uplinks.Run(ctx) })
 	n.tasks.Go(func() { n.migration.RunUplinkEvacuation(ctx) })
 	if n.config.Metrics != "" {

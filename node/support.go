@@ -22,7 +22,7 @@ const (
 
 // ExamineHost implements api.SupportReporter.
 func (n *Node) ExamineHost(ctx context.Context) (findings []api.Finding) {
-	for _, f := range doctor.ExamineHost(ctx) {
+	for _, f := range append(doctor.ExamineHost(ctx), doctor.CheckStopOrder(ctx, n.poolLocations())...) {
 		findings = append(findings, api.Finding{Grade: string(f.Grade), Subject: f.Subject, Found: f.Found, Advice: f.Advice})
 	}
 	return findings

@@ -166,6 +166,21 @@ func redundancyFindings(status api.Status) (findings []doctor.Finding) {
 	return findings
 }
 
+// checkStopOrder checks the mounts of the local agent's pools, one of which is its state directory.
+func checkStopOrder(c *cli.Context) []doctor.Finding {
+	ctx, cancel := context.WithTimeout(c.Context, agentQueryTimeout)
+	defer cancel()
+	status, err := agentClient(c).Status(ctx)
+	if err != nil {
+		return nil
+	}
+	locations := map[string]string{}
+	for _, p := range status.Node.Pools {
+		locations[p.Name] = p.Location
+	}
+	return doctor.CheckStopOrder(c.Context, locations)
+}
+
 // checkWatchdogLease checks that the lease lasts long enough for the hardware watchdog to reset
 // this host before the peer takes over its guests.
 func checkWatchdogLease(c *cli.Context) []doctor.Finding {
@@ -208,7 +223,7 @@ func doctorCommand() *cli.Command {
 				}
 				findings = slices.Concat(findings, checkCPUOvercommit(c), checkWatchdogLease(c), checkRedundancy(c))
 			} else {
-				findings = doctor.ExamineHost(c.Context)
+				findings = append(doctor.ExamineHost(c.Context), checkStopOrder(c)...)
 				if _, err := os.Stat(defaultConfig); err == nil {
 					findings = append(findings, checkConfigFile(defaultConfig))
 				}

@@ -25,10 +25,12 @@ func checkSwtpmProfile(root string) Finding {
 	}
 	for line := range strings.Lines(read(swtpmSiteRules)) {
 		line, _, _ = strings.Cut(strings.Replace(line, "#include", "include", 1), "#")
-		if strings.Contains(line, swtpmRules) && read(swtpmRules) != "\n" || strings.Contains(line, "/t-") && strings.Contains(line, "/tpm.sock") { // or a copy of the rules
+		included := strings.Contains(line, swtpmRules) && read(swtpmRules) != "\n"
+		if copied := strings.Contains(line, "/t-") && strings.Contains(line, "/tpm.sock"); included || copied {
 			return Finding{GradeOK, subject, "lets swtpm use the files of vmctl's guests", ""}
 		}
 	}
 	return Finding{GradeWarning, subject, "confines swtpm without vmctl's rules, so guests with a TPM may not start",
-		"add the line `include if exists \"" + swtpmRules + "\"` to " + swtpmSiteRules + ", and run `apparmor_parser -r /etc/apparmor.d/usr.bin.swtpm`; vmctl's package has that file"}
+		"add the line `include if exists \"" + swtpmRules + "\"` to " + swtpmSiteRules +
+			", and run `apparmor_parser -r /etc/apparmor.d/usr.bin.swtpm`; vmctl's package has that file"}
 }

@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"slices"
@@ -60,12 +61,12 @@ func IsSoftNFSMount(path string) bool {
 	if real, err := filepath.EvalSymlinks(path); err == nil {
 		path = real
 	}
-	kind, options := mountOf(path, string(mountinfo))
+	_, kind, options := mountOf(path, string(mountinfo))
 	return strings.HasPrefix(kind, "nfs") && (slices.Contains(options, "soft") || slices.Contains(options, "softerr"))
 }
 
 func fileServer(path, mountinfo string) string {
-	kind, options := mountOf(path, mountinfo)
+	_, kind, options := mountOf(path, mountinfo)
 	for _, option := range options { // unlike the source, addr= does not depend on the name that a host used
 		if addr, ok := strings.CutPrefix(option, "addr="); ok && slices.Contains([]string{"nfs", "nfs4", "cifs", "smb3"}, kind) {
 			return addr
@@ -74,9 +75,19 @@ func fileServer(path, mountinfo string) string {
 	return ""
 }
 
-// mountOf returns the type and the options of the file system that holds path.
-func mountOf(path, mountinfo string) (kind string, options []string) {
-	longest := 0
+// MountPoint returns where the file system that holds path is mounted. If path is missing, or its storage
+// does not answer before ctx ends, symbolic links in it are not followed.
+func MountPoint(ctx context.Context, path string) (string, error) {
+	if real, err := WithinDeadline(ctx, "the links in "+path, func() (string, error) { return filepath.EvalSymlinks(path) }); err == nil {
+		path = real
+	}
+	mountinfo, err := os.ReadFile("/proc/self/mountinfo")
+	point, _, _ := mountOf(path, string(mountinfo))
+	return point, err
+}
+
+// mountOf returns the mount point, the type and the options of the file system that holds path.
+func mountOf(path, mountinfo string) (mountPoint, kind string, options []string) {
 	for line := range strings.Lines(mountinfo) {
 		mount, superblock, _ := strings.Cut(line, " - ")
 		fields, details := strings.Fields(mount), strings.Fields(superblock)
@@ -84,10 +95,10 @@ func mountOf(path, mountinfo string) (kind string, options []string) {
 			continue
 		}
 		point := strings.TrimSuffix(fstabUnescaper.Replace(fields[4]), "/") + "/"
-		if !strings.HasPrefix(path+"/", point) || len(point) < longest { // of two mounts at one point, the later hides the earlier
+		if !strings.HasPrefix(path+"/", point) || len(point) < len(mountPoint) { // of two mounts at one point, the later hides the earlier
 			continue
 		}
-		longest, kind, options = len(point), details[0], strings.Split(details[2], ",")
+		mountPoint, kind, options = point, details[0], strings.Split(details[2], ",")
 	}
-	return kind, options
+	return filepath.Clean("/" + mountPoint), kind, options
 }

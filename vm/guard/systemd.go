@@ -12,6 +12,8 @@ import (
 
 	"github.com/coreos/go-systemd/v22/dbus"
 	godbus "github.com/godbus/dbus/v5"
+
+	"vmctl/vm/stoporder"
 )
 
 const (
@@ -125,7 +127,8 @@ func unitProperties(exe, config string, l *LaunchConfig) []dbus.Property {
 		dbus.PropType("notify"),
 		// Units stop in reverse start order, so at host shutdown the agent stops before the guests
 		// are terminated.
-		dbus.PropBefore("vmctl.service"),
+		dbus.PropBefore(stoporder.AgentUnit),
+		dbus.PropAfter(stoporder.StorageUnit),
 		set("NotifyAccess", "main"),
 		set("KillMode", "mixed"), // send SIGTERM only to the guard
 		set("Delegate", false),

@@ -70,7 +70,8 @@ func setsHostPhysBits(cpuModel string) bool {
 // model that was completed to chosen. A guest from before ignoreHostPhysBits keeps its hardware if its user
 // merely repeats a request, as `vmctl apply` does. Only AutoCPU, or the flag itself, adds the flag alone.
 func KeepStoredModel(stored, requested, chosen string) string {
-	if requested != "" && !strings.EqualFold(requested, AutoCPU) && !setsHostPhysBits(requested) && strings.Replace(chosen, ","+ignoreHostPhysBits, "", 1) == stored {
+	choosesAnew := requested == "" || strings.EqualFold(requested, AutoCPU) || setsHostPhysBits(requested)
+	if !choosesAnew && strings.Replace(chosen, ","+ignoreHostPhysBits, "", 1) == stored {
 		return stored
 	}
 	return chosen

@@ -23,7 +23,7 @@ const waitTimeout = time.Minute
 
 // TestService checks the packaged systemd units. Guests keep running when the agent's service is
 // restarted or killed, and are restarted when systemd stops their own unit. The witness works with
-// the minimal privileges of its unit, and a host shutdown stops the guests cleanly.
+// the minimal privileges of its unit, and a host shutdown stops the guests cleanly and before their storage.
 func TestService(t *testing.T) {
 	s := newService(t)
 	s.run("vmctl vm create web --memory 32M --kernel /root/kernel --append hello --start")
@@ -58,6 +58,7 @@ func TestService(t *testing.T) {
 
 	s.checkWitness()
 
+	s.addNofailPool()
 	s.run("vmctl vm start web")
 	s.checkPoweroff()
 }
@@ -196,6 +197,20 @@ func (s service) checkWitness() {
 	}
 }
 
+// addNofailPool starts a stand-in for a storage service, and adds a pool on a mount that systemd orders
+// before nothing.
+func (s service) addNofailPool() {
+	s.Helper()
+	s.run(`{ echo '[Service]'; echo 'ExecStart=/bin/sleep infinity'; } >/etc/systemd/system/iscsid.service
+		mkdir -p /srv/disk /srv/my-pool; ln -s my-pool /srv/link
+		echo '/srv/disk /srv/my-pool none bind,nofail,_netdev' >>/etc/fstab; systemctl daemon-reload; systemctl start /srv/my-pool
+		vmctl pool add nas dir:/srv/link`)
+	s.waitUntil("doctor confirms the order", func() bool {
+		return strings.Contains(s.run("vmctl doctor || true"), "the agent stops before pool nas (mounted at /srv/my-pool)")
+	})
+	s.run("systemctl daemon-reload; systemctl isolate multi-user.target; systemctl start /srv/my-pool iscsid") // the order outlasts both
+}
+
 // checkPoweroff powers the host off and checks that the agent shut its guests down before it
 // exited.
 func (s service) checkPoweroff() {
@@ -213,12 +228,16 @@ func (s service) checkPoweroff() {
 	// The order of the messages shows that the agent stopped the guest by its ACPI power button,
 	// and that systemd did not kill it.
 	last := -1
-	for _, message := range []string{"this node shuts down together with its host", "web was stopped because this node shuts down (guest)", "guests moved to the peer: 0; stopped: 1; still running: 0", "Stopped vmctl.service"} {
+	for _, message := range []string{"this node shuts down together with its host", "web was stopped because this node shuts down (guest)",
+		"guests moved to the peer: 0; stopped: 1; still running: 0", "Stopped vmctl.service", "Stopped vmctl-storage.service", "Unmounting srv-my\\x2dpool.mount"} {
 		at := bytes.LastIndex(journal, []byte(message))
 		if at <= last {
 			s.Errorf("%q is at %d of the journal, what comes before it at %d:\n%s", message, at, last, journal[max(0, len(journal)-6000):])
 		}
 		last = at
+	}
+	if bytes.Index(journal, []byte("Stopping iscsid.service")) < bytes.LastIndex(journal, []byte("Stopped vmctl.service")) {
+		s.Errorf("a storage service stopped before the agent:\n%s", journal[max(0, len(journal)-6000):])
 	}
 	if bytes.Contains(journal, []byte("vmctl.service: State 'stop-sigterm' timed out")) {
 		s.Error("systemd did not give the agent the time it asked for")
