@@ -10,6 +10,8 @@ import (
 	"regexp"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"vmctl/snapshot/wire"
 )
 
@@ -52,7 +54,7 @@ func (s SourceRAMFileStore) Stage(guestID, migrationToken, ramPath string) error
 	if err := os.Link(ramPath, path); err != nil {
 		return fmt.Errorf("stage the guest's memory for post-copy: %w", err)
 	}
-	return os.Chtimes(path, time.Time{}, time.Now())
+	return touch(path)
 }
 
 // Commit records that the destination now owns the guest.
@@ -106,7 +108,7 @@ func (s SourceRAMFileStore) Serve(ctx context.Context, conn *wire.Conn, memory *
 	go func() {
 		defer close(done)
 		for ctx.Err() == nil {
-			_ = os.Chtimes(fmt.Sprintf("/proc/self/fd/%d", memory.Fd()), time.Time{}, time.Now())
+			_ = touch(fmt.Sprintf("/proc/self/fd/%d", memory.Fd()))
 			select {
 			case <-time.After(touchInterval):
 			case <-ctx.Done():
@@ -132,7 +134,7 @@ func (s SourceRAMFileStore) InUse() bool {
 func (s SourceRAMFileStore) stageInUse(stage string) bool {
 	files, _ := filepath.Glob(filepath.Join(s.Dir, "*."+stage+"-*")) // the pattern is valid
 	for _, path := range files {
-		if info, err := os.Stat(path); err == nil && time.Since(info.ModTime()) < inUseWindow {
+		if idle, err := idleTime(path); err == nil && idle < inUseWindow {
 			return true
 		}
 	}
@@ -154,8 +156,8 @@ func (s SourceRAMFileStore) remove(guest string, age time.Duration, stages ...st
 		files = append(files, found...)
 	}
 	for _, path := range files {
-		info, err := os.Stat(path)
-		if err == nil && time.Since(info.ModTime()) >= age {
+		idle, err := idleTime(path)
+		if err == nil && idle >= age {
 			err = os.Remove(path)
 		}
 		if !errors.Is(err, fs.ErrNotExist) {
@@ -163,4 +165,27 @@ func (s SourceRAMFileStore) remove(guest string, age time.Duration, stages ...st
 		}
 	}
 	return failed
+}
+
+// touch records the use of a file in its mtime. It stores a reading of the monotonic clock, which all
+// agents of one boot share, because a step of the wall clock must not expire a guest's only memory.
+func touch(path string) error { return os.Chtimes(path, time.Time{}, monotonicNow()) }
+
+// idleTime returns the time since the last touch. An mtime in the future, such as the wall-clock time
+// that release 0.3.0 stores, counts from now on.
+func idleTime(path string) (time.Duration, error) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return 0, err
+	}
+	if idle := monotonicNow().Sub(info.ModTime()); idle >= 0 {
+		return idle, nil
+	}
+	return 0, touch(path)
+}
+
+func monotonicNow() time.Time {
+	var now unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) // every Linux has this clock
+	return time.Unix(now.Unix())
 }

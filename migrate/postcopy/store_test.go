@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -45,7 +46,14 @@ func TestStore(t *testing.T) {
 	if !s.InUse() || !s.HasCommittedMemory(guest) || s.HasCommittedMemory("b") {
 		t.Error("the store does not report the committed memory correctly")
 	}
-	if err := os.Chtimes(s.path(guest, token, stageCommitted), time.Time{}, time.Now().Add(-retention)); err != nil {
+	if err := errors.Join(os.Chtimes(s.path(guest, token, stageCommitted), time.Time{}, time.Now().Add(time.Hour)), s.PruneExpired()); err != nil {
+		t.Fatal(err)
+	}
+	want("with a wall-clock mtime", true, true)
+	if info, err := os.Stat(s.path(guest, token, stageCommitted)); err != nil || info.ModTime().After(monotonicNow()) {
+		t.Error("memory with a wall-clock mtime never expires:", err)
+	}
+	if err := os.Chtimes(s.path(guest, token, stageCommitted), time.Time{}, monotonicNow().Add(-retention)); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.PruneExpired(); err != nil || s.InUse() {
@@ -85,4 +93,24 @@ func TestOpenDuringCommit(t *testing.T) {
 		t.Fatal(err)
 	}
 	file.Close()
+}
+
+// TestWallClockStepKeepsMemory steps the wall clock forward. Sleeping in a synctest bubble does that, because
+// the kernel's monotonic clock stays where it is.
+func TestWallClockStepKeepsMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const guest, token = "a", "0123456789abcdef"
+		s := SourceRAMFileStore{t.TempDir()}
+		memory := filepath.Join(s.Dir, "a.ram")
+		if err := errors.Join(os.WriteFile(memory, nil, 0o600), s.Stage(guest, token, memory), s.Commit(guest, token)); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Hour)
+		if !s.InUse() {
+			t.Error("the host may shut down while the destination needs the memory")
+		}
+		if err := s.PruneExpired(); err != nil || !s.HasCommittedMemory(guest) {
+			t.Errorf("the memory was removed: %v", err)
+		}
+	})
 }
