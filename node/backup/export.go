@@ -153,6 +153,8 @@ func fileError(op, path string, err error) error {
 	switch {
 	case isDirectory(path):
 		return api.Errorf(api.Usage, "%s is a directory", op).WithHint("Give the name of a file in it, such as %s.", filepath.Join(path, "guest.vmctl"))
+	case errors.Is(err, repository.ErrPartialExists):
+		return api.Errorf(api.Conflict, "%s.part %v", op, repository.ErrPartialExists).WithHint("Use another name, or remove that file.")
 	case errors.Is(err, fs.ErrExist):
 		return api.Errorf(api.Conflict, "%s already exists", op).WithHint("Use another name, or remove that file.")
 	case errors.Is(err, fs.ErrNotExist):

@@ -56,7 +56,10 @@ func (e *ImportExporter) exportForeign(ctx context.Context, g *guest.Guest, o ap
 	}
 	defer func() { err = errors.Join(err, cleanup()) }()
 	part := o.Path + ".part"
-	file, err := os.OpenFile(part, os.O_CREATE|os.O_TRUNC|os.O_RDWR|unix.O_NOFOLLOW, 0o600)
+	file, err := os.OpenFile(part, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600) // nothing in these formats proves that vmctl wrote an existing file
+	if errors.Is(err, fs.ErrExist) {
+		err = repository.ErrPartialExists
+	}
 	if err != nil {
 		return work, fileError(op, o.Path, err)
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -71,5 +72,21 @@ func TestFailedImportLeavesNoSnapshot(t *testing.T) {
 	}
 	if _, _, err := importer.findLocal(t.Context(), snap.ID); err == nil {
 		t.Error("the imported data remains as a snapshot")
+	}
+}
+
+// TestExportSparesPartFile checks that no format overwrites or removes a user's file named FILE.part.
+func TestExportSparesPartFile(t *testing.T) {
+	for _, format := range []string{api.ExportVmctl, api.ExportOVA} {
+		b, path := newFixture(t), filepath.Join(t.TempDir(), "web")
+		b.addGuest("web")
+		b.snapshot("web", "first", randomBytes(1, 1<<16), func(r *snapshot.Record) { r.Spec.Disks = []vm.Disk{{Name: "disk0", Size: 1 << 16}} })
+		b.must(os.WriteFile(path+".part", []byte("mine"), 0o600))
+		exporter := &ImportExporter{Commands: b.Commands, Snapshots: b.Snapshots}
+		_, err := exporter.ExportGuest(t.Context(), "web", api.ExportOptions{Path: path, Format: format, Snapshot: "first"}, func(api.ImportExportProgress) {})
+		left, _ := os.ReadFile(path + ".part")
+		if string(left) != "mine" || errorCode(err) != api.Conflict || !strings.Contains(err.Error(), path+".part") {
+			t.Errorf("%s: the file contains %.20q: %v", format, left, err)
+		}
 	}
 }

@@ -37,6 +37,9 @@ const introduction = "introduction.txt"
 // ErrNotArchive means that a file is not a vmctl export archive.
 var ErrNotArchive = errors.New("not a guest exported by vmctl")
 
+// ErrPartialExists means that a file which may not be overwritten has the name of the unfinished export.
+var ErrPartialExists = errors.New("already exists, and is not an export that can be resumed")
+
 // TarArchive is a Backend that stores all files of a repository in a single tar file, to export a
 // guest.
 type TarArchive struct {
@@ -59,7 +62,7 @@ var _ Backend = (*TarArchive)(nil)
 
 // CreateArchive creates an archive whose first entry is the given introduction for human readers.
 // If an unfinished archive for the same path has the same introduction, it is resumed.
-// CreateArchive fails if path exists.
+// CreateArchive fails if path exists, or if another kind of file has the unfinished archive's name.
 func CreateArchive(path, introText string) (*TarArchive, error) {
 	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
 		if err == nil {
@@ -103,8 +106,16 @@ func (f *TarArchive) resume(text string) error {
 	if err := unix.Flock(int(f.file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		return fmt.Errorf("another process is writing %s: %w", f.path+partialSuffix, err)
 	}
-	last := int64(0)
-	err := f.scanEntries(func(_ string, _ archiveEntry, headerOffset int64) { last = headerOffset })
+	info, err := f.file.Stat()
+	if err != nil {
+		return err
+	}
+	var last, end int64
+	err = f.scanEntries(func(_ string, e archiveEntry, headerOffset int64) { last, end = headerOffset, e.at+padded(e.size) })
+	finished := err == nil && info.Size() == end+2*tarBlockSize
+	if !info.Mode().IsRegular() || info.Size() > 0 && (finished || !f.startsLikeArchive()) {
+		return fmt.Errorf("%s %w", f.path+partialSuffix, ErrPartialExists)
+	}
 	if errors.Is(err, ErrDamaged) { // truncated within an entry
 		err = nil
 	}
@@ -123,6 +134,12 @@ func (f *TarArchive) resume(text string) error {
 		return nil
 	}
 	return f.append(introduction, []byte(text))
+}
+
+// startsLikeArchive reports whether the file begins with the header that vmctl gives an introduction.
+func (f *TarArchive) startsLikeArchive() bool {
+	header, err := tar.NewReader(io.NewSectionReader(f.file, 0, tarBlockSize)).Next()
+	return err == nil && header.Name == introduction && header.ModTime.Unix() == 0
 }
 
 // hasIntroduction reports whether the archive's introduction equals text.

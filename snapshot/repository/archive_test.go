@@ -191,3 +191,34 @@ func TestArchiveResumesAfterTruncatedEntry(t *testing.T) {
 		t.Errorf("truncated entry: got %v, want ErrNotFound", err)
 	}
 }
+
+// TestArchiveSparesOtherFiles checks that only an unfinished archive is overwritten.
+func TestArchiveSparesOtherFiles(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "web.vmctl")
+	f, err := CreateArchive(path, "a guest")
+	if err != nil {
+		t.Fatal(err)
+	}
+	storeInArchive(t, f, archiveContent(1, 4096))
+	if err := f.Finish(); err != nil {
+		t.Fatal(err)
+	}
+	finished, err := os.ReadFile(path)
+	if err = errors.Join(err, os.Remove(path)); err != nil {
+		t.Fatal(err)
+	}
+	for name, content := range map[string][]byte{
+		"a text": []byte("notes"), "a download": archiveContent(2, 4096), "a disk": append(make([]byte, 4096), 1), "a finished archive": finished,
+	} {
+		if err := os.WriteFile(path+partialSuffix, content, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		f, err := CreateArchive(path, "a guest")
+		if err == nil {
+			f.Close()
+		}
+		if left, _ := os.ReadFile(path + partialSuffix); err == nil || !bytes.Equal(left, content) {
+			t.Errorf("%s was overwritten: %v", name, err)
+		}
+	}
+}
