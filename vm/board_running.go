@@ -22,7 +22,7 @@ func prepareTPM(ctx context.Context, r StartRequest) error {
 		return nil
 	}
 	if r.Options.Incoming {
-		return r.Layout.TPMStateDir().Clear()
+		return r.Layout.TPMStateDir().Reset()
 	}
 	file := r.Layout.DiskFile(r.Spec.Disks[i], r.Options.UseReplicaDisks)
 	if err := disk.CheckSelfContained(file.Path, file.Format, r.Layout.InstantRestoreNBDSocket(), r.Spec.Disks[i].Name); err != nil {

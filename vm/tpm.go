@@ -9,6 +9,8 @@ import (
 	"os/exec"
 	"path/filepath"
 
+	"golang.org/x/sys/unix"
+
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 	"vmctl/vm/qmp"
@@ -49,8 +51,39 @@ func (d TPMDir) statePath() string { return filepath.Join(string(d), "tpm2-00.pe
 // guest's hidden TPM disk.
 func (d TPMDir) storedPath() string { return filepath.Join(string(d), "stored") }
 
-// Clear removes the directory, for a QEMU that receives its TPM state with the device state.
-func (d TPMDir) Clear() error { return os.RemoveAll(string(d)) }
+// storingPath returns the path of that copy while it is being saved.
+func (d TPMDir) storingPath() string { return d.storedPath() + ".new" }
+
+// Reset leaves an empty directory, as for a QEMU that receives its TPM state with the device state.
+func (d TPMDir) Reset() error {
+	if err := os.RemoveAll(string(d)); err != nil {
+		return err
+	}
+	return d.create()
+}
+
+// The inode flags FS_SYNC_FL and FS_DIRSYNC_FL, which `chattr +S +D` sets.
+const inodeSync, inodeDirSync = 0x8, 0x10000
+
+// create makes the directory. swtpm answers the guest without syncing its state, so the directory gets the
+// attribute that makes all writes in it synchronous. On a file system without that attribute, the state
+// becomes durable only in SaveToTPMDisk.
+func (d TPMDir) create() error {
+	if err := os.MkdirAll(string(d), 0o700); err != nil {
+		return err
+	}
+	dir, err := os.Open(string(d))
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	for _, flag := range []uint32{inodeSync, inodeDirSync} { // one at a time, because XFS has only the first
+		if flags, err := unix.IoctlGetUint32(int(dir.Fd()), unix.FS_IOC_GETFLAGS); err == nil {
+			_ = unix.IoctlSetPointerInt(int(dir.Fd()), unix.FS_IOC_SETFLAGS, int(flags|flag))
+		}
+	}
+	return disk.SyncDirectory(filepath.Dir(string(d)))
+}
 
 // PrepareBoot restores swtpm's state file from diskContent, the content of the hidden disk that
 // replicates the TPM state. If the disk is unchanged since this host last wrote it, the existing
@@ -60,14 +93,21 @@ func (d TPMDir) PrepareBoot(diskContent []byte) error {
 	if err != nil {
 		return err
 	}
-	stored, _ := os.ReadFile(d.storedPath())
-	if local, _ := os.ReadFile(d.statePath()); record != nil && len(local) > 0 && bytes.Equal(stored, record) {
-		return nil
+	if local, _ := os.ReadFile(d.statePath()); isWholeSwtpmState(local) && d.descendsFrom(record) {
+		return d.create()
 	}
-	if err := d.Clear(); err != nil || record == nil {
+	if err := d.Reset(); err != nil || record == nil {
 		return err
 	}
-	return errors.Join(os.Mkdir(string(d), 0o700), os.WriteFile(d.statePath(), state, 0o600))
+	return errors.Join(os.WriteFile(d.statePath(), state, 0o600), os.WriteFile(d.storedPath(), record, 0o600))
+}
+
+// descendsFrom reports whether swtpm's state is at least as new as a record on the TPM disk. A nil record
+// stands for a disk that was never written.
+func (d TPMDir) descendsFrom(record []byte) bool {
+	stored, _ := os.ReadFile(d.storedPath())
+	storing, _ := os.ReadFile(d.storingPath())
+	return bytes.Equal(stored, record) || record != nil && bytes.Equal(storing, record)
 }
 
 // HasUnsavedChanges reports whether swtpm's state has changed since SaveToTPMDisk last saved it.
@@ -89,8 +129,8 @@ func (d TPMDir) SaveToTPMDisk(ctx context.Context, monitor qmp.Executor, qemuPID
 	if err != nil {
 		return err
 	}
-	next := d.storedPath() + ".new"
-	if err := errors.Join(disk.Sync(d.statePath()), os.WriteFile(next, record, 0o600)); err != nil {
+	next := d.storingPath()
+	if err := errors.Join(disk.Sync(d.statePath()), os.WriteFile(next, record, 0o600), disk.Sync(next), disk.SyncDirectory(string(d))); err != nil {
 		return err
 	}
 	file, err := os.Open(next)

@@ -1,6 +1,7 @@
 package vm
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -47,4 +48,13 @@ func newestTPMRecord(content []byte) (record, state []byte, err error) {
 		return nil, nil, errTPMDiskDamaged
 	}
 	return nil, nil, nil
+}
+
+// libtpmsEndMarker ends the persistent state of a TPM 2.0.
+const libtpmsEndMarker = "\xab\x36\x47\x23"
+
+// isWholeSwtpmState reports whether a state file was completely written. Its header of 10 bytes ends with
+// the file's length.
+func isWholeSwtpmState(state []byte) bool {
+	return len(state) > 10 && int(binary.BigEndian.Uint32(state[6:])) == len(state) && bytes.HasSuffix(state, []byte(libtpmsEndMarker))
 }

@@ -2,10 +2,13 @@ package vm
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"os"
 	"path/filepath"
 	"testing"
+
+	"golang.org/x/sys/unix"
 )
 
 func tpmRecordOf(t *testing.T, state string) []byte {
@@ -50,13 +53,14 @@ func TestTPMPrepareBoot(t *testing.T) {
 		want string
 		err  error
 	}{
-		{tpmDiskOf(ours, ours), "its last moment", nil},
+		{tpmDiskOf(ours, ours), swtpmStateOf("its last moment"), nil},
 		{tpmDiskOf(theirs, theirs), "stored elsewhere", nil},
 		{tpmDiskOf(nil, nil), "", nil},
-		{tpmDiskOf(ours[1:], ours[1:]), "its last moment", errTPMDiskDamaged},
+		{tpmDiskOf(ours[1:], ours[1:]), swtpmStateOf("its last moment"), errTPMDiskDamaged},
 	} {
 		d := TPMDir(filepath.Join(t.TempDir(), "tpm"))
-		if err := errors.Join(os.Mkdir(string(d), 0o700), os.WriteFile(d.storedPath(), ours, 0o600), os.WriteFile(d.statePath(), []byte("its last moment"), 0o600)); err != nil {
+		last := []byte(swtpmStateOf("its last moment"))
+		if err := errors.Join(os.Mkdir(string(d), 0o700), os.WriteFile(d.storedPath(), ours, 0o600), os.WriteFile(d.statePath(), last, 0o600)); err != nil {
 			t.Fatal(err)
 		}
 		err := d.PrepareBoot(test.disk)
@@ -81,5 +85,70 @@ func TestTPMStoreVerifiesWrites(t *testing.T) {
 		if incomplete := written < len(tpmRecordOffsets); (err != nil) != incomplete || d.HasUnsavedChanges() != incomplete {
 			t.Errorf("%d copies were written: %v, unsaved changes: %v", written, err, d.HasUnsavedChanges())
 		}
+	}
+}
+
+// swtpmStateOf frames content as swtpm does.
+func swtpmStateOf(content string) string {
+	return string(binary.BigEndian.AppendUint32([]byte{2, 1, 0, 10, 0, 0}, uint32(14+len(content)))) + content + libtpmsEndMarker
+}
+
+// TestTPMBootAfterPowerCut checks the files that a power cut can leave behind.
+func TestTPMBootAfterPowerCut(t *testing.T) {
+	saved, sealed := swtpmStateOf("saved"), swtpmStateOf("with a new key")
+	torn := sealed[:12] + string(make([]byte, len(sealed)-12))
+	older, record := string(tpmRecordOf(t, swtpmStateOf("older"))), tpmRecordOf(t, saved)
+	for name, test := range map[string]struct {
+		disk  []byte
+		files map[string]string
+		want  string
+	}{
+		"before the first save": {nil, map[string]string{"tpm2-00.permall": sealed}, sealed},
+		"during a save":         {record, map[string]string{"tpm2-00.permall": sealed, "stored": older, "stored.new": string(record)}, sealed},
+		"unwritten blocks":      {record, map[string]string{"tpm2-00.permall": string(make([]byte, len(sealed))), "stored": string(record)}, saved},
+		"an unwritten end":      {record, map[string]string{"tpm2-00.permall": torn, "stored": string(record)}, saved},
+		"a short file":          {record, map[string]string{"tpm2-00.permall": sealed[:12], "stored": string(record)}, saved},
+	} {
+		d := TPMDir(t.TempDir())
+		for file, content := range test.files {
+			if err := os.WriteFile(filepath.Join(string(d), file), []byte(content), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		err := d.PrepareBoot(tpmDiskOf(test.disk, test.disk))
+		if got, _ := os.ReadFile(d.statePath()); string(got) != test.want || err != nil {
+			t.Errorf("%s: %q, %v; want %q", name, got, err, test.want)
+		}
+	}
+}
+
+// TestTPMChangeAfterBootIsKept checks a change between a boot from the TPM disk and the next save.
+func TestTPMChangeAfterBootIsKept(t *testing.T) {
+	d, record, sealed := TPMDir(filepath.Join(t.TempDir(), "tpm")), tpmRecordOf(t, swtpmStateOf("saved")), swtpmStateOf("with a new key")
+	content := tpmDiskOf(record, record)
+	err := errors.Join(d.PrepareBoot(content), os.WriteFile(d.statePath(), []byte(sealed), 0o600), d.PrepareBoot(content))
+	if got, _ := os.ReadFile(d.statePath()); string(got) != sealed || err != nil {
+		t.Errorf("%q, %v; want %q", got, err, sealed)
+	}
+}
+
+// TestTPMStateIsWrittenSynchronously checks that a file that swtpm creates inherits the attribute S.
+func TestTPMStateIsWrittenSynchronously(t *testing.T) {
+	dir, err := os.MkdirTemp("/var/tmp", "vmctl-") // tmpfs lacks the attribute
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+	d := TPMDir(filepath.Join(dir, "tpm"))
+	if err := errors.Join(d.PrepareBoot(tpmDiskOf(nil, nil)), os.MkdirAll(string(d), 0o700), os.WriteFile(d.statePath(), nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	file, err := os.Open(d.statePath())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	if flags, err := unix.IoctlGetUint32(int(file.Fd()), unix.FS_IOC_GETFLAGS); err != nil || flags&inodeSync == 0 {
+		t.Errorf("the file's flags are %#x: %v", flags, err)
 	}
 }

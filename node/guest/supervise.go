@@ -42,6 +42,7 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	tasks.Go(func() { reconcileHardware(tasksCtx, g, m) })
 	tasks.Go(func() { g.attachDevices(tasksCtx, m) })
 	tasks.Go(func() { persistTPM(tasksCtx, g, m) })
+	tasks.Go(func() { persistFirmware(tasksCtx, g) })
 	tasks.Go(func() { watchForHang(tasksCtx, g, m) })
 	tasks.Go(func() { g.watchConnections(tasksCtx, m) })
 	tasks.Go(func() { g.confirmAdoptedFailover(tasksCtx, m) })
