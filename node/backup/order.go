@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 	"time"
+
+	"vmctl/node/records"
 )
 
 // A backup's date comes from a host's clock, which may have been wrong. Two things prove that one backup
@@ -83,4 +85,27 @@ func nextSequence(inTarget []storedBackup, vm string) uint64 {
 		}
 	}
 	return highest + 1
+}
+
+// statusSequence returns the number for a backup in a guest's status, given its status in all targets.
+// Copies of one backup share their number.
+func statusSequence(rows []records.BackupStatus, id string) uint64 {
+	var highest uint64
+	for _, r := range rows {
+		if r.LastID == id && r.Sequence > 0 {
+			return r.Sequence
+		}
+		highest = max(highest, r.Sequence)
+	}
+	return highest + 1
+}
+
+// mayBeNewer reports whether the last backup in the status r, which cannot be read, may be newer than found.
+// Either its date or the order in which the two were stored can say so. rows is the guest's status in all targets.
+func mayBeNewer(r records.BackupStatus, found storedBackup, rows []records.BackupStatus) bool {
+	if r.LastID == "" || r.LastID == found.ID || slices.Contains(found.Before, r.LastID) {
+		return false
+	}
+	storedEarlier := func(other records.BackupStatus) bool { return other.LastID == found.ID && other.Sequence < r.Sequence }
+	return r.Last.After(found.Time) || r.Place == found.target.Name || slices.ContainsFunc(rows, storedEarlier)
 }

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -82,5 +83,24 @@ func TestMisdatedSnapshotIsNextBase(t *testing.T) {
 	b.backup("nas", second)
 	if _, list, err := b.Snapshots.listLocal(t.Context()); err != nil || len(list) != 1 || list[0].ID != second.ID {
 		t.Errorf("%d snapshots are left (%v), want only the second", len(list), err)
+	}
+}
+
+// TestRestoreWithUnreachableTarget makes one backup in each of two targets, the second after the clock was
+// reset. A restore must refuse exactly if the second cannot be read.
+func TestRestoreWithUnreachableTarget(t *testing.T) {
+	for away, want := range map[string]api.Code{"first": "", "second": api.Unreachable} {
+		b, dirs := newFixture(t), map[string]string{}
+		var ancestors []string
+		for i, target := range []string{"first", "second"} {
+			dirs[target] = b.addDirectoryTarget(target)
+			snap := b.snapshot("web", target, []byte{1}, func(r *snapshot.Record) { r.Time, r.Before = r.Time.AddDate(-8*i, 0, 0), ancestors })
+			b.backup(target, snap)
+			ancestors = snap.SelfAndAncestorIDs()
+		}
+		b.must(os.Rename(dirs[away], dirs[away]+"-away"))
+		if found, err := b.selectBackup(t.Context(), "web", api.BackupRestoreOptions{}); errorCode(err) != want {
+			t.Errorf("without target %s, a restore selects backup %q: %v", away, found.Name, err)
+		}
 	}
 }

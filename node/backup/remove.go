@@ -105,5 +105,5 @@ func forgetBackup(b *Manager, removed storedBackup, others []storedBackup) error
 			last = t.storedBackup
 		}
 	}
-	return b.Catalog.updateStatus(removed.VM, removed.target.Name, func(r *records.BackupStatus) { r.Last, r.LastID = last.Time, last.ID })
+	return b.Catalog.updateStatus(removed.VM, removed.target.Name, func(r *records.BackupStatus) { r.Last, r.LastID, r.Sequence = last.Time, last.ID, 0 })
 }

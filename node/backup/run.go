@@ -164,9 +164,13 @@ func (b *Manager) copyAndRecord(ctx context.Context, p records.BackupTarget, sna
 		}
 		return view, err
 	}
+	rows, err := b.Catalog.guestStatuses(snap.VM)
+	if err != nil {
+		return view, err
+	}
 	err = b.Catalog.updateStatus(snap.VM, p.Name, func(r *records.BackupStatus) {
 		if r.Waiting == snap.ID || snap.Time.After(r.Last) || isInFuture(r.Last, time.Now()) { // the snapshot that was queued last is the newest, whatever its date
-			r.Last, r.LastID = snap.Time, snap.ID
+			r.Last, r.LastID, r.Sequence = snap.Time, snap.ID, statusSequence(rows, snap.ID)
 		}
 		if r.Waiting == snap.ID {
 			r.Waiting, r.Failure, r.Full, r.Since = "", "", false, time.Time{}

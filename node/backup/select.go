@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/records"
 )
 
 // selectBackup returns the guest's backup that matches the requested ID prefix. Without an ID it
@@ -70,12 +71,15 @@ func (b *Manager) selectWithWarnings(ctx context.Context, name string, o api.Bac
 	if err != nil {
 		return storedBackup{}, nil, err
 	}
+	isNewerAndAbsent := func(r records.BackupStatus) bool {
+		return mayBeNewer(r, newest, rows) && !slices.ContainsFunc(list, func(t storedBackup) bool { return t.ID == r.LastID })
+	}
 	for _, r := range rows {
-		if unreachable[r.Place] == nil && (o.Place == "" || o.Place == r.Place) && r.Last.After(newest.Time) && !slices.ContainsFunc(list, func(t storedBackup) bool { return t.ID == r.LastID }) {
+		if unreachable[r.Place] == nil && (o.Place == "" || o.Place == r.Place) && isNewerAndAbsent(r) {
 			warnings = append(warnings, absentText(b.withCurrentName(newest).Spec.Name, r))
 		}
 	}
-	return newest, warnings, b.checkNoNewerUnreachable(b.withCurrentName(newest), unreachable)
+	return newest, warnings, checkNoNewerUnreachable(b.withCurrentName(newest), rows, unreachable)
 }
 
 // noBackupError returns the error that explains why no backup of the guest was found.
@@ -95,8 +99,12 @@ func (b *Manager) noBackupError(ctx context.Context, name string, o api.BackupRe
 // checkNoNewerMissing fails if a newer backup than found, of the same guest and from the same
 // cluster, has disappeared from its target. The user must not silently get an older backup.
 func (b *Manager) checkNoNewerMissing(ctx context.Context, found storedBackup, from string, unreachable map[string]error) error {
+	rows, _ := b.Catalog.guestStatuses(found.VM) // an unreadable catalog must not prevent a restore
 	l, target := b.findMissing(ctx, from, unreachable, func(l catalogEntry) bool {
-		return l.Guest == found.VM && l.Time.After(found.Time) && (l.originID == found.origin.ID || l.originID == found.provenance.Origin.ID)
+		newer := l.Time.After(found.Time) || slices.ContainsFunc(rows, func(r records.BackupStatus) bool {
+			return l.id != "" && strings.HasPrefix(r.LastID, l.id) && mayBeNewer(r, found, rows)
+		})
+		return l.Guest == found.VM && newer && (l.originID == found.origin.ID || l.originID == found.provenance.Origin.ID)
 	})
 	if target == "" {
 		return nil
@@ -126,13 +134,9 @@ func (b *Manager) findMissing(ctx context.Context, from string, unreachable map[
 
 // checkNoNewerUnreachable fails if a newer backup is known to be in an unreachable target. A user
 // who asks for the newest backup must not silently get an older one.
-func (b *Manager) checkNoNewerUnreachable(found storedBackup, unreachable map[string]error) error {
-	rows, err := b.Catalog.guestStatuses(found.VM)
-	if err != nil {
-		return err
-	}
+func checkNoNewerUnreachable(found storedBackup, rows []records.BackupStatus, unreachable map[string]error) error {
 	for _, r := range rows {
-		if cause := unreachable[r.Place]; cause != nil && r.Last.After(found.Time) {
+		if cause := unreachable[r.Place]; cause != nil && mayBeNewer(r, found, rows) {
 			return api.Errorf(api.Unreachable, "the newest backup of %s, from %s, is in target %s, which cannot be read: %s", found.Spec.Name, r.Last.Local().Format(time.DateTime), r.Place, oneLine(cause)).
 				WithHint("The newest available backup is from %s, in target %s: select it with --id %s.", found.Time.Local().Format(time.DateTime), found.target.Name, found.ID[:min(8, len(found.ID))])
 		}

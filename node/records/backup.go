@@ -56,6 +56,8 @@ type BackupStatus struct {
 	// Last is the time of the newest backup on the target, or zero if there is none.
 	Last   time.Time `msgpack:"last,omitempty"`
 	LastID string    `msgpack:"last_id,omitempty"`
+	// Sequence orders the guest's LastID among those of its other targets, whatever their dates. 0 means unknown.
+	Sequence uint64 `msgpack:"sequence,omitempty"`
 	// Waiting is the ID of the snapshot that has yet to be copied to the target, if any.
 	Waiting string    `msgpack:"waiting,omitempty"`
 	Since   time.Time `msgpack:"since,omitempty"`
