@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/uuid"
+
 	"vmctl/node/api"
 	"vmctl/node/guest"
 	"vmctl/node/records"
@@ -115,7 +117,8 @@ func TestEffectivePlan(t *testing.T) {
 		t.Errorf("the plan of a new guest is %+v", plan)
 	}
 	testGuest := b.Commands.Guests.NewGuest(vm.Spec{
-		Name: testGuestPrefix + "4kqx7zpa", UUID: "of-test", CPUs: 1, Protection: vm.Protection{Level: vm.ProtectNone}, Restart: vm.Restart{Policy: vm.RestartNever},
+		Name: testGuestPrefix + "4kqx7zpa", UUID: markAsTestUUID(uuid.New()).String(), CPUs: 1,
+		Protection: vm.Protection{Level: vm.ProtectNone}, Restart: vm.Restart{Policy: vm.RestartNever},
 	})
 	testGuest.SetOwner("a", 1)
 	for _, g := range []*guest.Guest{add("db", false), testGuest} {
@@ -125,18 +128,18 @@ func TestEffectivePlan(t *testing.T) {
 	}
 }
 
-// TestUserGuestWithTestPrefix checks that a user's guest named like a test guest is backed up and
-// not removed.
+// TestUserGuestWithTestPrefix checks that a user's guest with the name and spec of a test guest is
+// backed up and not removed.
 func TestUserGuestWithTestPrefix(t *testing.T) {
 	b := newFixture(t)
 	g := b.Commands.Guests.NewGuest(vm.Spec{
-		Name: testGuestPrefix + "database", UUID: "users", CPUs: 1, NICs: []vm.NIC{{Type: vm.NICUser}},
+		Name: testGuestPrefix + "database", UUID: "0b6f3c1e-7a52-4d08-9c33-5e1f2a4b6c7d", CPUs: 1,
 		Protection: vm.Protection{Level: vm.ProtectNone}, Restart: vm.Restart{Policy: vm.RestartNever},
 	})
 	g.SetOwner("a", 1)
 	b.Commands.Guests.Add(g)
 	if effectivePlan([]records.BackupPlan{{Schedule: "daily"}}, g) == nil {
-		t.Error("the user's guest has no backup plan")
+		t.Fatal("the user's guest has no backup plan")
 	}
 	b.removeStaleTestGuests(t.Context())
 	if b.Commands.Guests.Get(g.ID) == nil || g.State().Removed() {

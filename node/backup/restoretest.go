@@ -3,11 +3,14 @@ package backup
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"os"
 	"strings"
 	"time"
+
+	"github.com/google/uuid"
 
 	"vmctl/ha"
 	"vmctl/node/api"
@@ -143,20 +146,20 @@ func (b *Manager) checkTestResources(snap snapshot.Snapshot) error {
 func (b *Manager) bootTestGuest(ctx context.Context, snap snapshot.Snapshot, o api.BackupTestOptions, progress func(api.SnapshotProgress)) (took time.Duration, failed string, err error) {
 	b.restoreTestMu.Lock()
 	defer b.restoreTestMu.Unlock()
-	uuid, err := b.Snapshots.CreateRestoreTestGuest(ctx, snap.ID, testGuestPrefix+strings.ToLower(snap.ID[:min(shortIDLength, len(snap.ID))]), o.Force, progress)
+	id, err := b.Snapshots.CreateRestoreTestGuest(ctx, snap.ID, testGuestPrefix+strings.ToLower(snap.ID[:min(shortIDLength, len(snap.ID))]), o.Force, progress)
 	if err != nil {
 		return 0, "", err
 	}
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute) // do not block forever if the agent is stopping
 		defer cancel()
-		if failed := b.Commands.Remove(ctx, uuid, true); err == nil && failed != nil {
+		if failed := b.Commands.Remove(ctx, id, true); err == nil && failed != nil {
 			err = fmt.Errorf("remove the test guest: %w", failed)
 		}
 	}()
 	progress(api.SnapshotProgress{VM: snap.Spec.Name, Snapshot: snap.Name, Phase: api.SnapshotStarting})
 	began := time.Now()
-	if _, err := b.Commands.Act(ctx, uuid, api.Start, api.LifecycleOptions{Force: o.Force}); err != nil {
+	if _, err := b.Commands.Act(ctx, id, api.Start, api.LifecycleOptions{Force: o.Force}); err != nil {
 		if ctx.Err() != nil {
 			return 0, "", ctx.Err()
 		}
@@ -165,7 +168,7 @@ func (b *Manager) bootTestGuest(ctx context.Context, snap snapshot.Snapshot, o a
 		}
 		return 0, oneLine(err), nil
 	}
-	g, err := b.Commands.OwnedGuest(uuid)
+	g, err := b.Commands.OwnedGuest(id)
 	if err != nil {
 		return 0, "", err
 	}
@@ -229,12 +232,21 @@ func hasGuestAgent(g *guest.Guest) bool {
 }
 
 // isTestGuest reports whether a spec belongs to the temporary guest of a restore test; see
-// CreateRestoreTestGuest. The name alone is not enough, because a user may give a guest such a
-// name.
+// CreateRestoreTestGuest. Only the UUID proves that, because a user may give a guest such a name
+// and spec.
 func isTestGuest(s vm.Spec) bool {
 	id, named := strings.CutPrefix(s.Name, testGuestPrefix)
-	return named && len(id) == shortIDLength && len(s.NICs) == 0 && s.CPUs == 1 && !s.Autostart &&
+	parsed, err := uuid.Parse(s.UUID)
+	return err == nil && parsed == markAsTestUUID(parsed) && named && len(id) == shortIDLength && len(s.NICs) == 0 && s.CPUs == 1 && !s.Autostart &&
 		s.Protection.Level == vm.ProtectNone && s.Restart.Policy == vm.RestartNever
+}
+
+// markAsTestUUID replaces the last 48 bits of a random UUID with a checksum of the others. The mark is thus
+// stored atomically with the guest, and a clone, which gets a new UUID, does not inherit it.
+func markAsTestUUID(id uuid.UUID) uuid.UUID {
+	sum := sha256.Sum256(append([]byte(testGuestPrefix), id[:10]...))
+	copy(id[10:], sum[:])
+	return id
 }
 
 // removeStaleTestGuests removes the guests of restore tests that a previous agent did not finish.

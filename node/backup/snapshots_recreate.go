@@ -6,6 +6,8 @@ import (
 	"os"
 	"time"
 
+	"github.com/google/uuid"
+
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
@@ -62,13 +64,15 @@ func (s *SnapshotManager) RecreateDeletedGuest(ctx context.Context, snapshotID, 
 
 // CreateRestoreTestGuest creates a guest for a restore test from a local snapshot. The guest has a
 // new identity and no NICs, and is never failed over or restarted.
-func (s *SnapshotManager) CreateRestoreTestGuest(ctx context.Context, snapshotID, guestName string, skipAdmission bool, progress func(api.SnapshotProgress)) (uuid string, err error) {
+func (s *SnapshotManager) CreateRestoreTestGuest(ctx context.Context, snapshotID, guestName string, skipAdmission bool,
+	progress func(api.SnapshotProgress)) (guestID string, err error) {
 	snap, err := s.findLocalByID(ctx, snapshotID)
 	if err != nil {
 		return "", err
 	}
 	var work api.SnapshotProgress
 	v, err := s.createGuest(ctx, snap, guestName, skipAdmission, func(spec *vm.Spec) {
+		spec.UUID = markAsTestUUID(uuid.New()).String()
 		spec.Labels = nil // a selector must not match the test guest
 		spec.NICs, spec.CPUs, spec.Autostart, spec.Recovery = nil, 1, false, vm.Recovery{}
 		spec.Protection, spec.Restart = vm.Protection{Level: vm.ProtectNone}, vm.Restart{Policy: vm.RestartNever}
