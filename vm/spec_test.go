@@ -202,7 +202,7 @@ func TestDefaults(t *testing.T) {
 	if a, b := fixed.WithDefaults(testHost()), fixed.WithDefaults(testHost()); !reflect.DeepEqual(a, b) {
 		t.Error("defaults of the same UUID differ")
 	}
-	if kvm := (Spec{Accel: AccelAuto}).WithDefaults(Host{Accel: AccelKVM}); kvm.Accel != AccelKVM || kvm.CPU != host.BaselineCPU {
+	if kvm := (Spec{Accel: AccelAuto}).WithDefaults(Host{Accel: AccelKVM}); kvm.Accel != AccelKVM || kvm.CPU != host.BaselineCPU+",host-phys-bits=off" {
 		t.Errorf("on KVM: accel %s, cpu %s", kvm.Accel, kvm.CPU)
 	}
 	if s.Accel != AccelTCG || s.CPU != host.BaselineCPU {
