@@ -24,6 +24,9 @@ import (
 // RequestLogSize is the size of the NBD export of a request log. QEMU appends to it and never reads.
 const RequestLogSize = 1 << 62
 
+// maxBlockRequest is the longest request that QEMU's block layer passes on in one piece.
+const maxBlockRequest = 1<<31 - 512
+
 // RequestLogExport returns the name of the agent's NBD export that receives a disk's request log.
 func RequestLogExport(disk string) string { return "requests/" + disk }
 
@@ -58,7 +61,7 @@ func (d BlockDevice) requestLogOptions(ctx context.Context, name string, file, t
 		"driver": "blklogwrites", "file": file, "discard": "unmap", "log-super-update-interval": int64(RequestLogSize),
 		"cache": qmpObject{"no-flush": version.QEMU.Major <= newestKnownQEMU},
 		"log": qmpObject{"driver": "quorum", "vote-threshold": 1, "read-pattern": "fifo", "children": []qmpObject{
-			{"driver": "blkdebug", "max-transfer": 1 << 30, "image": target},
+			{"driver": "blkdebug", "max-transfer": maxBlockRequest, "image": target},
 			{"driver": "null-co", "size": int64(RequestLogSize)},
 		}},
 	}}, nil

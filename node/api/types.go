@@ -225,8 +225,8 @@ type ReplicaFallbackState struct {
 	Time       *Time    `json:"time,omitempty"`        // time of the fallback state
 	AgeSeconds *float64 `json:"age_seconds,omitempty"` // age of the fallback state
 	Bytes      int64    `json:"bytes"`                 // disk space that the fallback state uses on the peer
-	// Unflushed is set if the replica's host lost power or crashed while release 0.3.0 or earlier was
-	// writing to the disks. Up to one second of the last writes is then missing.
+	// Unflushed is set if a flush of the replica has failed, or its host lost power while release 0.3.0 or
+	// earlier was writing to the disks. Up to one second of the last writes is then missing.
 	Unflushed bool `json:"unflushed,omitempty"`
 }
 

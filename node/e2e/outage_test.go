@@ -38,23 +38,16 @@ func TestOutageOneByOne(t *testing.T) {
 }
 
 // TestOutageAtOnce cuts the power of all three hosts at once, and the owner stays down. The peer
-// may lack the latest writes, so an operator has to promote it with the command that status prints.
+// offers a promotion while the witness is away, and takes over by itself when that returns.
 func TestOutageAtOnce(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume")
-	for _, h := range []*lab.Host{b.B, b.A, b.Witness} { // the peer first, so that it cannot notice the loss of the owner
-		b.must(h.PowerCut(t.Context()))
-	}
+	b.must(lab.PowerCutAtOnce(t.Context(), b.A, b.B, b.Witness))
 	b.must(b.B.PowerOn(t.Context()))
 	b.expectNoFailover()
-	b.waitForPromoteHint(b.B, "up to a second before")
+	b.waitForPromoteHint(b.B, "boots from its disks")
+	returned := time.Now()
 	b.must(b.Witness.PowerOn(t.Context()))
-	b.waitForAlarm(b.B, "witness-lost", false)
-	b.expectNoFailover()
-	command := b.waitForPromoteHint(b.B, "up to a second before")
-	typed := time.Now()
-	_, err := b.B.RunVmctl(t.Context(), command...)
-	b.must(err)
-	b.expectBootedOn(b.B, typed)
+	b.expectBootedOn(b.B, returned)
 }
 
 // expectBootedOn checks that the guest has failed over to a host by booting there, with intact

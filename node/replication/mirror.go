@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/state"
 	"vmctl/snapshot/checkpoint"
 )
@@ -15,10 +16,10 @@ const (
 	mirrorAdoptTimeout = 5 * time.Second
 )
 
-// mayDeferFlush reports whether the guest is promised only its last checkpoint, and the replica has one.
+// mayDeferFlush reports whether the guest is promised only its last checkpoint, and the peer can resume one.
 func (s *Primary) mayDeferFlush() bool {
 	now := s.guest.State()
-	return now.ReplicationPhase() == state.Synced && now.Record().OwnProtection().ResumesOnFailover()
+	return now.ReplicationPhase() == state.Synced && now.Record().OwnProtection().ResumesOnFailover() && now.QEMUCompatCheckResult().State == model.TrialLoads
 }
 
 // stopMirror marks the replica outdated and stops the mirrors of a guest that keeps running.

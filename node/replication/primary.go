@@ -544,6 +544,7 @@ func (s *Primary) protectorConfig(m *state.Machine, level string) checkpoint.Pro
 		Outdated:    s.isOutdatedIn(m.Epoch), IsOutdated: func() bool { return s.isOutdatedIn(m.Epoch) }, MarkReplicaOutdated: s.markOutdated, MarkReplicaInSync: s.onSynced,
 		BandwidthArbiter: s.host.BandwidthArbiter, MigrationThrottle: s.Pacer.current, PauseSerializer: s.host.PauseSerializer, PID: pid, Log: s.guest.Log,
 		DiskFiles: s.diskFiles, Discarder: m.ImageDiscarder(), MayDeferFlush: s.mayDeferFlush,
+		IsPausedForCheckpoints: func() bool { return s.guest.Spec().Protection.ResumesOnFailover() },
 		ActivityLog: &checkpoint.ActivityLogConfig{
 			Ledger: s.guest.Ledger(), WriteTracker: s.diskTracking(m),
 			ConnectToGuard: func(ctx context.Context) (io.Closer, error) {

@@ -217,6 +217,10 @@ func (s *Secondary) candidate(ctx context.Context) ha.StandbyReplicaReport {
 	s.ages.observe(status.Time, guard.BoottimeNS())
 	rebooted := now.LocalState().BootID != vm.HostBootID()
 	s.guest.SetReplicaMemoryLost(rebooted && !status.Resumable)
+	if now.Replica().DiskConsistency().Unflushed { // the disks have lost acknowledged writes
+		candidate.Epoch = now.LocalState().Prepared
+		return candidate
+	}
 	if now.Record().Spec.Protection.Level == vm.ProtectRestart || (rebooted || mayBootBeforeCheckpoint(now)) && !status.Resumable {
 		// There is no checkpoint, because the protection level is restart, the replica is new, or a
 		// reboot of this host erased the memory image. A failover would boot the guest from the

@@ -21,7 +21,7 @@ func (s *Secondary) syncBeforeClaim(report func(ha.StandbyReplicaReport), candid
 	unsynced := candidate
 	unsynced.Ready = false
 	report(unsynced)
-	if err := rep.SyncDisks(); err != nil {
+	if err := rep.SyncDisks(); err != nil || rep.DiskConsistency().Unflushed { // another goroutine's sync may have received the error
 		s.guest.Log.Warn("cannot make the replica durable", "error", err)
 		return
 	}

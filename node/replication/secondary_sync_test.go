@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/state/statetest"
 	"vmctl/snapshot/checkpoint"
@@ -47,9 +48,9 @@ func TestNoClaimBeforeTheReplicaIsDurable(t *testing.T) {
 	}
 }
 
-// TestReplicaAfterAPowerCut reopens a replica that was being written when its host lost power. It can take over, but
-// proves nothing about writes that were not synced.
-func TestReplicaAfterAPowerCut(t *testing.T) {
+// closedReplicaWith returns a consistent replica whose agent has ended in the middle of a stream, with one field
+// of its identity file set.
+func closedReplicaWith(t *testing.T, field string, value any) *testSecondary {
 	s, rep := newRestartReplica(t)
 	_, err := rep.PrepareDiskHandshake()
 	err = errors.Join(err, rep.MarkDisksConsistent(time.Now()))
@@ -60,15 +61,57 @@ func TestReplicaAfterAPowerCut(t *testing.T) {
 	if err := errors.Join(err, readErr, json.Unmarshal(whileWritten, &identity)); err != nil {
 		t.Fatal(err)
 	}
-	identity["boot"] = "an earlier one"
-	afterCut, err := json.Marshal(identity)
-	if err := errors.Join(err, os.WriteFile(path, afterCut, 0o600)); err != nil {
+	identity[field] = value
+	changed, err := json.Marshal(identity)
+	if err := errors.Join(err, os.WriteFile(path, changed, 0o600)); err != nil {
 		t.Fatal(err)
 	}
+	return s
+}
+
+func TestNoClaimAfterAFailedSync(t *testing.T) {
+	s := closedReplicaWith(t, "lost", 1)
+	if _, err := s.open(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if s.candidate(t.Context()).Ready {
+		t.Error("a replica that has lost writes can take over")
+	}
+}
+
+func TestFlushesWaitUntilThePeerCanResume(t *testing.T) {
+	g := statetest.NewGuest(t, "a")
+	s := &Primary{guest: g.Guest}
+	statetest.SetState(g.Guest, func(g *statetest.StateFields) { g.Record.Spec.Protection.Level = vm.ProtectResume })
+	for _, step := range []struct {
+		name string
+		do   func()
+		want bool
+	}{
+		{"without a checkpoint", func() {}, false},
+		{"before the compatibility check", g.MarkReplicaSynced, false},
+		{"after it", func() { g.SetQEMUCompatCheckResult(model.Trial{State: model.TrialLoads}) }, true},
+		{"in the migration of a guest with protection restart", func() {
+			statetest.SetState(g.Guest, func(g *statetest.StateFields) {
+				g.Record.Move = &records.Migration{Protection: vm.Protection{Level: vm.ProtectRestart}}
+			})
+		}, false},
+	} {
+		if step.do(); s.mayDeferFlush() != step.want {
+			t.Errorf("%s, a flush may be deferred: %v", step.name, !step.want)
+		}
+	}
+}
+
+// TestReplicaAfterAPowerCut reopens a replica that was being written when its host lost power. It can take over, but
+// proves nothing about writes that were not synced.
+func TestReplicaAfterAPowerCut(t *testing.T) {
+	s := closedReplicaWith(t, "boot", "an earlier one")
 	s.put(func(p *records.LocalState) {
 		p.BootID, p.Retained = "an earlier one", &records.DivergedBlockLog{Epoch: 9, Resynced: true, BootID: "an earlier one"}
 	})
-	if rep, err = s.open(t.Context()); err != nil {
+	rep, err := s.open(t.Context())
+	if err != nil {
 		t.Fatal(err)
 	}
 	place := s.guest.State().LocalState()

@@ -92,18 +92,19 @@ type ProtectorConfig struct {
 	SequenceCounterPath string           // path of the sequence counter file
 	Disks               []MirroredDisk
 	// DiskFiles returns the current paths of the disk images. It may be nil.
-	DiskFiles          func() []string
-	Mirror             DiskMirror                     // mirrors Disks
-	Discarder          ImageDiscarder                 // if nil, the guest's discards free no space
-	MayDeferFlush      func() bool                    // see mirror.Options.MayDeferFlush
-	MirrorTargetSocket string                         // Unix socket on which the replicator serves the mirror
-	NBDSocket          string                         // Unix socket on which QEMU exports the disks
-	ResyncBitmapFile   mirror.ResyncBitmapFileOptions // where the map of out-of-sync chunks is stored
-	ActivityLog        *ActivityLogConfig             // if nil, every start of the mirrors causes a full resync
-	ResyncRate         func() int64                   // resync rate limit in bytes per second; nil or 0 for no limit
-	Machine            Machine
-	BandwidthArbiter   *replica.BandwidthArbiter // shares the link with this node's other guests; may be nil
-	PauseSerializer    *GuestPauseSerializer     // serializes the pauses of this node's guests
+	DiskFiles              func() []string
+	Mirror                 DiskMirror                     // mirrors Disks
+	Discarder              ImageDiscarder                 // if nil, the guest's discards free no space
+	MayDeferFlush          func() bool                    // see mirror.Options.MayDeferFlush
+	IsPausedForCheckpoints func() bool                    // see mirror.Options.HasCheckpoints
+	MirrorTargetSocket     string                         // Unix socket on which the replicator serves the mirror
+	NBDSocket              string                         // Unix socket on which QEMU exports the disks
+	ResyncBitmapFile       mirror.ResyncBitmapFileOptions // where the map of out-of-sync chunks is stored
+	ActivityLog            *ActivityLogConfig             // if nil, every start of the mirrors causes a full resync
+	ResyncRate             func() int64                   // resync rate limit in bytes per second; nil or 0 for no limit
+	Machine                Machine
+	BandwidthArbiter       *replica.BandwidthArbiter // shares the link with this node's other guests; may be nil
+	PauseSerializer        *GuestPauseSerializer     // serializes the pauses of this node's guests
 
 	// Output buffers the guest's network output. It is nil if output is never buffered.
 	Output OutputBuffer
@@ -173,6 +174,7 @@ type Protector struct {
 	captureLock        chan struct{} // lock that serializes checkpoints and snapshots, and guards copy
 	closed             chan struct{}
 	writing            atomic.Bool // writeBehind is writing back the disks' page cache
+	startingWriteBack  atomic.Bool // startWriteBack's goroutine runs
 
 	mu            sync.Mutex
 	last          Stats
@@ -216,7 +218,7 @@ func (p *Protector) serveDisks(ctx context.Context) (err error) {
 		Guest: config.UUID, Epoch: config.Epoch, Disks: config.replicatorDisks(), Outdated: config.Outdated,
 		ResyncBitmapFile: config.ResyncBitmapFile, RateLimit: config.ResyncRate, MarkReplicaOutdated: config.MarkReplicaOutdated, MarkReplicaInSync: p.onDisksSynced, AckTimeout: config.ackDeadline,
 	}
-	options.MayDeferFlush, options.OnFlush = config.MayDeferFlush, p.startWriteBack
+	options.MayDeferFlush, options.HasCheckpoints, options.OnFlush = config.MayDeferFlush, config.IsPausedForCheckpoints, p.startWriteBack
 	if config.Discarder != nil {
 		options.Discard = p.discard
 	}

@@ -43,12 +43,23 @@ func (p *Protector) SwitchOver(ctx context.Context, transferOwnership func(ctx c
 	}
 }
 
-func (p *Protector) serveSwitchover(req switchoverRequest) error {
+func (p *Protector) serveSwitchover(req switchoverRequest) (err error) {
 	release, err := p.lockCapture(req.ctx)
 	if err != nil {
 		return err
 	}
 	defer release()
+	if p.replicator != nil {
+		var resume func()
+		if resume, err = p.replicator.SuspendResync(req.ctx); err != nil {
+			return err
+		}
+		defer func() {
+			if err != nil { // otherwise the disks are the peer's now
+				resume()
+			}
+		}()
+	}
 	if req.postCopy != nil {
 		return req.postCopy(req.ctx)
 	}

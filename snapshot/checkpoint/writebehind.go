@@ -48,14 +48,17 @@ func (p *Protector) writeBehind(ctx context.Context) {
 }
 
 // startWriteBack starts to write the disks' page cache back, so that a guest's flush keeps the drives of both
-// hosts busy at once.
+// hosts busy at once. It does not wait: a drive that hangs must hang QEMU, where that is detected.
 func (p *Protector) startWriteBack() {
-	if p.config.DiskFiles == nil {
+	if p.config.DiskFiles == nil || !p.startingWriteBack.CompareAndSwap(false, true) {
 		return
 	}
-	for _, path := range p.config.DiskFiles() {
-		writeBackFile(path, unix.SYNC_FILE_RANGE_WRITE)
-	}
+	p.serving.Go(func() {
+		defer p.startingWriteBack.Store(false)
+		for _, path := range p.config.DiskFiles() {
+			writeBackFile(path, unix.SYNC_FILE_RANGE_WRITE)
+		}
+	})
 }
 
 // writeBackFile writes back a file's dirty page cache, which costs nothing for a clean file. It

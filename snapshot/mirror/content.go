@@ -18,8 +18,8 @@ type ReplicaConsistency struct {
 	Consistent          bool // the disks are consistent as they are
 	Replicating         bool // an owner's stream is being applied
 	HasPreResyncContent bool // a resync is incomplete, and an undo log can restore the consistent content as of Time
-	// Unflushed is set if this host crashed or lost power while release 0.3.0 or an earlier one was
-	// writing to a consistent replica. Any writes from the second before Time may be missing.
+	// Unflushed is set if a sync has failed, or if this host lost power while release 0.3.0 or an earlier
+	// one was writing to a consistent replica. Any writes from the second before Time may be missing.
 	Unflushed bool
 	// Crashed is set if this host crashed or lost power while the disks were being written. They are consistent,
 	// but may lack writes that the guest was not promised yet.
@@ -35,14 +35,14 @@ func (i *ReplicaStateFile) Consistency() ReplicaConsistency {
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	c := ReplicaConsistency{Consistent: i.rec.Whole, HasPreResyncContent: i.rec.Held != 0, Unflushed: i.rec.unflushed != 0, Crashed: i.rec.crashed}
+	c := ReplicaConsistency{Consistent: i.rec.Whole, HasPreResyncContent: i.rec.Held != 0, Unflushed: i.rec.unflushed != 0 || i.rec.Lost != 0, Crashed: i.rec.crashed}
 	switch {
 	case c.HasPreResyncContent:
 		c.Time = time.Unix(0, i.rec.Held)
 	case c.Consistent:
 		c.Time = time.Unix(0, i.rec.Until)
 	case c.Unflushed:
-		c.Time = time.Unix(0, i.rec.unflushed)
+		c.Time = time.Unix(0, max(i.rec.unflushed, i.rec.Lost))
 	}
 	return c
 }

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -303,14 +304,104 @@ func TestDiscardedChunksAreComparedOnceTheyHaveChanged(t *testing.T) {
 	})
 }
 
+// newDiscardRig returns a rig whose guest's discards zero its disks.
+func newDiscardRig(t *testing.T, change func(*Options)) (g *replicationFixture, d *drive, discard func(off, length int64)) {
+	g, d = newDriveRig(t, 8<<20, func(o *Options) {
+		o.Discard = func(disk int, off, length int64, before func(off, length int64) error) error {
+			err := before(off, length)
+			g.live[disk].set(make([]byte, length), off)
+			return err
+		}
+		if change != nil {
+			change(o)
+		}
+	})
+	return g, d, func(off, length int64) { g.owner.discard(0, off, length) }
+}
+
+func TestNothingFollowsTheMarkerOfASwitchover(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var rate atomic.Int64
+		g, _, discard := newDiscardRig(t, func(o *Options) { o.RateLimit = rate.Load })
+		rate.Store(1 << 20)
+		discard(0, 4<<20)
+		resume, err := g.owner.SuspendResync(t.Context())
+		must(t, errors.Join(err, g.owner.QueueRollbackMarker(t.Context(), 1)))
+		<-time.After(time.Minute)
+		if !g.replicas[names[0]].IsAtRollbackMarker(1) || g.owner.State().Dirty == 0 {
+			t.Errorf("the replica was written after the marker; the state is %+v", g.owner.State())
+		}
+		resume()
+		<-time.After(time.Minute)
+		must(t, g.checkEqual())
+		g.stop()
+	})
+}
+
+func TestResyncEndsUnderSteadyDiscards(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, _, discard := newDiscardRig(t, nil)
+		g.live[0].slow = func() { <-time.After(50 * time.Millisecond) }
+		must(t, g.owner.RequestFullResync())
+		for i := 0; g.owner.State().Phase != InSync; i++ {
+			if i == 1000 {
+				t.Error("the resync does not end")
+				break
+			}
+			discard(0, chunkSize)
+			<-time.After(10 * time.Millisecond)
+		}
+		g.stop()
+	})
+}
+
+// TestSlowPeerDoesNotFreezeAGuestWithCheckpoints has a drive that makes progress, but too little for a pause.
+func TestSlowPeerDoesNotFreezeAGuestWithCheckpoints(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, d := newDriveRig(t, 16<<20, func(o *Options) { o.HasCheckpoints = func() bool { return true } })
+		d.set(func() { d.perMiB = 1500 * time.Millisecond })
+		g.receiver.syncs.limit = minUnsyncedLimit
+		var guest sync.WaitGroup
+		began := time.Now()
+		for i := range int64(48) {
+			guest.Go(func() { must(t, g.write(0, bytes.Repeat([]byte{9}, 256<<10), i<<18)) })
+		}
+		if guest.Wait(); time.Since(began) > 6*time.Second {
+			t.Errorf("the writes took %v", time.Since(began))
+		}
+		g.stop()
+	})
+}
+
+func TestFailedSyncIsRemembered(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, d := newDriveRig(t, 1<<20, nil)
+		must(t, g.write(0, []byte("commit"), 0))
+		d.set(func() { d.failure = syscall.EIO })
+		if first, second := g.receiver.Sync(), g.receiver.Sync(); !errors.Is(first, syscall.EIO) || second != nil {
+			t.Errorf("the syncs returned %v and %v", first, second)
+		}
+		g.last.cut()
+		if g.openIdentity("boot"); !g.identity.Consistency().Unflushed {
+			t.Errorf("the next agent finds %+v", g.identity.Consistency())
+		}
+		g.attach()
+		if expectPhase(g, InSync); g.identity.Consistency().Unflushed {
+			t.Errorf("after a resync: %+v", g.identity.Consistency())
+		}
+		g.stop()
+	})
+}
+
 func FuzzParseDiscard(f *testing.F) {
 	f.Add(logEntry(8, 16, logDiscardFlag), int64(512))
 	f.Add(logEntry(8, 16, 0), int64(512))
 	f.Add(logEntry(1<<63, 1<<63, logDiscardFlag), int64(1024))
+	f.Add(append(logEntry(8, 16, logDiscardFlag)[:511], 1), int64(512))
 	f.Fuzz(func(t *testing.T, entry []byte, at int64) {
 		const size = 1 << 30
 		off, length, ok := parseDiscard(entry, at, size)
-		if ok && (off < 0 || length < 0 || off+length > size || entry[16] != logDiscardFlag) {
+		if ok && (off < 0 || length < 0 || off+length > size || entry[16] != logDiscardFlag || entry[511] != 0) {
 			t.Errorf("accepted %d bytes at %d with the flags %#x", length, off, entry[16])
 		}
 	})

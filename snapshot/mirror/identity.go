@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
@@ -50,7 +51,8 @@ type identityRecord struct {
 	Held  int64 `json:"held,omitempty"`  // time of the content preserved during a resync, in Unix ns; 0 if none
 
 	// Ordered is set if the guest's flushes were honoured, so that a crash of the host leaves the content consistent.
-	Ordered bool `json:"ordered,omitempty"`
+	Ordered bool  `json:"ordered,omitempty"`
+	Lost    int64 `json:"lost,omitempty"` // time of a failed sync since the last stream began, in Unix ns
 
 	crashed   bool  // see ReplicaConsistency.Crashed
 	unflushed int64 // time of the consistent content if the host crashed with unflushed writes
@@ -83,7 +85,7 @@ func OpenReplicaStateFile(files durable.FileSystem, path, bootID string, imagePa
 	// (Held) is always synced and stays valid.
 	case i.rec.Boot != bootID && !i.rec.Rests:
 		previous := i.rec
-		i.rec = identityRecord{ID: newID(), Held: previous.Held}
+		i.rec = identityRecord{ID: newID(), Held: previous.Held, Lost: previous.Lost}
 		if previous.Whole && previous.Ordered {
 			i.rec.Whole, i.rec.Ordered, i.rec.crashed, i.rec.Until = true, true, true, max(previous.Until, written)
 		} else if previous.Whole {
@@ -126,6 +128,18 @@ func (i *ReplicaStateFile) RotateContentID() error {
 	defer i.mu.Unlock()
 	i.rec.ID, i.rec.Rests, i.rec.Whole = newID(), false, false
 	return i.writeOrRemove() // on a full disk this removes the file, and MarkDirty recreates it
+}
+
+// markWritesLost is like RotateContentID, after a failed sync. The kernel reports such a failure only once, so it
+// is remembered until the next stream, whose owner has marked the replica outdated.
+func (i *ReplicaStateFile) markWritesLost(at time.Time) error {
+	if i == nil {
+		return nil
+	}
+	i.mu.Lock()
+	i.rec.Lost = cmp.Or(i.rec.Lost, at.UnixNano())
+	i.mu.Unlock()
+	return i.RotateContentID()
 }
 
 // writeOrRemove replaces the file, or removes it if the write fails.
@@ -178,10 +192,10 @@ func (i *ReplicaStateFile) MarkDirty() (token uint64, err error) {
 			i.rec.ID, i.rec.Whole, i.stale = newID(), false, true
 		}
 	}
-	if !i.rec.Rests && !i.stale && i.rec.Ordered {
+	if !i.rec.Rests && !i.stale && i.rec.Ordered && i.rec.Lost == 0 {
 		return i.writeToken, nil
 	}
-	i.rec.Rests, i.rec.Ordered = false, true
+	i.rec.Rests, i.rec.Ordered, i.rec.Lost = false, true, 0
 	return i.writeToken, i.write()
 }
 

@@ -143,7 +143,7 @@ func (r *Receiver) invalidateContent(err error) error {
 	if r.opts.Ledger != nil {
 		err = errors.Join(err, r.opts.Ledger.Invalidate("the replica could not be flushed"))
 	}
-	return errors.Join(err, r.opts.StateFile.RotateContentID())
+	return errors.Join(err, r.opts.StateFile.markWritesLost(time.Now()))
 }
 
 // markClean flushes the disks after a stream has ended and marks the replica clean, so that its

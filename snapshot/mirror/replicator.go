@@ -61,11 +61,13 @@ type Options struct {
 	// OnWrite, if set, is called for each guest write before the write is acknowledged.
 	OnWrite func(disk int, off, length int64)
 	// OnFlush, if set, is called when a guest's flush begins to wait for the peer. QEMU flushes its own
-	// disk only afterwards, so this is the time to start writing that back.
+	// disk only afterwards, so this is the time to start writing that back. It must not block.
 	OnFlush func()
 	// MayDeferFlush, if set, reports whether a guest's flush may complete before the peer's drive has the writes,
 	// because the guest is promised only its last checkpoint. The peer then still keeps their order.
 	MayDeferFlush func() bool
+	// HasCheckpoints, if set, reports whether the guest is paused for checkpoints, also those of a migration.
+	HasCheckpoints func() bool
 	// Discard, if set, frees a range of the guest's own disk that the guest is discarding. It must pass each
 	// part that it changes to before first, and stop if that fails.
 	Discard func(disk int, off, length int64, before func(off, length int64) error) error
@@ -173,7 +175,7 @@ type Replicator struct {
 	forwarded         uint64 // counts the guest's writes, starting at 1 for those of a previous agent
 	flushed           uint64 // the value of forwarded that the last flush covers
 	requestLogs       []int  // per disk: the number of QEMU's connections to its request log
-	discarding        int    // discards that are changing the guest's disks
+	resyncHolds       int    // discards in progress and switchovers, during which no resync batch starts
 }
 
 // stalledWrites counts the guest writes that are waiting without a link.

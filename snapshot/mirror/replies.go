@@ -152,7 +152,7 @@ const slowPeerFactor = 6
 
 func (l *link) checkTimeouts(now time.Time) error {
 	// A checkpoint's pause waits for the requests in flight, so a slow peer would freeze such a guest.
-	isPatient := !l.r.mayDeferFlush()
+	isPatient := l.r.opts.HasCheckpoints == nil || !l.r.opts.HasCheckpoints()
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	limit, stall := l.r.opts.AckTimeout, l.r.opts.MaxWriteStall

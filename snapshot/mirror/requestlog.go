@@ -5,6 +5,7 @@ import (
 	"syscall"
 
 	"vmctl/snapshot/nbd"
+	"vmctl/snapshot/undo"
 )
 
 // QEMU's mirror job carries only writes. The guest's flushes and discards arrive through a second
@@ -70,7 +71,7 @@ func (d requestLog) StartWrite(entry []byte, at int64, done func(error)) {
 // parseDiscard returns the range of a log entry that describes a discard within a disk. at is the entry's
 // offset in the log, which starts with a superblock.
 func parseDiscard(entry []byte, at, diskSize int64) (off, length int64, ok bool) {
-	if at == 0 || len(entry) != logSectorSize || binary.LittleEndian.Uint64(entry[16:]) != logDiscardFlag {
+	if at == 0 || len(entry) != logSectorSize || binary.LittleEndian.Uint64(entry[16:]) != logDiscardFlag || !undo.IsZero(entry[24:]) {
 		return 0, 0, false
 	}
 	first, count, sectors := binary.LittleEndian.Uint64(entry), binary.LittleEndian.Uint64(entry[8:]), uint64(diskSize/logSectorSize)
@@ -85,21 +86,12 @@ func parseDiscard(entry []byte, at, diskSize int64) (off, length int64, ok bool)
 // undefined, and saving it in the peer's undo log would take too long for a checkpoint's pause.
 func (r *Replicator) discard(disk int, off, length int64) {
 	from, to := chunksOf(off)*chunkSize, (off+length)/chunkSize*chunkSize
-	if r.opts.Discard == nil || from >= to {
+	if r.opts.Discard == nil || from >= to || r.State().Phase == Resync { // steady discards would keep a resync from ending
 		return
 	}
 	// The chunks are marked first, for the successor of a killed agent, and must not be compared before they have changed.
-	r.countDiscard(1)
-	defer r.countDiscard(-1)
+	defer r.holdResync()()
 	if err := r.opts.Discard(disk, from, to-from, func(off, length int64) error { return r.recheckRange(disk, off, length) }); err != nil {
 		r.log.Warn("cannot free the space that the guest has discarded", "disk", r.opts.Disks[disk].Name, "error", err)
-	}
-}
-
-func (r *Replicator) countDiscard(change int) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.discarding += change; r.discarding == 0 && r.link != nil {
-		r.link.wakeWorkers()
 	}
 }

@@ -1,6 +1,8 @@
 package mirror
 
 import (
+	"context"
+	"fmt"
 	"time"
 
 	"vmctl/snapshot/undo"
@@ -103,7 +105,7 @@ func (l *link) beginBatch() (b *batch, wait time.Duration) {
 	if l.mismatch { // Verify found a difference: outdate the replica before repairing it
 		return nil, 0
 	}
-	if l.r.discarding > 0 {
+	if l.r.resyncHolds > 0 {
 		return nil, 0
 	}
 	disk, off, length, ok := l.r.bitmap.take()
@@ -156,6 +158,43 @@ func (l *link) finishBatch(b *batch, err error, took time.Duration) {
 	}
 	if l.r.bitmap.isClean() {
 		l.r.wakeCallbackLoop()
+	}
+	if l.r.resyncHolds > 0 && l.r.bitmap.active == 0 {
+		l.r.broadcast()
+	}
+}
+
+// holdResync keeps the workers from starting further batches until release is called.
+func (r *Replicator) holdResync() (release func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.resyncHolds++
+	return func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if r.resyncHolds--; r.resyncHolds == 0 && r.link != nil {
+			r.link.wakeWorkers()
+		}
+	}
+}
+
+// SuspendResync waits until only the guest's writes change the replica, and keeps it so until resume is
+// called. A switchover needs that, because a resync of discarded chunks would write after its final marker.
+func (r *Replicator) SuspendResync(ctx context.Context) (resume func(), _ error) {
+	resume = r.holdResync()
+	for {
+		r.mu.Lock()
+		active, changed := r.bitmap.active, r.changed
+		r.mu.Unlock()
+		if active == 0 {
+			return resume, nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			resume()
+			return nil, fmt.Errorf("wait for the resync of discarded ranges: %w", context.Cause(ctx))
+		}
 	}
 }
 
