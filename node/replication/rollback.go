@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
@@ -46,14 +47,17 @@ func mayBootBeforeCheckpoint(now state.State) bool {
 }
 
 // dropObsoleteCheckpoint invalidates a checkpoint that a migration or an earlier protection level has left, once
-// the disks are replicated without checkpoints. A later change of level must not make it resumable again.
+// the disks are replicated without checkpoints. A later change of level must not make it resumable again. The
+// markers of unfinished checkpoints go too, or the undo logs would keep all that the guest overwrites or discards.
 func (s *Secondary) dropObsoleteCheckpoint(ctx context.Context, rep *checkpoint.Replica) error {
+	marker := rep.NewestMarker() // before the level is read, which is raised before a new marker arrives
 	if s.guest.Spec().Protection.ResumesOnFailover() {
 		return nil
 	}
 	status, err := rep.Status(ctx)
-	if err != nil || !status.HasMemory {
+	if err != nil || !status.HasMemory && marker == 0 {
 		return err
 	}
-	return rep.InvalidateCheckpoints(ctx, status.Epoch, status.Sequence, "the guest's protection level has no checkpoints")
+	epoch := cmp.Or(status.Epoch, s.guest.State().LocalState().Prepared)
+	return rep.InvalidateCheckpoints(ctx, epoch, max(status.Sequence, marker), "the guest's protection level has no checkpoints")
 }

@@ -14,6 +14,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state/statetest"
 	"vmctl/snapshot/checkpoint"
+	"vmctl/snapshot/undo"
 	"vmctl/vm"
 )
 
@@ -76,6 +77,26 @@ func TestNoClaimAfterAFailedSync(t *testing.T) {
 	}
 	if s.candidate(t.Context()).Ready {
 		t.Error("a replica that has lost writes can take over")
+	}
+}
+
+// TestNoUndoLogWithoutCheckpoints has the marker of a migration's round that was never committed.
+func TestNoUndoLogWithoutCheckpoints(t *testing.T) {
+	s, _ := newRestartReplica(t)
+	s.Close()
+	image, err := undo.Open(s.replicaDisk("disk0"), 1<<20)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(image.SetRollbackMarker(7), image.Close()); err != nil {
+		t.Fatal(err)
+	}
+	rep, err := s.open(t.Context())
+	if err != nil || rep.NewestMarker() != 7 {
+		t.Fatalf("the replica lacks its marker (%v)", err)
+	}
+	if err := s.dropObsoleteCheckpoint(t.Context(), rep); err != nil || rep.NewestMarker() != 0 {
+		t.Errorf("the undo log still records writes for marker %d (%v)", rep.NewestMarker(), err)
 	}
 }
 

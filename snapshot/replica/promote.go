@@ -241,6 +241,11 @@ func (r *Replica) invalidate(epoch, sequence uint64, reason string) error {
 	}
 	old := r.rec
 	r.rec = &next
+	if next.Commit == nil && next.Rolling == 0 { // the undo logs would otherwise grow to the size of the disks
+		if err := r.cfg.Disks.DropMarkers(max(sequence, sequence+1)); err != nil {
+			r.cfg.Log.Warn("cannot shorten the disks' undo log", "guest", r.cfg.Name, "error", err)
+		}
+	}
 	if old.Commit == nil || next.Commit != nil {
 		return nil
 	}
