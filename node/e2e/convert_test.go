@@ -214,6 +214,7 @@ func TestImportP2V(t *testing.T) {
 		echo "* $(cat host.pub)" >known
 		mkdir tmp
 		printf 'root:*:0:0::%s:/bin/sh\nsshd:*:65534:65534::/run/sshd:/bin/false\n' "$PWD" >passwd
+		echo 'root:*:::::::' >shadow # without an entry, nss-systemd would supply a locked one
 		printf 'Port 2222\nListenAddress 127.0.0.1\nHostKey %s/host\nAuthorizedKeysFile %s/authorized\nStrictModes no\nUsePAM no\nPidFile none\nPermitRootLogin prohibit-password\nSetEnv TMPDIR=%s/tmp\n' "$PWD" "$PWD" "$PWD" >sshd
 		printf 'Host *\n IdentityFile %s/key\n IdentitiesOnly yes\n UserKnownHostsFile %s/known\n GlobalKnownHostsFile none\n' "$PWD" "$PWD" >ssh`)
 	name, err := os.ReadFile(filepath.Join(s.dir, "loop"))
@@ -231,7 +232,7 @@ func TestImportP2V(t *testing.T) {
 	}
 	// The server gets its own accounts, because this machine may lack the user sshd or have root locked.
 	server := exec.CommandContext(t.Context(), "ip", "netns", "exec", s.host.NetNamespace(), "sh", "-ec", `
-		mount --bind passwd /etc/passwd; mount --bind /dev/null /etc/shadow; mount -t tmpfs tmpfs /run; mkdir -m 755 /run/sshd
+		mount --bind passwd /etc/passwd; mount --bind shadow /etc/shadow; mount -t tmpfs tmpfs /run; mkdir -m 755 /run/sshd
 		exec "$0" -D -e -f "$PWD/sshd"`, sshd)
 	server.Dir, server.Stderr = s.dir, t.Output()
 	s.must(server.Start())
