@@ -16,8 +16,8 @@ type KeptWrites string
 // Values of KeptWrites.
 const (
 	KeptAll          KeptWrites = "all"
-	KeptToCheckpoint KeptWrites = "checkpoint" // the disks were rolled back, as the guest's protection level allows
-	KeptUnknown      KeptWrites = "unknown"    // a resync was incomplete, or a power cut may have dropped writes
+	KeptToCheckpoint KeptWrites = "checkpoint" // a rollback or a power cut has cost writes, as the guest's protection level allows
+	KeptUnknown      KeptWrites = "unknown"    // a resync was incomplete, or the replica may have lost any of its last writes
 )
 
 // maxTakeovers limits Guest.Takeovers. A former owner whose epoch is not listed keeps its disks.

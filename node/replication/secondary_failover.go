@@ -280,8 +280,10 @@ func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...fun
 func keptByBoot(place records.LocalState, content mirror.ReplicaConsistency) records.KeptWrites {
 	hasRebooted := len(place.Disks) > 0 && place.BootID != vm.HostBootID()
 	switch {
-	case content.HasPreResyncContent, content.Crashed, !content.Consistent && (content.Unflushed || hasRebooted):
+	case content.HasPreResyncContent, !content.Consistent && (content.Unflushed || hasRebooted):
 		return records.KeptUnknown
+	case content.Crashed: // the power cut has cost only writes that the guest was not promised yet
+		return records.KeptToCheckpoint
 	case place.Takeover != nil: // a resume has failed, possibly after its rollback
 		return place.Takeover.Kept
 	}

@@ -124,8 +124,8 @@ func TestFlushesWaitUntilThePeerCanResume(t *testing.T) {
 	}
 }
 
-// TestReplicaAfterAPowerCut reopens a replica that was being written when its host lost power. It can take over, but
-// proves nothing about writes that were not synced.
+// TestReplicaAfterAPowerCut reopens a replica that was being written when its host lost power. It can take over with
+// what the guest was promised, but lacks the writes that were not synced.
 func TestReplicaAfterAPowerCut(t *testing.T) {
 	s := closedReplicaWith(t, "boot", "an earlier one")
 	s.put(func(p *records.LocalState) {
@@ -139,7 +139,7 @@ func TestReplicaAfterAPowerCut(t *testing.T) {
 	if !s.candidate(t.Context()).Ready {
 		t.Error("the replica cannot take over")
 	}
-	if kept := keptByBoot(place, rep.DiskConsistency()); kept != records.KeptUnknown {
+	if kept := keptByBoot(place, rep.DiskConsistency()); kept != records.KeptToCheckpoint {
 		t.Errorf("a takeover would tell the former owner that it has kept %q", kept)
 	}
 	if place.Retained != nil {
