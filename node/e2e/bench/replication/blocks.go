@@ -236,7 +236,7 @@ func (b *blockRig) stop(ctx context.Context, arm string) error {
 	if b.buildFor(arm) != nil {
 		err = errors.Join(err, b.primary.stop())
 		b.primary = nil
-		return err
+		return errors.Join(err, near.do(ctx, "nbd-server-stop", object{})) // the mirror leaves the server running
 	}
 	err = errors.Join(err, near.do(ctx, "nbd-server-stop", object{}))
 	if arm != armNone {
