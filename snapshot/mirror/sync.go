@@ -19,6 +19,8 @@ const (
 	maxUnsyncedLimit = 128 << 20
 	// minWriteCost is the number of bytes that a shorter write counts as, because it may cost a seek.
 	minWriteCost = 64 << 10
+	// minWriteBack is the length from which a write goes to the drive at once, while the next one is still on its way.
+	minWriteBack = 256 << 10
 )
 
 // syncState tracks which of the applied writes are durable. A position is the sum of the costs of all
@@ -168,10 +170,14 @@ func (s *session) applyChange(c change) error {
 	} else if written-synced >= limit/2 {
 		s.wakeSyncLoop()
 	}
-	return s.r.apply(s.streamID, func() error {
+	err := s.r.apply(s.streamID, func() error {
 		s.r.syncs.record(c)
 		return c.apply()
 	})
+	if err == nil && len(c.data) >= minWriteBack {
+		c.disk.StartWriteBack(c.off, c.length)
+	}
+	return err
 }
 
 func (s *session) handleFlush(ctx context.Context, body []byte) error {

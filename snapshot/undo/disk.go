@@ -298,6 +298,14 @@ func (d *Disk) SyncImage() error {
 	return d.syncImage()
 }
 
+// StartWriteBack starts to write a range of the image to the drive, which shortens the next sync. That sync
+// still reports any error.
+func (d *Disk) StartWriteBack(off, length int64) {
+	d.readMu.RLock()
+	defer d.readMu.RUnlock()
+	_ = d.image.WithDescriptor(func(fd int) error { return unix.SyncFileRange(fd, off, length, unix.SYNC_FILE_RANGE_WRITE) })
+}
+
 // syncImage implements SyncImage. d.syncMu must be held, which also keeps Close out.
 func (d *Disk) syncImage() error {
 	if d.closed {
