@@ -49,7 +49,7 @@ func runProxy(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return ignoreClosed(<-done)
 	}
-	return errors.Join(err, near.Close(), far.Close(), ignoreClosed(<-done))
+	return errors.Join(err, ignoreClosed(near.Close()), ignoreClosed(far.Close()), ignoreClosed(<-done)) // the stop may have closed them meanwhile
 }
 
 // forward copies through a user-space buffer, because io.Copy would use splice.
