@@ -13,6 +13,8 @@
 //
 //   - A guest write completes when the peer has applied it, or when the replica is durably outdated
 //     (MarkReplicaOutdated returned nil) and the link is down. In every other case the write waits.
+//   - The same holds for a guest flush and the peer's drive, unless Options.MayDeferFlush lets it be a
+//     barrier. If QEMU cannot report flushes, it holds for each write. See flush.go and requestlog.go.
 //   - The outdated flag is cleared before InSync is called, so losing the link while InSync runs
 //     requires a new MarkReplicaOutdated.
 //   - The replica is in sync only after every chunk that may differ has been compared. If those
@@ -72,9 +74,10 @@
 //
 // # Replica identity
 //
-// An acknowledged write is at least in the peer's page cache, and is flushed within a second. The
-// identity changes whenever such writes may have been lost. The owner sends the identity it expects
-// in Hello, and a Receiver whose replica has another identity refuses the stream.
+// An acknowledged write is at least in the peer's page cache, and is synced with the guest's next
+// flush or within a second. The identity changes whenever such writes may have been lost. The owner
+// sends the identity it expects in Hello, and a Receiver whose replica has another identity refuses
+// the stream.
 //
 // # Preserving the pre-resync content
 //
@@ -91,7 +94,8 @@
 //   - The owner decides whether the content is consistent. After Verify found a difference, or when
 //     writes may have bypassed only some of the mirrors, the content is inconsistent until the next
 //     ResyncEnd.
-//   - A change of identity clears the consistent flag. The pre-resync content survives the change,
+//   - A change of identity clears the consistent flag, unless its cause is a power cut, which leaves the
+//     writes in order. The pre-resync content survives the change,
 //     because its log is made durable before the data is overwritten. Writes wait for that sync in
 //     a backlog, in batches.
 //   - If the pre-resync undo log cannot be maintained, it is abandoned and the resync continues.

@@ -8,7 +8,7 @@ import (
 
 // A range that is a hole on both hosts is equal and needs no hashing. The two hosts may look for
 // holes at different times, because only guest writes change the disks, and those reach both hosts
-// while the link is up. A guest discard is the exception, because it is not forwarded. If one
+// while the link is up. A guest discard is the exception, because it is resynced instead. If one
 // happens during a search, which link.requeues reveals, the search's result is ignored.
 
 const (
