@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"vmctl/vm/disk"
 )
@@ -28,6 +29,8 @@ type discardableImages struct {
 	files   map[int]*os.File
 	holds   map[imageHold]bool
 	changes uint64 // counts the holds and their ends, either of which outdates a query of QEMU's nodes
+
+	inFlight atomic.Int32 // discards in progress
 }
 
 // imageHold is a reason for which all changes to a disk must go through QEMU.
@@ -80,10 +83,15 @@ func (i *ImageDiscarder) Discard(diskIndex int, off, length int64, before func(o
 	i.mu.RLock()
 	defer i.mu.RUnlock()
 	if file := i.files[i.disks[diskIndex].SlotNumber]; file != nil {
+		i.inFlight.Add(1)
+		defer i.inFlight.Add(-1)
 		return disk.Discard(file, off, length, before)
 	}
 	return nil
 }
+
+// IsDiscarding reports whether this process is carrying out a discard for the guest. It never blocks.
+func (m *Machine) IsDiscarding() bool { return m.images.inFlight.Load() > 0 }
 
 // hold waits for discards in progress, and ignores the disk's later ones until release.
 func (i *discardableImages) hold(d BlockDevice, reason string) {

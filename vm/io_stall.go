@@ -78,6 +78,10 @@ func blockedFileIO(read func(name string) string) (identity string, fd uint64, o
 		io := read("io")
 		completed = procField(io, "syscr") + procField(io, "syscw")
 	case unix.SYS_FDATASYNC, unix.SYS_FSYNC, unix.SYS_FALLOCATE, unix.SYS_FTRUNCATE, unix.SYS_LSEEK:
+	case unix.SYS_IOCTL:
+		if len(fields) < 3 || fields[2] != "0x"+strconv.FormatInt(unix.BLKDISCARD, 16) {
+			return "", 0, false
+		}
 	default:
 		return "", 0, false
 	}

@@ -12,7 +12,7 @@ func TestBlockedFileIO(t *testing.T) {
 	sample := func(call int, state string, wakeUps, writes int) (string, bool) {
 		identity, fd, ok := blockedFileIO(func(name string) string {
 			return map[string]string{
-				"syscall": fmt.Sprintf("%d 0x1a 0x7f00 0x1000 0x0 0x0 0x0 0x7ffd 0x7f12\n", call),
+				"syscall": fmt.Sprintf("%d 0x1a 0x1277 0x1000 0x0 0x0 0x0 0x7ffd 0x7f12\n", call),
 				"status":  fmt.Sprintf("Name:\tworker\nState:\t%s\nvoluntary_ctxt_switches:\t%d\n", state, wakeUps),
 				"io":      fmt.Sprintf("rchar: 1\nsyscr: 7\nsyscw: %d\n", writes),
 			}[name]
@@ -26,6 +26,7 @@ func TestBlockedFileIO(t *testing.T) {
 		stalled         bool
 	}{
 		"a hung flush":                       {unix.SYS_FDATASYNC, "D (disk sleep)", 1, 1, true},
+		"a hung discard on a device":         {unix.SYS_IOCTL, "D (disk sleep)", 1, 1, true},
 		"a slow flush":                       {unix.SYS_FDATASYNC, "D (disk sleep)", 2, 1, false},
 		"a write throttled by a dead disk":   {unix.SYS_PWRITE64, "D (disk sleep)", 9, 1, true},
 		"repeated writes to the same sector": {unix.SYS_PWRITE64, "D (disk sleep)", 9, 2, false},

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -45,6 +46,7 @@ type diskWatcher struct {
 	machine *state.Machine
 
 	stalls    vm.IOStallDetector
+	discards  vm.IOStallDetector // of this agent, which frees the space of a mirrored disk for QEMU
 	resolved  map[string]string // the disks' paths without symbolic links, as /proc shows them
 	shared    *sharedStorageWatcher
 	onShared  bool // the last error was one of a shared disk
@@ -137,6 +139,11 @@ func (w *diskWatcher) assess(ctx context.Context, now time.Time) (failure string
 	var stall vm.IOStall
 	if w.State().LocalState().Arriving == nil { // during post-copy, a write can wait for its memory page
 		stall = w.stalls.Sample(w.machine.Guard().QEMUPID(), w.diskPaths(ctx), now)
+	}
+	if !w.machine.IsDiscarding() {
+		w.discards = vm.IOStallDetector{}
+	} else if own := w.discards.Sample(os.Getpid(), w.diskPaths(ctx), now); own.For > stall.For {
+		stall = own
 	}
 	// An error counts for a while, and for as long as the pause that it has caused.
 	onShared := false

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -209,6 +210,33 @@ func TestDiscardFreesSpace(t *testing.T) {
 			return d.checkDisk(want)
 		})
 	}
+}
+
+// TestHungDiscard lets the owner's pool hang in a discard, which the agent carries out for QEMU. The guest has no other
+// request in flight, and must fail over all the same.
+func TestHungDiscard(t *testing.T) {
+	runFaults(t, currentBinary, func(s *site) { s.must(s.A.WriteAgentConfig("disk-timeout: 5s\n")) },
+		onDrives("restart", "", "restart", "6s", func(d driveSite) string {
+			d.fillDisk(4)
+			pool := d.pools[d.A].MountPoint()
+			d.must(exec.Command("fsfreeze", "--freeze", pool).Run())
+			defer func() { d.must(exec.Command("fsfreeze", "--unfreeze", pool).Run()) }()
+			conn, err := d.send("blkdiscard -o 1048576 -l 1048576 /dev/vda")
+			d.must(err)
+			defer conn.Close()
+			problem := d.eventually(time.Minute, func() string {
+				if d.B.ActiveQEMUPID(d.t.Context(), d.guest.UUID) == 0 {
+					return "the guest does not fail over"
+				}
+				return ""
+			})
+			if problem != "" {
+				return problem
+			}
+			// This guest sends nothing when it boots, so the switch learns its new port only from an ARP broadcast.
+			d.must(exec.Command("ip", "-netns", d.SwitchNetNamespace(), "neigh", "flush", "all").Run())
+			return d.awaitShell()
+		}))
 }
 
 // freeMiB returns the free space in a host's pool.
