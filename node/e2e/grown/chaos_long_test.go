@@ -70,6 +70,6 @@ func TestChaos(t *testing.T) {
 	c.must(err)
 	_, err = owner.VerifyRunningGuestDisks(ctx, c.shop.UUID)
 	c.must(err)
-	c.expectNoWriteLost("till")
+	c.expectNoWriteLost("till", writerLogs{})
 	c.removeAllGuests()
 }

@@ -213,7 +213,7 @@ func TestCephOnFourHosts(t *testing.T) {
 		c.waitForEtcd() // the lost member is replaced
 		c.powerOn(owner)
 	}
-	c.expectNoWriteLost("till")
+	c.expectNoWriteLost("till", writerLogs{})
 	c.removeAllGuests()
 	c.eventually(func() error {
 		out, err := c.CephCommand(ctx, nil, "rbd", "ls", lab.CephPool).CombinedOutput()

@@ -3,6 +3,7 @@
 package grown
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -10,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -103,6 +105,34 @@ func TestPlannedMove(t *testing.T) {
 	c.waitForPair("till", third, c.B)
 	c.run(c.A, "vm verify till")
 	c.waitTidy()
+}
+
+// TestPowerCutDuringAMoveToAThirdHost cuts the source's power as each phase of a migration to a host without a replica begins.
+func TestPowerCutDuringAMoveToAThirdHost(t *testing.T) {
+	c, ctx := newCluster(t, 3), t.Context()
+	errCut := errors.New("the power was cut")
+	for _, phase := range []string{"seeding", "pre-copy", "stop-and-copy", api.MigrationDone} {
+		c.startWriter(c.A, "till", "--replica-on b")
+		till, logs := c.waitForPair("till", c.A, c.B), writerLogs{}
+		_, err := c.A.API().Migrate(ctx, "till", api.MigrationOptions{To: "c", MaxBandwidth: 1 << 20}, func(m api.Migration) error {
+			if m.Phase != phase && !slices.ContainsFunc(m.Phases, func(p api.MigrationPhase) bool { return p.Phase == phase }) {
+				return nil
+			}
+			t.Logf("cut in phase %s", m.Phase)
+			c.powerCut(c.A)
+			return errCut
+		})
+		if !errors.Is(err, errCut) {
+			t.Fatalf("the migration did not reach the phase %s: %v", phase, err)
+		}
+		logs.collect(c.Nodes(), till.UUID)
+		c.waitNoticed()
+		c.powerOn(c.A)
+		c.expectNoWriteLost("till", logs)
+		c.waitProtected()
+		c.run(c.A, "vm verify till")
+		c.removeAllGuests()
+	}
 }
 
 // TestStoppedGuestGetsANewReplica loses first the replica's host of a stopped guest, and then its owner.

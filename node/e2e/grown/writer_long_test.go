@@ -8,12 +8,13 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"strings"
 
 	"vmctl/node/e2e/lab"
 )
 
 // startWriter starts a guest that appends numbered sectors, and prints each number once the write is acknowledged.
-func (c *cluster) startWriter(h *lab.Host, name string) {
+func (c *cluster) startWriter(h *lab.Host, name string, flags ...string) {
 	c.t.Helper()
 	image := filepath.Join(c.t.TempDir(), "writer.raw")
 	out, err := exec.Command("gcc", "-nostdlib", "-static", "-Wl,-Ttext=0x7c00,--oformat=binary,--build-id=none", "-o", image, "../kvm/files/writer.S").CombinedOutput()
@@ -21,34 +22,39 @@ func (c *cluster) startWriter(h *lab.Host, name string) {
 		c.t.Fatalf("assemble the guest: %v: %s", err, out)
 	}
 	c.must(os.Truncate(image, 32<<20))
-	c.run(h, "vm create "+name+" --memory 32M --firmware bios --protection restart --start --disk image="+image)
+	c.run(h, "--node "+h.Name+" vm create "+name+" --memory 32M --firmware bios --protection restart --start --disk image="+image+" "+strings.Join(flags, " "))
 	c.guests++
 }
 
 var writerReport = regexp.MustCompile(`[BWE][0-9a-f]{4}\n`)
 
-// expectNoWriteLost reboots the writer, which then continues at the first sector that its disk lacks. A lost write or
-// a second copy of the guest therefore shows as a number that was printed twice.
-func (c *cluster) expectNoWriteLost(name string) {
-	c.t.Helper()
-	uuid := c.waitProtected()[name].UUID
-	logs := map[*lab.Host]string{} // a former host may delete its log at any time
-	reports := func() (boots int, writes map[string]int) {
-		writes = map[string]int{}
-		for _, h := range c.Nodes() {
-			if log := lab.ReadFileFrom(filepath.Join(h.StateDir(), "guests", uuid, "serial.log"), 0); len(log) > len(logs[h]) {
-				logs[h] = string(log)
-			}
-			for _, line := range writerReport.FindAllString(logs[h], -1) {
-				if line[0] == 'B' {
-					boots++
-				} else {
-					writes[line[:5]]++
-				}
+// writerLogs holds a writer's output by host. A former host may delete its log at any time.
+type writerLogs map[*lab.Host]string
+
+// collect reads the hosts' logs, and counts the boots and each report of a write in all that it has read so far.
+func (logs writerLogs) collect(hosts []*lab.Host, uuid string) (boots int, writes map[string]int) {
+	writes = map[string]int{}
+	for _, h := range hosts {
+		if log := lab.ReadFileFrom(filepath.Join(h.StateDir(), "guests", uuid, "serial.log"), 0); len(log) > len(logs[h]) {
+			logs[h] = string(log)
+		}
+		for _, line := range writerReport.FindAllString(logs[h], -1) {
+			if line[0] == 'B' {
+				boots++
+			} else {
+				writes[line[:5]]++
 			}
 		}
-		return boots, writes
 	}
+	return boots, writes
+}
+
+// expectNoWriteLost reboots the writer, which then continues at the first sector that its disk lacks. A lost write or
+// a second copy of the guest therefore shows as a number that was printed twice.
+func (c *cluster) expectNoWriteLost(name string, logs writerLogs) {
+	c.t.Helper()
+	uuid := c.waitProtected()[name].UUID
+	reports := func() (int, map[string]int) { return logs.collect(c.Nodes(), uuid) }
 	c.run(c.A, "vm kill "+name)
 	boots, before := reports()
 	c.run(c.A, "vm start "+name)
