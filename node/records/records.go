@@ -66,7 +66,7 @@ type Migration struct {
 	// Takes is the number of bytes that the destination reserves for the disks, or 0 if it already
 	// had a replica.
 	Takes int64 `msgpack:"takes,omitempty"`
-	// KeepsMirrors is set if the disk replication of a guest with protection restart goes on unchanged, and the
+	// KeepsMirrors is set if the disk replication of a guest with protection restart continues unchanged, and the
 	// rounds of the migration are sent beside it.
 	KeepsMirrors bool `msgpack:"keeps_mirrors,omitempty"`
 }

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# parts.sh run PART...: makes each part that has not yet passed for the current tree, goes on after a failure, and lists the results.
+# parts.sh run PART...: makes each part that has not yet passed for the current tree, continues after a failure, and lists the results.
 # parts.sh list PART...: only lists the results.
 # A part is a make target. A+B runs two parts at once, B at idle priority. The exit status is 0 if all parts have passed.
 set -euo pipefail

@@ -145,7 +145,7 @@ func (s *site) findGuest(timeout time.Duration, condition func(api.VM) error) (v
 	return v, err
 }
 
-// awaitRecovery fails unless the guest runs again by itself. If it does not, the test goes on as an
+// awaitRecovery fails unless the guest runs again by itself. If it does not, the test continues as an
 // operator would, to show what that costs.
 func (s *site) awaitRecovery() {
 	s.t.Helper()
