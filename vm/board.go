@@ -34,6 +34,14 @@ func isTrue(b *bool) bool { return b != nil && *b }
 // HasTPM reports whether the guest has a TPM.
 func (s Spec) HasTPM() bool { return isTrue(s.TPM) }
 
+// TPMDisk returns the hidden disk that stores the state of the guest's TPM, if it has one.
+func (s Spec) TPMDisk() (Disk, bool) {
+	if i := s.firstDiskOn(BusTPM); i >= 0 {
+		return s.Disks[i], true
+	}
+	return Disk{}, false
+}
+
 // IsFirmwareOrTPM reports whether the disk backs the UEFI flash or the TPM, and so is not visible
 // to the guest as a disk.
 func (d Disk) IsFirmwareOrTPM() bool { return d.Bus == BusFirmware || d.Bus == BusTPM }

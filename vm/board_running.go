@@ -43,7 +43,7 @@ func (m FirmwareTPMAndCDROMs) SaveTPMState(ctx context.Context, readTPMDisk func
 		return nil
 	}
 	return m.WithRunStateLock(ctx, func(ctx context.Context) error {
-		if status, err := m.QueryStatus(ctx); err != nil || status != string(StateRunning) {
+		if status, err := m.QueryStatus(ctx); err != nil || status != string(StateRunning) && status != string(StateShutdown) {
 			return err
 		}
 		if err := m.layout.TPMStateDir().SaveToTPMDisk(ctx, m.monitor, m.guard.QEMUPID(), readTPMDisk); err != nil {

@@ -93,13 +93,20 @@ func (d TPMDir) PrepareBoot(diskContent []byte) error {
 	if err != nil {
 		return err
 	}
-	if local, _ := os.ReadFile(d.statePath()); isWholeSwtpmState(local) && d.descendsFrom(record) {
+	if d.IsCurrent(diskContent) {
 		return d.create()
 	}
 	if err := d.Reset(); err != nil || record == nil {
 		return err
 	}
 	return errors.Join(os.WriteFile(d.statePath(), state, 0o600), os.WriteFile(d.storedPath(), record, 0o600))
+}
+
+// IsCurrent reports whether swtpm's state is whole, and at least as new as the content of the TPM disk.
+func (d TPMDir) IsCurrent(diskContent []byte) bool {
+	record, _, err := newestTPMRecord(diskContent)
+	local, _ := os.ReadFile(d.statePath())
+	return err == nil && isWholeSwtpmState(local) && d.descendsFrom(record)
 }
 
 // descendsFrom reports whether swtpm's state is at least as new as a record on the TPM disk. A nil record
@@ -118,9 +125,33 @@ func (d TPMDir) HasUnsavedChanges() bool {
 }
 
 // SaveToTPMDisk writes swtpm's state to the hidden disk through which that state is replicated. The
-// guest must have run in this QEMU. SaveToTPMDisk verifies each write with readTPMDisk, which
-// returns the disk's content, because the monitor does not report write errors.
+// guest must have run in this QEMU. readTPMDisk returns the disk's content.
 func (d TPMDir) SaveToTPMDisk(ctx context.Context, monitor qmp.Executor, qemuPID int, readTPMDisk func() ([]byte, error)) error {
+	return d.save(readTPMDisk, func(record []byte, at int) (output string, err error) {
+		file, err := os.Open(d.storingPath())
+		if err != nil {
+			return "", err
+		}
+		defer file.Close()
+		name, err := guard.ExposeFileToProcess(qemuPID, file, record) // qemu-io cannot take a path with spaces
+		if err != nil {
+			return "", err
+		}
+		line := fmt.Sprintf(`qemu-io %s "write -q -f -s %s %d %d"`, tpmDriveID, name, at, len(record))
+		err = monitor.Execute(ctx, "human-monitor-command", map[string]any{"command-line": line}, &output)
+		return output, err
+	})
+}
+
+// SaveToClosedTPMDisk is like SaveToTPMDisk for a guest whose QEMU has exited.
+func (d TPMDir) SaveToClosedTPMDisk(ctx context.Context, tool disk.QEMUImg, path, format string, readTPMDisk func() ([]byte, error)) error {
+	return d.save(readTPMDisk, func(record []byte, at int) (string, error) {
+		return "", tool.WriteContents(ctx, path, format, int64(at), record)
+	})
+}
+
+// save verifies each write with readTPMDisk, because the monitor does not report write errors.
+func (d TPMDir) save(readTPMDisk func() ([]byte, error), write func(record []byte, at int) (output string, err error)) error {
 	state, err := os.ReadFile(d.statePath()) // swtpm replaces the file atomically
 	if err != nil {
 		return err
@@ -133,19 +164,9 @@ func (d TPMDir) SaveToTPMDisk(ctx context.Context, monitor qmp.Executor, qemuPID
 	if err := errors.Join(disk.Sync(d.statePath()), os.WriteFile(next, record, 0o600), disk.Sync(next), disk.SyncDirectory(string(d))); err != nil {
 		return err
 	}
-	file, err := os.Open(next)
-	if err != nil {
-		return err
-	}
-	defer file.Close()
-	name, err := guard.ExposeFileToProcess(qemuPID, file, record) // qemu-io cannot take a path with spaces
-	if err != nil {
-		return err
-	}
 	for _, at := range tpmRecordOffsets { // the disk holds the state twice; write one copy at a time, so that a power failure leaves the other intact
-		line := fmt.Sprintf(`qemu-io %s "write -q -f -s %s %d %d"`, tpmDriveID, name, at, len(record))
-		var output string
-		if err := monitor.Execute(ctx, "human-monitor-command", map[string]any{"command-line": line}, &output); err != nil {
+		output, err := write(record, at)
+		if err != nil {
 			return err
 		}
 		content, err := readTPMDisk()

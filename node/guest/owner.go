@@ -77,6 +77,7 @@ func (g *Guest) bringUp(ctx context.Context) (*state.Machine, error) {
 		}
 	}
 	g.Primary.RecordUnobservedQEMUExit()
+	g.Primary.SaveTPMAfterUnobservedExit(ctx)
 	if err := (SnapshotRestorer{g}).finishInterrupted(); err != nil { // the next start retries
 		g.Log.Error("cannot finish a restore that was interrupted", "error", err)
 	}

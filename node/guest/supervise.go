@@ -41,7 +41,7 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	tasks.Go(func() { g.syncClock(tasksCtx, m) })
 	tasks.Go(func() { reconcileHardware(tasksCtx, g, m) })
 	tasks.Go(func() { g.attachDevices(tasksCtx, m) })
-	tasks.Go(func() { persistTPM(tasksCtx, g, m) })
+	tasks.Go(func() { g.Primary.PersistTPM(tasksCtx, m) })
 	tasks.Go(func() { persistFirmware(tasksCtx, g) })
 	tasks.Go(func() { watchForHang(tasksCtx, g, m) })
 	tasks.Go(func() { g.watchConnections(tasksCtx, m) })
@@ -62,6 +62,7 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	m.Close()
 	if exited {
 		g.Primary.RecordQEMUExit(exit)
+		g.Primary.SaveTPMAfterExit(ctx)
 	}
 	g.endDiskWatch(exited)
 	g.EndQEMUSupervision(exited)

@@ -71,9 +71,10 @@ func (s *Primary) markLedgerVerified() {
 
 // delayExit tells QEMU whether to stay alive after the guest has shut down. QEMU must do so for an
 // unprotected guest with snapshots, so that the agent can save the dirty bitmaps for the next
-// incremental snapshot.
+// incremental snapshot. With restart, it must do so for a guest with a TPM, whose last change then
+// reaches the replica through the disk mirror.
 func (s *Primary) delayExit(ctx context.Context, m *state.Machine) {
-	wait := s.level() == vm.ProtectNone && len(s.guest.Ledger().TrackedSnapshotIDs()) > 0
+	wait := s.level() == vm.ProtectNone && len(s.guest.Ledger().TrackedSnapshotIDs()) > 0 || s.level() == vm.ProtectRestart && s.guest.Spec().HasTPM()
 	if wait == s.exitDelayed.Load() && !m.StartedByPreviousAgent {
 		return
 	}
@@ -84,7 +85,7 @@ func (s *Primary) delayExit(ctx context.Context, m *state.Machine) {
 }
 
 // finishShutdown waits for a guest shutdown after which QEMU stays alive (see delayExit). It then
-// merges QEMU's dirty bitmaps into the ledger and quits QEMU.
+// saves the TPM's state, merges QEMU's dirty bitmaps into the ledger and quits QEMU.
 func (s *Primary) finishShutdown(ctx context.Context, m *state.Machine) {
 	qemuEvents, cancel := m.Events()
 	defer cancel()
@@ -98,6 +99,9 @@ func (s *Primary) finishShutdown(ctx context.Context, m *state.Machine) {
 		case <-ctx.Done():
 			return
 		}
+	}
+	if err := s.saveTPM(ctx, m); err != nil && ctx.Err() == nil {
+		s.reportUnsavedTPM(err)
 	}
 	s.Capturer.pauseMu.Lock()
 	defer s.Capturer.pauseMu.Unlock()

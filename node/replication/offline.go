@@ -17,7 +17,6 @@ import (
 	"vmctl/snapshot/nbd"
 	"vmctl/snapshot/wire"
 	"vmctl/vm"
-	"vmctl/vm/disk"
 )
 
 // offlineStallTimeout is how long an offline copy may make no progress before it fails. A dropped
@@ -155,7 +154,7 @@ func (s *Primary) openOfflineDisk(ctx context.Context, d vm.Disk, socket string,
 	if err := os.Remove(socket); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return opened, err
 	}
-	exited, err := (disk.QEMUImg{Path: s.host.Runner.Host.QEMUImg}).ServeNBD(ctx, file.Path, file.Format, socket, shared)
+	exited, err := s.qemuImg().ServeNBD(ctx, file.Path, file.Format, socket, shared)
 	if err != nil {
 		return opened, err
 	}

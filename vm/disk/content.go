@@ -1,10 +1,12 @@
 package disk
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 )
 
@@ -20,4 +22,18 @@ func (t QEMUImg) ReadContents(ctx context.Context, path, format, scratchDir stri
 	}
 	content, err := os.ReadFile(raw)
 	return content, errors.Join(err, os.Remove(raw))
+}
+
+// WriteContents durably writes data at an offset of a disk that no QEMU has open.
+func (t QEMUImg) WriteContents(ctx context.Context, path, format string, offset int64, data []byte) error {
+	if err := checkFormat(format); err != nil {
+		return fmt.Errorf("write to disk %s: %w", path, err)
+	}
+	write := fmt.Sprintf("write -q -s /dev/stdin %d %d", offset, len(data))
+	command := exec.CommandContext(ctx, t.qemuIO(), "-f", format, "-c", write, "-c", "flush", qemuName(path))
+	command.Stdin = bytes.NewReader(data)
+	if out, err := command.CombinedOutput(); err != nil {
+		return fmt.Errorf("write to disk %s: qemu-io: %w: %s", path, err, bytes.TrimSpace(out))
+	}
+	return nil
 }

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"os/exec"
-	"path/filepath"
 	"strings"
 )
 
@@ -52,11 +51,7 @@ func (t QEMUImg) ZeroRanges(ctx context.Context, path string, ranges [][2]int64)
 			fmt.Fprintf(&commands, "write -z -q %d %d\n", at, min(maxZeroWrite, end-at))
 		}
 	}
-	program := "qemu-io"
-	if strings.Contains(t.Path, "/") {
-		program = filepath.Join(filepath.Dir(t.Path), program)
-	}
-	command := exec.CommandContext(ctx, program, "json:"+string(file))
+	command := exec.CommandContext(ctx, t.qemuIO(), "json:"+string(file))
 	command.Stdin = &commands
 	// qemu-io exits with status 0 even if a command fails.
 	if out, err := command.CombinedOutput(); err != nil || strings.Contains(strings.ReplaceAll(string(out), "qemu-io> ", ""), "failed") {

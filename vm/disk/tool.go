@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"time"
 )
@@ -65,6 +66,14 @@ func (t QEMUImg) run(ctx context.Context, args ...string) (output []byte, code i
 		return stdout.Bytes(), code, fmt.Errorf("qemu-img %s: %w", args[0], err)
 	}
 	return stdout.Bytes(), code, fmt.Errorf("qemu-img %s: %w: %s", args[0], err, message)
+}
+
+// qemuIO returns the program qemu-io, which is installed next to qemu-img.
+func (t QEMUImg) qemuIO() string {
+	if strings.Contains(t.Path, "/") {
+		return filepath.Join(filepath.Dir(t.Path), "qemu-io")
+	}
+	return "qemu-io"
 }
 
 func checkFormat(format string) error {
