@@ -222,6 +222,10 @@ func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	if err != nil {
 		return nil, err
 	}
+	// A server with a static address may send nothing, and the switches would keep sending its frames to the former host.
+	if err := m.AnnounceSelf(ctx); err != nil {
+		g.Log.Info("cannot announce the guest's location to the network", "error", err)
+	}
 	g.host.Journal.Record(events.Info, "guest-started", name, fmt.Sprintf("%s started on this node, epoch %d", name, epoch))
 	return m, nil
 }

@@ -212,6 +212,17 @@ func TestDiscardFreesSpace(t *testing.T) {
 	}
 }
 
+// TestSilentGuestIsAnnounced boots a guest that sends nothing by itself on the peer. Its client knows its MAC address
+// and sends no ARP broadcast, so only an announcement tells the bridges where the guest is.
+func TestSilentGuestIsAnnounced(t *testing.T) {
+	regressOnDrives(t, "restart", "the guest does not answer", "restart", "2s", func(d driveSite) string {
+		d.mustRun("ping -c 1 -W 1 10.77.0.99 >/dev/null; echo") // from its ARP request, the peer's bridge learns that the guest is elsewhere
+		d.must(exec.Command("ip", "-netns", d.SwitchNetNamespace(), "neigh", "change", lab.GuestAddr, "dev", "sw0", "nud", "permanent").Run())
+		d.must(lab.PowerCutAtOnce(d.t.Context(), d.A))
+		return d.awaitShell()
+	})
+}
+
 // TestHungDiscard lets the owner's pool hang in a discard, which the agent carries out for QEMU. The guest has no other
 // request in flight, and must fail over all the same.
 func TestHungDiscard(t *testing.T) {
@@ -233,8 +244,6 @@ func TestHungDiscard(t *testing.T) {
 			if problem != "" {
 				return problem
 			}
-			// This guest sends nothing when it boots, so the switch learns its new port only from an ARP broadcast.
-			d.must(exec.Command("ip", "-netns", d.SwitchNetNamespace(), "neigh", "flush", "all").Run())
 			return d.awaitShell()
 		}))
 }
