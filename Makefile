@@ -73,6 +73,11 @@ SERIAL := -p 1 -parallel 1
 
 # Packages whose tests hold leases in real time.
 LEASED := ./node ./node/guest ./node/lease ./vm/guard ./vm/watchdog
+# Packages whose tests need no clock, so that they can wait for the processor as long as it takes.
+CLOCKLESS := ./ha/... ./migrate ./node/backup ./snapshot/ledger ./snapshot/memory ./snapshot/repository ./snapshot/schedule \
+  ./snapshot/undo ./store ./vm/convert
+# Packages that the gate does not run under the race detector.
+UNRACED = . ./packaging/package ./ha/seat ./node/registry/member $(E2E)
 # Packages whose tests run the built binary; the race detector would see nothing of it.
 E2E := ./node/e2e/... ./packaging/testguest
 # Packages that replay a crash or a power cut at each change of a file.
@@ -88,22 +93,27 @@ tagged = $$(go list -e -tags long -f '{{.Dir}}' $(1) | while read -r dir; do ! g
 .PHONY: test
 test: guest prometheus sshd
 	@$(MAKE) --no-print-directory -j2 --output-sync=line e2e background
-	@$(MAKE) --no-print-directory unit
+	@$(MAKE) --no-print-directory unit-clocked
 
 # These parts hold no lease and need no clock. They use the processor time that the end-to-end
 # tests leave idle, and give it back at once.
 .PHONY: background
 background:
-	@MAKEFLAGS= chrt --idle 0 $(MAKE) --no-print-directory check sim packages
+	@MAKEFLAGS= chrt --idle 0 $(MAKE) --no-print-directory check sim packages unit-clockless
 
 # gofmt, vet, staticcheck and the rules of the tree. It needs neither root nor QEMU.
 .PHONY: check
 check:
 	$(GOTEST) .
 
-.PHONY: unit
-unit: deps
-	$(RACETEST) -p 3 $(call without,./...,. ./packaging/package ./ha/seat ./node/registry/member $(LEASED) $(E2E))
+.PHONY: unit unit-clockless unit-clocked
+unit: unit-clockless unit-clocked
+# It also compiles the other packages' tests, while the processor has time for that.
+unit-clockless: deps
+	CGO_ENABLED=1 go list -race -test -deps -export $(call without,./...,$(UNRACED)) >/dev/null
+	$(RACETEST) -p 2 $(call without,$(CLOCKLESS),$(UNRACED))
+unit-clocked: deps
+	$(RACETEST) -p 3 $(call without,./...,$(UNRACED) $(CLOCKLESS) $(LEASED))
 	$(RACETEST) $(SERIAL) $(LEASED)
 
 # The lease protocol's simulator, scenarios, mutants and a shallow search of its model, and
