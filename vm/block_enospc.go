@@ -2,6 +2,7 @@ package vm
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"vmctl/vm/qmp"
@@ -33,4 +34,34 @@ func pausedByENOSPC(ctx context.Context, monitor qmp.Executor, onlyLacksSpace bo
 		full = full || d.Status == "nospace"
 	}
 	return full, nil
+}
+
+// WithCachedImages exports each image that QEMU writes through the page cache, and passes the export's name
+// to use. The export bypasses the image's format, so a flush of it is a plain fdatasync.
+func (t *DiskWriteTracker) WithCachedImages(ctx context.Context, use func(disk, export string) error) error {
+	graph, err := queryBlockNodes(ctx, t.Monitor)
+	if err != nil {
+		return err
+	}
+	for _, d := range t.Disks {
+		used, _ := activeNodes(graph, d.SlotNumber)
+		if node := graph[used.File]; node.Name == "" || node.Cache.Direct || node.Driver == "rbd" {
+			continue
+		}
+		name := fmt.Sprint("flush", d.SlotNumber)
+		remove := func() error {
+			_, err := d.removeExports(ctx, func(id, _ string) bool { return id == name })
+			return err
+		}
+		if err := errors.Join(remove(), d.ensureNBDServer(ctx, t.NBDSocket)); err != nil { // an earlier attempt may have left the export
+			return err
+		}
+		if err := d.execute(ctx, "block-export-add", qmpObject{"type": "nbd", "id": name, "node-name": used.File, "name": name}); err != nil {
+			return err
+		}
+		if err := errors.Join(use(d.Name, name), remove()); err != nil {
+			return err
+		}
+	}
+	return nil
 }

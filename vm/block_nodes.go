@@ -41,6 +41,9 @@ type blockNodeInfo struct {
 		Size int64 `json:"virtual-size"`
 	} `json:"image"`
 	Bitmaps []bitmapInfo `json:"dirty-bitmaps"`
+	Cache   struct {
+		Direct bool `json:"direct"`
+	} `json:"cache"`
 }
 
 type bitmapInfo struct {

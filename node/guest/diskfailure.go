@@ -36,6 +36,8 @@ const (
 	suspectStall = 2 * time.Second
 	// diskErrorMemory is for how long a failover is tried after an error that did not pause the guest.
 	diskErrorMemory = 5 * time.Second
+	// flushProbeTimeout limits one attempt to flush the disks of a guest that lacks space.
+	flushProbeTimeout = 2 * time.Second
 	// diskFailoverTimeout limits one attempt to hand the guest to the peer.
 	diskFailoverTimeout = 10 * time.Second
 )
@@ -47,12 +49,13 @@ type diskWatcher struct {
 
 	stalls    vm.IOStallDetector
 	discards  vm.IOStallDetector // of this agent, which frees the space of a mirrored disk for QEMU
-	resolved  map[string]string // the disks' paths without symbolic links, as /proc shows them
+	resolved  map[string]string  // the disks' paths without symbolic links, as /proc shows them
 	shared    *sharedStorageWatcher
 	onShared  bool // the last error was one of a shared disk
 	lastError string
 	errorAt   time.Time
 	pausedAt  time.Time // when QEMU paused the guest for any I/O error; zero if it has not
+	probedAt  time.Time // the pausedAt of the last pause in which the disks' flushes were probed
 	mustQuery bool      // QEMU was adopted, and has not yet said whether an error has paused the guest
 }
 
@@ -125,9 +128,27 @@ func (w *diskWatcher) queryPause(ctx context.Context, now time.Time) {
 	if err == nil && runState == vm.StateIOError {
 		noSpace, err = vm.IsPausedByENOSPC(ctx, w.machine.Machine)
 	}
-	if w.mustQuery = err != nil; err == nil && runState == vm.StateIOError && !noSpace {
-		w.errorAt, w.pausedAt = now, now
+	if w.mustQuery = err != nil; err != nil || runState != vm.StateIOError {
+		return
+	}
+	if w.pausedAt = now; !noSpace {
+		w.errorAt = now
 		w.onShared = w.Spec().HasSharedDisks() && w.State().LocalState().DiskFailure == "" // if not, the retry shows it
+	}
+}
+
+// probeFlushes tells a pause for a full disk, which loses nothing, from one for a failed flush.
+func (w *diskWatcher) probeFlushes(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, flushProbeTimeout)
+	defer cancel()
+	failure, err := w.Primary.FindFailedFlush(ctx, w.machine)
+	switch {
+	case failure != "":
+		w.lastError, w.errorAt, w.onShared = failure, w.pausedAt, false
+	case err == nil:
+		w.probedAt = w.pausedAt
+	case ctx.Err() == nil:
+		w.Log.Warn("cannot check whether the disks can be flushed", "error", err)
 	}
 }
 
@@ -135,6 +156,9 @@ func (w *diskWatcher) queryPause(ctx context.Context, now time.Time) {
 func (w *diskWatcher) assess(ctx context.Context, now time.Time) (failure string) {
 	if w.mustQuery {
 		w.queryPause(ctx, now)
+	}
+	if !w.pausedAt.IsZero() && w.pausedAt != w.probedAt && w.pausedAt.Sub(w.errorAt) >= diskErrorMemory {
+		w.probeFlushes(ctx)
 	}
 	var stall vm.IOStall
 	if w.State().LocalState().Arriving == nil { // during post-copy, a write can wait for its memory page

@@ -54,12 +54,15 @@ func (f *diskFullHandler) onRunState(ctx context.Context, runState vm.RunState) 
 	f.host.Alarms.RaiseOrClear("disk-error", name, runState == vm.StateIOError, fmt.Sprintf("%s is paused, because this host could not read or write its disk. %s", name, advice))
 }
 
-// retryWrite continues the guest once there is free space, unless the user has paused it or it is
-// being migrated.
+// retryWrite continues the guest once there is free space, unless the user has paused it, it is
+// being migrated, or a flush has failed.
 func (f *diskFullHandler) retryWrite(ctx context.Context) {
 	f.check = time.After(spaceCheckInterval)
 	record := f.State().Record()
-	if record.Paused != nil && *record.Paused || record.Move != nil || time.Since(f.lastRetry) < f.backoff || !haveFreeSpace(diskDirs(f.Guest)) {
+	if record.Paused != nil && *record.Paused || record.Move != nil || f.State().DiskHealth().Failure != "" {
+		return
+	}
+	if time.Since(f.lastRetry) < f.backoff || !haveFreeSpace(diskDirs(f.Guest)) {
 		return
 	}
 	f.lastRetry, f.backoff = time.Now(), min(max(spaceCheckInterval, 2*f.backoff), maxRetryDelay)

@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"net"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"vmctl/node/events"
@@ -14,6 +17,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/node/transport"
+	"vmctl/snapshot/nbd"
 	"vmctl/snapshot/wire"
 	"vmctl/vm/disk"
 )
@@ -35,6 +39,48 @@ func (s *Primary) abortResyncOnDiskFailure(ctx context.Context, endLink func(err
 		return now.DiskHealth().Failure != "" && now.ReplicationPhase() != state.Synced
 	}) == nil {
 		endLink(errOwnDiskFailed)
+	}
+}
+
+// FindFailedFlush describes a disk that QEMU cannot flush, or returns "". QEMU reports a flush that found no space
+// like a write that did. But Linux drops the pages of a failed flush, so only the write can be repeated.
+func (s *Primary) FindFailedFlush(ctx context.Context, m *state.Machine) (failure string, err error) {
+	tracker := s.diskTracking(m)
+	err = tracker.WithCachedImages(ctx, func(disk, export string) error {
+		client, err := nbd.Dial(ctx, tracker.NBDSocket, export)
+		if err != nil {
+			return err
+		}
+		defer client.Close()
+		defer context.AfterFunc(ctx, func() { client.Close() })()
+		err = client.Flush()
+		var errno syscall.Errno
+		var ofConnection *net.OpError
+		if errors.As(err, &errno) && !errors.As(err, &ofConnection) {
+			failure = fmt.Sprintf("QEMU could not flush disk %s: %v", disk, errno)
+			return nil
+		}
+		return err
+	})
+	return failure, err
+}
+
+// dropCacheTimeout limits the wait for storage that hangs.
+const dropCacheTimeout = time.Second
+
+// dropUntrustedPageCache drops the disks' page cache, unless the last QEMU is known to have had no disk error.
+// After a failed flush, the cache holds data that the drive lacks, and that no later flush writes.
+func (s *Primary) dropUntrustedPageCache() {
+	if s.pageCacheTrusted {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), dropCacheTimeout)
+	defer cancel()
+	s.pageCacheTrusted = true
+	for _, d := range s.guest.Spec().LocalDisks() {
+		if err := disk.DropPageCache(ctx, s.guest.DiskFile(d).Path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			s.pageCacheTrusted = false
+		}
 	}
 }
 

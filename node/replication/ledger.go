@@ -22,7 +22,7 @@ func (s *Primary) diskTracking(m *state.Machine) *vm.DiskWriteTracker {
 // Replicate has returned.
 func (s *Primary) RecordQEMUExit(exit vm.Exit) {
 	clean := exit.DisksFlushed() || s.quiesced && !exit.DiskError
-	s.quiesced = false
+	s.quiesced, s.pageCacheTrusted = false, !exit.DiskError
 	s.endRun(clean)
 	if exit.DisksFlushed() && s.guest.Spec().HasSharedDisks() {
 		if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.WriterBoot = "" }); err != nil {
@@ -39,6 +39,7 @@ func (s *Primary) RecordUnobservedQEMUExit() {
 	if s.guest.State().PendingFailover() != nil {
 		return
 	}
+	s.dropUntrustedPageCache()
 	if err := s.guest.Ledger().FingerprintPromotedImages(); err != nil { // needed if a replica was promoted here but its guest never started
 		s.guest.Log.Error("cannot store the disk ledger", "error", err)
 	}

@@ -83,8 +83,9 @@ type Primary struct {
 	// quiesced is set if replication ended with a completed switchover, so that QEMU was killed
 	// with no write in flight. It needs no lock: Replicate writes it, and RecordQEMUExit uses it
 	// only after Replicate has returned.
-	quiesced    bool
-	exitDelayed atomic.Bool // QEMU stays alive after the guest's shutdown
+	quiesced         bool
+	pageCacheTrusted bool        // see dropUntrustedPageCache
+	exitDelayed      atomic.Bool // QEMU stays alive after the guest's shutdown
 	// backgroundVerify is the periodic comparison of the replica with the guest, or nil if none is
 	// running.
 	backgroundVerify atomic.Pointer[backgroundJob]

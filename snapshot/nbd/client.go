@@ -134,6 +134,12 @@ func (c *Client) ReadAt(p []byte, off int64) (int, error) {
 	return read, nil
 }
 
+// Flush makes the export's writes durable. An error of the server's storage wraps a syscall.Errno.
+func (c *Client) Flush() error {
+	_, err := c.do(request{kind: cmdFlush}, &call{})
+	return err
+}
+
 // BlockStatus returns the block status of [off, off+length). length must be below 4 GiB. The result
 // may cover less than the requested range, but is never empty. BlockStatus fails with
 // ErrNotSupported if the server lacks the metadata context.

@@ -79,6 +79,9 @@ func (d driveSite) startGuest(level string) api.VM {
 		d.t.Fatal(problem)
 	}
 	v, err := d.A.WaitForGuestState(ctx, defaultTimeout, func(v api.VM) error {
+		if level == "none" {
+			return nil
+		}
 		if v.Protection.Now != level {
 			return fmt.Errorf("the protection is %q", v.Protection.Now)
 		}
