@@ -19,12 +19,14 @@ import (
 // owner schedules the backup and updates the Catalog, while the peer takes and copies the snapshot.
 // The owner takes over any step that the peer cannot perform.
 
-// maxReplicaAge is the maximum age of the checkpoint from which a replica is backed up.
+// maxReplicaAge limits the wait for a new checkpoint, and the age of the one from which a replica is backed up.
 const maxReplicaAge = 30 * time.Second
 
 // errReplicaNotApplicable means that the guest's protection, state or options rule out a backup
 // from the replica. This is normal and causes no warning.
 var errReplicaNotApplicable = errors.New("the guest has no replica with its memory")
+
+var errNotInSync = errors.New("its replica is not in sync")
 
 // checkReplicaUsable returns nil if the guest can be backed up from its replica, or else the reason
 // why not.
@@ -36,14 +38,46 @@ func (b *Manager) checkReplicaUsable(g *guest.Guest, o api.BackupOptions) error 
 	case !b.Commands.Core.IsReachable(b.Commands.Members.PartnerOf(g.ID)):
 		return errors.New("the other node does not answer")
 	case now.ReplicationPhase() != state.Synced:
-		return errors.New("its replica is not in sync")
+		return errNotInSync
 	}
 	return nil
+}
+
+// awaitNewCheckpoint waits until the replica has a checkpoint that was taken after the call. An older one would
+// lack what the guest wrote just before the backup was requested.
+func awaitNewCheckpoint(ctx context.Context, g *guest.Guest) error {
+	requested, protector := time.Now(), g.State().Protector()
+	errLate := fmt.Errorf("its replica gets no new checkpoint within %v", maxReplicaAge)
+	if protector == nil || g.Spec().Protection.IntervalSeconds > maxReplicaAge.Seconds() {
+		return errLate
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, maxReplicaAge, errLate)
+	defer cancel()
+	recheck := time.NewTicker(time.Second)
+	defer recheck.Stop()
+	for {
+		last, updated := protector.WatchCheckpoints()
+		if last.Time.After(requested) {
+			return nil
+		}
+		if now := g.State(); now.Protector() != protector || now.ReplicationPhase() != state.Synced {
+			return errNotInSync
+		}
+		select {
+		case <-updated:
+		case <-recheck.C:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
 }
 
 // takeOnPeer asks the peer to take a snapshot from the guest's replica.
 func (b *Manager) takeOnPeer(ctx context.Context, g *guest.Guest, o api.BackupOptions, progress func(api.SnapshotProgress)) (snap snapshot.Snapshot, err error) {
 	if err := b.checkReplicaUsable(g, o); err != nil {
+		return snap, err
+	}
+	if err := awaitNewCheckpoint(ctx, g); err != nil {
 		return snap, err
 	}
 	options := api.ReplicaBackupOptions{Name: backupSnapshotPrefix + time.Now().Format("20060102-150405.000"), Description: o.Description, NoMemory: o.NoMemory, After: api.Time{Time: time.Now().Add(-maxReplicaAge)}}

@@ -45,7 +45,11 @@ func TestBackupOfTheReplica(t *testing.T) {
 	b.webhook.Reset()
 	first, _ := b.runBackup(b.A)
 	b.waitForSteps(20)
+	requested := time.Now()
 	second, at := b.runBackup(b.A)
+	if second.Time.Before(requested.Truncate(time.Millisecond)) {
+		t.Errorf("the backup was requested at %v, and has the guest's state of %v", requested, second.Time)
+	}
 	if first.Node != b.B.Name || second.Node != b.B.Name || !second.Memory || second.StoredBytes > first.StoredBytes/2 {
 		t.Errorf("backed up: %+v, %+v", first, second)
 	}
