@@ -23,6 +23,7 @@ func (p *Protector) SwitchOverPostCopy(ctx context.Context, loadOnPeer func(ctx 
 	if p.sender == nil {
 		return postCopy(ctx)
 	}
+	p.awaitDiscards(ctx)
 	req := switchoverRequest{ctx: ctx, postCopy: postCopy, done: make(chan error, 1)}
 	select {
 	case p.switchovers <- req:

@@ -34,12 +34,22 @@ func (p *Protector) SwitchOver(ctx context.Context, transferOwnership func(ctx c
 	if p.sender == nil {
 		return errors.New("switchover: the guest has no checkpoints")
 	}
+	p.awaitDiscards(ctx)
 	req := switchoverRequest{ctx: ctx, transfer: transferOwnership, done: make(chan error, 1)}
 	select {
 	case p.switchovers <- req:
 		return <-req.done
 	case <-ctx.Done():
 		return fmt.Errorf("switchover: the replica is not ready: %w", ctx.Err())
+	}
+}
+
+// discardWait is how long a switchover waits for the replica to free the space of recent discards.
+const discardWait = 10 * time.Second
+
+func (p *Protector) awaitDiscards(ctx context.Context) {
+	if p.replicator != nil {
+		p.replicator.AwaitDiscards(ctx, discardWait)
 	}
 }
 

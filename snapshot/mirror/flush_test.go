@@ -338,6 +338,21 @@ func TestNothingFollowsTheMarkerOfASwitchover(t *testing.T) {
 	})
 }
 
+func TestSwitchoverAwaitsDiscards(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, _, discard := newDiscardRig(t, nil)
+		resume := g.owner.holdResync()
+		discard(0, 4<<20)
+		if g.owner.AwaitDiscards(t.Context(), time.Second); g.owner.State().Dirty == 0 {
+			t.Error("the discard did not wait for its resync")
+		}
+		time.AfterFunc(time.Second, resume)
+		g.owner.AwaitDiscards(t.Context(), time.Minute)
+		must(t, g.checkEqual())
+		g.stop()
+	})
+}
+
 func TestResyncEndsUnderSteadyDiscards(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, _, discard := newDiscardRig(t, nil)

@@ -178,6 +178,25 @@ func (r *Replicator) holdResync() (release func()) {
 	}
 }
 
+// AwaitDiscards waits until the replica has followed the guest's discards, but at most for limit. After a
+// switchover, the rest would be copied back, and take space on both hosts.
+func (r *Replicator) AwaitDiscards(ctx context.Context, limit time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	for ctx.Err() == nil {
+		r.mu.Lock()
+		pending := r.link != nil && r.link.phase() == InSync && !r.bitmap.isClean()
+		r.mu.Unlock()
+		if !pending {
+			return
+		}
+		select {
+		case <-time.After(20 * time.Millisecond):
+		case <-ctx.Done():
+		}
+	}
+}
+
 // SuspendResync waits until only the guest's writes change the replica, and keeps it so until resume is
 // called. A switchover needs that, because a resync of discarded chunks would write after its final marker.
 func (r *Replicator) SuspendResync(ctx context.Context) (resume func(), _ error) {
