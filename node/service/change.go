@@ -210,6 +210,9 @@ func (c *GuestCommands) validateChange(ctx context.Context, g *guest.Guest, old 
 	if err := c.checkClusterConstraints("change", spec, &old); err != nil {
 		return spec, nil, err
 	}
+	if g.IsRunning() && old.Protection.Level == vm.ProtectRestart && spec.Protection.ResumesOnFailover() {
+		warnings = append(warnings, spec.Name+" does not fail over until its memory has been copied to the peer; `vmctl status` shows when")
+	}
 	warnNoKVM()
 	return spec, warnings, nil
 }

@@ -212,6 +212,28 @@ func TestDiscardFreesSpace(t *testing.T) {
 	}
 }
 
+// TestMigrationAfterDiscard migrates a guest while the peer is still freeing the space of its discards.
+func TestMigrationAfterDiscard(t *testing.T) {
+	runFaults(t, currentBinary, unprepared, onDrives("resume", "", "restart", "6s", func(d driveSite) string {
+		if out := d.mustVmctl(d.A, "vm", "set", lab.GuestName, "--protection", "resume"); !strings.Contains(out, "does not fail over until") {
+			return "the change of level warns of nothing: " + out
+		}
+		d.fillDisk(60)
+		_, err := d.A.WaitForGuestState(d.t.Context(), defaultTimeout, lab.ReplicaSyncedSince(time.Now()))
+		d.must(err)
+		d.mustVmctl(d.A, "vm", "set", lab.GuestName, "--resync-rate", "1M")
+		d.mustRun("blkdiscard /dev/vda; echo")
+		d.mustVmctl(d.A, "migrate", lab.GuestName)
+		v, err := d.B.GetTestGuest(d.t.Context())
+		d.must(err)
+		var stat unix.Stat_t
+		if d.must(unix.Stat(v.Disks[0].Path, &stat)); stat.Blocks*512 > 1<<20 {
+			return fmt.Sprintf("the new owner's disk takes %d bytes", stat.Blocks*512)
+		}
+		return ""
+	}))
+}
+
 // TestSilentGuestIsAnnounced boots a guest that sends nothing by itself on the peer. Its client knows its MAC address
 // and sends no ARP broadcast, so only an announcement tells the bridges where the guest is.
 func TestSilentGuestIsAnnounced(t *testing.T) {
