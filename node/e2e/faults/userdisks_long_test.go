@@ -228,13 +228,28 @@ func TestDiskAbandonedByRelease(t *testing.T) {
 			}
 			return cmp.Or(u.expectPattern(filepath.Join(s.A.StateDir(), "removed", "removed-disk0.raw"), "raw", 7), u.expectPattern(u.path, "raw", 1))
 		}},
-		{"the disk can be returned, and stays", "", func(s *site) string {
+		{"the disk can be returned", "", func(s *site) string {
 			u := guests[1]
 			if out := u.mustRun(s.A, "vm", "show", u.guest); strings.Contains(out, u.path) {
 				return fmt.Sprintf("the spec names %s", u.path)
 			}
 			u.mustRun(s.A, "vm", "disk", "move", u.guest, "disk0", "original")
-			return cmp.Or(u.expectInPlace(7), u.expectPattern(u.path+".old", "raw", 1), u.roundTrip(8))
+			return cmp.Or(u.expectInPlace(7), u.expectPattern(u.path+".old", "raw", 1))
+		}},
+		{"the release's word does not suffice to overwrite the file", "", func(s *site) string {
+			u := guests[1]
+			if u.roundTrip(8) == "" {
+				return "the file was overwritten"
+			}
+			return u.expectPattern(u.path, "raw", 7)
+		}},
+		{"the disk stays in the file once both hosts are upgraded", "", func(s *site) string {
+			u := guests[1]
+			s.B.SetAgentBinary(currentBinary)
+			s.restartAgent(s.B, func() {})
+			s.must(os.Remove(u.path + ".old"))
+			u.mustRun(s.A, "vm", "disk", "move", u.guest, "disk0", "original")
+			return cmp.Or(u.expectInPlace(8), u.roundTrip(9))
 		}},
 	})
 }
