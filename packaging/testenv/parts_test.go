@@ -3,6 +3,7 @@ package testenv
 import (
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -110,10 +111,14 @@ func TestAPartDoesNotPassWhileTheTreeChanges(t *testing.T) {
 }
 
 func TestAnInterruptedRunResumes(t *testing.T) {
-	for _, signal := range []string{"INT", "KILL"} {
-		t.Run(signal, func(t *testing.T) {
+	// A shell starts a background job with SIGINT ignored, and children inherit that. They do not inherit a handler.
+	interrupts := make(chan os.Signal, 1)
+	signal.Notify(interrupts, os.Interrupt)
+	defer signal.Stop(interrupts)
+	for _, name := range []string{"INT", "KILL"} {
+		t.Run(name, func(t *testing.T) {
 			s := newSuite(t)
-			s.expect("echo "+signal+" >.cache/two.interrupts; $parts run one two three", "one two", "")
+			s.expect("echo "+name+" >.cache/two.interrupts; $parts run one two three", "one two", "")
 			s.expect(list, "", "passed unfinished pending")
 			s.expect("rm .cache/two.interrupts; "+run, "three two", allPassed)
 		})
