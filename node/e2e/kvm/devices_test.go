@@ -93,6 +93,7 @@ func (s *site) checkSerialAndUSB() {
 		s.Cleanup(unplug)
 	}
 	s.must(s.FormCluster(s.Context()))
+	s.cli(s.A, "ha timing 10s") // an emulated host can need more than the default lease to restart its agent
 	s.await(func() error {
 		if scan := s.cli(s.A, "device scan"); !strings.Contains(scan, "usb:04b8:0202,serial=b") {
 			return fmt.Errorf("the scan lacks the gadget:\n%s", scan)
