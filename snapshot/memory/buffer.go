@@ -1,6 +1,7 @@
 package memory
 
 import (
+	"errors"
 	"fmt"
 	"sync/atomic"
 
@@ -16,6 +17,7 @@ type DirtyPageBuffer struct {
 	used      int
 	warm      int // recent peak of used; this much memory stays allocated
 	allocated atomic.Int64
+	sent      *sentCache
 }
 
 func newBuffer(image *Image) (*DirtyPageBuffer, error) {
@@ -23,7 +25,11 @@ func newBuffer(image *Image) (*DirtyPageBuffer, error) {
 	if err != nil {
 		return nil, fmt.Errorf("reserve address space for the dirty page buffer: %w", err)
 	}
-	return &DirtyPageBuffer{pages: NewPageSet(image.PageCount()), slots: map[uint64]int{}, data: data}, nil
+	sent, err := newSentCache(image.Size())
+	if err != nil {
+		return nil, errors.Join(err, unix.Munmap(data))
+	}
+	return &DirtyPageBuffer{pages: NewPageSet(image.PageCount()), slots: map[uint64]int{}, data: data, sent: sent}, nil
 }
 
 // Pages returns the set of pages in the buffer.
@@ -35,6 +41,13 @@ func (b *DirtyPageBuffer) UsedBytes() int64 { return int64(b.used) }
 // AllocatedBytes returns how many bytes of memory the buffer has allocated. It is safe for concurrent
 // use.
 func (b *DirtyPageBuffer) AllocatedBytes() int64 { return b.allocated.Load() }
+
+// CachedBytes returns how many bytes of memory the cache of sent pages has allocated. It is safe for
+// concurrent use.
+func (b *DirtyPageBuffer) CachedBytes() int64 { return b.sent.allocated.Load() }
+
+// DropSentCache frees the cache of sent pages. Each page is then sent whole once.
+func (b *DirtyPageBuffer) DropSentCache() { b.sent.drop() }
 
 // slot returns the slice to copy a page into, or nil for a zero page that has no slot.
 func (b *DirtyPageBuffer) slot(page uint64, zero bool) []byte {
@@ -81,5 +94,6 @@ func (b *DirtyPageBuffer) FreeUnused(limit int64) {
 
 func (b *DirtyPageBuffer) close() error {
 	b.allocated.Store(0)
-	return unix.Munmap(b.data)
+	b.sent.drop()
+	return errors.Join(unix.Munmap(b.data), unix.Munmap(b.sent.data))
 }

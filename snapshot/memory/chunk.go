@@ -11,16 +11,17 @@ import (
 // A chunk has this layout, with little-endian integers:
 //
 //	u64 xxhash64 of all that follows
-//	u8  version, u8 flags (1: payload is zstd, 2: S2), u16 zero
+//	u8  version, u8 flags (1: payload is zstd, 2: S2), u8 unit (0: pages, 1: lines of 128 bytes), u8 zero
 //	u32 number of runs, u32 stored payload length, u32 uncompressed payload length
-//	per run: u64 first page, u32 page count with the top bit set for zero pages
-//	payload: the pages of the non-zero runs, in order
+//	per run: u64 first unit, u32 number of units with the top bit set for zero pages
+//	payload: the content of the non-zero runs, in order
 const (
 	chunkVersion    = 1
 	chunkHeaderSize = 8 + 4 + 3*4
 	runSize         = 12
 	flagZstd        = 1
 	flagS2          = 2
+	unitLines       = 1
 	zeroBit         = 1 << 31
 
 	// maxRuns limits the runs in a chunk. The payload limit is not enough, because zero runs have
@@ -47,7 +48,15 @@ func (c Chunk) sum() uint64 { return binary.LittleEndian.Uint64(c) }
 // UncompressedBytes returns the uncompressed size of the chunk's pages, excluding zero pages.
 func (c Chunk) UncompressedBytes() int { return int(binary.LittleEndian.Uint32(c[20:])) }
 
-// chunkRun is one run of a decoded chunk.
+// unitSize returns the size of what the chunk's runs count: a page or a line.
+func (c Chunk) unitSize() uint64 {
+	if c[10] == unitLines {
+		return lineSize
+	}
+	return PageSize
+}
+
+// chunkRun is one run of a decoded chunk, in the chunk's unit.
 type chunkRun struct {
 	PageRun
 	zero bool
@@ -66,7 +75,7 @@ func parseChunk(chunk Chunk, pages uint64, parts []chunkRun) (_ []chunkRun, payl
 	if sum := xxhash.Sum64(chunk[8:]); sum != chunk.sum() {
 		return bad("checksum %016x, expected %016x", sum, chunk.sum())
 	}
-	if chunk[8] != chunkVersion || chunk[9] > flagS2 || chunk[10] != 0 || chunk[11] != 0 {
+	if chunk[8] != chunkVersion || chunk[9] > flagS2 || chunk[10] > unitLines || chunk[11] != 0 {
 		return bad("version %d, flags %x", chunk[8], chunk[9])
 	}
 	runs := binary.LittleEndian.Uint32(chunk[12:])
@@ -75,16 +84,20 @@ func parseChunk(chunk Chunk, pages uint64, parts []chunkRun) (_ []chunkRun, payl
 	if runs > maxRuns || size > blockSize || int(runs)*runSize+int(stored) != len(chunk)-chunkHeaderSize {
 		return bad("%d runs, %d bytes stored for %d", runs, stored, size)
 	}
+	unit := chunk.unitSize()
+	units := pages * (PageSize / unit)
 	list, filled := chunk[chunkHeaderSize:chunkHeaderSize+int(runs)*runSize], uint64(0)
 	for ; len(list) > 0; list = list[runSize:] {
 		p := chunkRun{PageRun: PageRun{First: binary.LittleEndian.Uint64(list)}}
 		count := binary.LittleEndian.Uint32(list[8:])
 		p.zero, p.Count = count&zeroBit != 0, uint64(count&^zeroBit)
-		if p.Count == 0 || p.Count > pages || p.First > pages-p.Count {
-			return parts, nil, 0, fmt.Errorf("chunk with pages %d+%d of %d: %w", p.First, p.Count, pages, ErrOutOfRange)
+		if p.Count == 0 || p.Count > units || p.First > units-p.Count {
+			return parts, nil, 0, fmt.Errorf("chunk with the run %d+%d of %d: %w", p.First, p.Count, units, ErrOutOfRange)
 		}
 		if !p.zero {
-			filled += p.Count * PageSize
+			filled += p.Count * unit
+		} else if unit != PageSize {
+			return bad("a run of zero lines")
 		}
 		parts = append(parts, p)
 	}

@@ -32,10 +32,7 @@ func encode(t testing.TB, c *IncrementalRAMCopier, opts EncodeOptions) ([]Chunk,
 
 func apply(t testing.TB, chunks []Chunk, to *WritableImage, pages uint64) *ChunkStreamChecksum {
 	t.Helper()
-	d, err := NewDecoder(pages)
-	if err != nil {
-		t.Fatal(err)
-	}
+	d := NewDecoder(pages)
 	defer d.Close()
 	digest := NewChunkStreamChecksum()
 	for _, c := range chunks {
@@ -116,10 +113,7 @@ func TestDamagedChunksAreRefused(t *testing.T) {
 	catchUp(t, c)
 	for _, compress := range []bool{false, true} {
 		chunks, _ := encode(t, c, EncodeOptions{Compress: compress})
-		d, err := NewDecoder(c.image.PageCount())
-		if err != nil {
-			t.Fatal(err)
-		}
+		d := NewDecoder(c.image.PageCount())
 		defer d.Close()
 		for i := range min(len(chunks[0])*8, 4096) {
 			bad := slices.Clone(chunks[0])
@@ -174,11 +168,11 @@ func FuzzDecoder(f *testing.F) {
 		f.Add([]byte(chunks[0]), false)
 		f.Add([]byte(chunks[0][8:]), true)
 	}
+	encode(f, c, EncodeOptions{ChangedLines: true})
+	lines, _ := encode(f, c, EncodeOptions{ChangedLines: true})
+	f.Add([]byte(lines[len(lines)-1][8:]), true)
 	f.Add([]byte{}, false)
-	d, err := NewDecoder(256)
-	if err != nil {
-		f.Fatal(err)
-	}
+	d := NewDecoder(256)
 	f.Fuzz(func(t *testing.T, data []byte, sign bool) {
 		if sign { // get past the checksum check
 			data = append(make([]byte, 8), data...)

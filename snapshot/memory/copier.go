@@ -33,6 +33,9 @@ type IncrementalRAMCopier struct {
 	units *PageSet
 
 	auditNext uint64 // block at which the next CheckDirtyTracking starts
+
+	// changed and hot hold the pages that have changed since the last collection: at all, and repeatedly.
+	changed, hot *PageSet
 }
 
 // CopyStats describes the work of copying dirty pages into an IncrementalRAMCopier's buffer.
@@ -61,7 +64,8 @@ func newCopier(image *Image, log *DirtyLog, known hashes, from *cursor) (*Increm
 	if err != nil {
 		return nil, err
 	}
-	return &IncrementalRAMCopier{image: image, log: log, cursor: log.subscribe(from), hashes: known, buffer: buffer, pending: NewPageSet(image.PageCount())}, nil
+	return &IncrementalRAMCopier{image: image, log: log, cursor: log.subscribe(from), hashes: known, buffer: buffer, pending: NewPageSet(image.PageCount()),
+		changed: NewPageSet(image.PageCount()), hot: NewPageSet(image.PageCount())}, nil
 }
 
 // Image returns the source image.
@@ -78,15 +82,25 @@ func (c *IncrementalRAMCopier) HasDirtyTracker() bool {
 
 // CollectDirty collects the pages that the running guest has written, and returns the number of pages
 // that are waiting to be copied.
-func (c *IncrementalRAMCopier) CollectDirty() (pendingPages uint64) {
-	c.all = c.log.fetch(c.cursor, false, c.pending) || c.all
+func (c *IncrementalRAMCopier) CollectDirty() (pendingPages uint64) { return c.collect(nil) }
+
+// CollectDirtyExceptHot is like CollectDirty, but leaves the pages writable that have changed repeatedly since
+// the last collection. They stay dirty, because hashing such a page is cheaper than another write fault.
+func (c *IncrementalRAMCopier) CollectDirtyExceptHot() (pendingPages uint64) {
+	return c.collect(c.hot.Has)
+}
+
+func (c *IncrementalRAMCopier) collect(isHot func(page uint64) bool) (pendingPages uint64) {
+	c.all = c.log.fetch(c.cursor, false, isHot, c.pending) || c.all
+	c.changed.Reset()
+	c.hot.Reset()
 	return c.PendingPages()
 }
 
 // CollectDirtyWhilePaused collects the dirty pages of a paused guest. It does not reset the
 // tracker, which keeps the pause short.
 func (c *IncrementalRAMCopier) CollectDirtyWhilePaused() {
-	c.all = c.log.fetch(c.cursor, true, c.pending) || c.all
+	c.all = c.log.fetch(c.cursor, true, nil, c.pending) || c.all
 }
 
 // PendingPages returns the maximum number of pages that still have to be read.
@@ -108,6 +122,7 @@ func (c *IncrementalRAMCopier) MarkForRecopy(pages *PageSet) {
 func (c *IncrementalRAMCopier) invalidate(block, pages uint64) {
 	for n := range bitsOf(pages) {
 		c.hashes.of(block)[n] = unknownHash
+		c.buffer.sent.forget(block*blockPages + n)
 	}
 	c.pending.put(block, pages)
 }
@@ -116,6 +131,7 @@ func (c *IncrementalRAMCopier) invalidate(block, pages uint64) {
 func (c *IncrementalRAMCopier) ResetToEmptyDestination() {
 	clear(c.hashes)
 	c.buffer.Reset()
+	c.buffer.sent.drop()
 	c.all = true
 }
 
@@ -194,7 +210,7 @@ type fillJob struct {
 	*IncrementalRAMCopier
 	limit int64
 
-	mu    sync.Mutex // also guards pending, units and the buffer's index
+	mu    sync.Mutex // also guards the page sets and the buffer's index
 	next  uint64
 	stats CopyStats
 	err   error
@@ -253,6 +269,8 @@ func (f *fillJob) copyBlock(r *blockReader, block, pages, present uint64) error 
 		slots[n] = f.buffer.slot(block*blockPages+n, r.sums[n] == zeroHash)
 	}
 	f.buffer.pages.put(block, changed|fresh)
+	f.hot.put(block, changed&f.changed.words[block])
+	f.changed.put(block, changed)
 	if f.units != nil {
 		f.units.put(block, fresh)
 	}

@@ -236,7 +236,7 @@ func TestSpoolsAtRandom(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			log.fetch(&cursor{dirty: NewPageSet(log.pages)}, replica == nil, NewPageSet(log.pages))
+			log.fetch(&cursor{dirty: NewPageSet(log.pages)}, replica == nil, nil, NewPageSet(log.pages))
 			if now := restore(t, content, stored); !bytes.Equal(now, g.ram) {
 				t.Fatalf("seed %d: snapshot %d differs from the memory", seed, round)
 			} else if rng.IntN(4) > 0 {

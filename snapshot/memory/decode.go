@@ -2,6 +2,7 @@ package memory
 
 import (
 	"fmt"
+	"sync"
 
 	"github.com/klauspost/compress/s2"
 	"github.com/klauspost/compress/zstd"
@@ -19,28 +20,32 @@ type Decoder struct {
 	pages        uint64
 	decompressor *zstd.Decoder
 	parts        []chunkRun
-	buf          []byte
+	buf          *[blockSize]byte
 }
 
 // DecodedPageRun is a run of pages in a chunk. If Zero is set, the pages are all zeros and need no
-// memory.
+// memory. If Patch is set, the chunk changes only some lines of pages that the target already has.
 type DecodedPageRun struct {
 	PageRun
-	Zero bool
+	Zero, Patch bool
 }
 
-// NewDecoder returns a decoder for images with the given number of pages.
-func NewDecoder(pages uint64) (*Decoder, error) {
-	decompressor, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true),
-		zstd.WithDecoderMaxMemory(blockSize), zstd.WithDecodeAllCapLimit(true))
-	if err != nil {
-		return nil, fmt.Errorf("set up decompression of guest RAM: %w", err)
-	}
-	return &Decoder{pages: pages, decompressor: decompressor, buf: make([]byte, 0, blockSize)}, nil
-}
+// NewDecoder returns a decoder for images with the given number of pages. It allocates memory only for a
+// compressed chunk, because every checkpoint gets a new decoder.
+func NewDecoder(pages uint64) *Decoder { return &Decoder{pages: pages} }
 
 // Close releases the decompressor.
-func (d *Decoder) Close() { d.decompressor.Close() }
+func (d *Decoder) Close() {
+	if d.decompressor != nil {
+		d.decompressor.Close()
+	}
+	if d.buf != nil {
+		blockBuffers.Put(d.buf)
+	}
+	d.decompressor, d.buf = nil, nil
+}
+
+var blockBuffers = sync.Pool{New: func() any { return new([blockSize]byte) }}
 
 // Check validates a chunk without writing it. A chunk that passes can fail in Apply only because of
 // the target. If onRun is not nil, Check calls it for each run of consecutive pages.
@@ -61,11 +66,13 @@ func (d *Decoder) CheckAndApply(chunk Chunk, visit func(DecodedPageRun) error, t
 	if err != nil {
 		return err
 	}
+	unit := chunk.unitSize()
 	for _, p := range d.parts {
 		if visit == nil {
 			break
 		}
-		if err := visit(DecodedPageRun{p.PageRun, p.zero}); err != nil {
+		first, last := p.First*unit/PageSize, (p.First+p.Count-1)*unit/PageSize
+		if err := visit(DecodedPageRun{PageRun{first, last - first + 1}, p.zero, unit != PageSize}); err != nil {
 			return err
 		}
 	}
@@ -73,7 +80,7 @@ func (d *Decoder) CheckAndApply(chunk Chunk, visit func(DecodedPageRun) error, t
 		return nil
 	}
 	for _, p := range d.parts {
-		off, length := int64(p.First*PageSize), int64(p.Count*PageSize)
+		off, length := int64(p.First*unit), int64(p.Count*unit)
 		if p.zero {
 			if err := target.Zero(off, length); err != nil {
 				return fmt.Errorf("zero pages %d+%d: %w", p.First, p.Count, err)
@@ -81,7 +88,7 @@ func (d *Decoder) CheckAndApply(chunk Chunk, visit func(DecodedPageRun) error, t
 			continue
 		}
 		if _, err := target.WriteAt(payload[:length], off); err != nil {
-			return fmt.Errorf("write pages %d+%d: %w", p.First, p.Count, err)
+			return fmt.Errorf("write %d bytes of pages at %#x: %w", length, off, err)
 		}
 		payload = payload[length:]
 	}
@@ -105,8 +112,17 @@ func (d *Decoder) decode(chunk Chunk) ([]byte, error) {
 	return pages, nil
 }
 
-func (d *Decoder) decompress(flags byte, payload []byte) ([]byte, error) {
+func (d *Decoder) decompress(flags byte, payload []byte) (_ []byte, err error) {
+	if d.buf == nil {
+		d.buf = blockBuffers.Get().(*[blockSize]byte)
+	}
 	if flags == flagZstd {
+		if d.decompressor == nil {
+			if d.decompressor, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true),
+				zstd.WithDecoderMaxMemory(blockSize), zstd.WithDecodeAllCapLimit(true)); err != nil {
+				return nil, err
+			}
+		}
 		return d.decompressor.DecodeAll(payload, d.buf[:0])
 	}
 	if size, err := s2.DecodedLen(payload); err != nil || size > blockSize { // Decode would allocate any announced size

@@ -19,6 +19,12 @@ type DirtyPageTracker interface {
 	Close() error
 }
 
+// sparingTracker is a DirtyPageTracker for which resetting a page has a cost.
+type sparingTracker interface {
+	// CollectExcept is like Collect, but may leave the hot pages dirty.
+	CollectExcept(isHot func(page uint64) bool, add func(first, count uint64)) error
+}
+
 // TrackingByHashing is the name of the fallback mode, in which every page counts as dirty and is
 // hashed.
 const TrackingByHashing = "hashing"
@@ -175,8 +181,8 @@ func (l *DirtyLog) remove(c *cursor) {
 }
 
 // fetch moves a cursor's dirty pages into pending, and reports whether all pages are dirty. For a
-// paused guest it does not write-protect the pages again, which keeps the pause short.
-func (l *DirtyLog) fetch(c *cursor, stopped bool, pending *PageSet) (all bool) {
+// paused guest it does not write-protect the pages again, which keeps the pause short. isHot may be nil.
+func (l *DirtyLog) fetch(c *cursor, stopped bool, isHot func(page uint64) bool, pending *PageSet) (all bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.tracker == nil && l.failed == nil && !stopped {
@@ -186,6 +192,8 @@ func (l *DirtyLog) fetch(c *cursor, stopped bool, pending *PageSet) (all bool) {
 	}
 	if l.tracker != nil && stopped {
 		l.fallBackOnError(l.tracker.Peek(0, l.pages, func(first, count uint64) { c.all = c.all || pending.Add(PageRun{first, count}) != nil }))
+	} else if sparing, ok := l.tracker.(sparingTracker); ok && isHot != nil {
+		l.fallBackOnError(sparing.CollectExcept(isHot, l.add))
 	} else if l.tracker != nil {
 		l.fallBackOnError(l.tracker.Collect(l.add))
 	}

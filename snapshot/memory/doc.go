@@ -16,6 +16,8 @@
 //   - A page whose content differs from its hash is pending in the IncrementalRAMCopier or dirty in the
 //     DirtyPageTracker. [IncrementalRAMCopier.CheckDirtyTracking] checks this, and the first violation disables
 //     the DirtyPageTracker.
+//   - A page in the cache of sent pages has the content that the destination has. Whatever makes a hash
+//     unknown also removes the page from that cache.
 //   - A hash is always computed from the copied bytes, never from the live page.
 //   - Guest RAM is only read, and only with pread, so reading a hole never allocates memory.
 //   - A chunk that decodes has a valid checksum and stays inside the image.

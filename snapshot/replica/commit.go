@@ -81,10 +81,8 @@ func (r *Replica) stage(ctx context.Context, b beginMessage) (*staged, error) {
 		return nil, err
 	}
 	r.mergeAbandonedMarkers(b)
-	decoder, err := memory.NewDecoder(uint64(b.RAMSize) / memory.PageSize)
-	if err != nil {
-		return nil, err
-	}
+	var err error
+	decoder := memory.NewDecoder(b.pages())
 	s := &staged{files: r.files, begin: b, loads: r.loads, spareMemory: r.cfg.SpareMemory, decoder: decoder, digest: memory.NewChunkStreamChecksum()}
 	if b.Base == 0 {
 		if s.ram, err = r.imageFile(b); err == nil {

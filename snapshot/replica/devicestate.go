@@ -1,13 +1,17 @@
 package replica
 
 import (
+	"bytes"
+	"crypto/sha256"
 	"sync"
 
+	"github.com/klauspost/compress/s2"
 	"github.com/klauspost/compress/zstd"
+	"github.com/zeebo/xxh3"
 )
 
-// stateEncoder compresses device state, which is sent with every checkpoint. The state is mostly
-// zeros and shrinks to about 1/50.
+// The device state is sent with every checkpoint. It is mostly zeros and shrinks to about 1/50. A peer that
+// has set ReceiverHandshake.Lines gets it with S2 and XXH3, and an older peer with zstd and SHA-256.
 
 var stateEncoder = sync.OnceValues(func() (*zstd.Encoder, error) {
 	return zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(blobPartSize), zstd.WithLowerEncoderMem(true))
@@ -17,24 +21,58 @@ var stateDecoder = sync.OnceValues(func() (*zstd.Decoder, error) {
 	return zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxBlob))
 })
 
-// compressState compresses device state. It returns the input unchanged if compression fails or
-// does not make it smaller.
-func compressState(blob []byte) (data []byte, compressed bool) {
-	p, err := stateEncoder()
-	if err != nil {
-		return blob, false
+// packState returns the device state as this peer accepts it, and describes it in end. The result is valid
+// until the next call.
+func (s *Sender) packState(state []byte, end *endMessage) []byte {
+	if s.peerAcceptsLines {
+		s.packedState = s2.Encode(s.packedState[:cap(s.packedState)], state)
+		end.BlobSum, end.PackedS2 = fastSum(state), true
+		return s.packedState
 	}
-	if data = p.EncodeAll(blob, nil); len(data) < len(blob) {
-		return data, true
+	end.BlobSum = sha256Sum(state)
+	if encoder, err := stateEncoder(); err == nil && s.peerAcceptsCompressedState {
+		if packed := encoder.EncodeAll(state, nil); len(packed) < len(state) {
+			end.Packed = true
+			return packed
+		}
 	}
-	return blob, false
+	return state
 }
 
-// decompressState is the inverse of compressState.
-func decompressState(data []byte) ([]byte, error) {
-	p, err := stateDecoder()
-	if err != nil {
-		return nil, err
+// unpackState is the inverse of packState.
+func unpackState(data []byte, end *endMessage) ([]byte, error) {
+	switch {
+	case end.PackedS2:
+		if size, err := s2.DecodedLen(data); err != nil || size > maxBlob { // Decode would allocate any announced size
+			return nil, s2.ErrCorrupt
+		}
+		return s2.Decode(nil, data)
+	case end.Packed:
+		decoder, err := stateDecoder()
+		if err != nil {
+			return nil, err
+		}
+		return decoder.DecodeAll(data, nil)
 	}
-	return p.DecodeAll(data, nil)
+	return data, nil
+}
+
+const fastSumSize = 16
+
+func fastSum(data []byte) []byte {
+	sum := xxh3.Hash128(data).Bytes()
+	return sum[:]
+}
+
+func sha256Sum(data []byte) []byte {
+	sum := sha256.Sum256(data)
+	return sum[:]
+}
+
+// hasSum reports whether sum is the fastSum or the sha256Sum of data.
+func hasSum(data, sum []byte) bool {
+	if len(sum) == fastSumSize {
+		return bytes.Equal(fastSum(data), sum)
+	}
+	return bytes.Equal(sha256Sum(data), sum)
 }

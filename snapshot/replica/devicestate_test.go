@@ -3,33 +3,55 @@ package replica
 import (
 	"bytes"
 	"crypto/rand"
+	"os"
+	"path/filepath"
 	"testing"
 )
 
-// TestCompressState checks that device state survives a round trip and never grows, and that
+// TestPackState checks for each kind of peer that device state survives a round trip, and that
 // damaged or oversized data is rejected.
-func TestCompressState(t *testing.T) {
+func TestPackState(t *testing.T) {
 	noise := make([]byte, 5000)
 	_, _ = rand.Read(noise)
-	for _, blob := range [][]byte{nil, noise, bytes.Repeat([]byte{1, 0, 0, 0}, 50_000)} {
-		small, compressed := compressState(blob)
-		if len(small) > len(blob) || compressed != (len(blob) > 100_000) {
-			t.Errorf("%d bytes became %d, compressed: %t", len(blob), len(small), compressed)
+	for _, s := range []*Sender{{peerAcceptsCompressedState: true}, {peerAcceptsLines: true}} {
+		for _, blob := range [][]byte{{1}, noise, bytes.Repeat([]byte{1, 0, 0, 0}, 50_000)} {
+			var end endMessage
+			small := bytes.Clone(s.packState(blob, &end))
+			if len(small) > min(len(blob), 5000)+16 {
+				t.Errorf("%d bytes became %d", len(blob), len(small))
+			}
+			if back, err := unpackState(small, &end); err != nil || !bytes.Equal(back, blob) || !hasSum(back, end.BlobSum) {
+				t.Errorf("%d bytes were unpacked to %d, %v", len(blob), len(back), err)
+			}
+			small[len(small)/2] ^= 1
+			if back, err := unpackState(small, &end); err == nil && hasSum(back, end.BlobSum) {
+				t.Error("the corruption was not detected")
+			}
 		}
-		if !compressed {
-			continue
-		}
-		if back, err := decompressState(small); err != nil || !bytes.Equal(back, blob) {
-			t.Errorf("%d bytes decompressed to %d, %v", len(blob), len(back), err)
-		}
-		small[len(small)/2] ^= 1
-		if back, err := decompressState(small); err == nil && bytes.Equal(back, blob) {
-			t.Error("the corruption was not detected")
+		var end endMessage
+		if _, err := unpackState(s.packState(make([]byte, maxBlob+1<<20), &end), &end); err == nil {
+			t.Errorf("a device state of more than %d bytes was unpacked", maxBlob)
 		}
 	}
-	bomb, _ := compressState(make([]byte, maxBlob+1<<20))
-	if _, err := decompressState(bomb); err == nil {
-		t.Errorf("%d bytes were allowed to decompress to more than %d", len(bomb), maxBlob)
+}
+
+// TestDurableRecordHasOnlySHA256 checks what an older release needs in order to open the replica.
+func TestDurableRecordHasOnlySHA256(t *testing.T) {
+	cfg := configIn(t, t.TempDir())
+	src := newSource(t, 1, 3, cfg.Disks.(testDisks))
+	src.attach(mustOpen(t, cfg))
+	src.mustCheckpoint()
+	src.mustCheckpoint()
+	data, err := os.ReadFile(filepath.Join(cfg.Dir, recordName))
+	if err != nil || !bytes.HasPrefix(data, []byte(recordMagic)) {
+		t.Fatalf("the record starts with %.16q: %v", data, err)
+	}
+	rec, err := decodeRecord(data)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !bytes.Equal(rec.Commit.End.BlobSum, sha256Sum(rec.Commit.BlobData)) {
+		t.Errorf("the device state has the sum %x", rec.Commit.End.BlobSum)
 	}
 }
 
@@ -43,7 +65,7 @@ func TestOlderPeerGetsUncompressedState(t *testing.T) {
 	if _, sent := src.mustCheckpoint(); sent.DeviceStateBytes >= len(deviceStateOf(1)) {
 		t.Errorf("%d bytes of %d are sent", sent.DeviceStateBytes, len(deviceStateOf(1)))
 	}
-	src.sender.peerAcceptsCompressedState = false
+	src.sender.peerAcceptsCompressedState, src.sender.peerAcceptsLines = false, false
 	for range 2 {
 		if n, sent := src.mustCheckpoint(); sent.DeviceStateBytes != len(deviceStateOf(n)) {
 			t.Errorf("%d bytes of %d are sent", sent.DeviceStateBytes, len(deviceStateOf(n)))

@@ -58,6 +58,9 @@ type ReceiverHandshake struct {
 	// incremental checkpoints. It also accepts several passes, and new pre-copy
 	// data that replaces earlier data. An older vmctl (release 74ae0454) does not set it.
 	Precopy bool `msgpack:"precopy,omitempty"`
+	// Lines means that the receiver accepts the changed lines of pages, and device state with S2 and XXH3.
+	// Release 00eeec51 does not set it.
+	Lines bool `msgpack:"lines,omitempty"`
 	// RAMSize and Spec describe the committed checkpoint. They are sent only together with Precopy.
 	RAMSize int64  `msgpack:"ram_size,omitempty"`
 	Spec    []byte `msgpack:"spec,omitempty"`
@@ -149,10 +152,12 @@ type endMessage struct {
 	Pages    uint64 `msgpack:"pages"`
 	Zeros    uint64 `msgpack:"zeros"`
 	Checksum uint64 `msgpack:"checksum"` // memory.ChunkStreamChecksum over the chunks
-	BlobSum  []byte `msgpack:"blob_sum"` // SHA-256 of the uncompressed device state
+	BlobSum  []byte `msgpack:"blob_sum"` // SHA-256 or XXH3-128 of the uncompressed device state
 	// Packed means that the device state was sent compressed. It may be set only if the receiver
 	// has set ReceiverHandshake.Unpacks.
 	Packed bool `msgpack:"packed,omitempty"`
+	// PackedS2 is like Packed, for S2 instead of zstd. It needs ReceiverHandshake.Lines.
+	PackedS2 bool `msgpack:"packed_s2,omitempty"`
 }
 
 // invalidationMessage reports that the guest was stopped deliberately. No checkpoint up to and

@@ -73,7 +73,7 @@ func (s *Sender) FallBackToFullImage() (fellBack bool) {
 // precopyExceedsRAM reports whether flushing the buffer would make the pre-copy data larger than
 // guest memory.
 func (s *Sender) precopyExceedsRAM() bool {
-	return s.precopyTransfer != nil && int64(s.precopyTransfer.Pages)*memory.PageSize+s.cfg.RAMCopier.Buffer().UsedBytes() > s.cfg.RAMCopier.Image().Size()
+	return s.precopyTransfer != nil && int64(s.precopyTransfer.Pages+s.precopyTransfer.Patched)*memory.PageSize+s.cfg.RAMCopier.Buffer().UsedBytes() > s.cfg.RAMCopier.Image().Size()
 }
 
 // SendPreCopy sends the buffered pages as pre-copy data for the next checkpoint.

@@ -50,17 +50,18 @@ func (r *Replica) savePrevious(s *staged) *commit {
 }
 
 func (r *Replica) writeReverseDelta(s *staged, previous *commit) (err error) {
-	if (s.pages+s.zeros)*memory.PageSize > uint64(previous.Begin.RAMSize)/reverseDeltaDivisor {
+	var pages uint64
+	for _, run := range s.runs {
+		pages += run.Count
+	}
+	if pages*memory.PageSize > uint64(previous.Begin.RAMSize)/reverseDeltaDivisor {
 		return errReverseDeltaTooLarge
 	}
 	file, err := r.files.create(r.ramPath(previous.Delta))
 	if err != nil {
 		return err
 	}
-	sum, err := memory.EncodePageRuns(s.ram.file, s.runs, func(chunk memory.Chunk) error {
-		s.buf = appendFramed(s.buf[:0], chunk)
-		return r.files.write(file, s.buf)
-	})
+	sum, err := memory.EncodePageRuns(s.ram.file, s.runs, func(chunk memory.Chunk) error { return r.files.writeFramed(file, chunk) })
 	previous.End.Chunks, previous.End.Pages, previous.End.Zeros, previous.End.Checksum = sum.Chunks, sum.Pages, sum.ZeroPages, sum.Checksum
 	return errors.Join(err, file.Close())
 }

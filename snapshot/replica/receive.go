@@ -84,7 +84,7 @@ func (r *Replica) ready(ctx context.Context) (ReceiverHandshake, error) {
 	if err := r.recoverIfBroken(); err != nil {
 		return ReceiverHandshake{}, err
 	}
-	ready := ReceiverHandshake{Floor: r.floor.Load(), Newest: r.highestStarted.Epoch, Highest: r.highestStarted.Sequence, Memory: r.hasMemory, Room: r.spaceForImage(), Listens: true, Unpacks: true, Quick: true, Drafts: true, Precopy: true}
+	ready := ReceiverHandshake{Floor: r.floor.Load(), Newest: r.highestStarted.Epoch, Highest: r.highestStarted.Sequence, Memory: r.hasMemory, Room: r.spaceForImage(), Listens: true, Unpacks: true, Quick: true, Drafts: true, Precopy: true, Lines: true}
 	observe := func(epoch, sequence uint64) {
 		if (beginMessage{Epoch: ready.Newest, Sequence: ready.Highest}).isBefore(epoch, sequence) {
 			ready.Newest, ready.Highest = epoch, sequence

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"vmctl/snapshot/memory"
@@ -50,30 +51,50 @@ func (b beginMessage) pages() uint64 { return uint64(b.RAMSize) / memory.PageSiz
 const (
 	recordName    = "checkpoint"
 	recordMagic   = "vmctl replica 1\n"
+	volatileMagic = "vmctl replica 2\n" // an older release cannot read it, and treats the checkpoint's memory as lost
 	maxRecordSize = 2*maxBlob + 1<<20
 )
 
-// encode serializes the record as magic, body length, SHA-256 of the body, and body.
+// encode serializes a durable record. It has only SHA-256 sums, so that every release can read it.
 func (r *record) encode() ([]byte, error) {
+	portable := *r
+	portable.Commit, portable.Before = r.Commit.withSHA256(), r.Before.withSHA256()
+	return portable.encodeAs(recordMagic, sha256Sum)
+}
+
+func (c *commit) withSHA256() *commit {
+	if c == nil || len(c.End.BlobSum) != fastSumSize {
+		return c
+	}
+	other := *c
+	other.End.BlobSum = sha256Sum(c.BlobData)
+	return &other
+}
+
+// encodeAs serializes the record as magic, body length, checksum of the body, and body.
+func (r *record) encodeAs(magic string, sum func([]byte) []byte) ([]byte, error) {
 	body, err := msgpack.Marshal(r)
 	if err != nil {
 		return nil, fmt.Errorf("encode replica record: %w", err)
 	}
-	sum := sha256.Sum256(body)
-	out := append([]byte(recordMagic), binary.BigEndian.AppendUint32(nil, uint32(len(body)))...)
-	return append(append(out, sum[:]...), body...), nil
+	return slices.Concat([]byte(magic), binary.BigEndian.AppendUint32(nil, uint32(len(body))), sum(body), body), nil
 }
 
 func decodeRecord(data []byte) (*record, error) {
-	const head = len(recordMagic) + 4 + sha256.Size
-	if len(data) < head || string(data[:len(recordMagic)]) != recordMagic {
+	head := len(recordMagic) + 4 + sha256.Size
+	if bytes.HasPrefix(data, []byte(volatileMagic)) {
+		head = len(volatileMagic) + 4 + fastSumSize
+	} else if !bytes.HasPrefix(data, []byte(recordMagic)) {
+		data = nil
+	}
+	if len(data) < head {
 		return nil, fmt.Errorf("%w: no header", ErrRecordDamaged)
 	}
 	body := data[head:]
 	if int(binary.BigEndian.Uint32(data[len(recordMagic):])) != len(body) {
 		return nil, fmt.Errorf("%w: %d bytes", ErrRecordDamaged, len(data))
 	}
-	if sum := sha256.Sum256(body); !bytes.Equal(sum[:], data[len(recordMagic)+4:head]) {
+	if !hasSum(body, data[len(recordMagic)+4:head]) {
 		return nil, fmt.Errorf("%w: checksum differs", ErrRecordDamaged)
 	}
 	var r record
@@ -87,9 +108,8 @@ func decodeRecord(data []byte) (*record, error) {
 		if c == nil {
 			continue
 		}
-		sum := sha256.Sum256(c.BlobData)
 		if !isPlainName(c.RAM) || (c.Delta != "" && !isPlainName(c.Delta)) ||
-			c.Begin.RAMSize <= 0 || c.Begin.RAMSize%memory.PageSize != 0 || !bytes.Equal(sum[:], c.End.BlobSum) {
+			c.Begin.RAMSize <= 0 || c.Begin.RAMSize%memory.PageSize != 0 || !hasSum(c.BlobData, c.End.BlobSum) {
 			return nil, fmt.Errorf("%w: the description of checkpoint %d/%d is invalid", ErrRecordDamaged, c.Begin.Epoch, c.Begin.Sequence)
 		}
 	}

@@ -230,10 +230,7 @@ func (r *Replica) restoreRAM(c *commit) (bool, error) {
 		r.cfg.Log.Error("the staged delta of the last checkpoint is damaged, so the checkpoint's RAM is unusable", "guest", r.cfg.Name, "error", err)
 		return false, nil
 	}
-	decoder, err := memory.NewDecoder(c.pages())
-	if err != nil {
-		return false, err
-	}
+	decoder := memory.NewDecoder(c.pages())
 	defer decoder.Close()
 	if err := applyDelta(delta, decoder, ram); err != nil {
 		return false, fmt.Errorf("apply the delta of checkpoint %d/%d again: %w", c.Begin.Epoch, c.Begin.Sequence, err)

@@ -2,7 +2,6 @@ package replica
 
 import (
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"time"
@@ -153,24 +152,20 @@ func (s *Sender) transmit(ctx context.Context, out OutgoingCheckpoint, flow *tra
 		return 0, err
 	}
 	s.progress.pages.Store(s.progress.total.Load())
-	blob, compressed := out.DeviceState, false
-	if s.peerAcceptsCompressedState { // compress while the peer processes the pages
-		blob, compressed = compressState(blob)
-	}
+	end := endMessage{Epoch: b.Epoch, Sequence: b.Sequence, Chunks: flow.Chunks, Pages: flow.Pages, Zeros: flow.ZeroPages, Checksum: flow.Checksum}
+	blob := s.packState(out.DeviceState, &end) // meanwhile the peer processes the pages
 	for off := 0; off < len(blob); off += blobPartSize {
 		part := blob[off:min(off+blobPartSize, len(blob))]
 		if err := s.stream.Send(KindDeviceState, blobMessage{Epoch: b.Epoch, Sequence: b.Sequence, Offset: int64(off), Data: part}); err != nil {
 			return 0, err
 		}
 	}
-	blobSum := sha256.Sum256(out.DeviceState)
 	if out.BeforeCommit != nil {
 		if err := out.BeforeCommit(); err != nil {
 			return 0, err
 		}
 	}
-	return len(blob), s.stream.Send(KindEnd, endMessage{Epoch: b.Epoch, Sequence: b.Sequence, Chunks: flow.Chunks,
-		Pages: flow.Pages, Zeros: flow.ZeroPages, Checksum: flow.Checksum, BlobSum: blobSum[:], Packed: compressed})
+	return len(blob), s.stream.Send(KindEnd, end)
 }
 
 // sendBegin writes the first frame of a checkpoint or of its pre-copy data.
@@ -187,7 +182,8 @@ func (s *Sender) sendPages(ctx context.Context, flow *transfer) error {
 	b, buffer := flow.begin, s.cfg.RAMCopier.Buffer()
 	s.unconfirmed.Merge(buffer.Pages())
 	defer buffer.Reset()
-	sum, err := s.encoder.Encode(ctx, buffer, memory.EncodeOptions{ShouldCompress: s.shouldCompress, UseS2: s.useFastCodec},
+	options := memory.EncodeOptions{ShouldCompress: s.shouldCompress, UseS2: s.useFastCodec, ChangedLines: s.peerAcceptsLines && b.Base != 0}
+	sum, err := s.encoder.Encode(ctx, buffer, options,
 		func(chunk memory.Chunk) error {
 			m := chunkMessage{Epoch: b.Epoch, Sequence: b.Sequence, Index: flow.Chunks, Data: chunk}
 			flow.Chunks++
@@ -210,6 +206,7 @@ func (s *Sender) sendPages(ctx context.Context, flow *transfer) error {
 			return err
 		})
 	flow.Pages, flow.ZeroPages, flow.Bytes, flow.Checksum = flow.Pages+sum.Pages, flow.ZeroPages+sum.ZeroPages, flow.Bytes+sum.Bytes, flow.digest.Sum()
+	flow.Patched += sum.Patched
 	return err
 }
 

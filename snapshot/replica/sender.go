@@ -60,6 +60,8 @@ type Sender struct {
 	peerAcceptsS2              bool        // the peer accepts pages compressed with S2
 	peerAcceptsFullPrecopy     bool        // the peer accepts pre-copy data before a checkpoint that carries all RAM
 	peerAcceptsPrecopy         bool        // the peer accepts pre-copy data before any checkpoint
+	peerAcceptsLines           bool        // see ReceiverHandshake.Lines
+	packedState                []byte      // buffer of packState
 	peerHasImage               bool        // the peer keeps its current image while a new full image arrives
 	fullImageSize              int64       // size of the next full image, once it is known to fit on the peer
 	wantFull                   bool        // an incremental checkpoint was refused or grew too large, so all RAM must be sent
@@ -151,6 +153,7 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (ReceiverHandshake, 
 	s.reconcile(ready)
 	s.peerSpace, s.peerAcceptsConnections, s.peerAcceptsCompressedState, s.peerAcceptsS2 = ready.Room, ready.Listens, ready.Unpacks, ready.Quick
 	s.peerAcceptsFullPrecopy, s.peerAcceptsPrecopy, s.peerHasImage, s.fullImageSize = ready.Drafts, ready.Precopy, ready.Memory, 0
+	s.peerAcceptsLines = ready.Lines
 	fits := ready.Epoch == s.cfg.Epoch && ready.Memory && ready.RAMSize == s.cfg.RAMCopier.Image().Size() && bytes.Equal(ready.Spec, s.cfg.SpecHash)
 	if s.root == 0 && s.peerAcceptsPrecopy && fits && !s.wantFull {
 		s.resetToFull()
@@ -226,5 +229,6 @@ func (s *Sender) Close() error {
 	s.cfg.RAMCopier.MarkForRecopy(buffer.Pages())
 	buffer.Reset()
 	buffer.FreeUnused(0)
+	buffer.DropSentCache()
 	return nil
 }

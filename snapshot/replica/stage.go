@@ -1,13 +1,11 @@
 package replica
 
 import (
-	"bufio"
-	"bytes"
-	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
+	"sync"
 
 	"vmctl/snapshot/durable"
 	"vmctl/snapshot/memory"
@@ -25,7 +23,6 @@ type staged struct {
 	spareMemory func() int64  // Config.SpareMemory
 	decoder     *memory.Decoder
 	digest      *memory.ChunkStreamChecksum
-	buf         []byte
 	runs        []memory.PageRun // pages that a delta overwrites
 
 	chunks, pages, zeros uint64
@@ -49,6 +46,9 @@ func (s *staged) addChunk(m *chunkMessage) error {
 		if s.delta != nil {
 			s.addRun(e.PageRun)
 		}
+		if e.Patch {
+			return s.checkPatchable()
+		}
 		if e.Zero {
 			s.zeros += e.Count
 			return nil
@@ -71,9 +71,15 @@ func (s *staged) addChunk(m *chunkMessage) error {
 	if s.delta == nil {
 		return nil
 	}
-	s.buf = appendFramed(s.buf[:0], chunk)
-	if err := s.files.write(s.delta, s.buf); err != nil {
+	if err := s.files.writeFramed(s.delta, chunk); err != nil {
 		return fmt.Errorf("stage chunk %d: %w", m.Index, err)
+	}
+	return nil
+}
+
+func (s *staged) checkPatchable() error {
+	if s.delta == nil {
+		return fmt.Errorf("a full image has parts of pages: %w", errDamaged)
 	}
 	return nil
 }
@@ -115,14 +121,11 @@ func (s *staged) verify(end *endMessage) error {
 		return fmt.Errorf("received %d chunks, %d data pages and %d zero pages, expected %d, %d and %d: %w",
 			s.chunks, s.pages, s.zeros, end.Chunks, end.Pages, end.Zeros, errDamaged)
 	}
-	if end.Packed {
-		blob, err := decompressState(s.blob)
-		if err != nil {
-			return fmt.Errorf("device state of %d bytes: %w: %w", len(s.blob), errDamaged, err)
-		}
-		s.blob, end.Packed = blob, false
+	blob, err := unpackState(s.blob, end)
+	if err != nil {
+		return fmt.Errorf("device state of %d bytes: %w: %w", len(s.blob), errDamaged, err)
 	}
-	if sum := sha256.Sum256(s.blob); !bytes.Equal(sum[:], end.BlobSum) {
+	if s.blob, end.Packed, end.PackedS2 = blob, false, false; !hasSum(s.blob, end.BlobSum) {
 		return fmt.Errorf("device state of %d bytes: %w", len(s.blob), errDamaged)
 	}
 	return nil
@@ -146,15 +149,22 @@ func (s *staged) discard() error {
 	return err
 }
 
-// appendFramed appends a chunk to buf in the length-prefixed format of a delta file.
-func appendFramed(buf []byte, chunk memory.Chunk) []byte {
-	return append(binary.LittleEndian.AppendUint32(buf, uint32(len(chunk))), chunk...)
+// chunkBuffer has room for a framed chunk.
+type chunkBuffer [4 + memory.MaxChunkSize]byte
+
+var chunkBuffers = sync.Pool{New: func() any { return new(chunkBuffer) }}
+
+// writeFramed appends a chunk to a delta file, after its length.
+func (f files) writeFramed(delta *durable.File, chunk memory.Chunk) error {
+	buf := chunkBuffers.Get().(*chunkBuffer)
+	defer chunkBuffers.Put(buf)
+	return f.write(delta, append(binary.LittleEndian.AppendUint32(buf[:0], uint32(len(chunk))), chunk...))
 }
 
 // eachChunk calls use for each chunk of a staged delta.
-func eachChunk(delta io.Reader, use func(memory.Chunk) error) error {
-	in := bufio.NewReaderSize(delta, 64<<10)
-	buf := make([]byte, memory.MaxChunkSize)
+func eachChunk(in io.Reader, use func(memory.Chunk) error) error {
+	buf := chunkBuffers.Get().(*chunkBuffer)
+	defer chunkBuffers.Put(buf)
 	for {
 		var length [4]byte
 		if _, err := io.ReadFull(in, length[:]); err == io.EOF {
@@ -177,10 +187,7 @@ func eachChunk(delta io.Reader, use func(memory.Chunk) error) error {
 
 // checkDelta verifies a delta file, possibly left by another process, against its record.
 func checkDelta(delta io.ReadSeeker, c *commit) error {
-	decoder, err := memory.NewDecoder(c.pages())
-	if err != nil {
-		return err
-	}
+	decoder := memory.NewDecoder(c.pages())
 	defer decoder.Close()
 	digest, chunks := memory.NewChunkStreamChecksum(), uint64(0)
 	if _, err := delta.Seek(0, io.SeekStart); err != nil {

@@ -41,7 +41,7 @@ func (r *Replica) writeVolatile(next *record) error {
 }
 
 func (r *Replica) replaceVolatile(rec *record) error {
-	data, err := rec.encode()
+	data, err := rec.encodeAs(volatileMagic, fastSum)
 	if err != nil {
 		return err
 	}

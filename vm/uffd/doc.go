@@ -12,7 +12,7 @@
 //
 // Invariants:
 //   - Collect write-protects every page it reports before it returns. A caller that reads the page
-//     afterwards therefore learns of every later write.
+//     afterwards therefore learns of every later write. A page that CollectExcept spares stays dirty instead.
 //   - Peek does not change protection, so an abandoned checkpoint loses no dirty pages.
 //   - Memory that the guest has never touched is not protected and costs nothing.
 //   - A page stays dirty until a Collect finds no read in flight into it, because direct I/O writes

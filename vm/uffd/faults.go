@@ -103,11 +103,7 @@ func (h *faultHandler) resolve(address uint64) error {
 	defer h.mu.Unlock()
 	unprotect := AddressRange{address, pageSize}
 	if page := (address - h.mapping.Start) / pageSize; page < h.mapping.Length/pageSize {
-		word := &h.dirty[page/64]
-		if *word == 0 {
-			h.dirtyWords = append(h.dirtyWords, int(page/64))
-		}
-		*word |= 1 << (page % 64)
+		word := h.markDirty(page)
 		if first := page &^ 63; bits.OnesCount64(*word) >= faultAround && (first+64)*pageSize <= h.mapping.Length {
 			*word, unprotect = ^uint64(0), AddressRange{h.mapping.Start + first*pageSize, 64 * pageSize}
 		}
@@ -117,6 +113,23 @@ func (h *faultHandler) resolve(address uint64) error {
 		return wake(h.fd, AddressRange{address, pageSize})
 	}
 	return err
+}
+
+// markDirty records a page and returns its word of the bitmap. The caller holds h.mu.
+func (h *faultHandler) markDirty(page uint64) *uint64 {
+	word := &h.dirty[page/64]
+	if *word == 0 {
+		h.dirtyWords = append(h.dirtyWords, int(page/64))
+	}
+	*word |= 1 << (page % 64)
+	return word
+}
+
+// keepDirty records a page that stays writable, and so causes no fault.
+func (h *faultHandler) keepDirty(page uint64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.markDirty(page)
 }
 
 // forEachDirty calls the function each for every run of dirty pages in r, which must be aligned to

@@ -186,6 +186,11 @@ func (t *DirtyPageTracker) Name() string { return string(t.target.Mode) }
 // Collect calls add for the pages that may have been written since the last Collect, and
 // write-protects them again. Pages that a read in flight has pinned stay dirty.
 func (t *DirtyPageTracker) Collect(add func(first, count uint64)) error {
+	return t.CollectExcept(nil, add)
+}
+
+// CollectExcept is like Collect, but may leave the pages that isHot names writable. They stay dirty.
+func (t *DirtyPageTracker) CollectExcept(isHot func(page uint64) bool, add func(first, count uint64)) error {
 	var reported []pageRun
 	report := func(first, count uint64) {
 		reported = append(reported, pageRun{first, count})
@@ -194,9 +199,9 @@ func (t *DirtyPageTracker) Collect(add func(first, count uint64)) error {
 	for _, run := range t.pinned {
 		report(run.first, run.count)
 	}
-	err := t.collect(report)
+	err := t.collect(isHot, report)
 	if t.faults != nil && errors.Is(err, unix.ENOENT) { // the guard unregistered guest RAM from the userfaultfd during the call; a retry registers it again
-		err = t.collect(report)
+		err = t.collect(isHot, report)
 	}
 	if err == nil && t.pins != nil { // a read that begins from now on causes a write fault
 		t.pinned, err = t.pins.find(reported)
@@ -204,7 +209,7 @@ func (t *DirtyPageTracker) Collect(add func(first, count uint64)) error {
 	return t.wrapError(err)
 }
 
-func (t *DirtyPageTracker) collect(add func(first, count uint64)) error {
+func (t *DirtyPageTracker) collect(isHot func(page uint64) bool, add func(first, count uint64)) error {
 	if err := t.checkRegistration(); err != nil {
 		return err
 	}
@@ -215,7 +220,7 @@ func (t *DirtyPageTracker) collect(add func(first, count uint64)) error {
 			t.chunks[c].lastDirty = second
 		}
 		t.report(r, add)
-		return writeProtect(t.fd, r, true)
+		return t.protectCold(r, isHot)
 	}
 	var dirty []int
 	if err := t.findDirty(0, len(t.chunks), true, pages, func(c int) { dirty = append(dirty, c) }); err != nil {
@@ -232,6 +237,30 @@ func (t *DirtyPageTracker) collect(add func(first, count uint64)) error {
 		}
 	}
 	return nil
+}
+
+// protectCold write-protects the pages of r that are not hot.
+func (t *DirtyPageTracker) protectCold(r AddressRange, isHot func(page uint64) bool) error {
+	from := r.Start
+	for at := r.Start; isHot != nil && at < r.end(); at += pageSize {
+		page := (at - t.mapping.Start) / pageSize
+		if !isHot(page) {
+			continue
+		}
+		if t.faults != nil {
+			t.faults.keepDirty(page)
+		}
+		if from < at {
+			if err := writeProtect(t.fd, AddressRange{from, at - from}, true); err != nil {
+				return err
+			}
+		}
+		from = at + pageSize
+	}
+	if from == r.end() {
+		return nil
+	}
+	return writeProtect(t.fd, AddressRange{from, r.end() - from}, true)
 }
 
 // Peek reports the pages that Collect would report, without protecting them. It covers at least the

@@ -133,7 +133,8 @@ func TestNoWriteIsMissed(t *testing.T) {
 			}
 			for range random.IntN(3) {
 				g.clock = g.clock.Add(time.Duration(random.IntN(40)) * time.Second)
-				must(t, g.Collect(note))
+				every := uint64(1 + random.IntN(4))
+				must(t, g.CollectExcept(func(page uint64) bool { return page%every == 1 }, note))
 				read()
 			}
 			stop.Store(true)
@@ -145,6 +146,22 @@ func TestNoWriteIsMissed(t *testing.T) {
 			if !bytes.Equal(now, replica) {
 				t.Fatalf("round %d: the copy differs from the memory", round)
 			}
+		}
+	})
+}
+
+func TestHotPagesStayDirty(t *testing.T) {
+	forEachMode(t, func(t *testing.T, mode WriteFaultMode, huge string) {
+		g := newTrackedRAM(t, mode, huge, chunkSize)
+		for range splitAfter + 1 {
+			g.ram[70*pageSize]++
+			g.collect(t)
+		}
+		g.ram[70*pageSize]++
+		g.ram[71*pageSize]++
+		must(t, g.CollectExcept(func(page uint64) bool { return page == 70 }, func(_, _ uint64) {}))
+		if first, second := g.collect(t), g.collect(t); first != 1 || second != 0 {
+			t.Errorf("the next collections report %d and %d pages, want the hot page once", first, second)
 		}
 	})
 }
