@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"time"
 
@@ -80,7 +81,7 @@ func (n *Node) wireGuests(ctx context.Context) error {
 		},
 		Primary: &replication.PrimaryDeps{
 			Runner: runner, Pools: n.pools, DB: n.db, Journal: n.journal, Alarms: n.alarms, Peer: cluster.PeerLink{Members: n.members, RecordSyncer: n.exchange, LeaseDriver: n.core},
-			Compat: replication.NewQEMUCompatChecker(installed), CompatCheckEnv: place, BandwidthArbiter: replica.NewBandwidthArbiter(), PauseSerializer: checkpoint.NewGuestPauseSerializer(),
+			Compat: replication.NewQEMUCompatChecker(installed), CompatCheckEnv: place, BandwidthArbiter: replica.NewBandwidthArbiter(), PauseSerializer: checkpoint.NewGuestPauseSerializer(runtime.NumCPU()),
 			SpareMemory: func(g *state.Guest) int64 { return guest.SpareBytesForRAMCopy(n.budget, g) }, IsShuttingDown: func() bool { return n.guests.IsAgentStopping() }, RPOLimit: n.config.Thresholds.MaxCheckpointAge,
 		},
 	}

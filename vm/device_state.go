@@ -22,6 +22,8 @@ type deviceStateSaver struct {
 	flash *uefiFlash           // nil until first used, and without UEFI
 	cpuid host.CPUID           // empty until first used
 	synic host.SynICPageReader
+
+	predicted bool // the monitor sends the commands of a checkpoint ahead
 }
 
 // SaveDevices returns QEMU's device state, extended with the guest's CPUID, its SynIC pages and any
@@ -35,6 +37,11 @@ func (m *Machine) SaveDevices(ctx context.Context) ([]byte, error) {
 			return nil, err
 		}
 		m.devices.file = file
+	} else if m.client != nil && !m.devices.predicted { // a guest that is saved twice will be saved often
+		if err := m.devices.file.PredictCheckpoints(m.client); err != nil {
+			return nil, err
+		}
+		m.devices.predicted = true
 	}
 	state, err := m.devices.file.Save(ctx, nil)
 	if err != nil {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"os"
-	"time"
 
 	"vmctl/vm/qmp"
 	"vmctl/vm/uffd"
@@ -101,22 +100,11 @@ func (m *Machine) TrackDirtyPages(ramPath string) (*uffd.DirtyPageTracker, error
 	})
 }
 
-// nonReadersTimeout is short, because the tracker can do without the answer.
-const nonReadersTimeout = time.Second
-
 // nonReaders returns the threads of QEMU's main loop and vCPUs, which leave disk I/O to worker threads.
 func (m *Machine) nonReaders() ([]int, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), nonReadersTimeout)
-	defer cancel()
-	var cpus []struct {
-		Thread int `json:"thread-id"`
-	}
-	if err := m.monitor.Execute(ctx, "query-cpus-fast", nil, &cpus); err != nil {
+	threads, err := m.queryVCPUThreads()
+	if err != nil {
 		return nil, err
 	}
-	threads := []int{m.guard.QEMUPID()}
-	for _, cpu := range cpus {
-		threads = append(threads, cpu.Thread)
-	}
-	return threads, nil
+	return append([]int{m.guard.QEMUPID()}, threads...), nil
 }

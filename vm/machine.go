@@ -10,6 +10,7 @@ import (
 
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"
+	"vmctl/vm/qmp"
 )
 
 const (
@@ -32,7 +33,9 @@ type Machine struct {
 	spec     atomic.Pointer[Spec]
 	layout   Layout
 	log      *slog.Logger
-	monitor  Monitor // nil until ReconnectToRunningQEMU or Start has attached
+	monitor  Monitor     // nil until ReconnectToRunningQEMU or Start has attached
+	client   *qmp.Client // the same connection; nil if a test has replaced it
+	vcpus    vcpuThreads
 	guard    Guard
 	devices  deviceStateSaver
 	screen   screenCopier
@@ -71,6 +74,7 @@ func NewMachine(p Platform, s Spec, l Layout, guardConn Guard) *Machine {
 // QEMU's events.
 func (m *Machine) attach(ctx context.Context, monitor Monitor) error {
 	m.monitor = jailedMonitor{monitor, &guard.JailMounter{PID: m.guard.QEMUPID(), LookupExternalDisk: func(path string) (disk.ReferencedFiles, bool, error) { return externalDiskNeeds(m.Spec(), path) }}}
+	m.client, _ = monitor.(*qmp.Client)
 	// Subscribe before reading the state, so that no change is missed.
 	events, cancel := monitor.Events()
 	state, err := m.queryRunState(ctx)
@@ -112,6 +116,7 @@ func (m *Machine) Spec() Spec { return *m.spec.Load() }
 // SetSpec records the machine's spec after a change to the running guest.
 func (m *Machine) SetSpec(s Spec) {
 	m.spec.Store(&s)
+	m.vcpus.close()
 	m.devices.mu.Lock()
 	defer m.devices.mu.Unlock()
 	_ = m.devices.synic.Close() // forget the cached addresses of the Hyper-V SynIC pages, which change when vCPUs are added or removed
@@ -160,6 +165,7 @@ func (m *Machine) Close() error {
 		return nil
 	}
 	<-m.watcherDone
+	m.vcpus.close()
 	return errors.Join(m.devices.close(), m.screen.close(), m.monitor.Close())
 }
 

@@ -18,6 +18,17 @@ func (m *Machine) QueryStatus(ctx context.Context) (string, error) {
 	return status.Status, err
 }
 
+// IsKnownToRun reports whether QEMU's events show that the guest is running. If not, QueryStatus tells.
+func (m *Machine) IsKnownToRun() bool { return m.client != nil && m.client.IsKnownToRun() }
+
+// BlockJobEvents returns a number that has changed by the end of StopCPUs if a block job has failed or ended.
+func (m *Machine) BlockJobEvents() (count uint64, known bool) {
+	if m.client == nil {
+		return 0, false
+	}
+	return m.client.BlockJobEvents(), true
+}
+
 // StopCPUs pauses the guest and flushes its disks. Unlike Pause, it takes no lock, so it can be
 // called inside WithRunStateLock.
 func (m *Machine) StopCPUs(ctx context.Context) error { return qmp.Stop(ctx, m.monitor) }

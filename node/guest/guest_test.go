@@ -62,7 +62,7 @@ func newTestGuest(t *testing.T, owner ha.NodeID) *testGuest {
 		State: fixture.Host, IsShuttingDown: func() bool { return false }, CheckPeerAcceptsGuests: func(string) error { return nil },
 		Secondary: &replication.SecondaryService{Runner: runner, Journal: desk.Journal, NotifyPeer: func() {}, PartnerOf: func(string) string { return "" }},
 		Primary: &replication.PrimaryDeps{
-			Runner: runner, DB: fixture.Host.DB, Journal: desk.Journal, Alarms: desk.Alarms, BandwidthArbiter: replica.NewBandwidthArbiter(), PauseSerializer: checkpoint.NewGuestPauseSerializer(),
+			Runner: runner, DB: fixture.Host.DB, Journal: desk.Journal, Alarms: desk.Alarms, BandwidthArbiter: replica.NewBandwidthArbiter(), PauseSerializer: checkpoint.NewGuestPauseSerializer(2),
 			SpareMemory: func(*state.Guest) int64 { return 1 << 40 }, IsShuttingDown: func() bool { return false },
 		},
 	}

@@ -543,7 +543,7 @@ func (s *Primary) protectorConfig(m *state.Machine, level string) checkpoint.Pro
 		Mirror:           m.DiskMirror(target, export), MirrorTargetSocket: target, NBDSocket: export, Machine: m,
 		SpareMemory: func() int64 { return s.host.SpareMemory(s.guest) },
 		Outdated:    s.isOutdatedIn(m.Epoch), IsOutdated: func() bool { return s.isOutdatedIn(m.Epoch) }, MarkReplicaOutdated: s.markOutdated, MarkReplicaInSync: s.onSynced,
-		BandwidthArbiter: s.host.BandwidthArbiter, MigrationThrottle: s.Pacer.current, PauseSerializer: s.host.PauseSerializer, PID: pid, Log: s.guest.Log,
+		BandwidthArbiter: s.host.BandwidthArbiter, MigrationThrottle: s.Pacer.current, PauseSerializer: s.host.PauseSerializer, Log: s.guest.Log,
 		DiskFiles: s.diskFiles, Discarder: m.ImageDiscarder(), MayDeferFlush: s.mayDeferFlush,
 		IsPausedForCheckpoints: func() bool { return s.guest.Spec().Protection.ResumesOnFailover() },
 		ActivityLog: &checkpoint.ActivityLogConfig{

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"vmctl/snapshot/memory"
 	"vmctl/snapshot/mirror"
 )
@@ -46,14 +48,14 @@ func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Dur
 	var syncCall sync.WaitGroup
 	defer syncCall.Wait() // otherwise the replica could be marked in sync after the link has closed
 	defer cancel()
-	p.sentConnections = nil
+	p.sentConnections, p.mirrorCheck = nil, mirrorCheck{}
 	buffering := p.config.Output == nil
 	var previousPause, skippingSince time.Time
 	failures := 0
 	for {
 		began := time.Now()
-		p.timing.yields = p.config.PauseSerializer.shouldYield(&p.timing, !p.outputWaitingSince.IsZero(), began) && p.pace().Interval == 0
-		p.outputWaitingSince = time.Time{}
+		p.timing.yields = p.config.PauseSerializer.shouldYield(&p.timing, p.output.isWaiting(), began) && p.pace().Interval == 0
+		p.output = waitingOutput{}
 		p.buffersOutput = buffering
 		report, err := take(ctx)
 		if errors.Is(err, errTooBusy) {
@@ -69,7 +71,7 @@ func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Dur
 			p.setStrain(describeStrain(report, err, p.timing.pause, p.timing.cost, interval(), !p.copy.HasDirtyTracker()))
 		}
 		next := func() time.Time {
-			return p.timing.next(began, p.outputWaitingSince, interval(), p.pace().Interval, p.budget())
+			return p.timing.next(began, p.output, interval(), p.pace().Interval, p.budget())
 		}
 		if transient {
 			if skippingSince.IsZero() {
@@ -117,7 +119,7 @@ func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Dur
 			}
 		}
 		if syncResult != nil {
-			p.outputWaitingSince = began
+			p.output.add(began)
 			// Wait here rather than in waitForNextCheckpoint, which could start a switchover before
 			// the MarkReplicaInSync call has returned.
 			select {
@@ -171,7 +173,8 @@ func (p *Protector) waitForNextCheckpoint(ctx context.Context, next func() time.
 		}
 	}
 	for {
-		if repair, err := p.audit(time.Now()); repair || err != nil {
+		wake, err := p.prepareWait(next)
+		if wake == nil || err != nil {
 			return err
 		}
 		select {
@@ -195,17 +198,42 @@ func (p *Protector) waitForNextCheckpoint(ctx context.Context, next func() time.
 			req.done <- err
 			return err
 		case at := <-outputPending(p.config.Output):
-			if p.outputWaitingSince.IsZero() {
-				p.outputWaitingSince = at
-			}
-		case <-time.After(min(time.Until(next()), connectionsInterval)):
+			p.output.add(at)
+		case <-wake:
 		}
-		if !time.Now().Before(next()) {
+		if p.sampleIdleness(); !time.Now().Before(next()) {
 			return nil
+		}
+		if p.output.isWaiting() && time.Since(p.output.since) < connectionsInterval { // the checkpoint carries them
+			continue
 		}
 		if err := p.sendConnections(ctx); err != nil {
 			return err
 		}
+	}
+}
+
+// prepareWait does the work that is due between checkpoints, and returns a channel that ends the wait. It
+// returns nil if the replica needs a repair at once.
+func (p *Protector) prepareWait(next func() time.Time) (wake <-chan time.Time, err error) {
+	wait := connectionsInterval
+	if !p.output.isWaiting() {
+		if repair, err := p.audit(time.Now()); repair || err != nil {
+			return nil, err
+		}
+	} else if _, ok := p.config.Machine.(ObservedMachine); ok {
+		wait = p.output.sampleInterval(time.Now())
+		if wait < time.Millisecond { // Go's timers would round up to a millisecond
+			pause := unix.NsecToTimespec(int64(min(wait, max(time.Until(next()), 0))))
+			_, wait = unix.Nanosleep(&pause, nil), 0 // an interruption only shortens the wait
+		}
+	}
+	return time.After(min(time.Until(next()), wait)), nil
+}
+
+func (p *Protector) sampleIdleness() {
+	if m, ok := p.config.Machine.(ObservedMachine); ok && p.output.isWaiting() {
+		p.output.addSample(m.IsIdle(), time.Now())
 	}
 }
 
@@ -248,7 +276,8 @@ func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (
 	}
 	defer release()
 	began := time.Now()
-	captured, err := p.captureCheckpoint(ctx, isOutdated != nil && isOutdated())
+	var captured capturedState
+	awaitResume, err := p.captureCheckpoint(ctx, &captured, isOutdated != nil && isOutdated())
 	if err != nil {
 		wasted := captured.pause
 		if errors.Is(err, errTooBusy) {
@@ -258,15 +287,20 @@ func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (
 	}
 	// Check that no write has bypassed QEMU's mirror jobs. A failed job stays failed, so the check
 	// can run after the pause, in parallel with the transfer.
-	var mirrorCheck sync.WaitGroup
-	defer mirrorCheck.Wait()
+	var check sync.WaitGroup
+	defer check.Wait()
 	var checkErr error
-	mirrorCheck.Go(func() { checkErr = p.checkMirrors(ctx) })
-	captured.BeforeCommit = func() error { mirrorCheck.Wait(); return cmp.Or(checkErr, p.beforeCommit(ctx)) }
-	captured.Outdated, captured.OutputAwaitsCommit = isOutdated != nil && isOutdated(), p.budget().Latency > 0
-	captured.IsMigrationRound = p.config.IsMigrationRound != nil && p.config.IsMigrationRound()
-	sent, err := p.sender.SendCheckpoint(ctx, captured.OutgoingCheckpoint)
-	if mirrorCheck.Wait(); checkErr != nil {
+	check.Go(func() {
+		if checkErr = awaitResume(); checkErr == nil {
+			checkErr = p.checkMirrorsAfterPause(ctx, captured.wasRunning)
+		}
+	})
+	out := captured.OutgoingCheckpoint
+	out.BeforeCommit = func() error { check.Wait(); return cmp.Or(checkErr, p.beforeCommit(ctx)) }
+	out.Outdated, out.OutputAwaitsCommit = isOutdated != nil && isOutdated(), p.budget().Latency > 0
+	out.IsMigrationRound = p.config.IsMigrationRound != nil && p.config.IsMigrationRound()
+	sent, err := p.sender.SendCheckpoint(ctx, out)
+	if check.Wait(); checkErr != nil {
 		return Stats{}, fmt.Errorf("take a checkpoint: %w", checkErr)
 	}
 	if err != nil {
@@ -276,29 +310,28 @@ func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (
 	if p.config.Output != nil {
 		p.config.Output.ReleaseCheckpoint(captured.Sequence)
 	}
-	if p.skipsPrecopy() {
-		p.copy.CollectDirty()
-	}
+	p.protectColdPages(captured.memory)
 	p.copy.Buffer().FreeUnused(bufferSize(p.config.RAMSize))
 	p.log.Debug("checkpoint", "sequence", captured.Sequence, "pause", captured.pause, "stop", captured.pausedAt.Sub(captured.requestedAt), "memory", captured.memory.Duration,
-		"devices", captured.deviceTime, "continue", captured.resumeTime, "send", sent.WriteTime, "acknowledge", sent.Duration-sent.WriteTime, "pages", sent.Pages, "bytes", sent.Bytes+uint64(sent.DeviceStateBytes))
+		"devices", captured.deviceTime, "continue", captured.resumeTime, "send", sent.WriteTime, "acknowledge", sent.Duration-sent.WriteTime, "read", captured.memory.PagesRead, "pages", sent.Pages, "patched", sent.Patched, "bytes", sent.Bytes+uint64(sent.DeviceStateBytes))
 	return Stats{Sequence: captured.Sequence, Time: captured.pausedAt, PrepareTime: max(captured.requestedAt.Sub(began)-sent.PrecopyTime, 0), Throttled: captured.throttled, rates: captured.rates, Pause: captured.pause, Full: sent.Full, PagesCopiedInPause: captured.memory.PagesChanged,
 		Bytes: int64(sent.Bytes) + int64(sent.DeviceStateBytes), SendTime: sent.Duration, RateLimitWait: sent.RateLimitWait, SlowdownTime: captured.slowdownTime,
-		PageBytes: int64(sent.Pages) * memory.PageSize, Rate: sent.Rate}, nil
+		PageBytes: int64(sent.Pages+sent.Patched) * memory.PageSize, Rate: sent.Rate}, nil
 }
 
-// captureCheckpoint runs pre-copy, assigns a sequence number and captures the guest, which then
-// resumes.
-func (p *Protector) captureCheckpoint(ctx context.Context, outdated bool) (captured capturedState, err error) {
+// captureCheckpoint runs pre-copy, assigns a sequence number and captures the guest. If output is waiting, it may
+// return while the guest is still being resumed. After a success, the caller must call awaitResume before it
+// reads the timings in captured.
+func (p *Protector) captureCheckpoint(ctx context.Context, captured *capturedState, outdated bool) (awaitResume func() error, err error) {
 	captured.Outdated = outdated
 	if err := p.sender.CheckPeerHasRoomForRAM(ctx, outdated); err != nil {
-		return captured, err
+		return nil, err
 	}
-	if err := p.precopy(ctx, &captured); err != nil {
-		return captured, err
+	if err := p.precopy(ctx, captured); err != nil {
+		return nil, err
 	}
 	if captured.Sequence, err = p.sender.NextSequence(); err != nil {
-		return captured, err
+		return nil, err
 	}
 	captured.copyMemory = func(ctx context.Context) (memory.CopyStats, error) {
 		stats, err := p.copyPaused(ctx, captured.buffer)
@@ -307,15 +340,28 @@ func (p *Protector) captureCheckpoint(ctx context.Context, outdated bool) (captu
 		}
 		return stats, err
 	}
+	if p.budget().Latency > 0 {
+		captured.complete = make(chan struct{})
+	}
 	captured.releaseSlot = p.config.PauseSerializer.acquire(ctx)
-	defer captured.releaseSlot()
-	p.timing.addUtilization(p.cpu.utilization(p.config.PID))
-	if err := p.pauseAndCapture(ctx, &captured, pauseTimeout, nil); err != nil {
+	resumed := make(chan error, 1)
+	go func() {
+		err := p.pauseAndCapture(ctx, captured, pauseTimeout, nil)
+		captured.releaseSlot()
+		resumed <- err
+	}()
+	awaitResume = func() error { return <-resumed }
+	select {
+	case <-captured.complete:
+	case err = <-resumed:
+		awaitResume = func() error { return nil }
+	}
+	if err != nil {
 		if p.lastPrecopy = (precopyHistory{changed: unknownPages}); errors.Is(err, errOverflow) {
 			p.lastPrecopy.buffer = max(captured.buffer, bufferBurst)
 		}
-		return captured, err
+		return nil, err
 	}
-	p.updatePrecopyHistory(&captured)
-	return captured, nil
+	p.updatePrecopyHistory(captured)
+	return awaitResume, nil
 }

@@ -71,7 +71,7 @@ func (g *orphanedGuest) agent() *Protector {
 	g.t.Helper()
 	nothing := func(context.Context) error { return nil }
 	p, err := NewProtector(ProtectorConfig{
-		UUID: "g", Epoch: 1, RAMPath: filepath.Join(g.dir, "ram"), RAMSize: testRAMSize, PID: os.Getpid(), SequenceCounterPath: filepath.Join(g.dir, "counter"),
+		UUID: "g", Epoch: 1, RAMPath: filepath.Join(g.dir, "ram"), RAMSize: testRAMSize, SequenceCounterPath: filepath.Join(g.dir, "counter"),
 		Disks: g.config.Disks, Mirror: g.config.Mirror, MirrorTargetSocket: g.config.MirrorTargetSocket, NBDSocket: g.config.NBDSocket,
 		Machine: g, Outdated: true, MarkReplicaOutdated: nothing, MarkReplicaInSync: nothing,
 		Log: slog.New(slog.DiscardHandler), ackDeadline: 2 * time.Second,

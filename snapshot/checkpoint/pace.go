@@ -36,10 +36,10 @@ func (p *Protector) pace() MigrationThrottle {
 // CPU, so other guests on this node may pause for their checkpoints meanwhile.
 func (p *Protector) extendPause(ctx context.Context, captured *capturedState) {
 	fraction := p.pace().Slowdown
-	if !captured.wasRunning || fraction <= 0 || p.cpu.resumedAt.IsZero() {
+	if !captured.wasRunning || fraction <= 0 || p.resumedAt.IsZero() {
 		return
 	}
-	ran, paused := captured.requestedAt.Sub(p.cpu.resumedAt), time.Since(captured.requestedAt)
+	ran, paused := captured.requestedAt.Sub(p.resumedAt), time.Since(captured.requestedAt)
 	remaining := min(time.Duration(float64(ran)*fraction/(1-fraction)), maxSlowdownPause) - paused
 	if remaining <= 0 {
 		return

@@ -29,6 +29,7 @@ const (
 type capturedState struct {
 	replica.OutgoingCheckpoint                  // the caller sets Sequence
 	wasRunning                 bool             // the guest was running and must be resumed
+	announcedAt                time.Time        // before the guard heard of the pause
 	requestedAt                time.Time        // when the pause was requested
 	timeout                    time.Duration    // maximum length of the pause
 	pausedAt                   time.Time        // when the guest was paused
@@ -48,6 +49,14 @@ type capturedState struct {
 	// captureDisks captures the local disks for a snapshot. If it is nil, a rollback marker is sent
 	// to the replica's disks instead.
 	captureDisks func(context.Context) error
+	// complete, if not nil, may be closed before the guest is resumed, once the capture has succeeded.
+	complete chan struct{}
+}
+
+// isWellInTime reports whether the guard's timeout for the pause is still far away. It reads the wall clock
+// too, because the monotonic clock stands still while the host is suspended.
+func (c *capturedState) isWellInTime() bool {
+	return c.wasRunning && max(time.Since(c.announcedAt), time.Since(c.announcedAt.Round(0)).Abs()) < c.timeout/2
 }
 
 // pauseAndCapture captures memory, device state and a marker on every disk in a single pause. All
@@ -66,15 +75,19 @@ func (p *Protector) pauseAndCapture(ctx context.Context, captured *capturedState
 			if err == nil && transfer != nil {
 				return
 			}
+			early := false
 			if err == nil {
 				p.extendPause(ctx, captured)
+				if early = captured.complete != nil && captured.isWellInTime(); early {
+					close(captured.complete)
+				}
 			}
 			expired, endErr := p.resumeGuest(ctx, captured)
-			p.cpu.markResumed(p.config.PID)
+			p.resumedAt = time.Now()
 			if !captured.requestedAt.IsZero() { // otherwise the capture failed before it paused the guest
-				captured.pause = p.cpu.resumedAt.Sub(captured.requestedAt) // measured from the request, because QEMU stops the vCPUs before it flushes the disks and replies
+				captured.pause = p.resumedAt.Sub(captured.requestedAt) // measured from the request, because QEMU stops the vCPUs before it flushes the disks and replies
 			}
-			if err == nil && endErr == nil && expired {
+			if err == nil && endErr == nil && expired && !early {
 				endErr = errPauseExpired
 			}
 			err = errors.Join(err, endErr)
@@ -146,7 +159,7 @@ func (p *Protector) pauseGuest(ctx context.Context, captured *capturedState, tim
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	m := p.config.Machine
-	state, err := m.QueryStatus(ctx)
+	state, err := p.runState(ctx)
 	if err != nil {
 		return err
 	}
@@ -162,6 +175,7 @@ func (p *Protector) pauseGuest(ctx context.Context, captured *capturedState, tim
 		captured.ClockLag = p.config.ClockLag()
 	}
 	captured.requestedAt = time.Now()
+	captured.announcedAt = captured.requestedAt
 	// The guard must not resume a guest that the user has paused, so the guard is notified only for
 	// a running guest.
 	if running {
@@ -180,6 +194,13 @@ func (p *Protector) pauseGuest(ctx context.Context, captured *capturedState, tim
 		captured.OutputBuffered = p.config.Output.AssignToCheckpoint(captured.Sequence)
 	}
 	return nil
+}
+
+func (p *Protector) runState(ctx context.Context) (string, error) {
+	if m, ok := p.config.Machine.(ObservedMachine); ok && m.IsKnownToRun() {
+		return string(vm.StateRunning), nil
+	}
+	return p.config.Machine.QueryStatus(ctx)
 }
 
 // abortPause tells the guard that a pause is over, after AnnouncePause has failed. The announcement
@@ -261,6 +282,32 @@ func (p *Protector) checkMirrors(ctx context.Context) error {
 		return nil
 	}
 	return p.config.Mirror.Check(ctx)
+}
+
+// mirrorCheck remembers the last successful checkMirrors of a checkpoint.
+type mirrorCheck struct {
+	at        time.Time
+	jobEvents uint64
+}
+
+// mirrorCheckLifetime is how long QEMU's events stand in for a query of the mirror jobs.
+const mirrorCheckLifetime = time.Second
+
+// checkMirrorsAfterPause is like checkMirrors, but asks QEMU only if a job may have changed.
+func (p *Protector) checkMirrorsAfterPause(ctx context.Context, wasRunning bool) error {
+	now, known := mirrorCheck{at: time.Now()}, false
+	if m, ok := p.config.Machine.(ObservedMachine); ok && wasRunning {
+		now.jobEvents, known = m.BlockJobEvents()
+	}
+	if known && now.jobEvents == p.mirrorCheck.jobEvents && now.at.Sub(p.mirrorCheck.at) < mirrorCheckLifetime {
+		return nil
+	}
+	p.mirrorCheck = mirrorCheck{}
+	err := p.checkMirrors(ctx)
+	if err == nil && known {
+		p.mirrorCheck = now
+	}
+	return err
 }
 
 // resumeGuest resumes the guest if it was running, and notifies the guard. It ignores the

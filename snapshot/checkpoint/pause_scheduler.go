@@ -11,8 +11,8 @@ import (
 // pause does not block the checkpoints of other guests.
 const pauseSlotTimeout = 200 * time.Millisecond
 
-// GuestPauseSerializer pauses the guests of a node one at a time. Simultaneous pauses would compete
-// for CPUs and all take longer. It is safe for concurrent use, and a nil *GuestPauseSerializer
+// GuestPauseSerializer pauses the guests of a node in the order in which they ask, and only as many at
+// once as the CPUs allow. More pauses would compete for CPUs and all take longer. It is safe for concurrent use, and a nil *GuestPauseSerializer
 // imposes no limit.
 type GuestPauseSerializer struct {
 	slot chan struct{}
@@ -26,12 +26,13 @@ type lightCheckpoint struct {
 	at    time.Time
 }
 
-// NewGuestPauseSerializer returns an idle GuestPauseSerializer.
-func NewGuestPauseSerializer() *GuestPauseSerializer {
-	return &GuestPauseSerializer{slot: make(chan struct{}, 1)}
+// NewGuestPauseSerializer returns an idle GuestPauseSerializer for a host with this many CPUs.
+func NewGuestPauseSerializer(cpus int) *GuestPauseSerializer {
+	const cpusPerPause = 4 // QEMU and the agent each keep one busy, and the guests need the others
+	return &GuestPauseSerializer{slot: make(chan struct{}, max(cpus/cpusPerPause, 1))}
 }
 
-// acquire waits until no other guest is paused, and returns an idempotent function that lets the
+// acquire waits for the guest's turn, and returns an idempotent function that lets the
 // next guest pause. After pauseSlotTimeout, acquire returns even though another guest is still
 // paused.
 func (t *GuestPauseSerializer) acquire(ctx context.Context) (release func()) {

@@ -10,7 +10,7 @@ import (
 
 func TestPausesAreSerialized(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		pauses := NewGuestPauseSerializer()
+		pauses := NewGuestPauseSerializer(2)
 		var mu sync.Mutex
 		stopped, peak := 0, 0
 		count := func(by int) {
@@ -39,7 +39,7 @@ func TestPausesAreSerialized(t *testing.T) {
 
 func TestHungPauseDelaysOthersOnlyBriefly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		pauses := NewGuestPauseSerializer()
+		pauses := NewGuestPauseSerializer(2)
 		hanging := pauses.acquire(t.Context())
 		began := time.Now()
 		pauses.acquire(t.Context())() // acquire times out, so calling the returned release function has no effect
@@ -65,7 +65,7 @@ func TestHungPauseDelaysOthersOnlyBriefly(t *testing.T) {
 // extended to slow it down.
 func TestSlowdownReleasesThePauseSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := &Protector{config: ProtectorConfig{PauseSerializer: NewGuestPauseSerializer(), MigrationThrottle: func() MigrationThrottle { return MigrationThrottle{Slowdown: 0.5} }}, cpu: cpuUsage{resumedAt: time.Now()}}
+		p := &Protector{config: ProtectorConfig{PauseSerializer: NewGuestPauseSerializer(2), MigrationThrottle: func() MigrationThrottle { return MigrationThrottle{Slowdown: 0.5} }}, resumedAt: time.Now()}
 		time.Sleep(time.Second)
 		slowed := capturedState{wasRunning: true, requestedAt: time.Now(), releaseSlot: p.config.PauseSerializer.acquire(t.Context())}
 		var other sync.WaitGroup

@@ -96,7 +96,8 @@ func TestPausedGuestIsLeftPaused(t *testing.T) {
 		if _, err := p.sender.Attach(t.Context(), stream); err != nil {
 			t.Fatal(err)
 		}
-		captured, err := p.captureCheckpoint(t.Context(), false)
+		var captured capturedState
+		_, err := p.captureCheckpoint(t.Context(), &captured, false)
 		if err != nil || captured.RunState != test.state || !slices.Equal(g.commands, test.commands) {
 			t.Errorf("a %s guest: saved as %q after %q, %v", test.state, captured.RunState, g.commands, err)
 		}

@@ -162,7 +162,7 @@ func (m *powerCutRun) awaitSync() {
 // start starts a new agent on the owner.
 func (m *powerCutRun) start(outdated bool) {
 	config := ProtectorConfig{
-		UUID: "g", Epoch: testEpoch, SequenceCounterPath: filepath.Join(m.dir, "counter"), PID: os.Getpid(), Machine: m.guest,
+		UUID: "g", Epoch: testEpoch, SequenceCounterPath: filepath.Join(m.dir, "counter"), Machine: m.guest,
 		Disks: m.guest.disks, Mirror: healthyMirror{}, MirrorTargetSocket: m.guest.targetPath(), NBDSocket: m.guest.exportPath(),
 		Outdated: outdated, MarkReplicaOutdated: m.degrade, MarkReplicaInSync: m.synced, Log: slog.New(slog.DiscardHandler),
 		ackDeadline: 100 * time.Millisecond, ResyncRate: func() int64 { return m.rate },

@@ -31,6 +31,10 @@ const (
 	// convergedPages is the number of dirty pages at which pre-copy ends. A pause copies that many
 	// in about half a millisecond.
 	convergedPages = 512
+	// quietPages is the most pages that a pause reads without pre-copy while output is buffered.
+	quietPages = 4096
+	// collectInterval is the number of such checkpoints after which cold pages are write-protected.
+	collectInterval = 8
 	// streamBatch is the number of bytes sent at a time when the dirty pages exceed the buffer.
 	streamBatch = 4 << 20
 	// throttleStep is the amount by which throttling increases, and defaultMaxThrottle is its
@@ -50,10 +54,10 @@ func bufferSize(ram int64) int64 { return min(max(ram/50, 32<<20), 256<<20) }
 func burstSize(ram int64) int64 { return max(ram/8, 64<<20) }
 
 // HostMemoryOverhead returns the memory that the owner needs to checkpoint a guest with the given
-// RAM size: the dirty page buffer, plus 0.2 % of RAM each for the page hashes, the Go garbage
+// RAM size: the dirty page buffer and the cache of sent pages, plus 0.2 % of RAM each for the page hashes, the Go garbage
 // collector's headroom for those hashes, and QEMU's page tables.
 func HostMemoryOverhead(guestRAM int64) (bytes int64) {
-	return min(bufferSize(guestRAM), guestRAM) + 3*guestRAM/512
+	return min(bufferSize(guestRAM), guestRAM) + memory.SentCacheSize(guestRAM) + 3*guestRAM/512
 }
 
 // precopyStep is the action that follows a pre-copy pass.
@@ -209,10 +213,19 @@ func (p *Protector) precopy(ctx context.Context, captured *capturedState) error 
 	}
 }
 
-// skipsPrecopy reports whether pre-copy is skipped because output is buffered and the guest is
-// nearly idle. The dirty pages are then collected after the checkpoint, when no output is waiting.
+// skipsPrecopy reports whether pre-copy is skipped because output is buffered and the guest dirties
+// little memory. Pre-copy would then delay the output by more than it shortens the pause.
 func (p *Protector) skipsPrecopy() bool {
-	return p.lastPrecopy.quiet && p.budget().Latency > 0 && p.copy.PendingPages() <= 2*convergedPages
+	return p.lastPrecopy.quiet && p.budget().Latency > 0 && p.copy.PendingPages() <= quietPages
+}
+
+// protectColdPages write-protects the pages that the guest has stopped changing, if pre-copy does not. It runs
+// after a checkpoint has released its output, every few checkpoints or when a pause has read many pages in vain.
+func (p *Protector) protectColdPages(pause memory.CopyStats) {
+	if p.sinceCollect++; p.skipsPrecopy() && (p.sinceCollect >= collectInterval || pause.PagesRead > 2*pause.PagesChanged+convergedPages) {
+		p.sinceCollect = 0
+		p.copy.CollectDirtyExceptHot()
+	}
 }
 
 func (p *Protector) maxThrottle() float64 {
@@ -305,7 +318,7 @@ func (p *Protector) sendOverflow(ctx context.Context, out replica.OutgoingCheckp
 // the next checkpoint's pre-copy starts.
 func (p *Protector) updatePrecopyHistory(captured *capturedState) {
 	p.lastPrecopy = precopyHistory{
-		quiet:   captured.precopy.PagesRead+captured.memory.PagesRead <= 2*convergedPages,
+		quiet:   captured.precopy.PagesRead+captured.memory.PagesRead <= quietPages,
 		changed: max(captured.precopy.PagesChanged, captured.memory.PagesChanged),
 	}
 	// Start the next checkpoint with the buffer size that this one needed. Otherwise pre-copy would

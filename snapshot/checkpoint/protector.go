@@ -35,6 +35,18 @@ type Machine interface {
 	WithRunStateLock(ctx context.Context, f func(context.Context) error) error
 }
 
+// ObservedMachine is a Machine that knows from QEMU's events what a checkpoint would otherwise have to query.
+type ObservedMachine interface {
+	// IsKnownToRun reports whether the guest is running. If it returns false, the run state is unknown.
+	IsKnownToRun() bool
+	// BlockJobEvents returns a number that has changed by the end of StopCPUs if a mirror job has failed or ended.
+	BlockJobEvents() (count uint64, known bool)
+	// IsIdle reports whether all vCPUs are asleep at this instant.
+	IsIdle() bool
+}
+
+var _ ObservedMachine = (*vm.Machine)(nil)
+
 // DiskMirror is QEMU's side of disk replication. It delivers every guest write to the replicator
 // before the write completes, and exports the disks for resync.
 type DiskMirror interface {
@@ -67,7 +79,7 @@ type OutputBuffer interface {
 	// ReleaseCheckpoint sends the output of a checkpoint that the peer has committed.
 	ReleaseCheckpoint(sequence uint64)
 	// WaitingSince returns a channel that receives the time at which output started to wait for a
-	// checkpoint. The channel is nil while output is not buffered.
+	// checkpoint, and then that of some later output. The channel is nil while output is not buffered.
 	WaitingSince() <-chan time.Time
 }
 
@@ -87,7 +99,6 @@ type ProtectorConfig struct {
 	SyncVideoRAM        func(ctx context.Context) error
 	RAMSize             int64
 	DirtyPageLog        *memory.DirtyLog // tracks the RAM file; if nil, every checkpoint hashes all memory
-	PID                 int              // QEMU's process ID
 	SpecHash            []byte           // hash of the spec that the device state belongs to
 	SequenceCounterPath string           // path of the sequence counter file
 	Disks               []MirroredDisk
@@ -147,34 +158,36 @@ type ProtectorConfig struct {
 // Protector keeps the replica of one running guest up to date. It lives as long as the QEMU
 // process, across any number of links to the peer.
 type Protector struct {
-	config             ProtectorConfig
-	log                *slog.Logger
-	replicator         *mirror.Replicator // nil if the guest has no disks
-	diskOwner          *Protector         // lends replicator and activity; nil unless this Protector is from WithCheckpoints
-	sender             *replica.Sender    // nil if the guest has no checkpoints
-	activity           *activityLogger    // nil without disks or without a ledger
-	quiesced           atomic.Bool        // the guest is permanently paused and all its writes are mirrored
-	image              *memory.Image
-	copy               *memory.IncrementalRAMCopier
-	lastPrecopy        precopyHistory
-	buffersOutput      bool // output buffering has started on this link; owned by the checkpoint loop
-	auditor            auditor
-	cpu                cpuUsage           // owned by the checkpoint loop
-	outputWaitingSince time.Time          // when output started to wait for the next checkpoint; zero if none waits
-	timing             checkpointTiming   // owned by the checkpoint loop
-	sentConnections    []byte             // last sent to the peer; owned by the checkpoint loop
-	endBootable        context.CancelFunc // set while the replica is only bootable; owned by the checkpoint loop
-	serving            sync.WaitGroup
-	stop               context.CancelFunc
-	replicatorErr      chan error // receives the error if the replicator stops unexpectedly
-	mirrorErr          chan error // receives a mirror failure found at the end of a resync
-	switchovers        chan switchoverRequest
-	invalidations      chan invalidateRequest
-	tasks              chan loopTask
-	captureLock        chan struct{} // lock that serializes checkpoints and snapshots, and guards copy
-	closed             chan struct{}
-	writing            atomic.Bool // writeBehind is writing back the disks' page cache
-	startingWriteBack  atomic.Bool // startWriteBack's goroutine runs
+	config            ProtectorConfig
+	log               *slog.Logger
+	replicator        *mirror.Replicator // nil if the guest has no disks
+	diskOwner         *Protector         // lends replicator and activity; nil unless this Protector is from WithCheckpoints
+	sender            *replica.Sender    // nil if the guest has no checkpoints
+	activity          *activityLogger    // nil without disks or without a ledger
+	quiesced          atomic.Bool        // the guest is permanently paused and all its writes are mirrored
+	image             *memory.Image
+	copy              *memory.IncrementalRAMCopier
+	lastPrecopy       precopyHistory
+	buffersOutput     bool // output buffering has started on this link; owned by the checkpoint loop
+	auditor           auditor
+	resumedAt         time.Time          // end of the last pause; guarded by captureLock
+	output            waitingOutput      // owned by the checkpoint loop
+	mirrorCheck       mirrorCheck        // owned by the checkpoint loop
+	sinceCollect      int                // checkpoints since dirty pages were last write-protected; owned by the checkpoint loop
+	timing            checkpointTiming   // owned by the checkpoint loop
+	sentConnections   []byte             // last sent to the peer; owned by the checkpoint loop
+	endBootable       context.CancelFunc // set while the replica is only bootable; owned by the checkpoint loop
+	serving           sync.WaitGroup
+	stop              context.CancelFunc
+	replicatorErr     chan error // receives the error if the replicator stops unexpectedly
+	mirrorErr         chan error // receives a mirror failure found at the end of a resync
+	switchovers       chan switchoverRequest
+	invalidations     chan invalidateRequest
+	tasks             chan loopTask
+	captureLock       chan struct{} // lock that serializes checkpoints and snapshots, and guards copy
+	closed            chan struct{}
+	writing           atomic.Bool // writeBehind is writing back the disks' page cache
+	startingWriteBack atomic.Bool // startWriteBack's goroutine runs
 
 	mu            sync.Mutex
 	last          Stats

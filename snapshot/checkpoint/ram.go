@@ -38,7 +38,7 @@ func (p *Protector) DirtyPageTracking() memory.DirtyTrackingStatus {
 	return p.config.DirtyPageLog.TrackingStatus()
 }
 
-// PageBufferBytes returns how many bytes of host memory the dirty-page buffer uses.
+// PageBufferBytes returns how many bytes of host memory the dirty-page buffer uses, without the cache of sent pages.
 func (p *Protector) PageBufferBytes() int64 {
 	if p.copy == nil {
 		return 0

@@ -102,7 +102,7 @@ func (p *Protector) CaptureSnapshot(ctx context.Context, opts CaptureOptions, wi
 func CaptureWithoutProtector(ctx context.Context, config CaptureConfig) (result GuestCapture, err error) {
 	p := &Protector{log: config.Log.With("guest", config.UUID), captureLock: make(chan struct{}, 1), config: ProtectorConfig{
 		UUID: config.UUID, Machine: config.Machine, SequenceCounterPath: config.SequenceCounterPath, PauseSerializer: config.PauseSerializer, Log: config.Log,
-		RAMPath: config.RAMPath, RAMSize: config.RAMSize, DirtyPageLog: config.DirtyPageLog, PID: config.PID, SyncVideoRAM: config.SyncVideoRAM, DiskFiles: config.DiskFiles,
+		RAMPath: config.RAMPath, RAMSize: config.RAMSize, DirtyPageLog: config.DirtyPageLog, SyncVideoRAM: config.SyncVideoRAM, DiskFiles: config.DiskFiles,
 	}}
 	defer p.serving.Wait()
 	if config.RAMPath == "" {

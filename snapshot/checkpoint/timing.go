@@ -7,13 +7,11 @@ import (
 
 // Long pauses lengthen the checkpoint interval, to limit the fraction of time that a guest is
 // paused. The limit is 1/20 normally, 1/4 during the few checkpoints of a live migration, and 1/3
-// while output is buffered. A mostly idle guest loses little by being paused, so with buffered
-// output it may be paused for up to maxIdlePauseFraction of the time.
+// while output is buffered. A guest that has nothing to do loses nothing by a pause, so no limit applies to it.
 const (
 	pauseDivisor          = 20
 	migrationPauseDivisor = 4
 	bufferedPauseDivisor  = 3
-	maxIdlePauseFraction  = 0.6
 )
 
 // idleOutputInterval is the checkpoint interval while output buffering is on but no output is
@@ -27,7 +25,7 @@ const maxYieldDelay = time.Second
 
 // OutputBufferingBudget limits the cost of output buffering.
 type OutputBufferingBudget struct {
-	Latency  time.Duration // target for the median output delay; 0 if output is not buffered
+	Latency  time.Duration // the longest that output waits for its checkpoint to begin; 0 if output is not buffered
 	Slowdown float64       // fraction of time that the guest may be paused; 0 for the default
 }
 
@@ -56,7 +54,6 @@ func (r *medianWindow) add(sample time.Duration) time.Duration {
 type checkpointTiming struct {
 	pauses, costs medianWindow
 	pause, cost   time.Duration // median pause, and median time from the start of a checkpoint to its acknowledgement
-	busy          float64       // fraction of time that the guest uses the CPU
 	bytes         float64       // moving average of memory bytes per checkpoint
 	yields        bool          // the guest postpones its checkpoints in favour of guests with smaller ones
 }
@@ -75,19 +72,14 @@ func (r *checkpointTiming) add(report Stats) {
 	}
 }
 
-// addUtilization adds a sample of the guest's CPU utilization to the moving average.
-func (r *checkpointTiming) addUtilization(utilization float64) {
-	r.busy = (r.busy + min(utilization, 1)) / 2
-}
-
 // minInterval returns the shortest checkpoint interval that keeps the guest's pause time within
 // budget.
-func (r *checkpointTiming) minInterval(budget OutputBufferingBudget) time.Duration {
-	fraction := budget.Slowdown
-	if fraction == 0 {
-		fraction = max(1.0/bufferedPauseDivisor, min(1/(bufferedPauseDivisor*max(r.busy, 0.01)), maxIdlePauseFraction))
+func (r *checkpointTiming) minInterval(budget OutputBufferingBudget, guestIsIdle bool) (shortest time.Duration) {
+	if budget.Slowdown > 0 {
+		shortest = time.Duration(float64(r.pause) / budget.Slowdown)
+	} else if !guestIsIdle {
+		shortest = r.pause * bufferedPauseDivisor
 	}
-	shortest := time.Duration(float64(r.pause) / fraction)
 	if r.yields {
 		return max(shortest, idleOutputInterval, r.cost*migrationPauseDivisor, min(r.cost*pauseDivisor, maxYieldDelay))
 	}
@@ -104,25 +96,65 @@ func (r *checkpointTiming) baseInterval(interval, migrationInterval time.Duratio
 		if r.cost > budget.Latency {
 			quick = max(time.Duration(float64(quick)*float64(budget.Latency)/float64(r.cost)), idleOutputInterval/4)
 		}
-		return max(quick, r.minInterval(budget))
+		return max(quick, r.minInterval(budget, false))
 	case migrationInterval > 0:
 		return max(min(interval, migrationInterval), r.pause*migrationPauseDivisor)
 	}
 	return max(interval, r.pause*pauseDivisor)
 }
 
-// next returns when the next checkpoint is due, given the start of the previous checkpoint. If
-// output has been waiting since waitingSince, the checkpoint is due at the latest time at which the
-// peer can still acknowledge it within the latency budget.
-func (r *checkpointTiming) next(previousStart, waitingSince time.Time, interval, migrationInterval time.Duration, budget OutputBufferingBudget) time.Time {
+// waitingOutput describes the output that waits for the next checkpoint, and the guest that sent it.
+type waitingOutput struct {
+	since, last time.Time // of the first and the latest frame; zero if nothing waits
+	asleepSince time.Time // every sample from this one on has found the vCPUs asleep; zero if the last did not
+	guestIsIdle bool
+}
+
+// minSampleInterval is the shortest time between two samples of the vCPUs. One sample of a sleeping vCPU
+// proves little, because it may only be waiting for QEMU's global lock.
+const minSampleInterval = 100 * time.Microsecond
+
+func (w *waitingOutput) isWaiting() bool { return !w.since.IsZero() }
+
+func (w *waitingOutput) add(frame time.Time) {
+	if w.last = frame; w.since.IsZero() {
+		w.since = frame
+	}
+}
+
+func (w *waitingOutput) addSample(asleep bool, now time.Time) {
+	if !asleep {
+		w.asleepSince = time.Time{}
+	} else if w.asleepSince.IsZero() {
+		w.asleepSince = now
+	}
+	w.guestIsIdle = asleep && now.Sub(w.asleepSince) >= minSampleInterval
+}
+
+// sampleInterval returns when to look at the vCPUs again. The longer output has waited, the less precision matters.
+func (w *waitingOutput) sampleInterval(now time.Time) time.Duration {
+	if !w.asleepSince.IsZero() && !w.guestIsIdle {
+		return minSampleInterval
+	}
+	return min(max(now.Sub(w.since)/8, minSampleInterval), connectionsInterval)
+}
+
+// lullFactor says when a busy guest has stopped sending: after this many times the cost of a checkpoint.
+const lullFactor = 2
+
+// next returns when the next checkpoint is due, given the start of the previous checkpoint. Waiting output is
+// due once the guest has nothing more to add to it, and at the latest after the latency budget. One client thus
+// gets its reply at once, and many clients share a checkpoint.
+func (r *checkpointTiming) next(previousStart time.Time, output waitingOutput, interval, migrationInterval time.Duration, budget OutputBufferingBudget) time.Time {
 	latest := previousStart.Add(r.baseInterval(interval, migrationInterval, budget))
-	if budget.Latency == 0 || waitingSince.IsZero() {
+	if budget.Latency == 0 || !output.isWaiting() {
 		return latest
 	}
-	// Allow a quarter more than the measured cost, because timers fire late and a guest is slow
-	// after a pause.
-	at := waitingSince.Add(max(budget.Latency-r.cost-r.cost/4, 0))
-	if earliest := previousStart.Add(r.minInterval(budget)); at.Before(earliest) {
+	at := output.since
+	if !output.guestIsIdle {
+		at = at.Add(min(budget.Latency, output.last.Sub(output.since)+lullFactor*r.cost))
+	}
+	if earliest := previousStart.Add(r.minInterval(budget, output.guestIsIdle)); at.Before(earliest) {
 		at = earliest
 	}
 	if at.After(latest) {

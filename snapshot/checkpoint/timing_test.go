@@ -1,9 +1,6 @@
 package checkpoint
 
 import (
-	"os"
-	"runtime"
-	"sync"
 	"testing"
 	"time"
 )
@@ -25,7 +22,7 @@ func TestBaseInterval(t *testing.T) {
 		{500 * ms, 0, 50 * ms, 5 * ms, 900 * ms, 50 * ms},
 		{500 * ms, 0, 50 * ms, 90 * ms, 60 * ms, 270 * ms},
 	} {
-		r := checkpointTiming{busy: 1}
+		r := checkpointTiming{}
 		r.add(Stats{Pause: test.pause, SendTime: test.sent})
 		if got := r.baseInterval(test.interval, test.migrationInterval, OutputBufferingBudget{Latency: test.latency}); got != test.want {
 			t.Errorf("%+v: %v", test, got)
@@ -33,61 +30,48 @@ func TestBaseInterval(t *testing.T) {
 	}
 }
 
-// TestNextCheckpointTime checks that waiting output triggers a checkpoint as late as the latency
-// budget allows, but not before the guest has had its share of run time.
 func TestNextCheckpointTime(t *testing.T) {
 	begun := time.Now()
-	for _, test := range []struct {
-		since, latency time.Duration
-		slowdown, busy float64
-		want           time.Duration
+	for name, test := range map[string]struct {
+		since, last, latency time.Duration
+		slowdown             float64
+		idle                 bool
+		want                 time.Duration
 	}{
-		{0, 25 * ms, 0, 1, 200 * ms},                         // no output is waiting
-		{100 * ms, 25 * ms, 0, 1, 100 * ms},                  // immediately, because a checkpoint takes 25 ms
-		{100 * ms, 60 * ms, 0, 1, 128750 * time.Microsecond}, // the budget allows a delay
-		{180 * ms, 60 * ms, 0, 1, 200 * ms},                  // the regular checkpoint comes first
-		{10 * ms, 25 * ms, 0, 1, 30 * ms},                    // a busy guest is paused a third of the time
-		{10 * ms, 25 * ms, 0, 0.7, 21 * ms},
-		{10 * ms, 25 * ms, 0, 0, 16667 * time.Microsecond},
-		{10 * ms, 25 * ms, 0.1, 0, 100 * ms}, // user-defined slowdown
-		{10 * ms, 0, 0, 1, 500 * ms},         // no output buffering
+		"nothing waits":                            {0, 0, 25 * ms, 0, true, 200 * ms},
+		"an idle guest is due at once":             {5 * ms, 5 * ms, 25 * ms, 0, true, 5 * ms},
+		"a busy guest that keeps sending":          {100 * ms, 120 * ms, 25 * ms, 0, false, 125 * ms},
+		"a busy guest that has stopped sending":    {100 * ms, 102 * ms, 60 * ms, 0, false, 122 * ms},
+		"the regular checkpoint comes first":       {190 * ms, 195 * ms, 60 * ms, 0, false, 200 * ms},
+		"a busy guest runs two thirds of the time": {5 * ms, 5 * ms, 2 * ms, 0, false, 15 * ms},
+		"the user's slowdown holds when idle too":  {10 * ms, 10 * ms, 25 * ms, 0.1, true, 50 * ms},
+		"no output buffering":                      {10 * ms, 10 * ms, 0, 0, true, 500 * ms},
 	} {
-		r, since := checkpointTiming{busy: test.busy}, time.Time{}
-		r.add(Stats{PrepareTime: 2 * ms, Pause: 10 * ms, SendTime: 13 * ms})
+		var r checkpointTiming
+		r.add(Stats{PrepareTime: ms, Pause: 5 * ms, SendTime: 4 * ms})
+		output := waitingOutput{guestIsIdle: test.idle}
 		if test.since > 0 {
-			since = begun.Add(test.since)
+			output.add(begun.Add(test.since))
+			output.add(begun.Add(test.last))
 		}
-		got := r.next(begun, since, 500*ms, 0, OutputBufferingBudget{test.latency, test.slowdown}).Sub(begun)
-		if d := got - test.want; d < -ms/10 || d > ms/10 {
-			t.Errorf("%+v: %v", test, got)
+		want := test.want
+		if got := r.next(begun, output, 500*ms, 0, OutputBufferingBudget{test.latency, test.slowdown}).Sub(begun); got != want {
+			t.Errorf("%s: due after %v, want %v", name, got, want)
 		}
 	}
 }
 
-// TestCPUUsage checks that a busy process is measured as busy, and that unknown usage is not
-// mistaken for idleness.
-func TestCPUUsage(t *testing.T) {
-	var w cpuUsage
-	if w.utilization(os.Getpid()) != 1 {
-		t.Error("unknown CPU usage is not treated as fully busy")
-	}
-	began := time.Now()
-	w.markResumed(os.Getpid())
-	var workers sync.WaitGroup
-	for range 2 { // one worker may run on the main thread
-		workers.Go(func() {
-			runtime.LockOSThread()
-			defer runtime.UnlockOSThread()
-			for guestCPUTime(os.Getpid()) < w.cpuAtResume+20*ms {
-				continue
-			}
-		})
-	}
-	workers.Wait()
-	if part := w.utilization(os.Getpid()); part < float64(10*ms)/float64(time.Since(began)) {
-		t.Errorf("a busy process has utilization %.2f", part)
-	}
-	if guestCPUTime(1<<22) >= 0 {
-		t.Error("a nonexistent process has CPU time")
+func TestIdlenessNeedsTwoSamples(t *testing.T) {
+	var w waitingOutput
+	now := time.Now()
+	w.add(now)
+	for i, step := range []struct {
+		after        time.Duration
+		asleep, idle bool
+	}{{0, true, false}, {minSampleInterval, false, false}, {minSampleInterval, true, false}, {minSampleInterval / 2, true, false}, {minSampleInterval / 2, true, true}, {ms, false, false}} {
+		now = now.Add(step.after)
+		if w.addSample(step.asleep, now); w.guestIsIdle != step.idle {
+			t.Errorf("sample %d: idle is %t", i, w.guestIsIdle)
+		}
 	}
 }

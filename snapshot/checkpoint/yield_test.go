@@ -6,7 +6,7 @@ import (
 )
 
 func TestHeavyGuestYieldsOnlyToOtherGuests(t *testing.T) {
-	pauses, now, budget := NewGuestPauseSerializer(), time.Now(), OutputBufferingBudget{Latency: 25 * time.Millisecond}
+	pauses, now, budget := NewGuestPauseSerializer(2), time.Now(), OutputBufferingBudget{Latency: 25 * time.Millisecond}
 	var heavy checkpointTiming
 	pauses.shouldYield(&heavy, true, now) // the same guest had small checkpoints a moment ago
 	for range 5 {
@@ -14,7 +14,7 @@ func TestHeavyGuestYieldsOnlyToOtherGuests(t *testing.T) {
 	}
 	intervalAfter := func(after time.Duration) time.Duration {
 		heavy.yields = pauses.shouldYield(&heavy, true, now.Add(after))
-		return heavy.next(now, now, time.Second, 0, budget).Sub(now)
+		return heavy.next(now, waitingOutput{since: now, last: now, guestIsIdle: true}, time.Second, 0, budget).Sub(now)
 	}
 	alone := intervalAfter(0)
 	if pauses.shouldYield(&checkpointTiming{}, true, now) {

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"sync/atomic"
 )
 
 // Client is a connection to a QEMU monitor. It is safe for concurrent use. It does not reconnect:
@@ -25,6 +26,11 @@ type Client struct {
 	lastID      uint64
 	pending     map[string]*call
 	subscribers map[*subscriber]struct{}
+	predictions map[string]prediction // by the name of the preceding command
+	ahead       sentAhead
+
+	running   atomic.Bool // see IsKnownToRun
+	jobEvents atomic.Uint64
 
 	goroutines sync.WaitGroup
 	closeOnce  sync.Once
@@ -32,7 +38,6 @@ type Client struct {
 
 // call is a command that was, or is about to be, sent.
 type call struct {
-	id        string
 	command   string
 	reply     chan message // buffered, so the reader never blocks
 	abandoned bool         // the caller stopped waiting; guarded by Client.mu
@@ -49,6 +54,7 @@ func newClient(conn *net.UnixConn, log *slog.Logger) *Client {
 		done:        make(chan struct{}),
 		quit:        make(chan struct{}),
 		pending:     make(map[string]*call),
+		predictions: make(map[string]prediction),
 		subscribers: make(map[*subscriber]struct{}),
 	}
 }

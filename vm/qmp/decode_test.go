@@ -55,8 +55,8 @@ func FuzzDecode(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		c := newClient(nil, slog.New(slog.DiscardHandler))
 		c.in = newDecoder(bytes.NewReader(data), 1<<20)
-		k := &call{id: "x-1", command: "fuzz", reply: make(chan message, 1)}
-		c.pending[k.id] = k
+		k := &call{command: "fuzz", reply: make(chan message, 1)}
+		c.pending["x-1"] = k
 		s := &subscriber{wake: make(chan struct{}, 1)}
 		c.subscribers[s] = struct{}{}
 		for {

@@ -15,6 +15,7 @@
 //   - At most one command is outstanding. QEMU would run commands sequentially anyway. Queueing
 //     them in the client ensures that a command canceled in the queue never runs, and that passed
 //     files cannot be mixed up.
+//   - A command that was sent ahead runs only when a caller executes exactly that command.
 //   - Every call returns when its context ends, whatever QEMU does, and fails immediately with
 //     ErrClosed when QEMU dies.
 //   - Unread events never block the client. Each subscriber has a bounded queue, and an

@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"os"
 	"strconv"
-
-	goqemu "github.com/digitalocean/go-qemu/qmp"
 )
 
 // Executor runs QMP commands. Client implements it.
@@ -84,16 +82,14 @@ func (c *Client) roundTrip(ctx context.Context, req commandRequest) (message, er
 		}
 	}()
 	pending := &call{command: req.command, reply: make(chan message, 1)}
-	if err := c.register(pending); err != nil {
-		return message{}, err
+	if c.Err() != nil {
+		return message{}, c.notSentError(pending)
 	}
-	body, err := encode(pending.id, req)
+	body, err := encode(req)
 	if err != nil {
-		c.unregister(pending)
 		return message{}, fmt.Errorf("qmp: %s: %w: arguments: %w", req.command, ErrNotSent, err)
 	}
-	if err := c.enqueue(ctx, pending, packet{body, req.file}); err != nil {
-		c.unregister(pending)
+	if err := c.enqueue(ctx, pending, packet{pending, body, req.file}); err != nil {
 		return message{}, err
 	}
 	enqueued = true
@@ -149,35 +145,8 @@ func (c *Client) notSentError(pending *call) error {
 	return fmt.Errorf("qmp: %s: %w: %w", pending.command, ErrNotSent, c.Err())
 }
 
-func (c *Client) register(pending *call) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.err != nil {
-		return fmt.Errorf("qmp: %s: %w: %w", pending.command, ErrNotSent, c.err)
-	}
+// newID returns an unused command ID. The caller holds c.mu.
+func (c *Client) newID() string {
 	c.lastID++
-	pending.id = c.idPrefix + strconv.FormatUint(c.lastID, 10)
-	c.pending[pending.id] = pending
-	return nil
-}
-
-func (c *Client) unregister(pending *call) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	delete(c.pending, pending.id)
-}
-
-func encode(id string, req commandRequest) ([]byte, error) {
-	body, err := json.Marshal(struct {
-		goqemu.Command
-		ID string `json:"id"`
-	}{goqemu.Command{Execute: req.command, Args: req.args}, id})
-	if req.file != nil {
-		// Send no newline after a command that passes a file, because any further byte can crash
-		// QEMU. QEMU starts the command at its closing brace and frees the list of received files.
-		// Meanwhile its monitor thread walks that list without a lock for every byte that it reads
-		// (tcp_chr_recv).
-		return body, err
-	}
-	return append(body, '\n'), err
+	return c.idPrefix + strconv.FormatUint(c.lastID, 10)
 }

@@ -36,6 +36,7 @@ func (c *Client) dispatch(m message) error {
 	case m.isReply():
 		return c.deliverReply(m)
 	case m.Event != "":
+		c.observe(m.Event)
 		c.publish(Event{Name: m.Event, Data: m.Data, Time: m.Timestamp.time()})
 	default:
 		c.log.Debug("unknown QMP message ignored")
@@ -59,8 +60,7 @@ func (c *Client) deliverReply(m message) error {
 	abandoned := known && call.abandoned
 	c.mu.Unlock()
 	if !known {
-		c.log.Debug("reply to a command of another connection dropped")
-		return nil
+		return nil // the command was withdrawn, or belongs to an earlier connection
 	}
 	if abandoned {
 		c.log.Info("late QMP reply dropped", "command", call.command, "failed", m.Error != nil)

@@ -17,13 +17,15 @@ var ErrNotDeviceState = errors.New("not a QEMU device state")
 // stateMagic ("QEVM") starts every device state and migration stream.
 const stateMagic = 0x5145564d
 
-// save writes the device state to an fdset. live must be false: with the default of true, QEMU
-// inactivates the disks of a stopped guest and aborts on the second call.
-func save(ctx context.Context, c Executor, set int64) error {
-	return c.Execute(ctx, "xen-save-devices-state", struct {
+const saveCommand = "xen-save-devices-state"
+
+// saveArguments make QEMU write the device state to an fdset. live must be false: with the default of true,
+// QEMU inactivates the disks of a stopped guest and aborts on the second call.
+func saveArguments(set int64) any {
+	return struct {
 		Filename string `json:"filename"`
 		Live     bool   `json:"live"`
-	}{fdsetPath(set), false}, nil)
+	}{fdsetPath(set), false}
 }
 
 // DeviceStateFile repeatedly saves a guest's device state through one memfd that QEMU keeps open.
@@ -79,12 +81,17 @@ func (s *DeviceStateFile) Save(ctx context.Context, buf []byte) ([]byte, error) 
 	if _, err := s.write.Seek(0, io.SeekStart); err != nil {
 		return nil, fmt.Errorf("qmp: rewind the state file: %w", err)
 	}
-	if err := save(ctx, s.c, s.set); err != nil {
+	if err := s.c.Execute(ctx, saveCommand, saveArguments(s.set), nil); err != nil {
 		var qemuErr *Error
 		s.broken = !errors.As(err, &qemuErr) && !errors.Is(err, ErrNotSent)
 		return nil, err
 	}
 	return s.readState(buf)
+}
+
+// PredictCheckpoints makes c send each of the commands that stop, save and continue the guest ahead of time.
+func (s *DeviceStateFile) PredictCheckpoints(c *Client) error {
+	return errors.Join(c.SendAhead("stop", saveCommand, saveArguments(s.set)), c.SendAhead(saveCommand, "cont", nil), c.SendAhead("cont", "stop", nil))
 }
 
 func (s *DeviceStateFile) readState(buf []byte) ([]byte, error) {

@@ -2,6 +2,7 @@ package qmp
 
 import (
 	"fmt"
+	"io"
 	"os"
 	"time"
 
@@ -14,7 +15,8 @@ const drainTimeout = time.Second
 
 // packet is an encoded command with its optional file. The writer closes the file.
 type packet struct {
-	body []byte
+	call *call
+	body string
 	file *os.File
 }
 
@@ -36,9 +38,17 @@ func (c *Client) writeLoop() {
 }
 
 func (c *Client) send(p packet) error {
-	body := p.body
 	if p.file != nil {
 		defer p.file.Close()
+	}
+	withdrawal, text := c.frame(p)
+	if withdrawal != "" {
+		if _, err := io.WriteString(c.conn, withdrawal); err != nil {
+			return err
+		}
+	}
+	body := []byte(text)
+	if p.file != nil {
 		// Send the file with the first bytes, so that QEMU has it before the command is complete.
 		n, _, err := c.conn.WriteMsgUnix(body, unix.UnixRights(int(p.file.Fd())), nil)
 		if err != nil {
