@@ -48,6 +48,9 @@ type TakeOver struct {
 	Deadline Time
 	Run      bool
 	Level    ProtectionLevel
+	// Fast reports a fast failover: the old copy may execute for one more lease. The caller must acknowledge none of
+	// its checkpoints beyond the one from which it resumes the guest.
+	Fast bool
 }
 
 // GiveUpOwnership reports that this node has lost the guest to the node Owner, at the given epoch. The caller
@@ -71,6 +74,14 @@ type ReplicaMarkedOutdated struct {
 type ReplicaMarkedInSync struct {
 	Guest GuestID
 	Epoch uint64
+}
+
+// OutputMayOpen answers OutputGated with Gated false. No fast failover can succeed any more, so output may leave
+// the guest without a checkpoint.
+type OutputMayOpen struct {
+	Guest   GuestID
+	Epoch   uint64
+	Request uint64 // copied from the OutputGated
 }
 
 // RecordChangeReplicated reports that a change to a guest's record, numbered Rev, will survive a failover: the
@@ -141,6 +152,7 @@ func (GiveUpOwnership) action()        {}
 func (ReplicaMarkedOutdated) action()  {}
 func (ReplicaMarkedInSync) action()    {}
 func (RecordChangeReplicated) action() {}
+func (OutputMayOpen) action()          {}
 func (GuestRemoved) action()           {}
 func (Fence) action()                  {}
 func (Reply) action()                  {}

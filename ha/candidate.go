@@ -37,6 +37,10 @@ func (c *LeaseCore) askWitness(g *guest) {
 		g.cand = g.cand.reset()
 		return
 	}
+	fast := c.isEarly(g)
+	if fast != g.cand.askedFast {
+		g.cand.firstAskSeq, g.cand.askedFast = 0, fast
+	}
 	if g.cand.firstAskSeq != 0 && c.now-g.cand.askedAt < Time(c.timing.Heartbeat) {
 		return
 	}
@@ -44,12 +48,15 @@ func (c *LeaseCore) askWitness(g *guest) {
 	if g.cand.firstAskSeq == 0 {
 		g.cand.firstAskSeq = seq
 		c.explain(g, VerdictAskingWitness, func() string {
+			if fast {
+				return fmt.Sprintf("the kernel of %s does not answer; asking %s for epoch %d in a fast failover", g.rec.Owner, c.cluster.witness(), g.rec.Epoch+1)
+			}
 			return fmt.Sprintf("the lease of %s has expired; asking %s for epoch %d", g.rec.Owner, c.cluster.witness(), g.rec.Epoch+1)
 		})
 	}
 	g.cand.askedAt = c.now
 	c.emit(Send{To: c.cluster.witness(), Message: FailoverPreVote{
-		From: c.self, Boot: c.boot, Seq: seq, Guest: g.rec.Guest, Epoch: g.rec.Epoch + 1, Force: g.cand.force,
+		From: c.self, Boot: c.boot, Seq: seq, Guest: g.rec.Guest, Epoch: g.rec.Epoch + 1, Force: g.cand.force, Fast: fast,
 	}})
 }
 
@@ -75,14 +82,8 @@ func (c *LeaseCore) failoverBlocker(g *guest) (LeaseVerdict, func() string) {
 			return verdict, reason
 		}
 	}
-	if verdict, reason := c.leaseBlocker(g); verdict != "" {
+	if verdict, reason := c.ownerBlocker(g); verdict != "" {
 		return verdict, reason
-	}
-	// Any recent message proves that the owner is alive, even if its heartbeats are being lost.
-	if at := c.contact(r.Owner).lastSeen; c.isReachable(r.Owner) && (c.now-c.peerBeatAt <= c.timers.failureTimeout || c.now-at <= 2*Time(c.timing.Heartbeat)) {
-		return LeaseAlive, func() string {
-			return fmt.Sprintf("%s was last seen %s ago", r.Owner, formatAge(c.now, c.contact(r.Owner).lastSeen))
-		}
 	}
 	if arbiter == FencingTiebreakerID || arbiter == c.self {
 		return c.witnesslessBlocker(g)
@@ -97,6 +98,19 @@ func (c *LeaseCore) failoverBlocker(g *guest) (LeaseVerdict, func() string) {
 		return NoWitness, func() string {
 			return fmt.Sprintf("the witness %s is reachable again; waiting briefly for %s to return too", arbiter, r.Owner)
 		}
+	}
+	return "", nil
+}
+
+// liveOwnerBlocker returns why the owner may still run the guest, as far as this standby knows, or "".
+func (c *LeaseCore) liveOwnerBlocker(g *guest) (LeaseVerdict, func() string) {
+	if verdict, reason := c.leaseBlocker(g); verdict != "" {
+		return verdict, reason
+	}
+	// Any recent message proves that the owner is alive, even if its heartbeats are being lost.
+	owner := g.rec.Owner
+	if at := c.contact(owner).lastSeen; c.isReachable(owner) && (c.now-c.peerBeatAt <= c.timers.failureTimeout || c.now-at <= 2*Time(c.timing.Heartbeat)) {
+		return LeaseAlive, func() string { return fmt.Sprintf("%s was last seen %s ago", owner, formatAge(c.now, at)) }
 	}
 	return "", nil
 }
@@ -166,6 +180,9 @@ func (c *LeaseCore) onAskReply(m FailoverPreVoteReply) {
 		c.forcePromote(g, Promote{ID: g.cand.promoteID})
 		return
 	}
+	if c.isEarly(g) && !m.Fast {
+		return // a witness of an older release has answered another question
+	}
 	if !m.Would {
 		verdict := WitnessRefuses
 		if m.Verdict == ReplicaOutdated { // lasts until the owner resyncs the replica or a user intervenes
@@ -184,7 +201,7 @@ func (c *LeaseCore) onAskReply(m FailoverPreVoteReply) {
 		c.becomeOwner(g, m.Epoch, m.From)
 		return
 	}
-	g.rec.Promised = m.Epoch
+	g.rec.Promised, g.rec.PromisedEarly = m.Epoch, m.Fast
 	if c.mutant.has(mutantNoPromise) {
 		g.rec.Promised = 0
 	}
@@ -207,7 +224,7 @@ func (c *LeaseCore) sendClaim(g *guest) {
 	g.cand.claimSentAt = c.now
 	c.emit(Send{To: c.claimWitness(g), Message: OwnershipClaim{
 		From: c.self, Boot: c.boot, Seq: c.nextSeq(), ID: g.cand.claimID, To: g.cand.witnessBoot,
-		Guest: g.rec.Guest, Prior: g.rec.Epoch, Epoch: g.rec.Epoch + 1, Force: g.cand.force,
+		Guest: g.rec.Guest, Prior: g.rec.Epoch, Epoch: g.rec.Epoch + 1, Force: g.cand.force, Fast: g.rec.PromisedEarly,
 	}})
 }
 
@@ -248,7 +265,7 @@ func (c *LeaseCore) onClaimReply(m OwnershipClaimReply) {
 		c.onClaimGranted(g, m)
 		return
 	}
-	g.rec.Promised = 0
+	g.rec.Promised, g.rec.PromisedEarly = 0, false
 	c.finishPromote(g, CodeUnsafe, fmt.Sprintf("the witness refused: %s", m.Reason))
 	g.cand = g.cand.reset()
 	c.explain(g, VerdictClaimRefused, func() string { return fmt.Sprintf("%s refused the failover: %s", m.From, m.Reason) })
@@ -260,9 +277,7 @@ func (c *LeaseCore) onClaimGranted(g *guest, m OwnershipClaimReply) {
 	length := min(c.timers.lease, c.leaseOrDefault(g.rec.Lease), c.leaseOrDefault(m.Record.Lease))
 	c.becomeOwner(g, m.Epoch, m.From)
 	g.hold.witnessID, g.hold.witnessDeadline, g.hold.leaseLength = m.From, c.leaseDeadline(m.Seq, length), length
-	c.explain(g, TookOver, func() string {
-		return fmt.Sprintf("took over from %s: %s granted epoch %d", former, m.From, m.Epoch)
-	})
+	c.tookOver(g, former, fmt.Sprintf("%s granted epoch %d", m.From, m.Epoch))
 }
 
 // finishPromote answers the operator's pending Promote request for the guest, if there is one. If

@@ -16,6 +16,7 @@ type contact struct {
 	lastSeen       Time
 	reachableSince Time // when the peer or witness last became reachable
 	boot           uint64
+	fastFailover   bool // from its last Ack
 }
 
 // voters returns the peer followed by every witness in use, in a fixed order.
@@ -88,7 +89,7 @@ func (c *LeaseCore) leaseDeadline(seq uint64, length Time) Time {
 	return 0
 }
 
-func (c *LeaseCore) markSeen(id NodeID, boot uint64) {
+func (c *LeaseCore) markSeen(id NodeID, boot uint64) *contact {
 	i := sort.Search(len(c.contacts), func(i int) bool { return c.contacts[i].id >= id })
 	if i == len(c.contacts) || c.contacts[i].id != id {
 		c.contacts = append(c.contacts, contact{})
@@ -99,6 +100,7 @@ func (c *LeaseCore) markSeen(id NodeID, boot uint64) {
 	}
 	c.contacts[i].lastSeen = c.now
 	c.contacts[i].boot = max(c.contacts[i].boot, boot)
+	return &c.contacts[i]
 }
 
 // contact returns when the peer or witness id was last seen, and its start count (boot). If id was

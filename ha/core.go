@@ -41,6 +41,9 @@ type LeaseCore struct {
 	peerSawBoot   bool       // the peer has sent a heartbeat addressed to this run of the agent
 	fence         fenceState
 
+	silentUntil     Time // until when the last PeerKernelSilent counts
+	fastPausedUntil Time // end of the pause after a false alarm
+
 	event Event // the event being handled
 	undo  *LeaseCore
 }
@@ -127,6 +130,10 @@ func (c *LeaseCore) handle(ev Event) {
 		c.setCluster(e)
 	case ReplicaState:
 		c.onReplicaState(e)
+	case OutputGated:
+		c.onOutputGated(e)
+	case PeerKernelSilent:
+		c.onKernelSilent(e)
 	case StandbyReplicaReport:
 		c.onCandidateState(e)
 	case GuardEnforcesLease:
@@ -191,7 +198,7 @@ func (c *LeaseCore) onMessage(m Message) {
 			c.onHeartbeat(m)
 		}
 	case Ack:
-		c.markSeen(from, m.FromBoot)
+		c.markSeen(from, m.FromBoot).fastFailover = m.FastFailover
 		if m.Boot == c.boot || c.mutant.has(mutantAckOfOtherBoot) {
 			c.onAck(m)
 		}
@@ -225,6 +232,7 @@ func (c *LeaseCore) onHeartbeat(m Heartbeat) {
 	}
 	ack := c.acknowledge(m)
 	c.applyHeartbeatChanges()
+	ack.FastFailover = !c.isFastFailoverPaused()
 	for _, r := range m.Renewals {
 		if r.Gone {
 			ack.Beat = c.seq

@@ -51,7 +51,7 @@ func (d *digest) record(r GuestRecord) {
 	d.text(string(r.Bound))
 	d.num(r.Promised)
 	d.num(uint64(r.Lease))
-	d.flags(r.Run, r.Outdated, r.Gone, r.Taking, r.Handed, r.Alone)
+	d.flags(r.Run, r.Outdated, r.Gone, r.Taking, r.Handed, r.Alone, r.Gated, r.PromisedEarly)
 }
 
 func (d *digest) cluster(c ClusterConfig) {
@@ -98,14 +98,14 @@ func (d *digest) ownerState(h *ownerState) {
 	}
 	d.text(string(h.witnessID))
 	d.text(string(h.armFor))
-	for _, n := range []uint64{h.peerRev, h.witnessRev, h.fenceRev, h.peerOffRev, h.removalBoot, h.removalSeq, h.arm, h.settledRev, h.switchoverSeq, h.leaseRev, uint64(h.leaseLength)} {
+	for _, n := range []uint64{h.peerRev, h.witnessRev, h.fenceRev, h.peerOffRev, h.removalBoot, h.removalSeq, h.arm, h.settledRev, h.switchoverSeq, h.leaseRev, h.openRequest, uint64(h.leaseLength)} {
 		d.num(n)
 	}
-	d.flags(h.armSent, h.confirmed, h.takeOverSent, h.awaitDetach, h.awaitAttach)
+	d.flags(h.armSent, h.confirmed, h.takeOverSent, h.awaitDetach, h.awaitAttach, h.gateClosed, h.ungated, h.awaitOpen, h.fast)
 }
 
 func (d *digest) candidacy(k *candidacy) {
-	d.flags(k.ready, k.force, k.acceptOutdated, k.awaitFence)
+	d.flags(k.ready, k.force, k.acceptOutdated, k.awaitFence, k.askedFast)
 	for _, n := range []uint64{k.epoch, k.sequence, k.firstAskSeq, k.claimID, k.witnessBoot, k.promoteID} {
 		d.num(n)
 	}
@@ -125,7 +125,7 @@ func (c *LeaseCore) StateDigest(now Time) string {
 	for _, n := range []uint64{c.seq, c.lastClaimID, c.lastArm, c.fence.lastID, c.fence.id, uint64(len(c.retry))} {
 		d.num(n)
 	}
-	for _, t := range []Time{c.heartbeatAt, c.witnessBeatAt, c.peerBeatAt, c.lastTick, c.configuredAt, c.fence.retryAt, c.fence.offAt} {
+	for _, t := range []Time{c.heartbeatAt, c.witnessBeatAt, c.peerBeatAt, c.lastTick, c.configuredAt, c.fence.retryAt, c.fence.offAt, max(c.silentUntil, now), max(c.fastPausedUntil, now)} {
 		d.time(t)
 	}
 	for _, s := range c.sent {
@@ -137,6 +137,7 @@ func (c *LeaseCore) StateDigest(now Time) string {
 	for _, k := range c.contacts {
 		d.text(string(k.id))
 		d.num(k.boot)
+		d.flags(k.fastFailover)
 		d.time(k.lastSeen)
 		d.time(k.reachableSince)
 	}

@@ -1,5 +1,7 @@
 package ha
 
+import "time"
+
 // Event is an input to Step. A request carries an ID that is returned in exactly one Reply. A
 // request with ID 0 gets no reply.
 type Event interface{ event() }
@@ -78,6 +80,24 @@ type ReplicaState struct {
 	InSync bool
 }
 
+// OutputGated is a report from the owner's agent about the guest's gate, which holds output back until the standby
+// has the checkpoint that produced it.
+//   - With Gated true, the closed gate is the guest's only way out, and the standby has committed a checkpoint that
+//     was taken under it. The report lapses when the replica is outdated or the protection level is not ft.
+//   - With Gated false, the agent asks for permission to open or bypass the gate. It must wait for the
+//     OutputMayOpen with the same Request. A later OutputGated cancels the request.
+type OutputGated struct {
+	Guest   GuestID
+	Epoch   uint64
+	Gated   bool
+	Request uint64
+}
+
+// PeerKernelSilent reports for how long the peer's kernel has answered no probe on any path. The caller repeats
+// it every KernelProbeInterval from KernelSilenceReport on. The silence ends with For 0, or when the reports stop.
+// A false report can cause a needless failover, but is safe.
+type PeerKernelSilent struct{ For time.Duration }
+
 // StandbyReplicaReport reports the state of the standby node's own replica. Ready means that the guest
 // could be resumed from the replica now. Epoch and Sequence identify the last complete checkpoint;
 // a failover requires that Epoch is the guest's current epoch. The caller must send the event again
@@ -143,6 +163,8 @@ func (SetRun) event()               {}
 func (SetLevel) event()             {}
 func (SetCluster) event()           {}
 func (ReplicaState) event()         {}
+func (OutputGated) event()          {}
+func (PeerKernelSilent) event()     {}
 func (StandbyReplicaReport) event() {}
 func (GuardEnforcesLease) event()   {}
 func (TakeOverCompleted) event()    {}
@@ -175,7 +197,7 @@ func requestID(ev Event) uint64 {
 // applies to the events that the caller sends only once.
 func needsReplay(ev Event) bool {
 	switch ev.(type) {
-	case ReplicaState, StandbyReplicaReport, GuardEnforcesLease, TakeOverCompleted, Fenced, PeerLink, WitnessLink:
+	case ReplicaState, OutputGated, StandbyReplicaReport, GuardEnforcesLease, TakeOverCompleted, Fenced, PeerLink, WitnessLink:
 		return true
 	}
 	return false

@@ -33,6 +33,11 @@ const (
 	MutantShortenAtOnce        = mutantShortenAtOnce
 	MutantAnyLength            = mutantAnyLength
 	MutantUnseenOwner          = mutantUnseenOwner
+	MutantOpenAtOnce           = mutantOpenAtOnce
+	MutantStandbyIgnoresGated  = mutantStandbyIgnoresGated
+	MutantWitnessIgnoresGated  = mutantWitnessIgnoresGated
+	MutantGatedOutlivesOwner   = mutantGatedOutlivesOwner
+	MutantGateNeverLapses      = mutantGateNeverLapses
 )
 
 // Mutate disables rules in a new core.

@@ -41,14 +41,15 @@ func (c *LeaseCore) witnesslessBlocker(g *guest) (LeaseVerdict, func() string) {
 
 // takeOverByBias takes a guest over in ModePreferredNode, where this node was chosen in advance to win a
 // partition and needs no witness. That is safe because the owner gets its leases from this node
-// alone, and the last one has expired.
+// alone, and the last one has expired or the guest is gated.
 func (c *LeaseCore) takeOverByBias(g *guest) {
-	former := g.rec.Owner
+	former, fast, how := g.rec.Owner, c.isEarly(g), "its lease from this node has expired (mode bias)"
+	if fast {
+		how = "its kernel does not answer (mode bias)"
+	}
 	c.becomeOwner(g, g.rec.Epoch+1, "")
-	g.hold.confirmed = true
-	c.explain(g, TookOver, func() string {
-		return fmt.Sprintf("took over from %s: its lease from this node has expired (mode bias)", former)
-	})
+	g.hold.confirmed, g.hold.fast = true, fast
+	c.tookOver(g, former, how)
 }
 
 // fenceOwner powers off the guest's owner in order to take the guest over. Until fencing ends, this

@@ -30,8 +30,10 @@ func (v *voter) grantRenewal(from NodeID, r GuestRecord) LeaseRenewalResult {
 		}
 		// A record stored by an older release of this agent lacks the lease length.
 		g.rec.Lease = v.longerLease(g.rec.Lease, r.Lease)
+		// An owner that has restarted repeats its last revision without Gated.
+		g.rec.Gated = g.rec.Gated && (r.Gated || v.mutant.has(mutantGatedOutlivesOwner))
 	}
-	grant.OK, grant.Verdict = true, Granted
+	grant.OK, grant.Verdict, grant.Gated = true, Granted, g.rec.Gated
 	if !g.rec.Gone && !v.mutant.has(mutantGrantNotRecorded) {
 		g.lastGranted = v.now
 	}
@@ -58,14 +60,14 @@ func (g *guest) adopt(r GuestRecord) {
 	local := g.rec
 	g.rec = r.shared()
 	if r.Epoch == local.Epoch {
-		g.rec.Promised, g.rec.Bound = local.Promised, local.Bound
+		g.rec.Promised, g.rec.PromisedEarly, g.rec.Bound = local.Promised, local.PromisedEarly, local.Bound
 		g.rec.Taking, g.rec.Handed, g.rec.Alone = local.Taking, local.Handed, local.Alone
 	}
 }
 
 // acknowledge processes the records in a heartbeat and returns the Ack.
 func (v *voter) acknowledge(hb Heartbeat) Ack {
-	ack := Ack{From: v.self, FromBoot: v.boot, Boot: hb.Boot, Seq: hb.Seq, Lengths: true}
+	ack := Ack{From: v.self, FromBoot: v.boot, Boot: hb.Boot, Seq: hb.Seq, Lengths: true, FastFailover: true}
 	for _, r := range hb.Handovers {
 		v.storeSwitchover(hb.From, r)
 	}
@@ -122,7 +124,7 @@ func containsGuest(renewals []GuestRecord, id GuestID) bool {
 // claimRefusal returns why the witness refuses to transfer the guest to the requesting node at the
 // given epoch, or "" if it agrees. The same rules apply to the dry run (FailoverPreVote) and to the real
 // request (OwnershipClaim).
-func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force bool) (LeaseVerdict, string) {
+func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force, fast bool) (LeaseVerdict, string) {
 	r := g.rec
 	switch {
 	case r.Gone:
@@ -133,7 +135,11 @@ func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force bool) (L
 		return WrongEpoch, fmt.Sprintf("epoch %d does not follow epoch %d of %s", epoch, r.Epoch, r.Owner)
 	}
 	// Check the lease first, so that the refusal names a live owner rather than a lesser obstacle.
-	if verdict, reason := v.leaseBlocker(g); verdict != "" && !(force && v.mutant.has(mutantForceBreaksLeases)) {
+	blocker := v.leaseBlocker
+	if fast && !force {
+		blocker = v.fastClaimBlocker
+	}
+	if verdict, reason := blocker(g); verdict != "" && !(force && v.mutant.has(mutantForceBreaksLeases)) {
 		return verdict, reason()
 	}
 	if !force {

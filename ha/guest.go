@@ -68,6 +68,12 @@ type ownerState struct {
 	awaitAttach     bool // replication waits until the peer has recorded that its replica is in sync
 	settledRev      uint64
 	switchoverSeq   uint64 // Seq of the first heartbeat that announced a switchover
+
+	gateClosed  bool // the agent's last OutputGated was true, and has not lapsed
+	ungated     bool // no fast failover can succeed, because the peer or the witness has stored a revision without Gated
+	awaitOpen   bool // the agent waits for OutputMayOpen
+	openRequest uint64
+	fast        bool // this node has got the guest by a fast failover
 }
 
 // candidacy is the standby's state for a guest: its replica and any failover in progress.
@@ -78,6 +84,7 @@ type candidacy struct {
 
 	firstAskSeq     uint64 // message number of the first query to the witness about this failover, or 0
 	askedAt         Time
+	askedFast       bool   // the last query was about a fast failover
 	claimID         uint64 // ID of the unanswered request to the witness for ownership, or 0
 	witnessBoot     uint64
 	claimSentAt     Time // when the claim was last sent

@@ -10,6 +10,7 @@ func (c *LeaseCore) stepOwner(g *guest) {
 	}
 	c.advanceArbiter(g)
 	g.adjustLeaseLength(c)
+	c.updateGated(g)
 	c.reportSettled(g)
 	c.publishLease(g)
 }
@@ -41,6 +42,7 @@ func (c *LeaseCore) onAck(m Ack) {
 			deadline = c.leaseDeadline(m.Seq, g.hold.leaseLength)
 		}
 		c.recordGrant(g, m.From, grant.Rev, deadline)
+		c.repeatGated(g, &m, grant)
 	}
 	for _, r := range m.Records {
 		c.learnRecord(r)
@@ -110,6 +112,7 @@ func (c *LeaseCore) reportSettled(g *guest) {
 		g.hold.awaitAttach = false
 		c.emit(ReplicaMarkedInSync{Guest: g.rec.Guest, Epoch: g.rec.Epoch})
 	}
+	c.reportUngated(g, stored)
 	if stored && g.hold.settledRev < g.rec.Rev {
 		g.hold.settledRev = g.rec.Rev
 		c.emit(RecordChangeReplicated{Guest: g.rec.Guest, Epoch: g.rec.Epoch, Rev: g.rec.Rev})
@@ -168,7 +171,7 @@ func (c *LeaseCore) publishLease(g *guest) {
 	switch {
 	case r.Taking && !h.takeOverSent:
 		h.takeOverSent, h.deadline = true, d
-		c.emit(TakeOver{Guest: r.Guest, Epoch: r.Epoch, Deadline: d, Run: r.Run, Level: r.Level})
+		c.emit(TakeOver{Guest: r.Guest, Epoch: r.Epoch, Deadline: d, Run: r.Run, Level: r.Level, Fast: h.fast})
 	case d > h.deadline || (h.arm != 0 && !h.armSent) || (d == Forever && c.now-h.renewedAt > Time(c.timing.Lease)/2):
 		// The deadline Forever is sent again periodically, in case the guard missed it.
 		h.deadline, h.renewedAt = d, c.now
@@ -222,8 +225,11 @@ func (c *LeaseCore) onReplicaState(e ReplicaState) {
 		}
 		return
 	}
+	if !c.mutant.has(mutantGateNeverLapses) {
+		g.hold.gateClosed = false
+	}
 	if !g.rec.Outdated {
-		g.rec.Outdated = true
+		g.rec.Outdated, g.rec.Gated = true, false
 		c.bumpRevision(g)
 	}
 }

@@ -28,6 +28,8 @@ type Ack struct {
 	// it is false, the sender's grants last at most LeaseTiming.Lease.
 	Lengths bool          `msgpack:",omitempty"`
 	Records []GuestRecord // guests that the heartbeat's sender owns, according to the replier, but did not list
+	// FastFailover reports that the sender would take part in a fast failover.
+	FastFailover bool `msgpack:",omitempty"`
 }
 
 // LeaseRenewalResult is the answer to one lease renewal.
@@ -38,6 +40,7 @@ type LeaseRenewalResult struct {
 	OK      bool
 	Record  GuestRecord // on refusal: the granter's stored record
 	Verdict LeaseVerdict
+	Gated   bool `msgpack:",omitempty"` // the granter's copy of this revision has GuestRecord.Gated
 }
 
 // FailoverPreVote asks the witness whether it would grant an OwnershipClaim, the standby's request to take a guest over.
@@ -49,6 +52,7 @@ type FailoverPreVote struct {
 	Guest GuestID
 	Epoch uint64 // the epoch to be claimed
 	Force bool   // manual promotion: the witness only requires that the owner's lease has expired, even if the replica is outdated
+	Fast  bool   `msgpack:",omitempty"` // fast failover: the witness requires GuestRecord.Gated in place of an expired lease
 }
 
 // FailoverPreVoteReply answers a FailoverPreVote. Would reports whether the witness would grant the claim.
@@ -60,6 +64,7 @@ type FailoverPreVoteReply struct {
 	Guest    GuestID
 	Epoch    uint64 // copied from the FailoverPreVote
 	Would    bool
+	Fast     bool        `msgpack:",omitempty"` // copied from the FailoverPreVote, by a witness that knows fast failover
 	Record   GuestRecord // the witness's stored record
 	Verdict  LeaseVerdict
 	Reason   string
@@ -77,6 +82,7 @@ type OwnershipClaim struct {
 	Prior uint64
 	Epoch uint64 // the epoch to be claimed: Prior + 1
 	Force bool
+	Fast  bool `msgpack:",omitempty"` // see FailoverPreVote
 }
 
 // OwnershipClaimReply answers an OwnershipClaim.

@@ -34,6 +34,11 @@ const (
 	mutantShortenAtOnce
 	mutantAnyLength
 	mutantUnseenOwner
+	mutantOpenAtOnce
+	mutantStandbyIgnoresGated
+	mutantWitnessIgnoresGated
+	mutantGatedOutlivesOwner
+	mutantGateNeverLapses
 )
 
 func (m mutant) has(x mutant) bool { return m&x != 0 }

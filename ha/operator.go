@@ -100,7 +100,7 @@ func (c *LeaseCore) addGuest(e AddGuest) {
 	}
 	g.rec.Arbiter = c.desiredArbiter(g) // a new guest starts with a lease, so it can have its tiebreaker at once
 	g.rec.Bound = g.rec.Arbiter
-	g.hold.since = c.now
+	g.hold.since, g.hold.ungated = c.now, true
 	if g.rec.Epoch == 1 { // no other voter knows the guest yet
 		g.hold.confirmed, g.hold.peerOffRev = true, g.rec.Rev
 	}
@@ -144,7 +144,7 @@ func (c *LeaseCore) setLevel(e SetLevel) {
 		return
 	}
 	if g.rec.Level != e.Level {
-		g.rec.Level = e.Level
+		g.rec.Level, g.rec.Gated, g.hold.gateClosed = e.Level, false, false
 		c.bumpRevision(g)
 	}
 	c.reply(e.ID, OK, "")
@@ -157,7 +157,7 @@ func (c *LeaseCore) removeGuest(e RemoveGuest) {
 	if g == nil {
 		return
 	}
-	g.rec.Gone, g.rec.Run, g.rec.Taking = true, false, false
+	g.rec.Gone, g.rec.Run, g.rec.Taking, g.rec.Gated = true, false, false, false
 	c.bumpRevision(g)
 	c.reply(e.ID, OK, "")
 }

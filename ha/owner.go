@@ -29,10 +29,15 @@ func (c *LeaseCore) applyHeartbeatChanges() {
 
 // yieldOwnership gives up a guest because another node owns a higher epoch.
 func (c *LeaseCore) yieldOwnership(g *guest) {
+	isFalseAlarm := c.noteFalseAlarm(g)
 	g.hold, g.cand = ownerState{since: c.now}, candidacy{}
 	c.emit(GiveUpOwnership{Guest: g.rec.Guest, Epoch: g.rec.Epoch, Owner: g.rec.Owner})
 	c.explain(g, VerdictOwnershipLost, func() string {
-		return fmt.Sprintf("%s is the owner now, at epoch %d", g.rec.Owner, g.rec.Epoch)
+		text := fmt.Sprintf("%s is the owner now, at epoch %d", g.rec.Owner, g.rec.Epoch)
+		if isFalseAlarm {
+			text += "; this node was not down, so fast failover is paused for ten minutes"
+		}
+		return text
 	})
 }
 
@@ -83,12 +88,13 @@ func (c *LeaseCore) inheritOwnership(g *guest, r GuestRecord) {
 func (c *LeaseCore) becomeOwner(g *guest, epoch uint64, arbiter NodeID) {
 	c.finishPromote(g, OK, fmt.Sprintf("took over at epoch %d", epoch))
 	r := &g.rec
+	fast := r.PromisedEarly && r.Promised == epoch
 	r.Epoch, r.Rev = epoch, 1
 	r.Owner, r.Standby = c.self, c.peer()
 	r.Arbiter, r.Bound = arbiter, arbiter
-	r.Outdated, r.Taking = true, true
-	r.Promised, r.Handed, r.Alone = 0, false, false
-	g.hold, g.cand = ownerState{since: c.now}, candidacy{}
+	r.Outdated, r.Gated, r.Taking = true, false, true
+	r.Promised, r.PromisedEarly, r.Handed, r.Alone = 0, false, false, false
+	g.hold, g.cand = ownerState{since: c.now, ungated: true, fast: fast}, candidacy{}
 	c.sendNow = true
 }
 
@@ -118,7 +124,7 @@ func (c *LeaseCore) acceptSwitchover(from NodeID, r GuestRecord) {
 	}
 	c.becomeOwner(g, r.Epoch, arbiter)
 	g.rec.Run, g.rec.Level = run, level
-	g.hold.confirmed = true
+	g.hold.confirmed, g.hold.fast = true, false
 	c.explain(g, TookOver, func() string { return fmt.Sprintf("switched over from %s at epoch %d", from, r.Epoch) })
 }
 
@@ -142,7 +148,7 @@ func (c *LeaseCore) switchOver(e Switchover) {
 		r := &g.rec
 		r.Epoch, r.Rev = r.Epoch+1, 0
 		r.Owner, r.Standby = c.peer(), c.self
-		r.Outdated, r.Handed, r.Bound = true, true, ""
+		r.Outdated, r.Gated, r.Handed, r.Bound = true, false, true, ""
 		g.hold, g.cand = ownerState{}, candidacy{}
 		c.sendNow = true
 		if c.mutant.has(mutantSwitchoverKeepsEpoch) {

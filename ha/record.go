@@ -41,12 +41,17 @@ type GuestRecord struct {
 	// Lease is how long the owner may run the guest after each renewal. Zero means the default,
 	// LeaseTiming.Lease. See lease.go.
 	Lease time.Duration `msgpack:",omitempty"`
+	// Gated allows a fast failover: no output leaves the guest before the standby has the checkpoint that
+	// produced it. A voter forgets it when it starts. See fast.go.
+	Gated bool `msgpack:",omitempty"`
 
 	// The remaining fields are local to the voter that stores the record, and are never sent.
 
 	// Promised is the epoch at which this standby has asked the witness to make it the owner, or 0.
 	// Until the witness answers, the standby acknowledges no lease for a lower epoch.
 	Promised uint64
+	// PromisedEarly marks Promised as part of a fast failover: leases of this standby may still have been valid.
+	PromisedEarly bool `msgpack:",omitempty"`
 	// Bound is the tiebreaker from which the owner currently needs leases. It normally equals
 	// Arbiter. When the owner removes Arbiter, Bound keeps the old value until the peer or the
 	// witness has stored the removal, because a failover is possible until then.
@@ -69,7 +74,7 @@ const FencingTiebreakerID NodeID = "!fence"
 
 // shared returns the record without its local fields, as it is sent to other voters.
 func (r GuestRecord) shared() GuestRecord {
-	r.Promised, r.Bound, r.Taking, r.Handed, r.Alone = 0, "", false, false, false
+	r.Promised, r.PromisedEarly, r.Bound, r.Taking, r.Handed, r.Alone = 0, false, "", false, false, false
 	return r
 }
 

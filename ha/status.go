@@ -24,6 +24,8 @@ type GuestStatus struct {
 	ReplicaResumable   bool // on the standby: the replica could be resumed
 	CheckpointSequence uint64
 	Verdict            LeaseVerdict // the latest decision about the guest, or why none was taken
+	// FastFailoverObstacle says why the guest would not fail over fast if its owner died now. It is empty if it would.
+	FastFailoverObstacle string
 }
 
 // AlarmStatus identifies a raised alarm.
@@ -52,7 +54,7 @@ func (c *LeaseCore) status(guests []guest) LeaseCoreStatus {
 		g := &guests[i]
 		gs := GuestStatus{
 			GuestRecord: g.rec, Deadline: c.deadline(g), ReplicaResumable: g.cand.ready,
-			CheckpointSequence: g.cand.sequence, Verdict: g.lastVerdict,
+			CheckpointSequence: g.cand.sequence, Verdict: g.lastVerdict, FastFailoverObstacle: c.fastFailoverObstacle(g),
 		}
 		if g.lastGranted != c.start {
 			gs.LastGranted = g.lastGranted

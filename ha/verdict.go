@@ -15,9 +15,10 @@ const (
 	ReplicaOutdated             LeaseVerdict = "replica-outdated"  // the replica lacks acknowledged writes
 	ReplicaNotReady             LeaseVerdict = "replica-not-ready" // the replica is incomplete, or from another epoch
 	NotStandby                  LeaseVerdict = "not-standby"
-	VerdictVoterJustRestarted   LeaseVerdict = "just-started" // this node has just restarted, and a lease that it granted earlier may still be valid
-	LeaseAlive                  LeaseVerdict = "lease-alive"  // the owner's lease may still be valid
-	NoWitness                   LeaseVerdict = "no-witness"   // the witness is unreachable
+	VerdictVoterJustRestarted   LeaseVerdict = "just-started"     // this node has just restarted, and a lease that it granted earlier may still be valid
+	LeaseAlive                  LeaseVerdict = "lease-alive"      // the owner's lease may still be valid
+	NoWitness                   LeaseVerdict = "no-witness"       // the witness is unreachable
+	NoFastFailover              LeaseVerdict = "no-fast-failover" // the owner does not answer, but the failover must wait for its lease
 	VerdictAskingWitness        LeaseVerdict = "asking"
 	OwnerNotSeen                LeaseVerdict = "owner-unheard" // the owner has not been seen since this node started
 	FenceDelayed                LeaseVerdict = "fence-delayed" // this node waits so that the owner can fence first

@@ -45,6 +45,7 @@ func newVoter(self NodeID, boot uint64, t LeaseTiming, start Time, records []Gue
 	for _, r := range records {
 		g := v.add(r.Guest)
 		g.rec, g.persisted = r, true
+		g.rec.Gated = false // the gate may have opened while an older release, which ignores Gated, ran here
 	}
 	return v
 }

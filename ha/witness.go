@@ -117,12 +117,12 @@ func (w *Witness) onHeartbeat(m Heartbeat) {
 }
 
 func (w *Witness) onAsk(m FailoverPreVote) {
-	reply := FailoverPreVoteReply{From: w.self, FromBoot: w.boot, Boot: m.Boot, Seq: m.Seq, Guest: m.Guest, Epoch: m.Epoch}
+	reply := FailoverPreVoteReply{From: w.self, FromBoot: w.boot, Boot: m.Boot, Seq: m.Seq, Guest: m.Guest, Epoch: m.Epoch, Fast: m.Fast}
 	if g := w.find(m.Guest); g == nil {
 		reply.Verdict, reply.Reason = UnknownGuest, "the witness does not know the guest"
 	} else {
 		reply.Record = g.rec.shared()
-		reply.Verdict, reply.Reason = w.claimRefusal(g, m.From, m.Epoch, m.Force)
+		reply.Verdict, reply.Reason = w.claimRefusal(g, m.From, m.Epoch, m.Force, m.Fast)
 		reply.Would = reply.Verdict == ""
 	}
 	w.emit(Send{To: m.From, Message: reply})
@@ -152,6 +152,9 @@ func (w *Witness) onClaim(m OwnershipClaim) {
 		}
 		g.lastVerdict = ""
 		w.explain(g, verdict, func() string {
+			if reply.OK && m.Fast {
+				return fmt.Sprintf("granted epoch %d to %s in a fast failover", m.Epoch, m.From)
+			}
 			if reply.OK {
 				return fmt.Sprintf("granted epoch %d to %s", m.Epoch, m.From)
 			}
@@ -173,7 +176,7 @@ func (w *Witness) decideClaim(g *guest, m OwnershipClaim, refused bool) (LeaseVe
 	case m.To != w.boot:
 		return StaleClaim, "the claim was sent before the witness restarted"
 	}
-	return w.claimRefusal(g, m.From, m.Epoch, m.Force)
+	return w.claimRefusal(g, m.From, m.Epoch, m.Force, m.Fast)
 }
 
 func (w *Witness) grantClaim(g *guest, m OwnershipClaim) {

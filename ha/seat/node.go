@@ -192,6 +192,8 @@ func (n *Node) withoutSuperseded(actions []Action) []Action {
 			guest = action.Guest
 		case ha.ReplicaMarkedInSync:
 			guest = action.Guest
+		case ha.OutputMayOpen:
+			guest = action.Guest
 		default:
 			return false
 		}

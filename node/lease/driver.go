@@ -24,6 +24,7 @@ type Driver struct {
 	Guests          GuestActionHandler
 	Send            func(partner, to ha.NodeID, m ha.Message) // to is the partner, or their pair's third vote
 	Fence           func(ha.Fence)
+	OnOutputMayOpen func(ha.OutputMayOpen) // needed only by a caller that submits ha.OutputGated
 	OnClusterChange func(ha.ClusterConfig)
 	OnNotice        func(ha.Action) // receives the core's informational actions, such as alarms and the reasons for decisions
 	// IsPresent reports whether a node of a grown cluster is reachable, even if it shares no guest with this one.
@@ -118,6 +119,15 @@ func (d *Driver) Run(ctx context.Context) {
 func (d *Driver) Deliver(partner ha.NodeID, m ha.Message) {
 	select {
 	case d.events <- input{partner, ha.Received{Message: m}}:
+	default:
+	}
+}
+
+// ReportKernelSilence passes ha.PeerKernelSilent to the core for a partner. If the queue is full the report is
+// dropped, because it would be stale when its turn came.
+func (d *Driver) ReportKernelSilence(partner ha.NodeID, silence time.Duration) {
+	select {
+	case d.events <- input{partner, ha.PeerKernelSilent{For: silence}}:
 	default:
 	}
 }
@@ -270,6 +280,9 @@ func (d *Driver) execute(partner ha.NodeID, action ha.Action) {
 		d.Guests.ConfirmReplicaAttachment(uuidOf(a.Guest), a.Epoch, false)
 	case ha.ReplicaMarkedInSync:
 		d.Guests.ConfirmReplicaAttachment(uuidOf(a.Guest), a.Epoch, true)
+	case ha.OutputMayOpen:
+		a.Guest = uuidOf(a.Guest)
+		d.OnOutputMayOpen(a)
 	case ha.RecordChangeReplicated:
 		if d.isCurrent(seat.Of(a.Guest)) {
 			a.Guest = uuidOf(a.Guest)

@@ -86,7 +86,7 @@ func (p *packer) record(r *ha.GuestRecord) {
 		p.name(s)
 	}
 	flags := uint64(0)
-	for i, set := range []bool{r.Run, r.Outdated, r.Gone, r.Taking, r.Handed, r.Alone} {
+	for i, set := range []bool{r.Run, r.Outdated, r.Gone, r.Taking, r.Handed, r.Alone, r.Gated, r.PromisedEarly} {
 		if set {
 			flags |= 1 << i
 		}
@@ -167,7 +167,7 @@ func (u *unpacker) record(r *ha.GuestRecord) {
 	r.Level, r.Bound = ha.ProtectionLevel(u.name()), ha.NodeID(u.name())
 	r.Epoch, r.Rev, r.Promised, r.Lease = u.number(), u.number(), u.number(), time.Duration(u.number())
 	flags := u.number()
-	for i, set := range []*bool{&r.Run, &r.Outdated, &r.Gone, &r.Taking, &r.Handed, &r.Alone} {
+	for i, set := range []*bool{&r.Run, &r.Outdated, &r.Gone, &r.Taking, &r.Handed, &r.Alone, &r.Gated, &r.PromisedEarly} {
 		*set = flags&(1<<i) != 0
 	}
 }

@@ -18,6 +18,8 @@ type guestEvents struct {
 	// A reloaded core needs these events again, but their senders report only changes.
 	report  *ha.StandbyReplicaReport
 	replica *ha.ReplicaState
+	// openRequest is the last OutputGated, if it asks to open the gate. The sender repeats one that reports a closed gate.
+	openRequest *ha.OutputGated
 }
 
 func uuidOf(id ha.GuestID) ha.GuestID { return ha.GuestID(seat.Of(id).UUID) }
@@ -110,6 +112,14 @@ func (d *Driver) route(in input) (_ input, ok bool) {
 			d.enterSeat(id).replica = &asSent
 		}
 		in.event = e
+	case ha.OutputGated:
+		asSent := e
+		if id := resolve(&e.Guest, 0); ok && !e.Gated {
+			d.enterSeat(id).openRequest = &asSent
+		} else if ok {
+			d.enterSeat(id).openRequest = nil
+		}
+		in.event = e
 	case ha.GuardEnforcesLease:
 		g := d.guests[resolve(&e.Guest, 0).UUID]
 		if ok = ok && g != nil && g.publicArm == e.EnforcementRequestID; ok {
@@ -142,6 +152,9 @@ func (d *Driver) Replay() {
 		}
 		if g.replica != nil {
 			d.step(input{event: *g.replica})
+		}
+		if g.openRequest != nil {
+			d.step(input{event: *g.openRequest})
 		}
 	}
 }
