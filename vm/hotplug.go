@@ -80,12 +80,30 @@ func (m Hotplugger) PlugMissingDevices(ctx context.Context, wanted Spec) error {
 		if current[d.id] || !d.removable {
 			continue
 		}
-		if err = m.addBackends(ctx, d, current); err == nil {
+		if err = m.addBackends(ctx, d, current); err == nil && wanted.Protection.Level == ProtectFT {
+			err = m.addOutputFilter(ctx, d)
+		}
+		if err == nil {
 			err = m.runCommand(ctx, "device_add", d.args)
 		}
 		if err != nil {
 			return fmt.Errorf("add %s: %w", d.name, err)
 		}
+	}
+	return nil
+}
+
+// addOutputFilter diverts the output of a NIC before the NIC exists. QEMU drops its frames until an output
+// buffer connects.
+func (m Hotplugger) addOutputFilter(ctx context.Context, d hotplugDevice) error {
+	for _, f := range outputFilters(m.Machine) {
+		if f.Netdev != d.args["netdev"] {
+			continue
+		}
+		if err := f.OpenSockets(ctx, m.Monitor()); err != nil {
+			return err
+		}
+		return f.AddFilters(ctx, m.Monitor())
 	}
 	return nil
 }
