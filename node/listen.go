@@ -53,7 +53,7 @@ func (n *Node) listenAPI() (net.Listener, error) {
 func (n *Node) listenPeer() (map[string]net.Listener, error) {
 	listeners := map[string]net.Listener{}
 	for _, addr := range n.config.Listen.Addrs() {
-		listener, err := net.Listen("tcp", addr)
+		listener, err := transport.Listen(addr)
 		if err == nil {
 			listeners[addr] = listener
 		} else if n.members.Identity() == nil && len(n.guests.List()) == 0 {
@@ -96,7 +96,7 @@ func (n *Node) servePeer(ctx context.Context, addrs []string, listeners map[stri
 			for listener := listeners[addr]; ctx.Err() == nil; listener = nil {
 				var err error
 				if listener == nil {
-					listener, err = net.Listen("tcp", addr)
+					listener, err = transport.Listen(addr)
 				}
 				if err == nil {
 					report(i, loopbackWarning(addr, listener.Addr()))

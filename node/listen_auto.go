@@ -101,7 +101,7 @@ func (n *Node) withPeerListener(listen string, enter func() (api.Cluster, error)
 		return api.Cluster{}, api.Errorf(api.Usage, "--listen: %v", err)
 	}
 	n.restartChosenListener("", nil) // the node may still listen for a cluster that it has left
-	listener, err := net.Listen("tcp", listen)
+	listener, err := transport.Listen(listen)
 	if err != nil {
 		return api.Cluster{}, listenError(err)
 	}
