@@ -46,7 +46,7 @@ func (n *Node) advertisedInfo() cluster.NodeInfo {
 	info.Lists = true
 	info.Moves, info.Snapshots, info.Holds, info.Words = true, true, true, vm.SpecFieldsSinceRelease
 	info.Buckets, info.ConfigGeneration = true, n.cluster.ConfigGeneration(context.Background())
-	info.Ledgers, info.KeepsWrites = true, true
+	info.Ledgers, info.KeepsWrites, info.AnswersProbes = true, true, true
 	info.QEMU, info.Grows, info.Files, info.Addr = n.host.Capabilities.CachedCapabilities(), true, int64(n.commands.RAMDirSize()), cmp.Or(n.config.Advertise, n.listenAddrs()).First()
 	info.Version, info.QEMUVersion = n.config.Version, n.qemuVersion
 	if console := n.console.Status(); console != nil {

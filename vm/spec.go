@@ -159,6 +159,9 @@ type Protection struct {
 	// Degraded selects what happens to the guest's output while the peer is unavailable. It applies
 	// to ProtectFT.
 	Degraded string `yaml:"degraded,omitempty" json:"degraded,omitempty" msgpack:"degraded,omitempty"`
+	// FastFailover lets the peer take the guest over without waiting for its lease to expire. It applies to
+	// ProtectFT.
+	FastFailover bool `yaml:"fast_failover,omitempty" json:"fast_failover,omitempty" msgpack:"fast_failover,omitempty"`
 	// ReplicaOn names the node that should hold the replica in a cluster of more than two. If it is
 	// empty, vmctl chooses.
 	ReplicaOn string `yaml:"replica_on,omitempty" json:"replica_on,omitempty" msgpack:"replica_on,omitempty"`

@@ -69,6 +69,7 @@ func (s Spec) check(h Host) problemList {
 	f = append(f, s.Limits.Check(s.ResourceRequirements().Memory, slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Type != NICBridge }))...)
 	f = append(f, s.CloudInit.Check(len(s.NICs))...)
 	s.checkProtection(&f)
+	s.checkFastFailover(&f)
 	s.checkRestart(&f)
 	s.checkRecovery(&f)
 	return f

@@ -141,6 +141,11 @@ type Protection struct {
 	// MaxSlowdown is the percentage of time that the guest may be paused to meet LatencySeconds.
 	MaxSlowdown float64               `json:"max_slowdown,omitempty"`
 	Output      *OutputBufferingStats `json:"output,omitempty"` // set for a running guest with level ft
+	// FastFailover is set if the guest may fail over without waiting for its lease to expire. Its owner reports
+	// either FastFailoverInForce, if it would do so now, or in FastFailoverReason why not.
+	FastFailover        bool   `json:"fast_failover,omitempty"`
+	FastFailoverInForce bool   `json:"fast_failover_in_force,omitempty"`
+	FastFailoverReason  string `json:"fast_failover_reason,omitempty"`
 	// DirtyTracking is the method by which checkpoints find a running guest's dirty pages:
 	// uffd-async, uffd-sync or hashing. DirtyTrackingReason explains why hashing is used.
 	DirtyTracking       string `json:"dirty_tracking,omitempty"`

@@ -188,5 +188,10 @@ func protectionText(v api.VM) string {
 			parts = append(parts, formatBytes(o.DroppedBytes)+" dropped")
 		}
 	}
+	if p := v.Protection; p.FastFailoverInForce {
+		parts = append(parts, "fast failover")
+	} else if p.FastFailoverReason != "" && p.Level == "ft" && v.State == "running" {
+		parts = append(parts, "no fast failover ("+p.FastFailoverReason+")")
+	}
 	return strings.Join(parts, ", ")
 }

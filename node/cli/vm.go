@@ -122,6 +122,9 @@ func printVM(w *tabwriter.Writer, v api.VM) {
 		fmt.Fprintf(w, "labels\t%s\n", labelsText(v.Labels))
 	}
 	fmt.Fprintf(w, "owner\t%s, epoch %d\nprotection\t%s\n", v.Owner, v.Epoch, protectionText(v))
+	if p := v.Protection; p.FastFailover {
+		fmt.Fprintf(w, "fast failover\t%s\n", ifElse(p.FastFailoverInForce, "in force", "not in force"+reasonSuffix(p.FastFailoverReason)))
+	}
 	fmt.Fprintf(w, "lease\t%s\n", leaseText(v.Lease))
 	if k := v.Checkpoint; k != nil {
 		fmt.Fprintf(w, "checkpoint\t%d of epoch %d at %s, guest paused %.1f ms, %s\n", k.Sequence, k.Epoch,

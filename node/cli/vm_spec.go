@@ -47,6 +47,7 @@ func specFlags(change bool) []cli.Flag {
 		&cli.Float64Flag{Name: "max-slowdown", Usage: "with ft: pause the guest for at most `PERCENT` of the time", DefaultText: defaultText("33, more if it is mostly idle")},
 		&cli.StringFlag{Name: "replica-on", Usage: "in a grown cluster: keep the replica on `NODE`; empty lets vmctl choose"},
 		&cli.StringFlag{Name: "degraded", Usage: "with ft: `ACTION` while there is no peer: run (send output unbuffered) or hold (block it)", DefaultText: defaultText("run")},
+		&cli.BoolFlag{Name: "fast-failover", Usage: "with ft: fail over without waiting for the lease; not with host devices", DefaultText: defaultText("false")},
 		&cli.StringFlag{Name: "activity-log", Usage: "limit the activity log, which a resync compares after a crash, to `SIZE`", DefaultText: defaultText("4G")},
 		&cli.StringFlag{Name: "resync-rate", Usage: "limit disk resync to `SIZE` per second; 0: no limit", DefaultText: defaultText("0")},
 		&cli.StringFlag{Name: "restart", Usage: "`WHEN` to restart the guest on this node after it exits: never, on-failure or always", DefaultText: defaultText("on-failure")},
@@ -150,6 +151,9 @@ func specFields(c *cli.Context) (map[string]any, error) {
 	}
 	if c.IsSet("degraded") {
 		protection["degraded"] = c.String("degraded")
+	}
+	if c.IsSet("fast-failover") {
+		protection["fast_failover"] = c.Bool("fast-failover")
 	}
 	if c.IsSet("activity-log") {
 		protection["hot_set"] = c.String("activity-log")

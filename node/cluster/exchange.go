@@ -92,6 +92,8 @@ type NodeInfo struct {
 	// KeepsWrites is set if the node never resumes a round of a migration in a failover, and deletes the disks of
 	// a guest that it has owned only if the guest's record has a records.Takeover with all their writes.
 	KeepsWrites bool `msgpack:"keeps_writes,omitempty"`
+	// AnswersProbes is set if the node knows of fast failover, and a KernelProber does not disturb its agent.
+	AnswersProbes bool `msgpack:"answers_probes,omitempty"`
 	// Standbys holds, for each guest of which the node has a replica, the state of the QEMU process
 	// that waits to resume the guest. The key is the guest's UUID.
 	Standbys map[string]records.StandbyStatus `msgpack:"standbys,omitempty"`
@@ -378,6 +380,7 @@ func (x *PeerRecordSyncer) MergeFromPeer(node string, theirs PeerSyncMessage) er
 			if known && !record.NewerThan(row.Value) || !known && record.Removed {
 				continue
 			}
+			record = withDroppedSettings(record, row.Value, node, theirs.Node)
 			if _, err := records.Guests.Put(tx, id, record); err != nil {
 				return err
 			}

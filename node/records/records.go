@@ -91,6 +91,9 @@ func (r Guest) newerSettings() int {
 	if r.Spec.Protection.HotSet != 0 {
 		n++
 	}
+	if r.Spec.Protection.FastFailover {
+		n++
+	}
 	return n
 }
 
