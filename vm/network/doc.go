@@ -13,6 +13,14 @@
 //   - AttachTap leaves either a new tap that is up, or no tap. A leftover tap is recreated, because
 //     it retains the offload settings of its last user.
 //
+// # Diverting a guest's frames
+//
+// Divert is the kernel's side of output buffering, for NICs that QEMU cannot filter. A tc filter on
+// the guest's tap sends every frame to a side tap, vmb<...>, which is on no bridge. Invariants:
+//   - From Divert until EndDiversion, only frames written to the side tap reach the bridge. That
+//     holds without any process, and whatever happens to the tap's rules, rate limit and bridge.
+//   - Those frames pass the tap's rules and rate limit once, and keep their offloads.
+//
 // # Resetting broken TCP connections
 //
 // A guest resumed from a checkpoint has lost everything it sent and received after that checkpoint,

@@ -76,7 +76,7 @@ func (r NICRules) prefixes() (list []netip.Prefix, err error) {
 }
 
 // PrepareTap makes ownerUID the owner of a tap, so that QEMU can open it, and applies the rules.
-// The tap must not be open.
+// It ends a diversion that an earlier run of the guest has left. The tap must not be open.
 func (r NICRules) PrepareTap(tap string, ownerUID int) error {
 	if !managedTapPattern.MatchString(tap) {
 		link, err := netlink.LinkByName(tap)
@@ -89,8 +89,8 @@ func (r NICRules) PrepareTap(tap string, ownerUID int) error {
 	if err := withExistingTap(tap, func(fd int) error { return unix.IoctlSetInt(fd, unix.TUNSETOWNER, ownerUID) }); err != nil && !errors.Is(err, unix.EINVAL) {
 		return fmt.Errorf("make QEMU the owner of tap %s: %w", tap, err)
 	}
-	if !r.filtersSource() && r.VLAN == 0 {
-		return nil
+	if err := EndDiversion(tap); err != nil || !r.filtersSource() && r.VLAN == 0 {
+		return err
 	}
 	return r.Apply(tap)
 }
@@ -134,12 +134,27 @@ func ensureClsact(link netlink.Link) error {
 	})
 }
 
+// The priority and the handle of the tc filter that enforces a NIC's rules.
+const rulesPriority, rulesHandle = 1, 1
+
 // attachProgram attaches an eBPF program to the ingress or egress hook of a link.
 func attachProgram(link netlink.Link, hook uint32, code asm.Instructions) error {
-	return attachProgramAt(link, hook, 1, code)
+	return attachProgramAt(link, hook, rulesPriority, code)
 }
 
 func attachProgramAt(link netlink.Link, hook uint32, priority uint16, code asm.Instructions) error {
+	return installFilter(netlink.FilterReplace, link, filterAt(link, hook, priority, rulesHandle), code)
+}
+
+func filterAt(link netlink.Link, hook uint32, priority uint16, handle uint32) *netlink.BpfFilter {
+	return &netlink.BpfFilter{
+		FilterAttrs: netlink.FilterAttrs{LinkIndex: link.Attrs().Index, Parent: hook, Handle: handle, Protocol: unix.ETH_P_ALL, Priority: priority},
+		Fd:          -1, Name: "vmctl", DirectAction: true,
+	}
+}
+
+// installFilter loads code as the program of a filter, and passes that filter to install.
+func installFilter(install func(netlink.Filter) error, link netlink.Link, filter *netlink.BpfFilter, code asm.Instructions) error {
 	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.SchedCLS, Instructions: code})
 	if err != nil {
 		return err
@@ -148,10 +163,8 @@ func attachProgramAt(link netlink.Link, hook uint32, priority uint16, code asm.I
 	if err := ensureClsact(link); err != nil {
 		return err
 	}
-	return netlink.FilterReplace(&netlink.BpfFilter{
-		FilterAttrs: netlink.FilterAttrs{LinkIndex: link.Attrs().Index, Parent: hook, Handle: 1, Protocol: unix.ETH_P_ALL, Priority: priority},
-		Fd:          program.FD(), Name: "vmctl", DirectAction: true,
-	})
+	filter.Fd = program.FD()
+	return install(filter)
 }
 
 // CanLoadNICFilter reports whether this host can load the eBPF programs that enforce a NIC's

@@ -208,25 +208,28 @@ func SetTapLinkState(tap string, state TapLinkState) error {
 	return nil
 }
 
-// RemoveTap deletes a tap created by AttachTap, and its IFB device. A missing tap is not an error.
+// RemoveTap deletes a tap created by AttachTap, its IFB device and its side tap. A missing tap is
+// not an error.
 func RemoveTap(tap string) error {
 	if !managedTapPattern.MatchString(tap) {
 		return fmt.Errorf("remove tap %s: not a name given by vmctl", tap)
 	}
-	link, err := netlink.LinkByName(tap)
-	if isLinkNotFound(err) {
-		return nil
-	}
-	if err == nil {
-		if queue, lookupErr := netlink.LinkByName(ifbName(tap)); lookupErr == nil {
-			err = netlink.LinkDel(queue)
-		}
-		err = errors.Join(err, netlink.LinkDel(link))
-	}
-	if err != nil && !isLinkNotFound(err) {
+	if err := errors.Join(removeLink(ifbName(tap)), removeLink(sideTapName(tap)), removeLink(tap)); err != nil {
 		return fmt.Errorf("remove tap %s: %w", tap, err)
 	}
 	return nil
+}
+
+// removeLink deletes a link if it exists.
+func removeLink(name string) error {
+	link, err := netlink.LinkByName(name)
+	if err == nil {
+		err = netlink.LinkDel(link)
+	}
+	if isLinkNotFound(err) {
+		return nil
+	}
+	return err
 }
 
 // CheckTapExists returns an error unless the host has the named tap. It is for taps that the

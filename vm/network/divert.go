@@ -1,0 +1,161 @@
+package network
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/cilium/ebpf/asm"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// DivertVnetHeaderSize is the size of the virtio-net header before each diverted frame. It is
+	// the size that QEMU uses.
+	DivertVnetHeaderSize = 12
+	// DivertQueueLen is the number of diverted frames that can wait to be read. More are dropped.
+	DivertQueueLen = 4096
+)
+
+// The programs tell frames apart by their tc_index, which is 0 in a frame from the guest. Unlike
+// the mark, it means nothing to the host's firewall, and no kernel clears it in a redirect.
+const (
+	atTCIndex                    = 44 // offset in struct __sk_buff
+	indexDiverted, indexReleased = 0x7664, 0x7672
+)
+
+// The diverting filter has to see a frame before the NIC's rules tag it, and before the rate limit
+// sends it past all later filters. The rules have the first priority, so it shares theirs: within
+// one priority, the kernel runs the filter first that was added last, and a replaced filter keeps
+// its place.
+const divertHandle = rulesHandle + 1
+
+// sideTapName returns the name of the tap to which the frames of a guest's tap are diverted.
+func sideTapName(tap string) string { return "vmb" + strings.TrimPrefix(tap, tapPrefix) }
+
+// Divert keeps all frames that a guest sends from its bridge, and returns a file from which they can
+// be read. A frame that is written to the file continues as if the guest had just sent it. Each
+// Read or Write transfers one frame with its virtio-net header. While the file is closed, the
+// guest's frames are dropped, until the next Divert or EndDiversion.
+func Divert(tap string) (_ *os.File, err error) {
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("divert the frames of tap %s: %w", tap, err)
+		}
+	}()
+	if !managedTapPattern.MatchString(tap) {
+		return nil, errors.New("not a name given by vmctl")
+	}
+	link, err := netlink.LinkByName(tap)
+	if err != nil {
+		return nil, err
+	}
+	file, err := openSideTap(sideTapName(tap))
+	if err != nil {
+		return nil, err
+	}
+	if err := connectSideTap(link); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return file, nil
+}
+
+// openSideTap opens a side tap, creating it if necessary. The tap is persistent, so that no other
+// device can get the index to which the filter sends the guest's frames.
+func openSideTap(name string) (file *os.File, err error) {
+	err = withTap(name, false, func(fd int) error {
+		err := errors.Join(unix.IoctlSetInt(fd, unix.TUNSETPERSIST, 1), unix.IoctlSetPointerInt(fd, unix.TUNSETVNETHDRSZ, DivertVnetHeaderSize),
+			unix.IoctlSetInt(fd, unix.TUNSETOFFLOAD, unix.TUN_F_CSUM|unix.TUN_F_TSO4|unix.TUN_F_TSO6|unix.TUN_F_TSO_ECN), unix.SetNonblock(fd, true))
+		if err == nil {
+			fd, err = unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
+		}
+		if err != nil {
+			return fmt.Errorf("configure tap %s: %w", name, err)
+		}
+		file = os.NewFile(uintptr(fd), name)
+		return nil
+	})
+	return file, err
+}
+
+// connectSideTap prepares the side tap of a guest's tap, and then starts diverting to it.
+func connectSideTap(link netlink.Link) error {
+	side, err := netlink.LinkByName(sideTapName(link.Attrs().Name))
+	if err != nil {
+		return err
+	}
+	disableIPv6(side.Attrs().Name)
+	noQueue := &netlink.GenericQdisc{QdiscAttrs: netlink.QdiscAttrs{LinkIndex: side.Attrs().Index, Parent: netlink.HANDLE_ROOT}, QdiscType: "noqueue"}
+	if err := errors.Join(netlink.LinkSetTxQLen(side, DivertQueueLen), netlink.QdiscReplace(noQueue), // a qdisc could reorder frames
+		attachProgram(side, netlink.HANDLE_MIN_EGRESS, divertedOnlyProgram()),
+		attachProgram(side, netlink.HANDLE_MIN_INGRESS, releaseProgram(link.Attrs().Index))); err != nil {
+		return err
+	}
+	if err := netlink.LinkSetUp(side); err != nil {
+		return err
+	}
+	// Reserve the place of the rules, in case the NIC gets its first rules later.
+	err = installFilter(netlink.FilterAdd, link, filterAt(link, netlink.HANDLE_MIN_INGRESS, rulesPriority, rulesHandle), constantProgram(tcPass))
+	if err != nil && !errors.Is(err, unix.EEXIST) {
+		return err
+	}
+	return installFilter(netlink.FilterReplace, link, divertFilter(link), divertProgram(side.Attrs().Index))
+}
+
+func divertFilter(link netlink.Link) *netlink.BpfFilter {
+	return filterAt(link, netlink.HANDLE_MIN_INGRESS, rulesPriority, divertHandle)
+}
+
+// EndDiversion lets the frames of a guest reach its bridge directly. A tap that is missing or not
+// diverted is not an error.
+func EndDiversion(tap string) error {
+	if !managedTapPattern.MatchString(tap) {
+		return nil
+	}
+	link, err := netlink.LinkByName(tap)
+	if err == nil {
+		err = netlink.FilterDel(divertFilter(link))
+	}
+	neverFiltered := errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EOPNOTSUPP)
+	if err == nil || isLinkNotFound(err) || errors.Is(err, unix.ENOENT) || neverFiltered {
+		err = removeLink(sideTapName(tap))
+	}
+	if err != nil {
+		return fmt.Errorf("stop diverting the frames of tap %s: %w", tap, err)
+	}
+	return nil
+}
+
+// divertProgram lets released frames continue, and sends all others to the side tap. The kernel
+// drops them if that tap is closed, down or gone.
+func divertProgram(side int) asm.Instructions {
+	p := newProgram()
+	p.add(asm.LoadMem(asm.R0, asm.R6, atTCIndex, asm.Word), asm.JEq.Imm(asm.R0, indexReleased, "released"))
+	p.setTCIndex(indexDiverted)
+	p.add(redirectProgram(side)...)
+	p.label("released")
+	p.setTCIndex(0)
+	return append(p.code, constantProgram(tcPass)...)
+}
+
+// divertedOnlyProgram drops what the host itself sends on the side tap, such as LLDP, which would
+// otherwise be taken for the guest's frames.
+func divertedOnlyProgram() asm.Instructions {
+	p := newProgram()
+	p.add(asm.LoadMem(asm.R0, asm.R6, atTCIndex, asm.Word), asm.JNE.Imm(asm.R0, indexDiverted, "drop"))
+	return p.end()
+}
+
+// releaseProgram makes the frames that are written to the side tap arrive on the guest's tap again.
+func releaseProgram(tap int) asm.Instructions {
+	p := newProgram()
+	p.setTCIndex(indexReleased)
+	p.add(asm.Mov.Imm(asm.R1, int32(tap)), asm.Mov.Imm(asm.R2, unix.BPF_F_INGRESS), asm.FnRedirect.Call(), asm.Return())
+	return p.code
+}
+
+func (p *program) setTCIndex(index int32) {
+	p.add(asm.Mov.Imm(asm.R0, index), asm.StoreMem(asm.R6, atTCIndex, asm.R0, asm.Word))
+}

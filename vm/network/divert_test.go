@@ -1,0 +1,224 @@
+package network
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// divertBench is a guest's tap with two queues, and a neighbour on its bridge.
+type divertBench struct {
+	*testing.T
+	tap       string
+	queues    [2]*os.File
+	neighbour *os.File
+	sent      byte
+}
+
+func newDivertBench(t *testing.T) *divertBench {
+	enterNewNetns(t)
+	b := &divertBench{T: t, tap: TapName(testUUID, 0)}
+	b.must(AttachTap(b.tap, "br0", testMAC, 2))
+	b.must(AttachTap(TapName(testUUID, 1), "br0", "52:54:00:12:34:57", 1))
+	b.queues = [2]*os.File{b.open(b.tap, true), b.open(b.tap, true)}
+	b.neighbour = b.open(TapName(testUUID, 1), false)
+	b.awaitForwarding()
+	return b
+}
+
+func (b *divertBench) must(err error) {
+	b.Helper()
+	if err != nil {
+		b.Fatal(err)
+	}
+}
+
+// open opens a tap as QEMU does.
+func (b *divertBench) open(tap string, multiqueue bool) (file *os.File) {
+	b.must(withTap(tap, multiqueue, func(fd int) error {
+		fd, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
+		err = errors.Join(err, unix.SetNonblock(fd, true), unix.IoctlSetPointerInt(fd, unix.TUNSETVNETHDRSZ, DivertVnetHeaderSize),
+			unix.IoctlSetInt(fd, unix.TUNSETOFFLOAD, unix.TUN_F_CSUM|unix.TUN_F_TSO4))
+		file = os.NewFile(uintptr(fd), tap)
+		return err
+	}))
+	b.Cleanup(func() { _ = file.Close() })
+	return file
+}
+
+// awaitForwarding returns when the bridge forwards between the two taps. Asking for a link makes the
+// kernel apply a pending change of its carrier; older kernels take up to a second.
+func (b *divertBench) awaitForwarding() {
+	b.Helper()
+	for end := time.Now().Add(10 * time.Second); time.Now().Before(end); {
+		if mustLink(b.T, b.tap).Attrs().OperState != netlink.OperDown && mustLink(b.T, TapName(testUUID, 1)).Attrs().OperState != netlink.OperDown {
+			return
+		}
+	}
+	b.Fatal("the taps have no carrier")
+}
+
+func (b *divertBench) divert() *os.File {
+	b.Helper()
+	side, err := Divert(b.tap)
+	b.must(err)
+	b.Cleanup(func() { _ = side.Close() })
+	return side
+}
+
+// frame returns a new broadcast frame from the guest, after its virtio-net header.
+func (b *divertBench) frame() []byte {
+	b.sent++
+	return append(make([]byte, DivertVnetHeaderSize), guestFrame(testMAC, unix.ETH_P_802_EX1, map[int][]byte{0: bytes.Repeat([]byte{0xff}, 6), 99: {b.sent}})...)
+}
+
+func (b *divertBench) write(to *os.File, frame []byte) []byte {
+	b.Helper()
+	_, err := to.Write(frame)
+	b.must(err)
+	return frame
+}
+
+// next returns the next frame with the guest's source address.
+func (b *divertBench) next(from *os.File) []byte {
+	b.Helper()
+	b.must(from.SetReadDeadline(time.Now().Add(5 * time.Second)))
+	for frame := make([]byte, 1<<17); ; {
+		n, err := from.Read(frame)
+		b.must(err)
+		if from != b.neighbour || frame[DivertVnetHeaderSize+atSource] == 0x52 {
+			clear(frame[DivertVnetHeaderSize-2 : DivertVnetHeaderSize]) // num_buffers has no meaning here
+			return frame[:n]
+		}
+	}
+}
+
+func (b *divertBench) expect(from *os.File, want []byte) {
+	b.Helper()
+	if got := b.next(from); !bytes.Equal(got, want) {
+		b.Fatalf("%s delivers %d bytes, %.130x; want %d bytes, %.130x", from.Name(), len(got), got, len(want), want)
+	}
+}
+
+// expectHeld sends a frame on each queue, and releases only the second. The neighbour has to get
+// that one next, so no earlier frame has slipped through.
+func (b *divertBench) expectHeld(side *os.File, vlan uint16) {
+	b.Helper()
+	b.expect(side, b.write(b.queues[0], b.frame()))
+	second := b.write(b.queues[1], b.frame())
+	b.expect(side, second)
+	b.write(side, second)
+	b.expect(b.neighbour, tagged(second, vlan))
+}
+
+func tagged(frame []byte, vlan uint16) []byte {
+	if vlan == 0 {
+		return frame
+	}
+	return slices.Insert(slices.Clone(frame), DivertVnetHeaderSize+atType, binary.BigEndian.AppendUint32(nil, typeVLAN<<16|uint32(vlan))...)
+}
+
+// TestDiversionOutlastsChanges changes a tap in every way that a running guest's tap can change,
+// before and after the diversion has begun.
+func TestDiversionOutlastsChanges(t *testing.T) {
+	rules := NICRules{MAC: testMAC, SourceMACFilter: FilterMAC, VLAN: 20}
+	for name, rulesFirst := range map[string]bool{"a bare tap": false, "a tap with rules and a limit": true} {
+		t.Run(name, func(t *testing.T) {
+			b := newDivertBench(t)
+			if rulesFirst {
+				b.must(errors.Join(rules.Apply(b.tap), SetTapRateLimit(b.tap, 1<<20)))
+			}
+			side := b.divert()
+			for _, change := range []func() error{
+				func() error { return rules.Apply(b.tap) },
+				func() error { return SetTapRateLimit(b.tap, 2<<20) },
+				func() error { return rules.Apply(b.tap) },
+				func() error { return SetTapRateLimit(b.tap, 0) },
+				func() error {
+					b.must(netlink.LinkSetNoMaster(mustLink(t, b.tap)))
+					_, err := ReattachTap(b.tap, "br0")
+					return errors.Join(err, rules.AddBridgeVLAN(b.tap))
+				},
+			} {
+				b.must(change())
+				b.expectHeld(side, 20)
+			}
+			spoofed := b.frame()
+			spoofed[DivertVnetHeaderSize+atSource+5]++
+			b.write(side, spoofed)
+			b.expectHeld(side, 20)
+
+			b.must(EndDiversion(b.tap))
+			b.write(b.queues[0], spoofed)
+			b.expect(b.neighbour, tagged(b.write(b.queues[0], b.frame()), 20))
+		})
+	}
+}
+
+// TestDiversionFailsClosed checks that the guest is silent without a reader, and recovers with one.
+func TestDiversionFailsClosed(t *testing.T) {
+	b := newDivertBench(t)
+	side := b.divert()
+	for _, fault := range []func() error{
+		func() error { return nil },
+		func() error { return netlink.LinkSetDown(mustLink(t, sideTapName(b.tap))) },
+		func() error { return removeLink(sideTapName(b.tap)) },
+	} {
+		b.must(errors.Join(side.Close(), fault()))
+		b.write(b.queues[0], b.frame())
+		side = b.divert()
+		b.expectHeld(side, 0)
+	}
+}
+
+// TestDiversionKeepsFrames checks that offloads and the guest's own VLAN tags survive, and that the
+// host's frames are not taken for the guest's.
+func TestDiversionKeepsFrames(t *testing.T) {
+	b := newDivertBench(t)
+	side := b.divert()
+	host, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
+	b.must(err)
+	defer unix.Close(host)
+	if err := unix.Sendto(host, b.frame()[DivertVnetHeaderSize:], 0, &unix.SockaddrLinklayer{Ifindex: mustLink(t, sideTapName(b.tap)).Attrs().Index}); !errors.Is(err, unix.ENOBUFS) {
+		b.must(err)
+	}
+
+	const payload = 60_000
+	large := slices.Concat(b.frame()[:DivertVnetHeaderSize+atType], []byte{8, 0},
+		[]byte{0x45, 0, (40 + payload) >> 8, (40 + payload) & 0xff, 0, 0, 0x40, 0, 64, unix.IPPROTO_TCP, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2},
+		[]byte{0, 80, 4, 0, 0, 0, 0, 1, 0, 0, 0, 1, 0x50, 0x10, 1, 0, 0, 0, 0, 0}, bytes.Repeat([]byte{7}, payload))
+	copy(large, []byte{unix.VIRTIO_NET_HDR_F_NEEDS_CSUM, unix.VIRTIO_NET_HDR_GSO_TCPV4, 54, 0, 0, 4, 34, 0, 16, 0}) // segments of 1024 bytes
+	copy(large[DivertVnetHeaderSize+24:], []byte{0x3c, 0x6d})                                                       // the IP header's checksum
+	for _, frame := range [][]byte{large, tagged(b.frame(), 30)} {
+		b.write(b.queues[0], frame)
+		b.write(side, b.next(side))
+		got := b.next(b.neighbour)
+		copy(got[2:4], frame[2:4]) // hdr_len is only a hint
+		if !bytes.Equal(got, frame) {
+			t.Errorf("%d bytes, %.80x, arrive as %d bytes, %.80x", len(frame), frame, len(got), got)
+		}
+	}
+}
+
+// TestDiversionEndsWithItsGuest checks that a tap that is reused for a new QEMU is not diverted, and
+// that no side tap is left.
+func TestDiversionEndsWithItsGuest(t *testing.T) {
+	b := newDivertBench(t)
+	b.must(errors.Join(b.divert().Close(), b.queues[0].Close(), b.queues[1].Close(), NICRules{}.PrepareTap(b.tap, 0)))
+	queue := b.open(b.tap, true)
+	b.awaitForwarding()
+	b.expect(b.neighbour, b.write(queue, b.frame()))
+
+	side := b.divert()
+	b.must(errors.Join(RemoveTap(b.tap), EndDiversion(b.tap), side.SetReadDeadline(time.Now().Add(5*time.Second))))
+	if _, err := side.Read(make([]byte, 100)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("reading the side tap of a removed tap: %v", err)
+	}
+}
