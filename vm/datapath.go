@@ -10,8 +10,8 @@ import (
 
 const (
 	maxQueues = 16
-	// defaultQueues caps the default of one virtio queue per vCPU, because every checkpoint stops
-	// and starts every queue.
+	// defaultQueues caps the default of one virtio queue per vCPU, because every pause stops and
+	// starts every queue.
 	defaultQueues = 4
 	// maxSynICsForVhost is the most vCPUs that a guest with Hyper-V enlightenments can have if it
 	// uses vhost-net. vhost-net supports 64 memory regions, and each vCPU's synthetic interrupt
@@ -21,8 +21,9 @@ const (
 
 // WithMultiqueueAndVhost enables multiqueue, with one queue per vCPU up to defaultQueues, and
 // vhost-net for a new KVM guest, as far as both hosts support them. requested is the user's spec
-// before defaults were applied; its settings are preserved. A guest with protection ft gets neither
-// feature, because it is paused many times a second.
+// before defaults were applied; its settings are preserved. Each queue releases and sets an irqfd
+// in every checkpoint, so a guest with protection resume gets one queue. A guest with ft, which is
+// paused many times a second, does not get vhost-net either.
 func (s Spec) WithMultiqueueAndVhost(requested Spec, h Host) Spec {
 	if h.HasPeer {
 		return s.withFastIO(requested, h.capabilities(), h.PeerCapabilities)
@@ -34,7 +35,7 @@ func (s Spec) withFastIO(requested Spec, hosts ...host.QEMUCapabilities) Spec {
 	if s.Accel != AccelKVM || s.Protection.Level == ProtectFT || slices.ContainsFunc(hosts, func(o host.QEMUCapabilities) bool { return !o.KVM.FeaturesKnown() }) {
 		return s
 	}
-	if requested.Queues == 0 {
+	if requested.Queues == 0 && s.Protection.Level != ProtectResume {
 		s.Queues = min(s.CPUs, defaultQueues)
 	}
 	fits := !host.HasHyperVFlags(s.CPU) || max(s.CPUs, s.MaxCPUs) <= maxSynICsForVhost
@@ -69,15 +70,22 @@ func (n NIC) supportsVhost() bool {
 	return n.Type == NICBridge && orDefault(n.Model, ModelVirtio) == ModelVirtio
 }
 
-// UsesVhost reports whether any NIC uses vhost-net. Such a NIC's packets bypass QEMU, so output
-// buffering is impossible.
+// nicHasVhost reports whether the i-th NIC is configured for vhost-net and multiqueue. That cannot
+// change while the guest runs, and holds also for a QEMU that was started with NoVhost.
+func (s Spec) nicHasVhost(i int) bool { return isTrue(s.Vhost) && s.NICs[i].supportsVhost() }
+
+// UsesVhost reports whether any NIC is configured for vhost-net.
 func (s Spec) UsesVhost() bool {
 	return isTrue(s.Vhost) && slices.ContainsFunc(s.NICs, NIC.supportsVhost)
 }
 
+// DivertsOutput reports whether the guest has protection ft and a NIC whose frames the kernel has to
+// divert to the output buffer.
+func (s Spec) DivertsOutput() bool { return s.Protection.Level == ProtectFT && s.UsesVhost() }
+
 // NICQueues returns the number of queue pairs of a NIC.
 func (s Spec) NICQueues(nicIndex int) int {
-	if isTrue(s.Vhost) && s.NICs[nicIndex].supportsVhost() {
+	if s.nicHasVhost(nicIndex) {
 		return max(s.Queues, 1)
 	}
 	return 1
@@ -86,7 +94,7 @@ func (s Spec) NICQueues(nicIndex int) int {
 // tapOptions returns the options of the i-th NIC's tap backend.
 func (s Spec) tapOptions(i int, o StartOptions) string {
 	options := ",vhost=off"
-	if isTrue(s.Vhost) && s.NICs[i].supportsVhost() && !o.NoVhost {
+	if s.nicHasVhost(i) && !o.NoVhost {
 		options = ",vhost=on"
 	}
 	if n := s.NICQueues(i); n > 1 {
@@ -100,7 +108,7 @@ func (s Spec) nicOptions(i int) (options string) {
 	if n := s.NICQueues(i); n > 1 {
 		options = fmt.Sprintf(",mq=on,vectors=%d", 2*n+2)
 	}
-	if !isTrue(s.Vhost) || !s.NICs[i].supportsVhost() {
+	if !s.nicHasVhost(i) {
 		return options
 	}
 	// Disable the virtio features queue reset and UDP segmentation offload (USO). vhost-net offers
@@ -118,8 +126,5 @@ func (s Spec) nicOptions(i int) (options string) {
 func (s Spec) checkDataPath(f *problemList) {
 	if s.Queues < 0 || s.Queues > maxQueues {
 		f.add("queues %d: use 1 to %d", s.Queues, maxQueues)
-	}
-	if s.UsesVhost() && s.Protection.Level == ProtectFT {
-		f.add("vhost: protection ft buffers the guest's output in QEMU, which vhost-net bypasses; use vhost false")
 	}
 }

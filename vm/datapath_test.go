@@ -21,6 +21,9 @@ func TestWithFastIO(t *testing.T) {
 		"a peer without vhost": {bare, nil, []string{queues}},
 		"a peer of 74ae0454":   {host.QEMUCapabilities{}, nil, nil},
 		"ft":                   {modern, func(s *Spec) { s.Protection.Level = ProtectFT }, nil},
+		"restart":              {modern, func(s *Spec) { s.Protection.Level = ProtectRestart }, []string{queues, vhost}},
+		"resume":               {modern, func(s *Spec) { s.Protection.Level = ProtectResume }, []string{"vhost=on"}},
+		"resume with queues":   {modern, func(s *Spec) { s.Protection.Level, s.Queues = ProtectResume, 4 }, []string{queues, vhost}},
 		"emulation":            {modern, func(s *Spec) { s.Accel = AccelTCG }, nil},
 		"the user's choice":    {modern, func(s *Spec) { s.Vhost, s.Queues = new(false), 1 }, nil},
 		"an Intel NIC":         {modern, func(s *Spec) { s.NICs[0].Model = ModelE1000E }, []string{queues}},
@@ -34,7 +37,7 @@ func TestWithFastIO(t *testing.T) {
 			t.Errorf("%s: a peer of release 74ae0454 does not support %q", name, s.FieldsUnknownToLastRelease())
 		}
 		line := strings.Join(Cmdline(s, Layout{}, Host{}, StartOptions{}), " ")
-		for _, option := range []string{queues, vhost} {
+		for _, option := range []string{queues, vhost, "vhost=on"} {
 			if want := strings.Contains(strings.Join(test.want, " "), option); strings.Contains(line, option) != want {
 				t.Errorf("%s: %s is wanted: %t, in %s", name, option, want, line)
 			}
@@ -50,8 +53,18 @@ func TestWithoutVhost(t *testing.T) {
 	if line := strings.Join(with, " "); strings.Replace(line, "vhost=on", "vhost=off", 1) != strings.Join(without, " ") || !strings.Contains(line, "mq=on,vectors=6,queue_reset=off") {
 		t.Errorf("with vhost-net %q, without %q", with, without)
 	}
-	s.Protection = Protection{Level: ProtectFT}.defaults()
-	if err := s.Validate(Host{}); err == nil || !strings.Contains(err.Error(), "vhost-net bypasses") {
-		t.Errorf("ft with vhost-net: %v", err)
+}
+
+// TestVhostGuestSwitchesToFT checks that the switch needs no restart, but a peer that can divert
+// frames.
+func TestVhostGuestSwitchesToFT(t *testing.T) {
+	before := Spec{Name: "db", Queues: 2, Vhost: new(true), NICs: []NIC{{Bridge: "br0"}}}.WithDefaults(Host{})
+	after := before
+	after.Protection = Protection{Level: ProtectFT}.defaults()
+	if err, why := after.ValidateChange(before, Host{}), WhyChangeNeedsRestart(before, after); err != nil || why != "" {
+		t.Errorf("the switch is refused: %v %s", err, why)
+	}
+	if had, has := before.FieldsUnknownToLastRelease(), after.FieldsUnknownToLastRelease(); len(has) != len(had)+1 {
+		t.Errorf("the peer has to know %q before, and %q after", had, has)
 	}
 }

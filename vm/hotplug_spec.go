@@ -125,8 +125,6 @@ func EditNICs(s Spec, removeIndex int, added ...NIC) Spec {
 func WhyChangeNeedsRestart(oldSpec, newSpec Spec) string {
 	const whileStopped = "while it is stopped"
 	switch {
-	case oldSpec.UsesVhost() && newSpec.Protection.Level == ProtectFT:
-		return "vhost-net bypasses the output buffering of ft, so it can get that protection only " + whileStopped
 	case !reflect.DeepEqual(oldSpec.Vhost, newSpec.Vhost) || oldSpec.Queues != newSpec.Queues:
 		return "vhost-net and the number of its queues can change only " + whileStopped
 	case !slices.Equal(oldSpec.DeviceHardware(), newSpec.DeviceHardware()):

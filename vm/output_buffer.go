@@ -2,16 +2,10 @@ package vm
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"net"
 	"sync"
 	"time"
 )
-
-// redirectorSockets holds the sockets on which QEMU listens for one NIC. QEMU writes the NIC's
-// outgoing frames to Out and reads released frames from In.
-type redirectorSockets struct{ Out, In string }
 
 // OutputBuffer holds a guest's outgoing network frames until the first checkpoint taken after them
 // has reached the peer, as in Remus. A new OutputBuffer starts out buffering.
@@ -25,32 +19,20 @@ type OutputBuffer struct {
 	err     error          // why the broken channel was closed
 }
 
-// connectOutputBuffer connects to the redirector sockets of a guest's NICs and starts buffering.
-func connectOutputBuffer(ctx context.Context, nics []redirectorSockets) (*OutputBuffer, error) {
-	g := &OutputBuffer{broken: make(chan struct{}), pending: make(chan time.Time, 1)}
-	for i, sockets := range nics {
-		c, err := newNICBuffer(ctx, sockets, &g.delays, g.pending)
-		if err != nil {
-			return nil, errors.Join(fmt.Errorf("buffer the output of nic %d: %w", i, err), g.Close())
-		}
-		g.nics = append(g.nics, c)
-		g.workers.Go(func() { g.fail(c.receive()) })
-		g.workers.Go(func() { g.fail(c.send()) })
-	}
-	return g, nil
+func newOutputBuffer() *OutputBuffer {
+	return &OutputBuffer{broken: make(chan struct{}), pending: make(chan time.Time, 1)}
 }
 
-// redirectorDialTimeout is how long QEMU may take to accept a connection.
-const redirectorDialTimeout = 2 * time.Second
-
-func dialRedirector(ctx context.Context, path string) (*net.UnixConn, error) {
-	ctx, cancel := context.WithTimeout(ctx, redirectorDialTimeout)
-	defer cancel()
-	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", path)
+// addNIC starts buffering the frames of a port, which then belongs to the buffer.
+func (g *OutputBuffer) addNIC(port framePort) error {
+	c, err := newNICBuffer(port, &g.delays, g.pending)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return conn.(*net.UnixConn), nil
+	g.nics = append(g.nics, c)
+	g.workers.Go(func() { g.fail(c.receive()) })
+	g.workers.Go(func() { g.fail(c.send()) })
+	return nil
 }
 
 func (g *OutputBuffer) fail(err error) {
@@ -60,7 +42,7 @@ func (g *OutputBuffer) fail(err error) {
 	})
 }
 
-// Disconnected returns a channel that is closed when a connection to QEMU is lost or the buffer is
+// Disconnected returns a channel that is closed when a NIC's connection is lost or the buffer is
 // closed.
 func (g *OutputBuffer) Disconnected() <-chan struct{} { return g.broken }
 
@@ -95,7 +77,7 @@ func (g *OutputBuffer) PassThrough() {
 	}
 }
 
-// Flush calls PassThrough and waits until QEMU has read all frames, a connection is lost or ctx
+// Flush calls PassThrough and waits until all frames have left, a connection is lost or ctx
 // ends.
 func (g *OutputBuffer) Flush(ctx context.Context) {
 	g.PassThrough()
@@ -134,8 +116,8 @@ func (g *OutputBuffer) Stats() (bufferedBytes, droppedBytes int64) {
 // DelayPercentiles returns the median and the 99th percentile of recent buffering delays.
 func (g *OutputBuffer) DelayPercentiles() (median, p99 time.Duration) { return g.delays.quantiles() }
 
-// Close drops the buffered frames. QEMU drops all later frames too, until a new buffer connects or
-// StopOutputBuffering removes the redirector filters.
+// Close drops the buffered frames. All later frames are dropped too, until the next
+// StartOutputBuffering or StopOutputBuffering.
 func (g *OutputBuffer) Close() error {
 	for _, c := range g.nics {
 		c.close()

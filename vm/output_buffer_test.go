@@ -27,7 +27,7 @@ func newFakeRedirector(t *testing.T) *fakeRedirector {
 	dir, err := os.MkdirTemp("", "out") // socket paths must be short
 	must(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	sockets := redirectorSockets{Out: filepath.Join(dir, "out"), In: filepath.Join(dir, "in")}
+	sockets := struct{ Out, In string }{Out: filepath.Join(dir, "out"), In: filepath.Join(dir, "in")}
 	conns := map[string]chan net.Conn{}
 	for _, path := range []string{sockets.Out, sockets.In} {
 		listener, err := net.Listen("unix", path)
@@ -41,8 +41,10 @@ func newFakeRedirector(t *testing.T) *fakeRedirector {
 			}
 		}()
 	}
-	buffer, err := connectOutputBuffer(t.Context(), []redirectorSockets{sockets})
+	port, err := connectRedirector(t.Context(), sockets.Out, sockets.In)
 	must(t, err)
+	buffer := newOutputBuffer()
+	must(t, buffer.addNIC(port))
 	h := &fakeRedirector{T: t, buffer: buffer, out: <-conns[sockets.Out], in: <-conns[sockets.In]}
 	t.Cleanup(func() { _ = buffer.Close(); _ = h.out.Close(); _ = h.in.Close() })
 	return h

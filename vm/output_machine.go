@@ -7,6 +7,7 @@ import (
 	"os"
 	"time"
 
+	"vmctl/vm/network"
 	"vmctl/vm/qmp"
 )
 
@@ -14,14 +15,11 @@ import (
 // They complete immediately unless QEMU hangs.
 const outputFilterTimeout = 10 * time.Second
 
-// outputFilters returns the redirector filter of each of the machine's NICs.
-func outputFilters(m *Machine) (filters []qmp.NICOutputRedirector) {
-	for i := range m.Spec().NICs {
-		i = m.Spec().NICSlotNumber(i)
-		out, in := m.Layout().OutputBufferSockets(i)
-		filters = append(filters, qmp.NICOutputRedirector{Name: fmt.Sprintf("hold%d", i), Netdev: fmt.Sprintf("n%d", i), FromQEMUSocket: out, ToQEMUSocket: in})
-	}
-	return filters
+// outputFilter returns the redirector filter of the machine's i-th NIC.
+func outputFilter(m *Machine, s Spec, i int) qmp.NICOutputRedirector {
+	slot := s.NICSlotNumber(i)
+	out, in := m.Layout().OutputBufferSockets(slot)
+	return qmp.NICOutputRedirector{Name: fmt.Sprintf("hold%d", slot), Netdev: fmt.Sprintf("n%d", slot), FromQEMUSocket: out, ToQEMUSocket: in}
 }
 
 // StartOutputBuffering redirects all of the guest's outgoing frames through the returned buffer. If
@@ -30,36 +28,53 @@ func outputFilters(m *Machine) (filters []qmp.NICOutputRedirector) {
 func StartOutputBuffering(ctx context.Context, m *Machine) (*OutputBuffer, error) {
 	ctx, cancel := context.WithTimeout(ctx, outputFilterTimeout)
 	defer cancel()
-	var sockets []redirectorSockets
-	for _, f := range outputFilters(m) {
-		if err := f.OpenSockets(ctx, m.Monitor()); err != nil {
-			return nil, fmt.Errorf("buffer the network output of %s: %w", m.Spec().Name, err)
-		}
-		sockets = append(sockets, redirectorSockets{Out: f.FromQEMUSocket, In: f.ToQEMUSocket})
-	}
-	buffer, err := connectOutputBuffer(ctx, sockets) // connect before adding the filters, or frames would be dropped
-	if err != nil {
-		return nil, fmt.Errorf("buffer the network output of %s: %w", m.Spec().Name, err)
-	}
-	for _, f := range outputFilters(m) {
-		if err := f.AddFilters(ctx, m.Monitor()); err != nil {
-			return nil, errors.Join(fmt.Errorf("buffer the network output of %s: %w", m.Spec().Name, err), buffer.Close())
+	s, buffer := m.Spec(), newOutputBuffer()
+	for i := range s.NICs {
+		if err := bufferNIC(ctx, m, s, i, buffer); err != nil {
+			return nil, errors.Join(fmt.Errorf("buffer the network output of %s: nic %d: %w", s.Name, i, err), buffer.Close())
 		}
 	}
 	return buffer, nil
 }
 
-// StopOutputBuffering removes QEMU's filter-redirector objects, so that the guest's NICs send
-// directly again.
-func StopOutputBuffering(ctx context.Context, m *Machine) error {
+// bufferNIC redirects the frames of the i-th NIC to buffer. QEMU refuses a filter on a NIC with
+// vhost-net or several queues, so the kernel diverts the frames of such a NIC.
+func bufferNIC(ctx context.Context, m *Machine, s Spec, i int, buffer *OutputBuffer) error {
+	if s.nicHasVhost(i) {
+		port, err := openDivertPort(s.TapName(i))
+		if err != nil {
+			return err
+		}
+		return buffer.addNIC(port)
+	}
+	f := outputFilter(m, s, i)
+	if err := f.OpenSockets(ctx, m.Monitor()); err != nil {
+		return err
+	}
+	port, err := connectRedirector(ctx, f.FromQEMUSocket, f.ToQEMUSocket) // connect before adding the filters, or frames would be dropped
+	if err != nil {
+		return err
+	}
+	if err := buffer.addNIC(port); err != nil {
+		return err
+	}
+	return f.AddFilters(ctx, m.Monitor())
+}
+
+// StopOutputBuffering lets the guest's NICs send directly again.
+func StopOutputBuffering(ctx context.Context, m *Machine) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, outputFilterTimeout)
 	defer cancel()
-	var err error
-	for _, f := range outputFilters(m) {
-		err = errors.Join(err, f.Remove(ctx, m.Monitor()))
+	s := m.Spec()
+	for i := range s.NICs {
+		if s.nicHasVhost(i) {
+			err = errors.Join(err, network.EndDiversion(s.TapName(i)))
+		} else {
+			err = errors.Join(err, outputFilter(m, s, i).Remove(ctx, m.Monitor()))
+		}
 	}
 	if err != nil {
-		return fmt.Errorf("stop buffering the network output of %s: %w", m.Spec().Name, err)
+		return fmt.Errorf("stop buffering the network output of %s: %w", s.Name, err)
 	}
 	return nil
 }
@@ -80,9 +95,10 @@ func GuestNetworkBytes(s Spec) (sent, received int64, known bool) {
 
 // removeOutputFilter removes the redirector filter of the unplugged NIC that used tap.
 func removeOutputFilter(ctx context.Context, m *Machine, tap string) error {
-	for i, f := range outputFilters(m) {
-		if m.Spec().TapName(i) == tap {
-			return f.Remove(ctx, m.Monitor())
+	s := m.Spec()
+	for i := range s.NICs {
+		if s.TapName(i) == tap {
+			return outputFilter(m, s, i).Remove(ctx, m.Monitor())
 		}
 	}
 	return nil

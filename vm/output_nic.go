@@ -1,11 +1,10 @@
 package vm
 
 import (
-	"bytes"
-	"context"
-	"encoding/binary"
+	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"slices"
 	"sync"
@@ -13,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/network"
 )
 
 const (
@@ -26,7 +27,23 @@ const (
 	frameHeaderSize = 8
 	// batchWindow is the longest time between the first and the last frame of a frameBatch.
 	batchWindow = time.Millisecond
+	// maxDrainReads is enough to empty any framePort, unless the guest keeps sending.
+	maxDrainReads = network.DivertQueueLen
 )
+
+// framePort takes all frames that a NIC sends, and sends those that are given back. While no port
+// is open, the frames are dropped. Every frame has the prefix described at frameHeaderSize.
+type framePort interface {
+	syscall.Conn // the descriptor for read
+	io.Closer
+	// read reads once without blocking, and calls deliver with each complete frame. deliver must
+	// copy the frame.
+	read(fd uintptr, deliver func(frame []byte)) error
+	// write sends batches of whole frames.
+	write(batches net.Buffers) error
+	// isFlushed reports whether everything written has left the port.
+	isFlushed() bool
+}
 
 // frameBatch holds frames that were sent at about the same time and belong to the same checkpoint.
 type frameBatch struct {
@@ -37,14 +54,13 @@ type frameBatch struct {
 
 // nicBuffer buffers the output of one NIC.
 type nicBuffer struct {
-	out, in *net.UnixConn
-	raw     syscall.RawConn // the descriptor of out
+	port    framePort
+	raw     syscall.RawConn // the descriptor from which port reads
 	delays  *delayWindow
 	pending chan<- time.Time // see OutputBuffer.FirstFrameBuffered
 
 	mu          sync.Mutex
 	wake        *sync.Cond   // signalled when released grows or the buffer closes
-	readBuf     []byte       // the start of a frame whose remainder has not been read yet
 	held        []frameBatch // oldest first
 	released    net.Buffers
 	size        int64 // bytes in held and released
@@ -53,95 +69,54 @@ type nicBuffer struct {
 	closed      bool
 }
 
-func newNICBuffer(ctx context.Context, sockets redirectorSockets, delays *delayWindow, pending chan<- time.Time) (*nicBuffer, error) {
-	in, err := dialRedirector(ctx, sockets.In)
+func newNICBuffer(port framePort, delays *delayWindow, pending chan<- time.Time) (*nicBuffer, error) {
+	raw, err := port.SyscallConn()
 	if err != nil {
-		return nil, err
+		return nil, errors.Join(err, port.Close())
 	}
-	out, err := dialRedirector(ctx, sockets.Out)
-	if err != nil {
-		return nil, errors.Join(err, in.Close())
-	}
-	raw, err := out.SyscallConn()
-	if err != nil {
-		return nil, errors.Join(err, in.Close(), out.Close())
-	}
-	c := &nicBuffer{out: out, in: in, raw: raw, delays: delays, pending: pending, readBuf: make([]byte, 0, 2*maxFrameSize)}
+	c := &nicBuffer{port: port, raw: raw, delays: delays, pending: pending}
 	c.wake = sync.NewCond(&c.mu)
 	return c, nil
 }
 
-// receive buffers the NIC's frames until the connection ends.
+// receive buffers the NIC's frames until the port fails or is closed.
 func (c *nicBuffer) receive() error {
 	var readErr error
 	err := c.raw.Read(func(fd uintptr) (ended bool) {
-		readErr = c.drain(fd)
-		return readErr != nil
+		for readErr = nil; readErr == nil; {
+			readErr = c.readOnce(fd)
+		}
+		return !errors.Is(readErr, unix.EAGAIN)
 	})
-	return errors.Join(readErr, err)
+	return cmp.Or(err, readErr)
 }
 
-var errOutputClosed = errors.New("QEMU has closed the connection")
-
-// drain reads everything that QEMU has written so far. It returns nil when the read would block.
-func (c *nicBuffer) drain(fd uintptr) error {
+// readOnce buffers the frames of one read. It holds c.mu no longer than that, so that a guest that
+// sends without a break cannot keep its frames from being released.
+func (c *nicBuffer) readOnce(fd uintptr) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.closed {
+		return net.ErrClosed
+	}
 	now := time.Now()
-	for {
-		n, err := unix.Read(int(fd), c.readBuf[len(c.readBuf):cap(c.readBuf)])
-		switch {
-		case errors.Is(err, unix.EAGAIN):
-			return nil
-		case errors.Is(err, unix.EINTR):
-			continue
-		case err != nil:
-			return err
-		case n == 0:
-			return errOutputClosed
-		}
-		c.readBuf = c.readBuf[:len(c.readBuf)+n]
-		if err := c.splitFrames(now); err != nil {
-			return err
-		}
+	if err := c.port.read(fd, func(frame []byte) { c.enqueue(frame, now) }); !errors.Is(err, unix.EINTR) {
+		return err
 	}
-}
-
-// splitFrames takes the complete frames out of the read buffer and queues them until they are
-// released.
-func (c *nicBuffer) splitFrames(now time.Time) error {
-	rest := c.readBuf
-	for len(rest) >= frameHeaderSize {
-		size := frameHeaderSize + int64(binary.BigEndian.Uint32(rest))
-		if size > maxFrameSize {
-			return fmt.Errorf("QEMU sends a frame of %d bytes", size)
-		}
-		if int64(len(rest)) < size {
-			break
-		}
-		c.enqueue(ensureVnetHeader(rest[:size]), now)
-		rest = rest[size:]
-	}
-	c.readBuf = c.readBuf[:copy(c.readBuf, rest)]
 	return nil
 }
 
-// ensureVnetHeader prepends a zeroed vnet header to a frame that lacks one, as QEMU's
-// self-announcements do. QEMU still declares a header length for such a frame, and on reinjection
-// would mistake the start of the frame for the header.
-func ensureVnetHeader(frame []byte) []byte {
-	vnetLen := binary.BigEndian.Uint32(frame[4:])
-	if vnetLen == 0 || vnetLen > maxFrameSize || !bytes.HasPrefix(frame[frameHeaderSize:], broadcastMAC) { // a vnet header never starts with the broadcast address
-		return frame
-	}
-	size := uint32(len(frame) - frameHeaderSize)
-	fixed := binary.BigEndian.AppendUint32(make([]byte, 0, len(frame)+int(vnetLen)), size+vnetLen)
-	fixed = append(fixed, frame[4:frameHeaderSize]...)
-	return append(append(fixed, make([]byte, vnetLen)...), frame[frameHeaderSize:]...)
+// drain buffers the frames that wait in the port. It ignores errors: nicBuffer.receive reports
+// them, and they cannot make a frame leave early.
+func (c *nicBuffer) drain() {
+	_ = c.raw.Control(func(fd uintptr) {
+		for range maxDrainReads {
+			if c.readOnce(fd) != nil {
+				return
+			}
+		}
+	})
 }
-
-// broadcastMAC is the destination address at the start of a broadcast frame.
-var broadcastMAC = bytes.Repeat([]byte{0xff}, 6)
 
 func (c *nicBuffer) enqueue(frame []byte, now time.Time) {
 	if c.size+int64(len(frame)) > maxBufferedOutput {
@@ -179,10 +154,9 @@ func (c *nicBuffer) releaseBatches(n int) {
 }
 
 // mark assigns checkpoint n to all buffered frames that have no checkpoint yet. The guest is
-// paused, so QEMU has already written all its frames to the socket. mark ignores read errors:
-// nicBuffer.receive reports a lost connection, and an error cannot make a frame leave early.
+// paused, so all its frames have reached the port.
 func (c *nicBuffer) mark(n uint64) {
-	_ = c.raw.Control(func(fd uintptr) { _ = c.drain(fd) })
+	c.drain()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i := len(c.held) - 1; i >= 0 && c.held[i].checkpoint == 0; i-- {
@@ -208,7 +182,7 @@ func (c *nicBuffer) setPassThrough(enabled bool) {
 	}
 }
 
-// send writes released frames back to QEMU until the buffer is closed.
+// send writes released frames to the port until the buffer is closed.
 func (c *nicBuffer) send() error {
 	for {
 		c.mu.Lock()
@@ -222,9 +196,12 @@ func (c *nicBuffer) send() error {
 		if closed {
 			return net.ErrClosed
 		}
-		n, err := frames.WriteTo(c.in)
-		if err != nil {
-			return fmt.Errorf("write released frames to QEMU: %w", err)
+		var n int64
+		for _, batch := range frames {
+			n += int64(len(batch))
+		}
+		if err := c.port.write(frames); err != nil {
+			return fmt.Errorf("send released frames: %w", err)
 		}
 		c.mu.Lock()
 		c.size -= n
@@ -232,17 +209,11 @@ func (c *nicBuffer) send() error {
 	}
 }
 
-// isEmpty reports whether QEMU has read back every frame that the NIC has sent.
+// isEmpty reports whether every frame that the NIC has sent has left.
 func (c *nicBuffer) isEmpty() bool {
-	_ = c.raw.Control(func(fd uintptr) { _ = c.drain(fd) })
-	if held, _ := c.stats(); held > 0 {
-		return false
-	}
-	unread := 0
-	if in, err := c.in.SyscallConn(); err == nil {
-		_ = in.Control(func(fd uintptr) { unread, _ = unix.IoctlGetInt(int(fd), unix.SIOCOUTQ) })
-	}
-	return unread == 0
+	c.drain()
+	held, _ := c.stats()
+	return held == 0 && c.port.isFlushed()
 }
 
 func (c *nicBuffer) stats() (held, dropped int64) {
@@ -256,6 +227,5 @@ func (c *nicBuffer) close() {
 	c.closed = true
 	c.wake.Signal()
 	c.mu.Unlock()
-	_ = c.out.Close()
-	_ = c.in.Close()
+	_ = c.port.Close()
 }

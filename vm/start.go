@@ -77,7 +77,9 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 	if request.Options.Cards, err = p.bindCards(ctx, request.Spec); err != nil {
 		return nil, err
 	}
-	if request.Options.NoVhost = isTrue(request.Spec.Vhost) && !request.Host.Capabilities.HasVhost(); request.Options.NoVhost {
+	request.Options.NoVhost = request.Spec.Protection.Level == ProtectFT // stopping and starting vhost-net would lengthen every pause
+	if !request.Options.NoVhost && isTrue(request.Spec.Vhost) && !request.Host.Capabilities.HasVhost() {
+		request.Options.NoVhost = true
 		p.Log.Warn("the guest's NICs run without vhost-net; load the module vhost_net", "vm", request.Spec.Name)
 	}
 	if request.Options.Incoming && !request.Options.Postcopy {

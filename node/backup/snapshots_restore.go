@@ -48,10 +48,6 @@ func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotN
 	if resumes && !slices.Equal(restoredSpec(g.Spec(), snap.Spec).DeviceHardware(), snap.Spec.DeviceHardware()) {
 		return work, api.Errorf(api.Conflict, "restore %s: it has devices that the memory of snapshot %s does not know", g.Name(), snap.Name).WithHint("Restore with --no-memory, which boots the guest.")
 	}
-	if resumes && snap.Spec.UsesVhost() && g.Spec().Protection.Level == vm.ProtectFT {
-		return work, api.Errorf(api.Conflict, "restore %s: snapshot %s was taken with vhost-net, which protection ft rules out", g.Name(), snap.Name).
-			WithHint("Nothing was changed. Set --protection resume first, or restore only the disks with --no-memory.")
-	}
 	if resumes && !g.ShouldRun() { // check the memory now, because a start that is refused later would leave the restore half done
 		if err := s.Commands.CheckMemoryToStart("restore", restoredSpec(g.Spec(), snap.Spec)); err != nil {
 			return work, api.AsError(err).WithHint("Nothing was changed. Stop another guest, or restore only the disks with --no-memory.")
@@ -123,9 +119,6 @@ func restoredSpec(current, spec vm.Spec) vm.Spec {
 	spec.OriginalName, spec.Description, spec.Labels, spec.Template = current.OriginalName, current.Description, current.Labels, current.Template
 	// The guest keeps its devices, because those of the snapshot may belong to other guests by now.
 	spec.Devices = current.WithPortsOf(spec).Devices
-	if spec.Protection.Level == vm.ProtectFT && spec.UsesVhost() {
-		spec.Vhost = nil
-	}
 	spec.Disks = slices.Clone(spec.Disks)
 	for i, d := range spec.Disks { // a disk is restored to where it is now
 		var now vm.Disk

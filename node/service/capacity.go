@@ -136,6 +136,11 @@ func isMember(record cluster.MembershipRecord, node string) bool {
 // checkClusterConstraints validates the parts of a spec that depend on the cluster: peer support,
 // start order and home node. before is the spec being replaced, or nil.
 func (c *GuestCommands) checkClusterConstraints(verb string, spec vm.Spec, before *vm.Spec) error {
+	if before == nil || !before.DivertsOutput() {
+		if err := c.checkCanDivert(verb, spec); err != nil {
+			return err
+		}
+	}
 	if err := c.checkPeerSupports(verb, spec); err != nil {
 		return err
 	}

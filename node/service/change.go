@@ -188,6 +188,9 @@ func changeLeaseLevel(ctx context.Context, g *guest.Guest, from, to string) erro
 // allowed now.
 func (c *GuestCommands) validateChange(ctx context.Context, g *guest.Guest, old vm.Spec, requested SpecChange) (_ vm.Spec, warnings []string, _ error) {
 	host, warnNoKVM := c.hostFor(ctx, requested.Spec)
+	if !g.IsRunning() && old.UsesVhost() && !old.DivertsOutput() && c.checkCanDivert("change", requested.Spec) != nil {
+		requested.Spec.Vhost = nil // a stopped guest can have ft without vhost-net
+	}
 	spec, warnings, err := completeChange(old, requested.Spec, c.withPeer(host, g.ID))
 	if err != nil {
 		return spec, nil, err
@@ -230,9 +233,6 @@ func completeChange(old, requested vm.Spec, host vm.Host) (spec vm.Spec, warning
 	}
 	spec.CloudInit = spec.CloudInit.WithPasswordHashOf(old.CloudInit)
 	spec = spec.WithDefaultsForChange(old, host)
-	if spec.Protection.Level == vm.ProtectFT && old.Protection.Level != vm.ProtectFT && old.UsesVhost() {
-		spec.Vhost = nil // vhost was only a default, and level ft cannot use it
-	}
 	spec.CloudInit = spec.CloudInit.WithRevisionBumpedIfChanged(old.CloudInit)
 	if err := spec.ValidateChange(old, host); err != nil {
 		return spec, nil, err

@@ -46,9 +46,6 @@ func (h *FTBenchmark) TryHeld(ctx context.Context, guestName string, options api
 	case now.Record().OwnProtection().Level != vm.ProtectResume:
 		return result, api.Errorf(api.Conflict, "try ft with %s: it is not currently protected at level resume", guestName).
 			WithHint("Run `vmctl vm set %s --protection resume`, and then `vmctl vm wait %s --state synced`.", guestName, guestName)
-	case now.Record().Spec.UsesVhost():
-		return result, api.Errorf(api.Conflict, "try ft with %s: its NICs use vhost-net, which bypasses output buffering", guestName).
-			WithHint("Stop it, run `vmctl vm set %s --vhost=false`, and start it again.", guestName)
 	case now.ReplicationPhase() != state.Synced || now.Protector() == nil:
 		return result, api.Errorf(api.Conflict, "try ft with %s: it has to run, with its replica in sync", guestName).WithHint("`vmctl vm show %s` says what is missing.", guestName)
 	}
