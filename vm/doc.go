@@ -88,9 +88,10 @@
 // [OutputBuffer] holds the frames that a guest sends until the peer has the checkpoint that covers
 // them, so that a failover never rolls back anything a client has seen. QEMU's filter-redirector,
 // which is added to and removed from the running guest, passes each outgoing frame to the agent
-// over one socket and reads it back over another. Incoming frames bypass the buffer.
+// over one socket and reads it back over another. QEMU cannot filter a NIC with vhost-net, so the
+// kernel diverts its frames instead (network.Divert). Incoming frames bypass the buffer.
 //
-//   - No frame leaves by another path. If the agent dies, QEMU drops the frames and the guest's TCP
+//   - No frame leaves by another path. If the agent dies, the frames are dropped and the guest's TCP
 //     retransmits them.
 //   - A frame belongs to the first checkpoint taken after it was sent. It leaves when that
 //     checkpoint or a later one is released, or after [OutputBuffer.PassThrough] has declared a

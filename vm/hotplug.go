@@ -93,12 +93,17 @@ func (m Hotplugger) PlugMissingDevices(ctx context.Context, wanted Spec) error {
 	return nil
 }
 
-// addOutputFilter diverts the output of a NIC before the NIC exists. QEMU drops its frames until an output
+// addOutputFilter diverts the output of a NIC before the NIC exists. Its frames are dropped until an output
 // buffer connects.
 func (m Hotplugger) addOutputFilter(ctx context.Context, d hotplugDevice) error {
-	for _, f := range outputFilters(m.Machine) {
+	s := m.Spec()
+	for i := range s.NICs {
+		f := outputFilter(m.Machine, s, i)
 		if f.Netdev != d.args["netdev"] {
 			continue
+		}
+		if s.nicHasVhost(i) {
+			return network.Silence(d.tap)
 		}
 		if err := f.OpenSockets(ctx, m.Monitor()); err != nil {
 			return err

@@ -96,12 +96,29 @@ func connectSideTap(link netlink.Link) error {
 	if err := netlink.LinkSetUp(side); err != nil {
 		return err
 	}
+	return installDivertFilter(netlink.FilterReplace, link, divertProgram(side.Attrs().Index))
+}
+
+// Silence drops all frames that a guest sends until the next Divert or EndDiversion. It leaves a tap
+// that is already diverted as it is.
+func Silence(tap string) error {
+	link, err := netlink.LinkByName(tap)
+	if err == nil {
+		err = installDivertFilter(netlink.FilterAdd, link, constantProgram(tcDrop))
+	}
+	if err != nil && !errors.Is(err, unix.EEXIST) {
+		return fmt.Errorf("drop the frames of tap %s: %w", tap, err)
+	}
+	return nil
+}
+
+func installDivertFilter(install func(netlink.Filter) error, link netlink.Link, code asm.Instructions) error {
 	// Reserve the place of the rules, in case the NIC gets its first rules later.
-	err = installFilter(netlink.FilterAdd, link, filterAt(link, netlink.HANDLE_MIN_INGRESS, rulesPriority, rulesHandle), constantProgram(tcPass))
+	err := installFilter(netlink.FilterAdd, link, filterAt(link, netlink.HANDLE_MIN_INGRESS, rulesPriority, rulesHandle), constantProgram(tcPass))
 	if err != nil && !errors.Is(err, unix.EEXIST) {
 		return err
 	}
-	return installFilter(netlink.FilterReplace, link, divertFilter(link), divertProgram(side.Attrs().Index))
+	return installFilter(install, link, divertFilter(link), code)
 }
 
 func divertFilter(link netlink.Link) *netlink.BpfFilter {

@@ -165,7 +165,11 @@ func TestDiversionOutlastsChanges(t *testing.T) {
 // TestDiversionFailsClosed checks that the guest is silent without a reader, and recovers with one.
 func TestDiversionFailsClosed(t *testing.T) {
 	b := newDivertBench(t)
+	b.must(Silence(b.tap))
+	b.write(b.queues[0], b.frame())
 	side := b.divert()
+	b.must(Silence(b.tap))
+	b.expectHeld(side, 0)
 	for _, fault := range []func() error{
 		func() error { return nil },
 		func() error { return netlink.LinkSetDown(mustLink(t, sideTapName(b.tap))) },
