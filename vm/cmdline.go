@@ -172,13 +172,13 @@ func controlArguments(s Spec, l Layout) []string {
 	if isTrueOrUnset(s.GuestAgent) {
 		line = append(line,
 			"-chardev", socket("qga", l.GuestAgentSocket()),
-			"-device", rootBusDevice(deviceSerialBus, "vserial0", slotSerialBus),
+			"-device", rootBusDevice(deviceSerialBus, "vserial0", slotSerialBus)+s.serialBusOptions(),
 			"-device", "virtserialport,id=qga0,bus=vserial0.0,nr=1,chardev=qga,name=org.qemu.guest_agent.0")
 	}
 	if isTrueOrUnset(s.RNG) {
 		line = append(line,
 			"-object", "rng-random,id=rng0,filename=/dev/urandom",
-			"-device", rootBusDevice(deviceRNG, "vrng0", slotRNG)+",rng=rng0")
+			"-device", rootBusDevice(deviceRNG, "vrng0", slotRNG)+",rng=rng0"+s.rngOptions())
 	}
 	if isTrueOrUnset(s.PVPanic) {
 		line = append(line, "-device", rootBusDevice(devicePanic, "pvpanic0", slotPanic))
@@ -241,6 +241,8 @@ func nicArguments(s Spec, i int, n NIC, o StartOptions) []string {
 	driver := deviceNIC
 	if n.Model == ModelE1000E {
 		driver = n.Model
+	} else {
+		options += s.virtioOptions()
 	}
 	return []string{
 		"-netdev", backend.String(),

@@ -46,7 +46,9 @@ func (s Spec) WithDefaults(h Host) Spec {
 	if s = s.boardDefaults(h); !s.HasHotplug() {
 		s.Hotplug = nil
 	}
-	s = s.dataPathDefaults()
+	if s = s.dataPathDefaults(); s.Virtio == VirtioModern {
+		s.Virtio = ""
+	}
 	s.CPU = s.cpuDefault(h)
 	s.CPUs = orDefault(s.CPUs, 1)
 	s.Memory = orDefault(s.Memory, defaultMemory)

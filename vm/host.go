@@ -27,6 +27,8 @@ type Host struct {
 	PeerCapabilities host.QEMUCapabilities
 	// HasPeer is set if the host has a peer, even if the peer's capabilities are unknown.
 	HasPeer bool
+	// PeerLacksLegacyVirtio is set if another host is not known to support Spec.Virtio.
+	PeerLacksLegacyVirtio bool
 	// OtherCapabilities holds those of the remaining hosts of a cluster, which a default CPU model must suit too.
 	OtherCapabilities []host.QEMUCapabilities
 

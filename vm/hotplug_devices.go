@@ -73,7 +73,7 @@ func parseQEMUOptions(options, impliedKey string) hotplugArgs {
 		case option == "cache.direct=on":
 			args["cache"] = hotplugArgs{"direct": true}
 		case strings.HasPrefix(key, "cache."): // skip the other cache options, whose values are QEMU's defaults
-		case key == "vhost" || key == "mq" || key == "queue_reset" || strings.Contains(key, "_uso"):
+		case key == "vhost" || key == "mq" || key == "disable-modern" || key == "queue_reset" || strings.Contains(key, "_uso"):
 			args[key] = value == "on"
 		case key == "num-queues" || key == "queues" || key == "vectors" || strings.HasSuffix(key, "-id"):
 			args[key] = json.Number(value)

@@ -127,6 +127,8 @@ func WhyChangeNeedsRestart(oldSpec, newSpec Spec) string {
 	switch {
 	case !reflect.DeepEqual(oldSpec.Vhost, newSpec.Vhost) || oldSpec.Queues != newSpec.Queues:
 		return "vhost-net and the number of its queues can change only " + whileStopped
+	case oldSpec.Virtio != newSpec.Virtio:
+		return "the interface of its virtio devices can change only " + whileStopped
 	case !slices.Equal(oldSpec.DeviceHardware(), newSpec.DeviceHardware()):
 		return "its serial ports, its PCI cards and the controller for its first USB device can change only " + whileStopped
 	case oldSpec.CPUs != newSpec.CPUs && oldSpec.MaxCPUs == 0:

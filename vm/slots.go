@@ -65,10 +65,10 @@ func slotArguments(s Spec) (line []string) {
 		line = append(line, "-device", rootBusDevice("pci-bridge", "plugs", slotHotplugBridge)+",chassis_nr=1,shpc=off,io-reserve=4k,mem-reserve=8M,pref32-reserve=8M")
 	}
 	if s.HasHotplug() && s.Firmware == FirmwareUEFI { // OVMF ignores a PCI bridge's reserved ranges, so keep a dummy device behind the hotplug bridge
-		line = append(line, "-device", pciDevice(deviceSerialBus, "keeper", 1, true)+",max_ports=1")
+		line = append(line, "-device", pciDevice(deviceSerialBus, "keeper", 1, true)+",max_ports=1"+s.virtioOptions())
 	}
 	if s.MaxMemory != 0 {
-		line = append(line, "-device", rootBusDevice("virtio-balloon-pci", "balloon0", slotBalloon))
+		line = append(line, "-device", rootBusDevice("virtio-balloon-pci", "balloon0", slotBalloon)+s.virtioOptions())
 	}
 	model, _, _ := strings.Cut(s.CPU, ",")
 	for i := 1; i < min(s.CPUs, s.MaxCPUs); i++ {

@@ -56,6 +56,8 @@ type Spec struct {
 	// many queue pairs. Vhost enables vhost-net for virtio NICs on bridges.
 	Queues int   `yaml:"queues,omitempty" json:"queues,omitempty" msgpack:"queues,omitempty"`
 	Vhost  *bool `yaml:"vhost,omitempty" json:"vhost,omitempty" msgpack:"vhost,omitempty"`
+	// Virtio is the interface of all virtio devices. Empty means VirtioModern.
+	Virtio string `yaml:"virtio,omitempty" json:"virtio,omitempty" msgpack:"virtio,omitempty"`
 
 	Protection Protection `yaml:"protection,omitempty" json:"protection" msgpack:"protection"`
 	Restart    Restart    `yaml:"restart,omitempty" json:"restart" msgpack:"restart"`

@@ -21,7 +21,7 @@ func (s Spec) newFieldUse() map[string]bool {
 		"hotplug": s.Hotplug != nil, "max_cpus": s.MaxCPUs != 0, "max_memory": s.MaxMemory != 0, "limits": !s.Limits.IsZero(),
 		"devices": len(s.Devices) > 0, "description": s.Description != "", "labels": len(s.Labels) > 0, "template": s.Template, "rename": s.OriginalName != "",
 		"replica_on": s.Protection.ReplicaOn != "", "host_labels": len(s.Recovery.HostLabels) > 0,
-		"queues": s.Queues != 0, "vhost": s.Vhost != nil, FTWithVhost: s.DivertsOutput(),
+		"virtio": s.Virtio != "", "queues": s.Queues != 0, "vhost": s.Vhost != nil, FTWithVhost: s.DivertsOutput(),
 		"slot":           slices.ContainsFunc(s.Disks, func(d Disk) bool { return d.Slot != 0 }) || slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Slot != 0 }),
 		"rules of cards": slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Network+n.Filter != "" || n.VLAN != 0 || len(n.IP) > 0 }),
 		"pool":           slices.ContainsFunc(s.Disks, func(d Disk) bool { return d.Pool+d.ReplicaPool != "" }),

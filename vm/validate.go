@@ -66,6 +66,7 @@ func (s Spec) check(h Host) problemList {
 	s.checkLabels(&f)
 	s.checkSlots(&f, h)
 	s.checkDataPath(&f)
+	s.checkVirtio(&f)
 	f = append(f, s.Limits.Check(s.ResourceRequirements().Memory, slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Type != NICBridge }))...)
 	f = append(f, s.CloudInit.Check(len(s.NICs))...)
 	s.checkProtection(&f)

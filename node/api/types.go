@@ -33,6 +33,8 @@ type VM struct {
 	Spec       any         `json:"spec,omitempty"`
 	// Booted is set if the running QEMU is known to have booted the guest rather than resumed it.
 	Booted bool `json:"booted,omitempty"`
+	// Virtio is "legacy" if the guest's virtio devices offer only that interface, and empty otherwise.
+	Virtio string `json:"virtio,omitempty"`
 	// CPUModel is a short form of the spec's CPU model, including the name of its x86-64 feature
 	// level.
 	CPUModel string                  `json:"cpu_model,omitempty"`

@@ -25,7 +25,7 @@ var (
 		"output": "table json", "remote": "@remote", "node": "@node", "home": "@node",
 		"protection": "none restart resume ft", "display": "none vnc", "accel": "auto kvm tcg", "degraded": "run hold",
 		"restart": "never on-failure always", "on-crash": "restart resume snapshot", "isolation": "freeze stop", "recovery": "resume restart leave",
-		"failback": "never when-synced", "firmware": "bios uefi", "os": "linux windows", "bus": "virtio sata",
+		"failback": "never when-synced", "firmware": "bios uefi", "os": "linux windows", "bus": "virtio sata", "virtio": "modern legacy",
 		"cpu": "auto host x86-64-v1 x86-64-v2 x86-64-v3 x86-64-v4", "role": "viewer operator admin",
 		"state": "running paused stopped synced", "for": "login running paused stopped synced", "schedule": "hourly daily weekly off",
 		"migrate mode": api.MovePrecopy + " " + api.MovePostcopy + " " + api.MoveStopped,

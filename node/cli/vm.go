@@ -138,6 +138,9 @@ func printVM(w *tabwriter.Writer, v api.VM) {
 	if v.CPUModel != "" {
 		fmt.Fprintf(w, "cpu model\t%s\n", v.CPUModel)
 	}
+	if v.Virtio != "" {
+		fmt.Fprintf(w, "virtio\t%s\n", v.Virtio)
+	}
 	if v.Protection.Strain != "" {
 		fmt.Fprintf(w, "strain\t%s\n", v.Protection.Strain)
 	}

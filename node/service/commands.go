@@ -119,7 +119,11 @@ func (c *GuestCommands) hostFor(ctx context.Context, spec vm.Spec) (host vm.Host
 func (c *GuestCommands) withPeer(host vm.Host, uuid string) vm.Host {
 	partner := c.partnerOf(uuid)
 	for _, node := range c.Members.Peers() {
-		if info, _ := c.RecordSyncer.PeerInfo(node); node == partner {
+		info, _ := c.RecordSyncer.PeerInfo(node)
+		if info.CheckSupportsSpec(vm.Spec{Virtio: vm.VirtioLegacy}) != nil {
+			host.PeerLacksLegacyVirtio = true
+		}
+		if node == partner {
 			host.HasPeer, host.PeerCapabilities = true, info.QEMU
 		} else {
 			host.OtherCapabilities = append(host.OtherCapabilities, info.QEMU)

@@ -40,7 +40,7 @@ type createOptions struct {
 // defaults.
 func (opts createOptions) complete(requested vm.Spec, host vm.Host) (spec vm.Spec, warnings []string, err error) {
 	if spec = requested.WithDefaults(host); opts.fresh {
-		spec = spec.WithPhysBitsAndHyperV(host).WithMultiqueueAndVhost(requested, host)
+		spec = spec.WithPhysBitsAndHyperV(host).WithMultiqueueAndVhost(requested, host).WithVirtioForLevel(requested, host)
 	}
 	if opts.withVolumes != nil {
 		spec = opts.withVolumes(spec)
