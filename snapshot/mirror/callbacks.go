@@ -74,7 +74,7 @@ func (r *Replicator) nextCallback(now time.Time) (call func(context.Context) err
 	case l != nil && !r.bitmap.isClean():
 		return nil, progressInterval, changed
 	case l == nil && !r.outdated && r.stalled.count > 0:
-		if wait := r.opts.AckTimeout - now.Sub(r.stalled.since); wait > 0 {
+		if wait := r.opts.AckTimeout - now.Sub(r.stalled.since); wait > 0 && !r.isPeerGivenUp {
 			return nil, wait, changed
 		}
 		return r.degrade, 0, changed
@@ -149,4 +149,13 @@ func (r *Replicator) MarkReplicaOutdated() {
 		r.outdated = true
 		r.broadcast()
 	}
+}
+
+// GiveUpPeer tells the replicator that the peer is down. Until the next link, a write that has no link marks the
+// replica outdated at once, instead of after Options.AckTimeout.
+func (r *Replicator) GiveUpPeer() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.isPeerGivenUp = true
+	r.wakeCallbackLoop()
 }

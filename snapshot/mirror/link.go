@@ -196,7 +196,7 @@ func (r *Replicator) install(ctx context.Context, stream Stream, peer ReplicaInf
 	if r.bitmap.hasWholeDisk() {
 		l.reason = match.FullResyncReason
 	}
-	r.link, r.newest = l, l
+	r.link, r.newest, r.isPeerGivenUp = l, l, false
 	r.broadcast()
 	return l, nil
 }
