@@ -37,6 +37,8 @@ type PathStatus struct {
 type pathTable struct {
 	mu     sync.Mutex
 	byNode map[string]*[transport.MaxPaths]PathStatus
+	// answering says for each node whether its kernel answers the probes of a KernelProber.
+	answering sync.Map
 }
 
 // of returns the paths to a node. The caller must hold t.mu.
