@@ -95,6 +95,8 @@ type Node struct {
 	shutdownOnce  sync.Once
 	adopted       chan struct{} // closed when the agent has reattached to QEMU processes left by the previous agent, or has timed out
 	shutdownDone  chan struct{} // closed after a node shutdown, to stop the agent
+
+	probeTargetsChanged chan struct{} // capacity 1
 }
 
 // Run runs the agent until ctx is done or the node is shut down. It calls onReady once the API is
@@ -183,6 +185,7 @@ func (n *Node) load(ctx context.Context) (err error) {
 	}
 	n.pools.OnLeft = func(text string) { n.journal.Record(events.Warning, "files-left", "", text) }
 	n.core = lease.NewDriver(n.db, n.log)
+	n.probeTargetsChanged = make(chan struct{}, 1)
 	n.exchange = cluster.NewPeerRecordSyncer(n.db, n.members, n.log)
 	n.presence = &cluster.Presence{Members: n.members, OnReturn: n.exchange.TriggerSyncWith, Started: n.started}
 	n.core.IsPresent, n.exchange.IsPresent = n.presence.IsPresent, n.presence.IsPresent
@@ -190,9 +193,10 @@ func (n *Node) load(ctx context.Context) (err error) {
 	if err := n.wireGuests(ctx); err != nil {
 		return err
 	}
-	n.core.Guests, n.core.OnNotice = n.guests, n.onCoreNotice
+	n.core.Guests, n.core.OnNotice, n.core.OnOutputMayOpen = n.guests, n.onCoreNotice, n.guests.ConfirmOutputMayOpen
 	n.core.OnClusterChange = func(ha.ClusterConfig) { n.exchange.TriggerSync() }
-	n.exchange.OnGuestRecord, n.exchange.LocalInfo, n.exchange.OnPeerState = n.guests.MergeRecord, n.advertisedInfo, n.onPeerState
+	n.exchange.LocalInfo, n.exchange.OnPeerState = n.advertisedInfo, n.onPeerState
+	n.exchange.OnGuestRecord = func(id string, record records.Guest) { n.guests.MergeRecord(id, record); n.updateProbeTargets() }
 	n.exchange.LocalState = func() (cluster.NodeAdminState, map[string][]records.DivergedDisks) {
 		return n.advertisedState(), n.commands.LocalDivergedDisks()
 	}
@@ -311,6 +315,7 @@ func (n *Node) runTasks(ctx context.Context, peerListeners map[string]net.Listen
 	n.core.Fence = func(order ha.Fence) { n.tasks.Go(func() { n.cluster.FencePeer(ctx, order) }) }
 	n.tasks.Go(func() { n.core.Run(ctx); n.links.WaitClosed() })
 	n.tasks.Go(func() { n.presence.Run(ctx) })
+	n.tasks.Go(func() { n.probeKernels(ctx) })
 	n.tasks.Go(func() { n.registry.Run(ctx) })
 	n.tasks.Go(func() { n.commands.ThirdVotes.Run(ctx) })
 	n.tasks.Go(func() { n.cluster.WatchMembers(ctx) })

@@ -67,7 +67,8 @@ func (n *Node) wireGuests(ctx context.Context) error {
 			n.tasks.Go(func() { n.snapshotter.RollBackCrashedGuest(ctx, id, before) })
 		},
 		State: state.NodeDeps{
-			Name: n.config.Name, Layout: n.layout, DB: n.db, Pools: n.pools, Log: n.log, OnRecordWritten: n.exchange.TriggerSync, OnRenamed: n.alarms.RenameGuest, IsGrown: n.members.IsGrown,
+			Name: n.config.Name, Layout: n.layout, DB: n.db, Pools: n.pools, Log: n.log, OnRenamed: n.alarms.RenameGuest, IsGrown: n.members.IsGrown,
+			OnRecordWritten: func() { n.exchange.TriggerSync(); n.updateProbeTargets() },
 		},
 		Secondary: &replication.SecondaryService{
 			Runner: runner, Pools: n.pools, Journal: n.journal, RAMDir: n.config.RAMDir, Compat: replication.NewQEMUCompatStateLoader(place, installed), NotifyPeer: n.exchange.TriggerSync, NotifyNode: n.exchange.TriggerSyncWith,

@@ -118,6 +118,20 @@ func (a *DeviceAttacher) Reconcile(ctx context.Context, spec Spec) map[string]er
 	return results
 }
 
+// HasDetachedAll reports whether it is certain that no serial or USB port has a device.
+func (a *DeviceAttacher) HasDetachedAll(ctx context.Context, spec Spec) bool {
+	for port := range spec.DevicesOfType(hostdev.Serial) {
+		if current, known := a.serial[port]; !known || current.file != nil {
+			return false
+		}
+	}
+	if !spec.HasDevice(hostdev.USB) {
+		return true
+	}
+	contents, err := a.machine.usbPortContents(ctx)
+	return err == nil && !slices.ContainsFunc(contents[:], func(content string) bool { return content != usbEmpty })
+}
+
 func (m *Machine) findDevice(d Device) (hostdev.Device, error) {
 	return m.platform.FindDevice(m.spec.Load().UUID, d)
 }

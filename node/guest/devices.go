@@ -38,9 +38,17 @@ func (g *Guest) attachDevices(ctx context.Context, m *state.Machine) {
 			}
 			continue
 		}
-		results := attacher.Reconcile(ctx, g.Spec())
+		spec := g.Spec()
+		hasDevices := slices.ContainsFunc(spec.Devices, func(d vm.Device) bool { return d.Name != "" })
+		if hasDevices && !g.mayAttachDevices(ctx) {
+			continue
+		}
+		results := attacher.Reconcile(ctx, spec)
 		if results == nil || ctx.Err() != nil {
 			continue
+		}
+		if !hasDevices && spec.Protection.FastFailover && attacher.HasDetachedAll(ctx, spec) {
+			g.SetGateBypassed(false)
 		}
 		m.Devices.Store(&results)
 		var missing []string

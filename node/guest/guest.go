@@ -70,17 +70,19 @@ type Guest struct {
 	CopyBytes    atomic.Int64
 	changingPair atomic.Bool
 
-	host             *NodeDeps
-	removal          model.Removal                // the files that the guest's removal deleted and left; set by clean
-	cleaned          chan struct{}                // closed when the cleanup of a removed guest has finished
-	probed           chan struct{}                // closed after the check for a QEMU process that a previous agent left
-	leaseRecordStale chan struct{}                // asks maintainLeaseRecord to check the lease record; capacity 1
-	markProbed       func()                       // closes probed; only the guest's goroutine calls it
-	attempt          *scheduler.AttemptGuestStart // the current or last start attempt; only the guest's goroutine uses it
-	lastLabel        labelInputs                  // what the guest's metadata file was last written from; guarded by WithRecordWritesBlocked
-	retainedAt       time.Time                    // when QEMU's RAM file and taps were kept for a snapshot restore, or zero; only the guest's goroutine uses it
-	storageLostAt    time.Time                    // since when only the peer has had the shared storage of a guest that is due to boot; only the guest's goroutine uses it
-	retainedTaps     vm.Spec                      // spec of the taps kept for a snapshot restore; only the guest's goroutine uses it
+	host              *NodeDeps
+	fastFailoverEpoch uint64                       // the epoch of the last fast failover to this node
+	oldCopyEndsAt     time.Time                    // when the lease of the copy that it replaced has expired
+	removal           model.Removal                // the files that the guest's removal deleted and left; set by clean
+	cleaned           chan struct{}                // closed when the cleanup of a removed guest has finished
+	probed            chan struct{}                // closed after the check for a QEMU process that a previous agent left
+	leaseRecordStale  chan struct{}                // asks maintainLeaseRecord to check the lease record; capacity 1
+	markProbed        func()                       // closes probed; only the guest's goroutine calls it
+	attempt           *scheduler.AttemptGuestStart // the current or last start attempt; only the guest's goroutine uses it
+	lastLabel         labelInputs                  // what the guest's metadata file was last written from; guarded by WithRecordWritesBlocked
+	retainedAt        time.Time                    // when QEMU's RAM file and taps were kept for a snapshot restore, or zero; only the guest's goroutine uses it
+	storageLostAt     time.Time                    // since when only the peer has had the shared storage of a guest that is due to boot; only the guest's goroutine uses it
+	retainedTaps      vm.Spec                      // spec of the taps kept for a snapshot restore; only the guest's goroutine uses it
 }
 
 // New returns a Guest for the given stored state. Its goroutine starts when it is added to a

@@ -23,6 +23,7 @@ func (g *Guest) setLeaseRecord(record ha.GuestRecord) {
 	}
 	g.SetSeat(seat.Of(record.Guest).Number, string(partner))
 	g.SetOwner(record.Owner, record.Epoch)
+	g.SetGatedOnOwner(record.Gated)
 }
 
 // LeaveSeat takes this node out of a guest's pair.

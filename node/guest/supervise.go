@@ -23,6 +23,7 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	g.retainedAt = time.Time{} // QEMU now uses any memory file and taps that were kept for a restore
 	m.GuestClockSyncer = g.newClockSyncer(m)
 	m.Connections.Store(g.newConnectionWatch(m, m.ResumedConnections != nil))
+	g.ResetOutputGate(m.StartedByPreviousAgent)
 	g.FinishStart(m)
 	g.markProbed()
 	g.host.Alarms.RaiseOrClear(alarmStart, g.Name(), false, "")
@@ -35,6 +36,8 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 			g.Primary.Replicate(tasksCtx, m)
 		}
 	})
+	tasks.Go(func() { g.Primary.Output.ReportGate(tasksCtx, m.Epoch) })
+	tasks.Go(func() { g.announceUntil(tasksCtx, m, g.oldCopyEndsAt) })
 	tasks.Go(func() { g.Primary.WatchRPO(tasksCtx) })
 	tasks.Go(func() { g.Primary.WatchPeerQEMUCompat(tasksCtx) })
 	tasks.Go(func() { g.watchEvents(tasksCtx, m) })

@@ -73,6 +73,9 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 	id, withMemory := opts.ID, opts.Memory
 	capture = &SnapshotCapture{capturer: s, machine: m, id: id}
 	defer func() {
+		if err == nil {
+			err = s.primary.Output.confirmOwnership(ctx, m)
+		}
 		if err != nil {
 			err = errors.Join(err, capture.Close(ctx))
 		}

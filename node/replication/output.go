@@ -43,15 +43,18 @@ const gateTimeout = 10 * time.Second
 //   - from before the first checkpoint that the peer could resume, until the lease core confirms
 //     that the replica is outdated and no failover can happen;
 //   - with `degraded: hold`, always.
+//
+// After a change to another level, it stays closed until no fast failover can succeed any more.
 type OutputBuffer struct {
 	primary *Primary
 
-	mu        sync.Mutex
-	gate      *vm.OutputBuffer // the packet buffer, or nil; after a buffer has closed, QEMU drops packets until the next is installed
-	connected bool             // checkpoints are being taken
-	open      bool
-	marked    uint64 // sequence of the last checkpoint taken while packets were held; 0 if none
-	safe      bool   // the peer has committed a checkpoint taken while packets were held, so a failover undoes no sent packet
+	mu                  sync.Mutex
+	gate                *vm.OutputBuffer // the packet buffer, or nil; after a buffer has closed, QEMU drops packets until the next is installed
+	connected           bool             // checkpoints are being taken
+	open                bool
+	marked              uint64 // sequence of the last checkpoint taken while packets were held; 0 if none
+	assigned, committed uint64 // sequences of the last checkpoint taken, and of the last that the peer has committed
+	safe                bool   // the peer has committed a checkpoint taken while packets were held, so a failover undoes no sent packet
 }
 
 var _ checkpoint.FailClosedOutputBuffer = (*OutputBuffer)(nil)
@@ -99,7 +102,7 @@ func (o *OutputBuffer) budget() checkpoint.OutputBufferingBudget {
 func (o *OutputBuffer) AssignToCheckpoint(sequence uint64) (buffering bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.gate == nil {
+	if o.assigned = sequence; o.gate == nil {
 		return false
 	}
 	o.gate.AssignFramesToCheckpoint(sequence)
@@ -114,13 +117,17 @@ func (o *OutputBuffer) AssignToCheckpoint(sequence uint64) (buffering bool) {
 func (o *OutputBuffer) ReleaseCheckpoint(sequence uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	o.committed = sequence
 	// With `degraded: hold`, keep the packets while the replica is outdated, because the peer could
 	// not fail over to this checkpoint. A later checkpoint releases them.
 	if o.gate == nil || o.BlocksWhenUnprotected() && !o.primary.guest.State().IsReplicaInSyncConfirmed() {
 		return
 	}
 	o.gate.ReleaseFramesUpTo(sequence)
-	o.safe = o.safe || sequence == o.marked
+	if !o.safe && sequence == o.marked {
+		o.safe = true
+		o.primary.guest.WakeWaiters() // see ReportGate
+	}
 }
 
 // BlocksWhenUnprotected reports whether all output is blocked while the guest is unprotected
@@ -202,7 +209,7 @@ func (o *OutputBuffer) detachGate(ctx context.Context, gate *vm.OutputBuffer) er
 	o.mu.Lock()
 	o.gate, o.marked, o.safe = nil, 0, false
 	o.mu.Unlock()
-	if !o.isWanted() {
+	if now := o.primary.guest.State(); !needsGate(&now) {
 		ctx, cancel := context.WithTimeout(ctx, flushTimeout)
 		defer cancel()
 		gate.Flush(ctx)
@@ -222,6 +229,10 @@ func (o *OutputBuffer) run(ctx context.Context, m *state.Machine) {
 		if o.isWanted() {
 			installed = true
 			o.runGate(ctx, m)
+			continue
+		}
+		if now := o.primary.guest.State(); needsGate(&now) { // QEMU's filter, if there is one, must stay
+			_ = o.primary.guest.Await(ctx, func(now *state.State) bool { return now.MustBufferOutput() || !needsGate(now) })
 			continue
 		}
 		if installed {
@@ -280,12 +291,12 @@ func (o *OutputBuffer) runGate(ctx context.Context, m *state.Machine) {
 }
 
 // controlGate switches between holding packets and passing them through, according to the replica's
-// state and the user's settings. It returns when output buffering is turned off.
+// state and the user's settings. It returns when output buffering is turned off, and may end.
 func (o *OutputBuffer) controlGate(ctx context.Context, epoch uint64) {
 	var logged int64
 	for ctx.Err() == nil {
 		now, changed := o.primary.guest.Watch()
-		if !now.MustBufferOutput() {
+		if !needsGate(&now) {
 			return
 		}
 		o.onReplicaOutdated(epoch)

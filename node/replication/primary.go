@@ -91,6 +91,7 @@ type Primary struct {
 	backgroundVerify atomic.Pointer[backgroundJob]
 
 	backgroundResync atomic.Pointer[offlineResync]
+	endLink          atomic.Pointer[context.CancelCauseFunc] // ends the latest link to the replica; nil before the first
 
 	seedMu sync.Mutex // held by SeedReplica
 	seed   atomic.Pointer[activeSeed]
@@ -378,6 +379,7 @@ func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkp
 	// guest has no checkpoints, the disk stream waits instead.
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
+	s.endLink.Store(&fail)
 	bootFilesSent := make(chan struct{})
 	defer task.Start(ctx, func(ctx context.Context) {
 		defer close(bootFilesSent)

@@ -85,6 +85,7 @@ type Secondary struct {
 
 	divergedAges    retentionAges                           // belongs to PruneDivergedDisks
 	firstCheckpoint chan struct{}                           // signals that a first checkpoint is on its way; capacity 1
+	kernelSilent    chan struct{}                           // signals that a fast failover waits for a sync of the replica; capacity 1
 	storageFailure  atomic.Value                            // a string that says how the replica's storage has failed; unset or "" if it works
 	lastDiverged    atomic.Value                            // the last result of LastKnownDivergedDisks
 	hasNoDiverged   atomic.Bool                             // that result was empty, and this node was a bystander
@@ -97,7 +98,7 @@ type Secondary struct {
 
 // NewSecondary returns the secondary for a guest. It does not open the replica.
 func NewSecondary(host *SecondaryService, guest *state.Guest) *Secondary {
-	s := &Secondary{guest: guest, host: host, firstCheckpoint: make(chan struct{}, 1)}
+	s := &Secondary{guest: guest, host: host, firstCheckpoint: make(chan struct{}, 1), kernelSilent: make(chan struct{}, 1)}
 	if guest.State().LocalState().Seed { // the owner may be about to reconnect to this new agent
 		s.seeding.endedAt = time.Now()
 	}
@@ -159,11 +160,11 @@ func (s *Secondary) holdReplica(ctx context.Context) {
 		}
 	}
 	var last lastCheckpoint
-	for {
+	for isKernelSilent := false; ; {
 		s.closeIfImageLost()
 		s.releaseEndedSeat()
 		current, changed := s.guest.Watch()
-		s.syncBeforeClaim(report, s.candidate(ctx))
+		s.syncBeforeClaim(report, s.candidate(ctx), isKernelSilent)
 		if rep := current.Replica(); rep != nil && !current.IsOwner() {
 			if err := s.dropObsoleteCheckpoint(ctx, rep); err != nil && ctx.Err() == nil {
 				s.guest.Log.Debug("cannot invalidate an obsolete checkpoint; will retry", "error", err)
@@ -180,6 +181,9 @@ func (s *Secondary) holdReplica(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
+			isKernelSilent = false
+		case <-s.kernelSilent:
+			isKernelSilent = true
 		}
 	}
 }

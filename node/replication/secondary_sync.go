@@ -12,9 +12,9 @@ const syncAfterSilence = 400 * time.Millisecond
 
 // syncBeforeClaim makes the replica durable once its owner is silent, and keeps the lease core from claiming the guest
 // until then. If this host lost power after a claim, it would otherwise return as the owner of disks that lack writes.
-func (s *Secondary) syncBeforeClaim(report func(ha.StandbyReplicaReport), candidate ha.StandbyReplicaReport) {
+func (s *Secondary) syncBeforeClaim(report func(ha.StandbyReplicaReport), candidate ha.StandbyReplicaReport, isKernelSilent bool) {
 	rep := s.guest.State().Replica()
-	if !candidate.Ready || rep == nil || rep.AreDisksSynced() || time.Since(s.partnerLastSeen()) < syncAfterSilence {
+	if !candidate.Ready || rep == nil || rep.AreDisksSynced() || !isKernelSilent && time.Since(s.partnerLastSeen()) < syncAfterSilence {
 		report(candidate)
 		return
 	}

@@ -38,7 +38,7 @@ func TestNoClaimBeforeTheReplicaIsDurable(t *testing.T) {
 	type moment struct{ ready, synced bool }
 	poll := func(lastSeen time.Time) (reports []moment) {
 		s.host.LastSeen = func(string) time.Time { return lastSeen }
-		s.syncBeforeClaim(func(r ha.StandbyReplicaReport) { reports = append(reports, moment{r.Ready, rep.AreDisksSynced()}) }, s.candidate(t.Context()))
+		s.syncBeforeClaim(func(r ha.StandbyReplicaReport) { reports = append(reports, moment{r.Ready, rep.AreDisksSynced()}) }, s.candidate(t.Context()), false)
 		return reports
 	}
 	if got := poll(time.Now().Add(time.Hour)); !slices.Equal(got, []moment{{true, false}}) {

@@ -44,7 +44,7 @@ func viewBrief(ctx context.Context, c *GuestCommands, g *guest.Guest, query stat
 			Degraded: spec.Protection.Degraded, LatencySeconds: spec.Protection.LatencySeconds, MaxSlowdown: spec.Protection.MaxSlowdown},
 		SerialLog: g.Layout.SerialLogPath(), Restarts: len(now.RestartTimes()), Kept: c.viewDivergedDisks(g), Promote: promotionAdvice(ctx, c, g), Filling: viewInstantRestore(now),
 	}
-	v.Protection.Configured = configuredLevel(now.Record(), spec.Protection.Level)
+	v.Protection.Configured, v.Protection.FastFailover = configuredLevel(now.Record(), spec.Protection.Level), spec.Protection.FastFailover
 	v.Description, v.Labels, v.Template, v.Devices = spec.Description, spec.Labels, spec.Template, viewDevices(spec, nil)
 	if c.BackupStatus != nil {
 		v.Backup = c.BackupStatus(g.ID)
@@ -73,6 +73,10 @@ func viewBrief(ctx context.Context, c *GuestCommands, g *guest.Guest, query stat
 	if now.IsRunning() {
 		c.viewMachine(ctx, g, now.Machine(), query, &v)
 		v.Booted = !now.Machine().StartedByPreviousAgent && now.Machine().ResumedConnections == nil && now.Machine().PostCopy == nil
+	}
+	if v.Protection.FastFailover {
+		v.Protection.FastFailoverReason = c.whyNoFastFailover(ctx, g, v)
+		v.Protection.FastFailoverInForce = v.Protection.FastFailoverReason == ""
 	}
 	start := c.Planner.GuestRecoveryStatus(g.ID)
 	v.Recovery = &api.RecoveryStatus{State: start.Phase, Reason: start.Text}

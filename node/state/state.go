@@ -44,6 +44,8 @@ type State struct {
 	requestedInSync bool         // the replica state last sent to the lease core
 	settled         uint64       // counts lease record changes that the peer or the witness has acknowledged
 	verdict         ha.DecisionExplanation
+	recordIsGated   bool // see IsGatedOnOwner
+	gate            outputGate
 
 	// Decisions of the start planner.
 	plan *scheduler.AttemptGuestStart // unused permission to start the guest, or nil

@@ -1,0 +1,70 @@
+package guest
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/events"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/vm"
+)
+
+// ConfirmOutputMayOpen records the lease core's confirmation that a guest can no longer fail over fast.
+func (a *Manager) ConfirmOutputMayOpen(answer ha.OutputMayOpen) {
+	if g := a.Get(string(answer.Guest)); g != nil {
+		g.ConfirmOutputMayOpen(answer)
+	}
+}
+
+// FTGuestsByPartner returns the guests with protection ft that should run, by the other node of their pair.
+func (a *Manager) FTGuestsByPartner() map[string][]*Guest {
+	byPartner := map[string][]*Guest{}
+	for _, g := range a.List() {
+		now := g.State()
+		isFT := now.Record().Spec.Protection.Level == vm.ProtectFT && now.ShouldRun() || now.IsGatedOnOwner()
+		if isFT && !now.IsUnseated() && now.Partner() != "" {
+			byPartner[now.Partner()] = append(byPartner[now.Partner()], g)
+		}
+	}
+	return byPartner
+}
+
+// noteFastFailover records that the guest's old copy may execute until its lease has expired.
+func (g *Guest) noteFastFailover(failover ha.TakeOver) {
+	if !failover.Fast || g.fastFailoverEpoch == failover.Epoch {
+		return
+	}
+	timing := ha.DefaultLeaseTiming()
+	timing.Lease = g.host.Core.LeaseDuration()
+	g.fastFailoverEpoch, g.oldCopyEndsAt = failover.Epoch, time.Now().Add(timing.LeaseExpiryWait())
+	g.host.Journal.Record(events.Warning, "fast-failover", g.Name(),
+		fmt.Sprintf("%s fails over without waiting for its lease, because node %s does not answer", g.Name(), g.State().Partner()))
+}
+
+// announceInterval is the time that QEMU's rounds of announcements take.
+const announceInterval = time.Second
+
+// announceUntil repeats the announcement of the guest's location until after the given time. A stalled former owner
+// may still send frames that the peer had acknowledged, and each teaches the switches the old port.
+func (g *Guest) announceUntil(ctx context.Context, m *state.Machine, end time.Time) {
+	for time.Now().Before(end) {
+		if task.Sleep(ctx, announceInterval); ctx.Err() != nil {
+			return
+		}
+		if err := m.AnnounceSelf(ctx); err != nil {
+			g.Log.Info("cannot announce the guest's new location to the network", "error", err)
+		}
+	}
+}
+
+// mayAttachDevices reports whether the guest's host devices can be attached, and waits a moment for that. Their
+// output bypasses the gate.
+func (g *Guest) mayAttachDevices(ctx context.Context) bool {
+	g.SetGateBypassed(true)
+	ctx, cancel := context.WithTimeout(ctx, devicePollInterval)
+	defer cancel()
+	return g.Await(ctx, func(s *state.State) bool { return !s.MayFailOverFast() }) == nil
+}
