@@ -81,11 +81,19 @@ func (r *SplitBrainDetector) checkOverlap(at time.Time, both []busyQEMU) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if executions >= 2 {
+	if executions >= 2 && !r.allowsMuteCopy {
 		r.violations = append(r.violations, text)
 	} else {
 		r.benignOverlaps = append(r.benignOverlaps, text)
 	}
+}
+
+// AllowMuteCopy accepts that two copies of the guest execute, as after a fast failover. Records from both hosts
+// remain a violation.
+func (r *SplitBrainDetector) AllowMuteCopy() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.allowsMuteCopy = true
 }
 
 // tracingQEMUScript wraps QEMU so that it logs when it starts a guest's vCPUs.

@@ -28,6 +28,7 @@ type SplitBrainDetector struct {
 	violations     []string         // split brain, corruption or unexpected rewinds
 	benignOverlaps []string         // vCPU time on both hosts that was not split brain
 	allowedRewinds int              // snapshot restores that the test has announced and that have not happened yet
+	allowsMuteCopy bool             // see AllowMuteCopy
 	receipts       []receipt        // one entry per status record from the guest
 }
 
