@@ -39,7 +39,7 @@ func viewBrief(ctx context.Context, c *GuestCommands, g *guest.Guest, query stat
 	spec := now.Record().Spec
 	v := api.VM{
 		Name: spec.Name, UUID: g.ID, State: string(vm.StateStopped), Reason: now.FailureReason(), Owner: string(now.Owner()), Epoch: now.Epoch(),
-		Node: c.Node, Run: now.ShouldRun(), Home: spec.Recovery.Home, CPUs: spec.CPUs, CPUModel: host.DescribeCPUModel(spec.CPU), Memory: spec.Memory.String(), Spec: vm.WithExplicitNICFilters(shownSpec(g)),
+		Node: c.Node, Run: now.ShouldRun(), Home: spec.Recovery.Home, CPUs: spec.CPUs, CPUModel: host.DescribeCPUModel(spec.CPU), Virtio: spec.Virtio, Memory: spec.Memory.String(), Spec: vm.WithExplicitNICFilters(shownSpec(g)),
 		Protection: api.Protection{Level: spec.Protection.Level, IntervalSeconds: spec.Protection.IntervalSeconds, ResyncRate: int64(spec.Protection.ResyncRate),
 			Degraded: spec.Protection.Degraded, LatencySeconds: spec.Protection.LatencySeconds, MaxSlowdown: spec.Protection.MaxSlowdown},
 		SerialLog: g.Layout.SerialLogPath(), Restarts: len(now.RestartTimes()), Kept: c.viewDivergedDisks(g), Promote: promotionAdvice(ctx, c, g), Filling: viewInstantRestore(now),
