@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"strings"
 	"time"
 
 	"vmctl/node/e2e/bench/samples"
@@ -18,7 +17,8 @@ import (
 var (
 	rounds          = flag.Int("rounds", 2, "number of measurements per protection setting; the settings alternate")
 	requestDuration = flag.Duration("span", 3*time.Second, "how long to send requests in each measurement")
-	onlyPattern     = flag.String("only", "", "measure only guests whose description, such as \"1 CPU, 0 MB/s\", matches this regexp")
+	onlyPattern     = flag.String("only", "", "measure only the parts whose description, such as \"today, 1 CPU, 0 MB/s, 4096 MiB\", \"power cuts\" or \"four guests\", matches this regexp")
+	cuts            = flag.Int("cuts", 20, "power cuts of each host with fast failover; the release gets a tenth as many")
 	appendSamples   = flag.Bool("append", false, "keep the existing samples")
 	out             = flag.String("out", "docs/benchmarks/held", "path of the report, without .md")
 )
@@ -28,27 +28,31 @@ func main() {
 	samples.RunMain("bench-ft", run)
 }
 
-// protection is a protection level with its --latency and --max-slowdown settings.
-type protection struct{ Level, Latency, Slowdown string }
+var levels = []string{"none", "resume", "ft"}
 
-var protections = []protection{{"none", "", ""}, {"resume", "", ""}, {"ft", "100ms", ""}, {"ft", "50ms", ""}, {"ft", "20ms", ""}, {"ft", "20ms", "75"}}
+// today names the version that is built from the working tree.
+const today, release = "today", string(lab.LatestRelease)
 
-func (w protection) String() string {
-	if w.Slowdown != "" {
-		return fmt.Sprintf("%s %s, %s %%", w.Level, w.Latency, w.Slowdown)
-	}
-	return strings.TrimSpace(w.Level + " " + w.Latency)
+// guestConfig describes a guest: the vmctl that runs it, its number of vCPUs, its dirty rate in MB/s and its RAM in MiB.
+type guestConfig struct {
+	Version         string
+	CPUs, Load, RAM int
 }
-
-// guestConfig describes a guest: its number of vCPUs, its dirty rate in MB/s and its RAM in MiB.
-type guestConfig struct{ CPUs, Load, RAM int }
 
 const smallRAM, largeRAM = 128, 4096
 
-var guestConfigs = []guestConfig{{1, 0, smallRAM}, {1, 0, largeRAM}, {1, 2, smallRAM}, {1, 50, smallRAM}, {2, 0, smallRAM}, {2, 2, smallRAM}, {2, 50, smallRAM}}
+var guestConfigs = []guestConfig{{release, 1, 0, largeRAM}, {today, 1, 0, largeRAM}, {today, 2, 0, smallRAM}, {today, 1, 50, smallRAM}}
 
 func (k guestConfig) String() string {
-	return fmt.Sprintf("%d CPU, %d MB/s, %d MiB", k.CPUs, k.Load, k.RAM)
+	return fmt.Sprintf("%s, %d CPU, %d MB/s, %d MiB", k.Version, k.CPUs, k.Load, k.RAM)
+}
+
+// links returns the speeds of the owner's link to measure, in Mbit/s. 0 stands for no limit.
+func (k guestConfig) links() []int {
+	if k.RAM == largeRAM {
+		return []int{0, 1000}
+	}
+	return []int{0}
 }
 
 func run(ctx context.Context) error {
@@ -64,13 +68,26 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	released, err := lab.LatestRelease.BuildVmctl(ctx, root)
+	if err != nil {
+		return err
+	}
+	binaries := map[string]string{today: binary, release: released}
 	return samples.MeasureAndReport(*out, *appendSamples, func(samplesPath string) error {
 		for _, k := range guestConfigs {
 			if !filter.MatchString(k.String()) {
 				continue
 			}
-			if err := measure(ctx, binary, files, k, samplesPath); err != nil {
+			if err := measure(ctx, binaries[k.Version], files, k, samplesPath); err != nil {
 				return fmt.Errorf("%v: %w", k, err)
+			}
+		}
+		for _, version := range []string{release, today} {
+			if !filter.MatchString("power cuts, "+version) || *rounds == 0 {
+				continue
+			}
+			if err := measureSilences(ctx, binaries[version], version, files, samplesPath); err != nil {
+				return fmt.Errorf("power cuts, %s: %w", version, err)
 			}
 		}
 		for name, part := range map[string]func(context.Context, string, lab.GuestBootFiles, string) error{fourGuestsPart: measureNeighbours, allQuiet: measureFourLarge} {
@@ -89,24 +106,29 @@ func measure(ctx context.Context, binary string, files lab.GuestBootFiles, k gue
 	if *rounds == 0 {
 		return nil
 	}
-	p, err := newPair(ctx, binary, files, k)
+	p, err := newPair(ctx, binary, files, k, k.RAM == largeRAM)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, p.lab.Close()) }()
-	for round := range *rounds {
-		for i := range protections {
-			w := protections[(i+round)%len(protections)] // rotate the order to avoid bias
-			s, err := p.measureWith(ctx, w)
-			if err != nil {
-				return fmt.Errorf("round %d, %v: %w\n%s\n%s", round, w, err, p.lab.A.SerialLogTail(p.uuid), lab.TailFile(p.lab.A.AgentLogPath(), 10))
+	for _, link := range k.links() {
+		if link > 0 {
+			if err := p.lab.A.LimitBandwidth(ctx, link*1e6); err != nil {
+				return err
 			}
-			s.guestConfig = k
+		}
+		for i := range *rounds * len(levels) {
+			level := levels[(i+2-i/len(levels)%len(levels))%len(levels)] // rotate the order to avoid bias
+			s, err := p.measureWith(ctx, level)
+			if err != nil {
+				return fmt.Errorf("%s: %w\n%s\n%s", level, err, p.lab.A.SerialLogTail(p.uuid), lab.TailFile(p.lab.A.AgentLogPath(), 10))
+			}
+			s.guestConfig, s.LinkLimit = k, link
 			if err := samples.AppendToFile(samplesPath, s); err != nil {
 				return err
 			}
-			fmt.Printf("%v, round %d, %v: latency %.1f ms (p99 %.1f), %.0f requests/s, %.1f MB/s out, %.1f in, agent %.0f %%, link %.1f MB/s, %v\n",
-				k, round, w, s.Median, s.P99, s.Rate, s.Bulk, s.In, 100*s.CPU, s.Link, s.Steps)
+			fmt.Printf("%v, link %d, %s: latency %.1f ms (p99 %.1f), %.0f requests/s from %d clients, %.1f MB/s out, %.1f in, agent %.0f %%, link %.1f MB/s, idle pause %.1f ms, %v\n",
+				k, link, level, s.Median, s.P99, s.Rate, manyClients, s.Bulk, s.In, 100*s.CPU, s.Link, s.IdlePause, s.Steps)
 		}
 	}
 	return nil

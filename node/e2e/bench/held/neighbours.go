@@ -42,7 +42,7 @@ func measureNeighbours(ctx context.Context, binary string, files lab.GuestBootFi
 		if name == "wild" {
 			kernelArgs = "guest.memory=32M guest.dirty=50M"
 		}
-		if _, err := lab.CreateGuestWithIP(ctx, l.A, name, addresses[i], kernelArgs, files, "--protection", "ft", "--latency", "25ms"); err != nil {
+		if _, err := lab.CreateGuestWithIP(ctx, l.A, name, addresses[i], kernelArgs, files, "--protection", "ft"); err != nil {
 			return err
 		}
 	}
@@ -50,10 +50,8 @@ func measureNeighbours(ctx context.Context, binary string, files lab.GuestBootFi
 		return err
 	}
 	for round := range *rounds {
-		for _, latency := range latencies {
-			if err := measureNeighbourStates(ctx, l, names, addresses[:3], latency, samplesPath); err != nil {
-				return fmt.Errorf("round %d, %s: %w", round, latency, err)
-			}
+		if err := measureNeighbourStates(ctx, l, addresses[:3], samplesPath); err != nil {
+			return fmt.Errorf("round %d: %w", round, err)
 		}
 	}
 	return nil
@@ -71,7 +69,7 @@ func measureFourLarge(ctx context.Context, binary string, files lab.GuestBootFil
 		return err
 	}
 	for i, name := range names {
-		flags := []string{"--memory", fmt.Sprint(largeRAM, "M"), "--protection", "ft", "--latency", latencies[0], "--force"}
+		flags := []string{"--memory", fmt.Sprint(largeRAM, "M"), "--protection", "ft", "--force"}
 		if _, err := lab.CreateGuestWithIP(ctx, l.A, name, addresses[i], "guest.memory=8M guest.idle=1400M guest.dirty=64K "+quietArgs, files, flags...); err != nil {
 			return err
 		}
@@ -81,7 +79,7 @@ func measureFourLarge(ctx context.Context, binary string, files lab.GuestBootFil
 	}
 	for range *rounds {
 		time.Sleep(2 * time.Second) // let the checkpoint intervals adapt
-		if err := measureConcurrently(l, addresses, latencies[0], allQuiet, samplesPath); err != nil {
+		if err := measureConcurrently(l, addresses, allQuiet, samplesPath); err != nil {
 			return err
 		}
 	}
@@ -110,24 +108,14 @@ func awaitProtected(ctx context.Context, l *lab.Lab) error {
 	return nil
 }
 
-// latencies are the --latency settings to measure. With four guests, two host CPUs cannot achieve
-// 25 ms.
-var latencies = []string{"25ms", "100ms"}
-
-// measureNeighbourStates sets the latency of all guests and measures the guests at addresses once
-// for each state of the fourth guest.
-func measureNeighbourStates(ctx context.Context, l *lab.Lab, names, addresses []string, latency, samplesPath string) error {
-	for _, name := range names {
-		if _, err := l.A.RunVmctl(ctx, "vm", "set", name, "--latency", latency); err != nil {
-			return err
-		}
-	}
+// measureNeighbourStates measures the guests at addresses once for each state of the fourth guest.
+func measureNeighbourStates(ctx context.Context, l *lab.Lab, addresses []string, samplesPath string) error {
 	for _, state := range []string{neighbourPaused, neighbourUnprotected, neighbourBusy} {
 		if err := setNeighbourState(ctx, l.A, state); err != nil {
 			return err
 		}
 		time.Sleep(2 * time.Second) // let the checkpoint intervals adapt
-		if err := measureConcurrently(l, addresses, latency, state, samplesPath); err != nil {
+		if err := measureConcurrently(l, addresses, state, samplesPath); err != nil {
 			return fmt.Errorf("while the fourth guest %s: %w", state, err)
 		}
 	}
@@ -162,7 +150,7 @@ func setNeighbourState(ctx context.Context, h *lab.Host, state string) error {
 
 // measureConcurrently measures the latency of the guests at addresses in parallel and records one
 // sample for each.
-func measureConcurrently(l *lab.Lab, addresses []string, latency, state, samplesPath string) error {
+func measureConcurrently(l *lab.Lab, addresses []string, state, samplesPath string) error {
 	type answer struct {
 		waits []float64
 		err   error
@@ -186,7 +174,7 @@ func measureConcurrently(l *lab.Lab, addresses []string, latency, state, samples
 		if failed = errors.Join(failed, a.err); a.err != nil {
 			continue
 		}
-		s := bufferingSample{Time: time.Now(), Level: "ft", Latency: latency, Beside: state, Median: samples.Median(a.waits), P99: samples.Quantile(a.waits, 0.99)}
+		s := bufferingSample{Time: time.Now(), Level: "ft", Beside: state, Median: samples.Median(a.waits), P99: samples.Quantile(a.waits, 0.99)}
 		fmt.Printf("%s, the fourth %s: latency %.1f ms (p99 %.1f)\n", fourGuestsPart, state, s.Median, s.P99)
 		failed = errors.Join(failed, samples.AppendToFile(samplesPath, s))
 	}

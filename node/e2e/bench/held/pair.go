@@ -2,7 +2,6 @@ package main
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +12,7 @@ import (
 	"os/exec"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"vmctl/node/api"
@@ -22,6 +22,9 @@ import (
 
 // waitTimeout limits every wait for the guest.
 const waitTimeout = 5 * time.Minute
+
+// smallRequest has a reply of one byte. The guest's status page would take the emulated guest longer than a checkpoint.
+const smallRequest = "/bytes?n=1"
 
 // bulkSize is the size in bytes of a bulk download or upload.
 const bulkSize = 4 << 20
@@ -36,7 +39,8 @@ type pair struct {
 	uuid string
 }
 
-func newPair(ctx context.Context, binary string, files lab.GuestBootFiles, k guestConfig) (_ *pair, err error) {
+// newPair creates the guest with protection ft, on which its hardware depends. If filled is set, the guest uses most of its memory.
+func newPair(ctx context.Context, binary string, files lab.GuestBootFiles, k guestConfig, filled bool) (_ *pair, err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
 		return nil, err
@@ -54,43 +58,81 @@ func newPair(ctx context.Context, binary string, files lab.GuestBootFiles, k gue
 	}
 	// With the default GOGC the workload's heap would grow to twice its live size, which exceeds
 	// the guest's RAM.
-	line := fmt.Sprintf("%s GOGC=25 guest.memory=32M guest.dirty=%dK", lab.GuestKernelCmdline(), max(64, k.Load<<10))
+	line := fmt.Sprintf("%s guest.agent=1 GOGC=25 guest.memory=32M guest.dirty=%dK", lab.GuestKernelCmdline(), max(64, k.Load<<10))
 	if k.Load == 0 {
 		line += " " + quietArgs
 	}
-	if k.RAM == largeRAM {
+	if filled {
 		line += " guest.idle=3400M"
 	}
-	v, err := l.A.CreateGuest(ctx, files, "--memory", fmt.Sprint(k.RAM, "M"), "--cpus", strconv.Itoa(k.CPUs), "--append", line)
+	v, err := l.A.CreateGuest(ctx, files, "--memory", fmt.Sprint(k.RAM, "M"), "--cpus", strconv.Itoa(k.CPUs), "--append", line,
+		"--initrd", files.GuestAgentInitrd, "--protection", "ft")
 	if err != nil {
+		return nil, err
+	}
+	if _, err := l.A.RunVmctl(ctx, "vm", "set", lab.GuestName, "--protection", "none"); err != nil { // boots faster
 		return nil, err
 	}
 	_, err = l.WaitForGuestResponse(ctx, waitTimeout)
 	return &pair{l, v.UUID}, err
 }
 
-// measureWith applies a protection setting to the guest and measures latency, throughput and host
-// load.
-func (p *pair) measureWith(ctx context.Context, w protection) (s bufferingSample, err error) {
-	s.Level, s.Latency, s.Slowdown, s.Time = w.Level, w.Latency, w.Slowdown, time.Now()
-	args := []string{"vm", "set", lab.GuestName, "--protection", w.Level}
-	if w.Latency != "" {
-		args = append(args, "--latency", w.Latency, "--max-slowdown", cmp.Or(w.Slowdown, "0"))
+// protect sets the guest's protection level, and waits until it is in effect.
+func protect(ctx context.Context, owner *lab.Host, level string, flags ...string) error {
+	if _, err := owner.RunVmctl(ctx, append([]string{"vm", "set", lab.GuestName, "--protection", level}, flags...)...); err != nil {
+		return err
 	}
-	owner := p.lab.A
-	if _, err := owner.RunVmctl(ctx, args...); err != nil {
-		return s, err
-	}
-	_, err = owner.WaitForGuestState(ctx, waitTimeout, func(v api.VM) error {
+	_, err := owner.WaitForGuestState(ctx, waitTimeout, func(v api.VM) error {
 		if v.Protection.Level != "none" && (v.Protection.Now != v.Protection.Level || v.RPOSeconds == nil) {
 			return errors.New("the guest is not protected yet")
 		}
 		return nil
 	})
-	if err != nil {
+	return err
+}
+
+// manyClients is the number of clients with which throughput is measured.
+const manyClients = 8
+
+// measureThroughput returns the requests per second of manyClients.
+func measureThroughput(l *lab.Lab) (rate float64, err error) {
+	var clients sync.WaitGroup
+	counts, errs := make([]int, manyClients), make([]error, manyClients)
+	began := time.Now()
+	for i := range manyClients {
+		conn, reader, err := dial(l, lab.GuestAddr)
+		if errs[i] = err; err != nil {
+			break
+		}
+		clients.Go(func() {
+			defer conn.Close()
+			waits, err := measureLatency(conn, reader)
+			counts[i], errs[i] = len(waits), err
+		})
+		began = time.Now()
+	}
+	clients.Wait()
+	for _, n := range counts {
+		rate += float64(n) / time.Since(began).Seconds()
+	}
+	return rate, errors.Join(errs...)
+}
+
+// measureWith applies a protection level to the guest and measures latency, throughput and host
+// load.
+func (p *pair) measureWith(ctx context.Context, level string) (s bufferingSample, err error) {
+	s.Level, s.Time = level, time.Now()
+	owner := p.lab.A
+	if err := protect(ctx, owner, level); err != nil {
 		return s, err
 	}
-	time.Sleep(2 * time.Second) // let the checkpoint interval adapt
+	idle, _ := os.Stat(owner.AgentLogPath())
+	time.Sleep(3 * time.Second)
+	idleSteps, _ := stepMedians(string(lab.ReadFileFrom(owner.AgentLogPath(), idle.Size())))
+	s.IdlePause = idleSteps["pause"]
+	if s.Rate, err = measureThroughput(p.lab); err != nil {
+		return s, err
+	}
 	conn, reader, err := dial(p.lab, lab.GuestAddr)
 	if err != nil {
 		return s, err
@@ -103,7 +145,7 @@ func (p *pair) measureWith(ctx context.Context, w protection) (s bufferingSample
 		return s, err
 	}
 	seconds := time.Since(began).Seconds()
-	s.Median, s.P99, s.Rate = samples.Median(waits), samples.Quantile(waits, 0.99), float64(len(waits))/seconds
+	s.Median, s.P99 = samples.Median(waits), samples.Quantile(waits, 0.99)
 	s.CPU = (cpuTime(owner.AgentProcess().Pid) - busy).Seconds() / seconds
 	s.Link = float64(p.bytesSent(ctx)-sent) / 1e6 / seconds
 	var checkpoints int
@@ -137,7 +179,7 @@ func dial(l *lab.Lab, address string) (conn net.Conn, reader *bufio.Reader, err 
 func measureLatency(conn net.Conn, reader *bufio.Reader) (waits []float64, err error) {
 	for began := time.Now(); time.Since(began) < *requestDuration; {
 		asked := time.Now()
-		if _, err := fetch(conn, reader, "/", nil); err != nil {
+		if _, err := fetch(conn, reader, smallRequest, nil); err != nil {
 			return nil, err
 		}
 		waits = append(waits, float64(time.Since(asked).Microseconds())/1000)

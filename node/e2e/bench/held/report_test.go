@@ -6,13 +6,18 @@ import (
 )
 
 func TestReport(t *testing.T) {
-	one := guestConfig{1, 2, smallRAM}
+	one := guestConfig{today, 1, 0, largeRAM}
 	page := report([]bufferingSample{
-		{guestConfig: one, Level: "ft", Latency: "50ms", Median: 48, P99: 90, Rate: 20, Bulk: 5, In: 7, CPU: 0.1, Link: 3, Checkpoints: 9, Steps: map[string]float64{"stop": 1}},
-		{guestConfig: one, Level: "ft", Latency: "50ms", Median: 52, P99: 94, Rate: 22, Bulk: 7, In: 9, CPU: 0.3, Link: 5, Checkpoints: 11, Steps: map[string]float64{"stop": 2}},
-		{guestConfig: guestConfig{2, 0, smallRAM}, Level: "none", Median: 1},
+		{guestConfig: one, Level: "ft", Median: 8, P99: 90, Rate: 20, Bulk: 5, In: 7, CPU: 0.1, Link: 3, Checkpoints: 9, IdlePause: 4, Steps: map[string]float64{"stop": 1}},
+		{guestConfig: one, Level: "ft", Median: 12, P99: 94, Rate: 22, Bulk: 7, In: 9, CPU: 0.3, Link: 5, Checkpoints: 11, IdlePause: 5, Steps: map[string]float64{"stop": 2}},
+		{guestConfig: one, Level: "none", Median: 1, Rate: 42},
+		{guestConfig: one, Level: "none", LinkLimit: 1000, Median: 2},
+		{guestConfig: one, Level: "ft", Cut: cutOwner, Silence: 250},
+		{guestConfig: one, Level: "ft", Cut: cutOwner, Silence: 350},
 	})
-	for _, row := range []string{"| 1 | 128 MiB | 2 MB/s | ft 50ms | 2 | 50.0 | 92.0 | 21 | 6.0 | 8.0 | 20 % | 4.0 |", "| 2 | 128 MiB | 0 MB/s | none | 1 | 1.0 |", "| 1 | 128 MiB | 2 MB/s | ft 50ms | 10 | 1.5 |"} {
+	for _, row := range []string{
+		"| loopback | ft | 10.0 | 9.0 | 92.0 | 21 | 0.50 | 6.0 | 8.0 | 20 % | 4.0 |", "| 1 Gbit/s | none | 2.0 |", "| loopback | 4.5 | 10 | 1.5 |", "| today | owner | 2 | 300 | 350 |",
+	} {
 		if !strings.Contains(page, row) {
 			t.Errorf("no row %q in\n%s", row, page)
 		}

@@ -14,17 +14,29 @@ import (
 )
 
 var (
-	rounds        = flag.Int("rounds", 10, "power cuts with resume and ft (a quarter as many with restart); 0 with -append only regenerates the report")
+	rounds        = flag.Int("rounds", 20, "power cuts with ft; there are half as many partitions, and a quarter as many power cuts with resume and restart")
+	onlyVersion   = flag.String("version", "", "measure only this vmctl: "+today+" or "+release+"; any other value with -append only regenerates the report")
 	level         = flag.String("level", "", "measure only this protection level")
 	appendSamples = flag.Bool("append", false, "keep the existing samples")
 	out           = flag.String("out", "docs/benchmarks/postgres", "path of the report, without .md")
 )
 
+// today names the version that is built from the working tree.
+const today, release = "today", string(lab.LatestRelease)
+
 var (
+	versions       = []string{release, today}
+	links          = []int{0, 1000} // limit of the owner's link in Mbit/s, if any
 	levels         = []string{"none", "restart", "resume", "ft"}
-	cutLevels      = []string{"resume", "ft", "restart"}
+	faults         = []fault{{"resume", false}, {"ft", false}, {"ft", true}, {"restart", false}}
 	pgbenchClients = []int{4, 32}
 )
+
+// fault is a power cut of the owner of a guest with this protection level, or a partition that leaves it only its clients.
+type fault struct {
+	level     string
+	partition bool
+}
 
 // server has 13 million accounts in 1.9 GiB.
 var server = postgres.Server{Scale: 130, DiskMiB: 3 << 10, Settings: []string{"shared_buffers=512MB", "max_wal_size=256MB"}}
@@ -48,60 +60,93 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	released, err := lab.LatestRelease.BuildVmctl(ctx, root)
+	if err != nil {
+		return err
+	}
+	binaries := map[string]string{today: binary, release: released}
+	files.Initrd = files.GuestAgentInitrd
 	if files, err = server.BootFiles(ctx, root, dir, files); err != nil {
 		return err
 	}
 	return samples.MeasureAndReport(*out, *appendSamples, func(samplesPath string) error {
-		if *rounds == 0 {
-			return nil
+		for _, version := range versions {
+			if *onlyVersion != "" && *onlyVersion != version {
+				continue
+			}
+			p, err := newPair(ctx, binaries[version], files)
+			if err != nil {
+				return err
+			}
+			if err = measureThroughput(ctx, p, version, samplesPath); err == nil && version == today {
+				err = measureFaults(ctx, p, samplesPath)
+			}
+			if err = errors.Join(err, p.lab.Close()); err != nil {
+				return fmt.Errorf("%s: %w", version, err)
+			}
 		}
-		p, err := newPair(ctx, binary, files)
-		if err != nil {
-			return err
-		}
-		return errors.Join(measure(ctx, p, samplesPath), p.lab.Close())
+		return nil
 	}, report)
 }
 
-// measure runs one guest through all protection levels. The power cuts at level restart come last,
-// because a reboot empties the guest's page cache.
-func measure(ctx context.Context, p *pair, samplesPath string) error {
+// measureThroughput runs one guest through the protection levels, on each link.
+func measureThroughput(ctx context.Context, p *pair, version, samplesPath string) error {
 	for _, l := range levels {
-		for _, n := range pgbenchClients {
-			if *level != "" && *level != l {
-				continue
-			}
-			s, err := p.throughput(ctx, l, n)
-			if err == nil {
-				fmt.Printf("%s, %d clients: %.1f transactions a second\n", l, n, s.TPS)
-				err = samples.AppendToFile(samplesPath, s)
-			}
-			if err != nil {
-				return fmt.Errorf("throughput with --protection %s: %w", l, err)
-			}
-		}
-	}
-	for _, l := range cutLevels {
-		if *level != "" && *level != l {
+		if *level != "" && *level != l && l != "none" {
 			continue
 		}
-		if err := measurePowerCuts(ctx, p, l, samplesPath); err != nil {
-			return fmt.Errorf("with --protection %s: %w", l, err)
+		if err := p.protect(ctx, l); err != nil {
+			return err
+		}
+		for _, link := range links {
+			if link > 0 {
+				if err := p.owner.LimitBandwidth(ctx, link*1e6); err != nil {
+					return err
+				}
+			}
+			for _, n := range pgbenchClients {
+				s, err := p.throughput(ctx, n)
+				if s.Version, s.Link = version, link; err == nil {
+					fmt.Printf("%s, %s, %s, %d clients: %.1f transactions a second\n", version, l, samples.LinkName(link), n, s.TPS)
+					err = samples.AppendToFile(samplesPath, s)
+				}
+				if err != nil {
+					return fmt.Errorf("throughput with --protection %s: %w", l, err)
+				}
+			}
+		}
+		if err := p.owner.RemoveBandwidthLimit(ctx); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-func measurePowerCuts(ctx context.Context, p *pair, level, samplesPath string) error {
-	if err := p.protect(ctx, level); err != nil {
+// measureFaults takes the level restart last, because a reboot empties the guest's page cache.
+func measureFaults(ctx context.Context, p *pair, samplesPath string) error {
+	for _, f := range faults {
+		if *level != "" && *level != f.level || *rounds == 0 {
+			continue
+		}
+		if err := measureFault(ctx, p, f, samplesPath); err != nil {
+			return fmt.Errorf("with --protection %s: %w", f.level, err)
+		}
+	}
+	return nil
+}
+
+func measureFault(ctx context.Context, p *pair, f fault, samplesPath string) error {
+	level, n, flags := f.level, (*rounds+3)/4, []string(nil)
+	if level == "ft" {
+		if n, flags = *rounds, []string{"--fast-failover"}; f.partition {
+			n = (n + 1) / 2
+		}
+	}
+	if err := p.protect(ctx, level, flags...); err != nil {
 		return err
 	}
-	n := *rounds
-	if level == "restart" {
-		n = (n + 3) / 4
-	}
 	for round := range n {
-		s, err := p.measurePowerCut(ctx)
+		s, err := p.measureFailover(ctx, f.partition)
 		if err != nil {
 			return fmt.Errorf("round %d: %w", round, err)
 		}

@@ -39,17 +39,14 @@ func warmCache(ctx context.Context, l *lab.Lab) error {
 
 var tpsPattern = regexp.MustCompile(`tps = ([0-9.]+)`)
 
-// throughput sets the guest's protection level and measures pgbench with no other clients.
-func (p *pair) throughput(ctx context.Context, level string, clients int) (s postgresSample, err error) {
-	if err := p.protect(ctx, level); err != nil {
-		return s, err
-	}
+// throughput measures pgbench with no other clients.
+func (p *pair) throughput(ctx context.Context, clients int) (s postgresSample, err error) {
 	out, err := pgbenchCommand(ctx, p.lab, "--no-vacuum", fmt.Sprint("--client=", clients), fmt.Sprint("--time=", pgbenchTime.Seconds())).CombinedOutput()
 	found := tpsPattern.FindSubmatch(out)
 	if err != nil || found == nil {
 		return s, fmt.Errorf("pgbench: %v: %s", err, out)
 	}
-	s = postgresSample{Level: level, Time: time.Now(), Clients: clients}
+	s = postgresSample{Level: p.level, Time: time.Now(), Clients: clients}
 	s.TPS, err = strconv.ParseFloat(string(found[1]), 64)
 	return s, err
 }

@@ -44,11 +44,14 @@ func newPair(ctx context.Context, binary string, files lab.GuestBootFiles) (_ *p
 	if err := errors.Join(l.MountHugePageTmpfsOnNodes(4<<30), l.FormCluster(ctx)); err != nil {
 		return nil, err
 	}
-	v, err := l.A.CreateGuest(ctx, files, "--memory", "4G")
+	v, err := l.A.CreateGuest(ctx, files, "--memory", "4G", "--append", lab.GuestKernelCmdline()+" guest.agent=1", "--protection", "ft")
 	if err != nil {
 		return nil, err
 	}
 	p.uuid = v.UUID
+	if err := p.protect(ctx, "none"); err != nil { // the guest keeps the hardware of its first level
+		return nil, err
+	}
 	tables := fmt.Sprintf("create table account as select client, 0 as n from generate_series(1, %d) client; create table done (client int, n int)", numClients)
 	if err := lab.Eventually(ctx, waitTimeout, func() error { _, err := postgres.Query(ctx, l, "select 1"); return err }); err != nil {
 		return nil, err
@@ -63,8 +66,8 @@ func newPair(ctx context.Context, binary string, files lab.GuestBootFiles) (_ *p
 }
 
 // protect sets the guest's protection level and waits until the level is in effect.
-func (p *pair) protect(ctx context.Context, level string) error {
-	if _, err := p.owner.RunVmctl(ctx, "vm", "set", lab.GuestName, "--protection", level); err != nil {
+func (p *pair) protect(ctx context.Context, level string, flags ...string) error {
+	if _, err := p.owner.RunVmctl(ctx, append([]string{"vm", "set", lab.GuestName, "--protection", level}, flags...)...); err != nil {
 		return err
 	}
 	p.level = level
@@ -86,9 +89,9 @@ func (p *pair) waitProtected(ctx context.Context) error {
 	return err
 }
 
-// measurePowerCut cuts the owner's power while the clients commit, and records the effect on their
-// connections, locks and commits.
-func (p *pair) measurePowerCut(ctx context.Context) (s postgresSample, err error) {
+// measureFailover cuts the owner's power, or its links to the peer and the witness, while the clients commit.
+// It records the effect on their connections, locks and commits.
+func (p *pair) measureFailover(ctx context.Context, partition bool) (s postgresSample, err error) {
 	if _, err := p.owner.WaitForGuestState(ctx, waitTimeout, lab.ReplicaSyncedSince(time.Now())); err != nil {
 		return s, err
 	}
@@ -112,11 +115,15 @@ func (p *pair) measurePowerCut(ctx context.Context) (s postgresSample, err error
 		}
 	}
 	time.Sleep(rand.N(2 * time.Second))
-	s.Level, s.Time = p.level, time.Now()
-	if err := p.owner.PowerCut(ctx); err != nil {
+	s.Level, s.Partition, s.Time = p.level, partition, time.Now()
+	if err := p.strike(ctx, partition); err != nil {
 		return s, err
 	}
 	recovered, err := p.waitRecovered(ctx, s.Time)
+	if err != nil {
+		return s, err
+	}
+	framesBefore, err := p.framesFromOldCopy(ctx, partition)
 	if err != nil {
 		return s, err
 	}
@@ -140,7 +147,11 @@ func (p *pair) measurePowerCut(ctx context.Context) (s postgresSample, err error
 	if err := p.countLostCommits(ctx, &s); err != nil {
 		return s, err
 	}
-	if err := p.owner.PowerOn(ctx); err != nil {
+	frames, err := p.framesFromOldCopy(ctx, partition)
+	if s.Frames = frames - framesBefore; err != nil {
+		return s, err
+	}
+	if err := p.repair(ctx, partition); err != nil {
 		return s, err
 	}
 	p.owner, p.peer = p.peer, p.owner
