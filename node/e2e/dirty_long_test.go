@@ -71,14 +71,18 @@ func testTrackerLifecycle(t *testing.T, setting, method string) {
 
 var exactRounds = flag.Int("dirty.rounds", 100, "how many checkpoints TestCheckpointsAreExact compares, for each method")
 
-func TestCheckpointsAreExact(t *testing.T)     { testExactCheckpoints(t, "auto") }
-func TestSyncCheckpointsAreExact(t *testing.T) { testExactCheckpoints(t, "uffd-sync") }
+func TestCheckpointsAreExact(t *testing.T)     { testExactCheckpoints(t, "auto", "resume") }
+func TestSyncCheckpointsAreExact(t *testing.T) { testExactCheckpoints(t, "uffd-sync", "resume") }
+
+// With ft, hot pages stay writable, and there is no pre-copy.
+func TestFTCheckpointsAreExact(t *testing.T)     { testExactCheckpoints(t, "auto", "ft") }
+func TestSyncFTCheckpointsAreExact(t *testing.T) { testExactCheckpoints(t, "uffd-sync", "ft") }
 
 // testExactCheckpoints compares the replica with all of the guest's memory, byte by byte, while the
 // guest computes, writes to its disk and screen, and serves requests.
-func testExactCheckpoints(t *testing.T, setting string) {
+func testExactCheckpoints(t *testing.T, setting, level string) {
 	b := trackingTestbed(t, setting)
-	b.cli(b.A, "vm set "+lab.GuestName+" --interval 0.1s")
+	b.cli(b.A, "vm set "+lab.GuestName+" --interval 0.1s --protection "+level)
 	b.expectTracking(b.A, "uffd")
 	image, err := filepath.Glob(filepath.Join(b.B.GuestRAMDir(), b.vm.UUID+"-*.ram"))
 	if b.must(err); len(image) != 1 {
@@ -94,6 +98,9 @@ func testExactCheckpoints(t *testing.T, setting string) {
 		_, err = b.A.WaitForGuestState(t.Context(), time.Minute, func(v api.VM) error {
 			if v.Checkpoint == nil || v.Checkpoint.Time.Before(paused) {
 				return errors.New("the paused guest has no checkpoint yet")
+			}
+			if staged, _ := filepath.Glob(filepath.Join(b.B.GuestRAMDir(), "*.delta")); len(staged) > 0 {
+				return errors.New("the peer has not applied the checkpoint yet")
 			}
 			return nil
 		})
