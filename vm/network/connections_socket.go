@@ -17,7 +17,8 @@ import (
 // packetSocket captures a tap's traffic in both directions and injects frames on either side of the
 // tap.
 type packetSocket struct {
-	vlan        int // tag that the tap adds to the guest's frames; 0 if none
+	name        string // of the tap
+	vlan        int    // tag that the tap adds to the guest's frames; 0 if none
 	file        *os.File
 	raw         syscall.RawConn
 	fd          int
@@ -45,7 +46,7 @@ func openCapture(tap string, all bool) (*packetSocket, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open a packet socket: %w", err)
 	}
-	s := &packetSocket{file: os.NewFile(uintptr(fd), "packets of "+tap), fd: fd, tap: link.Attrs().Index, bridge: link.Attrs().MasterIndex}
+	s := &packetSocket{name: tap, file: os.NewFile(uintptr(fd), "packets of "+tap), fd: fd, tap: link.Attrs().Index, bridge: link.Attrs().MasterIndex}
 	s.raw, err = s.file.SyscallConn()
 	err = errors.Join(err, s.setFilter(all),
 		unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_AUXDATA, 1),
@@ -53,16 +54,13 @@ func openCapture(tap string, all bool) (*packetSocket, error) {
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, InjectedFrameMark),
 		unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: htons(unix.ETH_P_ALL), Ifindex: s.tap}))
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("listen on tap %s: %w", tap, err), s.file.Close())
+		return nil, errors.Join(fmt.Errorf("listen on tap %s: %w", tap, err), s.close())
 	}
 	return s, nil
 }
 
 // setFilter selects whether all TCP segments are captured or only a sample.
-func (s *packetSocket) setFilter(all bool) error {
-	program := tcpFilter(all)
-	return unix.SetsockoptSockFprog(s.fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]})
-}
+func (s *packetSocket) setFilter(all bool) error { return captures.setFilter(s, all) }
 
 // next waits for a frame until the deadline, or forever if the deadline is zero. ok is false if the
 // frame is not a TCP segment.
@@ -141,7 +139,10 @@ func (s *packetSocket) send(f frame) error {
 	return unix.Sendto(s.fd, f.data, 0, &to)
 }
 
-func (s *packetSocket) close() error { return s.file.Close() }
+func (s *packetSocket) close() error {
+	defer captures.remove(s)
+	return s.file.Close()
+}
 
 // htons converts v to network byte order on a little-endian host.
 func htons(v uint16) uint16 { return v<<8 | v>>8 }

@@ -20,7 +20,7 @@ const (
 )
 
 // The programs tell frames apart by their tc_index, which is 0 in a frame from the guest. Unlike
-// the mark, it means nothing to the host's firewall, and no kernel clears it in a redirect.
+// the mark, no kernel clears it in a redirect, which would divert a released frame again.
 const (
 	atTCIndex                    = 44 // offset in struct __sk_buff
 	indexDiverted, indexReleased = 0x7664, 0x7672
@@ -57,6 +57,9 @@ func Divert(tap string) (_ *os.File, err error) {
 		return nil, err
 	}
 	if err := connectSideTap(link); err != nil {
+		if _, lookupErr := netlink.LinkByName(tap); isLinkNotFound(lookupErr) { // RemoveTap may have come too early for the side tap
+			err = errors.Join(err, removeLink(sideTapName(tap)))
+		}
 		return nil, errors.Join(err, file.Close())
 	}
 	return file, nil
@@ -96,7 +99,10 @@ func connectSideTap(link netlink.Link) error {
 	if err := netlink.LinkSetUp(side); err != nil {
 		return err
 	}
-	return installDivertFilter(netlink.FilterReplace, link, divertProgram(side.Attrs().Index))
+	if err := installDivertFilter(netlink.FilterReplace, link, divertProgram(side.Attrs().Index)); err != nil {
+		return err
+	}
+	return captures.setDiverted(link.Attrs().Name, true)
 }
 
 // Silence drops all frames that a guest sends until the next Divert or EndDiversion. It leaves a tap
@@ -133,11 +139,14 @@ func EndDiversion(tap string) error {
 	}
 	link, err := netlink.LinkByName(tap)
 	if err == nil {
+		err = captures.setDiverted(tap, false) // first, so that the captures miss no frame
+	}
+	if err == nil {
 		err = netlink.FilterDel(divertFilter(link))
 	}
 	neverFiltered := errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EOPNOTSUPP)
 	if err == nil || isLinkNotFound(err) || errors.Is(err, unix.ENOENT) || neverFiltered {
-		err = removeLink(sideTapName(tap))
+		err = errors.Join(removeLink(sideTapName(tap)), captures.setDiverted(tap, false)) // again, for a capture that was opened meanwhile
 	}
 	if err != nil {
 		return fmt.Errorf("stop diverting the frames of tap %s: %w", tap, err)
@@ -150,10 +159,11 @@ func EndDiversion(tap string) error {
 func divertProgram(side int) asm.Instructions {
 	p := newProgram()
 	p.add(asm.LoadMem(asm.R0, asm.R6, atTCIndex, asm.Word), asm.JEq.Imm(asm.R0, indexReleased, "released"))
-	p.setTCIndex(indexDiverted)
+	p.set(atTCIndex, indexDiverted)
 	p.add(redirectProgram(side)...)
 	p.label("released")
-	p.setTCIndex(0)
+	p.set(atTCIndex, 0)
+	p.set(atMark, 0)
 	return append(p.code, constantProgram(tcPass)...)
 }
 
@@ -168,11 +178,13 @@ func divertedOnlyProgram() asm.Instructions {
 // releaseProgram makes the frames that are written to the side tap arrive on the guest's tap again.
 func releaseProgram(tap int) asm.Instructions {
 	p := newProgram()
-	p.setTCIndex(indexReleased)
+	p.set(atTCIndex, indexReleased)
+	p.set(atMark, releasedFrameMark)
 	p.add(asm.Mov.Imm(asm.R1, int32(tap)), asm.Mov.Imm(asm.R2, unix.BPF_F_INGRESS), asm.FnRedirect.Call(), asm.Return())
 	return p.code
 }
 
-func (p *program) setTCIndex(index int32) {
-	p.add(asm.Mov.Imm(asm.R0, index), asm.StoreMem(asm.R6, atTCIndex, asm.R0, asm.Word))
+// set emits code that writes a field of struct __sk_buff.
+func (p *program) set(field int16, value int32) {
+	p.add(asm.Mov.Imm(asm.R0, value), asm.StoreMem(asm.R6, field, asm.R0, asm.Word))
 }

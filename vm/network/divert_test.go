@@ -211,6 +211,47 @@ func TestDiversionKeepsFrames(t *testing.T) {
 	}
 }
 
+// TestCaptureSeesOnlyReleasedFrames checks that a ConnTracker learns nothing from a held frame,
+// whether its capture is older or younger than the diversion.
+func TestCaptureSeesOnlyReleasedFrames(t *testing.T) {
+	b := newDivertBench(t)
+	var sockets []*packetSocket
+	capture := func() {
+		s, err := openCapture(b.tap, true)
+		b.must(err)
+		t.Cleanup(func() { _ = s.close() })
+		sockets = append(sockets, s)
+	}
+	build := func(toGuest bool, seq uint32) []byte {
+		return append(make([]byte, DivertVnetHeaderSize), buildSegment(testConn4.flow, testConn4.macPair, toGuest, flagACK, seq, 1).data...)
+	}
+	expect := func(seq uint32) {
+		t.Helper()
+		for i, s := range sockets {
+			var got segment
+			for ok := false; !ok; {
+				var err error
+				got, ok, err = s.next(time.Now().Add(5 * time.Second))
+				b.must(err)
+			}
+			if got.seq != seq {
+				t.Fatalf("capture %d has segment %d, want %d", i, got.seq, seq)
+			}
+		}
+	}
+	capture()
+	side := b.divert()
+	capture()
+	b.write(b.queues[0], build(false, 1))
+	b.write(b.neighbour, build(true, 2))
+	expect(2)
+	b.write(side, b.next(side))
+	expect(1)
+	b.must(EndDiversion(b.tap))
+	b.write(b.queues[0], build(false, 3))
+	expect(3)
+}
+
 // TestDiversionEndsWithItsGuest checks that a tap that is reused for a new QEMU is not diverted, and
 // that no side tap is left.
 func TestDiversionEndsWithItsGuest(t *testing.T) {

@@ -20,6 +20,7 @@
 //   - From Divert until EndDiversion, only frames written to the side tap reach the bridge. That
 //     holds without any process, and whatever happens to the tap's rules, rate limit and bridge.
 //   - Those frames pass the tap's rules and rate limit once, and keep their offloads.
+//   - A ConnTracker sees a diverted frame only when it is released.
 //
 // # Resetting broken TCP connections
 //

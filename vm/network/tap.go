@@ -214,7 +214,8 @@ func RemoveTap(tap string) error {
 	if !managedTapPattern.MatchString(tap) {
 		return fmt.Errorf("remove tap %s: not a name given by vmctl", tap)
 	}
-	if err := errors.Join(removeLink(ifbName(tap)), removeLink(sideTapName(tap)), removeLink(tap)); err != nil {
+	// Remove the side tap last, because its reader answers with a new Divert while the tap exists.
+	if err := errors.Join(removeLink(ifbName(tap)), removeLink(tap), removeLink(sideTapName(tap))); err != nil {
 		return fmt.Errorf("remove tap %s: %w", tap, err)
 	}
 	return nil
