@@ -73,7 +73,7 @@ func (c *LeaseCore) onKernelSilent(e PeerKernelSilent) {
 		return
 	}
 	for i := range c.guests {
-		if r := &c.guests[i].rec; r.Gated {
+		if r := &c.guests[i].rec; r.Gated && (r.Owner == c.self || !c.isPeerSilent()) {
 			c.heartbeatAt = c.now - c.timers.heartbeat
 			c.sendNow = c.sendNow || r.Owner == c.self
 		}

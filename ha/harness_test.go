@@ -97,7 +97,7 @@ func (b *harness) setCut(x, y NodeID, cut bool) {
 // feed delivers an event, and then every event that it causes at the same instant.
 func (b *harness) feed(id NodeID, ev Event) {
 	switch ev.(type) {
-	case Tick, Received, GuardEnforcesLease, TakeOverCompleted:
+	case Tick, Received, GuardEnforcesLease, TakeOverCompleted, PeerKernelSilent:
 	default:
 		b.logf("%s <- %T%+v", id, ev, ev)
 	}
@@ -187,6 +187,9 @@ func (b *harness) record(id NodeID, a Action) {
 		if a.Deadline == Forever {
 			left = "ever"
 		}
+		if a.Fast {
+			left += ", fast"
+		}
 		b.logf("%s -> TakeOver %s epoch %d for %s", id, a.Guest, a.Epoch, left)
 	case DecisionExplanation:
 		b.logf("%s -> note %s %s: %s", id, a.Guest, a.Verdict, a.Reason)
@@ -196,7 +199,7 @@ func (b *harness) record(id NodeID, a Action) {
 			state = a.Text
 		}
 		b.logf("%s -> alarm %s %s: %s", id, a.Kind, a.Guest, state)
-	case GiveUpOwnership, ReplicaMarkedOutdated, ReplicaMarkedInSync, GuestRemoved, Reply, RecordChangeReplicated:
+	case GiveUpOwnership, ReplicaMarkedOutdated, ReplicaMarkedInSync, OutputMayOpen, GuestRemoved, Reply, RecordChangeReplicated:
 		b.logf("%s -> %s%+v", id, strings.TrimPrefix(fmt.Sprintf("%T", a), "ha."), a)
 	}
 }

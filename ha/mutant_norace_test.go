@@ -29,6 +29,7 @@ type mutation struct {
 	mix          []sim.FaultKind // fault kinds; nil means all
 	falseConfirm bool            // operators falsely confirm that the peer is off
 	varyLease    bool            // the lease length changes during the run
+	fast         bool            // races around a fast failover
 	want         string
 	seed         uint64 // a seed known to expose the mutation, tried first; 0 if a low seed exposes it
 }
@@ -39,6 +40,7 @@ const (
 	lostWrites = "was acknowledged|was outdated|invalidated checkpoint"
 	noRecovery = "after the last fault"
 	notDurable = "but stored|comes after an action"
+	twoEffects = splitBrain + "|clients have seen|" + lostWrites // the old copy of a fast failover is heard, or its output is rolled back
 )
 
 var mutations = []mutation{
@@ -74,9 +76,17 @@ var mutations = []mutation{
 	{name: "owner runs alone after a cold start, mode fence", rule: ha.MutantFencedColdStart, mode: ha.ModeFence, races: true, want: splitBrain},
 	{name: "a fence operation counts without confirmation", rule: ha.MutantUnconfirmedFence, mode: ha.ModeFence, want: splitBrain + "|" + lostWrites},
 	{name: "lease length reduced before longer leases expire", rule: ha.MutantShortenAtOnce, varyLease: true, want: splitBrain},
-	{name: "acknowledgement from before a lease length change counts", rule: ha.MutantAnyLength, varyLease: true, want: splitBrain},
+	{name: "acknowledgement from before a lease length change counts", rule: ha.MutantAnyLength, varyLease: true, want: splitBrain, seed: 1502},
 	{name: "failover from an owner that was never seen, mode fence", rule: ha.MutantUnseenOwner, mode: ha.ModeFence, want: splitBrain + "|" + lostWrites, seed: 1051},
 	{name: "a failed store write is trusted", rule: ha.MutantTrustFailedWrite, want: noRecovery + "|" + notDurable},
+	{name: "fast: the gate opens before a granter knows", rule: ha.MutantOpenAtOnce, fast: true, want: twoEffects, seed: 47},
+	{name: "fast: the standby ignores its record", rule: ha.MutantStandbyIgnoresGated, fast: true, mode: ha.ModeWitness, want: twoEffects, seed: 59},
+	{name: "fast: the standby ignores its record, mode bias", rule: ha.MutantStandbyIgnoresGated, fast: true, mode: ha.ModePreferredNode, want: twoEffects},
+	{name: "fast: the witness ignores its record", rule: ha.MutantWitnessIgnoresGated, fast: true, mode: ha.ModeWitness, want: twoEffects, seed: 176},
+	{name: "fast: Gated outlives the owner's agent", rule: ha.MutantGatedOutlivesOwner, fast: true, want: twoEffects, seed: 97},
+	{name: "fast: Gated returns after a resync", rule: ha.MutantGateNeverLapses, fast: true, want: twoEffects, seed: 51},
+	{name: "fast: renewals acknowledged after the promise", rule: ha.MutantAckAfterPromise, fast: true, mode: ha.ModeWitness, want: twoEffects, seed: 224},
+	{name: "fast: any revision counts as known", rule: ha.MutantKnownAnyRevision, fast: true, want: twoEffects},
 }
 
 var onlyMutant = flag.String("ha.mutant", "", "test only the mutants whose name contains this string")
@@ -145,6 +155,7 @@ func (m *mutation) detect(t *testing.T) string {
 
 func (m *mutation) options(seed uint64, mutated bool) sim.Options {
 	opt := sim.Options{Seed: seed, Mode: m.mode, OnlyFailoverRaces: m.races, FalselyConfirmPeerOff: m.falseConfirm, FaultKinds: m.mix, VaryLease: m.varyLease}
+	opt.FastFailover, opt.OnlyFailoverRaces = m.fast, m.races || m.fast
 	if mutated {
 		opt.OnNewLeaseCore = func(c *ha.LeaseCore) { c.OmitWindowTerm(m.window); c.Mutate(m.rule | m.node) }
 		opt.OnNewWitness = func(w *ha.Witness) { w.OmitWindowTerm(m.window); w.Mutate(m.rule | m.witness) }

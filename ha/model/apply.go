@@ -15,6 +15,10 @@ func (w *world) apply(c Transition) {
 		e := &w.engine[a]
 		e.detachRequested, e.attached = true, false
 		w.feed(e.host, ha.ReplicaState{Guest: guests[a], Epoch: e.epoch})
+	case ReportSilence:
+		w.feed(a, ha.PeerKernelSilent{For: ha.FastFailoverSilence})
+	case OpenGate:
+		w.askToOpenGate(a, b)
 	case RestoreLink:
 		w.link[a][b], w.link[b][a] = linkUp, linkUp
 	case CutLink:
@@ -78,6 +82,10 @@ func (w *world) hostEvent(k TransitionKind, i, r int) {
 		w.stop(i)
 	case Restart:
 		w.stop(i)
+		w.start(i)
+	case ChangeRelease:
+		w.stop(i)
+		h.oldRelease, w.changedRelease = !h.oldRelease, true
 		w.start(i)
 	case PowerOff:
 		w.stop(i)
@@ -151,6 +159,7 @@ func (w *world) passSecond() {
 	}
 	for g := range w.guestCount {
 		w.resync(g)
+		w.closeGate(g)
 	}
 }
 
@@ -171,7 +180,7 @@ func (w *world) resync(g int) {
 // replica is in sync.
 func initialState(b SearchBounds) *world {
 	v, count := b.Variant, max(b.Guests, 1)
-	w := &world{variant: v, guestCount: count, gen: 1, mode: b.Mode}
+	w := &world{variant: v, guestCount: count, gen: 1, mode: b.Mode, fastFailover: b.FastFailover}
 	if w.mode == "" {
 		w.mode = ha.ModeWitness
 	}
@@ -188,8 +197,12 @@ func initialState(b SearchBounds) *world {
 		w.start(i)
 	}
 	w.passSecond()
+	level := ha.LevelResume
+	if b.FastFailover {
+		level = ha.LevelFT
+	}
 	for g := range count {
-		w.feed(g, ha.AddGuest{Record: ha.GuestRecord{Guest: guests[g], Run: true, Level: ha.LevelResume}})
+		w.feed(g, ha.AddGuest{Record: ha.GuestRecord{Guest: guests[g], Run: true, Level: level}})
 	}
 	for range 8 {
 		w.passSecond()

@@ -24,6 +24,7 @@ const (
 	FreeDiskSpace                           // the store of A has free space again
 	FenceExecute                            // the fence request of A powers off the other node
 	FenceConfirm                            // the device confirms to A that the other node is off
+	ReportSilence                           // the prober of A reports that the peer's kernel is silent, whether or not it is
 	CutLink                                 // cut the link between A and B, both ways
 	Isolate                                 // cut all links of A
 	CutOneWay                               // cut the link from A to B
@@ -40,15 +41,19 @@ const (
 	SetMode                                 // add (A=1) or remove (A=0) the witness
 	SetLease                                // set the lease length to leaseLengths[A]; only if the search's FaultKinds list includes it
 	FenceFail                               // the device reports failure to A, but may still power the node off
+	OpenGate                                // the agent of A asks to open the gate of guest B
+	ChangeRelease                           // restart the agent of A as the release without fast failover, or as the current one; only if FaultKinds includes it
 )
 
 var kindNames = [...]string{
 	"one second passes", "unreplicated write to %s", "restore the link between %s and %s", "deliver delayed %s",
 	"%s starts", "%s resumes", "the store of %s has free space again",
-	"fence operation of %s powers off the peer", "%s receives the fence confirmation", "cut the link between %s and %s", "isolate %s", "drop messages from %s to %s",
+	"fence operation of %s powers off the peer", "%s receives the fence confirmation", "%s finds the peer's kernel silent",
+	"cut the link between %s and %s", "isolate %s", "drop messages from %s to %s",
 	"delay messages from %s to %s", "deliver a duplicate of delayed %s", "the agent of %s crashes", "the agent of %s is restarted",
 	"%s loses power", "the agent of %s is paused", "%s is suspended", "the store of %s is full", "set the clock rates to %s",
 	"switchover of %s", "set the mode to %s", "set the lease length to %s", "fence operation of %s fails",
+	"%s asks to open the gate of %s", "%s changes its release",
 }
 
 // Transition is one transition from a state of the model. The meaning of its operands A and B depends
@@ -69,6 +74,8 @@ func (w *world) describe(c Transition) string {
 	case Deliver, Duplicate:
 		e := w.held[c.A]
 		return fmt.Sprintf(text, fmt.Sprintf("%T from %s to %s", e.message, ids[e.from], ids[e.to]))
+	case OpenGate:
+		return fmt.Sprintf(text, ids[c.A], guests[c.B])
 	case Drift:
 		return fmt.Sprintf(text, fmt.Sprint(rates[c.A]))
 	case SetMode:
@@ -115,6 +122,11 @@ func (w *world) choices(b SearchBounds) []Transition {
 			}
 		}
 	}
+	for i := range nodes {
+		if w.fastFailover && w.agentRuns(i) && !w.host[i].oldRelease && w.isStandby(i) {
+			add(ReportSilence, i, 0)
+		}
+	}
 	for i, s := range w.fences {
 		if s.id != 0 && !s.executed || s.stray {
 			add(FenceExecute, i, 0)
@@ -154,6 +166,14 @@ func (w *world) appendFaults(list []Transition, only []TransitionKind) []Transit
 			add(Crash, i, 0)
 			add(Restart, i, 0)
 			add(Pause, i, 0)
+			if slices.Contains(only, ChangeRelease) {
+				add(ChangeRelease, i, 0)
+			}
+			for g, m := range w.host[i].machine {
+				if m.gated && !m.opening && !w.host[i].oldRelease {
+					add(OpenGate, i, g)
+				}
+			}
 			if i != witnessIndex {
 				add(PowerOff, i, 0)
 				add(Suspend, i, 0)
@@ -201,6 +221,11 @@ func (w *world) appendFaults(list []Transition, only []TransitionKind) []Transit
 // linked reports whether both agents are running and data flows both ways between the nodes.
 func (w *world) linked() bool {
 	return w.agentRuns(0) && w.agentRuns(1) && w.link[0][1] == linkUp && w.link[1][0] == linkUp
+}
+
+// isStandby reports whether node i has stored that its peer owns a guest.
+func (w *world) isStandby(i int) bool {
+	return slices.ContainsFunc(w.host[i].store[:], func(s slot) bool { return s.ok && s.rec.Owner != ids[i] })
 }
 
 func (w *world) isServing(g int) bool {

@@ -9,6 +9,9 @@
 // fill up. Operators switch guests over, and remove and add the witness. Only the guard stops a
 // running guest, and it always takes its full stop time.
 //
+// With fast failover, a replaced copy may execute beside its successor while its gate is closed. Probers report
+// silence at any time, owners ask to open the gate, and voters change to and from a release without fast failover.
+//
 // An UnsafeProtocolVariant breaks one rule from outside the state machines, to prove that the
 // search can fail. The package must not know how the state machines decide.
 package model

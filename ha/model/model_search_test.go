@@ -3,6 +3,7 @@
 package model
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -26,17 +27,23 @@ func TestUnsafe(t *testing.T) {
 		NoArbiter:                 {ha.ModeWitness, 12, []TransitionKind{CutLink, Isolate, Crash}},
 		UnconfirmedFence:          {ha.ModeFence, 12, []TransitionKind{CutLink, Pause}},
 		StaleHeartbeatAccepted:    {ha.ModeFence, 20, []TransitionKind{CutLink}},
+		GateOpensUnanswered:       {ha.ModeWitness, 12, []TransitionKind{OpenGate, Isolate}},
+		WitnessAssumesGate:        {ha.ModeWitness, 12, []TransitionKind{OpenGate, CutLink}},
 	} {
 		only := u.only
 		t.Run(string(v), func(t *testing.T) {
 			t.Parallel()
 			b := SearchBounds{Mode: u.mode, Depth: u.depth, Faults: 2, Variant: v, FaultKinds: only}
+			if b.FastFailover = slices.Contains(only, OpenGate); v == WitnessAssumesGate {
+				b.Faults = 3
+			}
 			r := SearchForViolation(b)
 			if r.Violation == "" {
 				t.Fatalf("no counterexample in %d states", r.States)
 			}
 			if r.States < 20_000 { // larger searches are too expensive to run twice
-				if safe := SearchForViolation(SearchBounds{Mode: u.mode, Depth: r.Depth, Faults: 2, FaultKinds: only}); safe.Violation != "" {
+				b.Depth, b.Variant = r.Depth, ""
+				if safe := SearchForViolation(b); safe.Violation != "" {
 					t.Errorf("the unmodified protocol also fails: %s", strings.Join(safe.Trace, "\n"))
 				}
 			}

@@ -34,11 +34,17 @@ func TestSafe(t *testing.T) {
 		{Mode: ha.ModeFence, Depth: 8, Faults: 1, Guests: 2},
 		{Mode: ha.ModePreferredNode, Depth: 11, Faults: 1, Guests: 2},
 		{Mode: ha.ModePreferredNode, Depth: 6, Faults: 2},
+		{FastFailover: true, Depth: 10, Faults: 1},
+		{FastFailover: true, Depth: 6, Faults: 2},
+		{FastFailover: true, Depth: 8, Faults: 3, FaultKinds: []TransitionKind{OpenGate, CutLink, Restart}},
+		{FastFailover: true, Depth: 8, Faults: 3, FaultKinds: []TransitionKind{OpenGate, Isolate, ChangeRelease}},
+		{FastFailover: true, Mode: ha.ModePreferredNode, Depth: 6, Faults: 2},
 	}
 	if !deep {
 		bounds = []SearchBounds{
 			{Depth: 7, Faults: 1}, {Depth: 3, Faults: 2}, {Depth: 5, Faults: 1, Guests: 2},
 			{Mode: ha.ModeFence, Depth: 8, Faults: 1}, {Mode: ha.ModePreferredNode, Depth: 6, Faults: 1, Guests: 2},
+			{FastFailover: true, Depth: 5, Faults: 2, FaultKinds: []TransitionKind{OpenGate, Isolate}},
 		}
 	}
 	if *depth > 0 {

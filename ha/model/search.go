@@ -16,6 +16,8 @@ type SearchBounds struct {
 	Variant    UnsafeProtocolVariant
 	Mode       ha.TiebreakerMode // "" means ModeWitness
 	FaultKinds []TransitionKind  // fault kinds to inject; nil means all
+	// FastFailover gives the guests a gate, and the nodes a prober that may report silence at any time.
+	FastFailover bool
 }
 
 // SearchResult is what a search found.

@@ -35,8 +35,12 @@ func (w *world) start(i int) {
 		if i == witnessIndex && w.variant == ForgetfulWitness {
 			h.store[g] = slot{}
 		}
-		if h.store[g].ok {
-			records = append(records, h.store[g].rec)
+		r := h.store[g].rec
+		if h.oldRelease && r.PromisedEarly {
+			r.PromisedEarly, h.lostEarlyPromise = false, true
+		}
+		if h.machine[g].opening = false; h.store[g].ok {
+			records = append(records, r)
 		}
 	}
 	var err error
@@ -112,6 +116,7 @@ func (w *world) handle(i int, ev ha.Event) {
 
 func (w *world) step(i int, ev ha.Event) []ha.Action {
 	w.agentKeys[i] = ""
+	ev = w.asSeenBy(i, ev)
 	w.extendFromReceipt(i, ev)
 	if in, ok := ev.(ha.Received); ok && w.variant == StaleHeartbeatAccepted && i != witnessIndex {
 		if beat, ok := in.Message.(ha.Heartbeat); ok && beat.From == ids[1-i] {
@@ -156,7 +161,12 @@ func (w *world) execute(i int, list []ha.Action) {
 			w.requestFence(i, a)
 		case ha.GiveUpOwnership:
 			h.machine[guestIndex(a.Guest)] = machine{}
+		case ha.OutputMayOpen:
+			if g := guestIndex(a.Guest); h.machine[g].opening {
+				w.openGate(i, g, a.Epoch)
+			}
 		case ha.ReplicaMarkedOutdated:
+			w.openGate(i, guestIndex(a.Guest), a.Epoch)
 			e := &w.engine[guestIndex(a.Guest)]
 			if e.host == i && e.epoch == a.Epoch && e.detachRequested {
 				e.detachRequested, e.detached = false, true
@@ -183,6 +193,9 @@ func (w *world) save(i int, a ha.Action) {
 }
 
 func (w *world) send(from, to int, m ha.Message) {
+	if w.host[from].oldRelease {
+		m = withoutFastFailover(m)
+	}
 	switch w.link[from][to] {
 	case linkUp:
 		w.queue = append(w.queue, delivery{to, ha.Received{Message: m}})
@@ -247,7 +260,7 @@ func (w *world) renew(i int, a ha.RenewLease) {
 }
 
 func (w *world) checkExecution(g int, epoch uint64, i int) {
-	if epoch < w.topEpoch[g] {
+	if epoch < w.topEpoch[g] && !w.isMute(i, g) {
 		w.violate("%s runs %s at stale epoch %d after epoch %d began", ids[i], guests[g], epoch, w.topEpoch[g])
 	}
 	w.check()
@@ -259,8 +272,9 @@ func (w *world) takeOver(i int, a ha.TakeOver) {
 	if a.Epoch > w.topEpoch[g] && r.outdated {
 		w.violate("%s becomes the owner of %s at epoch %d and loses acknowledged writes", ids[i], a.Guest, a.Epoch)
 	}
+	w.noteFastFailover(i, a)
 	w.topEpoch[g] = max(w.topEpoch[g], a.Epoch)
-	r.complete = false
+	r.complete, r.lacksOutput = false, false
 	h.machine[g] = machine{}
 	if a.Deadline > h.now && a.Run {
 		h.machine[g] = machine{alive: true, epoch: a.Epoch, deadline: a.Deadline}

@@ -22,6 +22,9 @@ func (w *world) summary(what string) string {
 			case m.alive:
 				state = fmt.Sprintf("frozen at epoch %d", m.epoch)
 			}
+			if m.gated {
+				state += ", gated"
+			}
 			parts = append(parts, fmt.Sprintf("%s %s: %s", ids[i], guests[g], state))
 		}
 	}

@@ -16,10 +16,15 @@ const (
 	NoArbiter                 UnsafeProtocolVariant = "no-tiebreaker"           // an unreachable peer is assumed to be dead
 	UnconfirmedFence          UnsafeProtocolVariant = "fence-unconfirmed"       // an accepted fence request counts as a confirmed power-off
 	StaleHeartbeatAccepted    UnsafeProtocolVariant = "fence-old-heartbeat"     // a restarted node accepts a heartbeat that was sent to it before the restart
+	GateOpensUnanswered       UnsafeProtocolVariant = "gate-opens-unanswered"   // the owner opens the gate without waiting for permission
+	WitnessAssumesGate        UnsafeProtocolVariant = "witness-assumes-gate"    // the witness takes every guest for gated
 )
 
 // UnsafeVariants lists all unsafe variants of the protocol.
-var UnsafeVariants = []UnsafeProtocolVariant{LeaseFromReceipt, TimerStopsOnSuspend, LeaseEnforcedWithoutGuard, ForgetfulWitness, PingTargetAsTiebreaker, NoArbiter, UnconfirmedFence, StaleHeartbeatAccepted}
+var UnsafeVariants = []UnsafeProtocolVariant{
+	LeaseFromReceipt, TimerStopsOnSuspend, LeaseEnforcedWithoutGuard, ForgetfulWitness, PingTargetAsTiebreaker,
+	NoArbiter, UnconfirmedFence, StaleHeartbeatAccepted, GateOpensUnanswered, WitnessAssumesGate,
+}
 
 // extendFromReceipt implements the unsafe variant LeaseFromReceipt: a lease starts when its
 // acknowledgement arrives, rather than when the heartbeat was sent.

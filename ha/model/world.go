@@ -55,13 +55,16 @@ type machine struct {
 	alive    bool
 	epoch    uint64
 	deadline ha.Time
+	gated    bool // all output waits for checkpoints
+	opening  bool // the agent has asked for permission to open the gate
 }
 
 // replica is a host's copy of a guest's disk.
 type replica struct {
-	complete bool
-	outdated bool // it lacks acknowledged writes
-	epoch    uint64
+	complete    bool
+	outdated    bool // it lacks acknowledged writes
+	lacksOutput bool // output has left through an open gate since its last checkpoint
+	epoch       uint64
 }
 
 // engine is the owner's replication engine, whose state lives in the agent's memory.
@@ -89,6 +92,9 @@ type host struct {
 	machine   [maxGuests]machine
 	replica   [maxGuests]replica
 	inbox     []queuedEvent
+
+	oldRelease       bool // the agent's release predates fast failover
+	lostEarlyPromise bool // such an agent has found a promise that was part of a fast failover
 }
 
 // queuedEvent is an event that a paused or suspended agent has not read yet.
@@ -113,25 +119,28 @@ type fenceRequest struct {
 // world is the state of the whole modelled cluster at one point of the search. Copies of a world
 // share the nodes' and the witness's state machines, copy-on-write.
 type world struct {
-	variant       UnsafeProtocolVariant
-	guestCount    int // number of guests
-	core          [nodes]*ha.LeaseCore
-	witness       *ha.Witness
-	exclusive     [hosts]bool   // the state machine is not shared with another copy
-	agentKeys     [hosts]string // cached encoding of each agent's state, for the key method; "" if stale
-	host          [hosts]host
-	link          [hosts][hosts]linkMode
-	held          []envelope
-	engine        [maxGuests]engine
-	fences        [nodes]fenceRequest
-	mode          ha.TiebreakerMode
-	lastHeartbeat [nodes]ha.Heartbeat // the last heartbeat that each node received; the unsafe variant StaleHeartbeatAccepted replays it
-	topEpoch      [maxGuests]uint64   // per guest, the highest epoch at which a node has taken it over
-	rate          int
-	gen           uint64
-	faults        int
-	queue         []delivery // empty between transitions
-	violation     string
+	variant        UnsafeProtocolVariant
+	guestCount     int // number of guests
+	core           [nodes]*ha.LeaseCore
+	witness        *ha.Witness
+	exclusive      [hosts]bool   // the state machine is not shared with another copy
+	agentKeys      [hosts]string // cached encoding of each agent's state, for the key method; "" if stale
+	host           [hosts]host
+	link           [hosts][hosts]linkMode
+	held           []envelope
+	engine         [maxGuests]engine
+	fences         [nodes]fenceRequest
+	mode           ha.TiebreakerMode
+	lastHeartbeat  [nodes]ha.Heartbeat // the last heartbeat that each node received; the unsafe variant StaleHeartbeatAccepted replays it
+	topEpoch       [maxGuests]uint64   // per guest, the highest epoch at which a node has taken it over
+	fastEpoch      [maxGuests]uint64   // per guest, the last epoch that began with a fast failover
+	fastFailover   bool
+	changedRelease bool
+	rate           int
+	gen            uint64
+	faults         int
+	queue          []delivery // empty between transitions
+	violation      string
 }
 
 type delivery struct {
@@ -175,10 +184,10 @@ func (w *world) executes(i, g int) bool {
 	return m.deadline == ha.Forever || h.now <= m.deadline+ha.Time(timing().MaxGuestStopTime)
 }
 
-// check checks that no guest runs on both nodes.
+// check checks that no guest runs on both nodes, unless one copy is mute.
 func (w *world) check() {
 	for g := range w.guestCount {
-		if w.executes(0, g) && w.executes(1, g) {
+		if w.executes(0, g) && w.executes(1, g) && !w.isMute(0, g) && !w.isMute(1, g) {
 			w.violate("split brain: %s runs on node-a at epoch %d and on node-b at epoch %d",
 				guests[g], w.host[0].machine[g].epoch, w.host[1].machine[g].epoch)
 		}
@@ -210,7 +219,7 @@ func (w *world) key(b []byte) []byte {
 	}
 	for i := range w.host {
 		h := &w.host[i]
-		b = append(b, '|', bits(h.power, h.agent, h.paused, h.suspended, h.full))
+		b = append(b, '|', bits(h.power, h.agent, h.paused, h.suspended, h.full, h.oldRelease, h.lostEarlyPromise, w.changedRelease))
 		b = binary.AppendUvarint(b, h.boot)
 		for g := range w.guestCount {
 			m, r := h.machine[g], h.replica[g]
@@ -221,7 +230,7 @@ func (w *world) key(b []byte) []byte {
 					left -= int64(h.now)
 				}
 			}
-			b = append(b, bits(m.alive, r.complete, r.outdated, h.store[g].ok))
+			b = append(b, bits(m.alive, r.complete, r.outdated, h.store[g].ok, m.gated, m.opening, r.lacksOutput))
 			b = binary.AppendVarint(b, left)
 			b = binary.AppendUvarint(b, m.epoch)
 			b = binary.AppendUvarint(b, r.epoch)
@@ -239,7 +248,7 @@ func (w *world) key(b []byte) []byte {
 	}
 	for g := range w.guestCount {
 		e := w.engine[g]
-		b = append(b, byte(e.host), byte(e.epoch), bits(e.attached, e.detachRequested, e.detached), byte(w.topEpoch[g]))
+		b = append(b, byte(e.host), byte(e.epoch), bits(e.attached, e.detachRequested, e.detached), byte(w.topEpoch[g]), byte(w.fastEpoch[g]))
 	}
 	for _, s := range w.fences {
 		b = append(b, byte(s.id), byte(s.boot), bits(s.executed, s.stray))

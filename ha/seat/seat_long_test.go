@@ -4,7 +4,9 @@ package seat
 
 import "testing"
 
-func TestManySchedules(t *testing.T) { checkSchedules(t, 0, 5000) }
+func TestManySchedules(t *testing.T) { checkSchedules(t, newWorld, 0, 5000) }
+
+func TestManyFastFailoverSchedules(t *testing.T) { checkSchedules(t, newFastWorld, 0, 2000) }
 
 func TestEveryTwoFaultsDuringAChange(t *testing.T) {
 	t.Log(explore(t, nil, faultsDuringChange(), 2), "runs")

@@ -13,24 +13,27 @@ var (
 	firstSeed = flag.Uint64("seat.seed", 0, "seed of the first schedule; a single schedule is traced")
 )
 
-func checkSchedules(t *testing.T, first, count uint64) {
-	total := map[string]int{}
+type worldMaker func(seed uint64, guests int, m mutant) *world
+
+func checkSchedules(t *testing.T, newWorld worldMaker, first, count uint64) (total map[string]int) {
+	total = map[string]int{}
 	for seed := first; seed < first+count; seed++ {
 		w := newWorld(seed, 2, "")
 		if count == 1 {
 			w.trace = t.Logf
 		}
 		if violation := w.play(seed); violation != "" {
-			t.Errorf("%s at tick %d; replay it with -run 'TestSchedules$' -seat.schedules 1 -seat.seed %d", violation, w.ticks, seed)
+			t.Errorf("%s at tick %d; replay it with -run '%s$' -seat.schedules 1 -seat.seed %d", violation, w.ticks, t.Name(), seed)
 		}
 		for name, n := range w.counts {
 			total[name] += n
 		}
 	}
 	t.Log(count, "schedules:", total)
+	return total
 }
 
-func TestSchedules(t *testing.T) { checkSchedules(t, *firstSeed, *schedules) }
+func TestSchedules(t *testing.T) { checkSchedules(t, newWorld, *firstSeed, *schedules) }
 
 func TestMutants(t *testing.T) {
 	for _, m := range []mutant{

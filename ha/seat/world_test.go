@@ -70,6 +70,7 @@ type localGuest struct {
 	deadline  ha.Time
 	writes    int  // the number of the last write on the disk
 	mirroring bool // a write needs the standby
+	gated     bool // all output waits for the standby
 	replicaOf ha.GuestID
 	replicaAt uint64 // epoch
 	goal      Goal
@@ -82,6 +83,7 @@ type guest struct {
 	everReserved uint64 // not affected by a registry that is set back
 	promotedAt   uint64 // an operator has accepted the loss of writes at this epoch
 	left         uint64 // owners have left all seats below this number
+	fastEpoch    uint64 // the last epoch that began with a fast failover
 	removing     bool
 	removed      bool
 }
@@ -95,6 +97,7 @@ type packet struct {
 type world struct {
 	*rand.Rand
 	mutant       mutant
+	level        ha.ProtectionLevel
 	ticks        int
 	hosts        [hostCount]*host
 	guests       []*guest
@@ -129,7 +132,11 @@ func (w *world) require(holds bool, violation string) {
 
 // newWorld returns a cluster in which guest i runs on host i, and has its replica on the next host.
 func newWorld(seed uint64, guests int, m mutant) *world {
-	w := &world{Rand: rand.New(rand.NewPCG(seed, 0)), mutant: m, counts: map[string]int{}}
+	return newWorldAt(ha.LevelRestart, seed, guests, m)
+}
+
+func newWorldAt(level ha.ProtectionLevel, seed uint64, guests int, m mutant) *world {
+	w := &world{Rand: rand.New(rand.NewPCG(seed, 0)), mutant: m, level: level, counts: map[string]int{}}
 	for i := range guests {
 		w.guests = append(w.guests, &guest{uuid: fmt.Sprint("g", i)})
 	}
@@ -140,7 +147,7 @@ func newWorld(seed uint64, guests int, m mutant) *world {
 			h.records[j] = records{}
 		}
 		for _, g := range w.guests {
-			h.guests[g.uuid] = &localGuest{goal: Goal{UUID: g.uuid, Level: ha.LevelRestart}}
+			h.guests[g.uuid] = &localGuest{goal: Goal{UUID: g.uuid, Level: level}}
 		}
 	}
 	for _, h := range w.hosts {
@@ -279,7 +286,10 @@ func (w *world) act(h *host, a Action) (answer ha.Event) {
 			return ha.GuardEnforcesLease{Guest: action.Guest, EnforcementRequestID: action.Arm}
 		}
 	case ha.TakeOver:
-		w.counts["takeovers"]++
+		if w.counts["takeovers"]++; action.Fast {
+			w.counts["fast failovers"]++
+			w.guest(Of(action.Guest).UUID).fastEpoch = action.Epoch
+		}
 		w.boot(h, Of(action.Guest), action.Epoch, action.Deadline)
 		return ha.TakeOverCompleted{Guest: action.Guest, Epoch: action.Epoch}
 	case ha.GiveUpOwnership:
@@ -289,6 +299,9 @@ func (w *world) act(h *host, a Action) (answer ha.Event) {
 		w.require(!live, "the current replica is deleted")
 	case ha.ReplicaMarkedOutdated:
 		h.guests[Of(action.Guest).UUID].mirroring = false
+		w.openGate(h, Of(action.Guest).UUID)
+	case ha.OutputMayOpen:
+		w.openGate(h, Of(action.Guest).UUID)
 	}
 	return nil
 }
@@ -301,7 +314,7 @@ func (w *world) boot(h *host, id ID, epoch uint64, deadline ha.Time) {
 	w.require(!g.removed, "a removed guest returns")
 	w.require(id.Number >= g.left, "a guest runs in a seat that it has left")
 	w.require(local.writes == g.acknowledged, "an acknowledged write is lost")
-	local.alive, local.epoch, local.deadline, local.mirroring, local.replicaOf = true, epoch, deadline, true, ""
+	local.alive, local.epoch, local.deadline, local.mirroring, local.gated, local.replicaOf = true, epoch, deadline, true, false, ""
 }
 
 func (w *world) send(from *host, pair int, send ha.Send) {
@@ -399,6 +412,7 @@ func (w *world) replicate(h *host, g *guest, s Seat) {
 	if reachable && s.Record.Outdated || !reachable && local.mirroring {
 		w.step(h, partner, ha.ReplicaState{Guest: s.Record.Guest, Epoch: s.Record.Epoch, InSync: reachable})
 	}
+	w.serveGate(h, s, reachable)
 }
 
 func (w *world) reconcile(h *host, g *guest) {
@@ -433,7 +447,9 @@ func (w *world) run(ticks int) {
 		for _, g := range w.guests {
 			copies, known := 0, false
 			for _, h := range w.hosts {
-				if w.runs(h, g) {
+				if w.runs(h, g) && w.isMute(h, g) {
+					w.counts["mute copies"]++
+				} else if w.runs(h, g) {
 					copies++
 				}
 				known = known || !g.removing || h.node == nil || len(h.node.guests[g.uuid].seats) > 0
@@ -456,7 +472,9 @@ func (w *world) runAgent(h *host) {
 		for i := hostCount - 1; i >= 0 && h.clusters[partner.index].Gen == 0; i-- {
 			w.setThirdVote(h, partner, w.hosts[i])
 		}
-		w.step(h, partner, ha.Tick{})
+		if w.step(h, partner, ha.Tick{}); w.level == ha.LevelFT {
+			w.probe(h, partner)
+		}
 	}
 	for _, g := range w.guests {
 		if h.node != nil {

@@ -42,6 +42,13 @@ func TestBrokenWorlds(t *testing.T) {
 	}
 }
 
+// TestGatedBeforeCheckpoint shows why the agent must not report a closed gate before the standby has a checkpoint from
+// under it: a fast failover would roll back output that left before the gate closed.
+func TestGatedBeforeCheckpoint(t *testing.T) {
+	broken := InjectedProtocolViolations{GatedBeforeCheckpoint: true}
+	requireViolation(t, Options{InjectedViolations: broken, Mode: ha.ModeWitness, FastFailover: true, OnlyFailoverRaces: true}, "clients have seen")
+}
+
 // TestBrokenStorageRules does the same for the rules for failed disks and shared storage.
 func TestBrokenStorageRules(t *testing.T) {
 	for name, c := range map[string]struct {

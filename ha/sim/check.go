@@ -2,11 +2,11 @@ package sim
 
 import "vmctl/ha"
 
-// check runs after every event and checks that no guest runs on both nodes.
+// check runs after every event and checks that no guest runs on both nodes, unless one copy is mute.
 func (w *world) check() {
 	a, b := w.hosts[0], w.hosts[1]
 	for i := range w.guests {
-		if a.machine[i].alive && b.machine[i].alive && a.executes(i) && b.executes(i) {
+		if a.machine[i].alive && b.machine[i].alive && a.executes(i) && b.executes(i) && !w.guests[i].isMute(a) && !w.guests[i].isMute(b) {
 			w.guests[i].reportSplitBrain(a, b)
 		}
 	}
@@ -20,14 +20,14 @@ func (v *volume) reportSplitBrain(h, other *host) {
 // checkExecution checks the invariants that must hold whenever a guest starts running or its lease
 // is extended.
 func (v *volume) checkExecution(h *host, epoch uint64) {
-	if other := v.w.hosts[1-h.index]; other.executes(v.index) {
+	if other := v.w.hosts[1-h.index]; other.executes(v.index) && !v.isMute(h) && !v.isMute(other) {
 		v.reportSplitBrain(h, other)
 	}
 	if owner, ok := v.owners[epoch]; ok && owner != h.id {
 		v.w.violate("the owner of epoch %d of %s was %s and is now %s", epoch, v.id, owner, h.id)
 	}
 	v.owners[epoch] = h.id
-	if epoch < v.topEpoch && !v.revived {
+	if epoch < v.topEpoch && !v.revived && !v.isMute(h) {
 		v.w.violate("%s runs %s at stale epoch %d after epoch %d began", h.id, v.id, epoch, v.topEpoch)
 	}
 }

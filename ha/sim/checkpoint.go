@@ -78,7 +78,8 @@ func (v *volume) sendCheckpoint() {
 		if v.id != id {
 			return
 		}
-		if v.activeHost() == h && h.agentGen == life && e.epoch == c.epoch {
+		// Without a gate, an agent that is paused now sends no further checkpoint, which leaves the replica an old one.
+		if (v.activeHost() == h || w.opt.FastFailover && e.host == h) && h.agentGen == life && e.epoch == c.epoch {
 			e.inFlight = false
 		}
 		if v.commit(peer, c) && v.activeHost() == h && h.agentGen == life && w.hasReplicationPath(h, peer) {

@@ -13,8 +13,9 @@
 //   - disks that fail or hang, lost uplinks and a lost replication path;
 //   - shared storage, on which writes can outlive their QEMU;
 //   - a replication engine with writes and checkpoints;
-//   - agents of the release before configurable lease lengths, which neither send, receive nor
-//     store a length.
+//   - the gate of an ft guest, and a prober of the peer's kernel that may lie;
+//   - agents of the releases before configurable lease lengths and before fast failover, which
+//     neither send, receive nor store their fields.
 //
 // A run is a pure function of its Options: the same seed gives the same run.
 //

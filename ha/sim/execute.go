@@ -22,6 +22,7 @@ func (h *host) act(a ha.Action) {
 			}
 		}
 	case ha.RenewLease:
+		h.leasedGen = h.agentGen
 		if v := w.volume(a.Guest); v != nil {
 			h.renew(v, a)
 		} else if a.Arm != 0 { // the user removed the guest, but a failover revived it
@@ -43,6 +44,10 @@ func (h *host) act(a ha.Action) {
 		if v := w.volume(a.Guest); v != nil {
 			w.stats.Detached++
 			v.onDetached(h, a.Epoch)
+		}
+	case ha.OutputMayOpen:
+		if v := w.volume(a.Guest); v != nil {
+			v.onMayOpen(h, a)
 		}
 	case ha.ReplicaMarkedInSync:
 		w.stats.Attached++
@@ -115,6 +120,7 @@ func (h *host) takeOver(v *volume, a ha.TakeOver) {
 		return // a restarted agent found the guest running
 	}
 	h.killGuest(v)
+	v.noteTakeOver(h, a)
 	m, resumed := v.promoteReplica(h, a)
 	if a.Deadline <= h.local() || !a.Run || !v.wantRunning {
 		return

@@ -51,6 +51,10 @@ const (
 	LoseUplink       FaultKind = "uplink"   // the guests' bridge on node Where loses its uplink
 	CutReplication   FaultKind = "path"     // the replication path is cut, but heartbeats continue
 
+	// Faults that require Options.FastFailover.
+	FalseSilence FaultKind = "silence" // the prober of node Where reports that the peer's kernel is silent
+	BypassGate   FaultKind = "bypass"  // the user wants the gate of guest Other open, as for a serial device
+
 	// Faults that the protocol does not claim to survive. They occur only if Options.InjectedViolations enables
 	// them.
 	LossyStore FaultKind = "lie"  // the store of Where loses its last writes on power loss
@@ -58,6 +62,8 @@ const (
 )
 
 var componentFaults = []FaultKind{FailDisk, FailDiskAndStore, HangDisk, HangBothDisks, LoseUplink, CutReplication}
+
+var fastFailoverFaults = []FaultKind{FalseSilence, BypassGate}
 
 // Fault is one entry in a schedule. It begins at At and usually lasts For. Where is the index of a
 // host, and Other is the index of a second host or of a guest, depending on Kind.
@@ -119,6 +125,13 @@ func (w *world) applyFault(f Fault) bool {
 		w.applyHostFault(f, h, end)
 	case FailDisk, FailDiskAndStore, HangDisk, HangBothDisks, LoseUplink, CutReplication:
 		w.applyComponentFault(f, h, end)
+	case FalseSilence:
+		h.falseSilences++
+		end(func() { h.falseSilences-- })
+	case BypassGate:
+		v := w.guests[f.Other]
+		v.bypasses++
+		end(func() { v.bypasses-- })
 	default:
 		return w.operate(f)
 	}

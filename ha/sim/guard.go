@@ -15,6 +15,7 @@ type machine struct {
 	boot      uint64  // which boot of the guest this is
 	stopped   int     // number of active faults that stop the guard
 	stoppedAt ha.Time // local time at which the guard was stopped
+	gate      gate
 }
 
 // pendingBoot is a guest that may boot as soon as its replica is marked outdated.

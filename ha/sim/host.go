@@ -40,11 +40,15 @@ type host struct {
 	fenceFaults int     // active faults of the device that fences this host
 	slow        float64 // probability that a durable action is slow
 	rollback    *diskState
-	oldRelease  bool // the agent's release predates configurable lease lengths
 	core        stepper
 	inbox       []ha.Event
 	machine     []machine // indexed by guest
 	components
+	release
+
+	falseSilences        int    // active faults that make the prober report a silent peer
+	leasedGen            uint64 // agentGen when the host last got a lease
+	finishesEarlyPromise bool   // a release without fast failover has found a promise that was part of one
 }
 
 func (h *host) running() bool { return h.power && h.agent && h.paused <= 0 && h.suspended <= 0 }
@@ -66,10 +70,10 @@ func (h *host) startAgent() {
 	h.agentGen++
 	h.boot++
 	w := h.w
-	if h.oldRelease {
+	if h.release != (release{}) {
 		w.stats.Upgrades++
 	}
-	h.oldRelease = h.boot == 1 && w.opt.Upgrades && w.opt.Seed>>(3+h.index)&1 == 1 // one bit of the seed per host, above the three bits that OptionsForSeed uses
+	h.release = h.drawRelease()
 	w.logf("%s agent starts, incarnation %d", h.id, h.boot)
 	if err := h.newStepper(); err != nil {
 		w.violate("%v", err)
@@ -78,6 +82,9 @@ func (h *host) startAgent() {
 	h.uplink, h.uplinks = scheduler.UplinkHistory{}, nil
 	h.killSwitchedOver()
 	h.tick(h.agentGen)
+	if w.opt.FastFailover && !h.isWitness() {
+		h.probe(h.agentGen, w.now)
+	}
 	for _, v := range w.guests {
 		v.agentStarted(h)
 	}
@@ -102,6 +109,10 @@ func (h *host) newStepper() error {
 	records := slices.SortedFunc(maps.Values(h.records), func(a, b ha.GuestRecord) int {
 		return cmp.Compare(a.Guest, b.Guest)
 	})
+	if h.predatesFastFailover {
+		h.finishesEarlyPromise = h.finishesEarlyPromise || slices.ContainsFunc(records, func(r ha.GuestRecord) bool { return r.PromisedEarly })
+		records = h.release.records(records)
+	}
 	if h.isWitness() {
 		core, err := ha.NewWitness(ha.WitnessSetup{Self: h.id, StartCount: h.boot, Timing: w.timing, Start: h.readClock(), Records: records})
 		if err != nil {
@@ -199,9 +210,7 @@ func (h *host) drain() {
 
 func (h *host) handle(ev ha.Event) {
 	h.w.stats.Steps++
-	if h.oldRelease {
-		ev = downgradeEvent(ev)
-	}
+	ev = h.release.event(ev)
 	list := h.core.Step(h.readClock(), ev)
 	if h.w.opt.Log != nil {
 		h.logStep(ev, list)

@@ -24,9 +24,7 @@ func (w *world) send(from, to *host, m ha.Message) {
 	if l.cut > 0 || w.chance(l.loss) {
 		return
 	}
-	if from.oldRelease {
-		m = downgradeMessage(m)
-	}
+	m = from.release.message(m)
 	copies := 1
 	if w.chance(l.duplicate) {
 		copies = 2

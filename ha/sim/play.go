@@ -146,6 +146,7 @@ func (w *world) heal() {
 	for _, h := range w.hosts {
 		h.storeFaults, h.full, h.fenceFaults, h.stale = -1<<20, -1<<20, -1<<20, -1<<20
 		h.diskErrors, h.diskHangs, h.uplinkFaults, h.pathFaults = -1<<20, -1<<20, -1<<20, -1<<20
+		h.falseSilences = -1 << 20
 		h.slow, h.paused, h.rollback = 0, 0, nil
 		for i := range h.machine {
 			h.machine[i].stopped = 0
@@ -160,13 +161,14 @@ func (w *world) heal() {
 		}
 		h.keptOff = false
 		h.powerOn()
-		if h.oldRelease {
+		if h.release != (release{}) {
 			h.stopAgent()
 		}
 		h.startAgent()
 		h.drain()
 	}
 	for _, v := range w.guests {
+		v.bypasses = -1 << 20
 		w.setRun(v, v.wantRunning) // a promotion may have lost the user's latest start or stop
 		w.setLevel(v, v.protectedLevel)
 	}
@@ -234,6 +236,11 @@ func (w *world) healthProblem() string {
 		}
 		if v.wantRunning && (!v.engine.attached || v.activeHost() == nil) {
 			return fmt.Sprintf("the replica of %s is not in sync\n%s", v.id, w.dump())
+		}
+	}
+	for _, v := range w.guests {
+		if problem := v.fastFailoverProblem(); problem != "" {
+			return problem
 		}
 	}
 	if left := w.findOrphan(); left != "" {

@@ -17,6 +17,7 @@ var faultWeights = []struct {
 	{StaleClock, 3}, {ClockRate, 3}, {StopGuard, 4}, {KillQEMU, 3}, {StopGuest, 2}, {Unprotect, 3},
 	{Switchover, 5}, {ReplaceGuest, 2}, {UnsafePromote, 3}, {FailFence, 4}, {LossyStore, 5}, {ClockJump, 5},
 	{FailDisk, 5}, {FailDiskAndStore, 4}, {HangDisk, 5}, {HangBothDisks, 1}, {LoseUplink, 8}, {CutReplication, 4},
+	{FalseSilence, 12}, {BypassGate, 8},
 }
 
 // minFaults is the minimum number of faults in a run, unless Options sets a length or a script.
@@ -38,6 +39,11 @@ func (w *world) schedule(changeModes bool) []Fault {
 	steps := []time.Duration{0, 0, 0, 50 * time.Millisecond, 200 * time.Millisecond, 500 * time.Millisecond, w.timing.Lease,
 		w.timing.Lease + w.timing.MaxGuestStopTime, w.timing.LeaseExpiryWait(), w.timing.LeaseExpiryWait() + w.timing.Heartbeat}
 	for !w.isLongEnough(list, at) {
+		if w.opt.FastFailover && (w.opt.OnlyFailoverRaces || w.chance(0.25)) {
+			list = append(list, w.fastRace(at)...)
+			at = list[len(list)-1].At + time.Second
+			continue
+		}
 		if w.opt.OnlyFailoverRaces || w.chance(0.06) {
 			list = append(list, w.drawRace(at)...)
 			at += w.timing.LeaseExpiryWait()
@@ -59,6 +65,8 @@ func (w *world) isEnabled(k FaultKind) bool {
 		return slices.Contains(w.opt.FaultKinds, k)
 	case slices.Contains(componentFaults, k):
 		return w.opt.ComponentFaults
+	case slices.Contains(fastFailoverFaults, k):
+		return w.opt.FastFailover
 	case k == LossyStore:
 		return w.opt.InjectedViolations.LossyStore
 	case k == ClockJump:
@@ -107,11 +115,11 @@ func (w *world) draw(at time.Duration, changeModes bool) Fault {
 		f.Where, f.Other = w.rng.IntN(nodes), nodes+w.rng.IntN(witnesses)
 	case FailDisk, FailDiskAndStore, HangDisk, LoseUplink, CutReplication:
 		f.Where, f.For = w.rng.IntN(nodes), time.Duration(w.between(20*time.Millisecond, maxComponentFault))
-	case FailFence:
+	case FailFence, FalseSilence:
 		f.Where = w.rng.IntN(nodes)
 	case StopGuard, KillQEMU:
 		f.Where, f.Other = w.rng.IntN(nodes), w.rng.IntN(len(w.guests))
-	case StopGuest, Unprotect, Switchover, ReplaceGuest, UnsafePromote:
+	case StopGuest, Unprotect, Switchover, ReplaceGuest, UnsafePromote, BypassGate:
 		f.Other = w.rng.IntN(len(w.guests))
 	}
 	return f

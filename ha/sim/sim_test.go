@@ -70,7 +70,8 @@ func checkCoverage(t *testing.T, s Stats) {
 		t.Errorf("the lease length changed only %d times", n)
 	}
 	for _, m := range faultWeights {
-		if n := s.Kinds[m.kind]; n < 10 && m.kind != LossyStore && m.kind != ClockJump && !slices.Contains(componentFaults, m.kind) {
+		isOptional := slices.Contains(slices.Concat(componentFaults, fastFailoverFaults, []FaultKind{LossyStore, ClockJump}), m.kind)
+		if n := s.Kinds[m.kind]; n < 10 && !isOptional {
 			t.Errorf("only %d faults of the kind %s", n, m.kind)
 		}
 	}

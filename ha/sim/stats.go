@@ -24,6 +24,9 @@ type Stats struct {
 	Blocklistings, RefusedWrites    int
 	OrphanedWrites                  int // writes that landed after their QEMU was killed
 	Releases, StorageFences         int // how former owners were shut out of a shared directory
+
+	FastFailovers, GatesOpened int
+	MuteCopies                 int // fast failovers at which the old copy still executed
 }
 
 // Add adds the counters of other to s.
@@ -48,6 +51,7 @@ func (s *Stats) Add(other Stats) {
 		{&s.OutdatedByPath, other.OutdatedByPath}, {&s.Blocklistings, other.Blocklistings},
 		{&s.RefusedWrites, other.RefusedWrites}, {&s.OrphanedWrites, other.OrphanedWrites},
 		{&s.Releases, other.Releases}, {&s.StorageFences, other.StorageFences},
+		{&s.FastFailovers, other.FastFailovers}, {&s.GatesOpened, other.GatesOpened}, {&s.MuteCopies, other.MuteCopies},
 	} {
 		*n.sum += n.add
 	}
@@ -78,6 +82,9 @@ func (s Stats) Summary(violations int) string {
 	if s.Blocklistings+s.Releases+s.StorageFences > 0 {
 		text += fmt.Sprintf("  shared storage: %d clients blocklisted, %d writes refused, %d writes outlived QEMU, %d releases, %d power-offs\n",
 			s.Blocklistings, s.RefusedWrites, s.OrphanedWrites, s.Releases, s.StorageFences)
+	}
+	if s.FastFailovers+s.GatesOpened > 0 {
+		text += fmt.Sprintf("  %d fast failovers, %d of them beside a mute copy, %d gates opened on request\n", s.FastFailovers, s.MuteCopies, s.GatesOpened)
 	}
 	kinds := slices.Sorted(maps.Keys(s.Kinds))
 	text += "  faults:"

@@ -41,6 +41,12 @@ type volume struct {
 	// have reached the disk, so the checks then allow an older record to overwrite a newer one.
 	storeFailed bool
 	shared      *sharedDisk // nil if the disk is replicated
+
+	// With Options.FastFailover:
+	bypasses  int    // active faults that want the gate open
+	patient   bool   // the owner does not outdate the replica merely because the standby's kernel is silent
+	shown     uint64 // the newest write that clients have seen through an open gate
+	fastEpoch uint64 // the last epoch that began with a fast failover
 }
 
 // engine is the owner's replication engine, whose state lives in the agent's memory.
@@ -59,6 +65,9 @@ func newVolume(w *world, index int) *volume {
 	v := &volume{w: w, index: index, id: ha.GuestID(fmt.Sprintf("g%d", index)), owners: map[uint64]ha.NodeID{}, protectedLevel: ha.LevelResume}
 	if w.chance(0.25) {
 		v.protectedLevel = ha.LevelRestart
+	}
+	if w.opt.FastFailover && (index == 0 || w.chance(0.7)) {
+		v.protectedLevel, v.patient = ha.LevelFT, w.chance(0.5)
 	}
 	if w.opt.Storage != Replicated {
 		v.shared, v.protectedLevel = &sharedDisk{}, ha.LevelRestart
@@ -89,7 +98,7 @@ func (v *volume) promoteReplica(h *host, a ha.TakeOver) (machine, bool) {
 	}
 	m, resumed := v.restore(h, a.Epoch, level)
 	r := &v.replica[h.index]
-	v.acked, v.topEpoch, v.manual = r.version, a.Epoch, false
+	v.acked, v.shown, v.topEpoch, v.manual = r.version, 0, a.Epoch, false
 	if resumed {
 		v.currentBoot = m.boot
 	}
@@ -159,6 +168,9 @@ func (v *volume) write() {
 	if e.detached { // the replica is marked outdated, so no failover can roll the guest back
 		v.released = v.writes
 	}
+	if w.opt.FastFailover && !h.machine[v.index].gate.closed {
+		v.showOutput(h)
+	}
 }
 
 // acceptsReplication reports whether the peer accepts replication from the owner of an epoch.
@@ -181,6 +193,11 @@ func (v *volume) onDetached(h *host, epoch uint64) {
 	}
 	if e.host == h && e.agentGen == h.agentGen && e.epoch == epoch && e.detachRequested {
 		e.detachRequested, e.detached = false, true
+	} else if !v.gateOn(h).agent.outdating {
+		return
+	}
+	if v.w.opt.FastFailover {
+		v.openGate(h)
 	}
 }
 
@@ -232,6 +249,9 @@ func (v *volume) serveReplicated() {
 	}
 	if v.w.chance(0.1) || v.lostMemory() {
 		v.sendCheckpoint()
+	}
+	if v.w.opt.FastFailover {
+		v.serveGates()
 	}
 }
 

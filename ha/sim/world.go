@@ -31,6 +31,10 @@ type Options struct {
 	// ComponentFaults adds faults of disks, uplinks and the replication path, and the agents' reactions.
 	ComponentFaults bool
 	Storage         Storage
+	// FastFailover gives the guests the protection level ft and a gate, and the nodes a prober.
+	FastFailover bool
+	// Downgrades starts some agents, at any time, as a release that predates fast failover.
+	Downgrades bool
 
 	InjectedViolations InjectedProtocolViolations
 
@@ -67,6 +71,7 @@ type InjectedProtocolViolations struct {
 	BootWithoutDrain          bool // an owner boots a guest while writes of its previous QEMU are in flight
 	InSyncDuringBoot          bool // the peer is marked in sync before QEMU has opened the shared disk
 	BlocklistUnnamedClients   bool // a blocklist request hits the clients that exist when it arrives
+	GatedBeforeCheckpoint     bool // a gate is reported as closed before a checkpoint from under it is committed
 }
 
 // world is the state of one run. Times are global nanoseconds unless they are called local.
@@ -90,6 +95,8 @@ type world struct {
 	// falseConfirm is set if operators falsely confirm that the peer is off, for guests that run
 	// under leases. Such a run never changes the mode or sets a guest's protection to none.
 	falseConfirm bool
+
+	lastGateRequest uint64
 
 	scripted *scenarioHooks // set for a scenario, which has no randomness
 }

@@ -111,6 +111,9 @@ func (d *Driver) storeDecision(tx *store.Tx, write seat.Action) (err error) {
 		if err = storeEpochEnd(tx, a.Record); err == nil {
 			_, err = records.Leases.PutWithEpoch(tx, string(a.Record.Guest), a.Record, a.Record.Epoch)
 		}
+		if err == nil && a.Record.Gated && a.Record.Owner == d.self {
+			err = tx.RequireFeature(records.FeatureFastFailover)
+		}
 	case ha.PersistCluster:
 		if d.seats == nil {
 			_, err = records.ClusterConfig.Put(tx, store.SingletonKey, a.Cluster)

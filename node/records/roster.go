@@ -13,8 +13,12 @@ import (
 // mistake the lease records of such a node for those of other guests.
 const FeatureSeats = "seats"
 
+// FeatureFastFailover marks the database of a node that has owned a guest with fast failover. An older
+// vmctl would release such a guest's buffered output although the standby may have taken it over.
+const FeatureFastFailover = "fast-failover"
+
 // Features lists the database features that this version knows.
-var Features = []string{FeatureSeats}
+var Features = []string{FeatureSeats, FeatureFastFailover}
 
 // Roster is the membership and the settings of a cluster that has grown beyond a pair. It changes
 // only in etcd, by compare-and-swap. Each node stores a copy and passes it on, and so works without etcd.

@@ -32,15 +32,20 @@ func main() {
 	workers := flag.Int("workers", runtime.GOMAXPROCS(0), "number of schedules to run in parallel")
 	path := flag.String("state", "", "file that stores the progress and totals; empty for none")
 	resume := flag.Bool("resume", false, "resume from the state file")
+	fast := flag.Bool("fast", false, "run the schedules with fast failover")
 	flag.Parse()
+	options := sim.OptionsForSeed
+	if *fast {
+		options = sim.FastOptionsForSeed
+	}
 	debug.SetGCPercent(400) // each run allocates little and briefly, so collect garbage less often
-	if err := soak(*from, *count, *workers, *path, *resume); err != nil {
+	if err := soak(*from, *count, *workers, *path, *resume, options); err != nil {
 		fmt.Fprintln(os.Stderr, "soak:", err)
 		os.Exit(1)
 	}
 }
 
-func soak(from, count uint64, workers int, path string, resume bool) error {
+func soak(from, count uint64, workers int, path string, resume bool, options func(uint64) sim.Options) error {
 	s := state{From: from, Next: from}
 	if resume {
 		if err := s.load(path); err != nil {
@@ -52,10 +57,14 @@ func soak(from, count uint64, workers int, path string, resume bool) error {
 	lastReport := time.Now()
 	for end := s.From + count; s.Next < end; {
 		n, begin := min(blockSize, end-s.Next), time.Now()
-		stats, failures := sim.SweepSeeds(s.Next, n, workers, sim.OptionsForSeed)
+		stats, failures := sim.SweepSeeds(s.Next, n, workers, options)
 		if len(failures) > 0 {
 			for _, f := range failures {
-				fmt.Printf("VIOLATION %v\n  replay: go test ./ha/sim -run TestSchedules -ha.schedules=1 -ha.seed=%d\n", f.Err, f.Seed)
+				test := "TestSchedules"
+				if options(f.Seed).FastFailover {
+					test = "TestFastFailoverSchedules"
+				}
+				fmt.Printf("VIOLATION %v\n  replay: go test ./ha/sim -run %s -ha.schedules=1 -ha.seed=%d\n", f.Err, test, f.Seed)
 			}
 			return fmt.Errorf("%d violations in seeds %d..%d, after %d schedules without a violation", len(failures), s.Next, s.Next+n-1, s.Next-s.From)
 		}
