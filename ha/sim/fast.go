@@ -52,6 +52,13 @@ func (w *world) fastRace(at time.Duration) (list []Fault) {
 	b, witness := 1-a, nodes
 	brief := func() time.Duration { return time.Duration(w.between(time.Millisecond, 400*time.Millisecond)) }
 	at += time.Second
+	if w.chance(0.4) { // the owner reaches the witness again while the claim is on its way
+		list = append(list,
+			Fault{At: at, Kind: LaggyLink, Where: b, Other: witness, For: 300*time.Millisecond + brief()},
+			Fault{At: at, Kind: CutLink, Where: a, Other: b, For: 300*time.Millisecond + brief()},
+			Fault{At: at, Kind: CutLink, Where: a, Other: witness, For: 2*ha.FastFailoverSilence + brief()/4})
+		at += brief()
+	}
 	for range 1 + w.rng.IntN(4) {
 		menu := []Fault{
 			{Kind: BypassGate, Other: w.rng.IntN(len(w.guests)), For: 5 * brief()},
