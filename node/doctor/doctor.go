@@ -161,7 +161,8 @@ func checkTun() Finding {
 // MAC addresses. err is the result of the attempt.
 func checkMACFilter(err error) Finding {
 	if err != nil {
-		return Finding{GradeWarning, "MAC filter", "cannot be loaded: " + oneLine(err), "new NICs get `filter: off`, so a guest can send with any MAC address; run vmctl as root, on a kernel with eBPF, outside a container that forbids it"}
+		return Finding{GradeWarning, "MAC filter", "cannot be loaded: " + oneLine(err), "new NICs get `filter: off`, so a guest can send with any MAC address, " +
+			"and a guest with vhost-net cannot switch to ft while it runs; run vmctl as root, on a kernel with eBPF, outside a container that forbids it"}
 	}
 	return Finding{GradeOK, "MAC filter", "can be loaded", ""}
 }
