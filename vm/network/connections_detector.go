@@ -1,6 +1,9 @@
 package network
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // These intervals govern the search for TCP connections that broke when a guest resumed from a
 // checkpoint.
@@ -17,6 +20,19 @@ const (
 	// nudgeInterval is how often an ICMP message prompts the client to retransmit the data that the
 	// guest is missing.
 	nudgeInterval = 100 * time.Millisecond
+	// probeBatchInterval separates two batches of first probes.
+	probeBatchInterval = 5 * time.Millisecond
+)
+
+const (
+	// probeBatch is how many connections get their first probe at a time. All at once would overflow
+	// the tap's queue, and displace the retransmissions of clients.
+	probeBatch = 128
+	// backoffSteps is how many ICMP messages undo a client's whole backoff, because each undoes only
+	// one doubling. Linux reaches its longest timeout after ten doublings.
+	backoffSteps = 10
+	// duplicateACKThreshold is how many duplicate ACKs trigger a fast retransmit (RFC 5681).
+	duplicateACKThreshold = 3
 )
 
 // maxCheckedConns limits the TCP connections that are checked after a guest resumes from a
@@ -39,8 +55,8 @@ func seqLead(a, b uint32) uint32 {
 
 // breakDetector finds the TCP connections that resuming a guest from a checkpoint has broken. It
 // probes both ends for their sequence numbers:
-//   - The guest gets a SYN. On an established connection it replies with a challenge ACK and does
-//     nothing else (RFC 5961).
+//   - The guest gets a SYN, or a SYN-ACK if it opened the connection. On an established connection
+//     it replies with a challenge ACK and does nothing else (RFC 5961).
 //   - The client gets a segment just below the guest's sequence number, like a keepalive.
 //
 // A connection is broken in two cases:
@@ -52,13 +68,14 @@ type breakDetector struct {
 	conns          map[flow]*checkedConn
 	outputBuffered bool // the guest's output was buffered, so its clients still have all data that it is missing
 	resets         int  // number of connections reset
+	hasUnprobed    bool // the last tick left connections for the next batch of first probes
 }
 
 // checkedConn records what is known about one TCP connection while it is checked for damage from a
 // rollback to a checkpoint.
 type checkedConn struct {
-	flow
-	macPair
+	connInfo
+	listed        bool // the connection was opened before the resume
 	verdict       connVerdict
 	probedAt      time.Time     // time of the last probe; zero if none was sent
 	probeInterval time.Duration // how long to wait for the answer to the last probe
@@ -66,9 +83,11 @@ type checkedConn struct {
 	answers       int    // number of probes that the guest has answered; if 0, guestSendNext and guestRcvNext are unknown
 	guestSendNext uint32 // the guest's SND.NXT
 	guestRcvNext  uint32 // the guest's RCV.NXT
+	guestWindow   uint16
 
 	clientSeen bool      // a segment from the client was seen
 	clientAck  uint32    // highest ACK number from the client
+	clientSeq  uint32    // highest sequence number at which a segment from the client began
 	gapSince   time.Time // when the client first sent data beyond guestRcvNext; zero if the guest is missing nothing
 	nudgedAt   time.Time
 }
@@ -85,7 +104,7 @@ const (
 func newBreakDetector(all []connInfo) *breakDetector {
 	d := &breakDetector{conns: map[flow]*checkedConn{}}
 	for _, k := range all {
-		d.conns[k.flow] = &checkedConn{flow: k.flow, macPair: k.macPair}
+		d.conns[k.flow] = &checkedConn{connInfo: k, listed: true}
 	}
 	return d
 }
@@ -95,6 +114,7 @@ func newBreakDetector(all []connInfo) *breakDetector {
 //   - retransmission prompts, for connections on which the guest is missing data;
 //   - resets, for connections on which that data has been missing for gapTimeout.
 func (d *breakDetector) tick(now time.Time) (send []frame) {
+	unprobed := 0
 	for _, s := range d.conns {
 		switch {
 		case s.verdict != connUndecided:
@@ -103,11 +123,24 @@ func (d *breakDetector) tick(now time.Time) (send []frame) {
 		case !s.gapSince.IsZero() && now.Sub(s.nudgedAt) >= nudgeInterval:
 			s.nudgedAt = now
 			send = append(send, buildUnreachable(s.flow, s.macPair, s.guestRcvNext))
-		case s.probedAt.IsZero() || now.Sub(s.probedAt) >= s.probeInterval:
+		case s.probedAt.IsZero():
+			if unprobed++; unprobed <= probeBatch {
+				send = append(send, s.probe(now))
+			}
+		case now.Sub(s.probedAt) >= s.probeInterval:
 			send = append(send, s.probe(now))
 		}
 	}
+	d.hasUnprobed = unprobed > probeBatch
 	return send
+}
+
+// tickInterval returns how long after a call of tick the next one is due.
+func (d *breakDetector) tickInterval() time.Duration {
+	if d.hasUnprobed {
+		return probeBatchInterval
+	}
+	return nudgeInterval
 }
 
 // probe returns a segment that makes one end report its sequence numbers. The guest is probed
@@ -115,10 +148,30 @@ func (d *breakDetector) tick(now time.Time) (send []frame) {
 func (s *checkedConn) probe(now time.Time) frame {
 	s.probeInterval = min(max(minProbeInterval, 2*s.probeInterval), maxProbeInterval)
 	s.probedAt = now
-	if s.answers == 0 || s.isAmbiguous() {
-		return buildSegment(s.flow, s.macPair, true, flagSYN, 0, 0)
+	switch {
+	case s.answers > 0 && !s.isAmbiguous():
+		return buildSegment(s.flow, s.macPair, false, flagACK, s.guestSendNext-1, s.guestRcvNext)
+	case s.openedByGuest: // a guest that is still connecting would take a SYN for a simultaneous open, and ruin the connection
+		return buildSegment(s.flow, s.macPair, true, flagSYN|flagACK, probeSeq, 0)
 	}
-	return buildSegment(s.flow, s.macPair, false, flagACK, s.guestSendNext-1, s.guestRcvNext)
+	return buildSegment(s.flow, s.macPair, true, flagSYN, probeSeq, 0)
+}
+
+// probeSeq is the sequence number of a probe for the guest.
+const probeSeq = 0
+
+// promptRetransmission records that the guest is missing data, and returns the frames that make the
+// client retransmit it:
+//   - Duplicate ACKs work for a client without SACK whose timer has not expired yet.
+//   - ICMP messages work for a client that has backed off (RFC 6069).
+//
+// The client must have proved that the data exists, because such an ICMP message aborts a connection
+// whose handshake the client has not completed.
+func (s *checkedConn) promptRetransmission(now time.Time) []frame {
+	s.gapSince, s.nudgedAt = now, now
+	duplicateACK := buildSegmentWithWindow(s.flow, s.macPair, false, flagACK, s.guestSendNext, s.guestRcvNext, s.guestWindow)
+	unreachable := buildUnreachable(s.flow, s.macPair, s.guestRcvNext)
+	return append(slices.Repeat([]frame{duplicateACK}, duplicateACKThreshold), slices.Repeat([]frame{unreachable}, backoffSteps)...)
 }
 
 // clientLead returns how many bytes the client has acknowledged beyond what the guest has sent.
@@ -158,16 +211,17 @@ func (d *breakDetector) observe(now time.Time, seg segment) []frame {
 		if seg.has(flagRST|flagFIN) || !d.makeRoom() {
 			return nil
 		}
-		s = &checkedConn{flow: seg.flow}
+		s = &checkedConn{connInfo: connInfo{flow: seg.flow}}
 		d.conns[seg.flow] = s
 	}
 	s.macPair = seg.macPair
 	switch {
-	case seg.has(flagSYN) && (!seg.has(flagACK) || s.probedAt.IsZero()):
-		*s = checkedConn{flow: s.flow, macPair: s.macPair, verdict: connIntact} // a connection opened after the guest resumed cannot be broken
+	case seg.has(flagSYN) && (!seg.has(flagACK) || !s.listed && s.probedAt.IsZero()):
+		*s = checkedConn{connInfo: s.connInfo, verdict: connIntact} // a connection opened after the guest resumed cannot be broken
 	case s.verdict == connIntact:
 	case s.verdict == connBroken:
 		return s.resetAgain(seg)
+	case seg.has(flagSYN) && seg.fromGuest && seg.ack != probeSeq+1: // the guest repeats its part of the handshake
 	case seg.has(flagSYN|flagRST) && seg.fromGuest && s.answers == 0:
 		// The guest has no such connection. Make the client send a segment, which the guest itself
 		// will answer with a reset.
@@ -199,6 +253,7 @@ func (d *breakDetector) makeRoom() bool {
 }
 
 func (d *breakDetector) onGuestSegment(now time.Time, s *checkedConn, seg segment) []frame {
+	s.guestWindow = seg.window
 	if s.answers == 0 || s.isAmbiguous() {
 		if s.probedAt.IsZero() {
 			return []frame{s.probe(now)}
@@ -210,6 +265,10 @@ func (d *breakDetector) onGuestSegment(now time.Time, s *checkedConn, seg segmen
 		s.guestSendNext, s.guestRcvNext, s.gapSince, s.probeInterval = seg.seq, seg.ack, time.Time{}, 0
 		if s.clientLead() > 0 && !s.isAmbiguous() {
 			return d.reset(s)
+		}
+		// A client that has just answered a replayed segment would ignore a probe for half a second.
+		if d.outputBuffered && s.clientSeen && !s.isAmbiguous() && seqAfter(s.clientSeq, s.guestRcvNext) {
+			return s.promptRetransmission(now)
 		}
 		return []frame{s.probe(now)}
 	}
@@ -223,6 +282,9 @@ func (d *breakDetector) onGuestSegment(now time.Time, s *checkedConn, seg segmen
 }
 
 func (d *breakDetector) onClientSegment(now time.Time, s *checkedConn, seg segment) []frame {
+	if !s.clientSeen || seqAfter(seg.seq, s.clientSeq) {
+		s.clientSeq = seg.seq
+	}
 	if !s.clientSeen || seqAfter(seg.ack, s.clientAck) {
 		s.clientSeen, s.clientAck = true, seg.ack
 	}
@@ -237,8 +299,7 @@ func (d *breakDetector) onClientSegment(now time.Time, s *checkedConn, seg segme
 	case seg.seq == s.guestRcvNext, gap == 0 && !seg.isPureACK():
 		s.verdict = connIntact
 	case gap > 0 && s.gapSince.IsZero():
-		s.gapSince, s.nudgedAt = now, now
-		return []frame{buildUnreachable(s.flow, s.macPair, s.guestRcvNext)}
+		return s.promptRetransmission(now)
 	}
 	return nil
 }

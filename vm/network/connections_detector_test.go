@@ -96,6 +96,7 @@ func TestBrokenConnectionIsResetAtBothEnds(t *testing.T) {
 		if !ok || s.flow != testConn4.flow || s.macPair != testConn4.macPair {
 			t.Fatalf("segment %+v does not belong to the connection", s)
 		}
+		s.window = 0
 		got = append(got, s)
 	}
 	want := []segment{

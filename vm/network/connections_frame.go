@@ -59,8 +59,15 @@ func ipHeader(from, to netip.Addr, protocol uint8, size int) []byte {
 	return head
 }
 
+// probeWindow is the window of probes and resets. A window of 0 would stall the other end.
+const probeWindow = 1024
+
 // buildSegment builds a TCP segment without payload from one end of a connection to the other.
 func buildSegment(f flow, l macPair, toGuest bool, flags uint8, seq, ack uint32) frame {
+	return buildSegmentWithWindow(f, l, toGuest, flags, seq, ack, probeWindow)
+}
+
+func buildSegmentWithWindow(f flow, l macPair, toGuest bool, flags uint8, seq, ack uint32, window uint16) frame {
 	data, head, from, to := buildPacket(f, l, toGuest, protoTCP, headerTCP)
 	source, target := f.guest.Port(), f.client.Port()
 	if toGuest {
@@ -73,7 +80,7 @@ func buildSegment(f flow, l macPair, toGuest bool, flags uint8, seq, ack uint32)
 		binary.BigEndian.PutUint32(head[8:], ack)
 	}
 	head[12], head[13] = headerTCP/4<<4, flags
-	binary.BigEndian.PutUint16(head[14:], 1024) // window; 0 would stall the other end
+	binary.BigEndian.PutUint16(head[14:], window)
 	binary.BigEndian.PutUint16(head[16:], checksum(pseudoHeaderSum(from, to, protoTCP, len(head)), head))
 	return frame{toGuest, data}
 }

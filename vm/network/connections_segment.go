@@ -26,6 +26,7 @@ type segment struct {
 	fromGuest bool
 	flags     uint8
 	seq, ack  uint32
+	window    uint16 // as in the header, without the scale factor
 	length    uint32 // payload bytes
 }
 
@@ -111,7 +112,7 @@ func parseSegment(frame []byte, size int, fromGuest bool) (s segment, ok bool) {
 		s.guest, s.client, s.macPair = s.client, s.guest, macPair{source, target}
 	}
 	s.seq, s.ack = binary.BigEndian.Uint32(head[4:]), binary.BigEndian.Uint32(head[8:])
-	s.flags, s.length = head[13], uint32(length-offset)
+	s.flags, s.window, s.length = head[13], binary.BigEndian.Uint16(head[14:]), uint32(length-offset)
 	return s, true
 }
 

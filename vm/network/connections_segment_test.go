@@ -20,7 +20,7 @@ func TestBuildSegmentRoundTrip(t *testing.T) {
 		for _, toGuest := range []bool{true, false} {
 			f := buildSegment(k.flow, k.macPair, toGuest, flagACK|flagRST, 1, 1<<31)
 			got, ok := parseSegment(f.data, 0, !toGuest)
-			if want := (segment{flow: k.flow, macPair: k.macPair, fromGuest: !toGuest, flags: flagACK | flagRST, seq: 1, ack: 1 << 31}); !ok || got != want {
+			if want := (segment{flow: k.flow, macPair: k.macPair, fromGuest: !toGuest, flags: flagACK | flagRST, seq: 1, ack: 1 << 31, window: probeWindow}); !ok || got != want {
 				t.Errorf("got %+v, %t, want %+v", got, ok, want)
 			}
 		}
@@ -87,14 +87,14 @@ func FuzzParse(f *testing.F) {
 }
 
 func TestConnTable(t *testing.T) {
-	table := newConnTable()
+	table := newConnTable(func(connInfo, bool) {})
 	observe := func(k connInfo, fromGuest bool, flags uint8) {
 		table.observe(segment{flow: k.flow, macPair: k.macPair, fromGuest: fromGuest, flags: flags})
 	}
 	observe(testConn6, false, flagSYN) // unanswered
 	observe(testConn4, true, flagSYN|flagACK)
 	observe(testConn6, true, flagACK)
-	if got := table.list(); !reflect.DeepEqual(got, []connInfo{testConn6, testConn4}) {
+	if got := table.list(); !reflect.DeepEqual(got, []connInfo{testConn4, testConn6}) {
 		t.Fatalf("the open connections are %+v", got)
 	}
 	observe(testConn4, true, flagFIN|flagACK)
@@ -113,40 +113,7 @@ func TestConnTable(t *testing.T) {
 		k.client = netip.AddrPortFrom(k.client.Addr(), port)
 		observe(k, true, flagACK)
 	}
-	if got := table.list(); len(got) != maxTrackedConns || got[0].client.Port() != maxTrackedConns || got[maxTrackedConns-1].client.Port() != 1 {
+	if got := table.list(); len(got) != maxTrackedConns || got[0].client.Port() != 1 || got[maxTrackedConns-1].client.Port() != maxTrackedConns {
 		t.Errorf("the overfull table retains %d connections, from %v to %v", len(got), got[0].client, got[len(got)-1].client)
 	}
-}
-
-func TestConnListEncoding(t *testing.T) {
-	data := appendConns(appendConns(nil, 0, []connInfo{testConn4, testConn6}), 7, []connInfo{testConn6})
-	got, err := decodeConns(data)
-	if want := map[int][]connInfo{0: {testConn4, testConn6}, 7: {testConn6}}; err != nil || !reflect.DeepEqual(got, want) {
-		t.Errorf("got %+v, %v, want %+v", got, err, want)
-	}
-	for cut := 1; cut < len(data); cut++ {
-		if got, err := decodeConns(data[:cut]); err == nil && len(got[0])+len(got[7]) > 2 {
-			t.Errorf("truncated after %d bytes: %+v", cut, got)
-		}
-	}
-	learned := newConnTable()
-	learned.restore(got[0])
-	if list := learned.list(); !reflect.DeepEqual(list, got[0]) {
-		t.Errorf("learned %+v", list)
-	}
-}
-
-func FuzzDecode(f *testing.F) {
-	f.Add(appendConns(appendConns(nil, 0, []connInfo{testConn4, testConn6}), 7, []connInfo{testConn6}))
-	f.Fuzz(func(t *testing.T, data []byte) {
-		all, err := decodeConns(data)
-		if err != nil {
-			return
-		}
-		j := newBreakDetector(all[0])
-		for _, k := range all[0] {
-			buildSegment(k.flow, k.macPair, true, flagSYN, 0, 0)
-			j.observe(j.conns[k.flow].probedAt, segment{flow: k.flow, flags: flagACK})
-		}
-	})
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -29,6 +30,8 @@ type ResumedGuestConfig struct {
 	// client has then received an ACK for data that the guest lost in the rollback, so clients will
 	// retransmit that data, and a gap is no reason to reset a connection.
 	OutputBuffered bool
+	// Capture holds the segments from before the tracker ran, or is nil. The tracker closes it.
+	Capture *EarlyCapture
 	// WaitRunning blocks until the guest runs. The check of its connections must wait for that,
 	// because a paused guest cannot answer TCP probes.
 	WaitRunning func(ctx context.Context) error
@@ -49,50 +52,36 @@ var reportDelays = []time.Duration{3 * time.Second, detectionPeriod}
 // has broken.
 type ConnTracker struct {
 	config ConnTrackerConfig
-	nics   []trackedNIC
 	resets atomic.Int64
 	open   func(tap string, all bool) (*packetSocket, error) // openCapture; replaced in tests
-}
 
-// trackedNIC is the state of one NIC. mu guards table and list.
-type trackedNIC struct {
-	tap   string
-	mu    sync.Mutex
-	table *connTable
-	list  []byte // encoded table; valid until the table changes
+	mu     sync.Mutex
+	tables []*connTable // by NIC index
+	list   connList
 }
 
 // NewConnTracker returns a tracker that captures nothing until its Run method is called.
 func NewConnTracker(config ConnTrackerConfig) *ConnTracker {
-	w := &ConnTracker{config: config, nics: make([]trackedNIC, len(config.Taps)), open: func(tap string, all bool) (*packetSocket, error) {
-		s, err := openCapture(tap, all)
-		if err == nil {
-			s.vlan = config.VLANs[tap]
-		}
-		return s, err
-	}}
-	for i, tap := range config.Taps {
-		w.nics[i].tap, w.nics[i].table = tap, newConnTable()
+	w := &ConnTracker{config: config, open: openCapture}
+	for nic := range config.Taps {
+		w.tables = append(w.tables, newConnTable(func(k connInfo, open bool) {
+			w.list.record(nic, k, open)
+			w.list.compactIfDue(w.tables)
+		}))
 	}
 	return w
 }
 
 // EncodedConnections returns the encoded open connections, for the host that may resume the guest.
-// The result changes only when a connection opens or closes. A nil tracker returns nil.
-func (w *ConnTracker) EncodedConnections() (encoded []byte) {
+// It copies nothing, and the caller must not modify the result. When a connection opens or closes,
+// the result usually just grows at its end. A nil tracker returns nil.
+func (w *ConnTracker) EncodedConnections() []byte {
 	if w == nil {
 		return nil
 	}
-	for i := range w.nics {
-		c := &w.nics[i]
-		c.mu.Lock()
-		if c.table.changed {
-			c.list = appendConns(nil, i, c.table.list())
-		}
-		encoded = append(encoded, c.list...)
-		c.mu.Unlock()
-	}
-	return encoded
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.Clip(w.list.data)
 }
 
 // Run tracks connections until ctx is done.
@@ -100,22 +89,26 @@ func (w *ConnTracker) Run(ctx context.Context) {
 	var open map[int][]connInfo
 	resumed := w.config.Resumed
 	if resumed != nil {
+		defer resumed.Capture.Close()
+		// Without output buffering, a client may have acknowledged segments that the guest sends again
+		// in its first moments. The segments before those would make the connection look broken.
+		if !resumed.OutputBuffered {
+			resumed.Capture.Close()
+		}
 		var err error
 		if open, err = decodeConns(resumed.Connections); err != nil {
 			w.config.Log.Warn("cannot read the checkpoint's connection list; idle TCP connections are not checked after the resume", "error", err)
 		}
-		for i := range w.nics {
-			w.nics[i].restore(open[i])
-		}
+		w.restore(open)
 		if resumed.WaitRunning(ctx) != nil {
 			return
 		}
 	}
 	var wg sync.WaitGroup
-	for i := range w.nics {
-		if c := &w.nics[i]; c.tap != "" {
+	for nic, tap := range w.config.Taps {
+		if tap != "" {
 			wg.Go(func() {
-				if err := w.trackNIC(ctx, c, open[i]); err != nil && ctx.Err() == nil {
+				if err := w.trackNIC(ctx, nic, open[nic]); err != nil && ctx.Err() == nil {
 					w.config.Log.Warn("cannot track the TCP connections of a guest NIC; connections broken by a failover will hang", "error", err)
 				}
 			})
@@ -149,17 +142,18 @@ func (w *ConnTracker) report() {
 
 // trackNIC records the open TCP connections of one NIC until ctx is done. If the guest was resumed
 // from a checkpoint, trackNIC first resets the connections that broke.
-func (w *ConnTracker) trackNIC(ctx context.Context, c *trackedNIC, open []connInfo) error {
-	socket, err := w.open(c.tap, w.config.Resumed != nil)
+func (w *ConnTracker) trackNIC(ctx context.Context, nic int, open []connInfo) error {
+	socket, err := w.socketFor(w.config.Taps[nic])
 	if err != nil {
 		return err
 	}
+	socket.vlan = w.config.VLANs[w.config.Taps[nic]]
 	defer context.AfterFunc(ctx, func() { _ = socket.close() })()
 	defer socket.close()
 	if w.config.Resumed != nil {
 		detector := newBreakDetector(open)
 		detector.outputBuffered = w.config.Resumed.OutputBuffered
-		if err := w.detectBreaks(c, socket, detector); err != nil {
+		if err := w.detectBreaks(nic, socket, detector); err != nil {
 			return err
 		}
 		if err := socket.setFilter(false); err != nil {
@@ -172,14 +166,24 @@ func (w *ConnTracker) trackNIC(ctx context.Context, c *trackedNIC, open []connIn
 			return err
 		}
 		if ok {
-			c.observe(seg)
+			w.observe(nic, seg)
 		}
 	}
 }
 
+func (w *ConnTracker) socketFor(tap string) (*packetSocket, error) {
+	if w.config.Resumed == nil {
+		return w.open(tap, false)
+	}
+	if socket := w.config.Resumed.Capture.take(tap); socket != nil {
+		return socket, nil
+	}
+	return w.open(tap, true)
+}
+
 // detectBreaks passes one NIC's TCP segments to the detector for detectionPeriod, and injects the
 // probes and resets that the detector returns.
-func (w *ConnTracker) detectBreaks(c *trackedNIC, socket *packetSocket, detector *breakDetector) error {
+func (w *ConnTracker) detectBreaks(nic int, socket *packetSocket, detector *breakDetector) error {
 	send := func(frames []frame) {
 		for _, f := range frames {
 			if err := socket.send(f); err != nil {
@@ -191,11 +195,11 @@ func (w *ConnTracker) detectBreaks(c *trackedNIC, socket *packetSocket, detector
 	var tick time.Time
 	for now, end := time.Now(), time.Now().Add(detectionPeriod); now.Before(end); now = time.Now() {
 		if !now.Before(tick) {
-			tick = now.Add(nudgeInterval)
 			if socket.hasDropped() {
 				detector.onCaptureLoss()
 			}
 			send(detector.tick(now))
+			tick = now.Add(detector.tickInterval())
 			w.resets.Add(int64(detector.resets))
 			detector.resets = 0
 		}
@@ -205,7 +209,7 @@ func (w *ConnTracker) detectBreaks(c *trackedNIC, socket *packetSocket, detector
 		case err != nil:
 			return err
 		case ok:
-			c.observe(seg)
+			w.observe(nic, seg)
 			if detector.isUndecided(seg) && socket.hasDropped() {
 				detector.onCaptureLoss()
 			}
@@ -215,14 +219,19 @@ func (w *ConnTracker) detectBreaks(c *trackedNIC, socket *packetSocket, detector
 	return nil
 }
 
-func (c *trackedNIC) observe(s segment) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.table.observe(s)
+func (w *ConnTracker) observe(nic int, s segment) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.tables[nic].observe(s)
 }
 
-func (c *trackedNIC) restore(open []connInfo) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.table.restore(open)
+// restore adds the connections that the guest's previous host has listed.
+func (w *ConnTracker) restore(open map[int][]connInfo) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for nic, table := range w.tables {
+		for _, k := range open[nic] {
+			table.add(k)
+		}
+	}
 }

@@ -1,0 +1,173 @@
+package network
+
+import (
+	"encoding/binary"
+	"errors"
+	"net/netip"
+	"slices"
+)
+
+// The encoded connection list is a log: a connection that opens or closes appends an entry, so that
+// only the end of the list has to be sent again. An entry takes 26 bytes (50 for IPv6) and holds, in
+// order: its kind; one byte with the flag encodedIPv6 and the number of VLAN tags; the tags; both MAC
+// addresses; and the IP address and port of each end.
+//
+// The kind of an open connection is the index of its NIC. Release 00eeec51 takes the other kinds for
+// NICs that do not exist, and ignores them.
+const (
+	entryClosed         = 0x80 // added to the index of the NIC
+	entryOpenedByClient = 0xfd // applies to the connections that follow; a list begins in this state
+	entryOpenedByGuest  = 0xfe
+	entryListStart      = 0xff // later entries do not close the connections of earlier lists
+
+	encodedIPv6 = 0x80
+)
+
+const (
+	// maxListSize is the size at which a list is always compacted. The peer accepts 512 KiB.
+	maxListSize = 500 << 10
+	// listSlack is how much even an empty list may grow between two compactions.
+	listSlack = 4 << 10
+)
+
+// connList builds the encoded list of a guest's connections.
+type connList struct {
+	data          []byte // bytes never change once they are appended
+	compactAt     int    // the size at which the list is due for compaction
+	openedByGuest bool   // the state that applies to the next entry
+}
+
+// record appends a change of a NIC's table.
+func (l *connList) record(nic int, k connInfo, open bool) {
+	if !open {
+		l.data = appendEntry(l.data, entryClosed|byte(nic), k)
+		return
+	}
+	if k.openedByGuest && !l.openedByGuest {
+		l.mark(entryOpenedByGuest)
+	} else if !k.openedByGuest && l.openedByGuest {
+		l.mark(entryOpenedByClient)
+	}
+	l.data, l.openedByGuest = appendEntry(l.data, byte(nic), k), k.openedByGuest
+}
+
+// mark appends an entry that describes no connection.
+func (l *connList) mark(kind byte) {
+	nowhere := netip.AddrPortFrom(netip.IPv4Unspecified(), 0)
+	l.data = appendEntry(l.data, kind, connInfo{flow: flow{guest: nowhere, client: nowhere}})
+}
+
+// compactIfDue starts the list again from the open connections once it has grown by half, which
+// bounds the bytes sent for each change.
+func (l *connList) compactIfDue(tables []*connTable) {
+	if len(l.data) < l.compactAt {
+		return
+	}
+	*l = connList{}
+	l.mark(entryListStart)
+	for _, byGuest := range []bool{false, true} {
+		for nic, table := range tables {
+			for _, k := range table.list() {
+				if k.openedByGuest == byGuest {
+					l.record(nic, k, true)
+				}
+			}
+		}
+	}
+	l.compactAt = min(len(l.data)*3/2+listSlack, maxListSize)
+}
+
+func appendEntry(data []byte, kind byte, k connInfo) []byte {
+	var tags, family byte
+	for ; int(tags) < len(k.tags) && k.tags[tags].protocol != 0; tags++ {
+	}
+	if k.guest.Addr().Is6() {
+		family = encodedIPv6
+	}
+	data = append(data, kind, family|tags)
+	for _, tag := range k.tags[:tags] {
+		data = binary.BigEndian.AppendUint16(data, tag.protocol)
+		data = binary.BigEndian.AppendUint16(data, tag.id)
+	}
+	data = append(data, k.guestMAC[:]...)
+	data = append(data, k.clientMAC[:]...)
+	for _, end := range []netip.AddrPort{k.guest, k.client} {
+		data = append(data, end.Addr().AsSlice()...)
+		data = binary.BigEndian.AppendUint16(data, end.Port())
+	}
+	return data
+}
+
+// errConnList means that the connection list of a checkpoint cannot be decoded.
+var errConnList = errors.New("the guest's TCP connection list is corrupt")
+
+// cutEntry decodes the first entry of data.
+func cutEntry(data []byte) (kind byte, k connInfo, rest []byte, err error) {
+	if len(data) < 2 {
+		return 0, k, nil, errConnList
+	}
+	kind, tags, address := data[0], int(data[1]&^encodedIPv6), 4
+	if data[1]&encodedIPv6 != 0 {
+		address = 16
+	}
+	data = data[2:]
+	if tags > len(k.tags) || len(data) < 4*tags+2*len(mac{})+2*(address+2) {
+		return 0, k, nil, errConnList
+	}
+	for i := range tags {
+		k.tags[i] = vlanTag{binary.BigEndian.Uint16(data), binary.BigEndian.Uint16(data[2:])}
+		data = data[4:]
+	}
+	k.guestMAC, k.clientMAC, data = mac(data[:6]), mac(data[6:12]), data[12:]
+	for _, end := range []*netip.AddrPort{&k.guest, &k.client} {
+		addr, _ := netip.AddrFromSlice(data[:address])
+		*end = netip.AddrPortFrom(addr, binary.BigEndian.Uint16(data[address:]))
+		data = data[address+2:]
+	}
+	return kind, k, data, nil
+}
+
+// decodeConns decodes one or more concatenated lists. It returns, by NIC index, the connections that
+// are open at the end of any of them.
+func decodeConns(data []byte) (map[int][]connInfo, error) {
+	type key struct {
+		nic int
+		flow
+	}
+	type opening struct {
+		key
+		info   connInfo
+		closed bool
+	}
+	var openings []opening
+	inList, byGuest := map[key]int{}, false // the values are indexes of openings
+	for len(data) > 0 {
+		kind, k, rest, err := cutEntry(data)
+		if err != nil {
+			return nil, err
+		}
+		data, k.openedByGuest = rest, byGuest
+		switch id := (key{int(kind &^ entryClosed), k.flow}); {
+		case kind == entryListStart:
+			inList, byGuest = map[key]int{}, false
+		case kind == entryOpenedByClient, kind == entryOpenedByGuest:
+			byGuest = kind == entryOpenedByGuest
+		case kind&entryClosed == 0:
+			inList[id], openings = len(openings), append(openings, opening{key: id, info: k})
+		default:
+			if i, known := inList[id]; known {
+				openings[i].closed = true
+			}
+		}
+	}
+	all, seen := map[int][]connInfo{}, map[key]bool{}
+	for _, o := range slices.Backward(openings) { // the newest entry of a connection counts
+		if !o.closed && !seen[o.key] {
+			seen[o.key], all[o.nic] = true, append(all[o.nic], o.info)
+		}
+	}
+	for _, open := range all {
+		slices.Reverse(open)
+	}
+	return all, nil
+}
