@@ -246,6 +246,13 @@ func outputPending(output OutputBuffer) <-chan time.Time {
 	return output.WaitingSince()
 }
 
+func (p *Protector) framesToReplay(sequence uint64) []byte {
+	if p.config.Output == nil {
+		return nil
+	}
+	return p.config.Output.FramesToReplay(sequence)
+}
+
 // connectionsInterval is how often changes to the guest's open connections are sent to the peer
 // between two checkpoints.
 const connectionsInterval = 100 * time.Millisecond
@@ -296,6 +303,7 @@ func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (
 		}
 	})
 	out := captured.OutgoingCheckpoint
+	out.Output = p.framesToReplay(out.Sequence)
 	out.BeforeCommit = func() error { check.Wait(); return cmp.Or(checkErr, p.beforeCommit(ctx)) }
 	out.Outdated, out.OutputAwaitsCommit = isOutdated != nil && isOutdated(), p.budget().Latency > 0
 	out.IsMigrationRound = p.config.IsMigrationRound != nil && p.config.IsMigrationRound()

@@ -15,6 +15,7 @@ type fakeOutput struct {
 }
 
 func (*fakeOutput) StartBuffering(context.Context) (bool, error) { return true, nil }
+func (*fakeOutput) FramesToReplay(uint64) []byte                 { return nil }
 func (*fakeOutput) AssignToCheckpoint(uint64) bool               { return true }
 func (o *fakeOutput) ReleaseCheckpoint(uint64)                   { o.released() }
 func (*fakeOutput) WaitingSince() <-chan time.Time               { return nil }

@@ -76,6 +76,9 @@ type OutputBuffer interface {
 	// AssignToCheckpoint is called while the guest is paused, and assigns the output so far to the
 	// checkpoint with the given sequence number. It reports whether later output is buffered.
 	AssignToCheckpoint(sequence uint64) (buffering bool)
+	// FramesToReplay returns the part of a checkpoint's output that the peer sends if it resumes
+	// that checkpoint.
+	FramesToReplay(sequence uint64) []byte
 	// ReleaseCheckpoint sends the output of a checkpoint that the peer has committed.
 	ReleaseCheckpoint(sequence uint64)
 	// WaitingSince returns a channel that receives the time at which output started to wait for a

@@ -90,6 +90,7 @@ func (p *Protector) switchOver(ctx context.Context, transfer func(context.Contex
 		if err := p.sendOverflow(ctx, captured.OutgoingCheckpoint); err != nil {
 			return err
 		}
+		captured.Output = p.framesToReplay(captured.Sequence)
 		sent, err := p.sender.SendCheckpoint(ctx, captured.OutgoingCheckpoint)
 		if err != nil {
 			return err

@@ -37,8 +37,6 @@ func (r *Replica) admit(b beginMessage) error {
 		return fmt.Errorf("guest of %d bytes of RAM: %w", b.RAMSize, memory.ErrWrongRAMSize)
 	case len(b.RunState) > maxText || len(b.Spec) > maxText:
 		return fmt.Errorf("run state of %d, spec hash of %d bytes: %w", len(b.RunState), len(b.Spec), errProtocol)
-	case len(b.Connections) > maxConnections:
-		return fmt.Errorf("connections of %d bytes: %w", len(b.Connections), errProtocol)
 	case b.Base == 0:
 		return nil
 	case c == nil || !r.hasMemory:
@@ -192,7 +190,7 @@ func (r *Replica) commit(ctx context.Context, s *staged, end *endMessage, commit
 		return err
 	}
 	old := r.rec
-	r.rec, s.keepFile = &next, true
+	r.rec, s.keepFile, r.connections = &next, true, nil
 	r.committed.Store(true)
 	r.raiseFloor(s.begin.Epoch)
 	if volatile {

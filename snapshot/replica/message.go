@@ -48,6 +48,9 @@ type ReceiverHandshake struct {
 	Room int64 `msgpack:"room,omitempty"`
 	// Listens means that the receiver accepts KindGuestConnections frames.
 	Listens bool `msgpack:"listens,omitempty"`
+	// Extends means that the receiver accepts a connection list as an addition to the previous one,
+	// and buffered output with a checkpoint. Release 00eeec51 does not set it.
+	Extends bool `msgpack:"extends,omitempty"`
 	// Unpacks means that the receiver accepts compressed device state.
 	Unpacks bool `msgpack:"unpacks,omitempty"`
 	// Quick means that the receiver accepts pages compressed with S2.
@@ -84,6 +87,11 @@ type beginMessage struct {
 	// Connections lists the guest's open network connections; see package vm/network. Older
 	// releases do not send it.
 	Connections []byte `msgpack:"connections,omitempty"`
+	// KeptConnections is the length of the stream's previous list if Connections continues that list, or else 0.
+	KeptConnections int `msgpack:"kept_connections,omitempty"`
+	// Output holds network frames that the guest has sent and that wait for this checkpoint; see package vm.
+	Output  []byte       `msgpack:"output,omitempty"`
+	network networkState // set by the receiver
 	// Awaited means that the guest's buffered network output is waiting for the acknowledgement.
 	// The commit need not survive a reboot of the peer, because the checkpoint's RAM would not.
 	// Older releases commit durably anyway.
@@ -107,6 +115,7 @@ type beginMessage struct {
 type connectionsMessage struct {
 	Epoch uint64 `msgpack:"epoch"`
 	Open  []byte `msgpack:"open"`
+	Kept  int    `msgpack:"kept,omitempty"` // see beginMessage.KeptConnections
 }
 
 // listHashesMessage requests page hashes of the committed checkpoint's RAM. Afterwards no
@@ -190,6 +199,8 @@ const (
 	// maxConnections is the maximum size of a connection list in bytes. It is enough for eight
 	// NICs.
 	maxConnections = 512 << 10
+	// maxOutput is the maximum size of a checkpoint's buffered output in bytes.
+	maxOutput = 256 << 10
 )
 
 // Errors of both the sender and the receiver. An error that is listed in the codes table still

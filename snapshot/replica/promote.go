@@ -26,6 +26,7 @@ type Checkpoint struct {
 	SpecHash    []byte   // hash of the spec that the device state belongs to
 
 	Connections    []byte        // connections open at the checkpoint or since; empty if none are known
+	Output         []byte        // see OutgoingCheckpoint; empty if the replica was reopened since the commit
 	OutputBuffered bool          // the guest's network output after this checkpoint was buffered
 	ClockLag       time.Duration // how far the guest's clock had fallen behind because of earlier pauses
 
@@ -109,7 +110,8 @@ func (r *Replica) Promote(ctx context.Context, newEpoch uint64) (Checkpoint, err
 	return Checkpoint{Epoch: newEpoch, SourceEpoch: c.Begin.Epoch, Sequence: c.Begin.Sequence,
 		RAMPath: r.ramPath(c.RAM), RAMSize: c.Begin.RAMSize, DeviceState: c.BlobData, DiskPaths: r.cfg.DiskPaths,
 		RunState: c.Begin.RunState, Time: c.Begin.Time, SpecHash: c.Begin.Spec,
-		Connections: slices.Concat(c.Begin.Connections, r.connections), OutputBuffered: c.Begin.Held, ClockLag: c.Begin.Lost, IsMigrationRound: c.Begin.Round}, nil
+		Connections: slices.Concat(c.Begin.Connections, c.Begin.network.connections, r.connections), Output: c.Begin.network.output,
+		OutputBuffered: c.Begin.Held, ClockLag: c.Begin.Lost, IsMigrationRound: c.Begin.Round}, nil
 }
 
 // resumable returns the committed checkpoint if all of its parts are available. The record's

@@ -49,6 +49,8 @@ type receiver struct {
 	staged  *staged      // nil if the checkpoint was refused
 	refusal error        // reported at the end of the checkpoint, when the sender reads the reply
 	chunk   chunkMessage // reused to avoid allocating a buffer per chunk
+
+	connections []byte // see receiveConnections
 }
 
 // inPrecopy reports whether the open transfer is pre-copy data.
@@ -84,7 +86,8 @@ func (r *Replica) ready(ctx context.Context) (ReceiverHandshake, error) {
 	if err := r.recoverIfBroken(); err != nil {
 		return ReceiverHandshake{}, err
 	}
-	ready := ReceiverHandshake{Floor: r.floor.Load(), Newest: r.highestStarted.Epoch, Highest: r.highestStarted.Sequence, Memory: r.hasMemory, Room: r.spaceForImage(), Listens: true, Unpacks: true, Quick: true, Drafts: true, Precopy: true, Lines: true}
+	ready := ReceiverHandshake{Floor: r.floor.Load(), Newest: r.highestStarted.Epoch, Highest: r.highestStarted.Sequence, Memory: r.hasMemory, Room: r.spaceForImage(),
+		Listens: true, Extends: true, Unpacks: true, Quick: true, Drafts: true, Precopy: true, Lines: true}
 	observe := func(epoch, sequence uint64) {
 		if (beginMessage{Epoch: ready.Newest, Sequence: ready.Highest}).isBefore(epoch, sequence) {
 			ready.Newest, ready.Highest = epoch, sequence
@@ -134,6 +137,9 @@ func (in *receiver) handle(ctx context.Context, kind wire.FrameKind, body []byte
 func (in *receiver) handleBegin(ctx context.Context, body []byte) error {
 	var b beginMessage
 	if err := wire.Decode(body, &b); err != nil {
+		return err
+	}
+	if err := in.receiveNetworkState(&b); err != nil {
 		return err
 	}
 	if !b.Draft {
@@ -227,8 +233,12 @@ func (in *receiver) handleConnections(ctx context.Context, body []byte) error {
 	if err := wire.Decode(body, &m); err != nil {
 		return err
 	}
-	if in.open && !in.inPrecopy() || len(m.Open) > maxConnections {
-		return fmt.Errorf("connections of %d bytes, inside a checkpoint: %t: %w", len(m.Open), in.open, errProtocol)
+	if in.open && !in.inPrecopy() {
+		return fmt.Errorf("connections inside a checkpoint: %w", errProtocol)
+	}
+	list, err := in.receiveConnections(m.Kept, m.Open)
+	if err != nil {
+		return err
 	}
 	r := in.replica
 	if err := r.acquire(ctx); err != nil {
@@ -236,7 +246,7 @@ func (in *receiver) handleConnections(ctx context.Context, body []byte) error {
 	}
 	defer r.release()
 	if m.Epoch >= r.floor.Load() {
-		r.connections = m.Open
+		r.connections = list
 	}
 	return nil
 }

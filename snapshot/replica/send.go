@@ -74,7 +74,7 @@ func (s *Sender) send(ctx context.Context, out OutgoingCheckpoint) (SendStats, e
 	ctx, end := s.withIdleTimeout(ctx)
 	defer end()
 	b := s.header(out.Sequence, out.Outdated)
-	b.RunState, b.Time, b.Connections, b.Awaited, b.Held = out.RunState, out.Time, out.Connections, out.OutputAwaitsCommit, out.OutputBuffered
+	b.RunState, b.Time, b.Awaited, b.Held = out.RunState, out.Time, out.OutputAwaitsCommit, out.OutputBuffered
 	b.Lost, b.Round = out.ClockLag, out.IsMigrationRound
 	pages, flow := s.cfg.RAMCopier.Buffer().Pages().Len(), s.precopyTransfer
 	if flow == nil {
@@ -117,8 +117,9 @@ func (s *Sender) SendGuestNetworkConnections(ctx context.Context, connections []
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.AckTimeout)
 	defer cancel()
+	kept, rest := s.connectionsToSend(connections)
 	err := s.withStream(ctx, func() error {
-		return s.stream.Send(KindGuestConnections, connectionsMessage{Epoch: s.cfg.Epoch, Open: connections})
+		return s.stream.Send(KindGuestConnections, connectionsMessage{Epoch: s.cfg.Epoch, Open: rest, Kept: kept})
 	})
 	if err != nil {
 		return fmt.Errorf("send the guest's connections: %w", err)
@@ -145,6 +146,10 @@ func (s *Sender) offerEmptyImage(b beginMessage) error {
 // transmit writes the frames of a checkpoint and returns the size of the device state as sent.
 func (s *Sender) transmit(ctx context.Context, out OutgoingCheckpoint, flow *transfer) (stateBytes int, err error) {
 	b := flow.begin
+	b.KeptConnections, b.Connections = s.connectionsToSend(out.Connections)
+	if s.peerExtendsConnections {
+		b.Output = out.Output
+	}
 	if err := s.sendBegin(b); err != nil {
 		return 0, err
 	}

@@ -56,6 +56,8 @@ type Sender struct {
 	peerHighest                uint64      // highest sequence that the peer has seen
 	peerSpace                  int64       // bytes that the peer has for a full image; 0 if unknown
 	peerAcceptsConnections     bool        // the peer accepts lists of the guest's open network connections
+	peerExtendsConnections     bool        // see ReceiverHandshake.Extends
+	sentConnections            []byte      // see connectionsToSend
 	peerAcceptsCompressedState bool        // the peer accepts compressed device state
 	peerAcceptsS2              bool        // the peer accepts pages compressed with S2
 	peerAcceptsFullPrecopy     bool        // the peer accepts pre-copy data before a checkpoint that carries all RAM
@@ -80,8 +82,10 @@ type OutgoingCheckpoint struct {
 	DeviceState []byte
 	RunState    string // QEMU's run state before the pause
 	Time        int64  // wall-clock time of the pause, in Unix nanoseconds
-	// Connections lists the guest's open network connections.
+	// Connections lists the guest's open network connections. The caller must not modify it later.
 	Connections []byte
+	// Output holds buffered network frames, which the peer sends if it resumes this checkpoint.
+	Output []byte
 	// Outdated means that the replica is durably outdated until this checkpoint is committed.
 	Outdated bool
 	// OutputAwaitsCommit means that buffered output is waiting for the peer to commit this checkpoint.
@@ -153,7 +157,7 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (ReceiverHandshake, 
 	s.reconcile(ready)
 	s.peerSpace, s.peerAcceptsConnections, s.peerAcceptsCompressedState, s.peerAcceptsS2 = ready.Room, ready.Listens, ready.Unpacks, ready.Quick
 	s.peerAcceptsFullPrecopy, s.peerAcceptsPrecopy, s.peerHasImage, s.fullImageSize = ready.Drafts, ready.Precopy, ready.Memory, 0
-	s.peerAcceptsLines = ready.Lines
+	s.peerAcceptsLines, s.peerExtendsConnections, s.sentConnections = ready.Lines, ready.Extends, nil
 	fits := ready.Epoch == s.cfg.Epoch && ready.Memory && ready.RAMSize == s.cfg.RAMCopier.Image().Size() && bytes.Equal(ready.Spec, s.cfg.SpecHash)
 	if s.root == 0 && s.peerAcceptsPrecopy && fits && !s.wantFull {
 		s.resetToFull()

@@ -26,13 +26,14 @@ func countPrompts(frames []frame) (unreachable int) {
 // without that proof.
 func TestPromptNeedsProofButNoTimer(t *testing.T) {
 	const g, c = 1 << 30, 5000
+	synACK := testSegment(true, flagSYN|flagACK, g-1, c, 0)
 	for name, test := range map[string]struct {
 		course []segment
 		want   int
 	}{
 		"the client answers the probe":         {[]segment{guestSegment(g, c, 0), clientSegment(c+20, g, 0)}, backoffSteps},
 		"the client answers a replayed reply":  {[]segment{guestSegment(g-9, c, 9), clientSegment(c+20, g, 0), guestSegment(g, c, 0)}, backoffSteps},
-		"the client answers a replayed accept": {[]segment{testSegment(true, flagSYN|flagACK, g-1, c, 0), clientSegment(c+20, g, 0), guestSegment(g, c, 0)}, backoffSteps},
+		"the client answers a replayed accept": {[]segment{synACK, clientSegment(c+20, g, 0), guestSegment(g, c, 0)}, backoffSteps},
 		"the client is idle":                   {[]segment{clientSegment(c, g, 0), guestSegment(g, c, 0), clientSegment(c, g, 0)}, 0},
 		"the client is still connecting":       {[]segment{guestSegment(g, c, 0)}, 0},
 	} {

@@ -20,7 +20,8 @@ func TestBuildSegmentRoundTrip(t *testing.T) {
 		for _, toGuest := range []bool{true, false} {
 			f := buildSegment(k.flow, k.macPair, toGuest, flagACK|flagRST, 1, 1<<31)
 			got, ok := parseSegment(f.data, 0, !toGuest)
-			if want := (segment{flow: k.flow, macPair: k.macPair, fromGuest: !toGuest, flags: flagACK | flagRST, seq: 1, ack: 1 << 31, window: probeWindow}); !ok || got != want {
+			want := segment{flow: k.flow, macPair: k.macPair, fromGuest: !toGuest, flags: flagACK | flagRST, seq: 1, ack: 1 << 31, window: probeWindow}
+			if !ok || got != want {
 				t.Errorf("got %+v, %t, want %+v", got, ok, want)
 			}
 		}

@@ -33,7 +33,11 @@
 // The tracker captures packets on the tap of each NIC and has two parts:
 //   - A connTable lists the open connections. The list is sent with each checkpoint, so the host
 //     that resumes the guest also knows the idle connections.
-//   - A breakDetector decides, for a limited time after a resume, which connections are broken.
+//   - A breakDetector decides, for a limited time after a resume, which connections are broken,
+//     and prompts the clients of the others to retransmit what the guest is missing.
+//
+// For a guest with output buffering, a ReplaySelector chooses the buffered frames that travel with a
+// checkpoint, and a TapWriter sends them on the host that resumes it.
 //
 // Invariants:
 //   - A connection is reset only on proof: the guest and the client report sequence numbers that
