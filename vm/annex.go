@@ -76,16 +76,28 @@ func cutAnnex(state []byte) (rest []byte, a annex, err error) {
 // collectAnnex returns the CPUID and SynIC pages to store with a device state that was just saved.
 // The caller holds m.devices.mu.
 func (m *Machine) collectAnnex(ctx context.Context, state []byte) (a annex, err error) {
-	if m.devices.cpuid.Words == nil {
-		if m.devices.cpuid, err = host.QueryCPUID(ctx, m.monitor, m.Spec().Accel == AccelKVM); err != nil {
-			return a, err
-		}
+	if a.CPU, err = m.cpuidLocked(ctx); err != nil {
+		return a, err
 	}
-	a.CPU = m.devices.cpuid
 	if host.HasHyperVFlags(m.Spec().CPU) {
 		a.SynIC, err = m.devices.synic.ReadPages(ctx, m.monitor, m.guard.QEMUPID(), state)
 	}
 	return a, err
+}
+
+// CPUID returns the CPU features that the machine offers its guest. It asks QEMU only once, so a
+// standby that calls it in advance saves a failover that time.
+func (m *Machine) CPUID(ctx context.Context) (host.CPUID, error) {
+	m.devices.mu.Lock()
+	defer m.devices.mu.Unlock()
+	return m.cpuidLocked(ctx)
+}
+
+func (m *Machine) cpuidLocked(ctx context.Context) (_ host.CPUID, err error) {
+	if m.devices.cpuid.Words == nil {
+		m.devices.cpuid, err = host.QueryCPUID(ctx, m.monitor, m.Spec().Accel == AccelKVM)
+	}
+	return m.devices.cpuid, err
 }
 
 // acceptState splits a saved device state into QEMU's part and the annex, which holds the CPUID and
@@ -95,7 +107,7 @@ func (m *Machine) acceptState(ctx context.Context, state []byte) ([]byte, annex,
 	state, a, err := cutAnnex(state)
 	if err == nil && a.CPU.Words != nil {
 		var localCPU host.CPUID
-		if localCPU, err = host.QueryCPUID(ctx, m.monitor, m.Spec().Accel == AccelKVM); err == nil {
+		if localCPU, err = m.CPUID(ctx); err == nil {
 			err = host.CheckCPUCompatibility(a.CPU, localCPU)
 		}
 	}

@@ -113,6 +113,8 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver,
 			return nil, "", fmt.Errorf("resume %s: %w", s.guest.Name(), err)
 		}
 	}
+	awaitTraffic := s.attractTraffic()
+	defer awaitTraffic()
 	rep, err := s.open(ctx)
 	if err != nil {
 		return nil, "", err
@@ -144,6 +146,7 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver,
 	if err != nil {
 		return nil, "", err
 	}
+	awaitTraffic()
 	m, how, err := s.resumeFromCheckpoint(ctx, failover.Epoch, last, rep)
 	if errors.Is(err, vm.ErrDeviceStateLoad) && ctx.Err() == nil && only == 0 && mayResumePrevious(own) {
 		if full := s.checkMemorySpace(last); full != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"vmctl/node/records"
@@ -20,6 +21,16 @@ const standbyResumeTimeout = 3 * time.Second
 
 // errNoStandby means that no standby was running. It is not reported as a standby failure.
 var errNoStandby = errors.New("there was no standby")
+
+// attractTraffic starts to redirect the network to the standby, if there is one, so that the durable writes of a
+// failover do not delay that. The standby must not be used until the returned function has been called.
+func (s *Secondary) attractTraffic() (wait func()) {
+	var done sync.WaitGroup
+	if w := s.standby; w != nil {
+		done.Go(func() { run.AttractTraffic(s.guest, w.Machine) })
+	}
+	return done.Wait
+}
 
 // resumeInStandby resumes the guest in its standby QEMU. After an error the standby is gone, but a
 // new QEMU can still use the checkpoint, unless the standby got as far as committing it.
@@ -57,7 +68,7 @@ func (s *Secondary) resumeInNewQEMU(ctx context.Context, epoch uint64, from repl
 // callback rolls the disks back to the checkpoint, which cannot be used again afterwards.
 func (s *Secondary) savedState(from replica.Checkpoint, rep *checkpoint.Replica) run.SavedState {
 	return run.SavedState{
-		Devices: from.DeviceState, RAM: from.RAMPath, Connections: from.Connections,
+		Devices: from.DeviceState, RAM: from.RAMPath, Connections: from.Connections, Output: from.Output,
 		CapturedAt: func() time.Time {
 			return time.Now().Add(-from.ClockLag - s.ages.age(from.Time, guard.BoottimeNS(), time.Now()))
 		},

@@ -181,6 +181,9 @@ func (s *Secondary) startStandby(ctx context.Context, ram string) error {
 	if m.Machine, err = vm.Start(ctx, s.host.Runner.Platform, request); err != nil {
 		return err
 	}
+	if _, err := m.CPUID(ctx); err != nil {
+		s.guest.Log.Debug("cannot query the standby's CPU in advance; a failover queries it again", "error", err)
+	}
 	w.Machine = m
 	s.standby = w
 	s.setStandbyStatus(model.StandbyReady, "")

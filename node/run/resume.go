@@ -9,6 +9,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/guard"
+	"vmctl/vm/network"
 )
 
 // SavedState is a point-in-time capture of a guest from which a QEMU process can resume.
@@ -16,6 +17,7 @@ type SavedState struct {
 	Devices     []byte
 	RAM         string // path of the memory file
 	Connections []byte // TCP connections that were open; see state.Machine
+	Output      []byte // frames that the guest has sent, but its former host may not have; see vm.OutputBuffer.FramesToReplay
 	// CapturedAt returns when the guest's clock was last correct, by this host's clock. It is
 	// called after LoadRAM.
 	CapturedAt func() time.Time
@@ -112,6 +114,9 @@ func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, e
 	if err := g.Ledger().RecordQEMUStart(); err != nil {
 		return err
 	}
+	if err := replayOutput(m, saved.Output); err != nil {
+		g.Log.Warn("cannot send the replies that were buffered at the checkpoint; the guest will retransmit them", "error", err)
+	}
 	if saved.ShouldRun() {
 		if err := m.ResumeCPUs(ctx); err != nil {
 			return fmt.Errorf("continue the guest: %w", err)
@@ -121,6 +126,27 @@ func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, e
 		g.Log.Info("cannot announce the guest's new location to the network", "error", err)
 	}
 	return nil
+}
+
+// replayOutput sends the frames that were buffered at a checkpoint, unless the guest may send nothing yet.
+func replayOutput(m *state.Machine, frames []byte) error {
+	if m.StartupOutputBuffer != nil {
+		return m.StartupOutputBuffer.HoldReplay(frames)
+	}
+	return m.ReplayOutput(frames)
+}
+
+// AttractTraffic redirects the network to the standby of a fault-tolerant guest that this node is about
+// to resume. A client retransmits for the first time after about 0.2 s, and if that segment still goes to
+// the former owner, nothing can make the client repeat it before another 0.2 s have passed.
+func AttractTraffic(g *state.Guest, standby *state.Machine) {
+	if g.Spec().Protection.Level != vm.ProtectFT || mustBlockOutput(g) || standby.ResumedCapture != nil {
+		return
+	}
+	standby.ResumedCapture = &network.EarlyCapture{}
+	if err := standby.AttractTraffic(standby.ResumedCapture); err != nil {
+		g.Log.Info("cannot announce the guest's new location ahead of its resume", "error", err)
+	}
 }
 
 // mustBlockOutput reports whether the guest may send no network output until it is protected.

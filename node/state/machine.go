@@ -30,6 +30,7 @@ type Machine struct {
 	// ResumedConnections holds the encoded TCP connections that were open at the checkpoint from
 	// which the guest was resumed. It is nil if the guest was not resumed.
 	ResumedConnections []byte
+	ResumedCapture     *network.EarlyCapture               // the TCP segments since just before the resume; may be nil
 	OutputWasBuffered  bool                                // clients saw no output from after the checkpoint that the guest resumed from
 	Connections        atomic.Pointer[network.ConnTracker] // tracks the guest's TCP connections; nil until the start has finished
 	// StartupOutputBuffer is the packet buffer that was installed before the guest's CPUs started, because
@@ -57,6 +58,7 @@ func (m *Machine) Close() {
 	if m.StartupOutputBuffer != nil {
 		_ = m.StartupOutputBuffer.Close()
 	}
+	m.ResumedCapture.Close()
 	m.serial.close()
 	_ = m.Machine.Close()
 	_ = m.Guard().Close()
