@@ -52,6 +52,8 @@ var suites = map[string][]step{
 		{"a reboot after a resume", (*pair).checkReboot},
 		{"a power cut without a standby", (*pair).checkFailoverWithoutStandby},
 		fastPathStep,
+		{"ft for a running guest with vhost-net", (*pair).checkFTWithVhost},
+		{"the ioctls of a checkpoint", (*pair).checkCheckpointIoctls},
 		readOnlyGuestStep,
 		{"limits by cgroup v2, and a CPU that comes and goes", (*pair).checkLimits},
 	},
@@ -199,7 +201,10 @@ func (p *pair) checkKVMDetected() {
 func (p *pair) create(flags ...string) {
 	p.Helper()
 	var err error
-	p.vm, err = p.owner.CreateGuest(p.Context(), guestFiles, append(flags, "--protection", "resume", "--interval", "2")...)
+	if !slices.Contains(flags, "--protection") {
+		flags = append(flags, "--protection", "resume")
+	}
+	p.vm, err = p.owner.CreateGuest(p.Context(), guestFiles, append(flags, "--interval", "2")...)
 	p.must(err)
 	p.recorder, err = p.StartSplitBrainDetector(p.suiteCtx, p.vm.UUID)
 	p.must(err)
@@ -392,7 +397,7 @@ func (p *pair) removeGuest() {
 
 func (p *pair) checkFastPath() {
 	p.awaitCPUReports()
-	p.create("--cpus", "2", "--cpu", "auto", "--display", "vnc", "--append", kernelArgs)
+	p.create("--cpus", "2", "--queues", "2", "--cpu", "auto", "--display", "vnc", "--append", kernelArgs)
 	p.awaitStandby()
 	pid := p.owner.ActiveQEMUPID(p.Context(), p.vm.UUID)
 	for _, option := range []string{"vhost=on,queues=2", "num-queues=2", "+avx2"} {
