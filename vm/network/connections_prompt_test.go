@@ -100,8 +100,11 @@ func TestClientWithoutSACKRetransmitsBeforeItsTimer(t *testing.T) {
 			}
 			w.setAttached(true)
 			w.run(t, resumedWithBufferedOutput(t, list))
-			c.must(unix.SetsockoptTimeval(int(c.guest.Fd()), unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Sec: 5}))
-			c.expectRead(c.guest, strings.Repeat("x", segments))
+			guest, err := net.FileConn(c.guest)
+			c.must(err)
+			defer guest.Close()
+			c.must(guest.SetReadDeadline(time.Now().Add(5 * time.Second)))
+			c.expectRead(guest, strings.Repeat("x", segments))
 		})
 	}
 }
