@@ -96,7 +96,8 @@
 //   - A frame belongs to the first checkpoint taken after it was sent. It leaves when that
 //     checkpoint or a later one is released, or after [OutputBuffer.PassThrough] has declared a
 //     rollback impossible.
-//   - Frames leave in order, and at most once.
+//   - Frames leave a host in order, and at most once. The host that resumes a checkpoint may repeat its
+//     TCP frames; see [OutputBuffer.FramesToReplay].
 //   - Memory use is limited: excess frames are dropped, as by a congested switch.
 //
 // # Resource usage
