@@ -16,21 +16,27 @@ import (
 )
 
 const (
-	// probeLifetime is the number of rounds for which a probe waits for its answer.
-	probeLifetime = 25
+	// probeLifetime is the number of rounds for which a probe waits for its answer. It ends before the kernel repeats the SYN.
+	probeLifetime = 45
 	// maxUnansweredRounds ends a silence, because the lease has decided by then. It also keeps a firewall that
 	// drops only the probes from causing one silence after another.
 	maxUnansweredRounds = 100
 	// idleProbeInterval applies until the first answer, and after maxUnansweredRounds.
 	idleProbeInterval = 100 * time.Millisecond
+	// A queue that has held everything back for some time may soon do so for queueGrowth times as long, as
+	// TCP's bursts double. The prober expects that for one to two periods of queueMemoryRounds.
+	queueGrowth       = 4
+	queueMemoryRounds = 1500
+	maxQueueAllowance = 1500 * time.Millisecond
 )
 
 // kernelProbes is the network as KernelProber sees it.
 type kernelProbes interface {
 	// send starts one probe on every path, and reports whether all have left or found their path down.
 	send() bool
-	// collect reports whether any probe has been answered since the last call.
-	collect() bool
+	// collect reports whether any probe has been answered since the last call, and whether one of those
+	// is from an earlier round.
+	collect() (isAnswered, isLate bool)
 	// sinceLastSegment returns when any TCP connection last heard the node, or 0 if that is unknown.
 	sinceLastSegment() time.Duration
 }
@@ -56,34 +62,21 @@ func (p KernelProber) Run(ctx context.Context) {
 // run counts rounds instead of reading a clock, and looks for answers just before it reports. A delay of this
 // process therefore never lengthens a silence.
 func (p KernelProber) run(ctx context.Context, probes kernelProbes) {
-	unanswered, wasAnswering, wasSilent := maxUnansweredRounds, false, false
+	meter, wasSilent := silenceMeter{unanswered: maxUnansweredRounds}, false
 	defer p.OnAnswering(false)
 	for {
-		isSent := probes.send()
+		isSent, wasAnswering := probes.send(), meter.isAnswering()
 		if wasAnswering {
 			task.Sleep(ctx, ha.KernelProbeInterval)
 		} else {
 			task.Sleep(ctx, idleProbeInterval)
 		}
-		switch {
-		case ctx.Err() != nil:
+		if ctx.Err() != nil {
 			return
-		case probes.collect():
-			unanswered = 0
-		case isSent:
-			unanswered++
-		default: // a path that was not probed may work
-			unanswered = maxUnansweredRounds
 		}
-		isAnswering, silence := unanswered < maxUnansweredRounds, time.Duration(0)
-		if isAnswering != wasAnswering {
-			p.OnAnswering(isAnswering)
-		}
-		if isAnswering {
-			silence = time.Duration(unanswered) * ha.KernelProbeInterval
-		}
-		if silence >= ha.KernelSilenceReport { // a saturated link delays or drops probes, but then carries other segments
-			silence = min(silence, probes.sinceLastSegment())
+		silence := meter.endRound(isSent, probes)
+		if meter.isAnswering() != wasAnswering {
+			p.OnAnswering(!wasAnswering)
 		}
 		isSilent := silence >= ha.KernelSilenceReport
 		if isSilent {
@@ -91,8 +84,48 @@ func (p KernelProber) run(ctx context.Context, probes kernelProbes) {
 		} else if wasSilent {
 			p.OnSilence(0)
 		}
-		wasAnswering, wasSilent = isAnswering, isSilent
+		wasSilent = isSilent
 	}
+}
+
+// silenceMeter turns the results of probes into a silence.
+type silenceMeter struct {
+	rounds     int
+	unanswered int           // rounds since the last answer
+	longest    time.Duration // the longest silence in those rounds
+	// queued holds, for this period and the previous one, the longest silence that has ended with a late answer.
+	// Such a silence was a queue on the link, filled with traffic to others.
+	queued [2]time.Duration
+}
+
+func (m *silenceMeter) isAnswering() bool { return m.unanswered < maxUnansweredRounds }
+
+func (m *silenceMeter) endRound(isSent bool, probes kernelProbes) (silence time.Duration) {
+	if m.rounds++; m.rounds%queueMemoryRounds == 0 {
+		m.queued = [2]time.Duration{0, m.queued[0]}
+	}
+	switch isAnswered, isLate := probes.collect(); {
+	case isAnswered:
+		if isLate && m.isAnswering() {
+			m.queued[0] = max(m.queued[0], m.longest)
+		}
+		m.unanswered, m.longest = 0, 0
+		return 0
+	case isSent:
+		m.unanswered++
+	default: // a path that was not probed may work
+		m.unanswered = maxUnansweredRounds
+	}
+	if !m.isAnswering() {
+		return 0
+	}
+	// Replication that saturates the link delays or drops probes, but is heard itself.
+	silence = min(time.Duration(m.unanswered)*ha.KernelProbeInterval, probes.sinceLastSegment())
+	m.longest = max(m.longest, silence)
+	if silence < ha.FastFailoverSilence+min(queueGrowth*max(m.queued[0], m.queued[1]), maxQueueAllowance) {
+		return min(silence, ha.FastFailoverSilence-ha.KernelProbeInterval) // still reported, so that an owner turns to the witness
+	}
+	return silence
 }
 
 // tcpProbes implements kernelProbes with non-blocking sockets, whose answers wait in the kernel.
@@ -149,19 +182,19 @@ func socketAddr(addr netip.AddrPort) (family int, _ unix.Sockaddr) {
 	return unix.AF_INET6, to
 }
 
-func (t *tcpProbes) collect() (isAnswered bool) {
+func (t *tcpProbes) collect() (isAnswered, isLate bool) {
 	t.pending = slices.DeleteFunc(t.pending, func(probe pendingProbe) bool {
 		_, notConnected := unix.Getpeername(probe.fd)
 		code, _ := unix.GetsockoptInt(probe.fd, unix.SOL_SOCKET, unix.SO_ERROR)
 		hasAnswer := notConnected == nil || unix.Errno(code) == unix.ECONNREFUSED || unix.Errno(code) == unix.ECONNRESET
-		isAnswered = isAnswered || hasAnswer
+		isAnswered, isLate = isAnswered || hasAnswer, isLate || hasAnswer && probe.round < t.round
 		if !hasAnswer && code == 0 && t.round-probe.round < probeLifetime {
 			return false
 		}
 		_ = unix.Close(probe.fd)
 		return true
 	})
-	return isAnswered
+	return isAnswered, isLate
 }
 
 func (t *tcpProbes) sinceLastSegment() time.Duration {

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,6 +19,7 @@ import (
 // scriptedProbes plays one character per round:
 //
 //	a  a probe is answered
+//	l  a probe of an earlier round is answered
 //	.  nothing arrives
 //	s  nothing arrives, and this process then stalls for a second
 //	t  no probe is answered, but other segments arrive
@@ -28,8 +30,8 @@ type scriptedProbes struct {
 	end    func()
 }
 
-func (s *scriptedProbes) is(c byte) bool { return s.round <= len(s.script) && s.script[s.round-1] == c }
-func (s *scriptedProbes) collect() bool  { return s.is('a') }
+func (s *scriptedProbes) is(c byte) bool        { return s.round <= len(s.script) && s.script[s.round-1] == c }
+func (s *scriptedProbes) collect() (bool, bool) { return s.is('a') || s.is('l'), s.is('l') }
 
 func (s *scriptedProbes) send() bool {
 	if s.round++; s.round > len(s.script) {
@@ -42,7 +44,7 @@ func (s *scriptedProbes) send() bool {
 
 func (s *scriptedProbes) sinceLastSegment() time.Duration {
 	if s.is('t') {
-		return time.Millisecond
+		return 0
 	}
 	return math.MaxInt64
 }
@@ -56,14 +58,18 @@ func TestKernelSilence(t *testing.T) {
 		script string
 		wantMS []int
 	}{
-		"a power cut":               {"aa.....", []int{40, 60, 80, 100}},
-		"single losses":             {"a.a.a.a", nil},
-		"a short outage":            {"a...a", []int{40, 60, 0}},
-		"this process is starved":   {"asass", []int{40}},
-		"the link is saturated":     {"atttttttt", nil},
-		"this host is out of files": {"a..e......", []int{40, 0}},
-		"it has never answered":     {"........", nil},
-		"it stays away":             {"a" + string(slices.Repeat([]byte{'.'}, 300)), append(untilGivenUp, 0)},
+		"a power cut":                {"aa.....", []int{40, 60, 80, 100}},
+		"single losses":              {"a.a.a.a", nil},
+		"a short outage":             {"a...a", []int{40, 60, 0}},
+		"this process is starved":    {"asass", []int{40}},
+		"the link is saturated":      {"atttttttt", nil},
+		"a queue has delayed probes": {"a.l.........", []int{40, 60, 80, 80, 80, 80, 80, 180}},
+		"that was a minute ago":      {"a.l" + strings.Repeat("a", 3000) + ".....", []int{40, 60, 80, 100}},
+		"only behind replication":    {"atttl......", []int{40, 60, 80, 100, 120}},
+		"probes were lost":           {"a.a.....", []int{40, 60, 80, 100}},
+		"this host is out of files":  {"a..e......", []int{40, 0}},
+		"it has never answered":      {"........", nil},
+		"it stays away":              {"a" + strings.Repeat(".", 300), append(untilGivenUp, 0)},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
@@ -102,7 +108,7 @@ func TestKernelAnswersWithoutAgent(t *testing.T) {
 				break
 			}
 		}
-		if !probes.collect() || len(probes.pending) > 0 {
+		if isAnswered, _ := probes.collect(); !isAnswered || len(probes.pending) > 0 {
 			t.Fatalf("probe %d has no answer", round)
 		}
 	}

@@ -148,7 +148,8 @@ func TestFastFailoverPowerCuts(t *testing.T) {
 	meter, silences := b.startSilenceMeter(), map[string][]time.Duration{}
 	for range *fastCuts {
 		meter.take()
-		cut := b.powerCut(b.A)
+		cut := time.Now()
+		b.must(lab.PowerCutAtOnce(t.Context(), b.A))
 		silences["owner"] = append(silences["owner"], meter.take())
 		b.expectFastFailover(cut)
 		b.must(b.A.PowerOn(t.Context()))
@@ -156,7 +157,7 @@ func TestFastFailoverPowerCuts(t *testing.T) {
 		b.waitForFastFailover()
 
 		meter.take()
-		b.powerCut(b.B)
+		b.must(lab.PowerCutAtOnce(t.Context(), b.B))
 		silences["standby"] = append(silences["standby"], meter.take())
 		b.waitForFastFailoverReason("not in sync")
 		b.must(b.B.PowerOn(t.Context()))
@@ -236,6 +237,12 @@ func TestFastFailoverFromLiveOwner(t *testing.T) {
 	expectMute := b.isolateOwner()
 	t.Logf("the connection was silent for %v", meter.take())
 	expectMute()
+	capture, err := lab.CaptureFrames(t.Context(), b.B, "br0")
+	b.must(err)
+	defer capture.Close()
+	if _, ok := capture.NextFrame(syscall.ETH_P_RARP, fastLease/4); !ok {
+		t.Error("the guest's location is not announced any more, although the old copy has a lease")
+	}
 	b.must(b.A.KillAgent()) // the next agent finds the gate closed, and must leave it so
 	b.must(b.A.StartAgent(t.Context()))
 	expectMute()
@@ -365,7 +372,7 @@ func TestFastFailoverAroundMigration(t *testing.T) {
 		meter.take()
 		began := time.Now()
 		migrated := b.migrateUntil(b.A, lab.GuestName, phase, 0)
-		b.must(b.A.PowerCut(t.Context()))
+		b.must(lab.PowerCutAtOnce(t.Context(), b.A))
 		t.Logf("power cut in the phase %s of %q: %v; the connection was silent for %v", phase, phases, <-migrated, meter.take())
 		b.expectResumed(b.B, began)
 		b.must(b.A.PowerOn(t.Context()))

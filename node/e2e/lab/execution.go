@@ -81,10 +81,10 @@ func (r *SplitBrainDetector) checkOverlap(at time.Time, both []busyQEMU) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if executions >= 2 && !r.allowsMuteCopy {
-		r.violations = append(r.violations, text)
-	} else {
+	if executions < 2 {
 		r.benignOverlaps = append(r.benignOverlaps, text)
+	} else if !r.allowsMuteCopy {
+		r.violations = append(r.violations, text)
 	}
 }
 
