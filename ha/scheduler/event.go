@@ -32,6 +32,8 @@ type GuestStateReport struct {
 	// its replica. If the peer is up at that moment, the planner assumes a switchover rather than a
 	// failover.
 	Taking bool
+	// Fast is set with Taking in a fast failover, which comes before the peer counts as down.
+	Fast bool
 	// Resumable is set if Taking is set and there is a checkpoint to resume from.
 	Resumable bool
 	Running   bool // its QEMU runs on this node

@@ -119,7 +119,7 @@ func (p *RecoveryPlanner) updateGuest(e GuestStateReport) {
 		p.resetToIdle(g)
 	}
 	if e.Taking && (!before.Taking || before.Epoch != e.Epoch) {
-		g.switchedOver = p.partnerOf(g).Up
+		g.switchedOver = p.partnerOf(g).Up && !e.Fast
 	}
 	switch {
 	case !e.Mine || !e.Run || e.Looking:

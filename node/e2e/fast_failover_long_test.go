@@ -75,6 +75,9 @@ func (b *testbed) expectFastFailover(fault time.Time) {
 		b.t.Errorf("the guest resumed at %d, but %d had been received", resumed.FirstStep, last)
 	}
 	b.waitForEvent(b.B, "fast-failover")
+	if text := b.lastEventMessage(b.B, "recovery-starts"); !strings.Contains(text, "taken over") {
+		b.t.Errorf("the failover is reported as: %s", text)
+	}
 }
 
 // expectNoSilence checks that neither node has ever taken the other's kernel for silent.
@@ -250,29 +253,42 @@ func TestFastFailoverFromLiveOwner(t *testing.T) {
 	meter.take()
 }
 
-// TestChangesOnIsolatedOwner has a user open every way out on an owner that does not know of its replacement.
-func TestChangesOnIsolatedOwner(t *testing.T) {
-	for name, command := range map[string]string{
-		"level":    "vm set " + lab.GuestName + " --protection resume",
-		"NIC":      "vm nic add " + lab.GuestName + " bridge=br0",
-		"snapshot": "snapshot create " + lab.GuestName + " mute --no-memory",
-	} {
-		t.Run(name, func(t *testing.T) {
-			b := fastTestbed(t)
-			expectMute := b.isolateOwner()
-			ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
-			defer cancel()
-			_, err := b.A.RunVmctl(ctx, strings.Fields(command)...)
-			v, failure := b.A.GetTestGuest(t.Context())
-			if b.must(failure); name == "level" && v.Protection.Level != "resume" || name != "level" && err == nil {
-				t.Errorf("%s: %v; the level is %s", command, err, v.Protection.Level)
-			}
-			expectMute()
-			b.healAndExpectOldCopyKilled()
-			if list := b.cli(b.A, "snapshot ls "+lab.GuestName); strings.Contains(list, "mute") {
-				t.Errorf("a snapshot of the old copy is published:\n%s", list)
-			}
-		})
+// runOnIsolatedOwner runs a command on an owner that does not know of its replacement, and checks that the old copy
+// stays mute. check receives the command's error before the network heals.
+func (b *testbed) runOnIsolatedOwner(command string, check func(error)) {
+	b.t.Helper()
+	expectMute := b.isolateOwner()
+	ctx, cancel := context.WithTimeout(b.t.Context(), 4*time.Second)
+	defer cancel()
+	_, err := b.A.RunVmctl(ctx, strings.Fields(command)...)
+	check(err)
+	expectMute()
+	b.healAndExpectOldCopyKilled()
+}
+
+func TestLevelChangeOnIsolatedOwner(t *testing.T) {
+	b := fastTestbed(t)
+	b.runOnIsolatedOwner("vm set "+lab.GuestName+" --protection resume", func(error) { b.waitForFastFailoverReason("needs protection ft") })
+}
+
+func TestHotplugOnIsolatedOwner(t *testing.T) {
+	b := fastTestbed(t)
+	b.runOnIsolatedOwner("vm nic add "+lab.GuestName+" bridge=br0", func(err error) {
+		if taps, failure := b.A.TapDevices(t.Context()); err == nil || failure != nil || len(taps) != 1 {
+			t.Errorf("adding a NIC returns %v, and the old copy has the taps %q (%v)", err, taps, failure)
+		}
+	})
+}
+
+func TestSnapshotOnIsolatedOwner(t *testing.T) {
+	b := fastTestbed(t)
+	b.runOnIsolatedOwner("snapshot create "+lab.GuestName+" mute --no-memory", func(err error) {
+		if err == nil {
+			t.Error("a snapshot of the old copy succeeds")
+		}
+	})
+	if list := b.cli(b.A, "snapshot ls "+lab.GuestName); strings.Contains(list, "mute") {
+		t.Errorf("a snapshot of the old copy is published:\n%s", list)
 	}
 }
 
@@ -381,40 +397,42 @@ func TestFastFailoverAroundMigration(t *testing.T) {
 	b.waitForFastFailover()
 }
 
-// TestFastFailoverBesideRelease has one voter on the latest release. The guest fails over after its lease, and gains
+func TestFastFailoverBesideReleasedNode(t *testing.T) {
+	testFastFailoverBesideRelease(t, func(l *lab.Lab) *lab.Host { return l.B })
+}
+
+func TestFastFailoverBesideReleasedWitness(t *testing.T) {
+	testFastFailoverBesideRelease(t, func(l *lab.Lab) *lab.Host { return l.Witness })
+}
+
+// testFastFailoverBesideRelease has one voter on the latest release. The guest fails over after its lease, and gains
 // fast failover with the upgrade.
-func TestFastFailoverBesideRelease(t *testing.T) {
+func testFastFailoverBesideRelease(t *testing.T, oldHost func(*lab.Lab) *lab.Host) {
 	old, err := lab.LatestRelease.BuildVmctl(t.Context(), "../..")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, oldHost := range map[string]func(*lab.Lab) *lab.Host{
-		"node":    func(l *lab.Lab) *lab.Host { return l.B },
-		"witness": func(l *lab.Lab) *lab.Host { return l.Witness },
-	} {
-		t.Run(name, func(t *testing.T) {
-			const lease = 6 * time.Second
-			b := disposableTestbed(t, &labKind{
-				flags:     fastFlags,
-				prepare:   func(l *lab.Lab) error { oldHost(l).SetAgentBinary(old); return nil },
-				configure: func(b *testbed) { b.setLeaseTime(b.A, lease.String(), 1.5*lease.Seconds()) },
-			})
-			b.waitForBuffering()
-			b.waitForFastFailoverReason("runs a release without fast failover")
-			cut := b.powerCut(b.A)
-			if took := b.expectResumed(b.B, cut).FirstSeen.Sub(cut); took < lease/2 {
-				t.Errorf("the failover took only %v", took)
-			}
-			b.must(b.A.PowerOn(t.Context()))
-			b.waitSynced(b.B)
-			b.cli(b.B, "vm set "+lab.GuestName+" --priority 5")
-			b.cli(b.B, "migrate "+lab.GuestName)
-			b.waitForFastFailoverReason("runs a release without fast failover")
-			b.upgrade(oldHost(b.Lab))
-			b.waitForFastFailover()
-			b.expectFastFailover(b.powerCut(b.A))
-		})
+	const lease = 6 * time.Second
+	b := disposableTestbed(t, &labKind{
+		flags:     fastFlags,
+		prepare:   func(l *lab.Lab) error { oldHost(l).SetAgentBinary(old); return nil },
+		configure: func(b *testbed) { b.setLeaseTime(b.A, lease.String(), 1.5*lease.Seconds()) },
+	})
+	b.waitForBuffering()
+	b.waitForFastFailoverReason("runs a release without fast failover")
+	cut := b.powerCut(b.A)
+	if took := b.expectResumed(b.B, cut).FirstSeen.Sub(cut); took < lease/2 {
+		t.Errorf("the failover took only %v", took)
 	}
+	b.must(b.A.PowerOn(t.Context()))
+	b.waitSynced(b.B)
+	b.cli(b.B, "vm set "+lab.GuestName+" --priority 5")
+	b.cli(b.B, "migrate "+lab.GuestName)
+	b.waitForFastFailoverReason("runs a release without fast failover")
+	b.upgrade(oldHost(b.Lab))
+	useFastLease(b)
+	b.waitForFastFailover()
+	b.expectFastFailover(b.powerCut(b.A))
 }
 
 // TestFastFailoverSoak saturates the CPUs, and restarts both agents again and again. The full soak is

@@ -32,6 +32,7 @@ func plannerView(id string, s *state.State) scheduler.GuestStateReport {
 		ID: ha.GuestID(id), Name: spec.Name, Policy: policyOf(spec), Home: spec.Recovery.Home, Run: s.ShouldRun(),
 		Mine: s.IsOwner(), Epoch: s.Epoch(), Covered: spec.Protection.Level != vm.ProtectNone && !s.IsUnseated(), Partner: s.Partner(),
 		Taking: failingOver, Resumable: failingOver && s.PendingFailover().Level != ha.LevelRestart && !s.ReplicaMemoryLost() && !s.ReplicaHasMigrationRound(),
+		Fast:    failingOver && s.PendingFailover().Fast,
 		Running: s.IsRunning(), Looking: s.IsOwner() && (!s.CheckedForLeftoverQEMU() || s.LeaseDeadline() == 0 && s.PendingFailover() == nil), GaveUp: s.LocalState().GaveUp,
 		Synced: s.ReplicationPhase() == state.Synced && s.Record().OwnProtection().ResumesOnFailover(), Alarm: s.AlarmText(),
 	}
