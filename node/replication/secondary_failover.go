@@ -88,7 +88,7 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 	s.guest.FinishFailover()
 	s.host.Runner.Core.Submit(ha.TakeOverCompleted{Guest: ha.GuestID(s.guest.ID), Epoch: failover.Epoch})
 	severity := events.Warning
-	if began.Sub(s.partnerLastSeen()) < switchoverWindow {
+	if !failover.Fast && began.Sub(s.partnerLastSeen()) < switchoverWindow {
 		severity = events.Info
 	}
 	switch {
