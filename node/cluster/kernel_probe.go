@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// probeLifetime is the number of rounds for which a probe waits for its answer. It ends before the kernel repeats the SYN.
-	probeLifetime = 45
+	// probeLifetime is how long a probe waits for its answer. It ends before the kernel repeats the SYN.
+	probeLifetime = 800 * time.Millisecond
 	// maxUnansweredRounds ends a silence, because the lease has decided by then. It also keeps a firewall that
 	// drops only the probes from causing one silence after another.
 	maxUnansweredRounds = 100
@@ -136,7 +136,10 @@ type tcpProbes struct {
 	pending []pendingProbe
 }
 
-type pendingProbe struct{ fd, round int }
+type pendingProbe struct {
+	fd, round int
+	sent      time.Time
+}
 
 func (t *tcpProbes) send() bool {
 	addrs := t.addrs()
@@ -146,7 +149,7 @@ func (t *tcpProbes) send() bool {
 		t.targets = append(t.targets, addr.Addr().WithZone(""))
 		fd, err := startConnect(addr)
 		if err == nil {
-			t.pending = append(t.pending, pendingProbe{fd, t.round})
+			t.pending = append(t.pending, pendingProbe{fd, t.round, time.Now()})
 		}
 		// A direct cable loses its carrier, and possibly its route, with the other host's power.
 		isSent = isSent && (err == nil || errors.Is(err, unix.ENETUNREACH) || errors.Is(err, unix.EHOSTUNREACH))
@@ -188,7 +191,7 @@ func (t *tcpProbes) collect() (isAnswered, isLate bool) {
 		code, _ := unix.GetsockoptInt(probe.fd, unix.SOL_SOCKET, unix.SO_ERROR)
 		hasAnswer := notConnected == nil || unix.Errno(code) == unix.ECONNREFUSED || unix.Errno(code) == unix.ECONNRESET
 		isAnswered, isLate = isAnswered || hasAnswer, isLate || hasAnswer && probe.round < t.round
-		if !hasAnswer && code == 0 && t.round-probe.round < probeLifetime {
+		if !hasAnswer && code == 0 && time.Since(probe.sent) < probeLifetime {
 			return false
 		}
 		_ = unix.Close(probe.fd)
