@@ -151,12 +151,11 @@ type Protection struct {
 	// HotSet limits how many bytes of the disks the activity log may mark as recently written, like
 	// al-extents in DRBD. A resync after a crash compares the marked ranges.
 	HotSet Size `yaml:"hot_set,omitempty" json:"hot_set,omitempty" msgpack:"hot_set,omitempty"`
-	// LatencySeconds is the target for the median time that outgoing frames are buffered. It
+	// LatencySeconds is the longest that outgoing frames wait for their checkpoint to begin. It
 	// applies only to ProtectFT.
 	LatencySeconds float64 `yaml:"latency_seconds,omitempty" json:"latency_seconds,omitempty" msgpack:"latency_seconds,omitempty"`
 	// MaxSlowdown limits the percentage of time for which the guest is paused by the frequent
-	// checkpoints that LatencySeconds requires. 0 means 25 percent, or more for a mostly idle
-	// guest.
+	// checkpoints that LatencySeconds requires. 0 means a third while the guest is busy.
 	MaxSlowdown float64 `yaml:"max_slowdown,omitempty" json:"max_slowdown,omitempty" msgpack:"max_slowdown,omitempty"`
 	// Degraded selects what happens to the guest's output while the peer is unavailable. It applies
 	// to ProtectFT.
