@@ -36,8 +36,11 @@ var fastFlags = []string{"--protection", "ft", "--fast-failover"}
 
 func useFastLease(b *testbed) { b.setLeaseTime(b.A, fastLease.String(), 1.5*fastLease.Seconds()) }
 
-func fastTestbed(t *testing.T) *testbed {
-	b := disposableTestbed(t, &labKind{prepare: prepareNothing, configure: useFastLease, flags: fastFlags})
+// rareDiskWrites keeps an isolated copy of the guest sending. It would otherwise wait for its next disk write.
+var rareDiskWrites = []string{"--append", lab.GuestKernelCmdline() + " guest.every=100000"}
+
+func fastTestbed(t *testing.T, flags ...string) *testbed {
+	b := disposableTestbed(t, &labKind{prepare: prepareNothing, configure: useFastLease, flags: slices.Concat(fastFlags, flags)})
 	b.waitForFastFailover()
 	return b
 }
@@ -66,7 +69,12 @@ func (b *testbed) waitForFastFailoverReason(fragment string) {
 // nothing that it had sent.
 func (b *testbed) expectFastFailover(fault time.Time) {
 	b.t.Helper()
-	resumed := b.expectResumed(b.B, fault)
+	b.expectFastResume(b.expectResumed(b.B, fault), fault)
+}
+
+// expectFastResume is like expectFastFailover, but does not check the guest's disks.
+func (b *testbed) expectFastResume(resumed lab.GuestRunPeriod, fault time.Time) {
+	b.t.Helper()
 	if took := resumed.FirstSeen.Sub(fault); took > fastLease/2 {
 		b.t.Errorf("the failover took %v, so it has waited for the lease", took)
 	}
@@ -199,12 +207,12 @@ func (b *testbed) isolateOwner() (expectMute func()) {
 	b.must(b.Partition(ctx, b.A, b.Witness)) // first, or A would outdate the replica
 	cut := time.Now()
 	b.must(b.Partition(ctx, b.A, b.B))
-	_, err := b.recorder.WaitForGuestRunningOn(ctx, b.B.Name, cut, fastLease/2)
+	resumed, err := b.recorder.WaitForGuestRunningOn(ctx, b.B.Name, cut, fastLease/2)
 	b.must(err)
 	sent, err := b.A.GuestFramesSent(ctx)
 	b.must(err)
 	periods := len(b.recorder.GuestRunPeriods())
-	b.expectFastFailover(cut)
+	b.expectFastResume(resumed, cut)
 	return func() {
 		b.t.Helper()
 		b.waitForSteps(2 * lab.WorkloadStepsPerSecond)
@@ -233,7 +241,7 @@ func (b *testbed) healAndExpectOldCopyKilled() {
 
 // TestFastFailoverFromLiveOwner is a false alarm: the owner lives, and clients can still reach it.
 func TestFastFailoverFromLiveOwner(t *testing.T) {
-	b := fastTestbed(t)
+	b := fastTestbed(t, rareDiskWrites...)
 	b.takeSnapshot(b.A, "before")
 	b.waitForFastFailover()
 	meter := b.startSilenceMeter()
@@ -267,12 +275,12 @@ func (b *testbed) runOnIsolatedOwner(command string, check func(error)) {
 }
 
 func TestLevelChangeOnIsolatedOwner(t *testing.T) {
-	b := fastTestbed(t)
+	b := fastTestbed(t, rareDiskWrites...)
 	b.runOnIsolatedOwner("vm set "+lab.GuestName+" --protection resume", func(error) { b.waitForFastFailoverReason("needs protection ft") })
 }
 
 func TestHotplugOnIsolatedOwner(t *testing.T) {
-	b := fastTestbed(t)
+	b := fastTestbed(t, rareDiskWrites...)
 	b.runOnIsolatedOwner("vm nic add "+lab.GuestName+" bridge=br0", func(err error) {
 		if taps, failure := b.A.TapDevices(t.Context()); err == nil || failure != nil || len(taps) != 1 {
 			t.Errorf("adding a NIC returns %v, and the old copy has the taps %q (%v)", err, taps, failure)
@@ -281,7 +289,7 @@ func TestHotplugOnIsolatedOwner(t *testing.T) {
 }
 
 func TestSnapshotOnIsolatedOwner(t *testing.T) {
-	b := fastTestbed(t)
+	b := fastTestbed(t, rareDiskWrites...)
 	b.runOnIsolatedOwner("snapshot create "+lab.GuestName+" mute --no-memory", func(err error) {
 		if err == nil {
 			t.Error("a snapshot of the old copy succeeds")
@@ -295,7 +303,8 @@ func TestSnapshotOnIsolatedOwner(t *testing.T) {
 // TestFastFailoverSettings changes the setting, the level and a serial server of a running guest.
 func TestFastFailoverSettings(t *testing.T) {
 	var connections atomic.Int64
-	b := disposableTestbed(t, &labKind{prepare: prepareNothing, flags: []string{"--protection", "ft", "--device", "scale"}, configure: func(b *testbed) {
+	flags := append([]string{"--protection", "ft", "--device", "scale"}, rareDiskWrites...)
+	b := disposableTestbed(t, &labKind{prepare: prepareNothing, flags: flags, configure: func(b *testbed) {
 		useFastLease(b)
 		var server net.Listener
 		b.must(lab.RunInNetNamespace(b.SwitchNetNamespace(), func() (err error) { server, err = net.Listen("tcp", lab.SwitchAddr+":0"); return err }))
