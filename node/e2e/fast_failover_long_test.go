@@ -475,5 +475,5 @@ func TestFastFailoverSoak(t *testing.T) {
 		b.expectStillOwner(b.vm.Epoch)
 	}
 	b.expectNoSilence()
-	t.Logf("%d restarts of an agent, %d responses; between them, fast failover was in force in %d of %d samples", restarts, meter.responses.Load(), inForce, samples)
+	t.Logf("%d restarts, %d responses; fast failover was in force in %d of %d samples", restarts, meter.responses.Load(), inForce, samples)
 }
