@@ -65,15 +65,17 @@ type GiveUpOwnership struct {
 // ReplicaMarkedOutdated reports that the standby's replica is durably marked outdated. The replication
 // engine may now acknowledge writes that the replica lacks.
 type ReplicaMarkedOutdated struct {
-	Guest GuestID
-	Epoch uint64
+	Guest   GuestID
+	Epoch   uint64
+	Request uint64 // copied from the last ReplicaState
 }
 
 // ReplicaMarkedInSync reports that the guest's record marks the standby's replica as in sync, and that
 // the peer has stored that record.
 type ReplicaMarkedInSync struct {
-	Guest GuestID
-	Epoch uint64
+	Guest   GuestID
+	Epoch   uint64
+	Request uint64 // copied from the last ReplicaState
 }
 
 // OutputMayOpen answers OutputGated with Gated false. No fast failover can succeed any more, so output may leave

@@ -78,6 +78,8 @@ type ReplicaState struct {
 	Guest  GuestID
 	Epoch  uint64
 	InSync bool
+	// Request is returned in the answer, which may still be on its way when the engine reports again.
+	Request uint64
 }
 
 // OutputGated is a report from the owner's agent about the guest's gate, which holds output back until the standby

@@ -62,10 +62,11 @@ type ownerState struct {
 	arm             uint64 // ID of the pending request that the guard begin to enforce a lease (RenewLease.Arm), or 0
 	armFor          NodeID // the tiebreaker that the guest gets once the guard confirms that it enforces a lease
 	armSent         bool
-	confirmed       bool // the peer did not take the guest over while this node was down; required to run without a lease
-	takeOverSent    bool // TakeOver was emitted since the agent started
-	awaitDetach     bool // replication waits for permission to continue without the replica
-	awaitAttach     bool // replication waits until the peer has recorded that its replica is in sync
+	confirmed       bool   // the peer did not take the guest over while this node was down; required to run without a lease
+	takeOverSent    bool   // TakeOver was emitted since the agent started
+	awaitDetach     bool   // replication waits for permission to continue without the replica
+	awaitAttach     bool   // replication waits until the peer has recorded that its replica is in sync
+	replicaRequest  uint64 // from the last ReplicaState
 	settledRev      uint64
 	switchoverSeq   uint64 // Seq of the first heartbeat that announced a switchover
 

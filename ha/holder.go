@@ -106,11 +106,11 @@ func (c *LeaseCore) reportSettled(g *guest) {
 	g.rec.Alone = g.rec.Bound == FencingTiebreakerID && g.rec.Outdated && (stored || g.rec.Alone)
 	if g.hold.awaitDetach && g.rec.Outdated && (stored || g.rec.Alone || c.mutant.has(mutantDetachAtOnce)) {
 		g.hold.awaitDetach = false
-		c.emit(ReplicaMarkedOutdated{Guest: g.rec.Guest, Epoch: g.rec.Epoch})
+		c.emit(ReplicaMarkedOutdated{Guest: g.rec.Guest, Epoch: g.rec.Epoch, Request: g.hold.replicaRequest})
 	}
 	if g.hold.awaitAttach && !g.rec.Outdated && g.hold.peerRev == g.rec.Rev {
 		g.hold.awaitAttach = false
-		c.emit(ReplicaMarkedInSync{Guest: g.rec.Guest, Epoch: g.rec.Epoch})
+		c.emit(ReplicaMarkedInSync{Guest: g.rec.Guest, Epoch: g.rec.Epoch, Request: g.hold.replicaRequest})
 	}
 	c.reportUngated(g, stored)
 	if stored && g.hold.settledRev < g.rec.Rev {
@@ -217,7 +217,7 @@ func (c *LeaseCore) onReplicaState(e ReplicaState) {
 	if g == nil || g.rec.Owner != c.self || g.rec.Epoch != e.Epoch || g.rec.Gone {
 		return
 	}
-	g.hold.awaitAttach, g.hold.awaitDetach = e.InSync, !e.InSync
+	g.hold.awaitAttach, g.hold.awaitDetach, g.hold.replicaRequest = e.InSync, !e.InSync, e.Request
 	if e.InSync {
 		if g.rec.Outdated {
 			g.rec.Outdated = false

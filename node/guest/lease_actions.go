@@ -60,9 +60,9 @@ func (a *Manager) Yield(yield ha.GiveUpOwnership) {
 
 // ConfirmReplicaAttachment records the lease core's confirmation that a guest's replica is attached
 // (eligible for failover) or outdated.
-func (a *Manager) ConfirmReplicaAttachment(id ha.GuestID, epoch uint64, attached bool) {
+func (a *Manager) ConfirmReplicaAttachment(id ha.GuestID, epoch, request uint64, attached bool) {
 	if g := a.Get(string(id)); g != nil {
-		g.ConfirmReplicaState(epoch, attached)
+		g.ConfirmReplicaState(epoch, request, attached)
 	}
 }
 

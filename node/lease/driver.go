@@ -68,7 +68,7 @@ type GuestActionHandler interface {
 	RenewLease(ha.RenewLease)
 	TakeOver(ha.TakeOver)
 	Yield(ha.GiveUpOwnership)
-	ConfirmReplicaAttachment(id ha.GuestID, epoch uint64, attached bool)
+	ConfirmReplicaAttachment(id ha.GuestID, epoch, request uint64, attached bool)
 	CountAckedLeaseChange(ha.RecordChangeReplicated)
 }
 
@@ -277,9 +277,9 @@ func (d *Driver) execute(partner ha.NodeID, action ha.Action) {
 		a.Guest = uuidOf(a.Guest)
 		d.Guests.Yield(a)
 	case ha.ReplicaMarkedOutdated:
-		d.Guests.ConfirmReplicaAttachment(uuidOf(a.Guest), a.Epoch, false)
+		d.Guests.ConfirmReplicaAttachment(uuidOf(a.Guest), a.Epoch, a.Request, false)
 	case ha.ReplicaMarkedInSync:
-		d.Guests.ConfirmReplicaAttachment(uuidOf(a.Guest), a.Epoch, true)
+		d.Guests.ConfirmReplicaAttachment(uuidOf(a.Guest), a.Epoch, a.Request, true)
 	case ha.OutputMayOpen:
 		a.Guest = uuidOf(a.Guest)
 		d.OnOutputMayOpen(a)

@@ -19,7 +19,7 @@ type confirmingCore struct{ guest *state.Guest }
 
 func (d confirmingCore) Submit(event ha.Event) {
 	if update, ok := event.(ha.ReplicaState); ok {
-		go d.guest.ConfirmReplicaState(update.Epoch, update.InSync)
+		go d.guest.ConfirmReplicaState(update.Epoch, update.Request, update.InSync)
 	}
 }
 

@@ -25,7 +25,7 @@ func TestAttachWaitsForPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, began := statetest.NewGuest(t, "a"), time.Now()
 		core := fakeCore(func(request ha.ReplicaState) {
-			time.AfterFunc(2*time.Second, func() { g.ConfirmReplicaState(request.Epoch, request.InSync) })
+			time.AfterFunc(2*time.Second, func() { g.ConfirmReplicaState(request.Epoch, request.Request, request.InSync) })
 		})
 		if err := g.EnableFailoverToReplica(t.Context(), core); err != nil || time.Since(began) != 2*time.Second {
 			t.Errorf("AttachReplica returned after %v, want the peer's 2s delay: %v", time.Since(began), err)
@@ -55,14 +55,14 @@ func TestLateAnswer(t *testing.T) {
 		g, requests := statetest.NewGuest(t, "a"), []bool(nil)
 		core := fakeCore(func(request ha.ReplicaState) {
 			requests = append(requests, request.InSync)
-			g.ConfirmReplicaState(request.Epoch, !request.InSync)
-			g.ConfirmReplicaState(request.Epoch, request.InSync)
+			g.ConfirmReplicaState(request.Epoch, request.Request, !request.InSync)
+			g.ConfirmReplicaState(request.Epoch, request.Request, request.InSync)
 		})
 		silent := fakeCore(func(ha.ReplicaState) {})
 		g.OutdatePeerReplicaAsync(silent)
 		go func() { _ = g.EnableFailoverToReplica(t.Context(), silent) }()
 		synctest.Wait()
-		g.ConfirmReplicaState(1, false) // the late answer to OutdatePeerReplicaAsync
+		g.ConfirmReplicaState(1, 0, false) // the late answer to OutdatePeerReplicaAsync
 		statetest.SetStateWithoutWaking(g, func(s *statetest.StateFields) {
 			if s.Detached {
 				t.Error("a late reply marked the replica detached while it is being attached")
@@ -70,6 +70,32 @@ func TestLateAnswer(t *testing.T) {
 		})
 		if err := g.OutdatePeerReplica(t.Context(), core); err != nil || len(requests) != 1 || requests[0] {
 			t.Errorf("the lease core received the requests %v, want one detach: %v", requests, err)
+		}
+	})
+}
+
+// TestAnswerFromBeforeResync checks that the confirmation of an outdated replica no longer counts once the
+// replica has been reported in sync. The lease core has yet to pass that report on, and the peer could then take over.
+func TestAnswerFromBeforeResync(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, requests := statetest.NewGuest(t, "a"), make(chan ha.ReplicaState, 4)
+		core := fakeCore(func(request ha.ReplicaState) { requests <- request })
+		answerNext := func() (isOutdated bool) {
+			request := <-requests
+			g.ConfirmReplicaState(request.Epoch, request.Request, request.InSync)
+			return g.State().IsReplicaOutdatedConfirmed()
+		}
+		g.OutdatePeerReplicaAsync(core)
+		if err := g.EnableFailoverToReplica(t.Context(), core); err == nil {
+			t.Fatal("the replica is in sync without an answer")
+		}
+		g.OutdatePeerReplicaAsync(core)
+		g.OutdatePeerReplicaAsync(core)
+		if answerNext() || answerNext() {
+			t.Fatal("the replica counts as outdated, although the peer may still learn that it is in sync")
+		}
+		if !answerNext() {
+			t.Error("repeating a request has voided its answer")
 		}
 	})
 }

@@ -78,9 +78,9 @@ func (g *Guest) YieldOwnership(yield ha.GiveUpOwnership) {
 // durably marked as in sync (attached) or as outdated. An answer to an older request is ignored.
 // Otherwise a late "outdated" could let the guest make unreplicated writes while the peer can still
 // take over.
-func (g *Guest) ConfirmReplicaState(epoch uint64, attached bool) {
+func (g *Guest) ConfirmReplicaState(epoch, request uint64, attached bool) {
 	g.update(func(s *State) {
-		if s.epoch != epoch || s.requestedInSync != attached {
+		if s.epoch != epoch || s.replicaRequest != request || s.requestedInSync != attached {
 			return
 		}
 		s.attached, s.detached = attached, !attached
@@ -96,11 +96,15 @@ type LeaseEventSink interface{ Submit(ha.Event) }
 // requestReplicaState tells the lease core whether the replica is in sync. The answer arrives later
 // through ConfirmReplicaState.
 func (g *Guest) requestReplicaState(leaseCore LeaseEventSink, inSync bool) (epoch uint64) {
+	var request uint64
 	g.updateQuietly(func(s *State) {
-		epoch, s.requestedInSync = s.epoch, inSync
+		if s.requestedInSync != inSync {
+			s.replicaRequest++
+		}
+		epoch, request, s.requestedInSync = s.epoch, s.replicaRequest, inSync
 		s.attached, s.detached = false, false
 	})
-	leaseCore.Submit(ha.ReplicaState{Guest: ha.GuestID(g.ID), Epoch: epoch, InSync: inSync})
+	leaseCore.Submit(ha.ReplicaState{Guest: ha.GuestID(g.ID), Epoch: epoch, InSync: inSync, Request: request})
 	return epoch
 }
 

@@ -42,6 +42,7 @@ type State struct {
 	detached        bool         // the replica is durably outdated
 	attached        bool         // the peer has confirmed that its replica is in sync and can take over
 	requestedInSync bool         // the replica state last sent to the lease core
+	replicaRequest  uint64       // counts the changes of requestedInSync
 	settled         uint64       // counts lease record changes that the peer or the witness has acknowledged
 	verdict         ha.DecisionExplanation
 	recordIsGated   bool // see IsGatedOnOwner

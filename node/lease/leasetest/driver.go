@@ -33,10 +33,10 @@ func StartDriver(t *testing.T, db *store.DB, selfName string, cluster ha.Cluster
 
 type noGuests struct{}
 
-func (noGuests) SetOwner(ha.GuestRecord)                           {}
-func (noGuests) LeaveSeat(string)                                  {}
-func (noGuests) RenewLease(ha.RenewLease)                          {}
-func (noGuests) TakeOver(ha.TakeOver)                              {}
-func (noGuests) Yield(ha.GiveUpOwnership)                          {}
-func (noGuests) ConfirmReplicaAttachment(ha.GuestID, uint64, bool) {}
-func (noGuests) CountAckedLeaseChange(ha.RecordChangeReplicated)   {}
+func (noGuests) SetOwner(ha.GuestRecord)                                   {}
+func (noGuests) LeaveSeat(string)                                          {}
+func (noGuests) RenewLease(ha.RenewLease)                                  {}
+func (noGuests) TakeOver(ha.TakeOver)                                      {}
+func (noGuests) Yield(ha.GiveUpOwnership)                                  {}
+func (noGuests) ConfirmReplicaAttachment(ha.GuestID, uint64, uint64, bool) {}
+func (noGuests) CountAckedLeaseChange(ha.RecordChangeReplicated)           {}
