@@ -48,6 +48,13 @@ func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotN
 	if resumes && !slices.Equal(restoredSpec(g.Spec(), snap.Spec).DeviceHardware(), snap.Spec.DeviceHardware()) {
 		return work, api.Errorf(api.Conflict, "restore %s: it has devices that the memory of snapshot %s does not know", g.Name(), snap.Name).WithHint("Restore with --no-memory, which boots the guest.")
 	}
+	target := snap.Snapshot
+	if err := s.Commands.CheckVhostRestorable(restoredSpec(g.Spec(), target.Spec), g.Spec()); err != nil {
+		if resumes {
+			return work, err
+		}
+		target.Spec.Vhost = nil // a guest that boots can do without it
+	}
 	if resumes && !g.ShouldRun() { // check the memory now, because a start that is refused later would leave the restore half done
 		if err := s.Commands.CheckMemoryToStart("restore", restoredSpec(g.Spec(), snap.Spec)); err != nil {
 			return work, api.AsError(err).WithHint("Nothing was changed. Stop another guest, or restore only the disks with --no-memory.")
@@ -62,10 +69,10 @@ func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotN
 		work.Kept, work.Warnings = saved.Name, warnings
 	}
 	current := g.Spec()
-	if err := errors.Join(snap.CheckDisksMatchSpec(), s.Commands.CheckHardwareRestorable(ctx, restoredSpec(current, snap.Spec), current)); err != nil {
+	if err := errors.Join(snap.CheckDisksMatchSpec(), s.Commands.CheckHardwareRestorable(ctx, restoredSpec(current, target.Spec), current)); err != nil {
 		return work, err
 	}
-	to, err := planPlacement(g, snap.Snapshot)
+	to, err := planPlacement(g, target)
 	if err != nil {
 		return work, snapshotError("restore "+g.Name(), err)
 	}

@@ -97,10 +97,13 @@ func TestFTForVhostGuestOfTheRelease(t *testing.T) {
 	if _, err := b.A.RunVmctl(t.Context(), strings.Fields(setFT)...); err == nil || !strings.Contains(err.Error(), "other node's version of vmctl cannot buffer") {
 		t.Fatalf("ft beside a peer of the release: %v", err)
 	}
-	b.cli(b.A, "vm create idle --memory 32M --nic bridge=br0 --vhost --protection resume")
-	b.cli(b.A, "vm set idle --protection ft")
-	if shown, err := b.A.RunVmctl(t.Context(), "--output", "json", "vm", "show", "idle"); err != nil || strings.Contains(shown, `"vhost"`) {
-		t.Errorf("a stopped guest with ft keeps vhost-net beside a peer of the release: %v: %s", err, shown)
+	b.cli(b.A, "vm create idle --memory 32M --disk 1M --nic bridge=br0 --vhost --protection resume")
+	b.cli(b.A, "snapshot create idle earlier")
+	for _, command := range []string{"vm set idle --protection ft", "snapshot restore idle earlier --no-memory --discard-current"} {
+		b.cli(b.A, command)
+		if shown := b.cli(b.A, "--output json vm show idle"); strings.Contains(shown, `"vhost"`) {
+			t.Errorf("after `%s`, a stopped guest with ft has vhost-net beside a peer of the release: %s", command, shown)
+		}
 	}
 	b.cli(b.A, "vm rm idle --force")
 	clients := b.startTraffic()

@@ -25,3 +25,13 @@ func (c *GuestCommands) checkCanDivert(verb string, spec vm.Spec) error {
 	}
 	return nil
 }
+
+// CheckVhostRestorable fails if a restore would give vhost-net back to a guest with protection ft, whose output
+// could then not be buffered.
+func (c *GuestCommands) CheckVhostRestorable(restored, current vm.Spec) error {
+	if err := c.checkCanDivert("restore", restored); err != nil && !current.DivertsOutput() {
+		return api.AsError(err).WithHint("Nothing was changed. The snapshot was taken with vhost-net: set --protection resume first, " +
+			"or restore only the disks with --no-memory.")
+	}
+	return nil
+}

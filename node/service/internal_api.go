@@ -29,9 +29,6 @@ func (c *GuestCommands) CreateGuestFromExactSpec(ctx context.Context, spec vm.Sp
 // CheckHardwareRestorable returns an error if a restore on this host cannot change a guest's
 // hardware from currentSpec back to snapshotSpec.
 func (c *GuestCommands) CheckHardwareRestorable(ctx context.Context, snapshotSpec, currentSpec vm.Spec) error {
-	if err := c.checkCanDivert("restore", snapshotSpec); err != nil && !currentSpec.DivertsOutput() {
-		return api.AsError(err).WithHint("The snapshot was taken with vhost-net. Set --protection resume first.")
-	}
 	host, _ := c.hostFor(ctx, snapshotSpec)
 	return specError(snapshotSpec.ValidateChange(currentSpec, host))
 }
