@@ -2,12 +2,15 @@ package node_test
 
 import (
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"testing"
 
 	"vmctl/node"
 	"vmctl/node/api"
+	"vmctl/node/records"
+	"vmctl/store"
 )
 
 // TestStateDirChangedAcrossReboot checks that a changed state directory is detected after a reboot.
@@ -37,6 +40,9 @@ func TestStateDirChangedAcrossReboot(t *testing.T) {
 	}
 	unused, old, moved := config.StateDir+"0", config.StateDir+"1", config.StateDir+"2"
 	runAgentWith(t, config, boot(unused)).stop() // a node without guests or a cluster may switch directories
+	db, err := store.Open(filepath.Join(unused, "vmctl.db"), store.Options{Schema: records.Schema, Log: config.Log})
+	check(err)
+	check(errors.Join(db.Update(func(tx *store.Tx) error { return tx.RequireFeature(records.FeatureFastFailover) }), db.Close())) // whatever it has once run
 	a := runAgentWith(t, config, boot(old))
 	check(errOf(a.Create(t.Context(), []byte("{name: db, memory: 32M, disks: [{size: 1M}]}"))))
 	a.stop()
