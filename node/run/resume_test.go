@@ -33,9 +33,10 @@ func (fakeGuard) Close() error                                                  
 
 // TestOutputBlockedBeforeResume checks that with degraded=hold the guest's output is blocked before
 // the guest continues. If blocking fails, the guest stays paused and its saved state is not
-// consumed.
+// consumed. The checkpoint's frames are replayed only once it is consumed, because the guest may boot until then.
 func TestOutputBlockedBeforeResume(t *testing.T) {
-	for name, degraded := range map[string]string{"hold": vm.DegradedBlockOutput, "run": vm.DegradedSendOutput, "refused": vm.DegradedBlockOutput} {
+	for name, degraded := range map[string]string{"hold": vm.DegradedBlockOutput, "run": vm.DegradedSendOutput, "refused": vm.DegradedBlockOutput,
+		"no rollback": vm.DegradedBlockOutput} {
 		t.Run(name, func(t *testing.T) {
 			want, refused, committed := degraded == vm.DegradedBlockOutput, name == "refused", false
 			server := qmptest.StartFakeMachine(t, qmp.StateInMigrate)
@@ -85,9 +86,27 @@ func TestOutputBlockedBeforeResume(t *testing.T) {
 			}
 			defer m.Close()
 			runner := &Runner{WatchGuard: func(guard.LaunchConfig) func() { return func() {} }}
+			commit := func(context.Context) error {
+				if committed = name != "no rollback"; !committed {
+					return errors.New("the disks cannot be rolled back")
+				}
+				return nil
+			}
+			frame := []byte{0, 0, 0, 0, 1, 0, 0, 0, 0, 42} // the NIC, the lengths of the frame and of its vnet header, and one byte
 			err := runner.Resume(t.Context(), g.Guest, m, 1, SavedState{
-				Devices: qmptest.FakeDeviceState(1000), RAM: os.DevNull, ShouldRun: func() bool { return true }, Commit: func(context.Context) error { committed = true; return nil },
+				Devices: qmptest.FakeDeviceState(1000), RAM: os.DevNull, Output: frame, ShouldRun: func() bool { return true }, Commit: commit,
 			})
+			if m.StartupOutputBuffer != nil {
+				if replayed, _ := m.StartupOutputBuffer.Stats(); replayed > 0 != committed {
+					t.Errorf("%d bytes are replayed, and the checkpoint is consumed: %t", replayed, committed)
+				}
+			}
+			if name == "no rollback" {
+				if err == nil || m.StartupOutputBuffer == nil || server.RunState() == qmp.StateRunning {
+					t.Errorf("the run state is %s, %v", server.RunState(), err)
+				}
+				return
+			}
 			if refused {
 				if !errors.Is(err, vm.ErrMissingPrerequisite) || committed || server.RunState() == qmp.StateRunning {
 					t.Errorf("the run state is %s, resume committed: %t, %v", server.RunState(), committed, err)

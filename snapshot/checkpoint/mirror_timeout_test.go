@@ -14,6 +14,7 @@ import (
 	"vmctl/snapshot/mirror"
 	"vmctl/snapshot/shmtest"
 	"vmctl/vm"
+	"vmctl/vm/qmp"
 	"vmctl/vm/qmp/qmptest"
 )
 
@@ -125,6 +126,32 @@ func (g *orphanedGuest) committed() uint64 {
 	status, err := g.peer.Status(g.t.Context())
 	must(g.t, err)
 	return status.Sequence
+}
+
+// observedOrphan is an orphanedGuest that passes QEMU's block job events on.
+type observedOrphan struct{ *orphanedGuest }
+
+func (g observedOrphan) IsKnownToRun() bool             { return false }
+func (g observedOrphan) IsIdle() bool                   { return true }
+func (g observedOrphan) BlockJobEvents() (uint64, bool) { return g.Client.BlockJobEvents(), true }
+
+// TestFailedMirrorEndsCachedCheck checks that QEMU's events reveal a write that has bypassed the mirror by the
+// end of the next pause, however recent the last query is.
+func TestFailedMirrorEndsCachedCheck(t *testing.T) {
+	g := newOrphanedGuest(t)
+	p := g.agent()
+	p.config.Machine = observedOrphan{g}
+	must(t, p.StartDiskMirrors(t.Context()))
+	must(t, p.checkMirrorsAfterPause(t.Context(), true))
+	must(t, p.Close())
+	g.RunQEMUIO(t, "write -P 2 64k 64k") // waits for the agent, then bypasses the mirror
+	must(t, qmp.Stop(t.Context(), g.Client))
+	p.mirrorCheck.at = time.Now()
+	for range 2 {
+		if err := p.checkMirrorsAfterPause(t.Context(), true); !errors.Is(err, vm.ErrMirrorJobFailed) {
+			t.Errorf("the mirror has failed, but the check returned %v", err)
+		}
+	}
 }
 
 // TestNoCheckpointAfterMirrorTimeout guards against silent corruption. When the agent is down for
