@@ -98,7 +98,8 @@ func (d *digest) ownerState(h *ownerState) {
 	}
 	d.text(string(h.witnessID))
 	d.text(string(h.armFor))
-	for _, n := range []uint64{h.peerRev, h.witnessRev, h.fenceRev, h.peerOffRev, h.removalBoot, h.removalSeq, h.arm, h.settledRev, h.switchoverSeq, h.leaseRev, h.openRequest, h.replicaRequest, uint64(h.leaseLength)} {
+	for _, n := range []uint64{h.peerRev, h.witnessRev, h.fenceRev, h.peerOffRev, h.removalBoot, h.removalSeq, h.arm,
+		h.settledRev, h.switchoverSeq, h.leaseRev, h.openRequest, h.replicaRequest, uint64(h.leaseLength)} {
 		d.num(n)
 	}
 	d.flags(h.armSent, h.confirmed, h.takeOverSent, h.awaitDetach, h.awaitAttach, h.gateClosed, h.ungated, h.awaitOpen, h.fast)

@@ -134,7 +134,8 @@ func (c *Config) checkLastUsed(file string) error {
 // isStateDirInUse reports whether a state directory holds guests or a cluster, or cannot be read.
 // It returns false for a locked directory, which belongs to another running agent.
 func isStateDirInUse(stateDir string) bool {
-	db, err := store.Open(filepath.Join(stateDir, databaseName), store.Options{Schema: records.Schema, Features: records.Features, Log: slog.New(slog.DiscardHandler)})
+	options := store.Options{Schema: records.Schema, Features: records.Features, Log: slog.New(slog.DiscardHandler)}
+	db, err := store.Open(filepath.Join(stateDir, databaseName), options)
 	if err != nil {
 		return !errors.Is(err, store.ErrLocked)
 	}
