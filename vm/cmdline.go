@@ -241,8 +241,6 @@ func nicArguments(s Spec, i int, n NIC, o StartOptions) []string {
 	driver := deviceNIC
 	if n.Model == ModelE1000E {
 		driver = n.Model
-	} else {
-		options += s.virtioOptions()
 	}
 	return []string{
 		"-netdev", backend.String(),

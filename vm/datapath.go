@@ -105,11 +105,14 @@ func (s Spec) tapOptions(i int, o StartOptions) string {
 
 // nicOptions returns the options of the i-th NIC's device. They affect the device state.
 func (s Spec) nicOptions(i int) (options string) {
-	if n := s.NICQueues(i); n > 1 {
-		options = fmt.Sprintf(",mq=on,vectors=%d", 2*n+2)
+	if s.NICs[i].Model == ModelE1000E {
+		return ""
 	}
 	if !s.nicHasVhost(i) {
-		return options
+		return s.queueOptions()
+	}
+	if n := s.NICQueues(i); n > 1 {
+		options = fmt.Sprintf(",mq=on,vectors=%d", 2*n+2)
 	}
 	// Disable the virtio features queue reset and UDP segmentation offload (USO). vhost-net offers
 	// them only from Linux 6.2, so a guest that uses one could not be resumed on a host with an
@@ -120,7 +123,7 @@ func (s Spec) nicOptions(i int) (options string) {
 	if host.IsMachineTypeAtLeast(s.Machine, "8.2", "9.4.0") {
 		options += ",host_uso=off,guest_uso4=off,guest_uso6=off"
 	}
-	return options
+	return options + s.virtioOptions()
 }
 
 func (s Spec) checkDataPath(f *problemList) {

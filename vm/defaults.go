@@ -19,7 +19,7 @@ const (
 	defaultMemory  = 512 * MiB
 
 	defaultInterval        = 0.5   // seconds
-	defaultLatency         = 0.025 // seconds
+	defaultLatency         = 0.05 // seconds
 	defaultRestartAttempts = 3     // restarts
 	defaultRestartWindow   = 3600  // seconds
 	defaultRestartBackoff  = 2     // seconds

@@ -16,7 +16,7 @@ func seedArguments(s Spec, l Layout) []string {
 	}
 	return []string{
 		"-blockdev", "driver=file,node-name=seed,filename=" + escapeOption(l.CloudInitSeedPath()) + ",read-only=on",
-		"-device", rootBusDevice(deviceDisk, "seed0", slotSeed) + ",drive=seed,num-queues=1,serial=cloud-init" + s.virtioOptions(),
+		"-device", rootBusDevice(deviceDisk, "seed0", slotSeed) + ",drive=seed,num-queues=1,serial=cloud-init" + s.queueOptions(),
 	}
 }
 

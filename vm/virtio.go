@@ -28,6 +28,15 @@ func (s Spec) virtioOptions() string {
 	return ""
 }
 
+// queueOptions returns the options of a disk, or of a NIC without vhost-net. Each pause removes and recreates an
+// ioeventfd for each queue, which costs a guest with frequent checkpoints more than it saves.
+func (s Spec) queueOptions() string {
+	if s.Virtio == VirtioLegacy {
+		return ",ioeventfd=off" + s.virtioOptions()
+	}
+	return ""
+}
+
 // serialBusOptions returns the options of the guest agent's virtio-serial bus. With ioeventfd, each pause
 // would remove and recreate one for each of its 64 queues. Neither the guest nor its state shows that option.
 func (s Spec) serialBusOptions() string {

@@ -41,6 +41,9 @@ func TestEveryVirtioDeviceIsLegacy(t *testing.T) {
 		if isLegacy {
 			legacy++
 		}
+		if isLegacy && !strings.HasPrefix(argument, "virtio-balloon") && !strings.Contains(argument, "keeper") && !strings.Contains(argument, ",ioeventfd=off") {
+			t.Errorf("each pause recreates the ioeventfds of %s", argument)
+		}
 	}
 	if legacy != 8 {
 		t.Errorf("%d devices are legacy, want 8", legacy)

@@ -43,7 +43,7 @@ func specFlags(change bool) []cli.Flag {
 		&cli.BoolFlag{Name: "vhost", Usage: "use vhost-net for virtio NICs on bridges", DefaultText: defaultText("true with KVM, except with ft")},
 		&cli.StringFlag{Name: "protection", Usage: "`LEVEL`: none, restart (boot on the peer), resume (from a checkpoint) or ft (fault tolerant)", DefaultText: defaultText("none")},
 		&cli.Float64Flag{Name: "interval", Usage: "checkpoint interval in `SECONDS`", DefaultText: defaultText("0.5")},
-		&cli.StringFlag{Name: "latency", Usage: "with ft: longest `TIME` that a busy guest's output waits for its checkpoint, such as 25ms", DefaultText: defaultText("25ms")},
+		&cli.StringFlag{Name: "latency", Usage: "with ft: longest `TIME` that a busy guest's output waits for its checkpoint, such as 25ms", DefaultText: defaultText("50ms")},
 		&cli.Float64Flag{Name: "max-slowdown", Usage: "with ft: pause the guest for at most `PERCENT` of the time", DefaultText: defaultText("33 while it is busy")},
 		&cli.StringFlag{Name: "replica-on", Usage: "in a grown cluster: keep the replica on `NODE`; empty lets vmctl choose"},
 		&cli.StringFlag{Name: "degraded", Usage: "with ft: `ACTION` while there is no peer: run (send output unbuffered) or hold (block it)", DefaultText: defaultText("run")},

@@ -121,14 +121,14 @@ func (p *pair) checkCheckpointIoctls() {
 	}{
 		{"--protection resume", ioctlCounts{6, 12}},
 		{"--protection resume --queues 4", ioctlCounts{20, 48}},
-		{"--protection ft --latency 500ms", ioctlCounts{2, 8}},
-		{"--protection ft --latency 500ms --queues 4 --vhost", ioctlCounts{4, 26}},
+		{"--protection ft --latency 500ms", ioctlCounts{0, 0}},
+		{"--protection ft --latency 500ms --queues 4 --vhost", ioctlCounts{0, 18}},
 	} {
 		p.create(append(strings.Fields(guest.flags), "--cpus", "2", "--append", kernelArgs)...)
 		got := p.countCheckpointIoctls()
 		text := fmt.Sprintf("%s: %d KVM_IRQFD and %d KVM_IOEVENTFD", guest.flags, got.irqfd, got.ioeventfd)
-		if p.Logf("%s", text); got.irqfd == 0 || got.ioeventfd == 0 || got.irqfd > guest.limit.irqfd || got.ioeventfd > guest.limit.ioeventfd {
-			excess = append(excess, fmt.Errorf("%s; want at least one of each, and at most %+v", text, guest.limit))
+		if p.Logf("%s", text); got.irqfd > guest.limit.irqfd || got.ioeventfd > guest.limit.ioeventfd || (got == ioctlCounts{}) != (guest.limit == ioctlCounts{}) {
+			excess = append(excess, fmt.Errorf("%s; want at most %+v, and some if that allows any", text, guest.limit))
 		}
 		p.removeGuest()
 	}
