@@ -6,6 +6,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/guest"
+	"vmctl/vm/network"
 )
 
 // whyNoFastFailover returns why a guest that this node owns would not fail over fast now, or "" if it would.
@@ -26,7 +27,17 @@ func (c *GuestCommands) whyNoFastFailover(ctx context.Context, g *guest.Guest, v
 		return "its lease record cannot be read"
 	case core.Guests[0].FastFailoverObstacle != "":
 		return core.Guests[0].FastFailoverObstacle
-	case !c.Members.AnswersProbes(partner):
+	}
+	_, err = network.SinceLastSegment(nil)
+	return whyProbesFail(partner, c.Members.AnswersProbes(partner), err)
+}
+
+// whyProbesFail returns why the probes would not detect a dead host, or "" if they would.
+func whyProbesFail(partner string, answers bool, listConnections error) string {
+	switch {
+	case listConnections != nil:
+		return "this host cannot tell a busy link from a dead host (" + listConnections.Error() + "); run `modprobe tcp_diag` on both hosts"
+	case !answers:
 		return "node " + partner + " does not answer probes"
 	}
 	return ""
