@@ -24,7 +24,8 @@ func (g *Guest) newConnectionWatch(m *state.Machine, resumed bool) *network.Conn
 	if resumed {
 		config.Resumed = &network.ResumedGuestConfig{
 			Connections: m.ResumedConnections, OutputBuffered: m.OutputWasBuffered, Capture: m.ResumedCapture,
-			WaitRunning: func(ctx context.Context) error { return awaitRunning(ctx, m) },
+			WaitRunning:      func(ctx context.Context) error { return awaitRunning(ctx, m) },
+			ConfirmOwnership: func(ctx context.Context) error { return g.Primary.Output.ConfirmOwnership(ctx, m) },
 			OnReset: func(number int) {
 				g.host.Journal.Record(events.Info, "connections-ended", g.Name(), fmt.Sprintf("reset %d TCP connections of %s that could not continue from its last checkpoint", number, g.Name()))
 			},

@@ -74,7 +74,7 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 	capture = &SnapshotCapture{capturer: s, machine: m, id: id}
 	defer func() {
 		if err == nil {
-			err = s.primary.Output.confirmOwnership(ctx, m)
+			err = s.primary.Output.ConfirmOwnership(ctx, m)
 		}
 		if err != nil {
 			err = errors.Join(err, capture.Close(ctx))

@@ -36,9 +36,9 @@ func (o *OutputBuffer) ReportGate(ctx context.Context, epoch uint64) {
 // needsGate reports whether the guest's packets must pass through the gate.
 func needsGate(now *state.State) bool { return now.MustBufferOutput() || now.MayFailOverFast() }
 
-// confirmOwnership waits until it is certain that the guest's present state is not that of a mute copy which a
+// ConfirmOwnership waits until it is certain that the guest's present state is not that of a mute copy which a
 // fast failover has replaced. A later checkpoint that the peer has committed proves that.
-func (o *OutputBuffer) confirmOwnership(ctx context.Context, m *state.Machine) error {
+func (o *OutputBuffer) ConfirmOwnership(ctx context.Context, m *state.Machine) error {
 	progress := func() (assigned, committed uint64) {
 		o.mu.Lock()
 		defer o.mu.Unlock()

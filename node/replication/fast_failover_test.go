@@ -124,7 +124,7 @@ func TestCaptureWaitsForALaterCheckpoint(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
 			done := make(chan error)
-			go func() { done <- g.Output.confirmOwnership(ctx, g.machine) }()
+			go func() { done <- g.Output.ConfirmOwnership(ctx, g.machine) }()
 			synctest.Wait()
 			meanwhile()
 			return <-done

@@ -35,6 +35,9 @@ type ResumedGuestConfig struct {
 	// WaitRunning blocks until the guest runs. The check of its connections must wait for that,
 	// because a paused guest cannot answer TCP probes.
 	WaitRunning func(ctx context.Context) error
+	// ConfirmOwnership, if not nil, returns nil once it is certain that no other copy had replaced the guest
+	// at the time of the call. Frames for clients bypass the output buffer, so they wait for it.
+	ConfirmOwnership func(ctx context.Context) error
 	// OnReset is called with the number of connections that had to be reset.
 	OnReset func(number int)
 }
@@ -153,7 +156,7 @@ func (w *ConnTracker) trackNIC(ctx context.Context, nic int, open []connInfo) er
 	if w.config.Resumed != nil {
 		detector := newBreakDetector(open)
 		detector.outputBuffered = w.config.Resumed.OutputBuffered
-		if err := w.detectBreaks(nic, socket, detector); err != nil {
+		if err := w.detectBreaks(ctx, nic, socket, detector); err != nil {
 			return err
 		}
 		if err := socket.setFilter(false); err != nil {
@@ -183,14 +186,13 @@ func (w *ConnTracker) socketFor(tap string) (*packetSocket, error) {
 
 // detectBreaks passes one NIC's TCP segments to the detector for detectionPeriod, and injects the
 // probes and resets that the detector returns.
-func (w *ConnTracker) detectBreaks(nic int, socket *packetSocket, detector *breakDetector) error {
-	send := func(frames []frame) {
-		for _, f := range frames {
-			if err := socket.send(f); err != nil {
-				w.config.Log.Debug("cannot inject a frame into a TCP connection", "error", err)
-			}
+func (w *ConnTracker) detectBreaks(ctx context.Context, nic int, socket *packetSocket, detector *breakDetector) error {
+	send, stop := startInjector(ctx, w.config.Resumed.ConfirmOwnership, func(f frame) {
+		if err := socket.send(f); err != nil {
+			w.config.Log.Debug("cannot inject a frame into a TCP connection", "error", err)
 		}
-	}
+	})
+	defer stop()
 	defer func() { w.resets.Add(int64(detector.resets)) }()
 	var tick time.Time
 	for now, end := time.Now(), time.Now().Add(detectionPeriod); now.Before(end); now = time.Now() {
