@@ -54,7 +54,7 @@ type capturedState struct {
 }
 
 // isWellInTime reports whether the guard's timeout for the pause is still far away. It reads the wall clock
-// too, because the monotonic clock stands still while the host is suspended.
+// too, because the monotonic clock stops while the host is suspended.
 func (c *capturedState) isWellInTime() bool {
 	return c.wasRunning && max(time.Since(c.announcedAt), time.Since(c.announcedAt.Round(0)).Abs()) < c.timeout/2
 }
