@@ -62,8 +62,9 @@ func (c *LeaseCore) repeatGated(g *guest, ack *Ack, grant *LeaseRenewalResult) {
 	}
 }
 
-// onKernelSilent handles a report of the prober, and sends a heartbeat at once for the sake of gated guests. An owner's
-// shows the witness that only the link is cut. A standby's draws an answer if only the probes are lost.
+// onKernelSilent handles a report of the prober, and sends a heartbeat at once. It draws an answer if only the probes are
+// lost, which keeps a standby from taking over, and the owner of any ft guest from giving its replica up. The heartbeat
+// for an owned, gated guest also shows the witness that only the link is cut.
 func (c *LeaseCore) onKernelSilent(e PeerKernelSilent) {
 	c.silentUntil = 0
 	if e.For >= FastFailoverSilence {
@@ -73,9 +74,11 @@ func (c *LeaseCore) onKernelSilent(e PeerKernelSilent) {
 		return
 	}
 	for i := range c.guests {
-		if r := &c.guests[i].rec; r.Gated && (r.Owner == c.self || !c.isPeerSilent()) {
+		switch r := &c.guests[i].rec; {
+		case r.Gated && r.Owner == c.self:
+			c.heartbeatAt, c.sendNow = c.now-c.timers.heartbeat, true
+		case (r.Gated || r.Owner == c.self && r.Level == LevelFT) && !c.isPeerSilent():
 			c.heartbeatAt = c.now - c.timers.heartbeat
-			c.sendNow = c.sendNow || r.Owner == c.self
 		}
 	}
 }

@@ -308,3 +308,18 @@ func TestCableCutKeepsTheWitnessRateLow(t *testing.T) {
 		}
 	}
 }
+
+// An owner gives up the replica of any ft guest after FastFailoverSilence, and an idle link is quiet for longer than that.
+func TestOwnerDrawsAnAnswerIfOnlyProbesAreLost(t *testing.T) {
+	for level, want := range map[ProtectionLevel]bool{LevelFT: true, LevelResume: false} {
+		b := newHarness(t, ModeWitness)
+		b.addProtectedGuest()
+		b.feed(nodeA, SetLevel{Guest: "web", Level: level})
+		b.run(second)
+		b.feed(nodeA, WitnessLink{Up: true}) // the next regular heartbeat is a whole interval away
+		b.probeInVain(FastFailoverSilence, nodeA)
+		if got := b.now-b.core[nodeA].contact(nodeB).lastSeen < Time(FastFailoverSilence); got != want {
+			t.Errorf("level %v without fast failover: the owner has heard its peer during the silence: %t", level, got)
+		}
+	}
+}
