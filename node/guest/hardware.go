@@ -30,9 +30,9 @@ func reconcileHardware(ctx context.Context, g *Guest, m *state.Machine) {
 	}
 	defer func() { g.host.Alarms.RaiseOrClear(alarmLimits, g.Name(), false, "") }()
 	for ctx.Err() == nil {
+		plugged := replug(ctx, g, m) // first, because it waits until a removal in progress has changed the spec
 		spec := g.Spec()
 		unlimited := vm.Spec{NICs: spec.NICs}
-		plugged := replug(ctx, g, m)
 		err := vm.ApplyResourceLimits(ctx, m.Machine, unlimited, spec)
 		if ctx.Err() != nil || m.IsCausedByQEMUExit(ctx, err) {
 			return

@@ -1,0 +1,41 @@
+package guest
+
+import (
+	"context"
+	"testing"
+
+	"vmctl/node/state/statetest"
+	"vmctl/node/task"
+	"vmctl/vm"
+	"vmctl/vm/qmp/qmptest"
+)
+
+// QEMU reports an unplug before the command that asked for it has stored the new spec.
+func TestRemovedDiskIsNotThrottled(t *testing.T) {
+	t.Parallel()
+	g, client, monitor := newLeftoverGuest(t)
+	monitor.SetReply("query-status", map[string]any{"status": "running", "running": true})
+	m := mustAdopt(t, g, client)
+	kept, removed := vm.Disk{Name: "kept", Slot: 2}, vm.Disk{Name: "removed", Slot: 1, Removable: true}
+	setDisks := func(disks ...vm.Disk) {
+		statetest.SetState(g, func(s *statetest.StateFields) { s.Record.Spec.Disks, s.Record.Spec.Limits.IOWrite = disks, vm.MiB })
+		m.SetSpec(g.Spec())
+	}
+	setDisks(removed, kept)
+	monitor.SetReply("query-named-block-nodes", []any{})
+	monitor.Handle("qom-list", func(*qmptest.Call) (any, error) {
+		setDisks(kept)
+		return []any{}, nil
+	})
+	throttled := make(chan string, 2)
+	monitor.Handle("block_set_io_throttle", func(call *qmptest.Call) (any, error) {
+		var args struct{ ID string }
+		err := call.DecodeArgs(&args)
+		throttled <- args.ID
+		return nil, err
+	})
+	defer task.Start(t.Context(), func(ctx context.Context) { reconcileHardware(ctx, g.Guest, m) })()
+	if got, want := <-throttled, g.Spec().DiskThrottleID(0); got != want {
+		t.Errorf("the agent throttles %s, but the only disk is %s", got, want)
+	}
+}
