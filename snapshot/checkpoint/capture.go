@@ -68,7 +68,7 @@ func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Dur
 		}
 		p.timing.add(report)
 		if overrun || !transient {
-			p.setStrain(describeStrain(report, err, p.timing.pause, p.timing.cost, interval(), !p.copy.HasDirtyTracker()))
+			p.setStrain(describeStrain(report, err, p.timing.pause, p.timing.cost, interval(), p.budget(), !p.copy.HasDirtyTracker()))
 		}
 		next := func() time.Time {
 			return p.timing.next(began, p.output, interval(), p.pace().Interval, p.budget())

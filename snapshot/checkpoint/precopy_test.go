@@ -74,19 +74,38 @@ func TestBackoff(t *testing.T) {
 func TestStrainNamesItsCause(t *testing.T) {
 	const ms, interval = time.Millisecond, 500 * time.Millisecond
 	wrapped := func(err error) error { return fmt.Errorf("take a checkpoint: %w", err) }
+	var unbuffered OutputBufferingBudget
 	for want, got := range map[string]string{
-		"to 4s: each checkpoint pauses the guest for 200ms to hash": describeStrain(Stats{}, nil, 200*ms, 300*ms, interval, true),
-		"dirties 300 MB between two checkpoints":                    describeStrain(Stats{PageBytes: 300e6, SendTime: 3000 * ms}, nil, 10*ms, 3000*ms, interval, false),
-		"throttled by 25 % before each checkpoint: it dirties 9":    describeStrain(Stats{Throttled: 0.25, rates: rates{9e6, 8e6}}, nil, ms, ms, interval, false),
-		"skipped: the guest would be paused for more than 2s":       describeStrain(Stats{}, wrapped(errPauseExpired), ms, ms, interval, false),
-		"skipped: the guest dirties its memory faster":              describeStrain(Stats{}, wrapped(errTooBusy), ms, ms, interval, false),
+		"to 4s: each checkpoint pauses the guest for 200ms to hash": describeStrain(Stats{}, nil, 200*ms, 300*ms, interval, unbuffered, true),
+		"dirties 300 MB between two checkpoints":                    describeStrain(Stats{PageBytes: 300e6, SendTime: 3000 * ms}, nil, 10*ms, 3000*ms, interval, unbuffered, false),
+		"throttled by 25 % before each checkpoint: it dirties 9":    describeStrain(Stats{Throttled: 0.25, rates: rates{9e6, 8e6}}, nil, ms, ms, interval, unbuffered, false),
+		"skipped: the guest would be paused for more than 2s":       describeStrain(Stats{}, wrapped(errPauseExpired), ms, ms, interval, unbuffered, false),
+		"skipped: the guest dirties its memory faster":              describeStrain(Stats{}, wrapped(errTooBusy), ms, ms, interval, unbuffered, false),
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("%q lacks %q", got, want)
 		}
 	}
-	if got := describeStrain(Stats{SendTime: 20 * ms}, nil, 10*ms, 40*ms, interval, false); got != "" {
+	if got := describeStrain(Stats{SendTime: 20 * ms}, nil, 10*ms, 40*ms, interval, unbuffered, false); got != "" {
 		t.Errorf("strain reported although checkpoints meet their interval: %q", got)
+	}
+}
+
+func TestStrainFollowsTheBudgetOfBufferedOutput(t *testing.T) {
+	const ms = time.Millisecond
+	for _, c := range []struct {
+		pause    time.Duration
+		slowdown float64
+		want     string
+	}{
+		{70 * ms, 0, ""},
+		{400 * ms, 0, "to 1.2s: each checkpoint pauses the guest for 400ms, and pauses may take 33 % of its time"},
+		{40 * ms, 0.02, "to 2s: each checkpoint pauses the guest for 40ms, and pauses may take 2 % of its time"},
+	} {
+		got := describeStrain(Stats{}, nil, c.pause, c.pause, 500*ms, OutputBufferingBudget{Latency: 50 * ms, Slowdown: c.slowdown}, false)
+		if !strings.HasSuffix(got, c.want) || c.want == "" && got != "" {
+			t.Errorf("pauses of %v with a slowdown of %v: got %q, want %q", c.pause, c.slowdown, got, c.want)
+		}
 	}
 }
 

@@ -1,6 +1,7 @@
 package checkpoint
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -15,12 +16,16 @@ func backoff(cost time.Duration, failures int) time.Duration {
 
 // describeStrain explains why checkpoints are less frequent than configured or slow the guest down.
 // It returns "" if neither is the case. pause and cost are the medians of recent checkpoints.
-func describeStrain(r Stats, err error, pause, cost, interval time.Duration, hashing bool) string {
+func describeStrain(r Stats, err error, pause, cost, interval time.Duration, budget OutputBufferingBudget, hashing bool) string {
 	detail := ""
 	if hashing {
 		detail = " to hash all of its memory"
 	}
-	actualInterval := max(pause*pauseDivisor, cost)
+	share := 1.0 / pauseDivisor
+	if budget.Latency > 0 {
+		share = cmp.Or(budget.Slowdown, 1.0/bufferedPauseDivisor)
+	}
+	actualInterval := max(time.Duration(float64(pause)/share), cost)
 	switch {
 	case errors.Is(err, errPauseExpired):
 		return fmt.Sprintf("checkpoints are skipped: the guest would be paused for more than %v%s", pauseTimeout, detail)
@@ -31,8 +36,8 @@ func describeStrain(r Stats, err error, pause, cost, interval time.Duration, has
 	case r.Full || actualInterval <= 2*interval:
 		return ""
 	case actualInterval > cost:
-		return fmt.Sprintf("the checkpoint interval is lengthened to %v: each checkpoint pauses the guest for %v%s, and pauses may take %d %% of its time",
-			actualInterval.Round(100*time.Millisecond), pause.Round(time.Millisecond), detail, 100/pauseDivisor)
+		return fmt.Sprintf("the checkpoint interval is lengthened to %v: each checkpoint pauses the guest for %v%s, and pauses may take %.0f %% of its time",
+			actualInterval.Round(100*time.Millisecond), pause.Round(time.Millisecond), detail, 100*share)
 	case r.SendTime < cost/2:
 		return fmt.Sprintf("the checkpoint interval is lengthened to %v: this host needs that long to write out the guest's disks and to read its dirty pages", actualInterval.Round(100*time.Millisecond))
 	}
