@@ -1,0 +1,68 @@
+//go:build long
+
+package e2e
+
+import (
+	"fmt"
+	"syscall"
+	"testing"
+	"time"
+
+	"vmctl/node/e2e/lab"
+)
+
+// TestFastFailoverWithTwoPathsAndBias has a direct cable with IPv6 beside the LAN, and no witness to speak for the
+// owner. While the owner's agent is stopped, only the probes on the remaining path prevent a failover.
+func TestFastFailoverWithTwoPathsAndBias(t *testing.T) {
+	ctx := t.Context()
+	b := disposableTestbed(t, &labKind{
+		flags:   fastFlags,
+		prepare: func(l *lab.Lab) error { return l.AddDirectIPv6Cable(ctx) },
+		configure: func(b *testbed) {
+			b.cli(b.A, "witness remove")
+			b.cli(b.A, "ha mode bias --bias "+b.B.Name)
+			useFastLease(b)
+		},
+	})
+	meter := b.startSilenceMeter()
+	for _, cutOnePath := range []func() error{
+		func() error { return b.Partition(ctx, b.A, b.B) },
+		func() error { return b.UnplugDirectCable(ctx) },
+	} {
+		b.waitForBothPaths()
+		b.waitForFastFailover()
+		b.must(b.A.SignalAgent(syscall.SIGSTOP))
+		b.must(cutOnePath())
+		time.Sleep(600 * time.Millisecond) // several times the silence that starts a fast failover
+		b.must(b.A.SignalAgent(syscall.SIGCONT))
+		meter.take()
+		b.waitForFastFailover()
+		b.expectNoSilence()
+		b.must(b.HealFaults(ctx))
+	}
+
+	b.waitForFastFailover()
+	meter.take()
+	cut := time.Now()
+	b.must(lab.PowerCutAtOnce(ctx, b.A))
+	t.Logf("the connection was silent for %v", meter.take())
+	b.expectFastFailover(cut)
+	b.must(b.A.PowerOn(ctx))
+	b.swap()
+	b.waitSynced(b.A)
+	b.waitForFastFailoverReason("does not fail over automatically")
+}
+
+// waitForBothPaths waits until B's heartbeats are answered on the direct cable and on the LAN.
+func (b *testbed) waitForBothPaths() {
+	b.t.Helper()
+	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
+		cluster, err := b.B.API().Cluster(b.t.Context())
+		for _, n := range cluster.Members {
+			if len(n.Paths) == 2 && n.Paths[0].Up && n.Paths[1].Up {
+				return nil
+			}
+		}
+		return fmt.Errorf("want two paths that are up: %+v (%v)", cluster.Members, err)
+	}))
+}
