@@ -323,3 +323,19 @@ func TestOwnerDrawsAnAnswerIfOnlyProbesAreLost(t *testing.T) {
 		}
 	}
 }
+
+func TestNewOwnerNamesTheFalseAlarm(t *testing.T) {
+	b := newHarness(t, ModeWitness)
+	b.addGatedGuest()
+	b.partition(nodeA, nodeB)
+	b.partition(nodeA, witness1)
+	b.probeInVain(FastFailoverSilence, nodeB)
+	b.reconnect(nodeA, nodeB)
+	b.reconnect(nodeA, witness1)
+	b.run(second)
+	b.markInSync(nodeB, nodeA)
+	b.closeGate(nodeB)
+	if got := b.obstacle(nodeB); !strings.Contains(got, "false alarm") || strings.Contains(got, "release") {
+		t.Errorf("the new owner says: %q", got)
+	}
+}
