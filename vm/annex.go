@@ -114,5 +114,8 @@ func (m *Machine) acceptState(ctx context.Context, state []byte) ([]byte, annex,
 	if err != nil {
 		return nil, a, fmt.Errorf("%w: %w", ErrDeviceStateLoad, err)
 	}
+	if m.Spec().mayLoseVLANFilter() {
+		state = withoutVLANFilters(state)
+	}
 	return state, a, nil
 }
