@@ -2,7 +2,6 @@ package service
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -106,7 +105,8 @@ func measureOverhead(ctx context.Context, g *guest.Guest, span time.Duration, pr
 		}
 		protector := g.State().Protector()
 		if protector == nil {
-			return cost, errors.New("the guest is not protected any more")
+			return cost, api.Errorf(api.Failed, "the measurement of %s was interrupted: it has migrated, stopped or lost its replica", g.Name()).
+				WithHint("Measure again when `vmctl vm show %s` reports its replica as synced.", g.Name())
 		}
 		if r := protector.LastCheckpoint(); r.Sequence != last {
 			if last != 0 {

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/guest"
+	"vmctl/node/state/statetest"
 )
 
 func TestRecommendLevel(t *testing.T) {
@@ -18,5 +20,14 @@ func TestRecommendLevel(t *testing.T) {
 		if level, reason := recommendLevel(trial, 25*time.Millisecond); !strings.HasPrefix(level+": "+reason, want) {
 			t.Errorf("%s: %s, want %s", level, reason, want)
 		}
+	}
+}
+
+// A guest that has migrated away has no checkpoints here, although it is protected.
+func TestInterruptedMeasurementSaysWhy(t *testing.T) {
+	g := &guest.Guest{Guest: statetest.NewGuest(t, "").Guest}
+	_, err := measureOverhead(t.Context(), g, time.Minute, func(time.Duration) {})
+	if err == nil || !strings.Contains(err.Error(), "migrated") || strings.Contains(err.Error(), "not protected") {
+		t.Errorf("the measurement ends with: %v", err)
 	}
 }
