@@ -186,7 +186,7 @@ func (s Spec) diskDeviceArguments(i int, l Layout) []string {
 	// Set num-queues explicitly. QEMU would default to one queue per vCPU, but a device state loads
 	// only into a device with the same number of queues.
 	return []string{"-device", pciDevice(deviceDisk, fmt.Sprintf("vd%d", n), slotDisk+n, d.Removable) + ",drive=" + top + fmt.Sprintf(",num-queues=%d,", max(s.Queues, 1)) +
-		rest + "," + errorPolicy(s, d) + s.queueOptions()}
+		rest + "," + errorPolicy(s, d) + s.diskOptions()}
 }
 
 // boardArguments returns the QEMU arguments of the CD-ROM drives and the tablet.

@@ -18,13 +18,13 @@ const (
 	DefaultMachine = "pc-q35-7.2"
 	defaultMemory  = 512 * MiB
 
-	defaultInterval        = 0.5   // seconds
+	defaultInterval        = 0.5  // seconds
 	defaultLatency         = 0.05 // seconds
-	defaultRestartAttempts = 3     // restarts
-	defaultRestartWindow   = 3600  // seconds
-	defaultRestartBackoff  = 2     // seconds
-	defaultSilence         = 120   // seconds
-	minSilence             = 10    // seconds
+	defaultRestartAttempts = 3    // restarts
+	defaultRestartWindow   = 3600 // seconds
+	defaultRestartBackoff  = 2    // seconds
+	defaultSilence         = 120  // seconds
+	minSilence             = 10   // seconds
 
 	defaultStartAttempts = 3  // attempts
 	defaultStartBackoff  = 5  // seconds

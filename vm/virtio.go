@@ -37,6 +37,16 @@ func (s Spec) queueOptions() string {
 	return ""
 }
 
+// diskOptions returns the options of a disk from which the guest may boot. Stable QEMU releases since the fix of
+// CVE-2026-50626 give each queue 1,024 entries. A legacy driver has to accept that size, and SeaBIOS cannot. Any
+// host may get that fix at any time, so the choice does not depend on today's QEMU.
+func (s Spec) diskOptions() string {
+	if s.Virtio == VirtioLegacy && s.Firmware != FirmwareUEFI && s.Kernel == "" {
+		return ",ioeventfd=off"
+	}
+	return s.queueOptions()
+}
+
 // serialBusOptions returns the options of the guest agent's virtio-serial bus. With ioeventfd, each pause
 // would remove and recreate one for each of its 64 queues. Neither the guest nor its state shows that option.
 func (s Spec) serialBusOptions() string {

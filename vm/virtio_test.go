@@ -57,3 +57,12 @@ func TestEveryVirtioDeviceIsLegacy(t *testing.T) {
 		t.Error("an unknown interface is accepted")
 	}
 }
+
+func TestBIOSBootsFromModernDisks(t *testing.T) {
+	for kernel, wantLegacy := range map[string]bool{"": false, "/boot/vmlinuz": true} {
+		s := Spec{Name: "bios", Virtio: VirtioLegacy, Kernel: kernel, Disks: []Disk{{Size: GiB}}}.WithDefaults(testHost())
+		if device := s.diskDeviceArguments(0, Layout{})[1]; strings.Contains(device, ",disable-modern=on") != wantLegacy {
+			t.Errorf("with the kernel %q, the disk is %s", kernel, device)
+		}
+	}
+}

@@ -25,15 +25,17 @@ func subscribeToVLAN(t *testing.T, m *Machine, id uint16) {
 		if device.ID.Vendor != 0x1af4 || device.ID.Device != 0x1000 {
 			continue
 		}
-		// The control queue has 64 descriptors. The first holds the command, and the second takes the answer.
-		const descriptorsSize, commandAt, controlQueue, featureControlQueue = 64 * 16, 2048, 2, 1 << 17
+		// The control queue's first descriptor holds the command, and the second takes the answer.
+		const commandAt, controlQueue, featureControlQueue = 32 << 10, 2, 1 << 17
 		base, le := uint64(8*MiB)+uint64(i)<<16, binary.LittleEndian
 		ring := make([]byte, commandAt)
 		le.PutUint64(ring, base+commandAt)
 		copy(ring[8:], []byte{4, 0, 0, 0, 1, 0, 1, 0})
 		le.PutUint64(ring[16:], base+commandAt+4)
 		copy(ring[24:], []byte{1, 0, 0, 0, 2, 0, 0, 0})
-		le.PutUint16(ring[descriptorsSize+2:], 1)
+		for _, descriptors := range []int{64, 1024} { // the queue's size depends on the QEMU
+			le.PutUint16(ring[16*descriptors+2:], 1)
+		}
 		_, err := ram.WriteAt(le.AppendUint16(append(ring, 2, 0), id), int64(base)) // VIRTIO_NET_CTRL_VLAN_ADD
 		must(t, err)
 		for _, write := range []struct {

@@ -65,10 +65,11 @@ func testLegacyVirtio(t *testing.T, disk, firmware string) {
 		return errors.Join(err, lab.StandbyQEMUReady(v))
 	}))
 	must("", l.A.PowerCut(ctx))
+	modernDisks := map[string]int{"bios": 2}[firmware] // all but the seed
 	must("", lab.Eventually(ctx, 2*time.Minute, func() error {
 		out, err := anna.ssh(l.B, "web", "cat /dev/shm/note; sudo dd if=/dev/vdc of=/dev/null bs=4k count=1 iflag=direct status=none && "+listVirtioDevices)
-		if err == nil && (!strings.HasPrefix(out, "kept") || strings.Count(out, "virtio_blk:0") != 3 || !strings.Contains(out, "virtio_net:0") ||
-			!strings.Contains(out, "virtio_console:0") || strings.Contains(out, ":1")) {
+		if err == nil && (!strings.HasPrefix(out, "kept") || strings.Count(out, "virtio_blk:0") != 3-modernDisks || !strings.Contains(out, "virtio_net:0") ||
+			!strings.Contains(out, "virtio_console:0") || strings.Count(out, ":1") != modernDisks) {
 			err = fmt.Errorf("after the failover the guest reports %q", out)
 		}
 		return err
