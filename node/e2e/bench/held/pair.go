@@ -63,7 +63,7 @@ func newPair(ctx context.Context, binary string, files lab.GuestBootFiles, k gue
 		line += " " + quietArgs
 	}
 	if filled {
-		line += " guest.idle=3400M"
+		line += " guest.idle=3400M GOMEMLIMIT=3550MiB"
 	}
 	v, err := l.A.CreateGuest(ctx, files, "--memory", fmt.Sprint(k.RAM, "M"), "--cpus", strconv.Itoa(k.CPUs), "--append", line,
 		"--initrd", files.GuestAgentInitrd, "--protection", "ft")
