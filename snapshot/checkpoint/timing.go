@@ -55,6 +55,7 @@ type checkpointTiming struct {
 	pauses, costs medianWindow
 	pause, cost   time.Duration // median pause, and median time from the start of a checkpoint to its acknowledgement
 	bytes         float64       // moving average of memory bytes per checkpoint
+	previous      time.Time     // when the last checkpoint was taken
 	yields        bool          // the guest postpones its checkpoints in favour of guests with smaller ones
 }
 
@@ -62,13 +63,24 @@ type checkpointTiming struct {
 // of guests with smaller ones. It is more than a guest dirties to answer a client.
 const heavyBytes = 3 << 20
 
+// heavyInterval is the time in which a guest that postpones its checkpoints must dirty heavyBytes to remain heavy.
+const heavyInterval = 100 * time.Millisecond
+
 func (r *checkpointTiming) isHeavy() bool { return r.bytes > heavyBytes }
 
 func (r *checkpointTiming) add(report Stats) {
 	pause := report.Pause - report.SlowdownTime
 	r.pause, r.cost = r.pauses.add(pause), r.costs.add(report.PrepareTime+pause+report.SendTime)
+	// Neither a past burst nor the postponement itself may keep a guest heavy.
+	bytes := float64(report.PageBytes)
+	if since := report.Time.Sub(r.previous); r.yields && since > heavyInterval {
+		bytes *= float64(heavyInterval) / float64(since)
+	}
 	if !report.Full {
-		r.bytes += (float64(report.PageBytes) - r.bytes) / 4
+		r.bytes += (min(bytes, 2*heavyBytes) - r.bytes) / 4
+	}
+	if !report.Time.IsZero() {
+		r.previous = report.Time
 	}
 }
 

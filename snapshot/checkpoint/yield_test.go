@@ -24,3 +24,28 @@ func TestHeavyGuestYieldsOnlyToOtherGuests(t *testing.T) {
 		t.Errorf("interval alone %v, with a light guest %v, after that guest went idle %v", alone, withLightGuest, later)
 	}
 }
+
+func TestGuestStopsYieldingWhenItsLoadEnds(t *testing.T) {
+	for name, test := range map[string]struct {
+		bytes     int64 // of each postponed checkpoint
+		wantHeavy bool
+	}{
+		"idle after a resync":                {1 << 20, false},
+		"large only because it is postponed": {4 << 20, false},
+		"dirties 50 MB/s":                    {25 << 20, true},
+	} {
+		var timing checkpointTiming
+		now := time.Now()
+		for range 5 {
+			timing.add(Stats{Time: now, PageBytes: 1 << 30})
+		}
+		timing.yields = true
+		for range 4 {
+			now = now.Add(500 * time.Millisecond)
+			timing.add(Stats{Time: now, PageBytes: test.bytes})
+		}
+		if timing.isHeavy() != test.wantHeavy {
+			t.Errorf("%s: the guest is heavy: %t", name, timing.isHeavy())
+		}
+	}
+}
