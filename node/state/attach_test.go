@@ -91,7 +91,7 @@ func TestAnswerFromBeforeResync(t *testing.T) {
 		}
 		g.OutdatePeerReplicaAsync(core)
 		g.OutdatePeerReplicaAsync(core)
-		if answerNext() || answerNext() {
+		if first, second := answerNext(), answerNext(); first || second {
 			t.Fatal("the replica counts as outdated, although the peer may still learn that it is in sync")
 		}
 		if !answerNext() {
