@@ -135,7 +135,8 @@ func TestImportWithUEFI(t *testing.T) {
 	d.sh("qemu-img convert " + image + ` old.raw; mmove -i old.raw@@1M ::EFI/BOOT/grubx64.efi ::EFI/debian; mdeltree -i old.raw@@1M ::EFI/BOOT
 		truncate -s 1M data.raw; printf 'name: old\nmemory: 384\nbios: ovmf\nboot: order=virtio1\nvirtio0: data.raw\nvirtio1: old.raw\n' >100.conf
 		mkdir root; mount -o loop,offset=17M old.raw root; touch root/etc/cloud/cloud-init.disabled
-		echo 'SUBSYSTEM=="block", ATTR{serial}=="later", RUN+="/bin/sh -c '"'echo it has come >/dev/ttyS0'"'"' >root/etc/udev/rules.d/99-later.rules; umount root`)
+		echo 'SUBSYSTEM=="block", ATTR{serial}=="later", RUN+="/bin/sh -c '"'echo it has come >/dev/ttyS0'"'"' >root/etc/udev/rules.d/99-later.rules
+		sync -f root; umount root`) // a mount namespace that is created meanwhile keeps the file system mounted
 	d.vmctl("import 100.conf --start")
 	d.awaitSerialOutput("old", "login:")
 	d.vmctl("vm disk add old 8M,name=later")
