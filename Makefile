@@ -57,11 +57,11 @@ guest: deps
 
 .PHONY: demo
 demo: deps
-	go run ./node/e2e/demo
+	go run ./packaging/demo
 
 .PHONY: demo-cluster
 demo-cluster: deps
-	go run ./node/e2e/demo -cluster
+	go run ./packaging/demo -cluster
 
 # RUN=REGEXP selects tests by name.
 GOTEST := go test -count=1 -vet=off -ldflags=-w -timeout 60m $(if $(RUN),-run '$(RUN)')
@@ -71,19 +71,21 @@ RACETEST := GOGC=off GOMEMLIMIT=512MiB CGO_ENABLED=1 $(GOTEST) -race -exec 'env 
 # One test at a time, so that no other test takes the processor from a 2 s lease.
 SERIAL := -p 1 -parallel 1
 
+# The decisions, with their simulator and model.
+PURE := ./ha ./ha/model ./ha/placement ./ha/scheduler ./ha/seat ./ha/sim/...
 # Packages whose tests hold leases in real time.
 LEASED := ./node ./node/guest ./node/lease ./vm/guard ./vm/watchdog
 # Packages whose tests need no clock, so that they can wait for the processor as long as it takes.
-CLOCKLESS := ./ha/... ./migrate ./node/backup ./snapshot/ledger ./snapshot/memory ./snapshot/repository ./snapshot/schedule \
-  ./snapshot/undo ./store ./vm/convert
+CLOCKLESS := $(PURE) ./migrate ./node/backup ./node/replication/ledger ./node/replication/undo ./snapshot/repository ./snapshot/schedule \
+  ./store ./vm/convert ./vm/memory
 # Packages that the gate does not run under the race detector.
 UNRACED = . ./packaging/package ./ha/seat ./node/registry/member $(E2E)
 # Packages whose tests run the built binary; the race detector would see nothing of it.
-E2E := ./node/e2e/... ./packaging/testguest
+E2E := ./node/e2e/... ./packaging/bench/... ./packaging/lab/... ./packaging/testguest
 # Packages that replay a crash or a power cut at each change of a file.
-CRASHES := ./snapshot/checkpoint ./snapshot/ledger ./snapshot/replica ./snapshot/mirror ./store
+CRASHES := ./node/replication/checkpoint ./node/replication/ledger ./node/replication/replica ./node/replication/mirror ./store
 # Packages with tests that the race detector makes too slow for the gate.
-HEAVY := ./snapshot/ledger ./snapshot/repository ./snapshot/undo ./vm/parse
+HEAVY := ./node/replication/ledger ./snapshot/repository ./node/replication/undo ./vm/parse
 # $(call without,PACKAGES,EXCLUDED)
 without = $$(go list $(1) | grep -vxF "$$(go list $(2))")
 # $(call tagged,PACKAGES) are those that have a file with the build tag "long".
@@ -120,7 +122,7 @@ unit-clocked: deps
 # the other tests that are too slow under the race detector.
 .PHONY: sim
 sim:
-	GOGC=400 $(GOTEST) ./ha/... $(HEAVY)
+	GOGC=400 $(GOTEST) $(PURE) $(HEAVY)
 
 .PHONY: packages
 packages: prometheus
@@ -157,12 +159,12 @@ newer-qemu: deps
 
 .PHONY: unit-long
 unit-long: deps s3 newer-qemu
-	$(RACETEST) -tags long -p 2 $(call tagged,$(call without,./...,./ha/... $(E2E)))
+	$(RACETEST) -tags long -p 2 $(call tagged,$(call without,./...,$(PURE) $(E2E)))
 
 # Deep searches of the model, 10,000 schedules, and every crash point of replicas and the store.
 .PHONY: sim-long
 sim-long: deps
-	GOGC=400 GOMEMLIMIT=4GiB $(GOTEST) -tags long $(call tagged,./ha/...) $(CRASHES)
+	GOGC=400 GOMEMLIMIT=4GiB $(GOTEST) -tags long $(call tagged,$(PURE)) $(CRASHES)
 
 # The other end-to-end packages are parts by themselves, and the large ones are cut further:
 # e2e-long-faults.2of4 runs every fourth test of node/e2e/faults, beginning with the second.
@@ -187,7 +189,7 @@ e2e-long-%: guest newer-qemu s3 prometheus etcd sshd
 # The packages that drive QEMU, with QEMU 10.
 .PHONY: newer
 newer: newer-qemu
-	PATH=$(NEWER)/bin:$$PATH $(GOTEST) -tags long -p 2 ./vm ./vm/host ./snapshot ./snapshot/checkpoint ./snapshot/nbd ./snapshot/mirror
+	PATH=$(NEWER)/bin:$$PATH $(GOTEST) -tags long -p 2 ./vm ./vm/host ./snapshot ./node/replication/checkpoint ./vm/nbd ./node/replication/mirror
 
 # A million simulator schedules; SOAK=-resume continues an interrupted run.
 SOAK ?=
@@ -254,7 +256,7 @@ chaos: guest
 
 .PHONY: bench
 bench: deps guest
-	go run ./node/e2e/bench
+	go run ./packaging/bench
 
 # What a scrape of metrics costs a host with 50 guests.
 .PHONY: bench-metrics
@@ -264,7 +266,7 @@ bench-metrics: guest
 # One witness for up to a thousand clusters, without guests or QEMU.
 .PHONY: bench-witness
 bench-witness:
-	go run ./node/e2e/bench/witness
+	go run ./packaging/bench/witness
 
 # How long a busy guest keeps running after its lease has expired.
 .PHONY: bench-guard
@@ -277,7 +279,7 @@ FAILOVER ?=
 .PHONY: bench-failover
 bench-failover: PACKAGES += systemd-container
 bench-failover: deps guest
-	go run ./node/e2e/bench/failover $(FAILOVER)
+	go run ./packaging/bench/failover $(FAILOVER)
 
 # The write overhead of disk replication, for vmctl and QEMU's own mirror in turns.
 # REPLICATION="-append -for 8m" does a part of it and keeps the samples.
@@ -286,44 +288,44 @@ REPLICATION ?=
 bench-replication: PACKAGES += sqlite3
 bench-replication: deps guest
 	@mkdir -p dist # `go run` would not hand a signal on that is for this process alone
-	go build -o dist/bench-replication ./node/e2e/bench/replication && exec dist/bench-replication $(REPLICATION)
+	go build -o dist/bench-replication ./packaging/bench/replication && exec dist/bench-replication $(REPLICATION)
 
 # What checkpoints cost a guest, by its size, compared with the release and savevm; eight guests.
 CHECKPOINTS ?=
 .PHONY: bench-checkpoints
 bench-checkpoints: PACKAGES += sqlite3
 bench-checkpoints: deps guest
-	go run ./node/e2e/bench/checkpoints $(CHECKPOINTS)
+	go run ./packaging/bench/checkpoints $(CHECKPOINTS)
 
 # Time unprotected and bytes read after restarts, migrations and crashes, compared with the release.
 RESYNC ?=
 .PHONY: bench-resync
 bench-resync: deps
-	go run ./node/e2e/bench/resync $(RESYNC)
+	go run ./packaging/bench/resync $(RESYNC)
 
 # Time from lease expiry to the guest's first output, with and without a standby QEMU.
 TAKEOVER ?=
 .PHONY: bench-takeover
 bench-takeover: deps guest
-	go run ./node/e2e/bench/takeover $(TAKEOVER)
+	go run ./packaging/bench/takeover $(TAKEOVER)
 
 # Live migration: vmctl with unprotected and protected guests, and QEMU's own migration.
 MIGRATE ?=
 .PHONY: bench-migrate
 bench-migrate: deps guest
-	go run ./node/e2e/bench/migrate $(MIGRATE)
+	go run ./packaging/bench/migrate $(MIGRATE)
 
 # Snapshot and restore of a running guest: vmctl, QEMU's savevm and loadvm, and libvirt's.
 SNAPSHOT ?=
 .PHONY: bench-snapshot
 bench-snapshot: PACKAGES += systemd-container
 bench-snapshot: deps guest
-	go run ./node/e2e/bench/snapshots $(SNAPSHOT)
+	go run ./packaging/bench/snapshots $(SNAPSHOT)
 
 # The overhead of fault tolerance (output buffering): a quarter of an hour.
 .PHONY: bench-ft
 bench-ft: deps guest
-	go run ./node/e2e/bench/held $(FT)
+	go run ./packaging/bench/held $(FT)
 
 # A PostgreSQL server under power cuts, at each level of protection.
 # pgbench is in the server's package, which is not installed: it would start a server here.
@@ -333,7 +335,7 @@ PGBENCH := $(CURDIR)/.cache/pgbench
 bench-postgres: PACKAGES += postgresql-client
 bench-postgres: deps guest
 	@test -d $(PGBENCH) || $(call unpack,postgresql-15,$(PGBENCH))
-	PATH=$(PGBENCH)/usr/lib/postgresql/15/bin:$$PATH go run ./node/e2e/bench/postgres $(POSTGRES)
+	PATH=$(PGBENCH)/usr/lib/postgresql/15/bin:$$PATH go run ./packaging/bench/postgres $(POSTGRES)
 
 .PHONY: package
 package:

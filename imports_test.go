@@ -15,7 +15,8 @@ import (
 // listed parent directory. A layer may be listed before it has any package.
 var layers = []string{
 	".",
-	"node/cli node/e2e packaging",
+	"node/cli node/e2e",
+	"packaging",
 	"node node/witness node/apply node/remote",
 	"node/backup",
 	"node/service",
@@ -28,8 +29,11 @@ var layers = []string{
 	"node/events node/lease node/admission node/clock node/doctor node/pool node/metrics node/support node/web",
 	"node/api node/records node/task node/transport",
 	"migrate node/model node/throttle",
-	"snapshot",
+	"node/replication/checkpoint",
+	"node/replication/mirror node/replication/replica",
+	"node/replication/ledger node/replication/undo snapshot",
 	"vm",
+	"ha/wire",
 	"ha store",
 }
 
@@ -51,10 +55,10 @@ var allowedImporters = map[string][]string{
 	"go.etcd.io/etcd":                     {"node/registry"},
 	"vmctl/node/registry/member":          {"."},
 	"github.com/urfave/cli/v2":            {"node/cli"},
-	"github.com/vishvananda/netlink":      {"vm", "node/e2e"},
+	"github.com/vishvananda/netlink":      {"vm", "node/e2e", "packaging"},
 	"github.com/digitalocean/go-qemu/qmp": {"vm"},
 	"github.com/minio/minio-go/v7":        {"snapshot"},
-	"vmctl/vm/qmp":                        {"vm", "node/e2e"},
+	"vmctl/vm/qmp":                        {"vm", "node/e2e", "packaging"},
 }
 
 // edge lists the directories whose packages serve, call or present the HTTP API. Only these
@@ -136,8 +140,6 @@ func checkImport(from, to string, test bool) string {
 		return from + " imports " + to + ": the core must not depend on a package at the edge"
 	case layer == target, layerLevels[target] < layerLevels[layer], test && layerLevels[target] == layerLevels[layer]:
 		return ""
-	case layer == "node/e2e" && within(to, "vmctl/packaging/testguest"):
-		return "" // the end-to-end tests may import the test guest that they boot
 	}
 	return from + " imports " + to + ": a package may import only from its own layer or a lower one"
 }
@@ -170,7 +172,7 @@ func TestCheckImport(t *testing.T) {
 		allowed, allowedInTest bool // allowed in production code, allowed in a test
 	}{
 		{"vmctl", "vmctl/node/cli", true, true},
-		{"vmctl/node/e2e/lab", "vmctl/packaging/testguest/work", true, true},
+		{"vmctl/packaging/lab", "vmctl/packaging/testguest/work", true, true},
 		{"vmctl/node", "vmctl/packaging/testguest", false, false},
 		{"vmctl/node/api", "vmctl/node/cli", false, false},
 		{"vmctl/node", "vmctl/node/guest", true, true},
@@ -181,8 +183,8 @@ func TestCheckImport(t *testing.T) {
 		{"vmctl/node/events", "vmctl/node/lease", false, true},
 		{"vmctl/node/lease", "vmctl/node/transport", true, true},
 		{"vmctl/node/unheard/of", "vmctl/node/witness", false, true},
-		{"vmctl/migrate", "vmctl/snapshot/mirror", true, true},
-		{"vmctl/snapshot/memory", "vmctl/node", false, false},
+		{"vmctl/migrate", "vmctl/node/replication/mirror", true, true},
+		{"vmctl/vm/memory", "vmctl/node", false, false},
 		{"vmctl/snapshot", "vmctl/migrate", false, false},
 		{"vmctl/vm", "vmctl/snapshot", false, false},
 		{"vmctl/store", "vmctl/vm", false, false},
@@ -190,7 +192,7 @@ func TestCheckImport(t *testing.T) {
 		{"vmctl/ha/sim", "vmctl/ha", true, true},
 		{"vmctl/ha/sim", "golang.org/x/sys/unix", false, false},
 		{"vmctl/vm/host", "vmctl/vm/qmp", true, true},
-		{"vmctl/node/e2e/bench/burdened", "vmctl/vm/qmp", true, true},
+		{"vmctl/packaging/bench/burdened", "vmctl/vm/qmp", true, true},
 		{"vmctl/node", "vmctl/vm/qmp", false, true},
 		{"vmctl/snapshot", "vmctl/vm/qmp/qmptest", false, true},
 		{"vmctl/node", "go.etcd.io/bbolt", false, false},
@@ -198,7 +200,7 @@ func TestCheckImport(t *testing.T) {
 		{"vmctl/node", "vmctl/node/api", true, true},
 		{"vmctl/node/service", "vmctl/node/api", true, true},
 		{"vmctl/node/metrics", "vmctl/node/api", true, true},
-		{"vmctl/node/e2e/lab", "vmctl/node/api", true, true},
+		{"vmctl/packaging/lab", "vmctl/node/api", true, true},
 		{"vmctl/node/guest", "vmctl/node/api", false, false},
 		{"vmctl/node/events", "vmctl/node/api", false, false},
 		{"vmctl/node/state/statetest", "vmctl/node/api", false, false},

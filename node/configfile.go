@@ -14,7 +14,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/events"
-	"vmctl/snapshot/durable"
+	"vmctl/store/durable"
 	"vmctl/vm"
 	"vmctl/vm/redact"
 )

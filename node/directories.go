@@ -16,8 +16,8 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/records"
-	"vmctl/snapshot/durable"
 	"vmctl/store"
+	"vmctl/store/durable"
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 )

@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/api"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 )
 
 // badFrames are malformed inputs that a running agent must survive from any sender. The sender

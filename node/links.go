@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/node/lease"
-	"vmctl/snapshot/wire"
 )
 
 // newPairLinks returns the lease connections to a partner and to that pair's third vote.

@@ -13,12 +13,12 @@ import (
 	"syscall"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/lease"
 	"vmctl/node/task"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 )
 
 // listenAPI listens on the API's Unix socket. The database lock guarantees that no other agent uses

@@ -10,11 +10,11 @@ import (
 	"sync"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/service"
 	"vmctl/node/state"
-	"vmctl/snapshot/wire"
 )
 
 // purposeAPI identifies connections on which an agent forwards API requests to its peer.

@@ -14,10 +14,10 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/service"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
 )
 

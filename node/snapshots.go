@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/backup"
 	"vmctl/snapshot/repository"
-	"vmctl/snapshot/wire"
 )
 
 // purposeSnapshots identifies connections on which a node reads and writes the peer's snapshot

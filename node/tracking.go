@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"vmctl/node/api"
-	"vmctl/snapshot/memory"
+	"vmctl/vm/memory"
 	"vmctl/vm/uffd"
 )
 

@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
-	"vmctl/snapshot/nbd"
 	"vmctl/snapshot/repository"
 	"vmctl/vm"
+	"vmctl/vm/nbd"
 )
 
 // PointInTimeDiskReader holds the NBD connections that read a guest's disk as it was when the

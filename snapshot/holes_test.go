@@ -14,8 +14,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"vmctl/snapshot/nbd"
 	"vmctl/snapshot/repository"
+	"vmctl/vm/nbd"
 )
 
 // dialExport serves an export until the test ends, and connects to it.

@@ -7,8 +7,8 @@ import (
 	"iter"
 	"slices"
 
-	"vmctl/snapshot/memory"
 	"vmctl/snapshot/repository"
+	"vmctl/vm/memory"
 )
 
 // HasSnapshotWithMemory reports whether the guest has a snapshot with this ID that includes its

@@ -10,10 +10,10 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/snapshot/memory"
 	"vmctl/snapshot/repository"
 	"vmctl/store/seedtest"
 	"vmctl/vm"
+	"vmctl/vm/memory"
 )
 
 var partRandom = seedtest.NewRand()

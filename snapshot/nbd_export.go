@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"time"
 
-	"vmctl/snapshot/nbd"
 	"vmctl/snapshot/repository"
+	"vmctl/vm/nbd"
 )
 
 // InstantRestoreDisk is an nbd.Device that serves a snapshot's disk to a running guest, for instant

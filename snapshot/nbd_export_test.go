@@ -15,11 +15,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"vmctl/snapshot/nbd"
 	"vmctl/snapshot/repository"
 	"vmctl/store/seedtest"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/nbd"
 	"vmctl/vm/qmp/qmptest"
 )
 

@@ -13,11 +13,11 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/snapshot/nbd"
 	"vmctl/snapshot/repository"
 	"vmctl/store/seedtest"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/nbd"
 	"vmctl/vm/qmp/qmptest"
 )
 

@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"vmctl/snapshot/memory"
 	"vmctl/snapshot/repository"
+	"vmctl/vm/memory"
 )
 
 // A snapshot is stored as named parts: its memory, its device state, and one part per disk, whose

@@ -6,7 +6,7 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
-	"vmctl/snapshot/wire"
+	"vmctl/ha/wire"
 )
 
 var zeroes [pageSize]byte

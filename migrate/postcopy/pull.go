@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"vmctl/snapshot/wire"
+	"vmctl/ha/wire"
 )
 
 // GuestMemory is the RAM of the running guest, which is filled page by page. SendPages skips pages

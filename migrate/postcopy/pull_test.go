@@ -18,7 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"vmctl/snapshot/wire"
+	"vmctl/ha/wire"
 )
 
 // fakeGuest is a GuestMemory whose page faults the test injects.

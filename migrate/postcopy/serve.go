@@ -12,7 +12,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 	"golang.org/x/sys/unix"
 
-	"vmctl/snapshot/wire"
+	"vmctl/ha/wire"
 )
 
 // Frame kinds. Each request gets one response, in order.

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"vmctl/snapshot/wire"
+	"vmctl/ha/wire"
 )
 
 // SourceRAMFileStore holds, on the source node, the RAM files of guests in a post-copy migration.

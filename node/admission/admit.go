@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"vmctl/node/model"
-	"vmctl/snapshot/checkpoint"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/vm"
 )
 

@@ -30,7 +30,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
-	"vmctl/snapshot/shmtest"
+	"vmctl/store/shmtest"
 	"vmctl/vm"
 )
 

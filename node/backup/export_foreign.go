@@ -21,11 +21,12 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/snapshot"
-	"vmctl/snapshot/nbd"
 	"vmctl/snapshot/repository"
+	"vmctl/store/durable"
 	"vmctl/vm"
 	"vmctl/vm/convert"
 	"vmctl/vm/disk"
+	"vmctl/vm/nbd"
 )
 
 // exportJob is the state of one export to another hypervisor's format or to a block device.
@@ -63,7 +64,7 @@ func (e *ImportExporter) exportForeign(ctx context.Context, g *guest.Guest, o ap
 	if err != nil {
 		return work, fileError(op, o.Path, err)
 	}
-	disk.BypassNFSCache(file)
+	durable.BypassNFSCache(file)
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, os.Remove(part))

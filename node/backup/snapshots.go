@@ -13,9 +13,9 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/service"
 	"vmctl/snapshot"
-	"vmctl/snapshot/checkpoint"
 	"vmctl/snapshot/repository"
 	"vmctl/vm"
 )

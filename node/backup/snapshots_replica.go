@@ -10,10 +10,10 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/guest"
 	"vmctl/node/replication"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/snapshot"
-	"vmctl/snapshot/checkpoint"
-	"vmctl/snapshot/memory"
 	"vmctl/snapshot/repository"
+	"vmctl/vm/memory"
 )
 
 // SnapshotReplica takes a snapshot of the peer's guest from the local replica, without disturbing

@@ -15,11 +15,11 @@ import (
 	"vmctl/node/replication"
 	"vmctl/node/task"
 	"vmctl/snapshot"
-	"vmctl/snapshot/memory"
 	"vmctl/snapshot/repository"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/hostdev"
+	"vmctl/vm/memory"
 )
 
 // TakeSnapshot takes a snapshot of a guest that this node owns.

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"vmctl/node/api"
-	"vmctl/snapshot/checkpoint"
+	"vmctl/node/replication/checkpoint"
 )
 
 // TestEarlySnapshotHint checks that a snapshot requested before the firmware has set up the display

@@ -18,8 +18,8 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/snapshot"
-	"vmctl/snapshot/nbd"
 	"vmctl/vm"
+	"vmctl/vm/nbd"
 )
 
 const (

@@ -3,8 +3,8 @@ package cluster
 import (
 	"fmt"
 
+	"vmctl/ha/wire"
 	"vmctl/node/records"
-	"vmctl/snapshot/wire"
 )
 
 // maxBatchBytes limits the size of the guest records in one message. It is well below the maximum

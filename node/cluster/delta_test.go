@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"vmctl/ha/wire"
 	"vmctl/node/records"
-	"vmctl/snapshot/wire"
 	"vmctl/store"
 	"vmctl/vm"
 )

@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"vmctl/ha/scheduler"
+	"vmctl/ha/wire"
 	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/task"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 	"vmctl/store"
 	"vmctl/vm/host"
 )

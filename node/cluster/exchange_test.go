@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/records"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 	"vmctl/store"
 	"vmctl/store/seedtest"
 )

@@ -12,11 +12,11 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/node/lease"
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 	"vmctl/store"
 )
 

@@ -4,8 +4,8 @@ import (
 	"context"
 	"net"
 
+	"vmctl/ha/wire"
 	"vmctl/node/lease"
-	"vmctl/snapshot/wire"
 )
 
 // PeerLink bundles what package replication needs from the peer: connections, record syncs,

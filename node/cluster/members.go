@@ -14,12 +14,12 @@ import (
 
 	"vmctl/ha"
 	"vmctl/ha/seat"
+	"vmctl/ha/wire"
 	"vmctl/node/lease"
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/transport"
 	"vmctl/node/vote"
-	"vmctl/snapshot/wire"
 	"vmctl/store"
 )
 

@@ -8,10 +8,10 @@ import (
 	"testing"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 	"vmctl/store"
 )
 

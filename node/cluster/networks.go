@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/task"
-	"vmctl/snapshot/wire"
 	"vmctl/vm"
 	"vmctl/vm/network"
 )

@@ -11,11 +11,11 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/node/lease"
 	"vmctl/node/model"
 	"vmctl/node/transport"
 	"vmctl/node/vote"
-	"vmctl/snapshot/wire"
 	"vmctl/vm/network"
 )
 

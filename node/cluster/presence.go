@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/node/task"
-	"vmctl/snapshot/wire"
 )
 
 // ConnPurposePresence identifies the connections on which the nodes of a grown cluster show each

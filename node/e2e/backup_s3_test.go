@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 	"vmctl/snapshot/repository/s3test"
 )
 

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestBalanceWithOldPeer checks that no guest is rebalanced while the peer runs vmctl's first

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // cli runs a vmctl command line that must succeed, and returns its output.

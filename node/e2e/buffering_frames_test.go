@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 	"vmctl/packaging/testguest/work"
 )
 

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestOutputBufferFull fills the output buffer of a guest with --degraded=hold while its peer is

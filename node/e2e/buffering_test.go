@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestOutputBuffering cuts the power of a guest with output buffering, and checks that the resumed

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // guestAgentResponds is a WaitForGuestState condition: the QEMU guest agent responds.

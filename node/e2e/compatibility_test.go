@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // effectiveProtection returns a WaitForGuestState condition that requires the guest's current

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 var quietMachine = flag.Bool("limits.quiet", false, "nothing else runs: a hog has to get nine tenths of its limits")

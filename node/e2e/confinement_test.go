@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestNICFilters checks IP and MAC anti-spoofing filters, VLANs and overlay networks between guests

@@ -9,7 +9,7 @@ import (
 	"net/http"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // client sends HTTP requests to the guest over one persistent connection.

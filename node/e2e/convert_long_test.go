@@ -7,7 +7,7 @@ import (
 	"net/http/httptest"
 	"testing"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestImportFromURL checks that an appliance can be imported from an HTTP URL.

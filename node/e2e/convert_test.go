@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // ovfTemplate is a typical OVF descriptor of a guest with one disk. The two %s are the disk's file

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestCrashResumes kills the QEMU of a protected guest, which must resume on the peer from its last

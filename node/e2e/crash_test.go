@@ -5,7 +5,7 @@ package e2e
 import (
 	"strings"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // expectWhyContains checks that the output of `vmctl ha why` contains all the fragments.

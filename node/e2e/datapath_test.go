@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestMultiqueue takes a guest with two queues per device through hot-plug, a snapshot, a migration

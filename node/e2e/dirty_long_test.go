@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // trackingTestbed returns a testbed that uses the given dirty-tracking method. Its guest is

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // expectTracking checks that dirty pages are tracked by the given method and that no write was

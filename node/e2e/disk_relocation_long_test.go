@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestDiskRelocationFailures refuses, cancels and interrupts disk relocations at various stages.

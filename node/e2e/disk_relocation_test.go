@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // externalDir creates a directory on a host outside the agent's state directory.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestOwnerDiskFull fills the owner's disk. The guest must pause rather than lose a write, an alarm

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 var cuts = flag.Int("cuts", 8, "how often TestMoveStoppedCutAsGiven has something fail, a multiple of 4")

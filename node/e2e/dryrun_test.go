@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestDryRunChecksCompatibility checks that a migration dry run reports a peer QEMU that cannot

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 	"vmctl/store/seedtest"
 )
 

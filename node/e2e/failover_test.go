@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestAgentKilled checks that killing the owner's agent does not disturb the guest, and that the

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // forceFullResync gives the stopped guest's image a new ctime, so that the next resync compares all

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestFastFailoverWithTwoPathsAndBias has a direct cable with IPv6 beside the LAN, and no witness to speak for the

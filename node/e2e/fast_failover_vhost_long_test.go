@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // vhostFlags make the kernel divert the guest's frames to the gate, in place of QEMU's filter.

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestInstaller checks that a guest boots from CD while its disk is empty or when the CD is first

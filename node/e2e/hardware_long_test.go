@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestFirstHotplug hot-plugs a disk and a NIC into a guest that booted without removable devices.

@@ -1,7 +1,7 @@
 package e2e
 
 import (
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 func (s cliLab) newShellGuest(h *lab.Host, name, address string, flags ...string) *lab.SerialShellGuest {

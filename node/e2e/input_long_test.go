@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestBadInput sends invalid requests to live agents. Each must fail with a clear message and the

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // listLabFiles lists the files and directories of the lab's hosts, except the QEMU traces.

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // leaseTime is how long a guest may run without an acknowledged renewal. freezeTolerance allows for

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // Creating a lab and booting its guest takes longer than most tests, so labs rather than CPUs are

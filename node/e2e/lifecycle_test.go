@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // waitForNotification waits until the webhook has received a host's alarm in the given state, "on"

@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // prometheus is a client of a Prometheus server that scrapes both nodes every second.

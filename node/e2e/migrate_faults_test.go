@@ -18,7 +18,7 @@ import (
 
 	"vmctl/migrate"
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 	"vmctl/store/seedtest"
 )
 

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 var migrationCount = flag.Int("migrate.moves", 4, "move a guest to and fro so many times while a client talks with it")

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestMigrateMany migrates guests in both directions at once, then drains a host. The cost of a

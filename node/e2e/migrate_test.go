@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestMigrate live-migrates a guest at the protection levels none, restart and resume. The guest

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"vmctl/node/api/openapitest"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestOpenAPI checks the responses of both nodes against the document from `vmctl console openapi`,

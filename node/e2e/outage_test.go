@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestOutageOneByOne cuts the power of witness and owner, and later of the peer. When peer and

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
-	"vmctl/node/e2e/lab/faultyfs"
+	"vmctl/packaging/lab"
+	"vmctl/packaging/lab/faultyfs"
 )
 
 // expectPools waits until the owner reports the pools of the guest's first disk and of its replica.

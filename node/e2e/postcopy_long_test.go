@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestPostcopyPaused checks that a guest paused by the user stays paused after a post-copy

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestPostcopy migrates a guest by post-copy at the protection levels none, restart and resume. The

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // waitForProgress waits until the guest has done one second of work since the given status, without

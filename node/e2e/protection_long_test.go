@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestPeerSilent suspends the peer's agent with SIGSTOP, which leaves its connections open. Once

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestRestartLevel protects only the guest's two disks, one of them qcow2. After a power cut the

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // setQuorumMode runs `vmctl ha mode` and waits until the new mode applies to the guest.

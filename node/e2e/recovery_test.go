@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestRecoveryOrderAndFailback cuts the power of a host with three guests, which the peer must

@@ -6,7 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // runPrerm runs the Debian package's prerm script for a host and returns its output.

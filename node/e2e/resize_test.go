@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestDisksGrow grows a raw and a qcow2 disk of a running, protected guest. The guest must see the

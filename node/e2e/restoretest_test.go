@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestOnlyRestoreTestGuestsAreRemoved kills the agent during a restore test. The next agent must

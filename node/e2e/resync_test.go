@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestPartialResync partitions the nodes while the guest writes. The resync must send only the

@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // BenchmarkScrape measures the CPU cost of scraping metrics from a host with 50 guests, each with a

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // sharedTestbed returns a lab of the given kind with a protected guest on host A. The lab may come

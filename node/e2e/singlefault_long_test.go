@@ -12,8 +12,8 @@ import (
 
 	"vmctl/ha/scheduler"
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
-	"vmctl/node/e2e/lab/faultyfs"
+	"vmctl/packaging/lab"
+	"vmctl/packaging/lab/faultyfs"
 )
 
 // TestUplinkFaultsThatMoveNothing reboots the switch and flaps a link. A loss that only a probe can see

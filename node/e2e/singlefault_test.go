@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
-	"vmctl/node/e2e/lab/faultyfs"
+	"vmctl/packaging/lab"
+	"vmctl/packaging/lab/faultyfs"
 )
 
 // redundantSite is a lab whose nodes have a direct cable beside the LAN, and whose storage can fail.

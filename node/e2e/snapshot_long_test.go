@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestRestoreWithDifferentNICs checks that a restored guest has exactly the taps of the snapshot's

@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 	"vmctl/store/seedtest"
 )
 

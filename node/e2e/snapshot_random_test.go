@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // waitForRecordAfter waits for a UDP status record from the guest that arrives after the given

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // takeSnapshot takes a snapshot of the guest. It returns the snapshot and a lower bound for the

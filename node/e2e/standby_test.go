@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // waitForStandby waits until both the owner and the peer's guard report a ready standby.

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // setLeaseTime sets the lease duration, and waits until both nodes report a failover time between

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestRollingUpgrade upgrades one host to the QEMU named by VMCTL_NEWER_QEMU (`make newer-qemu`).

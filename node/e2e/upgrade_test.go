@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // upgrade restarts a host's agent with the current version. Its guests keep running.

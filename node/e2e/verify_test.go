@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestVerify silently corrupts one byte of the replica. `vm verify` must detect it, outdate and

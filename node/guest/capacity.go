@@ -4,9 +4,9 @@ import (
 	"time"
 
 	"vmctl/node/state"
-	"vmctl/snapshot/memory"
 	"vmctl/vm/disk"
 	"vmctl/vm/host"
+	"vmctl/vm/memory"
 )
 
 // ReplicaMemoryImages returns how much RAM this host uses for its copy of the memory of each of the

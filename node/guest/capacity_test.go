@@ -10,9 +10,9 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
-	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
 	"vmctl/vm/host"
 )

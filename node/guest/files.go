@@ -11,7 +11,7 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/model"
 	"vmctl/node/records"
-	"vmctl/snapshot/checkpoint"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 )

@@ -11,7 +11,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/ha/scheduler"
-	"vmctl/snapshot/checkpoint"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/vm"
 )
 

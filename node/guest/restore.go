@@ -14,9 +14,9 @@ import (
 	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/snapshot"
-	"vmctl/snapshot/memory"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/memory"
 )
 
 // SnapshotRestorer groups the methods that restore a guest from a snapshot.

@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 )
 
 // Encoder encodes the messages for one direction of one connection. An idle cluster repeats the

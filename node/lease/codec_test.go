@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"vmctl/ha"
-	"vmctl/snapshot/wire"
+	"vmctl/ha/wire"
 )
 
 // roundTrip encodes a message as for a connection and decodes it again.

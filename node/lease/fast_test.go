@@ -10,8 +10,8 @@ import (
 
 	"vmctl/ha"
 	"vmctl/ha/seat"
+	"vmctl/ha/wire"
 	"vmctl/node/records"
-	"vmctl/snapshot/wire"
 	"vmctl/store"
 )
 

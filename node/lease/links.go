@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/snapshot/wire"
+	"vmctl/ha/wire"
 )
 
 // ConnectionPurpose is the connection type, sent in the handshake, of connections that carry the lease

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 )
 
 // endpoint is one node's side of the lease connections. It records the messages and connection

@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"vmctl/ha"
-	"vmctl/snapshot/wire"
+	"vmctl/ha/wire"
 )
 
 // Frame kinds of the lease protocol.

@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"vmctl/ha"
-	"vmctl/snapshot/wire"
+	"vmctl/ha/wire"
 )
 
 // PairLinks holds the VoterLinks of each pair that this node is part of. Two pairs with the same

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"vmctl/snapshot/checkpoint"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/vm/disk"
 )
 

@@ -13,7 +13,7 @@ import (
 	"github.com/google/uuid"
 	"golang.org/x/sys/unix"
 
-	"vmctl/snapshot/durable"
+	"vmctl/store/durable"
 	"vmctl/vm/disk"
 )
 

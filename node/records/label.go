@@ -8,7 +8,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"vmctl/snapshot/durable"
+	"vmctl/store/durable"
 	"vmctl/vm"
 )
 

@@ -1,8 +1,8 @@
 package records
 
 import (
-	"vmctl/snapshot/ledger"
-	"vmctl/snapshot/wire"
+	"vmctl/ha/wire"
+	"vmctl/node/replication/ledger"
 )
 
 // The types (purposes) of the replication connections from the node that runs a guest, the primary,

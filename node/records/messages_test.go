@@ -3,7 +3,7 @@ package records
 import (
 	"testing"
 
-	"vmctl/snapshot/wire"
+	"vmctl/ha/wire"
 )
 
 // TestOpenResponseCompatibility checks both directions against the previous version, whose

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"vmctl/node/events"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/snapshot/checkpoint"
 )
 
 // Kinds of alarms that a guest's owner raises about replication. The alarms for an outdated replica

@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/records"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 	"vmctl/vm"
 )
 

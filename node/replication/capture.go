@@ -13,15 +13,15 @@ import (
 	"sync/atomic"
 	"time"
 
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/snapshot"
-	"vmctl/snapshot/checkpoint"
-	"vmctl/snapshot/memory"
-	"vmctl/snapshot/nbd"
 	"vmctl/snapshot/repository"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/memory"
+	"vmctl/vm/nbd"
 )
 
 // SnapshotCapturer takes point-in-time captures of one guest for snapshots and backups, one at a

@@ -8,12 +8,12 @@ import (
 	"sync"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/events"
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 	"vmctl/vm"
 )
 

@@ -7,10 +7,10 @@ import (
 	"sync"
 
 	"vmctl/node/events"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
-	"vmctl/snapshot/checkpoint"
-	"vmctl/snapshot/memory"
 	"vmctl/vm"
+	"vmctl/vm/memory"
 )
 
 // alarmTracking is raised when a running dirty page tracker fails, and cleared when QEMU exits.

@@ -11,15 +11,15 @@ import (
 	"syscall"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/events"
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/node/transport"
-	"vmctl/snapshot/nbd"
-	"vmctl/snapshot/wire"
 	"vmctl/vm/disk"
+	"vmctl/vm/nbd"
 )
 
 // errOwnDiskFailed ends a resync whose source has failed.

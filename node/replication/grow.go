@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/node/state"
-	"vmctl/snapshot/wire"
 	"vmctl/vm"
 )
 

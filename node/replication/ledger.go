@@ -6,10 +6,10 @@ import (
 	"slices"
 
 	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
+	"vmctl/node/replication/ledger"
 	"vmctl/node/run"
 	"vmctl/node/state"
-	"vmctl/snapshot/checkpoint"
-	"vmctl/snapshot/ledger"
 	"vmctl/snapshot/repository"
 	"vmctl/vm"
 )

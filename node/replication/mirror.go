@@ -6,8 +6,8 @@ import (
 
 	"vmctl/node/events"
 	"vmctl/node/model"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
-	"vmctl/snapshot/checkpoint"
 )
 
 // Timeouts for starting new mirrors and for checking whether existing mirrors can be adopted.

@@ -11,12 +11,12 @@ import (
 	"sync"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/records"
+	"vmctl/node/replication/mirror"
 	"vmctl/node/task"
-	"vmctl/snapshot/mirror"
-	"vmctl/snapshot/nbd"
-	"vmctl/snapshot/wire"
 	"vmctl/vm"
+	"vmctl/vm/nbd"
 )
 
 // offlineStallTimeout is how long an offline copy may make no progress before it fails. A dropped

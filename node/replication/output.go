@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"vmctl/node/events"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
 )
 

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
-	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
 )
 

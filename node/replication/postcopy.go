@@ -9,11 +9,11 @@ import (
 	"path/filepath"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/migrate/postcopy"
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 )
 
 // postCopyStepTimeout limits each step that the peer performs in a post-copy switchover: starting a

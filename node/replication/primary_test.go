@@ -12,12 +12,12 @@ import (
 	"testing/synctest"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/cluster"
 	"vmctl/node/records"
 	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
-	"vmctl/snapshot/wire"
 	"vmctl/vm"
 )
 

@@ -6,9 +6,9 @@ import (
 	"errors"
 
 	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
+	"vmctl/node/replication/replica"
 	"vmctl/node/state"
-	"vmctl/snapshot/checkpoint"
-	"vmctl/snapshot/replica"
 	"vmctl/vm"
 )
 

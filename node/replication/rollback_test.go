@@ -4,8 +4,8 @@ import (
 	"testing"
 
 	"vmctl/node/records"
-	"vmctl/snapshot/mirror"
-	"vmctl/snapshot/replica"
+	"vmctl/node/replication/mirror"
+	"vmctl/node/replication/replica"
 	"vmctl/vm"
 )
 

@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
 )
 

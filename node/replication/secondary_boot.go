@@ -10,10 +10,10 @@ import (
 	"path/filepath"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 )

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"vmctl/node/records"
-	"vmctl/snapshot/checkpoint"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/vm"
 )
 

@@ -5,11 +5,11 @@ import (
 	"errors"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/events"
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 	"vmctl/vm"
 )
 

@@ -16,7 +16,7 @@ import (
 
 	"vmctl/node/events"
 	"vmctl/node/records"
-	"vmctl/snapshot/checkpoint"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/vm/disk"
 )
 

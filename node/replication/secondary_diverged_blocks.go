@@ -11,9 +11,9 @@ import (
 
 	"vmctl/node/events"
 	"vmctl/node/records"
-	"vmctl/snapshot/checkpoint"
-	"vmctl/snapshot/durable"
-	"vmctl/snapshot/undo"
+	"vmctl/node/replication/checkpoint"
+	"vmctl/node/replication/undo"
+	"vmctl/store/durable"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 )

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"vmctl/node/records"
+	"vmctl/node/replication/undo"
 	"vmctl/node/state/statetest"
-	"vmctl/snapshot/undo"
 	"vmctl/store"
 	"vmctl/vm"
 	"vmctl/vm/disk"

@@ -10,13 +10,13 @@ import (
 	"vmctl/ha"
 	"vmctl/node/events"
 	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
+	"vmctl/node/replication/mirror"
+	"vmctl/node/replication/replica"
 	"vmctl/node/state"
-	"vmctl/snapshot/checkpoint"
-	"vmctl/snapshot/memory"
-	"vmctl/snapshot/mirror"
-	"vmctl/snapshot/replica"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/memory"
 )
 
 // PromotionStartMode says how a guest is started after a failover or switchover.

@@ -6,8 +6,8 @@ import (
 
 	"vmctl/node/model"
 	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
-	"vmctl/snapshot/checkpoint"
 )
 
 // computeFallback returns the last consistent state that the local replica can be rolled back to.

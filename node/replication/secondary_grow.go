@@ -8,7 +8,7 @@ import (
 
 	"vmctl/node/events"
 	"vmctl/node/records"
-	"vmctl/snapshot/checkpoint"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 )

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"vmctl/ha/wire"
 	"vmctl/node/records"
-	"vmctl/snapshot/wire"
 	"vmctl/vm"
 )
 

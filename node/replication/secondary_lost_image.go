@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"vmctl/node/records"
-	"vmctl/snapshot/checkpoint"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/vm/disk"
 )
 

@@ -6,12 +6,12 @@ import (
 	"os"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/migrate/postcopy"
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/task"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 )
 
 // commitWaitTimeout is how long the source of a post-copy migration may lag behind the destination

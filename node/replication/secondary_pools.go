@@ -15,10 +15,11 @@ import (
 	"vmctl/node/model"
 	"vmctl/node/pool"
 	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
+	"vmctl/node/replication/ledger"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/snapshot/checkpoint"
-	"vmctl/snapshot/ledger"
+	"vmctl/store/durable"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 )
@@ -91,7 +92,7 @@ func (s *Secondary) RelocateImage(ctx context.Context, diskName, to string, prog
 		return err
 	}
 	defer target.Close()
-	disk.BypassNFSCache(target)
+	durable.BypassNFSCache(target)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer task.Start(ctx, func(ctx context.Context) {

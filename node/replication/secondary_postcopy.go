@@ -8,16 +8,16 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/migrate/postcopy"
 	"vmctl/node/events"
 	"vmctl/node/model"
 	"vmctl/node/records"
+	"vmctl/node/replication/replica"
 	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/node/transport"
-	"vmctl/snapshot/replica"
-	"vmctl/snapshot/wire"
 	"vmctl/vm"
 	"vmctl/vm/guard"
 )

@@ -11,7 +11,7 @@ import (
 
 	"vmctl/node/events"
 	"vmctl/node/records"
-	"vmctl/snapshot/durable"
+	"vmctl/store/durable"
 )
 
 // DivergedDiskRetentionPolicy decides which diverged disks may be pruned. Each removal is logged as

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
+	"vmctl/node/replication/replica"
 	"vmctl/node/run"
 	"vmctl/node/state"
-	"vmctl/snapshot/checkpoint"
-	"vmctl/snapshot/replica"
 	"vmctl/vm"
 	"vmctl/vm/guard"
 )

@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"vmctl/ha"
+	"vmctl/node/replication/replica"
 	"vmctl/node/run"
-	"vmctl/snapshot/replica"
 )
 
 // TestResumeWithExpiredLease checks that a failover with an expired lease starts no QEMU and

@@ -8,8 +8,8 @@ import (
 	"vmctl/ha"
 	"vmctl/node/model"
 	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
-	"vmctl/snapshot/checkpoint"
 )
 
 // seedRetention is how long an unused seed stays, so that a repeated migration need not copy it again.

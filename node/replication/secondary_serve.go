@@ -6,12 +6,12 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/node/model"
 	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
 	"vmctl/node/transport"
-	"vmctl/snapshot/checkpoint"
-	"vmctl/snapshot/wire"
 )
 
 // Handlers returns the handlers for connections from the other node, keyed by purpose.

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"vmctl/node/records"
-	"vmctl/snapshot/replica"
+	"vmctl/node/replication/replica"
 	"vmctl/vm"
 )
 

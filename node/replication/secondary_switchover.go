@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"vmctl/node/records"
-	"vmctl/snapshot/checkpoint"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 )

@@ -12,9 +12,9 @@ import (
 	"vmctl/ha"
 	"vmctl/node/model"
 	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
+	"vmctl/node/replication/undo"
 	"vmctl/node/state/statetest"
-	"vmctl/snapshot/checkpoint"
-	"vmctl/snapshot/undo"
 	"vmctl/vm"
 )
 

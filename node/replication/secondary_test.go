@@ -8,13 +8,13 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/records"
+	"vmctl/node/replication/replica"
 	"vmctl/node/state/statetest"
 	"vmctl/node/task"
-	"vmctl/snapshot/memory"
-	"vmctl/snapshot/replica"
-	"vmctl/snapshot/wire"
 	"vmctl/vm"
+	"vmctl/vm/memory"
 )
 
 // TestCandidateAfterHostReboot checks that a replica is ready after a reboot only if its disks were

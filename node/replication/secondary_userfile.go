@@ -10,8 +10,8 @@ import (
 
 	"vmctl/node/events"
 	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
-	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 )

@@ -10,14 +10,14 @@ import (
 	"strconv"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/records"
+	"vmctl/node/replication/mirror"
 	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/snapshot/mirror"
-	"vmctl/snapshot/nbd"
-	"vmctl/snapshot/wire"
 	"vmctl/vm"
+	"vmctl/vm/nbd"
 )
 
 // seedStallTimeout is how long a seed may make no progress. It outlasts the restart of an agent.

@@ -9,13 +9,13 @@ import (
 	"sync"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/events"
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 )

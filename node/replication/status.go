@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
+	"vmctl/node/replication/mirror"
 	"vmctl/node/state"
-	"vmctl/snapshot/mirror"
 )
 
 // PeerReplicaStatus is the state of the peer's replica, as the primary knows it.

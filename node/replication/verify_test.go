@@ -3,7 +3,7 @@ package replication
 import (
 	"testing"
 
-	"vmctl/snapshot/mirror"
+	"vmctl/node/replication/mirror"
 )
 
 func TestRangesText(t *testing.T) {

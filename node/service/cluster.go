@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
@@ -16,7 +17,6 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/task"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 )
 
 // Init creates a cluster with this node as its first member.

@@ -11,13 +11,13 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/node/task"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 )
 
 // Limits and default of the roster's ReprotectAfter. The default outlasts a host's reboot, after which

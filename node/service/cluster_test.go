@@ -11,12 +11,12 @@ import (
 	"testing/synctest"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/records"
 	"vmctl/node/task"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 	"vmctl/store"
 	"vmctl/vm"
 )

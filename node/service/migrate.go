@@ -12,7 +12,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
-	"vmctl/snapshot/mirror"
+	"vmctl/node/replication/mirror"
 )
 
 // Migrator migrates guests to the peer. A live migration copies memory by sending checkpoints, so a

@@ -10,7 +10,7 @@ import (
 	"vmctl/migrate"
 	"vmctl/node/api"
 	"vmctl/node/guest"
-	"vmctl/snapshot/mirror"
+	"vmctl/node/replication/mirror"
 	"vmctl/vm"
 )
 

@@ -9,8 +9,8 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/records"
 	"vmctl/node/replication"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
-	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
 )
 

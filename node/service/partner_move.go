@@ -8,9 +8,9 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/guest"
 	"vmctl/node/records"
+	"vmctl/node/replication/mirror"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/snapshot/mirror"
 	"vmctl/vm"
 )
 

@@ -9,7 +9,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/pool"
 	"vmctl/node/records"
-	"vmctl/snapshot/ledger"
+	"vmctl/node/replication/ledger"
 	"vmctl/store"
 	"vmctl/vm"
 )

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"vmctl/node/records"
-	"vmctl/snapshot/ledger"
+	"vmctl/node/replication/ledger"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"

@@ -7,9 +7,9 @@ import (
 	"vmctl/ha"
 	"vmctl/ha/scheduler"
 	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
-	"vmctl/snapshot/checkpoint"
 )
 
 func setRun(t *testing.T, g *statetest.Guest, run bool) {

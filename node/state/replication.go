@@ -3,7 +3,7 @@ package state
 import (
 	"vmctl/node/model"
 	"vmctl/node/records"
-	"vmctl/snapshot/checkpoint"
+	"vmctl/node/replication/checkpoint"
 )
 
 // The following methods are used on the node that owns the guest.

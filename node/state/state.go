@@ -7,7 +7,7 @@ import (
 	"vmctl/ha/scheduler"
 	"vmctl/node/model"
 	"vmctl/node/records"
-	"vmctl/snapshot/checkpoint"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/vm"
 	"vmctl/vm/guard"
 )

@@ -10,7 +10,7 @@ import (
 	"net"
 	"time"
 
-	"vmctl/snapshot/wire"
+	"vmctl/ha/wire"
 )
 
 // ErrUnreachable means that no connection to the remote end could be established.

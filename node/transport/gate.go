@@ -10,7 +10,7 @@ import (
 	"errors"
 	"fmt"
 
-	"vmctl/snapshot/wire"
+	"vmctl/ha/wire"
 )
 
 // ErrNoCluster means that this node is not a member of a cluster.

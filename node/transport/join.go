@@ -8,7 +8,7 @@ import (
 	"errors"
 	"fmt"
 
-	"vmctl/snapshot/wire"
+	"vmctl/ha/wire"
 )
 
 // The connection types (purposes) for joining a cluster and for enrolling with a witness, and the

@@ -13,8 +13,8 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"vmctl/ha/wire"
 	"vmctl/node/throttle"
-	"vmctl/snapshot/wire"
 )
 
 // handshakeTimeout limits the TLS handshake and hello of an incoming connection. maxHandshakes

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/snapshot/wire"
+	"vmctl/ha/wire"
 )
 
 // startSlowProxy starts a proxy to addr that delays all data by delay, and returns the proxy's

@@ -11,7 +11,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
-	"vmctl/snapshot/wire"
+	"vmctl/ha/wire"
 )
 
 // OneTimeTokenKind identifies what a token authorizes.

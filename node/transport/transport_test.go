@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/snapshot/wire"
+	"vmctl/ha/wire"
 )
 
 // testNode is a node under test that listens on loopback.

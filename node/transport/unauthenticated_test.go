@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"vmctl/snapshot/wire"
+	"vmctl/ha/wire"
 )
 
 // TestIdleConnectionsDoNotKeepThePeerOut checks that the peer can connect despite idle connections

@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 	"vmctl/store"
 )
 

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/node/lease"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 	"vmctl/store"
 	"vmctl/vm/guard"
 )

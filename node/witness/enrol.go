@@ -11,9 +11,9 @@ import (
 
 	"github.com/google/uuid"
 
+	"vmctl/ha/wire"
 	"vmctl/node/model"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 	"vmctl/store"
 )
 

@@ -7,9 +7,9 @@ import (
 	"testing"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/node/lease"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 )
 
 func listen(t *testing.T) net.Listener {

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/node/lease"
-	"vmctl/snapshot/wire"
 )
 
 // readSize is the size of an idle link's read buffer. It fits a typical heartbeat.

@@ -14,11 +14,11 @@ import (
 	"unicode"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/node/lease"
 	"vmctl/node/model"
 	"vmctl/node/transport"
 	"vmctl/node/vote"
-	"vmctl/snapshot/wire"
 	"vmctl/store"
 )
 

@@ -17,9 +17,9 @@ import (
 	"github.com/google/uuid"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/node/api"
 	"vmctl/node/transport"
-	"vmctl/snapshot/wire"
 )
 
 // witnessDirEnv, if set, makes the test binary run a witness with that state directory.

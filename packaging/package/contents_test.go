@@ -28,8 +28,6 @@ var commonFiles = map[string]string{
 	"/usr/share/doc/vmctl/docs/":                    "drwxr-xr-x",
 	"/usr/share/doc/vmctl/ha/":                      "drwxr-xr-x",
 	"/usr/share/doc/vmctl/ha/DESIGN.md":             "-rw-r--r--",
-	"/usr/share/doc/vmctl/snapshot/":                "drwxr-xr-x",
-	"/usr/share/doc/vmctl/snapshot/DESIGN.md":       "-rw-r--r--",
 	"/usr/share/man/man8/vmctl.8.gz":                "-rw-r--r--",
 	"/usr/share/vmctl/":                             "drwxr-xr-x",
 	"/usr/share/vmctl/grafana/":                     "drwxr-xr-x",

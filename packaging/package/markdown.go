@@ -16,7 +16,7 @@ import (
 // their source layout, so that links between them keep working. A link to a file that is not
 // packaged is replaced by its text.
 func stageDocs(root, stage string) error {
-	files := []string{"README.md", "CHANGELOG.md", "SECURITY.md", "ha/DESIGN.md", "snapshot/DESIGN.md"}
+	files := []string{"README.md", "CHANGELOG.md", "SECURITY.md", "ha/DESIGN.md"}
 	var dirs []string
 	err := fs.WalkDir(os.DirFS(root), "docs", func(name string, entry fs.DirEntry, err error) error {
 		switch {
@@ -34,7 +34,7 @@ func stageDocs(root, stage string) error {
 	}
 	// Set the modes explicitly, regardless of the umask, because nfpm copies them into the
 	// packages.
-	for _, name := range slices.Concat(dirs, []string{"ha", "snapshot"}) {
+	for _, name := range slices.Concat(dirs, []string{"ha"}) {
 		to := filepath.Join(stage, name)
 		if err := cmp.Or(os.MkdirAll(to, 0o755), os.Chmod(to, 0o755)); err != nil {
 			return fmt.Errorf("create a documentation directory: %w", err)

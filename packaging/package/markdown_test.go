@@ -35,7 +35,6 @@ func TestStageDocs(t *testing.T) {
 		"CHANGELOG.md":          {},
 		"SECURITY.md":           {},
 		"ha/DESIGN.md":          {Data: []byte("[guide](../docs/guides/a.md) [code](core.go)")},
-		"snapshot/DESIGN.md":    {},
 		"docs/guides/a.md":      {Data: []byte("[home](../../README.md) [design](../../ha/DESIGN.md) [code](../../ha/core.go)")},
 		"docs/guides/.a.md.swp": {},
 		"docs/images/a.png":     {Data: []byte(image)},
@@ -74,7 +73,7 @@ func TestStageDocs(t *testing.T) {
 	const dir, file = "drwxr-xr-x", "-rw-r--r--"
 	compareFiles(t, "stage", modes, map[string]string{
 		"README.md": file, "CHANGELOG.md": file, "docs": dir, "docs/guides": dir, "docs/guides/a.md": file, "docs/images": dir, "docs/images/a.png": file,
-		"SECURITY.md": file, "ha": dir, "ha/DESIGN.md": file, "snapshot": dir, "snapshot/DESIGN.md": file,
+		"SECURITY.md": file, "ha": dir, "ha/DESIGN.md": file,
 	})
 }
 

@@ -39,8 +39,6 @@ contents:
   - {src: SECURITY.md, dst: /usr/share/doc/vmctl/SECURITY.md, file_info: {mode: 0644}}
   - {dst: /usr/share/doc/vmctl/ha, type: dir, file_info: {mode: 0755}}
   - {src: ha/DESIGN.md, dst: /usr/share/doc/vmctl/ha/DESIGN.md, file_info: {mode: 0644}}
-  - {dst: /usr/share/doc/vmctl/snapshot, type: dir, file_info: {mode: 0755}}
-  - {src: snapshot/DESIGN.md, dst: /usr/share/doc/vmctl/snapshot/DESIGN.md, file_info: {mode: 0644}}
   - {src: docs, dst: /usr/share/doc/vmctl/docs, type: tree}
   - {src: THIRD-PARTY, dst: /usr/share/doc/vmctl/THIRD-PARTY, file_info: {mode: 0644}}
   - {src: copyright, dst: /usr/share/doc/vmctl/copyright, packager: deb, file_info: {mode: 0644}}

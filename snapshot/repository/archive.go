@@ -13,9 +13,9 @@ import (
 	"sync"
 	"time"
 
-	"vmctl/vm/disk"
-
 	"golang.org/x/sys/unix"
+
+	"vmctl/store/durable"
 )
 
 const (
@@ -74,7 +74,7 @@ func CreateArchive(path, introText string) (*TarArchive, error) {
 	if err != nil {
 		return nil, err
 	}
-	disk.BypassNFSCache(file)
+	durable.BypassNFSCache(file)
 	f := newArchive(path, file)
 	if err := f.resume(introText); err != nil {
 		return nil, errors.Join(fmt.Errorf("write %s: %w", path, err), file.Close())

@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"vmctl/snapshot/durable/durabletest"
+	"vmctl/store/durable/durabletest"
 )
 
 // crashModel tracks the content hashes of the snapshots that must exist because Commit returned,

@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"vmctl/snapshot/durable"
+	"vmctl/store/durable"
 )
 
 // DirectoryBackend is a Backend on a local file system, a network share or a removable disk. Its

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"testing"
 
-	"vmctl/snapshot/durable"
+	"vmctl/store/durable"
 )
 
 func TestDamageIsFoundAndHealed(t *testing.T) {

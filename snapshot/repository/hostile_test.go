@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"testing"
 
-	"vmctl/snapshot/durable"
+	"vmctl/store/durable"
 )
 
 // files returns the paths of a backend's files below a directory.

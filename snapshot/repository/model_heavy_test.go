@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/snapshot/durable"
+	"vmctl/store/durable"
 )
 
 var rounds = flag.Int("repository.rounds", 12, "schedules of random operations")

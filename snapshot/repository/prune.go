@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"vmctl/snapshot/durable"
+	"vmctl/store/durable"
 )
 
 // PruneResult is the result of Prune.

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/snapshot/shmtest"
+	"vmctl/store/shmtest"
 )
 
 func TestMain(m *testing.M) {

@@ -82,19 +82,6 @@ func DrainWrites(ctx context.Context, path string) error {
 	return err
 }
 
-// BypassNFSCache switches a file on NFS to direct I/O, which needs no alignment there. Each child process
-// closes its copy of the descriptor, and NFS flushes dirty pages on every close. With a dead server, starting
-// any program would therefore freeze the whole agent.
-func BypassNFSCache(file *os.File) {
-	var fs unix.Statfs_t
-	if unix.Fstatfs(int(file.Fd()), &fs) != nil || fs.Type != unix.NFS_SUPER_MAGIC {
-		return
-	}
-	if flags, err := unix.FcntlInt(file.Fd(), unix.F_GETFL, 0); err == nil {
-		_, _ = unix.FcntlInt(file.Fd(), unix.F_SETFL, flags|unix.O_DIRECT) // the file still works if this fails
-	}
-}
-
 // IsOnNFS reports whether path is on an NFS mount.
 func IsOnNFS(ctx context.Context, path string) (bool, error) {
 	return WithinDeadline(ctx, path, func() (bool, error) {

@@ -13,6 +13,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"vmctl/store/durable"
 )
 
 // volumeStore is storage whose disks are raw volumes instead of files. Its volumes have paths
@@ -112,7 +114,7 @@ func OpenWriter(ctx context.Context, path string) (Writer, error) {
 	if err != nil {
 		return nil, err
 	}
-	BypassNFSCache(file)
+	durable.BypassNFSCache(file)
 	return fileWriter{file}, nil
 }
 

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestUnexplainedBoots proves that bootChecker flags boots without a cause and accepts all others.

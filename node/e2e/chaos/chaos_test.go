@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
-	"vmctl/node/e2e/lab/faultyfs"
+	"vmctl/packaging/lab"
+	"vmctl/packaging/lab/faultyfs"
 	"vmctl/store/seedtest"
 )
 

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // recoveryTimeout is the time after the last fault within which the cluster must be healthy again.

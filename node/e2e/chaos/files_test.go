@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // checkFiles returns an error if h has a file of the guest that its role (owner or standby) does

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // supervisedHost is a lab host with a power switch and a stand-in for systemd, which restarts the

@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"time"
 
-	"vmctl/node/e2e/lab"
-	"vmctl/node/e2e/lab/faultyfs"
+	"vmctl/packaging/lab"
+	"vmctl/packaging/lab/faultyfs"
 )
 
 // bootCause is a fault that may have terminated the guest, and so justifies a reboot.

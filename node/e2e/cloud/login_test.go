@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestLogin checks that one command turns a cloud image into a protected guest that accepts an SSH

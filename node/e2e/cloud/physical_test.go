@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // standalone is a test fixture: an SSH user and a lab in which only host a runs an agent.

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestLegacyVirtio boots Debian 12 and 13 with the hardware of a new ft guest. Each gets a disk while it runs,

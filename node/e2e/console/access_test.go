@@ -5,7 +5,7 @@ package console
 import (
 	"strings"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 const password = "correct horse battery"

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // browserNetScript connects the browser to the lab's switch with its own veth pair. The browser can

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 func (u *user) testMigration() {

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 var (

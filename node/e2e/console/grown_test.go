@@ -6,7 +6,7 @@ import (
 	"context"
 	"testing"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestConsoleOfAGrownCluster uses the console of a node that has neither the guest nor its replica.

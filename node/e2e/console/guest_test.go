@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // xssPayload would run a script and send a request to another host if a page treated it as HTML.

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // waitTimeout must cover the longest wait: a guest appears in the metrics history only after it has

@@ -9,7 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
+	"vmctl/packaging/lab/container"
 	packages "vmctl/packaging/package"
 )
 
@@ -26,13 +27,13 @@ func TestQuickStart(t *testing.T) {
 	options := packages.BuildOptions{ModuleRoot: root, Version: "0.2.0", OutputDir: t.TempDir()}
 	full, err := packages.Build(ctx, options)
 	small, witnessErr := packages.BuildWitness(ctx, options, "amd64")
-	tree, treeErr := BuildQEMUHostRootFS(ctx, filepath.Join(root, ".cache", "systemd"), Debian12)
+	tree, treeErr := container.BuildQEMUHostRootFS(ctx, filepath.Join(root, ".cache", "systemd"), container.Debian12)
 	must(errors.Join(err, witnessErr, treeErr))
 	l, err := lab.New(ctx, "", t.Logf)
 	must(err)
 	t.Cleanup(func() { must(l.Close()) })
 	install := func(on *lab.Host, deb string) (service, string) {
-		h := &Host{Host: on, RootFS: tree}
+		h := &container.Host{Host: on, RootFS: tree}
 		must(h.BootBare(ctx))
 		out, err := h.InstallPackage(ctx, deb)
 		must(err)

@@ -10,11 +10,12 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
+	"vmctl/packaging/lab/container"
 	packages "vmctl/packaging/package"
 )
 
-var release = flag.String("debian", Debian13, "the release that the hosts of TestPairOfARelease have")
+var release = flag.String("debian", container.Debian13, "the release that the hosts of TestPairOfARelease have")
 
 // TestPairOfARelease checks the package on two hosts that run another Debian release than the test
 // machine, with that release's systemd and QEMU. A guest must survive a live migration, a snapshot
@@ -29,7 +30,7 @@ func TestPairOfARelease(t *testing.T) {
 	}
 	root, err := filepath.Abs("../../..")
 	must(err)
-	tree, err := BuildQEMUHostRootFS(ctx, filepath.Join(root, ".cache", "systemd"), *release)
+	tree, err := container.BuildQEMUHostRootFS(ctx, filepath.Join(root, ".cache", "systemd"), *release)
 	must(err)
 	built, err := packages.Build(ctx, packages.BuildOptions{ModuleRoot: root, Version: "0.2.0", OutputDir: t.TempDir()})
 	must(err)
@@ -39,7 +40,7 @@ func TestPairOfARelease(t *testing.T) {
 	must(err)
 	t.Cleanup(func() { must(l.Close()) })
 
-	a, b := service{t, &Host{Host: l.A, RootFS: tree}}, service{t, &Host{Host: l.B, RootFS: tree}}
+	a, b := service{t, &container.Host{Host: l.A, RootFS: tree}}, service{t, &container.Host{Host: l.B, RootFS: tree}}
 	must(a.host.BootAndInstallVmctl(ctx, built.Deb))
 	must(b.host.BootAndInstallVmctl(ctx, built.Deb))
 	t.Log(a.run("grep PRETTY_NAME /etc/os-release; systemctl --version | head -1; qemu-system-x86_64 --version | head -1"))
@@ -52,7 +53,7 @@ func TestPairOfARelease(t *testing.T) {
 		must(a.host.CopyFile(ctx, from, to))
 	}
 	a.run(fmt.Sprintf("vmctl vm create shop --memory 96M --kernel /root/kernel --initrd /root/initrd --append %q --disk image=/root/disk --nic bridge=br0 --start", lab.GuestKernelCmdline()))
-	first, err := l.WaitForGuestResponse(ctx, bootTimeout)
+	first, err := l.WaitForGuestResponse(ctx, container.BootTimeout)
 	must(err)
 	expectSameGuest := func(after string) {
 		t.Helper()

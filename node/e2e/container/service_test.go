@@ -14,7 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
+	"vmctl/packaging/lab/container"
 	packages "vmctl/packaging/package"
 )
 
@@ -66,7 +67,7 @@ func TestService(t *testing.T) {
 // service is a test fixture: a container host whose agent runs as a systemd service.
 type service struct {
 	*testing.T
-	host *Host
+	host *container.Host
 }
 
 func newService(t *testing.T) service {
@@ -79,7 +80,7 @@ func newService(t *testing.T) service {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tree, err := BuildQEMUHostRootFS(t.Context(), filepath.Join(root, ".cache", "systemd"), Debian12)
+	tree, err := container.BuildQEMUHostRootFS(t.Context(), filepath.Join(root, ".cache", "systemd"), container.Debian12)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -92,7 +93,7 @@ func newService(t *testing.T) service {
 			t.Error(err)
 		}
 	})
-	h := &Host{Host: l.A, RootFS: tree}
+	h := &container.Host{Host: l.A, RootFS: tree}
 	// Make the journal persistent, so that the test can read it after the host has shut down.
 	if err := os.MkdirAll(filepath.Join(h.OverlayUpperDir(), "var/log/journal"), 0o755); err != nil {
 		t.Fatal(err)

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestStoppedGuestsTakeNoMemory checks that admission control ignores stopped guests, and that the

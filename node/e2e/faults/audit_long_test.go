@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestAuditAndS3WithOlderPeer checks audit events and S3 backup targets in a mixed-version cluster.

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // mustVmctl runs a vmctl command that must succeed and returns its output.

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // awaitProtected waits until the guest's replica is in sync for its protection level.

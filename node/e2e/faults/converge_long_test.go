@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestReplicaConvergesLong is TestReplicaConverges with more seeds and steps.

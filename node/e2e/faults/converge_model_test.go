@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // writerCode is a boot sector that stands in for an operating system. On every timer tick it writes

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // createWithData creates a stopped guest on host a whose second disk, data, is filled with the guest's name.

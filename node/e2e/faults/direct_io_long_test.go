@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
-	"vmctl/node/e2e/lab/drive"
+	"vmctl/packaging/lab"
+	"vmctl/packaging/lab/drive"
 	"vmctl/packaging/testguest"
 )
 

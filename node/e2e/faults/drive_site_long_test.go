@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
-	"vmctl/node/e2e/lab/drive"
+	"vmctl/packaging/lab"
+	"vmctl/packaging/lab/drive"
 	"vmctl/packaging/testguest"
 )
 

@@ -19,8 +19,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
-	"vmctl/node/e2e/lab/drive"
+	"vmctl/packaging/lab"
+	"vmctl/packaging/lab/drive"
 )
 
 func regressOnDrives(t *testing.T, name, symptom, level, lease string, reproduce func(driveSite) string) {

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 	"vmctl/vm/disk"
 )
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestFailovers checks that a guest resumes although its bridge appears late, that repeated

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // defaultTimeout limits the wait for something that the agents do on their own.

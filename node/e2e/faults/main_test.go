@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/container"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
+	"vmctl/packaging/lab/container"
 )
 
 // currentBinary is the path of the vmctl binary built from this tree.

@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
 	"vmctl/node/task"
+	"vmctl/packaging/lab"
 )
 
 // awaitEvent returns "" once a host has recorded an event of the guest.

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
 	"vmctl/node/task"
+	"vmctl/packaging/lab"
 )
 
 // tallyCode is a boot sector that increments a number in sector 1 without pause, and prints "#" on the serial

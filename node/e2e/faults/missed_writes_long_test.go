@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // startIdleGuest starts a protected guest that never writes to its empty disk.

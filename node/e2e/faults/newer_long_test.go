@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // useNewerQEMU restarts the agent of h with the QEMU that VMCTL_NEWER_QEMU names (see `make

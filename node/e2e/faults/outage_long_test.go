@@ -5,7 +5,7 @@ package faults
 import (
 	"testing"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestOnlyThePeerReturns cuts the power of the whole site. The guest boots on the peer with every

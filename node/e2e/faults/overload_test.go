@@ -20,10 +20,10 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
 	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/node/task"
+	"vmctl/packaging/lab"
 	"vmctl/store"
 )
 

@@ -15,8 +15,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"vmctl/node/e2e/container"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
+	"vmctl/packaging/lab/container"
 	packages "vmctl/packaging/package"
 )
 

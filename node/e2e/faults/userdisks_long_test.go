@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // expectEventuallyInPlace waits until the disk is stored in the user's path= file again, and its

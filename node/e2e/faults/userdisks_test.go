@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // userDisk is a guest with one disk. path and format describe the user's file on host a in which

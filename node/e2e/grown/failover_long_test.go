@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestFiveHostsTwelveGuests cuts the power of two hosts in turn. Their guests must spread over the

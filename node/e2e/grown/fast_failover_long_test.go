@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestFastFailoverOnThreeHosts cuts the owner's power twice, with a change of pair in between. The third host votes.

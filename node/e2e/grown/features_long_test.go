@@ -16,7 +16,7 @@ import (
 	"testing"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // fakeLoads gives the nodes the stated fractions of used memory, and idle CPUs.

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestUpgradeGrowAndShrink takes a pair of the last release without clusters to three nodes and back to a pair. Its

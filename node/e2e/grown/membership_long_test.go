@@ -9,7 +9,7 @@ import (
 	"sync"
 	"testing"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // newClusterWithSpare returns a cluster of three nodes, and a running host that has not joined it.

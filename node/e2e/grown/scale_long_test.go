@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // BenchmarkScale measures `vmctl status`, the creation of a guest, and the idle cost of a host, in

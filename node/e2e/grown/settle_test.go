@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // Each node learns of a change at its own time, and takes seconds to notice a dead host. The helpers in this file

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // TestUpgradeOfACluster upgrades a cluster of the latest release, whose guest has a disk in a pool, one node at a

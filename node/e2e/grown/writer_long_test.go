@@ -10,7 +10,7 @@ import (
 	"regexp"
 	"strings"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // startWriter starts a guest that appends numbered sectors, and prints each number once the write is acknowledged.

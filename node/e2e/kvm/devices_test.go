@@ -13,8 +13,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"vmctl/node/e2e/lab"
 	"vmctl/node/task"
+	"vmctl/packaging/lab"
 )
 
 // deviceSteps are the steps that -kvm.devices selects.

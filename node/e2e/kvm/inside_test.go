@@ -20,7 +20,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/doctor"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 	"vmctl/vm/guard"
 )
 

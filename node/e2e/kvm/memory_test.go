@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // readCounter returns the number that follows key in a kernel statistics file.

@@ -23,7 +23,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 const (

@@ -18,7 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 func (p *pair) vmctl(args ...string) string {

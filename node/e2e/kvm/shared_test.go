@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // startOnSharedNFS starts a cluster with a fence device, and a guest whose only copy of its disk is on

@@ -14,8 +14,8 @@ import (
 	"sync"
 	"time"
 
-	"vmctl/node/e2e/lab"
-	"vmctl/node/e2e/lab/postgres"
+	"vmctl/packaging/lab"
+	"vmctl/packaging/lab/postgres"
 	"vmctl/packaging/testguest"
 )
 

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/e2e/lab"
-	"vmctl/node/e2e/lab/drive"
-	"vmctl/node/e2e/lab/postgres"
+	"vmctl/packaging/lab"
+	"vmctl/packaging/lab/drive"
+	"vmctl/packaging/lab/postgres"
 )
 
 const (

@@ -8,8 +8,8 @@ import (
 	"vmctl/ha"
 	"vmctl/ha/scheduler"
 	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
-	"vmctl/snapshot/checkpoint"
 )
 
 // StateFields has an exported copy of private fields of state.State. It lets a test put a guest

@@ -1,0 +1,252 @@
+package checkpoint
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"vmctl/vm/memory"
+)
+
+// converge simulates pre-copy for a guest that dirties memory at ratio times the link rate. hot is
+// the size of the guest's working set in pages, spare is the host's spare memory in pages, and pass
+// is the duration of one pass over the link.
+func converge(ratio float64, hot, spare uint64, pass time.Duration) (end precopyStep, c convergence, passes int) {
+	c.maxThrottle = defaultMaxThrottle
+	holds := map[bufferLevel]uint64{bufferNormal: 10_000, bufferBurst: 100_000, bufferUnlimited: max(100_000, spare)}
+	for left, sending := hot, time.Duration(0); passes < 1000; passes++ {
+		if end = c.next(left, sending); end != copyAgain {
+			break
+		}
+		speed := 30.0 // speed of a memory copy relative to the link
+		if sending = 0; left > holds[c.buffer] {
+			speed, sending = 1, pass
+		}
+		left = min(hot, uint64(float64(left)*ratio*(1-c.throttle)/speed))
+	}
+	return end, c, passes
+}
+
+func TestConvergence(t *testing.T) {
+	const quick, slow = time.Millisecond, time.Minute
+	for name, test := range map[string]struct {
+		ratio      float64
+		hot, spare uint64
+		pass       time.Duration
+		end        precopyStep
+		buffer     bufferLevel
+		throttle   float64
+		passes     int // maximum number of passes
+	}{
+		"quiet":                         {0.01, 100, 0, quick, pauseNow, bufferNormal, 0, 0},
+		"slower than the link":          {0.5, 1_000_000, 0, quick, pauseNow, bufferNormal, 0, 10},
+		"a loop over a small buffer":    {100, 5_000, 0, quick, pauseNow, bufferNormal, 0, 1},
+		"a hot set that a burst holds":  {3, 80_000, 0, quick, pauseNow, bufferBurst, 0, 6},
+		"a little faster":               {1.1, 1_000_000, 0, quick, pauseNow, bufferBurst, 0.25, 25},
+		"half as fast again":            {1.5, 1_000_000, 0, quick, pauseNow, bufferBurst, 0.5, 25},
+		"far faster, with spare memory": {5, 1_000_000, 2_000_000, quick, pauseNow, bufferUnlimited, 0.5, 15},
+		"far faster, without":           {5, 1_000_000, 0, quick, giveUp, bufferUnlimited, 0.5, 15},
+		"the same over a slow link":     {5, 1_000_000, 0, slow, giveUp, bufferUnlimited, 0.5, 5},
+	} {
+		end, c, passes := converge(test.ratio, test.hot, test.spare, test.pass)
+		if end != test.end || c.buffer != test.buffer || c.throttle != test.throttle || passes > test.passes {
+			t.Errorf("%s: step %d after %d passes with %+v", name, end, passes, c)
+		}
+	}
+}
+
+func TestBackoff(t *testing.T) {
+	var got []time.Duration
+	for failures := range 7 {
+		got = append(got, backoff(2*time.Second, failures+1)/time.Second)
+	}
+	if !slices.Equal(got, []time.Duration{2, 4, 8, 16, 32, 40, 40}) || backoff(5*time.Minute, 9) != 5*time.Minute {
+		t.Errorf("after pauses of 2 s the waits are %d s", got)
+	}
+}
+
+func TestStrainNamesItsCause(t *testing.T) {
+	const ms, interval = time.Millisecond, 500 * time.Millisecond
+	wrapped := func(err error) error { return fmt.Errorf("take a checkpoint: %w", err) }
+	var unbuffered OutputBufferingBudget
+	for want, got := range map[string]string{
+		"to 4s: each checkpoint pauses the guest for 200ms to hash": describeStrain(Stats{}, nil, 200*ms, 300*ms, interval, unbuffered, true),
+		"dirties 300 MB between two checkpoints":                    describeStrain(Stats{PageBytes: 300e6, SendTime: 3000 * ms}, nil, 10*ms, 3000*ms, interval, unbuffered, false),
+		"throttled by 25 % before each checkpoint: it dirties 9":    describeStrain(Stats{Throttled: 0.25, rates: rates{9e6, 8e6}}, nil, ms, ms, interval, unbuffered, false),
+		"skipped: the guest would be paused for more than 2s":       describeStrain(Stats{}, wrapped(errPauseExpired), ms, ms, interval, unbuffered, false),
+		"skipped: the guest dirties its memory faster":              describeStrain(Stats{}, wrapped(errTooBusy), ms, ms, interval, unbuffered, false),
+	} {
+		if !strings.Contains(got, want) {
+			t.Errorf("%q lacks %q", got, want)
+		}
+	}
+	if got := describeStrain(Stats{SendTime: 20 * ms}, nil, 10*ms, 40*ms, interval, unbuffered, false); got != "" {
+		t.Errorf("strain reported although checkpoints meet their interval: %q", got)
+	}
+}
+
+func TestStrainFollowsTheBudgetOfBufferedOutput(t *testing.T) {
+	const ms = time.Millisecond
+	for _, c := range []struct {
+		pause    time.Duration
+		slowdown float64
+		want     string
+	}{
+		{70 * ms, 0, ""},
+		{400 * ms, 0, "to 1.2s: each checkpoint pauses the guest for 400ms, and pauses may take 33 % of its time"},
+		{40 * ms, 0.02, "to 2s: each checkpoint pauses the guest for 40ms, and pauses may take 2 % of its time"},
+	} {
+		got := describeStrain(Stats{}, nil, c.pause, c.pause, 500*ms, OutputBufferingBudget{Latency: 50 * ms, Slowdown: c.slowdown}, false)
+		if !strings.HasSuffix(got, c.want) || c.want == "" && got != "" {
+			t.Errorf("pauses of %v with a slowdown of %v: got %q, want %q", c.pause, c.slowdown, got, c.want)
+		}
+	}
+}
+
+// newAttachedGuest returns a guest and a Protector that is attached to a replica.
+func newAttachedGuest(t *testing.T, size int) (*fakeGuest, *Protector) {
+	g := newFakeGuest(t, size, nil)
+	p, dial := g.protect(t, nil)
+	stream, _, _ := dial(t.Context())
+	if _, err := p.sender.Attach(t.Context(), stream); err != nil {
+		t.Fatal(err)
+	}
+	return g, p
+}
+
+func (g *fakeGuest) dirtyAll() {
+	for at := 0; at < len(g.ram); at += memory.PageSize {
+		g.ram[at]++
+	}
+}
+
+// TestBufferStaysBounded checks that dirty pages in excess of the buffer are streamed through it,
+// and that none are copied during the pause.
+func TestBufferStaysBounded(t *testing.T) {
+	const size = 48 << 20
+	g, p := newAttachedGuest(t, size)
+	p.config.SpareMemory = func() int64 { return 0 }
+	g.devices = func(context.Context) ([]byte, error) {
+		if held := p.PageBufferBytes(); held > bufferSize(size) {
+			t.Errorf("the buffer uses %d bytes, over its limit", held)
+		}
+		return nil, nil
+	}
+	for _, full := range []bool{true, false} {
+		g.dirtyAll()
+		if report := g.checkpoint(t, p); report.Full != full || report.PagesCopiedInPause != 0 || report.PageBytes != size {
+			t.Errorf("%+v", report)
+		}
+		g.requireReplicated(t)
+	}
+}
+
+// TestPauseOverflows checks that a pause with more dirty pages than the buffer holds is abandoned,
+// except in a live migration.
+func TestPauseOverflows(t *testing.T) {
+	g, p := newAttachedGuest(t, 40<<20)
+	p.config.SpareMemory = func() int64 { return 0 }
+	g.checkpoint(t, p)
+	g.beforePause = g.dirtyAll
+	if _, err := p.checkpoint(t.Context()); !errors.Is(err, errOverflow) || !g.running.Load() {
+		t.Fatalf("%v, running: %t", err, g.running.Load())
+	}
+	g.beforePause = nil
+	g.checkpoint(t, p)
+	g.requireReplicated(t)
+	g.beforePause = g.dirtyAll
+	if err := p.switchOver(t.Context(), func(context.Context, uint64) error { return nil }); err != nil {
+		t.Fatal(err)
+	}
+	g.requireReplicated(t)
+}
+
+// TestExpiredPauseLosesNoPages checks that pages dirtied before an expired pause are sent with the
+// next checkpoint.
+func TestExpiredPauseLosesNoPages(t *testing.T) {
+	g, p := newAttachedGuest(t, 4<<20)
+	g.checkpoint(t, p)
+	g.pauseExpires, g.beforePause = true, g.dirtyAll
+	if _, err := p.checkpoint(t.Context()); !errors.Is(err, errPauseExpired) {
+		t.Fatal(err)
+	}
+	g.beforePause = nil
+	g.ram[len(g.ram)-1]++
+	g.checkpoint(t, p)
+	g.requireReplicated(t)
+}
+
+func TestThrottleLeavesTheGuestRunning(t *testing.T) {
+	g, p := newAttachedGuest(t, 1<<20)
+	stops := make(chan struct{}, 100)
+	g.beforePause = func() { stops <- struct{}{} }
+	var throttle throttle
+	throttle.set(t.Context(), p, 0.5)
+	<-stops
+	throttle.stop()
+	if want := []string{"begin", "stop", "cont", "end"}; !g.running.Load() || !slices.Equal(g.commands[len(g.commands)-4:], want) {
+		t.Errorf("the guest received the commands %q", g.commands)
+	}
+}
+
+// startProtecting replicates the guest until the test ends, and returns after the first checkpoint.
+func startProtecting(t *testing.T, p *Protector, dial DialFunc) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var link sync.WaitGroup
+	_, first := p.WatchCheckpoints()
+	link.Go(func() {
+		if err := p.ReplicateOverLink(ctx, nil, dial, func() time.Duration { return time.Hour }); !errors.Is(err, context.Canceled) {
+			t.Errorf("ReplicateOverLink returned %v, want context.Canceled", err)
+		}
+	})
+	t.Cleanup(func() { cancel(); link.Wait() })
+	<-first
+}
+
+// TestAuditRepairsTheReplica checks that the audit finds and repairs a missed write. An untracked
+// write simulates a write that the kernel fails to report.
+func TestAuditRepairsTheReplica(t *testing.T) {
+	g := newFakeGuest(t, 4<<20, nil)
+	_, _ = rand.Read(g.ram) // never fails
+	fellBack := make(chan error, 1)
+	g.onFallback = func(reason error) { fellBack <- reason }
+	p, dial := g.protect(t, nil)
+	startProtecting(t, p, dial)
+	_, repaired := p.WatchCheckpoints()
+	writeUntracked(t, g.path, 3<<20)
+	if err := p.runBetweenCheckpoints(t.Context(), func(context.Context) (bool, error) { p.auditor = auditor{}; return false, nil }); err != nil {
+		t.Fatal(err)
+	}
+	if reason := <-fellBack; !errors.Is(reason, memory.ErrMissedWrite) || p.DirtyPageTracking().Name != memory.TrackingByHashing {
+		t.Errorf("%v: %+v", reason, p.DirtyPageTracking())
+	}
+	<-repaired
+	g.requireReplicated(t)
+}
+
+func TestVerifyMemory(t *testing.T) {
+	const size = 20 << 20
+	g := newFakeGuest(t, size, nil)
+	g.dirtyAll()
+	g.onFallback = func(error) {}
+	p, dial := g.protect(t, nil)
+	startProtecting(t, p, dial)
+	verify := func(want MemoryVerifyResult) {
+		t.Helper()
+		if got, err := p.VerifyMemory(t.Context(), func(MemoryVerifyResult) {}); err != nil || got != want {
+			t.Errorf("%+v, %v", got, err)
+		}
+		g.requireReplicated(t)
+	}
+	verify(MemoryVerifyResult{Compared: size})
+	writeUntracked(t, g.replicaPath(t), 19<<20)
+	verify(MemoryVerifyResult{Compared: size, Differed: memory.PageSize})
+	writeUntracked(t, g.path, 18<<20)
+	verify(MemoryVerifyResult{Compared: size, TrackerMissedWrite: true})
+}

@@ -1,0 +1,124 @@
+package checkpoint
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"vmctl/node/replication/replica"
+	"vmctl/vm/memory"
+)
+
+// ErrSwitchedOver ends replication after ownership of the guest has been transferred to the peer.
+var ErrSwitchedOver = errors.New("the guest was switched over to the peer")
+
+// switchoverTimeout is the maximum pause for a switchover, including the transfer of the final
+// checkpoint. After the timeout the guest resumes on this host.
+const switchoverTimeout = 20 * time.Second
+
+// switchoverRequest asks the checkpoint loop to perform a switchover.
+type switchoverRequest struct {
+	ctx      context.Context
+	transfer func(context.Context, uint64) error
+	// postCopy, if set, runs instead of a final checkpoint.
+	postCopy func(context.Context) error
+	done     chan error // capacity 1
+}
+
+// SwitchOver pauses the guest, sends a final checkpoint to the peer, and passes the checkpoint's
+// sequence number to the callback. The callback makes the peer the owner and terminates the local
+// QEMU. If any step fails, including the callback, the guest resumes on this host. If there is no
+// link with an in-sync replica, SwitchOver waits for one until ctx ends.
+func (p *Protector) SwitchOver(ctx context.Context, transferOwnership func(ctx context.Context, sequence uint64) error) error {
+	if p.sender == nil {
+		return errors.New("switchover: the guest has no checkpoints")
+	}
+	p.awaitDiscards(ctx)
+	req := switchoverRequest{ctx: ctx, transfer: transferOwnership, done: make(chan error, 1)}
+	select {
+	case p.switchovers <- req:
+		return <-req.done
+	case <-ctx.Done():
+		return fmt.Errorf("switchover: the replica is not ready: %w", ctx.Err())
+	}
+}
+
+// discardWait is how long a switchover waits for the replica to free the space of recent discards.
+const discardWait = 10 * time.Second
+
+func (p *Protector) awaitDiscards(ctx context.Context) {
+	if p.replicator != nil {
+		p.replicator.AwaitDiscards(ctx, discardWait)
+	}
+}
+
+func (p *Protector) serveSwitchover(req switchoverRequest) (err error) {
+	release, err := p.lockCapture(req.ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
+	if p.replicator != nil {
+		var resume func()
+		if resume, err = p.replicator.SuspendResync(req.ctx); err != nil {
+			return err
+		}
+		defer func() {
+			if err != nil { // otherwise the disks are the peer's now
+				resume()
+			}
+		}()
+	}
+	if req.postCopy != nil {
+		return req.postCopy(req.ctx)
+	}
+	return p.switchOver(req.ctx, req.transfer)
+}
+
+// switchOver is the part of SwitchOver that runs in the checkpoint loop.
+func (p *Protector) switchOver(ctx context.Context, transfer func(context.Context, uint64) error) error {
+	captured := capturedState{OutgoingCheckpoint: replica.OutgoingCheckpoint{IgnoreRateLimit: true}, copyMemory: func(ctx context.Context) (memory.CopyStats, error) { return p.copyPaused(ctx, bufferBurst) }}
+	err := p.precopyForSwitchover(ctx)
+	if err == nil {
+		captured.Sequence, err = p.sender.NextSequence()
+	}
+	if err != nil {
+		return fmt.Errorf("switchover: %w", err)
+	}
+	err = p.pauseAndCapture(ctx, &captured, switchoverTimeout, func(ctx context.Context) error {
+		if err := p.sendOverflow(ctx, captured.OutgoingCheckpoint); err != nil {
+			return err
+		}
+		captured.Output = p.framesToReplay(captured.Sequence)
+		sent, err := p.sender.SendCheckpoint(ctx, captured.OutgoingCheckpoint)
+		if err != nil {
+			return err
+		}
+		p.publishReport(Stats{Sequence: captured.Sequence, Time: captured.pausedAt, Pause: time.Since(captured.requestedAt), Full: sent.Full, PagesCopiedInPause: captured.memory.PagesChanged,
+			Bytes: int64(sent.Bytes) + int64(sent.DeviceStateBytes), SendTime: sent.Duration})
+		return p.transferOwnership(ctx, captured, transfer)
+	})
+	if err != nil {
+		return fmt.Errorf("switchover: %w", err)
+	}
+	return nil
+}
+
+// transferOwnership calls transfer if the guest has stayed paused throughout. It first calls
+// EndPause, so that the guard's pause timeout cannot resume the guest.
+func (p *Protector) transferOwnership(ctx context.Context, captured capturedState, transfer func(context.Context, uint64) error) error {
+	if captured.wasRunning {
+		expired, err := p.config.Machine.EndPause(ctx, captured.Sequence)
+		if err != nil {
+			return err
+		}
+		if expired {
+			return errPauseExpired
+		}
+	}
+	p.quiesced.Store(true) // must be set before QEMU is killed
+	err := transfer(ctx, captured.Sequence)
+	p.quiesced.Store(err == nil)
+	return err
+}

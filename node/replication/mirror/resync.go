@@ -1,0 +1,327 @@
+package mirror
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"vmctl/node/replication/undo"
+)
+
+const (
+	// resyncWorkers is the number of 1 MiB batches that a resync compares concurrently. Several
+	// workers hide the network round trip, but a guest write may have to queue behind one batch per
+	// worker.
+	resyncWorkers = 4
+	// mergeThreshold limits the list of guest writes that overlap a resync batch. Above this
+	// length, adjacent and overlapping ranges in the list are merged.
+	mergeThreshold = 512
+	// sourceRetryDelay is the pause after a failed read of the live disk.
+	sourceRetryDelay = 200 * time.Millisecond
+)
+
+// batch is a disk range that is being compared with the replica.
+type batch struct {
+	disk    int
+	off     int64
+	length  int64
+	touched []span // ranges of guest writes forwarded since the comparison began
+}
+
+// peerRequest is an outstanding HashRequest or HoleMapRequest.
+type peerRequest struct {
+	since  time.Time
+	chunks int
+	sums   []undo.ContentHash
+	holes  []int64 // the reply, if this is a HoleMapRequest; chunks is 0 then
+	done   chan struct{}
+}
+
+// touch records a guest write in every overlapping batch that a resync or Verify is comparing,
+// because the data read for that batch may now be stale. r.mu must be held.
+func (l *link) touch(disk int, off, length int64) {
+	touchIn(l.batches, disk, off, length)
+	touchIn(l.watched, disk, off, length)
+}
+
+func touchIn(batches map[*batch]struct{}, disk int, off, length int64) {
+	for b := range batches {
+		from, to := max(off, b.off), min(off+length, b.off+b.length)
+		if b.disk == disk && from < to {
+			b.touched = append(b.touched, span{from, to})
+			if len(b.touched) > mergeThreshold {
+				b.touched = merge(b.touched)
+			}
+		}
+	}
+}
+
+func (l *link) wakeWorkers() {
+	for range resyncWorkers {
+		select {
+		case l.workerWake <- struct{}{}:
+		default:
+			return
+		}
+	}
+}
+
+// resyncWorker compares batches until the link ends.
+func (l *link) resyncWorker(sources *sources) {
+	buf := make([]byte, batchSize)
+	for l.ctx.Err() == nil {
+		b, wait := l.beginBatch()
+		if b == nil {
+			l.waitForWork(wait)
+			continue
+		}
+		var err error
+		began := time.Now()
+		if l.extendIfHole(b, sources) {
+			err = l.resyncHole(b)
+		} else {
+			err = l.resyncBatch(b, buf[:b.length], sources)
+		}
+		l.finishBatch(b, err, time.Since(began))
+		if err != nil && l.ctx.Err() == nil {
+			l.r.log.Warn("cannot compare a chunk with the replica; retrying", "disk", l.r.opts.Disks[b.disk].Name, "offset", b.off, "error", err)
+			select {
+			case <-l.ctx.Done():
+			case <-time.After(sourceRetryDelay):
+			}
+		}
+	}
+}
+
+// beginBatch takes the next batch to compare and starts recording the guest writes that overlap it.
+// If no batch is available, wait is the time until the next attempt, or 0 to wait for a wakeup.
+func (l *link) beginBatch() (b *batch, wait time.Duration) {
+	l.r.mu.Lock()
+	defer l.r.mu.Unlock()
+	now := time.Now()
+	if wait := l.nextBatchAt.Sub(now); wait > 0 {
+		return nil, wait
+	}
+	if l.mismatch { // Verify found a difference: outdate the replica before repairing it
+		return nil, 0
+	}
+	if l.r.resyncHolds > 0 {
+		return nil, 0
+	}
+	disk, off, length, ok := l.r.bitmap.take()
+	if !ok {
+		return nil, 0
+	}
+	if rate := l.r.rateLimit(); rate > 0 {
+		l.nextBatchAt = later(l.nextBatchAt, now.Add(-rateBurst)).Add(time.Duration(float64(length) / float64(rate) * float64(time.Second)))
+	}
+	b = &batch{disk: disk, off: off, length: length}
+	l.batches[b] = struct{}{}
+	return b, 0
+}
+
+// waitForWork blocks until the worker is woken, the link ends, or a nonzero wait has elapsed.
+func (l *link) waitForWork(wait time.Duration) {
+	var due <-chan time.Time
+	if wait > 0 {
+		timer := time.NewTimer(wait)
+		defer timer.Stop()
+		due = timer.C
+	}
+	select {
+	case <-l.ctx.Done():
+	case <-l.workerWake:
+	case <-due:
+	}
+}
+
+// rateBurst limits how far a rate-limited resync may catch up after an idle period: by this much
+// time's worth of data.
+const rateBurst = 50 * time.Millisecond
+
+// maxYield limits a single pause that a resync or verification makes for guest writes.
+const maxYield = 250 * time.Millisecond
+
+// finishBatch ends the comparison of a batch, and requeues the batch if it failed. If a guest write
+// is waiting, all workers pause for as long as the batch took, up to maxYield.
+func (l *link) finishBatch(b *batch, err error, took time.Duration) {
+	l.r.mu.Lock()
+	defer l.r.mu.Unlock()
+	if l.r.waiting > 0 {
+		l.nextBatchAt = later(l.nextBatchAt, time.Now().Add(min(took, maxYield)))
+	}
+	delete(l.batches, b)
+	if err != nil {
+		l.r.bitmap.requeue(b.disk, b.off, b.length)
+	} else {
+		l.r.bitmap.done(b.disk, b.off, b.length, l.activeSpans(b.disk))
+	}
+	if l.r.bitmap.isClean() {
+		l.r.wakeCallbackLoop()
+	}
+	if l.r.resyncHolds > 0 && l.r.bitmap.active == 0 {
+		l.r.broadcast()
+	}
+}
+
+// holdResync keeps the workers from starting further batches until release is called.
+func (r *Replicator) holdResync() (release func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.resyncHolds++
+	return func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if r.resyncHolds--; r.resyncHolds == 0 && r.link != nil {
+			r.link.wakeWorkers()
+		}
+	}
+}
+
+// AwaitDiscards waits until the replica has followed the guest's discards, but at most for limit. After a
+// switchover, the rest would be copied back, and take space on both hosts.
+func (r *Replicator) AwaitDiscards(ctx context.Context, limit time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	for ctx.Err() == nil {
+		r.mu.Lock()
+		pending := r.link != nil && r.link.phase() == InSync && !r.bitmap.isClean()
+		r.mu.Unlock()
+		if !pending {
+			return
+		}
+		select {
+		case <-time.After(20 * time.Millisecond):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// SuspendResync waits until only the guest's writes change the replica, and keeps it so until resume is
+// called. A switchover needs that, because a resync of discarded chunks would write after its final marker.
+func (r *Replicator) SuspendResync(ctx context.Context) (resume func(), _ error) {
+	resume = r.holdResync()
+	for {
+		r.mu.Lock()
+		active, changed := r.bitmap.active, r.changed
+		r.mu.Unlock()
+		if active == 0 {
+			return resume, nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			resume()
+			return nil, fmt.Errorf("wait for the resync of discarded ranges: %w", context.Cause(ctx))
+		}
+	}
+}
+
+// activeSpans returns the ranges of a disk that are being compared. r.mu must be held.
+func (l *link) activeSpans(disk int) (all []span) {
+	for b := range l.batches {
+		if b.disk == disk {
+			all = append(all, span{b.off, b.off + b.length})
+		}
+	}
+	return all
+}
+
+// resyncBatch compares one batch with the replica and sends the chunks that differ. It returns once
+// the peer has acknowledged them.
+func (l *link) resyncBatch(b *batch, buf []byte, sources *sources) error {
+	call := l.requestHashes(b)
+	if err := sources.read(l.ctx, b.disk, buf, b.off); err != nil {
+		l.discardReply(call)
+		return err
+	}
+	select {
+	case <-call.done:
+	case <-l.ctx.Done():
+		return l.ctx.Err()
+	}
+	last := l.sendDiffering(b, buf, differingRuns(buf, call))
+	if last == nil {
+		return nil
+	}
+	select {
+	case <-last.done:
+		return nil
+	case <-l.ctx.Done(): // sendLoop may still read buf, so the caller must not reuse it
+		return l.ctx.Err()
+	}
+}
+
+// requestHashes asks the peer for the hashes of a batch.
+func (l *link) requestHashes(b *batch) *peerRequest {
+	call := &peerRequest{
+		since: time.Now(), done: make(chan struct{}),
+		chunks: int((b.length + chunkSize - 1) / chunkSize),
+	}
+	l.r.mu.Lock()
+	defer l.r.mu.Unlock()
+	l.lastRequestID++
+	l.requests[l.lastRequestID] = call
+	l.push(frame{KindHashRequest, &HashRequest{Disk: uint32(b.disk), ID: l.lastRequestID, Offset: b.off, Count: uint32(call.chunks)}})
+	return call
+}
+
+// discardReply waits for the reply to a request that is no longer needed. The request must stay
+// registered, because an unmatched reply is a protocol error.
+func (l *link) discardReply(call *peerRequest) {
+	select {
+	case <-call.done:
+	case <-l.ctx.Done():
+	}
+}
+
+// diffRun is a run of adjacent differing chunks, either all zero or all containing data.
+type diffRun struct {
+	span // relative to the batch
+	zero bool
+}
+
+// differingRuns returns the chunks of buf whose hashes differ from the peer's, merged into runs.
+func differingRuns(buf []byte, call *peerRequest) []diffRun {
+	var runs []diffRun
+	for i := range call.chunks {
+		from := int64(i) * chunkSize
+		to := min(from+chunkSize, int64(len(buf)))
+		chunk := buf[from:to]
+		if undo.HashOf(chunk) == call.sums[i] {
+			continue
+		}
+		zero := undo.IsZero(chunk)
+		if n := len(runs); n > 0 && runs[n-1].to == from && runs[n-1].zero == zero {
+			runs[n-1].to = to
+			continue
+		}
+		runs = append(runs, diffRun{span{from, to}, zero})
+	}
+	return runs
+}
+
+// sendDiffering queues the differing runs for the peer. It leaves out ranges that the guest has
+// written since buf was read, because the peer gets newer data for them. It returns the pending ack
+// of the last frame, or nil if it queued nothing.
+func (l *link) sendDiffering(b *batch, buf []byte, runs []diffRun) *pendingAck {
+	l.r.mu.Lock()
+	defer l.r.mu.Unlock()
+	var last *pendingAck
+	now := time.Now()
+	b.touched = merge(b.touched)
+	for _, r := range runs {
+		for _, part := range subtract(span{b.off + r.from, b.off + r.to}, b.touched) {
+			var data []byte
+			if !r.zero {
+				data = buf[part.from-b.off : part.to-b.off]
+			}
+			last = l.pushWrite(b.disk, part.from, part.to-part.from, data, now)
+			l.sent += part.to - part.from
+			if len(l.sentRanges) < maxRanges {
+				l.sentRanges = append(l.sentRanges, DiskRange{l.r.opts.Disks[b.disk].Name, part.from, part.to - part.from})
+			}
+		}
+	}
+	return last
+}

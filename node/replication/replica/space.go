@@ -1,0 +1,97 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"golang.org/x/sys/unix"
+
+	"vmctl/vm/memory"
+)
+
+// errNoMemory means that the host has too little memory for an image of guest RAM.
+var errNoMemory = errors.New("not enough free memory for an image of the guest's RAM")
+
+// A new full image is staged while the current image still exists, so a guest needs twice its
+// memory until the commit. If there is not enough memory, the current image is discarded, provided
+// that the owner reports the replica as outdated. Otherwise the replica could never get in sync
+// again.
+
+// spaceForImage returns the bytes available for a full image if the current image is discarded, or
+// 0 if that is unknown. The caller holds the commit lock.
+func (r *Replica) spaceForImage() int64 {
+	if r.cfg.SpareMemory == nil {
+		return 0
+	}
+	available := r.cfg.SpareMemory()
+	if r.hasMemory {
+		if allocated, err := memory.AllocatedBytes(r.ramPath(r.rec.Commit.RAM)); err == nil {
+			available += allocated
+		}
+	}
+	return max(1, available)
+}
+
+// ensureMemory checks that this host has enough memory for a new checkpoint. If the replica is
+// outdated, it may discard the previous checkpoint's RAM to make space. If the host is short of
+// memory (SpareMemory is negative), the checkpoint is refused, and the previous RAM is discarded
+// once the replica is outdated. The caller holds the commit lock.
+func (r *Replica) ensureMemory(b beginMessage) error {
+	if r.cfg.SpareMemory == nil || b.Base == 0 && b.Needs <= 0 {
+		return nil
+	}
+	free := r.cfg.SpareMemory()
+	if b.Base != 0 && free >= 0 || b.Base == 0 && b.Needs <= free {
+		return nil
+	}
+	available := r.spaceForImage()
+	fits := b.Base == 0 && b.Needs <= available && free >= 0
+	if b.Outdated && r.hasMemory && (fits || free < 0) {
+		r.discardImage(free < 0)
+	}
+	if fits && !r.hasMemory {
+		return nil
+	}
+	if b.Base != 0 {
+		return fmt.Errorf("%w: this host is short of memory", errNoMemory)
+	}
+	return fmt.Errorf("%w: the image needs %d MiB and %d MiB are available", errNoMemory, b.Needs>>20, max(0, free)>>20)
+}
+
+// freeMemoryAfterFailure discards the outdated image if a full image failed because memory ran out,
+// so that the next attempt has more memory.
+func (r *Replica) freeMemoryAfterFailure(ctx context.Context, b beginMessage, cause error) {
+	if b.Base != 0 || !b.Outdated || !errors.Is(cause, unix.ENOSPC) {
+		return
+	}
+	if err := r.acquire(ctx); err != nil {
+		return
+	}
+	defer r.release()
+	if r.hasMemory && r.broken == nil && !r.promoted && r.rec.Commit.Begin.isBefore(b.Epoch, b.Sequence) && b.Epoch >= r.floor.Load() {
+		r.discardImage(false)
+	}
+}
+
+// discardImage frees the memory of the committed checkpoint. The record remains, as it does after a
+// host reboot, so the guest can still be booted from its disks. lowMemory means that the reason is
+// the host's memory shortage rather than a new image.
+func (r *Replica) discardImage(lowMemory bool) {
+	c := r.rec.Commit
+	r.hasMemory = false
+	r.removeReverseDelta(r.rec)
+	if err := r.files.remove(r.ramPath(c.RAM)); err != nil {
+		r.cfg.Log.Warn("cannot remove the RAM of a discarded checkpoint", "guest", r.cfg.Name, "error", err)
+	}
+	text := fmt.Sprintf("the RAM image of outdated checkpoint %d/%d was discarded: ", c.Begin.Epoch, c.Begin.Sequence)
+	if lowMemory {
+		text += "this host is short of memory"
+	} else {
+		text += "there is not enough memory to keep it while the next image arrives"
+	}
+	r.cfg.Log.Warn(text, "guest", r.cfg.Name)
+	if r.cfg.OnEvent != nil {
+		r.cfg.OnEvent("checkpoint-given-up", text)
+	}
+}
