@@ -13,7 +13,8 @@ export CGO_ENABLED ?= 0
 FLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(filter-out $(FLAGS),$(GOFLAGS)) $(FLAGS)
 
-VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo 0.0.0)
+# The version comes from node/version/VERSION, unless this overrides it.
+VERSION ?=
 FUZZTIME ?= 10s
 PACKAGES := qemu-system-x86 qemu-utils seabios busybox-static iproute2 lz4 nftables iptables e2fsprogs kmod gcc libc6-dev rpm \
   fence-agents openssl mmdebstrap xz-utils zip ovmf swtpm xorriso dosfstools util-linux-extra systemd tzdata openssh-client libwrap0
@@ -24,7 +25,7 @@ all: dist/vmctl
 .PHONY: dist/vmctl
 dist/vmctl:
 	@mkdir -p dist
-	go build -trimpath -ldflags "-s -w -X vmctl/node/cli.version=$(VERSION)" -o $@ .
+	go build -trimpath -ldflags "-s -w -X vmctl/node/version.override=$(VERSION)" -o $@ .
 
 .PHONY: deps
 deps:

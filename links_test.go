@@ -149,3 +149,55 @@ func TestDeadLinksAreDetected(t *testing.T) {
 		t.Errorf("dead links: got %q, want %q", seen, want)
 	}
 }
+
+// TestReleaseHashes checks that releases are called by their numbers. Their commits stand in one
+// table of CONTRIBUTING.md, and in the test code that builds them.
+func TestReleaseHashes(t *testing.T) {
+	var hashes []string
+	for _, row := range releaseRow.FindAllStringSubmatch(readPage(t, "CONTRIBUTING.md"), -1) {
+		hashes = append(hashes, row[1])
+	}
+	if len(hashes) < 3 {
+		t.Fatalf("the table of releases in CONTRIBUTING.md has only the commits %q", hashes)
+	}
+	for _, path := range sourceFiles(t, "") {
+		if text := readPage(t, path); !strings.ContainsRune(text, 0) { // not a binary file
+			for _, line := range linesWithHashes(path, text, hashes) {
+				t.Errorf("%s:%d: name the release by its number, not by its commit", path, line)
+			}
+		}
+	}
+}
+
+var releaseRow = regexp.MustCompile("(?m)^\\| \\d+\\.\\d+\\.\\d+ \\| `([0-9a-f]{7,40})` \\|$")
+
+// linesWithHashes returns the numbers of the lines of a file that must not mention one of the commits, but do.
+func linesWithHashes(path, text string, hashes []string) (numbers []int) {
+	isTestCode := strings.HasSuffix(path, "_test.go") || strings.HasPrefix(path, "packaging/lab/")
+	for i, line := range strings.Split(text, "\n") {
+		if path == "CONTRIBUTING.md" && releaseRow.MatchString(line) {
+			continue
+		}
+		if slices.ContainsFunc(hashes, func(hash string) bool {
+			if isTestCode {
+				line = strings.ReplaceAll(line, `= "`+hash+`"`, "")
+			}
+			return strings.Contains(line, hash[:7])
+		}) {
+			numbers = append(numbers, i+1)
+		}
+	}
+	return numbers
+}
+
+// TestHashesAreDetected proves that TestReleaseHashes can fail.
+func TestHashesAreDetected(t *testing.T) {
+	const text = "| 0.9.0 | `abc12345` |\nconst released = \"abc12345\"\n// since abc1234\nsince 0.9.0\n"
+	for path, want := range map[string][]int{
+		"CONTRIBUTING.md": {2, 3}, "docs/page.md": {1, 2, 3}, "vm/spec.go": {1, 2, 3}, "vm/spec_test.go": {1, 3}, "packaging/lab/release.go": {1, 3},
+	} {
+		if got := linesWithHashes(path, text, []string{"abc12345"}); !slices.Equal(got, want) {
+			t.Errorf("%s: lines %v, want %v", path, got, want)
+		}
+	}
+}

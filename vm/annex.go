@@ -16,7 +16,7 @@ import (
 // and its SynIC pages.
 //
 // The annex is stored as JSON in the first section of the state, after an empty nested migration
-// stream, where QEMU skips it. The older vmctl release 74ae0454 can therefore load a state that has
+// stream, where QEMU skips it. The older vmctl release 0.2.0 can therefore load a state that has
 // an annex. States saved by that release have none.
 type annex struct {
 	CPU host.CPUID `json:"cpu"`

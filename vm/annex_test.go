@@ -24,7 +24,7 @@ func TestAnnex(t *testing.T) {
 		t.Errorf("got %q and %+v: %v", rest, got.CPU, err)
 	}
 	if rest, got, err := cutAnnex([]byte(bareState)); err != nil || string(rest) != bareState || got.CPU.Words != nil {
-		t.Errorf("a state saved by release 74ae0454 yields %q and %+v: %v", rest, got, err)
+		t.Errorf("a state saved by release 0.2.0 yields %q and %+v: %v", rest, got, err)
 	}
 	if _, _, err := cutAnnex(state[:len(state)/2]); err == nil {
 		t.Error("a truncated annex is accepted")

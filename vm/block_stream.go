@@ -54,7 +54,7 @@ func (d BlockDevice) StreamFromBacking(ctx context.Context, progress func(done, 
 }
 
 // streamJob returns the disk's stream job, or nil if none is running. It dismisses a concluded job
-// that the older vmctl release 74ae0454 left behind.
+// that the older vmctl release 0.2.0 left behind.
 func (d BlockDevice) streamJob(ctx context.Context) (*jobInfo, error) {
 	status, err := d.findJob(ctx, d.streamJobID())
 	if err != nil || status == nil || status.Status != "concluded" {

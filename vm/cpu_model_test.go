@@ -35,7 +35,7 @@ func TestCPULevelOfPeer(t *testing.T) {
 	}
 }
 
-// TestStoredWindowsCPU checks that Windows guests created by release 74ae0454 keep their CPU model,
+// TestStoredWindowsCPU checks that Windows guests created by release 0.2.0 keep their CPU model,
 // with or without enlightenments.
 func TestStoredWindowsCPU(t *testing.T) {
 	for _, model := range []string{"Haswell", host.BaselineCPU + ",hv-relaxed,hv-vapic,hv-time,hv-spinlocks=0x1fff"} {
@@ -46,7 +46,7 @@ func TestStoredWindowsCPU(t *testing.T) {
 }
 
 // TestAddressWidthOnRHEL checks that a new guest overrides RHEL's host-phys-bits=on, and that a guest of
-// release 00eeec51 keeps its CPU model until its user chooses another.
+// release 0.3.0 keeps its CPU model until its user chooses another.
 func TestAddressWidthOnRHEL(t *testing.T) {
 	h := Host{Accel: AccelKVM, PhysBits: 46, HasPeer: true}
 	h.PeerCapabilities.KVM = host.CPUSupport{Vendor: "GenuineIntel", PhysBits: 39}

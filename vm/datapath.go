@@ -46,7 +46,7 @@ func (s Spec) withFastIO(requested Spec, hosts ...host.QEMUCapabilities) Spec {
 }
 
 // dataPathDefaults clears Queues and Vhost if they select the default behaviour, so that a peer
-// with the older vmctl release 74ae0454, which lacks these fields, understands the spec.
+// with the older vmctl release 0.2.0, which lacks these fields, understands the spec.
 func (s Spec) dataPathDefaults() Spec {
 	if s.Queues == 1 {
 		s.Queues = 0

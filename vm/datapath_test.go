@@ -19,7 +19,7 @@ func TestWithFastIO(t *testing.T) {
 		"everything":           {modern, nil, []string{queues, vhost}},
 		"many SynICs":          {modern, func(s *Spec) { s.CPU, s.MaxCPUs = "max,hv-synic", 32 }, []string{queues}},
 		"a peer without vhost": {bare, nil, []string{queues}},
-		"a peer of 74ae0454":   {host.QEMUCapabilities{}, nil, nil},
+		"a peer of 0.2.0":      {host.QEMUCapabilities{}, nil, nil},
 		"ft":                   {modern, func(s *Spec) { s.Protection.Level = ProtectFT }, nil},
 		"restart":              {modern, func(s *Spec) { s.Protection.Level = ProtectRestart }, []string{queues, vhost}},
 		"resume":               {modern, func(s *Spec) { s.Protection.Level = ProtectResume }, []string{"vhost=on"}},
@@ -34,7 +34,7 @@ func TestWithFastIO(t *testing.T) {
 		}
 		s = s.WithDefaults(Host{}).withFastIO(s, modern, test.peer)
 		if test.want == nil && len(s.FieldsUnknownToLastRelease()) > 0 {
-			t.Errorf("%s: a peer of release 74ae0454 does not support %q", name, s.FieldsUnknownToLastRelease())
+			t.Errorf("%s: a peer of release 0.2.0 does not support %q", name, s.FieldsUnknownToLastRelease())
 		}
 		line := strings.Join(Cmdline(s, Layout{}, Host{}, StartOptions{}), " ")
 		for _, option := range []string{queues, vhost, "vhost=on"} {

@@ -94,7 +94,7 @@ func TestQEMUStateLoadsOnReplica(t *testing.T) {
 			awaitCount(t, here, 5)
 			checkBoot(t, s, serialLines(t, here))
 			source.execute("stop", nil)
-			// vmctl release 74ae0454 does not remove the annex, the section that vmctl adds to a
+			// vmctl release 0.2.0 does not remove the annex, the section that vmctl adds to a
 			// device state, so QEMU must be able to skip it.
 			blob, err := someAnnex.addTo(source.saveState())
 			if err != nil {

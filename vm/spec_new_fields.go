@@ -10,7 +10,7 @@ import (
 // names, so they must not change.
 var SpecFieldsSinceRelease = slices.Sorted(maps.Keys(Spec{}.newFieldUse()))
 
-// FTWithVhost is the entry of SpecFieldsSinceRelease for a combination that release 00eeec51 would
+// FTWithVhost is the entry of SpecFieldsSinceRelease for a combination that release 0.3.0 would
 // run without buffering its output.
 const FTWithVhost = "ft with vhost-net"
 

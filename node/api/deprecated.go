@@ -1,6 +1,6 @@
 package api
 
-// The type names of release 74ae0454 keep working as aliases.
+// The type names of release 0.2.0 keep working as aliases.
 type (
 	// Deprecated: Use AlarmLister.
 	Alarmer = AlarmLister

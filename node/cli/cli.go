@@ -10,10 +10,9 @@ import (
 	"syscall"
 
 	"github.com/urfave/cli/v2"
-)
 
-// version is set by the linker.
-var version = "dev"
+	"vmctl/node/version"
+)
 
 // defaultRuntimeDir holds the sockets. defaultStateDir holds everything that must survive a reboot.
 const (
@@ -46,7 +45,7 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 	return &cli.App{
 		Name:    "vmctl",
 		Usage:   "run QEMU/KVM virtual machines with high availability on two hosts",
-		Version: version,
+		Version: version.String(),
 		Description: "vmctl runs virtual machines (guests) on a pair of hosts. It replicates each protected guest to\n" +
 			"the other host as checkpoints: consistent copies of memory, device state and disks. If a host\n" +
 			"fails, the other host resumes its guests from their last checkpoints.\n\n" +

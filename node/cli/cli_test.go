@@ -15,6 +15,7 @@ import (
 
 	"vmctl/ha/golden"
 	"vmctl/node/api"
+	"vmctl/node/version"
 	"vmctl/vm"
 )
 
@@ -198,7 +199,7 @@ func TestHelp(t *testing.T) {
 		if code != 0 || stderr != "" {
 			t.Errorf("%v --help: exit code %d, %s", path, code, stderr)
 		}
-		golden.Compare(t, strings.Join(append([]string{"help"}, path...), "-")+".golden", out)
+		golden.Compare(t, strings.Join(append([]string{"help"}, path...), "-")+".golden", strings.Replace(out, version.String(), "dev", 1))
 		for _, flag := range flags {
 			usage := flag.(cli.DocGenerationFlag).GetUsage()
 			if usage == "" || flag.(cli.DocGenerationFlag).TakesValue() && !strings.Contains(usage, "`") {

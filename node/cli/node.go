@@ -16,6 +16,7 @@ import (
 	"vmctl/node"
 	"vmctl/node/api"
 	"vmctl/node/transport"
+	"vmctl/node/version"
 	"vmctl/vm/redact"
 )
 
@@ -157,7 +158,7 @@ func applyNodeFlags(c *cli.Context, config *node.Config) {
 	if c.IsSet("verbose") {
 		config.Verbose = c.Bool("verbose")
 	}
-	config.Version, config.Log = version, newLogger(c, config.Verbose)
+	config.Version, config.Log = version.String(), newLogger(c, config.Verbose)
 }
 
 // logger returns a logger that writes text to standard error. Lines carry a timestamp: the journal

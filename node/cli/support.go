@@ -19,6 +19,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/support"
+	"vmctl/node/version"
 )
 
 func supportCommand() *cli.Command {
@@ -67,7 +68,7 @@ func collectSupportReports(c *cli.Context) (reports map[string]support.Report, w
 	}
 	if err != nil {
 		report := support.OfHost(c.Context)
-		report["error.txt"] = fmt.Sprintf("vmctl %s: %v\n", version, err)
+		report["error.txt"] = fmt.Sprintf("vmctl %s: %v\n", version.String(), err)
 		report.Redact(nil)
 		return map[string]support.Report{"this-host": report}, []string{"the archive has only this host's logs: " + api.AsError(err).Message}, c.Context.Err()
 	}

@@ -19,7 +19,7 @@ import (
 // BuildOptions configures Build.
 type BuildOptions struct {
 	ModuleRoot string    // module root directory
-	Version    string    // in `git describe` format; if empty, git is asked
+	Version    string    // such as 1.2.3 or v1.2.3-rc1; if empty, the version of the sources
 	OutputDir  string    // output directory, created if necessary
 	Log        io.Writer // receives progress messages; may be nil
 }
@@ -45,7 +45,7 @@ var verbatimFiles = []string{
 }
 
 // Build compiles vmctl and builds both packages. It needs Go, network access on first use to
-// install nfpm, and git to derive a default version and date.
+// install nfpm, and git for the time and the hash of the commit.
 func Build(ctx context.Context, opts BuildOptions) (BuildResult, error) {
 	p, stage, date, err := prepareBuild(ctx, &opts, verbatimFiles)
 	if stage != "" {
@@ -69,13 +69,15 @@ func prepareBuild(ctx context.Context, opts *BuildOptions, files []string) (p Bu
 		opts.Log = io.Discard
 	}
 	if opts.Version == "" {
-		opts.Version = gitDescribe(ctx, opts.ModuleRoot)
+		if opts.Version, err = sourceVersion(ctx, opts.ModuleRoot); err != nil {
+			return p, "", date, err
+		}
 	}
 	p.Program = opts.Version
 	if date, err = sourceDate(ctx, opts.ModuleRoot); err != nil {
 		return p, "", date, err
 	}
-	if p.Version, err = packageVersion(opts.Version, date); err != nil {
+	if p.Version, err = packageVersion(opts.Version); err != nil {
 		return p, "", date, err
 	}
 	notices, err := thirdPartyLicences(ctx, opts.ModuleRoot)
@@ -106,7 +108,7 @@ func populateStage(ctx context.Context, o BuildOptions, stage string, date time.
 		return err
 	}
 	program := filepath.Join(stage, "vmctl")
-	if err := compile(ctx, o, program, ".", "vmctl/node/cli.version"); err != nil {
+	if err := compile(ctx, o, program, "."); err != nil {
 		return err
 	}
 	page, err := renderManPage(ctx, program, o.ModuleRoot, date)
@@ -130,10 +132,10 @@ var targetEnv = []string{"CGO_ENABLED=0", "GOOS=linux", "GOARCH=amd64", "GOAMD64
 // anyway.
 const noDWARFFlag = "-gcflags=all=-dwarf=false"
 
-func compile(ctx context.Context, o BuildOptions, program, mainPackage, versionVariable string, env ...string) error {
+func compile(ctx context.Context, o BuildOptions, program, mainPackage string, env ...string) error {
 	// Without -buildvcs=false, an untracked file would change the binary.
 	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-buildvcs=false", noDWARFFlag,
-		"-ldflags", "-s -w -X "+versionVariable+"="+o.Version, "-o", program, mainPackage)
+		"-ldflags", "-s -w -X vmctl/node/version.override="+o.Version, "-o", program, mainPackage)
 	cmd.Dir = o.ModuleRoot
 	cmd.Env = slices.Concat(os.Environ(), targetEnv, env)
 	if out, err := cmd.CombinedOutput(); err != nil {

@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"vmctl/node/version"
 )
 
 // FindModuleRoot returns the root of the Go module that contains the working directory.
@@ -46,12 +48,26 @@ func sourceDate(ctx context.Context, root string) (time.Time, error) {
 	return time.Unix(seconds, 0).UTC(), nil
 }
 
-// gitDescribe returns the output of `git describe` for root, or "0.0.0" if that fails.
-func gitDescribe(ctx context.Context, root string) string {
-	if out, err := commandOutput(ctx, root, "git", "describe", "--tags", "--always", "--dirty"); err == nil && out != "" {
-		return out
+// sourceVersion returns the version of the sources in root, as package version defines it.
+func sourceVersion(ctx context.Context, root string) (string, error) {
+	file, err := os.ReadFile(filepath.Join(root, "node", "version", "VERSION"))
+	if err != nil {
+		return "", fmt.Errorf("read the version: %w", err)
 	}
-	return "0.0.0"
+	head, err := commandOutput(ctx, root, "git", "log", "-1", "--no-show-signature", "--format=%H %ct")
+	if err != nil { // an archive of the sources
+		return version.Of(string(file), version.Commit{}), nil
+	}
+	var hash string
+	var seconds int64
+	if _, err := fmt.Sscan(head, &hash, &seconds); err != nil {
+		return "", fmt.Errorf("read the commit from %q: %w", head, err)
+	}
+	changes, err := commandOutput(ctx, root, "git", "status", "--porcelain", "--untracked-files=no")
+	if err != nil {
+		return "", fmt.Errorf("look for uncommitted changes: %w", err)
+	}
+	return version.Of(string(file), version.Commit{Hash: hash, Time: time.Unix(seconds, 0), Dirty: changes != ""}), nil
 }
 
 // commandOutput runs a program in dir and returns its trimmed standard output. An error includes

@@ -4,37 +4,35 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
-	"time"
 )
 
-var (
-	taggedPattern   = regexp.MustCompile(`^v?(\d+\.\d+(?:\.\d+)*)(?:-?((?:alpha|beta|rc)[.\d]*))?(?:-(\d+)-g([0-9a-f]+))?(-dirty)?$`)
-	untaggedPattern = regexp.MustCompile(`^([0-9a-f]{7,40})(-dirty)?$`)
-)
+// versionPattern matches a release or a candidate, followed by the suffix of package version or by that of `git describe`.
+var versionPattern = regexp.MustCompile(`^v?(\d+\.\d+(?:\.\d+)*)(?:-?((?:alpha|beta|rc)[.\d]*))?` +
+	`(?:\+(dev(?:\.[0-9a-z]+)*)|(?:-(\d+)-g([0-9a-f]+))?(-dirty)?)$`)
 
-// packageVersion converts the output of `git describe` into a version that both dpkg and rpm sort
-// correctly: a release candidate before its release, and later commits after the release. In a
-// repository without tags, versions sort by commit time.
-func packageVersion(gitDescription string, commitTime time.Time) (string, error) {
-	if m := taggedPattern.FindStringSubmatch(gitDescription); m != nil {
-		version := m[1]
-		if m[2] != "" {
-			version += "~" + m[2]
-		}
-		var extra []string
-		if m[3] != "" {
-			extra = append(extra, m[3], "g"+m[4])
-		}
-		if m[5] != "" {
-			extra = append(extra, "dirty")
-		}
-		if len(extra) > 0 {
-			version += "+" + strings.Join(extra, ".")
-		}
-		return version, nil
+// packageVersion converts a program's version into one that both dpkg and rpm sort correctly: a
+// release candidate before its release, and later commits after the release.
+func packageVersion(program string) (string, error) {
+	m := versionPattern.FindStringSubmatch(program)
+	if m == nil {
+		return "", fmt.Errorf("%q is not a valid package version: use a version such as 1.2.3 or v1.2.3-rc1", program)
 	}
-	if m := untaggedPattern.FindStringSubmatch(gitDescription); m != nil {
-		return "0.0.0+" + commitTime.UTC().Format("20060102150405") + ".g" + m[1] + strings.Replace(m[2], "-", ".", 1), nil
+	version, candidate, dev, commits, hash, dirty := m[1], m[2], m[3], m[4], m[5], m[6]
+	if candidate != "" {
+		version += "~" + candidate
 	}
-	return "", fmt.Errorf("%q is not a valid package version: use a version such as 1.2.3 or v1.2.3-rc1", gitDescription)
+	var extra []string
+	if dev != "" {
+		extra = append(extra, dev)
+	}
+	if commits != "" {
+		extra = append(extra, commits, "g"+hash)
+	}
+	if dirty != "" {
+		extra = append(extra, "dirty")
+	}
+	if len(extra) > 0 {
+		version += "+" + strings.Join(extra, ".")
+	}
+	return version, nil
 }

@@ -38,7 +38,7 @@ func BuildWitness(ctx context.Context, opts BuildOptions, architecture string) (
 	p.RPM = filepath.Join(opts.OutputDir, "vmctl-witness-"+p.Version+"-1."+target.rpm+".rpm")
 	p.Binary = filepath.Join(opts.OutputDir, "vmctl-witness-linux-"+architecture)
 	program := filepath.Join(stage, "vmctl")
-	if err := compile(ctx, opts, program, "./packaging/witness", "main.version", "GOARCH="+target.goarch, "GOARM=6"); err != nil {
+	if err := compile(ctx, opts, program, "./packaging/witness", "GOARCH="+target.goarch, "GOARM=6"); err != nil {
 		return p, err
 	}
 	if err := copyFile(program, p.Binary, 0o755); err != nil {

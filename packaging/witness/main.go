@@ -13,11 +13,9 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 
 	"vmctl/node/model"
+	"vmctl/node/version"
 	"vmctl/node/witness"
 )
-
-// version is set by the linker.
-var version = "dev"
 
 const usage = `This vmctl has only the witness, the tiebreaker for pairs of hosts.
 
@@ -53,7 +51,7 @@ func run(ctx context.Context, args []string) error {
 	}
 	switch {
 	case *showVersion:
-		fmt.Println("vmctl version", version)
+		fmt.Println("vmctl version", version.String())
 		return nil
 	case command == "vmctl witness run":
 		return witness.Run(ctx, config, func(addr string) {

@@ -27,7 +27,7 @@ type QEMUCapabilities struct {
 	Devices []string `msgpack:"devices,omitempty"`
 	CPUs    []string `msgpack:"-"` // CPU model names
 	// KVM and TCG are the CPU features of each accelerator. They are empty for a peer that runs the
-	// older vmctl release 74ae0454.
+	// older vmctl release 0.2.0.
 	KVM CPUSupport `msgpack:"kvm,omitempty"`
 	TCG CPUSupport `msgpack:"tcg,omitempty"`
 	// Vhost is set if the kernel has vhost-net.

@@ -53,7 +53,7 @@ func TestExpand(t *testing.T) {
 }
 
 // The longest generated CPU model must fit in 512 bytes, the limit of a peer that runs the older
-// vmctl release 74ae0454.
+// vmctl release 0.2.0.
 func TestLongestModelFits(t *testing.T) {
 	target := ClusterCPUs{Hosts: []CPUSupport{{vendorIntel, trackedFeatures(), 39}, {"AuthenticAMD", trackedFeatures(), 48}}, KVM: true}
 	if model := target.AddHyperVFlags(target.LimitPhysBits(target.ExpandModel("x86-64-v4"))); len(model) > 512 {
@@ -99,7 +99,7 @@ func TestCheckCPUCompatibility(t *testing.T) {
 		}
 	}
 	if err := CheckCPUCompatibility(CPUID{Words: saved.Words}, saved); err != nil {
-		t.Errorf("a CPUID without a vendor, as release 74ae0454 sends, was refused: %v", err)
+		t.Errorf("a CPUID without a vendor, as release 0.2.0 sends, was refused: %v", err)
 	}
 }
 

@@ -15,11 +15,11 @@ var ErrIncompatibleCPU = errors.New("the CPU is incompatible")
 
 // CPUID describes the CPU as a guest sees it.
 type CPUID struct {
-	// Vendor is empty if it comes from a peer that runs the older vmctl release 74ae0454.
+	// Vendor is empty if it comes from a peer that runs the older vmctl release 0.2.0.
 	Vendor string             `json:"vendor,omitempty"`
 	Words  []CPUIDFeatureWord `json:"words"`
 	// PhysBits is the physical address width that the guest can use. It is 0 if it comes from a
-	// peer that runs the older vmctl release 74ae0454.
+	// peer that runs the older vmctl release 0.2.0.
 	PhysBits int `json:"phys_bits,omitempty"`
 }
 

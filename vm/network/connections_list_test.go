@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// encodeConns returns a list without closed connections, as release 00eeec51 writes it.
+// encodeConns returns a list without closed connections, as release 0.3.0 writes it.
 func encodeConns(byNIC ...[]connInfo) []byte {
 	var l connList
 	for nic, all := range byNIC {

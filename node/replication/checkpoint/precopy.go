@@ -256,7 +256,7 @@ func (p *Protector) pass(ctx context.Context, level bufferLevel, outdated bool) 
 		}
 		if !p.sender.CanSendPreCopy() {
 			if p.copy.Buffer().UsedBytes() < p.bufferLimit(level)/4*3 {
-				continue // an older peer (release 74ae0454) accepts no more pre-copy data, so fill the rest of the buffer
+				continue // an older peer (release 0.2.0) accepts no more pre-copy data, so fill the rest of the buffer
 			}
 			if p.sender.FallBackToFullImage() {
 				continue

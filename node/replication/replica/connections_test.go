@@ -48,7 +48,7 @@ func TestConnections(t *testing.T) {
 }
 
 // TestConnectionsTravelAsTheyChange checks the bytes of each checkpoint's list, also on a new stream
-// and for a peer of release 00eeec51.
+// and for a peer of release 0.3.0.
 func TestConnectionsTravelAsTheyChange(t *testing.T) {
 	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 6, 3, cfg.Disks.(testDisks))

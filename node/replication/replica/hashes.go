@@ -46,7 +46,7 @@ type RAMCompareResult struct {
 
 // CompareRAM checks one batch of the replica's RAM against what was sent to it, starting at the
 // given block (0 for the first batch). Differing pages are sent with the next checkpoint. Nothing
-// is compared if the peer runs an older vmctl (release 74ae0454), which cannot list its page
+// is compared if the peer runs an older vmctl (release 0.2.0), which cannot list its page
 // hashes.
 func (s *Sender) CompareRAM(ctx context.Context, firstBlock uint64) (result RAMCompareResult, err error) {
 	if !s.peerAcceptsPrecopy {

@@ -49,7 +49,7 @@ type ReceiverHandshake struct {
 	// Listens means that the receiver accepts KindGuestConnections frames.
 	Listens bool `msgpack:"listens,omitempty"`
 	// Extends means that the receiver accepts a connection list as an addition to the previous one,
-	// and buffered output with a checkpoint. Release 00eeec51 does not set it.
+	// and buffered output with a checkpoint. Release 0.3.0 does not set it.
 	Extends bool `msgpack:"extends,omitempty"`
 	// Unpacks means that the receiver accepts compressed device state.
 	Unpacks bool `msgpack:"unpacks,omitempty"`
@@ -59,10 +59,10 @@ type ReceiverHandshake struct {
 	Drafts bool `msgpack:"drafts,omitempty"`
 	// Precopy means that the receiver answers KindListHashes and also accepts pre-copy data for
 	// incremental checkpoints. It also accepts several passes, and new pre-copy
-	// data that replaces earlier data. An older vmctl (release 74ae0454) does not set it.
+	// data that replaces earlier data. An older vmctl (release 0.2.0) does not set it.
 	Precopy bool `msgpack:"precopy,omitempty"`
 	// Lines means that the receiver accepts the changed lines of pages, and device state with S2 and XXH3.
-	// Release 00eeec51 does not set it.
+	// Release 0.3.0 does not set it.
 	Lines bool `msgpack:"lines,omitempty"`
 	// RAMSize and Spec describe the committed checkpoint. They are sent only together with Precopy.
 	RAMSize int64  `msgpack:"ram_size,omitempty"`

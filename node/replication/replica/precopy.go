@@ -53,7 +53,7 @@ func (s *Sender) CheckPeerHasRoomForRAM(ctx context.Context, replicaOutdated boo
 func (s *Sender) IsNextCheckpointFull() bool { return s.root == 0 }
 
 // CanSendPreCopy reports whether the peer accepts the buffered pages as pre-copy data. An older
-// vmctl (release 74ae0454) accepts pre-copy data only for a full image, and only slightly more than
+// vmctl (release 0.2.0) accepts pre-copy data only for a full image, and only slightly more than
 // one pass of it.
 func (s *Sender) CanSendPreCopy() bool {
 	return s.stream != nil && (s.peerAcceptsPrecopy || s.peerAcceptsFullPrecopy && s.root == 0 && !s.precopyExceedsRAM())

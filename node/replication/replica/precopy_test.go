@@ -198,7 +198,7 @@ func TestEndlessPrecopy(t *testing.T) {
 	}
 }
 
-// TestPrecopyWithOlderPeer checks that a peer on release 74ae0454 receives no pre-copy data that it
+// TestPrecopyWithOlderPeer checks that a peer on release 0.2.0 receives no pre-copy data that it
 // would refuse.
 func TestPrecopyWithOlderPeer(t *testing.T) {
 	cfg, src, r, _ := startPrecopy(t, 1)

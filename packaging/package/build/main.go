@@ -13,7 +13,7 @@ import (
 )
 
 func main() {
-	version := flag.String("version", "", "version in `git describe` format, such as 1.2.3; default: ask git")
+	version := flag.String("version", "", "`version`, such as 1.2.3; default: from node/version/VERSION and the commit")
 	out := flag.String("out", "dist", "output `directory` for the packages")
 	witness := flag.String("witness", strings.Join(packages.WitnessArchitectures, " "), "`architectures` of the witness")
 	flag.Parse()
@@ -38,7 +38,8 @@ func run(ctx context.Context, version, out string, witnessArchitectures []string
 	fmt.Printf("%s\n%s\n", built.Deb, built.RPM)
 	for _, architecture := range witnessArchitectures {
 		// The directory keeps these packages apart from vmctl-*.rpm, with which they conflict.
-		built, err := packages.BuildWitness(ctx, packages.BuildOptions{ModuleRoot: root, Version: version, OutputDir: filepath.Join(out, "witness"), Log: os.Stderr}, architecture)
+		options := packages.BuildOptions{ModuleRoot: root, Version: version, OutputDir: filepath.Join(out, "witness"), Log: os.Stderr}
+		built, err := packages.BuildWitness(ctx, options, architecture)
 		if err != nil {
 			return err
 		}
