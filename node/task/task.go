@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 // Start calls run in a new goroutine. The returned function cancels run's context and waits for run
@@ -31,12 +33,7 @@ func Every(ctx context.Context, period time.Duration, do func()) {
 
 // Sleep waits for the given duration, or until ctx is done.
 func Sleep(ctx context.Context, duration time.Duration) {
-	timer := time.NewTimer(duration)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
+	wait.Sleep(ctx, duration)
 }
 
 // ForEach keeps one goroutine running for each key that keys returns, until ctx is done. It calls keys

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"vmctl/vm/boottime"
 )
 
 // fakeAgent runs as a separate process. It attaches to a guard, optionally begins a pause, and
@@ -30,7 +32,7 @@ func fakeAgent() error {
 	}
 	fmt.Println("ready")
 	for {
-		deadline := BoottimeNS() + int64(300*time.Millisecond)
+		deadline := boottime.NowNS() + int64(300*time.Millisecond)
 		if err := c.RenewLease(ctx, c.LaunchConfig().Epoch, deadline); err == nil {
 			b.Deadline.Store(deadline)
 		}

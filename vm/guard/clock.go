@@ -4,23 +4,15 @@ import (
 	"math"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/boottime"
 )
 
 // NoLeaseDeadline is the deadline of a guest that needs no lease.
 const NoLeaseDeadline int64 = math.MaxInt64
 
-// BoottimeNS returns CLOCK_BOOTTIME in nanoseconds, the clock on which lease deadlines are
-// measured. The clock advances during suspend and never goes backwards. Its values are meaningless
-// on another host.
-func BoottimeNS() int64 {
-	var ts unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
-		// The clock has existed since Linux 2.6.39, so the call cannot fail in practice. If it
-		// does, return a time at which every lease has expired.
-		return math.MaxInt64 - 1
-	}
-	return ts.Nano()
-}
+// BoottimeNS returns boottime.NowNS.
+func BoottimeNS() int64 { return boottime.NowNS() }
 
 // timerFD is a CLOCK_BOOTTIME timerfd that takes absolute times.
 type timerFD struct{ fd int }

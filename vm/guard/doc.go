@@ -10,7 +10,7 @@
 //
 // # Lease
 //
-// A guard holds one epoch and one deadline (CLOCK_BOOTTIME nanoseconds, see [BoottimeNS]). At the
+// A guard holds one epoch and one deadline (CLOCK_BOOTTIME nanoseconds, see [boottime.NowNS]). At the
 // deadline the guard stops every QEMU thread, and it checks every 10 ms that they stay stopped. A
 // renewal for the same epoch thaws the same process, so no state is lost. [Client.KillQEMUOfEpoch]
 // and [Client.Kill] kill QEMU. A guest whose isolation policy is [KillOnLeaseExpiry] is frozen and then killed

@@ -17,6 +17,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/boottime"
 )
 
 // sharedState is a page shared with a helper process. It shows what the helper did up to the moment
@@ -82,7 +84,7 @@ func fakeQEMU() error {
 			runtime.LockOSThread()
 			for {
 				if b.Paused.Load() == 0 {
-					b.Last[i].Store(BoottimeNS())
+					b.Last[i].Store(boottime.NowNS())
 					b.Count[i].Add(1)
 				}
 				if gap > 0 {

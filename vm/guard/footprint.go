@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/boottime"
 )
 
 // releaseStartupMemory frees the memory that only startup needed, before mlockall pins it. That is
@@ -53,7 +55,11 @@ func prefaultFreezeCode(text, end uintptr) error {
 	for _, code := range [][]uintptr{
 		{text, entry(time.Now)},
 		{entry(unix.EpollWait), entry(unix.PidfdSendSignal), entry(unix.Tgkill), entry(unix.Waitid), entry(unix.TimerfdSettime)},
-		{entry((*child).signalAllThreads), entry((*child).isStopped), entry((*eventLoop).run), entry((*eventLoop).applyDeadline), entry((*eventLoop).kill), entry(BoottimeNS), entry(timerFD.set)},
+		{entry(boottime.NowNS)},
+		{
+			entry((*child).signalAllThreads), entry((*child).isStopped), entry(timerFD.set),
+			entry((*eventLoop).run), entry((*eventLoop).applyDeadline), entry((*eventLoop).kill),
+		},
 	} {
 		low, high := end, text
 		for _, at := range code {

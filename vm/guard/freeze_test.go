@@ -7,6 +7,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"vmctl/vm/boottime"
 )
 
 func TestFreezeAtDeadlineAndThaw(t *testing.T) {
@@ -59,7 +61,7 @@ func TestRenewRefusals(t *testing.T) {
 	}{
 		{"stale", 6, NoLeaseDeadline, errStaleEpoch},
 		{"unknown", 8, NoLeaseDeadline, errUnknownEpoch},
-		{"past", 7, BoottimeNS(), errPastDeadline},
+		{"past", 7, boottime.NowNS(), errPastDeadline},
 		{"negative", 7, -5, errPastDeadline},
 	} {
 		if err := b.client.RenewLease(ctx, c.epoch, c.at); !errors.Is(err, c.want) {
@@ -83,7 +85,7 @@ func TestRenewRefusals(t *testing.T) {
 			_ = b.client.RenewLease(ctx, epoch, NoLeaseDeadline)
 		}
 	}
-	_ = b.client.RenewLease(ctx, b.launch.Epoch, BoottimeNS()-1)
+	_ = b.client.RenewLease(ctx, b.launch.Epoch, boottime.NowNS()-1)
 	b.assertFrozen()
 }
 

@@ -4,9 +4,10 @@ import (
 	"math"
 	"os"
 
-	"vmctl/vm/uffd"
-
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/boottime"
+	"vmctl/vm/uffd"
 )
 
 // receive handles one packet from a client. epoll reports the socket again if more are queued, so
@@ -29,7 +30,7 @@ func (g *eventLoop) receive(p *clientConn, events uint32) {
 	if err == nil {
 		// The deadline may have passed since the loop woke up, and a missed deadline must be
 		// enforced before the request takes effect.
-		g.enforceLease(BoottimeNS())
+		g.enforceLease(boottime.NowNS())
 		out, err = g.handleRequest(appendOK(out, r.tag), p, &r)
 	}
 	if err == errDeferred {
@@ -60,7 +61,7 @@ func (g *eventLoop) drop(p *clientConn) {
 
 // handleRequest executes one request and appends the reply fields that follow "ok".
 func (g *eventLoop) handleRequest(out []byte, p *clientConn, r *request) ([]byte, error) {
-	now := BoottimeNS()
+	now := boottime.NowNS()
 	switch r.verb {
 	case verbStatus:
 		s := g.currentStatus()

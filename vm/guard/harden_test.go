@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/boottime"
 )
 
 // procStatus reads fields of /proc/PID/.../status.
@@ -127,7 +129,7 @@ func TestDeadlineBeforeRenewal(t *testing.T) {
 	}
 	defer g.waitAndReap()
 	defer g.kill(ReasonKilled)
-	for BoottimeNS() < l.DeadlineNS {
+	for boottime.NowNS() < l.DeadlineNS {
 		runtime.Gosched()
 	}
 	if got := send("1 1 renew 7 " + strconv.FormatInt(NoLeaseDeadline, 10)); !strings.Contains(got, " ok ") {

@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"vmctl/vm/boottime"
 )
 
 // TestMain lets the test binary act as the helper processes. The helpers watch a FIFO, the
@@ -196,7 +198,7 @@ func (b *fixture) expireIn(d time.Duration) (deadline int64) {
 		if err == nil {
 			return deadline
 		}
-		if !errors.Is(err, errPastDeadline) || BoottimeNS() < deadline {
+		if !errors.Is(err, errPastDeadline) || boottime.NowNS() < deadline {
 			b.Fatal(err)
 		}
 	}
@@ -264,7 +266,7 @@ func isAlive(pid int) bool {
 	return err == nil && !strings.HasPrefix(rest, "Z")
 }
 
-func deadlineIn(d time.Duration) int64 { return BoottimeNS() + int64(d) }
+func deadlineIn(d time.Duration) int64 { return boottime.NowNS() + int64(d) }
 
 const (
 	stopSignal = syscall.SIGSTOP

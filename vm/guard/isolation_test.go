@@ -5,6 +5,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"vmctl/vm/boottime"
 )
 
 func TestIsolation(t *testing.T) {
@@ -44,7 +46,7 @@ func TestIsolation(t *testing.T) {
 			if r.Reason != ReasonKilledAtExpiry || r.Signal != int(syscall.SIGKILL) || r.PID != pid {
 				t.Errorf("record %+v", r)
 			}
-			if at := r.Time.Sub(time.Now().Add(time.Duration(deadline - BoottimeNS()))); at < -time.Millisecond {
+			if at := r.Time.Sub(time.Now().Add(time.Duration(deadline - boottime.NowNS()))); at < -time.Millisecond {
 				t.Errorf("QEMU was killed %v before the deadline", -at)
 			}
 			if err := b.client.RenewLease(t.Context(), 7, NoLeaseDeadline); !errors.Is(err, ErrGone) {

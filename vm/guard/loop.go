@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/boottime"
 )
 
 // refreezeInterval is how often the guard checks that a guest with an expired lease is still
@@ -96,14 +98,14 @@ func (g *eventLoop) run() error {
 	}
 	for !g.reaped {
 		n, err := unix.EpollWait(g.epoll, g.events[:], -1)
-		g.enforceLease(BoottimeNS()) // check the lease before reading any message, so that a late renewal cannot hide a missed deadline
+		g.enforceLease(boottime.NowNS()) // check the lease before reading any message, so that a late renewal cannot hide a missed deadline
 		if err != nil && err != unix.EINTR {
 			return fmt.Errorf("wait for events: %w", err)
 		}
 		for i := range max(n, 0) {
 			g.dispatch(int(g.events[i].Fd), g.events[i].Events)
 		}
-		g.handleTimeouts(BoottimeNS())
+		g.handleTimeouts(boottime.NowNS())
 	}
 	return nil
 }
@@ -154,7 +156,7 @@ func (g *eventLoop) enforceLease(now int64) {
 	}
 	g.frozen = true
 	g.freezes++
-	g.freezeNS = BoottimeNS() - g.lease.deadline
+	g.freezeNS = boottime.NowNS() - g.lease.deadline
 	g.unprotectMemory()
 	switch {
 	case g.exitReason != "":
@@ -185,7 +187,7 @@ func (g *eventLoop) warmFreezePath() {
 //go:noinline
 func growStack() byte {
 	var pad [8 << 10]byte
-	return pad[int(BoottimeNS())&(len(pad)-1)]
+	return pad[int(boottime.NowNS())&(len(pad)-1)]
 }
 
 // applyDeadline acts on a renewed lease: it thaws the guest if it is frozen, and arms the timer for
@@ -196,7 +198,7 @@ func (g *eventLoop) applyDeadline() {
 		_ = g.child.signal(unix.SIGCONT)
 		g.background.logAsync(slog.LevelInfo, "lease renewed: guest thawed", 0)
 	}
-	if g.lease.deadline != NoLeaseDeadline && g.lease.deadline-BoottimeNS() > int64(scanMargin) {
+	if g.lease.deadline != NoLeaseDeadline && g.lease.deadline-boottime.NowNS() > int64(scanMargin) {
 		g.child.scanThreads() // cache the thread IDs while the deadline is still far off
 	}
 	if err := g.armLeaseTimer(); err != nil {
@@ -248,7 +250,7 @@ func (g *eventLoop) terminate(timeout int64) {
 		g.kill(g.exitReason)
 		return
 	}
-	now := BoottimeNS()
+	now := boottime.NowNS()
 	g.killAt = min(g.killAt, now+min(timeout, NoLeaseDeadline-1-now))
 	_ = g.child.signal(unix.SIGTERM)
 }

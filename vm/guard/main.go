@@ -12,6 +12,8 @@ import (
 
 	"github.com/coreos/go-systemd/v22/daemon"
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/boottime"
 )
 
 // exitRecordTimeout limits how long the guard tries to write the exit record. The guard then
@@ -79,7 +81,7 @@ func startGuest(ctx context.Context, l *LaunchConfig, p *server, log *slog.Logge
 	if err != nil {
 		return nil, err
 	}
-	if g.lease.isExpired(BoottimeNS()) {
+	if g.lease.isExpired(boottime.NowNS()) {
 		return nil, fmt.Errorf("start QEMU of %s: %w", l.Guest.Name, errPastDeadline)
 	}
 	sentinel, err := l.Sentinel.listen()

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/boottime"
 )
 
 func rawConn(t testing.TB, path string) *net.UnixConn {
@@ -163,12 +165,12 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 			if err != nil {
 				t.Error(err)
 			}
-			g.enforceLease(BoottimeNS())
+			g.enforceLease(boottime.NowNS())
 			out, err := g.handleRequest(appendOK(g.out[:0], r.tag), p, &r)
 			if err != nil || len(out) == 0 {
 				t.Error(err)
 			}
-			g.handleTimeouts(BoottimeNS())
+			g.handleTimeouts(boottime.NowNS())
 		}
 	})
 	if allocs != 0 {

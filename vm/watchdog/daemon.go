@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"vmctl/vm/boottime"
 	"vmctl/vm/guard"
 )
 
@@ -75,11 +76,11 @@ func (d *daemon) run(ctx context.Context, stop <-chan struct{}) {
 	stopping := false
 	firstAgentTimeout := time.After(retryInterval) // how long to wait for the first agent
 	for waiting := true; ; {
-		d.updateDevice(guard.BoottimeNS())
+		d.updateDevice(boottime.NowNS())
 		if len(d.guests) == 0 && d.device == nil && (stopping || d.numAgents == 0 && !waiting) {
 			return
 		}
-		wake.Reset(d.nextUpdateDelay(guard.BoottimeNS()))
+		wake.Reset(d.nextUpdateDelay(boottime.NowNS()))
 		select {
 		case r := <-d.reports:
 			d.applyReport(r)
@@ -191,7 +192,7 @@ func (d *daemon) addGuest(ctx context.Context, c *guard.Client) {
 	d.idByLaunch[c.LaunchConfig().ID] = id
 	// Record the guest's lease now, so that it is enforced even if the guard hangs before the first
 	// poll.
-	d.guests[id] = stateOf(c.InitialStatus(), guard.BoottimeNS())
+	d.guests[id] = stateOf(c.InitialStatus(), boottime.NowNS())
 	d.tasks.Go(func() { d.monitorGuard(ctx, id, c) })
 }
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/vm/boottime"
 	"vmctl/vm/guard"
 )
 
@@ -41,7 +42,7 @@ func TestArmedOnlyUnderALease(t *testing.T) {
 func TestIsolatedHostIsNotReset(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
-	c := b.startGuest(guard.BoottimeNS() + 2*second)
+	c := b.startGuest(boottime.NowNS() + 2*second)
 	b.waitArmed(true)
 	b.renew(c, 500*time.Millisecond)
 	b.waitUntil("frozen", func() bool { s, err := c.Status(t.Context()); return err == nil && s.AllThreadsStopped })
@@ -58,7 +59,7 @@ func TestStoppedGuardResetsTheHost(t *testing.T) {
 	longestStall := measureStalls(t)
 	b := newFixture(t)
 	other := b.startGuest(guard.NoLeaseDeadline)
-	c := b.startGuest(guard.BoottimeNS() + 2*second)
+	c := b.startGuest(boottime.NowNS() + 2*second)
 	b.waitArmed(true)
 	pid := b.guardPID(c)
 	deadline := b.renew(c, 500*time.Millisecond)
@@ -83,7 +84,7 @@ func TestStoppedGuardResetsTheHost(t *testing.T) {
 func TestKilledInTime(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
-	c := b.startGuest(guard.BoottimeNS() + 2*second)
+	c := b.startGuest(boottime.NowNS() + 2*second)
 	b.waitArmed(true)
 	pid := b.guardPID(c)
 	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
@@ -101,7 +102,7 @@ func TestKilledInTime(t *testing.T) {
 func TestKilledGuard(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
-	c := b.startGuest(guard.BoottimeNS() + 2*second)
+	c := b.startGuest(boottime.NowNS() + 2*second)
 	b.waitArmed(true)
 	if err := syscall.Kill(b.guardPID(c), syscall.SIGKILL); err != nil {
 		t.Fatal(err)
@@ -114,7 +115,7 @@ func TestKilledGuard(t *testing.T) {
 func TestShutdownWaitsForGuests(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
-	c := b.startGuest(guard.BoottimeNS() + 2*second)
+	c := b.startGuest(boottime.NowNS() + 2*second)
 	b.waitArmed(true)
 	b.shutdown()
 	b.agent.Close()
@@ -134,7 +135,7 @@ func TestNoWayOut(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
 	b.device.configure(true, nil)
-	c := b.startGuest(guard.BoottimeNS() + 2*second)
+	c := b.startGuest(boottime.NowNS() + 2*second)
 	b.waitArmed(true)
 	if err := c.Kill(t.Context()); err != nil {
 		t.Fatal(err)
@@ -150,7 +151,7 @@ func TestBrokenDevice(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
 	b.device.configure(false, errors.New("no such device"))
-	c := b.startGuest(guard.BoottimeNS() + 2*second)
+	c := b.startGuest(boottime.NowNS() + 2*second)
 	b.waitUntil("the failure is told", func() bool {
 		s, err := b.agent.State(t.Context())
 		return err == nil && !s.Armed && s.Guests == 1 && s.Failure == "no such device"
@@ -201,7 +202,7 @@ func TestOpenRejectsNonWatchdog(t *testing.T) {
 // A guard's lease counts from the moment the guard is added, even if the guard answers no poll.
 func TestLeaseCountsBeforeTheFirstPoll(t *testing.T) {
 	t.Parallel()
-	deadline := guard.BoottimeNS() + 600*second
+	deadline := boottime.NowNS() + 600*second
 	attached, err := guard.Attach(t.Context(), newFixture(t).startGuest(deadline).LaunchConfig().ConfigPath)
 	if err != nil {
 		t.Fatal(err)

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/vm/boottime"
 	"vmctl/vm/guard"
 )
 
@@ -85,22 +86,22 @@ func (d *fakeDevice) Open(string) (Device, error) {
 		return nil, d.broken
 	}
 	d.opens++
-	d.open, d.fed = true, guard.BoottimeNS()
+	d.open, d.fed = true, boottime.NowNS()
 	return d, nil
 }
 
 func (d *fakeDevice) Feed() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.check(guard.BoottimeNS())
-	d.fed = guard.BoottimeNS()
+	d.check(boottime.NowNS())
+	d.fed = boottime.NowNS()
 	return d.broken
 }
 
 func (d *fakeDevice) Disarm() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.check(guard.BoottimeNS())
+	d.check(boottime.NowNS())
 	d.open = false
 	return nil
 }
@@ -116,7 +117,7 @@ func (d *fakeDevice) check(now int64) {
 func (d *fakeDevice) snapshot() (open bool, opens int, fired int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.check(guard.BoottimeNS())
+	d.check(boottime.NowNS())
 	if len(d.fired) > 0 {
 		fired = d.fired[0]
 	}
@@ -230,8 +231,8 @@ func (b *fixture) guardPID(c *guard.Client) int {
 // deadline.
 func (b *fixture) renew(c *guard.Client, duration time.Duration) (deadline int64) {
 	b.Helper()
-	for end := guard.BoottimeNS() + int64(duration); guard.BoottimeNS() < end; time.Sleep(200 * time.Millisecond) {
-		deadline = guard.BoottimeNS() + 2*second
+	for end := boottime.NowNS() + int64(duration); boottime.NowNS() < end; time.Sleep(200 * time.Millisecond) {
+		deadline = boottime.NowNS() + 2*second
 		if err := c.RenewLease(b.Context(), 7, deadline); err != nil {
 			b.Fatal(err)
 		}

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/vm/boottime"
 	"vmctl/vm/guard"
 )
 
@@ -38,7 +39,7 @@ func TestLeaseFromAgent(t *testing.T) {
 	b.device.mu.Lock()
 	b.device.timeout = 3 * time.Second
 	b.device.mu.Unlock()
-	b.startGuest(guard.BoottimeNS() + 600*second)
+	b.startGuest(boottime.NowNS() + 600*second)
 	b.waitArmed(true)
 	for lease, late := range map[time.Duration]float64{2 * time.Second: 1.5, 3500 * time.Millisecond: 0} {
 		if s, err := b.agent.SetLeaseDuration(t.Context(), lease); err != nil || s.LateSeconds != late || s.ShortestLeaseSeconds != 3.5 {

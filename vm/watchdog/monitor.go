@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"vmctl/vm/boottime"
 	"vmctl/vm/guard"
 )
 
@@ -33,7 +34,7 @@ func (d *daemon) monitorGuard(ctx context.Context, id int, c *guard.Client) {
 func (d *daemon) pollGuard(ctx context.Context, id int, c *guard.Client) time.Duration {
 	statusCtx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	askedAt := guard.BoottimeNS()
+	askedAt := boottime.NowNS()
 	s, err := c.Status(statusCtx)
 	if err != nil {
 		if errors.Is(err, guard.ErrDetached) {
@@ -42,7 +43,7 @@ func (d *daemon) pollGuard(ctx context.Context, id int, c *guard.Client) time.Du
 		return statusTimeout / 5
 	}
 	d.send(ctx, report{id: id, guestState: stateOf(s, askedAt)})
-	return nextPollDelay(s, guard.BoottimeNS())
+	return nextPollDelay(s, boottime.NowNS())
 }
 
 // stateOf extracts the lease deadline from a guard's status. If the guest is stopped, it also

@@ -1,0 +1,45 @@
+package mounts
+
+import (
+	"os"
+
+	"golang.org/x/sys/unix"
+)
+
+// FileSystem describes a mounted file system.
+type FileSystem struct {
+	Type     int64 // a magic number, such as unix.XFS_SUPER_MAGIC
+	Free     int64 // in bytes, without the blocks that are reserved for root
+	Total    int64 // in bytes; 0 for a tmpfs without a limit
+	ReadOnly bool
+}
+
+// IsTmpfs reports whether the file system is a tmpfs.
+func (f FileSystem) IsTmpfs() bool { return f.Type == unix.TMPFS_MAGIC }
+
+// IsNFS reports whether the file system is an NFS mount.
+func (f FileSystem) IsNFS() bool { return f.Type == unix.NFS_SUPER_MAGIC }
+
+// Statfs describes the file system that holds path. An error is the bare errno, without the path.
+func Statfs(path string) (FileSystem, error) {
+	var stat unix.Statfs_t
+	err := unix.Statfs(path, &stat)
+	return describe(stat), err
+}
+
+// Fstatfs is like Statfs for an open file.
+func Fstatfs(file *os.File) (FileSystem, error) {
+	var stat unix.Statfs_t
+	err := unix.Fstatfs(int(file.Fd()), &stat)
+	return describe(stat), err
+}
+
+// describe converts every field, because their types differ on 32-bit ARM.
+func describe(stat unix.Statfs_t) FileSystem {
+	return FileSystem{
+		Type:     int64(stat.Type),
+		Free:     int64(stat.Bavail) * int64(stat.Bsize),
+		Total:    int64(stat.Blocks) * int64(stat.Bsize),
+		ReadOnly: stat.Flags&unix.ST_RDONLY != 0,
+	}
+}
