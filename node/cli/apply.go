@@ -84,6 +84,6 @@ func applyFiles(c *cli.Context) error {
 func printChange(w io.Writer, c apply.Change) {
 	fmt.Fprintf(w, "%s %s %s%s%s\n", c.Action, c.Kind, c.Name, ifElse(c.Node != "", " on "+c.Node, ""), reasonSuffix(c.Reason))
 	for _, d := range c.Differences {
-		fmt.Fprintf(w, "    %s: %s%s\n", d.Field, ifElse(c.Action == apply.Create, "", singleLine(cmp.Or(d.From, "(unset)"))+" -> "), singleLine(cmp.Or(d.To, "(unset)")))
+		fmt.Fprintf(w, "    %s: %s%s\n", d.Field, ifElse(c.Action == apply.Create, "", tableCell(cmp.Or(d.From, "(unset)"))+" -> "), tableCell(cmp.Or(d.To, "(unset)")))
 	}
 }

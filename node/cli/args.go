@@ -1,12 +1,15 @@
 package cli
 
 import (
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
+	"vmctl/vm/parse"
 )
 
 // exactArgs returns the command's arguments. It fails unless there is exactly one non-empty
@@ -84,4 +87,196 @@ func nonNegativeDuration(c *cli.Context, flag string) (time.Duration, error) {
 // usageErrorf returns a usage error for the current command, with a hint that points to its help.
 func usageErrorf(c *cli.Context, format string, args ...any) error {
 	return api.Errorf(api.Usage, c.Command.HelpName+": "+format, args...).WithHint("See `%s --help`.", c.Command.HelpName)
+}
+
+// renamedFlags maps the former names of flags to their current names. The former names keep
+// working, but are not declared as aliases, which would widen every line of the help.
+var renamedFlags = map[string]string{
+	"apart-from": "anti-affinity",
+	"for":        "duration",
+	"hot-set":    "activity-log",
+	"screen":     "vnc",
+	"settle":     "failback-delay",
+	"silence":    "hang-timeout",
+}
+
+// withCurrentFlagName rewrites arg if it uses the former name of one of flags.
+func withCurrentFlagName(flags []cli.Flag, arg string) string {
+	name, _, _ := strings.Cut(strings.TrimLeft(arg, "-"), "=")
+	if current, ok := renamedFlags[name]; ok && findFlag(flags, current) != nil {
+		return strings.Replace(arg, name, current, 1)
+	}
+	return arg
+}
+
+// completionFlag is the last argument that a shell passes to request completions.
+const completionFlag = "--generate-bash-completion"
+
+// reorderArgs rewrites a command line into the order that the parser requires, so that users can
+// put flags before or after the arguments. The result has the global flags first, then the command
+// and its flags, then the arguments. Everything after "--" is an argument. A repeated single-value
+// command flag is an error, because the intended value is ambiguous. Former flag names are replaced
+// with the current ones.
+func reorderArgs(app *cli.App, args []string) ([]string, error) {
+	if len(args) == 0 || args[len(args)-1] == completionFlag {
+		return args, nil
+	}
+	s := argSorter{global: app.Flags, command: app.Flags, out: args[:1:1]}
+	rest, commands := slices.Clone(args[1:]), app.Commands
+	for len(rest) > 0 && rest[0] != "--" {
+		if strings.HasPrefix(rest[0], "-") && len(rest[0]) > 1 {
+			rest[0] = withCurrentFlagName(s.command, rest[0])
+			if rest = s.consumeFlag(rest); rest == nil {
+				return s.incomplete, nil
+			}
+			continue
+		}
+		command := findCommand(commands, rest[0])
+		switch {
+		case command != nil && len(s.arguments) == 0:
+			s.names, s.path = append(s.names, rest[0]), append(s.path, rest[0])
+			s.command, commands = command.Flags, command.Subcommands
+		default:
+			s.arguments, commands = append(s.arguments, rest[0]), nil
+		}
+		rest = rest[1:]
+	}
+	if len(rest) > 0 {
+		s.arguments = append(s.arguments, rest[1:]...)
+	}
+	return s.result(), s.checkDuplicates()
+}
+
+// argSorter groups the elements of a command line by kind.
+type argSorter struct {
+	global, command []cli.Flag // flags that are valid at the current position
+
+	out        []string // program name and global flags
+	names      []string // command names and their flags
+	path       []string // command names only
+	arguments  []string
+	incomplete []string // set if the last flag lacks its value: a command line that makes the parser report this error
+	seenFlags  []string // primary names of the single-value command flags seen
+}
+
+// checkDuplicates fails if a command flag was given twice. Global flags may be repeated, so that a
+// typed flag can override one in a shell alias. --remote may not, because it reads like a list of sites.
+func (s *argSorter) checkDuplicates() error {
+	for i, flag := range s.seenFlags {
+		if slices.Contains(s.seenFlags[:i], flag) {
+			command := strings.Join(append([]string{"vmctl"}, s.path...), " ")
+			return api.Errorf(api.Usage, "%s: --%s is given twice", command, flag).WithHint("Give it once. See `%s --help`.", command)
+		}
+	}
+	return nil
+}
+
+// consumeFlag takes the first flag and its value from args, and returns the remaining args. It
+// returns nil if the value is missing. The caller must then stop, because reordering would put a
+// positional argument where the parser expects that value.
+func (s *argSorter) consumeFlag(args []string) []string {
+	target, length := &s.names, 1 // unknown flags, --help and --version are left to the parser
+	if flag := findFlag(s.command, args[0]); flag != nil {
+		length = flagLength(flag, args[0])
+		if list, ok := flag.(cli.DocGenerationSliceFlag); !(ok && list.IsSliceFlag()) && len(s.names) > 0 {
+			s.seenFlags = append(s.seenFlags, flag.Names()[0])
+		}
+	} else if flag := findFlag(s.global, args[0]); flag != nil {
+		target, length = &s.out, flagLength(flag, args[0])
+	}
+	if flag := findFlag(s.global, args[0]); flag != nil && flag.Names()[0] == "remote" {
+		s.seenFlags = append(s.seenFlags, "remote")
+	}
+	if len(s.names) == 0 {
+		target = &s.out
+	}
+	if length > len(args) {
+		if s.incomplete = append(s.out, args[0]); target == &s.names {
+			s.incomplete = append(append(s.out, s.names...), args[0])
+		}
+		return nil
+	}
+	*target = append(*target, args[:length]...)
+	if flag := findFlag(append(s.command[:len(s.command):len(s.command)], s.global...), args[0]); flag != nil {
+		normalizeFlagValue((*target)[len(*target)-length:], flag)
+	}
+	return args[length:]
+}
+
+// normalizeFlagValue rewrites a duration, percentage or boolean in place, into the syntax that the
+// parser accepts. It leaves invalid values unchanged, so that the parser reports them with the
+// flag's name.
+func normalizeFlagValue(args []string, flag cli.Flag) {
+	last := len(args) - 1
+	name, value, joined := strings.Cut(args[last], "=")
+	if last > 0 {
+		name, value, joined = "", args[last], false
+	}
+	var normalized string
+	switch flag := flag.(type) {
+	case *cli.DurationFlag:
+		duration, err := parse.Duration(value)
+		if err != nil {
+			return
+		}
+		normalized = duration.String()
+	case *cli.Float64Flag: // a float flag holds either a percentage or a number of seconds
+		if strings.Contains(flag.Usage, "`PERCENT`") {
+			normalized = strings.TrimSuffix(value, "%")
+			break
+		}
+		duration, err := parse.Duration(value)
+		if err != nil {
+			return
+		}
+		normalized = strconv.FormatFloat(duration.Seconds(), 'g', -1, 64)
+	case *cli.BoolFlag:
+		on, err := parse.Bool(value)
+		if err != nil || !joined {
+			return
+		}
+		normalized = strconv.FormatBool(on)
+	default:
+		return
+	}
+	if joined {
+		normalized = name + "=" + normalized
+	}
+	args[last] = normalized
+}
+
+func (s *argSorter) result() []string {
+	out := append(s.out, s.names...)
+	if slices.ContainsFunc(s.arguments, func(a string) bool { return strings.HasPrefix(a, "-") }) {
+		out = append(out, "--")
+	}
+	return append(out, s.arguments...)
+}
+
+// findFlag returns the flag that arg names, or nil.
+func findFlag(flags []cli.Flag, arg string) cli.Flag {
+	name, _, _ := strings.Cut(strings.TrimLeft(arg, "-"), "=")
+	for _, flag := range flags {
+		if slices.Contains(flag.Names(), name) {
+			return flag
+		}
+	}
+	return nil
+}
+
+// flagLength returns the number of command-line elements that a flag occupies, including its value.
+func flagLength(flag cli.Flag, arg string) int {
+	if _, isBool := flag.(*cli.BoolFlag); isBool || strings.Contains(arg, "=") {
+		return 1
+	}
+	return 2
+}
+
+func findCommand(commands []*cli.Command, name string) *cli.Command {
+	for _, command := range commands {
+		if command.HasName(name) {
+			return command
+		}
+	}
+	return nil
 }

@@ -1,9 +1,11 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"text/tabwriter"
 
 	"github.com/urfave/cli/v2"
@@ -62,4 +64,65 @@ func balanceAdvise(c *cli.Context) error {
 		}
 		fmt.Fprintf(w, "Automatic migrations are %s.\n", ifElse(b.Auto, "on", "off"))
 	})
+}
+
+func serviceCommand() *cli.Command {
+	return commandGroup("service", "load-balance connections to a virtual IP across guests",
+		&cli.Command{
+			Name: "set", Usage: "create or replace a service", ArgsUsage: "NAME ADDRESS/LENGTH", Action: setService,
+			Description: "Example:\n   vmctl balance service set shop 192.168.1.80/24 --bridge br0 --port 80 --to 192.168.1.81 --to 192.168.1.82",
+			Flags: []cli.Flag{
+				&cli.StringFlag{Name: "bridge", Usage: "`BRIDGE` that carries the virtual IP; must exist on both hosts"},
+				&cli.IntSliceFlag{Name: "port", Usage: "TCP `PORT`; can be repeated"},
+				&cli.StringSliceFlag{Name: "to", Usage: "`ADDRESS` of a backend; can be repeated"},
+				&cli.StringFlag{Name: "gateway", Usage: "router `ADDRESS`, for clients on other networks"},
+				&cli.StringFlag{Name: "check", Usage: "health check: request `PATH` over HTTP on the first port", DefaultText: "TCP connect only"},
+			},
+		},
+		&cli.Command{Name: "ls", Usage: "list services", Action: listServices},
+		&cli.Command{Name: "rm", Usage: "remove a service", ArgsUsage: "NAME", Action: removeService},
+	)
+}
+
+func setService(c *cli.Context) error {
+	args, err := exactArgs(c, "NAME", "ADDRESS/LENGTH")
+	if err != nil {
+		return err
+	}
+	s, err := api.LoadClient{Client: agentClient(c)}.SetService(c.Context, api.LoadBalancedService{
+		Name: args[0], Address: args[1], Bridge: c.String("bridge"), Ports: c.IntSlice("port"), To: c.StringSlice("to"), Gateway: c.String("gateway"), Check: c.String("check"),
+	})
+	if err != nil {
+		return err
+	}
+	return printResult(c, s, func(w *tabwriter.Writer) {
+		fmt.Fprintf(w, "%s is set; run `vmctl balance service ls` in a few seconds to see its health\n", s.Name)
+	})
+}
+
+func listServices(c *cli.Context) error {
+	if _, err := exactArgs(c); err != nil {
+		return err
+	}
+	all, err := api.LoadClient{Client: agentClient(c)}.Services(c.Context)
+	if err != nil {
+		return err
+	}
+	return printResult(c, all, func(w *tabwriter.Writer) {
+		fmt.Fprintln(w, "NAME\tADDRESS\tNODE\tHEALTHY\tPROBLEM")
+		for _, s := range all {
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", s.Name, s.Address, cmp.Or(s.Node, "-"), cmp.Or(strings.Join(s.Healthy, " "), "-"), cmp.Or(s.Problem, "-"))
+		}
+	})
+}
+
+func removeService(c *cli.Context) error {
+	args, err := exactArgs(c, "NAME")
+	if err == nil {
+		err = api.LoadClient{Client: agentClient(c)}.RemoveService(c.Context, args[0])
+	}
+	if err != nil {
+		return err
+	}
+	return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, args[0], "removed") })
 }

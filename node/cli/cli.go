@@ -2,16 +2,21 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/signal"
 	"slices"
+	"strings"
 	"syscall"
 
 	"github.com/urfave/cli/v2"
 
+	"vmctl/node/api"
 	"vmctl/node/version"
+	"vmctl/vm"
+	"vmctl/vm/redact"
 )
 
 // defaultRuntimeDir holds the sockets. defaultStateDir holds everything that must survive a reboot.
@@ -93,3 +98,94 @@ func checkGlobalFlags(c *cli.Context) error {
 	}
 	return nil
 }
+
+// exitInterrupted is the exit code of a command that was ended by a signal. It matches the shell's
+// code for SIGINT.
+const exitInterrupted = 130
+
+// exitCodes is the only mapping from error classes to exit codes.
+var exitCodes = map[api.Code]int{
+	api.Failed:      1,
+	api.Usage:       2,
+	api.NotFound:    3,
+	api.Conflict:    4,
+	api.Unreachable: 5,
+	api.Unsafe:      6,
+}
+
+// reportError prints err and returns the exit code. An unknown error class, such as one from a
+// newer agent, counts as a general failure.
+func reportError(err error, stderr io.Writer) int {
+	if err == nil {
+		return 0
+	}
+	if errors.Is(err, context.Canceled) {
+		return exitInterrupted
+	}
+	e := classifyError(err)
+	message := e.Message
+	if message == "" {
+		message = "the command failed, and the agent gave no reason"
+	}
+	if !strings.HasPrefix(message, "vmctl ") && !strings.HasPrefix(message, "vmctl:") { // usage errors already start with the command's name
+		message = "vmctl: " + message
+	}
+	stderr = sanitizeOutput(stderr)
+	fmt.Fprintln(stderr, redact.Text(message))
+	if e.Hint != "" {
+		fmt.Fprintf(stderr, "  %s\n", redact.Text(e.Hint))
+	}
+	if code, known := exitCodes[e.Code]; known {
+		return code
+	}
+	return exitCodes[api.Failed]
+}
+
+// classifyError returns a copy of err as an API error. An invalid spec is a usage error.
+func classifyError(err error) api.Error {
+	if errors.Is(err, vm.ErrBadSpec) {
+		return api.Error{Code: api.Usage, Message: err.Error()}
+	}
+	return *api.AsError(err)
+}
+
+// redactArgSecrets removes the secrets given on the command line from err. An error message may
+// quote any argument, especially a misplaced one.
+func redactArgSecrets(err error, args []string) error {
+	if err == nil || errors.Is(err, context.Canceled) {
+		return err
+	}
+	e, secrets := classifyError(err), secretsIn(args)
+	e.Message, e.Hint = redact.KnownSecrets(e.Message, secrets), redact.KnownSecrets(e.Hint, secrets)
+	return &e
+}
+
+// secretsIn returns the values of --password and --token, and the passwords of URLs.
+func secretsIn(args []string) (secrets []string) {
+	for i, arg := range args {
+		name, value, joined := strings.Cut(arg, "=")
+		if flag := strings.TrimLeft(name, "-"); flag != name && (flag == "password" || flag == "token") {
+			if !joined && i+1 < len(args) {
+				value = args[i+1]
+			}
+			if len(value) >= minSecretLength {
+				secrets = append(secrets, value)
+			}
+		}
+		if _, rest, ok := strings.Cut(arg, "://"); ok && strings.Contains(rest, "@") {
+			if _, password, ok := strings.Cut(rest[:strings.LastIndex(rest, "@")], ":"); ok && strings.ContainsAny(password, ", \t") {
+				// redact.Text masks most passwords in URLs, but not one that contains a comma or
+				// white space. vmctl splits option lists at commas, so an error may quote only a
+				// part of such a password. Mask each part too.
+				secrets = append(secrets, password)
+				secrets = append(secrets, strings.Split(password, ",")...)
+			}
+		}
+	}
+	return secrets
+}
+
+// minSecretLength is the length of the shortest password or token that is masked in error messages.
+// If the password "web" were masked, the name of a guest called "web" would be masked too, which
+// would reveal the password.
+const minSecretLength = 6

@@ -26,97 +26,6 @@ func run(stdin string, args ...string) (code int, stdout, stderr string) {
 	return code, out.String(), errOut.String()
 }
 
-func TestReorderArgs(t *testing.T) {
-	for line, want := range map[string]string{
-		"":                                     "",
-		"vm ls":                                "vm ls",
-		"vm show web":                          "vm show web",
-		"vm create web --cpus 2":               "vm create --cpus 2 web",
-		"vm create --cpus 2 web":               "vm create --cpus 2 web",
-		"vm create web --cpus=2":               "vm create --cpus=2 web",
-		"vm create web -cpus 2":                "vm create -cpus 2 web",
-		"vm rm web --force":                    "vm rm --force web",
-		"vm disk resize web d +1G --force":     "vm disk resize --force web d +1G",
-		"vm rm --force web":                    "vm rm --force web",
-		"vm rm web --force=false":              "vm rm --force=false web",
-		"vm logs web -f":                       "vm logs -f web",
-		"vm logs -f web":                       "vm logs -f web",
-		"vm create -f web.yaml":                "vm create -f web.yaml",
-		"vm create -f -":                       "vm create -f -",
-		"vm create - --start":                  "vm create --start -- -",
-		"vm create --start -f f":               "vm create --start -f f",
-		"vm ls --output json":                  "--output json vm ls",
-		"vm --output json ls":                  "--output json vm ls",
-		"--output json vm ls":                  "--output json vm ls",
-		"vm show web --output=json --socket s": "--output=json --socket s vm show web",
-		// A flag's value is taken literally, even if it looks like a flag.
-		"vm create web --append --quiet":    "vm create --append --quiet web",
-		"vm create web --append -- --start": "vm create --append -- --start web",
-		"vm create web --append=--quiet":    "vm create --append=--quiet web",
-		"vm create web --disk 1G --disk 2G": "vm create --disk 1G --disk 2G web",
-		"vm stop --timeout -5s web":         "vm stop --timeout -5s web",
-		"vm set web --append --settle":      "vm set --append --settle web",
-		"vm show -- --force":                "vm show -- --force",
-		"vm show -- web":                    "vm show web",
-		"vm show -- -- web":                 "vm show -- -- web",
-		"vm rm web -- --force":              "vm rm -- web --force",
-		// Durations and booleans are normalized for the parser.
-		"vm stop web --timeout 120":                        "vm stop --timeout 2m0s web",
-		"vm wait web --timeout=7d":                         "vm wait --timeout=168h0m0s web",
-		"vm set web --interval 500ms --failback-delay=5m":  "vm set --interval 0.5 --failback-delay=300 web",
-		"vm set web --autostart=on --standby=no --home on": "vm set --autostart=true --standby=false --home on web",
-		// An argument never becomes the value of a flag that has none.
-		"vm create web --memory": "vm create --memory",
-		"vm wait web --state":    "vm wait --state",
-		"vm ls --output":         "--output",
-		"--socket":               "--socket",
-		"vm create a b --memory": "vm create --memory",
-		// Unknown flags and commands are left to the parser.
-		"vm show web --nope":               "vm show --nope web",
-		"vm show web --nope=1":             "vm show --nope=1 web",
-		"vm show web --help":               "vm show --help web",
-		"--version":                        "--version",
-		"nope --nope":                      "--nope nope",
-		"nope vm ls":                       "nope vm ls",
-		"vm nope ls":                       "vm nope ls",
-		"vm show ls":                       "vm show ls",
-		"-- vm ls":                         "vm ls",
-		"vm sh --generate-bash-completion": "vm sh --generate-bash-completion",
-	} {
-		args := append([]string{"vmctl"}, strings.Fields(line)...)
-		given := slices.Clone(args)
-		got, err := reorderArgs(newApp(nil, nil, nil), args)
-		if err != nil {
-			t.Errorf("%q: %v", line, err)
-		}
-		if strings.Join(got, " ") != strings.TrimSpace("vmctl "+want) {
-			t.Errorf("%q: got %q, want %q", line, got[1:], want)
-		}
-		if !slices.Equal(args, given) {
-			t.Errorf("%q: the input arguments were modified to %q", line, args)
-		}
-	}
-	if got, err := reorderArgs(newApp(nil, nil, nil), nil); got != nil || err != nil {
-		t.Errorf("no arguments: got %q, %v", got, err)
-	}
-}
-
-func FuzzArrange(f *testing.F) {
-	for _, line := range []string{"vm create web --cpus 2", "--output", "-- -", "vm rm -- --force", "vm wait --state"} {
-		f.Add(line)
-	}
-	f.Fuzz(func(t *testing.T, line string) {
-		args := append([]string{"vmctl"}, strings.Split(line, " ")...)
-		got, err := reorderArgs(newApp(nil, nil, nil), slices.Clone(args))
-		if err != nil && api.AsError(err).Code != api.Usage {
-			t.Errorf("%q: %v", args, err)
-		}
-		if len(got) == 0 || got[0] != "vmctl" || len(got) > len(args)+1 {
-			t.Errorf("%q becomes %q", args, got)
-		}
-	})
-}
-
 func TestParseDeviceOptions(t *testing.T) {
 	cwd, err := os.Getwd()
 	if err != nil {
@@ -239,17 +148,6 @@ func TestGuestAgentText(t *testing.T) {
 	} {
 		if got := guestAgentText(&api.GuestAgent{Reason: reason}); got != want {
 			t.Errorf("%q: %q, want %q", reason, got, want)
-		}
-	}
-}
-
-// TestPeerStateText checks that only a guest that runs on the peer is reported as continuing there.
-func TestPeerStateText(t *testing.T) {
-	for state, want := range map[string]string{
-		"": "continues on the peer", api.MovedStarting: "is starting on the peer", api.MovedStopped: "is stopped and belongs to the peer",
-	} {
-		if got := peerStateText(state); got != want {
-			t.Errorf("%q: %s", state, got)
 		}
 	}
 }

@@ -1,10 +1,13 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
+	"os/user"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -92,4 +95,17 @@ func startPackagedAgent(c *cli.Context) error {
 		return api.Errorf(api.Unreachable, "start the agent: %v: %s", err, strings.TrimSpace(string(out))).WithHint("See `vmctl doctor` and `journalctl -u vmctl`.")
 	}
 	return nil
+}
+
+// agentClient returns a client for the agent at --socket, or the one that --remote and --node select.
+func agentClient(c *cli.Context) *api.Client {
+	if selected, ok := c.App.Metadata[clientKey].(*api.Client); ok {
+		return new(*selected)
+	}
+	client := api.NewClient(c.String("socket"))
+	client.Caller.SudoUser = cmp.Or(os.Getenv("SUDO_USER"), os.Getenv("DOAS_USER"))
+	if u, err := user.LookupId(strconv.Itoa(os.Geteuid())); err == nil { // send the user name too, because an older agent does not look it up before it forwards a request to the peer
+		client.Caller.User = u.Username
+	}
+	return client
 }

@@ -97,7 +97,7 @@ func deviceScan(c *cli.Context) error {
 	return printResult(c, scan, func(w *tabwriter.Writer) {
 		fmt.Fprintln(w, "NODE\tLOCATION\tNAME\tDESCRIPTION\tUSABLE")
 		for _, d := range scan.Devices {
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", d.Node, d.Location, cmp.Or(d.Device, "-"), singleLine(d.Description), ifElse(d.Problem == "", "yes", "no: "+d.Problem))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", d.Node, d.Location, cmp.Or(d.Device, "-"), tableCell(d.Description), ifElse(d.Problem == "", "yes", "no: "+d.Problem))
 		}
 	})
 }

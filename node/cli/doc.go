@@ -9,7 +9,7 @@
 //   - Results go to standard output. Messages and progress go to standard error.
 //   - The exit code identifies the class of the failure; see exitCodes.
 //   - Flags may appear before, between or after the arguments; see reorderArgs.
-//   - Each command or verb has its own file.
+//   - Each command group has its own file, and a large group has one for each subject.
 //   - A released name keeps working after a rename: see Command.Aliases, renamedFlags and parseRole.
 //   - docs/reference/cli.md is generated from the command tree by `go test -update`.
 //

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"io"
 	"math"
 	"text/tabwriter"
 	"time"
@@ -254,4 +255,73 @@ func haPromote(c *cli.Context) error {
 	return printResult(c, v, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s: owner %s, epoch %d, %s\n", v.Name, v.Owner, v.Epoch, v.State)
 	})
+}
+
+// fallbackText describes the older state from which a guest would start if the user forced a
+// failover to its out-of-sync replica with `vmctl ha promote`.
+func fallbackText(f api.ReplicaFallbackState) string {
+	what := map[string]string{
+		api.FallbackCheckpoint: "its last checkpoint",
+		api.FallbackDisks:      "its disks as they were when they were last complete",
+		api.FallbackNothing:    "disks that mix old and new data, because no older state is kept until the resync is complete",
+	}[f.To]
+	if what == "" { // a newer node sent a value that this release does not know
+		what = f.To
+	}
+	if f.Time != nil && f.AgeSeconds != nil {
+		what += fmt.Sprintf(", from %s, %s ago", f.Time.Local().Format(time.DateTime), formatSeconds(*f.AgeSeconds))
+	}
+	if f.Unflushed {
+		what += ", without up to a second of the last writes"
+	}
+	if f.Bytes > 0 {
+		what += fmt.Sprintf(" (uses %s of disk space)", formatBytes(f.Bytes))
+	}
+	return what
+}
+
+func haWhatIfCommand() *cli.Command {
+	return &cli.Command{
+		Name: "what-if", Usage: "show what would happen to each guest if a node, a part of it or the witness failed", ArgsUsage: "NODE|witness",
+		Flags: []cli.Flag{&cli.StringFlag{Name: "failure", Value: api.FailurePower, Usage: "the `PART` that the node loses: power, uplink, disk, or link (the path that replication uses)"}},
+		Action: func(c *cli.Context) error {
+			args, err := exactArgs(c, "NODE")
+			if err != nil {
+				return err
+			}
+			var all []api.FailoverPrediction
+			if failure := c.String("failure"); failure == api.FailurePower {
+				all, err = api.WhatIf(c.Context, agentClient(c), args[0])
+			} else {
+				all, err = api.WhatIfComponent(c.Context, agentClient(c), args[0], failure)
+			}
+			if err != nil {
+				return err
+			}
+			return printResult(c, all, func(w *tabwriter.Writer) {
+				fmt.Fprintln(w, "GUEST\tOUTCOME\tREPORTED BY\tREASON")
+				for _, o := range all {
+					fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", o.VM, o.Fate, o.Node, o.Reason)
+				}
+			})
+		},
+	}
+}
+
+// printPromotionAdvice explains how to fail guests over manually and what each guest would lose.
+// The text is kept short, because an operator reads it during an outage.
+func printPromotionAdvice(w io.Writer, promotions ...api.ManualFailoverAdvice) {
+	if len(promotions) == 0 {
+		return
+	}
+	peer := promotions[0].PeerOff
+	if why := promotions[0].CutOff; why != "" {
+		fmt.Fprintf(w, "%s. Check its cable and network switch first: once they are fixed, no command is needed.\n\n", why)
+	}
+	fmt.Fprintf(w, "Is host %s switched off? Check it. If it is off, run on this host:\n\n", peer)
+	for _, o := range promotions {
+		fmt.Fprintf(w, "    %s\n      %s.\n", o.Command, o.Cost)
+	}
+	fmt.Fprintf(w, "\nDo not do this if %s is still running: two copies of a guest would write, and both would be damaged.\n", peer)
+	fmt.Fprintf(w, "Alternatively, switch %s on again; then no command is needed. If you do run the command, switch that host on only once it can reach this one.\n\n", peer)
 }

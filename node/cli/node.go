@@ -227,3 +227,33 @@ func notifyText(t api.NotifyTarget) string {
 	}
 	return text
 }
+
+func nodeNotifyTest(c *cli.Context) error {
+	if _, err := exactArgs(c); err != nil {
+		return err
+	}
+	tests, err := agentClient(c).NotifyTest(c.Context)
+	if err != nil {
+		return err
+	}
+	err = printResult(c, tests, func(w *tabwriter.Writer) {
+		fmt.Fprintln(w, "TARGET\tRESULT\tTOOK")
+		for _, t := range tests {
+			fmt.Fprintf(w, "%s\t%s\t%.0f ms\n", t.Target, ifElse(t.OK, "delivered", "FAILED: "+t.Error), t.Millis)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	failed := 0
+	for _, t := range tests {
+		if !t.OK {
+			failed++
+		}
+	}
+	if failed > 0 {
+		return api.Errorf(api.Failed, "node notify-test: %d of %s failed", failed, pluralize(len(tests), "target")).
+			WithHint("The list shows each reason. Change the targets under `notify` in the config file.")
+	}
+	return nil
+}

@@ -1,12 +1,16 @@
 package cli
 
 import (
+	"context"
 	"fmt"
+	"strings"
 	"text/tabwriter"
+	"time"
 
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
+	"vmctl/node/task"
 )
 
 func nodeMaintenance(c *cli.Context) error {
@@ -82,32 +86,48 @@ func nodeShutdown(c *cli.Context) error {
 	return err
 }
 
-func nodeNotifyTest(c *cli.Context) error {
-	if _, err := exactArgs(c); err != nil {
-		return err
+// drainPollInterval is how often the agent is polled for the progress of a drain.
+const drainPollInterval = 300 * time.Millisecond
+
+// showDrainProgress prints the progress of a node drain until done is called. On a terminal it
+// updates one line; otherwise it prints a line for each migration phase of each guest. With JSON
+// output it prints nothing.
+func showDrainProgress(c *cli.Context) (done func()) {
+	if isJSONOutput(c) {
+		return func() {}
 	}
-	tests, err := agentClient(c).NotifyTest(c.Context)
-	if err != nil {
-		return err
-	}
-	err = printResult(c, tests, func(w *tabwriter.Writer) {
-		fmt.Fprintln(w, "TARGET\tRESULT\tTOOK")
-		for _, t := range tests {
-			fmt.Fprintf(w, "%s\t%s\t%.0f ms\n", t.Target, ifElse(t.OK, "delivered", "FAILED: "+t.Error), t.Millis)
-		}
+	agent, line := agentClient(c), newProgressLine(c)
+	lastPhase := map[string]string{}
+	stop := task.Start(c.Context, func(ctx context.Context) {
+		task.Every(ctx, drainPollInterval, func() {
+			drain, err := agent.Emptying(ctx)
+			if err != nil || drain.Guests == 0 { // older agents do not report progress
+				return
+			}
+			line.Set(drainProgressText(drain))
+			for _, m := range drain.Moving {
+				if line == nil && lastPhase[m.VM] != m.Phase {
+					lastPhase[m.VM] = m.Phase
+					fmt.Fprintf(c.App.ErrWriter, "%s: %s (%d of %s done)\n", m.VM, m.Phase, drain.Done, pluralize(drain.Guests, "guest"))
+				}
+			}
+		})
 	})
-	if err != nil {
-		return err
+	return func() {
+		stop()
+		agent.Close()
+		line.Clear()
 	}
-	failed := 0
-	for _, t := range tests {
-		if !t.OK {
-			failed++
-		}
+}
+
+func drainProgressText(e api.DrainProgress) string {
+	text := fmt.Sprintf("%d of %s done", e.Done, pluralize(e.Guests, "guest"))
+	if e.Done == e.Guests {
+		return text + "; they are starting on the peer"
 	}
-	if failed > 0 {
-		return api.Errorf(api.Failed, "node notify-test: %d of %s failed", failed, pluralize(len(tests), "target")).
-			WithHint("The list shows each reason. Change the targets under `notify` in the config file.")
+	var moving []string
+	for _, m := range e.Moving {
+		moving = append(moving, migrationProgress(m))
 	}
-	return nil
+	return strings.Join(append([]string{text}, moving...), "; ")
 }

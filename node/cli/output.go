@@ -1,35 +1,16 @@
 package cli
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
-	"os"
-	"os/user"
-	"strconv"
-	"strings"
 	"text/tabwriter"
 	"time"
 
 	"github.com/urfave/cli/v2"
 
-	"vmctl/node/api"
 	"vmctl/vm/redact"
 )
-
-// agentClient returns a client for the agent at --socket, or the one that --remote and --node select.
-func agentClient(c *cli.Context) *api.Client {
-	if selected, ok := c.App.Metadata[clientKey].(*api.Client); ok {
-		return new(*selected)
-	}
-	client := api.NewClient(c.String("socket"))
-	client.Caller.SudoUser = cmp.Or(os.Getenv("SUDO_USER"), os.Getenv("DOAS_USER"))
-	if u, err := user.LookupId(strconv.Itoa(os.Geteuid())); err == nil { // send the user name too, because an older agent does not look it up before it forwards a request to the peer
-		client.Caller.User = u.Username
-	}
-	return client
-}
 
 // isJSONOutput reports whether --output json is in effect.
 func isJSONOutput(c *cli.Context) bool { return c.String("output") == "json" }
@@ -113,28 +94,6 @@ func ifElse(b bool, yes, no string) string {
 	return no
 }
 
-// resyncProgressText formats the progress of a replica's resync, verification or seed, to be
-// appended to the replica's state. It returns "" if none is running.
-func resyncProgressText(r *api.Replica) string {
-	if s := r.Seed; r.State == "synced" && s != nil {
-		return ", copying to " + s.Node + " " + formatProgress(s.Progress, 0, s.RemainingSeconds)
-	}
-	if v := r.Verifying; r.State == "synced" && v != nil {
-		return ", verifying " + formatProgress(v.Progress(), v.BytesPerSecond, v.RemainingSeconds)
-	}
-	if r.State != "resync" {
-		return ""
-	}
-	if r.Bootable {
-		return " of memory"
-	}
-	var rate int64
-	if r.Resync != nil {
-		rate = r.Resync.BytesPerSecond
-	}
-	return " " + formatProgress(r.Progress, rate, r.RemainingSeconds)
-}
-
 // formatProgress formats the progress of a long operation, with its rate and the time left if they
 // are known.
 func formatProgress(done float64, bytesPerSecond int64, remainingSeconds float64) string {
@@ -154,44 +113,10 @@ func remainingText(seconds float64) string {
 	return ", " + formatSeconds(seconds) + " left"
 }
 
-// protectionText summarizes a guest's protection level and the current state of its replication.
-func protectionText(v api.VM) string {
-	if f := v.Filling; v.Protection.Level == "none" && f != nil && f.Protection != "" {
-		return fmt.Sprintf("none, %s once its disks are restored (%.0f %%)", f.Protection, 100*f.Progress)
+// reasonSuffix returns ": " followed by reason, or "" if reason is empty.
+func reasonSuffix(reason string) string {
+	if reason == "" {
+		return ""
 	}
-	if v.Protection.Level == "none" {
-		return "none"
-	}
-	parts := []string{v.Protection.Level}
-	isBorrowed := v.Protection.Configured != ""
-	if isBorrowed {
-		parts = []string{v.Protection.Configured, "migrating"}
-	}
-	if v.Replica != nil && v.Replica.State == "none" { // "none" alone would read as a protection level
-		parts = append(parts, "no usable replica"+resyncProgressText(v.Replica))
-	} else if v.Replica != nil {
-		parts = append(parts, v.Replica.State+resyncProgressText(v.Replica))
-	}
-	if v.Covered() == "restart" && v.Protection.Resumes() && !isBorrowed {
-		parts = append(parts, "now only restart")
-	}
-	if v.RPOSeconds != nil && !isBorrowed {
-		parts = append(parts, fmt.Sprintf("RPO %s", formatSeconds(*v.RPOSeconds)))
-	}
-	if p := v.Protection; p.Level == "ft" && p.Degraded == "hold" && v.State == "running" && v.Replica != nil && v.Replica.State != "synced" {
-		parts = append(parts, "SILENT (--degraded hold)")
-	} else if o := p.Output; o != nil && o.P99MS == 0 && o.DroppedBytes == 0 {
-		parts = append(parts, "output buffered (nothing sent yet)")
-	} else if o != nil {
-		parts = append(parts, fmt.Sprintf("output buffered for %.0f ms (p99 %.0f ms)", o.MedianMS, o.P99MS))
-		if o.DroppedBytes > 0 {
-			parts = append(parts, formatBytes(o.DroppedBytes)+" dropped")
-		}
-	}
-	if p := v.Protection; p.FastFailoverInForce {
-		parts = append(parts, "fast failover")
-	} else if p.FastFailoverReason != "" && p.Level == "ft" && v.State == "running" {
-		parts = append(parts, "no fast failover ("+p.FastFailoverReason+")")
-	}
-	return strings.Join(parts, ", ")
+	return ": " + reason
 }

@@ -175,13 +175,11 @@ func statusOfAllRemotes(c *cli.Context) error {
 	return printResult(c, sites, func(w *tabwriter.Writer) {
 		fmt.Fprintln(w, "REMOTE\tSTATE\tRUNNING\tALARMS\tVERSION\tOLDEST BACKUP\tSUMMARY")
 		for _, s := range sites {
-			figures := fmt.Sprintf("%d of %d\t%d\t%s\t%s", s.Running, s.Guests, s.Alarms, singleLine(strings.Join(s.Versions, ", ")), oldestBackupText(s))
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", s.Name, strings.ToUpper(strings.ReplaceAll(string(s.Health), "-", " ")), ifElse(len(s.Versions) > 0, figures, "-\t-\t-\t-"), singleLine(s.Summary))
+			figures := fmt.Sprintf("%d of %d\t%d\t%s\t%s", s.Running, s.Guests, s.Alarms, tableCell(strings.Join(s.Versions, ", ")), oldestBackupText(s))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", s.Name, strings.ToUpper(strings.ReplaceAll(string(s.Health), "-", " ")), ifElse(len(s.Versions) > 0, figures, "-\t-\t-\t-"), tableCell(s.Summary))
 		}
 	})
 }
-
-func singleLine(text string) string { return strings.Join(strings.Fields(text), " ") }
 
 func oldestBackupText(s remote.Summary) string {
 	if s.BackupAgeSeconds == nil {

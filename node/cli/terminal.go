@@ -1,13 +1,19 @@
 package cli
 
 import (
+	"bytes"
+	"fmt"
 	"io"
 	"os"
+	"strings"
 	"sync"
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/urfave/cli/v2"
 	"golang.org/x/term"
+
+	"vmctl/vm/redact"
 )
 
 // terminalFile returns the underlying file if stream is a terminal, and nil otherwise. Writes to
@@ -113,3 +119,57 @@ func (f *escapeFilter) accept(r rune) bool {
 	}
 	return false
 }
+
+// progressLine is a terminal line that is overwritten with each progress update. A nil
+// *progressLine prints nothing.
+type progressLine struct{ to *os.File }
+
+// newProgressLine returns a progress line on standard error. It returns nil if standard error is
+// not a terminal or the output is JSON.
+func newProgressLine(c *cli.Context) *progressLine {
+	to := terminalFile(c.App.ErrWriter)
+	if to == nil || isJSONOutput(c) {
+		return nil
+	}
+	return &progressLine{to}
+}
+
+// Set replaces the line's contents with text; an empty text clears the line. Text is truncated to
+// the terminal's width, because a wrapped line cannot be overwritten.
+func (l *progressLine) Set(text string) {
+	if l == nil {
+		return
+	}
+	text = redact.Text(stripEscapes(text))
+	width, _ := terminalSize(l.to)
+	if runes := []rune(text); len(runes) >= width {
+		text = string(runes[:width-1])
+	}
+	fmt.Fprintf(l.to, "\r\x1b[K%s\r", text)
+}
+
+// Clear erases the line.
+func (l *progressLine) Clear() { l.Set("") }
+
+// sanitizeOutput returns a writer that replaces control characters, except newline and tab, with
+// U+FFFD. Names and descriptions are untrusted: they come from files, backup targets and guests
+// that others may have written.
+func sanitizeOutput(w io.Writer) io.Writer { return sanitizingWriter{w} }
+
+type sanitizingWriter struct{ to io.Writer }
+
+func (h sanitizingWriter) Write(p []byte) (int, error) {
+	_, err := h.to.Write(bytes.Map(func(r rune) rune {
+		if unicode.IsControl(r) && r != '\n' && r != '\t' {
+			return unicode.ReplacementChar
+		}
+		return r
+	}, p))
+	if err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+// tableCell collapses the white space in text, so that the text stays in its table row and column.
+func tableCell(text string) string { return strings.Join(strings.Fields(text), " ") }

@@ -1,18 +1,20 @@
 package cli
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
 
 	"github.com/urfave/cli/v2"
-	"go.yaml.in/yaml/v3"
 
 	"vmctl/node/api"
+	"vmctl/vm"
 )
 
 func vmCommand() *cli.Command {
@@ -84,162 +86,6 @@ func vmList(c *cli.Context) error {
 	})
 }
 
-func printVMTable(w *tabwriter.Writer, vms []api.VM) {
-	hasAddresses := slices.ContainsFunc(vms, func(v api.VM) bool { return len(v.Addresses) > 0 })
-	hasLabels := slices.ContainsFunc(vms, func(v api.VM) bool { return len(v.Labels) > 0 })
-	hasBackups := slices.ContainsFunc(vms, func(v api.VM) bool { return v.Backup != nil })
-	fmt.Fprintf(w, "NAME\tSTATE\tOWNER\tEPOCH\tCPUS\tMEMORY\tPROTECTION%s%s\n", ifElse(hasAddresses, "\tADDRESS", ""), ifElse(hasBackups, "\tBACKUP", "")+ifElse(hasLabels, "\tLABELS", ""))
-	for _, v := range vms {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%s\t%s", v.Name, ifElse(v.Template, "template", v.State), v.Owner, v.Epoch, v.CPUs, v.Memory, protectionText(v))
-		if hasAddresses {
-			fmt.Fprint(w, "\t", strings.Join(v.Addresses[:min(1, len(v.Addresses))], ""))
-		}
-		fmt.Fprintln(w, ifElse(hasBackups, "\t"+backupAgeText(v.Backup), "")+ifElse(hasLabels, "\t"+labelsText(v.Labels), ""))
-	}
-}
-
-func vmShow(c *cli.Context) error {
-	args, err := exactArgs(c, "NAME")
-	if err != nil {
-		return err
-	}
-	v, err := agentClient(c).VM(c.Context, args[0])
-	if err != nil {
-		return err
-	}
-	return printResult(c, v, func(w *tabwriter.Writer) { printVM(w, v) })
-}
-
-func printVM(w *tabwriter.Writer, v api.VM) {
-	fmt.Fprintf(w, "name\t%s\nuuid\t%s\nstate\t%s\n", v.Name, v.UUID, v.State)
-	if v.Reason != "" {
-		fmt.Fprintf(w, "reason\t%s\n", v.Reason)
-	}
-	if v.Description != "" {
-		fmt.Fprintf(w, "description\t%s\n", singleLine(v.Description))
-	}
-	if len(v.Labels) > 0 {
-		fmt.Fprintf(w, "labels\t%s\n", labelsText(v.Labels))
-	}
-	fmt.Fprintf(w, "owner\t%s, epoch %d\nprotection\t%s\n", v.Owner, v.Epoch, protectionText(v))
-	if p := v.Protection; p.FastFailover {
-		fmt.Fprintf(w, "fast failover\t%s\n", ifElse(p.FastFailoverInForce, "in force", "not in force"+reasonSuffix(p.FastFailoverReason)))
-	}
-	fmt.Fprintf(w, "lease\t%s\n", leaseText(v.Lease))
-	if k := v.Checkpoint; k != nil {
-		fmt.Fprintf(w, "checkpoint\t%d of epoch %d at %s, guest paused %.1f ms, %s\n", k.Sequence, k.Epoch,
-			k.Time.Local().Format(time.TimeOnly), k.PauseMS, formatBytes(k.Bytes))
-	}
-	if p := v.Protection; p.DirtyTrackingReason != "" {
-		fmt.Fprintf(w, "dirty pages\t%s: every checkpoint reads all memory in use while the guest is paused; %s\n", p.DirtyTracking, p.DirtyTrackingReason)
-	} else if p.DirtyTracking != "" {
-		fmt.Fprintf(w, "dirty pages\t%s\n", p.DirtyTracking)
-	}
-	if v.CPUModel != "" {
-		fmt.Fprintf(w, "cpu model\t%s\n", v.CPUModel)
-	}
-	if v.Virtio != "" {
-		fmt.Fprintf(w, "virtio\t%s\n", v.Virtio)
-	}
-	if v.Protection.Strain != "" {
-		fmt.Fprintf(w, "strain\t%s\n", v.Protection.Strain)
-	}
-	if r := v.Replica; r != nil {
-		fmt.Fprintf(w, "replica\ton %s, %s%s%s\n", r.Node, r.State, resyncProgressText(r), reasonSuffix(r.Reason))
-		if r.State == "resync" && r.Resync != nil && r.Resync.Reason != "" {
-			fmt.Fprintf(w, "full resync\t%s\n", r.Resync.Reason)
-		}
-		if r.IgnoresFlushes {
-			fmt.Fprintf(w, "flushes\tdo not reach the drive of %s until it is upgraded\n", r.Node)
-		}
-		if log := r.ActivityLog; log != nil && log.Reason != "" {
-			fmt.Fprintf(w, "activity log\tnone: %s\n", log.Reason)
-		} else if log != nil {
-			fmt.Fprintf(w, "activity log\t%s hot, limit %s\n", formatBytes(log.HotBytes), formatBytes(log.LimitBytes))
-		}
-		if r.Trial != nil && r.Trial.State != api.TrialLoads {
-			fmt.Fprintf(w, "resume\t%s\n", r.Trial.Why())
-		}
-		if r.Standby != "" {
-			fmt.Fprintf(w, "standby\ton %s, %s%s\n", r.Node, r.Standby, reasonSuffix(r.StandbyReason))
-		}
-		if r.Fallback != nil {
-			fmt.Fprintf(w, "fallback\t%s\n", fallbackText(*r.Fallback))
-		}
-		fmt.Fprintf(w, "verified\t%s\n", lastVerifiedText(v.Verified))
-	}
-	if v.Backup != nil {
-		fmt.Fprintf(w, "backup\t%s\n", backupSummaryText(*v.Backup))
-	}
-	for _, d := range v.Disks {
-		fmt.Fprintf(w, "disk\t%s, %s, in %s%s\n", d.Name, d.Format, d.Path, displacedText(d)+poolsText(d))
-		if d.Warning != "" {
-			fmt.Fprintf(w, "warning\t%s\n", d.Warning)
-		}
-	}
-	for _, d := range v.Devices {
-		fmt.Fprintf(w, "device\t%s\n", guestDeviceText(d))
-	}
-	if f := v.Filling; f != nil {
-		fmt.Fprintf(w, "filling\t%.0f %% of its disks are local, the rest is streaming from backup %s in %s\n", 100*f.Progress, shortID(f.Backup), f.Place)
-	}
-	for _, k := range v.Kept {
-		fmt.Fprintf(w, "diverged\t%s\n", divergedDisksText(k))
-	}
-	if len(v.Addresses) > 0 {
-		fmt.Fprintf(w, "addresses\t%s\n", strings.Join(v.Addresses, ", "))
-	}
-	if a := v.GuestAgent; a != nil {
-		fmt.Fprintf(w, "guest agent\t%s\n", guestAgentText(a))
-	}
-	if v.PID != 0 {
-		fmt.Fprintf(w, "process\t%d\nqmp socket\t%s\n", v.PID, v.QMPSocket)
-	}
-	if v.VNCSocket != "" {
-		fmt.Fprintf(w, "screen\tvnc, %s\n", v.VNCSocket)
-	}
-	if v.SerialLog != "" {
-		fmt.Fprintf(w, "serial log\t%s\n", v.SerialLog)
-	}
-	w.Flush()
-	if v.Spec != nil {
-		fmt.Fprintf(w, "\n%s", specText(v.Spec))
-	}
-}
-
-func guestAgentText(a *api.GuestAgent) string {
-	switch {
-	case !a.Answers && a.Reason == "":
-		return "not asked yet"
-	case !a.Answers && strings.HasSuffix(a.Reason, "does not answer"):
-		return "does not answer"
-	case !a.Answers:
-		return "does not answer: " + a.Reason
-	case a.ClockBehindSeconds != nil && *a.ClockBehindSeconds < 0:
-		return fmt.Sprintf("answers, its clock is %.2f s ahead", -*a.ClockBehindSeconds)
-	case a.ClockBehindSeconds != nil:
-		return fmt.Sprintf("answers, its clock is %.2f s behind", *a.ClockBehindSeconds)
-	}
-	return "answers"
-}
-
-// specText formats a spec as the YAML that `vm create -f` reads.
-func specText(spec any) string {
-	data, err := json.Marshal(spec)
-	if err != nil {
-		return ""
-	}
-	var plain any
-	if yaml.Unmarshal(data, &plain) != nil {
-		return ""
-	}
-	out, err := yaml.Marshal(plain)
-	if err != nil {
-		return ""
-	}
-	return string(out)
-}
-
 func vmRemove(c *cli.Context) error {
 	args, err := exactArgs(c, "NAME")
 	if err != nil {
@@ -288,10 +134,124 @@ func vmLogsCommand() *cli.Command {
 	}
 }
 
-// reasonSuffix returns ": " followed by reason, or "" if reason is empty.
-func reasonSuffix(reason string) string {
-	if reason == "" {
-		return ""
+func selectorFlag() cli.Flag {
+	return &cli.StringSliceFlag{Name: "label", Aliases: []string{"l"}, Usage: "select guests by `LABEL`: KEY=VALUE, KEY!=VALUE, KEY or !KEY; all must match"}
+}
+
+// selectGuests lists the guests that --label selects.
+func selectGuests(c *cli.Context) ([]api.VM, error) {
+	matches, err := vm.ParseLabelSelector(c.StringSlice("label"))
+	if err != nil {
+		return nil, usageErrorf(c, "%v", err)
 	}
-	return ": " + reason
+	vms, err := agentClient(c).VMs(c.Context)
+	return slices.DeleteFunc(vms, func(v api.VM) bool { return !matches(v.Labels) }), err
+}
+
+// actOnSelected applies a lifecycle operation to each selected guest that is not in the resulting state yet. One
+// failure does not spare the other guests.
+func actOnSelected(c *cli.Context, verb api.LifecycleOperation, act func(guest string) (api.VM, error)) error {
+	if c.NArg() > 0 {
+		return usageErrorf(c, "give NAME or --label, not both")
+	}
+	vms, err := selectGuests(c)
+	if vms = slices.DeleteFunc(vms, func(v api.VM) bool { return v.Template }); err != nil || len(vms) == 0 {
+		return cmp.Or(err, error(api.Errorf(api.NotFound, "no guest matches --label %s", strings.Join(c.StringSlice("label"), " "))))
+	}
+	if vms = inStartOrder(vms); verb == api.Stop {
+		slices.Reverse(vms)
+	}
+	var failed []string
+	for i, v := range vms {
+		if stopped := v.State == "stopped"; verb == api.Start && v.Run && !stopped || verb != api.Start && !v.Run && stopped || verb == api.Pause && v.State == "paused" || verb == api.Unpause && v.State == "running" {
+			continue
+		}
+		if result, actErr := act(v.UUID); c.Context.Err() != nil {
+			return c.Context.Err()
+		} else if actErr != nil {
+			reportError(actErr, c.App.ErrWriter)
+			failed = append(failed, v.Name)
+			err = api.Errorf(api.AsError(actErr).Code, "%s failed for %s", verb, strings.Join(failed, ", "))
+		} else {
+			vms[i] = result
+		}
+	}
+	return cmp.Or(printResult(c, vms, func(w *tabwriter.Writer) {
+		for _, v := range vms {
+			fmt.Fprintf(w, "%s is %s on %s\n", v.Name, v.State, v.Owner)
+		}
+	}), err)
+}
+
+// inStartOrder puts each guest behind those that it starts after.
+func inStartOrder(vms []api.VM) (sorted []api.VM) {
+	seen := map[string]bool{}
+	var visit func(api.VM)
+	visit = func(v api.VM) {
+		if seen[v.UUID] {
+			return
+		}
+		seen[v.UUID] = true
+		spec, _ := decodeSpec(v)
+		for _, other := range vms {
+			if slices.Contains(spec.Recovery.After, other.Name) {
+				visit(other)
+			}
+		}
+		sorted = append(sorted, v)
+	}
+	for _, v := range vms {
+		visit(v)
+	}
+	return sorted
+}
+
+// labelFields parses the --label flags of `vm create` and `vm set`.
+func labelFields(c *cli.Context) (map[string]string, error) {
+	labels := map[string]string{}
+	for _, text := range c.StringSlice("label") {
+		key, value, ok := strings.Cut(text, "=")
+		if _, repeated := labels[key]; !ok || repeated || key == "" {
+			return nil, usageErrorf(c, "--label %q: give KEY=VALUE, once for each key", text)
+		}
+		labels[key] = value
+	}
+	return labels, nil
+}
+
+func labelsText(labels map[string]string) string {
+	var pairs []string
+	for _, key := range slices.Sorted(maps.Keys(labels)) {
+		pairs = append(pairs, key+"="+labels[key])
+	}
+	return strings.Join(pairs, ", ")
+}
+
+func vmRenameCommand() *cli.Command {
+	return &cli.Command{
+		Name: "rename", Usage: "rename a guest, even while it runs", ArgsUsage: "OLD NEW",
+		Description: "The guest keeps its UUID, protection, snapshots, backups and schedules. The --after and\n" +
+			"--anti-affinity of other guests follow. cloud-init sets the new host name at the next boot.",
+		Action: func(c *cli.Context) error {
+			args, err := exactArgs(c, "OLD", "NEW")
+			if err != nil {
+				return err
+			}
+			v, err := agentClient(c).Rename(c.Context, args[0], args[1])
+			if err != nil {
+				return err
+			}
+			printWarnings(c, v.Warnings...)
+			return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s renamed to %s\n", args[0], v.Name) })
+		},
+	}
+}
+
+// decodeSpec converts the untyped spec in an API response to a vm.Spec.
+func decodeSpec(v api.VM) (spec vm.Spec, err error) {
+	data, err := json.Marshal(v.Spec)
+	if err == nil {
+		err = json.Unmarshal(data, &spec)
+	}
+	return spec, err
 }

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"io"
 	"regexp"
@@ -214,4 +215,117 @@ Examples:
 			return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s changed\n", v.Name) })
 		},
 	}
+}
+
+// antiAffinityWarnings returns a warning for each --anti-affinity name that matches no guest. Unknown
+// names are not an error, because that guest may be created next.
+func antiAffinityWarnings(ctx context.Context, agent *api.Client, v api.VM) (warnings []string) {
+	spec, _ := v.Spec.(map[string]any)
+	recovery, _ := spec["recovery"].(map[string]any)
+	names, _ := recovery["apart_from"].([]any)
+	if len(names) == 0 {
+		return nil
+	}
+	guests, err := agent.VMs(ctx)
+	if err != nil { // ignore the error: the guest has already been created or changed
+		return nil
+	}
+	for _, name := range names {
+		if !slices.ContainsFunc(guests, func(g api.VM) bool { return g.Name == name }) {
+			warnings = append(warnings, fmt.Sprintf("%s is kept apart from %s, but no guest has that name; `vmctl vm ls` lists them", v.Name, name))
+		}
+	}
+	return warnings
+}
+
+func vmCloneCommand() *cli.Command {
+	return &cli.Command{
+		Name: "clone", Usage: "copy a guest or template to a new guest with its own identity", ArgsUsage: "VM NEW",
+		Description: "The original may be running. The clone gets full copies of the disks, its own UUID and MAC\n" +
+			"addresses, and no host devices. cloud-init gives it its host name, machine ID, SSH host keys\n" +
+			"and address; without --ip it uses DHCP.\n\n" +
+			"Example:\n   vmctl vm clone till-template till3 --ip 192.168.1.53/24 --start",
+		Flags: []cli.Flag{
+			&cli.StringSliceFlag{Name: "ip", Usage: "IP `ADDRESS` of the first NIC, such as 10.0.0.5/24, or dhcp; repeat for further NICs"},
+			&cli.StringFlag{Name: "gateway", Usage: "default gateway `ADDRESS`", DefaultText: "that of the original"},
+			&cli.StringSliceFlag{Name: "dns", Usage: "DNS server `ADDRESS`; can be repeated", DefaultText: "those of the original"},
+			&cli.BoolFlag{Name: "start", Usage: "start the clone", DisableDefaultText: true},
+			forceFlag("skip the failover capacity, free space and address checks"),
+		},
+		Action: func(c *cli.Context) error {
+			args, err := exactArgs(c, "VM", "NEW")
+			if err != nil {
+				return err
+			}
+			options := api.CloneOptions{Name: args[1], IP: c.StringSlice("ip"), Gateway: c.String("gateway"), DNS: c.StringSlice("dns"), Start: c.Bool("start"), Force: c.Bool("force")}
+			onProgress, done := snapshotProgress(c)
+			work, err := agentClient(c).CloneVM(c.Context, args[0], options, onProgress)
+			if done(); err != nil {
+				return err
+			}
+			printWarnings(c, work.Warnings...)
+			v, err := agentClient(c).VM(c.Context, args[1])
+			if v.Warnings = work.Warnings; err != nil {
+				return err
+			}
+			return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s cloned from %s, %s\n", v.Name, args[0], v.State) })
+		},
+	}
+}
+
+func vmRegisterCommand() *cli.Command {
+	return &cli.Command{
+		Name: "register", Usage: "list or register guests whose files are on this node but not in its database", ArgsUsage: "[NAME]",
+		Description: `Without NAME, the command lists unregistered guests. They appear when the node's database is
+lost, or when a guest's files are restored from a backup or copied here. NAME is a guest's name
+or UUID. The guest is registered as stopped.
+
+A guest must never run twice, so vmctl checks with the peer first. If the peer is unreachable,
+make sure that no other host runs the guest, and confirm this with --confirm-peer-off.
+
+Examples:
+   vmctl vm register
+   vmctl vm register web`,
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "name", Usage: "register the guest under a different `NAME`", DefaultText: "unchanged"},
+			&cli.BoolFlag{Name: "confirm-peer-off", Usage: "confirm that no other host runs the guest or will run it", DisableDefaultText: true},
+		},
+		Action: vmRegister,
+	}
+}
+
+func vmRegister(c *cli.Context) error {
+	if c.NArg() == 0 {
+		if c.IsSet("name") || c.IsSet("confirm-peer-off") {
+			return usageErrorf(c, "NAME is missing")
+		}
+		return vmUnregistered(c)
+	}
+	args, err := exactArgs(c, "NAME")
+	if err != nil {
+		return err
+	}
+	v, err := agentClient(c).Register(c.Context, args[0], api.RegisterOptions{Name: c.String("name"), ConfirmPeerOff: c.Bool("confirm-peer-off")})
+	if err != nil {
+		return err
+	}
+	printWarnings(c, v.Warnings...)
+	return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s registered, %s\n", v.Name, v.State) })
+}
+
+func vmUnregistered(c *cli.Context) error {
+	list, err := agentClient(c).Unregistered(c.Context)
+	if err != nil {
+		return err
+	}
+	return printResult(c, list, func(w *tabwriter.Writer) {
+		if len(list) == 0 {
+			fmt.Fprintln(w, "there are no unregistered guests on this node")
+			return
+		}
+		fmt.Fprintln(w, "NAME\tPATH\tCAN BE REGISTERED")
+		for _, u := range list {
+			fmt.Fprintf(w, "%s\t%s\t%s\n", ifElse(u.Name != "", u.Name, "-"), u.Path, ifElse(u.Problem == "", "yes", "no: "+u.Problem))
+		}
+	})
 }

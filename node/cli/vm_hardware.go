@@ -2,14 +2,19 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"path/filepath"
+	"strconv"
 	"strings"
 	"text/tabwriter"
 
 	"github.com/urfave/cli/v2"
+	"go.yaml.in/yaml/v3"
 
 	"vmctl/node/api"
 	"vmctl/vm"
+	"vmctl/vm/parse"
 )
 
 func vmNICCommand() *cli.Command {
@@ -125,6 +130,144 @@ func addLimitFields(c *cli.Context, fields map[string]any) error {
 		} else {
 			limits[field], fields["limits"] = c.Value(name), limits
 		}
+	}
+	return nil
+}
+
+func vmCDROMCommand() *cli.Command {
+	return &cli.Command{
+		Name: "cdrom", Usage: "insert or eject a guest's CD", ArgsUsage: "NAME FILE|eject",
+		Description: `The guest can be running. FILE is a path on the guest's host. The guest and its replica each
+get a copy of the file.
+
+Examples:
+   vmctl vm cdrom web tools.iso
+   vmctl vm cdrom web eject`,
+		Flags:  []cli.Flag{&cli.IntFlag{Name: "drive", Value: 1, Usage: "`NUMBER` of the drive: 1 or 2"}},
+		Action: vmCDROM,
+	}
+}
+
+func vmCDROM(c *cli.Context) error {
+	args, err := exactArgs(c, "NAME", "FILE|eject")
+	if err != nil {
+		return err
+	}
+	spec, err := fetchSpec(c, args[0])
+	if err != nil {
+		return err
+	}
+	drives, n := spec.CDROMs, c.Int("drive")
+	if n < 1 || n > len(drives) {
+		return api.Errorf(api.Conflict, "%s has no CD drive %d", spec.Name, n).
+			WithHint("To add a drive, stop the guest and run `vmctl vm set %s --cdrom FILE`. Give the flag twice for two drives.", spec.Name)
+	}
+	result := "is empty"
+	if drives[n-1] = (vm.Drive{}); args[1] != "eject" {
+		drives[n-1].Image, result = absPath(args[1]), "has "+args[1]
+	}
+	change, err := yaml.Marshal(map[string]any{"cdroms": drives})
+	if err != nil {
+		return err
+	}
+	agent := agentClient(c)
+	defer agent.Close()
+	v, err := agent.Change(c.Context, spec.Name, change)
+	if err != nil {
+		return err
+	}
+	return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "CD drive %d of %s %s\n", n, v.Name, result) })
+}
+
+// absPath makes a path absolute, because the agent has a different working directory. An empty path
+// stays empty.
+func absPath(file string) string {
+	absolute, err := filepath.Abs(file)
+	if err != nil || file == "" {
+		return file
+	}
+	return absolute
+}
+
+// parseDeviceOptions parses the "key=value,key=value" argument of --disk or --nic. A first element
+// without "=" is the disk's size or the NIC's type.
+func parseDeviceOptions(flag, text string) (map[string]any, error) {
+	options := map[string]any{}
+	for i, part := range strings.Split(text, ",") {
+		key, value, ok := strings.Cut(part, "=")
+		if defaultKey := map[string]string{"disk": "size", "nic": "type"}[flag]; !ok {
+			if guessedKey := guessOptionKey(flag, part); i > 0 || guessedKey != defaultKey && guessedKey != "" {
+				if strings.HasPrefix(part, " ") {
+					return nil, api.Errorf(api.Usage, "--%s %s: a comma separates options, and an option cannot start with a space", flag, text).WithHint("To use a file with a comma in its name, put it in a spec file: see `vmctl vm create --help`.")
+				}
+				return nil, api.Errorf(api.Usage, "--%s %s: %v", flag, text, missingKeyError(flag, part)).WithHint(deviceOptionsHint)
+			}
+			key, value = defaultKey, part
+		}
+		if err := addDeviceOption(options, key, value); err != nil {
+			return nil, api.Errorf(api.Usage, "--%s %s: %v", flag, text, err).WithHint(deviceOptionsHint)
+		}
+	}
+	return options, nil
+}
+
+const deviceOptionsHint = "See `vmctl vm create --help`."
+
+// addDeviceOption validates one key=value pair of a disk or NIC and adds it to options.
+func addDeviceOption(options map[string]any, key, value string) error {
+	if key == "" {
+		return fmt.Errorf("%q has no key before the =", "="+value)
+	}
+	if value == "" {
+		return fmt.Errorf("%s has no value", key)
+	}
+	if key == "replica-pool" {
+		key = "replica_pool"
+	}
+	if key == "forward" || key == "ip" {
+		list, _ := options[key].([]string)
+		options[key] = append(list, value)
+		return nil
+	}
+	if options[key] != nil {
+		return fmt.Errorf("%s is given twice", key)
+	}
+	switch key {
+	case "image", "path":
+		if key == "image" && isHTTPURL(value) {
+			options[key] = value
+			break
+		}
+		if strings.Contains(value, "://") {
+			return fmt.Errorf("%s must be a local file: download %s first", key, value)
+		}
+		options[key] = absPath(value)
+	case "vlan", "slot":
+		n, err := strconv.Atoi(value)
+		if err != nil || n < 1 {
+			return fmt.Errorf("%s: use a number of 1 or more", key)
+		}
+		options[key] = n
+	case "preallocate", "removable":
+		on, err := parse.Bool(value)
+		if err != nil {
+			return fmt.Errorf("%s: %w", key, err)
+		}
+		options[key] = on
+	case "size":
+		size, err := vm.ParseSize(value)
+		if err != nil && looksLikeFile(value) {
+			return missingKeyError("disk", value)
+		}
+		if err != nil {
+			return err
+		}
+		if size == 0 {
+			return errors.New("size: use more than 0")
+		}
+		options[key] = value
+	default:
+		options[key] = value
 	}
 	return nil
 }

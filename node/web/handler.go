@@ -1,13 +1,19 @@
 package web
 
 import (
+	"bytes"
+	"compress/gzip"
 	"context"
+	"embed"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/netip"
+	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -158,4 +164,88 @@ func (s *Server) requireRole(role api.AccountRole, serve func(http.ResponseWrite
 		})()
 		serve(w, r.WithContext(ctx), who)
 	}
+}
+
+// DeniedRequestAuditor records the requests that the web console rejects. The calls that the
+// console forwards to the agent's socket are audited there.
+type DeniedRequestAuditor interface {
+	// RecordDeniedCall records a refused call. user is empty if the client is not authenticated.
+	RecordDeniedCall(r *http.Request, user, reason string)
+	// RecordFailedLogin records a failed login. user is empty unless the account exists.
+	RecordFailedLogin(r *http.Request, user, reason string)
+}
+
+func (s *Server) denied(r *http.Request, user, reason string) {
+	if s.Audit != nil {
+		s.Audit.RecordDeniedCall(r, user, reason)
+	}
+}
+
+// loginFailed records a failed login. It includes the name only if that account exists, because an
+// unknown name may be a mistyped password.
+func (s *Server) loginFailed(r *http.Request, name string, err error) {
+	if s.Audit == nil {
+		return
+	}
+	accounts, _ := s.Accounts() // on error, the name is omitted
+	if name = strings.ToLower(strings.TrimSpace(name)); !slices.ContainsFunc(accounts, func(a api.Account) bool { return a.Name == name }) {
+		name = ""
+	}
+	s.Audit.RecordFailedLogin(r, name, err.Error())
+}
+
+// sameOrigin rejects cross-origin browser requests, as protection against CSRF.
+func (s *Server) sameOrigin(next http.Handler) http.Handler {
+	protection := http.NewCrossOriginProtection()
+	protection.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		const reason = "the call comes from a page of another site"
+		s.denied(r, "", reason)
+		writeError(w, http.StatusForbidden, api.Errorf(codeForbidden, reason))
+	}))
+	return protection.Handler(next)
+}
+
+// withCaller returns r with who in its context, so that the agent's audit trail names that user or
+// token as the caller.
+func withCaller(who Principal, r *http.Request) *http.Request {
+	return r.WithContext(api.WithCaller(r.Context(), api.Caller{User: who.Name, Address: r.RemoteAddr}))
+}
+
+//go:embed pages
+var pages embed.FS
+
+// contentTypes replaces the host's MIME table, which may be wrong or incomplete. Browsers refuse to
+// run a JavaScript module that is served with the wrong type.
+var contentTypes = map[string]string{
+	".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".svg": "image/svg+xml",
+	".js": "text/javascript; charset=utf-8", ".mjs": "text/javascript; charset=utf-8",
+}
+
+// serveStatic serves an embedded file. Vendored libraries are embedded gzip-compressed.
+func serveStatic(w http.ResponseWriter, r *http.Request) {
+	name := path.Join("pages", r.URL.Path)
+	if r.URL.Path == "/" {
+		name = "pages/index.html"
+	}
+	content, err := pages.ReadFile(name)
+	compressed := err != nil
+	if compressed {
+		content, err = pages.ReadFile(name + ".gz")
+	}
+	contentType, known := contentTypes[path.Ext(name)]
+	if err != nil || !known || r.Method != http.MethodGet && r.Method != http.MethodHead {
+		http.NotFound(w, r)
+		return
+	}
+	w.Header().Set("Content-Type", contentType)
+	var body io.Reader = bytes.NewReader(content)
+	if compressed && strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
+		w.Header().Set("Content-Encoding", "gzip")
+	} else if compressed {
+		if body, err = gzip.NewReader(body); err != nil {
+			http.Error(w, "unpack "+name+": "+err.Error(), http.StatusInternalServerError)
+			return
+		}
+	}
+	_, _ = io.Copy(w, body) // a write error cannot be reported to the client
 }

@@ -9,7 +9,20 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/node/api"
 )
+
+// TestPeerStateText checks that only a guest that runs on the peer is reported as continuing there.
+func TestPeerStateText(t *testing.T) {
+	for state, want := range map[string]string{
+		"": "continues on the peer", api.MovedStarting: "is starting on the peer", api.MovedStopped: "is stopped and belongs to the peer",
+	} {
+		if got := peerStateText(state); got != want {
+			t.Errorf("%q: %s", state, got)
+		}
+	}
+}
 
 // startDrainingAgent serves a fake agent whose drain finishes after two progress polls.
 func startDrainingAgent(t *testing.T) {
