@@ -43,10 +43,14 @@ func TestResourceLimits(t *testing.T) {
 	expectNearLimit("writing, MiB/s", rate(hog, 8, write), 2)
 	expectNearLimit("reading, MiB/s", rate(hog, 16, "dd of=/dev/null if=/dev/vda bs=64k count=256 iflag=direct"), 4)
 	for i, direction := range []string{"sending", "receiving"} {
-		s.must(hog.WaitForOutput(t.Context(), fmt.Sprintf("(nc -l -p 900%d -e sh -c '%s' &)", i, []string{"dd if=/dev/zero bs=64k count=64 2>&-", "cat >/dev/null"}[i]), ""))
+		transfer := []string{"dd if=/dev/zero bs=64k count=64 2>&-", "cat >/dev/null"}[i]
+		s.must(hog.WaitForOutput(t.Context(), fmt.Sprintf("(nc -l -p 900%d -e sh -c '%s' &)", i, transfer), ""))
 		var conn net.Conn
 		s.must(lab.Eventually(t.Context(), time.Minute, func() error {
-			return lab.RunInNetNamespace(s.lab.SwitchNetNamespace(), func() (err error) { conn, err = net.Dial("tcp", fmt.Sprint("10.77.0.61:900", i)); return err })
+			return lab.RunInNetNamespace(s.lab.SwitchNetNamespace(), func() (err error) {
+				conn, err = net.Dial("tcp", fmt.Sprint("10.77.0.61:900", i))
+				return err
+			})
 		}))
 		began := time.Now()
 		sent, err := conn.Write(make([]byte, i*4<<20))
@@ -74,7 +78,8 @@ func TestMemoryLimit(t *testing.T) {
 	s.must(s.host.PowerOn(t.Context()))
 	measureMemory := func(name, address string, flags ...string) float64 {
 		g := s.newShellGuest(s.host, name, address, append(flags, "--disk", "1G")...)
-		s.must(g.WaitForOutput(t.Context(), fmt.Sprintf("head -c 8388608 /dev/urandom >/r; for i in $(seq %d); do dd if=/r of=/dev/vda bs=8M seek=$i 2>&-; done; sync; echo $?", written/8), "0"))
+		fill := fmt.Sprintf("head -c 8388608 /dev/urandom >/r; for i in $(seq %d); do dd if=/r of=/dev/vda bs=8M seek=$i 2>&-; done; sync; echo $?", written/8)
+		s.must(g.WaitForOutput(t.Context(), fill, "0"))
 		used, err := lab.ResidentAndCachedBytes(s.host.QEMUPID(t.Context(), g.UUID), filepath.Join(s.host.StateDir(), "guests", g.UUID, "disks", "disk0.raw"))
 		s.must(err)
 		t.Logf("%s takes %d MiB", name, used>>20)

@@ -18,16 +18,20 @@ import (
 // ovfTemplate is a typical OVF descriptor of a guest with one disk. The two %s are the disk's file
 // name and extra attributes of its File element.
 const ovfTemplate = `<?xml version="1.0"?>
-<Envelope xmlns="http://schemas.dmtf.org/ovf/envelope/1" xmlns:ovf="http://schemas.dmtf.org/ovf/envelope/1" xmlns:rasd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_ResourceAllocationSettingData">
+<Envelope xmlns="http://schemas.dmtf.org/ovf/envelope/1" xmlns:ovf="http://schemas.dmtf.org/ovf/envelope/1" ` +
+	`xmlns:rasd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_ResourceAllocationSettingData">
   <References><File ovf:id="file1" ovf:href="%s"%s/></References>
   <DiskSection><Disk ovf:diskId="vmdisk1" ovf:capacity="16" ovf:capacityAllocationUnits="byte * 2^20" ovf:fileRef="file1"/></DiskSection>
   <VirtualSystem ovf:id="vm">
     <VirtualHardwareSection>
       <Item><rasd:InstanceID>1</rasd:InstanceID><rasd:ResourceType>3</rasd:ResourceType><rasd:VirtualQuantity>1</rasd:VirtualQuantity></Item>
-      <Item><rasd:InstanceID>2</rasd:InstanceID><rasd:ResourceType>4</rasd:ResourceType><rasd:AllocationUnits>MegaBytes</rasd:AllocationUnits><rasd:VirtualQuantity>32</rasd:VirtualQuantity></Item>
+      <Item><rasd:InstanceID>2</rasd:InstanceID><rasd:ResourceType>4</rasd:ResourceType>` +
+	`<rasd:AllocationUnits>MegaBytes</rasd:AllocationUnits><rasd:VirtualQuantity>32</rasd:VirtualQuantity></Item>
       <Item><rasd:InstanceID>3</rasd:InstanceID><rasd:ResourceType>6</rasd:ResourceType></Item>
-      <Item><rasd:InstanceID>4</rasd:InstanceID><rasd:Parent>3</rasd:Parent><rasd:ResourceType>17</rasd:ResourceType><rasd:HostResource>ovf:/disk/vmdisk1</rasd:HostResource></Item>
-      <Item><rasd:InstanceID>5</rasd:InstanceID><rasd:ResourceType>10</rasd:ResourceType><rasd:Connection>br0</rasd:Connection><rasd:Address>00:50:56:9a:12:34</rasd:Address></Item>
+      <Item><rasd:InstanceID>4</rasd:InstanceID><rasd:Parent>3</rasd:Parent><rasd:ResourceType>17</rasd:ResourceType>` +
+	`<rasd:HostResource>ovf:/disk/vmdisk1</rasd:HostResource></Item>
+      <Item><rasd:InstanceID>5</rasd:InstanceID><rasd:ResourceType>10</rasd:ResourceType>` +
+	`<rasd:Connection>br0</rasd:Connection><rasd:Address>00:50:56:9a:12:34</rasd:Address></Item>
     </VirtualHardwareSection>
   </VirtualSystem>
 </Envelope>
@@ -189,7 +193,8 @@ func TestExportV2V(t *testing.T) {
 			t.Errorf("%v: %s", err, out)
 		}
 	})
-	if _, err := s.host.RunVmctl(ctx, "export", "web", "--to-disk", loop); err == nil || !strings.Contains(err.Error(), "exit status 6") || !strings.Contains(err.Error(), "no terminal to ask for confirmation") {
+	_, err = s.host.RunVmctl(ctx, "export", "web", "--to-disk", loop)
+	if err == nil || !strings.Contains(err.Error(), "exit status 6") || !strings.Contains(err.Error(), "no terminal to ask for confirmation") {
 		t.Errorf("exporting to a disk without confirmation: %v", err)
 	}
 	s.sh("head -c 64K target | cmp - <(yes old | head -c 64K)")
@@ -215,7 +220,8 @@ func TestImportP2V(t *testing.T) {
 		mkdir tmp
 		printf 'root:*:0:0::%s:/bin/sh\nsshd:*:65534:65534::/run/sshd:/bin/false\n' "$PWD" >passwd
 		echo 'root:*:::::::' >shadow # without an entry, nss-systemd would supply a locked one
-		printf 'Port 2222\nListenAddress 127.0.0.1\nHostKey %s/host\nAuthorizedKeysFile %s/authorized\nStrictModes no\nUsePAM no\nPidFile none\nPermitRootLogin prohibit-password\nSetEnv TMPDIR=%s/tmp\n' "$PWD" "$PWD" "$PWD" >sshd
+		printf 'Port 2222\nListenAddress 127.0.0.1\nHostKey %s/host\nAuthorizedKeysFile %s/authorized\nStrictModes no\nUsePAM no\n' "$PWD" "$PWD" >sshd
+		printf 'PidFile none\nPermitRootLogin prohibit-password\nSetEnv TMPDIR=%s/tmp\n' "$PWD" >>sshd
 		printf 'Host *\n IdentityFile %s/key\n IdentitiesOnly yes\n UserKnownHostsFile %s/known\n GlobalKnownHostsFile none\n' "$PWD" "$PWD" >ssh`)
 	name, err := os.ReadFile(filepath.Join(s.dir, "loop"))
 	s.must(err)

@@ -21,7 +21,8 @@ import (
 // trackingTestbed returns a testbed that uses the given dirty-tracking method. Its guest is
 // sandboxed and has two vCPUs, a display and huge pages.
 func trackingTestbed(t *testing.T, method string) *testbed {
-	return disposableTestbed(t, &labKind{flags: []string{"--protection", "resume", "--cpus", "2", "--display", "vnc", "--append", lab.GuestKernelCmdline() + " guest.screen=1"}, prepare: func(l *lab.Lab) error {
+	flags := []string{"--protection", "resume", "--cpus", "2", "--display", "vnc", "--append", lab.GuestKernelCmdline() + " guest.screen=1"}
+	return disposableTestbed(t, &labKind{flags: flags, prepare: func(l *lab.Lab) error {
 		setting := "dirty-tracking: " + method + "\n"
 		return errors.Join(l.A.MountHugePageTmpfs(1<<30), l.B.MountHugePageTmpfs(1<<30), l.A.AppendAgentConfig(setting), l.B.AppendAgentConfig(setting))
 	}})

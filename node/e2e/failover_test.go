@@ -1,13 +1,11 @@
 package e2e
 
 import (
-	"errors"
 	"fmt"
 	"syscall"
 	"testing"
 	"time"
 
-	"vmctl/node/api"
 	"vmctl/packaging/lab"
 )
 
@@ -50,13 +48,6 @@ func TestQEMUKilled(t *testing.T) {
 		t.Errorf("owner %s, %d restarts after %d", v.Owner, v.Restarts, b.vm.Restarts)
 	}
 	b.expectEvent(b.A, "guest-restart")
-}
-
-// waitUntilStable sleeps until the guest has run for 10 s since its last recovery (a failover or
-// restart). vmctl counts an earlier QEMU exit as a failure of that recovery.
-func (b *testbed) waitUntilStable() {
-	const stable = 10 * time.Second
-	time.Sleep(time.Until(b.recovered.Add(stable + time.Second)))
 }
 
 // TestWitnessLost checks that the guest keeps running without the witness, and that an alarm is
@@ -121,47 +112,4 @@ func TestOwnerSuspended(t *testing.T) {
 	}))
 	b.must(b.HealFaults(t.Context()))
 	b.waitSynced(b.B)
-}
-
-// verifyDisksAtRest checks the guest's disks on a host where the guest is not running.
-func (b *testbed) verifyDisksAtRest(h *lab.Host) {
-	b.t.Helper()
-	found, err := h.VerifyStoppedGuestDisks(b.t.Context(), b.vm.UUID)
-	b.must(err)
-	b.t.Logf("the guest's disks at rest on %s: %s", h.Name, found)
-}
-
-// expectEvent fails the test unless a host has logged an event of this kind since the test began.
-// It does not wait.
-func (b *testbed) expectEvent(h *lab.Host, kind string) {
-	b.t.Helper()
-	found := false
-	err := h.API().Events(b.t.Context(), api.EventFilter{Since: b.began}, func(e api.Event) error {
-		found = found || e.Kind == kind
-		return nil
-	})
-	b.must(err)
-	if !found {
-		b.t.Errorf("no event %q on %s", kind, h.Name)
-	}
-}
-
-// waitForAlarm waits until an alarm is raised or cleared. The timeout is long because some
-// conditions are checked only every 20 s.
-func (b *testbed) waitForAlarm(h *lab.Host, kind string, wantRaised bool) {
-	b.t.Helper()
-	b.must(lab.Eventually(b.t.Context(), 45*time.Second, func() error {
-		status, err := h.API().Status(b.t.Context())
-		if err != nil {
-			return err
-		}
-		raised := false
-		for _, a := range status.Node.Alarms {
-			raised = raised || a.Kind == kind
-		}
-		if raised != wantRaised {
-			return errors.New("alarm " + kind + " is not as it should be")
-		}
-		return nil
-	}))
 }

@@ -5,6 +5,7 @@ package e2e
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -75,11 +76,16 @@ func TestBadInput(t *testing.T) {
 		{"a peer with another cluster's certificate", runCLI(l.B, "cluster", "join", l.A.Addr+":7440", "--token", otherClusterToken), 6, "certificate"},
 		{"a witness that is none", runCLI(l.A, "witness", "add", l.B.Addr+":7440", "--token", validToken), 2, "witness token"},
 		{"nobody there", runCLI(l.B, "cluster", "join", l.A.Addr+":7999", "--token", validToken), 5, "cannot be reached"},
-		{"a second agent on the state directory", inA("node", "run", "--name", "a", "--state-dir", l.A.StateDir(), "--runtime-dir", elsewhere, "--ram-dir", ram, "--listen", l.A.Addr+":7999"), 4, "in use by another process"},
-		{"a second agent on the runtime directory", inA("node", "run", "--name", "a", "--state-dir", elsewhere, "--runtime-dir", filepath.Dir(l.A.APISocket()), "--ram-dir", other, "--listen", l.A.Addr+":7999"), 4, "--runtime-dir"},
-		{"a second agent on the address", inA("node", "run", "--name", "a", "--state-dir", elsewhere, "--runtime-dir", elsewhere, "--ram-dir", other, "--listen", l.A.Addr+":7440"), 4, "--listen"},
-		{"guests' memory on a disk", inA("node", "run", "--name", "a", "--state-dir", elsewhere, "--runtime-dir", elsewhere, "--ram-dir", "/proc/ram"), 2, "not on a tmpfs"},
-		{"a second witness on the state directory", inA("witness", "run", "--state-dir", l.Witness.StateDir(), "--listen", l.A.Addr+":7998"), 4, "in use by another process"},
+		{"a second agent on the state directory", inA("node", "run", "--name", "a", "--state-dir", l.A.StateDir(),
+			"--runtime-dir", elsewhere, "--ram-dir", ram, "--listen", l.A.Addr+":7999"), 4, "in use by another process"},
+		{"a second agent on the runtime directory", inA("node", "run", "--name", "a", "--state-dir", elsewhere,
+			"--runtime-dir", filepath.Dir(l.A.APISocket()), "--ram-dir", other, "--listen", l.A.Addr+":7999"), 4, "--runtime-dir"},
+		{"a second agent on the address", inA("node", "run", "--name", "a", "--state-dir", elsewhere,
+			"--runtime-dir", elsewhere, "--ram-dir", other, "--listen", l.A.Addr+":7440"), 4, "--listen"},
+		{"guests' memory on a disk", inA("node", "run", "--name", "a", "--state-dir", elsewhere,
+			"--runtime-dir", elsewhere, "--ram-dir", "/proc/ram"), 2, "not on a tmpfs"},
+		{"a second witness on the state directory", inA("witness", "run", "--state-dir", l.Witness.StateDir(),
+			"--listen", l.A.Addr+":7998"), 4, "in use by another process"},
 		{"the agent is not there", inA("--socket", elsewhere, "vm", "ls"), 5, elsewhere},
 	} {
 		before := listLabFiles(t, l)
@@ -149,4 +155,23 @@ func totalMemoryMiB(t *testing.T) int {
 	_, err = fmt.Sscanf(string(data), "MemTotal: %d kB", &kilobytes)
 	check(t, err)
 	return kilobytes / 1024
+}
+
+// listLabFiles lists the files and directories of the lab's hosts, except the QEMU traces.
+func listLabFiles(t *testing.T, l *lab.Lab) (list []string) {
+	t.Helper()
+	traceDir := func(h *lab.Host) string { return filepath.Dir(filepath.Dir(h.DefaultQEMUPath())) }
+	for _, root := range []string{l.Dir, l.A.GuestRAMDir(), l.B.GuestRAMDir()} {
+		err := filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
+			if errors.Is(err, fs.ErrNotExist) {
+				return nil
+			}
+			if !slices.Contains([]string{traceDir(l.A), traceDir(l.B)}, filepath.Dir(path)) {
+				list = append(list, path)
+			}
+			return err
+		})
+		check(t, err)
+	}
+	return list
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -250,4 +251,46 @@ func TestRejoin(t *testing.T) {
 	if v, err = b.B.GetTestGuest(t.Context()); err != nil || len(v.Kept) != 0 {
 		t.Errorf("%+v, %v", v.Kept, err)
 	}
+}
+
+// TestPackageRemoved checks that removing the package from the owner first switches the guest over
+// to the peer.
+func TestPackageRemoved(t *testing.T) {
+	b := sharedTestbed(t, resumeLab)
+	b.waitSynced(b.A)
+	began := time.Now()
+	t.Log(b.runPrerm(b.A))
+	b.waitForAgentExit(b.A)
+	if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
+		t.Errorf("a still has a QEMU, process %d", pid)
+	}
+	b.expectResumed(b.B, began)
+}
+
+// runPrerm runs the Debian package's prerm script for a host and returns its output.
+func (b *testbed) runPrerm(h *lab.Host) string {
+	b.t.Helper()
+	bin := b.t.TempDir()
+	for name, script := range map[string]string{
+		"vmctl":     fmt.Sprintf("exec %s --socket %s \"$@\"", binary, h.APISocket()),
+		"systemctl": ":",
+	} {
+		b.must(os.WriteFile(filepath.Join(bin, name), []byte("#!/bin/sh\n"+script+"\n"), 0o755))
+	}
+	const prerm = "packaging/package/scripts/deb-prerm"
+	script := filepath.Join("../..", prerm)
+	if *release == string(lab.FirstRelease) {
+		text, err := lab.FirstRelease.ReadSourceFile(b.t.Context(), "../..", prerm)
+		b.must(err)
+		script = filepath.Join(bin, "prerm")
+		b.must(os.WriteFile(script, text, 0o600))
+	}
+	// A PID namespace hides the processes of the other hosts from the script.
+	cmd := exec.CommandContext(b.t.Context(), "unshare", "--fork", "--pid", "--mount-proc", "sh", script, "remove")
+	cmd.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"))
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		b.t.Fatalf("the package cannot be removed: %v: %s", err, out)
+	}
+	return string(out)
 }

@@ -253,3 +253,10 @@ func (b *testbed) dumpDiagnostics() {
 		b.t.Logf("--- stints %+v", b.recorder.GuestRunPeriods())
 	}
 }
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

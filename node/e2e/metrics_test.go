@@ -66,13 +66,14 @@ scrape_configs:
 			b.t.Logf("--- Prometheus\n%s", lab.LastLines(output, 20))
 		}
 	})
-	p.Client = &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DialContext: func(ctx context.Context, network, addr string) (conn net.Conn, err error) {
+	dial := func(ctx context.Context, network, addr string) (conn net.Conn, err error) {
 		nsErr := lab.RunInNetNamespace(b.SwitchNetNamespace(), func() error {
 			conn, err = (&net.Dialer{}).DialContext(ctx, network, addr)
 			return err
 		})
 		return conn, nsErr
-	}}}
+	}
+	p.Client = &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DialContext: dial}}
 	return p
 }
 

@@ -3,8 +3,11 @@
 package e2e
 
 import (
+	"context"
+	"errors"
 	"flag"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -134,7 +137,8 @@ func TestMigratePaused(t *testing.T) {
 			_, err := from.RunVmctl(t.Context(), "vm", "pause", lab.GuestName)
 			b.must(err)
 		})
-		_, err := from.API().Migrate(t.Context(), lab.GuestName, api.MigrationOptions{Mode: api.MoveStopped, MaxBandwidth: 8 << 20}, func(m api.Migration) error {
+		options := api.MigrationOptions{Mode: api.MoveStopped, MaxBandwidth: 8 << 20}
+		_, err := from.API().Migrate(t.Context(), lab.GuestName, options, func(m api.Migration) error {
 			if m.Phase == "pre-copy" && m.MemoryProgress > 0 && want == "paused" { // the migration has paused the guest
 				pause()
 			}
@@ -203,4 +207,138 @@ func TestMigrateToBrokenQEMU(t *testing.T) {
 	b.waitForProgress(before)
 	b.cli(b.A, "vm set "+lab.GuestName+" --standby=false")
 	expectFailure("has booted it from its disks")
+}
+
+// TestMigrationsReserveSpace migrates two guests at once to a host with disk space for one. One
+// guest must migrate and the other must stay untouched. The reserved space must not go to a new
+// guest while the migration runs.
+func TestMigrationsReserveSpace(t *testing.T) {
+	b := disposableTestbed(t, &labKind{prepare: prepareFaults, flags: []string{"--protection", "none"}})
+	const data, freeSpace = 48 << 20, 72 << 20
+	guests := map[string]stoppedGuest{"one": b.createStopped(b.A, "one", data), "two": b.createStopped(b.A, "two", data)}
+	b.must(b.B.FillStateDir())
+	ballast := filepath.Join(b.B.StateDir(), "ballast")
+	info, err := os.Stat(ballast)
+	b.must(err)
+	b.must(os.Truncate(ballast, info.Size()-freeSpace))
+	b.must(b.B.LimitBandwidth(t.Context(), 60e6)) // the copy takes a few seconds
+	type outcome struct {
+		name string
+		err  error
+	}
+	moved := make(chan outcome, len(guests))
+	for name := range guests {
+		go func() {
+			_, err := b.A.API().Migrate(t.Context(), name, api.MigrationOptions{}, func(api.Migration) error { return nil })
+			moved <- outcome{name, err}
+		}()
+	}
+	refused := <-moved
+	if refused.err == nil || !strings.Contains(refused.err.Error(), "reserved its free space") && !strings.Contains(refused.err.Error(), "free") {
+		t.Errorf("%s: %v", refused.name, refused.err)
+	}
+	_, refusal := b.B.RunVmctl(t.Context(), "vm", "create", "third", "--memory", "64M", "--disk", "image="+guests["one"].image)
+	if refusal == nil || !strings.Contains(refusal.Error(), "exit status 6") {
+		t.Errorf("creating a guest in the reserved space: got %v, want a refusal", refusal)
+	}
+	migrated := <-moved
+	b.must(errors.Join(migrated.err, b.B.RemoveBandwidthLimit(t.Context())))
+	if there, here := b.waitForSoleOwner(guests[migrated.name]), b.waitForSoleOwner(guests[refused.name]); there != b.B || here != b.A {
+		t.Errorf("%s is on %s, %s on %s", migrated.name, there.Name, refused.name, here.Name)
+	}
+	b.must(b.B.RemoveFillerFiles())
+	_, err = b.A.RunVmctl(t.Context(), "migrate", refused.name) // the reservation has been released
+	b.must(err)
+}
+
+var (
+	manyGuests       = flag.Int("many.guests", 3, "empty a host of so many guests")
+	manyUsedMiB      = flag.Int64("many.used", 32, "of the 10 GiB of each guest's disk, use so many MiB")
+	largeGuestMemory = flag.String("many.memory", "1G", "move a guest with so much memory, which it does not use")
+)
+
+// TestMigrateMany migrates guests in both directions at once, then drains a host. The cost of a
+// migration should depend on the disk and memory that a guest uses, not on their size.
+func TestMigrateMany(t *testing.T) {
+	l, err := lab.New(t.Context(), binary, t.Logf)
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	must(err)
+	defer func() { must(l.Close()) }()
+	must(l.FormCluster(t.Context()))
+	disk := filepath.Join(l.Dir, "large.raw")
+	must(writePartlyUsedDisk(disk, 10<<30, *manyUsedMiB<<20))
+	defer os.Remove(disk)
+
+	names := []string{"large"}
+	_, err = l.A.CreateIdleGuest(t.Context(), "large", files, "--memory", *largeGuestMemory)
+	must(err)
+	_, err = l.B.CreateIdleGuest(t.Context(), "other", files)
+	must(err)
+	for i := range *manyGuests {
+		name := fmt.Sprintf("guest%d", i)
+		_, err := l.A.CreateIdleGuest(t.Context(), name, files, "--disk", "image="+disk)
+		must(err)
+		names = append(names, name)
+	}
+	checkRunningOn := func(host *lab.Host, name string) error {
+		v, err := host.API().VM(t.Context(), name)
+		if err == nil && (v.Owner != host.Name || v.State != "running") {
+			err = fmt.Errorf("%s belongs to %s and is %s: %s", name, v.Owner, v.State, v.Reason)
+		}
+		return err
+	}
+	booted := func(host *lab.Host, name string) func() error {
+		return func() error {
+			v, err := host.API().VM(t.Context(), name)
+			return errors.Join(err, checkRunningOn(host, name), host.CheckGuestBooted(v.UUID))
+		}
+	}
+	for _, name := range names {
+		must(lab.Eventually(t.Context(), 2*time.Minute, booted(l.A, name)))
+	}
+	must(lab.Eventually(t.Context(), 2*time.Minute, booted(l.B, "other")))
+
+	moved := make(chan error, 2)
+	move := func(ctx context.Context, from *lab.Host, name string) {
+		began := time.Now()
+		m, err := from.API().Migrate(ctx, name, api.MigrationOptions{}, func(api.Migration) error { return nil })
+		t.Logf("%s: %.1f s, downtime %.2f s, %.0f MB of memory in %d rounds, %v",
+			name, time.Since(began).Seconds(), m.DowntimeSeconds, float64(m.SentBytes)/1e6, m.Rounds, m.Phases)
+		moved <- err
+	}
+	go move(t.Context(), l.A, "large")
+	go move(t.Context(), l.B, "other")
+	must(errors.Join(<-moved, <-moved))
+	must(errors.Join(checkRunningOn(l.B, "large"), checkRunningOn(l.A, "other")))
+
+	began := time.Now()
+	_, err = l.A.RunVmctl(t.Context(), "node", "maintenance", "on")
+	must(err)
+	t.Logf("%d guests migrated in %.1f s", *manyGuests+1, time.Since(began).Seconds())
+	for _, name := range append(names, "other") {
+		must(checkRunningOn(l.B, name))
+	}
+}
+
+// writePartlyUsedDisk creates a sparse disk with data after its first GiB. The start stays empty
+// because the guest writes a log there.
+func writePartlyUsedDisk(path string, size, used int64) (err error) {
+	file, err := os.Create(path)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, file.Close()) }()
+	random, block := rand.NewChaCha8([32]byte{}), make([]byte, 1<<20)
+	for at := int64(0); at < used; at += int64(len(block)) {
+		_, _ = random.Read(block)
+		if _, err := file.WriteAt(block, 1<<30+at); err != nil {
+			return err
+		}
+	}
+	return file.Truncate(size)
 }

@@ -3,6 +3,8 @@
 package e2e
 
 import (
+	"context"
+	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -10,8 +12,52 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/node/api"
 	"vmctl/packaging/lab"
+	"vmctl/store/seedtest"
 )
+
+// TestPostcopy migrates a guest by post-copy at the protection levels none, restart and resume. The
+// guest must lose no work, and none of its memory may remain on the source.
+func TestPostcopy(t *testing.T) {
+	// Use a tmpfs with huge pages. There, filling one missing page by post-copy must not make the
+	// rest of its huge page read as zeroes.
+	prepare := func(l *lab.Lab) error { return l.MountHugePageTmpfsOnNodes(1 << 30) }
+	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "none"}, prepare: prepare})
+	owner, other := b.A, b.B
+	for _, level := range []string{"none", "restart", "resume"} {
+		_, err := owner.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--protection", level)
+		b.must(err)
+		began := time.Now()
+		m, err := owner.API().Migrate(t.Context(), lab.GuestName, api.MigrationOptions{Mode: api.MovePostcopy}, func(api.Migration) error { return nil })
+		b.must(err)
+		if m.SentBytes < 4<<20 || m.SentBytes > 200<<20 {
+			t.Errorf("%s: %d bytes of memory are reported as sent", level, m.SentBytes)
+		}
+		runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), other.Name, began, 10*time.Second)
+		b.must(err)
+		runPeriods := b.recorder.GuestRunPeriods()
+		before := runPeriods[len(runPeriods)-2]
+		if runPeriod.BootID != b.initial.Token || runPeriod.FirstStep != before.LastStep+1 {
+			t.Errorf("%s: the guest was restarted or lost work: %+v, then %+v", level, before, runPeriod)
+		}
+		downtime := runPeriod.FirstSeen.Sub(before.LastSeen).Round(time.Millisecond)
+		t.Logf("%s: migrated in %v, downtime %v", level, time.Since(began).Round(time.Millisecond), downtime)
+		b.expectEvent(other, "memory-arrived")
+		if leftovers := postcopySourceFiles(owner); len(leftovers) > 0 {
+			t.Errorf("%s: leftover files %v on %s", level, leftovers, owner.Name)
+		}
+		b.must(lab.Eventually(t.Context(), 30*time.Second, func() error { return b.checkMigrated(owner, other, level) }))
+		owner, other = other, owner
+	}
+}
+
+// postcopySourceFiles returns the RAM files that a host retains for guests it has migrated by
+// post-copy.
+func postcopySourceFiles(h *lab.Host) []string {
+	leftovers, _ := filepath.Glob(filepath.Join(h.GuestRAMDir(), "*-*.*-*")) // the pattern is valid
+	return leftovers
+}
 
 // TestPostcopyPaused checks that a guest paused by the user stays paused after a post-copy
 // migration, with the same screen content.
@@ -169,4 +215,71 @@ func TestPostcopyFailsToStart(t *testing.T) {
 	}
 	_, err := os.Stat(filepath.Join(b.A.StateDir(), "guests", b.vm.UUID, "disks"))
 	b.must(err)
+}
+
+var postcopyCuts = flag.Int("postcopy.cuts", 6, "how many moves TestPostcopyCut disturbs")
+
+// TestPostcopyCut injects a fault at a random time during a post-copy migration. Afterwards the
+// guest must run on exactly one host, either with its memory or, where that is impossible,
+// rebooted.
+func TestPostcopyCut(t *testing.T) {
+	b := newTestbed(t, "--protection", "restart")
+	owner, other := b.A, b.B
+	ctx := t.Context()
+	kill := func(pid int) {
+		if pid != 0 {
+			_ = syscall.Kill(pid, syscall.SIGKILL) // the process may have exited
+		}
+	}
+	faults := []struct {
+		name   string
+		do     func()
+		repair func() error
+	}{
+		{"source's agent", func() { b.must(owner.KillAgent()) }, func() error { return owner.StartAgent(ctx) }},
+		{"destination's agent", func() { b.must(other.KillAgent()) }, func() error { return other.StartAgent(ctx) }},
+		{"source's QEMU", func() { kill(owner.QEMUPID(ctx, b.vm.UUID)) }, func() error { return nil }},
+		{"destination's QEMU", func() { kill(other.QEMUPID(ctx, b.vm.UUID)) }, func() error { return nil }},
+		{"link", func() { b.must(b.Partition(ctx, owner, other)) }, func() error { return b.HealFaults(ctx) }},
+	}
+	random := seedtest.NewRand()
+	preserved := 0
+	for n := range *postcopyCuts {
+		fault, at := faults[n%len(faults)], time.Duration(random.IntN(2000))*time.Millisecond
+		before, _, _ := b.recorder.LastGuestStatus()
+		moved := make(chan error, 1)
+		go func() {
+			migrateCtx, cancel := context.WithTimeout(ctx, 100*time.Second)
+			defer cancel()
+			_, err := owner.RunVmctl(migrateCtx, "migrate", lab.GuestName, "--mode", "postcopy")
+			moved <- err
+		}()
+		time.Sleep(at)
+		fault.do()
+		time.Sleep(500 * time.Millisecond)
+		broken := time.Now()
+		b.must(fault.repair())
+		migrateErr := <-moved
+		b.must(lab.Eventually(ctx, 150*time.Second, func() error {
+			_, node, lastSeen := b.recorder.LastGuestStatus()
+			v, err := b.A.GetTestGuest(ctx)
+			if err == nil && v.Owner == b.B.Name {
+				v, err = b.B.GetTestGuest(ctx)
+			}
+			if err == nil && (v.State != "running" || v.Owner != node || !lastSeen.After(broken) ||
+				v.Arriving != nil || v.Replica == nil || v.Replica.State != "synced") {
+				err = fmt.Errorf("owner %s, %s, heard from %s %v ago, %+v", v.Owner, v.State, node, time.Since(lastSeen), v.Replica)
+			}
+			return err
+		}))
+		after, node, _ := b.recorder.LastGuestStatus()
+		if after.Token == before.Token {
+			preserved++
+		}
+		t.Logf("%s failed after %v: on %s, memory preserved: %v (%v)", fault.name, at, node, after.Token == before.Token, migrateErr)
+		if node == other.Name {
+			owner, other = other, owner
+		}
+	}
+	t.Logf("memory was preserved in %d of %d runs", preserved, *postcopyCuts)
 }

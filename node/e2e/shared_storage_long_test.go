@@ -66,7 +66,8 @@ func (s *sharedSite) expectOnPeer(event string, at time.Time, withMemory bool) {
 	s.must(err)
 	periods := s.recorder.GuestRunPeriods()
 	before := periods[len(periods)-2]
-	s.t.Logf("%s: the guest answered on the peer after %v, and was silent for %v", event, period.FirstSeen.Sub(at).Round(10*time.Millisecond), period.FirstSeen.Sub(before.LastSeen).Round(10*time.Millisecond))
+	s.t.Logf("%s: the guest answered on the peer after %v, and was silent for %v", event,
+		period.FirstSeen.Sub(at).Round(10*time.Millisecond), period.FirstSeen.Sub(before.LastSeen).Round(10*time.Millisecond))
 	if withMemory != (period.BootID == before.BootID) {
 		s.t.Errorf("%s: the boot ID went from %s to %s", event, before.BootID, period.BootID)
 	}

@@ -35,7 +35,8 @@ func acquireTestbed(t *testing.T, k *labKind, disposable bool) *testbed {
 	if previous == nil {
 		b.create()
 	} else {
-		b.Lab, b.webhook, b.baselineProcesses, b.A, b.B, b.recovered = previous.Lab, previous.webhook, previous.baselineProcesses, previous.A, previous.B, previous.recovered
+		b.Lab, b.A, b.B, b.webhook = previous.Lab, previous.A, previous.B, previous.webhook
+		b.baselineProcesses, b.recovered = previous.baselineProcesses, previous.recovered
 		b.Log = t.Logf
 		b.webhook.Reset()
 		b.begin()

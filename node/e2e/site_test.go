@@ -81,3 +81,24 @@ func (s site) plug(name string) (unplug func()) {
 	s.Cleanup(unplug)
 	return unplug
 }
+
+// cliLab extends bareLab, a lab without the test guest, with helpers that run vmctl on bareLab.host
+// and use a guest's serial console. uuid selects the guest for the serial helpers.
+type cliLab struct {
+	*bareLab
+	uuid string
+}
+
+func (s cliLab) vmctl(args ...string) string {
+	s.t.Helper()
+	out, err := s.host.RunVmctl(s.t.Context(), args...)
+	s.must(err)
+	return out
+}
+
+func (s cliLab) newShellGuest(h *lab.Host, name, address string, flags ...string) *lab.SerialShellGuest {
+	s.t.Helper()
+	g, err := lab.StartSerialShellGuest(s.t.Context(), h, name, address, files, flags...)
+	s.must(err)
+	return g
+}

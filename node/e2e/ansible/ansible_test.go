@@ -53,7 +53,10 @@ func newSite(t *testing.T, nodes int, playbook string) *site {
 		},
 	}})
 	s.must(errors.Join(err, os.WriteFile(filepath.Join(s.dir, "hosts.json"), inventory, 0o600)))
-	for _, line := range [][]string{{"ansible-galaxy", "collection", "install", "--offline", filepath.Join(root, "packaging/ansible")}, {"ansible-doc", "vmctl.hosts.guest", "vmctl.hosts.cluster"}} {
+	for _, line := range [][]string{
+		{"ansible-galaxy", "collection", "install", "--offline", filepath.Join(root, "packaging/ansible")},
+		{"ansible-doc", "vmctl.hosts.guest", "vmctl.hosts.cluster"},
+	} {
 		if out, err := s.run(line[0], line[1:]...); err != nil {
 			t.Fatalf("%s: %v\n%s", line[0], err, out)
 		}
@@ -70,7 +73,8 @@ func (s *site) must(err error) {
 
 func (s *site) run(program string, args ...string) (string, error) {
 	cmd := exec.CommandContext(s.t.Context(), program, args...)
-	cmd.Env = append(os.Environ(), "HOME="+s.dir, "PATH="+s.dir+":"+os.Getenv("PATH"), "LC_ALL=C.UTF-8", "ANSIBLE_REMOTE_TMP="+s.dir, "ANSIBLE_INVENTORY="+filepath.Join(s.dir, "hosts.json"))
+	cmd.Env = append(os.Environ(), "HOME="+s.dir, "PATH="+s.dir+":"+os.Getenv("PATH"), "LC_ALL=C.UTF-8",
+		"ANSIBLE_REMOTE_TMP="+s.dir, "ANSIBLE_INVENTORY="+filepath.Join(s.dir, "hosts.json"))
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
@@ -92,7 +96,9 @@ func (s *site) play(wantChanged, wantEvents bool, args ...string) {
 	s.t.Helper()
 	before := s.changeEvents()
 	out, err := s.run("ansible-playbook", append(args, s.playbook, "-v")...)
-	if err != nil || regexp.MustCompile(`changed=[1-9]`).MatchString(out) != wantChanged || reflect.DeepEqual(before, s.changeEvents()) == wantEvents || regexp.MustCompile(`vmctl-[\w-]{30}`).MatchString(out) {
+	changed := regexp.MustCompile(`changed=[1-9]`).MatchString(out)
+	showsToken := regexp.MustCompile(`vmctl-[\w-]{30}`).MatchString(out)
+	if err != nil || changed != wantChanged || reflect.DeepEqual(before, s.changeEvents()) == wantEvents || showsToken {
 		s.t.Fatalf("%q: %v; events %q after %q\n%s", args, err, s.changeEvents(), before, out)
 	}
 	s.t.Logf("%q: %q", args, regexp.MustCompile(`ok=\d+ +changed=\d+`).FindAllString(out, -1))

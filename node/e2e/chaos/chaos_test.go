@@ -82,7 +82,8 @@ func TestSharedStorageChaos(t *testing.T) {
 	c := newChaos(t)
 	c.shared = true
 	c.setUp(func() {
-		c.must(errors.Join(c.AddDirectCable(t.Context()), c.StartCeph(t.Context()), c.A.WriteAgentConfig("disk-timeout: 5s\n"), c.B.WriteAgentConfig("disk-timeout: 5s\n")))
+		c.must(errors.Join(c.AddDirectCable(t.Context()), c.StartCeph(t.Context()),
+			c.A.WriteAgentConfig("disk-timeout: 5s\n"), c.B.WriteAgentConfig("disk-timeout: 5s\n")))
 	})
 	c.run(newSchedule(*seed, sharedStorageFaults, 1, 2))
 }
@@ -91,7 +92,14 @@ func newChaos(t *testing.T) *chaos {
 	if *seed == 0 {
 		*seed = seedtest.Seed()
 	}
-	c := &chaos{t: t, began: time.Now(), hosts: map[string]*supervisedHost{}, storage: map[string]*faultyfs.FS{}, hitsByKind: map[string]int{}, batchKinds: map[string]bool{}}
+	c := &chaos{
+		t:          t,
+		began:      time.Now(),
+		hosts:      map[string]*supervisedHost{},
+		storage:    map[string]*faultyfs.FS{},
+		hitsByKind: map[string]int{},
+		batchKinds: map[string]bool{},
+	}
 	c.logf("seed %d: again with -run %s -chaos.seed=%d -chaos.faults=%d -chaos.time=%v", *seed, t.Name(), *seed, *maxFaults, *timeBudget)
 	return c
 }
@@ -237,7 +245,8 @@ func (c *chaos) saveLogs() {
 	c.mu.Unlock()
 	if c.recorder != nil {
 		for _, s := range c.recorder.GuestRunPeriods() {
-			lines = append(lines, fmt.Sprintf("stint on %s %s-%s counter %d-%d token %s", s.Node, s.FirstSeen.Format("15:04:05.000"), s.LastSeen.Format("15:04:05.000"), s.FirstStep, s.LastStep, s.BootID))
+			lines = append(lines, fmt.Sprintf("stint on %s %s-%s counter %d-%d token %s",
+				s.Node, s.FirstSeen.Format("15:04:05.000"), s.LastSeen.Format("15:04:05.000"), s.FirstStep, s.LastStep, s.BootID))
 		}
 	}
 	_ = os.WriteFile(filepath.Join(dir, "faults.log"), []byte(strings.Join(lines, "\n")+"\n"), 0o644)

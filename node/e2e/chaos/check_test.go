@@ -6,10 +6,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"os"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
+	"testing"
 	"time"
 
 	"vmctl/node/api"
@@ -44,7 +48,8 @@ func (c *chaos) check() {
 	causes := slices.Clone(c.causes)
 	c.mu.Unlock()
 	runPeriods := c.recorder.GuestRunPeriods()
-	for _, line := range slices.Concat(c.bootChecker.unexplainedBoots(runPeriods, causes, c.hasBootedOn), c.claims.check(runPeriods, c.recorder.WorkloadStepCountAt)) {
+	unexplained := c.bootChecker.unexplainedBoots(runPeriods, causes, c.hasBootedOn)
+	for _, line := range slices.Concat(unexplained, c.claims.check(runPeriods, c.recorder.WorkloadStepCountAt)) {
 		c.violationf("%s", line)
 	}
 	for _, h := range c.Hosts() {
@@ -206,7 +211,9 @@ type bootChecker struct{ seen int }
 // random token at boot and keeps it when it resumes on another host, so a new token means a boot. A
 // boot requires a fault that terminated the guest, either on its previous host or on the host that
 // runs it now.
-func (j *bootChecker) unexplainedBoots(runPeriods []lab.GuestRunPeriod, causes []bootCause, started func(node string, from, to time.Time) bool) (violations []string) {
+func (j *bootChecker) unexplainedBoots(
+	runPeriods []lab.GuestRunPeriod, causes []bootCause, started func(node string, from, to time.Time) bool,
+) (violations []string) {
 	for i := max(j.seen, 1); i < len(runPeriods); i++ {
 		before, now := runPeriods[i-1], runPeriods[i]
 		if before.BootID == now.BootID {
@@ -251,4 +258,103 @@ func (c *chaos) hasBootedOn(node string, from, to time.Time) bool {
 // normalizePath replaces the guest's UUID in path, because the UUID differs from run to run.
 func (c *chaos) normalizePath(path string) string {
 	return strings.ReplaceAll(strings.ReplaceAll(path, c.vm.UUID, "UUID"), c.vm.UUID[:8], "UUID8")
+}
+
+// TestUnexplainedBoots proves that bootChecker flags boots without a cause and accepts all others.
+func TestUnexplainedBoots(t *testing.T) {
+	at := func(s int) time.Time { return time.Unix(int64(s), 0) }
+	on := func(node, token string, first, last int) lab.GuestRunPeriod {
+		return lab.GuestRunPeriod{Node: node, BootID: token, FirstSeen: at(first), LastSeen: at(last)}
+	}
+	bootedHere := []lab.GuestRunPeriod{on("a", "x", 1, 10), on("a", "y", 13, 20)}
+	bootedThere := []lab.GuestRunPeriod{on("a", "x", 1, 10), on("b", "y", 13, 20)}
+	for name, test := range map[string]struct {
+		runPeriods []lab.GuestRunPeriod
+		causes     []bootCause
+		violations int
+	}{
+		"resumed":                                       {[]lab.GuestRunPeriod{on("a", "x", 1, 10), on("b", "x", 13, 20)}, nil, 0},
+		"booted without cause":                          {bootedHere, nil, 1},
+		"killed here, booted here":                      {bootedHere, []bootCause{{at(10), "a", "kill-qemu"}}, 0},
+		"killed before, booted without cause":           {bootedHere, []bootCause{{at(5), "a", "kill-qemu"}}, 1},
+		"the peer lost its power":                       {bootedHere, []bootCause{{at(10), "b", "power-cut"}}, 1},
+		"power lost here, booted there":                 {bootedThere, []bootCause{{at(10), "a", "power-cut"}}, 1},
+		"power lost here twice, booted here in between": {bootedThere, []bootCause{{at(10), "a", "power-cut"}, {at(12), "a", "power-cut"}}, 0},
+		"killed there, booted there":                    {bootedThere, []bootCause{{at(12), "b", "kill-qemu"}}, 0},
+		"a user's stop, asked for anywhere":             {bootedHere, []bootCause{{at(10), "", "stop"}}, 0},
+	} {
+		var j bootChecker
+		started := func(node string, from, to time.Time) bool { // only one test case has a logged boot, 11 s after its start
+			return name == "power lost here twice, booted here in between" && node == "a" && from.Before(at(11)) && to.After(at(11))
+		}
+		if violations := j.unexplainedBoots(test.runPeriods, test.causes, started); len(violations) != test.violations {
+			t.Errorf("%s: %v", name, violations)
+		}
+	}
+}
+
+// checkFiles returns an error if h has a file of the guest that its role (owner or standby) does
+// not need. The first call for each role records the files that it finds as the baseline.
+func (c *chaos) checkFiles(h *lab.Host, isOwner bool) error {
+	have, err := c.guestFiles(h)
+	if err != nil {
+		return err
+	}
+	if c.baselineFiles == nil {
+		c.baselineFiles = map[bool][]string{}
+	}
+	if c.baselineFiles[isOwner] == nil {
+		c.baselineFiles[isOwner] = have
+		c.logf("files on %s, owner %v: %v", h.Name, isOwner, have)
+		return nil
+	}
+	for i, f := range have {
+		if i > 0 && have[i-1] == f && (strings.HasSuffix(f, ".ram") || strings.HasSuffix(f, "-N.undo")) {
+			return fmt.Errorf("%s has this of the guest's memory twice: %s", h.Name, f)
+		}
+		if !slices.Contains(c.baselineFiles[isOwner], f) && !slices.Contains(optionalFiles, f) {
+			return fmt.Errorf("%s (owner: %v) has a file it should not have: %s", h.Name, isOwner, f)
+		}
+	}
+	return nil
+}
+
+// optionalFiles may exist in addition to the files that the first check found on a host (the
+// baseline). They are harmless remains of earlier activity.
+var optionalFiles = []string{
+	"s/guests/UUID/exit.json", "s/guests/UUID/serial.log", "s/guests/UUID/serial.boot", "s/guests/UUID/qemu.log", "s/guests/UUID/sequence",
+	"s/guests/UUID/ledger", "s/guests/UUID/activity.log", "r/g/UUID8/watch.sock",
+	"s/guests/UUID/exit.json.new", // left by a guard killed while writing it; the next guard replaces it
+	"s/guests/UUID/guest.json",    // written every few seconds, so the baseline may predate it
+	"r/g/UUID8/guard.sock.lock",   // a lock file is never removed, as another process may be waiting on it
+	"/UUID-N-N.undo",              // undo data for the previous checkpoint, retained if few pages changed
+	// These files remain on a host after the guest has resumed from its replica there. The host
+	// removes them when it next receives a replication stream as the secondary.
+	"s/guests/UUID/disks/disk0.raw.undo/N.seg", "s/guests/UUID/replica/checkpoint", "s/guests/UUID/replica/lock", "/UUID-N-N.ram",
+}
+
+// hexNumberRE matches an epoch or a sequence number in a file name.
+var hexNumberRE = regexp.MustCompile(`[0-9a-f]{16}`)
+
+// guestFiles returns the sorted, normalized names of the guest's files on h. It omits diverged
+// disks, which are retained on purpose.
+func (c *chaos) guestFiles(h *lab.Host) (list []string, err error) {
+	for _, root := range []string{filepath.Join(h.StateDir(), "guests"), filepath.Join(h.Dir(), "r", "g"), h.GuestRAMDir()} {
+		err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+			if err != nil || d.IsDir() {
+				return nil // the file may just have been removed
+			}
+			name := strings.TrimPrefix(strings.TrimPrefix(path, h.Dir()+"/"), h.GuestRAMDir())
+			name = hexNumberRE.ReplaceAllString(c.normalizePath(name), "N")
+			if !strings.Contains(name, "/kept-epoch-") {
+				list = append(list, name)
+			}
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	slices.Sort(list)
+	return list, nil
 }

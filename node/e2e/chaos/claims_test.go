@@ -95,7 +95,8 @@ func (l *claims) check(runPeriods []lab.GuestRunPeriod, counterAt func(time.Time
 				continue
 			}
 			if minCounter := counterAt(s.taken); now.FirstStep < minCounter {
-				violations = append(violations, fmt.Sprintf("the guest went on on %s at counter %d, but checkpoint %d of epoch %d, which %s reported at %s, has counter %d",
+				violations = append(violations, fmt.Sprintf(
+					"the guest went on on %s at counter %d, but checkpoint %d of epoch %d, which %s reported at %s, has counter %d",
 					now.Node, now.FirstStep, s.sequence, s.epoch, s.node, s.reported.Format("15:04:05.000"), minCounter))
 			}
 		}

@@ -58,7 +58,8 @@ type sshUser struct {
 func newSSHUser(t *testing.T) sshUser {
 	t.Helper()
 	p := sshUser{t, t.TempDir()}
-	if out, err := exec.CommandContext(t.Context(), "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", `anna's "desk": #1`, "-f", p.keyPath()).CombinedOutput(); err != nil {
+	keygen := exec.CommandContext(t.Context(), "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", `anna's "desk": #1`, "-f", p.keyPath())
+	if out, err := keygen.CombinedOutput(); err != nil {
 		t.Fatalf("generate a key: %v: %s", err, out)
 	}
 	return p
@@ -71,7 +72,8 @@ func (p sshUser) ssh(h *lab.Host, guest string, command ...string) (string, erro
 	ctx, cancel := context.WithTimeout(p.t.Context(), 20*time.Minute)
 	defer cancel()
 	// Pass the key explicitly: ssh takes the home directory from the user database, not from $HOME.
-	line := append([]string{"netns", "exec", h.NetNamespace(), binary, "--socket", h.APISocket(), "vm", "ssh", "--wait", "15m", "-i", p.keyPath(), guest, "--"}, command...)
+	ssh := []string{"netns", "exec", h.NetNamespace(), binary, "--socket", h.APISocket(), "vm", "ssh", "--wait", "15m", "-i", p.keyPath(), guest, "--"}
+	line := append(ssh, command...)
 	cmd := exec.CommandContext(ctx, "ip", line...)
 	var stderr strings.Builder // separate, because ssh reports each new host key there
 	cmd.Stderr = &stderr

@@ -77,12 +77,14 @@ func TestP2VAndV2P(t *testing.T) {
 		echo '/dev/sda2 / ext4 defaults 0 0' >etc/fstab; printf '0 0 0\n0\nLOCAL\n' >etc/adjtime
 		printf '[Match]\nName=ens160\n[Network]\nAddress=` + lab.GuestAddr + `/24\n' >etc/systemd/network/lan.network
 		chroot . sh -c '` + sum + `'`)
-	server := exec.Command("ip", "netns", "exec", d.B.NetNamespace(), "sh", "-ec", "for d in dev proc sys; do mount --bind /$d root/$d; done; exec chroot root /usr/sbin/sshd -D -o UsePAM=no")
+	server := exec.Command("ip", "netns", "exec", d.B.NetNamespace(), "sh", "-ec",
+		"for d in dev proc sys; do mount --bind /$d root/$d; done; exec chroot root /usr/sbin/sshd -D -o UsePAM=no")
 	server.Dir = d.home
 	d.must(d.B.PlugNetwork(t.Context()))
 	d.must(server.Start())
 	t.Cleanup(func() { _ = server.Process.Kill(); _ = server.Wait() })
-	d.must(d.A.InstallScript("ssh", fmt.Sprintf(`exec /usr/bin/ssh -i %s -o UserKnownHostsFile=%[1]s.known -o StrictHostKeyChecking=accept-new "$@"`, d.keyPath())))
+	ssh := fmt.Sprintf(`exec /usr/bin/ssh -i %s -o UserKnownHostsFile=%[1]s.known -o StrictHostKeyChecking=accept-new "$@"`, d.keyPath())
+	d.must(d.A.InstallScript("ssh", ssh))
 	d.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
 		_, err := d.A.RunVmctl(t.Context(), "import", "ssh://root@"+d.B.Addr, "--disk", old, "--dry-run")
 		return err
@@ -118,9 +120,12 @@ func TestP2VAndV2P(t *testing.T) {
 // the network through an e1000e NIC.
 func TestInstaller(t *testing.T) {
 	d := newStandalone(t)
-	d.sh(`mkdir cd; cp /usr/lib/debian-installer/images/12/amd64/text/debian-installer/amd64/{linux,initrd.gz} /usr/lib/ISOLINUX/isolinux.bin /usr/lib/syslinux/modules/bios/ldlinux.c32 cd
-		echo 'default linux initrd=initrd.gz console=ttyS0 quiet language=en locale=en_US.UTF-8 keymap=us netcfg/disable_autoconfig=true netcfg/confirm_static=true' \
-			'netcfg/get_ipaddress=` + lab.GuestAddr + `/24 netcfg/get_netmask=255.255.255.0 netcfg/get_gateway=none netcfg/get_nameservers= country=US' >cd/isolinux.cfg
+	d.sh(`mkdir cd; cp /usr/lib/debian-installer/images/12/amd64/text/debian-installer/amd64/{linux,initrd.gz} \
+			/usr/lib/ISOLINUX/isolinux.bin /usr/lib/syslinux/modules/bios/ldlinux.c32 cd
+		echo 'default linux initrd=initrd.gz console=ttyS0 quiet language=en locale=en_US.UTF-8 keymap=us' \
+			'netcfg/disable_autoconfig=true netcfg/confirm_static=true' \
+			'netcfg/get_ipaddress=` + lab.GuestAddr + `/24 netcfg/get_netmask=255.255.255.0' \
+			'netcfg/get_gateway=none netcfg/get_nameservers= country=US' >cd/isolinux.cfg
 		xorriso -as mkisofs -b isolinux.bin -no-emul-boot -boot-load-size 4 -boot-info-table -o debian.iso cd`)
 	d.vmctl("vm create new --memory 1G --disk 4G,bus=sata --nic bridge=br0,model=e1000e --cdrom debian.iso --start")
 	d.awaitSerialOutput("new", "Hostname:")

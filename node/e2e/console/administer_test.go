@@ -109,7 +109,9 @@ func (u *user) testEditGuest() {
 	u.awaitElement("[data-item=printer]", "usb")
 	u.checkPage("settings")
 	spec := u.normalizedSpec("office")
-	for _, want := range []string{`"cpus":2`, `"memory":"192MiB"`, `"io_write":"50MiB"`, `"level":"none"`, `"size":"24MiB"`, `"vlan":20`, `"type":"user"`, `"printer"`} {
+	for _, want := range []string{
+		`"cpus":2`, `"memory":"192MiB"`, `"io_write":"50MiB"`, `"level":"none"`, `"size":"24MiB"`, `"vlan":20`, `"type":"user"`, `"printer"`,
+	} {
 		if !strings.Contains(spec, want) {
 			u.t.Errorf("the spec lacks %s: %s", want, spec)
 		}

@@ -115,7 +115,8 @@ func (u *user) testScreen() {
 	u.click("dialog button", "Type")
 	u.awaitElement(".job", "")
 	u.awaitJobs()
-	u.waitUntil(`(c => c.getContext('2d').getImageData(0, 0, c.width, c.height).data.some((v, i) => i % 4 < 3 && v > 100))(document.querySelector('.glass canvas'))`)
+	u.waitUntil(`(c => c.getContext('2d').getImageData(0, 0, c.width, c.height).data.some((v, i) => i % 4 < 3 && v > 100))` +
+		`(document.querySelector('.glass canvas'))`)
 	u.checkPage("screen")
 	u.click(".glass canvas", "")
 	u.typeLine("by hand")

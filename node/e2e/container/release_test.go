@@ -3,9 +3,11 @@
 package container
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -52,7 +54,8 @@ func TestPairOfARelease(t *testing.T) {
 	for to, from := range map[string]string{"/root/kernel": files.Kernel, "/root/initrd": files.Initrd, "/root/disk": files.Disk} {
 		must(a.host.CopyFile(ctx, from, to))
 	}
-	a.run(fmt.Sprintf("vmctl vm create shop --memory 96M --kernel /root/kernel --initrd /root/initrd --append %q --disk image=/root/disk --nic bridge=br0 --start", lab.GuestKernelCmdline()))
+	a.run(fmt.Sprintf("vmctl vm create shop --memory 96M --kernel /root/kernel --initrd /root/initrd --append %q "+
+		"--disk image=/root/disk --nic bridge=br0 --start", lab.GuestKernelCmdline()))
 	first, err := l.WaitForGuestResponse(ctx, container.BootTimeout)
 	must(err)
 	expectSameGuest := func(after string) {
@@ -73,4 +76,47 @@ func TestPairOfARelease(t *testing.T) {
 	if qemuLog := a.run("cat /var/lib/vmctl/guests/*/qemu.log"); strings.Contains(qemuLog, "deprecated") {
 		t.Logf("QEMU logs deprecation warnings:\n%s", qemuLog)
 	}
+}
+
+// TestQuickStart follows the README on three bare hosts: it pastes what vmctl prints, and edits no file. Package cloud
+// covers the last command, the login.
+func TestQuickStart(t *testing.T) {
+	must := func(err error) {
+		if t.Helper(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	ctx := t.Context()
+	root, _ := filepath.Abs("../../..")
+	options := packages.BuildOptions{ModuleRoot: root, Version: "0.2.0", OutputDir: t.TempDir()}
+	full, err := packages.Build(ctx, options)
+	small, witnessErr := packages.BuildWitness(ctx, options, "amd64")
+	tree, treeErr := container.BuildQEMUHostRootFS(ctx, filepath.Join(root, ".cache", "systemd"), container.Debian12)
+	must(errors.Join(err, witnessErr, treeErr))
+	l, err := lab.New(ctx, "", t.Logf)
+	must(err)
+	t.Cleanup(func() { must(l.Close()) })
+	install := func(on *lab.Host, deb string) (service, string) {
+		h := &container.Host{Host: on, RootFS: tree}
+		must(h.BootBare(ctx))
+		out, err := h.InstallPackage(ctx, deb)
+		must(err)
+		return service{t, h}, out
+	}
+	printedCommand := regexp.MustCompile(`vmctl .* --token \S+`).FindString
+
+	a, _ := install(l.A, full.Deb)
+	b, _ := install(l.B, full.Deb)
+	w, invitation := install(l.Witness, small.Deb)
+	b.run(printedCommand(a.run("vmctl cluster init shop")))
+	a.run(printedCommand(invitation))
+	a.run("vmctl vm create web --memory 32M --disk 16M --nic bridge=br0 --protection resume --start")
+	isProtected := func() bool { return strings.HasPrefix(b.run("vmctl status"), "PROTECTED") }
+	a.waitUntil("the guest is protected", isProtected)
+
+	a.run("systemctl is-enabled vmctl; systemctl restart vmctl")
+	b.run("systemctl is-enabled vmctl; systemctl restart vmctl")
+	w.run("dpkg -i /root/vmctl.deb; systemctl is-enabled vmctl-witness")
+	a.waitUntil("the restarted agents listen again", isProtected)
+	w.run("dpkg -r vmctl-witness; test -e /var/lib/vmctl-witness/witness.db; ! systemctl is-active vmctl-witness")
 }

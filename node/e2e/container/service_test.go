@@ -222,7 +222,8 @@ func (s service) checkPoweroff() {
 	case <-time.After(waitTimeout):
 		s.Fatal("the host does not end")
 	}
-	journal, err := exec.CommandContext(s.Context(), "journalctl", "--no-pager", "-o", "cat", "-D", filepath.Join(s.host.OverlayUpperDir(), "var/log/journal")).CombinedOutput()
+	journalDir := filepath.Join(s.host.OverlayUpperDir(), "var/log/journal")
+	journal, err := exec.CommandContext(s.Context(), "journalctl", "--no-pager", "-o", "cat", "-D", journalDir).CombinedOutput()
 	if err != nil {
 		s.Fatalf("read the journal: %v\n%s", err, journal)
 	}
@@ -230,7 +231,8 @@ func (s service) checkPoweroff() {
 	// and that systemd did not kill it.
 	last := -1
 	for _, message := range []string{"this node shuts down together with its host", "web was stopped because this node shuts down (guest)",
-		"guests moved to the peer: 0; stopped: 1; still running: 0", "Stopped vmctl.service", "Stopped vmctl-storage.service", "Unmounting srv-my\\x2dpool.mount"} {
+		"guests moved to the peer: 0; stopped: 1; still running: 0",
+		"Stopped vmctl.service", "Stopped vmctl-storage.service", "Unmounting srv-my\\x2dpool.mount"} {
 		at := bytes.LastIndex(journal, []byte(message))
 		if at <= last {
 			s.Errorf("%q is at %d of the journal, what comes before it at %d:\n%s", message, at, last, journal[max(0, len(journal)-6000):])

@@ -10,13 +10,16 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"vmctl/node/api"
 	"vmctl/packaging/lab"
 )
 
@@ -37,7 +40,10 @@ func (s *site) consoleCall(token, method, path, body string) int {
 	transport := &http.Transport{
 		TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, network, address string) (conn net.Conn, err error) {
-			return conn, lab.RunInNetNamespace(s.SwitchNetNamespace(), func() error { conn, err = new(net.Dialer).DialContext(ctx, network, address); return err })
+			return conn, lab.RunInNetNamespace(s.SwitchNetNamespace(), func() error {
+				conn, err = new(net.Dialer).DialContext(ctx, network, address)
+				return err
+			})
 		},
 	}
 	request, err := http.NewRequestWithContext(s.t.Context(), method, "https://"+s.A.Addr+":7443"+path, strings.NewReader(body))
@@ -115,11 +121,13 @@ func TestAuditTrail(t *testing.T) {
 		}},
 		{"a forwarded change names nobody", "no event", func(s *site) string {
 			return expectSuccess("vm", "set", "there", "--autostart", "--force")(s) +
-				s.expectEvent(s.A, "there", "root (sudo user anna", "forced", "autostart=true") + s.expectEvent(s.B, "there", "root (sudo user anna", "on node a", "forced", "autostart=true")
+				s.expectEvent(s.A, "there", "root (sudo user anna", "forced", "autostart=true") +
+				s.expectEvent(s.B, "there", "root (sudo user anna", "on node a", "forced", "autostart=true")
 		}},
 		{"a change by a token is missing from the guest's events", "no event", func(s *site) string {
 			s.consoleCall(operator, "POST", "/v1/vms/there/pause", "")
-			return s.expectEvent(s.A, "there", "robot asks from "+lab.SwitchAddr, "/pause") + s.expectEvent(s.B, "there", "robot asks from "+lab.SwitchAddr, "through node a")
+			return s.expectEvent(s.A, "there", "robot asks from "+lab.SwitchAddr, "/pause") +
+				s.expectEvent(s.B, "there", "robot asks from "+lab.SwitchAddr, "through node a")
 		}},
 		{"a refused command leaves no event", "no event", func(s *site) string {
 			s.vmctl(s.A, "vm", "rm", "there")
@@ -138,13 +146,91 @@ func TestAuditTrail(t *testing.T) {
 			}
 			return s.expectEvent(s.A, "there", "request-refused", "monitor", "/kill", "role operator")
 		}},
-		{"the password of a bucket's URL is echoed", "hunter", expectSecretRedacted("backup", "place", "add", "cloud", "s3:https://id:hunter/2@127.0.0.1:1/bucket")},
-		{"the password of an image's URL is echoed", "hunter", expectSecretRedacted("vm", "create", "new", "--memory", "32M", "--image", "https://anna:hunter/2@127.0.0.1:1/a.img")},
-		{"the signature of an image's URL is echoed", "hunter", expectSecretRedacted("vm", "create", "new", "--memory", "32M", "--image", "ftp://127.0.0.1:1/a.img?signature=hunter2")},
+		{"the password of a bucket's URL is echoed", "hunter",
+			expectSecretRedacted("backup", "place", "add", "cloud", "s3:https://id:hunter/2@127.0.0.1:1/bucket")},
+		{"the password of an image's URL is echoed", "hunter",
+			expectSecretRedacted("vm", "create", "new", "--memory", "32M", "--image", "https://anna:hunter/2@127.0.0.1:1/a.img")},
+		{"the signature of an image's URL is echoed", "hunter",
+			expectSecretRedacted("vm", "create", "new", "--memory", "32M", "--image", "ftp://127.0.0.1:1/a.img?signature=hunter2")},
 		{"the password of a machine's URL is echoed", "hunter", expectSecretRedacted("import", "ssh://root:hunter2@127.0.0.1:1/path")},
 		{"a password in place of an argument is echoed", "hunter", expectSecretRedacted("console", "user", "anna", "hunter2")},
 		{"the password of a spec is echoed", "hunter", func(s *site) string {
 			return expectSecretRedacted("vm", "create", "-f", s.writeFile("spec", "name: new\ncloud_init:\n  user: anna\n  password:hunter2\n"))(s)
+		}},
+	})
+}
+
+const consoleAddr = "127.0.0.1:7443"
+
+// dialFromHostA dials from the network namespace of host a.
+func (s *site) dialFromHostA(ctx context.Context, network, address string) (conn net.Conn, err error) {
+	err = lab.RunInNetNamespace(s.A.NetNamespace(), func() (err error) {
+		conn, err = new(net.Dialer).DialContext(ctx, network, address)
+		return err
+	})
+	return conn, err
+}
+
+// consoleClient enables the web console on host a, creates a token with the given role, and returns
+// a function that sends GET requests with that token.
+func (s *site) consoleClient(role api.AccountRole) func(ctx context.Context, path string) (*http.Response, error) {
+	s.t.Helper()
+	gate := api.AccessClient{Client: s.A.API()}
+	_, err := gate.Enable(s.t.Context(), api.ConsoleOptions{Listen: consoleAddr})
+	s.must(err)
+	account, err := gate.SetAccount(s.t.Context(), api.Account{Name: string(role), Role: role})
+	s.must(err)
+	transport := &http.Transport{DialContext: s.dialFromHostA, MaxIdleConnsPerHost: 400, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
+	s.t.Cleanup(transport.CloseIdleConnections)
+	return func(ctx context.Context, path string) (*http.Response, error) {
+		request, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+consoleAddr+path, nil)
+		if err != nil {
+			return nil, err
+		}
+		request.Header.Set("Authorization", "Bearer "+account.Secret)
+		return transport.RoundTrip(request)
+	}
+}
+
+// agentPeakRSS returns the peak resident memory of the agent on host a, in MiB.
+func (s *site) agentPeakRSS() int {
+	s.t.Helper()
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", s.A.AgentProcess().Pid))
+	s.must(err)
+	peak, err := strconv.Atoi(string(regexp.MustCompile(`VmHWM:\s*(\d+)`).FindSubmatch(status)[1]))
+	s.must(err)
+	return peak >> 10
+}
+
+// TestClientLimits checks that a single client can neither inflate the agent's memory nor lock
+// other clients out.
+func TestClientLimits(t *testing.T) {
+	regress(t, startStandalone, []fault{
+		{"a spec repeats one key", "the agent's peak", func(s *site) string {
+			_, err := s.A.API().Create(s.t.Context(), []byte(strings.Repeat("name: x\n", 1000)))
+			if peak := s.agentPeakRSS(); err == nil || !strings.Contains(err.Error(), "already defined") || len(err.Error()) > 1000 || peak >= 80 {
+				return fmt.Sprintf("the agent's peak is %d MiB, and it answers %.200v", peak, err)
+			}
+			return ""
+		}},
+		{"idle connections fill the console", "locked out", func(s *site) string {
+			get := s.consoleClient(api.Administer)
+			for range 1100 {
+				conn, err := s.dialFromHostA(s.t.Context(), "tcp", consoleAddr)
+				s.must(err)
+				defer conn.Close()
+			}
+			ctx, cancel := context.WithTimeout(s.t.Context(), 7*time.Second) // expires before the idle connections time out
+			defer cancel()
+			response, err := get(ctx, "/v1/status")
+			if err != nil {
+				return "the administrator is locked out: " + err.Error()
+			}
+			defer response.Body.Close()
+			if response.StatusCode != http.StatusOK {
+				return response.Status
+			}
+			return ""
 		}},
 	})
 }

@@ -102,3 +102,106 @@ func expectPeerReachable(s *site) string {
 		return ""
 	})
 }
+
+// TestStoppedGuestsTakeNoMemory checks that admission control ignores stopped guests, and that the
+// peer frees the RAM image of a killed guest. Each host has memory for one running guest.
+func TestStoppedGuestsTakeNoMemory(t *testing.T) {
+	regress(t, func(s *site) {
+		for _, h := range []*lab.Host{s.A, s.B} {
+			s.must(h.WriteAgentConfig("guest-memory: 600M\n"))
+		}
+		s.must(s.FormCluster(s.t.Context()))
+		if out, code := s.vmctl(s.B, "vm", "create", "theirs", "--memory", "32M"); code != 0 {
+			s.t.Fatal(out)
+		}
+	}, []fault{
+		{"a stopped guest of the peer counts", "already need", expectSuccess("vm", "create", "one", "--memory", "32M")},
+		{"a stopped guest of this host counts", "already need", expectSuccess("vm", "create", "two", "--memory", "32M")},
+		{"a killed guest's image stays on the peer", "the peer holds", func(s *site) string {
+			expectSuccess("vm", "rm", "theirs", "--force")(s)
+			s.startSmallGuest(s.A, "killed", "--protection", "resume", "--disk", "1M")
+			s.awaitProtected(s.A, "killed")
+			if problem := expectSuccess("vm", "kill", "killed")(s); problem != "" {
+				s.t.Fatal(problem)
+			}
+			problem := s.eventually(defaultTimeout, func() string {
+				if images, _ := filepath.Glob(filepath.Join(s.B.GuestRAMDir(), "*.ram")); len(images) > 0 {
+					return "the peer holds " + images[0]
+				}
+				return ""
+			})
+			if problem == "" {
+				problem = expectSuccess("vm", "start", "killed")(s)
+				s.awaitProtected(s.A, "killed")
+			}
+			return problem
+		}},
+	})
+}
+
+// TestNothingIsSilentlyDisabled checks that a standalone host reports problems instead of ignoring
+// them. The agent must refuse to start if one of its directories changes under a running guest, and
+// must warn that MAC filtering is off if it may not load eBPF programs.
+func TestNothingIsSilentlyDisabled(t *testing.T) {
+	refused := func(option string, dir func(*site) string) func(*site) string {
+		return func(s *site) string {
+			if !s.A.HasAgentExited() {
+				s.must(s.A.KillAgent())
+			}
+			dirs := map[string]string{"state-dir": s.A.StateDir(), "runtime-dir": filepath.Dir(s.A.APISocket()), "ram-dir": s.A.GuestRAMDir()}
+			dirs[option] = dir(s)
+			args := []string{"netns", "exec", s.A.NetNamespace(), s.VmctlPath, "node", "run", "--name", "a", "--accel", "tcg"}
+			for flag, value := range dirs {
+				args = append(args, "--"+flag, value)
+			}
+			s.must(s.A.StartCommandAsAgent(exec.Command("ip", args...)))
+			exitProblem := s.eventually(defaultTimeout, func() string {
+				select {
+				case <-s.A.AgentExited():
+					return ""
+				default:
+					return "the agent runs"
+				}
+			})
+			if logTail := lab.TailFile(s.A.AgentLogPath(), 3); exitProblem == "" && !strings.Contains(logTail, "Set "+option+" back") {
+				return logTail
+			}
+			return exitProblem
+		}
+	}
+	regress(t, func(s *site) {
+		s.must(s.A.WriteAgentConfig("guest-memory: 600M\n"))
+		startStandalone(s)
+		s.startSmallGuest(s.A, "db")
+	}, []fault{
+		{"a second guest is refused at its creation, not at its start", "already need", func(s *site) string {
+			if problem := expectSuccess("vm", "create", "second", "--memory", "32M")(s); problem != "" {
+				return problem
+			}
+			return expectOutput("would have to run", "vm", "start", "second")(s)
+		}},
+		{"state-dir changes", "the agent runs", refused("state-dir", func(s *site) string { return filepath.Join(s.dir, "data") })},
+		{"ram-dir changes", "the agent runs", refused("ram-dir", func(s *site) string { return filepath.Join(s.A.GuestRAMDir(), "other") })},
+		{"runtime-dir changes", "the agent runs", refused("runtime-dir", func(s *site) string { return filepath.Join(filepath.Dir(s.A.APISocket()), "2") })},
+		{"the MAC filter is off without a warning", "it is done", func(s *site) string {
+			s.launchAgent(s.A, `set -- setpriv --bounding-set -bpf,-sys_admin "$@"; `, "--name", "a", "--jail=false")
+			if problem := s.expectServing(s.A); problem != "" {
+				s.t.Fatal(problem)
+			}
+			out, code := s.vmctl(s.A, "vm", "create", "chosen", "--memory", "32M", "--nic", "bridge=br0,filter=off")
+			if code != 0 || strings.Contains(out, "MAC filter") {
+				s.t.Errorf("a NIC with filter=off: %s", out)
+			}
+			for _, args := range [][]string{
+				{"vm", "create", "web", "--memory", "32M", "--nic", "bridge=br0"},
+				{"vm", "nic", "add", "chosen", "bridge=br0"},
+				{"events"},
+			} {
+				if problem := expectOutput("has no MAC filter", args...)(s); problem != "" {
+					return problem
+				}
+			}
+			return ""
+		}},
+	})
+}

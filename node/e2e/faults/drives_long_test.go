@@ -276,3 +276,9 @@ func (d driveSite) freeMiB(h *lab.Host) int64 {
 	d.must(unix.Statfs(d.pools[h].MountPoint(), &stat))
 	return int64(stat.Bfree) * stat.Bsize >> 20
 }
+
+// TestOnlyThePeerReturns cuts the power of the whole site. The guest boots on the peer with every
+// write that it has flushed.
+func TestOnlyThePeerReturns(t *testing.T) {
+	compareWithRelease(t, lab.ThirdRelease, unprepared, onDrives("restart, at once", staysDown, "restart", "2s", outage(0)))
+}

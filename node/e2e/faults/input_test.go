@@ -1,11 +1,21 @@
 package faults
 
 import (
+	"bytes"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/vishvananda/netns"
 
 	"vmctl/node/api"
 	"vmctl/packaging/lab"
@@ -57,7 +67,8 @@ func TestCreateInput(t *testing.T) {
 		badImageFault("a tar archive", "disk.tar", "tar cf disk.tar disk.raw"),
 		badImageFault("a tar archive, such as an .ova file", "disk.ova", "echo '<Envelope/>' >disk.ovf; tar cf disk.ova disk.ovf disk.raw"),
 		badImageFault("a web page", "page.qcow2", "echo '<!DOCTYPE html><title>404 Not Found</title>' >page.qcow2"),
-		badImageFault("damaged or incomplete", "cut.qcow2", "qemu-img create -q -f qcow2 whole.qcow2 64M; qemu-io -c 'write 0 4M' whole.qcow2; head -c 2M whole.qcow2 >cut.qcow2"),
+		badImageFault("damaged or incomplete", "cut.qcow2",
+			"qemu-img create -q -f qcow2 whole.qcow2 64M; qemu-io -c 'write 0 4M' whole.qcow2; head -c 2M whole.qcow2 >cut.qcow2"),
 		badImageFault("a VHD of fixed size", "disk.vhd", "qemu-img convert -O vpc -o subformat=fixed,force_size=on disk.raw disk.vhd"),
 
 		{"a number in quotes", "a whole number is wanted", expectSpecResult(`{name: quoted, memory: 32M, cpus: "2"}`, "")},
@@ -133,10 +144,161 @@ func expectConfigResult(text, wantError string, applied func(api.Node) bool) fun
 func TestConfigFileInput(t *testing.T) {
 	anyNode := func(api.Node) bool { return true }
 	regressFirstRelease(t, startStandalone, []fault{
-		{"a blank before the first word", "not taken", expectConfigResult(" kept-copies: 3\nguest-memory: 2G\n", "indent top-level keys equally", func(n api.Node) bool { return n.MemoryBytes == 2<<30 })},
+		{"a blank before the first word", "not taken",
+			expectConfigResult(" kept-copies: 3\nguest-memory: 2G\n", "indent top-level keys equally",
+				func(n api.Node) bool { return n.MemoryBytes == 2<<30 })},
 		{"seconds without a unit", "cannot unmarshal", expectConfigResult("shutdown-timeout: 120\n", "", anyNode)},
 		{"days", "cannot unmarshal", expectConfigResult("kept-for: 7d\n", "", anyNode)},
 		{"a switch that is a flag, too", `unknown word "verbose"`, expectConfigResult("verbose: true\n", "", anyNode)},
-		{"memory without a unit", "not taken", expectConfigResult("guest-memory: 6144\n", "give a unit", func(n api.Node) bool { return n.MemoryBytes == 6<<30 })},
+		{"memory without a unit", "not taken",
+			expectConfigResult("guest-memory: 6144\n", "give a unit", func(n api.Node) bool { return n.MemoryBytes == 6<<30 })},
+	})
+}
+
+// shellInDir runs shell commands in the site's scratch directory.
+func (s *site) shellInDir(commands string) {
+	s.t.Helper()
+	cmd := exec.CommandContext(s.t.Context(), "sh", "-ec", commands)
+	cmd.Dir = s.dir
+	if out, err := cmd.CombinedOutput(); err != nil {
+		s.t.Fatalf("%s: %v: %s", commands, err, out)
+	}
+}
+
+// serveFiles serves the site's scratch directory over HTTP on the loopback interface of host a.
+func (s *site) serveFiles() (url string) {
+	runtime.LockOSThread()
+	home, err := netns.Get()
+	s.must(err)
+	host, err := netns.GetFromName(s.A.NetNamespace())
+	s.must(err)
+	s.must(netns.Set(host))
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	s.must(errors.Join(err, netns.Set(home), home.Close(), host.Close()))
+	runtime.UnlockOSThread()
+	server := &httptest.Server{Listener: listener, Config: &http.Server{Handler: http.FileServer(http.Dir(s.dir))}}
+	server.Start()
+	s.t.Cleanup(server.Close)
+	return server.URL
+}
+
+// firstDisk returns the content of a guest's first disk.
+func (s *site) firstDisk(guest string) []byte {
+	s.t.Helper()
+	v, err := s.A.API().VM(s.t.Context(), guest)
+	s.must(err)
+	data, err := os.ReadFile(v.Disks[0].Path)
+	s.must(err)
+	return data
+}
+
+// TestUntrustedImages checks that every way of adding a downloaded image rejects one that refers to
+// a host file (a backing file or VMDK extent). For a local image, vmctl names the file instead.
+func TestUntrustedImages(t *testing.T) {
+	var url string
+	const refusal = "may not refer to other files"
+	// run returns a check that the command line prints want. URL and DIR are placeholders for the
+	// file server and its directory.
+	run := func(want, line string) func(*site) string {
+		return func(s *site) string {
+			fill := strings.NewReplacer("URL", url, "DIR", s.dir).Replace
+			return expectOutput(fill(want), strings.Fields(fill(line))...)(s)
+		}
+	}
+	regress(t, func(s *site) {
+		startStandalone(s)
+		url = s.serveFiles()
+		s.shellInDir(`printf PRIVATE >private; truncate -s 1M private; chmod a+r private
+			qemu-img create -q -f qcow2 -F raw -b $PWD/private a.qcow2; gzip -k a.qcow2; cp a.qcow2 local.qcow2
+			qemu-img create -q -f qcow2 plain.qcow2 1M; qemu-img create -q -f qcow2 -F raw -b $PWD/private -o cluster_size=512 a.iso
+			printf '\1CD001' | dd of=a.iso bs=2048 seek=16 conv=notrunc,sync status=none
+			printf '# Disk DescriptorFile\nversion=1\nCID=fffffffe\nparentCID=ffffffff\ncreateType="monolithicFlat"\nRW 2048 FLAT "%s" 0\n' \
+				$PWD/private >a.vmdk`)
+		s.writeFile("spec", "{name: spec, memory: 32M, disks: [{image: '"+url+"/a.qcow2'}]}")
+		if out, code := s.vmctl(s.A, "vm", "create", "old", "--memory", "32M", "--cdrom", s.dir+"/a.iso"); code != 0 {
+			s.t.Fatal(out)
+		}
+		copies, _ := filepath.Glob(s.A.Dir() + "/*/*/*/boot/cd-*.iso")
+		if len(copies) != 1 {
+			s.t.Fatalf("copies of the CD: %q", copies)
+		}
+		if data, err := os.ReadFile(copies[0]); err != nil || bytes.Contains(data, []byte("PRIVATE")) {
+			s.t.Fatalf("the CD was not copied verbatim: %v", err)
+		}
+	}, []fault{
+		{"a backing file by --image", "it is done", run(refusal, "vm create a --memory 32M --image URL/a.qcow2")},
+		{"an extent by --disk", "it is done", run(refusal, "vm create b --memory 32M --disk image=URL/a.vmdk")},
+		{"a compressed download", "it is done", run(refusal, "vm create c --memory 32M --image URL/a.qcow2.gz")},
+		{"a spec file", "it is done", run(refusal, "vm create -f DIR/spec")},
+		{"import with --disk-dir", "it is done", run(refusal, "import URL/a.qcow2 --name d --memory 32M --disk-dir DIR")},
+		{"the image cache", "it is done", func(s *site) string {
+			images, err := s.A.API().Images(s.t.Context())
+			s.must(err)
+			return run(refusal, "vm disk add old image="+images[0].Path)(s) + run(refusal, "vm disk add old format=qcow2,path="+images[0].Path)(s)
+		}},
+		{"disk add from a URL", "not an absolute path", func(s *site) string {
+			return run(refusal, "vm disk add old image=URL/a.vmdk")(s) + run("disk plain", "vm disk add old name=plain,image=URL/plain.qcow2")(s)
+		}},
+		{"a local backing file is named", "it is done", func(s *site) string {
+			problem := run("DIR/private", "vm create e --memory 32M --image DIR/a.qcow2")(s)
+			if !bytes.HasPrefix(s.firstDisk("e"), []byte("PRIVATE")) {
+				return "the disk lacks the data of its backing file"
+			}
+			return problem
+		}},
+		{"a local extent is named", "it is done", run("DIR/private", "vm disk add old image=DIR/a.vmdk")},
+		{"the backing file of path= is named", "it is done", run("DIR/private", "vm create f --memory 32M --disk format=qcow2,path=DIR/local.qcow2")},
+	})
+}
+
+// TestImportDialects checks the import of OVF, VMX, libvirt, Proxmox and VirtualBox descriptions
+// with the quirks that those hypervisors write.
+func TestImportDialects(t *testing.T) {
+	imports := func(want, file, text string, flags ...string) func(*site) string {
+		return func(s *site) string {
+			return expectOutput(want, append([]string{"import", s.writeFile(file, text), "--memory", "64M"}, flags...)...)(s)
+		}
+	}
+	system := func(id string) string {
+		return fmt.Sprintf(`<VirtualSystem id="%s"><VirtualHardwareSection/></VirtualSystem>`, id)
+	}
+	vApp := "<Envelope><VirtualSystemCollection>" + system("web") +
+		"<VirtualSystemCollection>" + system("db") + "</VirtualSystemCollection></VirtualSystemCollection></Envelope>"
+	regress(t, func(s *site) {
+		startStandalone(s)
+		s.shellInDir(`qemu-img create -q -f vmdk Büro.vmdk 1M; truncate -s 1M 1.raw; truncate -s 2M 2.raw
+			qemu-img create -q -f vdi base.vdi 2M; qemu-io -c 'write -P 65 0 2M' base.vdi
+			qemu-img create -q -f vdi now.vdi 2M; qemu-io -c 'write -P 66 1M 1M' now.vdi; printf '\4' | dd of=now.vdi bs=1 seek=76 conv=notrunc status=none`)
+	}, []fault{
+		{"a nested vApp", "it is done", imports(`"web", "db"`, "a.ovf", vApp, "--dry-run")},
+		{"one guest of a vApp", "guest", imports("db imported from", "a.ovf", vApp, "--guest", "db")},
+		{"a code page", "not there",
+			imports("Büro.vmdk", "a.vmx", ".encoding = \"windows-1252\"\nconfig.version = \"8\"\nscsi0:0.fileName = \"B\xfcro.vmdk\"\n", "--dry-run")},
+		{"Windows under libvirt", "it is done", func(s *site) string {
+			return imports("assumed to be Windows", "a.xml",
+				`<domain><name>office</name><features><hyperv/></features>`+
+					`<devices><interface><model type="e1000e"/></interface></devices></domain>`)(s) +
+				expectOutput(`"e1000e"`, "vm", "show", "office", "--output", "json")(s) +
+				expectOutput(`"windows"`, "vm", "show", "office", "--output", "json")(s)
+		}},
+		{"merged buses", "not the first", func(s *site) string {
+			problem := imports("was on scsi1, and is virtio disk 2", "a.conf",
+				"name: files\nboot: order=virtio0\nscsi1: local:2.raw\nvirtio0: local:1.raw\n")(s)
+			if len(s.firstDisk("files")) != 1<<20 {
+				return "virtio0 is not the first disk"
+			}
+			return problem
+		}},
+		{"a .vbox with a snapshot", "remove the guest's snapshots", func(s *site) string {
+			problem := imports("the current state is imported", "a.vbox",
+				`<VirtualBox><Machine name="box"><MediaRegistry><HardDisks>`+
+					`<HardDisk uuid="0" location="base.vdi"><HardDisk uuid="1" location="now.vdi"/></HardDisk></HardDisks></MediaRegistry>
+				<Snapshot/><StorageControllers><StorageController type="AHCI">`+
+					`<AttachedDevice type="HardDisk"><Image uuid="1"/></AttachedDevice></StorageController></StorageControllers></Machine></VirtualBox>`)(s)
+			if problem == "" && string(s.firstDisk("box")) != strings.Repeat("A", 1<<20)+strings.Repeat("B", 1<<20) {
+				return "the disk is not in its current state"
+			}
+			return problem
+		}},
 	})
 }

@@ -142,7 +142,11 @@ func (g tallyGuest) cutSource() string {
 // expectBootPredicted checks what both hosts say about the loss of host a.
 func (g tallyGuest) expectBootPredicted() (problem string) {
 	for _, h := range []*lab.Host{g.A, g.B} {
-		for want, args := range map[string][]string{"boots": {"ha", "what-if", g.A.Name}, "boots it from its newest disks": {"ha", "why", g.guest}, ", migrating, ": {"status"}} {
+		for want, args := range map[string][]string{
+			"boots":                          {"ha", "what-if", g.A.Name},
+			"boots it from its newest disks": {"ha", "why", g.guest},
+			", migrating, ":                  {"status"},
+		} {
 			if out, _ := g.vmctl(h, args...); !strings.Contains(out, want) {
 				problem = fmt.Sprintf("%s on %s does not say %q: %s", args, h.Name, want, out)
 			}

@@ -309,7 +309,8 @@ func TestRandomCrashes(t *testing.T) {
 	if os.Getenv("VMCTL_NEWER_QEMU") == "" {
 		t.Fatal("VMCTL_NEWER_QEMU does not name a second QEMU")
 	}
-	runFaults(t, currentBinary, func(s *site) { formWithLongLeases(s); s.useNewerQEMU(s.B) }, []fault{{name: "the copies are equal", reproduce: func(s *site) string {
+	setUp := func(s *site) { formWithLongLeases(s); s.useNewerQEMU(s.B) }
+	runFaults(t, currentBinary, setUp, []fault{{name: "the copies are equal", reproduce: func(s *site) string {
 		u := startWritingGuest(s, "db", dataBytes/2, "--hot-set", "64M", "--resync-rate", "40M")
 		random := rand.New(rand.NewPCG(*crashSeed, 28))
 		// These sleeps randomize the moment of a fault; no assertion depends on them.

@@ -32,7 +32,8 @@ modprobe --show-depends --all xhci-pci cdc-acm | while read -r _ module; do
 done
 echo 'dmesg -n 1; PS1="ready> " exec sh' >>init; chmod +x init
 find . | busybox cpio -o -H newc >../initrd.cpio`)
-	guest, err := lab.StartSerialShellGuest(s.Context(), s.A, lab.GuestName, lab.GuestAddr, lab.GuestBootFiles{Kernel: "/inner/host-kernel", Initrd: "/tmp/initrd.cpio"},
+	guest, err := lab.StartSerialShellGuest(s.Context(), s.A, lab.GuestName, lab.GuestAddr,
+		lab.GuestBootFiles{Kernel: "/inner/host-kernel", Initrd: "/tmp/initrd.cpio"},
 		strings.Fields("--disk 16M "+flags)...)
 	s.must(err)
 	s.vm.UUID = guest.UUID
@@ -119,7 +120,8 @@ func (s *site) checkSerialAndUSB() {
 
 	s.awaitGuest(lab.StandbyQEMUReady)
 	descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", s.B.QEMUPID(s.Context(), guest.UUID)))
-	if open := s.shell("readlink %s || true", strings.Join(descriptors, " ")); len(descriptors) == 0 || strings.Contains(open, "/dev/bus/usb") || strings.Contains(open, "/dev/pts") {
+	open := s.shell("readlink %s || true", strings.Join(descriptors, " "))
+	if len(descriptors) == 0 || strings.Contains(open, "/dev/bus/usb") || strings.Contains(open, "/dev/pts") {
 		s.Errorf("the standby has open:\n%s", open)
 	}
 

@@ -303,7 +303,8 @@ func (p *pair) checkDirtyTracking() {
 	v := p.afterCheckpoints(p.awaitSynced(), 3)
 	p.Logf("pause %v ms, %d bytes", v.Checkpoint.PauseMS, v.Checkpoint.Bytes)
 	out, err := p.owner.RunVmctl(p.Context(), "vm", "verify", lab.GuestName)
-	if p.Logf("%s: %s", v.Protection.DirtyTracking, out); err != nil || !strings.HasPrefix(v.Protection.DirtyTracking, "uffd") || p.lastEventMessage("memory-compared") != "" {
+	p.Logf("%s: %s", v.Protection.DirtyTracking, out)
+	if err != nil || !strings.HasPrefix(v.Protection.DirtyTracking, "uffd") || p.lastEventMessage("memory-compared") != "" {
 		p.Errorf("the dirty pages are not tracked: %s %s; %v", v.Protection.DirtyTrackingReason, p.lastEventMessage("memory-compared"), err)
 	}
 }
@@ -359,7 +360,8 @@ func (p *pair) checkReboot() {
 	}))
 	runPeriod, err := p.recorder.WaitForGuestRunningOn(p.Context(), p.owner.Name, since, waitTimeout)
 	p.must(err)
-	if p.firstProof, err = p.WaitForGuestResponse(p.Context(), waitTimeout); err != nil || p.firstProof.Token != runPeriod.BootID || p.firstProof.Broken || p.firstProof.Boots != 2 {
+	p.firstProof, err = p.WaitForGuestResponse(p.Context(), waitTimeout)
+	if err != nil || p.firstProof.Token != runPeriod.BootID || p.firstProof.Broken || p.firstProof.Boots != 2 {
 		p.Fatalf("after its reboot: %+v, %v", p.firstProof, err)
 	}
 	p.Logf("booted after %v", runPeriod.FirstSeen.Sub(since).Round(time.Millisecond))

@@ -60,7 +60,9 @@ func (p *pair) checkSwap() {
 	defer unix.Close(process)
 	before, v := p.readCounter("/proc/vmstat", "pswpout"), p.awaitSynced()
 	for range 4 {
-		if _, _, errno := unix.Syscall6(unix.SYS_PROCESS_MADVISE, uintptr(process), uintptr(unsafe.Pointer(&ram[0])), uintptr(len(ram)), unix.MADV_PAGEOUT, 0, 0); errno != 0 {
+		_, _, errno := unix.Syscall6(unix.SYS_PROCESS_MADVISE,
+			uintptr(process), uintptr(unsafe.Pointer(&ram[0])), uintptr(len(ram)), unix.MADV_PAGEOUT, 0, 0)
+		if errno != 0 {
 			p.Fatal("page out the guest's RAM:", errno)
 		}
 		_, err := p.WaitForGuestResponse(p.Context(), waitTimeout)
@@ -80,7 +82,8 @@ func (p *pair) checkSwap() {
 func (p *pair) checkReadOnlyGuest() {
 	const name = "reader"
 	p.awaitCPUReports()
-	out, err := p.owner.RunVmctl(p.Context(), "--output", "json", "vm", "create", name, "--os", "windows", "--firmware", "bios", "--cpus", "1", "--memory", "64M",
+	out, err := p.owner.RunVmctl(p.Context(), "--output", "json", "vm", "create", name,
+		"--os", "windows", "--firmware", "bios", "--cpus", "1", "--memory", "64M",
 		"--display", "none", "--tablet=false", "--disk", "image=/inner/reader.raw", "--protection", "resume", "--interval", "1", "--start")
 	p.must(err)
 	p.must(json.Unmarshal([]byte(out), &p.vm))

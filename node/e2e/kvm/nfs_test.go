@@ -141,8 +141,9 @@ func (s *site) checkReplicaOnNFS() {
 	nas.unmount(s.B)
 	s.must(s.B.PowerOn(s.Context()))
 	expectUnavailable("unmounted share", time.Now())
-	if _, err := s.B.RunVmctl(s.Context(), "vm", "create", "other", "--memory", "32M", "--disk", "1M,pool=nas"); err == nil || !strings.Contains(err.Error(), "pool nas is unavailable") {
-		s.Errorf("a new disk on the unmounted share: %v", err)
+	_, refusal := s.B.RunVmctl(s.Context(), "vm", "create", "other", "--memory", "32M", "--disk", "1M,pool=nas")
+	if refusal == nil || !strings.Contains(refusal.Error(), "pool nas is unavailable") {
+		s.Errorf("a new disk on the unmounted share: %v", refusal)
 	}
 	if entries, err := os.ReadDir(nas.dir(s.B)); err != nil || len(entries) > 0 {
 		s.Errorf("the empty mount point now holds %v: %v", entries, err)

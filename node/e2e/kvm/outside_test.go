@@ -221,20 +221,29 @@ func createWorkDisk(ctx context.Context, root, host, dir string) error {
 	// state, QEMU rewrites the flags of CPU 0 without a lock (cpu_clear_ignne). That can undo the
 	// change of CPU 0's global interrupt flag at a VM exit, and the host's kernel panics.
 	run := "#!/bin/bash\nfor cpu in 0 1 2; do taskset -c $cpu sleep 0.05; done\necho " + stepResultPrefix + bootStep + " passed\n" +
-		"cd /inner && exec taskset -c 1,2 env " + insideHostEnv + "=1 ./test -test.run '^TestKVM$' -test.v -test.timeout " + hostTimeout.String() + fmt.Sprintf(" -kvm.cuts=%d -kvm.suite=%s -kvm.storage=%t -kvm.devices=%t -kvm.steps=%q\n", *wantPowerCuts, *suite, *storage, *devices, *stepFilter)
+		"cd /inner && exec taskset -c 1,2 env " + insideHostEnv + "=1 ./test -test.run '^TestKVM$' -test.v -test.timeout " + hostTimeout.String() +
+		fmt.Sprintf(" -kvm.cuts=%d -kvm.suite=%s -kvm.storage=%t -kvm.devices=%t -kvm.steps=%q\n", *wantPowerCuts, *suite, *storage, *devices, *stepFilter)
 	if err := os.WriteFile(filepath.Join(files, "run"), []byte(run), 0o755); err != nil {
 		return err
 	}
 	for name, size := range map[string]int64{"reader": 1 << 20, "writer": 4 << 20} {
 		image := filepath.Join(files, name+".raw")
-		if out, err := exec.CommandContext(ctx, "gcc", "-nostdlib", "-static", "-Wl,-Ttext=0x7c00,--oformat=binary,--build-id=none", "-o", image, "files/"+name+".S").CombinedOutput(); err != nil {
+		gcc := exec.CommandContext(ctx, "gcc", "-nostdlib", "-static", "-Wl,-Ttext=0x7c00,--oformat=binary,--build-id=none", "-o", image, "files/"+name+".S")
+		if out, err := gcc.CombinedOutput(); err != nil {
 			return fmt.Errorf("assemble the guest %s: %w: %s", name, err, out)
 		}
 		if err := os.Truncate(image, size); err != nil {
 			return err
 		}
 	}
-	for name, from := range map[string]string{"test": self, "host-kernel": filepath.Join(host, "kernel"), "kernel": guest.Kernel, "initrd": guest.Initrd, "initrd.agent": guest.GuestAgentInitrd, "guest.raw": guest.Disk} {
+	for name, from := range map[string]string{
+		"test":         self,
+		"host-kernel":  filepath.Join(host, "kernel"),
+		"kernel":       guest.Kernel,
+		"initrd":       guest.Initrd,
+		"initrd.agent": guest.GuestAgentInitrd,
+		"guest.raw":    guest.Disk,
+	} {
 		if out, err := exec.CommandContext(ctx, "cp", "--sparse=always", from, filepath.Join(files, name)).CombinedOutput(); err != nil {
 			return fmt.Errorf("copy %s: %w: %s", from, err, out)
 		}

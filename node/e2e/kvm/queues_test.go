@@ -127,7 +127,8 @@ func (p *pair) checkCheckpointIoctls() {
 		p.create(append(strings.Fields(guest.flags), "--cpus", "2", "--append", kernelArgs)...)
 		got := p.countCheckpointIoctls()
 		text := fmt.Sprintf("%s: %d KVM_IRQFD and %d KVM_IOEVENTFD", guest.flags, got.irqfd, got.ioeventfd)
-		if p.Logf("%s", text); got.irqfd > guest.limit.irqfd || got.ioeventfd > guest.limit.ioeventfd || (got == ioctlCounts{}) != (guest.limit == ioctlCounts{}) {
+		p.Logf("%s", text)
+		if got.irqfd > guest.limit.irqfd || got.ioeventfd > guest.limit.ioeventfd || (got == ioctlCounts{}) != (guest.limit == ioctlCounts{}) {
 			excess = append(excess, fmt.Errorf("%s; want at most %+v, and some if that allows any", text, guest.limit))
 		}
 		p.removeGuest()

@@ -64,7 +64,8 @@ func (s *site) startClients() (stop func()) {
 // commit credits an account and records the transaction's ID. psql sends both in one request.
 func (s *site) commit(session *postgres.Session) error {
 	id := s.ledger.nextID()
-	err := session.Exec(fmt.Sprintf(`update pgbench_accounts set abalance = abalance + 1 where aid = %d \; insert into done values (%d)`, 1+id*7919%100_000, id))
+	err := session.Exec(fmt.Sprintf(`update pgbench_accounts set abalance = abalance + 1 where aid = %d \; insert into done values (%d)`,
+		1+id*7919%100_000, id))
 	if err == nil {
 		s.ledger.acknowledge(id)
 	}

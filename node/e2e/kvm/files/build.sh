@@ -14,7 +14,8 @@ unpack() { # DIR SUITE PACKAGES
 unpack outside trixie qemu-system-x86,seabios &
 outside=$!
 storage=lvm2,thin-provisioning-tools,dmsetup,nfs-kernel-server,nfs-common,netbase
-unpack root "$2" "$storage","$3",base-files,busybox-static,bash,dash,coreutils,findutils,grep,sed,procps,mount,util-linux,kmod,e2fsprogs,iproute2,nftables,qemu-system-x86,qemu-utils,seabios
+base=base-files,busybox-static,bash,dash,coreutils,findutils,grep,sed,procps,mount,util-linux,kmod,e2fsprogs,iproute2,nftables
+unpack root "$2" "$storage","$3","$base",qemu-system-x86,qemu-utils,seabios
 wait "$outside"
 
 lib='$dir/outside/usr/lib/x86_64-linux-gnu'
@@ -39,7 +40,8 @@ install "$here/first" root/first
 install "$here/init" initrd/init
 cp root/bin/busybox initrd/bin/
 number=10
-for module in $(for m in virtio_pci virtio_blk ext4; do modprobe -d "$PWD/root" -S "$version" --show-depends "$m"; done | awk '$1 == "insmod" && !seen[$2]++ {print $2}'); do
+for module in $(for m in virtio_pci virtio_blk ext4; do modprobe -d "$PWD/root" -S "$version" --show-depends "$m"; done |
+  awk '$1 == "insmod" && !seen[$2]++ {print $2}'); do
   number=$((number + 1))
   xzcat --force "$module" >"initrd/modules/$number-$(basename "$module" .xz)"
 done

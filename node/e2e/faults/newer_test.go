@@ -1,7 +1,0 @@
-package faults
-
-import (
-	"regexp"
-)
-
-var execProgramRE = regexp.MustCompile(`exec \S+`)
