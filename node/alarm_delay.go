@@ -89,7 +89,7 @@ const initialSyncGrace = 10 * time.Second
 // since the guest started on this node. A migrating guest always counts as such, because the
 // migration may rebuild the replica and reports its own errors.
 func isInitialSync(now state.State) bool {
-	return now.Record().Move != nil || now.ReplicationPhaseReason() == "" && (now.ReplicationPhase() == state.Unreplicated || now.ReplicationPhase() == state.Connecting || now.ReplicationPhase() == state.Resync)
+	return now.Record().Migration != nil || now.ReplicationPhaseReason() == "" && (now.ReplicationPhase() == state.Unreplicated || now.ReplicationPhase() == state.Connecting || now.ReplicationPhase() == state.Resync)
 }
 
 // isPeerAvailable reports whether the peer was seen within the last two seconds and has not

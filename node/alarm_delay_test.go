@@ -55,7 +55,7 @@ func TestDelayedAlarms(t *testing.T) {
 
 // TestIsInitialSync checks that only a replica's first sync, or a migration, delays the alarm.
 func TestIsInitialSync(t *testing.T) {
-	moved := statetest.StateFields{Phase: state.Synced, Record: records.Guest{Move: &records.Migration{}}}.State()
+	moved := statetest.StateFields{Phase: state.Synced, Record: records.Guest{Migration: &records.Migration{}}}.State()
 	if !isInitialSync(moved) {
 		t.Error("the sync of a migrating guest does not count as an initial sync")
 	}

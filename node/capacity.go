@@ -32,7 +32,7 @@ func (n *Node) watchFailoverCapacity(ctx context.Context) {
 		}
 		for _, g := range n.guests.List() {
 			peerInfo, received := n.exchange.PeerInfo(n.members.PartnerOf(g.ID))
-			now, missing := g.State(), peerInfo.Lacks[g.ID]
+			now, missing := g.State(), peerInfo.MissingPrerequisites[g.ID]
 			active := received != 0 && now.IsOwner() && now.IsRunning() && now.Record().Spec.Protection.Level != vm.ProtectNone && missing != ""
 			name, text := now.Record().Spec.Name, ""
 			if active {

@@ -161,7 +161,7 @@ func checkMovedState(db *store.DB, stateDir string) error {
 				continue // the error is reported later, when the guest is loaded
 			}
 			own := "/guests/" + row.Key + "/"
-			for _, moved := range row.Value.Moved {
+			for _, moved := range row.Value.Relocated {
 				old, rest, ok := strings.Cut(moved.Path, own)
 				if ok && !exists(moved.Path) && exists(stateDir+own+rest) {
 					return api.Errorf(api.Conflict, "start the agent: state-dir was moved to %s, but a guest still refers to its disk as %s", stateDir, moved.Path).

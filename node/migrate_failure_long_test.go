@@ -98,7 +98,7 @@ func TestChangeMigratedGuestThatFailsToStart(t *testing.T) {
 			return err
 		}
 		guest := row.Value
-		guest.Run, guest.Move = true, &records.Migration{From: "b", Protection: guest.Spec.Protection}
+		guest.Run, guest.Migration = true, &records.Migration{From: "b", Protection: guest.Spec.Protection}
 		guest.Spec.Protection.Level = vm.ProtectResume
 		if _, err := records.Guests.Put(tx, v.UUID, guest); err != nil {
 			return err

@@ -57,7 +57,7 @@ type Node struct {
 	pendingSince   time.Time // since when a pair of a grown cluster has waited for its third vote; belongs to refreshCoreAlarms
 	peer           *cluster.PeerMonitor
 	members        *cluster.Members
-	exchange       *cluster.PeerRecordSyncer
+	exchange       *cluster.RecordSyncer
 	core           *lease.Driver
 	links          *lease.PairLinks
 	planner        *guest.StartPlanner
@@ -186,7 +186,7 @@ func (n *Node) load(ctx context.Context) (err error) {
 	n.pools.OnLeft = func(text string) { n.journal.Record(events.Warning, "files-left", "", text) }
 	n.core = lease.NewDriver(n.db, n.log)
 	n.probeTargetsChanged = make(chan struct{}, 1)
-	n.exchange = cluster.NewPeerRecordSyncer(n.db, n.members, n.log)
+	n.exchange = cluster.NewRecordSyncer(n.db, n.members, n.log)
 	n.presence = &cluster.Presence{Members: n.members, OnReturn: n.exchange.TriggerSyncWith, Started: n.started}
 	n.core.IsPresent, n.exchange.IsPresent = n.presence.IsPresent, n.presence.IsPresent
 	n.planner = guest.NewStartPlanner(n.config.Name)

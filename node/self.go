@@ -41,13 +41,13 @@ func newMeasures(n *Node) *service.NodeMonitor {
 // advertisedInfo returns the capabilities, resources and guest states that this node advertises to
 // the peer.
 func (n *Node) advertisedInfo() cluster.NodeInfo {
-	info := cluster.NodeInfo{CPUs: n.host.CPUs, Memory: int64(n.host.Memory), Maintenance: n.self.InMaintenance() || n.isShuttingDown(), Running: []string{}, Standbys: map[string]records.StandbyStatus{}, Fallbacks: map[string]records.ReplicaRecoveryPoint{}, Lacks: map[string]string{}}
+	info := cluster.NodeInfo{CPUs: n.host.CPUs, Memory: int64(n.host.Memory), Maintenance: n.self.InMaintenance() || n.isShuttingDown(), Running: []string{}, Standbys: map[string]records.StandbyStatus{}, Fallbacks: map[string]records.ReplicaRecoveryPoint{}, MissingPrerequisites: map[string]string{}}
 	info.Alarm, _ = n.alarms.MigrationBlockers()
-	info.Lists = true
-	info.Moves, info.Snapshots, info.Holds, info.Words = true, true, true, vm.SpecFieldsSinceRelease
-	info.Buckets, info.ConfigGeneration = true, n.cluster.ConfigGeneration(context.Background())
-	info.Ledgers, info.KeepsWrites, info.AnswersProbes = true, true, true
-	info.QEMU, info.Grows, info.Files, info.Addr = n.host.Capabilities.CachedCapabilities(), true, int64(n.commands.RAMDirSize()), cmp.Or(n.config.Advertise, n.listenAddrs()).First()
+	info.ListsGuestsLocally = true
+	info.FinalizesMigrations, info.StoresSnapshots, info.BuffersOutput, info.SpecFields = true, true, true, vm.SpecFieldsSinceRelease
+	info.SupportsS3Options, info.ConfigGeneration = true, n.cluster.ConfigGeneration(context.Background())
+	info.HasLedgers, info.KeepsWrites, info.AnswersProbes = true, true, true
+	info.QEMU, info.GrowsReplicas, info.TmpfsBytes, info.Addr = n.host.Capabilities.CachedCapabilities(), true, int64(n.commands.RAMDirSize()), cmp.Or(n.config.Advertise, n.listenAddrs()).First()
 	info.Version, info.QEMUVersion = n.config.Version, n.qemuVersion
 	if console := n.console.Status(); console != nil {
 		info.Console = &cluster.ConsoleInfo{URL: console.URL, Expires: console.CertificateExpires.Time, KeyPin: console.KeyPin}
@@ -56,10 +56,10 @@ func (n *Node) advertisedInfo() cluster.NodeInfo {
 	info.Pools, info.ReplicaPools = n.pools.Statuses(), n.commands.ReplicaPools()
 	info.Uplinks, info.WatchesUplinks = n.uplinks.States()
 	if free, err := n.commands.Space.UnreservedBytes(n.config.StateDir); err == nil {
-		info.Room, info.Short = free, n.commands.Space.OvercommittedBytes()
+		info.FreeDiskBytes, info.OvercommittedBytes = free, n.commands.Space.OvercommittedBytes()
 	}
 	if bridges, err := network.BridgesWithUplink(); err == nil {
-		info.Leading = bridges
+		info.UplinkedBridges = bridges
 	}
 	for _, g := range n.guests.List() {
 		if g.IsRunning() {
@@ -67,7 +67,7 @@ func (n *Node) advertisedInfo() cluster.NodeInfo {
 		}
 		now := g.State()
 		if now.MissingHostPrerequisites() != "" && !now.IsOwner() {
-			info.Lacks[g.ID] = now.MissingHostPrerequisites()
+			info.MissingPrerequisites[g.ID] = now.MissingHostPrerequisites()
 		}
 		if now.LocalState().Seed {
 			info.Seeds = append(info.Seeds, g.ID)

@@ -32,7 +32,7 @@ func (n snapshotSharing) peer() *backup.PeerSnapshotStore {
 func (n snapshotSharing) reachable() []string {
 	return slices.DeleteFunc(n.commands.ReachablePeers(), func(node string) bool {
 		info, _ := n.exchange.PeerInfo(node)
-		return !info.Snapshots
+		return !info.StoresSnapshots
 	})
 }
 

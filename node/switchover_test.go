@@ -35,7 +35,7 @@ func TestInterruptedSwitchoverResumesGuest(t *testing.T) {
 		}
 		row, err := records.LocalStates.Get(tx, v.UUID)
 		if err == nil {
-			row.Value.Giving = lease.Value.Epoch
+			row.Value.SwitchoverEpoch = lease.Value.Epoch
 			_, err = records.LocalStates.Put(tx, v.UUID, row.Value)
 		}
 		return err

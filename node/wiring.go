@@ -73,7 +73,7 @@ func (n *Node) wireGuests(ctx context.Context) error {
 		Secondary: &replication.SecondaryService{
 			Runner: runner, Pools: n.pools, Journal: n.journal, RAMDir: n.config.RAMDir, Compat: replication.NewQEMUCompatStateLoader(place, installed), NotifyPeer: n.exchange.TriggerSync, NotifyNode: n.exchange.TriggerSyncWith,
 			UnreachableSince: func(node string) time.Time { return n.presence.Of(node).LastContactLossTime(time.Now()) }, LastSeen: n.lastSeen,
-			UplinkedBridges: func(node string) []string { peerInfo, _ := n.exchange.PeerInfo(node); return peerInfo.Leading },
+			UplinkedBridges: func(node string) []string { peerInfo, _ := n.exchange.PeerInfo(node); return peerInfo.UplinkedBridges },
 			SpareMemory:     func(g *state.Guest) int64 { return n.guests.SpareBytesForReplicaRAM(n.budget, g) },
 			FindSecondary:   func(id string) *replication.Secondary { return n.guests.SecondaryOf(id) },
 			PartnerOf:       n.members.PartnerOf,

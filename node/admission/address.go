@@ -13,7 +13,7 @@ import (
 // turns the error into a warning. A duplicate on another network only gives a warning, since the
 // two networks may or may not be connected. When a guest is edited, oldSpec is its previous spec,
 // and unchanged NICs are skipped.
-func (p HostPair) CheckMACs(operation string, spec vm.Spec, oldSpec *vm.Spec, allowDuplicate bool) (result CheckWarnings, err error) {
+func (p Cluster) CheckMACs(operation string, spec vm.Spec, oldSpec *vm.Spec, allowDuplicate bool) (result CheckWarnings, err error) {
 	for i, nic := range spec.NICs {
 		if nic.Type == vm.NICUser || oldSpec != nil && hasNIC(*oldSpec, nic) { // user-mode networks are private to the guest
 			continue
@@ -54,7 +54,7 @@ func hasNIC(spec vm.Spec, nic vm.NIC) bool {
 
 // SharedIPWarnings warns about each static address that another guest has too. It is no error, because the guests
 // may be on separate networks, or never run together. The addresses of oldSpec, if any, are skipped.
-func (p HostPair) SharedIPWarnings(spec vm.Spec, oldSpec *vm.Spec) (warnings []string) {
+func (p Cluster) SharedIPWarnings(spec vm.Spec, oldSpec *vm.Spec) (warnings []string) {
 	for _, address := range spec.CloudInit.StaticAddresses() {
 		if spec.Template || oldSpec != nil && slices.Contains(oldSpec.CloudInit.StaticAddresses(), address) {
 			continue

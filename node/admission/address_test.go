@@ -13,7 +13,7 @@ func TestCheckMACs(t *testing.T) {
 	const mac = "52:54:00:aa:bb:cc"
 	bridge := func(name, mac string) vm.NIC { return vm.NIC{Type: vm.NICBridge, Bridge: name, MAC: mac} }
 	web := vm.Spec{Name: "web", UUID: "1", NICs: []vm.NIC{bridge("br0", mac)}}
-	p := HostPair{Self: "a", Guests: []Guest{{Spec: web, Owner: "b"}}}
+	p := Cluster{Self: "a", Guests: []Guest{{Spec: web, Owner: "b"}}}
 	for name, c := range map[string]struct {
 		nic           vm.NIC
 		before        *vm.Spec

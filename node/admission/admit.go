@@ -28,7 +28,7 @@ const maxGuests = 1016
 
 // CheckNewGuest rejects a new guest that could never run on this host, or that would exceed
 // maxGuests. The memory of other guests is ignored, because a stopped guest uses none.
-func (p HostPair) CheckNewGuest(operation string, spec vm.Spec, ramDir string) error {
+func (p Cluster) CheckNewGuest(operation string, spec vm.Spec, ramDir string) error {
 	if len(p.Guests) >= maxGuests {
 		return model.Errorf(model.Conflict, "%s %s: %d guests are defined, which is the limit", operation, spec.Name, len(p.Guests)).
 			WithHint("Remove a guest first (see `vmctl vm ls`).")
@@ -48,7 +48,7 @@ func (p HostPair) CheckNewGuest(operation string, spec vm.Spec, ramDir string) e
 // CheckLocalMemory rejects a guest that does not fit on this host alongside the host's running
 // guests and the replicas of the peer's guests. With allowOvercommit, the guest is admitted with a
 // warning.
-func (p HostPair) CheckLocalMemory(operation string, spec vm.Spec, allowOvercommit bool) (result CheckWarnings, err error) {
+func (p Cluster) CheckLocalMemory(operation string, spec vm.Spec, allowOvercommit bool) (result CheckWarnings, err error) {
 	short := shortage(p.ResourcesNeededIfPeerFails(p.Self, spec), p.Host(p.Self).Capacity)
 	if short == "" {
 		return result, nil
@@ -65,7 +65,7 @@ func (p HostPair) CheckLocalMemory(operation string, spec vm.Spec, allowOvercomm
 // CheckFailoverCapacity rejects a guest if adding it would leave one node unable to run all
 // protected guests alone. operation, such as "start", begins the error message. With
 // allowOvercommit, the guest is admitted with a single warning that covers both hosts.
-func (p HostPair) CheckFailoverCapacity(operation string, spec vm.Spec, allowOvercommit bool) (result CheckWarnings, err error) {
+func (p Cluster) CheckFailoverCapacity(operation string, spec vm.Spec, allowOvercommit bool) (result CheckWarnings, err error) {
 	without := spec
 	without.Name = ""
 	var shortages []string
@@ -92,7 +92,7 @@ func (p HostPair) CheckFailoverCapacity(operation string, spec vm.Spec, allowOve
 // CPUOvercommitWarnings warns if a new guest would overcommit a node's CPUs after the other node
 // fails. Overcommitted guests still work, so the warning is not repeated for a node that was
 // already overcommitted.
-func (p HostPair) CPUOvercommitWarnings(spec vm.Spec) (warnings []string) {
+func (p Cluster) CPUOvercommitWarnings(spec vm.Spec) (warnings []string) {
 	without := spec
 	without.Name = ""
 	var small, shared []string
@@ -129,7 +129,7 @@ func checkpointOverhead(s vm.Spec) vm.Size {
 // CheckpointMemoryWarning returns a warning if this host may run out of memory once the guest in
 // spec is added, or "" otherwise. It compares hostMemory, less hostReserve, with the memory of the
 // guests, of the replicas, and of the hashes and buffers that checkpoints need.
-func (p HostPair) CheckpointMemoryWarning(spec vm.Spec, hostMemory, hostReserve vm.Size) string {
+func (p Cluster) CheckpointMemoryWarning(spec vm.Spec, hostMemory, hostReserve vm.Size) string {
 	if !spec.Protection.ResumesOnFailover() {
 		return ""
 	}

@@ -30,7 +30,7 @@ func (p *planner) checkSite(ctx context.Context) error {
 	if len(changed) == 0 {
 		return nil
 	}
-	var site admission.HostPair
+	var site admission.Cluster
 	for _, g := range p.planned {
 		site.Guests = append(site.Guests, g.Guest)
 	}

@@ -38,15 +38,15 @@ func (b *Manager) updateAlarms(now time.Time) error {
 	status := map[[2]string]records.BackupStatus{}
 	unreachable, full := map[string]string{}, map[string]string{}
 	for _, r := range rows {
-		status[[2]string{r.VM, r.Place}] = r
+		status[[2]string{r.VM, r.Target}] = r
 		g := b.Commands.Guests.Get(r.VM)
 		if g == nil || !g.IsOwner() || r.Waiting == "" || r.Failure == "" {
 			continue
 		}
 		if r.Full {
-			full[r.Place] = r.Failure
+			full[r.Target] = r.Failure
 		} else if now.Sub(r.Since) > unreachableAlarmDelay {
-			unreachable[r.Place] = r.Failure
+			unreachable[r.Target] = r.Failure
 		}
 	}
 	b.Alarms.RaiseOrClear(alarmTargetUnreachable, "", len(unreachable) > 0, "backups are pending for "+targetReasonsText(targets, unreachable))
@@ -92,12 +92,12 @@ func (b *Manager) updateAlarms(now time.Time) error {
 // damaged data always counts.
 func lastFailedTest(rows []records.BackupStatus, vm string) (last *records.RestoreTest) {
 	for _, r := range rows {
-		t := r.Tried
+		t := r.RestoreTest
 		if r.VM != vm || t == nil || t.Failed == "" || last != nil && last.Time.After(t.Time) {
 			continue
 		}
 		supersedes := func(o records.BackupStatus) bool {
-			return o.VM == vm && o.Tried != nil && o.Tried.Failed == "" && cmp.Or(o.Tried.Made.Compare(t.Made), o.Tried.Time.Compare(t.Time)) > 0
+			return o.VM == vm && o.RestoreTest != nil && o.RestoreTest.Failed == "" && cmp.Or(o.RestoreTest.Captured.Compare(t.Captured), o.RestoreTest.Time.Compare(t.Time)) > 0
 		}
 		if isDamaged(t) || !slices.ContainsFunc(rows, supersedes) {
 			last = t
@@ -110,7 +110,7 @@ func failedTestText(name string, t *records.RestoreTest) string {
 	if t == nil {
 		return ""
 	}
-	return fmt.Sprintf("the backup of %s from %s in %s failed its restore test: %s", name, t.Made.Local().Format(time.DateTime), t.Place, t.Failed)
+	return fmt.Sprintf("the backup of %s from %s in %s failed its restore test: %s", name, t.Captured.Local().Format(time.DateTime), t.Target, t.Failed)
 }
 
 func targetReasonsText(targets []records.BackupTarget, reasons map[string]string) string {

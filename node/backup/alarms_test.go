@@ -22,7 +22,7 @@ func TestAlarms(t *testing.T) {
 	b.desk.Notified = nil
 	began := time.Now() // after the guest's creation
 	b.must(b.Catalog.update(records.BackupPlanKey("nas", ""), func(r *records.BackupCatalogEntry) error {
-		r.Plan = &records.BackupPlan{Place: "nas", Schedule: "hourly", Since: began}
+		r.Plan = &records.BackupPlan{Target: "nas", Schedule: "hourly", Since: began}
 		return nil
 	}))
 	updateStatus := func(change func(*records.BackupStatus)) { b.must(b.Catalog.updateStatus(g.ID, "nas", change)) }
@@ -53,17 +53,17 @@ func TestAlarms(t *testing.T) {
 	expectAlarms("full", time.Hour, "backup-place-full")
 	updateStatus(func(r *records.BackupStatus) { r.Waiting = "" })
 	expectAlarms("copied", 13*time.Hour)
-	b.must(b.Catalog.recordTest(records.RestoreTest{VM: g.ID, Place: "nas", Time: began, Failed: "it is silent"}))
+	b.must(b.Catalog.recordTest(records.RestoreTest{VM: g.ID, Target: "nas", Time: began, Failed: "it is silent"}))
 	expectAlarms("the guest itself is silent, too", 13*time.Hour)
 	b.must(os.MkdirAll(filepath.Dir(g.Layout.SerialLogPath()), 0o700))
 	b.must(os.WriteFile(g.Layout.SerialLogPath(), []byte("web login: "), 0o600))
 	expectAlarms("the backup does not start", 13*time.Hour, "web/backup-does-not-start")
-	b.must(b.Catalog.recordTest(records.RestoreTest{VM: g.ID, Place: "usb", Time: began.Add(time.Hour)}))
+	b.must(b.Catalog.recordTest(records.RestoreTest{VM: g.ID, Target: "usb", Time: began.Add(time.Hour)}))
 	expectAlarms("a later one does", 13*time.Hour)
-	b.must(b.Catalog.recordTest(records.RestoreTest{VM: g.ID, Place: "nas", Time: began, Failed: damagedPrefix + "nas"}))
+	b.must(b.Catalog.recordTest(records.RestoreTest{VM: g.ID, Target: "nas", Time: began, Failed: damagedPrefix + "nas"}))
 	expectAlarms("it is damaged in the first place", 13*time.Hour, "web/backup-does-not-start")
-	b.must(b.Catalog.recordTest(records.RestoreTest{VM: g.ID, Place: "nas", Made: began, Time: began}))
+	b.must(b.Catalog.recordTest(records.RestoreTest{VM: g.ID, Target: "nas", Captured: began, Time: began}))
 	expectAlarms("it is whole there", 13*time.Hour)
-	b.must(b.Catalog.recordTest(records.RestoreTest{VM: g.ID, Place: "usb", Made: began.Add(-time.Hour), Time: began.Add(time.Hour), Failed: "it is silent"}))
+	b.must(b.Catalog.recordTest(records.RestoreTest{VM: g.ID, Target: "usb", Captured: began.Add(-time.Hour), Time: began.Add(time.Hour), Failed: "it is silent"}))
 	expectAlarms("an older one does not start", 13*time.Hour)
 }

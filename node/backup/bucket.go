@@ -14,7 +14,7 @@ func (b *Manager) bucketWarnings(p records.BackupTarget) (warnings []string) {
 	if p.SessionToken+p.CA == "" || b.Commands.RecordSyncer == nil {
 		return warnings
 	}
-	if peerInfo, lastSeen := b.Commands.RecordSyncer.PeerInfo(b.Commands.Members.PeerName()); lastSeen != 0 && !peerInfo.Buckets {
+	if peerInfo, lastSeen := b.Commands.RecordSyncer.PeerInfo(b.Commands.Members.PeerName()); lastSeen != 0 && !peerInfo.SupportsS3Options {
 		warnings = append(warnings, fmt.Sprintf("the other node's vmctl supports neither session tokens nor private CAs: until it is upgraded, its guests cannot be backed up to target %s", p.Name))
 	}
 	return warnings

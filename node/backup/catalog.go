@@ -81,7 +81,7 @@ func (c *Catalog) marks(prefix string) (map[string]bool, error) {
 
 // targets returns all backup targets, sorted by name.
 func (c *Catalog) targets() (list []records.BackupTarget, err error) {
-	err = c.list(records.BackupTargetKey(""), func(r records.BackupCatalogEntry) { list = append(list, *r.Place) })
+	err = c.list(records.BackupTargetKey(""), func(r records.BackupCatalogEntry) { list = append(list, *r.Target) })
 	slices.SortFunc(list, func(x, y records.BackupTarget) int { return cmp.Compare(x.Name, y.Name) })
 	return list, err
 }
@@ -120,18 +120,18 @@ func (c *Catalog) guestStatuses(vm string) (list []records.BackupStatus, err err
 		return nil, err
 	}
 	err = c.list(testPrefix, func(r records.BackupCatalogEntry) {
-		i := slices.IndexFunc(list, func(g records.BackupStatus) bool { return g.VM == r.Trial.VM && g.Place == r.Trial.Place })
+		i := slices.IndexFunc(list, func(g records.BackupStatus) bool { return g.VM == r.RestoreTest.VM && g.Target == r.RestoreTest.Target })
 		if i < 0 {
-			i, list = len(list), append(list, records.BackupStatus{VM: r.Trial.VM, Place: r.Trial.Place})
+			i, list = len(list), append(list, records.BackupStatus{VM: r.RestoreTest.VM, Target: r.RestoreTest.Target})
 		}
-		list[i].Tried = r.Trial
+		list[i].RestoreTest = r.RestoreTest
 	})
 	return list, err
 }
 
 // recordTest stores the result of the latest restore test for a guest and target.
 func (c *Catalog) recordTest(test records.RestoreTest) error {
-	return c.update(records.RestoreTestKey(test.VM, test.Place), func(r *records.BackupCatalogEntry) error { r.Trial = &test; return nil })
+	return c.update(records.RestoreTestKey(test.VM, test.Target), func(r *records.BackupCatalogEntry) error { r.RestoreTest = &test; return nil })
 }
 
 // recordCheck stores the result of a target's integrity check: ids are the damaged backups among
@@ -140,7 +140,7 @@ func (c *Catalog) recordTest(test records.RestoreTest) error {
 func (c *Catalog) recordCheck(target string, checked []storedBackup, ids []string) error {
 	if err := c.list(records.DamagedBackupsKey(target), func(r records.BackupCatalogEntry) {
 		for _, id := range r.Damage.IDs {
-			if r.Damage.Place == target && !slices.ContainsFunc(checked, func(t storedBackup) bool { return t.ID == id }) {
+			if r.Damage.Target == target && !slices.ContainsFunc(checked, func(t storedBackup) bool { return t.ID == id }) {
 				ids = append(ids, id)
 			}
 		}
@@ -157,16 +157,16 @@ func (c *Catalog) setDamaged(target string, ids []string) error {
 		return c.remove(records.DamagedBackupsKey(target))
 	}
 	return c.update(records.DamagedBackupsKey(target), func(r *records.BackupCatalogEntry) error {
-		r.Damage = &records.DamagedBackups{Place: target, IDs: ids}
+		r.Damage = &records.DamagedBackups{Target: target, IDs: ids}
 		return nil
 	})
 }
 
 // guestStatus returns a guest's backup status in one target.
 func (c *Catalog) guestStatus(vm, target string) (r records.BackupStatus, err error) {
-	r = records.BackupStatus{VM: vm, Place: target}
+	r = records.BackupStatus{VM: vm, Target: target}
 	err = c.list(records.BackupStatusKey(vm, target), func(row records.BackupCatalogEntry) {
-		if row.Guest.Place == target { // the key prefix also matches targets with longer names
+		if row.Guest.Target == target { // the key prefix also matches targets with longer names
 			r = *row.Guest
 		}
 	})
@@ -176,7 +176,7 @@ func (c *Catalog) guestStatus(vm, target string) (r records.BackupStatus, err er
 // updateStatus applies change to a guest's backup status in a target.
 func (c *Catalog) updateStatus(vm, target string, change func(*records.BackupStatus)) error {
 	return c.update(records.BackupStatusKey(vm, target), func(r *records.BackupCatalogEntry) error {
-		next := records.BackupStatus{VM: vm, Place: target}
+		next := records.BackupStatus{VM: vm, Target: target}
 		if r.Guest != nil {
 			next = *r.Guest
 		}

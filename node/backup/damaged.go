@@ -42,7 +42,7 @@ func targetOfDamaged(unreachable map[string]error, key, from string) string {
 // event log for it.
 func removeDamagedBackup(ctx context.Context, b *Manager, target, key string, others []storedBackup) error {
 	for _, g := range b.Commands.Guests.List() {
-		if from := g.State().Record().Filling; from != nil && !from.Whole && from.Key == key {
+		if from := g.State().Record().InstantRestore; from != nil && !from.Complete && from.Key == key {
 			return api.Errorf(api.Conflict, "%s is still streaming its disks from that backup", g.Name())
 		}
 	}
@@ -58,7 +58,7 @@ func removeDamagedBackup(ctx context.Context, b *Manager, target, key string, ot
 	rows, err := b.Catalog.guestStatuses("")
 	for _, r := range rows { // the record's guest is unknown, so check whether any guest's newest backup is now gone
 		remaining := slices.DeleteFunc(slices.Clone(others), func(t storedBackup) bool { return t.VM != r.VM || t.target.Name != target })
-		if r.Place == target && r.LastID != "" && !slices.ContainsFunc(remaining, func(t storedBackup) bool { return t.ID == r.LastID }) {
+		if r.Target == target && r.LastID != "" && !slices.ContainsFunc(remaining, func(t storedBackup) bool { return t.ID == r.LastID }) {
 			var removed storedBackup
 			removed.VM, removed.ID, removed.target.Name = r.VM, r.LastID, target
 			err = errors.Join(err, forgetBackup(b, removed, remaining))

@@ -67,14 +67,14 @@ func (b *Manager) beginStreaming(ctx context.Context, uuid string, found storedB
 	if err != nil {
 		return err
 	}
-	from := records.InstantRestore{Place: found.target.Name, Backup: found.ID, Key: found.Key, Time: found.Time, Protection: found.Spec.Protection}
+	from := records.InstantRestore{Target: found.target.Name, Backup: found.ID, Key: found.Key, Time: found.Time, Protection: found.Spec.Protection}
 	if found.Spec.Restart.OnCrash == vm.OnCrashResumeCheckpoint { // resuming after a crash needs checkpoints, which a streaming guest lacks
 		from.OnCrash = vm.OnCrashResumeCheckpoint
 	}
 	for _, d := range found.Disks {
 		from.Disks = append(from.Disks, records.DiskSize{Name: d.Name, Size: d.Size})
 	}
-	if err := g.UpdateRecord(func(r *records.Guest) { r.Filling = &from }); err != nil {
+	if err := g.UpdateRecord(func(r *records.Guest) { r.InstantRestore = &from }); err != nil {
 		return err
 	}
 	if _, err := found.store.Get(ctx, found.Key); err != nil { // check that nobody deleted the backup before the guest's record protected it
@@ -89,7 +89,7 @@ func (b *Manager) beginStreaming(ctx context.Context, uuid string, found storedB
 func (b *Manager) backupsInUse() map[string]bool {
 	ids := map[string]bool{}
 	for _, g := range b.Commands.Guests.List() {
-		if from := g.State().Record().Filling; from != nil && !from.Whole {
+		if from := g.State().Record().InstantRestore; from != nil && !from.Complete {
 			ids[from.Backup] = true
 		}
 	}

@@ -29,7 +29,7 @@ func TestBackupInUseIsRetained(t *testing.T) {
 	g := b.Commands.Guests.NewGuest(vm.Spec{Name: "again", UUID: "again-uuid"})
 	b.Commands.Guests.Add(g)
 	statetest.SetState(g, func(s *statetest.StateFields) {
-		s.Record.Filling = &records.InstantRestore{Place: "nas", Backup: ids[0]}
+		s.Record.InstantRestore = &records.InstantRestore{Target: "nas", Backup: ids[0]}
 	})
 	prune := func() (removed []string) {
 		t.Helper()
@@ -46,7 +46,7 @@ func TestBackupInUseIsRetained(t *testing.T) {
 	if err := b.RemovePlace(t.Context(), "nas"); err == nil || !strings.Contains(err.Error(), "again is still streaming its disks from there") {
 		t.Errorf("removing the target of a backup in use: got %v, want a refusal", err)
 	}
-	statetest.SetState(g, func(s *statetest.StateFields) { s.Record.Filling = nil })
+	statetest.SetState(g, func(s *statetest.StateFields) { s.Record.InstantRestore = nil })
 	if removed := prune(); len(removed) != 1 || removed[0] != ids[0] {
 		t.Errorf("after the backup was released, removed %q of %q", removed, ids)
 	}

@@ -202,12 +202,12 @@ func (b *Manager) newestAbsent(ctx context.Context, target records.BackupTarget)
 		present[t.ID] = true
 	}
 	return slices.DeleteFunc(statuses, func(r records.BackupStatus) bool {
-		return r.Place != target.Name || r.LastID == "" || present[r.LastID] || !guestExists(b, r.VM)
+		return r.Target != target.Name || r.LastID == "" || present[r.LastID] || !guestExists(b, r.VM)
 	}), nil
 }
 
 func absentText(name string, r records.BackupStatus) string {
-	return fmt.Sprintf("the newest backup of %s, from %s, is not in target %s. If you rotate disks there, it is on another disk", name, r.Last.Local().Format(time.DateTime), r.Place)
+	return fmt.Sprintf("the newest backup of %s, from %s, is not in target %s. If you rotate disks there, it is on another disk", name, r.Last.Local().Format(time.DateTime), r.Target)
 }
 
 // abandonMissing gives up on a lost backup. It finds the first reachable target from which the
@@ -240,7 +240,7 @@ func abandonMissing(ctx context.Context, b *Manager, id, from string, all []stor
 				return removed, targetError("forget missing backup "+id, err)
 			}
 			removed.VM = missing[i].Guest
-		} else if i := slices.IndexFunc(statuses, func(r records.BackupStatus) bool { return r.Place == p.Name && r.LastID == id }); i >= 0 {
+		} else if i := slices.IndexFunc(statuses, func(r records.BackupStatus) bool { return r.Target == p.Name && r.LastID == id }); i >= 0 {
 			removed.VM = statuses[i].VM
 		} else {
 			continue

@@ -107,5 +107,5 @@ func mayBeNewer(r records.BackupStatus, found storedBackup, rows []records.Backu
 		return false
 	}
 	storedEarlier := func(other records.BackupStatus) bool { return other.LastID == found.ID && other.Sequence < r.Sequence }
-	return r.Last.After(found.Time) || r.Place == found.target.Name || slices.ContainsFunc(rows, storedEarlier)
+	return r.Last.After(found.Time) || r.Target == found.target.Name || slices.ContainsFunc(rows, storedEarlier)
 }

@@ -185,10 +185,10 @@ func (b *Manager) newProvenance(ctx context.Context, vm, target string) (provena
 	}
 	plans, err := b.scheduledPlans(vm)
 	for _, plan := range plans {
-		if plan.Place == target {
+		if plan.Target == target {
 			p.Plan = &api.BackupPlan{Schedule: plan.Schedule, Keep: plan.Keep, NoMemory: plan.NoMemory, Quiesce: plan.Quiesce}
 		} else {
-			p.OtherPlaces = append(p.OtherPlaces, plan.Place)
+			p.OtherPlaces = append(p.OtherPlaces, plan.Target)
 		}
 	}
 	return p, err
@@ -250,7 +250,7 @@ func (b *Manager) preferredBackups(list []storedBackup, name string) ([]storedBa
 		return slices.ContainsFunc(list, func(t storedBackup) bool { return t.ID == r.LastID })
 	}
 	if len(rows) > 0 && !slices.ContainsFunc(rows, found) {
-		return nil, api.Errorf(api.Conflict, "this cluster's backups of %s in target %s were not found, only those from origin %s", name, rows[0].Place, origins[0]).WithHint(hint)
+		return nil, api.Errorf(api.Conflict, "this cluster's backups of %s in target %s were not found, only those from origin %s", name, rows[0].Target, origins[0]).WithHint(hint)
 	}
 	return list, err
 }

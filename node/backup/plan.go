@@ -42,7 +42,7 @@ func (b *Manager) PlanBackups(ctx context.Context, target string, plan api.Backu
 		return plan, err
 	}
 	return plan, b.Catalog.update(key, func(r *records.BackupCatalogEntry) error {
-		r.Plan = &records.BackupPlan{Place: p.Name, VM: plan.VM, VMName: name, Schedule: plan.Schedule, Keep: plan.Keep, NoMemory: plan.NoMemory, Quiesce: plan.Quiesce, Since: time.Now()}
+		r.Plan = &records.BackupPlan{Target: p.Name, VM: plan.VM, VMName: name, Schedule: plan.Schedule, Keep: plan.Keep, NoMemory: plan.NoMemory, Quiesce: plan.Quiesce, Since: time.Now()}
 		return nil
 	})
 }
@@ -204,7 +204,7 @@ func (b *Manager) copyPending(ctx context.Context, target records.BackupTarget, 
 	defer unlock()
 	found, err := b.findSnapshot(ctx, r.Waiting)
 	if errors.Is(err, errSnapshotGone) { // the snapshot was deleted or lost with a host, so make a new backup due
-		return b.Catalog.updateStatus(r.VM, r.Place, func(r *records.BackupStatus) { r.Waiting, r.Failure, r.Full, r.Begun = "", "", false, time.Time{} })
+		return b.Catalog.updateStatus(r.VM, r.Target, func(r *records.BackupStatus) { r.Waiting, r.Failure, r.Full, r.Begun = "", "", false, time.Time{} })
 	}
 	if err != nil {
 		return err

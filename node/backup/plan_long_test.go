@@ -133,7 +133,7 @@ func TestFullTargetIsPruned(t *testing.T) {
 	}
 	b.Commands.Guests.Add(b.Commands.Guests.NewGuest(vm.Spec{Name: "web", UUID: third.VM}))
 	b.must(b.Catalog.update(records.BackupPlanKey("small", ""), func(r *records.BackupCatalogEntry) error {
-		r.Plan = &records.BackupPlan{Place: "small", Keep: schedule.Policy{Last: 1}}
+		r.Plan = &records.BackupPlan{Target: "small", Keep: schedule.Policy{Last: 1}}
 		return nil
 	}))
 	b.must(b.copyPending(context.WithoutCancel(t.Context()), b.target("small"), r))

@@ -157,7 +157,7 @@ func TestExpiredBackups(t *testing.T) {
 	}
 	backups[0].Description = "before the upgrade"
 	tried := func(id, failed string) []records.BackupStatus {
-		return []records.BackupStatus{{Tried: &records.RestoreTest{ID: id, Failed: failed}}}
+		return []records.BackupStatus{{RestoreTest: &records.RestoreTest{ID: id, Failed: failed}}}
 	}
 	for _, test := range []struct {
 		name    string
@@ -226,13 +226,13 @@ func usedBytes(t *testing.T, dir string) (total int64) {
 // TestDueForTest checks that a restore test is due weekly in each target that has a backup.
 func TestDueForTest(t *testing.T) {
 	rows := []records.BackupStatus{
-		{VM: "new", Place: "a", Last: testTime(1, 0)}, {VM: "new", Place: "b", Last: testTime(1, 0)}, {VM: "none", Place: "a"},
-		{VM: "tried", Place: "a", Last: testTime(9, 0)}, {VM: "tried", Place: "b", Last: testTime(1, 0), Tried: &records.RestoreTest{Time: testTime(2, 0)}},
+		{VM: "new", Target: "a", Last: testTime(1, 0)}, {VM: "new", Target: "b", Last: testTime(1, 0)}, {VM: "none", Target: "a"},
+		{VM: "tried", Target: "a", Last: testTime(9, 0)}, {VM: "tried", Target: "b", Last: testTime(1, 0), RestoreTest: &records.RestoreTest{Time: testTime(2, 0)}},
 	}
 	for day, want := range map[int]string{3: "new/a new/b tried/a", 8: "new/a new/b tried/a", 9: "new/a new/b tried/a tried/b"} {
 		var got []string
 		for _, r := range dueForTest(rows, testTime(day, 0)) {
-			got = append(got, r.VM+"/"+r.Place)
+			got = append(got, r.VM+"/"+r.Target)
 		}
 		if strings.Join(got, " ") != want {
 			t.Errorf("day %d: got %q, want %q", day, got, want)

@@ -120,12 +120,12 @@ func testResults(b *Manager, target string) ([]records.BackupStatus, error) {
 		return nil, err
 	}
 	results = slices.DeleteFunc(results, func(r records.BackupStatus) bool {
-		return r.Place != target && r.Tried != nil && isDamaged(r.Tried)
+		return r.Target != target && r.RestoreTest != nil && isDamaged(r.RestoreTest)
 	})
 	err = b.Catalog.list(records.DamagedBackupsKey(target), func(r records.BackupCatalogEntry) {
 		for _, id := range r.Damage.IDs {
-			if r.Damage.Place == target { // the key prefix also matches targets with longer names
-				results = append(results, records.BackupStatus{Tried: &records.RestoreTest{ID: id, Failed: "it is damaged"}})
+			if r.Damage.Target == target { // the key prefix also matches targets with longer names
+				results = append(results, records.BackupStatus{RestoreTest: &records.RestoreTest{ID: id, Failed: "it is damaged"}})
 			}
 		}
 	})
@@ -160,8 +160,8 @@ func expiredBackups(policy schedule.Policy, bySchedule bool, backups []storedBac
 		mayBeNewest := doubtful && !t.superseded && (t.misdated || t.Time.Equal(latestDate))
 		s := schedule.RetentionCandidate{ID: t.Key, Sequence: i, Time: t.Time.Local(), Restorable: true, Held: mayBeNewest || bySchedule && t.Description != ""}
 		for _, r := range results {
-			if r.Tried != nil && r.Tried.ID == t.ID {
-				s.Restorable, s.Held = s.Restorable && r.Tried.Failed == "", s.Held || r.Tried.Failed == ""
+			if r.RestoreTest != nil && r.RestoreTest.ID == t.ID {
+				s.Restorable, s.Held = s.Restorable && r.RestoreTest.Failed == "", s.Held || r.RestoreTest.Failed == ""
 			}
 		}
 		list = append(list, s)

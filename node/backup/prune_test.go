@@ -18,7 +18,7 @@ func TestDamagedDoNotCount(t *testing.T) {
 		id := fmt.Sprint(day)
 		backups = append(backups, storedBackup{Snapshot: snapshot.Snapshot{Record: snapshot.Record{ID: id, Time: testTime(day, 0)}, Key: id}})
 		if failed != "" {
-			known = append(known, records.BackupStatus{Tried: &records.RestoreTest{ID: id, Failed: failed}})
+			known = append(known, records.BackupStatus{RestoreTest: &records.RestoreTest{ID: id, Failed: failed}})
 		}
 	}
 	for _, policy := range []schedule.Policy{{Last: 2}, {Daily: 2}} {

@@ -73,7 +73,9 @@ func goodBackups(b *Manager, list []storedBackup) (good []storedBackup, err erro
 				return nil, err
 			}
 		}
-		if !slices.ContainsFunc(results[t.target.Name], func(r records.BackupStatus) bool { return r.Tried != nil && r.Tried.ID == t.ID && r.Tried.Failed != "" }) {
+		if !slices.ContainsFunc(results[t.target.Name], func(r records.BackupStatus) bool {
+			return r.RestoreTest != nil && r.RestoreTest.ID == t.ID && r.RestoreTest.Failed != ""
+		}) {
 			good = append(good, t)
 		}
 	}
@@ -89,11 +91,11 @@ func forgetBackup(b *Manager, removed storedBackup, others []storedBackup) error
 	}
 	var row records.BackupStatus
 	for _, r := range rows {
-		if r.Place == removed.target.Name {
+		if r.Target == removed.target.Name {
 			row = r
 		}
 	}
-	if row.Tried != nil && row.Tried.ID == removed.ID {
+	if row.RestoreTest != nil && row.RestoreTest.ID == removed.ID {
 		err = b.Catalog.remove(records.RestoreTestKey(removed.VM, removed.target.Name))
 	}
 	if err != nil || row.LastID != removed.ID {

@@ -50,7 +50,7 @@ func TestRemoveBackup(t *testing.T) {
 		t.Errorf("the catalog has %+v, %v", r, err)
 	}
 	b.must(remove("webfir", "", false))
-	b.must(b.Catalog.recordTest(records.RestoreTest{VM: "web-uuid", Place: "nas", ID: "WEBSECOND", Failed: "silent"}))
+	b.must(b.Catalog.recordTest(records.RestoreTest{VM: "web-uuid", Target: "nas", ID: "WEBSECOND", Failed: "silent"}))
 	if err := remove("WEBTHIRD", "", false); errorCode(err) != api.Unsafe || !strings.Contains(err.Error(), "last good one") {
 		t.Errorf("removing the last good backup: got %v, want a refusal", err)
 	}

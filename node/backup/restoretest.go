@@ -75,7 +75,7 @@ func (b *Manager) TestBackup(ctx context.Context, guestName string, o api.Backup
 	if err != nil {
 		return work, targetError(op, err)
 	}
-	result := records.RestoreTest{VM: found.VM, Place: found.target.Name, ID: found.ID, Made: found.Time, Time: time.Now(), Took: took, Failed: failed}
+	result := records.RestoreTest{VM: found.VM, Target: found.target.Name, ID: found.ID, Captured: found.Time, Time: time.Now(), Took: took, Failed: failed}
 	if err := b.Catalog.recordTest(result); err != nil {
 		return work, err
 	}
@@ -85,7 +85,7 @@ func (b *Manager) TestBackup(ctx context.Context, guestName string, o api.Backup
 	}
 	b.Commands.Journal.Record(severity, "backup-tested", found.Spec.Name, text)
 	work.VM, work.Phase, work.Progress = found.Spec.Name, api.SnapshotDone, 1
-	work.Trial = &api.RestoreTestResult{ID: result.ID, Place: found.target.Name, Made: api.Time{Time: result.Made}, Time: api.Time{Time: result.Time}, Seconds: took.Seconds(), Failed: failed}
+	work.Trial = &api.RestoreTestResult{ID: result.ID, Place: found.target.Name, Made: api.Time{Time: result.Captured}, Time: api.Time{Time: result.Time}, Seconds: took.Seconds(), Failed: failed}
 	return work, nil
 }
 
@@ -291,12 +291,12 @@ func testNextDue(ctx context.Context, b *Manager, now time.Time) {
 			continue
 		}
 		job, done := b.Commands.Jobs.Track(ctx, "run a scheduled restore test", b.Commands.Guests.NameOf(ha.GuestID(r.VM)))
-		_, err := b.TestBackup(job, r.VM, api.BackupTestOptions{Place: r.Place}, func(update api.BackupProgress) { api.ReportJobProgress(job, update) })
+		_, err := b.TestBackup(job, r.VM, api.BackupTestOptions{Place: r.Target}, func(update api.BackupProgress) { api.ReportJobProgress(job, update) })
 		done()
 		if err == nil || ctx.Err() != nil {
 			return // at most one test per call
 		}
-		b.Commands.Log.Info("restore test postponed", "vm", g.Name(), "target", r.Place, "reason", err)
+		b.Commands.Log.Info("restore test postponed", "vm", g.Name(), "target", r.Target, "reason", err)
 	}
 }
 
@@ -304,7 +304,7 @@ func testNextDue(ctx context.Context, b *Manager, now time.Time) {
 // restoreTestInterval.
 func dueForTest(rows []records.BackupStatus, now time.Time) (list []records.BackupStatus) {
 	for _, r := range rows {
-		if !r.Last.IsZero() && (r.Tried == nil || now.Sub(r.Tried.Time) >= restoreTestInterval || isInFuture(r.Tried.Time, now)) {
+		if !r.Last.IsZero() && (r.RestoreTest == nil || now.Sub(r.RestoreTest.Time) >= restoreTestInterval || isInFuture(r.RestoreTest.Time, now)) {
 			list = append(list, r)
 		}
 	}

@@ -33,8 +33,8 @@ func TestWeeklyRestoreTestPerTarget(t *testing.T) {
 		b.must(err)
 		var tested []string
 		for _, r := range rows {
-			if r.Tried != nil {
-				tested = append(tested, r.Place)
+			if r.RestoreTest != nil {
+				tested = append(tested, r.Target)
 			}
 		}
 		if got := strings.Join(tested, " "); got != want {

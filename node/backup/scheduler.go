@@ -183,7 +183,7 @@ func (w *targetWorker) copyAllPending(ctx context.Context, target records.Backup
 	})
 	for _, r := range rows {
 		g := w.Commands.Guests.Get(r.VM)
-		if r.Place != target.Name || r.Waiting == "" || g == nil || !g.IsOwner() || w.isBackingOff(copyRetryKey(r), now) || ctx.Err() != nil {
+		if r.Target != target.Name || r.Waiting == "" || g == nil || !g.IsOwner() || w.isBackingOff(copyRetryKey(r), now) || ctx.Err() != nil {
 			continue
 		}
 		job, done := w.Commands.Jobs.Track(ctx, "copy a backup to "+target.Name, g.Name())

@@ -75,7 +75,7 @@ func (b *Manager) selectWithWarnings(ctx context.Context, name string, o api.Bac
 		return mayBeNewer(r, newest, rows) && !slices.ContainsFunc(list, func(t storedBackup) bool { return t.ID == r.LastID })
 	}
 	for _, r := range rows {
-		if unreachable[r.Place] == nil && (o.Place == "" || o.Place == r.Place) && isNewerAndAbsent(r) {
+		if unreachable[r.Target] == nil && (o.Place == "" || o.Place == r.Target) && isNewerAndAbsent(r) {
 			warnings = append(warnings, absentText(b.withCurrentName(newest).Spec.Name, r))
 		}
 	}
@@ -136,8 +136,8 @@ func (b *Manager) findMissing(ctx context.Context, from string, unreachable map[
 // who asks for the newest backup must not silently get an older one.
 func checkNoNewerUnreachable(found storedBackup, rows []records.BackupStatus, unreachable map[string]error) error {
 	for _, r := range rows {
-		if cause := unreachable[r.Place]; cause != nil && mayBeNewer(r, found, rows) {
-			return api.Errorf(api.Unreachable, "the newest backup of %s, from %s, is in target %s, which cannot be read: %s", found.Spec.Name, r.Last.Local().Format(time.DateTime), r.Place, oneLine(cause)).
+		if cause := unreachable[r.Target]; cause != nil && mayBeNewer(r, found, rows) {
+			return api.Errorf(api.Unreachable, "the newest backup of %s, from %s, is in target %s, which cannot be read: %s", found.Spec.Name, r.Last.Local().Format(time.DateTime), r.Target, oneLine(cause)).
 				WithHint("The newest available backup is from %s, in target %s: select it with --id %s.", found.Time.Local().Format(time.DateTime), found.target.Name, found.ID[:min(8, len(found.ID))])
 		}
 	}

@@ -48,7 +48,7 @@ func (s *SnapshotManager) syncToNode(ctx context.Context, name string, local []s
 		return err
 	}
 	missing := slices.DeleteFunc(slices.Clone(local), func(k storedSnapshot) bool {
-		return copies[k.ID].Made || copies[k.ID].Remove || !s.needsPeerCopy(k) || s.Commands.Members.PartnerOf(k.VM) != name
+		return copies[k.ID].Created || copies[k.ID].Remove || !s.needsPeerCopy(k) || s.Commands.Members.PartnerOf(k.VM) != name
 	})
 	stale := slices.ContainsFunc(slices.Collect(maps.Values(copies)), func(c records.PeerSnapshotCopyStatus) bool { return c.Remove })
 	if len(missing) == 0 && !stale {
@@ -118,7 +118,7 @@ func (s *SnapshotManager) copyRecords(node string) (copies map[string]records.Pe
 				return err
 			}
 			if id, on, _ := strings.Cut(row.Key, "@"); on == node || on == "" && (!grown || row.Value.Remove) {
-				copies[id], keys[id] = records.PeerSnapshotCopyStatus{Made: row.Value.Made, Remove: row.Value.Remove || copies[id].Remove}, row.Key
+				copies[id], keys[id] = records.PeerSnapshotCopyStatus{Created: row.Value.Created, Remove: row.Value.Remove || copies[id].Remove}, row.Key
 			}
 		}
 		return nil
@@ -134,7 +134,7 @@ func (s *SnapshotManager) markCopied(id string) error {
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
 			return err
 		}
-		row.Value.Made = true
+		row.Value.Created = true
 		_, err = records.SnapshotCopies.Put(tx, id, row.Value)
 		return err
 	})
@@ -171,7 +171,7 @@ func (s *SnapshotManager) remove(ctx context.Context, snap storedSnapshot) error
 			return err
 		}
 		mayHaveIt := !slices.Contains(reachable, node) && (snap.Node != s.Commands.Node || len(snap.nodes) > 1)
-		if !copies[snap.ID].Made && !snap.isOn(node) && !mayHaveIt && snap.Node != node {
+		if !copies[snap.ID].Created && !snap.isOn(node) && !mayHaveIt && snap.Node != node {
 			continue
 		}
 		onPeer = true // record the removal first, or syncToPeer would copy the snapshot again

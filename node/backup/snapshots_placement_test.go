@@ -28,7 +28,7 @@ func TestConvertedUserFileStaysUserOwned(t *testing.T) {
 	}
 	var after records.LocalState
 	to.plan.SwitchToRestoredDisks(&after)
-	if f, ok := after.UserSuppliedDiskFile(d.Name); !ok || f.Format != vm.FormatQcow2 || len(after.Moved) > 0 {
-		t.Errorf("the user's files are %v, the relocated files are %v", after.UserFiles, after.Moved)
+	if f, ok := after.UserSuppliedDiskFile(d.Name); !ok || f.Format != vm.FormatQcow2 || len(after.Relocated) > 0 {
+		t.Errorf("the user's files are %v, the relocated files are %v", after.UserFiles, after.Relocated)
 	}
 }

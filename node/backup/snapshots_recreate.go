@@ -141,7 +141,7 @@ func (s *SnapshotManager) ResumeFromMemory(ctx context.Context, snap snapshot.Sn
 	if err != nil {
 		return false, err
 	}
-	plan := records.PendingRestore{Snapshot: snap.Key, Place: target, Name: snap.Name, From: snap.SelfAndAncestorIDs(), Spec: g.Spec(), Memory: true}
+	plan := records.PendingRestore{Snapshot: snap.Key, Target: target, Name: snap.Name, From: snap.SelfAndAncestorIDs(), Spec: g.Spec(), Memory: true}
 	for _, d := range plan.Spec.Disks {
 		file := g.DiskFile(d)
 		plan.Disks = append(plan.Disks, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: file.Format})

@@ -93,7 +93,7 @@ func (b *Manager) lowSpaceText(targets []records.BackupTarget, rows []records.Ba
 		text, seen := b.lowSpace.Load(p.Name)
 		used := slices.ContainsFunc(rows, func(r records.BackupStatus) bool {
 			g := b.Commands.Guests.Get(r.VM)
-			return r.Place == p.Name && g != nil && g.IsOwner()
+			return r.Target == p.Name && g != nil && g.IsOwner()
 		})
 		if seen && text != "" && used {
 			reasons[p.Name] = text.(string)

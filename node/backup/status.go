@@ -17,14 +17,14 @@ func (b *Manager) GuestBackupStatus(guestUUID string) *api.GuestBackup {
 	view := &api.GuestBackup{Unscheduled: restored && !scheduled}
 	for _, r := range rows {
 		if r.Waiting != "" {
-			view.Waiting = append(view.Waiting, r.Place)
+			view.Waiting = append(view.Waiting, r.Target)
 		}
 		if !r.Last.IsZero() && (view.Time == nil || r.Last.After(view.Time.Time)) {
 			age := time.Since(r.Last).Seconds()
-			view.Place, view.Time, view.AgeSeconds = r.Place, &api.Time{Time: r.Last}, &age
+			view.Place, view.Time, view.AgeSeconds = r.Target, &api.Time{Time: r.Last}, &age
 		}
-		if t := r.Tried; t != nil && (view.Tried == nil || t.Made.After(view.Tried.Made.Time) || t.Made.Equal(view.Tried.Made.Time) && t.Time.After(view.Tried.Time.Time)) {
-			view.Tried = &api.RestoreTestResult{ID: t.ID, Place: r.Place, Made: api.Time{Time: t.Made}, Time: api.Time{Time: t.Time}, Seconds: t.Took.Seconds(), Failed: t.Failed}
+		if t := r.RestoreTest; t != nil && (view.Tried == nil || t.Captured.After(view.Tried.Made.Time) || t.Captured.Equal(view.Tried.Made.Time) && t.Time.After(view.Tried.Time.Time)) {
+			view.Tried = &api.RestoreTestResult{ID: t.ID, Place: r.Target, Made: api.Time{Time: t.Captured}, Time: api.Time{Time: t.Time}, Seconds: t.Took.Seconds(), Failed: t.Failed}
 		}
 	}
 	return view

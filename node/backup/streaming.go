@@ -83,7 +83,7 @@ func (b *Manager) RunInstantRestores(ctx context.Context) {
 	defer waitForShutdown(&jobs)
 	for ctx.Err() == nil {
 		for _, g := range b.Commands.Guests.List() {
-			if now := g.State(); now.Record().Filling == nil || !now.IsOwner() || now.Removed() || !b.streams.begin(g.ID) {
+			if now := g.State(); now.Record().InstantRestore == nil || !now.IsOwner() || now.Removed() || !b.streams.begin(g.ID) {
 				continue
 			}
 			jobs.Go(func() {
@@ -115,13 +115,13 @@ func (b *Manager) completeInstantRestore(ctx context.Context, g *guest.Guest) er
 			cancel(errNotOwner)
 		}
 	})()
-	from := *g.State().Record().Filling
-	if !from.Whole {
+	from := *g.State().Record().InstantRestore
+	if !from.Complete {
 		if err := b.serveFromBackup(ctx, g, from); err != nil {
 			return err
 		}
-		from.Whole = true
-		if err := g.UpdateRecord(func(r *records.Guest) { r.Filling = &from }); err != nil {
+		from.Complete = true
+		if err := g.UpdateRecord(func(r *records.Guest) { r.InstantRestore = &from }); err != nil {
 			return err
 		}
 		b.Commands.Journal.Record(events.Info, "guest-filled", g.Name(), fmt.Sprintf("all disks of %s are now local, restored from its backup of %s", g.Name(), from.Time.Local().Format(time.DateTime)))
@@ -130,7 +130,7 @@ func (b *Manager) completeInstantRestore(ctx context.Context, g *guest.Guest) er
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	return g.UpdateRecord(func(r *records.Guest) { r.Filling = nil })
+	return g.UpdateRecord(func(r *records.Guest) { r.InstantRestore = nil })
 }
 
 // serveFromBackup exports the backup's disks to QEMU over NBD until block streaming is complete.
@@ -144,8 +144,8 @@ func (b *Manager) serveFromBackup(ctx context.Context, g *guest.Guest, from reco
 	stalled.notify("") // clear an alarm left by a previous agent
 	for _, d := range from.Disks {
 		export := &snapshot.InstantRestoreDisk{
-			Disk: snapshot.Disk{Name: d.Name, Size: d.Size}, SnapshotKey: from.Key, OnStall: func(cause error) { stalled.update(d.Name, from.Place, cause) },
-			OpenStore: func(ctx context.Context) (*snapshot.Store, error) { return b.OpenTargetStore(ctx, from.Place) },
+			Disk: snapshot.Disk{Name: d.Name, Size: d.Size}, SnapshotKey: from.Key, OnStall: func(cause error) { stalled.update(d.Name, from.Target, cause) },
+			OpenStore: func(ctx context.Context) (*snapshot.Store, error) { return b.OpenTargetStore(ctx, from.Target) },
 		}
 		exports[d.Name] = export.NBDExport(ctx)
 	}
@@ -221,7 +221,7 @@ func (b *Manager) streamUntilDone(ctx context.Context, g *guest.Guest) error {
 // streamDisks streams the disks of a running guest one at a time, and publishes the progress.
 func streamDisks(ctx context.Context, g *guest.Guest, m *state.Machine) error {
 	var before, totalSize int64
-	disks := g.State().Record().Filling.Disks
+	disks := g.State().Record().InstantRestore.Disks
 	for _, d := range disks {
 		totalSize += d.Size
 	}

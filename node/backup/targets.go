@@ -67,7 +67,7 @@ func (b *Manager) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api.
 		return api.BackupTarget{Name: p.Name, URL: p.URL}, nil
 	}
 	// Store the target even if the client has disconnected, or a generated key would be lost.
-	if err := b.Catalog.update(records.BackupTargetKey(p.Name), func(r *records.BackupCatalogEntry) error { r.Place = &p; return nil }); err != nil {
+	if err := b.Catalog.update(records.BackupTargetKey(p.Name), func(r *records.BackupCatalogEntry) error { r.Target = &p; return nil }); err != nil {
 		return api.BackupTarget{}, err
 	}
 	b.Commands.Journal.Record(events.Info, "backup-place-added", "", fmt.Sprintf("added backup target %s at %s", p.Name, p.URL))
@@ -172,7 +172,7 @@ func (b *Manager) RemovePlace(_ context.Context, targetName string) error {
 		return err
 	}
 	for _, g := range b.Commands.Guests.List() {
-		if from := g.State().Record().Filling; from != nil && !from.Whole && from.Place == targetName {
+		if from := g.State().Record().InstantRestore; from != nil && !from.Complete && from.Target == targetName {
 			return api.Errorf(api.Conflict, "remove target %s: %s is still streaming its disks from there", targetName, g.Name()).WithHint("`vmctl vm show %s` shows the progress.", g.Name())
 		}
 	}
@@ -181,7 +181,7 @@ func (b *Manager) RemovePlace(_ context.Context, targetName string) error {
 		return err
 	}
 	for _, g := range guests {
-		if g.Place == targetName {
+		if g.Target == targetName {
 			if err := errors.Join(b.Catalog.remove(records.BackupStatusKey(g.VM, targetName)), b.Catalog.remove(records.RestoreTestKey(g.VM, targetName))); err != nil {
 				return err
 			}

@@ -19,24 +19,24 @@ func TestNewerBackupRecordWins(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer db.Close()
-	x := NewPeerRecordSyncer(db, NewMembers(db, "a"), slog.New(slog.DiscardHandler))
+	x := NewRecordSyncer(db, NewMembers(db, "a"), slog.New(slog.DiscardHandler))
 	x.members.identity = &transport.TLSIdentity{}
 	x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeAdminState, map[string][]records.DivergedDisks) { return NodeAdminState{}, nil }
 	at := func(seconds int, url string) records.BackupCatalogEntry {
-		return records.BackupCatalogEntry{Changed: time.Unix(int64(seconds), 0), Removed: url == "", Place: &records.BackupTarget{Name: "nas", URL: url}}
+		return records.BackupCatalogEntry{Changed: time.Unix(int64(seconds), 0), Removed: url == "", Target: &records.BackupTarget{Name: "nas", URL: url}}
 	}
 	for _, step := range []struct {
 		said records.BackupCatalogEntry
 		want string
 	}{{at(2, "dir:/b"), "dir:/b"}, {at(1, "dir:/a"), "dir:/b"}, {at(3, ""), ""}, {at(2, "dir:/b"), ""}, {at(4, "dir:/c"), "dir:/c"}} {
-		if err := x.MergeFromPeer("b", PeerSyncMessage{Backups: map[string]records.BackupCatalogEntry{"place/nas": step.said}}); err != nil {
+		if err := x.MergeFromPeer("b", SyncMessage{Backups: map[string]records.BackupCatalogEntry{"place/nas": step.said}}); err != nil {
 			t.Fatal(err)
 		}
 		ours, err := x.messageFor("", false)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := ours.Backups["place/nas"]; got.Place.URL != step.want || got.Removed != (step.want == "") {
+		if got := ours.Backups["place/nas"]; got.Target.URL != step.want || got.Removed != (step.want == "") {
 			t.Errorf("after merging %+v: got %+v, want %s", step.said, got, step.want)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 // know. That node would ignore the field and give the guest different virtual hardware.
 func (i NodeInfo) CheckSupportsSpec(spec vm.Spec) error {
 	for _, field := range spec.FieldsUnknownToLastRelease() {
-		if !slices.Contains(i.Words, field) {
+		if !slices.Contains(i.SpecFields, field) {
 			return fmt.Errorf("the other node's version of vmctl does not know %s: upgrade vmctl there", field)
 		}
 	}

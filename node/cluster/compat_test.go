@@ -16,7 +16,7 @@ func TestOlderPeerSpecFields(t *testing.T) {
 	if err := (NodeInfo{}).CheckSupportsSpec(spec); err == nil {
 		t.Error("cloud_init was accepted for a peer of the previous release")
 	}
-	if err := (NodeInfo{Words: vm.SpecFieldsSinceRelease}).CheckSupportsSpec(spec); err != nil {
+	if err := (NodeInfo{SpecFields: vm.SpecFieldsSinceRelease}).CheckSupportsSpec(spec); err != nil {
 		t.Error(err)
 	}
 	if err := (NodeInfo{}).CheckSupportsSpec(vm.Spec{Name: "web"}); err != nil {

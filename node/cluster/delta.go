@@ -12,7 +12,7 @@ import (
 const maxBatchBytes = 1 << 20
 
 // versions returns the version of every guest record that the sender of k has.
-func (k PeerSyncMessage) versions() map[string]records.GuestRecordVersion {
+func (k SyncMessage) versions() map[string]records.GuestRecordVersion {
 	if k.Versions != nil {
 		return k.Versions
 	}
@@ -32,8 +32,8 @@ func needsRecord(peerVersions map[string]records.GuestRecordVersion, id string, 
 
 // delta returns a message with the guest records that the peer lacks, given its versions of them. Unless
 // it is brief, the message also has all versions, settings and backup records.
-func (s *sharedRecords) delta(peerVersions map[string]records.GuestRecordVersion, brief bool) (PeerSyncMessage, error) {
-	k, all, size := PeerSyncMessage{Guests: map[string]records.Guest{}, Brief: brief}, s.guests, 0
+func (s *sharedRecords) delta(peerVersions map[string]records.GuestRecordVersion, brief bool) (SyncMessage, error) {
+	k, all, size := SyncMessage{Guests: map[string]records.Guest{}, Brief: brief}, s.guests, 0
 	if !brief {
 		k.Versions, k.Settings, k.Backups = s.versions, s.settings, s.backups
 	}
@@ -63,7 +63,7 @@ func (s *sharedRecords) delta(peerVersions map[string]records.GuestRecordVersion
 
 // hasUnsent reports whether the peer still needs a guest record that message k left out.
 // peerVersions lists the record versions that the peer has.
-func (k PeerSyncMessage) hasUnsent(peerVersions map[string]records.GuestRecordVersion) bool {
+func (k SyncMessage) hasUnsent(peerVersions map[string]records.GuestRecordVersion) bool {
 	for id, version := range k.Versions {
 		if _, included := k.Guests[id]; !included && needsRecord(peerVersions, id, version) {
 			return true
@@ -74,7 +74,7 @@ func (k PeerSyncMessage) hasUnsent(peerVersions map[string]records.GuestRecordVe
 
 // HighestEpoch returns the highest epoch in any other node's record of a guest, as of the last sync.
 // A node does not store the removal of a guest that it never knew.
-func (x *PeerRecordSyncer) HighestEpoch(uuid string) (epoch uint64) {
+func (x *RecordSyncer) HighestEpoch(uuid string) (epoch uint64) {
 	nodes := x.members.Peers()
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -15,12 +15,12 @@ import (
 // TestDeltaSendsMissingRecords checks that 8 MB of records, which do not fit into one frame, arrive
 // in several messages, and that later messages carry only changed records.
 func TestDeltaSendsMissingRecords(t *testing.T) {
-	rows, other := map[string]*store.Row[records.Guest]{}, PeerSyncMessage{Guests: map[string]records.Guest{}}
+	rows, other := map[string]*store.Row[records.Guest]{}, SyncMessage{Guests: map[string]records.Guest{}}
 	put := func(id string, record records.Guest) { rows[id] = &store.Row[records.Guest]{Value: record} }
 	for i := range 1000 {
 		put(strconv.Itoa(i), records.Guest{Epoch: 1, Version: 1, Spec: vm.Spec{Name: strings.Repeat("x", 8<<10)}})
 	}
-	send := func() PeerSyncMessage {
+	send := func() SyncMessage {
 		message, err := newSharedRecords(rows, nil, nil, nil).delta(other.versions(), false)
 		if err != nil {
 			t.Fatal(err)
@@ -45,7 +45,7 @@ func TestDeltaSendsMissingRecords(t *testing.T) {
 	if len(last.Guests) != 1 || !last.Guests["7"].Removed {
 		t.Errorf("%d records were sent after one change", len(last.Guests))
 	}
-	if !last.hasUnsent(PeerSyncMessage{}.versions()) {
+	if !last.hasUnsent(SyncMessage{}.versions()) {
 		t.Error("no records are pending for a peer that lost its database")
 	}
 }

@@ -30,14 +30,14 @@ const syncInterval = 15 * time.Second
 // bursts, as when a guest starts or stops, because each sync costs both hosts milliseconds.
 const minSyncGap = 50 * time.Millisecond
 
-// PeerSyncMessage carries one node's guest records, settings and status to the other node. Applying
+// SyncMessage carries one node's guest records, settings and status to the other node. Applying
 // messages is idempotent and independent of their order.
-type PeerSyncMessage struct {
+type SyncMessage struct {
 	Guests    map[string]records.Guest              `msgpack:"guests"`
 	Witnesses []Witness                             `msgpack:"witnesses"`
 	Node      NodeInfo                              `msgpack:"node"`  // empty if sent by an earlier release
 	State     NodeAdminState                        `msgpack:"state"` // the sender's maintenance and shutdown state; empty if sent by an earlier release
-	Kept      map[string][]records.DivergedDisks    `msgpack:"kept"`  // disk copies that the sender set aside after failovers, by guest
+	Diverged  map[string][]records.DivergedDisks    `msgpack:"kept"`  // disk copies that the sender set aside after failovers, by guest
 	Backups   map[string]records.BackupCatalogEntry `msgpack:"backups,omitempty"`
 	Settings  map[string]records.Setting            `msgpack:"settings,omitempty"`
 	// Versions lists the version of every guest record that the sender has. Guests then holds only
@@ -58,24 +58,24 @@ type PeerSyncMessage struct {
 // NodeInfo is what a node advertises about itself. Older agents advertise nothing, in which case
 // Memory is 0.
 type NodeInfo struct {
-	CPUs        int                   `msgpack:"cpus"`
-	Memory      int64                 `msgpack:"memory"`          // bytes available to guests
-	Files       int64                 `msgpack:"files,omitempty"` // size of the tmpfs that holds guest memory
-	Maintenance bool                  `msgpack:"maintenance"`
-	Addr        string                `msgpack:"addr,omitempty"`      // address at which the peer can reach the node
-	Room        int64                 `msgpack:"room,omitempty"`      // free, unreserved bytes for guest disks
-	Short       int64                 `msgpack:"short,omitempty"`     // bytes by which the disk space reserved for incoming guests exceeds the free space
-	Grows       bool                  `msgpack:"grows,omitempty"`     // the node can enlarge a replica's disks
-	Ledgers     bool                  `msgpack:"ledgers,omitempty"`   // the node keeps resync metadata (package ledger) for each replica
-	Moves       bool                  `msgpack:"moves,omitempty"`     // the node restores a guest's configured protection level after a migration
-	Snapshots   bool                  `msgpack:"snapshots,omitempty"` // the node stores copies of the peer's snapshots
-	Holds       bool                  `msgpack:"holds,omitempty"`     // the node supports the output buffering of protection level ft
-	Buckets     bool                  `msgpack:"buckets,omitempty"`   // the node supports session tokens and custom CAs for S3 backup targets
-	Lists       bool                  `msgpack:"lists,omitempty"`     // when the peer asks for the node's guest list, the node answers without calling the peer back
-	Words       []string              `msgpack:"words,omitempty"`     // names of the recently added guest spec fields that the node supports; see vm.SpecFieldsSinceRelease
-	QEMU        host.QEMUCapabilities `msgpack:"qemu,omitempty"`      // what the node's QEMU offers to guests
-	Alarm       string                `msgpack:"alarm"`               // text of an active alarm that blocks automatic migration to the node
-	Running     []string              `msgpack:"running"`             // UUIDs of the guests running on the node
+	CPUs                int                   `msgpack:"cpus"`
+	Memory              int64                 `msgpack:"memory"`          // bytes available to guests
+	TmpfsBytes          int64                 `msgpack:"files,omitempty"` // size of the tmpfs that holds guest memory
+	Maintenance         bool                  `msgpack:"maintenance"`
+	Addr                string                `msgpack:"addr,omitempty"`      // address at which the peer can reach the node
+	FreeDiskBytes       int64                 `msgpack:"room,omitempty"`      // free, unreserved bytes for guest disks
+	OvercommittedBytes  int64                 `msgpack:"short,omitempty"`     // bytes by which the disk space reserved for incoming guests exceeds the free space
+	GrowsReplicas       bool                  `msgpack:"grows,omitempty"`     // the node can enlarge a replica's disks
+	HasLedgers          bool                  `msgpack:"ledgers,omitempty"`   // the node keeps resync metadata (package ledger) for each replica
+	FinalizesMigrations bool                  `msgpack:"moves,omitempty"`     // the node restores a guest's configured protection level after a migration
+	StoresSnapshots     bool                  `msgpack:"snapshots,omitempty"` // the node stores copies of the peer's snapshots
+	BuffersOutput       bool                  `msgpack:"holds,omitempty"`     // the node supports the output buffering of protection level ft
+	SupportsS3Options   bool                  `msgpack:"buckets,omitempty"`   // the node supports session tokens and custom CAs for S3 backup targets
+	ListsGuestsLocally  bool                  `msgpack:"lists,omitempty"`     // when the peer asks for the node's guest list, the node answers without calling the peer back
+	SpecFields          []string              `msgpack:"words,omitempty"`     // names of the recently added guest spec fields that the node supports; see vm.SpecFieldsSinceRelease
+	QEMU                host.QEMUCapabilities `msgpack:"qemu,omitempty"`      // what the node's QEMU offers to guests
+	Alarm               string                `msgpack:"alarm"`               // text of an active alarm that blocks automatic migration to the node
+	Running             []string              `msgpack:"running"`             // UUIDs of the guests running on the node
 	// Paths lists all of the node's addresses if it has several. Addr is then the first of them.
 	Paths []transport.Path `msgpack:"paths,omitempty"`
 	// Uplinks holds the state of each of the node's bridges whose uplink is down, or has been lately.
@@ -97,12 +97,12 @@ type NodeInfo struct {
 	// Standbys holds, for each guest of which the node has a replica, the state of the QEMU process
 	// that waits to resume the guest. The key is the guest's UUID.
 	Standbys map[string]records.StandbyStatus `msgpack:"standbys,omitempty"`
-	// Lacks says, for each guest of which the node has a replica, what the node is missing to run
+	// MissingPrerequisites says, for each guest of which the node has a replica, what the node is missing to run
 	// the guest, such as a bridge. The key is the guest's UUID.
-	Lacks map[string]string `msgpack:"lacks,omitempty"`
-	// Leading lists the node's bridges that have an uplink, that is, that connect more than just
+	MissingPrerequisites map[string]string `msgpack:"lacks,omitempty"`
+	// UplinkedBridges lists the node's bridges that have an uplink, that is, that connect more than just
 	// guests. Such a bridge has a port that is not a tap device, or the host has an address on it.
-	Leading []string `msgpack:"leading,omitempty"`
+	UplinkedBridges []string `msgpack:"leading,omitempty"`
 	// Fallbacks holds, for each of the node's out-of-sync replicas, the older guest state from
 	// which a manual failover could start. The key is the guest's UUID.
 	Fallbacks map[string]records.ReplicaRecoveryPoint `msgpack:"fallbacks,omitempty"`
@@ -135,9 +135,9 @@ type ConsoleInfo struct {
 	KeyPin  string    `msgpack:"key_pin"`
 }
 
-// PeerRecordSyncer synchronizes the guest records, settings and backup records of all nodes.
+// RecordSyncer synchronizes the guest records, settings and backup records of all nodes.
 // Each node syncs with every other one.
-type PeerRecordSyncer struct {
+type RecordSyncer struct {
 	// These fields must be set before the first sync.
 	OnGuestRecord func(id string, record records.Guest)                       // receives a newer guest record from the peer
 	LocalInfo     func() NodeInfo                                             // returns this node's info
@@ -171,28 +171,28 @@ type peerSync struct {
 }
 
 // peer returns the state of a node. The caller must hold x.mu.
-func (x *PeerRecordSyncer) peer(node string) *peerSync {
+func (x *RecordSyncer) peer(node string) *peerSync {
 	if x.peers[node] == nil {
 		x.peers[node] = &peerSync{kick: make(chan struct{}, 1)}
 	}
 	return x.peers[node]
 }
 
-// NewPeerRecordSyncer returns a syncer that is idle until Run starts the periodic syncs.
-func NewPeerRecordSyncer(db *store.DB, members *Members, log *slog.Logger) *PeerRecordSyncer {
-	return &PeerRecordSyncer{db: db, members: members, log: log, peers: map[string]*peerSync{}, tombstoneSince: map[string]time.Time{}}
+// NewRecordSyncer returns a syncer that is idle until Run starts the periodic syncs.
+func NewRecordSyncer(db *store.DB, members *Members, log *slog.Logger) *RecordSyncer {
+	return &RecordSyncer{db: db, members: members, log: log, peers: map[string]*peerSync{}, tombstoneSince: map[string]time.Time{}}
 }
 
 // PeerInfo returns what a node last advertised about itself, and how many such updates have
 // arrived. The count is 0 if nothing has arrived yet.
-func (x *PeerRecordSyncer) PeerInfo(node string) (info NodeInfo, sequence uint64) {
+func (x *RecordSyncer) PeerInfo(node string) (info NodeInfo, sequence uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.peer(node).info, x.peer(node).infoSeq
 }
 
 // InfoOf is like PeerInfo, but also accepts this node's name.
-func (x *PeerRecordSyncer) InfoOf(node string) (info NodeInfo, sequence uint64) {
+func (x *RecordSyncer) InfoOf(node string) (info NodeInfo, sequence uint64) {
 	if node == x.members.self {
 		return x.LocalInfo(), 1
 	}
@@ -200,34 +200,34 @@ func (x *PeerRecordSyncer) InfoOf(node string) (info NodeInfo, sequence uint64) 
 }
 
 // SuspendPeerRecordMerges keeps this node from merging the peer's records until release is called.
-func (x *PeerRecordSyncer) SuspendPeerRecordMerges() (release func()) {
+func (x *RecordSyncer) SuspendPeerRecordMerges() (release func()) {
 	x.mergeMu.Lock()
 	return x.mergeMu.Unlock
 }
 
 // TriggerSync requests a sync with every node in the background. It never blocks.
-func (x *PeerRecordSyncer) TriggerSync() {
+func (x *RecordSyncer) TriggerSync() {
 	for _, node := range x.members.Peers() {
 		x.TriggerSyncWith(node)
 	}
 }
 
 // TriggerSyncWith is like TriggerSync for one node.
-func (x *PeerRecordSyncer) TriggerSyncWith(node string) {
+func (x *RecordSyncer) TriggerSyncWith(node string) {
 	select {
 	case x.kickOf(node) <- struct{}{}:
 	default:
 	}
 }
 
-func (x *PeerRecordSyncer) kickOf(node string) chan struct{} {
+func (x *RecordSyncer) kickOf(node string) chan struct{} {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.peer(node).kick
 }
 
 // Run syncs with each node periodically and whenever a sync is requested, until ctx is done.
-func (x *PeerRecordSyncer) Run(ctx context.Context) {
+func (x *RecordSyncer) Run(ctx context.Context) {
 	task.ForEachOn(ctx, x.members.Changed, x.members.Peers, func(ctx context.Context, node string) {
 		ticker := time.NewTicker(syncInterval)
 		defer ticker.Stop()
@@ -250,7 +250,7 @@ func (x *PeerRecordSyncer) Run(ctx context.Context) {
 }
 
 // SyncWith synchronizes once with the named node and returns when each node has the other's records.
-func (x *PeerRecordSyncer) SyncWith(ctx context.Context, nodeName string) error {
+func (x *RecordSyncer) SyncWith(ctx context.Context, nodeName string) error {
 	// Take and release the merge lock, to wait for a cluster join in progress. The join must delete
 	// this node's old settings before a sync can send them to the new peer.
 	x.SuspendPeerRecordMerges()()
@@ -271,7 +271,7 @@ const maxRounds = 256
 
 // round performs one step of a sync: it sends one message to the peer and merges the answer. done
 // is false if either node may still be missing records.
-func (x *PeerRecordSyncer) round(ctx context.Context, node string, brief bool) (done bool, err error) {
+func (x *RecordSyncer) round(ctx context.Context, node string, brief bool) (done bool, err error) {
 	ours, err := x.messageFor(node, brief)
 	if err != nil {
 		return false, err
@@ -281,7 +281,7 @@ func (x *PeerRecordSyncer) round(ctx context.Context, node string, brief bool) (
 		return false, err
 	}
 	defer conn.Close()
-	var theirs PeerSyncMessage
+	var theirs SyncMessage
 	if err := transport.Call(conn, ours, &theirs); err != nil {
 		return false, err
 	}
@@ -292,7 +292,7 @@ func (x *PeerRecordSyncer) round(ctx context.Context, node string, brief bool) (
 }
 
 // conclude merges the answer to the message ours, and reports whether the sync is complete.
-func (x *PeerRecordSyncer) conclude(node string, ours, theirs PeerSyncMessage) (done bool, _ error) {
+func (x *RecordSyncer) conclude(node string, ours, theirs SyncMessage) (done bool, _ error) {
 	if err := x.MergeFromPeer(node, theirs); err != nil {
 		return false, err
 	}
@@ -307,8 +307,8 @@ func (x *PeerRecordSyncer) conclude(node string, ours, theirs PeerSyncMessage) (
 }
 
 // ServeSync answers a sync request from the peer.
-func (x *PeerRecordSyncer) ServeSync(_ context.Context, conn *wire.Conn, hello wire.Hello) {
-	var theirs PeerSyncMessage
+func (x *RecordSyncer) ServeSync(_ context.Context, conn *wire.Conn, hello wire.Hello) {
+	var theirs SyncMessage
 	err := transport.ServeCall(conn, &theirs, func() (any, error) {
 		// Merge the peer's records before collecting the answer, so that the answer reflects the
 		// changes of both nodes.
@@ -327,7 +327,7 @@ func (x *PeerRecordSyncer) ServeSync(_ context.Context, conn *wire.Conn, hello w
 }
 
 // updatePeerAddr stores the peer's address, which may change with its configuration.
-func (x *PeerRecordSyncer) updatePeerAddr(theirs PeerSyncMessage, conn *wire.Conn) {
+func (x *RecordSyncer) updatePeerAddr(theirs SyncMessage, conn *wire.Conn) {
 	err := x.members.UpdateMemberAddr(theirs.State.Node, theirs.Node.Addr, conn.RemoteAddr())
 	if err = errors.Join(err, x.members.updateMemberPaths(theirs.State.Node, theirs.Node.Paths)); err != nil {
 		x.log.Warn("cannot store the peer's address", "error", err)
@@ -335,19 +335,19 @@ func (x *PeerRecordSyncer) updatePeerAddr(theirs PeerSyncMessage, conn *wire.Con
 }
 
 // messageFor returns this node's state, with the records that the named node lacked at the last sync.
-func (x *PeerRecordSyncer) messageFor(node string, brief bool) (PeerSyncMessage, error) {
+func (x *RecordSyncer) messageFor(node string, brief bool) (SyncMessage, error) {
 	record, _ := x.members.MembershipAndTLSIdentity()
 	info := x.LocalInfo()
 	state, diverged := x.LocalState()
 	all, err := x.cache.load(x.db)
 	if err != nil {
-		return PeerSyncMessage{}, err
+		return SyncMessage{}, err
 	}
 	x.mu.Lock()
 	peerVersions := x.peer(node).versions
 	x.mu.Unlock()
 	k, err := all.delta(peerVersions, brief)
-	k.Witnesses, k.Roster, k.Node, k.State, k.Kept = record.Witnesses, record.Roster, info, state, diverged
+	k.Witnesses, k.Roster, k.Node, k.State, k.Diverged = record.Witnesses, record.Roster, info, state, diverged
 	if record.Roster.IsActive() {
 		k.Digest = all.digest
 	}
@@ -355,7 +355,7 @@ func (x *PeerRecordSyncer) messageFor(node string, brief bool) (PeerSyncMessage,
 }
 
 // MergeFromPeer stores the records in a message from the peer that are newer than this node's.
-func (x *PeerRecordSyncer) MergeFromPeer(node string, theirs PeerSyncMessage) error {
+func (x *RecordSyncer) MergeFromPeer(node string, theirs SyncMessage) error {
 	x.mergeMu.Lock()
 	defer x.mergeMu.Unlock()
 	if x.members.Identity() == nil {
@@ -370,7 +370,7 @@ func (x *PeerRecordSyncer) MergeFromPeer(node string, theirs PeerSyncMessage) er
 		}
 	}
 	if _, ok := x.members.Member(node); ok && node == theirs.State.Node {
-		x.OnPeerState(theirs.State, theirs.Kept)
+		x.OnPeerState(theirs.State, theirs.Diverged)
 	}
 	updated := map[string]records.Guest{}
 	err := x.db.UpdateIfChanged(func(tx *store.Tx) error {
@@ -434,7 +434,7 @@ const tombstoneTTL = 10 * time.Minute
 
 // pruneTombstones deletes the records of removed guests. Each is deleted tombstoneTTL after the
 // other nodes' messages first showed that all of them know of the removal.
-func (x *PeerRecordSyncer) pruneTombstones() error {
+func (x *RecordSyncer) pruneTombstones() error {
 	ours, err := x.cache.load(x.db)
 	if err != nil {
 		return err

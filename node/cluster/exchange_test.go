@@ -24,10 +24,10 @@ func TestNoMergeAfterLeaving(t *testing.T) {
 	}
 	defer db.Close()
 	var added []string
-	x := NewPeerRecordSyncer(db, NewMembers(db, "a"), slog.New(slog.DiscardHandler))
+	x := NewRecordSyncer(db, NewMembers(db, "a"), slog.New(slog.DiscardHandler))
 	x.OnGuestRecord = func(id string, _ records.Guest) { added = append(added, id) }
 	x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeAdminState, map[string][]records.DivergedDisks) { return NodeAdminState{}, nil }
-	message := PeerSyncMessage{Guests: map[string]records.Guest{"g": {Epoch: 1, Version: 1}}}
+	message := SyncMessage{Guests: map[string]records.Guest{"g": {Epoch: 1, Version: 1}}}
 	for _, member := range []bool{false, true} {
 		if member {
 			x.members.identity = &transport.TLSIdentity{}
@@ -45,7 +45,7 @@ func TestNoMergeAfterLeaving(t *testing.T) {
 
 // syncNode is a member of a grown cluster whose syncs need no network.
 type syncNode struct {
-	*PeerRecordSyncer
+	*RecordSyncer
 	t *testing.T
 }
 
@@ -55,7 +55,7 @@ func newSyncNode(t *testing.T, name string) syncNode {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { db.Close() })
-	x := NewPeerRecordSyncer(db, NewMembers(db, name), slog.New(slog.DiscardHandler))
+	x := NewRecordSyncer(db, NewMembers(db, name), slog.New(slog.DiscardHandler))
 	x.members.identity, x.members.record.Roster = &transport.TLSIdentity{}, &records.Roster{Generation: 1, Version: 1}
 	x.OnGuestRecord = func(string, records.Guest) {}
 	x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeAdminState, map[string][]records.DivergedDisks) { return NodeAdminState{}, nil }
@@ -86,7 +86,7 @@ func (n syncNode) sync(other syncNode) (bytes int) {
 		n.must(err)
 		done, err = n.conclude(other.members.self, ours, theirs)
 		n.must(err)
-		encoded, err := wire.Encode([]PeerSyncMessage{ours, theirs})
+		encoded, err := wire.Encode([]SyncMessage{ours, theirs})
 		n.must(err)
 		bytes += len(encoded)
 	}

@@ -11,9 +11,9 @@ func withDroppedSettings(received, stored records.Guest, sender string, info Nod
 		return received
 	}
 	received.Spec.Protection.FastFailover = true
-	if received.Move != nil {
-		migration := *received.Move
-		migration.Protection.FastFailover, received.Move = true, &migration
+	if received.Migration != nil {
+		migration := *received.Migration
+		migration.Protection.FastFailover, received.Migration = true, &migration
 	}
 	return received
 }

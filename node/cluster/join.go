@@ -86,7 +86,7 @@ func (m *Members) AdmitJoiningNode(request transport.JoinRequest, from net.Addr,
 		return transport.JoinReply{}, err
 	}
 	record := m.record
-	record.Members = []Member{m.ownMember(), {Name: request.Node, Addr: resolveAdvertised(request.Addr, from), Told: request.Addr, Paths: request.Paths}}
+	record.Members = []Member{m.ownMember(), {Name: request.Node, Addr: resolveAdvertised(request.Addr, from), Advertised: request.Addr, Paths: request.Paths}}
 	record.Joins++
 	extra, err := msgpack.Marshal(joinExtra{Members: record.Members, Witnesses: record.Witnesses, Joins: record.Joins, Mode: quorumMode, Roster: record.Roster})
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 // reachability and advertised capabilities.
 type PeerLink struct {
 	Members      *Members
-	RecordSyncer *PeerRecordSyncer
+	RecordSyncer *RecordSyncer
 	LeaseDriver  *lease.Driver
 }
 

@@ -96,7 +96,7 @@ func (m *Members) Load() error {
 
 // ownMember returns this node's entry in the membership record.
 func (m *Members) ownMember() Member {
-	return Member{Name: m.self, Addr: m.addr, Told: m.addr, Paths: m.OwnPaths()}
+	return Member{Name: m.self, Addr: m.addr, Advertised: m.addr, Paths: m.OwnPaths()}
 }
 
 // save stores record durably, in one transaction with the given changes, and then makes it current.
@@ -227,14 +227,14 @@ func (m *Members) UpdateMemberAddr(memberName, advertisedAddr string, from net.A
 	if i < 0 || advertisedAddr == "" {
 		return nil
 	}
-	if old := m.record.Members[i]; old.Told == advertisedAddr && !(m.dialFailed[memberName] && from != nil && transport.HasWildcardHost(advertisedAddr) && old.Addr != resolveAdvertised(advertisedAddr, from)) {
+	if old := m.record.Members[i]; old.Advertised == advertisedAddr && !(m.dialFailed[memberName] && from != nil && transport.HasWildcardHost(advertisedAddr) && old.Addr != resolveAdvertised(advertisedAddr, from)) {
 		return nil
 	}
 	record := m.record
 	record.Members = slices.Clone(record.Members)
 	member := &record.Members[i]
-	known := member.Told != ""
-	member.Told = advertisedAddr
+	known := member.Advertised != ""
+	member.Advertised = advertisedAddr
 	// A wildcard host, such as 0.0.0.0, cannot be dialed. If the member's first advertisement has
 	// one, keep the stored address, at which this node has already reached the member.
 	if addr := advertisedAddr; from == nil || !transport.HasWildcardHost(advertisedAddr) {

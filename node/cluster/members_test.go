@@ -34,7 +34,7 @@ func TestWildcardPeerChangesAddress(t *testing.T) {
 	old := closed.Addr().String()
 	closed.Close()
 	record, _ := m.MembershipAndTLSIdentity()
-	record.Members = append(record.Members, Member{Name: "b", Addr: old, Told: ":7440"})
+	record.Members = append(record.Members, Member{Name: "b", Addr: old, Advertised: ":7440"})
 	if err := m.save(record); err != nil {
 		t.Fatal(err)
 	}

@@ -25,8 +25,8 @@ type MembershipRecord struct {
 type Member struct {
 	Name string `msgpack:"name"`
 	Addr string `msgpack:"addr"`
-	// Told is the address that the node last advertised, which may have a wildcard host.
-	Told string `msgpack:"told,omitempty"`
+	// Advertised is the address that the node last advertised, which may have a wildcard host.
+	Advertised string `msgpack:"told,omitempty"`
 	// Paths lists all of the node's addresses if it has several, and is empty otherwise. See AllPaths.
 	Paths []transport.Path `msgpack:"paths,omitempty"`
 }

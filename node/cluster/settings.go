@@ -9,7 +9,7 @@ import (
 // notifying the peer, and returns the keys that had a value. A node calls it when it joins a
 // cluster, so that the user accounts of its former cluster do not enter the new one. The caller
 // must first call SuspendPeerRecordMerges.
-func (x *PeerRecordSyncer) DeleteClusterSettingsLocally() (deletedKeys []string, err error) {
+func (x *RecordSyncer) DeleteClusterSettingsLocally() (deletedKeys []string, err error) {
 	err = x.db.Update(func(tx *store.Tx) error {
 		var keys []string
 		for row, err := range records.SharedSettings.ScanPrefix(tx, "") {

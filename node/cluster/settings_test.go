@@ -15,14 +15,14 @@ import (
 // TestSettingsSync checks that the latest change, including a removal, wins on both nodes, even
 // over a timestamp from a clock that was ahead.
 func TestSettingsSync(t *testing.T) {
-	node := func() (*PeerRecordSyncer, records.Settings[int]) {
+	node := func() (*RecordSyncer, records.Settings[int]) {
 		log := slog.New(slog.DiscardHandler)
 		db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema, Log: log})
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { db.Close() })
-		x := NewPeerRecordSyncer(db, NewMembers(db, "a"), log)
+		x := NewRecordSyncer(db, NewMembers(db, "a"), log)
 		x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeAdminState, map[string][]records.DivergedDisks) { return NodeAdminState{}, nil }
 		x.members.identity = &transport.TLSIdentity{}
 		return x, records.Settings[int]{DB: db, Kind: "k", NotifyPeer: func() {}}
@@ -37,11 +37,11 @@ func TestSettingsSync(t *testing.T) {
 	b, onB := node()
 	both := func(want string) {
 		t.Helper()
-		for _, direction := range [][2]*PeerRecordSyncer{{a, b}, {b, a}} {
+		for _, direction := range [][2]*RecordSyncer{{a, b}, {b, a}} {
 			message, err := direction[0].messageFor("", false)
 			must(err)
 			must(direction[1].MergeFromPeer("b", message))
-			must(direction[1].MergeFromPeer("b", PeerSyncMessage{})) // the previous release sends no settings
+			must(direction[1].MergeFromPeer("b", SyncMessage{})) // the previous release sends no settings
 		}
 		for _, s := range []records.Settings[int]{onA, onB} {
 			if all, err := s.All(); err != nil || fmt.Sprint(all) != want {
@@ -53,7 +53,7 @@ func TestSettingsSync(t *testing.T) {
 	must(onB.Set("y", new(2)))
 	must(records.Settings[int]{DB: onA.DB, Kind: "k"}.Set("own", new(3)))
 	both("map[x:1 y:2]")
-	must(a.MergeFromPeer("b", PeerSyncMessage{Settings: map[string]records.Setting{"k/y": {Changed: time.Now().Add(time.Hour), Value: []byte{4}}}}))
+	must(a.MergeFromPeer("b", SyncMessage{Settings: map[string]records.Setting{"k/y": {Changed: time.Now().Add(time.Hour), Value: []byte{4}}}}))
 	both("map[x:1 y:4]")
 	must(onB.Set("x", nil))
 	must(onB.Set("y", new(5)))

@@ -77,7 +77,7 @@ func newSharedRecords(guests map[string]*store.Row[records.Guest], settings map[
 			v = records.VersionOf(row.Value)
 		}
 		s.versions[id] = v
-		add('g', id, v.Epoch, v.Number, uint64(v.Words))
+		add('g', id, v.Epoch, v.Number, uint64(v.NewerSettings))
 	}
 	for key, row := range settings {
 		s.settings[key] = row.Value

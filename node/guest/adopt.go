@@ -147,10 +147,10 @@ func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status g
 // peer and never transferred. The guard does not undo such a pause, so this agent must.
 func (g *Guest) abortInterruptedSwitchover(ctx context.Context, m *state.Machine) error {
 	st := g.State()
-	if st.LocalState().Giving == 0 {
+	if st.LocalState().SwitchoverEpoch == 0 {
 		return nil
 	}
-	if paused := st.Record().Paused; st.LocalState().Giving == m.Epoch && (paused == nil || !*paused) {
+	if paused := st.Record().Paused; st.LocalState().SwitchoverEpoch == m.Epoch && (paused == nil || !*paused) {
 		if err := restoreRunState(ctx, m, string(vm.StateRunning)); err != nil {
 			return err
 		}

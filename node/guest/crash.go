@@ -40,13 +40,13 @@ func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from s
 		return "", nil
 	}
 	now := time.Now()
-	if lastRollback := record.Back; lastRollback != nil && now.Sub(*lastRollback) < crashLoopWindow {
+	if lastRollback := record.RolledBackAt; lastRollback != nil && now.Sub(*lastRollback) < crashLoopWindow {
 		return from, fmt.Errorf("it was rolled back %v ago and has crashed again", now.Sub(*lastRollback).Round(time.Second))
 	}
 	if from == "checkpoint" && !lastAlive.IsZero() {
 		return from, errors.New("the checkpoint has the same hang")
 	}
-	if err := g.UpdateRecord(func(r *records.Guest) { r.Back = &now }); err != nil {
+	if err := g.UpdateRecord(func(r *records.Guest) { r.RolledBackAt = &now }); err != nil {
 		return from, err
 	}
 	if from == "checkpoint" {
@@ -56,7 +56,7 @@ func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from s
 		g.host.RestoreLatestSnapshot(g.ID, lastAlive)
 	}
 	if err != nil {
-		return from, errors.Join(err, g.UpdateRecord(func(r *records.Guest) { r.Back = record.Back }))
+		return from, errors.Join(err, g.UpdateRecord(func(r *records.Guest) { r.RolledBackAt = record.RolledBackAt }))
 	}
 	g.CountRestart(now)
 	return from, nil

@@ -161,7 +161,7 @@ func (w *diskWatcher) assess(ctx context.Context, now time.Time) (failure string
 		w.probeFlushes(ctx)
 	}
 	var stall vm.IOStall
-	if w.State().LocalState().Arriving == nil { // during post-copy, a write can wait for its memory page
+	if w.State().LocalState().PostCopy == nil { // during post-copy, a write can wait for its memory page
 		stall = w.stalls.Sample(w.machine.Guard().QEMUPID(), w.diskPaths(ctx), now)
 	}
 	if !w.machine.IsDiscarding() {

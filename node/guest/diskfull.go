@@ -59,7 +59,7 @@ func (f *diskFullHandler) onRunState(ctx context.Context, runState vm.RunState) 
 func (f *diskFullHandler) retryWrite(ctx context.Context) {
 	f.check = time.After(spaceCheckInterval)
 	record := f.State().Record()
-	if record.Paused != nil && *record.Paused || record.Move != nil || f.State().DiskHealth().Failure != "" {
+	if record.Paused != nil && *record.Paused || record.Migration != nil || f.State().DiskHealth().Failure != "" {
 		return
 	}
 	if time.Since(f.lastRetry) < f.backoff || !haveFreeSpace(diskDirs(f.Guest)) {

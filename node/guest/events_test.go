@@ -50,7 +50,7 @@ func TestResumesWhenSpaceIsFreed(t *testing.T) {
 		"there was no room":          {"io-error", "nospace", func(*records.Guest) {}, true},
 		"its disk is broken":         {"io-error", "failed", func(*records.Guest) {}, false},
 		"its user has paused it":     {"io-error", "nospace", func(r *records.Guest) { r.Paused = &yes }, false},
-		"it is on its way elsewhere": {"io-error", "nospace", func(r *records.Guest) { r.Move = &records.Migration{} }, false},
+		"it is on its way elsewhere": {"io-error", "nospace", func(r *records.Guest) { r.Migration = &records.Migration{} }, false},
 		"it stands still otherwise":  {"paused", "nospace", func(*records.Guest) {}, false},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -94,7 +94,7 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 		return nil, err
 	}
 	local := st.LocalState()
-	current := st.IsOwner() || local.Left == nil && (local.Epoch != 0 || !local.Replica && len(local.Moved) > 0)
+	current := st.IsOwner() || local.SwitchedOver == nil && (local.Epoch != 0 || !local.Replica && len(local.Relocated) > 0)
 	for _, d := range st.Record().Spec.Disks {
 		if d.Path == "" {
 			continue

@@ -57,7 +57,7 @@ func watchForHang(ctx context.Context, g *Guest, m *state.Machine) {
 		st := g.State()
 		timeout := st.Record().Spec.Restart.LivenessTimeout()
 		// A guest that waits for streamed disk blocks or post-copy pages would look hung.
-		if timeout == 0 || st.Record().Filling != nil || st.LocalState().Arriving != nil {
+		if timeout == 0 || st.Record().InstantRestore != nil || st.LocalState().PostCopy != nil {
 			detector = hangDetector{}
 			return
 		}

@@ -37,7 +37,7 @@ func (a *Manager) WriteGuestMetadataFiles(membership ClusterMembership) {
 // directory, if its content has changed. A guest without a directory has no metadata file.
 func (g *Guest) WriteMetadataFile(membership ClusterMembership) error {
 	return g.WithRecordWritesBlocked(func(s state.State) error {
-		inputs := labelInputs{membership, s.Record().Epoch, s.Record().Version, s.LocalState().Epoch, s.LocalState().Replica, fmt.Sprint(s.LocalState().Moved, s.LocalState().UserFiles)}
+		inputs := labelInputs{membership, s.Record().Epoch, s.Record().Version, s.LocalState().Epoch, s.LocalState().Replica, fmt.Sprint(s.LocalState().Relocated, s.LocalState().UserFiles)}
 		if s.Removed() || inputs == g.lastLabel {
 			return nil
 		}
@@ -58,6 +58,6 @@ func (g *Guest) WriteMetadataFile(membership ClusterMembership) error {
 func (g *Guest) labelOf(s state.State, membership ClusterMembership) records.GuestMetadataFile {
 	return records.GuestMetadataFile{
 		UUID: g.ID, Node: g.host.Name, Cluster: membership.Cluster, Peer: membership.Peer, Replica: s.LocalState().Replica, Epoch: s.LocalState().Epoch, Spec: s.Record().Spec,
-		Moved: s.LocalState().Moved, UserFiles: s.LocalState().UserFiles, Filling: s.Record().Filling,
+		Relocated: s.LocalState().Relocated, UserFiles: s.LocalState().UserFiles, InstantRestore: s.Record().InstantRestore,
 	}
 }

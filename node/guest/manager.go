@@ -66,7 +66,7 @@ func (a *Manager) Load() error {
 // loadRemoved queues the cleanup of a removed guest that a previous agent did not finish.
 func (a *Manager) loadRemoved(id string, record records.Guest, local records.LocalState) {
 	g := New(a.host, id, record, records.LocalState{
-		Replica: local.Replica, Epoch: local.Epoch, Left: local.Left, Moved: local.Moved, UserFiles: local.UserFiles, Unused: local.Unused, DeletesShared: local.DeletesShared,
+		Replica: local.Replica, Epoch: local.Epoch, SwitchedOver: local.SwitchedOver, Relocated: local.Relocated, UserFiles: local.UserFiles, Unused: local.Unused, DeletesShared: local.DeletesShared,
 	})
 	if _, err := os.Stat(g.Layout.State); errors.Is(err, fs.ErrNotExist) {
 		return
@@ -304,7 +304,7 @@ func (a *Manager) loadLocalState(id string) records.LocalState {
 		case label.UUID != id:
 			return records.LocalState{}
 		case label.IsReplicaOfPeersGuest():
-			return records.LocalState{Moved: label.Moved, UserFiles: label.UserFiles}
+			return records.LocalState{Relocated: label.Relocated, UserFiles: label.UserFiles}
 		}
 		return label.LocalState()
 	}
@@ -386,5 +386,5 @@ func (a *Manager) NewGuest(spec vm.Spec) *Guest { return a.NewGuestAtEpoch(spec,
 // than all epochs of the removed guest, and is 1 if there was none. pooled lists the disks that are
 // outside the guest's directory. The Manager does not know the guest until it is passed to Add.
 func (a *Manager) NewGuestAtEpoch(spec vm.Spec, epoch uint64, pooled ...records.RelocatedDisk) *Guest {
-	return New(a.host, spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: epoch, Version: 1}, records.LocalState{Moved: pooled})
+	return New(a.host, spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: epoch, Version: 1}, records.LocalState{Relocated: pooled})
 }

@@ -213,7 +213,7 @@ func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	}
 	st := g.State()
 	epoch := st.Epoch()
-	if err := g.UpdateLocalState(func(p *records.LocalState) { p.Epoch, p.Left, p.Arriving = epoch, nil, nil }); err != nil {
+	if err := g.UpdateLocalState(func(p *records.LocalState) { p.Epoch, p.SwitchedOver, p.PostCopy = epoch, nil, nil }); err != nil {
 		return nil, err
 	}
 	if err := g.clearPaused(); err != nil {

@@ -24,7 +24,7 @@ type StartPlanner struct {
 	Guests       *Manager
 	Core         *lease.Driver
 	Members      *cluster.Members
-	RecordSyncer *cluster.PeerRecordSyncer
+	RecordSyncer *cluster.RecordSyncer
 	Journal      *events.Journal
 	Alarms       *events.Alarms
 	Uplinks      *cluster.UplinkMonitor

@@ -53,7 +53,7 @@ func withPlanner(t *testing.T, test func(*testing.T, *plannerFixture)) {
 			Name: "a", DB: db, Log: log, OnRecordWritten: func() {}, Layout: func(id string) vm.Layout { return vm.NewLayout(dir, dir, dir, id) },
 		}}
 		f.host.Primary = &replication.PrimaryDeps{Peer: cluster.PeerLink{Members: f.Members}}
-		f.Guests, f.RecordSyncer, f.Journal, f.Alarms = NewManager(f.host), cluster.NewPeerRecordSyncer(db, f.Members, log), f.desk.Journal, f.desk.Alarms
+		f.Guests, f.RecordSyncer, f.Journal, f.Alarms = NewManager(f.host), cluster.NewRecordSyncer(db, f.Members, log), f.desk.Journal, f.desk.Alarms
 		f.Core = leasetest.StartDriver(t, db, "a", ha.ClusterConfig{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone})
 		f.advanceLeaseClock(24 * time.Hour)
 		t.Cleanup(task.Start(t.Context(), f.Run))
@@ -91,7 +91,7 @@ func (f *plannerFixture) hearFromPeer() {
 }
 
 func (f *plannerFixture) syncFromPeer(info cluster.NodeInfo) {
-	f.must(f.RecordSyncer.MergeFromPeer("b", cluster.PeerSyncMessage{Node: info}))
+	f.must(f.RecordSyncer.MergeFromPeer("b", cluster.SyncMessage{Node: info}))
 	f.settle()
 }
 

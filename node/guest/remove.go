@@ -72,7 +72,7 @@ func (g *Guest) clean(ctx context.Context, onRemoved func(*Guest)) {
 func (g *Guest) reportOrphanedFiles() {
 	err := g.WithRecordWritesBlocked(func(s state.State) error {
 		label := g.labelOf(s, g.lastLabel.membership)
-		label.Left = g.OwnerName()
+		label.LeftTo = g.OwnerName()
 		return label.Write(g.Layout.State)
 	})
 	if errors.Is(err, os.ErrNotExist) {

@@ -80,7 +80,7 @@ func (g *Guest) filesOfRemovedDisks() (map[string]vm.DiskFile, error) {
 	}
 	st := g.State()
 	local, record := st.LocalState(), st.Record()
-	if local.Prepared != 0 || st.PendingRestore() != nil || record.Filling != nil { // the spec and the files may disagree until a promotion or restore ends
+	if local.Prepared != 0 || st.PendingRestore() != nil || record.InstantRestore != nil { // the spec and the files may disagree until a promotion or restore ends
 		return nil, nil
 	}
 	files, known := local.DiskFiles(), slices.Clone(local.Unused)

@@ -75,7 +75,7 @@ func (g SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 	if err == nil {
 		err = g.UpdateLocalState(func(p *records.LocalState) {
 			restore.SwitchToRestoredDisks(p)
-			p.Epoch, p.From, p.Left, p.Arriving = epoch, nil, nil, nil
+			p.Epoch, p.From, p.SwitchedOver, p.PostCopy = epoch, nil, nil, nil
 		})
 	}
 	if err != nil {
@@ -100,8 +100,8 @@ func (g SnapshotRestorer) finishInterrupted() error {
 // guest's previous memory, and nil otherwise.
 func (g SnapshotRestorer) readMemory(ctx context.Context, from records.PendingRestore, file *memory.WritableImage, live *memory.Image) (wasRunning bool, captured time.Time, devices []byte, err error) {
 	open := g.host.Snapshots.Open
-	if from.Place != "" {
-		open = func(ctx context.Context) (*snapshot.Store, error) { return g.host.OpenBackupStore(ctx, from.Place) }
+	if from.Target != "" {
+		open = func(ctx context.Context) (*snapshot.Store, error) { return g.host.OpenBackupStore(ctx, from.Target) }
 	}
 	snapshots, err := open(ctx)
 	if err != nil {

@@ -81,7 +81,7 @@ func (w *sharedStorageWatcher) rbdHangs(ctx context.Context, now time.Time) bool
 	if w.pausing.Load() {
 		return st.DiskHealth().SharedLost == rbdHang
 	}
-	if now.Sub(w.sampledAt) < w.diskTimeout() || st.LocalState().Arriving != nil || !w.Spec().HasSharedDisks() || !w.Layout.CanOpenRBD() {
+	if now.Sub(w.sampledAt) < w.diskTimeout() || st.LocalState().PostCopy != nil || !w.Spec().HasSharedDisks() || !w.Layout.CanOpenRBD() {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
@@ -212,7 +212,9 @@ func (g *Guest) prepareSharedDisks(ctx context.Context) error {
 			return fmt.Errorf("start %s: %w: %w", g.Name(), vm.ErrMissingPrerequisite, err)
 		}
 	}
-	return g.UpdateLocalState(func(p *records.LocalState) { p.WriterBoot, p.StoragePause, p.Giving = vm.HostBootID(), false, 0 })
+	return g.UpdateLocalState(func(p *records.LocalState) {
+		p.WriterBoot, p.StoragePause, p.SwitchoverEpoch = vm.HostBootID(), false, 0
+	})
 }
 
 // awaitLeaseForSharedLeftovers waits briefly for the lease without which no volume in a shared pool is deleted.

@@ -99,7 +99,7 @@ func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, 
 	switch {
 	case !st.IsOwner():
 		severity := events.Warning
-		if st.LocalState().Left != nil { // this node switched the guest over on purpose
+		if st.LocalState().SwitchedOver != nil { // this node switched the guest over on purpose
 			severity = events.Info
 		}
 		record(severity, "guest-yielded", name, fmt.Sprintf("%s was stopped on this node, because %s owns it now", name, st.Owner()))

@@ -117,7 +117,7 @@ func (g *Guest) switchOverLive(ctx context.Context, m *state.Machine, onPhase fu
 }
 
 func (g *Guest) setSwitchoverEpoch(epoch uint64) error {
-	return g.UpdateLocalState(func(p *records.LocalState) { p.Giving = epoch })
+	return g.UpdateLocalState(func(p *records.LocalState) { p.SwitchoverEpoch = epoch })
 }
 
 func (g *Guest) waitForStop(ctx context.Context) error {

@@ -145,7 +145,7 @@ func storeEpochEnd(tx *store.Tx, next ha.GuestRecord) error {
 	if err != nil {
 		return err
 	}
-	_, err = records.FailoverWriteLossRecords.Put(tx, string(uuidOf(next.Guest)), records.FailoverWriteLossRecord{Epoch: before.Value.Epoch, Whole: !before.Value.Outdated})
+	_, err = records.FailoverWriteLossRecords.Put(tx, string(uuidOf(next.Guest)), records.FailoverWriteLossRecord{Epoch: before.Value.Epoch, ReplicaComplete: !before.Value.Outdated})
 	return err
 }
 

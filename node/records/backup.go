@@ -11,10 +11,10 @@ type BackupCatalogEntry struct {
 	Changed time.Time `msgpack:"changed"`
 	Removed bool      `msgpack:"removed,omitempty"` // the entry was deleted; the tombstone stays because the peer may be unreachable
 	// At most one of these fields is set.
-	Place *BackupTarget `msgpack:"place,omitempty"`
-	Guest *BackupStatus `msgpack:"guest,omitempty"`
-	Plan  *BackupPlan   `msgpack:"plan,omitempty"`
-	Trial *RestoreTest  `msgpack:"trial,omitempty"`
+	Target      *BackupTarget `msgpack:"place,omitempty"`
+	Guest       *BackupStatus `msgpack:"guest,omitempty"`
+	Plan        *BackupPlan   `msgpack:"plan,omitempty"`
+	RestoreTest *RestoreTest  `msgpack:"trial,omitempty"`
 
 	Damage *DamagedBackups `msgpack:"damage,omitempty"`
 }
@@ -23,8 +23,8 @@ type BackupCatalogEntry struct {
 // of the same change to a backup target, the one that has SessionToken, CA or OtherKeys wins,
 // because an older agent drops those fields when it stores its copy.
 func (b BackupCatalogEntry) NewerThan(other BackupCatalogEntry) bool {
-	if b.Changed.Equal(other.Changed) && b.Place != nil && other.Place != nil {
-		return b.Place.SessionToken+b.Place.CA+b.Place.OtherKeys != "" && other.Place.SessionToken+other.Place.CA+other.Place.OtherKeys == ""
+	if b.Changed.Equal(other.Changed) && b.Target != nil && other.Target != nil {
+		return b.Target.SessionToken+b.Target.CA+b.Target.OtherKeys != "" && other.Target.SessionToken+other.Target.CA+other.Target.OtherKeys == ""
 	}
 	return b.Changed.After(other.Changed)
 }
@@ -48,11 +48,11 @@ type BackupTarget struct {
 	Limit int64 `msgpack:"limit,omitempty"` // maximum size of all backups in bytes; 0 for no limit
 }
 
-// BackupStatus is the state of one guest's backups on one backup target. Place is the target's
+// BackupStatus is the state of one guest's backups on one backup target. Target is the target's
 // name.
 type BackupStatus struct {
-	VM    string `msgpack:"vm"`
-	Place string `msgpack:"place"`
+	VM     string `msgpack:"vm"`
+	Target string `msgpack:"place"`
 	// Last is the time of the newest backup on the target, or zero if there is none.
 	Last   time.Time `msgpack:"last,omitempty"`
 	LastID string    `msgpack:"last_id,omitempty"`
@@ -65,15 +65,15 @@ type BackupStatus struct {
 	Full    bool      `msgpack:"full,omitempty"`    // the failure is due to a full target
 	// Begun is the start of the last scheduled run.
 	Begun time.Time `msgpack:"begun,omitempty"`
-	// Tried is the last restore test. It is stored in a separate record, because either node may
+	// RestoreTest is the last restore test. It is stored in a separate record, because either node may
 	// run a test, while only the guest's owner writes the BackupStatus.
-	Tried *RestoreTest `msgpack:"-"`
+	RestoreTest *RestoreTest `msgpack:"-"`
 }
 
 // DamagedBackups lists the damaged backups found by the last check of a target.
 type DamagedBackups struct {
-	Place string   `msgpack:"place"`
-	IDs   []string `msgpack:"ids"`
+	Target string   `msgpack:"place"`
+	IDs    []string `msgpack:"ids"`
 }
 
 // DamagedBackupsKey returns the key of a target's DamagedBackups.

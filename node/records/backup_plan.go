@@ -6,10 +6,10 @@ import (
 	"vmctl/snapshot/schedule"
 )
 
-// BackupPlan is the schedule and retention policy for backups to one backup target. Place is the
+// BackupPlan is the schedule and retention policy for backups to one backup target. Target is the
 // target's name.
 type BackupPlan struct {
-	Place    string          `msgpack:"place"`
+	Target   string          `msgpack:"place"`
 	VM       string          `msgpack:"vm,omitempty"` // empty for all guests without their own plan on the target
 	Schedule string          `msgpack:"schedule"`     // empty for manual backups only
 	Keep     schedule.Policy `msgpack:"keep"`
@@ -22,13 +22,13 @@ type BackupPlan struct {
 
 // RestoreTest is the result of the last attempt to start a guest from a backup.
 type RestoreTest struct {
-	VM     string        `msgpack:"vm"`
-	Place  string        `msgpack:"place"`
-	ID     string        `msgpack:"id"`   // ID of the tested backup
-	Made   time.Time     `msgpack:"made"` // the point in time that the backup captures
-	Time   time.Time     `msgpack:"time"`
-	Took   time.Duration `msgpack:"took"` // from the start until the guest's first sign of life
-	Failed string        `msgpack:"failed,omitempty"`
+	VM       string        `msgpack:"vm"`
+	Target   string        `msgpack:"place"`
+	ID       string        `msgpack:"id"`   // ID of the tested backup
+	Captured time.Time     `msgpack:"made"` // the point in time that the backup captures
+	Time     time.Time     `msgpack:"time"`
+	Took     time.Duration `msgpack:"took"` // from the start until the guest's first sign of life
+	Failed   string        `msgpack:"failed,omitempty"`
 }
 
 // BackupPlanKey returns the key of a guest's plan on a target, or of the target's default plan if

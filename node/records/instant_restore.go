@@ -10,7 +10,7 @@ import (
 // are still being streamed from the backup. Both nodes store the record until the disks are
 // complete, so that neither deletes that backup.
 type InstantRestore struct {
-	Place  string     `msgpack:"place" json:"place"`
+	Target string     `msgpack:"place" json:"place"`
 	Backup string     `msgpack:"backup" json:"backup"` // the backup's ID
 	Key    string     `msgpack:"key" json:"key"`       // the backup's object key on the backup target
 	Time   time.Time  `msgpack:"time" json:"time"`     // the point in time that the backup captures
@@ -18,6 +18,6 @@ type InstantRestore struct {
 	// OnCrash and Protection are applied to the guest when the restore completes.
 	OnCrash    string        `msgpack:"on_crash" json:"on_crash"`
 	Protection vm.Protection `msgpack:"protection" json:"protection"`
-	// Whole is set once the disks are complete.
-	Whole bool `msgpack:"whole,omitempty" json:"whole,omitempty"`
+	// Complete is set once the disks are complete.
+	Complete bool `msgpack:"whole,omitempty" json:"whole,omitempty"`
 }

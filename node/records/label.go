@@ -21,13 +21,13 @@ type GuestMetadataFile struct {
 	Peer    string  `json:"peer,omitempty"`    // that node's peer
 	Replica bool    `json:"replica,omitempty"` // the disks are or were a replica; see LocalState.Replica
 	Epoch   uint64  `json:"epoch,omitempty"`   // the epoch in which the guest last ran here; see LocalState.Epoch
-	Left    string  `json:"left,omitempty"`    // the node that kept the guest when this one left the cluster
+	LeftTo  string  `json:"left,omitempty"`    // the node that kept the guest when this one left the cluster
 	Spec    vm.Spec `json:"spec"`
 
-	Moved     []RelocatedDisk        `json:"moved,omitempty"`      // disks that are not at their default path
+	Relocated []RelocatedDisk        `json:"moved,omitempty"`      // disks that are not at their default path
 	UserFiles []UserSuppliedDiskFile `json:"user_files,omitempty"` // disk files that the user supplied with path=
 
-	Filling *InstantRestore `json:"filling,omitempty"` // the instant restore that is streaming the disks, if any
+	InstantRestore *InstantRestore `json:"filling,omitempty"` // the instant restore that is streaming the disks, if any
 }
 
 // GuestMetadataFileName is the name of the metadata file in a guest's directory.
@@ -39,7 +39,7 @@ func (l GuestMetadataFile) IsReplicaOfPeersGuest() bool { return l.Replica && l.
 
 // LocalState returns the local state that the metadata file records.
 func (l GuestMetadataFile) LocalState() LocalState {
-	return LocalState{Replica: l.Replica, Epoch: l.Epoch, Moved: l.Moved, UserFiles: l.UserFiles}
+	return LocalState{Replica: l.Replica, Epoch: l.Epoch, Relocated: l.Relocated, UserFiles: l.UserFiles}
 }
 
 // Write durably stores the metadata file in dir. It returns fs.ErrNotExist if dir does not exist.

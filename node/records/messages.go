@@ -73,10 +73,10 @@ func (g Guest) IsAtLeastRevision(revision GuestRecordRevision) bool {
 
 // OpenReplicaResponse is the secondary's reply to an OpenReplicaRequest.
 type OpenReplicaResponse struct {
-	Replica []byte `msgpack:"replica"`           // the replica's identity
-	Holds   bool   `msgpack:"holds,omitempty"`   // the secondary retains its old data during a resync
-	Holes   bool   `msgpack:"holes,omitempty"`   // the secondary reports the holes in its images
-	Flushes bool   `msgpack:"flushes,omitempty"` // the secondary passes the guest's flushes to its drive
+	Replica        []byte `msgpack:"replica"`           // the replica's identity
+	RetainsOldData bool   `msgpack:"holds,omitempty"`   // the secondary retains its old data during a resync
+	Holes          bool   `msgpack:"holes,omitempty"`   // the secondary reports the holes in its images
+	Flushes        bool   `msgpack:"flushes,omitempty"` // the secondary passes the guest's flushes to its drive
 	// Ledger describes which generation of the disks the replica holds, so that a resync can skip
 	// unchanged data. Older versions do not send it.
 	Ledger *ledger.ReplicaResyncState `msgpack:"ledger,omitempty"`

@@ -26,9 +26,9 @@ type PostCopyAbort struct{}
 // not have it.
 type PostCopyPagesRequest struct {
 	Token string `msgpack:"token"`
-	// Given asks the source to serve the memory only if it has already transferred the guest's
+	// OnlyAfterSwitchover asks the source to serve the memory only if it has already transferred the guest's
 	// ownership to the destination.
-	Given bool `msgpack:"given"`
+	OnlyAfterSwitchover bool `msgpack:"given"`
 	// Arrived reports that all memory has been received. No page requests follow.
 	Arrived bool `msgpack:"arrived,omitempty"`
 }

@@ -22,18 +22,18 @@ type Guest struct {
 	// overrides the run state in a checkpoint, which may predate that command. It is nil if there
 	// was no such command, or if an older agent wrote the record.
 	Paused *bool `msgpack:"paused,omitempty"`
-	// Move is the migration that is in progress or not yet finalized, if any.
-	Move *Migration `msgpack:"move,omitempty"`
-	// Single tells the peer to delete its copy of the guest. It is set when the migration of an
+	// Migration is the migration that is in progress or not yet finalized, if any.
+	Migration *Migration `msgpack:"move,omitempty"`
+	// NeedsNoReplica tells the peer to delete its copy of the guest. It is set when the migration of an
 	// unprotected guest has ended, successfully or not, because such a guest needs only one copy.
-	Single bool `msgpack:"single,omitempty"`
+	NeedsNoReplica bool `msgpack:"single,omitempty"`
 	// Snapshots are the snapshots from which the guest's state descends, nearest first.
 	Snapshots []string `msgpack:"snapshots,omitempty"`
-	// Back is when the guest was last rolled back to an earlier state after a crash, or nil if
+	// RolledBackAt is when the guest was last rolled back to an earlier state after a crash, or nil if
 	// never.
-	Back *time.Time `msgpack:"back,omitempty"`
-	// Filling is the instant restore that is streaming the guest's disks, if any.
-	Filling *InstantRestore `msgpack:"filling,omitempty"`
+	RolledBackAt *time.Time `msgpack:"back,omitempty"`
+	// InstantRestore is the instant restore that is streaming the guest's disks, if any.
+	InstantRestore *InstantRestore `msgpack:"filling,omitempty"`
 	// Placement is nil in a pair.
 	Placement *Placement `msgpack:"placement,omitempty"`
 	// Takeovers are the latest changes of owner, oldest first. An owner with an older release drops them.
@@ -42,8 +42,8 @@ type Guest struct {
 
 // OwnProtection returns the protection that the user has configured. During a migration, the spec may have a higher level.
 func (r Guest) OwnProtection() vm.Protection {
-	if r.Move != nil {
-		return r.Move.Protection
+	if r.Migration != nil {
+		return r.Migration.Protection
 	}
 	return r.Spec.Protection
 }
@@ -58,14 +58,14 @@ func (r Guest) BorrowsCheckpoints() bool {
 type Migration struct {
 	From       string        `msgpack:"from"` // the source node
 	Protection vm.Protection `msgpack:"protection"`
-	// Away is set if the guest migrates because the source is being drained. The source then stays
+	// Draining is set if the guest migrates because the source is being drained. The source then stays
 	// the guest's home node, the target of a failback.
-	Away bool `msgpack:"away,omitempty"`
-	// Still is set if the guest was paused for the migration and must be unpaused afterwards.
-	Still bool `msgpack:"still,omitempty"`
-	// Takes is the number of bytes that the destination reserves for the disks, or 0 if it already
+	Draining bool `msgpack:"away,omitempty"`
+	// UnpauseAfter is set if the guest was paused for the migration and must be unpaused afterwards.
+	UnpauseAfter bool `msgpack:"still,omitempty"`
+	// ReservedBytes is the number of bytes that the destination reserves for the disks, or 0 if it already
 	// had a replica.
-	Takes int64 `msgpack:"takes,omitempty"`
+	ReservedBytes int64 `msgpack:"takes,omitempty"`
 	// KeepsMirrors is set if the disk replication of a guest with protection restart continues unchanged, and the
 	// rounds of the migration are sent beside it.
 	KeepsMirrors bool `msgpack:"keeps_mirrors,omitempty"`
@@ -117,42 +117,42 @@ type LocalState struct {
 	From *SwitchoverPoint `msgpack:"from,omitempty"`
 	// Takeover says what these disks have kept of the previous owner's writes. It is final once Prepared is 0.
 	Takeover *Takeover `msgpack:"takeover,omitempty"`
-	// Left is the point at which this node switched the guest over to the peer. It is nil if there
+	// SwitchedOver is the point at which this node switched the guest over to the peer. It is nil if there
 	// was no switchover, or if the disks here have been written to since.
-	Left *SwitchoverPoint `msgpack:"left,omitempty"`
-	// LeftAt is when this node switched the guest over to the peer. It is valid only if Left is
+	SwitchedOver *SwitchoverPoint `msgpack:"left,omitempty"`
+	// SwitchedOverAt is when this node switched the guest over to the peer. It is valid only if SwitchedOver is
 	// set.
-	LeftAt time.Time `msgpack:"left_at,omitempty"`
+	SwitchedOverAt time.Time `msgpack:"left_at,omitempty"`
 	// GaveUp is the reason why the agent no longer tries to start the guest, or "".
 	GaveUp string `msgpack:"gave_up,omitempty"`
 	// Resuming is set while the guest is being resumed from a checkpoint or snapshot. It holds the
 	// saved run state, such as "running". If the next agent finds it set, the guest's QEMU process
 	// may be only partly resumed.
 	Resuming string `msgpack:"resuming,omitempty"`
-	// Arriving is set while a post-copy migration to this node is still fetching memory.
-	Arriving *IncomingPostCopy `msgpack:"arriving,omitempty"`
-	// Giving is set to the guest's epoch when this node begins to switch the running guest over to
+	// PostCopy is set while a post-copy migration to this node is still fetching memory.
+	PostCopy *IncomingPostCopy `msgpack:"arriving,omitempty"`
+	// SwitchoverEpoch is set to the guest's epoch when this node begins to switch the running guest over to
 	// the peer, and is 0 otherwise. After an interrupted switchover, it shows that the guest may
 	// still be paused.
-	Giving uint64 `msgpack:"giving,omitempty"`
+	SwitchoverEpoch uint64 `msgpack:"giving,omitempty"`
 	// Prepared is nonzero if this node has set up the disks of a replica. It is the guest's
 	// ownership epoch for which the replica was set up.
 	Prepared uint64     `msgpack:"prepared"`
 	Disks    []DiskSize `msgpack:"disks"` // sizes of the replica's disks
-	// Was holds the old disk sizes while the replica's images are being enlarged to the sizes in
+	// DisksBeforeGrowth holds the old disk sizes while the replica's images are being enlarged to the sizes in
 	// the field Disks. It is nil otherwise.
-	Was    []DiskSize `msgpack:"was,omitempty"`
-	BootID string     `msgpack:"boot_id"` // this host's boot ID when replication last connected
-	// Moved lists the disks of the guest or replica that are not at their default path.
-	Moved []RelocatedDisk `msgpack:"moved,omitempty"`
+	DisksBeforeGrowth []DiskSize `msgpack:"was,omitempty"`
+	BootID            string     `msgpack:"boot_id"` // this host's boot ID when replication last connected
+	// Relocated lists the disks of the guest or replica that are not at their default path.
+	Relocated []RelocatedDisk `msgpack:"moved,omitempty"`
 	// UserFiles are the files on this node that the user supplied with path=.
 	UserFiles []UserSuppliedDiskFile `msgpack:"user_files,omitempty"`
 	// Inodes maps the path of each user-supplied (path=) file that the replica has opened to the
 	// file's disk.FileID. It is valid only while Prepared is not 0.
 	Inodes map[string]string `msgpack:"inodes,omitempty"`
-	// Former lists the custom locations that the guest's disks had before this node deleted its
+	// FormerLocations lists the custom locations that the guest's disks had before this node deleted its
 	// copy of the guest. If the guest returns, its disks are created in the same directories.
-	Former []RelocatedDisk `msgpack:"former,omitempty"`
+	FormerLocations []RelocatedDisk `msgpack:"former,omitempty"`
 	// Unused lists files that may be left over from moving a disk to another directory: the old
 	// file and the new one. Once no move is in progress, those that the guest does not use are
 	// deleted.
@@ -163,9 +163,9 @@ type LocalState struct {
 	// reconstruct its disks as they were before the failover. It does so from the replica and a log
 	// of the blocks that differ.
 	Retained *DivergedBlockLog `msgpack:"retained,omitempty"`
-	// Standing is set while the running guest is paused to finish moving a disk to another file.
+	// PausedForRelocation is set while the running guest is paused to finish moving a disk to another file.
 	// The pause lasts until QEMU has switched to the new file, which this record already names.
-	Standing bool `msgpack:"standing,omitempty"`
+	PausedForRelocation bool `msgpack:"standing,omitempty"`
 	// DiskFailure says how the storage of a disk has failed while this node owned the guest. Until it is
 	// cleared, the disks may lack any write, and are not the source of a resync.
 	DiskFailure string `msgpack:"disk_failure,omitempty"`
@@ -180,7 +180,7 @@ type LocalState struct {
 
 // HasDisks reports whether this node has a replica of the guest's disks, or the disks of an epoch
 // in which it owned the guest.
-func (p LocalState) HasDisks() bool { return p.Prepared != 0 || p.Left != nil || p.Epoch != 0 }
+func (p LocalState) HasDisks() bool { return p.Prepared != 0 || p.SwitchedOver != nil || p.Epoch != 0 }
 
 // DivergedBlockLog describes a log that preserves a former owner's disks after a failover. Those
 // disks become the replica, and the log saves the old contents of each block that replication
@@ -218,8 +218,8 @@ var (
 // acknowledged writes, as far as this node knows.
 type FailoverWriteLossRecord struct {
 	Epoch uint64 `msgpack:"epoch"`
-	// Whole is set if the replica had received every acknowledged write. See Takeover for what became of them.
-	Whole bool `msgpack:"whole"`
+	// ReplicaComplete is set if the replica had received every acknowledged write. See Takeover for what became of them.
+	ReplicaComplete bool `msgpack:"whole"`
 }
 
 // ReplicaVerification is the result of this node's last complete verification of a guest's replica.

@@ -22,7 +22,7 @@ func (p LocalState) DiskFiles() map[string]vm.DiskFile {
 			files[f.Name] = vm.DiskFile{Path: f.Path, Format: f.Format}
 		}
 	}
-	for _, d := range p.Moved {
+	for _, d := range p.Relocated {
 		files[d.Name] = vm.DiskFile{Path: d.Path, Format: d.Format}
 	}
 	return files
@@ -33,9 +33,9 @@ func (p LocalState) DiskFiles() map[string]vm.DiskFile {
 // there.
 func (p *LocalState) SetDiskFile(diskName string, file vm.DiskFile) {
 	p.ForgetUserSuppliedDiskFile(diskName)
-	moved := slices.DeleteFunc(slices.Clone(p.Moved), func(d RelocatedDisk) bool { return d.Name == diskName })
+	moved := slices.DeleteFunc(slices.Clone(p.Relocated), func(d RelocatedDisk) bool { return d.Name == diskName })
 	if file.Path != "" {
 		moved = append(moved, RelocatedDisk{diskName, file.Path, file.Format})
 	}
-	p.Moved = moved
+	p.Relocated = moved
 }

@@ -24,7 +24,7 @@ func TestRelocatedDiskRecords(t *testing.T) {
 	local.SetDiskFile("d1", vm.DiskFile{Path: "/a/d1.raw", Format: "raw"})
 	local.SetDiskFile("d0", vm.DiskFile{Path: "/b/d0.qcow2", Format: "qcow2"})
 	local.SetDiskFile("d1", vm.DiskFile{})
-	if files := local.DiskFiles(); len(files) != 1 || files["d0"] != (vm.DiskFile{Path: "/b/d0.qcow2", Format: "qcow2"}) || len(before.Moved) != 0 {
-		t.Errorf("the disk files are %+v, and the earlier copy has %+v", files, before.Moved)
+	if files := local.DiskFiles(); len(files) != 1 || files["d0"] != (vm.DiskFile{Path: "/b/d0.qcow2", Format: "qcow2"}) || len(before.Relocated) != 0 {
+		t.Errorf("the disk files are %+v, and the earlier copy has %+v", files, before.Relocated)
 	}
 }

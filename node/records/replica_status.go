@@ -38,9 +38,9 @@ type DivergedDisks struct {
 	Path  string    `msgpack:"path"`
 	Bytes int64     `msgpack:"bytes"` // space used
 	Since time.Time `msgpack:"since"`
-	// Whole is set if the node that took over had every acknowledged write, so that the failover
+	// ReplicaComplete is set if the node that took over had every acknowledged write, so that the failover
 	// lost no more than the guest's protection level allows.
-	Whole bool `msgpack:"whole,omitempty"`
+	ReplicaComplete bool `msgpack:"whole,omitempty"`
 	// Blocks is set if the disks are not a full copy, but only the blocks that differ from this
 	// node's replica. Inexact is set if the replica has since changed without its old blocks being
 	// saved, so the disks cannot be rebuilt exactly. See api.DivergedDisks.

@@ -11,7 +11,7 @@ import (
 // agent kills any QEMU process of the guest and completes the restore before anything else.
 type PendingRestore struct {
 	Snapshot string          `msgpack:"snapshot"`        // the snapshot's key, on this node or on the target
-	Place    string          `msgpack:"place,omitempty"` // the backup target, if the snapshot is there
+	Target   string          `msgpack:"place,omitempty"` // the backup target, if the snapshot is there
 	From     []string        `msgpack:"from"`            // the snapshots from which the restored guest descends (Guest.Snapshots)
 	Name     string          `msgpack:"name"`            // the snapshot's display name
 	Epoch    uint64          `msgpack:"epoch"`           // this node's epoch as owner; a later epoch invalidates the restore
@@ -33,8 +33,8 @@ type StagedDisk struct {
 // snapshot. It is idempotent. If the snapshot has no memory, that completes the restore, so the
 // pending restore is cleared too.
 func (r PendingRestore) SwitchToRestoredDisks(local *LocalState) {
-	local.Moved, local.Sizes = r.Disks, nil
-	for _, d := range r.Spec.SharedDisks() { // Moved lists files that belong to this host alone
+	local.Relocated, local.Sizes = r.Disks, nil
+	for _, d := range r.Spec.SharedDisks() { // Relocated lists files that belong to this host alone
 		local.SetDiskFile(d.Name, vm.DiskFile{})
 	}
 	local.UserFiles = slices.DeleteFunc(slices.Clone(local.UserFiles), func(f UserSuppliedDiskFile) bool { return !f.Outdated || !f.IsInSpec(r.Spec) })

@@ -4,9 +4,9 @@ import "vmctl/store"
 
 // PeerSnapshotCopyStatus tracks the peer's copy of a snapshot.
 type PeerSnapshotCopyStatus struct {
-	// Made is set once this node has created the copy. It is not created again if the user removes
+	// Created is set once this node has created the copy. It is not created again if the user removes
 	// it.
-	Made bool `msgpack:"made"`
+	Created bool `msgpack:"made"`
 	// Remove is set if the copy must be removed as soon as the peer is reachable.
 	Remove bool `msgpack:"remove,omitempty"`
 }

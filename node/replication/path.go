@@ -22,7 +22,7 @@ const pathCheckInterval = 2 * time.Second
 func (s *Primary) watchForBetterPath(ctx context.Context, remote *atomic.Pointer[net.Addr], endLink func(error)) {
 	task.Every(ctx, pathCheckInterval, func() {
 		now := s.guest.State()
-		migrating := now.Record().Move != nil || now.MigrationThrottle() != nil || now.LocalState().Giving == now.Epoch() || now.InPlannedStop()
+		migrating := now.Record().Migration != nil || now.MigrationThrottle() != nil || now.LocalState().SwitchoverEpoch == now.Epoch() || now.InPlannedStop()
 		if addr := remote.Load(); addr != nil && !migrating && s.host.Peer.HasBetterPath(s.ReplicaNode(), *addr) {
 			endLink(errBetterPath)
 		}

@@ -49,13 +49,13 @@ func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hook
 	ramStore, layout := postcopy.SourceRAMFileStore{Dir: filepath.Dir(s.guest.Layout.RAMPath())}, s.guest.Layout
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, ramStore.Remove(s.guest.ID, token), s.guest.UpdateLocalState(func(p *records.LocalState) { p.Giving = 0 }))
+			err = errors.Join(err, ramStore.Remove(s.guest.ID, token), s.guest.UpdateLocalState(func(p *records.LocalState) { p.SwitchoverEpoch = 0 }))
 			_ = transport.Call(conn, records.PostCopyAbort{}, &struct{}{}) // best effort: the peer also notices by itself
 		}
 	}()
 	// Record that a switchover has begun. If this agent dies after pausing the guest but before the
 	// peer owns it, the next agent then knows to unpause the guest.
-	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Giving = m.Epoch }); err != nil {
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.SwitchoverEpoch = m.Epoch }); err != nil {
 		return err
 	}
 	load := func(ctx context.Context, devices []byte, wasRunning bool) error {

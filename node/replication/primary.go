@@ -438,7 +438,7 @@ func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose
 }
 
 func mirrorPeerFrom(answer records.OpenReplicaResponse) mirror.ReplicaInfo {
-	return mirror.ReplicaInfo{Replica: answer.Replica, SupportsHold: answer.Holds, SupportsHoles: answer.Holes, SupportsFlush: answer.Flushes, Ledger: answer.Ledger}
+	return mirror.ReplicaInfo{Replica: answer.Replica, SupportsHold: answer.RetainsOldData, SupportsHoles: answer.Holes, SupportsFlush: answer.Flushes, Ledger: answer.Ledger}
 }
 
 func (s *Primary) interval() time.Duration { return s.guest.Spec().Protection.CheckpointInterval() }

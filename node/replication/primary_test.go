@@ -184,7 +184,7 @@ func TestRecordSwitchover(t *testing.T) {
 	left := func(place records.LocalState, sequence uint64) *records.SwitchoverPoint {
 		s.test.SetLocalState(place)
 		s.RecordSwitchover(records.SwitchoverPoint{Epoch: 3, Sequence: sequence})
-		return s.guest.State().LocalState().Left
+		return s.guest.State().LocalState().SwitchedOver
 	}
 	if at := left(records.LocalState{Epoch: 3}, 78); at == nil || *at != (records.SwitchoverPoint{Epoch: 3, Sequence: 78}) {
 		t.Errorf("the switchover point is %+v", at)

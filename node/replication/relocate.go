@@ -134,7 +134,7 @@ func (s *DiskRelocator) pivot(ctx context.Context, m *state.Machine, r DiskReloc
 		}
 		began, wasRunning := time.Now(), status == string(vm.StateRunning)
 		if wasRunning {
-			if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Standing = true }); err != nil {
+			if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.PausedForRelocation = true }); err != nil {
 				return err
 			}
 		}
@@ -337,7 +337,7 @@ func (s *DiskRelocator) settleAndResume(ctx context.Context, m *state.Machine, d
 		}
 	}
 	now := s.guest.State()
-	if !now.LocalState().Standing {
+	if !now.LocalState().PausedForRelocation {
 		return cleanupErr
 	}
 	if now.Record().Paused == nil || !*now.Record().Paused {
@@ -345,7 +345,7 @@ func (s *DiskRelocator) settleAndResume(ctx context.Context, m *state.Machine, d
 			return err
 		}
 	}
-	return errors.Join(cleanupErr, s.guest.UpdateLocalState(func(p *records.LocalState) { p.Standing = false }))
+	return errors.Join(cleanupErr, s.guest.UpdateLocalState(func(p *records.LocalState) { p.PausedForRelocation = false }))
 }
 
 // settleDisk makes the stored state and QEMU agree on the file of disk i, and reports whether they

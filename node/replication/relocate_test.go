@@ -84,8 +84,8 @@ func TestRelocateOffline(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.wantOnlyFile(t, s.from)
-	if after, err := os.ReadFile(s.from); err != nil || !bytes.Equal(before, after) || len(s.guest.State().LocalState().Moved) != 0 {
-		t.Errorf("the disk content or location changed: %v; relocated disks %v", err, s.guest.State().LocalState().Moved)
+	if after, err := os.ReadFile(s.from); err != nil || !bytes.Equal(before, after) || len(s.guest.State().LocalState().Relocated) != 0 {
+		t.Errorf("the disk content or location changed: %v; relocated disks %v", err, s.guest.State().LocalState().Relocated)
 	}
 }
 

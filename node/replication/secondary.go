@@ -270,13 +270,13 @@ func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error)
 	}
 	for i, d := range place.Disks {
 		image := checkpoint.DiskImage{Name: d.Name, Path: s.replicaDisk(d.Name), Size: d.Size, UndoBase: s.undoBase(d.Name)}
-		if place.Was != nil && disk.IsThinVolume(image.Path) {
+		if place.DisksBeforeGrowth != nil && disk.IsThinVolume(image.Path) {
 			if err := disk.GrowThinVolume(ctx, image.Path, d.Size); err != nil {
 				return nil, fmt.Errorf("open the replica: %w", err)
 			}
 		}
-		if place.Was != nil {
-			image.PreviousSize = place.Was[i].Size
+		if place.DisksBeforeGrowth != nil {
+			image.PreviousSize = place.DisksBeforeGrowth[i].Size
 		}
 		config.Disks = append(config.Disks, image)
 	}

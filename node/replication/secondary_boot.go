@@ -41,7 +41,7 @@ func (h *SecondaryService) serveBoot(_ context.Context, conn *wire.Conn, hello w
 		}
 		s.replicaMu.Lock() // keeps files that are being deleted from being reported as present
 		defer s.replicaMu.Unlock()
-		if now := s.guest.State(); now.IsOwner() || now.Record().Single || len(offered) > maxBootFiles {
+		if now := s.guest.State(); now.IsOwner() || now.Record().NeedsNoReplica || len(offered) > maxBootFiles {
 			return nil, refuse(model.Conflict, "this node does not need these boot files")
 		}
 		dir = s.guest.Layout.BootFilesDir()

@@ -93,7 +93,7 @@ func (s *Secondary) isCopyUnneeded() bool {
 	p := now.Record().Placement
 	isElsewhere := now.IsUnseated() && p != nil && p.Settled && !s.backsDivergedWrites(now) &&
 		(p.Seat > now.LocalState().Seat && !s.isAwaitingSeed(now) || s.hasAbandonedSeed(now))
-	if !now.Record().Single && !isElsewhere || now.IsOwner() || now.Owner() == "" || now.IsRunning() || now.Record().Epoch != now.Epoch() {
+	if !now.Record().NeedsNoReplica && !isElsewhere || now.IsOwner() || now.Owner() == "" || now.IsRunning() || now.Record().Epoch != now.Epoch() {
 		return false
 	}
 	if now.LocalState().HasDisks() {
@@ -109,7 +109,7 @@ func (s *Secondary) keepAsDiverged(place records.LocalState) error {
 	if err := s.guest.Ledger().Invalidate(""); err != nil {
 		return err
 	}
-	if len(place.Moved) > 0 && disk.IsMissing(s.divergedDir(place.Epoch)) { // the links to relocated disks need a directory
+	if len(place.Relocated) > 0 && disk.IsMissing(s.divergedDir(place.Epoch)) { // the links to relocated disks need a directory
 		if err := os.MkdirAll(s.guest.Layout.DisksDir(), 0o700); err != nil {
 			return err
 		}
@@ -117,7 +117,7 @@ func (s *Secondary) keepAsDiverged(place records.LocalState) error {
 	if err := s.clearForReplica(place, records.OpenReplicaRequest{Disks: place.Disks}, false, nil); err != nil {
 		return err
 	}
-	remaining := records.LocalState{UserFiles: slices.Clone(place.UserFiles), Former: place.Moved}
+	remaining := records.LocalState{UserFiles: slices.Clone(place.UserFiles), FormerLocations: place.Relocated}
 	for i, f := range remaining.UserFiles {
 		if !f.Outdated {
 			remaining.UserFiles[i].Outdated, remaining.UserFiles[i].Fingerprint = true, ""

@@ -36,7 +36,7 @@ func TestDiscardBootFilesOfAbortedMigration(t *testing.T) {
 		{"the move has ended", true, model.StandbyOff, false},
 	} {
 		statetest.SetState(s.guest, func(s *statetest.StateFields) {
-			s.Record.Single, s.Record.Epoch, s.Standby.State = step.single, s.Epoch, step.standby
+			s.Record.NeedsNoReplica, s.Record.Epoch, s.Standby.State = step.single, s.Epoch, step.standby
 		})
 		s.discardUnneededCopy()
 		if _, err := os.Stat(boot); (err == nil) != step.stay {
@@ -66,21 +66,21 @@ func TestFormerOwnerDeletesOnlyWithProof(t *testing.T) {
 		for _, hasLeftPair := range []bool{false, true} {
 			s := newFormerOwner(t)
 			err := s.test.Host.DB.Update(func(tx *store.Tx) error {
-				_, err := records.FailoverWriteLossRecords.Put(tx, statetest.ID, records.FailoverWriteLossRecord{Epoch: 3, Whole: c.inSync})
+				_, err := records.FailoverWriteLossRecords.Put(tx, statetest.ID, records.FailoverWriteLossRecord{Epoch: 3, ReplicaComplete: c.inSync})
 				return errors.Join(err, os.RemoveAll(s.divergedDir(3)))
 			})
 			if err != nil {
 				t.Fatal(err)
 			}
 			statetest.SetState(s.guest, func(s *statetest.StateFields) {
-				s.Record.Epoch, s.Record.Spec.Protection.Level, s.Record.Single = s.Epoch, cmp.Or(c.level, vm.ProtectNone), !hasLeftPair
+				s.Record.Epoch, s.Record.Spec.Protection.Level, s.Record.NeedsNoReplica = s.Epoch, cmp.Or(c.level, vm.ProtectNone), !hasLeftPair
 				s.Record.Placement = &records.Placement{Seat: 1, Owner: "b", Partner: "c", Settled: true}
 				s.Record.AddTakeover(records.Takeover{Epoch: 2, Kept: records.KeptAll})
 				if c.kept != "" {
 					s.Record.AddTakeover(records.Takeover{Epoch: 3, Kept: c.kept})
 				}
 				if !c.switchedOver {
-					s.Local.Left = nil
+					s.Local.SwitchedOver = nil
 				}
 				if c.resuming {
 					s.Local.Prepared = 2
@@ -108,7 +108,7 @@ func TestUnprovenUserFileIsNotOverwritten(t *testing.T) {
 		t.Fatal(err)
 	}
 	statetest.SetState(s.guest, func(s *statetest.StateFields) {
-		s.Record.Epoch, s.Record.Single, s.Record.Spec.Disks[0].Path = s.Epoch, true, path
+		s.Record.Epoch, s.Record.NeedsNoReplica, s.Record.Spec.Disks[0].Path = s.Epoch, true, path
 		s.Local.UseUserSuppliedDiskFile(s.Record.Spec.Disks[0])
 	})
 	s.discardUnneededCopy()

@@ -84,7 +84,7 @@ func (s *Secondary) LastKnownDivergedDisks() ([]records.DivergedDisks, error) {
 // the disks were set aside.
 func statDiverged(k *records.DivergedDisks) error {
 	_, err := os.Lstat(filepath.Join(k.Path, inSyncMarker))
-	k.Whole = err == nil
+	k.ReplicaComplete = err == nil
 	return filepath.WalkDir(k.Path, func(path string, _ fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -126,7 +126,7 @@ func (s *Secondary) clearForReplica(place records.LocalState, request records.Op
 		return nil
 	}
 	disks, name, dir := s.guest.Layout.DisksDir(), s.guest.Name(), s.divergedDir(place.Epoch)
-	if entries, _ := os.ReadDir(disks); len(entries)+len(place.Moved)+len(reused) == 0 && s.guest.Spec().HasSharedDisks() { // shared disks do not diverge
+	if entries, _ := os.ReadDir(disks); len(entries)+len(place.Relocated)+len(reused) == 0 && s.guest.Spec().HasSharedDisks() { // shared disks do not diverge
 		return nil
 	}
 	if _, err := os.Stat(disks); errors.Is(err, os.ErrNotExist) && len(reused) == 0 {
@@ -135,7 +135,7 @@ func (s *Secondary) clearForReplica(place records.LocalState, request records.Op
 		}
 		return disk.SyncDirectory(s.guest.Layout.State) // an interrupted attempt may have renamed the directory without syncing
 	}
-	if err := errors.Join(os.MkdirAll(disks, 0o700), s.linkRelocated(notReused(place.Moved, reused))); err != nil {
+	if err := errors.Join(os.MkdirAll(disks, 0o700), s.linkRelocated(notReused(place.Relocated, reused))); err != nil {
 		return fmt.Errorf("keep the former owner's disks: %w", err)
 	}
 	if s.guest.FailoverKeptAllWrites(place.Epoch) {

@@ -123,7 +123,7 @@ func TestSettingDisksAsideIsRepeated(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s, _ := newWithRelocatedDisk(t, c.format)
 			must(t, s.test.Host.DB.Update(func(tx *store.Tx) error {
-				_, err := records.FailoverWriteLossRecords.Put(tx, statetest.ID, records.FailoverWriteLossRecord{Epoch: 3, Whole: c.inSync})
+				_, err := records.FailoverWriteLossRecords.Put(tx, statetest.ID, records.FailoverWriteLossRecord{Epoch: 3, ReplicaComplete: c.inSync})
 				return err
 			}))
 			request := records.OpenReplicaRequest{Epoch: 4, Disks: c.interrupted}
@@ -132,7 +132,7 @@ func TestSettingDisksAsideIsRepeated(t *testing.T) {
 			_, err := s.prepare(t.Context(), "b", request)
 			must(t, err)
 			old := s.divergedOf(t, 3)
-			if old.Whole != c.inSync {
+			if old.ReplicaComplete != c.inSync {
 				t.Errorf("the diverged disks are %+v", old)
 			}
 			if must(t, s.RemoveDivergedDisks(old, "test")); disk.IsMissing(s.replicaDisk("d1")) {

@@ -76,7 +76,7 @@ func (s *testSecondary) divergedEpochs(t *testing.T) (epochs []uint64) {
 func TestDivergedPolicy(t *testing.T) {
 	const day = 24 * time.Hour
 	ages := map[uint64]time.Duration{10: time.Hour, 9: 3 * day, 8: 8 * day, 7: 30 * day, 6: 60 * day}
-	list := []records.DivergedDisks{{Epoch: 10}, {Epoch: 9}, {Epoch: 8}, {Epoch: 7, Whole: true}, {Epoch: 6}}
+	list := []records.DivergedDisks{{Epoch: 10}, {Epoch: 9}, {Epoch: 8}, {Epoch: 7, ReplicaComplete: true}, {Epoch: 6}}
 	for _, c := range []struct {
 		policy DivergedDiskRetentionPolicy
 		want   string // epochs that may be pruned
@@ -101,7 +101,7 @@ func TestDivergedPolicy(t *testing.T) {
 func TestDivergedPolicyAfterRepeatedFailovers(t *testing.T) {
 	local, onPeer := []records.DivergedDisks{}, []records.DivergedDisks{}
 	for epoch := uint64(1); epoch <= 5; epoch++ {
-		k := records.DivergedDisks{Epoch: epoch, Whole: epoch != 1}
+		k := records.DivergedDisks{Epoch: epoch, ReplicaComplete: epoch != 1}
 		if epoch%2 == 1 {
 			local = append(local, k)
 		} else {
@@ -171,9 +171,9 @@ func TestDivergedDisksRecordReplicaState(t *testing.T) {
 		end   records.FailoverWriteLossRecord
 		want  bool
 	}{
-		{20, records.FailoverWriteLossRecord{Epoch: 20, Whole: true}, true},
+		{20, records.FailoverWriteLossRecord{Epoch: 20, ReplicaComplete: true}, true},
 		{21, records.FailoverWriteLossRecord{Epoch: 21}, false},
-		{22, records.FailoverWriteLossRecord{Epoch: 20, Whole: true}, false},
+		{22, records.FailoverWriteLossRecord{Epoch: 20, ReplicaComplete: true}, false},
 	} {
 		err := s.test.Host.DB.Update(func(tx *store.Tx) error {
 			_, err := records.FailoverWriteLossRecords.Put(tx, statetest.ID, c.end)
@@ -189,7 +189,7 @@ func TestDivergedDisksRecordReplicaState(t *testing.T) {
 			t.Fatal(err)
 		}
 		list, err := s.ListDivergedDisks()
-		if err != nil || list[0].Epoch != c.epoch || list[0].Whole != c.want {
+		if err != nil || list[0].Epoch != c.epoch || list[0].ReplicaComplete != c.want {
 			t.Errorf("epoch %d, %+v: %+v, %v", c.epoch, c.end, list, err)
 		}
 	}

@@ -57,7 +57,7 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 	}(s.guest.State().LocalState().Retained)
 	if mode != StayStopped {
 		if m, err = s.PostCopyEndpoint().resumeIncoming(ctx, failover); m != nil {
-			how = "ahead of its memory, which follows from node " + s.guest.State().LocalState().Arriving.From
+			how = "ahead of its memory, which follows from node " + s.guest.State().LocalState().PostCopy.From
 		} else if err != nil && ctx.Err() == nil {
 			s.PostCopyEndpoint().reportMemoryLost(err)
 		}
@@ -141,7 +141,7 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver,
 			p.Takeover = &records.Takeover{Epoch: p.Prepared, Kept: records.KeptAll}
 		}
 		p.Replica, p.Epoch, p.Resuming = true, failover.Epoch, s.runStateAfterResume(last)
-		p.From, p.Left, p.Arriving, p.Retained = momentOf(last), nil, nil, nil
+		p.From, p.SwitchedOver, p.PostCopy, p.Retained = momentOf(last), nil, nil, nil
 	})
 	if err != nil {
 		return nil, "", err
@@ -269,10 +269,10 @@ func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...fun
 	}
 	return s.guest.UpdateLocalState(func(p *records.LocalState) {
 		p.Takeover = &records.Takeover{Epoch: p.Prepared, Kept: keptByBoot(place, content)}
-		if p.From, p.Left, p.Retained = nil, nil, nil; p.Takeover.Kept == records.KeptAll {
+		if p.From, p.SwitchedOver, p.Retained = nil, nil, nil; p.Takeover.Kept == records.KeptAll {
 			p.From = &records.SwitchoverPoint{Epoch: p.Prepared}
 		}
-		p.Replica, p.Epoch, p.Prepared, p.Resuming, p.Arriving = true, epoch, 0, "", nil
+		p.Replica, p.Epoch, p.Prepared, p.Resuming, p.PostCopy = true, epoch, 0, "", nil
 		for _, change := range extra {
 			change(p)
 		}

@@ -27,7 +27,7 @@ func isGrowth(place records.LocalState, request records.OpenReplicaRequest) bool
 // Only the owner marks the replica in sync again, after a resync. The new sizes are recorded before
 // any image is resized, so opening the replica after a crash completes the resize.
 func (s *Secondary) grow(ctx context.Context, place records.LocalState, request records.OpenReplicaRequest) (*checkpoint.Replica, error) {
-	if place.Was != nil { // finish an interrupted resize first
+	if place.DisksBeforeGrowth != nil { // finish an interrupted resize first
 		if _, err := s.openLocked(ctx); err != nil {
 			return nil, err
 		}
@@ -43,7 +43,7 @@ func (s *Secondary) grow(ctx context.Context, place records.LocalState, request 
 		return nil, err
 	}
 	err := s.guest.UpdateLocalState(func(p *records.LocalState) {
-		p.Was, p.Disks = p.Disks, request.Disks
+		p.DisksBeforeGrowth, p.Disks = p.Disks, request.Disks
 		if !request.Grow {
 			p.BootID = vm.HostBootID()
 		}
@@ -66,10 +66,10 @@ func (s *Secondary) grow(ctx context.Context, place records.LocalState, request 
 
 // finishGrowth records that all images have reached their new sizes.
 func (s *Secondary) finishGrowth() {
-	if s.guest.State().LocalState().Was == nil {
+	if s.guest.State().LocalState().DisksBeforeGrowth == nil {
 		return
 	}
-	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Was = nil }); err != nil {
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.DisksBeforeGrowth = nil }); err != nil {
 		s.guest.Log.Warn("cannot record the new sizes of the replica's disks; the next start checks them again", "error", err)
 	}
 }

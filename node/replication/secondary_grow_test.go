@@ -53,8 +53,8 @@ func (s *testSecondary) wantGrownDisks(t *testing.T, what string, sizes ...int64
 			t.Errorf("%s: d%d has %d bytes, want %d; %d bytes of old data", what, i, len(raw), size, bytes.Count(raw, []byte{7}))
 		}
 	}
-	if s.place().Was != nil || !sameSizes(s.place().Disks, diskSizes(sizes...)) {
-		t.Errorf("%s: the recorded disks are %v, previously %v", what, s.place().Disks, s.place().Was)
+	if s.place().DisksBeforeGrowth != nil || !sameSizes(s.place().Disks, diskSizes(sizes...)) {
+		t.Errorf("%s: the recorded disks are %v, previously %v", what, s.place().Disks, s.place().DisksBeforeGrowth)
 	}
 }
 
@@ -106,7 +106,7 @@ func TestReplicaGrows(t *testing.T) {
 // interrupted, and that any other size counts as damage.
 func TestReplicaGrowsAfterACrash(t *testing.T) {
 	s := newWithReplica(t)
-	s.put(func(p *records.LocalState) { p.Was, p.Disks = p.Disks, diskSizes(12*kib, 32*kib) })
+	s.put(func(p *records.LocalState) { p.DisksBeforeGrowth, p.Disks = p.Disks, diskSizes(12*kib, 32*kib) })
 	if err := os.Truncate(s.replicaDisk("d1"), 32*kib); err != nil {
 		t.Fatal(err)
 	}

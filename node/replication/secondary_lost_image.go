@@ -58,7 +58,7 @@ func (s *Secondary) lostImages() (lost []string) {
 			lost = append(lost, path)
 		}
 	}
-	for _, d := range place.Moved {
+	for _, d := range place.Relocated {
 		if disk.IsThinVolume(d.Path) && disk.IsMissing(d.Path) { // unlike a file, opening it would not create it
 			lost = append(lost, d.Path)
 		}
@@ -99,7 +99,7 @@ func (s *Secondary) releaseLost() error {
 			return err
 		}
 		if err := s.guest.UpdateLocalState(func(p *records.LocalState) {
-			p.Prepared, p.Disks, p.Was, p.Left, p.UserFiles = 0, nil, nil, nil, slices.Clone(p.UserFiles)
+			p.Prepared, p.Disks, p.DisksBeforeGrowth, p.SwitchedOver, p.UserFiles = 0, nil, nil, nil, slices.Clone(p.UserFiles)
 			for i, f := range p.UserFiles {
 				if slices.Contains(lost, f.Path) {
 					p.UserFiles[i].Outdated, p.UserFiles[i].Fingerprint = true, ""

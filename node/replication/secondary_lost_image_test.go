@@ -11,7 +11,7 @@ import (
 // created for a leftover and deletes it.
 func TestReplicaNoticesThatItsImageIsGone(t *testing.T) {
 	s, _, _ := newWithUserFile(t)
-	request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}
+	request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().SwitchedOver}
 	first, err := s.prepare(t.Context(), "b", request)
 	if err != nil {
 		t.Fatal(err)
@@ -39,7 +39,7 @@ func TestReplicaNoticesThatItsImageIsGone(t *testing.T) {
 
 func TestUserFileReplacedWithoutAgentIsLeftAlone(t *testing.T) {
 	s, path, _ := newWithUserFile(t)
-	request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}
+	request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().SwitchedOver}
 	if _, err := s.prepare(t.Context(), "b", request); err != nil {
 		t.Fatal(err)
 	}

@@ -64,8 +64,8 @@ func (s PostCopyEndpoint) rateLimit() int64 {
 
 func (h *SecondaryService) openPages(ctx context.Context, guest string, request records.PostCopyPagesRequest) (*os.File, error) {
 	for until := time.Now().Add(commitWaitTimeout); ; {
-		memory, err := h.postCopyStore().Open(guest, request.Token, request.Given)
-		if !errors.Is(err, postcopy.ErrGone) || !request.Given || time.Now().After(until) || ctx.Err() != nil {
+		memory, err := h.postCopyStore().Open(guest, request.Token, request.OnlyAfterSwitchover)
+		if !errors.Is(err, postcopy.ErrGone) || !request.OnlyAfterSwitchover || time.Now().After(until) || ctx.Err() != nil {
 			return memory, err
 		}
 		if staged, err := h.postCopyStore().Open(guest, request.Token, false); err != nil {

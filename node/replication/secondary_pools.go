@@ -42,7 +42,7 @@ func (s *Secondary) imagesInPools(ctx context.Context, request records.OpenRepli
 	for _, d := range request.Disks {
 		_, isUserFile := place.UserSuppliedDiskFile(d.Name)
 		ownFile := filepath.Join(s.guest.Layout.DisksDir(), d.Name)
-		if isUserFile || hasImage(place.Moved, d.Name) || hasImage(place.Former, d.Name) || !disk.IsMissing(ownFile+"."+vm.FormatRaw) || !disk.IsMissing(ownFile+"."+vm.FormatQcow2) {
+		if isUserFile || hasImage(place.Relocated, d.Name) || hasImage(place.FormerLocations, d.Name) || !disk.IsMissing(ownFile+"."+vm.FormatRaw) || !disk.IsMissing(ownFile+"."+vm.FormatQcow2) {
 			continue
 		}
 		dir, err := s.host.Pools.ReplicaDir(ctx, request.Pools[d.Name])

@@ -146,7 +146,7 @@ func (s PostCopyEndpoint) prepareIncoming(ctx context.Context, from string, requ
 // migration is aborted. It runs on the goroutine of maintainStandby.
 func (s PostCopyEndpoint) runIncoming(ctx context.Context, a *incomingMigration) {
 	s.StopStandbyQEMU("a post-copy migration is starting")
-	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Arriving = &a.memory }); err != nil {
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.PostCopy = &a.memory }); err != nil {
 		a.ready <- err
 		return
 	}
@@ -154,7 +154,7 @@ func (s PostCopyEndpoint) runIncoming(ctx context.Context, a *incomingMigration)
 		if s.standby != nil {
 			return
 		}
-		if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Arriving = nil }); err != nil {
+		if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.PostCopy = nil }); err != nil {
 			s.guest.Log.Warn("cannot record that the post-copy migration was aborted", "error", err)
 		}
 	}()
@@ -320,11 +320,11 @@ func (s PostCopyEndpoint) resumeIncoming(ctx context.Context, failover ha.TakeOv
 // reportMissedSwitchover logs an event if a post-copy switchover was committed while no agent was
 // running here to resume the guest.
 func (s PostCopyEndpoint) reportMissedSwitchover(ctx context.Context, failover ha.TakeOver) {
-	memory := s.guest.State().LocalState().Arriving
+	memory := s.guest.State().LocalState().PostCopy
 	if memory == nil || memory.Epoch+1 != failover.Epoch {
 		return
 	}
-	if conn, err := s.dialPages(ctx, records.PostCopyPagesRequest{Token: memory.Token, Given: true}); err == nil {
+	if conn, err := s.dialPages(ctx, records.PostCopyPagesRequest{Token: memory.Token, OnlyAfterSwitchover: true}); err == nil {
 		conn.Close()
 		s.reportMemoryLost(errors.New("the agent of this node stopped during the switchover"))
 	}
@@ -353,7 +353,7 @@ func (s PostCopyEndpoint) activateIncoming(ctx context.Context, failover ha.Take
 	}
 	targetState := s.runStateAfterResume(replica.Checkpoint{RunState: string(runStateFor(wasRunning))})
 	err := s.promoteDisks(ctx, failover.Epoch, func(p *records.LocalState) {
-		p.Resuming, p.Arriving = targetState, &a.memory
+		p.Resuming, p.PostCopy = targetState, &a.memory
 	})
 	if err == nil {
 		err = s.guest.Ledger().RecordQEMUStart()
@@ -389,7 +389,7 @@ func (s PostCopyEndpoint) activateIncoming(ctx context.Context, failover ha.Take
 // restarting.
 func (s PostCopyEndpoint) confirmSwitchover(ctx context.Context, a *incomingMigration) error {
 	for until := time.Now().Add(confirmTimeout); ; task.Sleep(ctx, replicaPollInterval) {
-		conn, err := s.dialPages(ctx, records.PostCopyPagesRequest{Token: a.memory.Token, Given: true})
+		conn, err := s.dialPages(ctx, records.PostCopyPagesRequest{Token: a.memory.Token, OnlyAfterSwitchover: true})
 		if err == nil {
 			return conn.Close()
 		}
@@ -411,14 +411,14 @@ func runStateFor(running bool) vm.RunState {
 // monitor.
 func (s PostCopyEndpoint) ResumeMemoryPull(ctx context.Context, qemuPID int) (*postcopy.MemoryPull, error) {
 	now := s.guest.State()
-	if now.LocalState().Arriving == nil {
+	if now.LocalState().PostCopy == nil {
 		return nil, nil
 	}
 	feed, err := vm.ReattachPostcopy(ctx, qemuPID, s.guest.Layout, now.Record().Spec.RAMSize())
 	if err != nil {
 		return nil, err
 	}
-	p := s.newPull(feed, *now.LocalState().Arriving)
+	p := s.newPull(feed, *now.LocalState().PostCopy)
 	p.StartBackgroundFetch()
 	return p, nil
 }
@@ -437,7 +437,7 @@ func (s PostCopyEndpoint) ServedBytes() int64 { return s.servedBytes.Load() }
 // tells the source to free its copy, and records that the migration is complete. It retries an
 // unreachable source for a while; replication to that node could not start meanwhile anyway.
 func (s PostCopyEndpoint) FinishIncomingMigration(ctx context.Context) error {
-	memory := s.guest.State().LocalState().Arriving
+	memory := s.guest.State().LocalState().PostCopy
 	if memory == nil {
 		return nil
 	}
@@ -455,5 +455,5 @@ func (s PostCopyEndpoint) FinishIncomingMigration(ctx context.Context) error {
 	if ctx.Err() != nil { // the next agent repeats the call
 		return nil
 	}
-	return s.guest.UpdateLocalState(func(p *records.LocalState) { p.Arriving = nil })
+	return s.guest.UpdateLocalState(func(p *records.LocalState) { p.PostCopy = nil })
 }

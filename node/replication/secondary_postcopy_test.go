@@ -34,7 +34,7 @@ func TestIncomingMigrationIsRecordedFirst(t *testing.T) {
 		if err := <-a.ready; err == nil || started != stored {
 			t.Errorf("store works: %v; QEMU started: %v, %v", stored, started, err)
 		}
-		if s.guest.State().LocalState().Arriving != nil {
+		if s.guest.State().LocalState().PostCopy != nil {
 			t.Error("the failed incoming migration is still recorded")
 		}
 	}

@@ -35,7 +35,7 @@ func (p DivergedDiskRetentionPolicy) removable(list, onPeer []records.DivergedDi
 				newer++
 			}
 		}
-		if p.KeepNewest >= 0 && newer >= p.KeepNewest && (p.MinAge == 0 && k.Whole || p.MinAge > 0 && ages[k.Epoch] > p.MinAge) {
+		if p.KeepNewest >= 0 && newer >= p.KeepNewest && (p.MinAge == 0 && k.ReplicaComplete || p.MinAge > 0 && ages[k.Epoch] > p.MinAge) {
 			expired = append(expired, k)
 		}
 	}

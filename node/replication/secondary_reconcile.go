@@ -120,16 +120,16 @@ func (s *Secondary) rebuild(ctx context.Context, request records.OpenReplicaRequ
 	if err := s.clearForReplica(place, request, left != nil, reused); err != nil {
 		return nil, err
 	}
-	moved := place.Moved
+	moved := place.Relocated
 	if place.Epoch != 0 && left == nil {
 		inPlace := slices.DeleteFunc(slices.Clone(moved), func(d records.RelocatedDisk) bool { return !hasDisk(reused, d.Name) })
-		moved = append(inPlace, s.newImagesNextTo(notReused(place.Moved, reused))...)
+		moved = append(inPlace, s.newImagesNextTo(notReused(place.Relocated, reused))...)
 	} else if err := s.dropUnwanted(place, request.Disks, left != nil); err != nil {
 		return nil, err
 	}
 	moved = s.nonDefaultImages(append(s.withUserFiles(moved, place, files), pooled...), request.Disks)
 	err = s.guest.UpdateLocalState(func(p *records.LocalState) {
-		*p = records.LocalState{Replica: true, Seat: request.Seat, Seed: request.Seed, Prepared: request.Epoch, Disks: request.Disks, Left: left, LeftAt: place.LeftAt, BootID: vm.HostBootID(), Moved: moved, UserFiles: files, Retained: retained}
+		*p = records.LocalState{Replica: true, Seat: request.Seat, Seed: request.Seed, Prepared: request.Epoch, Disks: request.Disks, SwitchedOver: left, SwitchedOverAt: place.SwitchedOverAt, BootID: vm.HostBootID(), Relocated: moved, UserFiles: files, Retained: retained}
 	})
 	if err == nil {
 		err = s.createUserFiles(place.Epoch)
@@ -166,7 +166,7 @@ func (s *Secondary) dropUnwanted(place records.LocalState, wanted []records.Disk
 		}
 	}
 	var paths []string
-	for _, d := range place.Moved {
+	for _, d := range place.Relocated {
 		paths = append(paths, d.Path)
 	}
 	entries, err := os.ReadDir(s.guest.Layout.DisksDir())

@@ -29,7 +29,7 @@ func TestReplicaFollowsAnyLayout(t *testing.T) {
 		},
 		"smaller than before a growth": func(_ *testing.T, s *testSecondary) { // an image smaller than on record, followed by a further resize
 			s.put(func(p *records.LocalState) {
-				p.Was, p.Disks = diskSizes(10*kib, 16*kib), diskSizes(12*kib, 16*kib)
+				p.DisksBeforeGrowth, p.Disks = diskSizes(10*kib, 16*kib), diskSizes(12*kib, 16*kib)
 			})
 		},
 		"larger than on record": func(t *testing.T, s *testSecondary) { must(t, os.Truncate(s.replicaDisk("d0"), 64*kib)) },

@@ -33,7 +33,7 @@ const deviceWait = 5 * time.Minute
 // new image there would fill the wrong file system, and the mount would later hide the image.
 func (s *Secondary) unmountedDisk() string {
 	place := s.guest.State().LocalState()
-	disks := slices.Concat(place.Moved, place.Former)
+	disks := slices.Concat(place.Relocated, place.FormerLocations)
 	for _, f := range place.UserFiles {
 		if !f.Outdated || !place.HasDisks() {
 			path := f.Path
@@ -138,7 +138,7 @@ func (s *Secondary) removeDivergedDir(dir string) error {
 
 // removeRelocated deletes the relocated disks and the files left over from relocations.
 func (s *Secondary) removeRelocated(place records.LocalState) (err error) {
-	for _, d := range place.Moved {
+	for _, d := range place.Relocated {
 		err = errors.Join(err, s.guest.DeleteDiskFile(d.Path))
 	}
 	for _, path := range place.Unused {

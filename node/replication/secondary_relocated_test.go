@@ -23,7 +23,7 @@ func newWithRelocatedDisk(t *testing.T, format string) (s *testSecondary, dir st
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.put(func(p *records.LocalState) { p.Moved = []records.RelocatedDisk{moved} })
+	s.put(func(p *records.LocalState) { p.Relocated = []records.RelocatedDisk{moved} })
 	return s, dir
 }
 
@@ -43,7 +43,7 @@ func dirNames(t *testing.T, dir string) (list []string) {
 // switchover.
 func TestRelocatedDiskBecomesReplica(t *testing.T) {
 	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
-	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}); err != nil {
+	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().SwitchedOver}); err != nil {
 		t.Fatal(err)
 	}
 	raw, err := os.ReadFile(filepath.Join(dir, "web-d1.raw"))
@@ -112,8 +112,8 @@ func TestRelocatedDiskDirectoryIsGone(t *testing.T) {
 	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
 		t.Fatal(err)
 	}
-	if want := filepath.Join(s.guest.Layout.DisksDir(), "d1.raw"); s.replicaDisk("d1") != want || len(s.place().Moved) != 0 {
-		t.Errorf("the replica's disk is %s, the relocated disks are %v", s.replicaDisk("d1"), s.place().Moved)
+	if want := filepath.Join(s.guest.Layout.DisksDir(), "d1.raw"); s.replicaDisk("d1") != want || len(s.place().Relocated) != 0 {
+		t.Errorf("the replica's disk is %s, the relocated disks are %v", s.replicaDisk("d1"), s.place().Relocated)
 	}
 }
 
@@ -147,10 +147,10 @@ func TestRelocatedDisksRemovedWithGuest(t *testing.T) {
 func TestRelocatedDiskDiscardedAfterMigration(t *testing.T) {
 	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
 	statetest.SetState(s.guest, func(s *statetest.StateFields) {
-		s.Record.Single, s.Record.Epoch, s.Record.Takeovers = true, s.Epoch, []records.Takeover{{Epoch: 3, Kept: records.KeptAll}}
+		s.Record.NeedsNoReplica, s.Record.Epoch, s.Record.Takeovers = true, s.Epoch, []records.Takeover{{Epoch: 3, Kept: records.KeptAll}}
 	})
 	s.discardUnneededCopy()
-	if files := dirNames(t, dir); len(files) != 0 || len(s.place().Moved) != 0 {
+	if files := dirNames(t, dir); len(files) != 0 || len(s.place().Relocated) != 0 {
 		t.Errorf("leftover files: %v, local state %+v", files, s.place())
 	}
 }
@@ -159,7 +159,7 @@ func TestRelocatedDiskDiscardedAfterMigration(t *testing.T) {
 // not recreated in the empty mount point, either at agent start or at the owner's request.
 func TestReplicaWaitsForItsFileSystem(t *testing.T) {
 	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
-	request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}
+	request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().SwitchedOver}
 	if _, err := s.prepare(t.Context(), "b", request); err != nil {
 		t.Fatal(err)
 	}

@@ -74,7 +74,7 @@ func (h *SecondaryService) streamHandler(serve func(*checkpoint.Replica, context
 				return nil, err
 			}
 			info, err := replica.PrepareDiskHandshake()
-			return records.OpenReplicaResponse{Replica: info.Replica, Holds: info.SupportsHold, Holes: info.SupportsHoles, Flushes: info.SupportsFlush, Ledger: info.Ledger}, err
+			return records.OpenReplicaResponse{Replica: info.Replica, RetainsOldData: info.SupportsHold, Holes: info.SupportsHoles, Flushes: info.SupportsFlush, Ledger: info.Ledger}, err
 		})
 		if err == nil && hello.Purpose == records.PurposeDisks && len(request.Disks) == 0 {
 			return

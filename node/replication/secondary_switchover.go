@@ -21,7 +21,7 @@ import (
 // switchoverMoment returns the epoch and checkpoint at which this node transferred the guest, if
 // the local disks can become the replica unchanged. Otherwise it returns nil.
 func (s *Secondary) switchoverMoment(place records.LocalState, request records.OpenReplicaRequest) *records.SwitchoverPoint {
-	if place.Left == nil || request.From == nil || *place.Left != *request.From || place.Left.Epoch != place.Epoch {
+	if place.SwitchedOver == nil || request.From == nil || *place.SwitchedOver != *request.From || place.SwitchedOver.Epoch != place.Epoch {
 		return nil
 	}
 	for _, d := range request.Disks {
@@ -29,7 +29,7 @@ func (s *Secondary) switchoverMoment(place records.LocalState, request records.O
 			return nil
 		}
 	}
-	return place.Left
+	return place.SwitchedOver
 }
 
 // isUsableAsReplica reports whether the guest's disk d is a raw file or device with the path and size
@@ -50,17 +50,17 @@ func (s *Secondary) isUsableAsReplica(d records.DiskSize, replica bool) bool {
 // switchover, so that a failover can fall back to that state during the resync. It takes effect
 // only once, before the first write to the disks.
 func (s *Secondary) markSwitchoverDisksConsistent(place records.LocalState, replica *checkpoint.Replica) error {
-	if place.Left == nil {
+	if place.SwitchedOver == nil {
 		return nil
 	}
-	leftAt := place.LeftAt
+	leftAt := place.SwitchedOverAt
 	if leftAt.IsZero() { // older agents did not record the time
 		leftAt = time.Now()
 	}
 	if err := replica.MarkDisksConsistent(leftAt); err != nil {
 		return fmt.Errorf("turn the disks that the guest left here into a replica: %w", err)
 	}
-	return s.guest.UpdateLocalState(func(p *records.LocalState) { p.Left = nil })
+	return s.guest.UpdateLocalState(func(p *records.LocalState) { p.SwitchedOver = nil })
 }
 
 // imageSize returns the size of a regular file or a block device. ok is false for anything else.

@@ -23,7 +23,7 @@ var switchoverTime = time.Date(2026, 11, 26, 14, 53, 35, 0, time.UTC)
 // disks are those of newWithReplica.
 func newFormerOwner(t *testing.T) *testSecondary {
 	s := newWithReplica(t)
-	s.test.SetLocalState(records.LocalState{Epoch: 3, Left: &records.SwitchoverPoint{Epoch: 3, Sequence: 77}, LeftAt: switchoverTime})
+	s.test.SetLocalState(records.LocalState{Epoch: 3, SwitchedOver: &records.SwitchoverPoint{Epoch: 3, Sequence: 77}, SwitchedOverAt: switchoverTime})
 	s.test.SetDisks(vm.Disk{Name: "d0", Format: vm.FormatRaw}, vm.Disk{Name: "d1", Format: vm.FormatRaw})
 	return s
 }
@@ -55,7 +55,7 @@ func TestSwitchoverDisksBecomeReplica(t *testing.T) {
 		"resumed from the checkpoint before":     {from: &records.SwitchoverPoint{Epoch: 3, Sequence: 76}, keeps: true},
 		"booted, not resumed":                    {from: &records.SwitchoverPoint{Epoch: 3, Sequence: 0}, keeps: true},
 		"taken over in another epoch":            {from: &records.SwitchoverPoint{Epoch: 2, Sequence: 77}, keeps: true},
-		"lost to a failover":                     {from: from, change: func(s *statetest.StateFields) { s.Local.Left = nil }, keeps: true},
+		"lost to a failover":                     {from: from, change: func(s *statetest.StateFields) { s.Local.SwitchedOver = nil }, keeps: true},
 		"run here since":                         {from: from, change: func(s *statetest.StateFields) { s.Local.Epoch = 5 }, keeps: true},
 		"another format":                         {from: from, change: func(s *statetest.StateFields) { s.Record.Spec.Disks[1].Format = vm.FormatQcow2 }, keeps: true},
 		"a disk outside":                         {from: from, change: func(s *statetest.StateFields) { s.Record.Spec.Disks[0].Path = "/dev/null" }, keeps: true},
@@ -91,7 +91,7 @@ func TestSwitchoverDisksBecomeReplica(t *testing.T) {
 			if content := replica.DiskConsistency(); content.Consistent == c.keeps || content.HasPreResyncContent || content.Consistent && !content.Time.Equal(switchoverTime) {
 				t.Errorf("the replica's consistency is %+v", content)
 			}
-			if s.place().Left != nil || s.place().Epoch != 0 || s.place().Prepared != 4 || s.place().From != nil {
+			if s.place().SwitchedOver != nil || s.place().Epoch != 0 || s.place().Prepared != 4 || s.place().From != nil {
 				t.Errorf("the local state is %+v", s.place())
 			}
 		})
@@ -127,13 +127,13 @@ func (s *testSecondary) replaceWithLink(t *testing.T) {
 // since.
 func TestSwitchoverDisksMarkedConsistentOnce(t *testing.T) {
 	s := newFormerOwner(t)
-	s.test.SetLocalState(records.LocalState{Replica: true, Prepared: 4, Left: s.place().Left, LeftAt: switchoverTime, BootID: vm.HostBootID(), Disks: diskSizes(8*kib, 16*kib)})
+	s.test.SetLocalState(records.LocalState{Replica: true, Prepared: 4, SwitchedOver: s.place().SwitchedOver, SwitchedOverAt: switchoverTime, BootID: vm.HostBootID(), Disks: diskSizes(8*kib, 16*kib)})
 	for _, consistent := range []bool{true, false} {
 		replica, err := s.open(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
-		if replica.DiskConsistency().Consistent != consistent || s.place().Left != nil {
+		if replica.DiskConsistency().Consistent != consistent || s.place().SwitchedOver != nil {
 			t.Errorf("consistent: %t, want %t; the local state is %+v", replica.DiskConsistency().Consistent, consistent, s.place())
 		}
 		s.Close()
@@ -151,7 +151,7 @@ func TestPromoteDisksWithoutCheckpoint(t *testing.T) {
 	if _, err := s.open(t.Context()); err != nil { // not known to be consistent
 		t.Fatal(err)
 	}
-	s.put(func(p *records.LocalState) { p.Left = &records.SwitchoverPoint{Epoch: 2, Sequence: 9} })
+	s.put(func(p *records.LocalState) { p.SwitchedOver = &records.SwitchoverPoint{Epoch: 2, Sequence: 9} })
 	if err := s.promoteDisks(t.Context(), 5); err != nil {
 		t.Fatal(err)
 	}
@@ -160,7 +160,7 @@ func TestPromoteDisksWithoutCheckpoint(t *testing.T) {
 		t.Errorf("notified %q", d.Notified)
 	}
 	// The power cut may have dropped writes, so the former owner must not take its disks for identical.
-	if s.place().From != nil || *s.place().Takeover != (records.Takeover{Epoch: 4, Kept: records.KeptUnknown}) || s.place().Left != nil || s.place().Epoch != 5 {
+	if s.place().From != nil || *s.place().Takeover != (records.Takeover{Epoch: 4, Kept: records.KeptUnknown}) || s.place().SwitchedOver != nil || s.place().Epoch != 5 {
 		t.Errorf("the local state is %+v", s.place())
 	}
 	// The agent that promoted the disks may have been killed before the lease core stored the

@@ -114,7 +114,7 @@ func TestFlushesWaitUntilThePeerCanResume(t *testing.T) {
 		{"after it", func() { g.SetQEMUCompatCheckResult(model.Trial{State: model.TrialLoads}) }, true},
 		{"in the migration of a guest with protection restart", func() {
 			statetest.SetState(g.Guest, func(g *statetest.StateFields) {
-				g.Record.Move = &records.Migration{Protection: vm.Protection{Level: vm.ProtectRestart}}
+				g.Record.Migration = &records.Migration{Protection: vm.Protection{Level: vm.ProtectRestart}}
 			})
 		}, false},
 	} {

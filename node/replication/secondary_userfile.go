@@ -56,7 +56,10 @@ func (s *Secondary) releaseDetached(request records.OpenReplicaRequest) error {
 			return err
 		}
 		// Clearing Disks ensures that a rebuild interrupted here is repeated.
-		if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.ForgetUserSuppliedDiskFile(f.Name); p.Disks, p.Was = nil, nil }); err != nil {
+		if err := s.guest.UpdateLocalState(func(p *records.LocalState) {
+			p.ForgetUserSuppliedDiskFile(f.Name)
+			p.Disks, p.DisksBeforeGrowth = nil, nil
+		}); err != nil {
 			return err
 		}
 		name := s.guest.Name()
@@ -112,7 +115,7 @@ func (s *Secondary) divergedPath(f records.UserSuppliedDiskFile, epoch uint64) s
 // files that may hold unreplicated writes. It can be repeated until its result is stored.
 func (s *Secondary) replicaUserFiles(place records.LocalState, request records.OpenReplicaRequest, reused []records.DiskSize) ([]records.UserSuppliedDiskFile, error) {
 	s.closeLocked()
-	switchedOver := place.Left != nil && request.From != nil && *place.Left == *request.From && place.Left.Epoch == place.Epoch
+	switchedOver := place.SwitchedOver != nil && request.From != nil && *place.SwitchedOver == *request.From && place.SwitchedOver.Epoch == place.Epoch
 	files := slices.Clone(place.UserFiles)
 	for i := range files {
 		f := &files[i]
@@ -187,7 +190,7 @@ func (s *Secondary) withUserFiles(moved []records.RelocatedDisk, place records.L
 			moved = append(moved, s.newImagesNextTo([]records.RelocatedDisk{former})...)
 		}
 	}
-	for _, d := range place.Former {
+	for _, d := range place.FormerLocations {
 		add(d)
 	}
 	for _, f := range files {
@@ -225,7 +228,7 @@ func (s *Secondary) createUserFiles(epoch uint64) error {
 // chose, in case the guest returns.
 func (s *Secondary) forgetReplica() error {
 	place := s.guest.State().LocalState()
-	remaining := records.LocalState{UserFiles: slices.Clone(place.UserFiles), Former: place.Moved}
+	remaining := records.LocalState{UserFiles: slices.Clone(place.UserFiles), FormerLocations: place.Relocated}
 	for i, f := range remaining.UserFiles {
 		if f.Outdated {
 			continue

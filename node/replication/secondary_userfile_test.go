@@ -82,7 +82,7 @@ func TestDetachedUserFileIsLeftAlone(t *testing.T) {
 	statetest.SetState(s.guest, func(s *statetest.StateFields) {
 		s.Record.Spec.Disks = []vm.Disk{s.Record.Spec.Disks[0], {Name: "d1", Format: vm.FormatRaw, Size: 16 * kib}}
 	})
-	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}); err != nil {
+	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().SwitchedOver}); err != nil {
 		t.Fatal(err)
 	}
 	if s.replicaDisk("d1") == path {
@@ -95,7 +95,7 @@ func TestDetachedUserFileIsLeftAlone(t *testing.T) {
 // replication stream arrives before the updated spec.
 func TestUserFileIsNotOpenedWithAStaleSpec(t *testing.T) {
 	s, path, content := newWithUserFile(t)
-	request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left, Spec: s.guest.State().Record().Revision()}
+	request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().SwitchedOver, Spec: s.guest.State().Record().Revision()}
 	request.Spec.Version++
 	if _, err := s.prepare(t.Context(), "b", request); err == nil {
 		t.Fatal("the replica was opened before the spec arrived")
@@ -112,7 +112,7 @@ func TestUserFileIsNotOpenedWithAStaleSpec(t *testing.T) {
 
 func TestUserFileIsReplicaInPlaceAfterSwitchover(t *testing.T) {
 	s, path, content := newWithUserFile(t)
-	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}); err != nil {
+	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().SwitchedOver}); err != nil {
 		t.Fatal(err)
 	}
 	if kept, err := s.ListDivergedDisks(); s.replicaDisk("d1") != path || slices.ContainsFunc(kept, func(k records.DivergedDisks) bool { return k.Epoch == 3 }) || err != nil {
@@ -127,7 +127,7 @@ func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 	for name, other := range map[string][]byte{"deleted": nil, "replaced": []byte("another file of the user")} {
 		t.Run(name, func(t *testing.T) {
 			s, path, _ := newWithUserFile(t)
-			request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}
+			request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().SwitchedOver}
 			first, err := s.prepare(t.Context(), "b", request)
 			if err != nil {
 				t.Fatal(err)

@@ -98,7 +98,7 @@ func seedInterruption(began, now *state.State) string {
 	switch {
 	case now.Removed():
 		return "the guest was removed"
-	case !now.IsOwner() || now.Epoch() != began.Epoch() || now.Seat() != began.Seat() || now.Record().Move != nil:
+	case !now.IsOwner() || now.Epoch() != began.Epoch() || now.Seat() != began.Seat() || now.Record().Migration != nil:
 		return "the guest was migrated or has failed over"
 	case now.Machine() != began.Machine() || began.Machine() == nil && checkStillStopped(*now) != nil:
 		return "the guest was started or stopped"

@@ -306,8 +306,8 @@ func (s *Secondary) releaseSharedDisks(ctx context.Context, epoch uint64) (recor
 			return false
 		}
 		local := now.LocalState()
-		live := local.Giving+1 == epoch // a live switchover is recorded shortly after it has happened
-		if point := cmp.Or(s.handedOver.Load(), local.Left); live && point != nil && point.Epoch == local.Giving {
+		live := local.SwitchoverEpoch+1 == epoch // a live switchover is recorded shortly after it has happened
+		if point := cmp.Or(s.handedOver.Load(), local.SwitchedOver); live && point != nil && point.Epoch == local.SwitchoverEpoch {
 			release = records.SharedDiskRelease{Quiesced: true, Checkpoint: point.Sequence}
 		}
 		qemuGone = now.CheckedForLeftoverQEMU() && !now.IsRunning() && !now.Starting()

@@ -16,7 +16,7 @@ func (s *Primary) RecordSwitchover(point records.SwitchoverPoint) {
 	if err == nil {
 		err = s.guest.UpdateLocalState(func(p *records.LocalState) {
 			if p.Epoch == point.Epoch {
-				p.Left, p.LeftAt = &point, time.Now()
+				p.SwitchedOver, p.SwitchedOverAt = &point, time.Now()
 			}
 		})
 	}
@@ -27,10 +27,10 @@ func (s *Primary) RecordSwitchover(point records.SwitchoverPoint) {
 
 // ClearSwitchoverRecord undoes RecordSwitchover when ownership was not transferred after all.
 func (s *Primary) ClearSwitchoverRecord() error {
-	if s.guest.State().LocalState().Left == nil {
+	if s.guest.State().LocalState().SwitchedOver == nil {
 		return nil
 	}
-	return s.guest.UpdateLocalState(func(p *records.LocalState) { p.Left = nil })
+	return s.guest.UpdateLocalState(func(p *records.LocalState) { p.SwitchedOver = nil })
 }
 
 // FsyncDisks fsyncs the guest's disk files. They must be durable before a switchover is recorded.

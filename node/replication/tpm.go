@@ -57,7 +57,7 @@ func (s *Primary) SaveTPMAfterUnobservedExit(ctx context.Context) {
 func (s *Primary) saveTPMOfStoppedGuest(ctx context.Context, justRan bool) {
 	st, dir, ledger := s.guest.State(), s.guest.Layout.TPMStateDir(), s.guest.Ledger()
 	d, ok := s.guest.Spec().TPMDisk()
-	changesHands := !st.IsOwner() || st.PendingFailover() != nil || st.LocalState().Giving == st.Epoch() || st.LocalState().Left != nil
+	changesHands := !st.IsOwner() || st.PendingFailover() != nil || st.LocalState().SwitchoverEpoch == st.Epoch() || st.LocalState().SwitchedOver != nil
 	if !ok || changesHands || st.InPlannedStop() || st.PendingRestore() != nil || st.Removed() || !dir.HasUnsavedChanges() {
 		return
 	}

@@ -113,14 +113,14 @@ func (b *Balancer) blockedReason(status api.Status) string {
 		return err.Error()
 	}
 	for _, g := range c.Guests.List() {
-		if g.State().Record().Move != nil {
+		if g.State().Record().Migration != nil {
 			return g.Name() + " is being migrated"
 		}
 	}
 	return ""
 }
 
-func withOwner(capacity admission.HostPair, guest, to string) admission.HostPair {
+func withOwner(capacity admission.Cluster, guest, to string) admission.Cluster {
 	capacity.Guests = slices.Clone(capacity.Guests)
 	for i, g := range capacity.Guests {
 		if g.Spec.Name == guest {
@@ -133,7 +133,7 @@ func withOwner(capacity admission.HostPair, guest, to string) admission.HostPair
 }
 
 // immovableReason returns why the balancer must not migrate a guest to the given host, or "".
-func immovableReason(v api.VM, spec vm.Spec, used api.GuestUsage, capacity admission.HostPair, to string) string {
+func immovableReason(v api.VM, spec vm.Spec, used api.GuestUsage, capacity admission.Cluster, to string) string {
 	switch _, fits := withOwner(capacity, v.Name, to).GuestsFitIfPeerFails(to); {
 	case spec.Recovery.Pinned:
 		return "it is pinned"

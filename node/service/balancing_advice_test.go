@@ -28,7 +28,7 @@ func TestImmovableReason(t *testing.T) {
 	} {
 		f := facts{v: api.VM{Name: "web", State: "running", Protection: api.Protection{Level: vm.ProtectNone}}}
 		change(&f)
-		if got := immovableReason(f.v, f.spec, f.used, admission.HostPair{}, "b"); !strings.Contains(got, why) {
+		if got := immovableReason(f.v, f.spec, f.used, admission.Cluster{}, "b"); !strings.Contains(got, why) {
 			t.Errorf("%q, want %q", got, why)
 		}
 	}

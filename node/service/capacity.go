@@ -22,7 +22,7 @@ func (c *GuestCommands) hostCapacity(node string) admission.Host {
 		return admission.Host{Name: node, Capacity: vm.ResourceRequirements{Memory: c.Host.Memory, TmpfsMemory: c.RAMDirSize(), CPUs: c.Host.CPUs}, CapacityKnown: c.Host.Memory > 0}
 	}
 	peerInfo, _ := c.RecordSyncer.PeerInfo(node)
-	return admission.Host{Name: node, Capacity: vm.ResourceRequirements{Memory: vm.Size(peerInfo.Memory), TmpfsMemory: vm.Size(peerInfo.Files), CPUs: peerInfo.CPUs}, CapacityKnown: peerInfo.Memory > 0}
+	return admission.Host{Name: node, Capacity: vm.ResourceRequirements{Memory: vm.Size(peerInfo.Memory), TmpfsMemory: vm.Size(peerInfo.TmpfsBytes), CPUs: peerInfo.CPUs}, CapacityKnown: peerInfo.Memory > 0}
 }
 
 // RAMDirSize returns the size of the tmpfs that holds guest memory, or 0 if it is unknown.
@@ -36,10 +36,10 @@ func (c *GuestCommands) RAMDirSize() vm.Size {
 
 // AdmissionInput returns the cluster's hosts and all guests, including those being provisioned, as
 // input for admission checks.
-func (c *GuestCommands) AdmissionInput() admission.HostPair {
+func (c *GuestCommands) AdmissionInput() admission.Cluster {
 	record, _ := c.Members.MembershipAndTLSIdentity()
 	guests := c.Guests.List()
-	p := admission.HostPair{Self: c.Node, Guests: make([]admission.Guest, 0, len(guests))}
+	p := admission.Cluster{Self: c.Node, Guests: make([]admission.Guest, 0, len(guests))}
 	for _, m := range record.Members {
 		p.Hosts = append(p.Hosts, c.hostCapacity(m.Name))
 	}
@@ -110,7 +110,7 @@ func (c *GuestCommands) admitDisks(ctx context.Context, spec vm.Spec, images vm.
 		return nil, err
 	}
 	paired := c.Members.HasPeers()
-	if peerInfo, received := c.RecordSyncer.PeerInfo(c.partnerOf(spec.UUID)); paired && spec.Protection.Level != vm.ProtectNone && received != 0 && peerInfo.Grows { // older agents may not advertise free space
+	if peerInfo, received := c.RecordSyncer.PeerInfo(c.partnerOf(spec.UUID)); paired && spec.Protection.Level != vm.ProtectNone && received != 0 && peerInfo.GrowsReplicas { // older agents may not advertise free space
 		var replicas []admission.DiskSpaceDemand
 		if replicas, warnings, err = c.replicaDemands(spec, images); err != nil {
 			return nil, err
@@ -175,7 +175,7 @@ func (c *GuestCommands) checkClusterConstraints(verb string, spec vm.Spec, befor
 
 // checkPeerSupports fails if a protected guest uses a setting that the peer's release lacks.
 func (c *GuestCommands) checkPeerSupports(verb string, spec vm.Spec) error {
-	if peerInfo, received := c.RecordSyncer.PeerInfo(c.partnerOf(spec.UUID)); received != 0 && !peerInfo.Holds && spec.Protection.Level == vm.ProtectFT {
+	if peerInfo, received := c.RecordSyncer.PeerInfo(c.partnerOf(spec.UUID)); received != 0 && !peerInfo.BuffersOutput && spec.Protection.Level == vm.ProtectFT {
 		return api.Errorf(api.Conflict, "%s %s: the other node's version of vmctl does not know protection ft", verb, spec.Name).
 			WithHint("Upgrade it first, or use protection resume.")
 	}

@@ -150,7 +150,7 @@ func (c *GuestCommands) applySpec(ctx context.Context, g *guest.Guest, old, spec
 	}
 	return storeWithLevel(ctx, g, spec.Protection.Level, func(r *records.Guest) {
 		r.Spec = spec
-		r.Single = r.Single && spec.Protection.Level == vm.ProtectNone // Single tells the peer to delete its copy, so clear it when the guest gets protection
+		r.NeedsNoReplica = r.NeedsNoReplica && spec.Protection.Level == vm.ProtectNone // Single tells the peer to delete its copy, so clear it when the guest gets protection
 	})
 }
 

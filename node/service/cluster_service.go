@@ -27,7 +27,7 @@ type Cluster struct {
 	Journal      *events.Journal
 	Alarms       *events.Alarms
 	Members      *cluster.Members
-	RecordSyncer *cluster.PeerRecordSyncer
+	RecordSyncer *cluster.RecordSyncer
 	Peer         *cluster.PeerMonitor
 	Self         *cluster.LocalNode
 	Core         *lease.Driver
@@ -39,7 +39,7 @@ type Cluster struct {
 	// LockAdmission blocks the creation of guests until release is called.
 	LockAdmission func() (release func())
 	// AdmissionState returns the hosts and the guests that they must be able to run.
-	AdmissionState func() admission.HostPair
+	AdmissionState func() admission.Cluster
 	// ReloadLeaseCore rebuilds the lease core from the store. It is called on the core's goroutine.
 	ReloadLeaseCore func() error
 	// NodeStatus returns the status of this node.

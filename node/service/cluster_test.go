@@ -113,7 +113,7 @@ func TestReplacedPeerStartsAfresh(t *testing.T) {
 	withPair(t, func(t *testing.T, n *testNode) {
 		id := n.mustCreate(guestSpec("web", vm.ProtectRestart))
 		mustSucceed(t, n.Guests.Get(id).EnableFailoverToReplica(t.Context(), n.Core))
-		n.syncFromPeer(cluster.PeerSyncMessage{Node: currentPeerInfo(), State: cluster.NodeAdminState{Version: 7, Maintenance: true}})
+		n.syncFromPeer(cluster.SyncMessage{Node: currentPeerInfo(), State: cluster.NodeAdminState{Version: 7, Maintenance: true}})
 		if n.leaseStatus().Guests[0].Outdated || n.Peer.CheckAcceptsGuests("b") == nil {
 			t.Fatal("the old host must have a replica and be in maintenance")
 		}
@@ -160,7 +160,7 @@ func TestLeaveWithoutPeer(t *testing.T) {
 		own := n.mustRun(guestSpec("web", vm.ProtectNone))
 		n.addPeerGuest(guestSpec("db", vm.ProtectNone))
 		mustSucceed(t, errorOf(n.cluster.SetMode(t.Context(), api.ModeChange{Mode: "bias", Bias: "b"})))
-		n.syncFromPeer(cluster.PeerSyncMessage{Node: currentPeerInfo(), State: cluster.NodeAdminState{Version: 1, Down: true}})
+		n.syncFromPeer(cluster.SyncMessage{Node: currentPeerInfo(), State: cluster.NodeAdminState{Version: 1, Down: true}})
 		n.losePeer()
 		before := n.leaseStatus()
 

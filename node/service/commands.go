@@ -44,7 +44,7 @@ type GuestCommands struct {
 	Log          *slog.Logger
 	Journal      *events.Journal
 	Members      *cluster.Members
-	RecordSyncer *cluster.PeerRecordSyncer
+	RecordSyncer *cluster.RecordSyncer
 	Peer         *cluster.PeerMonitor
 	Self         *cluster.LocalNode
 	Core         *lease.Driver

@@ -265,7 +265,7 @@ func (c *GuestCommands) awaitPeerCPU(ctx context.Context, node string) {
 func peerPrerequisiteWarning(c *GuestCommands, g *guest.Guest) string {
 	partner := c.partnerOf(g.ID)
 	peerInfo, _ := c.RecordSyncer.PeerInfo(partner)
-	if missing := peerInfo.Lacks[g.ID]; missing != "" && g.Spec().Protection.Level != vm.ProtectNone {
+	if missing := peerInfo.MissingPrerequisites[g.ID]; missing != "" && g.Spec().Protection.Level != vm.ProtectNone {
 		return fmt.Sprintf("%s is not protected yet, because it would not work on %s: %s", g.Name(), partner, missing)
 	}
 	return ""
@@ -324,7 +324,7 @@ func (c *GuestCommands) register(ctx context.Context, g *guest.Guest) error {
 				return err
 			}
 		}
-		if local := g.State().LocalState(); len(local.Moved) > 0 {
+		if local := g.State().LocalState(); len(local.Relocated) > 0 {
 			if _, err := records.LocalStates.Put(tx, g.ID, local); err != nil {
 				return err
 			}

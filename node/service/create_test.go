@@ -73,8 +73,8 @@ func TestCreateKeepsFailoverCapacity(t *testing.T) {
 func TestCreateConsidersPeer(t *testing.T) {
 	withPair(t, func(t *testing.T, n *testNode) {
 		info := currentPeerInfo()
-		info.Holds, info.Room = false, 1<<20
-		n.syncFromPeer(cluster.PeerSyncMessage{Node: info})
+		info.BuffersOutput, info.FreeDiskBytes = false, 1<<20
+		n.syncFromPeer(cluster.SyncMessage{Node: info})
 		wantRefusal(t, n.createGuest(guestSpec("web", vm.ProtectFT), false), api.Conflict, "ft")
 		for _, level := range []string{vm.ProtectRestart, vm.ProtectNone} {
 			spec := guestSpec("web-"+level, level)

@@ -88,8 +88,8 @@ func (s *DiskSpaceTracker) reservationsOn(path string) (list []admission.DiskRes
 	}
 	for _, g := range s.Guests.ListInvolved() {
 		now := g.State()
-		if migration := now.Record().Move; migration != nil && migration.From != s.Node && !now.IsOwner() && !now.IsUnseated() {
-			list = append(list, admission.DiskReservation{Bytes: migration.Takes, Used: replicaUsage(g, now.LocalState()), Unreachable: time.Since(s.LastSeen(migration.From))})
+		if migration := now.Record().Migration; migration != nil && migration.From != s.Node && !now.IsOwner() && !now.IsUnseated() {
+			list = append(list, admission.DiskReservation{Bytes: migration.ReservedBytes, Used: replicaUsage(g, now.LocalState()), Unreachable: time.Since(s.LastSeen(migration.From))})
 		}
 	}
 	return list

@@ -41,7 +41,7 @@ func (c *GuestCommands) viewDivergedDisks(g *guest.Guest) []api.DivergedDisks {
 	var view []api.DivergedDisks
 	add := func(node string, list []records.DivergedDisks) {
 		for _, k := range list {
-			view = append(view, api.DivergedDisks{Node: node, Epoch: k.Epoch, Path: k.Path, Bytes: k.Bytes, Since: api.Time{Time: k.Since}, ReplicaComplete: k.Whole, Blocks: k.Blocks, Inexact: k.Inexact})
+			view = append(view, api.DivergedDisks{Node: node, Epoch: k.Epoch, Path: k.Path, Bytes: k.Bytes, Since: api.Time{Time: k.Since}, ReplicaComplete: k.ReplicaComplete, Blocks: k.Blocks, Inexact: k.Inexact})
 		}
 	}
 	add(c.Node, list)

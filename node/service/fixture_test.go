@@ -85,7 +85,7 @@ func newTestNode(t *testing.T, name, addr string) *testNode {
 	n := &testNode{t: t, dir: dir, desk: eventstest.NewFixture(t, db), qemu: &fakeHypervisor{}}
 	journal, alarms := n.desk.Journal, n.desk.Alarms
 	members, peer := cluster.NewMembers(db, name, transport.Path{Addr: addr}), cluster.NewPeerMonitor(db, journal, alarms, log)
-	exchange, core, planner := cluster.NewPeerRecordSyncer(db, members, log), lease.NewDriver(db, log), guest.NewStartPlanner(name)
+	exchange, core, planner := cluster.NewRecordSyncer(db, members, log), lease.NewDriver(db, log), guest.NewStartPlanner(name)
 	n.peer = &fakePeer{deliver: func(m ha.Message) { core.Deliver("", m) }, replies: map[string]any{}}
 	machine := vm.Host{CPUs: 4, Memory: testHostMemory, QEMUImg: filepath.Join(dir, "qemu-img")}
 	runner := &run.Runner{
@@ -178,18 +178,18 @@ func (n *testNode) pair() {
 	mustSucceed(n.t, err)
 	n.peer.setCore(core)
 	mustSucceed(n.t, n.cluster.configureMembers(n.t.Context()))
-	n.syncFromPeer(cluster.PeerSyncMessage{Node: currentPeerInfo()})
+	n.syncFromPeer(cluster.SyncMessage{Node: currentPeerInfo()})
 }
 
 // currentPeerInfo is what a peer of this release advertises.
 func currentPeerInfo() cluster.NodeInfo {
 	return cluster.NodeInfo{
-		CPUs: 4, Memory: int64(testHostMemory), Room: 1 << 40, Grows: true, Holds: true, Words: vm.SpecFieldsSinceRelease,
+		CPUs: 4, Memory: int64(testHostMemory), FreeDiskBytes: 1 << 40, GrowsReplicas: true, BuffersOutput: true, SpecFields: vm.SpecFieldsSinceRelease,
 	}
 }
 
 // syncFromPeer merges a message from the peer and waits until the node has acted on it.
-func (n *testNode) syncFromPeer(message cluster.PeerSyncMessage) {
+func (n *testNode) syncFromPeer(message cluster.SyncMessage) {
 	n.t.Helper()
 	message.State.Node = "b"
 	mustSucceed(n.t, n.RecordSyncer.MergeFromPeer("b", message))
@@ -209,7 +209,7 @@ func (n *testNode) losePeer() {
 func (n *testNode) addPeerGuest(spec vm.Spec) string {
 	n.t.Helper()
 	spec = spec.WithDefaults(n.Host)
-	n.syncFromPeer(cluster.PeerSyncMessage{Node: currentPeerInfo(), Guests: map[string]records.Guest{spec.UUID: {Spec: spec, Epoch: 1, Version: 1, Run: true}}})
+	n.syncFromPeer(cluster.SyncMessage{Node: currentPeerInfo(), Guests: map[string]records.Guest{spec.UUID: {Spec: spec, Epoch: 1, Version: 1, Run: true}}})
 	n.peer.step(ha.AddGuest{Record: ha.GuestRecord{Guest: ha.GuestID(spec.UUID), Level: ha.ProtectionLevel(spec.Protection.Level), Run: true}})
 	synctest.Wait()
 	return spec.UUID

@@ -19,7 +19,7 @@ func (c *GuestCommands) checkCanDivert(verb string, spec vm.Spec) error {
 		return api.Errorf(api.Conflict, "%s %s: node %s cannot buffer the output of a NIC with vhost-net: %v", verb, spec.Name, c.Node, err).
 			WithHint("See `vmctl doctor`, " + otherwise)
 	}
-	if peer, received := c.RecordSyncer.PeerInfo(c.partnerOf(spec.UUID)); received != 0 && !slices.Contains(peer.Words, vm.FTWithVhost) {
+	if peer, received := c.RecordSyncer.PeerInfo(c.partnerOf(spec.UUID)); received != 0 && !slices.Contains(peer.SpecFields, vm.FTWithVhost) {
 		return api.Errorf(api.Conflict, "%s %s: the other node's version of vmctl cannot buffer the output of a NIC with vhost-net", verb, spec.Name).
 			WithHint("Upgrade it first, " + otherwise)
 	}

@@ -11,11 +11,11 @@ import (
 // from a backup.
 func refuseIfStreaming(verb string, g *guest.Guest) error {
 	now := g.State()
-	restore := now.Record().Filling
-	if restore == nil || restore.Whole {
+	restore := now.Record().InstantRestore
+	if restore == nil || restore.Complete {
 		return nil
 	}
-	refusal := api.Errorf(api.Conflict, "%s %s: its disks are still being streamed from backup target %s", verb, g.Name(), restore.Place)
+	refusal := api.Errorf(api.Conflict, "%s %s: its disks are still being streamed from backup target %s", verb, g.Name(), restore.Target)
 	if now.ShouldRun() {
 		return refusal.WithHint("Try again when they are complete; `vmctl vm show %s` shows the progress.", g.Name())
 	}
@@ -25,11 +25,11 @@ func refuseIfStreaming(verb string, g *guest.Guest) error {
 // viewInstantRestore returns the progress of the guest's instant restore, or nil if its disks are
 // complete.
 func viewInstantRestore(now state.State) *api.InstantRestoreProgress {
-	restore := now.Record().Filling
-	if restore == nil || restore.Whole {
+	restore := now.Record().InstantRestore
+	if restore == nil || restore.Complete {
 		return nil
 	}
-	view := &api.InstantRestoreProgress{Place: restore.Place, Backup: restore.Backup, Progress: now.InstantRestoreProgress()}
+	view := &api.InstantRestoreProgress{Place: restore.Target, Backup: restore.Backup, Progress: now.InstantRestoreProgress()}
 	if level := restore.Protection.Level; level != vm.ProtectNone {
 		view.Protection = level
 	}

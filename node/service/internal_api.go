@@ -70,9 +70,9 @@ func (c *GuestCommands) CheckGuestNotBusy(ctx context.Context, g *guest.Guest, o
 	g.Primary.CancelBackgroundResync()
 	now := g.State()
 	switch {
-	case now.Record().Move != nil:
+	case now.Record().Migration != nil:
 		return api.Errorf(api.Conflict, "%s %s: it is being migrated to the other node", operation, g.Name()).WithHint("Try again when the migration has finished.")
-	case now.LocalState().Arriving != nil:
+	case now.LocalState().PostCopy != nil:
 		return api.Errorf(api.Conflict, "%s %s: its memory is still arriving from the other node", operation, g.Name()).WithHint("Try again in a moment.")
 	case now.MigratingOffline():
 		return refuseIfMigratingOffline(operation, g)

@@ -33,7 +33,7 @@ func newMigrationJob(t *testing.T) (job *migrationJob, host state.NodeDeps, leas
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "leases"))
 	t.Cleanup(func() { _ = db.Close() })
 	core := leasetest.StartDriver(t, db, "a", ha.ClusterConfig{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"})
-	record := records.Guest{Spec: vm.Spec{Name: "web", UUID: statetest.ID, Protection: vm.Protection{Level: vm.ProtectNone}}, Single: true}
+	record := records.Guest{Spec: vm.Spec{Name: "web", UUID: statetest.ID, Protection: vm.Protection{Level: vm.ProtectNone}}, NeedsNoReplica: true}
 	g := guest.New(&guest.NodeDeps{Core: core, Planner: idlePlanner{}, State: host}, statetest.ID, record, records.LocalState{})
 	g.Guest.SetOwner("a", 1)
 	g.FinishLeftoverQEMUCheck()
@@ -66,10 +66,10 @@ func TestReserveRecordsTheMigration(t *testing.T) {
 				t.Fatalf("%s: %v", kind, err)
 			}
 			now := job.guest.State()
-			if now.Record().Spec.Protection.Level != level || leaseLevel() != level || now.Record().Single || now.MigratingOffline() != (kind == migrate.KindOffline) {
+			if now.Record().Spec.Protection.Level != level || leaseLevel() != level || now.Record().NeedsNoReplica || now.MigratingOffline() != (kind == migrate.KindOffline) {
 				t.Errorf("%s: the lease has level %s and the state is %+v", kind, leaseLevel(), now)
 			}
-			if move := now.Record().Move; move.From != "a" || move.Protection.Level != finalLevel || move.Takes != 42 {
+			if move := now.Record().Migration; move.From != "a" || move.Protection.Level != finalLevel || move.ReservedBytes != 42 {
 				t.Errorf("%s, protect %t: the migration record is %+v", kind, protect, move)
 			}
 		}
@@ -85,8 +85,8 @@ func TestReserveChangesNothingIfTheStoreFails(t *testing.T) {
 		if err := job.Reserve(t.Context(), kind); err == nil {
 			t.Fatalf("%s: the reservation succeeded without a store", kind)
 		}
-		if now := job.guest.State(); leaseLevel() != vm.ProtectNone || now.Record().Move != nil || now.MigratingOffline() {
-			t.Errorf("%s: the lease has level %s, the migration record is %v, starts blocked: %t", kind, leaseLevel(), now.Record().Move, now.MigratingOffline())
+		if now := job.guest.State(); leaseLevel() != vm.ProtectNone || now.Record().Migration != nil || now.MigratingOffline() {
+			t.Errorf("%s: the lease has level %s, the migration record is %v, starts blocked: %t", kind, leaseLevel(), now.Record().Migration, now.MigratingOffline())
 		}
 	}
 }

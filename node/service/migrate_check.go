@@ -45,12 +45,12 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 		problems = append(problems, err.Error())
 	}
 	peerInfo, _ := c.RecordSyncer.PeerInfo(j.status.To)
-	if !peerInfo.Moves {
+	if !peerInfo.FinalizesMigrations {
 		if flags := requiredFlags(options, j.guest.Spec().Protection, now.IsRunning()); flags != "" {
 			problems = append(problems, fmt.Sprintf("node %s runs an older vmctl: upgrade it first, or use %s", j.status.To, flags))
 		}
 	}
-	if missing := peerInfo.Lacks[j.guest.ID]; missing != "" {
+	if missing := peerInfo.MissingPrerequisites[j.guest.ID]; missing != "" {
 		problems = append(problems, fmt.Sprintf("node %s is missing prerequisites: %s", j.status.To, missing))
 	}
 	if spec := j.guest.Spec(); spec.HasSharedDisks() {
@@ -123,7 +123,7 @@ func requiredFlags(options api.MigrationOptions, protection vm.Protection, runs 
 // be rebuilt exactly.
 func divergedAtRisk(guest, destination string, diverged []records.DivergedDisks) (problems []string) {
 	for _, k := range diverged {
-		if k.Blocks && !k.Inexact && !k.Whole {
+		if k.Blocks && !k.Inexact && !k.ReplicaComplete {
 			problems = append(problems, fmt.Sprintf("node %s holds the only copy of some acknowledged writes, and can export them exactly only while it has the replica: "+
 				"run `vmctl vm diverged %s --export %d --to DIR` there, then migrate with --force", destination, guest, k.Epoch))
 		}

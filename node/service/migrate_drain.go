@@ -65,8 +65,8 @@ func IsPausedByUser(g *guest.Guest) bool {
 // CheckPeerCanRun fails if the peer lacks something that a running guest needs, so that a switchover would take
 // the guest down.
 func (c *GuestCommands) CheckPeerCanRun(g *guest.Guest) error {
-	if peerInfo, _ := c.RecordSyncer.PeerInfo(c.partnerOf(g.ID)); peerInfo.Lacks[g.ID] != "" && g.IsRunning() {
-		return fmt.Errorf("the peer is missing prerequisites: %s", peerInfo.Lacks[g.ID])
+	if peerInfo, _ := c.RecordSyncer.PeerInfo(c.partnerOf(g.ID)); peerInfo.MissingPrerequisites[g.ID] != "" && g.IsRunning() {
+		return fmt.Errorf("the peer is missing prerequisites: %s", peerInfo.MissingPrerequisites[g.ID])
 	}
 	return nil
 }

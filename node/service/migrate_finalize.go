@@ -46,7 +46,7 @@ func (m *Migrator) RunPostMigrationCleanup(ctx context.Context) {
 // to start, because the user cannot correct its spec before then. It excludes a frozen guest, whose
 // QEMU does not respond.
 func needsFinalizing(now state.State) bool {
-	if now.Record().Move == nil || !now.IsOwner() || now.PendingFailover() != nil || !now.HasLease() {
+	if now.Record().Migration == nil || !now.IsOwner() || now.PendingFailover() != nil || !now.HasLease() {
 		return false
 	}
 	fails := !now.Starting() && (now.FailureReason() != "" || now.LocalState().GaveUp != "")
@@ -59,7 +59,7 @@ func (m *Migrator) finalize(g *guest.Guest) error {
 	// Once the migration is finalized, the source deletes an unprotected guest's disks, so the copy
 	// here must be durable first. Flush before taking OpLock, so that other commands do not wait.
 	before := g.State()
-	if migration := before.Record().Move; migration != nil && migration.From != m.Commands.Node && migration.Protection.Level == vm.ProtectNone {
+	if migration := before.Record().Migration; migration != nil && migration.From != m.Commands.Node && migration.Protection.Level == vm.ProtectNone {
 		if err := flushDisks(g); err != nil {
 			return err
 		}
@@ -67,7 +67,7 @@ func (m *Migrator) finalize(g *guest.Guest) error {
 	g.OpLock.Lock()
 	defer g.OpLock.Unlock()
 	now := g.State()
-	migration := now.Record().Move
+	migration := now.Record().Migration
 	if migration == nil || !now.IsOwner() || now.Removed() || now.Epoch() != before.Epoch() {
 		return nil
 	}
@@ -87,8 +87,8 @@ func (m *Migrator) finalize(g *guest.Guest) error {
 	}
 	single := unprotected && m.mayReleaseOtherCopy(g)
 	return g.UpdateRecord(func(r *records.Guest) {
-		r.Spec.Protection, r.Move, r.Single = migration.Protection, nil, single
-		if migration.From != m.Commands.Node && r.Spec.Recovery.Home == migration.From && !migration.Away {
+		r.Spec.Protection, r.Migration, r.NeedsNoReplica = migration.Protection, nil, single
+		if migration.From != m.Commands.Node && r.Spec.Recovery.Home == migration.From && !migration.Draining {
 			r.Spec.Recovery.Home = m.Commands.Node // the user moved the guest here, so it must not fail back to the source
 		}
 	})
@@ -98,7 +98,7 @@ func (m *Migrator) finalize(g *guest.Guest) error {
 // with an older release then deletes its disks without asking what this node has kept of them.
 func (m *Migrator) mayReleaseOtherCopy(g *guest.Guest) bool {
 	now := g.State()
-	local, source := now.LocalState(), now.Record().Move.From
+	local, source := now.LocalState(), now.Record().Migration.From
 	if local.DiskFailure != "" {
 		return false
 	}
@@ -110,7 +110,7 @@ func (m *Migrator) mayReleaseOtherCopy(g *guest.Guest) bool {
 // user has already unpaused the guest.
 func (m *Migrator) resumeAfterMigration(g *guest.Guest, migration *records.Migration) error {
 	now := g.State()
-	if paused := now.Record().Paused; !migration.Still || paused == nil || !*paused || !now.IsRunning() {
+	if paused := now.Record().Paused; !migration.UnpauseAfter || paused == nil || !*paused || !now.IsRunning() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
@@ -136,14 +136,14 @@ func flushDisks(g *guest.Guest) (err error) {
 func awaitFinalized(ctx context.Context, g *guest.Guest, node string) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	_ = g.Await(ctx, func(s *state.State) bool { return s.Record().Move == nil || s.Record().Move.From == node })
+	_ = g.Await(ctx, func(s *state.State) bool { return s.Record().Migration == nil || s.Record().Migration.From == node })
 }
 
 // refuseIfMigrating returns an error if the guest has a migration that is not finalized.
 func refuseIfMigrating(verb string, g *guest.Guest, node string) error {
 	g.Primary.CancelBackgroundResync()
 	now := g.State()
-	migration := now.Record().Move
+	migration := now.Record().Migration
 	switch {
 	case migration == nil:
 		return nil

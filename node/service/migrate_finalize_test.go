@@ -27,7 +27,7 @@ func TestFinalizeFlushesWithoutLock(t *testing.T) {
 	fixture := statetest.NewGuest(t, "a")
 	fixture.SetDisks(vm.Disk{Name: "d0", Path: disk, Format: vm.FormatRaw})
 	statetest.SetState(fixture, func(s *statetest.StateFields) {
-		s.Record.Move = &records.Migration{From: "b", Protection: vm.Protection{Level: vm.ProtectNone}}
+		s.Record.Migration = &records.Migration{From: "b", Protection: vm.Protection{Level: vm.ProtectNone}}
 	})
 	g := &guest.Guest{Guest: fixture.Guest}
 	m := &Migrator{Commands: &GuestCommands{Node: "a"}}
@@ -67,11 +67,11 @@ func TestNeedsFinalizing(t *testing.T) {
 		"it is tried again":         {func(s *statetest.StateFields) { s.Failure, s.Starting = "no room", true }, false},
 		"it waits for its takeover": {func(s *statetest.StateFields) { s.Failure, s.Failover = "no room", &ha.TakeOver{} }, false},
 		"it is the other node's":    {func(s *statetest.StateFields) { s.Owner, s.Failure = "b", "no room" }, false},
-		"it was not moved":          {func(s *statetest.StateFields) { s.Record.Move, s.Failure = nil, "no room" }, false},
+		"it was not moved":          {func(s *statetest.StateFields) { s.Record.Migration, s.Failure = nil, "no room" }, false},
 	} {
 		g := statetest.NewGuest(t, "a")
 		statetest.SetState(g, func(s *statetest.StateFields) {
-			s.Record.Run, s.Record.Move, s.Deadline = true, &records.Migration{From: "b"}, guard.NoLeaseDeadline
+			s.Record.Run, s.Record.Migration, s.Deadline = true, &records.Migration{From: "b"}, guard.NoLeaseDeadline
 			c.change(s)
 		})
 		if got := needsFinalizing(g.State()); got != c.want {

@@ -19,7 +19,7 @@ import (
 // ledgers, a resync is cheap and also detects edits made outside vmctl.
 func (j *migrationJob) ReuseReplica(ctx context.Context) bool {
 	peerInfo, _ := j.Commands.RecordSyncer.PeerInfo(j.status.To)
-	return !peerInfo.Ledgers && !j.mayBeEdited() && j.isReplicaCurrent(ctx) && j.growPeer(ctx)
+	return !peerInfo.HasLedgers && !j.mayBeEdited() && j.isReplicaCurrent(ctx) && j.growPeer(ctx)
 }
 
 // CopyDisks copies the disk data that the destination lacks.
@@ -68,7 +68,7 @@ func (j *migrationJob) isReplicaCurrent(ctx context.Context) (current bool) {
 // growPeer enlarges the peer's replica of any disk that was resized while the guest was stopped. It
 // reports whether the replica now has all of the guest's disks at their current sizes.
 func (j *migrationJob) growPeer(ctx context.Context) bool {
-	if peerInfo, _ := j.Commands.RecordSyncer.PeerInfo(j.status.To); !peerInfo.Grows {
+	if peerInfo, _ := j.Commands.RecordSyncer.PeerInfo(j.status.To); !peerInfo.GrowsReplicas {
 		return true // the peer's release cannot enlarge replicas, so no resize was allowed
 	}
 	sizes, err := j.guest.Primary.DiskSizes(ctx)

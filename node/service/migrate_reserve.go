@@ -26,14 +26,14 @@ func (j *migrationJob) Reserve(ctx context.Context, kind migrate.Kind) error {
 	if now.Removed() {
 		return migrate.GuestRemovedError(j.status.VM)
 	}
-	if now.Record().Move != nil {
+	if now.Record().Migration != nil {
 		return api.Errorf(api.Conflict, "migrate %s: an earlier migration is being finalized", g.Name()).WithHint("Try again in a moment.")
 	}
 	if err := refuseIfDisksBusy("migrate", g); err != nil {
 		return err
 	}
 	spec := now.Record().Spec
-	record := &records.Migration{From: j.Commands.Node, Protection: spec.Protection, Away: j.draining, Takes: j.diskBytes}
+	record := &records.Migration{From: j.Commands.Node, Protection: spec.Protection, Draining: j.draining, ReservedBytes: j.diskBytes}
 	if j.options.Protect {
 		record.Protection = withCheckpoints.Protection
 	}
@@ -52,13 +52,13 @@ func (j *migrationJob) Reserve(ctx context.Context, kind migrate.Kind) error {
 // reserveLive gives a running guest the spec that it has during the migration, and stores record.
 func (j *migrationJob) reserveLive(ctx context.Context, spec vm.Spec, record *records.Migration) error {
 	if g := j.guest; record.Protection.Level == vm.ProtectRestart && spec.Protection.ResumesOnFailover() {
-		if !g.Primary.WithholdsFailover(records.Guest{Spec: spec, Move: record}) {
+		if !g.Primary.WithholdsFailover(records.Guest{Spec: spec, Migration: record}) {
 			record.KeepsMirrors = len(spec.LocalDisks()) > 0
 		} else if err := g.OutdatePeerReplica(ctx, j.Commands.Core); err != nil { // the new level would let the peer resume a round of an earlier migration
 			return err
 		}
 	}
-	return storeWithLevel(ctx, j.guest, spec.Protection.Level, func(r *records.Guest) { r.Spec, r.Single, r.Move = spec, false, record })
+	return storeWithLevel(ctx, j.guest, spec.Protection.Level, func(r *records.Guest) { r.Spec, r.NeedsNoReplica, r.Migration = spec, false, record })
 }
 
 // reserveOffline keeps the guest stopped during the migration, and stores record.
@@ -67,7 +67,7 @@ func (j *migrationJob) reserveOffline(record *records.Migration) error {
 	if g.Primary.CancelBackgroundResync(); !g.BeginOfflineMigration() {
 		return errStillStarting(g)
 	}
-	err := g.UpdateRecord(func(r *records.Guest) { r.Single, r.Move = false, record })
+	err := g.UpdateRecord(func(r *records.Guest) { r.NeedsNoReplica, r.Migration = false, record })
 	if err != nil {
 		j.AllowStart()
 	}
@@ -90,8 +90,8 @@ func (j *migrationJob) CheckCapacity(ctx context.Context) error {
 	if err := j.Commands.RecordSyncer.SyncWith(ctx, j.status.To); err != nil {
 		return fmt.Errorf("node %s does not answer: %w", j.status.To, err)
 	}
-	if peerInfo, _ := j.Commands.RecordSyncer.PeerInfo(j.status.To); peerInfo.Short > 0 && j.diskBytes > 0 {
-		return fmt.Errorf("its disks need %v, but node %s has reserved its free space for other guests and is short by %v", vm.Size(j.diskBytes), j.status.To, vm.Size(peerInfo.Short))
+	if peerInfo, _ := j.Commands.RecordSyncer.PeerInfo(j.status.To); peerInfo.OvercommittedBytes > 0 && j.diskBytes > 0 {
+		return fmt.Errorf("its disks need %v, but node %s has reserved its free space for other guests and is short by %v", vm.Size(j.diskBytes), j.status.To, vm.Size(peerInfo.OvercommittedBytes))
 	}
 	if !j.guest.IsRunning() {
 		return nil

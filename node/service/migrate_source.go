@@ -29,7 +29,7 @@ func migrationState(now state.State) migrate.SourceGuestState {
 	s := migrate.SourceGuestState{
 		Owned: now.IsOwner(), Removed: now.Removed(), Running: now.IsRunning(), ShouldRun: now.ShouldRun(),
 		Paused:                now.Record().Paused != nil && *now.Record().Paused,
-		UnpauseAfterMigration: now.Record().Move != nil && now.Record().Move.Still,
+		UnpauseAfterMigration: now.Record().Migration != nil && now.Record().Migration.UnpauseAfter,
 		InSync:                now.ReplicationPhase() == state.Synced, ResyncFailure: now.ResyncFailure(),
 		Compat: migrate.QEMUCompatCheckResult{Passed: compat.State == api.TrialLoads, Refused: compat.State == api.TrialRefused},
 	}
@@ -93,7 +93,7 @@ func (j *migrationJob) Pause(ctx context.Context) (time.Time, error) {
 	if runState, err := effectiveRunState(ctx, m); err != nil || runState != vm.StateRunning {
 		return time.Time{}, err
 	}
-	if err := g.UpdateRecord(func(r *records.Guest) { move := *r.Move; move.Still = true; r.Move = &move }); err != nil {
+	if err := g.UpdateRecord(func(r *records.Guest) { move := *r.Migration; move.UnpauseAfter = true; r.Migration = &move }); err != nil {
 		return time.Time{}, err
 	}
 	pausedAt := time.Now()

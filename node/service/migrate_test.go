@@ -40,7 +40,7 @@ func TestDrainUsesMigrateDefaults(t *testing.T) {
 
 func TestMigrationAsksToExportAcknowledgedWrites(t *testing.T) {
 	problems := divergedAtRisk("web", "b", []records.DivergedDisks{
-		{Epoch: 1}, {Epoch: 2, Blocks: true, Whole: true}, {Epoch: 3, Blocks: true, Inexact: true}, {Epoch: 4, Blocks: true},
+		{Epoch: 1}, {Epoch: 2, Blocks: true, ReplicaComplete: true}, {Epoch: 3, Blocks: true, Inexact: true}, {Epoch: 4, Blocks: true},
 	})
 	if len(problems) != 1 || !strings.Contains(problems[0], "`vmctl vm diverged web --export 4 --to DIR`") {
 		t.Errorf("%q", problems)

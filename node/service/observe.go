@@ -69,7 +69,7 @@ func (c *GuestCommands) vmsOf(ctx context.Context, node string) map[string]api.V
 	defer cancel()
 	peer := c.PeerClient(node)
 	defer peer.Close()
-	if peerInfo, _ := c.RecordSyncer.PeerInfo(node); peerInfo.Lists {
+	if peerInfo, _ := c.RecordSyncer.PeerInfo(node); peerInfo.ListsGuestsLocally {
 		list, _ := peer.VMs(ctx) // on failure the guests are shown as unknown
 		for _, v := range list {
 			if v.Owner == v.Node {

@@ -124,7 +124,7 @@ func (c *GuestCommands) checkDisksTrusted(now state.State) error {
 
 // isDueToSettle reports whether the guest's replica has become complete, or is not needed.
 func isDueToSettle(now state.State) bool {
-	return now.IsOwner() && !isSettled(now) && now.Record().Move == nil && (now.ReplicationPhase() == state.Synced || now.Record().Spec.Protection.Level == vm.ProtectNone)
+	return now.IsOwner() && !isSettled(now) && now.Record().Migration == nil && (now.ReplicationPhase() == state.Synced || now.Record().Spec.Protection.Level == vm.ProtectNone)
 }
 
 // markSettled tells the other nodes that the guest's former replica may be deleted.

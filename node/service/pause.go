@@ -42,10 +42,10 @@ func (c *GuestCommands) setPaused(ctx context.Context, g *guest.Guest, paused bo
 // keepPausedAfterMigration records that a guest that was paused for a migration must stay paused
 // afterwards, because the user has paused it too.
 func keepPausedAfterMigration(g *guest.Guest) error {
-	if migration := g.State().Record().Move; migration == nil || !migration.Still {
+	if migration := g.State().Record().Migration; migration == nil || !migration.UnpauseAfter {
 		return nil
 	}
-	return g.UpdateRecord(func(r *records.Guest) { move := *r.Move; move.Still = false; r.Move = &move })
+	return g.UpdateRecord(func(r *records.Guest) { move := *r.Migration; move.UnpauseAfter = false; r.Migration = &move })
 }
 
 // syncTimeout is how long a command waits for the peer to learn of a change.

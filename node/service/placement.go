@@ -50,8 +50,8 @@ func (c *GuestCommands) whyUnfit(r placementRequest, node string) string {
 		return "it " + strings.TrimPrefix(away, node+" ")
 	case received == 0 || !c.Core.IsReachable(node):
 		return "it does not answer"
-	case info.Lacks[r.spec.UUID] != "":
-		return info.Lacks[r.spec.UUID]
+	case info.MissingPrerequisites[r.spec.UUID] != "":
+		return info.MissingPrerequisites[r.spec.UUID]
 	}
 	if err := cmp.Or(info.CheckSupportsSpec(r.spec), c.checkCPUModelOn(r.spec, info)); err != nil {
 		return events.JoinLines(err.Error())

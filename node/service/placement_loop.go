@@ -197,7 +197,7 @@ func (p *Placer) reasonToMove(g *guest.Guest, roster *records.Roster) (only, cau
 	spec, partner := now.Record().Spec, now.Partner()
 	isProtected, isAvailable := spec.Protection.Level != vm.ProtectNone, func(node string) bool { return !p.homeSince[node].IsZero() && roster.Has(node) }
 	info, _ := c.RecordSyncer.PeerInfo(partner)
-	lacks := cmp.Or(info.Lacks[g.ID], missingLabel(spec, info.Labels))
+	lacks := cmp.Or(info.MissingPrerequisites[g.ID], missingLabel(spec, info.Labels))
 	if lacks == "" && strings.Contains(now.ResyncFailure(), syscall.ENOSPC.Error()) { // the partner reports only the text of its errors
 		lacks = "it has no space for the replica"
 	}
@@ -212,7 +212,7 @@ func (p *Placer) reasonToMove(g *guest.Guest, roster *records.Roster) (only, cau
 		return err == nil
 	}
 	switch {
-	case now.Record().Move != nil:
+	case now.Record().Migration != nil:
 	case roster.Has(partner) && !now.IsRunning() && !needsSeed(now): // it would fill a new replica only at its next start
 	case isProtected && wanted != partner && isAvailable(wanted) && (roster.Has(partner) && p.Silence(partner) == 0 || fits(wanted)):
 		return wanted, "its spec has replica_on " + wanted, false

@@ -116,7 +116,7 @@ func externalFiles(g *guest.Guest) []string {
 	if g.IsOwner() || g.Spec().Protection.Level != vm.ProtectNone && !g.State().IsUnseated() {
 		paths = append(paths, vm.DiskPaths(vm.Spec{Disks: g.Spec().SharedDisks()}, g.DiskLayout(), false)...)
 	}
-	for _, d := range local.Moved {
+	for _, d := range local.Relocated {
 		paths = append(paths, d.Path)
 	}
 	return paths

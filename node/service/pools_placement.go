@@ -106,7 +106,7 @@ func (c *GuestCommands) peerSpace(peer, name string) (space admission.FreeDiskSp
 	status, mapped := info.Pools.FindForReplica(name)
 	switch {
 	case status.Name == vm.LocalPool || !mapped && (name == "" || name == vm.LocalPool): // an older agent has only its state directory
-		return admission.FreeDiskSpace{Node: peer, Free: info.Room}, vm.LocalPool, nil
+		return admission.FreeDiskSpace{Node: peer, Free: info.FreeDiskBytes}, vm.LocalPool, nil
 	case !mapped:
 		return space, name, api.Errorf(api.NotFound, "node %s has no pool %q for its copy of the disk", peer, name).
 			WithHint("Add the pool there with `vmctl pool add`, or name one of its pools with replica-pool=.")

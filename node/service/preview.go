@@ -21,7 +21,7 @@ func (c *GuestCommands) Preview(ctx context.Context, guestName string, patch []b
 	if err != nil {
 		return preview, err
 	}
-	if awaitFinalized(ctx, g, c.Node); g.State().Record().Move != nil || g.State().Record().Filling != nil {
+	if awaitFinalized(ctx, g, c.Node); g.State().Record().Migration != nil || g.State().Record().InstantRestore != nil {
 		return preview, api.Errorf(api.Conflict, "%s is being migrated or restored, which changes its spec for the time", guestName)
 	}
 	old := g.Spec()

@@ -93,16 +93,16 @@ func (r *OrphanedGuestRegistrar) findOrphans() (list []orphanDir, err error) {
 		if _, statErr := os.Stat(filepath.Join(f.Path, "disks")); err != nil && statErr != nil {
 			continue // not a guest directory
 		}
-		f.Name, f.Left = f.label.Spec.Name, f.label.Left != ""
+		f.Name, f.Left = f.label.Spec.Name, f.label.LeftTo != ""
 		switch {
 		case err != nil:
 			f.Problem = "it has no readable label that describes the guest; create a new guest with copies of its disks (--disk image=FILE)"
 		case f.label.UUID != f.UUID:
 			f.Problem = "it is a copy of the directory of guest " + f.label.UUID
-		case f.Left && f.label.Left == r.Commands.Node:
+		case f.Left && f.label.LeftTo == r.Commands.Node:
 			f.Problem = "it may run elsewhere in the cluster that this node has left; create a new guest with copies of its disks (--disk image=FILE)"
 		case f.Left:
-			f.Problem = "this node left the guest to node " + f.label.Left
+			f.Problem = "this node left the guest to node " + f.label.LeftTo
 		case f.label.IsReplicaOfPeersGuest():
 			f.Problem = "it is a replica of another node's guest, and may lack writes; create a new guest with copies of its disks (--disk image=FILE)"
 		}
@@ -296,7 +296,7 @@ func (r *OrphanedGuestRegistrar) buildGuest(ctx context.Context, f orphanDir, na
 		}
 		warnNoKVM()
 		g = c.Guests.NewGuestFromFiles(spec, f.label.LocalState())
-		g.SetInstantRestore(f.label.Filling)
+		g.SetInstantRestore(f.label.InstantRestore)
 	}
 	spec := g.Spec()
 	for _, other := range c.Guests.List() {

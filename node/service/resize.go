@@ -201,7 +201,7 @@ func (c *GuestCommands) admitGrowth(ctx context.Context, g *guest.Guest, i int, 
 			}
 		}
 		peerInfo, received := c.RecordSyncer.PeerInfo(partner)
-		if received != 0 && !peerInfo.Grows {
+		if received != 0 && !peerInfo.GrowsReplicas {
 			return nil, api.Errorf(api.Conflict, "resize disk %s of %s: node %s runs an older version of vmctl, which cannot enlarge the replica", spec.Disks[i].Name, spec.Name, partner).
 				WithHint("First upgrade vmctl on that node.")
 		}

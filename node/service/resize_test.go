@@ -58,11 +58,11 @@ func TestResizeConsidersReplica(t *testing.T) {
 	withPair(t, func(t *testing.T, n *testNode) {
 		wantSize := n.createWithDisk(vm.ProtectRestart)
 		info := currentPeerInfo()
-		info.Grows = false
-		n.syncFromPeer(cluster.PeerSyncMessage{Node: info})
+		info.GrowsReplicas = false
+		n.syncFromPeer(cluster.SyncMessage{Node: info})
 		wantRefusal(t, n.resizeDisk("disk0", "8M", true), api.Conflict, "upgrade")
-		info.Grows, info.Room = true, 1<<20
-		n.syncFromPeer(cluster.PeerSyncMessage{Node: info})
+		info.GrowsReplicas, info.FreeDiskBytes = true, 1<<20
+		n.syncFromPeer(cluster.SyncMessage{Node: info})
 		wantRefusal(t, n.resizeDisk("disk0", "8M", false), api.Unsafe, "b has only")
 		wantSize(4 * vm.MiB)
 		n.losePeer() // an unreachable peer enlarges its replica later

@@ -65,7 +65,7 @@ func (c *GuestCommands) isCutOff(g *guest.Guest) bool {
 func (c *GuestCommands) uplinkToGain(g *guest.Guest) string {
 	local, _ := c.Uplinks.States()
 	peer, _ := c.RecordSyncer.PeerInfo(c.partnerOf(g.ID))
-	if !peer.WatchesUplinks || peer.Lacks[g.ID] != "" || c.Peer.CheckAcceptsGuests(c.partnerOf(g.ID)) != nil || !c.Core.IsReachable(c.partnerOf(g.ID)) || c.divergedAtRiskOnPeer(g) != "" {
+	if !peer.WatchesUplinks || peer.MissingPrerequisites[g.ID] != "" || c.Peer.CheckAcceptsGuests(c.partnerOf(g.ID)) != nil || !c.Core.IsReachable(c.partnerOf(g.ID)) || c.divergedAtRiskOnPeer(g) != "" {
 		return ""
 	}
 	return scheduler.BetterOnPeer(g.Spec().Bridges(), local, peer.Uplinks)
@@ -106,7 +106,7 @@ func (m *Migrator) evacuateCutOffGuest(ctx context.Context, g *guest.Guest, copi
 // confirms that the guest gains an uplink there.
 func (m *Migrator) migrateToUplink(ctx context.Context, g *guest.Guest, copies chan struct{}) error {
 	c, now := m.Commands, g.State()
-	hasCheckpoints := now.Record().Spec.Protection.ResumesOnFailover() && now.Record().Move == nil && now.ReplicationPhase() == state.Synced
+	hasCheckpoints := now.Record().Spec.Protection.ResumesOnFailover() && now.Record().Migration == nil && now.ReplicationPhase() == state.Synced
 	if !hasCheckpoints {
 		select {
 		case copies <- struct{}{}:
@@ -178,8 +178,8 @@ func (c *GuestCommands) uplinkEvacuationBlocker(g *guest.Guest) string {
 		return "no other node is reachable"
 	case !peer.WatchesUplinks:
 		return fmt.Sprintf("node %s runs an older vmctl, which does not report its uplinks", name)
-	case peer.Lacks[g.ID] != "":
-		return fmt.Sprintf("it would not work on node %s: %s", name, peer.Lacks[g.ID])
+	case peer.MissingPrerequisites[g.ID] != "":
+		return fmt.Sprintf("it would not work on node %s: %s", name, peer.MissingPrerequisites[g.ID])
 	case c.divergedAtRiskOnPeer(g) != "":
 		return c.divergedAtRiskOnPeer(g)
 	}

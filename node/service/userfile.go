@@ -79,7 +79,7 @@ func diskFiles(g *guest.Guest) (files []api.DiskFile) {
 
 // dueToReturn returns the index of a disk that can be copied back to the user's file now, or -1.
 func dueToReturn(now state.State) int {
-	busy := now.Record().Move != nil || now.PendingFailover() != nil || now.LocalState().Arriving != nil || now.PendingRestore() != nil || now.MigratingOffline() || now.InPlannedStop() || now.Starting()
+	busy := now.Record().Migration != nil || now.PendingFailover() != nil || now.LocalState().PostCopy != nil || now.PendingRestore() != nil || now.MigratingOffline() || now.InPlannedStop() || now.Starting()
 	if len(now.LocalState().UserFiles) == 0 || !now.IsOwner() || now.Removed() || !now.CheckedForLeftoverQEMU() || !now.HasLease() || busy || now.ShouldRun() != now.IsRunning() {
 		return -1
 	}

@@ -91,7 +91,7 @@ func viewBrief(ctx context.Context, c *GuestCommands, g *guest.Guest, query stat
 
 // configuredLevel returns the guest's own protection level if a migration has raised it to level, and otherwise "".
 func configuredLevel(record records.Guest, level string) string {
-	if own := record.OwnProtection().Level; record.Move != nil && record.Spec.Protection.Level == level && own != level {
+	if own := record.OwnProtection().Level; record.Migration != nil && record.Spec.Protection.Level == level && own != level {
 		return own
 	}
 	return ""
@@ -123,7 +123,7 @@ func (c *GuestCommands) viewProtection(g *guest.Guest, m *state.Machine, v *api.
 	peerInfo, _ := c.RecordSyncer.PeerInfo(partner)
 	standby, now := peerInfo.Standbys[g.ID], g.State()
 	replica := viewReplica(now, c.Core.IsReachable(partner))
-	replica.Lacks = cmp.Or(peerInfo.Lacks[g.ID], c.sharedDiskMismatch(g.Spec()), c.peerUplinkLoss(g.Spec()), now.DiskHealth().SharedLost)
+	replica.Lacks = cmp.Or(peerInfo.MissingPrerequisites[g.ID], c.sharedDiskMismatch(g.Spec()), c.peerUplinkLoss(g.Spec()), now.DiskHealth().SharedLost)
 	if g.Primary.WithholdsFailover(now.Record()) {
 		replica.Lacks = cmp.Or(replica.Lacks, reasonFailoverWithheld)
 	}
@@ -210,7 +210,7 @@ func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 
 // viewPostCopy returns the progress of an incoming post-copy migration, or nil if all memory has
 // arrived.
 func viewPostCopy(g *guest.Guest, m *state.Machine) *api.PostCopyProgress {
-	memory := g.State().LocalState().Arriving
+	memory := g.State().LocalState().PostCopy
 	if m.PostCopy == nil || memory == nil {
 		return nil
 	}

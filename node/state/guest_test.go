@@ -89,9 +89,9 @@ func TestProtectionLevel(t *testing.T) {
 		{"a", vm.ProtectNone, false, vm.ProtectResume},
 	} {
 		statetest.SetState(g, func(s *statetest.StateFields) {
-			s.Machine, s.Record.Move = &state.Machine{StartedByPreviousAgent: test.adopted}, nil
+			s.Machine, s.Record.Migration = &state.Machine{StartedByPreviousAgent: test.adopted}, nil
 			if test.from != "" {
-				s.Record.Move = &records.Migration{From: test.from, Protection: vm.Protection{Level: test.keeps}}
+				s.Record.Migration = &records.Migration{From: test.from, Protection: vm.Protection{Level: test.keeps}}
 			}
 		})
 		if now := g.State(); now.ProtectionLevel() != test.want {

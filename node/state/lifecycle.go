@@ -182,7 +182,7 @@ func (g *Guest) SetAlarmText(text string) { g.update(func(s *State) { s.alarm = 
 // backup (an instant restore). The change is made only in memory, so use it before the record is
 // first stored. It wakes no waiters.
 func (g *Guest) SetInstantRestore(restore *records.InstantRestore) {
-	g.updateQuietly(func(s *State) { s.record.Filling = restore })
+	g.updateQuietly(func(s *State) { s.record.InstantRestore = restore })
 }
 
 // SetInstantRestoreProgress stores the progress of an instant restore. It wakes no waiters.

@@ -105,7 +105,7 @@ func (s *State) MayBeStarting() bool { return !s.probed || s.starting }
 
 // IsStoppedAndIdle reports whether the guest is stopped and nothing is about to start or migrate it.
 func (s *State) IsStoppedAndIdle() bool {
-	return !s.ShouldRun() && !s.IsRunning() && !s.MayBeStarting() && !s.plannedStop && !s.migratingOffline && s.failover == nil && s.record.Move == nil
+	return !s.ShouldRun() && !s.IsRunning() && !s.MayBeStarting() && !s.plannedStop && !s.migratingOffline && s.failover == nil && s.record.Migration == nil
 }
 
 // ShouldRun reports whether the guest's desired state is running. During a failover, the former
@@ -123,7 +123,7 @@ func (s *State) ShouldRun() bool {
 // ProtectionLevel returns none for such a guest at once, before the spec is changed back. The
 // exception is a QEMU adopted from a previous agent, which may still have disk mirrors.
 func (s *State) ProtectionLevel() string {
-	migration := s.record.Move
+	migration := s.record.Migration
 	if migration != nil && migration.From != string(s.self) && migration.Protection.Level == vm.ProtectNone && s.machine != nil && !s.machine.StartedByPreviousAgent {
 		return vm.ProtectNone
 	}
@@ -132,7 +132,7 @@ func (s *State) ProtectionLevel() string {
 
 // MirroredLevel returns the protection level for which the guest's disk mirrors are set up.
 func (s *State) MirroredLevel() string {
-	if migration := s.record.Move; migration != nil && migration.KeepsMirrors {
+	if migration := s.record.Migration; migration != nil && migration.KeepsMirrors {
 		return migration.Protection.Level
 	}
 	return s.ProtectionLevel()
@@ -141,7 +141,7 @@ func (s *State) MirroredLevel() string {
 // NeedsRoundsBesideMirrors reports whether this node is the source of a migration that needs checkpoints, although
 // MirroredLevel has none.
 func (s *State) NeedsRoundsBesideMirrors() bool {
-	migration := s.record.Move
+	migration := s.record.Migration
 	return migration != nil && migration.KeepsMirrors && migration.From == string(s.self)
 }
 

@@ -66,6 +66,6 @@ func (g *Guest) DeleteUnusedDiskFiles() (err error) {
 				remaining = slices.Delete(remaining, i, i+1)
 			}
 		}
-		p.Unused, p.Standing = remaining, false
+		p.Unused, p.PausedForRelocation = remaining, false
 	}))
 }

@@ -20,8 +20,8 @@ func (s *State) UnlistedTakeover() *records.Takeover {
 // failover, these disks may have writes that were never sent.
 func (g *Guest) HasNextOwnerAllWrites(epoch uint64) bool {
 	now := g.State()
-	hasSwitchedOver := now.local.Left != nil && now.local.Left.Epoch == epoch
-	isSwitchingOver := now.local.Giving == epoch && g.wasReplicaInSyncAtEndOf(epoch) // Left is stored only after a flush of the disks
+	hasSwitchedOver := now.local.SwitchedOver != nil && now.local.SwitchedOver.Epoch == epoch
+	isSwitchingOver := now.local.SwitchoverEpoch == epoch && g.wasReplicaInSyncAtEndOf(epoch) // Left is stored only after a flush of the disks
 	return now.record.KeptOf(epoch) == records.KeptAll && (hasSwitchedOver || isSwitchingOver)
 }
 
@@ -41,7 +41,7 @@ func (g *Guest) wasReplicaInSyncAtEndOf(epoch uint64) bool {
 	inSync := false
 	_ = g.host.DB.View(func(tx *store.Tx) error {
 		row, err := records.FailoverWriteLossRecords.Get(tx, g.ID)
-		inSync = err == nil && row.Value.Whole && row.Value.Epoch == epoch
+		inSync = err == nil && row.Value.ReplicaComplete && row.Value.Epoch == epoch
 		return err
 	})
 	return inSync

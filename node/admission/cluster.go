@@ -23,8 +23,8 @@ type Host struct {
 	CapacityKnown bool                    // the node has reported its capacity
 }
 
-// HostPair describes the hosts and all guests as seen from one node.
-type HostPair struct {
+// Cluster describes the hosts and all guests as seen from one node.
+type Cluster struct {
 	Self   string
 	Hosts  []Host // a single entry if this node has no peer
 	Guests []Guest
@@ -33,7 +33,7 @@ type HostPair struct {
 }
 
 // Host returns the named host. An unknown name yields a host of unknown capacity.
-func (p HostPair) Host(name string) Host {
+func (p Cluster) Host(name string) Host {
 	for _, h := range p.Hosts {
 		if h.Name == name {
 			return h
@@ -46,7 +46,7 @@ func (p HostPair) Host(name string) Host {
 // node (see placement.Need), not counting stopped guests. To test a new or
 // edited guest, pass its spec as addedGuest; it then counts as running on p.Self. Otherwise pass a
 // spec without a name.
-func (p HostPair) ResourcesNeededIfPeerFails(node string, addedGuest vm.Spec) (need vm.ResourceRequirements) {
+func (p Cluster) ResourcesNeededIfPeerFails(node string, addedGuest vm.Spec) (need vm.ResourceRequirements) {
 	var guests []placement.Guest
 	add := func(g Guest) {
 		if g.Partner == "" { // in a pair, every other owner is the peer, even an unknown one
@@ -90,7 +90,7 @@ func (g Guest) ForPlacement() placement.Guest {
 
 // GuestsFitIfPeerFails returns what a node needs without its peer and whether its capacity suffices.
 // fits is nil if the capacity is unknown.
-func (p HostPair) GuestsFitIfPeerFails(node string) (need vm.ResourceRequirements, fits *bool) {
+func (p Cluster) GuestsFitIfPeerFails(node string) (need vm.ResourceRequirements, fits *bool) {
 	need = p.ResourcesNeededIfPeerFails(node, vm.Spec{})
 	if host := p.Host(node); host.CapacityKnown {
 		ok := shortage(need, host.Capacity) == ""
@@ -102,7 +102,7 @@ func (p HostPair) GuestsFitIfPeerFails(node string) (need vm.ResourceRequirement
 // FailoverCapacityProblem describes the nodes that could not run all protected guests alone, or
 // returns "". conclusive is false if no problem was found but a node has not reported its capacity
 // yet, as after an agent restart.
-func (p HostPair) FailoverCapacityProblem() (text string, conclusive bool) {
+func (p Cluster) FailoverCapacityProblem() (text string, conclusive bool) {
 	if len(p.Hosts) < 2 {
 		return "", true
 	}

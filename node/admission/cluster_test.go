@@ -27,7 +27,7 @@ func TestCapacityProblem(t *testing.T) {
 		"it is just large enough":     {localMemory: 4 * vm.GiB, peerMemory: 4 * vm.GiB, files: vm.GiB, known: true},
 		"there is no peer":            {alone: true, localMemory: vm.MiB, known: true},
 	} {
-		p := HostPair{Self: "a", Hosts: []Host{
+		p := Cluster{Self: "a", Hosts: []Host{
 			{Name: "a", Capacity: vm.ResourceRequirements{Memory: c.localMemory}, CapacityKnown: true}, {Name: "b", Capacity: vm.ResourceRequirements{Memory: c.peerMemory, TmpfsMemory: c.files}, CapacityKnown: c.peerMemory > 0},
 		}}
 		if c.alone {
@@ -48,7 +48,7 @@ func TestOneWarningForBothHosts(t *testing.T) {
 	host := func(name string) Host {
 		return Host{Name: name, Capacity: vm.ResourceRequirements{Memory: vm.GiB, CPUs: 2}, CapacityKnown: true}
 	}
-	p := HostPair{Self: "a", Hosts: []Host{host("a"), host("b")}}
+	p := Cluster{Self: "a", Hosts: []Host{host("a"), host("b")}}
 	spec := vm.Spec{Name: "web", UUID: "u", CPUs: 4, Memory: vm.GiB, Protection: vm.Protection{Level: vm.ProtectResume}}
 	created, err := p.CheckFailoverCapacity("create", spec, true)
 	if err != nil || len(created.Warnings) != 1 {
@@ -68,7 +68,7 @@ func TestCPUWarnings(t *testing.T) {
 		return Host{Name: name, Capacity: vm.ResourceRequirements{Memory: vm.GiB, CPUs: 2}, CapacityKnown: true}
 	}
 	other := vm.Spec{Name: "db", UUID: "o", CPUs: 2, Protection: vm.Protection{Level: vm.ProtectResume}}
-	p := HostPair{Self: "a", Hosts: []Host{host("a"), host("b")}}
+	p := Cluster{Self: "a", Hosts: []Host{host("a"), host("b")}}
 	for _, c := range []struct {
 		cpus  int
 		owner string
