@@ -24,7 +24,7 @@ var layers = []string{
 	"node/replication",
 	"node/run",
 	"node/state",
-	"node/audit node/cluster",
+	"node/audit node/cluster node/fence node/hostnet",
 	"node/vote node/registry",
 	"node/events node/lease node/admission node/clock node/doctor node/pool node/metrics node/support node/web",
 	"node/api node/records node/task node/transport",

@@ -15,6 +15,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
+	"vmctl/node/fence"
 	"vmctl/node/metrics"
 	"vmctl/node/replication"
 	"vmctl/node/transport"
@@ -48,8 +49,8 @@ type Config struct {
 	// Labels describe this host. A guest with host_labels is placed only on hosts that have them.
 	Labels map[string]string `yaml:"labels"`
 
-	Fence    *cluster.FenceDevice `yaml:"fence"`
-	Watchdog string               `yaml:"watchdog"` // device that resets this host; empty disables it
+	Fence    *fence.FenceDevice `yaml:"fence"`
+	Watchdog string             `yaml:"watchdog"` // device that resets this host; empty disables it
 	// GuestMemory limits the total memory of guests and replicas, for example 6G. The default is
 	// all of the host's memory.
 	GuestMemory string `yaml:"guest-memory"`
@@ -104,9 +105,9 @@ type Config struct {
 
 // configTypeNames gives the config file's Go types the plain names that parse errors show to users.
 var configTypeNames = parse.ErrorHints{
-	StructNames: map[string]string{"Config": "the settings", "FenceDevice": "fence", "NotifyTarget": "a target of notify", "Thresholds": "thresholds", "GuestThresholds": "a guest of thresholds"},
+	StructNames: map[string]string{"Config": "the settings", "Device": "fence", "NotifyTarget": "a target of notify", "Thresholds": "thresholds", "GuestThresholds": "a guest of thresholds"},
 	ExpectedValueByType: map[string]string{
-		"node.Config": "a list of settings (name: NAME and so on)", "cluster.FenceDevice": "a mapping (agent: NAME and so on)",
+		"node.Config": "a list of settings (name: NAME and so on)", "fence.Device": "a mapping (agent: NAME and so on)",
 		"map[string]transport.AddrList": "a mapping from bridges to addresses (br0: 192.168.1.1)",
 		"events.NotifyConfig":           "a list of targets", "events.NotifyTarget": "a target (syslog: true and so on)",
 		"metrics.Thresholds": "a mapping (host-cpu: 90 and so on)", "[]metrics.GuestThresholds": "a list of guests", "metrics.GuestThresholds": "a guest (vm: NAME and so on)",

@@ -16,6 +16,7 @@ import (
 	"vmctl/ha/wire"
 	"vmctl/node/api"
 	"vmctl/node/cluster"
+	"vmctl/node/hostnet"
 	"vmctl/node/lease"
 	"vmctl/node/task"
 	"vmctl/node/transport"
@@ -148,7 +149,7 @@ func listenError(err error) error {
 func (n *Node) peerServer() *transport.Server {
 	handlers := map[string]transport.ConnHandler{
 		transport.PurposeJoin: n.cluster.ServeJoin, lease.ConnectionPurpose: n.links.Serve, cluster.ConnPurposeRecordSync: n.exchange.ServeSync, purposeAPI: n.serveAPI,
-		purposeSnapshots: snapshotSharing{n}.serve, cluster.ConnPurposePrivateNetwork: n.networks.ReceivePeerFrames,
+		purposeSnapshots: snapshotSharing{n}.serve, hostnet.ConnPurposePrivateNetwork: n.networks.ReceivePeerFrames,
 	}
 	handlers[cluster.ConnPurposePresence] = n.presence.Serve
 	maps.Copy(handlers, n.votes.Handlers())

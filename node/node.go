@@ -18,7 +18,9 @@ import (
 	"vmctl/node/backup"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
+	"vmctl/node/fence"
 	"vmctl/node/guest"
+	"vmctl/node/hostnet"
 	"vmctl/node/lease"
 	"vmctl/node/metrics"
 	"vmctl/node/pool"
@@ -67,7 +69,7 @@ type Node struct {
 	registry       *registry.Registry
 	votes          *vote.Service
 	cpuLoad        cpuLoadMeter
-	watchdog       *cluster.Watchdog
+	watchdog       *fence.Watchdog
 	commands       *service.GuestCommands
 	register       *service.OrphanedGuestRegistrar
 	migration      *service.Migrator
@@ -77,9 +79,9 @@ type Node struct {
 
 	console     *web.Server
 	balancing   *service.Balancer
-	networks    *cluster.PrivateNetworkTunnels
+	networks    *hostnet.PrivateNetworkTunnels
 	pools       *pool.Manager
-	uplinks     *cluster.UplinkMonitor
+	uplinks     *hostnet.UplinkMonitor
 	history     *metrics.LoadHistoryRecorder
 	snapshotter *backup.SnapshotManager
 	backups     *backup.Manager
@@ -202,7 +204,7 @@ func (n *Node) load(ctx context.Context) (err error) {
 	}
 	n.planner.Guests, n.planner.Core, n.planner.Members, n.planner.RecordSyncer = n.guests, n.core, n.members, n.exchange
 	n.planner.Journal, n.planner.Alarms = n.journal, n.alarms
-	n.uplinks = &cluster.UplinkMonitor{Bridges: n.usedBridges, Targets: n.config.uplinkTargets, Alarms: n.alarms, OnChange: n.exchange.TriggerSync, Log: n.log}
+	n.uplinks = &hostnet.UplinkMonitor{Bridges: n.usedBridges, Targets: n.config.uplinkTargets, Alarms: n.alarms, OnChange: n.exchange.TriggerSync, Log: n.log}
 	n.planner.Uplinks, n.planner.LastSeen = n.uplinks, n.lastSeen
 	n.wireServices()
 	if err := n.wireGrownCluster(); err != nil {

@@ -13,7 +13,9 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/backup"
 	"vmctl/node/cluster"
+	"vmctl/node/fence"
 	"vmctl/node/guest"
+	"vmctl/node/hostnet"
 	"vmctl/node/metrics"
 	"vmctl/node/records"
 	"vmctl/node/replication"
@@ -36,7 +38,7 @@ func (n *Node) wireGuests(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("find this program: %w", err)
 	}
-	n.watchdog = cluster.NewWatchdog(cluster.WatchdogConfig{
+	n.watchdog = fence.NewWatchdog(fence.WatchdogConfig{
 		Device: n.config.Watchdog, Socket: filepath.Join(n.config.RuntimeDir, "watchdog.sock"), LogPath: filepath.Join(n.config.StateDir, "watchdog.log"),
 		VmctlBinaryPath: program, Alarm: func(on bool, text string) { n.alarms.RaiseOrClear("watchdog", "", on, text) }, LeaseDuration: n.core.LeaseDuration, Log: n.log,
 	})
@@ -120,7 +122,7 @@ func (n *Node) wireServices() {
 		m.Version, m.QEMU, m.Console = n.config.Version, n.qemuVersion, n.console.Status()
 	}
 	n.commands.Cluster, n.cluster.FetchSoleSnapshots = n.cluster, n.snapshotter.FetchSoleCopies
-	n.networks = &cluster.PrivateNetworkTunnels{Peers: n.members.Peers, Dial: n.members.Dial, Log: n.log, GuestSpecs: func() (specs []vm.Spec) {
+	n.networks = &hostnet.PrivateNetworkTunnels{Peers: n.members.Peers, Dial: n.members.Dial, Log: n.log, GuestSpecs: func() (specs []vm.Spec) {
 		for _, g := range n.guests.List() {
 			if spec := g.Spec(); slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Network != "" }) {
 				specs = append(specs, spec)

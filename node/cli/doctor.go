@@ -17,8 +17,8 @@ import (
 
 	"vmctl/node"
 	"vmctl/node/api"
-	"vmctl/node/cluster"
 	"vmctl/node/doctor"
+	"vmctl/node/fence"
 )
 
 const (
@@ -33,7 +33,7 @@ func checkConfigFile(file string) doctor.Finding {
 	missing := ""
 	err := node.CheckConfigFile(file, func(config *node.Config) {
 		listenAddrs = config.Listen.Addrs()
-		if config.Fence != nil && errors.Is(config.Fence.CheckFenceAgentInstalled(), cluster.ErrFenceAgentMissing) {
+		if config.Fence != nil && errors.Is(config.Fence.CheckFenceAgentInstalled(), fence.ErrFenceAgentMissing) {
 			missing = config.Fence.Agent
 		}
 		config.StateDir, config.RuntimeDir = cmp.Or(config.StateDir, defaultStateDir), cmp.Or(config.RuntimeDir, defaultRuntimeDir)

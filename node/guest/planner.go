@@ -11,6 +11,7 @@ import (
 	"vmctl/ha/scheduler"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
+	"vmctl/node/hostnet"
 	"vmctl/node/lease"
 	"vmctl/node/records"
 	"vmctl/vm/guard"
@@ -27,7 +28,7 @@ type StartPlanner struct {
 	RecordSyncer *cluster.RecordSyncer
 	Journal      *events.Journal
 	Alarms       *events.Alarms
-	Uplinks      *cluster.UplinkMonitor
+	Uplinks      *hostnet.UplinkMonitor
 	// LastSeen returns when a node of a grown cluster was last heard from.
 	LastSeen func(node string) time.Time
 
@@ -194,7 +195,7 @@ func (p *StartPlanner) observe(ctx context.Context) {
 		text, partner := guestAlarms[g.Name()], p.Members.PartnerOf(g.ID)
 		info, _ := p.RecordSyncer.PeerInfo(partner)
 		if bridge := scheduler.WorseOnPeer(g.Spec().Bridges(), uplinks, info.Uplinks); bridge != "" && text == "" {
-			text = fmt.Sprintf("on node %s, %s", partner, cluster.UplinkText(bridge, info.Uplinks[bridge]))
+			text = fmt.Sprintf("on node %s, %s", partner, hostnet.UplinkText(bridge, info.Uplinks[bridge]))
 		}
 		if g.State().AlarmText() != text {
 			g.SetAlarmText(text)

@@ -9,6 +9,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
+	"vmctl/node/fence"
 	"vmctl/node/records"
 )
 
@@ -22,7 +23,7 @@ func (c *Cluster) SetLease(ctx context.Context, change api.LeaseChange) (api.Clu
 	if length < ha.MinLease || length > ha.MaxLease {
 		return api.Cluster{}, api.Errorf(api.Usage, "a lease of %v: use a time from %v to %v", length, ha.MinLease, ha.MaxLease)
 	}
-	if length < cluster.MinWatchdogLease {
+	if length < fence.MinWatchdogLease {
 		if err := c.requireNoWatchdog(ctx, length); err != nil {
 			return api.Cluster{}, err
 		}
@@ -82,13 +83,13 @@ func (c *Cluster) requireNoWatchdog(ctx context.Context, length time.Duration) e
 		status, err := c.PeerClient(other).Status(ctx)
 		if err != nil {
 			return api.Errorf(api.Unreachable, "a lease of %v: node %s must answer first, because a host with a watchdog needs at least %v: %v",
-				length, other, cluster.MinWatchdogLease, err)
+				length, other, fence.MinWatchdogLease, err)
 		}
 		devices[other] = status.Node.Watchdog
 	}
 	for node, device := range devices {
 		if device != "" {
-			return api.Errorf(api.Conflict, "a lease of %v: the watchdog %s of node %s needs at least %v", length, device, node, cluster.MinWatchdogLease).
+			return api.Errorf(api.Conflict, "a lease of %v: the watchdog %s of node %s needs at least %v", length, device, node, fence.MinWatchdogLease).
 				WithHint("Use a longer lease. Or take `watchdog` out of the config file of that node and restart its agent; guests that run there keep the watchdog until they are stopped.")
 		}
 	}

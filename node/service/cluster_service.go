@@ -11,6 +11,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
+	"vmctl/node/fence"
 	"vmctl/node/guest"
 	"vmctl/node/lease"
 	"vmctl/node/vote"
@@ -32,7 +33,7 @@ type Cluster struct {
 	Self         *cluster.LocalNode
 	Core         *lease.Driver
 	Guests       *guest.Manager
-	Fence        *cluster.FenceDevice // powers off the peer; nil if not configured
+	Fence        *fence.FenceDevice // powers off the peer; nil if not configured
 
 	Watchdog func(context.Context) string // returns this host's watchdog device, or ""
 

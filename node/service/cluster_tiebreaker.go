@@ -10,6 +10,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
+	"vmctl/node/fence"
 	"vmctl/node/lease"
 )
 
@@ -52,7 +53,7 @@ func (c *Cluster) CheckFence(ctx context.Context) (api.FenceCheck, error) {
 	}
 	check.Agent, check.Peer = device.Agent, other.Name
 	power, err := device.QueryPowerState(ctx, c.Log)
-	if errors.Is(err, cluster.ErrFenceAgentMissing) {
+	if errors.Is(err, fence.ErrFenceAgentMissing) {
 		return check, api.Errorf(api.Failed, "the fence agent %s is not installed on node %s", device.Agent, c.Node).
 			WithHint("Install the package fence-agents there, or correct `agent` in the section `fence:` of its config file.")
 	}
@@ -60,7 +61,7 @@ func (c *Cluster) CheckFence(ctx context.Context) (api.FenceCheck, error) {
 		return check, api.Errorf(api.Failed, "the fencing device of node %s does not report whether %s is on: %v", c.Node, other.Name, err)
 	}
 	check.Power = power.String()
-	if power == cluster.PowerOff && c.Core.IsReachable(other.Name) {
+	if power == fence.PowerOff && c.Core.IsReachable(other.Name) {
 		return check, api.Errorf(api.Failed, "the fencing device of node %s says that %s is off, but that node is on: the device belongs to another machine", c.Node, other.Name)
 	}
 	return check, nil

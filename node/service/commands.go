@@ -9,6 +9,7 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/hostnet"
 	"vmctl/node/lease"
 	"vmctl/node/pool"
 	"vmctl/node/registry"
@@ -54,7 +55,7 @@ type GuestCommands struct {
 	Jobs         *api.JobList
 	// HasFenceDevice is set if this node can power off its peer.
 	HasFenceDevice bool
-	Uplinks        *cluster.UplinkMonitor
+	Uplinks        *hostnet.UplinkMonitor
 
 	// Cluster reports the cluster's members.
 	Cluster interface {

@@ -8,8 +8,8 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/api"
-	"vmctl/node/cluster"
 	"vmctl/node/guest"
+	"vmctl/node/hostnet"
 	"vmctl/node/vote"
 	"vmctl/vm"
 )
@@ -93,7 +93,7 @@ func (o FailoverPredictor) predict(ctx context.Context, v api.VM, decided ha.Vot
 	}
 	if local, _ := c.Uplinks.States(); local.FirstLost(g.Spec().Bridges()) != "" {
 		bridge := local.FirstLost(g.Spec().Bridges())
-		out.Reason += "; but it would be unreachable, because " + cluster.UplinkText(bridge, local[bridge])
+		out.Reason += "; but it would be unreachable, because " + hostnet.UplinkText(bridge, local[bridge])
 	}
 	if _, fits := c.AdmissionInput().GuestsFitIfPeerFails(c.Node); fits != nil && !*fits {
 		out.Reason += "; but not all guests fit into " + c.Node

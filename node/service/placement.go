@@ -16,6 +16,7 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/hostnet"
 	"vmctl/node/records"
 	"vmctl/node/registry"
 	"vmctl/vm"
@@ -86,7 +87,7 @@ func missingNetwork(spec vm.Spec, info cluster.NodeInfo) string {
 		}
 	}
 	if bridge := info.Uplinks.FirstLost(spec.Bridges()); bridge != "" {
-		return cluster.UplinkText(bridge, info.Uplinks[bridge])
+		return hostnet.UplinkText(bridge, info.Uplinks[bridge])
 	}
 	return ""
 }

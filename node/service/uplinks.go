@@ -12,9 +12,9 @@ import (
 
 	"vmctl/ha/scheduler"
 	"vmctl/node/api"
-	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/hostnet"
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
@@ -129,7 +129,7 @@ func (m *Migrator) migrateToUplink(ctx context.Context, g *guest.Guest, copies c
 		return err
 	}
 	local, _ := c.Uplinks.States()
-	c.Journal.Record(events.Warning, "uplink-migration", g.Name(), fmt.Sprintf("migrating %s to %s, because %s", g.Name(), peer, cluster.UplinkText(bridge, local[bridge])))
+	c.Journal.Record(events.Warning, "uplink-migration", g.Name(), fmt.Sprintf("migrating %s to %s, because %s", g.Name(), peer, hostnet.UplinkText(bridge, local[bridge])))
 	return m.Evacuate(ctx, g, func(api.Migration) {})
 }
 
@@ -137,7 +137,7 @@ func (m *Migrator) migrateToUplink(ctx context.Context, g *guest.Guest, copies c
 func (c *GuestCommands) peerUplinkLoss(spec vm.Spec) string {
 	peer, _ := c.RecordSyncer.PeerInfo(c.partnerOf(spec.UUID))
 	if bridge := peer.Uplinks.FirstLost(spec.Bridges()); bridge != "" {
-		return cluster.UplinkText(bridge, peer.Uplinks[bridge])
+		return hostnet.UplinkText(bridge, peer.Uplinks[bridge])
 	}
 	return ""
 }
@@ -148,7 +148,7 @@ func (c *GuestCommands) CheckKeepsUplinks(g *guest.Guest) error {
 	peer, _ := c.RecordSyncer.PeerInfo(c.partnerOf(g.ID))
 	for _, bridge := range g.Spec().Bridges() {
 		if there := peer.Uplinks[bridge]; g.IsRunning() && there.Lost && !there.Up && !local[bridge].Lost {
-			return fmt.Errorf("it would be unreachable on node %s, where %s", c.Members.PartnerOf(g.ID), cluster.UplinkText(bridge, there))
+			return fmt.Errorf("it would be unreachable on node %s, where %s", c.Members.PartnerOf(g.ID), hostnet.UplinkText(bridge, there))
 		}
 	}
 	return nil
@@ -162,9 +162,9 @@ func (c *GuestCommands) uplinkNote(g *guest.Guest) string {
 	local, _ := c.Uplinks.States()
 	bridge := local.FirstLost(g.Spec().Bridges())
 	if reason := c.uplinkEvacuationBlocker(g); reason != "" {
-		return fmt.Sprintf("%s; %s stays here, because %s", cluster.UplinkText(bridge, local[bridge]), g.Name(), reason)
+		return fmt.Sprintf("%s; %s stays here, because %s", hostnet.UplinkText(bridge, local[bridge]), g.Name(), reason)
 	}
-	return fmt.Sprintf("%s; %s is being migrated to %s", cluster.UplinkText(bridge, local[bridge]), g.Name(), c.Members.PartnerOf(g.ID))
+	return fmt.Sprintf("%s; %s is being migrated to %s", hostnet.UplinkText(bridge, local[bridge]), g.Name(), c.Members.PartnerOf(g.ID))
 }
 
 // uplinkEvacuationBlocker returns why the guest would not migrate if it lost an uplink, or "".
@@ -187,7 +187,7 @@ func (c *GuestCommands) uplinkEvacuationBlocker(g *guest.Guest) string {
 		return err.Error()
 	}
 	if bridge := scheduler.WorseOnPeer(g.Spec().Bridges(), nil, peer.Uplinks); bridge != "" {
-		return fmt.Sprintf("on node %s, %s", name, cluster.UplinkText(bridge, peer.Uplinks[bridge]))
+		return fmt.Sprintf("on node %s, %s", name, hostnet.UplinkText(bridge, peer.Uplinks[bridge]))
 	}
 	return ""
 }
