@@ -131,7 +131,8 @@ func TestDeadLinksAreDetected(t *testing.T) {
 		"docs/page.md": "[a](other.md) [b](../docs/other.md#twice-1) [c](#here) [d](https://example.org/none) [e][e]\n# Here\n" +
 			"[f](other.md#what-vmctl-vm-does-and-why-its-quick) [g](other.md#see-this) [h](.) `[no](link)` ``[no](link)``\n" +
 			"```sh\n[no](link)\n```\n~~~\n```\n[no](link)\n~~~\n[e]: other.md \"title\"\n" +
-			"[1](none.md) [2](other.md#no-heading) [3](#there) [4](other.md#twice-2) [5](/docs/other.md) [6][6] [7](other.md#Twice) [8](.#here)\n[6]: gone.md\n",
+			"[1](none.md) [2](other.md#no-heading) [3](#there) [4](other.md#twice-2) " +
+			"[5](/docs/other.md) [6][6] [7](other.md#Twice) [8](.#here)\n[6]: gone.md\n",
 	} {
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 			t.Fatal(err)

@@ -142,14 +142,17 @@ func TestCreateSendsASpec(t *testing.T) {
 		"vm create web",
 		"vm create --start web",
 		"vm create web --cpus 2 --memory 1G --disk image=d.qcow2,size=20G,format=qcow2 --disk 5G,name=data --nic bridge=br0 " +
-			"--nic user,forward=tcp:127.0.0.1:80:80,forward=udp:127.0.0.1:53:53 --protection resume --interval 0.5 --resync-rate 50M --restart never --isolation stop --autostart",
+			"--nic user,forward=tcp:127.0.0.1:80:80,forward=udp:127.0.0.1:53:53 " +
+			"--protection resume --interval 0.5 --resync-rate 50M --restart never --isolation stop --autostart",
 		"vm create --kernel vmlinuz --initrd /boot/initrd --append console=ttyS0,115200 --machine pc-q35-7.2 --cpu max,+x2apic --accel tcg web",
-		"vm create web --image d.qcow2,size=20G --disk 5G --user anna --ssh-key k.pub --password secret --ip 10.0.0.5/24 --ip dhcp --gateway 10.0.0.1 --dns 10.0.0.2",
+		"vm create web --image d.qcow2,size=20G --disk 5G --user anna --ssh-key k.pub --password secret " +
+			"--ip 10.0.0.5/24 --ip dhcp --gateway 10.0.0.1 --dns 10.0.0.2",
 		"vm set web --user bob --cloud-init ''",
 		"vm create -f web.json", "vm create --file=" + file, "vm create -f -",
 		"vm set web --autostart=false --protection none", "vm set --memory 2G web",
 		"vm set web --append ''", "vm set web --kernel ''",
-		"vm create web --recovery restart --priority 10 --after db --after cache --attempts 2 --backoff 1.5 --failback when-synced --failback-delay 30 --home b --force",
+		"vm create web --recovery restart --priority 10 --after db --after cache --attempts 2 --backoff 1.5 " +
+			"--failback when-synced --failback-delay 30 --home b --force",
 		"vm set web --priority 0 --after ''", "vm set web --resync-rate 0", "vm start web --force", "vm disk resize web disk0 +10G",
 	} {
 		a.calls = nil
@@ -170,12 +173,14 @@ func TestJSONOutput(t *testing.T) {
 		"vm ls": []api.VM{exampleVM}, "status": api.Status{Summary: "s", VMs: []api.VM{exampleVM}}, "node status": api.Status{},
 		"cluster init shop": api.Cluster{}, "cluster token": api.JoinToken{Token: "T"}, "cluster join a:1 --token T": api.Cluster{Name: "shop"},
 		"cluster status": api.Cluster{}, "cluster leave": struct{}{}, "witness add a:1 --token T": api.Witness{}, "witness remove": struct{}{},
-		"witness status": api.Cluster{Witness: &api.Witness{Name: "w"}}, "ha status": api.HAStatus{}, "ha why web": api.FailoverExplanation{Isolation: "stop: when its lease ends it is ended here"},
+		"witness status": api.Cluster{Witness: &api.Witness{Name: "w"}}, "ha status": api.HAStatus{},
+		"ha why web":     api.FailoverExplanation{Isolation: "stop: when its lease ends it is ended here"},
 		"ha promote web": exampleVM, "vm show web": exampleVM, "vm create web": exampleVM, "vm set web --cpus 1": exampleVM,
 		"vm start web": exampleVM, "vm stop web": exampleVM, "vm rm web": struct{}{}, "vm wait web": exampleVM,
 		"vm wait web --state synced": exampleVM, "events": api.Event{Kind: "x"},
 		"vm disk resize web disk0 20G": exampleVM, "vm diverged web": exampleVM, "vm diverged web --rm 3": struct{}{},
-		"node maintenance on": api.MaintenanceResult{On: true}, "node shutdown": api.NodeShutdownResult{Moved: []string{"web"}}, "node notify-test": []api.NotifyTest{{OK: true}},
+		"node maintenance on": api.MaintenanceResult{On: true}, "node shutdown": api.NodeShutdownResult{Moved: []string{"web"}},
+		"node notify-test": []api.NotifyTest{{OK: true}},
 	}
 	for line, answer := range lists {
 		startFakeAgent(t, answer)
@@ -230,7 +235,9 @@ func TestWait(t *testing.T) {
 // TestWaitForAReplica checks that a timeout of --state synced describes the replica.
 func TestWaitForAReplica(t *testing.T) {
 	for want, v := range map[string]api.VM{
-		"it is running, its replica resync 40 %": {State: "running", Protection: api.Protection{Level: "resume"}, Replica: &api.Replica{State: "resync", Progress: 0.4}},
+		"it is running, its replica resync 40 %": {
+			State: "running", Protection: api.Protection{Level: "resume"}, Replica: &api.Replica{State: "resync", Progress: 0.4},
+		},
 		"it is not protected and has no replica": {State: "running", Protection: api.Protection{Level: "none"}},
 		"it is stopped, without a replica":       {State: "stopped", Protection: api.Protection{Level: "restart"}},
 	} {
@@ -252,7 +259,8 @@ func TestCreateThatDoesNotStart(t *testing.T) {
 		_ = json.NewEncoder(w).Encode(exampleVM)
 	}), nil)
 	code, stdout, stderr := run("", "vm", "create", "web", "--start")
-	if code != 1 || stdout != "" || stderr != "vmctl: start web: no such CPU\n  The guest web was created: `vmctl vm start web` tries to start it again, `vmctl vm rm web` removes it.\n" {
+	want := "vmctl: start web: no such CPU\n  The guest web was created: `vmctl vm start web` tries to start it again, `vmctl vm rm web` removes it.\n"
+	if code != 1 || stdout != "" || stderr != want {
 		t.Errorf("exit code %d, out %q, err %q", code, stdout, stderr)
 	}
 }
@@ -318,7 +326,9 @@ func TestInterrupted(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer pipeWriter.Close()
-	for line, want := range map[string]int{"vm ls": exitInterrupted, "vm create -f -": exitInterrupted, "vm stop web": exitInterrupted, "vm console web": exitInterrupted, "events -f": 0} {
+	for line, want := range map[string]int{
+		"vm ls": exitInterrupted, "vm create -f -": exitInterrupted, "vm stop web": exitInterrupted, "vm console web": exitInterrupted, "events -f": 0,
+	} {
 		done := make(chan int, 1)
 		go func() { done <- Main(append([]string{"vmctl"}, splitArgs(line)...), pipe, io.Discard, io.Discard) }()
 		if line == "vm console web" {
@@ -349,15 +359,19 @@ func TestNodeProblemsAreReported(t *testing.T) {
 		code   int
 		say    string
 	}{
-		"node notify-test": {[]api.NotifyTest{{Target: "syslog", OK: true}, {Target: "webhook x", Error: "403 Forbidden"}}, 1, "webhook x  FAILED: 403 Forbidden"},
+		"node notify-test": {[]api.NotifyTest{{Target: "syslog", OK: true}, {Target: "webhook x", Error: "403 Forbidden"}}, 1,
+			"webhook x  FAILED: 403 Forbidden"},
 		"node maintenance on": {api.MaintenanceResult{Moved: []string{"web"}, Stay: []api.UnmigratedGuest{{VM: "db", Reason: "it is not protected"}},
 			Stopped: []api.UnmigratedGuest{{VM: "old", Reason: "its replica is outdated"}}}, 4, "old  is stopped and stays here: its replica is outdated"},
-		"node shutdown": {api.NodeShutdownResult{Stopped: []api.UnmigratedGuest{{VM: "db", Reason: "guest; it is not protected"}}, Stay: []api.UnmigratedGuest{{VM: "web", Reason: "hangs"}}}, 1,
+		"node shutdown": {api.NodeShutdownResult{Stopped: []api.UnmigratedGuest{{VM: "db", Reason: "guest; it is not protected"}},
+			Stay: []api.UnmigratedGuest{{VM: "web", Reason: "hangs"}}}, 1,
 			"db   was stopped: guest; it is not protected"},
-		"vm diverged web": {api.VM{Kept: []api.DivergedDisks{{Node: "b", Epoch: 3, Path: "/p", Bytes: 3 << 20, ReplicaComplete: true}}}, 0, "b     3      complete"},
+		"vm diverged web": {api.VM{Kept: []api.DivergedDisks{{Node: "b", Epoch: 3, Path: "/p", Bytes: 3 << 20, ReplicaComplete: true}}}, 0,
+			"b     3      complete"},
 		"node status": {api.Status{Node: api.Node{Notify: []api.NotifyTarget{{Target: "webhook x", Delivered: 3, Waiting: 2, Lost: 1, Error: "no route"}}}}, 0,
 			"webhook x: 3 delivered, 2 WAITING, 1 LOST: no route"},
-		"status":         {api.Status{Cluster: &api.Cluster{Members: []api.Member{{Name: "b", State: api.MemberMaintenance}}}}, 0, "in maintenance, not reachable"},
+		"status": {api.Status{Cluster: &api.Cluster{Members: []api.Member{{Name: "b", State: api.MemberMaintenance}}}}, 0,
+			"in maintenance, not reachable"},
 		"status --":      {api.Status{Node: api.Node{Name: "a", Accel: "kvm", Maintenance: true}}, 0, "in maintenance, kvm"},
 		"cluster status": {api.Cluster{Self: "a", Members: []api.Member{{Name: "b", State: api.MemberDown}}}, 0, "NO, shut down"},
 	} {

@@ -50,9 +50,11 @@ func applyFiles(c *cli.Context) error {
 	}
 	agent := agentClient(c)
 	agent.Force = c.Bool("force")
-	plan, err := apply.NewPlan(c.Context, agent, desired, apply.Options{Restart: c.Bool("restart"), StopTimeout: timeout, AddBucketSettings: func(t apply.Target, options *api.BackupTargetOptions) error {
+	addBucketSettings := func(t apply.Target, options *api.BackupTargetOptions) error {
 		return resolveBucket(awsOptions{File: t.Credentials, Profile: t.Profile, Region: t.Region, CAFile: t.CAFile, Getenv: os.Getenv}, options)
-	}})
+	}
+	options := apply.Options{Restart: c.Bool("restart"), StopTimeout: timeout, AddBucketSettings: addBucketSettings}
+	plan, err := apply.NewPlan(c.Context, agent, desired, options)
 	if err != nil {
 		return err
 	}
@@ -84,6 +86,7 @@ func applyFiles(c *cli.Context) error {
 func printChange(w io.Writer, c apply.Change) {
 	fmt.Fprintf(w, "%s %s %s%s%s\n", c.Action, c.Kind, c.Name, ifElse(c.Node != "", " on "+c.Node, ""), reasonSuffix(c.Reason))
 	for _, d := range c.Differences {
-		fmt.Fprintf(w, "    %s: %s%s\n", d.Field, ifElse(c.Action == apply.Create, "", tableCell(cmp.Or(d.From, "(unset)"))+" -> "), tableCell(cmp.Or(d.To, "(unset)")))
+		from := ifElse(c.Action == apply.Create, "", tableCell(cmp.Or(d.From, "(unset)"))+" -> ")
+		fmt.Fprintf(w, "    %s: %s%s\n", d.Field, from, tableCell(cmp.Or(d.To, "(unset)")))
 	}
 }

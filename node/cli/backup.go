@@ -97,7 +97,8 @@ func backupRun(c *cli.Context) error {
 	}
 	if err := printResult(c, list, func(w *tabwriter.Writer) {
 		for _, b := range list {
-			fmt.Fprintf(w, "%s backed up to %s: backup %s, %s, of which %s are new\n", b.VM, b.Place, shortID(b.ID), formatBytes(b.Bytes), formatBytes(b.StoredBytes))
+			fmt.Fprintf(w, "%s backed up to %s: backup %s, %s, of which %s are new\n",
+				b.VM, b.Place, shortID(b.ID), formatBytes(b.Bytes), formatBytes(b.StoredBytes))
 		}
 	}); err != nil {
 		return err
@@ -111,7 +112,8 @@ func shortID(id string) string { return id[:min(len(id), 8)] }
 func backupListCommand() *cli.Command {
 	return &cli.Command{
 		Name: "ls", Usage: "list backups", ArgsUsage: "[VM]",
-		Description: "NEW is the amount of data that a backup added to its target. To list the backups of a deleted\nguest, give its former name or its UUID.\n" +
+		Description: "NEW is the amount of data that a backup added to its target. To list the backups of a deleted\n" +
+			"guest, give its former name or its UUID.\n" +
 			"ORIGIN is the cluster that wrote the backup, or the node if it was standalone.",
 		Action: backupList,
 	}
@@ -127,7 +129,8 @@ func backupList(c *cli.Context) error {
 		return err
 	}
 	if unreachableTargets := slices.Sorted(maps.Keys(list.Away)); len(list.Backups) == 0 && len(unreachableTargets) > 0 {
-		return api.Errorf(api.Unreachable, "backup target %s cannot be read: %s", unreachableTargets[0], list.Away[unreachableTargets[0]]).WithHint("`vmctl backup target ls` lists all backup targets.")
+		return api.Errorf(api.Unreachable, "backup target %s cannot be read: %s", unreachableTargets[0], list.Away[unreachableTargets[0]]).
+			WithHint("`vmctl backup target ls` lists all backup targets.")
 	}
 	for _, place := range slices.Sorted(maps.Keys(list.Away)) {
 		printWarnings(c, fmt.Sprintf("backup target %s cannot be read: %s", place, list.Away[place]))
@@ -141,7 +144,8 @@ func backupList(c *cli.Context) error {
 		fmt.Fprintln(w, "VM\tBACKUP\tTIME\tCONTENTS\tSIZE\tNEW\tTARGET\tORIGIN\tDESCRIPTION")
 		for _, b := range list.Backups {
 			has := snapshotContentsText(api.Snapshot{Memory: b.Memory, Quiesced: b.Quiesced})
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", b.VM, shortID(b.ID), b.Time.Local().Format(time.DateTime), has, formatBytes(b.Bytes), formatBytes(b.StoredBytes), b.Place, tableCell(originText(b)), tableCell(b.Description))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", b.VM, shortID(b.ID), b.Time.Local().Format(time.DateTime),
+				has, formatBytes(b.Bytes), formatBytes(b.StoredBytes), b.Place, tableCell(originText(b)), tableCell(b.Description))
 		}
 	})
 }
@@ -165,7 +169,8 @@ func originFlag() cli.Flag {
 func backupRestoreCommand() *cli.Command {
 	return &cli.Command{
 		Name: "restore", Usage: "restore a guest from a backup", ArgsUsage: "VM",
-		Description: "An existing guest is reverted as by `vmctl snapshot restore`; its current state is saved as a\nsnapshot first. A guest that does not exist is " +
+		Description: "An existing guest is reverted as by `vmctl snapshot restore`; its current state is saved as a\n" +
+			"snapshot first. A guest that does not exist is " +
 			"recreated on this node with its name and\n" +
 			"addresses, even if this node has never seen it. The guest resumes where it was at the backup.\n" +
 			"\n" +
@@ -179,7 +184,9 @@ func backupRestoreCommand() *cli.Command {
 			originFlag(),
 			&cli.StringFlag{Name: "as", Usage: "restore as a new guest called `NAME`; the original is not changed"},
 			&cli.BoolFlag{Name: "start", Usage: "start the guest even if it was stopped when it was backed up", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "instant", Usage: "start the guest at once and stream its disks from the backup (deleted or new guests only)", DisableDefaultText: true},
+			&cli.BoolFlag{
+				Name: "instant", Usage: "start the guest at once and stream its disks from the backup (deleted or new guests only)", DisableDefaultText: true,
+			},
 			&cli.BoolFlag{Name: "no-memory", Usage: "restore only the disks; the guest boots instead of resuming", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "discard-current", Usage: "do not save the guest's current state as a snapshot first", DisableDefaultText: true},
 			forceFlag("skip the failover capacity and free space checks"),
@@ -290,7 +297,8 @@ func backupTest(c *cli.Context) error {
 	}
 	onProgress, done := backupProgress(c)
 	work, err := backupClient(c).Test(c.Context, args[0], api.BackupTestOptions{
-		ID: c.String("id"), Place: c.String("from"), Origin: c.String("origin"), Console: c.String("console"), TimeoutSeconds: timeout.Seconds(), Force: c.Bool("force"),
+		ID: c.String("id"), Place: c.String("from"), Origin: c.String("origin"),
+		Console: c.String("console"), TimeoutSeconds: timeout.Seconds(), Force: c.Bool("force"),
 	}, onProgress)
 	done()
 	if err != nil {

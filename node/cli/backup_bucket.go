@@ -23,7 +23,9 @@ import (
 // command must look them up, because the agents that connect to the bucket cannot see this user's
 // environment or files.
 func addBucketSettings(c *cli.Context, options *api.BackupTargetOptions) error {
-	err := resolveBucket(awsOptions{File: c.String("credentials"), Profile: c.String("profile"), Region: c.String("region"), CAFile: c.String("ca-file"), Getenv: os.Getenv}, options)
+	err := resolveBucket(awsOptions{
+		File: c.String("credentials"), Profile: c.String("profile"), Region: c.String("region"), CAFile: c.String("ca-file"), Getenv: os.Getenv,
+	}, options)
 	if err != nil {
 		return usageErrorf(c, "%v", err)
 	}
@@ -219,7 +221,8 @@ func resolveAWSSettings(o awsOptions) (awsSettings, error) {
 	case key.hasKey() || o.Profile != "":
 		return awsSettings{}, fmt.Errorf("%s lacks AWS_ACCESS_KEY_ID or AWS_SECRET_ACCESS_KEY", source)
 	}
-	return awsSettings{}, errors.New("the access key of the bucket is missing: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give --profile NAME or --credentials FILE")
+	return awsSettings{}, errors.New("the access key of the bucket is missing: " +
+		"set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give --profile NAME or --credentials FILE")
 }
 
 func (p awsProfile) hasKey() bool { return p["aws_access_key_id"]+p["aws_secret_access_key"] != "" }
@@ -254,7 +257,8 @@ func (o awsOptions) loadProfile() (name string, credentials, config awsProfile, 
 		}
 		slices.Sort(known)
 		known = slices.DeleteFunc(slices.Compact(known), func(name string) bool { return name == unnamedProfile })
-		return "", nil, nil, fmt.Errorf("there is no profile %q in %s: choose one with --profile (found: %s)", name, path, cmp.Or(strings.Join(known, ", "), "none"))
+		return "", nil, nil, fmt.Errorf("there is no profile %q in %s: choose one with --profile (found: %s)",
+			name, path, cmp.Or(strings.Join(known, ", "), "none"))
 	}
 	return name, all[name], configs[name], nil
 }

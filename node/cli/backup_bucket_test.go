@@ -46,7 +46,10 @@ func TestBucketSettingsReachTheAgent(t *testing.T) {
 	if code, _, stderr := run("", "backup", "target", "add", "cloud", "s3://bucket/site"); code != 0 {
 		t.Fatal(stderr)
 	}
-	want := api.BackupTargetOptions{Name: "cloud", URL: "s3:https://s3.example.com/bucket/site", AccessKey: "id", SecretKey: "secret", SessionToken: "token", Region: "eu-west-3", CA: certificate}
+	want := api.BackupTargetOptions{
+		Name: "cloud", URL: "s3:https://s3.example.com/bucket/site",
+		AccessKey: "id", SecretKey: "secret", SessionToken: "token", Region: "eu-west-3", CA: certificate,
+	}
 	var got api.BackupTargetOptions
 	if err := json.Unmarshal([]byte(a.body), &got); err != nil || got != want {
 		t.Errorf("the agent got %+v, %v", got, err)
@@ -54,10 +57,13 @@ func TestBucketSettingsReachTheAgent(t *testing.T) {
 }
 
 var awsTestFiles = map[string]string{
-	".aws/credentials": "[default]\naws_access_key_id = D\naws_secret_access_key = d\n\n; a comment\n[site] # shop\r\nAWS_ACCESS_KEY_ID=S\r\naws_secret_access_key: s=+/\r\n" +
+	".aws/credentials": "[default]\naws_access_key_id = D\naws_secret_access_key = d\n\n; a comment\n" +
+		"[site] # shop\r\nAWS_ACCESS_KEY_ID=S\r\naws_secret_access_key: s=+/\r\n" +
 		"aws_session_token = t==\r\n[half]\naws_access_key_id = H\n[last]\naws_access_key_id = L\naws_secret_access_key = hunter2\n",
-	".aws/config": "[default]\nregion = r-default\n[profile site]\ns3 =\n  region = nested\nregion = r-site\nca_bundle = /site.pem\n[last]\nregion = not-a-profile\n" +
-		"[profile \"in config\"]\naws_access_key_id = C\naws_secret_access_key = c\n[profile role]\nrole_arn = arn:aws:iam::1:role/x\ncredential_source = Ec2InstanceMetadata\n" +
+	".aws/config": "[default]\nregion = r-default\n[profile site]\ns3 =\n  region = nested\nregion = r-site\nca_bundle = /site.pem\n" +
+		"[last]\nregion = not-a-profile\n" +
+		"[profile \"in config\"]\naws_access_key_id = C\naws_secret_access_key = c\n" +
+		"[profile role]\nrole_arn = arn:aws:iam::1:role/x\ncredential_source = Ec2InstanceMetadata\n" +
 		"[profile process]\ncredential_process = /bin/false\n[sso-session x]\nregion = sso\n",
 	"shell": "export AWS_ACCESS_KEY_ID=F\nexport AWS_SECRET_ACCESS_KEY=\"f\"\nexport AWS_SESSION_TOKEN='u'\nAWS_DEFAULT_REGION=r-shell\n",
 	"one":   "[only]\naws_access_key_id = O\naws_secret_access_key = o\n",
@@ -113,7 +119,8 @@ func TestResolveAWSSettings(t *testing.T) {
 		test.options.Getenv = func(name string) string { return env[name] }
 		s, err := resolveAWSSettings(test.options)
 		got := strings.Join([]string{s.AccessKey, s.SecretKey, s.SessionToken, s.Region, s.CAFile}, "|")
-		if message := fmt.Sprint(err); err == nil && got != test.want || err != nil && (!strings.Contains(message, test.want) || strings.Contains(message, "hunter2")) {
+		message := fmt.Sprint(err)
+		if err == nil && got != test.want || err != nil && (!strings.Contains(message, test.want) || strings.Contains(message, "hunter2")) {
 			t.Errorf("%s %+v: %s, %v; want %s", test.env, test.options, got, err, test.want)
 		}
 	}

@@ -14,8 +14,12 @@ import (
 // retentionFlags returns the --keep-* flags, which set how many backups of a guest are retained.
 func retentionFlags() (flags []cli.Flag) {
 	for _, f := range [][2]string{
-		{"last", "keep the last `N` backups of each guest"}, {"hourly", "keep one backup per hour for the last `N` hours that have backups"},
-		{"daily", "keep one backup per day for the last `N` days that have backups"}, {"weekly", "keep one backup per week for the last `N` weeks that have backups"}, {"monthly", "keep one backup per month for the last `N` months that have backups"}, {"yearly", "keep one backup per year for the last `N` years that have backups"},
+		{"last", "keep the last `N` backups of each guest"},
+		{"hourly", "keep one backup per hour for the last `N` hours that have backups"},
+		{"daily", "keep one backup per day for the last `N` days that have backups"},
+		{"weekly", "keep one backup per week for the last `N` weeks that have backups"},
+		{"monthly", "keep one backup per month for the last `N` months that have backups"},
+		{"yearly", "keep one backup per year for the last `N` years that have backups"},
 	} {
 		flags = append(flags, &cli.IntFlag{Name: "keep-" + f[0], Usage: f[1], DefaultText: "0"})
 	}
@@ -133,7 +137,9 @@ func backupCheckCommand() *cli.Command {
 			"A target with missing files is not pruned until the files are back or you use --accept-loss.",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "read-data", Usage: "read all data and verify its checksums", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "accept-loss", Usage: "write off missing backups and packs; the next prune frees their data permanently", DisableDefaultText: true},
+			&cli.BoolFlag{
+				Name: "accept-loss", Usage: "write off missing backups and packs; the next prune frees their data permanently", DisableDefaultText: true,
+			},
 		},
 		Action: backupCheck,
 	}
@@ -172,7 +178,8 @@ func backupCheck(c *cli.Context) error {
 	}
 	if found.Incomplete {
 		return api.Errorf(api.Failed, "backup target %s is incomplete: %s", work.Place, strings.Join(found.Broken, "; ")).
-			WithHint("If the target is still being copied, wait for the copy to finish. If the files are permanently lost, run `vmctl backup check %s --accept-loss`.", work.Place)
+			WithHint("If the target is still being copied, wait for the copy to finish. "+
+				"If the files are permanently lost, run `vmctl backup check %s --accept-loss`.", work.Place)
 	}
 	if len(found.Broken) > 0 {
 		return api.Errorf(api.Failed, "some backups in %s cannot be fully restored: %s", work.Place, strings.Join(found.Broken, "; ")).
@@ -184,7 +191,8 @@ func backupCheck(c *cli.Context) error {
 func backupPruneCommand() *cli.Command {
 	return &cli.Command{
 		Name: "prune", Usage: "remove old backups from a target and free their space", ArgsUsage: "TARGET",
-		Description: "Without --keep flags, the retention of each guest's schedule applies, and guests without a\nschedule keep all their backups. A guest's newest good backup is never removed.\n" +
+		Description: "Without --keep flags, the retention of each guest's schedule applies, and guests without a\n" +
+			"schedule keep all their backups. A guest's newest good backup is never removed.\n" +
 			"Backups from other clusters are removed only if --origin selects them.\n\n" +
 			"Examples:\n   vmctl backup prune nas\n   vmctl backup prune nas --keep-daily 7 --keep-monthly 12 --dry-run",
 		Flags: append(retentionFlags(),
@@ -205,7 +213,8 @@ func backupPrune(c *cli.Context) error {
 		return err
 	}
 	onProgress, done := backupProgress(c)
-	work, err := backupClient(c).Prune(c.Context, args[0], api.BackupPruneOptions{VM: c.String("vm"), Origin: c.String("origin"), Keep: keep, DryRun: c.Bool("dry-run")}, onProgress)
+	options := api.BackupPruneOptions{VM: c.String("vm"), Origin: c.String("origin"), Keep: keep, DryRun: c.Bool("dry-run")}
+	work, err := backupClient(c).Prune(c.Context, args[0], options, onProgress)
 	done()
 	if err != nil {
 		return err

@@ -17,12 +17,14 @@ import (
 )
 
 func backupTargetCommand() *cli.Command {
-	command := commandGroup("target", "manage backup targets: directories and S3 buckets", targetAddCommand("add", "add a directory or an S3 bucket as a backup target"), &cli.Command{
-		Name: "ls", Usage: "list backup targets with their status and schedules", Action: targetList,
-	}, &cli.Command{
-		Name: "rm", Usage: "remove a backup target; the backups in it are not deleted", ArgsUsage: "NAME", Action: targetRemove,
-		Description: "You need the target's encryption key to add it again.",
-	})
+	command := commandGroup("target", "manage backup targets: directories and S3 buckets",
+		targetAddCommand("add", "add a directory or an S3 bucket as a backup target"),
+		&cli.Command{Name: "ls", Usage: "list backup targets with their status and schedules", Action: targetList},
+		&cli.Command{
+			Name: "rm", Usage: "remove a backup target; the backups in it are not deleted", ArgsUsage: "NAME", Action: targetRemove,
+			Description: "You need the target's encryption key to add it again.",
+		},
+	)
 	command.Aliases = []string{"place"}
 	return command
 }
@@ -44,7 +46,9 @@ func targetAddCommand(name, usage string) *cli.Command {
 			"Examples:\n   vmctl backup target add nas dir:/mnt/nas/vmctl --key-file /root/backup.key\n" +
 			"   vmctl backup target add cloud s3:https://s3.example.com/bucket/site --credentials /root/s3",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "key-file", Usage: "read the encryption key from `FILE`, or write a new key to it", EnvVars: []string{"VMCTL_BACKUP_KEY_FILE"}},
+			&cli.StringFlag{
+				Name: "key-file", Usage: "read the encryption key from `FILE`, or write a new key to it", EnvVars: []string{"VMCTL_BACKUP_KEY_FILE"},
+			},
 			&cli.StringFlag{Name: "credentials", Usage: "read the bucket's access key from this `FILE`"},
 			&cli.StringFlag{Name: "region", Usage: "bucket `REGION`; default: $AWS_REGION, $AWS_DEFAULT_REGION, the profile, or ask the server"},
 			&cli.StringFlag{Name: "profile", Usage: "use profile `NAME` from --credentials or ~/.aws; default: $AWS_PROFILE, or 'default'"},
@@ -68,7 +72,8 @@ func targetAdd(c *cli.Context) error {
 		}
 		options.LimitBytes = int64(limit)
 	}
-	if path, ok := strings.CutPrefix(options.URL, "dir:"); ok && !filepath.IsAbs(path) { // make the path absolute, because the agent has a different working directory
+	// Make the path absolute, because the agent has a different working directory.
+	if path, ok := strings.CutPrefix(options.URL, "dir:"); ok && !filepath.IsAbs(path) {
 		if path, err = filepath.Abs(path); err != nil {
 			return usageErrorf(c, "%v", err)
 		}
@@ -115,7 +120,8 @@ func targetAdd(c *cli.Context) error {
 			fmt.Fprintf(w, "\n"+
 				"   key: %s\n"+
 				"\n"+
-				"The backups cannot be recovered without this key. It is not shown again%s.\n", target.Key, ifElse(stored, "; it was saved to "+file, ": store it somewhere other than these two hosts"))
+				"The backups cannot be recovered without this key. It is not shown again%s.\n",
+				target.Key, ifElse(stored, "; it was saved to "+file, ": store it somewhere other than these two hosts"))
 		}
 	})
 }

@@ -32,7 +32,8 @@ func TestBucketNeedsAnAccessKey(t *testing.T) {
 			t.Errorf("%q: exit code %d, %s", text, code, stderr)
 		}
 	}
-	if code, _, stderr := run("", "backup", "target", "add", "cloud", "s3:https://s3.example.com/site"); code != 2 || !strings.Contains(stderr, "AWS_ACCESS_KEY_ID") {
+	code, _, stderr := run("", "backup", "target", "add", "cloud", "s3:https://s3.example.com/site")
+	if code != 2 || !strings.Contains(stderr, "AWS_ACCESS_KEY_ID") {
 		t.Errorf("without an access key: exit code %d, %s", code, stderr)
 	}
 }
@@ -70,7 +71,8 @@ func TestMissingKeyFile(t *testing.T) {
 		a := startFakeAgent(t, map[string]any{"error": map[string]string{"code": "usage", "message": message}})
 		a.status = 400
 		file := filepath.Join(t.TempDir(), "key")
-		if code, _, stderr := run("", "backup", "target", "add", "nas", "dir:/mnt/nas", "--key-file", file); code != 2 || !strings.Contains(stderr, "There is no file "+file) {
+		code, _, stderr := run("", "backup", "target", "add", "nas", "dir:/mnt/nas", "--key-file", file)
+		if code != 2 || !strings.Contains(stderr, "There is no file "+file) {
 			t.Errorf("%s: exit code %d, %s", message, code, stderr)
 		}
 	}

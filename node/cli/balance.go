@@ -90,7 +90,8 @@ func setService(c *cli.Context) error {
 		return err
 	}
 	s, err := api.LoadClient{Client: agentClient(c)}.SetService(c.Context, api.LoadBalancedService{
-		Name: args[0], Address: args[1], Bridge: c.String("bridge"), Ports: c.IntSlice("port"), To: c.StringSlice("to"), Gateway: c.String("gateway"), Check: c.String("check"),
+		Name: args[0], Address: args[1], Bridge: c.String("bridge"), Ports: c.IntSlice("port"),
+		To: c.StringSlice("to"), Gateway: c.String("gateway"), Check: c.String("check"),
 	})
 	if err != nil {
 		return err

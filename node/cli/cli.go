@@ -59,15 +59,20 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 			"Exit codes: 0 success; 1 failure; 2 usage error; 3 not found; 4 conflict with the current\n" +
 			"state; 5 node unreachable; 6 refused for safety.",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "socket", Value: defaultRuntimeDir + "/" + socketName, EnvVars: []string{"VMCTL_SOCKET"}, Usage: "`PATH` of the agent's socket"},
+			&cli.StringFlag{
+				Name: "socket", Value: defaultRuntimeDir + "/" + socketName, EnvVars: []string{"VMCTL_SOCKET"}, Usage: "`PATH` of the agent's socket",
+			},
 			&cli.StringFlag{Name: "output", Value: "table", EnvVars: []string{"VMCTL_OUTPUT"}, Usage: "print results in this `FORMAT`: table or json"},
 			&cli.StringFlag{Name: "remote", Usage: "run the command at the site `NAME`; see 'vmctl remote'"},
 			&cli.StringFlag{Name: "node", Usage: "run the command on the cluster's node `NAME`"},
 		},
 		Before: checkGlobalFlags,
 		Commands: setUsageHandlers(withConnection("", []*cli.Command{
-			nodeCommand(), clusterCommand(), witnessCommand(), vmCommand(), snapshotCommand(), backupCommand(), exportCommand(), importCommand(), imageCommand(), poolCommand(), deviceCommand(), applyCommand(), migrateCommand(), haCommand(), ftCommand(),
-			eventsCommand(), statusCommand(), jobCommand(), topCommand(), balanceCommand(), webConsoleCommand(), remoteCommand(), doctorCommand(), supportCommand(), guardCommand(), senderCommand(), watchdogCommand(),
+			nodeCommand(), clusterCommand(), witnessCommand(), vmCommand(), snapshotCommand(), backupCommand(),
+			exportCommand(), importCommand(), imageCommand(), poolCommand(), deviceCommand(), applyCommand(),
+			migrateCommand(), haCommand(), ftCommand(),
+			eventsCommand(), statusCommand(), jobCommand(), topCommand(), balanceCommand(), webConsoleCommand(),
+			remoteCommand(), doctorCommand(), supportCommand(), guardCommand(), senderCommand(), watchdogCommand(),
 		})),
 		Reader:                 stdin,
 		Writer:                 stdout,

@@ -163,7 +163,8 @@ func printVersions(w *tabwriter.Writer, members []api.Member) {
 		console := ifElse(m.Version == "", "unknown\t-", "off\t-")
 		if m.Console != nil {
 			left := time.Until(m.Console.CertificateExpires.Time)
-			console = fmt.Sprintf("%s\t%s, %s", m.Console.URL, m.Console.CertificateExpires.Local().Format(time.DateOnly), ifElse(left < 0, "EXPIRED", "in "+pluralize(int(left.Hours()/24), "day")))
+			validity := ifElse(left < 0, "EXPIRED", "in "+pluralize(int(left.Hours()/24), "day"))
+			console = fmt.Sprintf("%s\t%s, %s", m.Console.URL, m.Console.CertificateExpires.Local().Format(time.DateOnly), validity)
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", m.Name, cmp.Or(m.Version, "unknown"), cmp.Or(m.QEMU, "unknown"), console)
 	}

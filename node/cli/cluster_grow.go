@@ -26,14 +26,18 @@ func growthCommands() []*cli.Command {
 		},
 		{
 			Name: "set", Usage: "change the settings of a grown cluster",
-			Flags:  []cli.Flag{&cli.StringFlag{Name: "reprotect-after", Usage: "give a guest a new replica when its replica's node has been unreachable for `TIME`; at first 5m"}},
+			Flags: []cli.Flag{&cli.StringFlag{
+				Name: "reprotect-after", Usage: "give a guest a new replica when its replica's node has been unreachable for `TIME`; at first 5m",
+			}},
 			Action: clusterSet,
 		},
 		{
 			Name: "remove", Usage: "remove another node from a grown cluster", ArgsUsage: "NODE",
 			Description: "A node that answers must be in maintenance and own no guest. Guests whose replica is there get\n" +
 				"a new one. The cluster never uses the node's name again.",
-			Flags:  []cli.Flag{&cli.BoolFlag{Name: "confirm-off", Usage: "confirm that the unreachable host is powered off, and stays off", DisableDefaultText: true}},
+			Flags: []cli.Flag{&cli.BoolFlag{
+				Name: "confirm-off", Usage: "confirm that the unreachable host is powered off, and stays off", DisableDefaultText: true,
+			}},
 			Action: clusterRemove,
 		},
 		{Name: "shrink", Usage: "turn a grown cluster of two nodes into a pair, without etcd", Action: clusterShrink},
@@ -167,5 +171,6 @@ func printGrown(w io.Writer, cluster api.Cluster) {
 	if cluster.Etcd.Problem != "" {
 		where += "; " + cluster.Etcd.Problem
 	}
-	fmt.Fprintf(w, "\netcd runs %s\na guest gets a new replica when its replica's node has been unreachable for %v\n", where, time.Duration(cluster.ReprotectAfterSeconds*float64(time.Second)))
+	delay := time.Duration(cluster.ReprotectAfterSeconds * float64(time.Second))
+	fmt.Fprintf(w, "\netcd runs %s\na guest gets a new replica when its replica's node has been unreachable for %v\n", where, delay)
 }

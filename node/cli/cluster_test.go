@@ -19,7 +19,8 @@ func TestClusterTableShowsTiebreaker(t *testing.T) {
 	}{
 		{api.Cluster{Mode: "none"}, "no witness: when a node dies, an alarm is raised"},
 		{api.Cluster{Mode: "bias", Bias: "a"}, "bias: only a takes guests over automatically"},
-		{api.Cluster{Mode: "fence", FenceDelaySeconds: 5}, "fence: a node powers off its unreachable peer, then takes over its guests (the owner may fence 5 s earlier)"},
+		{api.Cluster{Mode: "fence", FenceDelaySeconds: 5},
+			"fence: a node powers off its unreachable peer, then takes over its guests (the owner may fence 5 s earlier)"},
 		{api.Cluster{Mode: "witness", Witness: &api.Witness{Name: "w", Addr: "10.0.0.3:7441"}}, "10.0.0.3:7441"},
 		{api.Cluster{Mode: "witness"}, "witness: this node does not know the witness yet"},
 	} {
@@ -40,7 +41,8 @@ func TestClusterTableShowsTiebreaker(t *testing.T) {
 func TestTimingText(t *testing.T) {
 	for failoverSeconds, want := range map[float64]string{
 		0.905: "a lease lasts 0.5 s; guests fail over when their node is unreachable for 0.9 s",
-		30.5:  "a lease lasts 0.5 s; guests fail over when their node is unreachable for 30.5 s, and sooner once the earlier, longer leases have expired, in at most 31 s",
+		30.5: "a lease lasts 0.5 s; guests fail over when their node is unreachable for 30.5 s, " +
+			"and sooner once the earlier, longer leases have expired, in at most 31 s",
 	} {
 		if got := timingText(api.Cluster{LeaseSeconds: 0.5, TakeoverSeconds: failoverSeconds}); got != want {
 			t.Error(got)
@@ -49,7 +51,8 @@ func TestTimingText(t *testing.T) {
 	for _, length := range []time.Duration{ha.MinLease, ha.DefaultLeaseTiming().Lease, ha.MaxLease} {
 		timing := ha.DefaultLeaseTiming()
 		timing.Lease = length
-		if got := timingText(api.Cluster{LeaseSeconds: length.Seconds(), TakeoverSeconds: timing.LeaseExpiryWait().Seconds()}); strings.Contains(got, "sooner") {
+		got := timingText(api.Cluster{LeaseSeconds: length.Seconds(), TakeoverSeconds: timing.LeaseExpiryWait().Seconds()})
+		if strings.Contains(got, "sooner") {
 			t.Error(got)
 		}
 	}

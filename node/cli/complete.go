@@ -33,9 +33,11 @@ var (
 		"device": "@device", "remove-device": "@device", "backup to": "@target", "backup from": "@target",
 	}
 	argumentValues = map[string][]string{
-		"vm": {"@guest"}, "vm create": nil, "vm register": nil, "vm disk": {"@guest", "@disk"}, "vm disk add": {"@guest"}, "vm disk move": {"@guest", "@disk", "@pool"},
+		"vm": {"@guest"}, "vm create": nil, "vm register": nil,
+		"vm disk": {"@guest", "@disk"}, "vm disk add": {"@guest"}, "vm disk move": {"@guest", "@disk", "@pool"},
 		"snapshot": {"@guest", "@snapshot"}, "snapshot create": {"@guest"}, "snapshot ls": {"@guest"},
-		"backup": {"@guest"}, "backup init": nil, "backup target": nil, "backup target rm": {"@target"}, "backup check": {"@target"}, "backup prune": {"@target"},
+		"backup": {"@guest"}, "backup init": nil, "backup target": nil,
+		"backup target rm": {"@target"}, "backup check": {"@target"}, "backup prune": {"@target"},
 		"migrate": {"@guest"}, "export": {"@guest"}, "ft": {"@guest"}, "top": {"@guest"},
 		"ha why": {"@guest"}, "ha promote": {"@guest"}, "ha what-if": {"@node witness"}, "ha mode": {"none fence bias"}, "node maintenance": {"on off"},
 		"pool rm": {"@pool"}, "device rm": {"@device"}, "remote rm": {"@remote"}, "image rm": {"@image"}, "job cancel": {"@job"},

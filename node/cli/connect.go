@@ -87,12 +87,14 @@ func loadRemote(name string) (remote.Site, error) {
 func startPackagedAgent(c *cli.Context) error {
 	exists := func(path string) bool { _, err := os.Stat(path); return err == nil }
 	socket := defaultRuntimeDir + "/" + socketName
-	if isElsewhere(c) || c.String("socket") != socket || os.Geteuid() != 0 || exists(socket) || exists(defaultStateDir+"/vmctl.db") || !exists("/run/systemd/system") {
+	if isElsewhere(c) || c.String("socket") != socket || os.Geteuid() != 0 ||
+		exists(socket) || exists(defaultStateDir+"/vmctl.db") || !exists("/run/systemd/system") {
 		return nil
 	}
 	fmt.Fprintln(c.App.ErrWriter, "starting the agent: systemctl enable --now vmctl")
 	if out, err := exec.CommandContext(c.Context, "systemctl", "enable", "--now", "vmctl.service").CombinedOutput(); err != nil {
-		return api.Errorf(api.Unreachable, "start the agent: %v: %s", err, strings.TrimSpace(string(out))).WithHint("See `vmctl doctor` and `journalctl -u vmctl`.")
+		return api.Errorf(api.Unreachable, "start the agent: %v: %s", err, strings.TrimSpace(string(out))).
+			WithHint("See `vmctl doctor` and `journalctl -u vmctl`.")
 	}
 	return nil
 }
@@ -104,7 +106,8 @@ func agentClient(c *cli.Context) *api.Client {
 	}
 	client := api.NewClient(c.String("socket"))
 	client.Caller.SudoUser = cmp.Or(os.Getenv("SUDO_USER"), os.Getenv("DOAS_USER"))
-	if u, err := user.LookupId(strconv.Itoa(os.Geteuid())); err == nil { // send the user name too, because an older agent does not look it up before it forwards a request to the peer
+	// Send the user name too, because an older agent does not look it up before it forwards a request to the peer.
+	if u, err := user.LookupId(strconv.Itoa(os.Geteuid())); err == nil {
 		client.Caller.User = u.Username
 	}
 	return client

@@ -97,7 +97,8 @@ func deviceScan(c *cli.Context) error {
 	return printResult(c, scan, func(w *tabwriter.Writer) {
 		fmt.Fprintln(w, "NODE\tLOCATION\tNAME\tDESCRIPTION\tUSABLE")
 		for _, d := range scan.Devices {
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", d.Node, d.Location, cmp.Or(d.Device, "-"), tableCell(d.Description), ifElse(d.Problem == "", "yes", "no: "+d.Problem))
+			usable := ifElse(d.Problem == "", "yes", "no: "+d.Problem)
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", d.Node, d.Location, cmp.Or(d.Device, "-"), tableCell(d.Description), usable)
 		}
 	})
 }
@@ -143,5 +144,6 @@ func editDevices(c *cli.Context, devices []vm.Device) ([]vm.Device, error) {
 }
 
 func guestDeviceText(d api.GuestDevice) string {
-	return d.Name + ", " + d.Type + ifElse(d.Required, ", required", "") + ifElse(d.Attached, ", attached", "") + ifElse(d.Problem != "", ", MISSING: "+d.Problem, "")
+	return d.Name + ", " + d.Type + ifElse(d.Required, ", required", "") + ifElse(d.Attached, ", attached", "") +
+		ifElse(d.Problem != "", ", MISSING: "+d.Problem, "")
 }

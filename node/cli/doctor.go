@@ -51,7 +51,8 @@ func checkConfigFile(file string) doctor.Finding {
 		resolved, problem := resolveListenAddr(listen)
 		if problem = cmp.Or(problem, listenAddrProblem(resolved, addrs)); problem != "" && err == nil {
 			return doctor.Finding{Grade: doctor.GradeWarning, Subject: configurationSubject, Found: problem,
-				Advice: "set `listen` to the address at which the peer reaches this host, and run `systemctl restart vmctl`; no change is needed if the address is assigned later"}
+				Advice: "set `listen` to the address at which the peer reaches this host, and run `systemctl restart vmctl`; " +
+					"no change is needed if the address is assigned later"}
 		}
 	}
 	return doctor.Finding{Grade: doctor.GradeOK, Subject: configurationSubject, Found: file + " has no errors"}
@@ -116,7 +117,8 @@ func checkCPUOvercommit(c *cli.Context) (findings []doctor.Finding) {
 		return nil
 	}
 	for _, text := range cpuOvercommitWarnings(&cluster) {
-		findings = append(findings, doctor.Finding{Grade: doctor.GradeWarning, Subject: "CPUs", Found: text, Advice: "the guests will run, but more slowly; give them fewer CPUs if that is a problem"})
+		findings = append(findings, doctor.Finding{Grade: doctor.GradeWarning, Subject: "CPUs", Found: text,
+			Advice: "the guests will run, but more slowly; give them fewer CPUs if that is a problem"})
 	}
 	return findings
 }
@@ -136,7 +138,8 @@ func redundancyFindings(status api.Status) (findings []doctor.Finding) {
 	for _, u := range status.Node.Uplinks {
 		finding := doctor.Finding{Grade: doctor.GradeOK, Subject: "uplink", Found: u.Bridge + " reaches the LAN"}
 		if !u.Up {
-			finding.Grade, finding.Found, finding.Advice = doctor.GradeWarning, u.Bridge+": "+u.Reason, "guests on this bridge are unreachable on this host; check the cable and the switch port"
+			finding.Grade, finding.Found = doctor.GradeWarning, u.Bridge+": "+u.Reason
+			finding.Advice = "guests on this bridge are unreachable on this host; check the cable and the switch port"
 		}
 		findings = append(findings, finding)
 	}
@@ -146,21 +149,25 @@ func redundancyFindings(status api.Status) (findings []doctor.Finding) {
 			finding := doctor.Finding{Grade: doctor.GradeOK, Subject: "path to " + peer.Name, Found: p.Addr + " answers"}
 			switch {
 			case !p.Up:
-				finding.Grade, finding.Found, finding.Advice = doctor.GradeWarning, p.Addr+" does not answer", "check the cable, the firewall, and `listen` on "+peer.Name
+				finding.Grade, finding.Found = doctor.GradeWarning, p.Addr+" does not answer"
+				finding.Advice = "check the cable, the firewall, and `listen` on " + peer.Name
 			case len(peer.Paths) == 1:
-				finding.Found, finding.Advice = p.Addr+" answers, and is the only path", "if it fails, guests are not protected; `listen` takes a second address, such as one on a direct cable"
+				finding.Found = p.Addr + " answers, and is the only path"
+				finding.Advice = "if it fails, guests are not protected; `listen` takes a second address, such as one on a direct cable"
 			}
 			findings = append(findings, finding)
 		}
 	}
 	for _, p := range status.Node.Pools {
 		if p.Problem != "" {
-			findings = append(findings, doctor.Finding{Grade: doctor.GradeWarning, Subject: "pool " + p.Name, Found: p.Problem, Advice: "mount or repair its storage; its guests and replicas wait for it"})
+			findings = append(findings, doctor.Finding{Grade: doctor.GradeWarning, Subject: "pool " + p.Name, Found: p.Problem,
+				Advice: "mount or repair its storage; its guests and replicas wait for it"})
 		}
 	}
 	for _, alarm := range status.Node.Alarms {
 		if alarm.Kind == "disk-failed" || alarm.Kind == "shared-storage-lost" {
-			findings = append(findings, doctor.Finding{Grade: doctor.GradeWarning, Subject: "disks", Found: alarm.Text, Advice: "check the drive with `dmesg` and `smartctl -a`, or the file server"})
+			findings = append(findings, doctor.Finding{Grade: doctor.GradeWarning, Subject: "disks", Found: alarm.Text,
+				Advice: "check the drive with `dmesg` and `smartctl -a`, or the file server"})
 		}
 	}
 	return findings
@@ -191,9 +198,11 @@ func checkWatchdogLease(c *cli.Context) []doctor.Finding {
 		return nil
 	}
 	required, actual := status.Node.WatchdogLeaseSeconds, status.Cluster.LeaseSeconds
-	finding := doctor.Finding{Grade: doctor.GradeOK, Subject: "lease", Found: fmt.Sprintf("lasts %g s; the watchdog %s needs at least %g s", actual, status.Node.Watchdog, required)}
+	finding := doctor.Finding{Grade: doctor.GradeOK, Subject: "lease",
+		Found: fmt.Sprintf("lasts %g s; the watchdog %s needs at least %g s", actual, status.Node.Watchdog, required)}
 	if actual < required {
-		finding.Grade, finding.Advice = doctor.GradeWarning, fmt.Sprintf("the watchdog resets this host too late for a safe failover; run `vmctl ha timing %gs`", required)
+		finding.Grade = doctor.GradeWarning
+		finding.Advice = fmt.Sprintf("the watchdog resets this host too late for a safe failover; run `vmctl ha timing %gs`", required)
 	}
 	return []doctor.Finding{finding}
 }

@@ -22,8 +22,13 @@ func eventsCommand() *cli.Command {
 			&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "keep printing new events until Ctrl-C", DisableDefaultText: true},
 			&cli.DurationFlag{Name: "since", Usage: "show only events from the last `TIME`, such as 10m or 24h", DefaultText: "all"},
 			&cli.StringFlag{Name: "vm", Usage: "show only events of the guest `NAME`"},
-			&cli.StringFlag{Name: "nodes", Usage: "show the events of both nodes merged by time, or only this node's: `both|local`", DefaultText: "both; local with --output json"},
-			&cli.BoolFlag{Name: "decisions", Usage: "also show each decision on whether a node may run a guest, as 'vmctl ha why' does", DisableDefaultText: true},
+			&cli.StringFlag{
+				Name: "nodes", Usage: "show the events of both nodes merged by time, or only this node's: `both|local`",
+				DefaultText: "both; local with --output json",
+			},
+			&cli.BoolFlag{
+				Name: "decisions", Usage: "also show each decision on whether a node may run a guest, as 'vmctl ha why' does", DisableDefaultText: true,
+			},
 		},
 		Description: "With --output json, each line is one JSON object, and decisions are always included.\n" +
 			"\n" +
@@ -45,7 +50,8 @@ func eventsCommand() *cli.Command {
 			read := agentClient(c).Events
 			switch nodes := c.String("nodes"); {
 			case nodes == "both", nodes == "" && !isJSONOutput(c):
-				read = eventMerger{Read: read, OnPeerError: func(err error) { fmt.Fprintf(c.App.ErrWriter, "vmctl: showing only this node's events: %v\n", err) }}.Events
+				warn := func(err error) { fmt.Fprintf(c.App.ErrWriter, "vmctl: showing only this node's events: %v\n", err) }
+				read = eventMerger{Read: read, OnPeerError: warn}.Events
 			case nodes != "local" && nodes != "here" && nodes != "": // "here" is the former name of "local"
 				return usageErrorf(c, "--nodes %s: use both or local", nodes)
 			}
@@ -70,7 +76,8 @@ func eventsCommand() *cli.Command {
 }
 
 func printEvent(w *tabwriter.Writer, e api.Event) {
-	fmt.Fprintf(sanitizeOutput(w), "%s  %-8s %-8s %-18s %-12s %s\n", e.Time.Local().Format("2006-01-02 15:04:05.000"), e.Node, e.Severity, e.Kind, e.VM, e.Message)
+	fmt.Fprintf(sanitizeOutput(w), "%s  %-8s %-8s %-18s %-12s %s\n",
+		e.Time.Local().Format("2006-01-02 15:04:05.000"), e.Node, e.Severity, e.Kind, e.VM, e.Message)
 }
 
 // eventReader reads the events of one node. api.Client.Events is an eventReader.

@@ -25,7 +25,8 @@ func exportCommand() *cli.Command {
 			"The formats of other hypervisors do not include memory: ova holds the whole guest, and qcow2,\n" +
 			"vmdk and vhdx hold a single disk.\n" +
 			"\n" +
-			"Examples:\n   vmctl export till /mnt/usb/till.vmctl\n   vmctl export till till.vmctl --snapshot before-upgrade\n   vmctl export till till.ova\n   vmctl export till --to-disk /dev/sdc",
+			"Examples:\n   vmctl export till /mnt/usb/till.vmctl\n   vmctl export till till.vmctl --snapshot before-upgrade\n" +
+			"   vmctl export till till.ova\n   vmctl export till --to-disk /dev/sdc",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "snapshot", Usage: "export `SNAPSHOT` instead of the guest's current state"},
 			&cli.BoolFlag{Name: "no-memory", Usage: "export without memory; the guest boots when it is imported", DisableDefaultText: true},
@@ -76,7 +77,10 @@ func exportGuest(c *cli.Context) error {
 	if err := rejectEmpty(c, "snapshot", "format", "disk", "to-disk"); err != nil {
 		return err
 	}
-	options := api.ExportOptions{Snapshot: c.String("snapshot"), NoMemory: c.Bool("no-memory"), Format: c.String("format"), Disk: c.String("disk"), Device: absPath(c.String("to-disk"))}
+	options := api.ExportOptions{
+		Snapshot: c.String("snapshot"), NoMemory: c.Bool("no-memory"), Format: c.String("format"),
+		Disk: c.String("disk"), Device: absPath(c.String("to-disk")),
+	}
 	if options.Device != "" {
 		if options.Format != "" {
 			return usageErrorf(c, "--format applies only to files and cannot be used with --to-disk")
@@ -92,7 +96,8 @@ func exportGuest(c *cli.Context) error {
 	if options.Path, err = filepath.Abs(args[1]); err != nil {
 		return err
 	}
-	if ext := strings.TrimPrefix(strings.ToLower(filepath.Ext(options.Path)), "."); options.Format == "" && slices.Contains(api.ExportFormats, ext) && ext != api.ExportVmctl {
+	ext := strings.TrimPrefix(strings.ToLower(filepath.Ext(options.Path)), ".")
+	if options.Format == "" && slices.Contains(api.ExportFormats, ext) && ext != api.ExportVmctl {
 		options.Format = ext
 	}
 	if options.Format != "" && !slices.Contains(api.ExportFormats, options.Format) {
@@ -135,7 +140,8 @@ func exportDevice(c *cli.Context, vm string, options api.ExportOptions) error {
 			fmt.Fprintln(c.App.ErrWriter, "   no recognized contents")
 		}
 		if !isTerminal(c.App.Reader) || !isTerminal(c.App.ErrWriter) {
-			return api.Errorf(api.Unsafe, "all data on %s would be overwritten, and there is no terminal to ask for confirmation", d.Path).WithHint("To overwrite the device, use --force.")
+			return api.Errorf(api.Unsafe, "all data on %s would be overwritten, and there is no terminal to ask for confirmation", d.Path).
+				WithHint("To overwrite the device, use --force.")
 		}
 		fmt.Fprintf(c.App.ErrWriter, "All data on this device will be overwritten with %s. Continue? [y/N] ", vm)
 		if !readConfirmation(c.App.Reader) {

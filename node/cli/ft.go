@@ -35,7 +35,8 @@ func ftMeasure(c *cli.Context) error {
 		return usageErrorf(c, "--duration: %v", err)
 	}
 	lines, line := json.NewEncoder(c.App.Writer), newProgressLine(c)
-	trial, err := agentClient(c).TryHeld(c.Context, args[0], api.OutputBufferingMeasureOptions{Seconds: duration.Seconds()}, func(t api.OutputBufferingMeasurement) error {
+	options := api.OutputBufferingMeasureOptions{Seconds: duration.Seconds()}
+	trial, err := agentClient(c).TryHeld(c.Context, args[0], options, func(t api.OutputBufferingMeasurement) error {
 		if isJSONOutput(c) {
 			return lines.Encode(t)
 		}

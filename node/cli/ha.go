@@ -29,7 +29,10 @@ func haCommand() *cli.Command {
 				"   - a local guest is frozen because neither the peer nor the witness confirms its lease.\n\n" +
 				"The command is refused while the peer is reachable. If a witness is reachable, it must agree.\n\n" +
 				"Example:\n   vmctl ha promote till --confirm-peer-off",
-			Flags:  []cli.Flag{&cli.BoolFlag{Name: "confirm-peer-off", Usage: "confirm that you have checked that the peer is powered off", DisableDefaultText: true}, confirmOffFlag()},
+			Flags: []cli.Flag{
+				&cli.BoolFlag{Name: "confirm-peer-off", Usage: "confirm that you have checked that the peer is powered off", DisableDefaultText: true},
+				confirmOffFlag(),
+			},
 			Action: haPromote,
 		},
 		&cli.Command{
@@ -43,7 +46,10 @@ func haCommand() *cli.Command {
 				"Examples:\n   vmctl ha mode fence --delay 5s\n   vmctl ha mode bias --bias node-a",
 			Flags: []cli.Flag{
 				&cli.StringFlag{Name: "bias", Usage: "in bias mode: the `NODE` that guests fail over to"},
-				&cli.DurationFlag{Name: "delay", Value: 5 * time.Second, Usage: "in fence mode: the guests' owner may fence `TIME` before its peer; must exceed the fencing time"},
+				&cli.DurationFlag{
+					Name: "delay", Value: 5 * time.Second,
+					Usage: "in fence mode: the guests' owner may fence `TIME` before its peer; must exceed the fencing time",
+				},
 			},
 			Action: haMode,
 		},
@@ -147,7 +153,8 @@ func modeText(cluster api.Cluster) string {
 		}
 		return "witness: " + cluster.Witness.Addr + " is the tiebreaker"
 	case "fence":
-		return fmt.Sprintf("fence: a node powers off its unreachable peer, then takes over its guests (the owner may fence %g s earlier)", cluster.FenceDelaySeconds)
+		return fmt.Sprintf("fence: a node powers off its unreachable peer, then takes over its guests (the owner may fence %g s earlier)",
+			cluster.FenceDelaySeconds)
 	case "bias":
 		return "bias: only " + cluster.Bias + " takes guests over automatically"
 	}
@@ -283,7 +290,10 @@ func fallbackText(f api.ReplicaFallbackState) string {
 func haWhatIfCommand() *cli.Command {
 	return &cli.Command{
 		Name: "what-if", Usage: "show what would happen to each guest if a node, a part of it or the witness failed", ArgsUsage: "NODE|witness",
-		Flags: []cli.Flag{&cli.StringFlag{Name: "failure", Value: api.FailurePower, Usage: "the `PART` that the node loses: power, uplink, disk, or link (the path that replication uses)"}},
+		Flags: []cli.Flag{&cli.StringFlag{
+			Name: "failure", Value: api.FailurePower,
+			Usage: "the `PART` that the node loses: power, uplink, disk, or link (the path that replication uses)",
+		}},
 		Action: func(c *cli.Context) error {
 			args, err := exactArgs(c, "NODE")
 			if err != nil {
@@ -323,5 +333,6 @@ func printPromotionAdvice(w io.Writer, promotions ...api.ManualFailoverAdvice) {
 		fmt.Fprintf(w, "    %s\n      %s.\n", o.Command, o.Cost)
 	}
 	fmt.Fprintf(w, "\nDo not do this if %s is still running: two copies of a guest would write, and both would be damaged.\n", peer)
-	fmt.Fprintf(w, "Alternatively, switch %s on again; then no command is needed. If you do run the command, switch that host on only once it can reach this one.\n\n", peer)
+	fmt.Fprintf(w, "Alternatively, switch %s on again; then no command is needed. "+
+		"If you do run the command, switch that host on only once it can reach this one.\n\n", peer)
 }

@@ -50,7 +50,8 @@ func imageList(c *cli.Context) error {
 		}
 		fmt.Fprintln(w, "NAME\tSIZE\tFETCHED\tCHECKED\tFROM")
 		for _, i := range images {
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", i.Name, formatBytes(i.Bytes), i.Fetched.Local().Format(time.DateTime), ifElse(i.Checksum != "", "yes", "no checksum"), redact.URL(i.URL))
+			checked := ifElse(i.Checksum != "", "yes", "no checksum")
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", i.Name, formatBytes(i.Bytes), i.Fetched.Local().Format(time.DateTime), checked, redact.URL(i.URL))
 		}
 	})
 }

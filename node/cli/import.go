@@ -21,13 +21,15 @@ func importCommand() *cli.Command {
 		Name: "import", Usage: "import a guest from an export file, another hypervisor or a running machine", ArgsUsage: "FILE|DIR|URL|ssh://root@HOST",
 		Description: "A guest written by `vmctl export` keeps its name, UUID and addresses, and resumes where it was.\n" +
 			"Make sure that the original no longer runs at the other site.\n\n" +
-			"Guests from other hypervisors can be imported from OVA, OVF, .vmx, .vbox, libvirt XML or\nProxmox VE .conf files, with their disks in the same directory, or from a single disk image:\n" +
+			"Guests from other hypervisors can be imported from OVA, OVF, .vmx, .vbox, libvirt XML or\n" +
+			"Proxmox VE .conf files, with their disks in the same directory, or from a single disk image:\n" +
 			"VMDK, VHD, VHDX, VDI, qcow2 or raw. Unsupported features are listed before anything is copied.\n\n" +
 			"A running Linux machine is copied over SSH (P2V); root on this host needs key-based access to\n" +
 			"it. Its disks are copied in full first. Its file systems are then frozen while the remaining\n" +
 			"changes are copied.\n" +
 			"\n" +
-			"Examples:\n   vmctl import /mnt/usb/till.vmctl --dry-run\n   vmctl import till.vmctl --name till-test --start\n   vmctl import web.ova --bridge br0 --start\n   vmctl import ssh://root@old-server --name web",
+			"Examples:\n   vmctl import /mnt/usb/till.vmctl --dry-run\n   vmctl import till.vmctl --name till-test --start\n" +
+			"   vmctl import web.ova --bridge br0 --start\n   vmctl import ssh://root@old-server --name web",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "name", Usage: "name the guest `NAME`; a vmctl export then becomes a new guest with a new UUID and addresses"},
 			&cli.StringFlag{Name: "guest", Usage: "import the guest `NAME` from an OVF that contains several (a vApp)"},
@@ -115,13 +117,16 @@ func importGuest(c *cli.Context) error {
 		case g == nil && options.DryRun:
 			printImportPlan(w, work)
 		case g == nil && work.At != nil:
-			fmt.Fprintf(w, "%s imported from %s, as of %s; switch off the source machine before you start the guest\n", work.VM, path, work.At.Local().Format(time.DateTime))
+			fmt.Fprintf(w, "%s imported from %s, as of %s; switch off the source machine before you start the guest\n",
+				work.VM, path, work.At.Local().Format(time.DateTime))
 		case g == nil:
 			fmt.Fprintf(w, "%s imported from %s\n", work.VM, path)
 		case options.DryRun:
-			fmt.Fprintf(w, "%s, as of %s: %s, %s; machine %s, QEMU %s\n", g.VM, g.Time.Local().Format(time.DateTime), snapshotContentsText(api.Snapshot{Memory: g.Memory}), formatBytes(g.Bytes), g.Machine, g.QEMU)
+			fmt.Fprintf(w, "%s, as of %s: %s, %s; machine %s, QEMU %s\n", g.VM, g.Time.Local().Format(time.DateTime),
+				snapshotContentsText(api.Snapshot{Memory: g.Memory}), formatBytes(g.Bytes), g.Machine, g.QEMU)
 		default:
-			fmt.Fprintf(w, "%s %s here, as of %s\n", work.VM, ifElse(work.Resumed, "was imported and resumed", "was imported"), g.Time.Local().Format(time.DateTime))
+			fmt.Fprintf(w, "%s %s here, as of %s\n",
+				work.VM, ifElse(work.Resumed, "was imported and resumed", "was imported"), g.Time.Local().Format(time.DateTime))
 		}
 	})
 }
@@ -151,7 +156,8 @@ func printImportPlan(w io.Writer, work api.ImportExportProgress) {
 	}
 	for i, n := range f.NICs {
 		attachment := ifElse(n.Bridge != "", "on bridge "+n.Bridge, ifElse(n.Private != "", "on network "+n.Private+", guests only", "behind NAT"))
-		fmt.Fprintf(w, "NIC %d\t%s%s, %s\n", i+1, attachment, ifElse(n.VLAN != 0, fmt.Sprint(", VLAN ", n.VLAN), ""), ifElse(n.MAC != "", n.MAC, "with a new MAC address"))
+		vlan := ifElse(n.VLAN != 0, fmt.Sprint(", VLAN ", n.VLAN), "")
+		fmt.Fprintf(w, "NIC %d\t%s%s, %s\n", i+1, attachment, vlan, ifElse(n.MAC != "", n.MAC, "with a new MAC address"))
 	}
 	if len(f.Left) > 0 {
 		fmt.Fprintf(w, "left out\t%s\n", strings.Join(f.Left, ", "))

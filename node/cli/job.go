@@ -27,8 +27,8 @@ func jobList(c *cli.Context) error {
 	return printResult(c, jobs, func(w *tabwriter.Writer) {
 		fmt.Fprintln(w, ifElse(len(jobs) == 0, "no job is running", "ID\tNODE\tGUEST\tOPERATION\tUSER\tSTARTED\tPROGRESS"))
 		for _, j := range jobs {
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", j.ID, j.Node, cmp.Or(j.VM, "-"), j.Operation, cmp.Or(j.User, "-"), j.Started.Local().Format(time.DateTime),
-				j.Phase+ifElse(j.Progress > 0, " "+formatProgress(j.Progress, 0, 0), ""))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", j.ID, j.Node, cmp.Or(j.VM, "-"), j.Operation, cmp.Or(j.User, "-"),
+				j.Started.Local().Format(time.DateTime), j.Phase+ifElse(j.Progress > 0, " "+formatProgress(j.Progress, 0, 0), ""))
 		}
 	})
 }

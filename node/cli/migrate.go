@@ -24,12 +24,20 @@ func migrateCommand() *cli.Command {
 			"Examples:\n   vmctl migrate till --dry-run\n   vmctl migrate till",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "to", Usage: "migrate to `NODE`; default: the node of the replica, or the best one"},
-			&cli.BoolFlag{Name: "dry-run", Usage: "check whether the guest can be migrated and list all obstacles, without migrating", DisableDefaultText: true},
+			&cli.BoolFlag{
+				Name: "dry-run", Usage: "check whether the guest can be migrated and list all obstacles, without migrating", DisableDefaultText: true,
+			},
 			&cli.BoolFlag{Name: "protect", Usage: "keep the guest protected at level resume after the migration", DisableDefaultText: true},
-			&cli.StringFlag{Name: "mode", Value: api.MovePrecopy, Usage: "`MODE`: precopy (copy while running), stop (copy while paused) or postcopy (switch over first)"},
+			&cli.StringFlag{
+				Name: "mode", Value: api.MovePrecopy,
+				Usage: "`MODE`: precopy (copy while running), stop (copy while paused) or postcopy (switch over first)",
+			},
 			&cli.StringFlag{Name: "downtime", Value: "100ms", Usage: "target downtime: pause the guest for at most `TIME`"},
 			&cli.StringFlag{Name: "max-downtime", Value: "2s", Usage: "accept a downtime of up to `TIME` if the guest dirties memory too fast for --downtime"},
-			&cli.StringFlag{Name: "max-slowdown", Value: fmt.Sprintf("%v%%", 100*phase.DefaultSlowdown), Usage: "throttle such a guest by at most `PERCENT` so that the migration converges"},
+			&cli.StringFlag{
+				Name: "max-slowdown", Value: fmt.Sprintf("%v%%", 100*phase.DefaultSlowdown),
+				Usage: "throttle such a guest by at most `PERCENT` so that the migration converges",
+			},
 			&cli.StringFlag{Name: "max-bandwidth", Usage: "limit the transfer of disks and memory to `SIZE` per second; default: no limit"},
 			&cli.StringFlag{Name: "timeout", Usage: "cancel the migration if the copy takes longer than `TIME`; default: no limit"},
 			forceFlag("skip the failover capacity check"),

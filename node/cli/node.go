@@ -40,17 +40,31 @@ func nodeCommand() *cli.Command {
 				&cli.StringFlag{Name: "state-dir", Value: defaultStateDir, Usage: "`DIR` for disks and the database"},
 				&cli.StringFlag{Name: "runtime-dir", Value: defaultRuntimeDir, Usage: "`DIR` for sockets; keep the path short"},
 				&cli.StringFlag{Name: "ram-dir", Usage: "`DIR` for guest memory; must be on a tmpfs; default: the agent mounts one at /dev/shm/vmctl-NAME"},
-				&cli.StringFlag{Name: "listen", Usage: "listen for the peer on `ADDR:PORT`, or on several, best first and separated by commas; in a cluster, default :7440"},
+				&cli.StringFlag{
+					Name: "listen", Usage: "listen for the peer on `ADDR:PORT`, or on several, best first and separated by commas; in a cluster, default :7440",
+				},
 				&cli.StringFlag{Name: "advertise", Usage: "advertise `ADDR:PORT`, or several, to the peer instead of the --listen addresses"},
 				&cli.StringFlag{Name: "heartbeat-only", Usage: "keep replication off the path `ADDR:PORT`, one of this node's advertised addresses"},
 				&cli.StringFlag{Name: "accel", Value: "auto", Usage: "accelerator `NAME`: auto, kvm or tcg"},
-				&cli.StringFlag{Name: "dirty-tracking", Value: "auto", EnvVars: []string{"VMCTL_DIRTY_TRACKING"}, Usage: "dirty page tracking `METHOD` for checkpoints: auto, uffd-sync or hashing"},
+				&cli.StringFlag{
+					Name: "dirty-tracking", Value: "auto", EnvVars: []string{"VMCTL_DIRTY_TRACKING"},
+					Usage: "dirty page tracking `METHOD` for checkpoints: auto, uffd-sync or hashing",
+				},
 				&cli.StringFlag{Name: "watchdog", Usage: "watchdog `DEVICE` that resets this host if a guest cannot be stopped on lease expiry; default: none"},
-				&cli.BoolFlag{Name: "jail", Value: true, EnvVars: []string{"VMCTL_JAIL"}, Usage: "sandbox each QEMU under its own user, with access to its own files only"},
-				&cli.StringFlag{Name: "jail-paths", EnvVars: []string{"VMCTL_JAIL_PATHS"}, Usage: "extra `PATHS` visible in each QEMU sandbox, separated by colons"},
+				&cli.BoolFlag{
+					Name: "jail", Value: true, EnvVars: []string{"VMCTL_JAIL"},
+					Usage: "sandbox each QEMU under its own user, with access to its own files only",
+				},
+				&cli.StringFlag{
+					Name: "jail-paths", EnvVars: []string{"VMCTL_JAIL_PATHS"}, Usage: "extra `PATHS` visible in each QEMU sandbox, separated by colons",
+				},
 				&cli.StringFlag{Name: "metrics", Usage: "serve Prometheus metrics on `ADDRESS` or on a socket path; default: none"},
-				&cli.StringFlag{Name: "guest-memory", Usage: "total memory `SIZE` for guests and replicas, excluding checkpoint copies; default: all host memory"},
-				&cli.StringFlag{Name: "memory-reserve", Usage: "memory `SIZE` to keep free; checkpoints stop rather than use it; default: 5 % of RAM, 256M to 2G"},
+				&cli.StringFlag{
+					Name: "guest-memory", Usage: "total memory `SIZE` for guests and replicas, excluding checkpoint copies; default: all host memory",
+				},
+				&cli.StringFlag{
+					Name: "memory-reserve", Usage: "memory `SIZE` to keep free; checkpoints stop rather than use it; default: 5 % of RAM, 256M to 2G",
+				},
 				&cli.StringFlag{Name: "config", Usage: "YAML `FILE` with settings; flags override it"},
 				&cli.BoolFlag{Name: "verbose", Usage: "enable debug logging", DisableDefaultText: true},
 			},
@@ -197,8 +211,10 @@ func nodeStatus(c *cli.Context) error {
 
 func printNode(w *tabwriter.Writer, n api.Node) {
 	fmt.Fprintf(w, "name\t%s\nversion\t%s\nprocess\t%d, since %s\n", n.Name, n.Version, n.PID, n.Started.Local().Format(time.DateTime))
-	fmt.Fprintf(w, "listens\t%s\naccelerator\t%s\nQEMU\t%s\n", ifElse(n.Listen != "", cmp.Or(strings.Join(n.ListenAddrs, ", "), n.Listen), "no: this node cannot have a peer (see --listen)"), n.Accel, n.QEMU)
-	fmt.Fprintf(w, "host\t%s, %s\nguests\t%d\nmaintenance\t%s\n", pluralize(n.CPUs, "CPU"), formatBytes(n.MemoryBytes), n.Guests, ifElse(n.Maintenance, "on", "off"))
+	listens := ifElse(n.Listen != "", cmp.Or(strings.Join(n.ListenAddrs, ", "), n.Listen), "no: this node cannot have a peer (see --listen)")
+	fmt.Fprintf(w, "listens\t%s\naccelerator\t%s\nQEMU\t%s\n", listens, n.Accel, n.QEMU)
+	fmt.Fprintf(w, "host\t%s, %s\n", pluralize(n.CPUs, "CPU"), formatBytes(n.MemoryBytes))
+	fmt.Fprintf(w, "guests\t%d\nmaintenance\t%s\n", n.Guests, ifElse(n.Maintenance, "on", "off"))
 	for _, uplink := range n.Uplinks {
 		fmt.Fprintf(w, "uplink\t%s: %s\n", uplink.Bridge, ifElse(uplink.Up, "up", "LOST, "+uplink.Reason))
 	}

@@ -40,7 +40,8 @@ func nodeMaintenance(c *cli.Context) error {
 		}
 	})
 	if err == nil && len(report.Stay) > 0 {
-		return api.Errorf(api.Conflict, "node maintenance on: %s %s on %s", pluralize(len(report.Stay), "guest"), ifElse(len(report.Stay) == 1, "stays", "stay"), report.Node).
+		verb := ifElse(len(report.Stay) == 1, "stays", "stay")
+		return api.Errorf(api.Conflict, "node maintenance on: %s %s on %s", pluralize(len(report.Stay), "guest"), verb, report.Node).
 			WithHint("Before you switch %s off, stop these guests. Or fix the reasons in the list and run `vmctl node maintenance on` again.", report.Node)
 	}
 	return err

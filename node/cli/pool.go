@@ -48,13 +48,16 @@ func poolAdd(c *cli.Context) error {
 	if path, ok := strings.CutPrefix(location, "dir:"); ok {
 		location = "dir:" + absPath(path)
 	}
-	pool, err := agentClient(c).AddPool(c.Context, api.PoolOptions{Name: args[0], Location: location, Default: c.Bool("default"), Shared: c.Bool("shared"), Replace: c.Bool("replace")})
+	pool, err := agentClient(c).AddPool(c.Context, api.PoolOptions{
+		Name: args[0], Location: location, Default: c.Bool("default"), Shared: c.Bool("shared"), Replace: c.Bool("replace"),
+	})
 	if err != nil {
 		return err
 	}
 	printWarnings(c, pool.Warnings...)
 	return printResult(c, pool, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "pool %s is %s on %s%s%s\n", pool.Name, pool.Location, pool.Node, ifElse(pool.TotalBytes > 0, ", with "+formatBytes(pool.FreeBytes)+" free", ""), ifElse(pool.Default, "; it is the default", ""))
+		free := ifElse(pool.TotalBytes > 0, ", with "+formatBytes(pool.FreeBytes)+" free", "")
+		fmt.Fprintf(w, "pool %s is %s on %s%s%s\n", pool.Name, pool.Location, pool.Node, free, ifElse(pool.Default, "; it is the default", ""))
 	})
 }
 
@@ -70,7 +73,8 @@ func poolList(c *cli.Context) error {
 		fmt.Fprintln(w, "NAME\tNODE\tLOCATION\tSHARED\tDEFAULT\tFREE\tSIZE\tSTATE")
 		for _, p := range pools {
 			space := ifElse(p.TotalBytes > 0, formatBytes(p.FreeBytes)+"\t"+formatBytes(p.TotalBytes), "-\t-") + "\tavailable"
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", p.Name, p.Node, p.Location, ifElse(p.Shared, "yes", "-"), ifElse(p.Default, "yes", "-"), ifElse(p.Problem == "", space, "-\t-\tUNAVAILABLE: "+p.Problem))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", p.Name, p.Node, p.Location, ifElse(p.Shared, "yes", "-"), ifElse(p.Default, "yes", "-"),
+				ifElse(p.Problem == "", space, "-\t-\tUNAVAILABLE: "+p.Problem))
 		}
 	})
 }

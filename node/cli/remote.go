@@ -24,7 +24,10 @@ func remoteCommand() *cli.Command {
 				"   vmctl --remote leeds vm ls\n   vmctl status --all-remotes",
 			Flags: []cli.Flag{
 				&cli.StringFlag{Name: "token", Usage: "API `TOKEN` of the site; - reads it from standard input"},
-				&cli.StringFlag{Name: "fingerprint", Usage: "accept only the certificate with this `SHA256`, as 'vmctl console enable' prints it", DefaultText: "trust on first use"},
+				&cli.StringFlag{
+					Name: "fingerprint", Usage: "accept only the certificate with this `SHA256`, as 'vmctl console enable' prints it",
+					DefaultText: "trust on first use",
+				},
 				&cli.BoolFlag{Name: "system-ca", Usage: "pin nothing, and verify the certificates with this machine's CAs", DisableDefaultText: true},
 				&cli.BoolFlag{Name: "replace", Usage: "update an existing remote; without --token it keeps its token", DisableDefaultText: true},
 			},
@@ -96,7 +99,8 @@ func acceptCertificate(c *cli.Context, host remote.Host, old remote.Site) (pin s
 	pin, fingerprint, digits := api.KeyPin(leaf), api.CertificateFingerprint(leaf), strings.NewReplacer(":", "", " ", "")
 	if c.IsSet("fingerprint") {
 		if !strings.EqualFold(digits.Replace(c.String("fingerprint")), digits.Replace(fingerprint)) {
-			return "", api.Errorf(api.Unsafe, "the certificate of %s has another fingerprint: %s", host.URL, fingerprint).WithHint("Nothing was sent. Each host has its own certificate.")
+			return "", api.Errorf(api.Unsafe, "the certificate of %s has another fingerprint: %s", host.URL, fingerprint).
+				WithHint("Nothing was sent. Each host has its own certificate.")
 		}
 		return pin, nil
 	}
@@ -106,7 +110,8 @@ func acceptCertificate(c *cli.Context, host remote.Host, old remote.Site) (pin s
 		}
 	}
 	if len(old.Hosts) > 0 {
-		return "", api.Errorf(api.Unsafe, "the certificate of %s is new to remote %s", host.URL, old.Name).WithHint("Give the --fingerprint that `vmctl console enable` prints on that host.")
+		return "", api.Errorf(api.Unsafe, "the certificate of %s is new to remote %s", host.URL, old.Name).
+			WithHint("Give the --fingerprint that `vmctl console enable` prints on that host.")
 	}
 	fmt.Fprintf(c.App.ErrWriter, "the certificate of %s has the fingerprint\n  %s\n", host.URL, fingerprint)
 	if isTerminal(c.App.Reader) {
@@ -176,7 +181,8 @@ func statusOfAllRemotes(c *cli.Context) error {
 		fmt.Fprintln(w, "REMOTE\tSTATE\tRUNNING\tALARMS\tVERSION\tOLDEST BACKUP\tSUMMARY")
 		for _, s := range sites {
 			figures := fmt.Sprintf("%d of %d\t%d\t%s\t%s", s.Running, s.Guests, s.Alarms, tableCell(strings.Join(s.Versions, ", ")), oldestBackupText(s))
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", s.Name, strings.ToUpper(strings.ReplaceAll(string(s.Health), "-", " ")), ifElse(len(s.Versions) > 0, figures, "-\t-\t-\t-"), tableCell(s.Summary))
+			health := strings.ToUpper(strings.ReplaceAll(string(s.Health), "-", " "))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", s.Name, health, ifElse(len(s.Versions) > 0, figures, "-\t-\t-\t-"), tableCell(s.Summary))
 		}
 	})
 }

@@ -56,7 +56,8 @@ func expiryText(s api.Snapshot) string {
 }
 
 func printSnapshotRow(w *tabwriter.Writer, name string, s api.Snapshot) {
-	fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", name, s.Time.Local().Format(time.DateTime), snapshotContentsText(s), formatBytes(s.Bytes), formatBytes(s.StoredBytes), strings.Join(s.Nodes, ", "), expiryText(s), tableCell(s.Description))
+	fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", name, s.Time.Local().Format(time.DateTime), snapshotContentsText(s),
+		formatBytes(s.Bytes), formatBytes(s.StoredBytes), strings.Join(s.Nodes, ", "), expiryText(s), tableCell(s.Description))
 }
 
 func snapshotCloneCommand() *cli.Command {
@@ -82,7 +83,8 @@ func snapshotClone(c *cli.Context) error {
 		return err
 	}
 	onProgress, done := snapshotProgress(c)
-	work, err := agentClient(c).CloneSnapshot(c.Context, args[0], args[1], api.CloneOptions{Name: args[2], Memory: c.Bool("memory"), Start: c.Bool("start"), Force: c.Bool("force")}, onProgress)
+	options := api.CloneOptions{Name: args[2], Memory: c.Bool("memory"), Start: c.Bool("start"), Force: c.Bool("force")}
+	work, err := agentClient(c).CloneSnapshot(c.Context, args[0], args[1], options, onProgress)
 	done()
 	if err != nil {
 		return err
@@ -141,7 +143,8 @@ func snapshotCreate(c *cli.Context) error {
 	printWarnings(c, work.Warnings...)
 	s := *work.Result
 	return printResult(c, s, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "snapshot %s of %s: %s, %s, of which %s are new\n", s.Name, s.VM, snapshotContentsText(s), formatBytes(s.Bytes), formatBytes(s.StoredBytes))
+		fmt.Fprintf(w, "snapshot %s of %s: %s, %s, of which %s are new\n",
+			s.Name, s.VM, snapshotContentsText(s), formatBytes(s.Bytes), formatBytes(s.StoredBytes))
 		if s.PauseMS > 0 {
 			fmt.Fprintf(w, "the guest was paused for %.0f ms\n", s.PauseMS)
 		}
@@ -237,7 +240,8 @@ func snapshotShow(c *cli.Context) error {
 		}
 		for _, line := range [][2]string{
 			{"guest", s.VM + " (" + s.UUID + ")"}, {"snapshot", s.Name + " (" + s.ID + ")"}, {"description", tableCell(s.Description)},
-			{"taken", s.Time.Local().Format("2006-01-02 15:04:05") + " on node " + s.Node}, {"stored on", strings.Join(s.Nodes, " and ")}, {"guest state", s.State}, {"has", snapshotContentsText(s)},
+			{"taken", s.Time.Local().Format("2006-01-02 15:04:05") + " on node " + s.Node}, {"stored on", strings.Join(s.Nodes, " and ")},
+			{"guest state", s.State}, {"has", snapshotContentsText(s)},
 			{"parent", s.Parent}, {"expires", expiryText(s)}, {"disks", strings.Join(disks, ", ")}, {"memory", formatBytes(s.MemoryBytes)},
 			{"size", formatBytes(s.Bytes) + ", of which " + formatBytes(s.StoredBytes) + " were new"}, {"machine", s.Machine + ", QEMU " + s.QEMU},
 		} {

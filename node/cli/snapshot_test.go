@@ -14,7 +14,8 @@ import (
 func TestSnapshotTree(t *testing.T) {
 	list := []api.Snapshot{
 		{Name: "a"}, {Name: "b", Parent: "a"}, {Name: "c", Parent: "b"}, {Name: "try", Parent: "b"}, {Name: "d", Parent: "c", Current: true}, {Name: "other"},
-		{Name: "twice", ID: "1", Parent: "other"}, {Name: "twice", ID: "2", Parent: "twice", ParentID: "1"}, {Name: "twice", ID: "3", Parent: "twice", ParentID: "2"},
+		{Name: "twice", ID: "1", Parent: "other"}, {Name: "twice", ID: "2", Parent: "twice", ParentID: "1"},
+		{Name: "twice", ID: "3", Parent: "twice", ParentID: "2"},
 	}
 	var out bytes.Buffer
 	w := tabwriter.NewWriter(&out, 0, 4, 1, ' ', 0)

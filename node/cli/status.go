@@ -47,7 +47,8 @@ func printStatus(w *tabwriter.Writer, s api.Status) {
 		}
 	}
 	printPromotionAdvice(w, promotions...)
-	fmt.Fprintf(w, "node\t%s\t%s%s, QEMU %s, %s\n", s.Node.Name, ifElse(s.Node.Maintenance, "in maintenance, ", ""), s.Node.Accel, s.Node.QEMU, pluralize(s.Node.Guests, "guest"))
+	fmt.Fprintf(w, "node\t%s\t%s%s, QEMU %s, %s\n",
+		s.Node.Name, ifElse(s.Node.Maintenance, "in maintenance, ", ""), s.Node.Accel, s.Node.QEMU, pluralize(s.Node.Guests, "guest"))
 	if s.Cluster != nil {
 		for _, m := range s.Cluster.Members {
 			if m.Name != s.Cluster.Self {

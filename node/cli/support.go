@@ -54,7 +54,8 @@ func writeSupportArchive(c *cli.Context) (err error) {
 		return err
 	}
 	printWarnings(c, warnings...)
-	return printResult(c, map[string]any{"file": name, "nodes": slices.Sorted(maps.Keys(reports)), "warnings": append([]string{}, warnings...)}, func(w *tabwriter.Writer) { fmt.Fprintln(w, name) })
+	result := map[string]any{"file": name, "nodes": slices.Sorted(maps.Keys(reports)), "warnings": append([]string{}, warnings...)}
+	return printResult(c, result, func(w *tabwriter.Writer) { fmt.Fprintln(w, name) })
 }
 
 // collectSupportReports returns a report for each node. A dead agent is the usual reason for a bug report, so it
@@ -87,7 +88,8 @@ func collectSupportReports(c *cli.Context) (reports map[string]support.Report, w
 		}
 		if reports[node] = report.Files; err != nil {
 			reports[node] = support.Report{"error.txt": err.Error() + "\n"}
-			if warnings = append(warnings, fmt.Sprintf("node %s is missing from the archive: %s", node, api.AsError(err).Message)); len(warnings) == len(reports) {
+			warnings = append(warnings, fmt.Sprintf("node %s is missing from the archive: %s", node, api.AsError(err).Message))
+			if len(warnings) == len(reports) {
 				return nil, nil, err
 			}
 		}
@@ -101,7 +103,8 @@ func writeTarGz(w io.Writer, root string, reports map[string]support.Report) err
 	for _, node := range slices.Sorted(maps.Keys(reports)) {
 		for _, name := range slices.Sorted(maps.Keys(reports[node])) {
 			content := reports[node][name]
-			if err := archive.WriteHeader(&tar.Header{Name: root + path.Join("/", node, name), Mode: 0o600, Size: int64(len(content)), ModTime: time.Now().Truncate(time.Second)}); err != nil {
+			header := &tar.Header{Name: root + path.Join("/", node, name), Mode: 0o600, Size: int64(len(content)), ModTime: time.Now().Truncate(time.Second)}
+			if err := archive.WriteHeader(header); err != nil {
 				return err
 			}
 			if _, err := io.WriteString(archive, content); err != nil {

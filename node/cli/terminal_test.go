@@ -37,7 +37,8 @@ func FuzzFilter(f *testing.F) {
 			byBytes = append(byBytes, split.strip([]byte{text[i]})...)
 		}
 		atOnce := stripEscapes(text)
-		if atOnce != string(byBytes) || !utf8.ValidString(atOnce) || strings.ContainsFunc(atOnce, func(r rune) bool { return unicode.IsControl(r) && r != '\n' && r != '\t' }) {
+		isControl := func(r rune) bool { return unicode.IsControl(r) && r != '\n' && r != '\t' }
+		if atOnce != string(byBytes) || !utf8.ValidString(atOnce) || strings.ContainsFunc(atOnce, isControl) {
 			t.Errorf("%q becomes %q, and byte by byte %q", text, atOnce, byBytes)
 		}
 	})

@@ -21,7 +21,8 @@ import (
 func topCommand() *cli.Command {
 	return &cli.Command{
 		Name: "top", Usage: "show the current or past resource usage of hosts and guests",
-		Description: "On a terminal the display updates continuously. Press c, m, d or n to sort by CPU, memory, disk\nor network, v to sort by name, and q to quit. " +
+		Description: "On a terminal the display updates continuously. Press c, m, d or n to sort by CPU, memory, disk\n" +
+			"or network, v to sort by name, and q to quit. " +
 			"Without a terminal, the command prints one\n" +
 			"sample after the first interval.\n" +
 			"\n" +

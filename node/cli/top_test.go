@@ -18,12 +18,15 @@ func nodeUsageAt(seconds int64, node string, guests ...api.GuestUsage) api.NodeU
 }
 
 func guestUsage(name string, cpu float64, written int64) api.GuestUsage {
-	return api.GuestUsage{VM: name, UUID: name, CPUSeconds: cpu, ResidentBytes: 1 << 20, Disks: []api.DiskUsage{{WrittenBytes: written}, {WrittenBytes: written}}}
+	return api.GuestUsage{
+		VM: name, UUID: name, CPUSeconds: cpu, ResidentBytes: 1 << 20, Disks: []api.DiskUsage{{WrittenBytes: written}, {WrittenBytes: written}},
+	}
 }
 
 func TestLoadView(t *testing.T) {
 	var s loadView
-	s.Add(nodeUsageAt(10, "a", guestUsage("quiet", 5, 0), guestUsage("busy", 5, 1<<20), guestUsage("reset", 9, 0)), nodeUsageAt(14, "a", guestUsage("quiet", 5, 0), guestUsage("busy", 11, 3<<20), guestUsage("reset", 1, 0), guestUsage("fresh", 1, 0)))
+	s.Add(nodeUsageAt(10, "a", guestUsage("quiet", 5, 0), guestUsage("busy", 5, 1<<20), guestUsage("reset", 9, 0)),
+		nodeUsageAt(14, "a", guestUsage("quiet", 5, 0), guestUsage("busy", 11, 3<<20), guestUsage("reset", 1, 0), guestUsage("fresh", 1, 0)))
 	s.Add(nodeUsageAt(10, "b"), nodeUsageAt(10, "b", guestUsage("never", 1, 1))) // no time has passed
 	if len(s.Hosts) != 1 || s.Hosts[0] != (api.HostLoad{Name: "a", CPU: 1, Memory: 0.75, Disk: 0.25}) {
 		t.Errorf("hosts: %+v", s.Hosts)
@@ -68,7 +71,10 @@ func TestLoadHistory(t *testing.T) {
 	printLoadHistory(w, mean, points, since, now)
 	_ = w.Flush()
 	graph := strings.Repeat("▁", 20) + "█   " + strings.Repeat("▁", 24)
-	for _, want := range []string{"Thu 21:00 - Fri 09:00", "a     7 %  100 %  0 %     50 %  " + graph, "web    a     0.14  2.00  0 B     0 B     0 B        0 B   0 B    " + graph} {
+	for _, want := range []string{
+		"Thu 21:00 - Fri 09:00", "a     7 %  100 %  0 %     50 %  " + graph,
+		"web    a     0.14  2.00  0 B     0 B     0 B        0 B   0 B    " + graph,
+	} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("missing %q in\n%s", want, &out)
 		}

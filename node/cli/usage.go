@@ -93,7 +93,8 @@ func unknownCommand(c *cli.Context) error {
 // flagEquivalents maps the guest flags of other tools to their vmctl equivalents.
 var flagEquivalents = map[string]string{
 	"vcpus": "--cpus", "smp": "--cpus", "cores": "--cpus", "ram": "--memory", "mem": "--memory", "import": "--image FILE",
-	"size": "--disk SIZE", "network": "--nic bridge=BRIDGE", "net": "--nic bridge=BRIDGE", "bridge": "--nic bridge=BRIDGE", "mac": "--nic bridge=BRIDGE,mac=MAC",
+	"size": "--disk SIZE", "network": "--nic bridge=BRIDGE", "net": "--nic bridge=BRIDGE",
+	"bridge": "--nic bridge=BRIDGE", "mac": "--nic bridge=BRIDGE,mac=MAC",
 	"graphics": "--display vnc", "vnc": "--display vnc", "cmdline": "--append",
 }
 
@@ -129,7 +130,8 @@ func suggestBoolSyntax(c *cli.Context, value string) string {
 // commandEquivalents maps the command names of other tools to their vmctl equivalents.
 var commandEquivalents = map[string]string{
 	"list": "ls", "delete": "rm", "remove": "rm", "undefine": "rm", "info": "show", "inspect": "show", "describe": "show", "dominfo": "show", "config": "show",
-	"status": "show", "shutdown": "stop", "destroy": "kill", "poweroff": "kill", "suspend": "pause", "resume": "unpause", "edit": "set", "update": "set", "move": "migrate",
+	"status": "show", "shutdown": "stop", "destroy": "kill", "poweroff": "kill", "suspend": "pause", "resume": "unpause",
+	"edit": "set", "update": "set", "move": "migrate",
 }
 
 // twoStepHints holds the suggestions for commands of other tools that take two commands in vmctl.

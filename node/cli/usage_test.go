@@ -237,13 +237,20 @@ func TestNoAgent(t *testing.T) {
 	arguments := map[string][]string{
 		"cluster init": {"shop"}, "cluster set": {"--reprotect-after", "1m"}, "cluster join": {"a:1", "--token", "T"}, "witness add": {"a:1", "--token", "T"},
 		"snapshot show": {"web", "first"}, "snapshot restore": {"web", "first"}, "snapshot clone": {"web", "first", "web2"}, "snapshot rm": {"web", "first"},
-		"backup init": {"nas", "dir:/mnt/nas"}, "backup target add": {"nas", "dir:/mnt/nas"}, "backup rm": {"web", "0123"}, "export": {"web", "web.vmctl"}, "vm cdrom": {"web", "eject"},
-		"vm set": {"web", "--cpus", "2"}, "vm disk resize": {"web", "disk0", "+1G"}, "vm disk move": {"web", "disk0", "/srv"}, "node maintenance": {"on"}, "ha timing": {"1s"},
-		"pool add": {"fast", "dir:/srv/fast"}, "vm disk add": {"web", "1G"}, "vm disk rm": {"web", "disk1"}, "vm nic add": {"web", "bridge=br0"}, "vm nic rm": {"web", "0"},
-		"vm rename": {"web", "shop"}, "vm clone": {"web", "shop"}, "image upload": {"doc.go"}, "device add": {"scale", "--on", "a=serial:/dev/ttyS1"}, "apply": {"-f", "-"},
+		"backup init": {"nas", "dir:/mnt/nas"}, "backup target add": {"nas", "dir:/mnt/nas"}, "backup rm": {"web", "0123"},
+		"export": {"web", "web.vmctl"}, "vm cdrom": {"web", "eject"},
+		"vm set": {"web", "--cpus", "2"}, "vm disk resize": {"web", "disk0", "+1G"}, "vm disk move": {"web", "disk0", "/srv"},
+		"node maintenance": {"on"}, "ha timing": {"1s"},
+		"pool add": {"fast", "dir:/srv/fast"}, "vm disk add": {"web", "1G"}, "vm disk rm": {"web", "disk1"},
+		"vm nic add": {"web", "bridge=br0"}, "vm nic rm": {"web", "0"},
+		"vm rename": {"web", "shop"}, "vm clone": {"web", "shop"}, "image upload": {"doc.go"},
+		"device add": {"scale", "--on", "a=serial:/dev/ttyS1"}, "apply": {"-f", "-"},
 		"balance service set": {"shop", "10.0.0.9/24", "--bridge", "br0", "--port", "80", "--to", "10.0.0.5"},
 	}
-	offline := map[string]bool{"node run": true, "witness run": true, "witness token": true, "doctor": true, "console openapi": true, "remote add": true, "remote ls": true, "remote rm": true, "support": true}
+	offline := map[string]bool{
+		"node run": true, "witness run": true, "witness token": true, "doctor": true, "console openapi": true,
+		"remote add": true, "remote ls": true, "remote rm": true, "support": true,
+	}
 	var visit func(command *cli.Command, path ...string)
 	visit = func(command *cli.Command, path ...string) {
 		for _, sub := range command.Subcommands {

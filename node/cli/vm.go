@@ -34,7 +34,8 @@ func vmCommand() *cli.Command {
 			Flags:  []cli.Flag{forceFlag("stop the guest if it is running, and remove it even if the peer is unreachable")},
 			Action: vmRemove,
 		},
-		vmSSHCommand(), vmTuneCommand(), vmConsoleCommand(), vmLogsCommand(), vmWaitCommand(), vmDivergedCommand(), vmRegisterCommand(), vmVerifyCommand(), vmDiskCommand(), vmNICCommand(), vmCDROMCommand(),
+		vmSSHCommand(), vmTuneCommand(), vmConsoleCommand(), vmLogsCommand(), vmWaitCommand(), vmDivergedCommand(),
+		vmRegisterCommand(), vmVerifyCommand(), vmDiskCommand(), vmNICCommand(), vmCDROMCommand(),
 	)
 }
 
@@ -163,7 +164,9 @@ func actOnSelected(c *cli.Context, verb api.LifecycleOperation, act func(guest s
 	}
 	var failed []string
 	for i, v := range vms {
-		if stopped := v.State == "stopped"; verb == api.Start && v.Run && !stopped || verb != api.Start && !v.Run && stopped || verb == api.Pause && v.State == "paused" || verb == api.Unpause && v.State == "running" {
+		stopped := v.State == "stopped"
+		if verb == api.Start && v.Run && !stopped || verb != api.Start && !v.Run && stopped ||
+			verb == api.Pause && v.State == "paused" || verb == api.Unpause && v.State == "running" {
 			continue
 		}
 		if result, actErr := act(v.UUID); c.Context.Err() != nil {

@@ -23,7 +23,9 @@ func vmConsoleCommand() *cli.Command {
 		Description: "Several users can be connected at once. If standard input is not a terminal, it is sent to\n" +
 			"the guest, and the console stays open after the input ends. `vmctl vm logs` also shows all\n" +
 			"console output.",
-		Flags: []cli.Flag{&cli.BoolFlag{Name: "vnc", Usage: "connect standard input and output to the guest's VNC display, for a VNC viewer", DisableDefaultText: true}},
+		Flags: []cli.Flag{&cli.BoolFlag{
+			Name: "vnc", Usage: "connect standard input and output to the guest's VNC display, for a VNC viewer", DisableDefaultText: true,
+		}},
 		Action: func(c *cli.Context) error {
 			args, err := exactArgs(c, "NAME")
 			if err != nil {
@@ -81,7 +83,8 @@ func whyConsoleClosed(c *cli.Context, name string) string {
 // VNC is a binary protocol, so there is no escape key.
 func relayVNC(c *cli.Context, guest string) error {
 	if isTerminal(c.App.Reader) {
-		return usageErrorf(c, "--vnc speaks the VNC protocol; to offer it to a viewer on a port, run: socat TCP-LISTEN:5900,bind=localhost,fork EXEC:'vmctl vm console %s --vnc'", guest)
+		return usageErrorf(c, "--vnc speaks the VNC protocol; to offer it to a viewer on a port, run: "+
+			"socat TCP-LISTEN:5900,bind=localhost,fork EXEC:'vmctl vm console %s --vnc'", guest)
 	}
 	conn, err := api.OpenScreen(c.Context, agentClient(c), guest)
 	if err != nil {

@@ -81,7 +81,8 @@ func vmCreate(c *cli.Context) error {
 // was created although it did not start.
 func withCreatedHint(name string, err error) error {
 	e := *api.AsError(err)
-	e.Hint = strings.TrimSpace(e.Hint + fmt.Sprintf(" The guest %s was created: `vmctl vm start %s` tries to start it again, `vmctl vm rm %s` removes it.", name, name, name))
+	created := fmt.Sprintf(" The guest %s was created: `vmctl vm start %s` tries to start it again, `vmctl vm rm %s` removes it.", name, name, name)
+	e.Hint = strings.TrimSpace(e.Hint + created)
 	return &e
 }
 
@@ -257,7 +258,10 @@ func vmCloneCommand() *cli.Command {
 			if err != nil {
 				return err
 			}
-			options := api.CloneOptions{Name: args[1], IP: c.StringSlice("ip"), Gateway: c.String("gateway"), DNS: c.StringSlice("dns"), Start: c.Bool("start"), Force: c.Bool("force")}
+			options := api.CloneOptions{
+				Name: args[1], IP: c.StringSlice("ip"), Gateway: c.String("gateway"), DNS: c.StringSlice("dns"),
+				Start: c.Bool("start"), Force: c.Bool("force"),
+			}
 			onProgress, done := snapshotProgress(c)
 			work, err := agentClient(c).CloneVM(c.Context, args[0], options, onProgress)
 			if done(); err != nil {

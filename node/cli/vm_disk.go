@@ -15,7 +15,7 @@ import (
 func vmDiskCommand() *cli.Command {
 	remove := deviceRemoveCommand("disk", "DISK", "Unmount the disk in the guest first. Its file is not deleted; the command prints the path.",
 		&cli.BoolFlag{Name: "delete", Usage: "also delete the disk's file, unless it was attached with path=", DisableDefaultText: true})
-	return commandGroup("disk", "add, remove, enlarge and relocate disks, even while the guest runs", deviceAddCommand("disk", "DISK", "20G,name=data"), remove, vmDiskMoveCommand(), &cli.Command{
+	resize := &cli.Command{
 		Name: "resize", Usage: "enlarge a disk, even while the guest runs", ArgsUsage: "NAME DISK SIZE",
 		Description: "SIZE is the new size, such as 40G, or an increment, such as +10G. Disks cannot shrink. A running\n" +
 			"guest sees the new size immediately; then grow its file system (growpart, resize2fs).\n\n" +
@@ -30,7 +30,9 @@ func vmDiskCommand() *cli.Command {
 			"Examples:\n   vmctl vm disk resize till disk0 40G\n   vmctl vm disk resize till disk0 +10G",
 		Flags:  []cli.Flag{forceFlag("skip the check for free disk space")},
 		Action: vmDiskResize,
-	})
+	}
+	return commandGroup("disk", "add, remove, enlarge and relocate disks, even while the guest runs",
+		deviceAddCommand("disk", "DISK", "20G,name=data"), remove, vmDiskMoveCommand(), resize)
 }
 
 func vmDiskResize(c *cli.Context) error {
@@ -139,5 +141,6 @@ func diskMoveProgress(m api.DiskMove) string {
 	case m.TotalBytes == 0:
 		return fmt.Sprintf("%s of %s: starting the copy", m.Disk, m.VM)
 	}
-	return fmt.Sprintf("%s of %s: %.0f %%, %s of %s%s", m.Disk, m.VM, 100*m.Progress, formatBytes(m.CopiedBytes), formatBytes(m.TotalBytes), remainingText(m.RemainingSeconds))
+	return fmt.Sprintf("%s of %s: %.0f %%, %s of %s%s",
+		m.Disk, m.VM, 100*m.Progress, formatBytes(m.CopiedBytes), formatBytes(m.TotalBytes), remainingText(m.RemainingSeconds))
 }

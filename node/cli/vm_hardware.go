@@ -198,7 +198,8 @@ func parseDeviceOptions(flag, text string) (map[string]any, error) {
 		if defaultKey := map[string]string{"disk": "size", "nic": "type"}[flag]; !ok {
 			if guessedKey := guessOptionKey(flag, part); i > 0 || guessedKey != defaultKey && guessedKey != "" {
 				if strings.HasPrefix(part, " ") {
-					return nil, api.Errorf(api.Usage, "--%s %s: a comma separates options, and an option cannot start with a space", flag, text).WithHint("To use a file with a comma in its name, put it in a spec file: see `vmctl vm create --help`.")
+					return nil, api.Errorf(api.Usage, "--%s %s: a comma separates options, and an option cannot start with a space", flag, text).
+						WithHint("To use a file with a comma in its name, put it in a spec file: see `vmctl vm create --help`.")
 				}
 				return nil, api.Errorf(api.Usage, "--%s %s: %v", flag, text, missingKeyError(flag, part)).WithHint(deviceOptionsHint)
 			}

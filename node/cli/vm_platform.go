@@ -12,14 +12,23 @@ import (
 // devices.
 func platformFlags(change bool) []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "os", Usage: "guest `SYSTEM`: linux, or windows (UEFI, Secure Boot, TPM, SATA, e1000e, display, 4G)", DefaultText: "linux", Hidden: change},
+		&cli.StringFlag{
+			Name: "os", Usage: "guest `SYSTEM`: linux, or windows (UEFI, Secure Boot, TPM, SATA, e1000e, display, 4G)",
+			DefaultText: "linux", Hidden: change,
+		},
 		&cli.StringFlag{Name: "firmware", Usage: "firmware `KIND`: bios or uefi", DefaultText: "bios", Hidden: change},
 		&cli.BoolFlag{Name: "secure-boot", Usage: "use UEFI with Secure Boot", DisableDefaultText: true, Hidden: change},
 		&cli.BoolFlag{Name: "tpm", Usage: "add a TPM 2.0 device", DisableDefaultText: true, Hidden: change},
 		&cli.BoolFlag{Name: "tablet", Usage: "add a USB tablet, so that the guest's pointer follows the mouse", DisableDefaultText: true},
-		&cli.StringFlag{Name: "virtio", Usage: "`INTERFACE` of the virtio devices: modern, or legacy for shorter checkpoints", DefaultText: ifElse(change, "unchanged", "legacy for Linux with ft")},
+		&cli.StringFlag{
+			Name: "virtio", Usage: "`INTERFACE` of the virtio devices: modern, or legacy for shorter checkpoints",
+			DefaultText: ifElse(change, "unchanged", "legacy for Linux with ft"),
+		},
 		&cli.StringSliceFlag{Name: "cdrom", Usage: "add a CD drive with a copy of the image `FILE`, or empty, or none; at most two drives"},
-		&cli.StringFlag{Name: "boot", Usage: "boot first from the devices `NAMES`, such as cdrom or disk1,disk0", DefaultText: ifElse(change, "unchanged", "disks, then CDs")},
+		&cli.StringFlag{
+			Name: "boot", Usage: "boot first from the devices `NAMES`, such as cdrom or disk1,disk0",
+			DefaultText: ifElse(change, "unchanged", "disks, then CDs"),
+		},
 	}
 }
 

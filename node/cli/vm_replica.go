@@ -14,10 +14,13 @@ import (
 
 func vmDivergedCommand() *cli.Command {
 	return &cli.Command{
-		Name: "diverged", Aliases: []string{"kept"}, Usage: "list, export or remove the diverged disks that a former owner kept after a failover", ArgsUsage: "NAME",
-		Description: "When a failed host returns after a failover, it keeps the guest's disks as it last wrote them.\nThese diverged disks may contain writes that the peer never received. If the REPLICA column\n" +
+		Name: "diverged", Aliases: []string{"kept"}, ArgsUsage: "NAME",
+		Usage: "list, export or remove the diverged disks that a former owner kept after a failover",
+		Description: "When a failed host returns after a failover, it keeps the guest's disks as it last wrote them.\n" +
+			"These diverged disks may contain writes that the peer never received. If the REPLICA column\n" +
 			"shows \"complete\", these are only the writes made after the last checkpoint.\n\n" +
-			"Raw disks are reused in place as the new replica, and only the differing blocks are kept.\n--export rebuilds full images from these blocks, on the node that holds them. The images are\n" +
+			"Raw disks are reused in place as the new replica, and only the differing blocks are kept.\n" +
+			"--export rebuilds full images from these blocks, on the node that holds them. The images are\n" +
 			"exact until the guest runs on that node again or the kept blocks reach their size limit.\n\n" +
 			"Once the guest's replica is complete again, vmctl removes all but the two newest copies\n(kept-copies in the config file). " +
 			"Copies whose REPLICA was not complete stay until you\n" +
@@ -64,7 +67,8 @@ func vmDiverged(c *cli.Context) error {
 		}
 		fmt.Fprintln(w, "NODE\tEPOCH\tREPLICA\tSINCE\tSPACE\tPATH\tSTORED AS")
 		for _, k := range diverged {
-			fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\t%s\n", k.Node, k.Epoch, ifElse(k.ReplicaComplete, "complete", "-"), k.Since.Local().Format(time.DateTime), formatBytes(k.Bytes), k.Path,
+			fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\t%s\n", k.Node, k.Epoch, ifElse(k.ReplicaComplete, "complete", "-"),
+				k.Since.Local().Format(time.DateTime), formatBytes(k.Bytes), k.Path,
 				ifElse(k.Blocks, ifElse(k.Inexact, "blocks, inexact", "blocks"), "images"))
 		}
 	})
@@ -76,7 +80,8 @@ func vmDivergedExport(c *cli.Context, name string) error {
 		return err
 	}
 	line := newProgressLine(c)
-	result, err := agentClient(c).ExportKept(c.Context, name, api.DivergedExportOptions{Epoch: c.Uint64("export"), Directory: dir}, func(e api.DivergedExportProgress) error {
+	options := api.DivergedExportOptions{Epoch: c.Uint64("export"), Directory: dir}
+	result, err := agentClient(c).ExportKept(c.Context, name, options, func(e api.DivergedExportProgress) error {
 		line.Set(fmt.Sprintf("%s of %s copied", formatBytes(e.DoneBytes), formatBytes(e.TotalBytes)))
 		return nil
 	})

@@ -82,7 +82,8 @@ func printVMTable(w *tabwriter.Writer, vms []api.VM) {
 	hasAddresses := slices.ContainsFunc(vms, func(v api.VM) bool { return len(v.Addresses) > 0 })
 	hasLabels := slices.ContainsFunc(vms, func(v api.VM) bool { return len(v.Labels) > 0 })
 	hasBackups := slices.ContainsFunc(vms, func(v api.VM) bool { return v.Backup != nil })
-	fmt.Fprintf(w, "NAME\tSTATE\tOWNER\tEPOCH\tCPUS\tMEMORY\tPROTECTION%s%s\n", ifElse(hasAddresses, "\tADDRESS", ""), ifElse(hasBackups, "\tBACKUP", "")+ifElse(hasLabels, "\tLABELS", ""))
+	fmt.Fprintf(w, "NAME\tSTATE\tOWNER\tEPOCH\tCPUS\tMEMORY\tPROTECTION%s%s\n",
+		ifElse(hasAddresses, "\tADDRESS", ""), ifElse(hasBackups, "\tBACKUP", "")+ifElse(hasLabels, "\tLABELS", ""))
 	for _, v := range vms {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%s\t%s", v.Name, ifElse(v.Template, "template", v.State), v.Owner, v.Epoch, v.CPUs, v.Memory, protectionText(v))
 		if hasAddresses {

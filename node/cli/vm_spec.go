@@ -35,37 +35,85 @@ func specFlags(change bool) []cli.Flag {
 		&cli.StringFlag{Name: "kernel", Usage: "boot this kernel `FILE` directly", Hidden: change},
 		&cli.StringFlag{Name: "initrd", Usage: "initrd `FILE` for --kernel", Hidden: change},
 		&cli.StringFlag{Name: "append", Usage: "kernel command `LINE` for --kernel"},
-		&cli.StringFlag{Name: "display", Usage: "display `KIND`: none, or vnc (VGA with VNC on a unix socket, listed by 'vmctl vm show')", DefaultText: defaultText(vm.DisplayNone)},
-		&cli.StringFlag{Name: "machine", Usage: "QEMU machine `TYPE`: a versioned q35", DefaultText: defaultText(vm.DefaultMachine + ", or the newest that both hosts support")},
-		&cli.StringFlag{Name: "cpu", Usage: "CPU `MODEL`: auto, a level such as x86-64-v3, or a QEMU model", DefaultText: defaultText("the highest level common to both hosts")},
+		&cli.StringFlag{
+			Name: "display", Usage: "display `KIND`: none, or vnc (VGA with VNC on a unix socket, listed by 'vmctl vm show')",
+			DefaultText: defaultText(vm.DisplayNone),
+		},
+		&cli.StringFlag{
+			Name: "machine", Usage: "QEMU machine `TYPE`: a versioned q35",
+			DefaultText: defaultText(vm.DefaultMachine + ", or the newest that both hosts support"),
+		},
+		&cli.StringFlag{
+			Name: "cpu", Usage: "CPU `MODEL`: auto, a level such as x86-64-v3, or a QEMU model",
+			DefaultText: defaultText("the highest level common to both hosts"),
+		},
 		&cli.StringFlag{Name: "accel", Usage: "accelerator `NAME`: auto, kvm or tcg", DefaultText: defaultText("auto")},
-		&cli.IntFlag{Name: "queues", Usage: "`NUMBER` of queues per virtio disk and per vhost-net NIC", DefaultText: defaultText("with KVM, --cpus up to 4; 1 with resume or ft")},
+		&cli.IntFlag{
+			Name: "queues", Usage: "`NUMBER` of queues per virtio disk and per vhost-net NIC",
+			DefaultText: defaultText("with KVM, --cpus up to 4; 1 with resume or ft"),
+		},
 		&cli.BoolFlag{Name: "vhost", Usage: "use vhost-net for virtio NICs on bridges", DefaultText: defaultText("true with KVM, except with ft")},
-		&cli.StringFlag{Name: "protection", Usage: "`LEVEL`: none, restart (boot on the peer), resume (from a checkpoint) or ft (fault tolerant)", DefaultText: defaultText("none")},
+		&cli.StringFlag{
+			Name: "protection", Usage: "`LEVEL`: none, restart (boot on the peer), resume (from a checkpoint) or ft (fault tolerant)",
+			DefaultText: defaultText("none"),
+		},
 		&cli.Float64Flag{Name: "interval", Usage: "checkpoint interval in `SECONDS`", DefaultText: defaultText("0.5")},
-		&cli.StringFlag{Name: "latency", Usage: "with ft: longest `TIME` that a busy guest's output waits for its checkpoint, such as 25ms", DefaultText: defaultText("50ms")},
-		&cli.Float64Flag{Name: "max-slowdown", Usage: "with ft: pause the guest for at most `PERCENT` of the time", DefaultText: defaultText("33 while it is busy")},
+		&cli.StringFlag{
+			Name: "latency", Usage: "with ft: longest `TIME` that a busy guest's output waits for its checkpoint, such as 25ms",
+			DefaultText: defaultText("50ms"),
+		},
+		&cli.Float64Flag{
+			Name: "max-slowdown", Usage: "with ft: pause the guest for at most `PERCENT` of the time",
+			DefaultText: defaultText("33 while it is busy"),
+		},
 		&cli.StringFlag{Name: "replica-on", Usage: "in a grown cluster: keep the replica on `NODE`; empty lets vmctl choose"},
-		&cli.StringFlag{Name: "degraded", Usage: "with ft: `ACTION` while there is no peer: run (send output unbuffered) or hold (block it)", DefaultText: defaultText("run")},
-		&cli.BoolFlag{Name: "fast-failover", Usage: "with ft: fail over without waiting for the lease; not with host devices", DefaultText: defaultText("false")},
-		&cli.StringFlag{Name: "activity-log", Usage: "limit the activity log, which a resync compares after a crash, to `SIZE`", DefaultText: defaultText("4G")},
+		&cli.StringFlag{
+			Name: "degraded", Usage: "with ft: `ACTION` while there is no peer: run (send output unbuffered) or hold (block it)",
+			DefaultText: defaultText("run"),
+		},
+		&cli.BoolFlag{
+			Name: "fast-failover", Usage: "with ft: fail over without waiting for the lease; not with host devices",
+			DefaultText: defaultText("false"),
+		},
+		&cli.StringFlag{
+			Name: "activity-log", Usage: "limit the activity log, which a resync compares after a crash, to `SIZE`",
+			DefaultText: defaultText("4G"),
+		},
 		&cli.StringFlag{Name: "resync-rate", Usage: "limit disk resync to `SIZE` per second; 0: no limit", DefaultText: defaultText("0")},
-		&cli.StringFlag{Name: "restart", Usage: "`WHEN` to restart the guest on this node after it exits: never, on-failure or always", DefaultText: defaultText("on-failure")},
-		&cli.StringFlag{Name: "on-crash", Usage: "recover from a guest crash with `METHOD`: restart (boot), resume (checkpoint) or snapshot", DefaultText: defaultText("restart")},
-		&cli.Float64Flag{Name: "hang-timeout", Usage: "with --on-crash: treat the guest as crashed after `SECONDS` without a sign of life", DefaultText: defaultText("120")},
+		&cli.StringFlag{
+			Name: "restart", Usage: "`WHEN` to restart the guest on this node after it exits: never, on-failure or always",
+			DefaultText: defaultText("on-failure"),
+		},
+		&cli.StringFlag{
+			Name: "on-crash", Usage: "recover from a guest crash with `METHOD`: restart (boot), resume (checkpoint) or snapshot",
+			DefaultText: defaultText("restart"),
+		},
+		&cli.Float64Flag{
+			Name: "hang-timeout", Usage: "with --on-crash: treat the guest as crashed after `SECONDS` without a sign of life",
+			DefaultText: defaultText("120"),
+		},
 		&cli.StringFlag{Name: "isolation", Usage: "`ACTION` on the owner when the guest's lease expires: freeze or stop", DefaultText: defaultText("freeze")},
-		&cli.StringFlag{Name: "recovery", Usage: "`ACTION` on the peer after a failover: resume, restart (boot) or leave (do not start)", DefaultText: defaultText("resume")},
+		&cli.StringFlag{
+			Name: "recovery", Usage: "`ACTION` on the peer after a failover: resume, restart (boot) or leave (do not start)",
+			DefaultText: defaultText("resume"),
+		},
 		&cli.IntFlag{Name: "priority", Usage: "start priority: guests with a higher `NUMBER` start first", DefaultText: defaultText("0")},
 		&cli.StringSliceFlag{Name: "after", Usage: "start only after guest `NAME` is running; can be repeated"},
 		&cli.IntFlag{Name: "attempts", Usage: "give up after `NUMBER` consecutive failed starts", DefaultText: defaultText("3")},
 		&cli.Float64Flag{Name: "backoff", Usage: "wait `SECONDS` after a failed start; doubles each time", DefaultText: defaultText("5")},
-		&cli.StringFlag{Name: "failback", Usage: "`WHEN` to migrate back to the home node after a failover: never or when-synced", DefaultText: defaultText("never")},
+		&cli.StringFlag{
+			Name: "failback", Usage: "`WHEN` to migrate back to the home node after a failover: never or when-synced",
+			DefaultText: defaultText("never"),
+		},
 		&cli.Float64Flag{Name: "failback-delay", Usage: "fail back only after `SECONDS` without problems", DefaultText: defaultText("60")},
 		&cli.StringFlag{Name: "home", Usage: "home `NODE` of the guest", DefaultText: defaultText("the node that creates it")},
 		&cli.BoolFlag{Name: "pinned", Usage: "exclude the guest from migration by 'vmctl balance'", DisableDefaultText: true},
 		&cli.StringFlag{Name: "host-label", Usage: "in a grown cluster: place the guest only on nodes with these `LABELS`, such as rack=1,gpu=yes"},
 		&cli.StringFlag{Name: "anti-affinity", Usage: "'vmctl balance' never moves the guest next to these `GUESTS`, such as db1,db2"},
-		&cli.BoolFlag{Name: "standby", Usage: "keep a standby QEMU on the peer for faster failover; uses 53 MB there", DefaultText: defaultText("true"), Value: true},
+		&cli.BoolFlag{
+			Name: "standby", Usage: "keep a standby QEMU on the peer for faster failover; uses 53 MB there",
+			DefaultText: defaultText("true"), Value: true,
+		},
 		&cli.BoolFlag{Name: "autostart", Usage: "start the guest when its home node boots, even if it was stopped", DisableDefaultText: true},
 	}, platformFlags(change), limitFlags(change), cloudInitFlags(change))
 }
@@ -93,7 +141,9 @@ func specFields(c *cli.Context) (map[string]any, error) {
 		return nil, err
 	}
 	fields := map[string]any{}
-	for _, name := range []string{"cpus", "memory", "append", "display", "machine", "cpu", "accel", "queues", "vhost", "isolation", "standby", "autostart", "description", "template"} {
+	for _, name := range []string{
+		"cpus", "memory", "append", "display", "machine", "cpu", "accel", "queues", "vhost", "isolation", "standby", "autostart", "description", "template",
+	} {
 		if c.IsSet(name) {
 			fields[name] = c.Value(name)
 		}
@@ -257,7 +307,8 @@ func checkSpecFlags(c *cli.Context) error {
 			}
 			value = int(size)
 		}
-		if (value == 0 || value == 0.0) && !slices.Contains([]string{"priority", "resync-rate", "max-cpus", "cpu-limit", "cpu-weight", "max-slowdown"}, name) { // 0 is valid for these flags
+		acceptsZero := slices.Contains([]string{"priority", "resync-rate", "max-cpus", "cpu-limit", "cpu-weight", "max-slowdown"}, name)
+		if (value == 0 || value == 0.0) && !acceptsZero {
 			return usageErrorf(c, "--%s 0: use more than 0; %s is the default", name, flag.(cli.DocGenerationFlag).GetDefaultText())
 		}
 	}

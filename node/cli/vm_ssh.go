@@ -71,13 +71,15 @@ func awaitSSH(c *cli.Context, v api.VM, localNode, user string) (api.VM, error) 
 	timeout, err := nonNegativeDuration(c, "wait")
 	spec, _ := decodeSpec(v)
 	hasUser := user != "" || spec.CloudInit != nil && spec.CloudInit.User != ""
-	reachable := spec.SSHEndpoint(v.Addresses, v.Owner == localNode) != "" || slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Type != vm.NICUser })
+	reachable := spec.SSHEndpoint(v.Addresses, v.Owner == localNode) != "" ||
+		slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Type != vm.NICUser })
 	if timeout == 0 || !v.Run || v.State == "paused" || !hasUser || !reachable {
 		return v, err
 	}
 	announced := ""
 	return awaitLogin(c, v.Name, timeout, func(v api.VM, status api.LoginStatus) bool {
-		if endpoint := spec.SSHEndpoint(v.Addresses, v.Owner == localNode); endpoint != "" && v.State == "running" && (status.SSH || vm.AnswersSSH(c.Context, endpoint)) {
+		endpoint := spec.SSHEndpoint(v.Addresses, v.Owner == localNode)
+		if endpoint != "" && v.State == "running" && (status.SSH || vm.AnswersSSH(c.Context, endpoint)) {
 			if announced != "" {
 				task.Sleep(c.Context, nologinGrace)
 			}
@@ -113,7 +115,8 @@ func sshCommandLine(v api.VM, localNode, user, identity string, command []string
 	host, port, _ := net.SplitHostPort(spec.SSHEndpoint(v.Addresses, v.Owner == localNode))
 	if host == "" {
 		return nil, api.Errorf(api.Conflict, "log in to %s: its address is not known yet", v.Name).
-			WithHint("The guest may still be booting: see `vmctl vm logs %s`. Install qemu-guest-agent in it, or give it an address with --ip. `vmctl vm console %s` works without an address.", v.Name, v.Name)
+			WithHint("The guest may still be booting: see `vmctl vm logs %s`. Install qemu-guest-agent in it, or give it an address with --ip. "+
+				"`vmctl vm console %s` works without an address.", v.Name, v.Name)
 	}
 	argv = append(argv, "-p", port, "-l", user, "--", host)
 	return append(argv, command...), nil

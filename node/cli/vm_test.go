@@ -28,7 +28,8 @@ func TestExportNameProblem(t *testing.T) {
 
 func TestDiskImageNodes(t *testing.T) {
 	var document yaml.Node
-	if err := yaml.Unmarshal([]byte("name: web\ndisks: [{size: 1G}, {image: https://a/b}, {image: /c}, 5]\ncloud_init: {user_data: 'image: https://x/y'}\n"), &document); err != nil {
+	const spec = "name: web\ndisks: [{size: 1G}, {image: https://a/b}, {image: /c}, 5]\ncloud_init: {user_data: 'image: https://x/y'}\n"
+	if err := yaml.Unmarshal([]byte(spec), &document); err != nil {
 		t.Fatal(err)
 	}
 	var found []string
@@ -84,7 +85,9 @@ func TestDiskMoveProgress(t *testing.T) {
 		"":                                       {State: api.DiskMoved, TotalBytes: 1},
 		"disk0 of web: starting the copy":        {State: api.DiskCopying},
 		"disk0 of web: 25 %, 1.0 KiB of 4.0 KiB": {State: api.DiskCopying, Progress: 0.25, CopiedBytes: 1 << 10, TotalBytes: 4 << 10},
-		"disk0 of web: 50 %, 2.0 KiB of 4.0 KiB, 9.0 s left": {State: api.DiskCopying, Progress: 0.5, CopiedBytes: 2 << 10, TotalBytes: 4 << 10, RemainingSeconds: 9},
+		"disk0 of web: 50 %, 2.0 KiB of 4.0 KiB, 9.0 s left": {
+			State: api.DiskCopying, Progress: 0.5, CopiedBytes: 2 << 10, TotalBytes: 4 << 10, RemainingSeconds: 9,
+		},
 	} {
 		m.VM, m.Disk = "web", "disk0"
 		if got := diskMoveProgress(m); got != want {
@@ -105,7 +108,8 @@ func TestVerifiedText(t *testing.T) {
 			t.Errorf("%s, want %s", got, want)
 		}
 	}
-	if got := verifyProgress(api.ReplicaVerification{VM: "web", State: api.VerifyComparing, ComparedBytes: 1, TotalBytes: 2048}); got != "web: 1 B of 2.0 KiB compared, 0 %" {
+	comparing := api.ReplicaVerification{VM: "web", State: api.VerifyComparing, ComparedBytes: 1, TotalBytes: 2048}
+	if got := verifyProgress(comparing); got != "web: 1 B of 2.0 KiB compared, 0 %" {
 		t.Error(got)
 	}
 	if got := lastVerifiedText(nil); got != "never" {

@@ -109,7 +109,8 @@ func awaitState(ctx context.Context, agent *api.Client, name, want string) (last
 }
 
 func templateWaitError(name string) error {
-	return api.Errorf(api.Conflict, "wait for %s: it is a template, which never runs", name).WithHint("Create a guest from it with `vmctl vm clone %s NEW --start`.", name)
+	return api.Errorf(api.Conflict, "wait for %s: it is a template, which never runs", name).
+		WithHint("Create a guest from it with `vmctl vm clone %s NEW --start`.", name)
 }
 
 // pollTimeout limits one request of a wait, because a host that has lost power does not close its connections.

@@ -17,19 +17,31 @@ import (
 func webConsoleCommand() *cli.Command {
 	accountFlags := func() []cli.Flag {
 		return []cli.Flag{
-			&cli.StringFlag{Name: "role", Usage: "`ROLE`: viewer (read-only), operator (power, displays, migration, snapshots) or admin (as root)", DefaultText: "viewer"},
+			&cli.StringFlag{
+				Name: "role", Usage: "`ROLE`: viewer (read-only), operator (power, displays, migration, snapshots) or admin (as root)",
+				DefaultText: "viewer",
+			},
 			&cli.StringFlag{Name: "expire", Usage: "expire after `TIME`, such as 90d", DefaultText: "never"},
 		}
 	}
 	return commandGroup("console", "manage the web console and HTTPS API, and their users and tokens",
-		&cli.Command{Name: "enable", Usage: "enable the web console on this node and print a one-time login link", Action: webConsoleAction(webConsoleEnable), Flags: []cli.Flag{
-			&cli.StringFlag{Name: "listen", Usage: "listen on `ADDRESS` and port", DefaultText: "unchanged, or :7443"},
-			&cli.StringFlag{Name: "certificate", Usage: "PEM `FILE` with the certificate and its chain", DefaultText: "self-signed"},
-			&cli.StringFlag{Name: "key", Usage: "PEM `FILE` with the certificate's private key"},
-		}},
+		&cli.Command{
+			Name: "enable", Usage: "enable the web console on this node and print a one-time login link", Action: webConsoleAction(webConsoleEnable),
+			Flags: []cli.Flag{
+				&cli.StringFlag{Name: "listen", Usage: "listen on `ADDRESS` and port", DefaultText: "unchanged, or :7443"},
+				&cli.StringFlag{Name: "certificate", Usage: "PEM `FILE` with the certificate and its chain", DefaultText: "self-signed"},
+				&cli.StringFlag{Name: "key", Usage: "PEM `FILE` with the certificate's private key"},
+			},
+		},
 		&cli.Command{Name: "disable", Usage: "disable the web console on this node", Action: webConsoleAction(webConsoleDisable)},
-		&cli.Command{Name: "token", Usage: "create an API token; it is printed only once", ArgsUsage: "NAME", Flags: accountFlags(), Action: webConsoleAction(accountSet, "NAME")},
-		&cli.Command{Name: "user", Usage: "create or update a user; prompts for the password or reads it from standard input", ArgsUsage: "NAME", Flags: accountFlags(), Action: webConsoleAction(accountSet, "NAME")},
+		&cli.Command{
+			Name: "token", Usage: "create an API token; it is printed only once", ArgsUsage: "NAME",
+			Flags: accountFlags(), Action: webConsoleAction(accountSet, "NAME"),
+		},
+		&cli.Command{
+			Name: "user", Usage: "create or update a user; prompts for the password or reads it from standard input", ArgsUsage: "NAME",
+			Flags: accountFlags(), Action: webConsoleAction(accountSet, "NAME"),
+		},
 		&cli.Command{Name: "ls", Usage: "list users and tokens", Action: webConsoleAction(accountList)},
 		&cli.Command{Name: "rm", Usage: "remove a user or a token", ArgsUsage: "NAME", Action: webConsoleAction(accountRemove, "NAME")},
 		&cli.Command{Name: "openapi", Usage: "print the OpenAPI specification", Action: webConsoleAction(printOpenAPI)},
@@ -49,7 +61,9 @@ func webConsoleAction(do func(*cli.Context, api.AccessClient) error, arguments .
 }
 
 func webConsoleEnable(c *cli.Context, gate api.AccessClient) error {
-	link, err := gate.Enable(c.Context, api.ConsoleOptions{Listen: c.String("listen"), Certificate: absPath(c.String("certificate")), Key: absPath(c.String("key"))})
+	link, err := gate.Enable(c.Context, api.ConsoleOptions{
+		Listen: c.String("listen"), Certificate: absPath(c.String("certificate")), Key: absPath(c.String("key")),
+	})
 	if err != nil {
 		return err
 	}

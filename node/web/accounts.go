@@ -106,7 +106,8 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 	case a.User && (length < minPasswordLength || length > maxPasswordLength):
 		err = api.Errorf(api.Usage, "the password of %s: use %d to %d characters", a.Name, minPasswordLength, maxPasswordLength)
 	case exists && (!a.User || previous.Salt == ""):
-		err = api.Errorf(api.Conflict, "a user or token named %s already exists", a.Name).WithHint("Choose another name, or first run `vmctl console rm %s`.", a.Name)
+		err = api.Errorf(api.Conflict, "a user or token named %s already exists", a.Name).
+			WithHint("Choose another name, or first run `vmctl console rm %s`.", a.Name)
 	case !exists && len(all) >= maxAccounts:
 		err = api.Errorf(api.Conflict, "the limit of %d users and tokens is reached", maxAccounts)
 	}

@@ -44,7 +44,8 @@ func TestAuthentication(t *testing.T) {
 			}
 		}
 		set(api.Account{Name: "anna", User: true, Role: api.Operate, Secret: password})
-		token, link, late := set(api.Account{Name: "robot", Expires: &api.Time{Time: time.Now().Add(time.Hour)}}), k.NewLoginLinkSecret(), k.NewLoginLinkSecret()
+		token := set(api.Account{Name: "robot", Expires: &api.Time{Time: time.Now().Add(time.Hour)}})
+		link, late := k.NewLoginLinkSecret(), k.NewLoginLinkSecret()
 		wantRole("", "")
 		wantRole(link, "")
 		wantRole(password, "")

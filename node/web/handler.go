@@ -66,7 +66,8 @@ func (s *Server) handler() http.Handler {
 	protected := s.sameOrigin(mux)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		for name, value := range map[string]string{
-			"Content-Security-Policy": contentSecurityPolicy, "X-Content-Type-Options": "nosniff", "Referrer-Policy": "same-origin", "Cache-Control": "no-store",
+			"Content-Security-Policy": contentSecurityPolicy, "X-Content-Type-Options": "nosniff",
+			"Referrer-Policy": "same-origin", "Cache-Control": "no-store",
 			"Cross-Origin-Resource-Policy": "same-origin", "Cross-Origin-Opener-Policy": "same-origin",
 			"X-Accel-Buffering": "no", // without this header, an nginx proxy would buffer streamed responses
 		} {
@@ -143,12 +144,14 @@ func (s *Server) requireRole(role api.AccountRole, serve func(http.ResponseWrite
 		if !ok {
 			s.denied(r, "", "it has no valid session or token")
 			w.Header().Set("WWW-Authenticate", "Bearer")
-			writeError(w, http.StatusUnauthorized, api.Errorf(codeUnauthorized, "log in, or provide a valid token").WithHint("`vmctl console token NAME` creates one."))
+			writeError(w, http.StatusUnauthorized,
+				api.Errorf(codeUnauthorized, "log in, or provide a valid token").WithHint("`vmctl console token NAME` creates one."))
 			return
 		}
 		if !who.Role.May(role) {
 			s.denied(r, who.Name, "it needs the role "+RoleDisplayName(role))
-			writeError(w, http.StatusForbidden, api.Errorf(codeForbidden, "%s has the role %s, but this call needs the role %s", who.Name, RoleDisplayName(who.Role), RoleDisplayName(role)))
+			writeError(w, http.StatusForbidden, api.Errorf(codeForbidden, "%s has the role %s, but this call needs the role %s",
+				who.Name, RoleDisplayName(who.Role), RoleDisplayName(role)))
 			return
 		}
 		r = withCaller(who, r)

@@ -38,7 +38,8 @@ func roleLanes() api.RequestQueues {
 func anonymousLanes() (requests, logins *throttle.RequestQueue) {
 	limits := throttle.RequestQueueLimits{
 		Active: throttle.ConcurrencyLimit{PerClient: 16, Total: 64}, Queued: throttle.ConcurrencyLimit{PerClient: 128, Total: 512}, Timeout: queueTimeout,
-		Workers: 1, IdleFactor: 3, MaxWorkerTime: time.Second, MaxBodyBytes: api.MaxOtherBody, Bandwidth: 8 << 20, WriteTimeout: 10 * time.Second, Anonymous: true,
+		Workers: 1, IdleFactor: 3, MaxWorkerTime: time.Second, MaxBodyBytes: api.MaxOtherBody, Bandwidth: 8 << 20,
+		WriteTimeout: 10 * time.Second, Anonymous: true,
 	}
 	requests = throttle.NewRequestQueue(limits)
 	// Logins get their own queue with a longer time limit, because hashing a password takes much

@@ -73,7 +73,8 @@ func TestStreamsOfOneTokenAreBounded(t *testing.T) {
 				}
 			})
 		}
-		if answer := <-answers; answer == nil || answer.StatusCode != 429 || answer.Header.Get("Retry-After") == "" || begun.Load() != 32 || (answer.ProtoMajor == 2) != http2 {
+		if answer := <-answers; answer == nil || answer.StatusCode != 429 || answer.Header.Get("Retry-After") == "" ||
+			begun.Load() != 32 || (answer.ProtoMajor == 2) != http2 {
 			t.Errorf("%d streams open, then got %+v, want 32 and status 429", begun.Load(), answer)
 		}
 		s.wantStatus(200, "GET /v1/status", "", viewer)

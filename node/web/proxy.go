@@ -38,7 +38,10 @@ func (s *Server) proxyToAgent(w http.ResponseWriter, r *http.Request, who Princi
 		FlushInterval: -1, ErrorLog: slog.NewLogLogger(s.Log.Handler(), slog.LevelDebug),
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(&url.URL{Scheme: "http", Host: "vmctl"})
-			p.Out.Header = http.Header{"Connection": p.Out.Header["Connection"], "Upgrade": p.Out.Header["Upgrade"], api.NodeHeader: p.In.Header[api.NodeHeader], api.DetachHeader: p.In.Header[api.DetachHeader]}
+			p.Out.Header = http.Header{
+				"Connection": p.Out.Header["Connection"], "Upgrade": p.Out.Header["Upgrade"],
+				api.NodeHeader: p.In.Header[api.NodeHeader], api.DetachHeader: p.In.Header[api.DetachHeader],
+			}
 			api.SetCaller(p.In.Context(), p.Out.Header)
 		},
 		ModifyResponse: func(response *http.Response) error {

@@ -154,7 +154,9 @@ func (s *Server) refreshStatus() {
 	var status *api.ConsoleStatus
 	if s.stop != nil {
 		if certificate, err := s.certificate(s.served); err == nil {
-			status = &api.ConsoleStatus{URL: s.url(certificate.Leaf), CertificateExpires: api.Time{Time: certificate.Leaf.NotAfter}, KeyPin: api.KeyPin(certificate.Leaf)}
+			status = &api.ConsoleStatus{
+				URL: s.url(certificate.Leaf), CertificateExpires: api.Time{Time: certificate.Leaf.NotAfter}, KeyPin: api.KeyPin(certificate.Leaf),
+			}
 		}
 	}
 	if !reflect.DeepEqual(s.status.Swap(status), status) && s.OnStatusChange != nil {

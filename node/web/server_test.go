@@ -46,7 +46,9 @@ func TestRejectedEnableChangesNothing(t *testing.T) {
 
 func TestUserCertificate(t *testing.T) {
 	s, other := newSite(t, respondWith("{}")), newSite(t, respondWith("{}"))
-	link, err := s.Enable(t.Context(), api.ConsoleOptions{Certificate: filepath.Join(other.CertificateDir, "console.crt"), Key: filepath.Join(other.CertificateDir, "console.key")})
+	link, err := s.Enable(t.Context(), api.ConsoleOptions{
+		Certificate: filepath.Join(other.CertificateDir, "console.crt"), Key: filepath.Join(other.CertificateDir, "console.key"),
+	})
 	must(t, err)
 	s.client = other.client
 	if shown := s.servedFingerprint(); shown != other.link.Fingerprint || shown != link.Fingerprint {

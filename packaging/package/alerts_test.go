@@ -38,7 +38,8 @@ func TestReferencedMetricsExist(t *testing.T) {
 		}
 		for _, found := range name.FindAllString(string(data), -1) {
 			suffix := strings.TrimPrefix(found, "vmctl_")
-			suffix = strings.TrimPrefix(strings.TrimPrefix(suffix, "host_network"), "guest_network") // the exporter's source builds both prefixes in one function
+			// The exporter's source builds both prefixes in one function.
+			suffix = strings.TrimPrefix(strings.TrimPrefix(suffix, "host_network"), "guest_network")
 			if strings.HasSuffix(suffix, "_") || suffix == "" {
 				continue // a wildcard such as vmctl_guest_disk_*
 			}

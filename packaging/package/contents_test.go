@@ -109,7 +109,8 @@ func TestDebContents(t *testing.T) {
 
 func TestRPMContents(t *testing.T) {
 	got := map[string]string{}
-	for line := range strings.Lines(run(t, "rpm", "-qp", "--queryformat", "[%{FILEMODES:perms} %{FILEUSERNAME} %{FILEGROUPNAME} %{FILENAMES} %{FILEFLAGS:fflags}\n]", sharedBuild(t).RPM)) {
+	const format = "[%{FILEMODES:perms} %{FILEUSERNAME} %{FILEGROUPNAME} %{FILENAMES} %{FILEFLAGS:fflags}\n]"
+	for line := range strings.Lines(run(t, "rpm", "-qp", "--queryformat", format, sharedBuild(t).RPM)) {
 		fields := strings.Fields(line)
 		if name := fields[3]; strings.HasPrefix(fields[0], "d") {
 			got[name+"/"] = fields[0]
@@ -117,7 +118,8 @@ func TestRPMContents(t *testing.T) {
 			got[name] = fields[0]
 		}
 		flags := strings.Join(fields[4:], "")
-		if fields[1] != "root" || fields[2] != "root" || (fields[3] == "/etc/vmctl/vmctl.yaml" || fields[3] == "/etc/needrestart/conf.d/vmctl.conf") != (flags == "cn") {
+		isConfig := fields[3] == "/etc/vmctl/vmctl.yaml" || fields[3] == "/etc/needrestart/conf.d/vmctl.conf"
+		if fields[1] != "root" || fields[2] != "root" || isConfig != (flags == "cn") {
 			t.Errorf("wrong owner or flags: %s", line)
 		}
 	}

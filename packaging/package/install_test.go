@@ -18,7 +18,9 @@ type host struct{ root string }
 func newHost(t *testing.T, systemd bool) host {
 	t.Helper()
 	h := host{t.TempDir()}
-	for _, dir := range []string{"bin", "dev", "proc/1", "proc/42", "run", "tmp", "var/lib/dpkg/info", "var/lib/dpkg/updates", "etc/systemd/system/multi-user.target.wants"} {
+	for _, dir := range []string{
+		"bin", "dev", "proc/1", "proc/42", "run", "tmp", "var/lib/dpkg/info", "var/lib/dpkg/updates", "etc/systemd/system/multi-user.target.wants",
+	} {
 		h.mkdir(t, dir)
 	}
 	if systemd {
