@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"vmctl/snapshot/repository"
+	"vmctl/store/sparse"
 	"vmctl/vm"
 	"vmctl/vm/nbd"
 )
@@ -36,9 +36,9 @@ func (s PointInTimeDiskReader) Close() (err error) {
 
 // DirtyExtents returns the dirty ranges of a QEMU dirty bitmap. The NBD client must come from
 // nbd.DialWithDirtyBitmap.
-func DirtyExtents(bitmapExport *nbd.Client) (repository.Extents, error) {
+func DirtyExtents(bitmapExport *nbd.Client) (sparse.Ranges, error) {
 	// The list must not be nil, because a nil list means that the changed ranges are unknown.
-	dirty := repository.Extents{}
+	dirty := sparse.Ranges{}
 	for from := int64(0); from < bitmapExport.Size(); {
 		run, err := nextData(bitmapExport, from)
 		if err != nil {
@@ -148,7 +148,7 @@ func readPieces(view *nbd.Client, p []byte, off int64) error {
 }
 
 // NextDataRange implements repository.SparseSource.
-func (d *viewSource) NextDataRange(from int64) (run repository.Extent, err error) {
+func (d *viewSource) NextDataRange(from int64) (run sparse.Range, err error) {
 	err = d.withRetry(func(s PointInTimeDiskReader) (err error) {
 		if s.RunningDisk == nil {
 			run, err = nextData(s.View, from)
@@ -181,7 +181,7 @@ const (
 // The two NBD exports are searched side by side, one limited range at a time. The scratch file is
 // mostly empty, so an unlimited search would scan it to its end again for every data range of the
 // running disk.
-func dataInEither(live, old *nbd.Client, from int64) (repository.Extent, error) {
+func dataInEither(live, old *nbd.Client, from int64) (sparse.Range, error) {
 	for end := from + firstWindow; from < max(live.Size(), old.Size()); from, end = end, end+holeWindow {
 		run, err := dataBefore(live, from, end)
 		if err != nil {
@@ -197,12 +197,12 @@ func dataInEither(live, old *nbd.Client, from int64) (repository.Extent, error) 
 			return run, err
 		}
 	}
-	return repository.Extent{}, nil
+	return sparse.Range{}, nil
 }
 
 // nextData returns the first byte range of an NBD export at or after from that may be non-zero, or
 // the zero Extent if there is none.
-func nextData(client *nbd.Client, from int64) (run repository.Extent, err error) {
+func nextData(client *nbd.Client, from int64) (run sparse.Range, err error) {
 	for end := from + firstWindow; from < client.Size() && run.End == 0 && err == nil; from, end = end, end+holeWindow {
 		run, err = dataBefore(client, from, end)
 	}
@@ -211,12 +211,12 @@ func nextData(client *nbd.Client, from int64) (run repository.Extent, err error)
 
 // dataBefore returns the first byte range of an NBD export in [from, end) that may be non-zero, or
 // the zero Extent if there is none.
-func dataBefore(client *nbd.Client, from, end int64) (run repository.Extent, err error) {
+func dataBefore(client *nbd.Client, from, end int64) (run sparse.Range, err error) {
 	end = min(end, client.Size())
 	for at := from; at < end; {
 		extents, err := client.BlockStatus(at, end-at)
 		if errors.Is(err, nbd.ErrNotSupported) {
-			return repository.Extent{Start: from, End: client.Size()}, nil
+			return sparse.Range{Start: from, End: client.Size()}, nil
 		}
 		if err != nil {
 			return run, err
@@ -224,7 +224,7 @@ func dataBefore(client *nbd.Client, from, end int64) (run repository.Extent, err
 		for _, e := range extents {
 			switch {
 			case !e.Zero && run.End == 0:
-				run = repository.Extent{Start: at, End: at + e.Length}
+				run = sparse.Range{Start: at, End: at + e.Length}
 			case !e.Zero:
 				run.End = at + e.Length
 			case run.End != 0:

@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"io"
-	"sort"
 
 	"vmctl/snapshot/repository"
+	"vmctl/store/sparse"
 )
 
 // DiskHoles returns the large all-zero ranges of a snapshot's disk. It needs only a few reads.
-func (s *Store) DiskHoles(ctx context.Context, snapshotKey, diskName string) (repository.Extents, error) {
+func (s *Store) DiskHoles(ctx context.Context, snapshotKey, diskName string) (sparse.Ranges, error) {
 	stream, err := s.repository.OpenStream(ctx, snapshotKey, diskPart+diskName)
 	if err != nil {
 		return nil, err
@@ -33,16 +33,16 @@ func (s *Store) DiskDataSize(ctx context.Context, snapshotKey, diskName string) 
 // that they need not be searched for again.
 type scannedSource struct {
 	io.ReaderAt
-	runs repository.Extents
+	runs sparse.Ranges
 }
 
 // NextDataRange implements repository.SparseSource.
-func (s scannedSource) NextDataRange(from int64) (repository.Extent, error) {
-	i := sort.Search(len(s.runs), func(i int) bool { return s.runs[i].End > from })
-	if i == len(s.runs) {
-		return repository.Extent{}, io.EOF
+func (s scannedSource) NextDataRange(from int64) (sparse.Range, error) {
+	run, found := s.runs.Next(from)
+	if !found {
+		return sparse.Range{}, io.EOF
 	}
-	return repository.Extent{Start: max(from, s.runs[i].Start), End: s.runs[i].End}, nil
+	return sparse.Between(max(from, run.Start), run.End), nil
 }
 
 // scan lists the ranges of source that are not holes, and returns their total length. The content
@@ -58,6 +58,6 @@ func scan(source repository.SparseSource) (scanned scannedSource, bytes int64, e
 			return scanned, bytes, err
 		}
 		scanned.runs = append(scanned.runs, run)
-		bytes, at = bytes+run.End-run.Start, run.End
+		bytes, at = bytes+run.Len(), run.End
 	}
 }

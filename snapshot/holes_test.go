@@ -14,7 +14,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"vmctl/snapshot/repository"
+	"vmctl/store/sparse"
 	"vmctl/vm/nbd"
 )
 
@@ -41,7 +41,7 @@ func dialExport(t *testing.T, export nbd.Export) *nbd.Client {
 // allocated is a 64 GiB export that only reports where it has data, and counts the queries.
 type allocated struct {
 	nbd.Device
-	runs    repository.Extents
+	runs    sparse.Ranges
 	queries atomic.Int64
 }
 
@@ -60,14 +60,14 @@ func (a *allocated) NextDataRange(from int64) (start, end int64, err error) {
 // TestOverwrittenBlocksAreSearchedOnce checks the search for data in a running guest's disk. The
 // scratch file of overwritten blocks must not be scanned again for every data range of the disk.
 func TestOverwrittenBlocksAreSearchedOnce(t *testing.T) {
-	now, old := &allocated{}, &allocated{runs: repository.Extents{{Start: 60<<30 + 8192, End: 60<<30 + 12288}}}
+	now, old := &allocated{}, &allocated{runs: sparse.Ranges{{Start: 60<<30 + 8192, End: 60<<30 + 12288}}}
 	for i := range int64(32) {
-		now.runs = append(now.runs, repository.Extent{Start: i << 31, End: i<<31 + 4096})
+		now.runs = append(now.runs, sparse.Range{Start: i << 31, End: i<<31 + 4096})
 	}
 	shown := PointInTimeDiskReader{RunningDisk: dialExport(t, nbd.Export{Device: now}), OverwrittenBlocks: dialExport(t, nbd.Export{Device: old})}
 	shown.View = shown.RunningDisk
 	disk := &viewSource{ctx: t.Context(), view: shown}
-	var found repository.Extents
+	var found sparse.Ranges
 	run, err := disk.NextDataRange(0)
 	for ; err == nil; run, err = disk.NextDataRange(run.End) {
 		found = append(found, run)
@@ -110,10 +110,10 @@ func TestQEMUAnswersLongQueries(t *testing.T) {
 	}
 	run("qemu-img", "create", "-f", "qcow2", image, "64G")
 	run("qemu-img", "bitmap", "--add", image, "dirty")
-	var want repository.Extents
+	var want sparse.Ranges
 	for _, at := range []int64{4<<30 + 512<<20, 21 << 30, 64<<30 - 64<<10} {
 		run("qemu-io", "-c", fmt.Sprintf("write %d 64k", at), image)
-		want = append(want, repository.Extent{Start: at, End: at + 64<<10})
+		want = append(want, sparse.Range{Start: at, End: at + 64<<10})
 	}
 	for name, dial := range map[string]func(socket string) (*nbd.Client, error){
 		"data": func(socket string) (*nbd.Client, error) { return nbd.Dial(t.Context(), socket, "") },

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"vmctl/snapshot/repository"
+	"vmctl/store/sparse"
 	"vmctl/vm/memory"
 )
 
@@ -28,7 +29,7 @@ var errMaybeModified = errors.New("the disk may have been modified")
 // StoppedDiskChanges returns an empty list of changed extents if a stopped guest's disk file has
 // the same fingerprint (see Record.Files) as in the base snapshot. Otherwise the disk may have
 // changed, and StoppedDiskChanges returns an error.
-func (s *Store) StoppedDiskChanges(ctx context.Context, current Record, diskIndex int, baseSnapshotID string) (repository.Extents, error) {
+func (s *Store) StoppedDiskChanges(ctx context.Context, current Record, diskIndex int, baseSnapshotID string) (sparse.Ranges, error) {
 	stored := s.find(ctx, current.VM, baseSnapshotID)
 	if stored == nil || current.Files[diskIndex] == "" {
 		return nil, errMaybeModified
@@ -41,12 +42,12 @@ func (s *Store) StoppedDiskChanges(ctx context.Context, current Record, diskInde
 	if i < 0 || i >= len(earlier.Files) || earlier.Files[i] != current.Files[diskIndex] {
 		return nil, errMaybeModified
 	}
-	return repository.Extents{}, nil
+	return sparse.Ranges{}, nil
 }
 
 // copiedExtents returns the byte ranges of guest RAM that were copied into content, or nil if all
 // of the RAM was copied.
-func copiedExtents(content *memory.CapturedRAM) repository.Extents {
+func copiedExtents(content *memory.CapturedRAM) sparse.Ranges {
 	runs, partial := content.CopiedPageRuns()
 	if !partial {
 		return nil
@@ -55,11 +56,11 @@ func copiedExtents(content *memory.CapturedRAM) repository.Extents {
 }
 
 // PageExtents converts runs of pages to byte extents.
-func PageExtents(runs iter.Seq[memory.PageRun]) repository.Extents {
-	extents := repository.Extents{}
+func PageExtents(runs iter.Seq[memory.PageRun]) sparse.Ranges {
+	extents := sparse.Ranges{}
 	for run := range runs {
 		start := int64(run.First * memory.PageSize)
-		extents = append(extents, repository.Extent{Start: start, End: start + int64(run.Count*memory.PageSize)})
+		extents = append(extents, sparse.Range{Start: start, End: start + int64(run.Count*memory.PageSize)})
 	}
 	return extents
 }

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/snapshot/repository"
 	"vmctl/store/seedtest"
+	"vmctl/store/sparse"
 	"vmctl/vm"
 	"vmctl/vm/memory"
 )
@@ -66,7 +66,7 @@ func TestUnchangedDiskIsNotRead(t *testing.T) {
 			},
 			CandidateBaseIDs: []string{last}, CheckConsistent: func() error { return nil }, StaticDisk: func(int) SparseReader { return source },
 		}
-		request.DiskChangesSince = func(ctx context.Context, disk int, earlier string) (repository.Extents, error) {
+		request.DiskChangesSince = func(ctx context.Context, disk int, earlier string) (sparse.Ranges, error) {
 			return store.StoppedDiskChanges(ctx, request.Record, disk, earlier)
 		}
 		made, err := store.Put(t.Context(), request, func(int64) {})

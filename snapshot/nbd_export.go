@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"vmctl/snapshot/repository"
+	"vmctl/store/sparse"
 	"vmctl/vm/nbd"
 )
 
@@ -78,7 +79,7 @@ func (l *InstantRestoreDisk) ReadAt(p []byte, off int64) (int, error) {
 
 // NextDataRange implements nbd.SparseDevice. Like ReadAt, it blocks until the snapshot is readable.
 func (l *InstantRestoreDisk) NextDataRange(from int64) (start, end int64, err error) {
-	var run repository.Extent
+	var run sparse.Range
 	err = l.retry(func(stream *repository.SnapshotStreamReader) (err error) {
 		if run, err = stream.NextDataRange(from); errors.Is(err, io.EOF) {
 			return nil

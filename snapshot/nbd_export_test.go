@@ -17,6 +17,7 @@ import (
 
 	"vmctl/snapshot/repository"
 	"vmctl/store/seedtest"
+	"vmctl/store/sparse"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/nbd"
@@ -42,7 +43,7 @@ func (l *exportFixture) must(err error) {
 }
 
 // emptyRange is a large range of the disk that has no data.
-var emptyRange = repository.Extent{Start: 16 << 20, End: 32 << 20}
+var emptyRange = sparse.Range{Start: 16 << 20, End: 32 << 20}
 
 // createSnapshot stores a snapshot of a sparse disk.
 func (l *exportFixture) createSnapshot() {

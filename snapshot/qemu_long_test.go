@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/snapshot/repository"
 	"vmctl/store/seedtest"
+	"vmctl/store/sparse"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/nbd"
@@ -87,7 +87,7 @@ func (b *qemuFixture) open(ctx context.Context, _ int) (view PointInTimeDiskRead
 	return view, err
 }
 
-func (b *qemuFixture) changed(ctx context.Context, _ int, earlier string) (repository.Extents, error) {
+func (b *qemuFixture) changed(ctx context.Context, _ int, earlier string) (sparse.Ranges, error) {
 	socket := filepath.Join(b.dir, "nbd")
 	names, err := b.views.ExportOverNBD(ctx, 0, socket, earlier)
 	b.must(err)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"vmctl/snapshot/repository"
+	"vmctl/store/sparse"
 	"vmctl/vm/memory"
 )
 
@@ -53,7 +54,7 @@ type PutRequest struct {
 	// order of preference. Changed returns the ranges of one disk that have changed since one of
 	// these snapshots.
 	CandidateBaseIDs []string
-	DiskChangesSince func(ctx context.Context, disk int, earlier string) (repository.Extents, error)
+	DiskChangesSince func(ctx context.Context, disk int, earlier string) (sparse.Ranges, error)
 	// CheckConsistent is called after all content has been read. It fails unless the content
 	// belongs to a single point in time.
 	CheckConsistent func() error
@@ -174,7 +175,7 @@ func (s *Store) putContent(ctx context.Context, w *repository.SnapshotWriter, t 
 		if t.StaticDisk != nil {
 			disk = sparseSource{t.StaticDisk(i)}
 		}
-		var changed repository.Extents
+		var changed sparse.Ranges
 		if baseID != "" {
 			if known, err := t.DiskChangesSince(ctx, i, baseID); err == nil {
 				changed = known
@@ -225,9 +226,9 @@ type SparseReader interface {
 // sparseSource adapts a SparseReader to repository.SparseSource.
 type sparseSource struct{ SparseReader }
 
-func (p sparseSource) NextDataRange(from int64) (repository.Extent, error) {
+func (p sparseSource) NextDataRange(from int64) (sparse.Range, error) {
 	start, end, err := p.SparseReader.NextDataRange(from)
-	return repository.Extent{Start: start, End: end}, err
+	return sparse.Range{Start: start, End: end}, err
 }
 
 // FromRepositorySnapshot decodes and validates the Record that is stored in a repository snapshot.
@@ -330,7 +331,7 @@ func (r memoryTarget) PunchHole(off, length int64) error { return r.Zero(off, le
 // equals the memory of the snapshot with this ID, except in the Changed extents.
 type IncrementalMemoryRestoreBase struct {
 	ID      string
-	Changed repository.Extents
+	Changed sparse.Ranges
 }
 
 // RestoreMemory restores a snapshot's memory into a file of size bytes and returns the device
@@ -352,7 +353,7 @@ func (s *Store) RestoreMemory(ctx context.Context, snapshotKey string, to GuestR
 
 // memoryDiff returns the extents in which the memory file may differ from the snapshot's memory, or
 // nil if they are unknown.
-func (s *Store) memoryDiff(ctx context.Context, snapshotKey string, stream *repository.SnapshotStreamReader, known *IncrementalMemoryRestoreBase) repository.Extents {
+func (s *Store) memoryDiff(ctx context.Context, snapshotKey string, stream *repository.SnapshotStreamReader, known *IncrementalMemoryRestoreBase) sparse.Ranges {
 	if known == nil {
 		return nil
 	}

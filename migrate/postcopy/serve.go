@@ -6,13 +6,12 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"syscall"
 	"time"
 
 	"github.com/klauspost/compress/zstd"
-	"golang.org/x/sys/unix"
 
 	"vmctl/ha/wire"
+	"vmctl/store/sparse"
 )
 
 // Frame kinds. Each request gets one response, in order.
@@ -131,8 +130,8 @@ func throttle(ctx context.Context, due time.Time, bytes int, rate int64) time.Ti
 func scanChunks(memory *os.File, size int64) (f chunkMap, err error) {
 	f.Chunks = make([]byte, (size/chunkSize+8)/8)
 	for at := int64(0); at < size; {
-		at, err = unix.Seek(int(memory.Fd()), at, unix.SEEK_DATA)
-		if errors.Is(err, syscall.ENXIO) {
+		at, err = sparse.NextData(int(memory.Fd()), at)
+		if err == io.EOF {
 			break
 		}
 		if err != nil {

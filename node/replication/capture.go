@@ -17,7 +17,7 @@ import (
 	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/snapshot"
-	"vmctl/snapshot/repository"
+	"vmctl/store/sparse"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/memory"
@@ -202,7 +202,7 @@ func (i *SnapshotCapture) IncrementalBaseIDs(ctx context.Context) ([]string, err
 
 // ChangedExtents returns the extents of a disk that may have changed since an earlier snapshot,
 // which must be one that IncrementalBaseIDs returns.
-func (i *SnapshotCapture) ChangedExtents(ctx context.Context, diskIndex int, baseSnapshotID string) (repository.Extents, error) {
+func (i *SnapshotCapture) ChangedExtents(ctx context.Context, diskIndex int, baseSnapshotID string) (sparse.Ranges, error) {
 	if !slices.Contains(i.qemuBitmaps, baseSnapshotID) {
 		return i.changedExtentsFromLedger(ctx, diskIndex, baseSnapshotID)
 	}

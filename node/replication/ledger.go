@@ -10,7 +10,7 @@ import (
 	"vmctl/node/replication/ledger"
 	"vmctl/node/run"
 	"vmctl/node/state"
-	"vmctl/snapshot/repository"
+	"vmctl/store/sparse"
 	"vmctl/vm"
 )
 
@@ -143,7 +143,7 @@ var errUntracked = errors.New("the changed blocks since that snapshot are unknow
 
 // changedExtentsFromLedger returns the extents of a disk that may have changed since an earlier
 // snapshot. The parameter earlier is that snapshot's ID.
-func (i *SnapshotCapture) changedExtentsFromLedger(ctx context.Context, diskIndex int, earlier string) (repository.Extents, error) {
+func (i *SnapshotCapture) changedExtentsFromLedger(ctx context.Context, diskIndex int, earlier string) (sparse.Ranges, error) {
 	name := i.capturer.guest.Spec().Disks[diskIndex].Name
 	if i.capturer.guest.Spec().Disks[diskIndex].IsShared() { // the other host writes to it too
 		return nil, errUntracked
@@ -162,9 +162,9 @@ func (i *SnapshotCapture) changedExtentsFromLedger(ctx context.Context, diskInde
 		return nil, errUntracked
 	}
 	changed.Union(recent[name])
-	extents := repository.Extents{}
+	extents := sparse.Ranges{}
 	for span := range changed.ByteRanges(int64(vm.PiB)) {
-		extents = append(extents, repository.Extent(span))
+		extents = append(extents, span)
 	}
 	return extents, nil
 }

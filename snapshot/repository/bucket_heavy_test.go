@@ -12,6 +12,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"vmctl/store/sparse"
 )
 
 func TestBucketRoundTrip(t *testing.T) { t.Parallel(); testBucketRoundTrip(t, newS3Server(t)) }
@@ -29,7 +31,7 @@ func testBucketRoundTrip(t *testing.T, s *s3Server) {
 	first := storeSnapshot(t, r, nil, disk, nil)
 	changed := bytes.Clone(disk)
 	copy(changed[22<<20:], "changed")
-	second := storeSnapshot(t, r, &first, changed, Extents{{22 << 20, 22<<20 + 7}})
+	second := storeSnapshot(t, r, &first, changed, sparse.Ranges{sparse.Between(22<<20, 22<<20+7)})
 	fresh := got(Open(t.Context(), s.bucket(t), options))(t)
 	checkEqual(t, "the first", readDisk(t, fresh, first), disk)
 	must(t, fresh.Remove(t.Context(), first.ID))

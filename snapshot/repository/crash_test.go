@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"vmctl/store/durable/durabletest"
+	"vmctl/store/sparse"
 )
 
 // crashModel tracks the content hashes of the snapshots that must exist because Commit returned,
@@ -33,7 +34,7 @@ func (s *crashModel) runWorkload(t *testing.T, r *Repository) error {
 			return err
 		}
 		defer w.Abort()
-		if err := w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), Extents{{int64(at), int64(at + len(change))}}); err != nil {
+		if err := w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), sparse.Ranges{sparse.Between(int64(at), int64(at+len(change)))}); err != nil {
 			return err
 		}
 		s.possible[name] = sha256.Sum256(disk)

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"vmctl/store/seedtest"
+	"vmctl/store/sparse"
 )
 
 // sparseDisk is a SparseSource of any size that holds only the blocks that were written.
@@ -28,13 +29,13 @@ func (d sparseDisk) ReadAt(p []byte, off int64) (int, error) {
 	return len(p), nil
 }
 
-func (d sparseDisk) NextDataRange(from int64) (Extent, error) {
+func (d sparseDisk) NextDataRange(from int64) (sparse.Range, error) {
 	for _, i := range slices.Sorted(maps.Keys(d.blocks)) {
 		if end := min((i+1)*d.block, d.size); end > from && i*d.block < d.size {
-			return Extent{max(from, i*d.block), end}, nil
+			return sparse.Between(max(from, i*d.block), end), nil
 		}
 	}
-	return Extent{}, io.EOF
+	return sparse.Range{}, io.EOF
 }
 
 // hashes returns the hashes of the blocks that are not holes.
@@ -71,14 +72,14 @@ type recorder struct {
 	mu      sync.Mutex
 	calls   int
 	written map[int64][]byte
-	touched Extents
+	touched sparse.Ranges
 }
 
 func (r *recorder) record(off, length int64, data []byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.calls++
-	r.touched = r.touched.Union(Extents{{off, off + length}})
+	r.touched = r.touched.Union(sparse.Ranges{sparse.Between(off, off+length)})
 	if data != nil {
 		r.written[off] = bytes.Clone(data)
 	}
@@ -101,14 +102,14 @@ func (r *recorder) check(t *testing.T, d sparseDisk) {
 			names[off/d.block], off = hashOf(block), off+d.block
 		}
 	}
-	if !maps.Equal(names, d.hashes()) || !slices.Equal(r.touched, Extents{{0, d.size}}) {
+	if !maps.Equal(names, d.hashes()) || !slices.Equal(r.touched, sparse.Ranges{sparse.Between(0, d.size)}) {
 		t.Fatalf("%d blocks were written, want %d; %v of %d bytes were written or punched", len(names), len(d.hashes()), r.touched, d.size)
 	}
 }
 
 // storeDisk stores a disk and opens it again. If distrustParent is set, the writer does not assume
 // that the parent's blocks exist.
-func storeDisk(t *testing.T, r *Repository, parent *Snapshot, size int64, d SparseSource, changed Extents, distrustParent bool) (*Snapshot, *SnapshotStreamReader) {
+func storeDisk(t *testing.T, r *Repository, parent *Snapshot, size int64, d SparseSource, changed sparse.Ranges, distrustParent bool) (*Snapshot, *SnapshotStreamReader) {
 	t.Helper()
 	w := got(r.BeginSnapshot(t.Context(), parent))(t)
 	w.distrustParent = distrustParent
@@ -124,8 +125,8 @@ func nearBoundary(random *rand.Rand, limit int64) int64 {
 }
 
 // mutate writes, discards and resizes at random. It returns the new disk and the changed extents.
-func mutate(random *rand.Rand, old sparseDisk) (sparseDisk, Extents) {
-	d, changed := sparseDisk{old.size, old.block, maps.Clone(old.blocks)}, Extents{}
+func mutate(random *rand.Rand, old sparseDisk) (sparseDisk, sparse.Ranges) {
+	d, changed := sparseDisk{old.size, old.block, maps.Clone(old.blocks)}, sparse.Ranges{}
 	if d.size == 0 || random.IntN(3) == 0 {
 		d.size = (nearBoundary(random, 3*span(1+random.IntN(2)))+1)*d.block - random.Int64N(2)*512
 		maps.DeleteFunc(d.blocks, func(i int64, _ []byte) bool { return i*d.block >= d.size })
@@ -135,40 +136,40 @@ func mutate(random *rand.Rand, old sparseDisk) (sparseDisk, Extents) {
 		a, b := nearBoundary(random, count), nearBoundary(random, count)
 		first, end := min(a, b), max(a, b)+1
 		maps.DeleteFunc(d.blocks, func(i int64, _ []byte) bool { return first <= i && i < end })
-		changed = changed.Union(Extents{{first * d.block, end * d.block}})
+		changed = changed.Union(sparse.Ranges{sparse.Between(first*d.block, end*d.block)})
 	}
 	for range random.IntN(5) {
 		i := nearBoundary(random, count)
 		d.blocks[i] = make([]byte, d.block) // allocated, and possibly all zeroes
 		copy(d.blocks[i], noise(random.Uint64(), random.IntN(3)*8))
-		changed = changed.Union(Extents{{i * d.block, (i + 1) * d.block}})
+		changed = changed.Union(sparse.Ranges{sparse.Between(i*d.block, (i+1)*d.block)})
 	}
 	return d, changed
 }
 
 // naiveChanged compares two disks block by block.
-func naiveChanged(a, b sparseDisk) (changed Extents) {
+func naiveChanged(a, b sparseDisk) (changed sparse.Ranges) {
 	one, two, shorter := a.hashes(), b.hashes(), min(a.size, b.size)
 	for i := int64(0); i*a.block < shorter; i++ {
 		if one[i] != two[i] {
-			changed = changed.add(i*a.block, min((i+1)*a.block, shorter))
+			changed = changed.Append(i*a.block, min((i+1)*a.block, shorter))
 		}
 	}
 	if a.size != b.size {
-		changed = changed.Union(Extents{{shorter / a.block * a.block, max(a.size, b.size)}})
+		changed = changed.Union(sparse.Ranges{sparse.Between(shorter/a.block*a.block, max(a.size, b.size))})
 	}
 	return changed
 }
 
 // naiveHoles finds the holes by examining every leaf node.
-func naiveHoles(d sparseDisk) (holes Extents) {
+func naiveHoles(d sparseDisk) (holes sparse.Ranges) {
 	used, width := map[int64]bool{}, fanout*d.block
 	for i := range d.hashes() {
 		used[i/fanout] = true
 	}
 	for i := int64(0); i*width < d.size; i++ {
 		if !used[i] {
-			holes = holes.add(i*width, min((i+1)*width, d.size))
+			holes = holes.Append(i*width, min((i+1)*width, d.size))
 		}
 	}
 	return holes
@@ -190,7 +191,7 @@ func TestSkippingMatchesNaiveConstruction(t *testing.T) {
 		if parent != nil && d.size == old.size && random.IntN(2) == 0 {
 			// Like a partial copy of memory, this source has only the blocks that have changed.
 			source.blocks = maps.Clone(d.blocks)
-			maps.DeleteFunc(source.blocks, func(i int64, _ []byte) bool { return !changed.overlaps(i*d.block, (i+1)*d.block) })
+			maps.DeleteFunc(source.blocks, func(i int64, _ []byte) bool { return !changed.Overlaps(i*d.block, (i+1)*d.block) })
 		} else if random.IntN(5) == 0 {
 			changed = nil
 		}
@@ -227,10 +228,10 @@ func TestHolesCostNothing(t *testing.T) {
 	}
 	first, before := storeDisk(t, r, nil, d.size, d, nil, false)
 	d.blocks[1<<20] = noise(5, blockSize)
-	written := Extents{{1 << 20 * blockSize, (1<<20 + 1) * blockSize}}
+	written := sparse.Ranges{sparse.Between(1<<20*blockSize, (1<<20+1)*blockSize)}
 	_, stream := storeDisk(t, r, first, d.size, d, written, false)
 	_, careful := storeDisk(t, r, first, d.size, d, written, true)
-	_, trimmed := storeDisk(t, r, first, d.size, d, Extents{{0, d.size}}, false)
+	_, trimmed := storeDisk(t, r, first, d.size, d, sparse.Ranges{sparse.Between(0, d.size)}, false)
 	_, copied := storeDisk(t, other, nil, d.size, stream, nil, false)
 	for _, s := range []*SnapshotStreamReader{careful, trimmed, copied} {
 		if s.tree.root != stream.tree.root {
@@ -267,7 +268,7 @@ func TestUnchangedSubtreeIsNotVisited(t *testing.T) {
 	_, old := storeDisk(t, r, nil, d.size, d, nil, false)
 	w := got(r.BeginSnapshot(t.Context(), nil))(t)
 	defer func() { must(t, w.Abort()) }()
-	c := &chunker{w: w, ctx: t.Context(), block: blockSize, size: d.size, changed: Extents{}, parentTree: old.tree, tree: newTreeBuilder(d.size, blockSize, nil)}
+	c := &chunker{w: w, ctx: t.Context(), block: blockSize, size: d.size, changed: sparse.Ranges{}, parentTree: old.tree, tree: newTreeBuilder(d.size, blockSize, nil)}
 	must(t, c.subtree(len(old.tree.levels)-1, 0))
 	if root := got(c.tree.root())(t); root != old.tree.root || len(old.tree.nodes) != 0 {
 		t.Errorf("the root is %x, want %x; %d nodes were visited", root, old.tree.root, len(old.tree.nodes))

@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"vmctl/store/durable"
+	"vmctl/store/sparse"
 )
 
 func TestDamageIsFoundAndHealed(t *testing.T) {
@@ -107,7 +108,7 @@ func TestNextSnapshotHeals(t *testing.T) {
 	for range 2 { // the pack stays while any of its blocks is referenced
 		got(r.Prune(t.Context()))(t)
 	}
-	storeSnapshot(t, r, &s, disk, Extents{}) // nothing has changed, but the damaged blocks are read again
+	storeSnapshot(t, r, &s, disk, sparse.Ranges{}) // nothing has changed, but the damaged blocks are read again
 	fresh := got(Open(t.Context(), backend, Options{}))(t)
 	checkEqual(t, "the first", readDisk(t, fresh, s), disk)
 }

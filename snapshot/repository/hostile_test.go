@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"vmctl/store/durable"
+	"vmctl/store/sparse"
 )
 
 // files returns the paths of a backend's files below a directory.
@@ -62,7 +63,7 @@ func TestBackendIsUnmounted(t *testing.T) {
 	must(t, os.Remove(backend.Path))
 	must(t, os.Rename(backend.Path+".away", backend.Path))
 	checkEqual(t, "when it is back", readDisk(t, r, s), disk)
-	storeSnapshot(t, r, &s, disk, Extents{})
+	storeSnapshot(t, r, &s, disk, sparse.Ranges{})
 }
 
 func TestDirectoryLeavesReserve(t *testing.T) {

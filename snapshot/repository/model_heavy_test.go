@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"vmctl/store/durable"
+	"vmctl/store/sparse"
 )
 
 var rounds = flag.Int("repository.rounds", 12, "schedules of random operations")
@@ -180,13 +181,13 @@ func (w *simulation) begin(ctx context.Context, p *simProcess) {
 	guest := w.random.IntN(len(w.guests))
 	disk := bytes.Clone(w.guests[guest])
 	var parent *Snapshot
-	var changed Extents
+	var changed sparse.Ranges
 	for _, name := range slices.Sorted(maps.Keys(w.committed)) {
 		if one := w.committed[name]; one.guest == guest && w.random.IntN(3) > 0 {
-			parent, changed = &one.snapshot, Extents{}
+			parent, changed = &one.snapshot, sparse.Ranges{}
 			for at := 0; at < len(disk); at += 512 {
 				if !bytes.Equal(disk[at:at+512], one.content[at:at+512]) {
-					changed = changed.add(int64(at), int64(at+512))
+					changed = changed.Append(int64(at), int64(at+512))
 				}
 			}
 		}

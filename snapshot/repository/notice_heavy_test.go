@@ -4,6 +4,8 @@ package repository
 
 import (
 	"testing"
+
+	"vmctl/store/sparse"
 )
 
 // TestParentRemovedDuringPrune checks a race with a prune that has found an unreferenced pack. An
@@ -32,7 +34,7 @@ func TestParentRemovedDuringPrune(t *testing.T) {
 		case snapshotsDir:
 			if snapshots++; snapshots == 3 { // after the prune's initial listing and its first markLive
 				next = got(r.BeginSnapshot(t.Context(), &gone))(t)
-				must(t, next.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), Extents{}))
+				must(t, next.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), sparse.Ranges{}))
 				must(t, r.Remove(t.Context(), gone.ID))
 			}
 		}

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"vmctl/store/sparse"
 )
 
 // TestDeadWriterIsDetected checks that the next prune removes the packs of a killed process on this
@@ -77,7 +79,7 @@ func TestRemovedParent(t *testing.T) {
 	gone := storeSnapshot(t, r, nil, disk, nil)
 	must(t, r.Remove(t.Context(), gone.ID))
 	got(r.Prune(t.Context()))(t)
-	checkEqual(t, "the disk", readDisk(t, r, storeSnapshot(t, r, &gone, disk, Extents{})), disk)
+	checkEqual(t, "the disk", readDisk(t, r, storeSnapshot(t, r, &gone, disk, sparse.Ranges{})), disk)
 }
 
 // TestPruneWithSkewedClock checks that Commit fails if a prune with a skewed clock expires the

@@ -9,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"vmctl/store/sparse"
 )
 
 func TestStoreAndRead(t *testing.T) {
@@ -22,7 +24,7 @@ func TestStoreAndRead(t *testing.T) {
 			first := storeSnapshot(t, r, nil, disk, nil)
 			changed := bytes.Clone(disk)
 			copy(changed[5<<20+10:], "changed")
-			second := storeSnapshot(t, r, &first, changed, Extents{{5<<20 + 10, 5<<20 + 17}})
+			second := storeSnapshot(t, r, &first, changed, sparse.Ranges{sparse.Between(5<<20+10, 5<<20+17)})
 			if second.Added > 1<<20 {
 				t.Errorf("7 changed bytes have added %d", second.Added)
 			}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"vmctl/store/shmtest"
+	"vmctl/store/sparse"
 )
 
 func TestMain(m *testing.M) {
@@ -49,7 +50,7 @@ func newRepository(t testing.TB, options Options) (*Repository, *DirectoryBacken
 }
 
 // storeSnapshot stores a snapshot of one disk.
-func storeSnapshot(t testing.TB, r *Repository, parent *Snapshot, disk []byte, changed Extents) Snapshot {
+func storeSnapshot(t testing.TB, r *Repository, parent *Snapshot, disk []byte, changed sparse.Ranges) Snapshot {
 	t.Helper()
 	w := got(r.BeginSnapshot(t.Context(), parent))(t)
 	must(t, w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), changed))

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"sync"
+
+	"vmctl/store/sparse"
 )
 
 // SnapshotStreamReader reads one large part of a snapshot, such as a disk, and is safe for
@@ -86,22 +88,22 @@ func (s *SnapshotStreamReader) ReadAt(p []byte, off int64) (n int, err error) {
 
 // NextDataRange returns the first run at or after from that is not a hole, or io.EOF if there is
 // none.
-func (s *SnapshotStreamReader) NextDataRange(from int64) (Extent, error) {
+func (s *SnapshotStreamReader) NextDataRange(from int64) (sparse.Range, error) {
 	if from >= s.tree.size {
-		return Extent{}, io.EOF
+		return sparse.Range{}, io.EOF
 	}
 	block := int64(s.tree.block)
 	start, end, err := s.tree.nextData(s.ctx, from/block)
 	if err != nil {
-		return Extent{}, err
+		return sparse.Range{}, err
 	}
-	return Extent{max(from, start*block), min(end*block, s.tree.size)}, nil
+	return sparse.Between(max(from, start*block), min(end*block, s.tree.size)), nil
 }
 
 // DiffExtents returns the extents in which s may differ from another stream of the same repository.
 // It compares the hash trees and reads no data. If the sizes differ, everything beyond the end of
 // the shorter stream counts as changed.
-func (s *SnapshotStreamReader) DiffExtents(other *SnapshotStreamReader) (changed Extents, err error) {
+func (s *SnapshotStreamReader) DiffExtents(other *SnapshotStreamReader) (changed sparse.Ranges, err error) {
 	a, b := s.tree, other.tree
 	block, shorter := int64(a.block), min(a.size, b.size)
 	var compare func(level int, index int64) error
@@ -118,7 +120,7 @@ func (s *SnapshotStreamReader) DiffExtents(other *SnapshotStreamReader) (changed
 			}
 		}
 		if level == 0 {
-			changed = changed.add(start, min(end, shorter))
+			changed = changed.Append(start, min(end, shorter))
 			return nil
 		}
 		for child := index * fanout; child < (index+1)*fanout && child*(width/fanout) < shorter; child++ {
@@ -134,7 +136,7 @@ func (s *SnapshotStreamReader) DiffExtents(other *SnapshotStreamReader) (changed
 		}
 	}
 	if a.size != b.size {
-		changed = changed.add(shorter, max(a.size, b.size))
+		changed = changed.Append(shorter, max(a.size, b.size))
 	}
 	return changed, nil
 }
@@ -148,16 +150,16 @@ type SparseRestoreTarget interface {
 
 // WriteTo writes the given extents of the stream to a target, or the whole stream if the extents
 // are nil. It writes concurrently and punches holes.
-func (s *SnapshotStreamReader) WriteTo(to SparseRestoreTarget, onlyExtents Extents) error {
+func (s *SnapshotStreamReader) WriteTo(to SparseRestoreTarget, onlyExtents sparse.Ranges) error {
 	if onlyExtents == nil {
-		onlyExtents = Extents{{0, s.tree.size}}
+		onlyExtents = sparse.Ranges{sparse.Between(0, s.tree.size)}
 	}
 	return s.forEachPiece(onlyExtents, func(s *SnapshotStreamReader, from, end int64, buf []byte) error { return s.write(to, from, end, buf) })
 }
 
 // forEachPiece splits the extents into pieces and calls the callback for every piece, from several
 // goroutines. A piece fits in the callback's buffer buf, unless the whole piece is a hole.
-func (s *SnapshotStreamReader) forEachPiece(only Extents, each func(s *SnapshotStreamReader, from, end int64, buf []byte) error) error {
+func (s *SnapshotStreamReader) forEachPiece(only sparse.Ranges, each func(s *SnapshotStreamReader, from, end int64, buf []byte) error) error {
 	const piece = frameSize
 	ctx, cancel := context.WithCancelCause(s.ctx)
 	defer cancel(nil)
@@ -165,7 +167,7 @@ func (s *SnapshotStreamReader) forEachPiece(only Extents, each func(s *SnapshotS
 	var (
 		mu   sync.Mutex
 		next int64
-		run  Extent // the first data range at or after the start of the last piece
+		run  sparse.Range // the first data range at or after the start of the last piece
 	)
 	take := func() (from, end int64, ok bool) { // returns the next piece
 		mu.Lock()
@@ -178,7 +180,7 @@ func (s *SnapshotStreamReader) forEachPiece(only Extents, each func(s *SnapshotS
 			if run.End <= from {
 				var err error
 				if run, err = reader.NextDataRange(from); errors.Is(err, io.EOF) {
-					run = Extent{s.tree.size, s.tree.size}
+					run = sparse.Between(s.tree.size, s.tree.size)
 				} else if err != nil {
 					cancel(err)
 					break

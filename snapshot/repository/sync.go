@@ -1,6 +1,10 @@
 package repository
 
-import "io"
+import (
+	"io"
+
+	"vmctl/store/sparse"
+)
 
 // DeltaRestoreTarget is a destination that already has content, which WriteDifferencesTo reads to
 // avoid needless writes.
@@ -16,11 +20,11 @@ type DeltaRestoreTarget interface {
 // long as the stream. If differingExtents is not nil, the caller guarantees that the target differs
 // only in those extents, and only they are written. Otherwise WriteDifferencesTo reads the target
 // and writes only the blocks whose hashes differ.
-func (s *SnapshotStreamReader) WriteDifferencesTo(to DeltaRestoreTarget, differingExtents Extents) error {
+func (s *SnapshotStreamReader) WriteDifferencesTo(to DeltaRestoreTarget, differingExtents sparse.Ranges) error {
 	if differingExtents != nil {
 		return s.WriteTo(to, differingExtents)
 	}
-	return s.forEachPiece(Extents{{0, s.tree.size}}, func(s *SnapshotStreamReader, from, end int64, buf []byte) error {
+	return s.forEachPiece(sparse.Ranges{sparse.Between(0, s.tree.size)}, func(s *SnapshotStreamReader, from, end int64, buf []byte) error {
 		if end-from > int64(len(buf)) { // a long hole
 			return to.PunchHole(from, end-from)
 		}

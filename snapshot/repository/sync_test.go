@@ -10,6 +10,8 @@ import (
 	"os"
 	"sync/atomic"
 	"testing"
+
+	"vmctl/store/sparse"
 )
 
 // countingTarget is a DeltaRestoreTarget that counts the bytes written to its file.
@@ -46,11 +48,11 @@ func TestSyncTo(t *testing.T) {
 	for round := range 6 {
 		file := got(os.CreateTemp(t.TempDir(), ""))(t)
 		defer file.Close()
-		has, changed := bytes.Clone(disk), Extents{}
+		has, changed := bytes.Clone(disk), sparse.Ranges{}
 		for range 1 + random.IntN(5) {
 			at := int64(random.IntN(len(disk) - 80))
 			copy(has[at:], noise(random.Uint64(), 80))
-			changed = changed.Union(Extents{{at, at + 80}})
+			changed = changed.Union(sparse.Ranges{sparse.Between(at, at+80)})
 		}
 		must(t, file.Truncate(int64(len(has))))
 		for at := 0; at < len(has); at += 4096 { // leave holes

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"vmctl/store/sparse"
 )
 
 // SnapshotWriter creates one snapshot. Its streams may be written concurrently. A SnapshotWriter
@@ -109,17 +111,17 @@ func (w *SnapshotWriter) AddBlob(name string, data []byte) error {
 // extents that may differ from the stream of the same name in the parent snapshot, and only those
 // extents are read. If changed is nil, all data is read. If content is a SnapshotStreamReader of
 // any repository, only the blocks that this repository lacks are read.
-func (w *SnapshotWriter) AddStream(ctx context.Context, name string, size int64, content SparseSource, changed Extents) error {
+func (w *SnapshotWriter) AddStream(ctx context.Context, name string, size int64, content SparseSource, changed sparse.Ranges) error {
 	return w.write(ctx, SnapshotPart{Name: name, Size: size}, content, changed, kindData)
 }
 
 // AddRandomAccessStream is like AddStream for a stream that will be read at random offsets. Each
 // block is compressed separately, which takes slightly more space.
-func (w *SnapshotWriter) AddRandomAccessStream(ctx context.Context, name string, size int64, content SparseSource, changed Extents) error {
+func (w *SnapshotWriter) AddRandomAccessStream(ctx context.Context, name string, size int64, content SparseSource, changed sparse.Ranges) error {
 	return w.write(ctx, SnapshotPart{Name: name, Size: size}, content, changed, kindRandomAccess)
 }
 
-func (w *SnapshotWriter) write(ctx context.Context, p SnapshotPart, content SparseSource, changed Extents, kind int) error {
+func (w *SnapshotWriter) write(ctx context.Context, p SnapshotPart, content SparseSource, changed sparse.Ranges, kind int) error {
 	if !isValidPartName(p.Name) || p.Size < 0 || p.Size > maxStreamSize {
 		return fmt.Errorf("invalid snapshot part %q of %d bytes", p.Name, p.Size)
 	}
@@ -255,7 +257,7 @@ const (
 )
 
 // writeBlocks writes the new blocks of a stream and returns the root of its tree.
-func (w *SnapshotWriter) writeBlocks(ctx context.Context, p SnapshotPart, content SparseSource, changed Extents, kind int) (Hash, error) {
+func (w *SnapshotWriter) writeBlocks(ctx context.Context, p SnapshotPart, content SparseSource, changed sparse.Ranges, kind int) (Hash, error) {
 	c := &chunker{w: w, ctx: ctx, block: int64(w.r.header.Block), size: p.Size, content: content, changed: changed, kind: kind, maxReads: 2 * cap(w.r.threads)}
 	parent := w.parent
 	if other := w.parents[p.Name]; other != nil {
@@ -314,14 +316,14 @@ type chunker struct {
 	block       int64
 	size        int64
 	content     SparseSource
-	changed     Extents
+	changed     sparse.Ranges
 	kind        int   // block kind
 	parentTree  *tree // hash tree of the same stream in the parent snapshot; nil if nothing can be reused
 	sourceTree  *tree // the source's tree, if the source is a SnapshotStreamReader
 	tree        *treeBuilder
-	next        Extent // the data run at or after the last offset examined
-	ended       bool   // the source has no more data
-	maxReads    int    // maximum number of concurrent reads
+	next        sparse.Range // the data run at or after the last offset examined
+	ended       bool         // the source has no more data
+	maxReads    int          // maximum number of concurrent reads
 	reading     int
 	queue       []*piece
 	freeBuffers [][]byte
@@ -356,10 +358,10 @@ func (c *chunker) subtree(level int, index int64) error {
 func (c *chunker) knownNode(level int, index int64) (hash Hash, known bool, err error) {
 	width := span(level) * c.block
 	start, end := index*width, min((index+1)*width, c.size)
-	if c.parentTree != nil && start < c.parentTree.size && !c.changed.covers(start, min(end, c.parentTree.size)) {
+	if c.parentTree != nil && start < c.parentTree.size && !c.changed.Covers(start, min(end, c.parentTree.size)) {
 		// Some of the node's blocks come from the parent snapshot. The source may omit those
 		// blocks, so a hole in the source does not mean that the node is a hole.
-		if c.changed.overlaps(start, end) || !sameRange(c.parentTree.size, c.size, start+width) {
+		if c.changed.Overlaps(start, end) || !sameRange(c.parentTree.size, c.size, start+width) {
 			return hole, false, nil
 		}
 		hash, err := c.parentTree.hashAt(c.ctx, level, index)
@@ -420,7 +422,7 @@ func (c *chunker) addBlocks(first, end int64) error {
 // knownBlock returns a block's hash if it is known without reading the block.
 func (c *chunker) knownBlock(i int64) (Hash, bool, error) {
 	start, end := i*c.block, min((i+1)*c.block, c.size)
-	if c.parentTree != nil && i < c.parentTree.levels[0] && c.parentTree.blockLength(i) == int(end-start) && !c.changed.overlaps(start, end) {
+	if c.parentTree != nil && i < c.parentTree.levels[0] && c.parentTree.blockLength(i) == int(end-start) && !c.changed.Overlaps(start, end) {
 		hash, err := c.parentTree.hashAt(c.ctx, 0, i)
 		switch {
 		case errors.Is(err, ErrDamaged):

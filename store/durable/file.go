@@ -6,6 +6,8 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/store/sparse"
 )
 
 // File is an open file whose changes are reported to FileSystem.BeforeChange.
@@ -81,8 +83,7 @@ func (f *File) PunchHole(off, length int64) error {
 	if err := f.files.notify(FileChange{Kind: PunchHole, Path: f.Name(), File: f, Offset: off, Length: length}); err != nil {
 		return err
 	}
-	const punch = unix.FALLOC_FL_PUNCH_HOLE | unix.FALLOC_FL_KEEP_SIZE
-	return f.WithDescriptor(func(fd int) error { return unix.Fallocate(fd, punch, off, length) })
+	return f.WithDescriptor(func(fd int) error { return sparse.PunchHole(fd, off, length) })
 }
 
 // WithDescriptor runs a system call on the file's descriptor, which cannot be closed and reused

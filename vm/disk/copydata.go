@@ -5,10 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/store/sparse"
 )
 
 // CopySparse copies the first size bytes of a raw image to an empty file, skipping holes. It refuses
@@ -31,12 +34,15 @@ func CopySparse(ctx context.Context, sourcePath string, target *os.File, size in
 	}
 	buf := make([]byte, 4<<20)
 	for at, done := int64(0), int64(0); ; {
-		if at, err = source.Seek(at, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) || err == nil && at >= size {
+		var end int64
+		if at, err = sparse.NextData(int(source.Fd()), at); err == io.EOF || err == nil && at >= size {
 			return nil
-		} else if err != nil {
-			return err
+		} else if err == nil {
+			end, err = sparse.NextHole(int(source.Fd()), at)
 		}
-		end, err := source.Seek(at, unix.SEEK_HOLE)
+		if err != nil {
+			return &fs.PathError{Op: "seek", Path: sourcePath, Err: err}
+		}
 		for end = min(end, size); at < end && err == nil; {
 			part := buf[:min(int64(len(buf)), end-at)]
 			if _, err = source.ReadAt(part, at); err == nil || err == io.EOF {

@@ -9,7 +9,7 @@ import (
 	"fmt"
 	"io"
 
-	"golang.org/x/sys/unix"
+	"vmctl/store/sparse"
 )
 
 // VirtualBox stores a guest's writes after a snapshot in a differencing VDI or VHD. QEMU can read
@@ -180,8 +180,8 @@ func applyDifferencing(ctx context.Context, s SourceImage, path string) (err err
 						return err
 					}
 				}
-				const punch = unix.FALLOC_FL_PUNCH_HOLE | unix.FALLOC_FL_KEEP_SIZE
-				if file, ok := target.(fileWriter); ok && bytes.Equal(part, zeroes[:length]) && unix.Fallocate(int(file.Fd()), punch, span.to+done, length) == nil {
+				file, isFile := target.(fileWriter)
+				if isFile && bytes.Equal(part, zeroes[:length]) && sparse.PunchHole(int(file.Fd()), span.to+done, length) == nil {
 					continue
 				}
 				if err := CheckFreeSpaceReserve(path, length); err != nil {

@@ -3,12 +3,15 @@ package disk
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"syscall"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/store/sparse"
 )
 
 // Discard frees the space of a range of a raw image or a block device, whose content is undefined
@@ -21,15 +24,15 @@ func Discard(image *os.File, off, length int64, before func(off, length int64) e
 	}
 	fd, free := int(image.Fd()), DiscardOnDevice
 	if info.Mode().IsRegular() {
-		free = punchHole
+		free = sparse.PunchHole
 	}
 	for end := off + length; off < end; {
 		from, to := off, end
 		if info.Mode().IsRegular() {
-			if from, err = unix.Seek(fd, off, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) || err == nil && from >= end {
+			if from, err = sparse.NextData(fd, off); err == io.EOF || err == nil && from >= end {
 				return nil
 			} else if err == nil {
-				to, err = unix.Seek(fd, from, unix.SEEK_HOLE)
+				to, err = sparse.NextHole(fd, from)
 			}
 			if err != nil {
 				return fmt.Errorf("find the data in %s: %w", image.Name(), err)
@@ -48,10 +51,6 @@ func Discard(image *os.File, off, length int64, before func(off, length int64) e
 		}
 	}
 	return nil
-}
-
-func punchHole(fd int, off, length int64) error {
-	return unix.Fallocate(fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, length)
 }
 
 // DiscardOnDevice discards a range of a block device (BLKDISCARD). Thin volumes free space only this

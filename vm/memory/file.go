@@ -3,9 +3,12 @@ package memory
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/store/sparse"
 )
 
 // WritableImage is a writable RAM file, such as the replica's memory image. It is not mapped, so
@@ -56,8 +59,8 @@ func (f *WritableImage) WriteAt(p []byte, off int64) (int, error) { return f.fil
 
 // HasData reports whether any byte in [from, end) is backed by memory rather than a hole.
 func (f *WritableImage) HasData(from, end int64) (bool, error) {
-	start, err := unix.Seek(int(f.file.Fd()), from, unix.SEEK_DATA)
-	if errors.Is(err, unix.ENXIO) {
+	start, err := sparse.NextData(int(f.file.Fd()), from)
+	if err == io.EOF {
 		return false, nil
 	}
 	if err != nil {

@@ -7,6 +7,8 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/store/sparse"
 )
 
 // PageSize is the unit of comparison, in bytes.
@@ -82,9 +84,9 @@ func (m *Image) nextData(block uint64) (uint64, error) {
 	if !m.holes {
 		return min(block, m.blocks()), nil
 	}
-	start, err := unix.Seek(int(m.file.Fd()), int64(block*blockSize), unix.SEEK_DATA)
-	if errors.Is(err, unix.ENXIO) {
-		return m.blocks(), checkSize(m.file, m.size) // a truncated file also gives ENXIO
+	start, err := sparse.NextData(int(m.file.Fd()), int64(block*blockSize))
+	if err == io.EOF {
+		return m.blocks(), checkSize(m.file, m.size) // a truncated file has no data either
 	}
 	if err != nil {
 		return 0, fmt.Errorf("look for holes in %s: %w", m.file.Name(), err)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"net"
 	"os"
 	"path/filepath"
@@ -15,6 +16,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/store/sparse"
 )
 
 // ErrStreamEnded means that QEMU accepts no more pages, because the migration has completed or
@@ -71,23 +74,19 @@ func Reattach(ctx context.Context, qemuPID int, ramPath, ramBlock string, ramSiz
 // presenceChecker returns a function that reports whether a page of the RAM file has been written,
 // without reading the page. Pages must be queried in ascending order.
 func presenceChecker(ram *os.File) func(page int64) (bool, error) {
-	from, to := int64(0), int64(0) // the current or next data extent
+	var data sparse.Range // the current or next run of data
 	return func(page int64) (bool, error) {
 		at := page * PageSize
-		if at >= to {
-			var err error
-			if from, err = unix.Seek(int(ram.Fd()), at, unix.SEEK_DATA); errors.Is(err, syscall.ENXIO) {
-				from, to = 1<<62, 1<<62
-				return false, nil
-			}
-			if err == nil {
-				to, err = unix.Seek(int(ram.Fd()), from, unix.SEEK_HOLE)
-			}
-			if err != nil {
+		if at >= data.End {
+			next, err := sparse.NextDataRange(int(ram.Fd()), at)
+			if err == io.EOF {
+				next = sparse.Between(math.MaxInt64, math.MaxInt64)
+			} else if err != nil {
 				return false, fmt.Errorf("find the pages present in the RAM file: %w", err)
 			}
+			data = next
 		}
-		return at >= from, nil
+		return at >= data.Start, nil
 	}
 }
 

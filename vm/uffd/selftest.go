@@ -9,6 +9,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/store/sparse"
 )
 
 // SupportedMode returns the best dirty page tracking mode that passes its self-test on this kernel.
@@ -148,7 +150,7 @@ func (p *probe) run() {
 	p.evict(3)
 	p.ram[3*pageSize]++
 	p.expect("a write to an evicted page", 3)
-	_ = unix.Fallocate(int(p.file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 20*pageSize, pageSize)
+	_ = sparse.PunchHole(int(p.file.Fd()), 20*pageSize, pageSize)
 	p.ram[20*pageSize]++
 	p.expect("a write to a page that the balloon had taken", 20)
 	_, _ = p.file.WriteAt([]byte{1}, 2*chunkSize)

@@ -4,11 +4,14 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/store/sparse"
 )
 
 // DirtyTrackingTarget identifies the process and the RAM file to track.
@@ -338,8 +341,8 @@ func (t *DirtyPageTracker) checkAlive() error {
 
 func (t *DirtyPageTracker) findData(first, end int, dirty func(int)) error {
 	for first < end {
-		offset, err := unix.Seek(int(t.ram.Fd()), int64(first)*chunkSize, unix.SEEK_DATA)
-		if errors.Is(err, unix.ENXIO) {
+		offset, err := sparse.NextData(int(t.ram.Fd()), int64(first)*chunkSize)
+		if err == io.EOF {
 			return nil
 		}
 		if err != nil {

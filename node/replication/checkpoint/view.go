@@ -10,6 +10,7 @@ import (
 	"vmctl/node/replication/ledger"
 	"vmctl/node/replication/replica"
 	"vmctl/node/replication/undo"
+	"vmctl/store/sparse"
 )
 
 // ReplicaPointInTimeView is a read-only view of a replica at one committed checkpoint. It lets a
@@ -82,7 +83,7 @@ func (s *ReplicaPointInTimeView) LastStoredSnapshot() (name string, known bool) 
 
 // ChangedSince returns the ranges in which a disk may differ from the named snapshot, and reports
 // whether those ranges are known.
-func (s *ReplicaPointInTimeView) ChangedSince(diskIndex int, snapshotID string) (changedSpans []undo.ByteRange, ok bool) {
+func (s *ReplicaPointInTimeView) ChangedSince(diskIndex int, snapshotID string) (changedSpans sparse.Ranges, ok bool) {
 	image, changes := s.source.config.Disks[diskIndex], s.source.config.Ledger
 	spans, known := s.source.disks[image.Name].ChangedSinceSavedSnapshot(snapshotID)
 	if known || changes == nil {
@@ -93,10 +94,10 @@ func (s *ReplicaPointInTimeView) ChangedSince(diskIndex int, snapshotID string) 
 	changed, known := changes.ChangedSinceSnapshot(snapshotID, image.Name)
 	later, alsoKnown := s.source.disks[image.Name].ChangedSincePointInTimeView(s.id)
 	for _, span := range later {
-		changed.Add(span.Start, span.End-span.Start)
+		changed.Add(span.Start, span.Len())
 	}
 	for span := range changed.ByteRanges(image.Size) {
-		spans = append(spans, undo.ByteRange(span))
+		spans = append(spans, span)
 	}
 	return spans, known && alsoKnown
 }
@@ -130,7 +131,7 @@ func (s *ReplicaPointInTimeView) track() error {
 			return nil
 		}
 		for _, span := range spans {
-			earlier.Add(name, span.Start, span.End-span.Start)
+			earlier.Add(name, span.Start, span.Len())
 		}
 	}
 	return changes.CommitSnapshot(s.id, earlier)

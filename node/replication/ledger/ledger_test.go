@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"vmctl/store/durable"
+	"vmctl/store/sparse"
 )
 
 func must(t testing.TB, err error) {
@@ -69,7 +70,7 @@ func connect(t *testing.T, owner, replica *testCopy) (bytes int64, reason string
 		work.Add(0, owner.size)
 	}
 	for span := range work.ByteRanges(owner.size) {
-		bytes += span.End - span.Start
+		bytes += span.Len()
 	}
 	return bytes, match.FullResyncReason
 }
@@ -208,7 +209,7 @@ func TestBypassInvalidatesLog(t *testing.T) {
 func TestSequentialWriterGetsReadAhead(t *testing.T) {
 	_, _, log := inSync(t)
 	must(t, log.MarkHot(0, 2*ExtentSize, 1<<20))
-	if got, want := slices.Collect(log.TakeNewlyHotExtents()[0].ByteRanges(testSize)), []ByteRange{{ExtentSize, (3 + readAhead) * ExtentSize}}; !slices.Equal(got, want) {
+	if got, want := slices.Collect(log.TakeNewlyHotExtents()[0].ByteRanges(testSize)), []sparse.Range{{Start: ExtentSize, End: (3 + readAhead) * ExtentSize}}; !slices.Equal(got, want) {
 		t.Errorf("%v can be unlocked; want %v", got, want)
 	}
 	log.BeginHotExtentEviction(3*ExtentSize, time.Time{})

@@ -7,6 +7,8 @@ import (
 	"maps"
 	"math/bits"
 	"slices"
+
+	"vmctl/store/sparse"
 )
 
 // ChunkSize is the granularity, in bytes, at which the ledger tracks changes.
@@ -28,9 +30,6 @@ var fullRegion = func() *region {
 	}
 	return r
 }()
-
-// ByteRange is the byte range [Start, End).
-type ByteRange struct{ Start, End int64 }
 
 // DiskChunkBitmap is a sparse set of the chunks of one disk. The zero value is empty.
 type DiskChunkBitmap struct{ regions map[int64]*region }
@@ -95,10 +94,10 @@ func (s DiskChunkBitmap) Clone() (clone DiskChunkBitmap) {
 func (s DiskChunkBitmap) Empty() bool { return len(s.regions) == 0 }
 
 // ByteRanges returns the byte ranges of the set in ascending order, truncated at size.
-func (s DiskChunkBitmap) ByteRanges(size int64) iter.Seq[ByteRange] {
-	return func(yield func(ByteRange) bool) {
+func (s DiskChunkBitmap) ByteRanges(size int64) iter.Seq[sparse.Range] {
+	return func(yield func(sparse.Range) bool) {
 		for first, end := range s.runs {
-			if first*ChunkSize >= size || !yield(ByteRange{first * ChunkSize, min(end*ChunkSize, size)}) {
+			if first*ChunkSize >= size || !yield(sparse.Between(first*ChunkSize, min(end*ChunkSize, size))) {
 				return
 			}
 		}

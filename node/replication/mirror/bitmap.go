@@ -1,6 +1,10 @@
 package mirror
 
-import "math/bits"
+import (
+	"math/bits"
+
+	"vmctl/store/sparse"
+)
 
 const (
 	// batchSize is the number of bytes that a resync worker compares at a time. A batch must fit
@@ -113,9 +117,9 @@ func (w *resyncBitmap) addAll() (err error) {
 
 // skip clears the chunks that lie entirely within s without comparing them, and returns their size
 // in bytes. No batch may be under comparison.
-func (w *resyncBitmap) skip(disk int, s span) (skipped int64) {
+func (w *resyncBitmap) skip(disk int, s sparse.Range) (skipped int64) {
 	d := &w.disks[disk]
-	first, end := s.from/chunkSize, chunksOf(s.to)
+	first, end := s.Start/chunkSize, chunksOf(s.End)
 	for at := first; at < end; {
 		word, count := int(at/64), min(64-at%64, end-at)
 		set := ^uint64(0) >> (64 - count) << (at % 64) & d.todo[word]
@@ -193,7 +197,7 @@ func (w *resyncBitmap) extend(disk int, from, to int64) (more int64) {
 
 // done clears the chunks of a batch that now matches the replica. Chunks that were queued again
 // meanwhile, or that overlap the other active batches, stay dirty.
-func (w *resyncBitmap) done(disk int, off, length int64, others []span) {
+func (w *resyncBitmap) done(disk int, off, length int64, others []sparse.Range) {
 	w.active--
 	d := &w.disks[disk]
 	first, last := int(off/chunkSize/64), int((off+length-1)/chunkSize/64)
@@ -204,7 +208,7 @@ func (w *resyncBitmap) done(disk int, off, length int64, others []span) {
 			chunk := at / chunkSize
 			examined := false
 			for _, o := range others {
-				examined = examined || at < o.to && at+chunkSize > o.from
+				examined = examined || at < o.End && at+chunkSize > o.Start
 			}
 			if !examined && d.todo[word]&(1<<(chunk%64)) == 0 {
 				equal |= 1 << (chunk % 64)

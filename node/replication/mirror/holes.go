@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"vmctl/node/replication/undo"
+	"vmctl/store/sparse"
 	"vmctl/vm/nbd"
 )
 
@@ -71,7 +72,7 @@ func (l *link) resyncHole(b *batch) error {
 			i++
 			continue
 		}
-		part := diffRun{span{int64(from) * chunkSize, int64(i) * chunkSize}, true}
+		part := diffRun{sparse.Between(int64(from)*chunkSize, int64(i)*chunkSize), true}
 		last := l.sendDiffering(b, nil, []diffRun{part})
 		if last == nil {
 			continue
@@ -106,7 +107,7 @@ func (s *sources) zeroPrefix(ctx context.Context, disk int, off, length int64) (
 		}
 		for _, e := range extents {
 			if !e.Zero {
-				s.setLastData(disk, span{off + zero, off + zero + e.Length})
+				s.setLastData(disk, sparse.Between(off+zero, off+zero+e.Length))
 				return zero
 			}
 			zero += e.Length
@@ -118,10 +119,10 @@ func (s *sources) zeroPrefix(ctx context.Context, disk int, off, length int64) (
 func (s *sources) isData(disk int, off int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return off >= s.data[disk].from && off < s.data[disk].to
+	return off >= s.data[disk].Start && off < s.data[disk].End
 }
 
-func (s *sources) setLastData(disk int, data span) {
+func (s *sources) setLastData(disk int, data sparse.Range) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.data[disk] = data

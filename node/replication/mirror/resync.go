@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"vmctl/node/replication/undo"
+	"vmctl/store/sparse"
 )
 
 const (
@@ -25,7 +26,7 @@ type batch struct {
 	disk    int
 	off     int64
 	length  int64
-	touched []span // ranges of guest writes forwarded since the comparison began
+	touched []sparse.Range // ranges of guest writes forwarded since the comparison began
 }
 
 // peerRequest is an outstanding HashRequest or HoleMapRequest.
@@ -48,9 +49,9 @@ func touchIn(batches map[*batch]struct{}, disk int, off, length int64) {
 	for b := range batches {
 		from, to := max(off, b.off), min(off+length, b.off+b.length)
 		if b.disk == disk && from < to {
-			b.touched = append(b.touched, span{from, to})
+			b.touched = append(b.touched, sparse.Between(from, to))
 			if len(b.touched) > mergeThreshold {
-				b.touched = merge(b.touched)
+				b.touched = sparse.Merge(b.touched)
 			}
 		}
 	}
@@ -218,10 +219,10 @@ func (r *Replicator) SuspendResync(ctx context.Context) (resume func(), _ error)
 }
 
 // activeSpans returns the ranges of a disk that are being compared. r.mu must be held.
-func (l *link) activeSpans(disk int) (all []span) {
+func (l *link) activeSpans(disk int) (all []sparse.Range) {
 	for b := range l.batches {
 		if b.disk == disk {
-			all = append(all, span{b.off, b.off + b.length})
+			all = append(all, sparse.Between(b.off, b.off+b.length))
 		}
 	}
 	return all
@@ -277,8 +278,8 @@ func (l *link) discardReply(call *peerRequest) {
 
 // diffRun is a run of adjacent differing chunks, either all zero or all containing data.
 type diffRun struct {
-	span // relative to the batch
-	zero bool
+	sparse.Range // relative to the batch
+	zero         bool
 }
 
 // differingRuns returns the chunks of buf whose hashes differ from the peer's, merged into runs.
@@ -292,11 +293,11 @@ func differingRuns(buf []byte, call *peerRequest) []diffRun {
 			continue
 		}
 		zero := undo.IsZero(chunk)
-		if n := len(runs); n > 0 && runs[n-1].to == from && runs[n-1].zero == zero {
-			runs[n-1].to = to
+		if n := len(runs); n > 0 && runs[n-1].End == from && runs[n-1].zero == zero {
+			runs[n-1].End = to
 			continue
 		}
-		runs = append(runs, diffRun{span{from, to}, zero})
+		runs = append(runs, diffRun{sparse.Between(from, to), zero})
 	}
 	return runs
 }
@@ -309,17 +310,17 @@ func (l *link) sendDiffering(b *batch, buf []byte, runs []diffRun) *pendingAck {
 	defer l.r.mu.Unlock()
 	var last *pendingAck
 	now := time.Now()
-	b.touched = merge(b.touched)
+	b.touched = sparse.Merge(b.touched)
 	for _, r := range runs {
-		for _, part := range subtract(span{b.off + r.from, b.off + r.to}, b.touched) {
+		for _, part := range sparse.Between(b.off+r.Start, b.off+r.End).Without(b.touched) {
 			var data []byte
 			if !r.zero {
-				data = buf[part.from-b.off : part.to-b.off]
+				data = buf[part.Start-b.off : part.End-b.off]
 			}
-			last = l.pushWrite(b.disk, part.from, part.to-part.from, data, now)
-			l.sent += part.to - part.from
+			last = l.pushWrite(b.disk, part.Start, part.Len(), data, now)
+			l.sent += part.Len()
 			if len(l.sentRanges) < maxRanges {
-				l.sentRanges = append(l.sentRanges, DiskRange{l.r.opts.Disks[b.disk].Name, part.from, part.to - part.from})
+				l.sentRanges = append(l.sentRanges, DiskRange{l.r.opts.Disks[b.disk].Name, part.Start, part.Len()})
 			}
 		}
 	}

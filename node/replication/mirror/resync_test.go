@@ -4,11 +4,12 @@ import (
 	"bytes"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"vmctl/store/sparse"
 )
 
 // The replica ends up equal to the disk even though the guest writes during a slow resync and links
@@ -102,26 +103,6 @@ func (g *replicationFixture) runWriters(random *rand.Rand, size, writes int) {
 	all.Wait()
 }
 
-func TestSpans(t *testing.T) {
-	holes := merge([]span{{50, 60}, {10, 20}, {15, 30}, {30, 31}, {90, 200}, {-5, 2}})
-	if want := []span{{-5, 2}, {10, 31}, {50, 60}, {90, 200}}; !slices.Equal(holes, want) {
-		t.Fatalf("merged: %v", holes)
-	}
-	for whole, want := range map[span][]span{
-		{0, 100}:  {{2, 10}, {31, 50}, {60, 90}},
-		{0, 2}:    nil,
-		{12, 30}:  nil,
-		{20, 55}:  {{31, 50}},
-		{31, 50}:  {{31, 50}},
-		{55, 70}:  {{60, 70}},
-		{60, 300}: {{60, 90}, {200, 300}},
-	} {
-		if got := subtract(whole, holes); !slices.Equal(got, want) {
-			t.Errorf("%v without %v: %v, want %v", whole, holes, got, want)
-		}
-	}
-}
-
 // A resync batch records exactly the ranges that the guest wrote, even when it has to merge them.
 func TestTouchedIsExact(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 1))
@@ -138,8 +119,8 @@ func TestTouchedIsExact(t *testing.T) {
 		}
 	}
 	left := make([]bool, batchSize)
-	for _, s := range subtract(span{b.off, b.off + b.length}, merge(b.touched)) {
-		for at := s.from; at < s.to; at++ {
+	for _, s := range sparse.Between(b.off, b.off+b.length).Without(sparse.Merge(b.touched)) {
+		for at := s.Start; at < s.End; at++ {
 			left[at-b.off] = true
 		}
 	}
@@ -185,7 +166,7 @@ func TestResyncBitmap(t *testing.T) {
 	}
 	// A chunk in two active batches stays dirty until the second batch is done.
 	_, _, _, _ = w.take()
-	w.done(disk, off, length, []span{{off, off + length}})
+	w.done(disk, off, length, []sparse.Range{sparse.Between(off, off+length)})
 	if w.dirtyBytes != 2*chunkSize {
 		t.Fatalf("%d bytes left", w.dirtyBytes)
 	}

@@ -130,7 +130,7 @@ func TestSeedUnderWrites(t *testing.T) {
 		for _, name := range names {
 			set, _ := p.ownerLedger.ChangedSinceSnapshot(seeder.pass, name)
 			for span := range set.ByteRanges(ledgerDiskSize) {
-				changed += span.End - span.Start
+				changed += span.Len()
 			}
 		}
 		if changed == 0 || changed > ledgerDiskSize/2 {

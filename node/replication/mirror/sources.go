@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"sync"
+
+	"vmctl/store/sparse"
 )
 
 // sources holds an open reader for each of the guest's disks. A link's resync workers share the
@@ -12,11 +14,11 @@ type sources struct {
 	disks []Disk
 	mu    sync.Mutex
 	open  []LiveDiskReader
-	data  []span // last data extent seen on each disk
+	data  []sparse.Range // last data extent seen on each disk
 }
 
 func newSources(disks []Disk) *sources {
-	return &sources{disks: disks, open: make([]LiveDiskReader, len(disks)), data: make([]span, len(disks))}
+	return &sources{disks: disks, open: make([]LiveDiskReader, len(disks)), data: make([]sparse.Range, len(disks))}
 }
 
 // read fills buf from a disk, and opens the disk's reader if necessary. After a failed read, the

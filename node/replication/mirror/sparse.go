@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"vmctl/store/sparse"
 )
 
 // A range that is a hole on both hosts is equal and needs no hashing. The two hosts may look for
@@ -46,26 +48,26 @@ func (l *link) skipHoles(sources *sources) {
 
 // commonHoles returns the complete chunks that are holes on both hosts, within holeWindow bytes
 // from off. After an error the result is incomplete.
-func (l *link) commonHoles(ctx context.Context, sources *sources, disk int, off int64) (common []span) {
+func (l *link) commonHoles(ctx context.Context, sources *sources, disk int, off int64) (common []sparse.Range) {
 	if !l.peer.SupportsHoles {
 		return nil
 	}
 	size := l.r.opts.Disks[disk].Size
-	window := span{off, min(off+holeWindow, size)}
+	window := sparse.Between(off, min(off+holeWindow, size))
 	ours := sources.holes(ctx, disk, window)
 	if len(ours) == 0 {
 		return nil
 	}
 	theirs := l.requestHoles(ctx, disk, window)
 	for len(ours) > 0 && len(theirs) > 0 {
-		from, to := chunksOf(max(ours[0].from, theirs[0].from))*chunkSize, min(ours[0].to, theirs[0].to)
+		from, to := chunksOf(max(ours[0].Start, theirs[0].Start))*chunkSize, min(ours[0].End, theirs[0].End)
 		if to < size {
 			to -= to % chunkSize
 		}
 		if from < to {
-			common = append(common, span{from, to})
+			common = append(common, sparse.Between(from, to))
 		}
-		if ours[0].to < theirs[0].to {
+		if ours[0].End < theirs[0].End {
 			ours = ours[1:]
 		} else {
 			theirs = theirs[1:]
@@ -75,34 +77,34 @@ func (l *link) commonHoles(ctx context.Context, sources *sources, disk int, off 
 }
 
 // holes returns the parts of a range of the guest's disk that read as zeroes.
-func (s *sources) holes(ctx context.Context, disk int, window span) (holes []span) {
+func (s *sources) holes(ctx context.Context, disk int, window sparse.Range) (holes []sparse.Range) {
 	source, err := s.get(ctx, disk)
 	extentSrc, ok := source.(extentSource)
 	if err != nil || !ok {
 		return nil
 	}
 	defer context.AfterFunc(ctx, func() { s.drop(disk, source) })()
-	for at := window.from; at < window.to; {
-		extents, err := extentSrc.BlockStatus(at, window.to-at)
+	for at := window.Start; at < window.End; {
+		extents, err := extentSrc.BlockStatus(at, window.End-at)
 		if err != nil {
 			break
 		}
 		for _, e := range extents {
-			if e.Zero && at < window.to {
-				holes = append(holes, span{at, min(at+e.Length, window.to)})
+			if e.Zero && at < window.End {
+				holes = append(holes, sparse.Between(at, min(at+e.Length, window.End)))
 			}
 			at += e.Length
 		}
 	}
-	return merge(holes)
+	return sparse.Merge(holes)
 }
 
-func (l *link) requestHoles(ctx context.Context, disk int, window span) (holes []span) {
+func (l *link) requestHoles(ctx context.Context, disk int, window sparse.Range) (holes []sparse.Range) {
 	call := &peerRequest{since: time.Now(), done: make(chan struct{})}
 	l.r.mu.Lock()
 	l.lastRequestID++
 	l.requests[l.lastRequestID] = call
-	l.push(frame{KindHoleRequest, &HoleMapRequest{Disk: uint32(disk), ID: l.lastRequestID, Offset: window.from, Length: window.to - window.from}})
+	l.push(frame{KindHoleRequest, &HoleMapRequest{Disk: uint32(disk), ID: l.lastRequestID, Offset: window.Start, Length: window.Len()}})
 	l.r.mu.Unlock()
 	select {
 	case <-call.done:
@@ -110,7 +112,7 @@ func (l *link) requestHoles(ctx context.Context, disk int, window span) (holes [
 		return nil
 	}
 	for i := 0; i < len(call.holes); i += 2 {
-		holes = append(holes, span{call.holes[i], call.holes[i+1]})
+		holes = append(holes, sparse.Between(call.holes[i], call.holes[i+1]))
 	}
 	return holes
 }

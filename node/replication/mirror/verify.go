@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"vmctl/store/sparse"
 )
 
 var (
@@ -61,22 +63,22 @@ func (r *Replicator) Verify(ctx context.Context, progress func(VerifyResult)) (V
 	defer context.AfterFunc(l.ctx, cancel)()
 	pass := &verification{l: l, sources: newSources(r.opts.Disks), buf: make([]byte, batchSize)}
 	defer pass.sources.close()
-	data := make([][]span, len(r.opts.Disks))
+	data := make([][]sparse.Range, len(r.opts.Disks))
 	for disk, d := range r.opts.Disks {
-		var holes []span
+		var holes []sparse.Range
 		for off := int64(0); off < d.Size && ctx.Err() == nil; off += holeWindow {
 			holes = append(holes, l.commonHoles(ctx, pass.sources, disk, off)...)
 		}
 		for _, hole := range holes {
-			v.SkippedHoleBytes += hole.to - hole.from
+			v.SkippedHoleBytes += hole.Len()
 		}
-		data[disk] = subtract(span{0, d.Size}, holes)
+		data[disk] = sparse.Between(0, d.Size).Without(holes)
 	}
 	v.Compared = v.SkippedHoleBytes
 	for disk, spans := range data {
 		for _, s := range spans {
-			for off := s.from; off < s.to; off += batchSize {
-				b, began := &batch{disk: disk, off: off, length: min(batchSize, s.to-off)}, time.Now()
+			for off := s.Start; off < s.End; off += batchSize {
+				b, began := &batch{disk: disk, off: off, length: min(batchSize, s.End-off)}, time.Now()
 				if err := pass.verifyBatch(ctx, b, &v); err != nil {
 					return v, pass.explainError(ctx, err)
 				}

@@ -27,8 +27,8 @@ func (p *verification) verifyBatch(ctx context.Context, b *batch, v *VerifyResul
 	}
 	var suspects []*suspect
 	for _, r := range runs {
-		for from := r.from; from < r.to; from += chunkSize {
-			chunk := &batch{disk: b.disk, off: b.off + from, length: min(chunkSize, r.to-from)}
+		for from := r.Start; from < r.End; from += chunkSize {
+			chunk := &batch{disk: b.disk, off: b.off + from, length: min(chunkSize, r.End-from)}
 			suspects = append(suspects, &suspect{chunk: chunk})
 		}
 	}

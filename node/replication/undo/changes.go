@@ -1,6 +1,10 @@
 package undo
 
-import "slices"
+import (
+	"slices"
+
+	"vmctl/store/sparse"
+)
 
 // changeTracker tracks the blocks written since the last PointInTimeView (a point-in-time image of
 // the disk) that was saved as a snapshot, so that the next snapshot can be incremental. It is
@@ -46,13 +50,10 @@ func (d *Disk) LastSavedSnapshotName() string {
 	return d.changes.savedView
 }
 
-// ByteRange is the byte range [Start, End).
-type ByteRange struct{ Start, End int64 }
-
 // ChangedSinceSavedSnapshot returns the ranges in which the disk may differ from the named
 // PointInTimeView, which was saved as a snapshot. The ranges are in ascending order. known is false
 // if the changes since that PointInTimeView are not tracked.
-func (d *Disk) ChangedSinceSavedSnapshot(viewName string) (spans []ByteRange, known bool) {
+func (d *Disk) ChangedSinceSavedSnapshot(viewName string) (spans sparse.Ranges, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if viewName == "" || d.changes.savedView != viewName {
@@ -64,7 +65,7 @@ func (d *Disk) ChangedSinceSavedSnapshot(viewName string) (spans []ByteRange, kn
 // ChangedSincePointInTimeView returns the ranges in which the disk has been written since the state
 // that the named view shows. known is false unless that view is the most recently opened one and
 // its changes are still tracked.
-func (d *Disk) ChangedSincePointInTimeView(viewName string) (spans []ByteRange, known bool) {
+func (d *Disk) ChangedSincePointInTimeView(viewName string) (spans sparse.Ranges, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if viewName == "" || d.changes.latestView != viewName {
@@ -74,7 +75,7 @@ func (d *Disk) ChangedSincePointInTimeView(viewName string) (spans []ByteRange, 
 }
 
 // spans returns the byte ranges of a set in ascending order.
-func (d *Disk) spans(blocks blockSet) (spans []ByteRange) {
+func (d *Disk) spans(blocks blockSet) (spans sparse.Ranges) {
 	var regions []int64
 	for region := range blocks {
 		regions = append(regions, region)
@@ -85,12 +86,7 @@ func (d *Disk) spans(blocks blockSet) (spans []ByteRange) {
 			if !blocks.has(block) {
 				continue
 			}
-			start, end := block*blockSize, min((block+1)*blockSize, d.size)
-			if last := len(spans) - 1; last >= 0 && spans[last].End == start {
-				spans[last].End = end
-			} else {
-				spans = append(spans, ByteRange{start, end})
-			}
+			spans = spans.Append(block*blockSize, min((block+1)*blockSize, d.size))
 		}
 	}
 	return spans

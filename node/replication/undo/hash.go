@@ -5,7 +5,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 
-	"golang.org/x/sys/unix"
+	"vmctl/store/sparse"
 )
 
 // ContentHash is a content hash: SHA-256 truncated to 128 bits. Two different chunks with the same
@@ -81,7 +81,7 @@ func (d *Disk) Hash(off, length int64) (ContentHash, error) {
 }
 
 // Holes returns the first holes in a range, up to the given number.
-func (d *Disk) Holes(off, length int64, maxHoles int) (holes []ByteRange, err error) {
+func (d *Disk) Holes(off, length int64, maxHoles int) (holes sparse.Ranges, err error) {
 	if err := d.checkRange(off, length); err != nil {
 		return nil, fmt.Errorf("find holes: %w", err)
 	}
@@ -93,13 +93,13 @@ func (d *Disk) Holes(off, length int64, maxHoles int) (holes []ByteRange, err er
 			return nil, err
 		}
 		if data > off {
-			holes = append(holes, ByteRange{off, min(data, end)})
+			holes = append(holes, sparse.Between(off, min(data, end)))
 		}
 		if data >= end {
 			break
 		}
 		err = d.image.WithDescriptor(func(fd int) (err error) {
-			off, err = unix.Seek(fd, data, unix.SEEK_HOLE)
+			off, err = sparse.NextHole(fd, data)
 			return err
 		})
 		if err != nil || off <= data { // SEEK_HOLE is unsupported, or the data was just discarded

@@ -11,9 +11,10 @@ import (
 	"strconv"
 	"strings"
 
-	"vmctl/store/durable"
-
 	"golang.org/x/sys/unix"
+
+	"vmctl/store/durable"
+	"vmctl/store/sparse"
 )
 
 const segmentSuffix = ".seg"
@@ -241,13 +242,13 @@ func (d *Disk) preservePiece(s *segment, off, end int64, hole bool) (zero bool, 
 func (d *Disk) nextData(off int64) (int64, error) {
 	var at int64
 	err := d.image.WithDescriptor(func(fd int) (err error) {
-		at, err = unix.Seek(fd, off, unix.SEEK_DATA)
+		at, err = sparse.NextData(fd, off)
 		return err
 	})
 	switch {
 	case err == nil:
 		return at, nil
-	case errors.Is(err, unix.ENXIO):
+	case errors.Is(err, io.EOF):
 		return d.size, nil
 	case errors.Is(err, unix.EINVAL), errors.Is(err, unix.EOPNOTSUPP):
 		return off, nil // the file system does not support SEEK_DATA

@@ -10,8 +10,7 @@ import (
 	"sync"
 
 	"vmctl/store/durable"
-
-	"golang.org/x/sys/unix"
+	"vmctl/store/sparse"
 )
 
 // errViewInvalid means that a view can no longer be read: the disk was rolled back, the view was
@@ -295,7 +294,7 @@ func (v *PointInTimeView) imageData(from int64) (start, end int64, err error) {
 		return v.size, v.size, err
 	}
 	err = d.image.WithDescriptor(func(fd int) (err error) {
-		end, err = unix.Seek(fd, start, unix.SEEK_HOLE)
+		end, err = sparse.NextHole(fd, start)
 		return err
 	})
 	if err != nil { // SEEK_HOLE is unsupported, or the data was just discarded
