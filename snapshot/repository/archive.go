@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/store/durable"
+	"vmctl/store/mounts"
 )
 
 const (
@@ -269,13 +270,12 @@ func (f *TarArchive) checkSpace(length int64) error {
 	if f.ReservedBytesFor == nil {
 		return nil
 	}
-	var stat unix.Statfs_t
-	if err := unix.Fstatfs(int(f.file.Fd()), &stat); err != nil {
+	space, err := mounts.Fstatfs(f.file)
+	if err != nil {
 		return err
 	}
-	free, reserved := int64(stat.Bavail)*stat.Bsize, f.ReservedBytesFor(int64(stat.Blocks)*stat.Bsize)
-	if free-length < reserved {
-		return fmt.Errorf("%w for %s: %d MiB are free, and %d MiB are reserved", ErrFull, f.path, free>>20, reserved>>20)
+	if reserved := f.ReservedBytesFor(space.Total); space.Free-length < reserved {
+		return fmt.Errorf("%w for %s: %d MiB are free, and %d MiB are reserved", ErrFull, f.path, space.Free>>20, reserved>>20)
 	}
 	return nil
 }

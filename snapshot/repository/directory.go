@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/store/durable"
+	"vmctl/store/mounts"
 )
 
 // DirectoryBackend is a Backend on a local file system, a network share or a removable disk. Its
@@ -115,16 +116,16 @@ func (d *DirectoryBackend) checkSpace(length int64) error {
 	if d.ReservedFreeBytes <= 0 && d.ReservedBytesFor == nil {
 		return nil
 	}
-	var stat unix.Statfs_t
-	if err := unix.Statfs(d.Path, &stat); err != nil {
+	space, err := mounts.Statfs(d.Path)
+	if err != nil {
 		return err
 	}
 	reserved := d.ReservedFreeBytes
 	if d.ReservedBytesFor != nil {
-		reserved = d.ReservedBytesFor(int64(stat.Blocks) * stat.Bsize)
+		reserved = d.ReservedBytesFor(space.Total)
 	}
-	if free := int64(stat.Bavail) * stat.Bsize; free-length < reserved {
-		return fmt.Errorf("%w in %s: %d MiB are free, and %d MiB are reserved", ErrFull, d.Path, free>>20, reserved>>20)
+	if space.Free-length < reserved {
+		return fmt.Errorf("%w in %s: %d MiB are free, and %d MiB are reserved", ErrFull, d.Path, space.Free>>20, reserved>>20)
 	}
 	return nil
 }

@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/store/mounts"
 )
 
 func readTrimmed(path ...string) string {
@@ -88,21 +90,18 @@ func mountPoints(disk string) (points []string) {
 	}
 	add(filepath.Join("/sys/class/block", filepath.Base(real)))
 	seen := map[string]bool{}
-	for line := range strings.Lines(readTrimmed("/proc/self/mountinfo")) {
-		fields := strings.Fields(line)
-		if len(fields) < 5 {
-			continue
-		}
-		number := fields[2]
-		if i := slices.Index(fields, "-"); strings.HasPrefix(number, "0:") && i > 0 && i+2 < len(fields) { // btrfs uses an anonymous device number
+	mounted, _ := mounts.Read()
+	for _, m := range mounted {
+		number := fmt.Sprintf("%d:%d", m.Major, m.Minor)
+		if m.Major == 0 { // btrfs uses an anonymous device number
 			var stat unix.Stat_t
-			if unix.Stat(fields[i+2], &stat) == nil && stat.Mode&unix.S_IFMT == unix.S_IFBLK {
+			if unix.Stat(m.Source, &stat) == nil && stat.Mode&unix.S_IFMT == unix.S_IFBLK {
 				number = fmt.Sprintf("%d:%d", unix.Major(stat.Rdev), unix.Minor(stat.Rdev))
 			}
 		}
 		if numbers[number] && !seen[number] {
 			seen[number] = true
-			points = append(points, strings.NewReplacer(`\040`, " ", `\011`, "\t", `\134`, `\`).Replace(fields[4]))
+			points = append(points, m.Mountpoint)
 		}
 	}
 	slices.Reverse(points) // nested mounts first

@@ -14,15 +14,14 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/store/mounts"
 )
 
 var (
 	errNotWritableDisk = errors.New("not a disk that can be written to")
 	errDeviceInUse     = errors.New("it is in use")
 )
-
-// mountPathUnescaper decodes the octal escapes that the kernel uses in mount paths.
-var mountPathUnescaper = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\134`, `\`)
 
 // HostBlockDevice is a block device of this host, opened exclusively for writing.
 type HostBlockDevice struct {
@@ -112,10 +111,10 @@ func deviceUsers(sysfsDir string) (users []string) {
 			users = append(users, strings.TrimSpace(fmt.Sprintf("%s belongs to %s %s", name, holder.Name(), strings.TrimSpace(string(what)))))
 		}
 	}
-	mounts, _ := os.ReadFile("/proc/self/mountinfo")
-	for line := range strings.Lines(string(mounts)) {
-		if fields := strings.Fields(line); len(fields) > 4 && numbers[fields[2]] != "" {
-			users = append(users, fmt.Sprintf("%s is mounted on %s", numbers[fields[2]], mountPathUnescaper.Replace(fields[4])))
+	mounted, _ := mounts.Read()
+	for _, m := range mounted {
+		if name := numbers[fmt.Sprintf("%d:%d", m.Major, m.Minor)]; name != "" {
+			users = append(users, fmt.Sprintf("%s is mounted on %s", name, m.Mountpoint))
 		}
 	}
 	swaps, _ := os.ReadFile("/proc/swaps")

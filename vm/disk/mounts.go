@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"vmctl/store/mounts"
 )
 
 // MissingFstabMount returns the mount point that /etc/fstab lists for path, if that file system is
@@ -15,30 +17,24 @@ func MissingFstabMount(path string) string {
 	if err != nil {
 		return ""
 	}
-	mountinfo, err := os.ReadFile("/proc/self/mountinfo")
+	mounted, err := mounts.Read()
 	if err != nil {
 		return ""
 	}
-	return missingMount(path, string(fstab), string(mountinfo))
+	return missingMount(path, string(fstab), mounted)
 }
 
-// fstabUnescaper decodes the octal escapes that fstab and mountinfo use in paths.
+// fstabUnescaper decodes the octal escapes that fstab uses in paths.
 var fstabUnescaper = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\134`, `\`)
 
-func missingMount(path, fstab, mountinfo string) (missing string) {
-	isMounted := map[string]bool{"/": true}
-	for line := range strings.Lines(mountinfo) {
-		if fields := strings.Fields(line); len(fields) > 4 {
-			isMounted[fstabUnescaper.Replace(fields[4])] = true
-		}
-	}
+func missingMount(path, fstab string, mounted mounts.Table) (missing string) {
 	for line := range strings.Lines(fstab) {
 		fields := strings.Fields(line)
 		if len(fields) < 2 || strings.HasPrefix(fields[0], "#") {
 			continue
 		}
 		point := filepath.Clean(fstabUnescaper.Replace(fields[1]))
-		if !isMounted[point] && strings.HasPrefix(path, point+"/") && len(point) > len(missing) {
+		if point != "/" && !mounted.IsMountPoint(point) && strings.HasPrefix(path, point+"/") && len(point) > len(missing) {
 			missing = point
 		}
 	}
@@ -46,33 +42,32 @@ func missingMount(path, fstab, mountinfo string) (missing string) {
 }
 
 // FileServer returns the server of the NFS or SMB mount that holds path, or "" for any other file system.
-func FileServer(path string) string {
-	mountinfo, _ := os.ReadFile("/proc/self/mountinfo")
-	if real, err := filepath.EvalSymlinks(path); err == nil {
-		path = real
+func FileServer(path string) string { return fileServer(mountHolding(path)) }
+
+func fileServer(m mounts.Mount) string {
+	for option := range strings.SplitSeq(m.VFSOptions, ",") { // unlike the source, addr= does not depend on the name that a host used
+		if addr, ok := strings.CutPrefix(option, "addr="); ok && slices.Contains([]string{"nfs", "nfs4", "cifs", "smb3"}, m.FSType) {
+			return addr
+		}
 	}
-	return fileServer(path, string(mountinfo))
+	return ""
 }
 
 // IsSoftNFSMount reports whether path is on an NFS mount that gives up on a request, which the server may
 // still carry out later.
 func IsSoftNFSMount(path string) bool {
-	mountinfo, _ := os.ReadFile("/proc/self/mountinfo")
+	m := mountHolding(path)
+	options := strings.Split(m.VFSOptions, ",")
+	return strings.HasPrefix(m.FSType, "nfs") && (slices.Contains(options, "soft") || slices.Contains(options, "softerr"))
+}
+
+// mountHolding returns the mount that holds path, following symbolic links if it can.
+func mountHolding(path string) mounts.Mount {
+	mounted, _ := mounts.Read()
 	if real, err := filepath.EvalSymlinks(path); err == nil {
 		path = real
 	}
-	_, kind, options := mountOf(path, string(mountinfo))
-	return strings.HasPrefix(kind, "nfs") && (slices.Contains(options, "soft") || slices.Contains(options, "softerr"))
-}
-
-func fileServer(path, mountinfo string) string {
-	_, kind, options := mountOf(path, mountinfo)
-	for _, option := range options { // unlike the source, addr= does not depend on the name that a host used
-		if addr, ok := strings.CutPrefix(option, "addr="); ok && slices.Contains([]string{"nfs", "nfs4", "cifs", "smb3"}, kind) {
-			return addr
-		}
-	}
-	return ""
+	return mounted.Holding(path)
 }
 
 // MountPoint returns where the file system that holds path is mounted. If path is missing, or its storage
@@ -81,24 +76,6 @@ func MountPoint(ctx context.Context, path string) (string, error) {
 	if real, err := WithinDeadline(ctx, "the links in "+path, func() (string, error) { return filepath.EvalSymlinks(path) }); err == nil {
 		path = real
 	}
-	mountinfo, err := os.ReadFile("/proc/self/mountinfo")
-	point, _, _ := mountOf(path, string(mountinfo))
-	return point, err
-}
-
-// mountOf returns the mount point, the type and the options of the file system that holds path.
-func mountOf(path, mountinfo string) (mountPoint, kind string, options []string) {
-	for line := range strings.Lines(mountinfo) {
-		mount, superblock, _ := strings.Cut(line, " - ")
-		fields, details := strings.Fields(mount), strings.Fields(superblock)
-		if len(fields) < 5 || len(details) < 3 {
-			continue
-		}
-		point := strings.TrimSuffix(fstabUnescaper.Replace(fields[4]), "/") + "/"
-		if !strings.HasPrefix(path+"/", point) || len(point) < len(mountPoint) { // of two mounts at one point, the later hides the earlier
-			continue
-		}
-		mountPoint, kind, options = point, details[0], strings.Split(details[2], ",")
-	}
-	return filepath.Clean("/" + mountPoint), kind, options
+	mounted, err := mounts.Read()
+	return filepath.Clean(mounted.Holding(path).Mountpoint), err
 }

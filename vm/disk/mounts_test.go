@@ -1,6 +1,10 @@
 package disk
 
-import "testing"
+import (
+	"testing"
+
+	"vmctl/store/mounts"
+)
 
 func TestMissingMount(t *testing.T) {
 	const (
@@ -25,7 +29,7 @@ UUID=6 /home ext4 defaults 0 2
 		"/home/web-disk0.raw":         "",
 		"/web-disk0.raw":              "",
 	} {
-		if got := missingMount(path, fstab, mountinfo); got != want {
+		if got := missingMount(path, fstab, parseMounts(t, mountinfo)); got != want {
 			t.Errorf("%s: the missing mount is %q, want %q", path, got, want)
 		}
 	}
@@ -33,8 +37,17 @@ UUID=6 /home ext4 defaults 0 2
 32 22 8:4 / /srv/my\040disks rw - ext4 /dev/sdc rw
 `
 	for _, path := range []string{"/srv/fast/web-disk0.raw", "/srv/my disks/web-disk0.raw"} {
-		if got := missingMount(path, fstab, later); got != "" {
+		if got := missingMount(path, fstab, parseMounts(t, later)); got != "" {
 			t.Errorf("%s: %q is reported missing although it is mounted", path, got)
 		}
 	}
+}
+
+func parseMounts(t *testing.T, mountinfo string) mounts.Table {
+	t.Helper()
+	table, err := mounts.Parse([]byte(mountinfo))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return table
 }

@@ -9,6 +9,8 @@ import (
 	"slices"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/store/mounts"
 )
 
 // ProbeImage checks that an image can be opened for writing and read from its storage, bypassing the
@@ -85,8 +87,7 @@ func DrainWrites(ctx context.Context, path string) error {
 // IsOnNFS reports whether path is on an NFS mount.
 func IsOnNFS(ctx context.Context, path string) (bool, error) {
 	return WithinDeadline(ctx, path, func() (bool, error) {
-		var fs unix.Statfs_t
-		err := unix.Statfs(path, &fs)
-		return fs.Type == unix.NFS_SUPER_MAGIC, err
+		fs, err := mounts.Statfs(path)
+		return fs.IsNFS(), err
 	})
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/store/mounts"
 )
 
 // Sync fsyncs an image, including its size. If a guest has the image open, this covers whatever
@@ -69,14 +71,14 @@ func TmpfsSize(path string) (int64, error) {
 	if storeAt(path) != nil {
 		return 0, fmt.Errorf("%s is not a file system", path)
 	}
-	var stat unix.Statfs_t
-	if err := unix.Statfs(path, &stat); err != nil {
+	fs, err := mounts.Statfs(path)
+	if err != nil {
 		return 0, fmt.Errorf("get the size of the file system of %s: %w", path, err)
 	}
-	if stat.Type != unix.TMPFS_MAGIC || stat.Blocks == 0 {
+	if !fs.IsTmpfs() || fs.Total == 0 {
 		return 0, fmt.Errorf("get the size of the file system of %s: it is not a tmpfs, or has no size limit", path)
 	}
-	return int64(stat.Blocks) * int64(stat.Bsize), nil
+	return fs.Total, nil
 }
 
 // FreeSpace returns the free bytes on the file system of path.
@@ -92,11 +94,11 @@ func FileSystemSpace(path string) (free, total int64, err error) {
 		defer cancel()
 		return store.space(ctx)
 	}
-	var stat unix.Statfs_t
-	if err := unix.Statfs(path, &stat); err != nil {
+	fs, err := mounts.Statfs(path)
+	if err != nil {
 		return 0, 0, fmt.Errorf("get the free space for %s: %w", path, err)
 	}
-	return int64(stat.Bavail) * int64(stat.Bsize), int64(stat.Blocks) * int64(stat.Bsize), nil
+	return fs.Free, fs.Total, nil
 }
 
 // OnSameFileSystem reports whether two paths are known to be on the same file system, and so share

@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"vmctl/store/mounts"
 	"vmctl/vm/disk"
 )
 
@@ -97,8 +98,6 @@ func (m *JailMounter) mountInJail(path string) error {
 	})
 }
 
-var mountinfoUnescaper = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
-
 // unmountClosed unmounts the files that QEMU no longer has open. Otherwise deleting them would not
 // free their space.
 func (m *JailMounter) unmountClosed() {
@@ -109,10 +108,10 @@ func (m *JailMounter) unmountClosed() {
 			open = append(open, info)
 		}
 	}
-	mounts, _ := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", m.PID))
+	mounted, _ := mounts.ReadProcess(m.PID)
 	_ = m.runInJail(func() error { // leftover mounts disappear when QEMU exits
-		for line := range strings.Lines(string(mounts)) {
-			path := mountinfoUnescaper.Replace(strings.Split(line, " ")[4])
+		for _, mount := range mounted {
+			path := mount.Mountpoint
 			info, err := os.Stat(path)
 			if err != nil || !info.Mode().IsRegular() || strings.HasPrefix(path, "/etc/") || strings.HasSuffix(path, "resolv.conf") {
 				continue
@@ -121,22 +120,18 @@ func (m *JailMounter) unmountClosed() {
 				_ = unix.Unmount(path, unix.MNT_DETACH)
 			}
 		}
-		return removeClosedDevices(open, string(mounts))
+		return removeClosedDevices(open, mounted)
 	})
 }
 
 // removeClosedDevices deletes the jail's block device nodes that are not among the open files. The kernel
 // reuses their numbers, perhaps for another guest's volume. It must run in the jail.
-func removeClosedDevices(open []os.FileInfo, mountinfo string) error {
-	isMount := map[string]bool{}
-	for line := range strings.Lines(mountinfo) {
-		isMount[mountinfoUnescaper.Replace(strings.Split(line, " ")[4])] = true
-	}
-	if !isMount["/"] { // QEMU has exited
+func removeClosedDevices(open []os.FileInfo, mounted mounts.Table) error {
+	if !mounted.IsMountPoint("/") { // QEMU has exited
 		return nil
 	}
 	return filepath.WalkDir("/", func(path string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.IsDir() && path != "/" && isMount[path] {
+		if err != nil || entry.IsDir() && path != "/" && mounted.IsMountPoint(path) {
 			return fs.SkipDir
 		}
 		if entry.Type() != fs.ModeDevice {

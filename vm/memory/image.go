@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"vmctl/store/mounts"
 	"vmctl/store/sparse"
 )
 
@@ -74,8 +75,8 @@ func checkSize(file *os.File, size int64) error {
 // onTmpfs reports whether file is on tmpfs. There a hole is a page that was never written or was
 // punched out, and reads as zeros. Other file systems are not trusted to report holes.
 func onTmpfs(file *os.File) bool {
-	var fs unix.Statfs_t
-	return unix.Fstatfs(int(file.Fd()), &fs) == nil && int64(fs.Type) == unix.TMPFS_MAGIC
+	fs, err := mounts.Fstatfs(file)
+	return err == nil && fs.IsTmpfs()
 }
 
 // nextData returns the first block at or after block that is not a hole, or the number of blocks if

@@ -11,6 +11,8 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/store/mounts"
 )
 
 // ErrPageNotCaptured is returned for a read of a page that an incremental copy of guest memory does not
@@ -213,14 +215,13 @@ func (s *SnapshotSpool) flush() error {
 // checkSpace fails if a flush would leave too little free space for the guests' disks, which share
 // the file system.
 func (s *SnapshotSpool) checkSpace() error {
-	var fs unix.Statfs_t
-	if !s.onDisk || unix.Fstatfs(int(s.file.file.Fd()), &fs) != nil {
+	if !s.onDisk {
 		return nil
 	}
-	free, reserve := int64(fs.Bavail)*fs.Bsize, min(int64(fs.Blocks)*fs.Bsize/20, 1<<30)
-	if free-s.buffer.UsedBytes() < reserve {
-		return fmt.Errorf("write the guest's memory to a temporary file: %w: the state directory has %d MiB left, which guests' disks need; free some space, or leave the memory out",
-			unix.ENOSPC, free>>20)
+	space, err := mounts.Fstatfs(s.file.file)
+	if reserve := min(space.Total/20, 1<<30); err == nil && space.Free-s.buffer.UsedBytes() < reserve {
+		return fmt.Errorf("write the guest's memory to a temporary file: %w: the state directory has %d MiB left, which guests' disks need; "+
+			"free some space, or leave the memory out", unix.ENOSPC, space.Free>>20)
 	}
 	return nil
 }

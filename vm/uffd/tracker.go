@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"vmctl/store/mounts"
 	"vmctl/store/sparse"
 )
 
@@ -150,11 +151,11 @@ func (t *DirtyPageTracker) open() (err error) {
 		return err
 	}
 	var file unix.Stat_t
-	var fs unix.Statfs_t
-	if err := errors.Join(unix.Fstat(int(t.ram.Fd()), &file), unix.Fstatfs(int(t.ram.Fd()), &fs)); err != nil {
+	fs, err := mounts.Fstatfs(t.ram)
+	if err := errors.Join(unix.Fstat(int(t.ram.Fd()), &file), err); err != nil {
 		return err
 	}
-	if fs.Type != unix.TMPFS_MAGIC {
+	if !fs.IsTmpfs() {
 		return fmt.Errorf("%s is not on a tmpfs", t.target.RAMPath)
 	}
 	areas, err := readVMAs(t.target.PID)

@@ -10,10 +10,11 @@ import (
 	"sync"
 	"time"
 
-	"vmctl/store/durable"
-	"vmctl/vm/disk"
-
 	"golang.org/x/sys/unix"
+
+	"vmctl/store/durable"
+	"vmctl/store/mounts"
+	"vmctl/vm/disk"
 )
 
 var (
@@ -189,11 +190,11 @@ func (d *Disk) ModTime() (time.Time, error) {
 
 // FreeSpace returns the free and total bytes of the file system that holds the image.
 func (d *Disk) FreeSpace() (free, total uint64, err error) {
-	var s unix.Statfs_t
-	if err := unix.Statfs(d.path, &s); err != nil {
+	space, err := mounts.Statfs(d.path)
+	if err != nil {
 		return 0, 0, fmt.Errorf("check the free space for %s: %w", d.path, err)
 	}
-	return s.Bavail * uint64(s.Bsize), s.Blocks * uint64(s.Bsize), nil
+	return uint64(space.Free), uint64(space.Total), nil
 }
 
 // ReadAt reads the image's current content. It does not wait for writes, so it may see part of a

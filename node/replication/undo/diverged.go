@@ -9,8 +9,7 @@ import (
 	"slices"
 
 	"vmctl/store/durable"
-
-	"golang.org/x/sys/unix"
+	"vmctl/store/mounts"
 )
 
 // After a failover, the former owner's disk may hold writes that exist nowhere else. When that disk
@@ -132,9 +131,8 @@ func (d *Disk) checkRetentionSpace() error {
 	if r.log.end-r.checked < spaceCheckBytes {
 		return nil
 	}
-	var fs unix.Statfs_t
-	if err := unix.Statfs(r.Path, &fs); err == nil && fs.Bavail < fs.Blocks/50 {
-		return fmt.Errorf("the file system of %s has only %d MiB left", r.Path, fs.Bavail*uint64(fs.Bsize)>>20)
+	if space, err := mounts.Statfs(r.Path); err == nil && uint64(space.Free) < uint64(space.Total)/50 {
+		return fmt.Errorf("the file system of %s has only %d MiB left", r.Path, space.Free>>20)
 	}
 	r.checked = r.log.end
 	return nil
