@@ -9,6 +9,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 const (
@@ -305,14 +307,14 @@ func (f *fake) SwitchOver(ctx context.Context, onPhase func(Phase)) error {
 		return err
 	}
 	f.lastPause = time.Now()
-	sleep(ctx, fakeDowntime)
+	wait.Sleep(ctx, fakeDowntime)
 	onPhase(Commitment)
 	if err := f.TransferStopped(ctx); err != nil {
 		return err
 	}
 	onPhase(Activation)
 	// The source's QEMU is slow to exit, which must not count as downtime.
-	sleep(ctx, 2*fakeDowntime)
+	wait.Sleep(ctx, 2*fakeDowntime)
 	f.update(func(s *SourceGuestState) { s.Running, s.Replication = false, nil })
 	return f.step(ctx, "exited")
 }

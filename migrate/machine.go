@@ -226,11 +226,3 @@ func (m *machine) updatePaused() bool {
 	}
 	return paused
 }
-
-// sleep waits for the given duration, or until ctx is done.
-func sleep(ctx context.Context, duration time.Duration) {
-	select {
-	case <-time.After(duration):
-	case <-ctx.Done():
-	}
-}

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 var (
@@ -210,7 +212,7 @@ func TestCopyIsInterrupted(t *testing.T) {
 	}, allKinds...)
 	scenario(t, "the timeout ends with the copy", func(t *testing.T, f *fake) {
 		f.options.Timeout = time.Second
-		f.at["transfer"] = func(ctx context.Context) error { sleep(ctx, time.Minute); return nil }
+		f.at["transfer"] = func(ctx context.Context) error { wait.Sleep(ctx, time.Minute); return nil }
 		f.wantDone()
 	}, allKinds...)
 	scenario(t, "only continuous silence counts", func(t *testing.T, f *fake) {

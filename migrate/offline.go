@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 // ownerPollInterval is the time between checks that the destination has taken a stopped guest over.
@@ -69,7 +71,7 @@ func (m *machine) activateOffline(ctx context.Context) error {
 		if m.Source.State().Removed {
 			return GuestRemovedError(m.Guest)
 		}
-		if sleep(ctx, ownerPollInterval); ctx.Err() != nil {
+		if wait.Sleep(ctx, ownerPollInterval); ctx.Err() != nil {
 			return m.errorf(ActivationUnconfirmed, fmt.Sprintf("See `vmctl vm show %s`.", m.Guest),
 				"ownership was transferred to node %s, which does not answer", m.To)
 		}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 // servingTimeout is how long the source may still be serving the guest's memory after the
@@ -28,7 +30,7 @@ func (m *machine) copyDisks(ctx context.Context) error {
 		}
 		m.status.Disks = diskProgress(now)
 		m.Observer.Progress(m.status)
-		if sleep(ctx, progressInterval); ctx.Err() != nil {
+		if wait.Sleep(ctx, progressInterval); ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 	}
@@ -66,7 +68,7 @@ func (m *machine) awaitMemory(ctx context.Context, bytesBefore int64) error {
 	defer count()
 	seeEvents := fmt.Sprintf("See `vmctl events --vm %s`.", m.Guest)
 	var failingSince, arrivedAt time.Time // when the destination first reported the guest as not running, and as no longer fetching
-	for ; ; sleep(ctx, progressInterval) {
+	for ; ; wait.Sleep(ctx, progressInterval) {
 		remote, err := conn.Guest(ctx)
 		runs := err == nil && remote.Owned && remote.HasProcess
 		switch {

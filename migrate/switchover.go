@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 // activationPollInterval is the time between checks that the guest runs on the destination. It is
@@ -65,7 +67,7 @@ func (m *machine) awaitRunning(ctx context.Context) error {
 		if m.Source.State().Removed {
 			return GuestRemovedError(m.Guest)
 		}
-		if sleep(ctx, activationPollInterval); ctx.Err() != nil {
+		if wait.Sleep(ctx, activationPollInterval); ctx.Err() != nil {
 			return m.errorf(ActivationUnconfirmed, fmt.Sprintf("See `vmctl vm show %s`.", m.Guest),
 				"node %s owns it now, but has not reported it as running", m.To)
 		}

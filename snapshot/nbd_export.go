@@ -11,6 +11,7 @@ import (
 	"vmctl/snapshot/repository"
 	"vmctl/store/sparse"
 	"vmctl/vm/nbd"
+	"vmctl/vm/wait"
 )
 
 // InstantRestoreDisk is an nbd.Device that serves a snapshot's disk to a running guest, for instant
@@ -123,9 +124,7 @@ func (l *InstantRestoreDisk) retry(read func(*repository.SnapshotStreamReader) e
 		l.mu.Lock()
 		l.lastErr, l.stream = err, nil
 		l.mu.Unlock()
-		select {
-		case <-time.After(readRetryInterval):
-		case <-l.ctx.Done():
+		if !wait.Sleep(l.ctx, readRetryInterval) {
 			return nbd.ErrCloseWithoutReply
 		}
 	}

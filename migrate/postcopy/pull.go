@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"vmctl/ha/wire"
+	"vmctl/vm/wait"
 )
 
 // GuestMemory is the RAM of the running guest, which is filled page by page. SendPages skips pages
@@ -195,9 +196,7 @@ func (p *MemoryPull) withReconnect(ctx context.Context, do func(context.Context,
 			return fmt.Errorf("%w: %w", errUnreachable, err)
 		}
 		p.config.Log.Info("lost the post-copy connection to the source; reconnecting", "error", err)
-		select {
-		case <-time.After(redialInterval):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, redialInterval) {
 			return nil
 		}
 	}

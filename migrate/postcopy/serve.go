@@ -12,6 +12,7 @@ import (
 
 	"vmctl/ha/wire"
 	"vmctl/store/sparse"
+	"vmctl/vm/wait"
 )
 
 // Frame kinds. Each request gets one response, in order.
@@ -118,10 +119,7 @@ func throttle(ctx context.Context, due time.Time, bytes int, rate int64) time.Ti
 	if earliest := time.Now().Add(-maxBurst); due.Before(earliest) {
 		due = earliest
 	}
-	select {
-	case <-time.After(time.Until(due)):
-	case <-ctx.Done():
-	}
+	wait.Sleep(ctx, time.Until(due))
 	return due.Add(time.Duration(bytes) * time.Second / time.Duration(rate))
 }
 

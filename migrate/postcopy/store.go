@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/ha/wire"
+	"vmctl/vm/wait"
 )
 
 // SourceRAMFileStore holds, on the source node, the RAM files of guests in a post-copy migration.
@@ -109,10 +110,7 @@ func (s SourceRAMFileStore) Serve(ctx context.Context, conn *wire.Conn, memory *
 		defer close(done)
 		for ctx.Err() == nil {
 			_ = touch(fmt.Sprintf("/proc/self/fd/%d", memory.Fd()))
-			select {
-			case <-time.After(touchInterval):
-			case <-ctx.Done():
-			}
+			wait.Sleep(ctx, touchInterval)
 		}
 	}()
 	defer func() { cancel(); <-done }()

@@ -19,6 +19,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"vmctl/vm/redact"
+	"vmctl/vm/wait"
 )
 
 // S3Backend is a Backend on an S3-compatible server.
@@ -162,9 +163,7 @@ func (b *S3Backend) withRetry(ctx context.Context, request func(ctx context.Cont
 		if !errors.Is(err, ErrUnreachable) || errors.Is(err, errNoBucket) || errors.Is(err, ErrUntrustedCert) || attempt >= b.attempts {
 			return err
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, pause) {
 			return err
 		}
 		pause = min(2*pause, 2*time.Second)

@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 // RemoteBackend is a Backend on another host, accessed over HTTP.
@@ -66,12 +68,7 @@ func (p *RemoteBackend) Put(ctx context.Context, name string, data []byte) error
 	if err != nil {
 		return err
 	}
-	pause := time.NewTimer(time.Since(began))
-	defer pause.Stop()
-	select {
-	case <-pause.C:
-	case <-ctx.Done():
-	}
+	wait.Sleep(ctx, time.Since(began))
 	return answer.Close()
 }
 

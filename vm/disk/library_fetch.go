@@ -13,6 +13,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 // FetchProgress reports the bytes downloaded so far. Total is 0 if the server sends no length.
@@ -101,12 +103,10 @@ func (l *ImageDownloadCache) fetch(ctx context.Context, u *url.URL, checksum str
 		} else if errors.As(err, &permanent) || failures >= maxFetchAttempts {
 			return e, err
 		}
-		select {
-		case <-time.After(pause):
-			pause *= 2
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, pause) {
 			return e, context.Cause(ctx)
 		}
+		pause *= 2
 	}
 	if err := wanted.verify(file); err != nil {
 		return e, errors.Join(err, os.Remove(file)) // the next fetch starts over

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"vmctl/vm/wait/waittest"
 )
 
 // TestServeNBD checks that a client reads the guest-visible contents, and that the export ends when
@@ -60,10 +62,6 @@ func TestServeNBD(t *testing.T) {
 
 func waitForFile(t *testing.T, path string) {
 	t.Helper()
-	for began := time.Now(); time.Since(began) < 10*time.Second; time.Sleep(time.Millisecond) {
-		if _, err := os.Stat(path); err == nil {
-			return
-		}
-	}
-	t.Fatalf("timed out waiting for %s", path)
+	poller := waittest.Poller{Interval: time.Millisecond, Timeout: 10 * time.Second}
+	poller.UntilNil(t, func() error { _, err := os.Stat(path); return err })
 }

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"vmctl/vm/boottime"
+	"vmctl/vm/wait/waittest"
 )
 
 // TestMain lets the test binary act as the helper processes. The helpers watch a FIFO, the
@@ -181,11 +182,7 @@ func (b *fixture) renew(deadline int64) {
 // waitUntil polls ok until it returns true, and fails the test after a timeout.
 func (b *fixture) waitUntil(what string, ok func() bool) {
 	b.Helper()
-	for end := time.Now().Add(15 * time.Second); !ok(); time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			b.Fatalf("timed out waiting for: %s", what)
-		}
-	}
+	waittest.Poller{Interval: time.Millisecond, Timeout: 15 * time.Second}.Until(b, what, ok)
 }
 
 // expireIn sets a lease that expires after d and returns its deadline. It retries if the test

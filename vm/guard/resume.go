@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"net"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 const (
@@ -39,9 +41,7 @@ func resumeGuest(ctx context.Context, socket string) error {
 		if checks == 2 {
 			break
 		}
-		select {
-		case <-time.After(delay):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, delay) {
 			return nil
 		}
 	}

@@ -11,6 +11,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 // ActivityLogInvalidator configures the guard to delete File when the agent disconnects from
@@ -64,10 +66,8 @@ func (s *sentinelServer) run(ctx context.Context, log *slog.Logger) {
 		}
 		stop()
 		conn.Close()
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, ActivityLogDeleteDelay) {
 			return
-		case <-time.After(ActivityLogDeleteDelay):
 		}
 		if err := removeDurably(s.file); err != nil {
 			log.Error("cannot remove the activity log after the agent disconnected", "error", err)

@@ -8,6 +8,8 @@ import (
 	"os"
 	"strings"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 const (
@@ -78,9 +80,7 @@ func isGuardPresent(ctx context.Context, l LaunchConfig) bool {
 		if !errors.Is(err, ErrDetached) {
 			return true
 		}
-		select {
-		case <-time.After(startPollInterval):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, startPollInterval) {
 			return true
 		}
 	}
@@ -135,10 +135,7 @@ func abortStart(ctx context.Context, l LaunchConfig) {
 			return
 		}
 		_ = os.Remove(l.ConfigPath)
-		select {
-		case <-time.After(startPollInterval):
-		case <-ctx.Done():
-		}
+		wait.Sleep(ctx, startPollInterval)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	godbus "github.com/godbus/dbus/v5"
 
 	"vmctl/vm/stoporder"
+	"vmctl/vm/wait"
 )
 
 const (
@@ -109,9 +110,7 @@ func startUnit(ctx context.Context, m systemdConn, name string, p []dbus.Propert
 		if !exists || time.Now().After(end) {
 			return err
 		}
-		select {
-		case <-time.After(unitUnloadPollInterval):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, unitUnloadPollInterval) {
 			return errors.Join(ctx.Err(), err)
 		}
 	}

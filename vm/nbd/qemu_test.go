@@ -69,7 +69,7 @@ func qemuExport(t *testing.T, file string) string {
 		_ = server.Process.Kill()
 		_ = server.Wait()
 	})
-	waitFor(t, func() bool { return isListening(socket) })
+	eventually(t, "the server's socket", func() bool { return isListening(socket) })
 	return socket
 }
 

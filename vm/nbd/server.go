@@ -8,6 +8,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 // Device is the storage behind an export. Its methods are called concurrently, with ranges that the
@@ -90,10 +92,7 @@ func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 			// The process is out of file descriptors, or the client has already disconnected. A
 			// later Accept may succeed.
 			s.log.Warn("accept nbd connection", "address", listener.Addr().String(), "error", err)
-			select {
-			case <-ctx.Done():
-			case <-time.After(100 * time.Millisecond):
-			}
+			wait.Sleep(ctx, 100*time.Millisecond)
 			continue
 		}
 		connections.Go(func() {

@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"vmctl/vm/wait/waittest"
 )
 
 // openExport enters the transmission phase on export "d".
@@ -154,7 +156,7 @@ func TestExclusiveWaitsForPreviousConnection(t *testing.T) {
 	first := session(t, path)
 	openExport(t, first)
 	sendRequest(t, first, request{kind: cmdWrite, length: 3}, []byte("old"))
-	waitFor(t, func() bool { return disk.locked(func() bool { return disk.atGate == 1 }) })
+	eventually(t, "the write to reach the disk", func() bool { return disk.locked(func() bool { return disk.atGate == 1 }) })
 	second := session(t, path)
 	openExport(t, second)
 	if _, err := first.Read(make([]byte, 1)); err == nil {
@@ -185,14 +187,7 @@ func isTimeout(err error) bool {
 	return errors.As(err, &timeout) && timeout.Timeout()
 }
 
-func waitFor(t *testing.T, done func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(5 * time.Second); !done(); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("timed out waiting for the condition")
-		}
-	}
-}
+var eventually = waittest.Poller{Interval: time.Millisecond, Timeout: 5 * time.Second}.Until
 
 func TestClientReadsBackFromOurServer(t *testing.T) {
 	disk := &memDevice{bytes: pattern(3<<20+17, 5)}

@@ -15,6 +15,7 @@ import (
 
 	"vmctl/vm/boottime"
 	"vmctl/vm/guard"
+	"vmctl/vm/wait/waittest"
 )
 
 // TestMain lets the test binary act as a guard. Guards exit when a FIFO held by this process
@@ -242,11 +243,7 @@ func (b *fixture) renew(c *guard.Client, duration time.Duration) (deadline int64
 
 func (b *fixture) waitUntil(what string, done func() bool) {
 	b.Helper()
-	for end := time.Now().Add(10 * time.Second); !done(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(end) {
-			b.Fatalf("timed out waiting for: %s", what)
-		}
-	}
+	waittest.Poller{Interval: 5 * time.Millisecond, Timeout: 10 * time.Second}.Until(b, what, done)
 }
 
 func (b *fixture) mustNotFire(within time.Duration) {

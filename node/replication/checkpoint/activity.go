@@ -14,6 +14,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/guard"
 	"vmctl/vm/nbd"
+	"vmctl/vm/wait"
 )
 
 // ActivityLogConfig configures the activity log and the dirty bitmaps, which limit the resync after a
@@ -139,7 +140,7 @@ func (a *activityLogger) halt() {
 
 func (a *activityLogger) run(ctx context.Context) {
 	a.rotatedAt = time.Now()
-	for wait := time.Duration(0); ; wait = min(2*wait+activityTickInterval, maxRearmBackoff) {
+	for backoff := time.Duration(0); ; backoff = min(2*backoff+activityTickInterval, maxRearmBackoff) {
 		err := a.serve(ctx)
 		if ctx.Err() != nil {
 			return
@@ -152,14 +153,14 @@ func (a *activityLogger) run(ctx context.Context) {
 			a.log.Warn("the guest is running without an activity log", "error", errors.Join(err, a.drop(err.Error())))
 		}
 		for errors.Is(err, vm.ErrNoActivityLogFilter) || errors.Is(err, guard.ErrNoActivityLogInvalidator) {
-			if !sleep(ctx, coolAfter) {
+			if !wait.Sleep(ctx, coolAfter) {
 				return
 			}
 			if rotateErr := a.rotate(ctx, nil); rotateErr != nil {
 				a.log.Info("cannot rotate the dirty bitmaps", "error", rotateErr)
 			}
 		}
-		if !sleep(ctx, wait+activityTickInterval) {
+		if !wait.Sleep(ctx, backoff+activityTickInterval) {
 			return
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 // reconnectTimeout is how long a restarted agent waits for QEMU to reconnect a disk mirror that
@@ -44,9 +46,7 @@ func (p *Protector) AdoptDiskMirrors(ctx context.Context) error {
 		if time.Since(began) > reconnectTimeout {
 			return fmt.Errorf("adopt the disk mirrors: a write to disk %s is still waiting for QEMU to reconnect", blocked)
 		}
-		select {
-		case <-time.After(reconnectPollInterval):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, reconnectPollInterval) {
 			return ctx.Err()
 		}
 	}

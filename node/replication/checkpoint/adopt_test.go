@@ -13,6 +13,7 @@ import (
 	"vmctl/node/replication/mirror"
 	"vmctl/vm"
 	"vmctl/vm/qmp/qmptest"
+	"vmctl/vm/wait/waittest"
 )
 
 // unresponsiveMirror is the mirror of a QEMU that does not answer.
@@ -138,11 +139,4 @@ func TestAdoptMirror(t *testing.T) {
 	check(t, agent.onDisksSynced(t.Context()))
 }
 
-func eventually(t *testing.T, what string, test func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); !test(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting for: %s", what)
-		}
-	}
-}
+var eventually = waittest.Poller{Interval: 10 * time.Millisecond, Timeout: 20 * time.Second}.Until

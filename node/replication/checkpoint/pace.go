@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"vmctl/node/replication/replica"
+	"vmctl/vm/wait"
 )
 
 // MigrationThrottle controls the checkpoints of a guest during a live migration.
@@ -47,12 +48,7 @@ func (p *Protector) extendPause(ctx context.Context, captured *capturedState) {
 	if captured.releaseSlot != nil {
 		captured.releaseSlot()
 	}
-	timer := time.NewTimer(remaining)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
+	wait.Sleep(ctx, remaining)
 	captured.slowdownTime = remaining
 }
 

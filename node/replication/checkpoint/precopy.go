@@ -10,6 +10,7 @@ import (
 
 	"vmctl/node/replication/replica"
 	"vmctl/vm/memory"
+	"vmctl/vm/wait"
 )
 
 // Pre-copy reads the dirty pages of the running guest so that few remain for the pause. The pages
@@ -353,11 +354,11 @@ func (t *throttle) set(ctx context.Context, p *Protector, fraction float64) {
 	running := time.Duration(float64(stopped) * (1 - fraction) / fraction)
 	go func() {
 		defer close(done)
-		for sleep(ctx, running) {
+		for wait.Sleep(ctx, running) {
 			// Cancelling a command midway would leave the run state unknown.
 			commands, cancel := context.WithTimeout(context.WithoutCancel(ctx), commandTimeout)
 			began := time.Now()
-			err := p.whilePaused(commands, func(context.Context) error { sleep(ctx, stopped-time.Since(began)); return nil })
+			err := p.whilePaused(commands, func(context.Context) error { wait.Sleep(ctx, stopped-time.Since(began)); return nil })
 			cancel()
 			if err != nil {
 				p.log.Info("cannot throttle the guest", "error", err)
@@ -371,17 +372,5 @@ func (t *throttle) stop() {
 	if t.cancel != nil {
 		t.cancel()
 		<-t.done
-	}
-}
-
-// sleep waits for d and reports whether it did so before ctx ended.
-func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }

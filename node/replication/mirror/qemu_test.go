@@ -18,6 +18,7 @@ import (
 	"vmctl/ha/wire"
 	"vmctl/node/replication/undo"
 	"vmctl/vm/nbd"
+	"vmctl/vm/wait/waittest"
 )
 
 const qemuDisk = 32 << 20
@@ -120,14 +121,7 @@ func (m *machine) writeRandom(random *rand.Rand, times int) {
 	}
 }
 
-func eventually(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); !done(); time.Sleep(2 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting for: %s", what)
-		}
-	}
-}
+var eventually = waittest.Poller{Interval: 2 * time.Millisecond, Timeout: 20 * time.Second}.Until
 
 // testAckTimeout is how long a write waits for a silent peer. A faster write did not wait for the
 // timeout.

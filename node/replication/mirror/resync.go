@@ -7,6 +7,7 @@ import (
 
 	"vmctl/node/replication/undo"
 	"vmctl/store/sparse"
+	"vmctl/vm/wait"
 )
 
 const (
@@ -71,9 +72,9 @@ func (l *link) wakeWorkers() {
 func (l *link) resyncWorker(sources *sources) {
 	buf := make([]byte, batchSize)
 	for l.ctx.Err() == nil {
-		b, wait := l.beginBatch()
+		b, delay := l.beginBatch()
 		if b == nil {
-			l.waitForWork(wait)
+			l.waitForWork(delay)
 			continue
 		}
 		var err error
@@ -86,10 +87,7 @@ func (l *link) resyncWorker(sources *sources) {
 		l.finishBatch(b, err, time.Since(began))
 		if err != nil && l.ctx.Err() == nil {
 			l.r.log.Warn("cannot compare a chunk with the replica; retrying", "disk", l.r.opts.Disks[b.disk].Name, "offset", b.off, "error", err)
-			select {
-			case <-l.ctx.Done():
-			case <-time.After(sourceRetryDelay):
-			}
+			wait.Sleep(l.ctx, sourceRetryDelay)
 		}
 	}
 }
@@ -191,10 +189,7 @@ func (r *Replicator) AwaitDiscards(ctx context.Context, limit time.Duration) {
 		if !pending {
 			return
 		}
-		select {
-		case <-time.After(20 * time.Millisecond):
-		case <-ctx.Done():
-		}
+		wait.Sleep(ctx, 20*time.Millisecond)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"vmctl/store/sparse"
+	"vmctl/vm/wait"
 )
 
 var (
@@ -99,10 +100,7 @@ func (r *Replicator) Verify(ctx context.Context, progress func(VerifyResult)) (V
 // batch took, up to maxYield.
 func (p *verification) yield(ctx context.Context, took time.Duration) {
 	if p.l.r.State().UnacknowledgedWrites > 0 {
-		select {
-		case <-time.After(min(took, maxYield)):
-		case <-ctx.Done():
-		}
+		wait.Sleep(ctx, min(took, maxYield))
 	}
 }
 

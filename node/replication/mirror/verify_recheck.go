@@ -2,7 +2,8 @@ package mirror
 
 import (
 	"context"
-	"time"
+
+	"vmctl/vm/wait"
 )
 
 // These constants control how Verify confirms that a chunk differs.
@@ -77,9 +78,7 @@ func (p *verification) recheckSuspects(ctx context.Context, suspects []*suspect,
 	if len(left) == 0 {
 		return nil, nil
 	}
-	select {
-	case <-time.After(p.l.r.forwardDelay):
-	case <-ctx.Done():
+	if !wait.Sleep(ctx, p.l.r.forwardDelay) {
 		return nil, ctx.Err()
 	}
 	p.tallyRound(left, v)

@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync/atomic"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 // SendProgress is the progress of the current checkpoint, or of the last checkpoint if none is being
@@ -53,18 +55,14 @@ func (p *rateLimiter) wait(ctx context.Context, bytes int) error {
 	if earliest := now.Add(-maxBurstTime); p.nextSend.Before(earliest) {
 		p.nextSend = earliest
 	}
-	wait := p.nextSend.Sub(now)
+	delay := p.nextSend.Sub(now)
 	p.nextSend = p.nextSend.Add(time.Duration(float64(bytes) / float64(rate) * float64(time.Second)))
-	if wait <= 0 {
+	if delay <= 0 {
 		return nil
 	}
-	p.waited += wait
-	timer := time.NewTimer(wait)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
+	p.waited += delay
+	if !wait.Sleep(ctx, delay) {
 		return context.Cause(ctx)
 	}
+	return nil
 }

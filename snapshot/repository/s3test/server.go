@@ -16,6 +16,8 @@ import (
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
+
+	"vmctl/vm/wait"
 )
 
 // The credentials and the region of every test server.
@@ -132,9 +134,7 @@ func createBucket(ctx context.Context, address string, on Network) error {
 		if exists, _ := client.BucketExists(ctx, Bucket); err == nil || exists {
 			return nil
 		}
-		select {
-		case <-time.After(100 * time.Millisecond):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, 100*time.Millisecond) {
 			return err
 		}
 	}
