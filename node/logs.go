@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"vmctl/node/task"
-	"vmctl/vm"
+	"vmctl/vm/logfile"
 )
 
 // logTrimInterval is how often the size of guest logs is checked. A guest controls how much it
@@ -18,7 +18,7 @@ func (n *Node) trimGuestLogs(ctx context.Context) {
 	task.Every(ctx, logTrimInterval, func() {
 		for _, g := range n.guests.List() {
 			for _, path := range []string{g.Layout.SerialLogPath(), g.Layout.QEMULogPath()} {
-				err := vm.RotateLog(path, vm.MaxLogSize)
+				err := logfile.Rotate(path, logfile.MaxSize)
 				if err != nil && !failed[path] {
 					g.Log.Warn("cannot limit the size of a guest log", "error", err)
 				}

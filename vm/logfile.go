@@ -1,63 +1,9 @@
 package vm
 
 import (
-	"errors"
-	"fmt"
-	"io"
 	"os"
 	"strconv"
 )
-
-// MaxLogSize is the size in bytes above which a guest's log is rotated.
-const MaxLogSize = 8 << 20
-
-// RotatedLogPath returns the path of the previous generation of the log at path.
-func RotatedLogPath(path string) string { return path + ".1" }
-
-// RotateLog rotates the log at path if it is larger than maxSize. It copies the log to
-// RotatedLogPath and truncates it, because the writer, such as QEMU, never reopens the file. Data
-// appended between the copy and the truncation is lost. A missing log is not an error.
-func RotateLog(path string, maxSize int64) error {
-	info, err := os.Stat(path)
-	if errors.Is(err, os.ErrNotExist) || err == nil && info.Size() <= maxSize {
-		return nil
-	}
-	if err == nil {
-		err = copyTruncateLog(path)
-	}
-	if err != nil {
-		return fmt.Errorf("rotate log %s: %w", path, err)
-	}
-	return nil
-}
-
-func copyTruncateLog(path string) (err error) {
-	log, err := os.OpenFile(path, os.O_RDWR, 0)
-	if err != nil {
-		return err
-	}
-	defer log.Close()
-	partial := RotatedLogPath(path) + ".partial"
-	older, err := os.OpenFile(partial, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, os.Remove(partial))
-		}
-	}()
-	_, err = io.Copy(older, log)
-	if err = errors.Join(err, older.Close()); err != nil {
-		return err
-	}
-	// Rename before truncating, so that a crash in between duplicates lines rather than losing
-	// them.
-	if err := os.Rename(partial, RotatedLogPath(path)); err != nil {
-		return err
-	}
-	return log.Truncate(0)
-}
 
 // MarkBootInSerialLog records that the serial output so far may be that of an earlier boot. That is so at a reset,
 // and at every start of QEMU, because a resumed guest may have rebooted on another host.

@@ -8,12 +8,12 @@ import (
 	"net/url"
 
 	"vmctl/vm"
-	"vmctl/vm/convert"
+	"vmctl/vm/tune"
 )
 
 // GuestTuningResult lists the changes that DeviceManager.Tune made to the operating system inside a guest.
 type GuestTuningResult struct {
-	Steps []convert.TuningStepResult `json:"steps"`
+	Steps []tune.StepResult `json:"steps"`
 }
 
 // DeviceManager adds and removes the disks and NICs of guests, including running guests.

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"vmctl/vm"
+	"vmctl/vm/logfile"
 )
 
 func TestLogs(t *testing.T) {
@@ -45,7 +45,7 @@ func TestLogs(t *testing.T) {
 	add("two\n")
 	expectRead(t, followed, "two\n")
 	// A follower continues after the log is rotated.
-	if err := vm.RotateLog(f.log, 1); err != nil {
+	if err := logfile.Rotate(f.log, 1); err != nil {
 		t.Fatal(err)
 	}
 	add("three\n")

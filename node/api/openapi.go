@@ -11,7 +11,7 @@ import (
 
 	"vmctl/vm"
 	"vmctl/vm/cloudinit"
-	"vmctl/vm/convert"
+	"vmctl/vm/tune"
 )
 
 type object = map[string]any
@@ -151,7 +151,7 @@ func schemaName(t reflect.Type) string {
 		return "LimitsLimits"
 	case reflect.TypeFor[cloudinit.CloudInit]():
 		return "SeedCloudInit"
-	case reflect.TypeFor[convert.TuningStepResult]():
+	case reflect.TypeFor[tune.StepResult]():
 		return "TuneStep"
 	case reflect.TypeFor[BackupRetention]():
 		return "RetentionPolicy"

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"vmctl/vm"
+	"vmctl/vm/logfile"
 )
 
 // consoleProtocol is the HTTP Upgrade token for the raw byte stream of a console.
@@ -105,7 +105,7 @@ func (b *Backend) logs(w http.ResponseWriter, r request) {
 	}
 	defer file.Close()
 	w.Header().Set("Content-Type", "application/octet-stream")
-	if older, err := os.Open(vm.RotatedLogPath(path)); err == nil {
+	if older, err := os.Open(logfile.RotatedPath(path)); err == nil {
 		_, err = io.Copy(w, older)
 		if errors.Join(err, older.Close()) != nil {
 			return

@@ -14,7 +14,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/vm"
-	"vmctl/vm/convert"
+	"vmctl/vm/tune"
 )
 
 func vmTuneCommand() *cli.Command {
@@ -43,7 +43,7 @@ func tuneGuest(c *cli.Context) error {
 	}
 	dry := c.Bool("dry-run")
 	if c.Bool("print") {
-		_, err := fmt.Fprint(c.App.Writer, convert.PostImportTuningScript(dry))
+		_, err := fmt.Fprint(c.App.Writer, tune.Script(dry))
 		return err
 	}
 	user, name, hasUser := strings.Cut(args[0], "@")
@@ -80,10 +80,10 @@ func tuneGuest(c *cli.Context) error {
 			fmt.Fprintf(w, "%s\t%s\t%s\n", s.Name, s.State, s.Text)
 		}
 	})
-	if err == nil && c.Bool("restart") && !dry && convert.IsVirtioReady(result.Steps) {
+	if err == nil && c.Bool("restart") && !dry && tune.IsVirtioReady(result.Steps) {
 		err = restartWithVirtio(c, agent, spec)
 	}
-	if err == nil && (len(result.Steps) == 0 || slices.ContainsFunc(result.Steps, func(s convert.TuningStepResult) bool { return s.State == "failed" })) {
+	if err == nil && (len(result.Steps) == 0 || slices.ContainsFunc(result.Steps, func(s tune.StepResult) bool { return s.State == "failed" })) {
 		err = api.Errorf(api.Failed, "tune %s: not all steps were completed", name).WithHint("Fix the steps that failed, and run the command again.")
 	}
 	return err
@@ -99,14 +99,14 @@ func tuneBySSH(c *cli.Context, agent *api.Client, v api.VM, user string) (api.Gu
 	var output []byte
 	if err == nil {
 		ssh := exec.CommandContext(c.Context, argv[0], argv[1:]...)
-		ssh.Stdin, ssh.Stderr = strings.NewReader(convert.PostImportTuningScript(c.Bool("dry-run"))), c.App.ErrWriter
+		ssh.Stdin, ssh.Stderr = strings.NewReader(tune.Script(c.Bool("dry-run"))), c.App.ErrWriter
 		output, err = ssh.Output()
 	}
 	if err != nil {
 		return api.GuestTuningResult{}, api.Errorf(api.Conflict, "tune %s: cannot run the script through the guest agent or ssh: %s", v.Name, api.AsError(err).Message).
 			WithHint("Give the guest an address from its console (`dhclient`) and specify a user: USER@%s. Or run the output of --print as root in the guest.", v.Name)
 	}
-	return api.GuestTuningResult{Steps: convert.ParsePostImportTuningOutput(string(output))}, nil
+	return api.GuestTuningResult{Steps: tune.ParseOutput(string(output))}, nil
 }
 
 func restartWithVirtio(c *cli.Context, agent *api.Client, spec vm.Spec) error {

@@ -8,8 +8,8 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/task"
-	"vmctl/vm/convert"
 	"vmctl/vm/qga"
+	"vmctl/vm/tune"
 )
 
 // tuneTimeout is long enough for an emulated guest to rebuild its initramfs.
@@ -40,7 +40,7 @@ func (h *GuestHardwareEditor) Tune(ctx context.Context, guestName string, dryRun
 	}
 	var pid int64
 	if m.GuestClockSyncer == nil || withAgent(func(agent *qga.Client) (err error) {
-		pid, err = agent.StartShell(ctx, convert.PostImportTuningScript(dryRun))
+		pid, err = agent.StartShell(ctx, tune.Script(dryRun))
 		return err
 	}) != nil {
 		return api.GuestTuningResult{}, api.Errorf(api.Unreachable, "tune %s: the guest has no guest agent that runs commands", guestName)
@@ -57,7 +57,7 @@ func (h *GuestHardwareEditor) Tune(ctx context.Context, guestName string, dryRun
 			if !dryRun {
 				h.Commands.Journal.Record(events.Info, "guest-tuned", g.Name(), g.Name()+" was tuned")
 			}
-			return api.GuestTuningResult{Steps: convert.ParsePostImportTuningOutput(string(output))}, nil
+			return api.GuestTuningResult{Steps: tune.ParseOutput(string(output))}, nil
 		}
 		task.Sleep(ctx, time.Second)
 	}

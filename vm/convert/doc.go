@@ -30,11 +30,6 @@
 //   - Frozen file systems are thawed on request, when the connection closes, and after a timeout.
 //   - The client never writes past the end of a disk, whatever it receives.
 //
-// # Tuning
-//
-// PostImportTuningScript returns a script that runs inside an imported Linux guest and adapts it to
-// its new virtual hardware. The script is idempotent and keeps a copy of each file that it changes.
-//
 // # Export
 //
 // WriteOVA writes one file that VMware, VirtualBox and virt-v2v can import: a tar of the

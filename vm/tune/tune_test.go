@@ -1,4 +1,4 @@
-package convert
+package tune
 
 import (
 	"os/exec"
@@ -7,14 +7,14 @@ import (
 )
 
 func TestParseTuneOutput(t *testing.T) {
-	got := ParsePostImportTuningOutput("Welcome\r\ntune: fstab changed UUIDs \x1b[2Jfor /dev/sda1\r\ntune: short\n")
-	if want := []TuningStepResult{{"fstab", "changed", "UUIDs [2Jfor /dev/sda1"}}; !slices.Equal(got, want) {
+	got := ParseOutput("Welcome\r\ntune: fstab changed UUIDs \x1b[2Jfor /dev/sda1\r\ntune: short\n")
+	if want := []StepResult{{"fstab", "changed", "UUIDs [2Jfor /dev/sda1"}}; !slices.Equal(got, want) {
 		t.Errorf("%q", got)
 	}
 }
 
 func TestIsVirtioReady(t *testing.T) {
-	steps := []TuningStepResult{{"drivers", "changed", ""}, {"fstab", "fine", ""}, {"root", "fine", ""}, {"network", "changed", ""}, {"agent", "failed", ""}}
+	steps := []StepResult{{"drivers", "changed", ""}, {"fstab", "fine", ""}, {"root", "fine", ""}, {"network", "changed", ""}, {"agent", "failed", ""}}
 	if !IsVirtioReady(steps) {
 		t.Error("a failed guest agent step must not prevent virtio readiness")
 	}
@@ -28,7 +28,7 @@ func TestIsVirtioReady(t *testing.T) {
 }
 
 func TestTuneScriptIsPOSIXShell(t *testing.T) {
-	if out, err := exec.Command("sh", "-n", "-c", PostImportTuningScript(true)).CombinedOutput(); err != nil {
+	if out, err := exec.Command("sh", "-n", "-c", Script(true)).CombinedOutput(); err != nil {
 		t.Errorf("%v: %s", err, out)
 	}
 }

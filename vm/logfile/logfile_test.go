@@ -1,4 +1,4 @@
-package vm
+package logfile
 
 import (
 	"bytes"
@@ -12,7 +12,7 @@ import (
 // order, and that their total size is limited.
 func TestRotateLog(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "serial.log")
-	if err := RotateLog(path, 100); err != nil {
+	if err := Rotate(path, 100); err != nil {
 		t.Errorf("rotating a missing log: %v", err)
 	}
 	writer, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600) // stays open, as in QEMU
@@ -27,10 +27,10 @@ func TestRotateLog(t *testing.T) {
 		if _, err := writer.WriteString(line); err != nil {
 			t.Fatal(err)
 		}
-		if err := RotateLog(path, 100); err != nil {
+		if err := Rotate(path, 100); err != nil {
 			t.Fatal(err)
 		}
-		older, _ := os.ReadFile(RotatedLogPath(path))
+		older, _ := os.ReadFile(RotatedPath(path))
 		now, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
@@ -45,14 +45,14 @@ func TestRotateLog(t *testing.T) {
 		t.Errorf("%v, %v", files, err)
 	}
 	// If the copy fails, the log is left unchanged.
-	if err := os.Mkdir(RotatedLogPath(path)+".partial", 0o700); err != nil {
+	if err := os.Mkdir(RotatedPath(path)+".partial", 0o700); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := writer.Write(make([]byte, 300)); err != nil {
 		t.Fatal(err)
 	}
 	before, _ := os.ReadFile(path)
-	err = RotateLog(path, 100)
+	err = Rotate(path, 100)
 	if after, _ := os.ReadFile(path); err == nil || !bytes.Equal(before, after) {
 		t.Errorf("%v, the log has %d bytes, %d before", err, len(after), len(before))
 	}
