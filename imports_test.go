@@ -165,6 +165,28 @@ func TestImportLayers(t *testing.T) {
 	}
 }
 
+// TestClientsAreLight checks that a program that only talks to the API, or reads specs, links nothing
+// that runs QEMU, configures the host or stores data.
+func TestClientsAreLight(t *testing.T) {
+	heavy := []string{
+		"github.com/cilium/ebpf", "github.com/google/nftables", "github.com/vishvananda/netlink", "github.com/mdlayher/netlink",
+		"github.com/godbus/dbus", "github.com/digitalocean/go-qemu", "go.etcd.io", "github.com/minio",
+	}
+	light := []string{"vmctl/vm/specs", "vmctl/vm/cloudinit", "vmctl/vm/logfile", "vmctl/vm/parse", "vmctl/vm/redact", "vmctl/vm/tune"}
+	for _, client := range []string{"./vm/specs", "./node/api", "./node/remote"} {
+		out, err := exec.Command("go", "list", "-deps", client).Output()
+		if err != nil {
+			t.Fatalf("go list: %v\n%s", err, stderrOf(err))
+		}
+		for dep := range strings.FieldsSeq(string(out)) {
+			isHeavy := slices.ContainsFunc(heavy, func(module string) bool { return within(dep, module) })
+			if isHeavy || within(dep, "vmctl/vm") && !slices.Contains(light, dep) {
+				t.Errorf("%s depends on %s", client, dep)
+			}
+		}
+	}
+}
+
 // TestCheckImport proves that TestImportLayers can fail.
 func TestCheckImport(t *testing.T) {
 	for _, test := range []struct {

@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"vmctl/vm/host"
+	"vmctl/vm/specs"
 )
 
 // annex holds data that belongs to a device state but that QEMU does not save: the guest's CPUID
@@ -79,7 +80,7 @@ func (m *Machine) collectAnnex(ctx context.Context, state []byte) (a annex, err 
 	if a.CPU, err = m.cpuidLocked(ctx); err != nil {
 		return a, err
 	}
-	if host.HasHyperVFlags(m.Spec().CPU) {
+	if specs.HasHyperVFlags(m.Spec().CPU) {
 		a.SynIC, err = m.devices.synic.ReadPages(ctx, m.monitor, m.guard.QEMUPID(), state)
 	}
 	return a, err
@@ -95,7 +96,7 @@ func (m *Machine) CPUID(ctx context.Context) (host.CPUID, error) {
 
 func (m *Machine) cpuidLocked(ctx context.Context) (_ host.CPUID, err error) {
 	if m.devices.cpuid.Words == nil {
-		m.devices.cpuid, err = host.QueryCPUID(ctx, m.monitor, m.Spec().Accel == AccelKVM)
+		m.devices.cpuid, err = host.QueryCPUID(ctx, m.monitor, m.Spec().Accel == specs.AccelKVM)
 	}
 	return m.devices.cpuid, err
 }
@@ -114,7 +115,7 @@ func (m *Machine) acceptState(ctx context.Context, state []byte) ([]byte, annex,
 	if err != nil {
 		return nil, a, fmt.Errorf("%w: %w", ErrDeviceStateLoad, err)
 	}
-	if m.Spec().mayLoseVLANFilter() {
+	if mayLoseVLANFilter(m.Spec()) {
 		state = withoutVLANFilters(state)
 	}
 	return state, a, nil

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // ImageDiscarder carries out the discards that QEMU drops while a disk is mirrored. It frees the
@@ -173,7 +174,7 @@ func (d BlockDevice) openDiscardableImage(ctx context.Context, qemuPID int) (*os
 	used, unused := activeNodes(graph, d.SlotNumber)
 	isMoving := graph[unused.File].Name != "" || slices.ContainsFunc(graph[used.Format].Bitmaps, func(b bitmapInfo) bool { return b.Name == relocationBitmap })
 	path := graph[used.File].path()
-	if d.Preallocated || isMoving || graph[d.scratchNode()].Name != "" || graph[used.Format].Driver != FormatRaw || disk.IsRBD(path) {
+	if d.Preallocated || isMoving || graph[d.scratchNode()].Name != "" || graph[used.Format].Driver != specs.FormatRaw || disk.IsRBD(path) {
 		return nil, nil
 	}
 	file, err := os.OpenFile(path, os.O_WRONLY, 0)

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // TestDiscardsWaitForViewsAndRelocations changes an image without QEMU, which must not happen while QEMU
@@ -40,13 +41,13 @@ func TestDiscardsWaitForViewsAndRelocations(t *testing.T) {
 		t.Errorf("the next agent opens an image that has a view (%v)", err)
 	}
 	expect("after the view", true, views.RemoveAll(ctx))
-	for _, format := range []string{FormatRaw, "qcow2"} {
+	for _, format := range []string{specs.FormatRaw, "qcow2"} {
 		to := filepath.Join(b.dir, "next."+format)
 		b.createImage(to, format)
 		expect("during a relocation to "+format, false, d.StartRelocation(ctx, to, format, func(int64, int64) {}))
 		b.record = to
 		finishErr := d.FinishRelocationCopy(ctx)
 		_, _, err := d.CommitOrAbortRelocation(ctx, to)
-		expect("after a relocation to "+format, format == FormatRaw, finishErr, err)
+		expect("after a relocation to "+format, format == specs.FormatRaw, finishErr, err)
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"strings"
+
+	"vmctl/vm/specs"
 )
 
 // DiskError is a failed request of a guest to one of its disks.
@@ -35,8 +37,8 @@ func (e DiskError) String() string {
 // errorPolicy returns the device options that pause the guest when a disk request fails, so that the
 // guest does not see the error and can fail over. A read error reaches an unprotected guest, which
 // could otherwise never get past a bad sector.
-func errorPolicy(s Spec, d Disk) string {
-	if s.Protection.Level == ProtectNone && !d.IsShared() {
+func errorPolicy(s specs.Spec, d specs.Disk) string {
+	if s.Protection.Level == specs.ProtectNone && !d.IsShared() {
 		return "werror=stop"
 	}
 	return "werror=stop,rerror=stop"

@@ -9,6 +9,7 @@ import (
 
 	"vmctl/vm/disk"
 	"vmctl/vm/qmp"
+	"vmctl/vm/specs"
 )
 
 // BlockDevice controls the block graph of one disk of a running guest.
@@ -20,7 +21,7 @@ type BlockDevice struct {
 	Preallocated bool
 	// ThrottleID is the device ID for block_set_io_throttle, or "" if the disk cannot be throttled.
 	ThrottleID string
-	Limits     Limits // shared by all of the guest's disks
+	Limits     specs.Limits // shared by all of the guest's disks
 
 	images *discardableImages // nil if nothing changes the image without QEMU
 }
@@ -258,7 +259,7 @@ func (d BlockDevice) throttleWrites(ctx context.Context, rate int64) error {
 	if d.ThrottleID == "" {
 		return nil
 	}
-	throttle := d.Limits.IOThrottleArguments(d.ThrottleID)
+	throttle := ioThrottleArguments(d.Limits, d.ThrottleID)
 	throttle["iops_wr"] = rate
 	if rate != 0 {
 		throttle["iops_size"] = dirtyChunk // a larger write counts as several

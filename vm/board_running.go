@@ -7,6 +7,7 @@ import (
 	"os"
 
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // FirmwareTPMAndCDROMs gives access to the firmware, the TPM and the CD-ROM drives of a running
@@ -17,15 +18,15 @@ type FirmwareTPMAndCDROMs struct{ *Machine }
 // state from the hidden disk that stores it. For an incoming guest it clears the directory, because
 // the TPM state arrives with the device state.
 func prepareTPM(ctx context.Context, r StartRequest) error {
-	i := r.Spec.firstDiskOn(BusTPM)
-	if i < 0 {
+	d, ok := r.Spec.TPMDisk()
+	if !ok {
 		return nil
 	}
 	if r.Options.Incoming {
 		return r.Layout.TPMStateDir().Reset()
 	}
-	file := r.Layout.DiskFile(r.Spec.Disks[i], r.Options.UseReplicaDisks)
-	if err := disk.CheckSelfContained(file.Path, file.Format, r.Layout.InstantRestoreNBDSocket(), r.Spec.Disks[i].Name); err != nil {
+	file := r.Layout.DiskFile(d, r.Options.UseReplicaDisks)
+	if err := disk.CheckSelfContained(file.Path, file.Format, r.Layout.InstantRestoreNBDSocket(), d.Name); err != nil {
 		return err
 	}
 	content, err := disk.QEMUImg{Path: r.Host.QEMUImg}.ReadContents(ctx, file.Path, file.Format, r.Layout.Runtime)
@@ -64,7 +65,7 @@ func (m FirmwareTPMAndCDROMs) flash(ctx context.Context) (_ *uefiFlash, err erro
 // splitFirmware splits a saved state into QEMU's device state and the full content of the firmware
 // flash. For UEFI, the flash content includes the variables saved in the state.
 func (m FirmwareTPMAndCDROMs) splitFirmware(ctx context.Context, h Host, state []byte) (devices, content []byte, err error) {
-	if m.Spec().Firmware != FirmwareUEFI {
+	if m.Spec().Firmware != specs.FirmwareUEFI {
 		content, err = os.ReadFile(h.Firmware)
 		return state, content, err
 	}
@@ -81,17 +82,17 @@ func (m FirmwareTPMAndCDROMs) splitFirmware(ctx context.Context, h Host, state [
 
 // CDImagePaths returns the path of the image in each CD-ROM drive on this host, or "" for an empty
 // drive.
-func CDImagePaths(s Spec, l Layout) (paths []string) {
+func CDImagePaths(s specs.Spec, l Layout) (paths []string) {
 	for _, d := range s.CDROMs {
-		paths = append(paths, d.ISOPathIn(l.BootFilesDir()))
+		paths = append(paths, ISOPathIn(l.BootFilesDir(), d))
 	}
 	return paths
 }
 
 // ChangeCD inserts the ISO image of drive into the CD-ROM drive with the given index. It ejects the
 // medium if drive is empty or this host has no copy of the image.
-func (m FirmwareTPMAndCDROMs) ChangeCD(ctx context.Context, index int, drive Drive) error {
+func (m FirmwareTPMAndCDROMs) ChangeCD(ctx context.Context, index int, drive specs.Drive) error {
 	return m.WithRunStateLock(ctx, func(ctx context.Context) error {
-		return changeMedium(ctx, m.monitor, index, drive.ISOPathIn(m.layout.BootFilesDir()))
+		return changeMedium(ctx, m.monitor, index, ISOPathIn(m.layout.BootFilesDir(), drive))
 	})
 }

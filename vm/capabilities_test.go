@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"vmctl/vm/host"
+	"vmctl/vm/specs"
 )
 
 // Abridged help output of several QEMU builds. The RHEL 9, RHEL 10 and future versions are derived
@@ -74,7 +75,7 @@ func fakeQEMU(t *testing.T, machines, devices string) Host {
 	program := filepath.Join(t.TempDir(), "qemu")
 	writeQEMU(t, program, machines, devices)
 	h := testHost()
-	h.QEMU, h.Capabilities = program, host.NewQEMUProber(program, allDevices)
+	h.QEMU, h.Capabilities = program, host.NewQEMUProber(program, specs.ProbedDrivers)
 	return h
 }
 
@@ -110,15 +111,15 @@ func TestHardwareOfDistributions(t *testing.T) {
 		{"RHEL 10 twice", fakeQEMU(t, rhel10, someDevices), fakeQEMU(t, rhel10, someDevices), "pc-q35-rhel10.0.0", false, ""},
 		{"Debian and one that lacks a device", debian, fakeQEMU(t, debian13, someDevices), "pc-q35-7.2", false, ""},
 		{"a QEMU to come", fakeQEMU(t, future, fullDevices), testHost(), "pc-q35-14.0", true, ""},
-		{"Debian and RHEL", debian, old, "pc-q35-10.0", false, `QEMU on the other host does not have it; it has pc-q35-rhel9.4.0, pc-q35-rhel9.2.0, pc-q35-rhel8.6.0`},
+		{"Debian and RHEL", debian, old, "pc-q35-10.0", false, `QEMU on the guest's partner does not have it; it has pc-q35-rhel9.4.0, pc-q35-rhel9.2.0, pc-q35-rhel8.6.0`},
 	} {
 		h := test.here
 		h.PeerCapabilities = test.peer.capabilities()
-		s := Spec{Name: "web", Protection: Protection{Level: ProtectResume}}.WithDefaults(h)
+		s := specs.Spec{Name: "web", Protection: specs.Protection{Level: specs.ProtectResume}}.WithDefaults(h)
 		if s.Machine != test.machine || *s.PVPanic != test.panics || !*s.RNG || !*s.GuestAgent {
 			t.Errorf("%s: %s, pvpanic %v, rng %v, guest agent %v", test.name, s.Machine, *s.PVPanic, *s.RNG, *s.GuestAgent)
 		}
-		if err := s.Validate(h); test.refused == "" && err != nil || test.refused != "" && (err == nil || !strings.Contains(err.Error(), test.refused)) {
+		if err := Validate(s, h); test.refused == "" && err != nil || test.refused != "" && (err == nil || !strings.Contains(err.Error(), test.refused)) {
 			t.Errorf("%s: %v, want %q", test.name, err, test.refused)
 		}
 	}
@@ -128,11 +129,11 @@ func TestHardwareOfDistributions(t *testing.T) {
 // WithDefaults does not alter a stored spec.
 func TestUnsupportedHardware(t *testing.T) {
 	h := fakeQEMU(t, rhel9, someDevices)
-	released := Spec{Name: "web", CPU: "pdp11"}.WithDefaults(testHost())
+	released := specs.Spec{Name: "web", CPU: "pdp11"}.WithDefaults(testHost())
 	if again := released.WithDefaults(h); again.Machine != "pc-q35-7.2" || !*again.PVPanic {
 		t.Errorf("a stored guest's hardware changed: %s, pvpanic %v", again.Machine, *again.PVPanic)
 	}
-	err := released.Validate(h)
+	err := Validate(released, h)
 	for _, want := range []string{`machine "pc-q35-7.2": QEMU on this host does not have it`, "pvpanic: QEMU on this host has no device pvpanic-pci", `cpu "pdp11"`} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)
@@ -170,7 +171,7 @@ func TestCapabilitiesFollowAnUpgrade(t *testing.T) {
 // TestLocalQEMUCapabilities checks that this host's QEMU supports all default hardware.
 func TestLocalQEMUCapabilities(t *testing.T) {
 	found, err := realHost(t).Capabilities.ProbeIfChanged()
-	if err != nil || len(found.Devices) != len(allDevices) || !slices.Contains(found.Machines, DefaultMachine) || !slices.Contains(found.CPUs, "qemu64") {
+	if err != nil || len(found.Devices) != len(specs.ProbedDrivers) || !slices.Contains(found.Machines, specs.DefaultMachine) || !slices.Contains(found.CPUs, "qemu64") {
 		t.Errorf("%+v, %v", found, err)
 	}
 }

@@ -2,69 +2,29 @@ package vm
 
 import (
 	"context"
-	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
-// Limits on the number of CD-ROM drives per guest and on the size of an ISO image in bytes.
-const (
-	MaxCDROMs  = 2
-	MaxISOSize = 64 << 30
-)
+// MaxISOSize limits the size of an ISO image, in bytes.
+const MaxISOSize = 64 << 30
 
 const isoSectorSize = 2048
 
-// Drive is a CD-ROM drive in a Spec.
-type Drive struct {
-	// Image is the path that the ISO image was copied from, or "" if the drive is empty.
-	Image string `yaml:"image,omitempty" json:"image,omitempty" msgpack:"image,omitempty"`
-	// Copy is the file name of the guest's private copy of the image.
-	Copy string `yaml:"copy,omitempty" json:"copy,omitempty" msgpack:"copy,omitempty"`
-}
-
-var isoCopyPattern = regexp.MustCompile(`^cd-[0-9a-f]{16}\.iso$`)
-
-// IsPrivateISOFilename reports whether name is the file name of a private copy of an ISO image.
-func IsPrivateISOFilename(name string) bool { return isoCopyPattern.MatchString(name) }
-
-// assignISOCopyNames returns a copy of drives in which every drive with an image has a Copy name,
-// derived from the image's path, size and modification time.
-func assignISOCopyNames(drives []Drive) []Drive {
-	drives = slices.Clone(drives)
-	for i, d := range drives {
-		if d.Image == "" {
-			drives[i].Copy = ""
-		} else if !IsPrivateISOFilename(d.Copy) {
-			identity := d.Image
-			if info, err := os.Stat(d.Image); err == nil {
-				identity = fmt.Sprint(identity, info.Size(), info.ModTime().UnixNano())
-			}
-			drives[i].Copy = fmt.Sprintf("cd-%.8x.iso", sha256.Sum256([]byte(identity)))
-		}
-	}
-	return drives
-}
-
-// WithoutCDMedia returns as many empty CD-ROM drives as there are in drives.
-func WithoutCDMedia(drives []Drive) []Drive {
-	return append([]Drive(nil), make([]Drive, len(drives))...)
-}
-
 // ISOPathIn returns the path in dir of the guest's private copy of the drive's ISO image, or "" if
 // there is no copy.
-func (d Drive) ISOPathIn(dir string) string {
+func ISOPathIn(dir string, d specs.Drive) string {
 	path := filepath.Join(dir, d.Copy)
-	if _, err := os.Stat(path); err != nil || !IsPrivateISOFilename(d.Copy) {
+	if _, err := os.Stat(path); err != nil || !specs.IsPrivateISOFilename(d.Copy) {
 		return ""
 	}
 	return path
@@ -103,8 +63,8 @@ func checkISO(path string) (size int64, err error) {
 
 // CopyISOTo creates the guest's private copy of the drive's ISO image in dir, unless the copy already
 // exists.
-func (d Drive) CopyISOTo(ctx context.Context, dir string) error {
-	if d.Image == "" || d.ISOPathIn(dir) != "" {
+func CopyISOTo(ctx context.Context, dir string, d specs.Drive) error {
+	if d.Image == "" || ISOPathIn(dir, d) != "" {
 		return nil
 	}
 	size, err := checkISO(d.Image)
@@ -151,14 +111,14 @@ func CheckFreeSpaceForISOCopy(dir string, size int64) error {
 }
 
 // RemoveUnusedISOs removes the complete and partial ISO copies in dir that none of the drives uses.
-func RemoveUnusedISOs(dir string, drives []Drive) error {
+func RemoveUnusedISOs(dir string, drives []specs.Drive) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	for _, e := range entries {
 		name, _, _ := strings.Cut(e.Name(), ".")
-		if name += ".iso"; IsPrivateISOFilename(name) && !slices.ContainsFunc(drives, func(d Drive) bool { return d.Copy == name }) {
+		if name += ".iso"; specs.IsPrivateISOFilename(name) && !slices.ContainsFunc(drives, func(d specs.Drive) bool { return d.Copy == name }) {
 			err = errors.Join(err, os.Remove(filepath.Join(dir, e.Name())))
 		}
 	}

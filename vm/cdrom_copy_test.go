@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"vmctl/vm/specs"
 )
 
 func writeTestISO(t *testing.T, kind string, sectors uint32) string {
@@ -33,10 +35,11 @@ func TestCheckISO(t *testing.T) {
 
 func TestISOCopies(t *testing.T) {
 	dir := t.TempDir()
-	drives := assignISOCopyNames([]Drive{{Image: writeTestISO(t, "\x01CD001", 20)}, {Image: writeTestISO(t, "\x01CD001", 20), Copy: "../kernel"}})
+	drives := []specs.Drive{{Image: writeTestISO(t, "\x01CD001", 20)}, {Image: writeTestISO(t, "\x01CD001", 20), Copy: "../kernel"}}
+	drives = specs.Spec{CDROMs: drives}.WithDefaults(Host{}).CDROMs
 	for _, d := range drives {
-		if err := d.CopyISOTo(t.Context(), dir); err != nil || filepath.Dir(d.ISOPathIn(dir)) != dir {
-			t.Fatalf("%+v is at %q: %v", d, d.ISOPathIn(dir), err)
+		if err := CopyISOTo(t.Context(), dir, d); err != nil || filepath.Dir(ISOPathIn(dir, d)) != dir {
+			t.Fatalf("%+v is at %q: %v", d, ISOPathIn(dir, d), err)
 		}
 	}
 	for _, name := range []string{"kernel", drives[0].Copy + ".123"} {

@@ -4,19 +4,19 @@ import (
 	"errors"
 	"fmt"
 
-	"vmctl/vm/network"
+	"vmctl/vm/specs"
 )
 
 // CleanUpAfterExit removes what a stopped guest left outside its state directory: taps, sockets
 // and, unless keepRAMFile is set, the file that backs its RAM. Set keepRAMFile if that file now
 // holds the replica of a guest that runs on the other host.
-func CleanUpAfterExit(p Platform, s Spec, l Layout, keepRAMFile bool) error {
+func CleanUpAfterExit(p Platform, s specs.Spec, l Layout, keepRAMFile bool) error {
 	if isGuardRunning(l) {
 		return fmt.Errorf("clean up after guest %q: %w", s.Name, ErrRunning)
 	}
 	errs := []error{clearRuntime(l)}
-	for i := range maxNICs { // including NICs that were removed
-		errs = append(errs, p.Network.Remove(network.TapName(s.UUID, i)))
+	for i := range specs.MaxNICs { // including NICs that were removed
+		errs = append(errs, p.Network.Remove(specs.BridgeTapName(s.UUID, i)))
 	}
 	if !keepRAMFile {
 		errs = append(errs, removeFile(l.RAMPath()))

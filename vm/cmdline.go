@@ -7,7 +7,7 @@ import (
 
 	"vmctl/vm/disk"
 	"vmctl/vm/hostdev"
-	"vmctl/vm/network"
+	"vmctl/vm/specs"
 )
 
 // StartOptions selects how QEMU is started for one run of a guest.
@@ -64,7 +64,7 @@ const (
 // Guest RAM is a shared file, so that checkpoints can copy it from outside QEMU. The BIOS is a
 // read-only flash rather than a ROM. A saved device state contains no ROMs, so a resumed guest with
 // a BIOS ROM could not reboot.
-func Cmdline(s Spec, l Layout, h Host, options StartOptions) []string {
+func Cmdline(s specs.Spec, l Layout, h Host, options StartOptions) []string {
 	line := []string{h.QEMU,
 		"-name", "guest=" + escapeOption(s.Name) + ",process=" + escapeOption("vm-"+s.Name),
 		"-uuid", s.UUID,
@@ -73,17 +73,17 @@ func Cmdline(s Spec, l Layout, h Host, options StartOptions) []string {
 		"-sandbox", "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny",
 		"-machine", s.Machine + ",memory-backend=ram,suppress-vmdesc=on",
 		"-accel", accelArgument(s.Accel),
-		"-cpu", s.cpuArgument(h),
+		"-cpu", cpuArgument(s, h),
 		"-smp", smpArgument(s),
 		"-m", s.RAMSize().QEMUString(),
 		"-object", "memory-backend-file,id=ram,share=on,mem-path=" + escapeOption(l.RAMPath()) + ",size=" + s.RAMSize().QEMUString() + ramAlignment(s.RAMSize()),
 		"-global", "migration.send-configuration=off",
 	}
-	if s.Firmware != FirmwareUEFI {
+	if s.Firmware != specs.FirmwareUEFI {
 		line = append(line, "-drive", "if=pflash,format=raw,readonly=on,file="+escapeOption(h.Firmware))
 	}
 	clock := "utc"
-	if s.OS == OSWindows {
+	if s.OS == specs.OSWindows {
 		clock = "localtime"
 	}
 	line = append(line,
@@ -98,7 +98,7 @@ func Cmdline(s Spec, l Layout, h Host, options StartOptions) []string {
 	line = append(line, slotArguments(s)...)
 	for i, d := range s.Disks {
 		line = append(line, diskArguments(s.DiskSlotNumber(i), d, l.DiskFile(d, options.UseReplicaDisks), l)...)
-		line = append(line, s.diskDeviceArguments(i, l)...)
+		line = append(line, diskDeviceArguments(s, i, l)...)
 	}
 	line = append(line, boardArguments(s, options)...)
 	line = append(line, seedArguments(s, l)...)
@@ -129,37 +129,25 @@ func Cmdline(s Spec, l Layout, h Host, options StartOptions) []string {
 
 // ramAlignment returns the option that lets the host map guest RAM with huge pages. By default QEMU
 // aligns a tmpfs file to only 4 KiB. The alignment is not part of the guest's state.
-func ramAlignment(ram Size) string {
-	if ram%(2*MiB) != 0 {
+func ramAlignment(ram specs.Size) string {
+	if ram%(2*specs.MiB) != 0 {
 		return ""
 	}
 	return ",align=2M"
 }
 
-// TapName returns the tap device of a NIC: a generated name for a bridge NIC, the user's tap
-// for a tap NIC, and "" for user networking.
-func (s Spec) TapName(nicIndex int) string {
-	switch n := s.NICs[nicIndex]; n.Type {
-	case NICBridge:
-		return network.TapName(s.UUID, s.NICSlotNumber(nicIndex))
-	case NICTap:
-		return n.Tap
-	}
-	return ""
-}
-
 func accelArgument(accel string) string {
-	if accel == AccelKVM {
+	if accel == specs.AccelKVM {
 		return "kvm"
 	}
 	// Limit TCG's translation cache, so that QEMU stays within the memory that
 	// Spec.ResourceRequirements estimates.
-	return "tcg,thread=multi,tb-size=" + strconv.Itoa(int(tcgCacheSize/MiB))
+	return "tcg,thread=multi,tb-size=" + strconv.Itoa(int(specs.TCGCacheSize/specs.MiB))
 }
 
 // controlArguments returns the QEMU arguments for the two QMP sockets (QEMU serves one client on
 // each), the serial console, the guest agent channel, the RNG and pvpanic.
-func controlArguments(s Spec, l Layout) []string {
+func controlArguments(s specs.Spec, l Layout) []string {
 	socket := func(id, path string) string {
 		return "socket,id=" + id + ",path=" + escapeOption(path) + ",server=on,wait=off"
 	}
@@ -169,19 +157,19 @@ func controlArguments(s Spec, l Layout) []string {
 		"-chardev", socket("serial", l.SerialSocket()) + ",logfile=" + escapeOption(l.SerialLogPath()) + ",logappend=on",
 		"-serial", "chardev:serial",
 	}
-	if isTrueOrUnset(s.GuestAgent) {
+	if s.HasGuestAgent() {
 		line = append(line,
 			"-chardev", socket("qga", l.GuestAgentSocket()),
-			"-device", rootBusDevice(deviceSerialBus, "vserial0", slotSerialBus)+s.serialBusOptions(),
+			"-device", rootBusDevice(specs.DriverVirtioSerial, "vserial0", slotSerialBus)+serialBusOptions(s),
 			"-device", "virtserialport,id=qga0,bus=vserial0.0,nr=1,chardev=qga,name=org.qemu.guest_agent.0")
 	}
-	if isTrueOrUnset(s.RNG) {
+	if s.HasRNG() {
 		line = append(line,
 			"-object", "rng-random,id=rng0,filename=/dev/urandom",
-			"-device", rootBusDevice(deviceRNG, "vrng0", slotRNG)+",rng=rng0"+s.rngOptions())
+			"-device", rootBusDevice(specs.DriverVirtioRNG, "vrng0", slotRNG)+",rng=rng0"+rngOptions(s))
 	}
-	if isTrueOrUnset(s.PVPanic) {
-		line = append(line, "-device", rootBusDevice(devicePanic, "pvpanic0", slotPanic))
+	if s.HasPVPanic() {
+		line = append(line, "-device", rootBusDevice(specs.DriverPVPanic, "pvpanic0", slotPanic))
 	}
 	return line
 }
@@ -189,7 +177,7 @@ func controlArguments(s Spec, l Layout) []string {
 // diskArguments returns the QEMU arguments of a disk's block graph: top -> low -> format -> file.
 // top and low are raw pass-through nodes that let the graph change while the guest runs.
 // Replication attaches to top. Disk snapshots and moves to another file replace the child of low.
-func diskArguments(i int, d Disk, file DiskFile, l Layout) []string {
+func diskArguments(i int, d specs.Disk, file DiskFile, l Layout) []string {
 	// Use the page cache and honour the guest's flushes. That is safe on every file system,
 	// including tmpfs.
 	common := ",cache.direct=off,cache.no-flush=off,discard=unmap"
@@ -215,31 +203,31 @@ func diskArguments(i int, d Disk, file DiskFile, l Layout) []string {
 		"-blockdev", fmt.Sprintf("driver=%s,node-name=%s,file=%s%s%s", file.Format, node.Format, node.File, common, zeroes),
 		"-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.BelowFilter, node.Format, common),
 	}
-	if d.Bus == BusTPM { // no guest device uses this disk, so it needs -drive, which can refer to an existing child node only in JSON syntax
+	if d.Bus == specs.BusTPM { // no guest device uses this disk, so it needs -drive, which can refer to an existing child node only in JSON syntax
 		top := fmt.Sprintf(`json:{"driver":"raw","node-name":%q,"file":%q}`, node.Top, node.BelowFilter)
 		return append(line, "-drive", "if=none,id="+tpmDriveID+",file="+escapeOption(top)+common)
 	}
 	return append(line, "-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.Top, node.BelowFilter, common))
 }
 
-func nicArguments(s Spec, i int, n NIC, o StartOptions) []string {
-	tap, tapOptions, options, i := s.TapName(i), s.tapOptions(i, o), s.nicOptions(i), s.NICSlotNumber(i)
+func nicArguments(s specs.Spec, i int, n specs.NIC, o StartOptions) []string {
+	tap, backendOptions, options, i := s.TapName(i), tapOptions(s, i, o), nicOptions(s, i), s.NICSlotNumber(i)
 	var backend strings.Builder
 	switch {
-	case n.Type == NICUser:
+	case n.Type == specs.NICUser:
 		fmt.Fprintf(&backend, "user,id=n%d", i)
 		for _, text := range n.Forward {
-			if f, err := parsePortForward(text); err == nil {
+			if f, err := specs.ParsePortForward(text); err == nil {
 				fmt.Fprintf(&backend, ",hostfwd=%s:%v-:%d", f.Protocol, f.Host, f.Guest)
 			}
 		}
 	case o.NoHostNetwork:
 		fmt.Fprintf(&backend, "hubport,id=n%d,hubid=%d", i, i)
 	default:
-		fmt.Fprintf(&backend, "tap,id=n%d,ifname=%s,script=,downscript=%s", i, escapeOption(tap), tapOptions)
+		fmt.Fprintf(&backend, "tap,id=n%d,ifname=%s,script=,downscript=%s", i, escapeOption(tap), backendOptions)
 	}
-	driver := deviceNIC
-	if n.Model == ModelE1000E {
+	driver := specs.DriverVirtioNet
+	if n.Model == specs.ModelE1000E {
 		driver = n.Model
 	}
 	return []string{

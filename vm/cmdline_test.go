@@ -7,27 +7,28 @@ import (
 
 	"vmctl/ha/golden"
 	"vmctl/vm/cloudinit"
+	"vmctl/vm/specs"
 )
 
 // cmdlineCases returns the specs that the command line tests share.
-func cmdlineCases() map[string]Spec {
+func cmdlineCases() map[string]specs.Spec {
 	off := false
-	return map[string]Spec{
+	return map[string]specs.Spec{
 		"minimal": {Name: "minimal"},
 		"full": {
-			Name: "full", CPUs: 2, Memory: 1536 * MiB,
-			Disks: []Disk{{Name: "root", Size: GiB, Format: FormatQcow2}, {Name: "data", Size: GiB, Preallocate: true}},
-			NICs: []NIC{
-				{Type: NICUser, Forward: []string{"tcp:127.0.0.1:8080:80", "udp:0.0.0.0:5353:53"}},
-				{Type: NICBridge, Bridge: "br0"}, {Type: NICTap, Tap: "mytap"},
+			Name: "full", CPUs: 2, Memory: 1536 * specs.MiB,
+			Disks: []specs.Disk{{Name: "root", Size: specs.GiB, Format: specs.FormatQcow2}, {Name: "data", Size: specs.GiB, Preallocate: true}},
+			NICs: []specs.NIC{
+				{Type: specs.NICUser, Forward: []string{"tcp:127.0.0.1:8080:80", "udp:0.0.0.0:5353:53"}},
+				{Type: specs.NICBridge, Bridge: "br0"}, {Type: specs.NICTap, Tap: "mytap"},
 			},
 		},
-		"kernel":  {Name: "kernel", Kernel: "/k", Initrd: "/i", Append: "console=ttyS0, quiet", Disks: []Disk{{Size: GiB}}},
+		"kernel":  {Name: "kernel", Kernel: "/k", Initrd: "/i", Append: "console=ttyS0, quiet", Disks: []specs.Disk{{Size: specs.GiB}}},
 		"bare":    {Name: "bare", PVPanic: &off, RNG: &off, GuestAgent: &off},
-		"kvm":     {Name: "kvm", Accel: AccelKVM},
-		"vnc":     {Name: "vnc", Display: DisplayVNC},
-		"seed":    {Name: "seed", CloudInit: &cloudinit.CloudInit{User: "anna", Password: "$6$a$b"}, Disks: []Disk{{Size: GiB}}, NICs: []NIC{{Type: NICUser}}},
-		"outside": {Name: "outside", Disks: []Disk{{Path: "/srv/a,b.qcow2", Format: FormatQcow2}}},
+		"kvm":     {Name: "kvm", Accel: specs.AccelKVM},
+		"vnc":     {Name: "vnc", Display: specs.DisplayVNC},
+		"seed":    {Name: "seed", CloudInit: &cloudinit.CloudInit{User: "anna", Password: "$6$a$b"}, Disks: []specs.Disk{{Size: specs.GiB}}, NICs: []specs.NIC{{Type: specs.NICUser}}},
+		"outside": {Name: "outside", Disks: []specs.Disk{{Path: "/srv/a,b.qcow2", Format: specs.FormatQcow2}}},
 	}
 }
 
@@ -83,15 +84,15 @@ func TestCmdlineSameHardwareEverywhere(t *testing.T) {
 // TestCmdlineAddressesAreUnique checks that every device of the largest possible guest has a unique
 // ID and address.
 func TestCmdlineAddressesAreUnique(t *testing.T) {
-	s := Spec{Name: "big"}
-	for range maxDisks {
-		s.Disks = append(s.Disks, Disk{Size: GiB})
+	s := specs.Spec{Name: "big"}
+	for range specs.MaxDisks {
+		s.Disks = append(s.Disks, specs.Disk{Size: specs.GiB})
 	}
-	for range maxNICs {
-		s.NICs = append(s.NICs, NIC{})
+	for range specs.MaxNICs {
+		s.NICs = append(s.NICs, specs.NIC{})
 	}
 	s = s.WithDefaults(testHost())
-	if err := s.Validate(testHost()); err != nil {
+	if err := Validate(s, testHost()); err != nil {
 		t.Fatal(err)
 	}
 	seen := map[string]bool{}

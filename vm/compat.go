@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -13,9 +12,9 @@ import (
 
 	"github.com/google/uuid"
 
-	"vmctl/vm/cloudinit"
 	"vmctl/vm/host"
 	"vmctl/vm/qmp"
+	"vmctl/vm/specs"
 )
 
 // ErrQEMUIncompatible means that QEMU cannot load the state or provides an incompatible CPU. The
@@ -39,45 +38,11 @@ type QEMUCompatCheckEnv struct {
 	RuntimeDir, RAMDir string
 }
 
-// HardwareOnlySpec returns a guest's spec reduced to its virtual hardware. Guests with equal
-// results need only one check of whether the other host can resume them.
-func HardwareOnlySpec(s Spec) Spec {
-	shape := Spec{
-		Name: "trial", Machine: s.Machine, CPU: s.CPU, CPUs: s.CPUs, Memory: s.Memory, Accel: s.Accel, Display: s.Display,
-		Hotplug: s.Hotplug, MaxCPUs: s.MaxCPUs, MaxMemory: s.MaxMemory, Queues: s.Queues, Vhost: s.Vhost, Virtio: s.Virtio,
-		PVPanic: s.PVPanic, RNG: s.RNG, GuestAgent: s.GuestAgent,
-		Firmware: s.Firmware, SecureBoot: s.SecureBoot, TPM: s.TPM, Tablet: s.Tablet, CDROMs: WithoutCDMedia(s.CDROMs), Devices: s.EmptyPorts(),
-	}
-	if s.CloudInit != nil {
-		shape.CloudInit = new(cloudinit.CloudInit)
-	}
-	for i, d := range s.Disks {
-		shape.Disks = append(shape.Disks, Disk{Name: fmt.Sprintf("disk%d", i), Format: FormatRaw, Preallocate: d.Preallocate, Bus: d.Bus, Removable: d.Removable, Slot: d.Slot})
-	}
-	for i, n := range s.NICs {
-		nic := NIC{Type: NICBridge, Model: n.Model, Removable: n.Removable, Slot: n.Slot, MAC: fmt.Sprintf("52:54:00:00:00:%02x", i)}
-		if n.Type == NICUser {
-			nic.Type = NICUser // user networking has its own migration state
-		}
-		shape.NICs = append(shape.NICs, nic)
-	}
-	return shape
-}
-
-// HardwareHash returns a hash that identifies a result of HardwareOnlySpec.
-func HardwareHash(hardware Spec) string {
-	data, err := json.Marshal(hardware)
-	if err != nil {
-		return ""
-	}
-	return fmt.Sprintf("%x", sha256.Sum256(data))
-}
-
 // SaveCrossHostCompatState starts a temporary paused QEMU with the given hardware, a result of
 // HardwareOnlySpec, and returns its device state and CPU description.
-func SaveCrossHostCompatState(ctx context.Context, env QEMUCompatCheckEnv, hardware Spec) (state CrossHostCompatState, err error) {
+func SaveCrossHostCompatState(ctx context.Context, env QEMUCompatCheckEnv, hardware specs.Spec) (state CrossHostCompatState, err error) {
 	err = withCompatMachine(ctx, env, hardware, StartOptions{Paused: true, NoHostNetwork: true}, func(ctx context.Context, m *compatMachine) error {
-		id, err := host.QueryCPUID(ctx, m.monitor, hardware.Accel == AccelKVM)
+		id, err := host.QueryCPUID(ctx, m.monitor, hardware.Accel == specs.AccelKVM)
 		if err != nil {
 			return err
 		}
@@ -98,17 +63,17 @@ func SaveCrossHostCompatState(ctx context.Context, env QEMUCompatCheckEnv, hardw
 // LoadCrossHostCompatState loads a state that SaveCrossHostCompatState produced on another host.
 // The error wraps ErrQEMUIncompatible if QEMU or its CPU is the cause; any other error means that the
 // check was inconclusive.
-func LoadCrossHostCompatState(ctx context.Context, env QEMUCompatCheckEnv, hardware Spec, state CrossHostCompatState) error {
+func LoadCrossHostCompatState(ctx context.Context, env QEMUCompatCheckEnv, hardware specs.Spec, state CrossHostCompatState) error {
 	if bytes.Contains(state.Devices, slirpSectionName) {
 		// The state comes from a peer that runs vmctl 0.1.0, which gives every NIC of its test QEMU
 		// user networking. Use the same NICs here so that the state loads.
 		hardware.NICs = slices.Clone(hardware.NICs)
 		for i := range hardware.NICs {
-			hardware.NICs[i].Type = NICUser
+			hardware.NICs[i].Type = specs.NICUser
 		}
 	}
 	err := withCompatMachine(ctx, env, hardware, StartOptions{Incoming: true, NoHostNetwork: true}, func(ctx context.Context, m *compatMachine) error {
-		localCPU, err := host.QueryCPUID(ctx, m.monitor, hardware.Accel == AccelKVM)
+		localCPU, err := host.QueryCPUID(ctx, m.monitor, hardware.Accel == specs.AccelKVM)
 		if err != nil {
 			return err
 		}

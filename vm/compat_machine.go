@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"vmctl/vm/qmp"
+	"vmctl/vm/specs"
 )
 
 // CompatCheckTimeout limits SaveCrossHostCompatState and LoadCrossHostCompatState, which together
@@ -33,7 +34,7 @@ type compatMachine struct {
 
 // withCompatMachine starts a temporary QEMU with the hardware in shape, calls use, and then removes
 // the QEMU and its files.
-func withCompatMachine(ctx context.Context, p QEMUCompatCheckEnv, shape Spec, o StartOptions, use func(context.Context, *compatMachine) error) (err error) {
+func withCompatMachine(ctx context.Context, p QEMUCompatCheckEnv, shape specs.Spec, o StartOptions, use func(context.Context, *compatMachine) error) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, CompatCheckTimeout)
 	defer cancel()
 	m, remove, err := prepareCompatMachine(p, &shape)
@@ -86,7 +87,7 @@ func RemoveStaleCompatCheckFiles(env QEMUCompatCheckEnv) error {
 
 // prepareCompatMachine creates the RAM file and dummy disks of a temporary QEMU, and gives its
 // spec, shape, a new UUID.
-func prepareCompatMachine(p QEMUCompatCheckEnv, shape *Spec) (m *compatMachine, remove func() error, err error) {
+func prepareCompatMachine(p QEMUCompatCheckEnv, shape *specs.Spec) (m *compatMachine, remove func() error, err error) {
 	dir, err := os.MkdirTemp(p.RuntimeDir, "t-")
 	if err != nil {
 		return nil, nil, err

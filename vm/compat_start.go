@@ -5,6 +5,8 @@ import (
 	"errors"
 	"strings"
 	"sync"
+
+	"vmctl/vm/specs"
 )
 
 // QEMUDryRunChecker checks whether the installed QEMU can start a guest's virtual hardware, and
@@ -25,13 +27,13 @@ func NewQEMUDryRunChecker(env QEMUCompatCheckEnv, installed *InstalledQEMU) *QEM
 // Check starts a temporary paused QEMU with the guest's hardware, unless the same hardware has
 // already passed. It returns QEMU's reason for refusing to start, or nil if QEMU started or the
 // check was inconclusive.
-func (s *QEMUDryRunChecker) Check(ctx context.Context, spec Spec) error {
-	shape := HardwareOnlySpec(spec)
+func (s *QEMUDryRunChecker) Check(ctx context.Context, spec specs.Spec) error {
+	shape := specs.HardwareOnlySpec(spec)
 	id, err := s.installed.DeviceStateCompatFingerprint()
 	if err != nil {
 		return nil
 	}
-	key := HardwareHash(shape) + id
+	key := specs.HardwareHash(shape) + id
 	s.mu.Lock()
 	known := s.known[key]
 	s.mu.Unlock()

@@ -8,11 +8,13 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"vmctl/vm/specs"
 )
 
 func newCompatEnv(t *testing.T) QEMUCompatCheckEnv {
 	t.Helper()
-	host, err := ProbeHost(AccelTCG)
+	host, err := ProbeHost(specs.AccelTCG)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -33,11 +35,11 @@ func newCompatEnv(t *testing.T) QEMUCompatCheckEnv {
 }
 
 // compatTestSpec returns a realistic spec whose files and networks do not exist on this host.
-func compatTestSpec(p QEMUCompatCheckEnv) Spec {
-	return Spec{
-		Name: "till", Memory: 64 * MiB, CPUs: 2, Kernel: "/nowhere/kernel",
-		Disks: []Disk{{Path: "/nowhere/root.qcow2", Format: FormatQcow2}, {Name: "data", Preallocate: true}},
-		NICs:  []NIC{{Bridge: "br-none"}, {Tap: "mytap"}},
+func compatTestSpec(p QEMUCompatCheckEnv) specs.Spec {
+	return specs.Spec{
+		Name: "till", Memory: 64 * specs.MiB, CPUs: 2, Kernel: "/nowhere/kernel",
+		Disks: []specs.Disk{{Path: "/nowhere/root.qcow2", Format: specs.FormatQcow2}, {Name: "data", Preallocate: true}},
+		NICs:  []specs.NIC{{Bridge: "br-none"}, {Tap: "mytap"}},
 	}.WithDefaults(p.Host)
 }
 
@@ -50,7 +52,7 @@ func TestHypervisorInUse(t *testing.T) {
 	if err := os.WriteFile(p.Host.QEMU, []byte(script), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := LoadCrossHostCompatState(t.Context(), p, HardwareOnlySpec(compatTestSpec(p)), CrossHostCompatState{}); err == nil || errors.Is(err, ErrQEMUIncompatible) || !strings.Contains(err.Error(), "resource busy") {
+	if err := LoadCrossHostCompatState(t.Context(), p, specs.HardwareOnlySpec(compatTestSpec(p)), CrossHostCompatState{}); err == nil || errors.Is(err, ErrQEMUIncompatible) || !strings.Contains(err.Error(), "resource busy") {
 		t.Errorf("%v", err)
 	}
 }
@@ -59,7 +61,7 @@ func TestHypervisorInUse(t *testing.T) {
 // are rejected with a reason.
 func TestCompatCheck(t *testing.T) {
 	p := newCompatEnv(t)
-	state, err := SaveCrossHostCompatState(t.Context(), p, HardwareOnlySpec(compatTestSpec(p)))
+	state, err := SaveCrossHostCompatState(t.Context(), p, specs.HardwareOnlySpec(compatTestSpec(p)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,23 +69,23 @@ func TestCompatCheck(t *testing.T) {
 		t.Fatalf("%d words of CPUID, %d bytes of devices", len(state.CPU), len(state.Devices))
 	}
 	for name, test := range map[string]struct {
-		change func(*Spec)
+		change func(*specs.Spec)
 		reason string // empty if the state loads
 	}{
-		"the same":           {func(*Spec) {}, ""},
-		"another disk":       {func(s *Spec) { s.Disks = s.Disks[:1] }, "0000:00:09.0/virtio-blk"},
-		"no rng":             {func(s *Spec) { s.RNG = new(bool) }, "virtio-rng"},
-		"a lesser CPU":       {func(s *Spec) { s.CPU = "qemu64" }, "the CPU lacks features"},
-		"another vendor":     {func(s *Spec) { s.CPU += ",vendor=GenuineIntel" }, "would find one of GenuineIntel"},
-		"fewer address bits": {func(s *Spec) { s.CPU += ",phys-bits=39" }, "40 physical address bits (it has 39)"},
-		"an unknown CPU":     {func(s *Spec) { s.CPU = "pdp11" }, "unable to find CPU model"},
-		"another machine":    {func(s *Spec) { s.Machine = "pc-i440fx-7.2" }, "Bus 'pcie.0' not found"},
+		"the same":           {func(*specs.Spec) {}, ""},
+		"another disk":       {func(s *specs.Spec) { s.Disks = s.Disks[:1] }, "0000:00:09.0/virtio-blk"},
+		"no rng":             {func(s *specs.Spec) { s.RNG = new(bool) }, "virtio-rng"},
+		"a lesser CPU":       {func(s *specs.Spec) { s.CPU = "qemu64" }, "the CPU lacks features"},
+		"another vendor":     {func(s *specs.Spec) { s.CPU += ",vendor=GenuineIntel" }, "would find one of GenuineIntel"},
+		"fewer address bits": {func(s *specs.Spec) { s.CPU += ",phys-bits=39" }, "40 physical address bits (it has 39)"},
+		"an unknown CPU":     {func(s *specs.Spec) { s.CPU = "pdp11" }, "unable to find CPU model"},
+		"another machine":    {func(s *specs.Spec) { s.Machine = "pc-i440fx-7.2" }, "Bus 'pcie.0' not found"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := compatTestSpec(p)
 			test.change(&s)
 			began := time.Now()
-			err := LoadCrossHostCompatState(t.Context(), p, HardwareOnlySpec(s), state)
+			err := LoadCrossHostCompatState(t.Context(), p, specs.HardwareOnlySpec(s), state)
 			t.Logf("after %v: %v", time.Since(began).Round(time.Millisecond), err)
 			if test.reason == "" && err != nil || test.reason != "" && (!errors.Is(err, ErrQEMUIncompatible) || !strings.Contains(err.Error(), test.reason)) {
 				t.Errorf("got %v, want a refusal with %q", err, test.reason)
@@ -97,14 +99,14 @@ func TestCompatCheck(t *testing.T) {
 func TestCompatCheckWithDisplay(t *testing.T) {
 	p := newCompatEnv(t)
 	s := compatTestSpec(p)
-	plain := HardwareHash(HardwareOnlySpec(s))
-	s.Display = DisplayVNC
-	if HardwareHash(HardwareOnlySpec(s)) == plain {
+	plain := specs.HardwareHash(specs.HardwareOnlySpec(s))
+	s.Display = specs.DisplayVNC
+	if specs.HardwareHash(specs.HardwareOnlySpec(s)) == plain {
 		t.Error("adding a display does not change the hardware hash")
 	}
-	state, err := SaveCrossHostCompatState(t.Context(), p, HardwareOnlySpec(s))
+	state, err := SaveCrossHostCompatState(t.Context(), p, specs.HardwareOnlySpec(s))
 	if err == nil {
-		err = LoadCrossHostCompatState(t.Context(), p, HardwareOnlySpec(s), state)
+		err = LoadCrossHostCompatState(t.Context(), p, specs.HardwareOnlySpec(s), state)
 	}
 	if err != nil {
 		t.Error(err)
@@ -117,12 +119,12 @@ func TestCompatCheckInconclusive(t *testing.T) {
 	p := newCompatEnv(t)
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := SaveCrossHostCompatState(cancelled, p, HardwareOnlySpec(compatTestSpec(p))); err == nil || errors.Is(err, ErrQEMUIncompatible) {
+	if _, err := SaveCrossHostCompatState(cancelled, p, specs.HardwareOnlySpec(compatTestSpec(p))); err == nil || errors.Is(err, ErrQEMUIncompatible) {
 		t.Errorf("canceled context: %v", err)
 	}
 	none := p
 	none.Host.QEMU = "/nowhere/qemu"
-	if _, err := SaveCrossHostCompatState(t.Context(), none, HardwareOnlySpec(compatTestSpec(p))); err == nil || errors.Is(err, ErrQEMUIncompatible) {
+	if _, err := SaveCrossHostCompatState(t.Context(), none, specs.HardwareOnlySpec(compatTestSpec(p))); err == nil || errors.Is(err, ErrQEMUIncompatible) {
 		t.Errorf("no QEMU: %v", err)
 	}
 	if _, err := hashQEMUBinary("/nowhere/qemu"); err == nil {
@@ -135,12 +137,12 @@ func TestCompatCheckInconclusive(t *testing.T) {
 func TestHardwareShape(t *testing.T) {
 	p := newCompatEnv(t)
 	one, two := compatTestSpec(p), compatTestSpec(p)
-	two.Name, two.Protection.Level, two.Disks[0].Path, two.NICs[0].Bridge = "other", ProtectResume, "/elsewhere", "br1"
-	if a, b := HardwareHash(HardwareOnlySpec(one)), HardwareHash(HardwareOnlySpec(two)); a != b || a == "" {
+	two.Name, two.Protection.Level, two.Disks[0].Path, two.NICs[0].Bridge = "other", specs.ProtectResume, "/elsewhere", "br1"
+	if a, b := specs.HardwareHash(specs.HardwareOnlySpec(one)), specs.HardwareHash(specs.HardwareOnlySpec(two)); a != b || a == "" {
 		t.Errorf("%s and %s", a, b)
 	}
 	two.CPUs++
-	if HardwareHash(HardwareOnlySpec(one)) == HardwareHash(HardwareOnlySpec(two)) {
+	if specs.HardwareHash(specs.HardwareOnlySpec(one)) == specs.HardwareHash(specs.HardwareOnlySpec(two)) {
 		t.Error("the CPU count does not change the hardware hash")
 	}
 }
@@ -151,9 +153,9 @@ func TestHardwareShape(t *testing.T) {
 func TestCompatCheckWithReleasedPeer(t *testing.T) {
 	p := newCompatEnv(t)
 	s := compatTestSpec(p)
-	released := HardwareOnlySpec(s)
+	released := specs.HardwareOnlySpec(s)
 	for i := range released.NICs {
-		released.NICs[i].Type = NICUser
+		released.NICs[i].Type = specs.NICUser
 	}
 	state, err := SaveCrossHostCompatState(t.Context(), p, released)
 	if err != nil {
@@ -165,11 +167,11 @@ func TestCompatCheckWithReleasedPeer(t *testing.T) {
 		}
 	}
 	state.Vendor = ""
-	if err := LoadCrossHostCompatState(t.Context(), p, HardwareOnlySpec(s), state); err != nil {
+	if err := LoadCrossHostCompatState(t.Context(), p, specs.HardwareOnlySpec(s), state); err != nil {
 		t.Error(err)
 	}
 	// In the other direction, version 0.1.0 loads the state into a machine with user networking.
-	if state, err = SaveCrossHostCompatState(t.Context(), p, HardwareOnlySpec(s)); err == nil {
+	if state, err = SaveCrossHostCompatState(t.Context(), p, specs.HardwareOnlySpec(s)); err == nil {
 		err = LoadCrossHostCompatState(t.Context(), p, released, state)
 	}
 	if err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"vmctl/vm/guard"
 	"vmctl/vm/qmp"
+	"vmctl/vm/specs"
 )
 
 // scriptedQEMU fakes both the monitor and the guard, for tests in a synctest bubble.
@@ -34,7 +35,7 @@ func newScriptedQEMU(t *testing.T) (*scriptedQEMU, *Machine) {
 	t.Helper()
 	s := &scriptedQEMU{state: StateRunning, events: make(chan qmp.Event, 100), gone: make(chan struct{})}
 	p := Platform{Log: slog.New(slog.DiscardHandler)}
-	m := NewMachine(p, Spec{Name: "a"}, Layout{}, s)
+	m := NewMachine(p, specs.Spec{Name: "a"}, Layout{}, s)
 	if err := m.attach(t.Context(), s); err != nil {
 		t.Fatal(err)
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // CreateGuestFiles creates a guest's state directory on this host: its disks, empty or copied from
@@ -20,7 +21,7 @@ import (
 // The spec must be complete and valid. images comes from InspectSourceImages, and usedDisks lists
 // the disk files of all other guests (see DiskPaths). writeDisks, if not nil, writes the disks'
 // content at the paths of the Layout that it receives.
-func CreateGuestFiles(ctx context.Context, s Spec, l Layout, h Host, images SourceImages, usedDisks []string, writeDisks func(context.Context, Layout) error) (err error) {
+func CreateGuestFiles(ctx context.Context, s specs.Spec, l Layout, h Host, images SourceImages, usedDisks []string, writeDisks func(context.Context, Layout) error) (err error) {
 	defer func() { err = wrapCreateError(s, err) }()
 	if err := l.CheckSocketPathLength(); err != nil {
 		return err
@@ -64,12 +65,12 @@ func CreateGuestFiles(ctx context.Context, s Spec, l Layout, h Host, images Sour
 		}
 	}
 	for _, d := range s.CDROMs {
-		if err := d.CopyISOTo(ctx, l.BootFilesDir()); err != nil {
+		if err := CopyISOTo(ctx, l.BootFilesDir(), d); err != nil {
 			return err
 		}
 	}
-	if i := s.firstDiskOn(BusFirmware); i >= 0 {
-		if err := errors.Join(installUEFI(l.DiskFile(s.Disks[i], false).Path, isTrue(s.SecureBoot)), disk.SyncDirectory(l.DisksDir())); err != nil {
+	if flash, ok := s.FirmwareDisk(); ok {
+		if err := errors.Join(installUEFI(l.DiskFile(flash, false).Path, s.HasSecureBoot()), disk.SyncDirectory(l.DisksDir())); err != nil {
 			return err
 		}
 	}
@@ -105,14 +106,14 @@ func RemoveStagingStateDirs(stateDir string, removeDisk func(ctx context.Context
 }
 
 // wrapCreateError adds the operation and the guest's name to a non-nil error.
-func wrapCreateError(s Spec, err error) error {
+func wrapCreateError(s specs.Spec, err error) error {
 	if err == nil {
 		return nil
 	}
 	return fmt.Errorf("create guest %q: %w", s.Name, err)
 }
 
-func createDisk(ctx context.Context, tool disk.QEMUImg, d Disk, l Layout, source disk.Image) error {
+func createDisk(ctx context.Context, tool disk.QEMUImg, d specs.Disk, l Layout, source disk.Image) error {
 	if d.Path != "" || d.Size == 0 && d.Image == "" { // nothing to create: the disk is an existing file, or the UEFI flash, which installUEFI creates later
 		return nil
 	}
@@ -121,7 +122,7 @@ func createDisk(ctx context.Context, tool disk.QEMUImg, d Disk, l Layout, source
 	return source.CopyTo(ctx, tool, request)
 }
 
-func copyKernelFiles(ctx context.Context, s Spec, l Layout) error {
+func copyKernelFiles(ctx context.Context, s specs.Spec, l Layout) error {
 	if s.Kernel == "" {
 		return nil
 	}
@@ -160,7 +161,7 @@ func copyFile(from, to string) (err error) {
 }
 
 // DiskPaths returns the paths of a guest's disk files on this host, for conflict checks.
-func DiskPaths(s Spec, l Layout, isReplica bool) []string {
+func DiskPaths(s specs.Spec, l Layout, isReplica bool) []string {
 	var files []string
 	for _, d := range s.Disks {
 		files = append(files, l.DiskFile(d, isReplica).Path)
@@ -170,7 +171,7 @@ func DiskPaths(s Spec, l Layout, isReplica bool) []string {
 
 // checkConflicts fails if one of the guest's disks is the same file, under any name, as another of
 // its disks or a file in used.
-func checkConflicts(s Spec, l Layout, o StartOptions, used []string) error {
+func checkConflicts(s specs.Spec, l Layout, o StartOptions, used []string) error {
 	var checked []string
 	for _, path := range DiskPaths(s, l, o.UseReplicaDisks) {
 		other, err := disk.FindSameFile(path, checked)
@@ -190,11 +191,11 @@ func checkConflicts(s Spec, l Layout, o StartOptions, used []string) error {
 
 // CheckExistingGuestFiles returns an error if the guest cannot be run from its existing files on this
 // host. usedDisks lists the disk files of all other guests.
-func CheckExistingGuestFiles(s Spec, l Layout, isReplica bool, usedDisks []string) error {
+func CheckExistingGuestFiles(s specs.Spec, l Layout, isReplica bool, usedDisks []string) error {
 	if isGuardRunning(l) {
 		return fmt.Errorf("%w: its QEMU process still exists", ErrRunning)
 	}
-	files := DiskPaths(Spec{Disks: s.LocalDisks()}, l, isReplica)
+	files := DiskPaths(specs.Spec{Disks: s.LocalDisks()}, l, isReplica)
 	if s.Kernel != "" {
 		files = append(files, l.KernelPath())
 	}

@@ -10,6 +10,7 @@ import (
 
 	"vmctl/vm/host"
 	"vmctl/vm/qmp"
+	"vmctl/vm/specs"
 )
 
 // ErrDeviceStateLoad means that a device state could not be loaded.
@@ -51,7 +52,7 @@ func (m *Machine) SaveDevices(ctx context.Context) ([]byte, error) {
 	if err == nil {
 		state, err = a.addTo(state)
 	}
-	if err != nil || m.Spec().Firmware != FirmwareUEFI {
+	if err != nil || m.Spec().Firmware != specs.FirmwareUEFI {
 		return state, err
 	}
 	flash, err := FirmwareTPMAndCDROMs{m}.flash(ctx)
@@ -90,7 +91,7 @@ func (m *Machine) LoadDeviceState(ctx context.Context, state []byte, ramPath str
 			return fmt.Errorf("%w: %w", ErrDeviceStateLoad, err)
 		}
 	}
-	if m.Spec().Firmware == FirmwareUEFI {
+	if m.Spec().Firmware == specs.FirmwareUEFI {
 		devices, variables, err := splitVariables(state)
 		if err == nil {
 			state, err = insertRAMBlockPrefix(devices, flashBlock, variables)

@@ -3,67 +3,28 @@ package vm
 import (
 	"context"
 	"fmt"
-	"strings"
 
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
-
-// DiskResize is a requested disk size, either absolute or relative to the current size.
-type DiskResize struct {
-	Size     Size
-	Relative bool
-}
-
-// ParseDiskResize parses an absolute size such as "20G" or an increment such as "+5G".
-func ParseDiskResize(text string) (DiskResize, error) {
-	rest, relative := strings.CutPrefix(strings.TrimSpace(text), "+")
-	size, err := ParseSize(rest)
-	if err != nil {
-		return DiskResize{}, err
-	}
-	return DiskResize{size, relative}, nil
-}
-
-// TargetSize returns the new size in bytes of a disk that has currentSize bytes. The result may be
-// smaller than currentSize.
-func (g DiskResize) TargetSize(currentSize int64) (int64, error) {
-	size := g.Size
-	if g.Relative {
-		size = size.Add(Size(currentSize))
-	}
-	if size < MiB || size%512 != 0 || size > PiB {
-		return 0, fmt.Errorf("a disk of %v: use at least 1M, at most 1P, a multiple of 512 bytes", size)
-	}
-	return int64(size), nil
-}
-
-// WithDiskSize returns a copy of the spec with a new size for the given disk. An existing file
-// (Disk.Path) has no size in the spec, so its entry is unchanged.
-func (s Spec) WithDiskSize(diskIndex int, size int64) Spec {
-	s.Disks = append([]Disk(nil), s.Disks...)
-	if d := &s.Disks[diskIndex]; d.Path == "" {
-		d.Size = Size(size)
-	}
-	return s
-}
 
 // CheckDiskFileSizeLimit returns disk.ErrTooLarge if the file system cannot hold the file at the
 // given size. Call it before changing anything for a resize.
 func CheckDiskFileSizeLimit(file DiskFile, size int64) error {
-	if file.Format != FormatRaw {
+	if file.Format != specs.FormatRaw {
 		return nil // a qcow2 file grows only with its data
 	}
 	return disk.CheckMaxFileSize(file.Path, size)
 }
 
 // GrowStoppedDisk durably enlarges a disk of a stopped guest.
-func GrowStoppedDisk(ctx context.Context, h Host, d Disk, file DiskFile, size int64) error {
+func GrowStoppedDisk(ctx context.Context, h Host, d specs.Disk, file DiskFile, size int64) error {
 	return disk.QEMUImg{Path: h.QEMUImg}.Grow(ctx, file.Path, file.Format, size, d.Preallocate)
 }
 
 // DiskSizes returns the virtual size of each disk, in spec order.
 func (m *Machine) DiskSizes(ctx context.Context) ([]int64, error) {
-	_, sizes, err := queryDiskNodes(ctx, m.monitor, m.Spec().diskNumbers()...)
+	_, sizes, err := queryDiskNodes(ctx, m.monitor, diskNumbers(m.Spec())...)
 	if err != nil {
 		return nil, fmt.Errorf("query the sizes of the disks: %w", err)
 	}
@@ -78,7 +39,7 @@ func (m *Machine) DiskSizes(ctx context.Context) ([]int64, error) {
 // GrowDisk durably enlarges a disk of the running guest. file is the disk's image. QEMU refuses to
 // resize a disk that has a mirror job.
 func (m *Machine) GrowDisk(ctx context.Context, diskIndex int, file DiskFile, size int64) error {
-	nodes, current, err := queryDiskNodes(ctx, m.monitor, m.Spec().diskNumbers()...)
+	nodes, current, err := queryDiskNodes(ctx, m.monitor, diskNumbers(m.Spec())...)
 	if err != nil {
 		return err
 	}
@@ -90,7 +51,7 @@ func (m *Machine) GrowDisk(ctx context.Context, diskIndex int, file DiskFile, si
 		if err := disk.GrowThinVolume(ctx, file.Path, size); err != nil {
 			return err
 		}
-	} else if d.Preallocate && file.Format == FormatRaw && !disk.IsRBD(file.Path) { // block_resize does not allocate space
+	} else if d.Preallocate && file.Format == specs.FormatRaw && !disk.IsRBD(file.Path) { // block_resize does not allocate space
 		if err := disk.Preallocate(file.Path, current[diskIndex], size); err != nil {
 			return err
 		}

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/vm/host"
+	"vmctl/vm/specs"
 )
 
 // Host describes the resources and programs that this host provides to guests.
@@ -18,19 +19,19 @@ type Host struct {
 	Accel string
 	// CPUs and Memory limit the size of a single guest. Zero means unknown.
 	CPUs   int
-	Memory Size
+	Memory specs.Size
 	// PhysBits is the CPU's physical address width. Zero means unknown.
 	PhysBits int
 	// Capabilities queries what the local QEMU supports; nil means unknown. PeerCapabilities holds the
 	// capabilities of the peer's QEMU, which matter for protected guests.
 	Capabilities     *host.QEMUProber
-	PeerCapabilities host.QEMUCapabilities
+	PeerCapabilities specs.QEMUCapabilities
 	// HasPeer is set if the host has a peer, even if the peer's capabilities are unknown.
 	HasPeer bool
 	// PeerLacksLegacyVirtio is set if another host is not known to support Spec.Virtio.
 	PeerLacksLegacyVirtio bool
 	// OtherCapabilities holds those of the remaining hosts of a cluster, which a default CPU model must suit too.
-	OtherCapabilities []host.QEMUCapabilities
+	OtherCapabilities []specs.QEMUCapabilities
 
 	QEMU     string // path of qemu-system-x86_64
 	QEMUImg  string // path of qemu-img
@@ -38,8 +39,6 @@ type Host struct {
 	// VGAROM is the path of the VGA's option ROM, or "" if none was found.
 	VGAROM string
 }
-
-func (h Host) accel() string { return orDefault(h.Accel, AccelTCG) }
 
 var biosPaths = []string{
 	"/usr/share/seabios/bios-256k.bin",
@@ -74,7 +73,7 @@ func ProbeHost(accel string) (Host, error) {
 	if err := unix.Sysinfo(&info); err != nil {
 		missing = append(missing, fmt.Errorf("read the host's memory: %w", err))
 	} else {
-		h.Memory = Size(info.Totalram) * Size(info.Unit)
+		h.Memory = specs.Size(info.Totalram) * specs.Size(info.Unit)
 	}
 	for _, program := range []struct {
 		names []string
@@ -95,11 +94,29 @@ func ProbeHost(accel string) (Host, error) {
 		}
 	}
 	if h.QEMU != "" {
-		h.Capabilities = host.NewQEMUProber(h.QEMU, allDevices)
+		h.Capabilities = host.NewQEMUProber(h.QEMU, specs.ProbedDrivers)
 	}
 	h.VGAROM = firstFile(vgaROMPaths)
 	if h.Firmware = firstFile(biosPaths); h.Firmware == "" {
 		missing = append(missing, errors.New("firmware bios-256k.bin not found: install package seabios"))
 	}
 	return h, errors.Join(missing...)
+}
+
+// Info returns what the defaults and checks of a spec need to know. It probes QEMU if that has changed.
+func (h Host) Info() specs.HostInfo {
+	return specs.HostInfo{
+		Accel: h.Accel, CPUs: h.CPUs, Memory: h.Memory, Capabilities: h.capabilities(),
+		HasPartner: h.HasPeer, PartnerCapabilities: h.PeerCapabilities,
+		OtherCapabilities: h.OtherCapabilities, LacksLegacyVirtio: h.PeerLacksLegacyVirtio,
+	}
+}
+
+// FileStamp returns the size and modification time of a file, or "" if there is no such file.
+func (Host) FileStamp(path string) string {
+	info, err := os.Stat(path)
+	if err != nil {
+		return ""
+	}
+	return fmt.Sprint(info.Size(), info.ModTime().UnixNano())
 }

@@ -11,6 +11,7 @@ import (
 
 	"vmctl/vm/guard"
 	"vmctl/vm/network"
+	"vmctl/vm/specs"
 )
 
 // ErrUnplugTimeout means that the guest did not release a device or memory in time.
@@ -33,7 +34,7 @@ func (m Hotplugger) runCommand(ctx context.Context, command string, args hotplug
 
 // devices returns the disks, NICs and vCPUs of s as QMP arguments. NICs use vhost-net only if the
 // running QEMU can open it.
-func (m Hotplugger) devices(s Spec) []hotplugDevice {
+func (m Hotplugger) devices(s specs.Spec) []hotplugDevice {
 	return hotplugDevices(s, m.DiskLayout, StartOptions{UseReplicaDisks: m.UseReplicaDisks, NoVhost: !m.CanOpenVhost()})
 }
 
@@ -70,7 +71,7 @@ func (m Hotplugger) MissingDevices(ctx context.Context) (missing []string, err e
 
 // PlugMissingDevices makes wanted the machine's spec and hotplugs those of its devices that QEMU
 // lacks.
-func (m Hotplugger) PlugMissingDevices(ctx context.Context, wanted Spec) error {
+func (m Hotplugger) PlugMissingDevices(ctx context.Context, wanted specs.Spec) error {
 	m.SetSpec(wanted)
 	current, err := m.existingNames(ctx)
 	if err != nil {
@@ -80,7 +81,7 @@ func (m Hotplugger) PlugMissingDevices(ctx context.Context, wanted Spec) error {
 		if current[d.id] || !d.removable {
 			continue
 		}
-		if err = m.addBackends(ctx, d, current); err == nil && wanted.Protection.Level == ProtectFT {
+		if err = m.addBackends(ctx, d, current); err == nil && wanted.Protection.Level == specs.ProtectFT {
 			err = m.addOutputFilter(ctx, d)
 		}
 		if err == nil {
@@ -102,7 +103,7 @@ func (m Hotplugger) addOutputFilter(ctx context.Context, d hotplugDevice) error 
 		if f.Netdev != d.args["netdev"] {
 			continue
 		}
-		if s.nicHasVhost(i) {
+		if s.NICHasVhost(i) {
 			return network.Silence(d.tap)
 		}
 		if err := f.OpenSockets(ctx, m.Monitor()); err != nil {
@@ -122,7 +123,7 @@ func (m Hotplugger) addBackends(ctx context.Context, d hotplugDevice, current ma
 			return nil
 		}
 		if err == nil {
-			err = d.nic.TrafficRules().PrepareTap(d.tap, guard.JailUID(m.Spec().UUID))
+			err = trafficRules(d.nic).PrepareTap(d.tap, guard.JailUID(m.Spec().UUID))
 		}
 		if err != nil {
 			return err
@@ -149,7 +150,7 @@ func (m Hotplugger) addBackends(ctx context.Context, d hotplugDevice, current ma
 
 // UnplugExtraDevices unplugs the devices that target does not have and shrinks the memory to
 // target.Memory. It fails with ErrUnplugTimeout if the guest does not cooperate.
-func (m Hotplugger) UnplugExtraDevices(ctx context.Context, target Spec) error {
+func (m Hotplugger) UnplugExtraDevices(ctx context.Context, target specs.Spec) error {
 	wanted := m.devices(target)
 	for _, d := range slices.Backward(m.devices(m.Spec())) {
 		if findDevice(wanted, d.id) != nil {
@@ -183,7 +184,7 @@ func (m Hotplugger) UnplugExtraDevices(ctx context.Context, target Spec) error {
 		err := pollUntilReleased(ctx, func() (bool, error) {
 			err := m.Monitor().Execute(ctx, "query-balloon", nil, &current)
 			before = cmp.Or(before, current.Actual)
-			return current.Actual <= int64(target.Memory) || current.Actual < before-int64(16*MiB), err
+			return current.Actual <= int64(target.Memory) || current.Actual < before-int64(16*specs.MiB), err
 		})
 		if err != nil {
 			return fmt.Errorf("reduce the memory: %w: the guest still has %dM; it needs free memory and the virtio balloon driver", err, current.Actual>>20)

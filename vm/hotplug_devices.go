@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"vmctl/vm/specs"
 )
 
 type hotplugArgs = map[string]any
@@ -15,7 +17,7 @@ type hotplugDevice struct {
 	removable bool
 	args      hotplugArgs
 	backends  []hotplugArgs // the device's netdev or block nodes, in the order in which they must be added
-	nic       NIC
+	nic       specs.NIC
 	tap       string
 	queues    int // number of tap queues
 }
@@ -29,7 +31,7 @@ func findDevice(list []hotplugDevice, id string) *hotplugDevice {
 
 // hotplugDevices extracts the disks, NICs and vCPUs from the spec's command line, where each device
 // follows its backends.
-func hotplugDevices(s Spec, l Layout, o StartOptions) (list []hotplugDevice) {
+func hotplugDevices(s specs.Spec, l Layout, o StartOptions) (list []hotplugDevice) {
 	known := map[any]hotplugDevice{}
 	for i, d := range s.Disks {
 		known[fmt.Sprint("vd", s.DiskSlotNumber(i))] = hotplugDevice{name: "disk " + d.Name, removable: d.Removable}

@@ -6,23 +6,24 @@ import (
 	"reflect"
 
 	"vmctl/vm/network"
+	"vmctl/vm/specs"
 )
 
 // ApplyResourceLimits applies the resource limits, NIC filter rules and balloon size of newSpec to a
 // running machine. A limit that is set in neither spec is skipped, so the host need not support it.
-func ApplyResourceLimits(ctx context.Context, m *Machine, oldSpec, newSpec Spec) (err error) {
+func ApplyResourceLimits(ctx context.Context, m *Machine, oldSpec, newSpec specs.Spec) (err error) {
 	l, old := newSpec.Limits, oldSpec.Limits
 	if l.CPU+old.CPU != 0 || l.CPUWeight+old.CPUWeight != 0 || l.Memory+old.Memory != 0 {
-		err = l.ApplyCgroup(ctx, m.Guard().QEMUPID())
+		err = applyCgroup(ctx, l, m.Guard().QEMUPID())
 	}
 	if l.IORead+l.IOWrite+old.IORead+old.IOWrite != 0 {
 		var disks []string
 		for i := range newSpec.Disks {
-			if device := newSpec.DiskThrottleID(i); device != "" {
+			if device := DiskThrottleID(newSpec, i); device != "" {
 				disks = append(disks, device)
 			}
 		}
-		err = errors.Join(err, l.ThrottleDisks(ctx, m.Monitor(), disks))
+		err = errors.Join(err, throttleDisks(ctx, m.Monitor(), l, disks))
 	}
 	if l.NetRate+old.NetRate != 0 {
 		for i := range newSpec.NICs {
@@ -37,11 +38,11 @@ func ApplyResourceLimits(ctx context.Context, m *Machine, oldSpec, newSpec Spec)
 
 // applyNICRules applies the filter rules of those bridge NICs whose rules differ between the two
 // specs. NICs are matched by MAC address.
-func applyNICRules(oldSpec, newSpec Spec) (err error) {
+func applyNICRules(oldSpec, newSpec specs.Spec) (err error) {
 	for i, n := range newSpec.NICs {
 		for _, old := range oldSpec.NICs {
-			if old.MAC == n.MAC && n.Type == NICBridge && !reflect.DeepEqual(old.TrafficRules(), n.TrafficRules()) {
-				err = errors.Join(err, n.TrafficRules().Apply(newSpec.TapName(i)))
+			if old.MAC == n.MAC && n.Type == specs.NICBridge && !reflect.DeepEqual(trafficRules(old), trafficRules(n)) {
+				err = errors.Join(err, trafficRules(n).Apply(newSpec.TapName(i)))
 			}
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"vmctl/vm/qmp"
 	"vmctl/vm/qmp/qmptest"
+	"vmctl/vm/specs"
 )
 
 // plainGuard is the guard of a QEMU that does not exist.
@@ -25,7 +26,7 @@ func TestHotpluggedNICOfFTGuestBeginsFiltered(t *testing.T) {
 	if err := netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br0"}}); err != nil {
 		t.Fatal(err)
 	}
-	for level, want := range map[string]int{ProtectFT: 2, ProtectResume: 0} {
+	for level, want := range map[string]int{specs.ProtectFT: 2, specs.ProtectResume: 0} {
 		server := qmptest.StartFakeMachine(t, qmp.StateRunning)
 		for _, command := range []string{"qom-list", "query-named-block-nodes", "netdev_add", "chardev-add", "object-add"} {
 			server.SetReply(command, []any{})
@@ -37,7 +38,7 @@ func TestHotpluggedNICOfFTGuestBeginsFiltered(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer monitor.Close()
-		spec := Spec{Name: "web", Hotplug: new(true), Protection: Protection{Level: level}, NICs: []NIC{{Bridge: "br0", Removable: true}}}.WithDefaults(Host{})
+		spec := specs.Spec{Name: "web", Hotplug: new(true), Protection: specs.Protection{Level: level}, NICs: []specs.NIC{{Bridge: "br0", Removable: true}}}.WithDefaults(Host{})
 		platform, _ := testPlatform()
 		m := NewMachine(platform, spec, Layout{}, plainGuard{})
 		m.monitor = monitor

@@ -7,13 +7,14 @@ import (
 	"testing"
 
 	"vmctl/vm/cloudinit"
+	"vmctl/vm/specs"
 )
 
-func hotplugTestSpec() Spec {
-	return Spec{
-		Name: "web", UUID: "1b4e28ba-2fa1-11d2-883f-0016d3cca427", CPU: "qemu64", CPUs: 2, Memory: 128 * MiB, Accel: AccelKVM, Hotplug: new(true),
-		Disks: []Disk{{Name: "system", Format: "raw", Bus: BusVirtio}},
-		NICs:  []NIC{{Type: NICBridge, Bridge: "br0", MAC: "52:54:00:00:00:01"}},
+func hotplugTestSpec() specs.Spec {
+	return specs.Spec{
+		Name: "web", UUID: "1b4e28ba-2fa1-11d2-883f-0016d3cca427", CPU: "qemu64", CPUs: 2, Memory: 128 * specs.MiB, Accel: specs.AccelKVM, Hotplug: new(true),
+		Disks: []specs.Disk{{Name: "system", Format: "raw", Bus: specs.BusVirtio}},
+		NICs:  []specs.NIC{{Type: specs.NICBridge, Bridge: "br0", MAC: "52:54:00:00:00:01"}},
 	}
 }
 
@@ -24,9 +25,9 @@ func TestDisksKeepTheirSlots(t *testing.T) {
 	for n := range 500 {
 		was := s
 		if len(s.Disks) == 12 || len(s.Disks) > 1 && random.IntN(2) == 0 {
-			s = EditDisks(s, 1+random.IntN(len(s.Disks)-1))
+			s = specs.EditDisks(s, 1+random.IntN(len(s.Disks)-1))
 		} else {
-			s = EditDisks(s, -1, Disk{Name: fmt.Sprint("d", n), Format: "raw", Bus: BusVirtio, Removable: true})
+			s = specs.EditDisks(s, -1, specs.Disk{Name: fmt.Sprint("d", n), Format: "raw", Bus: specs.BusVirtio, Removable: true})
 			slots[fmt.Sprint("d", n)] = s.DiskSlotNumber(len(s.Disks) - 1)
 		}
 		taken := map[int]bool{}
@@ -44,20 +45,20 @@ func TestDisksKeepTheirSlots(t *testing.T) {
 }
 
 func TestRestartReason(t *testing.T) {
-	withMaxima := func(s *Spec) { s.MaxCPUs, s.MaxMemory = 4, 256*MiB }
+	withMaxima := func(s *specs.Spec) { s.MaxCPUs, s.MaxMemory = 4, 256*specs.MiB }
 	for _, test := range []struct {
 		want       string
-		is, become func(*Spec)
+		is, become func(*specs.Spec)
 	}{
-		{"", withMaxima, func(s *Spec) { s.CPUs, s.Memory = 4, 192*MiB }},
-		{"", withMaxima, func(s *Spec) { s.CPUs = 1 }},
-		{"--max-cpus", nil, func(s *Spec) { s.CPUs = 4 }},
-		{"--max-memory", nil, func(s *Spec) { s.Memory *= 2 }},
-		{"emulated CPU", func(s *Spec) { withMaxima(s); s.Accel = AccelTCG }, func(s *Spec) { s.CPUs = 1 }},
-		{"--hotplug", func(s *Spec) { s.Hotplug = nil }, func(s *Spec) { s.NICs = nil }},
-		{"disk system is not removable", nil, func(s *Spec) { *s = EditDisks(*s, 0) }},
-		{"can change in this way only", nil, func(s *Spec) { s.NICs = []NIC{{Type: NICBridge, Bridge: "br1", MAC: s.NICs[0].MAC}} }},
-		{"this part of its hardware", nil, func(s *Spec) { s.CPU = "max" }},
+		{"", withMaxima, func(s *specs.Spec) { s.CPUs, s.Memory = 4, 192*specs.MiB }},
+		{"", withMaxima, func(s *specs.Spec) { s.CPUs = 1 }},
+		{"--max-cpus", nil, func(s *specs.Spec) { s.CPUs = 4 }},
+		{"--max-memory", nil, func(s *specs.Spec) { s.Memory *= 2 }},
+		{"emulated CPU", func(s *specs.Spec) { withMaxima(s); s.Accel = specs.AccelTCG }, func(s *specs.Spec) { s.CPUs = 1 }},
+		{"--hotplug", func(s *specs.Spec) { s.Hotplug = nil }, func(s *specs.Spec) { s.NICs = nil }},
+		{"disk system is not removable", nil, func(s *specs.Spec) { *s = specs.EditDisks(*s, 0) }},
+		{"can change in this way only", nil, func(s *specs.Spec) { s.NICs = []specs.NIC{{Type: specs.NICBridge, Bridge: "br1", MAC: s.NICs[0].MAC}} }},
+		{"this part of its hardware", nil, func(s *specs.Spec) { s.CPU = "max" }},
 	} {
 		from := hotplugTestSpec()
 		if test.is != nil {
@@ -72,18 +73,18 @@ func TestRestartReason(t *testing.T) {
 }
 
 func TestRemovingNICRemovesItsAddress(t *testing.T) {
-	s := EditNICs(hotplugTestSpec(), -1, NIC{Network: "back"})
+	s := specs.EditNICs(hotplugTestSpec(), -1, specs.NIC{Network: "back"})
 	s.CloudInit = &cloudinit.CloudInit{IP: []string{"10.0.0.5/24", "10.1.0.5/24"}, Gateway: "10.0.0.1"}
-	if c := EditNICs(s, 0).CloudInit; fmt.Sprint(c.IP) != "[10.1.0.5/24]" || c.Gateway != "" {
+	if c := specs.EditNICs(s, 0).CloudInit; fmt.Sprint(c.IP) != "[10.1.0.5/24]" || c.Gateway != "" {
 		t.Errorf("after removing the first NIC: %+v", c)
 	}
-	if c := EditNICs(s, 1).CloudInit; fmt.Sprint(c.IP) != "[10.0.0.5/24]" || c.Gateway != "10.0.0.1" {
+	if c := specs.EditNICs(s, 1).CloudInit; fmt.Sprint(c.IP) != "[10.0.0.5/24]" || c.Gateway != "10.0.0.1" {
 		t.Errorf("after removing the second NIC: %+v", c)
 	}
 }
 
 func TestExplicitFiltersSuppressTheDefault(t *testing.T) {
-	if got := WithNewGuestDefaults(WithExplicitNICFilters(hotplugTestSpec())).NICs[0].Filter; got != "off" {
+	if got := WithNewGuestDefaults(specs.WithExplicitNICFilters(hotplugTestSpec())).NICs[0].Filter; got != "off" {
 		t.Errorf("filter %q", got)
 	}
 }

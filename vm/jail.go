@@ -11,6 +11,7 @@ import (
 	"vmctl/vm/guard"
 	"vmctl/vm/host"
 	"vmctl/vm/hostdev"
+	"vmctl/vm/specs"
 )
 
 // jailFor returns the sandbox for the QEMU of a start request, or nil if sandboxing is disabled.
@@ -23,10 +24,10 @@ func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 	if program, err := filepath.EvalSymlinks(r.Host.QEMU); err == nil {
 		j.Shown = append(j.Shown, guard.JailPathsForProgram(program)...)
 	}
-	if s.Accel == AccelKVM {
+	if s.Accel == specs.AccelKVM {
 		j.Devices = append(j.Devices, "/dev/kvm")
 	}
-	if isTrue(s.Vhost) && !r.Options.NoVhost {
+	if s.EnablesVhost() && !r.Options.NoVhost {
 		j.Devices = append(j.Devices, host.VhostDevice)
 	}
 	log, err := os.OpenFile(l.SerialLogPath(), os.O_CREATE|os.O_WRONLY, 0o600)
@@ -57,9 +58,9 @@ func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 		j.Devices, j.Shown, j.LockMemory = append(j.Devices, card.VFIONodes()...), append(j.Shown, card.Paths...), true
 	}
 	for _, n := range s.NICs {
-		j.Network = j.Network || n.Type == NICUser
+		j.Network = j.Network || n.Type == specs.NICUser
 		for _, text := range n.Forward {
-			port, _ := parsePortForward(text)
+			port, _ := specs.ParsePortForward(text)
 			j.LowPorts = j.LowPorts || port.Host.Port() < 1024
 		}
 	}
@@ -68,8 +69,8 @@ func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 
 // externalDiskNeeds reports whether path is a user-supplied disk image of the spec (Disk.Path). If
 // so, it returns the image's data and backing files, which QEMU's sandbox must contain too.
-func externalDiskNeeds(s Spec, path string) (needs disk.ReferencedFiles, found bool, err error) {
-	i := slices.IndexFunc(s.Disks, func(d Disk) bool { return d.Path == path })
+func externalDiskNeeds(s specs.Spec, path string) (needs disk.ReferencedFiles, found bool, err error) {
+	i := slices.IndexFunc(s.Disks, func(d specs.Disk) bool { return d.Path == path })
 	if i >= 0 {
 		needs, err = disk.ResolveReferencedFiles(path, s.Disks[i].Format, nil) // nil: conflicts with other guests' disks are checked when the disk is added
 	}

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+
+	"vmctl/vm/specs"
 )
 
 // Layout holds the paths of a guest's files on this host.
@@ -138,16 +140,16 @@ type DiskFile struct {
 // DiskFile returns the image file of d on this host. If isReplica is set, the disk was replicated
 // to this host and is a raw file in the guest's state directory, whatever path and format d gives.
 // An entry in Relocated takes precedence in either case.
-func (l Layout) DiskFile(d Disk, isReplica bool) DiskFile {
+func (l Layout) DiskFile(d specs.Disk, isReplica bool) DiskFile {
 	if d.IsShared() {
 		dir := cmp.Or(l.SharedPools[d.Pool], filepath.Join(l.State, "unknown-pool", d.Pool)) // the latter never exists
-		return DiskFile{filepath.Join(dir, d.Volume), FormatRaw}
+		return DiskFile{filepath.Join(dir, d.Volume), specs.FormatRaw}
 	}
 	if file, ok := l.Relocated[d.Name]; ok {
 		return file
 	}
 	if isReplica {
-		return DiskFile{filepath.Join(l.DisksDir(), d.Name+"."+FormatRaw), FormatRaw}
+		return DiskFile{filepath.Join(l.DisksDir(), d.Name+"."+specs.FormatRaw), specs.FormatRaw}
 	}
 	if d.Path != "" {
 		return DiskFile{d.Path, d.Format}

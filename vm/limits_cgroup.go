@@ -14,6 +14,8 @@ import (
 
 	"github.com/coreos/go-systemd/v22/dbus"
 	godbus "github.com/godbus/dbus/v5"
+
+	"vmctl/vm/specs"
 )
 
 const (
@@ -75,11 +77,11 @@ func (g cgroup) guestParent() cgroup {
 	return g
 }
 
-// ApplyCgroup applies the CPU and memory limits to the process pid.
-func (l Limits) ApplyCgroup(ctx context.Context, pid int) error {
+// applyCgroup applies the CPU and memory limits to the process pid.
+func applyCgroup(ctx context.Context, l specs.Limits, pid int) error {
 	var err error
 	if unit := systemdUnitOf(pid); unit != "" {
-		err = l.setUnitProperties(ctx, unit)
+		err = setUnitProperties(ctx, l, unit)
 	} else {
 		quota, weight := int64(l.CPU*cpuQuotaPeriod), cmp.Or(l.CPUWeight, 100)
 		err = errors.Join(
@@ -152,7 +154,7 @@ func systemdUnitOf(pid int) string {
 
 // setUnitProperties applies the limits through systemd. The guard shares the cgroup, but the CPU
 // quota does not apply to its real-time threads.
-func (l Limits) setUnitProperties(ctx context.Context, unit string) error {
+func setUnitProperties(ctx context.Context, l specs.Limits, unit string) error {
 	systemd, err := dbus.NewWithContext(ctx)
 	if err != nil {
 		return err

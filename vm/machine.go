@@ -11,6 +11,7 @@ import (
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 	"vmctl/vm/qmp"
+	"vmctl/vm/specs"
 )
 
 const (
@@ -30,7 +31,7 @@ const (
 // the guest.
 type Machine struct {
 	platform Platform
-	spec     atomic.Pointer[Spec]
+	spec     atomic.Pointer[specs.Spec]
 	layout   Layout
 	log      *slog.Logger
 	monitor  Monitor     // nil until ReconnectToRunningQEMU or Start has attached
@@ -60,7 +61,7 @@ type Machine struct {
 // started by an earlier agent. It does not contact QEMU; ReconnectToRunningQEMU does. In between,
 // the agent can start the NBD server for QEMU's mirror jobs, without which a QEMU that is flushing
 // its disks would not answer.
-func NewMachine(p Platform, s Spec, l Layout, guardConn Guard) *Machine {
+func NewMachine(p Platform, s specs.Spec, l Layout, guardConn Guard) *Machine {
 	m := &Machine{
 		platform: p, layout: l, log: p.Log.With("vm", s.Name), guard: guardConn,
 		exclusive: newToken(), stopRequested: make(chan struct{}), stopRequestOnce: newToken(),
@@ -88,7 +89,7 @@ func (m *Machine) attach(ctx context.Context, monitor Monitor) error {
 			return err
 		}
 	}
-	if m.Spec().Firmware == FirmwareUEFI {
+	if m.Spec().Firmware == specs.FirmwareUEFI {
 		_, _ = FirmwareTPMAndCDROMs{m}.flash(ctx) // locate the UEFI flash early, because that fails while the guest writes to it; SaveDevices retries after an error
 	}
 	w := watcher{machine: m, events: events, tracker: runStateTracker{State: state, Reported: state}}
@@ -111,10 +112,10 @@ func newToken() chan struct{} {
 }
 
 // Spec returns the spec that the guest was started with, including later hotplug changes.
-func (m *Machine) Spec() Spec { return *m.spec.Load() }
+func (m *Machine) Spec() specs.Spec { return *m.spec.Load() }
 
 // SetSpec records the machine's spec after a change to the running guest.
-func (m *Machine) SetSpec(s Spec) {
+func (m *Machine) SetSpec(s specs.Spec) {
 	m.spec.Store(&s)
 	m.vcpus.close()
 	m.devices.mu.Lock()

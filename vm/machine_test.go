@@ -13,11 +13,12 @@ import (
 
 	"vmctl/vm/guard"
 	"vmctl/vm/qmp"
+	"vmctl/vm/specs"
 )
 
 // testRequest creates a guest that prints a counter, as the agent would, and returns its start
 // request.
-func testRequest(t *testing.T, change func(*Spec)) StartRequest {
+func testRequest(t *testing.T, change func(*specs.Spec)) StartRequest {
 	t.Helper()
 	h := realHost(t)
 	boot := filepath.Join(shortDir(t), "boot.img")
@@ -28,12 +29,12 @@ func testRequest(t *testing.T, change func(*Spec)) StartRequest {
 	if err := os.WriteFile(boot, code, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s := Spec{Name: "count", Memory: 32 * MiB, Disks: []Disk{{Name: "root", Image: boot, Size: MiB}}}
+	s := specs.Spec{Name: "count", Memory: 32 * specs.MiB, Disks: []specs.Disk{{Name: "root", Image: boot, Size: specs.MiB}}}
 	if change != nil {
 		change(&s)
 	}
 	s = s.WithDefaults(h)
-	if err := s.Validate(h); err != nil {
+	if err := Validate(s, h); err != nil {
 		t.Fatal(err)
 	}
 	dir := shortDir(t)
@@ -210,7 +211,7 @@ func TestGuestExitReasons(t *testing.T) {
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := testRequest(t, func(s *Spec) {
+			r := testRequest(t, func(s *specs.Spec) {
 				if !test.bootable {
 					s.Disks = nil
 				}
@@ -235,7 +236,7 @@ func TestGuestExitReasons(t *testing.T) {
 func TestStartLeavesNothingBehind(t *testing.T) {
 	bad := errors.New("no guard")
 	tests := map[string]struct {
-		spec     func(*Spec)
+		spec     func(*specs.Spec)
 		request  func(*StartRequest, *Platform, *fakeNetwork)
 		is       error
 		wantText string
@@ -254,14 +255,14 @@ func TestStartLeavesNothingBehind(t *testing.T) {
 				return nil, &guard.QEMUExitedError{Record: &guard.ExitRecord{Code: 1, Output: "qemu-system-x86_64: -accel kvm: failed to initialize kvm: Device or resource busy\n"}}
 			}
 		}, ErrMissingPrerequisite, "resource busy"},
-		"second bridge missing": {func(s *Spec) { s.NICs = []NIC{{Bridge: "br0"}, {Bridge: "br1"}} },
+		"second bridge missing": {func(s *specs.Spec) { s.NICs = []specs.NIC{{Bridge: "br0"}, {Bridge: "br1"}} },
 			func(r *StartRequest, _ *Platform, n *fakeNetwork) { n.fail = r.Spec.TapName(1) }, nil, "nic 1: no such bridge br1"},
 		"monitor does not answer": {nil, func(_ *StartRequest, p *Platform, _ *fakeNetwork) {
 			p.DialMonitor = func(context.Context, string) (Monitor, error) { return &unresponsiveMonitor{}, nil }
 		}, errLaunch, "did not answer in time"},
 		"disk is gone": {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) { os.RemoveAll(r.Layout.DisksDir()) }, os.ErrNotExist, "disk"},
 		"moved disk is late": {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) {
-			r.Layout.Relocated = map[string]DiskFile{r.Spec.Disks[0].Name: {Path: "/srv/late/disk.raw", Format: FormatRaw}}
+			r.Layout.Relocated = map[string]DiskFile{r.Spec.Disks[0].Name: {Path: "/srv/late/disk.raw", Format: specs.FormatRaw}}
 		}, ErrMissingPrerequisite, "/srv/late/disk.raw"},
 		"disk is in use": {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) {
 			r.OtherGuestsDisks = DiskPaths(r.Spec, r.Layout, false)

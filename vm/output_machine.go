@@ -9,6 +9,7 @@ import (
 
 	"vmctl/vm/network"
 	"vmctl/vm/qmp"
+	"vmctl/vm/specs"
 )
 
 // outputFilterTimeout limits the QMP commands that add or remove a NIC's filter-redirector objects.
@@ -16,7 +17,7 @@ import (
 const outputFilterTimeout = 10 * time.Second
 
 // outputFilter returns the redirector filter of the machine's i-th NIC.
-func outputFilter(m *Machine, s Spec, i int) qmp.NICOutputRedirector {
+func outputFilter(m *Machine, s specs.Spec, i int) qmp.NICOutputRedirector {
 	slot := s.NICSlotNumber(i)
 	out, in := m.Layout().OutputBufferSockets(slot)
 	return qmp.NICOutputRedirector{Name: fmt.Sprintf("hold%d", slot), Netdev: fmt.Sprintf("n%d", slot), FromQEMUSocket: out, ToQEMUSocket: in}
@@ -39,8 +40,8 @@ func StartOutputBuffering(ctx context.Context, m *Machine) (*OutputBuffer, error
 
 // bufferNIC redirects the frames of the i-th NIC to buffer. QEMU refuses a filter on a NIC with
 // vhost-net or several queues, so the kernel diverts the frames of such a NIC.
-func bufferNIC(ctx context.Context, m *Machine, s Spec, i int, buffer *OutputBuffer) error {
-	if s.nicHasVhost(i) {
+func bufferNIC(ctx context.Context, m *Machine, s specs.Spec, i int, buffer *OutputBuffer) error {
+	if s.NICHasVhost(i) {
 		port, err := openDivertPort(s.TapName(i))
 		if err != nil {
 			return err
@@ -67,7 +68,7 @@ func StopOutputBuffering(ctx context.Context, m *Machine) (err error) {
 	defer cancel()
 	s := m.Spec()
 	for i := range s.NICs {
-		if s.nicHasVhost(i) {
+		if s.NICHasVhost(i) {
 			err = errors.Join(err, network.EndDiversion(s.TapName(i)))
 		} else {
 			err = errors.Join(err, outputFilter(m, s, i).Remove(ctx, m.Monitor()))
@@ -81,7 +82,7 @@ func StopOutputBuffering(ctx context.Context, m *Machine) (err error) {
 
 // GuestNetworkBytes returns the bytes sent and received by all NICs of a guest running on this host.
 // known is false if a NIC has no tap.
-func GuestNetworkBytes(s Spec) (sent, received int64, known bool) {
+func GuestNetworkBytes(s specs.Spec) (sent, received int64, known bool) {
 	table, err := os.ReadFile("/proc/net/dev")
 	for i := range s.NICs {
 		out, in, ok := parseTapTraffic(string(table), s.TapName(i))

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"vmctl/vm/network"
+	"vmctl/vm/specs"
 )
 
 // A checkpoint may contain replies that never left their host, because they were still buffered when
@@ -126,7 +127,7 @@ func (m *Machine) ReplayOutput(encoded []byte) error {
 func (m *Machine) AttractTraffic(capture *network.EarlyCapture) error {
 	spec := m.Spec()
 	for i, nic := range spec.NICs {
-		if nic.Type != NICBridge {
+		if nic.Type != specs.NICBridge {
 			continue
 		}
 		tap := spec.TapName(i)

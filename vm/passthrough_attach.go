@@ -12,6 +12,7 @@ import (
 
 	"vmctl/vm/hostdev"
 	"vmctl/vm/qmp"
+	"vmctl/vm/specs"
 )
 
 const (
@@ -69,7 +70,7 @@ func (a *DeviceAttacher) Close() {
 
 // ReleaseSerialServers disconnects from the serial servers without QEMU's help. Most accept only one client,
 // so a frozen guest would lock out its successor on the peer.
-func (a *DeviceAttacher) ReleaseSerialServers(ctx context.Context, spec Spec) {
+func (a *DeviceAttacher) ReleaseSerialServers(ctx context.Context, spec specs.Spec) {
 	for port, d := range spec.DevicesOfType(hostdev.Serial) {
 		if _, known := a.serial[port]; !known {
 			if found, err := a.machine.findDevice(d); err == nil && found.Location.TCP {
@@ -99,7 +100,7 @@ func (m *Machine) hasSerialDevice(ctx context.Context, port int) bool {
 // Reconcile attaches the devices of spec that this host has, and detaches all others. It returns an entry
 // for each device: nil if it is attached, or else the reason. It returns no entries if the guest is paused
 // and a change is due.
-func (a *DeviceAttacher) Reconcile(ctx context.Context, spec Spec) map[string]error {
+func (a *DeviceAttacher) Reconcile(ctx context.Context, spec specs.Spec) map[string]error {
 	results := map[string]error{}
 	// Serial ports come first, because a placeholder discards output.
 	for port, d := range spec.DevicesOfType(hostdev.Serial) {
@@ -119,7 +120,7 @@ func (a *DeviceAttacher) Reconcile(ctx context.Context, spec Spec) map[string]er
 }
 
 // HasDetachedAll reports whether it is certain that no serial or USB port has a device.
-func (a *DeviceAttacher) HasDetachedAll(ctx context.Context, spec Spec) bool {
+func (a *DeviceAttacher) HasDetachedAll(ctx context.Context, spec specs.Spec) bool {
 	for port := range spec.DevicesOfType(hostdev.Serial) {
 		if current, known := a.serial[port]; !known || current.file != nil {
 			return false
@@ -132,11 +133,11 @@ func (a *DeviceAttacher) HasDetachedAll(ctx context.Context, spec Spec) bool {
 	return err == nil && !slices.ContainsFunc(contents[:], func(content string) bool { return content != usbEmpty })
 }
 
-func (m *Machine) findDevice(d Device) (hostdev.Device, error) {
+func (m *Machine) findDevice(d specs.Device) (hostdev.Device, error) {
 	return m.platform.FindDevice(m.spec.Load().UUID, d)
 }
 
-func (a *DeviceAttacher) checkCard(d Device) error {
+func (a *DeviceAttacher) checkCard(d specs.Device) error {
 	if slices.ContainsFunc(a.machine.guard.LaunchConfig().Argv, func(arg string) bool { return strings.Contains(arg, ",bus=card-"+d.Name+",") }) {
 		return nil
 	}
@@ -158,7 +159,7 @@ func (a *DeviceAttacher) betweenCheckpoints(ctx context.Context, f func(context.
 	})
 }
 
-func (a *DeviceAttacher) reconcileSerial(ctx context.Context, port int, d Device) error {
+func (a *DeviceAttacher) reconcileSerial(ctx context.Context, port int, d specs.Device) error {
 	found, problem := a.machine.findDevice(d)
 	if _, known := a.serial[port]; !known && problem == nil && a.machine.hasSerialDevice(ctx, port) {
 		a.adoptSerial(ctx, port, found)
@@ -211,7 +212,7 @@ func (a *DeviceAttacher) reconcileSerial(ctx context.Context, port int, d Device
 	return err
 }
 
-func (a *DeviceAttacher) reconcileUSB(ctx context.Context, devices []Device, results map[string]error) {
+func (a *DeviceAttacher) reconcileUSB(ctx context.Context, devices []specs.Device, results map[string]error) {
 	if len(devices) == 0 {
 		return
 	}
@@ -222,7 +223,7 @@ func (a *DeviceAttacher) reconcileUSB(ctx context.Context, devices []Device, res
 		return
 	}
 	// A device stays in its port when the list changes, or when an identical one is plugged in.
-	var occupied [usbPorts]bool
+	var occupied [specs.USBPorts]bool
 	missing := map[string]hostdev.Device{}
 	for _, d := range devices {
 		found, problem := m.findDevice(d)
@@ -285,7 +286,7 @@ func (a *DeviceAttacher) attachUSB(ctx context.Context, port int, found hostdev.
 }
 
 // usbPortContents returns the content of each port, or "" for a port without a QEMU device.
-func (m *Machine) usbPortContents(ctx context.Context) (contents [usbPorts]string, err error) {
+func (m *Machine) usbPortContents(ctx context.Context) (contents [specs.USBPorts]string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	var devices []struct{ Name string }

@@ -5,50 +5,10 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"regexp"
-	"slices"
 	"strings"
 
 	"vmctl/vm/disk"
 )
-
-// LocalPool is the storage pool that every host has: the guests' own directories in the state directory.
-const LocalPool = "local"
-
-var poolNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,31}$`)
-
-// CheckPoolName returns an error if name cannot be the name of a storage pool.
-func CheckPoolName(name string) error {
-	switch {
-	case !poolNamePattern.MatchString(name):
-		return errors.New("use a name of 1 to 32 of a-z, 0-9, '-' and '_'")
-	case name == "default" || name == "original":
-		return errors.New("`vmctl vm disk move` gives that name another meaning")
-	}
-	return nil
-}
-
-// WithoutPools returns the disks without their pools, which are no part of the virtual hardware.
-func WithoutPools(disks []Disk) []Disk {
-	disks = slices.Clone(disks)
-	for i := range disks {
-		disks[i].Pool, disks[i].ReplicaPool = "", ""
-	}
-	return disks
-}
-
-// PoolForCopy returns the pool in which the other host creates its copy of the disk, or "" for that
-// host's default pool. ownPool is the pool that holds the disk on this host. After a failover that is
-// the replica's pool, and the other copy then belongs in the disk's.
-func (d Disk) PoolForCopy(ownPool string) string {
-	switch {
-	case d.IsFirmwareOrTPM():
-		return LocalPool
-	case d.ReplicaPool == "" || d.ReplicaPool == ownPool && d.Pool != "":
-		return d.Pool
-	}
-	return d.ReplicaPool
-}
 
 // pendingFilesName is a file in the directory of a guest that is being created. It lists the disks
 // that are created outside that directory, so that they are deleted if the creation is interrupted.

@@ -10,6 +10,7 @@ import (
 
 	"vmctl/vm/postcopy"
 	"vmctl/vm/qmp"
+	"vmctl/vm/specs"
 )
 
 // In post-copy a guest resumes before its memory has arrived: QEMU has the device state and
@@ -122,6 +123,6 @@ func (m *Machine) auxiliaryRAMBlocks(ctx context.Context, flash, vram []byte, sy
 }
 
 // ReattachPostcopy reattaches to a post-copy transfer after an agent restart; see postcopy.Reattach.
-func ReattachPostcopy(ctx context.Context, qemuPID int, l Layout, memory Size) (*postcopy.Source, error) {
+func ReattachPostcopy(ctx context.Context, qemuPID int, l Layout, memory specs.Size) (*postcopy.Source, error) {
 	return postcopy.Reattach(ctx, qemuPID, l.RAMPath(), ramBlock, int64(memory))
 }

@@ -12,6 +12,7 @@ import (
 
 	"vmctl/vm/guard"
 	"vmctl/vm/postcopy"
+	"vmctl/vm/specs"
 )
 
 // withRAMOnTmpfs returns l with the memory file on tmpfs, as in production.
@@ -53,15 +54,15 @@ func servePages(ctx context.Context, feed *postcopy.Source, memory *os.File) (re
 // second agent can take over the transfer. The guest then continues where it stopped and can
 // reboot.
 func TestPostcopy(t *testing.T) {
-	for name, change := range map[string]func(*Spec){
-		"plain":  func(s *Spec) { s.NICs = []NIC{{}} },
-		"screen": func(s *Spec) { s.Display = DisplayVNC },
+	for name, change := range map[string]func(*specs.Spec){
+		"plain":  func(s *specs.Spec) { s.NICs = []specs.NIC{{}} },
+		"screen": func(s *specs.Spec) { s.Display = specs.DisplayVNC },
 	} {
 		t.Run(name, func(t *testing.T) { testPostcopy(t, change) })
 	}
 }
 
-func testPostcopy(t *testing.T, change func(*Spec)) {
+func testPostcopy(t *testing.T, change func(*specs.Spec)) {
 	p := realPlatform(t)
 	r := testRequest(t, change)
 	r.Layout = withRAMOnTmpfs(t, r.Layout)

@@ -6,6 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"vmctl/vm/specs"
 )
 
 // ErrMissingPrerequisite means that the host lacks something that the guest needs, such as a
@@ -15,9 +17,9 @@ var ErrMissingPrerequisite = errors.New("this host lacks what the guest needs")
 
 // CheckPrerequisites returns an ErrMissingPrerequisite that lists everything the host lacks for the
 // guest, or nil. The guest must not be running on this host.
-func (p Platform) CheckPrerequisites(s Spec) error {
+func (p Platform) CheckPrerequisites(s specs.Spec) error {
 	var missing []error
-	if s.Accel == AccelKVM && p.KVMDevicePath != "" {
+	if s.Accel == specs.AccelKVM && p.KVMDevicePath != "" {
 		if err := checkKVM(p.KVMDevicePath); err != nil {
 			missing = append(missing, err)
 		}
@@ -30,9 +32,9 @@ func (p Platform) CheckPrerequisites(s Spec) error {
 	for i, nic := range s.NICs {
 		var err error
 		switch nic.Type {
-		case NICBridge:
+		case specs.NICBridge:
 			err = p.Network.CheckBridge(nic.Bridge)
-		case NICTap:
+		case specs.NICTap:
 			err = p.Network.CheckTap(s.TapName(i))
 		}
 		for _, text := range nic.Forward {

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"vmctl/vm/specs"
 )
 
 // TestCheckPrerequisites checks that all missing prerequisites are reported in one error.
@@ -16,7 +18,7 @@ func TestCheckPrerequisites(t *testing.T) {
 		t.Fatal(err)
 	}
 	port := taken.Addr().String()
-	spec := Spec{Name: "web", NICs: []NIC{{Type: NICBridge, Bridge: "br9"}, {Type: NICUser, Forward: []string{"tcp:" + port + ":80"}}}}
+	spec := specs.Spec{Name: "web", NICs: []specs.NIC{{Type: specs.NICBridge, Bridge: "br9"}, {Type: specs.NICUser, Forward: []string{"tcp:" + port + ":80"}}}}
 	missing := errors.New("no such bridge: br9")
 	platform := Platform{Network: &fakeNetwork{bridge: missing}}
 	checkErr := platform.CheckPrerequisites(spec)
@@ -34,16 +36,16 @@ func TestCheckPrerequisites(t *testing.T) {
 // TestKVMPrerequisite checks that KVM may become available later, and that only KVM guests need it.
 func TestKVMPrerequisite(t *testing.T) {
 	platform := Platform{KVMDevicePath: filepath.Join(t.TempDir(), "kvm")}
-	if err := platform.CheckPrerequisites(Spec{Accel: AccelKVM}); !errors.Is(err, ErrMissingPrerequisite) || !errors.Is(err, os.ErrNotExist) {
+	if err := platform.CheckPrerequisites(specs.Spec{Accel: specs.AccelKVM}); !errors.Is(err, ErrMissingPrerequisite) || !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("missing KVM device: %v", err)
 	}
-	if err := platform.CheckPrerequisites(Spec{Accel: AccelTCG}); err != nil {
+	if err := platform.CheckPrerequisites(specs.Spec{Accel: specs.AccelTCG}); err != nil {
 		t.Errorf("a TCG guest without a KVM device: %v", err)
 	}
 	if err := os.WriteFile(platform.KVMDevicePath, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := platform.CheckPrerequisites(Spec{Accel: AccelKVM}); err != nil {
+	if err := platform.CheckPrerequisites(specs.Spec{Accel: specs.AccelKVM}); err != nil {
 		t.Errorf("after the KVM device appeared: %v", err)
 	}
 }

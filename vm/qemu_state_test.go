@@ -9,11 +9,11 @@ import (
 	"strings"
 	"testing"
 
-	"vmctl/vm/host"
+	"vmctl/vm/specs"
 )
 
 // putDisk writes the counting boot sector to a disk of the guest.
-func putDisk(t *testing.T, l Layout, d Disk) {
+func putDisk(t *testing.T, l Layout, d specs.Disk) {
 	t.Helper()
 	path := filepath.Join(shortDir(t), "boot.raw")
 	boot, err := os.ReadFile("testdata/boot/disk.bin")
@@ -42,7 +42,7 @@ func putKernel(t *testing.T, l Layout) {
 	}
 }
 
-func putRAM(t *testing.T, l Layout, size Size) {
+func putRAM(t *testing.T, l Layout, size specs.Size) {
 	t.Helper()
 	if err := os.WriteFile(l.RAMPath(), nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -62,12 +62,12 @@ func sectorCount(t *testing.T, path string) uint64 {
 	return uint64(binary.LittleEndian.Uint32(data[512:]))
 }
 
-var qemuCases = map[string]Spec{
-	"raw":       {Disks: []Disk{{}}},
-	"qcow2":     {Disks: []Disk{{Format: FormatQcow2}}, CPUs: 2},
-	"two disks": {Disks: []Disk{{Format: FormatQcow2}, {Preallocate: true}}, NICs: []NIC{{}}},
-	"kernel":    {Kernel: "/k", Initrd: "/i", Append: "a=b, c", Disks: []Disk{{}}, NICs: []NIC{{}, {}}},
-	"queues":    {Disks: []Disk{{}, {}}, CPUs: 2, Queues: 2},
+var qemuCases = map[string]specs.Spec{
+	"raw":       {Disks: []specs.Disk{{}}},
+	"qcow2":     {Disks: []specs.Disk{{Format: specs.FormatQcow2}}, CPUs: 2},
+	"two disks": {Disks: []specs.Disk{{Format: specs.FormatQcow2}, {Preallocate: true}}, NICs: []specs.NIC{{}}},
+	"kernel":    {Kernel: "/k", Initrd: "/i", Append: "a=b, c", Disks: []specs.Disk{{}}, NICs: []specs.NIC{{}, {}}},
+	"queues":    {Disks: []specs.Disk{{}, {}}, CPUs: 2, Queues: 2},
 	"no disk":   {Kernel: "/k", RNG: new(bool), GuestAgent: new(bool), PVPanic: new(bool)},
 }
 
@@ -78,7 +78,7 @@ func TestQEMUStateLoadsOnReplica(t *testing.T) {
 	for name, s := range qemuCases {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s.Name, s.Memory = "count", 32*MiB
+			s.Name, s.Memory = "count", 32*specs.MiB
 			s = s.WithDefaults(h)
 			here, there := testLayout(t, s.UUID), testLayout(t, s.UUID)
 			for _, d := range s.Disks {
@@ -140,7 +140,7 @@ func TestQEMUStateLoadsOnReplica(t *testing.T) {
 	}
 }
 
-func checkBoot(t *testing.T, s Spec, lines []string) {
+func checkBoot(t *testing.T, s specs.Spec, lines []string) {
 	t.Helper()
 	text := strings.Join(lines, "\n")
 	size := "00000000"
@@ -160,12 +160,12 @@ func checkBoot(t *testing.T, s Spec, lines []string) {
 func TestQEMUTakesLargestGuest(t *testing.T) {
 	t.Parallel()
 	h := realHost(t)
-	s := Spec{Name: "big", CPUs: 4, Memory: 32 * MiB, CPU: host.BaselineCPU}
-	for range maxDisks {
-		s.Disks = append(s.Disks, Disk{})
+	s := specs.Spec{Name: "big", CPUs: 4, Memory: 32 * specs.MiB, CPU: specs.BaselineCPU}
+	for range specs.MaxDisks {
+		s.Disks = append(s.Disks, specs.Disk{})
 	}
-	for range maxNICs {
-		s.NICs = append(s.NICs, NIC{})
+	for range specs.MaxNICs {
+		s.NICs = append(s.NICs, specs.NIC{})
 	}
 	s = s.WithDefaults(h)
 	l := testLayout(t, s.UUID)

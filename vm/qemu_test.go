@@ -16,6 +16,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"vmctl/vm/specs"
 )
 
 // These tests run the generated command lines in a real QEMU. The guests are the tiny programs in
@@ -25,7 +27,7 @@ const qemuTestTimeout = 60 * time.Second // generous, as the test host may be bu
 
 func realHost(t *testing.T) Host {
 	t.Helper()
-	h, err := ProbeHost(AccelTCG)
+	h, err := ProbeHost(specs.AccelTCG)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"vmctl/vm/specs"
 )
 
 // idleObservation is how long a test watches a QEMU that must not execute.
@@ -88,7 +90,7 @@ func (p *qemuProcess) evidence() executionEvidence {
 func TestQEMUWaitsWithoutExecuting(t *testing.T) {
 	t.Parallel()
 	h := realHost(t)
-	s := Spec{Name: "count", Memory: 32 * MiB, CPUs: 2, Disks: []Disk{{}}}.WithDefaults(h)
+	s := specs.Spec{Name: "count", Memory: 32 * specs.MiB, CPUs: 2, Disks: []specs.Disk{{}}}.WithDefaults(h)
 	here, there := testLayout(t, s.UUID), testLayout(t, s.UUID)
 	putDisk(t, here, s.Disks[0])
 	putRAM(t, here, s.Memory)

@@ -14,7 +14,7 @@ func (m *Machine) blockDevice(i int) BlockDevice {
 	d := m.Spec().Disks[i]
 	return BlockDevice{
 		Monitor: m.monitor, SlotNumber: m.Spec().DiskSlotNumber(i), Name: d.Name, Preallocated: d.Preallocate,
-		ThrottleID: m.Spec().DiskThrottleID(i), Limits: m.Spec().Limits, images: &m.images,
+		ThrottleID: DiskThrottleID(m.Spec(), i), Limits: m.Spec().Limits, images: &m.images,
 	}
 }
 

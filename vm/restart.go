@@ -1,8 +1,11 @@
 package vm
 
 import (
+	"cmp"
 	"fmt"
 	"time"
+
+	"vmctl/vm/specs"
 )
 
 // maxBackoff caps the delay before a restart.
@@ -17,7 +20,7 @@ const maxBackoff = 10 * time.Minute
 //   - A guest killed at lease expiry has not failed and always restarts.
 //   - A guest terminated by another program, such as the service manager, restarts a limited number
 //     of times.
-func DecideRestart(policy Restart, earlierRestarts []time.Time, now time.Time, exit ExitReason) (restart bool, delay time.Duration, reason string) {
+func DecideRestart(policy specs.Restart, earlierRestarts []time.Time, now time.Time, exit ExitReason) (restart bool, delay time.Duration, reason string) {
 	switch {
 	case exit == ExitStopped:
 		return false, 0, "it was stopped on request"
@@ -26,15 +29,15 @@ func DecideRestart(policy Restart, earlierRestarts []time.Time, now time.Time, e
 	case exit == ExitLeaseRevoked:
 		return false, 0, "this host lost the right to run it"
 	case exit == ExitSignaled:
-		if policy.Policy == RestartNever || policy.Policy == "" {
-			policy = Restart{}.defaults()
+		if policy.Policy == specs.RestartNever || policy.Policy == "" {
+			policy = specs.Restart{}.WithDefaults()
 		}
-	case policy.Policy != RestartAlways && policy.Policy != RestartOnFailure:
-		return false, 0, "restart policy is " + orDefault(policy.Policy, RestartNever)
-	case exit == ExitShutdown && policy.Policy == RestartOnFailure:
+	case policy.Policy != specs.RestartAlways && policy.Policy != specs.RestartOnFailure:
+		return false, 0, "restart policy is " + cmp.Or(policy.Policy, specs.RestartNever)
+	case exit == ExitShutdown && policy.Policy == specs.RestartOnFailure:
 		return false, 0, "the guest shut itself down, which is not a failure"
 	}
-	window := seconds(policy.WindowSeconds)
+	window := policy.Window()
 	recent := 0
 	for _, t := range earlierRestarts {
 		if now.Sub(t) < window {
@@ -44,20 +47,9 @@ func DecideRestart(policy Restart, earlierRestarts []time.Time, now time.Time, e
 	if recent >= policy.Attempts {
 		return false, 0, fmt.Sprintf("it was restarted %d times within %v. Look at its log, then start it by hand", recent, window)
 	}
-	delay = min(seconds(policy.BackoffSeconds), maxBackoff)
+	delay = min(policy.Backoff(), maxBackoff)
 	for range recent {
 		delay = min(2*delay, maxBackoff)
 	}
 	return true, delay, fmt.Sprintf("%s: restart %d of %d within %v", exit, recent+1, policy.Attempts, window)
 }
-
-// LivenessTimeout returns how long a guest may show no sign of life before it counts as crashed.
-// Zero disables the check.
-func (r Restart) LivenessTimeout() time.Duration {
-	if r.OnCrash == "" || r.Policy == RestartNever {
-		return 0
-	}
-	return seconds(orDefault(r.SilenceSeconds, defaultSilence))
-}
-
-func seconds(n float64) time.Duration { return time.Duration(n * float64(time.Second)) }

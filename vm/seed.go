@@ -6,24 +6,25 @@ import (
 	"os"
 
 	"vmctl/vm/cloudinit"
+	"vmctl/vm/specs"
 )
 
 // seedArguments returns the QEMU arguments of the cloud-init seed disk. It is the last disk on the
 // bus, so it does not change the other disks' names in the guest.
-func seedArguments(s Spec, l Layout) []string {
+func seedArguments(s specs.Spec, l Layout) []string {
 	if s.CloudInit == nil {
 		return nil
 	}
 	return []string{
 		"-blockdev", "driver=file,node-name=seed,filename=" + escapeOption(l.CloudInitSeedPath()) + ",read-only=on",
-		"-device", rootBusDevice(deviceDisk, "seed0", slotSeed) + ",drive=seed,num-queues=1,serial=cloud-init" + s.queueOptions(),
+		"-device", rootBusDevice(specs.DriverVirtioBlk, "seed0", slotSeed) + ",drive=seed,num-queues=1,serial=cloud-init" + queueOptions(s),
 	}
 }
 
 // WriteCloudInitSeed writes the cloud-init seed disk of a guest that is running or about to start
 // on this host. The file is overwritten in place, so a running guest sees the new content at its
 // next boot.
-func WriteCloudInitSeed(s Spec, l Layout) (err error) {
+func WriteCloudInitSeed(s specs.Spec, l Layout) (err error) {
 	if s.CloudInit == nil {
 		return nil
 	}

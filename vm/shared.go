@@ -2,35 +2,18 @@ package vm
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"os"
-	"regexp"
-	"slices"
-	"strings"
 
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 	"vmctl/vm/qmp"
+	"vmctl/vm/specs"
 )
 
-// IsShared reports whether the disk has a single copy, in a pool that both hosts use.
-func (d Disk) IsShared() bool { return d.Volume != "" }
-
-// HasSharedDisks reports whether any disk is in a shared pool.
-func (s Spec) HasSharedDisks() bool { return slices.ContainsFunc(s.Disks, Disk.IsShared) }
-
-// SharedDisks returns the disks that are in shared pools.
-func (s Spec) SharedDisks() []Disk {
-	return slices.DeleteFunc(slices.Clone(s.Disks), func(d Disk) bool { return !d.IsShared() })
-}
-
-// LocalDisks returns the disks of which each host has its own copy. Only they are replicated.
-func (s Spec) LocalDisks() []Disk { return slices.DeleteFunc(slices.Clone(s.Disks), Disk.IsShared) }
-
 // IsSharedNode reports whether a QEMU block node is the top node of a shared disk.
-func (s Spec) IsSharedNode(name string) bool {
+func IsSharedNode(s specs.Spec, name string) bool {
 	for i, d := range s.Disks {
 		if InitialBlockNodes(s.DiskSlotNumber(i)).Top == name {
 			return d.IsShared()
@@ -39,34 +22,13 @@ func (s Spec) IsSharedNode(name string) bool {
 	return false
 }
 
-// NewVolumeName returns a name for a disk in a shared pool. Its random part keeps a restored copy of the
-// guest, even in another cluster, away from the original's volume.
-func NewVolumeName(guestName, diskName string) string {
-	return fmt.Sprintf("%s-%s-%.10s", guestName, diskName, strings.ToLower(rand.Text()))
-}
-
-var volumeNamePattern = regexp.MustCompile(`^\w[\w.-]{0,127}$`)
-
-func (s Spec) checkSharedDisks(f *problemList) {
-	for _, d := range s.SharedDisks() {
-		switch {
-		case !volumeNamePattern.MatchString(d.Volume) || d.Pool == "":
-			f.add("disk %q: vmctl chooses the volume of a disk in a shared pool; leave it out", d.Name)
-		case s.Protection.ResumesOnFailover():
-			f.add("disk %q: protection %s rolls a replica back to a checkpoint, and the shared pool %s has one copy; use protection restart, or a pool that is not shared, such as pool=%s", d.Name, s.Protection.Level, d.Pool, LocalPool)
-		case d.ReplicaPool != "":
-			f.add("disk %q: a disk in the shared pool %s has no replica; leave out replica-pool", d.Name, d.Pool)
-		case d.Format != FormatRaw: // during a migration, two QEMUs have the disk open
-			f.add("disk %q: a disk in the shared pool %s must have the format raw", d.Name, d.Pool)
-		}
-	}
-}
-
 // sharedPaths returns the paths of a guest's shared disks.
-func sharedPaths(s Spec, l Layout) []string { return DiskPaths(Spec{Disks: s.SharedDisks()}, l, false) }
+func sharedPaths(s specs.Spec, l Layout) []string {
+	return DiskPaths(specs.Spec{Disks: s.SharedDisks()}, l, false)
+}
 
 // writeCephConfig gives the guest's QEMU the configuration and the keys for its RBD images, if it has any.
-func writeCephConfig(ctx context.Context, s Spec, l Layout) error {
+func writeCephConfig(ctx context.Context, s specs.Spec, l Layout) error {
 	config, err := disk.CephConfigWithKeys(ctx, sharedPaths(s, l))
 	if err != nil || config == nil {
 		return err

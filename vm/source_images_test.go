@@ -3,6 +3,8 @@ package vm
 import (
 	"os"
 	"testing"
+
+	"vmctl/vm/specs"
 )
 
 // TestRequiredSpace checks the initial and the full space requirement for each kind of disk.
@@ -13,24 +15,24 @@ func TestRequiredSpace(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer image.Close()
-	if _, err := image.Write(make([]byte, 3*MiB)); err != nil {
+	if _, err := image.Write(make([]byte, 3*specs.MiB)); err != nil {
 		t.Fatal(err)
 	}
-	if err := image.Truncate(int64(20 * MiB)); err != nil {
+	if err := image.Truncate(int64(20 * specs.MiB)); err != nil {
 		t.Fatal(err)
 	}
 	for name, c := range map[string]struct {
-		disk          Disk
+		disk          specs.Disk
 		here, replica DiskSpaceRequirement
 	}{
-		"empty":             {Disk{Size: 10 * MiB}, DiskSpaceRequirement{0, 10}, DiskSpaceRequirement{0, 10}},
-		"empty, taken":      {Disk{Size: 10 * MiB, Preallocate: true}, DiskSpaceRequirement{10, 10}, DiskSpaceRequirement{0, 10}},
-		"a copy":            {Disk{Image: file}, DiskSpaceRequirement{3, 20}, DiskSpaceRequirement{3, 20}},
-		"a copy, larger":    {Disk{Image: file, Size: 30 * MiB}, DiskSpaceRequirement{3, 30}, DiskSpaceRequirement{3, 30}},
-		"a copy, taken":     {Disk{Image: file, Size: 30 * MiB, Preallocate: true}, DiskSpaceRequirement{30, 30}, DiskSpaceRequirement{3, 30}},
-		"a disk that is so": {Disk{Path: file}, DiskSpaceRequirement{}, DiskSpaceRequirement{3, 20}},
+		"empty":             {specs.Disk{Size: 10 * specs.MiB}, DiskSpaceRequirement{0, 10}, DiskSpaceRequirement{0, 10}},
+		"empty, taken":      {specs.Disk{Size: 10 * specs.MiB, Preallocate: true}, DiskSpaceRequirement{10, 10}, DiskSpaceRequirement{0, 10}},
+		"a copy":            {specs.Disk{Image: file}, DiskSpaceRequirement{3, 20}, DiskSpaceRequirement{3, 20}},
+		"a copy, larger":    {specs.Disk{Image: file, Size: 30 * specs.MiB}, DiskSpaceRequirement{3, 30}, DiskSpaceRequirement{3, 30}},
+		"a copy, taken":     {specs.Disk{Image: file, Size: 30 * specs.MiB, Preallocate: true}, DiskSpaceRequirement{30, 30}, DiskSpaceRequirement{3, 30}},
+		"a disk that is so": {specs.Disk{Path: file}, DiskSpaceRequirement{}, DiskSpaceRequirement{3, 20}},
 	} {
-		spec := Spec{Name: "x", Disks: []Disk{c.disk}}
+		spec := specs.Spec{Name: "x", Disks: []specs.Disk{c.disk}}
 		images, err := InspectSourceImages(t.Context(), spec, Host{})
 		if err != nil {
 			t.Fatal(err)

@@ -10,28 +10,8 @@ import (
 
 	"vmctl/vm/guard"
 	"vmctl/vm/network"
+	"vmctl/vm/specs"
 )
-
-func TestNoStandbyReason(t *testing.T) {
-	tests := map[string]struct {
-		spec       Spec
-		wantReason string
-	}{
-		"waits":       {Spec{Protection: Protection{Level: ProtectResume}, NICs: []NIC{{Type: NICBridge}, {Type: NICUser}}}, ""},
-		"unprotected": {Spec{Protection: Protection{Level: ProtectNone}}, "no checkpoints"},
-		"disks only":  {Spec{Protection: Protection{Level: ProtectRestart}}, "no checkpoints"},
-		"not wanted":  {Spec{Protection: Protection{Level: ProtectResume}, Standby: new(bool)}, "standby: false"},
-		"booted":      {Spec{Protection: Protection{Level: ProtectResume}, Recovery: Recovery{Action: RecoverRestart}}, "policy boots it"},
-		"tap":         {Spec{Protection: Protection{Level: ProtectResume}, NICs: []NIC{{}, {Type: NICTap}}}, "tap"},
-		"ports":       {Spec{Protection: Protection{Level: ProtectResume}, NICs: []NIC{{Type: NICUser, Forward: []string{"tcp:127.0.0.1:1:1"}}}}, "ports"},
-	}
-	for name, test := range tests {
-		got := test.spec.NoStandbyReason()
-		if (got == "") != (test.wantReason == "") || !strings.Contains(got, test.wantReason) {
-			t.Errorf("%s: %q", name, got)
-		}
-	}
-}
 
 // TestDisconnectedLinkState checks that a standby's tap is already active on its bridge while QEMU
 // waits. With post-copy the link must be down instead, because QEMU loads the devices before the
@@ -40,7 +20,7 @@ func TestDisconnectedLinkState(t *testing.T) {
 	for isPostcopy, want := range map[bool]network.TapLinkState{false: network.LinkUpDroppingFrames, true: network.LinkDown} {
 		p, n := testPlatform()
 		p.LaunchGuard = func(context.Context, guard.LaunchConfig) (Guard, error) { return nil, errors.New("enough") }
-		r := testRequest(t, func(s *Spec) { s.NICs = []NIC{{Bridge: "br0"}} })
+		r := testRequest(t, func(s *specs.Spec) { s.NICs = []specs.NIC{{Bridge: "br0"}} })
 		if err := os.MkdirAll(filepath.Dir(r.Layout.RAMPath()), 0o700); err != nil {
 			t.Fatal(err)
 		}

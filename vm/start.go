@@ -14,6 +14,7 @@ import (
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 	"vmctl/vm/network"
+	"vmctl/vm/specs"
 	"vmctl/vm/uffd"
 )
 
@@ -22,7 +23,7 @@ const monitorStartTimeout = 30 * time.Second
 
 // StartRequest holds the parameters of Start.
 type StartRequest struct {
-	Spec    Spec // must be complete and valid
+	Spec    specs.Spec // must be complete and valid
 	Layout  Layout
 	Host    Host
 	Options StartOptions
@@ -77,8 +78,8 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 	if request.Options.Cards, err = p.bindCards(ctx, request.Spec); err != nil {
 		return nil, err
 	}
-	request.Options.NoVhost = request.Spec.Protection.Level == ProtectFT // stopping and starting vhost-net would lengthen every pause
-	if !request.Options.NoVhost && isTrue(request.Spec.Vhost) && !request.Host.Capabilities.HasVhost() {
+	request.Options.NoVhost = request.Spec.Protection.Level == specs.ProtectFT // stopping and starting vhost-net would lengthen every pause
+	if !request.Options.NoVhost && request.Spec.EnablesVhost() && !request.Host.Capabilities.HasVhost() {
 		request.Options.NoVhost = true
 		p.Log.Warn("the guest's NICs run without vhost-net; load the module vhost_net", "vm", request.Spec.Name)
 	}
@@ -190,9 +191,7 @@ func checkStart(r StartRequest) error {
 		return fmt.Errorf("%w: it has no directory %s", ErrNotFound, r.Layout.State)
 	}
 	if !r.Options.Incoming { // skip the check for an incoming guest, because probing QEMU would delay a failover or migration
-		var unsupported problemList
-		r.Spec.checkCapabilities(&unsupported, r.Host.capabilities(), "on this host")
-		if len(unsupported) > 0 {
+		if unsupported := r.Spec.UnsupportedHardware(r.Host.capabilities(), "on this host"); len(unsupported) > 0 {
 			return fmt.Errorf("%w: %s", errLaunch, strings.Join(unsupported, "; "))
 		}
 	}
@@ -245,24 +244,24 @@ func clearRuntime(l Layout) error {
 		removeFile(l.GuestAgentSocket()), removeFile(l.VNCSocket()), removeFile(l.CloudInitSeedPath()), removeFile(l.TPMSocket()), removeFile(l.CephConfigPath()), removeFile(l.GuardConfigPath()), removeFile(l.UnreliableDirtyTrackingMarker()), removeFile(l.ActivityLogInvalidatorSocket()))
 }
 
-func attachNICs(n TapManager, s Spec, reuse bool, undo *undoList) error {
+func attachNICs(n TapManager, s specs.Spec, reuse bool, undo *undoList) error {
 	for i, nic := range s.NICs {
 		switch tap := s.TapName(i); nic.Type {
-		case NICBridge:
+		case specs.NICBridge:
 			if !reuse || n.CheckTap(tap) != nil {
 				if err := n.Attach(tap, nic.Bridge, nic.MAC, s.NICQueues(i)); err != nil {
 					return fmt.Errorf("nic %d: %w", i, err)
 				}
 			}
 			undo.add(func() error { return n.Remove(tap) })
-		case NICTap:
+		case specs.NICTap:
 			if err := n.CheckTap(tap); err != nil {
 				return fmt.Errorf("nic %d: %w", i, err)
 			}
 		default:
 			continue
 		}
-		if err := n.ApplyNICRules(s.TapName(i), guard.JailUID(s.UUID), nic.TrafficRules()); err != nil {
+		if err := n.ApplyNICRules(s.TapName(i), guard.JailUID(s.UUID), trafficRules(nic)); err != nil {
 			return fmt.Errorf("nic %d: %w", i, err)
 		}
 	}
@@ -271,15 +270,15 @@ func attachNICs(n TapManager, s Spec, reuse bool, undo *undoList) error {
 
 // ReattachTaps adds the taps of a running guest back to bridges that have lost them, and returns
 // those bridges. The error names the NICs that remain detached.
-func (p Platform) ReattachTaps(s Spec) (bridges []string, err error) {
+func (p Platform) ReattachTaps(s specs.Spec) (bridges []string, err error) {
 	for i, nic := range s.NICs {
-		if nic.Type != NICBridge {
+		if nic.Type != specs.NICBridge {
 			continue
 		}
 		joined, nicErr := p.Network.ReattachToBridge(s.TapName(i), nic.Bridge)
 		if joined {
 			bridges = append(bridges, nic.Bridge)
-			nicErr = nic.TrafficRules().AddBridgeVLAN(s.TapName(i))
+			nicErr = trafficRules(nic).AddBridgeVLAN(s.TapName(i))
 		}
 		if nicErr != nil {
 			err = errors.Join(err, fmt.Errorf("nic %d: %w", i, nicErr))
@@ -291,9 +290,9 @@ func (p Platform) ReattachTaps(s Spec) (bridges []string, err error) {
 // ConnectNICs brings up the links of a machine that was started with StartOptions.NICsDisconnected.
 func (m *Machine) ConnectNICs() error { return setLinks(m.platform.Network, m.Spec(), network.LinkUp) }
 
-func setLinks(n TapManager, s Spec, to network.TapLinkState) error {
+func setLinks(n TapManager, s specs.Spec, to network.TapLinkState) error {
 	for i, nic := range s.NICs {
-		if nic.Type == NICBridge {
+		if nic.Type == specs.NICBridge {
 			if err := n.SetLink(s.TapName(i), to); err != nil {
 				return fmt.Errorf("nic %d: %w", i, err)
 			}

@@ -7,20 +7,18 @@ import (
 	"fmt"
 	"hash/crc32"
 	"slices"
-)
 
-// tpmDiskSize is the size in bytes of the hidden disk that stores a guest's TPM state. The disk
-// holds two copies of a record, which consists of a length, a CRC-32 and swtpm's state.
-const tpmDiskSize = 1 << 20
+	"vmctl/vm/specs"
+)
 
 const tpmRecordHeaderSize = 8
 
 // tpmRecordOffsets holds the offsets of the two copies of the TPM state on its disk, in the order
 // in which they are written.
-var tpmRecordOffsets = []int{0, tpmDiskSize / 2}
+var tpmRecordOffsets = []int{0, specs.TPMDiskSize / 2}
 
 func encodeTPMRecord(state []byte) ([]byte, error) {
-	if len(state) == 0 || len(state) > tpmDiskSize/2-tpmRecordHeaderSize {
+	if len(state) == 0 || len(state) > specs.TPMDiskSize/2-tpmRecordHeaderSize {
 		return nil, fmt.Errorf("swtpm has a state of %d bytes", len(state))
 	}
 	record := binary.BigEndian.AppendUint32(nil, uint32(len(state)))
@@ -34,11 +32,11 @@ var errTPMDiskDamaged = errors.New("the disk with the state of its TPM is damage
 // newestTPMRecord returns the newest intact record on a TPM disk and the state within it, or nil if
 // no record was ever completely written.
 func newestTPMRecord(content []byte) (record, state []byte, err error) {
-	if len(content) != tpmDiskSize {
+	if len(content) != specs.TPMDiskSize {
 		return nil, nil, errTPMDiskDamaged
 	}
 	for _, at := range tpmRecordOffsets {
-		part := content[at : at+tpmDiskSize/2]
+		part := content[at : at+specs.TPMDiskSize/2]
 		end := tpmRecordHeaderSize + int(binary.BigEndian.Uint32(part))
 		if end > tpmRecordHeaderSize && end <= len(part) && crc32.ChecksumIEEE(part[tpmRecordHeaderSize:end]) == binary.BigEndian.Uint32(part[4:]) {
 			return part[:end], part[tpmRecordHeaderSize:end], nil

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/specs"
 )
 
 func tpmRecordOf(t *testing.T, state string) []byte {
@@ -21,7 +23,7 @@ func tpmRecordOf(t *testing.T, state string) []byte {
 }
 
 func tpmDiskOf(first, second []byte) []byte {
-	content := make([]byte, tpmDiskSize)
+	content := make([]byte, specs.TPMDiskSize)
 	copy(content, first)
 	copy(content[tpmRecordOffsets[1]:], second)
 	return content

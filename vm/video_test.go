@@ -15,6 +15,7 @@ import (
 
 	"vmctl/vm"
 	"vmctl/vm/qmp"
+	"vmctl/vm/specs"
 )
 
 // qemuTimeout limits any wait for QEMU. It is generous because the test host may be busy.
@@ -22,7 +23,7 @@ const qemuTimeout = time.Minute
 
 // guest is a real QEMU with a display, running only its firmware.
 type guest struct {
-	spec    vm.Spec
+	spec    specs.Spec
 	layout  vm.Layout
 	pid     int
 	monitor *qmp.Client
@@ -30,7 +31,7 @@ type guest struct {
 
 func launch(t *testing.T, o vm.StartOptions) *guest {
 	t.Helper()
-	host, err := vm.ProbeHost(vm.AccelTCG)
+	host, err := vm.ProbeHost(specs.AccelTCG)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -39,7 +40,7 @@ func launch(t *testing.T, o vm.StartOptions) *guest {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	g := &guest{spec: vm.Spec{Name: "video", Memory: 64 * vm.MiB, Accel: vm.AccelTCG, Display: vm.DisplayVNC}.WithDefaults(host)}
+	g := &guest{spec: specs.Spec{Name: "video", Memory: 64 * specs.MiB, Accel: specs.AccelTCG, Display: specs.DisplayVNC}.WithDefaults(host)}
 	g.layout = vm.Layout{State: dir, Runtime: dir, RAMFile: filepath.Join(dir, "ram")}
 	if err := errors.Join(os.WriteFile(g.layout.RAMPath(), nil, 0o600), os.Truncate(g.layout.RAMPath(), int64(g.spec.MemoryFileSize()))); err != nil {
 		t.Fatal(err)

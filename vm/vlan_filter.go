@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 
-	"vmctl/vm/host"
+	"vmctl/vm/specs"
 )
 
 const (
@@ -22,7 +22,9 @@ const (
 
 // mayLoseVLANFilter reports whether the machine can run on a QEMU before 8.2, which empties a virtio NIC's list of
 // VLANs while it loads a state. The guest's VLAN interfaces would then receive nothing until it reboots.
-func (s Spec) mayLoseVLANFilter() bool { return !host.IsMachineTypeAtLeast(s.Machine, "8.2", "9.4.0") }
+func mayLoseVLANFilter(s specs.Spec) bool {
+	return !specs.IsMachineTypeAtLeast(s.Machine, "8.2", "9.4.0")
+}
 
 // withoutVLANFilters returns a copy of a device state in which no virtio NIC has negotiated a VLAN filter. QEMU
 // then passes every VLAN, as vhost-net always does, and still accepts the driver's changes of the list.

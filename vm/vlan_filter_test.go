@@ -6,6 +6,8 @@ import (
 	"os"
 	"slices"
 	"testing"
+
+	"vmctl/vm/specs"
 )
 
 // subscribeToVLAN does what a driver does for a VLAN interface, through the legacy interface of each virtio NIC.
@@ -27,7 +29,7 @@ func subscribeToVLAN(t *testing.T, m *Machine, id uint16) {
 		}
 		// The control queue's first descriptor holds the command, and the second takes the answer.
 		const commandAt, controlQueue, featureControlQueue = 32 << 10, 2, 1 << 17
-		base, le := uint64(8*MiB)+uint64(i)<<16, binary.LittleEndian
+		base, le := uint64(8*specs.MiB)+uint64(i)<<16, binary.LittleEndian
 		ring := make([]byte, commandAt)
 		le.PutUint64(ring, base+commandAt)
 		copy(ring[8:], []byte{4, 0, 0, 0, 1, 0, 1, 0})
@@ -72,14 +74,14 @@ func nicsReceivingVLAN(t *testing.T, m *Machine, id int) (n int) {
 }
 
 func TestGuestKeepsItsVLANsAcrossResume(t *testing.T) {
-	for name, change := range map[string]func(*Spec){
-		"modern":              func(*Spec) {},
-		"legacy":              func(s *Spec) { s.Virtio = VirtioLegacy },
-		"32 bits of features": func(s *Spec) { s.Virtio, s.Machine = VirtioLegacy, "pc-q35-7.1" },
+	for name, change := range map[string]func(*specs.Spec){
+		"modern":              func(*specs.Spec) {},
+		"legacy":              func(s *specs.Spec) { s.Virtio = specs.VirtioLegacy },
+		"32 bits of features": func(s *specs.Spec) { s.Virtio, s.Machine = specs.VirtioLegacy, "pc-q35-7.1" },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p, r := realPlatform(t), testRequest(t, func(s *Spec) { s.NICs = []NIC{{}, {}}; change(s) })
+			p, r := realPlatform(t), testRequest(t, func(s *specs.Spec) { s.NICs = []specs.NIC{{}, {}}; change(s) })
 			m := mustStart(t, p, r)
 			awaitCount(t, r.Layout, 1)
 			must(t, m.StopCPUs(t.Context()))

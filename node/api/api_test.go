@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 func TestEveryCallReachesItsBackend(t *testing.T) {
@@ -105,7 +105,7 @@ func TestCodesAndStatus(t *testing.T) {
 	for _, plain := range []struct {
 		err  error
 		code Code
-	}{{io.ErrUnexpectedEOF, Failed}, {&vm.SpecError{Problems: []string{"x"}}, Usage}, {context.DeadlineExceeded, Failed}} {
+	}{{io.ErrUnexpectedEOF, Failed}, {&specs.SpecError{Problems: []string{"x"}}, Usage}, {context.DeadlineExceeded, Failed}} {
 		f.err = plain.err
 		_, err := newTestClient(t, socket).VM(t.Context(), "web")
 		if AsError(err).Code != plain.code {

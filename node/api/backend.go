@@ -7,14 +7,14 @@ import (
 	"net/http"
 	"time"
 
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // GuestManager creates, changes, lists and removes guests.
 type GuestManager interface {
 	// Create creates a guest. force skips the checks of failover capacity, disk space and MAC
 	// addresses.
-	Create(ctx context.Context, spec vm.Spec, force bool) (VM, error)
+	Create(ctx context.Context, spec specs.Spec, force bool) (VM, error)
 	// Change applies a partial spec, in YAML or JSON, to a guest. force skips the same checks as in
 	// Create.
 	Change(ctx context.Context, name string, change []byte, force bool) (VM, error)

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"testing"
 
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // fakeBackend records the calls that it receives and returns preset results.
@@ -46,7 +46,7 @@ func (f *fakeBackend) recorded() []string {
 	return append([]string(nil), f.calls...)
 }
 
-func (f *fakeBackend) Create(_ context.Context, spec vm.Spec, force bool) (VM, error) {
+func (f *fakeBackend) Create(_ context.Context, spec specs.Spec, force bool) (VM, error) {
 	f.record("create %s %v%s", spec.Name, spec.Memory, forceSuffix(force))
 	return f.vm, f.err
 }

@@ -5,7 +5,7 @@ import (
 	"context"
 	"net/http"
 
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // RenameOptions holds the new name of a guest.
@@ -15,8 +15,8 @@ type RenameOptions struct {
 
 // SpecPreview is the outcome that a spec would have.
 type SpecPreview struct {
-	Current *vm.Spec `json:"current"` // null if the guest does not exist
-	Spec    vm.Spec  `json:"spec"`    // with all defaults
+	Current *specs.Spec `json:"current"` // null if the guest does not exist
+	Spec    specs.Spec  `json:"spec"`    // with all defaults
 	// NeedsRestart says why the change is possible only while the guest is stopped.
 	NeedsRestart string `json:"needs_restart,omitempty"`
 	// CannotRestart says why a running guest would lack the capacity to start again. --force skips that check.

@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"net/url"
 
-	"vmctl/vm"
+	"vmctl/vm/specs"
 	"vmctl/vm/tune"
 )
 
@@ -19,11 +19,11 @@ type GuestTuningResult struct {
 // DeviceManager adds and removes the disks and NICs of guests, including running guests.
 type DeviceManager interface {
 	// AddDisk attaches a disk to a guest.
-	AddDisk(ctx context.Context, name string, d vm.Disk, force bool) (VM, error)
+	AddDisk(ctx context.Context, name string, d specs.Disk, force bool) (VM, error)
 	// RemoveDisk detaches a disk. The disk's file is deleted only if deleteFile is set.
 	RemoveDisk(ctx context.Context, name, disk string, deleteFile bool) (VM, error)
 	// AddNIC attaches a NIC to a guest.
-	AddNIC(ctx context.Context, name string, n vm.NIC, force bool) (VM, error)
+	AddNIC(ctx context.Context, name string, n specs.NIC, force bool) (VM, error)
 	// RemoveNIC removes a NIC, identified by its MAC address or its position in the spec.
 	RemoveNIC(ctx context.Context, name, nic string) (VM, error)
 	// Tune adapts an imported Linux guest to QEMU, by running a script in it through the QEMU
@@ -61,16 +61,16 @@ func (b *Backend) tune(r request) (GuestTuningResult, error) {
 
 // readSpecItem parses the request body, which describes one disk or NIC. It returns a spec with
 // that device as the only entry of list, which is "disks" or "nics".
-func readSpecItem(r *http.Request, list string) (vm.Spec, error) {
+func readSpecItem(r *http.Request, list string) (specs.Spec, error) {
 	var item map[string]json.RawMessage
 	if err := readJSON(r, &item); err != nil {
-		return vm.Spec{}, err
+		return specs.Spec{}, err
 	}
 	specJSON, err := json.Marshal(map[string]any{list: []any{item}})
 	if err != nil || item == nil {
-		return vm.Spec{}, Errorf(Usage, "read the request: the body is not a JSON object")
+		return specs.Spec{}, Errorf(Usage, "read the request: the body is not a JSON object")
 	}
-	return vm.ParseSpec(specJSON)
+	return specs.ParseSpec(specJSON)
 }
 
 // DeviceClient is the client for adding and removing a guest's disks and NICs. Its methods take the kind

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"vmctl/vm"
 	"vmctl/vm/cloudinit"
+	"vmctl/vm/specs"
 	"vmctl/vm/tune"
 )
 
@@ -92,7 +92,7 @@ func (s schemaRegistry) schemaFor(t reflect.Type) object {
 	switch t {
 	case reflect.TypeFor[Time](), reflect.TypeFor[time.Time]():
 		return object{"type": "string", "format": "date-time"}
-	case reflect.TypeFor[vm.Size]():
+	case reflect.TypeFor[specs.Size]():
 		return object{"oneOf": []object{{"type": "string"}, {"type": "integer", "format": "int64"}}, "description": "bytes, or a size such as 2G"}
 	}
 	switch t.Kind() {
@@ -130,9 +130,9 @@ func (s schemaRegistry) schemaFor(t reflect.Type) object {
 }
 
 // schemaName returns the name of a struct type in the OpenAPI document. That is the type's name,
-// prefixed with its package unless the package is api or model. Generated clients depend on the
-// names, so a type that is renamed or moved needs a case here, or an entry in releasedSchemaNames, to
-// keep its released name.
+// prefixed with its package unless the package is api or model. The parts of a spec have the prefix
+// Vm. Generated clients depend on the names, so a type that is renamed or moved needs a case here, or
+// an entry in releasedSchemaNames, to keep its released name.
 func schemaName(t reflect.Type) string {
 	switch t {
 	case reflect.TypeFor[errorResponse]():
@@ -145,9 +145,9 @@ func schemaName(t reflect.Type) string {
 		return "Promoting"
 	case reflect.TypeFor[resizeRequest]():
 		return "Resizing"
-	case reflect.TypeFor[vm.Drive]():
+	case reflect.TypeFor[specs.Drive]():
 		return "CdromDrive"
-	case reflect.TypeFor[vm.Limits]():
+	case reflect.TypeFor[specs.Limits]():
 		return "LimitsLimits"
 	case reflect.TypeFor[cloudinit.CloudInit]():
 		return "SeedCloudInit"
@@ -160,7 +160,11 @@ func schemaName(t reflect.Type) string {
 	if released, ok := releasedSchemaNames[name]; ok && path.Base(t.PkgPath()) == "api" {
 		return released
 	}
-	if pkg := path.Base(t.PkgPath()); pkg != "api" && pkg != "model" {
+	switch pkg := path.Base(t.PkgPath()); pkg {
+	case "api", "model":
+	case "specs":
+		name = "vm" + name
+	default:
 		name = pkg + name
 	}
 	return strings.ToUpper(name[:1]) + name[1:]
@@ -181,7 +185,7 @@ func (s schemaRegistry) fields(t reflect.Type) (fields object, required []string
 			required = append(required, more...)
 			continue
 		case name == "spec":
-			f.Type = reflect.TypeFor[vm.Spec]()
+			f.Type = reflect.TypeFor[specs.Spec]()
 		}
 		name = cmp.Or(name, f.Name)
 		if fields[name] = s.schemaFor(f.Type); !strings.Contains(options, "omit") {

@@ -5,7 +5,7 @@ import (
 	"context"
 	"net/http"
 
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // GuestPlacement names the node on which a new guest should be created.
@@ -17,7 +17,7 @@ type GuestPlacement struct {
 // GuestPlacer chooses the owners of new guests.
 type GuestPlacer interface {
 	// PlaceGuest changes nothing. The spec may have URLs in place of images that are not downloaded yet.
-	PlaceGuest(ctx context.Context, spec vm.Spec) (GuestPlacement, error)
+	PlaceGuest(ctx context.Context, spec specs.Spec) (GuestPlacement, error)
 }
 
 const placementPattern = "POST /v1/placement"
@@ -27,7 +27,7 @@ func (b *Backend) placeGuest(r request) (GuestPlacement, error) {
 	if err != nil {
 		return GuestPlacement{}, err
 	}
-	spec, err := vm.ParseSpec(body)
+	spec, err := specs.ParseSpec(body)
 	if err != nil {
 		return GuestPlacement{}, err
 	}

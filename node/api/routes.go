@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Route is an entry of the API's route table.
@@ -78,9 +78,9 @@ func Routes() []Route {
 
 		// Guests
 		{"GET /v1/vms", Look, "list guests", "offset limit", returnsJSON((*Backend).listVMs)},
-		{"POST /v1/vms", Administer, "create a guest", "force?", parsing[vm.Spec](returnsJSON((*Backend).createVM))},
+		{"POST /v1/vms", Administer, "create a guest", "force?", parsing[specs.Spec](returnsJSON((*Backend).createVM))},
 		{"GET /v1/vms/{vm}", Look, "show a guest", "", onOwner(returnsJSON((*Backend).showVM))},
-		{"PATCH /v1/vms/{vm}", Administer, "update the given spec fields; lists are replaced entirely", "force?", onOwner(parsing[vm.Spec](returnsJSON((*Backend).updateVM)))},
+		{"PATCH /v1/vms/{vm}", Administer, "update the given spec fields; lists are replaced entirely", "force?", onOwner(parsing[specs.Spec](returnsJSON((*Backend).updateVM)))},
 		{"DELETE /v1/vms/{vm}", Administer, "remove a guest with its disks", "force?", onOwner(returnsJSON((*Backend).removeVM))},
 		{"POST /v1/vms/{vm}/start", Operate, "start a guest", "force?", onOwner(returnsJSON(lifecycle(Start)))},
 		{"POST /v1/vms/{vm}/stop", Operate, "shut a guest down", "timeout", onOwner(returnsJSON(lifecycle(Stop)))},
@@ -98,11 +98,11 @@ func Routes() []Route {
 		{"DELETE /v1/vms/{vm}/kept/{epoch}", Administer, "remove diverged disks", "here?", returnsJSON((*Backend).removeDiverged)},
 
 		// Guest hardware
-		{"POST /v1/vms/{vm}/disks", Administer, "add a disk", "force?", onOwner(parsing[vm.Disk](returnsJSON((*Backend).addDisk)))},
+		{"POST /v1/vms/{vm}/disks", Administer, "add a disk", "force?", onOwner(parsing[specs.Disk](returnsJSON((*Backend).addDisk)))},
 		{"DELETE /v1/vms/{vm}/disks/{disk}", Administer, "remove a disk", "delete?", onOwner(returnsJSON((*Backend).removeDisk))},
 		{"POST /v1/vms/{vm}/disks/{disk}/resize", Administer, "enlarge a disk", "force?", onOwner(exchangesJSON((*Backend).resizeDisk))},
 		{"POST /v1/vms/{vm}/disks/{disk}/move", Administer, "relocate a disk", "", onOwner(reportsProgress((*Backend).moveDisk))},
-		{"POST /v1/vms/{vm}/nics", Administer, "add a NIC", "force?", onOwner(parsing[vm.NIC](returnsJSON((*Backend).addNIC)))},
+		{"POST /v1/vms/{vm}/nics", Administer, "add a NIC", "force?", onOwner(parsing[specs.NIC](returnsJSON((*Backend).addNIC)))},
 		{"DELETE /v1/vms/{vm}/nics/{nic}", Administer, "remove a NIC", "", onOwner(returnsJSON((*Backend).removeNIC))},
 		{"POST /v1/vms/{vm}/tune", Administer, "tune a guest through its guest agent", "dry_run?", onOwner(returnsJSON((*Backend).tune))},
 	}, optional(func(b *Backend) bool { return b.Snapshotter != nil }, []Route{
@@ -148,9 +148,9 @@ func Routes() []Route {
 		{"DELETE /v1/devices", Administer, "remove the mapping of a host device", "name", returnsJSON((*Backend).removeDevice)},
 	}), optional(func(b *Backend) bool { return b.Editor != nil }, []Route{
 		{"POST /v1/vms/{vm}/rename", Administer, "rename a guest", "", onOwner(exchangesJSON((*Backend).renameVM))},
-		{previewPattern, Administer, "show the outcome of a spec without applying it", "", onOwner(parsing[vm.Spec](returnsJSON((*Backend).previewVM)))},
+		{previewPattern, Administer, "show the outcome of a spec without applying it", "", onOwner(parsing[specs.Spec](returnsJSON((*Backend).previewVM)))},
 	}), optional(func(b *Backend) bool { return b.Placer != nil }, []Route{
-		{placementPattern, Administer, "choose the node for a new guest", "", parsing[vm.Spec](returnsJSON((*Backend).placeGuest))},
+		{placementPattern, Administer, "choose the node for a new guest", "", parsing[specs.Spec](returnsJSON((*Backend).placeGuest))},
 	}), optional(func(b *Backend) bool { return b.Cloner != nil }, []Route{
 		{"POST /v1/vms/{vm}/clone", Administer, "clone a guest", "", onOwner(reportsProgress((*Backend).cloneVM))},
 	}), optional(func(b *Backend) bool { return b.Logins != nil }, []Route{

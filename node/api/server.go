@@ -12,8 +12,8 @@ import (
 	"strconv"
 	"time"
 
-	"vmctl/vm"
 	"vmctl/vm/parse"
+	"vmctl/vm/specs"
 )
 
 // maxBody is the maximum size of a request body. A spec takes only a few kilobytes.
@@ -139,7 +139,7 @@ func (b *Backend) writeError(w http.ResponseWriter, r *http.Request, err error) 
 	if r.Context().Err() != nil { // either the client is gone or the agent is stopping
 		e = Errorf(Unreachable, "%s %s: the client has gone, the job was cancelled, or the agent is stopping", r.Method, r.URL.Path)
 	}
-	if errors.Is(err, vm.ErrBadSpec) {
+	if errors.Is(err, specs.ErrBadSpec) {
 		e = &Error{Code: Usage, Message: err.Error()}
 	}
 	w.Header().Set("Content-Type", "application/json")

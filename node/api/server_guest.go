@@ -1,6 +1,6 @@
 package api
 
-import "vmctl/vm"
+import "vmctl/vm/specs"
 
 func (b *Backend) listVMs(r request) ([]VM, error) {
 	return b.Machines.List(r.Context())
@@ -11,7 +11,7 @@ func (b *Backend) createVM(r request) (VM, error) {
 	if err != nil {
 		return VM{}, err
 	}
-	spec, err := vm.ParseSpec(body)
+	spec, err := specs.ParseSpec(body)
 	if err != nil {
 		return VM{}, err
 	}

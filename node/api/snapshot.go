@@ -6,7 +6,7 @@ import (
 	"net/url"
 	"time"
 
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Snapshot describes a point-in-time copy of a guest that is stored on a node.
@@ -38,7 +38,7 @@ type Snapshot struct {
 	Disks       []SnapshotDisk `json:"disks"`
 	Machine     string         `json:"machine"`
 	QEMU        string         `json:"qemu"`
-	Spec        *vm.Spec       `json:"spec,omitempty"` // omitted in lists
+	Spec        *specs.Spec    `json:"spec,omitempty"` // omitted in lists
 }
 
 // SnapshotDisk is a disk of a snapshot.

@@ -139,7 +139,7 @@ func (c *importJob) plan(ctx context.Context) error {
 // validateSpec fails if the guest's spec is invalid on this host.
 func (c *importJob) validateSpec() error {
 	host := c.Commands.Host
-	err := c.spec().WithDefaults(host).Validate(host)
+	err := vm.Validate(c.spec().WithDefaults(host), host)
 	if f := c.work.Foreign; err != nil && (f.CPUs > host.CPUs || vm.Size(f.Memory) > host.Memory) {
 		return api.Errorf(api.Usage, "import %s: %v", c.options.Path, err).WithHint("Reduce its size with --cpus and --memory.")
 	}

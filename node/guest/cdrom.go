@@ -17,7 +17,7 @@ func (g *Guest) InsertCDs(ctx context.Context, spec vm.Spec) error {
 		if old := st.Record().Spec.CDROMs; i < len(old) && old[i] == d {
 			continue
 		}
-		if err := d.CopyISOTo(ctx, g.Layout.BootFilesDir()); err != nil {
+		if err := vm.CopyISOTo(ctx, g.Layout.BootFilesDir(), d); err != nil {
 			return err
 		}
 		m, err := g.WaitForStart(ctx)

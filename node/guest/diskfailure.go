@@ -110,7 +110,7 @@ func (w *diskWatcher) run(ctx context.Context) {
 func (w *diskWatcher) handle(event vm.Event) {
 	switch {
 	case event.Kind == vm.EventDiskError:
-		w.lastError, w.errorAt, w.onShared = event.DiskError.String(), time.Now(), w.Spec().IsSharedNode(event.DiskError.Node)
+		w.lastError, w.errorAt, w.onShared = event.DiskError.String(), time.Now(), vm.IsSharedNode(w.Spec(), event.DiskError.Node)
 	case event.Kind == vm.EventRunState && event.State == vm.StateIOError:
 		w.pausedAt = time.Now()
 	case event.Kind == vm.EventRunState && event.State == vm.StateRunning:

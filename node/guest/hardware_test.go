@@ -35,7 +35,7 @@ func TestRemovedDiskIsNotThrottled(t *testing.T) {
 		return nil, err
 	})
 	defer task.Start(t.Context(), func(ctx context.Context) { reconcileHardware(ctx, g.Guest, m) })()
-	if got, want := <-throttled, g.Spec().DiskThrottleID(0); got != want {
+	if got, want := <-throttled, vm.DiskThrottleID(g.Spec(), 0); got != want {
 		t.Errorf("the agent throttles %s, but the only disk is %s", got, want)
 	}
 }

@@ -73,7 +73,7 @@ func (h *SecondaryService) serveBoot(_ context.Context, conn *wire.Conn, hello w
 
 func hasBootFile(dir string, f records.BootFile) bool {
 	if vm.IsPrivateISOFilename(f.Name) {
-		return vm.Drive{Copy: f.Name}.ISOPathIn(dir) != ""
+		return vm.ISOPathIn(dir, vm.Drive{Copy: f.Name}) != ""
 	}
 	_, sum, err := records.FileSHA256(filepath.Join(dir, filepath.Base(f.Name)))
 	return err == nil && bytes.Equal(sum, f.Sum)

@@ -35,7 +35,7 @@ func TestAcceleratorChoice(t *testing.T) {
 		spec := vm.Spec{Name: "web", Accel: test.wanted}
 		host, warnNoKVM := c.hostFor(t.Context(), spec)
 		spec = spec.WithDefaults(host)
-		if err := spec.Validate(host); err == nil && spec.Accel != test.made || err != nil && (test.made != "" || !strings.Contains(err.Error(), "KVM does not work")) {
+		if err := vm.Validate(spec, host); err == nil && spec.Accel != test.made || err != nil && (test.made != "" || !strings.Contains(err.Error(), "KVM does not work")) {
 			t.Errorf("%+v: requested %q, selected %q, %v", test.found, test.wanted, spec.Accel, err)
 		}
 		desk.WantAlarmsAndNotifications(t, spec.Name+" "+test.wanted+", not made", nil, nil)

@@ -45,7 +45,7 @@ func (opts createOptions) complete(requested vm.Spec, host vm.Host) (spec vm.Spe
 	if opts.withVolumes != nil {
 		spec = opts.withVolumes(spec)
 	}
-	if err := spec.Validate(host); err != nil {
+	if err := vm.Validate(spec, host); err != nil {
 		return spec, nil, err
 	}
 	switch err := spec.CheckHostsSupportCPUModel(host); {

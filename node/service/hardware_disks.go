@@ -74,7 +74,7 @@ func (h *GuestHardwareEditor) createDiskFile(ctx context.Context, g *guest.Guest
 	c := h.Commands
 	d.Slot, d.Removable = 0, false
 	diskOnly := vm.Spec{Name: g.Name(), Memory: 16 * vm.MiB, Disks: []vm.Disk{d}}.WithDefaults(c.Host)
-	if err := diskOnly.Validate(c.Host); err != nil {
+	if err := vm.Validate(diskOnly, c.Host); err != nil {
 		return nil, err
 	}
 	images, err := vm.InspectSourceImages(ctx, diskOnly, c.Host)

@@ -1,55 +1,18 @@
 package host
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
+
+	"vmctl/vm/specs"
 )
-
-// MachineTypePattern matches the machine types that a guest may use: versioned q35 types.
-var MachineTypePattern = regexp.MustCompile(`^pc-q35-[a-z]*[0-9]+(\.[0-9]+)+$`)
-
-// QEMUCapabilities describes what an installed QEMU supports. Distributions build QEMU with
-// different machine types and devices. An empty list means unknown.
-type QEMUCapabilities struct {
-	// Machines lists the versioned q35 types, newest first, with deprecated types at the end.
-	Machines []string `msgpack:"machines,omitempty"`
-	// Devices lists the supported devices among those passed to NewQEMUProber.
-	Devices []string `msgpack:"devices,omitempty"`
-	CPUs    []string `msgpack:"-"` // CPU model names
-	// KVM and TCG are the CPU features of each accelerator. They are empty for a peer that runs the
-	// older vmctl release 0.2.0.
-	KVM CPUSupport `msgpack:"kvm,omitempty"`
-	TCG CPUSupport `msgpack:"tcg,omitempty"`
-	// Vhost is set if the kernel has vhost-net.
-	Vhost bool `msgpack:"vhost,omitempty"`
-}
-
-// CPUSupportFor returns the CPU features of an accelerator.
-func (c QEMUCapabilities) CPUSupportFor(accel string) CPUSupport {
-	if accel == "kvm" {
-		return c.KVM
-	}
-	return c.TCG
-}
-
-// IsMachineTypeAtLeast reports whether a machine type has at least the version minQEMUVersion or,
-// if it is a RHEL machine type, minRHELVersion.
-func IsMachineTypeAtLeast(machineType, minQEMUVersion, minRHELVersion string) bool {
-	if strings.HasPrefix(machineType, "pc-q35-rhel") {
-		return newerFirst(machineType, "pc-q35-rhel"+minRHELVersion) <= 0
-	}
-	return newerFirst(machineType, "pc-q35-"+minQEMUVersion) <= 0
-}
 
 // QEMUProber queries and caches the capabilities of a QEMU binary. It queries again when an upgrade
 // replaces the binary. It is safe for concurrent use.
@@ -61,11 +24,11 @@ type QEMUProber struct {
 	info            os.FileInfo // the binary at the last successful probe
 	lastErr         error       // error, time and partial result of the last probe
 	lastProbe       time.Time
-	partial         QEMUCapabilities
+	partial         specs.QEMUCapabilities
 	lastKernelProbe time.Time // time of the last probe for missing kernel features
 
 	mu     sync.Mutex
-	cached QEMUCapabilities
+	cached specs.QEMUCapabilities
 }
 
 // NewQEMUProber returns a prober for the QEMU at program that also checks for the given devices.
@@ -81,13 +44,13 @@ const (
 // ProbeIfChanged returns the capabilities of the currently installed QEMU, and probes the binary if
 // it has changed. On error the result may be partial, and a later call probes again, because an
 // upgrade may be in progress.
-func (p *QEMUProber) ProbeIfChanged() (QEMUCapabilities, error) {
+func (p *QEMUProber) ProbeIfChanged() (specs.QEMUCapabilities, error) {
 	if p == nil {
-		return QEMUCapabilities{}, nil
+		return specs.QEMUCapabilities{}, nil
 	}
 	info, err := os.Stat(p.program)
 	if err != nil {
-		return QEMUCapabilities{}, fmt.Errorf("stat the QEMU binary: %w", err)
+		return specs.QEMUCapabilities{}, fmt.Errorf("stat the QEMU binary: %w", err)
 	}
 	p.probeMu.Lock()
 	defer p.probeMu.Unlock()
@@ -107,14 +70,14 @@ func (p *QEMUProber) ProbeIfChanged() (QEMUCapabilities, error) {
 	return p.CachedCapabilities(), nil
 }
 
-func (p *QEMUProber) set(caps QEMUCapabilities) {
+func (p *QEMUProber) set(caps specs.QEMUCapabilities) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.cached = caps
 }
 
 // CachedCapabilities returns the result of the last successful probe. It never waits for QEMU.
-func (p *QEMUProber) CachedCapabilities() QEMUCapabilities {
+func (p *QEMUProber) CachedCapabilities() specs.QEMUCapabilities {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.cached
@@ -137,7 +100,7 @@ func (p *QEMUProber) RefreshPeriodically(ctx context.Context) {
 	}
 }
 
-func probeQEMU(program string, devices []string) (caps QEMUCapabilities, err error) {
+func probeQEMU(program string, devices []string) (caps specs.QEMUCapabilities, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), qemuProbeTimeout)
 	defer cancel()
 	list := func(option string) string {
@@ -161,30 +124,16 @@ func parseMachines(text string) (names []string) {
 	for line := range strings.Lines(text) {
 		name, about, _ := strings.Cut(line, " ")
 		switch {
-		case !MachineTypePattern.MatchString(name):
+		case !specs.MachineTypePattern.MatchString(name):
 		case strings.Contains(about, "(deprecated)"):
 			deprecated = append(deprecated, name)
 		default:
 			names = append(names, name)
 		}
 	}
-	slices.SortFunc(names, newerFirst)
-	slices.SortFunc(deprecated, newerFirst)
+	slices.SortFunc(names, specs.CompareMachineTypes)
+	slices.SortFunc(deprecated, specs.CompareMachineTypes)
 	return append(names, deprecated...)
-}
-
-var digitsPattern = regexp.MustCompile(`[0-9]+`)
-
-// newerFirst compares machine types by version number, newest first.
-func newerFirst(a, b string) int {
-	version := func(name string) (v []int) {
-		for _, word := range digitsPattern.FindAllString(strings.TrimPrefix(name, "pc-q35-"), -1) {
-			n, _ := strconv.Atoi(word)
-			v = append(v, n)
-		}
-		return v
-	}
-	return cmp.Or(slices.Compare(version(b), version(a)), strings.Compare(a, b))
 }
 
 // parseDevices parses lines such as `name "virtio-blk-pci", bus PCI, alias "virtio-blk"` and

@@ -4,6 +4,8 @@ import (
 	"context"
 	"os"
 	"time"
+
+	"vmctl/vm/specs"
 )
 
 const (
@@ -17,7 +19,7 @@ const (
 
 // probeKernel adds the capabilities that depend on kernel modules, which may be loaded after the
 // agent has started. The caller must hold probeMu.
-func (p *QEMUProber) probeKernel(caps QEMUCapabilities) QEMUCapabilities {
+func (p *QEMUProber) probeKernel(caps specs.QEMUCapabilities) specs.QEMUCapabilities {
 	needKVM, needVhost := !caps.KVM.FeaturesKnown() && exists(kvmDevice), !caps.Vhost && exists(VhostDevice)
 	if !needKVM && !needVhost || time.Since(p.lastKernelProbe) < kernelRetryInterval {
 		return caps

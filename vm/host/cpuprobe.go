@@ -7,8 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"os/exec"
-	"slices"
 	"strings"
+
+	"vmctl/vm/specs"
 )
 
 const probeCommands = `{"execute":"qmp_capabilities"}
@@ -18,7 +19,7 @@ const probeCommands = `{"execute":"qmp_capabilities"}
 
 // probeCPU starts QEMU without a machine and returns the CPU features that accel supports on this
 // host.
-func probeCPU(ctx context.Context, program, accel string) (CPUSupport, error) {
+func probeCPU(ctx context.Context, program, accel string) (specs.CPUSupport, error) {
 	qemu := exec.CommandContext(ctx, program, "-machine", "none", "-accel", accel, "-nodefaults", "-no-user-config", "-display", "none", "-qmp", "stdio")
 	qemu.Stdin = strings.NewReader(probeCommands)
 	var stderr bytes.Buffer
@@ -32,11 +33,11 @@ func probeCPU(ctx context.Context, program, accel string) (CPUSupport, error) {
 	} else if err == nil {
 		err = errors.New("the answer has no CPU model")
 	}
-	return CPUSupport{}, fmt.Errorf("ask QEMU for the CPU features of %s: %w: %s", accel, err, bytes.TrimSpace(stderr.Bytes()))
+	return specs.CPUSupport{}, fmt.Errorf("ask QEMU for the CPU features of %s: %w: %s", accel, err, bytes.TrimSpace(stderr.Bytes()))
 }
 
 // parseCPUSupport extracts the expanded CPU model from the QMP replies.
-func parseCPUSupport(replies []byte) (s CPUSupport) {
+func parseCPUSupport(replies []byte) (s specs.CPUSupport) {
 	for line := range bytes.Lines(replies) {
 		var reply struct {
 			Return struct {
@@ -49,21 +50,11 @@ func parseCPUSupport(replies []byte) (s CPUSupport) {
 			continue
 		}
 		s.Vendor, _ = props["vendor"].(string)
-		for _, feature := range trackedFeatures() {
+		for _, feature := range specs.TrackedCPUFeatures() {
 			if props[feature] == true {
 				s.Features = append(s.Features, feature)
 			}
 		}
 	}
 	return s
-}
-
-// trackedFeatures returns all CPU features that vmctl uses: those of the x86-64 levels, such as
-// x86-64-v3, and the optional cryptography and mitigation features.
-func trackedFeatures() []string {
-	features := slices.Concat(cryptoFeatures, mitigationFeatures)
-	for _, l := range cpuLevels {
-		features = append(features, l.adds...)
-	}
-	return features
 }

@@ -7,13 +7,15 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"vmctl/vm/specs"
 )
 
 const qemu = "qemu-system-x86_64"
 
 func TestProbeCPU(t *testing.T) {
 	support, err := probeCPU(t.Context(), qemu, "tcg")
-	if err != nil || support.HighestPSABILevel() != "x86-64-v3" || !support.has("aes") {
+	if err != nil || support.HighestPSABILevel() != "x86-64-v3" || !slices.Contains(support.Features, "aes") {
 		t.Errorf("QEMU emulates %+v: %v", support, err)
 	}
 	if _, err := probeCPU(t.Context(), qemu, "none-such"); err == nil || !strings.Contains(err.Error(), "none-such") {
@@ -50,7 +52,7 @@ func TestFeatureNames(t *testing.T) {
 			t.Errorf("%s sets %#x of %v, not %#x: %v", model, got, r, want, err)
 		}
 	}
-	if want := slices.Sorted(slices.Values(trackedFeatures())); !slices.Equal(slices.Sorted(slices.Values(all)), want) {
+	if want := slices.Sorted(slices.Values(specs.TrackedCPUFeatures())); !slices.Equal(slices.Sorted(slices.Values(all)), want) {
 		t.Errorf("the CPUID bits define the features %q, but the levels use %q", all, want)
 	}
 }

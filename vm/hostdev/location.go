@@ -9,16 +9,18 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
+
+	"vmctl/vm/specs"
 )
 
 // Type is the kind of device that a guest sees.
-type Type string
+type Type = specs.DeviceType
 
 // A serial server appears in the guest as a serial port.
 const (
-	Serial Type = "serial"
-	USB    Type = "usb"
-	PCI    Type = "pci"
+	Serial = specs.SerialDevice
+	USB    = specs.USBDevice
+	PCI    = specs.PCIDevice
 )
 
 // Location says where one host finds a device.

@@ -11,6 +11,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/specs"
 )
 
 // divertBench is a guest's tap with two queues, and a neighbour on its bridge.
@@ -24,11 +26,11 @@ type divertBench struct {
 
 func newDivertBench(t *testing.T) *divertBench {
 	enterNewNetns(t)
-	b := &divertBench{T: t, tap: TapName(testUUID, 0)}
+	b := &divertBench{T: t, tap: specs.BridgeTapName(testUUID, 0)}
 	b.must(AttachTap(b.tap, "br0", testMAC, 2))
-	b.must(AttachTap(TapName(testUUID, 1), "br0", "52:54:00:12:34:57", 1))
+	b.must(AttachTap(specs.BridgeTapName(testUUID, 1), "br0", "52:54:00:12:34:57", 1))
 	b.queues = [2]*os.File{b.open(b.tap, true), b.open(b.tap, true)}
-	b.neighbour = b.open(TapName(testUUID, 1), false)
+	b.neighbour = b.open(specs.BridgeTapName(testUUID, 1), false)
 	b.awaitForwarding()
 	return b
 }
@@ -58,7 +60,7 @@ func (b *divertBench) open(tap string, multiqueue bool) (file *os.File) {
 func (b *divertBench) awaitForwarding() {
 	b.Helper()
 	for end := time.Now().Add(10 * time.Second); time.Now().Before(end); {
-		if mustLink(b.T, b.tap).Attrs().OperState != netlink.OperDown && mustLink(b.T, TapName(testUUID, 1)).Attrs().OperState != netlink.OperDown {
+		if mustLink(b.T, b.tap).Attrs().OperState != netlink.OperDown && mustLink(b.T, specs.BridgeTapName(testUUID, 1)).Attrs().OperState != netlink.OperDown {
 			return
 		}
 	}
@@ -128,7 +130,7 @@ func tagged(frame []byte, vlan uint16) []byte {
 // TestDiversionOutlastsChanges changes a tap in every way that a running guest's tap can change,
 // before and after the diversion has begun.
 func TestDiversionOutlastsChanges(t *testing.T) {
-	rules := NICRules{MAC: testMAC, SourceMACFilter: FilterMAC, VLAN: 20}
+	rules := NICRules{MAC: testMAC, SourceMACFilter: specs.FilterMAC, VLAN: 20}
 	for name, rulesFirst := range map[string]bool{"a bare tap": false, "a tap with rules and a limit": true} {
 		t.Run(name, func(t *testing.T) {
 			b := newDivertBench(t)

@@ -5,27 +5,23 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/specs"
 )
 
 // privatePrefix and trunkPrefix start the names of a private network's bridge and trunk port. A
 // private network is a bridge for guests only, on which the host neither sends nor receives. The
 // trunk port links it to the bridge of the same name on the other host.
-const privatePrefix, trunkPrefix = "vmn-", "vmt-"
-
-var privateNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,10}$`)
+const privatePrefix, trunkPrefix = specs.PrivateBridgePrefix, "vmt-"
 
 // privateBridgeMu serializes the creation and removal of private bridges.
 var privateBridgeMu sync.Mutex
-
-// PrivateBridgeName returns the bridge name of a private (guest-only) network.
-func PrivateBridgeName(networkName string) string { return privatePrefix + networkName }
 
 // PrivateNetworkOf returns the private network that a bridge belongs to, or "" for any other
 // bridge.
@@ -43,20 +39,6 @@ func SanitizePrivateNetworkName(name string) string {
 }
 
 func isPrivate(bridge string) bool { return strings.HasPrefix(bridge, privatePrefix) }
-
-// CheckPrivateNetwork validates the network and bridge options of a NIC. networkName is empty if
-// the NIC is not on a private network.
-func CheckPrivateNetwork(networkName, bridge string) error {
-	switch {
-	case networkName == "" && isPrivate(bridge):
-		return fmt.Errorf("bridge %s belongs to a private network: use network=%s", bridge, strings.TrimPrefix(bridge, privatePrefix))
-	case networkName != "" && !privateNamePattern.MatchString(networkName):
-		return fmt.Errorf("network %q: use 1 to 11 of a-z, 0-9 and '-'", networkName)
-	case networkName != "" && bridge != PrivateBridgeName(networkName):
-		return errors.New("give a bridge or a network, not both")
-	}
-	return nil
-}
 
 func ensurePrivateBridge(name string) (netlink.Link, error) {
 	privateBridgeMu.Lock()
@@ -84,7 +66,7 @@ func disableIPv6(port string) {
 // exchanges frames with the other host. The tap exists until the file is closed. Each Read or Write
 // transfers one frame.
 func OpenPrivateNetworkTap(networkName string) (*os.File, error) {
-	bridge, err := ensurePrivateBridge(PrivateBridgeName(networkName))
+	bridge, err := ensurePrivateBridge(specs.PrivateBridgeName(networkName))
 	if err != nil {
 		return nil, err
 	}
@@ -105,7 +87,7 @@ func OpenPrivateNetworkTap(networkName string) (*os.File, error) {
 func RemovePrivateNetwork(name string) error {
 	privateBridgeMu.Lock()
 	defer privateBridgeMu.Unlock()
-	bridge, err := netlink.LinkByName(PrivateBridgeName(name))
+	bridge, err := netlink.LinkByName(specs.PrivateBridgeName(name))
 	if isLinkNotFound(err) {
 		return nil
 	}

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/netip"
 	"os"
 	"strings"
 
@@ -12,67 +11,25 @@ import (
 	"github.com/cilium/ebpf/asm"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
-)
 
-// Values of NICRules.SourceMACFilter. Empty means FilterOff.
-const (
-	FilterMAC = "mac"
-	FilterOff = "off"
+	"vmctl/vm/specs"
 )
 
 // InjectedFrameMark is the skb mark of frames that vmctl injects into a guest. They bypass the VLAN
 // check.
 const InjectedFrameMark = 0x766d63
 
-const maxFilterAddresses = 16
-
 // NICRules configure anti-spoofing and VLAN tagging for a NIC. They are attached to the tap itself,
 // so they survive a firewall reload and need no bridge settings.
 type NICRules struct {
 	MAC              string   // the NIC's address
-	SourceMACFilter  string   // FilterMAC drops frames with any other source MAC
-	AllowedSourceIPs []string // allowed source addresses and networks; if any, implies FilterMAC
+	SourceMACFilter  string   // specs.FilterMAC drops frames with any other source MAC
+	AllowedSourceIPs []string // allowed source addresses and networks; if any, implies specs.FilterMAC
 	VLAN             int      // access VLAN: the guest's frames get this tag, and it receives only frames with the tag; 0 means no VLAN
 }
 
 func (r NICRules) filtersSource() bool {
-	return r.SourceMACFilter == FilterMAC || len(r.AllowedSourceIPs) > 0
-}
-
-// Validate validates the rules of a NIC. bridged says whether the NIC is on a bridge or private
-// network.
-func (r NICRules) Validate(bridged bool) error {
-	switch {
-	case r.SourceMACFilter != "" && r.SourceMACFilter != FilterMAC && r.SourceMACFilter != FilterOff:
-		return fmt.Errorf("filter %q: use mac or off", r.SourceMACFilter)
-	case r.VLAN < 0 || r.VLAN > 4094:
-		return fmt.Errorf("vlan %d: use 1 to 4094", r.VLAN)
-	case len(r.AllowedSourceIPs) > maxFilterAddresses:
-		return fmt.Errorf("ip is given %d times: use at most %d", len(r.AllowedSourceIPs), maxFilterAddresses)
-	case !bridged && (r.filtersSource() || r.VLAN != 0):
-		return errors.New("vlan, filter and ip require a NIC on a bridge or a network")
-	}
-	_, err := r.prefixes()
-	return err
-}
-
-func (r NICRules) prefixes() (list []netip.Prefix, err error) {
-	for _, text := range r.AllowedSourceIPs {
-		first, _, network := strings.Cut(text, "/")
-		addr, err := netip.ParseAddr(first)
-		prefix := netip.PrefixFrom(addr, addr.BitLen())
-		if err == nil && network {
-			var parsed netip.Prefix
-			if parsed, err = netip.ParsePrefix(text); parsed.Masked() == parsed { // 10.0.0.5/24 means a single address
-				prefix = parsed
-			}
-		}
-		if err != nil {
-			return nil, fmt.Errorf("ip %q: use an address such as 10.0.0.5, or a network such as 10.0.1.0/24", text)
-		}
-		list = append(list, prefix)
-	}
-	return list, nil
+	return r.SourceMACFilter == specs.FilterMAC || len(r.AllowedSourceIPs) > 0
 }
 
 // PrepareTap makes ownerUID the owner of a tap, so that QEMU can open it, and applies the rules.
@@ -99,7 +56,7 @@ func (r NICRules) PrepareTap(tap string, ownerUID int) error {
 func (r NICRules) Apply(tap string) error {
 	link, err := netlink.LinkByName(tap)
 	mac, macErr := net.ParseMAC(r.MAC)
-	sources, prefixErr := r.prefixes()
+	sources, prefixErr := specs.ParseIPFilter(r.AllowedSourceIPs)
 	if err = errors.Join(err, macErr, prefixErr); err == nil {
 		err = errors.Join(attachProgram(link, netlink.HANDLE_MIN_INGRESS, r.fromGuest(mac, sources)), attachProgram(link, netlink.HANDLE_MIN_EGRESS, r.toGuest()))
 	}

@@ -4,11 +4,12 @@ import (
 	"encoding/binary"
 	"net"
 	"net/netip"
-	"strings"
 	"testing"
 
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/specs"
 )
 
 // guestFrame builds a frame as sent by a guest, with the given bytes at the given offsets.
@@ -39,7 +40,7 @@ func TestAntiSpoofingProgram(t *testing.T) {
 	dhcp := func(from string) []byte {
 		return guestFrame(testMAC, unix.ETH_P_IP, map[int][]byte{atIP4: ip(from), atProtocol: {unix.IPPROTO_UDP}, atPort: {0, 67}})
 	}
-	off, byMAC := NICRules{SourceMACFilter: FilterOff}, NICRules{SourceMACFilter: FilterMAC}
+	off, byMAC := NICRules{SourceMACFilter: specs.FilterOff}, NICRules{SourceMACFilter: specs.FilterMAC}
 	byIP := NICRules{AllowedSourceIPs: []string{"10.0.0.5/24", "10.0.1.0/25", "fd00:1::/64"}}
 	for _, test := range []struct {
 		what   string
@@ -68,7 +69,7 @@ func TestAntiSpoofingProgram(t *testing.T) {
 		{"where it is after a move", byIP, guestFrame(testMAC, unix.ETH_P_RARP, nil), true},
 		{"a protocol that hides addresses", byIP, guestFrame(testMAC, unix.ETH_P_MPLS_UC, nil), false},
 	} {
-		sources, err := test.rules.prefixes()
+		sources, err := specs.ParseIPFilter(test.rules.AllowedSourceIPs)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -80,18 +81,5 @@ func TestAntiSpoofingProgram(t *testing.T) {
 		if program.Close(); err != nil || (int32(got) == tcPass) != test.passes {
 			t.Errorf("%s: verdict %d, %v", test.what, int32(got), err)
 		}
-	}
-}
-
-func TestInvalidRules(t *testing.T) {
-	for want, rules := range map[string]NICRules{
-		"use mac or off": {SourceMACFilter: "on"}, "use 1 to 4094": {VLAN: 4095}, "use an address": {AllowedSourceIPs: []string{"10.0.0"}}, "at most 16": {AllowedSourceIPs: make([]string, 17)},
-	} {
-		if err := rules.Validate(true); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%+v: %v", rules, err)
-		}
-	}
-	if (NICRules{VLAN: 20}).Validate(false) == nil {
-		t.Error("a VLAN was accepted for a NIC without a tap")
 	}
 }

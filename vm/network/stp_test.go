@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/specs"
 )
 
 // ip runs ip(8) in the test's network namespace.
@@ -28,7 +30,7 @@ func TestReadyOnSpanningTree(t *testing.T) {
 	ip(t, "link add tree0 type bridge stp_state 1 forward_delay 200")
 	ip(t, "addr add 192.0.2.1/24 broadcast + dev tree0")
 	ip(t, "link set tree0 up")
-	tap := TapName(testUUID, 0)
+	tap := specs.BridgeTapName(testUUID, 0)
 	if err := errors.Join(AttachTap(tap, "tree0", testMAC, 1), SetTapLinkState(tap, LinkUpDroppingFrames)); err != nil {
 		t.Fatal(err)
 	}

@@ -7,11 +7,12 @@ import (
 	"net"
 	"os"
 	"regexp"
-	"strconv"
 	"syscall"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/specs"
 )
 
 // Sentinel errors, for use with errors.Is.
@@ -27,15 +28,9 @@ var (
 // BridgeUplinkAdvice tells the user how to give a bridge an uplink.
 const BridgeUplinkAdvice = `add the host's NIC to it, as described in /usr/share/doc/vmctl/docs/guides/production-hosts.md under "Bridge"`
 
-const tapPrefix = "vmc"
+const tapPrefix = specs.TapPrefix
 
 var managedTapPattern = regexp.MustCompile(`^` + tapPrefix + `[0-9a-f]{8}n[0-9]{1,2}$`)
-
-// TapName returns the tap name for one NIC of a guest. It has at most 14 characters; the kernel
-// allows 15.
-func TapName(guestUUID string, nicIndex int) string {
-	return tapPrefix + guestUUID[:min(8, len(guestUUID))] + "n" + strconv.Itoa(nicIndex)
-}
 
 // AttachTap creates a tap and attaches it to the bridge. QEMU must open the tap as multiqueue if
 // and only if queues is greater than one.

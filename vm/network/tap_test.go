@@ -15,6 +15,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/specs"
 )
 
 const (
@@ -47,7 +49,7 @@ func mustLink(t *testing.T, name string) netlink.Link {
 
 func TestTapName(t *testing.T) {
 	for i, want := range map[int]string{0: "vmc1b4e28ban0", 11: "vmc1b4e28ban11"} {
-		if got := TapName(testUUID, i); got != want || len(got) > 15 || !managedTapPattern.MatchString(got) {
+		if got := specs.BridgeTapName(testUUID, i); got != want || len(got) > 15 || !managedTapPattern.MatchString(got) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
@@ -55,7 +57,7 @@ func TestTapName(t *testing.T) {
 
 func TestAttachAndRemove(t *testing.T) {
 	enterNewNetns(t)
-	tap := TapName(testUUID, 0)
+	tap := specs.BridgeTapName(testUUID, 0)
 	bridgeMAC := mustLink(t, "br0").Attrs().HardwareAddr.String()
 	for range 2 { // the second pass replaces a leftover tap
 		if err := AttachTap(tap, "br0", testMAC, 1); err != nil {
@@ -120,7 +122,7 @@ func TestAttachDuringLinkChurn(t *testing.T) {
 	defer churn.Wait()
 	defer cancel()
 	for range 50 {
-		if err := AttachTap(TapName(testUUID, 0), "br0", testMAC, 1); err != nil {
+		if err := AttachTap(specs.BridgeTapName(testUUID, 0), "br0", testMAC, 1); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := BridgesWithUplink(); err != nil {
@@ -138,7 +140,7 @@ func TestReattachTap(t *testing.T) {
 
 func testReattachTap(t *testing.T, link TapLinkState) {
 	enterNewNetns(t)
-	tap := TapName(testUUID, 0)
+	tap := specs.BridgeTapName(testUUID, 0)
 	if err := errors.Join(AttachTap(tap, "br0", testMAC, 1), SetTapLinkState(tap, link)); err != nil {
 		t.Fatal(err)
 	}
@@ -188,7 +190,7 @@ func TestBridgeKeepsItsAddress(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := mustLink(t, "br0").Attrs().HardwareAddr.String()
-	if err := AttachTap(TapName(testUUID, 0), "br0", testMAC, 1); err != nil {
+	if err := AttachTap(specs.BridgeTapName(testUUID, 0), "br0", testMAC, 1); err != nil {
 		t.Fatal(err)
 	}
 	if now := mustLink(t, "br0").Attrs().HardwareAddr.String(); now != before {
@@ -203,7 +205,7 @@ func TestAttachFails(t *testing.T) {
 		// Not every kernel has the dummy driver; any other interface will do.
 		dummy.Name = "lo"
 	}
-	tap := TapName(testUUID, 0)
+	tap := specs.BridgeTapName(testUUID, 0)
 	tests := map[string]struct {
 		tap, bridge, mac string
 		is               error
@@ -241,7 +243,7 @@ func TestAttachFails(t *testing.T) {
 // QEMU can open the tap by name, and AttachTap fails with ErrTapInUse while QEMU has it open.
 func TestQEMUOpensTap(t *testing.T) {
 	enterNewNetns(t)
-	tap := TapName(testUUID, 1)
+	tap := specs.BridgeTapName(testUUID, 1)
 	if err := AttachTap(tap, "br0", testMAC, 1); err != nil {
 		t.Fatal(err)
 	}

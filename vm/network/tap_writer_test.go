@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/specs"
 )
 
 // Frames that are sent in the guest's name get the NIC's VLAN tag and cannot bypass its filter,
@@ -22,7 +24,7 @@ func TestTapWriterPassesTheNICRules(t *testing.T) {
 	w.client.within(func() (err error) { wire, err = openCapture("eth0", true); return err })
 	defer wire.close()
 	w.host.within(func() error {
-		rules := NICRules{MAC: guestMAC.String(), SourceMACFilter: FilterMAC, VLAN: vlan}
+		rules := NICRules{MAC: guestMAC.String(), SourceMACFilter: specs.FilterMAC, VLAN: vlan}
 		if err := errors.Join(AttachTap(tap, "br0", rules.MAC, 1), rules.Apply(tap)); err != nil {
 			return err
 		}

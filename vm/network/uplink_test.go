@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/vishvananda/netlink"
+
+	"vmctl/vm/specs"
 )
 
 // A bridge with only guests has no uplink until it gets a NIC or a host address.
@@ -17,7 +19,7 @@ func TestBridgesWithUplink(t *testing.T) {
 		}
 	}
 	expect("empty")
-	if err := AttachTap(TapName(testUUID, 0), "br0", testMAC, 1); err != nil {
+	if err := AttachTap(specs.BridgeTapName(testUUID, 0), "br0", testMAC, 1); err != nil {
 		t.Fatal(err)
 	}
 	expect("with a guest")

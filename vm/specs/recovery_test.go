@@ -1,4 +1,4 @@
-package vm
+package specs
 
 import (
 	"bytes"
@@ -34,7 +34,7 @@ func TestRecoveryRefuses(t *testing.T) {
 	} {
 		s := Spec{Name: "a", Protection: Protection{Level: ProtectNone}}.WithDefaults(testHost())
 		test.change(&s)
-		err := s.WithDefaults(testHost()).Validate(testHost())
+		err := validate(s.WithDefaults(testHost()), testHost())
 		if test.want == "" && err != nil || test.want != "" && (!errors.Is(err, ErrBadSpec) || !strings.Contains(err.Error(), test.want)) {
 			t.Errorf("%+v: %v, want %q", s.Recovery, err, test.want)
 		}
@@ -74,5 +74,58 @@ func TestEmptyRecoveryIsNotEncoded(t *testing.T) {
 	data, err := msgpack.Marshal(Spec{Name: "a"})
 	if err != nil || bytes.Contains(data, []byte("recovery")) {
 		t.Errorf("%v, %q", err, data)
+	}
+}
+
+func TestFastFailoverNeedsBufferedOutput(t *testing.T) {
+	device := func(name string, kind DeviceType) func(*Spec) {
+		return func(s *Spec) { s.Devices = []Device{{Name: name, Type: kind}} }
+	}
+	for name, tc := range map[string]struct {
+		change    func(*Spec)
+		why       string // empty if a fast failover is possible
+		isRefused bool
+	}{
+		"only NICs":     {func(*Spec) {}, "", false},
+		"empty port":    {device("", SerialDevice), "", false},
+		"serial":        {device("scale", SerialDevice), "the serial device scale", true},
+		"USB":           {device("printer", USBDevice), "the usb device printer", true},
+		"PCI":           {device("gpu", PCIDevice), "the pci device gpu", true},
+		"shared disk":   {func(s *Spec) { s.Disks = []Disk{{Name: "data", Pool: "san", Volume: "v"}} }, "the shared pool san", true},
+		"another level": {func(s *Spec) { s.Protection.Level = ProtectResume }, "needs protection ft", false},
+		"degraded hold": {func(s *Spec) { s.Protection.Degraded = DegradedBlockOutput }, "--degraded hold", false},
+		"no resume":     {func(s *Spec) { s.Recovery.Action = RecoverRestart }, "--recovery restart", false},
+		"off":           {func(s *Spec) { device("scale", SerialDevice)(s); s.Protection.FastFailover = false }, "turned off", false},
+	} {
+		spec := Spec{Name: "till", Protection: Protection{Level: ProtectFT, FastFailover: true}}
+		tc.change(&spec)
+		if why := spec.WhyNoFastFailover(); !strings.Contains(why, tc.why) || (why == "") != (tc.why == "") {
+			t.Errorf("%s: the reason is %q, want %q", name, why, tc.why)
+		}
+		problems := strings.Join(spec.WithDefaults(fixedHost{}).Problems(fixedHost{}), "\n")
+		if refused := strings.Contains(problems, "fast_failover"); refused != tc.isRefused || refused && !strings.Contains(problems, tc.why) {
+			t.Errorf("%s: the problems are %q", name, problems)
+		}
+	}
+}
+
+func TestNoStandbyReason(t *testing.T) {
+	tests := map[string]struct {
+		spec       Spec
+		wantReason string
+	}{
+		"waits":       {Spec{Protection: Protection{Level: ProtectResume}, NICs: []NIC{{Type: NICBridge}, {Type: NICUser}}}, ""},
+		"unprotected": {Spec{Protection: Protection{Level: ProtectNone}}, "no checkpoints"},
+		"disks only":  {Spec{Protection: Protection{Level: ProtectRestart}}, "no checkpoints"},
+		"not wanted":  {Spec{Protection: Protection{Level: ProtectResume}, Standby: new(bool)}, "standby: false"},
+		"booted":      {Spec{Protection: Protection{Level: ProtectResume}, Recovery: Recovery{Action: RecoverRestart}}, "policy boots it"},
+		"tap":         {Spec{Protection: Protection{Level: ProtectResume}, NICs: []NIC{{}, {Type: NICTap}}}, "tap"},
+		"ports":       {Spec{Protection: Protection{Level: ProtectResume}, NICs: []NIC{{Type: NICUser, Forward: []string{"tcp:127.0.0.1:1:1"}}}}, "ports"},
+	}
+	for name, test := range tests {
+		got := test.spec.NoStandbyReason()
+		if (got == "") != (test.wantReason == "") || !strings.Contains(got, test.wantReason) {
+			t.Errorf("%s: %q", name, got)
+		}
 	}
 }

@@ -1,4 +1,4 @@
-package vm
+package specs
 
 import (
 	"fmt"
@@ -19,24 +19,24 @@ const (
 
 var labelKeyPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._/-]*$`)
 
-func (s Spec) checkLabels(f *problemList) {
+func (s Spec) checkLabels(f *Problems) {
 	isText := func(text string) bool {
 		return utf8.ValidString(text) && !strings.ContainsFunc(text, unicode.IsControl)
 	}
 	if len(s.Description) > maxDescriptionBytes {
-		f.add("description: use at most %d bytes of UTF-8 text", maxDescriptionBytes)
+		f.Add("description: use at most %d bytes of UTF-8 text", maxDescriptionBytes)
 	} else if !isText(strings.Join(strings.Fields(s.Description), " ")) {
-		f.add("description: use UTF-8 text without control characters other than tabs and line breaks")
+		f.Add("description: use UTF-8 text without control characters other than tabs and line breaks")
 	}
 	if len(s.Labels) > maxLabels {
-		f.add("%d labels: use at most %d", len(s.Labels), maxLabels)
+		f.Add("%d labels: use at most %d", len(s.Labels), maxLabels)
 		return
 	}
 	for _, key := range slices.Sorted(maps.Keys(s.Labels)) {
 		if len(key) > maxLabelKeyBytes || !labelKeyPattern.MatchString(key) {
-			f.add("label %.70q: a key has 1 to %d letters, digits, '.', '_', '/' and '-', and begins with a letter or digit", key, maxLabelKeyBytes)
+			f.Add("label %.70q: a key has 1 to %d letters, digits, '.', '_', '/' and '-', and begins with a letter or digit", key, maxLabelKeyBytes)
 		} else if value := s.Labels[key]; len(value) > maxLabelValueBytes || !isText(value) {
-			f.add("label %s: a value is one line of at most %d bytes, without control characters", key, maxLabelValueBytes)
+			f.Add("label %s: a value is one line of at most %d bytes, without control characters", key, maxLabelValueBytes)
 		}
 	}
 }

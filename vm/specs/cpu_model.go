@@ -1,4 +1,4 @@
-package host
+package specs
 
 import (
 	"fmt"
@@ -79,25 +79,25 @@ func highestLevel(limit int, has func(string) bool) (i int) {
 	return i
 }
 
-// ClusterCPUs is the set of hosts that a guest's CPU model must work on. This host comes first.
-type ClusterCPUs struct {
+// clusterCPUs is the set of hosts that a guest's CPU model must work on. This host comes first.
+type clusterCPUs struct {
 	Hosts []CPUSupport
 	KVM   bool
 }
 
 // AllFeaturesKnown reports whether all hosts have reported their features.
-func (t ClusterCPUs) AllFeaturesKnown() bool {
+func (t clusterCPUs) AllFeaturesKnown() bool {
 	return len(t.Hosts) > 0 && !slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return !s.FeaturesKnown() })
 }
 
 // allSupport reports whether every host is known to support the feature.
-func (t ClusterCPUs) allSupport(feature string) bool {
+func (t clusterCPUs) allSupport(feature string) bool {
 	return t.AllFeaturesKnown() && !slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return !s.has(feature) })
 }
 
 // ExpandModel turns "", AutoCPU or a level name such as x86-64-v3 into a QEMU CPU model, and keeps
 // any flags that follow the name. It returns any other model unchanged.
-func (t ClusterCPUs) ExpandModel(model string) string {
+func (t clusterCPUs) ExpandModel(model string) string {
 	name, flags, _ := strings.Cut(model, ",")
 	name, withAES := strings.CutSuffix(strings.ToLower(name), "-aes") // Proxmox's spelling
 	index := slices.IndexFunc(cpuLevels, func(l cpuLevel) bool { return l.name == name })
@@ -134,11 +134,11 @@ func propertyOf(flag string) string {
 }
 
 // MixesVendors reports whether the hosts' CPUs are known to come from different vendors.
-func (t ClusterCPUs) MixesVendors() bool {
+func (t clusterCPUs) MixesVendors() bool {
 	return t.AllFeaturesKnown() && slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return s.Vendor != t.Hosts[0].Vendor })
 }
 
-func (t ClusterCPUs) buildModel(index int, withAES bool) string {
+func (t clusterCPUs) buildModel(index int, withAES bool) string {
 	parts := []string{baseCPUModel}
 	for _, l := range cpuLevels[:index+1] {
 		for _, feature := range l.adds {
@@ -228,7 +228,7 @@ const (
 // the synthetic timers only if all hosts have reported their CPU features. A host that has not may
 // run an older vmctl, which cannot restore the pages of the synthetic interrupt controller (SynIC)
 // that those timers need.
-func (t ClusterCPUs) AddHyperVFlags(model string) string {
+func (t clusterCPUs) AddHyperVFlags(model string) string {
 	switch {
 	case HasHyperVFlags(model):
 		return model
@@ -244,3 +244,13 @@ func HasHyperVFlags(model string) bool {
 }
 
 func isHyperV(flag string) bool { return strings.HasPrefix(propertyOf(flag), "hv-") }
+
+// TrackedCPUFeatures returns all CPU features that vmctl uses: those of the x86-64 levels, such as
+// x86-64-v3, and the optional cryptography and mitigation features.
+func TrackedCPUFeatures() []string {
+	features := slices.Concat(cryptoFeatures, mitigationFeatures)
+	for _, l := range cpuLevels {
+		features = append(features, l.adds...)
+	}
+	return features
+}

@@ -1,0 +1,282 @@
+package specs
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"vmctl/vm/cloudinit"
+)
+
+// NIC is a virtual network interface.
+type NIC struct {
+	Type   string `yaml:"type,omitempty" json:"type,omitempty" msgpack:"type,omitempty"`
+	Bridge string `yaml:"bridge,omitempty" json:"bridge,omitempty" msgpack:"bridge,omitempty"`
+	Tap    string `yaml:"tap,omitempty" json:"tap,omitempty" msgpack:"tap,omitempty"`
+	MAC    string `yaml:"mac,omitempty" json:"mac,omitempty" msgpack:"mac,omitempty"`
+	// Forward lists the host ports that are forwarded to a guest with user networking, as
+	// "tcp:127.0.0.1:8080:80".
+	Forward []string `yaml:"forward,omitempty" json:"forward,omitempty" msgpack:"forward,omitempty"`
+	// Model is the emulated device. Empty means virtio.
+	Model string `yaml:"model,omitempty" json:"model,omitempty" msgpack:"model,omitempty"`
+	// Network names a private network between guests. vmctl creates its Bridge.
+	Network string `yaml:"network,omitempty" json:"network,omitempty" msgpack:"network,omitempty"`
+	// VLAN, Filter and IP restrict the NIC's traffic; see network.NICRules.
+	VLAN   int      `yaml:"vlan,omitempty" json:"vlan,omitempty" msgpack:"vlan,omitempty"`
+	Filter string   `yaml:"filter,omitempty" json:"filter,omitempty" msgpack:"filter,omitempty"`
+	IP     []string `yaml:"ip,omitempty" json:"ip,omitempty" msgpack:"ip,omitempty"`
+	// Removable and Slot have the same meaning as in Disk.
+	Removable bool `yaml:"removable,omitempty" json:"removable,omitempty" msgpack:"removable,omitempty"`
+	Slot      int  `yaml:"slot,omitempty" json:"slot,omitempty" msgpack:"slot,omitempty"`
+}
+
+// Values of NIC.Type.
+const (
+	NICUser   = "user"
+	NICBridge = "bridge"
+	NICTap    = "tap"
+)
+
+// Values of NIC.Filter. Empty means FilterOff.
+const (
+	FilterMAC = "mac"
+	FilterOff = "off"
+)
+
+// The names of the host's interfaces that vmctl creates for NICs start with these prefixes.
+const (
+	TapPrefix           = "vmc"
+	PrivateBridgePrefix = "vmn-"
+)
+
+const maxFilterAddresses = 16
+
+var (
+	interfaceNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,14}$`)
+	networkNamePattern   = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,10}$`)
+)
+
+// BridgeTapName returns the name of the tap of a NIC on a bridge. It has at most 14 characters; the
+// kernel allows 15.
+func BridgeTapName(guestUUID string, slotNumber int) string {
+	return TapPrefix + guestUUID[:min(8, len(guestUUID))] + "n" + strconv.Itoa(slotNumber)
+}
+
+// PrivateBridgeName returns the bridge name of a private (guest-only) network.
+func PrivateBridgeName(networkName string) string { return PrivateBridgePrefix + networkName }
+
+// inferType returns the NIC type implied by the other fields.
+func (n NIC) inferType() string {
+	switch {
+	case n.Bridge != "":
+		return NICBridge
+	case n.Tap != "":
+		return NICTap
+	}
+	return NICUser
+}
+
+// deriveMAC returns an address in QEMU's range for the i-th NIC of a guest. It is derived from the
+// guest's UUID, so both hosts compute the same address.
+func deriveMAC(id string, i int) string {
+	sum := sha256.Sum256([]byte(id + "/" + strconv.Itoa(i)))
+	return fmt.Sprintf("52:54:00:%02x:%02x:%02x", sum[0], sum[1], sum[2])
+}
+
+// Bridges returns the host bridges to which the guest's NICs are attached.
+func (s Spec) Bridges() (bridges []string) {
+	for _, nic := range s.NICs {
+		if nic.Type == NICBridge {
+			bridges = append(bridges, nic.Bridge)
+		}
+	}
+	return bridges
+}
+
+// TapName returns the tap device of a NIC: a generated name for a bridge NIC, the user's tap
+// for a tap NIC, and "" for user networking.
+func (s Spec) TapName(nicIndex int) string {
+	switch n := s.NICs[nicIndex]; n.Type {
+	case NICBridge:
+		return BridgeTapName(s.UUID, s.NICSlotNumber(nicIndex))
+	case NICTap:
+		return n.Tap
+	}
+	return ""
+}
+
+func (s Spec) checkNICs(f *Problems) {
+	if len(s.NICs) > MaxNICs {
+		f.Add("%d nics: at most %d", len(s.NICs), MaxNICs)
+	}
+	macs, taps, ports := map[string]bool{}, map[string]bool{}, map[string]bool{}
+	for i, n := range s.NICs {
+		mac, err := net.ParseMAC(n.MAC)
+		switch {
+		case err != nil || len(mac) != 6 || mac.String() != strings.ToLower(n.MAC):
+			f.Add("nic %d: mac %q is not of the form 52:54:00:12:34:56", i, n.MAC)
+		case mac[0]&1 != 0 || bytes.Equal(mac, make([]byte, 6)):
+			f.Add("nic %d: mac %q is not a valid unicast address; use one such as 52:54:00:12:34:56", i, n.MAC)
+		case macs[mac.String()]:
+			f.Add("nic %d: another nic already uses mac %q", i, n.MAC)
+		default:
+			macs[mac.String()] = true
+		}
+		n.check(f, i)
+		if n.Tap != "" && taps[n.Tap] {
+			f.Add("nic %d: another nic already uses tap %q", i, n.Tap)
+		}
+		taps[n.Tap] = true
+		for _, text := range n.Forward {
+			port, err := ParsePortForward(text)
+			if err != nil {
+				f.Add("nic %d: %v", i, err)
+				continue
+			}
+			host := fmt.Sprintf("%s %v", port.Protocol, port.Host)
+			if ports[host] {
+				f.Add("nic %d: forward %q: this host port is forwarded twice", i, text)
+			}
+			ports[host] = true
+		}
+	}
+}
+
+func (n NIC) check(f *Problems, i int) {
+	if err := cmp.Or(n.checkPrivateNetwork(), n.checkTrafficRules()); err != nil {
+		f.Add("nic %d: %v", i, err)
+		return
+	}
+	needs := map[string]bool{"bridge": n.Type == NICBridge, "tap": n.Type == NICTap}
+	switch n.Type {
+	case NICUser, NICBridge, NICTap:
+	default:
+		f.Add("nic %d: type %q: use user, bridge or tap", i, n.Type)
+		return
+	}
+	for _, link := range []struct{ field, name string }{{"bridge", n.Bridge}, {"tap", n.Tap}} {
+		switch {
+		case needs[link.field] && link.name == "":
+			f.Add("nic %d: type %s needs %s: the name of an interface of the host", i, n.Type, link.field)
+		case !needs[link.field] && link.name != "":
+			f.Add("nic %d: type %s takes no %s", i, n.Type, link.field)
+		case link.name != "" && !interfaceNamePattern.MatchString(link.name):
+			f.Add("nic %d: %s %q is not the name of an interface", i, link.field, link.name)
+		}
+	}
+	if len(n.Forward) > 0 && n.Type != NICUser {
+		f.Add("nic %d: forward is for type user; on a %s the guest has its own address", i, n.Type)
+	}
+}
+
+func (n NIC) checkPrivateNetwork() error {
+	switch owner, isPrivate := strings.CutPrefix(n.Bridge, PrivateBridgePrefix); {
+	case n.Network == "" && isPrivate:
+		return fmt.Errorf("bridge %s belongs to a private network: use network=%s", n.Bridge, owner)
+	case n.Network != "" && !networkNamePattern.MatchString(n.Network):
+		return fmt.Errorf("network %q: use 1 to 11 of a-z, 0-9 and '-'", n.Network)
+	case n.Network != "" && n.Bridge != PrivateBridgeName(n.Network):
+		return errors.New("give a bridge or a network, not both")
+	}
+	return nil
+}
+
+func (n NIC) checkTrafficRules() error {
+	switch {
+	case n.Filter != "" && n.Filter != FilterMAC && n.Filter != FilterOff:
+		return fmt.Errorf("filter %q: use mac or off", n.Filter)
+	case n.VLAN < 0 || n.VLAN > 4094:
+		return fmt.Errorf("vlan %d: use 1 to 4094", n.VLAN)
+	case len(n.IP) > maxFilterAddresses:
+		return fmt.Errorf("ip is given %d times: use at most %d", len(n.IP), maxFilterAddresses)
+	case n.Type != NICBridge && (n.Filter == FilterMAC || len(n.IP) > 0 || n.VLAN != 0):
+		return errors.New("vlan, filter and ip require a NIC on a bridge or a network")
+	}
+	_, err := ParseIPFilter(n.IP)
+	return err
+}
+
+// ParseIPFilter returns the source addresses that the entries of NIC.IP allow.
+func ParseIPFilter(entries []string) (allowed []netip.Prefix, err error) {
+	for _, text := range entries {
+		first, _, network := strings.Cut(text, "/")
+		addr, err := netip.ParseAddr(first)
+		prefix := netip.PrefixFrom(addr, addr.BitLen())
+		if err == nil && network {
+			var parsed netip.Prefix
+			if parsed, err = netip.ParsePrefix(text); parsed.Masked() == parsed { // 10.0.0.5/24 means a single address
+				prefix = parsed
+			}
+		}
+		if err != nil {
+			return nil, fmt.Errorf("ip %q: use an address such as 10.0.0.5, or a network such as 10.0.1.0/24", text)
+		}
+		allowed = append(allowed, prefix)
+	}
+	return allowed, nil
+}
+
+// WithExplicitNICFilters sets Filter to "off" on the unfiltered bridge NICs of a guest with
+// hotplug. Without that, a new guest created from the spec would get the default MAC anti-spoofing
+// filter.
+func WithExplicitNICFilters(s Spec) Spec {
+	s.NICs = slices.Clone(s.NICs)
+	for i, n := range s.NICs {
+		if s.HasHotplug() && n.Type == NICBridge && n.Filter == "" && len(n.IP) == 0 {
+			s.NICs[i].Filter = FilterOff
+		}
+	}
+	return s
+}
+
+// IPFilterWarnings warns about each NIC whose ip= filter blocks the address that cloud-init gives it. NICs whose
+// filter and address are those of old are skipped. The filter does not follow by itself, because a running guest
+// keeps its former address until it boots.
+func (s Spec) IPFilterWarnings(old Spec) (warnings []string) {
+	for i, nic := range s.NICs {
+		addresses, former := s.staticAddresses(i), old.staticAddresses(i)
+		if len(nic.IP) == 0 || i < len(old.NICs) && slices.Equal(nic.IP, old.NICs[i].IP) && slices.Equal(addresses, former) {
+			continue
+		}
+		blocked := slices.DeleteFunc(slices.Clone(addresses), nic.allowsSource)
+		if len(addresses) == 0 && len(former) > 0 && !slices.ContainsFunc(nic.IP, isNetwork) {
+			blocked = []string{"any other address from DHCP"}
+		}
+		if len(blocked) > 0 {
+			warnings = append(warnings, fmt.Sprintf("nic %d of %s has the filter ip=%s, which blocks %s: the guest will lose its network; change the filter with `vmctl vm set %[2]s --nic`",
+				i, s.Name, strings.Join(nic.IP, ",ip="), strings.Join(blocked, " and ")))
+		}
+	}
+	return warnings
+}
+
+func (s Spec) staticAddresses(nic int) []string {
+	if s.CloudInit == nil || nic >= len(s.CloudInit.IP) {
+		return nil
+	}
+	return (&cloudinit.CloudInit{IP: s.CloudInit.IP[nic : nic+1]}).StaticAddresses()
+}
+
+func isNetwork(entry string) bool {
+	network, err := netip.ParsePrefix(entry)
+	return err == nil && !network.IsSingleIP()
+}
+
+func (n NIC) allowsSource(text string) bool {
+	address, _ := netip.ParseAddr(text) // the spec is valid
+	return slices.ContainsFunc(n.IP, func(entry string) bool {
+		if network, err := netip.ParsePrefix(entry); err == nil {
+			return network.Contains(address)
+		}
+		allowed, err := netip.ParseAddr(entry)
+		return err == nil && allowed == address
+	})
+}

@@ -1,0 +1,63 @@
+package specs
+
+import (
+	"strings"
+	"testing"
+
+	"vmctl/vm/cloudinit"
+)
+
+func TestIPFilterWarnings(t *testing.T) {
+	for _, test := range []struct {
+		filter, from, to string
+		warns            bool
+	}{
+		{"10.0.0.5", "10.0.0.5/24", "10.0.0.6/24", true},
+		{"10.0.0.5", "10.0.0.5/24", "dhcp", true},
+		{"10.0.0.5", "10.0.0.5/24", "10.0.0.5/24,fd00::5/64", true},
+		{"10.0.0.5", "dhcp", "10.0.0.5/24", false},
+		{"10.0.0.5", "10.0.0.6/24", "10.0.0.6/24", false},
+		{"10.0.0.0/24", "10.0.0.5/24", "10.0.0.6/24", false},
+		{"10.0.0.0/24", "10.0.0.5/24", "dhcp", false},
+		{"", "10.0.0.5/24", "10.0.0.6/24", false},
+	} {
+		at := func(ip string) Spec {
+			return Spec{NICs: []NIC{{IP: strings.Fields(test.filter)}}, CloudInit: &cloudinit.CloudInit{IP: []string{ip}}}
+		}
+		if got := at(test.to).IPFilterWarnings(at(test.from)); (len(got) > 0) != test.warns {
+			t.Errorf("%+v: got %q", test, got)
+		}
+	}
+}
+
+func FuzzParse(f *testing.F) {
+	for _, text := range []string{"tcp:127.0.0.1:8080:80", "udp:0.0.0.0:53:53", "tcp::1:2", "tcp:[::1]:1:2"} {
+		f.Add(text)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		port, err := ParsePortForward(text)
+		if err != nil {
+			return
+		}
+		if port.Guest == 0 || port.Host.Port() == 0 || !port.Host.Addr().Is4() {
+			t.Errorf("%q gave %+v", text, port)
+		}
+	})
+}
+
+func TestInvalidRules(t *testing.T) {
+	for want, nic := range map[string]NIC{
+		"use mac or off": {Filter: "on"},
+		"use 1 to 4094":  {VLAN: 4095},
+		"use an address": {IP: []string{"10.0.0"}},
+		"at most 16":     {IP: make([]string, 17)},
+	} {
+		nic.Type = NICBridge
+		if err := nic.checkTrafficRules(); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%+v: %v", nic, err)
+		}
+	}
+	if (NIC{Type: NICUser, VLAN: 20}).checkTrafficRules() == nil {
+		t.Error("a VLAN was accepted for a NIC without a tap")
+	}
+}

@@ -1,0 +1,212 @@
+package specs
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+
+	"go.yaml.in/yaml/v3"
+
+	"vmctl/vm/parse"
+)
+
+const maxSpecSize = parse.MaxFileSize
+
+// ParseSpec parses a spec file, which must be a single YAML document without unknown fields. It
+// neither fills in defaults nor checks values; see WithDefaults and Validate. The error is a
+// *SpecError that lists every problem with its line number.
+func ParseSpec(data []byte) (Spec, error) {
+	var s Spec
+	if len(data) > maxSpecSize {
+		return Spec{}, &SpecError{Problems: []string{fmt.Sprintf("the file is larger than %v", Size(maxSpecSize))}}
+	}
+	data = parse.NormalizeText(data)
+	if err := parse.DecodeYAML(data, &s, specTerms); err != nil {
+		return Spec{}, parseError(s.Name, err)
+	}
+	if problems := zeroValueProblems(data); problems != nil {
+		return Spec{}, &SpecError{Name: s.Name, Problems: problems}
+	}
+	return s, nil
+}
+
+// specTerms holds the user-facing names of a spec's parts for parse errors. The first two maps are
+// keyed by Go type name.
+var specTerms = parse.ErrorHints{
+	StructNames: map[string]string{
+		"Spec": "a guest", "Disk": "a disk", "NIC": "a nic", "Drive": "a cdrom", "Device": "a device",
+		"Limits": "limits", "Protection": "protection", "Restart": "restart", "Recovery": "recovery", "CloudInit": "cloud_init",
+	},
+	ExpectedValueByType: map[string]string{
+		"specs.Spec":          "a guest (name: NAME and so on)",
+		"specs.Protection":    "a mapping (level: resume and so on)",
+		"specs.Restart":       "a mapping (policy: always and so on)",
+		"specs.Recovery":      "a mapping (action: resume and so on)",
+		"specs.Limits":        "a mapping (cpu: 1.5 and so on)",
+		"cloudinit.CloudInit": "a mapping (user: NAME and so on)",
+		"[]specs.Disk":        "a list of disks",
+		"specs.Disk":          "a disk (size: 10G and so on)",
+		"[]specs.Device":      "a list of devices",
+		"specs.Device":        "a device (name: NAME)",
+		"[]specs.Drive":       "a list of CD drives",
+		"specs.Drive":         "a CD drive (image: FILE)",
+		"[]specs.NIC":         "a list of NICs",
+		"specs.NIC":           "a NIC (bridge: br0 and so on)",
+	},
+	Synonyms: map[string]string{
+		"ram": "memory", "mem": "memory", "vcpus": "cpus", "smp": "cpus", "cores": "cpus", "cmdline": "append",
+		"image": "disks: [{image: FILE}]", "size": "disks: [{size: SIZE}]",
+		"network": "nics: [{bridge: BRIDGE}]", "net": "nics: [{bridge: BRIDGE}]", "bridge": "nics: [{bridge: BRIDGE}]",
+		"shutdown-timeout": "shutdown-timeout` in `/etc/vmctl/vmctl.yaml", // not a spec field, so the hint points to the host's configuration file
+	},
+}
+
+// SpecErrorHints returns the wording of parse errors, for a document that embeds a spec.
+func SpecErrorHints() parse.ErrorHints {
+	return parse.ErrorHints{StructNames: maps.Clone(specTerms.StructNames), ExpectedValueByType: maps.Clone(specTerms.ExpectedValueByType), Synonyms: specTerms.Synonyms}
+}
+
+func parseError(name string, err error) error {
+	var problems parse.Problems
+	if errors.As(err, &problems) {
+		return &SpecError{Name: name, Problems: problems}
+	}
+	return &SpecError{Name: name, Problems: []string{err.Error()}}
+}
+
+// PatchSpec applies patch, a partial spec in YAML or JSON, to s. Lists are replaced rather than
+// merged. The result still needs WithDefaults and Validate.
+func PatchSpec(s Spec, patch []byte) (Spec, error) {
+	if len(patch) > maxSpecSize {
+		return Spec{}, &SpecError{Name: s.Name, Problems: []string{"the change is too large"}}
+	}
+	s.Disks, s.NICs, s.CloudInit = slices.Clone(s.Disks), slices.Clone(s.NICs), s.CloudInit.Clone()
+	s.Labels = maps.Clone(s.Labels)
+	for _, b := range []**bool{&s.PVPanic, &s.RNG, &s.GuestAgent, &s.Standby, &s.SecureBoot, &s.TPM, &s.Tablet, &s.Hotplug, &s.Vhost} {
+		if *b != nil { // copy the value, or the decoder would modify the caller's spec
+			value := **b
+			*b = &value
+		}
+	}
+	var fields map[string]yaml.Node
+	if err := parse.UnmarshalUntrustedYAML(patch, &fields); err == nil {
+		// Clear each list that the patch sets, or the YAML decoder would overwrite the existing
+		// list in place.
+		if _, ok := fields["disks"]; ok {
+			s.Disks = nil
+		}
+		if _, ok := fields["nics"]; ok {
+			s.NICs = nil
+		}
+		if _, ok := fields["cdroms"]; ok {
+			s.CDROMs = nil
+		}
+		if _, ok := fields["devices"]; ok {
+			s.Devices = nil
+		}
+		if _, ok := fields["boot"]; ok {
+			s.Boot = nil
+		}
+		if hasYAMLKey(fields["recovery"], "apart_from") {
+			s.Recovery.ApartFrom = nil
+		}
+		if hasYAMLKey(fields["recovery"], "after") {
+			s.Recovery.After = nil
+		}
+	}
+	if c := s.CloudInit; c != nil {
+		for key, list := range map[string]*[]string{"ssh_keys": &c.SSHKeys, "ip": &c.IP, "dns": &c.DNS} {
+			if hasYAMLKey(fields["cloud_init"], key) {
+				*list = nil
+			}
+		}
+	}
+	if err := parse.DecodeYAML(patch, &s, specTerms); err != nil && !errors.Is(err, parse.ErrEmpty) {
+		return Spec{}, parseError(s.Name, err)
+	}
+	if problems := zeroValueProblems(patch); problems != nil {
+		return Spec{}, &SpecError{Name: s.Name, Problems: problems}
+	}
+	return s, nil
+}
+
+// hasYAMLKey reports whether a YAML mapping contains key.
+func hasYAMLKey(mapping yaml.Node, key string) bool {
+	for i := 0; mapping.Kind == yaml.MappingNode && i+1 < len(mapping.Content); i += 2 {
+		if mapping.Content[i].Value == key {
+			return true
+		}
+	}
+	return false
+}
+
+// nonZeroFields maps the spec fields that must not be set to 0, by section, to their defaults. An
+// explicit 0 cannot be distinguished from an unset field and would silently select the default.
+var nonZeroFields = map[string]map[string]string{
+	"":           {"cpus": "1", "queues": "one for each vCPU", "memory": defaultMemory.String()},
+	"protection": {"interval_seconds": formatNumber(defaultInterval), "latency_seconds": formatNumber(defaultLatency)},
+	"restart":    {"attempts": formatNumber(defaultRestartAttempts), "window_seconds": formatNumber(defaultRestartWindow), "backoff_seconds": formatNumber(defaultRestartBackoff), "silence_seconds": formatNumber(defaultSilence)},
+	"recovery":   {"attempts": formatNumber(defaultStartAttempts), "backoff_seconds": formatNumber(defaultStartBackoff), "settle_seconds": formatNumber(defaultSettle)},
+}
+
+func formatNumber(n float64) string { return strconv.FormatFloat(n, 'g', -1, 64) }
+
+// zeroValueProblems returns a problem for each explicit 0 in a spec, or a partial spec, that would
+// select a default.
+func zeroValueProblems(data []byte) (problems []string) {
+	var document yaml.Node
+	if parse.UnmarshalUntrustedYAML(data, &document) != nil || len(document.Content) != 1 {
+		return nil // the decoder reports syntax errors
+	}
+	top := document.Content[0]
+	for section, fields := range nonZeroFields {
+		mapping, prefix := top, ""
+		if section != "" {
+			mapping, prefix = yamlValue(top, section), section+" "
+		}
+		for name, defaultValue := range fields {
+			if value := yamlValue(mapping, name); isZeroScalar(value) {
+				problems = append(problems, fmt.Sprintf("line %d: %s%s%s: use more than 0; %s is the default", value.Line, prefix, name, flagSuffix(name), defaultValue))
+			}
+		}
+	}
+	if disks := yamlValue(top, "disks"); disks != nil {
+		for _, d := range disks.Content {
+			if value := yamlValue(d, "size"); isZeroScalar(value) {
+				problems = append(problems, fmt.Sprintf("line %d: a disk's size: use more than 0; leave it out to use the size of the image", value.Line))
+			}
+		}
+	}
+	slices.Sort(problems)
+	return problems
+}
+
+// yamlValue returns the value of key in a YAML mapping, or nil if there is none.
+func yamlValue(mapping *yaml.Node, key string) *yaml.Node {
+	if mapping == nil || mapping.Kind != yaml.MappingNode {
+		return nil
+	}
+	for i := 0; i+1 < len(mapping.Content); i += 2 {
+		if mapping.Content[i].Value == key {
+			return mapping.Content[i+1]
+		}
+	}
+	return nil
+}
+
+// isZeroScalar reports whether a YAML value is a number, duration or size of zero.
+func isZeroScalar(value *yaml.Node) bool {
+	if value == nil || value.Kind != yaml.ScalarNode {
+		return false
+	}
+	if n, err := strconv.ParseFloat(value.Value, 64); err == nil {
+		return n == 0
+	}
+	if span, err := parse.Duration(value.Value); err == nil {
+		return span == 0
+	}
+	size, err := ParseSize(value.Value)
+	return err == nil && size == 0
+}
