@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"vmctl/node/throttle"
+	"vmctl/vm/wait"
 )
 
 // RequestQueues holds three queues ("lanes") that limit concurrent API calls: one for reads, one for
@@ -125,14 +126,12 @@ func (c *Client) do(request *http.Request) (*http.Response, error) {
 			return response, err
 		}
 		seconds, err := strconv.ParseUint(response.Header.Get("Retry-After"), 10, 16)
-		wait := time.Duration(seconds)*time.Second + rand.N(time.Second)
-		if err != nil || time.Since(began)+wait > overloadRetryTimeout || request.Body != nil && request.GetBody == nil {
+		delay := time.Duration(seconds)*time.Second + rand.N(time.Second)
+		if err != nil || time.Since(began)+delay > overloadRetryTimeout || request.Body != nil && request.GetBody == nil {
 			return response, nil
 		}
 		response.Body.Close()
-		select {
-		case <-time.After(wait):
-		case <-request.Context().Done():
+		if !wait.Sleep(request.Context(), delay) {
 			return nil, request.Context().Err()
 		}
 		if request = request.Clone(request.Context()); request.Body != nil {

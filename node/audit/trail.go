@@ -18,9 +18,9 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/events"
-	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/redact"
+	"vmctl/vm/wait"
 )
 
 // Event kinds that the audit trail records.
@@ -56,7 +56,7 @@ type Trail struct {
 // final time when ctx is done.
 func (t *Trail) Run(ctx context.Context) {
 	for ctx.Err() == nil {
-		task.Sleep(ctx, time.Minute)
+		wait.Sleep(ctx, time.Minute)
 		t.mu.Lock()
 		summaries := t.throttle.summaries()
 		t.mu.Unlock()

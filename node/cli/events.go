@@ -12,6 +12,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
+	"vmctl/vm/wait"
 )
 
 func eventsCommand() *cli.Command {
@@ -162,9 +163,6 @@ func (cur *eventCursor) readNew(ctx context.Context, follow bool, each func(api.
 func (cur *eventCursor) followWithRetry(ctx context.Context, each func(api.Event) error) {
 	for ctx.Err() == nil {
 		_ = cur.readNew(ctx, true, each) // ignore errors: the next attempt fetches the events that were missed
-		select {
-		case <-time.After(peerRetryInterval):
-		case <-ctx.Done():
-		}
+		wait.Sleep(ctx, peerRetryInterval)
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/term"
 
 	"vmctl/node/api"
+	"vmctl/vm/wait"
 )
 
 func topCommand() *cli.Command {
@@ -103,9 +104,7 @@ func (l *usageSampler) sample(ctx context.Context) error {
 
 // nextAfter waits for interval and returns the load since the previous sample.
 func (l *usageSampler) nextAfter(ctx context.Context, interval time.Duration) (loadView, error) {
-	select {
-	case <-time.After(interval):
-	case <-ctx.Done():
+	if !wait.Sleep(ctx, interval) {
 		return loadView{}, ctx.Err()
 	}
 	return l.next(ctx)

@@ -13,8 +13,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/wait"
 )
 
 func vmSSHCommand() *cli.Command {
@@ -81,7 +81,7 @@ func awaitSSH(c *cli.Context, v api.VM, localNode, user string) (api.VM, error) 
 		endpoint := spec.SSHEndpoint(v.Addresses, v.Owner == localNode)
 		if endpoint != "" && v.State == "running" && (status.SSH || vm.AnswersSSH(c.Context, endpoint)) {
 			if announced != "" {
-				task.Sleep(c.Context, nologinGrace)
+				wait.Sleep(c.Context, nologinGrace)
 			}
 			return true
 		}

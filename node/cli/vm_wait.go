@@ -13,7 +13,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/node/task"
+	"vmctl/vm/wait"
 )
 
 // replicaSynced is the `vm wait --state` value that waits for the guest's replica to be in sync.
@@ -155,7 +155,7 @@ const (
 func awaitLogin(c *cli.Context, name string, timeout time.Duration, ready func(api.VM, api.LoginStatus) bool) (v api.VM, err error) {
 	agent := agentClient(c)
 	defer agent.Close()
-	for end := time.Now().Add(timeout); ; task.Sleep(c.Context, loginPollInterval) {
+	for end := time.Now().Add(timeout); ; wait.Sleep(c.Context, loginPollInterval) {
 		if v, err = pollGuest(c.Context, agent, name, v); err != nil {
 			return v, err
 		}

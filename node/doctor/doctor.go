@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/ha"
+	"vmctl/store/mounts"
 	"vmctl/vm"
 	"vmctl/vm/host"
 	"vmctl/vm/network"
@@ -130,8 +131,7 @@ func checkMemory() Finding {
 }
 
 func checkShm() Finding {
-	var stat unix.Statfs_t
-	if err := unix.Statfs("/dev/shm", &stat); err != nil || stat.Type != unix.TMPFS_MAGIC {
+	if fs, err := mounts.Statfs("/dev/shm"); err != nil || !fs.IsTmpfs() {
 		return Finding{GradeFailure, "/dev/shm", "is not a tmpfs", "vmctl stores guest RAM there; mount a tmpfs there, or give the agent another one with --ram-dir"}
 	}
 	if setting, _ := os.ReadFile("/sys/kernel/mm/transparent_hugepage/shmem_enabled"); strings.Contains(string(setting), "[deny]") {

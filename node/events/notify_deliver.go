@@ -5,6 +5,8 @@ import (
 	"errors"
 	"math/rand/v2"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 // The retry backoff doubles from minBackoff up to maxBackoff.
@@ -77,15 +79,11 @@ func (n *Notifier) sendWithRetry(ctx context.Context, t *target, d NotificationP
 			n.log.Debug("cannot deliver notifications", "target", t.name(), "error", err)
 		}
 		// Add jitter, so that the nodes do not all retry at once when a target recovers.
-		wait := backoff/2 + rand.N(backoff/2)
+		delay := backoff/2 + rand.N(backoff/2)
 		if a, ok := errors.AsType[retryAfterError](err); ok {
-			wait = max(wait, a.delay)
+			delay = max(delay, a.delay)
 		}
-		timer := time.NewTimer(wait)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if !wait.Sleep(ctx, delay) {
 			return ctx.Err()
 		}
 	}

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"vmctl/node/model"
-	"vmctl/node/task"
+	"vmctl/vm/wait"
 )
 
 // maxMessage is the maximum length of an event's message, in bytes. A message may quote client
@@ -21,7 +21,7 @@ func (j *Journal) scan(ctx context.Context, last uint64) ([]model.Event, error) 
 	began := time.Now()
 	page, err := j.EventsAfter(last)
 	if len(page) == pageSize {
-		task.Sleep(ctx, time.Since(began))
+		wait.Sleep(ctx, time.Since(began))
 	}
 	return page, err
 }

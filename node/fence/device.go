@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 	"unicode"
+
+	"vmctl/vm/wait"
 )
 
 var (
@@ -170,8 +172,8 @@ func (d FenceDevice) PowerOff(ctx context.Context, log *slog.Logger) error {
 	}
 	if d.Delay > 0 {
 		a.log.Info("waiting before fencing", "delay", d.Delay)
-		if err := sleep(ctx, d.Delay-time.Since(began)); err != nil {
-			return fmt.Errorf("%w: nothing was sent to the device: %w", ErrFenceAgent, err)
+		if !wait.Sleep(ctx, d.Delay-time.Since(began)) {
+			return fmt.Errorf("%w: nothing was sent to the device: %w", ErrFenceAgent, context.Cause(ctx))
 		}
 	}
 	if err := a.off(ctx); err != nil {
@@ -191,8 +193,8 @@ func (a *fenceAgent) off(ctx context.Context) error {
 			err = fmt.Errorf("exit code %d: %s", r.code, lastOutput)
 		}
 		err = fmt.Errorf("%w: power off with %s: %w", ErrFenceAgent, a.device.Agent, err)
-		if stopped := sleep(ctx, fenceRetryInterval); stopped != nil {
-			return fmt.Errorf("%w (%w)", err, stopped)
+		if !wait.Sleep(ctx, fenceRetryInterval) {
+			return fmt.Errorf("%w (%w)", err, context.Cause(ctx))
 		}
 	}
 }
@@ -209,8 +211,8 @@ func (a *fenceAgent) confirm(ctx context.Context) error {
 			err = errors.New("the device says that the node is on")
 		}
 		err = fmt.Errorf("%w: %s accepted the request to power off, then: %w", ErrFenceNotConfirmed, a.device.Agent, err)
-		if stopped := sleep(ctx, fenceRetryInterval); stopped != nil {
-			return fmt.Errorf("%w (%w)", err, stopped)
+		if !wait.Sleep(ctx, fenceRetryInterval) {
+			return fmt.Errorf("%w (%w)", err, context.Cause(ctx))
 		}
 	}
 }
@@ -244,16 +246,4 @@ func (d FenceDevice) QueryPowerState(ctx context.Context, log *slog.Logger) (Pow
 		return PowerUnknown, fmt.Errorf("%w: %s: %w", ErrFenceAgent, d.Agent, err)
 	}
 	return power, nil
-}
-
-// sleep waits for d. If ctx is done first, it returns the cause.
-func sleep(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
 }

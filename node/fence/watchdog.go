@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/node/task"
 	"vmctl/vm/guard"
+	"vmctl/vm/wait"
 	"vmctl/vm/watchdog"
 )
 
@@ -138,14 +138,14 @@ func (a *Watchdog) Run(ctx context.Context) {
 		if lease := a.config.LeaseDuration(); lease < MinWatchdogLease {
 			a.config.Alarm(true, fmt.Sprintf("the watchdog %s is not active: it needs leases of at least %v, and they last %v (see `vmctl ha timing`). Guests run without it",
 				a.config.Device, MinWatchdogLease, lease))
-			task.Sleep(ctx, feederRetryInterval)
+			wait.Sleep(ctx, feederRetryInterval)
 			continue
 		}
 		client, err := a.connect(ctx)
 		if err != nil {
 			if ctx.Err() == nil {
 				a.config.Alarm(true, fmt.Sprintf("the watchdog %s is not active: %v. Guests run without it", a.config.Device, err))
-				task.Sleep(ctx, feederRetryInterval)
+				wait.Sleep(ctx, feederRetryInterval)
 			}
 			continue
 		}

@@ -9,7 +9,7 @@ import (
 	"vmctl/ha"
 	"vmctl/ha/seat"
 	"vmctl/node/records"
-	"vmctl/node/task"
+	"vmctl/vm/wait"
 )
 
 const (
@@ -49,7 +49,7 @@ func (g *Guest) advanceTo(ctx context.Context, goal seat.Goal, reason string) er
 	defer cancel()
 	// Every later write must be allowed without the old replica, and the new seat begins outdated.
 	err := g.OutdatePeerReplica(limited, g.host.Core)
-	for ; err == nil; task.Sleep(limited, changePollInterval) {
+	for ; err == nil; wait.Sleep(limited, changePollInterval) {
 		var current seat.Seat
 		if current, err = g.host.Core.Advance(limited, goal); err == nil && current.Partner == goal.Partner && current.Record.Level == goal.Level {
 			return g.RecordSeat(reason)

@@ -11,6 +11,7 @@ import (
 	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/network"
+	"vmctl/vm/wait"
 )
 
 // newConnectionWatch returns a tracker for the TCP connections of a running guest.
@@ -58,7 +59,7 @@ func awaitRunning(ctx context.Context, m *state.Machine) error {
 		if err == nil && runState == vm.StateRunning {
 			return nil
 		}
-		task.Sleep(ctx, time.Second/5)
+		wait.Sleep(ctx, time.Second/5)
 	}
 	return ctx.Err()
 }

@@ -10,8 +10,8 @@ import (
 
 	"vmctl/node/events"
 	"vmctl/node/state"
-	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/wait"
 )
 
 const (
@@ -31,7 +31,7 @@ func (g *Guest) attachDevices(ctx context.Context, m *state.Machine) {
 	attacher := vm.NewDeviceAttacher(m.Machine)
 	defer attacher.Close()
 	var previous map[string]error
-	for completeAt := time.Now(); ctx.Err() == nil; task.Sleep(ctx, devicePollInterval) {
+	for completeAt := time.Now(); ctx.Err() == nil; wait.Sleep(ctx, devicePollInterval) {
 		if !g.hasLease() {
 			if previous != nil || time.Since(completeAt) > deviceAlarmDelay { // a restarted agent has yet to renew the lease
 				attacher.ReleaseSerialServers(ctx, g.Spec())

@@ -10,6 +10,7 @@ import (
 	"vmctl/node/state/statetest"
 	"vmctl/node/task"
 	"vmctl/vm/qmp/qmptest"
+	"vmctl/vm/wait"
 )
 
 // TestDiskErrorOutlivesTheAgent checks that the disk-error alarm stays raised when the agent stops,
@@ -27,7 +28,7 @@ func TestDiskErrorOutlivesTheAgent(t *testing.T) {
 			m := mustAdopt(t, g, client)
 			stop := task.Start(t.Context(), func(ctx context.Context) { g.watchEvents(ctx, m) })
 			for len(g.desk.ActiveAlarmKinds()) == 0 && t.Context().Err() == nil {
-				task.Sleep(t.Context(), time.Millisecond)
+				wait.Sleep(t.Context(), time.Millisecond)
 			}
 			stop()
 			if raised := len(g.desk.ActiveAlarmKinds()) == 1; raised != agentStops {

@@ -8,8 +8,8 @@ import (
 	"vmctl/ha"
 	"vmctl/node/events"
 	"vmctl/node/state"
-	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/wait"
 )
 
 // ConfirmOutputMayOpen records the lease core's confirmation that a guest can no longer fail over fast.
@@ -51,7 +51,7 @@ const announceInterval = time.Second
 // may still send frames that the peer had acknowledged, and each teaches the switches the old port.
 func (g *Guest) announceUntil(ctx context.Context, m *state.Machine, end time.Time) {
 	for time.Now().Before(end) {
-		if task.Sleep(ctx, announceInterval); ctx.Err() != nil {
+		if wait.Sleep(ctx, announceInterval); ctx.Err() != nil {
 			return
 		}
 		if err := m.AnnounceSelf(ctx); err != nil {

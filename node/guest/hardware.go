@@ -11,9 +11,9 @@ import (
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/state"
-	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/guard"
+	"vmctl/vm/wait"
 )
 
 // alarmLimits is raised while a guest's resource limits cannot be applied.
@@ -42,7 +42,7 @@ func reconcileHardware(ctx context.Context, g *Guest, m *state.Machine) {
 		}
 		g.host.Alarms.RaiseOrClear(alarmLimits, g.Name(), err != nil, fmt.Sprintf("%s runs without its limits: %s", g.Name(), events.JoinLines(fmt.Sprint(err))))
 		if err != nil || !plugged {
-			task.Sleep(ctx, 5*time.Second)
+			wait.Sleep(ctx, 5*time.Second)
 			continue
 		}
 		for event, open := (vm.Event{}), true; event.Kind != vm.EventUnplugged; {
@@ -67,7 +67,7 @@ func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
 		if g.OpLock.TryLock() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
 			break
 		}
-		task.Sleep(ctx, time.Second/5)
+		wait.Sleep(ctx, time.Second/5)
 	}
 	defer g.OpLock.Unlock()
 	missing, err := g.Hotplugger(m).MissingDevices(ctx)

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/node/task"
+	"vmctl/vm/wait"
 )
 
 // leaseRecordRetryInterval is how long to wait after a failed attempt to correct a guest's lease
@@ -32,7 +32,7 @@ func (g *Guest) maintainLeaseRecord(ctx context.Context) {
 				g.Log.Warn("cannot correct the guest's lease record after an interrupted command; retrying", "error", err)
 			}
 			warned = true
-			task.Sleep(ctx, leaseRecordRetryInterval)
+			wait.Sleep(ctx, leaseRecordRetryInterval)
 			continue
 		}
 		warned = false
@@ -55,7 +55,7 @@ func (g *Guest) reconcileLeaseRecord(ctx context.Context) error {
 		if g.OpLock.TryLock() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
 			break
 		}
-		task.Sleep(ctx, time.Second/5)
+		wait.Sleep(ctx, time.Second/5)
 	}
 	defer g.OpLock.Unlock()
 	record := g.State().Record()

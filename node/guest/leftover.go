@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"vmctl/node/events"
-	"vmctl/node/task"
 	"vmctl/vm/guard"
+	"vmctl/vm/wait"
 )
 
 // killLeftover kills a process of the guest that a previous agent left and that must not run here.
@@ -23,7 +23,7 @@ func (g *Guest) killLeftover(ctx context.Context, reason string) {
 		if !reported {
 			g.host.Journal.Record(events.Alarm, "process-stays", g.Name(), fmt.Sprintf("a process of %s may still run on this node, although %s; it could not be killed: %v", g.Name(), reason, err))
 		}
-		task.Sleep(ctx, time.Second)
+		wait.Sleep(ctx, time.Second)
 	}
 }
 

@@ -13,8 +13,8 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/replication"
 	"vmctl/node/state"
-	"vmctl/node/task"
 	"vmctl/vm/postcopy"
+	"vmctl/vm/wait"
 )
 
 // SwitchOverPostCopy transfers a running guest to the peer, which runs it before its memory has
@@ -124,7 +124,7 @@ func (g *Guest) resumePostCopy(ctx context.Context, m *state.Machine) (complete 
 func verifyMemoryComplete(ctx context.Context, m *state.Machine) error {
 	complete, err := m.IsPostcopyComplete(ctx)
 	for until := time.Now().Add(exitGracePeriod); err == nil && !complete && time.Now().Before(until) && ctx.Err() == nil; { // QEMU may be placing the last pages
-		task.Sleep(ctx, exitGracePeriod/20)
+		wait.Sleep(ctx, exitGracePeriod/20)
 		complete, err = m.IsPostcopyComplete(ctx)
 	}
 	if err == nil && !complete {

@@ -14,9 +14,9 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/node/state"
-	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/guard"
+	"vmctl/vm/wait"
 )
 
 // alarmSharedStorage is raised while a guest is paused because this node has lost its shared storage.
@@ -117,7 +117,7 @@ func (w *sharedStorageWatcher) recover(ctx context.Context, failure string, paus
 	if !pausedByError && w.pausing.CompareAndSwap(false, true) {
 		w.pauses.Go(func() { w.pause(ctx) })
 	}
-	task.Sleep(ctx, sharedRetryInterval)
+	wait.Sleep(ctx, sharedRetryInterval)
 	return false
 }
 

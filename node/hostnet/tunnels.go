@@ -13,6 +13,7 @@ import (
 	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/network"
+	"vmctl/vm/wait"
 )
 
 // ConnPurposePrivateNetwork identifies the connections that tunnel private (guest-only) networks between the
@@ -40,13 +41,13 @@ type PrivateNetworkTunnels struct {
 // Run keeps every network that a guest uses connected to the other nodes, until ctx is done.
 func (n *PrivateNetworkTunnels) Run(ctx context.Context) {
 	task.ForEach(ctx, networkPollInterval, n.networks, func(networkCtx context.Context, name string) {
-		for ; networkCtx.Err() == nil; task.Sleep(networkCtx, networkPollInterval) {
+		for ; networkCtx.Err() == nil; wait.Sleep(networkCtx, networkPollInterval) {
 			if len(n.Peers()) == 0 {
 				continue
 			}
 			if err := n.join(networkCtx, name); err != nil {
 				n.Log.Warn("cannot connect a network to the other nodes", "network", name, "error", err)
-				task.Sleep(networkCtx, networkTimeout)
+				wait.Sleep(networkCtx, networkTimeout)
 			}
 		}
 		if ctx.Err() != nil {
@@ -82,7 +83,7 @@ func (n *PrivateNetworkTunnels) join(ctx context.Context, name string) error {
 	defer n.trunks.Delete(name)
 	defer task.Start(ctx, func(ctx context.Context) {
 		task.ForEach(ctx, networkPollInterval, n.Peers, func(ctx context.Context, node string) {
-			for ; ctx.Err() == nil; task.Sleep(ctx, networkPollInterval) {
+			for ; ctx.Err() == nil; wait.Sleep(ctx, networkPollInterval) {
 				if n.tunnel(ctx, name, node, t) && t.isIsolated() {
 					tap.Close() // opening it again repairs a deleted bridge or a detached tap
 				}
@@ -136,7 +137,7 @@ func (n *PrivateNetworkTunnels) ReceivePeerFrames(ctx context.Context, conn *wir
 	defer task.Start(ctx, func(ctx context.Context) {
 		defer conn.Close()
 		for ctx.Err() == nil && conn.Send(kindFrame, []byte{}) == nil {
-			task.Sleep(ctx, networkPollInterval)
+			wait.Sleep(ctx, networkPollInterval)
 		}
 	})()
 	var frame []byte

@@ -15,7 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"vmctl/node/task"
+	"vmctl/vm/wait"
 )
 
 // Server serves Prometheus metrics on a TCP address or a unix socket.
@@ -67,7 +67,7 @@ func (s *Server) Run(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			s.Alarm(true, "cannot serve metrics: "+err.Error())
 		}
-		task.Sleep(ctx, listenRetryInterval)
+		wait.Sleep(ctx, listenRetryInterval)
 	}
 }
 

@@ -11,9 +11,9 @@ import (
 	"strings"
 
 	"github.com/google/uuid"
-	"golang.org/x/sys/unix"
 
 	"vmctl/store/durable"
+	"vmctl/store/mounts"
 	"vmctl/vm/disk"
 )
 
@@ -112,15 +112,15 @@ func (d directory) inspect(ctx context.Context, id string) (status Status, err e
 		defer cancel()
 		status.Neighbours, _ = disk.WithinDeadline(ctx, d.path+"/*", func() ([]string, error) { return d.neighbours(id), nil })
 	}
-	var stat unix.Statfs_t
-	if err := unix.Statfs(dir, &stat); err != nil {
+	fs, err := mounts.Statfs(dir)
+	if err != nil {
 		return status, fmt.Errorf("get the free space of %s: %w", dir, err)
 	}
-	status.Free, status.Total = int64(stat.Bavail)*stat.Bsize, int64(stat.Blocks)*stat.Bsize
+	status.Free, status.Total = fs.Free, fs.Total
 	if id != "" {
-		status.Server, status.InMemory = disk.FileServer(dir), stat.Type == unix.TMPFS_MAGIC
+		status.Server, status.InMemory = disk.FileServer(dir), fs.IsTmpfs()
 	}
-	if stat.Flags&unix.ST_RDONLY != 0 {
+	if fs.ReadOnly {
 		return status, fmt.Errorf("the file system of %s is read-only", dir)
 	}
 	return status, d.checkMountOptions()

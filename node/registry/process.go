@@ -19,6 +19,7 @@ import (
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/task"
+	"vmctl/vm/wait"
 )
 
 // ServerName is the name in the certificates of all etcd members. No node can have it.
@@ -271,7 +272,7 @@ func (r *Registry) bootstrap(ctx context.Context, roster *records.Roster) error 
 		case ctx.Err() != nil || time.Now().After(deadline):
 			return model.Errorf(model.Unreachable, "%s", model.AsError(err).Message).WithHint("Nothing has changed. Check etcd's address and certificates.")
 		}
-		task.Sleep(ctx, 100*time.Millisecond)
+		wait.Sleep(ctx, 100*time.Millisecond)
 	}
 }
 

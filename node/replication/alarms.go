@@ -9,6 +9,7 @@ import (
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
 	"vmctl/node/task"
+	"vmctl/vm/wait"
 )
 
 // Kinds of alarms that a guest's owner raises about replication. The alarms for an outdated replica
@@ -159,7 +160,7 @@ func (s *Primary) WatchRPO(ctx context.Context) {
 			watch = rpoWatch{}
 			s.host.Alarms.RaiseOrClear(alarmRPO, name, false, "")
 		}
-		task.Sleep(ctx, rpoPollInterval)
+		wait.Sleep(ctx, rpoPollInterval)
 	}
 }
 

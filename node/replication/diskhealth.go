@@ -16,10 +16,10 @@ import (
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/state"
-	"vmctl/node/task"
 	"vmctl/node/transport"
 	"vmctl/vm/disk"
 	"vmctl/vm/nbd"
+	"vmctl/vm/wait"
 )
 
 // errOwnDiskFailed ends a resync whose source has failed.
@@ -185,6 +185,6 @@ func (s *Secondary) watchStorage(ctx context.Context) {
 		if s.storageFailure.Store(problem); !now.ShouldRun() {
 			awaitChange(ctx, changed, nil)
 		}
-		task.Sleep(ctx, storageProbeInterval)
+		wait.Sleep(ctx, storageProbeInterval)
 	}
 }

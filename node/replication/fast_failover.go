@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"vmctl/node/state"
-	"vmctl/node/task"
+	"vmctl/vm/wait"
 )
 
 // gateReportInterval is how often the state of the gate is reported again, because a reloaded lease core forgets it.
@@ -44,7 +44,7 @@ func (o *OutputBuffer) ConfirmOwnership(ctx context.Context, m *state.Machine) e
 		defer o.mu.Unlock()
 		return o.assigned, o.committed
 	}
-	for before, _ := progress(); ; task.Sleep(ctx, gatePollInterval) {
+	for before, _ := progress(); ; wait.Sleep(ctx, gatePollInterval) {
 		now := o.primary.guest.State()
 		_, hasExited := m.Exited()
 		switch _, committed := progress(); {

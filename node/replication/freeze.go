@@ -8,8 +8,8 @@ import (
 
 	"vmctl/node/events"
 	"vmctl/node/state"
-	"vmctl/node/task"
 	"vmctl/vm/qga"
+	"vmctl/vm/wait"
 )
 
 // thawTimeout is how long a snapshot tries to thaw the guest's file systems. If they stay frozen,
@@ -60,7 +60,7 @@ func (s *SnapshotCapturer) thaw(ctx context.Context, agent *qga.Client) (thawed 
 				s.host.Journal.Record(events.Warning, "guest-stays-frozen", s.guest.Name(), fmt.Sprintf("the agent in %s does not thaw its file systems, which were frozen for a snapshot; vmctl tries again: %v", s.guest.Name(), err))
 				return 0, fmt.Errorf("thaw the guest's file systems: %w", err)
 			}
-			task.Sleep(ctx, time.Second/4)
+			wait.Sleep(ctx, time.Second/4)
 			agent, _ = qga.Dial(ctx, s.guest.Layout.GuestAgentSocket())
 		}
 	}

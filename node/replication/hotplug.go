@@ -7,8 +7,8 @@ import (
 
 	"vmctl/node/records"
 	"vmctl/node/state"
-	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/wait"
 )
 
 // hotplugTimeout limits a hardware change, including the time the guest takes to release a device.
@@ -72,6 +72,6 @@ func (o *OutputBuffer) renewGate(ctx context.Context) {
 		return
 	}
 	for _ = gate.Close(); o.currentGate() == gate && ctx.Err() == nil; {
-		task.Sleep(ctx, gatePollInterval)
+		wait.Sleep(ctx, gatePollInterval)
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/nbd"
+	"vmctl/vm/wait"
 )
 
 // offlineStallTimeout is how long an offline copy may make no progress before it fails. A dropped
@@ -108,7 +109,7 @@ func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, progr
 		if time.Since(lastProgress) > offlineStallTimeout {
 			return err
 		}
-		task.Sleep(ctx, minRetryDelay)
+		wait.Sleep(ctx, minRetryDelay)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/wait"
 )
 
 // alarmOutput is raised when output buffering fails: the guest's packets are lost or leave
@@ -68,7 +69,7 @@ func (o *OutputBuffer) StartBuffering(ctx context.Context) (needsCheckpoint bool
 		o.gate.ResumeBuffering()
 	}
 	o.mu.Unlock()
-	for since := time.Now(); o.isWanted(); task.Sleep(ctx, gatePollInterval) {
+	for since := time.Now(); o.isWanted(); wait.Sleep(ctx, gatePollInterval) {
 		switch {
 		case o.currentGate() != nil:
 			return true, nil
@@ -242,7 +243,7 @@ func (o *OutputBuffer) run(ctx context.Context, m *state.Machine) {
 			}
 			if err := vm.StopOutputBuffering(ctx, m.Machine); err != nil {
 				o.primary.guest.Log.Warn("cannot turn off output buffering; retrying", "error", err)
-				task.Sleep(ctx, time.Second)
+				wait.Sleep(ctx, time.Second)
 				continue
 			}
 			installed = false
@@ -263,7 +264,7 @@ func (o *OutputBuffer) runGate(ctx context.Context, m *state.Machine) {
 		if !m.IsCausedByQEMUExit(ctx, err) && ctx.Err() == nil {
 			alarms.RaiseOrClear(alarmOutput, guest.Name(), true, fmt.Sprintf("the network output of %s cannot be buffered, and either leaves unprotected or is lost: %s", guest.Name(), events.JoinLines(err.Error())))
 		}
-		task.Sleep(ctx, minRetryDelay)
+		wait.Sleep(ctx, minRetryDelay)
 		return
 	}
 	alarms.RaiseOrClear(alarmOutput, guest.Name(), false, "")
@@ -286,7 +287,7 @@ func (o *OutputBuffer) runGate(ctx context.Context, m *state.Machine) {
 		guest.Log.Warn("cannot close the guest's output buffer", "error", err)
 	}
 	if gateCtx.Err() == nil && time.Since(attachedAt) < minGateLifetime { // a new packet buffer would probably break at once, too
-		task.Sleep(ctx, minRetryDelay)
+		wait.Sleep(ctx, minRetryDelay)
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 	"vmctl/vm/guard"
 	"vmctl/vm/qmp"
 	"vmctl/vm/qmp/qmptest"
+	"vmctl/vm/wait/waittest"
 )
 
 // idleGuard is a stub guard that never records QEMU's exit.
@@ -96,11 +97,7 @@ func (g *gatedGuest) start() {
 
 func (g *gatedGuest) waitUntil(what string, cond func() bool) {
 	g.t.Helper()
-	for since := time.Now(); !cond(); time.Sleep(time.Millisecond) {
-		if time.Since(since) > 10*time.Second {
-			g.t.Fatalf("timed out waiting until %s", what)
-		}
-	}
+	waittest.Poller{Interval: time.Millisecond, Timeout: 10 * time.Second}.Until(g.t, what, cond)
 }
 
 // TestOutputAlarmClears checks that the output alarm clears when buffering is no longer wanted.

@@ -27,6 +27,7 @@ import (
 	"vmctl/store"
 	"vmctl/vm"
 	"vmctl/vm/guard"
+	"vmctl/vm/wait"
 )
 
 // PrimaryDeps holds the node-wide dependencies that all primaries share.
@@ -190,7 +191,7 @@ const resumeGracePeriod = 300 * time.Millisecond
 
 func waitAfterResume(ctx context.Context, m *state.Machine) {
 	if m != nil && m.ResumedConnections != nil && !m.StartedByPreviousAgent {
-		task.Sleep(ctx, resumeGracePeriod)
+		wait.Sleep(ctx, resumeGracePeriod)
 	}
 }
 
@@ -353,7 +354,7 @@ func (s *Primary) waitBeforeRetry(ctx context.Context, delay time.Duration, unre
 			return true
 		}
 		unreachable = !reachable
-		task.Sleep(ctx, minRetryDelay)
+		wait.Sleep(ctx, minRetryDelay)
 	}
 	return false
 }

@@ -14,6 +14,7 @@ import (
 	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/wait"
 )
 
 // A disk relocation has three steps, each recorded durably before the next begins:
@@ -314,7 +315,7 @@ func (s *DiskRelocator) settle(ctx context.Context, m *state.Machine) error {
 		if tries == maxSettleAttempts || ctx.Err() != nil || errors.Is(err, vm.ErrMonitorClosed) {
 			return err
 		}
-		task.Sleep(ctx, time.Second)
+		wait.Sleep(ctx, time.Second)
 	}
 }
 
@@ -333,7 +334,7 @@ func (s *DiskRelocator) settleAndResume(ctx context.Context, m *state.Machine, d
 				return err
 			}
 			s.guest.Log.Warn("cannot finish the disk move; retrying", "error", err)
-			task.Sleep(ctx, time.Second)
+			wait.Sleep(ctx, time.Second)
 		}
 	}
 	now := s.guest.State()

@@ -10,8 +10,8 @@ import (
 	"vmctl/migrate/postcopy"
 	"vmctl/node/model"
 	"vmctl/node/records"
-	"vmctl/node/task"
 	"vmctl/node/transport"
+	"vmctl/vm/wait"
 )
 
 // commitWaitTimeout is how long the source of a post-copy migration may lag behind the destination
@@ -73,7 +73,7 @@ func (h *SecondaryService) openPages(ctx context.Context, guest string, request 
 		} else {
 			staged.Close()
 		}
-		task.Sleep(ctx, time.Millisecond)
+		wait.Sleep(ctx, time.Millisecond)
 	}
 }
 
@@ -81,7 +81,7 @@ func (h *SecondaryService) openPages(ctx context.Context, guest string, request 
 // from this node, or ctx is canceled.
 func (h *SecondaryService) WaitUntilPostCopyServed(ctx context.Context) {
 	for h.postCopyStore().InUse() && ctx.Err() == nil {
-		task.Sleep(ctx, replicaPollInterval)
+		wait.Sleep(ctx, replicaPollInterval)
 	}
 }
 
@@ -93,7 +93,7 @@ func (h *SecondaryService) PrunePostCopyMemory(ctx context.Context) {
 		if err != nil {
 			h.Runner.Log.Warn("cannot remove the memory of migrated guests", "error", err)
 		}
-		if task.Sleep(ctx, time.Minute); ctx.Err() != nil {
+		if wait.Sleep(ctx, time.Minute); ctx.Err() != nil {
 			return
 		}
 		err = h.postCopyStore().PruneExpired()

@@ -16,10 +16,10 @@ import (
 	"vmctl/node/replication/replica"
 	"vmctl/node/run"
 	"vmctl/node/state"
-	"vmctl/node/task"
 	"vmctl/node/transport"
 	"vmctl/vm"
 	"vmctl/vm/guard"
+	"vmctl/vm/wait"
 )
 
 // A post-copy migration to this node has these steps:
@@ -388,7 +388,7 @@ func (s PostCopyEndpoint) activateIncoming(ctx context.Context, failover ha.Take
 // the memory it serves is the guest's latest. It retries, because the source's agent may be
 // restarting.
 func (s PostCopyEndpoint) confirmSwitchover(ctx context.Context, a *incomingMigration) error {
-	for until := time.Now().Add(confirmTimeout); ; task.Sleep(ctx, replicaPollInterval) {
+	for until := time.Now().Add(confirmTimeout); ; wait.Sleep(ctx, replicaPollInterval) {
 		conn, err := s.dialPages(ctx, records.PostCopyPagesRequest{Token: a.memory.Token, OnlyAfterSwitchover: true})
 		if err == nil {
 			return conn.Close()
@@ -441,7 +441,7 @@ func (s PostCopyEndpoint) FinishIncomingMigration(ctx context.Context) error {
 	if memory == nil {
 		return nil
 	}
-	for until := time.Now().Add(postCopyStallTimeout / 2); ctx.Err() == nil; task.Sleep(ctx, replicaPollInterval) {
+	for until := time.Now().Add(postCopyStallTimeout / 2); ctx.Err() == nil; wait.Sleep(ctx, replicaPollInterval) {
 		conn, err := s.dialPages(ctx, records.PostCopyPagesRequest{Token: memory.Token, Arrived: true})
 		if err == nil {
 			conn.Close()

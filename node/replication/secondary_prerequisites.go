@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"vmctl/node/events"
-	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/network"
+	"vmctl/vm/wait"
 )
 
 // hostCheckInterval is how often the host is checked for a guest's prerequisites. Bridges and their
@@ -25,7 +25,7 @@ func (s *Secondary) watchPrerequisites(ctx context.Context) {
 		if now := s.guest.State(); now.IsStoppedAndIdle() && now.MissingHostPrerequisites() == "" {
 			awaitChange(ctx, changed, nil)
 		}
-		task.Sleep(ctx, hostCheckInterval)
+		wait.Sleep(ctx, hostCheckInterval)
 	}
 }
 

@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"vmctl/node/records"
-	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"
+	"vmctl/vm/wait"
 )
 
 // This file handles disks that the user moved to other directories while this node owned the guest.
@@ -66,7 +66,7 @@ func (s *Secondary) unmountedDisk() string {
 func (s *Secondary) openWhenMounted(ctx context.Context) {
 	var err error = vm.ErrMissingPrerequisite
 	for errors.Is(err, vm.ErrMissingPrerequisite) {
-		if task.Sleep(ctx, hostCheckInterval); ctx.Err() != nil {
+		if wait.Sleep(ctx, hostCheckInterval); ctx.Err() != nil {
 			return
 		}
 		_, err = s.open(ctx)

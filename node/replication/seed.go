@@ -18,6 +18,7 @@ import (
 	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/nbd"
+	"vmctl/vm/wait"
 )
 
 // seedStallTimeout is how long a seed may make no progress. It outlasts the restart of an agent.
@@ -71,7 +72,7 @@ func (s *Primary) SeedReplica(ctx context.Context, node string, bandwidth int64,
 			return err
 		}
 		s.guest.Log.Info("cannot copy the disks to the next replica; will retry", "node", node, "error", err)
-		if task.Sleep(ctx, time.Second); errors.Is(context.Cause(ctx), errSeedStalled) && !errors.Is(err, errSeedStalled) {
+		if wait.Sleep(ctx, time.Second); errors.Is(context.Cause(ctx), errSeedStalled) && !errors.Is(err, errSeedStalled) {
 			return fmt.Errorf("%w: %w", errSeedStalled, err)
 		} else if ctx.Err() != nil {
 			return context.Cause(ctx)

@@ -18,6 +18,7 @@ import (
 	"vmctl/node/transport"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/wait"
 )
 
 // A shared disk has one copy, and a lease does not stop the writes that a former owner has in flight. The
@@ -246,7 +247,7 @@ func (s *Secondary) requestRelease(ctx context.Context, epoch uint64) (release r
 	}
 	ctx, cancel := context.WithTimeout(ctx, releasePatience)
 	defer cancel()
-	for ; ; task.Sleep(ctx, minRetryDelay) {
+	for ; ; wait.Sleep(ctx, minRetryDelay) {
 		var conn *wire.Conn
 		conn, err = s.host.DialAnyPath(ctx, s.host.PartnerOf(s.guest.ID), records.PurposeRelease, s.guest.ID, wire.Options{ReadTimeout: releasePatience, WriteTimeout: releaseTimeout})
 		if err == nil {

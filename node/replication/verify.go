@@ -14,9 +14,9 @@ import (
 	"vmctl/node/replication/mirror"
 	"vmctl/node/replication/replica"
 	"vmctl/node/state"
-	"vmctl/node/task"
 	"vmctl/store"
 	"vmctl/vm"
+	"vmctl/vm/wait"
 )
 
 // verifyProgressInterval is how often a verification reports its progress.
@@ -73,7 +73,7 @@ func (s *Primary) verify(ctx context.Context, p *checkpoint.Protector, report fu
 		if len(now.Differs) > 0 {
 			s.onReplicaDiffers(now.Differs)
 		} else if inBackground {
-			task.Sleep(ctx, min(time.Since(step), time.Second)) // idle for as long as the previous step took
+			wait.Sleep(ctx, min(time.Since(step), time.Second)) // idle for as long as the previous step took
 			step = time.Now()
 		}
 		if time.Since(lastReport) < verifyProgressInterval {
@@ -116,7 +116,7 @@ func (s *Primary) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *
 	lastReport, step := time.Now(), time.Now()
 	found, err := p.VerifyMemory(ctx, func(now checkpoint.MemoryVerifyResult) {
 		if inBackground {
-			task.Sleep(ctx, min(time.Since(step), time.Second))
+			wait.Sleep(ctx, min(time.Since(step), time.Second))
 			step = time.Now()
 		}
 		if time.Since(lastReport) >= verifyProgressInterval {

@@ -15,6 +15,7 @@ import (
 
 	"vmctl/ha/wire"
 	"vmctl/node/throttle"
+	"vmctl/vm/wait"
 )
 
 // handshakeTimeout limits the TLS handshake and hello of an incoming connection. maxHandshakes
@@ -73,12 +74,10 @@ func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 			var temporary net.Error
 			if errors.As(err, &temporary) && !errors.Is(err, net.ErrClosed) {
 				s.Log.Warn("cannot accept a connection; trying again", "error", err)
-				select {
-				case <-time.After(100 * time.Millisecond):
-					continue
-				case <-ctx.Done():
+				if !wait.Sleep(ctx, 100*time.Millisecond) {
 					return nil
 				}
+				continue
 			}
 			return fmt.Errorf("accept connections on %s: %w", listener.Addr(), err)
 		}

@@ -17,6 +17,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/records"
 	"vmctl/node/task"
+	"vmctl/vm/wait"
 )
 
 const (
@@ -46,7 +47,7 @@ type Server struct {
 // Run serves the console whenever it is enabled, until ctx is done. If the address cannot be bound,
 // Run raises an alarm and keeps retrying.
 func (s *Server) Run(ctx context.Context) {
-	for ; ctx.Err() == nil; task.Sleep(ctx, 5*time.Second) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, 5*time.Second) {
 		s.mu.Lock()
 		all, err := s.Options.All()
 		if options, enabled := all[optionsKey]; enabled && s.stop == nil {

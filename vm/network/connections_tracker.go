@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 // ConnTrackerConfig describes the running guest whose connections a ConnTracker follows.
@@ -128,12 +130,10 @@ func (w *ConnTracker) Run(ctx context.Context) {
 func (w *ConnTracker) reportResets(ctx context.Context) {
 	began := time.Now()
 	for _, at := range reportDelays {
-		select {
-		case <-time.After(time.Until(began.Add(at))):
-			w.report()
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, time.Until(began.Add(at))) {
 			return
 		}
+		w.report()
 	}
 }
 

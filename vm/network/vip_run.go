@@ -10,6 +10,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 const (
@@ -34,10 +36,7 @@ func RunVIPService(ctx context.Context, nodeName string, currentConfig func() *V
 	for ctx.Err() == nil {
 		if err := runServiceOnce(ctx, nodeName, currentConfig, report); err != nil {
 			report(VIPServiceState{Problem: fmt.Sprintf("node %s cannot hold the service's address: %v", nodeName, err)})
-			select {
-			case <-time.After(2 * time.Second):
-			case <-ctx.Done():
-			}
+			wait.Sleep(ctx, 2*time.Second)
 		}
 	}
 }

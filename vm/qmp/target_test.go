@@ -16,6 +16,7 @@ import (
 
 	"vmctl/vm/qmp"
 	"vmctl/vm/qmp/qmptest"
+	"vmctl/vm/wait/waittest"
 )
 
 // target is the monitor under test: the fake or a real QEMU.
@@ -160,15 +161,7 @@ func assertNoGoroutines(t *testing.T) {
 	t.Errorf("goroutines are left after Close:\n%s", left)
 }
 
-func waitFor(t *testing.T, what string, ready func() bool) {
-	t.Helper()
-	for end := time.Now().Add(20 * time.Second); !ready(); {
-		if time.Now().After(end) {
-			t.Fatalf("timed out after 20 s waiting for %s", what)
-		}
-		time.Sleep(2 * time.Millisecond)
-	}
-}
+var waitFor = waittest.Poller{Interval: 2 * time.Millisecond, Timeout: 20 * time.Second}.Until
 
 func check(t *testing.T, err error) {
 	t.Helper()

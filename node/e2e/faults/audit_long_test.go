@@ -22,9 +22,9 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/records"
-	"vmctl/node/task"
 	"vmctl/packaging/lab"
 	"vmctl/store"
+	"vmctl/vm/wait"
 )
 
 // TestAuditAndS3WithOlderPeer checks audit events and S3 backup targets in a mixed-version cluster.
@@ -129,7 +129,7 @@ func TestReadersDoNotStarveLeases(t *testing.T) {
 				for ctx.Err() == nil {
 					response, err := viewer(ctx, paths[i%len(paths)])
 					if err != nil {
-						task.Sleep(ctx, time.Second)
+						wait.Sleep(ctx, time.Second)
 						continue
 					}
 					_, _ = io.Copy(io.Discard, response.Body)
@@ -140,7 +140,7 @@ func TestReadersDoNotStarveLeases(t *testing.T) {
 				}
 			})
 		}
-		task.Sleep(ctx, 3*time.Second) // let the load build up
+		wait.Sleep(ctx, 3*time.Second) // let the load build up
 		if response, err := admin(ctx, "/v1/status"); err != nil || response.Body.Close() != nil || response.StatusCode != http.StatusOK {
 			problems = append(problems, fmt.Sprintf("the administrator gets %v, %v", response, err))
 		}

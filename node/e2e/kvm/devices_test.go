@@ -13,8 +13,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"vmctl/node/task"
 	"vmctl/packaging/lab"
+	"vmctl/vm/wait"
 )
 
 // deviceSteps are the steps that -kvm.devices selects.
@@ -60,7 +60,7 @@ ln -s functions/acm.0 functions/acm.1 configs/c.1; echo dummy_udc.%[3]d >UDC`, g
 		},
 	} {
 		serving.Go(func() {
-			for ; ctx.Err() == nil; task.Sleep(ctx, 100*time.Millisecond) { // a USB reset hangs the tty up
+			for ; ctx.Err() == nil; wait.Sleep(ctx, 100*time.Millisecond) { // a USB reset hangs the tty up
 				fd, err := unix.Open(fmt.Sprint("/dev/ttyGS", 2*number+port), unix.O_RDWR|unix.O_NOCTTY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 				if err != nil {
 					continue

@@ -17,6 +17,7 @@ import (
 	"vmctl/packaging/lab"
 	"vmctl/packaging/lab/postgres"
 	"vmctl/packaging/testguest"
+	"vmctl/vm/wait"
 )
 
 const clients = 3
@@ -73,22 +74,15 @@ func (s *site) commit(session *postgres.Session) error {
 }
 
 func (s *site) repeat(ctx context.Context, pause time.Duration, request func(*postgres.Session) error) {
-	for ; ctx.Err() == nil; sleep(ctx, time.Second) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, time.Second) {
 		session, err := postgres.Connect(ctx, s.Lab, postgres.ConnInfo+postgres.Keepalives)
 		if err != nil {
 			continue
 		}
 		for request(session) == nil {
-			sleep(ctx, pause)
+			wait.Sleep(ctx, pause)
 		}
 		_ = session.Close() // the power cut has broken it
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
 	}
 }
 
