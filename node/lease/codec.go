@@ -3,11 +3,55 @@ package lease
 import (
 	"crypto/sha256"
 	"fmt"
+	"slices"
 
 	"vmctl/ha"
 	"vmctl/ha/wire"
 	"vmctl/node/transport"
 )
+
+// Frame kinds of the lease protocol.
+const (
+	kindHeartbeat wire.FrameKind = 16 + iota
+	kindAck
+	kindPreVote
+	kindPreVoteReply
+	kindClaim
+	kindClaimReply
+	// These kinds repeat the connection's previous heartbeat or acknowledgement. The body is the
+	// new sequence number.
+	kindSameHeartbeat
+	kindSameAck
+)
+
+// kindOf returns the frame kind of a message.
+func kindOf(m ha.Message) (wire.FrameKind, error) {
+	switch m.(type) {
+	case ha.Heartbeat:
+		return kindHeartbeat, nil
+	case ha.Ack:
+		return kindAck, nil
+	case ha.FailoverPreVote:
+		return kindPreVote, nil
+	case ha.FailoverPreVoteReply:
+		return kindPreVoteReply, nil
+	case ha.OwnershipClaim:
+		return kindClaim, nil
+	case ha.OwnershipClaimReply:
+		return kindClaimReply, nil
+	}
+	return 0, fmt.Errorf("no wire form for %T", m)
+}
+
+// isReply reports whether m is a reply, which is sent on the connection that the request came in
+// on.
+func isReply(m ha.Message) bool {
+	switch m.(type) {
+	case ha.Ack, ha.FailoverPreVoteReply, ha.OwnershipClaimReply:
+		return true
+	}
+	return false
+}
 
 // Encoder encodes the messages for one direction of one connection. An idle cluster repeats the
 // same heartbeat and acknowledgement, so a repeated message is sent as just its sequence number.
@@ -61,9 +105,8 @@ func (e *Encoder) repeats(kind wire.FrameKind, m any) (bool, error) {
 // Decoder decodes the messages for one direction of one connection. It is not safe for concurrent
 // use.
 type Decoder struct {
-	from   ha.NodeID
-	packed string     // the last heartbeat, serialized by pack
-	last   ha.Message // the last acknowledgement, or a heartbeat too large for pack; its slices are read-only
+	from ha.NodeID
+	last ha.Message // the last heartbeat or acknowledgement, which the sender may repeat; its slices are read-only
 }
 
 // NewDecoder returns a Decoder for a connection whose remote end has authenticated as the given
@@ -82,24 +125,12 @@ func (d *Decoder) DecodeFrame(kind wire.FrameKind, body []byte) (ha.Message, err
 	}
 	switch kind {
 	case kindHeartbeat:
-		message = d.remember(message.(ha.Heartbeat))
+		message = compact(message.(ha.Heartbeat))
+		d.last = message
 	case kindAck:
 		d.last = message
 	}
 	return message, nil
-}
-
-// remember stores a heartbeat in compact form, because the sender may later send only "same as
-// before". It returns a copy of m whose strings share memory with the stored form, so that the
-// caller can retain them at no extra cost.
-func (d *Decoder) remember(m ha.Heartbeat) ha.Message {
-	if d.packed = pack(&m); d.packed != "" {
-		d.last = nil
-		return unpack(d.from, d.packed)
-	}
-	compact(&m)
-	d.last = m
-	return m
 }
 
 func (d *Decoder) read(kind wire.FrameKind, body []byte) (ha.Message, error) {
@@ -108,9 +139,9 @@ func (d *Decoder) read(kind wire.FrameKind, body []byte) (ha.Message, error) {
 		return decodeAs[ha.Heartbeat](body)
 	case kindAck:
 		return decodeAs[ha.Ack](body)
-	case kindAsk:
+	case kindPreVote:
 		return decodeAs[ha.FailoverPreVote](body)
-	case kindAskReply:
+	case kindPreVoteReply:
 		return decodeAs[ha.FailoverPreVoteReply](body)
 	case kindClaim:
 		return decodeAs[ha.OwnershipClaim](body)
@@ -128,11 +159,6 @@ func (d *Decoder) read(kind wire.FrameKind, body []byte) (ha.Message, error) {
 
 // repeatLast returns the previous message with a new sequence number.
 func (d *Decoder) repeatLast(kind wire.FrameKind, seq uint64) (ha.Message, error) {
-	if kind == kindSameHeartbeat && d.packed != "" {
-		m := unpack(d.from, d.packed)
-		m.Seq = seq
-		return m, nil
-	}
 	switch m := d.last.(type) {
 	case ha.Heartbeat:
 		if m.Seq = seq; kind == kindSameHeartbeat {
@@ -150,4 +176,38 @@ func decodeAs[T ha.Message](body []byte) (ha.Message, error) {
 	var m T
 	err := wire.Decode(body, &m)
 	return m, err
+}
+
+// compact reduces the memory use of a decoded heartbeat, which stays in memory until the next one
+// differs. Every guest record repeats the same few node names, each decoded into its own string;
+// compact makes them share one. It also trims the spare capacity of slices.
+func compact(m ha.Heartbeat) ha.Heartbeat {
+	var names []ha.NodeID
+	intern := func(id *ha.NodeID) {
+		if at := slices.Index(names, *id); at >= 0 {
+			*id = names[at]
+		} else if len(names) < 8 {
+			names = append(names, *id)
+		}
+	}
+	c := &m.Cluster
+	for _, id := range []*ha.NodeID{&m.From, &c.By, &c.Nodes[0], &c.Nodes[1], &c.Witness, &c.Bias} {
+		intern(id)
+	}
+	levels := []ha.ProtectionLevel{ha.LevelNone, ha.LevelRestart, ha.LevelResume, ha.LevelFT}
+	for _, list := range []*[]ha.GuestRecord{&m.Renewals, &m.Handovers} {
+		if cap(*list) > len(*list) {
+			*list = append(make([]ha.GuestRecord, 0, len(*list)), *list...)
+		}
+		for i := range *list {
+			r := &(*list)[i]
+			for _, id := range []*ha.NodeID{&r.Owner, &r.Standby, &r.Arbiter} {
+				intern(id)
+			}
+			if at := slices.Index(levels, r.Level); at >= 0 {
+				r.Level = levels[at]
+			}
+		}
+	}
+	return m
 }

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"reflect"
 	"testing"
+	"testing/quick"
+	"unsafe"
 
 	"vmctl/ha"
 	"vmctl/ha/wire"
@@ -49,22 +51,25 @@ func TestRepeatedMessagesAreShort(t *testing.T) {
 	refused := ack
 	refused.Grants = []ha.LeaseRenewalResult{ack.Grants[0]}
 	refused.Grants[0].OK = false
+	preVote, claim := everyMessage[1], everyMessage[2]
+	type messages = []ha.Message
+	type kinds = []wire.FrameKind
 	for _, test := range []struct {
 		name  string
-		say   []ha.Message
-		kinds []wire.FrameKind
+		sent  messages
+		kinds kinds
 	}{
-		{"calm", []ha.Message{numbered(beat, 1), numbered(beat, 2), numbered(beat, 9)}, []wire.FrameKind{kindHeartbeat, kindSameHeartbeat, kindSameHeartbeat}},
-		{"acknowledged", []ha.Message{numbered(ack, 1), numbered(ack, 2)}, []wire.FrameKind{kindAck, kindSameAck}},
-		{"a changed record", []ha.Message{beat, newer, beat}, []wire.FrameKind{kindHeartbeat, kindHeartbeat, kindHeartbeat}},
-		{"a new incarnation", []ha.Message{beat, booted, booted}, []wire.FrameKind{kindHeartbeat, kindHeartbeat, kindSameHeartbeat}},
-		{"a refusal", []ha.Message{ack, refused, refused}, []wire.FrameKind{kindAck, kindAck, kindSameAck}},
-		{"others between", []ha.Message{beat, everyMessage[1], everyMessage[2], numbered(beat, 7)}, []wire.FrameKind{kindHeartbeat, kindAsk, kindClaim, kindSameHeartbeat}},
-		{"both kinds", []ha.Message{beat, ack, beat, beat, ack, ack}, []wire.FrameKind{kindHeartbeat, kindAck, kindHeartbeat, kindSameHeartbeat, kindAck, kindSameAck}},
-		{"never two questions alike", []ha.Message{everyMessage[2], everyMessage[2]}, []wire.FrameKind{kindClaim, kindClaim}},
+		{"idle", messages{numbered(beat, 1), numbered(beat, 2), numbered(beat, 9)}, kinds{kindHeartbeat, kindSameHeartbeat, kindSameHeartbeat}},
+		{"acknowledged", messages{numbered(ack, 1), numbered(ack, 2)}, kinds{kindAck, kindSameAck}},
+		{"a changed record", messages{beat, newer, beat}, kinds{kindHeartbeat, kindHeartbeat, kindHeartbeat}},
+		{"a new incarnation", messages{beat, booted, booted}, kinds{kindHeartbeat, kindHeartbeat, kindSameHeartbeat}},
+		{"a refusal", messages{ack, refused, refused}, kinds{kindAck, kindAck, kindSameAck}},
+		{"others between", messages{beat, preVote, claim, numbered(beat, 7)}, kinds{kindHeartbeat, kindPreVote, kindClaim, kindSameHeartbeat}},
+		{"both kinds", messages{beat, ack, beat, beat, ack, ack}, kinds{kindHeartbeat, kindAck, kindHeartbeat, kindSameHeartbeat, kindAck, kindSameAck}},
+		{"a repeated claim", messages{claim, claim}, kinds{kindClaim, kindClaim}},
 	} {
 		out, in := Encoder{}, NewDecoder("a")
-		for i, m := range test.say {
+		for i, m := range test.sent {
 			kind, got := roundTrip(t, &out, &in, m)
 			if kind != test.kinds[i] {
 				t.Errorf("%s: message %d has kind %d, want %d", test.name, i, kind, test.kinds[i])
@@ -104,6 +109,50 @@ func TestNothingToRepeat(t *testing.T) {
 	for _, kind := range []wire.FrameKind{kindSameHeartbeat, kindSameAck} {
 		if m, err := in.DecodeFrame(kind, seq); !errors.Is(err, wire.ErrMalformed) {
 			t.Errorf("kind %d: %+v, %v", kind, m, err)
+		}
+	}
+}
+
+// TestRandomHeartbeatsAreDecodedExactly also covers fields that are added later.
+func TestRandomHeartbeatsAreDecodedExactly(t *testing.T) {
+	check := func(m ha.Heartbeat) bool {
+		out, in := Encoder{}, NewDecoder(m.From)
+		_, first := roundTrip(t, &out, &in, m)
+		kind, repeated := roundTrip(t, &out, &in, m)
+		return reflect.DeepEqual(first, m) && kind == kindSameHeartbeat && reflect.DeepEqual(repeated, m)
+	}
+	if err := quick.Check(check, nil); err != nil {
+		t.Error(err)
+	}
+}
+
+// TestRetainedHeartbeatIsCompact checks that equal names share one string and that slices have no
+// spare capacity. A witness for a thousand clusters retains the last heartbeat of every node.
+func TestRetainedHeartbeatIsCompact(t *testing.T) {
+	sent := everyMessage[0].(ha.Heartbeat)
+	sent.Cluster.Nodes, sent.Cluster.Witness = [2]ha.NodeID{"host-a", "host-b"}, "witness-1"
+	record := sent.Renewals[0]
+	record.Owner, record.Standby, record.Arbiter = "host-a", "host-b", "witness-1"
+	sent.Renewals = []ha.GuestRecord{record, record, record}
+	sent.Handovers = []ha.GuestRecord{record}
+	out, in := Encoder{}, NewDecoder("a")
+	_, message := roundTrip(t, &out, &in, sent)
+	if !reflect.DeepEqual(message, sent) {
+		t.Fatalf("the heartbeat was decoded as %+v", message)
+	}
+	retained, ok := in.last.(ha.Heartbeat)
+	if !ok {
+		t.Fatalf("the decoder retains a %T", in.last)
+	}
+	nodes, witness := retained.Cluster.Nodes, retained.Cluster.Witness
+	if n := cap(retained.Renewals) + cap(retained.Handovers); n != 4 {
+		t.Errorf("the slices have capacity for %d records, want 4", n)
+	}
+	for _, r := range append(retained.Renewals, retained.Handovers...) {
+		for want, got := range map[ha.NodeID]ha.NodeID{nodes[0]: r.Owner, nodes[1]: r.Standby, witness: r.Arbiter} {
+			if unsafe.StringData(string(got)) != unsafe.StringData(string(want)) {
+				t.Errorf("the string %s is not interned", got)
+			}
 		}
 	}
 }

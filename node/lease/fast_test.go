@@ -19,7 +19,7 @@ func TestFastFailoverCrossesTheWire(t *testing.T) {
 	record := ha.GuestRecord{Guest: "g", Owner: "a", Level: ha.LevelFT, Gated: true}
 	for _, m := range []ha.Message{
 		ha.Heartbeat{From: "a", Renewals: []ha.GuestRecord{record}},
-		ha.Heartbeat{From: "a", Renewals: slices.Repeat([]ha.GuestRecord{record}, maxPacked)},
+		ha.Heartbeat{From: "a", Renewals: slices.Repeat([]ha.GuestRecord{record}, 1024)},
 		ha.Ack{From: "a", FastFailover: true, Grants: []ha.LeaseRenewalResult{{OK: true, Gated: true}}},
 		ha.FailoverPreVote{From: "a", Fast: true},
 		ha.FailoverPreVoteReply{From: "a", Fast: true, Record: record},
