@@ -1,42 +1,36 @@
 package node
 
 import (
-	"context"
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/wire"
-	"vmctl/node/lease"
 )
 
-// newPairLinks returns the lease connections to a partner and to that pair's third vote.
-func (n *Node) newPairLinks(ctx context.Context, partner ha.NodeID) *lease.VoterLinks {
-	dial := func(ctx context.Context, to ha.NodeID, path int) (*wire.Conn, error) {
-		return n.members.DialVoter(ctx, partner, to, path)
-	}
-	deliver := func(m ha.Message) {
-		if m.Sender() == partner {
-			if n.members.IsExpelled(string(partner)) { // its connection has outlived its membership
-				return
-			}
-			n.presence.MarkSeen(string(partner))
-		}
-		n.core.Deliver(partner, m)
-	}
-	changed := func(to ha.NodeID, path int, up bool) {
-		if to != partner {
-			n.core.SubmitToPair(partner, ha.WitnessLink{Up: up})
+// linkEndpoint implements lease.Endpoint.
+type linkEndpoint struct{ n *Node }
+
+func (e linkEndpoint) LeaseDuration() time.Duration { return e.n.core.LeaseDuration() }
+
+func (e linkEndpoint) Deliver(partner ha.NodeID, m ha.Message) {
+	if m.Sender() == partner {
+		if e.n.members.IsExpelled(string(partner)) { // its connection has outlived its membership
 			return
 		}
-		anyUp := n.members.SetPathUp(string(partner), path, up)
-		if up {
-			n.exchange.TriggerSyncWith(string(partner))
-		}
-		n.core.SubmitToPair(partner, ha.PeerLink{Up: anyUp})
+		e.n.presence.MarkSeen(string(partner))
 	}
-	links := lease.NewVoterLinks(ctx, dial, deliver, changed, n.log)
-	links.LeaseDuration, links.PathCount = n.core.LeaseDuration, n.members.PathCount
-	return links
+	e.n.core.Deliver(partner, m)
+}
+
+func (e linkEndpoint) LinkChanged(partner, to ha.NodeID, path int, up bool) {
+	if to != partner {
+		e.n.core.SubmitToPair(partner, ha.WitnessLink{Up: up})
+		return
+	}
+	anyUp := e.n.members.SetPathUp(string(partner), path, up)
+	if up {
+		e.n.exchange.TriggerSyncWith(string(partner))
+	}
+	e.n.core.SubmitToPair(partner, ha.PeerLink{Up: anyUp})
 }
 
 // lastSeen returns when the last message from a node arrived.

@@ -61,7 +61,7 @@ type Node struct {
 	members        *cluster.Members
 	exchange       *cluster.RecordSyncer
 	core           *lease.Driver
-	links          *lease.PairLinks
+	links          *lease.Links
 	planner        *guest.StartPlanner
 	guests         *guest.Manager
 	budget         *host.CheckpointRAMBudget
@@ -186,17 +186,15 @@ func (n *Node) load(ctx context.Context) (err error) {
 		return err
 	}
 	n.pools.OnLeft = func(text string) { n.journal.Record(events.Warning, "files-left", "", text) }
-	n.core = lease.NewDriver(n.db, n.log)
+	n.core = lease.NewDriver(n.db, n.log, n.lastSeen)
 	n.probeTargetsChanged = make(chan struct{}, 1)
 	n.exchange = cluster.NewRecordSyncer(n.db, n.members, n.log)
 	n.presence = &cluster.Presence{Members: n.members, OnReturn: n.exchange.TriggerSyncWith, Started: n.started}
-	n.core.IsPresent, n.exchange.IsPresent = n.presence.IsPresent, n.presence.IsPresent
+	n.exchange.IsPresent = n.core.IsReachable
 	n.planner = guest.NewStartPlanner(n.config.Name)
 	if err := n.wireGuests(ctx); err != nil {
 		return err
 	}
-	n.core.Guests, n.core.OnNotice, n.core.OnOutputMayOpen = n.guests, n.onCoreNotice, n.guests.ConfirmOutputMayOpen
-	n.core.OnClusterChange = func(ha.ClusterConfig) { n.exchange.TriggerSync() }
 	n.exchange.LocalInfo, n.exchange.OnPeerState = n.advertisedInfo, n.onPeerState
 	n.exchange.OnGuestRecord = func(id string, record records.Guest) { n.guests.MergeRecord(id, record); n.updateProbeTargets() }
 	n.exchange.LocalState = func() (cluster.NodeAdminState, map[string][]records.DivergedDisks) {
@@ -312,10 +310,13 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 
 // runTasks starts the background goroutines, which run until ctx is done.
 func (n *Node) runTasks(ctx context.Context, peerListeners map[string]net.Listener) {
-	n.links = &lease.PairLinks{New: func(partner ha.NodeID) *lease.VoterLinks { return n.newPairLinks(ctx, partner) }}
-	n.core.Send = n.links.Send
-	n.core.Fence = func(order ha.Fence) { n.tasks.Go(func() { n.cluster.FencePeer(ctx, order) }) }
-	n.tasks.Go(func() { n.core.Run(ctx); n.links.WaitClosed() })
+	n.links = lease.NewLinks(ctx, n.members, linkEndpoint{n}, n.log)
+	handlers := lease.Handlers{
+		Guests: n.guests, Send: n.links.Send, OnNotice: n.onCoreNotice,
+		Fence:           func(order ha.Fence) { n.tasks.Go(func() { n.cluster.FencePeer(ctx, order) }) },
+		OnClusterChange: func(ha.ClusterConfig) { n.exchange.TriggerSync() },
+	}
+	n.tasks.Go(func() { n.core.Run(ctx, handlers); n.links.WaitClosed() })
 	n.tasks.Go(func() { n.presence.Run(ctx) })
 	n.tasks.Go(func() { n.probeKernels(ctx) })
 	n.tasks.Go(func() { n.registry.Run(ctx) })

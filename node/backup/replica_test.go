@@ -2,11 +2,10 @@ package backup
 
 import (
 	"errors"
-	"log/slog"
 	"testing"
 
 	"vmctl/node/api"
-	"vmctl/node/lease"
+	"vmctl/node/lease/leasetest"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
 	"vmctl/vm"
@@ -16,7 +15,7 @@ import (
 // its replica. This includes ft guests, whose output would be buffered during a local snapshot.
 func TestReplicaBackupEligibility(t *testing.T) {
 	b := newFixture(t)
-	b.Commands.Core = lease.NewDriver(b.Commands.DB, slog.New(slog.DiscardHandler)) // a lease core that has never heard from the peer
+	b.Commands.Core = leasetest.NewDriver(b.Commands.DB) // a lease core that has never heard from the peer
 	for level, notApplicable := range map[string]bool{vm.ProtectRestart: true, vm.ProtectFT: false} {
 		g := b.Commands.Guests.NewGuest(vm.Spec{Name: "web", UUID: "web", Protection: vm.Protection{Level: level}})
 		statetest.SetState(g, func(s *statetest.StateFields) { s.Machine = &state.Machine{} })

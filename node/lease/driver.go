@@ -15,40 +15,42 @@ import (
 	"vmctl/vm/guard"
 )
 
-// Driver runs the lease core, the state machine of the lease protocol (ha.LeaseCore). One goroutine
-// feeds events to the core and executes the resulting actions in order. None of the Driver's
-// callbacks may wait for the network or a guest. The Driver waits only for the database, because a
-// vote must be durable before it is sent.
+// Driver runs a node's lease cores, the state machines of the lease protocol (ha.LeaseCore). One
+// goroutine feeds events to the cores and executes the resulting actions in order. The Driver waits
+// only for the database, because a vote must be durable before it is sent.
 type Driver struct {
-	// These fields must be set before Run.
+	db       *store.DB
+	log      *slog.Logger
+	lastSeen func(node string) time.Time
+	events   chan input
+	queries  chan func(*ha.LeaseCore)
+	done     chan struct{}
+	fatal    chan error // capacity 1
+
+	leaseTime    atomic.Int64 // current lease duration
+	silenceLimit atomic.Int64 // see IsReachable
+
+	// Once Run has started, only its goroutine uses the remaining fields.
+	handlers Handlers
+	self     ha.NodeID
+	core     *ha.LeaseCore // the only core of a pair; it has no guests in a grown cluster
+	seats    *seat.Node    // nil in a pair
+	engine   engine
+	nextID   uint64
+	waiting  map[uint64]chan ha.Reply
+	guests   map[string]*guestEvents // by UUID
+	lastArm  uint64
+	pairs    map[ha.NodeID]*pairActivity
+}
+
+// Handlers execute the actions of the lease cores. They are called on the Driver's goroutine, so none
+// may wait for the network or a guest.
+type Handlers struct {
 	Guests          GuestActionHandler
 	Send            func(partner, to ha.NodeID, m ha.Message) // to is the partner, or their pair's third vote
 	Fence           func(ha.Fence)
-	OnOutputMayOpen func(ha.OutputMayOpen) // needed only by a caller that submits ha.OutputGated
 	OnClusterChange func(ha.ClusterConfig)
-	OnNotice        func(ha.Action) // receives the core's informational actions, such as alarms and the reasons for decisions
-	// IsPresent reports whether a node of a grown cluster is reachable, even if it shares no guest with this one.
-	IsPresent func(node string) bool
-
-	self      ha.NodeID
-	core      *ha.LeaseCore // the only core of a pair; it has no guests in a grown cluster
-	seats     *seat.Node    // nil in a pair
-	engine    engine
-	grown     atomic.Bool
-	db        *store.DB
-	tick      time.Duration
-	leaseTime atomic.Int64 // current lease duration
-	log       *slog.Logger
-	events    chan input
-	queries   chan func(*ha.LeaseCore)
-	done      chan struct{}
-	fatal     chan error // capacity 1
-
-	nextID  uint64
-	waiting map[uint64]chan ha.Reply
-	guests  map[string]*guestEvents // by UUID
-	lastArm uint64
-	pairs   map[ha.NodeID]*pairActivity
+	OnNotice        func(ha.Action) // receives informational actions, such as alarms and the reasons for decisions
 }
 
 // input is an event for the core of a partner. Without a partner, an event about a guest goes to the
@@ -69,13 +71,15 @@ type GuestActionHandler interface {
 	TakeOver(ha.TakeOver)
 	Yield(ha.GiveUpOwnership)
 	ConfirmReplicaAttachment(id ha.GuestID, epoch, request uint64, attached bool)
+	ConfirmOutputMayOpen(ha.OutputMayOpen)
 	CountAckedLeaseChange(ha.RecordChangeReplicated)
 }
 
-// NewDriver returns a Driver that has no state machine yet. Call Load to create it.
-func NewDriver(db *store.DB, log *slog.Logger) *Driver {
+// NewDriver returns a Driver that has no state machine yet. Call Load to create it. lastSeen
+// returns when the last message from a node arrived, or the zero Time if none has.
+func NewDriver(db *store.DB, log *slog.Logger, lastSeen func(node string) time.Time) *Driver {
 	return &Driver{
-		db: db, log: log,
+		db: db, log: log, lastSeen: lastSeen,
 		events:  make(chan input, 1024),
 		queries: make(chan func(*ha.LeaseCore)),
 		done:    make(chan struct{}),
@@ -88,15 +92,22 @@ func NewDriver(db *store.DB, log *slog.Logger) *Driver {
 // LeaseDuration returns the current lease duration.
 func (d *Driver) LeaseDuration() time.Duration { return time.Duration(d.leaseTime.Load()) }
 
+// SetLeaseDuration sets the result of LeaseDuration. Zero means the default.
+func (d *Driver) SetLeaseDuration(lease time.Duration) {
+	d.leaseTime.Store(int64(cmp.Or(lease, ha.DefaultLeaseTiming().Lease)))
+}
+
 // FatalErrors returns a channel that receives an error if a database write of the lease protocol
 // may or may not have reached the disk. The agent must then exit, because only reopening the
 // database shows what was stored.
 func (d *Driver) FatalErrors() <-chan error { return d.fatal }
 
-// Run feeds events and clock ticks to the lease state machine until ctx is done.
-func (d *Driver) Run(ctx context.Context) {
+// Run feeds events and clock ticks to the lease state machine until ctx is done, and passes its
+// actions to handlers.
+func (d *Driver) Run(ctx context.Context, handlers Handlers) {
 	defer close(d.done)
-	ticker := time.NewTicker(d.tick)
+	d.handlers = handlers
+	ticker := time.NewTicker(ha.DefaultLeaseTiming().Tick)
 	defer ticker.Stop()
 	for {
 		select {
@@ -110,6 +121,7 @@ func (d *Driver) Run(ctx context.Context) {
 			for _, partner := range d.engine.Partners() {
 				d.step(input{partner, ha.Tick{}})
 			}
+			d.updateSilenceLimit()
 		}
 	}
 }
@@ -155,7 +167,7 @@ func (d *Driver) WithLeaseStateMachine(ctx context.Context, query func(*ha.Lease
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-d.done:
-		return model.Errorf(model.Unreachable, "the agent is stopping")
+		return errStopping()
 	}
 }
 
@@ -167,7 +179,7 @@ func (d *Driver) SubmitAndWait(ctx context.Context, newRequestEvent func(id uint
 
 // request calls submit on the state machine's goroutine, and waits for the reply with that ID.
 func (d *Driver) request(ctx context.Context, submit func(id uint64)) error {
-	reply := d.newReplyChan()
+	reply := make(chan ha.Reply, 1)
 	err := d.WithLeaseStateMachine(ctx, func(*ha.LeaseCore) {
 		d.nextID++
 		d.waiting[d.nextID] = reply
@@ -187,11 +199,11 @@ func (d *Driver) request(ctx context.Context, submit func(id uint64)) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-d.done:
-		return model.Errorf(model.Unreachable, "the agent is stopping")
+		return errStopping()
 	}
 }
 
-func (d *Driver) newReplyChan() chan ha.Reply { return make(chan ha.Reply, 1) }
+func errStopping() error { return model.Errorf(model.Unreachable, "the agent is stopping") }
 
 // replyError converts a refusal by the lease state machine to an API error. It returns nil for
 // success.
@@ -208,11 +220,6 @@ func replyError(r ha.Reply) error {
 		code = model.Failed
 	}
 	return &model.Error{Code: code, Message: r.Text}
-}
-
-// SetLeaseDuration sets the result of LeaseDuration. Zero means the default.
-func (d *Driver) SetLeaseDuration(lease time.Duration) {
-	d.leaseTime.Store(int64(cmp.Or(lease, ha.DefaultLeaseTiming().Lease)))
 }
 
 func now() ha.Time { return ha.Time(guard.BoottimeNS()) }
@@ -247,12 +254,13 @@ func (d *Driver) apply(out seat.Output) {
 		case ha.PersistCluster:
 			if d.seats == nil {
 				d.SetLeaseDuration(a.Cluster.Lease)
-				d.OnClusterChange(a.Cluster)
+				d.updateSilenceLimit()
+				d.handlers.OnClusterChange(a.Cluster)
 			}
 		case ha.PersistGuestRecord:
 			if id := seat.Of(a.Record.Guest); d.isCurrent(id) {
 				d.enterSeat(id)
-				d.Guests.SetOwner(a.Record)
+				d.handlers.Guests.SetOwner(a.Record)
 			}
 		}
 	}
@@ -265,31 +273,31 @@ func (d *Driver) execute(partner ha.NodeID, action ha.Action) {
 	switch a := action.(type) {
 	case ha.Send:
 		if !d.suppresses(partner, a) {
-			d.Send(partner, a.To, a.Message)
+			d.handlers.Send(partner, a.To, a.Message)
 		}
 	case ha.RenewLease:
 		a.Guest, a.Arm = uuidOf(a.Guest), d.publicArm(seat.Of(a.Guest), a.Arm)
-		d.Guests.RenewLease(a)
+		d.handlers.Guests.RenewLease(a)
 	case ha.TakeOver:
 		a.Guest = uuidOf(a.Guest)
-		d.Guests.TakeOver(a)
+		d.handlers.Guests.TakeOver(a)
 	case ha.GiveUpOwnership:
 		a.Guest = uuidOf(a.Guest)
-		d.Guests.Yield(a)
+		d.handlers.Guests.Yield(a)
 	case ha.ReplicaMarkedOutdated:
-		d.Guests.ConfirmReplicaAttachment(uuidOf(a.Guest), a.Epoch, a.Request, false)
+		d.handlers.Guests.ConfirmReplicaAttachment(uuidOf(a.Guest), a.Epoch, a.Request, false)
 	case ha.ReplicaMarkedInSync:
-		d.Guests.ConfirmReplicaAttachment(uuidOf(a.Guest), a.Epoch, a.Request, true)
+		d.handlers.Guests.ConfirmReplicaAttachment(uuidOf(a.Guest), a.Epoch, a.Request, true)
 	case ha.OutputMayOpen:
 		a.Guest = uuidOf(a.Guest)
-		d.OnOutputMayOpen(a)
+		d.handlers.Guests.ConfirmOutputMayOpen(a)
 	case ha.RecordChangeReplicated:
 		if d.isCurrent(seat.Of(a.Guest)) {
 			a.Guest = uuidOf(a.Guest)
-			d.Guests.CountAckedLeaseChange(a)
+			d.handlers.Guests.CountAckedLeaseChange(a)
 		}
 	case ha.Fence:
-		d.Fence(a)
+		d.handlers.Fence(a)
 	case ha.Reply:
 		if waiting := d.waiting[a.ID]; waiting != nil {
 			waiting <- a
@@ -298,17 +306,16 @@ func (d *Driver) execute(partner ha.NodeID, action ha.Action) {
 	case ha.GuestRemoved:
 		if d.seats == nil { // in a grown cluster, the end of a seat is not the end of its guest
 			delete(d.guests, seat.Of(a.Guest).UUID)
-			d.OnNotice(ha.GuestRemoved{Guest: uuidOf(a.Guest)})
+			d.handlers.OnNotice(ha.GuestRemoved{Guest: uuidOf(a.Guest)})
 		}
 	case ha.DecisionExplanation:
 		if d.isCurrent(seat.Of(a.Guest)) {
 			a.Guest = uuidOf(a.Guest)
-			d.OnNotice(a)
+			d.handlers.OnNotice(a)
 		}
 	case ha.Alarm:
-		if d.seats == nil || a.Guest != "" && d.isCurrent(seat.Of(a.Guest)) { // see NodeAlarms
-			a.Guest = uuidOf(a.Guest)
-			d.OnNotice(a)
+		if alarm, ok := d.publicAlarm(a); ok {
+			d.handlers.OnNotice(alarm)
 		}
 	}
 }

@@ -64,12 +64,16 @@ func recode(t *testing.T, from, to any) {
 	}
 }
 
-// unusedGuests takes the actions that a guest without a lease causes.
-type unusedGuests struct{ GuestActionHandler }
+// gateRecorder takes the actions that a guest without a lease causes, and records the answers about its gate.
+type gateRecorder struct {
+	GuestActionHandler
+	answers *[]ha.OutputMayOpen
+}
 
-func (unusedGuests) SetOwner(ha.GuestRecord)                         {}
-func (unusedGuests) RenewLease(ha.RenewLease)                        {}
-func (unusedGuests) CountAckedLeaseChange(ha.RecordChangeReplicated) {}
+func (gateRecorder) SetOwner(ha.GuestRecord)                         {}
+func (gateRecorder) RenewLease(ha.RenewLease)                        {}
+func (gateRecorder) CountAckedLeaseChange(ha.RecordChangeReplicated) {}
+func (g gateRecorder) ConfirmOutputMayOpen(a ha.OutputMayOpen)       { *g.answers = append(*g.answers, a) }
 
 // An older release would open the gate of a guest that it adopts without waiting for any voter.
 func TestOlderReleaseCannotAdoptAGatedGuest(t *testing.T) {
@@ -111,9 +115,8 @@ func TestRequestToOpenTheGateSurvivesAReload(t *testing.T) {
 	}
 	defer db.Close()
 	var answers []ha.OutputMayOpen
-	d := NewDriver(db, slog.New(slog.DiscardHandler))
-	d.Guests, d.OnNotice, d.Send = unusedGuests{}, func(ha.Action) {}, func(_, _ ha.NodeID, _ ha.Message) {}
-	d.OnOutputMayOpen = func(a ha.OutputMayOpen) { answers = append(answers, a) }
+	d := NewDriver(db, slog.New(slog.DiscardHandler), nil)
+	d.handlers = Handlers{Guests: gateRecorder{answers: &answers}, Send: func(_, _ ha.NodeID, _ ha.Message) {}, OnNotice: func(ha.Action) {}}
 	load := func(count uint64) {
 		if _, err := d.Load("a", count, true); err != nil {
 			t.Fatal(err)

@@ -18,11 +18,11 @@ import (
 const ConnectionPurpose = "lease"
 
 const (
-	// peerTimeout is how long a lease connection to the peer may be silent before it is closed. It
+	// peerTimeout is how long a lease connection to a partner may be silent before it is closed. It
 	// spans five heartbeats, and leaves time to reconnect before the lease expires.
 	peerTimeout = time.Second
-	// witnessTimeout is how long a lease connection to a witness may be silent before it is closed.
-	// It exceeds the interval between heartbeats to the witness (a third of a lease) plus two late
+	// witnessTimeout is how long a lease connection to a third vote may be silent before it is closed.
+	// It exceeds the interval between heartbeats to the third vote (a third of a lease) plus two late
 	// ticks, yet leaves time to reconnect before the lease expires.
 	witnessTimeout = 1300 * time.Millisecond
 	// minLinkTimeout is the lower limit for a connection's timeout. It spans three heartbeats at
@@ -44,52 +44,63 @@ const (
 // errLeaseTimeChanged closes a connection whose timeouts were set for a different lease duration.
 var errLeaseTimeChanged = errors.New("the lease duration has changed")
 
-// VoterLinks holds the connections that carry the lease protocol's messages to and from the other
-// voters: the peer and the witness. If there are several paths to the peer, every message is sent
-// on all of them, and the protocol discards the duplicates. Sending never blocks: a message is dropped if its queue is full
-// or its connection is down, which the protocol tolerates.
-type VoterLinks struct {
-	dial    func(ctx context.Context, to ha.NodeID, path int) (*wire.Conn, error)
-	deliver func(ha.Message)
-	status  func(to ha.NodeID, path int, up bool)
-	log     *slog.Logger
-	ctx     context.Context // closes the outgoing links when done
+// A Dialer connects this node to other voters.
+type Dialer interface {
+	// PathCount returns the number of paths to a voter.
+	PathCount(to ha.NodeID) int
+	// DialVoter connects to a partner, or to the third vote of the pair with that partner.
+	DialVoter(ctx context.Context, partner, to ha.NodeID, path int) (*wire.Conn, error)
+}
 
-	// LeaseDuration returns the lease duration. If it is nil, the default applies. It must be set
-	// before the first Send.
-	LeaseDuration func() time.Duration
-	// PathCount returns the number of paths to a voter. If it is nil, every voter has one. It must be
-	// set before the first Send.
-	PathCount func(to ha.NodeID) int
+// An Endpoint is the local end of a node's links. Its methods must not wait for the network.
+type Endpoint interface {
+	// Deliver receives a message from a partner, or from the third vote of the pair with that partner.
+	Deliver(partner ha.NodeID, m ha.Message)
+	// LinkChanged reports that an outgoing connection has come up or gone down.
+	LinkChanged(partner, to ha.NodeID, path int, up bool)
+	// LeaseDuration returns the current lease duration, on which the links' timeouts depend.
+	LeaseDuration() time.Duration
+}
 
-	tasks sync.WaitGroup
+// Links holds the connections that carry the lease protocol's messages between this node and the
+// other voters of each of its pairs: the partner and the third vote. Two pairs with the same third
+// vote have separate connections to it. If there are several paths to a partner, every message is
+// sent on all of them, and the protocol discards the duplicates. Sending never blocks: a message is
+// dropped if its queue is full or its connection is down, which the protocol tolerates.
+type Links struct {
+	ctx      context.Context // closes the links when done
+	dialer   Dialer
+	endpoint Endpoint
+	log      *slog.Logger
+	tasks    sync.WaitGroup
 
 	mu       sync.Mutex
 	closed   bool // no new links may be opened
 	outgoing map[link]*sendQueue
-	incoming map[ha.NodeID][]*sendQueue
+	incoming map[voter][]*sendQueue
 }
+
+// voter identifies the remote end of a connection: the partner itself, or the third vote of the
+// pair with that partner.
+type voter struct{ partner, id ha.NodeID }
 
 // link identifies an outgoing connection: the voter, and the index of the path to it.
 type link struct {
-	to   ha.NodeID
+	to   voter
 	path int
 }
 
-// NewVoterLinks returns a set of lease connections, none of which is open yet. dial connects to the
-// peer or a witness. deliver receives every incoming message, and status is called when an outgoing
-// connection comes up or goes down. deliver and status must not block. A witness never dials, so it
-// passes nil for dial and status. The connections close in the background when ctx is done.
-func NewVoterLinks(ctx context.Context, dial func(ctx context.Context, to ha.NodeID, path int) (*wire.Conn, error),
-	deliver func(ha.Message), status func(to ha.NodeID, path int, up bool), log *slog.Logger) *VoterLinks {
-	return &VoterLinks{
-		ctx: ctx, dial: dial, deliver: deliver, status: status, log: log,
-		outgoing: map[link]*sendQueue{}, incoming: map[ha.NodeID][]*sendQueue{},
+// NewLinks returns a node's lease connections, none of which is open yet. They close in the
+// background when ctx is done.
+func NewLinks(ctx context.Context, dialer Dialer, endpoint Endpoint, log *slog.Logger) *Links {
+	return &Links{
+		ctx: ctx, dialer: dialer, endpoint: endpoint, log: log,
+		outgoing: map[link]*sendQueue{}, incoming: map[voter][]*sendQueue{},
 	}
 }
 
 // WaitClosed blocks until the context is done and all outgoing links have closed.
-func (l *VoterLinks) WaitClosed() {
+func (l *Links) WaitClosed() {
 	<-l.ctx.Done()
 	l.mu.Lock()
 	l.closed = true
@@ -113,7 +124,7 @@ func newSendQueue() *sendQueue {
 	return &sendQueue{queue: make(chan queuedMessage, sendQueueSize), used: time.Now()}
 }
 
-// push queues a message, unless the queue is full. The caller must hold VoterLinks.mu.
+// push queues a message, unless the queue is full. The caller must hold Links.mu.
 func (q *sendQueue) push(message ha.Message) {
 	q.used = time.Now()
 	select {
@@ -122,27 +133,24 @@ func (q *sendQueue) push(message ha.Message) {
 	}
 }
 
-// Send queues a message for the given node or witness. A request goes over the outgoing connections,
-// which Send opens if necessary. A reply goes over the connections that the recipient opened, and is
-// dropped if there are none.
-func (l *VoterLinks) Send(to ha.NodeID, message ha.Message) {
-	paths := 1
-	if l.PathCount != nil {
-		paths = l.PathCount(to)
-	}
+// Send queues a message for a partner, or for the third vote of the pair with that partner. A request
+// goes over the outgoing connections, which Send opens if necessary. A reply goes over the
+// connections that the recipient opened, and is dropped if there are none.
+func (l *Links) Send(partner, to ha.NodeID, message ha.Message) {
+	recipient, paths := voter{partner, to}, l.dialer.PathCount(to)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if isReply(message) {
-		for _, out := range l.incoming[to] {
+		for _, out := range l.incoming[recipient] {
 			out.push(message)
 		}
 		return
 	}
 	for path := range paths {
-		target := link{to, path}
+		target := link{recipient, path}
 		out := l.outgoing[target]
 		if out == nil {
-			if l.closed || l.dial == nil {
+			if l.closed {
 				return
 			}
 			out = newSendQueue()
@@ -154,10 +162,10 @@ func (l *VoterLinks) Send(to ha.NodeID, message ha.Message) {
 	}
 }
 
-// maintainLink keeps a connection open to the peer or a witness, and redials after failures. It
+// maintainLink keeps a connection to a voter open, and redials after failures. It
 // returns when no message has been sent for linkIdleTimeout.
-func (l *VoterLinks) maintainLink(target link, out *sendQueue) {
-	to, path := target.to, target.path
+func (l *Links) maintainLink(target link, out *sendQueue) {
+	partner, to, path := target.to.partner, target.to.id, target.path
 	defer func() {
 		l.mu.Lock()
 		delete(l.outgoing, target)
@@ -166,13 +174,13 @@ func (l *VoterLinks) maintainLink(target link, out *sendQueue) {
 	var last string
 	delay := minRedialDelay
 	for l.ctx.Err() == nil && !l.isIdle(out) {
-		conn, err := l.dial(l.ctx, to, path)
+		conn, err := l.dialer.DialVoter(l.ctx, partner, to, path)
 		if err == nil {
 			last, delay = "", minRedialDelay
 			l.scaleTimeouts(conn)
-			l.status(to, path, true)
-			err = l.runConn(conn, to, out)
-			l.status(to, path, false)
+			l.endpoint.LinkChanged(partner, to, path, true)
+			err = l.runConn(conn, target.to, out)
+			l.endpoint.LinkChanged(partner, to, path, false)
 		}
 		if l.ctx.Err() != nil {
 			return
@@ -185,29 +193,22 @@ func (l *VoterLinks) maintainLink(target link, out *sendQueue) {
 		case <-time.After(delay/2 + rand.N(delay)): // jitter keeps nodes from redialing in lockstep
 		case <-l.ctx.Done():
 		}
-		delay = min(2*delay, maxRedialDelay, l.leaseTime()/5)
+		delay = min(2*delay, maxRedialDelay, l.endpoint.LeaseDuration()/5)
 		drain(out.queue)
 	}
 }
 
-func (l *VoterLinks) leaseTime() time.Duration {
-	if l.LeaseDuration == nil {
-		return ha.DefaultLeaseTiming().Lease
-	}
-	return l.LeaseDuration()
-}
-
 // scaleTimeouts shortens a connection's timeouts for short leases, so that a dead connection is
 // detected before the lease expires.
-func (l *VoterLinks) scaleTimeouts(conn *wire.Conn) {
-	if defaultLease := ha.DefaultLeaseTiming().Lease; l.leaseTime() < defaultLease {
+func (l *Links) scaleTimeouts(conn *wire.Conn) {
+	if lease, defaultLease := l.endpoint.LeaseDuration(), ha.DefaultLeaseTiming().Lease; lease < defaultLease {
 		read, _ := conn.Timeouts()
-		timeout := max(read*l.leaseTime()/defaultLease, minLinkTimeout)
+		timeout := max(read*lease/defaultLease, minLinkTimeout)
 		conn.SetTimeouts(timeout, timeout)
 	}
 }
 
-func (l *VoterLinks) isIdle(out *sendQueue) bool {
+func (l *Links) isIdle(out *sendQueue) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return time.Since(out.used) > linkIdleTimeout
@@ -227,7 +228,7 @@ func drain(queue chan queuedMessage) {
 
 // runConn serves one connection until it fails. It writes in the calling goroutine and reads in a
 // second one.
-func (l *VoterLinks) runConn(conn *wire.Conn, from ha.NodeID, out *sendQueue) error {
+func (l *Links) runConn(conn *wire.Conn, from voter, out *sendQueue) error {
 	ctx, cancel := context.WithCancelCause(l.ctx)
 	defer cancel(nil)
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
@@ -235,7 +236,7 @@ func (l *VoterLinks) runConn(conn *wire.Conn, from ha.NodeID, out *sendQueue) er
 	var reader sync.WaitGroup
 	defer reader.Wait()
 	defer conn.Close()
-	decoder, encoder, leaseTime := NewDecoder(from), Encoder{}, l.leaseTime()
+	decoder, encoder, leaseTime := NewDecoder(from.id), Encoder{}, l.endpoint.LeaseDuration()
 	reader.Go(func() {
 		for {
 			kind, body, err := conn.Receive()
@@ -248,7 +249,7 @@ func (l *VoterLinks) runConn(conn *wire.Conn, from ha.NodeID, out *sendQueue) er
 				cancel(err)
 				return
 			}
-			l.deliver(message)
+			l.endpoint.Deliver(from.partner, message)
 		}
 	})
 	for {
@@ -256,7 +257,7 @@ func (l *VoterLinks) runConn(conn *wire.Conn, from ha.NodeID, out *sendQueue) er
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case next := <-out.queue:
-			if out.dialed && l.leaseTime() != leaseTime {
+			if out.dialed && l.endpoint.LeaseDuration() != leaseTime {
 				return errLeaseTimeChanged
 			}
 			if time.Since(next.at) > maxMessageAge {
@@ -280,17 +281,18 @@ func ConnOptions() wire.Options {
 	return wire.Options{MaxFrame: 1 << 20, ReadBufferSize: 4 << 10, ReadTimeout: peerTimeout, WriteTimeout: peerTimeout}
 }
 
-// WitnessConnOptions returns the wire options for a lease connection to a witness.
+// WitnessConnOptions returns the wire options for a lease connection to a third vote.
 func WitnessConnOptions() wire.Options {
 	opts := ConnOptions()
 	opts.ReadTimeout, opts.WriteTimeout = witnessTimeout, witnessTimeout
 	return opts
 }
 
-// Serve handles an incoming lease connection. It is a transport.ConnHandler.
-func (l *VoterLinks) Serve(_ context.Context, conn *wire.Conn, hello wire.Hello) {
+// Serve handles a partner's incoming lease connection. It is a transport.ConnHandler.
+func (l *Links) Serve(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(peerTimeout, peerTimeout)
-	from, out := ha.NodeID(hello.Node), newSendQueue()
+	partner := ha.NodeID(hello.Node)
+	from, out := voter{partner, partner}, newSendQueue()
 	l.mu.Lock()
 	l.incoming[from] = append(l.incoming[from], out)
 	l.mu.Unlock()
@@ -300,5 +302,5 @@ func (l *VoterLinks) Serve(_ context.Context, conn *wire.Conn, hello wire.Hello)
 		delete(l.incoming, from)
 	}
 	l.mu.Unlock()
-	l.log.Debug("lease connection ended", "from", from, "error", err)
+	l.log.Debug("lease connection ended", "from", partner, "error", err)
 }

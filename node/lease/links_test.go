@@ -20,20 +20,46 @@ import (
 // endpoint is one node's side of the lease connections. It records the messages and connection
 // status changes that it receives.
 type endpoint struct {
-	*VoterLinks
-	mu   sync.Mutex
-	got  []ha.Message
-	ups  []bool
-	dial func(context.Context, ha.NodeID) (*wire.Conn, error)
+	*Links
+	paths    int
+	dial     func(context.Context, ha.NodeID) (*wire.Conn, error)
+	dialPath func(context.Context, ha.NodeID, int) (*wire.Conn, error) // replaces dial if set
+
+	mu       sync.Mutex
+	got      []ha.Message
+	partners []ha.NodeID // the pair of each message
+	ups      []bool
 }
 
 func newEndpoint(ctx context.Context) *endpoint {
-	e := &endpoint{}
-	e.VoterLinks = NewVoterLinks(ctx, func(ctx context.Context, to ha.NodeID, _ int) (*wire.Conn, error) { return e.dial(ctx, to) },
-		func(m ha.Message) { e.mu.Lock(); e.got = append(e.got, m); e.mu.Unlock() },
-		func(_ ha.NodeID, _ int, up bool) { e.mu.Lock(); e.ups = append(e.ups, up); e.mu.Unlock() },
-		slog.New(slog.DiscardHandler))
+	e := &endpoint{paths: 1}
+	e.Links = NewLinks(ctx, e, e, slog.New(slog.DiscardHandler))
 	return e
+}
+
+// Send sends a message to a partner.
+func (e *endpoint) Send(to ha.NodeID, m ha.Message) { e.Links.Send(to, to, m) }
+
+func (e *endpoint) PathCount(ha.NodeID) int      { return e.paths }
+func (e *endpoint) LeaseDuration() time.Duration { return ha.DefaultLeaseTiming().Lease }
+
+func (e *endpoint) DialVoter(ctx context.Context, _, to ha.NodeID, path int) (*wire.Conn, error) {
+	if e.dialPath != nil {
+		return e.dialPath(ctx, to, path)
+	}
+	return e.dial(ctx, to)
+}
+
+func (e *endpoint) Deliver(partner ha.NodeID, m ha.Message) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.got, e.partners = append(e.got, m), append(e.partners, partner)
+}
+
+func (e *endpoint) LinkChanged(_, _ ha.NodeID, _ int, up bool) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.ups = append(e.ups, up)
 }
 
 func (e *endpoint) received() []ha.Message {
@@ -308,11 +334,48 @@ func TestEverythingEndsWithItsContext(t *testing.T) {
 	})
 }
 
-// TestLinksThatOnlyAnswer checks that Send is safe on a witness, which has no dialer.
+// TestLinksThatOnlyAnswer checks that a reply never opens a connection, and does not wait for one.
 func TestLinksThatOnlyAnswer(t *testing.T) {
-	l := NewVoterLinks(t.Context(), nil, func(ha.Message) {}, nil, slog.New(slog.DiscardHandler))
-	l.Send("a", everyMessage[0])
-	l.Send("a", everyMessage[3])
+	inBubble(t, func(t *testing.T, ctx context.Context) {
+		a, b := newEndpoint(ctx), newEndpoint(ctx)
+		connect(a, b, "a")
+		dials := connect(b, a, "b")
+		early, answer := ha.Ack{From: "b", Seq: 1}, ha.Ack{From: "b", Seq: 2}
+		b.Send("a", early)
+		a.Send("b", everyMessage[0])
+		synctest.Wait()
+		b.Send("a", answer)
+		synctest.Wait()
+		if got := a.received(); *dials != 0 || !reflect.DeepEqual(got, []ha.Message{answer}) {
+			t.Errorf("b dialed %d times, and a got %+v", *dials, got)
+		}
+	})
+}
+
+// TestPairsHaveSeparateLinks checks that a third vote's reply reaches only the pair that has asked.
+func TestPairsHaveSeparateLinks(t *testing.T) {
+	inBubble(t, func(t *testing.T, ctx context.Context) {
+		a, dials := newEndpoint(ctx), 0
+		a.dial = func(context.Context, ha.NodeID) (*wire.Conn, error) {
+			dials++
+			near, far := net.Pipe()
+			go func() {
+				conn := wire.NewConn(far, ConnOptions())
+				for _, _, err := conn.Receive(); err == nil; _, _, err = conn.Receive() {
+					_ = conn.Send(kindAck, ha.Ack{From: "w"}) // the next Receive fails too
+				}
+			}()
+			return wire.NewConn(near, ConnOptions()), nil
+		}
+		partners := []ha.NodeID{"b", "c", "b"}
+		for _, partner := range partners {
+			a.Links.Send(partner, "w", everyMessage[0])
+			synctest.Wait()
+		}
+		if dials != 2 || !reflect.DeepEqual(a.partners, partners) {
+			t.Errorf("%d connections, and the replies reached the pairs with %q", dials, a.partners)
+		}
+	})
 }
 
 func FuzzDecode(f *testing.F) {
@@ -365,9 +428,9 @@ func TestEveryPathCarriesEveryMessage(t *testing.T) {
 		inBubble(t, func(t *testing.T, ctx context.Context) {
 			a, b := newEndpoint(ctx), newEndpoint(ctx)
 			connect(a, b, "a")
-			a.PathCount = func(ha.NodeID) int { return 2 }
+			a.paths = 2
 			var dialMu sync.Mutex // connect counts the dials without a lock
-			a.VoterLinks.dial = func(ctx context.Context, to ha.NodeID, path int) (*wire.Conn, error) {
+			a.dialPath = func(ctx context.Context, to ha.NodeID, path int) (*wire.Conn, error) {
 				if path == dead {
 					return blackHole(ctx, false)(ctx, to)
 				}

@@ -1,34 +1,34 @@
 package lease
 
 import (
-	"context"
 	"time"
 
 	"vmctl/ha"
 )
 
-// defaultWindow is the longest silence after which the peer or the witness still counts as
-// reachable. It equals the failover delay at the default lease length, and does not grow with a
-// longer configured lease.
-var defaultWindow = ha.Time(ha.DefaultLeaseTiming().LeaseExpiryWait())
+// maxSilence is the longest silence after which a node or a witness still counts as reachable. It
+// equals the failover delay at the default lease length, and does not grow with a longer lease.
+var maxSilence = ha.DefaultLeaseTiming().LeaseExpiryWait()
 
-// IsVoterReachable reports whether the peer or witness whose last message arrived at lastSeen still
-// counts as reachable.
-func IsVoterReachable(coreStatus ha.LeaseCoreStatus, lastSeen ha.Time) bool {
-	return lastSeen != 0 && coreStatus.Now-lastSeen <= min(coreStatus.FailureTimeout, defaultWindow)
+// silenceLimit returns how long a voter of a core may be silent and still count as reachable.
+func silenceLimit(status ha.LeaseCoreStatus) time.Duration {
+	return min(time.Duration(status.FailureTimeout), maxSilence)
 }
 
-// IsReachable reports whether a message has recently arrived from another node.
+// IsReachable reports whether a message has recently arrived from the named node. It never waits for
+// the state machine. Its verdict informs commands, replication and display, but never a failover.
 func (d *Driver) IsReachable(node string) bool {
-	if d.grown.Load() {
-		return d.IsPresent(node)
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	reachable := false
-	err := d.WithLeaseStateMachine(ctx, func(c *ha.LeaseCore) {
-		status := c.StatusForGuest("")
-		reachable = IsVoterReachable(status, status.PeerLastSeen)
-	})
-	return err == nil && reachable
+	return time.Since(d.lastSeen(node)) <= time.Duration(d.silenceLimit.Load())
+}
+
+// updateSilenceLimit makes IsReachable follow a short lease of a pair. In a grown cluster, d.core has the
+// default lease, which suits the slow pings between nodes that share no guest.
+func (d *Driver) updateSilenceLimit() {
+	d.silenceLimit.Store(int64(silenceLimit(d.core.StatusForGuest(""))))
+}
+
+// IsVoterReachable applies the rule of IsReachable to a core's status, in which the last message from
+// its partner or third vote has the time lastSeen.
+func IsVoterReachable(status ha.LeaseCoreStatus, lastSeen ha.Time) bool {
+	return lastSeen != 0 && time.Duration(status.Now-lastSeen) <= silenceLimit(status)
 }

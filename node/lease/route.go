@@ -46,7 +46,7 @@ func (d *Driver) forgetSeat(uuid string) {
 	}
 	delete(d.guests, uuid)
 	for _, kind := range guestAlarms {
-		d.OnNotice(ha.Alarm{Kind: kind, Guest: ha.GuestID(uuid)})
+		d.handlers.OnNotice(ha.Alarm{Kind: kind, Guest: ha.GuestID(uuid)})
 	}
 }
 
@@ -58,7 +58,7 @@ func (d *Driver) endSeat(id seat.ID, writes []seat.Action) {
 		return stored.Record.Guest == id.Guest() && stored.Record.Gone && stored.Record.Owner == d.self
 	})
 	if !isOwnRemoval {
-		d.Guests.LeaveSeat(id.UUID)
+		d.handlers.Guests.LeaveSeat(id.UUID)
 	}
 }
 

@@ -3,8 +3,6 @@ package lease
 import (
 	"context"
 	"errors"
-	"slices"
-	"strings"
 	"time"
 
 	"vmctl/ha"
@@ -96,9 +94,9 @@ func (d *Driver) Observe(ctx context.Context, id seat.ID) error {
 	return d.withSeats(ctx, func() error {
 		d.apply(d.seats.Supersede(now(), id))
 		if current, live := d.seats.Current(id.UUID); live {
-			d.Guests.SetOwner(current.Record)
+			d.handlers.Guests.SetOwner(current.Record)
 		} else if current.Record.Owner != d.self { // otherwise this node is removing the guest
-			d.Guests.LeaveSeat(id.UUID)
+			d.handlers.Guests.LeaveSeat(id.UUID)
 		}
 		return nil
 	})
@@ -194,41 +192,4 @@ func (d *Driver) suppresses(partner ha.NodeID, send ha.Send) bool {
 	}
 	a.isAsked, a.answeredAt = false, now()
 	return false
-}
-
-// alarmGrace is how long a pair that has just got its first guest may take to reach its third vote.
-const alarmGrace = ha.Time(3 * time.Second)
-
-// NodeAlarms returns the state of each alarm that the cores of a grown cluster raise about the node
-// rather than a guest. An unreachable partner is not among them, because any member can be unreachable.
-func (d *Driver) NodeAlarms(ctx context.Context) (alarms []ha.Alarm, err error) {
-	err = d.withSeats(ctx, func() error {
-		texts := map[ha.AlarmKind][]string{}
-		for _, partner := range d.seats.Partners() {
-			status, since := d.seats.Core(partner).StatusForGuest(""), d.activity(partner).activeSince
-			for _, a := range status.Alarms {
-				if text := pairAlarmText(a.Kind, partner, status); since != 0 && now()-since > alarmGrace && !slices.Contains(texts[a.Kind], text) {
-					texts[a.Kind] = append(texts[a.Kind], text)
-				}
-			}
-		}
-		for _, kind := range []ha.AlarmKind{ha.AlarmWitnessLost, ha.AlarmTiebreakerPending, ha.AlarmStorage, ha.AlarmClock} {
-			alarms = append(alarms, ha.Alarm{Kind: kind, On: len(texts[kind]) > 0, Text: strings.Join(texts[kind], "; ")})
-		}
-		return nil
-	})
-	return alarms, err
-}
-
-func pairAlarmText(kind ha.AlarmKind, partner ha.NodeID, status ha.LeaseCoreStatus) string {
-	vote := "the third vote of the pair with " + string(partner) + ", " + string(status.Cluster.Witness) + ","
-	switch kind {
-	case ha.AlarmWitnessLost:
-		return vote + " is unreachable"
-	case ha.AlarmTiebreakerPending:
-		return vote + " is not in force for every guest yet"
-	case ha.AlarmStorage:
-		return "the lease records cannot be stored"
-	}
-	return "the agent did not run in time, or the clock went back"
 }

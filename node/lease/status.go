@@ -52,9 +52,11 @@ func (d *Driver) Pairs(ctx context.Context) (pairs []PairStatus, err error) {
 	return pairs, err
 }
 
-// PredictLoss returns what would happen to each guest of this node's pairs if a voter failed. isLost
-// reports whether a pair's partner, or else its third vote, is that voter.
-func (d *Driver) PredictLoss(ctx context.Context, isLost func(partner string, thirdVote ha.NodeID) (partnerLost, voteLost bool)) (list []ha.VoterLossPrediction, err error) {
+// A LossFilter reports whether a pair's partner, or else its third vote, is the voter that fails.
+type LossFilter func(partner string, thirdVote ha.NodeID) (partnerLost, voteLost bool)
+
+// PredictLoss returns what would happen to each guest of this node's pairs if a voter failed.
+func (d *Driver) PredictLoss(ctx context.Context, isLost LossFilter) (list []ha.VoterLossPrediction, err error) {
 	err = d.WithLeaseStateMachine(ctx, func(*ha.LeaseCore) {
 		for _, partner := range d.engine.Partners() {
 			core := d.engine.Core(partner)
@@ -71,19 +73,4 @@ func (d *Driver) PredictLoss(ctx context.Context, isLost func(partner string, th
 		}
 	})
 	return list, err
-}
-
-// WithCurrentAlarms calls raise for each lasting alarm, worded for the present. It does so on the
-// state machine's goroutine, so that no alarm ends meanwhile.
-func (d *Driver) WithCurrentAlarms(ctx context.Context, raise func(ha.Alarm)) error {
-	return d.WithLeaseStateMachine(ctx, func(*ha.LeaseCore) {
-		for _, partner := range d.engine.Partners() {
-			for _, a := range d.engine.Core(partner).CurrentAlarms() {
-				if d.seats == nil || a.Guest != "" && d.isCurrent(seat.Of(a.Guest)) {
-					a.Guest = uuidOf(a.Guest)
-					raise(a)
-				}
-			}
-		}
-	})
 }

@@ -17,7 +17,10 @@ import (
 func (d *Driver) Load(selfName string, agentStartCount uint64, grown bool) (current []ha.GuestRecord, err error) {
 	self, timing := ha.NodeID(selfName), ha.DefaultLeaseTiming()
 	single := ha.LeaseCoreSetup{Self: self, AgentStartCount: agentStartCount, Timing: timing, Start: now()}
-	setup := seat.Setup{Self: self, AgentStartCount: agentStartCount, Timing: timing, Start: now(), Pairs: map[ha.NodeID]seat.StoredPair{}, Floors: map[string]uint64{}}
+	setup := seat.Setup{
+		Self: self, AgentStartCount: agentStartCount, Timing: timing, Start: now(),
+		Pairs: map[ha.NodeID]seat.StoredPair{}, Floors: map[string]uint64{},
+	}
 	err = d.db.View(func(tx *store.Tx) error {
 		rows, err := records.Leases.List(tx, "")
 		for _, row := range rows {
@@ -51,8 +54,8 @@ func (d *Driver) Load(selfName string, agentStartCount uint64, grown bool) (curr
 	} else {
 		d.SetLeaseDuration(single.Cluster.Lease)
 	}
-	d.self, d.tick, d.core, d.seats, d.engine, d.pairs = self, timing.Tick, core, seats, engine, map[ha.NodeID]*pairActivity{}
-	d.grown.Store(grown)
+	d.self, d.core, d.seats, d.engine, d.pairs = self, core, seats, engine, map[ha.NodeID]*pairActivity{}
+	d.updateSilenceLimit()
 	return current, nil
 }
 
@@ -145,7 +148,8 @@ func storeEpochEnd(tx *store.Tx, next ha.GuestRecord) error {
 	if err != nil {
 		return err
 	}
-	_, err = records.FailoverWriteLossRecords.Put(tx, string(uuidOf(next.Guest)), records.FailoverWriteLossRecord{Epoch: before.Value.Epoch, ReplicaComplete: !before.Value.Outdated})
+	end := records.FailoverWriteLossRecord{Epoch: before.Value.Epoch, ReplicaComplete: !before.Value.Outdated}
+	_, err = records.FailoverWriteLossRecords.Put(tx, string(uuidOf(next.Guest)), end)
 	return err
 }
 

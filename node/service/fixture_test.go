@@ -25,6 +25,7 @@ import (
 	"vmctl/node/events/eventstest"
 	"vmctl/node/guest"
 	"vmctl/node/lease"
+	"vmctl/node/lease/leasetest"
 	"vmctl/node/records"
 	"vmctl/node/replication"
 	"vmctl/node/run"
@@ -85,7 +86,7 @@ func newTestNode(t *testing.T, name, addr string) *testNode {
 	n := &testNode{t: t, dir: dir, desk: eventstest.NewFixture(t, db), qemu: &fakeHypervisor{}}
 	journal, alarms := n.desk.Journal, n.desk.Alarms
 	members, peer := cluster.NewMembers(db, name, transport.Path{Addr: addr}), cluster.NewPeerMonitor(db, journal, alarms, log)
-	exchange, core, planner := cluster.NewRecordSyncer(db, members, log), lease.NewDriver(db, log), guest.NewStartPlanner(name)
+	exchange, core, planner := cluster.NewRecordSyncer(db, members, log), leasetest.NewDriver(db), guest.NewStartPlanner(name)
 	n.peer = &fakePeer{deliver: func(m ha.Message) { core.Deliver("", m) }, replies: map[string]any{}}
 	machine := vm.Host{CPUs: 4, Memory: testHostMemory, QEMUImg: filepath.Join(dir, "qemu-img")}
 	runner := &run.Runner{
@@ -105,7 +106,6 @@ func newTestNode(t *testing.T, name, addr string) *testNode {
 			Runner: runner, DB: db, Journal: journal, Alarms: alarms, Peer: cluster.PeerLink{Members: members, RecordSyncer: exchange, LeaseDriver: core}, IsShuttingDown: never,
 		},
 	})
-	core.Guests, core.Send, core.OnClusterChange, core.OnNotice = guests, n.peer.receive, func(ha.ClusterConfig) {}, func(ha.Action) {}
 	exchange.OnGuestRecord, exchange.LocalInfo = guests.MergeRecord, func() cluster.NodeInfo { return cluster.NodeInfo{} }
 	exchange.LocalState = func() (cluster.NodeAdminState, map[string][]records.DivergedDisks) {
 		return cluster.NodeAdminState{Node: name}, nil
@@ -129,7 +129,8 @@ func newTestNode(t *testing.T, name, addr string) *testNode {
 		ReloadLeaseCore: func() error { _, err := core.Load(name, self.Record().Boot, false); return err },
 	}
 	mustSucceed(t, n.cluster.ReloadLeaseCore())
-	t.Cleanup(task.Start(t.Context(), core.Run))
+	handlers := lease.Handlers{Guests: guests, Send: n.peer.receive, OnClusterChange: func(ha.ClusterConfig) {}, OnNotice: func(ha.Action) {}}
+	t.Cleanup(task.Start(t.Context(), func(ctx context.Context) { core.Run(ctx, handlers) }))
 	n.advanceLeaseClock(24 * time.Hour)
 	t.Cleanup(task.Start(t.Context(), planner.Run))
 	t.Cleanup(task.Start(t.Context(), guests.Run))

@@ -12,7 +12,7 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/events/eventstest"
 	"vmctl/node/guest"
-	"vmctl/node/lease"
+	"vmctl/node/lease/leasetest"
 	"vmctl/node/state/statetest"
 	"vmctl/node/transport"
 	"vmctl/store"
@@ -43,7 +43,7 @@ func TestRegisterAsksPeerForOwner(t *testing.T) {
 		t.Fatal(err)
 	}
 	r := OrphanedGuestRegistrar{Commands: &GuestCommands{
-		Node: "a", Members: members, Core: &lease.Driver{},
+		Node: "a", Members: members, Core: leasetest.NewDriver(db),
 		PeerClient: func(node string) *api.Client {
 			return api.NewRemoteClient(node, cannedResponse(`{"owner": "b", "epoch": 6}`))
 		},

@@ -22,7 +22,7 @@ import (
 type node struct {
 	self   ha.NodeID
 	core   *ha.LeaseCore
-	links  *lease.VoterLinks
+	links  *lease.Links
 	peer   *node
 	events chan ha.Event
 	stats  *heartbeatStats
@@ -73,15 +73,25 @@ func newNode(ctx context.Context, id, other *transport.TLSIdentity, to transport
 		return nil, err
 	}
 	n.core = core
-	n.links = lease.NewVoterLinks(ctx,
-		func(ctx context.Context, _ ha.NodeID, _ int) (*wire.Conn, error) {
-			return id.Dial(ctx, to, lease.ConnectionPurpose, "", lease.WitnessConnOptions())
-		},
-		n.onWitnessMessage,
-		func(_ ha.NodeID, _ int, up bool) { n.enqueue(ha.WitnessLink{Up: up}) },
-		slog.New(slog.DiscardHandler))
+	n.links = lease.NewLinks(ctx, witnessDialer{id, to}, n, slog.New(slog.DiscardHandler))
 	return n, nil
 }
+
+// witnessDialer implements lease.Dialer.
+type witnessDialer struct {
+	id      *transport.TLSIdentity
+	witness transport.DialTarget
+}
+
+func (witnessDialer) PathCount(ha.NodeID) int { return 1 }
+
+func (d witnessDialer) DialVoter(ctx context.Context, _, _ ha.NodeID, _ int) (*wire.Conn, error) {
+	return d.id.Dial(ctx, d.witness, lease.ConnectionPurpose, "", lease.WitnessConnOptions())
+}
+
+func (n *node) LeaseDuration() time.Duration { return ha.DefaultLeaseTiming().Lease }
+
+func (n *node) LinkChanged(_, _ ha.NodeID, _ int, up bool) { n.enqueue(ha.WitnessLink{Up: up}) }
 
 func (n *node) enqueue(event ha.Event) {
 	select {
@@ -90,9 +100,9 @@ func (n *node) enqueue(event ha.Event) {
 	}
 }
 
-// onWitnessMessage records the latency of an acknowledgement and queues the message for the lease
+// Deliver records the latency of an acknowledgement and queues the message for the lease
 // state machine.
-func (n *node) onWitnessMessage(m ha.Message) {
+func (n *node) Deliver(_ ha.NodeID, m ha.Message) {
 	if ack, ok := m.(ha.Ack); ok {
 		n.mu.Lock()
 		if at, known := n.sent[ack.Seq]; known {
@@ -160,7 +170,7 @@ func (n *node) send(a ha.Send) {
 		n.mu.Unlock()
 		n.stats.countSent()
 	}
-	n.links.Send(a.To, a.Message)
+	n.links.Send(n.peer.self, a.To, a.Message)
 }
 
 // enrol enrols a cluster with the witness at addr, using the token in the witness's state directory
