@@ -49,8 +49,8 @@ type Config struct {
 	// Labels describe this host. A guest with host_labels is placed only on hosts that have them.
 	Labels map[string]string `yaml:"labels"`
 
-	Fence    *fence.FenceDevice `yaml:"fence"`
-	Watchdog string             `yaml:"watchdog"` // device that resets this host; empty disables it
+	Fence    *fence.Device `yaml:"fence"`
+	Watchdog string        `yaml:"watchdog"` // device that resets this host; empty disables it
 	// GuestMemory limits the total memory of guests and replicas, for example 6G. The default is
 	// all of the host's memory.
 	GuestMemory string `yaml:"guest-memory"`

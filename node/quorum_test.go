@@ -20,7 +20,7 @@ esac
 `
 
 // newFenceDevice returns a fence device that reports the given power state.
-func newFenceDevice(t *testing.T, power string) *fence.FenceDevice {
+func newFenceDevice(t *testing.T, power string) *fence.Device {
 	t.Helper()
 	dir := t.TempDir()
 	for name, text := range map[string]string{"agent": fenceScript, "power": power} {
@@ -28,7 +28,7 @@ func newFenceDevice(t *testing.T, power string) *fence.FenceDevice {
 			t.Fatal(err)
 		}
 	}
-	return &fence.FenceDevice{Agent: filepath.Join(dir, "agent")}
+	return &fence.Device{Agent: filepath.Join(dir, "agent")}
 }
 
 // TestQuorumModes checks which changes of the quorum mode are refused, and what the nodes report
@@ -44,7 +44,7 @@ func TestQuorumModes(t *testing.T) {
 	wantError(t, "fencing without a device", set(a, api.ModeChange{Mode: "fence"}), api.Conflict, "no fencing device")
 	for _, step := range []struct {
 		name         string
-		ours, theirs *fence.FenceDevice
+		ours, theirs *fence.Device
 		code         api.Code
 		say          string
 	}{
@@ -76,7 +76,7 @@ func TestQuorumModes(t *testing.T) {
 }
 
 // restartWithFence restarts an agent with another fence device.
-func restartWithFence(t *testing.T, a *agent, d *fence.FenceDevice) *agent {
+func restartWithFence(t *testing.T, a *agent, d *fence.Device) *agent {
 	t.Helper()
 	a.stop()
 	config := a.config

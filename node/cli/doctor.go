@@ -33,7 +33,7 @@ func checkConfigFile(file string) doctor.Finding {
 	missing := ""
 	err := node.CheckConfigFile(file, func(config *node.Config) {
 		listenAddrs = config.Listen.Addrs()
-		if config.Fence != nil && errors.Is(config.Fence.CheckFenceAgentInstalled(), fence.ErrFenceAgentMissing) {
+		if config.Fence != nil && errors.Is(config.Fence.CheckAgentInstalled(), fence.ErrAgentMissing) {
 			missing = config.Fence.Agent
 		}
 		config.StateDir, config.RuntimeDir = cmp.Or(config.StateDir, defaultStateDir), cmp.Or(config.RuntimeDir, defaultRuntimeDir)

@@ -22,7 +22,7 @@ import (
 
 // fenceAgent is a validated fence agent, ready to be invoked for a device.
 type fenceAgent struct {
-	device  FenceDevice
+	device  Device
 	path    string
 	log     *slog.Logger
 	timeout time.Duration // for one invocation
@@ -32,9 +32,9 @@ type fenceAgent struct {
 var fenceAgentDirs = []string{"/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/local/bin", "/usr/bin", "/bin"}
 
 // prepare locates the fence agent and verifies that it supports the required actions and options.
-func (d FenceDevice) prepare(ctx context.Context, log *slog.Logger) (*fenceAgent, error) {
+func (d Device) prepare(ctx context.Context, log *slog.Logger) (*fenceAgent, error) {
 	if err := d.Validate(); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrFenceAgent, err)
+		return nil, fmt.Errorf("%w: %w", ErrAgent, err)
 	}
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
@@ -44,28 +44,28 @@ func (d FenceDevice) prepare(ctx context.Context, log *slog.Logger) (*fenceAgent
 		return nil, err
 	}
 	if _, err := d.readSecrets(); err != nil { // report an unreadable secret file before anything is sent to the device
-		return nil, fmt.Errorf("%w: %w", ErrFenceAgent, err)
+		return nil, fmt.Errorf("%w: %w", ErrAgent, err)
 	}
 	a := &fenceAgent{device: d, path: path, log: log.With("agent", d.Agent), timeout: d.timeout() / 2}
 	ctx, cancel := context.WithTimeout(ctx, a.timeout)
 	defer cancel()
 	r, err := runFenceAgent(ctx, path, []byte("action=metadata\n"))
 	if err != nil {
-		return nil, fmt.Errorf("%w: ask %s for its metadata: %w", ErrFenceAgent, d.Agent, err)
+		return nil, fmt.Errorf("%w: ask %s for its metadata: %w", ErrAgent, d.Agent, err)
 	}
 	m, err := parseMetadata(r.stdout.buf.Bytes())
 	if err != nil {
-		return nil, fmt.Errorf("%w: %s gave no metadata (exit code %d): %w; is it a fence agent?", ErrFenceAgent, d.Agent, r.code, err)
+		return nil, fmt.Errorf("%w: %s gave no metadata (exit code %d): %w; is it a fence agent?", ErrAgent, d.Agent, r.code, err)
 	}
 	if err := m.checkSupports(d); err != nil {
-		return nil, fmt.Errorf("%w: %s: %w", ErrFenceAgent, d.Agent, err)
+		return nil, fmt.Errorf("%w: %s: %w", ErrAgent, d.Agent, err)
 	}
 	return a, nil
 }
 
-// CheckFenceAgentInstalled returns an error wrapping ErrFenceAgentMissing if the fence agent is not
+// CheckAgentInstalled returns an error wrapping ErrAgentMissing if the fence agent is not
 // installed on this host.
-func (d FenceDevice) CheckFenceAgentInstalled() error {
+func (d Device) CheckAgentInstalled() error {
 	_, err := findFenceAgent(d.Agent)
 	return err
 }
@@ -73,7 +73,7 @@ func (d FenceDevice) CheckFenceAgentInstalled() error {
 func findFenceAgent(name string) (string, error) {
 	if filepath.IsAbs(name) {
 		if _, err := exec.LookPath(name); err != nil {
-			return "", fmt.Errorf("%w: %w", ErrFenceAgentMissing, err)
+			return "", fmt.Errorf("%w: %w", ErrAgentMissing, err)
 		}
 		return name, nil
 	}
@@ -82,7 +82,7 @@ func findFenceAgent(name string) (string, error) {
 			return path, nil
 		}
 	}
-	return "", fmt.Errorf("%w: there is no %s; install the package fence-agents", ErrFenceAgentMissing, name)
+	return "", fmt.Errorf("%w: there is no %s; install the package fence-agents", ErrAgentMissing, name)
 }
 
 // fenceMetadata is a fence agent's self-description in resource-agent XML.
@@ -111,7 +111,7 @@ func parseMetadata(data []byte) (fenceMetadata, error) {
 }
 
 // checkSupports returns an error if an agent with this metadata cannot fence with d.
-func (m fenceMetadata) checkSupports(d FenceDevice) error {
+func (m fenceMetadata) checkSupports(d Device) error {
 	actions, parameters := map[string]bool{}, map[string]bool{"nodename": true}
 	for _, a := range m.Actions {
 		actions[a.Name] = true

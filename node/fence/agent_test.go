@@ -50,11 +50,11 @@ status() { echo "Status: $1"; case $1 in OFF) exit 2;; ON) exit 0;; esac; exit 1
 `
 
 // newFakeDevice writes a fake fence agent that runs body for the off and status actions.
-func newFakeDevice(t *testing.T, body string) FenceDevice {
+func newFakeDevice(t *testing.T, body string) Device {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "agent")
 	writeFile(t, path, fakeAgentPrelude+body, 0o755)
-	return FenceDevice{Agent: path, Timeout: 10 * time.Second}
+	return Device{Agent: path, Timeout: 10 * time.Second}
 }
 
 func writeFile(t *testing.T, path, text string, mode os.FileMode) {
@@ -68,7 +68,7 @@ func writeFile(t *testing.T, path, text string, mode os.FileMode) {
 }
 
 // readAgentFile returns the content of a file that a fake fence agent wrote next to itself.
-func readAgentFile(t *testing.T, d FenceDevice, name string) string {
+func readAgentFile(t *testing.T, d Device, name string) string {
 	t.Helper()
 	data, err := os.ReadFile(filepath.Join(filepath.Dir(d.Agent), name))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -77,7 +77,7 @@ func readAgentFile(t *testing.T, d FenceDevice, name string) string {
 	return string(data)
 }
 
-func calls(t *testing.T, d FenceDevice) string {
+func calls(t *testing.T, d Device) string {
 	return strings.Join(strings.Fields(readAgentFile(t, d, "calls")), " ")
 }
 
@@ -106,19 +106,19 @@ func TestPowerOff(t *testing.T) {
 		says              string
 	}{
 		{name: "off", body: `case $action in off) exit 0;; status) status OFF;; esac`, calls: "metadata off status"},
-		{name: "a liar", body: `case $action in off) echo "Success: Powered OFF";; status) status ON;; esac`, stop: "status", want: ErrFenceNotConfirmed, says: "is on"},
-		{name: "a liar, until the time is up", body: `case $action in off) echo "Success: Powered OFF";; status) status ON;; esac`, timeout: 4 * time.Second, want: ErrFenceNotConfirmed, says: "the fencing timeout has expired"},
+		{name: "a liar", body: `case $action in off) echo "Success: Powered OFF";; status) status ON;; esac`, stop: "status", want: ErrNotConfirmed, says: "is on"},
+		{name: "a liar, until the time is up", body: `case $action in off) echo "Success: Powered OFF";; status) status ON;; esac`, timeout: 4 * time.Second, want: ErrNotConfirmed, says: "the fencing timeout has expired"},
 		{name: "status unknown, then on, then off", body: `n=$(grep -c status "$here/calls"); case $action in off) exit 0;; status) [ $n = 1 ] && exit 1; [ $n = 2 ] && status ON; status OFF;; esac`,
 			calls: "metadata off status status status"},
 		{name: "off fails once", body: `case $action in off) [ $(grep -c off "$here/calls") = 2 ];; status) status OFF;; esac`, calls: "metadata off off status"},
-		{name: "off always fails, status says off", body: `case $action in off) echo "no route to the board" >&2; exit 1;; status) status OFF;; esac`, stop: "off", want: ErrFenceAgent, says: "no route to the board"},
-		{name: "off ends with 2", body: `case $action in off) exit 2;; status) status OFF;; esac`, stop: "off", want: ErrFenceAgent, says: "exit code 2"},
-		{name: "status crashes with the code of off", body: `case $action in off) exit 0;; status) echo "syntax error" >&2; exit 2;; esac`, stop: "status", want: ErrFenceNotConfirmed, says: "no clear answer (exit code 2: syntax error)"},
-		{name: "status says both", body: `case $action in off) exit 0;; status) echo Status: ON; status OFF;; esac`, stop: "status", want: ErrFenceNotConfirmed, says: "no clear answer"},
-		{name: "status says off with the code of on", body: `case $action in off) exit 0;; status) echo Status: OFF; exit 0;; esac`, stop: "status", want: ErrFenceNotConfirmed},
-		{name: "status says off on standard error", body: `case $action in off) exit 0;; status) echo Status: OFF >&2; exit 2;; esac`, stop: "status", want: ErrFenceNotConfirmed},
-		{name: "status says off in endless words", body: `case $action in off) exit 0;; status) echo Status: OFF; head -c 300000 /dev/zero; exit 2;; esac`, stop: "status", want: ErrFenceNotConfirmed},
-		{name: "killed by a signal", body: `case $action in off) kill -SEGV $$;; status) status OFF;; esac`, stop: "off", want: ErrFenceAgent, says: "segmentation fault"},
+		{name: "off always fails, status says off", body: `case $action in off) echo "no route to the board" >&2; exit 1;; status) status OFF;; esac`, stop: "off", want: ErrAgent, says: "no route to the board"},
+		{name: "off ends with 2", body: `case $action in off) exit 2;; status) status OFF;; esac`, stop: "off", want: ErrAgent, says: "exit code 2"},
+		{name: "status crashes with the code of off", body: `case $action in off) exit 0;; status) echo "syntax error" >&2; exit 2;; esac`, stop: "status", want: ErrNotConfirmed, says: "no clear answer (exit code 2: syntax error)"},
+		{name: "status says both", body: `case $action in off) exit 0;; status) echo Status: ON; status OFF;; esac`, stop: "status", want: ErrNotConfirmed, says: "no clear answer"},
+		{name: "status says off with the code of on", body: `case $action in off) exit 0;; status) echo Status: OFF; exit 0;; esac`, stop: "status", want: ErrNotConfirmed},
+		{name: "status says off on standard error", body: `case $action in off) exit 0;; status) echo Status: OFF >&2; exit 2;; esac`, stop: "status", want: ErrNotConfirmed},
+		{name: "status says off in endless words", body: `case $action in off) exit 0;; status) echo Status: OFF; head -c 300000 /dev/zero; exit 2;; esac`, stop: "status", want: ErrNotConfirmed},
+		{name: "killed by a signal", body: `case $action in off) kill -SEGV $$;; status) status OFF;; esac`, stop: "off", want: ErrAgent, says: "segmentation fault"},
 		{name: "off hangs once", body: `case $action in off) [ $(grep -c off "$here/calls") = 2 ] || sleep 100;; status) status OFF;; esac`, timeout: 8 * time.Second, calls: "metadata off off status"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -154,7 +154,7 @@ func TestHungFenceAgentIsKilled(t *testing.T) {
 	d := newFakeDevice(t, `trap "" TERM; sleep 1000 & echo $! >"$here/child"; echo $$ >"$here/self"; wait; sleep 1000`)
 	for d.Timeout = 2 * time.Second; ; d.Timeout *= 2 {
 		err := d.PowerOff(t.Context(), nil)
-		if !errors.Is(err, ErrFenceAgent) || !strings.Contains(err.Error(), "in time") {
+		if !errors.Is(err, ErrAgent) || !strings.Contains(err.Error(), "in time") {
 			t.Errorf("got %v", err)
 		}
 		if readAgentFile(t, d, "self") != "" || d.Timeout > time.Minute {
@@ -210,7 +210,7 @@ func TestPowerOffCancel(t *testing.T) {
 		d.Delay = time.Minute
 		ctx, cancel := context.WithCancelCause(t.Context())
 		log := triggerLogger(io.Discard, slog.MessageKey, "waiting before fencing", 1, func() { cancel(errors.New("the peer is back")) })
-		if err := d.PowerOff(ctx, log); !errors.Is(err, ErrFenceAgent) || !strings.Contains(err.Error(), "the peer is back") {
+		if err := d.PowerOff(ctx, log); !errors.Is(err, ErrAgent) || !strings.Contains(err.Error(), "the peer is back") {
 			t.Errorf("got %v", err)
 		}
 		if got := calls(t, d); got != "metadata" {
@@ -263,7 +263,7 @@ case $action in off) printf "%s\n" "login as root:$password failed"; exit 1;; st
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	err := d.PowerOff(ctx, triggerLogger(&log, "action", "off", 2, cancel))
-	if !errors.Is(err, ErrFenceAgent) {
+	if !errors.Is(err, ErrAgent) {
 		t.Errorf("got %v", err)
 	}
 	if _, err := d.QueryPowerState(t.Context(), slog.New(slog.NewTextHandler(&log, nil))); err != nil {
@@ -313,7 +313,7 @@ func TestFenceVerify(t *testing.T) {
 	} {
 		d := newFakeDevice(t, test.body)
 		got, err := d.QueryPowerState(t.Context(), nil)
-		if got != test.want || (err != nil) != (test.want == PowerUnknown) || err != nil && (!errors.Is(err, ErrFenceAgent) || !strings.Contains(err.Error(), test.says)) {
+		if got != test.want || (err != nil) != (test.want == PowerUnknown) || err != nil && (!errors.Is(err, ErrAgent) || !strings.Contains(err.Error(), test.says)) {
 			t.Errorf("%s: %v, %v", test.body, got, err)
 		}
 		if got := calls(t, d); got != "metadata status" {

@@ -16,18 +16,18 @@ import (
 )
 
 var (
-	// ErrFenceAgent means that the fence agent or its device could not be reached, or reported a
+	// ErrAgent means that the fence agent or its device could not be reached, or reported a
 	// failure. The node's power state is unknown.
-	ErrFenceAgent = errors.New("fence agent failed")
-	// ErrFenceAgentMissing means that the fence agent is not installed on this host.
-	ErrFenceAgentMissing = fmt.Errorf("%w: it is not installed", ErrFenceAgent)
-	// ErrFenceNotConfirmed means that the fence agent accepted the power-off request, but the
+	ErrAgent = errors.New("fence agent failed")
+	// ErrAgentMissing means that the fence agent is not installed on this host.
+	ErrAgentMissing = fmt.Errorf("%w: it is not installed", ErrAgent)
+	// ErrNotConfirmed means that the fence agent accepted the power-off request, but the
 	// device never reported the node as off.
-	ErrFenceNotConfirmed = errors.New("not confirmed to be off")
+	ErrNotConfirmed = errors.New("not confirmed to be off")
 )
 
-// FenceDevice describes how to power off the peer. A zero Timeout means defaultFenceTimeout.
-type FenceDevice struct {
+// Device describes how to power off the peer. A zero Timeout means defaultFenceTimeout.
+type Device struct {
 	Agent       string            `yaml:"agent"`        // name (fence_...) or absolute path
 	Options     map[string]string `yaml:"options"`      // as documented in the agent's manual page
 	SecretFiles map[string]string `yaml:"secret_files"` // maps an option to the file that holds its value
@@ -37,7 +37,7 @@ type FenceDevice struct {
 	Delay time.Duration `yaml:"delay"`
 }
 
-// Default and limits for the durations of a FenceDevice.
+// Default and limits for the durations of a Device.
 const (
 	defaultFenceTimeout = time.Minute
 	minFenceTimeout     = time.Second
@@ -60,7 +60,7 @@ var reservedFenceOptions = map[string]string{
 }
 
 // Validate checks the configuration in d. It opens no files and runs no fence agent.
-func (d FenceDevice) Validate() error {
+func (d Device) Validate() error {
 	if !agentName.MatchString(d.Agent) && !(filepath.IsAbs(d.Agent) && isPrintable(d.Agent)) {
 		return fmt.Errorf("fence agent %q: give a name such as fence_ipmilan, or an absolute path", d.Agent)
 	}
@@ -151,7 +151,7 @@ func (p PowerState) String() string { return [...]string{"unknown", "on", "off"}
 // fenceRetryInterval is the time between two invocations of a fence agent.
 const fenceRetryInterval = time.Second
 
-func (d FenceDevice) timeout() time.Duration {
+func (d Device) timeout() time.Duration {
 	if d.Timeout == 0 {
 		return defaultFenceTimeout
 	}
@@ -161,8 +161,8 @@ func (d FenceDevice) timeout() time.Duration {
 // PowerOff powers the node off and returns nil only if the device has confirmed that it is off. It
 // waits for Delay first, and returns after at most Delay + Timeout, plus one second to kill the
 // fence agent. If ctx is done it stops immediately, but a request that was already sent may still
-// take effect. Errors wrap ErrFenceAgent or ErrFenceNotConfirmed.
-func (d FenceDevice) PowerOff(ctx context.Context, log *slog.Logger) error {
+// take effect. Errors wrap ErrAgent or ErrNotConfirmed.
+func (d Device) PowerOff(ctx context.Context, log *slog.Logger) error {
 	began := time.Now()
 	ctx, cancel := context.WithTimeoutCause(ctx, d.Delay+d.timeout(), errors.New("the fencing timeout has expired"))
 	defer cancel()
@@ -173,7 +173,7 @@ func (d FenceDevice) PowerOff(ctx context.Context, log *slog.Logger) error {
 	if d.Delay > 0 {
 		a.log.Info("waiting before fencing", "delay", d.Delay)
 		if !wait.Sleep(ctx, d.Delay-time.Since(began)) {
-			return fmt.Errorf("%w: nothing was sent to the device: %w", ErrFenceAgent, context.Cause(ctx))
+			return fmt.Errorf("%w: nothing was sent to the device: %w", ErrAgent, context.Cause(ctx))
 		}
 	}
 	if err := a.off(ctx); err != nil {
@@ -192,7 +192,7 @@ func (a *fenceAgent) off(ctx context.Context) error {
 			}
 			err = fmt.Errorf("exit code %d: %s", r.code, lastOutput)
 		}
-		err = fmt.Errorf("%w: power off with %s: %w", ErrFenceAgent, a.device.Agent, err)
+		err = fmt.Errorf("%w: power off with %s: %w", ErrAgent, a.device.Agent, err)
 		if !wait.Sleep(ctx, fenceRetryInterval) {
 			return fmt.Errorf("%w (%w)", err, context.Cause(ctx))
 		}
@@ -210,7 +210,7 @@ func (a *fenceAgent) confirm(ctx context.Context) error {
 		if err == nil {
 			err = errors.New("the device says that the node is on")
 		}
-		err = fmt.Errorf("%w: %s accepted the request to power off, then: %w", ErrFenceNotConfirmed, a.device.Agent, err)
+		err = fmt.Errorf("%w: %s accepted the request to power off, then: %w", ErrNotConfirmed, a.device.Agent, err)
 		if !wait.Sleep(ctx, fenceRetryInterval) {
 			return fmt.Errorf("%w (%w)", err, context.Cause(ctx))
 		}
@@ -232,9 +232,9 @@ func (a *fenceAgent) status(ctx context.Context) (PowerState, error) {
 
 // QueryPowerState queries the node's power state without changing it, to test the configuration
 // before it is needed. If a node that is known to be up is reported as off, the device belongs to
-// another machine. If the error is nil, the state is not PowerUnknown. Errors wrap ErrFenceAgent.
+// another machine. If the error is nil, the state is not PowerUnknown. Errors wrap ErrAgent.
 // The query takes at most Timeout.
-func (d FenceDevice) QueryPowerState(ctx context.Context, log *slog.Logger) (PowerState, error) {
+func (d Device) QueryPowerState(ctx context.Context, log *slog.Logger) (PowerState, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, d.timeout(), errors.New("the fencing timeout has expired"))
 	defer cancel()
 	a, err := d.prepare(ctx, log)
@@ -243,7 +243,7 @@ func (d FenceDevice) QueryPowerState(ctx context.Context, log *slog.Logger) (Pow
 	}
 	power, err := a.status(ctx)
 	if err != nil {
-		return PowerUnknown, fmt.Errorf("%w: %s: %w", ErrFenceAgent, d.Agent, err)
+		return PowerUnknown, fmt.Errorf("%w: %s: %w", ErrAgent, d.Agent, err)
 	}
 	return power, nil
 }

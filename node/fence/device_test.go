@@ -20,7 +20,7 @@ func TestRealFenceAgent(t *testing.T) {
 	t.Parallel()
 	state := filepath.Join(t.TempDir(), "power")
 	writeFile(t, state, "on", 0o600)
-	d := FenceDevice{Agent: "fence_dummy", Options: map[string]string{"status_file": state}, Timeout: 20 * time.Second}
+	d := Device{Agent: "fence_dummy", Options: map[string]string{"status_file": state}, Timeout: 20 * time.Second}
 	if power, err := d.QueryPowerState(t.Context(), nil); power != PowerOn || err != nil {
 		t.Fatalf("before: %v, %v", power, err)
 	}
@@ -46,25 +46,25 @@ func TestUnsafeFenceAgentsAreRejected(t *testing.T) {
 	secret := filepath.Join(t.TempDir(), "secret")
 	writeFile(t, secret, "x", 0o600)
 	for _, test := range []struct {
-		d    FenceDevice
+		d    Device
 		says string
 	}{
-		{FenceDevice{Agent: "fence_scsi"}, "leaves it running"},
-		{FenceDevice{Agent: "fence_mpath"}, "leaves it running"},
-		{FenceDevice{Agent: "fence_kdump"}, "cannot say whether a node is off"},
-		{FenceDevice{Agent: "fence_ovh"}, "cannot say whether a node is off"},
-		{FenceDevice{Agent: "fence_ipmilan", Options: map[string]string{"adress": "192.0.2.1"}}, `no option "adress"`},
-		{FenceDevice{Agent: "fence_dummy", SecretFiles: map[string]string{"password": secret}}, `no option "password"`},
-		{FenceDevice{Agent: "fence_nosuch"}, "install the package fence-agents"},
-		{FenceDevice{Agent: "/nonexistent/agent"}, "no such file"},
-		{FenceDevice{Agent: "/etc/passwd"}, "permission denied"},
-		{FenceDevice{Agent: "/bin/true"}, "is it a fence agent?"},
-		{FenceDevice{Agent: "../bin/sh"}, "give a name"},
+		{Device{Agent: "fence_scsi"}, "leaves it running"},
+		{Device{Agent: "fence_mpath"}, "leaves it running"},
+		{Device{Agent: "fence_kdump"}, "cannot say whether a node is off"},
+		{Device{Agent: "fence_ovh"}, "cannot say whether a node is off"},
+		{Device{Agent: "fence_ipmilan", Options: map[string]string{"adress": "192.0.2.1"}}, `no option "adress"`},
+		{Device{Agent: "fence_dummy", SecretFiles: map[string]string{"password": secret}}, `no option "password"`},
+		{Device{Agent: "fence_nosuch"}, "install the package fence-agents"},
+		{Device{Agent: "/nonexistent/agent"}, "no such file"},
+		{Device{Agent: "/etc/passwd"}, "permission denied"},
+		{Device{Agent: "/bin/true"}, "is it a fence agent?"},
+		{Device{Agent: "../bin/sh"}, "give a name"},
 	} {
-		if _, err := test.d.QueryPowerState(t.Context(), nil); !errors.Is(err, ErrFenceAgent) || !strings.Contains(err.Error(), test.says) {
+		if _, err := test.d.QueryPowerState(t.Context(), nil); !errors.Is(err, ErrAgent) || !strings.Contains(err.Error(), test.says) {
 			t.Errorf("%s: verify: %v", test.d.Agent, err)
 		}
-		if err := test.d.PowerOff(t.Context(), nil); !errors.Is(err, ErrFenceAgent) || !strings.Contains(err.Error(), test.says) {
+		if err := test.d.PowerOff(t.Context(), nil); !errors.Is(err, ErrAgent) || !strings.Contains(err.Error(), test.says) {
 			t.Errorf("%s: off: %v", test.d.Agent, err)
 		}
 	}
@@ -80,7 +80,7 @@ func TestCommonFenceAgents(t *testing.T) {
 		"fence_redfish": {"ipaddr": "192.0.2.1", "login": "admin", "ssl-insecure": "1"},
 		"fence_apc":     {"ip": "192.0.2.1", "username": "apc", "plug": "1,2"},
 	} {
-		d := FenceDevice{Agent: agent, Options: options, SecretFiles: map[string]string{"password": secret}}
+		d := Device{Agent: agent, Options: options, SecretFiles: map[string]string{"password": secret}}
 		if _, err := d.prepare(t.Context(), nil); err != nil {
 			t.Errorf("%s: %v", agent, err)
 		}
@@ -112,22 +112,22 @@ func TestReadSecret(t *testing.T) {
 	if _, err := readSecret(fifo); err == nil || !strings.Contains(err.Error(), "regular") {
 		t.Errorf("a FIFO: %v", err)
 	}
-	d := FenceDevice{Agent: "fence_ipmilan", SecretFiles: map[string]string{"password": filepath.Join(dir, "nosuch")}}
-	if err := d.PowerOff(t.Context(), nil); !errors.Is(err, os.ErrNotExist) || !errors.Is(err, ErrFenceAgent) {
+	d := Device{Agent: "fence_ipmilan", SecretFiles: map[string]string{"password": filepath.Join(dir, "nosuch")}}
+	if err := d.PowerOff(t.Context(), nil); !errors.Is(err, os.ErrNotExist) || !errors.Is(err, ErrAgent) {
 		t.Errorf("no secret file: %v", err)
 	}
 }
 
 // parseDevice reads a device from one strict YAML document and checks it.
-func parseDevice(data []byte) (FenceDevice, error) {
-	var d FenceDevice
+func parseDevice(data []byte) (Device, error) {
+	var d Device
 	decoder := yaml.NewDecoder(bytes.NewReader(data))
 	decoder.KnownFields(true)
 	if err := decoder.Decode(&d); err != nil {
-		return FenceDevice{}, fmt.Errorf("read the fence device: %w", err)
+		return Device{}, fmt.Errorf("read the fence device: %w", err)
 	}
 	if err := decoder.Decode(new(yaml.Node)); !errors.Is(err, io.EOF) {
-		return FenceDevice{}, errors.New("read the fence device: more than one document")
+		return Device{}, errors.New("read the fence device: more than one document")
 	}
 	return d, d.Validate()
 }
@@ -193,7 +193,7 @@ func FuzzMetadata(f *testing.F) {
 	f.Add([]byte("<a><b"))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		m, err := parseMetadata(data)
-		if err == nil && m.checkSupports(FenceDevice{}) == nil && !(strings.Contains(string(data), "off") || strings.Contains(string(data), "&#")) {
+		if err == nil && m.checkSupports(Device{}) == nil && !(strings.Contains(string(data), "off") || strings.Contains(string(data), "&#")) {
 			t.Errorf("allowed: %q", data)
 		}
 	})

@@ -51,7 +51,7 @@ func readSecret(path string) (string, error) {
 }
 
 // readSecrets returns all secrets, keyed by option name.
-func (d FenceDevice) readSecrets() (map[string]string, error) {
+func (d Device) readSecrets() (map[string]string, error) {
 	secrets := map[string]string{}
 	for _, name := range sortedKeys(d.SecretFiles) {
 		secret, err := readSecret(d.SecretFiles[name])

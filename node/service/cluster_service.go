@@ -33,7 +33,7 @@ type Cluster struct {
 	Self         *cluster.LocalNode
 	Core         *lease.Driver
 	Guests       *guest.Manager
-	Fence        *fence.FenceDevice // powers off the peer; nil if not configured
+	Fence        *fence.Device // powers off the peer; nil if not configured
 
 	Watchdog func(context.Context) string // returns this host's watchdog device, or ""
 

@@ -53,7 +53,7 @@ func (c *Cluster) CheckFence(ctx context.Context) (api.FenceCheck, error) {
 	}
 	check.Agent, check.Peer = device.Agent, other.Name
 	power, err := device.QueryPowerState(ctx, c.Log)
-	if errors.Is(err, fence.ErrFenceAgentMissing) {
+	if errors.Is(err, fence.ErrAgentMissing) {
 		return check, api.Errorf(api.Failed, "the fence agent %s is not installed on node %s", device.Agent, c.Node).
 			WithHint("Install the package fence-agents there, or correct `agent` in the section `fence:` of its config file.")
 	}

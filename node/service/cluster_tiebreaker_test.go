@@ -53,7 +53,7 @@ func TestTiebreakerStaysWhilePeerIsLost(t *testing.T) {
 // attachFence gives the node a fencing device. setPower sets what the device reports, ON or OFF;
 // with any other value it is broken. The device's off action sets OFF.
 func (n *testNode) attachFence() (setPower func(string)) {
-	n.cluster.Fence = &fence.FenceDevice{Agent: n.writeScript("fence", `read -r action
+	n.cluster.Fence = &fence.Device{Agent: n.writeScript("fence", `read -r action
 case $action in
 action=metadata) echo '<agent><actions><action name="off"/><action name="status"/><action name="reboot"/></actions></agent>';;
 action=off) echo OFF >"$0.power";;
@@ -77,7 +77,7 @@ func TestFenceModeNeedsBothDevices(t *testing.T) {
 			return errorOf(n.cluster.SetMode(t.Context(), api.ModeChange{Mode: "fence", DelaySeconds: 7}))
 		}
 		wantRefusal(t, setFence(), api.Conflict, "no fencing device")
-		n.cluster.Fence = &fence.FenceDevice{Agent: filepath.Join(n.dir, "missing")}
+		n.cluster.Fence = &fence.Device{Agent: filepath.Join(n.dir, "missing")}
 		wantRefusal(t, setFence(), api.Failed, "not installed")
 		setPower := n.attachFence()
 		setPower("OFF") // the peer sends heartbeats, so a device that reports OFF controls another machine
@@ -131,9 +131,9 @@ func TestFenceReportsOnlyConfirmedPowerOff(t *testing.T) {
 		n.peer.setCore(nil)
 
 		for _, test := range []struct {
-			device *fence.FenceDevice
+			device *fence.Device
 			owner  string
-		}{{nil, "b"}, {&fence.FenceDevice{Agent: filepath.Join(n.dir, "missing")}, "b"}, {working, "a"}} {
+		}{{nil, "b"}, {&fence.Device{Agent: filepath.Join(n.dir, "missing")}, "b"}, {working, "a"}} {
 			var order ha.Fence
 			mustSucceed(t, n.Core.WithLeaseStateMachine(t.Context(), func(core *ha.LeaseCore) {
 				for _, action := range core.Step(core.Status().Now+ha.Time(time.Minute), ha.Tick{}) {
