@@ -22,6 +22,18 @@ type DiskMirror struct {
 	NBDSocket       string   // QEMU's NBD server, with the same export names
 }
 
+// DiskMirror returns a DiskMirror for the machine's local disks. It does not contact QEMU.
+func (m *Machine) DiskMirror(targetSocket, nbdSocket string) *DiskMirror {
+	mirror := &DiskMirror{Monitor: lazyMonitor{m}, TargetSocket: targetSocket, NBDSocket: nbdSocket}
+	for _, d := range m.localDevices() {
+		mirror.Disks, mirror.DiskSlotNumbers = append(mirror.Disks, d.Name), append(mirror.DiskSlotNumbers, d.SlotNumber)
+		if d.Preallocated {
+			mirror.Preallocated = append(mirror.Preallocated, d.Name)
+		}
+	}
+	return mirror
+}
+
 // MirrorReconnectSeconds is how long QEMU blocks mirrored writes while the agent is unreachable. It
 // exceeds the longest lease, so the guard freezes the guest before QEMU gives up and allows
 // unreplicated writes. A write may also wait ActivityLogReconnectSeconds for the activity log,
@@ -42,8 +54,10 @@ func (m *DiskMirror) device(i int) BlockDevice {
 	return BlockDevice{Monitor: m.Monitor, SlotNumber: m.DiskSlotNumbers[i], Name: m.Disks[i], Preallocated: slices.Contains(m.Preallocated, m.Disks[i])}
 }
 
-func targetNode(i int) string   { return fmt.Sprintf("t%d", i) }
-func mirrorJobID(i int) string  { return fmt.Sprintf("m%d", i) }
+func targetNode(i int) string { return fmt.Sprintf("t%d", i) }
+
+func mirrorJobID(i int) string { return fmt.Sprintf("m%d", i) }
+
 func diskExportID(i int) string { return "ex-" + InitialBlockNodes(i).Format }
 
 // Start creates the mirror jobs and exports, after removing any left by an earlier agent. A server

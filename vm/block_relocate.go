@@ -4,32 +4,44 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"vmctl/vm/disk"
-	"vmctl/vm/qmp"
-	"vmctl/vm/specs"
 )
 
-// BlockDevice controls the block graph of one disk of a running guest.
-type BlockDevice struct {
-	Monitor    qmp.Executor
-	SlotNumber int
-	Name       string // the disk's name, also used for its NBD export
-	// Preallocated means that the disk's space is reserved and discards are ignored.
-	Preallocated bool
-	// ThrottleID is the device ID for block_set_io_throttle, or "" if the disk cannot be throttled.
-	ThrottleID string
-	Limits     specs.Limits // shared by all of the guest's disks
+// StartRelocation starts to move a disk to an existing empty image of the same size, while the
+// guest runs; see BlockDevice.StartRelocation.
+func (m *Machine) StartRelocation(ctx context.Context, diskIndex int, to DiskFile, progress func(done, total int64)) error {
+	return m.blockDevice(diskIndex).StartRelocation(ctx, to.Path, to.Format, progress)
+}
 
-	images *discardableImages // nil if nothing changes the image without QEMU
+// StartRelocationByCopy is like StartRelocation, but copyImage creates the new image; see
+// BlockDevice.StartRelocationByCopy.
+func (m *Machine) StartRelocationByCopy(ctx context.Context, diskIndex int, to DiskFile, copyImage func() (int64, error)) error {
+	return m.blockDevice(diskIndex).StartRelocationByCopy(ctx, to.Path, to.Format, copyImage)
+}
+
+// FinishRelocationCopy copies the data that StartRelocation left to the disk's new image. The guest
+// must be paused. The old and the new image then durably hold the same content until the guest
+// resumes.
+func (m *Machine) FinishRelocationCopy(ctx context.Context, diskIndex int) error {
+	return m.blockDevice(diskIndex).FinishRelocationCopy(ctx)
+}
+
+// CommitOrAbortRelocation completes or rolls back the move of a disk to another image file.
+// wantedPath is the image that the caller has durably recorded for the disk; a paused guest is
+// switched to that image. current is the image in use, and is set even if the cleanup fails. Its
+// path is empty if the image in use is unknown.
+func (m *Machine) CommitOrAbortRelocation(ctx context.Context, diskIndex int, wantedPath string) (current DiskFile, err error) {
+	current.Path, current.Format, err = m.blockDevice(diskIndex).CommitOrAbortRelocation(ctx, wantedPath)
+	return current, err
 }
 
 // relocationJobID and sourceNode name the job and the temporary read-only node that copy the disk
 // to another image file.
 func (d BlockDevice) relocationJobID() string { return fmt.Sprintf("move%d", d.SlotNumber) }
-func (d BlockDevice) sourceNode() string      { return fmt.Sprintf("from%d", d.SlotNumber) }
+
+func (d BlockDevice) sourceNode() string { return fmt.Sprintf("from%d", d.SlotNumber) }
 
 const relocationBitmap = "moved" // name of the dirty bitmap of guest writes that still have to be copied to the new file
 
@@ -39,10 +51,6 @@ const (
 	copyPollInterval = 20 * time.Millisecond
 	fastPollInterval = time.Millisecond
 )
-
-func (d BlockDevice) execute(ctx context.Context, command string, args qmpObject) error {
-	return d.Monitor.Execute(ctx, command, args, nil)
-}
 
 // StartRelocation starts to relocate the disk to targetPath, an existing empty image of the same
 // size. It copies while the guest runs, until the two files differ by at most 2 MiB (maxFinalCopy).
@@ -244,15 +252,6 @@ func (d BlockDevice) fileNodes(n BlockNodeNames, path, format string, copying bo
 	return []qmpObject{file, base}
 }
 
-// withCommonOptions adds the options that all nodes of a disk share, and returns options.
-func (d BlockDevice) withCommonOptions(options qmpObject) qmpObject {
-	options["cache"], options["discard"] = qmpObject{"direct": false, "no-flush": false}, "unmap"
-	if d.Preallocated {
-		options["discard"] = "ignore"
-	}
-	return options
-}
-
 // throttleWrites limits the guest's writes to the disk to rate operations per second, each of at
 // most dirtyChunk bytes. A rate of 0 removes that limit.
 func (d BlockDevice) throttleWrites(ctx context.Context, rate int64) error {
@@ -270,27 +269,149 @@ func (d BlockDevice) throttleWrites(ctx context.Context, rate int64) error {
 	return nil
 }
 
-// jobInfo is an entry of query-jobs.
-type jobInfo struct {
-	ID     string `json:"id"`
-	Status string `json:"status"`
-	Done   int64  `json:"current-progress"`
-	Total  int64  `json:"total-progress"`
-	Error  string `json:"error"`
-}
-
 // relocationJob returns the disk's relocation job, or nil if there is none.
 func (d BlockDevice) relocationJob(ctx context.Context) (*jobInfo, error) {
 	return d.findJob(ctx, d.relocationJobID())
 }
 
-func (d BlockDevice) findJob(ctx context.Context, id string) (*jobInfo, error) {
-	var jobs []jobInfo
-	if err := d.Monitor.Execute(ctx, "query-jobs", qmpObject{}, &jobs); err != nil {
-		return nil, fmt.Errorf("query the progress of a disk copy: %w", err)
+// When a disk is relocated to another file, each copy pass copies what the guest wrote during the
+// previous pass. That never converges if the guest writes as fast as the disk is copied. Each pass
+// that fails to halve the remaining data therefore throttles the guest's writes further.
+
+const (
+	dirtyChunk   = 64 << 10 // granularity of the dirty bitmaps
+	maxFinalCopy = 2 << 20  // most bytes to copy in the final pass, while the guest is paused
+	minWriteRate = 16       // floor of the throttle, in writes per second
+)
+
+// writeThrottle is the number of writes per second that the guest is allowed; 0 means unlimited.
+type writeThrottle int64
+
+// afterPass returns the throttle for the next pass, given the bytes copied in the last pass, the
+// bytes the guest wrote meanwhile and the duration of the pass.
+func (p writeThrottle) afterPass(copied, written int64, took time.Duration) writeThrottle {
+	if written <= maxFinalCopy || 2*written <= copied {
+		return p
 	}
-	if i := slices.IndexFunc(jobs, func(j jobInfo) bool { return j.ID == id }); i >= 0 {
-		return &jobs[i], nil
+	rate := writeThrottle(float64(copied/dirtyChunk) / max(took.Seconds(), 0.001) / 2)
+	if p != 0 {
+		rate = min(rate, p/2)
 	}
-	return nil, nil
+	return max(rate, minWriteRate)
+}
+
+// CommitOrAbortRelocation completes or rolls back the move of the disk to another image file, even
+// one that was interrupted. If the guest is paused and QEMU has the image at wantedPath open, the
+// disk switches to that image; otherwise the disk keeps its image.
+//
+// currentPath and format describe the image in use, and are empty if that is unknown. An error that
+// comes with a nonempty currentPath concerns only the cleanup, such as closing the other image.
+func (d BlockDevice) CommitOrAbortRelocation(ctx context.Context, wantedPath string) (currentPath, format string, err error) {
+	defer d.images.release(ctx, d, heldForRelocation)
+	if err := d.cancelRelocationJob(ctx); err != nil {
+		return "", "", err
+	}
+	graph, err := queryBlockNodes(ctx, d.Monitor)
+	if err != nil {
+		return "", "", err
+	}
+	used, unused := activeNodes(graph, d.SlotNumber)
+	if graph[used.File].File != wantedPath && graph[unused.File].File == wantedPath && graph[unused.Format].Name != "" {
+		if used, unused, err = d.pivot(ctx, reopenParent(graph, d.SlotNumber), used, unused); used.Top == "" {
+			return "", "", err
+		}
+	}
+	err = errors.Join(err, d.removeUnused(ctx, graph, used, unused), d.throttleWrites(ctx, 0))
+	return graph[used.File].File, graph[used.Format].Driver, err
+}
+
+// pivot switches the disk to the block nodes of another image file, unless the guest is running. It
+// returns the nodes that are in use and unused afterwards, or zero values if that is unknown.
+func (d BlockDevice) pivot(ctx context.Context, parent string, from, to BlockNodeNames) (used, unused BlockNodeNames, err error) {
+	var guest struct {
+		Running bool `json:"running"`
+	}
+	if err := d.Monitor.Execute(ctx, "query-status", qmpObject{}, &guest); err != nil {
+		return used, unused, fmt.Errorf("check whether the guest is paused: %w", err)
+	}
+	if guest.Running {
+		return from, to, nil
+	}
+	// Remove the NBD exports of the old file and recreate them below, so that a running resync does
+	// not keep reading that file.
+	exports, err := d.unexport(ctx, from)
+	if err != nil {
+		return used, unused, err
+	}
+	if d.execute(ctx, "blockdev-reopen", qmpObject{"options": []qmpObject{d.rawNode(parent, to.Format)}}) == nil {
+		used, unused = to, from
+	} else {
+		graph, err := queryBlockNodes(ctx, d.Monitor)
+		if err != nil {
+			return used, unused, err
+		}
+		used, unused = activeNodes(graph, d.SlotNumber)
+	}
+	for _, id := range exports {
+		export := qmpObject{"type": "nbd", "id": id, "node-name": used.Format, "name": d.Name, "writable": false}
+		if exportErr := d.execute(ctx, "block-export-add", export); exportErr != nil {
+			err = errors.Join(err, fmt.Errorf("export a relocated disk: %w", exportErr))
+		}
+	}
+	return used, unused, err
+}
+
+// unexport removes the exports of a disk's format node and returns their IDs.
+func (d BlockDevice) unexport(ctx context.Context, nodes BlockNodeNames) (ids []string, err error) {
+	return d.removeExports(ctx, func(_, node string) bool { return node == nodes.Format })
+}
+
+// removeUnused cleans up after a disk relocation: it removes the dirty bitmap and the block nodes
+// of the image file that the disk does not use.
+func (d BlockDevice) removeUnused(ctx context.Context, graph map[string]blockNodeInfo, used, unused BlockNodeNames) error {
+	for _, bitmap := range graph[used.Format].Bitmaps {
+		if bitmap.Name != relocationBitmap {
+			continue
+		}
+		if err := d.execute(ctx, "block-dirty-bitmap-remove", qmpObject{"node": used.Format, "name": relocationBitmap}); err != nil {
+			return fmt.Errorf("remove the dirty bitmap of a disk: %w", err)
+		}
+	}
+	if _, err := d.unexport(ctx, unused); err != nil {
+		return err
+	}
+	for _, name := range []string{d.sourceNode(), unused.Format, unused.File} {
+		if _, ok := graph[name]; !ok {
+			continue
+		}
+		if err := d.execute(ctx, "blockdev-del", qmpObject{"node-name": name}); err != nil {
+			return fmt.Errorf("close %s: %w", graph[name].path(), err)
+		}
+	}
+	return nil
+}
+
+// cancelRelocationJob cancels the relocation's copy job, if any, and waits until it is gone.
+func (d BlockDevice) cancelRelocationJob(ctx context.Context) error {
+	for cancelled := false; ; {
+		info, err := d.relocationJob(ctx)
+		if err != nil || info == nil {
+			return err
+		}
+		switch {
+		case info.Status == "concluded":
+			err = d.execute(ctx, "job-dismiss", qmpObject{"id": d.relocationJobID()})
+		case !cancelled:
+			err = d.execute(ctx, "job-cancel", qmpObject{"id": d.relocationJobID()})
+			cancelled = err == nil // an error means the job has changed state
+		}
+		if err != nil && ctx.Err() != nil {
+			return fmt.Errorf("cancel the copy of a disk: %w", err)
+		}
+		select {
+		case <-time.After(fastPollInterval):
+		case <-ctx.Done():
+			return fmt.Errorf("cancel the copy of a disk: %w", context.Cause(ctx))
+		}
+	}
 }

@@ -7,69 +7,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"vmctl/vm/disk"
-	"vmctl/vm/qmp/qmptest"
 )
-
-const testDiskSize = 64 << 20
-
-// diskFixture is a QEMU with one disk, together with the agent's record of that disk.
-type diskFixture struct {
-	t      *testing.T
-	dir    string
-	qemu   qmptest.RealQEMU
-	record string // the disk's file according to the record
-	wrote  int
-}
-
-func newDiskFixture(t *testing.T) *diskFixture {
-	dir := t.TempDir()
-	b := &diskFixture{t: t, dir: dir, record: filepath.Join(dir, "first.raw")}
-	b.createImage(b.record, "raw")
-	b.qemu = qmptest.StartRealQEMU(t, dir, b.record)
-	return b
-}
-
-func (b *diskFixture) createImage(path, format string) {
-	b.t.Helper()
-	if err := (disk.QEMUImg{}).Create(b.t.Context(), disk.CreateOptions{Path: path, Format: format, Size: testDiskSize}); err != nil {
-		b.t.Fatal(err)
-	}
-}
-
-// write makes the guest write a new pattern to the next of 32 offsets.
-func (b *diskFixture) write() {
-	b.t.Helper()
-	b.wrote++
-	b.qemu.RunQEMUIO(b.t, fmt.Sprintf("write -P %d %dM 64k", b.wrote%250+1, b.wrote%32))
-}
-
-// checkDisk verifies that QEMU uses the recorded file, that all writes can be read back, and that
-// no other file is open.
-func (b *diskFixture) checkDisk(what string) {
-	b.t.Helper()
-	for i := max(1, b.wrote-31); i <= b.wrote; i++ {
-		b.qemu.RunQEMUIO(b.t, fmt.Sprintf("read -P %d %dM 64k", i%250+1, i%32))
-	}
-	nodes, err := queryBlockNodes(b.t.Context(), b.qemu)
-	if err != nil {
-		b.t.Fatal(err)
-	}
-	names := []string{}
-	for name := range nodes {
-		if strings.HasPrefix(name, "top") || strings.HasPrefix(name, "d") || strings.HasPrefix(name, "f") || strings.HasPrefix(name, "from") {
-			names = append(names, name)
-		}
-	}
-	now, sizes, err := queryDiskNodes(b.t.Context(), b.qemu, 0)
-	if err != nil || len(names) != 3 || sizes[0] != testDiskSize || nodes[now[0].File].File != b.record || nodes["top0"].path() != b.record || len(nodes[now[0].Format].Bitmaps) > 0 {
-		b.t.Fatalf("%s: %v: QEMU has nodes %v and a disk of %d bytes in %s, want %s", what, err, names, sizes[0], nodes[now[0].File].File, b.record)
-	}
-}
 
 // relocate relocates the disk as the agent does, updating the record before the pivot.
 func (b *diskFixture) relocate(d BlockDevice, to, format string) (reported int64, err error) {
@@ -190,4 +133,29 @@ func TestRunningGuestKeepsItsFile(t *testing.T) {
 	b.checkDisk("after it went on")
 }
 
-const testThrottleID = "/machine/peripheral/vd0/virtio-backend"
+// TestWriteThrottleConverges simulates copy passes at 100 MiB/s against guests that keep dirtying
+// new chunks. Every copy must converge, and a guest that writes little must not be throttled.
+func TestWriteThrottleConverges(t *testing.T) {
+	const bytesPerSecond = 100 << 20
+	for what, c := range map[string]struct {
+		writes int64 // per second, each to a different chunk
+		slowed bool
+	}{
+		"idle": {0, false}, "writes a little": {200, false}, "as fast as the copy": {1600, true}, "much faster than that": {16000, true},
+	} {
+		p, left, rounds := writeThrottle(0), int64(0), 0
+		for copied := int64(10 * bytesPerSecond); copied > maxFinalCopy && rounds < 50; rounds++ {
+			took := time.Duration(float64(copied) / bytesPerSecond * float64(time.Second))
+			rate := c.writes
+			if p != 0 {
+				rate = min(rate, int64(p))
+			}
+			left = int64(float64(rate*dirtyChunk) * took.Seconds())
+			p = p.afterPass(copied, left, took)
+			copied = left
+		}
+		if left > maxFinalCopy || rounds > 16 || (p != 0) != c.slowed {
+			t.Errorf("%s: %d bytes remain after %d rounds, throttled to %d", what, left, rounds, p)
+		}
+	}
+}

@@ -74,3 +74,9 @@ func (d BlockDevice) checkStreamed(ctx context.Context, used BlockNodeNames) err
 }
 
 func (d BlockDevice) streamJobID() string { return fmt.Sprintf("fill%d", d.SlotNumber) }
+
+// StreamFromBacking copies all missing data from a disk's backing image; see
+// BlockDevice.StreamFromBacking.
+func (m *Machine) StreamFromBacking(ctx context.Context, diskIndex int, progress func(done, total int64)) error {
+	return m.blockDevice(diskIndex).StreamFromBacking(ctx, progress)
+}

@@ -51,10 +51,13 @@ const sincePrefix = "since-"
 // supports at most 4.
 const cbwTimeoutSeconds = 3
 
-func (d BlockDevice) cbwNode() string     { return fmt.Sprintf("c%d", d.SlotNumber) }
+func (d BlockDevice) cbwNode() string { return fmt.Sprintf("c%d", d.SlotNumber) }
+
 func (d BlockDevice) oldDataNode() string { return fmt.Sprintf("o%d", d.SlotNumber) }
+
 func (d BlockDevice) scratchNode() string { return fmt.Sprintf("s%d", d.SlotNumber) }
-func (d BlockDevice) viewNode() string    { return fmt.Sprintf("v%d", d.SlotNumber) }
+
+func (d BlockDevice) viewNode() string { return fmt.Sprintf("v%d", d.SlotNumber) }
 
 func (d BlockDevice) viewExports() PointInTimeNBDExports {
 	n := d.SlotNumber
@@ -197,11 +200,6 @@ func (v PointInTimeViews) DropBitmaps(ctx context.Context, drop func(name string
 	return nil
 }
 
-// rawNode returns the options of one of the disk's pass-through nodes, with the given child.
-func (d BlockDevice) rawNode(name, child string) qmpObject {
-	return d.withCommonOptions(qmpObject{"driver": "raw", "node-name": name, "file": child})
-}
-
 // ExportOverNBD exports the point-in-time view of a disk on QEMU's NBD server at nbdSocket. If
 // baseView names an earlier view, a bitmap of the writes since that view is exported too.
 // It may be called again for the same view.
@@ -308,4 +306,13 @@ func (d BlockDevice) endView(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// PointInTimeViews returns the running machine's disks as a PointInTimeViews, which takes temporary
+// snapshots of them.
+func (m *Machine) PointInTimeViews() (views PointInTimeViews) {
+	for i := range m.Spec().Disks {
+		views = append(views, m.blockDevice(i))
+	}
+	return views
 }

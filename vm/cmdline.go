@@ -5,7 +5,6 @@ import (
 	"strconv"
 	"strings"
 
-	"vmctl/vm/disk"
 	"vmctl/vm/hostdev"
 	"vmctl/vm/specs"
 )
@@ -145,6 +144,23 @@ func accelArgument(accel string) string {
 	return "tcg,thread=multi,tb-size=" + strconv.Itoa(int(specs.TCGCacheSize/specs.MiB))
 }
 
+// cpuArgument returns the value of -cpu. If the guest's physical address width exceeds this host's,
+// the width is reduced. The firmware would otherwise map devices at addresses that this host cannot
+// reach.
+func cpuArgument(s specs.Spec, h Host) string {
+	if s.Accel != specs.AccelKVM {
+		return s.CPU
+	}
+	return specs.LimitPhysBits(s.CPU, h.PhysBits)
+}
+
+func smpArgument(s specs.Spec) string {
+	if s.MaxCPUs == 0 {
+		return fmt.Sprintf("cpus=%d,sockets=1,cores=%d,threads=1", s.CPUs, s.CPUs)
+	}
+	return fmt.Sprintf("cpus=1,maxcpus=%d,sockets=1,cores=%d,threads=1", s.MaxCPUs, s.MaxCPUs)
+}
+
 // controlArguments returns the QEMU arguments for the two QMP sockets (QEMU serves one client on
 // each), the serial console, the guest agent channel, the RNG and pvpanic.
 func controlArguments(s specs.Spec, l Layout) []string {
@@ -174,69 +190,110 @@ func controlArguments(s specs.Spec, l Layout) []string {
 	return line
 }
 
-// diskArguments returns the QEMU arguments of a disk's block graph: top -> low -> format -> file.
-// top and low are raw pass-through nodes that let the graph change while the guest runs.
-// Replication attaches to top. Disk snapshots and moves to another file replace the child of low.
-func diskArguments(i int, d specs.Disk, file DiskFile, l Layout) []string {
-	// Use the page cache and honour the guest's flushes. That is safe on every file system,
-	// including tmpfs.
-	common := ",cache.direct=off,cache.no-flush=off,discard=unmap"
-	zeroes := ",detect-zeroes=unmap"
-	if d.Preallocate {
-		common, zeroes = ",cache.direct=off,cache.no-flush=off,discard=ignore", ""
-	}
-	node := InitialBlockNodes(i)
-	protocol := disk.ProtocolNode(file.Path)
-	source, sourceOptions := "filename="+escapeOption(file.Path)+",aio=threads", common
-	switch {
-	case disk.IsRBD(file.Path):
-		source = fmt.Sprintf("pool=%s,image=%s,user=%s,conf=%s", protocol["pool"], protocol["image"], protocol["user"], escapeOption(l.CephConfigPath()))
-	case d.IsShared(): // an NFS server would keep a dead host's locks for 90 s or for good
-		source += ",locking=off"
-	}
-	// A host's cache of a shared disk would go stale. A cached write to a full thin pool would be lost.
-	if d.IsShared() || disk.IsDevice(file.Path) {
-		sourceOptions = strings.Replace(common, "direct=off", "direct=on", 1)
+// videoDevice is the VGA's device ID.
+const videoDevice = "vga0"
+
+// vgaROMName is the fw_cfg name of the option ROM, formed from the PCI vendor and device ID of
+// QEMU's standard VGA.
+const vgaROMName = "pci1234,1111.rom"
+
+func displayArguments(s specs.Spec, l Layout, h Host, o StartOptions) []string {
+	if s.Display != specs.DisplayVNC {
+		return nil
 	}
 	line := []string{
-		"-blockdev", fmt.Sprintf("driver=%s,node-name=%s,%s%s", protocol["driver"], node.File, source, sourceOptions),
-		"-blockdev", fmt.Sprintf("driver=%s,node-name=%s,file=%s%s%s", file.Format, node.Format, node.File, common, zeroes),
-		"-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.BelowFilter, node.Format, common),
+		"-vnc", "unix:" + escapeOption(l.VNCSocket()),
+		"-device", rootBusDevice(specs.DriverVGA, videoDevice, slotVGA) + fmt.Sprintf(",vgamem_mb=%d", s.VideoMemory()/specs.MiB),
 	}
-	if d.Bus == specs.BusTPM { // no guest device uses this disk, so it needs -drive, which can refer to an existing child node only in JSON syntax
-		top := fmt.Sprintf(`json:{"driver":"raw","node-name":%q,"file":%q}`, node.Top, node.BelowFilter)
-		return append(line, "-drive", "if=none,id="+tpmDriveID+",file="+escapeOption(top)+common)
+	if o.Incoming && h.VGAROM != "" {
+		// Supply the VGA ROM through fw_cfg, where the firmware looks first. Since 8.1, an incoming
+		// QEMU expects the device's ROM in the migration stream. A saved device state has no ROMs,
+		// so the guest would have no display after its next reboot.
+		line = append(line, "-fw_cfg", "name="+escapeOption(vgaROMName)+",file="+escapeOption(h.VGAROM))
 	}
-	return append(line, "-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.Top, node.BelowFilter, common))
+	return line
 }
 
-func nicArguments(s specs.Spec, i int, n specs.NIC, o StartOptions) []string {
-	tap, backendOptions, options, i := s.TapName(i), tapOptions(s, i, o), nicOptions(s, i), s.NICSlotNumber(i)
-	var backend strings.Builder
-	switch {
-	case n.Type == specs.NICUser:
-		fmt.Fprintf(&backend, "user,id=n%d", i)
-		for _, text := range n.Forward {
-			if f, err := specs.ParsePortForward(text); err == nil {
-				fmt.Fprintf(&backend, ",hostfwd=%s:%v-:%d", f.Protocol, f.Host, f.Guest)
-			}
-		}
-	case o.NoHostNetwork:
-		fmt.Fprintf(&backend, "hubport,id=n%d,hubid=%d", i, i)
-	default:
-		fmt.Fprintf(&backend, "tap,id=n%d,ifname=%s,script=,downscript=%s", i, escapeOption(tap), backendOptions)
+func slotArguments(s specs.Spec) (line []string) {
+	if s.HasHotplug() { // add a PCI bridge for hotplug; it reserves I/O and memory ranges, because the firmware assigns none to an empty bridge
+		line = append(line, "-device", rootBusDevice("pci-bridge", "plugs", slotHotplugBridge)+",chassis_nr=1,shpc=off,io-reserve=4k,mem-reserve=8M,pref32-reserve=8M")
 	}
-	driver := specs.DriverVirtioNet
-	if n.Model == specs.ModelE1000E {
-		driver = n.Model
+	if s.HasHotplug() && s.Firmware == specs.FirmwareUEFI { // OVMF ignores a PCI bridge's reserved ranges, so keep a dummy device behind the hotplug bridge
+		line = append(line, "-device", pciDevice(specs.DriverVirtioSerial, "keeper", 1, true)+",max_ports=1"+virtioOptions(s))
+	}
+	if s.MaxMemory != 0 {
+		line = append(line, "-device", rootBusDevice("virtio-balloon-pci", "balloon0", slotBalloon)+virtioOptions(s))
+	}
+	model, _, _ := strings.Cut(s.CPU, ",")
+	for i := 1; i < min(s.CPUs, s.MaxCPUs); i++ {
+		line = append(line, "-device", fmt.Sprintf("%s-x86_64-cpu,id=cpu%d,socket-id=0,core-id=%d,thread-id=0", model, i, i))
+	}
+	return line
+}
+
+// boardArguments returns the QEMU arguments of the CD-ROM drives and the tablet.
+func boardArguments(s specs.Spec, o StartOptions) (line []string) {
+	for i := range s.CDROMs {
+		drive := fmt.Sprintf("if=none,id=%s%d,media=cdrom,readonly=on", cdromDrivePrefix, i)
+		if i < len(o.CDs) && o.CDs[i] != "" {
+			drive += ",format=raw,file=" + escapeOption(o.CDs[i])
+		}
+		line = append(line, "-drive", drive, "-device", fmt.Sprintf("ide-cd,id=%s,bus=ide.%d,drive=%s%d,bootindex=%d",
+			cdromDeviceID(i), specs.SATAPorts-len(s.CDROMs)+i, cdromDrivePrefix, i, bootIndex(s, specs.BootCDROM, len(s.Disks)+i)))
+	}
+	if s.HasTablet() {
+		line = append(line, "-device", rootBusDevice("qemu-xhci", "usb0", slotUSB), "-device", "usb-tablet,id=tablet0,bus=usb0.0,port=1")
+	}
+	return line
+}
+
+// seedArguments returns the QEMU arguments of the cloud-init seed disk. It is the last disk on the
+// bus, so it does not change the other disks' names in the guest.
+func seedArguments(s specs.Spec, l Layout) []string {
+	if s.CloudInit == nil {
+		return nil
 	}
 	return []string{
-		"-netdev", backend.String(),
-		// romfile is empty because a saved device state omits option ROMs, so both hosts would need
-		// identical ROM files.
-		"-device", pciDevice(driver, fmt.Sprintf("net%d", i), slotNIC+i, n.Removable) +
-			fmt.Sprintf(",netdev=n%d,mac=%s,romfile=%s", i, n.MAC, options),
+		"-blockdev", "driver=file,node-name=seed,filename=" + escapeOption(l.CloudInitSeedPath()) + ",read-only=on",
+		"-device", rootBusDevice(specs.DriverVirtioBlk, "seed0", slotSeed) + ",drive=seed,num-queues=1,serial=cloud-init" + queueOptions(s),
 	}
+}
+
+// serialIRQs are the interrupts of COM2 to COM4. ISA interrupts cannot be shared, so COM3 and COM4 take
+// those of the absent parallel port and floppy controller.
+var serialIRQs = []int{3, 7, 6}
+
+// passthroughArguments returns the QEMU arguments of the ports for host devices. Serial and USB ports start
+// with placeholders, which only a DeviceAttacher replaces. A standby therefore cannot open a device.
+func passthroughArguments(s specs.Spec, o StartOptions) (line []string) {
+	for i := range min(len(s.DevicesOfType(hostdev.Serial)), len(serialIRQs)) {
+		// The null backend cannot be polled, so a UART that was saved with a byte to retry would stall forever.
+		line = append(line, "-chardev", "file,id="+serialChardevID(i)+",path=/dev/null",
+			"-device", fmt.Sprintf("isa-serial,index=%d,irq=%d,chardev=%s", i+1, serialIRQs[i], serialChardevID(i)))
+	}
+	if s.HasDevice(hostdev.USB) {
+		line = append(line, "-device", rootBusDevice("qemu-xhci", usbController, slotHostUSB)+fmt.Sprintf(",p2=%d,p3=%d", specs.USBPorts, specs.USBPorts))
+		for i := range specs.USBPorts {
+			line = append(line, "-device", fmt.Sprintf("usb-host,id=%s,bus=%s.0,port=%d,hostport=%s", usbDeviceID(i, usbInitial), usbController, i+1, noHostPort))
+		}
+	}
+	for i, card := range s.DevicesOfType(hostdev.PCI) {
+		port := "card-" + card.Name
+		line = append(line, "-device", fmt.Sprintf("pcie-root-port,id=%s,bus=pcie.0,addr=0x%x.%d,multifunction=on,chassis=%d,hotplug=off", escapeOption(port), slotCards, i, 0x10+i))
+		for function, dir := range o.Cards[card.Name].Paths {
+			line = append(line, "-device", fmt.Sprintf("vfio-pci,sysfsdev=%s,bus=%s,addr=0.%d,multifunction=on", escapeOption(dir), escapeOption(port), function))
+		}
+	}
+	return line
+}
+
+// pciDevice returns the -device value of a PCI device. A removable device sits behind a PCI bridge,
+// because the q35 root bus does not support hotplug.
+func pciDevice(driver, id string, slot int, removable bool) string {
+	if removable {
+		return fmt.Sprintf("%s,id=%s,bus=plugs,addr=0x%x", driver, id, slot)
+	}
+	return rootBusDevice(driver, id, slot)
 }
 
 func rootBusDevice(driver, id string, slot int) string {

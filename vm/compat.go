@@ -7,8 +7,16 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
 	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
 
 	"github.com/google/uuid"
 
@@ -112,3 +120,229 @@ func hashQEMUBinary(program string) (string, error) {
 }
 
 func newUUID() string { return uuid.NewString() }
+
+// QEMUDryRunChecker checks whether the installed QEMU can start a guest's virtual hardware, and
+// caches successes. It is safe for concurrent use.
+type QEMUDryRunChecker struct {
+	env       QEMUCompatCheckEnv
+	installed *InstalledQEMU
+
+	mu    sync.Mutex
+	known map[string]bool // hardware that started, keyed by its hash and the QEMU fingerprint
+}
+
+// NewQEMUDryRunChecker returns a QEMUDryRunChecker with an empty cache.
+func NewQEMUDryRunChecker(env QEMUCompatCheckEnv, installed *InstalledQEMU) *QEMUDryRunChecker {
+	return &QEMUDryRunChecker{env: env, installed: installed, known: map[string]bool{}}
+}
+
+// Check starts a temporary paused QEMU with the guest's hardware, unless the same hardware has
+// already passed. It returns QEMU's reason for refusing to start, or nil if QEMU started or the
+// check was inconclusive.
+func (s *QEMUDryRunChecker) Check(ctx context.Context, spec specs.Spec) error {
+	shape := specs.HardwareOnlySpec(spec)
+	id, err := s.installed.DeviceStateCompatFingerprint()
+	if err != nil {
+		return nil
+	}
+	key := specs.HardwareHash(shape) + id
+	s.mu.Lock()
+	known := s.known[key]
+	s.mu.Unlock()
+	if known {
+		return nil
+	}
+	err = withCompatMachine(ctx, s.env, shape, StartOptions{Paused: true, NoHostNetwork: true}, func(context.Context, *compatMachine) error { return nil })
+	if errors.Is(err, ErrQEMUIncompatible) {
+		reason := strings.TrimPrefix(err.Error(), ErrQEMUIncompatible.Error()+": ") // that error's text is about loading a state, which this check does not do
+		return errors.New(strings.ReplaceAll(reason, "qemu-system-x86_64: ", ""))
+	}
+	if err == nil {
+		s.mu.Lock()
+		s.known[key] = true
+		s.mu.Unlock()
+	}
+	return nil
+}
+
+// InstalledQEMU identifies the QEMU executable that a start would use now, which a package upgrade
+// can replace while the agent runs. It is safe for concurrent use.
+type InstalledQEMU struct {
+	program string
+
+	mu   sync.Mutex
+	info os.FileInfo // stat of the executable when id was computed
+	id   string
+}
+
+// NewInstalledQEMU returns an InstalledQEMU for the executable at the path program.
+func NewInstalledQEMU(program string) *InstalledQEMU { return &InstalledQEMU{program: program} }
+
+// DeviceStateCompatFingerprint returns a string that changes whenever this host's ability to load a
+// saved device state may have changed. It covers the QEMU executable, the CPU microcode and the
+// boot ID, because a reboot may change the kernel or its settings.
+func (i *InstalledQEMU) DeviceStateCompatFingerprint() (string, error) {
+	id, err := i.programIdentity()
+	if err != nil {
+		return "", err
+	}
+	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	microcode, _ := os.ReadFile("/sys/devices/system/cpu/cpu0/microcode/version") // absent on a virtualized host
+	return fmt.Sprintf("%s-%.8s-%s", id, boot, bytes.TrimSpace(microcode)), nil
+}
+
+func (i *InstalledQEMU) programIdentity() (string, error) {
+	info, err := os.Stat(i.program)
+	if err != nil {
+		return "", fmt.Errorf("stat the QEMU executable: %w", err)
+	}
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if i.info != nil && os.SameFile(info, i.info) && info.ModTime().Equal(i.info.ModTime()) && info.Size() == i.info.Size() {
+		return i.id, nil
+	}
+	id, err := hashQEMUBinary(i.program)
+	if err == nil {
+		i.info, i.id = info, id
+	}
+	return id, err
+}
+
+// CompatCheckTimeout limits SaveCrossHostCompatState and LoadCrossHostCompatState, which together
+// check that one host can load the other's device state. Each call gets the full timeout.
+const CompatCheckTimeout = 20 * time.Second
+
+// compatDiskSize is the size of the dummy disks in bytes. The device state does not depend on it.
+const compatDiskSize = 1 << 20
+
+// compatMachine is a temporary QEMU that never executes guest code.
+type compatMachine struct {
+	layout     Layout
+	monitor    *qmp.Client
+	stderrPath string // the file that receives QEMU's standard error
+}
+
+// withCompatMachine starts a temporary QEMU with the hardware in shape, calls use, and then removes
+// the QEMU and its files.
+func withCompatMachine(ctx context.Context, p QEMUCompatCheckEnv, shape specs.Spec, o StartOptions, use func(context.Context, *compatMachine) error) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, CompatCheckTimeout)
+	defer cancel()
+	m, remove, err := prepareCompatMachine(p, &shape)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, remove()) }()
+	// Keep this thread alive while QEMU runs, because Pdeathsig kills QEMU when the thread that
+	// started it exits.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	p.Host.VGAROM = "" // the VGA ROM is not needed, because this QEMU never boots
+	line := Cmdline(shape, m.layout, p.Host, o)
+	qemu := exec.CommandContext(ctx, line[0], line[1:]...)
+	qemu.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	stderr, err := os.Create(m.stderrPath)
+	if err != nil {
+		return err
+	}
+	defer stderr.Close()
+	qemu.Stderr = stderr
+	if err := qemu.Start(); err != nil {
+		return err
+	}
+	exited := make(chan struct{})
+	go func() { defer close(exited); _ = qemu.Wait() }()
+	defer func() { _ = qemu.Process.Kill(); <-exited }()
+	if m.monitor, err = dialCompatMachine(ctx, m.layout.AgentQMPSocket(), exited); err != nil {
+		output := m.stderrSuffix()
+		if isKVMInitFailure(output) { // do not return ErrQEMUIncompatible: a KVM failure may be transient and says nothing about the guest's hardware
+			return fmt.Errorf("QEMU does not start%s", output)
+		}
+		return fmt.Errorf("%w%s", err, output)
+	}
+	defer m.monitor.Close()
+	return use(ctx, m)
+}
+
+// RemoveStaleCompatCheckFiles removes the files of temporary test QEMUs that were left behind
+// because the agent was killed during a compatibility check.
+func RemoveStaleCompatCheckFiles(env QEMUCompatCheckEnv) error {
+	dirs, err := filepath.Glob(filepath.Join(env.RuntimeDir, "t-*"))
+	files, globErr := filepath.Glob(filepath.Join(env.RAMDir, "trial-*"))
+	err = errors.Join(err, globErr)
+	for _, path := range append(dirs, files...) {
+		err = errors.Join(err, os.RemoveAll(path))
+	}
+	return err
+}
+
+// prepareCompatMachine creates the RAM file and dummy disks of a temporary QEMU, and gives its
+// spec, shape, a new UUID.
+func prepareCompatMachine(p QEMUCompatCheckEnv, shape *specs.Spec) (m *compatMachine, remove func() error, err error) {
+	dir, err := os.MkdirTemp(p.RuntimeDir, "t-")
+	if err != nil {
+		return nil, nil, err
+	}
+	shape.UUID = newUUID()
+	ram := filepath.Join(p.RAMDir, "trial-"+shape.UUID)
+	remove = func() error {
+		err := os.Remove(ram)
+		if errors.Is(err, os.ErrNotExist) {
+			err = nil
+		}
+		return errors.Join(os.RemoveAll(dir), err)
+	}
+	m = &compatMachine{layout: Layout{State: dir, Runtime: dir, RAMFile: ram}, stderrPath: filepath.Join(dir, "said")}
+	err = errors.Join(os.MkdirAll(p.RAMDir, 0o700), os.MkdirAll(m.layout.DisksDir(), 0o700), createSparseFile(ram, int64(shape.RAMSize())))
+	for _, d := range shape.Disks {
+		err = errors.Join(err, createSparseFile(m.layout.DiskFile(d, false).Path, compatDiskSize))
+	}
+	if shape.CloudInit != nil {
+		err = errors.Join(err, createSparseFile(m.layout.CloudInitSeedPath(), compatDiskSize))
+	}
+	if err != nil {
+		return nil, nil, errors.Join(err, remove())
+	}
+	return m, remove, nil
+}
+
+// createSparseFile creates a file of the given size without allocating space.
+func createSparseFile(path string, size int64) error {
+	if err := os.WriteFile(path, nil, 0o600); err != nil {
+		return err
+	}
+	return os.Truncate(path, size)
+}
+
+func dialCompatMachine(ctx context.Context, socket string, exited <-chan struct{}) (*qmp.Client, error) {
+	retry := time.NewTicker(10 * time.Millisecond)
+	defer retry.Stop()
+	for {
+		client, err := qmp.Dial(ctx, socket, slog.New(slog.DiscardHandler))
+		if err == nil {
+			return client, nil
+		}
+		select {
+		case <-exited:
+			return nil, fmt.Errorf("%w: QEMU does not start", ErrQEMUIncompatible)
+		case <-ctx.Done():
+			return nil, fmt.Errorf("its monitor does not answer: %w", err)
+		case <-retry.C:
+		}
+	}
+}
+
+// stderrSuffix returns the start of QEMU's standard error as a suffix for an error message, or ""
+// if there is no output.
+func (m *compatMachine) stderrSuffix() string {
+	file, err := os.Open(m.stderrPath)
+	if err != nil {
+		return ""
+	}
+	defer file.Close()
+	data, _ := io.ReadAll(io.LimitReader(file, 2000))
+	text := strings.TrimSpace(string(data))
+	if text == "" {
+		return ""
+	}
+	return ": " + strings.ReplaceAll(text, "\n", "; ")
+}

@@ -87,24 +87,6 @@ func (m *Machine) Pause(ctx context.Context) error { return m.changeRunState(ctx
 // Unpause resumes the guest's vCPUs.
 func (m *Machine) Unpause(ctx context.Context) error { return m.changeRunState(ctx, "unpause", "cont") }
 
-// IsPausedByENOSPC reports whether the guest is paused because a disk write found no free space on
-// the host.
-func IsPausedByENOSPC(ctx context.Context, m *Machine) (bool, error) {
-	return pausedByENOSPC(ctx, m.monitor, m.onlyLacksSpace.Load())
-}
-
-// ResumeAfterENOSPC resumes the guest if, and only if, it is paused for lack of free space. QEMU
-// retries the failed writes.
-func ResumeAfterENOSPC(ctx context.Context, m *Machine) error {
-	return m.WithRunStateLock(ctx, func(ctx context.Context) error {
-		full, err := IsPausedByENOSPC(ctx, m)
-		if err == nil && full {
-			err = m.execute(ctx, "cont", nil)
-		}
-		return err
-	})
-}
-
 // Reset performs a hard reset. A panicked guest runs again afterwards.
 func (m *Machine) Reset(ctx context.Context) error {
 	return m.WithRunStateLock(ctx, func(ctx context.Context) error {

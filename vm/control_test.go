@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"log/slog"
+	"net"
+	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -71,8 +73,10 @@ func (s *scriptedQEMU) end(record guard.ExitRecord) {
 }
 
 func (s *scriptedQEMU) Events() (<-chan qmp.Event, func()) { return s.events, func() {} }
-func (s *scriptedQEMU) Close() error                       { return nil }
-func (s *scriptedQEMU) Done() <-chan struct{}              { return s.gone }
+
+func (s *scriptedQEMU) Close() error { return nil }
+
+func (s *scriptedQEMU) Done() <-chan struct{} { return s.gone }
 
 func (s *scriptedQEMU) QEMUExitRecord() (guard.ExitRecord, bool) {
 	if s.record == nil {
@@ -287,3 +291,42 @@ func TestExclusive(t *testing.T) {
 }
 
 func (*scriptedQEMU) QEMUPID() int { return 0 }
+
+func TestIsAsleep(t *testing.T) {
+	for stat, want := range map[string]bool{"7 (CPU 0/KVM) S 1 7": true, "7 (CPU 0/KVM) R 1 7": false, "7 (vm-a) S (b) R 1": false, "7 (vm-a) D 1": false, "": false} {
+		if isAsleep([]byte(stat)) != want {
+			t.Errorf("%q: want asleep %t", stat, want)
+		}
+	}
+}
+
+// fakeExclusive is an RunStateLocker that counts as paused while the channel holds a token.
+type fakeExclusive chan struct{}
+
+func (m fakeExclusive) WithRunStateLock(ctx context.Context, do func(context.Context) error) error {
+	m <- struct{}{}
+	defer func() { <-m }()
+	return do(ctx)
+}
+
+func TestKeysWaitForThePause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ours, qemu := net.Pipe()
+		defer ours.Close()
+		m, read, written := make(fakeExclusive, 1), make(chan string, 1), make(chan error, 1)
+		keys := NewPauseAwareVNCConn(t.Context(), m, ours)
+		go func() { p := make([]byte, 9); n, _ := qemu.Read(p); read <- string(p[:n]) }()
+		m <- struct{}{}
+		go func() { _, err := keys.Write([]byte("key")); written <- err }()
+		if synctest.Wait(); len(read) > 0 {
+			t.Error("a key was delivered during the pause")
+		}
+		<-m
+		if got, err := <-read, <-written; got != "key" || err != nil {
+			t.Errorf("after the pause: %q, %v", got, err)
+		}
+		if _, err := keys.Write([]byte("unread")); !errors.Is(err, os.ErrDeadlineExceeded) || len(m) > 0 {
+			t.Errorf("write to a QEMU that does not read: %v", err)
+		}
+	})
+}

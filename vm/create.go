@@ -1,6 +1,7 @@
 package vm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -220,4 +221,120 @@ func RemoveGuestFiles(l Layout) error {
 		return fmt.Errorf("remove guest: %w", err)
 	}
 	return nil
+}
+
+// pendingFilesName is a file in the directory of a guest that is being created. It lists the disks
+// that are created outside that directory, so that they are deleted if the creation is interrupted.
+const pendingFilesName = "pending-files"
+
+func recordPendingFiles(l Layout) error {
+	var paths []string
+	for _, file := range l.Relocated {
+		paths = append(paths, file.Path)
+	}
+	if len(paths) == 0 {
+		return nil
+	}
+	list := filepath.Join(l.State, pendingFilesName)
+	if err := os.WriteFile(list, []byte(strings.Join(paths, "\x00")), 0o600); err != nil {
+		return err
+	}
+	return errors.Join(disk.Sync(list), disk.SyncDirectory(l.State), disk.SyncDirectory(filepath.Dir(l.State)))
+}
+
+// RemoveUnregisteredGuest deletes the files of a guest whose creation has failed, including its disks in
+// pools. dir is its state directory, staging or final.
+func RemoveUnregisteredGuest(dir string) error {
+	return removeUnregisteredGuest(context.Background(), dir, func(_ context.Context, path string) error { return disk.Remove(path) })
+}
+
+func removeUnregisteredGuest(ctx context.Context, dir string, removeDisk func(context.Context, string) error) error {
+	list, _ := os.ReadFile(filepath.Join(dir, pendingFilesName)) // missing if all disks are in dir
+	for path := range strings.SplitSeq(string(list), "\x00") {
+		if path == "" {
+			continue
+		}
+		if _, err := disk.WithinDeadline(ctx, path, func() (struct{}, error) { return struct{}{}, removeDisk(ctx, path) }); err != nil {
+			return err // keep the list for another attempt
+		}
+	}
+	return os.RemoveAll(dir)
+}
+
+// ForgetPendingFiles marks a new guest's disks as owned by the registered guest.
+func ForgetPendingFiles(l Layout) error { return removeFile(filepath.Join(l.State, pendingFilesName)) }
+
+// SourceImages maps the disk names of a new guest to the images that provide their initial content.
+type SourceImages map[string]disk.Image
+
+// InspectSourceImages inspects the images that a new guest's disks are copied from, and its
+// existing disk files.
+func InspectSourceImages(ctx context.Context, s specs.Spec, h Host) (SourceImages, error) {
+	tool, images := disk.QEMUImg{Path: h.QEMUImg}, SourceImages{}
+	for _, d := range s.Disks {
+		switch {
+		case d.Image != "":
+			source, err := disk.InspectImage(ctx, tool, d.Image)
+			if err != nil {
+				return nil, wrapCreateError(s, err)
+			}
+			images[d.Name] = source
+		case d.Path != "":
+			existing, err := disk.InspectExistingDisk(ctx, tool, d.Path, cmp.Or(d.Format, specs.FormatRaw))
+			if err != nil {
+				return nil, wrapCreateError(s, err)
+			}
+			images[d.Name] = existing
+		}
+	}
+	return images, nil
+}
+
+// ReferencedFileWarnings returns a warning for each file that an image refers to, such as a backing
+// file, and that is read although the user did not name it.
+func (i SourceImages) ReferencedFileWarnings(s specs.Spec) (warnings []string) {
+	for _, d := range s.Disks {
+		for _, path := range i[d.Name].ReferencedPaths {
+			warnings = append(warnings, fmt.Sprintf("disk %s: reading %q too, because %s refers to it", d.Name, path, i[d.Name].Path))
+		}
+	}
+	return warnings
+}
+
+// CheckFileSizeLimit fails if a new disk would exceed the maximum file size of the file system that
+// holds targetPath, regardless of free space.
+func (i SourceImages) CheckFileSizeLimit(s specs.Spec, targetPath string) error {
+	for _, d := range s.Disks {
+		if d.Path != "" || d.Format == specs.FormatQcow2 && !d.Preallocate {
+			continue
+		}
+		if err := disk.CheckMaxFileSize(targetPath, max(int64(d.Size), i[d.Name].Size)); err != nil {
+			return wrapCreateError(s, fmt.Errorf("disk %s: %w", d.Name, err))
+		}
+	}
+	return nil
+}
+
+// DiskSpaceRequirement is the space that a guest's disks occupy, in bytes.
+type DiskSpaceRequirement struct {
+	Initial int64 // right after creation
+	Full    int64 // once the disks are fully written
+}
+
+// RequiredSpace returns the space that a new guest's disks need on this host and on the host of
+// their replica.
+func (i SourceImages) RequiredSpace(s specs.Spec) (local, replica DiskSpaceRequirement) {
+	for _, d := range s.Disks {
+		source := i[d.Name]
+		full := max(int64(d.Size), source.Size)
+		replica.Initial, replica.Full = replica.Initial+source.DataSize, replica.Full+full
+		switch {
+		case d.Path != "": // an existing file needs no new space
+		case d.Preallocate:
+			local.Initial, local.Full = local.Initial+full, local.Full+full
+		default:
+			local.Initial, local.Full = local.Initial+source.DataSize, local.Full+full
+		}
+	}
+	return local, replica
 }

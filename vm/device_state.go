@@ -3,8 +3,11 @@ package vm
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -125,3 +128,111 @@ func (m *Machine) CloseStaleDeviceStateFDs(ctx context.Context) error {
 
 // AnnounceSelf sends announcement frames so that network switches learn the guest's new location.
 func (m *Machine) AnnounceSelf(ctx context.Context) error { return qmp.AnnounceSelf(ctx, m.monitor) }
+
+// annex holds data that belongs to a device state but that QEMU does not save: the guest's CPUID
+// and its SynIC pages.
+//
+// The annex is stored as JSON in the first section of the state, after an empty nested migration
+// stream, where QEMU skips it. The older vmctl release 0.2.0 can therefore load a state that has
+// an annex. States saved by that release have none.
+type annex struct {
+	CPU host.CPUID `json:"cpu"`
+	// SynIC holds the Hyper-V SynIC pages, keyed by RAM block name.
+	SynIC map[string][]byte `json:"synic,omitempty"`
+}
+
+const (
+	// streamHeader is the length of a migration stream's magic and version.
+	streamHeader = 8
+	// packagedCommand is the encoding of QEMU's MIG_CMD_PACKAGED without its argument, the length
+	// of the nested stream.
+	packagedCommand = "\x08\x00\x07\x00\x04"
+	// annexMark precedes the JSON that vmctl adds to a device state. Its zero byte is QEMU's
+	// end-of-stream marker, so QEMU ignores the JSON.
+	annexMark = "\x00vmctl"
+	// maxAnnex limits the bytes that vmctl adds to a device state, because a state may come from an
+	// untrusted export file. The limit has room for the Hyper-V SynIC pages of 255 vCPUs.
+	maxAnnex = 4 << 20
+)
+
+var errAnnex = errors.New("the record of the guest's CPU is damaged")
+
+// addTo returns a copy of QEMU's device state with a, encoded as JSON, inserted after the header.
+func (a annex) addTo(state []byte) ([]byte, error) {
+	body, err := json.Marshal(a)
+	if err != nil {
+		return nil, err
+	}
+	length := binary.BigEndian.AppendUint32(nil, uint32(len(annexMark)+len(body)))
+	return slices.Concat(state[:streamHeader], []byte(packagedCommand), length, []byte(annexMark), body, state[streamHeader:]), nil
+}
+
+// cutAnnex splits a device state into QEMU's part and the annex, which holds the CPUID and SynIC
+// pages that vmctl added. The annex is empty if the state has none.
+func cutAnnex(state []byte) (rest []byte, a annex, err error) {
+	nested, ok := bytes.CutPrefix(state[min(streamHeader, len(state)):], []byte(packagedCommand))
+	if !ok {
+		return state, a, nil
+	}
+	if len(nested) < 4 || uint64(binary.BigEndian.Uint32(nested)) > uint64(len(nested)-4) {
+		return nil, a, errAnnex
+	}
+	end := 4 + int(binary.BigEndian.Uint32(nested))
+	body, ok := bytes.CutPrefix(nested[4:end], []byte(annexMark))
+	if !ok || len(body) > maxAnnex || json.Unmarshal(body, &a) != nil {
+		return nil, a, errAnnex
+	}
+	for name, page := range a.SynIC {
+		if !host.IsSynICRAMBlock(name) || len(page) != 4096 {
+			return nil, a, errAnnex
+		}
+	}
+	return slices.Concat(state[:streamHeader], nested[end:]), a, nil
+}
+
+// collectAnnex returns the CPUID and SynIC pages to store with a device state that was just saved.
+// The caller holds m.devices.mu.
+func (m *Machine) collectAnnex(ctx context.Context, state []byte) (a annex, err error) {
+	if a.CPU, err = m.cpuidLocked(ctx); err != nil {
+		return a, err
+	}
+	if specs.HasHyperVFlags(m.Spec().CPU) {
+		a.SynIC, err = m.devices.synic.ReadPages(ctx, m.monitor, m.guard.QEMUPID(), state)
+	}
+	return a, err
+}
+
+// CPUID returns the CPU features that the machine offers its guest. It asks QEMU only once, so a
+// standby that calls it in advance saves a failover that time.
+func (m *Machine) CPUID(ctx context.Context) (host.CPUID, error) {
+	m.devices.mu.Lock()
+	defer m.devices.mu.Unlock()
+	return m.cpuidLocked(ctx)
+}
+
+func (m *Machine) cpuidLocked(ctx context.Context) (_ host.CPUID, err error) {
+	if m.devices.cpuid.Words == nil {
+		m.devices.cpuid, err = host.QueryCPUID(ctx, m.monitor, m.Spec().Accel == specs.AccelKVM)
+	}
+	return m.devices.cpuid, err
+}
+
+// acceptState splits a saved device state into QEMU's part and the annex, which holds the CPUID and
+// SynIC pages that vmctl added. It fails with ErrDeviceStateLoad if this machine's CPU lacks a feature
+// that the saved guest has seen.
+func (m *Machine) acceptState(ctx context.Context, state []byte) ([]byte, annex, error) {
+	state, a, err := cutAnnex(state)
+	if err == nil && a.CPU.Words != nil {
+		var localCPU host.CPUID
+		if localCPU, err = m.CPUID(ctx); err == nil {
+			err = host.CheckCPUCompatibility(a.CPU, localCPU)
+		}
+	}
+	if err != nil {
+		return nil, a, fmt.Errorf("%w: %w", ErrDeviceStateLoad, err)
+	}
+	if mayLoseVLANFilter(m.Spec()) {
+		state = withoutVLANFilters(state)
+	}
+	return state, a, nil
+}

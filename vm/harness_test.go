@@ -96,11 +96,16 @@ func (g *processGuard) end(signal os.Signal, reason guard.ExitReason) error {
 	return nil
 }
 
-func (g *processGuard) QEMUPID() int               { return g.cmd.Process.Pid }
-func (g *processGuard) KillQEMUDirectly() error    { return g.cmd.Process.Kill() }
+func (g *processGuard) QEMUPID() int { return g.cmd.Process.Pid }
+
+func (g *processGuard) KillQEMUDirectly() error { return g.cmd.Process.Kill() }
+
 func (g *processGuard) Kill(context.Context) error { return g.end(os.Kill, guard.ReasonKilled) }
-func (g *processGuard) Close() error               { return nil }
-func (g *processGuard) Done() <-chan struct{}      { return g.gone }
+
+func (g *processGuard) Close() error { return nil }
+
+func (g *processGuard) Done() <-chan struct{} { return g.gone }
+
 func (g *processGuard) Terminate(context.Context, time.Duration) error {
 	return g.end(syscall.SIGTERM, guard.ReasonTerminated)
 }
@@ -137,7 +142,8 @@ func (n *fakeNetwork) Remove(tap string) error {
 	return nil
 }
 
-func (n *fakeNetwork) CheckTap(string) error    { return nil }
+func (n *fakeNetwork) CheckTap(string) error { return nil }
+
 func (n *fakeNetwork) CheckBridge(string) error { return n.bridge }
 
 func (n *fakeNetwork) SetLink(tap string, to network.TapLinkState) error {
@@ -171,4 +177,17 @@ func testPlatform() (Platform, *fakeNetwork) {
 	p.DirtyPageMode = nil // processGuard cannot create a userfaultfd
 	p.LaunchGuard, p.Network = launchProcess, n
 	return p, n
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// WaitForExit waits for Done and returns how QEMU exited.
+func (m *Machine) WaitForExit() Exit {
+	<-m.done
+	return m.exit
 }

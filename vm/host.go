@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -119,4 +120,19 @@ func (Host) FileStamp(path string) string {
 		return ""
 	}
 	return fmt.Sprint(info.Size(), info.ModTime().UnixNano())
+}
+
+// capabilities returns what the local QEMU supports, as far as that is known.
+func (h Host) capabilities() specs.QEMUCapabilities {
+	o, _ := h.Capabilities.ProbeIfChanged() // a broken QEMU is reported when it is started
+	return o
+}
+
+// HostBootID returns the kernel's unique ID for this boot of the host, or "" if it is unavailable.
+func HostBootID() string {
+	data, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	if err != nil {
+		return ""
+	}
+	return strings.TrimSpace(string(data))
 }

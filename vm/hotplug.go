@@ -3,8 +3,10 @@ package vm
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -13,6 +15,46 @@ import (
 	"vmctl/vm/network"
 	"vmctl/vm/specs"
 )
+
+// WhyChangeNeedsRestart returns why a running guest cannot be changed from one spec to the other,
+// or "" if it can.
+func WhyChangeNeedsRestart(oldSpec, newSpec specs.Spec) string {
+	const whileStopped = "while it is stopped"
+	switch {
+	case !reflect.DeepEqual(oldSpec.Vhost, newSpec.Vhost) || oldSpec.Queues != newSpec.Queues:
+		return "vhost-net and the number of its queues can change only " + whileStopped
+	case oldSpec.Virtio != newSpec.Virtio:
+		return "the interface of its virtio devices can change only " + whileStopped
+	case !slices.Equal(oldSpec.DeviceHardware(), newSpec.DeviceHardware()):
+		return "its serial ports, its PCI cards and the controller for its first USB device can change only " + whileStopped
+	case oldSpec.CPUs != newSpec.CPUs && oldSpec.MaxCPUs == 0:
+		return "without --max-cpus the number of its CPUs can change only " + whileStopped
+	case oldSpec.CPUs > newSpec.CPUs && oldSpec.Accel != specs.AccelKVM:
+		return "QEMU crashes when an emulated CPU is unplugged, so the number of CPUs can be reduced only " + whileStopped
+	case oldSpec.Memory != newSpec.Memory && oldSpec.MaxMemory == 0:
+		return "without --max-memory its memory can change only " + whileStopped
+	case !oldSpec.HasHotplug() && (len(oldSpec.Disks) != len(newSpec.Disks) || len(oldSpec.NICs) != len(newSpec.NICs)):
+		return "without --hotplug its disks and NICs can change only " + whileStopped
+	}
+	had, wanted := hotplugDevices(oldSpec, Layout{}, StartOptions{}), hotplugDevices(newSpec, Layout{}, StartOptions{})
+	for _, d := range slices.Concat(had, wanted) {
+		a, b := findDevice(had, d.id), findDevice(wanted, d.id)
+		switch {
+		case (a == nil || b == nil) && !d.removable:
+			return fmt.Sprintf("%s is not removable (that needs removable=true, and bus virtio or a bridge), and can be added or removed only %s", d.name, whileStopped)
+		case a != nil && b != nil && !reflect.DeepEqual([]any{a.args, a.backends, a.nic.Bridge}, []any{b.args, b.backends, b.nic.Bridge}):
+			return fmt.Sprintf("%s can change in this way only %s", d.name, whileStopped)
+		}
+	}
+	if len(newSpec.Disks) < len(oldSpec.Disks) {
+		newSpec.Boot = oldSpec.Boot
+	}
+	newSpec.CPUs, newSpec.Memory, newSpec.Disks, newSpec.NICs = oldSpec.CPUs, oldSpec.Memory, oldSpec.Disks, oldSpec.NICs
+	if !slices.Equal(Cmdline(oldSpec, Layout{}, Host{}, StartOptions{}), Cmdline(newSpec, Layout{}, Host{}, StartOptions{})) {
+		return "this part of its hardware can change only " + whileStopped
+	}
+	return ""
+}
 
 // ErrUnplugTimeout means that the guest did not release a device or memory in time.
 var ErrUnplugTimeout = errors.New("the guest did not release it")
@@ -231,4 +273,81 @@ func pollUntilReleased(ctx context.Context, done func() (bool, error)) error {
 		}
 	}
 	return fmt.Errorf("%w within %v", ErrUnplugTimeout, unplugTimeout)
+}
+
+type hotplugArgs = map[string]any
+
+// hotplugDevice describes a disk, NIC or vCPU in the form that QMP needs to add or remove it.
+type hotplugDevice struct {
+	id, name  string // QEMU's device ID, and a name for messages
+	removable bool
+	args      hotplugArgs
+	backends  []hotplugArgs // the device's netdev or block nodes, in the order in which they must be added
+	nic       specs.NIC
+	tap       string
+	queues    int // number of tap queues
+}
+
+func findDevice(list []hotplugDevice, id string) *hotplugDevice {
+	if i := slices.IndexFunc(list, func(d hotplugDevice) bool { return d.id == id }); i >= 0 {
+		return &list[i]
+	}
+	return nil
+}
+
+// hotplugDevices extracts the disks, NICs and vCPUs from the spec's command line, where each device
+// follows its backends.
+func hotplugDevices(s specs.Spec, l Layout, o StartOptions) (list []hotplugDevice) {
+	known := map[any]hotplugDevice{}
+	for i, d := range s.Disks {
+		known[fmt.Sprint("vd", s.DiskSlotNumber(i))] = hotplugDevice{name: "disk " + d.Name, removable: d.Removable}
+	}
+	for i, n := range s.NICs {
+		known[fmt.Sprint("net", s.NICSlotNumber(i))] = hotplugDevice{name: "NIC " + n.MAC, removable: n.Removable, nic: n, tap: s.TapName(i), queues: s.NICQueues(i)}
+	}
+	for i := range s.CPUs {
+		known[fmt.Sprint("cpu", i)] = hotplugDevice{name: fmt.Sprint("CPU ", i), removable: true}
+	}
+	var backends []hotplugArgs
+	line := Cmdline(s, l, Host{}, o)
+	for i, flag := range line[:len(line)-1] {
+		switch flag {
+		case "-blockdev", "-netdev":
+			backends = append(backends, parseQEMUOptions(line[i+1], "type"))
+		case "-device":
+			args := parseQEMUOptions(line[i+1], "driver")
+			delete(args, "bootindex") // another device may have the same bootindex; omitting it does not affect the device state
+			if d, ok := known[args["id"]]; ok {
+				d.id, d.args, d.backends = fmt.Sprint(args["id"]), args, backends
+				list = append(list, d)
+			}
+			backends = nil
+		case "-machine":
+			backends = nil
+		}
+	}
+	return list
+}
+
+// parseQEMUOptions converts a command line option string to QMP arguments with the proper types.
+// impliedKey is the key of a value that is given without one.
+func parseQEMUOptions(options, impliedKey string) hotplugArgs {
+	args := hotplugArgs{}
+	for option := range strings.SplitSeq(strings.ReplaceAll(options, ",,", "\x00"), ",") {
+		key, value, ok := strings.Cut(strings.ReplaceAll(option, "\x00", ","), "=")
+		switch {
+		case !ok:
+			args[impliedKey] = key
+		case option == "cache.direct=on":
+			args["cache"] = hotplugArgs{"direct": true}
+		case strings.HasPrefix(key, "cache."): // skip the other cache options, whose values are QEMU's defaults
+		case key == "vhost" || key == "mq" || key == "disable-modern" || key == "queue_reset" || strings.Contains(key, "_uso"):
+			args[key] = value == "on"
+		case key == "num-queues" || key == "queues" || key == "vectors" || strings.HasSuffix(key, "-id"):
+			args[key] = json.Number(value)
+		default:
+			args[key] = value
+		}
+	}
+	return args
 }

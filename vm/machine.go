@@ -14,6 +14,28 @@ import (
 	"vmctl/vm/specs"
 )
 
+// Errors of guest operations. Test for them with errors.Is.
+var (
+	// ErrInUse means that a disk, tap or name belongs to another guest.
+	ErrInUse = errors.New("in use")
+	// ErrExists means that the guest's files already exist on this host.
+	ErrExists = errors.New("exists already")
+	// ErrNotFound means that the guest has no files on this host.
+	ErrNotFound = errors.New("no such guest here")
+	// ErrRunning means that the operation needs a stopped guest.
+	ErrRunning = errors.New("guest is running")
+	// ErrStopped means that the operation needs a running guest.
+	ErrStopped = errors.New("guest is not running")
+	// errLaunch means that QEMU failed to start. The wrapping error includes QEMU's message.
+	errLaunch = errors.New("QEMU did not start")
+	// ErrNoSpace means that the host lacks free memory or disk space.
+	ErrNoSpace = errors.New("not enough free space")
+)
+
+// ErrMonitorClosed means that the monitor connection is closed, because QEMU has exited or the Machine was
+// closed.
+var ErrMonitorClosed = qmp.ErrClosed
+
 const (
 	// commandTimeout limits a QMP command that completes immediately unless QEMU hangs.
 	commandTimeout = 10 * time.Second
@@ -138,12 +160,6 @@ func (m *Machine) Events() (events <-chan Event, cancel func()) { return m.broad
 
 // Done returns a channel that is closed when QEMU has exited.
 func (m *Machine) Done() <-chan struct{} { return m.done }
-
-// WaitForExit waits for Done and returns how QEMU exited.
-func (m *Machine) WaitForExit() Exit {
-	<-m.done
-	return m.exit
-}
 
 // Exited reports whether QEMU has exited, and if so how. It does not block.
 func (m *Machine) Exited() (exit Exit, exited bool) {

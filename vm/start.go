@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 	"vmctl/vm/network"
@@ -244,63 +246,6 @@ func clearRuntime(l Layout) error {
 		removeFile(l.GuestAgentSocket()), removeFile(l.VNCSocket()), removeFile(l.CloudInitSeedPath()), removeFile(l.TPMSocket()), removeFile(l.CephConfigPath()), removeFile(l.GuardConfigPath()), removeFile(l.UnreliableDirtyTrackingMarker()), removeFile(l.ActivityLogInvalidatorSocket()))
 }
 
-func attachNICs(n TapManager, s specs.Spec, reuse bool, undo *undoList) error {
-	for i, nic := range s.NICs {
-		switch tap := s.TapName(i); nic.Type {
-		case specs.NICBridge:
-			if !reuse || n.CheckTap(tap) != nil {
-				if err := n.Attach(tap, nic.Bridge, nic.MAC, s.NICQueues(i)); err != nil {
-					return fmt.Errorf("nic %d: %w", i, err)
-				}
-			}
-			undo.add(func() error { return n.Remove(tap) })
-		case specs.NICTap:
-			if err := n.CheckTap(tap); err != nil {
-				return fmt.Errorf("nic %d: %w", i, err)
-			}
-		default:
-			continue
-		}
-		if err := n.ApplyNICRules(s.TapName(i), guard.JailUID(s.UUID), trafficRules(nic)); err != nil {
-			return fmt.Errorf("nic %d: %w", i, err)
-		}
-	}
-	return nil
-}
-
-// ReattachTaps adds the taps of a running guest back to bridges that have lost them, and returns
-// those bridges. The error names the NICs that remain detached.
-func (p Platform) ReattachTaps(s specs.Spec) (bridges []string, err error) {
-	for i, nic := range s.NICs {
-		if nic.Type != specs.NICBridge {
-			continue
-		}
-		joined, nicErr := p.Network.ReattachToBridge(s.TapName(i), nic.Bridge)
-		if joined {
-			bridges = append(bridges, nic.Bridge)
-			nicErr = trafficRules(nic).AddBridgeVLAN(s.TapName(i))
-		}
-		if nicErr != nil {
-			err = errors.Join(err, fmt.Errorf("nic %d: %w", i, nicErr))
-		}
-	}
-	return bridges, err
-}
-
-// ConnectNICs brings up the links of a machine that was started with StartOptions.NICsDisconnected.
-func (m *Machine) ConnectNICs() error { return setLinks(m.platform.Network, m.Spec(), network.LinkUp) }
-
-func setLinks(n TapManager, s specs.Spec, to network.TapLinkState) error {
-	for i, nic := range s.NICs {
-		if nic.Type == specs.NICBridge {
-			if err := n.SetLink(s.TapName(i), to); err != nil {
-				return fmt.Errorf("nic %d: %w", i, err)
-			}
-		}
-	}
-	return nil
-}
-
 func launchConfig(r StartRequest) guard.LaunchConfig {
 	l := r.Layout
 	return guard.LaunchConfig{
@@ -381,4 +326,94 @@ func killViaGuard(ctx context.Context, guardConn Guard) error {
 		return guardConn.KillQEMUDirectly()
 	}
 	return nil
+}
+
+// createRAMFile creates the guest's memory as a sparse file. A leftover file is unlinked rather
+// than truncated, because a QEMU that hangs in the kernel may still have it mapped.
+func createRAMFile(path string, size specs.Size) (err error) {
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return fmt.Errorf("create the guest's memory file: %w", err)
+	}
+	if err := removeFile(path); err != nil {
+		return fmt.Errorf("create the guest's memory file: %w", err)
+	}
+	// QEMU dies with SIGBUS when the guest touches a page that the file system has no space for, so
+	// refuse to start instead.
+	if free, err := freeSpace(filepath.Dir(path)); err != nil {
+		return fmt.Errorf("create the guest's memory file: %w", err)
+	} else if free < size {
+		return fmt.Errorf("create the guest's memory file %s: %w: it needs %v, the file system has %v free", path, ErrNoSpace, size, free/specs.MiB*specs.MiB)
+	}
+	file, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
+	if err != nil {
+		return fmt.Errorf("create the guest's memory file: %w", err)
+	}
+	defer func() {
+		if err = errors.Join(err, file.Close()); err != nil {
+			err = errors.Join(fmt.Errorf("create the guest's memory file: %w", err), removeFile(path))
+		}
+	}()
+	return file.Truncate(int64(size))
+}
+
+// checkRAMFile verifies that the memory file of a guest to be resumed exists and has the right
+// size.
+func checkRAMFile(path string, size specs.Size) error {
+	info, err := os.Stat(path)
+	if err != nil {
+		return fmt.Errorf("memory of the guest to be resumed: %w", err)
+	}
+	if !info.Mode().IsRegular() || info.Size() != int64(size) {
+		return fmt.Errorf("memory of the guest to be resumed: %s has %v, the guest has %v", path, specs.Size(info.Size()), size)
+	}
+	return nil
+}
+
+func freeSpace(dir string) (specs.Size, error) {
+	var stat unix.Statfs_t
+	if err := unix.Statfs(dir, &stat); err != nil {
+		return 0, fmt.Errorf("free space of %s: %w", dir, err)
+	}
+	return specs.Size(stat.Bavail) * specs.Size(stat.Bsize), nil
+}
+
+// removeFile is like os.Remove but ignores a missing file.
+func removeFile(path string) error {
+	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// CleanUpAfterExit removes what a stopped guest left outside its state directory: taps, sockets
+// and, unless keepRAMFile is set, the file that backs its RAM. Set keepRAMFile if that file now
+// holds the replica of a guest that runs on the other host.
+func CleanUpAfterExit(p Platform, s specs.Spec, l Layout, keepRAMFile bool) error {
+	if isGuardRunning(l) {
+		return fmt.Errorf("clean up after guest %q: %w", s.Name, ErrRunning)
+	}
+	errs := []error{clearRuntime(l)}
+	for i := range specs.MaxNICs { // including NICs that were removed
+		errs = append(errs, p.Network.Remove(specs.BridgeTapName(s.UUID, i)))
+	}
+	if !keepRAMFile {
+		errs = append(errs, removeFile(l.RAMPath()))
+	}
+	if err := errors.Join(errs...); err != nil {
+		return fmt.Errorf("clean up after guest %q: %w", s.Name, err)
+	}
+	return nil
+}
+
+// undoList collects rollback steps and runs them in reverse order.
+type undoList []func() error
+
+func (u *undoList) add(step func() error) { *u = append(*u, step) }
+
+func (u *undoList) run() error {
+	var errs []error
+	for i := len(*u) - 1; i >= 0; i-- {
+		errs = append(errs, (*u)[i]())
+	}
+	return errors.Join(errs...)
 }

@@ -3,18 +3,62 @@ package vm
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 	"vmctl/vm/qmp"
+	"vmctl/vm/specs"
 )
+
+// prepareTPM sets up swtpm's state directory before QEMU starts. For a boot, it restores the TPM
+// state from the hidden disk that stores it. For an incoming guest it clears the directory, because
+// the TPM state arrives with the device state.
+func prepareTPM(ctx context.Context, r StartRequest) error {
+	d, ok := r.Spec.TPMDisk()
+	if !ok {
+		return nil
+	}
+	if r.Options.Incoming {
+		return r.Layout.TPMStateDir().Reset()
+	}
+	file := r.Layout.DiskFile(d, r.Options.UseReplicaDisks)
+	if err := disk.CheckSelfContained(file.Path, file.Format, r.Layout.InstantRestoreNBDSocket(), d.Name); err != nil {
+		return err
+	}
+	content, err := disk.QEMUImg{Path: r.Host.QEMUImg}.ReadContents(ctx, file.Path, file.Format, r.Layout.Runtime)
+	if err != nil {
+		return err
+	}
+	return r.Layout.TPMStateDir().PrepareBoot(content)
+}
+
+// SaveTPMState writes swtpm's persistent state, if it has changed, to the hidden disk through which
+// that state is replicated. readTPMDisk returns the content of that disk. Nothing is written while
+// the guest is paused, because the guest may be about to move to the other host.
+func (m FirmwareTPMAndCDROMs) SaveTPMState(ctx context.Context, readTPMDisk func() ([]byte, error)) error {
+	if !m.layout.TPMStateDir().HasUnsavedChanges() {
+		return nil
+	}
+	return m.WithRunStateLock(ctx, func(ctx context.Context) error {
+		if status, err := m.QueryStatus(ctx); err != nil || status != string(StateRunning) && status != string(StateShutdown) {
+			return err
+		}
+		if err := m.layout.TPMStateDir().SaveToTPMDisk(ctx, m.monitor, m.guard.QEMUPID(), readTPMDisk); err != nil {
+			return fmt.Errorf("store the state of the TPM: %w", err)
+		}
+		return nil
+	})
+}
 
 // tpmDriveID is the QEMU drive ID of the hidden disk that stores the TPM's persistent state. Writes
 // to this drive are replicated like guest writes.
@@ -178,4 +222,50 @@ func (d TPMDir) save(readTPMDisk func() ([]byte, error), write func(record []byt
 		}
 	}
 	return os.Rename(next, d.storedPath())
+}
+
+const tpmRecordHeaderSize = 8
+
+// tpmRecordOffsets holds the offsets of the two copies of the TPM state on its disk, in the order
+// in which they are written.
+var tpmRecordOffsets = []int{0, specs.TPMDiskSize / 2}
+
+func encodeTPMRecord(state []byte) ([]byte, error) {
+	if len(state) == 0 || len(state) > specs.TPMDiskSize/2-tpmRecordHeaderSize {
+		return nil, fmt.Errorf("swtpm has a state of %d bytes", len(state))
+	}
+	record := binary.BigEndian.AppendUint32(nil, uint32(len(state)))
+	return append(binary.BigEndian.AppendUint32(record, crc32.ChecksumIEEE(state)), state...), nil
+}
+
+// errTPMDiskDamaged means that no copy of the stored TPM state is intact. The start then fails,
+// because a fresh TPM would overwrite what is left of that state.
+var errTPMDiskDamaged = errors.New("the disk with the state of its TPM is damaged: restore a snapshot or a backup")
+
+// newestTPMRecord returns the newest intact record on a TPM disk and the state within it, or nil if
+// no record was ever completely written.
+func newestTPMRecord(content []byte) (record, state []byte, err error) {
+	if len(content) != specs.TPMDiskSize {
+		return nil, nil, errTPMDiskDamaged
+	}
+	for _, at := range tpmRecordOffsets {
+		part := content[at : at+specs.TPMDiskSize/2]
+		end := tpmRecordHeaderSize + int(binary.BigEndian.Uint32(part))
+		if end > tpmRecordHeaderSize && end <= len(part) && crc32.ChecksumIEEE(part[tpmRecordHeaderSize:end]) == binary.BigEndian.Uint32(part[4:]) {
+			return part[:end], part[tpmRecordHeaderSize:end], nil
+		}
+	}
+	if slices.ContainsFunc(content[tpmRecordOffsets[1]:], func(b byte) bool { return b != 0 }) {
+		return nil, nil, errTPMDiskDamaged
+	}
+	return nil, nil, nil
+}
+
+// libtpmsEndMarker ends the persistent state of a TPM 2.0.
+const libtpmsEndMarker = "\xab\x36\x47\x23"
+
+// isWholeSwtpmState reports whether a state file was completely written. Its header of 10 bytes ends with
+// the file's length.
+func isWholeSwtpmState(state []byte) bool {
+	return len(state) > 10 && int(binary.BigEndian.Uint32(state[6:])) == len(state) && bytes.HasSuffix(state, []byte(libtpmsEndMarker))
 }

@@ -2,12 +2,16 @@ package vm
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"vmctl/vm/qmp"
 )
 
 // clockTick is the unit of CPU times in /proc (USER_HZ). It is the same on all Linux architectures
@@ -83,4 +87,213 @@ func (s ProcFS) NICStats() map[string]NICStats {
 		}
 	}
 	return nics
+}
+
+// HostUsage holds the host's counters since boot, and its current memory and temperature readings.
+type HostUsage struct {
+	CPUs      int
+	Busy      time.Duration // summed over all CPUs, including guests
+	IOWait    time.Duration // idle with disk I/O outstanding
+	Stolen    time.Duration // taken by the hypervisor under this host
+	Memory    int64
+	Available int64 // bytes of Memory that are available
+	// MemoryPressure is the fraction of the last ten seconds in which a task stalled on memory
+	// (PSI), or nil if the kernel does not report it.
+	MemoryPressure *float64
+	// Celsius is the temperature of the hottest sensor, or nil if there is no sensor.
+	Celsius *float64
+	NICs    map[string]NICStats // physical interfaces only
+}
+
+// HostUsage returns the resource usage of the host.
+func (s ProcFS) HostUsage() (h HostUsage, err error) {
+	stat, err := os.ReadFile(s.path("/proc/stat"))
+	if err != nil {
+		return h, err
+	}
+	for line := range strings.Lines(string(stat)) {
+		name, rest, _ := strings.Cut(line, " ")
+		if !strings.HasPrefix(name, "cpu") {
+			break
+		}
+		if name != "cpu" {
+			h.CPUs++
+			continue
+		}
+		const user, nice, system, idle, iowait, irq, softirq, steal = 0, 1, 2, 3, 4, 5, 6, 7 // user and nice include guest time
+		times, err := parseTicks(rest)
+		if err != nil || len(times) <= steal {
+			return h, fmt.Errorf("%s has a malformed line: %q", s.path("/proc/stat"), line)
+		}
+		h.Busy = times[user] + times[nice] + times[system] + times[irq] + times[softirq]
+		h.IOWait, h.Stolen = times[iowait], times[steal]
+	}
+	memory, err := os.ReadFile(s.path("/proc/meminfo"))
+	if err != nil {
+		return h, err
+	}
+	h.Memory, h.Available = meminfoBytes(string(memory), "MemTotal:"), meminfoBytes(string(memory), "MemAvailable:")
+	h.MemoryPressure, h.Celsius, h.NICs = s.memoryPressure(), s.celsius(), s.physicalNICs()
+	return h, nil
+}
+
+func parseTicks(text string) (times []time.Duration, err error) {
+	for _, field := range strings.Fields(text) {
+		n, err := strconv.ParseInt(field, 10, 64)
+		if err != nil {
+			return nil, err
+		}
+		times = append(times, time.Duration(n)*clockTick)
+	}
+	return times, nil
+}
+
+func meminfoBytes(text, key string) int64 {
+	_, rest, _ := strings.Cut(text, key)
+	fields := strings.Fields(rest[:min(len(rest), 80)])
+	if len(fields) == 0 {
+		return 0
+	}
+	n, _ := strconv.ParseInt(fields[0], 10, 64)
+	return n << 10
+}
+
+// memoryPressure parses the kernel's pressure stall information, such as "some avg10=1.53
+// avg60=...".
+func (s ProcFS) memoryPressure() *float64 {
+	data, err := os.ReadFile(s.path("/proc/pressure/memory"))
+	if err != nil {
+		return nil
+	}
+	_, rest, _ := strings.Cut(string(data), "some avg10=")
+	value, _, _ := strings.Cut(rest, " ")
+	percent, err := strconv.ParseFloat(value, 64)
+	if err != nil {
+		return nil
+	}
+	part := percent / 100
+	return &part
+}
+
+func (s ProcFS) celsius() (hottest *float64) {
+	sensors, _ := filepath.Glob(s.path("/sys/class/hwmon/hwmon*/temp*_input"))
+	zones, _ := filepath.Glob(s.path("/sys/class/thermal/thermal_zone*/temp"))
+	for _, path := range append(sensors, zones...) {
+		data, err := os.ReadFile(path)
+		if err != nil {
+			continue
+		}
+		thousandths, err := strconv.ParseInt(strings.TrimSpace(string(data)), 10, 64)
+		const minValid, maxValid = 1000, 150_000 // a disconnected sensor reports arbitrary values
+		if err != nil || thousandths < minValid || thousandths > maxValid {
+			continue
+		}
+		if degrees := float64(thousandths) / 1000; hottest == nil || degrees > *hottest {
+			hottest = &degrees
+		}
+	}
+	return hottest
+}
+
+// physicalNICs returns the counters of the interfaces that have a device, which excludes bridges
+// and taps.
+func (s ProcFS) physicalNICs() map[string]NICStats {
+	nics, all := map[string]NICStats{}, s.NICStats()
+	devices, _ := filepath.Glob(s.path("/sys/class/net/*/device"))
+	for _, path := range devices {
+		name := filepath.Base(filepath.Dir(path))
+		if stats, ok := all[name]; ok {
+			nics[name] = stats
+		}
+	}
+	return nics
+}
+
+// GuestUsage is the resource usage of a guest since it started on this host.
+type GuestUsage struct {
+	ProcessUsage
+	Disks      []DiskStats
+	DiskSample *DiskStatsSample // the sample that Disks comes from
+	NICs       []*NICStats      // from the guest's side; nil for a NIC without a tap
+}
+
+// ReadGuestUsage returns the guest's resource usage. hostNICs holds the counters of all host
+// interfaces. If cached is not nil and covers the guest's current disks, it is used instead of
+// querying QEMU.
+func ReadGuestUsage(ctx context.Context, m *Machine, hostNICs map[string]NICStats, cached *DiskStatsSample) (usage GuestUsage, err error) {
+	if usage.ProcessUsage, err = (ProcFS{}).ProcessUsage(m.Guard().QEMUPID()); err != nil {
+		return usage, err
+	}
+	spec := m.Spec()
+	for i := range spec.NICs {
+		var nic *NICStats
+		if stats, ok := hostNICs[spec.TapName(i)]; ok {
+			stats = stats.SwapDirections()
+			nic = &stats
+		}
+		usage.NICs = append(usage.NICs, nic)
+	}
+	var devices []string
+	for i := range spec.Disks {
+		devices = append(devices, fmt.Sprintf("vd%d", spec.DiskSlotNumber(i)))
+	}
+	if cached == nil || !slices.Equal(cached.devices, devices) {
+		cached = &DiskStatsSample{QueriedAt: time.Now(), devices: devices}
+		if cached.stats, err = queryDiskStats(ctx, m.Monitor(), devices); err != nil {
+			return usage, err
+		}
+	}
+	usage.Disks, usage.DiskSample = cached.stats, cached
+	return usage, nil
+}
+
+// DiskStats holds the I/O counters of one disk of a guest.
+type DiskStats struct {
+	ReadBytes, WrittenBytes        int64
+	Reads, Writes, Flushes         int64
+	ReadTime, WriteTime, FlushTime time.Duration // summed over all requests
+	Failed                         int64
+}
+
+// DiskStatsSample holds the counters of a guest's disks from one query of QEMU.
+type DiskStatsSample struct {
+	QueriedAt time.Time
+	devices   []string
+	stats     []DiskStats
+}
+
+// queryDiskStats returns QEMU's I/O counters for the disks with the given device IDs.
+func queryDiskStats(ctx context.Context, monitor qmp.Executor, disks []string) ([]DiskStats, error) {
+	var devices []struct {
+		Device string `json:"qdev"`
+		Stats  struct {
+			ReadBytes     int64 `json:"rd_bytes"`
+			WrittenBytes  int64 `json:"wr_bytes"`
+			Reads         int64 `json:"rd_operations"`
+			Writes        int64 `json:"wr_operations"`
+			Flushes       int64 `json:"flush_operations"`
+			ReadTime      int64 `json:"rd_total_time_ns"`
+			WriteTime     int64 `json:"wr_total_time_ns"`
+			FlushTime     int64 `json:"flush_total_time_ns"`
+			FailedReads   int64 `json:"failed_rd_operations"`
+			FailedWrites  int64 `json:"failed_wr_operations"`
+			FailedFlushes int64 `json:"failed_flush_operations"`
+		} `json:"stats"`
+	}
+	if err := monitor.Execute(ctx, "query-blockstats", nil, &devices); err != nil {
+		return nil, fmt.Errorf("query QEMU's disk statistics: %w", err)
+	}
+	stats := make([]DiskStats, len(disks))
+	for i, disk := range disks {
+		for _, device := range devices {
+			if s := device.Stats; strings.Contains("/"+device.Device+"/", "/"+disk+"/") {
+				stats[i] = DiskStats{
+					ReadBytes: s.ReadBytes, WrittenBytes: s.WrittenBytes, Reads: s.Reads, Writes: s.Writes, Flushes: s.Flushes,
+					ReadTime: time.Duration(s.ReadTime), WriteTime: time.Duration(s.WriteTime), FlushTime: time.Duration(s.FlushTime),
+					Failed: s.FailedReads + s.FailedWrites + s.FailedFlushes,
+				}
+			}
+		}
+	}
+	return stats, nil
 }

@@ -2,10 +2,15 @@ package cloudinit
 
 import (
 	"cmp"
+	"crypto/rand"
+	"crypto/sha512"
 	"net/netip"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/go-crypt/x/crypt"
 )
 
 // CloudInit is the cloud_init section of a guest's spec.
@@ -163,4 +168,29 @@ func (c *CloudInit) StaticAddresses() (addresses []string) {
 		}
 	}
 	return addresses
+}
+
+// cryptHashPattern matches a password hash as stored in /etc/shadow.
+var cryptHashPattern = regexp.MustCompile(`^\$[0-9a-z]+\$[^:\s]+$`)
+
+func isHash(password string) bool { return cryptHashPattern.MatchString(password) }
+
+const cryptAlphabet = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+
+func newSalt() string {
+	salt := make([]byte, 16)
+	_, _ = rand.Read(salt)
+	for i, b := range salt {
+		salt[i] = cryptAlphabet[b&63]
+	}
+	return string(salt)
+}
+
+// cryptRounds is the default number of rounds for "$6$".
+const cryptRounds = 5000
+
+// hashPassword returns the SHA-512 crypt(3) hash ("$6$") of a password, which every Linux accepts
+// in /etc/shadow.
+func hashPassword(password, salt string) string {
+	return "$6$" + salt + "$" + string(crypt.KeySHACrypt(sha512.New, []byte(password), []byte(salt), cryptRounds))
 }

@@ -1,7 +1,9 @@
 package host
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -158,4 +160,111 @@ func parseCPUModels(text string) (names []string) {
 		}
 	}
 	return names
+}
+
+const (
+	// VhostDevice is the vhost-net device, with which the kernel handles a NIC's packets without
+	// QEMU.
+	VhostDevice = "/dev/vhost-net"
+	kvmDevice   = "/dev/kvm"
+	// kernelRetryInterval is the delay before probing a device again that exists but does not work.
+	kernelRetryInterval = time.Minute
+)
+
+// probeKernel adds the capabilities that depend on kernel modules, which may be loaded after the
+// agent has started. The caller must hold probeMu.
+func (p *QEMUProber) probeKernel(caps specs.QEMUCapabilities) specs.QEMUCapabilities {
+	needKVM, needVhost := !caps.KVM.FeaturesKnown() && exists(kvmDevice), !caps.Vhost && exists(VhostDevice)
+	if !needKVM && !needVhost || time.Since(p.lastKernelProbe) < kernelRetryInterval {
+		return caps
+	}
+	p.lastKernelProbe = time.Now()
+	if needKVM {
+		ctx, cancel := context.WithTimeout(context.Background(), qemuProbeTimeout)
+		defer cancel()
+		caps.KVM, _ = probeCPU(ctx, p.program, "kvm") // on failure, guests get BaselineCPU
+	}
+	caps.Vhost = caps.Vhost || canOpen(VhostDevice)
+	return caps
+}
+
+// HasVhost reports whether the kernel has vhost-net. It never waits for QEMU, so it is safe to call
+// during a failover.
+func (p *QEMUProber) HasVhost() bool {
+	return p != nil && p.CachedCapabilities().Vhost && exists(VhostDevice) || canOpen(VhostDevice)
+}
+
+func exists(device string) bool {
+	_, err := os.Stat(device)
+	return err == nil
+}
+
+// canOpen reports whether a device can be opened. Opening it also makes the kernel load its module.
+func canOpen(device string) bool {
+	file, err := os.OpenFile(device, os.O_RDWR, 0)
+	return err == nil && file.Close() == nil
+}
+
+const probeCommands = `{"execute":"qmp_capabilities"}
+{"execute":"query-cpu-model-expansion","arguments":{"type":"static","model":{"name":"max"}}}
+{"execute":"quit"}
+`
+
+// probeCPU starts QEMU without a machine and returns the CPU features that accel supports on this
+// host.
+func probeCPU(ctx context.Context, program, accel string) (specs.CPUSupport, error) {
+	qemu := exec.CommandContext(ctx, program, "-machine", "none", "-accel", accel, "-nodefaults", "-no-user-config", "-display", "none", "-qmp", "stdio")
+	qemu.Stdin = strings.NewReader(probeCommands)
+	var stderr bytes.Buffer
+	qemu.Stderr = &stderr
+	out, err := qemu.Output()
+	if support := parseCPUSupport(out); support.FeaturesKnown() {
+		if accel == "kvm" {
+			support.PhysBits = PhysBits()
+		}
+		return support, nil
+	} else if err == nil {
+		err = errors.New("the answer has no CPU model")
+	}
+	return specs.CPUSupport{}, fmt.Errorf("ask QEMU for the CPU features of %s: %w: %s", accel, err, bytes.TrimSpace(stderr.Bytes()))
+}
+
+// parseCPUSupport extracts the expanded CPU model from the QMP replies.
+func parseCPUSupport(replies []byte) (s specs.CPUSupport) {
+	for line := range bytes.Lines(replies) {
+		var reply struct {
+			Return struct {
+				Model struct{ Props map[string]any }
+			}
+		}
+		err := json.Unmarshal(line, &reply)
+		props := reply.Return.Model.Props
+		if err != nil || props == nil {
+			continue
+		}
+		s.Vendor, _ = props["vendor"].(string)
+		for _, feature := range specs.TrackedCPUFeatures() {
+			if props[feature] == true {
+				s.Features = append(s.Features, feature)
+			}
+		}
+	}
+	return s
+}
+
+// snapshotDrivers are the block drivers that expose a point-in-time view of a disk while the guest
+// keeps writing.
+var snapshotDrivers = []string{"copy-before-write", "snapshot-access"}
+
+// MissingSnapshotBlockDrivers returns the block drivers that snapshots of running guests need and
+// that the QEMU at program lacks. RHEL's QEMU has a driver whitelist that omits them.
+func MissingSnapshotBlockDrivers(ctx context.Context, program string) ([]string, error) {
+	ctx, cancel := context.WithTimeout(ctx, qemuProbeTimeout)
+	defer cancel()
+	out, err := exec.CommandContext(ctx, program, "-drive", "format=help").Output()
+	if err != nil {
+		return nil, fmt.Errorf("ask QEMU for its block drivers (%s -drive format=help): %w", program, err)
+	}
+	supported := strings.Fields(string(out))
+	return slices.DeleteFunc(slices.Clone(snapshotDrivers), func(name string) bool { return slices.Contains(supported, name) }), nil
 }

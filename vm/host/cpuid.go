@@ -1,11 +1,14 @@
 package host
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
+	"sync"
 
 	"vmctl/vm/qmp"
 )
@@ -128,3 +131,19 @@ func CheckCPUCompatibility(saved, target CPUID) error {
 	return fmt.Errorf("%w: the CPU lacks features that the guest has seen: %s. `--cpu auto`, set while the guest is stopped, picks a model that both nodes support",
 		ErrIncompatibleCPU, strings.Join(missing, ", "))
 }
+
+// PhysBits returns this host's physical address width, or 0 if it is unknown.
+var PhysBits = sync.OnceValue(func() (bits int) {
+	file, err := os.Open("/proc/cpuinfo")
+	if err != nil {
+		return 0
+	}
+	defer file.Close()
+	for lines := bufio.NewScanner(file); lines.Scan(); {
+		if key, value, _ := strings.Cut(lines.Text(), ":"); strings.TrimSpace(key) == "address sizes" {
+			_, _ = fmt.Sscan(value, &bits) // bits stays 0 on error
+			break
+		}
+	}
+	return bits
+})

@@ -237,3 +237,89 @@ func (w *ConnTracker) restore(open map[int][]connInfo) {
 		}
 	}
 }
+
+// maxUnconfirmedFrames limits the frames that wait for a confirmation. The detector repeats what is dropped.
+const maxUnconfirmedFrames = 4 * maxCheckedConns
+
+// startInjector returns a function that passes frames to inject without blocking. Frames for clients carry the
+// guest's MAC address, so a host whose copy may have been replaced must not send them: they wait for a call of
+// confirm that began after they were built, and are dropped if it fails. confirm may be nil.
+func startInjector(ctx context.Context, confirm func(context.Context) error, inject func(frame)) (send func([]frame), stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var mu sync.Mutex
+	var waiting []frame
+	wake := make(chan struct{}, 1)
+	var sender sync.WaitGroup
+	sender.Go(func() {
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-wake:
+			}
+			mu.Lock()
+			batch := waiting
+			waiting = nil
+			mu.Unlock()
+			if len(batch) > 0 && confirm(ctx) == nil {
+				for _, f := range batch {
+					inject(f)
+				}
+			}
+		}
+	})
+	send = func(frames []frame) {
+		for _, f := range frames {
+			if f.toGuest || confirm == nil {
+				inject(f)
+				continue
+			}
+			mu.Lock()
+			if len(waiting) < maxUnconfirmedFrames {
+				waiting = append(waiting, f)
+			}
+			mu.Unlock()
+			select {
+			case wake <- struct{}{}:
+			default:
+			}
+		}
+	}
+	return send, func() { cancel(); sender.Wait() }
+}
+
+const (
+	// MaxReplayBytes limits the frames that travel with one checkpoint. They take 1 ms at 1 Gbit/s.
+	MaxReplayBytes = 128 << 10
+	// maxReplayBytesPerConn keeps a download from displacing the replies on other connections. With
+	// many segments in flight, the guest's TCP notices the loss within a few round trips anyway.
+	maxReplayBytesPerConn = 16 << 10
+)
+
+// ReplaySelector chooses, among the buffered frames of one checkpoint, those that the guest's next
+// host sends when it resumes that checkpoint. The zero value is ready for use.
+type ReplaySelector struct {
+	total  int
+	byFlow map[flow]int
+}
+
+// Accept reports whether an Ethernet frame from the guest is to be replayed.
+//
+// The former host may have sent the frame already. Only TCP is sure to discard the duplicate. Pure
+// ACKs are left out too: the probes after a resume elicit a newer one, and a breakDetector would
+// mistake a replayed one for the answer to its probe.
+func (r *ReplaySelector) Accept(frame []byte) bool {
+	if len(frame) > maxReplayBytesPerConn || r.total+len(frame) > MaxReplayBytes {
+		return false
+	}
+	s, ok := parseSegment(frame, len(frame), true)
+	if !ok || s.isPureACK() || r.byFlow[s.flow]+len(frame) > maxReplayBytesPerConn {
+		return false
+	}
+	if r.byFlow == nil {
+		r.byFlow = map[flow]int{}
+	}
+	r.total += len(frame)
+	r.byFlow[s.flow] += len(frame)
+	return true
+}

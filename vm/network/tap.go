@@ -1,12 +1,13 @@
 package network
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"net"
 	"os"
 	"regexp"
+	"slices"
+	"strconv"
 	"syscall"
 
 	"github.com/vishvananda/netlink"
@@ -24,9 +25,6 @@ var (
 	// ErrTapInUse means that a running process has the tap open.
 	ErrTapInUse = errors.New("tap is in use")
 )
-
-// BridgeUplinkAdvice tells the user how to give a bridge an uplink.
-const BridgeUplinkAdvice = `add the host's NIC to it, as described in /usr/share/doc/vmctl/docs/guides/production-hosts.md under "Bridge"`
 
 const tapPrefix = specs.TapPrefix
 
@@ -71,70 +69,6 @@ func AttachTap(tap, bridge, guestMAC string, queues int) (err error) {
 	}()
 	disableIPv6(tap)
 	return joinBridge(tap, master, mac)
-}
-
-// pinBridgeMAC keeps a bridge from adopting the MAC address of a new tap, as it would if it had no
-// port with a lower address. The address must not change, for two reasons:
-//   - Guests have cached the bridge's current address.
-//   - A guest's tap has the same address on both hosts, and a bridge does not forward frames
-//     addressed to its own ports. The other host could therefore not reach a bridge with that
-//     address.
-func pinBridgeMAC(bridge netlink.Link, tap net.HardwareAddr) error {
-	links, err := retryDump(netlink.LinkList)
-	if err != nil {
-		return fmt.Errorf("list the ports: %w", err)
-	}
-	for _, link := range links {
-		if a := link.Attrs(); a.MasterIndex == bridge.Attrs().Index && !managedTapPattern.MatchString(a.Name) && bytes.Compare(a.HardwareAddr, tap) < 0 {
-			return nil
-		}
-	}
-	if err := netlink.LinkSetHardwareAddr(bridge, bridge.Attrs().HardwareAddr); err != nil {
-		return fmt.Errorf("pin the bridge's MAC address: %w", err)
-	}
-	return nil
-}
-
-// maxDumpAttempts limits the retries of a netlink dump that keeps being interrupted.
-const maxDumpAttempts = 20
-
-// retryDump repeats a netlink dump that a concurrent change interrupted, since such a dump may also
-// omit unrelated entries. After maxDumpAttempts it returns the last result without an error.
-func retryDump[T any](list func() ([]T, error)) (all []T, err error) {
-	for range maxDumpAttempts {
-		if all, err = list(); !errors.Is(err, netlink.ErrDumpInterrupted) {
-			return all, err
-		}
-	}
-	return all, nil
-}
-
-func joinBridge(tap string, master netlink.Link, mac net.HardwareAddr) error {
-	link, err := netlink.LinkByName(tap)
-	if err != nil {
-		return err
-	}
-	if err := netlink.LinkSetHardwareAddr(link, mac); err != nil {
-		return fmt.Errorf("set the MAC address: %w", err)
-	}
-	if err := enslave(link, master); err != nil {
-		return err
-	}
-	if err := netlink.LinkSetUp(link); err != nil {
-		return fmt.Errorf("bring the link up: %w", err)
-	}
-	return nil
-}
-
-func enslave(link, master netlink.Link) error {
-	// Give the port the bridge's MTU first, because a bridge takes the smallest MTU of its ports.
-	if err := netlink.LinkSetMTU(link, master.Attrs().MTU); err != nil {
-		return fmt.Errorf("set the MTU: %w", err)
-	}
-	if err := netlink.LinkSetMaster(link, master); err != nil {
-		return fmt.Errorf("add the port to the bridge: %w", err)
-	}
-	return nil
 }
 
 // ReattachTap puts a tap created by AttachTap back on its bridge if it is on none, and reports
@@ -216,18 +150,6 @@ func RemoveTap(tap string) error {
 	return nil
 }
 
-// removeLink deletes a link if it exists.
-func removeLink(name string) error {
-	link, err := netlink.LinkByName(name)
-	if err == nil {
-		err = netlink.LinkDel(link)
-	}
-	if isLinkNotFound(err) {
-		return nil
-	}
-	return err
-}
-
 // CheckTapExists returns an error unless the host has the named tap. It is for taps that the
 // administrator creates, not vmctl.
 func CheckTapExists(name string) error {
@@ -242,37 +164,6 @@ func CheckTapExists(name string) error {
 		return fmt.Errorf("%w: %s is a %s", errNoTap, name, link.Type())
 	}
 	return nil
-}
-
-// CheckBridgeExists returns an error unless the host has the named bridge.
-func CheckBridgeExists(name string) error {
-	if isPrivate(name) {
-		return nil // the bridge of a private network is created on demand
-	}
-	_, err := findBridge(name)
-	return err
-}
-
-func findBridge(name string) (netlink.Link, error) {
-	if isPrivate(name) {
-		return ensurePrivateBridge(name)
-	}
-	link, err := netlink.LinkByName(name)
-	if isLinkNotFound(err) {
-		return nil, fmt.Errorf("%w: %s: create it, and %s", errNoBridge, name, BridgeUplinkAdvice)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("look up bridge %s: %w", name, err)
-	}
-	if link.Type() != "bridge" {
-		return nil, fmt.Errorf("%w: %s is a %s, not a Linux bridge: create one, and %s", errNoBridge, name, link.Type(), BridgeUplinkAdvice)
-	}
-	return link, nil
-}
-
-func isLinkNotFound(err error) bool {
-	var notFound netlink.LinkNotFoundError
-	return errors.As(err, &notFound) || errors.Is(err, unix.ENODEV)
 }
 
 // recreateTap creates a persistent tap, replacing an existing one unless that is in use.
@@ -335,4 +226,85 @@ func withTap(name string, multiqueue bool, do func(fd int) error) error {
 		return fmt.Errorf("open the tap: %w", err)
 	}
 	return do(fd)
+}
+
+// TapWriter sends frames in the name of a guest, through the descriptor with which QEMU uses the
+// tap. The frames therefore pass the NIC's filters, VLAN tagging and rate limit, and the bridge learns
+// from them, whether or not the guest runs.
+type TapWriter struct {
+	tap string
+	fd  int
+}
+
+// OpenTapWriter duplicates a process's descriptor of a tap.
+func OpenTapWriter(pid int, tap string) (w *TapWriter, err error) {
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("open tap %s of process %d: %w", tap, pid, err)
+		}
+	}()
+	pidfd, err := unix.PidfdOpen(pid, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(pidfd)
+	dir := fmt.Sprintf("/proc/%d/fd/", pid)
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, err
+	}
+	for _, entry := range entries {
+		if target, _ := os.Readlink(dir + entry.Name()); target != "/dev/net/tun" {
+			continue
+		}
+		number, _ := strconv.Atoi(entry.Name())
+		fd, err := unix.PidfdGetfd(pidfd, number, 0)
+		if err != nil {
+			return nil, err
+		}
+		var request unix.Ifreq
+		if unix.IoctlIfreq(fd, unix.TUNGETIFF, &request) == nil && request.Name() == tap {
+			return &TapWriter{tap: tap, fd: fd}, nil
+		}
+		_ = unix.Close(fd)
+	}
+	return nil, errors.New("the process does not use it")
+}
+
+// Write sends an Ethernet frame. vnetHeader is the virtio-net header that describes the frame's
+// offloads, or empty if it uses none.
+func (w *TapWriter) Write(vnetHeader, frame []byte) error {
+	size, err := w.vnetHeaderSize()
+	if err == nil {
+		header := make([]byte, size) // the lengths differ only in fields that the kernel ignores
+		copy(header, vnetHeader)
+		_, err = unix.Write(w.fd, append(header, frame...))
+	}
+	if err != nil {
+		return fmt.Errorf("send a frame through tap %s: %w", w.tap, err)
+	}
+	return nil
+}
+
+// vnetHeaderSize returns the header length that QEMU has set for the tap.
+func (w *TapWriter) vnetHeaderSize() (int, error) {
+	var request unix.Ifreq
+	if err := unix.IoctlIfreq(w.fd, unix.TUNGETIFF, &request); err != nil || request.Uint16()&unix.IFF_VNET_HDR == 0 {
+		return 0, err
+	}
+	size, err := unix.IoctlGetUint32(w.fd, unix.TUNGETVNETHDRSZ)
+	return int(size), err
+}
+
+// Close closes the duplicate descriptor.
+func (w *TapWriter) Close() error { return unix.Close(w.fd) }
+
+// BuildAnnouncement returns a frame from which switches learn the location of a MAC address. Like
+// QEMU's announcement it is a RARP request, which needs no IP address.
+func BuildAnnouncement(source net.HardwareAddr) []byte {
+	const minFrameSize = 60
+	broadcast, noAddress := []byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}, make([]byte, 4)
+	request := []byte{0x80, 0x35, 0, 1, 8, 0, 6, 4, 0, 3} // RARP; Ethernet and IPv4, and their address lengths; request
+	data := slices.Concat(broadcast, source, request, source, noAddress, source, noAddress)
+	return append(data, make([]byte, max(minFrameSize-len(data), 0))...)
 }

@@ -9,10 +9,12 @@ import (
 	"maps"
 	"reflect"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"time"
+	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
 
@@ -195,4 +197,128 @@ func (r *normalizer) normalizeScalar(node *yaml.Node, typ reflect.Type, field st
 		r.addProblem(node.Line, "%s: %v", field, err)
 		node.Tag, node.Value = "!!null", "null"
 	}
+}
+
+// missingSpace matches a key whose colon is not followed by an ASCII space. Phone keyboards often
+// insert a non-breaking space.
+var missingSpace = regexp.MustCompile(`^ *(?:- +)?([\w-]+):([^ /\r]+)`)
+
+// yamlErrorHints rewrites messages of the YAML parser into advice.
+var yamlErrorHints = strings.NewReplacer(
+	"mapping values are not allowed in this context", "indent keys of the same level equally, and quote a value that contains a colon followed by a space",
+)
+
+// syntaxHint describes the first common mistake in a file that is not valid YAML, or returns "" if
+// it finds none.
+func syntaxHint(data []byte) string {
+	for i, line := range strings.Split(string(data), "\n") {
+		if !utf8.ValidString(line) {
+			return fmt.Sprintf("line %d: %q is not UTF-8: save the file in that encoding", i+1, strings.TrimSpace(line))
+		}
+		if content := strings.TrimLeft(line, " "); strings.HasPrefix(content, "\t") && strings.TrimSpace(content) != "" {
+			return fmt.Sprintf("line %d: a tab is used for indentation: use spaces instead", i+1)
+		}
+		if m := missingSpace.FindStringSubmatch(line); m != nil {
+			return fmt.Sprintf("line %d: put an ordinary space after the colon: `%s: %s`", i+1, m[1], strings.Trim(m[2], "\u00a0\u202f\u2009"))
+		}
+	}
+	return ""
+}
+
+// secondsSuffix ends the names of duration fields that are stored as numbers.
+const secondsSuffix = "_seconds"
+
+// yamlFields returns the field types of a struct by YAML key.
+func yamlFields(typ reflect.Type) map[string]reflect.Type {
+	known := map[string]reflect.Type{}
+	for i := range typ.NumField() {
+		field := typ.Field(i)
+		name, options, _ := strings.Cut(field.Tag.Get("yaml"), ",")
+		if options == "inline" && field.Type.Kind() == reflect.Struct {
+			maps.Copy(known, yamlFields(field.Type))
+		} else if name != "" && name != "-" {
+			known[name] = field.Type
+		}
+	}
+	return known
+}
+
+// maxListedFields limits the hint for an unknown key: the hint lists a section's valid keys only if
+// there are at most this many.
+const maxListedFields = 10
+
+// suggestField returns a hint to append to the error about an unknown key, or "" if there is none.
+func suggestField(key string, typ, top reflect.Type) string {
+	var similar, elsewhere []string
+	for name := range yamlFields(typ) {
+		if DifferByTypo(key, name) {
+			similar = append(similar, fmt.Sprintf("%q", name))
+		}
+	}
+	for section, fieldType := range yamlFields(top) {
+		if fieldType.Kind() == reflect.Pointer {
+			fieldType = fieldType.Elem()
+		}
+		if fieldType.Kind() != reflect.Struct || fieldType == typ {
+			continue
+		}
+		for name := range yamlFields(fieldType) {
+			if normalizeKey(name) == normalizeKey(key) {
+				elsewhere = append(elsewhere, fmt.Sprintf("`%s: {%s: ...}`", section, name))
+			}
+		}
+	}
+	slices.Sort(similar)
+	slices.Sort(elsewhere)
+	switch {
+	case len(elsewhere) > 0:
+		return "; write " + strings.Join(elsewhere, " or ")
+	case len(similar) > 0:
+		return "; did you mean " + strings.Join(similar, " or ") + "?"
+	case typ != top && len(yamlFields(typ)) <= maxListedFields:
+		return "; it has " + strings.Join(slices.Sorted(maps.Keys(yamlFields(typ))), ", ")
+	}
+	return ""
+}
+
+// normalizeKey ignores common spelling variations: case, "-" for "_", a "_seconds" suffix and a
+// plural "s".
+func normalizeKey(word string) string {
+	word = strings.ReplaceAll(strings.ToLower(word), "-", "_")
+	return strings.TrimSuffix(strings.TrimSuffix(word, secondsSuffix), "s")
+}
+
+// DifferByTypo reports whether two words differ only by a typo: one edit, or two in long words.
+func DifferByTypo(a, b string) bool {
+	a, b = normalizeKey(a), normalizeKey(b)
+	return a == b || editDistance(a, b) <= min(len(a), len(b))/3 && editDistance(a, b) <= 2
+}
+
+// editDistance returns the number of insertions, deletions, substitutions and adjacent swaps that
+// turn a into b. It returns 40 without comparing if either is longer than 40 bytes.
+func editDistance(a, b string) int {
+	if max(len(a), len(b)) > 40 {
+		return 40
+	}
+	distance := make([][]int, len(a)+1)
+	for i := range distance {
+		distance[i] = make([]int, len(b)+1)
+		distance[i][0] = i
+	}
+	for j := range distance[0] {
+		distance[0][j] = j
+	}
+	for i := 1; i <= len(a); i++ {
+		for j := 1; j <= len(b); j++ {
+			changed := 1
+			if a[i-1] == b[j-1] {
+				changed = 0
+			}
+			distance[i][j] = min(distance[i-1][j]+1, distance[i][j-1]+1, distance[i-1][j-1]+changed)
+			if i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1] {
+				distance[i][j] = min(distance[i][j], distance[i-2][j-2]+1)
+			}
+		}
+	}
+	return distance[len(a)][len(b)]
 }

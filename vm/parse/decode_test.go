@@ -3,6 +3,7 @@ package parse
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -112,4 +113,53 @@ func TestNormalizeText(t *testing.T) {
 	if err := DecodeYAML(encodeUTF16(binary.LittleEndian, "\ufeffname: a\r\ncount: 2\r\n"), &w, ErrorHints{}); err != nil || w.Name != "a" || w.Count != 2 {
 		t.Errorf("%+v, %v", w, err)
 	}
+}
+
+// TestProblemsQuoteNoSecret checks that an error about a line with a password does not repeat the
+// password.
+func TestProblemsQuoteNoSecret(t *testing.T) {
+	for _, file := range []string{
+		"user: anna\npassword:hunter2\nname: x\n", "password: hunter2 \xe4\n", "password: *hunter2\n", "password: !!int hunter2\n",
+		"{user: anna, password:hunter2}", "user: anna\nwebhook:https://example.com/hunter2\nname: x\n", "user: anna\nname:https://anna:hunter2@host\nuser: x\n",
+	} {
+		var into struct{ User, Password, Name, Webhook string }
+		if err := DecodeYAML([]byte(file), &into, ErrorHints{}); err == nil || strings.Contains(err.Error(), "hunter") {
+			t.Errorf("%q: %v", file, err)
+		}
+	}
+}
+
+type sample struct {
+	Name  string            `yaml:"name"`
+	Words []string          `yaml:"words"`
+	Tags  map[string]string `yaml:"tags"`
+	Parts []sample          `yaml:"parts"`
+}
+
+func TestAliasesAndMergesAreRead(t *testing.T) {
+	const document = "parts:\n- &a {name: x, words: [y]}\n- {<<: *a, name: z}\n- *a\n"
+	var read, unmarshalled sample
+	if err := DecodeYAML([]byte(document), &read, ErrorHints{}); err != nil {
+		t.Fatal(err)
+	}
+	if err := UnmarshalUntrustedYAML([]byte(document), &unmarshalled); err != nil {
+		t.Fatal(err)
+	}
+	for _, got := range []sample{read, unmarshalled} {
+		if text := fmt.Sprint(got.Parts); text != "[{x [y] map[] []} {z [y] map[] []} {x [y] map[] []}]" {
+			t.Error(text)
+		}
+	}
+}
+
+func FuzzDecodeIsBounded(f *testing.F) {
+	for _, seed := range []string{"", "name: x\nname: y", "parts: &a [{parts: *a}]", "tags: {<<: [{a: b}], c: d}"} {
+		f.Add([]byte(seed))
+	}
+	f.Fuzz(func(t *testing.T, data []byte) {
+		_ = UnmarshalUntrustedYAML(data, new(sample)) // must not panic
+		if err := DecodeYAML(data, new(sample), ErrorHints{}); err != nil && len(err.Error()) > 10_000 {
+			t.Errorf("the error message is %d bytes long", len(err.Error()))
+		}
+	})
 }

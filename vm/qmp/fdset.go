@@ -86,3 +86,10 @@ func WithFile(ctx context.Context, c FDPassingExecutor, f *os.File, use func(pat
 	}
 	return errors.Join(use(fdsetPath(set)), removeFD(ctx, c, set))
 }
+
+// CloseFD closes a descriptor that was passed to QEMU with getfd.
+func CloseFD(ctx context.Context, c Executor, name string) error {
+	return c.Execute(ctx, "closefd", struct {
+		Name string `json:"fdname"`
+	}{name}, nil)
+}

@@ -1,6 +1,7 @@
 package specs
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -59,5 +60,16 @@ func TestInvalidRules(t *testing.T) {
 	}
 	if (NIC{Type: NICUser, VLAN: 20}).checkTrafficRules() == nil {
 		t.Error("a VLAN was accepted for a NIC without a tap")
+	}
+}
+
+func TestRemovingNICRemovesItsAddress(t *testing.T) {
+	s := EditNICs(Spec{NICs: []NIC{{Bridge: "br0"}}}, -1, NIC{Network: "back"})
+	s.CloudInit = &cloudinit.CloudInit{IP: []string{"10.0.0.5/24", "10.1.0.5/24"}, Gateway: "10.0.0.1"}
+	if c := EditNICs(s, 0).CloudInit; fmt.Sprint(c.IP) != "[10.1.0.5/24]" || c.Gateway != "" {
+		t.Errorf("after removing the first NIC: %+v", c)
+	}
+	if c := EditNICs(s, 1).CloudInit; fmt.Sprint(c.IP) != "[10.0.0.5/24]" || c.Gateway != "10.0.0.1" {
+		t.Errorf("after removing the second NIC: %+v", c)
 	}
 }

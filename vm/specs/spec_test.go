@@ -17,7 +17,8 @@ const testUUID = "1b4e28ba-2fa1-11d2-883f-0016d3cca427"
 // fixedHost is a Host without files.
 type fixedHost HostInfo
 
-func (h fixedHost) Info() HostInfo        { return HostInfo(h) }
+func (h fixedHost) Info() HostInfo { return HostInfo(h) }
+
 func (fixedHost) FileStamp(string) string { return "" }
 
 func testHost() fixedHost { return fixedHost{Accel: AccelTCG, CPUs: 4, Memory: 8 * GiB} }
@@ -208,5 +209,46 @@ func TestVirtioOfNewGuests(t *testing.T) {
 		if got := test.requested.WithDefaults(h).WithVirtioForLevel(test.requested, h).Virtio; got != test.want {
 			t.Errorf("%+v: virtio is %q", test, got)
 		}
+	}
+}
+
+func TestParseDiskResize(t *testing.T) {
+	for _, test := range []struct {
+		text string
+		now  Size
+		want Size // 0 if rejected
+	}{
+		{"2G", GiB, 2 * GiB},
+		{"+1G", GiB, 2 * GiB},
+		{" +512 ", MiB, MiB + 512},
+		{"1G", 2 * GiB, GiB}, // rejecting a shrink is up to the caller
+		{"+0", GiB, GiB},
+		{"-1G", GiB, 0},
+		{"+-1G", GiB, 0},
+		{"++1G", GiB, 0},
+		{"", GiB, 0},
+		{"+", GiB, 0},
+		{"1GB", GiB, 0},
+		{"100", GiB, 0},
+		{"+1", GiB, 0},
+		{"2P", GiB, 0},
+		{"+8000P", PiB, 0},
+	} {
+		growth, err := ParseDiskResize(test.text)
+		var got int64
+		if err == nil {
+			got, err = growth.TargetSize(int64(test.now))
+		}
+		if (err == nil) != (test.want != 0) || err == nil && Size(got) != test.want {
+			t.Errorf("%q of %v: %v, %v", test.text, test.now, Size(got), err)
+		}
+	}
+}
+
+func TestWithDiskSizeCopiesTheSpec(t *testing.T) {
+	was := Spec{Disks: []Disk{{Name: "a", Size: MiB}, {Name: "b", Path: "/x"}}}
+	now := was.WithDiskSize(0, int64(GiB)).WithDiskSize(1, int64(GiB))
+	if was.Disks[0].Size != MiB || now.Disks[0].Size != GiB || now.Disks[1].Size != 0 {
+		t.Errorf("%+v became %+v", was.Disks, now.Disks)
 	}
 }

@@ -1,0 +1,205 @@
+package vm
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"vmctl/vm/disk"
+	"vmctl/vm/specs"
+)
+
+// diskArguments returns the QEMU arguments of a disk's block graph: top -> low -> format -> file.
+// top and low are raw pass-through nodes that let the graph change while the guest runs.
+// Replication attaches to top. Disk snapshots and moves to another file replace the child of low.
+func diskArguments(i int, d specs.Disk, file DiskFile, l Layout) []string {
+	// Use the page cache and honour the guest's flushes. That is safe on every file system,
+	// including tmpfs.
+	common := ",cache.direct=off,cache.no-flush=off,discard=unmap"
+	zeroes := ",detect-zeroes=unmap"
+	if d.Preallocate {
+		common, zeroes = ",cache.direct=off,cache.no-flush=off,discard=ignore", ""
+	}
+	node := InitialBlockNodes(i)
+	protocol := disk.ProtocolNode(file.Path)
+	source, sourceOptions := "filename="+escapeOption(file.Path)+",aio=threads", common
+	switch {
+	case disk.IsRBD(file.Path):
+		source = fmt.Sprintf("pool=%s,image=%s,user=%s,conf=%s", protocol["pool"], protocol["image"], protocol["user"], escapeOption(l.CephConfigPath()))
+	case d.IsShared(): // an NFS server would keep a dead host's locks for 90 s or for good
+		source += ",locking=off"
+	}
+	// A host's cache of a shared disk would go stale. A cached write to a full thin pool would be lost.
+	if d.IsShared() || disk.IsDevice(file.Path) {
+		sourceOptions = strings.Replace(common, "direct=off", "direct=on", 1)
+	}
+	line := []string{
+		"-blockdev", fmt.Sprintf("driver=%s,node-name=%s,%s%s", protocol["driver"], node.File, source, sourceOptions),
+		"-blockdev", fmt.Sprintf("driver=%s,node-name=%s,file=%s%s%s", file.Format, node.Format, node.File, common, zeroes),
+		"-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.BelowFilter, node.Format, common),
+	}
+	if d.Bus == specs.BusTPM { // no guest device uses this disk, so it needs -drive, which can refer to an existing child node only in JSON syntax
+		top := fmt.Sprintf(`json:{"driver":"raw","node-name":%q,"file":%q}`, node.Top, node.BelowFilter)
+		return append(line, "-drive", "if=none,id="+tpmDriveID+",file="+escapeOption(top)+common)
+	}
+	return append(line, "-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.Top, node.BelowFilter, common))
+}
+
+// diskDeviceArguments returns the QEMU arguments of the device that uses the i-th disk.
+func diskDeviceArguments(s specs.Spec, i int, l Layout) []string {
+	d, n, top := s.Disks[i], s.DiskSlotNumber(i), InitialBlockNodes(s.DiskSlotNumber(i)).Top
+	rest := fmt.Sprintf("serial=%s,bootindex=%d", escapeOption(d.Name), bootIndex(s, d.Name, i))
+	switch d.Bus {
+	case specs.BusFirmware:
+		// Suspend to RAM (ACPI S3) is disabled, because a suspended guest cannot be checkpointed.
+		// With Secure Boot only the firmware may write the flash.
+		line := []string{"-machine", "pflash0=" + top, "-global", "ICH9-LPC.disable_s3=1"}
+		if s.HasSecureBoot() {
+			line = append(line, "-machine", "smm=on", "-global", "driver=cfi.pflash01,property=secure,value=on")
+		}
+		return line
+	case specs.BusTPM: // use tpm-tis without the Physical Presence Interface (PPI); tpm-crb and PPI have RAM that a saved device state omits
+		return []string{
+			"-chardev", "socket,id=swtpm,path=" + escapeOption(l.TPMSocket()),
+			"-tpmdev", "emulator,id=tpm0,chardev=swtpm", "-device", "tpm-tis,tpmdev=tpm0,ppi=off",
+		}
+	case specs.BusSATA:
+		if s.Protection.Level != specs.ProtectNone { // disable TRIM: QEMU before 10.0.10 hangs if it drains the disk during a TRIM, and the mirror job drops discards anyway
+			rest += ",discard_granularity=0"
+		}
+		return []string{"-device", fmt.Sprintf("ide-hd,id=vd%d,bus=ide.%d,drive=%s,%s", n, s.SATAPort(i), top, rest+","+errorPolicy(s, d))}
+	}
+	// Set num-queues explicitly. QEMU would default to one queue per vCPU, but a device state loads
+	// only into a device with the same number of queues.
+	return []string{"-device", pciDevice(specs.DriverVirtioBlk, fmt.Sprintf("vd%d", n), slotDisk+n, d.Removable) + ",drive=" + top + fmt.Sprintf(",num-queues=%d,", max(s.Queues, 1)) +
+		rest + "," + errorPolicy(s, d) + diskOptions(s)}
+}
+
+// bootIndex returns a device's bootindex. Devices named in Spec.Boot come first; the others keep
+// the default order of disks, then CD-ROMs. An installer therefore boots only while the disk is
+// empty.
+func bootIndex(s specs.Spec, name string, position int) int {
+	rank := slices.Index(s.Boot, name)
+	if rank < 0 {
+		rank = len(s.Boot)
+	}
+	return rank*(specs.MaxDisks+specs.MaxCDROMs) + position + 1
+}
+
+// errorPolicy returns the device options that pause the guest when a disk request fails, so that the
+// guest does not see the error and can fail over. A read error reaches an unprotected guest, which
+// could otherwise never get past a bad sector.
+func errorPolicy(s specs.Spec, d specs.Disk) string {
+	if s.Protection.Level == specs.ProtectNone && !d.IsShared() {
+		return "werror=stop"
+	}
+	return "werror=stop,rerror=stop"
+}
+
+func nicArguments(s specs.Spec, i int, n specs.NIC, o StartOptions) []string {
+	tap, backendOptions, options, i := s.TapName(i), tapOptions(s, i, o), nicOptions(s, i), s.NICSlotNumber(i)
+	var backend strings.Builder
+	switch {
+	case n.Type == specs.NICUser:
+		fmt.Fprintf(&backend, "user,id=n%d", i)
+		for _, text := range n.Forward {
+			if f, err := specs.ParsePortForward(text); err == nil {
+				fmt.Fprintf(&backend, ",hostfwd=%s:%v-:%d", f.Protocol, f.Host, f.Guest)
+			}
+		}
+	case o.NoHostNetwork:
+		fmt.Fprintf(&backend, "hubport,id=n%d,hubid=%d", i, i)
+	default:
+		fmt.Fprintf(&backend, "tap,id=n%d,ifname=%s,script=,downscript=%s", i, escapeOption(tap), backendOptions)
+	}
+	driver := specs.DriverVirtioNet
+	if n.Model == specs.ModelE1000E {
+		driver = n.Model
+	}
+	return []string{
+		"-netdev", backend.String(),
+		// romfile is empty because a saved device state omits option ROMs, so both hosts would need
+		// identical ROM files.
+		"-device", pciDevice(driver, fmt.Sprintf("net%d", i), slotNIC+i, n.Removable) +
+			fmt.Sprintf(",netdev=n%d,mac=%s,romfile=%s", i, n.MAC, options),
+	}
+}
+
+// tapOptions returns the options of the i-th NIC's tap backend.
+func tapOptions(s specs.Spec, i int, o StartOptions) string {
+	options := ",vhost=off"
+	if s.NICHasVhost(i) && !o.NoVhost {
+		options = ",vhost=on"
+	}
+	if n := s.NICQueues(i); n > 1 {
+		options += fmt.Sprintf(",queues=%d", n)
+	}
+	return options
+}
+
+// nicOptions returns the options of the i-th NIC's device. They affect the device state.
+func nicOptions(s specs.Spec, i int) (options string) {
+	if s.NICs[i].Model == specs.ModelE1000E {
+		return ""
+	}
+	if !s.NICHasVhost(i) {
+		return queueOptions(s)
+	}
+	if n := s.NICQueues(i); n > 1 {
+		options = fmt.Sprintf(",mq=on,vectors=%d", 2*n+2)
+	}
+	// Disable the virtio features queue reset and UDP segmentation offload (USO). vhost-net offers
+	// them only from Linux 6.2, so a guest that uses one could not be resumed on a host with an
+	// older kernel.
+	if specs.IsMachineTypeAtLeast(s.Machine, "7.2", "9.2.0") {
+		options += ",queue_reset=off"
+	}
+	if specs.IsMachineTypeAtLeast(s.Machine, "8.2", "9.4.0") {
+		options += ",host_uso=off,guest_uso4=off,guest_uso6=off"
+	}
+	return options + virtioOptions(s)
+}
+
+// virtioOptions returns the options that every virtio device gets. QEMU 10 refuses them as -global.
+func virtioOptions(s specs.Spec) string {
+	if s.Virtio == specs.VirtioLegacy {
+		return ",disable-modern=on"
+	}
+	return ""
+}
+
+// queueOptions returns the options of a disk, or of a NIC without vhost-net. Each pause removes and recreates an
+// ioeventfd for each queue, which costs a guest with frequent checkpoints more than it saves.
+func queueOptions(s specs.Spec) string {
+	if s.Virtio == specs.VirtioLegacy {
+		return ",ioeventfd=off" + virtioOptions(s)
+	}
+	return ""
+}
+
+// diskOptions returns the options of a disk from which the guest may boot. Stable QEMU releases since the fix of
+// CVE-2026-50626 give each queue 1,024 entries. A legacy driver has to accept that size, and SeaBIOS cannot. Any
+// host may get that fix at any time, so the choice does not depend on today's QEMU.
+func diskOptions(s specs.Spec) string {
+	if s.Virtio == specs.VirtioLegacy && s.Firmware != specs.FirmwareUEFI && s.Kernel == "" {
+		return ",ioeventfd=off"
+	}
+	return queueOptions(s)
+}
+
+// serialBusOptions returns the options of the guest agent's virtio-serial bus. With ioeventfd, each pause
+// would remove and recreate one for each of its 64 queues. Neither the guest nor its state shows that option.
+func serialBusOptions(s specs.Spec) string {
+	if s.Virtio == specs.VirtioLegacy {
+		return ",ioeventfd=off,max_ports=2" + virtioOptions(s)
+	}
+	return ",ioeventfd=off"
+}
+
+// rngOptions returns the options of the virtio RNG, which has an ioeventfd since QEMU 7.2.
+func rngOptions(s specs.Spec) string {
+	if specs.IsMachineTypeAtLeast(s.Machine, "7.2", "9.2.0") {
+		return ",ioeventfd=off" + virtioOptions(s)
+	}
+	return virtioOptions(s)
+}

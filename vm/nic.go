@@ -1,0 +1,162 @@
+package vm
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"reflect"
+	"slices"
+	"time"
+
+	"vmctl/vm/guard"
+	"vmctl/vm/host"
+	"vmctl/vm/network"
+	"vmctl/vm/specs"
+)
+
+// WithNewGuestDefaults applies the defaults that only new guests get: hotplug support and MAC
+// anti-spoofing filters. Values set by the user are preserved.
+func WithNewGuestDefaults(s specs.Spec) specs.Spec {
+	s.Hotplug = cmp.Or(s.Hotplug, new(true))
+	s.NICs = slices.Clone(s.NICs)
+	for i, n := range s.NICs {
+		s.NICs[i] = withDefaultNICFilter(n)
+	}
+	return s
+}
+
+// withDefaultNICFilter enables the MAC anti-spoofing filter on a NIC that is on a bridge or a private
+// network and has no filter setting, if the host supports filtering.
+func withDefaultNICFilter(n specs.NIC) specs.NIC {
+	if n.Bridge+n.Network != "" && n.Filter == "" && network.CanLoadNICFilter() {
+		n.Filter = specs.FilterMAC
+	}
+	return n
+}
+
+// InheritNICSettings returns newSpec with unset NIC settings filled in. A NIC that replaces the one
+// at the same index in oldSpec inherits its slot, removability and filter. An added NIC gets the
+// default filter if the guest has hotplug.
+func InheritNICSettings(oldSpec, newSpec specs.Spec) specs.Spec {
+	if reflect.DeepEqual(oldSpec.NICs, newSpec.NICs) {
+		return newSpec
+	}
+	newSpec.NICs = slices.Clone(newSpec.NICs)
+	for i := range newSpec.NICs {
+		switch n := &newSpec.NICs[i]; {
+		case n.Bridge+n.Network == "":
+		case i < len(oldSpec.NICs) && oldSpec.NICs[i].Type == specs.NICBridge:
+			old := oldSpec.NICs[i]
+			if n.Filter, n.Removable = cmp.Or(n.Filter, old.Filter), n.Removable || old.Removable && newSpec.HasHotplug(); len(newSpec.NICs) <= len(oldSpec.NICs) {
+				n.Slot = cmp.Or(n.Slot, old.Slot)
+			}
+		case newSpec.HasHotplug():
+			*n = withDefaultNICFilter(*n)
+		}
+	}
+	return newSpec
+}
+
+// trafficRules returns the traffic rules for the NIC's tap.
+func trafficRules(n specs.NIC) network.NICRules {
+	return network.NICRules{MAC: n.MAC, VLAN: n.VLAN, SourceMACFilter: n.Filter, AllowedSourceIPs: n.IP}
+}
+
+func attachNICs(n TapManager, s specs.Spec, reuse bool, undo *undoList) error {
+	for i, nic := range s.NICs {
+		switch tap := s.TapName(i); nic.Type {
+		case specs.NICBridge:
+			if !reuse || n.CheckTap(tap) != nil {
+				if err := n.Attach(tap, nic.Bridge, nic.MAC, s.NICQueues(i)); err != nil {
+					return fmt.Errorf("nic %d: %w", i, err)
+				}
+			}
+			undo.add(func() error { return n.Remove(tap) })
+		case specs.NICTap:
+			if err := n.CheckTap(tap); err != nil {
+				return fmt.Errorf("nic %d: %w", i, err)
+			}
+		default:
+			continue
+		}
+		if err := n.ApplyNICRules(s.TapName(i), guard.JailUID(s.UUID), trafficRules(nic)); err != nil {
+			return fmt.Errorf("nic %d: %w", i, err)
+		}
+	}
+	return nil
+}
+
+// applyNICRules applies the filter rules of those bridge NICs whose rules differ between the two
+// specs. NICs are matched by MAC address.
+func applyNICRules(oldSpec, newSpec specs.Spec) (err error) {
+	for i, n := range newSpec.NICs {
+		for _, old := range oldSpec.NICs {
+			if old.MAC == n.MAC && n.Type == specs.NICBridge && !reflect.DeepEqual(trafficRules(old), trafficRules(n)) {
+				err = errors.Join(err, trafficRules(n).Apply(newSpec.TapName(i)))
+			}
+		}
+	}
+	return err
+}
+
+// ReattachTaps adds the taps of a running guest back to bridges that have lost them, and returns
+// those bridges. The error names the NICs that remain detached.
+func (p Platform) ReattachTaps(s specs.Spec) (bridges []string, err error) {
+	for i, nic := range s.NICs {
+		if nic.Type != specs.NICBridge {
+			continue
+		}
+		joined, nicErr := p.Network.ReattachToBridge(s.TapName(i), nic.Bridge)
+		if joined {
+			bridges = append(bridges, nic.Bridge)
+			nicErr = trafficRules(nic).AddBridgeVLAN(s.TapName(i))
+		}
+		if nicErr != nil {
+			err = errors.Join(err, fmt.Errorf("nic %d: %w", i, nicErr))
+		}
+	}
+	return bridges, err
+}
+
+// ConnectNICs brings up the links of a machine that was started with StartOptions.NICsDisconnected.
+func (m *Machine) ConnectNICs() error { return setLinks(m.platform.Network, m.Spec(), network.LinkUp) }
+
+func setLinks(n TapManager, s specs.Spec, to network.TapLinkState) error {
+	for i, nic := range s.NICs {
+		if nic.Type == specs.NICBridge {
+			if err := n.SetLink(s.TapName(i), to); err != nil {
+				return fmt.Errorf("nic %d: %w", i, err)
+			}
+		}
+	}
+	return nil
+}
+
+// CanOpenVhost reports whether the running QEMU can open vhost-net for another NIC. QEMU's sandbox
+// contains /dev/vhost-net only if the host had it when QEMU started.
+func (m *Machine) CanOpenVhost() bool {
+	_, err := os.Stat(fmt.Sprintf("/proc/%d/root%s", m.guard.QEMUPID(), host.VhostDevice))
+	return err == nil
+}
+
+const sshProbeTimeout = 2 * time.Second
+
+// AnswersSSH reports whether an SSH server sends its greeting. An open port proves nothing, because QEMU's user
+// networking accepts connections before the guest does.
+func AnswersSSH(ctx context.Context, endpoint string) bool {
+	ctx, cancel := context.WithTimeout(ctx, sshProbeTimeout)
+	defer cancel()
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", endpoint)
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	greeting := make([]byte, len("SSH-"))
+	_, _ = io.ReadFull(conn, greeting)
+	return string(greeting) == "SSH-"
+}
