@@ -145,9 +145,9 @@ func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 		return nil, nil
 	}
 	s, l := r.Spec, r.Layout
-	j := &guard.Jail{User: guard.JailUID(s.UUID), Sockets: l.Runtime, Shown: slices.Clone(p.JailPaths), Devices: []string{"/dev/net/tun"}, Faults: r.Options.Postcopy}
+	j := &guard.Jail{User: guard.JailUID(s.UUID), Sockets: l.Runtime, Visible: slices.Clone(p.JailPaths), Devices: []string{"/dev/net/tun"}, Faults: r.Options.Postcopy}
 	if program, err := filepath.EvalSymlinks(r.Host.QEMU); err == nil {
-		j.Shown = append(j.Shown, guard.JailPathsForProgram(program)...)
+		j.Visible = append(j.Visible, guard.JailPathsForProgram(program)...)
 	}
 	if s.Accel == specs.AccelKVM {
 		j.Devices = append(j.Devices, "/dev/kvm")
@@ -161,7 +161,7 @@ func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 	}
 	for _, path := range append([]string{l.RAMPath(), l.SerialLogPath(), l.CloudInitSeedPath(), l.KernelPath(), l.InitrdPath(), string(l.TPMStateDir())}, r.Options.CDs...) {
 		if _, err := os.Stat(path); err == nil {
-			j.Own = append(j.Own, path)
+			j.Owned = append(j.Owned, path)
 		}
 	}
 	for _, d := range s.Disks {
@@ -171,7 +171,7 @@ func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 		case disk.IsDevice(file.Path):
 			j.Devices = append(j.Devices, file.Path)
 		case file.Path != d.Path:
-			j.Own = append(j.Own, file.Path)
+			j.Owned = append(j.Owned, file.Path)
 		default:
 			needs, needsErr := disk.ResolveReferencedFiles(d.Path, d.Format, r.OtherGuestsDisks)
 			j.AddExternalDisk(d.Path, needs)
@@ -180,7 +180,7 @@ func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 	}
 	j.Uevents = s.HasDevice(hostdev.USB)
 	for _, card := range r.Options.Cards {
-		j.Devices, j.Shown, j.LockMemory = append(j.Devices, card.VFIONodes()...), append(j.Shown, card.Paths...), true
+		j.Devices, j.Visible, j.LockMemory = append(j.Devices, card.VFIONodes()...), append(j.Visible, card.Paths...), true
 	}
 	for _, n := range s.NICs {
 		j.Network = j.Network || n.Type == specs.NICUser

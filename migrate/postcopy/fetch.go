@@ -196,7 +196,7 @@ func (r *reader) receive(size int) ([]byte, error) {
 		return nil, err
 	}
 	data := response.Data
-	if response.Packed {
+	if response.Compressed {
 		var err error
 		if r.decoded, err = r.decoder.DecodeAll(data, r.decoded[:0]); err != nil {
 			return nil, fmt.Errorf("decompress the guest's memory: %w", err)

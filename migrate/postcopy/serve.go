@@ -34,10 +34,10 @@ type readRequest struct {
 	Size   int   `msgpack:"size"`
 }
 
-// readResponse carries a range of memory. Data is compressed with zstd if Packed is set.
+// readResponse carries a range of memory. Data is compressed with zstd if Compressed is set.
 type readResponse struct {
-	Data   []byte `msgpack:"data"`
-	Packed bool   `msgpack:"packed,omitempty"`
+	Data       []byte `msgpack:"data"`
+	Compressed bool   `msgpack:"packed,omitempty"`
 }
 
 // chunkMap has one bit per chunk, which is set if the chunk may contain non-zero data.
@@ -92,7 +92,7 @@ func serveMemory(ctx context.Context, conn *wire.Conn, memory *os.File, onSent f
 			}
 			if request.Size > faultWindow { // smaller requests are page faults
 				if compressed = encoder.EncodeAll(response.Data, compressed[:0]); len(compressed) < request.Size*7/8 {
-					response = readResponse{Data: compressed, Packed: true}
+					response = readResponse{Data: compressed, Compressed: true}
 				}
 				due = throttle(ctx, due, len(response.Data), rateLimit())
 			}

@@ -31,7 +31,7 @@ type header struct {
 	Version int       `json:"version"`
 	ID      string    `json:"id"`
 	Block   int       `json:"block"` // block size in bytes
-	Made    time.Time `json:"made"`
+	Created time.Time `json:"made"`
 	Keys    []keySlot `json:"keys,omitempty"` // empty without encryption
 }
 

@@ -100,7 +100,7 @@ func Init(ctx context.Context, backend Backend, options Options) (*Repository, e
 	if err != nil {
 		return nil, err
 	}
-	h := header{Format: formatName, Version: formatVersion, ID: newID(), Block: blockSize, Made: time.Now().UTC().Truncate(time.Second)}
+	h := header{Format: formatName, Version: formatVersion, ID: newID(), Block: blockSize, Created: time.Now().UTC().Truncate(time.Second)}
 	var master []byte
 	if len(options.Key) > 0 {
 		master = make([]byte, masterKeySize)

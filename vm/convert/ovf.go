@@ -87,26 +87,26 @@ type ovfSection struct {
 }
 
 type ovfItem struct {
-	Resource    int      `xml:"ResourceType"`
-	SubType     string   `xml:"ResourceSubType"`
-	ID          string   `xml:"InstanceID"`
-	OldID       string   `xml:"InstanceId"` // OVF 0.9
-	Connected   string   `xml:"AutomaticAllocation"`
-	Limit       string   `xml:"Limit"`
-	Reservation string   `xml:"Reservation"`
-	Parent      string   `xml:"Parent"`
-	Place       string   `xml:"AddressOnParent"`
-	For         string   `xml:"configuration,attr"` // deployment options that include the item; empty means all
-	Bound       string   `xml:"bound,attr"`
-	Quantity    string   `xml:"VirtualQuantity"`
-	Units       string   `xml:"AllocationUnits"`
-	Host        []string `xml:"HostResource"`
-	Connection  []string `xml:"Connection"`
-	Address     string   `xml:"Address"`
-	MAC         string   `xml:"MACAddress"`     // oVirt only
-	Kind        string   `xml:"Type"`           // oVirt only
-	Sockets     string   `xml:"num_of_sockets"` // oVirt only
-	Cores       string   `xml:"cpu_per_socket"` // oVirt only
+	Resource        int      `xml:"ResourceType"`
+	SubType         string   `xml:"ResourceSubType"`
+	ID              string   `xml:"InstanceID"`
+	OldID           string   `xml:"InstanceId"` // OVF 0.9
+	Connected       string   `xml:"AutomaticAllocation"`
+	Limit           string   `xml:"Limit"`
+	Reservation     string   `xml:"Reservation"`
+	Parent          string   `xml:"Parent"`
+	AddressOnParent string   `xml:"AddressOnParent"`
+	For             string   `xml:"configuration,attr"` // deployment options that include the item; empty means all
+	Bound           string   `xml:"bound,attr"`
+	Quantity        string   `xml:"VirtualQuantity"`
+	Units           string   `xml:"AllocationUnits"`
+	Host            []string `xml:"HostResource"`
+	Connection      []string `xml:"Connection"`
+	Address         string   `xml:"Address"`
+	MAC             string   `xml:"MACAddress"`     // oVirt only
+	Kind            string   `xml:"Type"`           // oVirt only
+	Sockets         string   `xml:"num_of_sockets"` // oVirt only
+	Cores           string   `xml:"cpu_per_socket"` // oVirt only
 }
 
 // CIM resource types of an item.
@@ -248,7 +248,7 @@ func (e ovfEnvelope) addDisks(g *SourceGuest, items []ovfItem, boot []ovfBoot) e
 		controller := controllers[strings.TrimSpace(item.Parent)]
 		bus := controller.bus()
 		buses[bus], parents[item.Parent] = cmp.Or(buses[bus], len(buses)+1), cmp.Or(parents[item.Parent], len(parents)+1)
-		list = append(list, attached{item, bus, buses[bus], parseCount(controller.Address), parents[item.Parent], parseCount(item.Place)})
+		list = append(list, attached{item, bus, buses[bus], parseCount(controller.Address), parents[item.Parent], parseCount(item.AddressOnParent)})
 	}
 	slices.SortStableFunc(list, func(a, b attached) int {
 		return cmp.Or(a.busRank-b.busRank, a.address-b.address, a.first-b.first, a.unit-b.unit)

@@ -19,12 +19,12 @@ var ErrJailUnsupported = errors.New("cannot set up a jail on this host")
 
 // Jail describes the sandbox of a process: its user, and the files, devices and privileges it gets.
 type Jail struct {
-	User    int      `json:"user"`    // UID and GID
-	Own     []string `json:"own"`     // files and directories that are chowned to User, with each directory's direct entries
-	Lent    []string `json:"lent"`    // files that User may write through an ACL; their owner is unchanged
-	Shown   []string `json:"shown"`   // paths that are visible in the jail, with their existing permissions
-	Sockets string   `json:"sockets"` // socket directory, shared with root
-	Devices []string `json:"devices"`
+	User     int      `json:"user"`    // UID and GID
+	Owned    []string `json:"own"`     // files and directories that are chowned to User, with each directory's direct entries
+	Writable []string `json:"lent"`    // files that User may write through an ACL; their owner is unchanged
+	Visible  []string `json:"shown"`   // paths that are visible in the jail, with their existing permissions
+	Sockets  string   `json:"sockets"` // socket directory, shared with root
+	Devices  []string `json:"devices"`
 
 	Network  bool `json:"network"`   // allows sockets other than AF_UNIX
 	LowPorts bool `json:"low_ports"` // allows listening on ports below 1024
@@ -37,10 +37,10 @@ type Jail struct {
 // AddExternalDisk gives the jail access to a user-supplied disk image and to its data and backing
 // files, without changing their owner.
 func (j *Jail) AddExternalDisk(path string, dependencies disk.ReferencedFiles) {
-	j.Lent = append(append(j.Lent, path), dependencies.Writable...)
+	j.Writable = append(append(j.Writable, path), dependencies.Writable...)
 	for _, base := range dependencies.ReadOnly {
 		if isMountable(base) && (!disk.InSameDirectory(base, path) || grantACL(base, j.User, permRead) == nil) {
-			j.Shown = append(j.Shown, base)
+			j.Visible = append(j.Visible, base)
 		}
 	}
 }
@@ -128,14 +128,14 @@ func (j *Jail) grantAccess() error {
 }
 
 func (j *Jail) grantFileAccess() (err error) {
-	for _, path := range j.Own {
+	for _, path := range j.Owned {
 		err = errors.Join(err, chownToUser(path, j.User))
 		entries, _ := os.ReadDir(path)
 		for _, entry := range entries {
 			_ = os.Lchown(filepath.Join(path, entry.Name()), j.User, j.User) // a failure surfaces when the file is opened
 		}
 	}
-	for _, path := range j.Lent {
+	for _, path := range j.Writable {
 		err = errors.Join(err, grantACL(path, j.User, permRead|permWrite))
 	}
 	return err

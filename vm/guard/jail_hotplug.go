@@ -75,10 +75,10 @@ func (m *JailMounter) grantAndMount(path string, user int) (err error) {
 	} else if lent {
 		j.AddExternalDisk(path, needs)
 	} else {
-		j.Own = []string{path}
+		j.Owned = []string{path}
 	}
 	err = j.grantFileAccess()
-	for _, path := range slices.Concat(j.Own, j.Lent, j.Shown) {
+	for _, path := range slices.Concat(j.Owned, j.Writable, j.Visible) {
 		if err == nil {
 			err = m.mountInJail(path)
 		}

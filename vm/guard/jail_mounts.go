@@ -57,7 +57,7 @@ func (j *Jail) buildRoot() error {
 	if err := unix.Mount("jail", root, "tmpfs", unix.MS_NOSUID, "mode=755,size=4m"); err != nil {
 		return fmt.Errorf("mount the jail's root: %w", err)
 	}
-	visible := slices.Concat(systemPaths, j.Shown)
+	visible := slices.Concat(systemPaths, j.Visible)
 	if resolvConf, err := filepath.EvalSymlinks("/etc/resolv.conf"); err == nil && j.Network && filepath.Dir(resolvConf) != "/etc" {
 		visible = append(visible, resolvConf)
 	}
@@ -69,7 +69,7 @@ func (j *Jail) buildRoot() error {
 	if err := unix.Mount("jail", root+configDir, "tmpfs", 0, "mode=755,size=4k"); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("hide %s: %w", configDir, err)
 	}
-	for _, path := range slices.Concat([]string{j.Sockets}, j.Own, j.Lent) {
+	for _, path := range slices.Concat([]string{j.Sockets}, j.Owned, j.Writable) {
 		if err := bindMount(path, root); err != nil {
 			return err
 		}

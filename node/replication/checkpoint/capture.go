@@ -332,7 +332,7 @@ func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (
 // reads the timings in captured.
 func (p *Protector) captureCheckpoint(ctx context.Context, captured *capturedState, outdated bool) (awaitResume func() error, err error) {
 	captured.Outdated = outdated
-	if err := p.sender.CheckPeerHasRoomForRAM(ctx, outdated); err != nil {
+	if err := p.sender.CheckPeerHasSpaceForRAM(ctx, outdated); err != nil {
 		return nil, err
 	}
 	if err := p.precopy(ctx, captured); err != nil {

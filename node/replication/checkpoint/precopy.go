@@ -244,7 +244,7 @@ func (p *Protector) maxThrottle() float64 {
 // guest, and leaves a quarter of the buffer free for the pause.
 func (p *Protector) pass(ctx context.Context, level bufferLevel, outdated bool) (sum memory.CopyStats, flushed bool, err error) {
 	for {
-		if err := p.sender.CheckPeerHasRoomForRAM(ctx, outdated); err != nil {
+		if err := p.sender.CheckPeerHasSpaceForRAM(ctx, outdated); err != nil {
 			return sum, flushed, err
 		}
 		limit := p.bufferLimit(level) / 4 * 3

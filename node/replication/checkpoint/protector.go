@@ -388,7 +388,7 @@ func (p *Protector) ReplicateOverLink(ctx context.Context, dialDisks, dialCheckp
 	if err != nil {
 		return err
 	}
-	if !peer.Memory {
+	if !peer.HasRAM {
 		watch, err := p.markBootable(ctx)
 		if err != nil {
 			return err

@@ -48,7 +48,7 @@ func (g *scriptedOwner) beginResync() error {
 		g.holdMark = holdMarks + uint64(len(g.writeHistory.marks))
 		g.writeHistory.mark(g.holdMark)
 	}
-	if err := g.disks.Send(mirror.KindResyncBegin, &mirror.ResyncBegin{Keep: true}); err != nil {
+	if err := g.disks.Send(mirror.KindResyncBegin, &mirror.ResyncBegin{Preserve: true}); err != nil {
 		return err
 	}
 	// An empty Zero frame is a barrier: its acknowledgement proves that the replica has processed

@@ -22,7 +22,7 @@ func (s *session) handleHold(ctx context.Context, body []byte) error {
 	}
 	s.syncing.Add(1)
 	defer s.syncing.Add(-1)
-	return s.r.beginHold(s.streamID, m.Keep)
+	return s.r.beginHold(s.streamID, m.Preserve)
 }
 
 // queueConsistent passes the owner's end-of-resync message to consistentLoop, so that the flush it
@@ -113,6 +113,6 @@ func (l *link) deliverConsistent(m ResyncEnd) error {
 func (l *link) beginHold(keep bool) {
 	if l.peer.SupportsHold {
 		l.inconsistent = true
-		l.push(frame{KindResyncBegin, &ResyncBegin{Keep: keep}})
+		l.push(frame{KindResyncBegin, &ResyncBegin{Preserve: keep}})
 	}
 }

@@ -9,7 +9,7 @@ import (
 
 // A replica's identity file records one of three states for its disks:
 //   - consistent: as far as the guest can tell, its disks once had this content.
-//   - preserved (Held): a resync is in progress, and the pre-resync undo log has the last
+//   - preserved (PreResyncTime): a resync is in progress, and the pre-resync undo log has the last
 //     consistent content.
 //   - inconsistent: neither of the above.
 
@@ -35,14 +35,14 @@ func (i *ReplicaStateFile) Consistency() ReplicaConsistency {
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	c := ReplicaConsistency{Consistent: i.rec.Whole, HasPreResyncContent: i.rec.Held != 0, Unflushed: i.rec.unflushed != 0 || i.rec.Lost != 0, Crashed: i.rec.crashed}
+	c := ReplicaConsistency{Consistent: i.rec.Consistent, HasPreResyncContent: i.rec.PreResyncTime != 0, Unflushed: i.rec.unflushed != 0 || i.rec.SyncFailedAt != 0, Crashed: i.rec.crashed}
 	switch {
 	case c.HasPreResyncContent:
-		c.Time = time.Unix(0, i.rec.Held)
+		c.Time = time.Unix(0, i.rec.PreResyncTime)
 	case c.Consistent:
-		c.Time = time.Unix(0, i.rec.Until)
+		c.Time = time.Unix(0, i.rec.CurrentUntil)
 	case c.Unflushed:
-		c.Time = time.Unix(0, max(i.rec.unflushed, i.rec.Lost))
+		c.Time = time.Unix(0, max(i.rec.unflushed, i.rec.SyncFailedAt))
 	}
 	return c
 }
@@ -51,7 +51,7 @@ func (i *ReplicaStateFile) Consistency() ReplicaConsistency {
 // earlier content is preserved.
 func (i *ReplicaStateFile) SetConsistent(asOf time.Time) error {
 	return i.update(func(rec *identityRecord) {
-		rec.Whole, rec.Held, rec.Until = true, 0, asOf.UnixNano()
+		rec.Consistent, rec.PreResyncTime, rec.CurrentUntil = true, 0, asOf.UnixNano()
 	})
 }
 
@@ -59,7 +59,7 @@ func (i *ReplicaStateFile) SetConsistent(asOf time.Time) error {
 // the given time, and that the disks themselves are about to become inconsistent.
 func (i *ReplicaStateFile) SetPreResyncContentPreserved(asOf time.Time) error {
 	return i.update(func(rec *identityRecord) {
-		rec.Whole, rec.Held = false, asOf.UnixNano()
+		rec.Consistent, rec.PreResyncTime = false, asOf.UnixNano()
 	})
 }
 
@@ -71,10 +71,10 @@ func (i *ReplicaStateFile) SetInconsistent() error {
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if !i.rec.Whole && i.rec.Held == 0 {
+	if !i.rec.Consistent && i.rec.PreResyncTime == 0 {
 		return nil
 	}
-	i.rec.Whole, i.rec.Held = false, 0
+	i.rec.Consistent, i.rec.PreResyncTime = false, 0
 	if err := i.writeOrRemove(); err != nil {
 		return err
 	}
@@ -94,7 +94,7 @@ func (i *ReplicaStateFile) update(change func(*identityRecord)) error {
 	defer i.mu.Unlock()
 	before := i.rec
 	change(&i.rec)
-	if !i.stale && i.rec.Whole == before.Whole && i.rec.Held == before.Held {
+	if !i.stale && i.rec.Consistent == before.Consistent && i.rec.PreResyncTime == before.PreResyncTime {
 		return nil
 	}
 	if err := i.write(); err != nil {

@@ -88,7 +88,7 @@
 // replies once all data is durable and that log is dropped. The identity file records both states
 // and switches between them in one write.
 //
-//   - ResyncBegin with Keep is sent only while the replica is durably outdated, and InSync is
+//   - ResyncBegin with Preserve is sent only while the replica is durably outdated, and InSync is
 //     called only after the reply to ResyncEnd. A replica that is eligible for failover therefore
 //     has no pre-resync content, and a failover that finds such content was forced by an operator.
 //   - The owner decides whether the content is consistent. After Verify found a difference, or when

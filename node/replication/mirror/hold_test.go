@@ -54,7 +54,7 @@ func newHoldFixture(t *testing.T, limit int64) *holdFixture {
 
 func helloWithHolds() frame {
 	m := hello()
-	m.Holds = true
+	m.AnnouncesResyncs = true
 	return frame{KindHello, m}
 }
 
@@ -123,7 +123,7 @@ func (h *holdFixture) firstByte(t *testing.T) byte {
 func TestHoldOfAReplica(t *testing.T) {
 	const old, mixed = 1, 9
 	whole := []frame{helloWithHolds(), writeFrame(1, 0, old), {KindResyncEnd, &ResyncEnd{ID: 1}}}
-	hold, noKeep := frame{KindResyncBegin, &ResyncBegin{Keep: true}}, frame{KindResyncBegin, &ResyncBegin{}}
+	hold, noKeep := frame{KindResyncBegin, &ResyncBegin{Preserve: true}}, frame{KindResyncBegin, &ResyncBegin{}}
 	for name, c := range map[string]struct {
 		before [][]frame
 		last   []frame
@@ -194,7 +194,7 @@ func TestHoldIsAbandoned(t *testing.T) {
 			}
 			h.runSession(t, append(append([]frame{helloWithHolds()}, fill...), frame{KindResyncEnd, &ResyncEnd{ID: 1}})...)
 			h.fail = c.fail
-			frames := []frame{helloWithHolds(), {KindResyncBegin, &ResyncBegin{Keep: true}}}
+			frames := []frame{helloWithHolds(), {KindResyncBegin, &ResyncBegin{Preserve: true}}}
 			for i := range uint64(16) {
 				frames = append(frames, writeFrame(i+1, int64(i)*4096, 2+byte(i)%2))
 			}
@@ -227,7 +227,7 @@ func TestBacklogKeepsTheOrder(t *testing.T) {
 		}
 		return nil
 	}
-	frames, want := []frame{helloWithHolds(), {KindResyncBegin, &ResyncBegin{Keep: true}}}, make([]byte, 8)
+	frames, want := []frame{helloWithHolds(), {KindResyncBegin, &ResyncBegin{Preserve: true}}}, make([]byte, 8)
 	for id := uint64(1); id < 200; id++ {
 		block := id * 7 % 8
 		want[block] = byte(id)
@@ -319,7 +319,7 @@ func TestKeepaliveDuringSlowLogSync(t *testing.T) {
 	served := make(chan error, 1)
 	go func() { served <- h.Serve(context.Background(), peer) }()
 	go func() {
-		for _, f := range []frame{helloWithHolds(), {KindResyncBegin, &ResyncBegin{Keep: true}}, writeFrame(1, 0, 9)} {
+		for _, f := range []frame{helloWithHolds(), {KindResyncBegin, &ResyncBegin{Preserve: true}}, writeFrame(1, 0, 9)} {
 			_ = owner.Send(f.kind, f.body)
 		}
 	}()
@@ -380,8 +380,8 @@ func TestOwnerAsksToKeepOnlyWhatDoesNotCount(t *testing.T) {
 					}
 				}
 			})
-			if m := <-asked; m.Keep != c.keep {
-				t.Errorf("the hello has Keep=%t, want %t", m.Keep, c.keep)
+			if m := <-asked; m.Preserve != c.keep {
+				t.Errorf("the hello has Preserve=%t, want %t", m.Preserve, c.keep)
 			}
 			must(t, second.owner.Close())
 			<-second.attachErr

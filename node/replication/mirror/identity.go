@@ -43,16 +43,16 @@ type ReplicaStateFile struct {
 type identityRecord struct {
 	ID     []byte   `json:"id"`
 	Boot   string   `json:"boot"`
-	Rests  bool     `json:"rests"`
+	AtRest bool     `json:"rests"`
 	Images []uint64 `json:"images"` // inodes
 
-	Whole bool  `json:"whole,omitempty"` // the content is consistent
-	Until int64 `json:"until,omitempty"` // last time the content was known to be current, in Unix ns
-	Held  int64 `json:"held,omitempty"`  // time of the content preserved during a resync, in Unix ns; 0 if none
+	Consistent    bool  `json:"whole,omitempty"` // the content is consistent
+	CurrentUntil  int64 `json:"until,omitempty"` // last time the content was known to be current, in Unix ns
+	PreResyncTime int64 `json:"held,omitempty"`  // time of the content preserved during a resync, in Unix ns; 0 if none
 
-	// Ordered is set if the guest's flushes were honoured, so that a crash of the host leaves the content consistent.
-	Ordered bool  `json:"ordered,omitempty"`
-	Lost    int64 `json:"lost,omitempty"` // time of a failed sync since the last stream began, in Unix ns
+	// HonoursFlushes is set if the guest's flushes were honoured, so that a crash of the host leaves the content consistent.
+	HonoursFlushes bool  `json:"ordered,omitempty"`
+	SyncFailedAt   int64 `json:"lost,omitempty"` // time of a failed sync since the last stream began, in Unix ns
 
 	crashed   bool  // see ReplicaConsistency.Crashed
 	unflushed int64 // time of the consistent content if the host crashed with unflushed writes
@@ -82,14 +82,14 @@ func OpenReplicaStateFile(files durable.FileSystem, path, bootID string, imagePa
 	case err != nil || len(i.rec.ID) == 0 || !slices.Equal(i.rec.Images, inodes):
 		i.rec = identityRecord{ID: newID()}
 	// The host crashed, so unflushed writes may be lost. The undo log of an unfinished resync
-	// (Held) is always synced and stays valid.
-	case i.rec.Boot != bootID && !i.rec.Rests:
+	// (PreResyncTime) is always synced and stays valid.
+	case i.rec.Boot != bootID && !i.rec.AtRest:
 		previous := i.rec
-		i.rec = identityRecord{ID: newID(), Held: previous.Held, Lost: previous.Lost}
-		if previous.Whole && previous.Ordered {
-			i.rec.Whole, i.rec.Ordered, i.rec.crashed, i.rec.Until = true, true, true, max(previous.Until, written)
-		} else if previous.Whole {
-			i.rec.unflushed = max(previous.Until, written)
+		i.rec = identityRecord{ID: newID(), PreResyncTime: previous.PreResyncTime, SyncFailedAt: previous.SyncFailedAt}
+		if previous.Consistent && previous.HonoursFlushes {
+			i.rec.Consistent, i.rec.HonoursFlushes, i.rec.crashed, i.rec.CurrentUntil = true, true, true, max(previous.CurrentUntil, written)
+		} else if previous.Consistent {
+			i.rec.unflushed = max(previous.CurrentUntil, written)
 		}
 	}
 	// Do not write the file until MarkDirty, so that opening the replica and a failover work on a
@@ -126,7 +126,7 @@ func (i *ReplicaStateFile) RotateContentID() error {
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.rec.ID, i.rec.Rests, i.rec.Whole = newID(), false, false
+	i.rec.ID, i.rec.AtRest, i.rec.Consistent = newID(), false, false
 	return i.writeOrRemove() // on a full disk this removes the file, and MarkDirty recreates it
 }
 
@@ -137,7 +137,7 @@ func (i *ReplicaStateFile) markWritesLost(at time.Time) error {
 		return nil
 	}
 	i.mu.Lock()
-	i.rec.Lost = cmp.Or(i.rec.Lost, at.UnixNano())
+	i.rec.SyncFailedAt = cmp.Or(i.rec.SyncFailedAt, at.UnixNano())
 	i.mu.Unlock()
 	return i.RotateContentID()
 }
@@ -163,7 +163,7 @@ func (i *ReplicaStateFile) RotateContentIDWithoutSync() error {
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.rec.ID, i.rec.Rests, i.rec.Whole, i.stale = newID(), false, false, true
+	i.rec.ID, i.rec.AtRest, i.rec.Consistent, i.stale = newID(), false, false, true
 	if i.closed {
 		return errIdentityClosed
 	}
@@ -189,13 +189,13 @@ func (i *ReplicaStateFile) MarkDirty() (token uint64, err error) {
 			return i.writeToken, err
 		}
 		if tampered {
-			i.rec.ID, i.rec.Whole, i.stale = newID(), false, true
+			i.rec.ID, i.rec.Consistent, i.stale = newID(), false, true
 		}
 	}
-	if !i.rec.Rests && !i.stale && i.rec.Ordered && i.rec.Lost == 0 {
+	if !i.rec.AtRest && !i.stale && i.rec.HonoursFlushes && i.rec.SyncFailedAt == 0 {
 		return i.writeToken, nil
 	}
-	i.rec.Rests, i.rec.Ordered, i.rec.Lost = false, true, 0
+	i.rec.AtRest, i.rec.HonoursFlushes, i.rec.SyncFailedAt = false, true, 0
 	return i.writeToken, i.write()
 }
 
@@ -223,12 +223,12 @@ func (i *ReplicaStateFile) MarkClean(token uint64, asOf time.Time) error {
 			return err
 		}
 	}
-	if i.writeToken != token || i.stale || i.rec.Rests {
+	if i.writeToken != token || i.stale || i.rec.AtRest {
 		return nil
 	}
-	i.rec.Rests = true
-	if i.rec.Whole {
-		i.rec.Until = asOf.UnixNano()
+	i.rec.AtRest = true
+	if i.rec.Consistent {
+		i.rec.CurrentUntil = asOf.UnixNano()
 	}
 	return i.write()
 }

@@ -58,14 +58,14 @@ type DiskInfo struct {
 }
 
 // Hello is the owner's first message on a disk replication stream. Replica is the content ID that
-// the owner expects the replica to have, or empty to accept any. Holds is set if the owner sends
-// ResyncBegin and ResyncEnd, which the previous release does not.
+// the owner expects the replica to have, or empty to accept any. AnnouncesResyncs is set if the owner
+// sends ResyncBegin and ResyncEnd, which the previous release does not.
 type Hello struct {
-	Guest   string
-	Epoch   uint64
-	Disks   []DiskInfo
-	Replica []byte `msgpack:",omitempty"`
-	Holds   bool   `msgpack:",omitempty"`
+	Guest            string
+	Epoch            uint64
+	Disks            []DiskInfo
+	Replica          []byte `msgpack:",omitempty"`
+	AnnouncesResyncs bool   `msgpack:"Holds,omitempty"`
 	// Flushes is set if the owner forwards the guest's flushes. Otherwise the peer acknowledges only durable writes.
 	Flushes bool `msgpack:",omitempty"`
 	// Generation is the ID of the last state that both hosts flushed and recorded in their ledgers,
@@ -145,12 +145,12 @@ type Ack struct {
 	Synced uint64 `msgpack:",omitempty"`
 }
 
-// ResyncBegin starts a resync, during which the replica is inconsistent. If Keep is set and the
+// ResyncBegin starts a resync, during which the replica is inconsistent. If Preserve is set and the
 // replica's current content is consistent, the replica preserves that content in an undo log. If
-// Keep is not set, the replica starts no such log, but keeps a log from an earlier, unfinished
+// Preserve is not set, the replica starts no such log, but keeps a log from an earlier, unfinished
 // resync.
 type ResyncBegin struct {
-	Keep bool
+	Preserve bool `msgpack:"Keep"`
 }
 
 // ResyncEnd ends a resync: the replica is consistent at this position in the stream. The peer

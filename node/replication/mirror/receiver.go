@@ -244,7 +244,7 @@ func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, streamID, 
 			return nil, 0, 0, err
 		}
 	}
-	if !hello.Holds { // an older owner never announces the end of a resync
+	if !hello.AnnouncesResyncs { // an older owner never announces the end of a resync
 		if err := r.dropHold(); err != nil {
 			return nil, 0, 0, err
 		}

@@ -79,7 +79,7 @@ func TestSilentOwnerIsLeft(t *testing.T) {
 					}
 				}()
 				greeting := hello()
-				greeting.Holds = true
+				greeting.AnnouncesResyncs = true
 				must(t, owner.Send(KindHello, greeting))
 				must(t, owner.Send(KindWrite, &Write{ID: 1, Data: []byte("written")}))
 				time.Sleep(c.gone)

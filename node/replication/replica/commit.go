@@ -19,7 +19,7 @@ func (b beginMessage) isBefore(epoch, sequence uint64) bool {
 // admit returns an error if the checkpoint cannot be started or committed now. The caller holds the
 // commit lock.
 func (r *Replica) admit(b beginMessage) error {
-	c, v := r.rec.Commit, r.rec.Void
+	c, v := r.rec.Commit, r.rec.Invalidation
 	switch {
 	case r.promoted:
 		return ErrPromoted
@@ -168,7 +168,7 @@ func (r *Replica) commit(ctx context.Context, s *staged, end *endMessage, commit
 		return fmt.Errorf("flush disks before the commit: %w", err)
 	}
 	next := *r.rec
-	next.Floor, next.Rolling = max(next.Floor, s.begin.Epoch), 0
+	next.Floor, next.RollbackTarget = max(next.Floor, s.begin.Epoch), 0
 	next.Commit = &commit{Begin: s.begin, End: *end, BootID: r.cfg.BootID, BlobData: s.blob}
 	if s.delta == nil {
 		next.Commit.RAM, r.incomingFile = s.ram.name(), ""
@@ -176,7 +176,7 @@ func (r *Replica) commit(ctx context.Context, s *staged, end *endMessage, commit
 		next.Commit.RAM, next.Commit.Delta = r.rec.Commit.RAM, filepath.Base(s.path)
 	}
 	s.sortRuns()
-	next.Before = r.savePrevious(s)
+	next.Previous = r.savePrevious(s)
 	write := r.writeRecord
 	if volatile {
 		write = r.writeVolatile

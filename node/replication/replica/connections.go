@@ -48,10 +48,10 @@ func (in *receiver) receiveNetworkState(b *beginMessage) error {
 	if len(b.Output) > maxOutput {
 		return fmt.Errorf("buffered output of %d bytes: %w", len(b.Output), errProtocol)
 	}
-	list, err := in.receiveConnections(b.KeptConnections, b.Connections)
+	list, err := in.receiveConnections(b.ConnectionsPrefix, b.Connections)
 	b.network.output, b.Output = b.Output, nil
-	b.Connections, b.KeptConnections = list, 0
-	if b.Awaited && b.Held { // a resume breaks no connection, so none has to be found and reset
+	b.Connections, b.ConnectionsPrefix = list, 0
+	if b.OutputAwaitsCommit && b.BuffersOutput { // a resume breaks no connection, so none has to be found and reset
 		b.network.connections, b.Connections = list, nil
 	}
 	return err

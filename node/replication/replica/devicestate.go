@@ -11,7 +11,7 @@ import (
 )
 
 // The device state is sent with every checkpoint. It is mostly zeros and shrinks to about 1/50. A peer that
-// has set ReceiverHandshake.Lines gets it with S2 and XXH3, and an older peer with zstd and SHA-256.
+// has set ReceiverHandshake.AcceptsChangedLines gets it with S2 and XXH3, and an older peer with zstd and SHA-256.
 
 var stateEncoder = sync.OnceValues(func() (*zstd.Encoder, error) {
 	return zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(blobPartSize), zstd.WithLowerEncoderMem(true))
@@ -21,33 +21,33 @@ var stateDecoder = sync.OnceValues(func() (*zstd.Decoder, error) {
 	return zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxBlob))
 })
 
-// packState returns the device state as this peer accepts it, and describes it in end. The result is valid
+// compressState returns the device state as this peer accepts it, and describes it in end. The result is valid
 // until the next call.
-func (s *Sender) packState(state []byte, end *endMessage) []byte {
+func (s *Sender) compressState(state []byte, end *endMessage) []byte {
 	if s.peerAcceptsLines {
-		s.packedState = s2.Encode(s.packedState[:cap(s.packedState)], state)
-		end.BlobSum, end.PackedS2 = fastSum(state), true
-		return s.packedState
+		s.compressedState = s2.Encode(s.compressedState[:cap(s.compressedState)], state)
+		end.BlobSum, end.CompressedS2 = fastSum(state), true
+		return s.compressedState
 	}
 	end.BlobSum = sha256Sum(state)
 	if encoder, err := stateEncoder(); err == nil && s.peerAcceptsCompressedState {
 		if packed := encoder.EncodeAll(state, nil); len(packed) < len(state) {
-			end.Packed = true
+			end.CompressedZstd = true
 			return packed
 		}
 	}
 	return state
 }
 
-// unpackState is the inverse of packState.
-func unpackState(data []byte, end *endMessage) ([]byte, error) {
+// decompressState is the inverse of compressState.
+func decompressState(data []byte, end *endMessage) ([]byte, error) {
 	switch {
-	case end.PackedS2:
+	case end.CompressedS2:
 		if size, err := s2.DecodedLen(data); err != nil || size > maxBlob { // Decode would allocate any announced size
 			return nil, s2.ErrCorrupt
 		}
 		return s2.Decode(nil, data)
-	case end.Packed:
+	case end.CompressedZstd:
 		decoder, err := stateDecoder()
 		if err != nil {
 			return nil, err

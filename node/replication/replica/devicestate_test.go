@@ -8,28 +8,28 @@ import (
 	"testing"
 )
 
-// TestPackState checks for each kind of peer that device state survives a round trip, and that
+// TestCompressState checks for each kind of peer that device state survives a round trip, and that
 // damaged or oversized data is rejected.
-func TestPackState(t *testing.T) {
+func TestCompressState(t *testing.T) {
 	noise := make([]byte, 5000)
 	_, _ = rand.Read(noise)
 	for _, s := range []*Sender{{peerAcceptsCompressedState: true}, {peerAcceptsLines: true}} {
 		for _, blob := range [][]byte{{1}, noise, bytes.Repeat([]byte{1, 0, 0, 0}, 50_000)} {
 			var end endMessage
-			small := bytes.Clone(s.packState(blob, &end))
+			small := bytes.Clone(s.compressState(blob, &end))
 			if len(small) > min(len(blob), 5000)+16 {
 				t.Errorf("%d bytes became %d", len(blob), len(small))
 			}
-			if back, err := unpackState(small, &end); err != nil || !bytes.Equal(back, blob) || !hasSum(back, end.BlobSum) {
+			if back, err := decompressState(small, &end); err != nil || !bytes.Equal(back, blob) || !hasSum(back, end.BlobSum) {
 				t.Errorf("%d bytes were unpacked to %d, %v", len(blob), len(back), err)
 			}
 			small[len(small)/2] ^= 1
-			if back, err := unpackState(small, &end); err == nil && hasSum(back, end.BlobSum) {
+			if back, err := decompressState(small, &end); err == nil && hasSum(back, end.BlobSum) {
 				t.Error("the corruption was not detected")
 			}
 		}
 		var end endMessage
-		if _, err := unpackState(s.packState(make([]byte, maxBlob+1<<20), &end), &end); err == nil {
+		if _, err := decompressState(s.compressState(make([]byte, maxBlob+1<<20), &end), &end); err == nil {
 			t.Errorf("a device state of more than %d bytes was unpacked", maxBlob)
 		}
 	}
@@ -56,7 +56,7 @@ func TestDurableRecordHasOnlySHA256(t *testing.T) {
 }
 
 // TestOlderPeerGetsUncompressedState checks that device state is sent uncompressed to a peer that
-// does not announce Unpacks.
+// does not announce AcceptsCompressedState.
 func TestOlderPeerGetsUncompressedState(t *testing.T) {
 	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 1, 3, cfg.Disks.(testDisks))

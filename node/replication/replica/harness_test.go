@@ -153,7 +153,7 @@ type source struct {
 	disks      testDisks
 	epoch      uint64
 	churn      int  // pages written before and after each pause
-	awaited    bool // marks every checkpoint as Awaited
+	awaited    bool // marks every checkpoint with OutputAwaitsCommit
 }
 
 const ramPages = 64*3 + 7

@@ -42,29 +42,29 @@ type ReceiverHandshake struct {
 	Root     uint64 `msgpack:"root"`     // sequence of the last checkpoint that carried all RAM (a full image)
 	Highest  uint64 `msgpack:"highest"`  // highest checkpoint sequence number seen in the epoch in the Newest field
 	Newest   uint64 `msgpack:"newest"`   // highest epoch seen
-	Memory   bool   `msgpack:"memory"`   // the replica has the checkpoint's RAM
-	// Room is how many bytes of memory the receiver has for a full copy of guest RAM if it discards
+	HasRAM   bool   `msgpack:"memory"`   // the replica has the checkpoint's RAM
+	// SpaceForImage is how many bytes of memory the receiver has for a full copy of guest RAM if it discards
 	// its current copy, or 0 if that is unknown.
-	Room int64 `msgpack:"room,omitempty"`
-	// Listens means that the receiver accepts KindGuestConnections frames.
-	Listens bool `msgpack:"listens,omitempty"`
-	// Extends means that the receiver accepts a connection list as an addition to the previous one,
+	SpaceForImage int64 `msgpack:"room,omitempty"`
+	// AcceptsConnections means that the receiver accepts KindGuestConnections frames.
+	AcceptsConnections bool `msgpack:"listens,omitempty"`
+	// AcceptsConnectionDeltas means that the receiver accepts a connection list as an addition to the previous one,
 	// and buffered output with a checkpoint. Release 0.3.0 does not set it.
-	Extends bool `msgpack:"extends,omitempty"`
-	// Unpacks means that the receiver accepts compressed device state.
-	Unpacks bool `msgpack:"unpacks,omitempty"`
-	// Quick means that the receiver accepts pages compressed with S2.
-	Quick bool `msgpack:"quick,omitempty"`
-	// Drafts means that the receiver accepts pre-copy data for a full memory image.
-	Drafts bool `msgpack:"drafts,omitempty"`
-	// Precopy means that the receiver answers KindListHashes and also accepts pre-copy data for
+	AcceptsConnectionDeltas bool `msgpack:"extends,omitempty"`
+	// AcceptsCompressedState means that the receiver accepts compressed device state.
+	AcceptsCompressedState bool `msgpack:"unpacks,omitempty"`
+	// AcceptsS2 means that the receiver accepts pages compressed with S2.
+	AcceptsS2 bool `msgpack:"quick,omitempty"`
+	// AcceptsFullPrecopy means that the receiver accepts pre-copy data for a full memory image.
+	AcceptsFullPrecopy bool `msgpack:"drafts,omitempty"`
+	// AcceptsPrecopy means that the receiver answers KindListHashes and also accepts pre-copy data for
 	// incremental checkpoints. It also accepts several passes, and new pre-copy
 	// data that replaces earlier data. An older vmctl (release 0.2.0) does not set it.
-	Precopy bool `msgpack:"precopy,omitempty"`
-	// Lines means that the receiver accepts the changed lines of pages, and device state with S2 and XXH3.
+	AcceptsPrecopy bool `msgpack:"precopy,omitempty"`
+	// AcceptsChangedLines means that the receiver accepts the changed lines of pages, and device state with S2 and XXH3.
 	// Release 0.3.0 does not set it.
-	Lines bool `msgpack:"lines,omitempty"`
-	// RAMSize and Spec describe the committed checkpoint. They are sent only together with Precopy.
+	AcceptsChangedLines bool `msgpack:"lines,omitempty"`
+	// RAMSize and Spec describe the committed checkpoint. They are sent only together with AcceptsPrecopy.
 	RAMSize int64  `msgpack:"ram_size,omitempty"`
 	Spec    []byte `msgpack:"spec,omitempty"`
 }
@@ -79,43 +79,43 @@ type beginMessage struct {
 	RunState string `msgpack:"run_state"` // QEMU's run state before the pause
 	Time     int64  `msgpack:"time"`      // wall-clock time of the pause, in Unix nanoseconds
 	Spec     []byte `msgpack:"spec"`      // hash of the spec that the device state belongs to
-	// Needs is the maximum size of a full image in bytes, or 0 if unspecified.
-	Needs int64 `msgpack:"needs,omitempty"`
+	// MaxImageSize is the maximum size of a full image in bytes, or 0 if unspecified.
+	MaxImageSize int64 `msgpack:"needs,omitempty"`
 	// Outdated means that the replica is outdated, so its current image may be discarded to make
 	// space for this checkpoint. Older releases do not set it, so nothing is discarded for them.
 	Outdated bool `msgpack:"outdated,omitempty"`
 	// Connections lists the guest's open network connections; see package vm/network. Older
 	// releases do not send it.
 	Connections []byte `msgpack:"connections,omitempty"`
-	// KeptConnections is the length of the stream's previous list if Connections continues that list, or else 0.
-	KeptConnections int `msgpack:"kept_connections,omitempty"`
+	// ConnectionsPrefix is the length of the stream's previous list if Connections continues that list, or else 0.
+	ConnectionsPrefix int `msgpack:"kept_connections,omitempty"`
 	// Output holds network frames that the guest has sent and that wait for this checkpoint; see package vm.
 	Output  []byte       `msgpack:"output,omitempty"`
 	network networkState // set by the receiver
-	// Awaited means that the guest's buffered network output is waiting for the acknowledgement.
+	// OutputAwaitsCommit means that the guest's buffered network output is waiting for the acknowledgement.
 	// The commit need not survive a reboot of the peer, because the checkpoint's RAM would not.
 	// Older releases commit durably anyway.
-	Awaited bool `msgpack:"awaited,omitempty"`
-	// Held means that the guest's network output after this checkpoint is buffered until the next
+	OutputAwaitsCommit bool `msgpack:"awaited,omitempty"`
+	// BuffersOutput means that the guest's network output after this checkpoint is buffered until the next
 	// checkpoint.
-	Held bool `msgpack:"held,omitempty"`
+	BuffersOutput bool `msgpack:"held,omitempty"`
 	// Round marks a pre-copy round of a guest whose disks must not be rolled back. Older releases do not set it.
 	Round bool `msgpack:"round,omitempty"`
-	// Lost is how far the guest's clock had fallen behind at this checkpoint because of earlier
+	// ClockLag is how far the guest's clock had fallen behind at this checkpoint because of earlier
 	// pauses.
-	Lost time.Duration `msgpack:"lost,omitempty"`
-	// Draft marks pre-copy data: pages sent while the guest runs, ahead of a checkpoint. No KindEnd
+	ClockLag time.Duration `msgpack:"lost,omitempty"`
+	// IsPrecopy marks pre-copy data: pages sent while the guest runs, ahead of a checkpoint. No KindEnd
 	// frame follows these pages, but the KindBegin frame of that checkpoint; see precopy.go.
-	Draft bool `msgpack:"draft,omitempty"`
+	IsPrecopy bool `msgpack:"draft,omitempty"`
 }
 
 // connectionsMessage lists the guest's open network connections. Each checkpoint carries the same
 // list, but this message is sent as soon as the list changes, because a client may be waiting on a
 // connection that the guest accepted after its last checkpoint.
 type connectionsMessage struct {
-	Epoch uint64 `msgpack:"epoch"`
-	Open  []byte `msgpack:"open"`
-	Kept  int    `msgpack:"kept,omitempty"` // see beginMessage.KeptConnections
+	Epoch  uint64 `msgpack:"epoch"`
+	Open   []byte `msgpack:"open"`
+	Prefix int    `msgpack:"kept,omitempty"` // see beginMessage.ConnectionsPrefix
 }
 
 // listHashesMessage requests page hashes of the committed checkpoint's RAM. Afterwards no
@@ -162,11 +162,11 @@ type endMessage struct {
 	Zeros    uint64 `msgpack:"zeros"`
 	Checksum uint64 `msgpack:"checksum"` // memory.ChunkStreamChecksum over the chunks
 	BlobSum  []byte `msgpack:"blob_sum"` // SHA-256 or XXH3-128 of the uncompressed device state
-	// Packed means that the device state was sent compressed. It may be set only if the receiver
-	// has set ReceiverHandshake.Unpacks.
-	Packed bool `msgpack:"packed,omitempty"`
-	// PackedS2 is like Packed, for S2 instead of zstd. It needs ReceiverHandshake.Lines.
-	PackedS2 bool `msgpack:"packed_s2,omitempty"`
+	// CompressedZstd means that the device state was sent compressed. It may be set only if the receiver
+	// has set ReceiverHandshake.AcceptsCompressedState.
+	CompressedZstd bool `msgpack:"packed,omitempty"`
+	// CompressedS2 is like CompressedZstd, for S2 instead of zstd. It needs ReceiverHandshake.AcceptsChangedLines.
+	CompressedS2 bool `msgpack:"packed_s2,omitempty"`
 }
 
 // invalidationMessage reports that the guest was stopped deliberately. No checkpoint up to and

@@ -13,10 +13,10 @@ import (
 // committed alone. The next checkpoint on the same stream continues in the same staging file, and
 // its counts and checksum cover the chunks of both. If a page is sent twice, the last copy wins.
 
-// CheckPeerHasRoomForRAM checks that the peer has enough memory for a full image, before the first
+// CheckPeerHasSpaceForRAM checks that the peer has enough memory for a full image, before the first
 // page is copied. replicaOutdated tells whether the replica is durably outdated, in which case the
 // peer may discard its current image to make space.
-func (s *Sender) CheckPeerHasRoomForRAM(ctx context.Context, replicaOutdated bool) (err error) {
+func (s *Sender) CheckPeerHasSpaceForRAM(ctx context.Context, replicaOutdated bool) (err error) {
 	if s.root != 0 || s.precopyTransfer != nil || s.fullImageSize != 0 || s.stream == nil {
 		return nil
 	}
@@ -45,7 +45,7 @@ func (s *Sender) CheckPeerHasRoomForRAM(ctx context.Context, replicaOutdated boo
 	ctx, end := s.withIdleTimeout(ctx)
 	defer end()
 	b := s.header(sequence, replicaOutdated)
-	b.Needs = size
+	b.MaxImageSize = size
 	return s.withStream(ctx, func() error { return s.offerEmptyImage(b) })
 }
 
@@ -101,7 +101,7 @@ func (s *Sender) SendPreCopy(ctx context.Context, checkpoint OutgoingCheckpoint)
 	err = s.withStream(ctx, func() error {
 		if s.precopyTransfer == nil {
 			s.precopyTransfer = newTransfer(s.header(checkpoint.Sequence, checkpoint.Outdated))
-			s.precopyTransfer.begin.Draft, s.peerHasStalePrecopy = true, false
+			s.precopyTransfer.begin.IsPrecopy, s.peerHasStalePrecopy = true, false
 			s.progress.begin(max(uint64(s.fullImageSize)/memory.PageSize, s.cfg.RAMCopier.Buffer().Pages().Len()+s.cfg.RAMCopier.PendingPages()))
 			if err := s.sendBegin(s.precopyTransfer.begin); err != nil {
 				return err

@@ -10,7 +10,7 @@ import (
 // precopy sends the memory block by block while the guest keeps writing to it.
 func (s *source) precopy() error {
 	s.dirtyPages(4 * ramPages)
-	if err := s.sender.CheckPeerHasRoomForRAM(s.t.Context(), true); err != nil {
+	if err := s.sender.CheckPeerHasSpaceForRAM(s.t.Context(), true); err != nil {
 		return err
 	}
 	for s.copy.CollectDirty(); s.copy.PendingPages() > 0; s.dirtyPages(s.churn) {

@@ -30,11 +30,11 @@ const reverseDeltaDivisor = 8
 var errReverseDeltaTooLarge = errors.New("too many pages changed")
 
 // savePrevious saves the pages that checkpoint s is about to overwrite, so that the committed
-// checkpoint can still be resumed afterwards. It returns the entry for record.Before, or nil if
+// checkpoint can still be resumed afterwards. It returns the entry for record.Previous, or nil if
 // that checkpoint is not retained. The caller holds the commit lock and has not yet committed s.
 func (r *Replica) savePrevious(s *staged) *commit {
 	c := r.rec.Commit
-	if s.delta == nil || c == nil || s.begin.Awaited {
+	if s.delta == nil || c == nil || s.begin.OutputAwaitsCommit {
 		return nil
 	}
 	previous := *c
@@ -66,12 +66,12 @@ func (r *Replica) writeReverseDelta(s *staged, previous *commit) (err error) {
 	return errors.Join(err, file.Close())
 }
 
-// removeReverseDelta removes the saved pages that allowed a revert to the checkpoint old.Before.
+// removeReverseDelta removes the saved pages that allowed a revert to the checkpoint old.Previous.
 func (r *Replica) removeReverseDelta(old *record) {
-	if old.Before == nil {
+	if old.Previous == nil {
 		return
 	}
-	if err := r.files.remove(r.ramPath(old.Before.Delta)); err != nil {
+	if err := r.files.remove(r.ramPath(old.Previous.Delta)); err != nil {
 		r.cfg.Log.Warn("cannot remove the reverse delta of an earlier checkpoint", "guest", r.cfg.Name, "error", err)
 	}
 }
@@ -95,7 +95,7 @@ func (r *Replica) revertToPrevious() error {
 	if err := r.recoverIfBroken(); err != nil {
 		return err
 	}
-	previous := r.rec.Before
+	previous := r.rec.Previous
 	switch {
 	case !r.promoted:
 		return fmt.Errorf("the replica has not been promoted: %w", ErrNoCheckpoint)
@@ -108,7 +108,7 @@ func (r *Replica) revertToPrevious() error {
 		return fmt.Errorf("%w: %w", ErrNoCheckpoint, err)
 	}
 	next := *r.rec
-	next.Commit, next.Before = previous, nil
+	next.Commit, next.Previous = previous, nil
 	if err := r.writeRecord(&next); err != nil {
 		if errors.Is(err, errRecordUncertain) {
 			r.broken = err
@@ -160,8 +160,8 @@ func (s *staged) sortRuns() {
 
 // oldestSequence returns the oldest checkpoint that the disks must be able to roll back to.
 func (r *record) oldestSequence() uint64 {
-	if r.Before != nil {
-		return r.Before.Begin.Sequence
+	if r.Previous != nil {
+		return r.Previous.Begin.Sequence
 	}
 	return r.Commit.Begin.Sequence
 }
@@ -169,7 +169,7 @@ func (r *record) oldestSequence() uint64 {
 // ramFiles returns the names of the record's files in the RAM directory.
 func (r *record) ramFiles() []string {
 	var names []string
-	for _, c := range []*commit{r.Commit, r.Before} {
+	for _, c := range []*commit{r.Commit, r.Previous} {
 		if c != nil {
 			names = append(names, c.RAM, c.Delta)
 		}

@@ -51,7 +51,7 @@ func TestRevertToPrevious(t *testing.T) {
 // TestFailedRevertChangesNothing checks that a revert without a usable reverse delta, or without a
 // promotion, leaves the last checkpoint intact.
 func TestFailedRevertChangesNothing(t *testing.T) {
-	undo := func(r *Replica) string { return r.ramPath(r.rec.Before.Delta) }
+	undo := func(r *Replica) string { return r.ramPath(r.rec.Previous.Delta) }
 	for name, spoil := range map[string]func(*testing.T, Config, *Replica) *Replica{
 		"gone": func(t *testing.T, cfg Config, r *Replica) *Replica {
 			if err := os.Remove(undo(r)); err != nil {
@@ -103,14 +103,14 @@ func TestReverseDeltaIsBounded(t *testing.T) {
 	src.attach(r)
 	src.churn = 2
 	src.mustCheckpoint()
-	if r.rec.Before != nil {
+	if r.rec.Previous != nil {
 		t.Error("a full image has a reverse delta")
 	}
-	if src.mustCheckpoint(); r.rec.Before == nil {
+	if src.mustCheckpoint(); r.rec.Previous == nil {
 		t.Fatal("a delta has no reverse delta")
 	}
 	src.dirtyPages(2000)
-	if src.mustCheckpoint(); r.rec.Before != nil {
+	if src.mustCheckpoint(); r.rec.Previous != nil {
 		t.Error("a delta of all RAM has a reverse delta")
 	}
 	files, err := os.ReadDir(cfg.RAMDir)

@@ -72,10 +72,10 @@ func (r *Replica) fenceLocked(epoch uint64) error {
 }
 
 // store durably writes next as the replica's record. It does nothing unless next raises the lowest
-// accepted epoch (Floor), or starts or ends a disk rollback (Rolling). The caller holds the commit
+// accepted epoch (Floor), or starts or ends a disk rollback (RollbackTarget). The caller holds the commit
 // lock.
 func (r *Replica) store(next *record) error {
-	if r.rec.Floor >= next.Floor && r.rec.Rolling == next.Rolling {
+	if r.rec.Floor >= next.Floor && r.rec.RollbackTarget == next.RollbackTarget {
 		return nil
 	}
 	if err := r.writeRecord(next); err != nil {
@@ -111,7 +111,7 @@ func (r *Replica) Promote(ctx context.Context, newEpoch uint64) (Checkpoint, err
 		RAMPath: r.ramPath(c.RAM), RAMSize: c.Begin.RAMSize, DeviceState: c.BlobData, DiskPaths: r.cfg.DiskPaths,
 		RunState: c.Begin.RunState, Time: c.Begin.Time, SpecHash: c.Begin.Spec,
 		Connections: slices.Concat(c.Begin.Connections, c.Begin.network.connections, r.connections), Output: c.Begin.network.output,
-		OutputBuffered: c.Begin.Held, ClockLag: c.Begin.Lost, IsMigrationRound: c.Begin.Round}, nil
+		OutputBuffered: c.Begin.BuffersOutput, ClockLag: c.Begin.ClockLag, IsMigrationRound: c.Begin.Round}, nil
 }
 
 // resumable returns the committed checkpoint if all of its parts are available. The record's
@@ -119,8 +119,8 @@ func (r *Replica) Promote(ctx context.Context, newEpoch uint64) (Checkpoint, err
 func (r *Replica) resumable(newEpoch uint64) (*commit, error) {
 	c := r.rec.Commit
 	switch {
-	case c == nil && r.rec.Void != nil:
-		return nil, fmt.Errorf("%w: %s", ErrInvalidated, r.rec.Void.Reason)
+	case c == nil && r.rec.Invalidation != nil:
+		return nil, fmt.Errorf("%w: %s", ErrInvalidated, r.rec.Invalidation.Reason)
 	case c == nil:
 		return nil, ErrNoCheckpoint
 	case newEpoch <= c.Begin.Epoch:
@@ -178,13 +178,13 @@ func (r *Replica) rollBack() error {
 }
 
 // rollTo rolls all disks back to a checkpoint. A power cut must not leave the rollback partly done,
-// so rollTo first makes the undo logs durable, then records the intent in record.Rolling, and only
+// so rollTo first makes the undo logs durable, then records the intent in record.RollbackTarget, and only
 // then changes a disk. It clears the intent before the guest runs, so the guest's new writes are
 // never rolled back.
 func (r *Replica) rollTo(sequence uint64) error {
 	setRolling := func(rolling uint64) error {
 		next := *r.rec
-		next.Rolling = rolling
+		next.RollbackTarget = rolling
 		return r.store(&next)
 	}
 	if err := r.cfg.Disks.Rollback(sequence, func() error { return setRolling(sequence) }); err != nil {
@@ -195,11 +195,11 @@ func (r *Replica) rollTo(sequence uint64) error {
 
 // resumeRollback completes an interrupted rollback.
 func (r *Replica) resumeRollback() error {
-	if r.rec.Rolling == 0 || r.rolledBack {
+	if r.rec.RollbackTarget == 0 || r.rolledBack {
 		return nil
 	}
-	if err := r.rollTo(r.rec.Rolling); err != nil {
-		return fmt.Errorf("finish the rollback of the disks to %d: %w", r.rec.Rolling, err)
+	if err := r.rollTo(r.rec.RollbackTarget); err != nil {
+		return fmt.Errorf("finish the rollback of the disks to %d: %w", r.rec.RollbackTarget, err)
 	}
 	return nil
 }
@@ -229,11 +229,11 @@ func (r *Replica) invalidate(epoch, sequence uint64, reason string) error {
 		return err
 	}
 	next := *r.rec
-	if v := next.Void; v == nil || (beginMessage{Epoch: v.Epoch, Sequence: v.Sequence}).isBefore(epoch, sequence) {
-		next.Void = &invalidationMessage{Epoch: epoch, Sequence: sequence, Reason: reason[:min(len(reason), maxText)]}
+	if v := next.Invalidation; v == nil || (beginMessage{Epoch: v.Epoch, Sequence: v.Sequence}).isBefore(epoch, sequence) {
+		next.Invalidation = &invalidationMessage{Epoch: epoch, Sequence: sequence, Reason: reason[:min(len(reason), maxText)]}
 	}
 	if c := next.Commit; c != nil && !(beginMessage{Epoch: epoch, Sequence: sequence}).isBefore(c.Begin.Epoch, c.Begin.Sequence) {
-		next.Commit, next.Before = nil, nil
+		next.Commit, next.Previous = nil, nil
 	}
 	if err := r.writeRecord(&next); err != nil {
 		if errors.Is(err, errRecordUncertain) {
@@ -243,7 +243,7 @@ func (r *Replica) invalidate(epoch, sequence uint64, reason string) error {
 	}
 	old := r.rec
 	r.rec = &next
-	if next.Commit == nil && next.Rolling == 0 { // the undo logs would otherwise grow to the size of the disks
+	if next.Commit == nil && next.RollbackTarget == 0 { // the undo logs would otherwise grow to the size of the disks
 		if err := r.cfg.Disks.DropMarkers(max(sequence, sequence+1)); err != nil {
 			r.cfg.Log.Warn("cannot shorten the disks' undo log", "guest", r.cfg.Name, "error", err)
 		}

@@ -54,7 +54,7 @@ type receiver struct {
 }
 
 // inPrecopy reports whether the open transfer is pre-copy data.
-func (in *receiver) inPrecopy() bool { return in.open && in.begin.Draft }
+func (in *receiver) inPrecopy() bool { return in.open && in.begin.IsPrecopy }
 
 func (in *receiver) run(ctx context.Context) error {
 	ready, err := in.replica.ready(ctx)
@@ -86,8 +86,8 @@ func (r *Replica) ready(ctx context.Context) (ReceiverHandshake, error) {
 	if err := r.recoverIfBroken(); err != nil {
 		return ReceiverHandshake{}, err
 	}
-	ready := ReceiverHandshake{Floor: r.floor.Load(), Newest: r.highestStarted.Epoch, Highest: r.highestStarted.Sequence, Memory: r.hasMemory, Room: r.spaceForImage(),
-		Listens: true, Extends: true, Unpacks: true, Quick: true, Drafts: true, Precopy: true, Lines: true}
+	ready := ReceiverHandshake{Floor: r.floor.Load(), Newest: r.highestStarted.Epoch, Highest: r.highestStarted.Sequence, HasRAM: r.hasMemory, SpaceForImage: r.spaceForImage(),
+		AcceptsConnections: true, AcceptsConnectionDeltas: true, AcceptsCompressedState: true, AcceptsS2: true, AcceptsFullPrecopy: true, AcceptsPrecopy: true, AcceptsChangedLines: true}
 	observe := func(epoch, sequence uint64) {
 		if (beginMessage{Epoch: ready.Newest, Sequence: ready.Highest}).isBefore(epoch, sequence) {
 			ready.Newest, ready.Highest = epoch, sequence
@@ -98,7 +98,7 @@ func (r *Replica) ready(ctx context.Context) (ReceiverHandshake, error) {
 		ready.RAMSize, ready.Spec = c.Begin.RAMSize, c.Begin.Spec
 		observe(ready.Epoch, ready.Sequence)
 	}
-	if v := r.rec.Void; v != nil {
+	if v := r.rec.Invalidation; v != nil {
 		observe(v.Epoch, v.Sequence)
 	}
 	return ready, nil
@@ -142,10 +142,10 @@ func (in *receiver) handleBegin(ctx context.Context, body []byte) error {
 	if err := in.receiveNetworkState(&b); err != nil {
 		return err
 	}
-	if !b.Draft {
+	if !b.IsPrecopy {
 		in.replica.inRounds.Store(b.Round)
 	}
-	if in.inPrecopy() && !b.Draft {
+	if in.inPrecopy() && !b.IsPrecopy {
 		return in.continueFromPrecopy(ctx, b)
 	}
 	if err := in.abandonPrecopy(); err != nil {
@@ -236,7 +236,7 @@ func (in *receiver) handleConnections(ctx context.Context, body []byte) error {
 	if in.open && !in.inPrecopy() {
 		return fmt.Errorf("connections inside a checkpoint: %w", errProtocol)
 	}
-	list, err := in.receiveConnections(m.Kept, m.Open)
+	list, err := in.receiveConnections(m.Prefix, m.Open)
 	if err != nil {
 		return err
 	}

@@ -21,17 +21,17 @@ import (
 // record is the complete durable state of a replica. It is stored in one file that is replaced by
 // rename, so its fields are always consistent with each other.
 type record struct {
-	Floor  uint64               `msgpack:"floor"` // lowest ownership epoch that the replica accepts
-	Void   *invalidationMessage `msgpack:"void"`
-	Commit *commit              `msgpack:"commit"`
-	Before *commit              `msgpack:"before,omitempty"` // previous checkpoint; its Delta file holds the pages that Commit overwrote
-	// Rolling is the checkpoint that a promotion is rolling all disks back to, or 0. While it is
+	Floor        uint64               `msgpack:"floor"` // lowest ownership epoch that the replica accepts
+	Invalidation *invalidationMessage `msgpack:"void"`
+	Commit       *commit              `msgpack:"commit"`
+	Previous     *commit              `msgpack:"before,omitempty"` // previous checkpoint; its Delta file holds the pages that Commit overwrote
+	// RollbackTarget is the checkpoint that a promotion is rolling all disks back to, or 0. While it is
 	// set, no disk may be used until the rollback is complete.
-	Rolling uint64 `msgpack:"rolling,omitempty"`
-	// Beside means that this record is superseded by a record on tmpfs, which is updated without
+	RollbackTarget uint64 `msgpack:"rolling,omitempty"`
+	// Superseded means that this record is superseded by a record on tmpfs, which is updated without
 	// disk syncs; see volatile.go. Older releases ignore the field and treat the checkpoint's
 	// memory as lost.
-	Beside bool `msgpack:"beside,omitempty"`
+	Superseded bool `msgpack:"beside,omitempty"`
 }
 
 // commit describes a committed checkpoint.
@@ -58,7 +58,7 @@ const (
 // encode serializes a durable record. It has only SHA-256 sums, so that every release can read it.
 func (r *record) encode() ([]byte, error) {
 	portable := *r
-	portable.Commit, portable.Before = r.Commit.withSHA256(), r.Before.withSHA256()
+	portable.Commit, portable.Previous = r.Commit.withSHA256(), r.Previous.withSHA256()
 	return portable.encodeAs(recordMagic, sha256Sum)
 }
 
@@ -101,10 +101,10 @@ func decodeRecord(data []byte) (*record, error) {
 	if err := wire.Decode(body, &r); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRecordDamaged, err)
 	}
-	if r.Commit == nil && r.Before != nil {
+	if r.Commit == nil && r.Previous != nil {
 		return nil, fmt.Errorf("%w: it has a previous checkpoint but no current checkpoint", ErrRecordDamaged)
 	}
-	for _, c := range []*commit{r.Commit, r.Before} {
+	for _, c := range []*commit{r.Commit, r.Previous} {
 		if c == nil {
 			continue
 		}

@@ -159,7 +159,7 @@ func (r *Replica) load() error {
 	if err != nil {
 		return err
 	}
-	if r.volatile = false; rec.Beside {
+	if r.volatile = false; rec.Superseded {
 		rec = r.readVolatile(rec)
 	}
 	r.rec, r.hasMemory = rec, false

@@ -50,7 +50,7 @@ func newTransfer(b beginMessage) *transfer {
 func (s *Sender) header(sequence uint64, outdated bool) beginMessage {
 	b := beginMessage{Epoch: s.cfg.Epoch, Sequence: sequence, Base: s.base, Root: s.root, Outdated: outdated, RAMSize: s.cfg.RAMCopier.Image().Size(), Spec: s.cfg.SpecHash}
 	if s.root == 0 {
-		b.Base, b.Root, b.Needs = 0, sequence, s.fullImageSize
+		b.Base, b.Root, b.MaxImageSize = 0, sequence, s.fullImageSize
 	}
 	return b
 }
@@ -74,8 +74,8 @@ func (s *Sender) send(ctx context.Context, out OutgoingCheckpoint) (SendStats, e
 	ctx, end := s.withIdleTimeout(ctx)
 	defer end()
 	b := s.header(out.Sequence, out.Outdated)
-	b.RunState, b.Time, b.Awaited, b.Held = out.RunState, out.Time, out.OutputAwaitsCommit, out.OutputBuffered
-	b.Lost, b.Round = out.ClockLag, out.IsMigrationRound
+	b.RunState, b.Time, b.OutputAwaitsCommit, b.BuffersOutput = out.RunState, out.Time, out.OutputAwaitsCommit, out.OutputBuffered
+	b.ClockLag, b.Round = out.ClockLag, out.IsMigrationRound
 	pages, flow := s.cfg.RAMCopier.Buffer().Pages().Len(), s.precopyTransfer
 	if flow == nil {
 		flow = newTransfer(b)
@@ -119,7 +119,7 @@ func (s *Sender) SendGuestNetworkConnections(ctx context.Context, connections []
 	defer cancel()
 	kept, rest := s.connectionsToSend(connections)
 	err := s.withStream(ctx, func() error {
-		return s.stream.Send(KindGuestConnections, connectionsMessage{Epoch: s.cfg.Epoch, Open: rest, Kept: kept})
+		return s.stream.Send(KindGuestConnections, connectionsMessage{Epoch: s.cfg.Epoch, Open: rest, Prefix: kept})
 	})
 	if err != nil {
 		return fmt.Errorf("send the guest's connections: %w", err)
@@ -146,7 +146,7 @@ func (s *Sender) offerEmptyImage(b beginMessage) error {
 // transmit writes the frames of a checkpoint and returns the size of the device state as sent.
 func (s *Sender) transmit(ctx context.Context, out OutgoingCheckpoint, flow *transfer) (stateBytes int, err error) {
 	b := flow.begin
-	b.KeptConnections, b.Connections = s.connectionsToSend(out.Connections)
+	b.ConnectionsPrefix, b.Connections = s.connectionsToSend(out.Connections)
 	if s.peerExtendsConnections {
 		b.Output = out.Output
 	}
@@ -158,7 +158,7 @@ func (s *Sender) transmit(ctx context.Context, out OutgoingCheckpoint, flow *tra
 	}
 	s.progress.pages.Store(s.progress.total.Load())
 	end := endMessage{Epoch: b.Epoch, Sequence: b.Sequence, Chunks: flow.Chunks, Pages: flow.Pages, Zeros: flow.ZeroPages, Checksum: flow.Checksum}
-	blob := s.packState(out.DeviceState, &end) // meanwhile the peer processes the pages
+	blob := s.compressState(out.DeviceState, &end) // meanwhile the peer processes the pages
 	for off := 0; off < len(blob); off += blobPartSize {
 		part := blob[off:min(off+blobPartSize, len(blob))]
 		if err := s.stream.Send(KindDeviceState, blobMessage{Epoch: b.Epoch, Sequence: b.Sequence, Offset: int64(off), Data: part}); err != nil {

@@ -56,14 +56,14 @@ type Sender struct {
 	peerHighest                uint64      // highest sequence that the peer has seen
 	peerSpace                  int64       // bytes that the peer has for a full image; 0 if unknown
 	peerAcceptsConnections     bool        // the peer accepts lists of the guest's open network connections
-	peerExtendsConnections     bool        // see ReceiverHandshake.Extends
+	peerExtendsConnections     bool        // see ReceiverHandshake.AcceptsConnectionDeltas
 	sentConnections            []byte      // see connectionsToSend
 	peerAcceptsCompressedState bool        // the peer accepts compressed device state
 	peerAcceptsS2              bool        // the peer accepts pages compressed with S2
 	peerAcceptsFullPrecopy     bool        // the peer accepts pre-copy data before a checkpoint that carries all RAM
 	peerAcceptsPrecopy         bool        // the peer accepts pre-copy data before any checkpoint
-	peerAcceptsLines           bool        // see ReceiverHandshake.Lines
-	packedState                []byte      // buffer of packState
+	peerAcceptsLines           bool        // see ReceiverHandshake.AcceptsChangedLines
+	compressedState            []byte      // buffer of compressState
 	peerHasImage               bool        // the peer keeps its current image while a new full image arrives
 	fullImageSize              int64       // size of the next full image, once it is known to fit on the peer
 	wantFull                   bool        // an incremental checkpoint was refused or grew too large, so all RAM must be sent
@@ -155,10 +155,10 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (ReceiverHandshake, 
 		return ready, fmt.Errorf("attach to the replica: the replica is at epoch %d and this node at %d: %w", max(ready.Floor, ready.Epoch), s.cfg.Epoch, errStaleEpoch)
 	}
 	s.reconcile(ready)
-	s.peerSpace, s.peerAcceptsConnections, s.peerAcceptsCompressedState, s.peerAcceptsS2 = ready.Room, ready.Listens, ready.Unpacks, ready.Quick
-	s.peerAcceptsFullPrecopy, s.peerAcceptsPrecopy, s.peerHasImage, s.fullImageSize = ready.Drafts, ready.Precopy, ready.Memory, 0
-	s.peerAcceptsLines, s.peerExtendsConnections, s.sentConnections = ready.Lines, ready.Extends, nil
-	fits := ready.Epoch == s.cfg.Epoch && ready.Memory && ready.RAMSize == s.cfg.RAMCopier.Image().Size() && bytes.Equal(ready.Spec, s.cfg.SpecHash)
+	s.peerSpace, s.peerAcceptsConnections, s.peerAcceptsCompressedState, s.peerAcceptsS2 = ready.SpaceForImage, ready.AcceptsConnections, ready.AcceptsCompressedState, ready.AcceptsS2
+	s.peerAcceptsFullPrecopy, s.peerAcceptsPrecopy, s.peerHasImage, s.fullImageSize = ready.AcceptsFullPrecopy, ready.AcceptsPrecopy, ready.HasRAM, 0
+	s.peerAcceptsLines, s.peerExtendsConnections, s.sentConnections = ready.AcceptsChangedLines, ready.AcceptsConnectionDeltas, nil
+	fits := ready.Epoch == s.cfg.Epoch && ready.HasRAM && ready.RAMSize == s.cfg.RAMCopier.Image().Size() && bytes.Equal(ready.Spec, s.cfg.SpecHash)
 	if s.root == 0 && s.peerAcceptsPrecopy && fits && !s.wantFull {
 		s.resetToFull()
 		return ready, s.adopt(ctx, ready)
@@ -169,7 +169,7 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (ReceiverHandshake, 
 // reconcile determines whether the last checkpoint was committed and whether the replica still
 // holds the RAM that the next incremental checkpoint builds on.
 func (s *Sender) reconcile(ready ReceiverHandshake) {
-	same := ready.Epoch == s.cfg.Epoch && ready.Memory
+	same := ready.Epoch == s.cfg.Epoch && ready.HasRAM
 	if ready.Newest == s.cfg.Epoch {
 		s.peerHighest = max(s.peerHighest, ready.Highest)
 	}
@@ -177,7 +177,7 @@ func (s *Sender) reconcile(ready ReceiverHandshake) {
 	s.resolvePending(arrived)
 	if s.root != 0 && !(same && ready.Root == s.root && ready.Sequence >= s.base) {
 		s.cfg.Log.Info("the replica does not have the base of the next delta; sending a full image", "root", s.root, "base", s.base,
-			"replica_root", ready.Root, "replica_sequence", ready.Sequence, "replica_memory", ready.Memory)
+			"replica_root", ready.Root, "replica_sequence", ready.Sequence, "replica_memory", ready.HasRAM)
 		s.resetToFull()
 	}
 }

@@ -38,15 +38,15 @@ func (r *Replica) spaceForImage() int64 {
 // memory (SpareMemory is negative), the checkpoint is refused, and the previous RAM is discarded
 // once the replica is outdated. The caller holds the commit lock.
 func (r *Replica) ensureMemory(b beginMessage) error {
-	if r.cfg.SpareMemory == nil || b.Base == 0 && b.Needs <= 0 {
+	if r.cfg.SpareMemory == nil || b.Base == 0 && b.MaxImageSize <= 0 {
 		return nil
 	}
 	free := r.cfg.SpareMemory()
-	if b.Base != 0 && free >= 0 || b.Base == 0 && b.Needs <= free {
+	if b.Base != 0 && free >= 0 || b.Base == 0 && b.MaxImageSize <= free {
 		return nil
 	}
 	available := r.spaceForImage()
-	fits := b.Base == 0 && b.Needs <= available && free >= 0
+	fits := b.Base == 0 && b.MaxImageSize <= available && free >= 0
 	if b.Outdated && r.hasMemory && (fits || free < 0) {
 		r.discardImage(free < 0)
 	}
@@ -56,7 +56,7 @@ func (r *Replica) ensureMemory(b beginMessage) error {
 	if b.Base != 0 {
 		return fmt.Errorf("%w: this host is short of memory", errNoMemory)
 	}
-	return fmt.Errorf("%w: the image needs %d MiB and %d MiB are available", errNoMemory, b.Needs>>20, max(0, free)>>20)
+	return fmt.Errorf("%w: the image needs %d MiB and %d MiB are available", errNoMemory, b.MaxImageSize>>20, max(0, free)>>20)
 }
 
 // freeMemoryAfterFailure discards the outdated image if a full image failed because memory ran out,

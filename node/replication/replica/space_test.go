@@ -32,7 +32,7 @@ func replicaWithSpareMemory(t *testing.T, spare *int64) (Config, *source, *Repli
 func (s *source) checkpointOutdated(outdated bool) (uint64, SendStats, error) {
 	s.t.Helper()
 	s.dirtyPages(s.churn)
-	if err := s.sender.CheckPeerHasRoomForRAM(context.Background(), outdated); err != nil {
+	if err := s.sender.CheckPeerHasSpaceForRAM(context.Background(), outdated); err != nil {
 		return 0, SendStats{}, err
 	}
 	out := s.pause()
@@ -64,8 +64,8 @@ func TestOneImageAtATime(t *testing.T) {
 			spare = c.spare
 			l, _ := dial(r)
 			ready, err := src.sender.Attach(t.Context(), l)
-			if want := max(1, c.spare+initial.AllocatedRAMBytes); err != nil || ready.Room != want {
-				t.Errorf("capacity for an image: %d, want %d, %v", ready.Room, want, err)
+			if want := max(1, c.spare+initial.AllocatedRAMBytes); err != nil || ready.SpaceForImage != want {
+				t.Errorf("capacity for an image: %d, want %d, %v", ready.SpaceForImage, want, err)
 			}
 			n, sent, err := src.checkpointOutdated(c.outdated)
 			if !errors.Is(err, c.want) || err == nil && !sent.Full {

@@ -92,7 +92,7 @@ const memoryCheckBytes = 64 << 20
 // overwrites the same file.
 func (s *staged) checkSize(added int64) error {
 	switch {
-	case s.delta == nil && s.begin.Draft:
+	case s.delta == nil && s.begin.IsPrecopy:
 	case s.bytes > s.begin.RAMSize+s.begin.RAMSize/8+memory.MaxChunkSize:
 		return fmt.Errorf("%d bytes for %d of RAM: %w", s.bytes, s.begin.RAMSize, errDamaged)
 	case s.delta != nil && s.spareMemory != nil && s.bytes%memoryCheckBytes < added && s.spareMemory() < memoryCheckBytes:
@@ -121,11 +121,11 @@ func (s *staged) verify(end *endMessage) error {
 		return fmt.Errorf("received %d chunks, %d data pages and %d zero pages, expected %d, %d and %d: %w",
 			s.chunks, s.pages, s.zeros, end.Chunks, end.Pages, end.Zeros, errDamaged)
 	}
-	blob, err := unpackState(s.blob, end)
+	blob, err := decompressState(s.blob, end)
 	if err != nil {
 		return fmt.Errorf("device state of %d bytes: %w: %w", len(s.blob), errDamaged, err)
 	}
-	if s.blob, end.Packed, end.PackedS2 = blob, false, false; !hasSum(s.blob, end.BlobSum) {
+	if s.blob, end.CompressedZstd, end.CompressedS2 = blob, false, false; !hasSum(s.blob, end.BlobSum) {
 		return fmt.Errorf("device state of %d bytes: %w", len(s.blob), errDamaged)
 	}
 	return nil

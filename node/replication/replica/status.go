@@ -34,8 +34,8 @@ func (r *Replica) Status(ctx context.Context) (Status, error) {
 	}
 	defer r.release()
 	s := Status{MinAcceptedEpoch: r.floor.Load()}
-	if r.rec.Void != nil && r.rec.Commit == nil {
-		s.InvalidReason = r.rec.Void.Reason
+	if r.rec.Invalidation != nil && r.rec.Commit == nil {
+		s.InvalidReason = r.rec.Invalidation.Reason
 	}
 	s.IncomingRAMPath = r.incomingPath()
 	c := r.rec.Commit

@@ -274,7 +274,7 @@ func TestDamagedRecordIsNotTrusted(t *testing.T) {
 }
 
 func FuzzRecord(f *testing.F) {
-	for _, r := range []*record{{}, {Floor: 3, Void: &invalidationMessage{Epoch: 2, Reason: "off"}},
+	for _, r := range []*record{{}, {Floor: 3, Invalidation: &invalidationMessage{Epoch: 2, Reason: "off"}},
 		{Commit: &commit{RAM: "a.ram", Begin: beginMessage{RAMSize: 4096}, End: endMessage{BlobSum: emptySum}}}} {
 		data, err := r.encode()
 		if err != nil {

@@ -17,7 +17,7 @@ func (r *Replica) volatilePath() string { return r.ramPath(r.fileName(beginMessa
 // canCommitVolatile reports whether a staged checkpoint can be committed with a record on tmpfs,
 // which needs no sync. The caller holds the commit lock.
 func (r *Replica) canCommitVolatile(s *staged) bool {
-	return s.begin.Awaited && s.delta != nil && s.begin.Epoch == r.rec.Floor && r.rec.Rolling == 0
+	return s.begin.OutputAwaitsCommit && s.delta != nil && s.begin.Epoch == r.rec.Floor && r.rec.RollbackTarget == 0
 }
 
 // writeRecord writes next as the durable record, which supersedes any record on tmpfs.
@@ -56,7 +56,7 @@ func (r *Replica) switchToVolatile() error {
 	}
 	pointer, noMemory := *r.rec, *r.rec.Commit
 	noMemory.BootID = ""
-	pointer.Commit, pointer.Before, pointer.Beside = &noMemory, nil, true
+	pointer.Commit, pointer.Previous, pointer.Superseded = &noMemory, nil, true
 	if err := r.files.writeRecord(r.cfg.Dir, &pointer); err != nil {
 		return err
 	}
@@ -67,7 +67,7 @@ func (r *Replica) switchToVolatile() error {
 // readVolatile returns the volatile record that a durable record points to. If there is no volatile
 // record from this boot, readVolatile returns the durable record, which has no memory.
 func (r *Replica) readVolatile(durable *record) *record {
-	durable.Beside = false
+	durable.Superseded = false
 	rec, err := readRecordFile(r.volatilePath())
 	if err == nil && (rec.Commit == nil || rec.Commit.BootID != r.cfg.BootID || rec.Floor != durable.Floor) {
 		err = errors.New("its record is from an earlier boot")
