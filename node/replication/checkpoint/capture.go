@@ -39,95 +39,68 @@ type Stats struct {
 	wasted time.Duration // how long a failed checkpoint paused or throttled the guest
 }
 
+// linkStage says how far the checkpoints on one link have brought the replica. A link passes through
+// the stages in order, and skips the middle two unless output buffering needs another checkpoint.
+type linkStage int
+
+const (
+	// awaitingFirstCheckpoint means that nothing has been committed on this link. The first checkpoint
+	// carries all of guest memory and would delay output for too long, so output is not buffered yet.
+	awaitingFirstCheckpoint linkStage = iota
+	// awaitingBufferedCheckpoint means that output is buffered, but the newest checkpoint is older than that.
+	awaitingBufferedCheckpoint
+	// markingInSync means that MarkReplicaInSync runs in the background, because buffered output needs
+	// checkpoints meanwhile. The peer must not discard its current checkpoint for them.
+	markingInSync
+	// markedInSync means that MarkReplicaInSync has returned.
+	markedInSync
+)
+
+// loopState is what checkpointLoop remembers from one checkpoint to the next.
+type loopState struct {
+	stage         linkStage
+	previousPause time.Time // of the last committed checkpoint
+	skippingSince time.Time // when the first checkpoint that was skipped after that one began
+	overruns      int       // how many of the skipped checkpoints exceeded a limit
+}
+
 // checkpointLoop takes checkpoints one after another until ctx ends or the link fails.
 func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Duration) error {
-	synced, gated := false, false
-	take := p.checkpoint
-	var syncResult chan error // receives the result of a MarkReplicaInSync call in progress
 	ctx, cancel := context.WithCancel(ctx)
-	var syncCall sync.WaitGroup
-	defer syncCall.Wait() // otherwise the replica could be marked in sync after the link has closed
+	var marking sync.WaitGroup
+	defer marking.Wait() // otherwise the replica could be marked in sync after the link has closed
 	defer cancel()
+	marked := make(chan error, 1)
 	p.sentConnections, p.mirrorCheck = nil, mirrorCheck{}
-	buffering := p.config.Output == nil
-	var previousPause, skippingSince time.Time
-	failures := 0
+	var loop loopState
 	for {
 		began := time.Now()
-		p.timing.yields = p.config.PauseSerializer.shouldYield(&p.timing, p.output.isWaiting(), began) && p.pace().Interval == 0
-		p.output = waitingOutput{}
-		p.buffersOutput = buffering
-		report, err := take(ctx)
-		if errors.Is(err, errTooBusy) {
-			p.recordTooBusy(began)
-		}
-		overrun := errors.Is(err, errPauseExpired) || errors.Is(err, errTooBusy) || errors.Is(err, errOverflow)
-		transient := overrun || errors.Is(err, mirror.ErrNotInSync) || errors.Is(err, ErrCaptureNotReady)
-		if err != nil && !transient {
+		committed, next, err := p.attemptCheckpoint(ctx, &loop, began, interval)
+		if err != nil {
 			return err
 		}
-		p.timing.add(report)
-		if overrun || !transient {
-			p.setStrain(describeStrain(report, err, p.timing.pause, p.timing.cost, interval(), p.budget(), !p.copy.HasDirtyTracker()))
-		}
-		next := func() time.Time {
-			return p.timing.next(began, p.output, interval(), p.pace().Interval, p.budget())
-		}
-		if transient {
-			if skippingSince.IsZero() {
-				skippingSince = began
-			}
-			if buffering && isOutputStarved(p, skippingSince) {
-				return fmt.Errorf("the guest's output has waited too long for a checkpoint: %w", err)
-			}
-			// The skipped checkpoint's pages are sent with the next checkpoint. One cause is a
-			// discard in the guest, which triggers a brief resync of part of a disk.
-			p.log.Info("checkpoint skipped", "reason", err)
-			if overrun {
-				failures++
-			}
-			retry := time.Now().Add(max(backoff(report.wasted, max(failures, 1)), min(interval(), checkpointRetryInterval)-time.Since(began)))
-			next = func() time.Time { return retry }
-		} else {
-			if !previousPause.IsZero() {
-				report.SincePrevious = report.Time.Sub(previousPause)
-			}
-			previousPause, skippingSince, failures = report.Time, time.Time{}, 0
-			p.publishReport(report)
-		}
-		if !buffering && !transient {
-			// Output buffering starts only after the first checkpoint, which carries all of guest
-			// memory and would delay output for too long.
-			needsCheckpoint, err := p.config.Output.StartBuffering(ctx)
-			if err != nil {
+		switch {
+		case committed && loop.stage == awaitingFirstCheckpoint:
+			if loop.stage, err = p.afterFirstCheckpoint(ctx); err != nil {
 				return err
 			}
-			if buffering, gated = true, needsCheckpoint; needsCheckpoint {
+			if loop.stage == awaitingBufferedCheckpoint {
 				continue
 			}
+		case committed && loop.stage == awaitingBufferedCheckpoint:
+			loop.stage = markingInSync
+			marking.Go(func() { marked <- p.config.MarkReplicaInSync(ctx) })
 		}
-		if !synced && !transient {
-			synced = true
-			// Buffered output needs checkpoints, so run the MarkReplicaInSync callback in the background and
-			// keep taking them.
-			if gated {
-				syncResult = make(chan error, 1)
-				take = func(ctx context.Context) (Stats, error) { return takeCheckpoint(ctx, p, nil) }
-				syncCall.Go(func() { syncResult <- p.config.MarkReplicaInSync(ctx) })
-			} else if err := p.config.MarkReplicaInSync(ctx); err != nil {
-				return err
-			}
-		}
-		if syncResult != nil {
+		if loop.stage == markingInSync {
 			p.output.add(began)
 			// Wait here rather than in waitForNextCheckpoint, which could start a switchover before
 			// the MarkReplicaInSync call has returned.
 			select {
-			case err := <-syncResult:
+			case err := <-marked:
 				if err != nil {
 					return err
 				}
-				syncResult, take = nil, p.checkpoint
+				loop.stage = markedInSync
 			case <-time.After(time.Until(next())):
 				continue
 			}
@@ -136,6 +109,67 @@ func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Dur
 			return err
 		}
 	}
+}
+
+// afterFirstCheckpoint starts output buffering, if the guest has any, and returns the next stage. Unless
+// buffering needs another checkpoint first, it marks the replica in sync.
+func (p *Protector) afterFirstCheckpoint(ctx context.Context) (linkStage, error) {
+	if p.config.Output != nil {
+		if needsCheckpoint, err := p.config.Output.StartBuffering(ctx); needsCheckpoint || err != nil {
+			return awaitingBufferedCheckpoint, err
+		}
+	}
+	return markedInSync, p.config.MarkReplicaInSync(ctx)
+}
+
+// attemptCheckpoint takes one checkpoint, or skips it for a reason that may pass. next returns when the
+// following attempt is due. An error closes the link to the peer.
+func (p *Protector) attemptCheckpoint(
+	ctx context.Context, loop *loopState, began time.Time, interval func() time.Duration,
+) (committed bool, next func() time.Time, err error) {
+	p.timing.yields = p.config.PauseSerializer.shouldYield(&p.timing, p.output.isWaiting(), began) && p.pace().Interval == 0
+	p.output = waitingOutput{}
+	p.buffersOutput = p.config.Output == nil || loop.stage != awaitingFirstCheckpoint
+	var report Stats
+	if loop.stage == markingInSync {
+		report, err = takeCheckpoint(ctx, p, nil)
+	} else {
+		report, err = p.checkpoint(ctx)
+	}
+	if errors.Is(err, errTooBusy) {
+		p.recordTooBusy(began)
+	}
+	overrun := errors.Is(err, errPauseExpired) || errors.Is(err, errTooBusy) || errors.Is(err, errOverflow)
+	skipped := overrun || errors.Is(err, mirror.ErrNotInSync) || errors.Is(err, ErrCaptureNotReady)
+	if err != nil && !skipped {
+		return false, nil, err
+	}
+	p.timing.add(report)
+	if overrun || !skipped {
+		p.setStrain(describeStrain(report, err, p.timing.pause, p.timing.cost, interval(), p.budget(), !p.copy.HasDirtyTracker()))
+	}
+	if !skipped {
+		if !loop.previousPause.IsZero() {
+			report.SincePrevious = report.Time.Sub(loop.previousPause)
+		}
+		loop.previousPause, loop.skippingSince, loop.overruns = report.Time, time.Time{}, 0
+		p.publishReport(report)
+		return true, func() time.Time { return p.timing.next(began, p.output, interval(), p.pace().Interval, p.budget()) }, nil
+	}
+	if loop.skippingSince.IsZero() {
+		loop.skippingSince = began
+	}
+	if p.buffersOutput && isOutputStarved(p, loop.skippingSince) {
+		return false, nil, fmt.Errorf("the guest's output has waited too long for a checkpoint: %w", err)
+	}
+	// The skipped checkpoint's pages are sent with the next checkpoint. One cause is a
+	// discard in the guest, which triggers a brief resync of part of a disk.
+	p.log.Info("checkpoint skipped", "reason", err)
+	if overrun {
+		loop.overruns++
+	}
+	retry := time.Now().Add(max(backoff(report.wasted, max(loop.overruns, 1)), min(interval(), checkpointRetryInterval)-time.Since(began)))
+	return false, func() time.Time { return retry }, nil
 }
 
 // FailClosedOutputBuffer is an output buffer that may keep holding packets after the link to the
