@@ -20,12 +20,6 @@ const (
 	WitnessAssumesGate        UnsafeProtocolVariant = "witness-assumes-gate"    // the witness takes every guest for gated
 )
 
-// UnsafeVariants lists all unsafe variants of the protocol.
-var UnsafeVariants = []UnsafeProtocolVariant{
-	LeaseFromReceipt, TimerStopsOnSuspend, LeaseEnforcedWithoutGuard, ForgetfulWitness, PingTargetAsTiebreaker,
-	NoArbiter, UnconfirmedFence, StaleHeartbeatAccepted, GateOpensUnanswered, WitnessAssumesGate,
-}
-
 // extendFromReceipt implements the unsafe variant LeaseFromReceipt: a lease starts when its
 // acknowledgement arrives, rather than when the heartbeat was sent.
 func (w *world) extendFromReceipt(i int, ev ha.Event) {

@@ -10,7 +10,6 @@ import (
 type Event interface{ event() }
 
 // Tick reports the passing of time, so that the planner can apply its timeouts.
-// RecoveryPlanner.NextTickAt returns when the next Tick is due.
 type Tick struct{}
 
 // GuestStateReport reports the full current state of one guest and replaces any earlier report. The

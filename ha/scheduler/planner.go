@@ -3,7 +3,6 @@ package scheduler
 import (
 	"slices"
 	"sort"
-	"time"
 
 	"vmctl/ha"
 )
@@ -192,32 +191,6 @@ func (p *RecoveryPlanner) reconcile() {
 	}
 	p.startReady()
 	p.planFailback()
-}
-
-// NextTickAt returns the time by which the caller must send the next Tick, or 0 if none is needed.
-func (p *RecoveryPlanner) NextTickAt() (next ha.Time) {
-	sooner := func(at ha.Time) {
-		if at > p.now && (next == 0 || at < next) {
-			next = at
-		}
-	}
-	for _, g := range p.guests {
-		switch g.phase {
-		case waiting:
-			for _, d := range []time.Duration{p.timing.FailoverTimeout, p.timing.PriorityTimeout, p.timing.DependencyTimeout} {
-				sooner(g.since + ha.Time(d))
-			}
-		case backOff:
-			sooner(g.until)
-		case running:
-			sooner(g.since + ha.Time(p.timing.StableAfter))
-			if g.healthySince != 0 {
-				sooner(g.healthySince + ha.Time(p.failbackDelay(g)))
-			}
-		}
-	}
-	sooner(p.failbackRetryAt)
-	return next
 }
 
 func (p *RecoveryPlanner) find(id ha.GuestID) *guest {

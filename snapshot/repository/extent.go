@@ -48,9 +48,6 @@ func BytesSource(data []byte) SparseSource {
 	return denseSource{bytes.NewReader(data), int64(len(data))}
 }
 
-// ReaderSource returns a SparseSource of size bytes that reads r and reports no holes.
-func ReaderSource(r io.ReaderAt, size int64) SparseSource { return denseSource{r, size} }
-
 type denseSource struct {
 	io.ReaderAt
 	size int64

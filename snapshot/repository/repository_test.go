@@ -87,7 +87,7 @@ func TestCopyWithin(t *testing.T) {
 	r = got(Open(t.Context(), backend, Options{Threads: 1}))(t)
 	stream := got(r.OpenStream(t.Context(), s.ID, "disk"))(t)
 	w := got(r.BeginSnapshot(t.Context(), nil))(t)
-	must(t, w.AddStream(t.Context(), "disk", stream.Size(), ReaderSource(stream, stream.Size()), nil))
+	must(t, w.AddStream(t.Context(), "disk", stream.Size(), denseSource{stream, stream.Size()}, nil))
 	if s = got(w.Commit(t.Context(), SnapshotDescription{}))(t); s.Added > 0 {
 		t.Errorf("a copy has added %d bytes", s.Added)
 	}
