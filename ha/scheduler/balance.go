@@ -93,7 +93,7 @@ func (p LoadBalancingInput) ChooseMigration(now time.Time) LoadBalancingAdvice {
 		case why != "":
 			a.StayReasons[g.Name] = why
 		case after[1-busier].Used.Memory > p.Thresholds.Memory*after[1-busier].Capacity.Memory:
-			a.StayReasons[g.Name] = "the other host would be short of memory"
+			a.StayReasons[g.Name] = after[1-busier].Name + " would be short of memory"
 		case pressureAfter >= p.LoadToThresholdRatio(host)-minImprovement:
 			a.StayReasons[g.Name] = "the busier host would be no better off"
 		case withCost >= p.LoadToThresholdRatio(host)-minImprovement:

@@ -38,8 +38,8 @@ type MemoryPullConfig struct {
 
 // Errors that end a MemoryPull before all memory has arrived. The missing memory is lost.
 var (
-	ErrGone        = errors.New("the other node does not have the guest's memory any more")
-	errUnreachable = errors.New("the other node, which has the rest of the guest's memory, cannot be reached")
+	ErrGone        = errors.New("the source node does not have the guest's memory any more")
+	errUnreachable = errors.New("the source node, which has the rest of the guest's memory, cannot be reached")
 )
 
 const (

@@ -262,7 +262,7 @@ func (p *Protector) pass(ctx context.Context, level bufferLevel, outdated bool) 
 			if p.sender.FallBackToFullImage() {
 				continue
 			}
-			return sum, flushed, fmt.Errorf("%w: the peer runs an older vmctl, for which this host must buffer all dirty pages, and %d MiB are not enough", errNoMemory, limit>>20)
+			return sum, flushed, fmt.Errorf("%w: the replica's host runs an older vmctl, for which this host must buffer all dirty pages, and %d MiB are not enough", errNoMemory, limit>>20)
 		}
 		if err := p.sender.SendPreCopy(ctx, replica.OutgoingCheckpoint{Outdated: outdated}); err != nil {
 			return sum, flushed, err

@@ -55,7 +55,7 @@ func (l *Ledger) CompareWithReplica(report *ReplicaResyncState, noLostWrites boo
 
 func (l *Ledger) match(r *ReplicaResyncState, noLostWrites bool) (m ReplicaComparison) {
 	if r == nil {
-		return ReplicaComparison{FullResyncReason: "the peer runs a version without disk generations"}
+		return ReplicaComparison{FullResyncReason: "the replica's host runs a version without disk generations"}
 	}
 	if m.FullResyncReason = l.Reason; m.FullResyncReason == "" && r.Reason != "" {
 		m.FullResyncReason = "on the peer, " + r.Reason

@@ -128,7 +128,7 @@ func (r *Replicator) degrade(ctx context.Context) error {
 	defer cancel()
 	began := time.Now()
 	if err := r.opts.MarkReplicaOutdated(ctx); err != nil {
-		r.log.Error("lost the peer and cannot mark its replica outdated; guest writes are blocked", "error", err)
+		r.log.Error("lost the replica's host and cannot mark the replica outdated; guest writes are blocked", "error", err)
 		return err
 	}
 	r.log.Warn("replica is outdated; the guest continues without replication", "took", time.Since(began))

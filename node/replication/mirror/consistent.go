@@ -87,7 +87,7 @@ func (l *link) awaitConsistent(ctx context.Context) error {
 	case <-replied:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("wait until the peer's disks are consistent and durable: %w", context.Cause(ctx))
+		return fmt.Errorf("wait until the replica's disks are consistent and durable: %w", context.Cause(ctx))
 	}
 }
 

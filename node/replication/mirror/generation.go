@@ -109,7 +109,7 @@ func (l *link) renewGeneration(lossy bool, snapshots []string) (done bool, err e
 		return false, nil
 	case accepted := <-l.accepted:
 		if accepted != generation {
-			return false, fmt.Errorf("%w: the peer has accepted another generation", errMessage)
+			return false, fmt.Errorf("%w: the replica has accepted another generation", errMessage)
 		}
 	}
 	if flushErr != nil { // a disk relocation may have just deleted the file; retry later

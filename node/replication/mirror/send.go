@@ -40,7 +40,7 @@ func (l *link) sendLoop() error {
 func (l *link) sendAll(batch []frame) error {
 	for i, f := range batch {
 		if err := l.stream.Send(f.kind, f.body); err != nil {
-			return fmt.Errorf("send to the peer: %w", err)
+			return fmt.Errorf("send to the replica's host: %w", err)
 		}
 		batch[i] = frame{}
 	}

@@ -140,7 +140,7 @@ func (s *Sender) offerEmptyImage(b beginMessage) error {
 	if err := s.readReply(KindAck, b); err != nil {
 		return err
 	}
-	return fmt.Errorf("the peer acknowledged an image that was never sent: %w", errProtocol)
+	return fmt.Errorf("the replica acknowledged an image that was never sent: %w", errProtocol)
 }
 
 // transmit writes the frames of a checkpoint and returns the size of the device state as sent.
