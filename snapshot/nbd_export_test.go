@@ -197,3 +197,5 @@ func TestReadsWaitForBackend(t *testing.T) {
 		}
 	})
 }
+
+const size = 32 << 20

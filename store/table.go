@@ -1,10 +1,13 @@
 package store
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"iter"
 	"strings"
+
+	bolt "go.etcd.io/bbolt"
 )
 
 // Table is a stateless handle for a named set of records of type T, ordered by key. When you add a
@@ -135,6 +138,96 @@ func (t Table[T]) ScanPrefix(tx *Tx, prefix string) iter.Seq2[Row[T], error] {
 			}
 			if !strings.HasPrefix(string(key), prefix) || !yield(t.row(key, raw)) {
 				return
+			}
+		}
+	}
+}
+
+// Cache holds the decoded rows of a table, so that reading them all again decodes only those that have
+// changed. It is not safe for concurrent use, and belongs to one DB.
+type Cache[T any] struct {
+	rows map[string]*Row[T]
+}
+
+// Refresh returns the table's rows by key, and whether they differ from those of the previous call.
+// Neither the cache nor the caller may modify a result, so it can be shared.
+func (c *Cache[T]) Refresh(tx *Tx, t Table[T]) (rows map[string]*Row[T], changed bool, _ error) {
+	rows = make(map[string]*Row[T], len(c.rows))
+	for key, raw := range tx.ascend(t.bucket, nil) {
+		if key == nil {
+			return nil, false, fmt.Errorf("read %s: transaction %w", describeBucket(t.bucket), ErrClosed)
+		}
+		s, err := decodeRecord(t.bucket, key, raw, nil)
+		if err != nil {
+			return nil, false, err
+		}
+		row := c.rows[string(key)]
+		if row == nil || row.Revision != s.revision {
+			decoded, err := t.row(key, raw)
+			if err != nil {
+				return nil, false, err
+			}
+			row, changed = &decoded, true
+		}
+		rows[row.Key] = row
+	}
+	changed, c.rows = changed || len(rows) != len(c.rows), rows
+	return rows, changed, nil
+}
+
+// CommitID returns a number that identifies the commit that a read-only transaction sees.
+func (tx *Tx) CommitID() int { return tx.bolt.ID() }
+
+// ascend yields a bucket's keys and raw records in order, starting at the key from. The caller may
+// write to the bucket during iteration. If the transaction has ended, ascend yields a nil key.
+func (tx *Tx) ascend(bucket, from []byte) iter.Seq2[[]byte, []byte] {
+	return tx.walk(bucket, func(c *bolt.Cursor) ([]byte, []byte) { return c.Seek(from) }, func(c *bolt.Cursor, last []byte) ([]byte, []byte) {
+		k, v := c.Seek(last)
+		if bytes.Equal(k, last) {
+			return c.Next()
+		}
+		return k, v
+	}, (*bolt.Cursor).Next)
+}
+
+// descend is like ascend, but starts at the last key and goes backward.
+func (tx *Tx) descend(bucket []byte) iter.Seq2[[]byte, []byte] {
+	return tx.walk(bucket, (*bolt.Cursor).Last, func(c *bolt.Cursor, last []byte) ([]byte, []byte) {
+		if k, _ := c.Seek(last); k == nil {
+			return c.Last()
+		}
+		return c.Prev()
+	}, (*bolt.Cursor).Prev)
+}
+
+// walk iterates with a cursor. A write to the bucket invalidates bbolt's cursor, so in a write
+// transaction every step uses reseek instead of next.
+func (tx *Tx) walk(bucket []byte, first func(*bolt.Cursor) ([]byte, []byte),
+	reseek func(c *bolt.Cursor, last []byte) ([]byte, []byte), next func(*bolt.Cursor) ([]byte, []byte),
+) iter.Seq2[[]byte, []byte] {
+	return func(yield func([]byte, []byte) bool) {
+		b, err := tx.read(bucket)
+		if err != nil {
+			yield(nil, nil)
+			return
+		}
+		if b == nil {
+			return
+		}
+		c := b.Cursor()
+		for k, v := first(c); k != nil; {
+			last := bytes.Clone(k)
+			if !yield(last, v) {
+				return
+			}
+			switch {
+			case tx.bolt == nil:
+				yield(nil, nil)
+				return
+			case tx.bolt.Writable():
+				k, v = reseek(c, last)
+			default:
+				k, v = next(c)
 			}
 		}
 	}

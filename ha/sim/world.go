@@ -176,3 +176,99 @@ func (w *world) until(end int64) {
 		w.now = max(w.now, end)
 	}
 }
+
+// network connects every pair of hosts with two one-way links.
+type network struct {
+	links [nodes + witnesses][nodes + witnesses]link
+}
+
+type link struct {
+	cut       int     // number of active faults that cut the link
+	loss      float64 // probability of dropping a message
+	duplicate float64 // probability of delivering a message twice
+	slow      float64 // probability of a delay of up to lag
+	lag       time.Duration
+}
+
+func (w *world) send(from, to *host, m ha.Message) {
+	l := &w.net.links[from.index][to.index]
+	if l.cut > 0 || w.chance(l.loss) {
+		return
+	}
+	m = from.release.message(m)
+	copies := 1
+	if w.chance(l.duplicate) {
+		copies = 2
+	}
+	for range copies {
+		delay := w.between(100*time.Microsecond, 2*time.Millisecond)
+		if w.chance(l.slow) {
+			delay = w.between(0, l.lag)
+		}
+		w.after(delay, func() {
+			if to.suspended > 0 && w.chance(0.5) {
+				return
+			}
+			to.deliver(ha.Received{Message: m})
+		})
+	}
+}
+
+// linked reports whether both agents are running and data flows both ways between them.
+func (w *world) linked(a, b *host) bool {
+	return a.running() && b.running() &&
+		w.net.links[a.index][b.index].cut <= 0 && w.net.links[b.index][a.index].cut <= 0
+}
+
+// eventQueue is a min-heap of scheduled events. Events at the same instant stay in insertion order.
+// It does not use container/heap, which would allocate for every entry.
+type eventQueue []queueEntry
+
+// queueEntry is one scheduled event.
+type queueEntry struct {
+	At     int64
+	Serial uint64
+	Run    func()
+}
+
+func (q eventQueue) less(i, j int) bool {
+	return q[i].At < q[j].At || (q[i].At == q[j].At && q[i].Serial < q[j].Serial)
+}
+
+// Push adds an entry.
+func (q *eventQueue) Push(e queueEntry) {
+	*q = append(*q, e)
+	list := *q
+	for i := len(list) - 1; i > 0; {
+		up := (i - 1) / 2
+		if !list.less(i, up) {
+			return
+		}
+		list[i], list[up] = list[up], list[i]
+		i = up
+	}
+}
+
+// Pop removes and returns the earliest entry. The queue must not be empty.
+func (q *eventQueue) Pop() queueEntry {
+	list := *q
+	first, last := list[0], len(list)-1
+	list[0] = list[last]
+	list[last].Run = nil
+	list = list[:last]
+	*q = list
+	for i := 0; ; {
+		down := 2*i + 1
+		if down >= last {
+			return first
+		}
+		if down+1 < last && list.less(down+1, down) {
+			down++
+		}
+		if !list.less(down, i) {
+			return first
+		}
+		list[i], list[down] = list[down], list[i]
+		i = down
+	}
+}

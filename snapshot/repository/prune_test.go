@@ -3,6 +3,8 @@ package repository
 import (
 	"context"
 	"errors"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -35,4 +37,80 @@ func TestPruneThatCannotRead(t *testing.T) {
 		t.Errorf("Prune returned %+v, %v; want ErrUnreachable", done, err)
 	}
 	checkEqual(t, "the disk", readDisk(t, got(Open(t.Context(), backend, Options{}))(t), half), disk[:1<<20])
+}
+
+// TestPruneWithLinks checks that a prune loses no data if parts of the repository were moved and
+// replaced by symbolic links.
+func TestPruneWithLinks(t *testing.T) {
+	t.Parallel()
+	for pattern, followed := range map[string]bool{"snapshots": true, "packs": true, "index": true, "snapshots/*": false, "packs/?": false} {
+		t.Run(pattern, func(t *testing.T) {
+			r, backend := newRepository(t, Options{})
+			disk := noise(1, 1<<17)
+			s := storeSnapshot(t, r, nil, disk, nil)
+			for _, path := range got(filepath.Glob(filepath.Join(backend.Path, pattern)))(t) {
+				moved := filepath.Join(t.TempDir(), "moved")
+				must(t, os.Rename(path, moved))
+				must(t, os.Symlink(moved, path))
+			}
+			if done, err := r.Prune(t.Context()); done.Packs != 0 || (err == nil) != followed {
+				t.Fatalf("pruned %+v, %v", done, err)
+			}
+			checkEqual(t, "the disk", readDisk(t, got(Open(t.Context(), backend, Options{}))(t), s), disk)
+		})
+	}
+}
+
+// checkAllIndexed fails the test if a pack is in no index file.
+func checkAllIndexed(t *testing.T, backend *DirectoryBackend) {
+	t.Helper()
+	r := got(Open(t.Context(), backend, Options{}))(t)
+	must(t, r.loadIndex(t.Context()))
+	if have, want := len(r.table.packs), len(files(t, backend, packsDir)); have != want {
+		t.Errorf("the index has %d of %d packs", have, want)
+	}
+}
+
+// TestInterruptedTwice checks that a snapshot indexes the packs that it reuses from two interrupted
+// writers. The second of those writers had itself reused the first one's packs.
+func TestInterruptedTwice(t *testing.T) {
+	t.Parallel()
+	r, backend := newRepository(t, Options{})
+	disk := noise(1, 3<<20)
+	for _, end := range []int64{1 << 20, 2 << 20} {
+		w := got(r.BeginSnapshot(t.Context(), nil))(t)
+		must(t, w.AddStream(t.Context(), "disk", end, BytesSource(disk[:end]), nil))
+		must(t, w.packer.flush())
+		must(t, w.AbortKeepingPacks())
+	}
+	made := storeSnapshot(t, r, nil, disk, nil)
+	checkAllIndexed(t, backend)
+	checkEqual(t, "on another host", readDisk(t, got(Open(t.Context(), backend, Options{}))(t), made), disk)
+	storeSnapshot(t, r, nil, disk, nil)
+	if index := files(t, backend, indexDir); len(index) != 1 {
+		t.Errorf("packs are indexed again: %v", index)
+	}
+}
+
+// TestIndexOfSeveralFiles checks that an index of several files, as a large snapshot has, survives
+// a prune by the process that wrote it.
+func TestIndexOfSeveralFiles(t *testing.T) {
+	t.Parallel()
+	r, backend := newRepository(t, Options{})
+	r.packTargetSize, r.indexTargetSize = frameSize, 1
+	disk := noise(1, 3<<20)
+	made := storeSnapshot(t, r, nil, disk, nil)
+	got(r.Prune(t.Context()))(t)
+	checkAllIndexed(t, backend)
+	checkEqual(t, "on another host", readDisk(t, got(Open(t.Context(), backend, Options{}))(t), made), disk)
+}
+
+// TestReadWithoutIndex checks that a read-only repository can be read without its index.
+func TestReadWithoutIndex(t *testing.T) {
+	t.Parallel()
+	r, backend := newRepository(t, Options{})
+	disk := noise(1, 1<<20)
+	made := storeSnapshot(t, r, nil, disk, nil)
+	must(t, os.RemoveAll(filepath.Join(backend.Path, indexDir)))
+	checkEqual(t, "the disk", readDisk(t, got(Open(t.Context(), readOnly{backend}, Options{}))(t), made), disk)
 }

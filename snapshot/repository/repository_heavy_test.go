@@ -4,10 +4,13 @@ package repository
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 
 	"vmctl/store/sparse"
@@ -138,4 +141,137 @@ func TestCopyWithoutEmptyDirectories(t *testing.T) {
 	r = got(Open(t.Context(), backend, Options{}))(t)
 	storeSnapshot(t, r, &s, noise(2, 20<<20), nil)
 	checkEqual(t, "the first", readDisk(t, r, s), noise(1, 1<<20))
+}
+
+// TestParentRemovedDuringPrune checks a race with a prune that has found an unreferenced pack. An
+// active writer relies on the pack and commits. A second writer uses that snapshot as its parent,
+// and the parent is removed before the prune lists the snapshots again. The second snapshot must be
+// intact.
+func TestParentRemovedDuringPrune(t *testing.T) {
+	t.Parallel()
+	r, backend := newRepository(t, Options{})
+	disk := append(noise(1, 4<<20), make([]byte, 20<<20)...) // more than one leaf node
+	gone := storeSnapshot(t, r, nil, disk, nil)
+	must(t, r.Remove(t.Context(), gone.ID))
+	first := got(r.BeginSnapshot(t.Context(), nil))(t)
+	must(t, first.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
+
+	hooks := &hookedBackend{Backend: backend}
+	pruner := got(Open(t.Context(), hooks, Options{}))(t)
+	var next *SnapshotWriter
+	works, snapshots := 0, 0
+	hooks.list = func(prefix string) {
+		switch prefix {
+		case workDir:
+			if works++; works == 2 { // after the prune has marked the packs for deletion
+				gone = got(first.Commit(t.Context(), SnapshotDescription{}))(t)
+			}
+		case snapshotsDir:
+			if snapshots++; snapshots == 3 { // after the prune's initial listing and its first markLive
+				next = got(r.BeginSnapshot(t.Context(), &gone))(t)
+				must(t, next.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), sparse.Ranges{}))
+				must(t, r.Remove(t.Context(), gone.ID))
+			}
+		}
+	}
+	if done := got(pruner.Prune(t.Context()))(t); done.Packs == 0 || next == nil {
+		t.Fatalf("the prune did not follow the intended scenario: %+v", done)
+	}
+	last := got(next.Commit(t.Context(), SnapshotDescription{}))(t)
+	checkEqual(t, "the disk", readDisk(t, got(Open(t.Context(), backend, Options{}))(t), last), disk)
+}
+
+// TestSuspend checks that the next writer reuses the packs of a suspended writer, and that a prune
+// removes packs that were not reused.
+func TestSuspend(t *testing.T) {
+	t.Parallel()
+	for _, key := range []string{"", "key"} {
+		r, backend := newRepository(t, Options{Key: []byte(key)})
+		disk := noise(1, 3*packSize+packSize/2)
+		cut := func() {
+			w := got(r.BeginSnapshot(t.Context(), nil))(t)
+			must(t, w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
+			must(t, w.AbortKeepingPacks())
+			must(t, w.AbortKeepingPacks())
+		}
+		cut()
+		if all := got(r.Snapshots(t.Context()))(t); len(all) > 0 {
+			t.Fatalf("an incomplete snapshot is listed: %+v", all)
+		}
+		again := got(Open(t.Context(), backend, Options{Key: []byte(key)}))(t)
+		made := storeSnapshot(t, again, nil, disk, nil)
+		if made.Added > packSize {
+			t.Errorf("%d bytes were added again", made.Added)
+		}
+		checkEqual(t, "what was left", readDisk(t, again, made), disk)
+		must(t, again.Remove(t.Context(), made.ID))
+		got(again.Prune(t.Context()))(t)
+		cut()
+		if done := got(again.Prune(t.Context()))(t); done.Freed < 2*packSize {
+			t.Errorf("the prune freed too little: %+v", done)
+		}
+	}
+}
+
+// countingTarget is a DeltaRestoreTarget that counts the bytes written to its file.
+type countingTarget struct {
+	fileSource
+	written *atomic.Int64
+}
+
+func (r countingTarget) WriteAt(p []byte, off int64) (int, error) {
+	r.written.Add(int64(len(p)))
+	return r.File.WriteAt(p, off)
+}
+
+func (r countingTarget) HasData(from, end int64) (bool, error) {
+	run, err := r.NextDataRange(from)
+	if errors.Is(err, io.EOF) {
+		return false, nil
+	}
+	return run.Start < end, err
+}
+
+func (r countingTarget) PunchHole(off, length int64) error {
+	return zeroFillTarget{r.File}.PunchHole(off, length)
+}
+
+// TestSyncTo checks that WriteDifferencesTo restores a modified file and writes only the blocks
+// that differ.
+func TestSyncTo(t *testing.T) {
+	r, _ := newRepository(t, Options{})
+	random := rand.New(rand.NewPCG(8, 9))
+	disk := append(noise(1, 9<<20), make([]byte, 9<<20+12345)...)
+	s := storeSnapshot(t, r, nil, disk, nil)
+	stream := got(r.OpenStream(t.Context(), s.ID, "disk"))(t)
+	for round := range 6 {
+		file := got(os.CreateTemp(t.TempDir(), ""))(t)
+		defer file.Close()
+		has, changed := bytes.Clone(disk), sparse.Ranges{}
+		for range 1 + random.IntN(5) {
+			at := int64(random.IntN(len(disk) - 80))
+			copy(has[at:], noise(random.Uint64(), 80))
+			changed = changed.Union(sparse.Ranges{sparse.Between(at, at+80)})
+		}
+		must(t, file.Truncate(int64(len(has))))
+		for at := 0; at < len(has); at += 4096 { // leave holes
+			if part := has[at:min(at+4096, len(has))]; !bytes.Equal(part, zeroes[:len(part)]) {
+				got(file.WriteAt(part, int64(at)))(t)
+			}
+		}
+		if round%2 == 0 {
+			changed = nil
+		}
+		to := countingTarget{fileSource{file}, &atomic.Int64{}}
+		must(t, stream.WriteDifferencesTo(to, changed))
+		checkEqual(t, "the file", got(os.ReadFile(file.Name()))(t), disk)
+		if n := to.written.Load(); n > 10*blockSize {
+			t.Errorf("%d bytes were written", n)
+		}
+	}
+	empty := got(os.CreateTemp(t.TempDir(), ""))(t)
+	defer empty.Close()
+	must(t, empty.Truncate(int64(len(disk))))
+	must(t, stream.WriteDifferencesTo(countingTarget{fileSource{empty}, &atomic.Int64{}}, nil))
+	checkEqual(t, "a new file", got(os.ReadFile(empty.Name()))(t), disk)
 }

@@ -134,3 +134,9 @@ func copyTree(t testing.TB, from, to string) {
 	t.Helper()
 	must(t, os.CopyFS(to, os.DirFS(from)))
 }
+
+type modelSnapshot struct {
+	guest    int
+	content  []byte
+	snapshot Snapshot
+}

@@ -233,3 +233,83 @@ func (s *SnapshotStreamReader) write(to SparseRestoreTarget, from, end int64, bu
 	}
 	return nil
 }
+
+// Holes returns the large all-zero ranges of the stream: those that span whole leaf nodes of its
+// hash tree. It does not read the leaf nodes, so it omits smaller holes.
+func (s *SnapshotStreamReader) Holes() (sparse.Ranges, error) {
+	if s.tree.size == 0 {
+		return nil, nil
+	}
+	return s.holes(nil, len(s.tree.levels)-1, 0)
+}
+
+// holes appends to found the all-zero ranges under the hash tree node with the given level and
+// index.
+func (s *SnapshotStreamReader) holes(found sparse.Ranges, level int, index int64) (sparse.Ranges, error) {
+	t := s.tree
+	h, err := t.hashAt(s.ctx, level, index)
+	if err != nil {
+		return nil, err
+	}
+	if h == hole {
+		width := span(level) * int64(t.block)
+		return found.Append(index*width, min((index+1)*width, t.size)), nil
+	}
+	for child := index * fanout; level > 1 && child < min((index+1)*fanout, t.levels[level-1]); child++ {
+		if found, err = s.holes(found, level-1, child); err != nil {
+			return nil, err
+		}
+	}
+	return found, nil
+}
+
+// DeltaRestoreTarget is a destination that already has content, which WriteDifferencesTo reads to
+// avoid needless writes.
+type DeltaRestoreTarget interface {
+	io.ReaderAt
+	SparseRestoreTarget
+	// HasData reports whether [from, end) may contain non-zero bytes. It does not return where the
+	// data ends, because tmpfs would have to examine every page to find out.
+	HasData(from, end int64) (bool, error)
+}
+
+// WriteDifferencesTo makes the target's content equal to the stream. The target must be at least as
+// long as the stream. If differingExtents is not nil, the caller guarantees that the target differs
+// only in those extents, and only they are written. Otherwise WriteDifferencesTo reads the target
+// and writes only the blocks whose hashes differ.
+func (s *SnapshotStreamReader) WriteDifferencesTo(to DeltaRestoreTarget, differingExtents sparse.Ranges) error {
+	if differingExtents != nil {
+		return s.WriteTo(to, differingExtents)
+	}
+	return s.forEachPiece(sparse.Ranges{sparse.Between(0, s.tree.size)}, func(s *SnapshotStreamReader, from, end int64, buf []byte) error {
+		if end-from > int64(len(buf)) { // a long hole
+			return to.PunchHole(from, end-from)
+		}
+		hasData, err := to.HasData(from, end)
+		if err != nil {
+			return err
+		}
+		if !hasData {
+			return s.write(to, from, end, buf)
+		}
+		return s.syncRange(to, from, end, buf)
+	})
+}
+
+func (s *SnapshotStreamReader) syncRange(to DeltaRestoreTarget, from, end int64, buf []byte) error {
+	if _, err := to.ReadAt(buf[:end-from], from); err != nil {
+		return err
+	}
+	block := int64(s.tree.block)
+	for at := from; at < end; at += block {
+		current := buf[at-from : min(at+block, end)-from]
+		want, err := s.tree.hashAt(s.ctx, 0, at/block)
+		if err == nil && hashOf(current) != want {
+			err = s.write(to, at, at+int64(len(current)), current)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"slices"
+	"strings"
 	"unicode/utf8"
 )
 
@@ -65,5 +67,15 @@ func rejectImportOnlyFormats(s SourceImage) error {
 			return errors.New("it is in format luks: " + convertHint)
 		}
 		return nil
+	})
+}
+
+// errIncomplete means that an image refers to data that the file does not have.
+var errIncomplete = errors.New("it is damaged or incomplete: copy or download it again")
+
+// isTruncatedError reports whether qemu-img failed to open an image because part of it is missing.
+func isTruncatedError(err error) bool {
+	return slices.ContainsFunc([]string{"truncated", "end of file", "No valid VHDX header", "Invalid argument"}, func(fragment string) bool {
+		return strings.Contains(err.Error(), fragment)
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
@@ -16,9 +17,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/iotest"
+	"testing/synctest"
 	"time"
 
 	"github.com/klauspost/compress/zstd"
+	"golang.org/x/sys/unix"
 )
 
 // imageServer serves images over HTTP on loopback.
@@ -236,4 +240,52 @@ func TestFindChecksum(t *testing.T) {
 			t.Errorf("%q: %q", list, got)
 		}
 	}
+}
+
+// TestUnpackStopsAtReserve checks that a small download that decompresses to more than fits fails
+// and leaves no files.
+func TestUnpackStopsAtReserve(t *testing.T) {
+	small := t.TempDir()
+	if err := unix.Mount("none", small, "tmpfs", 0, "size=2m"); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = unix.Unmount(small, unix.MNT_DETACH) }()
+	for _, program := range []string{"gzip", "xz"} {
+		command := exec.CommandContext(t.Context(), program, "-1")
+		command.Stdin = bytes.NewReader(bytes.Repeat([]byte{1}, 4<<20))
+		compressed, err := command.Output()
+		file := filepath.Join(small, downloadFileName)
+		if err = errors.Join(err, os.WriteFile(file, compressed, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		_, err = unpack(t.Context(), file, small, "image")
+		if left, _ := os.ReadDir(small); !errors.Is(err, ErrFreeSpaceReserved) || len(left) > 0 {
+			t.Errorf("%s: got %v, and the files %v", program, err, left)
+		}
+	}
+}
+
+// TestWriteSparseFileKeepsTrailingZeros checks that a file that ends in zeros, as every tar archive
+// does, keeps its length.
+func TestWriteSparseFileKeepsTrailingZeros(t *testing.T) {
+	path, content := filepath.Join(t.TempDir(), "image"), append([]byte{1}, make([]byte, 100<<10)...)
+	if err := writeSparseFile(t.Context(), iotest.DataErrReader(bytes.NewReader(content)), path); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := os.ReadFile(path); !bytes.Equal(got, content) {
+		t.Errorf("%d bytes, %v", len(got), err)
+	}
+}
+
+func TestSecondUploadIsRefused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cache := &ImageDownloadCache{Dir: t.TempDir()}
+		stalled, client := io.Pipe()
+		defer client.CloseWithError(io.ErrClosedPipe)
+		go func() { _, _ = cache.Upload(t.Context(), "a.iso", -1, stalled) }()
+		synctest.Wait()
+		if _, err := cache.Upload(t.Context(), "a.iso", -1, strings.NewReader("x")); !errors.Is(err, ErrImageBusy) {
+			t.Errorf("got %v", err)
+		}
+	})
 }

@@ -51,3 +51,16 @@ func parseMounts(t *testing.T, mountinfo string) mounts.Table {
 	}
 	return table
 }
+
+func TestFileServer(t *testing.T) {
+	const mountinfo = `22 1 8:1 / / rw - ext4 /dev/sda1 rw
+40 22 0:50 / /mnt/nas rw shared:1 - nfs4 nas:/vm rw,vers=4.2,clientaddr=10.0.0.1,addr=10.0.0.9
+41 40 0:51 / /mnt/nas/tmp rw - tmpfs tmpfs rw
+42 22 0:52 / /mnt/my\040share rw - cifs //nas/vm rw,addr=10.0.0.8,soft
+`
+	for path, want := range map[string]string{"/mnt/nas": "10.0.0.9", "/mnt/nas/a": "10.0.0.9", "/mnt/nas2": "", "/mnt/nas/tmp/a": "", "/mnt/my share/a": "10.0.0.8"} {
+		if got := fileServer(parseMounts(t, mountinfo).Holding(path)); got != want {
+			t.Errorf("%s is on %q, want %q", path, got, want)
+		}
+	}
+}

@@ -236,3 +236,26 @@ func (s *Sender) Close() error {
 	buffer.DropSentCache()
 	return nil
 }
+
+// SendProgress is the progress of the current checkpoint, or of the last checkpoint if none is being
+// sent.
+type SendProgress struct {
+	Bytes      uint64 // total sent by all checkpoints
+	Pages      uint64 // pages of this checkpoint sent so far
+	TotalPages uint64
+}
+
+// progress holds the counters of bytes and pages sent. The sender writes them, and any goroutine
+// may read them.
+type progress struct{ bytes, pages, total atomic.Uint64 }
+
+func (p *progress) begin(pages uint64) {
+	p.pages.Store(0)
+	p.total.Store(pages)
+}
+
+// Progress returns the progress of the checkpoint that is being sent.
+func (s *Sender) Progress() SendProgress {
+	total := s.progress.total.Load()
+	return SendProgress{Bytes: s.progress.bytes.Load(), Pages: min(s.progress.pages.Load(), total), TotalPages: total}
+}

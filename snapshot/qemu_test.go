@@ -1,3 +1,0 @@
-package snapshot
-
-const size = 32 << 20

@@ -1,7 +1,0 @@
-package repository
-
-type modelSnapshot struct {
-	guest    int
-	content  []byte
-	snapshot Snapshot
-}
