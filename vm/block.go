@@ -118,6 +118,10 @@ type bitmapInfo struct {
 	Count int64  `json:"count"` // dirty bytes
 }
 
+func (n blockNodeInfo) hasBitmap(name string) bool {
+	return slices.ContainsFunc(n.Bitmaps, func(b bitmapInfo) bool { return b.Name == name })
+}
+
 // path returns the file underlying the node, resolving QEMU's "json:" pseudo file names.
 func (n blockNodeInfo) path() string {
 	text, isJSON := strings.CutPrefix(n.File, "json:")

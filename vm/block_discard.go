@@ -172,7 +172,7 @@ func (d BlockDevice) openDiscardableImage(ctx context.Context, qemuPID int) (*os
 		return nil, err
 	}
 	used, unused := activeNodes(graph, d.SlotNumber)
-	isMoving := graph[unused.File].Name != "" || slices.ContainsFunc(graph[used.Format].Bitmaps, func(b bitmapInfo) bool { return b.Name == relocationBitmap })
+	isMoving := graph[unused.File].Name != "" || graph[used.Format].hasBitmap(relocationBitmap)
 	path := graph[used.File].path()
 	if d.Preallocated || isMoving || graph[d.scratchNode()].Name != "" || graph[used.Format].Driver != specs.FormatRaw || disk.IsRBD(path) {
 		return nil, nil

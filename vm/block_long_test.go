@@ -43,7 +43,8 @@ func TestRelocationInterruptedAnywhere(t *testing.T) {
 		if err != nil && !errors.Is(err, errDead) {
 			t.Fatalf("after %d commands: %v", commands, err)
 		}
-		if current, _, err := (BlockDevice{Monitor: b.qemu, ThrottleID: testThrottleID}).CommitOrAbortRelocation(t.Context(), b.record); err != nil || current != b.record {
+		successor := BlockDevice{Monitor: b.qemu, ThrottleID: testThrottleID}
+		if current, _, err := successor.CommitOrAbortRelocation(t.Context(), b.record); err != nil || current != b.record {
 			t.Fatalf("interrupted after %d commands: the disk is in %s, want %s: %v", commands, current, b.record, err)
 		}
 		b.write()

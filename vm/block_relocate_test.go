@@ -66,7 +66,8 @@ func TestRelocate(t *testing.T) {
 			t.Errorf("the old file received writes after the relocation: %s", out)
 		}
 		exportCopy := filepath.Join(b.dir, "shown.raw")
-		if out, err := exec.Command("qemu-img", "convert", "-O", "raw", "nbd+unix:///disk?socket="+filepath.Join(b.dir, "nbd"), exportCopy).CombinedOutput(); err != nil {
+		export := "nbd+unix:///disk?socket=" + filepath.Join(b.dir, "nbd")
+		if out, err := exec.Command("qemu-img", "convert", "-O", "raw", export, exportCopy).CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
 		exported, err := os.ReadFile(exportCopy)
@@ -96,7 +97,8 @@ func TestRelocateByCopy(t *testing.T) {
 		err := d.StartRelocationByCopy(t.Context(), to, format, func() (int64, error) {
 			b.write()
 			defer b.write() // the copy misses this write
-			return testDiskSize, disk.QEMUImg{}.Create(t.Context(), disk.CreateOptions{Path: to, Format: format, Image: b.record, ImageFormat: "raw", AllowImageWriters: true, WriteThrough: true})
+			options := disk.CreateOptions{Path: to, Format: format, Image: b.record, ImageFormat: "raw", AllowImageWriters: true, WriteThrough: true}
+			return testDiskSize, disk.QEMUImg{}.Create(t.Context(), options)
 		})
 		b.write()
 		if err := errors.Join(err, d.FinishRelocationCopy(t.Context())); err != nil {
@@ -118,7 +120,8 @@ func TestRunningGuestKeepsItsFile(t *testing.T) {
 	to := filepath.Join(b.dir, "to.raw")
 	b.createImage(to, "raw")
 	d := BlockDevice{Monitor: b.qemu, ThrottleID: testThrottleID}
-	if err := errors.Join(d.StartRelocation(t.Context(), to, "raw", func(int64, int64) {}), d.FinishRelocationCopy(t.Context()), d.throttleWrites(t.Context(), minWriteRate)); err != nil {
+	startErr := d.StartRelocation(t.Context(), to, "raw", func(int64, int64) {})
+	if err := errors.Join(startErr, d.FinishRelocationCopy(t.Context()), d.throttleWrites(t.Context(), minWriteRate)); err != nil {
 		t.Fatal(err)
 	}
 	if err := b.qemu.Execute(t.Context(), "cont", nil, nil); err != nil {

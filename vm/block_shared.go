@@ -75,7 +75,8 @@ func (m *Machine) BusySharedQueues(ctx context.Context) (busy []VirtqueuePositio
 				InFlight int `json:"inuse"`
 				Used     int `json:"used-idx"`
 			}
-			if m.monitor.Execute(ctx, "x-query-virtio-queue-status", map[string]any{"path": "/machine/peripheral/" + id + "/virtio-backend", "queue": queue}, &status) != nil {
+			args := map[string]any{"path": "/machine/peripheral/" + id + "/virtio-backend", "queue": queue}
+			if m.monitor.Execute(ctx, "x-query-virtio-queue-status", args, &status) != nil {
 				break
 			}
 			if status.InFlight > 0 {

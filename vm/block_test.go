@@ -74,7 +74,8 @@ func (b *diskFixture) checkDisk(what string) {
 		}
 	}
 	now, sizes, err := queryDiskNodes(b.t.Context(), b.qemu, 0)
-	if err != nil || len(names) != 3 || sizes[0] != testDiskSize || nodes[now[0].File].File != b.record || nodes["top0"].path() != b.record || len(nodes[now[0].Format].Bitmaps) > 0 {
+	if err != nil || len(names) != 3 || sizes[0] != testDiskSize || len(nodes[now[0].Format].Bitmaps) > 0 ||
+		nodes[now[0].File].File != b.record || nodes["top0"].path() != b.record {
 		b.t.Fatalf("%s: %v: QEMU has nodes %v and a disk of %d bytes in %s, want %s", what, err, names, sizes[0], nodes[now[0].File].File, b.record)
 	}
 }

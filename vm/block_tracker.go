@@ -253,20 +253,23 @@ func (t *DiskWriteTracker) addFilter(ctx context.Context, d BlockDevice, suffix 
 }
 
 func (t *DiskWriteTracker) addUnlock(ctx context.Context, d BlockDevice, suffix string) error {
-	err := d.execute(ctx, "blockdev-add", qmpObject{"driver": "snapshot-access", "node-name": d.unlockNode(), "file": d.intentPrefix() + suffix, "discard": "unmap"})
+	node := qmpObject{"driver": "snapshot-access", "node-name": d.unlockNode(), "file": d.intentPrefix() + suffix, "discard": "unmap"}
+	err := d.execute(ctx, "blockdev-add", node)
 	if err != nil {
 		return wrapUnsupported(err)
 	}
 	if err := d.ensureNBDServer(ctx, t.NBDSocket); err != nil {
 		return err
 	}
-	return d.execute(ctx, "block-export-add", qmpObject{"type": "nbd", "id": d.unlockNode(), "node-name": d.unlockNode(), "name": d.unlockNode(), "writable": true})
+	export := qmpObject{"type": "nbd", "id": d.unlockNode(), "node-name": d.unlockNode(), "name": d.unlockNode(), "writable": true}
+	return d.execute(ctx, "block-export-add", export)
 }
 
 // wrapUnsupported wraps err in ErrNoActivityLogFilter if QEMU was built without the driver or
 // option, as on RHEL.
 func wrapUnsupported(err error) error {
-	if err != nil && slices.ContainsFunc([]string{"is not whitelisted", "does not accept value", "is unexpected"}, func(text string) bool { return strings.Contains(err.Error(), text) }) {
+	refusals := []string{"is not whitelisted", "does not accept value", "is unexpected"}
+	if err != nil && slices.ContainsFunc(refusals, func(text string) bool { return strings.Contains(err.Error(), text) }) {
 		return fmt.Errorf("%w: %w", ErrNoActivityLogFilter, err)
 	}
 	return err

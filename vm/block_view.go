@@ -71,7 +71,8 @@ func isViewExport(id string) bool {
 
 // errNoViews means that QEMU's driver whitelist excludes the block drivers that a point-in-time
 // view needs.
-var errNoViews = errors.New("QEMU on this host cannot capture the disks of a running guest (the builds of RHEL, Alma and Rocky lack the copy-before-write driver): shut the guest down first")
+var errNoViews = errors.New("QEMU on this host cannot capture the disks of a running guest " +
+	"(the builds of RHEL, Alma and Rocky lack the copy-before-write driver): shut the guest down first")
 
 // prepareView adds an inactive copy-before-write filter for the disk to QEMU, with a new, empty
 // scratch file as its target.
@@ -227,7 +228,8 @@ func (d BlockDevice) exportView(ctx context.Context, socket string, names PointI
 	}
 	used, _ := activeNodes(graph, d.SlotNumber)
 	if graph[d.viewNode()].Name == "" {
-		if err := d.execute(ctx, "blockdev-add", qmpObject{"driver": "snapshot-access", "node-name": d.viewNode(), "file": d.cbwNode(), "read-only": true}); err != nil {
+		node := qmpObject{"driver": "snapshot-access", "node-name": d.viewNode(), "file": d.cbwNode(), "read-only": true}
+		if err := d.execute(ctx, "blockdev-add", node); err != nil {
 			return fmt.Errorf("open the point-in-time view of a disk: %w", err)
 		}
 	}
@@ -237,7 +239,8 @@ func (d BlockDevice) exportView(ctx context.Context, socket string, names PointI
 	nodeByExport := map[string]string{names.Snapshot: d.viewNode(), names.Live: used.Format, names.OverwrittenData: d.oldDataNode()}
 	if names.ChangedBlocks != "" {
 		top := InitialBlockNodes(d.SlotNumber).Top
-		if nodeByExport[names.ChangedBlocks] = top; !slices.ContainsFunc(graph[top].Bitmaps, func(b bitmapInfo) bool { return b.Name == ChangedBlocksBitmapName }) {
+		nodeByExport[names.ChangedBlocks] = top
+		if !graph[top].hasBitmap(ChangedBlocksBitmapName) {
 			if err := d.copyBitmap(ctx, top, sincePrefix+earlier); err != nil {
 				return err
 			}
@@ -286,7 +289,7 @@ func (d BlockDevice) endView(ctx context.Context) error {
 		}
 	}
 	top := InitialBlockNodes(d.SlotNumber).Top
-	if slices.ContainsFunc(graph[top].Bitmaps, func(b bitmapInfo) bool { return b.Name == ChangedBlocksBitmapName }) {
+	if graph[top].hasBitmap(ChangedBlocksBitmapName) {
 		if err := d.execute(ctx, "block-dirty-bitmap-remove", qmpObject{"node": top, "name": ChangedBlocksBitmapName}); err != nil {
 			return fmt.Errorf("remove the point-in-time view of a disk: %w", err)
 		}

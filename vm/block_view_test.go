@@ -20,7 +20,8 @@ import (
 func (b *diskFixture) readView(socket string, exports PointInTimeNBDExports) []byte {
 	b.t.Helper()
 	path := filepath.Join(b.dir, "seen.raw")
-	out, err := exec.Command("qemu-img", "dd", "-f", "raw", "-O", "raw", fmt.Sprintf("bs=%d", PointInTimeReadSize), "if=nbd+unix:///"+exports.Snapshot+"?socket="+socket, "of="+path).CombinedOutput()
+	input := "if=nbd+unix:///" + exports.Snapshot + "?socket=" + socket
+	out, err := exec.Command("qemu-img", "dd", "-f", "raw", "-O", "raw", fmt.Sprintf("bs=%d", PointInTimeReadSize), input, "of="+path).CombinedOutput()
 	if err != nil {
 		b.t.Fatalf("%v: %s", err, out)
 	}
@@ -66,7 +67,8 @@ func TestView(t *testing.T) {
 		}
 		b.qemu.RunQEMUIO(t, "flush")
 		was := b.content(b.record)
-		if err := errors.Join(views.CreateScratchNodes(t.Context(), disk.QEMUImg{}, b.scratch()), views.ActivateAtomically(t.Context(), fmt.Sprint(n))); err != nil {
+		createErr := views.CreateScratchNodes(t.Context(), disk.QEMUImg{}, b.scratch())
+		if err := errors.Join(createErr, views.ActivateAtomically(t.Context(), fmt.Sprint(n))); err != nil {
 			t.Fatal(err)
 		}
 		for range 20 {
@@ -99,7 +101,8 @@ func TestView(t *testing.T) {
 		if bytes.Equal(b.content(b.record), was) {
 			t.Errorf("round %d: the guest has written nothing", n)
 		}
-		if err := errors.Join(views.RemoveAll(t.Context()), views.RemoveAll(t.Context()), views.DropBitmaps(t.Context(), func(name string) bool { return name != fmt.Sprint(n) })); err != nil {
+		isEarlier := func(name string) bool { return name != fmt.Sprint(n) }
+		if err := errors.Join(views.RemoveAll(t.Context()), views.RemoveAll(t.Context()), views.DropBitmaps(t.Context(), isEarlier)); err != nil {
 			t.Fatal(err)
 		}
 		if mirrored {
@@ -219,7 +222,8 @@ func TestViewScratchFull(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	out, err := exec.Command("qemu-img", "dd", "-f", "raw", "-O", "raw", "bs=64k", "if=nbd+unix:///"+names.Snapshot+"?socket="+socket, "of="+filepath.Join(b.dir, "seen.raw")).CombinedOutput()
+	input := "if=nbd+unix:///" + names.Snapshot + "?socket=" + socket
+	out, err := exec.Command("qemu-img", "dd", "-f", "raw", "-O", "raw", "bs=64k", input, "of="+filepath.Join(b.dir, "seen.raw")).CombinedOutput()
 	if err == nil {
 		t.Errorf("a view that lost data is still readable: %s", out)
 	}

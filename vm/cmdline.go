@@ -75,7 +75,8 @@ func Cmdline(s specs.Spec, l Layout, h Host, options StartOptions) []string {
 		"-cpu", cpuArgument(s, h),
 		"-smp", smpArgument(s),
 		"-m", s.RAMSize().QEMUString(),
-		"-object", "memory-backend-file,id=ram,share=on,mem-path=" + escapeOption(l.RAMPath()) + ",size=" + s.RAMSize().QEMUString() + ramAlignment(s.RAMSize()),
+		"-object", "memory-backend-file,id=ram,share=on,mem-path=" + escapeOption(l.RAMPath()) + ",size=" + s.RAMSize().QEMUString() +
+			ramAlignment(s.RAMSize()),
 		"-global", "migration.send-configuration=off",
 	}
 	if s.Firmware != specs.FirmwareUEFI {
@@ -216,7 +217,8 @@ func displayArguments(s specs.Spec, l Layout, h Host, o StartOptions) []string {
 
 func slotArguments(s specs.Spec) (line []string) {
 	if s.HasHotplug() { // add a PCI bridge for hotplug; it reserves I/O and memory ranges, because the firmware assigns none to an empty bridge
-		line = append(line, "-device", rootBusDevice("pci-bridge", "plugs", slotHotplugBridge)+",chassis_nr=1,shpc=off,io-reserve=4k,mem-reserve=8M,pref32-reserve=8M")
+		options := ",chassis_nr=1,shpc=off,io-reserve=4k,mem-reserve=8M,pref32-reserve=8M"
+		line = append(line, "-device", rootBusDevice("pci-bridge", "plugs", slotHotplugBridge)+options)
 	}
 	if s.HasHotplug() && s.Firmware == specs.FirmwareUEFI { // OVMF ignores a PCI bridge's reserved ranges, so keep a dummy device behind the hotplug bridge
 		line = append(line, "-device", pciDevice(specs.DriverVirtioSerial, "keeper", 1, true)+",max_ports=1"+virtioOptions(s))
@@ -274,14 +276,17 @@ func passthroughArguments(s specs.Spec, o StartOptions) (line []string) {
 	if s.HasDevice(hostdev.USB) {
 		line = append(line, "-device", rootBusDevice("qemu-xhci", usbController, slotHostUSB)+fmt.Sprintf(",p2=%d,p3=%d", specs.USBPorts, specs.USBPorts))
 		for i := range specs.USBPorts {
-			line = append(line, "-device", fmt.Sprintf("usb-host,id=%s,bus=%s.0,port=%d,hostport=%s", usbDeviceID(i, usbInitial), usbController, i+1, noHostPort))
+			placeholder := fmt.Sprintf("usb-host,id=%s,bus=%s.0,port=%d,hostport=%s", usbDeviceID(i, usbInitial), usbController, i+1, noHostPort)
+			line = append(line, "-device", placeholder)
 		}
 	}
 	for i, card := range s.DevicesOfType(hostdev.PCI) {
 		port := "card-" + card.Name
-		line = append(line, "-device", fmt.Sprintf("pcie-root-port,id=%s,bus=pcie.0,addr=0x%x.%d,multifunction=on,chassis=%d,hotplug=off", escapeOption(port), slotCards, i, 0x10+i))
+		line = append(line, "-device", fmt.Sprintf("pcie-root-port,id=%s,bus=pcie.0,addr=0x%x.%d,multifunction=on,chassis=%d,hotplug=off",
+			escapeOption(port), slotCards, i, 0x10+i))
 		for function, dir := range o.Cards[card.Name].Paths {
-			line = append(line, "-device", fmt.Sprintf("vfio-pci,sysfsdev=%s,bus=%s,addr=0.%d,multifunction=on", escapeOption(dir), escapeOption(port), function))
+			device := fmt.Sprintf("vfio-pci,sysfsdev=%s,bus=%s,addr=0.%d,multifunction=on", escapeOption(dir), escapeOption(port), function)
+			line = append(line, "-device", device)
 		}
 	}
 	return line

@@ -64,15 +64,17 @@ func diskDeviceArguments(s specs.Spec, i int, l Layout) []string {
 			"-tpmdev", "emulator,id=tpm0,chardev=swtpm", "-device", "tpm-tis,tpmdev=tpm0,ppi=off",
 		}
 	case specs.BusSATA:
-		if s.Protection.Level != specs.ProtectNone { // disable TRIM: QEMU before 10.0.10 hangs if it drains the disk during a TRIM, and the mirror job drops discards anyway
+		// Disable TRIM: QEMU before 10.0.10 hangs if it drains the disk during a TRIM, and the mirror job drops
+		// discards anyway.
+		if s.Protection.Level != specs.ProtectNone {
 			rest += ",discard_granularity=0"
 		}
 		return []string{"-device", fmt.Sprintf("ide-hd,id=vd%d,bus=ide.%d,drive=%s,%s", n, s.SATAPort(i), top, rest+","+errorPolicy(s, d))}
 	}
 	// Set num-queues explicitly. QEMU would default to one queue per vCPU, but a device state loads
 	// only into a device with the same number of queues.
-	return []string{"-device", pciDevice(specs.DriverVirtioBlk, fmt.Sprintf("vd%d", n), slotDisk+n, d.Removable) + ",drive=" + top + fmt.Sprintf(",num-queues=%d,", max(s.Queues, 1)) +
-		rest + "," + errorPolicy(s, d) + diskOptions(s)}
+	device := pciDevice(specs.DriverVirtioBlk, fmt.Sprintf("vd%d", n), slotDisk+n, d.Removable)
+	return []string{"-device", fmt.Sprintf("%s,drive=%s,num-queues=%d,%s,%s%s", device, top, max(s.Queues, 1), rest, errorPolicy(s, d), diskOptions(s))}
 }
 
 // bootIndex returns a device's bootindex. Devices named in Spec.Boot come first; the others keep

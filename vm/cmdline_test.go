@@ -32,11 +32,14 @@ func cmdlineCases() map[string]specs.Spec {
 				{Type: specs.NICBridge, Bridge: "br0"}, {Type: specs.NICTap, Tap: "mytap"},
 			},
 		},
-		"kernel":  {Name: "kernel", Kernel: "/k", Initrd: "/i", Append: "console=ttyS0, quiet", Disks: []specs.Disk{{Size: specs.GiB}}},
-		"bare":    {Name: "bare", PVPanic: &off, RNG: &off, GuestAgent: &off},
-		"kvm":     {Name: "kvm", Accel: specs.AccelKVM},
-		"vnc":     {Name: "vnc", Display: specs.DisplayVNC},
-		"seed":    {Name: "seed", CloudInit: &cloudinit.CloudInit{User: "anna", Password: "$6$a$b"}, Disks: []specs.Disk{{Size: specs.GiB}}, NICs: []specs.NIC{{Type: specs.NICUser}}},
+		"kernel": {Name: "kernel", Kernel: "/k", Initrd: "/i", Append: "console=ttyS0, quiet", Disks: []specs.Disk{{Size: specs.GiB}}},
+		"bare":   {Name: "bare", PVPanic: &off, RNG: &off, GuestAgent: &off},
+		"kvm":    {Name: "kvm", Accel: specs.AccelKVM},
+		"vnc":    {Name: "vnc", Display: specs.DisplayVNC},
+		"seed": {
+			Name: "seed", CloudInit: &cloudinit.CloudInit{User: "anna", Password: "$6$a$b"},
+			Disks: []specs.Disk{{Size: specs.GiB}}, NICs: []specs.NIC{{Type: specs.NICUser}},
+		},
 		"outside": {Name: "outside", Disks: []specs.Disk{{Path: "/srv/a,b.qcow2", Format: specs.FormatQcow2}}},
 	}
 }
@@ -200,7 +203,8 @@ func TestWithFastIO(t *testing.T) {
 func TestWithoutVhost(t *testing.T) {
 	s := specs.Spec{Name: "db", Queues: 2, Vhost: new(true), NICs: []specs.NIC{{Bridge: "br0"}}}.WithDefaults(Host{})
 	with, without := Cmdline(s, Layout{}, Host{}, StartOptions{}), Cmdline(s, Layout{}, Host{}, StartOptions{NoVhost: true})
-	if line := strings.Join(with, " "); strings.Replace(line, "vhost=on", "vhost=off", 1) != strings.Join(without, " ") || !strings.Contains(line, "mq=on,vectors=6,queue_reset=off") {
+	line := strings.Join(with, " ")
+	if strings.Replace(line, "vhost=on", "vhost=off", 1) != strings.Join(without, " ") || !strings.Contains(line, "mq=on,vectors=6,queue_reset=off") {
 		t.Errorf("with vhost-net %q, without %q", with, without)
 	}
 }
@@ -220,8 +224,12 @@ func TestVhostGuestSwitchesToFT(t *testing.T) {
 }
 
 func TestEveryVirtioDeviceIsLegacy(t *testing.T) {
-	s := specs.Spec{Name: "all", Virtio: specs.VirtioLegacy, Firmware: specs.FirmwareUEFI, Hotplug: new(true), MaxMemory: specs.GiB, CloudInit: &cloudinit.CloudInit{User: "anna"},
-		Disks: []specs.Disk{{Size: specs.GiB}, {Size: specs.GiB, Removable: true}}, NICs: []specs.NIC{{Type: specs.NICUser}, {Type: specs.NICUser, Model: specs.ModelE1000E}}}.WithDefaults(testHost())
+	s := specs.Spec{
+		Name: "all", Virtio: specs.VirtioLegacy, Firmware: specs.FirmwareUEFI, Hotplug: new(true), MaxMemory: specs.GiB,
+		CloudInit: &cloudinit.CloudInit{User: "anna"},
+		Disks:     []specs.Disk{{Size: specs.GiB}, {Size: specs.GiB, Removable: true}},
+		NICs:      []specs.NIC{{Type: specs.NICUser}, {Type: specs.NICUser, Model: specs.ModelE1000E}},
+	}.WithDefaults(testHost())
 	legacy := 0
 	for _, argument := range Cmdline(s, Layout{}, testHost(), StartOptions{}) {
 		isLegacy := strings.Contains(argument, ",disable-modern=on")
@@ -231,7 +239,8 @@ func TestEveryVirtioDeviceIsLegacy(t *testing.T) {
 		if isLegacy {
 			legacy++
 		}
-		if isLegacy && !strings.HasPrefix(argument, "virtio-balloon") && !strings.Contains(argument, "keeper") && !strings.Contains(argument, ",ioeventfd=off") {
+		isRarelyUsed := strings.HasPrefix(argument, "virtio-balloon") || strings.Contains(argument, "keeper")
+		if isLegacy && !isRarelyUsed && !strings.Contains(argument, ",ioeventfd=off") {
 			t.Errorf("each pause recreates the ioeventfds of %s", argument)
 		}
 	}

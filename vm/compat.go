@@ -224,7 +224,9 @@ type compatMachine struct {
 
 // withCompatMachine starts a temporary QEMU with the hardware in shape, calls use, and then removes
 // the QEMU and its files.
-func withCompatMachine(ctx context.Context, p QEMUCompatCheckEnv, shape specs.Spec, o StartOptions, use func(context.Context, *compatMachine) error) (err error) {
+func withCompatMachine(
+	ctx context.Context, p QEMUCompatCheckEnv, shape specs.Spec, o StartOptions, use func(context.Context, *compatMachine) error,
+) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, CompatCheckTimeout)
 	defer cancel()
 	m, remove, err := prepareCompatMachine(p, &shape)

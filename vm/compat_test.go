@@ -52,7 +52,8 @@ func TestHypervisorInUse(t *testing.T) {
 	if err := os.WriteFile(p.Host.QEMU, []byte(script), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := LoadCrossHostCompatState(t.Context(), p, specs.HardwareOnlySpec(compatTestSpec(p)), CrossHostCompatState{}); err == nil || errors.Is(err, ErrQEMUIncompatible) || !strings.Contains(err.Error(), "resource busy") {
+	err := LoadCrossHostCompatState(t.Context(), p, specs.HardwareOnlySpec(compatTestSpec(p)), CrossHostCompatState{})
+	if err == nil || errors.Is(err, ErrQEMUIncompatible) || !strings.Contains(err.Error(), "resource busy") {
 		t.Errorf("%v", err)
 	}
 }
@@ -194,7 +195,8 @@ func TestStartChecker(t *testing.T) {
 		t.Errorf("%d machines are cached, want 1", len(checker.known))
 	}
 	s.CPU = "qemu64,z80=on"
-	if err := checker.Check(t.Context(), s); err == nil || !strings.HasPrefix(err.Error(), "QEMU does not start: ") || !strings.Contains(err.Error(), "z80' not found") {
+	err := checker.Check(t.Context(), s)
+	if err == nil || !strings.HasPrefix(err.Error(), "QEMU does not start: ") || !strings.Contains(err.Error(), "z80' not found") {
 		t.Errorf("unknown CPU feature: %v", err)
 	}
 	cancelled, cancel := context.WithCancel(t.Context())

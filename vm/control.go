@@ -53,7 +53,8 @@ func (m *Machine) queryRunState(ctx context.Context) (RunState, error) {
 
 // UnresponsiveQEMUMessage returns the advice shown to the user when a guest's QEMU does not answer.
 func UnresponsiveQEMUMessage(guestName string) string {
-	return fmt.Sprintf("its QEMU does not answer; if that lasts, end it with `vmctl vm kill %s` and boot the guest with `vmctl vm start %s`", guestName, guestName)
+	return fmt.Sprintf("its QEMU does not answer; if that lasts, end it with `vmctl vm kill %s` and boot the guest with `vmctl vm start %s`",
+		guestName, guestName)
 }
 
 // execute runs a QMP command that has no arguments and should complete immediately.

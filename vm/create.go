@@ -22,7 +22,10 @@ import (
 // The spec must be complete and valid. images comes from InspectSourceImages, and usedDisks lists
 // the disk files of all other guests (see DiskPaths). writeDisks, if not nil, writes the disks'
 // content at the paths of the Layout that it receives.
-func CreateGuestFiles(ctx context.Context, s specs.Spec, l Layout, h Host, images SourceImages, usedDisks []string, writeDisks func(context.Context, Layout) error) (err error) {
+func CreateGuestFiles(
+	ctx context.Context, s specs.Spec, l Layout, h Host, images SourceImages, usedDisks []string,
+	writeDisks func(context.Context, Layout) error,
+) (err error) {
 	defer func() { err = wrapCreateError(s, err) }()
 	if err := l.CheckSocketPathLength(); err != nil {
 		return err

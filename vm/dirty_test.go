@@ -92,7 +92,9 @@ func TestSilentTrackerIsReleased(t *testing.T) {
 		first.Do(func() { err = g.Guard().RenewWriteFaultWatchdog(t.Context(), memory) })
 		return err
 	}
-	tracker, err := uffd.TrackDirtyPages(uffd.DirtyTrackingTarget{PID: g.Guard().QEMUPID(), RAMPath: r.Layout.RAMPath(), Mode: mode, UserfaultFD: descriptor, RenewGuardWatchdog: once})
+	tracker, err := uffd.TrackDirtyPages(uffd.DirtyTrackingTarget{
+		PID: g.Guard().QEMUPID(), RAMPath: r.Layout.RAMPath(), Mode: mode, UserfaultFD: descriptor, RenewGuardWatchdog: once,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -64,7 +64,10 @@ func TestExitReason(t *testing.T) {
 		{"crash after the guest shut down", exitEvidence{Cause: "guest-shutdown"}, &guard.ExitRecord{Reason: guard.ReasonExited, Signal: 6}, ExitCrashed},
 		{"panic", exitEvidence{Panicked: true}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitPanicked},
 		{"panicked guest stopped by its user", exitEvidence{Panicked: true, Requested: true}, &guard.ExitRecord{Reason: guard.ReasonKilled}, ExitStopped},
-		{"panicked guest that was given up", exitEvidence{Panicked: true, Failed: ExitPanicked}, &guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitPanicked},
+		{
+			"panicked guest that was given up", exitEvidence{Panicked: true, Failed: ExitPanicked},
+			&guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitPanicked,
+		},
 		{"its user was faster", exitEvidence{Requested: true, Failed: ExitGuestHung}, &guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitStopped},
 		{"it had crashed before", exitEvidence{Failed: ExitGuestHung}, &guard.ExitRecord{Reason: guard.ReasonExited, Signal: 11}, ExitCrashed},
 		{"lease over", exitEvidence{Requested: true}, &guard.ExitRecord{Reason: guard.ReasonRevoked}, ExitLeaseRevoked},
@@ -82,7 +85,9 @@ func TestExitReason(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", test.name, got.Reason, test.want)
 		}
 	}
-	text := exitEvidence{}.ClassifyExit(&guard.ExitRecord{Reason: guard.ReasonExited, Code: 1, Output: "qemu-system-x86_64: warning: externally provided fw_cfg item names should be prefixed with \"opt/\"\nqemu-system-x86_64: -foo: invalid option\n"}).String()
+	output := "qemu-system-x86_64: warning: externally provided fw_cfg item names should be prefixed with \"opt/\"\n" +
+		"qemu-system-x86_64: -foo: invalid option\n"
+	text := exitEvidence{}.ClassifyExit(&guard.ExitRecord{Reason: guard.ReasonExited, Code: 1, Output: output}).String()
 	if text != "crashed (exit status 1): -foo: invalid option" {
 		t.Errorf("text: %s", text)
 	}
@@ -156,7 +161,10 @@ func TestDecideRestart(t *testing.T) {
 		{"too many", policy(specs.RestartOnFailure), ago(50, 30, 10), ExitCrashed, false, 0, "3 times within 1m0s"},
 		{"old ones do not count", policy(specs.RestartOnFailure), ago(600, 60, 10), ExitCrashed, true, 4 * time.Second, "restart 2 of 3"},
 		{"clock set back", policy(specs.RestartOnFailure), ago(-10, -20, -30), ExitCrashed, false, 0, "3 times"},
-		{"bounded", specs.Restart{Policy: specs.RestartAlways, Attempts: 1000, WindowSeconds: 1e6, BackoffSeconds: 60}, ago(make([]int, 900)...), ExitCrashed, true, maxBackoff, "901 of 1000"},
+		{
+			"bounded", specs.Restart{Policy: specs.RestartAlways, Attempts: 1000, WindowSeconds: 1e6, BackoffSeconds: 60},
+			ago(make([]int, 900)...), ExitCrashed, true, maxBackoff, "901 of 1000",
+		},
 	}
 	for _, test := range tests {
 		restart, after, reason := DecideRestart(test.policy, test.history, now, test.exit)

@@ -118,7 +118,8 @@ func (e exitEvidence) ClassifyExitFromGuard(guardConn interface {
 
 // harmlessWarnings matches two QEMU warnings that vmctl's own setup causes: one about its fw_cfg
 // file name, and one about the target of its copy-before-write filter.
-var harmlessWarnings = regexp.MustCompile(`(?m)^.*warning: (externally provided fw_cfg item names|The target block device doesn't provide information about the block size).*\n?`)
+var harmlessWarnings = regexp.MustCompile(`(?m)^.*warning: (externally provided fw_cfg item names|` +
+	`The target block device doesn't provide information about the block size).*\n?`)
 
 // exitMessage returns the guard's message and QEMU's last output, without harmless warnings or the
 // program name prefix.

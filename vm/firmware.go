@@ -262,7 +262,8 @@ func addBootEntries(variables []byte) []byte {
 	}
 	var added, order []byte
 	for i, path := range bootLoaderPaths {
-		added, order = append(added, encodeVariable(fmt.Sprintf("Boot%04X", firstBootEntry+i), encodeLoadOption(path))...), littleEndian.AppendUint16(order, uint16(firstBootEntry+i))
+		added = append(added, encodeVariable(fmt.Sprintf("Boot%04X", firstBootEntry+i), encodeLoadOption(path))...)
+		order = littleEndian.AppendUint16(order, uint16(firstBootEntry+i))
 	}
 	added = append(added, encodeVariable("BootOrder", order)...)
 	store := variables[min(int(littleEndian.Uint16(variables[headerLengthOffset:])), len(variables)):]

@@ -14,7 +14,8 @@ func TestFindUEFI(t *testing.T) {
 	dirs := []string{t.TempDir(), t.TempDir(), "/nowhere"}
 	describe := func(dir, name, architecture, format, features string) {
 		text := fmt.Sprintf(`{"interface-types": ["uefi"], "targets": [{"architecture": %q, "machines": ["pc-q35-*"]}], "features": [%s],
-			"mapping": {"executable": {"filename": %q, "format": %q}, "nvram-template": {"filename": "v", "format": %[4]q}}}`, architecture, features, name, format)
+			"mapping": {"executable": {"filename": %q, "format": %q}, "nvram-template": {"filename": "v", "format": %[4]q}}}`,
+			architecture, features, name, format)
 		if err := os.WriteFile(filepath.Join(dir, name+".json"), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}

@@ -77,7 +77,9 @@ func launchProcess(_ context.Context, l guard.LaunchConfig) (Guard, error) {
 		status := g.cmd.ProcessState.Sys().(syscall.WaitStatus)
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		g.ended, g.record = true, guard.ExitRecord{PID: g.cmd.Process.Pid, Code: g.cmd.ProcessState.ExitCode(), Reason: g.reason, Time: time.Now(), Output: string(output)}
+		g.ended, g.record = true, guard.ExitRecord{
+			PID: g.cmd.Process.Pid, Code: g.cmd.ProcessState.ExitCode(), Reason: g.reason, Time: time.Now(), Output: string(output),
+		}
 		if status.Signaled() {
 			g.record.Signal = int(status.Signal())
 		}

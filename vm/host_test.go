@@ -111,7 +111,10 @@ func TestHardwareOfDistributions(t *testing.T) {
 		{"RHEL 10 twice", fakeQEMU(t, rhel10, someDevices), fakeQEMU(t, rhel10, someDevices), "pc-q35-rhel10.0.0", false, ""},
 		{"Debian and one that lacks a device", debian, fakeQEMU(t, debian13, someDevices), "pc-q35-7.2", false, ""},
 		{"a QEMU to come", fakeQEMU(t, future, fullDevices), testHost(), "pc-q35-14.0", true, ""},
-		{"Debian and RHEL", debian, old, "pc-q35-10.0", false, `QEMU on the guest's partner does not have it; it has pc-q35-rhel9.4.0, pc-q35-rhel9.2.0, pc-q35-rhel8.6.0`},
+		{
+			"Debian and RHEL", debian, old, "pc-q35-10.0", false,
+			`QEMU on the guest's partner does not have it; it has pc-q35-rhel9.4.0, pc-q35-rhel9.2.0, pc-q35-rhel8.6.0`,
+		},
 	} {
 		h := test.here
 		h.PeerCapabilities = test.peer.capabilities()
@@ -134,7 +137,11 @@ func TestUnsupportedHardware(t *testing.T) {
 		t.Errorf("a stored guest's hardware changed: %s, pvpanic %v", again.Machine, *again.PVPanic)
 	}
 	err := Validate(released, h)
-	for _, want := range []string{`machine "pc-q35-7.2": QEMU on this host does not have it`, "pvpanic: QEMU on this host has no device pvpanic-pci", `cpu "pdp11"`} {
+	for _, want := range []string{
+		`machine "pc-q35-7.2": QEMU on this host does not have it`,
+		"pvpanic: QEMU on this host has no device pvpanic-pci",
+		`cpu "pdp11"`,
+	} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)
 		}
@@ -154,7 +161,8 @@ func TestCapabilitiesFollowAnUpgrade(t *testing.T) {
 		t.Errorf("%+v, %v", got, err)
 	}
 	writeQEMU(t, h.QEMU, debian13, fullDevices)
-	if got, err := h.Capabilities.ProbeIfChanged(); err != nil || !slices.Equal(got.Machines, []string{"pc-q35-10.0", "pc-q35-9.2", "pc-q35-7.2", "pc-q35-7.0"}) {
+	want := []string{"pc-q35-10.0", "pc-q35-9.2", "pc-q35-7.2", "pc-q35-7.0"}
+	if got, err := h.Capabilities.ProbeIfChanged(); err != nil || !slices.Equal(got.Machines, want) {
 		t.Errorf("after an upgrade: %+v, %v", got, err)
 	}
 	if err := os.WriteFile(h.QEMU, []byte("#!/bin/sh\nexit 3\n"), 0o755); err != nil {
@@ -171,7 +179,8 @@ func TestCapabilitiesFollowAnUpgrade(t *testing.T) {
 // TestLocalQEMUCapabilities checks that this host's QEMU supports all default hardware.
 func TestLocalQEMUCapabilities(t *testing.T) {
 	found, err := realHost(t).Capabilities.ProbeIfChanged()
-	if err != nil || len(found.Devices) != len(specs.ProbedDrivers) || !slices.Contains(found.Machines, specs.DefaultMachine) || !slices.Contains(found.CPUs, "qemu64") {
+	if err != nil || len(found.Devices) != len(specs.ProbedDrivers) ||
+		!slices.Contains(found.Machines, specs.DefaultMachine) || !slices.Contains(found.CPUs, "qemu64") {
 		t.Errorf("%+v, %v", found, err)
 	}
 }

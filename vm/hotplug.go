@@ -41,7 +41,8 @@ func WhyChangeNeedsRestart(oldSpec, newSpec specs.Spec) string {
 		a, b := findDevice(had, d.id), findDevice(wanted, d.id)
 		switch {
 		case (a == nil || b == nil) && !d.removable:
-			return fmt.Sprintf("%s is not removable (that needs removable=true, and bus virtio or a bridge), and can be added or removed only %s", d.name, whileStopped)
+			return fmt.Sprintf("%s is not removable (that needs removable=true, and bus virtio or a bridge), and can be added or removed only %s",
+				d.name, whileStopped)
 		case a != nil && b != nil && !reflect.DeepEqual([]any{a.args, a.backends, a.nic.Bridge}, []any{b.args, b.backends, b.nic.Bridge}):
 			return fmt.Sprintf("%s can change in this way only %s", d.name, whileStopped)
 		}
@@ -201,8 +202,10 @@ func (m Hotplugger) UnplugExtraDevices(ctx context.Context, target specs.Spec) e
 		var requestedAt time.Time
 		err := pollUntilReleased(ctx, func() (bool, error) {
 			current, err := m.existingNames(ctx)
-			if err == nil && current[d.id] && time.Since(requestedAt) > unplugTimeout/4 { // repeat device_del, because a guest that is still booting misses the request
-				if requestedAt, err = time.Now(), m.runCommand(ctx, "device_del", hotplugArgs{"id": d.id}); err != nil && (strings.Contains(err.Error(), "already") || strings.Contains(err.Error(), "not found")) {
+			// Repeat device_del, because a guest that is still booting misses the request.
+			if err == nil && current[d.id] && time.Since(requestedAt) > unplugTimeout/4 {
+				requestedAt, err = time.Now(), m.runCommand(ctx, "device_del", hotplugArgs{"id": d.id})
+				if err != nil && (strings.Contains(err.Error(), "already") || strings.Contains(err.Error(), "not found")) {
 					err = nil
 				}
 			}
@@ -244,7 +247,8 @@ func (m Hotplugger) removeBackends(ctx context.Context, d hotplugDevice) error {
 		return errors.Join(removeOutputFilter(ctx, m.Machine, d.tap), network.RemoveTap(d.tap))
 	}
 	for _, node := range slices.Backward(d.backends) {
-		for _, name := range []any{node["node-name"], fmt.Sprint(node["node-name"], "b")} { // the node names of a disk that was moved to another file end in "b"
+		// The node names of a disk that was moved to another file end in "b".
+		for _, name := range []any{node["node-name"], fmt.Sprint(node["node-name"], "b")} {
 			var last error
 			err := pollUntilReleased(ctx, func() (bool, error) { // the device releases its node shortly after the unplug
 				current, err := m.existingNames(ctx)
@@ -303,7 +307,9 @@ func hotplugDevices(s specs.Spec, l Layout, o StartOptions) (list []hotplugDevic
 		known[fmt.Sprint("vd", s.DiskSlotNumber(i))] = hotplugDevice{name: "disk " + d.Name, removable: d.Removable}
 	}
 	for i, n := range s.NICs {
-		known[fmt.Sprint("net", s.NICSlotNumber(i))] = hotplugDevice{name: "NIC " + n.MAC, removable: n.Removable, nic: n, tap: s.TapName(i), queues: s.NICQueues(i)}
+		known[fmt.Sprint("net", s.NICSlotNumber(i))] = hotplugDevice{
+			name: "NIC " + n.MAC, removable: n.Removable, nic: n, tap: s.TapName(i), queues: s.NICQueues(i),
+		}
 	}
 	for i := range s.CPUs {
 		known[fmt.Sprint("cpu", i)] = hotplugDevice{name: fmt.Sprint("CPU ", i), removable: true}

@@ -109,7 +109,9 @@ func TestHotpluggedNICOfFTGuestBeginsFiltered(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer monitor.Close()
-		spec := specs.Spec{Name: "web", Hotplug: new(true), Protection: specs.Protection{Level: level}, NICs: []specs.NIC{{Bridge: "br0", Removable: true}}}.WithDefaults(Host{})
+		spec := specs.Spec{
+			Name: "web", Hotplug: new(true), Protection: specs.Protection{Level: level}, NICs: []specs.NIC{{Bridge: "br0", Removable: true}},
+		}.WithDefaults(Host{})
 		platform, _ := testPlatform()
 		m := NewMachine(platform, spec, Layout{}, plainGuard{})
 		m.monitor = monitor

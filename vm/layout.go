@@ -40,7 +40,10 @@ func NewLayout(stateDir, runtimeDir, ramDir, uuid string) Layout {
 
 // CheckSocketPathLength fails if the runtime directory's path is too long for unix sockets.
 func (l Layout) CheckSocketPathLength() error {
-	for _, path := range []string{l.AgentQMPSocket(), l.GuardQMPSocket(), l.SerialSocket(), l.GuestAgentSocket(), l.GuardSocket(), l.VNCSocket(), l.InstantRestoreNBDSocket(), l.ActivityLogInvalidatorSocket()} {
+	for _, path := range []string{
+		l.AgentQMPSocket(), l.GuardQMPSocket(), l.SerialSocket(), l.GuestAgentSocket(),
+		l.GuardSocket(), l.VNCSocket(), l.InstantRestoreNBDSocket(), l.ActivityLogInvalidatorSocket(),
+	} {
 		if len(path) >= maxSocketPath {
 			return fmt.Errorf("socket path %s has %d characters, a unix socket takes %d: use a shorter runtime directory",
 				path, len(path), maxSocketPath-1)

@@ -133,9 +133,12 @@ func applyCgroup(ctx context.Context, l specs.Limits, pid int) error {
 	} else {
 		quota, weight := int64(l.CPU*cpuQuotaPeriod), cmp.Or(l.CPUWeight, 100)
 		err = errors.Join(
-			setCgroupLimits(pid, "cpu", l.CPU != 0 || l.CPUWeight != 0, []any{"cpu.max", fmt.Sprint(cgroupMax(quota), " ", cpuQuotaPeriod), "cpu.weight", weight},
+			setCgroupLimits(pid, "cpu", l.CPU != 0 || l.CPUWeight != 0,
+				[]any{"cpu.max", fmt.Sprint(cgroupMax(quota), " ", cpuQuotaPeriod), "cpu.weight", weight},
 				[]any{"cpu.cfs_period_us", cpuQuotaPeriod, "cpu.cfs_quota_us", cmp.Or(quota, -1), "cpu.shares", weight * 1024 / 100}),
-			setCgroupLimits(pid, "memory", l.Memory != 0, []any{"memory.max", cgroupMax(int64(l.Memory))}, []any{"memory.limit_in_bytes", cmp.Or(int64(l.Memory), -1)}))
+			setCgroupLimits(pid, "memory", l.Memory != 0,
+				[]any{"memory.max", cgroupMax(int64(l.Memory))},
+				[]any{"memory.limit_in_bytes", cmp.Or(int64(l.Memory), -1)}))
 	}
 	if err != nil {
 		return fmt.Errorf("limit its CPU and memory: %w", err)

@@ -96,7 +96,8 @@ func NewMachine(p Platform, s specs.Spec, l Layout, guardConn Guard) *Machine {
 // attach takes ownership of monitor, reads the run state and starts the goroutine that watches
 // QEMU's events.
 func (m *Machine) attach(ctx context.Context, monitor Monitor) error {
-	m.monitor = jailedMonitor{monitor, &guard.JailMounter{PID: m.guard.QEMUPID(), LookupExternalDisk: func(path string) (disk.ReferencedFiles, bool, error) { return externalDiskNeeds(m.Spec(), path) }}}
+	lookup := func(path string) (disk.ReferencedFiles, bool, error) { return externalDiskNeeds(m.Spec(), path) }
+	m.monitor = jailedMonitor{monitor, &guard.JailMounter{PID: m.guard.QEMUPID(), LookupExternalDisk: lookup}}
 	m.client, _ = monitor.(*qmp.Client)
 	// Subscribe before reading the state, so that no change is missed.
 	events, cancel := monitor.Events()
@@ -112,7 +113,8 @@ func (m *Machine) attach(ctx context.Context, monitor Monitor) error {
 		}
 	}
 	if m.Spec().Firmware == specs.FirmwareUEFI {
-		_, _ = FirmwareTPMAndCDROMs{m}.flash(ctx) // locate the UEFI flash early, because that fails while the guest writes to it; SaveDevices retries after an error
+		// Locate the UEFI flash early, because that fails while the guest writes to it; SaveDevices retries after an error.
+		_, _ = FirmwareTPMAndCDROMs{m}.flash(ctx)
 	}
 	w := watcher{machine: m, events: events, tracker: runStateTracker{State: state, Reported: state}}
 	w.tracker.Evidence.Panicked = state == StatePanicked

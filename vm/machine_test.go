@@ -253,7 +253,8 @@ func TestStartLeavesNothingBehind(t *testing.T) {
 		}, errLaunch, "exit status 1): no such thing"},
 		"another hypervisor has the CPU": {nil, func(_ *StartRequest, p *Platform, _ *fakeNetwork) {
 			p.LaunchGuard = func(context.Context, guard.LaunchConfig) (Guard, error) {
-				return nil, &guard.QEMUExitedError{Record: &guard.ExitRecord{Code: 1, Output: "qemu-system-x86_64: -accel kvm: failed to initialize kvm: Device or resource busy\n"}}
+				output := "qemu-system-x86_64: -accel kvm: failed to initialize kvm: Device or resource busy\n"
+				return nil, &guard.QEMUExitedError{Record: &guard.ExitRecord{Code: 1, Output: output}}
 			}
 		}, ErrMissingPrerequisite, "resource busy"},
 		"second bridge missing": {func(s *specs.Spec) { s.NICs = []specs.NIC{{Bridge: "br0"}, {Bridge: "br1"}} },
@@ -379,7 +380,8 @@ func TestAdopt(t *testing.T) {
 	if err := second.Kill(t.Context()); err != nil {
 		t.Error(err)
 	}
-	if err := NewMachine(p, r.Spec, r.Layout, first.guard).ReconnectToRunningQEMU(t.Context()); !errors.Is(err, ErrStopped) || !strings.Contains(err.Error(), ": stopped (signal 9)") {
+	err := NewMachine(p, r.Spec, r.Layout, first.guard).ReconnectToRunningQEMU(t.Context())
+	if !errors.Is(err, ErrStopped) || !strings.Contains(err.Error(), ": stopped (signal 9)") {
 		t.Errorf("adopt of a guest that is gone: %v", err)
 	}
 }

@@ -51,7 +51,8 @@ func InheritNICSettings(oldSpec, newSpec specs.Spec) specs.Spec {
 		case n.Bridge+n.Network == "":
 		case i < len(oldSpec.NICs) && oldSpec.NICs[i].Type == specs.NICBridge:
 			old := oldSpec.NICs[i]
-			if n.Filter, n.Removable = cmp.Or(n.Filter, old.Filter), n.Removable || old.Removable && newSpec.HasHotplug(); len(newSpec.NICs) <= len(oldSpec.NICs) {
+			n.Filter, n.Removable = cmp.Or(n.Filter, old.Filter), n.Removable || old.Removable && newSpec.HasHotplug()
+			if len(newSpec.NICs) <= len(oldSpec.NICs) {
 				n.Slot = cmp.Or(n.Slot, old.Slot)
 			}
 		case newSpec.HasHotplug():

@@ -84,7 +84,8 @@ func (p *redirectorPort) read(fd uintptr, deliver func(frame []byte)) error {
 // would mistake the start of the frame for the header.
 func ensureVnetHeader(frame []byte) []byte {
 	vnetLen := binary.BigEndian.Uint32(frame[4:])
-	if vnetLen == 0 || vnetLen > maxFrameSize || !bytes.HasPrefix(frame[frameHeaderSize:], broadcastMAC) { // a vnet header never starts with the broadcast address
+	// A vnet header never starts with the broadcast address.
+	if vnetLen == 0 || vnetLen > maxFrameSize || !bytes.HasPrefix(frame[frameHeaderSize:], broadcastMAC) {
 		return frame
 	}
 	size := uint32(len(frame) - frameHeaderSize)

@@ -176,7 +176,8 @@ func TestAnnouncement(t *testing.T) {
 	must(t, h.in.SetReadDeadline(time.Now().Add(10*time.Second)))
 	_, err := io.ReadFull(h.in, got)
 	must(t, err)
-	if size := binary.BigEndian.Uint32(got); int(size) != 12+len(frame) || !bytes.Equal(got[frameHeaderSize:frameHeaderSize+12], make([]byte, 12)) || !bytes.Equal(got[frameHeaderSize+12:], frame) {
+	size, body := binary.BigEndian.Uint32(got), got[frameHeaderSize:]
+	if int(size) != 12+len(frame) || !bytes.Equal(body[:12], make([]byte, 12)) || !bytes.Equal(body[12:], frame) {
 		t.Errorf("%q leaves", got)
 	}
 }

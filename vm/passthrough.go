@@ -208,7 +208,8 @@ func (a *DeviceAttacher) reconcileSerial(ctx context.Context, port int, d specs.
 		return problem
 	}
 	change := func(ctx context.Context, backend string, data hotplugArgs) error {
-		return a.machine.monitor.Execute(ctx, "chardev-change", hotplugArgs{"id": serialChardevID(port), "backend": hotplugArgs{"type": backend, "data": data}}, nil)
+		args := hotplugArgs{"id": serialChardevID(port), "backend": hotplugArgs{"type": backend, "data": data}}
+		return a.machine.monitor.Execute(ctx, "chardev-change", args, nil)
 	}
 	// This step also keeps the device closed while the guest is paused.
 	err := a.betweenCheckpoints(ctx, func(ctx context.Context) error {

@@ -145,7 +145,10 @@ func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 		return nil, nil
 	}
 	s, l := r.Spec, r.Layout
-	j := &guard.Jail{User: guard.JailUID(s.UUID), Sockets: l.Runtime, Visible: slices.Clone(p.JailPaths), Devices: []string{"/dev/net/tun"}, Faults: r.Options.Postcopy}
+	j := &guard.Jail{
+		User: guard.JailUID(s.UUID), Sockets: l.Runtime, Visible: slices.Clone(p.JailPaths),
+		Devices: []string{"/dev/net/tun"}, Faults: r.Options.Postcopy,
+	}
 	if program, err := filepath.EvalSymlinks(r.Host.QEMU); err == nil {
 		j.Visible = append(j.Visible, guard.JailPathsForProgram(program)...)
 	}
@@ -159,7 +162,8 @@ func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 	if err = cmp.Or(err, log.Close()); err == nil && s.HasTPM() {
 		err = os.MkdirAll(string(l.TPMStateDir()), 0o700)
 	}
-	for _, path := range append([]string{l.RAMPath(), l.SerialLogPath(), l.CloudInitSeedPath(), l.KernelPath(), l.InitrdPath(), string(l.TPMStateDir())}, r.Options.CDs...) {
+	files := []string{l.RAMPath(), l.SerialLogPath(), l.CloudInitSeedPath(), l.KernelPath(), l.InitrdPath(), string(l.TPMStateDir())}
+	for _, path := range append(files, r.Options.CDs...) {
 		if _, err := os.Stat(path); err == nil {
 			j.Owned = append(j.Owned, path)
 		}

@@ -73,7 +73,8 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 		return nil, err
 	}
 	undo.add(func() error { return clearRuntime(request.Layout) })
-	if err := errors.Join(WriteCloudInitSeed(request.Spec, request.Layout), prepareTPM(ctx, request), writeCephConfig(ctx, request.Spec, request.Layout)); err != nil {
+	seedErr := WriteCloudInitSeed(request.Spec, request.Layout)
+	if err := errors.Join(seedErr, prepareTPM(ctx, request), writeCephConfig(ctx, request.Spec, request.Layout)); err != nil {
 		return nil, err
 	}
 	request.Options.CDs = CDImagePaths(request.Spec, request.Layout)
@@ -242,8 +243,14 @@ func prepareRuntime(l Layout) error {
 }
 
 func clearRuntime(l Layout) error {
-	return errors.Join(removeFile(l.AgentQMPSocket()), removeFile(l.GuardQMPSocket()), removeFile(l.SerialSocket()),
-		removeFile(l.GuestAgentSocket()), removeFile(l.VNCSocket()), removeFile(l.CloudInitSeedPath()), removeFile(l.TPMSocket()), removeFile(l.CephConfigPath()), removeFile(l.GuardConfigPath()), removeFile(l.UnreliableDirtyTrackingMarker()), removeFile(l.ActivityLogInvalidatorSocket()))
+	var errs []error
+	for _, path := range []string{
+		l.AgentQMPSocket(), l.GuardQMPSocket(), l.SerialSocket(), l.GuestAgentSocket(), l.VNCSocket(), l.CloudInitSeedPath(), l.TPMSocket(),
+		l.CephConfigPath(), l.GuardConfigPath(), l.UnreliableDirtyTrackingMarker(), l.ActivityLogInvalidatorSocket(),
+	} {
+		errs = append(errs, removeFile(path))
+	}
+	return errors.Join(errs...)
 }
 
 func launchConfig(r StartRequest) guard.LaunchConfig {

@@ -26,7 +26,8 @@ func fakeSystemStats(t *testing.T, files map[string]string) ProcFS {
 
 func TestProcessUsage(t *testing.T) {
 	s := fakeSystemStats(t, map[string]string{
-		"/proc/7/stat": "7 (vm-a) b (c)) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 5 0 1000 900000 1024 18446744073709551615 1 1 0 0 0 0 0 0 0 0 0 0 17 1 0 0 0 0 0",
+		"/proc/7/stat": "7 (vm-a) b (c)) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 5 0 1000 900000 1024 " +
+			"18446744073709551615 1 1 0 0 0 0 0 0 0 0 0 0 17 1 0 0 0 0 0",
 		"/proc/8/stat": "8 (x) S 1",
 	})
 	got, err := s.ProcessUsage(7)
@@ -66,7 +67,8 @@ func TestHostUsage(t *testing.T) {
 		"/sys/class/thermal/thermal_zone0/temp": "41000\n",
 		"/sys/class/net/eth0/device/vendor":     "0x1\n",
 	}
-	files["/proc/net/dev"] = "Inter-| Receive | Transmit\n face |bytes packets\n  eth0: 9 8 1 2 0 0 0 0 7 6 10 20 0 0 0 0\n   br0: 9 8 1 2 0 0 0 0 7 6 10 20 0 0 0 0\n"
+	files["/proc/net/dev"] = "Inter-| Receive | Transmit\n face |bytes packets\n" +
+		"  eth0: 9 8 1 2 0 0 0 0 7 6 10 20 0 0 0 0\n   br0: 9 8 1 2 0 0 0 0 7 6 10 20 0 0 0 0\n"
 	h, err := fakeSystemStats(t, files).HostUsage()
 	if err != nil {
 		t.Fatal(err)

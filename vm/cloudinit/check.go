@@ -80,7 +80,8 @@ func (c *CloudInit) checkNetwork(nicCount int) (problems []string) {
 			switch {
 			case err != nil:
 				add("ip %q: write the address with its prefix length, such as 10.0.0.5/24, or dhcp", text)
-			case net.Addr().IsMulticast() || net.Addr().IsUnspecified() || net.Addr().IsLoopback() || net.Addr().Is4() && net.Bits() < 31 && net.Masked().Addr() == net.Addr():
+			case net.Addr().IsMulticast(), net.Addr().IsUnspecified(), net.Addr().IsLoopback(),
+				net.Addr().Is4() && net.Bits() < 31 && net.Masked().Addr() == net.Addr():
 				add("ip %q cannot be the address of a guest", text)
 			default:
 				nets = append(nets, net)
@@ -122,7 +123,9 @@ func CheckSSHKey(key string) error {
 }
 
 // userDataPrefixes are the prefixes by which cloud-init recognizes the type of user data.
-var userDataPrefixes = []string{"#cloud-config", "#!", "#include", "#cloud-boothook", "#part-handler", "## template:", "Content-Type:", "MIME-Version:", "From "}
+var userDataPrefixes = []string{
+	"#cloud-config", "#!", "#include", "#cloud-boothook", "#part-handler", "## template:", "Content-Type:", "MIME-Version:", "From ",
+}
 
 func checkUserData(text string) error {
 	if text == "" {

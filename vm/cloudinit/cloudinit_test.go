@@ -134,7 +134,8 @@ func FuzzQuoteYAML(f *testing.F) {
 		}
 		written := quoteYAML(text)
 		var got struct{ A, B any }
-		if err := yaml.Unmarshal([]byte("a: "+written+"\nb: "+written+"\n"), &got); err != nil || got.A != text || got.B != text || strings.ContainsAny(written, "\r\n") {
+		err := yaml.Unmarshal([]byte("a: "+written+"\nb: "+written+"\n"), &got)
+		if err != nil || got.A != text || got.B != text || strings.ContainsAny(written, "\r\n") {
 			t.Errorf("%q is written as %s and read as %q, %v", text, written, got.A, err)
 		}
 	})
@@ -169,7 +170,10 @@ func TestCheck(t *testing.T) {
 	}
 	for _, good := range []*CloudInit{
 		nil, {}, {User: "root", SSHKeys: []string{`from="10.0.0.0/8",no-pty ` + key + " comment"}}, {User: "anna", UserData: "#cloud-config\n"},
-		{IP: []string{"10.0.0.5/32"}, Gateway: "192.0.2.1"}, {IP: []string{"10.0.0.4/31"}, Gateway: "10.0.0.5"}, {IP: []string{"", "fd00::5/64"}, Gateway: "fe80::1"}, {UserData: "## template: jinja\n#cloud-config\n{% x %}"},
+		{IP: []string{"10.0.0.5/32"}, Gateway: "192.0.2.1"},
+		{IP: []string{"10.0.0.4/31"}, Gateway: "10.0.0.5"},
+		{IP: []string{"", "fd00::5/64"}, Gateway: "fe80::1"},
+		{UserData: "## template: jinja\n#cloud-config\n{% x %}"},
 	} {
 		if problems := good.Check(2); problems != nil {
 			t.Errorf("%+v: %q", good, problems)
@@ -231,7 +235,8 @@ func TestCloneIdentifiesItselfToDHCPByMAC(t *testing.T) {
 	for nic, ip := range [][]string{nil, {"", "dhcp"}} {
 		nics, _ := parseSeedFile(t, new(CloudInit).ForCloneAt(ip, "", nil), "network-config")["ethernets"].(map[string]any)
 		got, _ := nics[[]string{"eth0", "eth1"}[nic]].(map[string]any)
-		if len(nics) != 1 || got["dhcp4"] != true || got["dhcp-identifier"] != "mac" || !reflect.DeepEqual(got["match"], map[string]any{"macaddress": testGuest.MACs[nic]}) {
+		match := map[string]any{"macaddress": testGuest.MACs[nic]}
+		if len(nics) != 1 || got["dhcp4"] != true || got["dhcp-identifier"] != "mac" || !reflect.DeepEqual(got["match"], match) {
 			t.Errorf("with the addresses %q: %v", ip, nics)
 		}
 	}

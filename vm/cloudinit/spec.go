@@ -142,7 +142,8 @@ func (c *CloudInit) dropUnreachable() *CloudInit {
 // gateway outside its network.
 func canUseGateway(gateway netip.Addr) func(netip.Prefix) bool {
 	return func(net netip.Prefix) bool {
-		return net.Addr() != gateway && net.Addr().BitLen() == gateway.BitLen() && (net.Contains(gateway) || net.IsSingleIP() || net.Addr().Is6() && gateway.IsLinkLocalUnicast())
+		isReachable := net.Contains(gateway) || net.IsSingleIP() || net.Addr().Is6() && gateway.IsLinkLocalUnicast()
+		return net.Addr() != gateway && net.Addr().BitLen() == gateway.BitLen() && isReachable
 	}
 }
 

@@ -23,7 +23,7 @@ import (
 type AccelDetector struct {
 	cachePath string // cache file; if it is unusable, KVM is just probed again
 	cacheKey  accelCacheKey
-	probe     func(context.Context, time.Duration) (AccelProbeResult, error)
+	probe     kvmProbe
 	log       *slog.Logger
 
 	mu          sync.Mutex
@@ -33,19 +33,23 @@ type AccelDetector struct {
 	probeNow    chan struct{} // requests the next probe at once, because a caller is waiting for the result
 }
 
+// kvmProbe runs the test guest for at most timeout; see ProbeKVM.
+type kvmProbe func(ctx context.Context, timeout time.Duration) (AccelProbeResult, error)
+
 // DetectAccel returns a detector with an initial result, taken from the file at cachePath or from a
 // probe of at most three seconds. The cache is valid until the host reboots or its kernel, KVM
 // modules, QEMU or firmware change. An inconclusive result stays pending until ProbeUntilConclusive
 // resolves it. DetectAccel fails only if ctx ends or QEMU cannot be started.
 func DetectAccel(ctx context.Context, cachePath, qemuPath, firmwarePath string, log *slog.Logger) (*AccelDetector, error) {
-	return detectAccel(ctx, cachePath, currentAccelCacheKey(ctx, qemuPath, firmwarePath), kvmDeviceProblem("/dev/kvm") == "", log, func(ctx context.Context, timeout time.Duration) (AccelProbeResult, error) {
+	probe := func(ctx context.Context, timeout time.Duration) (AccelProbeResult, error) {
 		return ProbeKVM(ctx, qemuPath, firmwarePath, timeout)
-	})
+	}
+	return detectAccel(ctx, cachePath, currentAccelCacheKey(ctx, qemuPath, firmwarePath), kvmDeviceProblem("/dev/kvm") == "", log, probe)
 }
 
 // detectAccel implements DetectAccel. The cache is used only if deviceOK reports that /dev/kvm is
 // usable.
-func detectAccel(ctx context.Context, path string, s accelCacheKey, deviceOK bool, log *slog.Logger, probe func(context.Context, time.Duration) (AccelProbeResult, error)) (*AccelDetector, error) {
+func detectAccel(ctx context.Context, path string, s accelCacheKey, deviceOK bool, log *slog.Logger, probe kvmProbe) (*AccelDetector, error) {
 	d := &AccelDetector{cachePath: path, cacheKey: s, probe: probe, log: log, resolved: make(chan struct{}), probeNow: make(chan struct{}, 1)}
 	if r, ok := readAccelCache(path, s); ok && deviceOK {
 		d.setResult(r, quickProbeTimeout)

@@ -51,7 +51,8 @@ func TestAccelResultIsCached(t *testing.T) {
 	verdict, fault := AccelProbeResult{Accel: TCG, Reason: "first"}, error(nil)
 	var calls int
 	ask := func(s accelCacheKey) (AccelProbeResult, error) {
-		f, err := detectAccel(t.Context(), path, s, true, discardLogger(), func(context.Context, time.Duration) (AccelProbeResult, error) { calls++; return verdict, fault })
+		probe := func(context.Context, time.Duration) (AccelProbeResult, error) { calls++; return verdict, fault }
+		f, err := detectAccel(t.Context(), path, s, true, discardLogger(), probe)
 		return f.LatestResult(), err
 	}
 	want := func(what string, s accelCacheKey, reason string, probes int) {
@@ -112,7 +113,8 @@ func TestAccelResultIsNotCached(t *testing.T) {
 	} {
 		for range 2 {
 			calls := 0
-			f, err := detectAccel(t.Context(), test.path, s, true, discardLogger(), func(context.Context, time.Duration) (AccelProbeResult, error) { calls++; return test.result, test.err })
+			probe := func(context.Context, time.Duration) (AccelProbeResult, error) { calls++; return test.result, test.err }
+			f, err := detectAccel(t.Context(), test.path, s, true, discardLogger(), probe)
 			if r := f.LatestResult(); calls != 1 || !errors.Is(err, test.err) || r != test.result {
 				t.Errorf("%s: got %+v, %v after %d probes", test.name, r, err, calls)
 			}
@@ -165,12 +167,13 @@ func TestDetectorRecoversFromTransientFailure(t *testing.T) {
 	for _, asked := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			var free atomic.Bool
-			f, err := detectAccel(t.Context(), filepath.Join(t.TempDir(), "f"), accelCacheKey{BootID: "b"}, true, discardLogger(), func(context.Context, time.Duration) (AccelProbeResult, error) {
+			probe := func(context.Context, time.Duration) (AccelProbeResult, error) {
 				if free.Load() {
 					return AccelProbeResult{Accel: KVM, Reason: "good"}, nil
 				}
 				return AccelProbeResult{Accel: TCG, Reason: "busy", Passing: true}, nil
-			})
+			}
+			f, err := detectAccel(t.Context(), filepath.Join(t.TempDir(), "f"), accelCacheKey{BootID: "b"}, true, discardLogger(), probe)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -201,14 +204,15 @@ func TestDetectorRecoversFromTransientFailure(t *testing.T) {
 func TestWaitStopsBlockingAfterLongestProbe(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var probes atomic.Int32
-		f, err := detectAccel(t.Context(), filepath.Join(t.TempDir(), "f"), accelCacheKey{}, true, discardLogger(), func(ctx context.Context, timeout time.Duration) (AccelProbeResult, error) {
+		probe := func(ctx context.Context, timeout time.Duration) (AccelProbeResult, error) {
 			probes.Add(1)
 			select {
 			case <-time.After(timeout):
 			case <-ctx.Done():
 			}
 			return AccelProbeResult{Accel: TCG, Reason: "late", Pending: true}, nil
-		})
+		}
+		f, err := detectAccel(t.Context(), filepath.Join(t.TempDir(), "f"), accelCacheKey{}, true, discardLogger(), probe)
 		if err != nil {
 			t.Fatal(err)
 		}

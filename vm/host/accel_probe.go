@@ -53,7 +53,11 @@ type AccelProbeResult struct {
 // ProbeKVM runs the test guest under KVM for at most timeout. qemu and firmware are the paths that
 // real guests use. ProbeKVM fails only if ctx ends or QEMU cannot be started.
 func ProbeKVM(ctx context.Context, qemu, firmware string, timeout time.Duration) (AccelProbeResult, error) {
-	return probeKVM(ctx, accelProbe{qemu: qemu, firmware: firmware, accel: KVM, cpu: "max", cpus: 2, timeout: timeout, conclusiveCPUTime: conclusiveCPUTime, hasHardware: hasHardwareVirtualization()}, kvmDeviceProblem("/dev/kvm"))
+	probe := accelProbe{
+		qemu: qemu, firmware: firmware, accel: KVM, cpu: "max", cpus: 2,
+		timeout: timeout, conclusiveCPUTime: conclusiveCPUTime, hasHardware: hasHardwareVirtualization(),
+	}
+	return probeKVM(ctx, probe, kvmDeviceProblem("/dev/kvm"))
 }
 
 func (r AccelProbeResult) logTo(log *slog.Logger) {

@@ -128,7 +128,8 @@ func CheckCPUCompatibility(saved, target CPUID) error {
 		return nil
 	}
 	slices.Sort(missing)
-	return fmt.Errorf("%w: the CPU lacks features that the guest has seen: %s. `--cpu auto`, set while the guest is stopped, picks a model that both nodes support",
+	return fmt.Errorf("%w: the CPU lacks features that the guest has seen: %s. "+
+		"`--cpu auto`, set while the guest is stopped, picks a model that all nodes support",
 		ErrIncompatibleCPU, strings.Join(missing, ", "))
 }
 

@@ -79,7 +79,8 @@ func TestFeatureNames(t *testing.T) {
 		for bit, name := range bits {
 			model, want, all = model+",+"+name, want|1<<bit, append(all, name)
 		}
-		cmd := exec.CommandContext(t.Context(), qemu, "-machine", "microvm", "-accel", "tcg", "-cpu", model, "-S", "-nodefaults", "-display", "none", "-qmp", "stdio")
+		cmd := exec.CommandContext(t.Context(), qemu, "-machine", "microvm", "-accel", "tcg", "-cpu", model,
+			"-S", "-nodefaults", "-display", "none", "-qmp", "stdio")
 		cmd.Stdin = strings.NewReader(`{"execute":"qmp_capabilities"}
 {"execute":"qom-get","arguments":{"path":"/machine/unattached/device[0]","property":"feature-words"}}
 {"execute":"qom-get","arguments":{"path":"/machine/unattached/device[0]","property":"filtered-features"}}

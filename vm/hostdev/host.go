@@ -40,7 +40,8 @@ type Device struct {
 
 // Overlaps reports whether two devices are the same hardware, or one is a part of the other.
 func (d Device) Overlaps(other Device) bool {
-	nested := d.sysfsDir != "" && other.sysfsDir != "" && (strings.HasPrefix(d.sysfsDir, other.sysfsDir+"/") || strings.HasPrefix(other.sysfsDir, d.sysfsDir+"/"))
+	nested := d.sysfsDir != "" && other.sysfsDir != "" &&
+		(strings.HasPrefix(d.sysfsDir, other.sysfsDir+"/") || strings.HasPrefix(other.sysfsDir, d.sysfsDir+"/"))
 	return nested || slices.ContainsFunc(d.Paths, func(path string) bool { return slices.Contains(other.Paths, path) })
 }
 

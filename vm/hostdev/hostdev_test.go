@@ -14,7 +14,8 @@ import (
 
 func FuzzParse(f *testing.F) {
 	for text, want := range map[string]string{
-		"usb:04B8:0x0202": "usb:04b8:0202", "usb:04b8:0202,serial=A 1,b": "usb:04b8:0202,serial=A 1,b", "pci:01:00.1": "pci:0000:01:00.1", "tcp:[::1]:4001": "tcp:[::1]:4001",
+		"usb:04B8:0x0202": "usb:04b8:0202", "usb:04b8:0202,serial=A 1,b": "usb:04b8:0202,serial=A 1,b",
+		"pci:01:00.1": "pci:0000:01:00.1", "tcp:[::1]:4001": "tcp:[::1]:4001",
 		"usb:4b8:202": "", "usb:04b8:0202,port=../x": "", "pci:*": "", "serial:ttyS0": "", "tcp:host": "", "tcp::0": "", "/dev/ttyS0": "",
 	} {
 		f.Add(text)
@@ -53,7 +54,8 @@ func fakeHost(t *testing.T, lines string) Host {
 func TestFind(t *testing.T) {
 	var tree strings.Builder
 	for i, d := range [][3]string{{"1-1", "0202", "A"}, {"1-2.3", "0202", "B"}, {"1-4", "0202", "B"}, {"1-5", "8153", ""}} {
-		fmt.Fprintf(&tree, " %[1]s/idVendor=04b8 %[1]s/idProduct=%[2]s %[1]s/serial=%[3]s %[1]s/busnum=1 %[1]s/devnum=%[4]d", "bus/usb/devices/"+d[0], d[1], d[2], i+2)
+		fmt.Fprintf(&tree, " %[1]s/idVendor=04b8 %[1]s/idProduct=%[2]s %[1]s/serial=%[3]s %[1]s/busnum=1 %[1]s/devnum=%[4]d",
+			"bus/usb/devices/"+d[0], d[1], d[2], i+2)
 	}
 	h := fakeHost(t, tree.String()+strings.ReplaceAll(`
 		bus/usb/devices/1-5/net/eth1/subsystem>class/net bus/usb/devices/1-5/net/eth1/flags=0x1003

@@ -15,7 +15,8 @@ import (
 const vfioDriver = "vfio-pci"
 
 var pciClassNames = map[string]string{
-	"01": "storage controller", "02": "NIC", "03": "GPU", "04": "multimedia device", "07": "serial or parallel controller", "0c": "USB or other bus controller", "12": "accelerator",
+	"01": "storage controller", "02": "NIC", "03": "GPU", "04": "multimedia device",
+	"07": "serial or parallel controller", "0c": "USB or other bus controller", "12": "accelerator",
 }
 
 func (h Host) scanPCI() (found []Device) {

@@ -28,7 +28,9 @@ func (h Host) usbDevices() (found []Device) {
 // matchUSB reads a serial number only where it decides, because that read waits for a busy device.
 func matchUSB(all []Device, l Location) []Device {
 	return slices.DeleteFunc(slices.Clone(all), func(d Device) bool {
-		return d.Location.Address != l.Address || l.Port != "" && d.Location.Port != l.Port || l.SerialNumber != "" && attribute(d.sysfsDir, "serial") != l.SerialNumber
+		return d.Location.Address != l.Address ||
+			l.Port != "" && d.Location.Port != l.Port ||
+			l.SerialNumber != "" && attribute(d.sysfsDir, "serial") != l.SerialNumber
 	})
 }
 
@@ -46,7 +48,8 @@ func uniqueUSBLocation(all []Device, d Device) Location {
 func (h Host) scanUSB() (found []Device) {
 	all := h.usbDevices()
 	for _, d := range all {
-		d.Description = strings.TrimSpace(fmt.Sprintf("%s %s (port %s)", attribute(d.sysfsDir, "manufacturer"), attribute(d.sysfsDir, "product"), d.Location.Port))
+		manufacturer, product := attribute(d.sysfsDir, "manufacturer"), attribute(d.sysfsDir, "product")
+		d.Description = strings.TrimSpace(fmt.Sprintf("%s %s (port %s)", manufacturer, product, d.Location.Port))
 		d.Location, d.Problem = uniqueUSBLocation(all, d), h.hostUse(d.sysfsDir)
 		found = append(found, d)
 	}

@@ -30,7 +30,8 @@ func Load(ctx context.Context, modules ...string) error {
 	if missing = slices.DeleteFunc(missing, isLoaded); len(missing) == 0 {
 		return nil
 	}
-	return fmt.Errorf("load the kernel module %s: %w: %s; load it, and list it in /etc/modules-load.d", strings.Join(missing, " and "), err, bytes.TrimSpace(out))
+	return fmt.Errorf("load the kernel module %s: %w: %s; load it, and list it in /etc/modules-load.d",
+		strings.Join(missing, " and "), err, bytes.TrimSpace(out))
 }
 
 func isLoaded(module string) bool {

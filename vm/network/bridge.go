@@ -132,7 +132,8 @@ func ensurePrivateBridge(name string) (netlink.Link, error) {
 	if err != nil || link.Attrs().RawFlags&unix.IFF_UP != 0 {
 		return link, err
 	}
-	if err := errors.Join(attachProgram(link, netlink.HANDLE_MIN_INGRESS, constantProgram(tcDrop)), attachProgram(link, netlink.HANDLE_MIN_EGRESS, constantProgram(tcDrop))); err != nil {
+	drop := constantProgram(tcDrop)
+	if err := errors.Join(attachProgram(link, netlink.HANDLE_MIN_INGRESS, drop), attachProgram(link, netlink.HANDLE_MIN_EGRESS, drop)); err != nil {
 		return nil, fmt.Errorf("isolate the host from bridge %s: %w", name, err)
 	}
 	return link, netlink.LinkSetUp(link)
@@ -168,7 +169,8 @@ func RemovePrivateNetwork(name string) error {
 		return nil
 	}
 	links, listErr := retryDump(netlink.LinkList)
-	if err := errors.Join(err, listErr); err != nil || slices.ContainsFunc(links, func(l netlink.Link) bool { return l.Attrs().MasterIndex == bridge.Attrs().Index }) {
+	isPort := func(l netlink.Link) bool { return l.Attrs().MasterIndex == bridge.Attrs().Index }
+	if err := errors.Join(err, listErr); err != nil || slices.ContainsFunc(links, isPort) {
 		return err
 	}
 	return netlink.LinkDel(bridge)

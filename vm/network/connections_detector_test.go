@@ -34,27 +34,74 @@ func TestBreakDetectorVerdicts(t *testing.T) {
 		late     time.Duration // extra delay before the last segment
 		want     connVerdict
 	}{
-		"nobody spoke since": {course: []segment{guestSegment(g, c, 0), clientSegment(c, g, 0)}, want: connIntact},
-		"the client waits for the guest's data, which is sent again": {course: []segment{guestSegment(g, c, 0), clientSegment(c, g-100, 0)}, want: connIntact},
-		"the client has seen more":                                   {course: []segment{guestSegment(g, c, 0), clientSegment(c, g+100, 0)}, want: connBroken},
-		"it has seen more, and spoke first":                          {course: []segment{clientSegment(c, g+100, 10), guestSegment(g, c, 0)}, want: connBroken},
-		"the same, and nobody knew of it":                            {unlisted: true, course: []segment{clientSegment(c, g+100, 10), guestSegment(g, c, 0)}, want: connBroken},
-		"numbers begin anew":                                         {course: []segment{guestSegment(0xffffff00, 0xffffff00, 0), clientSegment(0xffffff00, 10, 0)}, want: connBroken},
-		"one byte more, or a keepalive of the guest":                 {course: []segment{guestSegment(g-1, c, 0), clientSegment(c, g, 0)}, want: connUndecided},
-		"it was a keepalive":                                         {course: []segment{guestSegment(g-1, c, 0), clientSegment(c, g, 0), guestSegment(g, c, 0), clientSegment(c, g, 0)}, want: connIntact},
-		"it was one byte more":                                       {course: []segment{guestSegment(g-1, c, 0), clientSegment(c, g, 0), guestSegment(g-1, c, 0)}, want: connBroken},
-		"old data do not say what was sent":                          {course: []segment{guestSegment(g-500, c, 100), clientSegment(c, g, 0), guestSegment(g, c, 0), clientSegment(c, g, 0)}, want: connIntact},
-		"the client's request is forgotten":                          {course: []segment{guestSegment(g, c, 0), clientSegment(c+20, g, 0), clientSegment(c+20, g, 0)}, late: gapTimeout + nudgeInterval, want: connBroken},
-		"it was not told that the guest had it":                      {held: true, course: []segment{guestSegment(g, c, 0), clientSegment(c+20, g, 0), clientSegment(c+20, g, 0)}, late: detectionPeriod, want: connUndecided},
-		"so it comes again, late":                                    {held: true, course: []segment{guestSegment(g, c, 0), clientSegment(c+20, g, 0), clientSegment(c, g, 20)}, late: 5 * gapTimeout, want: connIntact},
-		"it has seen more than was let out":                          {held: true, course: []segment{guestSegment(g, c, 0), clientSegment(c, g+100, 0)}, want: connBroken},
-		"it was lost, and comes again":                               {course: []segment{guestSegment(g, c, 0), clientSegment(c+20, g, 0), clientSegment(c, g, 20)}, late: gapTimeout - nudgeInterval, want: connIntact},
-		"a part of it comes first":                                   {course: []segment{guestSegment(g, c, 0), clientSegment(c+20, g, 20), clientSegment(c, g, 20)}, want: connIntact},
-		"the guest gets it elsewhere":                                {course: []segment{guestSegment(g, c, 0), clientSegment(c+20, g, 0), guestSegment(g, c+20, 0), clientSegment(c+20, g, 0)}, late: gapTimeout + nudgeInterval, want: connIntact},
-		"the client has closed":                                      {course: []segment{guestSegment(g, c, 0), testSegment(false, flagRST, c, 0, 0)}, want: connIntact},
-		"the ports are used anew":                                    {course: []segment{testSegment(false, flagSYN, 1, 0, 0), clientSegment(c, g+100, 0), guestSegment(g, c, 0)}, want: connIntact},
-		"it has seen gigabytes more":                                 {course: []segment{guestSegment(g, c, 0), clientSegment(c, g+5<<29, 0)}, want: connBroken},
-		"it has a full window to come":                               {course: []segment{guestSegment(g, c, 0), clientSegment(c, g-1<<29, 0)}, want: connIntact},
+		"nobody spoke since": {
+			course: []segment{guestSegment(g, c, 0), clientSegment(c, g, 0)}, want: connIntact,
+		},
+		"the client waits for the guest's data, which is sent again": {
+			course: []segment{guestSegment(g, c, 0), clientSegment(c, g-100, 0)}, want: connIntact,
+		},
+		"the client has seen more": {
+			course: []segment{guestSegment(g, c, 0), clientSegment(c, g+100, 0)}, want: connBroken,
+		},
+		"it has seen more, and spoke first": {
+			course: []segment{clientSegment(c, g+100, 10), guestSegment(g, c, 0)}, want: connBroken,
+		},
+		"the same, and nobody knew of it": {
+			unlisted: true, course: []segment{clientSegment(c, g+100, 10), guestSegment(g, c, 0)}, want: connBroken,
+		},
+		"numbers begin anew": {
+			course: []segment{guestSegment(0xffffff00, 0xffffff00, 0), clientSegment(0xffffff00, 10, 0)}, want: connBroken,
+		},
+		"one byte more, or a keepalive of the guest": {
+			course: []segment{guestSegment(g-1, c, 0), clientSegment(c, g, 0)}, want: connUndecided,
+		},
+		"it was a keepalive": {
+			course: []segment{guestSegment(g-1, c, 0), clientSegment(c, g, 0), guestSegment(g, c, 0), clientSegment(c, g, 0)}, want: connIntact,
+		},
+		"it was one byte more": {
+			course: []segment{guestSegment(g-1, c, 0), clientSegment(c, g, 0), guestSegment(g-1, c, 0)}, want: connBroken,
+		},
+		"old data do not say what was sent": {
+			course: []segment{guestSegment(g-500, c, 100), clientSegment(c, g, 0), guestSegment(g, c, 0), clientSegment(c, g, 0)}, want: connIntact,
+		},
+		"the client's request is forgotten": {
+			course: []segment{guestSegment(g, c, 0), clientSegment(c+20, g, 0), clientSegment(c+20, g, 0)},
+			late:   gapTimeout + nudgeInterval, want: connBroken,
+		},
+		"it was not told that the guest had it": {
+			held: true, course: []segment{guestSegment(g, c, 0), clientSegment(c+20, g, 0), clientSegment(c+20, g, 0)},
+			late: detectionPeriod, want: connUndecided,
+		},
+		"so it comes again, late": {
+			held: true, course: []segment{guestSegment(g, c, 0), clientSegment(c+20, g, 0), clientSegment(c, g, 20)},
+			late: 5 * gapTimeout, want: connIntact,
+		},
+		"it has seen more than was let out": {
+			held: true, course: []segment{guestSegment(g, c, 0), clientSegment(c, g+100, 0)}, want: connBroken,
+		},
+		"it was lost, and comes again": {
+			course: []segment{guestSegment(g, c, 0), clientSegment(c+20, g, 0), clientSegment(c, g, 20)},
+			late:   gapTimeout - nudgeInterval, want: connIntact,
+		},
+		"a part of it comes first": {
+			course: []segment{guestSegment(g, c, 0), clientSegment(c+20, g, 20), clientSegment(c, g, 20)}, want: connIntact,
+		},
+		"the guest gets it elsewhere": {
+			course: []segment{guestSegment(g, c, 0), clientSegment(c+20, g, 0), guestSegment(g, c+20, 0), clientSegment(c+20, g, 0)},
+			late:   gapTimeout + nudgeInterval, want: connIntact,
+		},
+		"the client has closed": {
+			course: []segment{guestSegment(g, c, 0), testSegment(false, flagRST, c, 0, 0)}, want: connIntact,
+		},
+		"the ports are used anew": {
+			course: []segment{testSegment(false, flagSYN, 1, 0, 0), clientSegment(c, g+100, 0), guestSegment(g, c, 0)}, want: connIntact,
+		},
+		"it has seen gigabytes more": {
+			course: []segment{guestSegment(g, c, 0), clientSegment(c, g+5<<29, 0)}, want: connBroken,
+		},
+		"it has a full window to come": {
+			course: []segment{guestSegment(g, c, 0), clientSegment(c, g-1<<29, 0)}, want: connIntact,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			now, j := time.Unix(0, 0), newBreakDetector([]connInfo{testConn4})

@@ -374,7 +374,11 @@ func TestResumeResetsOnlyBrokenConnections(t *testing.T) {
 				}
 			})
 			resumed := time.Now()
-			w.run(t, &ResumedGuestConfig{Connections: list, WaitRunning: func(context.Context) error { return nil }, OnReset: func(n int) { ended.Add(int64(n)) }})
+			w.run(t, &ResumedGuestConfig{
+				Connections: list,
+				WaitRunning: func(context.Context) error { return nil },
+				OnReset:     func(n int) { ended.Add(int64(n)) },
+			})
 			late.expectRead(late.guest, "late") // the client retransmitted in time, so the connection was not reset
 			for _, c := range []*kernelConn{answered, busy, asked} {
 				_ = c.client.SetReadDeadline(time.Now().Add(5 * time.Second))

@@ -10,7 +10,11 @@ import (
 )
 
 var testConn6 = connInfo{
-	flow:    flow{guest: netip.MustParseAddrPort("[fd00::1]:443"), client: netip.MustParseAddrPort("[fd00::2]:50000"), tags: [2]vlanTag{{typeQinQ, 7}, {typeVLAN, 4094}}},
+	flow: flow{
+		guest:  netip.MustParseAddrPort("[fd00::1]:443"),
+		client: netip.MustParseAddrPort("[fd00::2]:50000"),
+		tags:   [2]vlanTag{{typeQinQ, 7}, {typeVLAN, 4094}},
+	},
 	macPair: macPair{mac{2, 1}, mac{2, 2}},
 }
 
@@ -81,7 +85,8 @@ func FuzzParse(f *testing.F) {
 		if !ok {
 			return
 		}
-		if back, ok := parseSegment(buildSegment(s.flow, s.macPair, false, s.flags, s.seq, s.ack).data, 0, true); !ok || back.flow != s.flow || back.macPair != s.macPair {
+		back, ok := parseSegment(buildSegment(s.flow, s.macPair, false, s.flags, s.seq, s.ack).data, 0, true)
+		if !ok || back.flow != s.flow || back.macPair != s.macPair {
 			t.Errorf("no valid reply can be built for %+v", s)
 		}
 	})

@@ -135,7 +135,8 @@ func TestProbeSparesAGuestThatIsConnecting(t *testing.T) {
 		local, err := unix.Getsockname(fd)
 		card, cardErr := netlink.LinkByName("eth0")
 		if err == nil && cardErr == nil {
-			k = connInfo{flow: flow{guest: (&net.TCPAddr{IP: net.IP{10, 9, 0, 2}, Port: local.(*unix.SockaddrInet4).Port}).AddrPort(), client: server.AddrPort()},
+			guest := (&net.TCPAddr{IP: net.IP{10, 9, 0, 2}, Port: local.(*unix.SockaddrInet4).Port}).AddrPort()
+			k = connInfo{flow: flow{guest: guest, client: server.AddrPort()},
 				macPair: macPair{guestMAC: mac(card.Attrs().HardwareAddr), clientMAC: mac{2, 1}}, openedByGuest: true}
 		}
 		return errors.Join(err, cardErr)

@@ -78,7 +78,8 @@ func (b *divertBench) divert() *os.File {
 // frame returns a new broadcast frame from the guest, after its virtio-net header.
 func (b *divertBench) frame() []byte {
 	b.sent++
-	return append(make([]byte, DivertVnetHeaderSize), guestFrame(testMAC, unix.ETH_P_802_EX1, map[int][]byte{0: bytes.Repeat([]byte{0xff}, 6), 99: {b.sent}})...)
+	content := map[int][]byte{0: bytes.Repeat([]byte{0xff}, 6), 99: {b.sent}}
+	return append(make([]byte, DivertVnetHeaderSize), guestFrame(testMAC, unix.ETH_P_802_EX1, content)...)
 }
 
 func (b *divertBench) write(to *os.File, frame []byte) []byte {
@@ -192,7 +193,8 @@ func TestDiversionKeepsFrames(t *testing.T) {
 	host, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
 	b.must(err)
 	defer unix.Close(host)
-	if err := unix.Sendto(host, b.frame()[DivertVnetHeaderSize:], 0, &unix.SockaddrLinklayer{Ifindex: mustLink(t, sideTapName(b.tap)).Attrs().Index}); !errors.Is(err, unix.ENOBUFS) {
+	to := &unix.SockaddrLinklayer{Ifindex: mustLink(t, sideTapName(b.tap)).Attrs().Index}
+	if err := unix.Sendto(host, b.frame()[DivertVnetHeaderSize:], 0, to); !errors.Is(err, unix.ENOBUFS) {
 		b.must(err)
 	}
 

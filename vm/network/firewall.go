@@ -289,7 +289,9 @@ func analyzeLoad(expression string, a nlAttrs, registers map[uint32]registerCont
 		}
 	case "payload":
 		const protocolOffset = 9 // offset of the protocol field in the IPv4 header
-		if to = number(unix.NFTA_PAYLOAD_DREG); number(unix.NFTA_PAYLOAD_BASE) == unix.NFT_PAYLOAD_NETWORK_HEADER && number(unix.NFTA_PAYLOAD_OFFSET) == protocolOffset && number(unix.NFTA_PAYLOAD_LEN) == 1 {
+		to = number(unix.NFTA_PAYLOAD_DREG)
+		if number(unix.NFTA_PAYLOAD_BASE) == unix.NFT_PAYLOAD_NETWORK_HEADER &&
+			number(unix.NFTA_PAYLOAD_OFFSET) == protocolOffset && number(unix.NFTA_PAYLOAD_LEN) == 1 {
 			what = regProtocol
 		}
 	case "ct":
@@ -299,7 +301,8 @@ func analyzeLoad(expression string, a nlAttrs, registers map[uint32]registerCont
 	case "bitwise":
 		to = number(unix.NFTA_BITWISE_DREG)
 		mask, err := parseAttrs(a[unix.NFTA_BITWISE_MASK])
-		if value := mask[unix.NFTA_DATA_VALUE]; err == nil && registers[number(unix.NFTA_BITWISE_SREG)] == regConnState && len(value) == 4 && binary.NativeEndian.Uint32(value)&firstPacketStates == 0 {
+		value, masksState := mask[unix.NFTA_DATA_VALUE], registers[number(unix.NFTA_BITWISE_SREG)] == regConnState
+		if err == nil && masksState && len(value) == 4 && binary.NativeEndian.Uint32(value)&firstPacketStates == 0 {
 			what = regExistingState
 		}
 	}

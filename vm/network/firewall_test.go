@@ -45,7 +45,9 @@ func TestBlockedBridges(t *testing.T) {
 		{"what is new, too", "drop", "ct state established,new accept", false},
 		{"what is not invalid", "drop", "ct state != invalid accept", false},
 	} {
-		text := "flush ruleset\ntable ip filter {\nchain DOCKER { accept; }\nchain USER { return; }\nchain FORWARD { type filter hook forward priority 0; policy " + test.policy + "; jump USER; " + test.rules + "; }\nchain INPUT { type filter hook input priority 0; policy drop; accept; }\n}\n"
+		text := "flush ruleset\ntable ip filter {\nchain DOCKER { accept; }\nchain USER { return; }\n" +
+			"chain FORWARD { type filter hook forward priority 0; policy " + test.policy + "; jump USER; " + test.rules + "; }\n" +
+			"chain INPUT { type filter hook input priority 0; policy drop; accept; }\n}\n"
 		nft := exec.CommandContext(t.Context(), "nft", "-f", "-")
 		nft.Stdin = strings.NewReader(text)
 		if out, err := nft.CombinedOutput(); err != nil {

@@ -60,7 +60,8 @@ func (r NICRules) Apply(tap string) error {
 	mac, macErr := net.ParseMAC(r.MAC)
 	sources, prefixErr := specs.ParseIPFilter(r.AllowedSourceIPs)
 	if err = errors.Join(err, macErr, prefixErr); err == nil {
-		err = errors.Join(attachProgram(link, netlink.HANDLE_MIN_INGRESS, r.fromGuest(mac, sources)), attachProgram(link, netlink.HANDLE_MIN_EGRESS, r.toGuest()))
+		err = errors.Join(attachProgram(link, netlink.HANDLE_MIN_INGRESS, r.fromGuest(mac, sources)),
+			attachProgram(link, netlink.HANDLE_MIN_EGRESS, r.toGuest()))
 	}
 	if err == nil {
 		err = r.AddBridgeVLAN(tap)
@@ -89,7 +90,8 @@ func (r NICRules) AddBridgeVLAN(tap string) error {
 
 func ensureClsact(link netlink.Link) error {
 	return netlink.QdiscReplace(&netlink.GenericQdisc{
-		QdiscAttrs: netlink.QdiscAttrs{LinkIndex: link.Attrs().Index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT}, QdiscType: "clsact",
+		QdiscAttrs: netlink.QdiscAttrs{LinkIndex: link.Attrs().Index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT},
+		QdiscType:  "clsact",
 	})
 }
 

@@ -162,7 +162,9 @@ func testReattachTap(t *testing.T, link TapLinkState) {
 	}
 	before := mustLink(t, "br0").Attrs().HardwareAddr.String()
 	try("with a new bridge", true, nil)
-	if a := mustLink(t, tap).Attrs(); a.MasterIndex != mustLink(t, "br0").Attrs().Index || a.MTU != 1300 || (a.Flags&net.FlagUp != 0) != (link == LinkUpDroppingFrames) || link == LinkUpDroppingFrames && a.TxQLen != 0 {
+	a := mustLink(t, tap).Attrs()
+	isUp, wantUp := a.Flags&net.FlagUp != 0, link == LinkUpDroppingFrames
+	if a.MasterIndex != mustLink(t, "br0").Attrs().Index || a.MTU != 1300 || isUp != wantUp || wantUp && a.TxQLen != 0 {
 		t.Errorf("wrong tap attributes: %+v", a)
 	}
 	if now := mustLink(t, "br0").Attrs().HardwareAddr.String(); now != before {
@@ -382,7 +384,8 @@ func TestTapWriterPassesTheNICRules(t *testing.T) {
 				}
 				var seg segment
 				ok := false
-				for deadline := time.Now().Add(5 * time.Second); (!ok || seg.length != uint32(size)) && time.Now().Before(deadline); { // the port takes a moment to forward
+				// The port takes a moment to forward.
+				for deadline := time.Now().Add(5 * time.Second); (!ok || seg.length != uint32(size)) && time.Now().Before(deadline); {
 					if err := errors.Join(writer.Write(nil, dataFrame(spoofed, size)), writer.Write(make([]byte, 12), dataFrame(testConn4, size))); err != nil {
 						return err
 					}

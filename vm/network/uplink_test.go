@@ -68,15 +68,21 @@ func TestBridgeCarriers(t *testing.T) {
 		links linkGraph
 		down  string
 	}{
-		"only guests":                {nil, ""},
-		"a NIC":                      {linkGraph{nic(3, "eth0", 1, true)}, ""},
-		"a pulled cable":             {linkGraph{nic(3, "eth0", 1, false)}, "eth0 has no carrier"},
-		"one of two ports":           {linkGraph{nic(3, "eth0", 1, false), nic(4, "eth1", 1, true)}, ""},
-		"a disabled NIC":             {linkGraph{&netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: 3, Name: "eth0", MasterIndex: 1}}}, "eth0 is administratively down"},
+		"only guests":      {nil, ""},
+		"a NIC":            {linkGraph{nic(3, "eth0", 1, true)}, ""},
+		"a pulled cable":   {linkGraph{nic(3, "eth0", 1, false)}, "eth0 has no carrier"},
+		"one of two ports": {linkGraph{nic(3, "eth0", 1, false), nic(4, "eth1", 1, true)}, ""},
+		"a disabled NIC": {
+			linkGraph{&netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: 3, Name: "eth0", MasterIndex: 1}}}, "eth0 is administratively down",
+		},
 		"a container beside the NIC": {linkGraph{nic(3, "eth0", 1, false), &netlink.Veth{LinkAttrs: attrs(4, "veth1", 1, true)}}, "eth0 has no carrier"},
 		"half a bond":                {linkGraph{bond(1), nic(3, "eth0", 5, false), nic(4, "eth1", 5, true)}, ""},
-		"a VLAN on a dead bond":      {linkGraph{vlan(5), bond(0), nic(3, "eth0", 5, false), nic(4, "eth1", 5, false)}, "eth0 has no carrier, eth1 has no carrier"},
-		"a VLAN on another bridge":   {linkGraph{vlan(6), &netlink.Bridge{LinkAttrs: attrs(6, "trunk", 0, true)}, nic(3, "eth0", 6, false)}, "eth0 has no carrier"},
+		"a VLAN on a dead bond": {
+			linkGraph{vlan(5), bond(0), nic(3, "eth0", 5, false), nic(4, "eth1", 5, false)}, "eth0 has no carrier, eth1 has no carrier",
+		},
+		"a VLAN on another bridge": {
+			linkGraph{vlan(6), &netlink.Bridge{LinkAttrs: attrs(6, "trunk", 0, true)}, nic(3, "eth0", 6, false)}, "eth0 has no carrier",
+		},
 	} {
 		links := append(c.links, &netlink.Bridge{LinkAttrs: attrs(1, "br0", 0, true)}, &netlink.Tuntap{LinkAttrs: attrs(2, "vmc12345678n0", 1, true)})
 		if got := links.bridgeCarriers()["br0"]; got.Down != c.down || (len(got.Ports) == 0) != (c.links == nil) {

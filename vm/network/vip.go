@@ -38,7 +38,8 @@ type VIPService struct {
 // instance per port.
 func ParseVIPService(bridge, vipPrefix, gateway, healthCheckPath string, ports []int, backendIPs []string) (s VIPService, err error) {
 	s.Bridge, s.HealthCheckPath = bridge, healthCheckPath
-	if s.Address, err = netip.ParsePrefix(vipPrefix); err != nil || !s.Address.Addr().Is4() || !s.Address.Addr().IsGlobalUnicast() || s.Address == s.Address.Masked() {
+	s.Address, err = netip.ParsePrefix(vipPrefix)
+	if addr := s.Address.Addr(); err != nil || !addr.Is4() || !addr.IsGlobalUnicast() || s.Address == s.Address.Masked() {
 		return s, fmt.Errorf("address %q: use an IPv4 address with a prefix length, such as 192.168.1.80/24", vipPrefix)
 	}
 	parseOnLink := func(option, text string) (netip.Addr, error) {
@@ -191,7 +192,10 @@ func (s *serviceNamespace) isHealthy(ctx context.Context, instance netip.AddrPor
 	if err != nil {
 		return false
 	}
-	transport := http.Transport{DisableKeepAlives: true, MaxResponseHeaderBytes: 64 << 10, DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}
+	transport := http.Transport{
+		DisableKeepAlives: true, MaxResponseHeaderBytes: 64 << 10,
+		DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil },
+	}
 	response, err := transport.RoundTrip(request)
 	return err == nil && response.Body.Close() == nil && response.StatusCode < http.StatusBadRequest
 }

@@ -68,7 +68,10 @@ func (s *serviceNamespace) inside(f func() error) error {
 
 func openServiceNamespace(node string, vip VIP) (_ *serviceNamespace, err error) {
 	sum := sha256.Sum256(fmt.Append(nil, node, vip.Address.Addr()))
-	s := &serviceNamespace{VIP: vip, port: fmt.Sprintf("%s%x", VIPVethNamePrefix, vip.Address.Addr().As4()), mac: slices.Concat(serviceMACPrefix, sum[:4]), seen: map[netip.AddrPort]bool{}}
+	s := &serviceNamespace{
+		VIP: vip, port: fmt.Sprintf("%s%x", VIPVethNamePrefix, vip.Address.Addr().As4()),
+		mac: slices.Concat(serviceMACPrefix, sum[:4]), seen: map[netip.AddrPort]bool{},
+	}
 	if err := onLockedThread(func() (err error) { s.handle, err = netns.New(); return err }); err != nil {
 		return nil, fmt.Errorf("create a network namespace: %w", err)
 	}
@@ -156,12 +159,18 @@ func (s *serviceNamespace) setHeld(held bool) error {
 func (s *serviceNamespace) route(instances []netip.AddrPort) error {
 	c := &nftables.Conn{}
 	table := c.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: "vmctl"})
-	in := c.AddChain(&nftables.Chain{Name: "in", Table: table, Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPrerouting, Priority: nftables.ChainPriorityNATDest})
-	out := c.AddChain(&nftables.Chain{Name: "out", Table: table, Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPostrouting, Priority: nftables.ChainPriorityNATSource})
+	in := c.AddChain(&nftables.Chain{
+		Name: "in", Table: table, Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPrerouting, Priority: nftables.ChainPriorityNATDest,
+	})
+	out := c.AddChain(&nftables.Chain{
+		Name: "out", Table: table, Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPostrouting, Priority: nftables.ChainPriorityNATSource,
+	})
 	c.FlushTable(table)
 	c.AddRule(&nftables.Rule{Table: table, Chain: out, Exprs: []expr.Any{&expr.Masq{}}})
-	c.AddRule(&nftables.Rule{Table: table, Chain: in, Exprs: []expr.Any{ // drop packets for any address but the virtual IP, so that the namespace is not a router
-		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: 16, Len: 4}, &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: s.Address.Addr().AsSlice()},
+	// Drop packets for any address but the virtual IP, so that the namespace is not a router.
+	c.AddRule(&nftables.Rule{Table: table, Chain: in, Exprs: []expr.Any{
+		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: 16, Len: 4},
+		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: s.Address.Addr().AsSlice()},
 		&expr.Verdict{Kind: expr.VerdictDrop},
 	}})
 	remaining := map[uint16]uint32{}
@@ -171,7 +180,8 @@ func (s *serviceNamespace) route(instances []netip.AddrPort) error {
 	for _, instance := range instances {
 		c.AddRule(&nftables.Rule{Table: table, Chain: in, Exprs: []expr.Any{
 			&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1}, &expr.Cmp{Register: 1, Data: []byte{unix.IPPROTO_TCP}},
-			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2}, &expr.Cmp{Register: 1, Data: binary.BigEndian.AppendUint16(nil, instance.Port())},
+			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
+			&expr.Cmp{Register: 1, Data: binary.BigEndian.AppendUint16(nil, instance.Port())},
 			&expr.Numgen{Register: 1, Modulus: remaining[instance.Port()], Type: unix.NFT_NG_INCREMENTAL}, &expr.Cmp{Register: 1, Data: make([]byte, 4)},
 			&expr.Immediate{Register: 1, Data: instance.Addr().AsSlice()}, &expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: 1},
 		}})

@@ -43,7 +43,8 @@ type whole struct {
 func TestDecode(t *testing.T) {
 	w := whole{Name: "as it was"}
 	err := DecodeYAML([]byte("---\ncount: \"2\"\non-start: yes\npart: {wait: 120, more: {a: 1}}\nparts: [&x {wait: 7d}, *x]\n"), &w, ErrorHints{})
-	if err != nil || w.Name != "as it was" || w.Count != 2 || !*w.On || w.Part.Wait != 2*time.Minute || w.Part.More["a"] != "1" || len(w.Parts) != 2 || w.Parts[1].Wait != 7*day {
+	if err != nil || w.Name != "as it was" || w.Count != 2 || !*w.On ||
+		w.Part.Wait != 2*time.Minute || w.Part.More["a"] != "1" || len(w.Parts) != 2 || w.Parts[1].Wait != 7*day {
 		t.Errorf("%+v, %v", w, err)
 	}
 	if err := DecodeYAML(nil, &w, ErrorHints{}); !errors.Is(err, ErrEmpty) {
@@ -76,7 +77,8 @@ func TestDecodeRejects(t *testing.T) {
 		"[1]":                             "line 1: a thing is expected here",
 	} {
 		var w whole
-		err := DecodeYAML([]byte(file), &w, ErrorHints{StructNames: map[string]string{"whole": "a thing"}, ExpectedValueByType: map[string]string{"parse.whole": "a thing"}})
+		hints := ErrorHints{StructNames: map[string]string{"whole": "a thing"}, ExpectedValueByType: map[string]string{"parse.whole": "a thing"}}
+		err := DecodeYAML([]byte(file), &w, hints)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v; want %s", file, err, want)
 		}

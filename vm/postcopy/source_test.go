@@ -78,7 +78,15 @@ func TestNextRequest(t *testing.T) {
 		want  []int64
 		last  error
 	}{
-		"pages":       {bytes.Join([][]byte{message(returnPong, make([]byte, 4)), message(returnRequestPagesID, pageRequest(PageSize), ram), message(returnRequestPages, pageRequest(3*PageSize)), message(returnShut, make([]byte, 4))}, nil), []int64{PageSize, 3 * PageSize}, io.EOF},
+		"pages": {
+			bytes.Join([][]byte{
+				message(returnPong, make([]byte, 4)),
+				message(returnRequestPagesID, pageRequest(PageSize), ram),
+				message(returnRequestPages, pageRequest(3*PageSize)),
+				message(returnShut, make([]byte, 4)),
+			}, nil),
+			[]int64{PageSize, 3 * PageSize}, io.EOF,
+		},
 		"failed":      {message(returnShut, []byte{0, 0, 0, 1}), nil, errProtocol},
 		"gone":        {message(returnRequestPages, pageRequest(0))[:7], nil, io.ErrUnexpectedEOF},
 		"other block": {message(returnRequestPagesID, pageRequest(0), []byte("\x02pc")), nil, errProtocol},

@@ -25,8 +25,9 @@ var secretPatterns = []struct {
 	{"@", regexp.MustCompile(`(?i)(https?://?)[^\s/:]+@`), "${1}" + Mask + "@"}, // a URL with a token in place of the user name
 	{"@", regexp.MustCompile(`(\bs3:[\w.-]+:)/?[^\s/]\S*@`), "${1}" + Mask + "@"},
 	{"@", regexp.MustCompile(`((?:^|[\s"'=])[\w.-]+:)[^\s/:][^\s:]*@([\w\[])`), "${1}" + Mask + "@${2}"}, // user:password@host without a scheme
-	{"@", regexp.MustCompile(`(invalid (?:port|URL escape) ")(?:[^"\\]|\\.)*`), "${1}" + Mask},           // parse errors of net/url quote a part of the password
-	{"?", regexp.MustCompile(`((?:://|https?:/)[^\s?"]+\?)[^\s"]*[^\s":,;.)]`), "${1}" + Mask},           // the signature of a presigned URL
+	// Parse errors of net/url quote a part of the password.
+	{"@", regexp.MustCompile(`(invalid (?:port|URL escape) ")(?:[^"\\]|\\.)*`), "${1}" + Mask},
+	{"?", regexp.MustCompile(`((?:://|https?:/)[^\s?"]+\?)[^\s"]*[^\s":,;.)]`), "${1}" + Mask}, // the signature of a presigned URL
 	{"=", regexp.MustCompile(`(?i)((?:passw(?:or)?d|secret|token|(?:secret|access|api)[_-]?key)=)[^\s",]+`), "${1}" + Mask},
 	{"vmctl", regexp.MustCompile(`\b(vmctl_)[A-Z2-7]{26}`), "${1}" + Mask},
 	{"vmctl", regexp.MustCompile(`\b(vmctl-)[\w-]*[A-Z][\w-]{60,}`), "${1}" + Mask},

@@ -64,7 +64,8 @@ func (s Spec) CheckHostsSupportCPUModel(host Host) error {
 	var f Problems
 	check := func(support CPUSupport, where string) {
 		if missing := support.MissingFeatures(s.CPU); len(missing) > 0 {
-			f.Add("cpu: %s supports only %s with accel %s, and lacks %s; use that level or auto, without these flags", where, support.HighestPSABILevel(), s.Accel, strings.Join(missing, ", "))
+			f.Add("cpu: %s supports only %s with accel %s, and lacks %s; use that level or auto, without these flags",
+				where, support.HighestPSABILevel(), s.Accel, strings.Join(missing, ", "))
 		}
 	}
 	check(h.Capabilities.CPUSupportFor(s.Accel), "this host")
@@ -82,14 +83,17 @@ func (s Spec) CPUModelWarning(host Host) string {
 	t := h.cpuTarget(s.Accel)
 	switch model := t.ExpandModel(s.CPU); {
 	case strings.Contains(model, "invtsc") && !strings.Contains(model, "tsc-freq") && s.Protection.ResumesOnFailover():
-		return fmt.Sprintf("with invtsc the clock of %s runs at a wrong rate on a host with another TSC frequency; add tsc-frequency=HZ, so that such a host is refused", s.Name)
+		return fmt.Sprintf("with invtsc the clock of %s runs at a wrong rate on a host with another TSC frequency; "+
+			"add tsc-frequency=HZ, so that such a host is refused", s.Name)
 	case s.Accel != AccelKVM || model == s.CPU:
 		return ""
 	case !t.AllFeaturesKnown():
-		return fmt.Sprintf("%s gets the CPU %s and no mitigation flags, because a node has not reported its CPU: it is unreachable, lacks KVM or runs an earlier vmctl. "+
+		return fmt.Sprintf("%s gets the CPU %s and no mitigation flags, because a node has not reported its CPU: "+
+			"it is unreachable, lacks KVM or runs an earlier vmctl. "+
 			"`vmctl vm set %[1]s --cpu auto` chooses again", s.Name, DescribeCPUModel(model))
 	case t.MixesVendors():
-		return fmt.Sprintf("the nodes' CPUs are of different vendors, so %s sees one vendor on all of them. Do not load ptp_kvm in it; see /usr/share/doc/vmctl/docs/guides/cpu-models.md", s.Name)
+		return fmt.Sprintf("the nodes' CPUs are of different vendors, so %s sees one vendor on all of them. "+
+			"Do not load ptp_kvm in it; see /usr/share/doc/vmctl/docs/guides/cpu-models.md", s.Name)
 	}
 	return ""
 }
@@ -101,7 +105,8 @@ func (s Spec) CheckAutoCPUModelResolvable(host Host) error {
 	h := host.Info()
 	var f Problems
 	if IsAutoCPUModel(s.CPU) && !h.cpuTarget(s.Accel).AllFeaturesKnown() {
-		f.Add("cpu auto: a node has not reported its CPU, because it is unreachable, lacks KVM or runs an earlier vmctl; try again later, or name a level such as x86-64-v3")
+		f.Add("cpu auto: a node has not reported its CPU, because it is unreachable, lacks KVM or runs an earlier vmctl; " +
+			"try again later, or name a level such as x86-64-v3")
 	}
 	return f.Err(s.Name)
 }

@@ -33,7 +33,10 @@ func TestExpand(t *testing.T) {
 		{"a level with an unknown peer", "x86-64-v3", []CPUSupport{xeon, {}}, false, "x86-64-v3"},
 		{"the spelling of Proxmox", "x86-64-v2-AES", []CPUSupport{{}}, false, "x86-64-v2 with aes"},
 		{"flags stay", "x86-64-v4,-pcid,+rdrand", []CPUSupport{xeon}, true, "x86-64-v4 with aes, pclmulqdq, rdrand, -pcid"},
-		{"flags replace ours", "auto,smep=off,vendor=AuthenticAMD", []CPUSupport{xeon, epyc}, false, "x86-64-v3 with aes, pclmulqdq, spec-ctrl, smep=off, vendor=AuthenticAMD"},
+		{
+			"flags replace ours", "auto,smep=off,vendor=AuthenticAMD", []CPUSupport{xeon, epyc}, false,
+			"x86-64-v3 with aes, pclmulqdq, spec-ctrl, smep=off, vendor=AuthenticAMD",
+		},
 		{"a model of QEMU", "Haswell,+md-clear", []CPUSupport{xeon}, false, "Haswell,+md-clear"},
 	} {
 		target := clusterCPUs{Hosts: test.hosts, KVM: !test.emulated}
@@ -45,7 +48,8 @@ func TestExpand(t *testing.T) {
 			t.Errorf("%s: another host expands %q to %q", test.name, model, again)
 		}
 	}
-	if missing := atom.MissingFeatures(clusterCPUs{}.ExpandModel("x86-64-v3")); !slices.Contains(missing, "avx2") || slices.Contains(missing, "movbe") || atom.HighestPSABILevel() != "x86-64-v2" {
+	missing := atom.MissingFeatures(clusterCPUs{}.ExpandModel("x86-64-v3"))
+	if !slices.Contains(missing, "avx2") || slices.Contains(missing, "movbe") || atom.HighestPSABILevel() != "x86-64-v2" {
 		t.Errorf("a host of level %s lacks %q", atom.HighestPSABILevel(), missing)
 	}
 }

@@ -289,7 +289,8 @@ func (s Spec) checkSharedDisks(f *Problems) {
 		case !volumeNamePattern.MatchString(d.Volume) || d.Pool == "":
 			f.Add("disk %q: vmctl chooses the volume of a disk in a shared pool; leave it out", d.Name)
 		case s.Protection.ResumesOnFailover():
-			f.Add("disk %q: protection %s rolls a replica back to a checkpoint, and the shared pool %s has one copy; use protection restart, or a pool that is not shared, such as pool=%s", d.Name, s.Protection.Level, d.Pool, LocalPool)
+			f.Add("disk %q: protection %s rolls a replica back to a checkpoint, and the shared pool %s has one copy; "+
+				"use protection restart, or a pool that is not shared, such as pool=%s", d.Name, s.Protection.Level, d.Pool, LocalPool)
 		case d.ReplicaPool != "":
 			f.Add("disk %q: a disk in the shared pool %s has no replica; leave out replica-pool", d.Name, d.Pool)
 		case d.Format != FormatRaw: // during a migration, two QEMUs have the disk open

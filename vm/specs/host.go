@@ -84,8 +84,12 @@ func (s Spec) requiredDevices() map[string]string {
 		field string
 		is    bool
 	}{
-		DriverVirtioBlk: {"disks", len(s.Disks) > 0 || s.CloudInit != nil}, DriverVirtioNet: {"nics", len(s.NICs) > 0}, DriverVGA: {"display", s.VideoMemory() > 0},
-		DriverVirtioSerial: {"guest_agent", s.HasGuestAgent()}, DriverVirtioRNG: {"rng", s.HasRNG()}, DriverPVPanic: {"pvpanic", s.HasPVPanic()},
+		DriverVirtioBlk:    {"disks", len(s.Disks) > 0 || s.CloudInit != nil},
+		DriverVirtioNet:    {"nics", len(s.NICs) > 0},
+		DriverVGA:          {"display", s.VideoMemory() > 0},
+		DriverVirtioSerial: {"guest_agent", s.HasGuestAgent()},
+		DriverVirtioRNG:    {"rng", s.HasRNG()},
+		DriverPVPanic:      {"pvpanic", s.HasPVPanic()},
 	} {
 		if use.is {
 			wanted[device] = use.field
@@ -119,7 +123,8 @@ func (s Spec) UnsupportedHardware(o QEMUCapabilities, where string) (f Problems)
 		}
 	}
 	if model, _, _ := strings.Cut(s.CPU, ","); strings.Trim(model, "0123456789") != "" && !isSupported(o.CPUs, model) {
-		f.Add("cpu %q: QEMU %s does not have it; use auto, a level from x86-64-v1 to x86-64-v4, or a model that `qemu-system-x86_64 -cpu help` lists", model, where)
+		f.Add("cpu %q: QEMU %s does not have it; "+
+			"use auto, a level from x86-64-v1 to x86-64-v4, or a model that `qemu-system-x86_64 -cpu help` lists", model, where)
 	}
 	return f
 }

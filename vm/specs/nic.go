@@ -251,7 +251,8 @@ func (s Spec) IPFilterWarnings(old Spec) (warnings []string) {
 			blocked = []string{"any other address from DHCP"}
 		}
 		if len(blocked) > 0 {
-			warnings = append(warnings, fmt.Sprintf("nic %d of %s has the filter ip=%s, which blocks %s: the guest will lose its network; change the filter with `vmctl vm set %[2]s --nic`",
+			warnings = append(warnings, fmt.Sprintf("nic %d of %s has the filter ip=%s, which blocks %s: "+
+				"the guest will lose its network; change the filter with `vmctl vm set %[2]s --nic`",
 				i, s.Name, strings.Join(nic.IP, ",ip="), strings.Join(blocked, " and ")))
 		}
 	}

@@ -93,7 +93,8 @@ func (l Limits) check(minMemory parse.Size, hasNonBridgeNIC bool) (problems []st
 	add(l.CPUWeight < 0 || l.CPUWeight > 10000, "cpu_weight %d: use 1 to 10000; the default is 100", l.CPUWeight)
 	add(l.Memory != 0 && l.Memory < minMemory, "memory %v: the guest and its QEMU need %dM, and would be killed with less", l.Memory, (minMemory+1<<20-1)>>20)
 	for i, rate := range []parse.Size{l.IORead, l.IOWrite, l.NetRate} {
-		add(rate != 0 && (rate < 64<<10 || rate > 16<<30), "%s %v: use 64K to 16G bytes a second, or 0 for no limit", []string{"io_read", "io_write", "net_rate"}[i], rate)
+		field := []string{"io_read", "io_write", "net_rate"}[i]
+		add(rate != 0 && (rate < 64<<10 || rate > 16<<30), "%s %v: use 64K to 16G bytes a second, or 0 for no limit", field, rate)
 	}
 	add(l.NetRate != 0 && hasNonBridgeNIC, "net_rate applies only to NICs on a bridge or a network")
 	return problems
