@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strconv"
 
@@ -65,7 +66,11 @@ var specTerms = parse.ErrorHints{
 
 // SpecErrorHints returns the wording of parse errors, for a document that embeds a spec.
 func SpecErrorHints() parse.ErrorHints {
-	return parse.ErrorHints{StructNames: maps.Clone(specTerms.StructNames), ExpectedValueByType: maps.Clone(specTerms.ExpectedValueByType), Synonyms: specTerms.Synonyms}
+	return parse.ErrorHints{
+		StructNames:         maps.Clone(specTerms.StructNames),
+		ExpectedValueByType: maps.Clone(specTerms.ExpectedValueByType),
+		Synonyms:            specTerms.Synonyms,
+	}
 }
 
 func parseError(name string, err error) error {
@@ -82,47 +87,7 @@ func PatchSpec(s Spec, patch []byte) (Spec, error) {
 	if len(patch) > maxSpecSize {
 		return Spec{}, &SpecError{Name: s.Name, Problems: []string{"the change is too large"}}
 	}
-	s.Disks, s.NICs, s.CloudInit = slices.Clone(s.Disks), slices.Clone(s.NICs), s.CloudInit.Clone()
-	s.Labels = maps.Clone(s.Labels)
-	for _, b := range []**bool{&s.PVPanic, &s.RNG, &s.GuestAgent, &s.Standby, &s.SecureBoot, &s.TPM, &s.Tablet, &s.Hotplug, &s.Vhost} {
-		if *b != nil { // copy the value, or the decoder would modify the caller's spec
-			value := **b
-			*b = &value
-		}
-	}
-	var fields map[string]yaml.Node
-	if err := parse.UnmarshalUntrustedYAML(patch, &fields); err == nil {
-		// Clear each list that the patch sets, or the YAML decoder would overwrite the existing
-		// list in place.
-		if _, ok := fields["disks"]; ok {
-			s.Disks = nil
-		}
-		if _, ok := fields["nics"]; ok {
-			s.NICs = nil
-		}
-		if _, ok := fields["cdroms"]; ok {
-			s.CDROMs = nil
-		}
-		if _, ok := fields["devices"]; ok {
-			s.Devices = nil
-		}
-		if _, ok := fields["boot"]; ok {
-			s.Boot = nil
-		}
-		if hasYAMLKey(fields["recovery"], "apart_from") {
-			s.Recovery.ApartFrom = nil
-		}
-		if hasYAMLKey(fields["recovery"], "after") {
-			s.Recovery.After = nil
-		}
-	}
-	if c := s.CloudInit; c != nil {
-		for key, list := range map[string]*[]string{"ssh_keys": &c.SSHKeys, "ip": &c.IP, "dns": &c.DNS} {
-			if hasYAMLKey(fields["cloud_init"], key) {
-				*list = nil
-			}
-		}
-	}
+	unshare(reflect.ValueOf(&s).Elem()) // the decoder writes through pointers and into maps
 	if err := parse.DecodeYAML(patch, &s, specTerms); err != nil && !errors.Is(err, parse.ErrEmpty) {
 		return Spec{}, parseError(s.Name, err)
 	}
@@ -132,14 +97,34 @@ func PatchSpec(s Spec, patch []byte) (Spec, error) {
 	return s, nil
 }
 
-// hasYAMLKey reports whether a YAML mapping contains key.
-func hasYAMLKey(mapping yaml.Node, key string) bool {
-	for i := 0; mapping.Kind == yaml.MappingNode && i+1 < len(mapping.Content); i += 2 {
-		if mapping.Content[i].Value == key {
-			return true
-		}
+// unshare replaces everything that v refers to by a copy. It uses reflection so that a new field of a
+// spec needs no code here.
+func unshare(v reflect.Value) {
+	if v.IsZero() {
+		return
 	}
-	return false
+	switch v.Kind() {
+	case reflect.Struct:
+		for i := range v.NumField() {
+			unshare(v.Field(i))
+		}
+	case reflect.Pointer:
+		target := reflect.New(v.Type().Elem())
+		target.Elem().Set(v.Elem())
+		v.Set(target)
+		unshare(target.Elem())
+	case reflect.Slice:
+		v.Set(reflect.AppendSlice(reflect.MakeSlice(v.Type(), 0, v.Len()), v))
+		for i := range v.Len() {
+			unshare(v.Index(i))
+		}
+	case reflect.Map:
+		entries := reflect.MakeMap(v.Type())
+		for key, value := range v.Seq2() {
+			entries.SetMapIndex(key, value)
+		}
+		v.Set(entries)
+	}
 }
 
 // nonZeroFields maps the spec fields that must not be set to 0, by section, to their defaults. An
@@ -147,8 +132,13 @@ func hasYAMLKey(mapping yaml.Node, key string) bool {
 var nonZeroFields = map[string]map[string]string{
 	"":           {"cpus": "1", "queues": "one for each vCPU", "memory": defaultMemory.String()},
 	"protection": {"interval_seconds": formatNumber(defaultInterval), "latency_seconds": formatNumber(defaultLatency)},
-	"restart":    {"attempts": formatNumber(defaultRestartAttempts), "window_seconds": formatNumber(defaultRestartWindow), "backoff_seconds": formatNumber(defaultRestartBackoff), "silence_seconds": formatNumber(defaultSilence)},
-	"recovery":   {"attempts": formatNumber(defaultStartAttempts), "backoff_seconds": formatNumber(defaultStartBackoff), "settle_seconds": formatNumber(defaultSettle)},
+	"restart": {
+		"attempts": formatNumber(defaultRestartAttempts), "window_seconds": formatNumber(defaultRestartWindow),
+		"backoff_seconds": formatNumber(defaultRestartBackoff), "silence_seconds": formatNumber(defaultSilence),
+	},
+	"recovery": {
+		"attempts": formatNumber(defaultStartAttempts), "backoff_seconds": formatNumber(defaultStartBackoff), "settle_seconds": formatNumber(defaultSettle),
+	},
 }
 
 func formatNumber(n float64) string { return strconv.FormatFloat(n, 'g', -1, 64) }
@@ -168,7 +158,8 @@ func zeroValueProblems(data []byte) (problems []string) {
 		}
 		for name, defaultValue := range fields {
 			if value := yamlValue(mapping, name); isZeroScalar(value) {
-				problems = append(problems, fmt.Sprintf("line %d: %s%s%s: use more than 0; %s is the default", value.Line, prefix, name, flagSuffix(name), defaultValue))
+				problems = append(problems, fmt.Sprintf("line %d: %s%s%s: use more than 0; %s is the default",
+					value.Line, prefix, name, flagSuffix(name), defaultValue))
 			}
 		}
 	}

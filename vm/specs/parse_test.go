@@ -6,6 +6,8 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+
+	"vmctl/vm/cloudinit"
 )
 
 // TestSpecTermsNameTypesOfSpec checks that the keys of specTerms follow a rename of a type or
@@ -110,7 +112,8 @@ func TestParseSpecRefuses(t *testing.T) {
 // TestAlternativeSyntax checks that quoted numbers, durations with units and alternative boolean
 // spellings are accepted.
 func TestAlternativeSyntax(t *testing.T) {
-	s, err := ParseSpec([]byte(`{name: a, cpus: "2", memory: 67108864, autostart: on, rng: "no", protection: {interval_seconds: 250ms}, restart: {window_seconds: 7d, backoff_seconds: "2"}}`))
+	s, err := ParseSpec([]byte(`{name: a, cpus: "2", memory: 67108864, autostart: on, rng: "no", ` +
+		`protection: {interval_seconds: 250ms}, restart: {window_seconds: 7d, backoff_seconds: "2"}}`))
 	off := false
 	want := Spec{
 		Name: "a", CPUs: 2, Memory: 64 * MiB, Autostart: true, RNG: &off, Protection: Protection{IntervalSeconds: 0.25},
@@ -154,5 +157,28 @@ func TestExplicitZeroIsRejected(t *testing.T) {
 	var list *SpecError
 	if _, err := ParseSpec([]byte("{cpus: 0, recovery: {attempts: 0}}")); !errors.As(err, &list) || len(list.Problems) != 2 {
 		t.Errorf("%v", err)
+	}
+}
+
+func TestPatchReplacesListsAndKeepsTheOriginal(t *testing.T) {
+	original := func() Spec {
+		return Spec{
+			Name: "a", RNG: new(true), Labels: map[string]string{"lane": "1"}, Boot: []string{"cdrom", "root"},
+			Disks: []Disk{{Name: "root", Size: GiB}, {Name: "data"}}, NICs: []NIC{{Bridge: "br0"}}, CDROMs: []Drive{{Image: "/a.iso"}},
+			CloudInit: &cloudinit.CloudInit{User: "anna", DNS: []string{"10.0.0.1", "10.0.0.2"}},
+		}
+	}
+	s := original()
+	got, err := PatchSpec(s, []byte(`{rng: false, labels: {role: till}, boot: [root], disks: [{name: new}], nics: null, cloud_init: {dns: [10.0.0.3]}}`))
+	want := Spec{
+		Name: "a", RNG: new(false), Labels: map[string]string{"lane": "1", "role": "till"}, Boot: []string{"root"},
+		Disks: []Disk{{Name: "new"}}, CDROMs: []Drive{{Image: "/a.iso"}},
+		CloudInit: &cloudinit.CloudInit{User: "anna", DNS: []string{"10.0.0.3"}},
+	}
+	if err != nil || !reflect.DeepEqual(got, want) {
+		t.Fatalf("%v\ngot  %+v\nwant %+v", err, got, want)
+	}
+	if got.CDROMs[0].Image = ""; !reflect.DeepEqual(s, original()) {
+		t.Errorf("the original became %+v", s)
 	}
 }

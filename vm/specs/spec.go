@@ -90,25 +90,45 @@ type Spec struct {
 	OriginalName string `yaml:"-" json:"-" msgpack:"original_name,omitempty"`
 }
 
+// usedNewFields reports, for each setting that some release does not know, whether the spec uses it.
+// Nodes exchange the keys, so a key must never change.
 func (s Spec) usedNewFields() map[string]bool {
+	anyDisk := func(uses func(Disk) bool) bool { return slices.ContainsFunc(s.Disks, uses) }
+	anyNIC := func(uses func(NIC) bool) bool { return slices.ContainsFunc(s.NICs, uses) }
 	return map[string]bool{
-		"cloud_init": s.CloudInit != nil, "os": s.OS != "", "firmware": s.Firmware != "", "tpm": s.TPM != nil, "tablet": s.Tablet != nil,
-		"cdroms": len(s.CDROMs) > 0, "boot": len(s.Boot) > 0,
-		"hotplug": s.Hotplug != nil, "max_cpus": s.MaxCPUs != 0, "max_memory": s.MaxMemory != 0, "limits": !s.Limits.IsZero(),
-		"devices": len(s.Devices) > 0, "description": s.Description != "", "labels": len(s.Labels) > 0, "template": s.Template, "rename": s.OriginalName != "",
-		"replica_on": s.Protection.ReplicaOn != "", "host_labels": len(s.Recovery.HostLabels) > 0,
-		"virtio": s.Virtio != "", "queues": s.Queues != 0, "vhost": s.Vhost != nil, FTWithVhost: s.DivertsOutput(),
-		"slot":           slices.ContainsFunc(s.Disks, func(d Disk) bool { return d.Slot != 0 }) || slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Slot != 0 }),
-		"rules of cards": slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Network+n.Filter != "" || n.VLAN != 0 || len(n.IP) > 0 }),
-		"pool":           slices.ContainsFunc(s.Disks, func(d Disk) bool { return d.Pool+d.ReplicaPool != "" }),
-		"bus":            slices.ContainsFunc(s.Disks, func(d Disk) bool { return d.Bus != "" }),
-		"model":          slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Model != "" }),
+		"boot":           len(s.Boot) > 0,
+		"bus":            anyDisk(func(d Disk) bool { return d.Bus != "" }),
+		"cdroms":         len(s.CDROMs) > 0,
+		"cloud_init":     s.CloudInit != nil,
+		"description":    s.Description != "",
+		"devices":        len(s.Devices) > 0,
+		"firmware":       s.Firmware != "",
+		FTWithVhost:      s.DivertsOutput(),
+		"host_labels":    len(s.Recovery.HostLabels) > 0,
+		"hotplug":        s.Hotplug != nil,
+		"labels":         len(s.Labels) > 0,
+		"limits":         !s.Limits.IsZero(),
+		"max_cpus":       s.MaxCPUs != 0,
+		"max_memory":     s.MaxMemory != 0,
+		"model":          anyNIC(func(n NIC) bool { return n.Model != "" }),
+		"os":             s.OS != "",
+		"pool":           anyDisk(func(d Disk) bool { return d.Pool+d.ReplicaPool != "" }),
+		"queues":         s.Queues != 0,
+		"rename":         s.OriginalName != "",
+		"replica_on":     s.Protection.ReplicaOn != "",
+		"rules of cards": anyNIC(func(n NIC) bool { return n.Network+n.Filter != "" || n.VLAN != 0 || len(n.IP) > 0 }),
+		"slot":           anyDisk(func(d Disk) bool { return d.Slot != 0 }) || anyNIC(func(n NIC) bool { return n.Slot != 0 }),
+		"tablet":         s.Tablet != nil,
+		"template":       s.Template,
+		"tpm":            s.TPM != nil,
+		"vhost":          s.Vhost != nil,
+		"virtio":         s.Virtio != "",
 	}
 }
 
-// SpecFieldsSinceRelease lists the spec fields that were added since the last vmctl release. A peer
-// running that release would ignore them and run different virtual hardware. Nodes exchange these
-// names, so they must not change.
+// SpecFieldsSinceRelease lists the spec fields that were added since the first release. Each node
+// announces its list, because a node that does not know a field would ignore it and run different
+// virtual hardware.
 var SpecFieldsSinceRelease = slices.Sorted(maps.Keys(Spec{}.usedNewFields()))
 
 // FTWithVhost is the entry of SpecFieldsSinceRelease for a combination that release 0.3.0 would
@@ -122,28 +142,33 @@ func (s Spec) FieldsUnknownToLastRelease() []string {
 }
 
 // HardwareOnlySpec returns a guest's spec reduced to its virtual hardware. Guests with equal
-// results need only one check of whether the other host can resume them.
+// results need only one check of whether another host can resume them. A field counts as hardware
+// unless it is cleared here, so that the check covers a new setting by itself.
 func HardwareOnlySpec(s Spec) Spec {
-	shape := Spec{
-		Name: "trial", Machine: s.Machine, CPU: s.CPU, CPUs: s.CPUs, Memory: s.Memory, Accel: s.Accel, Display: s.Display,
-		Hotplug: s.Hotplug, MaxCPUs: s.MaxCPUs, MaxMemory: s.MaxMemory, Queues: s.Queues, Vhost: s.Vhost, Virtio: s.Virtio,
-		PVPanic: s.PVPanic, RNG: s.RNG, GuestAgent: s.GuestAgent,
-		Firmware: s.Firmware, SecureBoot: s.SecureBoot, TPM: s.TPM, Tablet: s.Tablet, CDROMs: WithoutCDMedia(s.CDROMs), Devices: s.EmptyPorts(),
-	}
+	s.Name, s.UUID, s.OriginalName, s.Description, s.Labels, s.Template = "trial", "", "", "", nil, false
+	s.OS, s.Kernel, s.Initrd, s.Append, s.Boot = "", "", "", "", nil
+	s.Protection, s.Restart, s.Recovery, s.Limits = Protection{}, Restart{}, Recovery{}, Limits{}
+	s.Isolation, s.Autostart, s.Standby = "", false, nil
+	s.CDROMs, s.Devices = WithoutCDMedia(s.CDROMs), s.EmptyPorts()
 	if s.CloudInit != nil {
-		shape.CloudInit = new(cloudinit.CloudInit)
+		s.CloudInit = new(cloudinit.CloudInit)
 	}
-	for i, d := range s.Disks {
-		shape.Disks = append(shape.Disks, Disk{Name: fmt.Sprintf("disk%d", i), Format: FormatRaw, Preallocate: d.Preallocate, Bus: d.Bus, Removable: d.Removable, Slot: d.Slot})
+	disks, nics := s.Disks, s.NICs
+	s.Disks, s.NICs = nil, nil
+	for i, d := range disks {
+		d.Name, d.Format = fmt.Sprintf("disk%d", i), FormatRaw
+		d.Size, d.Image, d.Path, d.Pool, d.ReplicaPool, d.Volume = 0, "", "", "", "", ""
+		s.Disks = append(s.Disks, d)
 	}
-	for i, n := range s.NICs {
-		nic := NIC{Type: NICBridge, Model: n.Model, Removable: n.Removable, Slot: n.Slot, MAC: fmt.Sprintf("52:54:00:00:00:%02x", i)}
-		if n.Type == NICUser {
-			nic.Type = NICUser // user networking has its own migration state
+	for i, n := range nics {
+		if n.Type != NICUser { // user networking has its own migration state
+			n.Type = NICBridge
 		}
-		shape.NICs = append(shape.NICs, nic)
+		n.MAC = fmt.Sprintf("52:54:00:00:00:%02x", i)
+		n.Bridge, n.Tap, n.Network, n.Forward, n.VLAN, n.Filter, n.IP = "", "", "", nil, 0, "", nil
+		s.NICs = append(s.NICs, n)
 	}
-	return shape
+	return s
 }
 
 // HardwareHash returns a hash that identifies a result of HardwareOnlySpec.

@@ -5,11 +5,14 @@ import (
 	"errors"
 	"math"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/vmihailenco/msgpack/v5"
 	"go.yaml.in/yaml/v3"
+
+	"vmctl/vm/cloudinit"
 )
 
 const testUUID = "1b4e28ba-2fa1-11d2-883f-0016d3cca427"
@@ -81,6 +84,92 @@ func TestTagsAgree(t *testing.T) {
 	}
 }
 
+// unannouncedFields lists the fields without an entry in usedNewFields: those that every release knows, and
+// those that a node may ignore without giving the guest other hardware.
+const unannouncedFields = `
+	name uuid cpus memory machine cpu accel kernel initrd append display secure_boot isolation autostart standby pvpanic rng guest_agent
+	disks.name disks.size disks.format disks.image disks.path disks.preallocate disks.removable disks.volume
+	nics.type nics.bridge nics.tap nics.mac nics.forward nics.removable
+	protection.level protection.interval_seconds protection.resync_rate protection.hot_set protection.latency_seconds
+	protection.max_slowdown protection.degraded protection.fast_failover
+	restart.policy restart.attempts restart.window_seconds restart.backoff_seconds restart.on_crash restart.silence_seconds
+	recovery.action recovery.priority recovery.after recovery.attempts recovery.backoff_seconds recovery.failback
+	recovery.settle_seconds recovery.home recovery.pinned recovery.apart_from`
+
+// setEachField gives one field below v after the other a value, and calls visit while only that field has one.
+func setEachField(v reflect.Value, path string, visit func(path string)) {
+	defer v.SetZero()
+	switch v.Kind() {
+	case reflect.Struct:
+		for i := range v.NumField() {
+			name, _, _ := strings.Cut(v.Type().Field(i).Tag.Get("msgpack"), ",")
+			setEachField(v.Field(i), strings.TrimPrefix(path+"."+name, "."), visit)
+		}
+		return
+	case reflect.Pointer:
+		v.Set(reflect.New(v.Type().Elem()))
+		setEachField(v.Elem(), path, visit)
+		return
+	case reflect.Slice:
+		v.Set(reflect.MakeSlice(v.Type(), 1, 1))
+		setEachField(v.Index(0), path, visit)
+		return
+	case reflect.Map:
+		v.Set(reflect.ValueOf(map[string]string{"x": "x"}))
+	case reflect.String:
+		v.SetString("x")
+	case reflect.Bool:
+		v.SetBool(true)
+	default:
+		v.Set(reflect.ValueOf(1).Convert(v.Type()))
+	}
+	visit(path)
+}
+
+// TestNewFieldsAreAnnounced checks that a new field cannot reach a node that would silently ignore it.
+func TestNewFieldsAreAnnounced(t *testing.T) {
+	var s Spec
+	setEachField(reflect.ValueOf(&s).Elem(), "", func(path string) {
+		isAnnounced := len(s.FieldsUnknownToLastRelease()) > 0
+		if isListed := slices.Contains(strings.Fields(unannouncedFields), path); isAnnounced == isListed {
+			t.Errorf("the field %s needs an entry in usedNewFields, or in unannouncedFields if a node may ignore it, but not in both", path)
+		}
+	})
+}
+
+// TestHardwareOnlySpecDropsTheRest checks that a guest's names, files, networks and policies do not count as hardware.
+func TestHardwareOnlySpecDropsTheRest(t *testing.T) {
+	s, err := ParseSpec([]byte(fullSpec))
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.OriginalName, s.Description, s.Labels, s.Template = "old", "text", map[string]string{"lane": "1"}, true
+	s.OS, s.Boot, s.Limits, s.Standby = OSWindows, []string{"root"}, Limits{CPU: 1}, new(true)
+	s.CDROMs, s.CloudInit = []Drive{{Image: "/a.iso"}}, &cloudinit.CloudInit{User: "anna"}
+	s.Devices = []Device{{Name: "scale", Type: SerialDevice, Required: true}}
+	s.Disks = append(s.Disks, Disk{Pool: "san", ReplicaPool: "ssd", Volume: "v", Preallocate: true, Bus: BusSATA, Removable: true, Slot: 5})
+	s.NICs = append(s.NICs, NIC{
+		Type: NICTap, Tap: "t0", Network: "back", VLAN: 20, Filter: FilterMAC, IP: []string{"10.0.0.5"}, Model: ModelE1000E, Removable: true, Slot: 5,
+	})
+	want := Spec{
+		Name: "trial", CPUs: 2, Memory: 1536 * MiB, Machine: "pc-q35-7.2", CPU: "max", Accel: AccelTCG, PVPanic: new(false),
+		CDROMs: []Drive{{}}, CloudInit: &cloudinit.CloudInit{}, Devices: []Device{{Type: SerialDevice}},
+		Disks: []Disk{
+			{Name: "disk0", Format: FormatRaw},
+			{Name: "disk1", Format: FormatRaw},
+			{Name: "disk2", Format: FormatRaw, Preallocate: true, Bus: BusSATA, Removable: true, Slot: 5},
+		},
+		NICs: []NIC{
+			{Type: NICUser, MAC: "52:54:00:00:00:00"},
+			{Type: NICBridge, MAC: "52:54:00:00:00:01"},
+			{Type: NICBridge, MAC: "52:54:00:00:00:02", Model: ModelE1000E, Removable: true, Slot: 5},
+		},
+	}
+	if got := HardwareOnlySpec(s); !reflect.DeepEqual(got, want) || s.Disks[0].Name != "root" {
+		t.Errorf("got  %+v\nwant %+v\nfrom %+v", got, want, s)
+	}
+}
+
 func TestDefaults(t *testing.T) {
 	minimal := Spec{Name: "a", Disks: []Disk{{Size: GiB}}, NICs: []NIC{{}, {Bridge: "br0"}, {Tap: "t0"}}}
 	s := minimal.WithDefaults(testHost())
@@ -140,7 +229,9 @@ func TestLimitsCheck(t *testing.T) {
 
 func TestLabelSelector(t *testing.T) {
 	labels := map[string]string{"role": "till", "lane": "1"}
-	for terms, want := range map[string]bool{"role=till": true, "role=till lane=2": false, "role!=db": true, "site!=x": true, "lane": true, "!lane": false, "!site": true} {
+	for terms, want := range map[string]bool{
+		"role=till": true, "role=till lane=2": false, "role!=db": true, "site!=x": true, "lane": true, "!lane": false, "!site": true,
+	} {
 		if matches, err := ParseLabelSelector(strings.Fields(terms)); err != nil || matches(labels) != want {
 			t.Errorf("%s: want %t; error %v", terms, want, err)
 		}
