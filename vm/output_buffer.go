@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -236,20 +234,6 @@ func StopOutputBuffering(ctx context.Context, m *Machine) (err error) {
 	return nil
 }
 
-// GuestNetworkBytes returns the bytes sent and received by all NICs of a guest running on this host.
-// known is false if a NIC has no tap.
-func GuestNetworkBytes(s specs.Spec) (sent, received int64, known bool) {
-	table, err := os.ReadFile("/proc/net/dev")
-	for i := range s.NICs {
-		out, in, ok := parseTapTraffic(string(table), s.TapName(i))
-		if !ok {
-			return 0, 0, false
-		}
-		sent, received = sent+out, received+in
-	}
-	return sent, received, err == nil
-}
-
 // removeOutputFilter removes the redirector filter of the unplugged NIC that used tap.
 func removeOutputFilter(ctx context.Context, m *Machine, tap string) error {
 	s := m.Spec()
@@ -259,17 +243,4 @@ func removeOutputFilter(ctx context.Context, m *Machine, tap string) error {
 		}
 	}
 	return nil
-}
-
-// parseTapTraffic returns the bytes sent and received by the guest behind tap, given the content of
-// /proc/net/dev. What the guest sends, the tap counts as received.
-func parseTapTraffic(table, tap string) (sent, received int64, found bool) {
-	for line := range strings.Lines(table) {
-		rest, ok := strings.CutPrefix(strings.TrimSpace(line), tap+":")
-		if counts := strings.Fields(rest); ok && len(counts) > 8 {
-			_, err := fmt.Sscan(counts[0]+" "+counts[8], &sent, &received)
-			return sent, received, err == nil
-		}
-	}
-	return 0, 0, false
 }

@@ -266,16 +266,6 @@ func TestOutputBufferBroken(t *testing.T) {
 	}
 }
 
-func TestParseTapTraffic(t *testing.T) {
-	const table = " tap10: 1 1 0 0 0 0 0 0 2 1\n  tap1:700 5 0 0 0 0 0 0 300 4\n"
-	if sent, received, found := parseTapTraffic(table, "tap1"); sent != 700 || received != 300 || !found {
-		t.Error(sent, received, found)
-	}
-	if _, _, found := parseTapTraffic(table, ""); found {
-		t.Error("traffic was found for a NIC without a tap")
-	}
-}
-
 // ipFrame returns a frame in QEMU's format with an IPv4 packet whose payload ends with text.
 func ipFrame(protocol byte, text string) []byte {
 	const vnetHeader, ethernet, ip, tcp = 12, 14, 20, 20

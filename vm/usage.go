@@ -2,8 +2,10 @@ package vm
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -11,7 +13,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/prometheus/procfs"
+
 	"vmctl/vm/qmp"
+	"vmctl/vm/specs"
 )
 
 // clockTick is the unit of CPU times in /proc (USER_HZ). It is the same on all Linux architectures
@@ -68,25 +73,35 @@ func (c NICStats) SwapDirections() NICStats {
 // NICStats returns the counters of all network interfaces, including taps, by name. It reads the
 // single file /proc/net/dev, whereas /sys would need eight files per interface.
 func (s ProcFS) NICStats() map[string]NICStats {
-	table, _ := os.ReadFile(s.path("/proc/net/dev")) // an error yields an empty result
 	nics := map[string]NICStats{}
-	for line := range strings.Lines(string(table)) {
-		name, rest, _ := strings.Cut(line, ":")
-		const bytes, packets, errs, dropped, sent = 0, 1, 2, 3, 8 // receive columns; the transmit columns start at sent
-		var n []int64
-		for field := range strings.FieldsSeq(rest) {
-			if number, err := strconv.ParseInt(field, 10, 64); err == nil {
-				n = append(n, number)
-			}
-		}
-		if len(n) == 2*sent {
-			nics[strings.TrimSpace(name)] = NICStats{
-				ReceivedBytes: n[bytes], SentBytes: n[sent+bytes], ReceivedPackets: n[packets], SentPackets: n[sent+packets],
-				Errors: n[errs] + n[sent+errs], Dropped: n[dropped] + n[sent+dropped],
+	if proc, err := procfs.NewFS(s.path("/proc")); err == nil {
+		table, _ := proc.NetDev() // an error yields an empty result
+		for name, n := range table {
+			nics[name] = NICStats{
+				ReceivedBytes: int64(n.RxBytes), SentBytes: int64(n.TxBytes), ReceivedPackets: int64(n.RxPackets), SentPackets: int64(n.TxPackets),
+				Errors: int64(n.RxErrors + n.TxErrors), Dropped: int64(n.RxDropped + n.TxDropped),
 			}
 		}
 	}
 	return nics
+}
+
+// GuestNetworkBytes returns the bytes sent and received by all NICs of a guest running on this host.
+// known is false if a NIC has no tap.
+func GuestNetworkBytes(s specs.Spec) (sent, received int64, known bool) {
+	return guestNetworkBytes(s, ProcFS{}.NICStats())
+}
+
+func guestNetworkBytes(s specs.Spec, hostNICs map[string]NICStats) (sent, received int64, known bool) {
+	for i := range s.NICs {
+		tap, ok := hostNICs[s.TapName(i)]
+		if !ok {
+			return 0, 0, false
+		}
+		nic := tap.SwapDirections()
+		sent, received = sent+nic.SentBytes, received+nic.ReceivedBytes
+	}
+	return sent, received, true
 }
 
 // HostUsage holds the host's counters since boot, and its current memory and temperature readings.
@@ -107,72 +122,30 @@ type HostUsage struct {
 
 // HostUsage returns the resource usage of the host.
 func (s ProcFS) HostUsage() (h HostUsage, err error) {
-	stat, err := os.ReadFile(s.path("/proc/stat"))
+	proc, err := procfs.NewFS(s.path("/proc"))
 	if err != nil {
 		return h, err
 	}
-	for line := range strings.Lines(string(stat)) {
-		name, rest, _ := strings.Cut(line, " ")
-		if !strings.HasPrefix(name, "cpu") {
-			break
-		}
-		if name != "cpu" {
-			h.CPUs++
-			continue
-		}
-		const user, nice, system, idle, iowait, irq, softirq, steal = 0, 1, 2, 3, 4, 5, 6, 7 // user and nice include guest time
-		times, err := parseTicks(rest)
-		if err != nil || len(times) <= steal {
-			return h, fmt.Errorf("%s has a malformed line: %q", s.path("/proc/stat"), line)
-		}
-		h.Busy = times[user] + times[nice] + times[system] + times[irq] + times[softirq]
-		h.IOWait, h.Stolen = times[iowait], times[steal]
-	}
-	memory, err := os.ReadFile(s.path("/proc/meminfo"))
-	if err != nil {
+	stat, statErr := proc.Stat()
+	memory, err := proc.Meminfo()
+	if err := cmp.Or(statErr, err); err != nil {
 		return h, err
 	}
-	h.Memory, h.Available = meminfoBytes(string(memory), "MemTotal:"), meminfoBytes(string(memory), "MemAvailable:")
-	h.MemoryPressure, h.Celsius, h.NICs = s.memoryPressure(), s.celsius(), s.physicalNICs()
+	cpu := stat.CPUTotal // user and nice include guest time
+	duration := func(seconds float64) time.Duration {
+		return time.Duration(math.Round(seconds/clockTick.Seconds())) * clockTick
+	}
+	h = HostUsage{
+		CPUs: len(stat.CPU), Busy: duration(cpu.User + cpu.Nice + cpu.System + cpu.IRQ + cpu.SoftIRQ),
+		IOWait: duration(cpu.Iowait), Stolen: duration(cpu.Steal), Celsius: s.celsius(), NICs: s.physicalNICs(),
+	}
+	if memory.MemTotalBytes != nil && memory.MemAvailableBytes != nil {
+		h.Memory, h.Available = int64(*memory.MemTotalBytes), int64(*memory.MemAvailableBytes)
+	}
+	if pressure, err := proc.PSIStatsForResource("memory"); err == nil && pressure.Some != nil {
+		h.MemoryPressure = new(pressure.Some.Avg10 / 100)
+	}
 	return h, nil
-}
-
-func parseTicks(text string) (times []time.Duration, err error) {
-	for _, field := range strings.Fields(text) {
-		n, err := strconv.ParseInt(field, 10, 64)
-		if err != nil {
-			return nil, err
-		}
-		times = append(times, time.Duration(n)*clockTick)
-	}
-	return times, nil
-}
-
-func meminfoBytes(text, key string) int64 {
-	_, rest, _ := strings.Cut(text, key)
-	fields := strings.Fields(rest[:min(len(rest), 80)])
-	if len(fields) == 0 {
-		return 0
-	}
-	n, _ := strconv.ParseInt(fields[0], 10, 64)
-	return n << 10
-}
-
-// memoryPressure parses the kernel's pressure stall information, such as "some avg10=1.53
-// avg60=...".
-func (s ProcFS) memoryPressure() *float64 {
-	data, err := os.ReadFile(s.path("/proc/pressure/memory"))
-	if err != nil {
-		return nil
-	}
-	_, rest, _ := strings.Cut(string(data), "some avg10=")
-	value, _, _ := strings.Cut(rest, " ")
-	percent, err := strconv.ParseFloat(value, 64)
-	if err != nil {
-		return nil
-	}
-	part := percent / 100
-	return &part
 }
 
 func (s ProcFS) celsius() (hottest *float64) {

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"vmctl/vm/specs"
 )
 
 func fakeSystemStats(t *testing.T, files map[string]string) ProcFS {
@@ -93,5 +95,18 @@ func TestHostUsage(t *testing.T) {
 func TestLocalNICStats(t *testing.T) {
 	if _, ok := (ProcFS{}).NICStats()["lo"]; !ok {
 		t.Errorf("no loopback among %v", ProcFS{}.NICStats())
+	}
+}
+
+func TestGuestNetworkBytes(t *testing.T) {
+	const table = "Inter-| Receive | Transmit\n face |bytes packets\n" +
+		" tap10: 1 1 0 0 0 0 0 0 2 1 0 0 0 0 0 0\n  tap1:700 5 0 0 0 0 0 0 300 4 0 0 0 0 0 0\n"
+	nics := fakeSystemStats(t, map[string]string{"/proc/net/dev": table}).NICStats()
+	s := specs.Spec{NICs: []specs.NIC{{Type: specs.NICTap, Tap: "tap1"}}}
+	if sent, received, known := guestNetworkBytes(s, nics); sent != 700 || received != 300 || !known {
+		t.Error(sent, received, known)
+	}
+	if _, _, known := guestNetworkBytes(specs.Spec{NICs: []specs.NIC{{Type: specs.NICUser}}}, nics); known {
+		t.Error("traffic was found for a NIC without a tap")
 	}
 }
