@@ -76,6 +76,7 @@ func (d BlockDevice) execute(ctx context.Context, command string, args qmpObject
 	return d.Monitor.Execute(ctx, command, args, nil)
 }
 
+// qmpObject holds the arguments of a QMP command, or a part of them.
 type qmpObject = map[string]any
 
 // BlockNodeNames holds the names of the nodes in a disk's block graph.

@@ -133,7 +133,7 @@ func TestRunningGuestKeepsItsFile(t *testing.T) {
 	for range minWriteRate * 4 {
 		b.write()
 	}
-	b.checkDisk("after it went on")
+	b.checkDisk("after the guest resumed")
 }
 
 // TestWriteThrottleConverges simulates copy passes at 100 MiB/s against guests that keep dirtying

@@ -230,5 +230,5 @@ func TestViewScratchFull(t *testing.T) {
 	if err := errors.Join(views.RemoveAll(t.Context()), views.DropBitmaps(t.Context(), func(string) bool { return true })); err != nil {
 		t.Fatal(err)
 	}
-	b.checkDisk("after a view without room")
+	b.checkDisk("after a view with a full scratch file")
 }

@@ -120,7 +120,7 @@ func nicArguments(s specs.Spec, i int, n specs.NIC, o StartOptions) []string {
 	}
 	return []string{
 		"-netdev", backend.String(),
-		// romfile is empty because a saved device state omits option ROMs, so both hosts would need
+		// romfile is empty because a saved device state omits option ROMs, so all hosts would need
 		// identical ROM files.
 		"-device", pciDevice(driver, fmt.Sprintf("net%d", i), slotNIC+i, n.Removable) +
 			fmt.Sprintf(",netdev=n%d,mac=%s,romfile=%s", i, n.MAC, options),

@@ -29,7 +29,7 @@ import (
 // wrapping error explains why.
 var ErrQEMUIncompatible = errors.New("the state would not load")
 
-// CrossHostCompatState is the device state and CPU description of a temporary QEMU. The other host
+// CrossHostCompatState is the device state and CPU description of a temporary QEMU. Another host
 // loads it to check that it could resume a guest with the same hardware.
 type CrossHostCompatState struct {
 	Devices  []byte                  `msgpack:"devices"`
@@ -119,8 +119,6 @@ func hashQEMUBinary(program string) (string, error) {
 	return fmt.Sprintf("%x", hash.Sum(nil)[:16]), nil
 }
 
-func newUUID() string { return uuid.NewString() }
-
 // QEMUDryRunChecker checks whether the installed QEMU can start a guest's virtual hardware, and
 // caches successes. It is safe for concurrent use.
 type QEMUDryRunChecker struct {
@@ -140,19 +138,19 @@ func NewQEMUDryRunChecker(env QEMUCompatCheckEnv, installed *InstalledQEMU) *QEM
 // already passed. It returns QEMU's reason for refusing to start, or nil if QEMU started or the
 // check was inconclusive.
 func (s *QEMUDryRunChecker) Check(ctx context.Context, spec specs.Spec) error {
-	shape := specs.HardwareOnlySpec(spec)
+	hardware := specs.HardwareOnlySpec(spec)
 	id, err := s.installed.DeviceStateCompatFingerprint()
 	if err != nil {
 		return nil
 	}
-	key := specs.HardwareHash(shape) + id
+	key := specs.HardwareHash(hardware) + id
 	s.mu.Lock()
 	known := s.known[key]
 	s.mu.Unlock()
 	if known {
 		return nil
 	}
-	err = withCompatMachine(ctx, s.env, shape, StartOptions{Paused: true, NoHostNetwork: true}, func(context.Context, *compatMachine) error { return nil })
+	err = withCompatMachine(ctx, s.env, hardware, StartOptions{Paused: true, NoHostNetwork: true}, func(context.Context, *compatMachine) error { return nil })
 	if errors.Is(err, ErrQEMUIncompatible) {
 		reason := strings.TrimPrefix(err.Error(), ErrQEMUIncompatible.Error()+": ") // that error's text is about loading a state, which this check does not do
 		return errors.New(strings.ReplaceAll(reason, "qemu-system-x86_64: ", ""))
@@ -222,14 +220,14 @@ type compatMachine struct {
 	stderrPath string // the file that receives QEMU's standard error
 }
 
-// withCompatMachine starts a temporary QEMU with the hardware in shape, calls use, and then removes
+// withCompatMachine starts a temporary QEMU with the given hardware, calls use, and then removes
 // the QEMU and its files.
 func withCompatMachine(
-	ctx context.Context, p QEMUCompatCheckEnv, shape specs.Spec, o StartOptions, use func(context.Context, *compatMachine) error,
+	ctx context.Context, env QEMUCompatCheckEnv, hardware specs.Spec, o StartOptions, use func(context.Context, *compatMachine) error,
 ) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, CompatCheckTimeout)
 	defer cancel()
-	m, remove, err := prepareCompatMachine(p, &shape)
+	m, remove, err := prepareCompatMachine(env, &hardware)
 	if err != nil {
 		return err
 	}
@@ -238,8 +236,8 @@ func withCompatMachine(
 	// started it exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	p.Host.VGAROM = "" // the VGA ROM is not needed, because this QEMU never boots
-	line := Cmdline(shape, m.layout, p.Host, o)
+	env.Host.VGAROM = "" // the VGA ROM is not needed, because this QEMU never boots
+	line := Cmdline(hardware, m.layout, env.Host, o)
 	qemu := exec.CommandContext(ctx, line[0], line[1:]...)
 	qemu.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	stderr, err := os.Create(m.stderrPath)
@@ -278,14 +276,14 @@ func RemoveStaleCompatCheckFiles(env QEMUCompatCheckEnv) error {
 }
 
 // prepareCompatMachine creates the RAM file and dummy disks of a temporary QEMU, and gives its
-// spec, shape, a new UUID.
-func prepareCompatMachine(p QEMUCompatCheckEnv, shape *specs.Spec) (m *compatMachine, remove func() error, err error) {
-	dir, err := os.MkdirTemp(p.RuntimeDir, "t-")
+// spec a new UUID.
+func prepareCompatMachine(env QEMUCompatCheckEnv, hardware *specs.Spec) (m *compatMachine, remove func() error, err error) {
+	dir, err := os.MkdirTemp(env.RuntimeDir, "t-")
 	if err != nil {
 		return nil, nil, err
 	}
-	shape.UUID = newUUID()
-	ram := filepath.Join(p.RAMDir, "trial-"+shape.UUID)
+	hardware.UUID = uuid.NewString()
+	ram := filepath.Join(env.RAMDir, "trial-"+hardware.UUID)
 	remove = func() error {
 		err := os.Remove(ram)
 		if errors.Is(err, os.ErrNotExist) {
@@ -293,12 +291,12 @@ func prepareCompatMachine(p QEMUCompatCheckEnv, shape *specs.Spec) (m *compatMac
 		}
 		return errors.Join(os.RemoveAll(dir), err)
 	}
-	m = &compatMachine{layout: Layout{State: dir, Runtime: dir, RAMFile: ram}, stderrPath: filepath.Join(dir, "said")}
-	err = errors.Join(os.MkdirAll(p.RAMDir, 0o700), os.MkdirAll(m.layout.DisksDir(), 0o700), createSparseFile(ram, int64(shape.RAMSize())))
-	for _, d := range shape.Disks {
+	m = &compatMachine{layout: Layout{State: dir, Runtime: dir, RAMFile: ram}, stderrPath: filepath.Join(dir, "stderr")}
+	err = errors.Join(os.MkdirAll(env.RAMDir, 0o700), os.MkdirAll(m.layout.DisksDir(), 0o700), createSparseFile(ram, int64(hardware.RAMSize())))
+	for _, d := range hardware.Disks {
 		err = errors.Join(err, createSparseFile(m.layout.DiskFile(d, false).Path, compatDiskSize))
 	}
-	if shape.CloudInit != nil {
+	if hardware.CloudInit != nil {
 		err = errors.Join(err, createSparseFile(m.layout.CloudInitSeedPath(), compatDiskSize))
 	}
 	if err != nil {

@@ -302,10 +302,10 @@ func TestIsAsleep(t *testing.T) {
 	}
 }
 
-// fakeExclusive is an RunStateLocker that counts as paused while the channel holds a token.
-type fakeExclusive chan struct{}
+// fakeRunStateLock is a RunStateLocker that counts as paused while the channel holds a token.
+type fakeRunStateLock chan struct{}
 
-func (m fakeExclusive) WithRunStateLock(ctx context.Context, do func(context.Context) error) error {
+func (m fakeRunStateLock) WithRunStateLock(ctx context.Context, do func(context.Context) error) error {
 	m <- struct{}{}
 	defer func() { <-m }()
 	return do(ctx)
@@ -315,7 +315,7 @@ func TestKeysWaitForThePause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ours, qemu := net.Pipe()
 		defer ours.Close()
-		m, read, written := make(fakeExclusive, 1), make(chan string, 1), make(chan error, 1)
+		m, read, written := make(fakeRunStateLock, 1), make(chan string, 1), make(chan error, 1)
 		keys := NewPauseAwareVNCConn(t.Context(), m, ours)
 		go func() { p := make([]byte, 9); n, _ := qemu.Read(p); read <- string(p[:n]) }()
 		m <- struct{}{}

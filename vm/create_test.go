@@ -62,12 +62,12 @@ func TestRequiredSpace(t *testing.T) {
 		disk          specs.Disk
 		here, replica DiskSpaceRequirement
 	}{
-		"empty":             {specs.Disk{Size: 10 * specs.MiB}, DiskSpaceRequirement{0, 10}, DiskSpaceRequirement{0, 10}},
-		"empty, taken":      {specs.Disk{Size: 10 * specs.MiB, Preallocate: true}, DiskSpaceRequirement{10, 10}, DiskSpaceRequirement{0, 10}},
-		"a copy":            {specs.Disk{Image: file}, DiskSpaceRequirement{3, 20}, DiskSpaceRequirement{3, 20}},
-		"a copy, larger":    {specs.Disk{Image: file, Size: 30 * specs.MiB}, DiskSpaceRequirement{3, 30}, DiskSpaceRequirement{3, 30}},
-		"a copy, taken":     {specs.Disk{Image: file, Size: 30 * specs.MiB, Preallocate: true}, DiskSpaceRequirement{30, 30}, DiskSpaceRequirement{3, 30}},
-		"a disk that is so": {specs.Disk{Path: file}, DiskSpaceRequirement{}, DiskSpaceRequirement{3, 20}},
+		"empty":               {specs.Disk{Size: 10 * specs.MiB}, DiskSpaceRequirement{0, 10}, DiskSpaceRequirement{0, 10}},
+		"preallocated":        {specs.Disk{Size: 10 * specs.MiB, Preallocate: true}, DiskSpaceRequirement{10, 10}, DiskSpaceRequirement{0, 10}},
+		"a copy":              {specs.Disk{Image: file}, DiskSpaceRequirement{3, 20}, DiskSpaceRequirement{3, 20}},
+		"a copy, larger":      {specs.Disk{Image: file, Size: 30 * specs.MiB}, DiskSpaceRequirement{3, 30}, DiskSpaceRequirement{3, 30}},
+		"a preallocated copy": {specs.Disk{Image: file, Size: 30 * specs.MiB, Preallocate: true}, DiskSpaceRequirement{30, 30}, DiskSpaceRequirement{3, 30}},
+		"an existing disk":    {specs.Disk{Path: file}, DiskSpaceRequirement{}, DiskSpaceRequirement{3, 20}},
 	} {
 		spec := specs.Spec{Name: "x", Disks: []specs.Disk{c.disk}}
 		images, err := InspectSourceImages(t.Context(), spec, Host{})

@@ -142,8 +142,6 @@ type annex struct {
 }
 
 const (
-	// streamHeader is the length of a migration stream's magic and version.
-	streamHeader = 8
 	// packagedCommand is the encoding of QEMU's MIG_CMD_PACKAGED without its argument, the length
 	// of the nested stream.
 	packagedCommand = "\x08\x00\x07\x00\x04"
@@ -164,13 +162,13 @@ func (a annex) addTo(state []byte) ([]byte, error) {
 		return nil, err
 	}
 	length := binary.BigEndian.AppendUint32(nil, uint32(len(annexMark)+len(body)))
-	return slices.Concat(state[:streamHeader], []byte(packagedCommand), length, []byte(annexMark), body, state[streamHeader:]), nil
+	return slices.Concat(state[:streamHeaderSize], []byte(packagedCommand), length, []byte(annexMark), body, state[streamHeaderSize:]), nil
 }
 
 // cutAnnex splits a device state into QEMU's part and the annex, which holds the CPUID and SynIC
 // pages that vmctl added. The annex is empty if the state has none.
 func cutAnnex(state []byte) (rest []byte, a annex, err error) {
-	nested, ok := bytes.CutPrefix(state[min(streamHeader, len(state)):], []byte(packagedCommand))
+	nested, ok := bytes.CutPrefix(state[min(streamHeaderSize, len(state)):], []byte(packagedCommand))
 	if !ok {
 		return state, a, nil
 	}
@@ -187,7 +185,7 @@ func cutAnnex(state []byte) (rest []byte, a annex, err error) {
 			return nil, a, errAnnex
 		}
 	}
-	return slices.Concat(state[:streamHeader], nested[end:]), a, nil
+	return slices.Concat(state[:streamHeaderSize], nested[end:]), a, nil
 }
 
 // collectAnnex returns the CPUID and SynIC pages to store with a device state that was just saved.

@@ -163,10 +163,10 @@ func TestMixedVersions(t *testing.T) {
 		t.Fatal("VMCTL_NEWER_QEMU is not set")
 	}
 	for name, change := range map[string]func(*specs.Spec){
-		"two CPUs, two cards": func(*specs.Spec) {},
-		"one CPU":             func(s *specs.Spec) { s.CPUs = 1 },
-		"a screen":            func(s *specs.Spec) { s.Display = specs.DisplayVNC },
-		"a user network":      func(s *specs.Spec) { s.NICs = []specs.NIC{{Type: specs.NICUser, MAC: s.NICs[0].MAC}} },
+		"two CPUs, two NICs": func(*specs.Spec) {},
+		"one CPU":            func(s *specs.Spec) { s.CPUs = 1 },
+		"a screen":           func(s *specs.Spec) { s.Display = specs.DisplayVNC },
+		"a user network":     func(s *specs.Spec) { s.NICs = []specs.NIC{{Type: specs.NICUser, MAC: s.NICs[0].MAC}} },
 	} {
 		s := compatTestSpec(older)
 		change(&s)

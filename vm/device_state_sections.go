@@ -160,7 +160,7 @@ func msixVectors(config []byte) int {
 // HostUSBControllerState returns the section of a device state that belongs to the controller for host USB
 // devices, or nil. The section changes whenever that controller reports a completed transfer.
 func HostUSBControllerState(deviceState []byte) []byte {
-	const idSize, sectionFooter = 4, 0x7e
+	const idSize = 4
 	name := fmt.Sprintf("0000:00:%02x.0/xhci", slotHostUSB)
 	start := bytes.Index(deviceState, append([]byte{byte(len(name))}, name...))
 	if start < idSize {

@@ -1,17 +1,16 @@
-// Package vm runs a QEMU guest on this host. It defines the guest's configuration ([Spec]), the
-// location of its files ([Layout]), its QEMU command line ([Cmdline]) and the running process with
-// its devices ([Machine]).
+// Package vm runs a QEMU guest on this host. Given the guest's configuration ([specs.Spec]), it
+// checks and creates the guest's files ([Validate], [Layout]), builds its QEMU command line ([Cmdline])
+// and controls the running process with its devices ([Machine]).
 //
-// The package must not know about peers, leases, owners or the checkpoint protocol. It starts and
-// stops guests on request and reports the outcome in QEMU's terms. Whether a guest may run here is
+// The package must not know about other nodes, owners or the lease and checkpoint protocols. It starts
+// and stops guests on request and reports the outcome in QEMU's terms. Whether a guest may run here is
 // decided elsewhere and enforced by the guard. Higher layers neither talk to QEMU nor name its
 // devices or block nodes.
 //
 // Invariants:
-//   - A stored Spec is complete (see [Spec.WithDefaults]). Cmdline reads only its arguments, so a spec
-//     yields the same virtual hardware on every host: the same device IDs, PCI addresses, MAC
-//     addresses and block nodes. Only paths and disk formats differ, and the device state contains
-//     neither.
+//   - Cmdline reads only its arguments, so a complete spec yields the same virtual hardware on every
+//     host: the same device IDs, PCI addresses, MAC addresses and block nodes. Only paths and disk
+//     formats differ, and the device state contains neither.
 //   - [Start] leaves either a running guest or nothing.
 //   - Two guests never share a disk image file.
 //
@@ -19,7 +18,7 @@
 //
 // Each disk has this block graph:
 //
-//	device -> top (raw) -> [activity log filter] -> low (raw) -> d (raw|qcow2) -> f (file)
+//	device -> top (raw) -> [request log, mirror] -> [activity log filter] -> low (raw) -> d (raw|qcow2) -> f (file)
 //
 // Disk relocation replaces the nodes below low. The top node and its mirror job stay in place and
 // the disk's content does not change, so the guest remains protected throughout. [BlockDevice]
@@ -36,19 +35,19 @@
 // # Hotplug and limits
 //
 // [Hotplugger] changes the disks, NICs, vCPUs and memory of a running guest by reconciling the
-// devices in QEMU with the command line of a spec. The result is the same machine that a peer
+// devices in QEMU with the command line of a spec. The result is the same machine that another host
 // starts from that spec, and an interrupted change can be repeated.
 //
-// [Limits] restricts CPU and memory through a cgroup and disk I/O through QEMU's throttling. All
-// limits can change while the guest runs.
+// [ApplyResourceLimits] restricts CPU and memory through a cgroup and disk I/O through QEMU's
+// throttling. All limits can change while the guest runs.
 //
 // # CD-ROMs, UEFI and TPM
 //
 // A guest has private copies of its ISO images. A copy is immutable and named after its source. A
 // drive is empty on a host that lacks the copy, so a missing image never prevents a start.
 //
-// The UEFI flash is a single image, variable store first, and is one of the guest's disks. Both
-// hosts and every snapshot therefore have the same firmware, whichever packages are installed. The
+// The UEFI flash is a single image, variable store first, and is one of the guest's disks. Every
+// host and every snapshot therefore has the same firmware, whichever packages are installed. The
 // UEFI variables are also saved with the device state.
 //
 // A TPM 2.0 is provided by an swtpm process next to QEMU. The device state contains the complete
@@ -72,7 +71,7 @@
 //
 // An equal machine type does not prove that one QEMU can load the state of another.
 // [SaveCrossHostCompatState] therefore saves a paused machine with the guest's devices, and
-// [LoadCrossHostCompatState] loads that state on the other host into a QEMU that executes no guest
+// [LoadCrossHostCompatState] loads that state on another host into a QEMU that executes no guest
 // code.
 //
 //   - A check never touches a guest. It has its own memory, disks, sockets and UUID, and is not
@@ -85,7 +84,7 @@
 //
 // # Output buffering
 //
-// [OutputBuffer] holds the frames that a guest sends until the peer has the checkpoint that covers
+// [OutputBuffer] holds the frames that a guest sends until its partner has the checkpoint that covers
 // them, so that a failover never rolls back anything a client has seen. QEMU's filter-redirector,
 // which is added to and removed from the running guest, passes each outgoing frame to the agent
 // over one socket and reads it back over another. QEMU cannot filter a NIC with vhost-net, so the

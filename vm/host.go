@@ -24,10 +24,10 @@ type Host struct {
 	// PhysBits is the CPU's physical address width. Zero means unknown.
 	PhysBits int
 	// Capabilities queries what the local QEMU supports; nil means unknown. PeerCapabilities holds the
-	// capabilities of the peer's QEMU, which matter for protected guests.
+	// capabilities of the guest's partner, which matter for protected guests.
 	Capabilities     *host.QEMUProber
 	PeerCapabilities specs.QEMUCapabilities
-	// HasPeer is set if the host has a peer, even if the peer's capabilities are unknown.
+	// HasPeer is set if the guest has a partner, even if the partner's capabilities are unknown.
 	HasPeer bool
 	// PeerLacksLegacyVirtio is set if another host is not known to support Spec.Virtio.
 	PeerLacksLegacyVirtio bool

@@ -71,7 +71,7 @@ type Hotplugger struct {
 	UseReplicaDisks bool
 }
 
-func (m Hotplugger) runCommand(ctx context.Context, command string, args hotplugArgs) error {
+func (m Hotplugger) runCommand(ctx context.Context, command string, args qmpObject) error {
 	return m.Monitor().Execute(ctx, command, args, nil)
 }
 
@@ -83,9 +83,9 @@ func (m Hotplugger) devices(s specs.Spec) []hotplugDevice {
 
 // existingNames returns the set of device IDs and block node names in QEMU.
 func (m Hotplugger) existingNames(ctx context.Context) (map[any]bool, error) {
-	var devices, nodes []hotplugArgs
-	err := errors.Join(m.Monitor().Execute(ctx, "qom-list", hotplugArgs{"path": "/machine/peripheral"}, &devices),
-		m.Monitor().Execute(ctx, "query-named-block-nodes", hotplugArgs{"flat": true}, &nodes))
+	var devices, nodes []qmpObject
+	err := errors.Join(m.Monitor().Execute(ctx, "qom-list", qmpObject{"path": "/machine/peripheral"}, &devices),
+		m.Monitor().Execute(ctx, "query-named-block-nodes", qmpObject{"flat": true}, &nodes))
 	current := map[any]bool{}
 	for _, d := range devices {
 		current[d["name"]] = true
@@ -204,7 +204,7 @@ func (m Hotplugger) UnplugExtraDevices(ctx context.Context, target specs.Spec) e
 			current, err := m.existingNames(ctx)
 			// Repeat device_del, because a guest that is still booting misses the request.
 			if err == nil && current[d.id] && time.Since(requestedAt) > unplugTimeout/4 {
-				requestedAt, err = time.Now(), m.runCommand(ctx, "device_del", hotplugArgs{"id": d.id})
+				requestedAt, err = time.Now(), m.runCommand(ctx, "device_del", qmpObject{"id": d.id})
 				if err != nil && (strings.Contains(err.Error(), "already") || strings.Contains(err.Error(), "not found")) {
 					err = nil
 				}
@@ -221,7 +221,7 @@ func (m Hotplugger) UnplugExtraDevices(ctx context.Context, target specs.Spec) e
 	if target.Memory >= m.Spec().Memory {
 		return nil
 	}
-	if err := m.runCommand(ctx, "balloon", hotplugArgs{"value": int64(target.Memory)}); err != nil {
+	if err := m.runCommand(ctx, "balloon", qmpObject{"value": int64(target.Memory)}); err != nil {
 		return err
 	}
 	var current struct{ Actual int64 }
@@ -243,7 +243,7 @@ func (m Hotplugger) UnplugExtraDevices(ctx context.Context, target specs.Spec) e
 // removeBackends removes the backends of an unplugged device.
 func (m Hotplugger) removeBackends(ctx context.Context, d hotplugDevice) error {
 	if d.tap != "" {
-		_ = m.runCommand(ctx, "netdev_del", hotplugArgs{"id": d.args["netdev"]}) // the netdev may never have been created
+		_ = m.runCommand(ctx, "netdev_del", qmpObject{"id": d.args["netdev"]}) // the netdev may never have been created
 		return errors.Join(removeOutputFilter(ctx, m.Machine, d.tap), network.RemoveTap(d.tap))
 	}
 	for _, node := range slices.Backward(d.backends) {
@@ -253,7 +253,7 @@ func (m Hotplugger) removeBackends(ctx context.Context, d hotplugDevice) error {
 			err := pollUntilReleased(ctx, func() (bool, error) { // the device releases its node shortly after the unplug
 				current, err := m.existingNames(ctx)
 				if last = nil; current[name] {
-					last = m.runCommand(ctx, "blockdev-del", hotplugArgs{"node-name": name})
+					last = m.runCommand(ctx, "blockdev-del", qmpObject{"node-name": name})
 				}
 				return last == nil, err
 			})
@@ -279,14 +279,12 @@ func pollUntilReleased(ctx context.Context, done func() (bool, error)) error {
 	return fmt.Errorf("%w within %v", ErrUnplugTimeout, unplugTimeout)
 }
 
-type hotplugArgs = map[string]any
-
 // hotplugDevice describes a disk, NIC or vCPU in the form that QMP needs to add or remove it.
 type hotplugDevice struct {
 	id, name  string // QEMU's device ID, and a name for messages
 	removable bool
-	args      hotplugArgs
-	backends  []hotplugArgs // the device's netdev or block nodes, in the order in which they must be added
+	args      qmpObject
+	backends  []qmpObject // the device's netdev or block nodes, in the order in which they must be added
 	nic       specs.NIC
 	tap       string
 	queues    int // number of tap queues
@@ -314,7 +312,7 @@ func hotplugDevices(s specs.Spec, l Layout, o StartOptions) (list []hotplugDevic
 	for i := range s.CPUs {
 		known[fmt.Sprint("cpu", i)] = hotplugDevice{name: fmt.Sprint("CPU ", i), removable: true}
 	}
-	var backends []hotplugArgs
+	var backends []qmpObject
 	line := Cmdline(s, l, Host{}, o)
 	for i, flag := range line[:len(line)-1] {
 		switch flag {
@@ -337,15 +335,15 @@ func hotplugDevices(s specs.Spec, l Layout, o StartOptions) (list []hotplugDevic
 
 // parseQEMUOptions converts a command line option string to QMP arguments with the proper types.
 // impliedKey is the key of a value that is given without one.
-func parseQEMUOptions(options, impliedKey string) hotplugArgs {
-	args := hotplugArgs{}
+func parseQEMUOptions(options, impliedKey string) qmpObject {
+	args := qmpObject{}
 	for option := range strings.SplitSeq(strings.ReplaceAll(options, ",,", "\x00"), ",") {
 		key, value, ok := strings.Cut(strings.ReplaceAll(option, "\x00", ","), "=")
 		switch {
 		case !ok:
 			args[impliedKey] = key
 		case option == "cache.direct=on":
-			args["cache"] = hotplugArgs{"direct": true}
+			args["cache"] = qmpObject{"direct": true}
 		case strings.HasPrefix(key, "cache."): // skip the other cache options, whose values are QEMU's defaults
 		case key == "vhost" || key == "mq" || key == "disable-modern" || key == "queue_reset" || strings.Contains(key, "_uso"):
 			args[key] = value == "on"

@@ -42,7 +42,7 @@ func ApplyResourceLimits(ctx context.Context, m *Machine, oldSpec, newSpec specs
 		}
 	}
 	if newSpec.MaxMemory != 0 {
-		err = errors.Join(err, m.Monitor().Execute(ctx, "balloon", hotplugArgs{"value": int64(newSpec.Memory)}, nil))
+		err = errors.Join(err, m.Monitor().Execute(ctx, "balloon", qmpObject{"value": int64(newSpec.Memory)}, nil))
 	}
 	return errors.Join(err, applyNICRules(oldSpec, newSpec))
 }

@@ -31,69 +31,69 @@ func newOutputBuffer() *OutputBuffer {
 }
 
 // addNIC starts buffering the frames of a port, which then belongs to the buffer.
-func (g *OutputBuffer) addNIC(port framePort) error {
-	c, err := newNICBuffer(port, &g.delays, g.pending)
+func (b *OutputBuffer) addNIC(port framePort) error {
+	c, err := newNICBuffer(port, &b.delays, b.pending)
 	if err != nil {
 		return err
 	}
-	g.nics = append(g.nics, c)
-	g.workers.Go(func() { g.fail(c.receive()) })
-	g.workers.Go(func() { g.fail(c.send()) })
+	b.nics = append(b.nics, c)
+	b.workers.Go(func() { b.fail(c.receive()) })
+	b.workers.Go(func() { b.fail(c.send()) })
 	return nil
 }
 
-func (g *OutputBuffer) fail(err error) {
-	g.once.Do(func() {
-		g.err = err
-		close(g.broken)
+func (b *OutputBuffer) fail(err error) {
+	b.once.Do(func() {
+		b.err = err
+		close(b.broken)
 	})
 }
 
 // Disconnected returns a channel that is closed when a NIC's connection is lost or the buffer is
 // closed.
-func (g *OutputBuffer) Disconnected() <-chan struct{} { return g.broken }
+func (b *OutputBuffer) Disconnected() <-chan struct{} { return b.broken }
 
 // AssignFramesToCheckpoint assigns all frames sent since the previous call to the given checkpoint.
 // The guest must be paused for that checkpoint.
-func (g *OutputBuffer) AssignFramesToCheckpoint(checkpoint uint64) {
-	for _, c := range g.nics {
+func (b *OutputBuffer) AssignFramesToCheckpoint(checkpoint uint64) {
+	for _, c := range b.nics {
 		c.mark(checkpoint)
 	}
 	select {
-	case <-g.pending:
+	case <-b.pending:
 	default:
 	}
 }
 
 // FirstFrameBuffered returns a channel that delivers the arrival time of the first frame buffered
 // since the last AssignFramesToCheckpoint.
-func (g *OutputBuffer) FirstFrameBuffered() <-chan time.Time { return g.pending }
+func (b *OutputBuffer) FirstFrameBuffered() <-chan time.Time { return b.pending }
 
 // ReleaseFramesUpTo sends the frames of the given checkpoint and of all earlier checkpoints.
-func (g *OutputBuffer) ReleaseFramesUpTo(checkpoint uint64) {
-	for _, c := range g.nics {
+func (b *OutputBuffer) ReleaseFramesUpTo(checkpoint uint64) {
+	for _, c := range b.nics {
 		c.release(checkpoint)
 	}
 }
 
 // PassThrough sends all buffered frames and stops buffering. Call it only while no failover can
 // roll the guest back.
-func (g *OutputBuffer) PassThrough() {
-	for _, c := range g.nics {
+func (b *OutputBuffer) PassThrough() {
+	for _, c := range b.nics {
 		c.setPassThrough(true)
 	}
 }
 
 // Flush calls PassThrough and waits until all frames have left, a connection is lost or ctx
 // ends.
-func (g *OutputBuffer) Flush(ctx context.Context) {
-	g.PassThrough()
-	for _, c := range g.nics {
+func (b *OutputBuffer) Flush(ctx context.Context) {
+	b.PassThrough()
+	for _, c := range b.nics {
 		for !c.isEmpty() {
 			select {
 			case <-ctx.Done():
 				return
-			case <-g.broken:
+			case <-b.broken:
 				return
 			case <-time.After(time.Millisecond):
 			}
@@ -103,17 +103,17 @@ func (g *OutputBuffer) Flush(ctx context.Context) {
 
 // ResumeBuffering resumes buffering after PassThrough. From then on, a failover may use only
 // checkpoints that were taken after this call.
-func (g *OutputBuffer) ResumeBuffering() {
-	g.delays.reset()
-	for _, c := range g.nics {
+func (b *OutputBuffer) ResumeBuffering() {
+	b.delays.reset()
+	for _, c := range b.nics {
 		c.setPassThrough(false)
 	}
 }
 
 // Stats returns the bytes currently buffered and the total bytes dropped because the buffer was
 // full.
-func (g *OutputBuffer) Stats() (bufferedBytes, droppedBytes int64) {
-	for _, c := range g.nics {
+func (b *OutputBuffer) Stats() (bufferedBytes, droppedBytes int64) {
+	for _, c := range b.nics {
 		h, d := c.stats()
 		bufferedBytes, droppedBytes = bufferedBytes+h, droppedBytes+d
 	}
@@ -121,16 +121,16 @@ func (g *OutputBuffer) Stats() (bufferedBytes, droppedBytes int64) {
 }
 
 // DelayPercentiles returns the median and the 99th percentile of recent buffering delays.
-func (g *OutputBuffer) DelayPercentiles() (median, p99 time.Duration) { return g.delays.quantiles() }
+func (b *OutputBuffer) DelayPercentiles() (median, p99 time.Duration) { return b.delays.quantiles() }
 
 // Close drops the buffered frames. All later frames are dropped too, until the next
 // StartOutputBuffering or StopOutputBuffering.
-func (g *OutputBuffer) Close() error {
-	for _, c := range g.nics {
+func (b *OutputBuffer) Close() error {
+	for _, c := range b.nics {
 		c.close()
 	}
-	g.workers.Wait()
-	g.fail(net.ErrClosed) // closes the Disconnected channel even for a guest without NICs
+	b.workers.Wait()
+	b.fail(net.ErrClosed) // closes the Disconnected channel even for a guest without NICs
 	return nil
 }
 

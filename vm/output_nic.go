@@ -82,7 +82,7 @@ func newNICBuffer(port framePort, delays *delayWindow, pending chan<- time.Time)
 // receive buffers the NIC's frames until the port fails or is closed.
 func (c *nicBuffer) receive() error {
 	var readErr error
-	err := c.raw.Read(func(fd uintptr) (ended bool) {
+	err := c.raw.Read(func(fd uintptr) (done bool) {
 		for readErr = nil; readErr == nil; {
 			readErr = c.readOnce(fd)
 		}

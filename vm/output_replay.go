@@ -45,9 +45,9 @@ func (f bufferedFrame) split() (vnetHeader, ethernet []byte) {
 
 // FramesToReplay returns the encoded TCP frames that wait for the given checkpoint, for
 // Machine.ReplayOutput on the host that resumes it. See network.ReplaySelector for the limits.
-func (g *OutputBuffer) FramesToReplay(checkpoint uint64) (encoded []byte) {
+func (b *OutputBuffer) FramesToReplay(checkpoint uint64) (encoded []byte) {
 	var selector network.ReplaySelector
-	for nic, c := range g.nics {
+	for nic, c := range b.nics {
 		c.eachHeldFrame(checkpoint, func(f bufferedFrame) {
 			if _, ethernet := f.split(); selector.Accept(ethernet) {
 				encoded = append(append(encoded, byte(nic)), f...)
@@ -88,10 +88,10 @@ func decodeReplay(encoded []byte, nics int) ([][]bufferedFrame, error) {
 }
 
 // HoldReplay buffers frames from FramesToReplay as if the guest had just sent them.
-func (g *OutputBuffer) HoldReplay(encoded []byte) error {
-	frames, err := decodeReplay(encoded, len(g.nics))
+func (b *OutputBuffer) HoldReplay(encoded []byte) error {
+	frames, err := decodeReplay(encoded, len(b.nics))
 	for nic := range frames {
-		c := g.nics[nic]
+		c := b.nics[nic]
 		c.mu.Lock()
 		for _, f := range frames[nic] {
 			c.enqueue(f, time.Now())

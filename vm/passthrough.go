@@ -129,7 +129,7 @@ func (m *Machine) hasSerialDevice(ctx context.Context, port int) bool {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	var backend string
-	err := m.monitor.Execute(ctx, "qom-get", hotplugArgs{"path": "/chardevs/" + serialChardevID(port), "property": "type"}, &backend)
+	err := m.monitor.Execute(ctx, "qom-get", qmpObject{"path": "/chardevs/" + serialChardevID(port), "property": "type"}, &backend)
 	return err == nil && backend != "chardev-file"
 }
 
@@ -207,8 +207,8 @@ func (a *DeviceAttacher) reconcileSerial(ctx context.Context, port int, d specs.
 	if problem != nil && known && current.file == nil {
 		return problem
 	}
-	change := func(ctx context.Context, backend string, data hotplugArgs) error {
-		args := hotplugArgs{"id": serialChardevID(port), "backend": hotplugArgs{"type": backend, "data": data}}
+	change := func(ctx context.Context, backend string, data qmpObject) error {
+		args := qmpObject{"id": serialChardevID(port), "backend": qmpObject{"type": backend, "data": data}}
 		return a.machine.monitor.Execute(ctx, "chardev-change", args, nil)
 	}
 	// This step also keeps the device closed while the guest is paused.
@@ -216,7 +216,7 @@ func (a *DeviceAttacher) reconcileSerial(ctx context.Context, port int, d specs.
 		if known && current.file == nil {
 			return nil
 		}
-		return change(ctx, "file", hotplugArgs{"out": os.DevNull})
+		return change(ctx, "file", qmpObject{"out": os.DevNull})
 	})
 	if err != nil {
 		return err
@@ -236,12 +236,12 @@ func (a *DeviceAttacher) reconcileSerial(ctx context.Context, port int, d specs.
 	err = a.betweenCheckpoints(ctx, func(ctx context.Context) error {
 		delete(a.serial, port) // after a timeout, the port's state is unknown
 		if !found.Location.TCP {
-			return qmp.WithFile(ctx, a.machine.monitor, file, func(path string) error { return change(ctx, "serial", hotplugArgs{"device": path}) })
+			return qmp.WithFile(ctx, a.machine.monitor, file, func(path string) error { return change(ctx, "serial", qmpObject{"device": path}) })
 		}
-		if err := a.machine.monitor.ExecuteWithFile(ctx, "getfd", hotplugArgs{"fdname": "serial-server"}, nil, file); err != nil {
+		if err := a.machine.monitor.ExecuteWithFile(ctx, "getfd", qmpObject{"fdname": "serial-server"}, nil, file); err != nil {
 			return err
 		}
-		return change(ctx, "socket", hotplugArgs{"server": false, "addr": hotplugArgs{"type": "fd", "data": hotplugArgs{"str": "serial-server"}}})
+		return change(ctx, "socket", qmpObject{"server": false, "addr": qmpObject{"type": "fd", "data": qmpObject{"str": "serial-server"}}})
 	})
 	if err == nil {
 		a.serial[port], file = attachedSerial{found.Paths[0], file}, nil
@@ -312,7 +312,7 @@ func (a *DeviceAttacher) attachUSB(ctx context.Context, port int, found hostdev.
 	}
 	return a.betweenCheckpoints(ctx, func(ctx context.Context) error {
 		err := qmp.WithFile(ctx, a.machine.monitor, file, func(path string) error {
-			return a.machine.replaceUSB(ctx, port, usbEmpty, usbContent(found.Paths[0]), hotplugArgs{"driver": "usb-host", "hostdevice": path})
+			return a.machine.replaceUSB(ctx, port, usbEmpty, usbContent(found.Paths[0]), qmpObject{"driver": "usb-host", "hostdevice": path})
 		})
 		if delete(a.usbFailures, found.Paths[0]); err != nil {
 			hostdev.Unlock(file)
@@ -327,7 +327,7 @@ func (m *Machine) usbPortContents(ctx context.Context) (contents [specs.USBPorts
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	var devices []struct{ Name string }
-	err = m.monitor.Execute(ctx, "qom-list", hotplugArgs{"path": "/machine/peripheral"}, &devices)
+	err = m.monitor.Execute(ctx, "qom-list", qmpObject{"path": "/machine/peripheral"}, &devices)
 	for _, d := range devices {
 		for port := range contents {
 			if content, ok := strings.CutPrefix(d.Name, usbDeviceID(port, "")); ok {
@@ -342,7 +342,7 @@ func (m *Machine) usbPortContents(ctx context.Context) (contents [specs.USBPorts
 func (m *Machine) isUSBAttached(ctx context.Context, id string) (attached bool) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	return m.monitor.Execute(ctx, "qom-get", hotplugArgs{"path": "/machine/peripheral/" + id, "property": "attached"}, &attached) != nil || attached
+	return m.monitor.Execute(ctx, "qom-get", qmpObject{"path": "/machine/peripheral/" + id, "property": "attached"}, &attached) != nil || attached
 }
 
 func (m *Machine) emptyUSBPort(ctx context.Context, port int, content string) error {
@@ -350,17 +350,17 @@ func (m *Machine) emptyUSBPort(ctx context.Context, port int, content string) er
 	// device corrects that. The guest's debounce interval hides the stand-in.
 	if content == usbInitial && m.guard.LaunchConfig().Standby {
 		content = "standin"
-		if err := m.replaceUSB(ctx, port, usbInitial, content, hotplugArgs{"driver": "usb-tablet"}); err != nil {
+		if err := m.replaceUSB(ctx, port, usbInitial, content, qmpObject{"driver": "usb-tablet"}); err != nil {
 			return err
 		}
 	}
-	return m.replaceUSB(ctx, port, content, usbEmpty, hotplugArgs{"driver": "usb-host", "hostport": noHostPort})
+	return m.replaceUSB(ctx, port, content, usbEmpty, qmpObject{"driver": "usb-host", "hostport": noHostPort})
 }
 
 // replaceUSB exchanges the QEMU device in a port. A USB unplug is synchronous and needs no help from the guest.
-func (m *Machine) replaceUSB(ctx context.Context, port int, oldContent, newContent string, device hotplugArgs) error {
+func (m *Machine) replaceUSB(ctx context.Context, port int, oldContent, newContent string, device qmpObject) error {
 	if oldContent != "" {
-		if err := m.monitor.Execute(ctx, "device_del", hotplugArgs{"id": usbDeviceID(port, oldContent)}, nil); err != nil {
+		if err := m.monitor.Execute(ctx, "device_del", qmpObject{"id": usbDeviceID(port, oldContent)}, nil); err != nil {
 			return err
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// The methods in this file pause a guest for a checkpoint or a snapshot. The caller runs inside
+// The following methods pause a guest for a checkpoint or a snapshot. The caller runs inside
 // WithRunStateLock, and notifies the guard before it pauses the guest and after it resumes the
 // guest.
 

@@ -39,15 +39,15 @@ type Guard interface {
 	RenewLease(ctx context.Context, epoch uint64, deadline int64) error
 	SetLeaseExpiryPolicy(ctx context.Context, i guard.LeaseExpiryPolicy) error
 
-	AnnouncePause(ctx context.Context, id uint64, bound time.Duration) error
-	EndPause(ctx context.Context, id uint64) (ended bool, err error)
+	AnnouncePause(ctx context.Context, id uint64, timeout time.Duration) error
+	EndPause(ctx context.Context, id uint64) (expired bool, err error)
 
 	CreateUserfaultFD(ctx context.Context, mode uffd.WriteFaultMode) error
 	DupUserfaultFD(ctx context.Context) (*os.File, uffd.WriteFaultMode, error)
 	RenewWriteFaultWatchdog(ctx context.Context, memory uffd.AddressRange) error
 
 	Kill(ctx context.Context) error
-	Terminate(ctx context.Context, bound time.Duration) error
+	Terminate(ctx context.Context, timeout time.Duration) error
 	KillQEMUDirectly() error
 	QEMUExited() <-chan struct{}
 	Done() <-chan struct{}
@@ -74,7 +74,7 @@ type Platform struct {
 	// DialMonitor connects to a QMP socket. It fails if nothing is listening.
 	DialMonitor func(ctx context.Context, socket string) (Monitor, error)
 	Network     TapManager
-	// KVMDevicePath is the path of the KVMDevicePath device. If it is empty, the device is not checked before a start.
+	// KVMDevicePath is the path of the KVM device. If it is empty, the device is not checked before a start.
 	KVMDevicePath string
 	// Jail runs each QEMU in a sandbox. JailPaths are visible there in addition to the system
 	// directories.
@@ -210,9 +210,9 @@ func externalDiskNeeds(s specs.Spec, path string) (needs disk.ReferencedFiles, f
 // first mounted into the sandbox.
 type jailedMonitor struct {
 	Monitor
-	door *guard.JailMounter
+	mounter *guard.JailMounter
 }
 
 func (c jailedMonitor) Execute(ctx context.Context, command string, args, reply any) error {
-	return c.door.ExecuteQMP(ctx, c.Monitor, command, args, reply)
+	return c.mounter.ExecuteQMP(ctx, c.Monitor, command, args, reply)
 }

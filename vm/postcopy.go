@@ -67,11 +67,11 @@ func (m *Machine) LoadPostcopy(ctx context.Context, h Host, deviceState, vram []
 	}
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
-	feed, err := postcopy.Start(conn, deviceState, ramBlock, int64(m.Spec().RAMSize()), blocks)
+	pages, err := postcopy.Start(conn, deviceState, ramBlock, int64(m.Spec().RAMSize()), blocks)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("%w: %w", ErrDeviceStateLoad, err), conn.Close())
 	}
-	return feed, nil
+	return pages, nil
 }
 
 // AwaitPostcopyLoaded waits until the guest can be resumed after LoadPostcopy. Meanwhile the caller

@@ -29,10 +29,10 @@ func withRAMOnTmpfs(t *testing.T, l Layout) Layout {
 
 // servePages answers the guest's page requests from memory until the transfer is complete or ctx
 // ends.
-func servePages(ctx context.Context, feed *postcopy.Source, memory *os.File) (requested int, err error) {
-	defer context.AfterFunc(ctx, func() { feed.Close() })()
+func servePages(ctx context.Context, pages *postcopy.Source, memory *os.File) (requested int, err error) {
+	defer context.AfterFunc(ctx, func() { pages.Close() })()
 	for {
-		offset, err := feed.NextRequest()
+		offset, err := pages.NextRequest()
 		if errors.Is(err, io.EOF) || ctx.Err() != nil {
 			return requested, nil
 		}
@@ -44,7 +44,7 @@ func servePages(ctx context.Context, feed *postcopy.Source, memory *os.File) (re
 		if _, err := memory.ReadAt(data, offset); err != nil {
 			return requested, err
 		}
-		if err := feed.SendPages(offset, data); err != nil {
+		if err := pages.SendPages(offset, data); err != nil {
 			return requested, err
 		}
 	}
@@ -99,14 +99,14 @@ func testPostcopy(t *testing.T, change func(*specs.Spec)) {
 	if err := m.PreparePostcopy(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	feed, err := m.LoadPostcopy(t.Context(), r.Host, state, screen)
+	pages, err := m.LoadPostcopy(t.Context(), r.Host, state, screen)
 	if err != nil {
 		t.Fatal(err)
 	}
 	first, end := context.WithCancel(t.Context())
 	served := make(chan error, 1)
 	go func() {
-		requested, err := servePages(first, feed, memory)
+		requested, err := servePages(first, pages, memory)
 		t.Logf("the guest requested %d pages, %v", requested, err)
 		served <- err
 	}()
@@ -122,13 +122,13 @@ func testPostcopy(t *testing.T, change func(*specs.Spec)) {
 		t.Fatal(err)
 	}
 
-	feed, err = ReattachPostcopy(t.Context(), m.Guard().QEMUPID(), dest.Layout, dest.Spec.Memory)
+	pages, err = ReattachPostcopy(t.Context(), m.Guard().QEMUPID(), dest.Layout, dest.Spec.Memory)
 	if err != nil {
 		t.Fatal(err)
 	}
 	presentPages := 0
 	for at := int64(0); at < int64(dest.Spec.Memory); at += postcopy.PageSize {
-		if feed.HasSent(at) {
+		if pages.HasSent(at) {
 			presentPages++
 		}
 	}
@@ -138,14 +138,14 @@ func testPostcopy(t *testing.T, change func(*specs.Spec)) {
 		if _, err := memory.ReadAt(data, at); err != nil {
 			t.Fatal(err)
 		}
-		if err := feed.SendPages(at, data); err != nil {
+		if err := pages.SendPages(at, data); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := feed.Finish(); err != nil {
+	if err := pages.Finish(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := servePages(t.Context(), feed, memory); err != nil {
+	if _, err := servePages(t.Context(), pages, memory); err != nil {
 		t.Fatal(err)
 	}
 	if err := m.ClosePostcopyStream(t.Context()); err != nil {

@@ -394,7 +394,7 @@ func removeFile(path string) error {
 
 // CleanUpAfterExit removes what a stopped guest left outside its state directory: taps, sockets
 // and, unless keepRAMFile is set, the file that backs its RAM. Set keepRAMFile if that file now
-// holds the replica of a guest that runs on the other host.
+// holds the replica of a guest that runs on another host.
 func CleanUpAfterExit(p Platform, s specs.Spec, l Layout, keepRAMFile bool) error {
 	if isGuardRunning(l) {
 		return fmt.Errorf("clean up after guest %q: %w", s.Name, ErrRunning)

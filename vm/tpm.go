@@ -44,7 +44,7 @@ func prepareTPM(ctx context.Context, r StartRequest) error {
 
 // SaveTPMState writes swtpm's persistent state, if it has changed, to the hidden disk through which
 // that state is replicated. readTPMDisk returns the content of that disk. Nothing is written while
-// the guest is paused, because the guest may be about to move to the other host.
+// the guest is paused, because the guest may be about to move to another host.
 func (m FirmwareTPMAndCDROMs) SaveTPMState(ctx context.Context, readTPMDisk func() ([]byte, error)) error {
 	if !m.layout.TPMStateDir().HasUnsavedChanges() {
 		return nil
@@ -146,11 +146,11 @@ func (d TPMDir) PrepareBoot(diskContent []byte) error {
 	return errors.Join(os.WriteFile(d.statePath(), state, 0o600), os.WriteFile(d.storedPath(), record, 0o600))
 }
 
-// IsCurrent reports whether swtpm's state is whole, and at least as new as the content of the TPM disk.
+// IsCurrent reports whether swtpm's state is complete, and at least as new as the content of the TPM disk.
 func (d TPMDir) IsCurrent(diskContent []byte) bool {
 	record, _, err := newestTPMRecord(diskContent)
 	local, _ := os.ReadFile(d.statePath())
-	return err == nil && isWholeSwtpmState(local) && d.descendsFrom(record)
+	return err == nil && isCompleteSwtpmState(local) && d.descendsFrom(record)
 }
 
 // descendsFrom reports whether swtpm's state is at least as new as a record on the TPM disk. A nil record
@@ -264,8 +264,8 @@ func newestTPMRecord(content []byte) (record, state []byte, err error) {
 // libtpmsEndMarker ends the persistent state of a TPM 2.0.
 const libtpmsEndMarker = "\xab\x36\x47\x23"
 
-// isWholeSwtpmState reports whether a state file was completely written. Its header of 10 bytes ends with
+// isCompleteSwtpmState reports whether a state file was completely written. Its header of 10 bytes ends with
 // the file's length.
-func isWholeSwtpmState(state []byte) bool {
+func isCompleteSwtpmState(state []byte) bool {
 	return len(state) > 10 && int(binary.BigEndian.Uint32(state[6:])) == len(state) && bytes.HasSuffix(state, []byte(libtpmsEndMarker))
 }

@@ -82,7 +82,7 @@ func TestHostUsage(t *testing.T) {
 		t.Errorf("pressure %v, temperature %v", h.MemoryPressure, h.Celsius)
 	}
 	if names := slices.Collect(maps.Keys(h.NICs)); !slices.Equal(names, []string{"eth0"}) || h.NICs["eth0"] != (NICStats{9, 7, 8, 6, 11, 22}) {
-		t.Errorf("cards: %+v", h.NICs)
+		t.Errorf("NICs: %+v", h.NICs)
 	}
 	delete(files, "/proc/pressure/memory")
 	delete(files, "/sys/class/hwmon/hwmon0/temp1_input")

@@ -21,9 +21,6 @@ import (
 // videoBlock is the name of the VGA's RAM block in a migration stream.
 var videoBlock = fmt.Sprintf("0000:00:%02x.0/vga.vram", slotVGA)
 
-// ErrVideoMemoryUnmapped means that the guest's video memory cannot be located at the moment.
-var ErrVideoMemoryUnmapped = ErrVRAMUnmapped
-
 // screenCopier copies the guest's video memory into the memory file.
 type screenCopier struct{ mirror *VRAMMirror } // nil until first used
 
@@ -71,7 +68,7 @@ type VRAMMirror struct {
 }
 
 // OpenVRAMMirror locates size bytes of VGA memory in the QEMU process behind monitor, and mirrors
-// them to the memory file at offset. The file must be large enough. ErrVRAMUnmapped is transient,
+// them to the memory file at offset. The file must be large enough. ErrVideoMemoryUnmapped is transient,
 // so the caller may retry later.
 func OpenVRAMMirror(ctx context.Context, monitor qmp.Executor, pid int, vgaID, ramPath string, offset, size int64) (_ *VRAMMirror, err error) {
 	m := &VRAMMirror{pid: pid, offset: offset, shadow: make([]byte, size), blank: make([]bool, size/videoPage), readBuf: make([]byte, vramReadSize)}
@@ -203,9 +200,9 @@ func ReadVRAMCopy(ramPath string, offset, size int64) ([]byte, error) {
 	return data, nil
 }
 
-// ErrVRAMUnmapped means that the guest has not mapped its video memory, for example because the
-// firmware has not run yet. QEMU cannot report the memory's address then.
-var ErrVRAMUnmapped = errors.New("the guest has not mapped its video memory")
+// ErrVideoMemoryUnmapped means that the guest has not mapped its video memory, for example
+// because the firmware has not run yet. QEMU cannot report the memory's address then.
+var ErrVideoMemoryUnmapped = errors.New("the guest has not mapped its video memory")
 
 // findVRAM returns the address of a VGA's memory in the QEMU process. The address is stable for the
 // life of the process.
@@ -232,7 +229,7 @@ func findVRAM(ctx context.Context, c qmp.Executor, device string, size int64) (u
 			}
 		}
 	}
-	return 0, fmt.Errorf("locate the video memory: %w", ErrVRAMUnmapped)
+	return 0, fmt.Errorf("locate the video memory: %w", ErrVideoMemoryUnmapped)
 }
 
 // vramHostAddress translates a guest-physical address of the video memory to an address in the QEMU
@@ -240,7 +237,7 @@ func findVRAM(ctx context.Context, c qmp.Executor, device string, size int64) (u
 func vramHostAddress(ctx context.Context, c qmp.Executor, address int64) (uint64, error) {
 	at, err := qmp.HostAddressInRegion(ctx, c, address, "vga.vram")
 	if errors.Is(err, qmp.ErrNotMapped) { // the guest has moved the BAR or disabled decoding
-		err = fmt.Errorf("%w: %w", ErrVRAMUnmapped, err)
+		err = fmt.Errorf("%w: %w", ErrVideoMemoryUnmapped, err)
 	}
 	if err != nil {
 		return 0, fmt.Errorf("locate the video memory: %w", err)
@@ -262,16 +259,17 @@ type RunStateLocker interface {
 // current checkpoint pause, or ctx, to end. QEMU drops input that arrives while the guest is
 // paused.
 func NewPauseAwareVNCConn(ctx context.Context, machine RunStateLocker, vnc net.Conn) net.Conn {
-	return vncConn{Conn: vnc, exclusive: func(do func(context.Context) error) error { return machine.WithRunStateLock(ctx, do) }}
+	return vncConn{Conn: vnc, ctx: ctx, machine: machine}
 }
 
 type vncConn struct {
 	net.Conn
-	exclusive func(func(context.Context) error) error
+	ctx     context.Context
+	machine RunStateLocker
 }
 
 func (l vncConn) Write(p []byte) (n int, err error) {
-	err = l.exclusive(func(context.Context) (err error) {
+	err = l.machine.WithRunStateLock(l.ctx, func(context.Context) (err error) {
 		if err = l.SetWriteDeadline(time.Now().Add(vncWriteTimeout)); err == nil {
 			n, err = l.Conn.Write(p)
 		}

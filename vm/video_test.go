@@ -55,7 +55,7 @@ func launch(t *testing.T, o vm.StartOptions) *guest {
 	t.Cleanup(func() {
 		_, _ = qemu.Process.Kill(), qemu.Wait()
 		if t.Failed() {
-			t.Logf("QEMU said: %s", stderr)
+			t.Logf("QEMU's output: %s", stderr)
 		}
 	})
 	g.pid = qemu.Process.Pid
@@ -142,7 +142,7 @@ func (g *guest) draw(t *testing.T, m *vm.VRAMMirror) {
 func TestScreenSurvives(t *testing.T) {
 	ctx := t.Context()
 	from := launch(t, vm.StartOptions{Paused: true})
-	if _, err := from.open(ctx); !errors.Is(err, vm.ErrVRAMUnmapped) {
+	if _, err := from.open(ctx); !errors.Is(err, vm.ErrVideoMemoryUnmapped) {
 		t.Errorf("before the firmware has run: %v", err)
 	}
 	if err := qmp.Cont(ctx, from.monitor); err != nil {

@@ -2,7 +2,7 @@
 // configures a guest's login, hostname and addresses at boot.
 //
 // The package knows nothing about files or QEMU. The seed is generated from the guest's spec alone
-// each time the guest starts, so it is available wherever the spec is: on the peer, in snapshots
+// each time the guest starts, so it is available wherever the spec is: on every host, in snapshots
 // and in backups.
 //
 // Invariants:

@@ -1,12 +1,8 @@
 // Package host reports what this host can offer guests: a working accelerator, CPU features, QEMU's
-// machine types and devices, and free memory. It also chooses guest CPU models and checks that a
-// saved guest is compatible with a host's CPU.
+// machine types and devices, and free memory. It also checks that a saved guest is compatible with a
+// host's CPU, and reads the part of a vCPU's state that QEMU does not save ([SynICPageReader]).
 //
-// # CPU models
-//
-// A spec always holds a model that QEMU understands. Names such as x86-64-v3 are expanded once,
-// when the guest is created or changed, so the model stays the same on both hosts and across
-// upgrades.
+// # CPU compatibility
 //
 // QEMU only warns when it drops a feature that the host lacks, and it loads any saved state onto
 // any CPU. A guest resumed that way would execute unsupported instructions. Every saved state

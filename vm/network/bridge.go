@@ -49,8 +49,8 @@ func findBridge(name string) (netlink.Link, error) {
 // pinBridgeMAC keeps a bridge from adopting the MAC address of a new tap, as it would if it had no
 // port with a lower address. The address must not change, for two reasons:
 //   - Guests have cached the bridge's current address.
-//   - A guest's tap has the same address on both hosts, and a bridge does not forward frames
-//     addressed to its own ports. The other host could therefore not reach a bridge with that
+//   - A guest's tap has the same address on every host, and a bridge does not forward frames
+//     addressed to its own ports. Another host could therefore not reach a bridge with that
 //     address.
 func pinBridgeMAC(bridge netlink.Link, tap net.HardwareAddr) error {
 	links, err := retryDump(netlink.LinkList)
@@ -98,7 +98,7 @@ func enslave(link, master netlink.Link) error {
 
 // privatePrefix and trunkPrefix start the names of a private network's bridge and trunk port. A
 // private network is a bridge for guests only, on which the host neither sends nor receives. The
-// trunk port links it to the bridge of the same name on the other host.
+// trunk port links it to the bridge of the same name on the other hosts.
 const privatePrefix, trunkPrefix = specs.PrivateBridgePrefix, "vmt-"
 
 // privateBridgeMu serializes the creation and removal of private bridges.
@@ -140,7 +140,7 @@ func ensurePrivateBridge(name string) (netlink.Link, error) {
 }
 
 // OpenPrivateNetworkTap adds a tap to a private network's bridge, through which the caller
-// exchanges frames with the other host. The tap exists until the file is closed. Each Read or Write
+// exchanges frames with the other hosts. The tap exists until the file is closed. Each Read or Write
 // transfers one frame.
 func OpenPrivateNetworkTap(networkName string) (*os.File, error) {
 	bridge, err := ensurePrivateBridge(specs.PrivateBridgeName(networkName))

@@ -101,8 +101,8 @@ const (
 )
 
 // newBreakDetector returns a detector for the connections that were open at the checkpoint.
-func newBreakDetector(all []connInfo) *breakDetector {
-	d := &breakDetector{conns: map[flow]*checkedConn{}}
+func newBreakDetector(all []connInfo, outputBuffered bool) *breakDetector {
+	d := &breakDetector{conns: map[flow]*checkedConn{}, outputBuffered: outputBuffered}
 	for _, k := range all {
 		d.conns[k.flow] = &checkedConn{connInfo: k, listed: true}
 	}

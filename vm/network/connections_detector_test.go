@@ -104,11 +104,10 @@ func TestBreakDetectorVerdicts(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			now, j := time.Unix(0, 0), newBreakDetector([]connInfo{testConn4})
+			now, j := time.Unix(0, 0), newBreakDetector([]connInfo{testConn4}, test.held)
 			if test.unlisted {
-				j = newBreakDetector(nil)
+				j = newBreakDetector(nil, test.held)
 			}
-			j.outputBuffered = test.held
 			j.tick(now)
 			for i, s := range test.course {
 				wait := 10 * time.Millisecond
@@ -130,7 +129,7 @@ func TestBreakDetectorVerdicts(t *testing.T) {
 // Both ends of a broken connection get resets with acceptable sequence numbers for as long as they
 // keep sending.
 func TestBrokenConnectionIsResetAtBothEnds(t *testing.T) {
-	j := newBreakDetector([]connInfo{testConn4})
+	j := newBreakDetector([]connInfo{testConn4}, false)
 	now := time.Unix(0, 0)
 	j.tick(now)
 	j.observe(now, guestSegment(1000, 5000, 0))
@@ -194,7 +193,7 @@ type inFlightSegment struct {
 
 func simulateIntactConn(r *rand.Rand) bool {
 	g, c := r.Uint32(), r.Uint32()
-	p := &simConn{r: r, now: time.Unix(0, 0), detector: newBreakDetector([]connInfo{testConn4}), loss: r.Float64() / 10, ends: map[bool]*simEndpoint{
+	p := &simConn{r: r, now: time.Unix(0, 0), detector: newBreakDetector([]connInfo{testConn4}, false), loss: r.Float64() / 10, ends: map[bool]*simEndpoint{
 		true: {unacked: g, next: g + r.Uint32N(3)*100, expected: c}, false: {unacked: c, next: c + r.Uint32N(3)*100, expected: g},
 	}}
 	for range 400 {

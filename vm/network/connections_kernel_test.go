@@ -91,7 +91,7 @@ func newTestNet(t *testing.T) *testNet {
 	})
 	for name, p := range map[string]testNetns{"guest": w.guest, "client": w.client} {
 		p.within(func() error {
-			card, err := netlink.LinkByName("eth0")
+			nic, err := netlink.LinkByName("eth0")
 			if err != nil {
 				return err
 			}
@@ -101,11 +101,11 @@ func newTestNet(t *testing.T) *testNet {
 					return err
 				}
 				addr.Flags = unix.IFA_F_NODAD
-				if err := netlink.AddrAdd(card, addr); err != nil {
+				if err := netlink.AddrAdd(nic, addr); err != nil {
 					return err
 				}
 			}
-			return netlink.LinkSetUp(card)
+			return netlink.LinkSetUp(nic)
 		})
 	}
 	return w

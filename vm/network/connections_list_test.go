@@ -110,7 +110,7 @@ func FuzzDecode(f *testing.F) {
 		if err != nil {
 			return
 		}
-		j := newBreakDetector(all[0])
+		j := newBreakDetector(all[0], false)
 		for _, k := range all[0] {
 			buildSegment(k.flow, k.macPair, true, flagSYN, 0, 0)
 			j.observe(j.conns[k.flow].probedAt, segment{flow: k.flow, flags: flagACK})

@@ -154,8 +154,7 @@ func (w *ConnTracker) trackNIC(ctx context.Context, nic int, open []connInfo) er
 	defer context.AfterFunc(ctx, func() { _ = socket.close() })()
 	defer socket.close()
 	if w.config.Resumed != nil {
-		detector := newBreakDetector(open)
-		detector.outputBuffered = w.config.Resumed.OutputBuffered
+		detector := newBreakDetector(open, w.config.Resumed.OutputBuffered)
 		if err := w.detectBreaks(ctx, nic, socket, detector); err != nil {
 			return err
 		}

@@ -39,8 +39,7 @@ func TestPromptNeedsProofButNoTimer(t *testing.T) {
 		"the client is idle":                   {[]segment{clientSegment(c, g, 0), guestSegment(g, c, 0), clientSegment(c, g, 0)}, 0},
 		"the client is still connecting":       {[]segment{guestSegment(g, c, 0)}, 0},
 	} {
-		now, d := time.Unix(0, 0), newBreakDetector([]connInfo{testConn4})
-		d.outputBuffered = true
+		now, d := time.Unix(0, 0), newBreakDetector([]connInfo{testConn4}, true)
 		sent := d.tick(now)
 		for _, s := range test.course {
 			sent = append(sent, d.observe(now, s)...)
@@ -56,7 +55,7 @@ func TestFirstProbesGoInBatches(t *testing.T) {
 	for port := range maxTrackedConns {
 		all = append(all, withClientPort(testConn4, port))
 	}
-	began, d := time.Unix(0, 0), newBreakDetector(all)
+	began, d := time.Unix(0, 0), newBreakDetector(all, false)
 	probes := 0
 	for now := began; now.Sub(began) < nudgeInterval; now = now.Add(d.tickInterval()) {
 		sent := len(d.tick(now))
@@ -81,13 +80,13 @@ func TestClientWithoutSACKRetransmitsBeforeItsTimer(t *testing.T) {
 			t.Parallel()
 			w := newTestNet(t)
 			w.client.within(func() error {
-				card, err := netlink.LinkByName("eth0")
+				nic, err := netlink.LinkByName("eth0")
 				if err != nil {
 					return err
 				}
 				guest := net.ParseIP(strings.Split(addresses["guest"][network], "/")[0])
 				return errors.Join(os.WriteFile("/proc/sys/net/ipv4/tcp_sack", []byte("0"), 0),
-					netlink.RouteAdd(&netlink.Route{LinkIndex: card.Attrs().Index, Dst: netlink.NewIPNet(guest), RtoMin: 60000, RtoMinLock: true}))
+					netlink.RouteAdd(&netlink.Route{LinkIndex: nic.Attrs().Index, Dst: netlink.NewIPNet(guest), RtoMin: 60000, RtoMinLock: true}))
 			})
 			before := w.run(t, nil)
 			c := w.connect(t, network)
@@ -133,13 +132,13 @@ func TestProbeSparesAGuestThatIsConnecting(t *testing.T) {
 			return err
 		}
 		local, err := unix.Getsockname(fd)
-		card, cardErr := netlink.LinkByName("eth0")
-		if err == nil && cardErr == nil {
+		nic, nicErr := netlink.LinkByName("eth0")
+		if err == nil && nicErr == nil {
 			guest := (&net.TCPAddr{IP: net.IP{10, 9, 0, 2}, Port: local.(*unix.SockaddrInet4).Port}).AddrPort()
 			k = connInfo{flow: flow{guest: guest, client: server.AddrPort()},
-				macPair: macPair{guestMAC: mac(card.Attrs().HardwareAddr), clientMAC: mac{2, 1}}, openedByGuest: true}
+				macPair: macPair{guestMAC: mac(nic.Attrs().HardwareAddr), clientMAC: mac{2, 1}}, openedByGuest: true}
 		}
-		return errors.Join(err, cardErr)
+		return errors.Join(err, nicErr)
 	})
 	defer unix.Close(fd)
 	former := NewConnTracker(ConnTrackerConfig{Taps: make([]string, 2)})

@@ -1,14 +1,15 @@
 // Package network manages the host side of guest networking: taps and bridges, traffic filters,
-// resets of TCP connections after a failover, and load-balanced virtual IPs.
+// resets of TCP connections after a failover, and load-balanced virtual IPs. It also checks whether a
+// bridge has a working uplink, and whether the host's firewall blocks it.
 //
-// The package must not know about guests; callers pass names and addresses. It creates the bridges
-// of private networks. On any other bridge it only adds ports, and pins the bridge's MAC address if
-// a new port would change it.
+// The package must not know about guests; callers pass names and addresses. It takes only the naming
+// and syntax rules of NICs from package specs. It creates the bridges of private networks. On any
+// other bridge it only adds ports, and pins the bridge's MAC address if a new port would change it.
 //
 // # Taps
 //
 // The host end of a guest's NIC is a persistent tap attached to a bridge. Invariants:
-//   - A managed tap is named vmc<first 8 characters of the UUID>n<NIC index>, so a later process
+//   - A managed tap is named vmc<first 8 characters of the UUID>n<slot number>, so a later process
 //     can find it again. RemoveTap refuses any other name.
 //   - AttachTap leaves either a new tap that is up, or no tap. A leftover tap is recreated, because
 //     it retains the offload settings of its last user.
@@ -52,7 +53,7 @@
 // instances of a service.
 //
 // The VIP lives in its own network namespace, which is attached to a bridge like a guest and
-// disappears with this process. The host's addresses, routes and firewall are untouched. Both hosts
+// disappears with this process. The host's addresses, routes and firewall are untouched. All hosts
 // continuously send ARP probes for the VIP and claim it when nobody answers. Ownership is thus
 // decided on the network that clients use, whatever else fails.
 package network

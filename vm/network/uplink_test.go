@@ -32,7 +32,7 @@ func TestBridgesWithUplink(t *testing.T) {
 	if err := netlink.LinkSetMaster(nic, bridge); err != nil {
 		t.Fatal(err)
 	}
-	expect("with a card", "br0")
+	expect("with a nic", "br0")
 	if err := netlink.LinkSetNoMaster(nic); err != nil {
 		t.Fatal(err)
 	}

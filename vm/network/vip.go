@@ -90,7 +90,7 @@ type VIPServiceState struct {
 }
 
 // RunVIPService runs a load-balanced service until ctx is done. It claims the service's virtual IP
-// (VIP) unless the other host holds it, and spreads connections to the VIP across the healthy
+// (VIP) unless another host holds it, and spreads connections to the VIP across the healthy
 // backends. About twice a second it rereads currentConfig and passes the service's state to report.
 // Established connections survive a configuration change unless the VIP settings change.
 func RunVIPService(ctx context.Context, nodeName string, currentConfig func() *VIPService, report func(VIPServiceState)) {
@@ -219,7 +219,7 @@ type probeResult struct {
 	stalled bool             // this process stalled and may have missed replies
 }
 
-// vipClaim decides whether this host holds a service's virtual IP (VIP). If both hosts claim the
+// vipClaim decides whether this host holds a service's virtual IP (VIP). If two hosts claim the
 // VIP, the one with the lower MAC address wins.
 type vipClaim struct {
 	mac           net.HardwareAddr
@@ -232,7 +232,7 @@ type vipClaim struct {
 func (c *vipClaim) step(h probeResult) {
 	outranks := func(other net.HardwareAddr) bool { return other != nil && bytes.Compare(other, c.mac) < 0 }
 	if c.announceRound++; !c.held || h.holder != nil || h.rival != nil && !c.rivalSeen {
-		c.announceRound = 0 // send gratuitous ARP again, because clients may have cached the other host's MAC address for the VIP
+		c.announceRound = 0 // send gratuitous ARP again, because clients may have cached another host's MAC address for the VIP
 	}
 	c.rivalSeen = h.rival != nil
 	switch {

@@ -283,9 +283,9 @@ func suggestField(key string, typ, top reflect.Type) string {
 
 // normalizeKey ignores common spelling variations: case, "-" for "_", a "_seconds" suffix and a
 // plural "s".
-func normalizeKey(word string) string {
-	word = strings.ReplaceAll(strings.ToLower(word), "-", "_")
-	return strings.TrimSuffix(strings.TrimSuffix(word, secondsSuffix), "s")
+func normalizeKey(key string) string {
+	key = strings.ReplaceAll(strings.ToLower(key), "-", "_")
+	return strings.TrimSuffix(strings.TrimSuffix(key, secondsSuffix), "s")
 }
 
 // DifferByTypo reports whether two words differ only by a typo: one edit, or two in long words.

@@ -209,19 +209,7 @@ func load(ctx context.Context, c FDPassingExecutor, r *os.File) error {
 		_ = c.Execute(ctx, "closefd", name, nil)
 		return loadError(err)
 	}
-	tick := time.NewTicker(loadPollInterval)
-	defer tick.Stop()
-	for {
-		done, err := isLoaded(ctx, c)
-		if done || err != nil {
-			return loadError(err)
-		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return fmt.Errorf("qmp: QEMU was still loading the device state: %w", ctx.Err())
-		}
-	}
+	return AwaitDeviceStateLoaded(ctx, c)
 }
 
 // isLoaded reports whether the load has finished. If the load failed, the error includes QEMU's
@@ -257,7 +245,7 @@ func loadError(err error) error {
 		return nil
 	case errors.Is(err, ErrClosed):
 		return fmt.Errorf("qmp: QEMU ended while it loaded the device state; its standard error says why, "+
-			"most often different options on the two hosts: %w", err)
+			"most often other options than on the host that saved it: %w", err)
 	}
 	return fmt.Errorf("qmp: load the device state: %w", err)
 }

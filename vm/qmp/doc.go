@@ -1,8 +1,8 @@
 // Package qmp is a client for the QEMU Machine Protocol over a unix socket, with thin typed
 // wrappers for the commands that vmctl uses.
 //
-// It uses go-qemu's qmp.Command type but not its SocketMonitor, which has no deadlines, fails on
-// replies over 64 KiB, blocks on unread events and drops the error class.
+// It uses go-qemu's qmp.Command type but not its SocketMonitor, which takes no context, stops reading
+// at a reply over 64 KiB or an unread event, drops the error class, and cannot send a command ahead.
 //
 // The package must not know about guest specs, checkpoints, leases, peers or policy. Each function
 // sends one command, or a few that only make sense together.

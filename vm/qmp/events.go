@@ -169,7 +169,7 @@ func MatchEvent(name string) func(Event) bool {
 	return func(e Event) bool { return e.Name == name }
 }
 
-// QEMU sends events and replies in order. When a command has returned, the methods in this file therefore
+// QEMU sends events and replies in order. When a command has returned, the following methods therefore
 // reflect everything that happened before its reply, and can replace a query.
 
 func (c *Client) observe(event string) {

@@ -7,7 +7,7 @@ import (
 )
 
 // cpuTarget returns the CPU support of each host that must be able to run a guest with this
-// accelerator: this host and its peer, if any.
+// accelerator: this host, the partner if any, and the other hosts that have reported.
 func (h HostInfo) cpuTarget(accel string) clusterCPUs {
 	t := clusterCPUs{Hosts: []CPUSupport{h.Capabilities.CPUSupportFor(accel)}, KVM: accel == AccelKVM}
 	if h.HasPartner {
@@ -99,7 +99,7 @@ func (s Spec) CPUModelWarning(host Host) string {
 }
 
 // CheckAutoCPUModelResolvable returns a *SpecError if the spec asks for CPU "auto" while a host's
-// CPU is unknown. "auto" means the highest x86-64 level that both hosts support. Guessing a low
+// CPU is unknown. "auto" means the highest x86-64 level that all hosts support. Guessing a low
 // level instead could prevent an existing guest from booting.
 func (s Spec) CheckAutoCPUModelResolvable(host Host) error {
 	h := host.Info()

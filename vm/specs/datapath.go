@@ -17,7 +17,7 @@ const (
 )
 
 // WithMultiqueueAndVhost enables multiqueue, with one queue per vCPU up to defaultQueues, and
-// vhost-net for a new KVM guest, as far as both hosts support them. requested is the user's spec
+// vhost-net for a new KVM guest, as far as this host and the partner support them. requested is the user's spec
 // before defaults were applied; its settings are preserved. Each queue releases and sets an irqfd
 // in every checkpoint, so a guest with protection resume gets one queue. A guest with ft, which is
 // paused many times a second, does not get vhost-net either.

@@ -27,7 +27,7 @@ const (
 	defaultSettle        = 60 // seconds
 )
 
-// WithDefaults returns the spec with all unset fields filled in, so that it means the same on both
+// WithDefaults returns the spec with all unset fields filled in, so that it means the same on all
 // hosts and after an upgrade. Values set by the user are preserved. Accel "auto" becomes the
 // accelerator that works on h.
 func (s Spec) WithDefaults(host Host) Spec {
@@ -63,7 +63,7 @@ func (s Spec) WithDefaults(host Host) Spec {
 	s.Recovery = s.Recovery.WithDefaults()
 	for device, p := range map[string]**bool{DriverPVPanic: &s.PVPanic, DriverVirtioRNG: &s.RNG, DriverVirtioSerial: &s.GuestAgent} {
 		value := isTrueOrUnset(*p)
-		if *p == nil { // an optional device is enabled only if both hosts support it
+		if *p == nil { // an optional device is enabled only if this host and the partner support it
 			value = isSupported(h.Capabilities.Devices, device) && isSupported(h.PartnerCapabilities.Devices, device)
 		}
 		*p = &value

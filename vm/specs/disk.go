@@ -248,7 +248,7 @@ func WithoutPools(disks []Disk) []Disk {
 	return disks
 }
 
-// PoolForCopy returns the pool in which the other host creates its copy of the disk, or "" for that
+// PoolForCopy returns the pool in which the partner creates its copy of the disk, or "" for that
 // host's default pool. ownPool is the pool that holds the disk on this host. After a failover that is
 // the replica's pool, and the other copy then belongs in the disk's.
 func (d Disk) PoolForCopy(ownPool string) string {
@@ -261,7 +261,7 @@ func (d Disk) PoolForCopy(ownPool string) string {
 	return d.ReplicaPool
 }
 
-// IsShared reports whether the disk has a single copy, in a pool that both hosts use.
+// IsShared reports whether the disk has a single copy, in a pool that its hosts share.
 func (d Disk) IsShared() bool { return d.Volume != "" }
 
 // HasSharedDisks reports whether any disk is in a shared pool.

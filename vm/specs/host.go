@@ -54,7 +54,7 @@ func isSupported(list []string, name string) bool {
 
 func (h HostInfo) accel() string { return cmp.Or(h.Accel, AccelTCG) }
 
-// commonMachineTypes returns the QEMU machine types that both this host and its peer support.
+// commonMachineTypes returns the QEMU machine types that both this host and the partner support.
 func (h HostInfo) commonMachineTypes() (names []string) {
 	for _, name := range h.Capabilities.Machines {
 		if isSupported(h.PartnerCapabilities.Machines, name) {
@@ -65,7 +65,7 @@ func (h HostInfo) commonMachineTypes() (names []string) {
 }
 
 // defaultMachineType returns the machine type for a new guest: DefaultMachine if available, else
-// the newest type that both hosts support, else the newest local type.
+// the newest type that this host and the partner support, else the newest local type.
 func (h HostInfo) defaultMachineType() string {
 	local, common := h.Capabilities.Machines, h.commonMachineTypes()
 	switch {
@@ -170,8 +170,8 @@ var digitsPattern = regexp.MustCompile(`[0-9]+`)
 // CompareMachineTypes compares machine types by version number, newest first.
 func CompareMachineTypes(a, b string) int {
 	version := func(name string) (v []int) {
-		for _, word := range digitsPattern.FindAllString(strings.TrimPrefix(name, "pc-q35-"), -1) {
-			n, _ := strconv.Atoi(word)
+		for _, number := range digitsPattern.FindAllString(strings.TrimPrefix(name, "pc-q35-"), -1) {
+			n, _ := strconv.Atoi(number)
 			v = append(v, n)
 		}
 		return v

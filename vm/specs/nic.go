@@ -29,7 +29,7 @@ type NIC struct {
 	Model string `yaml:"model,omitempty" json:"model,omitempty" msgpack:"model,omitempty"`
 	// Network names a private network between guests. vmctl creates its Bridge.
 	Network string `yaml:"network,omitempty" json:"network,omitempty" msgpack:"network,omitempty"`
-	// VLAN, Filter and IP restrict the NIC's traffic; see network.NICRules.
+	// VLAN, Filter and IP restrict the NIC's traffic; vm/network enforces them.
 	VLAN   int      `yaml:"vlan,omitempty" json:"vlan,omitempty" msgpack:"vlan,omitempty"`
 	Filter string   `yaml:"filter,omitempty" json:"filter,omitempty" msgpack:"filter,omitempty"`
 	IP     []string `yaml:"ip,omitempty" json:"ip,omitempty" msgpack:"ip,omitempty"`
@@ -85,7 +85,7 @@ func (n NIC) inferType() string {
 }
 
 // deriveMAC returns an address in QEMU's range for the i-th NIC of a guest. It is derived from the
-// guest's UUID, so both hosts compute the same address.
+// guest's UUID, so all hosts compute the same address.
 func deriveMAC(id string, i int) string {
 	sum := sha256.Sum256([]byte(id + "/" + strconv.Itoa(i)))
 	return fmt.Sprintf("52:54:00:%02x:%02x:%02x", sum[0], sum[1], sum[2])

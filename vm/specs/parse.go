@@ -16,7 +16,7 @@ import (
 const maxSpecSize = parse.MaxFileSize
 
 // ParseSpec parses a spec file, which must be a single YAML document without unknown fields. It
-// neither fills in defaults nor checks values; see WithDefaults and Validate. The error is a
+// neither fills in defaults nor checks values; see WithDefaults and Problems. The error is a
 // *SpecError that lists every problem with its line number.
 func ParseSpec(data []byte) (Spec, error) {
 	var s Spec
@@ -82,7 +82,7 @@ func parseError(name string, err error) error {
 }
 
 // PatchSpec applies patch, a partial spec in YAML or JSON, to s. Lists are replaced rather than
-// merged. The result still needs WithDefaults and Validate.
+// merged. The result still needs WithDefaults and ValidateChange.
 func PatchSpec(s Spec, patch []byte) (Spec, error) {
 	if len(patch) > maxSpecSize {
 		return Spec{}, &SpecError{Name: s.Name, Problems: []string{"the change is too large"}}

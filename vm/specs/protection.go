@@ -119,9 +119,9 @@ func (s Spec) checkProtection(f *Problems) {
 	}
 }
 
-// outputBesideNICs names the first thing through which the guest has effects that output buffering cannot
+// unbufferedOutput names the first thing through which the guest has effects that output buffering cannot
 // hold back, or returns "". A port without a device has none.
-func (s Spec) outputBesideNICs() string {
+func (s Spec) unbufferedOutput() string {
 	for _, d := range s.Devices {
 		if d.Name != "" {
 			return fmt.Sprintf("the %s device %s", d.Type, d.Name)
@@ -134,7 +134,7 @@ func (s Spec) outputBesideNICs() string {
 }
 
 func (s Spec) checkFastFailover(f *Problems) {
-	if output := s.outputBesideNICs(); s.Protection.FastFailover && output != "" {
+	if output := s.unbufferedOutput(); s.Protection.FastFailover && output != "" {
 		f.Add("protection fast_failover: output to %s is not buffered, so two copies of the guest could use it at once; "+
 			"do without it, or use --fast-failover=false", output)
 	}
@@ -143,7 +143,7 @@ func (s Spec) checkFastFailover(f *Problems) {
 // WhyNoFastFailover returns which of the guest's settings rules out a failover that does not wait for the
 // lease, or "" if none does.
 func (s Spec) WhyNoFastFailover() string {
-	switch p, output := s.Protection, s.outputBesideNICs(); {
+	switch p, output := s.Protection, s.unbufferedOutput(); {
 	case !p.FastFailover:
 		return "it is turned off"
 	case p.Level != ProtectFT:

@@ -11,7 +11,7 @@ import (
 )
 
 // Spec is the configuration of a guest. Its field names are those of the command line and the spec
-// file. A stored spec has passed WithDefaults and Validate.
+// file. A stored spec has passed WithDefaults and vm.Validate. CONTRIBUTING.md says how to add a field.
 type Spec struct {
 	Name    string `yaml:"name" json:"name" msgpack:"name"`
 	UUID    string `yaml:"uuid,omitempty" json:"uuid,omitempty" msgpack:"uuid,omitempty"`

@@ -1,5 +1,5 @@
 // Package stoporder makes systemd stop the agent and its guests before their storage, so that a host
-// that shuts down can still move its guests to the peer.
+// that shuts down can still move its guests to other hosts.
 //
 // An After= in the agent's unit would also make the agent wait for that storage at boot, and cannot name
 // the mounts. The running agent therefore starts transient units that do nothing but stand in between.
