@@ -73,7 +73,8 @@ func (c *LeaseCore) updateAlarms() {
 		remaining := c.deadline(g) - c.now
 		leased := mine && r.Run && c.now-max(c.start, g.hold.since) > c.timers.lease && !inStartupGrace(c, g)
 		c.setAlarmLazy(AlarmLeaseExpired, r.Guest, leased && remaining <= 0, func() string { return c.leaseExpiredText(g) })
-		c.setAlarm(AlarmLeaseExpiring, r.Guest, leased && remaining > 0 && remaining < g.hold.leaseLength/2, "the lease expires soon, because neither the peer nor the witness renews it")
+		expiring := leased && remaining > 0 && remaining < g.hold.leaseLength/2
+		c.setAlarm(AlarmLeaseExpiring, r.Guest, expiring, "the lease expires soon, because neither the peer nor the witness renews it")
 		c.updateNotTakenOverAlarm(g)
 		stuck := r.Promised != 0 && g.cand.claimID != 0 && !c.isReachable(r.Arbiter)
 		c.setAlarm(AlarmFailoverClaimUnanswered, r.Guest, stuck, "a failover has begun, but the witness does not answer; the guest cannot run until it does")

@@ -49,7 +49,8 @@ func (c *LeaseCore) askWitness(g *guest) {
 		g.cand.firstAskSeq = seq
 		c.explain(g, VerdictAskingWitness, func() string {
 			if fast {
-				return fmt.Sprintf("the kernel of %s does not answer; asking %s for epoch %d in a fast failover", g.rec.Owner, c.cluster.witness(), g.rec.Epoch+1)
+				return fmt.Sprintf("the kernel of %s does not answer; asking %s for epoch %d in a fast failover",
+					g.rec.Owner, c.cluster.witness(), g.rec.Epoch+1)
 			}
 			return fmt.Sprintf("the lease of %s has expired; asking %s for epoch %d", g.rec.Owner, c.cluster.witness(), g.rec.Epoch+1)
 		})

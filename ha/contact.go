@@ -127,7 +127,8 @@ func (c *LeaseCore) isReachable(id NodeID) bool {
 //   - The witness was sent a heartbeat within the last third of a lease.
 func (c *LeaseCore) canSkipWitness() bool {
 	peer := c.peer()
-	if peer == "" || c.sendNow || c.now-c.witnessBeatAt >= min(c.timers.lease, Time(c.timing.Lease))/3 || c.now-c.contact(peer).lastSeen > 2*c.timers.heartbeat {
+	if peer == "" || c.sendNow || c.now-c.witnessBeatAt >= min(c.timers.lease, Time(c.timing.Lease))/3 ||
+		c.now-c.contact(peer).lastSeen > 2*c.timers.heartbeat {
 		return false
 	}
 	for i := range c.guests {

@@ -63,10 +63,16 @@ func NewLeaseCore(setup LeaseCoreSetup) (*LeaseCore, error) {
 		return nil, fmt.Errorf("ha core: %s is not a node of its own cluster %v", setup.Self, setup.Cluster.Nodes)
 	}
 	c := &LeaseCore{
-		voter:   newVoter(setup.Self, setup.AgentStartCount, setup.Timing, setup.Start, setup.Records),
-		cluster: setup.Cluster, storedCluster: setup.Cluster, clusterStored: true,
-		heartbeatAt: setup.Start - Time(setup.Timing.Heartbeat), witnessBeatAt: setup.Start - Time(MaxLease), peerBeatAt: setup.Start, lastTick: setup.Start, configuredAt: setup.Start,
-		sendNow: true,
+		voter:         newVoter(setup.Self, setup.AgentStartCount, setup.Timing, setup.Start, setup.Records),
+		cluster:       setup.Cluster,
+		storedCluster: setup.Cluster,
+		clusterStored: true,
+		heartbeatAt:   setup.Start - Time(setup.Timing.Heartbeat),
+		witnessBeatAt: setup.Start - Time(MaxLease),
+		peerBeatAt:    setup.Start,
+		lastTick:      setup.Start,
+		configuredAt:  setup.Start,
+		sendNow:       true,
 	}
 	c.isNode = true
 	c.timers = c.timersFor(c.cluster)
@@ -181,7 +187,9 @@ func (c *LeaseCore) advanceClock(now Time, ev Event) {
 		return
 	}
 	late := now - c.lastTick
-	c.setAlarmLazy(AlarmClock, "", late > min(c.timers.lease, Time(c.timing.Lease))/2, func() string { return fmt.Sprintf("the agent did not run for %s", formatAge(now, now-late)) })
+	c.setAlarmLazy(AlarmClock, "", late > min(c.timers.lease, Time(c.timing.Lease))/2, func() string {
+		return fmt.Sprintf("the agent did not run for %s", formatAge(now, now-late))
+	})
 	c.lastTick = now
 }
 

@@ -126,7 +126,10 @@ func (c *LeaseCore) StateDigest(now Time) string {
 	for _, n := range []uint64{c.seq, c.lastClaimID, c.lastArm, c.fence.lastID, c.fence.id, uint64(len(c.retry))} {
 		d.num(n)
 	}
-	for _, t := range []Time{c.heartbeatAt, c.witnessBeatAt, c.peerBeatAt, c.lastTick, c.configuredAt, c.fence.retryAt, c.fence.offAt, max(c.silentUntil, now), max(c.fastPausedUntil, now)} {
+	for _, t := range []Time{
+		c.heartbeatAt, c.witnessBeatAt, c.peerBeatAt, c.lastTick, c.configuredAt,
+		c.fence.retryAt, c.fence.offAt, max(c.silentUntil, now), max(c.fastPausedUntil, now),
+	} {
 		d.time(t)
 	}
 	for _, s := range c.sent {

@@ -82,7 +82,8 @@ func (c *LeaseCore) startFence() {
 //     could still promote it.
 func (c *LeaseCore) fencePreemptively() {
 	peer := c.peer()
-	if c.cluster.Mode != ModeFence || peer == "" || c.now < c.fence.retryAt || c.isReachable(peer) || c.now-max(c.contact(peer).lastSeen, c.configuredAt) <= c.timers.failureTimeout+c.fenceDelay() {
+	if c.cluster.Mode != ModeFence || peer == "" || c.now < c.fence.retryAt || c.isReachable(peer) ||
+		c.now-max(c.contact(peer).lastSeen, c.configuredAt) <= c.timers.failureTimeout+c.fenceDelay() {
 		return
 	}
 	for i := range c.guests {

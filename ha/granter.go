@@ -167,7 +167,8 @@ func (v *voter) leaseBlocker(g *guest) (LeaseVerdict, func() string) {
 		return "", nil
 	case g.lastGranted == v.start:
 		return VerdictVoterJustRestarted, func() string {
-			return fmt.Sprintf("%s started %s ago; leases that it granted before may last %s longer", v.self, formatAge(v.now, v.start), formatAge(v.windowOf(&g.rec), 0))
+			return fmt.Sprintf("%s started %s ago; leases that it granted before may last %s longer",
+				v.self, formatAge(v.now, v.start), formatAge(v.windowOf(&g.rec), 0))
 		}
 	}
 	return LeaseAlive, func() string {

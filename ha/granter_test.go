@@ -131,7 +131,8 @@ func TestClaimRule(t *testing.T) {
 }
 
 func TestRestartedGranterWaits(t *testing.T) {
-	v := newVoter(witness1, 2, DefaultLeaseTiming(), Time(50*time.Second), []GuestRecord{{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: witness1, Run: true, Level: LevelResume}})
+	records := []GuestRecord{{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: witness1, Run: true, Level: LevelResume}}
+	v := newVoter(witness1, 2, DefaultLeaseTiming(), Time(50*time.Second), records)
 	v.now = Time(50*time.Second) + v.window
 	if got, _ := v.claimRefusal(v.find("web"), nodeB, 6, false, false); got != VerdictVoterJustRestarted {
 		t.Errorf("at the end of the window: %q, want %q", got, VerdictVoterJustRestarted)
@@ -167,7 +168,8 @@ func TestRefusalIsFinal(t *testing.T) {
 		t.Fatal(err)
 	}
 	claim := func(at time.Duration, boot, id, to uint64) (answered, ok bool) {
-		for _, a := range w.Step(Time(at), Received{Message: OwnershipClaim{From: nodeB, Boot: boot, Seq: 1, ID: id, To: to, Guest: "web", Prior: 5, Epoch: 6}}) {
+		message := OwnershipClaim{From: nodeB, Boot: boot, Seq: 1, ID: id, To: to, Guest: "web", Prior: 5, Epoch: 6}
+		for _, a := range w.Step(Time(at), Received{Message: message}) {
 			if s, is := a.(Send); is {
 				return true, s.Message.(OwnershipClaimReply).OK
 			}

@@ -75,7 +75,8 @@ func (b *harness) start(id NodeID) {
 	if id == witness1 {
 		b.witness, err = NewWitness(WitnessSetup{Self: id, StartCount: b.boot[id], Timing: DefaultLeaseTiming(), Start: b.now, Records: records})
 	} else {
-		b.core[id], err = NewLeaseCore(LeaseCoreSetup{Self: id, AgentStartCount: b.boot[id], Timing: DefaultLeaseTiming(), Start: b.now, Cluster: b.cluster[id], Records: records})
+		setup := LeaseCoreSetup{Self: id, AgentStartCount: b.boot[id], Timing: DefaultLeaseTiming(), Start: b.now, Cluster: b.cluster[id], Records: records}
+		b.core[id], err = NewLeaseCore(setup)
 	}
 	if err != nil {
 		b.t.Fatal(err)

@@ -127,7 +127,8 @@ func (c *LeaseCore) deadline(g *guest) Time {
 		return 0
 	}
 	if c.needsNoLease(g) {
-		if h.confirmed || c.peer() == "" || c.mutant.has(mutantNoColdStartWait) || (!mayHaveFailedOver(c, g) && c.now-c.start > Time(c.timing.StartupPeerWait)) {
+		if h.confirmed || c.peer() == "" || c.mutant.has(mutantNoColdStartWait) ||
+			(!mayHaveFailedOver(c, g) && c.now-c.start > Time(c.timing.StartupPeerWait)) {
 			return Forever
 		}
 		return 0

@@ -47,8 +47,15 @@ func (c *LeaseCore) StatusForGuest(id GuestID) LeaseCoreStatus {
 
 func (c *LeaseCore) status(guests []guest) LeaseCoreStatus {
 	s := LeaseCoreStatus{
-		Self: c.self, AgentStartCount: c.boot, Now: c.now, Cluster: c.cluster, StorageOK: !c.storeFailed, Lease: c.timers.lease, FailureTimeout: c.timers.failureTimeout,
-		PeerLastSeen: c.lastSeenAt(c.peer()), WitnessLastSeen: c.lastSeenAt(c.cluster.witness()),
+		Self:            c.self,
+		AgentStartCount: c.boot,
+		Now:             c.now,
+		Cluster:         c.cluster,
+		StorageOK:       !c.storeFailed,
+		Lease:           c.timers.lease,
+		FailureTimeout:  c.timers.failureTimeout,
+		PeerLastSeen:    c.lastSeenAt(c.peer()),
+		WitnessLastSeen: c.lastSeenAt(c.cluster.witness()),
 	}
 	for i := range guests {
 		g := &guests[i]

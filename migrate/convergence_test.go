@@ -31,7 +31,8 @@ func (g simulatedGuest) migrate(goal PreCopyLimits) (verdict RoundVerdict, round
 		span := max(sent, 100*time.Millisecond)
 		bytes := min(g.dirtyRate*(1-c.SlowdownFraction())*span.Seconds(), g.workingSet)
 		sent = send(bytes)
-		if verdict = c.EvaluateRound(PreCopyRound{Bytes: int64(bytes), DirtyingPeriod: span, TransferDuration: sent, Pause: 2 * time.Millisecond}); verdict != RunAnotherRound {
+		round := PreCopyRound{Bytes: int64(bytes), DirtyingPeriod: span, TransferDuration: sent, Pause: 2 * time.Millisecond}
+		if verdict = c.EvaluateRound(round); verdict != RunAnotherRound {
 			return verdict, rounds, c
 		}
 	}
@@ -56,7 +57,10 @@ func TestConvergence(t *testing.T) {
 		{"10 MB/s", simulatedGuest{10 * mb, 500 * mb, 117 * mb, time.Millisecond, 0}, goal, SwitchOver, 1, false, false},
 		{"nearly as fast as the link", simulatedGuest{90 * mb, 2000 * mb, 117 * mb, time.Millisecond, 0}, goal, SwitchOver, 20, false, false},
 		{"faster than the link", simulatedGuest{150 * mb, 4000 * mb, 117 * mb, time.Millisecond, 0}, goal, SwitchOver, 60, true, false},
-		{"faster, and may not be slowed", simulatedGuest{150 * mb, 100 * mb, 117 * mb, time.Millisecond, 0}, PreCopyLimits{goal.Downtime, goal.MaxDowntime, 0}, SwitchOver, 60, false, true},
+		{
+			"faster, and may not be slowed", simulatedGuest{150 * mb, 100 * mb, 117 * mb, time.Millisecond, 0},
+			PreCopyLimits{goal.Downtime, goal.MaxDowntime, 0}, SwitchOver, 60, false, true,
+		},
 		{"much faster", simulatedGuest{1000 * mb, 8000 * mb, 117 * mb, time.Millisecond, 0}, goal, GiveUp, 100, true, true},
 		{"a far link", simulatedGuest{mb, 10 * mb, 100 * mb, 300 * time.Millisecond, 0}, goal, SwitchOver, 2, false, true},
 		{"a far link, and not idle", simulatedGuest{8 * mb, 100 * mb, 100 * mb, 300 * time.Millisecond, 0}, goal, SwitchOver, 60, false, true},
@@ -65,8 +69,10 @@ func TestConvergence(t *testing.T) {
 		{"too far", simulatedGuest{mb, 10 * mb, 100 * mb, 3 * time.Second, 0}, goal, GiveUp, 60, false, true},
 	} {
 		verdict, rounds, c := test.guest.migrate(test.goal)
-		if verdict != test.verdict || rounds > test.rounds || (c.SlowdownFraction() > 0) != test.slowed || (c.AllowedDowntime() > test.goal.Downtime) != test.relaxed {
-			t.Errorf("%s: %s after %d rounds, throttled by %v, expected downtime %v, allowed %v", test.name, verdict, rounds, c.SlowdownFraction(), c.ExpectedDowntime(), c.AllowedDowntime())
+		if verdict != test.verdict || rounds > test.rounds ||
+			(c.SlowdownFraction() > 0) != test.slowed || (c.AllowedDowntime() > test.goal.Downtime) != test.relaxed {
+			t.Errorf("%s: %s after %d rounds, throttled by %v, expected downtime %v, allowed %v",
+				test.name, verdict, rounds, c.SlowdownFraction(), c.ExpectedDowntime(), c.AllowedDowntime())
 		}
 		if verdict == SwitchOver && c.ExpectedDowntime() > c.AllowedDowntime() {
 			t.Errorf("%s: the expected downtime is %v, want at most %v", test.name, c.ExpectedDowntime(), c.AllowedDowntime())

@@ -62,7 +62,10 @@ type fake struct {
 func newFake(t *testing.T, kind Kind) *fake {
 	f := &fake{
 		t: t, kind: kind, began: time.Now(), at: map[string]func(context.Context) error{}, changed: make(chan struct{}), served: 7000,
-		options:   Options{PostCopy: kind == KindPostCopy, PreCopyLimits: PreCopyLimits{Downtime: 100 * time.Millisecond, MaxDowntime: 2 * time.Second, MaxSlowdown: 0.5}},
+		options: Options{
+			PostCopy:      kind == KindPostCopy,
+			PreCopyLimits: PreCopyLimits{Downtime: 100 * time.Millisecond, MaxDowntime: 2 * time.Second, MaxSlowdown: 0.5},
+		},
 		round:     PreCopyRound{Bytes: roundBytes, DirtyingPeriod: roundInterval, TransferDuration: time.Millisecond},
 		reachable: func(time.Duration) bool { return true },
 		standby:   func(time.Duration) (bool, string) { return false, "" },

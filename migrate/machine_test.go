@@ -146,7 +146,8 @@ func TestRollback(t *testing.T) {
 		f.fail("check-capacity")
 		f.wantAborted(errInjected.Error())
 		allowStart := map[Kind]string{KindOffline: "allow-start"}[f.kind]
-		f.wantSteps("[pre-migration] check set-pace [reservation] reserve lock check-capacity release unlock release aftermath " + allowStart + " failed clear-pace")
+		f.wantSteps("[pre-migration] check set-pace [reservation] reserve lock check-capacity release unlock release aftermath " +
+			allowStart + " failed clear-pace")
 	}, allKinds...)
 	scenario(t, "a failed release does not hide the cause", func(t *testing.T, f *fake) {
 		f.at["check-capacity"] = hang
@@ -206,7 +207,8 @@ func TestCopyIsInterrupted(t *testing.T) {
 			f.wantAborted("it was not copied within 5s")
 		}
 		f.wantElapsed(5 * time.Second)
-		if last := f.reports[len(f.reports)-1]; last.Phase != PreCopy || last.Disks != f.DiskProgress() || f.kind == KindPreCopy && last.MemoryFractionCopied != 0.5 {
+		last := f.reports[len(f.reports)-1]
+		if last.Phase != PreCopy || last.Disks != f.DiskProgress() || f.kind == KindPreCopy && last.MemoryFractionCopied != 0.5 {
 			t.Errorf("the last progress report is %+v", last)
 		}
 	}, allKinds...)

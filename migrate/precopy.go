@@ -59,7 +59,8 @@ func (m *machine) copyInRounds(ctx context.Context) error {
 		var next <-chan struct{} // closed when the next round completes
 		if now.Replication != nil {
 			m.replication = now.Replication
-			if why, overrun := now.Replication.RoundAbandonedSince(began); overrun { // the guest dirties memory too fast for a round to complete, so PreCopyController would never get to give up
+			if why, overrun := now.Replication.RoundAbandonedSince(began); overrun {
+				// The guest dirties memory too fast for a round to complete, so PreCopyController would never get to give up.
 				return fmt.Errorf("pre-copy does not converge (%s); raise --max-slowdown, or use --mode stop", why)
 			}
 			var round PreCopyRound

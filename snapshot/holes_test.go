@@ -86,7 +86,12 @@ func TestDiskExportReportsHoles(t *testing.T) {
 	store, err := NewLocalStore(l.storeDir).Open(t.Context())
 	l.must(err)
 	l.createSnapshotIn(store.repository)
-	export := &InstantRestoreDisk{Disk: Disk{"disk0", size}, SnapshotKey: l.key, OnStall: func(error) {}, OpenStore: func(context.Context) (*Store, error) { return store, nil }}
+	export := &InstantRestoreDisk{
+		Disk:        Disk{"disk0", size},
+		SnapshotKey: l.key,
+		OnStall:     func(error) {},
+		OpenStore:   func(context.Context) (*Store, error) { return store, nil },
+	}
 	have, err := dialExport(t, export.NBDExport(t.Context())).BlockStatus(0, size)
 	want := []nbd.Extent{{Length: 20 << 20, Zero: true}, {Length: 64 << 10}, {Length: size - 20<<20 - 64<<10, Zero: true}}
 	if err != nil || !slices.Equal(have, want) {

@@ -94,7 +94,10 @@ func TestPartialMemoryNeedsBase(t *testing.T) {
 	const size = 1 << 20
 	put := func(id, since string, content *memory.CapturedRAM) (Snapshot, error) {
 		return store.Put(t.Context(), PutRequest{
-			Record: Record{ID: id, VM: "guest", Name: id, Time: time.Now(), Memory: true}, CheckConsistent: func() error { return nil }, Memory: content, MemoryBaseSnapshotID: since,
+			Record:               Record{ID: id, VM: "guest", Name: id, Time: time.Now(), Memory: true},
+			CheckConsistent:      func() error { return nil },
+			Memory:               content,
+			MemoryBaseSnapshotID: since,
 		}, func(int64) {})
 	}
 	path := filepath.Join(t.TempDir(), "ram")

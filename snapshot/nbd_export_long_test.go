@@ -26,7 +26,9 @@ func TestReadsFromABucket(t *testing.T) {
 	l := &exportFixture{t: t, storeDir: filepath.Join(t.TempDir(), "place")}
 	l.must(store.CreateBucket("backups"))
 	open := func() *repository.S3Backend {
-		bucket, err := repository.NewS3Backend(repository.S3BackendOptions{URL: "s3:" + server.URL + "/backups/site", AccessKey: "a", SecretKey: "b", Region: "us-east-1"})
+		bucket, err := repository.NewS3Backend(repository.S3BackendOptions{
+			URL: "s3:" + server.URL + "/backups/site", AccessKey: "a", SecretKey: "b", Region: "us-east-1",
+		})
 		l.must(err)
 		return bucket
 	}
@@ -35,10 +37,15 @@ func TestReadsFromABucket(t *testing.T) {
 	l.must(err)
 	l.createSnapshot()
 	l.createSnapshotIn(r)
-	export := &InstantRestoreDisk{Disk: Disk{"disk0", size}, SnapshotKey: l.key, OnStall: func(why error) { t.Log(why) }, OpenStore: func(ctx context.Context) (*Store, error) {
-		opened, err := repository.Open(ctx, open(), options)
-		return NewStore(opened), err
-	}}
+	export := &InstantRestoreDisk{
+		Disk:        Disk{"disk0", size},
+		SnapshotKey: l.key,
+		OnStall:     func(why error) { t.Log(why) },
+		OpenStore: func(ctx context.Context) (*Store, error) {
+			opened, err := repository.Open(ctx, open(), options)
+			return NewStore(opened), err
+		},
+	}
 	export.NBDExport(t.Context())
 	var readers sync.WaitGroup
 	for range 4 {

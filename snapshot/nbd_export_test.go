@@ -70,7 +70,8 @@ func (l *exportFixture) createSnapshotIn(r *repository.Repository) {
 	l.must(w.AddStream(l.t.Context(), diskPart+"disk0", size, repository.BytesSource(l.content), nil))
 	record, err := json.Marshal(Record{ID: "one", VM: "guest", Name: "one", Disks: []Disk{{"disk0", size}}, Spec: vm.Spec{Disks: []vm.Disk{{Name: "disk0"}}}})
 	l.must(err)
-	stored, err := w.Commit(l.t.Context(), repository.SnapshotDescription{Guest: "guest", Name: "one", Time: time.Now(), More: map[string]string{recordKey: string(record)}})
+	description := repository.SnapshotDescription{Guest: "guest", Name: "one", Time: time.Now(), More: map[string]string{recordKey: string(record)}}
+	stored, err := w.Commit(l.t.Context(), description)
 	l.must(err)
 	l.key = stored.ID
 }

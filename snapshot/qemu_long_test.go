@@ -131,7 +131,9 @@ func TestSnapshotIsPointInTime(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 		request := PutRequest{
-			Record:       Record{ID: id, VM: "guest", Name: id, Time: time.Now(), Disks: []Disk{{"disk0", size}}, Spec: vm.Spec{Disks: []vm.Disk{{Name: "disk0"}}}},
+			Record: Record{
+				ID: id, VM: "guest", Name: id, Time: time.Now(), Disks: []Disk{{"disk0", size}}, Spec: vm.Spec{Disks: []vm.Disk{{Name: "disk0"}}},
+			},
 			OpenDiskView: b.open, CheckConsistent: func() error { return nil }, DiskChangesSince: b.changed,
 		}
 		request.CandidateBaseIDs, err = b.views.IncrementalBases(t.Context())

@@ -95,7 +95,9 @@ type IncrementalMemoryRestoreBase struct {
 // RestoreMemory restores a snapshot's memory into a file of size bytes and returns the device
 // state. If known is not nil, it describes the file's current content, so that only the ranges that
 // differ are written.
-func (s *Store) RestoreMemory(ctx context.Context, snapshotKey string, to GuestRAMFile, size int64, known *IncrementalMemoryRestoreBase) (deviceState []byte, err error) {
+func (s *Store) RestoreMemory(
+	ctx context.Context, snapshotKey string, to GuestRAMFile, size int64, known *IncrementalMemoryRestoreBase,
+) (deviceState []byte, err error) {
 	if deviceState, err = s.repository.ReadBlob(ctx, snapshotKey, devicePart); err != nil {
 		return nil, err
 	}
@@ -104,14 +106,17 @@ func (s *Store) RestoreMemory(ctx context.Context, snapshotKey string, to GuestR
 		return nil, err
 	}
 	if stream.Size() != size {
-		return nil, fmt.Errorf("the snapshot has %d bytes of memory, but its guest has %d: the snapshot is damaged, or was not created by vmctl", stream.Size(), size)
+		return nil, fmt.Errorf("the snapshot has %d bytes of memory, but its guest has %d: the snapshot is damaged, or was not created by vmctl",
+			stream.Size(), size)
 	}
 	return deviceState, stream.WriteDifferencesTo(memoryTarget{to}, s.memoryDiff(ctx, snapshotKey, stream, known))
 }
 
 // memoryDiff returns the extents in which the memory file may differ from the snapshot's memory, or
 // nil if they are unknown.
-func (s *Store) memoryDiff(ctx context.Context, snapshotKey string, stream *repository.SnapshotStreamReader, known *IncrementalMemoryRestoreBase) sparse.Ranges {
+func (s *Store) memoryDiff(
+	ctx context.Context, snapshotKey string, stream *repository.SnapshotStreamReader, known *IncrementalMemoryRestoreBase,
+) sparse.Ranges {
 	if known == nil {
 		return nil
 	}

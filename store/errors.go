@@ -59,7 +59,8 @@ func explainFull(err error, path string) error {
 // Restoring a backup is not safe: its missing votes could let a guest run twice.
 func corruptError(path, what string, args ...any) error {
 	return fmt.Errorf("%w in %s: %s; stop vmctl and move the file away to start with an empty one, then rejoin the cluster. "+
-		"Put no backup in its place: a backup lacks the votes cast since it was taken, so a guest could run twice", ErrCorrupt, path, fmt.Sprintf(what, args...))
+		"Put no backup in its place: a backup lacks the votes cast since it was taken, so a guest could run twice",
+		ErrCorrupt, path, fmt.Sprintf(what, args...))
 }
 
 // commitFailed classifies the failed commit of transaction id. bbolt writes and syncs the data

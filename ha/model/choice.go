@@ -42,7 +42,7 @@ const (
 	SetLease                                // set the lease length to leaseLengths[A]; only if the search's FaultKinds list includes it
 	FenceFail                               // the device reports failure to A, but may still power the node off
 	OpenGate                                // the agent of A asks to open the gate of guest B
-	ChangeRelease                           // restart the agent of A as the release without fast failover, or as the current one; only if FaultKinds includes it
+	ChangeRelease                           // restart A's agent as the release without fast failover, or as the current one; only if in FaultKinds
 )
 
 var kindNames = [...]string{

@@ -47,7 +47,8 @@ func (w *world) start(i int) {
 	if i == witnessIndex {
 		w.witness, err = ha.NewWitness(ha.WitnessSetup{Self: ids[i], StartCount: h.boot, Timing: timing(), Start: h.now, Records: records})
 	} else {
-		w.core[i], err = ha.NewLeaseCore(ha.LeaseCoreSetup{Self: ids[i], AgentStartCount: h.boot, Timing: timing(), Start: h.now, Cluster: h.cluster, Records: records})
+		setup := ha.LeaseCoreSetup{Self: ids[i], AgentStartCount: h.boot, Timing: timing(), Start: h.now, Cluster: h.cluster, Records: records}
+		w.core[i], err = ha.NewLeaseCore(setup)
 	}
 	if err != nil {
 		w.violate("%v", err)

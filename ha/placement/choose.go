@@ -66,7 +66,8 @@ func Choose(hosts []Host, guests []Guest, guest Guest) Choice {
 	}
 	best := slices.MinFunc(fitting, compare)
 	choice.Host = best.name
-	choice.Reason = explain(fmt.Sprintf("%s would be at %.0f %% of its capacity after a failover", best.name, 100*best.strain), len(fitting), best.conflicts, rejections)
+	load := fmt.Sprintf("%s would be at %.0f %% of its capacity after a failover", best.name, 100*best.strain)
+	choice.Reason = explain(load, len(fitting), best.conflicts, rejections)
 	return choice
 }
 
@@ -195,7 +196,11 @@ func ChooseOwner(candidates, replicaHosts []Host, guests []Guest, guest Guest) C
 		return choice
 	}
 	best := slices.MinFunc(fitting, func(a, b ranked) int {
-		return cmp.Or(cmp.Compare(len(a.conflicts), len(b.conflicts)), cmp.Compare(math.Floor(10*a.strain), math.Floor(10*b.strain)), cmp.Compare(a.owned, b.owned))
+		return cmp.Or(
+			cmp.Compare(len(a.conflicts), len(b.conflicts)),
+			cmp.Compare(math.Floor(10*a.strain), math.Floor(10*b.strain)),
+			cmp.Compare(a.owned, b.owned),
+		)
 	})
 	choice.Host = best.name
 	choice.Reason = explain(fmt.Sprintf("%s would be at %.0f %% of its capacity", best.name, 100*best.strain), len(fitting), best.conflicts, rejections)

@@ -129,13 +129,15 @@ func TestChooseOwner(t *testing.T) {
 			hosts: equal[:2], guests: []Guest{guest("twin", "a", "", 1), guest("big", "b", "", 40)}, guest: apart, want: "b",
 		},
 		"an unfit host": {
-			hosts: []Host{{Name: "a", Unfit: "it has no bridge br1"}, host("b", 8)}, guest: guest("new", "", "", 4), want: "b", reason: "a: it has no bridge br1",
+			hosts: []Host{{Name: "a", Unfit: "it has no bridge br1"}, host("b", 8)}, guest: guest("new", "", "", 4),
+			want: "b", reason: "a: it has no bridge br1",
 		},
 		"the only host for the replica": {
 			hosts: equal, replicas: equal[:1], guest: guest("new", "", "", 4), want: "b", reason: "a: no other host could take its replica",
 		},
 		"no room for the replica": {
-			hosts: []Host{host("a", 64), host("b", 8)}, replicas: []Host{host("a", 64), host("b", 8)}, guest: guest("new", "", "", 16), reason: "b: it would need 16384 MiB",
+			hosts: []Host{host("a", 64), host("b", 8)}, replicas: []Host{host("a", 64), host("b", 8)}, guest: guest("new", "", "", 16),
+			reason: "b: it would need 16384 MiB",
 		},
 	} {
 		if got := ChooseOwner(c.hosts, c.replicas, c.guests, c.guest); got.Host != c.want || !strings.Contains(got.Reason, c.reason) {

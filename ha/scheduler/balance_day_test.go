@@ -19,7 +19,10 @@ type outcome struct{ moves, bounces, forbidden, above, imbalance, gigabytes floa
 func simulateDay(seed uint64, sum *outcome, decide func(mean, last LoadBalancingInput, now time.Time) int) {
 	const guests, minutes, giga = 30, 24 * 60, 1 << 30
 	random := rand.New(rand.NewPCG(seed, 1))
-	p := LoadBalancingInput{Hosts: [2]HostLoad{{Name: "a", Capacity: CPUAndMemory{16, 96 * giga}}, {Name: "b", Capacity: CPUAndMemory{16, 96 * giga}}}, Thresholds: LoadBalancingThresholds{0.8, 0.9, 10 * time.Minute}}
+	p := LoadBalancingInput{
+		Hosts:      [2]HostLoad{{Name: "a", Capacity: CPUAndMemory{16, 96 * giga}}, {Name: "b", Capacity: CPUAndMemory{16, 96 * giga}}},
+		Thresholds: LoadBalancingThresholds{0.8, 0.9, 10 * time.Minute},
+	}
 	var work [guests][minutes]float64
 	for i := range guests {
 		g := LoadBalancingGuest{Name: fmt.Sprint(i), Host: i % 3 / 2, Usage: CPUAndMemory{Memory: float64(int(1)<<random.IntN(4)) * giga}}
@@ -104,9 +107,11 @@ func TestBalanceOverADay(t *testing.T) {
 		})
 	}
 	for name, o := range map[string]outcome{"nothing": nothing, "by CPU": cpu, "by mean": byMean, "ours": ours} {
-		t.Logf("%-8s per day: %.1f migrations, %.1f reversed, %.1f forbidden, %.0f GiB, %.0f minutes above a threshold, CPU imbalance %.0f points", name, o.moves/days, o.bounces/days, o.forbidden/days, o.gigabytes/days, o.above/days, o.imbalance/days)
+		t.Logf("%-8s per day: %.1f migrations, %.1f reversed, %.1f forbidden, %.0f GiB, %.0f minutes above a threshold, CPU imbalance %.0f points",
+			name, o.moves/days, o.bounces/days, o.forbidden/days, o.gigabytes/days, o.above/days, o.imbalance/days)
 	}
-	if ours.bounces+ours.forbidden > 0 || cpu.bounces == 0 || cpu.forbidden == 0 || ours.moves > cpu.moves/3 || ours.moves > byMean.moves || ours.above > nothing.above/2 || ours.imbalance > nothing.imbalance {
+	if ours.bounces+ours.forbidden > 0 || cpu.bounces == 0 || cpu.forbidden == 0 ||
+		ours.moves > cpu.moves/3 || ours.moves > byMean.moves || ours.above > nothing.above/2 || ours.imbalance > nothing.imbalance {
 		t.Errorf("ours %+v, by CPU %+v, nothing %+v", ours, cpu, nothing)
 	}
 }

@@ -128,7 +128,9 @@ func TestDecisions(t *testing.T) {
 			b.guests["db"] = &GuestStateReport{ID: "db", Name: "db", Policy: policy(priority(1)), Run: true, Mine: true, Epoch: 3, Looking: true}
 			b.guests["run"] = &GuestStateReport{ID: "run", Name: "run", Policy: policy(nil), Run: true, Mine: true, Epoch: 3, Looking: true}
 			b.guests["web"] = &GuestStateReport{ID: "web", Name: "web", Policy: policy(after("db")), Run: true, Mine: true, Epoch: 1, Looking: true}
-			b.guests["bad"] = &GuestStateReport{ID: "bad", Name: "bad", Policy: policy(nil), Run: true, Mine: true, Epoch: 1, Looking: true, GaveUp: "bad failed 3 times"}
+			b.guests["bad"] = &GuestStateReport{
+				ID: "bad", Name: "bad", Policy: policy(nil), Run: true, Mine: true, Epoch: 1, Looking: true, GaveUp: "bad failed 3 times",
+			}
 			for _, id := range []string{"bad", "db", "run", "web"} {
 				b.change(id, func(*GuestStateReport) {})
 			}

@@ -62,9 +62,15 @@ var names = []string{"a", "b", "c", "d", "e"}
 
 func newWorld(seed uint64, verbose bool) *world {
 	w := &world{
-		verbose: verbose,
-		rand:    rand.New(rand.NewPCG(seed, 1)), now: ha.Time(time.Hour), planner: NewRecoveryPlanner("here", DefaultRecoveryTiming()), peer: PeerNodeStateReport{Name: "there", Up: true},
-		pendingStarts: map[ha.GuestID]*AttemptGuestStart{}, resumed: map[ha.GuestID]uint64{}, ordered: map[ha.GuestID]bool{}, switchedOver: map[ha.GuestID]bool{},
+		verbose:       verbose,
+		rand:          rand.New(rand.NewPCG(seed, 1)),
+		now:           ha.Time(time.Hour),
+		planner:       NewRecoveryPlanner("here", DefaultRecoveryTiming()),
+		peer:          PeerNodeStateReport{Name: "there", Up: true},
+		pendingStarts: map[ha.GuestID]*AttemptGuestStart{},
+		resumed:       map[ha.GuestID]uint64{},
+		ordered:       map[ha.GuestID]bool{},
+		switchedOver:  map[ha.GuestID]bool{},
 	}
 	for _, name := range names {
 		g := &GuestStateReport{ID: ha.GuestID(name), Name: name, Run: true, Epoch: 1, Covered: true, Home: []string{"here", "there", ""}[w.rand.IntN(3)]}
@@ -121,7 +127,8 @@ func (w *world) check(action Action) string {
 		switch {
 		case w.failingBack != "":
 			return "another failback is in progress"
-		case !g.Mine || !g.Running || !g.Synced || g.Home != a.To || a.To != w.peer.Name || !w.peer.Up || w.peer.Maintenance || g.Policy.Failback != FailbackWhenSynced:
+		case !g.Mine || !g.Running || !g.Synced || g.Home != a.To || a.To != w.peer.Name || !w.peer.Up || w.peer.Maintenance ||
+			g.Policy.Failback != FailbackWhenSynced:
 			return "the guest is not eligible for failback"
 		}
 		w.failingBack = a.ID

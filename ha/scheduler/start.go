@@ -16,7 +16,8 @@ func (p *RecoveryPlanner) startReady() {
 	for _, g := range list {
 		if g.Taking && !g.switchedOver && g.Policy.Action == LeaveStopped && !g.skipWait {
 			g.phase = leftStopped
-			p.raiseAlarm(g, KindGuestLeftStopped, fmt.Sprintf("this node owns %s now and leaves it stopped, because its recovery policy is leave. Start it with `vmctl vm start %s`", g.Name, g.Name))
+			p.raiseAlarm(g, KindGuestLeftStopped, fmt.Sprintf("this node owns %s now and leaves it stopped, because its recovery policy is leave. "+
+				"Start it with `vmctl vm start %s`", g.Name, g.Name))
 			continue
 		}
 		if !g.skipWait {
@@ -89,7 +90,8 @@ func (p *RecoveryPlanner) startFailed(e StartFailed) {
 	}
 	g.failed++
 	if g.failed >= g.Policy.Attempts {
-		text := fmt.Sprintf("%s failed to start %d times and stays stopped: %s. See `vmctl vm logs %s`, then try again with `vmctl vm start %s`", g.Name, g.failed, e.Reason, g.Name, g.Name)
+		text := fmt.Sprintf("%s failed to start %d times and stays stopped: %s. See `vmctl vm logs %s`, then try again with `vmctl vm start %s`",
+			g.Name, g.failed, e.Reason, g.Name, g.Name)
 		g.phase, g.skipWait = gaveUp, false
 		g.GaveUp = text
 		p.emit(PersistStartAbandonedReason{ID: g.ID, Reason: text})
@@ -102,7 +104,8 @@ func (p *RecoveryPlanner) startFailed(e StartFailed) {
 		g.byUser = false
 		return
 	}
-	p.note(g, KindRecoveryRetry, fmt.Sprintf("%s failed to start (attempt %d of %d); next attempt in %v: %s", g.Name, g.failed, g.Policy.Attempts, wait, e.Reason))
+	p.note(g, KindRecoveryRetry, fmt.Sprintf("%s failed to start (attempt %d of %d); next attempt in %v: %s",
+		g.Name, g.failed, g.Policy.Attempts, wait, e.Reason))
 }
 
 // backOffFor returns the delay before the next attempt, which doubles with every failure.
@@ -127,7 +130,8 @@ func (p *RecoveryPlanner) waitReason(g *guest, ranks map[ha.GuestID]int) string 
 	case len(missing) > 0 && waited < p.timing.DependencyTimeout:
 		return fmt.Sprintf("%s waits for %s to run, at most %v", g.Name, strings.Join(missing, ", "), p.timing.DependencyTimeout)
 	case len(missing) > 0:
-		p.note(g, KindStartedWithoutDependency, fmt.Sprintf("%s starts now, although %s did not run within %v", g.Name, strings.Join(missing, ", "), p.timing.DependencyTimeout))
+		p.note(g, KindStartedWithoutDependency, fmt.Sprintf("%s starts now, although %s did not run within %v",
+			g.Name, strings.Join(missing, ", "), p.timing.DependencyTimeout))
 		return ""
 	}
 	for _, o := range p.guests {

@@ -84,7 +84,8 @@ func (s Survey) objection(self ha.NodeID, id ID) string {
 		case !slices.Contains(s.Off, member):
 			return fmt.Sprintf("%s does not answer and may run the guest; power that host off, then confirm it", member)
 		case s.Reserved == nil || *s.Reserved != id.Number:
-			return fmt.Sprintf("the guest may have changed its pair, and %s would then run it again; start that host, or remove it with `vmctl cluster remove`, which may need a `vmctl cluster rebuild` first", member)
+			return fmt.Sprintf("the guest may have changed its pair, and %s would then run it again; "+
+				"start that host, or remove it with `vmctl cluster remove`, which may need a `vmctl cluster rebuild` first", member)
 		}
 	}
 	return ""

@@ -141,7 +141,13 @@ func newWorldAt(level ha.ProtectionLevel, seed uint64, guests int, m mutant) *wo
 		w.guests = append(w.guests, &guest{uuid: fmt.Sprint("g", i)})
 	}
 	for i := range w.hosts {
-		h := &host{index: i, name: ha.NodeID(fmt.Sprint("n", i)), voter: ha.NodeID(fmt.Sprint("w", i)), floors: map[string]uint64{}, guests: map[string]*localGuest{}}
+		h := &host{
+			index:  i,
+			name:   ha.NodeID(fmt.Sprint("n", i)),
+			voter:  ha.NodeID(fmt.Sprint("w", i)),
+			floors: map[string]uint64{},
+			guests: map[string]*localGuest{},
+		}
 		w.hosts[i], h.driftPPM = h, ha.Time(w.Int64N(2*timing.DriftPPM)-timing.DriftPPM)
 		for j := range h.records {
 			h.records[j] = records{}

@@ -23,17 +23,45 @@ func TestBrokenWorlds(t *testing.T) {
 		mix    []FaultKind
 		want   []string
 	}{
-		"agent enforces the deadline":                        {broken: InjectedProtocolViolations{NoGuard: true}, races: true, want: []string{splitBrain}},
-		"witness loses its records in a restart":             {broken: InjectedProtocolViolations{ForgetfulVoter: true}, mode: ha.ModeWitness, races: true, want: []string{splitBrain, lostWrites, "stores epoch", "after epoch", "outdated"}},
-		"guard and agent stopped together":                   {broken: InjectedProtocolViolations{GuardAndAgentStopped: true}, mode: ha.ModeWitness, mix: []FaultKind{StopGuard, PauseAgent, CutLink}, want: []string{splitBrain}},
-		"guest runs before its guard after a suspension":     {broken: InjectedProtocolViolations{LateGuard: true}, mode: ha.ModeWitness, mix: []FaultKind{Suspend, CrashAgent, CutLink}, want: []string{splitBrain}},
-		"voter's store loses writes":                         {broken: InjectedProtocolViolations{LossyStore: true}, mode: ha.ModeWitness, mix: []FaultKind{LossyStore, PowerOff, CutLink, Switchover}, want: []string{splitBrain, lostWrites, "after epoch", "now node-", "outdated", "checkpoint", "after the last fault"}},
-		"clock jumps forward":                                {broken: InjectedProtocolViolations{JumpingClock: true}, mode: ha.ModeWitness, mix: []FaultKind{ClockJump, CutLink}, want: []string{splitBrain, "after epoch"}},
-		"output released before its checkpoint is committed": {broken: InjectedProtocolViolations{EarlyOutput: true}, want: []string{"clients have seen"}},
-		"incomplete checkpoint is committed":                 {broken: InjectedProtocolViolations{TornCheckpoint: true}, want: []string{"not complete"}},
-		"disks are not rolled back":                          {broken: InjectedProtocolViolations{DisksNotRolledBack: true}, want: []string{"the disks of write"}},
-		"checkpoint number is reused":                        {broken: InjectedProtocolViolations{ReusedCheckpointNumber: true}, want: []string{"reuses sequence number"}},
-		"boot before the replica is outdated":                {broken: InjectedProtocolViolations{BootBeforeReplicaOutdated: true}, mix: []FaultKind{KillQEMU, PowerOff, CutLink, StopGuest}, want: []string{"invalidated checkpoint", lostWrites}},
+		"agent enforces the deadline": {
+			broken: InjectedProtocolViolations{NoGuard: true}, races: true, want: []string{splitBrain},
+		},
+		"witness loses its records in a restart": {
+			broken: InjectedProtocolViolations{ForgetfulVoter: true}, mode: ha.ModeWitness, races: true,
+			want: []string{splitBrain, lostWrites, "stores epoch", "after epoch", "outdated"},
+		},
+		"guard and agent stopped together": {
+			broken: InjectedProtocolViolations{GuardAndAgentStopped: true}, mode: ha.ModeWitness, mix: []FaultKind{StopGuard, PauseAgent, CutLink},
+			want: []string{splitBrain},
+		},
+		"guest runs before its guard after a suspension": {
+			broken: InjectedProtocolViolations{LateGuard: true}, mode: ha.ModeWitness, mix: []FaultKind{Suspend, CrashAgent, CutLink},
+			want: []string{splitBrain},
+		},
+		"voter's store loses writes": {
+			broken: InjectedProtocolViolations{LossyStore: true}, mode: ha.ModeWitness, mix: []FaultKind{LossyStore, PowerOff, CutLink, Switchover},
+			want: []string{splitBrain, lostWrites, "after epoch", "now node-", "outdated", "checkpoint", "after the last fault"},
+		},
+		"clock jumps forward": {
+			broken: InjectedProtocolViolations{JumpingClock: true}, mode: ha.ModeWitness, mix: []FaultKind{ClockJump, CutLink},
+			want: []string{splitBrain, "after epoch"},
+		},
+		"output released before its checkpoint is committed": {
+			broken: InjectedProtocolViolations{EarlyOutput: true}, want: []string{"clients have seen"},
+		},
+		"incomplete checkpoint is committed": {
+			broken: InjectedProtocolViolations{TornCheckpoint: true}, want: []string{"not complete"},
+		},
+		"disks are not rolled back": {
+			broken: InjectedProtocolViolations{DisksNotRolledBack: true}, want: []string{"the disks of write"},
+		},
+		"checkpoint number is reused": {
+			broken: InjectedProtocolViolations{ReusedCheckpointNumber: true}, want: []string{"reuses sequence number"},
+		},
+		"boot before the replica is outdated": {
+			broken: InjectedProtocolViolations{BootBeforeReplicaOutdated: true}, mix: []FaultKind{KillQEMU, PowerOff, CutLink, StopGuest},
+			want: []string{"invalidated checkpoint", lostWrites},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -57,17 +85,32 @@ func TestBrokenStorageRules(t *testing.T) {
 		mix     []FaultKind
 		want    string
 	}{
-		"resync from the failed disk":        {InjectedProtocolViolations{ResyncFromFailedDisk: true}, Replicated, nil, "copy of a failed disk"},
-		"QEMU survives a stored switchover":  {InjectedProtocolViolations{QEMUSurvivesSwitchover: true}, Replicated, []FaultKind{FailDisk, SlowStore, CrashAgent}, "split brain"},
-		"no blocklisting":                    {InjectedProtocolViolations{NoStorageFence: true}, SharedRBD, []FaultKind{HangDisk, Isolate}, "late write"},
-		"no fence":                           {InjectedProtocolViolations{NoStorageFence: true}, SharedDirectory, nil, "late write"},
-		"release without drain":              {InjectedProtocolViolations{ReleaseWithoutDrain: true}, SharedDirectory, nil, "late write"},
-		"boot without drain":                 {InjectedProtocolViolations{BootWithoutDrain: true}, SharedDirectory, nil, "late write"},
-		"blocklist request names no clients": {InjectedProtocolViolations{BlocklistUnnamedClients: true}, SharedRBD, nil, "on its current owner"},
+		"resync from the failed disk": {
+			InjectedProtocolViolations{ResyncFromFailedDisk: true}, Replicated, nil, "copy of a failed disk",
+		},
+		"QEMU survives a stored switchover": {
+			InjectedProtocolViolations{QEMUSurvivesSwitchover: true}, Replicated, []FaultKind{FailDisk, SlowStore, CrashAgent}, "split brain",
+		},
+		"no blocklisting": {
+			InjectedProtocolViolations{NoStorageFence: true}, SharedRBD, []FaultKind{HangDisk, Isolate}, "late write",
+		},
+		"no fence": {
+			InjectedProtocolViolations{NoStorageFence: true}, SharedDirectory, nil, "late write",
+		},
+		"release without drain": {
+			InjectedProtocolViolations{ReleaseWithoutDrain: true}, SharedDirectory, nil, "late write",
+		},
+		"boot without drain": {
+			InjectedProtocolViolations{BootWithoutDrain: true}, SharedDirectory, nil, "late write",
+		},
+		"blocklist request names no clients": {
+			InjectedProtocolViolations{BlocklistUnnamedClients: true}, SharedRBD, nil, "on its current owner",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			requireViolation(t, Options{InjectedViolations: c.broken, Mode: ha.ModeWitness, ComponentFaults: true, Storage: c.storage, FaultKinds: c.mix}, c.want)
+			options := Options{InjectedViolations: c.broken, Mode: ha.ModeWitness, ComponentFaults: true, Storage: c.storage, FaultKinds: c.mix}
+			requireViolation(t, options, c.want)
 		})
 	}
 }
@@ -100,7 +143,15 @@ func TestPromotedFormerOwner(t *testing.T) {
 }
 
 func sharedScript(storage Storage, script ...Fault) Options {
-	return Options{Guests: 1, Mode: ha.ModeWitness, Length: 30 * time.Second, NoBackgroundPacketLoss: true, ComponentFaults: true, Storage: storage, Script: script}
+	return Options{
+		Guests:                 1,
+		Mode:                   ha.ModeWitness,
+		Length:                 30 * time.Second,
+		NoBackgroundPacketLoss: true,
+		ComponentFaults:        true,
+		Storage:                storage,
+		Script:                 script,
+	}
 }
 
 // requireViolation tries seeds until one fails, which must pass without the injected violations.

@@ -66,7 +66,8 @@ func TestWhatTriggersAFastFailover(t *testing.T) {
 				total.Add(stats)
 			}
 			if total.TakeOvers != c.takeOvers || total.FastFailovers != c.fast || total.LongestOutage > c.longestOutage {
-				t.Errorf("seed %d: %d failovers, %d of them fast, and an outage of %v; want %+v", seed, total.TakeOvers, total.FastFailovers, total.LongestOutage, c)
+				t.Errorf("seed %d: %d failovers, %d of them fast, and an outage of %v; want %+v",
+					seed, total.TakeOvers, total.FastFailovers, total.LongestOutage, c)
 			}
 		}
 	}

@@ -124,7 +124,8 @@ func (h *host) newStepper() error {
 		h.core = core
 		return nil
 	}
-	core, err := ha.NewLeaseCore(ha.LeaseCoreSetup{Self: h.id, AgentStartCount: h.boot, Timing: w.timing, Start: h.readClock(), Cluster: h.cluster, Records: records})
+	setup := ha.LeaseCoreSetup{Self: h.id, AgentStartCount: h.boot, Timing: w.timing, Start: h.readClock(), Cluster: h.cluster, Records: records}
+	core, err := ha.NewLeaseCore(setup)
 	if err != nil {
 		return err
 	}

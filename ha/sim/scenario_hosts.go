@@ -102,13 +102,19 @@ func (st *stage) powerOff(h *host) {
 var linkVerbs = []verb{
 	{pattern: "link HOST HOST cut", help: "the link drops all messages in both directions", do: func(st *stage, a args) { st.link(a, 1, 1) }},
 	{pattern: "link HOST HOST restore", help: "the link works again in both directions", do: func(st *stage, a args) { st.link(a, 0, 0) }},
-	{pattern: "link HOST to HOST cut", help: "the link drops all messages from the first host to the second", do: func(st *stage, a args) { st.link(a, 1, -1) }},
+	{pattern: "link HOST to HOST cut", help: "the link drops all messages from the first host to the second", do: func(st *stage, a args) {
+		st.link(a, 1, -1)
+	}},
 	{pattern: "link HOST to HOST restore", help: "the link works again from the first host to the second", do: func(st *stage, a args) { st.link(a, 0, -1) }},
 	{pattern: "link HOST HOST slow TIME", help: "every message takes that long", do: func(st *stage, a args) { st.lag(a, a.times[0]) }},
 	{pattern: "link HOST HOST fast", help: "messages take 2 ms again", do: func(st *stage, a args) { st.lag(a, 0) }},
-	{pattern: "link HOST HOST flap TIME for TIME", help: "the link alternates between down and up; the times are one phase and the total", do: func(st *stage, a args) {
-		st.flap(a, true, st.w.now+int64(a.times[1]))
-	}},
+	{
+		pattern: "link HOST HOST flap TIME for TIME",
+		help:    "the link alternates between down and up; the times are one phase and the total",
+		do: func(st *stage, a args) {
+			st.flap(a, true, st.w.now+int64(a.times[1]))
+		},
+	},
 	{pattern: "switch off", help: "all hosts lose contact with each other", do: func(st *stage, _ args) { st.setSwitch(true) }},
 	{pattern: "switch on", help: "the switch works again", do: func(st *stage, _ args) { st.setSwitch(false) }},
 }

@@ -52,8 +52,15 @@ func (st *stage) driverOf(h *host) *plannerDriver {
 	s := st.drivers[h.index]
 	if s == nil || s.agentGen != h.agentGen {
 		s = &plannerDriver{
-			st: st, h: h, agentGen: h.agentGen, planner: scheduler.NewRecoveryPlanner(string(h.id), scheduler.DefaultRecoveryTiming()),
-			reported: map[ha.GuestID]guestView{}, taking: map[ha.GuestID]ha.TakeOver{}, starts: map[ha.GuestID]startedGuest{}, leases: map[ha.GuestID]lease{}, alarms: map[ha.GuestID][]ha.AlarmKind{},
+			st:       st,
+			h:        h,
+			agentGen: h.agentGen,
+			planner:  scheduler.NewRecoveryPlanner(string(h.id), scheduler.DefaultRecoveryTiming()),
+			reported: map[ha.GuestID]guestView{},
+			taking:   map[ha.GuestID]ha.TakeOver{},
+			starts:   map[ha.GuestID]startedGuest{},
+			leases:   map[ha.GuestID]lease{},
+			alarms:   map[ha.GuestID][]ha.AlarmKind{},
 		}
 		st.drivers[h.index] = s
 		s.probing = true

@@ -51,10 +51,22 @@ const setupTime = 15 * time.Second
 func newStage(s *Scenario) (*stage, error) {
 	w := newWorld(Options{Guests: len(s.config.guests), NoBackgroundPacketLoss: true, Mode: s.config.mode, Timing: ha.DefaultLeaseTiming()})
 	st := &stage{
-		w: w, config: s.config, resync: time.Second, woken: map[ha.Time]bool{}, gaveUp: map[*host]map[ha.GuestID]string{}, plannerAlarms: map[*host]string{},
-		startErrs: map[ha.GuestID]string{}, brokenOn: map[ha.GuestID]ha.NodeID{}, resumeOnly: map[ha.GuestID]bool{}, verdictCounts: map[ha.LeaseVerdict]int{}, requests: map[uint64]request{},
-		maintenance: map[*host]bool{}, switchingOver: map[*volume]bool{}, fenceErrs: map[ha.NodeID]string{},
-		engines: make([]replication, len(w.guests)), observed: make([]observation, len(w.guests)),
+		w:             w,
+		config:        s.config,
+		resync:        time.Second,
+		woken:         map[ha.Time]bool{},
+		gaveUp:        map[*host]map[ha.GuestID]string{},
+		plannerAlarms: map[*host]string{},
+		startErrs:     map[ha.GuestID]string{},
+		brokenOn:      map[ha.GuestID]ha.NodeID{},
+		resumeOnly:    map[ha.GuestID]bool{},
+		verdictCounts: map[ha.LeaseVerdict]int{},
+		requests:      map[uint64]request{},
+		maintenance:   map[*host]bool{},
+		switchingOver: map[*volume]bool{},
+		fenceErrs:     map[ha.NodeID]string{},
+		engines:       make([]replication, len(w.guests)),
+		observed:      make([]observation, len(w.guests)),
 	}
 	w.scripted = &scenarioHooks{onAction: st.onAction, takeOver: st.takeOver, fence: st.fence}
 	w.initNetwork()

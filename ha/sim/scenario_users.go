@@ -103,12 +103,20 @@ var userVerbs = []verb{
 	{pattern: "user witness remove on NODE", help: "leaves the cluster without a tiebreaker", do: func(st *stage, a args) {
 		st.configure(a.hosts[0], func(c *ha.ClusterConfig) { c.Mode, c.Witness = ha.ModeNone, "" })
 	}},
-	{pattern: "user mode fence TIME on NODE", help: "makes a fencing device the tiebreaker; the time is the delay of the node that fences second", do: func(st *stage, a args) {
-		st.configure(a.hosts[0], func(c *ha.ClusterConfig) { c.Mode, c.Witness, c.FenceDelay = ha.ModeFence, "", a.times[0] })
-	}},
-	{pattern: "user mode bias NODE on NODE", help: "makes the first node the preferred node, the only target of an automatic failover", do: func(st *stage, a args) {
-		st.configure(a.hosts[1], func(c *ha.ClusterConfig) { c.Mode, c.Witness, c.Bias = ha.ModePreferredNode, "", a.hosts[0] })
-	}},
+	{
+		pattern: "user mode fence TIME on NODE",
+		help:    "makes a fencing device the tiebreaker; the time is the delay of the node that fences second",
+		do: func(st *stage, a args) {
+			st.configure(a.hosts[0], func(c *ha.ClusterConfig) { c.Mode, c.Witness, c.FenceDelay = ha.ModeFence, "", a.times[0] })
+		},
+	},
+	{
+		pattern: "user mode bias NODE on NODE",
+		help:    "makes the first node the preferred node, the only target of an automatic failover",
+		do: func(st *stage, a args) {
+			st.configure(a.hosts[1], func(c *ha.ClusterConfig) { c.Mode, c.Witness, c.Bias = ha.ModePreferredNode, "", a.hosts[0] })
+		},
+	},
 }
 
 // sendRequest sends a request to a node's lease state machine and logs the reply.

@@ -73,7 +73,8 @@ func (s Stats) Summary(violations int) string {
 		s.Runs, s.Faults, s.FewestFaults, s.Steps, violations)
 	text += fmt.Sprintf("  %d failovers (%d resumed, %d restarted), %d switchovers, %d promotions, %d yields, %d claims, %d refused, %d fence operations\n",
 		s.TakeOvers, s.Resumes, s.Restarts, s.Handovers, s.Promotions, s.Yields, s.Claims, s.Refusals, s.Shots)
-	text += fmt.Sprintf("  %d replicas outdated, %d resynced, %d checkpoints, %d boots, %d thaws, %d mode changes, %d store failures, %d unconfirmed creations\n",
+	text += fmt.Sprintf("  %d replicas outdated, %d resynced, %d checkpoints, %d boots, %d thaws, "+
+		"%d mode changes, %d store failures, %d unconfirmed creations\n",
 		s.Detached, s.Attached, s.Checkpoints, s.Starts, s.Freezes, s.Rebinds, s.PersistFailures, s.Orphans)
 	text += fmt.Sprintf("  %d guards stopped, %d guests killed by the agent as a result; recovery took at most %v after the last fault\n",
 		s.GuardStops, s.AgentKills, s.LongestHealing)

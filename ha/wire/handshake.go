@@ -75,7 +75,8 @@ func ClientHandshake(c *Conn, hello Hello) (HelloReply, error) {
 			return HelloReply{}, err
 		}
 		if welcome.Version < MinVersion || welcome.Version > Version {
-			return HelloReply{}, fmt.Errorf("handshake: the other end chose version %d, we speak %d to %d: %w", welcome.Version, MinVersion, Version, errVersion)
+			return HelloReply{}, fmt.Errorf("handshake: the other end chose version %d, we speak %d to %d: %w",
+				welcome.Version, MinVersion, Version, errVersion)
 		}
 		c.version = welcome.Version
 		return welcome, nil

@@ -34,7 +34,14 @@ type fakeGuest struct {
 }
 
 func newFakeGuest(t *testing.T, size int) *fakeGuest {
-	return &fakeGuest{t: t, memory: make([]byte, size), present: make([]bool, size/pageSize), ended: make(chan struct{}), closed: make(chan struct{}), faults: make(chan int64)}
+	return &fakeGuest{
+		t:       t,
+		memory:  make([]byte, size),
+		present: make([]bool, size/pageSize),
+		ended:   make(chan struct{}),
+		closed:  make(chan struct{}),
+		faults:  make(chan int64),
+	}
 }
 
 func (g *fakeGuest) NextRequest() (int64, error) {
@@ -176,7 +183,8 @@ func TestAllMemoryArrives(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			guest, link := newFakeGuest(t, size), &flakyLink{t: t, memory: file, cut: cut}
-			p := StartMemoryPull(MemoryPullConfig{Memory: guest, Size: size, Dial: link.Dial, ReconnectTimeout: time.Minute, Log: slog.New(slog.DiscardHandler)})
+			config := MemoryPullConfig{Memory: guest, Size: size, Dial: link.Dial, ReconnectTimeout: time.Minute, Log: slog.New(slog.DiscardHandler)}
+			p := StartMemoryPull(config)
 			guest.fault(7 * pageSize) // QEMU faults pages in like this while it loads the device state
 			for !guest.HasSent(7 * pageSize) {
 				time.Sleep(time.Millisecond)

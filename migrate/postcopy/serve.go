@@ -59,7 +59,13 @@ func serveMemory(ctx context.Context, conn *wire.Conn, memory *os.File, onSent f
 	if err != nil {
 		return err
 	}
-	encoder, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(chunkSize), zstd.WithLowerEncoderMem(true))
+	encoder, err := zstd.NewWriter(
+		nil,
+		zstd.WithEncoderLevel(zstd.SpeedFastest),
+		zstd.WithEncoderConcurrency(1),
+		zstd.WithWindowSize(chunkSize),
+		zstd.WithLowerEncoderMem(true),
+	)
 	if err != nil {
 		return err
 	}

@@ -91,7 +91,14 @@ func NewS3Backend(options S3BackendOptions) (*S3Backend, error) {
 	if err != nil {
 		return nil, fmt.Errorf("bucket %s: %w", text, err)
 	}
-	b := &S3Backend{url: text, bucket: bucket, prefix: prefix, host: u.Host, attempts: options.Attempts, secrets: []string{options.SecretKey, options.SessionToken}}
+	b := &S3Backend{
+		url:      text,
+		bucket:   bucket,
+		prefix:   prefix,
+		host:     u.Host,
+		attempts: options.Attempts,
+		secrets:  []string{options.SecretKey, options.SessionToken},
+	}
 	b.options = minio.Options{
 		Creds:     credentials.NewStaticV4(options.AccessKey, options.SecretKey, options.SessionToken),
 		Secure:    u.Scheme == "https",

@@ -22,7 +22,12 @@ func TestRealS3Server(t *testing.T) {
 		r.SetURL(target)
 		r.Out.Host = r.In.Host // the signature covers the Host header
 	}}
-	for name, test := range map[string]func(*testing.T, *s3Server){"keeps": testBucketRoundTrip, "many-files": testBucketListPaginates, "goes-away": testBucketOutage, "wrong-key": testBucketRejectsWrongKey} {
+	for name, test := range map[string]func(*testing.T, *s3Server){
+		"keeps":      testBucketRoundTrip,
+		"many-files": testBucketListPaginates,
+		"goes-away":  testBucketOutage,
+		"wrong-key":  testBucketRejectsWrongKey,
+	} {
 		t.Run(name, func(t *testing.T) { test(t, serveS3(t, name, proxy)) })
 	}
 }

@@ -51,7 +51,14 @@ func (s *s3Server) setIntercept(before func(http.ResponseWriter, *http.Request) 
 
 func (s *s3Server) bucket(t *testing.T) *S3Backend {
 	t.Helper()
-	return got(NewS3Backend(S3BackendOptions{URL: "s3:" + s.URL + "/" + s.name + "/site", AccessKey: s3test.AccessKey, SecretKey: s3test.SecretKey, Region: s3test.Region, Attempts: 3}))(t)
+	options := S3BackendOptions{
+		URL:       "s3:" + s.URL + "/" + s.name + "/site",
+		AccessKey: s3test.AccessKey,
+		SecretKey: s3test.SecretKey,
+		Region:    s3test.Region,
+		Attempts:  3,
+	}
+	return got(NewS3Backend(options))(t)
 }
 
 // TestBucketIsBusy checks that a request is retried for each way in which a server can signal
@@ -143,7 +150,8 @@ func TestBucketAccess(t *testing.T) {
 		{"fresh", "eu-west-3", ca, nil}, {"fresh", "", ca, nil}, {"fresh", "us-east-2", ca, nil},
 		{"hunter2", "eu-west-3", ca, ErrSessionToken}, {"fresh", "eu-west-3", "", ErrUntrustedCert},
 	} {
-		b := got(NewS3Backend(S3BackendOptions{URL: server.URL + "/backups", AccessKey: "a", SecretKey: "b", SessionToken: test.token, Region: test.region, CA: test.ca}))(t)
+		options := S3BackendOptions{URL: server.URL + "/backups", AccessKey: "a", SecretKey: "b", SessionToken: test.token, Region: test.region, CA: test.ca}
+		b := got(NewS3Backend(options))(t)
 		_, err := b.Get(t.Context(), "none", 0, 1)
 		if errors.Is(err, ErrNotFound) {
 			err = b.Put(t.Context(), "file", []byte("data"))
@@ -155,7 +163,13 @@ func TestBucketAccess(t *testing.T) {
 }
 
 func TestBucketURLErrorHidesPassword(t *testing.T) {
-	for _, address := range []string{"s3:https://key:hunter2@host/b", "s3:https://key:hunter/2@host/b", "s3:key:hunter2%@host/b", "s3:https://key:hunter 2@host/b", "s3:https://key:12/hunter@host/b"} {
+	for _, address := range []string{
+		"s3:https://key:hunter2@host/b",
+		"s3:https://key:hunter/2@host/b",
+		"s3:key:hunter2%@host/b",
+		"s3:https://key:hunter 2@host/b",
+		"s3:https://key:12/hunter@host/b",
+	} {
 		if _, err := NewS3Backend(S3BackendOptions{URL: address}); err == nil || strings.Contains(err.Error(), "hunter") {
 			t.Errorf("%s: %v", address, err)
 		}

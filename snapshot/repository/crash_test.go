@@ -34,7 +34,8 @@ func (s *crashModel) runWorkload(t *testing.T, r *Repository) error {
 			return err
 		}
 		defer w.Abort()
-		if err := w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), sparse.Ranges{sparse.Between(int64(at), int64(at+len(change)))}); err != nil {
+		changed := sparse.Ranges{sparse.Between(int64(at), int64(at+len(change)))}
+		if err := w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), changed); err != nil {
 			return err
 		}
 		s.possible[name] = sha256.Sum256(disk)

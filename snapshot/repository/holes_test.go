@@ -109,7 +109,9 @@ func (r *recorder) check(t *testing.T, d sparseDisk) {
 
 // storeDisk stores a disk and opens it again. If distrustParent is set, the writer does not assume
 // that the parent's blocks exist.
-func storeDisk(t *testing.T, r *Repository, parent *Snapshot, size int64, d SparseSource, changed sparse.Ranges, distrustParent bool) (*Snapshot, *SnapshotStreamReader) {
+func storeDisk(
+	t *testing.T, r *Repository, parent *Snapshot, size int64, d SparseSource, changed sparse.Ranges, distrustParent bool,
+) (*Snapshot, *SnapshotStreamReader) {
 	t.Helper()
 	w := got(r.BeginSnapshot(t.Context(), parent))(t)
 	w.distrustParent = distrustParent
@@ -268,7 +270,9 @@ func TestUnchangedSubtreeIsNotVisited(t *testing.T) {
 	_, old := storeDisk(t, r, nil, d.size, d, nil, false)
 	w := got(r.BeginSnapshot(t.Context(), nil))(t)
 	defer func() { must(t, w.Abort()) }()
-	c := &chunker{w: w, ctx: t.Context(), block: blockSize, size: d.size, changed: sparse.Ranges{}, parentTree: old.tree, tree: newTreeBuilder(d.size, blockSize, nil)}
+	c := &chunker{
+		w: w, ctx: t.Context(), block: blockSize, size: d.size, changed: sparse.Ranges{}, parentTree: old.tree, tree: newTreeBuilder(d.size, blockSize, nil),
+	}
 	must(t, c.subtree(len(old.tree.levels)-1, 0))
 	if root := got(c.tree.root())(t); root != old.tree.root || len(old.tree.nodes) != 0 {
 		t.Errorf("the root is %x, want %x; %d nodes were visited", root, old.tree.root, len(old.tree.nodes))

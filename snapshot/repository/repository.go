@@ -140,9 +140,17 @@ func open(backend Backend, options Options, h header, master []byte) (*Repositor
 		options.Threads = runtime.GOMAXPROCS(0)
 	}
 	r := &Repository{
-		backend: backend, options: options, header: h, envelope: envelope{master}, now: time.Now, process: processToken, packTargetSize: packSize, indexTargetSize: indexSize,
-		threads: make(chan struct{}, options.Threads),
-		table:   &table{}, records: map[string]Snapshot{},
+		backend:         backend,
+		options:         options,
+		header:          h,
+		envelope:        envelope{master},
+		now:             time.Now,
+		process:         processToken,
+		packTargetSize:  packSize,
+		indexTargetSize: indexSize,
+		threads:         make(chan struct{}, options.Threads),
+		table:           &table{},
+		records:         map[string]Snapshot{},
 	}
 	level := zstd.SpeedFastest
 	if options.HighCompression {
@@ -169,7 +177,13 @@ func codersFor(threads int, level zstd.EncoderLevel) (*zstd.Encoder, *zstd.Decod
 	}
 	key := [2]int{threads, int(level)}
 	if coders.encoders[key] == nil {
-		encoder, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(threads), zstd.WithWindowSize(frameSize), zstd.WithEncoderCRC(false), zstd.WithEncoderLevel(level))
+		encoder, err := zstd.NewWriter(
+			nil,
+			zstd.WithEncoderConcurrency(threads),
+			zstd.WithWindowSize(frameSize),
+			zstd.WithEncoderCRC(false),
+			zstd.WithEncoderLevel(level),
+		)
 		if err != nil {
 			return nil, nil, err
 		}

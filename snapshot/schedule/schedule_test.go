@@ -56,7 +56,10 @@ func TestNext(t *testing.T) {
 }
 
 func TestRefused(t *testing.T) {
-	for _, text := range []string{"", "often", "25:00", "12:00:00.5", "*-13-01", "*-02-30", "Mon 12:00 13:00", "1..", "5..1:00", "0/0:00", "12", "@1", "Mon..Foo", "*-*-*-*", "daily 12:00", "12:00 Nowhere/City"} {
+	for _, text := range []string{
+		"", "often", "25:00", "12:00:00.5", "*-13-01", "*-02-30", "Mon 12:00 13:00", "1..",
+		"5..1:00", "0/0:00", "12", "@1", "Mon..Foo", "*-*-*-*", "daily 12:00", "12:00 Nowhere/City",
+	} {
 		if c, err := ParseCalendar(text); err == nil {
 			t.Errorf("%q was accepted, next run at %s", text, c.Next(time.Unix(0, 0).UTC()))
 		} else if !strings.Contains(err.Error(), "schedule") {

@@ -192,7 +192,8 @@ func (s *ImportSource) findDescription() error {
 		}
 	}
 	if len(disks) != 1 {
-		return fmt.Errorf("%w: it has no description of a guest (a file that ends in %s), and %d disks", ErrInvalidImportSource, strings.Join(descriptionExtensions, ", "), len(disks))
+		return fmt.Errorf("%w: it has no description of a guest (a file that ends in %s), and %d disks",
+			ErrInvalidImportSource, strings.Join(descriptionExtensions, ", "), len(disks))
 	}
 	s.disk = disks[0]
 	return nil
@@ -254,7 +255,8 @@ func (m member) open() (io.ReadCloser, error) {
 // header uses for it.
 func (s *ImportSource) find(name string) (member, error) {
 	m, err := s.findLiteral(name)
-	if unescaped, unescapeErr := url.PathUnescape(name); errors.Is(err, ErrInvalidImportSource) && unescapeErr == nil && unescaped != name { // OVF refers to files by URL
+	unescaped, unescapeErr := url.PathUnescape(name) // OVF refers to files by URL
+	if errors.Is(err, ErrInvalidImportSource) && unescapeErr == nil && unescaped != name {
 		return s.findLiteral(unescaped)
 	}
 	return m, err

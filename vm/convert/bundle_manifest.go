@@ -101,7 +101,8 @@ func (s *ImportSource) verifyFile(ctx context.Context, name string, want manifes
 		}
 	}
 	if got := hex.EncodeToString(h.Sum(nil)); got != want.digest {
-		return fmt.Errorf("%w: %s has changed since the guest was exported: its %s differs from the manifest; copy or download it again", ErrInvalidImportSource, name, want.algorithm)
+		return fmt.Errorf("%w: %s has changed since the guest was exported: its %s differs from the manifest; copy or download it again",
+			ErrInvalidImportSource, name, want.algorithm)
 	}
 	return nil
 }

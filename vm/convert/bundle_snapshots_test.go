@@ -32,7 +32,8 @@ func readChain(t *testing.T, path string, d Disk) ([]byte, error) {
 		return nil, err
 	}
 	to := filepath.Join(t.TempDir(), "disk.raw")
-	if err := errors.Join(os.WriteFile(to, nil, 0o600), os.Truncate(to, image.Size), disk.UntrustedImageConverter{}.CopyToRaw(t.Context(), source, to, func(float64) {})); err != nil {
+	if err := errors.Join(os.WriteFile(to, nil, 0o600), os.Truncate(to, image.Size),
+		disk.UntrustedImageConverter{}.CopyToRaw(t.Context(), source, to, func(float64) {})); err != nil {
 		return nil, err
 	}
 	return os.ReadFile(to)
@@ -79,7 +80,8 @@ func TestSnapshotChains(t *testing.T) {
 		copy(want, bytes.Repeat([]byte{1}, mib))
 		copy(want[mib:], bytes.Repeat([]byte{2}, mib))
 		options := map[string]string{"vpc": " -o force_size=on"}[format]
-		shell(t, dir, strings.NewReplacer("F", format+options, "G", format).Replace(`mkdir Snapshots; printf x >a.vbox; qemu-img convert -O F disk.raw base; qemu-img convert -O F disk.raw other
+		shell(t, dir, strings.NewReplacer("F", format+options, "G", format).Replace(`mkdir Snapshots; printf x >a.vbox
+				qemu-img convert -O F disk.raw base; qemu-img convert -O F disk.raw other
 			qemu-img create -q -f F Snapshots/1 4M; qemu-io -f G -c 'write -P 1 0 2M' Snapshots/1
 			qemu-img create -q -f F Snapshots/2 6M; qemu-io -f G -c 'write -P 2 1M 1M' Snapshots/2`))
 		linkToParent(t, dir+"/Snapshots/1", dir+"/base", link)

@@ -46,7 +46,8 @@ func (s *ImportSource) CheckDistinctDisks(disks []Disk) error {
 			continue
 		}
 		if other, taken := names[m.path]; taken && other != d.File {
-			return fmt.Errorf("%w: the disks %.200q and %.200q would both be read from %s: name the directory of the other file with --disk-dir, or give the files different names, in the description too",
+			return fmt.Errorf("%w: the disks %.200q and %.200q would both be read from %s: "+
+				"name the directory of the other file with --disk-dir, or give the files different names, in the description too",
 				ErrInvalidImportSource, other, d.File, m.path)
 		}
 		names[m.path] = d.File
@@ -76,7 +77,8 @@ func (s *ImportSource) unpackedFile(name string) (disk.SourceImageFile, error) {
 
 func (m member) file() (disk.SourceImageFile, error) {
 	if m.compressed {
-		return disk.SourceImageFile{}, fmt.Errorf("%w: a disk is in several compressed files: unpack the archive first, and import the directory", ErrInvalidImportSource)
+		return disk.SourceImageFile{}, fmt.Errorf("%w: a disk is in several compressed files: unpack the archive first, and import the directory",
+			ErrInvalidImportSource)
 	}
 	file, err := disk.StatSourceImageFile(m.path)
 	file.Offset, file.Size = m.offset, m.size
@@ -91,7 +93,8 @@ type bundleFinder struct{ *ImportSource }
 // there, FindBacking searches the same places as for a disk that the VM description names.
 func (s bundleFinder) FindBacking(referrer disk.SourceImageFile, name string) (disk.SourceImageFile, error) {
 	if s.dir == "" {
-		return disk.SourceImageFile{}, fmt.Errorf("%w: it is an overlay of %.100q: merge the two first, and export the guest again", ErrInvalidImportSource, name)
+		return disk.SourceImageFile{}, fmt.Errorf("%w: it is an overlay of %.100q: merge the two first, and export the guest again",
+			ErrInvalidImportSource, name)
 	}
 	name = strings.TrimPrefix(name, "file:")
 	if sibling, err := filepath.EvalSymlinks(filepath.Dir(referrer.Path) + "/" + name); err == nil && !path.IsAbs(name) && s.contains(sibling) {

@@ -92,9 +92,11 @@ func TestBundleDiskFormats(t *testing.T) {
 		xz -k stream.vmdk
 		mkdir sub
 		cp web.ovf stream.vmdk sub`)
+	const ustar = "tar -cf web.ova --format=ustar ._web.ovf web.ovf stream.vmdk disk.vhdx flat.vmdk flat-flat.vmdk fixed.vhd disk.raw.gz"
 	for archive, disks := range map[string]string{
-		"": "stream.vmdk sparse.vmdk flat.vmdk split.vmdk disk.qcow2 above.qcow2 disk.vdi disk.vhdx disk.vhd fixed.vhd disk.raw disk.raw.gz stream.vmdk.gz stream.vmdk.xz",
-		"tar -cf web.ova --format=ustar ._web.ovf web.ovf stream.vmdk disk.vhdx flat.vmdk flat-flat.vmdk fixed.vhd disk.raw.gz": "disk.vhdx flat.vmdk fixed.vhd disk.raw.gz",
+		"": "stream.vmdk sparse.vmdk flat.vmdk split.vmdk disk.qcow2 above.qcow2 disk.vdi disk.vhdx disk.vhd fixed.vhd " +
+			"disk.raw disk.raw.gz stream.vmdk.gz stream.vmdk.xz",
+		ustar: "disk.vhdx flat.vmdk fixed.vhd disk.raw.gz",
 		"tar -cf web.ova --format=pax web.ovf disk.vdi":             "disk.vdi",
 		"tar -cf web.ova sub":                                       "stream.vmdk",
 		"tar -czf web.ova disk.vhdx web.ovf":                        "disk.vhdx",
@@ -136,22 +138,46 @@ func TestBundleRejectsBadInput(t *testing.T) {
 		want             error
 		say              string
 	}{
-		"up":               {"mv disk.raw ..; printf x >web.ovf", "web.ovf", "../disk.raw", ErrOutsideImportSource, ""},
-		"absolute":         {"printf x >web.ovf", "web.ovf", secret, ErrOutsideImportSource, "another directory"},
-		"link":             {"printf x >web.ovf; ln -s " + secret + " a.raw", "web.ovf", "a.raw", ErrOutsideImportSource, ""},
-		"directory link":   {"printf x >web.ovf; ln -s " + filepath.Dir(secret) + " d", "web.ovf", "d/secret.raw", ErrOutsideImportSource, ""},
-		"fifo":             {"printf x >web.ovf; mkfifo a.raw", "web.ovf", "a.raw", ErrInvalidImportSource, "not a regular file"},
-		"backing":          {"qemu-img create -q -u -f qcow2 -F raw -b " + secret + " a.qcow2 4M", "a.qcow2", "a.qcow2", ErrOutsideImportSource, ""},
-		"backing of json":  {`qemu-img create -q -u -f qcow2 -F raw -b 'json:{"driver":"file","filename":"` + secret + `"}' a.qcow2 4M`, "a.qcow2", "a.qcow2", ErrInvalidImportSource, "not there"},
-		"based on itself":  {"qemu-img create -q -f qcow2 a.qcow2 4M; qemu-img rebase -u -F qcow2 -b a.qcow2 a.qcow2", "a.qcow2", "a.qcow2", ErrInvalidImportSource, "itself"},
-		"extent":           {`printf '# Disk DescriptorFile\nversion=1\nRW 2048 FLAT "` + secret + `" 0\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutsideImportSource, ""},
-		"extent, in lines": {`printf '# Disk DescriptorFile\nversion=1\nRW\n2048\nSPARSE\n"` + secret + `"\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutsideImportSource, ""},
-		"extent, linked":   {`ln -s ` + secret + ` b.vmdk; printf '# Disk DescriptorFile\nversion=1\nRW 2048 FLAT "b.vmdk" 0\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutsideImportSource, ""},
-		"extent, distant":  {`printf '# Disk DescriptorFile\nversion=1\nRW 2048 SPARSE "nbd:127.0.0.1:1"\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutsideImportSource, ""},
-		"tar up":           {"printf x >web.ovf; tar -cPf a.ova web.ovf --transform 's|disk|../disk|' disk.raw", "a.ova", "", ErrOutsideImportSource, ""},
-		"tar link":         {"printf x >web.ovf; ln -s " + secret + " b.raw; tar -cf a.ova web.ovf b.raw", "a.ova", "b.raw", ErrOutsideImportSource, "link"},
-		"tar cut":          {"printf x >web.ovf; tar -cf b.ova web.ovf disk.raw; head -c 3000000 b.ova >a.ova", "a.ova", "", ErrInvalidImportSource, "bytes are missing"},
-		"gzip cut":         {"printf x >web.ovf; tar -czf b.ova disk.raw web.ovf; head -c 900000 b.ova >a.ova", "a.ova", "", ErrInvalidImportSource, "truncated"},
+		"up":             {"mv disk.raw ..; printf x >web.ovf", "web.ovf", "../disk.raw", ErrOutsideImportSource, ""},
+		"absolute":       {"printf x >web.ovf", "web.ovf", secret, ErrOutsideImportSource, "another directory"},
+		"link":           {"printf x >web.ovf; ln -s " + secret + " a.raw", "web.ovf", "a.raw", ErrOutsideImportSource, ""},
+		"directory link": {"printf x >web.ovf; ln -s " + filepath.Dir(secret) + " d", "web.ovf", "d/secret.raw", ErrOutsideImportSource, ""},
+		"fifo":           {"printf x >web.ovf; mkfifo a.raw", "web.ovf", "a.raw", ErrInvalidImportSource, "not a regular file"},
+		"backing":        {"qemu-img create -q -u -f qcow2 -F raw -b " + secret + " a.qcow2 4M", "a.qcow2", "a.qcow2", ErrOutsideImportSource, ""},
+		"backing of json": {
+			`qemu-img create -q -u -f qcow2 -F raw -b 'json:{"driver":"file","filename":"` + secret + `"}' a.qcow2 4M`,
+			"a.qcow2", "a.qcow2", ErrInvalidImportSource, "not there",
+		},
+		"based on itself": {
+			"qemu-img create -q -f qcow2 a.qcow2 4M; qemu-img rebase -u -F qcow2 -b a.qcow2 a.qcow2",
+			"a.qcow2", "a.qcow2", ErrInvalidImportSource, "itself",
+		},
+		"extent": {
+			`printf '# Disk DescriptorFile\nversion=1\nRW 2048 FLAT "` + secret + `" 0\n' >a.vmdk`,
+			"a.vmdk", "a.vmdk", ErrOutsideImportSource, "",
+		},
+		"extent, in lines": {
+			`printf '# Disk DescriptorFile\nversion=1\nRW\n2048\nSPARSE\n"` + secret + `"\n' >a.vmdk`,
+			"a.vmdk", "a.vmdk", ErrOutsideImportSource, "",
+		},
+		"extent, linked": {
+			`ln -s ` + secret + ` b.vmdk; printf '# Disk DescriptorFile\nversion=1\nRW 2048 FLAT "b.vmdk" 0\n' >a.vmdk`,
+			"a.vmdk", "a.vmdk", ErrOutsideImportSource, "",
+		},
+		"extent, distant": {
+			`printf '# Disk DescriptorFile\nversion=1\nRW 2048 SPARSE "nbd:127.0.0.1:1"\n' >a.vmdk`,
+			"a.vmdk", "a.vmdk", ErrOutsideImportSource, "",
+		},
+		"tar up":   {"printf x >web.ovf; tar -cPf a.ova web.ovf --transform 's|disk|../disk|' disk.raw", "a.ova", "", ErrOutsideImportSource, ""},
+		"tar link": {"printf x >web.ovf; ln -s " + secret + " b.raw; tar -cf a.ova web.ovf b.raw", "a.ova", "b.raw", ErrOutsideImportSource, "link"},
+		"tar cut": {
+			"printf x >web.ovf; tar -cf b.ova web.ovf disk.raw; head -c 3000000 b.ova >a.ova",
+			"a.ova", "", ErrInvalidImportSource, "bytes are missing",
+		},
+		"gzip cut": {
+			"printf x >web.ovf; tar -czf b.ova disk.raw web.ovf; head -c 900000 b.ova >a.ova",
+			"a.ova", "", ErrInvalidImportSource, "truncated",
+		},
 		"packed disk cut":  {"gzip disk.raw; head -c 900000 disk.raw.gz >a.gz", "a.gz", "a.gz", ErrInvalidImportSource, "truncated"},
 		"xz cut":           {"xz disk.raw; head -c 900000 disk.raw.xz >a.xz", "a.xz", "a.xz", ErrInvalidImportSource, "truncated"},
 		"zip cut":          {"printf x >web.ovf; zip -q b.ova disk.raw web.ovf; head -c 900000 b.ova >a.ova", "a.ova", "", ErrInvalidImportSource, "truncated"},
@@ -161,7 +187,10 @@ func TestBundleRejectsBadInput(t *testing.T) {
 		"nothing":          {"touch a.txt; rm disk.raw", ".", "", ErrInvalidImportSource, "no description"},
 		"missing":          {"printf x >web.ovf", "web.ovf", "gone.vmdk", ErrInvalidImportSource, "not there"},
 		"a web page":       {"printf '<html>' >a.vmdk", "a.vmdk", "a.vmdk", nil, "web page"},
-		"differing VHD":    {"qemu-img convert -O vpc disk.raw a.vhd; printf '\\0\\0\\0\\4' | dd of=a.vhd bs=1 seek=60 conv=notrunc status=none", "a.vhd", "a.vhd", nil, "merge"},
+		"differing VHD": {
+			"qemu-img convert -O vpc disk.raw a.vhd; printf '\\0\\0\\0\\4' | dd of=a.vhd bs=1 seek=60 conv=notrunc status=none",
+			"a.vhd", "a.vhd", nil, "merge",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := filepath.Join(t.TempDir(), "in")
@@ -210,7 +239,10 @@ func TestManifest(t *testing.T) {
 		manifest := fmt.Sprintf("SHA1(disk.raw)= %x%sSHA256 (web.ovf) = %x%s", sha1.Sum(data), end, sha256.Sum256([]byte(emptyOVF)), end)
 		for _, archive := range []string{"", "tar -cf a.ova web.ovf web.mf disk.raw", "tar -czf a.ova web.ovf web.mf disk.raw"} {
 			for _, bad := range []string{"", "web.ovf", "disk.raw"} {
-				if err := errors.Join(os.WriteFile(filepath.Join(dir, "web.mf"), []byte(manifest), 0o600), os.WriteFile(filepath.Join(dir, "web.ovf"), []byte(emptyOVF), 0o600)); err != nil {
+				if err := errors.Join(
+					os.WriteFile(filepath.Join(dir, "web.mf"), []byte(manifest), 0o600),
+					os.WriteFile(filepath.Join(dir, "web.ovf"), []byte(emptyOVF), 0o600),
+				); err != nil {
 					t.Fatal(err)
 				}
 				diskData := bytes.Clone(data)

@@ -22,7 +22,8 @@ func mustParse(t *testing.T, name, text string) SourceGuest {
 
 func TestNestedVApp(t *testing.T) {
 	system := func(id string) string {
-		return fmt.Sprintf(`<VirtualSystem id="%[1]s"><VirtualHardwareSection><Item><ResourceType>17</ResourceType><HostResource>ovf:/file/%[1]s</HostResource></Item></VirtualHardwareSection></VirtualSystem>`, id)
+		return fmt.Sprintf(`<VirtualSystem id="%[1]s"><VirtualHardwareSection><Item><ResourceType>17</ResourceType>`+
+			`<HostResource>ovf:/file/%[1]s</HostResource></Item></VirtualHardwareSection></VirtualSystem>`, id)
 	}
 	vApp := func(content string) string {
 		return "<VirtualSystemCollection>" + content + "</VirtualSystemCollection>"
@@ -36,7 +37,8 @@ func TestNestedVApp(t *testing.T) {
 			t.Errorf("guest %q: %v", which, err)
 		}
 	}
-	if g, err := ParseVAppGuest("a.ovf", both, "db"); err != nil || g.Disks[0].File != "db.vmdk" || !slices.Equal(g.OmittedFeatures, []string{`the other guests of the vApp ("web")`}) {
+	g, err := ParseVAppGuest("a.ovf", both, "db")
+	if err != nil || g.Disks[0].File != "db.vmdk" || !slices.Equal(g.OmittedFeatures, []string{`the other guests of the vApp ("web")`}) {
 		t.Errorf("db: %+v, %v", g, err)
 	}
 	if g, err := ParseVMDescription("a.ovf", ovf(vApp(vApp(system("db"))))); err != nil || g.Name != "db" {
@@ -64,7 +66,8 @@ func TestCodePages(t *testing.T) {
 			t.Errorf("%s: %q, want %q", test.codePage, got, test.want)
 		}
 	}
-	if _, err := ParseVMDescription("a.vmx", []byte(".encoding = \"unheard-of\"\nconfig.version = \"\xfc\"\n")); err == nil || !strings.Contains(err.Error(), "unheard-of") {
+	vmx := []byte(".encoding = \"unheard-of\"\nconfig.version = \"\xfc\"\n")
+	if _, err := ParseVMDescription("a.vmx", vmx); err == nil || !strings.Contains(err.Error(), "unheard-of") {
 		t.Errorf("an unknown code page: %v", err)
 	}
 	if g := mustParse(t, "a.xml", "<?xml version='1.0' encoding='windows-1252'?><domain><name>\x80</name></domain>"); g.Name != "€" {
@@ -110,9 +113,14 @@ func TestDiskOrder(t *testing.T) {
 		{"a.vmx", "config.version=8\nide0:0.fileName=\"c\"\nscsi1:0.fileName=\"b\"\nscsi0:0.fileName=\"a\"\n", "a*bc"},
 		{"a.xml", libvirt(`<source file="c"/><target dev="vdaa"/>`, `<source file="b"/><target dev="vdb"/>`, `<source file="a"/><target dev="vda"/>`), "a*bc"},
 		{"a.xml", libvirt(`<source file="b"/><target dev="sda" bus="scsi"/>`, `<source file="a"/><target dev="vda" bus="virtio"/>`), "ab*"},
-		{"a.xml", libvirt(`<source file="b"/><target dev="vda"/><address slot="0x0a"/><boot order="1"/>`, `<source file="a"/><target dev="vdb"/><address slot="0x07"/>`), "ab*"},
-		{"a.ovf", `<Envelope><References><File id="a" href="a"/><File id="b" href="b"/><File id="c" href="c"/></References><VirtualSystem><VirtualHardwareSection>` +
-			item(1, 5, "") + item(2, 6, "<Address>1</Address>") + item(3, 6, "<Address>0</Address>") + onController(4, 1, "c") + onController(5, 2, "b") + onController(6, 3, "a") +
+		{"a.xml", libvirt(
+			`<source file="b"/><target dev="vda"/><address slot="0x0a"/><boot order="1"/>`,
+			`<source file="a"/><target dev="vdb"/><address slot="0x07"/>`,
+		), "ab*"},
+		{"a.ovf", `<Envelope><References><File id="a" href="a"/><File id="b" href="b"/><File id="c" href="c"/></References>` +
+			`<VirtualSystem><VirtualHardwareSection>` +
+			item(1, 5, "") + item(2, 6, "<Address>1</Address>") + item(3, 6, "<Address>0</Address>") +
+			onController(4, 1, "c") + onController(5, 2, "b") + onController(6, 3, "a") +
 			`</VirtualHardwareSection><BootOrderSection type="disk" instanceId="6"/></VirtualSystem></Envelope>`, "a*bc"},
 	} {
 		g, got := mustParse(t, test.name, test.text), ""
@@ -129,12 +137,16 @@ func TestDiskOrder(t *testing.T) {
 
 func TestVirtualBoxSnapshots(t *testing.T) {
 	hardware := func(memory int, disk string) string {
-		return fmt.Sprintf(`<Hardware><Memory RAMSize="%d"/><StorageControllers><StorageController type="AHCI"><AttachedDevice type="HardDisk"><Image uuid="%s"/></AttachedDevice></StorageController></StorageControllers></Hardware>`, memory, disk)
+		return fmt.Sprintf(`<Hardware><Memory RAMSize="%d"/><StorageControllers><StorageController type="AHCI">`+
+			`<AttachedDevice type="HardDisk"><Image uuid="%s"/></AttachedDevice>`+
+			`</StorageController></StorageControllers></Hardware>`, memory, disk)
 	}
-	g := mustParse(t, "a.vbox", `<VirtualBox><Machine stateFile="a.sav"><MediaRegistry><HardDisks><HardDisk uuid="0" location="base"><HardDisk uuid="1" location="first">
+	g := mustParse(t, "a.vbox", `<VirtualBox><Machine stateFile="a.sav"><MediaRegistry><HardDisks>
+		<HardDisk uuid="0" location="base"><HardDisk uuid="1" location="first">
 		<HardDisk uuid="2" location="branch"/><HardDisk uuid="3" location="current"/></HardDisk></HardDisk></HardDisks></MediaRegistry>
 		<Snapshot>`+hardware(64, "0")+`</Snapshot>`+hardware(128, "3")+`</Machine></VirtualBox>`)
-	if len(g.Disks) != 1 || !slices.Equal(g.Disks[0].BackingChain(), []string{"current", "first", "base"}) || g.Memory != 128<<20 || !slices.Equal(g.OmittedFeatures, []string{omittedSnapshots, omittedMemory}) {
+	if len(g.Disks) != 1 || !slices.Equal(g.Disks[0].BackingChain(), []string{"current", "first", "base"}) ||
+		g.Memory != 128<<20 || !slices.Equal(g.OmittedFeatures, []string{omittedSnapshots, omittedMemory}) {
 		t.Errorf("got %+v", g)
 	}
 }

@@ -150,7 +150,8 @@ func (g SourceGuest) CanUseVirtioDisk(diskIndex int, format string) bool {
 	if bus == "virtio" || g.IsWindows() {
 		return bus == "virtio"
 	}
-	return bus != "ide" && bus != "sata" && slices.Contains([]string{"", "raw", "qcow2", "vma"}, format) && (bus == "" || g.DescriptionFormat == "libvirt" || g.DescriptionFormat == "Proxmox VE")
+	return bus != "ide" && bus != "sata" && slices.Contains([]string{"", "raw", "qcow2", "vma"}, format) &&
+		(bus == "" || g.DescriptionFormat == "libvirt" || g.DescriptionFormat == "Proxmox VE")
 }
 
 // IsWindows reports whether the guest runs Windows, which has no built-in virtio drivers.
@@ -226,8 +227,11 @@ func parseQuantity(quantity, unit string, defaultUnit int64) (int64, error) {
 		factor = math.Pow(base, exponent)
 	} else if unit != "" {
 		known := map[string]float64{
-			"byte": 1, "bytes": 1, "b": 1, "kilobytes": 1 << 10, "kb": 1 << 10, "kib": 1 << 10, "k": 1 << 10, "megabytes": 1 << 20, "mb": 1 << 20, "mib": 1 << 20, "m": 1 << 20,
-			"gigabytes": 1 << 30, "gb": 1 << 30, "gib": 1 << 30, "g": 1 << 30, "terabytes": 1 << 40, "tb": 1 << 40, "tib": 1 << 40, "t": 1 << 40,
+			"byte": 1, "bytes": 1, "b": 1,
+			"kilobytes": 1 << 10, "kb": 1 << 10, "kib": 1 << 10, "k": 1 << 10,
+			"megabytes": 1 << 20, "mb": 1 << 20, "mib": 1 << 20, "m": 1 << 20,
+			"gigabytes": 1 << 30, "gb": 1 << 30, "gib": 1 << 30, "g": 1 << 30,
+			"terabytes": 1 << 40, "tb": 1 << 40, "tib": 1 << 40, "t": 1 << 40,
 		}
 		if factor = known[unit]; factor == 0 {
 			return 0, fmt.Errorf("%w: %.40q is not a size unit", errBadDescription, unit)

@@ -35,21 +35,36 @@ func TestParse(t *testing.T) {
 		},
 		"nameless.ovf": {DescriptionFormat: "OVF", CPUs: 1, Memory: 256 << 20, Disks: []Disk{{File: "disk.vmdk", Size: 64 << 20, Bus: "ide", Slot: "ide0:0"}}},
 		"esx.vmx": {
-			DescriptionFormat: "VMware", Name: `say "web"`, UUID: "564d1234-5678-9abc-def0-123456789abc", CPUs: 2, Memory: 4 * gib, Firmware: UEFI, OS: "windows2019srv-64",
-			Disks: []Disk{{File: "web.vmdk", Bus: "scsi", Slot: "scsi0:0"}, {File: "/vmfs/volumes/5e/data/web_1.vmdk", Bus: "scsi", Slot: "scsi0:10"}},
-			NICs:  []NIC{{MAC: "00:0c:29:12:34:56", Network: "LAN", Model: "vmxnet3"}}, OmittedFeatures: []string{cd, tpm},
+			DescriptionFormat: "VMware", Name: `say "web"`, UUID: "564d1234-5678-9abc-def0-123456789abc",
+			CPUs: 2, Memory: 4 * gib, Firmware: UEFI, OS: "windows2019srv-64",
+			Disks: []Disk{
+				{File: "web.vmdk", Bus: "scsi", Slot: "scsi0:0"},
+				{File: "/vmfs/volumes/5e/data/web_1.vmdk", Bus: "scsi", Slot: "scsi0:10"},
+			},
+			NICs:            []NIC{{MAC: "00:0c:29:12:34:56", Network: "LAN", Model: "vmxnet3"}},
+			OmittedFeatures: []string{cd, tpm},
 		},
 		"machine.vbox": {
-			DescriptionFormat: "VirtualBox", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 2, Memory: 2 * gib, Firmware: UEFI, OS: "Debian_64",
-			Disks: []Disk{{File: "web.vdi", Bus: "sata", Slot: "sata0:0"}}, NICs: []NIC{{MAC: "08:00:27:8d:5b:0f", Network: "eth0", Model: "82540em"}}, OmittedFeatures: []string{tpm, "shared folders", cd},
+			DescriptionFormat: "VirtualBox", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90",
+			CPUs: 2, Memory: 2 * gib, Firmware: UEFI, OS: "Debian_64",
+			Disks:           []Disk{{File: "web.vdi", Bus: "sata", Slot: "sata0:0"}},
+			NICs:            []NIC{{MAC: "08:00:27:8d:5b:0f", Network: "eth0", Model: "82540em"}},
+			OmittedFeatures: []string{tpm, "shared folders", cd},
 		},
 		"libvirt.xml": {
-			DescriptionFormat: "libvirt", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 2, Memory: 2 * gib, Firmware: UEFI, OS: "http://debian.org/debian/12",
-			Disks: []Disk{{File: "/var/lib/libvirt/images/web.qcow2", Bus: "virtio", Slot: "vda"}}, NICs: []NIC{{MAC: "52:54:00:ab:cd:ef", Network: "br0", Model: "virtio"}}, OmittedFeatures: []string{cd, tpm},
+			DescriptionFormat: "libvirt", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90",
+			CPUs: 2, Memory: 2 * gib, Firmware: UEFI, OS: "http://debian.org/debian/12",
+			Disks:           []Disk{{File: "/var/lib/libvirt/images/web.qcow2", Bus: "virtio", Slot: "vda"}},
+			NICs:            []NIC{{MAC: "52:54:00:ab:cd:ef", Network: "br0", Model: "virtio"}},
+			OmittedFeatures: []string{cd, tpm},
 		},
 		"100.conf": {
 			DescriptionFormat: "Proxmox VE", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 4, Memory: 2 * gib, Firmware: UEFI, OS: "l26",
-			Disks: []Disk{{File: "vm-100-disk-1", Size: 528 << 10, Bus: "virtio", Slot: "virtio1"}, {File: "100/vm-100-disk-0.qcow2", Size: 8 * gib, Bus: "scsi", Slot: "scsi0"}}, BootDisk: 1,
+			Disks: []Disk{
+				{File: "vm-100-disk-1", Size: 528 << 10, Bus: "virtio", Slot: "virtio1"},
+				{File: "100/vm-100-disk-0.qcow2", Size: 8 * gib, Bus: "scsi", Slot: "scsi0"},
+			},
+			BootDisk:        1,
 			NICs:            []NIC{{MAC: "bc:24:11:12:34:56", Network: "vmbr0", Model: "virtio"}, {MAC: "bc:24:11:12:34:57", Network: "vmbr1", Model: "e1000"}},
 			OmittedFeatures: []string{cd, "firewall rules", tpm, omittedSnapshots},
 		},
@@ -88,7 +103,11 @@ func TestParseRefuses(t *testing.T) {
 	}
 	var before, after runtime.MemStats
 	for _, test := range []struct{ name, text, want string }{
-		{"a.ovf", `<!DOCTYPE x [<!ENTITY a "aaaaaaaaaa"><!ENTITY b "&a;&a;&a;&a;">]><Envelope><VirtualSystem><Name>&b;&b;</Name></VirtualSystem></Envelope>`, "entity"},
+		{
+			"a.ovf",
+			`<!DOCTYPE x [<!ENTITY a "aaaaaaaaaa"><!ENTITY b "&a;&a;&a;&a;">]><Envelope><VirtualSystem><Name>&b;&b;</Name></VirtualSystem></Envelope>`,
+			"entity",
+		},
 		{"a.ovf", "<Envelope>" + strings.Repeat("<a>", 500_000), "syntax error"},
 		{"a.ovf", strings.Repeat(" ", maxDescriptionSize+1), "more than 2 MiB"},
 		{"a.ovf", "", "empty"},
@@ -119,7 +138,12 @@ func TestParseRefuses(t *testing.T) {
 
 func TestSanitizeName(t *testing.T) {
 	for name, want := range map[string]string{
-		"Web Server (prod)": "web-server-prod", "büro..alt": "buero.alt", "--": "", strings.Repeat("a", 70): strings.Repeat("a", 63), "../../etc": "etc", "Web_01.local": "web-01.local",
+		"Web Server (prod)":     "web-server-prod",
+		"büro..alt":             "buero.alt",
+		"--":                    "",
+		strings.Repeat("a", 70): strings.Repeat("a", 63),
+		"../../etc":             "etc",
+		"Web_01.local":          "web-01.local",
 	} {
 		if got := SanitizeGuestName(name); got != want {
 			t.Errorf("%q: %q, want %q", name, got, want)
@@ -131,7 +155,8 @@ func TestSanitizeName(t *testing.T) {
 // boots its data disk or lands in the wrong network is worse than a failed import.
 func TestBootDiskAndNetworks(t *testing.T) {
 	disk := func(id string, unit int) string {
-		return fmt.Sprintf("<Item><ResourceType>17</ResourceType><Parent>3</Parent><AddressOnParent>%d</AddressOnParent><HostResource>/file/%s</HostResource></Item>", unit, id)
+		return fmt.Sprintf("<Item><ResourceType>17</ResourceType><Parent>3</Parent><AddressOnParent>%d</AddressOnParent>"+
+			"<HostResource>/file/%s</HostResource></Item>", unit, id)
 	}
 	cpus := func(size string, n int) string {
 		return fmt.Sprintf(`<Item configuration="%s"><ResourceType>3</ResourceType><VirtualQuantity>%d</VirtualQuantity></Item>`, size, n)
@@ -142,11 +167,14 @@ func TestBootDiskAndNetworks(t *testing.T) {
 		"a.xml": {`<domain><vcpu>1</vcpu><devices><disk><source file="data"/><boot order="2"/></disk><disk><source file="system"/><boot order="1"/></disk>
 			<interface><source bridge="br0"/><vlan><tag id="42"/></vlan></interface><interface><link state="down"/></interface></devices></domain>`,
 			"1 system [{ br0 42 false } { unplugged 0 true }]"},
-		"a.vmx": {"config.version=\"8\"\nsata0:3.fileName=\"data\"\nscsi0:0.fileName=\"system\"\nethernet0.present=\"TRUE\"\nethernet0.connectionType=\"hostonly\"\n",
+		"a.vmx": {"config.version=\"8\"\nsata0:3.fileName=\"data\"\nscsi0:0.fileName=\"system\"\n" +
+			"ethernet0.present=\"TRUE\"\nethernet0.connectionType=\"hostonly\"\n",
 			"1 system [{ hostonly 0 true }]"},
-		"a.vbox": {`<VirtualBox><Machine><MediaRegistry><HardDisks><HardDisk uuid="d" location="data"/><HardDisk uuid="s" location="system"/></HardDisks></MediaRegistry>
+		"a.vbox": {`<VirtualBox><Machine>
+			<MediaRegistry><HardDisks><HardDisk uuid="d" location="data"/><HardDisk uuid="s" location="system"/></HardDisks></MediaRegistry>
 			<Hardware><Network><Adapter enabled="true"><InternalNetwork name="lab"/></Adapter></Network></Hardware><StorageControllers><StorageController>
-			<AttachedDevice type="HardDisk" port="1"><Image uuid="d"/></AttachedDevice><AttachedDevice type="HardDisk" port="0"><Image uuid="s"/></AttachedDevice>
+			<AttachedDevice type="HardDisk" port="1"><Image uuid="d"/></AttachedDevice>
+			<AttachedDevice type="HardDisk" port="0"><Image uuid="s"/></AttachedDevice>
 			</StorageController></StorageControllers></Machine></VirtualBox>`, "1 system [{ lab 0 true }]"},
 		"a.ovf": {`<Envelope><References><File id="d" href="data"/><File id="s" href="system"/></References>
 			<DeploymentOptionSection><Configuration id="tiny"/><Configuration id="small" default="true"/><Configuration id="large"/></DeploymentOptionSection>

@@ -120,7 +120,12 @@ func sortInGuestOrder(disks []libvirtDisk) {
 		return numbers
 	}
 	slices.SortStableFunc(disks, func(a, b libvirtDisk) int {
-		return cmp.Or(buses[a.bus()]-buses[b.bus()], slices.Compare(address(a), address(b)), len(a.Target.Dev)-len(b.Target.Dev), cmp.Compare(a.Target.Dev, b.Target.Dev))
+		return cmp.Or(
+			buses[a.bus()]-buses[b.bus()],
+			slices.Compare(address(a), address(b)),
+			len(a.Target.Dev)-len(b.Target.Dev),
+			cmp.Compare(a.Target.Dev, b.Target.Dev),
+		)
 	})
 }
 
@@ -175,7 +180,14 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g SourceGuest, err err
 	if arch := v.OS.Type.Arch; arch != "" && arch != "x86_64" && arch != "i686" {
 		return g, fmt.Errorf("%w: the guest is built for %.20s processors, but this host is x86-64", errBadDescription, arch)
 	}
-	g = SourceGuest{DescriptionFormat: "libvirt", Name: strings.TrimSpace(v.Name), UUID: strings.TrimSpace(v.UUID), OS: v.System.ID, CPUs: parseCount(firstNonEmpty(v.CPUs.Current, v.CPUs.Most)), Firmware: BIOS}
+	g = SourceGuest{
+		DescriptionFormat: "libvirt",
+		Name:              strings.TrimSpace(v.Name),
+		UUID:              strings.TrimSpace(v.UUID),
+		OS:                v.System.ID,
+		CPUs:              parseCount(firstNonEmpty(v.CPUs.Current, v.CPUs.Most)),
+		Firmware:          BIOS,
+	}
 	if g.Memory, err = parseQuantity(v.Memory.Value, v.Memory.Unit, 1<<10); err != nil {
 		return g, err
 	}
@@ -206,7 +218,8 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g SourceGuest, err err
 		}
 		file := firstNonEmpty(d.Source.File, d.Source.Dev, d.Source.Volume)
 		if file == "" {
-			return g, fmt.Errorf("%w: a disk of type %.20q is not in a file (%.80s): copy it to one with qemu-img, and name that", errBadDescription, d.Type, d.Source.Name)
+			return g, fmt.Errorf("%w: a disk of type %.20q is not in a file (%.80s): copy it to one with qemu-img, and name that",
+				errBadDescription, d.Type, d.Source.Name)
 		}
 		if order := parseCount(d.Boot.Order); order > 0 && (first == 0 || order < first) {
 			g.BootDisk, first = len(g.Disks), order

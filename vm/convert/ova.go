@@ -116,7 +116,10 @@ func buildOVF(g SourceGuest, diskFileSizes []int64) []byte {
 	var out stdbytes.Buffer
 	line := func(format string, args ...any) { fmt.Fprintf(&out, format+"\n", args...) }
 	line(`<?xml version="1.0" encoding="UTF-8"?>`)
-	line(`<Envelope xmlns="http://schemas.dmtf.org/ovf/envelope/1" xmlns:ovf="http://schemas.dmtf.org/ovf/envelope/1" xmlns:rasd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_ResourceAllocationSettingData" xmlns:vmw="http://www.vmware.com/schema/ovf" xmlns:vssd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_VirtualSystemSettingData">`)
+	line(`<Envelope xmlns="http://schemas.dmtf.org/ovf/envelope/1" xmlns:ovf="http://schemas.dmtf.org/ovf/envelope/1" ` +
+		`xmlns:rasd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_ResourceAllocationSettingData" ` +
+		`xmlns:vmw="http://www.vmware.com/schema/ovf" ` +
+		`xmlns:vssd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_VirtualSystemSettingData">`)
 	line(`  <References>`)
 	for i, d := range g.Disks {
 		line(`    <File ovf:href="%s" ovf:id="file%d" ovf:size="%d"/>`, escapeXML(d.File), i+1, diskFileSizes[i])
@@ -125,7 +128,8 @@ func buildOVF(g SourceGuest, diskFileSizes []int64) []byte {
 	line(`  <DiskSection>`)
 	line(`    <Info>Virtual disks</Info>`)
 	for i, d := range g.Disks {
-		line(`    <Disk ovf:capacity="%d" ovf:capacityAllocationUnits="byte" ovf:diskId="vmdisk%d" ovf:fileRef="file%d" ovf:format="http://www.vmware.com/interfaces/specifications/vmdk.html#streamOptimized"/>`, d.Size, i+1, i+1)
+		line(`    <Disk ovf:capacity="%d" ovf:capacityAllocationUnits="byte" ovf:diskId="vmdisk%d" ovf:fileRef="file%d" `+
+			`ovf:format="http://www.vmware.com/interfaces/specifications/vmdk.html#streamOptimized"/>`, d.Size, i+1, i+1)
 	}
 	line(`  </DiskSection>`)
 	line(`  <NetworkSection>`)
@@ -150,18 +154,32 @@ func buildOVF(g SourceGuest, diskFileSizes []int64) []byte {
 	line(`    </OperatingSystemSection>`)
 	line(`    <VirtualHardwareSection>`)
 	line(`      <Info>Virtual hardware</Info>`)
-	line(`      <System><vssd:ElementName>Virtual Hardware Family</vssd:ElementName><vssd:InstanceID>0</vssd:InstanceID><vssd:VirtualSystemIdentifier>%s</vssd:VirtualSystemIdentifier><vssd:VirtualSystemType>vmx-10</vssd:VirtualSystemType></System>`, escapeXML(g.Name))
-	line(`      <Item><rasd:AllocationUnits>hertz * 10^6</rasd:AllocationUnits><rasd:Description>Number of virtual CPUs</rasd:Description><rasd:ElementName>%d virtual CPUs</rasd:ElementName><rasd:InstanceID>1</rasd:InstanceID><rasd:ResourceType>3</rasd:ResourceType><rasd:VirtualQuantity>%d</rasd:VirtualQuantity></Item>`, g.CPUs, g.CPUs)
+	line(`      <System><vssd:ElementName>Virtual Hardware Family</vssd:ElementName><vssd:InstanceID>0</vssd:InstanceID>`+
+		`<vssd:VirtualSystemIdentifier>%s</vssd:VirtualSystemIdentifier>`+
+		`<vssd:VirtualSystemType>vmx-10</vssd:VirtualSystemType></System>`, escapeXML(g.Name))
+	line(`      <Item><rasd:AllocationUnits>hertz * 10^6</rasd:AllocationUnits><rasd:Description>Number of virtual CPUs</rasd:Description>`+
+		`<rasd:ElementName>%d virtual CPUs</rasd:ElementName><rasd:InstanceID>1</rasd:InstanceID>`+
+		`<rasd:ResourceType>3</rasd:ResourceType><rasd:VirtualQuantity>%d</rasd:VirtualQuantity></Item>`, g.CPUs, g.CPUs)
 	memory := (g.Memory + 1<<20 - 1) >> 20
-	line(`      <Item><rasd:AllocationUnits>byte * 2^20</rasd:AllocationUnits><rasd:Description>Memory size</rasd:Description><rasd:ElementName>%d MB of memory</rasd:ElementName><rasd:InstanceID>2</rasd:InstanceID><rasd:ResourceType>4</rasd:ResourceType><rasd:VirtualQuantity>%d</rasd:VirtualQuantity></Item>`, memory, memory)
-	line(`      <Item><rasd:Address>0</rasd:Address><rasd:Description>SATA controller</rasd:Description><rasd:ElementName>SATA controller 0</rasd:ElementName><rasd:InstanceID>3</rasd:InstanceID><rasd:ResourceSubType>vmware.sata.ahci</rasd:ResourceSubType><rasd:ResourceType>20</rasd:ResourceType></Item>`)
+	line(`      <Item><rasd:AllocationUnits>byte * 2^20</rasd:AllocationUnits><rasd:Description>Memory size</rasd:Description>`+
+		`<rasd:ElementName>%d MB of memory</rasd:ElementName><rasd:InstanceID>2</rasd:InstanceID>`+
+		`<rasd:ResourceType>4</rasd:ResourceType><rasd:VirtualQuantity>%d</rasd:VirtualQuantity></Item>`, memory, memory)
+	line(`      <Item><rasd:Address>0</rasd:Address><rasd:Description>SATA controller</rasd:Description>` +
+		`<rasd:ElementName>SATA controller 0</rasd:ElementName><rasd:InstanceID>3</rasd:InstanceID>` +
+		`<rasd:ResourceSubType>vmware.sata.ahci</rasd:ResourceSubType><rasd:ResourceType>20</rasd:ResourceType></Item>`)
 	id := 4
 	for i := range g.Disks {
-		line(`      <Item><rasd:AddressOnParent>%d</rasd:AddressOnParent><rasd:ElementName>Hard disk %d</rasd:ElementName><rasd:HostResource>ovf:/disk/vmdisk%d</rasd:HostResource><rasd:InstanceID>%d</rasd:InstanceID><rasd:Parent>3</rasd:Parent><rasd:ResourceType>17</rasd:ResourceType></Item>`, i, i+1, i+1, id)
+		line(`      <Item><rasd:AddressOnParent>%d</rasd:AddressOnParent><rasd:ElementName>Hard disk %d</rasd:ElementName>`+
+			`<rasd:HostResource>ovf:/disk/vmdisk%d</rasd:HostResource><rasd:InstanceID>%d</rasd:InstanceID>`+
+			`<rasd:Parent>3</rasd:Parent><rasd:ResourceType>17</rasd:ResourceType></Item>`, i, i+1, i+1, id)
 		id++
 	}
 	for i, n := range g.NICs {
-		line(`      <Item><rasd:Address>%s</rasd:Address><rasd:AddressOnParent>%d</rasd:AddressOnParent><rasd:AutomaticAllocation>true</rasd:AutomaticAllocation><rasd:Connection>%s</rasd:Connection><rasd:ElementName>Network adapter %d</rasd:ElementName><rasd:InstanceID>%d</rasd:InstanceID><rasd:ResourceSubType>E1000</rasd:ResourceSubType><rasd:ResourceType>10</rasd:ResourceType></Item>`, n.MAC, i+7, escapeXML(n.Network), i+1, id)
+		line(`      <Item><rasd:Address>%s</rasd:Address><rasd:AddressOnParent>%d</rasd:AddressOnParent>`+
+			`<rasd:AutomaticAllocation>true</rasd:AutomaticAllocation><rasd:Connection>%s</rasd:Connection>`+
+			`<rasd:ElementName>Network adapter %d</rasd:ElementName><rasd:InstanceID>%d</rasd:InstanceID>`+
+			`<rasd:ResourceSubType>E1000</rasd:ResourceSubType><rasd:ResourceType>10</rasd:ResourceType></Item>`,
+			n.MAC, i+7, escapeXML(n.Network), i+1, id)
 		id++
 	}
 	line(`      <vmw:Config ovf:required="false" vmw:key="firmware" vmw:value="%s"/>`, map[bool]string{true: "efi", false: "bios"}[g.Firmware == UEFI])

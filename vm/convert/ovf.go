@@ -206,7 +206,8 @@ func (e ovfEnvelope) addHardware(g *SourceGuest, section ovfSection, boot []ovfB
 				return err
 			}
 		case resourceNIC:
-			nic := NIC{MAC: firstNonEmpty(item.Address, item.MAC), Model: strings.TrimLeft(item.SubType, "0123456789")} // oVirt gives the model as a number, which is dropped
+			// oVirt gives the model as a number, which is dropped.
+			nic := NIC{MAC: firstNonEmpty(item.Address, item.MAC), Model: strings.TrimLeft(item.SubType, "0123456789")}
 			if len(item.Connection) > 0 {
 				nic.Network = item.Connection[0]
 			}
@@ -361,7 +362,8 @@ func (e ovfEnvelope) resolveDisk(resource string) (d Disk, err error) {
 				continue
 			}
 			if candidate.Parent != "" {
-				return d, fmt.Errorf("%w: disk %.60q is a differencing disk: remove the guest's snapshots on the source, and export it again", errBadDescription, candidate.ID)
+				return d, fmt.Errorf("%w: disk %.60q is a differencing disk: remove the guest's snapshots on the source, and export it again",
+					errBadDescription, candidate.ID)
 			}
 			// A capacity of the form ${key} refers to an OVF property that is set at deployment.
 			// Use the property's default. A disk with an image file needs no default, because the

@@ -111,7 +111,8 @@ func (c *P2VClient) CopyChangedBlocks(diskCopy *IncrementalDiskCopy, onProgress 
 		if head.Offset < 0 {
 			break
 		}
-		if head.Offset%p2vBlockSize != 0 || head.Offset >= diskCopy.disk.Size || int64(head.Length) != min(p2vBlockSize, diskCopy.disk.Size-head.Offset) || head.EncodedLength > head.Length {
+		if head.Offset%p2vBlockSize != 0 || head.Offset >= diskCopy.disk.Size ||
+			int64(head.Length) != min(p2vBlockSize, diskCopy.disk.Size-head.Offset) || head.EncodedLength > head.Length {
 			return bytes, errors.New("the machine sent a block that does not fit its disk")
 		}
 		if _, err := io.ReadFull(c.in, compressed[:head.EncodedLength]); err != nil {

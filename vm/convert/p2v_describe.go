@@ -57,7 +57,8 @@ func describeMachine() *PhysicalMachine {
 		}
 	}
 	for line := range strings.Lines(readTrimmed("/etc/fstab")) {
-		if line = strings.TrimSpace(line); strings.HasPrefix(line, "/dev/") && !strings.HasPrefix(line, "/dev/mapper/") && !strings.HasPrefix(line, "/dev/disk/by-uuid/") {
+		line = strings.TrimSpace(line)
+		if strings.HasPrefix(line, "/dev/") && !strings.HasPrefix(line, "/dev/mapper/") && !strings.HasPrefix(line, "/dev/disk/by-uuid/") {
 			m.ByPath = append(m.ByPath, line)
 		}
 	}

@@ -63,7 +63,8 @@ func TestCopyPassIsIncremental(t *testing.T) {
 			t.Errorf("pass %d: the copy differs: %v", i, err)
 		}
 	}
-	if _, err := client.CopyChangedBlocks(NewIncrementalDiskCopy(PhysicalDisk{Path: path + "x", Size: size}, to), func(int64, int64) {}); err == nil || !strings.Contains(err.Error(), "no such file") {
+	missing := NewIncrementalDiskCopy(PhysicalDisk{Path: path + "x", Size: size}, to)
+	if _, err := client.CopyChangedBlocks(missing, func(int64, int64) {}); err == nil || !strings.Contains(err.Error(), "no such file") {
 		t.Errorf("missing disk: %v", err)
 	}
 	if m, err := client.DescribeMachine(); err != nil || m.CPUs < 1 || m.Memory < 1<<20 || m.Name == "" {

@@ -29,12 +29,17 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 			values[m[1]] = m[2]
 		}
 	}
-	if values["memory"] == "" && values["cores"] == "" && values["boot"] == "" && values["ostype"] == "" && values["smbios1"] == "" && values["bootdisk"] == "" {
+	if values["memory"] == "" && values["cores"] == "" && values["boot"] == "" &&
+		values["ostype"] == "" && values["smbios1"] == "" && values["bootdisk"] == "" {
 		return g, fmt.Errorf("%w: it is not the .conf file of a Proxmox VE guest", errBadDescription)
 	}
 	g = SourceGuest{
-		DescriptionFormat: "Proxmox VE", Name: values["name"], OS: values["ostype"], CPUs: max(1, parseCount(values["cores"])) * max(1, parseCount(values["sockets"])),
-		Firmware: firstNonEmpty(parseFirmware(values["bios"]), BIOS), RTCUsesLocalTime: values["localtime"] == "1",
+		DescriptionFormat: "Proxmox VE",
+		Name:              values["name"],
+		OS:                values["ostype"],
+		CPUs:              max(1, parseCount(values["cores"])) * max(1, parseCount(values["sockets"])),
+		Firmware:          firstNonEmpty(parseFirmware(values["bios"]), BIOS),
+		RTCUsesLocalTime:  values["localtime"] == "1",
 	}
 	if arch := values["arch"]; arch != "" && arch != "x86_64" {
 		return g, fmt.Errorf("%w: it is a container, or built for %.20s processors", errBadDescription, arch)
@@ -133,10 +138,22 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 // proxmoxOmitted describes the features that are not imported, by configuration key without its
 // trailing number, such as hostpci for hostpci0.
 var proxmoxOmitted = map[string]string{
-	"hostpci": "a passed-through host device", "usb": "a passed-through host device", "tpmstate": "a TPM and the secrets sealed with it", "audio": "a sound card",
-	"serial": "a serial port", "parallel": "a parallel port", "virtiofs": "a shared host directory", "watchdog": "a watchdog", "ivshmem": "shared memory",
-	"args": "its own QEMU arguments", "hookscript": "a hook script", "startup": "its start order", "affinity": "CPU pinning", "hugepages": "huge pages",
-	"cpu": "its CPU model", "vmstate": omittedMemory,
+	"hostpci":    "a passed-through host device",
+	"usb":        "a passed-through host device",
+	"tpmstate":   "a TPM and the secrets sealed with it",
+	"audio":      "a sound card",
+	"serial":     "a serial port",
+	"parallel":   "a parallel port",
+	"virtiofs":   "a shared host directory",
+	"watchdog":   "a watchdog",
+	"ivshmem":    "shared memory",
+	"args":       "its own QEMU arguments",
+	"hookscript": "a hook script",
+	"startup":    "its start order",
+	"affinity":   "CPU pinning",
+	"hugepages":  "huge pages",
+	"cpu":        "its CPU model",
+	"vmstate":    omittedMemory,
 }
 
 // proxmoxOption parses "first,key=value,..." and returns the first item and the value of key.

@@ -94,8 +94,18 @@ func WriteVMDK(ctx context.Context, out io.Writer, source SparseReader, size int
 	}
 	w := &vmdkWriter{Writer: out}
 	head := vmdkHeader{
-		Magic: 0x564d444b, Version: 3, Flags: 1 | 1<<16 | 1<<17, Capacity: uint64(size / sectorSize), Grain: grainSize / sectorSize, Descriptor: 1, DescriptorSize: descriptorSectors,
-		PerTable: grainsPerTable, Directory: directoryAtEnd, Data: firstGrainOffset / sectorSize, Newlines: [4]byte{'\n', ' ', '\r', '\n'}, Compression: 1,
+		Magic:          0x564d444b,
+		Version:        3,
+		Flags:          1 | 1<<16 | 1<<17,
+		Capacity:       uint64(size / sectorSize),
+		Grain:          grainSize / sectorSize,
+		Descriptor:     1,
+		DescriptorSize: descriptorSectors,
+		PerTable:       grainsPerTable,
+		Directory:      directoryAtEnd,
+		Data:           firstGrainOffset / sectorSize,
+		Newlines:       [4]byte{'\n', ' ', '\r', '\n'},
+		Compression:    1,
 	}
 	text := vmdkDescriptor(size, contentID)
 	if err := errors.Join(w.writePadded(head), w.writePadded([]byte(text)), w.pad(firstGrainOffset)); err != nil {

@@ -96,8 +96,11 @@ func TestWriteOVA(t *testing.T) {
 	}
 	want := SourceGuest{
 		DescriptionFormat: "OVF", Name: "web", CPUs: 2, Memory: 2 << 30, Firmware: BIOS, OS: "otherGuest64",
-		Disks: []Disk{{File: "web-disk1.vmdk", Size: 1 << 30, Bus: "sata", Slot: "sata0:0"}, {File: "web-disk2.vmdk", Size: 1 << 20, Bus: "sata", Slot: "sata0:1"}},
-		NICs:  []NIC{{MAC: "52:54:00:12:34:56", Network: "a <b> & c", Model: "e1000"}},
+		Disks: []Disk{
+			{File: "web-disk1.vmdk", Size: 1 << 30, Bus: "sata", Slot: "sata0:0"},
+			{File: "web-disk2.vmdk", Size: 1 << 20, Bus: "sata", Slot: "sata0:1"},
+		},
+		NICs: []NIC{{MAC: "52:54:00:12:34:56", Network: "a <b> & c", Model: "e1000"}},
 	}
 	content := [][]byte{bytes.Repeat([]byte("one"), 1000), []byte("two")}
 	err = WriteOVA(file, want, func(i int, to io.Writer) (int64, error) {
@@ -107,7 +110,8 @@ func TestWriteOVA(t *testing.T) {
 	if err != nil || file.Close() != nil {
 		t.Fatal(err)
 	}
-	if out, err := exec.CommandContext(t.Context(), "tar", "-tf", path).CombinedOutput(); err != nil || string(out) != "web.ovf\nweb.mf\nweb-disk1.vmdk\nweb-disk2.vmdk\n" {
+	members := "web.ovf\nweb.mf\nweb-disk1.vmdk\nweb-disk2.vmdk\n"
+	if out, err := exec.CommandContext(t.Context(), "tar", "-tf", path).CombinedOutput(); err != nil || string(out) != members {
 		t.Errorf("tar lists %s, %v", out, err)
 	}
 	if out, err := exec.CommandContext(t.Context(), "tar", "-xOf", path, "web-disk1.vmdk").Output(); err != nil || !bytes.Equal(out, content[0]) {

@@ -22,9 +22,17 @@ var (
 
 // vmxOmitted describes the devices that are not imported, by key prefix.
 var vmxOmitted = map[string]string{
-	"vtpm": "a TPM and the secrets sealed with it", "usb": "a USB controller", "usb_xhci": "a USB controller", "sound": "a sound card", "floppy": "a floppy drive",
-	"serial": "a serial port", "parallel": "a parallel port", "pcipassthru": "a passed-through host device", "sharedfolder": "a shared folder",
-	"nvdimm": "persistent memory", "vwdt": "a watchdog",
+	"vtpm":         "a TPM and the secrets sealed with it",
+	"usb":          "a USB controller",
+	"usb_xhci":     "a USB controller",
+	"sound":        "a sound card",
+	"floppy":       "a floppy drive",
+	"serial":       "a serial port",
+	"parallel":     "a parallel port",
+	"pcipassthru":  "a passed-through host device",
+	"sharedfolder": "a shared folder",
+	"nvdimm":       "persistent memory",
+	"vwdt":         "a watchdog",
 }
 
 // vmxValues parses VMware's key = "value" lines in the code page that the file declares. Keys are
@@ -75,8 +83,13 @@ func parseVMX(data []byte) (g SourceGuest, err error) {
 	for _, key := range naturalSortedKeys(values) {
 		if m := vmxNIC.FindStringSubmatch(key); m != nil && on(key) {
 			prefix := "ethernet" + m[1]
-			nic := NIC{MAC: firstNonEmpty(values[prefix+".address"], values[prefix+".generatedaddress"]), Network: firstNonEmpty(values[prefix+".networkname"], values[prefix+".connectiontype"]), Model: values[prefix+".virtualdev"]}
-			if nic.Isolated = slices.Contains([]string{"hostonly", "pvn"}, values[prefix+".connectiontype"]); strings.EqualFold(values[prefix+".startconnected"], "false") {
+			nic := NIC{
+				MAC:     firstNonEmpty(values[prefix+".address"], values[prefix+".generatedaddress"]),
+				Network: firstNonEmpty(values[prefix+".networkname"], values[prefix+".connectiontype"]),
+				Model:   values[prefix+".virtualdev"],
+			}
+			nic.Isolated = slices.Contains([]string{"hostonly", "pvn"}, values[prefix+".connectiontype"])
+			if strings.EqualFold(values[prefix+".startconnected"], "false") {
 				nic = nic.unplugged()
 			}
 			g.NICs = append(g.NICs, nic)

@@ -175,9 +175,11 @@ func (t UntrustedImageConverter) checkLayer(ctx context.Context, s SourceImage) 
 	}
 	opening, cancel := scanContext(ctx, 0)
 	defer cancel()
-	if code, err := t.runJSON(opening, s, &info, "info", "-U", "--output=json", sourceArgument); code > 0 && err != nil && !strings.Contains(strings.ToLower(err.Error()), "support") {
+	code, err := t.runJSON(opening, s, &info, "info", "-U", "--output=json", sourceArgument)
+	if code > 0 && err != nil && !strings.Contains(strings.ToLower(err.Error()), "support") {
 		return image, fmt.Errorf("%w (%w)", errDamaged, err)
-	} else if err != nil {
+	}
+	if err != nil {
 		return image, err
 	}
 	ctx, cancel = scanContext(ctx, info.Size)
@@ -257,7 +259,8 @@ func (t UntrustedImageConverter) convert(ctx context.Context, s SourceImage, tar
 	if opensRBD(target) {
 		cache = "none"
 	}
-	_, err := t.runLimited(ctx, &s, &progressParser{onProgress: onProgress}, "convert", "-p", "-n", "-t", cache, "--target-is-zero", "-O", format, sourceArgument, target)
+	_, err := t.runLimited(ctx, &s, &progressParser{onProgress: onProgress},
+		"convert", "-p", "-n", "-t", cache, "--target-is-zero", "-O", format, sourceArgument, target)
 	return err
 }
 
@@ -288,7 +291,8 @@ func (p *progressParser) Write(output []byte) (int, error) {
 // CopyFromNBD writes the contents of the NBD export at socket to a new image at targetPath,
 // replacing any existing file.
 func (t UntrustedImageConverter) CopyFromNBD(ctx context.Context, socket, targetFormat, targetPath string, onProgress func(fraction float64)) error {
-	name, err := json.Marshal(map[string]any{"driver": "raw", "file": map[string]any{"driver": "nbd", "server": map[string]string{"type": "unix", "path": socket}}})
+	export := map[string]any{"driver": "nbd", "server": map[string]string{"type": "unix", "path": socket}}
+	name, err := json.Marshal(map[string]any{"driver": "raw", "file": export})
 	if err != nil {
 		return err
 	}

@@ -83,7 +83,8 @@ func CheckSelfContained(path, format, allowedNBDSocket, allowedExport string) er
 	if err != nil || n.dataFile == "" && (n.backing == "" || n.backing == nbdBackingName(allowedNBDSocket, allowedExport)) {
 		return err
 	}
-	return fmt.Errorf("disk %s: %w, %.200q; if you did not add this reference, the guest's QEMU did: restore a snapshot", path, errForbiddenReference, n.backing+n.dataFile)
+	return fmt.Errorf("disk %s: %w, %.200q; if you did not add this reference, the guest's QEMU did: restore a snapshot",
+		path, errForbiddenReference, n.backing+n.dataFile)
 }
 
 // ReferencedFiles lists the other files that a user-supplied disk needs.

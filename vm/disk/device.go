@@ -75,7 +75,12 @@ func OpenHostBlockDevice(ctx context.Context, path string) (d *HostBlockDevice, 
 	if err != nil {
 		return nil, err
 	}
-	d = &HostBlockDevice{Path: real, Name: strings.TrimSpace(attribute("device/vendor") + " " + attribute("device/model")), Serial: attribute("device/serial"), file: file}
+	d = &HostBlockDevice{
+		Path:   real,
+		Name:   strings.TrimSpace(attribute("device/vendor") + " " + attribute("device/model")),
+		Serial: attribute("device/serial"),
+		file:   file,
+	}
 	if backing := attribute("loop/backing_file"); backing != "" {
 		d.Name = "loop device of " + backing
 	}

@@ -63,7 +63,8 @@ func resolve(file SourceImageFile, format string, parents []SourceImageFile, fin
 			return s, h, &backingError{err}
 		}
 	case h.differencing:
-		return s, h, fmt.Errorf("%w: it is a differencing image: import the guest's .vbox file, or merge it with its parent first (\"Edit Disk\" in Hyper-V)", errBadImage)
+		return s, h, fmt.Errorf("%w: it is a differencing image: import the guest's .vbox file, "+
+			"or merge it with its parent first (\"Edit Disk\" in Hyper-V)", errBadImage)
 	default:
 		return s, h, nil
 	}

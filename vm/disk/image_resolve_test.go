@@ -100,11 +100,14 @@ func TestReferencedFiles(t *testing.T) {
 func TestForbiddenReferences(t *testing.T) {
 	host := hostDir(t)
 	for name, test := range map[string]struct{ make, want string }{
-		"json:":           {`qemu-img create -q -u -f qcow2 -F raw -b "json:{\"driver\":\"file\",\"filename\":\"$H/f\"}" a 1M`, "not a path on this host"},
-		"a protocol":      {"qemu-img create -q -u -f qcow2 -F raw -b nbd:unix:$H/socket a 1M", "not a path on this host"},
-		"a pipe":          {"mkfifo p; qemu-img create -q -u -f qcow2 -F raw -b p a 1M", "not a regular file"},
-		"a data file":     {"qemu-img create -q -f qcow2 -o data_file=d a 1M", "its data is in another file"},
-		"one in the base": {"qemu-img create -q -f qcow2 -o data_file=d b 1M; qemu-img create -q -u -f qcow2 -F qcow2 -b b a 1M", "its data is in another file"},
+		"json:":       {`qemu-img create -q -u -f qcow2 -F raw -b "json:{\"driver\":\"file\",\"filename\":\"$H/f\"}" a 1M`, "not a path on this host"},
+		"a protocol":  {"qemu-img create -q -u -f qcow2 -F raw -b nbd:unix:$H/socket a 1M", "not a path on this host"},
+		"a pipe":      {"mkfifo p; qemu-img create -q -u -f qcow2 -F raw -b p a 1M", "not a regular file"},
+		"a data file": {"qemu-img create -q -f qcow2 -o data_file=d a 1M", "its data is in another file"},
+		"one in the base": {
+			"qemu-img create -q -f qcow2 -o data_file=d b 1M; qemu-img create -q -u -f qcow2 -F qcow2 -b b a 1M",
+			"its data is in another file",
+		},
 		"a nested extent": {`printf '` + descriptor + `RW 2048 SPARSE "embedded"\n' >a`, "names further files"},
 		"a mapped LUN":    {`printf '` + descriptor + `RW 2048 VMFSRDM "embedded"\n' >a`, "type VMFSRDM"},
 		"another parent":  {"qemu-img create -q -f vmdk b 1M; qemu-img create -q -f vmdk -F vmdk -b b a; cp $H/f.vmdk b", "is not the parent"},
@@ -157,9 +160,11 @@ func TestReplacedImage(t *testing.T) {
 func TestDescriptorCodePage(t *testing.T) {
 	dir := hostDir(t)
 	imageShell(t, dir, `mv f Büro€-f001.vmdk; printf LAST >日本.vmdk; truncate -s 1M 日本.vmdk
-		printf '# Disk DescriptorFile\r\nencoding="windows-1252"\r\nCID=12\r\nRW 2048 FLAT "B\374ro\200-f001.vmdk" 0\r\nRW 2048 FLAT "B\374ro\200-f001.vmdk" 0\r\n' >表.vmdk
+		printf '# Disk DescriptorFile\r\nencoding="windows-1252"\r\nCID=12\r\nRW 2048 FLAT "B\374ro\200-f001.vmdk" 0\r\n' >表.vmdk
+		printf 'RW 2048 FLAT "B\374ro\200-f001.vmdk" 0\r\n' >>表.vmdk
 		qemu-img create -q -f vmdk 日本-s001.vmdk 2M; qemu-io -c 'write -P 65 1M 64k' 日本-s001.vmdk
-		printf '# Disk DescriptorFile\nencoding="Shift_JIS"\nparentCID=00000012\nparentFileNameHint="\225\134.vmdk"\nRW 4096 SPARSE "\223\372\226\173-s001.vmdk"\n' >a`)
+		printf '# Disk DescriptorFile\nencoding="Shift_JIS"\nparentCID=00000012\nparentFileNameHint="\225\134.vmdk"\n' >a
+		printf 'RW 4096 SPARSE "\223\372\226\173-s001.vmdk"\n' >>a`)
 	image, err := InspectImage(t.Context(), QEMUImg{}, dir+"/a")
 	if err != nil {
 		t.Fatal(err)

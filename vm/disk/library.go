@@ -208,7 +208,8 @@ func (b *reserveWriter) Write(data []byte) (int, error) {
 		return 0, err
 	}
 	if left < int64(len(data)) {
-		return 0, fmt.Errorf("%w: %s is too full for it: the remaining space is reserved for guests", ErrFreeSpaceReserved, filepath.Dir(filepath.Dir(b.Name())))
+		return 0, fmt.Errorf("%w: %s is too full for it: the remaining space is reserved for guests",
+			ErrFreeSpaceReserved, filepath.Dir(filepath.Dir(b.Name())))
 	}
 	return b.File.Write(data)
 }
@@ -239,8 +240,10 @@ var ErrImageBusy = errors.New("an image of that name is being uploaded or remove
 // Upload stores content as an image, in place of an earlier upload of that name. Like a download, the image is
 // decompressed and may not refer to other files. size is -1 if it is unknown. A failed upload leaves nothing behind.
 func (l *ImageDownloadCache) Upload(ctx context.Context, name string, size int64, content io.Reader) (e DownloadedImage, err error) {
-	if name == "" || len(name) > maxUploadNameBytes || name[0] == '.' || strings.ContainsAny(name, `/\`) || !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl) {
-		return e, fmt.Errorf("%w: upload %.80q: use a file name of at most %d bytes that does not begin with a dot", ErrInvalidRequest, name, maxUploadNameBytes)
+	if name == "" || len(name) > maxUploadNameBytes || name[0] == '.' || strings.ContainsAny(name, `/\`) ||
+		!utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl) {
+		return e, fmt.Errorf("%w: upload %.80q: use a file name of at most %d bytes that does not begin with a dot",
+			ErrInvalidRequest, name, maxUploadNameBytes)
 	}
 	name = strings.ReplaceAll(name, ",", "_") // a comma would separate the options of --disk
 	source := &url.URL{Scheme: "upload", Opaque: url.PathEscape(name)}
@@ -260,7 +263,8 @@ func (l *ImageDownloadCache) Upload(ctx context.Context, name string, size int64
 	defer os.Remove(part)
 	defer os.Remove(part + ".new")
 	if left, err := spaceAboveReserve(dir); err == nil && size > left {
-		return e, fmt.Errorf("%w: upload %s: it has %d MiB, but only %d MiB are free beyond the reserve for guests", ErrFreeSpaceReserved, name, size>>20, max(left, 0)>>20)
+		return e, fmt.Errorf("%w: upload %s: it has %d MiB, but only %d MiB are free beyond the reserve for guests",
+			ErrFreeSpaceReserved, name, size>>20, max(left, 0)>>20)
 	}
 	if err = writeSparseFile(ctx, content, part); err == nil && (sizeOf(part) == 0 || sizeOf(part) < size) {
 		err = fmt.Errorf("%w: the file is empty or incomplete", ErrInvalidRequest)

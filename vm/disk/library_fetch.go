@@ -12,6 +12,7 @@ import (
 	"path"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"time"
 
 	"vmctl/vm/wait"
@@ -207,7 +208,7 @@ func (l *ImageDownloadCache) download(ctx context.Context, u *url.URL, dir strin
 	defer response.Body.Close()
 	switch {
 	case response.StatusCode == http.StatusPartialContent && header.Get("Range") != "":
-		if begins := fmt.Sprintf("bytes %d-", have); len(response.Header.Get("Content-Range")) < len(begins) || response.Header.Get("Content-Range")[:len(begins)] != begins {
+		if !strings.HasPrefix(response.Header.Get("Content-Range"), fmt.Sprintf("bytes %d-", have)) {
 			return errors.Join(errors.New("the server resumed the download at the wrong offset"), file.Truncate(0))
 		}
 	case response.StatusCode == http.StatusOK:

@@ -223,7 +223,8 @@ func TestFetchDecompresses(t *testing.T) {
 			t.Errorf("%s is in %s", name, e.Path)
 		}
 		broken := "broken." + name
-		if _, err := l.Fetch(t.Context(), s.put(broken, content[:len(content)-20], false), "", func(FetchProgress) {}); err == nil || !strings.Contains(err.Error(), "unpack it") {
+		truncated := s.put(broken, content[:len(content)-20], false)
+		if _, err := l.Fetch(t.Context(), truncated, "", func(FetchProgress) {}); err == nil || !strings.Contains(err.Error(), "unpack it") {
 			t.Errorf("%s, truncated: %v", name, err)
 		}
 	}
@@ -232,9 +233,14 @@ func TestFetchDecompresses(t *testing.T) {
 func TestFindChecksum(t *testing.T) {
 	sum := strings.Repeat("ab", 32)
 	for list, want := range map[string]string{
-		sum + "  a.raw\n": "sha256:" + sum, sum + " *./a.raw\n": "sha256:" + sum, "# x\nSHA256 (a.raw) = " + sum + "\n": "sha256:" + sum,
-		sum + "\n": "sha256:" + sum, sum + "  b.raw\n": "", "<html>a.raw</html>": "", strings.Repeat("ab", 64) + "  a.raw": "sha512:" + strings.Repeat("ab", 64),
-		"abcd  a.raw\n": "",
+		sum + "  a.raw\n":                     "sha256:" + sum,
+		sum + " *./a.raw\n":                   "sha256:" + sum,
+		"# x\nSHA256 (a.raw) = " + sum + "\n": "sha256:" + sum,
+		sum + "\n":                            "sha256:" + sum,
+		sum + "  b.raw\n":                     "",
+		"<html>a.raw</html>":                  "",
+		strings.Repeat("ab", 64) + "  a.raw":  "sha512:" + strings.Repeat("ab", 64),
+		"abcd  a.raw\n":                       "",
 	} {
 		if got := findChecksum(list, "a.raw").String(); got != want {
 			t.Errorf("%q: %q", list, got)

@@ -58,7 +58,13 @@ func TestFileServer(t *testing.T) {
 41 40 0:51 / /mnt/nas/tmp rw - tmpfs tmpfs rw
 42 22 0:52 / /mnt/my\040share rw - cifs //nas/vm rw,addr=10.0.0.8,soft
 `
-	for path, want := range map[string]string{"/mnt/nas": "10.0.0.9", "/mnt/nas/a": "10.0.0.9", "/mnt/nas2": "", "/mnt/nas/tmp/a": "", "/mnt/my share/a": "10.0.0.8"} {
+	for path, want := range map[string]string{
+		"/mnt/nas":        "10.0.0.9",
+		"/mnt/nas/a":      "10.0.0.9",
+		"/mnt/nas2":       "",
+		"/mnt/nas/tmp/a":  "",
+		"/mnt/my share/a": "10.0.0.8",
+	} {
 		if got := fileServer(parseMounts(t, mountinfo).Holding(path)); got != want {
 			t.Errorf("%s is on %q, want %q", path, got, want)
 		}

@@ -28,7 +28,9 @@ func (t QEMUImg) ServeNBD(ctx context.Context, path, format, socket string, allo
 	var stderr bytes.Buffer
 	image := []string{"--format=" + format, qemuName(path)}
 	if allowWriters && !IsRBD(path) {
-		image = []string{"--image-opts", fmt.Sprintf("driver=%s,file.driver=%s,file.locking=off,file.filename=%s", format, ProtocolNode(path)["driver"], strings.ReplaceAll(path, ",", ",,"))}
+		escaped := strings.ReplaceAll(path, ",", ",,")
+		options := fmt.Sprintf("driver=%s,file.driver=%s,file.locking=off,file.filename=%s", format, ProtocolNode(path)["driver"], escaped)
+		image = []string{"--image-opts", options}
 	}
 	command := exec.CommandContext(ctx, program, append([]string{"--read-only", "--socket=" + socket}, image...)...)
 	command.Stderr = &stderr

@@ -55,8 +55,11 @@ func probeImage(path string, flush bool) error {
 // IsStorageFailure reports whether err shows that a file's storage has failed, has become read-only or
 // has vanished. A lack of space or of permissions is no such failure.
 func IsStorageFailure(err error) bool {
-	return slices.ContainsFunc([]error{ErrNoAnswer, unix.EIO, unix.EROFS, unix.ENOENT, unix.ENODEV, unix.ENXIO, unix.ESTALE, unix.ENOTCONN, unix.EHOSTDOWN, unix.ETIMEDOUT, unix.EUCLEAN, unix.EBADMSG},
-		func(failure error) bool { return errors.Is(err, failure) })
+	failures := []error{
+		ErrNoAnswer, unix.EIO, unix.EROFS, unix.ENOENT, unix.ENODEV, unix.ENXIO,
+		unix.ESTALE, unix.ENOTCONN, unix.EHOSTDOWN, unix.ETIMEDOUT, unix.EUCLEAN, unix.EBADMSG,
+	}
+	return slices.ContainsFunc(failures, func(failure error) bool { return errors.Is(err, failure) })
 }
 
 // DropPageCache makes the next reads of an image come from its storage. After a failed write, the page

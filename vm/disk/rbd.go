@@ -123,7 +123,8 @@ func (p RBDPool) create(ctx context.Context, path string, size int64, fill func(
 		return fmt.Errorf("the Ceph pool %s is full: %w", p.Name, unix.ENOSPC)
 	}
 	// Fencing needs exclusive-lock. With fast-diff, QEMU finds the image's holes.
-	if err := p.rbd(ctx, nil, "create", p.image(path), "--size", fmt.Sprint(size, "B"), "--image-feature", "layering,exclusive-lock,object-map,fast-diff"); err != nil {
+	const features = "layering,exclusive-lock,object-map,fast-diff"
+	if err := p.rbd(ctx, nil, "create", p.image(path), "--size", fmt.Sprint(size, "B"), "--image-feature", features); err != nil {
 		return err
 	}
 	if err := fill(path); err != nil {
@@ -282,7 +283,8 @@ func (p RBDPool) fence(ctx context.Context, path string, watchers bool) error {
 					return err
 				}
 			}
-			if err := p.rbd(ctx, nil, "lock", "rm", "--rbd-blocklist-on-break-lock=true", "--rbd-blocklist-expire-seconds="+seconds, p.image(path), lock.ID, lock.Locker); err != nil {
+			expiry := "--rbd-blocklist-expire-seconds=" + seconds
+			if err := p.rbd(ctx, nil, "lock", "rm", "--rbd-blocklist-on-break-lock=true", expiry, p.image(path), lock.ID, lock.Locker); err != nil {
 				return err
 			}
 			blocked[lock.Address] = true

@@ -187,7 +187,8 @@ func volumeName(link string) string {
 func (p ThinPool) checkSize(ctx context.Context, size int64) error {
 	volumes, err := p.volumes(ctx)
 	if extent := volumes[p.Name].Extent; extent != 0 && size%extent != 0 {
-		return fmt.Errorf("a volume in %v must be a multiple of %d KiB: first enlarge the disk to %dK with `vmctl vm disk resize`", p, extent>>10, (size/extent+1)*extent>>10)
+		return fmt.Errorf("a volume in %v must be a multiple of %d KiB: first enlarge the disk to %dK with `vmctl vm disk resize`",
+			p, extent>>10, (size/extent+1)*extent>>10)
 	}
 	return err
 }
@@ -210,7 +211,8 @@ func (p ThinPool) create(ctx context.Context, path string, size int64, fill func
 		return err
 	}
 	defer func() { err = errors.Join(err, p.removeLink(context.WithoutCancel(ctx), link)) }() // a no-op after the rename
-	if err := p.change(ctx, "lvcreate", "--yes", "--type", "thin", "--virtualsize", fmt.Sprint(size, "b"), "--name", name, "--thinpool", p.String()); err != nil {
+	virtualSize := fmt.Sprint(size, "b")
+	if err := p.change(ctx, "lvcreate", "--yes", "--type", "thin", "--virtualsize", virtualSize, "--name", name, "--thinpool", p.String()); err != nil {
 		return err
 	}
 	if err := errors.Join(fill(link), Sync(link)); err != nil {

@@ -105,7 +105,8 @@ func grainDirectory(r *io.SectionReader) (table allocationTable, ok bool) {
 	if header == nil || string(header[:4]) != "KDMV" {
 		return table, false
 	}
-	sectors, grain, perTable, directory := littleEndian.Uint64(header[12:]), littleEndian.Uint64(header[20:]), littleEndian.Uint32(header[44:]), littleEndian.Uint64(header[56:])
+	sectors, grain := littleEndian.Uint64(header[12:]), littleEndian.Uint64(header[20:])
+	perTable, directory := littleEndian.Uint32(header[44:]), littleEndian.Uint64(header[56:])
 	if sectors > maxMapped/512 || grain < 8 || grain > 1<<21 || perTable != 512 || directory > uint64(r.Size()/512) {
 		return table, false
 	}

@@ -47,12 +47,14 @@ func TestConvertSkipsLargeHoles(t *testing.T) {
 		if windows, total := source.windows(t.Context()); len(windows) != 4 || total > 300<<20 {
 			t.Fatalf("%v: the windows are %v, with %d bytes", c, windows, total)
 		}
-		if found, err := (UntrustedImageConverter{}).CheckAndMeasure(t.Context(), source); err != nil || found.Size != size || found.DataSize < piece*int64(len(offsets)) {
+		found, err := (UntrustedImageConverter{}).CheckAndMeasure(t.Context(), source)
+		if err != nil || found.Size != size || found.DataSize < piece*int64(len(offsets)) {
 			t.Errorf("%v: Examine returns %+v, %v", c, found, err)
 		}
 		qemu(t, "qemu-img", "create", "-f", c.target, target, fmt.Sprint(size))
 		var progress []float64
-		if err := (UntrustedImageConverter{}).Convert(t.Context(), source, target, c.target, func(part float64) { progress = append(progress, part) }); err != nil {
+		record := func(part float64) { progress = append(progress, part) }
+		if err := (UntrustedImageConverter{}).Convert(t.Context(), source, target, c.target, record); err != nil {
 			t.Fatalf("%v: %v", c, err)
 		}
 		if !slices.IsSorted(progress) || progress[len(progress)-1] != 1 {

@@ -46,7 +46,14 @@ func newBackground(log *slog.Logger) (*background, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create eventfd: %w", err)
 	}
-	return &background{eventFD: fd, log: log, logQueue: make(chan logEntry, 64), resumeRequests: make(chan struct{}, 1), jobs: make(chan func(), 1), unprotectRequests: make(chan unprotectRequest, 1)}, nil
+	return &background{
+		eventFD:           fd,
+		log:               log,
+		logQueue:          make(chan logEntry, 64),
+		resumeRequests:    make(chan struct{}, 1),
+		jobs:              make(chan func(), 1),
+		unprotectRequests: make(chan unprotectRequest, 1),
+	}, nil
 }
 
 // start launches the background goroutines, which run until close.

@@ -62,7 +62,8 @@ func TestLastTick(t *testing.T) {
 		}
 		slices.Sort(late)
 		n := len(late)
-		lines = append(lines, fmt.Sprintf("%-18s %-9s %4d %8s %8s %8s %8s", s.name, s.isolation, n, ms(late[0]), ms(late[n/2]), ms(late[n*99/100]), ms(late[n-1])))
+		lines = append(lines, fmt.Sprintf("%-18s %-9s %4d %8s %8s %8s %8s",
+			s.name, s.isolation, n, ms(late[0]), ms(late[n/2]), ms(late[n*99/100]), ms(late[n-1])))
 		if *deadlineClaim > 0 && late[n-1] > int64(*deadlineClaim) {
 			t.Errorf("the agent was %s: the guest ticked until %v after its deadline", s.name, time.Duration(late[n-1]))
 		}

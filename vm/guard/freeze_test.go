@@ -106,7 +106,9 @@ func TestRevokeKillsAndRecords(t *testing.T) {
 		}, ReasonRevoked, syscall.SIGKILL, ""},
 		{"kill", func(b *fixture) error { return b.client.Kill(b.Context()) }, ReasonKilled, syscall.SIGKILL, ""},
 		{"terminate", func(b *fixture) error { return b.client.Terminate(b.timeoutContext(), time.Minute) }, ReasonTerminated, syscall.SIGTERM, ""},
-		{"terminate deaf", func(b *fixture) error { return b.client.Terminate(b.timeoutContext(), 50*time.Millisecond) }, ReasonTerminated, syscall.SIGKILL, "FAKE_DEAF=1"},
+		{"terminate deaf", func(b *fixture) error {
+			return b.client.Terminate(b.timeoutContext(), 50*time.Millisecond)
+		}, ReasonTerminated, syscall.SIGKILL, "FAKE_DEAF=1"},
 		{"terminate frozen", func(b *fixture) error {
 			b.expireIn(200 * time.Millisecond)
 			b.waitStopped()

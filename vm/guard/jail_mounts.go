@@ -13,7 +13,11 @@ import (
 )
 
 // systemPaths are mounted into every jail because programs need them. Only root can modify them.
-var systemPaths = []string{"/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc", "/sys/devices/system", "/sys/module", "/dev/null", "/dev/zero", "/dev/random", "/dev/urandom"}
+var systemPaths = []string{
+	"/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc",
+	"/sys/devices/system", "/sys/module",
+	"/dev/null", "/dev/zero", "/dev/random", "/dev/urandom",
+}
 
 // configDir is hidden from jails because it may contain passwords.
 const configDir = "/etc/vmctl"

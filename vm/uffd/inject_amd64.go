@@ -122,7 +122,8 @@ func syscallInstruction(pid int) (uint64, error) {
 		return 0, errors.New("the process has no vDSO")
 	}
 	code := make([]byte, areas[i].end-areas[i].start)
-	n, err := unix.ProcessVMReadv(pid, []unix.Iovec{{Base: &code[0], Len: uint64(len(code))}}, []unix.RemoteIovec{{Base: uintptr(areas[i].start), Len: len(code)}}, 0)
+	remote := []unix.RemoteIovec{{Base: uintptr(areas[i].start), Len: len(code)}}
+	n, err := unix.ProcessVMReadv(pid, []unix.Iovec{{Base: &code[0], Len: uint64(len(code))}}, remote, 0)
 	if err != nil {
 		return 0, os.NewSyscallError("process_vm_readv", err)
 	}

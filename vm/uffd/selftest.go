@@ -119,7 +119,8 @@ func selfTest(mode WriteFaultMode) (err error) {
 	// Make the second 2 MiB of the region a huge page, if one is available.
 	p.ram[chunkSize] = 1
 	huge := unix.Madvise(p.ram[chunkSize:], unix.MADV_COLLAPSE) == nil
-	if p.tracker, err = TrackDirtyPages(DirtyTrackingTarget{PID: os.Getpid(), RAMPath: fmt.Sprintf("/proc/self/fd/%d", fd), Mode: mode, UserfaultFD: descriptor}); err != nil {
+	target := DirtyTrackingTarget{PID: os.Getpid(), RAMPath: fmt.Sprintf("/proc/self/fd/%d", fd), Mode: mode, UserfaultFD: descriptor}
+	if p.tracker, err = TrackDirtyPages(target); err != nil {
 		return err
 	}
 	p.tracker.huge = huge && mode == Async
@@ -192,7 +193,8 @@ func mapAligned(file *os.File, size int) (ram []byte, unmap func(), err error) {
 	}
 	unmap = func() { _ = unix.Munmap(reserved) }
 	ram = reserved[-uintptr(unsafe.Pointer(&reserved[0]))%chunkSize:][:size:size]
-	if _, err := unix.MmapPtr(int(file.Fd()), 0, unsafe.Pointer(&ram[0]), uintptr(size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_FIXED); err != nil {
+	const protection, flags = unix.PROT_READ | unix.PROT_WRITE, unix.MAP_SHARED | unix.MAP_FIXED
+	if _, err := unix.MmapPtr(int(file.Fd()), 0, unsafe.Pointer(&ram[0]), uintptr(size), protection, flags); err != nil {
 		unmap()
 		return nil, nil, os.NewSyscallError("mmap", err)
 	}

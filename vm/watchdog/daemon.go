@@ -62,8 +62,14 @@ type report struct {
 
 func newDaemon(c DaemonConfig) *daemon {
 	return &daemon{
-		config: c, reports: make(chan report), added: make(chan *guard.Client), stateRequests: make(chan chan DaemonState), agentDeltas: make(chan int), leases: make(chan time.Duration),
-		guests: map[int]guestState{}, idByLaunch: map[string]int{},
+		config:        c,
+		reports:       make(chan report),
+		added:         make(chan *guard.Client),
+		stateRequests: make(chan chan DaemonState),
+		agentDeltas:   make(chan int),
+		leases:        make(chan time.Duration),
+		guests:        map[int]guestState{},
+		idByLaunch:    map[string]int{},
 		// Assume a 1 s timeout until the device reports its own.
 		timing: computeTiming(time.Second, c.GuestStopTimeout, 0),
 	}
@@ -198,7 +204,14 @@ func (d *daemon) addGuest(ctx context.Context, c *guard.Client) {
 }
 
 func (d *daemon) state() DaemonState {
-	s := DaemonState{Device: d.config.Device, Armed: d.device != nil, Guests: len(d.guests), Feeds: d.feeds, Failure: d.lastError, ShortestLeaseSeconds: d.shortestLease.Seconds()}
+	s := DaemonState{
+		Device:               d.config.Device,
+		Armed:                d.device != nil,
+		Guests:               len(d.guests),
+		Feeds:                d.feeds,
+		Failure:              d.lastError,
+		ShortestLeaseSeconds: d.shortestLease.Seconds(),
+	}
 	if d.device != nil {
 		s.TimeoutSeconds, s.LateSeconds = float64(d.timing.timeout)/1e9, float64(d.timing.late)/1e9
 		s.NoWayOut = !d.device.CanDisarm()

@@ -167,7 +167,13 @@ func newFixture(t *testing.T) *fixture {
 	b := &fixture{T: t, dir: dir, device: &fakeDevice{timeout: time.Second}, exited: make(chan error, 1)}
 	ctx, cancel := context.WithCancel(context.Background())
 	b.shutdown = cancel
-	config := DaemonConfig{Device: "fake", Socket: filepath.Join(dir, "keeper"), GuestStopTimeout: stopTimeout, Open: b.device.Open, Log: slog.New(slog.DiscardHandler)}
+	config := DaemonConfig{
+		Device:           "fake",
+		Socket:           filepath.Join(dir, "keeper"),
+		GuestStopTimeout: stopTimeout,
+		Open:             b.device.Open,
+		Log:              slog.New(slog.DiscardHandler),
+	}
 	listener, err := listen(config.Socket)
 	if err != nil {
 		t.Fatal(err)

@@ -42,7 +42,11 @@ func TestFeedDeadline(t *testing.T) {
 		{"nobody", nil, guard.NoLeaseDeadline, false},
 		{"no lease", map[int]guestState{1: {deadline: guard.NoLeaseDeadline}}, guard.NoLeaseDeadline, false},
 		{"a lease", map[int]guestState{1: {deadline: 9 * second}}, 9*second - early, true},
-		{"the earliest counts", map[int]guestState{1: {deadline: 9 * second}, 2: {deadline: 8 * second}, 3: {deadline: guard.NoLeaseDeadline}}, 8*second - early, true},
+		{
+			"the earliest counts",
+			map[int]guestState{1: {deadline: 9 * second}, 2: {deadline: 8 * second}, 3: {deadline: guard.NoLeaseDeadline}},
+			8*second - early, true,
+		},
 		{"stopped", map[int]guestState{1: {deadline: 9 * second, stoppedAt: 10 * second}}, 10*second + int64(stoppedValidity), true},
 		{"stopped long ago", map[int]guestState{1: {deadline: 9 * second, stoppedAt: 2 * second}}, 9*second - early, true},
 		{"one stopped, one not", map[int]guestState{1: {deadline: 9 * second, stoppedAt: 10 * second}, 2: {deadline: 9 * second}}, 9*second - early, true},

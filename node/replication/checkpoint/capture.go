@@ -90,11 +90,37 @@ func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (
 	}
 	p.protectColdPages(captured.memory)
 	p.copy.Buffer().FreeUnused(bufferSize(p.config.RAMSize))
-	p.log.Debug("checkpoint", "sequence", captured.Sequence, "pause", captured.pause, "stop", captured.pausedAt.Sub(captured.requestedAt), "memory", captured.memory.Duration,
-		"devices", captured.deviceTime, "continue", captured.resumeTime, "send", sent.WriteTime, "acknowledge", sent.Duration-sent.WriteTime, "read", captured.memory.PagesRead, "pages", sent.Pages, "patched", sent.Patched, "bytes", sent.Bytes+uint64(sent.DeviceStateBytes))
-	return Stats{Sequence: captured.Sequence, Time: captured.pausedAt, PrepareTime: max(captured.requestedAt.Sub(began)-sent.PrecopyTime, 0), Throttled: captured.throttled, rates: captured.rates, Pause: captured.pause, Full: sent.Full, PagesCopiedInPause: captured.memory.PagesChanged,
-		Bytes: int64(sent.Bytes) + int64(sent.DeviceStateBytes), SendTime: sent.Duration, RateLimitWait: sent.RateLimitWait, SlowdownTime: captured.slowdownTime,
-		PageBytes: int64(sent.Pages+sent.Patched) * memory.PageSize, Rate: sent.Rate}, nil
+	p.log.Debug(
+		"checkpoint",
+		"sequence", captured.Sequence,
+		"pause", captured.pause,
+		"stop", captured.pausedAt.Sub(captured.requestedAt),
+		"memory", captured.memory.Duration,
+		"devices", captured.deviceTime,
+		"continue", captured.resumeTime,
+		"send", sent.WriteTime,
+		"acknowledge", sent.Duration-sent.WriteTime,
+		"read", captured.memory.PagesRead,
+		"pages", sent.Pages,
+		"patched", sent.Patched,
+		"bytes", sent.Bytes+uint64(sent.DeviceStateBytes),
+	)
+	return Stats{
+		Sequence:           captured.Sequence,
+		Time:               captured.pausedAt,
+		PrepareTime:        max(captured.requestedAt.Sub(began)-sent.PrecopyTime, 0),
+		Throttled:          captured.throttled,
+		rates:              captured.rates,
+		Pause:              captured.pause,
+		Full:               sent.Full,
+		PagesCopiedInPause: captured.memory.PagesChanged,
+		Bytes:              int64(sent.Bytes) + int64(sent.DeviceStateBytes),
+		SendTime:           sent.Duration,
+		RateLimitWait:      sent.RateLimitWait,
+		SlowdownTime:       captured.slowdownTime,
+		PageBytes:          int64(sent.Pages+sent.Patched) * memory.PageSize,
+		Rate:               sent.Rate,
+	}, nil
 }
 
 // captureCheckpoint runs pre-copy, assigns a sequence number and captures the guest. If output is waiting, it may

@@ -56,7 +56,8 @@ func TestCutAtEveryChange(t *testing.T) {
 			}
 		}
 	})
-	t.Logf("%d crash points, %d of them syncs and renames; one process crash at each, and %d power cuts", points.Load(), syncs.Load(), points.Load()*int64(*cutsPerPoint))
+	t.Logf("%d crash points, %d of them syncs and renames; one process crash at each, and %d power cuts",
+		points.Load(), syncs.Load(), points.Load()*int64(*cutsPerPoint))
 	if syncs.Load() < 60 && *cutEnding == "" {
 		t.Errorf("only %d syncs and renames: the fault injector misses them", syncs.Load())
 	}
@@ -217,7 +218,8 @@ func (c *cut) checkPowerCut(seed uint64) {
 		err = c.checkReprotect(other)
 	}
 	if err != nil {
-		t.Errorf("%s, power cut with seed %d: %v\nchanges: %s", c.description, seed, err, strings.Join(c.p.ChangeDescriptions()[max(len(c.p.ChangeDescriptions())-40, 0):], ", "))
+		changes := c.p.ChangeDescriptions()
+		t.Errorf("%s, power cut with seed %d: %v\nchanges: %s", c.description, seed, err, strings.Join(changes[max(len(changes)-40, 0):], ", "))
 	}
 	must(t, errors.Join(os.RemoveAll(root), os.RemoveAll(other), os.RemoveAll(other+"-ram"), os.RemoveAll(root+"-ram")))
 }
@@ -258,7 +260,8 @@ func (c *cut) checkAfterReboot(s *Replica) error {
 	case c.invalidated && status.Sequence != 0:
 		return errors.New("a void checkpoint is there")
 	}
-	if _, err := s.Promote(c.t.Context(), 19); !errors.Is(err, replica.ErrMemoryAbsent) && !errors.Is(err, replica.ErrNoCheckpoint) && !errors.Is(err, replica.ErrInvalidated) {
+	if _, err := s.Promote(c.t.Context(), 19); !errors.Is(err, replica.ErrMemoryAbsent) &&
+		!errors.Is(err, replica.ErrNoCheckpoint) && !errors.Is(err, replica.ErrInvalidated) {
 		return fmt.Errorf("taken over without its memory: %v", err)
 	}
 	if err := s.PromoteDisks(c.t.Context(), 20); err != nil {

@@ -60,8 +60,15 @@ func newOrphanedGuest(t *testing.T) *orphanedGuest {
 	must(t, errors.Join(err, ram.Close()))
 	g.RealQEMU = qmptest.StartRealQEMU(t, dir, g.image)
 	g.config = mirrorConfig(shortReconnectQEMU{g.RealQEMU}, dir, orphanedDiskSize)
-	g.peer, err = OpenReplica(t.Context(), ReplicaConfig{UUID: "g", Epoch: 1, Dir: filepath.Join(dir, "replica"), RAMDir: filepath.Join(dir, "replica-ram"),
-		Disks: []DiskImage{{Name: "disk", Path: filepath.Join(dir, "replica.raw"), Size: orphanedDiskSize}}, MaxRAM: func() int64 { return testRAMSize }, Log: slog.New(slog.DiscardHandler)})
+	g.peer, err = OpenReplica(t.Context(), ReplicaConfig{
+		UUID:   "g",
+		Epoch:  1,
+		Dir:    filepath.Join(dir, "replica"),
+		RAMDir: filepath.Join(dir, "replica-ram"),
+		Disks:  []DiskImage{{Name: "disk", Path: filepath.Join(dir, "replica.raw"), Size: orphanedDiskSize}},
+		MaxRAM: func() int64 { return testRAMSize },
+		Log:    slog.New(slog.DiscardHandler),
+	})
 	must(t, err)
 	t.Cleanup(func() { must(t, g.peer.Close()) })
 	return g
@@ -104,7 +111,8 @@ func (g *orphanedGuest) protectOnce(p *Protector, until func() bool) error {
 		}
 	}
 	go func() {
-		result <- p.ReplicateOverLink(ctx, dial(g.peer.ReceiveDiskWrites), dial(g.peer.ReceiveCheckpoints), func() time.Duration { return 50 * time.Millisecond })
+		interval := func() time.Duration { return 50 * time.Millisecond }
+		result <- p.ReplicateOverLink(ctx, dial(g.peer.ReceiveDiskWrites), dial(g.peer.ReceiveCheckpoints), interval)
 	}()
 	for deadline := time.Now().Add(30 * time.Second); !until(); {
 		select {

@@ -107,9 +107,11 @@ func describeStrain(r Stats, err error, pause, cost, interval time.Duration, bud
 		return fmt.Sprintf("the checkpoint interval is lengthened to %v: each checkpoint pauses the guest for %v%s, and pauses may take %.0f %% of its time",
 			actualInterval.Round(100*time.Millisecond), pause.Round(time.Millisecond), detail, 100*share)
 	case r.SendTime < cost/2:
-		return fmt.Sprintf("the checkpoint interval is lengthened to %v: this host needs that long to write out the guest's disks and to read its dirty pages", actualInterval.Round(100*time.Millisecond))
+		return fmt.Sprintf("the checkpoint interval is lengthened to %v: this host needs that long to write out the guest's disks and to read its dirty pages",
+			actualInterval.Round(100*time.Millisecond))
 	}
-	return fmt.Sprintf("the checkpoint interval is lengthened to %v: the guest dirties %.0f MB between two checkpoints, and the link and the replica's host take %.0f MB/s",
+	return fmt.Sprintf("the checkpoint interval is lengthened to %v: the guest dirties %.0f MB between two checkpoints, "+
+		"and the link and the replica's host take %.0f MB/s",
 		max(actualInterval, r.SendTime).Round(100*time.Millisecond), float64(r.PageBytes)/1e6, float64(r.PageBytes)/1e6/r.SendTime.Seconds())
 }
 

@@ -86,7 +86,8 @@ func (p *Protector) pauseAndCapture(ctx context.Context, captured *capturedState
 			expired, endErr := p.resumeGuest(ctx, captured)
 			p.resumedAt = time.Now()
 			if !captured.requestedAt.IsZero() { // otherwise the capture failed before it paused the guest
-				captured.pause = p.resumedAt.Sub(captured.requestedAt) // measured from the request, because QEMU stops the vCPUs before it flushes the disks and replies
+				// Measured from the request, because QEMU stops the vCPUs before it flushes the disks and replies.
+				captured.pause = p.resumedAt.Sub(captured.requestedAt)
 			}
 			if err == nil && endErr == nil && expired && !early {
 				endErr = errPauseExpired

@@ -65,7 +65,8 @@ func TestHungPauseDelaysOthersOnlyBriefly(t *testing.T) {
 // extended to slow it down.
 func TestSlowdownReleasesThePauseSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := &Protector{config: ProtectorConfig{PauseSerializer: NewGuestPauseSerializer(2), MigrationThrottle: func() MigrationThrottle { return MigrationThrottle{Slowdown: 0.5} }}, resumedAt: time.Now()}
+		throttle := func() MigrationThrottle { return MigrationThrottle{Slowdown: 0.5} }
+		p := &Protector{config: ProtectorConfig{PauseSerializer: NewGuestPauseSerializer(2), MigrationThrottle: throttle}, resumedAt: time.Now()}
 		time.Sleep(time.Second)
 		slowed := capturedState{wasRunning: true, requestedAt: time.Now(), releaseSlot: p.config.PauseSerializer.acquire(t.Context())}
 		var other sync.WaitGroup
@@ -106,7 +107,8 @@ func TestHeavyGuestYieldsOnlyToOtherGuests(t *testing.T) {
 	if pauses.shouldYield(&checkpointTiming{}, true, now) {
 		t.Error("a light guest yields")
 	}
-	if withLightGuest, later := intervalAfter(0), intervalAfter(2*yieldPeriod); alone > budget.Latency || withLightGuest != 20*pauseDivisor*time.Millisecond || later != alone {
+	withLightGuest, later := intervalAfter(0), intervalAfter(2*yieldPeriod)
+	if alone > budget.Latency || withLightGuest != 20*pauseDivisor*time.Millisecond || later != alone {
 		t.Errorf("interval alone %v, with a light guest %v, after that guest went idle %v", alone, withLightGuest, later)
 	}
 }

@@ -180,7 +180,8 @@ func (m *powerCutRun) start(outdated bool) {
 	go func() {
 		defer close(m.done)
 		for ctx.Err() == nil { // reconnect as the real agent does
-			_ = m.protector.ReplicateOverLink(ctx, m.dial((*Replica).ReceiveDiskWrites), m.dial((*Replica).ReceiveCheckpoints), func() time.Duration { return 8 * time.Millisecond })
+			interval := func() time.Duration { return 8 * time.Millisecond }
+			_ = m.protector.ReplicateOverLink(ctx, m.dial((*Replica).ReceiveDiskWrites), m.dial((*Replica).ReceiveCheckpoints), interval)
 			_ = m.degrade(ctx)
 			select {
 			case <-time.After(5 * time.Millisecond):

@@ -208,7 +208,8 @@ func (p *Protector) precopy(ctx context.Context, captured *capturedState) error 
 			continue
 		}
 		sending, captured.rates = time.Since(began), rates{float64(remaining*memory.PageSize) / took, float64(stats.PagesChanged*memory.PageSize) / took}
-		if time.Since(started) > maxStallTime && remaining > stats.PagesChanged/2 { // explain the delay now, because the checkpoint may take minutes to complete
+		if time.Since(started) > maxStallTime && remaining > stats.PagesChanged/2 {
+			// Explain the delay now, because the checkpoint may take minutes to complete.
 			p.setStrain(describeDelay(c.throttle, captured.rates))
 		}
 	}
@@ -262,7 +263,8 @@ func (p *Protector) pass(ctx context.Context, level bufferLevel, outdated bool) 
 			if p.sender.FallBackToFullImage() {
 				continue
 			}
-			return sum, flushed, fmt.Errorf("%w: the replica's host runs an older vmctl, for which this host must buffer all dirty pages, and %d MiB are not enough", errNoMemory, limit>>20)
+			return sum, flushed, fmt.Errorf("%w: the replica's host runs an older vmctl, for which this host must buffer all dirty pages, "+
+				"and %d MiB are not enough", errNoMemory, limit>>20)
 		}
 		if err := p.sender.SendPreCopy(ctx, replica.OutgoingCheckpoint{Outdated: outdated}); err != nil {
 			return sum, flushed, err

@@ -77,10 +77,12 @@ func TestStrainNamesItsCause(t *testing.T) {
 	var unbuffered OutputBufferingBudget
 	for want, got := range map[string]string{
 		"to 4s: each checkpoint pauses the guest for 200ms to hash": describeStrain(Stats{}, nil, 200*ms, 300*ms, interval, unbuffered, true),
-		"dirties 300 MB between two checkpoints":                    describeStrain(Stats{PageBytes: 300e6, SendTime: 3000 * ms}, nil, 10*ms, 3000*ms, interval, unbuffered, false),
-		"throttled by 25 % before each checkpoint: it dirties 9":    describeStrain(Stats{Throttled: 0.25, rates: rates{9e6, 8e6}}, nil, ms, ms, interval, unbuffered, false),
-		"skipped: the guest would be paused for more than 2s":       describeStrain(Stats{}, wrapped(errPauseExpired), ms, ms, interval, unbuffered, false),
-		"skipped: the guest dirties its memory faster":              describeStrain(Stats{}, wrapped(errTooBusy), ms, ms, interval, unbuffered, false),
+		"dirties 300 MB between two checkpoints": describeStrain(
+			Stats{PageBytes: 300e6, SendTime: 3000 * ms}, nil, 10*ms, 3000*ms, interval, unbuffered, false),
+		"throttled by 25 % before each checkpoint: it dirties 9": describeStrain(
+			Stats{Throttled: 0.25, rates: rates{9e6, 8e6}}, nil, ms, ms, interval, unbuffered, false),
+		"skipped: the guest would be paused for more than 2s": describeStrain(Stats{}, wrapped(errPauseExpired), ms, ms, interval, unbuffered, false),
+		"skipped: the guest dirties its memory faster":        describeStrain(Stats{}, wrapped(errTooBusy), ms, ms, interval, unbuffered, false),
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("%q lacks %q", got, want)

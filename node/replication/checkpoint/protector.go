@@ -203,7 +203,17 @@ type Protector struct {
 // NewProtector opens the guest's memory and starts serving the disk mirrors. Call StartDiskMirrors to
 // connect QEMU to them.
 func NewProtector(config ProtectorConfig) (_ *Protector, err error) {
-	p := &Protector{config: config, log: config.Log.With("guest", config.UUID), replicatorErr: make(chan error, 1), mirrorErr: make(chan error, 1), switchovers: make(chan switchoverRequest), invalidations: make(chan invalidateRequest), tasks: make(chan loopTask), captureLock: make(chan struct{}, 1), closed: make(chan struct{})}
+	p := &Protector{
+		config:        config,
+		log:           config.Log.With("guest", config.UUID),
+		replicatorErr: make(chan error, 1),
+		mirrorErr:     make(chan error, 1),
+		switchovers:   make(chan switchoverRequest),
+		invalidations: make(chan invalidateRequest),
+		tasks:         make(chan loopTask),
+		captureLock:   make(chan struct{}, 1),
+		closed:        make(chan struct{}),
+	}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, p.closeMemory())
@@ -231,8 +241,15 @@ func NewProtector(config ProtectorConfig) (_ *Protector, err error) {
 func (p *Protector) serveDisks(ctx context.Context) (err error) {
 	config := p.config
 	options := mirror.Options{
-		Guest: config.UUID, Epoch: config.Epoch, Disks: config.replicatorDisks(), Outdated: config.Outdated,
-		ResyncBitmapFile: config.ResyncBitmapFile, RateLimit: config.ResyncRate, MarkReplicaOutdated: config.MarkReplicaOutdated, MarkReplicaInSync: p.onDisksSynced, AckTimeout: config.ackDeadline,
+		Guest:               config.UUID,
+		Epoch:               config.Epoch,
+		Disks:               config.replicatorDisks(),
+		Outdated:            config.Outdated,
+		ResyncBitmapFile:    config.ResyncBitmapFile,
+		RateLimit:           config.ResyncRate,
+		MarkReplicaOutdated: config.MarkReplicaOutdated,
+		MarkReplicaInSync:   p.onDisksSynced,
+		AckTimeout:          config.ackDeadline,
 	}
 	options.MayDeferFlush, options.HasCheckpoints, options.OnFlush = config.MayDeferFlush, config.IsPausedForCheckpoints, p.startWriteBack
 	if config.Discarder != nil {

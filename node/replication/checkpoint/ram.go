@@ -23,7 +23,14 @@ func (p *Protector) openMemory() (err error) {
 		return err
 	}
 	p.sender, err = replica.NewSender(replica.SenderConfig{
-		Epoch: p.config.Epoch, SpecHash: p.config.SpecHash, RAMCopier: p.copy, Sequencer: counter, BandwidthArbiter: p.config.BandwidthArbiter, Rate: func() int64 { return p.pace().Rate }, Log: p.config.Log, AckTimeout: cmp.Or(p.config.testAckTimeout, ackTimeout),
+		Epoch:            p.config.Epoch,
+		SpecHash:         p.config.SpecHash,
+		RAMCopier:        p.copy,
+		Sequencer:        counter,
+		BandwidthArbiter: p.config.BandwidthArbiter,
+		Rate:             func() int64 { return p.pace().Rate },
+		Log:              p.config.Log,
+		AckTimeout:       cmp.Or(p.config.testAckTimeout, ackTimeout),
 	})
 	p.lastPrecopy.changed = unknownPages
 	return err

@@ -89,8 +89,18 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 		fresh = fresh || disk.WasCreatedByOpen()
 		paths = append(paths, d.Path)
 	}
-	rc := replica.Config{Dir: config.Dir, RAMDir: config.RAMDir, Name: config.UUID, MaxRAM: config.MaxRAM, DiskPaths: paths, Log: config.Log, Files: config.files, BootID: config.BootID,
-		SpareMemory: config.SpareMemory, OnEvent: config.OnEvent}
+	rc := replica.Config{
+		Dir:         config.Dir,
+		RAMDir:      config.RAMDir,
+		Name:        config.UUID,
+		MaxRAM:      config.MaxRAM,
+		DiskPaths:   paths,
+		Log:         config.Log,
+		Files:       config.files,
+		BootID:      config.BootID,
+		SpareMemory: config.SpareMemory,
+		OnEvent:     config.OnEvent,
+	}
 	if len(r.disks) > 0 {
 		if err := config.files.MakeDir(config.Dir); err != nil {
 			return nil, fmt.Errorf("open the replica: %w", err)
@@ -108,8 +118,16 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 			return nil, fmt.Errorf("open the replica: %w", err)
 		}
 		r.receiver = mirror.NewReceiver(mirror.ReceiverOptions{
-			OnResynced: resynced,
-			Guest:      config.UUID, Epoch: config.Epoch, Disks: r.disks, StateFile: r.identity, Ledger: config.Ledger, MaxResyncUndoBytes: config.MaxResyncUndoBytes, OwnerSilentSince: config.OwnerSilentSince, OwnerLastSeen: config.OwnerLastSeen, OnEvent: config.OnEvent,
+			OnResynced:         resynced,
+			Guest:              config.UUID,
+			Epoch:              config.Epoch,
+			Disks:              r.disks,
+			StateFile:          r.identity,
+			Ledger:             config.Ledger,
+			MaxResyncUndoBytes: config.MaxResyncUndoBytes,
+			OwnerSilentSince:   config.OwnerSilentSince,
+			OwnerLastSeen:      config.OwnerLastSeen,
+			OnEvent:            config.OnEvent,
 		}, config.Log)
 		if err := r.receiver.RecoverPreResyncUndoLogs(); err != nil {
 			return nil, fmt.Errorf("open the replica: %w", err)
@@ -123,7 +141,8 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 // IsReplicaDamaged reports whether OpenReplica failed because of the contents of the replica's
 // files, in which case retrying cannot help.
 func IsReplicaDamaged(err error) bool {
-	return errors.Is(err, undo.ErrWrongDiskSize) || errors.Is(err, undo.ErrDamaged) || errors.Is(err, undo.ErrNoSuchMarker) || errors.Is(err, replica.ErrRecordDamaged)
+	return errors.Is(err, undo.ErrWrongDiskSize) || errors.Is(err, undo.ErrDamaged) ||
+		errors.Is(err, undo.ErrNoSuchMarker) || errors.Is(err, replica.ErrRecordDamaged)
 }
 
 // openDisk opens a disk, growing it first if necessary. Growing preserves the current content and
@@ -415,7 +434,8 @@ func (r *Replica) retain() (resynced func() error, err error) {
 	}
 	for name, disk := range r.disks {
 		if path := retention.LogPath(name); path != "" {
-			if err := disk.StartDivergedBlockLog(undo.DivergedBlockLogOptions{Path: path, Limit: retention.Limit(disk.Size()), OnLogFailure: retention.OnLogFailure}); err != nil {
+			options := undo.DivergedBlockLogOptions{Path: path, Limit: retention.Limit(disk.Size()), OnLogFailure: retention.OnLogFailure}
+			if err := disk.StartDivergedBlockLog(options); err != nil {
 				return nil, err
 			}
 		}

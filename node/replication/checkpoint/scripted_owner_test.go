@@ -106,7 +106,9 @@ func (g *scriptedOwner) restartAgent() error {
 		return err
 	}
 	g.agents++
-	g.sender, err = replica.NewSender(replica.SenderConfig{Epoch: g.config.Epoch, SpecHash: []byte{g.agents}, RAMCopier: g.copy, Sequencer: g, AckTimeout: 10 * time.Second})
+	g.sender, err = replica.NewSender(replica.SenderConfig{
+		Epoch: g.config.Epoch, SpecHash: []byte{g.agents}, RAMCopier: g.copy, Sequencer: g, AckTimeout: 10 * time.Second,
+	})
 	if err != nil {
 		return err
 	}

@@ -141,7 +141,13 @@ func (p *Protector) captureWithMemory(ctx context.Context, opts CaptureOptions) 
 	if err != nil {
 		return result, err
 	}
-	result = GuestCapture{Time: captured.pausedAt, Pause: captured.pause, RunState: captured.RunState, Devices: captured.DeviceState, BaseSnapshotID: spool.BaseSnapshotID()}
+	result = GuestCapture{
+		Time:           captured.pausedAt,
+		Pause:          captured.pause,
+		RunState:       captured.RunState,
+		Devices:        captured.DeviceState,
+		BaseSnapshotID: spool.BaseSnapshotID(),
+	}
 	result.Memory, result.PageHashes, err = spool.Finish(opts.ID)
 	return result, err
 }

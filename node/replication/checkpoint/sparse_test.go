@@ -23,7 +23,13 @@ type monitor interface {
 
 // mirrorConfig returns a ProtectorConfig for a QEMU's disk, with its sockets in dir.
 func mirrorConfig(monitor monitor, dir string, size int64) ProtectorConfig {
-	m := &vm.DiskMirror{DiskSlotNumbers: []int{0}, Monitor: monitor, Disks: []string{"disk"}, TargetSocket: filepath.Join(dir, "repl"), NBDSocket: filepath.Join(dir, "exp")}
+	m := &vm.DiskMirror{
+		DiskSlotNumbers: []int{0},
+		Monitor:         monitor,
+		Disks:           []string{"disk"},
+		TargetSocket:    filepath.Join(dir, "repl"),
+		NBDSocket:       filepath.Join(dir, "exp"),
+	}
 	return ProtectorConfig{
 		Disks: []MirroredDisk{{Name: "disk", Size: size}}, Mirror: m, MirrorTargetSocket: m.TargetSocket, NBDSocket: m.NBDSocket,
 		Machine: pausedMachine{monitor: monitor}, SequenceCounterPath: filepath.Join(dir, "counter"),

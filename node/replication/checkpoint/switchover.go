@@ -79,7 +79,10 @@ func (p *Protector) serveSwitchover(req switchoverRequest) (err error) {
 
 // switchOver is the part of SwitchOver that runs in the checkpoint loop.
 func (p *Protector) switchOver(ctx context.Context, transfer func(context.Context, uint64) error) error {
-	captured := capturedState{OutgoingCheckpoint: replica.OutgoingCheckpoint{IgnoreRateLimit: true}, copyMemory: func(ctx context.Context) (memory.CopyStats, error) { return p.copyPaused(ctx, bufferBurst) }}
+	captured := capturedState{
+		OutgoingCheckpoint: replica.OutgoingCheckpoint{IgnoreRateLimit: true},
+		copyMemory:         func(ctx context.Context) (memory.CopyStats, error) { return p.copyPaused(ctx, bufferBurst) },
+	}
 	err := p.precopyForSwitchover(ctx)
 	if err == nil {
 		captured.Sequence, err = p.sender.NextSequence()
@@ -96,8 +99,15 @@ func (p *Protector) switchOver(ctx context.Context, transfer func(context.Contex
 		if err != nil {
 			return err
 		}
-		p.publishReport(Stats{Sequence: captured.Sequence, Time: captured.pausedAt, Pause: time.Since(captured.requestedAt), Full: sent.Full, PagesCopiedInPause: captured.memory.PagesChanged,
-			Bytes: int64(sent.Bytes) + int64(sent.DeviceStateBytes), SendTime: sent.Duration})
+		p.publishReport(Stats{
+			Sequence:           captured.Sequence,
+			Time:               captured.pausedAt,
+			Pause:              time.Since(captured.requestedAt),
+			Full:               sent.Full,
+			PagesCopiedInPause: captured.memory.PagesChanged,
+			Bytes:              int64(sent.Bytes) + int64(sent.DeviceStateBytes),
+			SendTime:           sent.Duration,
+		})
 		return p.transferOwnership(ctx, captured, transfer)
 	})
 	if err != nil {
@@ -129,7 +139,11 @@ func (p *Protector) transferOwnership(ctx context.Context, captured capturedStat
 // wasRunning tells whether the peer should resume the guest. transferOwnership then makes the peer
 // the owner and terminates the local QEMU. If any step fails, including the ownership transfer, the
 // guest resumes on this host.
-func (p *Protector) SwitchOverPostCopy(ctx context.Context, loadOnPeer func(ctx context.Context, devices []byte, wasRunning bool) error, transferOwnership func(context.Context) error) error {
+func (p *Protector) SwitchOverPostCopy(
+	ctx context.Context,
+	loadOnPeer func(ctx context.Context, devices []byte, wasRunning bool) error,
+	transferOwnership func(context.Context) error,
+) error {
 	postCopy := func(ctx context.Context) error {
 		if err := p.switchOverPostCopy(ctx, loadOnPeer, transferOwnership); err != nil {
 			return fmt.Errorf("post-copy switchover: %w", err)

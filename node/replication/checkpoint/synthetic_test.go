@@ -50,7 +50,14 @@ const syntheticWriters = 3
 
 func newSyntheticGuest(t testing.TB, dir string, disks []DiskImage) *syntheticGuest {
 	t.Helper()
-	g := &syntheticGuest{dir: dir, writeHistory: newWriteHistory(disks), content: map[string][]byte{}, links: map[string]*mirrorLink{}, ramAtPause: map[uint64][]byte{}, run: make(chan struct{}, syntheticWriters)}
+	g := &syntheticGuest{
+		dir:          dir,
+		writeHistory: newWriteHistory(disks),
+		content:      map[string][]byte{},
+		links:        map[string]*mirrorLink{},
+		ramAtPause:   map[uint64][]byte{},
+		run:          make(chan struct{}, syntheticWriters),
+	}
 	g.dead, g.kill = context.WithCancel(context.Background())
 	file, err := memory.CreateImage(g.ramPath(), testRAMSize)
 	must(t, err)

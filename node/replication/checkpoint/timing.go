@@ -157,7 +157,9 @@ const lullFactor = 2
 // next returns when the next checkpoint is due, given the start of the previous checkpoint. Waiting output is
 // due once the guest has nothing more to add to it, and at the latest after the latency budget. One client thus
 // gets its reply at once, and many clients share a checkpoint.
-func (r *checkpointTiming) next(previousStart time.Time, output waitingOutput, interval, migrationInterval time.Duration, budget OutputBufferingBudget) time.Time {
+func (r *checkpointTiming) next(
+	previousStart time.Time, output waitingOutput, interval, migrationInterval time.Duration, budget OutputBufferingBudget,
+) time.Time {
 	latest := previousStart.Add(r.baseInterval(interval, migrationInterval, budget))
 	if budget.Latency == 0 || !output.isWaiting() {
 		return latest

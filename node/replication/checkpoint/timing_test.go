@@ -68,7 +68,14 @@ func TestIdlenessNeedsTwoSamples(t *testing.T) {
 	for i, step := range []struct {
 		after        time.Duration
 		asleep, idle bool
-	}{{0, true, false}, {minSampleInterval, false, false}, {minSampleInterval, true, false}, {minSampleInterval / 2, true, false}, {minSampleInterval / 2, true, true}, {ms, false, false}} {
+	}{
+		{0, true, false},
+		{minSampleInterval, false, false},
+		{minSampleInterval, true, false},
+		{minSampleInterval / 2, true, false},
+		{minSampleInterval / 2, true, true},
+		{ms, false, false},
+	} {
 		now = now.Add(step.after)
 		if w.addSample(step.asleep, now); w.guestIsIdle != step.idle {
 			t.Errorf("sample %d: idle is %t", i, w.guestIsIdle)

@@ -174,7 +174,8 @@ func (l *Ledger) ProposeGeneration(generation string, outOfSync ChunksByDisk, re
 	l.fold()
 	l.next = ChunksByDisk{}
 	l.setOutOfSync(outOfSync)
-	p := &DataGenerationProposal{Generation: generation, Snapshots: l.exportChanges(func(id string) bool { return slices.Contains(snapshotIDs, id) }, outOfSync)}
+	isListed := func(id string) bool { return slices.Contains(snapshotIDs, id) }
+	p := &DataGenerationProposal{Generation: generation, Snapshots: l.exportChanges(isListed, outOfSync)}
 	if replicaLostWrites {
 		p.Lost = l.unconfirmed.encode()
 	}

@@ -209,7 +209,8 @@ func TestBypassInvalidatesLog(t *testing.T) {
 func TestSequentialWriterGetsReadAhead(t *testing.T) {
 	_, _, log := inSync(t)
 	must(t, log.MarkHot(0, 2*ExtentSize, 1<<20))
-	if got, want := slices.Collect(log.TakeNewlyHotExtents()[0].ByteRanges(testSize)), []sparse.Range{{Start: ExtentSize, End: (3 + readAhead) * ExtentSize}}; !slices.Equal(got, want) {
+	got, want := slices.Collect(log.TakeNewlyHotExtents()[0].ByteRanges(testSize)), []sparse.Range{{Start: ExtentSize, End: (3 + readAhead) * ExtentSize}}
+	if !slices.Equal(got, want) {
 		t.Errorf("%v can be unlocked; want %v", got, want)
 	}
 	log.BeginHotExtentEviction(3*ExtentSize, time.Time{})

@@ -35,7 +35,12 @@ func (i *ReplicaStateFile) Consistency() ReplicaConsistency {
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	c := ReplicaConsistency{Consistent: i.rec.Consistent, HasPreResyncContent: i.rec.PreResyncTime != 0, Unflushed: i.rec.unflushed != 0 || i.rec.SyncFailedAt != 0, Crashed: i.rec.crashed}
+	c := ReplicaConsistency{
+		Consistent:          i.rec.Consistent,
+		HasPreResyncContent: i.rec.PreResyncTime != 0,
+		Unflushed:           i.rec.unflushed != 0 || i.rec.SyncFailedAt != 0,
+		Crashed:             i.rec.crashed,
+	}
 	switch {
 	case c.HasPreResyncContent:
 		c.Time = time.Unix(0, i.rec.PreResyncTime)

@@ -40,7 +40,8 @@ func (r *Receiver) RecoverPreResyncUndoLogs() error {
 	}
 	for name, disk := range r.opts.Disks {
 		if err := disk.CheckPreResyncContent(); err != nil {
-			r.recordEvent("the last consistent state of the replica of %s cannot be restored (disk %s: %v); its disks are inconsistent until the resync is complete", r.opts.Guest, name, err)
+			r.recordEvent("the last consistent state of the replica of %s cannot be restored (disk %s: %v); "+
+				"its disks are inconsistent until the resync is complete", r.opts.Guest, name, err)
 			return r.dropHold()
 		}
 	}
@@ -72,7 +73,8 @@ func (r *Receiver) beginHold(streamID uint64, keep bool) error {
 		return r.opts.StateFile.SetInconsistent()
 	}
 	if err := r.holdAll(); err != nil {
-		r.recordEvent("cannot preserve the last consistent state of the replica of %s; its disks are inconsistent until the resync is complete: %v", r.opts.Guest, err)
+		r.recordEvent("cannot preserve the last consistent state of the replica of %s; its disks are inconsistent until the resync is complete: %v",
+			r.opts.Guest, err)
 		return r.dropHold()
 	}
 	r.log.Info("replica preserves its last consistent state during the resync")
@@ -250,7 +252,8 @@ func (r *Receiver) RestorePreResyncContent() (asOf time.Time, err error) {
 	asOf = r.opts.StateFile.Consistency().Time
 	for name, disk := range r.opts.Disks { // restore all disks or none
 		if err := disk.VerifyPreResyncContent(); errors.Is(err, undo.ErrDamaged) {
-			r.recordEvent("the last consistent state of the replica of %s cannot be restored; its disks are left unchanged and inconsistent: disk %s: %v", r.opts.Guest, name, err)
+			r.recordEvent("the last consistent state of the replica of %s cannot be restored; its disks are left unchanged and inconsistent: disk %s: %v",
+				r.opts.Guest, name, err)
 			return time.Time{}, r.dropHold()
 		} else if err != nil {
 			return time.Time{}, fmt.Errorf("disk %s: %w", name, err)

@@ -124,19 +124,22 @@ func TestHoldOfAReplica(t *testing.T) {
 	const old, mixed = 1, 9
 	whole := []frame{helloWithHolds(), writeFrame(1, 0, old), {KindResyncEnd, &ResyncEnd{ID: 1}}}
 	hold, noKeep := frame{KindResyncBegin, &ResyncBegin{Preserve: true}}, frame{KindResyncBegin, &ResyncBegin{}}
+	interrupted := []frame{helloWithHolds(), hold, writeFrame(1, 0, 5)}
+	inDoubt := []frame{helloWithHolds(), noKeep, writeFrame(1, 0, 5)}
+	end := frame{KindResyncEnd, &ResyncEnd{ID: 7}}
 	for name, c := range map[string]struct {
 		before [][]frame
 		last   []frame
 		want   byte
 	}{
 		"in a resync":              {[][]frame{whole}, []frame{helloWithHolds(), hold, writeFrame(1, 0, mixed)}, old},
-		"in the next one":          {[][]frame{whole, {helloWithHolds(), hold, writeFrame(1, 0, 5)}}, []frame{helloWithHolds(), hold, writeFrame(1, 0, mixed)}, old},
-		"no matter what is doubt":  {[][]frame{whole, {helloWithHolds(), hold, writeFrame(1, 0, 5)}}, []frame{helloWithHolds(), noKeep, writeFrame(1, 0, mixed)}, old},
-		"after it":                 {[][]frame{whole, {helloWithHolds(), hold, writeFrame(1, 0, 5)}}, []frame{helloWithHolds(), writeFrame(1, 0, mixed), {KindResyncEnd, &ResyncEnd{ID: 7}}}, mixed},
+		"in the next one":          {[][]frame{whole, interrupted}, []frame{helloWithHolds(), hold, writeFrame(1, 0, mixed)}, old},
+		"no matter what is doubt":  {[][]frame{whole, interrupted}, []frame{helloWithHolds(), noKeep, writeFrame(1, 0, mixed)}, old},
+		"after it":                 {[][]frame{whole, interrupted}, []frame{helloWithHolds(), writeFrame(1, 0, mixed), end}, mixed},
 		"without one":              {[][]frame{whole}, []frame{helloWithHolds(), writeFrame(1, 0, mixed)}, mixed},
 		"never whole":              {[][]frame{{helloWithHolds(), writeFrame(1, 0, old)}}, []frame{helloWithHolds(), hold, writeFrame(1, 0, mixed)}, mixed},
-		"in doubt before":          {[][]frame{whole, {helloWithHolds(), noKeep, writeFrame(1, 0, 5)}}, []frame{helloWithHolds(), hold, writeFrame(1, 0, mixed)}, mixed},
-		"owner that does not hold": {[][]frame{whole, {helloWithHolds(), hold, writeFrame(1, 0, 5)}}, []frame{{KindHello, hello()}, writeFrame(1, 0, mixed)}, mixed},
+		"in doubt before":          {[][]frame{whole, inDoubt}, []frame{helloWithHolds(), hold, writeFrame(1, 0, mixed)}, mixed},
+		"owner that does not hold": {[][]frame{whole, interrupted}, []frame{{KindHello, hello()}, writeFrame(1, 0, mixed)}, mixed},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newHoldFixture(t, 0)

@@ -179,7 +179,14 @@ func (r *Replicator) install(ctx context.Context, stream Stream, peer ReplicaInf
 	if err != nil {
 		return nil, fmt.Errorf("attach a replication link to %s: %w", r.opts.Guest, err)
 	}
-	hello := &Hello{Guest: r.opts.Guest, Epoch: r.opts.Epoch, Replica: peer.Replica, AnnouncesResyncs: peer.SupportsHold, Flushes: peer.SupportsFlush, Generation: match.Generation}
+	hello := &Hello{
+		Guest:            r.opts.Guest,
+		Epoch:            r.opts.Epoch,
+		Replica:          peer.Replica,
+		AnnouncesResyncs: peer.SupportsHold,
+		Flushes:          peer.SupportsFlush,
+		Generation:       match.Generation,
+	}
 	for _, d := range r.opts.Disks {
 		hello.Disks = append(hello.Disks, DiskInfo{Name: d.Name, Size: d.Size})
 	}

@@ -96,7 +96,8 @@ func (m *machine) io(command string) {
 // protect starts the mirror, then exports the disk for the resync.
 func (m *machine) protect(socket string) {
 	m.t.Helper()
-	m.qmp("blockdev-add", fmt.Sprintf(`{"driver":"nbd","node-name":"t0","server":{"type":"unix","path":%q},"export":"d0","reconnect-delay":10,"discard":"unmap"}`, socket))
+	m.qmp("blockdev-add", fmt.Sprintf(`{"driver":"nbd","node-name":"t0","server":{"type":"unix","path":%q},`+
+		`"export":"d0","reconnect-delay":10,"discard":"unmap"}`, socket))
 	m.qmp("blockdev-mirror", `{"job-id":"m0","device":"top0","target":"t0","sync":"none","copy-mode":"write-blocking","on-target-error":"stop"}`)
 	m.qmp("nbd-server-start", fmt.Sprintf(`{"addr":{"type":"unix","data":{"path":%q}}}`, m.export()))
 	m.qmp("block-export-add", `{"type":"nbd","id":"ex0","node-name":"d0","name":"d0","writable":false}`)

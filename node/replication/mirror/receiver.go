@@ -190,7 +190,8 @@ const ownerSilenceTimeout = 5 * time.Second
 
 // isOwnerSilent reports whether the owner has been silent for longer than ownerSilenceTimeout.
 func (r *Receiver) isOwnerSilent(now time.Time) bool {
-	return r.opts.OwnerLastSeen != nil && now.Sub(r.opts.OwnerLastSeen()) > ownerSilenceTimeout && now.UnixNano()-r.lastFrame.Load() > int64(ownerSilenceTimeout)
+	return r.opts.OwnerLastSeen != nil && now.Sub(r.opts.OwnerLastSeen()) > ownerSilenceTimeout &&
+		now.UnixNano()-r.lastFrame.Load() > int64(ownerSilenceTimeout)
 }
 
 // Close calls Stop, flushes the disks and marks the replica clean for the next open.

@@ -43,7 +43,13 @@ func startLoggedGuest(t *testing.T) *loggedGuest {
 	g.qmp("blockdev-add", `{"driver":"raw","node-name":"low0","file":"d0","discard":"unmap"}`)
 	g.qmp("blockdev-reopen", `{"options":[{"driver":"raw","node-name":"top0","file":"low0","discard":"unmap"}]}`)
 	monitor := g.monitor()
-	g.mirror = &vm.DiskMirror{Monitor: monitor, Disks: names[:1], DiskSlotNumbers: []int{0}, TargetSocket: filepath.Join(g.dir, "target"), NBDSocket: g.export()}
+	g.mirror = &vm.DiskMirror{
+		Monitor:         monitor,
+		Disks:           names[:1],
+		DiskSlotNumbers: []int{0},
+		TargetSocket:    filepath.Join(g.dir, "target"),
+		NBDSocket:       g.export(),
+	}
 	g.discarder = vm.NewImageDiscarder(g.pid, []vm.BlockDevice{{Monitor: monitor, Name: names[0]}})
 	t.Cleanup(g.discarder.Close)
 	g.serve()

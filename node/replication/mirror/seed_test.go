@@ -28,7 +28,8 @@ func (p *pair) thirdHost(t *testing.T) *pair {
 }
 
 func (p *pair) newSeeder() *Seeder {
-	s, err := NewSeeder(SeedOptions{Guest: "g", Epoch: 3, Disks: p.opts.Disks, Ledger: p.ownerLedger, RateLimit: func() int64 { return 4 << 20 }}, discardLogger())
+	options := SeedOptions{Guest: "g", Epoch: 3, Disks: p.opts.Disks, Ledger: p.ownerLedger, RateLimit: func() int64 { return 4 << 20 }}
+	s, err := NewSeeder(options, discardLogger())
 	must(p.t, err)
 	return s
 }

@@ -125,7 +125,8 @@ func (r *Replica) checkCommittable(s *staged) error {
 		return fmt.Errorf("checkpoint %d/%d is superseded by %d/%d: %w", s.begin.Epoch, s.begin.Sequence, later.Epoch, later.Sequence, errSequenceUsed)
 	}
 	if s.loads != r.loads {
-		return fmt.Errorf("the staged files of checkpoint %d/%d were removed during recovery from a failure: %w", s.begin.Epoch, s.begin.Sequence, errCommitFailed)
+		return fmt.Errorf("the staged files of checkpoint %d/%d were removed during recovery from a failure: %w",
+			s.begin.Epoch, s.begin.Sequence, errCommitFailed)
 	}
 	return nil
 }

@@ -14,7 +14,13 @@ import (
 // has set ReceiverHandshake.AcceptsChangedLines gets it with S2 and XXH3, and an older peer with zstd and SHA-256.
 
 var stateEncoder = sync.OnceValues(func() (*zstd.Encoder, error) {
-	return zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(blobPartSize), zstd.WithLowerEncoderMem(true))
+	return zstd.NewWriter(
+		nil,
+		zstd.WithEncoderLevel(zstd.SpeedFastest),
+		zstd.WithEncoderConcurrency(1),
+		zstd.WithWindowSize(blobPartSize),
+		zstd.WithLowerEncoderMem(true),
+	)
 })
 
 var stateDecoder = sync.OnceValues(func() (*zstd.Decoder, error) {

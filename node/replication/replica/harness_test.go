@@ -367,7 +367,8 @@ func verify(t testing.TB, cfg Config, ramAtPause map[uint64][]byte, epoch uint64
 		if strings.HasSuffix(f.Name(), ".undo") {
 			undos++
 		}
-		if undos > 1 || strings.HasSuffix(f.Name(), ".delta") || (strings.HasSuffix(f.Name(), ".ram") && filepath.Join(cfg.RAMDir, f.Name()) != status.RAMPath) {
+		isStrayRAM := strings.HasSuffix(f.Name(), ".ram") && filepath.Join(cfg.RAMDir, f.Name()) != status.RAMPath
+		if undos > 1 || strings.HasSuffix(f.Name(), ".delta") || isStrayRAM {
 			t.Errorf("%s was left over", f.Name())
 		}
 	}

@@ -36,7 +36,8 @@ func (s *Sender) CheckPeerHasSpaceForRAM(ctx context.Context, replicaOutdated bo
 	}
 	s.wantFull = false // a full image does not fit, but a delta may once the guest dirties less memory
 	if s.peerHasStalePrecopy {
-		return fmt.Errorf("%w: a delta has outgrown the guest's memory, and the replica's host has %d of the %d MiB for a full image", errNoMemory, s.peerSpace>>20, size>>20)
+		return fmt.Errorf("%w: a delta has outgrown the guest's memory, and the replica's host has %d of the %d MiB for a full image",
+			errNoMemory, s.peerSpace>>20, size>>20)
 	}
 	sequence, err := s.NextSequence()
 	if err != nil {
@@ -73,7 +74,11 @@ func (s *Sender) FallBackToFullImage() (fellBack bool) {
 // precopyExceedsRAM reports whether flushing the buffer would make the pre-copy data larger than
 // guest memory.
 func (s *Sender) precopyExceedsRAM() bool {
-	return s.precopyTransfer != nil && int64(s.precopyTransfer.Pages+s.precopyTransfer.Patched)*memory.PageSize+s.cfg.RAMCopier.Buffer().UsedBytes() > s.cfg.RAMCopier.Image().Size()
+	if s.precopyTransfer == nil {
+		return false
+	}
+	sent := int64(s.precopyTransfer.Pages+s.precopyTransfer.Patched) * memory.PageSize
+	return sent+s.cfg.RAMCopier.Buffer().UsedBytes() > s.cfg.RAMCopier.Image().Size()
 }
 
 // SendPreCopy sends the buffered pages as pre-copy data for the next checkpoint.

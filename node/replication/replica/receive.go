@@ -86,8 +86,20 @@ func (r *Replica) ready(ctx context.Context) (ReceiverHandshake, error) {
 	if err := r.recoverIfBroken(); err != nil {
 		return ReceiverHandshake{}, err
 	}
-	ready := ReceiverHandshake{Floor: r.floor.Load(), Newest: r.highestStarted.Epoch, Highest: r.highestStarted.Sequence, HasRAM: r.hasMemory, SpaceForImage: r.spaceForImage(),
-		AcceptsConnections: true, AcceptsConnectionDeltas: true, AcceptsCompressedState: true, AcceptsS2: true, AcceptsFullPrecopy: true, AcceptsPrecopy: true, AcceptsChangedLines: true}
+	ready := ReceiverHandshake{
+		Floor:                   r.floor.Load(),
+		Newest:                  r.highestStarted.Epoch,
+		Highest:                 r.highestStarted.Sequence,
+		HasRAM:                  r.hasMemory,
+		SpaceForImage:           r.spaceForImage(),
+		AcceptsConnections:      true,
+		AcceptsConnectionDeltas: true,
+		AcceptsCompressedState:  true,
+		AcceptsS2:               true,
+		AcceptsFullPrecopy:      true,
+		AcceptsPrecopy:          true,
+		AcceptsChangedLines:     true,
+	}
 	observe := func(epoch, sequence uint64) {
 		if (beginMessage{Epoch: ready.Newest, Sequence: ready.Highest}).isBefore(epoch, sequence) {
 			ready.Newest, ready.Highest = epoch, sequence

@@ -48,7 +48,15 @@ func newTransfer(b beginMessage) *transfer {
 // header returns a checkpoint header with the fields that a checkpoint shares with its pre-copy
 // data.
 func (s *Sender) header(sequence uint64, outdated bool) beginMessage {
-	b := beginMessage{Epoch: s.cfg.Epoch, Sequence: sequence, Base: s.base, Root: s.root, Outdated: outdated, RAMSize: s.cfg.RAMCopier.Image().Size(), Spec: s.cfg.SpecHash}
+	b := beginMessage{
+		Epoch:    s.cfg.Epoch,
+		Sequence: sequence,
+		Base:     s.base,
+		Root:     s.root,
+		Outdated: outdated,
+		RAMSize:  s.cfg.RAMCopier.Image().Size(),
+		Spec:     s.cfg.SpecHash,
+	}
 	if s.root == 0 {
 		b.Base, b.Root, b.MaxImageSize = 0, sequence, s.fullImageSize
 	}

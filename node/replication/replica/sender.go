@@ -152,10 +152,12 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (ReceiverHandshake, 
 	}
 	if ready.Floor > s.cfg.Epoch || ready.Epoch > s.cfg.Epoch {
 		s.detach()
-		return ready, fmt.Errorf("attach to the replica: the replica is at epoch %d and this node at %d: %w", max(ready.Floor, ready.Epoch), s.cfg.Epoch, errStaleEpoch)
+		return ready, fmt.Errorf("attach to the replica: the replica is at epoch %d and this node at %d: %w",
+			max(ready.Floor, ready.Epoch), s.cfg.Epoch, errStaleEpoch)
 	}
 	s.reconcile(ready)
-	s.peerSpace, s.peerAcceptsConnections, s.peerAcceptsCompressedState, s.peerAcceptsS2 = ready.SpaceForImage, ready.AcceptsConnections, ready.AcceptsCompressedState, ready.AcceptsS2
+	s.peerSpace, s.peerAcceptsConnections = ready.SpaceForImage, ready.AcceptsConnections
+	s.peerAcceptsCompressedState, s.peerAcceptsS2 = ready.AcceptsCompressedState, ready.AcceptsS2
 	s.peerAcceptsFullPrecopy, s.peerAcceptsPrecopy, s.peerHasImage, s.fullImageSize = ready.AcceptsFullPrecopy, ready.AcceptsPrecopy, ready.HasRAM, 0
 	s.peerAcceptsLines, s.peerExtendsConnections, s.sentConnections = ready.AcceptsChangedLines, ready.AcceptsConnectionDeltas, nil
 	fits := ready.Epoch == s.cfg.Epoch && ready.HasRAM && ready.RAMSize == s.cfg.RAMCopier.Image().Size() && bytes.Equal(ready.Spec, s.cfg.SpecHash)

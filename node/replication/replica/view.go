@@ -69,7 +69,9 @@ var errBusy = errors.New("the guest changes too much of its memory")
 // If isUsableBase accepts the last stored snapshot as a base, the copy holds only the pages that
 // may have changed since, and the result's BaseSnapshotID field names that snapshot. OpenCheckpointCopy
 // returns ErrNoCheckpoint or ErrMemoryAbsent if there is no checkpoint with memory.
-func (r *Replica) OpenCheckpointCopy(ctx context.Context, snapshotID string, isUsableBase func(string) bool, openDisks func(sequence uint64) error) (view CheckpointCopy, err error) {
+func (r *Replica) OpenCheckpointCopy(
+	ctx context.Context, snapshotID string, isUsableBase func(string) bool, openDisks func(sequence uint64) error,
+) (view CheckpointCopy, err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("read the last checkpoint of %s: %w", r.cfg.Name, err)
@@ -109,7 +111,14 @@ func (r *Replica) OpenCheckpointCopy(ctx context.Context, snapshotID string, isU
 }
 
 func (c *commit) view() CheckpointCopy {
-	return CheckpointCopy{Epoch: c.Begin.Epoch, Sequence: c.Begin.Sequence, Time: c.Begin.Time, RunState: c.Begin.RunState, SpecHash: c.Begin.Spec, DeviceState: c.BlobData}
+	return CheckpointCopy{
+		Epoch:       c.Begin.Epoch,
+		Sequence:    c.Begin.Sequence,
+		Time:        c.Begin.Time,
+		RunState:    c.Begin.RunState,
+		SpecHash:    c.Begin.Spec,
+		DeviceState: c.BlobData,
+	}
 }
 
 // OpenDiskOnlyCheckpointCopy is like OpenCheckpointCopy but does not copy memory.

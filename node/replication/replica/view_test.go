@@ -34,7 +34,8 @@ func TestViewsDuringCheckpoints(t *testing.T) {
 		done := make(chan result, 1)
 		go func() {
 			var at uint64
-			view, err := r.OpenCheckpointCopy(t.Context(), id, func(id string) bool { return stored[id] != nil }, func(sequence uint64) error { at = sequence; return nil })
+			isStored := func(id string) bool { return stored[id] != nil }
+			view, err := r.OpenCheckpointCopy(t.Context(), id, isStored, func(sequence uint64) error { at = sequence; return nil })
 			done <- result{view, at, err}
 		}()
 		var got result

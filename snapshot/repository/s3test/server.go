@@ -50,7 +50,10 @@ var programs = []struct {
 	args func(dir, address string, port int) []string
 }{
 	{"weed", func(dir, address string, port int) []string {
-		args := []string{"server", "-dir=" + dir, "-ip=" + address, "-ip.bind=" + address, "-volume.max=0", "-master.volumeSizeLimitMB=1024", "-filer", "-s3", "-s3.port.iceberg=0"}
+		args := []string{
+			"server", "-dir=" + dir, "-ip=" + address, "-ip.bind=" + address,
+			"-volume.max=0", "-master.volumeSizeLimitMB=1024", "-filer", "-s3", "-s3.port.iceberg=0",
+		}
 		for i, part := range []string{"s3", "filer", "volume", "master"} {
 			args = append(args, fmt.Sprintf("-%s.port=%d", part, port+2*i), fmt.Sprintf("-%s.port.grpc=%d", part, port+2*i+1))
 		}
@@ -98,7 +101,9 @@ func Start(ctx context.Context, dataDir string, network Network) (*Server, error
 	argv, output := slices.Concat(network.CommandPrefix, wrapperArgs, args), &bytes.Buffer{}
 	wrapper := exec.Command(argv[0], argv[1:]...)
 	wrapper.Stdout, wrapper.Stderr = output, output
-	wrapper.Env = append(os.Environ(), "AWS_ACCESS_KEY_ID="+AccessKey, "AWS_SECRET_ACCESS_KEY="+SecretKey, "ROOT_ACCESS_KEY="+AccessKey, "ROOT_SECRET_KEY="+SecretKey)
+	wrapper.Env = append(os.Environ(),
+		"AWS_ACCESS_KEY_ID="+AccessKey, "AWS_SECRET_ACCESS_KEY="+SecretKey,
+		"ROOT_ACCESS_KEY="+AccessKey, "ROOT_SECRET_KEY="+SecretKey)
 	input, err := wrapper.StdinPipe()
 	if err != nil {
 		return nil, err
@@ -125,7 +130,8 @@ func createBucket(ctx context.Context, address string, on Network) error {
 	defer cancel()
 	transport := &http.Transport{DialContext: on.Dial}
 	defer transport.CloseIdleConnections()
-	client, err := minio.New(address, &minio.Options{Creds: credentials.NewStaticV4(AccessKey, SecretKey, ""), Region: Region, Transport: transport, MaxRetries: 1})
+	keys := credentials.NewStaticV4(AccessKey, SecretKey, "")
+	client, err := minio.New(address, &minio.Options{Creds: keys, Region: Region, Transport: transport, MaxRetries: 1})
 	if err != nil {
 		return err
 	}
