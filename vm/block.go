@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"vmctl/vm/disk"
 	"vmctl/vm/qmp"
 	"vmctl/vm/specs"
+	"vmctl/vm/wait"
 )
 
 // BlockDevice controls the block graph of one disk of a running guest.
@@ -243,9 +243,7 @@ func (d BlockDevice) removeExports(ctx context.Context, match func(id, node stri
 		if !remaining {
 			return ids, nil
 		}
-		select {
-		case <-time.After(fastPollInterval):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, fastPollInterval) {
 			return ids, context.Cause(ctx)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"vmctl/vm/qmp"
+	"vmctl/vm/wait"
 )
 
 // DiskMirror is the QEMU side of disk replication. Each disk has a write-blocking mirror job to an
@@ -181,9 +182,7 @@ func (m *DiskMirror) waitForJobsToEnd(ctx context.Context, force bool) error {
 		if !force && slices.ContainsFunc(remaining, func(j blockJob) bool { return j.Paused }) {
 			return fmt.Errorf("cancel mirror job %s: its target does not answer: %w", remaining[0].Device, ErrMirrorJobFailed)
 		}
-		select {
-		case <-time.After(10 * time.Millisecond):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, 10*time.Millisecond) {
 			return fmt.Errorf("cancel mirror job %s: %w", remaining[0].Device, ctx.Err())
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"vmctl/vm/disk"
+	"vmctl/vm/wait"
 )
 
 // StartRelocation starts to move a disk to an existing empty image of the same size, while the
@@ -227,9 +228,7 @@ func (d BlockDevice) runJob(ctx context.Context, pollInterval time.Duration, com
 		case !completing:
 			progress(info.Done, info.Total)
 		}
-		select {
-		case <-time.After(pollInterval):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, pollInterval) {
 			return context.Cause(ctx)
 		}
 	}
@@ -408,9 +407,7 @@ func (d BlockDevice) cancelRelocationJob(ctx context.Context) error {
 		if err != nil && ctx.Err() != nil {
 			return fmt.Errorf("cancel the copy of a disk: %w", err)
 		}
-		select {
-		case <-time.After(fastPollInterval):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, fastPollInterval) {
 			return fmt.Errorf("cancel the copy of a disk: %w", context.Cause(ctx))
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 // streamRate limits block streaming, in bytes per second. The guest's own reads bypass the limit.
@@ -45,9 +47,7 @@ func (d BlockDevice) StreamFromBacking(ctx context.Context, progress func(done, 
 			return d.checkStreamed(ctx, used)
 		}
 		progress(status.Done, status.Total)
-		select {
-		case <-time.After(streamPollInterval):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, streamPollInterval) {
 			return context.Cause(ctx)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"vmctl/vm/guard"
 	"vmctl/vm/network"
 	"vmctl/vm/specs"
+	"vmctl/vm/wait"
 )
 
 // WhyChangeNeedsRestart returns why a running guest cannot be changed from one spec to the other,
@@ -270,9 +271,7 @@ func pollUntilReleased(ctx context.Context, done func() (bool, error)) error {
 		if ok, err := done(); ok || err != nil {
 			return err
 		}
-		select {
-		case <-time.After(50 * time.Millisecond):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, 50*time.Millisecond) {
 			return context.Cause(ctx)
 		}
 	}

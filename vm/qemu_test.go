@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"vmctl/vm/specs"
+	"vmctl/vm/wait/waittest"
 )
 
 // These tests run the generated command lines in a real QEMU. The guests are the tiny programs in
@@ -195,18 +196,7 @@ func (p *qemuProcess) awaitState(want string) {
 	})
 }
 
-func awaitTrue(t *testing.T, check func() error) {
-	t.Helper()
-	for deadline := time.Now().Add(qemuTestTimeout); ; time.Sleep(10 * time.Millisecond) {
-		err := check()
-		if err == nil {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatal(err)
-		}
-	}
-}
+var awaitTrue = waittest.Poller{Interval: 10 * time.Millisecond, Timeout: qemuTestTimeout}.UntilNil
 
 // serialLines returns the complete lines written to the serial console so far.
 func serialLines(t *testing.T, l Layout) []string {

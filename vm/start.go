@@ -11,8 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sys/unix"
-
+	"vmctl/store/mounts"
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 	"vmctl/vm/network"
@@ -377,11 +376,11 @@ func checkRAMFile(path string, size specs.Size) error {
 }
 
 func freeSpace(dir string) (specs.Size, error) {
-	var stat unix.Statfs_t
-	if err := unix.Statfs(dir, &stat); err != nil {
+	fs, err := mounts.Statfs(dir)
+	if err != nil {
 		return 0, fmt.Errorf("free space of %s: %w", dir, err)
 	}
-	return specs.Size(stat.Bavail) * specs.Size(stat.Bsize), nil
+	return specs.Size(fs.Free), nil
 }
 
 // removeFile is like os.Remove but ignores a missing file.

@@ -16,6 +16,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/qmp"
 	"vmctl/vm/specs"
+	"vmctl/vm/wait/waittest"
 )
 
 // qemuTimeout limits any wait for QEMU. It is generous because the test host may be busy.
@@ -68,20 +69,7 @@ func launch(t *testing.T, o vm.StartOptions) *guest {
 }
 
 // await retries try until it succeeds, and fails the test after qemuTimeout.
-func await(t *testing.T, try func() error) {
-	t.Helper()
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	for end := time.Now().Add(qemuTimeout); ; <-tick.C {
-		err := try()
-		if err == nil {
-			return
-		}
-		if time.Now().After(end) {
-			t.Fatal(err)
-		}
-	}
-}
+var await = waittest.Poller{Interval: 20 * time.Millisecond, Timeout: qemuTimeout}.UntilNil
 
 func (g *guest) open(ctx context.Context) (*vm.VRAMMirror, error) {
 	return vm.OpenVRAMMirror(ctx, g.monitor, g.pid, "vga0", g.layout.RAMPath(), int64(g.spec.Memory), int64(g.spec.VideoMemory()))

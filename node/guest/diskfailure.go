@@ -13,9 +13,9 @@ import (
 	"vmctl/ha"
 	"vmctl/node/events"
 	"vmctl/node/state"
-	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/wait"
 )
 
 // When a guest's disk fails, this node hands the guest to the peer, which continues as after a host
@@ -319,6 +319,6 @@ func (g *Guest) alarmUntilResynced(ctx context.Context) {
 	g.host.Alarms.RaiseOrClear(alarmDiskFailed, g.Name(), true, g.diskFailoverText(failure))
 	defer func() { g.host.Alarms.RaiseOrClear(alarmDiskFailed, g.Name(), false, "") }()
 	for ctx.Err() == nil && g.Spec().Protection.Level != vm.ProtectNone && (g.State().LocalState().DiskFailure != "" || !g.IsReplicaInSync(ctx)) {
-		task.Sleep(ctx, diskCheckInterval)
+		wait.Sleep(ctx, diskCheckInterval)
 	}
 }

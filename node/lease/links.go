@@ -11,6 +11,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/ha/wire"
+	"vmctl/vm/wait"
 )
 
 // ConnectionPurpose is the connection type, sent in the handshake, of connections that carry the lease
@@ -189,10 +190,7 @@ func (l *Links) maintainLink(target link, out *sendQueue) {
 			l.log.Info("the lease connection is down", "to", to, "path", path, "error", text)
 			last = text
 		}
-		select {
-		case <-time.After(delay/2 + rand.N(delay)): // jitter keeps nodes from redialing in lockstep
-		case <-l.ctx.Done():
-		}
+		wait.Sleep(l.ctx, delay/2+rand.N(delay)) // jitter keeps nodes from redialing in lockstep
 		delay = min(2*delay, maxRedialDelay, l.endpoint.LeaseDuration()/5)
 		drain(out.queue)
 	}
