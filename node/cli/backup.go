@@ -31,8 +31,8 @@ func backupProgress(c *cli.Context) (onProgress func(api.BackupProgress) error, 
 func backupRunCommand() *cli.Command {
 	return &cli.Command{
 		Name: "run", Usage: "back up one guest or all guests, now or on a schedule", ArgsUsage: "[VM]",
-		Description: "The guest is paused for a few milliseconds for a local snapshot, as in `vmctl snapshot create`.\n" +
-			"With protection resume or ft, the peer takes that snapshot from the next checkpoint instead.\n" +
+		Description: "The guest is paused briefly for a local snapshot, as in `vmctl snapshot create`.\n" +
+			"With protection resume or ft, its partner takes that snapshot from the next checkpoint instead.\n" +
 			"The snapshot is then copied to the backup target. If the target is unavailable, the copy is\n" +
 			"made as soon as the target is back.\n" +
 			"\n" +

@@ -35,13 +35,13 @@ func targetAddCommand(name, usage string) *cli.Command {
 	return &cli.Command{
 		Name: name, Usage: usage, ArgsUsage: "NAME dir:PATH|s3:URL",
 		Description: "Adding a new target creates an encrypted repository. If you lose the key, the backups cannot be\nrecovered. " +
-			"The key is shown only once: store it where it survives the loss of both hosts.\n\n" +
+			"The key is shown only once: store it where it survives the loss of all hosts.\n\n" +
 			"Adding a target that already holds backups requires its key, and works on any host. The target\n" +
-			"is configured on both nodes.\n" +
+			"is configured on all nodes.\n" +
 			"\n" +
 			"A bucket's access key, region and CA are looked up as in the AWS CLI: in AWS_ACCESS_KEY_ID,\n" +
 			"AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN and related variables, or in a profile in ~/.aws.\n" +
-			"Both nodes store these settings.\n" +
+			"All nodes store these settings.\n" +
 			"\n" +
 			"Examples:\n   vmctl backup target add nas dir:/mnt/nas/vmctl --key-file /root/backup.key\n" +
 			"   vmctl backup target add cloud s3:https://s3.example.com/bucket/site --credentials /root/s3",
@@ -121,7 +121,7 @@ func targetAdd(c *cli.Context) error {
 				"   key: %s\n"+
 				"\n"+
 				"The backups cannot be recovered without this key. It is not shown again%s.\n",
-				target.Key, ifElse(stored, "; it was saved to "+file, ": store it somewhere other than these two hosts"))
+				target.Key, ifElse(stored, "; it was saved to "+file, ": store it somewhere other than on this cluster's hosts"))
 		}
 	})
 }

@@ -53,7 +53,7 @@ func balanceAdvise(c *cli.Context) error {
 		}
 		for i, h := range b.Hosts {
 			if i == 0 {
-				fmt.Fprintf(w, "\nHOST\tCPU, %s\tMEMORY\tIF THE OTHER FAILS\n", formatSeconds(b.Seconds))
+				fmt.Fprintf(w, "\nHOST\tCPU, %s\tMEMORY\tIF ANOTHER HOST FAILS\n", formatSeconds(b.Seconds))
 			}
 			fmt.Fprintf(w, "%s\t%s\t%s\tneeds %s of %s: %s\n", h.Name, change(h.CPU, h.CPUAfter), change(h.Memory, h.MemoryAfter),
 				formatBytes(h.NeededBytes), formatBytes(h.MemoryBytes), ifElse(h.Fits, "fits", "DOES NOT FIT"))
@@ -72,7 +72,7 @@ func serviceCommand() *cli.Command {
 			Name: "set", Usage: "create or replace a service", ArgsUsage: "NAME ADDRESS/LENGTH", Action: setService,
 			Description: "Example:\n   vmctl balance service set shop 192.168.1.80/24 --bridge br0 --port 80 --to 192.168.1.81 --to 192.168.1.82",
 			Flags: []cli.Flag{
-				&cli.StringFlag{Name: "bridge", Usage: "`BRIDGE` that carries the virtual IP; must exist on both hosts"},
+				&cli.StringFlag{Name: "bridge", Usage: "`BRIDGE` that carries the virtual IP; must exist on all hosts"},
 				&cli.IntSliceFlag{Name: "port", Usage: "TCP `PORT`; can be repeated"},
 				&cli.StringSliceFlag{Name: "to", Usage: "`ADDRESS` of a backend; can be repeated"},
 				&cli.StringFlag{Name: "gateway", Usage: "router `ADDRESS`, for clients on other networks"},

@@ -49,11 +49,11 @@ func Main(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 	return &cli.App{
 		Name:    "vmctl",
-		Usage:   "run QEMU/KVM virtual machines with high availability on two hosts",
+		Usage:   "run QEMU/KVM virtual machines with high availability on 2 to 16 hosts",
 		Version: version.String(),
-		Description: "vmctl runs virtual machines (guests) on a pair of hosts. It replicates each protected guest to\n" +
-			"the other host as checkpoints: consistent copies of memory, device state and disks. If a host\n" +
-			"fails, the other host resumes its guests from their last checkpoints.\n\n" +
+		Description: "vmctl runs virtual machines (guests) on a cluster of 2 to 16 hosts (nodes). Each protected guest\n" +
+			"has a replica on one other node, the guest's partner: its disks and, as checkpoints, its memory\n" +
+			"and device state. If a node fails, each of its guests resumes or boots on its partner.\n\n" +
 			"Results go to standard output, messages to standard error. Global options can be given\n" +
 			"before or after the command.\n\n" +
 			"Exit codes: 0 success; 1 failure; 2 usage error; 3 not found; 4 conflict with the current\n" +

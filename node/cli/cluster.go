@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"os"
 	"slices"
@@ -16,10 +17,10 @@ import (
 )
 
 func clusterCommand() *cli.Command {
-	listen := &cli.StringFlag{Name: "listen", Usage: "listen for the peer on `ADDR[:PORT]`", DefaultText: "as configured, or port 7440 of all addresses"}
+	listen := &cli.StringFlag{Name: "listen", Usage: "listen for the other nodes on `ADDR[:PORT]`", DefaultText: "as configured, or port 7440 of all addresses"}
 	return commandGroup("cluster", "create, join, grow and inspect a cluster", append([]*cli.Command{
 		{
-			Name: "init", Usage: "create a cluster, and print the command with which the other host joins", ArgsUsage: "NAME",
+			Name: "init", Usage: "create a cluster, and print the command with which a second host joins", ArgsUsage: "NAME",
 			Description: "On a new host, 'init' and 'join' also enable and start the agent's service.",
 			Flags:       []cli.Flag{listen}, Action: clusterInit,
 		},
@@ -35,9 +36,10 @@ func clusterCommand() *cli.Command {
 		{Name: "status", Usage: "show the nodes and the witness", Action: clusterStatus},
 		{
 			Name: "leave", Usage: "remove this node from its cluster",
-			Description: "First turn off protection for every guest on both nodes ('vmctl vm set NAME --protection none').\n" +
-				"The guests keep running where they are, and this node forgets the guests of its peer.\n\n" +
-				"The peer is not notified. It reports this node as lost until it also leaves the cluster.",
+			Description: "First turn off protection for every guest ('vmctl vm set NAME --protection none'). The guests\n" +
+				"keep running where they are, and this node forgets the guests of the other node. That node is\n" +
+				"not notified, and reports this node as lost until it also leaves the cluster.\n\n" +
+				"A node of a grown cluster cannot leave while another node answers. Use 'vmctl cluster remove'.",
 			Action: clusterLeave,
 		},
 	}, growthCommands()...)...)
@@ -58,10 +60,10 @@ func clusterInit(c *cli.Context) error {
 	return printResult(c, cluster, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "cluster %s created; this node is %s\n", cluster.Name, cluster.Self)
 		if token, err := agentClient(c).NewToken(c.Context); err == nil && token.Command != "" {
-			fmt.Fprintf(w, "On the other host, run within an hour:\n  %s\n", token.Command)
+			fmt.Fprintf(w, "On the joining host, run within an hour:\n  %s\n", token.Command)
 			return
 		}
-		fmt.Fprintln(w, "next: `vmctl cluster token` here, then `vmctl cluster join ADDR:PORT --token TOKEN` on the other node")
+		fmt.Fprintln(w, "next: `vmctl cluster token` here, then `vmctl cluster join ADDR:PORT --token TOKEN` on the joining host")
 	})
 }
 
@@ -73,7 +75,7 @@ func clusterToken(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	defer printTokenCommand(c, "On the other host, run within an hour", token.Command)
+	defer printTokenCommand(c, "On the joining host, run within an hour", token.Command)
 	return printResult(c, token, func(w *tabwriter.Writer) { fmt.Fprintln(w, token.Token) })
 }
 
@@ -128,8 +130,14 @@ func clusterStatus(c *cli.Context) error {
 	return printResult(c, cluster, func(w *tabwriter.Writer) { printClusterTable(w, cluster) })
 }
 
+// quorumText names the tiebreaker mode of two nodes. More nodes are each other's tiebreaker, for which the API reports
+// the mode "witness" even if there is no witness.
+func quorumText(nodes int, mode string) string {
+	return ifElse(nodes > 2, pluralize(nodes, "node"), "mode "+mode)
+}
+
 func printClusterTable(w *tabwriter.Writer, cluster api.Cluster) {
-	fmt.Fprintf(w, "cluster %s, mode %s\n", cluster.Name, cluster.Mode)
+	fmt.Fprintf(w, "cluster %s, %s\n", cluster.Name, quorumText(len(cluster.Members), cluster.Mode))
 	fmt.Fprintln(w, "ROLE\tNAME\tADDRESS\tREACHABLE\tLAST HEARD\tCPUS\tMEMORY\t"+ifElse(cluster.Grown, "NEEDED AFTER A FAILURE", "NEEDED IF ALONE"))
 	for _, m := range cluster.Members {
 		if m.Name == cluster.Self {
@@ -143,7 +151,7 @@ func printClusterTable(w *tabwriter.Writer, cluster api.Cluster) {
 		fmt.Fprintf(w, "witness\t%s\t%s\t%s\t%s\n", x.Name, x.Addr, ifElse(x.Reachable, "yes", "NO"), formatAgo(x.SeenAgo))
 	case cluster.Mode == "none":
 		fmt.Fprintln(w, "\nno witness: when a node dies, an alarm is raised, but there is no automatic failover (see `vmctl witness add --help`)")
-	default: // the cluster has no witness; a fencing device or a preferred node breaks ties
+	default: // a third node, a fencing device or a preferred node breaks ties
 		fmt.Fprintln(w, "\n"+modeText(cluster))
 	}
 	printGrown(w, cluster)
@@ -190,7 +198,7 @@ func printPaths(w *tabwriter.Writer, m api.Member) {
 	}
 }
 
-// capacityText formats a node's CPUs and memory, and the memory that the node needs if its peer
+// capacityText formats a node's CPUs and memory, and the memory that the node needs if another node
 // fails.
 func capacityText(m api.Member) string {
 	if m.Fits == nil {
@@ -203,12 +211,13 @@ func capacityText(m api.Member) string {
 	return fmt.Sprintf("%d\t%s\t%s%s", m.CPUs, memory, formatBytes(m.NeededBytes), ifElse(*m.Fits, "", ", DOES NOT FIT"))
 }
 
-// cpuOvercommitWarnings returns a warning for each node of a pair that would have more virtual CPUs
+// cpuOvercommitWarnings returns a warning for each node that would have more virtual CPUs
 // than physical CPUs after a failover.
 func cpuOvercommitWarnings(cluster *api.Cluster) (warnings []string) {
 	for i := 0; cluster != nil && len(cluster.Members) > 1 && i < len(cluster.Members); i++ {
 		if m := cluster.Members[i]; m.CPUs > 0 && m.NeededCPUs > m.CPUs {
-			warnings = append(warnings, "if the other node fails, "+admission.CPUOvercommitText(m.Name, m.NeededCPUs, m.CPUs))
+			failed := ifElse(len(cluster.Members) == 2, cluster.Members[1-min(i, 1)].Name, "another node")
+			warnings = append(warnings, "if "+failed+" fails, "+admission.CPUOvercommitText(m.Name, m.NeededCPUs, m.CPUs))
 		}
 	}
 	return warnings
@@ -235,4 +244,21 @@ func clusterLeave(c *cli.Context) error {
 		return err
 	}
 	return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, "this node has left its cluster") })
+}
+
+// otherNodes returns the names of the cluster's other nodes, for the wording of a message. It returns none if the
+// agent does not answer, or if the output is JSON.
+func otherNodes(c *cli.Context) (names []string) {
+	if isJSONOutput(c) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(c.Context, pollTimeout)
+	defer cancel()
+	cluster, _ := agentClient(c).Cluster(ctx)
+	for _, m := range cluster.Members {
+		if m.Name != cluster.Self {
+			names = append(names, m.Name)
+		}
+	}
+	return names
 }

@@ -1,6 +1,9 @@
 package cli
 
 import (
+	"cmp"
+	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 	"text/tabwriter"
@@ -54,6 +57,31 @@ func TestTimingText(t *testing.T) {
 		got := timingText(api.Cluster{LeaseSeconds: length.Seconds(), TakeoverSeconds: timing.LeaseExpiryWait().Seconds()})
 		if strings.Contains(got, "sooner") {
 			t.Error(got)
+		}
+	}
+}
+
+// TestThreeNodesAreNotToldOfAPair checks the messages that depend on the number of nodes.
+func TestThreeNodesAreNotToldOfAPair(t *testing.T) {
+	const pair, three = `{"name":"a","cpus":1,"needed_cpus":2},{"name":"b"}`, `{"name":"a","cpus":1,"needed_cpus":2},{"name":"b"},{"name":"c"}`
+	for _, test := range []struct{ members, command, want string }{
+		{pair, "cluster status", "cluster shop, mode witness\n"},
+		{three, "cluster status", "cluster shop, 3 nodes\n"},
+		{pair, "witness remove", "witness removed; if a node fails, fail its guests over with `vmctl ha promote`\n"},
+		{three, "witness remove", "witness removed; the nodes cast each other's third votes, so guests still fail over\n"},
+		{pair, "node shutdown", "db  continues on b\n"},
+		{three, "node shutdown", "db  continues on another node\n"},
+		{three, "node maintenance on", "db  continues on c\n"},
+		{pair, "status", "if b fails, "},
+		{three, "status", "if another node fails, "},
+	} {
+		serveAgent(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			cluster := `{"name":"shop","mode":"witness","self":"a","members":[` + test.members + `]}`
+			answers := map[string]string{"/v1/cluster": cluster, "/v1/status": `{"cluster":` + cluster + `}`, "/v1/vms": `[{"name":"db","owner":"c"}]`}
+			fmt.Fprintln(w, cmp.Or(answers[r.URL.Path], `{"node":"a","moved":["db"]}`))
+		}), nil)
+		if code, stdout, stderr := run("", splitArgs(test.command)...); code != 0 || !strings.Contains(stdout, test.want) {
+			t.Errorf("%s with the members %s: exit code %d, want %q in:\n%s%s", test.command, test.members, code, test.want, stdout, stderr)
 		}
 	}
 }

@@ -33,7 +33,7 @@ func deviceCommand() *cli.Command {
 			Action: deviceAdd,
 		},
 		&cli.Command{Name: "ls", Usage: "list the mappings, and whether their devices are plugged in", Action: deviceList},
-		&cli.Command{Name: "scan", Usage: "list what is plugged into both hosts", Action: deviceScan},
+		&cli.Command{Name: "scan", Usage: "list what is plugged into each host", Action: deviceScan},
 		&cli.Command{Name: "rm", Usage: "remove a name that no guest uses", ArgsUsage: "NAME", Action: deviceRemove},
 	)
 }

@@ -27,7 +27,7 @@ const (
 )
 
 // checkConfigFile validates a config file as the vmctl agent does at startup. It also checks that
-// the configured fence agent is installed and that the peer can reach the listen address.
+// the configured fence agent is installed and that other nodes can reach the listen address.
 func checkConfigFile(file string) doctor.Finding {
 	var listenAddrs []string
 	missing := ""
@@ -44,14 +44,14 @@ func checkConfigFile(file string) doctor.Finding {
 	}
 	if missing != "" {
 		return doctor.Finding{Grade: doctor.GradeWarning, Subject: configurationSubject, Found: "fence: the agent " + missing + " is not installed",
-			Advice: "without it this node cannot fence its peer; install the package fence-agents"}
+			Advice: "without it this node cannot fence the other node; install the package fence-agents"}
 	}
 	addrs, err := net.InterfaceAddrs()
 	for _, listen := range listenAddrs {
 		resolved, problem := resolveListenAddr(listen)
 		if problem = cmp.Or(problem, listenAddrProblem(resolved, addrs)); problem != "" && err == nil {
 			return doctor.Finding{Grade: doctor.GradeWarning, Subject: configurationSubject, Found: problem,
-				Advice: "set `listen` to the address at which the peer reaches this host, and run `systemctl restart vmctl`; " +
+				Advice: "set `listen` to the address at which the other nodes reach this host, and run `systemctl restart vmctl`; " +
 					"no change is needed if the address is assigned later"}
 		}
 	}
@@ -63,7 +63,7 @@ const resolveTimeout = 3 * time.Second
 
 // resolveListenAddr resolves the host name in a listen address, as the agent does when it listens.
 // If the lookup fails, problem describes the failure. Doctor checks the result because many hosts
-// resolve their own name to a loopback address, which the peer cannot reach.
+// resolve their own name to a loopback address, which other nodes cannot reach.
 func resolveListenAddr(listen string) (resolved, problem string) {
 	host, port, _ := net.SplitHostPort(listen)
 	if _, err := netip.ParseAddr(host); err == nil || host == "" {
@@ -78,7 +78,7 @@ func resolveListenAddr(listen string) (resolved, problem string) {
 	return net.JoinHostPort(found[0], port), ""
 }
 
-// listenAddrProblem explains why the peer cannot reach a valid listen address: the address is
+// listenAddrProblem explains why other nodes cannot reach a valid listen address: the address is
 // loopback, or is not one of this host's addrs. It returns "" if the address is reachable or cannot
 // be judged.
 func listenAddrProblem(listen string, addrs []net.Addr) string {
@@ -123,7 +123,7 @@ func checkCPUOvercommit(c *cli.Context) (findings []doctor.Finding) {
 	return findings
 }
 
-// checkRedundancy reports the uplinks, the paths to the peer and failed storage, as the running agent sees them.
+// checkRedundancy reports the uplinks, the paths to the other nodes and failed storage, as the running agent sees them.
 func checkRedundancy(c *cli.Context) []doctor.Finding {
 	ctx, cancel := context.WithTimeout(c.Context, agentQueryTimeout)
 	defer cancel()
@@ -189,7 +189,7 @@ func checkStopOrder(c *cli.Context) []doctor.Finding {
 }
 
 // checkWatchdogLease checks that the lease lasts long enough for the hardware watchdog to reset
-// this host before the peer takes over its guests.
+// this host before its guests fail over.
 func checkWatchdogLease(c *cli.Context) []doctor.Finding {
 	ctx, cancel := context.WithTimeout(c.Context, agentQueryTimeout)
 	defer cancel()

@@ -24,7 +24,7 @@ func eventsCommand() *cli.Command {
 			&cli.DurationFlag{Name: "since", Usage: "show only events from the last `TIME`, such as 10m or 24h", DefaultText: "all"},
 			&cli.StringFlag{Name: "vm", Usage: "show only events of the guest `NAME`"},
 			&cli.StringFlag{
-				Name: "nodes", Usage: "show the events of both nodes merged by time, or only this node's: `both|local`",
+				Name: "nodes", Usage: "`both|local`: merge this node's events with those of all others by time, or show only its own",
 				DefaultText: "both; local with --output json",
 			},
 			&cli.BoolFlag{
@@ -84,7 +84,7 @@ func printEvent(w *tabwriter.Writer, e api.Event) {
 // eventReader reads the events of one node. api.Client.Events is an eventReader.
 type eventReader func(ctx context.Context, filter api.EventFilter, each func(api.Event) error) error
 
-// eventMerger merges the event logs of this node and its peer. It orders events by the timestamps
+// eventMerger merges the event logs of this node and its peers. It orders events by the timestamps
 // of each node's own clock.
 type eventMerger struct {
 	Read eventReader

@@ -19,25 +19,29 @@ func haCommand() *cli.Command {
 		&cli.Command{Name: "status", Usage: "show the owner, epoch and lease of every guest", Action: haStatus},
 		&cli.Command{Name: "why", Usage: "explain why a guest is or is not running on this node", ArgsUsage: "VM", Action: haWhy},
 		&cli.Command{
-			Name: "promote", Usage: "fail a guest over to this node manually when the peer is off", ArgsUsage: "VM",
-			Description: "First make sure that the peer is powered off. If the peer is still running the guest, both\n" +
-				"copies write (split brain), and both are damaged.\n\n" +
+			Name: "promote", Usage: "fail a guest over to this node manually when its owner is off", ArgsUsage: "VM",
+			Description: "Run the command on the node that has the guest's replica. First make sure that the owner is\n" +
+				"powered off. If the owner still runs the guest, both copies write (split brain), and both are\n" +
+				"damaged.\n\n" +
 				"Use this command when:\n" +
 				"   - the cluster has no tiebreaker, so there is no automatic failover;\n" +
 				"   - the local replica is missing writes. Such a guest never fails over automatically;\n" +
 				"     'vmctl ha why VM' shows the state that it would start from;\n" +
-				"   - a local guest is frozen because neither the peer nor the witness confirms its lease.\n\n" +
-				"The command is refused while the peer is reachable. If a witness is reachable, it must agree.\n\n" +
+				"   - a local guest is frozen because neither its partner nor the tiebreaker confirms its lease.\n" +
+				"     It is then the partner that must be off.\n\n" +
+				"The command is refused while that node is reachable. If a tiebreaker is reachable, it must agree.\n" +
+				"In a grown cluster, every other node must answer, or be named with --confirm-off.\n\n" +
 				"Example:\n   vmctl ha promote till --confirm-peer-off",
 			Flags: []cli.Flag{
-				&cli.BoolFlag{Name: "confirm-peer-off", Usage: "confirm that you have checked that the peer is powered off", DisableDefaultText: true},
+				&cli.BoolFlag{Name: "confirm-peer-off", Usage: "confirm that the other node with a copy of the guest is powered off", DisableDefaultText: true},
 				confirmOffFlag(),
 			},
 			Action: haPromote,
 		},
 		&cli.Command{
 			Name: "mode", Usage: "show or set the tiebreaker that decides on failover when a node is unreachable", ArgsUsage: "[none|fence|bias]",
-			Description: "witness  A third machine provides quorum. This is the safest mode; `vmctl witness add` sets it.\n" +
+			Description: "The mode is for a pair. With three or more nodes, another node is the tiebreaker.\n\n" +
+				"witness  A third machine provides quorum. This is the safest mode; `vmctl witness add` sets it.\n" +
 				"fence    A node powers off its unreachable peer with a fencing device (fence: in the config\n" +
 				"         file), then takes over its guests. Both nodes' devices must work when you set this.\n" +
 				"bias     Guests fail over automatically only to NODE. The other node's guests freeze whenever\n" +
@@ -48,7 +52,7 @@ func haCommand() *cli.Command {
 				&cli.StringFlag{Name: "bias", Usage: "in bias mode: the `NODE` that guests fail over to"},
 				&cli.DurationFlag{
 					Name: "delay", Value: 5 * time.Second,
-					Usage: "in fence mode: the guests' owner may fence `TIME` before its peer; must exceed the fencing time",
+					Usage: "in fence mode: the guests' owner may fence `TIME` before the other node; must exceed the fencing time",
 				},
 			},
 			Action: haMode,
@@ -56,7 +60,7 @@ func haCommand() *cli.Command {
 		&cli.Command{
 			Name: "timing", Usage: "show or set the lease duration, which determines how fast guests fail over", ArgsUsage: "[TIME]",
 			Description: "TIME is the lease duration, from 0.5s to 30s; the default is 2s. An isolated node freezes its\n" +
-				"guests when their leases expire. Its peer waits slightly longer before it starts the failover.\n\n" +
+				"guests when their leases expire. Their partners wait slightly longer before the failover.\n\n" +
 				"A short lease suits hosts with a direct link. A long lease avoids failovers on a network with\n" +
 				"occasional outages of a few seconds, for example during a switch firmware update.\n" +
 				"Guests keep running while you change the duration.\n\n" +
@@ -64,7 +68,7 @@ func haCommand() *cli.Command {
 			Action: haTiming,
 		},
 		&cli.Command{
-			Name: "fence-check", Usage: "test this node's fencing device by querying the peer's power state; changes nothing",
+			Name: "fence-check", Usage: "test this node's fencing device by querying the other node's power state; changes nothing",
 			Action: haFenceCheck,
 		},
 	)
@@ -183,7 +187,7 @@ func haStatus(c *cli.Context) error {
 		return err
 	}
 	return printResult(c, status, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "node %s, mode %s\n", status.Node, status.Mode)
+		fmt.Fprintf(w, "node %s, %s\n", status.Node, quorumText(1+len(status.Peers), status.Mode))
 		if len(status.Guests) == 0 {
 			fmt.Fprintln(w, "no guests yet")
 			return

@@ -11,7 +11,7 @@ import (
 
 func jobCommand() *cli.Command {
 	return commandGroup("job", "list and cancel the operations in progress",
-		&cli.Command{Name: "ls", Usage: "list the running jobs of both nodes", Action: jobList},
+		&cli.Command{Name: "ls", Usage: "list the running jobs of all nodes", Action: jobList},
 		&cli.Command{Name: "cancel", Usage: "interrupt a job, as Ctrl-C interrupts its command", ArgsUsage: "ID", Action: jobCancel},
 	)
 }

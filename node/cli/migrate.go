@@ -16,7 +16,7 @@ import (
 
 func migrateCommand() *cli.Command {
 	return &cli.Command{
-		Name: "migrate", Usage: "live-migrate a guest to the other node", ArgsUsage: "VM",
+		Name: "migrate", Usage: "live-migrate a guest to another node", ArgsUsage: "VM",
 		Description: "The guest keeps running, with its memory, disks and network identity. If anything fails before\n" +
 			"the switchover, or you press Ctrl-C, the guest stays where it is. An unprotected guest leaves\n" +
 			"no data on the source node. A stopped guest is migrated offline, without being started.\n\n" +

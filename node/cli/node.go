@@ -41,9 +41,10 @@ func nodeCommand() *cli.Command {
 				&cli.StringFlag{Name: "runtime-dir", Value: defaultRuntimeDir, Usage: "`DIR` for sockets; keep the path short"},
 				&cli.StringFlag{Name: "ram-dir", Usage: "`DIR` for guest memory; must be on a tmpfs; default: the agent mounts one at /dev/shm/vmctl-NAME"},
 				&cli.StringFlag{
-					Name: "listen", Usage: "listen for the peer on `ADDR:PORT`, or on several, best first and separated by commas; in a cluster, default :7440",
+					Name:  "listen",
+					Usage: "listen for other nodes on `ADDR:PORT`, or on several, best first and separated by commas; in a cluster, default :7440",
 				},
-				&cli.StringFlag{Name: "advertise", Usage: "advertise `ADDR:PORT`, or several, to the peer instead of the --listen addresses"},
+				&cli.StringFlag{Name: "advertise", Usage: "advertise `ADDR:PORT`, or several, to other nodes instead of the --listen addresses"},
 				&cli.StringFlag{Name: "heartbeat-only", Usage: "keep replication off the path `ADDR:PORT`, one of this node's advertised addresses"},
 				&cli.StringFlag{Name: "accel", Value: "auto", Usage: "accelerator `NAME`: auto, kvm or tcg"},
 				&cli.StringFlag{
@@ -72,17 +73,16 @@ func nodeCommand() *cli.Command {
 		},
 		&cli.Command{Name: "status", Usage: "show this node, its alarms and its notification targets", Action: nodeStatus},
 		&cli.Command{
-			Name: "maintenance", Usage: "on: drain this node's guests to the peer; off: accept guests again", ArgsUsage: "on|off",
+			Name: "maintenance", Usage: "on: move this node's guests to other nodes; off: accept guests again", ArgsUsage: "on|off",
 			Description: "Turn maintenance on before you work on this host. Guests with protection resume switch over to\n" +
-				"the peer immediately. Guests with protection restart are live-migrated; only if that fails are\n" +
-				"they shut down here and booted there. Unprotected and stopped guests are copied first and then\n" +
-				"migrated. Guests that cannot be moved stay here and are listed with the reason. After\n" +
-				"maintenance, only guests with --failback when-synced return automatically.\n" +
-				"\n" +
-				"Maintenance stays on across reboots. While this node is down, the peer reports \"protection is\n" +
+				"their partners immediately. Guests with protection restart are live-migrated; only if that fails\n" +
+				"are they shut down here and booted there. Unprotected and stopped guests are copied first and\n" +
+				"then migrated. Guests that cannot be moved stay here and are listed with the reason. After\n" +
+				"maintenance, only guests with --failback when-synced return automatically.\n\n" +
+				"Maintenance stays on across reboots. While this node is down, the others report \"protection is\n" +
 				"reduced\" instead of raising an alarm. No guest can be migrated to, created on or started on a\n" +
-				"node in maintenance. The exception is a failure of the peer: this node then takes over the\n" +
-				"guests that it can, because no other node is left.",
+				"node in maintenance. The exception is a failure of another node: this node then takes over the\n" +
+				"guests whose replicas it has.",
 			Action: nodeMaintenance,
 		},
 		&cli.Command{
@@ -90,8 +90,8 @@ func nodeCommand() *cli.Command {
 			Description: "Run this command before you power off a host without systemd. With systemd, vmctl does the same\n" +
 				"automatically when the host shuts down or reboots.\n" +
 				"\n" +
-				"Protected guests continue on the peer, as do other guests that can be copied in time. The rest\n" +
-				"are asked to shut down and are killed after a minute. They start again when the agent does.",
+				"Protected guests move to their partners, and other guests move if they can be copied in time.\n" +
+				"The rest are asked to shut down and are killed after a minute. They start again with the agent.",
 			Action: nodeShutdown,
 		},
 		&cli.Command{
@@ -101,7 +101,7 @@ func nodeCommand() *cli.Command {
 	)
 }
 
-// extraProcs is added to GOMAXPROCS, so that messages from QEMU and the peer are still handled
+// extraProcs is added to GOMAXPROCS, so that messages from QEMU and other nodes are still handled
 // promptly while one thread per CPU scans guest memory.
 const extraProcs = 2
 
@@ -211,7 +211,7 @@ func nodeStatus(c *cli.Context) error {
 
 func printNode(w *tabwriter.Writer, n api.Node) {
 	fmt.Fprintf(w, "name\t%s\nversion\t%s\nprocess\t%d, since %s\n", n.Name, n.Version, n.PID, n.Started.Local().Format(time.DateTime))
-	listens := ifElse(n.Listen != "", cmp.Or(strings.Join(n.ListenAddrs, ", "), n.Listen), "no: this node cannot have a peer (see --listen)")
+	listens := ifElse(n.Listen != "", cmp.Or(strings.Join(n.ListenAddrs, ", "), n.Listen), "no: other nodes cannot reach this one (see --listen)")
 	fmt.Fprintf(w, "listens\t%s\naccelerator\t%s\nQEMU\t%s\n", listens, n.Accel, n.QEMU)
 	fmt.Fprintf(w, "host\t%s, %s\n", pluralize(n.CPUs, "CPU"), formatBytes(n.MemoryBytes))
 	fmt.Fprintf(w, "guests\t%d\nmaintenance\t%s\n", n.Guests, ifElse(n.Maintenance, "on", "off"))

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -29,8 +30,9 @@ func nodeMaintenance(c *cli.Context) error {
 	}
 	err = printResult(c, report, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "maintenance on node %s is %s\n", report.Node, args[0])
+		owners := ownersOf(c, report.Moved, report.Node)
 		for _, name := range report.Moved {
-			fmt.Fprintf(w, "%s\t%s\n", name, peerStateText(report.MovedStates[name]))
+			fmt.Fprintf(w, "%s\t%s\n", name, movedText(report.MovedStates[name], owners[name]))
 		}
 		for _, stay := range report.Stay {
 			fmt.Fprintf(w, "%s\tSTAYS: %s\n", stay.VM, stay.Reason)
@@ -47,21 +49,48 @@ func nodeMaintenance(c *cli.Context) error {
 	return err
 }
 
-// peerStateText describes the state of a drained guest on the peer.
-func peerStateText(state string) string {
+// movedText describes the state of a drained guest on its new node, whose name is "" if it is not known.
+func movedText(state, node string) string {
+	node = cmp.Or(node, "another node")
 	switch state {
 	case "":
-		return "continues on the peer"
+		return "continues on " + node
 	case api.MovedStopped:
-		return "is stopped and belongs to the peer"
+		return "is stopped and belongs to " + node
 	}
-	return "is " + state + " on the peer"
+	return "is " + state + " on " + node
+}
+
+// ownersOf returns the new owners of the guests that have left a node, as far as the agent reports them.
+func ownersOf(c *cli.Context, moved []string, from string) map[string]string {
+	if len(moved) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(c.Context, pollTimeout)
+	defer cancel()
+	guests, _ := agentClient(c).VMs(ctx) // the drain has succeeded either way
+	owners := map[string]string{}
+	for _, v := range guests {
+		if v.Owner != from {
+			owners[v.Name] = v.Owner
+		}
+	}
+	return owners
+}
+
+// onlyOtherNode returns the name of the other node of a cluster of two, and otherwise "".
+func onlyOtherNode(c *cli.Context) string {
+	if others := otherNodes(c); len(others) == 1 {
+		return others[0]
+	}
+	return ""
 }
 
 func nodeShutdown(c *cli.Context) error {
 	if _, err := exactArgs(c); err != nil {
 		return err
 	}
+	destination := onlyOtherNode(c) // after the drain, no agent is left to ask
 	done := showDrainProgress(c)
 	report, err := agentClient(c).Shutdown(c.Context)
 	done()
@@ -71,7 +100,7 @@ func nodeShutdown(c *cli.Context) error {
 	err = printResult(c, report, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "node %s is shut down; its agent stops\n", report.Node)
 		for _, name := range report.Moved {
-			fmt.Fprintf(w, "%s\t%s\n", name, peerStateText(report.MovedStates[name]))
+			fmt.Fprintf(w, "%s\t%s\n", name, movedText(report.MovedStates[name], destination))
 		}
 		for _, stop := range report.Stopped {
 			fmt.Fprintf(w, "%s\twas stopped: %s\n", stop.VM, stop.Reason)
@@ -124,7 +153,7 @@ func showDrainProgress(c *cli.Context) (done func()) {
 func drainProgressText(e api.DrainProgress) string {
 	text := fmt.Sprintf("%d of %s done", e.Done, pluralize(e.Guests, "guest"))
 	if e.Done == e.Guests {
-		return text + "; they are starting on the peer"
+		return text + "; they are starting on their new hosts"
 	}
 	var moving []string
 	for _, m := range e.Moving {

@@ -13,12 +13,12 @@ import (
 	"vmctl/node/api"
 )
 
-// TestPeerStateText checks that only a guest that runs on the peer is reported as continuing there.
-func TestPeerStateText(t *testing.T) {
+// TestMovedText checks that only a guest that runs on its new node is reported as continuing there.
+func TestMovedText(t *testing.T) {
 	for state, want := range map[string]string{
-		"": "continues on the peer", api.MovedStarting: "is starting on the peer", api.MovedStopped: "is stopped and belongs to the peer",
+		"": "continues on b", api.MovedStarting: "is starting on b", api.MovedStopped: "is stopped and belongs to b",
 	} {
-		if got := peerStateText(state); got != want {
+		if got := movedText(state, "b"); got != want {
 			t.Errorf("%q: %s", state, got)
 		}
 	}
@@ -29,6 +29,12 @@ func startDrainingAgent(t *testing.T) {
 	t.Helper()
 	polled := make(chan struct{}, 2)
 	serveAgent(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if answer := map[string]string{
+			"/v1/cluster": `{"self":"a","members":[{"name":"a"},{"name":"b"}]}`, "/v1/vms": `[{"name":"db","owner":"b"}]`,
+		}[r.URL.Path]; answer != "" {
+			fmt.Fprintln(w, answer)
+			return
+		}
 		if strings.HasSuffix(r.URL.Path, "/emptying") {
 			fmt.Fprintln(w, `{"guests":3,"done":1,"moving":[{"vm":"db","phase":"pre-copy","progress":0.4},{"vm":"web","phase":"stop-and-copy"}]}`)
 			select {
@@ -50,7 +56,7 @@ func TestDrainProgress(t *testing.T) {
 	for _, command := range []string{"node maintenance on", "node shutdown"} {
 		code, stdout, stderr := run("", splitArgs(command)...)
 		want := "db: pre-copy (1 of 3 guests done)\nweb: stop-and-copy (1 of 3 guests done)\n"
-		if code != 0 || stderr != want || !strings.Contains(stdout, "db  continues on the peer") {
+		if code != 0 || stderr != want || !strings.Contains(stdout, "db  continues on b\n") {
 			t.Errorf("%s: %d, %q, %q", command, code, stdout, stderr)
 		}
 	}

@@ -17,11 +17,11 @@ func poolCommand() *cli.Command {
 			Name: "add", Usage: "map a pool name to storage of this host", ArgsUsage: "NAME dir:PATH|lvmthin:VG/POOL|rbd:[USER@]POOL",
 			Description: "Run the command on each host; the locations may differ.\n\n" +
 				"   dir:      an existing directory, as on a second disk, a ZFS dataset or an NFS or SMB mount.\n" +
-				"             Each host has a subdirectory with its name, so both can use the same share.\n" +
+				"             Each host has a subdirectory with its name, so all can use the same share.\n" +
 				"   lvmthin:  an existing LVM thin pool, with a thin volume for each disk.\n" +
 				"   rbd:      a pool of the Ceph cluster in /etc/ceph/ceph.conf. It is always shared.\n\n" +
-				"A disk in a shared pool has one copy, which both hosts use, and protection restart at most.\n" +
-				"A shared directory needs a fence device.\n\n" +
+				"A disk in a shared pool has one copy, which all hosts use, and protection restart at most.\n" +
+				"A shared directory needs a fence device, and works only in a pair.\n\n" +
 				"The pool 'local' is the state directory, and is the default until another pool is. To change\n" +
 				"the default, add a pool again with or without --default.\n\n" +
 				"Examples:\n   vmctl pool add fast dir:/srv/fast --default\n" +
@@ -29,12 +29,12 @@ func poolCommand() *cli.Command {
 				"   vmctl vm create till --disk 20G,pool=fast,replica-pool=nas --protection resume",
 			Flags: []cli.Flag{
 				&cli.BoolFlag{Name: "default", Usage: "create disks and replicas that name no pool in this one", DisableDefaultText: true},
-				&cli.BoolFlag{Name: "shared", Usage: "keep one copy of each disk, which both hosts use", DisableDefaultText: true},
+				&cli.BoolFlag{Name: "shared", Usage: "keep one copy of each disk, which all hosts use", DisableDefaultText: true},
 				&cli.BoolFlag{Name: "replace", Usage: "accept new, empty storage at the path of an existing pool", DisableDefaultText: true},
 			},
 			Action: poolAdd,
 		},
-		&cli.Command{Name: "ls", Usage: "list the pools of both nodes, with their free space", Action: poolList},
+		&cli.Command{Name: "ls", Usage: "list the pools of all nodes, with their free space", Action: poolList},
 		&cli.Command{Name: "rm", Usage: "remove this host's mapping of a pool that holds no disk", ArgsUsage: "NAME", Action: poolRemove},
 	)
 }
@@ -90,7 +90,7 @@ func poolRemove(c *cli.Context) error {
 	return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintf(w, "pool %s removed from this node\n", args[0]) })
 }
 
-// isPoolName reports whether either node has a pool of this name. An agent of the last release has none.
+// isPoolName reports whether any node has a pool of this name. An agent of the last release has none.
 func isPoolName(c *cli.Context, name string) bool {
 	if strings.Contains(name, "/") {
 		return false

@@ -99,7 +99,7 @@ func snapshotCreateCommand() *cli.Command {
 	return &cli.Command{
 		Name: "create", Usage: "take a snapshot of a guest", ArgsUsage: "VM [NAME]",
 		Description: "The snapshot of a running guest includes its memory, so a restore resumes at exactly this point.\n" +
-			"The guest is paused for a few milliseconds. NAME defaults to a timestamp.\n\n" +
+			"The guest is paused for tens of milliseconds. NAME defaults to a timestamp.\n\n" +
 			"Examples:\n   vmctl snapshot create till\n   vmctl snapshot create till before-upgrade --description 'Debian 12' --expire 30d",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "no-memory", Usage: "save only the disks; the guest boots when it is restored", DisableDefaultText: true},

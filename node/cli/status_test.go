@@ -30,7 +30,7 @@ func TestStatusReportsProblemsOnce(t *testing.T) {
 	}
 	text := show()
 	for phrase, times := range map[string]int{"no disk": 1, "no bridge": 1, "its guard does not answer": 1, "it was ended": 0,
-		"if the other node fails, guests with 6 CPUs must share the 2 CPUs of a\n": 1, "CPUs of b": 0} {
+		"if b fails, guests with 6 CPUs must share the 2 CPUs of a\n": 1, "CPUs of b": 0} {
 		if strings.Count(text, phrase) != times {
 			t.Errorf("want %q %d times in:\n%s", phrase, times, text)
 		}

@@ -24,7 +24,7 @@ import (
 
 func supportCommand() *cli.Command {
 	return &cli.Command{
-		Name: "support", Usage: "write the diagnostics of both hosts to one archive for a bug report", ArgsUsage: "[FILE]",
+		Name: "support", Usage: "write the diagnostics of all hosts to one archive for a bug report", ArgsUsage: "[FILE]",
 		Description: "The archive is a .tar.gz of text files: status, events, configuration, guest specs, the logs of\n" +
 			"the agent, QEMU and the kernel, and the host's network and storage. It has names and addresses,\n" +
 			"but no passwords, keys, tokens, cloud-init data, serial logs, or guest disks or memory.",

@@ -83,7 +83,7 @@ type usageSampler struct {
 	peerUnreachable bool // there is a peer, but it did not respond
 }
 
-// sample queries both nodes. It omits a peer that does not respond.
+// sample queries all nodes. It omits a peer that does not respond.
 func (l *usageSampler) sample(ctx context.Context) error {
 	local, err := l.agent.Usage(ctx)
 	if err != nil {
@@ -131,7 +131,7 @@ func (s *loadView) print(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s\t%.0f %%\t%.0f %%\t%.0f %%\n", h.Name, 100*h.CPU, 100*h.Memory, 100*h.Disk)
 	}
 	if s.peerUnreachable {
-		fmt.Fprintln(w, "the other host does not answer: its guests are not shown")
+		fmt.Fprintln(w, "no other host answers, so only this host's guests are shown")
 	}
 	fmt.Fprintln(w, "\nGUEST\tHOST\tCPUS\tMEMORY\tREAD/S\tWRITTEN/S\tIN/S\tOUT/S")
 	for _, g := range s.Guests {

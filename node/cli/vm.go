@@ -31,7 +31,7 @@ func vmCommand() *cli.Command {
 		vmVerbCommand(api.Unpause, "resume a paused guest"),
 		&cli.Command{
 			Name: "rm", Usage: "remove a stopped guest with its disks and its replica", ArgsUsage: "NAME",
-			Flags:  []cli.Flag{forceFlag("stop the guest if it is running, and remove it even if the peer is unreachable")},
+			Flags:  []cli.Flag{forceFlag("stop the guest if it is running, and remove it even if its partner is unreachable")},
 			Action: vmRemove,
 		},
 		vmSSHCommand(), vmTuneCommand(), vmConsoleCommand(), vmLogsCommand(), vmWaitCommand(), vmDivergedCommand(),

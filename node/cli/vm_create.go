@@ -25,10 +25,10 @@ func vmCreateCommand() *cli.Command {
 A spec file (YAML or JSON) uses the same keys, with disks and nics as lists. 'vmctl vm show'
 prints the spec of an existing guest.
 
-If a node fails, its peer needs capacity for its own running guests plus all protected guests
-of the failed node. A guest that would not fit is refused (exit code 6) unless you use --force.
-The same applies if a host has too little free space to create the disks, or if another guest
-on the same bridge has the same MAC address.
+Each node needs capacity for its own running guests plus the protected guests that it would take
+over if one other node failed. A guest that would not fit is refused (exit code 6) unless you
+use --force. The same applies if a host has too little free space to create the disks, or if
+another guest on the same bridge has the same MAC address.
 
 In a cluster of more than two nodes, vmctl chooses the guest's node, unless the guest uses files
 of this host. To choose it yourself, use 'vmctl --node NAME vm create'.
@@ -284,7 +284,7 @@ func vmRegisterCommand() *cli.Command {
 lost, or when a guest's files are restored from a backup or copied here. NAME is a guest's name
 or UUID. The guest is registered as stopped.
 
-A guest must never run twice, so vmctl checks with the peer first. If the peer is unreachable,
+A guest must never run twice, so vmctl asks the other nodes first. If they are unreachable,
 make sure that no other host runs the guest, and confirm this with --confirm-peer-off.
 
 Examples:

@@ -19,10 +19,10 @@ func vmDiskCommand() *cli.Command {
 		Name: "resize", Usage: "enlarge a disk, even while the guest runs", ArgsUsage: "NAME DISK SIZE",
 		Description: "SIZE is the new size, such as 40G, or an increment, such as +10G. Disks cannot shrink. A running\n" +
 			"guest sees the new size immediately; then grow its file system (growpart, resize2fs).\n\n" +
-			"If the guest is protected and running, its replica is outdated until the peer's disks have grown\n" +
+			"If the guest is protected and running, its replica is outdated until its partner's disks have grown\n" +
 			"and all data has been compared; 'vmctl vm show' shows the progress. If the owner fails before\n" +
 			"then, the guest starts again only when the owner is back. If the guest is stopped, the disk\n" +
-			"grows on both nodes immediately. An unreachable peer grows its disk when it returns.\n\n" +
+			"and its replica grow immediately. An unreachable partner grows the replica when it returns.\n\n" +
 			"The command is refused if a node has less free space than the disk may need. An image file\n" +
 			"allocates the space only as the guest writes to it. This also applies to the new part of a\n" +
 			"preallocated qcow2 disk that is resized while the guest runs.\n" +
@@ -56,17 +56,17 @@ func vmDiskMoveCommand() *cli.Command {
 	return &cli.Command{
 		Name: "move", Usage: "relocate a disk or its replica to another pool or directory, even while the guest runs", ArgsUsage: "NAME DISK POOL|DIR",
 		Description: "DIR is a directory on the guest's host, or 'default' for vmctl's own disk directory. The guest\n" +
-			"keeps running and stays protected. Sparse files stay sparse, and the replica on the peer is not\n" +
+			"keeps running and stays protected. Sparse files stay sparse, and the replica is not\n" +
 			"moved. If anything fails, or you press Ctrl-C, the disk stays where it was.\n\n" +
 			"POOL is a storage pool of that host; write ./NAME for a directory with a pool's name. With\n" +
-			"--replica the replica moves instead, to a pool or directory of the peer. The guest is then\n" +
+			"--replica the replica moves instead, to a pool or directory of its own host. The guest is then\n" +
 			"unprotected for a short resync at the end.\n\n" +
 			"Use 'original' as DIR to move a disk that was attached with path= back to that file.\n\n" +
 			"With --output json, progress and result are printed as one JSON object per line.\n\n" +
 			"Examples:\n   vmctl vm disk move till disk0 /srv/fast\n   vmctl vm disk move till disk0 default --format qcow2",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "format", Usage: "convert the disk to `FORMAT`: raw or qcow2; default: unchanged"},
-			&cli.BoolFlag{Name: "replica", Usage: "move the disk's replica on the peer", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "replica", Usage: "move the disk's replica instead", DisableDefaultText: true},
 			forceFlag("skip the check for free disk space"),
 		},
 		Action: vmDiskMove,

@@ -17,7 +17,7 @@ func vmDivergedCommand() *cli.Command {
 		Name: "diverged", Aliases: []string{"kept"}, ArgsUsage: "NAME",
 		Usage: "list, export or remove the diverged disks that a former owner kept after a failover",
 		Description: "When a failed host returns after a failover, it keeps the guest's disks as it last wrote them.\n" +
-			"These diverged disks may contain writes that the peer never received. If the REPLICA column\n" +
+			"These diverged disks may contain writes that the new owner never received. If the REPLICA column\n" +
 			"shows \"complete\", these are only the writes made after the last checkpoint.\n\n" +
 			"Raw disks are reused in place as the new replica, and only the differing blocks are kept.\n" +
 			"--export rebuilds full images from these blocks, on the node that holds them. The images are\n" +
@@ -137,7 +137,7 @@ func vmVerify(c *cli.Context) error {
 	}
 	if v.State == api.VerifyRepaired {
 		return api.Errorf(api.Failed, "the replica of %s differed from the guest and was repaired", v.VM).
-			WithHint("`vmctl events --vm %s` shows where. Check the disks and the memory of both hosts for faults. "+
+			WithHint("`vmctl events --vm %s` shows where. Check the disks and the memory of its owner and its partner for faults. "+
 				"Backups that were read from the replica may have the same damage, so run `vmctl backup run %[1]s`.", v.VM)
 	}
 	return nil

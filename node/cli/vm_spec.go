@@ -41,11 +41,11 @@ func specFlags(change bool) []cli.Flag {
 		},
 		&cli.StringFlag{
 			Name: "machine", Usage: "QEMU machine `TYPE`: a versioned q35",
-			DefaultText: defaultText(vm.DefaultMachine + ", or the newest that both hosts support"),
+			DefaultText: defaultText(vm.DefaultMachine + ", or the newest that all hosts support"),
 		},
 		&cli.StringFlag{
 			Name: "cpu", Usage: "CPU `MODEL`: auto, a level such as x86-64-v3, or a QEMU model",
-			DefaultText: defaultText("the highest level common to both hosts"),
+			DefaultText: defaultText("the highest level common to all hosts"),
 		},
 		&cli.StringFlag{Name: "accel", Usage: "accelerator `NAME`: auto, kvm or tcg", DefaultText: defaultText("auto")},
 		&cli.IntFlag{
@@ -54,7 +54,7 @@ func specFlags(change bool) []cli.Flag {
 		},
 		&cli.BoolFlag{Name: "vhost", Usage: "use vhost-net for virtio NICs on bridges", DefaultText: defaultText("true with KVM, except with ft")},
 		&cli.StringFlag{
-			Name: "protection", Usage: "`LEVEL`: none, restart (boot on the peer), resume (from a checkpoint) or ft (fault tolerant)",
+			Name: "protection", Usage: "`LEVEL`: none, restart (boot on the partner), resume (from a checkpoint) or ft (fault tolerant)",
 			DefaultText: defaultText("none"),
 		},
 		&cli.Float64Flag{Name: "interval", Usage: "checkpoint interval in `SECONDS`", DefaultText: defaultText("0.5")},
@@ -68,7 +68,7 @@ func specFlags(change bool) []cli.Flag {
 		},
 		&cli.StringFlag{Name: "replica-on", Usage: "in a grown cluster: keep the replica on `NODE`; empty lets vmctl choose"},
 		&cli.StringFlag{
-			Name: "degraded", Usage: "with ft: `ACTION` while there is no peer: run (send output unbuffered) or hold (block it)",
+			Name: "degraded", Usage: "with ft: `ACTION` while there is no replica in sync: run (send output unbuffered) or hold (block it)",
 			DefaultText: defaultText("run"),
 		},
 		&cli.BoolFlag{
@@ -94,7 +94,7 @@ func specFlags(change bool) []cli.Flag {
 		},
 		&cli.StringFlag{Name: "isolation", Usage: "`ACTION` on the owner when the guest's lease expires: freeze or stop", DefaultText: defaultText("freeze")},
 		&cli.StringFlag{
-			Name: "recovery", Usage: "`ACTION` on the peer after a failover: resume, restart (boot) or leave (do not start)",
+			Name: "recovery", Usage: "`ACTION` on the partner after a failover: resume, restart (boot) or leave (do not start)",
 			DefaultText: defaultText("resume"),
 		},
 		&cli.IntFlag{Name: "priority", Usage: "start priority: guests with a higher `NUMBER` start first", DefaultText: defaultText("0")},
@@ -109,9 +109,9 @@ func specFlags(change bool) []cli.Flag {
 		&cli.StringFlag{Name: "home", Usage: "home `NODE` of the guest", DefaultText: defaultText("the node that creates it")},
 		&cli.BoolFlag{Name: "pinned", Usage: "exclude the guest from migration by 'vmctl balance'", DisableDefaultText: true},
 		&cli.StringFlag{Name: "host-label", Usage: "in a grown cluster: place the guest only on nodes with these `LABELS`, such as rack=1,gpu=yes"},
-		&cli.StringFlag{Name: "anti-affinity", Usage: "'vmctl balance' never moves the guest next to these `GUESTS`, such as db1,db2"},
+		&cli.StringFlag{Name: "anti-affinity", Usage: "have placement and 'vmctl balance' keep the guest apart from these `GUESTS`, such as db1,db2"},
 		&cli.BoolFlag{
-			Name: "standby", Usage: "keep a standby QEMU on the peer for faster failover; uses 53 MB there",
+			Name: "standby", Usage: "keep a standby QEMU on the partner for faster failover; uses 53 MB there",
 			DefaultText: defaultText("true"), Value: true,
 		},
 		&cli.BoolFlag{Name: "autostart", Usage: "start the guest when its home node boots, even if it was stopped", DisableDefaultText: true},
@@ -129,7 +129,7 @@ const deviceOptionsHelp = `--disk and --nic can be repeated. Separate their opti
 const nicOptionsHelp = `   --nic user,forward=tcp:127.0.0.1:8080:80
                                    NAT; forwards host port 8080 to guest port 80
    --nic bridge=br0                attached to a host bridge
-   --nic network=back              on a guest-only network that spans both hosts
+   --nic network=back              on a guest-only network that spans all hosts
    --nic tap=tap0                  attached to an existing tap device
       more options: mac=52:54:00:12:34:56, model=virtio|e1000e, removable=true, vlan=20,
       filter=off (allow other source MAC addresses), ip=10.0.0.5 (allow only this source IP)`

@@ -61,7 +61,8 @@ func tuneGuest(c *cli.Context) error {
 		return err
 	}
 	if spec.OS == vm.OSWindows {
-		return api.Errorf(api.Usage, "tune %s: only Linux guests are supported", name).WithHint("In Windows, run virtio-win-guest-tools.exe from the virtio-win CD.")
+		return api.Errorf(api.Usage, "tune %s: only Linux guests are supported", name).
+			WithHint("In Windows, run virtio-win-guest-tools.exe from the virtio-win CD.")
 	}
 	var result api.GuestTuningResult
 	if !hasUser {
@@ -103,8 +104,10 @@ func tuneBySSH(c *cli.Context, agent *api.Client, v api.VM, user string) (api.Gu
 		output, err = ssh.Output()
 	}
 	if err != nil {
-		return api.GuestTuningResult{}, api.Errorf(api.Conflict, "tune %s: cannot run the script through the guest agent or ssh: %s", v.Name, api.AsError(err).Message).
-			WithHint("Give the guest an address from its console (`dhclient`) and specify a user: USER@%s. Or run the output of --print as root in the guest.", v.Name)
+		cause := api.AsError(err).Message
+		return api.GuestTuningResult{}, api.Errorf(api.Conflict, "tune %s: cannot run the script through the guest agent or ssh: %s", v.Name, cause).
+			WithHint("Give the guest an address from its console (`dhclient`) and specify a user: USER@%s. "+
+				"Or run the output of --print as root in the guest.", v.Name)
 	}
 	return api.GuestTuningResult{Steps: tune.ParseOutput(string(output))}, nil
 }
@@ -121,7 +124,8 @@ func restartWithVirtio(c *cli.Context, agent *api.Client, spec vm.Spec) error {
 	patch := map[string]any{"disks": append([]vm.Disk{}, spec.Disks...), "nics": append([]vm.NIC{}, spec.NICs...)}
 	preview, _ := agent.Preview(c.Context, spec.Name, patch) // an older agent has no preview
 	if why := preview.RestartBlocker(false); why != "" {
-		return api.Errorf(api.Conflict, "restart %s: it would not start again: %s", spec.Name, why).WithHint("The guest keeps running. Fix that, and run the command again.")
+		return api.Errorf(api.Conflict, "restart %s: it would not start again: %s", spec.Name, why).
+			WithHint("The guest keeps running. Fix that, and run the command again.")
 	}
 	change, err := json.Marshal(patch)
 	if err == nil {

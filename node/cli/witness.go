@@ -15,11 +15,12 @@ import (
 
 func witnessCommand() *cli.Command {
 	stateDir := &cli.StringFlag{Name: "state-dir", Value: witness.DefaultStateDir, Usage: "`DIR` for the witness's votes and identity"}
-	return commandGroup("witness", "run and manage the witness, a third machine that provides quorum",
+	return commandGroup("witness", "run and manage the witness, a third machine that provides quorum for a pair",
 		&cli.Command{
 			Name: "run", Usage: "run a witness in the foreground; one witness can serve many clusters",
 			Description: "A witness votes but runs no guests, and needs very little CPU and memory. Run it on a third\n" +
-				"machine that fails independently of both nodes. A small remote machine is sufficient.\n\n" +
+				"machine that fails independently of the nodes. A small remote machine is sufficient.\n" +
+				"A cluster of three or more nodes needs no witness.\n\n" +
 				"Examples:\n   vmctl witness run\n   vmctl witness token        (prints the token that `vmctl witness add` needs on a node)",
 			Flags: []cli.Flag{
 				stateDir,
@@ -38,7 +39,7 @@ func witnessCommand() *cli.Command {
 			Flags:       []cli.Flag{&cli.StringFlag{Name: "token", Usage: "the `TOKEN` that `vmctl witness token` printed on the witness"}},
 			Action:      witnessAdd,
 		},
-		&cli.Command{Name: "remove", Usage: "remove the witness, which disables automatic failover", Action: witnessRemove},
+		&cli.Command{Name: "remove", Usage: "remove the witness; a pair then has no automatic failover", Action: witnessRemove},
 		&cli.Command{Name: "status", Usage: "show the witness of this cluster", Action: witnessStatus},
 	)
 }
@@ -70,7 +71,7 @@ func witnessToken(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	defer printTokenCommand(c, "On one of the two hosts, run", command)
+	defer printTokenCommand(c, "On any host of the cluster, run", command)
 	return printResult(c, map[string]string{"token": token, "command": command}, func(w *tabwriter.Writer) { fmt.Fprintln(w, token) })
 }
 
@@ -84,7 +85,8 @@ func witnessAdd(c *cli.Context) error {
 		return err
 	}
 	return printResult(c, added, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "witness %s at %s is now the tiebreaker\n", added.Name, added.Addr)
+		role := ifElse(len(otherNodes(c)) > 1, "now casts the third vote when no node can", "is now the tiebreaker")
+		fmt.Fprintf(w, "witness %s at %s %s\n", added.Name, added.Addr, role)
 	})
 }
 
@@ -96,6 +98,10 @@ func witnessRemove(c *cli.Context) error {
 		return err
 	}
 	return printResult(c, struct{}{}, func(w *tabwriter.Writer) {
+		if len(otherNodes(c)) > 1 {
+			fmt.Fprintln(w, "witness removed; the nodes cast each other's third votes, so guests still fail over")
+			return
+		}
 		fmt.Fprintln(w, "witness removed; if a node fails, fail its guests over with `vmctl ha promote`")
 	})
 }
@@ -109,7 +115,8 @@ func witnessStatus(c *cli.Context) error {
 		return err
 	}
 	if cluster.Witness == nil {
-		return api.Errorf(api.NotFound, "cluster %s has no witness", cluster.Name).WithHint("Add one: `vmctl witness add ADDR:PORT --token TOKEN`.")
+		hint := ifElse(len(cluster.Members) > 2, "Its nodes cast each other's third votes.", "Add one: `vmctl witness add ADDR:PORT --token TOKEN`.")
+		return api.Errorf(api.NotFound, "cluster %s has no witness", cluster.Name).WithHint("%s", hint)
 	}
 	x := *cluster.Witness
 	return printResult(c, x, func(w *tabwriter.Writer) {

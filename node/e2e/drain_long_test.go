@@ -221,7 +221,7 @@ func TestMaintenanceDrainsAllGuests(t *testing.T) {
 		began := time.Now()
 		out, err := from.RunVmctl(t.Context(), "node", "maintenance", "on")
 		b.must(err)
-		if !strings.Contains(out, lab.GuestName+"  continues on the peer") || !strings.Contains(out, "db    is stopped and belongs to the peer") {
+		if !strings.Contains(out, lab.GuestName+"  continues on "+to.Name) || !strings.Contains(out, "db    is stopped and belongs to "+to.Name) {
 			t.Error(out)
 		}
 		if _, err := b.recorder.WaitForGuestRunningOn(t.Context(), to.Name, began, 10*time.Second); err != nil {
@@ -258,7 +258,7 @@ func TestShutdownMigratesUnprotectedGuests(t *testing.T) {
 	began := time.Now()
 	out, err := b.A.RunVmctl(t.Context(), "node", "shutdown")
 	b.must(err)
-	if !strings.Contains(out, "continues on the peer") {
+	if !strings.Contains(out, "continues on "+b.B.Name) {
 		t.Error(out)
 	}
 	b.waitForAgentExit(b.A)

@@ -63,7 +63,7 @@ func TestNodeShutdown(t *testing.T) {
 	began := time.Now()
 	out, err := b.A.RunVmctl(t.Context(), "node", "shutdown")
 	b.must(err)
-	if !strings.Contains(out, "continues on the peer") {
+	if !strings.Contains(out, "continues on "+b.B.Name) {
 		t.Error(out)
 	}
 	b.waitForAgentExit(b.A)

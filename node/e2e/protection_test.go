@@ -48,7 +48,7 @@ func TestMaintenance(t *testing.T) {
 		began := time.Now()
 		out, err := from.RunVmctl(t.Context(), "node", "maintenance", "on")
 		b.must(err)
-		if !strings.Contains(out, "continues on the peer") {
+		if !strings.Contains(out, "continues on "+to.Name) {
 			t.Errorf("round %d: %s", round, out)
 		}
 		runPeriod := b.expectResumed(to, began)

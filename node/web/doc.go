@@ -1,7 +1,7 @@
 // Package web serves the web console, and the API over HTTPS to clients that have a session or a
 // token.
 //
-// An Authenticator manages access. Users and tokens are replicated to both nodes; sessions and
+// An Authenticator manages access. Users and tokens are replicated to all nodes; sessions and
 // one-time login links are local to this node.
 //
 // Invariants:

@@ -25,7 +25,7 @@ tests:
           - exp_labels: {severity: critical, job: vmctl, instance: "a:9743"}
             exp_annotations:
               summary: "a:9743 is unreachable"
-              description: Its protected guests fail over to the peer. See peer-lost in alarms.md.
+              description: Its protected guests fail over to the hosts of their replicas. See peer-lost in alarms.md.
       - eval_time: 5m
         alertname: VmctlGuestUnprotected
         exp_alerts: []

@@ -50,7 +50,7 @@ case "$*" in
 esac
 [ -e /agent ] || exit 5
 echo "vmctl $*" >>/calls
-case "$2" in shutdown) if [ -e /slow ]; then (busybox usleep 300000; rm /proc/*/cmdline) & else rm /proc/*/cmdline; fi; echo "till continues on the peer";; esac
+case "$2" in shutdown) if [ -e /slow ]; then (busybox usleep 300000; rm /proc/*/cmdline) & else rm /proc/*/cmdline; fi; echo "till continues on node-b";; esac
 `, 0o755)
 	h.mkdir(t, "etc/vmctl")
 	h.mkdir(t, "usr/share/vmctl")
@@ -244,8 +244,8 @@ func TestScripts(t *testing.T) {
 		{"prerm", "upgrade 0.2", "guests", "", ""},
 		{"prerm", "upgrade 0.2", "agent", "", ""},
 		{"prerm", "remove", "", "stop vmctl.service; stop vmctl-witness.service", ""},
-		{"prerm", "remove", "agent", drained + "stop vmctl-witness.service", "till continues on the peer"},
-		{"prerm", "remove", "slow", drained + "stop vmctl-witness.service", "till continues on the peer"},
+		{"prerm", "remove", "agent", drained + "stop vmctl-witness.service", "till continues on node-b"},
+		{"prerm", "remove", "slow", drained + "stop vmctl-witness.service", "till continues on node-b"},
 		{"prerm", "remove", "guests", refused, "processes manually: 1 42"},
 		{"postrm", "upgrade 0.2", "disks", "", ""},
 		{"postrm", "remove", "disks", "daemon-reload", ""},
@@ -258,8 +258,8 @@ func TestScripts(t *testing.T) {
 		{"preun", "1", "guests", "", ""},
 		{"preun", "1", "agent", "", ""},
 		{"preun", "0", "", "stop vmctl.service; " + disabled, ""},
-		{"preun", "0", "agent", drained + disabled, "till continues on the peer"},
-		{"preun", "0", "slow", drained + disabled, "till continues on the peer"},
+		{"preun", "0", "agent", drained + disabled, "till continues on node-b"},
+		{"preun", "0", "slow", drained + disabled, "till continues on node-b"},
 		{"preun", "0", "guests", refused, "processes manually: 1 42"},
 		{"postun", "1", "disks", "daemon-reload", ""},
 		{"postun", "0", "disks", "daemon-reload", "/var/lib/vmctl is kept"},

@@ -9,10 +9,11 @@ priority: optional
 maintainer: The vmctl authors <vmctl@localhost>
 license: Apache-2.0
 description: |
-  virtual machines that go on running when a host dies
-  Two hosts, a cable, one binary. A protected guest is checkpointed to the
-  other host, memory, devices and disks, and resumed there when its host dies.
-  No shared storage and no cluster stack; a third machine only as a witness.
+  virtual machines that keep running when a host dies
+  High availability for QEMU/KVM guests on 2 to 16 hosts. The disks, memory and
+  device state of a protected guest are replicated to another host, where the
+  guest resumes when its own host dies. It needs no shared storage and no
+  cluster stack; a pair of hosts needs a witness on any third machine.
 
 contents:
   - {src: vmctl, dst: /usr/bin/vmctl, file_info: {mode: 0755}}
@@ -55,4 +56,4 @@ overrides:
 
 rpm:
   buildhost: localhost
-  summary: virtual machines that go on running when a host dies
+  summary: virtual machines that keep running when a host dies

@@ -67,7 +67,7 @@ func run(ctx context.Context, args []string) error {
 			return json.NewEncoder(os.Stdout).Encode(map[string]string{"token": token, "command": command})
 		}
 		fmt.Println(token)
-		fmt.Fprintf(os.Stderr, "On one of the two hosts, run:\n  %s\n", command)
+		fmt.Fprintf(os.Stderr, "On any host of the cluster, run:\n  %s\n", command)
 		return nil
 	}
 	return model.Errorf(model.Usage, "this build has only `vmctl witness run` and `vmctl witness token`").WithHint("Run all other commands on a host.")

@@ -15,7 +15,7 @@ export const t = {
   administratorsOnly: 'This page requires the admin role', cannotUndo: 'This cannot be undone.',
   removeNamed: name => `Remove ${name}`, on: node => `on ${node}`,
   shortcuts: 'Keyboard shortcuts', findGuest: 'Go to a guest',
-  keys: { p: 'Pair overview', t: 'Timeline', n: 'New guest', a: 'Users and tokens', '/': 'Go to a guest', 'Ctrl+]': 'Leave the screen or serial console', '?': 'This list' },
+  keys: { p: 'Overview', t: 'Timeline', n: 'New guest', a: 'Users and tokens', '/': 'Go to a guest', 'Ctrl+]': 'Leave the screen or serial console', '?': 'This list' },
 
   // Overall status
   asking: 'Loading…', allWell: 'Healthy', needsAttention: 'Needs attention', nothingProtected: 'Nothing is protected', noContact: 'Disconnected',
@@ -26,7 +26,7 @@ export const t = {
   alarms: 'Alarms', since: (node, time) => `on ${node} since ${time}`,
   lastFailover: (node, guest, time) => `${guest} failed over to ${node} on ${time}`,
 
-  // Diagram of the pair
+  // Diagram of the hosts
   up: 'up', silent: 'unreachable', silentFor: time => `unreachable for ${time}`, shutDown: 'shut down', maintenance: 'in maintenance',
   servesPage: 'serves this page', wouldNotFit: 'too small for all guests', linkUp: 'leases', linkDown: 'no link',
   pathsUp: (up, all) => `${up} of ${all} paths up`,
@@ -53,7 +53,7 @@ export const t = {
   because: reason => `Reason: ${reason}.`,
   fates: {
     'goes-on': guest => `${guest} keeps running.`,
-    migrates: guest => `${guest} migrates to the peer.`,
+    migrates: (guest, node) => `${guest} migrates to ${node}.`,
     unreachable: guest => `${guest} keeps running, but is unreachable.`,
     isolated: guest => `The tiebreaker decides where ${guest} runs.`,
     pauses: guest => `${guest} pauses.`,
@@ -84,7 +84,7 @@ export const t = {
     reset: 'The guest reboots immediately. Data that it has not written to disk is lost.',
   },
   onlyIfOff: (off, here) => `Only if host ${off} is powered off, run this on ${here}:`,
-  removeGuestText: 'The guest and its disks are removed from both hosts. This cannot be undone.', typeName: 'Type the name of the guest to confirm',
+  removeGuestText: 'The guest, its disks and its replica are removed. This cannot be undone.', typeName: 'Type the name of the guest to confirm',
   move: 'Migrate', moveTo: node => `Migrate to ${node}`, moveGuest: (name, node) => `Migrate ${name} to ${node}`,
   moveAnywhere: name => `Migrate ${name}`, destination: 'Destination', bestHost: 'The best host',
   destinationHint: 'A protected guest is unprotected while it is copied to a host that does not have its replica.',
@@ -98,9 +98,9 @@ export const t = {
   },
   protection: 'Protection', level: 'Level', replica: 'Replica', why: 'Reason', wouldLose: 'At risk', workOf: time => `the last ${time} of work`, checkpointPause: 'Last pause',
   levels: {
-    resume: { name: 'Resume', text: 'If its host fails, the guest resumes on the peer from its latest checkpoint.' },
-    ft: { name: 'Fault tolerance', text: 'Like Resume, but network output is buffered until the peer has the checkpoint, so clients never see a rollback.' },
-    restart: { name: 'Restart', text: 'If its host fails, the guest boots on the peer with everything it wrote to disk.' },
+    resume: { name: 'Resume', text: 'If its host fails, the guest resumes from its latest checkpoint on the host of its replica.' },
+    ft: { name: 'Fault tolerance', text: 'Like Resume, but network output is buffered until the replica has the checkpoint, so clients never see a rollback.' },
+    restart: { name: 'Restart', text: 'If its host fails, the guest boots on the host of its replica with everything it wrote to disk.' },
     none: { name: 'None', text: 'If its host fails, the guest is down until that host returns.' },
   },
   machine: 'Hardware', cpus: 'CPUs', addresses: 'Addresses', home: 'Home node',
@@ -150,11 +150,11 @@ export const t = {
 
   // Hosts, pools, devices and images
   hosts: 'Hosts', host: 'Host', allHosts: 'All hosts', state: 'State', guest: 'Guest', guests: 'Guests', certificate: 'Certificate',
-  startMaintenance: 'Start maintenance', drainNamed: node => `Put ${node} into maintenance`, drainText: 'Its guests migrate to the other host. A protected guest with a PCI card reboots there.',
+  startMaintenance: 'Start maintenance', drainNamed: node => `Put ${node} into maintenance`, drainText: 'Its guests migrate to other hosts. A protected guest with a PCI card reboots there.',
   endMaintenance: 'End maintenance', returnNamed: node => `Return ${node} to service`, returnText: 'The host accepts guests again.',
   drained: names => `Migrated: ${names}.`, stays: (guest, node, reason) => `${guest} stays on ${node}: ${reason}.`,
   pool: 'Pool', pools: 'Storage pools', addPool: 'Add a pool', location: 'Location', poolHint: 'dir:PATH, lvmthin:VG/POOL or rbd:POOL', defaultPool: 'default pool', sharedPool: 'shared',
-  isDefaultPool: 'Default for new disks', isSharedPool: 'Shared: both hosts use one copy of each disk',
+  isDefaultPool: 'Default for new disks', isSharedPool: 'Shared: all hosts use one copy of each disk',
   available: 'available', unavailable: 'unavailable', free: size => `${size} free`, partOf: (part, all) => `${part} of ${all}`,
   devices: 'Devices', addDevice: 'Add a device', noDevices: 'No devices yet. A guest can use a serial port, a USB device or a PCI card of its host.',
   locationOn: node => `Location on ${node}`, deviceHint: 'Choose what is plugged in, or type serial:PATH, tcp:HOST:PORT, usb:VID:PID or pci:ADDRESS.',
@@ -175,7 +175,7 @@ export const t = {
   removeBackup: (name, time) => `Remove the backup of ${name} from ${time}`, evenIfLast: 'Even if it is the last good backup', orphans: 'Backups of removed guests and other sites',
   target: 'Target', targets: 'Targets', targetHint: 'Optional if there is only one.', addTarget: 'Add a target', noTargets: 'Add a backup target on the Backups page first.',
   targetsText: 'No targets yet. A target is a directory or an S3 bucket that holds encrypted backups.', targetURLHint: 'dir:/mnt/nas/vmctl, or s3: and the URL of a bucket',
-  encryptionKey: 'Encryption key', keyHint: 'Leave empty for a new target.', keyShownOnce: 'Store this key somewhere other than the two hosts. It is shown only once, and the backups cannot be recovered without it.',
+  encryptionKey: 'Encryption key', keyHint: 'Leave empty for a new target.', keyShownOnce: 'Store this key somewhere other than on the hosts. It is shown only once, and the backups cannot be recovered without it.',
   bucket: 'S3 credentials', accessKey: 'Access key', secretKey: 'Secret key', region: 'Region', readOnly: 'read-only', backupCount: n => count(n, 'backup', 'backups'),
   check: 'Check', checkNamed: name => `Check ${name}`, readData: 'Read all data and verify its checksums', intact: n => `Intact backups: ${n}.`, targetDamaged: 'The target is damaged.',
   removeTargetText: 'Its schedules end. Its backups stay, and need the encryption key.',
@@ -193,11 +193,11 @@ export const t = {
   resumed: 'resumed', booted: 'booted', notStarted: 'not started', after: (what, time) => `${what} after ${time}`, offset: seconds => `+${seconds} s`,
   leaseRunsOut: 'Lease expiry', voting: 'Vote', starting: 'Guest start',
   votes: 'Votes', noVote: 'no vote: unreachable', ownVote: 'voted for the failover', thirdVote: 'Tiebreaker', operator: 'Operator',
-  lastHeard: node => `last contact with ${node ?? 'the other host'}`,
+  lastHeard: node => `last contact with ${node ?? 'its former host'}`,
 
   // Users and tokens
   users: 'Users', tokens: 'Tokens', newUser: 'New user', newToken: 'New token', changeNamed: name => `Edit ${name}`, tokenNamed: name => `Token ${name}`,
-  noUsers: 'No users yet. A user logs in to either host with a password.', noTokens: 'No tokens yet. A token lets a program call the API.',
+  noUsers: 'No users yet. A user logs in to any host with a password.', noTokens: 'No tokens yet. A token lets a program call the API.',
   accountExists: name => `A user or token named ${name} already exists.`,
   accountNameHint: 'Lower-case letters, digits and . _ @ -', passwordHint: 'At least 12 characters.', role: 'Role',
   endsAfter: 'Days until expiry', endsHint: 'Leave empty for no expiry.', endStays: 'Leave empty to keep the current expiry.',

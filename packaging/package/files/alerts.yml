@@ -10,7 +10,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is unreachable"
-          description: Its protected guests fail over to the peer. See peer-lost in alarms.md.
+          description: Its protected guests fail over to the hosts of their replicas. See peer-lost in alarms.md.
       - alert: VmctlAlarm
         expr: vmctl_alarm_start_time_seconds
         for: 1m
@@ -52,4 +52,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is under memory pressure"
-          description: Migrate a guest to the peer with `vmctl migrate`, or give guests less memory.
+          description: Migrate a guest to another host with `vmctl migrate`, or give guests less memory.

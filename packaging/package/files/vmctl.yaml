@@ -4,23 +4,23 @@
 # After a change, run `vmctl doctor`, which names mistakes, and `systemctl restart vmctl`
 # (guests keep running).
 
-# Name of this node in its cluster: lower case, and different from the peer's name.
+# Name of this node in its cluster: lower case, and different from the other nodes' names.
 # Do not change it after the node has joined a cluster. Default: the host name.
 #name: node-a
 
-# Address on which the peer reaches this node. Without it, `vmctl cluster init` or
+# Address on which other nodes reach this node. Without it, `vmctl cluster init` or
 # `vmctl cluster join` chooses one, and until then the node does not listen on the network.
 # With a second network, such as a direct cable, give a list, best first:
 # [10.0.0.1:7440, 192.168.1.10:7440]
 #listen: 192.168.1.10:7440
 
-# Address to advertise to the peer, if it is not the one above (for example, if that is :7440).
+# Address to advertise to other nodes, if it is not the one above (for example, if that is :7440).
 #advertise: 192.168.1.10:7440
 
 # Addresses of this node that carry heartbeats, but no replication. Default: none.
 #heartbeat-only: 192.168.1.10:7440
 
-# Addresses that must answer through a bridge. If none does, guests migrate to the peer.
+# Addresses that must answer through a bridge. If none does, guests migrate to their partners.
 # Default: only the carrier of the bridge's ports is checked.
 #uplink-check:
 #  br0: 192.168.1.1
@@ -40,7 +40,7 @@
 #jail: true
 #jail-paths: [/opt/qemu/lib]
 
-# How this node fences the OTHER node (see `vmctl ha mode --help`): a fence agent
+# How this node fences the OTHER node of a pair (see `vmctl ha mode --help`): a fence agent
 # from the package fence-agents, with its options. Put secrets into files that only root
 # may read. To test this without powering anything off, use `vmctl ha fence-check`.
 #fence:
@@ -63,7 +63,7 @@
 #memory-reserve: 1G
 
 # Directory for the disks of guests, for replicas and for the database. It needs space
-# for the disks of all guests of both nodes. To change it later, run `vmctl node shutdown`
+# for the disks of its guests and replicas. To change it later, run `vmctl node shutdown`
 # and move the directory first.
 #state-dir: /var/lib/vmctl
 
@@ -143,14 +143,14 @@
 #  - exec: /usr/local/sbin/page-me
 #  - syslog: true
 
-# When the host shuts down or reboots: maximum time to migrate guests to the peer, or
+# When the host shuts down or reboots: maximum time to migrate guests to other nodes, or
 # to shut them down. Guests that still run after this timeout are killed.
 #shutdown-timeout: 2m
 
 # A node that returns after a failover retains the guest's diverged disks, as it last
-# wrote them. kept-copies: how many such copies per guest are always retained, on both
+# wrote them. kept-copies: how many such copies per guest are always retained, on all
 # nodes together (a number, or all). kept-for: the minimum retention of each copy. Without it,
-# a copy with writes that the peer lacked at the failover stays until you remove it. See
+# a copy with writes that the new owner lacked at the failover stays until you remove it. See
 # `vmctl vm diverged --help`.
 #kept-copies: 2
 #kept-for: 168h

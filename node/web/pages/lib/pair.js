@@ -1,4 +1,4 @@
-// The status of the pair, and the health derived from it.
+// The status of the cluster, and the health derived from it.
 import { call } from './api.js';
 import { changes } from './jobs.js';
 import { usePoll } from './poll.js';
@@ -28,7 +28,7 @@ export function toneOf(guest) {
   return guest.run ? 'bad' : 'idle';
 }
 
-// coverOf describes the state of a guest's replica on the peer.
+// coverOf describes the state of a guest's replica.
 export function coverOf(guest) {
   const { replica, protection } = guest;
   if (!isProtected(guest)) return { tone: 'idle', text: t.notProtected };

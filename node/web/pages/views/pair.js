@@ -1,4 +1,4 @@
-// The start page: overall status and the diagram of the pair.
+// The start page: overall status and the diagram of the hosts.
 import { html, useState } from '../lib/ui.js';
 import { call } from '../lib/api.js';
 import { useEvents } from '../lib/events.js';
