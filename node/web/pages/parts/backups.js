@@ -15,7 +15,8 @@ const ofBackups = (uuid, action) => `/v1/backup/backups/${encodeURIComponent(uui
 const TargetField = ({ targets, chosen }) => html`<${Field} label=${t.target} name="place" defaultValue=${chosen ?? ''}
   ...${targets ? { options: choices(targets.map(target => target.name)), required: true } : { hint: t.targetHint }} />`;
 
-const captureFields = plan => html`<${Check} label=${t.withMemory} name="memory" defaultChecked=${!plan?.no_memory} /><${Check} label=${t.quiesce} name="quiesce" defaultChecked=${plan?.quiesce} />`;
+const captureFields = plan => html`<${Check} label=${t.withMemory} name="memory" defaultChecked=${!plan?.no_memory} />
+  <${Check} label=${t.quiesce} name="quiesce" defaultChecked=${plan?.quiesce} />`;
 const captureOptions = ({ memory, quiesce }) => ({ no_memory: !memory, quiesce: Boolean(quiesce) });
 const captureFlags = ({ place, memory, quiesce }) => ({ to: place, 'no-memory': !memory, quiesce: Boolean(quiesce) });
 
@@ -33,13 +34,19 @@ function schedule(targets, guestNames, plan = { schedule: 'daily', keep: { daily
   operate({
     title: t.scheduleBackups,
     fields: html`<div class="fields">
-      <${TargetField} targets=${targets} /><${Field} label=${t.guest} name="vm" options=${Object.fromEntries(guestNames.map(name => [name, name || t.allOthers]))} />
+      <${TargetField} targets=${targets} />
+      <${Field} label=${t.guest} name="vm" options=${Object.fromEntries(guestNames.map(name => [name, name || t.allOthers]))} />
     </div>
     <${Field} label=${t.schedule} hint=${t.scheduleHint} name="schedule" defaultValue=${plan.schedule} required />
-    <div class="fields three">${periods.map(period => html`<${Field} label=${t.keep[period]} name=${period} type="number" min="-1" defaultValue=${plan.keep[period] ?? ''} />`)}</div>
+    <div class="fields three">${periods.map(period => html`
+      <${Field} label=${t.keep[period]} name=${period} type="number" min="-1" defaultValue=${plan.keep[period] ?? ''} />`)}</div>
     ${captureFields(plan)}`,
-    command: values => commandLine('backup run', values.vm ? [values.vm] : [], { ...captureFlags(values), schedule: values.schedule, ...keep(values, 'keep-') }),
-    work: values => call('PUT', ofTarget(values.place, 'plan'), { vm: values.vm, schedule: values.schedule, keep: keep(values, ''), ...captureOptions(values) }),
+    command: values => commandLine('backup run', values.vm ? [values.vm] : [], {
+      ...captureFlags(values), schedule: values.schedule, ...keep(values, 'keep-'),
+    }),
+    work: values => call('PUT', ofTarget(values.place, 'plan'), {
+      vm: values.vm, schedule: values.schedule, keep: keep(values, ''), ...captureOptions(values),
+    }),
   });
 }
 
@@ -52,7 +59,8 @@ const unschedule = (target, { vm }) => operate({
 // Schedules lists the schedules that apply to the named guests. The empty name stands for all others.
 export function Schedules({ targets, guestNames }) {
   const plans = targets.flatMap(target => (target.plans ?? []).filter(plan => !plan.vm || guestNames.includes(plan.vm)).map(plan => [target, plan]));
-  return html`<${Card} title=${t.schedules} empty=${!plans.length && (targets.length ? t.noSchedules : t.noTargets)} actions=${[targets.length > 0 && [t.addSchedule, () => schedule(targets, guestNames)]]}>
+  return html`<${Card} title=${t.schedules} empty=${!plans.length && (targets.length ? t.noSchedules : t.noTargets)}
+    actions=${[targets.length > 0 && [t.addSchedule, () => schedule(targets, guestNames)]]}>
     ${plans.map(([target, plan]) => html`<${Item} name=${t.toTarget(plan.vm || t.allOthers, target.name)}
       details=${[[plan.schedule, ...periods.map(period => plan.keep[period] && `${t.keep[period]}: ${plan.keep[period]}`), plan.no_memory && t.disksOnly]]}
       actions=${[[t.change, () => schedule([target], [plan.vm], plan)], [t.remove, () => unschedule(target, plan)]]} />`)}
@@ -64,7 +72,9 @@ const restore = (name, { uuid, id, place, time }, exists) => operate({
   fields: html`<${Field} label=${t.restoreAs} hint=${t.restoreAsHint} name="as" />
     ${exists && html`<${Check} label=${t.keepCurrent} name="keep" defaultChecked />`}
     <${Check} label=${t.bootInstead} name="boot" /><${Check} label=${t.startAfter} name="start" />`,
-  command: ({ as, keep, boot, start }) => commandLine('backup restore', [name], { id, from: place, as, 'discard-current': exists && !keep, 'no-memory': Boolean(boot), start: Boolean(start) }),
+  command: ({ as, keep, boot, start }) => commandLine('backup restore', [name], {
+    id, from: place, as, 'discard-current': exists && !keep, 'no-memory': Boolean(boot), start: Boolean(start),
+  }),
   work: ({ as, keep, boot, start }, tell) => detached(as ? ofBackups(uuid, 'clone') : ofGuest(uuid, 'restore-backup'),
     { id, place, as, discard_current: exists && !keep, no_memory: Boolean(boot), start: Boolean(start) }, tell),
 });
@@ -94,7 +104,8 @@ export function Freshness({ guest: { backup } }) {
   if (!backup?.time) return html`<${Badge} tone="warn">${t.neverBackedUp}<//>`;
   const { tried } = backup;
   return html`<${Badge} tone=${backup.age_seconds > staleAfter ? 'warn' : 'good'}>${t.backedUp(seconds(Math.max(1, backup.age_seconds)), backup.place)}<//>
-    <${Badge} tone=${!tried ? 'idle' : tried.failed ? 'bad' : 'good'}>${!tried ? t.neverVerified : tried.failed ? t.testFailed(tried.failed) : t.verified(moment(tried.time))}<//>`;
+    <${Badge} tone=${!tried ? 'idle' : tried.failed ? 'bad' : 'good'}>
+      ${!tried ? t.neverVerified : tried.failed ? t.testFailed(tried.failed) : t.verified(moment(tried.time))}<//>`;
 }
 
 const pageSize = 20;
@@ -109,7 +120,8 @@ export function BackupList({ list, backups, guest, may }) {
       return html`<${Item} name=${guest ? moment(backup.time) : `${name}, ${moment(backup.time)}`}
         details=${[backup.description, [backup.place, backup.memory ? t.hasMemory : t.disksOnly, bytes(backup.bytes), backup.foreign && backup.origin]]}
         actions=${[
-          may('administer') && [t.restore, () => restore(name, backup, Boolean(guest))], may('operate') && [t.test, () => test(name, backup)], may('administer') && [t.remove, () => remove(name, backup)],
+          may('administer') && [t.restore, () => restore(name, backup, Boolean(guest))], may('operate') && [t.test, () => test(name, backup)],
+          may('administer') && [t.remove, () => remove(name, backup)],
         ]} />`;
     })}
     ${backups?.length > shown && html`<button onClick=${() => setShown(shown + pageSize)}>${t.olderBackups}</button>`}`;
@@ -119,9 +131,12 @@ export function BackupList({ list, backups, guest, may }) {
 export const pollEvery = 300000;
 
 export function GuestBackups({ guest, may }) {
-  const { value: list, error } = useList(`/v1/backup/backups?vm=${guest.uuid}`, pollEvery), targets = useList(may('administer') && '/v1/backup/places', pollEvery).value;
+  const { value: list, error } = useList(`/v1/backup/backups?vm=${guest.uuid}`, pollEvery);
+  const targets = useList(may('administer') && '/v1/backup/places', pollEvery).value;
   const backups = list && (list.backups ?? []);
-  return html`<${Card} title=${t.backups} error=${targets?.length !== 0 && error} empty=${targets?.length === 0 && html`<a href=${to('backups')}>${t.addTarget}</a>`} actions=${[may('operate') && targets?.length !== 0 && [t.backUp, () => backUp(guest, targets)]]}>
+  return html`<${Card} title=${t.backups} error=${targets?.length !== 0 && error}
+    empty=${targets?.length === 0 && html`<a href=${to('backups')}>${t.addTarget}</a>`}
+    actions=${[may('operate') && targets?.length !== 0 && [t.backUp, () => backUp(guest, targets)]]}>
       <div class="row"><${Freshness} guest=${guest} /></div>
       <${BackupList} ...${{ list, backups, guest, may }} />
     <//>

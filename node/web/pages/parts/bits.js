@@ -7,7 +7,8 @@ export const Badge = ({ tone, children }) => html`<span class="badge ${tone}">${
 
 // Bar is a progress bar. It is indeterminate if part is undefined.
 export const Bar = ({ part, label }) => html`
-  <div class="bar ${part === undefined ? 'endless' : ''}" role="progressbar" aria-label=${label} aria-valuenow=${part === undefined ? part : Math.round(part * 100)}>
+  <div class="bar ${part === undefined ? 'endless' : ''}" role="progressbar" aria-label=${label}
+    aria-valuenow=${part === undefined ? part : Math.round(part * 100)}>
     <div style=${{ width: `${Math.min(1, part ?? 0.3) * 100}%` }}></div>
   </div>`;
 
@@ -16,13 +17,15 @@ export const Failure = ({ error }) => error && html`
 
 export const Empty = ({ children }) => html`<div class="empty">${children}</div>`;
 
-export const List = ({ rows }) => html`<dl class="facts">${rows.filter(([, value]) => value).map(([name, value]) => html`<dt>${name}</dt><dd>${value}</dd>`)}</dl>`;
+export const List = ({ rows }) => html`<dl class="facts">
+  ${rows.filter(([, value]) => value).map(([name, value]) => html`<dt>${name}</dt><dd>${value}</dd>`)}</dl>`;
 
 // Field is a labelled input. With options, given as { value: label }, it is a drop-down list.
 export function Field({ label, hint, options, lines, ...rest }) {
   const id = useId(), all = { id, 'aria-describedby': hint && `${id}-hint`, ...rest };
   const typed = { autocomplete: 'off', autocapitalize: 'none', spellcheck: false, ...all };
-  const choice = () => html`<select ...${all}>${Object.entries(options).map(([value, words]) => html`<option value=${value} defaultSelected=${value === rest.defaultValue}>${words}</option>`)}</select>`;
+  const choice = () => html`<select ...${all}>${Object.entries(options).map(([value, words]) => html`
+    <option value=${value} defaultSelected=${value === rest.defaultValue}>${words}</option>`)}</select>`;
   return html`<div class="field">
     <label for=${id}>${label}</label>
     ${options ? choice() : lines ? html`<textarea rows=${lines} ...${typed} />` : html`<input ...${typed} />`}

@@ -23,7 +23,8 @@ export function Failover({ failover: { turn, steps, from, third, claimed, byHand
     <div class="row">
       <h3 class="grow">${t.tookOver(turn.node, turn.vm, from)}</h3>
       <span class="quiet">${moment(turn.at)}</span>
-      <${Badge} tone=${running ? 'good' : 'warn'}>${!running ? t.notStarted : silentSince ? t.after(outcome, seconds((running.at - began) / 1000)) : outcome}<//>
+      <${Badge} tone=${running ? 'good' : 'warn'}>
+        ${!running ? t.notStarted : silentSince ? t.after(outcome, seconds((running.at - began) / 1000)) : outcome}<//>
     </div>
     ${silentSince && running && html`<${Span} parts=${[[t.leaseRunsOut, asked - began], [t.voting, turn.at - asked], [t.starting, running.at - turn.at]]} />`}
     <ul class="votes" aria-label=${t.votes}>

@@ -34,7 +34,8 @@ function Silence({ pair: { self, peer, at } }) {
 export function Frame({ who, leave, pair, page, name, may, children }) {
   const verdict = verdictOf(pair), main = useRef(), cluster = pair.status?.cluster?.name ?? pair.self;
   const places = [
-    ['', 'pair', pair.hosts?.length > 2 ? t.cluster : t.pair], ['hosts', 'host', t.hosts], ['backups', 'archive', t.backups], ['jobs', 'list', t.jobsPage], ['timeline', 'time', t.timeline],
+    ['', 'pair', pair.hosts?.length > 2 ? t.cluster : t.pair], ['hosts', 'host', t.hosts], ['backups', 'archive', t.backups],
+    ['jobs', 'list', t.jobsPage], ['timeline', 'time', t.timeline],
     ...may('administer') ? [['new', 'plus', t.newGuest], ['access', 'key', t.access]] : [],
   ];
   useShortcuts(pair);
@@ -44,13 +45,15 @@ export function Frame({ who, leave, pair, page, name, may, children }) {
     <header class="top">
       <a class="brand" href=${to()}><img src="icon.svg" alt="" /><strong>${cluster ?? 'vmctl'}</strong></a>
       <nav aria-label=${t.pages}>
-        ${places.map(([place, icon, words]) => html`<a href=${to(place)} aria-current=${page === place ? 'page' : undefined}><${Icon} name=${icon} />${words}</a>`)}
+        ${places.map(([place, icon, words]) => html`
+          <a href=${to(place)} aria-current=${page === place ? 'page' : undefined}><${Icon} name=${icon} />${words}</a>`)}
       </nav>
       <a class="badge ${verdict.tone}" href=${to()}><span role="status">${verdict.text}</span></a>
       <span class="who quiet">${who.name}</span>
       <button class="plain wide-only" aria-label=${t.shortcuts} title=${t.shortcuts} onClick=${showShortcuts}><${Icon} name="keys" /></button>
       <button class="plain" aria-label=${t.lightOrDark} title=${t.lightOrDark} onClick=${turnLight}><${Icon} name="moon" /></button>
-      <button class="plain" aria-label=${t.logOut} title=${t.logOut} onClick=${() => leave().catch(error => run({ title: t.logOut }, () => Promise.reject(error)))}><${Icon} name="leave" /></button>
+      <button class="plain" aria-label=${t.logOut} title=${t.logOut}
+        onClick=${() => leave().catch(error => run({ title: t.logOut }, () => Promise.reject(error)))}><${Icon} name="leave" /></button>
     </header>
     <main ref=${main} tabindex="-1" class=${pair.error ? 'stale' : ''}>
       ${pair.error && html`<${Silence} pair=${pair} />`}

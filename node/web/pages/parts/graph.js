@@ -28,7 +28,8 @@ export function Graph({ title, series, format, least, from, until, step }) {
   return html`<figure class="graph card">
     <figcaption class="row">
       <strong class="grow">${title}</strong>
-      ${series.map((one, i) => html`<span class="series-${i % 8}">${one.label && html`<i></i>${one.label} `}<b>${shown(one) ? format(shown(one)[1]) : '–'}</b></span>`)}
+      ${series.map((one, i) => html`
+        <span class="series-${i % 8}">${one.label && html`<i></i>${one.label} `}<b>${shown(one) ? format(shown(one)[1]) : '–'}</b></span>`)}
     </figcaption>
     <small>${all.length ? format(top) : t.noFigures}</small>
     <svg viewBox="0 0 ${width} ${height}" preserveAspectRatio="none" role="img" aria-label=${all.length ? t.highest(title, format(most)) : t.noFigures}

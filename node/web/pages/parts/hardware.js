@@ -9,7 +9,8 @@ import { t } from '../words.js';
 
 const addDisk = (guest, pools) => operate({
   title: t.addDisk, verb: t.add,
-  fields: html`<${Field} label=${t.diskSize} hint=${t.sizeHint} name="size" /><${ImageField} label=${t.diskImage} hint=${t.blankDiskHint} name="image" node=${guest.owner} />
+  fields: html`<${Field} label=${t.diskSize} hint=${t.sizeHint} name="size" />
+    <${ImageField} label=${t.diskImage} hint=${t.blankDiskHint} name="image" node=${guest.owner} />
     <${Field} label=${t.pool} name="pool" options=${{ '': t.defaultPool, ...pools }} />`,
   command: values => commandLine('vm disk add', [guest.name, optionList(values) || 'SIZE']),
   work: values => call('POST', ofGuest(guest.uuid, 'disks'), withoutEmpty(values)),
@@ -49,7 +50,8 @@ export function Disks({ guest, spec }) {
     ${spec.disks?.filter(disk => !['firmware', 'tpm'].includes(disk.bus)).map(disk => {
       const file = guest.disks?.find(one => one.name === disk.name) ?? {};
       return html`<${Item} name=${disk.name} details=${[[disk.size, disk.bus ?? 'virtio', t.inPools(file.pool, file.replica_pool, file.shared)]]} actions=${[
-        [t.resize, () => resizeDisk(guest, disk)], Object.keys(pools).length > 1 && [t.moveDisk, () => moveDisk(guest, disk, pools)], [t.remove, () => removeDisk(guest, disk)],
+        [t.resize, () => resizeDisk(guest, disk)], Object.keys(pools).length > 1 && [t.moveDisk, () => moveDisk(guest, disk, pools)],
+        [t.remove, () => removeDisk(guest, disk)],
       ]} />`;
     })}
   <//>`;
@@ -61,9 +63,11 @@ const nicFields = (nic = { bridge: 'br0' }) => html`
   <${Field} label=${t.vlan} name="vlan" type="number" min="1" max="4094" defaultValue=${nic.vlan ?? ''} />
   <${Field} label=${t.mac} hint=${t.macHint} name="mac" defaultValue=${nic.mac ?? ''} />`;
 
-const nicOf = ({ kind, attachment, vlan, mac }) => withoutEmpty({ ...kind === 'user' ? { type: kind } : { type: 'bridge', [kind]: attachment }, vlan: Number(vlan), mac });
+const nicOf = ({ kind, attachment, vlan, mac }) =>
+  withoutEmpty({ ...kind === 'user' ? { type: kind } : { type: 'bridge', [kind]: attachment }, vlan: Number(vlan), mac });
 
-const nicOptions = ({ type, ...nic }) => [type === 'user' && type, ...Object.entries(nic).flatMap(([key, value]) => [value].flat().map(one => `${key}=${one}`))].filter(Boolean).join(',');
+const nicOptions = ({ type, ...nic }) =>
+  [type === 'user' && type, ...Object.entries(nic).flatMap(([key, value]) => [value].flat().map(one => `${key}=${one}`))].filter(Boolean).join(',');
 
 const addNIC = spec => operate({
   title: t.addNIC, verb: t.add, fields: nicFields(),
@@ -95,13 +99,15 @@ const removeNIC = (spec, { mac }) => operate({
 });
 
 export const NICs = ({ spec }) => html`<${Card} title=${t.nics} actions=${[[t.addNIC, () => addNIC(spec)]]}>
-  ${spec.nics?.map(nic => html`<${Item} name=${nic.network ?? nic.bridge ?? nic.tap ?? t.networks.user} details=${[[nic.mac, nic.model ?? 'virtio', nic.vlan && `${t.vlan} ${nic.vlan}`]]}
+  ${spec.nics?.map(nic => html`<${Item} name=${nic.network ?? nic.bridge ?? nic.tap ?? t.networks.user}
+    details=${[[nic.mac, nic.model ?? 'virtio', nic.vlan && `${t.vlan} ${nic.vlan}`]]}
     actions=${[!nic.tap && [t.change, () => editNIC(spec, nic)], [t.remove, () => removeNIC(spec, nic)]]} />`)}
 <//>`;
 
 const attach = (spec, names, device) => operate({
   title: device ? t.changeNamed(device.name) : t.attachDevice,
-  fields: html`<${Field} label=${t.device} name="name" options=${choices(names)} /><${Check} label=${t.isRequired} name="required" defaultChecked=${device?.required} />`,
+  fields: html`<${Field} label=${t.device} name="name" options=${choices(names)} />
+    <${Check} label=${t.isRequired} name="required" defaultChecked=${device?.required} />`,
   command: ({ name, required }) => commandLine('vm set', [spec.name], { device: required ? `${name},required` : name }),
   work: ({ name, required }) => patchList(spec.uuid, 'devices', list => {
     const entry = { name, required: Boolean(required) };

@@ -19,4 +19,5 @@ const Job = ({ job }) => html`
     <${Failure} error=${job.error} />
   </div>`;
 
-export const Jobs = () => html`<aside class="jobs" aria-label=${t.jobs}>${jobs.use().filter(job => !job.hidden).map(job => html`<${Job} key=${job.id} job=${job} />`)}</aside>`;
+export const Jobs = () => html`<aside class="jobs" aria-label=${t.jobs}>
+  ${jobs.use().filter(job => !job.hidden).map(job => html`<${Job} key=${job.id} job=${job} />`)}</aside>`;

@@ -19,7 +19,8 @@ export function GuestLoad({ guest, pair }) {
   const [hours, setHours] = useState(isUp(guest) ? 0 : 24);
   const past = useHistory(hours, graphPoints), live = useLive(guest, !hours && isUp(guest), pair.self);
   const frame = hours ? frameOf(hours) : liveFrame(live);
-  const of = (field, label, scale = 1) => seriesOf(hours ? past : live, frame.from, label, point => point.guests?.find(one => one.vm === guest.name)?.[field] / scale);
+  const of = (field, label, scale = 1) =>
+    seriesOf(hours ? past : live, frame.from, label, point => point.guests?.find(one => one.vm === guest.name)?.[field] / scale);
   const inside = of('memory_used');
   return html`<div class="stack">
     <${Switch} label=${t.range} options=${[[0, t.live], ...ranges]} value=${hours} choose=${setHours} />

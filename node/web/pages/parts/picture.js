@@ -10,7 +10,10 @@ import { Icon } from './icon.js';
 import { t } from '../words.js';
 
 const sides = ['left', 'right'];
-export const fateTones = { 'goes-on': 'good', resumes: 'good', migrates: 'good', boots: 'warn', isolated: 'warn', halts: 'bad', pauses: 'bad', unreachable: 'bad', 'stays-down': 'bad' };
+export const fateTones = {
+  'goes-on': 'good', resumes: 'good', migrates: 'good', boots: 'warn', isolated: 'warn',
+  halts: 'bad', pauses: 'bad', unreachable: 'bad', 'stays-down': 'bad',
+};
 
 function healthOf(member) {
   if (member.state === 'down') return { tone: 'idle', text: t.shutDown };
@@ -19,7 +22,8 @@ function healthOf(member) {
 }
 
 const Plug = ({ name, pulled, pull }) => html`
-  <button class="small" data-plug=${name} aria-pressed=${pulled === name} aria-label=${t.whatIfOf(name)} title=${t.whatIfOf(name)} onClick=${() => pull(pulled === name ? null : name)}>
+  <button class="small" data-plug=${name} aria-pressed=${pulled === name} aria-label=${t.whatIfOf(name)} title=${t.whatIfOf(name)}
+    onClick=${() => pull(pulled === name ? null : name)}>
     <${Icon} name="plug" />${t.whatIf}
   </button>`;
 
@@ -51,7 +55,8 @@ function Third({ cluster, hosts, self, alarms, plug }) {
   return html`<div class="third">
     ${hosts.map((host, i) => html`<div class="wire ${sides[i]} ${wire(host)}"></div>`)}
     <div class="witness card ${witness && plug.pulled === witness.name ? 'pulled' : ''}">
-      <h3><${Icon} name="witness" />${witness ? t.witnessNamed(witness.name) : t.modes[cluster.mode] ?? cluster.mode} ${cluster.mode === 'bias' && cluster.bias}</h3>
+      <h3><${Icon} name="witness" />
+        ${witness ? t.witnessNamed(witness.name) : t.modes[cluster.mode] ?? cluster.mode} ${cluster.mode === 'bias' && cluster.bias}</h3>
       ${witness && html`<${Badge} tone=${health.tone}>${health.text}<//>`}
       ${witness?.reachable && html`<${Plug} name=${witness.name} ...${plug} />`}
     </div>
@@ -124,7 +129,8 @@ export function Picture({ pair: { status, hosts, self, alarms }, loads, outlooks
   const moves = jobs.use().filter(job => job.moves && !job.over), paired = hosts.length > 1;
   if (hosts.length > 2) {
     return html`<div class="picture many">${hosts.map(host => html`
-      <${HostCard} key=${host.name} load=${loads?.find(load => load.name === host.name)} ...${{ host, status, self, alarms, moves, outlooks, plug }} />`)}</div>`;
+      <${HostCard} key=${host.name} load=${loads?.find(load => load.name === host.name)}
+        ...${{ host, status, self, alarms, moves, outlooks, plug }} />`)}</div>`;
   }
   const link = linkOf(hosts), rows = 2 * status.vms.length + 2;
   return html`<div class="picture ${paired ? '' : 'alone'}">

@@ -50,7 +50,8 @@ async function remove(guest) {
 export function Power({ guest, pair, may }) {
   const destinations = pair.hosts.filter(host => host.name !== guest.owner && host.reachable), peer = pair.hosts.length === 2 && destinations[0]?.name;
   const moving = jobs.use().some(job => job.moves === guest.name && !job.over);
-  const button = (verb, icon, kind) => html`<button class=${kind} onClick=${() => act(guest, verb)}>${icon && html`<${Icon} name=${icon} />`}${t.verbs[verb]}</button>`;
+  const button = (verb, icon, kind) =>
+    html`<button class=${kind} onClick=${() => act(guest, verb)}>${icon && html`<${Icon} name=${icon} />`}${t.verbs[verb]}</button>`;
   if (!may('operate') || guest.state === 'unknown') return null;
   return html`<div class="row">
     ${guest.state === 'stopped' && !guest.template && button('start', 'play', 'primary')}
@@ -58,7 +59,8 @@ export function Power({ guest, pair, may }) {
     ${guest.state === 'running' && [button('stop', 'power'), button('pause', 'pause')]}
     ${isUp(guest) && button('reset')}
     ${(guest.state !== 'stopped' || guest.run) && button('kill')}
-    ${destinations.length > 0 && html`<button disabled=${moving} onClick=${() => migrate(guest, peer, destinations)}><${Icon} name="move" />${peer ? t.moveTo(peer) : t.move}</button>`}
+    ${destinations.length > 0 && html`<button disabled=${moving} onClick=${() => migrate(guest, peer, destinations)}>
+      <${Icon} name="move" />${peer ? t.moveTo(peer) : t.move}</button>`}
     ${may('administer') && html`<button onClick=${() => clone(guest)}><${Icon} name="copy" />${t.clone}</button>`}
     ${guest.state === 'stopped' && may('administer') && html`<button onClick=${() => remove(guest)}>${t.remove}</button>`}
   </div>`;

@@ -45,6 +45,7 @@ export function Screen({ guest }) {
   return html`<${Glass} kind="screen" ...${{ line, inside }}>
     <button class="small" disabled=${!line.open} onClick=${salute}>${t.ctrlAltDel}</button>
     <button class="small" disabled=${!line.open} onClick=${paste}>${t.pasteAsKeys}</button>
-    ${document.fullscreenEnabled && html`<button class="small" disabled=${!line.open} onClick=${() => inside.current.requestFullscreen()}>${t.fullScreen}</button>`}
+    ${document.fullscreenEnabled && html`
+      <button class="small" disabled=${!line.open} onClick=${() => inside.current.requestFullscreen()}>${t.fullScreen}</button>`}
   <//>`;
 }

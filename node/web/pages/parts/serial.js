@@ -12,7 +12,9 @@ async function openTerminal(inside, name, signal) {
   signal.throwIfAborted();
   const fontSize = inside.clientWidth < 600 ? 11 : 14;
   // The link handler does nothing, because links in a guest's output are untrusted.
-  const terminal = new Terminal({ rows: 26, fontSize, fontFamily, lineHeight: 1.15, minimumContrastRatio: 4.5, theme: { background: '#0b0e13' }, linkHandler: { activate() {} } });
+  const terminal = new Terminal({
+    rows: 26, fontSize, fontFamily, lineHeight: 1.15, minimumContrastRatio: 4.5, theme: { background: '#0b0e13' }, linkHandler: { activate() {} },
+  });
   terminal.open(inside);
   const cell = inside.querySelector('.xterm-screen').offsetWidth / terminal.cols;
   const fit = new ResizeObserver(() => terminal.resize(Math.max(20, Math.floor((inside.clientWidth - 14) / cell)), terminal.rows));
@@ -32,7 +34,8 @@ export function Serial({ guest }) {
     signal.throwIfAborted();
     const { terminal } = shown.current, socket = new WebSocket(lineOf(guest.name, 'serial'));
     // A terminal also answers the guest's queries. Those of a person who only watches would garble the typist's input.
-    const typing = terminal.onData(keys => inside.current.contains(document.activeElement) && socket.readyState === WebSocket.OPEN && socket.send(new TextEncoder().encode(keys)));
+    const typing = terminal.onData(keys =>
+      inside.current.contains(document.activeElement) && socket.readyState === WebSocket.OPEN && socket.send(new TextEncoder().encode(keys)));
     const hangUp = () => { typing.dispose(); socket.onmessage = null; socket.close(); };
     signal.addEventListener('abort', hangUp);
     Object.assign(socket, { binaryType: 'arraybuffer', onopen: opened, onmessage: ({ data }) => terminal.write(new Uint8Array(data)) });

@@ -21,7 +21,8 @@ const groups = hosts => ({
     { flag: 'display', path: 'display', label: t.display, input: { options: choices(['none', 'vnc']) } },
   ],
   [t.protection]: [
-    { flag: 'protection', path: 'protection.level', label: t.level, input: { options: Object.fromEntries(Object.entries(t.levels).map(([level, { name }]) => [level, name])) } },
+    { flag: 'protection', path: 'protection.level', label: t.level,
+      input: { options: Object.fromEntries(Object.entries(t.levels).map(([level, { name }]) => [level, name])) } },
     { flag: 'interval', path: 'protection.interval_seconds', label: t.interval, unset: 0.5, input: number },
     { flag: 'home', path: 'recovery.home', label: t.home, input: { options: choices(hosts.map(host => host.name)) } },
     { flag: 'failback', path: 'recovery.failback', label: t.failback, input: { options: choices(['never', 'when-synced']) } },
@@ -63,7 +64,8 @@ function patchOf(changed) {
 
 const inputOf = spec => setting => setting.check
   ? html`<${Check} label=${setting.label} name=${setting.flag} defaultChecked=${valueOf(spec, setting)} />`
-  : html`<${Field} label=${setting.label} name=${setting.flag} defaultValue=${valueOf(spec, setting) ?? ''} required=${setting.unset === undefined} ...${setting.input} />`;
+  : html`<${Field} label=${setting.label} name=${setting.flag} defaultValue=${valueOf(spec, setting) ?? ''}
+    required=${setting.unset === undefined} ...${setting.input} />`;
 
 const edit = (spec, title, settings) => operate({
   title: t.settingsOf(title, spec.name),
@@ -87,8 +89,10 @@ function describe(spec) {
   ];
   operate({
     title: t.changeNamed(spec.name),
-    fields: html`<${Field} label=${t.labels} hint=${t.labelsHint} name="labels" lines="3" defaultValue=${labelLines(spec.labels).join('\n')} />${settings.map(inputOf(spec))}`,
-    command: values => [commandLine('vm set', [spec.name], { label: labelLines(changedLabels(spec, values.labels)) }), ...changedSettings(spec, settings, values).map(flagText)].join(' '),
+    fields: html`<${Field} label=${t.labels} hint=${t.labelsHint} name="labels" lines="3" defaultValue=${labelLines(spec.labels).join('\n')} />
+      ${settings.map(inputOf(spec))}`,
+    command: values => [commandLine('vm set', [spec.name], { label: labelLines(changedLabels(spec, values.labels)) }),
+      ...changedSettings(spec, settings, values).map(flagText)].join(' '),
     work: values => {
       if (values.labels.split('\n').some(line => line.trim() && !line.includes('='))) throw new Error(t.labelsHint);
       return call('PATCH', ofGuest(spec.uuid), { labels: changedLabels(spec, values.labels), ...patchOf(changedSettings(spec, settings, values)) });
@@ -130,7 +134,9 @@ export function Settings({ guest, spec, pair }) {
   const [machine, ...others] = Object.entries(groups(pair.hosts)).map(group);
   return html`
     <${Card} title=${t.general} actions=${[[t.rename, () => rename(spec)], [t.change, () => describe(spec)]]}>
-      <${List} rows=${[[t.name, spec.name], [t.description, spec.description], [t.labels, labelLines(spec.labels).join(', ')], [t.template, spec.template && t.yes]]} />
+      <${List} rows=${[
+        [t.name, spec.name], [t.description, spec.description], [t.labels, labelLines(spec.labels).join(', ')], [t.template, spec.template && t.yes],
+      ]} />
     <//>
     ${machine}<${Disks} ...${{ guest, spec }} /><${NICs} spec=${spec} /><${Devices} ...${{ guest, spec }} />${others}`;
 }

@@ -26,7 +26,9 @@ async function take(guest) {
 async function restore({ vm, name }) {
   const title = t.restoreNamed(name);
   const command = ({ keep }) => commandLine('snapshot restore', [vm, name], { 'discard-current': !keep });
-  const said = await ask({ title, text: t.restoreText, command, fields: html`<${Check} label=${t.keepCurrent} name="keep" defaultChecked />`, verb: t.restore, danger: true });
+  const said = await ask({
+    title, text: t.restoreText, command, fields: html`<${Check} label=${t.keepCurrent} name="keep" defaultChecked />`, verb: t.restore, danger: true,
+  });
   if (said) work(title, ofGuest(vm, 'snapshots', name, 'restore'), { discard_current: !said.keep });
 }
 
@@ -39,7 +41,8 @@ const Node = ({ snapshot, may }) => html`<div class="snapshot row" data-snapshot
   <div class="grow">
     <strong>${snapshot.name}</strong>
     ${snapshot.description ? html`<p>${snapshot.description}</p>` : html`<br />`}
-    <small>${[moment(snapshot.time), snapshot.memory ? t.hasMemory : t.disksOnly, bytes(snapshot.stored_bytes), t.on((snapshot.nodes ?? []).join(', '))].join(' · ')}</small>
+    <small>${[moment(snapshot.time), snapshot.memory ? t.hasMemory : t.disksOnly,
+      bytes(snapshot.stored_bytes), t.on((snapshot.nodes ?? []).join(', '))].join(' · ')}</small>
   </div>
   ${may('operate') && html`<button class="small" onClick=${() => restore(snapshot)}>${t.restore}</button>`}
   ${may('administer') && html`<button class="small" onClick=${() => remove(snapshot)}>${t.remove}</button>`}

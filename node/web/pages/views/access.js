@@ -19,7 +19,8 @@ async function set(user, was) {
     ${user && html`<${Field} label=${t.password} hint=${t.passwordHint} name="secret" type="password" autocomplete="new-password" minlength="12" required />`}
     <${Field} label=${t.role} name="role" options=${Object.fromEntries(roles.map(role => [role, t.roleNames[role]]))} />
     <${Field} label=${t.endsAfter} hint=${was ? t.endStays : t.endsHint} name="days" type="number" min="1" max="36500" />`;
-  const command = ({ name = was?.name, role, days }) => commandLine(user ? 'console user' : 'console token', [name || 'NAME'], { role: t.roleNames[role], expire: days && `${days}d` });
+  const command = ({ name = was?.name, role, days }) =>
+    commandLine(user ? 'console user' : 'console token', [name || 'NAME'], { role: t.roleNames[role], expire: days && `${days}d` });
   const said = await ask({ title, fields, command, verb: t.save });
   if (!said) return;
   const { days, ...account } = said, expires = days ? new Date(Date.now() + days * 86400e3).toISOString() : undefined;
@@ -32,7 +33,9 @@ async function set(user, was) {
 
 async function remove({ name }) {
   const title = t.removeNamed(name), command = () => commandLine('console rm', [name]);
-  if (await ask({ title, command, text: t.removeAccountText, verb: t.remove, danger: true })) run({ title }, () => call('DELETE', `/v1/accounts/${encodeURIComponent(name)}`));
+  if (await ask({ title, command, text: t.removeAccountText, verb: t.remove, danger: true })) {
+    run({ title }, () => call('DELETE', `/v1/accounts/${encodeURIComponent(name)}`));
+  }
 }
 
 const endOf = ({ expires }) => !expires ? t.neverEnds : Date.parse(expires) < Date.now() ? t.ended(moment(expires)) : t.ends(moment(expires));

@@ -18,7 +18,8 @@ const addTarget = () => operate({
       <${Field} label=${t.accessKey} name="access_key" /><${Field} label=${t.secretKey} name="secret_key" type="password" autocomplete="new-password" />
       <${Field} label=${t.region} name="region" />
     </div></details>`,
-  command: ({ name, url, key, region, access_key: accessKey }) => commandLine('backup target add', [name || 'NAME', url || 'URL'], { 'key-file': key && 'FILE', credentials: accessKey && 'FILE', region }),
+  command: ({ name, url, key, region, access_key: accessKey }) =>
+    commandLine('backup target add', [name || 'NAME', url || 'URL'], { 'key-file': key && 'FILE', credentials: accessKey && 'FILE', region }),
   work: async values => {
     const target = await call('POST', '/v1/backup/places', withoutEmpty(values));
     if (target.key) ask({ title: t.encryptionKey, text: t.keyShownOnce, fields: html`<${Code} text=${target.key} />` });
@@ -48,14 +49,19 @@ export function Backups({ pair: { status: { vms } }, may }) {
   const orphans = all.value?.backups?.filter(backup => !vms.some(guest => guest.uuid === backup.uuid));
   return html`<h1>${t.backups}</h1>
     <${Card} title=${t.guests} error=${targets?.length !== 0 && all.error} empty=${!vms.length && t.noGuests}>
-      ${vms.map(guest => html`<${Item} name=${guest.name} href=${to('guests', guest.name, 'backups')} details=${[guest.backup?.waiting && t.waitingFor(guest.backup.waiting.join(', '))]}
+      ${vms.map(guest => html`<${Item} name=${guest.name} href=${to('guests', guest.name, 'backups')}
+        details=${[guest.backup?.waiting && t.waitingFor(guest.backup.waiting.join(', '))]}
         actions=${[may('operate') && targets?.length !== 0 && [t.backUp, () => backUp(guest, targets)]]}><${Freshness} guest=${guest} /><//>`)}
     <//>
     ${may('administer') && html`<div class="halves">
       <${Card} title=${t.targets} error=${error} empty=${targets?.length === 0 && t.targetsText} actions=${[[t.addTarget, addTarget]]}>
         ${targets?.map(target => html`<${Item} name=${target.name} actions=${[[t.check, () => check(target)], [t.remove, () => removeTarget(target)]]}
-          details=${[target.url, target.reason ?? [t.backupCount(target.backups), target.left_bytes !== undefined && t.free(bytes(target.left_bytes))], ...target.warnings ?? []]}>
-          <${Badge} tone=${target.reason ? 'bad' : target.read_only ? 'warn' : 'good'}>${target.reason ? t.silent : target.read_only ? t.readOnly : t.available}<//>
+          details=${[
+            target.url, target.reason ?? [t.backupCount(target.backups), target.left_bytes !== undefined && t.free(bytes(target.left_bytes))],
+            ...target.warnings ?? [],
+          ]}>
+          <${Badge} tone=${target.reason ? 'bad' : target.read_only ? 'warn' : 'good'}>
+            ${target.reason ? t.silent : target.read_only ? t.readOnly : t.available}<//>
         <//>`)}
       <//>
       ${targets && html`<${Schedules} targets=${targets} guestNames=${['', ...vms.map(guest => guest.name)]} />`}

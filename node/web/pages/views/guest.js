@@ -39,7 +39,8 @@ export function Guest({ pair, may, name, tab }) {
   const guest = pair.status.vms.find(one => one.name === name);
   const spec = usePoll(guest && (signal => call('GET', ofGuest(name), undefined, signal)), 10000, [changes.use()]).value?.spec;
   if (!guest) return html`<${Empty}><h1>${t.noSuchGuest(name)}</h1><a href=${to()}>${t.backToPair}</a><//>`;
-  const tabs = Object.keys(parts).filter(one => ({ screen: may('operate') && spec?.display === 'vnc', serial: may('operate'), settings: may('administer') })[one] ?? true);
+  const tabs = Object.keys(parts)
+    .filter(one => ({ screen: may('operate') && spec?.display === 'vnc', serial: may('operate'), settings: may('administer') })[one] ?? true);
   const shown = tabs.includes(tab) ? tab : tabs[0], alarms = pair.alarms.filter(alarm => alarm.vm === name);
   return html`
     <div class="row heading">
@@ -50,7 +51,8 @@ export function Guest({ pair, may, name, tab }) {
       </div>
       <${Power} ...${{ guest, pair, may }} />
     </div>
-    ${(guest.description || guest.labels) && html`<p class="row quiet">${guest.description}${Object.entries(guest.labels ?? {}).map(label => html`<code class="label">${label.join('=')}</code>`)}</p>`}
+    ${(guest.description || guest.labels) && html`<p class="row quiet">${guest.description}
+      ${Object.entries(guest.labels ?? {}).map(label => html`<code class="label">${label.join('=')}</code>`)}</p>`}
     ${alarms.length > 0 && html`<div class="note warn"><${Alarms} alarms=${alarms} /></div>`}
     ${guest.promote && html`<${ByHand} promote=${guest.promote} here=${guest.node} />`}
     ${spec && html`<div class="beside">

@@ -21,7 +21,8 @@ const setMaintenance = (node, on) => operate({
 
 function Host({ host, pair, may }) {
   const drained = host.state === 'maintenance', about = host.name === pair.self ? pair.status.node : host;
-  return html`<${Card} title=${host.name} actions=${[may('operate') && host.reachable && [drained ? t.endMaintenance : t.startMaintenance, () => setMaintenance(host.name, !drained)]]}>
+  return html`<${Card} title=${host.name}
+    actions=${[may('operate') && host.reachable && [drained ? t.endMaintenance : t.startMaintenance, () => setMaintenance(host.name, !drained)]]}>
     <${List} rows=${[
       [t.state, html`<${Badge} tone=${!host.reachable ? 'bad' : drained ? 'warn' : 'good'}>${!host.reachable ? t.silent : drained ? t.maintenance : t.up}<//>`],
       [t.guests, pair.status.vms.filter(guest => guest.owner === host.name).map(guest => guest.name).join(', ')],
@@ -38,11 +39,14 @@ function addPool(nodes) {
     fields: html`<${Field} label=${t.name} name="name" required /><${Field} label=${t.location} hint=${t.poolHint} name="location" required />
       <${Field} label=${t.host} name="node" options=${{ '': t.allHosts, ...choices(nodes) }} />
       <${Check} label=${t.isDefaultPool} name="default" /><${Check} label=${t.isSharedPool} name="shared" />`,
-    command: values => on(values).map(node => commandLine('pool add', [values.name || 'NAME', values.location || 'LOCATION'], { ...options(values), node })).join('\n'),
+    command: values => on(values).map(node =>
+      commandLine('pool add', [values.name || 'NAME', values.location || 'LOCATION'], { ...options(values), node })).join('\n'),
     work: async values => {
       let pool;
       for (const dryRun of [true, false]) {
-        for (const node of on(values)) pool = await call('POST', '/v1/pools', { name: values.name, location: values.location, ...options(values), dry_run: dryRun }, undefined, { node });
+        for (const node of on(values)) {
+          pool = await call('POST', '/v1/pools', { name: values.name, location: values.location, ...options(values), dry_run: dryRun }, undefined, { node });
+        }
       }
       return pool;
     },
@@ -58,8 +62,12 @@ const removePool = ({ name, node }) => operate({
 function Pools({ nodes, admin }) {
   const { value, error } = useList('/v1/pools');
   return html`<${Card} title=${t.pools} error=${error} actions=${admin && [[t.addPool, () => addPool(nodes)]]}>
-    ${value?.map(pool => html`<${Item} name=${`${pool.name} ${t.on(pool.node)}`} actions=${admin && pool.name !== 'local' && [[t.remove, () => removePool(pool)]]}
-      details=${[[pool.location, pool.default && t.defaultPool, pool.shared && t.sharedPool], pool.problem ?? (pool.total_bytes && t.free(t.partOf(bytes(pool.free_bytes), bytes(pool.total_bytes))))]}>
+    ${value?.map(pool => html`<${Item} name=${`${pool.name} ${t.on(pool.node)}`}
+      actions=${admin && pool.name !== 'local' && [[t.remove, () => removePool(pool)]]}
+      details=${[
+        [pool.location, pool.default && t.defaultPool, pool.shared && t.sharedPool],
+        pool.problem ?? (pool.total_bytes && t.free(t.partOf(bytes(pool.free_bytes), bytes(pool.total_bytes)))),
+      ]}>
       <${Badge} tone=${pool.problem ? 'bad' : 'good'}>${pool.problem ? t.unavailable : t.available}<//>
     <//>`)}
   <//>`;
@@ -68,8 +76,10 @@ function Pools({ nodes, admin }) {
 // Locations asks where each node has a device, and suggests what is plugged in there.
 function Locations({ nodes, before }) {
   const found = useList('/v1/devices/scan', 0).value?.devices.filter(one => !one.problem && !one.device);
-  return nodes.map((node, i) => html`<${Field} label=${t.locationOn(node)} hint=${i === 0 ? t.deviceHint : undefined} name=${`on-${node}`} list=${`plugged-${i}`} defaultValue=${before(node)} />
-    <datalist id=${`plugged-${i}`}>${found?.filter(one => one.node === node).map(one => html`<option value=${one.location}>${one.description}</option>`)}</datalist>`);
+  return nodes.map((node, i) => html`<${Field} label=${t.locationOn(node)} hint=${i === 0 ? t.deviceHint : undefined} name=${`on-${node}`}
+    list=${`plugged-${i}`} defaultValue=${before(node)} />
+    <datalist id=${`plugged-${i}`}>
+      ${found?.filter(one => one.node === node).map(one => html`<option value=${one.location}>${one.description}</option>`)}</datalist>`);
 }
 
 function mapDevice(nodes, device) {
@@ -79,7 +89,9 @@ function mapDevice(nodes, device) {
     title: device ? t.changeNamed(device.name) : t.addDevice,
     fields: html`<${Field} label=${t.name} name="name" defaultValue=${device?.name ?? ''} readonly=${Boolean(device)} required />
       <${Locations} ...${{ nodes, before }} /><${Check} label=${t.evenIfAbsent} name="force" />`,
-    command: values => commandLine('device add', [values.name || 'NAME'], { on: on(values).map(([node, location]) => `${node}=${location || 'none'}`), force: Boolean(values.force) }),
+    command: values => commandLine('device add', [values.name || 'NAME'], {
+      on: on(values).map(([node, location]) => `${node}=${location || 'none'}`), force: Boolean(values.force),
+    }),
     work: values => call('POST', '/v1/devices', { name: values.name, on: Object.fromEntries(on(values)), force: Boolean(values.force) }),
   });
 }
@@ -92,8 +104,10 @@ const removeDevice = ({ name }) => operate({
 
 function Devices({ nodes, admin }) {
   const { value, error } = useList('/v1/devices', 5000);
-  return html`<${Card} title=${t.devices} error=${error} empty=${value?.length === 0 && t.noDevices} actions=${admin && [[t.addDevice, () => mapDevice(nodes)]]}>
-    ${value?.map(device => html`<${Item} name=${device.name} actions=${admin && [[t.change, () => mapDevice(nodes, device)], !device.vm && [t.remove, () => removeDevice(device)]]}
+  return html`<${Card} title=${t.devices} error=${error} empty=${value?.length === 0 && t.noDevices}
+    actions=${admin && [[t.addDevice, () => mapDevice(nodes)]]}>
+    ${value?.map(device => html`<${Item} name=${device.name}
+      actions=${admin && [[t.change, () => mapDevice(nodes, device)], !device.vm && [t.remove, () => removeDevice(device)]]}
       details=${[device.vm && t.usedBy(device.vm), ...device.mappings.map(({ node, location, problem }) => `${node}: ${problem ?? location}`)]}>
       ${device.mappings.some(mapping => mapping.problem) && html`<${Badge} tone="warn">${t.missing}<//>`}
     <//>`)}

@@ -33,7 +33,9 @@ function WhatIf({ pulled, pull, failure, setFailure, outlooks, error }) {
   const down = outlooks?.filter(one => fateTones[one.fate] === 'bad').length;
   return html`<div class="what-if row" role="status">
     <${Icon} name="plug" />
-    <p class="grow"><strong>${t.ifLost[failure ?? 'power'](pulled)}</strong> ${outlooks && t.outcome(down, outlooks.length)} <span class="quiet">${t.onlyAsked}</span></p>
+    <p class="grow">
+      <strong>${t.ifLost[failure ?? 'power'](pulled)}</strong> ${outlooks && t.outcome(down, outlooks.length)} <span class="quiet">${t.onlyAsked}</span>
+    </p>
     ${failure && Object.entries(t.failures).map(([kind, text]) => html`
       <button class="small" data-failure=${kind} aria-pressed=${kind === failure} onClick=${() => setFailure(kind)}>${text}</button>`)}
     <button class="small" onClick=${() => pull(null)}>${t.close}</button>
