@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -209,8 +210,11 @@ func (c *cluster) signalEtcd(signal syscall.Signal) (members int) {
 		processes, err := h.Processes(c.t.Context())
 		c.must(err)
 		for _, p := range processes {
-			if p.IsKind("etcd") {
-				c.must(lab.SignalProcess(p.PID, signal))
+			if !p.IsKind("etcd") {
+				continue
+			}
+			if err := lab.SignalProcess(p.PID, signal); !errors.Is(err, syscall.ESRCH) { // a former member may have just exited
+				c.must(err)
 				members++
 			}
 		}
@@ -264,4 +268,12 @@ func (c *cluster) ownEntry(h *lab.Host) api.Member {
 	view, err := h.API().Cluster(c.t.Context())
 	c.must(err)
 	return view.Members[slices.IndexFunc(view.Members, func(m api.Member) bool { return m.Name == h.Name })]
+}
+
+// fakeLoads gives the nodes the stated fractions of used memory, and idle CPUs.
+func (c *cluster) fakeLoads(memory ...float64) {
+	c.t.Helper()
+	for i, h := range c.Nodes() {
+		c.must(lab.FakeHostLoad(c.t.Context(), h, memory[i]))
+	}
 }

@@ -19,14 +19,6 @@ import (
 	"vmctl/packaging/lab"
 )
 
-// fakeLoads gives the nodes the stated fractions of used memory, and idle CPUs.
-func (c *cluster) fakeLoads(memory ...float64) {
-	c.t.Helper()
-	for i, h := range c.Nodes() {
-		c.must(lab.FakeHostLoad(c.t.Context(), h, memory[i]))
-	}
-}
-
 // TestOwnersArePlaced creates guests through one node, with `vm create` and with `apply`.
 func TestOwnersArePlaced(t *testing.T) {
 	c, site := newCluster(t, 4), filepath.Join(t.TempDir(), "site.yaml")

@@ -71,20 +71,6 @@ func TestUpgradeGrowAndShrink(t *testing.T) {
 	c.expectShopOn(c.B, c.powerCut(third))
 }
 
-// waitFailedOver waits until every node knows that a guest runs on another host than before.
-func (c *cluster) waitFailedOver(name string, former *lab.Host) {
-	c.t.Helper()
-	for _, h := range c.connected() {
-		c.eventually(func() error {
-			v, err := h.API().VM(c.t.Context(), name)
-			if err == nil && (v.Owner == former.Name || v.State != "running") {
-				err = fmt.Errorf("%s sees %s %s on %s", h.Name, name, v.State, v.Owner)
-			}
-			return err
-		})
-	}
-}
-
 // TestCommandsOnAnyNode runs commands on a node that has neither the guest nor its replica.
 func TestCommandsOnAnyNode(t *testing.T) {
 	c := newCluster(t, 4)

@@ -36,19 +36,6 @@ func (c *cluster) lastEvent(h *lab.Host, kind string) (last api.Event) {
 	return last
 }
 
-// waitForPair waits until all guests are protected, and one of them has the given hosts.
-func (c *cluster) waitForPair(name string, owner, replica *lab.Host) api.VM {
-	c.t.Helper()
-	var v api.VM
-	c.eventually(func() error {
-		if v = c.waitProtected()[name]; v.Owner != owner.Name || v.Replica.Node != replica.Name {
-			return fmt.Errorf("%s runs on %s and has its replica on %s", name, v.Owner, v.Replica.Node)
-		}
-		return nil
-	})
-	return v
-}
-
 // expectShortResync checks that the owner's last change of pair was followed by a resync of a small
 // part of the disk only.
 func (c *cluster) expectShortResync(owner *lab.Host) {

@@ -102,3 +102,30 @@ func (c *cluster) waitForEtcd() {
 		return err
 	})
 }
+
+// waitFailedOver waits until every node knows that a guest runs on another host than before.
+func (c *cluster) waitFailedOver(name string, former *lab.Host) {
+	c.t.Helper()
+	for _, h := range c.connected() {
+		c.eventually(func() error {
+			v, err := h.API().VM(c.t.Context(), name)
+			if err == nil && (v.Owner == former.Name || v.State != "running") {
+				err = fmt.Errorf("%s sees %s %s on %s", h.Name, name, v.State, v.Owner)
+			}
+			return err
+		})
+	}
+}
+
+// waitForPair waits until all guests are protected, and one of them has the given hosts.
+func (c *cluster) waitForPair(name string, owner, replica *lab.Host) api.VM {
+	c.t.Helper()
+	var v api.VM
+	c.eventually(func() error {
+		if v = c.waitProtected()[name]; v.Owner != owner.Name || v.Replica.Node != replica.Name {
+			return fmt.Errorf("%s runs on %s and has its replica on %s", name, v.Owner, v.Replica.Node)
+		}
+		return nil
+	})
+	return v
+}
