@@ -117,6 +117,7 @@ unit-clockless: deps
 	$(RACETEST) -p 2 $(call without,$(CLOCKLESS),$(UNRACED))
 unit-clocked: deps
 	$(RACETEST) -p 3 $(call without,./...,$(UNRACED) $(CLOCKLESS) $(LEASED))
+	$(GOTEST) ./node/registry/member
 	$(RACETEST) $(SERIAL) $(LEASED)
 
 # The lease protocol's simulator, scenarios, mutants and a shallow search of its model, and

@@ -92,8 +92,12 @@ func TestPlanAndRun(t *testing.T) {
 			warnings: lines{"guest till: it keeps 1 of its nics that the file does not list"},
 		},
 		"a pool is mapped on every node that differs": {
-			documents: lines{"kind: pool, name: slow, location: 'dir:/slow', on: {c: 'dir:/mnt'}", "kind: pool, name: fast, on: {b: 'dir:/fast'}, default: true"},
-			changes:   lines{"create pool slow on a location=>dir:/slow", "create pool slow on c location=>dir:/mnt", "update pool fast on b default=false>true"},
+			documents: lines{
+				"kind: pool, name: slow, location: 'dir:/slow', on: {c: 'dir:/mnt'}", "kind: pool, name: fast, on: {b: 'dir:/fast'}, default: true",
+			},
+			changes: lines{
+				"create pool slow on a location=>dir:/slow", "create pool slow on c location=>dir:/mnt", "update pool fast on b default=false>true",
+			},
 			requests: lines{
 				"a: POST /v1/pools {default:false,location:dir:/slow,name:slow,shared:false}",
 				"c: POST /v1/pools {default:false,location:dir:/mnt,name:slow,shared:false}",
@@ -115,9 +119,13 @@ func TestPlanAndRun(t *testing.T) {
 				"kind: backup-target, name: nas, state: absent", "kind: device, name: scanner, state: absent", "kind: pool, name: slow, state: absent",
 				"name: old, state: absent", "kind: backup-schedule, target: nas, vm: old, state: absent",
 			},
-			changes: lines{"remove guest old (with its disks)", "remove pool slow on b", "remove device scanner", "remove backup-target nas (its backups stay)"},
+			changes: lines{
+				"remove guest old (with its disks)", "remove pool slow on b", "remove device scanner", "remove backup-target nas (its backups stay)",
+			},
 			requests: lines{
-				"a: DELETE /v1/vms/old-id?force=false", "b: DELETE /v1/pools?name=slow", "a: DELETE /v1/devices?name=scanner", "a: DELETE /v1/backup/places/nas",
+				"a: DELETE /v1/vms/old-id?force=false",
+				"b: DELETE /v1/pools?name=slow",
+				"a: DELETE /v1/devices?name=scanner", "a: DELETE /v1/backup/places/nas",
 			},
 		},
 	} {

@@ -14,9 +14,10 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/vote"
-	"vmctl/snapshot/wire"
 	"vmctl/store"
+	"vmctl/vm/wait/waittest"
 )
 
 // The tests of this package's external behaviour spell out frames and rows, and use none of the product's types for them.
@@ -179,10 +180,10 @@ func (c *caller) claim(id string, fields object) (reply object) {
 // claimAfter repeats a claim while the voter refuses it with a verdict that passes. The voter reads the kernel's clock, which no test can advance.
 func (c *caller) claimAfter(verdict, id string, fields object) (reply object) {
 	c.t.Helper()
-	poll, deadline := time.Tick(20*time.Millisecond), time.Now().Add(patience)
-	for reply = c.claim(id, fields); reply["Verdict"] == verdict && time.Now().Before(deadline); reply = c.claim(id, fields) {
-		<-poll
-	}
+	waittest.Poller{Interval: 20 * time.Millisecond, Timeout: patience}.Until(c.t, "a verdict other than "+verdict, func() bool {
+		reply = c.claim(id, fields)
+		return reply["Verdict"] != verdict
+	})
 	return reply
 }
 

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/vote"
-	"vmctl/snapshot/wire"
 	"vmctl/store"
 )
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/e2e/lab"
+	"vmctl/packaging/lab"
 )
 
 // The scenarios of this file are in `make test`. They use guests without an operating system, and wait for etcd's third

@@ -24,6 +24,7 @@ import (
 	"vmctl/node/registry"
 	"vmctl/node/registry/member"
 	"vmctl/node/transport"
+	"vmctl/vm/wait/waittest"
 )
 
 // The tests of package registry that need a real etcd are here, so that etcd's server is not compiled for the race detector.
@@ -177,15 +178,7 @@ func expectUnavailable(t *testing.T, err error, reason string) {
 }
 
 // eventually polls in real time, because etcd is another process.
-func eventually(t *testing.T, what string, condition func() bool) {
-	t.Helper()
-	poll, deadline := time.Tick(20*time.Millisecond), time.Now().Add(time.Minute)
-	for ; !condition(); <-poll {
-		if time.Now().After(deadline) {
-			t.Fatal("waited in vain until " + what)
-		}
-	}
-}
+var eventually = waittest.Poller{Interval: 20 * time.Millisecond, Timeout: time.Minute}.Until
 
 // TestTwoNodesShareAnEtcd takes one etcd through its life, because each new one needs up to two seconds for its first election.
 func TestTwoNodesShareAnEtcd(t *testing.T) {
