@@ -22,6 +22,21 @@ func TestLinks(t *testing.T) {
 	}
 }
 
+// TestPathsOfPages checks the pages that messages, comments, alert rules and units name by their path.
+func TestPathsOfPages(t *testing.T) {
+	page := regexp.MustCompile(`\bdocs/[\w/-]+\.md`)
+	for _, path := range sourceFiles(t, "") {
+		if strings.HasSuffix(path, "_test.go") { // tests make up pages
+			continue
+		}
+		for _, named := range page.FindAllString(readPage(t, path), -1) {
+			if _, err := os.Stat(named); err != nil {
+				t.Errorf("%s names %s, which does not exist", path, named)
+			}
+		}
+	}
+}
+
 func deadLinks(t *testing.T, page string) (bad []string) {
 	t.Helper()
 	text := readPage(t, page)
