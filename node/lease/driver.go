@@ -12,7 +12,7 @@ import (
 	"vmctl/ha/seat"
 	"vmctl/node/model"
 	"vmctl/store"
-	"vmctl/vm/guard"
+	"vmctl/vm/boottime"
 )
 
 // Driver runs a node's lease cores, the state machines of the lease protocol (ha.LeaseCore). One
@@ -222,7 +222,7 @@ func replyError(r ha.Reply) error {
 	return &model.Error{Code: code, Message: r.Text}
 }
 
-func now() ha.Time { return ha.Time(guard.BoottimeNS()) }
+func now() ha.Time { return ha.Time(boottime.NowNS()) }
 
 // step feeds one event to the lease state machine and executes the resulting actions.
 func (d *Driver) step(in input) {

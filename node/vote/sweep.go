@@ -2,9 +2,9 @@ package vote
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"vmctl/ha"
 	"vmctl/ha/wire"
@@ -39,8 +39,8 @@ func Sweep(conn *wire.Conn, expelled []string, retiredOf func([]Seat) []Seat) er
 }
 
 func (s *Service) serveSweep(_ context.Context, conn *wire.Conn, hello wire.Hello) {
-	conn.SetTimeouts(idleTimeout, idleTimeout)
-	conn.LimitReceivedFrameSize(1 << 20)
+	conn.SetTimeouts(linkTimeout, linkTimeout)
+	conn.LimitReceivedFrameSize(maxFrame)
 	c, err := s.cluster(hello.Cluster)
 	for call := 0; call < 2 && err == nil; call++ {
 		var request sweepRequest
@@ -62,10 +62,10 @@ func (s *Service) Expel(clusterID string, nodes []string) error {
 
 // sweep applies a node's request, and returns the remaining records of that node's pairs.
 func (c *cluster) sweep(node string, request sweepRequest) (held []Seat, _ error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.lock()
+	defer c.unlock()
 	if c.expelled[node] {
-		return nil, errors.New("the node was removed from its cluster")
+		return nil, errExpelled
 	}
 	for _, name := range request.Expelled {
 		if err := c.expel(name); err != nil {
@@ -99,8 +99,8 @@ func (c *cluster) expel(node string) error {
 	if !isValidName(node) || len(c.expelled) >= maxExpelled {
 		return fmt.Errorf("cannot expel %.70q: the name is invalid, or more than %d nodes are expelled", node, maxExpelled)
 	}
-	err := c.DB.Update(func(tx *store.Tx) error {
-		_, err := expelledTable.Put(tx, c.id+"/"+node, true)
+	err := c.service.writer.persist(func(tx *store.Tx) error {
+		_, err := expelledRows.Put(tx, c.id+"/"+node, true)
 		return err
 	})
 	if err == nil {
@@ -109,13 +109,24 @@ func (c *cluster) expel(node string) error {
 	return err
 }
 
-// SeatCount returns the number of records that the voter holds for a cluster.
+func (c *cluster) loadExpelled() error {
+	c.expelled = map[string]bool{}
+	return c.service.DB.View(func(tx *store.Tx) error {
+		rows, err := expelledRows.List(tx, c.id+"/")
+		for _, row := range rows {
+			c.expelled[strings.TrimPrefix(row.Key, c.id+"/")] = true
+		}
+		return err
+	})
+}
+
+// SeatCount returns the number of records that the voter holds for a grown cluster.
 func (s *Service) SeatCount(clusterID string) int {
 	c, err := s.cluster(clusterID)
 	if err != nil {
 		return 0
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.lock()
+	defer c.unlock()
 	return c.seatCount()
 }

@@ -76,7 +76,8 @@ func TestNothingAcknowledgedIsLost(t *testing.T) {
 			acknowledged = ack.Grants[0].Rev
 			rev++
 			owner.seq++
-			if owner.conn.Send(kindHeartbeat, ha.Heartbeat{From: "a", Boot: 1, Seq: owner.seq, Renewals: []ha.GuestRecord{ownedRecord(t, dir, "g", rev)}}) != nil {
+			next := ha.Heartbeat{From: "a", Boot: 1, Seq: owner.seq, Renewals: []ha.GuestRecord{ownedRecord(t, dir, "g", rev)}}
+			if owner.conn.Send(kindHeartbeat, next) != nil {
 				break
 			}
 		}

@@ -59,7 +59,7 @@ func (w *witnessServer) enrol(request transport.WitnessEnrolRequest) error {
 	if err != nil {
 		return fmt.Errorf("store the cluster: %w", err)
 	}
-	if err := w.openCluster(request.Cluster, request.ClusterName); err != nil {
+	if err := w.votes.OpenSinglePair(request.Cluster, request.ClusterName, pairLimits); err != nil {
 		return err
 	}
 	w.config.Log.Info("cluster enrolled", "cluster", request.ClusterName, "id", request.Cluster)

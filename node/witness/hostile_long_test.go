@@ -18,6 +18,9 @@ import (
 	"vmctl/ha"
 )
 
+// maxBuffered is the documented limit of incomplete messages across all clusters.
+const maxBuffered = 4 << 20
+
 // TestConnectionAndBufferLimits checks that connections beyond a cluster's limit are refused, and
 // that connections are dropped when their incomplete messages exceed the shared buffer limit.
 func TestConnectionAndBufferLimits(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"testing"
+	"time"
 
 	"vmctl/ha"
 	"vmctl/ha/wire"
@@ -184,4 +185,42 @@ func TestImpostorsAreRefused(t *testing.T) {
 		t.Errorf("a claim was granted while the lease was held: %+v", reply)
 	}
 	owner.heartbeat(t, ha.GuestRecord{Guest: "g", Epoch: 1, Owner: "a", Standby: "b"})
+}
+
+// TestEnrollingAgainKeepsTheLeases checks that the state machine survives: a new one would report a restart.
+func TestEnrollingAgainKeepsTheLeases(t *testing.T) {
+	dir := t.TempDir()
+	addr, _ := start(t, dir)
+	shop, _ := enrolTwoClusters(t, dir, addr)
+	record := ownedRecord(t, dir, "g", 1)
+	record.Lease = 30 * time.Second
+	dial(t, shop, addr, dir).heartbeat(t, record)
+	if err := enrol(shop, addr, readToken(t, dir)); err != nil {
+		t.Fatal(err)
+	}
+	if reply := dial(t, joinNode(t, shop, "b"), addr, dir).ask(t, ha.FailoverPreVote{Guest: "g", Epoch: 2}); reply.Verdict != ha.LeaseAlive {
+		t.Errorf("the pre-vote got %+v", reply)
+	}
+}
+
+func TestGatedLastsUntilARestart(t *testing.T) {
+	dir := t.TempDir()
+	addr, stop := start(t, dir)
+	shop := newCluster(t, "shop", "a")
+	if err := enrol(shop, addr, readToken(t, dir)); err != nil {
+		t.Fatal(err)
+	}
+	record := ha.GuestRecord{Guest: "g", Epoch: 1, Rev: 1, Owner: "a", Standby: "b", Arbiter: witnessID(t, dir), Run: true, Level: ha.LevelFT, Gated: true}
+	if ack := dial(t, shop, addr, dir).heartbeat(t, record); !ack.FastFailover || !ack.Grants[0].Gated {
+		t.Errorf("the gated record got %+v", ack)
+	}
+	ask := ha.FailoverPreVote{Guest: "g", Epoch: 2, Fast: true}
+	if reply := dial(t, joinNode(t, shop, "b"), addr, dir).ask(t, ask); !reply.Fast || !reply.Record.Gated {
+		t.Errorf("the fast pre-vote got %+v", reply)
+	}
+	stop()
+	addr, _ = start(t, dir)
+	if reply := dial(t, joinNode(t, shop, "b"), addr, dir).ask(t, ask); reply.Would || reply.Verdict != ha.NoFastFailover {
+		t.Errorf("after a restart, the fast pre-vote got %+v", reply)
+	}
 }

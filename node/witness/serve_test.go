@@ -1,7 +1,6 @@
 package witness
 
 import (
-	"context"
 	"errors"
 	"net"
 	"os"
@@ -103,11 +102,6 @@ func TestStalledDisk(t *testing.T) {
 			t.Error("the repeated vote was acknowledged before it was stored")
 		}
 		healthy.heartbeat(t, ownedRecord(t, dir, "g", 1))
-		dropped, drop := context.WithCancel(t.Context())
-		drop()
-		if _, err := w.findCluster(shop.Cluster).handle(dropped, ha.FailoverPreVote{From: "a"}); !errors.Is(err, context.Canceled) {
-			t.Errorf("the message of a dropped link: %v", err)
-		}
 		return nil
 	})
 	if err != nil {
@@ -197,26 +191,5 @@ func TestConcurrentEnrolmentsUseATokenOnce(t *testing.T) {
 	}
 	if enrolled != 1 {
 		t.Errorf("one token enrolled %d clusters", enrolled)
-	}
-}
-
-func TestBufferBudgetDropsTheLargestLink(t *testing.T) {
-	var budget bufferBudget
-	var dropped []string
-	newLink := func(name string) *link { return &link{drop: func(error) { dropped = append(dropped, name) }} }
-	large, small := newLink("large"), newLink("small")
-	budget.charge(large, maxBuffered-10)
-	budget.charge(small, 10)
-	if len(dropped) > 0 {
-		t.Fatalf("%q dropped within the budget", dropped)
-	}
-	budget.charge(small, 11)
-	if len(dropped) != 1 || dropped[0] != "large" {
-		t.Errorf("%q dropped, want the largest link", dropped)
-	}
-	budget.charge(large, 0)
-	budget.charge(small, 0)
-	if budget.total != 0 || len(budget.held) > 0 {
-		t.Errorf("%d bytes of %d links are still charged", budget.total, len(budget.held))
 	}
 }

@@ -28,7 +28,8 @@ func ReadEnrolToken(stateDir string) (string, error) {
 // uses it.
 func Invitation(stateDir string) (tokenText, command string, err error) {
 	if tokenText, err = ReadEnrolToken(stateDir); err != nil {
-		return "", "", model.Errorf(model.NotFound, "%v", err).WithHint("Run this command on the witness's machine, after the witness has started once. Give its directory with --state-dir.")
+		return "", "", model.Errorf(model.NotFound, "%v", err).
+			WithHint("Run this command on the witness's machine, after the witness has started once. Give its directory with --state-dir.")
 	}
 	if token, err := transport.ParseOneTimeToken(tokenText, transport.WitnessToken); err == nil {
 		token.Addr = transport.DialableAddr(token.Addr)

@@ -1,6 +1,7 @@
 package witness
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,9 +12,9 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 	"unicode"
 
-	"vmctl/ha"
 	"vmctl/ha/wire"
 	"vmctl/node/lease"
 	"vmctl/node/model"
@@ -52,6 +53,21 @@ const (
 // maxNameLength limits the display names of witnesses and clusters.
 const maxNameLength = 63
 
+// pairLimits applies to each cluster that is a single pair. Package vote has the limits of a grown cluster,
+// because they also apply at an agent.
+var pairLimits = vote.Limits{Links: maxLinks, MessageRate: maxMessageRate, Elements: 2 * maxGuests, Nodes: maxNodes, Guests: maxGuests}
+
+const (
+	maxLinks       = 4
+	maxMessageRate = 200
+	maxNodes       = 64
+	maxGuests      = 1024
+)
+
+// connOptions keeps the read buffer small, because a witness has thousands of connections. The timeouts end
+// a stalled enrolment.
+var connOptions = wire.Options{ReadBufferSize: 512, ReadTimeout: 5 * time.Second, WriteTimeout: 5 * time.Second}
+
 // selfRecord is the witness's stored identity. Boot counts its starts.
 type selfRecord struct {
 	ID   string `msgpack:"id"`
@@ -70,7 +86,6 @@ type clusterRecord struct {
 var (
 	selfTable    = store.NewTable[selfRecord]("witness")
 	clusterTable = store.NewTable[clusterRecord]("clusters")
-	leaseTable   = store.NewTable[ha.GuestRecord]("leases") // key: cluster/guest
 )
 
 const selfKey = "this"
@@ -80,14 +95,13 @@ type witnessServer struct {
 	config Config
 	db     *store.DB
 	self   selfRecord
-	writer *writer
-	budget bufferBudget
+	votes  *vote.Service
 
 	enrolments chan struct{} // one element per enrolment in progress
 	enrolMu    sync.Mutex    // serializes enrolments, from checking the token to storing the cluster
 
-	mu       sync.Mutex
-	clusters map[string]*cluster
+	stopServing context.CancelFunc
+	storeErr    error // the first fatal error of the store
 }
 
 // Run runs a witness until ctx is done. It calls onListening with the listening address once the
@@ -123,11 +137,12 @@ func Run(ctx context.Context, config Config, onListening func(addr string)) (err
 }
 
 func newWitness(config Config, db *store.DB) (*witnessServer, error) {
-	w := &witnessServer{
-		config: config, db: db, writer: newWriter(db, config.Log),
-		enrolments: make(chan struct{}, maxEnrolments), clusters: map[string]*cluster{},
+	w := &witnessServer{config: config, db: db, enrolments: make(chan struct{}, maxEnrolments)}
+	if err := w.loadIdentity(); err != nil {
+		return nil, err
 	}
-	if err := w.load(); err != nil {
+	w.votes = &vote.Service{DB: db, ID: vote.ID(w.self.ID), StartCount: w.self.Boot, Log: config.Log, OnFatalStoreError: w.stopForStore}
+	if err := w.openClusters(); err != nil {
 		return nil, err
 	}
 	if err := w.ensureToken(); err != nil {
@@ -136,36 +151,36 @@ func newWitness(config Config, db *store.DB) (*witnessServer, error) {
 	return w, nil
 }
 
-// serve accepts connections until ctx is done or the store fails permanently. The goroutine that
-// writes votes to the database stops last, because a connection may be waiting for it.
+// serve accepts connections until ctx is done or the store fails permanently.
 func (w *witnessServer) serve(ctx context.Context, listener net.Listener) error {
 	defer listener.Close()
 	keyPair, err := transport.ParseWitnessKeyPair(w.self.Cert, w.self.Key)
 	if err != nil {
 		return err
 	}
-	handlers := (&vote.Service{DB: w.db, ID: vote.ID(w.self.ID), StartCount: w.self.Boot, Log: w.config.Log}).Handlers()
-	handlers[lease.ConnectionPurpose], handlers[transport.PurposeEnrol] = w.serveLink, w.serveEnrol
+	handlers := w.votes.Handlers()
+	handlers[lease.ConnectionPurpose], handlers[transport.PurposeEnrol] = w.votes.ServeSinglePair, w.serveEnrol
 	server := &transport.Server{
 		Self:       w.self.Name,
 		Authorizer: transport.WitnessAuthorizer{KeyPair: keyPair, LookupCA: w.lookupCA},
 		Handlers:   handlers,
-		Options:    wire.Options{ReadBufferSize: readSize, ReadTimeout: linkTimeout, WriteTimeout: linkTimeout},
+		Options:    connOptions,
 		LowMemory:  true,
 		Log:        w.config.Log,
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	storeErr := make(chan error, 1)
-	go func() { storeErr <- w.writer.run(cancel) }()
-	err = server.Serve(ctx, listener)
-	close(w.writer.writes)
-	return errors.Join(<-storeErr, err)
+	ctx, w.stopServing = context.WithCancel(ctx)
+	defer w.stopServing()
+	err = server.Serve(ctx, listener) // waits for all connections, and so for all writes
+	return errors.Join(w.storeErr, err)
 }
 
-// load loads or creates the witness's identity, increments its boot counter, and opens the enrolled
-// clusters.
-func (w *witnessServer) load() error {
+func (w *witnessServer) stopForStore(err error) {
+	w.storeErr = cmp.Or(w.storeErr, err)
+	w.stopServing()
+}
+
+// loadIdentity loads or creates the witness's identity, and counts this start.
+func (w *witnessServer) loadIdentity() error {
 	err := w.db.Update(func(tx *store.Tx) error {
 		row, err := selfTable.Get(tx, selfKey)
 		switch {
@@ -184,8 +199,13 @@ func (w *witnessServer) load() error {
 	if err != nil {
 		return fmt.Errorf("load the witness's identity: %w", err)
 	}
+	return nil
+}
+
+// openClusters loads the votes of the enrolled clusters.
+func (w *witnessServer) openClusters() error {
 	var enrolled []store.Row[clusterRecord]
-	err = w.db.View(func(tx *store.Tx) (err error) {
+	err := w.db.View(func(tx *store.Tx) (err error) {
 		enrolled, err = clusterTable.List(tx, "")
 		return err
 	})
@@ -193,7 +213,7 @@ func (w *witnessServer) load() error {
 		return fmt.Errorf("load the clusters: %w", err)
 	}
 	for _, row := range enrolled {
-		if err := w.openCluster(row.Key, row.Value.Name); err != nil {
+		if err := w.votes.OpenSinglePair(row.Key, row.Value.Name, pairLimits); err != nil {
 			return err
 		}
 	}
@@ -208,8 +228,6 @@ func newSelfRecord(name string) (selfRecord, error) {
 	return selfRecord{ID: transport.WitnessID(transport.CertFingerprint(cert)), Name: name, Cert: cert, Key: key}, nil
 }
 
-var errUnknownCluster = errors.New("this witness does not know the cluster")
-
 // lookupCA returns the CA certificate of an enrolled cluster.
 func (w *witnessServer) lookupCA(id string) ([]byte, error) {
 	record, err := w.loadClusterRecord(id)
@@ -217,10 +235,4 @@ func (w *witnessServer) lookupCA(id string) ([]byte, error) {
 		return nil, fmt.Errorf("this witness does not serve cluster %s; enrol it with `vmctl witness add`", id)
 	}
 	return record.CACert, err
-}
-
-func (w *witnessServer) findCluster(id string) *cluster {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.clusters[id]
 }

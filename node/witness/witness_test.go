@@ -238,7 +238,8 @@ func TestStateDirectory(t *testing.T) {
 	}
 	stop()
 	_, stop = start(t, dir)
-	if again := readToken(t, dir); transport.WitnessID(again.Fingerprint) != transport.WitnessID(first.Fingerprint) || string(again.Secret) != string(first.Secret) {
+	again := readToken(t, dir)
+	if transport.WitnessID(again.Fingerprint) != transport.WitnessID(first.Fingerprint) || string(again.Secret) != string(first.Secret) {
 		t.Error("a restart changed the witness's id or its token")
 	}
 	stop()

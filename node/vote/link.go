@@ -1,4 +1,4 @@
-package witness
+package vote
 
 import (
 	"context"
@@ -16,7 +16,7 @@ import (
 // readSize is the size of an idle link's read buffer. It fits a typical heartbeat.
 const readSize = 512
 
-// link is a node's lease connection. One goroutine reads a message, feeds it to the cluster's state
+// link is a node's lease connection. One goroutine reads a message, feeds it to the pair's state
 // machine and writes the reply, so a node that does not read its replies stalls only its own link.
 // Other goroutines may use only the fields node and drop.
 //
@@ -28,42 +28,37 @@ type link struct {
 
 	stream  net.Conn
 	budget  *bufferBudget
+	limits  *Limits
 	decoder lease.Decoder
 	encoder lease.Encoder
 	rate    messageRate
 	unread  []byte // received, but not yet decoded
 }
 
-// serveLink is the transport.ConnHandler for lease connections.
-func (w *witnessServer) serveLink(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+// serveLink answers a node's messages about one pair, until the connection ends.
+func (s *Service) serveLink(ctx context.Context, conn *wire.Conn, c *cluster, p pair, node ha.NodeID) {
 	ctx, drop := context.WithCancelCause(ctx)
 	defer drop(nil)
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
-	c := w.findCluster(hello.Cluster)
-	if c == nil {
-		w.config.Log.Info("connection refused", "cluster", hello.Cluster, "node", hello.Node, "error", errUnknownCluster)
+	l := &link{node: node, drop: drop, stream: conn.UnframedConn(), budget: &s.budget, limits: &c.limiter.Limits, decoder: lease.NewDecoder(node)}
+	if err := c.limiter.addLink(l); err != nil {
+		s.Log.Warn("connection refused", c.logArgs(p, "node", node, "error", err)...)
 		return
 	}
-	node := ha.NodeID(hello.Node)
-	l := &link{node: node, drop: drop, stream: conn.UnframedConn(), budget: &w.budget, decoder: lease.NewDecoder(node)}
-	if err := c.addLink(l); err != nil {
-		w.config.Log.Warn("connection refused", "cluster", c.name, "node", node, "error", err)
-		return
-	}
-	defer c.removeLink(l)
-	defer w.budget.charge(l, 0)
-	drop(l.run(ctx, c))
+	defer c.limiter.removeLink(l)
+	defer s.budget.charge(l, 0)
+	drop(l.run(ctx, c, p))
 	reason := context.Cause(ctx) // if the link was dropped on purpose, report why, not the I/O error that followed
 	level := slog.LevelDebug
 	if errors.Is(reason, errLimit) || errors.Is(reason, wire.ErrMalformed) {
 		level = slog.LevelWarn
 	}
-	w.config.Log.Log(ctx, level, "lease connection ended", "cluster", c.name, "node", node, "error", reason)
+	s.Log.Log(ctx, level, "lease connection ended", c.logArgs(p, "node", node, "error", reason)...)
 }
 
 // run answers messages until the link fails or is dropped.
-func (l *link) run(ctx context.Context, c *cluster) error {
+func (l *link) run(ctx context.Context, c *cluster, p pair) error {
 	if err := l.stream.SetDeadline(time.Now().Add(linkTimeout)); err != nil {
 		return err
 	}
@@ -72,7 +67,7 @@ func (l *link) run(ctx context.Context, c *cluster) error {
 		if err != nil {
 			return err
 		}
-		replies, err := c.handle(ctx, message)
+		replies, err := c.answer(ctx, p, message)
 		if err != nil {
 			return err
 		}
@@ -98,12 +93,12 @@ func (l *link) receive() (ha.Message, error) {
 			continue
 		}
 		now := time.Now()
-		if err := l.rate.count(now); err != nil {
+		if err := l.rate.count(now, l.limits.MessageRate); err != nil {
 			return nil, err
 		}
 		// Limit the number of elements before decoding. A small frame can decode to a huge value,
 		// checkLimits runs only afterwards, and all links decode concurrently.
-		if err := wire.CheckElementCounts(body, 2*maxGuests); err != nil {
+		if err := wire.CheckElementCounts(body, uint64(l.limits.Elements)); err != nil {
 			return nil, err
 		}
 		message, err := l.decoder.DecodeFrame(kind, body)
