@@ -1,6 +1,6 @@
-// Package throttle limits the resources that clients can take from the agent: connections, requests
-// in flight, CPU time and bandwidth. Leases and checkpoints share the process with the API and the
-// web console, and must not be affected by their load.
+// Package throttle limits the resources that clients can take from an agent or a witness:
+// connections, requests in flight, CPU time and bandwidth. Leases and checkpoints share the agent's
+// process with the API and the web console, and must not be affected by their load.
 //
 // Invariants:
 //   - Every queue has a maximum length and a timeout, and a request is refused before any part of

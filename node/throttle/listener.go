@@ -40,7 +40,7 @@ func (t *ConnLimiter) LimitServer(server *http.Server, listener net.Listener) ne
 			return nil, hello.Conn.(*conn).beginHandshake(signing)
 		}
 	}
-	return &guardedListener{Listener: listener, table: t}
+	return &limitedListener{Listener: listener, limiter: t}
 }
 
 type entryKey struct{}
@@ -60,7 +60,7 @@ func RateLimitKeyOfRequest(ctx context.Context) string {
 	return ""
 }
 
-// PreventConnEviction keeps the connection of a request from being closed to make room for new
+// PreventConnEviction keeps the connection of a request from being closed in favour of new
 // connections, until unpin is called.
 func PreventConnEviction(ctx context.Context) (unpin func()) {
 	e := entryOf(ctx)
@@ -71,18 +71,18 @@ func PreventConnEviction(ctx context.Context) (unpin func()) {
 	return func() { e.pin(-1) }
 }
 
-type guardedListener struct {
+type limitedListener struct {
 	net.Listener
-	table *ConnLimiter
+	limiter *ConnLimiter
 }
 
-func (g *guardedListener) Accept() (net.Conn, error) {
+func (g *limitedListener) Accept() (net.Conn, error) {
 	for {
 		raw, err := g.Listener.Accept()
 		if err != nil {
 			return nil, err
 		}
-		if e := g.table.Track(raw); e != nil {
+		if e := g.limiter.Track(raw); e != nil {
 			return &conn{Conn: raw, entry: e}, nil
 		}
 	}
@@ -120,7 +120,7 @@ func (c *conn) Write(p []byte) (int, error) {
 // Read limits the rate at which bytes are read from one client, which bounds the work spent on data
 // that never becomes a request.
 func (c *conn) Read(p []byte) (int, error) {
-	limit := c.entry.table.InboundBytesPerSecond
+	limit := c.entry.limiter.InboundBytesPerSecond
 	if limit == 0 || c.entry.uploads.Load() > 0 {
 		return c.Conn.Read(p)
 	}

@@ -48,7 +48,7 @@ func TestClientsTakeTurns(t *testing.T) {
 	})
 }
 
-func TestGateRefuses(t *testing.T) {
+func TestSemaphoreRefuses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := &fairSemaphore{Active: ConcurrencyLimit{1, 2}, Queued: ConcurrencyLimit{1, 2}, Timeout: time.Second}
 		ask := func(ctx context.Context, client string, want error) {
@@ -78,38 +78,39 @@ func TestGateRefuses(t *testing.T) {
 		leaveA()
 		leaveB()
 		if len(g.clients) != 0 || g.active != 0 || g.queued != 0 {
-			t.Errorf("the gate is not empty: clients %v, %d active, %d queued", g.clients, g.active, g.queued)
+			t.Errorf("the semaphore is not empty: clients %v, %d active, %d queued", g.clients, g.active, g.queued)
 		}
 	})
 }
 
 // flood sends requests from 50 goroutines for 10 s of simulated time.
-func flood(t *testing.T, lane *RequestQueue, handler http.HandlerFunc) {
+func flood(t *testing.T, queue *RequestQueue, handler http.HandlerFunc) {
 	ctx, cancel := context.WithCancel(t.Context())
 	time.AfterFunc(10*time.Second, cancel)
 	var clients sync.WaitGroup
 	for range 50 {
 		clients.Go(func() {
 			for ctx.Err() == nil {
-				_ = lane.Serve(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, "GET", "/", nil), "a", handler)
+				_ = queue.Serve(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, "GET", "/", nil), "a", handler)
 			}
 		})
 	}
 	clients.Wait()
 }
 
-func testLane(bandwidth int) *RequestQueue {
-	lane := NewRequestQueue(RequestQueueLimits{
-		Active: ConcurrencyLimit{8, 8}, Queued: ConcurrencyLimit{99, 99}, Timeout: time.Hour, Workers: 2, IdleFactor: 3, MaxWorkerTime: 100 * time.Millisecond, MaxBodyBytes: 16, Bandwidth: bandwidth,
+func testQueue(bandwidth int) *RequestQueue {
+	queue := NewRequestQueue(RequestQueueLimits{
+		Active: ConcurrencyLimit{8, 8}, Queued: ConcurrencyLimit{99, 99}, Timeout: time.Hour,
+		Workers: 2, IdleFactor: 3, MaxWorkerTime: 100 * time.Millisecond, MaxBodyBytes: 16, Bandwidth: bandwidth,
 	})
-	lane.cpuTime = func() time.Duration { return time.Duration(time.Now().UnixNano()) }
-	return lane
+	queue.cpuTime = func() time.Duration { return time.Duration(time.Now().UnixNano()) }
+	return queue
 }
 
-func TestLaneLimitsCPUTime(t *testing.T) {
+func TestQueueLimitsCPUTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var served atomic.Int64
-		flood(t, testLane(0), func(http.ResponseWriter, *http.Request) { <-time.After(10 * time.Millisecond); served.Add(1) })
+		flood(t, testQueue(0), func(http.ResponseWriter, *http.Request) { <-time.After(10 * time.Millisecond); served.Add(1) })
 		if n := served.Load(); n < 500 || n > 502 { // the limits allow half a CPU
 			t.Errorf("served %d requests of 10 ms in 10 s, want about 500", n)
 		}
@@ -119,10 +120,10 @@ func TestLaneLimitsCPUTime(t *testing.T) {
 // Requests that wait for a hung QEMU do not keep other requests from being admitted.
 func TestWaitingRequestsFreeTheirWorkers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		lane := testLane(0)
-		lane.cpuTime = func() time.Duration { return 0 }
+		queue := testQueue(0)
+		queue.cpuTime = func() time.Duration { return 0 }
 		var begun atomic.Int64
-		flood(t, lane, func(_ http.ResponseWriter, r *http.Request) {
+		flood(t, queue, func(_ http.ResponseWriter, r *http.Request) {
 			if r.Context().Err() == nil {
 				begun.Add(1)
 			}
@@ -134,11 +135,11 @@ func TestWaitingRequestsFreeTheirWorkers(t *testing.T) {
 	})
 }
 
-func TestLaneBoundsBandwidth(t *testing.T) {
+func TestQueueLimitsBandwidth(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var sent atomic.Int64
 		answer := make([]byte, 100<<10)
-		flood(t, testLane(1<<20), func(w http.ResponseWriter, _ *http.Request) {
+		flood(t, testQueue(1<<20), func(w http.ResponseWriter, _ *http.Request) {
 			n, _ := w.Write(answer)
 			sent.Add(int64(n))
 		})
@@ -148,11 +149,11 @@ func TestLaneBoundsBandwidth(t *testing.T) {
 	})
 }
 
-func TestLaneBoundsBodies(t *testing.T) {
+func TestQueueLimitsBodies(t *testing.T) {
 	for body, want := range map[string]error{"short": nil, strings.Repeat("x", 17): ErrBadRequestBody} {
 		w := httptest.NewRecorder()
 		echo := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) })
-		err := testLane(0).Serve(w, httptest.NewRequest("POST", "/", strings.NewReader(body)), "a", echo)
+		err := testQueue(0).Serve(w, httptest.NewRequest("POST", "/", strings.NewReader(body)), "a", echo)
 		if !errors.Is(err, want) || (w.Body.String() == body) != (want == nil) {
 			t.Errorf("%s: %v, %q", body, err, w.Body)
 		}
@@ -163,11 +164,11 @@ func TestLaneBoundsBodies(t *testing.T) {
 // client.
 func TestTruncatedResponseIsAnError(t *testing.T) {
 	for _, http2 := range []bool{false, true} {
-		lane := testLane(1)
+		queue := testQueue(1)
 		server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			stopped, stop := context.WithCancel(r.Context())
 			defer stop()
-			_ = lane.Serve(w, r.WithContext(stopped), "a", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			_ = queue.Serve(w, r.WithContext(stopped), "a", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 				stop()
 				_, _ = w.Write(make([]byte, 2*paceChunkSize))
 			}))
@@ -188,12 +189,13 @@ func TestTruncatedResponseIsAnError(t *testing.T) {
 
 func TestOneHandshakeAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		table, signing := &ConnLimiter{Limit: ConcurrencyLimit{9, 9}}, &fairSemaphore{Active: ConcurrencyLimit{1, 1}, Queued: ConcurrencyLimit{9, 9}, Timeout: time.Hour}
+		limiter := &ConnLimiter{Limit: ConcurrencyLimit{9, 9}}
+		signing := &fairSemaphore{Active: ConcurrencyLimit{1, 1}, Queued: ConcurrencyLimit{9, 9}, Timeout: time.Hour}
 		var conns []*conn
 		var begun atomic.Int64
 		for range 3 {
 			raw := &fakeConn{ip: "192.0.2.1"}
-			c := &conn{Conn: raw, entry: table.Track(raw)}
+			c := &conn{Conn: raw, entry: limiter.Track(raw)}
 			conns = append(conns, c)
 			go func() {
 				if c.beginHandshake(signing) == nil {
@@ -222,14 +224,14 @@ func (r *fakeConn) RemoteAddr() net.Addr        { return &net.TCPAddr{IP: net.Pa
 func (r *fakeConn) Write(p []byte) (int, error) { return len(p), nil }
 func (r *fakeConn) Close() error                { r.closed = true; return nil }
 
-func TestTableEvicts(t *testing.T) {
-	table := &ConnLimiter{Limit: ConcurrencyLimit{3, 5}}
+func TestConnLimiterEvicts(t *testing.T) {
+	limiter := &ConnLimiter{Limit: ConcurrencyLimit{3, 5}}
 	var conns []*fakeConn
 	var entries []*TrackedConn
 	add := func(ips ...string) {
 		for _, ip := range ips {
 			conns = append(conns, &fakeConn{ip: ip})
-			entries = append(entries, table.Track(conns[len(conns)-1]))
+			entries = append(entries, limiter.Track(conns[len(conns)-1]))
 		}
 	}
 	want := func(why string, open ...int) {
@@ -245,7 +247,7 @@ func TestTableEvicts(t *testing.T) {
 	add("2001:db8::4")
 	want("a /64 loses its oldest connection that is not pinned", 0, 1, 3, 4)
 	add("192.0.2.2", "192.0.2.3")
-	want("the largest source pays for a full table", 0, 1, 4, 5, 6)
+	want("the largest source pays for a full limiter", 0, 1, 4, 5, 6)
 	entries[4].pin(1)
 	add("2001:db8::5")
 	want("a large source does not evict small ones", 0, 1, 4, 5, 6)
@@ -260,17 +262,17 @@ func TestTableEvicts(t *testing.T) {
 		e.Untrack()
 	}
 	entries[0].addRequests(-1)
-	if table.total != 0 || len(table.sources) != 0 {
-		t.Errorf("the table is not empty: total %d, sources %v", table.total, table.sources)
+	if limiter.total != 0 || len(limiter.sources) != 0 {
+		t.Errorf("the limiter is not empty: total %d, sources %v", limiter.total, limiter.sources)
 	}
 }
 
 func TestHandshakesArePaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		table := &ConnLimiter{Limit: ConcurrencyLimit{99, 99}, HandshakesPerSecond: 100}
+		limiter := &ConnLimiter{Limit: ConcurrencyLimit{99, 99}, HandshakesPerSecond: 100}
 		var begun atomic.Int64
 		for range 50 {
-			e := table.Track(&fakeConn{ip: "192.0.2.1"})
+			e := limiter.Track(&fakeConn{ip: "192.0.2.1"})
 			defer e.Untrack()
 			go func() {
 				if e.WaitUntilHandshakeAllowed() == nil {
@@ -279,13 +281,13 @@ func TestHandshakesArePaced(t *testing.T) {
 			}()
 		}
 		synctest.Wait()
-		if err := table.Track(&fakeConn{ip: "192.0.2.2"}).WaitUntilHandshakeAllowed(); err != nil || begun.Load() != 20 {
+		if err := limiter.Track(&fakeConn{ip: "192.0.2.2"}).WaitUntilHandshakeAllowed(); err != nil || begun.Load() != 20 {
 			t.Errorf("another source waited for %d handshakes: %v", begun.Load(), err)
 		}
 	})
 }
 
-func TestGuardIdentifiesLocalProcesses(t *testing.T) {
+func TestLimiterIdentifiesLocalProcesses(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	listener, err := net.Listen("unix", path)
 	if err != nil {

@@ -18,7 +18,8 @@ var ErrUnreachable = errors.New("cannot be reached")
 
 // ErrHandshakeTimeout means that the TCP connection was established but the first large packet, the
 // TLS handshake, got no response. It is always wrapped together with ErrUnreachable.
-var ErrHandshakeTimeout = errors.New("it accepts the connection but does not respond: its agent hangs, or large packets are dropped, for example because the NICs have a larger MTU than the switch")
+var ErrHandshakeTimeout = errors.New("it accepts the connection but does not respond: its agent hangs, " +
+	"or large packets are dropped, for example because the NICs have a larger MTU than the switch")
 
 // dialTimeout limits the TCP connect and the TLS handshake together. It is short compared with a
 // lease, so that a recovered link is used before the lease expires.
@@ -32,7 +33,7 @@ type DialTarget struct {
 	Fingerprint []byte // pins the certificate of a witness
 }
 
-// Dial opens a mutual-TLS connection to the peer or a witness. purpose selects the service at the
+// Dial opens a mutual-TLS connection to a node or a witness. purpose selects the service at the
 // other end, such as leases or disk replication. guest names the guest that the connection is for,
 // if any.
 func (id *TLSIdentity) Dial(ctx context.Context, to DialTarget, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
@@ -45,10 +46,10 @@ func (id *TLSIdentity) Dial(ctx context.Context, to DialTarget, purpose, guest s
 		return nil, err
 	}
 	hello := wire.Hello{Cluster: id.Cluster, Node: id.Node, Purpose: purpose, Guest: guest}
-	return greet(raw, hello, opts, dialTimeout)
+	return exchangeHellos(raw, hello, opts, dialTimeout)
 }
 
-func greet(raw net.Conn, hello wire.Hello, opts wire.Options, timeout time.Duration) (*wire.Conn, error) {
+func exchangeHellos(raw net.Conn, hello wire.Hello, opts wire.Options, timeout time.Duration) (*wire.Conn, error) {
 	conn := wire.NewConn(raw, wire.Options{MaxFrame: opts.MaxFrame, ReadBufferSize: opts.ReadBufferSize, ReadTimeout: timeout, WriteTimeout: timeout})
 	if _, err := wire.ClientHandshake(conn, hello); err != nil {
 		conn.Close()
@@ -101,4 +102,16 @@ func verifyPinned(fingerprint []byte) func([]*x509.Certificate) error {
 		}
 		return fmt.Errorf("its certificate is not the one in the token or in the cluster: %w", ErrUntrusted)
 	}
+}
+
+func clientConfig(cert *tls.Certificate, check func([]*x509.Certificate) error) *tls.Config {
+	config := &tls.Config{
+		MinVersion:         tls.VersionTLS13,
+		InsecureSkipVerify: true, // VerifyConnection checks instead, without host names or clocks
+		VerifyConnection:   func(s tls.ConnectionState) error { return check(s.PeerCertificates) },
+	}
+	if cert != nil {
+		config.Certificates = []tls.Certificate{*cert}
+	}
+	return config
 }

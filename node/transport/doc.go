@@ -1,5 +1,6 @@
-// Package transport provides mutual-TLS connections between the two nodes of a cluster and to the
-// witness. It also creates node identities and implements joining with a one-time token.
+// Package transport provides mutual-TLS connections between the nodes of a cluster and to a witness.
+// It also checks addresses, creates the identities of nodes and witnesses, and implements joining
+// and enrolment with a one-time token.
 //
 // The package knows about certificates, tokens and connections. It must not know about guests,
 // leases or the database: callbacks decide who may join and what a connection carries.

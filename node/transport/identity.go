@@ -8,6 +8,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"math/big"
@@ -23,8 +24,8 @@ var (
 )
 
 // Credentials is the serialized, unencrypted form of a TLSIdentity, as stored and as sent to a
-// joining node. Certificates and keys are DER-encoded. Both nodes hold the CA key, so that either
-// can admit a new peer when the other is permanently lost.
+// joining node. Certificates and keys are DER-encoded. Every node holds the CA key, so that any of
+// them can admit a new node when the others are permanently lost.
 type Credentials struct {
 	Cluster     string `msgpack:"cluster"` // random cluster ID
 	ClusterName string `msgpack:"cluster_name"`
@@ -185,4 +186,33 @@ func verifySignedBy(authority, cert *x509.Certificate) error {
 func CertFingerprint(certDER []byte) []byte {
 	sum := sha256.Sum256(certDER)
 	return sum[:]
+}
+
+// WitnessID derives a witness's ID in the lease protocol from its certificate fingerprint. A
+// witness with a new state directory has a new certificate, and therefore a new ID.
+func WitnessID(certFingerprint []byte) string {
+	return "witness-" + hex.EncodeToString(certFingerprint[:6])
+}
+
+// NewWitnessKeyPair generates a self-signed certificate and a private key for a witness.
+func NewWitnessKeyPair(name string) (certDER, keyDER []byte, err error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, nil, fmt.Errorf("generate the witness's key: %w", err)
+	}
+	template := certificateTemplate(name, "vmctl witness")
+	if certDER, err = x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key); err != nil {
+		return nil, nil, fmt.Errorf("create the witness's certificate: %w", err)
+	}
+	keyDER, err = x509.MarshalECPrivateKey(key)
+	return certDER, keyDER, err
+}
+
+// ParseWitnessKeyPair converts the output of NewWitnessKeyPair into a TLS certificate.
+func ParseWitnessKeyPair(certDER, keyDER []byte) (tls.Certificate, error) {
+	key, err := x509.ParseECPrivateKey(keyDER)
+	if err != nil {
+		return tls.Certificate{}, fmt.Errorf("read the witness's key: %w", err)
+	}
+	return tls.Certificate{Certificate: [][]byte{certDER}, PrivateKey: key}, nil
 }

@@ -11,14 +11,10 @@ import (
 	"vmctl/ha/wire"
 )
 
-// The connection types (purposes) for joining a cluster and for enrolling with a witness, and the
-// frame kinds of their request-reply exchange.
+// The connection types (purposes) for joining a cluster and for enrolling with a witness.
 const (
-	PurposeJoin   = "join"
-	PurposeEnrol  = "enrol"
-	kindRequest   = wire.FrameKind(16)
-	kindReply     = wire.FrameKind(17)
-	kindRejection = wire.FrameKind(18)
+	PurposeJoin  = "join"
+	PurposeEnrol = "enrol"
 )
 
 // JoinRequest is a node's request to join a cluster. PublicKey is PKIX-encoded.
@@ -33,12 +29,12 @@ type JoinRequest struct {
 	GuestNames []uint64 `msgpack:"guest_names,omitempty"`
 }
 
-// JoinReply admits a node to the cluster. Sealed holds the joining node's certificate and the
-// cluster's CA; the node adds its own name and private key. Extra is msgpack data that this package
-// does not interpret, such as the members and the quorum mode.
+// JoinReply admits a node to the cluster. Credentials holds the joining node's certificate and the
+// cluster's CA; the node adds its own name and private key. ClusterState is msgpack data that this
+// package does not interpret, such as the members and the tiebreaker mode.
 type JoinReply struct {
-	Sealed Credentials `msgpack:"sealed"`
-	Extra  []byte      `msgpack:"extra"`
+	Credentials  Credentials `msgpack:"sealed"`
+	ClusterState []byte      `msgpack:"extra"`
 }
 
 // JoinCluster asks the cluster member at memberAddr to admit the node that request describes. It returns this node's new
@@ -62,12 +58,12 @@ func JoinCluster(ctx context.Context, memberAddr string, token OneTimeToken, req
 	if err := callPinned(ctx, memberAddr, nil, token.Fingerprint, wire.Hello{Node: ownName, Purpose: PurposeJoin}, request, &reply); err != nil {
 		return nil, nil, fmt.Errorf("join through %s: %w", memberAddr, err)
 	}
-	reply.Sealed.Node, reply.Sealed.Key = ownName, key
-	id, err := ParseTLSIdentity(reply.Sealed)
+	reply.Credentials.Node, reply.Credentials.Key = ownName, key
+	id, err := ParseTLSIdentity(reply.Credentials)
 	if err != nil {
 		return nil, nil, fmt.Errorf("join through %s: %w", memberAddr, err)
 	}
-	return id, reply.Extra, nil
+	return id, reply.ClusterState, nil
 }
 
 // IssueJoinReply issues a certificate to a joining node and returns the reply. The caller must have
@@ -85,7 +81,7 @@ func (id *TLSIdentity) IssueJoinReply(request JoinRequest, clusterState []byte) 
 	if creds.Cert, err = id.issue(request.Node, public); err != nil {
 		return JoinReply{}, err
 	}
-	return JoinReply{Sealed: creds, Extra: clusterState}, nil
+	return JoinReply{Credentials: creds, ClusterState: clusterState}, nil
 }
 
 // WitnessEnrolRequest asks a witness to serve a cluster.
@@ -120,57 +116,11 @@ func callPinned(ctx context.Context, addr string, cert *tls.Certificate, fingerp
 	if err != nil {
 		return err
 	}
-	conn, err := greet(raw, hello, wire.Options{ReadTimeout: handshakeTimeout, WriteTimeout: handshakeTimeout}, handshakeTimeout)
+	conn, err := exchangeHellos(raw, hello, wire.Options{ReadTimeout: handshakeTimeout, WriteTimeout: handshakeTimeout}, handshakeTimeout)
 	if err != nil {
 		raw.Close()
 		return err
 	}
 	defer conn.Close()
 	return Call(conn, request, reply)
-}
-
-// Call sends one request and waits for the reply. A rejection is returned as *wire.RefusedError.
-func Call(conn *wire.Conn, request, reply any) error {
-	if err := conn.Send(kindRequest, request); err != nil {
-		return err
-	}
-	kind, body, err := conn.Receive()
-	if err != nil {
-		return err
-	}
-	if kind == kindRejection {
-		refused := new(wire.RefusedError)
-		if err := wire.Decode(body, refused); err != nil {
-			return err
-		}
-		return refused
-	}
-	if kind != kindReply {
-		return fmt.Errorf("unexpected frame of kind %d: %w", kind, wire.ErrMalformed)
-	}
-	return wire.Decode(body, reply)
-}
-
-// ServeCall serves one request sent with Call. It decodes the request into request, calls handle,
-// and sends the reply or the rejection.
-func ServeCall(conn *wire.Conn, request any, handle func() (any, error)) error {
-	kind, body, err := conn.Receive()
-	if err != nil {
-		return err
-	}
-	if kind != kindRequest {
-		return fmt.Errorf("frame of kind %d instead of a request: %w", kind, wire.ErrMalformed)
-	}
-	if err := wire.Decode(body, request); err != nil {
-		return err
-	}
-	reply, err := handle()
-	if err == nil {
-		return conn.Send(kindReply, reply)
-	}
-	refused := new(wire.RefusedError)
-	if !errors.As(err, &refused) {
-		refused = &wire.RefusedError{Code: "refused", Message: err.Error()}
-	}
-	return errors.Join(err, conn.Send(kindRejection, refused))
 }

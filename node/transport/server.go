@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -9,8 +10,10 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
 	"golang.org/x/time/rate"
 
 	"vmctl/ha/wire"
@@ -21,7 +24,7 @@ import (
 // handshakeTimeout limits the TLS handshake and hello of an incoming connection. maxHandshakes
 // limits the number of unauthenticated connections, and maxPerHost the number from one address. A
 // connection beyond these limits evicts the oldest, so that an attacker can neither exhaust the
-// agent nor lock out the peer.
+// agent nor lock out other nodes.
 const (
 	handshakeTimeout        = 5 * time.Second
 	maxHandshakes           = 256
@@ -142,4 +145,15 @@ func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.Tr
 	}
 	conn.SetTimeouts(s.Options.ReadTimeout, s.Options.WriteTimeout)
 	return conn, hello, nil
+}
+
+// Listen opens a listener for other nodes. The kernel passes a connection on only once it has data or is a
+// second old. Probes of the kernel therefore neither wake the agent, nor fill the backlog of a stopped one.
+func Listen(addr string) (net.Listener, error) {
+	config := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) (err error) {
+		failure := raw.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_DEFER_ACCEPT, 1) })
+		return cmp.Or(failure, err)
+	}}
+	config.SetMultipathTCP(false) // older kernels do not defer for it
+	return config.Listen(context.Background(), "tcp", addr)
 }

@@ -46,15 +46,3 @@ func (id *TLSIdentity) ServiceClientConfig(name string) *tls.Config {
 	}
 	return config
 }
-
-func clientConfig(cert *tls.Certificate, check func([]*x509.Certificate) error) *tls.Config {
-	config := &tls.Config{
-		MinVersion:         tls.VersionTLS13,
-		InsecureSkipVerify: true, // VerifyConnection checks instead, without host names or clocks
-		VerifyConnection:   func(s tls.ConnectionState) error { return check(s.PeerCertificates) },
-	}
-	if cert != nil {
-		config.Certificates = []tls.Certificate{*cert}
-	}
-	return config
-}

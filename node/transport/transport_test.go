@@ -47,7 +47,7 @@ func serve(t *testing.T, server *Server) string {
 }
 
 func startNode(t *testing.T, id *TLSIdentity, members ...string) *testNode {
-	gate := NodeAuthorizer{
+	authorizer := NodeAuthorizer{
 		Identity: func() *TLSIdentity { return id },
 		CheckMember: func(node string) error {
 			for _, m := range members {
@@ -70,7 +70,7 @@ func startNode(t *testing.T, id *TLSIdentity, members ...string) *testNode {
 			})
 		},
 	}
-	return &testNode{id: id, addr: serve(t, &Server{Self: "server", Authorizer: gate, Handlers: handlers})}
+	return &testNode{id: id, addr: serve(t, &Server{Self: "server", Authorizer: authorizer, Handlers: handlers})}
 }
 
 func newTestIdentity(t *testing.T, node string) *TLSIdentity {
@@ -171,7 +171,7 @@ func TestEmptyNodeNameIsRefused(t *testing.T) {
 	if _, err := a.id.Dial(t.Context(), DialTarget{Addr: a.addr}, purposeEcho, "", wire.Options{}); !errors.Is(err, ErrUntrusted) {
 		t.Errorf("dial without a name or a fingerprint: %v", err)
 	}
-	gates := map[string]ConnAuthorizer{
+	authorizers := map[string]ConnAuthorizer{
 		"node":    NodeAuthorizer{Identity: func() *TLSIdentity { return a.id }, CheckMember: func(string) error { return nil }},
 		"witness": WitnessAuthorizer{LookupCA: func(string) ([]byte, error) { return a.id.CACert, nil }},
 	}
@@ -184,10 +184,10 @@ func TestEmptyNodeNameIsRefused(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for name, gate := range gates {
-			err := gate.Authorize(wire.Hello{Cluster: id.Cluster, Purpose: purposeEcho}, []*x509.Certificate{cert})
+		for name, authorizer := range authorizers {
+			err := authorizer.Authorize(wire.Hello{Cluster: id.Cluster, Purpose: purposeEcho}, []*x509.Certificate{cert})
 			if !errors.Is(err, ErrUntrusted) {
-				t.Errorf("%s gate, hello without a name, certificate of %q: %v", name, issuedTo, err)
+				t.Errorf("%s authorizer, hello without a name, certificate of %q: %v", name, issuedTo, err)
 			}
 		}
 	}
@@ -199,7 +199,8 @@ func TestNoCertificateNoService(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := greet(raw, wire.Hello{Cluster: a.id.Cluster, Node: "b", Purpose: purposeEcho}, wire.Options{}, dialTimeout); !errors.Is(err, wire.ErrRefused) {
+	hello := wire.Hello{Cluster: a.id.Cluster, Node: "b", Purpose: purposeEcho}
+	if _, err := exchangeHellos(raw, hello, wire.Options{}, dialTimeout); !errors.Is(err, wire.ErrRefused) {
 		t.Fatal(err)
 	}
 }
@@ -214,13 +215,13 @@ func TestWitness(t *testing.T) {
 		t.Fatal(err)
 	}
 	enrolled := map[string][]byte{}
-	gate := WitnessAuthorizer{KeyPair: pair, LookupCA: func(cluster string) ([]byte, error) {
+	authorizer := WitnessAuthorizer{KeyPair: pair, LookupCA: func(cluster string) ([]byte, error) {
 		if der := enrolled[cluster]; der != nil {
 			return der, nil
 		}
 		return nil, errors.New("cluster is not enrolled here")
 	}}
-	addr := serve(t, &Server{Self: "w", Authorizer: gate, Handlers: map[string]ConnHandler{
+	addr := serve(t, &Server{Self: "w", Authorizer: authorizer, Handlers: map[string]ConnHandler{
 		purposeEcho: echo,
 		PurposeEnrol: func(_ context.Context, conn *wire.Conn, _ wire.Hello) {
 			var request WitnessEnrolRequest
@@ -256,7 +257,8 @@ func TestUnreachable(t *testing.T) {
 	}
 	addr := listener.Addr().String()
 	listener.Close()
-	if _, err := newTestIdentity(t, "a").Dial(t.Context(), DialTarget{Name: "b", Addr: addr}, purposeEcho, "", wire.Options{}); !errors.Is(err, ErrUnreachable) {
+	_, err = newTestIdentity(t, "a").Dial(t.Context(), DialTarget{Name: "b", Addr: addr}, purposeEcho, "", wire.Options{})
+	if !errors.Is(err, ErrUnreachable) {
 		t.Fatal(err)
 	}
 }
@@ -277,8 +279,8 @@ func TestHandshakeTimeout(t *testing.T) {
 }
 
 func TestServerWithoutCluster(t *testing.T) {
-	gate := NodeAuthorizer{Identity: func() *TLSIdentity { return nil }}
-	addr := serve(t, &Server{Self: "a", Authorizer: gate})
+	authorizer := NodeAuthorizer{Identity: func() *TLSIdentity { return nil }}
+	addr := serve(t, &Server{Self: "a", Authorizer: authorizer})
 	conn, err := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true})
 	if err == nil {
 		conn.Close()
@@ -288,9 +290,9 @@ func TestServerWithoutCluster(t *testing.T) {
 
 func TestServeEndsWithOpenConnections(t *testing.T) {
 	id := newTestIdentity(t, "a")
-	gate := NodeAuthorizer{Identity: func() *TLSIdentity { return id }, CheckMember: func(string) error { return nil }}
+	authorizer := NodeAuthorizer{Identity: func() *TLSIdentity { return id }, CheckMember: func(string) error { return nil }}
 	blocked := make(chan struct{})
-	server := &Server{Self: "a", Authorizer: gate, Log: slog.New(slog.DiscardHandler), Handlers: map[string]ConnHandler{
+	server := &Server{Self: "a", Authorizer: authorizer, Log: slog.New(slog.DiscardHandler), Handlers: map[string]ConnHandler{
 		"wait": func(_ context.Context, conn *wire.Conn, _ wire.Hello) { close(blocked); _, _, _ = conn.Receive() },
 	}}
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -331,7 +333,8 @@ func TestTokens(t *testing.T) {
 			t.Errorf("%q: %v", text, err)
 		}
 	}
-	if _, err := ParseOneTimeToken(token.String(), WitnessToken); !errors.Is(err, ErrToken) || !strings.Contains(err.Error(), "needed is a witness token, which `vmctl witness token` prints") {
+	const advice = "needed is a witness token, which `vmctl witness token` prints"
+	if _, err := ParseOneTimeToken(token.String(), WitnessToken); !errors.Is(err, ErrToken) || !strings.Contains(err.Error(), advice) {
 		t.Fatal(err)
 	}
 }
@@ -368,4 +371,99 @@ func TestIdleConnectionsFromOneAddress(t *testing.T) {
 		t.Fatal("idle unauthenticated connections block the peer:", err)
 	}
 	conn.Close()
+}
+
+// startSlowProxy starts a proxy to addr that delays all data by delay, and returns the proxy's
+// address.
+func startSlowProxy(t *testing.T, addr string, delay time.Duration) string {
+	t.Helper()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { listener.Close() })
+	pass := func(to, from net.Conn) {
+		defer to.Close()
+		for buffer := make([]byte, 64<<10); ; {
+			n, err := from.Read(buffer)
+			time.Sleep(delay)
+			if n > 0 {
+				_, _ = to.Write(buffer[:n])
+			}
+			if err != nil {
+				return
+			}
+		}
+	}
+	go func() {
+		for {
+			in, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			out, err := net.Dial("tcp", addr)
+			if err != nil {
+				in.Close()
+				return
+			}
+			go pass(out, in)
+			go pass(in, out)
+		}
+	}()
+	return listener.Addr().String()
+}
+
+// TestJoinOverSlowLink checks that a join succeeds over a link that is too slow for ordinary
+// connections between nodes. Those have a short timeout, because they must be up before a lease
+// expires.
+func TestJoinOverSlowLink(t *testing.T) {
+	t.Parallel()
+	a := startNode(t, newTestIdentity(t, "a"), "b")
+	addr := startSlowProxy(t, a.addr, dialTimeout/2+dialTimeout/10)
+	id, _, err := JoinCluster(t.Context(), addr, joinToken(a.id), JoinRequest{Node: "b", Addr: "10.0.0.2:7440"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn, err := id.Dial(t.Context(), DialTarget{Name: "a", Addr: addr}, purposeEcho, "", wire.Options{})
+	if !errors.Is(err, ErrUnreachable) {
+		t.Errorf("a latency-critical link did not time out: got %v, want ErrUnreachable", err)
+	}
+	if err == nil {
+		_ = conn.Close()
+	}
+}
+
+// TestIdleConnectionsDoNotKeepThePeerOut checks that the peer can connect despite idle connections
+// from many addresses or from its own.
+func TestIdleConnectionsDoNotKeepThePeerOut(t *testing.T) {
+	a := startNode(t, newTestIdentity(t, "a"), "b")
+	b, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), JoinRequest{Node: "b"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, addresses := range []int{1, 40} {
+		for i := range 2 * maxHandshakes {
+			stranger := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, byte(1+i%addresses))}}
+			conn, err := stranger.DialContext(t.Context(), "tcp", a.addr)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+		}
+		conn, err := b.Dial(t.Context(), DialTarget{Name: "a", Addr: a.addr}, purposeEcho, "", wire.Options{})
+		if err != nil {
+			t.Fatalf("idle connections from %d addresses block the peer: %v", addresses, err)
+		}
+		conn.Close()
+	}
+}
+
+// TestLargeJoinRequestIsNotRead checks that an oversized join request is dropped unread. The
+// handler would otherwise quote its contents in the rejection and in an event.
+func TestLargeJoinRequestIsNotRead(t *testing.T) {
+	a := startNode(t, newTestIdentity(t, "a"), "b")
+	_, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), JoinRequest{Node: "b", Addr: strings.Repeat("x", 1<<20)})
+	if err == nil || errors.Is(err, wire.ErrRefused) {
+		t.Errorf("got %.100v, want a closed connection", err)
+	}
 }

@@ -51,7 +51,7 @@ func remote(t *testing.T, addr, dir string) transport.DialTarget {
 // Frame kinds of the lease protocol.
 const (
 	kindHeartbeat wire.FrameKind = 16
-	kindAsk       wire.FrameKind = 18
+	kindPreVote   wire.FrameKind = 18
 	kindClaim     wire.FrameKind = 20
 )
 
@@ -102,7 +102,7 @@ func (v *voter) ask(t *testing.T, ask ha.FailoverPreVote) ha.FailoverPreVoteRepl
 	t.Helper()
 	v.seq++
 	ask.From, ask.Boot, ask.Seq = ha.NodeID(v.id.Node), 1, v.seq
-	return call[ha.FailoverPreVoteReply](t, v, kindAsk, ask)
+	return call[ha.FailoverPreVoteReply](t, v, kindPreVote, ask)
 }
 
 func (v *voter) claim(t *testing.T, claim ha.OwnershipClaim) ha.OwnershipClaimReply {

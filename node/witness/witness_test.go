@@ -129,8 +129,8 @@ func newCluster(t *testing.T, name, node string) *transport.TLSIdentity {
 func joinNode(t *testing.T, id *transport.TLSIdentity, node string) *transport.TLSIdentity {
 	t.Helper()
 	token := transport.OneTimeToken{Kind: transport.JoinToken, Secret: make([]byte, 20), Fingerprint: transport.CertFingerprint(id.CACert)}
-	gate := transport.NodeAuthorizer{Identity: func() *transport.TLSIdentity { return id }, CheckMember: func(string) error { return nil }}
-	server := &transport.Server{Self: id.Node, Authorizer: gate, Log: slog.New(slog.DiscardHandler), Handlers: map[string]transport.ConnHandler{
+	authorizer := transport.NodeAuthorizer{Identity: func() *transport.TLSIdentity { return id }, CheckMember: func(string) error { return nil }}
+	server := &transport.Server{Self: id.Node, Authorizer: authorizer, Log: slog.New(slog.DiscardHandler), Handlers: map[string]transport.ConnHandler{
 		transport.PurposeJoin: func(_ context.Context, conn *wire.Conn, _ wire.Hello) {
 			var request transport.JoinRequest
 			_ = transport.ServeCall(conn, &request, func() (any, error) { return id.IssueJoinReply(request, nil) })

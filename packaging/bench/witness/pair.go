@@ -52,8 +52,8 @@ func newIdentityPair(name string) (a, b *transport.TLSIdentity, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	reply.Sealed.Node, reply.Sealed.Key = name+"-host-b", key
-	b, err = transport.ParseTLSIdentity(reply.Sealed)
+	reply.Credentials.Node, reply.Credentials.Key = name+"-host-b", key
+	b, err = transport.ParseTLSIdentity(reply.Credentials)
 	return a, b, err
 }
 

@@ -39,14 +39,14 @@ type source struct {
 type TrackedConn struct {
 	uploads atomic.Int32 // requests in progress that lift the inbound rate limit
 
-	table  *ConnLimiter
-	name   string
-	source *source
-	conn   net.Conn
-	ctx    context.Context // cancelled when the entry is removed
-	cancel context.CancelFunc
+	limiter *ConnLimiter
+	name    string
+	source  *source
+	conn    net.Conn
+	ctx     context.Context // cancelled when the entry is removed
+	cancel  context.CancelFunc
 
-	// table.mu guards the remaining fields.
+	// limiter.mu guards the remaining fields.
 	used     uint64
 	requests int // concurrent HTTP/2 requests each count as a connection
 	pins     int
@@ -94,10 +94,10 @@ func perSecond(n, burst int) *rate.Limiter {
 	return rate.NewLimiter(rate.Limit(n), max(1, burst))
 }
 
-// Track starts counting a connection, and closes others to make room if necessary. If all the others
+// Track starts counting a connection, and closes others if necessary. If all the others
 // are protected from eviction, it closes the new connection instead and returns nil.
 func (t *ConnLimiter) Track(conn net.Conn) *TrackedConn {
-	e := &TrackedConn{table: t, name: connClientKey(conn), conn: conn}
+	e := &TrackedConn{limiter: t, name: connClientKey(conn), conn: conn}
 	e.ctx, e.cancel = context.WithCancel(context.Background())
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -105,7 +105,11 @@ func (t *ConnLimiter) Track(conn net.Conn) *TrackedConn {
 		t.sources, t.handshakes = map[string]*source{}, perSecond(2*t.HandshakesPerSecond, 2*t.HandshakesPerSecond/5)
 	}
 	if e.source = t.sources[e.name]; e.source == nil {
-		e.source = &source{entries: map[*TrackedConn]struct{}{}, handshakes: perSecond(t.HandshakesPerSecond, t.HandshakesPerSecond/5), inbound: perSecond(t.InboundBytesPerSecond, 2*t.InboundBytesPerSecond)}
+		e.source = &source{
+			entries:    map[*TrackedConn]struct{}{},
+			handshakes: perSecond(t.HandshakesPerSecond, t.HandshakesPerSecond/5),
+			inbound:    perSecond(t.InboundBytesPerSecond, 2*t.InboundBytesPerSecond),
+		}
 		t.sources[e.name] = e.source
 	}
 	e.source.entries[e] = struct{}{}
@@ -134,7 +138,7 @@ func (t *ConnLimiter) grow(e *TrackedConn, weight int) bool {
 	return true
 }
 
-// victim returns the connection to close in order to make room for e, or nil if there is none.
+// victim returns the connection to close in favour of e, or nil if there is none.
 func (t *ConnLimiter) victim(e *TrackedConn) (victim *TrackedConn) {
 	for _, s := range t.sources {
 		if s != e.source && (e.source.weight > t.Limit.PerClient || s.weight < e.source.weight) {
@@ -171,9 +175,9 @@ func (t *ConnLimiter) remove(e *TrackedConn) {
 
 // Untrack stops counting the connection, without closing it. It is idempotent.
 func (e *TrackedConn) Untrack() {
-	e.table.mu.Lock()
-	defer e.table.mu.Unlock()
-	e.table.remove(e)
+	e.limiter.mu.Lock()
+	defer e.limiter.mu.Unlock()
+	e.limiter.remove(e)
 }
 
 // WaitUntilHandshakeAllowed waits until the rate limits allow the connection to begin a TLS
@@ -182,21 +186,21 @@ func (e *TrackedConn) WaitUntilHandshakeAllowed() error {
 	if err := e.source.handshakes.Wait(e.ctx); err != nil {
 		return err
 	}
-	return e.table.handshakes.Wait(e.ctx)
+	return e.limiter.handshakes.Wait(e.ctx)
 }
 
 // addRequests adjusts the number of requests on the connection, and reports whether they fit within
 // the limits.
 func (e *TrackedConn) addRequests(requests int) bool {
-	e.table.mu.Lock()
-	defer e.table.mu.Unlock()
+	e.limiter.mu.Lock()
+	defer e.limiter.mu.Unlock()
 	before := e.weight()
 	e.requests += requests
-	return e.ctx.Err() == nil && e.table.grow(e, e.weight()-before)
+	return e.ctx.Err() == nil && e.limiter.grow(e, e.weight()-before)
 }
 
 func (e *TrackedConn) pin(pins int) {
-	e.table.mu.Lock()
-	defer e.table.mu.Unlock()
+	e.limiter.mu.Lock()
+	defer e.limiter.mu.Unlock()
 	e.pins += pins
 }

@@ -22,7 +22,7 @@ type RequestQueueLimits struct {
 
 	// These fields limit CPU use to Workers/(1+IdleFactor) CPUs. Each request takes one of the
 	// Workers until the first byte of its response, or at most for MaxWorkerTime, since it may just
-	// be waiting for QEMU or the peer. That worker then stays idle for IdleFactor times the CPU
+	// be waiting for QEMU or another node. That worker then stays idle for IdleFactor times the CPU
 	// time that the request used.
 	Workers, IdleFactor int
 	MaxWorkerTime       time.Duration
@@ -31,7 +31,7 @@ type RequestQueueLimits struct {
 	StreamsBody  bool          // the handler reads the body, which has no limit on size or rate
 	Bandwidth    int           // bytes per second for all responses; 0 is unlimited
 	WriteTimeout time.Duration // a write of the response that takes longer aborts the request; 0 disables this
-	Anonymous    bool          // clients are not authenticated, so their connections may be closed mid-request to make room for others
+	Anonymous    bool          // clients are not authenticated, so their connections may be closed mid-request in favour of others
 }
 
 const (
@@ -121,7 +121,7 @@ func (l *RequestQueue) Serve(w http.ResponseWriter, r *http.Request, clientKey s
 		return err
 	}
 	defer releaseWorker()
-	paced := &pacedWriter{ResponseWriter: w, ctx: r.Context(), lane: l, releaseWorker: releaseWorker}
+	paced := &pacedWriter{ResponseWriter: w, ctx: r.Context(), queue: l, releaseWorker: releaseWorker}
 	next.ServeHTTP(paced, r)
 	if paced.dropped.Load() {
 		abort(w) // the client must not mistake a truncated response for a complete one
@@ -185,7 +185,7 @@ func RefusalHTTPStatus(w http.ResponseWriter, err error) int {
 type pacedWriter struct {
 	http.ResponseWriter
 	ctx           context.Context
-	lane          *RequestQueue
+	queue         *RequestQueue
 	releaseWorker func()
 	dropped       atomic.Bool
 }
@@ -213,13 +213,13 @@ func (p *pacedWriter) FlushError() error {
 }
 
 func (p *pacedWriter) pace(cost int, write func() error) error {
-	if !p.lane.bandwidth.AllowN(time.Now(), cost) {
-		if err := p.lane.bandwidth.WaitN(p.ctx, cost); err != nil {
+	if !p.queue.bandwidth.AllowN(time.Now(), cost) {
+		if err := p.queue.bandwidth.WaitN(p.ctx, cost); err != nil {
 			p.dropped.Store(true)
 			return err
 		}
 	}
-	if stall := p.lane.limits.WriteTimeout; stall > 0 {
+	if stall := p.queue.limits.WriteTimeout; stall > 0 {
 		// Set a deadline only for this write and clear it afterwards, because HTTP/2 resets a
 		// stream at its deadline even when the stream is idle.
 		control := http.NewResponseController(p.ResponseWriter)

@@ -1,12 +1,8 @@
 package transport
 
 import (
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/hex"
 	"errors"
 	"fmt"
 
@@ -74,33 +70,4 @@ func (g WitnessAuthorizer) Authorize(hello wire.Hello, chain []*x509.Certificate
 		return fmt.Errorf("read the certificate of cluster %s: %w", hello.Cluster, err)
 	}
 	return verifyMember(authority, chain, hello.Node)
-}
-
-// WitnessID derives a witness's ID in the lease protocol from its certificate fingerprint. A
-// witness with a new state directory has a new certificate, and therefore a new ID.
-func WitnessID(certFingerprint []byte) string {
-	return "witness-" + hex.EncodeToString(certFingerprint[:6])
-}
-
-// NewWitnessKeyPair generates a self-signed certificate and a private key for a witness.
-func NewWitnessKeyPair(name string) (certDER, keyDER []byte, err error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return nil, nil, fmt.Errorf("generate the witness's key: %w", err)
-	}
-	template := certificateTemplate(name, "vmctl witness")
-	if certDER, err = x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key); err != nil {
-		return nil, nil, fmt.Errorf("create the witness's certificate: %w", err)
-	}
-	keyDER, err = x509.MarshalECPrivateKey(key)
-	return certDER, keyDER, err
-}
-
-// ParseWitnessKeyPair converts the output of NewWitnessKeyPair into a TLS certificate.
-func ParseWitnessKeyPair(certDER, keyDER []byte) (tls.Certificate, error) {
-	key, err := x509.ParseECPrivateKey(keyDER)
-	if err != nil {
-		return tls.Certificate{}, fmt.Errorf("read the witness's key: %w", err)
-	}
-	return tls.Certificate{Certificate: [][]byte{certDER}, PrivateKey: key}, nil
 }
