@@ -24,7 +24,7 @@ const noLoadAlarms = "thresholds: {host-cpu: 100, guest-cpu: 100, memory-pressur
 // TestConsole runs one browser session, mostly against the console of host b. The steps build on
 // each other, so the test ends at the first step that fails fatally.
 func TestConsole(t *testing.T) {
-	if *axeCore == "" {
+	if *axeCore == "" && *readmeHistory == 0 {
 		t.Fatal("run this test with `make test-console`, which provides a browser and axe-core")
 	}
 	root, err := filepath.Abs("../../..")
@@ -39,6 +39,10 @@ func TestConsole(t *testing.T) {
 		must(t, h.WriteAgentConfig(noLoadAlarms))
 	}
 	u := &user{chromium: startChromium(t, l), Lab: l, t: t, files: files}
+	if *readmeHistory > 0 {
+		u.takeReadmePicture(*readmeHistory, filepath.Join(root, "docs", "images", "console.png"))
+		return
+	}
 	for _, step := range []struct {
 		name string
 		run  func()
