@@ -268,7 +268,7 @@ bench-metrics: guest
 # One witness for up to a thousand clusters, without guests or QEMU.
 .PHONY: bench-witness
 bench-witness:
-	go run ./packaging/bench/witness
+	go run ./packaging/bench witness
 
 # How long a busy guest keeps running after its lease has expired.
 .PHONY: bench-guard
@@ -281,7 +281,7 @@ FAILOVER ?=
 .PHONY: bench-failover
 bench-failover: PACKAGES += systemd-container
 bench-failover: deps guest
-	go run ./packaging/bench/failover $(FAILOVER)
+	go run ./packaging/bench failover $(FAILOVER)
 
 # The write overhead of disk replication, for vmctl and QEMU's own mirror in turns.
 # REPLICATION="-append -for 8m" does a part of it and keeps the samples.
@@ -290,44 +290,44 @@ REPLICATION ?=
 bench-replication: PACKAGES += sqlite3
 bench-replication: deps guest
 	@mkdir -p dist # `go run` would not hand a signal on that is for this process alone
-	go build -o dist/bench-replication ./packaging/bench/replication && exec dist/bench-replication $(REPLICATION)
+	go build -o dist/bench ./packaging/bench && exec dist/bench replication $(REPLICATION)
 
 # What checkpoints cost a guest, by its size, compared with the release and savevm; eight guests.
 CHECKPOINTS ?=
 .PHONY: bench-checkpoints
 bench-checkpoints: PACKAGES += sqlite3
 bench-checkpoints: deps guest
-	go run ./packaging/bench/checkpoints $(CHECKPOINTS)
+	go run ./packaging/bench checkpoints $(CHECKPOINTS)
 
 # Time unprotected and bytes read after restarts, migrations and crashes, compared with the release.
 RESYNC ?=
 .PHONY: bench-resync
 bench-resync: deps
-	go run ./packaging/bench/resync $(RESYNC)
+	go run ./packaging/bench resync $(RESYNC)
 
 # Time from lease expiry to the guest's first output, with and without a standby QEMU.
 TAKEOVER ?=
 .PHONY: bench-takeover
 bench-takeover: deps guest
-	go run ./packaging/bench/takeover $(TAKEOVER)
+	go run ./packaging/bench takeover $(TAKEOVER)
 
 # Live migration: vmctl with unprotected and protected guests, and QEMU's own migration.
 MIGRATE ?=
 .PHONY: bench-migrate
 bench-migrate: deps guest
-	go run ./packaging/bench/migrate $(MIGRATE)
+	go run ./packaging/bench migrate $(MIGRATE)
 
 # Snapshot and restore of a running guest: vmctl, QEMU's savevm and loadvm, and libvirt's.
 SNAPSHOT ?=
 .PHONY: bench-snapshot
 bench-snapshot: PACKAGES += systemd-container
 bench-snapshot: deps guest
-	go run ./packaging/bench/snapshots $(SNAPSHOT)
+	go run ./packaging/bench snapshots $(SNAPSHOT)
 
 # The overhead of fault tolerance (output buffering): a quarter of an hour.
 .PHONY: bench-ft
 bench-ft: deps guest
-	go run ./packaging/bench/held $(FT)
+	go run ./packaging/bench held $(FT)
 
 # A PostgreSQL server under power cuts, at each level of protection.
 # pgbench is in the server's package, which is not installed: it would start a server here.
@@ -337,7 +337,7 @@ PGBENCH := $(CURDIR)/.cache/pgbench
 bench-postgres: PACKAGES += postgresql-client
 bench-postgres: deps guest
 	@test -d $(PGBENCH) || $(call unpack,postgresql-15,$(PGBENCH))
-	PATH=$(PGBENCH)/usr/lib/postgresql/15/bin:$$PATH go run ./packaging/bench/postgres $(POSTGRES)
+	PATH=$(PGBENCH)/usr/lib/postgresql/15/bin:$$PATH go run ./packaging/bench postgres $(POSTGRES)
 
 .PHONY: package
 package:

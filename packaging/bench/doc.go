@@ -1,4 +1,8 @@
-// Command bench measures the memory and CPU use of idle agents, the witness and the guard on this
-// machine, and writes the result to docs/benchmarks/idle.md. Run it with `make bench`. The other
-// benchmarks are in the subdirectories.
+// Command bench runs one benchmark and writes its report to docs/benchmarks/NAME.md. Run it as root
+// from the root of the repository, or through one of the `make bench-*` targets:
+//
+//	go run ./packaging/bench [NAME] [flags]
+//
+// Without a name, it measures the memory and CPU use of an idle pair. Each other benchmark is a
+// subpackage. Package testbed has what they share.
 package main

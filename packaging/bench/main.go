@@ -2,41 +2,54 @@ package main
 
 import (
 	"context"
-	"errors"
+	"flag"
 	"fmt"
 	"os"
-	"path/filepath"
+	"strings"
 
-	"vmctl/packaging/bench/samples"
-	"vmctl/packaging/lab"
+	"vmctl/packaging/bench/checkpoints"
+	"vmctl/packaging/bench/failover"
+	"vmctl/packaging/bench/held"
+	"vmctl/packaging/bench/migrate"
+	"vmctl/packaging/bench/postgres"
+	"vmctl/packaging/bench/replication"
+	"vmctl/packaging/bench/resync"
+	"vmctl/packaging/bench/snapshots"
+	"vmctl/packaging/bench/takeover"
+	"vmctl/packaging/bench/testbed"
+	"vmctl/packaging/bench/witness"
 )
 
+// benchmarks lists all benchmarks. The name of a flag set is the name of its benchmark.
+var benchmarks = []struct {
+	flags *flag.FlagSet
+	run   func(context.Context) error
+}{
+	{idleFlags, runIdle},
+	{checkpoints.Flags, checkpoints.Run},
+	{failover.Flags, failover.Run},
+	{held.Flags, held.Run},
+	{migrate.Flags, migrate.Run},
+	{postgres.Flags, postgres.Run},
+	{replication.Flags, replication.Run},
+	{resync.Flags, resync.Run},
+	{snapshots.Flags, snapshots.Run},
+	{takeover.Flags, takeover.Run},
+	{witness.Flags, witness.Run},
+}
+
 func main() {
-	samples.RunMain("bench", run)
-}
-
-func run(ctx context.Context) error {
-	root, err := os.Getwd()
-	if err != nil {
-		return err
+	name, args := idleFlags.Name(), os.Args[1:]
+	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
+		name, args = args[0], args[1:]
 	}
-	binary, files, err := lab.BuildVmctlAndGuest(ctx, root, filepath.Join(root, "dist"))
-	if err != nil {
-		return err
+	var names []string
+	for _, b := range benchmarks {
+		if b.flags.Name() == name {
+			os.Exit(testbed.Main(b.flags, args, b.run))
+		}
+		names = append(names, b.flags.Name())
 	}
-	table, err := measureIdle(ctx, binary, files)
-	if err != nil {
-		return err
-	}
-	fmt.Print(table)
-	return os.WriteFile(filepath.Join(root, "docs", "benchmarks", "idle.md"), []byte(table), 0o644)
-}
-
-// inLab runs measure in a new lab and then closes the lab.
-func inLab(ctx context.Context, binary string, measure func(*lab.Lab) error) error {
-	l, err := lab.New(ctx, binary, func(string, ...any) {})
-	if err != nil {
-		return err
-	}
-	return errors.Join(measure(l), l.Close())
+	fmt.Fprintf(os.Stderr, "bench: no benchmark is named %q; choose one of %s\n", name, strings.Join(names, ", "))
+	os.Exit(2)
 }

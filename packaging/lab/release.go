@@ -24,6 +24,11 @@ const (
 // LatestRelease is the release from which users upgrade to the current version.
 const LatestRelease = ThirdRelease
 
+// Version returns the version number of the release, or "" if the commit is not a release.
+func (r ReleaseCommit) Version() string {
+	return map[ReleaseCommit]string{FirstRelease: "0.1.0", SecondRelease: "0.2.0", ThirdRelease: "0.3.0"}[r]
+}
+
 // BuildVmctl builds the release's vmctl from the Git history in repoRoot, and caches it there.
 func (r ReleaseCommit) BuildVmctl(ctx context.Context, repoRoot string) (path string, err error) {
 	return r.build(ctx, repoRoot, "vmctl", `CGO_ENABLED=0 go build -trimpath -ldflags '-s -w' -o "$4" .`)

@@ -1,7 +1,8 @@
-package main
+package checkpoints
 
 import (
 	"math"
+	"strings"
 	"testing"
 	"time"
 
@@ -10,20 +11,22 @@ import (
 )
 
 // testSamples returns samples for every part of the benchmark.
-func testSamples() (list []checkpointSample) {
+func testSamples() (list []sample) {
 	for i, slow := range []float64{1, 3, 2} {
 		for _, memory := range memorySizes {
 			for _, rate := range dirtyRates {
-				s := checkpointSample{Memory: memory, Rate: rate}
+				s := sample{Memory: memory, Rate: rate}
 				s.Of, s.Pause, s.Bytes = ofOurs, 10*slow, int64(rate)*500_000
 				list = append(list, s)
 				s.Of, s.Pause, s.Bytes = ofSavevm, 500*slow, 40e6
 				list = append(list, s)
 			}
 		}
-		list = append(list, checkpointSample{Of: ofPresent, Memory: 512 << i, Used: 256 << i, Taken: 30, Pause: 5 * slow, Longest: 9 * slow, Interval: 0.5, Processors: 0.02, Bytes: 40 << 20},
-			checkpointSample{Of: ofMany, Guest: string(rune('c' - i)), Taken: 100, Interval: 0.5, Longest: 0.6 * slow, Missed: i, Pause: 12, Processors: 1.2},
-			checkpointSample{Of: ofMany, Guest: string(rune('c' - i)), Busy: true, Taken: 50, Interval: 1, Longest: 1.2 * slow, Missed: 50, Pause: 40, Processors: 2})
+		list = append(list,
+			sample{Of: ofPresent, Memory: 512 << i, Used: 256 << i, Taken: 30, Pause: 5 * slow, Longest: 9 * slow, Interval: 0.5,
+				Processors: 0.02, Bytes: 40 << 20},
+			sample{Of: ofMany, Guest: string(rune('c' - i)), Taken: 100, Interval: 0.5, Longest: 0.6 * slow, Missed: i, Pause: 12, Processors: 1.2},
+			sample{Of: ofMany, Guest: string(rune('c' - i)), Busy: true, Taken: 50, Interval: 1, Longest: 1.2 * slow, Missed: 50, Pause: 40, Processors: 2})
 	}
 	return list
 }
@@ -32,6 +35,16 @@ func TestReport(t *testing.T) {
 	golden.Compare(t, "report.golden", report(testSamples()))
 	if part := report(nil); part != head {
 		t.Errorf("nothing was measured:\n%s", part)
+	}
+}
+
+// TestUnknownFigures checks that a figure for which there were too few checkpoints is not shown as 0.
+func TestUnknownFigures(t *testing.T) {
+	for taken, cells := range []string{"| 0 | - | - | - |", "| 1 | 662.2 | 662.2 | - |"} {
+		row := sizeRow(sample{Of: ofRelease, Taken: taken, Pause: 662.2, Longest: 662.2})
+		if !strings.HasPrefix(row, "| 0.2.0 |") || !strings.Contains(row, cells) {
+			t.Errorf("the row of release 0.2.0 lacks %q: %s", cells, row)
+		}
 	}
 }
 

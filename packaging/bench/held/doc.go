@@ -1,3 +1,3 @@
-// Command held measures the cost of output buffering (protection level ft): request latency, bulk
-// throughput, and the CPU and network load on the hosts. Run it with `make bench-ft`.
-package main
+// Package held measures the cost of output buffering (protection level ft): request latency, bulk
+// throughput, the CPU and network load on the hosts, and the silence at a power cut.
+package held

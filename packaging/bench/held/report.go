@@ -1,16 +1,16 @@
-package main
+package held
 
 import (
+	_ "embed"
 	"fmt"
-	"math"
 	"strings"
 	"time"
 
-	"vmctl/packaging/bench/samples"
+	"vmctl/packaging/bench/testbed"
 )
 
-// bufferingSample is one client's measurement of a guest. Times are in milliseconds.
-type bufferingSample struct {
+// sample is one client's measurement of a guest. Times are in milliseconds.
+type sample struct {
 	guestConfig
 	Time        time.Time          `json:"time"`
 	Level       string             `json:"level"`
@@ -30,116 +30,95 @@ type bufferingSample struct {
 	Beside      string             `json:"beside,omitempty"` // what the fourth guest was doing, in the measurement with four guests
 }
 
-const head = `# Fault tolerance: output buffering
-
-One client sends sequential requests over one TCP connection, eight clients do the same, and one downloads and uploads 4 MB. With ` + "`ft`" + `
+var head = testbed.Intro("Fault tolerance: output buffering", "bench-ft",
+	`One client sends sequential requests over one TCP connection, eight clients do the same, and one downloads and uploads 4 MB. With `+"`ft`"+`
 each packet from the guest is buffered until the peer has a checkpoint that contains it. The levels alternate on one guest, which is created
-with ` + "`ft`" + ` and default settings, and runs Debian's kernel and guest agent. Command: ` + "`make bench-ft`" + `. Everything runs on one machine
-with two CPUs. Hosts are namespaces, and the guest is emulated (TCG). The 4 GiB guest has 3.4 GiB in use. Values are medians.
+with `+"`ft`"+` and default settings, and runs Debian's kernel and guest agent. The 4 GiB guest has 3.4 GiB in use. Values are medians.`)
 
-| vmctl | guest | link | protection | latency, ms | added, ms | p99, ms | 8 clients, requests/s | of unprotected | download, MB/s | upload, MB/s | agent CPU, of a core | link traffic, MB/s |
-|---|---|---|---|---|---|---|---|---|---|---|---|---|
-`
+var levelsHead = testbed.Header("vmctl | guest | link | protection | latency, ms | added, ms | p99, ms | 8 clients, requests/s | of unprotected",
+	"download, MB/s | upload, MB/s | agent CPU, of a core | link traffic, MB/s")
 
-const stepsHead = `
+var stepsHead = `
 ## Where the time goes
 
-The steps of a checkpoint with ` + "`ft`" + ` and one client, in ms, as ` + "`vmctl node run --verbose`" + ` logs them. Memory and device state are captured
-concurrently. The pause covers all steps up to *continue*, during which today's vmctl already sends.
+The steps of a checkpoint with ` + "`ft`" + ` and one client, in ms, as ` + "`vmctl node run --verbose`" + ` logs them.
+Memory and device state are captured concurrently. The pause covers all steps up to *continue*, during which today's vmctl already sends.
+` + testbed.Header("vmctl | guest | link | pause when idle | checkpoints/s", strings.Join(steps, " | "))
 
-`
-
-const silenceHead = `
+var silenceHead = `
 ## Silence at a power cut
 
 One client sends sequential requests to a 4 GiB guest while a host loses power. The silence is the longest wait for a reply. Today's guest
 has ` + "`--fast-failover`" + `.
+` + testbed.Header("vmctl | power cut of the | cuts | silence, median, ms | max, ms")
 
-| vmctl | power cut of the | cuts | silence, median, ms | max, ms |
-|---|---|---|---|---|
-`
-
-const fourGuestsHead = `
+var fourGuestsHead = `
 ## Four guests
 
-All four guests have ` + "`ft`" + ` and run on one host. Three guests each serve one client, while the fourth generates one CPU's worth of load. In the last row all
-four guests serve a client and have 1.5 GiB in use.
+Four guests run on one host. Three have ` + "`ft`" + ` and serve one client each. The fourth has ` + "`ft`" + ` too, unless its row says otherwise.
+Dirtying 50 MB/s takes one CPU. Guests of 4 GiB have 1.5 GiB in use.
+` + testbed.Header("fourth guest | samples | latency, ms | fastest and slowest guest, ms | p99, ms")
 
-| fourth guest | samples | latency, ms | fastest and slowest guest, ms | p99, ms |
-|---|---|---|---|---|
-`
+//go:embed published.md
+var publishedFigures string
 
-const publishedResults = `
-## Published figures of other systems
+func latency(s sample) float64 { return s.Median }
+func p99(s sample) float64     { return s.P99 }
 
-These figures come from other hardware, and none is for emulated guests.
-
-| system | buffers | published behaviour |
-|---|---|---|
-| [Remus](https://www.usenix.org/legacy/event/nsdi08/tech/full_papers/cully/cully_html/index.html) (Xen) | all output until the secondary has the next checkpoint | up to 40 checkpoints per second, which adds 25 ms plus the transfer time |
-| [COLO](https://documents.pub/document/colo-coarse-grained-lock-stepping-virtual-machines-for-sm2283paperssocc13pdf.html) (Xen, QEMU) | only packets in which two running copies differ | takes a checkpoint when the copies diverge; needs twice the CPU time |
-| [vSphere FT](https://docs.vmware.com/en/VMware-vSphere/8.0/vsphere-availability/GUID-6F893381-BD0B-4825-B4CD-414854A9D9D9.html) | all output until the secondary has the next checkpoint | "on the order of milliseconds" on a link of 10 Gbit/s; in [normal operation](https://knowledge.broadcom.com/external/article/406486/increased-network-latency-in-vmware-ft-v.html) less than 1 to about 100 ms |
-`
-
-// report renders the samples as a Markdown page.
-func report(all []bufferingSample) string {
-	var page, times strings.Builder
-	page.WriteString(head)
-	fmt.Fprintf(&times, "| vmctl | guest | link | pause when idle | checkpoints/s | %s |\n|---|---|---|---|---|%s\n", strings.Join(steps, " | "), strings.Repeat("---|", len(steps)))
+func report(all testbed.List[sample]) string {
+	var levelRows, stepRows, silenceRows, fourGuestRows string
 	for _, k := range guestConfigs {
 		for _, link := range k.links() {
-			reportGuest(&page, &times, all, k, link)
+			guest := fmt.Sprintf("| %s | %d vCPU, %d MiB, dirties %d MB/s | %s |",
+				testbed.VersionName(k.Version), k.CPUs, k.RAM, k.Load, testbed.LinkName(link))
+			at := func(level string) testbed.List[sample] {
+				return all.Where(func(s sample) bool {
+					return s.guestConfig == k && s.LinkLimit == link && s.Level == level && s.Cut == ""
+				})
+			}
+			for _, level := range levels {
+				levelRows += testbed.Section(guest, levelCells(at(level), at("none")))
+			}
+			stepRows += testbed.Section(guest, stepCells(at("ft")))
 		}
 	}
-	page.WriteString(stepsHead + times.String() + silenceHead)
+	silence := func(s sample) float64 { return s.Silence }
 	for _, version := range []string{release, today} {
 		for _, cut := range []string{cutOwner, cutStandby} {
-			silences := samples.SelectValues(all, func(s bufferingSample) bool { return s.Version == version && s.Cut == cut }, func(s bufferingSample) float64 { return s.Silence })
-			if len(silences) > 0 {
-				fmt.Fprintf(&page, "| %s | %s | %d | %.0f | %.0f |\n", version, cut, len(silences), samples.Median(silences), samples.Quantile(silences, 1))
+			if l := all.Where(func(s sample) bool { return s.Version == version && s.Cut == cut }); len(l) > 0 {
+				silenceRows += fmt.Sprintf("| %s | %s | %d | %.0f | %.0f |\n", testbed.VersionName(version), cut, len(l), l.Median(silence), l.Max(silence))
 			}
 		}
 	}
-	page.WriteString(fourGuestsHead)
 	for _, state := range []string{neighbourPaused, neighbourUnprotected, neighbourBusy, allQuiet} {
-		pick := func(value func(bufferingSample) float64) []float64 {
-			return samples.SelectValues(all, func(s bufferingSample) bool { return s.Beside == state }, value)
-		}
-		if medians := pick(latencyOf); len(medians) > 0 {
-			fmt.Fprintf(&page, "| %s | %d | %.1f | %.1f to %.1f | %.1f |\n", state, len(medians), samples.Median(medians), samples.Quantile(medians, 0), samples.Quantile(medians, 1),
-				samples.Median(pick(func(s bufferingSample) float64 { return s.P99 })))
+		if l := all.Where(func(s sample) bool { return s.Beside == state }); len(l) > 0 {
+			fourGuestRows += fmt.Sprintf("| %s | %d | %.1f | %.1f to %.1f | %.1f |\n",
+				state, len(l), l.Median(latency), l.Quantile(0, latency), l.Max(latency), l.Median(p99))
 		}
 	}
-	return page.String() + publishedResults
+	return head + testbed.Section(levelsHead, levelRows) + testbed.Section(stepsHead, stepRows) +
+		testbed.Section(silenceHead, silenceRows) + testbed.Section(fourGuestsHead, fourGuestRows) + "\n" + publishedFigures
 }
 
-func latencyOf(s bufferingSample) float64 { return s.Median }
-func rateOf(s bufferingSample) float64    { return s.Rate }
+// levelCells compares the samples of one level with those of the unprotected guest.
+func levelCells(l, unprotected testbed.List[sample]) string {
+	if len(l) == 0 {
+		return ""
+	}
+	rate := func(s sample) float64 { return s.Rate }
+	return fmt.Sprintf(" %s | %.1f | %.1f | %.1f | %.0f | %.2f | %.1f | %.1f | %.0f %% | %.1f |\n", l[0].Level,
+		l.Median(latency), l.Median(latency)-unprotected.Median(latency), l.Median(p99), l.Median(rate), l.Median(rate)/unprotected.Median(rate),
+		l.Median(func(s sample) float64 { return s.Bulk }), l.Median(func(s sample) float64 { return s.In }),
+		100*l.Median(func(s sample) float64 { return s.CPU }), l.Median(func(s sample) float64 { return s.Link }))
+}
 
-// reportGuest adds the rows of one guest on one link to both tables.
-func reportGuest(page, times *strings.Builder, all []bufferingSample, k guestConfig, link int) {
-	medianAt := func(level string, value func(bufferingSample) float64) float64 {
-		return samples.Median(samples.SelectValues(all, func(s bufferingSample) bool {
-			return s.guestConfig == k && s.LinkLimit == link && s.Level == level && s.Cut == ""
-		}, value))
+func stepCells(l testbed.List[sample]) string {
+	if len(l) == 0 {
+		return ""
 	}
-	row := fmt.Sprintf("| %s | %d vCPU, %d MiB, dirties %d MB/s | %s |", k.Version, k.CPUs, k.RAM, k.Load, samples.LinkName(link))
-	for _, level := range levels {
-		median := func(value func(bufferingSample) float64) float64 { return medianAt(level, value) }
-		if math.IsNaN(median(latencyOf)) {
-			continue
-		}
-		fmt.Fprintf(page, "%s %s | %.1f | %.1f | %.1f | %.0f | %.2f | %.1f | %.1f | %.0f %% | %.1f |\n", row, level,
-			median(latencyOf), median(latencyOf)-medianAt("none", latencyOf), median(func(s bufferingSample) float64 { return s.P99 }), median(rateOf), median(rateOf)/medianAt("none", rateOf),
-			median(func(s bufferingSample) float64 { return s.Bulk }), median(func(s bufferingSample) float64 { return s.In }),
-			100*median(func(s bufferingSample) float64 { return s.CPU }), median(func(s bufferingSample) float64 { return s.Link }))
-		if level != "ft" {
-			continue
-		}
-		fmt.Fprintf(times, "%s %.1f | %.0f |", row, median(func(s bufferingSample) float64 { return s.IdlePause }), median(func(s bufferingSample) float64 { return s.Checkpoints }))
-		for _, step := range steps {
-			fmt.Fprintf(times, " %.1f |", median(func(s bufferingSample) float64 { return s.Steps[step] }))
-		}
-		times.WriteString("\n")
+	cells := fmt.Sprintf(" %.1f | %.0f |", l.Median(func(s sample) float64 { return s.IdlePause }), l.Median(func(s sample) float64 { return s.Checkpoints }))
+	for _, step := range steps {
+		cells += fmt.Sprintf(" %.1f |", l.Median(func(s sample) float64 { return s.Steps[step] }))
 	}
+	return cells + "\n"
 }

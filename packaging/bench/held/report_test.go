@@ -1,4 +1,4 @@
-package main
+package held
 
 import (
 	"strings"
@@ -7,25 +7,34 @@ import (
 
 func TestReport(t *testing.T) {
 	one := guestConfig{today, 1, 0, largeRAM}
-	page := report([]bufferingSample{
-		{guestConfig: one, Level: "ft", Median: 8, P99: 90, Rate: 20, Bulk: 5, In: 7, CPU: 0.1, Link: 3, Checkpoints: 9, IdlePause: 4, Steps: map[string]float64{"stop": 1}},
-		{guestConfig: one, Level: "ft", Median: 12, P99: 94, Rate: 22, Bulk: 7, In: 9, CPU: 0.3, Link: 5, Checkpoints: 11, IdlePause: 5, Steps: map[string]float64{"stop": 2}},
+	page := report([]sample{
+		{guestConfig: one, Level: "ft", Median: 8, P99: 90, Rate: 20, Bulk: 5, In: 7, CPU: 0.1, Link: 3, Checkpoints: 9,
+			IdlePause: 4, Steps: map[string]float64{"stop": 1}},
+		{guestConfig: one, Level: "ft", Median: 12, P99: 94, Rate: 22, Bulk: 7, In: 9, CPU: 0.3, Link: 5, Checkpoints: 11,
+			IdlePause: 5, Steps: map[string]float64{"stop": 2}},
 		{guestConfig: one, Level: "none", Median: 1, Rate: 42},
 		{guestConfig: one, Level: "none", LinkLimit: 1000, Median: 2},
 		{guestConfig: one, Level: "ft", Cut: cutOwner, Silence: 250},
 		{guestConfig: one, Level: "ft", Cut: cutOwner, Silence: 350},
 	})
 	for _, row := range []string{
-		"| loopback | ft | 10.0 | 9.0 | 92.0 | 21 | 0.50 | 6.0 | 8.0 | 20 % | 4.0 |", "| 1 Gbit/s | none | 2.0 |", "| loopback | 4.5 | 10 | 1.5 |", "| today | owner | 2 | 300 | 350 |",
+		"| loopback | ft | 10.0 | 9.0 | 92.0 | 21 | 0.50 | 6.0 | 8.0 | 20 % | 4.0 |",
+		"| 1 Gbit/s | none | 2.0 |",
+		"| loopback | 4.5 | 10 | 1.5 |",
+		"| today | owner | 2 | 300 | 350 |",
 	} {
 		if !strings.Contains(page, row) {
 			t.Errorf("no row %q in\n%s", row, page)
 		}
 	}
+	if strings.Contains(page, "## Four guests") {
+		t.Errorf("a section without rows in\n%s", page)
+	}
 }
 
 func TestStepMedians(t *testing.T) {
-	medians, n := stepMedians("level=DEBUG msg=checkpoint guest=5s sequence=7 pause=10.5ms stop=850µs\nlevel=INFO msg=other stop=9s\nmsg=checkpoint pause=12.5ms stop=1ms\n")
+	medians, n := stepMedians("level=DEBUG msg=checkpoint guest=5s sequence=7 pause=10.5ms stop=850µs\n" +
+		"level=INFO msg=other stop=9s\nmsg=checkpoint pause=12.5ms stop=1ms\n")
 	if n != 2 || medians["pause"] != 11.5 || medians["stop"] != 0.925 {
 		t.Errorf("%d checkpoints, %v", n, medians)
 	}

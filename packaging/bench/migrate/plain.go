@@ -1,16 +1,15 @@
-package main
+package migrate
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"time"
 
+	"vmctl/packaging/bench/testbed"
 	"vmctl/packaging/lab"
 	"vmctl/vm/qmp"
 )
@@ -25,6 +24,7 @@ const (
 // as with shared storage, so migration copies no disk data.
 type plainGuest struct {
 	lab        *lab.Lab
+	at, to     *lab.Host // the guest's host and its next destination
 	files      lab.GuestBootFiles
 	memory     string
 	kernelArgs string
@@ -34,12 +34,12 @@ type plainGuest struct {
 	launches   int
 }
 
-func (p *plainGuest) boot(ctx context.Context, at *lab.Host) (err error) {
+func (p *plainGuest) boot(ctx context.Context) (err error) {
 	p.disk = filepath.Join(p.lab.Dir, "plain.raw")
-	if err := copyFile(p.files.Disk, p.disk); err != nil {
+	if err := testbed.CopyFile(p.files.Disk, p.disk); err != nil {
 		return err
 	}
-	if p.qemu, p.monitor, err = p.start(ctx, at); err != nil {
+	if p.qemu, p.monitor, err = p.start(ctx, p.at); err != nil {
 		return err
 	}
 	recorder, err := p.lab.StartSplitBrainDetector(ctx, plainUUID)
@@ -47,21 +47,24 @@ func (p *plainGuest) boot(ctx context.Context, at *lab.Host) (err error) {
 		return err
 	}
 	defer recorder.Stop()
-	if _, err := recorder.WaitForGuestRunningOn(ctx, at.Name, time.Now(), waitTimeout); err != nil { // wait for the guest to boot
+	if _, err := recorder.WaitForGuestRunningOn(ctx, p.at.Name, time.Now(), testbed.Timeout); err != nil { // wait for the guest to boot
 		return err
 	}
-	return p.pause(ctx)
+	return p.execute(ctx, "stop", nil)
 }
 
 // start launches a QEMU on a host, with extraArgs appended to its command line.
 func (p *plainGuest) start(ctx context.Context, at *lab.Host, extraArgs ...string) (*exec.Cmd, *qmp.Client, error) {
 	p.launches++
-	if err := p.recreateTap(ctx, at); err != nil {
-		return nil, nil, err
+	// Each QEMU gets a new tap device, because a reused tap keeps the settings of its previous user.
+	const script = `ip -n "$0" link del plain0 2>/dev/null; ip -n "$0" tuntap add dev plain0 mode tap && ip -n "$0" link set plain0 master br0 up`
+	if out, err := exec.CommandContext(ctx, "sh", "-c", script, at.NetNamespace()).CombinedOutput(); err != nil {
+		return nil, nil, fmt.Errorf("create a tap device on host %s: %w: %s", at.Name, err, out)
 	}
 	socket := filepath.Join(p.lab.Dir, fmt.Sprintf("plain%d", p.launches))
 	args := append([]string{
-		"netns", "exec", at.NetNamespace(), at.DefaultQEMUPath(), "-uuid", plainUUID, "-nodefaults", "-display", "none", "-machine", "q35,accel=tcg", "-m", p.memory, "-smp", "1",
+		"netns", "exec", at.NetNamespace(), at.DefaultQEMUPath(), "-uuid", plainUUID, "-nodefaults", "-display", "none",
+		"-machine", "q35,accel=tcg", "-m", p.memory, "-smp", "1",
 		"-kernel", p.files.Kernel, "-initrd", p.files.Initrd, "-append", p.kernelArgs,
 		"-blockdev", "driver=file,node-name=f,locking=off,filename=" + p.disk, "-device", "virtio-blk-pci,drive=f,share-rw=on",
 		"-netdev", "tap,id=n,ifname=plain0,script=no,downscript=no", "-device", "virtio-net-pci,netdev=n,mac=" + plainMAC, "-device", "virtio-rng-pci",
@@ -80,45 +83,30 @@ func (p *plainGuest) start(ctx context.Context, at *lab.Host, extraArgs ...strin
 	return cmd, monitor, err
 }
 
-// recreateTap creates a new tap device for each QEMU, because a reused tap keeps the settings of
-// its previous user.
-func (p *plainGuest) recreateTap(ctx context.Context, at *lab.Host) error {
-	script := strings.ReplaceAll("ip -n NS link del plain0 2>/dev/null; ip -n NS tuntap add dev plain0 mode tap && ip -n NS link set plain0 master br0 up", "NS", at.NetNamespace())
-	if out, err := exec.CommandContext(ctx, "sh", "-c", script).CombinedOutput(); err != nil {
-		return fmt.Errorf("create a tap device on host %s: %w: %s", at.Name, err, out)
-	}
-	return nil
+func (p *plainGuest) execute(ctx context.Context, command string, args any) error {
+	return p.monitor.Execute(ctx, command, args, nil)
 }
 
-func (p *plainGuest) pause(ctx context.Context) error {
-	return p.monitor.Execute(ctx, "stop", nil, nil)
-}
-func (p *plainGuest) resume(ctx context.Context) error {
-	return p.monitor.Execute(ctx, "cont", nil, nil)
-}
-
-// migrate runs QEMU's native migration to the given host. It returns the megabytes of RAM sent and
+// migrate runs QEMU's native migration to the other host. It returns the megabytes of RAM sent and
 // the startup time of the destination QEMU in milliseconds. link is the link speed in bits per
 // second, without which QEMU misestimates the downtime.
-func (p *plainGuest) migrate(ctx context.Context, to *lab.Host, link int) (sent, start float64, err error) {
-	began := time.Now()
-	next, monitor, err := p.start(ctx, to, "-incoming", fmt.Sprintf("tcp:%s:%d", to.Addr, migrationPort))
+func (p *plainGuest) migrate(ctx context.Context, link int) (sent, start float64, err error) {
+	began, uri := time.Now(), fmt.Sprintf("tcp:%s:%d", p.to.Addr, migrationPort)
+	next, monitor, err := p.start(ctx, p.to, "-incoming", uri)
 	if err != nil {
 		return 0, 0, err
 	}
-	start = milliseconds(time.Since(began))
+	start = testbed.Milliseconds(time.Since(began))
 	limits := map[string]any{"downtime-limit": 100, "max-bandwidth": link / 8}
-	if err := p.monitor.Execute(ctx, "migrate-set-parameters", limits, nil); err != nil {
+	if err := p.execute(ctx, "migrate-set-parameters", limits); err != nil {
 		return 0, 0, err
 	}
-	if err := p.monitor.Execute(ctx, "migrate", map[string]any{"uri": fmt.Sprintf("tcp:%s:%d", to.Addr, migrationPort)}, nil); err != nil {
+	if err := p.execute(ctx, "migrate", map[string]any{"uri": uri}); err != nil {
 		return 0, 0, err
 	}
 	var status struct {
-		Status string `json:"status"`
-		RAM    struct {
-			Transferred int64 `json:"transferred"`
-		} `json:"ram"`
+		Status string
+		RAM    struct{ Transferred int64 }
 	}
 	for status.Status != "completed" {
 		time.Sleep(5 * time.Millisecond)
@@ -135,24 +123,10 @@ func (p *plainGuest) migrate(ctx context.Context, to *lab.Host, link int) (sent,
 }
 
 func (p *plainGuest) kill() {
-	if p.qemu == nil {
+	if p.monitor == nil {
 		return
 	}
 	_ = p.monitor.Close()
 	_ = p.qemu.Process.Kill()
 	_ = p.qemu.Wait()
-}
-
-func copyFile(from, to string) (err error) {
-	source, err := os.Open(from)
-	if err != nil {
-		return err
-	}
-	defer source.Close()
-	target, err := os.Create(to)
-	if err != nil {
-		return err
-	}
-	_, err = io.Copy(target, source)
-	return errors.Join(err, target.Close())
 }

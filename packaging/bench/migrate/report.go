@@ -1,15 +1,15 @@
-package main
+package migrate
 
 import (
 	"fmt"
-	"strings"
+	"slices"
 	"time"
 
-	"vmctl/packaging/bench/samples"
+	"vmctl/packaging/bench/testbed"
 )
 
-// migrationSample is the result of one migration. Times are in milliseconds.
-type migrationSample struct {
+// sample is the result of one migration. Times are in milliseconds.
+type sample struct {
 	Round   int       `json:"round"`
 	Time    time.Time `json:"time"`
 	Way     string    `json:"way"`
@@ -22,55 +22,65 @@ type migrationSample struct {
 	Lost    bool      `json:"lost"`    // the guest hung or rebooted
 }
 
-const head = `# Live migration
+var head = testbed.Intro("Live migration", "bench-migrate",
+	`A running guest is migrated to the other host, alternately by QEMU's native `+"`migrate tcp:`"+`, and by `+"`vmctl migrate`"+`.
+The Linux guests have one vCPU and send `+fmt.Sprint(datagramRate)+` datagrams per second. Values are medians.
 
-A running guest is migrated to the other host, alternately by QEMU's native ` + "`migrate tcp:`" + `, and by ` + "`vmctl migrate`" + `. Command:
-` + "`make bench-migrate`" + `. Everything runs on one machine with two CPUs. Hosts are namespaces. The Linux guests (TCG, 224 MB, one vCPU)
-send %d datagrams per second. The idle guest has 92 MB of memory that compresses to half, and writes one durable record per second. The
-busy guest has 64 MB of such memory and 32 MB of incompressible memory, and writes 100 records per second. The idle guests of 1 and 4 GiB
-use 840 and 3,400 MB. Values are medians. *Downtime* lasts from the last datagram of the source to the first of the destination. *Lost* counts guests that hung before
-or after a migration, or rebooted; these runs are excluded from the other columns. QEMU can miss pages that an emulated CPU writes during the copy.
+*Total* is the duration of the migration command. *Downtime* lasts from the last datagram of the source to the first of the destination.
+It can exceed the total: after the command has returned, TCG must translate the guest's code again before the guest sends a datagram.
+*Lost* counts guests that hung before or after a migration, or rebooted; these runs are excluded from the other columns. QEMU can miss
+pages that an emulated CPU writes during the copy.`)
 
-| method | what the total time includes |
-|---|---|
-| QEMU | starting the destination QEMU and copying the memory. *Without start* excludes the startup. Both hosts already have the disk and kernel; nothing is encrypted |
-| vmctl, protected | sending the changes since the last checkpoint |
-| vmctl, disks there | the same as QEMU, plus compatibility checks and comparing disk, kernel and initrd. The guest is not protected |
-| vmctl, not protected | the same, but the peer has no files yet, so disk, kernel and initrd (37 MB) are sent |
+// methodTexts says what the total time of each method includes.
+var methodTexts = map[string]string{
+	byQEMU: "starting the destination QEMU and copying the memory. *Without start* excludes the startup. " +
+		"Both hosts already have the disk and kernel; nothing is encrypted",
+	protected:   "sending the changes since the last checkpoint",
+	disksOnPeer: "the same as QEMU, plus compatibility checks and comparing disk, kernel and initrd. The guest is not protected",
+	unprotected: "the same as QEMU, plus compatibility checks and sending disk, kernel and initrd (37 MB)",
+}
 
-| guest load | link | method | runs | lost | total, ms | total relative to QEMU | total without start, ms | downtime, ms | downtime, max, ms | downtime relative to QEMU | memory sent, MB |
-|---|---|---|---|---|---|---|---|---|---|---|---|
-`
-
-// report renders the samples as a Markdown page.
-func report(all []migrationSample) string {
-	var page strings.Builder
-	fmt.Fprintf(&page, head, datagramRate)
-	total, gap := func(s migrationSample) float64 { return s.Total }, func(s migrationSample) float64 { return s.Gap }
-	for _, guest := range loads {
-		load := guest.name
+// report describes only the loads and methods that have samples.
+func report(all testbed.List[sample]) string {
+	loadTable := testbed.Header("guest load | RAM, MiB | data in memory, and disk writes")
+	methodTable := testbed.Header("method | what the total time includes")
+	results := testbed.Header("guest load | link | method | runs | lost | total, ms | total relative to QEMU | total without start, ms",
+		"downtime, ms | downtime, max, ms | downtime relative to QEMU | memory sent, MB")
+	for _, load := range loads {
+		var rows string
 		for _, slow := range []bool{false, true} {
-			pick := func(method string, value func(migrationSample) float64) []float64 {
-				return samples.SelectValues(all, func(s migrationSample) bool { return s.Load == load && s.Gigabit == slow && s.Way == method && !s.Lost }, value)
-			}
-			lost := func(method string) int {
-				return len(samples.SelectValues(all, func(s migrationSample) bool { return s.Load == load && s.Gigabit == slow && s.Way == method && s.Lost }, total))
-			}
 			for _, method := range methods {
-				n := len(pick(method, total))
-				if n == 0 {
-					continue
-				}
-				without := "-"
-				if method == byQEMU {
-					without = fmt.Sprintf("%.0f", samples.Median(pick(method, func(s migrationSample) float64 { return s.Total - s.Start })))
-				}
-				fmt.Fprintf(&page, "| %s | %s | %s | %d | %d | %.0f | %.2f | %s | %.0f | %.0f | %.2f | %.1f |\n", load, links[slow], method, n, lost(method),
-					samples.Median(pick(method, total)), samples.Median(pick(method, total))/samples.Median(pick(byQEMU, total)), without,
-					samples.Median(pick(method, gap)), samples.Quantile(pick(method, gap), 1), samples.Median(pick(method, gap))/samples.Median(pick(byQEMU, gap)),
-					samples.Median(pick(method, func(s migrationSample) float64 { return s.Sent })))
+				cells := resultCells(all.Where(func(s sample) bool { return s.Load == load.name && s.Gigabit == slow }), method)
+				rows += testbed.Section(fmt.Sprintf("| %s | %s | %s |", load.name, links[slow], method), cells)
 			}
 		}
+		if results += rows; rows != "" {
+			loadTable += fmt.Sprintf("| %s | %s | %s |\n", load.name, load.memory, load.description)
+		}
 	}
-	return page.String()
+	for _, method := range methods {
+		if slices.ContainsFunc(all, func(s sample) bool { return s.Way == method && !s.Lost }) {
+			methodTable += fmt.Sprintf("| %s | %s |\n", method, methodTexts[method])
+		}
+	}
+	return head + loadTable + methodTable + results
+}
+
+// resultCells compares a method with QEMU, among the samples of one load and link.
+func resultCells(all testbed.List[sample], method string) string {
+	of := func(method string, lost bool) testbed.List[sample] {
+		return all.Where(func(s sample) bool { return s.Way == method && s.Lost == lost })
+	}
+	l, qemu, withoutStart := of(method, false), of(byQEMU, false), "-"
+	if len(l) == 0 {
+		return ""
+	}
+	if method == byQEMU {
+		withoutStart = fmt.Sprintf("%.0f", l.Median(func(s sample) float64 { return s.Total - s.Start }))
+	}
+	total := func(s sample) float64 { return s.Total }
+	gap := func(s sample) float64 { return s.Gap }
+	return fmt.Sprintf(" %d | %d | %.0f | %.2f | %s | %.0f | %.0f | %.2f | %.1f |\n", len(l), len(of(method, true)),
+		l.Median(total), l.Median(total)/qemu.Median(total), withoutStart,
+		l.Median(gap), l.Max(gap), l.Median(gap)/qemu.Median(gap), l.Median(func(s sample) float64 { return s.Sent }))
 }

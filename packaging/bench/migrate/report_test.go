@@ -1,4 +1,4 @@
-package main
+package migrate
 
 import (
 	"testing"
@@ -7,15 +7,15 @@ import (
 )
 
 func TestReport(t *testing.T) {
-	var all []migrationSample
+	var all []sample
 	for i, slow := range []float64{1, 3, 2} {
 		for _, load := range []string{"idle", "10 MB/s"} {
-			all = append(all, migrationSample{Round: i, Way: byQEMU, Load: load, Total: 1000 * slow, Start: 100, Gap: 20 * slow, Sent: 60},
-				migrationSample{Round: i, Way: unprotected, Load: load, Total: 900 * slow, Gap: 30 * slow, Sent: 50},
-				migrationSample{Round: i, Way: disksOnPeer, Load: load, Total: 800 * slow, Gap: 30 * slow, Sent: 50},
-				migrationSample{Round: i, Way: protected, Load: load, Total: 100 * slow, Gap: 30 * slow, Sent: 1})
+			all = append(all, sample{Round: i, Way: byQEMU, Load: load, Total: 1000 * slow, Start: 100, Gap: 20 * slow, Sent: 60},
+				sample{Round: i, Way: unprotected, Load: load, Total: 900 * slow, Gap: 30 * slow, Sent: 50},
+				sample{Round: i, Way: disksOnPeer, Load: load, Total: 800 * slow, Gap: 30 * slow, Sent: 50},
+				sample{Round: i, Way: protected, Load: load, Total: 100 * slow, Gap: 30 * slow, Sent: 1})
 		}
 	}
-	all = append(all, migrationSample{Way: byQEMU, Load: "idle", Total: 5, Gap: 5, Lost: true})
+	all = append(all, sample{Way: byQEMU, Load: "idle", Total: 5, Gap: 5, Lost: true})
 	golden.Compare(t, "report.golden", report(all))
 }

@@ -2,31 +2,33 @@ package pacemaker
 
 import (
 	"embed"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 
+	"vmctl/packaging/bench/testbed"
 	"vmctl/packaging/lab"
 )
 
 //go:embed files
 var files embed.FS
 
-// renderFile returns an embedded file from files/ with its upper-case placeholders substituted.
-// replacements holds pairs of placeholder and value.
-func renderFile(name string, replacements ...string) (string, error) {
+// writeShared copies a file from files/ to the shared directory, with its upper-case placeholders
+// substituted. replacements holds pairs of placeholder and value.
+func (p *Cluster) writeShared(name string, replacements ...string) error {
 	data, err := files.ReadFile("files/" + name)
 	if err != nil {
-		return "", err
+		return err
 	}
-	return strings.NewReplacer(replacements...).Replace(string(data)), nil
+	return writeFile(filepath.Join(p.sharedDir, name), strings.NewReplacer(replacements...).Replace(string(data)), 0o644)
 }
 
 // writeLayer writes a host's configuration files into the upper layer of its container's overlay
 // file system.
 func (p *Cluster) writeLayer(h *lab.Host) error {
-	fence, err := renderFile("fence_lab")
+	fence, err := files.ReadFile("files/fence_lab")
 	if err != nil {
 		return err
 	}
@@ -39,7 +41,7 @@ func (p *Cluster) writeLayer(h *lab.Host) error {
 		// By default libvirtd exits after two idle minutes, and a failover would have to wait for
 		// it to start.
 		"etc/default/libvirtd": "LIBVIRTD_ARGS=\"\"\n",
-		"usr/sbin/fence_lab":   fence,
+		"usr/sbin/fence_lab":   string(fence),
 	} {
 		mode := os.FileMode(0o644)
 		if strings.HasPrefix(path, "usr/sbin/") {
@@ -70,30 +72,16 @@ const (
 
 // writeConfig writes the shared corosync.conf with the given timing.
 func (p *Cluster) writeConfig(timing CorosyncTiming) error {
-	text, err := renderFile("corosync.conf", "TIMING", string(timing), "ADDR_a", p.A.Addr, "ADDR_b", p.B.Addr)
-	if err != nil {
-		return err
-	}
-	return writeFile(filepath.Join(p.sharedDir, "corosync.conf"), text, 0o644)
+	return p.writeShared("corosync.conf", "TIMING", string(timing), "ADDR_a", p.A.Addr, "ADDR_b", p.B.Addr)
 }
 
 // writeGuest copies the guest's kernel, initrd and disk to the shared directory and writes its
 // libvirt domain XML.
-func (p *Cluster) writeGuest(guest lab.GuestBootFiles) error {
+func (p *Cluster) writeGuest(guest lab.GuestBootFiles) (err error) {
 	for from, to := range map[string]string{guest.Kernel: "kernel", guest.Initrd: "initrd", guest.Disk: "disk.raw"} {
-		data, err := os.ReadFile(from)
-		if err != nil {
-			return err
-		}
-		if err := os.WriteFile(filepath.Join(p.sharedDir, to), data, 0o644); err != nil {
-			return err
-		}
+		err = errors.Join(err, testbed.CopyFile(from, filepath.Join(p.sharedDir, to)))
 	}
-	text, err := renderFile("guest.xml", "GUEST", lab.GuestName, "UUID", GuestUUID, "KERNEL_LINE", lab.BenchKernelCmdline())
-	if err != nil {
-		return err
-	}
-	return writeFile(filepath.Join(p.sharedDir, "guest.xml"), text, 0o644)
+	return errors.Join(err, p.writeShared("guest.xml", "GUEST", lab.GuestName, "UUID", guestUUID, "KERNEL_LINE", lab.BenchKernelCmdline()))
 }
 
 func writeFile(path, text string, mode os.FileMode) error {

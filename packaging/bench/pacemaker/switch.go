@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"vmctl/packaging/bench/testbed"
 	"vmctl/packaging/lab"
 )
 
@@ -28,7 +29,7 @@ type powerSwitch struct {
 
 	mu       sync.Mutex
 	on       map[string]bool
-	fenceOps []FenceRequest
+	fenceOps testbed.List[FenceRequest]
 }
 
 func (p *Cluster) startSwitch() error {
@@ -42,13 +43,11 @@ func (p *Cluster) startSwitch() error {
 	}
 	s.tasks.Go(s.serve)
 	p.power = s
+	p.OnClose(func() error {
+		defer s.tasks.Wait()
+		return s.listener.Close()
+	})
 	return nil
-}
-
-func (s *powerSwitch) close() error {
-	err := s.listener.Close()
-	s.tasks.Wait()
-	return err
 }
 
 func (s *powerSwitch) serve() {
@@ -106,14 +105,9 @@ func (s *powerSwitch) set(host string, on bool, act func() error) error {
 	return err
 }
 
-// fenceOpsAfter returns the power-off requests made after the given time.
-func (s *powerSwitch) fenceOpsAfter(after time.Time) (list []FenceRequest) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, op := range s.fenceOps {
-		if op.Asked.After(after) {
-			list = append(list, op)
-		}
-	}
-	return list
+// FenceRequests returns the power-off requests that fence agents made after the given time.
+func (p *Cluster) FenceRequests(after time.Time) []FenceRequest {
+	p.power.mu.Lock()
+	defer p.power.mu.Unlock()
+	return p.power.fenceOps.Where(func(r FenceRequest) bool { return r.Asked.After(after) })
 }

@@ -1,17 +1,16 @@
-package main
+package postgres
 
 import (
 	"fmt"
 	"math"
-	"strings"
 	"time"
 
-	"vmctl/packaging/bench/samples"
+	"vmctl/packaging/bench/testbed"
 )
 
-// postgresSample is the result of one power cut or, if Clients is set, of one throughput run. Times
+// sample is the result of one power cut or, if Clients is set, of one throughput run. Times
 // are in seconds.
-type postgresSample struct {
+type sample struct {
 	Level     string    `json:"level"`
 	Time      time.Time `json:"time"`
 	Away      float64   `json:"away"`   // downtime until the guest resumed, or the rebooted server responded
@@ -31,91 +30,74 @@ type postgresSample struct {
 	TPS       float64   `json:"tps,omitempty"`
 }
 
-const head = `# PostgreSQL
+var head = testbed.Intro("PostgreSQL", "bench-postgres",
+	`A PostgreSQL server from Debian's packages runs in a protected guest. Four external clients (psql) commit continuously, each over one
+connection, while the guest's host loses power, or is cut off from its peer and the witness but not from the clients. With `+"`ft`"+` the guest
+has `+"`--fast-failover`"+`. The guest is created with `+"`ft`"+`, has one vCPU, 4 GiB and a guest agent, and pgbench's 1.9 GiB of tables
+are in its page cache. Times are in seconds. *Downtime* ends when the guest runs again or, with `+"`restart`"+`, when the server answers.
+The time until a connection is reset, and until a surviving connection commits again, counts from then.`) +
+	testbed.Header("protection | faults | downtime, median | connections reset | time until reset, max | time until next commit, max",
+		"rows left locked | acknowledged commits lost | faults that lost commits | age of the oldest lost commit")
 
-A PostgreSQL server from Debian's packages runs in a protected guest. Four external clients (psql) commit continuously, each over one
-connection, while the guest's host loses power, or is cut off from its peer and the witness but not from the clients. With ` + "`ft`" + ` the guest
-has ` + "`--fast-failover`" + `. Command: ` + "`make bench-postgres`" + `. Everything runs on one machine with two CPUs. Hosts are namespaces, and the guest
-is emulated (TCG, one vCPU). It is created with ` + "`ft`" + `, has 4 GiB and a guest agent, and pgbench's 1.9 GiB of tables are in its page cache.
-Times are in seconds. *Downtime* ends when the guest runs again or, with ` + "`restart`" + `, when the server answers. The time until a
-connection is reset, and until a surviving connection commits again, counts from then.
-
-| protection | faults | downtime, median | connections reset | time until reset, max | time until next commit, max | rows left locked | acknowledged commits lost | faults that lost commits | age of the oldest lost commit |
-|---|---|---|---|---|---|---|---|---|---|
-`
-
-// report renders the samples as a Markdown page.
-func report(all []postgresSample) string {
-	var page strings.Builder
-	page.WriteString(head)
+func report(all testbed.List[sample]) string {
+	page := head
 	for _, f := range faults {
-		level, kind := f.level, "power cuts"
-		if f.partition {
-			kind = "partitions"
-		}
-		pick := func(value func(postgresSample) float64) []float64 {
-			return samples.SelectValues(all, func(s postgresSample) bool { return s.Level == level && s.Partition == f.partition && s.Clients == 0 }, value)
-		}
-		sum := func(value func(postgresSample) int) (sum int) {
-			for _, n := range pick(func(s postgresSample) float64 { return float64(value(s)) }) {
-				sum += int(n)
-			}
-			return sum
-		}
-		longest := func(value func(postgresSample) float64) float64 { return samples.Quantile(pick(value), 1) }
-		downtimes := pick(func(s postgresSample) float64 { return s.Away })
-		if len(downtimes) == 0 {
+		l := all.Where(func(s sample) bool { return s.Level == f.level && s.Partition == f.partition && s.Clients == 0 })
+		if len(l) == 0 {
 			continue
 		}
-		since := samples.SelectValues(all, func(s postgresSample) bool { return s.Level == level && s.Partition == f.partition && s.Lost > 0 }, func(s postgresSample) float64 { return s.Since })
-		span := "-"
-		if len(since) > 0 {
-			span = fmt.Sprintf("%.1f to %.1f", samples.Quantile(since, 0), samples.Quantile(since, 1))
+		var ended, locked, lost, commits int
+		for _, s := range l {
+			ended, locked, lost, commits = ended+s.Ended, locked+s.Locked, lost+s.Lost, commits+s.Commits
 		}
-		fmt.Fprintf(&page, "| %s | %d %s | %.2f | %d | %.1f | %.1f | %d | %d of %d | %d | %s |\n", level, len(downtimes), kind, samples.Median(downtimes),
-			sum(func(s postgresSample) int { return s.Ended }), longest(func(s postgresSample) float64 { return s.Hang }), longest(func(s postgresSample) float64 { return s.Commit }),
-			sum(func(s postgresSample) int { return s.Locked }), sum(func(s postgresSample) int { return s.Lost }), sum(func(s postgresSample) int { return s.Commits }), len(since), span)
+		lossy, ages := l.Where(func(s sample) bool { return s.Lost > 0 }), "-"
+		if age := func(s sample) float64 { return s.Since }; len(lossy) > 0 {
+			ages = fmt.Sprintf("%.1f to %.1f", lossy.Quantile(0, age), lossy.Max(age))
+		}
+		page += fmt.Sprintf("| %s | %d %s | %.2f | %d | %.1f | %.1f | %d | %d of %d | %d | %s |\n",
+			f.level, len(l), map[bool]string{false: "power cuts", true: "partitions"}[f.partition], l.Median(func(s sample) float64 { return s.Away }),
+			ended, l.Max(func(s sample) float64 { return s.Hang }), l.Max(func(s sample) float64 { return s.Commit }), locked, lost, commits, len(lossy), ages)
 	}
-	page.WriteString("\nWith `restart` the server reboots and forgets all connections. psql then uses TCP keepalives, because a client that is waiting for a reply would otherwise hang forever.\n")
-	if known := samples.SelectValues(all, func(s postgresSample) bool { return s.Pgbench > 0 }, func(s postgresSample) float64 { return float64(s.Pgbench) }); len(known) > 0 {
-		fmt.Fprintf(&page, "In %d of the faults with `ft`, `pgbench` also ran with two connections and kept both; its commits are included.\n", len(known))
+	page += "\nWith `restart` the server reboots and forgets all connections. psql then uses TCP keepalives, because a client that is waiting\n" +
+		"for a reply would otherwise hang forever.\n"
+	if l := all.Where(func(s sample) bool { return s.Pgbench > 0 }); len(l) > 0 {
+		page += fmt.Sprintf("In %d of the faults with `ft`, `pgbench` also ran with two connections and kept both; its commits are included.\n", len(l))
 	}
-	if frames := samples.SelectValues(all, func(s postgresSample) bool { return s.Partition }, func(s postgresSample) float64 { return float64(s.Frames) }); len(frames) > 0 {
-		fmt.Fprintf(&page, "The most frames that the old copy sent after its successor had resumed: %.0f.\n", samples.Quantile(frames, 1))
+	if l := all.Where(func(s sample) bool { return s.Partition }); len(l) > 0 {
+		frames := l.Max(func(s sample) float64 { return float64(s.Frames) })
+		page += fmt.Sprintf("The most frames that the old copy sent after its successor had resumed: %.0f.\n", frames)
 	}
-	reportThroughput(&page, all)
-	return page.String()
+	return page + testbed.Section(throughputHead, throughputRows(all))
 }
 
-const throughputHead = `
+var throughputHead = `
 ## Throughput
 
-` + "`pgbench`" + ` runs alone for 15 s with its default transaction of seven round trips. The share of the unprotected guest's rate is in parentheses.
+` + "`pgbench`" + ` runs alone for 15 s with its default transaction of seven round trips.
+The share of the unprotected guest's rate is in parentheses.
+` + testbed.Header("vmctl | protection | link | 4 clients, transactions/s | 32 clients, transactions/s")
 
-| vmctl | protection | link | 4 clients, transactions/s | 32 clients, transactions/s |
-|---|---|---|---|---|
-`
-
-func reportThroughput(page *strings.Builder, all []postgresSample) {
-	page.WriteString(throughputHead)
+func throughputRows(all testbed.List[sample]) (rows string) {
+	tps := func(version, level string, link, clients int) float64 {
+		l := all.Where(func(s sample) bool {
+			return s.Version == version && s.Level == level && s.Link == link && s.Clients == clients
+		})
+		return l.Median(func(s sample) float64 { return s.TPS })
+	}
 	for _, version := range versions {
 		for _, level := range levels {
 			for _, link := range links {
-				row := ""
+				cells := ""
 				for _, n := range pgbenchClients {
-					tps := func(level string) float64 {
-						return samples.Median(samples.SelectValues(all, func(s postgresSample) bool {
-							return s.Version == version && s.Level == level && s.Link == link && s.Clients == n
-						}, func(s postgresSample) float64 { return s.TPS }))
-					}
-					if !math.IsNaN(tps(level)) {
-						row += fmt.Sprintf(" %.1f (%.2f) |", tps(level), tps(level)/tps("none"))
+					if rate := tps(version, level, link, n); !math.IsNaN(rate) {
+						cells += fmt.Sprintf(" %.1f (%.2f) |", rate, rate/tps(version, "none", link, n))
 					}
 				}
-				if row != "" {
-					fmt.Fprintf(page, "| %s | %s | %s |%s\n", version, level, samples.LinkName(link), row)
+				if cells != "" {
+					rows += fmt.Sprintf("| %s | %s | %s |%s\n", testbed.VersionName(version), level, testbed.LinkName(link), cells)
 				}
 			}
 		}
 	}
+	return rows
 }

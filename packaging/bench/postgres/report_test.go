@@ -1,4 +1,4 @@
-package main
+package postgres
 
 import (
 	"strings"
@@ -6,7 +6,7 @@ import (
 )
 
 func TestReport(t *testing.T) {
-	page := report([]postgresSample{
+	page := report([]sample{
 		{Level: "resume", Away: 3, Ended: 3, Hang: 1.5, Commit: 0.5, Commits: 10, Lost: 4, Since: 0.7},
 		{Level: "resume", Away: 2, Ended: 4, Hang: 0.5, Locked: 1, Commits: 10, Lost: 1, Since: 0.2},
 		{Level: "restart", Away: 20, Commits: 30},

@@ -1,4 +1,4 @@
-package main
+package replication
 
 import (
 	"context"
@@ -9,17 +9,22 @@ import (
 	"math/rand/v2"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"vmctl/node/replication/ledger"
 	"vmctl/node/transport"
+	"vmctl/packaging/bench/testbed"
+	"vmctl/packaging/lab"
+	"vmctl/vm/qmp"
 )
 
-// The replication methods, called arms as in an experiment. The values are stored in Sample.Arm.
+// The replication methods, called arms as in an experiment. The values are stored in sample.Arm.
 const (
 	armNone        = "not replicated"
 	armLocalMirror = "local mirror"
@@ -110,8 +115,8 @@ func newBlockRig(ctx context.Context, dir string) (_ rig, err error) {
 // which is armVmctl or armOtherBuild.
 func (b *blockRig) startSecondary(ctx context.Context, arm, program, replica string) (err error) {
 	s := &build{program: program, addr: transport.DialTarget{Name: b.identity.Node}}
-	s.secondary, err = startChild(ctx, program, rolePeer, secondaryConfig{Replica: b.path(replica), Size: diskSize(), Identity: b.identity, Profile: *profile}, &s.addr.Addr)
-	if err == nil {
+	config := childConfig{Replica: b.path(replica), Size: diskSize(), Identity: b.identity, Profile: *profile}
+	if s.secondary, err = startChild(ctx, program, rolePeer, config, &s.addr.Addr); err == nil {
 		b.builds[arm] = s
 	}
 	return err
@@ -160,18 +165,19 @@ func (b *blockRig) start(ctx context.Context, arm string) (err error) {
 	case armLocalMirror:
 		err = near.mirror(ctx, 0, object{"driver": "raw", "file": object{"driver": "file", "filename": b.path("near/second"), "aio": "threads"}})
 	case armQEMUMirror:
-		err = near.mirror(ctx, 0, object{"driver": "nbd", "export": "far", "discard": "unmap", "detect-zeroes": "unmap",
-			"server": object{"type": "inet", "host": "127.0.0.1", "port": b.port}})
+		err = near.mirror(ctx, 0, nbdTarget("far", object{"type": "inet", "host": "127.0.0.1", "port": b.port}))
 	case armProxied:
-		if b.primary, err = startChild(ctx, b.self, roleCopier, proxyConfig{From: b.path("near/copy"), To: net.JoinHostPort("127.0.0.1", b.port)}, new(string)); err != nil {
+		config := childConfig{From: b.path("near/copy"), To: net.JoinHostPort("127.0.0.1", b.port)}
+		if b.primary, err = startChild(ctx, b.self, roleCopier, config, new(string)); err != nil {
 			return err
 		}
-		err = near.mirror(ctx, 0, object{"driver": "nbd", "export": "far", "discard": "unmap", "detect-zeroes": "unmap",
-			"server": object{"type": "unix", "path": b.path("near/copy")}})
+		err = near.mirror(ctx, 0, nbdTarget("far", object{"type": "unix", "path": b.path("near/copy")}))
 	case armVmctl, armOtherBuild, armWithLog, armWithoutLog:
 		ours := b.buildFor(arm)
-		b.primary, err = startChild(ctx, ours.program, roleOwner, primaryConfig{Arm: arm, Image: b.path("near/disk"), Monitor: b.local.spareMonitor, Target: b.path("near/mirror"), Export: socket,
-			Size: diskSize(), Identity: b.identity, Peer: ours.addr, Profile: *profile}, new(string))
+		b.primary, err = startChild(ctx, ours.program, roleOwner, childConfig{
+			Arm: arm, Image: b.path("near/disk"), Monitor: b.local.spareMonitor, Target: b.path("near/mirror"), Export: socket,
+			Size: diskSize(), Identity: b.identity, Peer: ours.addr, Profile: *profile,
+		}, new(string))
 	}
 	if err != nil {
 		return err
@@ -265,4 +271,127 @@ func (b *blockRig) close() (err error) {
 		return fmt.Errorf("tear down the benchmark: %w", err)
 	}
 	return nil
+}
+
+type object = map[string]any
+
+// daemon is a qemu-storage-daemon with one disk. Its block graph matches that of a guest: a disk
+// device would attach to the node "top0", and the node "d0" holds the content.
+type daemon struct {
+	cmd          *exec.Cmd
+	monitor      *qmp.Client
+	spareMonitor string // second QMP socket, for the primary process
+}
+
+func startDaemon(ctx context.Context, dir, image string) (_ *daemon, err error) {
+	d := &daemon{spareMonitor: filepath.Join(dir, "qmp1")}
+	first := filepath.Join(dir, "qmp0")
+	args := []string{}
+	for i, socket := range []string{first, d.spareMonitor} {
+		args = append(args, "--chardev", fmt.Sprintf("socket,id=m%d,path=%s,server=on,wait=off", i, socket), "--monitor", fmt.Sprintf("chardev=m%d", i))
+	}
+	d.cmd = exec.Command("qemu-storage-daemon", append(args,
+		"--blockdev", "driver=file,node-name=f0,filename="+image+",aio=threads,cache.direct=off,cache.no-flush=off,discard=unmap",
+		"--blockdev", "driver=raw,node-name=d0,file=f0,cache.direct=off,cache.no-flush=off,discard=unmap,detect-zeroes=unmap",
+		"--blockdev", "driver=raw,node-name=low0,file=d0,cache.direct=off,cache.no-flush=off,discard=unmap",
+		"--blockdev", "driver=raw,node-name=top0,file=low0,cache.direct=off,cache.no-flush=off,discard=unmap")...)
+	d.cmd.Stderr = os.Stderr
+	d.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := d.cmd.Start(); err != nil {
+		return nil, err
+	}
+	err = lab.Eventually(ctx, 5*time.Second, func() (err error) {
+		d.monitor, err = qmp.Dial(ctx, first, nil)
+		return err
+	})
+	if err != nil {
+		return nil, errors.Join(err, d.close())
+	}
+	return d, nil
+}
+
+func (d *daemon) close() error {
+	if d.monitor != nil {
+		_ = d.monitor.Close()
+	}
+	err := d.cmd.Process.Kill()
+	_ = d.cmd.Wait() // reports the kill
+	return err
+}
+
+// blockGraph modifies a QEMU's block graph over QMP.
+type blockGraph struct{ qmp.Executor }
+
+func (b blockGraph) do(ctx context.Context, command string, args object) error {
+	return b.Execute(ctx, command, args, nil)
+}
+
+// serve starts the NBD server on addr.
+func (b blockGraph) serve(ctx context.Context, addr object) error {
+	return b.do(ctx, "nbd-server-start", object{"addr": addr})
+}
+
+func (b blockGraph) export(ctx context.Context, node, name string) error {
+	return b.do(ctx, "block-export-add", object{"type": "nbd", "id": name, "node-name": node, "name": name, "writable": true})
+}
+
+// mirror starts a write-blocking mirror job from disk i to target, so that a write completes only
+// after it has reached the target. Existing data is not copied.
+func (b blockGraph) mirror(ctx context.Context, i int, target object) error {
+	target["node-name"] = mirrorTarget(i)
+	if err := b.do(ctx, "blockdev-add", target); err != nil {
+		return err
+	}
+	return b.do(ctx, "blockdev-mirror", object{"job-id": mirrorJob(i), "device": fmt.Sprintf("top%d", i), "target": mirrorTarget(i), "sync": "none",
+		"copy-mode": "write-blocking", "on-target-error": "report"})
+}
+
+// nbdTarget describes an NBD export as the target of a mirror job.
+func nbdTarget(export string, server object) object {
+	return object{"driver": "nbd", "export": export, "discard": "unmap", "detect-zeroes": "unmap", "server": server}
+}
+
+func mirrorJob(i int) string    { return fmt.Sprintf("bench%d", i) }
+func mirrorTarget(i int) string { return fmt.Sprintf("target%d", i) }
+
+// stopMirror cancels the mirror job of disk i and removes its target node.
+func (b blockGraph) stopMirror(ctx context.Context, i int) error {
+	if err := b.do(ctx, "block-job-cancel", object{"device": mirrorJob(i), "force": true}); err != nil {
+		return err
+	}
+	err := lab.Eventually(ctx, 5*time.Second, func() error {
+		var jobs []struct{ Device string }
+		if err := b.Execute(ctx, "query-block-jobs", nil, &jobs); err != nil {
+			return err
+		}
+		for _, j := range jobs {
+			if j.Device == mirrorJob(i) {
+				return errors.New("the mirror job is still running")
+			}
+		}
+		return nil
+	})
+	return errors.Join(err, b.do(ctx, "blockdev-del", object{"node-name": mirrorTarget(i)}))
+}
+
+// mirroredRoot returns the name of the node that a guest's device would use while the disk is mirrored: the
+// job's filter, or the top node if vmctl's request log lies between the two.
+func (b blockGraph) mirroredRoot(ctx context.Context) (string, error) {
+	nodes, err := testbed.BlockNodes(ctx, b)
+	if err != nil {
+		return "", err
+	}
+	root := ""
+	for _, n := range nodes {
+		switch n.Driver {
+		case "blklogwrites":
+			return "top0", nil
+		case "mirror_top":
+			root = n.Name
+		}
+	}
+	if root == "" {
+		return "", errors.New("the block graph has no mirror_top node")
+	}
+	return root, nil
 }

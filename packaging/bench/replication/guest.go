@@ -1,4 +1,4 @@
-package main
+package replication
 
 import (
 	"context"
@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"time"
 
-	"vmctl/packaging/bench/burdened"
+	"vmctl/packaging/bench/testbed"
 	"vmctl/packaging/lab"
 )
 
@@ -36,10 +36,9 @@ const remotePort = "10809"
 // guestRig is the test setup that measures writes inside a guest that vmctl runs in a lab. The
 // guest has two disks; all loads except sqliteLoad write to the second.
 type guestRig struct {
-	*burdened.BenchmarkGuest
-	remote  *exec.Cmd
-	release *burdened.BenchmarkGuest // the same guest in a lab of release 0.3.0; nil if it is not measured
-	active  *burdened.BenchmarkGuest // the guest that runs the loads
+	*testbed.Testbed
+	release *testbed.Testbed // the same guest under release 0.3.0; nil if it is not measured
+	active  *testbed.Testbed // the one that runs the loads
 }
 
 // newGuestRigWithRelease is like newGuestRig, but can also measure release 0.3.0.
@@ -52,11 +51,7 @@ func newGuestRig(ctx context.Context, work string) (rig, error) {
 }
 
 func startGuestRig(ctx context.Context, work string, withRelease bool) (_ rig, err error) {
-	root, err := os.Getwd()
-	if err != nil {
-		return nil, err
-	}
-	binary, files, err := burdened.BuildVmctlAndGuest(ctx, root, work)
+	setup, err := testbed.BuildLoadGenerator(ctx, work)
 	if err != nil {
 		return nil, err
 	}
@@ -67,60 +62,78 @@ func startGuestRig(ctx context.Context, work string, withRelease bool) (_ rig, e
 	if err := writeIdenticalFiles(secondDiskSize, second, filepath.Join(work, "far1")); err != nil {
 		return nil, err
 	}
-	if err := exec.CommandContext(ctx, "cp", files.Disk, filepath.Join(work, "far0")).Run(); err != nil {
+	if err := exec.CommandContext(ctx, "cp", setup.Files.Disk, filepath.Join(work, "far0")).Run(); err != nil {
 		return nil, err
 	}
 	g := &guestRig{}
-	if g.BenchmarkGuest, err = burdened.StartGuest(ctx, binary, files, "--disk", "image="+second); err != nil {
+	if g.Testbed, err = setup.Start(ctx); err != nil {
 		return nil, err
 	}
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, g.Close())
+		}
+	}()
+	if err := g.BootGuest(ctx, "--disk", "image="+second); err != nil {
+		return nil, err
+	}
+	if err := g.startRemoteDaemon(work); err != nil || !withRelease {
+		return g, err
+	}
+	if setup, err = setup.WithVersion(ctx, string(lab.ThirdRelease)); err != nil {
+		return nil, err
+	}
+	if g.release, err = setup.Start(ctx); err != nil {
+		return nil, err
+	}
+	g.OnClose(g.release.Close)
+	return g, g.release.BootGuest(ctx, "--disk", "image="+second)
+}
+
+// startRemoteDaemon starts the target of QEMU's own mirror on host b.
+func (g *guestRig) startRemoteDaemon(work string) error {
 	args := []string{"netns", "exec", g.B.NetNamespace(), "qemu-storage-daemon",
 		"--nbd-server", "addr.type=inet,addr.host=" + g.B.Addr + ",addr.port=" + remotePort + ",max-connections=10"}
 	for i := range 2 {
-		args = append(args, "--blockdev", fmt.Sprintf("driver=file,node-name=f%d,filename=%s,aio=threads,cache.direct=off", i, filepath.Join(work, fmt.Sprintf("far%d", i))),
+		args = append(args, "--blockdev", fmt.Sprintf("driver=file,node-name=f%d,filename=%s/far%d,aio=threads,cache.direct=off", i, work, i),
 			"--blockdev", fmt.Sprintf("driver=raw,node-name=d%d,file=f%d,discard=unmap,detect-zeroes=unmap", i, i),
 			"--export", fmt.Sprintf("type=nbd,id=e%d,node-name=d%d,name=d%d,writable=on", i, i, i))
 	}
-	g.remote = exec.Command("ip", args...) // killed with the lab at the latest
-	g.remote.Stderr = os.Stderr
-	if err := g.remote.Start(); err != nil {
-		return nil, errors.Join(err, g.close())
+	remote := exec.Command("ip", args...)
+	remote.Stderr = os.Stderr
+	if err := remote.Start(); err != nil {
+		return err
 	}
-	if !withRelease {
-		return g, nil
-	}
-	if binary, err = lab.ThirdRelease.BuildVmctl(ctx, root); err == nil {
-		g.release, err = burdened.StartGuest(ctx, binary, files, "--disk", "image="+second)
-	}
-	if err != nil {
-		return nil, errors.Join(err, g.close())
-	}
-	return g, nil
+	g.OnClose(func() error {
+		err := remote.Process.Kill()
+		_ = remote.Wait() // reports the kill
+		return err
+	})
+	return nil
 }
 
 func (g *guestRig) start(ctx context.Context, arm string) error {
 	idle := g.release
-	if g.active = g.BenchmarkGuest; arm == armReleaseRestart || arm == armReleaseResume {
+	if g.active = g.Testbed; arm == armReleaseRestart || arm == armReleaseResume {
 		g.active, idle = idle, g.active
 	}
 	if idle != nil { // its checkpoints would use the processors and the drive
-		if err := idle.SetProtection(ctx, "none"); err != nil {
+		if err := idle.SwitchProtection(ctx, "none"); err != nil {
 			return err
 		}
 	}
 	switch arm {
 	case armRestart, armReleaseRestart:
-		return g.active.SetProtection(ctx, "restart")
+		return g.active.SwitchProtection(ctx, "restart")
 	case armResume, armReleaseResume:
-		return g.active.SetProtection(ctx, "resume")
+		return g.active.SwitchProtection(ctx, "resume")
 	}
-	if err := g.SetProtection(ctx, "none"); err != nil || arm == armNone {
+	if err := g.SwitchProtection(ctx, "none"); err != nil || arm == armNone {
 		return err
 	}
 	for i := range 2 {
-		err := blockGraph{g.Monitor}.mirror(ctx, i, object{"driver": "nbd", "export": fmt.Sprintf("d%d", i), "discard": "unmap", "detect-zeroes": "unmap",
-			"server": object{"type": "inet", "host": g.B.Addr, "port": remotePort}})
-		if err != nil {
+		target := nbdTarget(fmt.Sprintf("d%d", i), object{"type": "inet", "host": g.B.Addr, "port": remotePort})
+		if err := (blockGraph{g.Monitor}).mirror(ctx, i, target); err != nil {
 			return err
 		}
 	}
@@ -152,14 +165,4 @@ func (g *guestRig) run(ctx context.Context, l load, duration time.Duration) (res
 
 func (g *guestRig) processes() []process { return nil }
 
-func (g *guestRig) close() error {
-	var err error
-	if g.remote.Process != nil {
-		err = g.remote.Process.Kill()
-		_ = g.remote.Wait() // reports the kill
-	}
-	if g.release != nil {
-		err = errors.Join(err, g.release.Close())
-	}
-	return errors.Join(err, g.BenchmarkGuest.Close())
-}
+func (g *guestRig) close() error { return g.Close() }

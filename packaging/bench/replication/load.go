@@ -1,4 +1,4 @@
-package main
+package replication
 
 import (
 	"context"
@@ -138,3 +138,13 @@ func (w *writer) write(ctx context.Context, l load, duration time.Duration) (res
 	}
 	return resultOf(took, time.Since(began)), nil
 }
+
+// coldExtents is the number of extents in the hole at the end of the disk, which coldRandom writes
+// to. Together with the disk's data they fit into the default hot set, so no extent cools.
+const coldExtents = 768
+
+// The write patterns that start on extents which the activity log has not marked hot.
+var (
+	coldSequential = load{name: "1 MiB sequential, cold extents", size: 1 << 20, depth: 1, pattern: patternOnePass}
+	coldRandom     = load{name: "4 KiB, each to a cold extent", size: 4 << 10, depth: 1, pattern: patternOnePerExtent}
+)

@@ -1,15 +1,20 @@
-package main
+package replication
 
 import (
 	"context"
 	"errors"
+	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
-	"runtime/pprof"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"vmctl/ha/wire"
+	"vmctl/node/replication/checkpoint"
+	"vmctl/node/replication/ledger"
 	"vmctl/node/replication/mirror"
 	"vmctl/node/transport"
 	"vmctl/packaging/lab"
@@ -26,28 +31,14 @@ const connPurpose = "bench-disks"
 // replicated writes. It equals a guest's default checkpoint interval.
 const markerInterval = 500 * time.Millisecond
 
-// primaryConfig configures the primary process.
-type primaryConfig struct {
-	Arm, Image              string
-	Monitor, Target, Export string
-	Size                    int64
-	Identity                transport.Credentials
-	Peer                    transport.DialTarget
-	Profile                 string
-}
+// The two replication methods (arms) whose difference is the cost of the activity log.
+const (
+	armWithoutLog = "without the activity log"
+	armWithLog    = "with the activity log"
+)
 
-// runPrimary replicates a disk in the same way as the agent that owns a guest.
-func runPrimary(ctx context.Context) (err error) {
-	var config primaryConfig
-	runCtx, err := readConfig(ctx, &config)
-	if err != nil {
-		return err
-	}
-	stop, err := startProfile(config.Profile, roleOwner)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, stop()) }()
+// runPrimary replicates a disk in the same way as the agent that owns a guest, until runCtx is cancelled.
+func runPrimary(ctx, runCtx context.Context, config childConfig) error {
 	monitor, err := qmp.Dial(ctx, config.Monitor, nil)
 	if err != nil {
 		return err
@@ -71,7 +62,7 @@ func runPrimary(ctx context.Context) (err error) {
 	return serveMirror(ctx, runCtx, r, qemuMirror, config)
 }
 
-func serveMirror(ctx, runCtx context.Context, r *mirror.Replicator, qemuMirror *vm.DiskMirror, config primaryConfig) error {
+func serveMirror(ctx, runCtx context.Context, r *mirror.Replicator, qemuMirror *vm.DiskMirror, config childConfig) error {
 	listeners, err := r.Listen()
 	if err != nil {
 		return err
@@ -108,7 +99,7 @@ func serveMirror(ctx, runCtx context.Context, r *mirror.Replicator, qemuMirror *
 	return errors.Join(err, <-served)
 }
 
-func dialSecondary(ctx context.Context, config primaryConfig) (*wire.Conn, error) {
+func dialSecondary(ctx context.Context, config childConfig) (*wire.Conn, error) {
 	identity, err := transport.ParseTLSIdentity(config.Identity)
 	if err != nil {
 		return nil, err
@@ -132,17 +123,89 @@ func sendMarkers(ctx context.Context, r *mirror.Replicator) error {
 	}
 }
 
-// startProfile starts a CPU profile in dir. It does nothing if dir is empty.
-func startProfile(dir, role string) (stop func() error, err error) {
-	if dir == "" {
-		return func() error { return nil }, nil
-	}
-	file, err := os.Create(filepath.Join(dir, role+".pprof"))
+// runProtector replicates a disk with the agent's own checkpoint.Protector, as for a guest with
+// protection restart. Every run starts with an empty activity log, if it has one.
+func runProtector(ctx, runCtx context.Context, qemuMirror *vm.DiskMirror, config childConfig) (err error) {
+	dir, err := os.MkdirTemp(filepath.Dir(config.Image), "ledger")
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return func() error {
-		pprof.StopCPUProfile()
-		return file.Close()
-	}, pprof.StartCPUProfile(file)
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	var synced atomic.Bool
+	settings := checkpoint.ProtectorConfig{
+		UUID: guestName, Epoch: 1, Outdated: true, Disks: []checkpoint.MirroredDisk{{Name: diskName, Size: config.Size}},
+		Mirror: qemuMirror, MirrorTargetSocket: config.Target, NBDSocket: config.Export, Machine: storageDaemon{},
+		SequenceCounterPath: filepath.Join(dir, "sequence"),
+		MarkReplicaOutdated: func(context.Context) error { return nil },
+		MarkReplicaInSync:   func(context.Context) error { synced.Store(true); return nil },
+		Log:                 slog.New(slog.DiscardHandler),
+	}
+	if config.Arm == armWithLog {
+		if settings.ActivityLog, err = activityLogConfig(dir, qemuMirror.Monitor, config); err != nil {
+			return err
+		}
+		// The dirty bitmaps would slow down the next method too.
+		defer func() {
+			err = errors.Join(err, settings.ActivityLog.WriteTracker.DropBitmaps(context.WithoutCancel(ctx), ""))
+		}()
+	}
+	p, err := checkpoint.NewProtector(settings)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, p.Close()) }()
+	if err := p.StartDiskMirrors(ctx); err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, p.StopDiskMirrors(context.WithoutCancel(ctx))) }()
+	linkCtx, disconnect := context.WithCancel(ctx)
+	var link sync.WaitGroup
+	defer link.Wait()
+	defer disconnect()
+	link.Go(func() {
+		_ = p.ReplicateOverLink(linkCtx, func(ctx context.Context) (checkpoint.Stream, mirror.ReplicaInfo, error) {
+			conn, err := dialSecondary(ctx, config)
+			return conn, mirror.ReplicaInfo{SupportsHoles: true, SupportsFlush: true}, err
+		}, nil, nil) // a lost link fails the checks below
+	})
+	check := func() error {
+		if log := p.ActivityLogStatus(); log != nil && log.InactiveReason != "" {
+			return fmt.Errorf("there is no activity log: %s", log.InactiveReason)
+		}
+		if !synced.Load() || p.MirrorState().Phase != mirror.InSync {
+			return errors.New("the replica is not in sync")
+		}
+		return nil
+	}
+	if err := lab.Eventually(ctx, time.Minute, check); err != nil {
+		return err
+	}
+	if err := reportReady("in sync"); err != nil {
+		return err
+	}
+	<-runCtx.Done()
+	return check()
+}
+
+func activityLogConfig(dir string, monitor qmp.Executor, config childConfig) (*checkpoint.ActivityLogConfig, error) {
+	l := ledger.Open(ledger.Options{
+		Dir: dir, ActivityLogFileName: "activity", Guest: guestName,
+		ImagePath: func(string) string { return config.Image }, Log: slog.New(slog.DiscardHandler),
+	})
+	return &checkpoint.ActivityLogConfig{
+		Ledger: l,
+		WriteTracker: &vm.DiskWriteTracker{Monitor: monitor, Disks: []vm.BlockDevice{{Monitor: monitor, Name: diskName}},
+			ActivityLogSocket: filepath.Join(dir, "log"), NBDSocket: config.Export},
+		ConnectToGuard:    func(context.Context) (io.Closer, error) { return io.NopCloser(nil), nil }, // a storage daemon has no guard
+		MaxHotExtentBytes: vm.Protection{}.ActivityLogHotSetBytes,
+	}, l.RecordQEMUStart()
+}
+
+// storageDaemon is the checkpoint.Machine of a qemu-storage-daemon, which has no vCPUs to pause.
+type storageDaemon struct{ checkpoint.Machine }
+
+func (storageDaemon) QueryStatus(context.Context) (string, error) { return "running", nil }
+
+func (storageDaemon) WithRunStateLock(ctx context.Context, f func(context.Context) error) error {
+	return f(ctx)
 }

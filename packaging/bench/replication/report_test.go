@@ -1,4 +1,4 @@
-package main
+package replication
 
 import (
 	"math"
@@ -10,15 +10,18 @@ import (
 
 // testSamples returns three rounds of samples in which vmctl's writes take vmctlSlowdown times as
 // long as unreplicated writes.
-func testSamples(vmctlSlowdown float64) (list []writeSample) {
+func testSamples(vmctlSlowdown float64) (list []sample) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+	slowdowns := map[string]float64{
+		armNone: 1, armLocalMirror: 2, armQEMUMirror: 4, armProxied: 5, armVmctl: vmctlSlowdown, armRestart: 3, armResume: vmctlSlowdown,
+		armReleaseRestart: 2.5, armReleaseResume: 3, armOtherBuild: 6, armWithoutLog: 2, armWithLog: 2.1,
+	}
 	for round, slow := range []float64{1, 3, 2} { // the machine's speed varies by round
 		for _, p := range parts {
 			for _, arm := range p.arms {
 				for _, l := range p.loads {
-					us := slow * 100 * map[string]float64{armNone: 1, armLocalMirror: 2, armQEMUMirror: 4, armProxied: 5, armVmctl: vmctlSlowdown, armRestart: 3, armResume: vmctlSlowdown,
-						armReleaseRestart: 2.5, armReleaseResume: 3, armOtherBuild: 6, armWithoutLog: 2, armWithLog: 2.1}[arm]
-					list = append(list, writeSample{Run: "r", Round: round, Time: at, Part: p.name, Arm: arm, Load: l.name,
+					us := slow * 100 * slowdowns[arm]
+					list = append(list, sample{Run: "r", Round: round, Time: at, Part: p.name, Arm: arm, Load: l.name,
 						result: result{Ops: 1000, Seconds: us / 1000, Median: us, P99: 2 * us, CPU: map[string]float64{partBlocks: 3 * us}[p.name]}})
 				}
 			}

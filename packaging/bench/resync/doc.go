@@ -1,3 +1,3 @@
-// Command resync measures how long a guest is unprotected after each event that interrupts
-// replication, and how much the hosts read and send, for the latest release and the current version.
-package main
+// Package resync measures how long a guest is unprotected after each event that interrupts
+// replication, and how much the hosts read and send, for release 0.2.0 and the current version.
+package resync

@@ -1,3 +1,3 @@
-// Command snapshots measures the cost of taking and restoring a snapshot of a running guest. It
+// Package snapshots measures the cost of taking and restoring a snapshot of a running guest. It
 // alternates between vmctl, QEMU's savevm and libvirt.
-package main
+package snapshots

@@ -1,26 +1,25 @@
-package main
+package snapshots
 
 import (
 	"fmt"
-	"strings"
 	"time"
 
-	"vmctl/packaging/bench/samples"
+	"vmctl/packaging/bench/testbed"
 )
 
-// snapshotSample is the measurement of one snapshot and its restore. Times are in milliseconds.
-type snapshotSample struct {
-	Time    time.Time `json:"time"`
-	Way     string    `json:"way"`
-	Memory  int       `json:"memory"`  // guest RAM, MiB
-	Total   float64   `json:"total"`   // duration of the snapshot command
-	Pause   float64   `json:"pause"`   // guest downtime
-	Bytes   int64     `json:"bytes"`   // disk space added
-	Word    float64   `json:"word"`    // from the restore command to the first datagram; 0 if not restored
-	Restore float64   `json:"restore"` // from the restore command to the first HTTP response
+// sample is the measurement of one snapshot and its restore. Times are in milliseconds.
+type sample struct {
+	Time          time.Time `json:"time"`
+	Way           string    `json:"way"`
+	Memory        int       `json:"memory"`  // guest RAM, MiB
+	Total         float64   `json:"total"`   // duration of the snapshot command
+	Pause         float64   `json:"pause"`   // guest downtime
+	Bytes         int64     `json:"bytes"`   // disk space added
+	FirstDatagram float64   `json:"word"`    // from the restore command to the first datagram; 0 if not restored
+	Restore       float64   `json:"restore"` // from the restore command to the first HTTP response
 }
 
-// Snapshot methods, as stored in Sample.Way.
+// Snapshot methods, as stored in sample.Way.
 const (
 	byVmctl            = "vmctl"
 	byVmctlIncremental = "vmctl, 5 % changed since"
@@ -29,62 +28,48 @@ const (
 	bySave             = "virsh save and restore"
 )
 
-const head = `# Snapshots
-
-A running guest is saved with its memory, half of which holds data, and then restored. Rounds alternate between ` + "`vmctl snapshot`" + `, QEMU itself and libvirt.
-"virsh save" does not save disks, and the guest stays stopped until it is restored.
+var head = testbed.Intro("Snapshots", "bench-snapshot",
+	`A running Linux guest with one vCPU is saved with its memory, half of which holds data, and then restored. Rounds alternate between
+`+"`vmctl snapshot`"+`, QEMU itself and libvirt. "virsh save" does not save disks, and the guest stays stopped until it is restored.
 "5 % changed" means that the guest has rewritten 5 % of its memory in scattered runs of 256 KiB, as programs and the page cache do. Scattered
 single pages would add more data, because each one stores the surrounding 64 KiB.
-Everything runs on one machine with two CPUs, with Linux guests (TCG, one vCPU). Command: ` + "`make bench-snapshot`" + `.
-Times are in milliseconds. Values are medians unless marked as max.
+Times are in milliseconds. Values are medians unless marked as max.`) + "\n## Taking a snapshot\n" +
+	testbed.Header("memory | method | runs | pause | pause, max | pause relative to savevm",
+		"total | total, max | total relative to a first snapshot | space added, MB")
 
-## Taking a snapshot
-
-| memory | method | runs | pause | pause, max | pause relative to savevm | total | total, max | total relative to a first snapshot | space added, MB |
-|---|---|---|---|---|---|---|---|---|---|
-`
-
-const restoreHead = `
+var restoreHead = `
 ## Restoring a snapshot
 
 The guest sends 100 datagrams per second. Times run from the restore command to the first datagram, and to the response to an HTTP request
 sent after that.
+` + testbed.Header("memory | method | runs | first datagram | first datagram, max | relative to loadvm",
+	"HTTP response | HTTP response, max | relative to loadvm")
 
-| memory | method | runs | first datagram | first datagram, max | relative to loadvm | HTTP response | HTTP response, max | relative to loadvm |
-|---|---|---|---|---|---|---|---|---|
-`
-
-// report renders the samples as a Markdown page.
-func report(all []snapshotSample) string {
-	var page, restores strings.Builder
-	page.WriteString(head)
+func report(all testbed.List[sample]) string {
+	page, restores := head, restoreHead
 	for _, memory := range memorySizes {
-		pick := func(method string, value func(snapshotSample) float64) []float64 {
-			return samples.SelectValues(all, func(s snapshotSample) bool { return s.Memory == memory && s.Way == method }, value)
+		of := func(method string) testbed.List[sample] {
+			return all.Where(func(s sample) bool { return s.Memory == memory && s.Way == method })
 		}
-		pause, total, restore := func(s snapshotSample) float64 { return s.Pause }, func(s snapshotSample) float64 { return s.Total }, func(s snapshotSample) float64 { return s.Restore }
 		for _, method := range []string{byVmctl, byVmctlIncremental, bySavevm, byVirsh, bySave} {
-			n := len(pick(method, total))
-			if n == 0 {
+			l := of(method)
+			if len(l) == 0 {
 				continue
 			}
-			cells := func(value func(snapshotSample) float64) string {
-				list := pick(method, value)
-				return fmt.Sprintf("%.0f | %.0f", samples.Median(list), samples.Quantile(list, 1))
+			compared := func(value func(sample) float64) string {
+				return fmt.Sprintf("%.0f | %.0f | %.2f", l.Median(value), l.Max(value), l.Median(value)/of(bySavevm).Median(value))
 			}
-			ratio := func(value func(snapshotSample) float64, other string) string {
-				return fmt.Sprintf("%.2f", samples.Median(pick(method, value))/samples.Median(pick(other, value)))
-			}
-			row, first := fmt.Sprintf("| %d MiB | %s | %d |", memory, method, n), "-"
+			total := func(s sample) float64 { return s.Total }
+			row, ofFirst := fmt.Sprintf("| %d MiB | %s | %d |", memory, method, len(l)), "-"
 			if method == byVmctlIncremental {
-				first = ratio(total, byVmctl)
+				ofFirst = fmt.Sprintf("%.2f", l.Median(total)/of(byVmctl).Median(total))
 			} else {
-				firstDatagram := func(s snapshotSample) float64 { return s.Word }
-				fmt.Fprintf(&restores, "%s %s | %s | %s | %s |\n", row, cells(firstDatagram), ratio(firstDatagram, bySavevm), cells(restore), ratio(restore, bySavevm))
+				restores += fmt.Sprintf("%s %s | %s |\n", row,
+					compared(func(s sample) float64 { return s.FirstDatagram }), compared(func(s sample) float64 { return s.Restore }))
 			}
-			fmt.Fprintf(&page, "%s %s | %s | %s | %s | %.1f |\n", row, cells(pause), ratio(pause, bySavevm), cells(total), first,
-				samples.Median(pick(method, func(s snapshotSample) float64 { return float64(s.Bytes) / 1e6 })))
+			page += fmt.Sprintf("%s %s | %.0f | %.0f | %s | %.1f |\n", row, compared(func(s sample) float64 { return s.Pause }),
+				l.Median(total), l.Max(total), ofFirst, l.Median(func(s sample) float64 { return float64(s.Bytes) / 1e6 }))
 		}
 	}
-	return page.String() + restoreHead + restores.String()
+	return page + restores
 }

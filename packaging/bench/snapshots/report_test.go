@@ -1,4 +1,4 @@
-package main
+package snapshots
 
 import (
 	"testing"
@@ -7,12 +7,13 @@ import (
 )
 
 func TestReport(t *testing.T) {
-	var all []snapshotSample
+	var all []sample
 	for _, slow := range []float64{1, 3, 2} {
 		for _, memory := range memorySizes {
-			all = append(all, snapshotSample{Way: byVmctl, Memory: memory, Total: 800 * slow, Pause: 20 * slow, Bytes: 60e6, Word: 150 * slow, Restore: 200 * slow},
-				snapshotSample{Way: byVmctlIncremental, Memory: memory, Total: 100 * slow, Pause: 20 * slow, Bytes: 3e6},
-				snapshotSample{Way: bySavevm, Memory: memory, Total: 1000 * slow, Pause: 900 * slow, Bytes: 130e6, Word: 600 * slow, Restore: 700 * slow})
+			all = append(all,
+				sample{Way: byVmctl, Memory: memory, Total: 800 * slow, Pause: 20 * slow, Bytes: 60e6, FirstDatagram: 150 * slow, Restore: 200 * slow},
+				sample{Way: byVmctlIncremental, Memory: memory, Total: 100 * slow, Pause: 20 * slow, Bytes: 3e6},
+				sample{Way: bySavevm, Memory: memory, Total: 1000 * slow, Pause: 900 * slow, Bytes: 130e6, FirstDatagram: 600 * slow, Restore: 700 * slow})
 		}
 	}
 	golden.Compare(t, "report.golden", report(all))

@@ -1,5 +1,4 @@
-// Command takeover measures the part of a failover that follows lease expiry: the time until the
+// Package takeover measures the part of a failover that follows lease expiry: the time until the
 // guest sends its first datagram from the other host. It alternates between a pre-started standby
-// QEMU and a QEMU started on demand, and writes docs/benchmarks/takeover.md. Run it with `make
-// bench-takeover`.
-package main
+// QEMU and a QEMU started on demand.
+package takeover

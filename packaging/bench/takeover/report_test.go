@@ -1,4 +1,4 @@
-package main
+package takeover
 
 import (
 	"testing"
@@ -7,10 +7,10 @@ import (
 )
 
 func TestReport(t *testing.T) {
-	var all []takeoverSample
+	var all []sample
 	for i, slow := range []float64{1, 3, 2} {
-		all = append(all, takeoverSample{Round: i, Standby: true, Lease: 2400 * slow, Running: 10 * slow, Output: 15 * slow},
-			takeoverSample{Round: i, Lease: 2300 * slow, Running: 100 * slow, Output: 160 * slow})
+		all = append(all, sample{Round: i, Standby: true, Lease: 2400 * slow, Running: 10 * slow, Output: 15 * slow},
+			sample{Round: i, Lease: 2300 * slow, Running: 100 * slow, Output: 160 * slow})
 	}
 	golden.Compare(t, "report.golden", report(all))
 }
