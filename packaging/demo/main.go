@@ -87,7 +87,8 @@ func pairScenario(ctx context.Context, l *lab.Lab, files lab.GuestBootFiles) err
 	if v, err = l.A.WaitForGuestState(ctx, time.Minute, lab.ReplicaSyncedSince(time.Now())); err != nil {
 		return err
 	}
-	logStep("b has replicated the guest's memory, devices and disk: checkpoint %d, guest paused for %.1f ms, %d kB", v.Checkpoint.Sequence, v.Checkpoint.PauseMS, v.Checkpoint.Bytes/1000)
+	logStep("b has replicated the guest's memory, devices and disk: checkpoint %d, guest paused for %.1f ms, %d kB",
+		v.Checkpoint.Sequence, v.Checkpoint.PauseMS, v.Checkpoint.Bytes/1000)
 	for range 3 {
 		time.Sleep(time.Second)
 		proof, err := l.QueryGuestStatus(ctx)
@@ -137,9 +138,11 @@ func failover(ctx context.Context, l *lab.Lab, recorder *lab.SplitBrainDetector,
 		return fmt.Errorf("the guest resumed at counter %d, but checkpoint %d has counter %d", runPeriod.FirstStep, v.Checkpoint.Sequence, minCounter)
 	}
 	lost := int64(before.Counter) - int64(runPeriod.FirstStep) + 1
-	logStep("b RESUMED the guest: first packet %.2f s after the power cut, first HTTP response after %.2f s (goal 3 s)", runPeriod.FirstSeen.Sub(cut).Seconds(), answered.Seconds())
+	logStep("b RESUMED the guest: first packet %.2f s after the power cut, first HTTP response after %.2f s (goal 3 s)",
+		runPeriod.FirstSeen.Sub(cut).Seconds(), answered.Seconds())
 	logStep("   same token %s, counter continues at %d, hash chain intact", proof.Token, proof.Counter)
-	logStep("   work lost: %d steps, %.2f s (one checkpoint interval is %.1f s)", max(lost, 0), float64(max(lost, 0))/lab.BenchmarkWorkloadRate, v.Protection.IntervalSeconds)
+	logStep("   work lost: %d steps, %.2f s (one checkpoint interval is %.1f s)",
+		max(lost, 0), float64(max(lost, 0))/lab.BenchmarkWorkloadRate, v.Protection.IntervalSeconds)
 	return nil
 }
 
@@ -179,5 +182,80 @@ func finish(ctx context.Context, l *lab.Lab, v api.VM) error {
 	}
 	logStep("the guest's disk is clean and its records form an intact hash chain: %s", report)
 	fmt.Println("\nThe guest survived the power cut and lost only the work since its last checkpoint.")
+	return nil
+}
+
+// clusterScenario cuts the power of the guest's host twice, without bringing a host back.
+func clusterScenario(ctx context.Context, l *lab.Lab, files lab.GuestBootFiles) error {
+	logStep("forming a cluster of nodes a, b, c and d, each in its own network namespace")
+	if err := l.FormGrownCluster(ctx); err != nil {
+		return err
+	}
+	logStep("shortening the wait for a lost host: vmctl cluster set --reprotect-after 5s")
+	if _, err := l.A.RunVmctl(ctx, "cluster", "set", "--reprotect-after", "5s"); err != nil {
+		return err
+	}
+	logStep("starting the guest on a: vmctl vm create %s --protection resume --start ...", lab.GuestName)
+	v, err := l.A.CreateGuest(ctx, files, "--protection", "resume")
+	if err != nil {
+		return err
+	}
+	detector, err := l.StartSplitBrainDetector(ctx, v.UUID)
+	if err != nil {
+		return err
+	}
+	first, err := l.WaitForGuestResponse(ctx, time.Minute)
+	if err != nil {
+		return fmt.Errorf("the guest never answered: %w", err)
+	}
+	if _, err := l.A.WaitForGuestState(ctx, time.Minute, lab.ReplicaSyncedSince(time.Now())); err != nil {
+		return err
+	}
+	for range 2 {
+		if err := loseOwner(ctx, l, detector, first.Token); err != nil {
+			return err
+		}
+	}
+	if overlaps := detector.Stop(); len(overlaps) > 0 {
+		return fmt.Errorf("split brain: two hosts ran the guest: %v", overlaps)
+	}
+	fmt.Println("\nThe guest survived the loss of two hosts without a reboot, and never ran twice.")
+	return nil
+}
+
+// loseOwner waits until the guest is protected, and cuts the power of its host.
+func loseOwner(ctx context.Context, l *lab.Lab, detector *lab.SplitBrainDetector, bootID string) error {
+	guests, err := l.WaitUntilProtected(ctx, 1, time.Minute)
+	if err != nil {
+		return err
+	}
+	v, err := l.Node(guests[lab.GuestName].Owner).WaitForGuestState(ctx, time.Minute, func(v api.VM) error {
+		if v.Covered() != v.Protection.Level {
+			return fmt.Errorf("the guest has only protection %s", v.Covered())
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	logStep("the guest is protected: it runs on %s, its replica is on %s, and %s has the third vote", v.Owner, v.Replica.Node, v.Replica.ThirdVote)
+	out, err := l.Node(v.Owner).RunVmctl(ctx, "status")
+	if err != nil {
+		return err
+	}
+	fmt.Printf("\n$ vmctl status\n%s\n", out)
+	cut := time.Now()
+	if err := l.Node(v.Owner).PowerCut(ctx); err != nil {
+		return err
+	}
+	logStep("POWER CUT on %s", v.Owner)
+	period, err := detector.WaitForGuestRunningOn(ctx, v.Replica.Node, cut, 30*time.Second)
+	if err != nil {
+		return err
+	}
+	if period.BootID != bootID {
+		return fmt.Errorf("the guest has rebooted on %s", period.Node)
+	}
+	logStep("%s RESUMED the guest: first packet %.2f s after the power cut, counter %d", period.Node, period.FirstSeen.Sub(cut).Seconds(), period.FirstStep)
 	return nil
 }

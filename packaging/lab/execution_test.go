@@ -27,7 +27,8 @@ func startSpinningQEMU(t *testing.T, dir, name string, extraArgs ...string) *wat
 	if err := os.WriteFile(image, firmware, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	qemu := exec.Command("qemu-system-x86_64", append([]string{"-name", name + ",debug-threads=on", "-nodefaults", "-no-user-config", "-display", "none", "-vga", "none",
+	qemu := exec.Command("qemu-system-x86_64", append([]string{"-name", name + ",debug-threads=on",
+		"-nodefaults", "-no-user-config", "-display", "none", "-vga", "none",
 		"-machine", "pc-q35-7.2", "-accel", "tcg", "-smp", "2", "-m", "32M", "-bios", image, "-qmp", "unix:" + socket + ",server=on,wait=off",
 		"-msg", "timestamp=on", "-trace", "vm_state_notify", "-D", socket + ".runs"}, extraArgs...)...)
 	qemu.Stderr = os.Stderr
@@ -223,6 +224,90 @@ func TestRecorderAssumesExecutionWithoutTrace(t *testing.T) {
 		l := busyQEMU{watchedHost: &watchedHost{tracePath: func(int) string { return path }}}
 		if why, ran := l.hasExecuted(now); ran != test.ran {
 			t.Errorf("%s: %t, %s", name, ran, why)
+		}
+	}
+}
+
+// TestExitTimeIsNotExecution checks that the CPU time of a QEMU killed after SIGSTOP is attributed
+// to its exit. A QEMU that was running or had received SIGCONT when it was killed counts as
+// executing the guest.
+func TestExitTimeIsNotExecution(t *testing.T) {
+	for name, test := range map[string]struct {
+		before []syscall.Signal
+		want   bool
+	}{
+		"stood still": {[]syscall.Signal{syscall.SIGSTOP}, true},
+		"ran":         {nil, false},
+		"ran again":   {[]syscall.Signal{syscall.SIGSTOP, syscall.SIGCONT}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := startSpinningQEMU(t, t.TempDir(), "a", "-S")
+			w.execute(t, "cont", nil, "running")
+			pid := w.qemuPID(t.Context())
+			for _, s := range test.before {
+				signalAndWait(t, w, pid, s)
+			}
+			before := w.sampleVCPUs(pid)
+			if before.state == vcpuExiting || (before.state == vcpuStopped) != test.want {
+				t.Fatalf("the vCPU state is %d before the kill", before.state)
+			}
+			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
+				t.Fatal(err)
+			}
+			for range 3 { // the first sample may still find the process, the last does not
+				now := w.sampleVCPUs(pid)
+				if now.state != vcpuExiting || now.onlyExitedSince(before) != test.want {
+					t.Fatalf("after the kill: %+v, only exited: %t", now, now.onlyExitedSince(before))
+				}
+				t.Logf("exiting has used %v of CPU time so far", time.Duration(now.ns-before.ns))
+				if before.state == vcpuRunning {
+					break // later samples would already start from the exiting state
+				}
+				before = now
+				time.Sleep(sampleInterval)
+			}
+		})
+	}
+}
+
+// signalAndWait sends a signal and waits until the vCPU threads have changed state.
+func signalAndWait(t *testing.T, w *watchedHost, pid int, s syscall.Signal) {
+	t.Helper()
+	if err := syscall.Kill(pid, s); err != nil {
+		t.Fatal(err)
+	}
+	want := map[syscall.Signal]vcpuState{syscall.SIGSTOP: vcpuStopped, syscall.SIGCONT: vcpuRunning}[s]
+	for end := time.Now().Add(10 * time.Second); w.sampleVCPUs(pid).state != want; time.Sleep(time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("%v has no effect", s)
+		}
+	}
+}
+
+func TestParseVCPUState(t *testing.T) {
+	stat := func(state, flags, pending string) []byte {
+		rest := "1 7 7 0 -1 " + flags + strings.Repeat(" 0", 21) + " " + pending + strings.Repeat(" 0", 21)
+		fields := append([]string{"7", "(CPU 0/TCG) x)", state}, strings.Fields(rest)...)
+		return []byte(strings.Join(fields, " "))
+	}
+	for name, test := range map[string]struct {
+		stat []byte
+		err  error
+		want vcpuState
+	}{
+		"runs":        {stat("R", "4194368", "0"), nil, vcpuRunning},
+		"sleeps":      {stat("S", "4194368", "0"), nil, vcpuRunning},
+		"stopped":     {stat("T", "4194368", "0"), nil, vcpuStopped},
+		"to continue": {stat("T", "4194368", "131072"), nil, vcpuStopped},
+		"kill comes":  {stat("R", "4194368", "256"), nil, vcpuExiting},
+		"exits":       {stat("R", "4194372", "0"), nil, vcpuExiting},
+		"is dead":     {stat("Z", "4194372", "0"), nil, vcpuExiting},
+		"gone":        {nil, os.ErrNotExist, vcpuExiting},
+		"cut short":   {[]byte("7 (x) T 1"), nil, vcpuRunning},
+		"nothing":     {nil, nil, vcpuRunning},
+	} {
+		if got := parseVCPUState(test.stat, test.err); got != test.want {
+			t.Errorf("%s: %d, want %d", name, got, test.want)
 		}
 	}
 }

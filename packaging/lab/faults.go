@@ -1,7 +1,11 @@
 package lab
 
 import (
+	"bytes"
 	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -10,86 +14,10 @@ import (
 	"strings"
 	"syscall"
 
-	"golang.org/x/sys/unix"
+	"github.com/vmihailenco/msgpack/v5"
+
+	"vmctl/packaging/lab/drive"
 )
-
-// setLink sets the host's switch port "up" or "down".
-func (h *Host) setLink(ctx context.Context, state string) error {
-	return runScript(ctx, []string{"ip -n " + h.lab.switchNS() + " link set p" + h.Name + " " + state})
-}
-
-// UnplugNetwork disconnects the host from the test network, as if its cable were pulled.
-func (h *Host) UnplugNetwork(ctx context.Context) error { return h.setLink(ctx, "down") }
-
-// PlugNetwork reconnects the host to the test network.
-func (h *Host) PlugNetwork(ctx context.Context) error { return h.setLink(ctx, "up") }
-
-// dropFrom drops all packets that arrive from another host.
-func (h *Host) dropFrom(ctx context.Context, from *Host) error {
-	h.commandMu.RLock()
-	defer h.commandMu.RUnlock()
-	return h.runInNamespace(ctx, "nft", "add table inet lab; add chain inet lab in { type filter hook input priority 0; }; add rule inet lab in ip saddr "+from.Addr+" drop")
-}
-
-// DropPacketsFrom drops all packets that arrive from another host, in that direction only, until
-// Lab.HealFaults is called.
-func (h *Host) DropPacketsFrom(ctx context.Context, from *Host) error { return h.dropFrom(ctx, from) }
-
-// LimitBandwidth limits the host's link to the given bits per second in each direction.
-func (h *Host) LimitBandwidth(ctx context.Context, bitsPerSecond int) error {
-	h.commandMu.RLock()
-	defer h.commandMu.RUnlock()
-	// The burst size covers at least one millisecond of traffic. A smaller token bucket does not
-	// reach its rate. It also makes the kernel split TCP segments into small packets, which costs
-	// CPU time that hosts and guests need.
-	shape := fmt.Sprintf(" root tbf rate %dbit burst %d latency 500ms", bitsPerSecond, max(32<<10, bitsPerSecond/8/1000))
-	return runScript(ctx, []string{
-		"tc -n " + h.lab.switchNS() + " qdisc replace dev p" + h.Name + shape,
-		"tc -n " + h.ns + " qdisc replace dev eth0" + shape,
-	})
-}
-
-// RemoveBandwidthLimit undoes LimitBandwidth.
-func (h *Host) RemoveBandwidthLimit(ctx context.Context) error {
-	h.commandMu.RLock()
-	defer h.commandMu.RUnlock()
-	for ns, dev := range map[string]string{h.lab.switchNS(): "p" + h.Name, h.ns: "eth0"} {
-		out, err := exec.CommandContext(ctx, "tc", "-n", ns, "qdisc", "show", "dev", dev).Output()
-		if err != nil {
-			return fmt.Errorf("look at %s of host %s: %w", dev, h.Name, err)
-		}
-		if !strings.Contains(string(out), "tbf") {
-			continue
-		}
-		if err := runScript(ctx, []string{"tc -n " + ns + " qdisc del dev " + dev + " root"}); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// StateDir returns the host's state directory, which survives a power cut.
-func (h *Host) StateDir() string {
-	if h.Name == "w" {
-		return h.dir
-	}
-	return filepath.Join(h.dir, "s")
-}
-
-// Process is a process running on a host.
-type Process struct {
-	PID  int
-	Args []string
-}
-
-// IsKind reports whether the process is of the given kind: "qemu", or a vmctl subcommand such as
-// "node", "witness" or "guard".
-func (p Process) IsKind(kind string) bool {
-	if kind == "qemu" {
-		return strings.Contains(filepath.Base(p.Args[0]), "qemu-system")
-	}
-	return len(p.Args) > 1 && p.Args[1] == kind
-}
 
 // SignalProcess sends s to a single process. It refuses PIDs 0 and 1, which result from failed
 // lookups: QEMUPID returns 0 if there is no QEMU, and ParentPID returns 1 if a QEMU's guard has
@@ -104,92 +32,130 @@ func SignalProcess(pid int, s syscall.Signal) error {
 	return nil
 }
 
-// IsStoppedBySignal reports whether every thread of a process is stopped by a signal.
-func IsStoppedBySignal(pid int) bool {
-	tasks, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
-	if err != nil || len(tasks) == 0 {
-		return false
+// PowerCutAtOnce cuts the power of one or more hosts without a sound. Host.PowerCut may let the kernel
+// close a host's connections first, and a peer that is told so has time to sync.
+func PowerCutAtOnce(ctx context.Context, hosts ...*Host) error {
+	failed := stopProcesses(hosts)
+	for _, h := range hosts {
+		failed = errors.Join(failed, h.eachDrive((*drive.Drive).PowerCut))
 	}
-	for _, path := range tasks {
-		data, err := os.ReadFile(path)
-		text := string(data)
-		if err != nil || !strings.HasPrefix(text[strings.LastIndexByte(text, ')')+1:], " T") {
-			return false
-		}
+	for _, h := range hosts {
+		failed = errors.Join(failed, h.setLink(ctx, "down"), h.setDirectLink(ctx, "down"), h.PowerCut(ctx))
 	}
-	return true
+	return failed
 }
 
-// Processes returns all processes running on the host.
-func (h *Host) Processes(context.Context) (list []Process, err error) {
-	pids, err := h.pids(nil)
-	for _, pid := range pids {
-		line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		if err == nil && len(line) > 0 { // skip processes that have exited or are zombies
-			list = append(list, Process{PID: pid, Args: strings.Split(strings.TrimRight(string(line), "\x00"), "\x00")})
+// stopProcesses finds the processes of all hosts before it stops the first.
+func stopProcesses(hosts []*Host) error {
+	var all []int
+	for _, h := range hosts {
+		h.commandMu.Lock()
+		defer h.commandMu.Unlock()
+		pids, err := h.pids(nil)
+		if err != nil {
+			return err
 		}
+		all = append(all, pids...)
 	}
-	return list, err
+	for _, pid := range all {
+		_ = syscall.Kill(pid, syscall.SIGSTOP) // it may have exited
+	}
+	return nil
 }
 
-// pids returns the processes in the host's network namespace. foreign is an optional cache of PIDs
-// in other namespaces, which pids skips and extends. pids reads /proc instead of running `ip netns
-// pids`, because the SplitBrainDetector calls it very often.
-func (h *Host) pids(foreign map[int]bool) ([]int, error) {
-	var own, other unix.Stat_t
-	if err := unix.Stat(filepath.Join("/run/netns", h.ns), &own); err != nil {
-		return nil, fmt.Errorf("network of host %s: %w", h.Name, err)
-	}
-	proc, err := os.Open("/proc")
+// CorruptCheckpoint overwrites the device state of the latest checkpoint on this host so that no
+// QEMU can load it, and returns the checkpoint's sequence number. All checksums stay valid, as if
+// QEMU had saved garbage. The host's agent must not be running.
+func (h *Host) CorruptCheckpoint(guestUUID string) (sequence uint64, err error) {
+	const magic = "vmctl replica 1\n"
+	path := filepath.Join(h.StateDir(), "guests", guestUUID, "replica", "checkpoint")
+	data, err := os.ReadFile(path)
 	if err != nil {
-		return nil, err
+		return 0, err
 	}
-	defer proc.Close()
-	names, err := proc.Readdirnames(-1)
+	const head = len(magic) + 4 + sha256.Size
+	if len(data) < head || string(data[:len(magic)]) != magic {
+		return 0, fmt.Errorf("%s is no record of a replica", path)
+	}
+	var record map[string]any
+	if err := msgpack.Unmarshal(data[head:], &record); err != nil {
+		return 0, err
+	}
+	commit, _ := record["commit"].(map[string]any)
+	begin, _ := commit["begin"].(map[string]any)
+	end, _ := commit["end"].(map[string]any)
+	blob, _ := commit["blob"].([]byte)
+	if len(blob) == 0 || end == nil || record["before"] == nil {
+		return 0, errors.New("there are no two checkpoints in the record")
+	}
+	sequence, err = toUint64(begin["sequence"])
 	if err != nil {
-		return nil, fmt.Errorf("processes of host %s: %w", h.Name, err)
+		return 0, err
 	}
-	var pids []int
-	for _, name := range names {
-		pid, err := strconv.Atoi(name)
-		if err != nil || foreign[pid] || unix.Stat("/proc/"+name+"/ns/net", &other) != nil {
-			continue
-		}
-		if other.Ino == own.Ino && other.Dev == own.Dev {
-			pids = append(pids, pid)
-		} else if foreign != nil {
-			foreign[pid] = true
-		}
+	// Overwrite nearly everything, because QEMU still loads a state in which only device memory is damaged.
+	copy(blob[64:], bytes.Repeat([]byte{0xee}, len(blob)))
+	sum := sha256.Sum256(blob)
+	end["blob_sum"] = sum[:]
+	body, err := msgpack.Marshal(record)
+	if err != nil {
+		return 0, err
 	}
-	return pids, nil
+	bodySum := sha256.Sum256(body)
+	out := binary.BigEndian.AppendUint32([]byte(magic), uint32(len(body)))
+	return sequence, os.WriteFile(path, append(append(out, bodySum[:]...), body...), 0o600)
 }
 
-// TapDevices returns the names of the host's tap devices.
-func (h *Host) TapDevices(ctx context.Context) ([]string, error) {
-	out, err := exec.CommandContext(ctx, "ip", "-n", h.ns, "-br", "link", "show", "type", "tun").Output()
-	if err != nil {
-		return nil, fmt.Errorf("tap devices of host %s: %w", h.Name, err)
-	}
-	var taps []string
-	for line := range strings.Lines(string(out)) {
-		taps = append(taps, strings.Fields(line)[0])
-	}
-	return taps, nil
+func toUint64(v any) (n uint64, err error) {
+	_, err = fmt.Sscan(fmt.Sprint(v), &n)
+	return n, err
 }
 
-// Hosts returns the nodes and then the witness, w.
-func (l *Lab) Hosts() []*Host { return l.hosts() }
+// switchableQEMUScript wraps QEMU and moves the RNG device to another PCI address while a flag file
+// exists. Such a QEMU starts, waits as a standby and boots, but cannot load device state saved by
+// the default QEMU.
+const switchableQEMUScript = `if [ -e "$0.another" ]; then
+  for arg; do set -- "$@" "${arg/bus=pcie.0,addr=0x3,rng=rng0/bus=pcie.0,addr=0x6,rng=rng0}"; shift; done
+fi
+exec QEMU "$@"
+`
 
-// GuestRAMDir returns the directory that holds the RAM files of the host's guests.
-func (h *Host) GuestRAMDir() string { return h.ram }
+// InstallIncompatibleQEMUWrapper installs a QEMU wrapper that SetIncompatibleQEMU can make unable to
+// load the other host's device state.
+func (h *Host) InstallIncompatibleQEMUWrapper() error {
+	return h.InstallScript(filepath.Base(h.DefaultQEMUPath()), strings.Replace(switchableQEMUScript, "QEMU", h.DefaultQEMUPath(), 1))
+}
 
-// HasAgentExited reports whether the host's agent has exited. On the witness host, it reports on
-// the witness process.
-func (h *Host) HasAgentExited() bool {
-	select {
-	case <-h.exited:
-		return true
-	default:
-		return false
+// SetIncompatibleQEMU sets whether the host's QEMU is unable to load the other host's device state.
+// It requires InstallIncompatibleQEMUWrapper, and takes effect when the next QEMU starts.
+func (h *Host) SetIncompatibleQEMU(incompatible bool) error {
+	flagFile := filepath.Join(h.binDir(), filepath.Base(h.DefaultQEMUPath())) + ".another"
+	if incompatible {
+		return os.WriteFile(flagFile, nil, 0o600)
 	}
+	return os.Remove(flagFile)
+}
+
+// FakeHostLoad makes a host's agent see idle CPUs and 4 GiB of memory, of which the given fraction is
+// in use, until the agent exits. Without it, both hosts see the load of the real machine.
+func FakeHostLoad(ctx context.Context, h *Host, usedMemoryFraction float64) error {
+	const kilobytes = 4 << 20
+	pid := strconv.Itoa(h.AgentProcess().Pid)
+	own, _ := os.Readlink("/proc/self/ns/mnt")
+	if agents, err := os.Readlink("/proc/" + pid + "/ns/mnt"); err != nil || agents == own {
+		return fmt.Errorf("feign the load of %s: its agent has no mounts of its own (%v)", h.Name, err)
+	}
+	free := int(kilobytes * (1 - usedMemoryFraction))
+	for name, text := range map[string]string{
+		"stat":    "cpu  0 0 0 0 0 0 0 0 0 0\ncpu0 0\ncpu1 0\n",
+		"meminfo": fmt.Sprintf("MemTotal: %d kB\nMemFree: %d kB\nMemAvailable: %[2]d kB\n", kilobytes, free),
+	} {
+		file := h.dir + "." + name
+		if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
+			return err
+		}
+		if out, err := exec.CommandContext(ctx, "nsenter", "-t", pid, "-m", "mount", "--bind", file, "/proc/"+name).CombinedOutput(); err != nil {
+			return fmt.Errorf("feign the load of %s: %w: %s", h.Name, err, out)
+		}
+	}
+	return nil
 }

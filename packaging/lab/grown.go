@@ -94,7 +94,8 @@ func (l *Lab) LiveNodes() []*Host {
 // CreateFirmwareGuest creates a guest without an operating system on this host. It idles in its firmware,
 // so two cores can run dozens of them.
 func (h *Host) CreateFirmwareGuest(ctx context.Context, name string, createFlags ...string) (v api.VM, err error) {
-	out, err := h.RunVmctl(ctx, append([]string{"--output", "json", "--node", h.Name, "vm", "create", name, "--memory", "32M", "--disk", "size=16M"}, createFlags...)...)
+	args := []string{"--output", "json", "--node", h.Name, "vm", "create", name, "--memory", "32M", "--disk", "size=16M"}
+	out, err := h.RunVmctl(ctx, append(args, createFlags...)...)
 	if err != nil {
 		return v, err
 	}

@@ -14,6 +14,8 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/packaging/testguest"
+	"vmctl/vm"
+	"vmctl/vm/guard"
 	"vmctl/vm/host"
 )
 
@@ -72,7 +74,9 @@ func (h *Host) create(ctx context.Context, name, memory string, files GuestBootF
 	args := append([]string{"--output", "json", "vm", "create", name, "--disk", "image=" + files.Disk, "--start"}, flags...)
 	// Use the baseline CPU model. The default model has wider vector registers, and emulating them
 	// slows these busy guests by a quarter.
-	for _, defaultFlag := range [][]string{{"--memory", memory}, {"--cpu", host.BaselineCPU}, {"--kernel", files.Kernel}, {"--initrd", files.Initrd}, {"--append", cmdline}} {
+	for _, defaultFlag := range [][]string{
+		{"--memory", memory}, {"--cpu", host.BaselineCPU}, {"--kernel", files.Kernel}, {"--initrd", files.Initrd}, {"--append", cmdline},
+	} {
 		if !slices.Contains(flags, defaultFlag[0]) { // a flag may be given only once
 			args = append(args, defaultFlag...)
 		}
@@ -201,4 +205,70 @@ func BuildVmctl(ctx context.Context, repoRoot, outDir string) (path string, err 
 		return "", fmt.Errorf("build vmctl: %w: %s", err, out)
 	}
 	return binary, nil
+}
+
+// GuestFramesSent returns how many frames the guests on the host have sent through the taps that exist now.
+func (h *Host) GuestFramesSent(ctx context.Context) (frames uint64, _ error) {
+	var taps []struct {
+		Stats64 struct{ RX struct{ Packets uint64 } }
+	}
+	out, err := exec.CommandContext(ctx, "ip", "-n", h.ns, "-json", "-statistics", "link", "show", "type", "tun").Output()
+	if err == nil {
+		err = json.Unmarshal(out, &taps)
+	}
+	if err != nil {
+		return 0, fmt.Errorf("read the counters of the taps on %s: %w", h.Name, err)
+	}
+	for _, tap := range taps {
+		frames += tap.Stats64.RX.Packets
+	}
+	return frames, nil
+}
+
+// FastFailoverInForce is a WaitForGuestState condition: the guest would fail over fast, to a standby QEMU.
+func FastFailoverInForce(v api.VM) error {
+	if !v.Protection.FastFailoverInForce {
+		return fmt.Errorf("fast failover is not in force: %s", v.Protection.FastFailoverReason)
+	}
+	return StandbyQEMUReady(v)
+}
+
+// HasStandbyQEMU reports whether the guest's guard on this host supervises a standby QEMU.
+func (h *Host) HasStandbyQEMU(ctx context.Context, guestUUID string) bool {
+	status, err := h.guardStatus(ctx, guestUUID)
+	return err == nil && status.Standby
+}
+
+// IsGuestFrozen reports whether the guest's guard on this host has frozen the guest.
+func (h *Host) IsGuestFrozen(ctx context.Context, guestUUID string) bool {
+	status, err := h.guardStatus(ctx, guestUUID)
+	return err == nil && status.Frozen
+}
+
+// guardStatus queries the guest's guard on this host.
+func (h *Host) guardStatus(ctx context.Context, uuid string) (guard.Status, error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	client, err := guard.Attach(ctx, vm.NewLayout(h.StateDir(), filepath.Dir(h.APISocket()), h.ram, uuid).GuardConfigPath())
+	if err != nil {
+		return guard.Status{}, err
+	}
+	defer client.Close()
+	return client.Status(ctx)
+}
+
+// WaitForStandbyActivation waits until a failover has turned the standby QEMU on this host into the
+// guest's active QEMU, which happens just before the guest resumes. It polls the guard without
+// sleeping.
+func (h *Host) WaitForStandbyActivation(ctx context.Context, guestUUID string) error {
+	client, err := guard.Attach(ctx, vm.NewLayout(h.StateDir(), filepath.Dir(h.APISocket()), h.ram, guestUUID).GuardConfigPath())
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	for {
+		if status, err := client.Status(ctx); err != nil || !status.Standby {
+			return err
+		}
+	}
 }

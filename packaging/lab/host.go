@@ -16,7 +16,6 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/packaging/lab/drive"
-
 	"vmctl/vm/network"
 )
 
@@ -84,7 +83,8 @@ func (h *Host) StartAgentNoWait() error {
 	if err != nil {
 		return err
 	}
-	args := []string{"netns", "exec", h.ns, "sh", "-c", `mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"`, bootID, cmp.Or(h.binary, h.lab.VmctlPath)}
+	const mountBootID = `mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"`
+	args := []string{"netns", "exec", h.ns, "sh", "-c", mountBootID, bootID, cmp.Or(h.binary, h.lab.VmctlPath)}
 	if h.Name == "w" {
 		args = append(args, "witness", "run", "--name", "w", "--state-dir", h.dir, "--listen", fmt.Sprintf("%s:%d", h.Addr, witnessPort))
 	} else {
@@ -308,4 +308,43 @@ func (h *Host) runInNamespace(ctx context.Context, args ...string) error {
 		return fmt.Errorf("on %s: %s: %w: %s", h.Name, strings.Join(args, " "), err, out)
 	}
 	return nil
+}
+
+// kernel simulates a host's boot ID, by which its processes tell one boot from the next.
+type kernel struct{ running bool }
+
+// boot writes a new random boot ID to path if the simulated host was powered off, and returns path.
+// The caller mounts that file over /proc/sys/kernel/random/boot_id.
+func (k *kernel) boot(path string) (string, error) {
+	if k.running {
+		return path, nil
+	}
+	id, err := os.ReadFile("/proc/sys/kernel/random/uuid")
+	if err == nil {
+		err = os.WriteFile(path, id, 0o444)
+	}
+	k.running = err == nil
+	return path, err
+}
+
+// StateDir returns the host's state directory, which survives a power cut.
+func (h *Host) StateDir() string {
+	if h.Name == "w" {
+		return h.dir
+	}
+	return filepath.Join(h.dir, "s")
+}
+
+// GuestRAMDir returns the directory that holds the RAM files of the host's guests.
+func (h *Host) GuestRAMDir() string { return h.ram }
+
+// HasAgentExited reports whether the host's agent has exited. On the witness host, it reports on
+// the witness process.
+func (h *Host) HasAgentExited() bool {
+	select {
+	case <-h.exited:
+		return true
+	default:
+		return false
+	}
 }

@@ -2,10 +2,16 @@ package lab
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"strconv"
 	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // TailFile returns the last lines of a file, or the error text if the file cannot be read.
@@ -67,4 +73,114 @@ func ParentPID(pid int) (int, error) {
 	text := string(data)
 	fields := strings.Fields(text[strings.LastIndexByte(text, ')')+1:])
 	return strconv.Atoi(fields[1])
+}
+
+// ResidentAndCachedBytes returns the anonymous and shared resident memory of a process plus the
+// page cache used by the given file, in bytes. It does not rely on cgroup accounting.
+func ResidentAndCachedBytes(pid int, cachedFile string) (used int64, err error) {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	if err != nil {
+		return 0, err
+	}
+	for _, field := range []string{"RssAnon:", "RssShmem:"} {
+		_, rest, _ := strings.Cut(string(status), field)
+		var kilobytes int64
+		if _, err := fmt.Sscan(rest, &kilobytes); err != nil {
+			return 0, fmt.Errorf("read %s of process %d: %w", field, pid, err)
+		}
+		used += kilobytes << 10
+	}
+	out, err := exec.Command("fincore", "--bytes", "--noheadings", "--output", "RES", cachedFile).Output()
+	if err != nil {
+		return 0, fmt.Errorf("ask what is cached of %s: %w", cachedFile, err)
+	}
+	cached, err := strconv.ParseInt(strings.TrimSpace(string(out)), 10, 64)
+	return used + cached, err
+}
+
+// Process is a process running on a host.
+type Process struct {
+	PID  int
+	Args []string
+}
+
+// IsKind reports whether the process is of the given kind: "qemu", or a vmctl subcommand such as
+// "node", "witness" or "guard".
+func (p Process) IsKind(kind string) bool {
+	if kind == "qemu" {
+		return strings.Contains(filepath.Base(p.Args[0]), "qemu-system")
+	}
+	return len(p.Args) > 1 && p.Args[1] == kind
+}
+
+// IsStoppedBySignal reports whether every thread of a process is stopped by a signal.
+func IsStoppedBySignal(pid int) bool {
+	tasks, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
+	if err != nil || len(tasks) == 0 {
+		return false
+	}
+	for _, path := range tasks {
+		data, err := os.ReadFile(path)
+		text := string(data)
+		if err != nil || !strings.HasPrefix(text[strings.LastIndexByte(text, ')')+1:], " T") {
+			return false
+		}
+	}
+	return true
+}
+
+// Processes returns all processes running on the host.
+func (h *Host) Processes(context.Context) (list []Process, err error) {
+	pids, err := h.pids(nil)
+	for _, pid := range pids {
+		line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+		if err == nil && len(line) > 0 { // skip processes that have exited or are zombies
+			list = append(list, Process{PID: pid, Args: strings.Split(strings.TrimRight(string(line), "\x00"), "\x00")})
+		}
+	}
+	return list, err
+}
+
+// pids returns the processes in the host's network namespace. foreign is an optional cache of PIDs
+// in other namespaces, which pids skips and extends. pids reads /proc instead of running `ip netns
+// pids`, because the SplitBrainDetector calls it very often.
+func (h *Host) pids(foreign map[int]bool) ([]int, error) {
+	var own, other unix.Stat_t
+	if err := unix.Stat(filepath.Join("/run/netns", h.ns), &own); err != nil {
+		return nil, fmt.Errorf("network of host %s: %w", h.Name, err)
+	}
+	proc, err := os.Open("/proc")
+	if err != nil {
+		return nil, err
+	}
+	defer proc.Close()
+	names, err := proc.Readdirnames(-1)
+	if err != nil {
+		return nil, fmt.Errorf("processes of host %s: %w", h.Name, err)
+	}
+	var pids []int
+	for _, name := range names {
+		pid, err := strconv.Atoi(name)
+		if err != nil || foreign[pid] || unix.Stat("/proc/"+name+"/ns/net", &other) != nil {
+			continue
+		}
+		if other.Ino == own.Ino && other.Dev == own.Dev {
+			pids = append(pids, pid)
+		} else if foreign != nil {
+			foreign[pid] = true
+		}
+	}
+	return pids, nil
+}
+
+// MeasureCPUUsage returns the average number of CPUs that a process uses over the next span.
+func MeasureCPUUsage(pid int, span time.Duration) (cpus float64) {
+	cpuTime := func() int64 {
+		var t unix.Timespec
+		_ = unix.ClockGettime(int32(^pid<<3|2), &t) // the process's CPU clock; 0 if it has exited
+		return t.Nano()
+	}
+	began, before := time.Now(), cpuTime()
+	time.Sleep(span)
+	return float64(cpuTime()-before) / float64(time.Since(began))
 }

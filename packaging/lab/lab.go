@@ -211,7 +211,8 @@ func (l *Lab) Partition(ctx context.Context, x, y *Host) error {
 func (l *Lab) HealFaults(ctx context.Context) error {
 	var failed error
 	for _, h := range l.hosts() {
-		failed = errors.Join(failed, h.runInNamespace(ctx, "nft", "flush", "ruleset"), h.setLink(ctx, "up"), h.setDirectLink(ctx, "up"), h.RemoveBandwidthLimit(ctx), h.RemoveFillerFiles())
+		failed = errors.Join(failed, h.runInNamespace(ctx, "nft", "flush", "ruleset"), h.setLink(ctx, "up"), h.setDirectLink(ctx, "up"),
+			h.RemoveBandwidthLimit(ctx), h.RemoveFillerFiles())
 	}
 	return failed
 }
@@ -246,3 +247,6 @@ func runScript(ctx context.Context, lines []string) error {
 	}
 	return nil
 }
+
+// Hosts returns the nodes and then the witness, w.
+func (l *Lab) Hosts() []*Host { return l.hosts() }

@@ -99,20 +99,24 @@ func (r *SplitBrainDetector) addRecord(node string, status GuestStatus) {
 		r.violations = append(r.violations, fmt.Sprintf("%s: the guest on %s says that it is broken: %s", now.Format(time.StampMilli), node, status.Reason))
 	}
 	n := len(r.runPeriods)
-	rewound := n > 0 && r.allowedRewinds > 0 && r.runPeriods[n-1].BootID == status.Token && (status.Counter < r.runPeriods[n-1].LastStep || status.Counter > r.runPeriods[n-1].LastStep+maxCounterJump)
+	rewound := n > 0 && r.allowedRewinds > 0 && r.runPeriods[n-1].BootID == status.Token &&
+		(status.Counter < r.runPeriods[n-1].LastStep || status.Counter > r.runPeriods[n-1].LastStep+maxCounterJump)
 	if rewound {
 		r.allowedRewinds--
 	}
 	if n == 0 || r.runPeriods[n-1].Node != node || r.runPeriods[n-1].BootID != status.Token || rewound {
-		if n >= 2 && r.runPeriods[n-2].Node == node && r.runPeriods[n-2].BootID == status.Token && status.Counter > r.runPeriods[n-2].LastStep && now.Sub(r.runPeriods[n-1].FirstSeen) < 500*time.Millisecond {
-			r.violations = append(r.violations, fmt.Sprintf("%s: records from %s and %s at the same time", now.Format(time.StampMilli), node, r.runPeriods[n-1].Node))
+		if n >= 2 && r.runPeriods[n-2].Node == node && r.runPeriods[n-2].BootID == status.Token &&
+			status.Counter > r.runPeriods[n-2].LastStep && now.Sub(r.runPeriods[n-1].FirstSeen) < 500*time.Millisecond {
+			r.violations = append(r.violations, fmt.Sprintf("%s: records from %s and %s at the same time",
+				now.Format(time.StampMilli), node, r.runPeriods[n-1].Node))
 		}
 		r.runPeriods = append(r.runPeriods, GuestRunPeriod{Node: node, FirstSeen: now, FirstStep: status.Counter, BootID: status.Token})
 		n++
 	}
 	s := &r.runPeriods[n-1]
 	if status.Counter < s.LastStep {
-		r.violations = append(r.violations, fmt.Sprintf("%s: the guest on %s went back from counter %d to %d", now.Format(time.StampMilli), node, s.LastStep, status.Counter))
+		r.violations = append(r.violations, fmt.Sprintf("%s: the guest on %s went back from counter %d to %d",
+			now.Format(time.StampMilli), node, s.LastStep, status.Counter))
 	}
 	s.LastSeen, s.LastStep = now, status.Counter
 	r.last, r.node, r.lastSeen = status, node, now

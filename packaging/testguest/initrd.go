@@ -2,6 +2,8 @@ package testguest
 
 import (
 	"bufio"
+	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -98,4 +100,90 @@ func (c *cpio) write(data []byte) {
 	pad := make([]byte, (4-len(data)%4)%4)
 	_, err := c.out.Write(append(data[:len(data):len(data)], pad...))
 	c.err = errors.Join(c.err, err)
+}
+
+// agentPath is the path of the QEMU guest agent inside the guest.
+const agentPath = "usr/sbin/qemu-ga"
+
+// fetchAgent fetches Debian's qemu-guest-agent. Its shared libraries are present on this host as
+// dependencies of the QEMU package.
+func fetchAgent(ctx context.Context, dir string) (map[string]string, error) {
+	return fetchProgram(ctx, dir, "qemu-guest-agent", agentPath)
+}
+
+// fetchProgram downloads the Debian package name and extracts the program at path. It returns a map
+// from guest paths to host paths for the program and its shared libraries, which must be installed
+// on this host.
+func fetchProgram(ctx context.Context, dir, name, path string) (map[string]string, error) {
+	if err := run(ctx, "", nil, "mkdir", "-p", dir); err != nil {
+		return nil, err
+	}
+	if err := run(ctx, dir, nil, "apt-get", "download", "-q", name); err != nil {
+		return nil, err
+	}
+	debs, err := filepath.Glob(filepath.Join(dir, "*.deb"))
+	if err != nil || len(debs) != 1 {
+		return nil, fmt.Errorf("download %s: %d packages arrived: %w", name, len(debs), err)
+	}
+	root := filepath.Join(dir, "root")
+	if err := run(ctx, "", nil, "dpkg-deb", "-x", debs[0], root); err != nil {
+		return nil, err
+	}
+	program := filepath.Join(root, path)
+	out, err := output(ctx, "", nil, "ldd", program)
+	if err != nil {
+		return nil, err
+	}
+	files := map[string]string{path: program}
+	for _, line := range strings.Split(string(out), "\n") {
+		if strings.Contains(line, "not found") {
+			return nil, fmt.Errorf("%s needs a library that is not here: %s", name, strings.TrimSpace(line))
+		}
+		for _, field := range strings.Fields(line) {
+			if strings.HasPrefix(field, "/") {
+				files[field[1:]] = field
+				break
+			}
+		}
+	}
+	return files, nil
+}
+
+// WriteExtendedInitrd writes to path a copy of the image's initramfs in which the given files from
+// the host are added or replaced.
+func (i Image) WriteExtendedInitrd(path string, hostPathByGuestPath map[string]string) error {
+	extra := &bytes.Buffer{}
+	archive := &cpio{out: extra}
+	archive.addTree(hostPathByGuestPath)
+	archive.add("TRAILER!!!", 0, nil)
+	base, err := os.ReadFile(i.Initrd)
+	if err = errors.Join(err, archive.err); err != nil {
+		return fmt.Errorf("extend the test guest: %w", err)
+	}
+	// The kernel extracts concatenated archives in order, so later files override earlier ones.
+	for len(base)%4 != 0 {
+		base = append(base, 0)
+	}
+	return os.WriteFile(path, append(base, extra.Bytes()...), 0o644)
+}
+
+// BuildLoadGeneratorImage is like Build, but replaces the workload with the benchmarks' load generator
+// (command burden) and adds Debian's sqlite3. It writes the resulting initramfs to outDir.
+func BuildLoadGeneratorImage(ctx context.Context, cacheDir, outDir string) (Image, error) {
+	image, err := Build(ctx, cacheDir)
+	if err != nil {
+		return Image{}, err
+	}
+	burden := filepath.Join(outDir, "burden")
+	if err := buildProgram(ctx, "burden", burden); err != nil {
+		return Image{}, fmt.Errorf("build the burden: %w", err)
+	}
+	files, err := fetchProgram(ctx, filepath.Join(outDir, "sqlite3"), "sqlite3", "usr/bin/sqlite3")
+	if err != nil {
+		return Image{}, err
+	}
+	files["bin/workload"] = burden
+	base := image
+	image.Initrd = filepath.Join(outDir, "initrd")
+	return image, base.WriteExtendedInitrd(image.Initrd, files)
 }

@@ -205,7 +205,10 @@ func TestVerifyDiskRejectsCorruption(t *testing.T) {
 	memory := work.NewSelfCheckingMemory(token, work.PageAlignedBuffer(work.PageSize))
 	chain := work.InitialChainHash(work.ChainHash{}, token)
 	for i := range uint64(20) {
-		r := work.DiskLogRecord{Sequence: i + 1, BootNumber: 1, StepsPerRecord: 1, WorkloadSteps: i + 1, BootID: token, MemoryPages: 1, PreviousChainHash: chain, MemorySample: memory.SampleForHashChain(chain)}
+		r := work.DiskLogRecord{
+			Sequence: i + 1, BootNumber: 1, StepsPerRecord: 1, WorkloadSteps: i + 1, BootID: token,
+			MemoryPages: 1, PreviousChainHash: chain, MemorySample: memory.SampleForHashChain(chain),
+		}
 		chain = work.NextChainHash(chain, r.WorkloadSteps, r.MemorySample)
 		r.ChainHash = chain
 		r.AppendEncoded(log[i*work.RecordSize : i*work.RecordSize])

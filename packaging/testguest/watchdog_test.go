@@ -81,7 +81,7 @@ func trialLines(consoleLog []byte) (lines string, last int) {
 // workload. The kernel extracts concatenated archives in order, so the later file wins.
 func writeTrialInitrd(t *testing.T, base, initrd, dir string) error {
 	program := filepath.Join(dir, "trial")
-	err := run(t.Context(), "", []string{"CGO_ENABLED=0"}, "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", program, "vmctl/packaging/testguest/watchdogtrial")
+	err := buildProgram(t.Context(), "watchdogtrial", program)
 	if err != nil {
 		return err
 	}

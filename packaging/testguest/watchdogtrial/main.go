@@ -29,7 +29,9 @@ func main() {
 	case len(os.Args) == 3 && os.Args[1] == "guard":
 		err = guard.Main(ctx, os.Args[2], log)
 	case len(os.Args) == 2 && os.Args[1] == "watchdog":
-		err = watchdog.RunDaemon(ctx, watchdog.DaemonConfig{Device: device, Socket: socket, GuestStopTimeout: 300 * time.Millisecond, Open: watchdog.OpenAndArm, Log: log})
+		err = watchdog.RunDaemon(ctx, watchdog.DaemonConfig{
+			Device: device, Socket: socket, GuestStopTimeout: 300 * time.Millisecond, Open: watchdog.OpenAndArm, Log: log,
+		})
 	default:
 		err = runSteps(ctx)
 	}

@@ -275,7 +275,10 @@ func TestGeneration(t *testing.T) {
 func FuzzParseRecord(f *testing.F) {
 	token := NewBootID()
 	m := NewSelfCheckingMemory(token, PageAlignedBuffer(PageSize))
-	r := DiskLogRecord{Sequence: 1, BootNumber: 1, StepsPerRecord: 1, WorkloadSteps: 1, BootID: token, MemoryPages: 1, MemorySample: m.SampleForHashChain(ChainHash{})}
+	r := DiskLogRecord{
+		Sequence: 1, BootNumber: 1, StepsPerRecord: 1, WorkloadSteps: 1, BootID: token,
+		MemoryPages: 1, MemorySample: m.SampleForHashChain(ChainHash{}),
+	}
 	r.ChainHash = NextChainHash(r.PreviousChainHash, 1, r.MemorySample)
 	f.Add(r.AppendEncoded(nil))
 	f.Add(make([]byte, RecordSize))

@@ -1,13 +1,19 @@
 package main
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"net"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"runtime"
 	"strconv"
 	"strings"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"vmctl/packaging/testguest/work"
 )
@@ -142,4 +148,90 @@ func runSteps(s settings, worker *work.SelfCheckingWorkload, state *state) int {
 			fmt.Println("workload: BROKEN:", status.Reason)
 		}
 	}
+}
+
+// From the kernel's input-event-codes.h.
+const (
+	eventKey  = 1
+	keyPower  = 116
+	eventSize = 24 // size of struct input_event on 64-bit systems
+)
+
+// power queues a power-off or reboot request, which runSteps picks up between steps.
+type power struct{ requests chan int }
+
+func (p power) off()    { p.request(unix.LINUX_REBOOT_CMD_POWER_OFF) }
+func (p power) reboot() { p.request(unix.LINUX_REBOOT_CMD_RESTART) }
+
+// request queues a reboot(2) command. Only the first request takes effect.
+func (p power) request(command int) {
+	select {
+	case p.requests <- command:
+	default:
+	}
+}
+
+// watchButton powers the guest off when the power button is pressed.
+func (p power) watchButton() {
+	devices, err := filepath.Glob("/dev/input/event*")
+	if err != nil || len(devices) == 0 {
+		fmt.Println("workload: there is no power button")
+		return
+	}
+	for _, device := range devices {
+		file, err := os.Open(device)
+		if err != nil {
+			fmt.Println("workload:", err)
+			continue
+		}
+		go func() {
+			event := make([]byte, eventSize)
+			for {
+				if _, err := file.Read(event); err != nil {
+					return
+				}
+				kind, code, value := binary.LittleEndian.Uint16(event[16:]), binary.LittleEndian.Uint16(event[18:]), binary.LittleEndian.Uint32(event[20:])
+				if kind == eventKey && code == keyPower && value == 1 {
+					p.off()
+				}
+			}
+		}()
+	}
+}
+
+// shutDown syncs and executes a reboot(2) command. It returns only on failure.
+func shutDown(command int) error {
+	fmt.Println("workload: shutting down")
+	unix.Sync()
+	return unix.Reboot(command)
+}
+
+func panicKernel() {
+	if err := os.WriteFile("/proc/sysrq-trigger", []byte("c"), 0); err != nil {
+		fmt.Println("workload: panic:", err)
+	}
+	time.Sleep(time.Hour)
+}
+
+// sendFrames sends the test frames of one kind through the named NIC.
+func sendFrames(nic, kind string) error {
+	if out, err := exec.Command("/bin/busybox", "ip", "link", "set", nic, "up", "mtu", "9000").CombinedOutput(); err != nil {
+		return fmt.Errorf("prepare %s: %w: %s", nic, err, out)
+	}
+	link, err := net.InterfaceByName(nic)
+	if err != nil {
+		return err
+	}
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	to := unix.SockaddrLinklayer{Ifindex: link.Index}
+	for n := range work.TestFramesPerKind {
+		if err := unix.Sendto(fd, work.BuildEthernetFrame(kind, n, link.HardwareAddr), 0, &to); err != nil {
+			return fmt.Errorf("send frame %d out of %s: %w", n, nic, err)
+		}
+	}
+	return nil
 }

@@ -1,10 +1,12 @@
 package postgres
 
 import (
+	"bufio"
 	"context"
 	_ "embed"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -32,7 +34,8 @@ as() { setpriv --reuid=postgres --regid=postgres --clear-groups "$@"; }
 bin=/usr/lib/postgresql/15/bin
 if %t; then as $bin/pg_checksums --enable --no-sync -D /var/lib/postgresql/15/main; fi
 echo "local all all trust" >>/etc/postgresql/15/main/pg_hba.conf
-as $bin/pg_ctl -D /etc/postgresql/15/main -o "-c listen_addresses= -c ssl=off -c fsync=off -c max_wal_size=128MB -c dynamic_shared_memory_type=mmap" -l /tmp/log -w start
+as $bin/pg_ctl -D /etc/postgresql/15/main \
+  -o "-c listen_addresses= -c ssl=off -c fsync=off -c max_wal_size=128MB -c dynamic_shared_memory_type=mmap" -l /tmp/log -w start
 trap 'as $bin/pg_ctl -D /var/lib/postgresql/15/main -w stop' EXIT
 as $bin/pgbench --initialize --quiet --scale=%d postgres
 as $bin/psql -c "create extension pg_prewarm; create extension amcheck" postgres`
@@ -90,3 +93,69 @@ echo "host all all all trust" >"$1"/etc/postgresql/15/main/pg_hba.conf`, "sh", t
 	}
 	return os.Rename(partial, disk)
 }
+
+// ConnInfo is the libpq connection string for reaching the database from the switch's namespace.
+const ConnInfo = "host=" + lab.GuestAddr + " user=postgres dbname=postgres connect_timeout=30"
+
+// Keepalives are the libpq options that keep a client from waiting forever after its server crashes.
+const Keepalives = " keepalives_idle=2 keepalives_interval=1 keepalives_count=3"
+
+// Command runs one of PostgreSQL's client programs in the switch's namespace. Debian does not link
+// all of them into the PATH.
+func Command(ctx context.Context, l *lab.Lab, program string, args ...string) *exec.Cmd {
+	if installed, _ := filepath.Glob("/usr/lib/postgresql/*/bin/" + program); len(installed) > 0 {
+		program = installed[len(installed)-1]
+	}
+	return exec.CommandContext(ctx, "ip", append([]string{"netns", "exec", l.SwitchNetNamespace(), program}, args...)...)
+}
+
+func psql(ctx context.Context, l *lab.Lab, connInfo string, args ...string) *exec.Cmd {
+	return Command(ctx, l, "psql", append([]string{"-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-d", connInfo}, args...)...)
+}
+
+// Query runs SQL on a new connection and returns psql's output.
+func Query(ctx context.Context, l *lab.Lab, text string) (string, error) {
+	out, err := psql(ctx, l, ConnInfo, "-c", text).CombinedOutput()
+	if err != nil {
+		err = fmt.Errorf("%s: %w: %s", text, err, out)
+	}
+	return string(out), err
+}
+
+// Session is one connection to the server. It ends at the first error.
+type Session struct {
+	psql    *exec.Cmd
+	input   io.WriteCloser
+	answers *bufio.Reader
+}
+
+// Connect starts a session. If the server does not answer, the first Exec fails.
+func Connect(ctx context.Context, l *lab.Lab, connInfo string) (*Session, error) {
+	cmd := psql(ctx, l, connInfo)
+	input, err := cmd.StdinPipe()
+	if err != nil {
+		return nil, err
+	}
+	output, err := cmd.StdoutPipe()
+	if err != nil {
+		return nil, err
+	}
+	return &Session{cmd, input, bufio.NewReader(output)}, cmd.Start()
+}
+
+// Exec runs statements that return no rows, and waits until the server has acknowledged all of them.
+func (s *Session) Exec(statements string) error {
+	if _, err := fmt.Fprintf(s.input, "%s;\n\\echo done\n", statements); err != nil {
+		return fmt.Errorf("the connection was closed: %w", err)
+	}
+	switch line, err := s.answers.ReadString('\n'); {
+	case err != nil:
+		return fmt.Errorf("the connection was closed: %w", err)
+	case line != "done\n":
+		return fmt.Errorf("unexpected psql output %q after %q", line, statements)
+	}
+	return nil
+}
+
+// Close ends the session.
+func (s *Session) Close() error { return errors.Join(s.input.Close(), s.psql.Wait()) }
