@@ -3,6 +3,8 @@
 package grown
 
 import (
+	"context"
+	"flag"
 	"fmt"
 	"strings"
 	"syscall"
@@ -10,6 +12,7 @@ import (
 	"time"
 
 	"vmctl/packaging/lab"
+	"vmctl/store/seedtest"
 )
 
 // TestFiveHostsTwelveGuests cuts the power of two hosts in turn. Their guests must spread over the
@@ -146,4 +149,122 @@ func BenchmarkFailover(b *testing.B) {
 			b.ReportMetric(total.Seconds()/float64(b.N), "s/failover")
 		})
 	}
+}
+
+// TestFastFailoverOnThreeHosts cuts the owner's power twice, with a change of pair in between. The third host votes.
+func TestFastFailoverOnThreeHosts(t *testing.T) {
+	const lease = 24 * time.Second // a failover within half of it cannot have waited for it
+	c := newCluster(t, 3)
+	c.run(c.A, "ha timing "+lease.String())
+	c.startShop(c.A)
+	c.run(c.A, "vm set "+lab.GuestName+" --protection ft --fast-failover")
+	for round := range 2 {
+		owner, replica := c.shopHosts()
+		if round == 1 {
+			for _, h := range c.Nodes() {
+				if h != owner && h != replica {
+					c.runSoon(owner, "vm set "+lab.GuestName+" --replica-on "+h.Name)
+					c.expectOutput(owner, "vm show "+lab.GuestName, "on "+h.Name+", synced")
+					replica = h
+					break
+				}
+			}
+		}
+		_, err := owner.WaitForGuestState(t.Context(), patience, lab.FastFailoverInForce)
+		c.must(err)
+		cut := time.Now()
+		c.must(owner.PowerCut(t.Context()))
+		if took := c.expectShopOn(replica, cut); took > lease/2 {
+			t.Errorf("failover %d took %v, so it has waited for the lease", round+1, took)
+		}
+		c.expectOutput(replica, "events", "fast-failover")
+		c.must(owner.PowerOn(t.Context()))
+		c.waitForEtcd()
+	}
+}
+
+// TestFirstAnswerOfAReturnedHost asks a host as soon as its agent listens. It must neither report the others
+// as unreachable, nor serve a command for a guest that has failed over.
+func TestFirstAnswerOfAReturnedHost(t *testing.T) {
+	c, ctx := newCluster(t, 3), t.Context()
+	returned := c.Node("c")
+	c.startFirmwareGuest(returned, "till", "restart")
+	replica := c.waitProtected()["till"].Replica.Node
+	c.lose(returned)
+	c.waitFailedOver("till", returned)
+	c.must(returned.PlugNetwork(ctx))
+	c.must(returned.StartAgentNoWait())
+	first, err := returned.API().Status(ctx)
+	for deadline := time.Now().Add(patience); err != nil && time.Now().Before(deadline); {
+		first, err = returned.API().Status(ctx)
+	}
+	c.must(err)
+	for _, m := range first.Cluster.Members {
+		if !m.Reachable {
+			t.Errorf("%s is reported as unreachable", m.Name)
+		}
+	}
+	if owner := first.VMs[0].Owner; owner != replica {
+		t.Errorf("the guest's owner is reported as %q, but it has failed over to %s", owner, replica)
+	}
+}
+
+var chaosRounds = flag.Int("rounds", 8, "how many rounds of faults TestChaos injects")
+
+// TestChaos combines random faults of four hosts with moves of guests and replicas. No guest may run
+// twice or lose an acknowledged write. After each round the faults end, and all guests must be protected
+// again without an operator.
+func TestChaos(t *testing.T) {
+	c, ctx, random := newCluster(t, 4), t.Context(), seedtest.NewRand()
+	c.run(c.A, "cluster set --reprotect-after 5s")
+	c.startShop(c.A)
+	c.startWriter(c.B, "till")
+	c.startFirmwareGuest(c.Node("c"), "scale", "resume")
+	names := []string{lab.GuestName, "till", "scale"}
+	try := func(h *lab.Host, command string) string { // the faults may well defeat a command
+		limited, cancel := context.WithTimeout(ctx, 20*time.Second)
+		defer cancel()
+		_, err := h.RunVmctl(limited, strings.Fields(command)...)
+		return fmt.Sprintf("%s: %v", command, err)
+	}
+	faults := []func(h, other *lab.Host) string{
+		func(h, _ *lab.Host) string { c.powerCut(h); return "power cut" },
+		func(h, _ *lab.Host) string { c.must(h.KillAgent()); return "agent killed" },
+		func(h, _ *lab.Host) string { c.must(h.UnplugNetwork(ctx)); return "unplugged" },
+		func(h, other *lab.Host) string {
+			c.must(c.Partition(ctx, h, other))
+			return "cut off from " + other.Name
+		},
+		func(h, other *lab.Host) string { c.must(h.DropPacketsFrom(ctx, other)); return "deaf to " + other.Name },
+		func(h, other *lab.Host) string {
+			return try(h, "migrate "+names[random.IntN(len(names))]+" --to "+other.Name)
+		},
+		func(h, other *lab.Host) string {
+			return try(h, "vm set "+names[random.IntN(len(names))]+" --replica-on "+other.Name)
+		},
+	}
+	for round := range *chaosRounds {
+		c.waitProtected()
+		for range 3 {
+			if live := c.LiveNodes(); len(live) > 1 {
+				order := random.Perm(len(live))
+				h := live[order[0]]
+				t.Logf("round %d, %s, %s: %s", round, time.Now().Format(time.TimeOnly), h.Name, faults[random.IntN(len(faults))](h, live[order[1]]))
+			}
+			time.Sleep(time.Duration(random.Int64N(int64(8 * time.Second))))
+		}
+		c.must(c.HealFaults(ctx))
+		for _, h := range c.Nodes() {
+			if h.HasAgentExited() {
+				c.must(h.PowerOn(ctx))
+			}
+		}
+	}
+	owner, _ := c.shopHosts()
+	_, err := c.WaitForGuestResponse(ctx, patience)
+	c.must(err)
+	_, err = owner.VerifyRunningGuestDisks(ctx, c.shop.UUID)
+	c.must(err)
+	c.expectNoWriteLost("till", writerLogs{})
+	c.removeAllGuests()
 }

@@ -78,7 +78,8 @@ func TestServiceAddressOnThreeHosts(t *testing.T) {
 			found = nil
 			for _, h := range c.LiveNodes() {
 				services, err := api.LoadClient{Client: h.API()}.Services(t.Context())
-				if err != nil || len(services) != 1 || !slices.Contains(c.LiveNodes(), c.Node(services[0].Node)) || found != nil && found.Name != services[0].Node {
+				if err != nil || len(services) != 1 || !slices.Contains(c.LiveNodes(), c.Node(services[0].Node)) ||
+					found != nil && found.Name != services[0].Node {
 					return fmt.Errorf("the services on %s are %+v: %v", h.Name, services, err)
 				}
 				found = c.Node(services[0].Node)
@@ -115,7 +116,8 @@ func TestExternalEtcd(t *testing.T) {
 	}
 	program, err := exec.LookPath("etcd") // `make etcd` unpacks it
 	c.must(err)
-	etcd := exec.Command("ip", "netns", "exec", c.SwitchNetNamespace(), program, "--data-dir", dir+"/data", "--listen-client-urls", url, "--advertise-client-urls", url,
+	etcd := exec.Command("ip", "netns", "exec", c.SwitchNetNamespace(), program, "--data-dir", dir+"/data",
+		"--listen-client-urls", url, "--advertise-client-urls", url,
 		"--listen-peer-urls", "http://"+lab.SwitchAddr+":2380", "--cert-file", cert, "--key-file", key, "--trusted-ca-file", cert, "--client-cert-auth")
 	c.must(etcd.Start())
 	defer func() { _ = etcd.Process.Kill(); _ = etcd.Wait() }()

@@ -168,7 +168,11 @@ func TestFailoverDuringTheMemoryCopy(t *testing.T) {
 		return nil
 	})
 	c.must(err)
-	for command, want := range map[string]string{"status": "until its memory is copied to c", "vm ls": "resync of memory, now only restart", "ha what-if a": "boots"} {
+	for command, want := range map[string]string{
+		"status":       "until its memory is copied to c",
+		"vm ls":        "resync of memory, now only restart",
+		"ha what-if a": "boots",
+	} {
 		c.expectOutput(c.B, command, want)
 	}
 	cut := c.powerCut(c.A)
@@ -229,7 +233,9 @@ func BenchmarkPlannedMove(b *testing.B) {
 		if outdated.Before(began) || bootable.Before(outdated) {
 			b.Fatalf("the events do not describe this move:\n%s", c.run(c.A, "events"))
 		}
-		seeding, unprotected, bootOnly = seeding+outdated.Sub(began), unprotected+bootable.Sub(outdated), bootOnly+c.lastEvent(c.A, "replica-synced").Time.Sub(bootable)
+		seeding += outdated.Sub(began)
+		unprotected += bootable.Sub(outdated)
+		bootOnly += c.lastEvent(c.A, "replica-synced").Time.Sub(bootable)
 	}
 	for unit, total := range map[string]time.Duration{"s-seeding": seeding, "s-unprotected": unprotected, "s-boot-only": bootOnly} {
 		b.ReportMetric(total.Seconds()/float64(b.N), unit)

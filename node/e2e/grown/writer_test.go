@@ -15,7 +15,8 @@ import (
 func (c *cluster) startWriter(h *lab.Host, name string, flags ...string) {
 	c.t.Helper()
 	image := filepath.Join(c.t.TempDir(), "writer.raw")
-	out, err := exec.Command("gcc", "-nostdlib", "-static", "-Wl,-Ttext=0x7c00,--oformat=binary,--build-id=none", "-o", image, "../kvm/files/writer.S").CombinedOutput()
+	gcc := exec.Command("gcc", "-nostdlib", "-static", "-Wl,-Ttext=0x7c00,--oformat=binary,--build-id=none", "-o", image, "../kvm/files/writer.S")
+	out, err := gcc.CombinedOutput()
 	if err != nil {
 		c.t.Fatalf("assemble the guest: %v: %s", err, out)
 	}
