@@ -24,7 +24,7 @@ func eventsCommand() *cli.Command {
 			&cli.DurationFlag{Name: "since", Usage: "show only events from the last `TIME`, such as 10m or 24h", DefaultText: "all"},
 			&cli.StringFlag{Name: "vm", Usage: "show only events of the guest `NAME`"},
 			&cli.StringFlag{
-				Name: "nodes", Usage: "`both|local`: merge this node's events with those of all others by time, or show only its own",
+				Name: "nodes", Usage: "show the events of all nodes merged by time, or only this node's: `both|local`",
 				DefaultText: "both; local with --output json",
 			},
 			&cli.BoolFlag{

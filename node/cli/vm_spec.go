@@ -41,7 +41,7 @@ func specFlags(change bool) []cli.Flag {
 		},
 		&cli.StringFlag{
 			Name: "machine", Usage: "QEMU machine `TYPE`: a versioned q35",
-			DefaultText: defaultText(vm.DefaultMachine + ", or the newest that all hosts support"),
+			DefaultText: defaultText(vm.DefaultMachine + ", or the newest that owner and partner support"),
 		},
 		&cli.StringFlag{
 			Name: "cpu", Usage: "CPU `MODEL`: auto, a level such as x86-64-v3, or a QEMU model",
@@ -54,7 +54,7 @@ func specFlags(change bool) []cli.Flag {
 		},
 		&cli.BoolFlag{Name: "vhost", Usage: "use vhost-net for virtio NICs on bridges", DefaultText: defaultText("true with KVM, except with ft")},
 		&cli.StringFlag{
-			Name: "protection", Usage: "`LEVEL`: none, restart (boot on the partner), resume (from a checkpoint) or ft (fault tolerant)",
+			Name: "protection", Usage: "`LEVEL`: none, restart (boot elsewhere), resume (from a checkpoint) or ft (fault tolerant)",
 			DefaultText: defaultText("none"),
 		},
 		&cli.Float64Flag{Name: "interval", Usage: "checkpoint interval in `SECONDS`", DefaultText: defaultText("0.5")},
@@ -68,7 +68,7 @@ func specFlags(change bool) []cli.Flag {
 		},
 		&cli.StringFlag{Name: "replica-on", Usage: "in a grown cluster: keep the replica on `NODE`; empty lets vmctl choose"},
 		&cli.StringFlag{
-			Name: "degraded", Usage: "with ft: `ACTION` while there is no replica in sync: run (send output unbuffered) or hold (block it)",
+			Name: "degraded", Usage: "with ft: `ACTION` while unprotected: run (send output unbuffered) or hold (block it)",
 			DefaultText: defaultText("run"),
 		},
 		&cli.BoolFlag{
