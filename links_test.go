@@ -24,7 +24,7 @@ func TestLinks(t *testing.T) {
 
 // TestPathsOfPages checks the pages that messages, comments, alert rules and units name by their path.
 func TestPathsOfPages(t *testing.T) {
-	page := regexp.MustCompile(`\bdocs/[\w/-]+\.md`)
+	page := regexp.MustCompile(`\bdocs/[a-z0-9/-]+(README)?\.md`) // other capitals are placeholders
 	for _, path := range sourceFiles(t, "") {
 		if strings.HasSuffix(path, "_test.go") { // tests make up pages
 			continue
