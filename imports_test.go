@@ -3,8 +3,10 @@ package main
 import (
 	"bytes"
 	"encoding/json"
+	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -18,13 +20,20 @@ var layers = []string{
 	"node/cli node/e2e",
 	"packaging",
 	"node node/witness node/apply node/remote",
-	"node/backup",
-	"node/service",
+	"node/backup node/monitor",
+	"node/service/balance node/service/disks node/service/migration",
+	"node/service/guests",
+	"node/service/status",
+	"node/service/topology",
+	"node/service/devices node/service/membership node/service/storage node/service/uplinks",
+	"node/service/capacity",
+	"node/service/hardware",
+	"node/service node/peerapi",
 	"node/guest",
 	"node/replication",
 	"node/run",
 	"node/state",
-	"node/audit node/cluster node/fence node/hostnet",
+	"node/audit node/cluster node/fence node/hostnet node/systemd",
 	"node/vote node/registry",
 	"node/events node/lease node/admission node/clock node/doctor node/pool node/metrics node/support node/web",
 	"node/api node/records node/task node/transport",
@@ -65,7 +74,8 @@ var allowedImporters = map[string][]string{
 // packages and package node may import node/api. All other packages use node/model instead, so that
 // HTTP types do not become the domain model.
 var edge = []string{
-	"node/api", "node/apply", "node/remote", "node/audit", "node/backup", "node/cli", "node/e2e", "node/metrics", "node/service", "node/web", "node/witness", "packaging",
+	"node/api", "node/apply", "node/remote", "node/audit", "node/backup", "node/cli", "node/e2e", "node/metrics",
+	"node/monitor", "node/peerapi", "node/service", "node/web", "node/witness", "packaging",
 }
 
 // isEdge reports whether a package may import node/api. A package below node/ may do so only if the
@@ -183,6 +193,24 @@ func TestClientsAreLight(t *testing.T) {
 			if isHeavy || within(dep, "vmctl/vm") && !slices.Contains(light, dep) {
 				t.Errorf("%s depends on %s", client, dep)
 			}
+		}
+	}
+}
+
+// TestOnlyMembershipKnowsOfEtcd keeps pairs and grown clusters from becoming two modes of the whole agent.
+func TestOnlyMembershipKnowsOfEtcd(t *testing.T) {
+	membership := []string{"node/cluster", "node/registry", "node/service/membership", "node/service/topology"}
+	asks := regexp.MustCompile(`\bIsGrown\b|\.Roster\(\)|Members\.Peer\(\)`)
+	for _, path := range goFiles(t) {
+		if strings.HasSuffix(path, "_test.go") || slices.ContainsFunc(membership, func(dir string) bool { return within(path, dir) }) {
+			continue
+		}
+		data, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if found := asks.Find(data); found != nil {
+			t.Errorf("%s has %s: ask cluster.Peers or topology.Topology instead", path, found)
 		}
 	}
 }

@@ -10,7 +10,10 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
+
+	"sigs.k8s.io/yaml"
 
 	"vmctl/node/api"
 	"vmctl/node/cluster"
@@ -18,9 +21,13 @@ import (
 	"vmctl/node/fence"
 	"vmctl/node/metrics"
 	"vmctl/node/replication"
+	"vmctl/node/systemd"
 	"vmctl/node/transport"
 	"vmctl/vm"
+	"vmctl/vm/host"
+	"vmctl/vm/memory"
 	"vmctl/vm/parse"
+	"vmctl/vm/uffd"
 )
 
 // Config holds the agent's settings. The YAML keys match the flag names.
@@ -199,7 +206,7 @@ func (c *Config) check() error {
 		c.Log = slog.New(slog.DiscardHandler)
 	}
 	if c.Host == nil {
-		c.Host = newSystemdManager(c.Log)
+		c.Host = systemd.NewManager(c.Log)
 	}
 	if c.BootID == "" {
 		c.BootID = vm.HostBootID()
@@ -259,4 +266,83 @@ func (c *Config) divergedDiskPolicy() (replication.DivergedDiskRetentionPolicy, 
 		p.KeepNewest = int(n)
 	}
 	return p, nil
+}
+
+// WithoutSecrets leaves out the fence device's options and the notification targets, in which any value can
+// be a credential.
+func (c Config) WithoutSecrets() (settings map[string]any, err error) {
+	text, err := yaml.Marshal(c)
+	if err == nil {
+		err = yaml.Unmarshal(text, &settings)
+	}
+	if delete(settings, "notify"); err == nil && c.Fence != nil {
+		settings["fence"] = c.Fence.Agent
+	}
+	return settings, err
+}
+
+// maxUplinkTargets limits the addresses that are probed for one bridge, each once a second.
+const maxUplinkTargets = 4
+
+// uplinkTargets parses the setting uplink-check, which maps a bridge to a list of IP addresses.
+func uplinkTargets(setting map[string]transport.AddrList) (map[string][]netip.Addr, error) {
+	targets := map[string][]netip.Addr{}
+	for bridge, list := range setting {
+		if n := len(list.Addrs()); n == 0 || n > maxUplinkTargets {
+			return nil, fmt.Errorf("uplink-check: bridge %s has %d addresses: give 1 to %d", bridge, n, maxUplinkTargets)
+		}
+		for _, text := range list.Addrs() {
+			addr, err := netip.ParseAddr(text)
+			if err != nil || addr.IsUnspecified() || addr.IsLoopback() || addr.IsMulticast() {
+				return nil, fmt.Errorf("uplink-check: bridge %s: %q is not the IP address of another machine, such as the router's 192.168.1.1", bridge, text)
+			}
+			targets[bridge] = append(targets[bridge], addr.Unmap().WithZone(""))
+		}
+	}
+	return targets, nil
+}
+
+// dirtyTrackingSelector validates the dirty-tracking setting and returns a function that picks the
+// userfaultfd mode for finding dirty guest pages. If that function returns an error, dirty pages
+// are found by hashing guest memory instead.
+func dirtyTrackingSelector(setting string) (func() (uffd.WriteFaultMode, error), error) {
+	switch setting {
+	case "", "auto":
+		return uffd.SupportedMode, nil
+	case string(uffd.Sync):
+		return sync.OnceValues(func() (uffd.WriteFaultMode, error) {
+			if err := uffd.SelfTest(uffd.Sync); err != nil {
+				return "", err
+			}
+			return uffd.Sync, nil
+		}), nil
+	case memory.TrackingByHashing:
+		return func() (uffd.WriteFaultMode, error) {
+			return "", errors.New("the dirty-tracking setting selects hashing")
+		}, nil
+	}
+	return nil, api.Errorf(api.Usage, "--dirty-tracking %q: use auto, %s or %s", setting, uffd.Sync, memory.TrackingByHashing)
+}
+
+// memoryLimits returns how much of the host's memory guests may use and how much must stay free,
+// according to the configuration.
+func (c *Config) memoryLimits(hostMemory vm.Size) (guests, reserve vm.Size, err error) {
+	guests, reserve = hostMemory, vm.Size(host.DefaultMemoryReserve(int64(hostMemory)))
+	if text := c.MemoryReserve; text != "" {
+		if reserve, err = vm.ParseSize(text); err == nil && reserve > 0 && reserve < vm.MiB {
+			return 0, 0, api.Errorf(api.Usage, "--memory-reserve %q is %v: give a unit, such as 512M or 1G", text, reserve)
+		}
+		if err != nil || reserve < 0 || reserve > hostMemory {
+			return 0, 0, api.Errorf(api.Usage, "--memory-reserve %q: use a size such as 1G, at most this host's %v", text, hostMemory/vm.MiB*vm.MiB)
+		}
+	}
+	if text := c.GuestMemory; text != "" {
+		if guests, err = vm.ParseSize(text); err != nil || guests <= 0 || guests > hostMemory {
+			return 0, 0, api.Errorf(api.Usage, "--guest-memory %q: use a size such as 6G, at most this host's %v", text, hostMemory/vm.MiB*vm.MiB)
+		}
+		if guests < vm.MiB { // the unit was probably omitted
+			return 0, 0, api.Errorf(api.Usage, "--guest-memory %q is %v: give a unit, such as 512M or 6G", text, guests)
+		}
+	}
+	return guests, reserve, nil
 }

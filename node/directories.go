@@ -182,7 +182,7 @@ func (n *Node) recordDirs() {
 			continue
 		}
 		if left, _ := os.ReadDir(last.RAM); i == 0 && len(left) > 0 && !sameDir(last.RAM, now.RAM) {
-			n.journal.Record(events.Warning, "ram-dir-changed", "", fmt.Sprintf("ram-dir has changed to %s. The files in %s still take memory and are not used: delete them", now.RAM, last.RAM))
+			n.base.Journal.Record(events.Warning, "ram-dir-changed", "", fmt.Sprintf("ram-dir has changed to %s. The files in %s still take memory and are not used: delete them", now.RAM, last.RAM))
 		}
 		if err := writeUsedDirs(file, now); err != nil {
 			n.log.Warn("cannot record the state directory, so a later change of it may go unnoticed", "error", err)

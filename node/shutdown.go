@@ -1,35 +1,14 @@
 package node
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"net/http"
-	"slices"
-	"sync"
 	"time"
-
-	"vmctl/node/api"
-	"vmctl/node/cluster"
-	"vmctl/node/events"
-	"vmctl/node/guest"
-	"vmctl/node/replication/checkpoint"
-	"vmctl/node/service"
-	"vmctl/node/state"
-	"vmctl/node/task"
-	"vmctl/vm"
 )
 
-// Limits of a planned shutdown.
 const (
-	defaultShutdownTimeout = 2 * time.Minute        // limits the migration or stop of all guests together
-	maxConcurrentStops     = 4                      // guests switched over or stopped at a time
-	copyEstimateDelay      = 3 * time.Second        // how long a migration must copy before its estimate of the remaining time is trusted
-	stopTimeoutExtension   = 20 * time.Second       // stop timeout extension requested from systemd
-	killMargin             = 5 * time.Second        // maximum time reserved for killing QEMU
-	notifyFlushTimeout     = 300 * time.Millisecond // wait for pending notifications when the agent stops but guests keep running
-	shutdownStepTimeout    = 3 * time.Second        // limits each final step of a node shutdown, including the wait for notifications
+	notifyFlushTimeout  = 300 * time.Millisecond // wait for pending notifications when the agent stops but guests keep running
+	shutdownStepTimeout = 3 * time.Second        // limits each final step of a node shutdown, including the wait for notifications
 )
 
 // ServiceManager is the agent's interface to the init system.
@@ -43,209 +22,15 @@ type ServiceManager interface {
 	StopOwnService(ctx context.Context) (isService bool, err error)
 }
 
-// Shutdown implements api.MaintenanceManager. It migrates running guests to the peer, stops those that cannot be
-// migrated, and then stops the agent. The guests' desired state is unchanged, so guests left on
-// this node start again with the next agent.
-func (n *Node) Shutdown(ctx context.Context) (api.NodeShutdownResult, error) {
-	report, err := n.drainForShutdown(ctx, "because a user asked for it")
-	if err != nil {
-		return report, err
-	}
-	report.MovedStates = n.waitForMigratedGuests(ctx, report.Moved)
-	n.shutdownOnce.Do(func() { close(n.shutdownDone) })
-	return report, nil
-}
-
-// drainForShutdown migrates or stops all running guests within the shutdown timeout. It may be
-// called more than once.
-func (n *Node) drainForShutdown(ctx context.Context, cause string) (api.NodeShutdownResult, error) {
-	n.shutdownMu.Lock()
-	defer n.shutdownMu.Unlock()
-	timeout := cmp.Or(n.config.ShutdownTimeout, defaultShutdownTimeout)
-	// Finish the drain even if the caller stops waiting.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
-	defer cancel()
-	defer task.Start(ctx, n.extendStopTimeout)()
-	report := api.NodeShutdownResult{Node: n.config.Name, Moved: []string{}, Stopped: []api.UnmigratedGuest{}, Stay: []api.UnmigratedGuest{}}
-	n.journal.Record(events.Warning, "node-shutdown", "", "this node shuts down "+cause+": it migrates its guests to the peer and stops the rest")
-	if err := n.self.Update(func(r *cluster.LocalNodeRecord) { r.Down = true }); err != nil {
-		return report, err
-	}
-	defer n.drain.reset()
-	for _, g := range n.guests.List() { // lift the bandwidth limits of migrations, because the host's shutdown will not wait
-		g.Primary.Pacer.UpdateThrottle(func(p *checkpoint.MigrationThrottle) { p.Rate = 0 })
-	}
-	refusal := n.checkPeerAcceptsGuests(ctx)
-	copyDeadline := time.Now().Add(timeout / 2)
-	tried := map[string]bool{}
-	for { // repeat, because a guest may finish starting during the drain
-		var pending []*guest.Guest
-		for _, g := range n.guests.List() {
-			// No further guest may start now, but a start that is in progress must finish first.
-			_ = g.Await(ctx, func(s *state.State) bool { return !s.Starting() })
-			if g.IsOwner() && g.IsRunning() && !tried[g.ID] {
-				pending, tried[g.ID] = append(pending, g), true
-			}
-		}
-		if len(pending) == 0 {
-			break
-		}
-		n.drainGuests(ctx, pending, refusal, copyDeadline, &report)
-	}
-	n.guests.WaitForPostCopy(ctx)
-	for _, g := range n.guests.List() {
-		if tried[g.ID] {
-			g.Secondary.AwaitReleaseFetched(ctx)
-		}
-	}
-	n.journal.Record(events.Info, "node-empty", "", fmt.Sprintf("guests moved to the peer: %d; stopped: %d; still running: %d", len(report.Moved), len(report.Stopped), len(report.Stay)))
-	return report, nil
-}
-
-// drainGuests migrates or shuts down the guests, several at a time. Guests that must be copied
-// first do not delay the others.
-func (n *Node) drainGuests(ctx context.Context, pending []*guest.Guest, refusal error, copyDeadline time.Time, report *api.NodeShutdownResult) {
-	n.drain.addGuests(len(pending))
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	slots, copies := make(chan struct{}, maxConcurrentStops), make(chan struct{}, maxConcurrentCopies)
-	for _, g := range pending {
-		wg.Go(func() {
-			switchoverErr := refusal
-			// A guest that needs a device of this host stays, so that it runs again when the host returns.
-			if slices.ContainsFunc(g.Spec().Devices, func(d vm.Device) bool { return d.Required }) {
-				switchoverErr = cmp.Or(refusal, n.commands.CheckPeerCanRun(g))
-			}
-			// A guest without a complete replica needs a live migration. A paused guest with
-			// protection level restart also tries one, because the alternative is to unpause it,
-			// shut it down and boot it on the peer.
-			copied := n.isReplicated(g)
-			if switchoverErr == nil && (!copied || service.RebootsOnSwitchover(g) && service.IsPausedByUser(g)) {
-				copies <- struct{}{}
-				if err := n.migrateBefore(ctx, g, copyDeadline); !copied {
-					switchoverErr = err
-				}
-				<-copies
-			}
-			slots <- struct{}{}
-			defer func() { <-slots }()
-			n.drain.begin(g)
-			defer n.drain.end(g)
-			moved, reason, err := n.switchOverOrStop(ctx, g, switchoverErr)
-			mu.Lock()
-			defer mu.Unlock()
-			switch {
-			case g.State().Removed(): // the user removed the guest during the drain
-			case moved:
-				report.Moved = append(report.Moved, g.Name())
-			case err == nil:
-				report.Stopped = append(report.Stopped, api.UnmigratedGuest{VM: g.Name(), Reason: reason})
-			default:
-				report.Stay = append(report.Stay, api.UnmigratedGuest{VM: g.Name(), Reason: err.Error()})
-			}
-		})
-	}
-	wg.Wait()
-}
-
-// migrateBefore migrates a guest to the peer during a node shutdown. It gives up at the deadline,
-// or as soon as the migration's estimated remaining time exceeds the deadline.
-func (n *Node) migrateBefore(ctx context.Context, g *guest.Guest, deadline time.Time) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	ctx, end := context.WithDeadlineCause(ctx, deadline, errNoTimeToCopy)
-	defer end()
-	if ctx.Err() != nil {
-		return context.Cause(ctx)
-	}
-	began := time.Now()
-	return n.migration.Evacuate(ctx, g, func(m api.Migration) {
-		n.drain.update(m)
-		if err := checkCopyFits(m.RemainingSeconds, time.Until(deadline)); err != nil && time.Since(began) > copyEstimateDelay {
-			cancel(err)
-		}
-	})
-}
-
-var errNoTimeToCopy = errors.New("there was no time to copy it to the peer")
-
-// checkCopyFits returns an error if a copy that needs the given number of seconds cannot finish in
-// the time left. Zero seconds means that there is no estimate.
-func checkCopyFits(seconds float64, left time.Duration) error {
-	switch {
-	case seconds <= left.Seconds():
-		return nil
-	case seconds < 1:
-		return errNoTimeToCopy
-	}
-	return fmt.Errorf("%w, which would take %v more", errNoTimeToCopy, time.Duration(seconds)*time.Second)
-}
-
-// switchOverOrStop switches one guest over to the peer, or shuts the guest down if that fails. A
-// non-nil switchoverErr means that a switchover is already known to be impossible. For a guest that
-// was shut down, reason says how it stopped and why.
-func (n *Node) switchOverOrStop(ctx context.Context, g *guest.Guest, switchoverErr error) (moved bool, reason string, err error) {
-	if switchoverErr == nil && g.IsOwner() {
-		switchoverErr = g.SwitchOver(ctx)
-	}
-	if switchoverErr == nil {
-		return true, "", nil
-	}
-	g.OpLock.Lock()
-	defer g.OpLock.Unlock()
-	m := g.State().Machine()
-	if m == nil {
-		return !g.IsOwner(), "it has stopped", nil
-	}
-	g.BeginStopForNodeShutdown() // prevents a restart on this node
-	timeout := service.DefaultStopTimeout
-	if deadline, ok := ctx.Deadline(); ok {
-		timeout = min(timeout, powerdownTimeout(time.Until(deadline), cmp.Or(n.config.ShutdownTimeout, defaultShutdownTimeout)))
-	}
-	// Shutdown kills QEMU after the timeout, because the host goes down regardless.
-	outcome, err := m.Shutdown(context.WithoutCancel(ctx), timeout)
-	if err != nil {
-		return false, "", fmt.Errorf("it could not be moved to the peer (%w) and could not be stopped: %w", switchoverErr, err)
-	}
-	reason = fmt.Sprintf("%s; %s", outcome, switchoverErr)
-	n.journal.Record(events.Warning, "guest-stopped-for-shutdown", g.Name(), fmt.Sprintf("%s was stopped because this node shuts down (%s). It could not be moved to the peer: %s", g.Name(), outcome, switchoverErr))
-	return false, reason, nil
-}
-
-// powerdownTimeout returns how long a guest may take for a clean shutdown when the node's shutdown
-// has the time left remaining. It reserves some of that time for killing QEMU: killMargin, but at
-// most a tenth of total, the configured shutdown timeout.
-func powerdownTimeout(left, total time.Duration) time.Duration {
-	return max(left-min(killMargin, total/10), left/2, 0)
-}
-
-// extendStopTimeout keeps extending the service manager's stop timeout until ctx is done.
-func (n *Node) extendStopTimeout(ctx context.Context) {
-	ticker := time.NewTicker(stopTimeoutExtension / 4)
-	defer ticker.Stop()
-	for {
-		n.config.Host.ExtendStopTimeout(stopTimeoutExtension)
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return
-		}
-	}
-}
-
-// isShuttingDown reports whether this node is shutting down, in which case no guest may start on
-// it.
-func (n *Node) isShuttingDown() bool { return n.self.Record().Down }
-
 // drainIfHostStopping drains the node if the node or its host is shutting down, and reports whether
 // that is the case. Stopping only the agent leaves the guests running.
 func (n *Node) drainIfHostStopping() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), shutdownStepTimeout)
 	defer cancel()
-	if !n.isShuttingDown() && !n.config.Host.IsHostShuttingDown(ctx) {
+	if !n.base.Self.IsDown() && !n.config.Host.IsHostShuttingDown(ctx) {
 		return false
 	}
-	if _, err := n.drainForShutdown(context.Background(), "together with its host"); err != nil {
+	if _, err := n.drainer.DrainForShutdown(context.Background(), "together with its host"); err != nil {
 		n.log.Error("this node shuts down, but some guests still run", "error", err)
 	}
 	return true
@@ -271,7 +56,7 @@ func finishRequests(server *http.Server) {
 // flushNotifications waits briefly for pending notifications to be delivered.
 func (n *Node) flushNotifications() {
 	timeout := notifyFlushTimeout
-	if n.isShuttingDown() {
+	if n.base.Self.IsDown() {
 		timeout = shutdownStepTimeout
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)

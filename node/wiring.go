@@ -2,28 +2,51 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
 	"runtime"
-	"slices"
 	"time"
 
+	"vmctl/ha/wire"
 	"vmctl/node/api"
+	"vmctl/node/audit"
 	"vmctl/node/backup"
 	"vmctl/node/cluster"
+	"vmctl/node/events"
 	"vmctl/node/fence"
 	"vmctl/node/guest"
 	"vmctl/node/hostnet"
+	"vmctl/node/lease"
 	"vmctl/node/metrics"
+	"vmctl/node/monitor"
+	"vmctl/node/peerapi"
+	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/replication"
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/replication/replica"
 	"vmctl/node/run"
 	"vmctl/node/service"
+	"vmctl/node/service/balance"
+	"vmctl/node/service/capacity"
+	"vmctl/node/service/devices"
+	"vmctl/node/service/disks"
+	"vmctl/node/service/guests"
+	"vmctl/node/service/hardware"
+	"vmctl/node/service/membership"
+	"vmctl/node/service/migration"
+	"vmctl/node/service/status"
+	"vmctl/node/service/storage"
+	"vmctl/node/service/topology"
+	"vmctl/node/service/uplinks"
 	"vmctl/node/state"
+	"vmctl/node/systemd"
+	"vmctl/node/transport"
+	"vmctl/node/vote"
 	"vmctl/node/web"
 	"vmctl/snapshot"
 	"vmctl/vm"
@@ -32,125 +55,330 @@ import (
 	"vmctl/vm/hostdev"
 )
 
-// wireGuests builds the guest manager and the components that guests depend on.
-func (n *Node) wireGuests(ctx context.Context) error {
-	program, err := os.Executable()
-	if err != nil {
-		return fmt.Errorf("find this program: %w", err)
-	}
-	n.watchdog = fence.NewWatchdog(fence.WatchdogConfig{
-		Device: n.config.Watchdog, Socket: filepath.Join(n.config.RuntimeDir, "watchdog.sock"), LogPath: filepath.Join(n.config.StateDir, "watchdog.log"),
-		VmctlBinaryPath: program, Alarm: func(on bool, text string) { n.alarms.RaiseOrClear("watchdog", "", on, text) }, LeaseDuration: n.core.LeaseDuration, Log: n.log,
-	})
-	place := vm.QEMUCompatCheckEnv{Host: n.host, RuntimeDir: n.config.RuntimeDir, RAMDir: n.config.RAMDir}
-	if err := vm.RemoveStaleCompatCheckFiles(place); err != nil {
-		n.log.Warn("cannot remove the test files of an earlier agent", "error", err)
-	}
-	installed := vm.NewInstalledQEMU(n.host.QEMU)
-	n.starts = vm.NewQEMUDryRunChecker(place, installed)
-	n.platform = vm.NewPlatform(program, guard.DetectLauncher(ctx), n.log)
-	if n.platform.DirtyPageMode, err = dirtyTrackingSelector(n.config.DirtyTracking); err != nil {
+// This file builds the agent's components in the order of their dependencies, and names the goroutines of each.
+// A few components must call one that is built later. They get a function that reads a field of Node, and that they
+// do not call before the agent runs.
+
+// wire reads the stored state, and builds all components.
+func (n *Node) wire(ctx context.Context) (err error) {
+	n.base = service.Base{Node: n.config.Name, StateDir: n.config.StateDir, Log: n.log}
+	if n.base.Self, err = cluster.RecordAgentStart(n.db, n.config.Name); err != nil {
 		return err
 	}
-	n.platform.Jail, n.platform.JailPaths = n.config.Jail == nil || *n.config.Jail, n.config.JailPaths
-	n.platform.LocateDevice = func(uuid, name string) (hostdev.Location, error) { return n.commands.LocateGuestDevice(uuid, name) }
-	n.snapshots = snapshot.NewLocalStore(filepath.Join(n.config.StateDir, "snapshots"))
-	runner := &run.Runner{
-		Host: n.host, Platform: n.platform, Core: n.core, Journal: n.journal, Log: n.log,
-		WatchGuard: n.watchdog.WatchGuard, UsedDisks: func(except string) []string { return n.guests.UsedDiskPaths(except) },
+	if n.notifier, err = events.NewNotifier(n.config.Notify, n.log); err != nil {
+		return api.Errorf(api.Usage, "start the agent: %v", err).WithHint("See `notify` in the config file.")
 	}
-	host := &guest.NodeDeps{
-		Name: n.config.Name, RAMDir: n.config.RAMDir, DB: n.db, Core: n.core, Planner: n.planner, Journal: n.journal, Alarms: n.alarms, Runner: runner,
-		IsShuttingDown: n.isShuttingDown, CheckPeerAcceptsGuests: n.peer.CheckAcceptsGuests, Snapshots: n.snapshots, DiskTimeout: n.config.DiskTimeout,
-		OpenBackupStore: func(ctx context.Context, place string) (*snapshot.Store, error) {
-			return n.backups.OpenTargetStore(ctx, place)
-		},
-		RestoreLatestSnapshot: func(id string, before time.Time) {
-			n.tasks.Go(func() { n.snapshotter.RollBackCrashedGuest(ctx, id, before) })
-		},
-		State: state.NodeDeps{
-			Name: n.config.Name, Layout: n.layout, DB: n.db, Pools: n.pools, Log: n.log, OnRenamed: n.alarms.RenameGuest, IsGrown: n.members.IsGrown,
-			OnRecordWritten: func() { n.exchange.TriggerSync(); n.updateProbeTargets() },
-		},
-		Secondary: &replication.SecondaryService{
-			Runner: runner, Pools: n.pools, Journal: n.journal, RAMDir: n.config.RAMDir, Compat: replication.NewQEMUCompatStateLoader(place, installed), NotifyPeer: n.exchange.TriggerSync, NotifyNode: n.exchange.TriggerSyncWith,
-			UnreachableSince: func(node string) time.Time { return n.presence.Of(node).LastContactLossTime(time.Now()) }, LastSeen: n.lastSeen,
-			UplinkedBridges: func(node string) []string { peerInfo, _ := n.exchange.PeerInfo(node); return peerInfo.UplinkedBridges },
-			SpareMemory:     func(g *state.Guest) int64 { return n.guests.SpareBytesForReplicaRAM(n.budget, g) },
-			FindSecondary:   func(id string) *replication.Secondary { return n.guests.SecondaryOf(id) },
-			PartnerOf:       n.members.PartnerOf,
-			Dial:            n.members.DialBulk, UnmountedMountPoint: disk.MissingFstabMount, LeaseStatus: n.core.GuestStatus,
-			DialAnyPath: n.members.Dial, IsReachable: n.core.IsReachable, PowerOffPeer: n.storageFence(),
-		},
-		Primary: &replication.PrimaryDeps{
-			Runner: runner, Pools: n.pools, DB: n.db, Journal: n.journal, Alarms: n.alarms, Peer: cluster.PeerLink{Members: n.members, RecordSyncer: n.exchange, LeaseDriver: n.core},
-			Compat: replication.NewQEMUCompatChecker(installed), CompatCheckEnv: place, BandwidthArbiter: replica.NewBandwidthArbiter(), PauseSerializer: checkpoint.NewGuestPauseSerializer(runtime.NumCPU()),
-			SpareMemory: func(g *state.Guest) int64 { return guest.SpareBytesForRAMCopy(n.budget, g) }, IsShuttingDown: func() bool { return n.guests.IsAgentStopping() }, RPOLimit: n.config.Thresholds.MaxCheckpointAge,
-		},
+	if err := n.notifier.SetupError(); err != nil && n.config.Mistake == "" {
+		n.config.Mistake = configAlarmText("a notification target is unusable", err)
 	}
-	n.guests = guest.NewManager(host)
+	var p parts
+	if p.program, err = os.Executable(); err != nil {
+		return fmt.Errorf("find this program: %w", err)
+	}
+	if p.host, err = probeHost(ctx, n.config); err != nil {
+		return err
+	}
+	for _, step := range []func(context.Context, *parts) error{
+		n.wireEvents, n.wireCluster, n.wireGuests, n.wireHost, n.wireMembership, n.wireCommands, n.wireBackups, n.wireMonitoring,
+	} {
+		if err := step(ctx, &p); err != nil {
+			return err
+		}
+	}
+	n.removeTemporaryFiles(&p)
+	if err := n.base.Guests.Load(); err != nil {
+		return err
+	}
+	return n.adopter.LoadCore()
+}
+
+// parts holds the components that only later steps of the wiring need.
+type parts struct {
+	program       string // the path of this binary
+	host          probedHost
+	pools         *pool.Manager
+	platform      vm.Platform
+	dryRun        *vm.QEMUDryRunChecker
+	watchdog      *fence.Watchdog
+	planner       *guest.StartPlanner
+	uplinkMonitor *hostnet.UplinkMonitor
+	store         *snapshot.LocalStore
+
+	capacity *capacity.Service
+	storage  *storage.Service
+	images   *storage.ImageCache
+	uplinks  *uplinks.Advisor
+	self     *status.Host
+	reporter *membership.Reporter
+	topology *topology.Service
+	viewer   *status.Viewer
+	status   *status.Service
+	creator  *guests.Creator
+	editor   *guests.Editor
+	power    *guests.Power
+	remover  *guests.Remover
+}
+
+// run makes each function run in a goroutine of its own, from the agent's start to its end.
+func (n *Node) run(tasks ...func(context.Context)) { n.background = append(n.background, tasks...) }
+
+// alarm returns a function that raises or clears an alarm of this host.
+func (n *Node) alarm(kind string) func(on bool, text string) {
+	return func(on bool, text string) { n.base.Alarms.RaiseOrClear(kind, "", on, text) }
+}
+
+func (n *Node) wireEvents(context.Context, *parts) error {
+	n.base.Journal = events.NewJournal(n.db, n.config.Name, n.log, n.notifier.Notify)
+	n.base.Alarms = events.NewAlarms(n.base.Journal)
+	if err := n.base.Alarms.Load(); err != nil {
+		return err
+	}
+	return n.base.Journal.ResumeNotifications(n.notifier, n.base.Alarms)
+}
+
+// wireCluster builds the view of the other nodes, and the lease core.
+func (n *Node) wireCluster(context.Context, *parts) (err error) {
+	members := cluster.NewMembers(n.db, n.config.Name, n.config.paths...)
+	if err := members.Load(); err != nil {
+		return err
+	}
+	if n.listener, err = cluster.NewListener(members, n.config.Listen, n.config.Advertise, n.base.Alarms, n.peerServer); err != nil {
+		return err
+	}
+	monitor := cluster.NewPeerMonitor(n.db, n.base.Journal, n.base.Alarms, n.log)
+	if err := monitor.Load(members.Peers()...); err != nil {
+		return err
+	}
+	presence := cluster.NewPresence(n.config.Name)
+	n.core = lease.NewDriver(n.db, n.log, presence.LastSeen)
+	syncer := cluster.NewRecordSyncer(n.db, n.base.Self, members, monitor, n.core, localSide{n}, n.log)
+	n.base.Peers = cluster.NewPeers(syncer, presence, n.core, func(uuid string) string { return n.base.Guests.SeatPartner(uuid) })
+	n.handlers[cluster.ConnPurposeRecordSync], n.handlers[cluster.ConnPurposePresence] = syncer.ServeSync, n.base.Peers.ServePresence
+	n.run(syncer.Run, n.base.Peers.RunPresence)
 	return nil
 }
 
-// layout returns the file paths of the guest with the given ID.
-func (n *Node) layout(id string) vm.Layout {
-	return vm.NewLayout(n.config.StateDir, n.config.RuntimeDir, n.config.RAMDir, id)
+// wireGuests builds what runs and replicates guests.
+func (n *Node) wireGuests(ctx context.Context, p *parts) (err error) {
+	config, peers, journal, alarms := n.config, n.base.Peers, n.base.Journal, n.base.Alarms
+	if p.pools, err = pool.Open(n.db, config.Name, config.StateDir); err != nil {
+		return err
+	}
+	p.pools.OnLeft = func(text string) { journal.Record(events.Warning, "files-left", "", text) }
+	p.watchdog = fence.NewWatchdog(fence.WatchdogConfig{
+		Device: config.Watchdog, Socket: filepath.Join(config.RuntimeDir, "watchdog.sock"), LogPath: filepath.Join(config.StateDir, "watchdog.log"),
+		VmctlBinaryPath: p.program, Alarm: n.alarm("watchdog"), LeaseDuration: n.core.LeaseDuration, Log: n.log,
+	})
+	checkEnv := vm.QEMUCompatCheckEnv{Host: p.host.Host, RuntimeDir: config.RuntimeDir, RAMDir: config.RAMDir}
+	if err := vm.RemoveStaleCompatCheckFiles(checkEnv); err != nil {
+		n.log.Warn("cannot remove the test files of an earlier agent", "error", err)
+	}
+	installed := vm.NewInstalledQEMU(p.host.QEMU)
+	p.dryRun = vm.NewQEMUDryRunChecker(checkEnv, installed)
+	p.platform = vm.NewPlatform(p.program, guard.DetectLauncher(ctx), n.log)
+	if p.platform.DirtyPageMode, err = dirtyTrackingSelector(config.DirtyTracking); err != nil {
+		return err
+	}
+	p.platform.Jail, p.platform.JailPaths = config.Jail == nil || *config.Jail, config.JailPaths
+	p.platform.LocateDevice = func(uuid, name string) (hostdev.Location, error) { return n.devices.LocateGuestDevice(uuid, name) }
+	p.store = snapshot.NewLocalStore(filepath.Join(config.StateDir, "snapshots"))
+	p.uplinkMonitor = &hostnet.UplinkMonitor{
+		Bridges: func() []string { return uplinks.UsedBridges(n.base.Guests) },
+		Targets: config.uplinkTargets, Alarms: alarms, OnChange: peers.TriggerSync, Log: n.log,
+	}
+	p.planner = guest.NewStartPlanner(config.Name)
+	runner := &run.Runner{
+		Host: p.host.Host, Platform: p.platform, Core: n.core, Journal: journal, Log: n.log,
+		WatchGuard: p.watchdog.WatchGuard, UsedDisks: func(except string) []string { return n.base.Guests.UsedDiskPaths(except) },
+	}
+	var powerOffPeer func(context.Context) error
+	if config.Fence != nil {
+		powerOffPeer = config.Fence.SharedPowerOff(n.log)
+	}
+	budget := p.host.budget
+	n.base.Guests = guest.NewManager(&guest.NodeDeps{
+		Name: config.Name, RAMDir: config.RAMDir, DB: n.db, Core: n.core, Planner: p.planner, Journal: journal, Alarms: alarms, Runner: runner,
+		IsShuttingDown: n.base.Self.IsDown, CheckPeerAcceptsGuests: peers.CheckAcceptsGuests, Snapshots: p.store, DiskTimeout: config.DiskTimeout,
+		OpenBackupStore: func(ctx context.Context, target string) (*snapshot.Store, error) {
+			return n.backups.OpenTargetStore(ctx, target)
+		},
+		RestoreLatestSnapshot: func(id string, before time.Time) {
+			n.tasks.Go(func() { n.snapshots.RollBackCrashedGuest(ctx, id, before) })
+		},
+		State: state.NodeDeps{
+			Name: config.Name, DB: n.db, Pools: p.pools, Log: n.log, OnRenamed: alarms.RenameGuest, IsGrown: peers.Members.IsGrown,
+			Layout:          func(id string) vm.Layout { return vm.NewLayout(config.StateDir, config.RuntimeDir, config.RAMDir, id) },
+			OnRecordWritten: func() { peers.TriggerSync(); n.prober.UpdateTargets() },
+		},
+		Secondary: &replication.SecondaryService{
+			Runner: runner, Pools: p.pools, Journal: journal, RAMDir: config.RAMDir, Compat: replication.NewQEMUCompatStateLoader(checkEnv, installed),
+			NotifyPeer: peers.TriggerSync, NotifyNode: peers.TriggerSyncWith, UnreachableSince: peers.UnreachableSince, LastSeen: peers.LastSeen,
+			UplinkedBridges: func(node string) []string { return peers.Info(node).UplinkedBridges },
+			SpareMemory:     func(g *state.Guest) int64 { return n.base.Guests.SpareBytesForReplicaRAM(budget, g) },
+			FindSecondary:   func(id string) *replication.Secondary { return n.base.Guests.SecondaryOf(id) },
+			PartnerOf:       peers.PartnerOf, Dial: peers.DialBulk, UnmountedMountPoint: disk.MissingFstabMount, LeaseStatus: n.core.GuestStatus,
+			DialAnyPath: peers.Dial, IsReachable: peers.IsReachable, PowerOffPeer: powerOffPeer,
+		},
+		Primary: &replication.PrimaryDeps{
+			Runner: runner, Pools: p.pools, DB: n.db, Journal: journal, Alarms: alarms, Peer: peers,
+			Compat: replication.NewQEMUCompatChecker(installed), CompatCheckEnv: checkEnv, RPOLimit: config.Thresholds.MaxCheckpointAge,
+			BandwidthArbiter: replica.NewBandwidthArbiter(), PauseSerializer: checkpoint.NewGuestPauseSerializer(runtime.NumCPU()),
+			SpareMemory:    func(g *state.Guest) int64 { return guest.SpareBytesForRAMCopy(budget, g) },
+			IsShuttingDown: func() bool { return n.base.Guests.IsAgentStopping() },
+		},
+	})
+	p.planner.Guests, p.planner.Core, p.planner.Peers, p.planner.Uplinks = n.base.Guests, n.core, peers, p.uplinkMonitor
+	p.planner.Journal, p.planner.Alarms = journal, alarms
+	n.prober = monitor.NewProber(n.base, n.core)
+	tunnels := &hostnet.PrivateNetworkTunnels{Peers: peers.Names, Dial: peers.Dial, Log: n.log, GuestSpecs: n.base.Guests.Specs}
+	n.handlers[hostnet.ConnPurposePrivateNetwork] = tunnels.ReceivePeerFrames
+	maps.Copy(n.handlers, n.base.Guests.ReplicationHandlers())
+	n.run(n.base.Guests.Run, n.base.Guests.ExpirePostCopyMemory, p.planner.Run, p.watchdog.Run, p.uplinkMonitor.Run, n.prober.Run, tunnels.Run)
+	return nil
 }
 
-// wireServices builds the services behind the API.
-func (n *Node) wireServices() {
-	space := &service.DiskSpaceTracker{Node: n.config.Name, StateDir: n.config.StateDir, Guests: n.guests, LastSeen: n.lastSeen}
-	n.commands = &service.GuestCommands{
-		Jobs: &n.jobs, Space: space, Uplinks: n.uplinks, Pools: n.pools, HasFenceDevice: n.config.Fence != nil,
-		Node: n.config.Name, StateDir: n.config.StateDir, RAMDir: n.config.RAMDir, Host: n.host, Accel: n.waitForAccelerator, Memory: n.memory, CheckpointRAMBudget: n.budget, DivergedPolicy: n.divergedPolicy,
-		DryRunChecker: n.starts, CheckHostPrerequisites: n.platform.CheckPrerequisites,
-		DB: n.db, Log: n.log, Journal: n.journal, Members: n.members, RecordSyncer: n.exchange, Peer: n.peer, Self: n.self, Core: n.core,
-		Planner: n.planner, Guests: n.guests, NodeStatus: n.describe, PeerClient: n.peerClient,
+// wireHost builds the services that manage this host's resources, and its web console.
+func (n *Node) wireHost(_ context.Context, p *parts) error {
+	retention, err := n.config.divergedDiskPolicy()
+	if err != nil {
+		return err
 	}
-	n.snapshotter = &backup.SnapshotManager{Commands: n.commands, LocalStore: n.snapshots, QEMUVersion: n.qemuVersion,
-		Peer: snapshotSharing{n}.peer(), Alarms: n.alarms,
+	n.hardware = hardware.New(n.base, p.host.Host, p.host.qemuVersion, p.dryRun, p.host.accelerator, p.platform.CheckPrerequisites)
+	p.capacity = capacity.New(n.base, n.hardware, n.config.RAMDir, p.host.totalMemory, p.host.budget)
+	n.devices = devices.New(n.base, n.db, hostdev.Host{}, p.capacity)
+	p.storage = storage.New(n.base, p.pools, n.core, n.hardware, p.capacity, n.config.Fence != nil)
+	n.diverged = storage.NewDiverged(n.base, retention)
+	verifier := storage.NewVerifier(n.base)
+	p.images = &storage.ImageCache{DownloadCache: &disk.ImageDownloadCache{Dir: filepath.Join(n.config.StateDir, "images")}}
+	p.uplinks = uplinks.New(n.base, p.uplinkMonitor)
+	n.trail = &audit.Trail{Journal: n.base.Journal, LookupGuestSpec: n.base.Guests.LookupSpec}
+	console := n.newWebConsole()
+	p.self = status.NewHost(n.base, n.config.Version, n.listener, console, n.notifier, p.watchdog, n.hardware, p.storage, p.uplinks)
+
+	b := &n.backend
+	b.Node, b.Log, b.Adopted, b.Jobs = n.config.Name, n.log, n.adopted, new(api.JobList)
+	b.HostDevices, b.Pools, b.KeptExporter, b.Verifier = n.devices, p.storage, n.diverged, verifier
+	b.Images, b.Uploader, b.Gatekeeper = p.images, p.images, console
+	router := peerapi.NewRouter(n.config.Name, n.base.Guests, n.base.Peers)
+	b.Router, b.Peers = router, router
+	n.handlers[peerapi.ConnPurpose] = func(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+		peerapi.ServeAPI(ctx, conn, n.trail.AuditForwardedCalls(hello.Node, b.Handler()), n.log)
 	}
-	n.backups = &backup.Manager{Commands: n.commands, Snapshots: n.snapshotter, Alarms: n.alarms, Catalog: &backup.Catalog{DB: n.db, TriggerPeerSync: n.exchange.TriggerSync}}
-	n.commands.BackupStatus = n.backups.GuestBackupStatus
-	n.migration = &service.Migrator{Commands: n.commands}
-	n.register = &service.OrphanedGuestRegistrar{Commands: n.commands, Alarms: n.alarms}
-	n.cluster = &service.Cluster{
-		Node: n.config.Name, Log: n.log, Journal: n.journal, Alarms: n.alarms, Members: n.members, RecordSyncer: n.exchange, Peer: n.peer, Self: n.self,
-		Core: n.core, Guests: n.guests, Fence: n.config.Fence, Watchdog: n.watchdog.DevicePath, NodeStatus: n.describe, LockAdmission: n.commands.LockAdmission, AdmissionState: n.commands.AdmissionInput, ReloadLeaseCore: n.loadCore, PeerClient: n.peerClient,
+	n.advertisers = append(n.advertisers, n.listener, n.hardware, p.capacity, p.storage, p.uplinks, p.self)
+	n.run(p.host.Capabilities.RefreshPeriodically, n.diverged.RunDivergedDiskPruning, verifier.RunReplicaVerification, n.trail.Run, console.Run,
+		func(ctx context.Context) { p.host.accelerator.Watch(ctx, n.base.Journal) })
+	if manager, ok := n.config.Host.(*systemd.Manager); ok {
+		paths := func() []string { return p.storage.UsedPaths(n.config.StateDir, n.config.RuntimeDir, n.config.RAMDir) }
+		n.run(func(ctx context.Context) { manager.HoldStorage(ctx, paths) })
 	}
-	n.cluster.DescribeSelf = func(m *api.Member) {
-		m.Version, m.QEMU, m.Console = n.config.Version, n.qemuVersion, n.console.Status()
-	}
-	n.commands.Cluster, n.cluster.FetchSoleSnapshots = n.cluster, n.snapshotter.FetchSoleCopies
-	n.networks = &hostnet.PrivateNetworkTunnels{Peers: n.members.Peers, Dial: n.members.Dial, Log: n.log, GuestSpecs: func() (specs []vm.Spec) {
-		for _, g := range n.guests.List() {
-			if spec := g.Spec(); slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Network != "" }) {
-				specs = append(specs, spec)
-			}
-		}
-		return specs
-	}}
-	n.images = &service.ImageCache{DownloadCache: &disk.ImageDownloadCache{Dir: filepath.Join(n.config.StateDir, "images")}}
-	n.trail = newAuditTrail(n)
-	n.console = newWebConsole(n)
-	n.balancing = &service.Balancer{Commands: n.commands, Agent: api.NewClient(n.APISocketPath()), Alarms: n.alarms, Thresholds: n.config.Thresholds.BalancerThresholds()}
-	n.history = &metrics.LoadHistoryRecorder{Path: filepath.Join(n.config.StateDir, "history.db"), Source: newMeasures(n), Others: newMeasures(n), Log: n.log}
+	return nil
 }
 
-func newWebConsole(n *Node) *web.Server {
-	record := n.trail.RecordWebConsoleEvent
+func (n *Node) newWebConsole() *web.Server {
+	record, peers := n.trail.RecordWebConsoleEvent, n.base.Peers
 	host, _, _ := net.SplitHostPort(n.config.Advertise.Last()) // the first may be a direct cable, which no browser reaches
+	// A new token may be used on another node at once.
+	shareAccounts := func() {
+		if len(peers.SyncAllWithin(context.Background(), time.Second)) < len(peers.Names()) {
+			peers.TriggerSync()
+		}
+	}
 	return &web.Server{
-		Authenticator: web.NewAuthenticator(n.db, n.shareAccounts, record), Options: records.Settings[api.ConsoleOptions]{DB: n.db, Kind: "console"},
-		Socket: n.APISocketPath(), CertificateDir: n.config.StateDir, Host: host, RecordEvent: record, Audit: n.trail, OnStatusChange: n.exchange.TriggerSync, Alarm: func(on bool, text string) { n.alarms.RaiseOrClear("console", "", on, text) }, Log: n.log,
+		Authenticator: web.NewAuthenticator(n.db, shareAccounts, record), Options: records.NewLocalSettings[api.ConsoleOptions](n.db, "console"),
+		Socket: n.APISocketPath(), CertificateDir: n.config.StateDir, Host: host,
+		RecordEvent: record, Audit: n.trail, OnStatusChange: peers.TriggerSync, Alarm: n.alarm("console"), Log: n.log,
 	}
 }
 
-// shareAccounts waits briefly for the peer to learn of a change, because a new token may be used there at once.
-func (n *Node) shareAccounts() {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	if len(n.commands.SyncWithPeers(ctx)) < len(n.members.Peers()) {
-		n.exchange.TriggerSync()
+// wireMembership builds the services that know whether the cluster has an etcd.
+func (n *Node) wireMembership(_ context.Context, p *parts) error {
+	votes := &vote.Service{DB: n.db, ID: vote.ID(n.config.Name), StartCount: n.base.Self.Record().Boot, Log: n.log}
+	n.leaseAlarms = membership.NewLeaseAlarms(n.base, n.core)
+	n.adopter = membership.NewAdopter(n.base, n.core, votes, n.leaseAlarms)
+	etcd := membership.NewRegistry(n.base, p.program, n.adopter)
+	thirdVotes := membership.NewThirdVotes(n.base, n.core)
+	p.reporter = membership.NewReporter(n.base, n.core, p.pools, etcd, votes, thirdVotes, p.capacity, n.config.Labels, p.self.DescribeMember)
+	n.tiebreaker = membership.NewTiebreaker(n.base, n.core, etcd, n.config.Fence, p.watchdog, n.adopter, p.reporter)
+	fetchSnapshots := func(ctx context.Context, node string) (int, error) { return n.snapshots.FetchSoleCopies(ctx, node) }
+	n.membership = membership.New(n.base, n.core, etcd, thirdVotes, p.capacity, n.adopter, p.reporter, fetchSnapshots)
+	p.topology = topology.New(n.base, n.db, n.core, etcd, thirdVotes, n.hardware, p.capacity, n.devices, p.storage)
+
+	b := &n.backend
+	b.Clusters, b.Grower, b.Witnesses, b.Thirds, b.Placer = clusterAPI{n.membership, p.reporter}, n.membership, n.tiebreaker, n.tiebreaker, p.topology
+	b.WithPeerListener = func(listen string, enter func() (api.Cluster, error)) (entered api.Cluster, err error) {
+		err = n.listener.Enter(listen, func() (err error) { entered, err = enter(); return err })
+		return entered, err
+	}
+	n.handlers[transport.PurposeJoin] = n.membership.ServeJoin
+	maps.Copy(n.handlers, votes.Handlers())
+	n.advertisers = append(n.advertisers, p.reporter)
+	n.run(etcd.Run, thirdVotes.Run, n.leaseAlarms.Run, n.membership.WatchMembers, n.tiebreaker.WatchFenceDevice, p.topology.Run)
+	return nil
+}
+
+// wireCommands builds the services that describe, change and migrate guests.
+func (n *Node) wireCommands(_ context.Context, p *parts) error {
+	backupStatus := func(uuid string) *api.GuestBackup { return n.backups.GuestBackupStatus(uuid) }
+	p.viewer = status.NewViewer(n.base, n.core, p.planner, p.storage, n.diverged, p.uplinks, p.topology, backupStatus)
+	p.status = status.New(n.base, n.core, p.planner, p.self, p.reporter, p.uplinks, p.topology, p.viewer)
+	p.power = guests.NewPower(n.base, p.planner, p.capacity, p.topology, p.viewer)
+	registrar := guests.NewRegistrar(n.base, n.db, n.hardware, p.capacity, p.topology, p.viewer)
+	p.remover = guests.NewRemover(n.base, n.db, p.storage, n.diverged, p.topology, p.power, registrar)
+	p.creator = guests.NewCreator(n.base, n.db, n.hardware, p.capacity, n.devices, p.storage, p.topology, p.viewer, p.remover)
+	p.editor = guests.NewEditor(n.base, n.hardware, p.capacity, n.devices, p.topology, p.viewer)
+	diskEditor := disks.NewEditor(n.base, p.pools, n.hardware, p.capacity, p.storage, p.editor, p.viewer)
+	diskMover := disks.NewMover(n.base, p.pools, n.hardware, p.capacity, p.storage, p.topology)
+	migrator := migration.NewMigrator(n.base, n.core, n.hardware, p.capacity, p.storage, p.uplinks, p.topology, p.power)
+	n.drainer = migration.NewDrainer(n.base, p.capacity, p.uplinks, p.topology, migrator, n.config.ShutdownTimeout, n.config.Host)
+
+	b, all := &n.backend, guestAPI{p.creator, p.editor, p.remover, p.viewer, n.diverged}
+	b.Machines, b.Editor, b.Operator, b.Promoter, b.Registrar = all, all, p.power, p.power, registrar
+	b.Observer, b.Alarmer, b.Logins = p.status, p.status, p.status
+	b.Fitter, b.Resizer, b.DiskMover = hardwareAPI{p.editor, diskEditor}, diskEditor, diskMover
+	b.Migrator, b.Hosts, b.Holder = migrator, hostAPI{n.drainer, p.self}, guests.NewFTMeter(n.base)
+	n.run(registrar.Run, diskMover.RunCopyBackToUserFiles, migrator.RunPostMigrationCleanup, migrator.RunUplinkEvacuation,
+		func(ctx context.Context) { p.power.Autostart(ctx, n.config.BootID) })
+	return nil
+}
+
+func (n *Node) wireBackups(_ context.Context, p *parts) error {
+	b := &n.backend
+	n.snapshots = backup.NewSnapshotManager(n.base, n.db, p.store, p.host.qemuVersion, backup.NewPeerSnapshotStore(n.base.Peers),
+		p.pools, n.hardware, p.capacity, p.storage, p.topology, p.creator, p.power, p.remover, b.Jobs)
+	catalog := &backup.Catalog{DB: n.db, TriggerPeerSync: n.base.Peers.TriggerSync}
+	n.backups = backup.NewManager(n.base, n.snapshots, catalog, b.Jobs, p.host.budget, n.hardware, p.storage, p.status, p.editor, p.power, p.remover)
+	b.Snapshotter, b.Cloner, b.Backups = n.snapshots, n.snapshots, n.backups
+	b.Exporter = backup.NewImportExporter(n.base, n.snapshots, n.hardware, p.storage, p.power)
+	n.handlers[backup.ConnPurposeSnapshots] = n.snapshots.ServeStore
+	n.run(n.snapshots.Run, n.backups.Run, n.backups.RunInstantRestores)
+	return nil
+}
+
+// wireMonitoring builds the alarms about this host, its metrics and the load balancer.
+func (n *Node) wireMonitoring(_ context.Context, p *parts) error {
+	usage := status.NewUsage(n.base, p.self, p.reporter, p.viewer)
+	history := &metrics.LoadHistoryRecorder{Path: filepath.Join(n.config.StateDir, "history.db"), Source: usage, Others: usage, Log: n.log}
+	watcher := monitor.New(n.base, p.platform, p.host.budget, p.pools, p.capacity)
+	balancer := balance.New(n.base, n.db, api.NewClient(n.APISocketPath()), n.config.Thresholds.BalancerThresholds(), p.capacity, p.topology, p.status)
+
+	b := &n.backend
+	b.Measurer, b.OthersMeasurer, b.Historian, b.Balancer = usage, usage, history, balancer
+	b.Forecaster = status.NewForecaster(n.base, n.core, p.capacity, p.reporter, p.uplinks, p.viewer, p.status)
+	b.Support = status.NewSupport(n.base, n.config, n.devices, p.storage, p.status, n.backups.Places)
+	n.run(watcher.Run, balancer.Run, balancer.RunLoadBalancedServices,
+		func(ctx context.Context) { watcher.RecordLoad(ctx, history, n.config.Thresholds) })
+	if n.config.Metrics != "" {
+		n.run((&metrics.Server{Addr: n.config.Metrics, Source: usage.WithCachedStats(), Alarm: n.alarm("metrics"), Log: n.log}).Run)
+	}
+	return nil
+}
+
+func (n *Node) removeTemporaryFiles(p *parts) {
+	err := vm.RemoveStagingStateDirs(n.config.StateDir, func(ctx context.Context, path string) error {
+		_, err := p.pools.Delete(ctx, path)
+		return err
+	})
+	if err := errors.Join(err, backup.RemoveStaleTempDirs(n.config.StateDir), p.images.DownloadCache.RemoveInterruptedUploads()); err != nil {
+		n.log.Warn("cannot remove temporary files left by an earlier agent", "error", err)
 	}
 }

@@ -39,7 +39,7 @@ func (b *Manager) updateAlarms(now time.Time) error {
 	unreachable, full := map[string]string{}, map[string]string{}
 	for _, r := range rows {
 		status[[2]string{r.VM, r.Target}] = r
-		g := b.Commands.Guests.Get(r.VM)
+		g := b.Guests.Get(r.VM)
 		if g == nil || !g.IsOwner() || r.Waiting == "" || r.Failure == "" {
 			continue
 		}
@@ -64,7 +64,7 @@ func (b *Manager) updateAlarms(now time.Time) error {
 			return err
 		}
 	}
-	for _, g := range b.Commands.Guests.List() {
+	for _, g := range b.Guests.List() {
 		var text []string
 		for _, p := range targets {
 			r := status[[2]string{g.ID, p.Name}]

@@ -9,19 +9,30 @@ import (
 	"sync/atomic"
 
 	"vmctl/node/api"
-	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/node/records"
 	"vmctl/node/service"
+	"vmctl/node/service/guests"
+	"vmctl/node/service/hardware"
+	"vmctl/node/service/status"
+	"vmctl/node/service/storage"
 	"vmctl/snapshot"
+	"vmctl/vm/host"
 )
 
 // Manager copies guests to backup targets and restores them. It implements api.BackupManager.
 type Manager struct {
-	Commands  *service.GuestCommands
+	service.Base
+	jobs      *api.JobList
+	budget    *host.CheckpointRAMBudget
+	hardware  *hardware.Service
+	storage   *storage.Service
+	status    *status.Service
+	editor    *guests.Editor
+	power     *guests.Power
+	remover   *guests.Remover
 	Snapshots *SnapshotManager
 	Catalog   *Catalog
-	Alarms    *events.Alarms
 
 	repos    repositoryCache
 	locks    jobLocks
@@ -34,6 +45,11 @@ type Manager struct {
 	lowSpace   sync.Map // target name -> low-space warning, or ""
 	needsPrune sync.Map // names of targets that may hold data that no backup uses
 	lastPrune  sync.Map // "target/repository ID" -> time of the last prune
+}
+
+// NewManager returns a Manager.
+func NewManager(base service.Base, snapshots *SnapshotManager, catalog *Catalog, jobs *api.JobList, budget *host.CheckpointRAMBudget, hardware *hardware.Service, storage *storage.Service, status *status.Service, editor *guests.Editor, power *guests.Power, remover *guests.Remover) *Manager {
+	return &Manager{Base: base, Snapshots: snapshots, Catalog: catalog, jobs: jobs, budget: budget, hardware: hardware, storage: storage, status: status, editor: editor, power: power, remover: remover}
 }
 
 // storedBackup is a backup together with the target that holds it.
@@ -113,7 +129,7 @@ func (b *Manager) listTargets(ctx context.Context, target string) (list []stored
 // UUID, its current name, or the name of a deleted guest.
 func (b *Manager) filterByGuest(list []storedBackup, name string) []storedBackup {
 	uuid := name
-	if g, err := b.Commands.Guests.Lookup(name); err == nil {
+	if g, err := b.Guests.Lookup(name); err == nil {
 		uuid = g.ID
 	}
 	byUUID := slices.DeleteFunc(slices.Clone(list), func(t storedBackup) bool { return t.VM != uuid })
@@ -128,9 +144,9 @@ func (b *Manager) filterByGuest(list []storedBackup, name string) []storedBackup
 // known, as after the loss of both hosts, the name in the newest backup counts, or else that in any backup. A former
 // name never selects a guest that still exists, because a restore would overwrite that guest.
 func (b *Manager) deletedGuestsNamed(oldestFirst []storedBackup, name string) map[string]bool {
-	last, ever, removed := map[string]bool{}, map[string]bool{}, b.Commands.RemovedGuestNames()
+	last, ever, removed := map[string]bool{}, map[string]bool{}, b.remover.RemovedGuestNames()
 	for _, t := range oldestFirst {
-		if cmp.Or(removed[t.VM], t.Spec.Name) == name && b.Commands.Guests.Get(t.VM) == nil {
+		if cmp.Or(removed[t.VM], t.Spec.Name) == name && b.Guests.Get(t.VM) == nil {
 			last[t.VM], ever[t.VM] = true, true
 		} else {
 			delete(last, t.VM)
@@ -167,7 +183,7 @@ func (b *Manager) Backups(ctx context.Context, guestName string) (out api.Backup
 		}
 	}
 	if guestName != "" {
-		g, err := b.Commands.Guests.Lookup(guestName)
+		g, err := b.Guests.Lookup(guestName)
 		deleted := b.deletedGuestsNamed(list, guestName)
 		list = slices.DeleteFunc(list, func(t storedBackup) bool {
 			return t.VM != guestName && !deleted[t.VM] && (g == nil || t.VM != g.ID)
@@ -178,9 +194,9 @@ func (b *Manager) Backups(ctx context.Context, guestName string) (out api.Backup
 			}
 		}
 	}
-	names, removed := map[string]string{}, b.Commands.RemovedGuestNames() // by UUID
+	names, removed := map[string]string{}, b.remover.RemovedGuestNames() // by UUID
 	for _, t := range list {
-		names[t.VM] = currentName(b.Commands.Guests.Get(t.VM), cmp.Or(removed[t.VM], t.Spec.Name))
+		names[t.VM] = currentName(b.Guests.Get(t.VM), cmp.Or(removed[t.VM], t.Spec.Name))
 	}
 	slices.SortStableFunc(list, func(x, y storedBackup) int {
 		return cmp.Or(cmp.Compare(names[x.VM], names[y.VM]), cmp.Compare(x.VM, y.VM))

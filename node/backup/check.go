@@ -67,7 +67,7 @@ func (b *Manager) CheckPlace(ctx context.Context, targetName string, o api.Backu
 		return work, err
 	}
 	if len(work.Check.Broken) > 0 {
-		b.Commands.Journal.Record(events.Warning, "backup-damaged", "", fmt.Sprintf("target %s has damaged backups: %s", target.Name, strings.Join(work.Check.Broken, "; ")))
+		b.Journal.Record(events.Warning, "backup-damaged", "", fmt.Sprintf("target %s has damaged backups: %s", target.Name, strings.Join(work.Check.Broken, "; ")))
 	}
 	work.Phase, work.Progress = api.SnapshotDone, 1
 	return work, nil
@@ -93,7 +93,7 @@ func (b *Manager) checkComplete(ctx context.Context, target records.BackupTarget
 	}
 	absent, err := b.newestAbsent(ctx, target)
 	for _, r := range absent {
-		check.Warnings = append(check.Warnings, absentText(b.Commands.Guests.NameOf(ha.GuestID(r.VM)), r))
+		check.Warnings = append(check.Warnings, absentText(b.Guests.NameOf(ha.GuestID(r.VM)), r))
 	}
 	return err
 }

@@ -16,7 +16,7 @@ import (
 
 // CloneGuest creates a guest from a temporary snapshot of another guest's disks.
 func (s *SnapshotManager) CloneGuest(ctx context.Context, guestName string, options api.CloneOptions, progress func(api.SnapshotProgress)) (work api.SnapshotProgress, err error) {
-	g, err := s.Commands.OwnedGuest(guestName)
+	g, err := s.OwnedGuest(guestName)
 	if err != nil {
 		return work, err
 	}
@@ -26,7 +26,7 @@ func (s *SnapshotManager) CloneGuest(ctx context.Context, guestName string, opti
 	if _, err := s.withCloneAddresses(g.Spec(), g.Spec(), options); err != nil {
 		return work, err
 	}
-	if err := errors.Join(s.CheckNewGuestName(options.Name), s.Commands.CheckNodeAcceptsGuests("create", options.Name)); err != nil {
+	if err := errors.Join(s.CheckNewGuestName(options.Name), s.capacity.CheckNodeAcceptsGuests("create", options.Name)); err != nil {
 		return work, err
 	}
 	taken, err := s.TakeSnapshot(ctx, g.ID, api.SnapshotOptions{
@@ -65,7 +65,7 @@ func (s *SnapshotManager) withCloneAddresses(clone, original vm.Spec, options ap
 	if problems := clone.CloudInit.Check(len(clone.NICs)); len(problems) > 0 {
 		return clone, &vm.SpecError{Name: options.Name, Problems: problems}
 	}
-	for _, g := range s.Commands.Guests.List() {
+	for _, g := range s.Guests.List() {
 		for _, address := range clone.CloudInit.StaticAddresses() {
 			if other := g.Spec(); slices.Contains(other.CloudInit.StaticAddresses(), address) && !other.Template && !options.Force {
 				return clone, api.Errorf(api.Conflict, "clone %s: guest %s has the address %s", original.Name, other.Name, address).WithHint("Give another --ip, or use --force.")

@@ -41,7 +41,7 @@ func targetOfDamaged(unreachable map[string]error, key, from string) string {
 // backups. The wording of the logged event must not change, because unlistedRemovals searches the
 // event log for it.
 func removeDamagedBackup(ctx context.Context, b *Manager, target, key string, others []storedBackup) error {
-	for _, g := range b.Commands.Guests.List() {
+	for _, g := range b.Guests.List() {
 		if from := g.State().Record().InstantRestore; from != nil && !from.Complete && from.Key == key {
 			return api.Errorf(api.Conflict, "%s is still streaming its disks from that backup", g.Name())
 		}
@@ -54,7 +54,7 @@ func removeDamagedBackup(ctx context.Context, b *Manager, target, key string, ot
 		return err
 	}
 	b.needsPrune.Store(target, true)
-	b.Commands.Journal.Record(events.Info, "backup-removed", "", fmt.Sprintf("the damaged record %s is removed from place %s by its user", key, target))
+	b.Journal.Record(events.Info, "backup-removed", "", fmt.Sprintf("the damaged record %s is removed from place %s by its user", key, target))
 	rows, err := b.Catalog.guestStatuses("")
 	for _, r := range rows { // the record's guest is unknown, so check whether any guest's newest backup is now gone
 		remaining := slices.DeleteFunc(slices.Clone(others), func(t storedBackup) bool { return t.VM != r.VM || t.target.Name != target })

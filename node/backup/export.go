@@ -15,6 +15,9 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/service"
+	"vmctl/node/service/guests"
+	"vmctl/node/service/hardware"
+	"vmctl/node/service/storage"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
 	"vmctl/vm/disk"
@@ -22,8 +25,16 @@ import (
 
 // ImportExporter exports guests to files and imports guests. It implements api.Exporter.
 type ImportExporter struct {
-	Commands  *service.GuestCommands
+	service.Base
+	hardware  *hardware.Service
+	storage   *storage.Service
+	power     *guests.Power
 	Snapshots *SnapshotManager
+}
+
+// NewImportExporter returns a ImportExporter.
+func NewImportExporter(base service.Base, snapshots *SnapshotManager, hardware *hardware.Service, storage *storage.Service, power *guests.Power) *ImportExporter {
+	return &ImportExporter{Base: base, Snapshots: snapshots, hardware: hardware, storage: storage, power: power}
 }
 
 // exportSnapshotTTL is the expiry of an export's temporary snapshot, in case the agent dies before
@@ -32,11 +43,11 @@ const exportSnapshotTTL = 24 * time.Hour
 
 // ExportGuest writes a guest to a file or a block device of this node.
 func (e *ImportExporter) ExportGuest(ctx context.Context, guestName string, o api.ExportOptions, progress func(api.ImportExportProgress)) (work api.ImportExportProgress, err error) {
-	if g, err := e.Commands.Guests.Lookup(guestName); err == nil && g.State().Owner() != "" && !g.IsOwner() {
+	if g, err := e.Guests.Lookup(guestName); err == nil && g.State().Owner() != "" && !g.IsOwner() {
 		return work, api.Errorf(api.Conflict, "export %s: its disks are on node %s", g.Name(), g.OwnerName()).
 			WithHint("Run the command on %s, or with --node %[1]s. The file is written there.", g.OwnerName())
 	}
-	g, err := e.Commands.OwnedGuest(guestName)
+	g, err := e.OwnedGuest(guestName)
 	if err != nil {
 		return work, err
 	}
@@ -46,7 +57,7 @@ func (e *ImportExporter) ExportGuest(ctx context.Context, guestName string, o ap
 	if err := checkAbsolutePath(o.Path); err != nil {
 		return work, err
 	}
-	if err := e.Commands.CheckOutsideGuestDirs("export "+g.Name(), o.Path); err != nil {
+	if err := e.storage.CheckOutsideGuestDirs("export "+g.Name(), o.Path); err != nil {
 		return work, err
 	}
 	if o.Format != "" && o.Format != api.ExportVmctl {
@@ -56,7 +67,7 @@ func (e *ImportExporter) ExportGuest(ctx context.Context, guestName string, o ap
 	if err != nil {
 		return work, fileError("export "+g.Name(), o.Path, err)
 	}
-	if disk.OnSameFileSystem(filepath.Dir(o.Path), e.Commands.StateDir) {
+	if disk.OnSameFileSystem(filepath.Dir(o.Path), e.StateDir) {
 		file.ReservedBytesFor = snapshot.ReservedFreeBytes
 	}
 	work, err = e.export(ctx, g.Name(), file, o, progress)
@@ -66,7 +77,7 @@ func (e *ImportExporter) ExportGuest(ctx context.Context, guestName string, o ap
 	if err := file.Finish(); err != nil {
 		return work, fileError("export "+g.Name(), o.Path, err)
 	}
-	e.Commands.Journal.Record(events.Info, "guest-exported", g.Name(), fmt.Sprintf("%s was exported to %s with its state as of %s", g.Name(), o.Path, work.Guest.Time.Local().Format(time.DateTime)))
+	e.Journal.Record(events.Info, "guest-exported", g.Name(), fmt.Sprintf("%s was exported to %s with its state as of %s", g.Name(), o.Path, work.Guest.Time.Local().Format(time.DateTime)))
 	work.Phase, work.Progress = api.SnapshotDone, 1
 	return work, nil
 }

@@ -73,8 +73,8 @@ func (e *ImportExporter) exportForeign(ctx context.Context, g *guest.Guest, o ap
 	defer file.Close()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	if disk.OnSameFileSystem(filepath.Dir(o.Path), e.Commands.StateDir) {
-		defer watchTransferSpace(ctx, e.Commands.StateDir, cancel)()
+	if disk.OnSameFileSystem(filepath.Dir(o.Path), e.StateDir) {
+		defer watchTransferSpace(ctx, e.StateDir, cancel)()
 	}
 	switch o.Format {
 	case api.ExportOVA:
@@ -93,7 +93,7 @@ func (e *ImportExporter) exportForeign(ctx context.Context, g *guest.Guest, o ap
 	if err != nil {
 		return work, fileError(op, o.Path, abortCauseOr(ctx, err))
 	}
-	e.Commands.Journal.Record(events.Info, "guest-exported", g.Name(), fmt.Sprintf("%s was exported to %s", g.Name(), o.Path))
+	e.Journal.Record(events.Info, "guest-exported", g.Name(), fmt.Sprintf("%s was exported to %s", g.Name(), o.Path))
 	work.Phase, work.Progress = api.SnapshotDone, 1
 	return work, nil
 }
@@ -267,9 +267,9 @@ func (l *exportJob) convertDisk(ctx context.Context, name, format, path string) 
 	serving, stop := context.WithCancel(ctx)
 	served := make(chan error, 1)
 	go func() {
-		served <- nbd.NewServer(map[string]nbd.Export{"": {Device: nbdDisk{sparseDisk{stream}}, ReadOnly: true}}, l.Commands.Log).Serve(serving, listener)
+		served <- nbd.NewServer(map[string]nbd.Export{"": {Device: nbdDisk{sparseDisk{stream}}, ReadOnly: true}}, l.Log).Serve(serving, listener)
 	}()
-	err = (disk.UntrustedImageConverter{Path: l.Commands.Host.QEMUImg}).CopyFromNBD(ctx, socket, format, path, func(fraction float64) { l.meter.report(int64(fraction * float64(l.meter.work.TotalBytes))) })
+	err = (disk.UntrustedImageConverter{Path: l.hardware.Host.QEMUImg}).CopyFromNBD(ctx, socket, format, path, func(fraction float64) { l.meter.report(int64(fraction * float64(l.meter.work.TotalBytes))) })
 	stop()
 	<-served // the NBD server's error after stop is not a failure
 	return err
@@ -317,7 +317,7 @@ func (e *ImportExporter) exportDevice(ctx context.Context, g *guest.Guest, o api
 	if err := l.writeDevice(ctx, name, device); err != nil {
 		return work, fmt.Errorf("%s: %w", op, err)
 	}
-	e.Commands.Journal.Record(events.Info, "guest-exported", g.Name(), fmt.Sprintf("disk %s of %s was written to %s", name, g.Name(), device.Path))
+	e.Journal.Record(events.Info, "guest-exported", g.Name(), fmt.Sprintf("disk %s of %s was written to %s", name, g.Name(), device.Path))
 	work.Phase, work.Progress = api.SnapshotDone, 1
 	return work, nil
 }

@@ -40,7 +40,7 @@ func (e *ImportExporter) ImportGuest(ctx context.Context, o api.ImportOptions, p
 	if o.Name != "" {
 		work.VM = o.Name
 	}
-	if err := errors.Join(e.checkImportName(work.VM, snap, o), e.Commands.CheckHostNetwork("import "+work.VM, snap.Spec, o.Force)); err != nil {
+	if err := errors.Join(e.checkImportName(work.VM, snap, o), e.hardware.CheckHostNetwork("import "+work.VM, snap.Spec, o.Force)); err != nil {
 		return work, err
 	}
 	if o.Start && o.Name == "" && snap.Spec.Template {
@@ -77,9 +77,9 @@ func (e *ImportExporter) ImportGuest(ctx context.Context, o api.ImportOptions, p
 	if err != nil {
 		// Remove the copied snapshot only if no guest was created. A guest that exists but did not
 		// start may still need the snapshot's memory to resume.
-		if _, missing := e.Commands.Guests.Lookup(name); missing != nil && copied.Key != "" {
+		if _, missing := e.Guests.Lookup(name); missing != nil && copied.Key != "" {
 			if removeErr := e.Snapshots.RemoveLocalCopy(context.WithoutCancel(ctx), copied.Key); removeErr != nil {
-				e.Commands.Log.Warn("the data of a failed import remains as a snapshot", "vm", name, "error", removeErr)
+				e.Log.Warn("the data of a failed import remains as a snapshot", "vm", name, "error", removeErr)
 			}
 		}
 		return work, err
@@ -88,7 +88,7 @@ func (e *ImportExporter) ImportGuest(ctx context.Context, o api.ImportOptions, p
 		work.Warnings = append(work.Warnings, fmt.Sprintf("a copy of the imported data remains as a snapshot: %v", err))
 	}
 	if o.Start && o.Name == "" && !work.Resumed {
-		_, err = e.Commands.Act(ctx, work.VM, api.Start, api.LifecycleOptions{Force: o.Force})
+		_, err = e.power.Act(ctx, work.VM, api.Start, api.LifecycleOptions{Force: o.Force})
 	}
 	return work, err
 }
@@ -133,10 +133,10 @@ func (e *ImportExporter) checkImportName(name string, snap snapshot.Snapshot, o 
 	if o.Name != "" {
 		return e.Snapshots.CheckNewGuestName(o.Name)
 	}
-	if other, err := e.Commands.Guests.Lookup(name); err == nil {
+	if other, err := e.Guests.Lookup(name); err == nil {
 		return api.Errorf(api.Conflict, "import %s: a guest of that name already exists, with UUID %s", name, other.ID).WithHint("Import it under another name with --name NAME.")
 	}
-	if g := e.Commands.Guests.Get(snap.VM); g != nil {
+	if g := e.Guests.Get(snap.VM); g != nil {
 		return api.Errorf(api.Conflict, "import %s: the same guest already exists here under the name %s", name, g.Name()).WithHint("Import it as a separate guest with --name NAME.")
 	}
 	return nil

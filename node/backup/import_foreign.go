@@ -70,14 +70,14 @@ func (e *ImportExporter) importForeign(ctx context.Context, o api.ImportOptions,
 // createGuest creates the guest and starts it if requested. fill writes the contents of its disks.
 func (c *importJob) createGuest(ctx context.Context, fill func(context.Context, vm.Layout) error) (api.ImportExportProgress, error) {
 	e, o := c.ImportExporter, c.options
-	v, err := e.Commands.CreateWithDefaults(ctx, c.spec(), o.Force, fill)
+	v, err := e.Snapshots.creator.CreateWithDefaults(ctx, c.spec(), o.Force, fill)
 	if err != nil {
 		return c.work, c.apiError(ctx, err)
 	}
 	c.work.Warnings = append(c.work.Warnings, v.Warnings...)
-	e.Commands.Journal.Record(events.Info, "guest-imported", v.Name, fmt.Sprintf("%s was imported from %s", v.Name, o.Path))
+	e.Journal.Record(events.Info, "guest-imported", v.Name, fmt.Sprintf("%s was imported from %s", v.Name, o.Path))
 	if o.Start {
-		if _, err := e.Commands.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: o.Force}); err != nil {
+		if _, err := e.power.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: o.Force}); err != nil {
 			return c.work, fmt.Errorf("%s and its disks were imported, but it did not start: %w", v.Name, err)
 		}
 	}
@@ -138,7 +138,7 @@ func (c *importJob) plan(ctx context.Context) error {
 
 // validateSpec fails if the guest's spec is invalid on this host.
 func (c *importJob) validateSpec() error {
-	host := c.Commands.Host
+	host := c.hardware.Host
 	err := vm.Validate(c.spec().WithDefaults(host), host)
 	if f := c.work.Foreign; err != nil && (f.CPUs > host.CPUs || vm.Size(f.Memory) > host.Memory) {
 		return api.Errorf(api.Usage, "import %s: %v", c.options.Path, err).WithHint("Reduce its size with --cpus and --memory.")
@@ -180,7 +180,7 @@ func (c *importJob) noteHardware() {
 // planNICs chooses the MAC address, network and VLAN of each NIC.
 func (c *importJob) planNICs() {
 	used := map[string]string{}
-	for _, g := range c.Commands.Guests.List() {
+	for _, g := range c.Guests.List() {
 		for _, n := range g.Spec().NICs {
 			used[strings.ToLower(n.MAC)] = g.Name()
 		}
@@ -256,7 +256,7 @@ func (c *importJob) inspectDisks(ctx context.Context) error {
 		case err != nil:
 			return err
 		case d.File != "":
-			image, err := (disk.UntrustedImageConverter{Path: c.Commands.Host.QEMUImg}).CheckAndMeasure(ctx, source)
+			image, err := (disk.UntrustedImageConverter{Path: c.hardware.Host.QEMUImg}).CheckAndMeasure(ctx, source)
 			if err != nil {
 				return fmt.Errorf("%w: disk %s: %w", convert.ErrInvalidImportSource, d.File, err)
 			}
@@ -292,11 +292,11 @@ func (c *importJob) noteFiles(name string, source disk.SourceImage) {
 // checkSpace fails if the imported disks would use the free space that is reserved for running
 // guests, unless the import is forced.
 func (c *importJob) checkSpace() error {
-	free, total, err := disk.FileSystemSpace(c.Commands.StateDir)
+	free, total, err := disk.FileSystemSpace(c.StateDir)
 	if err != nil || c.options.Force || free-c.dataBytes >= snapshot.ReservedFreeBytes(total) {
 		return err
 	}
-	return api.Errorf(api.Unsafe, "import %s: its disks need about %v, and node %s has %v free", c.options.Path, vm.Size(c.dataBytes)/vm.MiB*vm.MiB, c.Commands.Node, vm.Size(free)/vm.MiB*vm.MiB).
+	return api.Errorf(api.Unsafe, "import %s: its disks need about %v, and node %s has %v free", c.options.Path, vm.Size(c.dataBytes)/vm.MiB*vm.MiB, c.Node, vm.Size(free)/vm.MiB*vm.MiB).
 		WithHint("Free some space, or use --force to try anyway.")
 }
 
@@ -307,7 +307,7 @@ func (c *importJob) spec() vm.Spec {
 	if c.guest.IsWindows() { // add no TPM and no Secure Boot: a new TPM could not unseal the old TPM's secrets
 		s.OS, s.SecureBoot, s.TPM = vm.OSWindows, new(false), new(false)
 	}
-	if id, err := uuid.Parse(c.guest.UUID); err == nil && id != uuid.Nil && c.Commands.Guests.Get(id.String()) == nil {
+	if id, err := uuid.Parse(c.guest.UUID); err == nil && id != uuid.Nil && c.Guests.Get(id.String()) == nil {
 		s.UUID = id.String()
 	}
 	ports := vm.SATAPorts
@@ -339,12 +339,12 @@ const spoolPrefix = "clone-import-"
 
 // unpack extracts archived or compressed disks to the spool directory and inspects them again.
 func (c *importJob) unpack(ctx context.Context) (err error) {
-	if c.spool, err = os.MkdirTemp(c.Commands.StateDir, spoolPrefix); err != nil {
+	if c.spool, err = os.MkdirTemp(c.StateDir, spoolPrefix); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer watchTransferSpace(ctx, c.Commands.StateDir, cancel)()
+	defer watchTransferSpace(ctx, c.StateDir, cancel)()
 	meter := newProgressMeter(c.progress, c.work, api.ExportUnpacking)
 	if err := c.set.Unpack(ctx, c.spool, c.diskFiles(), meter.report); err != nil {
 		return abortCauseOr(ctx, err)
@@ -361,7 +361,7 @@ func (c *importJob) unpack(ctx context.Context) (err error) {
 func (c *importJob) fill(ctx context.Context, l vm.Layout) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer watchTransferSpace(ctx, c.Commands.StateDir, cancel)()
+	defer watchTransferSpace(ctx, c.StateDir, cancel)()
 	checked := make(chan struct{})
 	go func() {
 		defer close(checked)
@@ -389,7 +389,7 @@ func (c *importJob) copyDisks(ctx context.Context, l vm.Layout) error {
 		}
 		size := c.work.Foreign.Disks[i].Size
 		to := l.DiskFile(vm.Disk{Name: c.work.Foreign.Disks[i].Name, Format: vm.FormatRaw}, false).Path
-		if err := (disk.UntrustedImageConverter{Path: c.Commands.Host.QEMUImg}).CopyToRaw(ctx, source, to, func(fraction float64) { meter.report(before + int64(fraction*float64(size))) }); err != nil {
+		if err := (disk.UntrustedImageConverter{Path: c.hardware.Host.QEMUImg}).CopyToRaw(ctx, source, to, func(fraction float64) { meter.report(before + int64(fraction*float64(size))) }); err != nil {
 			return fmt.Errorf("copy disk %s: %w", d.File, err)
 		}
 		before += size

@@ -188,7 +188,7 @@ func selectDisks(m convert.PhysicalMachine, o api.ImportOptions) (disks []conver
 func (c *importJob) copyInPasses(ctx context.Context, r p2vSource, disks []convert.PhysicalDisk, l vm.Layout) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer watchTransferSpace(ctx, c.Commands.StateDir, cancel)()
+	defer watchTransferSpace(ctx, c.StateDir, cancel)()
 	var copies []*convert.IncrementalDiskCopy
 	var files []disk.Writer
 	defer func() {

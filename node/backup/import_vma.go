@@ -35,7 +35,7 @@ func (c *importJob) inspectVMA(ctx context.Context) error {
 func (c *importJob) restoreVMA(ctx context.Context, l vm.Layout) (err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer watchTransferSpace(ctx, c.Commands.StateDir, cancel)()
+	defer watchTransferSpace(ctx, c.StateDir, cancel)()
 	uncompressed, err := convert.OpenDecompressed(ctx, c.options.Path)
 	if err != nil {
 		return err

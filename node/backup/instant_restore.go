@@ -20,7 +20,7 @@ func (b *Manager) restoreInstant(ctx context.Context, found storedBackup, o api.
 	view, name := found.view(), found.Spec.Name
 	if o.As != "" {
 		name = o.As
-	} else if g := b.Commands.Guests.Get(found.VM); g != nil {
+	} else if g := b.Guests.Get(found.VM); g != nil {
 		return work, api.Errorf(api.Conflict, "instant restore of %s: the guest still exists", g.Name()).
 			WithHint("Omit --instant, or restore to a new guest with --as NAME.")
 	}
@@ -33,16 +33,16 @@ func (b *Manager) restoreInstant(ctx context.Context, found storedBackup, o api.
 	}
 	work.Warnings = v.Warnings
 	if err := b.beginStreaming(ctx, v.UUID, found); err != nil { // the new guest has no data yet, so remove it
-		if failed := b.Commands.Remove(context.WithoutCancel(ctx), v.UUID, true); failed != nil {
-			b.Commands.Log.Warn("cannot remove a partially restored guest", "vm", name, "error", failed)
+		if failed := b.remover.Remove(context.WithoutCancel(ctx), v.UUID, true); failed != nil {
+			b.Log.Warn("cannot remove a partially restored guest", "vm", name, "error", failed)
 		}
 		return work, targetError("restore "+name+" from "+found.target.Name, err)
 	}
-	b.Commands.Journal.Record(events.Info, "guest-filling", name, fmt.Sprintf("%s was created from its backup of %s in target %s, and streams its disks from there while it runs", name, found.Time.Local().Format(time.DateTime), found.target.Name))
+	b.Journal.Record(events.Info, "guest-filling", name, fmt.Sprintf("%s was created from its backup of %s in target %s, and streams its disks from there while it runs", name, found.Time.Local().Format(time.DateTime), found.target.Name))
 	if found.Memory && !o.NoMemory && v.UUID == found.VM {
 		work.Resumed, err = b.Snapshots.ResumeFromMemory(ctx, found.Snapshot, found.target.Name)
 	} else {
-		_, err = b.Commands.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: o.Force})
+		_, err = b.power.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: o.Force})
 	}
 	if err != nil {
 		return work, notStartedError(name, err)
@@ -63,7 +63,7 @@ func (b *Manager) OpenTargetStore(ctx context.Context, targetName string) (*snap
 // beginStreaming records that a new guest reads its disks from a backup. The record protects the
 // backup from deletion.
 func (b *Manager) beginStreaming(ctx context.Context, uuid string, found storedBackup) error {
-	g, err := b.Commands.OwnedGuest(uuid)
+	g, err := b.OwnedGuest(uuid)
 	if err != nil {
 		return err
 	}
@@ -88,7 +88,7 @@ func (b *Manager) beginStreaming(ctx context.Context, uuid string, found storedB
 // must not be deleted.
 func (b *Manager) backupsInUse() map[string]bool {
 	ids := map[string]bool{}
-	for _, g := range b.Commands.Guests.List() {
+	for _, g := range b.Guests.List() {
 		if from := g.State().Record().InstantRestore; from != nil && !from.Complete {
 			ids[from.Backup] = true
 		}

@@ -168,7 +168,7 @@ func (b *Manager) acceptLoss(ctx context.Context, target records.BackupTarget, r
 		return nil, err
 	}
 	b.needsPrune.Store(target.Name, true)
-	b.Commands.Journal.Record(events.Warning, "backup-loss-accepted", "", fmt.Sprintf("the losses in target %s were accepted: %s", target.Name, strings.Join(describeLosses(f), "; ")))
+	b.Journal.Record(events.Warning, "backup-loss-accepted", "", fmt.Sprintf("the losses in target %s were accepted: %s", target.Name, strings.Join(describeLosses(f), "; ")))
 	for _, e := range f.Missing {
 		err = errors.Join(err, forgetMissing(b, target.Name, e.Guest, parseEntry(e).id, remaining))
 	}
@@ -246,7 +246,7 @@ func abandonMissing(ctx context.Context, b *Manager, id, from string, all []stor
 			continue
 		}
 		removed.ID, removed.target.Name = id, p.Name
-		b.Commands.Journal.Record(events.Info, "backup-removed", "", fmt.Sprintf("the missing backup %s in target %s was forgotten at the user's request", id, p.Name))
+		b.Journal.Record(events.Info, "backup-removed", "", fmt.Sprintf("the missing backup %s in target %s was forgotten at the user's request", id, p.Name))
 		return removed, forgetMissing(b, p.Name, removed.VM, id, all)
 	}
 	return removed, nil

@@ -77,18 +77,18 @@ type site struct {
 }
 
 func (b *Manager) site(ctx context.Context) (s site, err error) {
-	s.nodes = []string{b.Commands.Node}
+	s.nodes = []string{b.Node}
 	if s.marks, err = b.Catalog.marks(records.BackupFlagKeyPrefix); err != nil {
 		return s, err
 	}
-	if members := b.Commands.Members; members != nil {
+	if members := b.Peers.Members; members != nil {
 		if id := members.Identity(); id != nil {
 			s.nodes = append(s.nodes, members.Peers()...)
 			s.origin, s.clustered = origin{id.Cluster, id.ClusterName}, true
 			return s, nil
 		}
 	}
-	s.Name = b.Commands.Node
+	s.Name = b.Node
 	s.ID, err = b.Snapshots.LocalStore.LockOwnerID(ctx)
 	return s, err
 }
@@ -143,7 +143,7 @@ func (b *Manager) assignOrigins(ctx context.Context, list []storedBackup) error 
 		t := &list[i]
 		t.provenance = provenanceOf(t.Snapshot)
 		var created time.Time
-		if g := b.Commands.Guests.Get(t.VM); g != nil {
+		if g := b.Guests.Get(t.VM); g != nil {
 			created = g.State().Record().Created
 		}
 		if t.foreign = !s.owns(*t, known[t.VM], created); !t.foreign {

@@ -31,7 +31,7 @@ func (b *Manager) PlanBackups(ctx context.Context, target string, plan api.Backu
 	}
 	var name string
 	if plan.VM != "" {
-		g, err := b.Commands.Guests.Lookup(plan.VM)
+		g, err := b.Guests.Lookup(plan.VM)
 		if err != nil {
 			return plan, err
 		}
@@ -139,7 +139,7 @@ func (b *Manager) startScheduledBackup(ctx context.Context, target string, plan 
 		return nil // another backup of the guest is running; the scheduler tries again later
 	}
 	defer unlock()
-	ctx, done := b.Commands.Jobs.Track(ctx, "take the snapshot for a scheduled backup", g.Name())
+	ctx, done := b.jobs.Track(ctx, "take the snapshot for a scheduled backup", g.Name())
 	defer done()
 	plan.Quiesce = plan.Quiesce && hasGuestAgent(g)
 	snap, err := b.findReusableSnapshot(ctx, g.ID, plan, since)
@@ -168,7 +168,7 @@ func (b *Manager) takeWithQuiesceFallback(name string, quiesce bool, take func(q
 	}
 	quiesceErr := err
 	if snap, err = take(false); err == nil {
-		b.Commands.Journal.Record(events.Warning, "backup-not-quiesced", name, fmt.Sprintf("%s was backed up without quiescing, because freezing its file systems failed: %s", name, oneLine(quiesceErr)))
+		b.Journal.Record(events.Warning, "backup-not-quiesced", name, fmt.Sprintf("%s was backed up without quiescing, because freezing its file systems failed: %s", name, oneLine(quiesceErr)))
 	}
 	return snap, err
 }

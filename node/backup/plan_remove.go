@@ -19,7 +19,7 @@ func (b *Manager) removePlan(ctx context.Context, target records.BackupTarget, r
 	name := request.VM
 	var notFound error
 	if name != "" {
-		if g, err := b.Commands.Guests.Lookup(name); err == nil {
+		if g, err := b.Guests.Lookup(name); err == nil {
 			request.VM = g.ID
 		} else if notFound = err; api.AsError(err).Code != api.NotFound {
 			return request, err
@@ -49,10 +49,10 @@ func (b *Manager) removedGuestName(ctx context.Context, target records.BackupTar
 	if plan.VM == "" {
 		return ""
 	}
-	if _, err := b.Commands.Guests.Lookup(plan.VM); err == nil {
+	if _, err := b.Guests.Lookup(plan.VM); err == nil {
 		return ""
 	}
-	if name := cmp.Or(b.Commands.RemovedGuestNames()[plan.VM], plan.VMName); name != "" {
+	if name := cmp.Or(b.remover.RemovedGuestNames()[plan.VM], plan.VMName); name != "" {
 		return name
 	}
 	// An earlier release wrote the plan without a name. If the target is unreachable, the UUID still selects the plan.

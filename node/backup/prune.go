@@ -102,7 +102,7 @@ func (b *Manager) applyRetention(ctx context.Context, target records.BackupTarge
 				if err := t.store.Remove(ctx, t.Key); err != nil && !errors.Is(err, repository.ErrNotFound) {
 					return result, err
 				}
-				b.Commands.Journal.Record(events.Info, "backup-removed", t.Spec.Name, removedText(t, ""))
+				b.Journal.Record(events.Info, "backup-removed", t.Spec.Name, removedText(t, ""))
 			}
 			result.Removed = append(result.Removed, t.view())
 		}
@@ -134,7 +134,7 @@ func testResults(b *Manager, target string) ([]records.BackupStatus, error) {
 
 // guestExists reports whether the guest exists in this cluster. Backups of other guests may belong
 // to another cluster, or be all that remains of a deleted guest.
-func guestExists(b *Manager, vm string) bool { return b.Commands.Guests.Get(vm) != nil }
+func guestExists(b *Manager, vm string) bool { return b.Guests.Get(vm) != nil }
 
 // expiredBackups returns the backups of one guest that policy does not retain.
 //   - The newest backup that passed a restore test is retained; one that failed does not count as
@@ -190,7 +190,7 @@ const pruneInterval = 20 * time.Hour
 func (b *Manager) pruneAfterBackup(ctx context.Context, target records.BackupTarget, vm string) error {
 	if err := b.requireComplete(ctx, target, false, true); err != nil {
 		if apiErr := api.AsError(err); apiErr.Code == api.Unsafe {
-			b.Commands.Journal.RecordThrottled(events.Warning, "backup-damaged", "", fmt.Sprintf("retention and pruning are suspended in target %s: %s. %s", target.Name, apiErr.Message, apiErr.Hint))
+			b.Journal.RecordThrottled(events.Warning, "backup-damaged", "", fmt.Sprintf("retention and pruning are suspended in target %s: %s. %s", target.Name, apiErr.Message, apiErr.Hint))
 			return nil
 		}
 		return err
@@ -216,7 +216,7 @@ func (b *Manager) pruneAfterBackup(ctx context.Context, target records.BackupTar
 		return nil
 	}
 	if keys := snapshot.UnreadableSnapshotKeys(err); len(keys) > 0 {
-		b.Commands.Journal.Record(events.Warning, "backup-damaged", "", fmt.Sprintf("no space is freed in target %s while it has a damaged record: %s removes the record", target.Name, removeDamagedCommand(keys[0])))
+		b.Journal.Record(events.Warning, "backup-damaged", "", fmt.Sprintf("no space is freed in target %s while it has a damaged record: %s removes the record", target.Name, removeDamagedCommand(keys[0])))
 	}
 	b.lastPrune.Store(repoKey, time.Now())
 	b.needsPrune.Delete(target.Name)

@@ -39,13 +39,13 @@ func removedText(t storedBackup, by string) string {
 func (b *Manager) unlistedRemovals(ctx context.Context, target string, audited time.Time) removals {
 	found := removals{audited: audited, backups: map[string]bool{}}
 	filters := []api.EventFilter{{}}
-	if b.Commands.Members != nil {
+	if b.Peers.Members != nil {
 		filters = append(filters, api.EventFilter{Peer: true})
 	}
 	for _, filter := range filters {
-		for event, err := range b.Commands.Events(ctx, filter) {
+		for event, err := range b.status.Events(ctx, filter) {
 			if err != nil {
-				b.Commands.Log.Info("cannot read which backups were removed", "peer", filter.Peer, "error", err)
+				b.Log.Info("cannot read which backups were removed", "peer", filter.Peer, "error", err)
 				break
 			}
 			found.add(event, target)

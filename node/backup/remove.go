@@ -60,7 +60,7 @@ func (b *Manager) RemoveBackup(ctx context.Context, guestName, backupID string, 
 		return api.Backup{}, targetError(op, err)
 	}
 	b.needsPrune.Store(found.target.Name, true)
-	b.Commands.Journal.Record(events.Info, "backup-removed", found.Spec.Name, removedText(found, " by its user"))
+	b.Journal.Record(events.Info, "backup-removed", found.Spec.Name, removedText(found, " by its user"))
 	return found.view(), forgetBackup(b, found, others)
 }
 

@@ -9,6 +9,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/peerapi"
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/snapshot"
@@ -35,7 +36,7 @@ func (b *Manager) checkReplicaUsable(g *guest.Guest, o api.BackupOptions) error 
 	switch {
 	case o.Quiesce, now.Record().Spec.HasSharedDisks(), !now.Record().Spec.Protection.ResumesOnFailover(), !now.IsRunning():
 		return errReplicaNotApplicable
-	case !b.Commands.Core.IsReachable(b.Commands.Members.PartnerOf(g.ID)):
+	case !b.Peers.IsReachable(b.Peers.PartnerOf(g.ID)):
 		return errors.New("the other node does not answer")
 	case now.ReplicationPhase() != state.Synced:
 		return errNotInSync
@@ -93,14 +94,14 @@ func (b *Manager) takeOnPeer(ctx context.Context, g *guest.Guest, o api.BackupOp
 }
 
 func (b *Manager) peer(guest string) api.BackupClient {
-	return api.BackupClient{Client: b.Commands.PeerClient(b.Commands.Members.PartnerOf(guest))}
+	return api.BackupClient{Client: peerapi.Client(b.Peers, b.Peers.PartnerOf(guest))}
 }
 
 // KeepReplica backs up this node's replica of a guest on behalf of the guest's owner. The owner
 // calls it twice: first to snapshot the replica and then, with o.Snapshot set, to copy that
 // snapshot to a target.
 func (b *Manager) KeepReplica(ctx context.Context, guestName string, o api.ReplicaBackupOptions, progress func(api.ReplicaBackupProgress)) (work api.ReplicaBackupProgress, err error) {
-	g, err := b.Commands.Guests.Lookup(guestName)
+	g, err := b.Guests.Lookup(guestName)
 	if err != nil {
 		return work, err
 	}
@@ -158,7 +159,7 @@ func (b *Manager) copyReplicaSnapshot(ctx context.Context, g *guest.Guest, o api
 	case errors.Is(err, repository.ErrUnreachable), errors.Is(err, context.DeadlineExceeded):
 		return reportMissing(api.LacksPlace, err)
 	case err != nil:
-		return work, targetError("copy the backup of "+g.Name()+" from node "+b.Commands.Node+" to "+target.Name, err)
+		return work, targetError("copy the backup of "+g.Name()+" from node "+b.Node+" to "+target.Name, err)
 	}
 	b.removeStaleSnapshots(ctx, snap.Snapshot)
 	view := created.view()
@@ -171,7 +172,7 @@ func (b *Manager) copyReplicaSnapshot(ctx context.Context, g *guest.Guest, o api
 func (b *Manager) copyFromPeer(ctx context.Context, p records.BackupTarget, snap SnapshotWithStore, progress func(read int64)) (view api.Backup, err error) {
 	holder := b.peer(snap.VM)
 	if snap.Holder != "" { // the guest may have changed its pair since the snapshot
-		holder = api.BackupClient{Client: b.Commands.PeerClient(snap.Holder)}
+		holder = api.BackupClient{Client: peerapi.Client(b.Peers, snap.Holder)}
 	}
 	work, err := holder.KeepReplica(ctx, snap.VM, api.ReplicaBackupOptions{Snapshot: snap.ID, Place: p.Name}, func(w api.ReplicaBackupProgress) error {
 		progress(w.DoneBytes)
@@ -192,6 +193,6 @@ func (b *Manager) copyFromPeer(ctx context.Context, p records.BackupTarget, snap
 	if err != nil {
 		return view, err
 	}
-	b.Commands.Journal.Record(events.Info, "backup-through-owner", snap.Spec.Name, fmt.Sprintf("the backup of %s was copied to target %s through this node, because node %s cannot reach the target: %s", snap.Spec.Name, p.Name, snap.Node, work.Reason))
+	b.Journal.Record(events.Info, "backup-through-owner", snap.Spec.Name, fmt.Sprintf("the backup of %s was copied to target %s through this node, because node %s cannot reach the target: %s", snap.Spec.Name, p.Name, snap.Node, work.Reason))
 	return created.view(), nil
 }

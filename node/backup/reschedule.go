@@ -56,7 +56,7 @@ func (b *Manager) reschedule(ctx context.Context, from storedBackup, uuid, name 
 			break
 		}
 		text := fmt.Sprintf("the backup schedule of %s was restored: %s, to target %s", name, plan.Schedule, target)
-		b.Commands.Journal.Record(events.Info, "backup-rescheduled", name, text)
+		b.Journal.Record(events.Info, "backup-rescheduled", name, text)
 		warnings = []string{fmt.Sprintf("%s. `vmctl backup run %s --to %s --schedule off` turns it off", text, name, target)}
 		if others := from.provenance.OtherPlaces; len(others) > 0 {
 			warnings = append(warnings, fmt.Sprintf("%s is no longer backed up to %s: add each target and set its schedule", name, strings.Join(others, ", ")))
@@ -64,7 +64,7 @@ func (b *Manager) reschedule(ctx context.Context, from storedBackup, uuid, name 
 		return warnings, nil
 	}
 	text := fmt.Sprintf("%s is no longer backed up, because %s: set a schedule with `vmctl backup run %s --schedule daily`", name, reason, name)
-	b.Commands.Journal.Record(events.Warning, "backup-unscheduled", name, text)
+	b.Journal.Record(events.Warning, "backup-unscheduled", name, text)
 	return []string{text}, nil
 }
 

@@ -23,10 +23,10 @@ func (b *Manager) RestoreBackup(ctx context.Context, guestName string, o api.Bac
 	if err := cmp.Or(b.checkRestoreName(found, o.As), b.checkRestoreCanStart(found, o)); err != nil {
 		return work, err
 	}
-	creates := o.As != "" || b.Commands.Guests.Get(found.VM) == nil
+	creates := o.As != "" || b.Guests.Get(found.VM) == nil
 	work, err = b.restore(ctx, found, o, progress)
 	// A newly created guest needs its backup schedule even if it failed to start.
-	if g, lookupErr := b.Commands.Guests.Lookup(cmp.Or(o.As, found.Spec.Name)); creates && lookupErr == nil {
+	if g, lookupErr := b.Guests.Lookup(cmp.Or(o.As, found.Spec.Name)); creates && lookupErr == nil {
 		more, failed := b.reschedule(ctx, found, g.ID, g.Name(), o.As != "")
 		if warnings = append(warnings, more...); failed != nil {
 			warnings = append(warnings, fmt.Sprintf("%s may have no backup schedule: %s", g.Name(), oneLine(failed)))
@@ -38,7 +38,7 @@ func (b *Manager) RestoreBackup(ctx context.Context, guestName string, o api.Bac
 
 func (b *Manager) restore(ctx context.Context, found storedBackup, o api.BackupRestoreOptions, progress func(api.BackupProgress)) (work api.BackupProgress, err error) {
 	if o.As == "" || o.Start || o.Instant {
-		if err := b.Commands.CheckHostNetwork("restore "+found.Spec.Name, found.Spec, o.Force); err != nil {
+		if err := b.hardware.CheckHostNetwork("restore "+found.Spec.Name, found.Spec, o.Force); err != nil {
 			return work, err
 		}
 	}
@@ -59,7 +59,7 @@ func (b *Manager) restore(ctx context.Context, found storedBackup, o api.BackupR
 	}
 	snapshotProgress := func(s api.SnapshotProgress) { work.SnapshotWork = s; progress(work) }
 	restore := api.RestoreOptions{DiscardCurrent: o.DiscardCurrent, NoMemory: o.NoMemory, Force: o.Force}
-	g := b.Commands.Guests.Get(found.VM)
+	g := b.Guests.Get(found.VM)
 	switch {
 	case o.As != "":
 		work.SnapshotWork, err = b.Snapshots.CloneSnapshot(ctx, found.VM, snap.ID, api.CloneOptions{Name: o.As, Start: o.Start, Force: o.Force}, snapshotProgress)
@@ -73,10 +73,10 @@ func (b *Manager) restore(ctx context.Context, found storedBackup, o api.BackupR
 		return work, err
 	}
 	if g == nil {
-		g, err = b.Commands.Guests.Lookup(found.Spec.Name)
+		g, err = b.Guests.Lookup(found.Spec.Name)
 	}
 	if err == nil && !g.ShouldRun() {
-		_, err = b.Commands.Act(ctx, g.ID, api.Start, api.LifecycleOptions{Force: o.Force})
+		_, err = b.power.Act(ctx, g.ID, api.Start, api.LifecycleOptions{Force: o.Force})
 	}
 	if err != nil {
 		return work, notStartedError(found.Spec.Name, err)
@@ -90,7 +90,7 @@ func (b *Manager) checkRestoreName(found storedBackup, as string) error {
 	if as != "" {
 		return b.Snapshots.CheckNewGuestName(as)
 	}
-	if other, err := b.Commands.Guests.Lookup(found.Spec.Name); err == nil && b.Commands.Guests.Get(found.VM) == nil {
+	if other, err := b.Guests.Lookup(found.Spec.Name); err == nil && b.Guests.Get(found.VM) == nil {
 		return api.Errorf(api.Conflict, "restore %s: another guest has that name, with UUID %s", found.Spec.Name, other.ID).WithHint("Restore under a new name with --as NAME.")
 	}
 	return nil
@@ -98,14 +98,14 @@ func (b *Manager) checkRestoreName(found storedBackup, as string) error {
 
 // withCurrentName gives a backup the name by which the user knows its guest now.
 func (b *Manager) withCurrentName(found storedBackup) storedBackup {
-	found.Spec.Name = currentName(b.Commands.Guests.Get(found.VM), cmp.Or(b.Commands.RemovedGuestNames()[found.VM], found.Spec.Name))
+	found.Spec.Name = currentName(b.Guests.Get(found.VM), cmp.Or(b.remover.RemovedGuestNames()[found.VM], found.Spec.Name))
 	return found
 }
 
 // checkRestoreCanStart refuses to start a template, before anything is downloaded or overwritten.
 func (b *Manager) checkRestoreCanStart(found storedBackup, o api.BackupRestoreOptions) error {
 	template := found.Spec.Template
-	if g := b.Commands.Guests.Get(found.VM); g != nil { // a restore keeps the current setting
+	if g := b.Guests.Get(found.VM); g != nil { // a restore keeps the current setting
 		template = g.Spec().Template
 	}
 	if template && o.As == "" && (o.Start || o.Instant) {

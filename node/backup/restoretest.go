@@ -83,7 +83,7 @@ func (b *Manager) TestBackup(ctx context.Context, guestName string, o api.Backup
 	if failed != "" {
 		severity, text = events.Warning, fmt.Sprintf("the backup of %s from %s does not work: %s", found.Spec.Name, found.Time.Local().Format(time.DateTime), failed)
 	}
-	b.Commands.Journal.Record(severity, "backup-tested", found.Spec.Name, text)
+	b.Journal.Record(severity, "backup-tested", found.Spec.Name, text)
 	work.VM, work.Phase, work.Progress = found.Spec.Name, api.SnapshotDone, 1
 	work.Trial = &api.RestoreTestResult{ID: result.ID, Place: found.target.Name, Made: api.Time{Time: result.Captured}, Time: api.Time{Time: result.Time}, Seconds: took.Seconds(), Failed: failed}
 	return work, nil
@@ -127,10 +127,10 @@ func (b *Manager) checkTestResources(snap snapshot.Snapshot) error {
 	if err != nil {
 		return err
 	}
-	if needs := int64(snap.Spec.ResourceRequirements().Memory) + b.Commands.CheckpointRAMBudget.ReservedBytes(); free < needs {
+	if needs := int64(snap.Spec.ResourceRequirements().Memory) + b.budget.ReservedBytes(); free < needs {
 		return fmt.Errorf("it needs %v of memory, and %v are free", vm.Size(needs), vm.Size(free)/vm.MiB*vm.MiB)
 	}
-	left, total, err := disk.FileSystemSpace(b.Commands.StateDir)
+	left, total, err := disk.FileSystemSpace(b.StateDir)
 	if err != nil {
 		return err
 	}
@@ -153,13 +153,13 @@ func (b *Manager) bootTestGuest(ctx context.Context, snap snapshot.Snapshot, o a
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute) // do not block forever if the agent is stopping
 		defer cancel()
-		if failed := b.Commands.Remove(ctx, id, true); err == nil && failed != nil {
+		if failed := b.remover.Remove(ctx, id, true); err == nil && failed != nil {
 			err = fmt.Errorf("remove the test guest: %w", failed)
 		}
 	}()
 	progress(api.SnapshotProgress{VM: snap.Spec.Name, Snapshot: snap.Name, Phase: api.SnapshotStarting})
 	began := time.Now()
-	if _, err := b.Commands.Act(ctx, id, api.Start, api.LifecycleOptions{Force: o.Force}); err != nil {
+	if _, err := b.power.Act(ctx, id, api.Start, api.LifecycleOptions{Force: o.Force}); err != nil {
 		if ctx.Err() != nil {
 			return 0, "", ctx.Err()
 		}
@@ -168,7 +168,7 @@ func (b *Manager) bootTestGuest(ctx context.Context, snap snapshot.Snapshot, o a
 		}
 		return 0, oneLine(err), nil
 	}
-	g, err := b.Commands.OwnedGuest(id)
+	g, err := b.OwnedGuest(id)
 	if err != nil {
 		return 0, "", err
 	}
@@ -212,7 +212,7 @@ func (bootTimeoutError) Is(target error) bool { return target == errNoBootSignal
 // even the original guest has neither a login prompt nor a responding guest agent. It returns false
 // if the user named console text to wait for.
 func lacksBootSignal(b *Manager, vm string, o api.BackupTestOptions) bool {
-	g := b.Commands.Guests.Get(vm)
+	g := b.Guests.Get(vm)
 	return o.Console == "" && g != nil && !hasBooted(g, loginPrompt)
 }
 
@@ -255,12 +255,12 @@ func (b *Manager) removeStaleTestGuests(ctx context.Context) {
 		return
 	}
 	defer b.restoreTestMu.Unlock()
-	for _, g := range b.Commands.Guests.List() {
+	for _, g := range b.Guests.List() {
 		if !g.IsOwner() || !isTestGuest(g.Spec()) {
 			continue
 		}
-		if err := b.Commands.Remove(ctx, g.ID, true); err != nil {
-			b.Commands.Log.Warn("cannot remove the guest of an interrupted restore test", "vm", g.Name(), "error", err)
+		if err := b.remover.Remove(ctx, g.ID, true); err != nil {
+			b.Log.Warn("cannot remove the guest of an interrupted restore test", "vm", g.Name(), "error", err)
 		}
 	}
 }
@@ -282,21 +282,21 @@ func (b *Manager) runRestoreTests(ctx context.Context) {
 func testNextDue(ctx context.Context, b *Manager, now time.Time) {
 	rows, err := b.Catalog.guestStatuses("")
 	if err != nil {
-		b.Commands.Log.Warn("cannot read which backups were tested", "error", err)
+		b.Log.Warn("cannot read which backups were tested", "error", err)
 		return
 	}
 	for _, r := range dueForTest(rows, now) {
-		g := b.Commands.Guests.Get(r.VM)
+		g := b.Guests.Get(r.VM)
 		if g == nil || !g.IsOwner() || !hasBooted(g, loginPrompt) { // without a login prompt or guest agent, a test could not detect the boot
 			continue
 		}
-		job, done := b.Commands.Jobs.Track(ctx, "run a scheduled restore test", b.Commands.Guests.NameOf(ha.GuestID(r.VM)))
+		job, done := b.jobs.Track(ctx, "run a scheduled restore test", b.Guests.NameOf(ha.GuestID(r.VM)))
 		_, err := b.TestBackup(job, r.VM, api.BackupTestOptions{Place: r.Target}, func(update api.BackupProgress) { api.ReportJobProgress(job, update) })
 		done()
 		if err == nil || ctx.Err() != nil {
 			return // at most one test per call
 		}
-		b.Commands.Log.Info("restore test postponed", "vm", g.Name(), "target", r.Target, "reason", err)
+		b.Log.Info("restore test postponed", "vm", g.Name(), "target", r.Target, "reason", err)
 	}
 }
 

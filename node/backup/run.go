@@ -22,7 +22,7 @@ const backupSnapshotPrefix = "backup-"
 
 // Backup takes a snapshot of a guest and copies it to a backup target.
 func (b *Manager) Backup(ctx context.Context, guestName string, o api.BackupOptions, progress func(api.BackupProgress)) (work api.BackupProgress, err error) {
-	g, err := b.Commands.OwnedGuest(guestName)
+	g, err := b.OwnedGuest(guestName)
 	if err != nil {
 		return work, err
 	}
@@ -76,7 +76,7 @@ func (b *Manager) take(ctx context.Context, g *guest.Guest, o api.BackupOptions,
 	snap, warnings, err = b.takeLocal(ctx, g, o, progress)
 	if err == nil && !errors.Is(peerErr, errReplicaNotApplicable) {
 		warning := fmt.Sprintf("%s was backed up from the running guest, not from its replica on the other node: %s", g.Name(), oneLine(errors.New(api.AsError(peerErr).Message)))
-		b.Commands.Journal.Record(events.Info, "backup-without-replica", g.Name(), warning)
+		b.Journal.Record(events.Info, "backup-without-replica", g.Name(), warning)
 		warnings = append(warnings, warning)
 	}
 	return snap, warnings, err
@@ -177,7 +177,7 @@ func (b *Manager) copyAndRecord(ctx context.Context, p records.BackupTarget, sna
 		}
 	})
 	name := snap.Spec.Name
-	b.Commands.Journal.Record(events.Info, "backup-made", name, fmt.Sprintf("%s was backed up to target %s with its state as of %s", name, p.Name, snap.Time.Local().Format(time.DateTime)))
+	b.Journal.Record(events.Info, "backup-made", name, fmt.Sprintf("%s was backed up to target %s with its state as of %s", name, p.Name, snap.Time.Local().Format(time.DateTime)))
 	b.removeStaleSnapshots(ctx, snap)
 	return view, err
 }
@@ -246,7 +246,7 @@ func (b *Manager) removeStaleSnapshots(ctx context.Context, current snapshot.Sna
 			continue
 		}
 		if err := b.Snapshots.RemoveSnapshot(ctx, snap.VM, snap.ID); err != nil {
-			b.Commands.Log.Info("cannot remove a snapshot that was made for a backup", "vm", snap.Spec.Name, "snapshot", snap.Name, "error", err)
+			b.Log.Info("cannot remove a snapshot that was made for a backup", "vm", snap.Spec.Name, "snapshot", snap.Name, "error", err)
 		}
 	}
 }

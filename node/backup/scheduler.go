@@ -69,7 +69,7 @@ func (b *Manager) Run(ctx context.Context) {
 		sweep()
 		targets, err := b.Catalog.targets()
 		if err != nil {
-			b.Commands.Log.Warn("cannot read the list of backup targets", "error", err)
+			b.Log.Warn("cannot read the list of backup targets", "error", err)
 			return
 		}
 		for _, p := range targets {
@@ -84,12 +84,12 @@ func (b *Manager) Run(ctx context.Context) {
 			jobs.Go(func() {
 				defer w.busy.Store(false)
 				if err := w.runOnce(ctx, p, time.Now()); err != nil && ctx.Err() == nil {
-					b.Commands.Log.Warn("cannot run the scheduled work of a backup target", "target", p.Name, "error", err)
+					b.Log.Warn("cannot run the scheduled work of a backup target", "target", p.Name, "error", err)
 				}
 			})
 		}
 		if err := b.updateAlarms(time.Now()); err != nil {
-			b.Commands.Log.Warn("cannot update the backup alarms", "error", err)
+			b.Log.Warn("cannot update the backup alarms", "error", err)
 		}
 	})
 }
@@ -147,7 +147,7 @@ func (w *targetWorker) runOnce(ctx context.Context, target records.BackupTarget,
 	if err != nil {
 		return err
 	}
-	for _, g := range w.Commands.Guests.List() {
+	for _, g := range w.Guests.List() {
 		r, err := w.Catalog.guestStatus(g.ID, target.Name)
 		if err != nil {
 			return err
@@ -159,7 +159,7 @@ func (w *targetWorker) runOnce(ctx context.Context, target records.BackupTarget,
 		}
 		err = w.startScheduledBackup(ctx, target.Name, *plan, g, since)
 		if w.recordAttempt(g.ID, err); err != nil && ctx.Err() == nil {
-			w.Commands.Log.Warn("cannot snapshot a guest for its backup; will retry", "vm", g.Name(), "target", target.Name, "error", err)
+			w.Log.Warn("cannot snapshot a guest for its backup; will retry", "vm", g.Name(), "target", target.Name, "error", err)
 		}
 	}
 	return w.copyAllPending(ctx, target, now)
@@ -182,15 +182,15 @@ func (w *targetWorker) copyAllPending(ctx context.Context, target records.Backup
 		return w.retries[copyRetryKey(x)].next.Compare(w.retries[copyRetryKey(y)].next)
 	})
 	for _, r := range rows {
-		g := w.Commands.Guests.Get(r.VM)
+		g := w.Guests.Get(r.VM)
 		if r.Target != target.Name || r.Waiting == "" || g == nil || !g.IsOwner() || w.isBackingOff(copyRetryKey(r), now) || ctx.Err() != nil {
 			continue
 		}
-		job, done := w.Commands.Jobs.Track(ctx, "copy a backup to "+target.Name, g.Name())
+		job, done := w.jobs.Track(ctx, "copy a backup to "+target.Name, g.Name())
 		err := w.copyPending(job, target, r)
 		done()
 		if w.recordAttempt(copyRetryKey(r), err); err != nil {
-			w.Commands.Log.Info("cannot copy a backup to its target yet", "vm", g.Name(), "target", target.Name, "reason", err)
+			w.Log.Info("cannot copy a backup to its target yet", "vm", g.Name(), "target", target.Name, "reason", err)
 		}
 		if errors.Is(err, repository.ErrUnreachable) { // the other copies would fail too
 			w.recordAttempt("", err)

@@ -13,27 +13,48 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/pool"
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/service"
+	"vmctl/node/service/capacity"
+	"vmctl/node/service/guests"
+	"vmctl/node/service/hardware"
+	"vmctl/node/service/storage"
+	"vmctl/node/service/topology"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
+	"vmctl/store"
 	"vmctl/vm"
 )
 
 // SnapshotManager takes, restores and clones snapshots of this node's guests. It implements
 // api.Snapshotter.
 type SnapshotManager struct {
-	Commands    *service.GuestCommands
+	service.Base
+	db          *store.DB
+	pools       *pool.Manager
+	hardware    *hardware.Service
+	capacity    *capacity.Service
+	storage     *storage.Service
+	topology    *topology.Service
+	creator     *guests.Creator
+	power       *guests.Power
+	remover     *guests.Remover
+	jobs        *api.JobList
 	LocalStore  *snapshot.LocalStore
 	QEMUVersion string // QEMU version, for display
 	Peer        *PeerSnapshotStore
-	Alarms      *events.Alarms
 
 	lowSpace   bool         // low-space alarm state; used only by Run
 	ages       snapshotAges // used only by Run
 	agesSaved  time.Time    // when ages was last stored; used only by Run
 	needsPrune atomic.Bool  // the store may hold unreferenced data
 	peerSyncMu sync.Mutex   // held during syncToPeer
+}
+
+// NewSnapshotManager returns a SnapshotManager.
+func NewSnapshotManager(base service.Base, db *store.DB, localStore *snapshot.LocalStore, qemuVersion string, peer *PeerSnapshotStore, pools *pool.Manager, hardware *hardware.Service, capacity *capacity.Service, storage *storage.Service, topology *topology.Service, creator *guests.Creator, power *guests.Power, remover *guests.Remover, jobs *api.JobList) *SnapshotManager {
+	return &SnapshotManager{Base: base, db: db, LocalStore: localStore, QEMUVersion: qemuVersion, Peer: peer, pools: pools, hardware: hardware, capacity: capacity, storage: storage, topology: topology, creator: creator, power: power, remover: remover, jobs: jobs}
 }
 
 // Snapshots lists the snapshots of a guest, or of all guests if guestName is empty.
@@ -48,10 +69,10 @@ func (s *SnapshotManager) Snapshots(ctx context.Context, guestName string) ([]ap
 	if err != nil {
 		return nil, err
 	}
-	removed := s.Commands.RemovedGuestNames()
+	removed := s.remover.RemovedGuestNames()
 	names := map[string]string{} // by UUID, so that the snapshots of a renamed guest stay together
 	for _, snap := range list {
-		names[snap.VM] = currentName(s.Commands.Guests.Get(snap.VM), cmp.Or(removed[snap.VM], snap.Spec.Name))
+		names[snap.VM] = currentName(s.Guests.Get(snap.VM), cmp.Or(removed[snap.VM], snap.Spec.Name))
 	}
 	slices.SortStableFunc(list, func(a, b storedSnapshot) int {
 		return cmp.Or(cmp.Compare(names[a.VM], names[b.VM]), cmp.Compare(a.VM, b.VM))
@@ -98,7 +119,7 @@ func (s *SnapshotManager) view(list []storedSnapshot, snap storedSnapshot) api.S
 		v.ParentID = parent
 		v.Parent = snapshots[slices.IndexFunc(snapshots, func(s snapshot.Snapshot) bool { return s.ID == parent })].Name
 	}
-	if g := s.Commands.Guests.Get(snap.VM); g != nil {
+	if g := s.Guests.Get(snap.VM); g != nil {
 		now := g.State()
 		v.VM, v.Current = now.Record().Spec.Name, snapshot.NearestAncestorID(snapshots, now.Record().Snapshots) == snap.ID
 	}
@@ -117,7 +138,7 @@ func (s *SnapshotManager) RemoveSnapshot(ctx context.Context, vmName, snapshotNa
 	if err := s.remove(ctx, snap); err != nil {
 		return err
 	}
-	s.Commands.Journal.Record(events.Info, "snapshot-removed", snap.Spec.Name, fmt.Sprintf("snapshot %s of %s removed", snap.Name, snap.Spec.Name))
+	s.Journal.Record(events.Info, "snapshot-removed", snap.Spec.Name, fmt.Sprintf("snapshot %s of %s removed", snap.Name, snap.Spec.Name))
 	return nil
 }
 
@@ -141,7 +162,7 @@ func (s *SnapshotManager) CheckNewGuestName(name string) error {
 	if err := vm.CheckGuestName(name); err != nil {
 		return api.Errorf(api.Usage, "%v", err)
 	}
-	if other, err := s.Commands.Guests.Lookup(name); err == nil {
+	if other, err := s.Guests.Lookup(name); err == nil {
 		return api.Errorf(api.Conflict, "there is a guest named %s already, with UUID %s", name, other.ID).WithHint("Choose another name for the new guest.")
 	}
 	return nil

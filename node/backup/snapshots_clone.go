@@ -33,7 +33,7 @@ func (s *SnapshotManager) CloneSnapshot(ctx context.Context, vmName, snapshotNam
 		return work, api.Errorf(api.Usage, "clone %s: snapshot %s has no memory", vmName, snapshotName).WithHint("Omit --memory to boot the new guest instead.")
 	}
 	work = api.SnapshotProgress{VM: options.Name, Snapshot: snap.Name, Phase: api.SnapshotRestoring}
-	dir, err := os.MkdirTemp(s.Commands.StateDir, clonePrefix) // if the agent is killed, its next start removes this directory
+	dir, err := os.MkdirTemp(s.StateDir, clonePrefix) // if the agent is killed, its next start removes this directory
 	if err != nil {
 		return work, err
 	}
@@ -53,11 +53,11 @@ func (s *SnapshotManager) CloneSnapshot(ctx context.Context, vmName, snapshotNam
 	}
 	spec, unfiltered := withCloneFilters(spec, options.IP)
 	work.Warnings = append(work.Warnings, unfiltered...)
-	v, err := s.Commands.CreateGuestFromExactSpec(ctx, spec, options.Force, s.diskWriter(snap, spec, &work, progress))
+	v, err := s.creator.CreateGuestFromExactSpec(ctx, spec, options.Force, s.diskWriter(snap, spec, &work, progress))
 	if err != nil {
 		return work, snapshotError("clone "+vmName, err)
 	}
-	s.Commands.Journal.Record(events.Info, "snapshot-cloned", v.Name, fmt.Sprintf("%s was cloned from snapshot %s of %s", v.Name, snap.Name, snap.Spec.Name))
+	s.Journal.Record(events.Info, "snapshot-cloned", v.Name, fmt.Sprintf("%s was cloned from snapshot %s of %s", v.Name, snap.Name, snap.Spec.Name))
 	work.Warnings = append(work.Warnings, v.Warnings...)
 	for _, nic := range spec.NICs {
 		if len(nic.Forward) > 0 || nic.Type == vm.NICTap {
@@ -75,7 +75,7 @@ func (s *SnapshotManager) CloneSnapshot(ctx context.Context, vmName, snapshotNam
 	} else if options.Start {
 		work.Phase = api.SnapshotStarting
 		progress(work)
-		if _, err := s.Commands.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: options.Force}); err != nil {
+		if _, err := s.power.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: options.Force}); err != nil {
 			return work, notStartedError(v.Name, err)
 		}
 	}
@@ -85,7 +85,7 @@ func (s *SnapshotManager) CloneSnapshot(ctx context.Context, vmName, snapshotNam
 
 // resumeClone starts a clone, which already has the snapshot's disks, from the snapshot's memory.
 func (s *SnapshotManager) resumeClone(ctx context.Context, uuid string, snap storedSnapshot) error {
-	g, err := s.Commands.OwnedGuest(uuid)
+	g, err := s.OwnedGuest(uuid)
 	if err != nil {
 		return err
 	}
@@ -97,12 +97,12 @@ func (s *SnapshotManager) resumeClone(ctx context.Context, uuid string, snap sto
 		file := g.DiskFile(d)
 		plan.Disks = append(plan.Disks, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: file.Format})
 	}
-	g.OpLock.Lock()
-	defer g.OpLock.Unlock()
+	g.BeginOperation()
+	defer g.EndOperation()
 	if err := (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan); err != nil {
 		return err
 	}
-	return s.Commands.StartGuest(ctx, g, false)
+	return s.power.StartGuest(ctx, g, false)
 }
 
 // maxBootFileSize is the maximum size of a kernel or initrd in bytes.
@@ -198,7 +198,7 @@ func (s *SnapshotManager) VerifySnapshots(ctx context.Context, vmName, snapshotN
 		return work, err
 	}
 	for _, key := range keys { // any unreadable record may be a snapshot of this guest
-		work.Warnings = append(work.Warnings, damagedText(s.Commands.Node, key))
+		work.Warnings = append(work.Warnings, damagedText(s.Node, key))
 	}
 	work.Phase, work.Progress = api.SnapshotDone, 1
 	return work, nil

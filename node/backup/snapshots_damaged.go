@@ -39,7 +39,7 @@ func removeDamagedSnapshot(ctx context.Context, s *SnapshotManager, key string, 
 	if !slices.Contains(keys, key) {
 		return fallback
 	}
-	for _, g := range s.Commands.Guests.List() {
+	for _, g := range s.Guests.List() {
 		now := g.State()
 		if restore := now.PendingRestore(); restore != nil && restore.Snapshot == key {
 			return api.Errorf(api.Conflict, "remove record %s: %s is being restored from it", key, g.Name())
@@ -49,6 +49,6 @@ func removeDamagedSnapshot(ctx context.Context, s *SnapshotManager, key string, 
 		return err
 	}
 	s.needsPrune.Store(true)
-	s.Commands.Journal.Record(events.Info, "snapshot-removed", "", fmt.Sprintf("the damaged record %s was removed by the user", key))
+	s.Journal.Record(events.Info, "snapshot-removed", "", fmt.Sprintf("the damaged record %s was removed by the user", key))
 	return nil
 }

@@ -23,11 +23,11 @@ func (s *SnapshotManager) CreateForInstantRestore(ctx context.Context, snap snap
 	}
 	uuidFree := false
 	if sameIdentity {
-		if uuidFree, err = s.Commands.AwaitUUIDFree(ctx, snap.VM); err != nil {
+		if uuidFree, err = s.topology.AwaitUUIDFree(ctx, snap.VM); err != nil {
 			return v, err
 		}
 	}
-	dir, err := os.MkdirTemp(s.Commands.StateDir, clonePrefix)
+	dir, err := os.MkdirTemp(s.StateDir, clonePrefix)
 	if err != nil {
 		return v, err
 	}
@@ -56,9 +56,9 @@ func (s *SnapshotManager) CreateForInstantRestore(ctx context.Context, snap snap
 		}
 		spec.Disks[i].Format, spec.Disks[i].Preallocate = vm.FormatQcow2, false
 	}
-	v, err = s.Commands.CreateGuestFromExactSpec(ctx, spec, skipAdmission, func(ctx context.Context, l vm.Layout) error {
+	v, err = s.creator.CreateGuestFromExactSpec(ctx, spec, skipAdmission, func(ctx context.Context, l vm.Layout) error {
 		for _, d := range spec.Disks {
-			tool, path := disk.QEMUImg{Path: s.Commands.Host.QEMUImg}, l.DiskFile(d, false).Path
+			tool, path := disk.QEMUImg{Path: s.hardware.Host.QEMUImg}, l.DiskFile(d, false).Path
 			if err := tool.SetNBDBacking(ctx, path, l.InstantRestoreNBDSocket(), d.Name); err != nil {
 				return err
 			}
@@ -71,7 +71,7 @@ func (s *SnapshotManager) CreateForInstantRestore(ctx context.Context, snap snap
 				ranges = append(ranges, [2]int64{hole.Start, hole.End - hole.Start})
 			}
 			if err := tool.ZeroRanges(ctx, path, ranges); err != nil { // harmless: the holes are then streamed like data
-				s.Commands.Log.Info("cannot mark the holes of a disk that is streamed from a backup", "disk", path, "reason", err)
+				s.Log.Info("cannot mark the holes of a disk that is streamed from a backup", "disk", path, "reason", err)
 			}
 		}
 		return nil

@@ -67,11 +67,11 @@ func (s *SnapshotManager) listLocal(ctx context.Context) (*snapshot.Store, []sto
 		return nil, nil, err
 	}
 	if err != nil {
-		s.Commands.Log.Warn("cannot read some snapshots", "error", err)
+		s.Log.Warn("cannot read some snapshots", "error", err)
 	}
 	var all []storedSnapshot
 	for _, snap := range list {
-		all = append(all, storedSnapshot{snap, store, []string{s.Commands.Node}})
+		all = append(all, storedSnapshot{snap, store, []string{s.Node}})
 	}
 	return store, all, nil
 }
@@ -94,7 +94,7 @@ func (s *SnapshotManager) list(ctx context.Context) ([]storedSnapshot, error) {
 				lists[n], err = stores[n].List(peerCtx)
 			}
 			if err != nil {
-				s.Commands.Log.Info("cannot list the snapshots of another node", "node", node, "reason", err)
+				s.Log.Info("cannot list the snapshots of another node", "node", node, "reason", err)
 			}
 		})
 	}
@@ -127,7 +127,7 @@ type SnapshotWithStore struct {
 func (s *SnapshotManager) ListOnBothNodes(ctx context.Context) (all []SnapshotWithStore, err error) {
 	list, err := s.list(ctx)
 	for _, snap := range list {
-		all = append(all, SnapshotWithStore{snap.Snapshot, snap.store, snap.isOn(s.Commands.Node), snap.nodes[0]})
+		all = append(all, SnapshotWithStore{snap.Snapshot, snap.store, snap.isOn(s.Node), snap.nodes[0]})
 	}
 	return all, err
 }
@@ -142,15 +142,15 @@ func (s *SnapshotManager) listForGuest(ctx context.Context, name string) ([]stor
 	if err != nil {
 		return nil, err
 	}
-	if g, err := s.Commands.Guests.Lookup(name); err == nil {
+	if g, err := s.Guests.Lookup(name); err == nil {
 		return snapshotsOfGuest(all, g.ID), nil
 	} else if api.AsError(err).Code != api.NotFound {
 		return nil, err
 	}
 	var uuids []string
-	removed := s.Commands.RemovedGuestNames()
+	removed := s.remover.RemovedGuestNames()
 	for _, snap := range all {
-		if (cmp.Or(removed[snap.VM], snap.Spec.Name) == name || snap.VM == name) && s.Commands.Guests.Get(snap.VM) == nil && !slices.Contains(uuids, snap.VM) {
+		if (cmp.Or(removed[snap.VM], snap.Spec.Name) == name || snap.VM == name) && s.Guests.Get(snap.VM) == nil && !slices.Contains(uuids, snap.VM) {
 			uuids = append(uuids, snap.VM)
 		}
 	}
@@ -188,7 +188,7 @@ func (s *SnapshotManager) find(ctx context.Context, vmName, name string) (snap s
 	if i := slices.IndexFunc(all, func(k storedSnapshot) bool { return k.Spec.Name == vmName && k.Name == name }); i >= 0 {
 		return snap, notFound.WithHint("A guest that had that name has such a snapshot: use its UUID, %s, instead of the name.", all[i].VM)
 	}
-	for _, node := range s.Commands.Members.Peers() {
+	for _, node := range s.Peers.Names() {
 		if !slices.Contains(s.Peer.Reachable(), node) {
 			return snap, notFound.WithHint("Node %s may have it, but is unreachable. `vmctl snapshot ls %s` lists the snapshots on this node.", node, vmName)
 		}
@@ -198,7 +198,7 @@ func (s *SnapshotManager) find(ctx context.Context, vmName, name string) (snap s
 
 // fetch copies a snapshot from the peer, unless this node already has it.
 func (s *SnapshotManager) fetch(ctx context.Context, snap storedSnapshot) (storedSnapshot, error) {
-	if snap.isOn(s.Commands.Node) {
+	if snap.isOn(s.Node) {
 		return snap, nil
 	}
 	store, err := s.LocalStore.Open(ctx)
@@ -209,5 +209,5 @@ func (s *SnapshotManager) fetch(ctx context.Context, snap storedSnapshot) (store
 	if err != nil {
 		return snap, fmt.Errorf("copy the snapshot from node %s: %w", snap.nodes[0], err)
 	}
-	return storedSnapshot{copied, store, append(slices.Clone(snap.nodes), s.Commands.Node)}, nil
+	return storedSnapshot{copied, store, append(slices.Clone(snap.nodes), s.Node)}, nil
 }

@@ -27,22 +27,22 @@ func (s *SnapshotManager) Run(ctx context.Context) {
 	}
 	task.Every(ctx, maintenanceInterval, func() {
 		if err := s.expire(ctx); err != nil && ctx.Err() == nil {
-			s.Commands.Log.Warn("cannot remove expired snapshots", "error", err)
+			s.Log.Warn("cannot remove expired snapshots", "error", err)
 		}
 		if !s.LocalStore.Exists() {
 			return
 		}
 		if err := s.updateSpaceAlarm(ctx); err != nil && ctx.Err() == nil {
-			s.Commands.Log.Warn("cannot check the free space for snapshots", "error", err)
+			s.Log.Warn("cannot check the free space for snapshots", "error", err)
 		}
 		if err := s.syncToPeer(ctx); err != nil && ctx.Err() == nil && !errors.Is(err, errNoPeer) {
-			s.Commands.Log.Warn("cannot copy snapshots of protected guests to the other node; will retry", "error", err)
+			s.Log.Warn("cannot copy snapshots of protected guests to the other node; will retry", "error", err)
 		}
 		if !s.needsPrune.Swap(false) {
 			return
 		}
 		if err := s.prune(ctx); err != nil && ctx.Err() == nil {
-			s.Commands.Log.Warn("cannot free the space of removed snapshots", "error", err)
+			s.Log.Warn("cannot free the space of removed snapshots", "error", err)
 		}
 	})
 }
@@ -66,7 +66,7 @@ func (s *SnapshotManager) expire(ctx context.Context) (err error) {
 			return err
 		}
 		s.needsPrune.Store(true)
-		s.Commands.Journal.Record(events.Info, "snapshot-expired", snap.Spec.Name, fmt.Sprintf("snapshot %s of %s removed, because it expired", snap.Name, snap.Spec.Name))
+		s.Journal.Record(events.Info, "snapshot-expired", snap.Spec.Name, fmt.Sprintf("snapshot %s of %s removed, because it expired", snap.Name, snap.Spec.Name))
 	}
 	return nil
 }
@@ -75,7 +75,7 @@ func (s *SnapshotManager) expire(ctx context.Context) (err error) {
 // stored none believes the dates.
 func (s *SnapshotManager) measureAges(list []storedSnapshot) error {
 	const key = "local"
-	stored := records.Settings[snapshotAges]{DB: s.Commands.DB, Kind: "snapshot-ages"}
+	stored := records.NewLocalSettings[snapshotAges](s.db, "snapshot-ages")
 	if s.ages.Ages == nil {
 		all, err := stored.All()
 		if err != nil {
@@ -94,7 +94,7 @@ func (s *SnapshotManager) measureAges(list []storedSnapshot) error {
 		return nil
 	}
 	if err := stored.Set(key, &s.ages); err != nil { // not fatal, because a full disk needs its snapshots to expire
-		s.Commands.Log.Warn("cannot store the ages of the snapshots", "error", err)
+		s.Log.Warn("cannot store the ages of the snapshots", "error", err)
 	}
 	s.agesSaved = now.Wall
 	return nil
@@ -102,7 +102,7 @@ func (s *SnapshotManager) measureAges(list []storedSnapshot) error {
 
 // isInUse reports whether a guest is being restored from the snapshot.
 func (s *SnapshotManager) isInUse(snap storedSnapshot) bool {
-	g := s.Commands.Guests.Get(snap.VM)
+	g := s.Guests.Get(snap.VM)
 	if g == nil {
 		return false
 	}
@@ -118,10 +118,10 @@ func (s *SnapshotManager) prune(ctx context.Context) error {
 	}
 	freed, err := store.Prune(ctx)
 	for _, key := range snapshot.UnreadableSnapshotKeys(err) {
-		s.Commands.Journal.Record(events.Warning, "snapshot-damaged", "", damagedText(s.Commands.Node, key))
+		s.Journal.Record(events.Warning, "snapshot-damaged", "", damagedText(s.Node, key))
 	}
 	if freed > 0 {
-		s.Commands.Log.Info("removed unreferenced snapshot data", "bytes", freed)
+		s.Log.Info("removed unreferenced snapshot data", "bytes", freed)
 	}
 	return err
 }

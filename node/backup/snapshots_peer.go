@@ -26,7 +26,7 @@ func (s *SnapshotManager) syncToPeer(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, node := range s.Commands.Members.Peers() {
+	for _, node := range s.Peers.Names() {
 		if failure := s.syncToNode(ctx, node, local); err == nil || errors.Is(err, errNoPeer) {
 			err = cmp.Or(failure, err)
 		}
@@ -36,7 +36,7 @@ func (s *SnapshotManager) syncToPeer(ctx context.Context) error {
 
 // copyKey returns the key of the status of a snapshot's copy on a node. A pair needs no node in it.
 func (s *SnapshotManager) copyKey(id, node string) string {
-	if s.Commands.Members.IsGrown() {
+	if s.Peers.Members.IsGrown() {
 		return id + "@" + node
 	}
 	return id
@@ -48,7 +48,7 @@ func (s *SnapshotManager) syncToNode(ctx context.Context, name string, local []s
 		return err
 	}
 	missing := slices.DeleteFunc(slices.Clone(local), func(k storedSnapshot) bool {
-		return copies[k.ID].Created || copies[k.ID].Remove || !s.needsPeerCopy(k) || s.Commands.Members.PartnerOf(k.VM) != name
+		return copies[k.ID].Created || copies[k.ID].Remove || !s.needsPeerCopy(k) || s.Peers.PartnerOf(k.VM) != name
 	})
 	stale := slices.ContainsFunc(slices.Collect(maps.Values(copies)), func(c records.PeerSnapshotCopyStatus) bool { return c.Remove })
 	if len(missing) == 0 && !stale {
@@ -92,18 +92,18 @@ func (s *SnapshotManager) syncToNode(ctx context.Context, name string, local []s
 		if err := s.markCopied(s.copyKey(snap.ID, name)); err != nil {
 			return err
 		}
-		s.Commands.Log.Info("the other node has a copy of the snapshot", "vm", snap.Spec.Name, "snapshot", snap.Name, "node", name)
+		s.Log.Info("the other node has a copy of the snapshot", "vm", snap.Spec.Name, "snapshot", snap.Name, "node", name)
 	}
 	return nil
 }
 
 // needsPeerCopy reports whether the peer should have a copy of a local snapshot.
 func (s *SnapshotManager) needsPeerCopy(k storedSnapshot) bool {
-	g := s.Commands.Guests.Get(k.VM)
+	g := s.Guests.Get(k.VM)
 	if k.Replica && g != nil && !g.IsOwner() { // a snapshot of a replica is not copied to the owner, which has the guest itself
 		return false
 	}
-	isSource := k.Node == s.Commands.Node || g != nil && g.IsOwner() && s.Commands.Members.IsGrown() // a new replica's node gets the older snapshots too
+	isSource := k.Node == s.Node || g != nil && g.IsOwner() && s.Peers.Members.IsGrown() // a new replica's node gets the older snapshots too
 	return isSource && !k.Passing && g != nil && g.Spec().Protection.Level != vm.ProtectNone
 }
 
@@ -111,8 +111,8 @@ func (s *SnapshotManager) needsPeerCopy(k storedSnapshot) bool {
 // it omits the copies that the former pair has made, which may be on any node.
 func (s *SnapshotManager) copyRecords(node string) (copies map[string]records.PeerSnapshotCopyStatus, keys map[string]string, err error) {
 	copies, keys = map[string]records.PeerSnapshotCopyStatus{}, map[string]string{}
-	grown := s.Commands.Members.IsGrown()
-	err = s.Commands.DB.View(func(tx *store.Tx) error {
+	grown := s.Peers.Members.IsGrown()
+	err = s.db.View(func(tx *store.Tx) error {
 		for row, err := range records.SnapshotCopies.ScanPrefix(tx, "") {
 			if err != nil {
 				return err
@@ -129,7 +129,7 @@ func (s *SnapshotManager) copyRecords(node string) (copies map[string]records.Pe
 // markCopied records that the peer has a copy of a snapshot. It leaves the record's Remove flag as
 // it is, because the user may have deleted the snapshot during the copy.
 func (s *SnapshotManager) markCopied(id string) error {
-	return s.Commands.DB.Update(func(tx *store.Tx) error {
+	return s.db.Update(func(tx *store.Tx) error {
 		row, err := records.SnapshotCopies.Get(tx, id)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
 			return err
@@ -143,7 +143,7 @@ func (s *SnapshotManager) markCopied(id string) error {
 // setCopyRecord stores the status of the peer's copy of a snapshot, or deletes that status if c is
 // nil.
 func (s *SnapshotManager) setCopyRecord(id string, c *records.PeerSnapshotCopyStatus) error {
-	return s.Commands.DB.Update(func(tx *store.Tx) error {
+	return s.db.Update(func(tx *store.Tx) error {
 		if c == nil {
 			return records.SnapshotCopies.DeleteIfExists(tx, id)
 		}
@@ -165,12 +165,12 @@ func (s *SnapshotManager) RemoveLocalCopy(ctx context.Context, snapshotKey strin
 // remove deletes a snapshot from both nodes. If the peer is unreachable, its copy is deleted later.
 func (s *SnapshotManager) remove(ctx context.Context, snap storedSnapshot) error {
 	onPeer, reachable := false, s.Peer.Reachable()
-	for _, node := range s.Commands.Members.Peers() {
+	for _, node := range s.Peers.Names() {
 		copies, _, err := s.copyRecords(node)
 		if err != nil {
 			return err
 		}
-		mayHaveIt := !slices.Contains(reachable, node) && (snap.Node != s.Commands.Node || len(snap.nodes) > 1)
+		mayHaveIt := !slices.Contains(reachable, node) && (snap.Node != s.Node || len(snap.nodes) > 1)
 		if !copies[snap.ID].Created && !snap.isOn(node) && !mayHaveIt && snap.Node != node {
 			continue
 		}
@@ -179,7 +179,7 @@ func (s *SnapshotManager) remove(ctx context.Context, snap storedSnapshot) error
 			return err
 		}
 	}
-	if snap.isOn(s.Commands.Node) {
+	if snap.isOn(s.Node) {
 		if err := snap.store.Remove(ctx, snap.Key); err != nil {
 			return err
 		}
@@ -189,7 +189,7 @@ func (s *SnapshotManager) remove(ctx context.Context, snap storedSnapshot) error
 		return nil
 	}
 	if err := s.syncToPeer(ctx); err != nil {
-		s.Commands.Log.Info("a removed snapshot stays on the other node for now", "snapshot", snap.Name, "reason", err)
+		s.Log.Info("a removed snapshot stays on the other node for now", "snapshot", snap.Name, "reason", err)
 	}
 	return nil
 }

@@ -25,7 +25,7 @@ func (s *SnapshotManager) RecreateDeletedGuest(ctx context.Context, snapshotID, 
 	if err != nil {
 		return work, err
 	}
-	uuidFree, err := s.Commands.AwaitUUIDFree(ctx, snap.VM)
+	uuidFree, err := s.topology.AwaitUUIDFree(ctx, snap.VM)
 	if err != nil {
 		return work, err
 	}
@@ -38,7 +38,7 @@ func (s *SnapshotManager) RecreateDeletedGuest(ctx context.Context, snapshotID, 
 	if err != nil {
 		return work, snapshotError("restore "+name, err)
 	}
-	s.Commands.Journal.Record(events.Info, "guest-revived", v.Name, fmt.Sprintf("%s was recreated with its state as of %s", v.Name, snap.Time.Local().Format("2006-01-02 15:04:05")))
+	s.Journal.Record(events.Info, "guest-revived", v.Name, fmt.Sprintf("%s was recreated with its state as of %s", v.Name, snap.Time.Local().Format("2006-01-02 15:04:05")))
 	work.Warnings = append(work.Warnings, v.Warnings...)
 	work.Warnings = append(work.Warnings, userFileWarnings(snap.Spec)...)
 	if !uuidFree {
@@ -48,7 +48,7 @@ func (s *SnapshotManager) RecreateDeletedGuest(ctx context.Context, snapshotID, 
 		work.Phase = api.SnapshotStarting
 		progress(work)
 		if !uuidFree {
-			_, err = s.Commands.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: options.Force})
+			_, err = s.power.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: options.Force})
 		} else {
 			if work.Resumed, err = s.ResumeFromMemory(ctx, snap.Snapshot, ""); err == nil && !work.Resumed {
 				work.Warnings = append(work.Warnings, fmt.Sprintf("%s has booted, because its saved memory cannot be used here: `vmctl events` shows why", name))
@@ -97,7 +97,7 @@ func (s *SnapshotManager) findLocalByID(ctx context.Context, id string) (storedS
 // spec.
 func (s *SnapshotManager) createGuest(ctx context.Context, snap storedSnapshot, name string, force bool, adjust func(*vm.Spec), work *api.SnapshotProgress, progress func(api.SnapshotProgress)) (v api.VM, err error) {
 	*work = api.SnapshotProgress{VM: name, Snapshot: snap.Name, Phase: api.SnapshotRestoring}
-	dir, err := os.MkdirTemp(s.Commands.StateDir, "clone-")
+	dir, err := os.MkdirTemp(s.StateDir, "clone-")
 	if err != nil {
 		return v, err
 	}
@@ -108,7 +108,7 @@ func (s *SnapshotManager) createGuest(ctx context.Context, snap storedSnapshot, 
 	}
 	spec.Accel = vm.AccelAuto
 	adjust(&spec)
-	return s.Commands.CreateGuestFromExactSpec(ctx, spec, force, s.diskWriter(snap, spec, work, progress))
+	return s.creator.CreateGuestFromExactSpec(ctx, spec, force, s.diskWriter(snap, spec, work, progress))
 }
 
 // diskWriter returns a function that writes the snapshot's disks to a new guest. The function fails
@@ -117,7 +117,7 @@ func (s *SnapshotManager) diskWriter(snap storedSnapshot, spec vm.Spec, work *ap
 	return func(ctx context.Context, l vm.Layout) error {
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
-		defer watchSpace(ctx, s.Commands.StateDir, cancel)()
+		defer watchSpace(ctx, s.StateDir, cancel)()
 		var files []records.RelocatedDisk
 		for _, d := range spec.Disks {
 			files = append(files, records.RelocatedDisk{Name: d.Name, Path: l.DiskFile(d, false).Path, Format: vm.FormatRaw})
@@ -137,7 +137,7 @@ const minTargetRate = 4 << 20
 // memory. target names the backup target that holds the snapshot, or is empty for a local snapshot.
 // resumed is false if the memory was unusable and the guest booted.
 func (s *SnapshotManager) ResumeFromMemory(ctx context.Context, snap snapshot.Snapshot, target string) (resumed bool, err error) {
-	g, err := s.Commands.OwnedGuest(snap.VM)
+	g, err := s.OwnedGuest(snap.VM)
 	if err != nil {
 		return false, err
 	}
@@ -146,9 +146,9 @@ func (s *SnapshotManager) ResumeFromMemory(ctx context.Context, snap snapshot.Sn
 		file := g.DiskFile(d)
 		plan.Disks = append(plan.Disks, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: file.Format})
 	}
-	g.OpLock.Lock()
+	g.BeginOperation()
 	err = (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan)
-	g.OpLock.Unlock()
+	g.EndOperation()
 	if err != nil {
 		return false, err
 	}
@@ -156,7 +156,7 @@ func (s *SnapshotManager) ResumeFromMemory(ctx context.Context, snap snapshot.Sn
 	if target != "" {
 		timeout += time.Duration(plan.Spec.Memory/minTargetRate) * time.Second
 	}
-	if err := s.Commands.StartGuestWithin(ctx, g, false, timeout); err != nil {
+	if err := s.power.StartGuestWithin(ctx, g, false, timeout); err != nil {
 		return false, err
 	}
 	m := g.State().Machine()

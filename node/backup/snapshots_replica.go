@@ -25,7 +25,7 @@ func (s *SnapshotManager) SnapshotReplica(ctx context.Context, g *guest.Guest, o
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer watchSpace(ctx, s.Commands.StateDir, cancel)()
+	defer watchSpace(ctx, s.StateDir, cancel)()
 	request := replication.CheckpointViewOptions{NotOlderThan: notBefore}
 	request.Memory, request.IsUsableBaseSnapshot = !options.NoMemory, func(id string) bool { return store.HasSnapshotWithMemory(ctx, g.ID, id) }
 	snap, err := s.storeReplicaView(ctx, g, options, store, request, progress)
@@ -48,7 +48,7 @@ func (s *SnapshotManager) storeReplicaView(ctx context.Context, g *guest.Guest, 
 	defer func() { err = errors.Join(err, replicaView.Close()) }()
 	t := snapshot.PutRequest{
 		Record: snapshot.Record{
-			ID: request.ID, VM: g.ID, Name: options.Name, Node: s.Commands.Node, Description: options.Description, Before: g.State().Record().Snapshots,
+			ID: request.ID, VM: g.ID, Name: options.Name, Node: s.Node, Description: options.Description, Before: g.State().Record().Snapshots,
 			Spec: spec, QEMU: s.QEMUVersion, RunState: replicaView.RunState, Time: time.Unix(0, replicaView.Time), Memory: request.Memory, Replica: true, Backup: options.Backup,
 		},
 		BootFiles: bootFiles(g.Layout, spec), CheckConsistent: func() error { return nil }, // no extra check is needed: replicaView itself fails if it becomes invalid
@@ -68,7 +68,7 @@ func (s *SnapshotManager) storeReplicaView(ctx context.Context, g *guest.Guest, 
 		return snap, err
 	}
 	if err := replicaView.MarkStoredAsSnapshot(ctx); err != nil {
-		s.Commands.Log.Info("the next backup will read the entire replica", "vm", g.Name(), "reason", err)
+		s.Log.Info("the next backup will read the entire replica", "vm", g.Name(), "reason", err)
 	}
 	return snap, nil
 }

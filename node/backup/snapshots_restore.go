@@ -18,7 +18,7 @@ import (
 
 // RestoreSnapshot reverts a guest to the named snapshot.
 func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotName string, options api.RestoreOptions, progress func(api.SnapshotProgress)) (work api.SnapshotProgress, err error) {
-	g, err := s.Commands.OwnedGuest(vmName)
+	g, err := s.OwnedGuest(vmName)
 	if err != nil {
 		return work, err
 	}
@@ -26,22 +26,22 @@ func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotN
 	if err != nil {
 		return work, err
 	}
-	if err := s.Commands.CheckNodeAcceptsGuests("restore", g.Name()); err != nil {
+	if err := s.capacity.CheckNodeAcceptsGuests("restore", g.Name()); err != nil {
 		return work, err
 	}
-	if !g.Primary.Relocator.TryReserveDisks() {
+	if !g.TryReserveDisks() {
 		return work, disksBusyError("restore", g)
 	}
-	defer g.Primary.Relocator.ReleaseDisks()
-	s.Commands.AwaitMigrationFinalized(ctx, g)
-	if err := s.Commands.CheckGuestNotBusy(ctx, g, "restore"); err != nil {
+	defer g.ReleaseDisks()
+	g.AwaitMigrationFinalized(ctx)
+	if err := g.RefuseIf(ctx, "restore", guest.InTransition); err != nil {
 		return work, err
 	}
-	if err := s.Commands.CheckHostNetwork("restore "+g.Name(), snap.Spec, options.Force); err != nil {
+	if err := s.hardware.CheckHostNetwork("restore "+g.Name(), snap.Spec, options.Force); err != nil {
 		return work, err
 	}
 	resumes := snap.Memory && !options.NoMemory && !g.Spec().Template
-	if missing := s.Commands.MissingDevices(g.Spec()); missing != "" && (resumes || g.ShouldRun()) {
+	if missing := s.hardware.MissingDevices(g.Spec()); missing != "" && (resumes || g.ShouldRun()) {
 		return work, api.Errorf(api.Conflict, "restore %s: it would not start afterwards: %s", g.Name(), missing).
 			WithHint("Nothing was changed. Plug the device in, or stop the guest and restore with --no-memory.")
 	}
@@ -49,14 +49,14 @@ func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotN
 		return work, api.Errorf(api.Conflict, "restore %s: it has devices that the memory of snapshot %s does not know", g.Name(), snap.Name).WithHint("Restore with --no-memory, which boots the guest.")
 	}
 	target := snap.Snapshot
-	if err := s.Commands.CheckVhostRestorable(restoredSpec(g.Spec(), target.Spec), g.Spec()); err != nil {
+	if err := s.hardware.CheckVhostRestorable(restoredSpec(g.Spec(), target.Spec), g.Spec()); err != nil {
 		if resumes {
 			return work, err
 		}
 		target.Spec.Vhost = nil // a guest that boots can do without it
 	}
 	if resumes && !g.ShouldRun() { // check the memory now, because a start that is refused later would leave the restore half done
-		if err := s.Commands.CheckMemoryToStart("restore", restoredSpec(g.Spec(), snap.Spec)); err != nil {
+		if err := s.capacity.CheckMemoryToStart("restore", restoredSpec(g.Spec(), snap.Spec)); err != nil {
 			return work, api.AsError(err).WithHint("Nothing was changed. Stop another guest, or restore only the disks with --no-memory.")
 		}
 	}
@@ -69,7 +69,7 @@ func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotN
 		work.Kept, work.Warnings = saved.Name, warnings
 	}
 	current := g.Spec()
-	if err := errors.Join(snap.CheckDisksMatchSpec(), s.Commands.CheckHardwareRestorable(ctx, restoredSpec(current, target.Spec), current)); err != nil {
+	if err := errors.Join(snap.CheckDisksMatchSpec(), s.hardware.CheckHardwareRestorable(ctx, restoredSpec(current, target.Spec), current)); err != nil {
 		return work, err
 	}
 	to, err := planPlacement(g, target)
@@ -91,7 +91,7 @@ func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotN
 	if resumes || wanted {
 		work.Phase = api.SnapshotStarting
 		progress(work)
-		if err := s.Commands.StartGuest(ctx, g, wanted); err != nil {
+		if err := s.power.StartGuest(ctx, g, wanted); err != nil {
 			return work, err
 		}
 		m := g.State().Machine()
@@ -114,7 +114,7 @@ func (s *SnapshotManager) checkRestoreSpace(g *guest.Guest, dir string, need int
 	if err != nil || force || free-need >= snapshot.ReservedFreeBytes(total) {
 		return err
 	}
-	return api.Errorf(api.Unsafe, "restore %s: the snapshot needs up to %v in addition to the current disks, and node %s has %v free in %s", g.Name(), vm.Size(need)/vm.MiB*vm.MiB, s.Commands.Node, vm.Size(free)/vm.MiB*vm.MiB, dir).
+	return api.Errorf(api.Unsafe, "restore %s: the snapshot needs up to %v in addition to the current disks, and node %s has %v free in %s", g.Name(), vm.Size(need)/vm.MiB*vm.MiB, s.Node, vm.Size(free)/vm.MiB*vm.MiB, dir).
 		WithHint("Free some space, or use --force to try anyway.")
 }
 
@@ -159,13 +159,13 @@ func (s *SnapshotManager) restore(ctx context.Context, g *guest.Guest, snap stor
 		if err := s.writeDisks(ctx, g.ID, snap, to.raw, work, progress); err != nil {
 			return causeOr(ctx, err)
 		}
-		if err := to.finish(ctx, disk.QEMUImg{Path: s.Commands.Host.QEMUImg}); err != nil {
+		if err := to.finish(ctx, disk.QEMUImg{Path: s.hardware.Host.QEMUImg}); err != nil {
 			return causeOr(ctx, err)
 		}
 		work.Warnings = append(work.Warnings, to.warnings...)
-		g.OpLock.Lock()
-		defer g.OpLock.Unlock()
-		if err := s.Commands.CheckGuestNotBusy(ctx, g, "restore"); err != nil {
+		g.BeginOperation()
+		defer g.EndOperation()
+		if err := g.RefuseIf(ctx, "restore", guest.InTransition); err != nil {
 			return err
 		}
 		return (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan)
@@ -177,12 +177,12 @@ func (s *SnapshotManager) writeDisks(ctx context.Context, guestID string, snap s
 	for i, d := range snap.Disks {
 		request := disk.CreateOptions{Path: files[i].Path, Format: files[i].Format, Size: d.Size}
 		if disk.IsThinVolume(request.Path) { // the snapshot may be from before the disk moved there
-			request.Size = s.Commands.RoundedSize(guestID, d.Size, s.Commands.Pools.Of(request.Path), vm.LocalPool)
+			request.Size = s.storage.RoundedSize(guestID, d.Size, s.pools.Of(request.Path), vm.LocalPool)
 		}
 		for _, spec := range snap.Spec.Disks {
 			request.Preallocate = request.Preallocate || spec.Name == d.Name && spec.Preallocate
 		}
-		if err := (disk.QEMUImg{Path: s.Commands.Host.QEMUImg}).Create(ctx, request); err != nil {
+		if err := (disk.QEMUImg{Path: s.hardware.Host.QEMUImg}).Create(ctx, request); err != nil {
 			return err
 		}
 	}

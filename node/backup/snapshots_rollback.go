@@ -15,7 +15,7 @@ import (
 // is not zero, the snapshot must be older than that time. The crashed state is saved as a snapshot
 // first. If the rollback fails, the guest boots instead.
 func (s *SnapshotManager) RollBackCrashedGuest(ctx context.Context, uuid string, takenBefore time.Time) {
-	g := s.Commands.Guests.Get(uuid)
+	g := s.Guests.Get(uuid)
 	if g == nil {
 		return
 	}
@@ -24,7 +24,7 @@ func (s *SnapshotManager) RollBackCrashedGuest(ctx context.Context, uuid string,
 		_, err = s.RestoreSnapshot(ctx, uuid, name, api.RestoreOptions{}, func(api.SnapshotProgress) {})
 	}
 	if err != nil {
-		s.Commands.Journal.Record(events.Warning, "snapshot-booted", g.Name(), fmt.Sprintf("%s boots after its crash, because it cannot resume from a snapshot: %s", g.Name(), events.JoinLines(err.Error())))
+		s.Journal.Record(events.Warning, "snapshot-booted", g.Name(), fmt.Sprintf("%s boots after its crash, because it cannot resume from a snapshot: %s", g.Name(), events.JoinLines(err.Error())))
 		g.ClearStartDelay()
 	}
 }

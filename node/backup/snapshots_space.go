@@ -22,7 +22,7 @@ var snapshotSpace = func(dir string) (left, total int64, err error) {
 // updateSpaceAlarm raises or clears the alarm that snapshots are running out of space. The free
 // space that is reserved for guest disks does not count, because snapshots may not use it.
 func (s *SnapshotManager) updateSpaceAlarm(ctx context.Context) error {
-	left, total, err := snapshotSpace(s.Commands.StateDir)
+	left, total, err := snapshotSpace(s.StateDir)
 	if err != nil {
 		return err
 	}

@@ -24,14 +24,14 @@ import (
 
 // TakeSnapshot takes a snapshot of a guest that this node owns.
 func (s *SnapshotManager) TakeSnapshot(ctx context.Context, guestName string, options api.SnapshotOptions, progress func(api.SnapshotProgress)) (api.SnapshotProgress, error) {
-	g, err := s.Commands.OwnedGuest(guestName)
+	g, err := s.OwnedGuest(guestName)
 	if err != nil {
 		return api.SnapshotProgress{}, err
 	}
-	if !g.Primary.Relocator.TryReserveDisks() {
+	if !g.TryReserveDisks() {
 		return api.SnapshotProgress{}, disksBusyError("take a snapshot of", g)
 	}
-	defer g.Primary.Relocator.ReleaseDisks()
+	defer g.ReleaseDisks()
 	snap, warnings, err := s.take(ctx, g, options, "", progress)
 	if err != nil {
 		return api.SnapshotProgress{}, snapshotError("take a snapshot of "+g.Name(), err)
@@ -50,7 +50,6 @@ func disksBusyError(verb string, g *guest.Guest) error {
 
 // take snapshots a guest. If options has no name, take generates one that starts with prefix.
 func (s *SnapshotManager) take(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, prefix string, progress func(api.SnapshotProgress)) (snap storedSnapshot, warnings []string, err error) {
-	c := s.Commands
 	store, err := s.LocalStore.Open(ctx)
 	if err != nil {
 		return snap, nil, err
@@ -81,20 +80,20 @@ func (s *SnapshotManager) take(ctx context.Context, g *guest.Guest, options api.
 	progress(work)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer watchSpace(ctx, c.StateDir, cancel)()
+	defer watchSpace(ctx, s.StateDir, cancel)()
 	stored, err := s.captureAndStore(ctx, g, options, store, work, progress)
 	if errors.Is(err, memory.ErrPageNotCaptured) {
-		c.Log.Info("retrying the snapshot with all of the guest's memory", "vm", g.Name(), "reason", err)
+		s.Log.Info("retrying the snapshot with all of the guest's memory", "vm", g.Name(), "reason", err)
 		stored, err = s.captureAndStore(ctx, g, options, store, work, progress)
 	}
 	if err != nil {
 		return snap, nil, causeOr(ctx, err)
 	}
-	snap = storedSnapshot{stored, store, []string{c.Node}}
+	snap = storedSnapshot{stored, store, []string{s.Node}}
 	if err := g.UpdateRecord(func(r *records.Guest) { r.Snapshots = snap.SelfAndAncestorIDs() }); err != nil {
 		warnings = append(warnings, fmt.Sprintf("cannot record the snapshot as the parent of the guest's current state: %v", err))
 	}
-	c.Journal.Record(events.Info, "snapshot-taken", g.Name(), fmt.Sprintf("snapshot %s of %s taken; the guest was paused for %d ms", snap.Name, g.Name(), snap.Pause.Milliseconds()))
+	s.Journal.Record(events.Info, "snapshot-taken", g.Name(), fmt.Sprintf("snapshot %s of %s taken; the guest was paused for %d ms", snap.Name, g.Name(), snap.Pause.Milliseconds()))
 	return snap, warnings, nil
 }
 
@@ -102,7 +101,6 @@ func (s *SnapshotManager) take(ctx context.Context, g *guest.Guest, options api.
 // fails with memory.ErrPageNotCaptured if the store needs a page that the incremental memory capture left
 // out. The next call then captures all of the memory.
 func (s *SnapshotManager) captureAndStore(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, store *snapshot.Store, work api.SnapshotProgress, progress func(api.SnapshotProgress)) (stored snapshot.Snapshot, err error) {
-	c := s.Commands
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	taking, captured, err := s.capture(ctx, g, store, options)
@@ -111,7 +109,7 @@ func (s *SnapshotManager) captureAndStore(ctx context.Context, g *guest.Guest, o
 	}
 	defer func() {
 		if failed := captured.Close(ctx); failed != nil {
-			c.Log.Warn("cannot release the capture of a snapshot", "vm", g.Name(), "error", failed)
+			s.Log.Warn("cannot release the capture of a snapshot", "vm", g.Name(), "error", failed)
 		}
 	}()
 	defer task.Start(ctx, func(ctx context.Context) {
@@ -137,7 +135,7 @@ func (s *SnapshotManager) captureAndStore(ctx context.Context, g *guest.Guest, o
 		return stored, causeOr(ctx, err)
 	}
 	if err := captured.MarkStoredAsSnapshot(ctx); err != nil {
-		c.Log.Info("the next snapshot will read the entire disks", "vm", g.Name(), "reason", err)
+		s.Log.Info("the next snapshot will read the entire disks", "vm", g.Name(), "reason", err)
 	}
 	return stored, nil
 }
@@ -152,10 +150,10 @@ func causeOr(ctx context.Context, err error) error {
 
 // capture takes a point-in-time capture of the guest. The caller must close the capture.
 func (s *SnapshotManager) capture(ctx context.Context, g *guest.Guest, store *snapshot.Store, options api.SnapshotOptions) (t snapshot.PutRequest, captured *replication.SnapshotCapture, err error) {
-	s.Commands.AwaitMigrationFinalized(ctx, g)
-	g.OpLock.Lock()
-	defer g.OpLock.Unlock()
-	if err := s.Commands.CheckGuestNotBusy(ctx, g, "take a snapshot of"); err != nil {
+	g.AwaitMigrationFinalized(ctx)
+	g.BeginOperation()
+	defer g.EndOperation()
+	if err := g.RefuseIf(ctx, "take a snapshot of", guest.InTransition); err != nil {
 		return t, nil, err
 	}
 	m, err := g.WaitForStart(ctx)
@@ -168,7 +166,7 @@ func (s *SnapshotManager) capture(ctx context.Context, g *guest.Guest, store *sn
 		return t, nil, err
 	}
 	t.Record = snapshot.Record{
-		ID: rand.Text(), VM: g.ID, Name: options.Name, Node: s.Commands.Node, Description: options.Description, Before: now.Record().Snapshots,
+		ID: rand.Text(), VM: g.ID, Name: options.Name, Node: s.Node, Description: options.Description, Before: now.Record().Snapshots,
 		Spec: spec, QEMU: s.QEMUVersion, RunState: string(vm.StateStopped), Time: time.Now(), Backup: options.Backup, Passing: options.Passing,
 	}
 	for _, d := range sizes {
@@ -193,7 +191,7 @@ func (s *SnapshotManager) capture(ctx context.Context, g *guest.Guest, store *sn
 	t.Memory, t.DeviceState, t.Record.Memory = captured.Memory, captured.Devices, captured.Memory != nil
 	t.MemoryBaseSnapshotID = captured.BaseSnapshotID
 	if t.CandidateBaseIDs, err = captured.IncrementalBaseIDs(ctx); err != nil {
-		s.Commands.Log.Info("reading the entire disks", "vm", g.Name(), "reason", err)
+		s.Log.Info("reading the entire disks", "vm", g.Name(), "reason", err)
 	}
 	if t.DiskChangesSince = captured.ChangedExtents; m == nil {
 		t.CandidateBaseIDs, t.DiskChangesSince = append(t.CandidateBaseIDs, now.Record().Snapshots...), func(ctx context.Context, disk int, earlier string) (repository.Extents, error) {

@@ -18,16 +18,16 @@ const alarmTargetLow = "backup-place-low"
 // targetSpaceInterval is how often a target's free space is checked.
 const targetSpaceInterval = time.Minute
 
-// capacity is the free and total space of a target. It is unknown for a bucket without a size
+// targetSpace is the free and total space of a target. It is unknown for a bucket without a size
 // limit.
-type capacity struct {
+type targetSpace struct {
 	known       bool
 	free, total int64 // bytes
 }
 
 // targetCapacity returns the space left in a target, under its size limit or on its file system,
 // whichever is smaller.
-func (b *Manager) targetCapacity(ctx context.Context, p records.BackupTarget) (r capacity, err error) {
+func (b *Manager) targetCapacity(ctx context.Context, p records.BackupTarget) (r targetSpace, err error) {
 	if p.Limit > 0 {
 		backend, err := b.repositories().backend(ctx, p)
 		if err != nil {
@@ -38,7 +38,7 @@ func (b *Manager) targetCapacity(ctx context.Context, p records.BackupTarget) (r
 			if err != nil {
 				return r, err
 			}
-			r = capacity{true, max(0, p.Limit-used), p.Limit}
+			r = targetSpace{true, max(0, p.Limit-used), p.Limit}
 		}
 	}
 	path, isDirectory := strings.CutPrefix(p.URL, directoryScheme)
@@ -47,7 +47,7 @@ func (b *Manager) targetCapacity(ctx context.Context, p records.BackupTarget) (r
 	}
 	free, total, err := disk.FileSystemSpace(path)
 	if left := max(0, free-snapshot.ReservedFreeBytes(total)); err == nil && (!r.known || left < r.free) {
-		r = capacity{true, left, total}
+		r = targetSpace{true, left, total}
 	}
 	return r, err
 }
@@ -92,7 +92,7 @@ func (b *Manager) lowSpaceText(targets []records.BackupTarget, rows []records.Ba
 	for _, p := range targets {
 		text, seen := b.lowSpace.Load(p.Name)
 		used := slices.ContainsFunc(rows, func(r records.BackupStatus) bool {
-			g := b.Commands.Guests.Get(r.VM)
+			g := b.Guests.Get(r.VM)
 			return r.Target == p.Name && g != nil && g.IsOwner()
 		})
 		if seen && text != "" && used {

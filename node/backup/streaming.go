@@ -82,7 +82,7 @@ func (b *Manager) RunInstantRestores(ctx context.Context) {
 	var jobs sync.WaitGroup
 	defer waitForShutdown(&jobs)
 	for ctx.Err() == nil {
-		for _, g := range b.Commands.Guests.List() {
+		for _, g := range b.Guests.List() {
 			if now := g.State(); now.Record().InstantRestore == nil || !now.IsOwner() || now.Removed() || !b.streams.begin(g.ID) {
 				continue
 			}
@@ -124,7 +124,7 @@ func (b *Manager) completeInstantRestore(ctx context.Context, g *guest.Guest) er
 		if err := g.UpdateRecord(func(r *records.Guest) { r.InstantRestore = &from }); err != nil {
 			return err
 		}
-		b.Commands.Journal.Record(events.Info, "guest-filled", g.Name(), fmt.Sprintf("all disks of %s are now local, restored from its backup of %s", g.Name(), from.Time.Local().Format(time.DateTime)))
+		b.Journal.Record(events.Info, "guest-filled", g.Name(), fmt.Sprintf("all disks of %s are now local, restored from its backup of %s", g.Name(), from.Time.Local().Format(time.DateTime)))
 	}
 	b.restoreProtection(ctx, g, from)
 	if ctx.Err() != nil {
@@ -212,7 +212,7 @@ func (b *Manager) streamUntilDone(ctx context.Context, g *guest.Guest) error {
 			return err
 		}
 		if _, ended := m.Exited(); !ended {
-			b.Commands.Journal.Record(events.Warning, "fill-failed", g.Name(), fmt.Sprintf("streaming the disks of %s failed and will be retried: %s", g.Name(), oneLine(err)))
+			b.Journal.Record(events.Warning, "fill-failed", g.Name(), fmt.Sprintf("streaming the disks of %s failed and will be retried: %s", g.Name(), oneLine(err)))
 		}
 		task.Sleep(ctx, streamRetryDelay)
 	}
@@ -251,9 +251,9 @@ func (b *Manager) restoreProtection(ctx context.Context, g *guest.Guest, from re
 	}
 	change, err := json.Marshal(wanted)
 	if err == nil {
-		_, err = b.Commands.Change(ctx, g.ID, change, false)
+		_, err = b.editor.Change(ctx, g.ID, change, false)
 	}
 	if err != nil && ctx.Err() == nil {
-		b.Commands.Journal.Record(events.Warning, "guest-unprotected", g.Name(), fmt.Sprintf("the disks of %s are restored, but its protection %s could not be re-enabled: %s", g.Name(), level, oneLine(err)))
+		b.Journal.Record(events.Warning, "guest-unprotected", g.Name(), fmt.Sprintf("the disks of %s are restored, but its protection %s could not be re-enabled: %s", g.Name(), level, oneLine(err)))
 	}
 }

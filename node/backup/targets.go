@@ -28,7 +28,7 @@ func (b *Manager) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api.
 		return api.BackupTarget{}, err
 	}
 	if path, ok := strings.CutPrefix(o.URL, directoryScheme); ok {
-		if err := b.Commands.CheckOutsideGuestDirs(op, path); err != nil {
+		if err := b.storage.CheckOutsideGuestDirs(op, path); err != nil {
 			return api.BackupTarget{}, err
 		}
 	}
@@ -70,13 +70,13 @@ func (b *Manager) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api.
 	if err := b.Catalog.update(records.BackupTargetKey(p.Name), func(r *records.BackupCatalogEntry) error { r.Target = &p; return nil }); err != nil {
 		return api.BackupTarget{}, err
 	}
-	b.Commands.Journal.Record(events.Info, "backup-place-added", "", fmt.Sprintf("added backup target %s at %s", p.Name, p.URL))
+	b.Journal.Record(events.Info, "backup-place-added", "", fmt.Sprintf("added backup target %s at %s", p.Name, p.URL))
 	view := b.targetStatus(ctx, p)
 	view.Warnings = append(view.Warnings, b.bucketWarnings(p)...)
 	if view.New = created; created && o.Key == "" {
 		view.Key = p.Key
 	}
-	if path, ok := strings.CutPrefix(p.URL, directoryScheme); ok && disk.OnSameFileSystem(path, b.Commands.StateDir) {
+	if path, ok := strings.CutPrefix(p.URL, directoryScheme); ok && disk.OnSameFileSystem(path, b.StateDir) {
 		view.Warnings = append(view.Warnings, path+" is on the same file system as this node's guests: losing that file system loses their backups too. If a disk or share belongs there, it is not mounted")
 	}
 	return view, nil
@@ -124,7 +124,7 @@ func (b *Manager) targetStatus(ctx context.Context, p records.BackupTarget) api.
 	for _, plan := range plans {
 		planView := api.BackupPlan{Schedule: plan.Schedule, Keep: plan.Keep, NoMemory: plan.NoMemory, Quiesce: plan.Quiesce}
 		if plan.VM != "" {
-			planView.VM, planView.RemovedVM = b.Commands.Guests.NameOf(ha.GuestID(plan.VM)), b.removedGuestName(ctx, p, plan)
+			planView.VM, planView.RemovedVM = b.Guests.NameOf(ha.GuestID(plan.VM)), b.removedGuestName(ctx, p, plan)
 		}
 		view.Plans = append(view.Plans, planView)
 	}
@@ -171,7 +171,7 @@ func (b *Manager) RemovePlace(_ context.Context, targetName string) error {
 	if err != nil {
 		return err
 	}
-	for _, g := range b.Commands.Guests.List() {
+	for _, g := range b.Guests.List() {
 		if from := g.State().Record().InstantRestore; from != nil && !from.Complete && from.Target == targetName {
 			return api.Errorf(api.Conflict, "remove target %s: %s is still streaming its disks from there", targetName, g.Name()).WithHint("`vmctl vm show %s` shows the progress.", g.Name())
 		}
@@ -199,6 +199,6 @@ func (b *Manager) RemovePlace(_ context.Context, targetName string) error {
 	if err := errors.Join(b.Catalog.remove(records.DamagedBackupsKey(targetName)), b.Catalog.remove(records.BackupTargetKey(targetName))); err != nil {
 		return err
 	}
-	b.Commands.Journal.Record(events.Info, "backup-place-removed", "", fmt.Sprintf("removed backup target %s; the backups in %s are not deleted", targetName, p.URL))
+	b.Journal.Record(events.Info, "backup-place-removed", "", fmt.Sprintf("removed backup target %s; the backups in %s are not deleted", targetName, p.URL))
 	return nil
 }

@@ -135,22 +135,34 @@ type ConsoleInfo struct {
 	KeyPin  string    `msgpack:"key_pin"`
 }
 
+// Local is this node's side of a record sync.
+type Local interface {
+	// Info returns what this node advertises about itself.
+	Info() NodeInfo
+	// DivergedDisks returns this node's diverged disks, by the guest's UUID.
+	DivergedDisks() map[string][]records.DivergedDisks
+	// MergeGuestRecord receives a newer guest record, once it is stored.
+	MergeGuestRecord(id string, record records.Guest)
+	// AdoptRoster receives a newer roster.
+	AdoptRoster(*records.Roster) error
+}
+
+// Reachability tells which nodes answer. lease.Driver implements it.
+type Reachability interface {
+	IsReachable(node string) bool
+}
+
 // RecordSyncer synchronizes the guest records, settings and backup records of all nodes.
 // Each node syncs with every other one.
 type RecordSyncer struct {
-	// These fields must be set before the first sync.
-	OnGuestRecord func(id string, record records.Guest)                       // receives a newer guest record from the peer
-	LocalInfo     func() NodeInfo                                             // returns this node's info
-	LocalState    func() (NodeAdminState, map[string][]records.DivergedDisks) // returns this node's state and diverged disks
-	OnPeerState   func(NodeAdminState, map[string][]records.DivergedDisks)    // receives the peer's state and diverged disks
-	OnRoster      func(*records.Roster) error                                 // receives the peer's roster, if it is newer
-	// IsPresent reports whether a node of a grown cluster is worth dialing.
-	IsPresent func(node string) bool
-
-	db      *store.DB
-	members *Members
-	log     *slog.Logger
-	cache   sharedRecordCache
+	self     *LocalNode
+	local    Local
+	monitor  *PeerMonitor
+	detector Reachability
+	db       *store.DB
+	members  *Members
+	log      *slog.Logger
+	cache    sharedRecordCache
 
 	// mergeMu is held during a merge and while this node leaves its cluster, so that a sync in
 	// progress cannot add records after the node has left.
@@ -179,8 +191,13 @@ func (x *RecordSyncer) peer(node string) *peerSync {
 }
 
 // NewRecordSyncer returns a syncer that is idle until Run starts the periodic syncs.
-func NewRecordSyncer(db *store.DB, members *Members, log *slog.Logger) *RecordSyncer {
-	return &RecordSyncer{db: db, members: members, log: log, peers: map[string]*peerSync{}, tombstoneSince: map[string]time.Time{}}
+func NewRecordSyncer(db *store.DB, self *LocalNode, members *Members, monitor *PeerMonitor, detector Reachability, local Local,
+	log *slog.Logger,
+) *RecordSyncer {
+	return &RecordSyncer{
+		db: db, self: self, members: members, monitor: monitor, detector: detector, local: local, log: log,
+		peers: map[string]*peerSync{}, tombstoneSince: map[string]time.Time{},
+	}
 }
 
 // PeerInfo returns what a node last advertised about itself, and how many such updates have
@@ -194,7 +211,7 @@ func (x *RecordSyncer) PeerInfo(node string) (info NodeInfo, sequence uint64) {
 // InfoOf is like PeerInfo, but also accepts this node's name.
 func (x *RecordSyncer) InfoOf(node string) (info NodeInfo, sequence uint64) {
 	if node == x.members.self {
-		return x.LocalInfo(), 1
+		return x.local.Info(), 1
 	}
 	return x.PeerInfo(node)
 }
@@ -238,7 +255,7 @@ func (x *RecordSyncer) Run(ctx context.Context) {
 			case <-ticker.C:
 			case <-kick:
 			}
-			if x.members.IsGrown() && !x.IsPresent(node) {
+			if x.members.IsGrown() && !x.detector.IsReachable(node) {
 				continue
 			}
 			if err := x.SyncWith(ctx, node); err != nil {
@@ -337,8 +354,8 @@ func (x *RecordSyncer) updatePeerAddr(theirs SyncMessage, conn *wire.Conn) {
 // messageFor returns this node's state, with the records that the named node lacked at the last sync.
 func (x *RecordSyncer) messageFor(node string, brief bool) (SyncMessage, error) {
 	record, _ := x.members.MembershipAndTLSIdentity()
-	info := x.LocalInfo()
-	state, diverged := x.LocalState()
+	info := x.local.Info()
+	state, diverged := x.self.AdminState(), x.local.DivergedDisks()
 	all, err := x.cache.load(x.db)
 	if err != nil {
 		return SyncMessage{}, err
@@ -365,51 +382,20 @@ func (x *RecordSyncer) MergeFromPeer(node string, theirs SyncMessage) error {
 		return err
 	}
 	if theirs.Roster.NewerThan(x.members.Roster()) {
-		if err := x.OnRoster(theirs.Roster); err != nil {
+		if err := x.local.AdoptRoster(theirs.Roster); err != nil {
 			return err
 		}
 	}
 	if _, ok := x.members.Member(node); ok && node == theirs.State.Node {
-		x.OnPeerState(theirs.State, theirs.Diverged)
+		x.monitor.SetAdminState(theirs.State)
+		x.monitor.SetDivergedDisks(node, theirs.Diverged)
 	}
-	updated := map[string]records.Guest{}
-	err := x.db.UpdateIfChanged(func(tx *store.Tx) error {
-		for id, record := range theirs.Guests {
-			row, err := records.Guests.Get(tx, id)
-			known := err == nil
-			if known && !record.NewerThan(row.Value) || !known && record.Removed {
-				continue
-			}
-			record = withDroppedSettings(record, row.Value, node, theirs.Node)
-			if _, err := records.Guests.Put(tx, id, record); err != nil {
-				return err
-			}
-			updated[id] = record
-		}
-		for key, setting := range theirs.Settings {
-			if row, err := records.SharedSettings.Get(tx, key); err == nil && !setting.Changed.After(row.Value.Changed) {
-				continue
-			}
-			if _, err := records.SharedSettings.Put(tx, key, setting); err != nil {
-				return err
-			}
-		}
-		for key, record := range theirs.Backups {
-			row, err := records.Backups.Get(tx, key)
-			if err == nil && !record.NewerThan(row.Value) {
-				continue
-			}
-			if _, err := records.Backups.Put(tx, key, record); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
+	updated, err := x.storeNewer(node, theirs)
 	if err != nil {
 		return err
 	}
 	for id, record := range updated {
-		x.OnGuestRecord(id, record)
+		x.local.MergeGuestRecord(id, record)
 	}
 	ours, err := x.cache.load(x.db)
 	if err != nil {
@@ -426,6 +412,47 @@ func (x *RecordSyncer) MergeFromPeer(node string, theirs SyncMessage) error {
 	}
 	peer.info, peer.digests, peer.infoSeq = theirs.Node, theirs.Digest != 0, peer.infoSeq+1
 	return nil
+}
+
+// storeNewer stores the newer records of a message in one transaction, and returns the guest records among them.
+func (x *RecordSyncer) storeNewer(node string, theirs SyncMessage) (guests map[string]records.Guest, err error) {
+	err = x.db.UpdateIfChanged(func(tx *store.Tx) (err error) {
+		guests, err = mergeTable(tx, records.Guests, theirs.Guests, func(received, stored records.Guest, isKnown bool) (records.Guest, bool) {
+			return withDroppedSettings(received, stored, node, theirs.Node), isKnown || !received.Removed
+		})
+		if err == nil {
+			_, err = mergeTable(tx, records.SharedSettings, theirs.Settings, nil)
+		}
+		if err == nil {
+			_, err = mergeTable(tx, records.Backups, theirs.Backups, nil)
+		}
+		return err
+	})
+	return guests, err
+}
+
+// mergeTable stores the received records that are new or newer, and returns them. If adjust is not nil, it may
+// amend or reject each of them first.
+func mergeTable[T interface{ NewerThan(T) bool }](tx *store.Tx, table store.Table[T], received map[string]T,
+	adjust func(received, stored T, isKnown bool) (_ T, accept bool),
+) (map[string]T, error) {
+	merged := map[string]T{}
+	for key, record := range received {
+		row, err := table.Get(tx, key)
+		isKnown := err == nil
+		accept := !isKnown || record.NewerThan(row.Value)
+		if accept && adjust != nil {
+			record, accept = adjust(record, row.Value, isKnown)
+		}
+		if !accept {
+			continue
+		}
+		if _, err := table.Put(tx, key, record); err != nil {
+			return nil, err
+		}
+		merged[key] = record
+	}
+	return merged, nil
 }
 
 // tombstoneTTL is how long the record of a removed guest is retained after both nodes know of the

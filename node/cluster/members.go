@@ -31,9 +31,6 @@ func IsValidNodeOrClusterName(name string) bool { return namePattern.MatchString
 // Members holds this node's cluster membership. The stored membership record is replaced as a whole
 // under mu, and is durable before it is used.
 type Members struct {
-	// SeatPartner implements PartnerOf in a grown cluster. It must be set before that is called.
-	SeatPartner func(guest string) string
-
 	db   *store.DB
 	self string
 	addr string // preferred address that this node advertises to its peer
@@ -165,13 +162,6 @@ func (m *Members) Peer() (peer Member, ok bool) {
 	return record.PeerOf(m.self)
 }
 
-// PeerName returns the name of the other node, or "" if there is none. The peer can be replaced, so
-// callers ask again for each operation.
-func (m *Members) PeerName() string {
-	other, _ := m.Peer()
-	return other.Name
-}
-
 // Peers returns the names of all other nodes.
 func (m *Members) Peers() (names []string) {
 	record, _ := m.MembershipAndTLSIdentity()
@@ -193,16 +183,6 @@ func (m *Members) Member(name string) (member Member, ok bool) {
 		return record.Members[i], true
 	}
 	return Member{}, false
-}
-
-// PartnerOf returns the name of the node that shares a guest with this node: the guest's replica
-// node if this node owns the guest, and its owner otherwise. In a pair that is the peer for every
-// guest, or "" if there is no peer.
-func (m *Members) PartnerOf(guest string) (nodeName string) {
-	if m.IsGrown() {
-		return m.SeatPartner(guest)
-	}
-	return m.PeerName()
 }
 
 func (r MembershipRecord) PeerOf(selfName string) (peer Member, ok bool) {

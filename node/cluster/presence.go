@@ -27,13 +27,23 @@ var absenceThreshold = ha.DefaultLeaseTiming().LeaseExpiryWait()
 // Presence records when each other node was last heard from. It informs placement and display, but
 // never a failover. It is safe for concurrent use.
 type Presence struct {
-	Members *Members
-	// OnReturn is called when a node is heard from for the first time, or after an absence.
-	OnReturn func(node string)
-	Started  time.Time
+	self    string
+	started time.Time
 
 	contacts sync.Map // *PeerLastSeenTracker by node
 }
+
+// NewPresence returns a Presence that has heard from no node yet.
+func NewPresence(self string) *Presence { return &Presence{self: self, started: time.Now()} }
+
+// Started returns when this agent began to listen for the other nodes.
+func (p *Presence) Started() time.Time { return p.started }
+
+// Uptime returns for how long this agent has listened for the other nodes.
+func (p *Presence) Uptime() time.Duration { return time.Since(p.started) }
+
+// LastSeen returns when the last message from a node arrived, or the zero Time.
+func (p *Presence) LastSeen(node string) time.Time { return p.Of(node).LastSeen() }
 
 // Of returns the tracker of a node.
 func (p *Presence) Of(node string) *PeerLastSeenTracker {
@@ -45,10 +55,10 @@ func (p *Presence) Of(node string) *PeerLastSeenTracker {
 }
 
 // MarkSeen records that a message from a node has arrived.
-func (p *Presence) MarkSeen(node string) {
-	wasPresent := p.IsPresent(node)
-	if p.Of(node).MarkSeen(time.Now()); !wasPresent {
-		p.OnReturn(node)
+func (p *Peers) MarkSeen(node string) {
+	wasPresent := p.Presence.IsPresent(node)
+	if p.Presence.Of(node).MarkSeen(time.Now()); !wasPresent {
+		p.Syncer.TriggerSyncWith(node)
 	}
 }
 
@@ -61,17 +71,17 @@ func (p *Presence) IsPresent(node string) bool {
 // heard from, or since this agent has started.
 func (p *Presence) Silence(node string) time.Duration {
 	switch last := p.Of(node).LastSeen(); {
-	case node == p.Members.self || p.IsPresent(node):
+	case node == p.self || p.IsPresent(node):
 		return 0
 	case last.IsZero():
-		return time.Since(p.Started)
+		return p.Uptime()
 	default:
 		return time.Since(last)
 	}
 }
 
-// Run pings the members of a grown cluster until ctx is done. Of two nodes, the one with the lower name dials.
-func (p *Presence) Run(ctx context.Context) {
+// RunPresence pings the members of a grown cluster until ctx is done. Of two nodes, the one with the lower name dials.
+func (p *Peers) RunPresence(ctx context.Context) {
 	task.ForEachOn(ctx, p.Members.Changed, func() (nodes []string) {
 		for _, node := range p.Members.Peers() {
 			if node > p.Members.self && p.Members.IsGrown() {
@@ -86,7 +96,7 @@ func (p *Presence) Run(ctx context.Context) {
 	})
 }
 
-func (p *Presence) ping(ctx context.Context, node string) {
+func (p *Peers) ping(ctx context.Context, node string) {
 	conn, err := p.Members.Dial(ctx, node, ConnPurposePresence, "", wire.Options{ReadBufferSize: 256, ReadTimeout: pingTimeout, WriteTimeout: pingTimeout})
 	if err != nil {
 		return
@@ -101,8 +111,8 @@ func (p *Presence) ping(ctx context.Context, node string) {
 	}
 }
 
-// Serve answers a node's pings. It is a transport.ConnHandler.
-func (p *Presence) Serve(_ context.Context, conn *wire.Conn, hello wire.Hello) {
+// ServePresence answers a node's pings. It is a transport.ConnHandler.
+func (p *Peers) ServePresence(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(pingInterval+pingTimeout, pingTimeout)
 	for p.Members.CheckIsMember(hello.Node) == nil {
 		if _, _, err := conn.Receive(); err != nil {

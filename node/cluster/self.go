@@ -146,3 +146,12 @@ func (s *LocalNode) RecordAutostartDone(bootID string) error {
 }
 
 func (s *LocalNode) InMaintenance() bool { return s.Record().Maintenance }
+
+// IsDown reports whether this node is shutting down, in which case no guest may start on it.
+func (s *LocalNode) IsDown() bool { return s.Record().Down }
+
+// AdminState returns the state that this node advertises.
+func (s *LocalNode) AdminState() NodeAdminState {
+	record := s.Record()
+	return NodeAdminState{Node: record.Name, Version: record.Version, Maintenance: record.Maintenance, Down: record.Down}
+}

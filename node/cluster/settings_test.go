@@ -25,7 +25,7 @@ func TestSettingsSync(t *testing.T) {
 		x := NewRecordSyncer(db, NewMembers(db, "a"), log)
 		x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeAdminState, map[string][]records.DivergedDisks) { return NodeAdminState{}, nil }
 		x.members.identity = &transport.TLSIdentity{}
-		return x, records.Settings[int]{DB: db, Kind: "k", NotifyPeer: func() {}}
+		return x, records.NewSharedSettings[int](db, "k", func() {})
 	}
 	must := func(err error) {
 		t.Helper()
@@ -51,7 +51,7 @@ func TestSettingsSync(t *testing.T) {
 	}
 	must(onA.Set("x", new(1)))
 	must(onB.Set("y", new(2)))
-	must(records.Settings[int]{DB: onA.DB, Kind: "k"}.Set("own", new(3)))
+	must(records.NewLocalSettings[int](onA.DB, "k").Set("own", new(3)))
 	both("map[x:1 y:2]")
 	must(a.MergeFromPeer("b", SyncMessage{Settings: map[string]records.Setting{"k/y": {Changed: time.Now().Add(time.Hour), Value: []byte{4}}}}))
 	both("map[x:1 y:4]")

@@ -247,3 +247,28 @@ func (d Device) QueryPowerState(ctx context.Context, log *slog.Logger) (PowerSta
 	}
 	return power, nil
 }
+
+// SharedPowerOff returns the function that powers the peer off before this node opens a disk in a shared directory.
+// Calls that overlap share one power-off.
+func (d Device) SharedPowerOff(log *slog.Logger) func(context.Context) error {
+	d.Delay = 0                    // the delay settles a fence race, but here the lease protocol has chosen the owner
+	turn := make(chan struct{}, 1) // a BMC or PDU serves few sessions
+	var offAt time.Time
+	return func(ctx context.Context) error {
+		requested := time.Now()
+		select {
+		case turn <- struct{}{}:
+			defer func() { <-turn }()
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+		if offAt.After(requested) {
+			return nil
+		}
+		err := d.PowerOff(ctx, log)
+		if err == nil {
+			offAt = time.Now()
+		}
+		return err
+	}
+}

@@ -10,7 +10,7 @@ import (
 
 // InsertCDs changes the guest's CDs to those of spec, a new spec that the caller stores afterwards.
 // Each image is copied to the peer before it is inserted, so that the peer has it in a failover.
-// The caller must hold OpLock.
+// The caller must hold the operation lock.
 func (g *Guest) InsertCDs(ctx context.Context, spec vm.Spec) error {
 	st := g.State()
 	for i, d := range spec.CDROMs {

@@ -20,7 +20,7 @@ const (
 
 // ChangePair gives a guest that this node owns another partner, in the seat that the registry has
 // reserved. The guest keeps running, and is unprotected until its new replica is in sync. The caller
-// must hold OpLock. reason is stored for `ha why`.
+// must hold the operation lock. reason is stored for `ha why`.
 func (g *Guest) ChangePair(ctx context.Context, partner string, reserved uint64, reason string) error {
 	m, err := g.WaitForStart(ctx)
 	if err != nil {

@@ -72,7 +72,7 @@ func (g crashHandler) resumeOnPeer(ctx context.Context, protection vm.Protection
 	}
 	ctx, cancel := context.WithTimeout(ctx, crashSwitchoverTimeout)
 	defer cancel()
-	if err := g.host.Primary.Peer.SyncRecords(ctx, g.Primary.ReplicaNode()); err != nil { // the peer needs the time of this rollback to detect a crash loop
+	if err := g.host.Primary.Peer.SyncWith(ctx, g.Primary.ReplicaNode()); err != nil { // the peer needs the time of this rollback to detect a crash loop
 		return err
 	}
 	return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })

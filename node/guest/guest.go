@@ -64,11 +64,11 @@ type Guest struct {
 	*state.Guest
 	Secondary *replication.Secondary // replication role while the peer owns the guest
 	Primary   *replication.Primary   // replication role while this node owns the guest
-	OpLock    sync.Mutex             // serializes operator commands
 
 	// CopyBytes is how much disk space the guest's last change of pair needed on the new partner.
 	CopyBytes    atomic.Int64
 	changingPair atomic.Bool
+	operations   operations
 
 	host              *NodeDeps
 	fastFailoverEpoch uint64                       // the epoch of the last fast failover to this node

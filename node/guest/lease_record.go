@@ -52,12 +52,12 @@ func (g *Guest) reconcileLeaseRecord(ctx context.Context) error {
 		if !g.leaseRecordDiffers(ctx) {
 			return nil
 		}
-		if g.OpLock.TryLock() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
+		if g.TryBeginOperation() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
 			break
 		}
 		wait.Sleep(ctx, time.Second/5)
 	}
-	defer g.OpLock.Unlock()
+	defer g.EndOperation()
 	record := g.State().Record()
 	err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
 		return ha.SetLevel{ID: id, Guest: guest, Level: ha.ProtectionLevel(record.Spec.Protection.Level)}

@@ -388,3 +388,31 @@ func (a *Manager) NewGuest(spec vm.Spec) *Guest { return a.NewGuestAtEpoch(spec,
 func (a *Manager) NewGuestAtEpoch(spec vm.Spec, epoch uint64, pooled ...records.RelocatedDisk) *Guest {
 	return New(a.host, spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: epoch, Version: 1}, records.LocalState{Relocated: pooled})
 }
+
+// SeatPartner returns the partner in a guest's seat, or "" if the guest is unknown or has no seat.
+func (a *Manager) SeatPartner(uuid string) string {
+	if g := a.Get(uuid); g != nil {
+		return g.State().Partner()
+	}
+	return ""
+}
+
+// Specs returns the specs of all guests.
+func (a *Manager) Specs() (all []vm.Spec) {
+	for _, g := range a.List() {
+		all = append(all, g.Spec())
+	}
+	return all
+}
+
+// LookupSpec returns the spec of the named guest, and reports whether there is one.
+func (a *Manager) LookupSpec(name string) (vm.Spec, bool) {
+	if name == "" {
+		return vm.Spec{}, false
+	}
+	g, err := a.Lookup(name)
+	if err != nil {
+		return vm.Spec{}, false
+	}
+	return g.Spec(), true
+}

@@ -22,15 +22,12 @@ import (
 // submitting never blocks.
 type StartPlanner struct {
 	// These fields must be set before Run.
-	Guests       *Manager
-	Core         *lease.Driver
-	Members      *cluster.Members
-	RecordSyncer *cluster.RecordSyncer
-	Journal      *events.Journal
-	Alarms       *events.Alarms
-	Uplinks      *hostnet.UplinkMonitor
-	// LastSeen returns when a node of a grown cluster was last heard from.
-	LastSeen func(node string) time.Time
+	Guests  *Manager
+	Core    *lease.Driver
+	Peers   *cluster.Peers
+	Journal *events.Journal
+	Alarms  *events.Alarms
+	Uplinks *hostnet.UplinkMonitor
 
 	scheduler *scheduler.RecoveryPlanner
 
@@ -110,7 +107,7 @@ func (p *StartPlanner) Run(ctx context.Context) {
 func (p *StartPlanner) step(ctx context.Context, event scheduler.Event) {
 	if g, ok := event.(scheduler.GuestStateReport); ok && p.running[string(g.ID)] != g.Running {
 		p.running[string(g.ID)] = g.Running
-		p.RecordSyncer.TriggerSync() // guests on the peer may depend on this guest
+		p.Peers.TriggerSync() // guests on the peer may depend on this guest
 	}
 	for _, action := range p.scheduler.Step(ha.Time(guard.BoottimeNS()), event) {
 		p.execute(ctx, action)
@@ -172,14 +169,14 @@ func (p *StartPlanner) failBack(ctx context.Context, a scheduler.StartFailback) 
 // observe queues events for changes of the peer and of the alarms.
 func (p *StartPlanner) observe(ctx context.Context) {
 	var changes []scheduler.Event
-	for _, node := range p.Members.Peers() {
+	for _, node := range p.Peers.Names() {
 		if peer := p.observePeer(ctx, node); !reflect.DeepEqual(peer, p.peers[node]) {
 			p.peers[node] = peer
 			changes = append(changes, peer)
 		}
 	}
 	for node := range p.peers {
-		if _, isMember := p.Members.Member(node); !isMember {
+		if !p.Peers.IsMember(node) {
 			delete(p.peers, node)
 			changes = append(changes, scheduler.PeerNodeStateReport{Name: node, Removed: true})
 		}
@@ -189,11 +186,11 @@ func (p *StartPlanner) observe(ctx context.Context) {
 	if health := (scheduler.LocalNodeAlarmReport{Alarm: nodeAlarm}); health != p.health {
 		p.health = health
 		changes = append(changes, health)
-		p.RecordSyncer.TriggerSync()
+		p.Peers.TriggerSync()
 	}
 	for _, g := range p.Guests.ListInvolved() {
-		text, partner := guestAlarms[g.Name()], p.Members.PartnerOf(g.ID)
-		info, _ := p.RecordSyncer.PeerInfo(partner)
+		text, partner := guestAlarms[g.Name()], p.Peers.PartnerOf(g.ID)
+		info := p.Peers.Info(partner)
 		if bridge := scheduler.WorseOnPeer(g.Spec().Bridges(), uplinks, info.Uplinks); bridge != "" && text == "" {
 			text = fmt.Sprintf("on node %s, %s", partner, hostnet.UplinkText(bridge, info.Uplinks[bridge]))
 		}
@@ -209,13 +206,9 @@ func (p *StartPlanner) observe(ctx context.Context) {
 }
 
 func (p *StartPlanner) observePeer(ctx context.Context, node string) scheduler.PeerNodeStateReport {
-	info, seq := p.RecordSyncer.PeerInfo(node)
+	info, seq := p.Peers.Syncer.PeerInfo(node)
 	peer := scheduler.PeerNodeStateReport{Name: node, Maintenance: info.Maintenance, Alarm: info.Alarm}
-	if p.Members.IsGrown() {
-		peer.Up = time.Since(p.LastSeen(node)) < peerDownTimeout
-	} else if core, err := p.Core.GuestStatus(ctx, ""); err == nil {
-		peer.Up = core.PeerLastSeen != 0 && time.Duration(core.Now-core.PeerLastSeen) < peerDownTimeout
-	}
+	peer.Up = time.Since(p.Peers.LastSeen(node)) < peerDownTimeout
 	if !peer.Up {
 		p.staleInfoSeq[node] = seq
 	}

@@ -22,8 +22,8 @@ import (
 // transit. onPhase is called when the guest is paused, when the ownership transfer begins, and when
 // the peer has become the owner.
 func (g *Guest) SwitchOverPostCopy(ctx context.Context, onPhase func(migrate.Phase)) error {
-	g.OpLock.Lock()
-	defer g.OpLock.Unlock()
+	g.BeginOperation()
+	defer g.EndOperation()
 	ctx, cancel := context.WithTimeout(ctx, switchoverTimeout)
 	defer cancel()
 	st := g.State()

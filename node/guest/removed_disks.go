@@ -44,7 +44,7 @@ func (g *Guest) ForgetDiskFile(diskName string, file vm.DiskFile) error {
 }
 
 // KeepRemovedDisks keeps the files of all disks whose removal was interrupted. The caller must hold
-// OpLock, because a disk that is being added is not in the spec either.
+// the operation lock, because a disk that is being added is not in the spec either.
 func (g *Guest) KeepRemovedDisks(ctx context.Context) error {
 	files, err := g.filesOfRemovedDisks()
 	for name, file := range files {
@@ -63,12 +63,12 @@ func (g *Guest) KeepRemovedDisks(ctx context.Context) error {
 	return nil
 }
 
-// KeepRemovedDisksIfIdle calls KeepRemovedDisks unless a command holds OpLock.
+// KeepRemovedDisksIfIdle calls KeepRemovedDisks unless a command holds the operation lock.
 func (g *Guest) KeepRemovedDisksIfIdle(ctx context.Context) error {
-	if !g.OpLock.TryLock() {
+	if !g.TryBeginOperation() {
 		return nil
 	}
-	defer g.OpLock.Unlock()
+	defer g.EndOperation()
 	return g.KeepRemovedDisks(ctx)
 }
 

@@ -27,8 +27,8 @@ func (g *Guest) SwitchOver(ctx context.Context) error {
 // ownership transfer begins, and when the peer has become the owner. By the first call, the guest
 // is paused and its final checkpoint has been taken.
 func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate.Phase)) error {
-	g.OpLock.Lock()
-	defer g.OpLock.Unlock()
+	g.BeginOperation()
+	defer g.EndOperation()
 	ctx, cancel := context.WithTimeout(ctx, switchoverTimeout)
 	defer cancel()
 	st := g.State()
@@ -75,11 +75,11 @@ func (g *Guest) TransferOwnership(ctx context.Context, pausedAt records.Switchov
 // TransferStoppedGuest makes the peer the owner of a stopped guest. It fails if the guest has been
 // started in the meantime.
 func (g *Guest) TransferStoppedGuest(ctx context.Context) error {
-	// Flush the disks before taking OpLock, so that the second flush, in RecordSwitchover, holds
+	// Flush the disks before taking the operation lock, so that the second flush, in RecordSwitchover, holds
 	// the lock only briefly. The second flush detects any error.
 	_ = g.Primary.FsyncDisks()
-	g.OpLock.Lock()
-	defer g.OpLock.Unlock()
+	g.BeginOperation()
+	defer g.EndOperation()
 	st := g.State()
 	if st.IsRunning() || st.MayBeStarting() || st.ShouldRun() {
 		return errors.New("it is being started")

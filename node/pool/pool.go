@@ -63,8 +63,8 @@ type Manager struct {
 
 // Open loads the pools of a node. It does not touch their storage.
 func Open(db *store.DB, node, stateDir string) (*Manager, error) {
-	m := &Manager{node: node, stateDir: stateDir, definitions: records.Settings[definition]{DB: db, Kind: "pool"}, defaults: records.Settings[string]{DB: db, Kind: "default-pool"}}
-	m.deferred = records.Settings[deferredDeletion]{DB: db, Kind: "deferred-deletion"}
+	m := &Manager{node: node, stateDir: stateDir, definitions: records.NewLocalSettings[definition](db, "pool"), defaults: records.NewLocalSettings[string](db, "default-pool")}
+	m.deferred = records.NewLocalSettings[deferredDeletion](db, "deferred-deletion")
 	return m, m.load()
 }
 

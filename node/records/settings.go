@@ -17,6 +17,9 @@ type Setting struct {
 	Value   []byte    `msgpack:"value"` // empty is a tombstone, kept for the peer
 }
 
+// NewerThan reports whether s supersedes other.
+func (s Setting) NewerThan(other Setting) bool { return s.Changed.After(other.Changed) }
+
 // SharedSettings holds the settings that are replicated between the nodes.
 var (
 	SharedSettings = store.NewTable[Setting]("pair-settings")
@@ -25,24 +28,38 @@ var (
 
 // Settings accesses the settings of one kind by name.
 type Settings[T any] struct {
-	DB   *store.DB
-	Kind string
-	// NotifyPeer notifies the peer of a change. If it is nil, the settings are local to this node.
-	NotifyPeer func()
+	db       *store.DB
+	kind     string
+	isShared bool
+	changed  func()
+}
+
+// NewSharedSettings returns settings that all nodes share. changed is called after each write, to pass it on.
+func NewSharedSettings[T any](db *store.DB, kind string, changed func()) Settings[T] {
+	return Settings[T]{db, kind, true, changed}
+}
+
+// NewLocalSettings returns settings that only this node has.
+func NewLocalSettings[T any](db *store.DB, kind string) Settings[T] {
+	return Settings[T]{db, kind, false, func() {}}
+}
+
+func (s Settings[T]) table() store.Table[Setting] {
+	if s.isShared {
+		return SharedSettings
+	}
+	return localSettings
 }
 
 // All returns the settings by name.
 func (s Settings[T]) All() (map[string]T, error) {
-	all, table := map[string]T{}, SharedSettings
-	if s.NotifyPeer == nil {
-		table = localSettings
-	}
-	return all, s.DB.View(func(tx *store.Tx) error {
-		for row, err := range table.ScanPrefix(tx, s.Kind+"/") {
+	all, table := map[string]T{}, s.table()
+	return all, s.db.View(func(tx *store.Tx) error {
+		for row, err := range table.ScanPrefix(tx, s.kind+"/") {
 			var value T
 			if err == nil && len(row.Value.Value) > 0 {
 				err = msgpack.Unmarshal(row.Value.Value, &value)
-				all[strings.TrimPrefix(row.Key, s.Kind+"/")] = value
+				all[strings.TrimPrefix(row.Key, s.kind+"/")] = value
 			}
 			if err != nil {
 				return err
@@ -54,19 +71,16 @@ func (s Settings[T]) All() (map[string]T, error) {
 
 // Set stores a setting, or removes it if value is nil.
 func (s Settings[T]) Set(name string, value *T) (err error) {
-	key, next := s.Kind+"/"+name, Setting{Changed: time.Now()}
+	key, next := s.kind+"/"+name, Setting{Changed: time.Now()}
 	if value != nil {
 		if next.Value, err = msgpack.Marshal(value); err != nil {
 			return err
 		}
 	}
-	table := localSettings
-	if s.NotifyPeer != nil {
-		table = SharedSettings
-		defer s.NotifyPeer()
-	}
-	return s.DB.Update(func(tx *store.Tx) error {
-		if value == nil && s.NotifyPeer == nil {
+	table := s.table()
+	defer s.changed()
+	return s.db.Update(func(tx *store.Tx) error {
+		if value == nil && !s.isShared {
 			return table.DeleteIfExists(tx, key)
 		}
 		row, err := table.Get(tx, key)

@@ -30,7 +30,7 @@ type resyncingPeer struct {
 	begun func()
 }
 
-func (c *resyncingPeer) SyncRecords(context.Context, string) error {
+func (c *resyncingPeer) SyncWith(context.Context, string) error {
 	c.begun()
 	return errors.New("cut off")
 }

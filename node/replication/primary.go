@@ -57,11 +57,11 @@ type Peer interface {
 	// PartnerOf returns the name of the node that holds the replica of a guest, or "" if there is
 	// no such node.
 	PartnerOf(guest string) string
-	Dial(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error)
+	DialBulk(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error)
 	// HasBetterPath reports whether a connection to remote should be replaced by one on another path.
 	HasBetterPath(node string, remote net.Addr) bool
-	// SyncRecords synchronizes the guest records with the named node.
-	SyncRecords(ctx context.Context, node string) error
+	// SyncWith synchronizes the guest records with the named node.
+	SyncWith(ctx context.Context, node string) error
 	// IsReachable reports whether the named node's heartbeats arrive.
 	IsReachable(node string) bool
 	// Info returns what the named node last advertised about itself.
@@ -114,7 +114,7 @@ func (s *Primary) ReplicaNode() string { return s.host.Peer.PartnerOf(s.guest.ID
 
 // dial opens a connection to the guest's replica node.
 func (s *Primary) dial(ctx context.Context, purpose string, opts wire.Options) (*wire.Conn, error) {
-	return s.host.Peer.Dial(ctx, s.ReplicaNode(), purpose, s.guest.ID, opts)
+	return s.host.Peer.DialBulk(ctx, s.ReplicaNode(), purpose, s.guest.ID, opts)
 }
 
 // Range of the backoff between attempts to connect to the peer's replica.

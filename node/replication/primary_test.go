@@ -31,10 +31,10 @@ func (p *silentPeer) PartnerOf(string) string { return "b" }
 func (p *silentPeer) Dial(context.Context, string, string, string, wire.Options) (*wire.Conn, error) {
 	return nil, errors.New("nobody answers")
 }
-func (p *silentPeer) SyncRecords(context.Context, string) error { return errors.New("nobody answers") }
-func (p *silentPeer) HasBetterPath(string, net.Addr) bool       { return false }
-func (p *silentPeer) IsReachable(string) bool                   { return p.reachable }
-func (p *silentPeer) Info(string) cluster.NodeInfo              { return p.info }
+func (p *silentPeer) SyncWith(context.Context, string) error { return errors.New("nobody answers") }
+func (p *silentPeer) HasBetterPath(string, net.Addr) bool    { return false }
+func (p *silentPeer) IsReachable(string) bool                { return p.reachable }
+func (p *silentPeer) Info(string) cluster.NodeInfo           { return p.info }
 
 // testPrimary is a Primary together with its test guest and fake peer.
 type testPrimary struct {

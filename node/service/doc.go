@@ -1,33 +1,19 @@
-// Package service implements the guest and cluster operations behind the agent's API.
+// Package service holds what the agent's services share. The services themselves, which implement the operations
+// behind the API, are in the packages below it, one subject each. A service imports only those listed before it:
 //
-// # Guests
+//	hardware    which virtual hardware this host and the partners can run
+//	capacity    whether a guest fits
+//	devices     the hosts' serial, USB and PCI devices
+//	storage     pools, free space, images, diverged disks and verification
+//	uplinks     whether a guest would reach the LAN on its partner
+//	membership  joining, growing and leaving the cluster, and its tiebreaker
+//	topology    each guest's owner and partner
+//	status      descriptions, explanations and forecasts
+//	guests      creating, changing, starting, stopping and removing guests
+//	disks       adding, enlarging, moving and removing disks
+//	migration   migrations and drains
+//	balance     load balancing
 //
-// GuestCommands creates, starts, stops, changes, resizes, removes and describes guests. It only
-// records the desired state and waits: each guest is started by its own goroutine, once the lease
-// core and the planner allow it. Package backup builds on the same operations.
-//
-// Migrator runs live and offline migrations, DiskMover relocates disks within a host, and
-// GuestHardwareEditor adds and removes disks and NICs. Creating disks can take hours and other
-// commands run meanwhile, so ProvisioningGuests tracks the guests being provisioned and
-// DiskSpaceTracker reserves space for them.
-//
-// # Cluster
-//
-// Cluster creates, joins and leaves the cluster and configures its tiebreaker: a witness, fencing
-// or bias. Two invariants hold:
-//   - A node stores a membership change before passing it to its lease core.
-//   - The tiebreaker is not changed while the peer is unreachable, because it still has to decide
-//     where guests may run.
-//
-// # Load balancing
-//
-// Balancer collects the load data for ha/scheduler and migrates the guest that the scheduler picks.
-// Only the node whose name sorts first does so. Both nodes run the load-balanced services.
-//
-// # Monitoring
-//
-// NodeMonitor reports the status and resource usage of this host and its guests from local data.
-// AlarmCollector collects the alarms of both nodes, because the cluster is healthy only if neither
-// has any. FailoverPredictor predicts the effect of losing a node or the witness by querying the
-// lease cores that would survive.
+// Each service embeds [Base], and gets its other dependencies from its constructor. All are safe for concurrent use.
+// Only membership and topology know whether the cluster has an etcd. Package guest knows whether a guest is busy.
 package service

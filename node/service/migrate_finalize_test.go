@@ -31,7 +31,7 @@ func TestFinalizeFlushesWithoutLock(t *testing.T) {
 	})
 	g := &guest.Guest{Guest: fixture.Guest}
 	m := &Migrator{Commands: &GuestCommands{Node: "a"}}
-	g.OpLock.Lock() // held by another command
+	g.BeginOperation() // held by another command
 	done := make(chan error, 1)
 	go func() { done <- m.finalize(g) }()
 	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
@@ -46,7 +46,7 @@ func TestFinalizeFlushesWithoutLock(t *testing.T) {
 		}
 	}
 	fixture.MarkRemoved()
-	g.OpLock.Unlock()
+	g.EndOperation()
 	<-done
 }
 

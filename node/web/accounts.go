@@ -62,7 +62,7 @@ type Authenticator struct {
 // after an account has changed, and recordEvent to write to the event log.
 func NewAuthenticator(db *store.DB, notifyPeer func(), recordEvent func(kind, text string)) *Authenticator {
 	return &Authenticator{
-		accounts: records.Settings[account]{DB: db, Kind: "account", NotifyPeer: notifyPeer},
+		accounts: records.NewSharedSettings[account](db, "account", notifyPeer),
 		record:   recordEvent, PBKDF2Iterations: 600_000, hashing: make(chan struct{}, 1), sessions: map[string]session{}, attempts: loginAttempts{},
 	}
 }

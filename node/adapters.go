@@ -1,0 +1,80 @@
+package node
+
+import (
+	"context"
+
+	"vmctl/node/api"
+	"vmctl/node/cluster"
+	"vmctl/node/records"
+	"vmctl/node/service/disks"
+	"vmctl/node/service/guests"
+	"vmctl/node/service/membership"
+	"vmctl/node/service/migration"
+	"vmctl/node/service/status"
+	"vmctl/node/service/storage"
+	"vmctl/node/transport"
+)
+
+// The API's released interfaces group their calls differently from the services. These types regroup them.
+type (
+	guestAPI struct {
+		*guests.Creator
+		*guests.Editor
+		*guests.Remover
+		*status.Viewer
+		*storage.Diverged
+	}
+	hardwareAPI struct {
+		*guests.Editor
+		diskEditor
+	}
+	diskEditor = *disks.Editor
+	clusterAPI struct {
+		*membership.Service
+		*membership.Reporter
+	}
+	hostAPI struct {
+		*migration.Drainer
+		*status.Host
+	}
+)
+
+// The API finds this interface by a type assertion.
+var _ api.GuestRemover = guestAPI{}
+
+// advertiser is a component that has something to tell the other nodes.
+type advertiser interface {
+	Advertise(*cluster.NodeInfo)
+}
+
+// localSide implements cluster.Local.
+type localSide struct{ n *Node }
+
+func (l localSide) Info() (info cluster.NodeInfo) {
+	for _, component := range l.n.advertisers {
+		component.Advertise(&info)
+	}
+	return info
+}
+
+func (l localSide) DivergedDisks() map[string][]records.DivergedDisks {
+	return l.n.diverged.LocalDivergedDisks()
+}
+
+func (l localSide) MergeGuestRecord(id string, record records.Guest) {
+	l.n.base.Guests.MergeRecord(id, record)
+	l.n.prober.UpdateTargets()
+}
+
+func (l localSide) AdoptRoster(roster *records.Roster) error {
+	return l.n.membership.AdoptPeerRoster(context.Background(), roster)
+}
+
+// peerServer returns the server of the connections from other nodes.
+func (n *Node) peerServer() *transport.Server {
+	members := n.base.Peers.Members
+	return &transport.Server{
+		Self: n.config.Name, Authorizer: transport.NodeAuthorizer{Identity: members.Identity, CheckMember: members.CheckIsMember},
+		Log: n.log, Handlers: n.handlers,
+	}
+}

@@ -1,0 +1,91 @@
+package monitor
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/metrics"
+	"vmctl/node/task"
+	"vmctl/vm"
+	"vmctl/vm/host"
+)
+
+const (
+	// alarmWouldNotFit is active while one node alone could not run the guests of both. This
+	// happens after a user bypasses the capacity check with --force, or when a node's memory
+	// shrinks.
+	alarmWouldNotFit      = "would-not-fit"
+	capacityCheckInterval = time.Second
+)
+
+// alarmPeerLacks is active while the peer is missing something that a protected guest needs in
+// order to run there, such as a bridge.
+const alarmPeerLacks = "peer-lacks"
+
+// watchFailoverCapacity raises and clears alarmWouldNotFit and alarmPeerLacks until ctx is done.
+func (m *Monitor) watchFailoverCapacity(ctx context.Context) {
+	task.Every(ctx, capacityCheckInterval, func() {
+		if text, known := m.capacity.Input().FailoverCapacityProblem(); known {
+			m.Alarms.RaiseOrClear(alarmWouldNotFit, "", text != "", text)
+		}
+		for _, g := range m.Guests.List() {
+			peerInfo, received := m.Peers.KnownInfo(m.Peers.PartnerOf(g.ID))
+			now, missing := g.State(), peerInfo.MissingPrerequisites[g.ID]
+			active := received && now.IsOwner() && now.IsRunning() && now.Record().Spec.Protection.Level != vm.ProtectNone && missing != ""
+			name, text := now.Record().Spec.Name, ""
+			if active {
+				text = fmt.Sprintf("%s would not work on the peer: %s", name, missing)
+			}
+			m.Alarms.RaiseOrClear(alarmPeerLacks, name, active, text)
+		}
+	})
+}
+
+// memoryCheckInterval is how often the host's available memory is sampled.
+const memoryCheckInterval = 250 * time.Millisecond
+
+// watchMemory samples the host's available memory until ctx is done. When memory runs short, the
+// node frees the checkpointed RAM that it holds for one of the peer's guests, and records an event.
+func (m *Monitor) watchMemory(ctx context.Context) {
+	failed := false // log only the first of consecutive failures
+	task.Every(ctx, memoryCheckInterval, func() {
+		available, err := host.ProcAndSysFS{}.AvailableMemoryBytes()
+		if err != nil && !failed {
+			m.Log.Warn("cannot watch the free memory", "error", err)
+		}
+		if failed = err != nil; failed {
+			return
+		}
+		evicted, short := m.budget.UpdateAndPickCopyToEvict(time.Now(), available, m.Guests.ReplicaMemoryImages())
+		if !short {
+			return
+		}
+		name := m.Guests.NameOf(ha.GuestID(evicted.Guest))
+		m.Journal.Record(events.Warning, "memory-short", name, fmt.Sprintf("this host has only %d MiB of free memory. To free memory, %s has no checkpoints for now (%d MiB)",
+			available>>20, name, evicted.Bytes>>20))
+	})
+}
+
+// RecordLoad records the load history of hosts and guests, and raises threshold alarms, until ctx is
+// done.
+func (m *Monitor) RecordLoad(ctx context.Context, history *metrics.LoadHistoryRecorder, thresholds metrics.Thresholds) {
+	watch := metrics.ThresholdMonitor{
+		Thresholds: thresholds, Node: m.Node,
+		SetAlarm: func(kind, guest string, on bool, text string) { m.Alarms.RaiseOrClear(kind, guest, on, text) },
+		IsSpaceLow: func() bool {
+			return slices.ContainsFunc(m.Alarms.List(), func(a api.Alarm) bool { return a.Kind == alarmDiskLow })
+		},
+	}
+	past, err := history.History(ctx, time.Now().Add(-metrics.HistoryRetention), metrics.MaxHistoryPoints)
+	if err != nil {
+		m.Log.Warn("cannot read the load history; load alarms start without it", "error", err)
+	}
+	watch.RestoreState(m.Alarms.List(), past.Points)
+	history.OnSample = func(load api.Load) { watch.UpdateLoadAlarms(time.Now(), load) }
+	history.Run(ctx)
+}

@@ -1,0 +1,37 @@
+package monitor
+
+import (
+	"context"
+	"sync"
+
+	"vmctl/node/pool"
+	"vmctl/node/service"
+	"vmctl/node/service/capacity"
+	"vmctl/vm"
+	"vmctl/vm/host"
+)
+
+// Monitor watches this host.
+type Monitor struct {
+	service.Base
+	platform vm.Platform
+	budget   *host.CheckpointRAMBudget
+	pools    *pool.Manager
+	capacity *capacity.Service
+}
+
+// New returns a Monitor.
+func New(base service.Base, platform vm.Platform, budget *host.CheckpointRAMBudget, pools *pool.Manager, capacity *capacity.Service) *Monitor {
+	return &Monitor{Base: base, platform: platform, budget: budget, pools: pools, capacity: capacity}
+}
+
+// Run watches the host until ctx is done.
+func (m *Monitor) Run(ctx context.Context) {
+	var watchers sync.WaitGroup
+	defer watchers.Wait()
+	for _, watch := range []func(context.Context){
+		m.watchFailoverCapacity, m.watchMemory, m.watchSpace, m.watchPools, m.trimGuestLogs, m.watchBridges, m.watchPaths,
+	} {
+		watchers.Go(func() { watch(ctx) })
+	}
+}

@@ -1,0 +1,160 @@
+package capacity
+
+import (
+	"sync"
+
+	"vmctl/node/admission"
+	"vmctl/node/api"
+	"vmctl/node/cluster"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/service"
+	"vmctl/node/service/hardware"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+	"vmctl/vm/host"
+)
+
+// Service admits guests to this node, and to the cluster.
+type Service struct {
+	service.Base
+	hardware *hardware.Service
+	RAMDir   string
+	memory   vm.Size // all of the host's memory
+	budget   *host.CheckpointRAMBudget
+
+	Provisioning ProvisioningGuests
+	admitMu      sync.Mutex // serializes the admission of new guests
+}
+
+// New returns a Service.
+func New(base service.Base, hardware *hardware.Service, ramDir string, memory vm.Size, budget *host.CheckpointRAMBudget) *Service {
+	return &Service{Base: base, hardware: hardware, RAMDir: ramDir, memory: memory, budget: budget}
+}
+
+// HostCapacity returns a cluster node's capacity for guests. The peer's capacity is known only once
+// the peer has advertised it.
+func (s *Service) HostCapacity(node string) admission.Host {
+	if node == s.Node {
+		return admission.Host{Name: node, Capacity: vm.ResourceRequirements{Memory: s.hardware.Host.Memory, TmpfsMemory: s.RAMDirSize(), CPUs: s.hardware.Host.CPUs}, CapacityKnown: s.hardware.Host.Memory > 0}
+	}
+	peerInfo := s.Peers.Info(node)
+	return admission.Host{Name: node, Capacity: vm.ResourceRequirements{Memory: vm.Size(peerInfo.Memory), TmpfsMemory: vm.Size(peerInfo.TmpfsBytes), CPUs: peerInfo.CPUs}, CapacityKnown: peerInfo.Memory > 0}
+}
+
+// RAMDirSize returns the size of the tmpfs that holds guest memory, or 0 if it is unknown.
+func (s *Service) RAMDirSize() vm.Size {
+	size, err := disk.TmpfsSize(s.RAMDir)
+	if err != nil {
+		return 0
+	}
+	return vm.Size(size)
+}
+
+// Input returns the cluster's hosts and all guests, including those being provisioned, as
+// input for admission checks.
+func (s *Service) Input() admission.Cluster {
+	guests := s.Guests.List()
+	p := admission.Cluster{Self: s.Node, Guests: make([]admission.Guest, 0, len(guests)), PartnerOf: s.Peers.AssignedPartners()}
+	for _, node := range s.Peers.AllNodes() {
+		p.Hosts = append(p.Hosts, s.HostCapacity(node))
+	}
+	if len(p.Hosts) == 0 { // not in a cluster
+		p.Hosts = append(p.Hosts, s.HostCapacity(s.Node))
+	}
+	for _, g := range guests {
+		known := s.AdmissionGuest(g)
+		if p.PartnerOf == nil {
+			known.Partner = ""
+		}
+		p.Guests = append(p.Guests, known)
+	}
+	for _, spec := range s.Provisioning.Specs() {
+		p.Guests = append(p.Guests, admission.Guest{Spec: spec, Owner: s.Node})
+	}
+	return p
+}
+
+// AdmissionGuest returns a guest as the admission checks see it.
+func (s *Service) AdmissionGuest(g *guest.Guest) admission.Guest {
+	now := g.State()
+	return admission.Guest{Spec: now.Record().Spec, Owner: string(now.Owner()), Partner: s.StandbyOf(now), ShouldRun: now.ShouldRun() || now.IsRunning()}
+}
+
+// AdmitHere returns an error if this host lacks the memory to run the guest.
+func (s *Service) AdmitHere(verb string, spec vm.Spec, force bool) (warnings []string, err error) {
+	admitted, err := s.Input().CheckLocalMemory(verb, spec, force)
+	s.RecordForced(spec.Name, admitted)
+	return admitted.Warnings, err
+}
+
+// AdmitForFailover returns an error if, with this guest, one node could no longer run all protected
+// guests alone. A node without a peer checks only its own memory.
+func (s *Service) AdmitForFailover(verb string, spec vm.Spec, force bool) (warnings []string, err error) {
+	if !s.Peers.Any() {
+		return s.AdmitHere(verb, spec, force)
+	}
+	pair := s.Input()
+	if text := pair.CheckpointMemoryWarning(spec, s.memory, vm.Size(s.budget.ReservedBytes())); text != "" {
+		warnings = append(warnings, text)
+	}
+	admitted, err := pair.CheckFailoverCapacity(verb, spec, force)
+	s.RecordForced(spec.Name, admitted)
+	return append(warnings, admitted.Warnings...), err
+}
+
+// RecordForced logs an event for each admission check that passed only because of --force.
+func (s *Service) RecordForced(guest string, admitted admission.CheckWarnings) {
+	for _, text := range admitted.Forced {
+		s.Journal.Record(events.Warning, "overcommitted", guest, text+"; the user gave --force")
+	}
+}
+
+// LockAdmission blocks the admission and registration of guests until release is called. Guests
+// that were already admitted continue to create their disks.
+func (s *Service) LockAdmission() (release func()) {
+	s.admitMu.Lock()
+	return s.admitMu.Unlock
+}
+
+// CheckNotDefined returns an error if this node knows a guest with the name or UUID of a new one.
+func (s *Service) CheckNotDefined(spec vm.Spec) error {
+	for _, g := range s.Guests.List() {
+		if g.Name() == spec.Name || g.ID == spec.UUID {
+			refused := api.Errorf(api.Conflict, "create %s: a guest with that name or UUID already exists: %s on node %s", spec.Name, g.Name(), g.OwnerName())
+			if g.Name() != spec.Name {
+				refused = refused.WithHint("Leave out the `uuid` of the spec, and the guest gets one of its own.")
+			}
+			return refused
+		}
+	}
+	if s.Guests.Get(spec.UUID) != nil {
+		return api.Errorf(api.Conflict, "create %s: the guest with that UUID is still being removed", spec.Name).WithHint("Try again in a moment.")
+	}
+	return nil
+}
+
+// CheckNodeAcceptsGuests returns an error if this node is shutting down or in maintenance, when users
+// may not create or start guests on it.
+func (s *Service) CheckNodeAcceptsGuests(verb, name string) error {
+	switch record := s.Self.Record(); {
+	case record.Down:
+		return api.Errorf(api.Conflict, "%s %s: node %s is being shut down", verb, name, s.Node)
+	case record.Maintenance:
+		return api.Errorf(api.Conflict, "%s %s: node %s is in maintenance", verb, name, s.Node).
+			WithHint("To end maintenance, use `vmctl node maintenance off` on that node.")
+	}
+	return nil
+}
+
+// Advertise adds this host's capacity to the node's info.
+func (s *Service) Advertise(info *cluster.NodeInfo) {
+	info.CPUs, info.Memory, info.TmpfsBytes = s.hardware.Host.CPUs, int64(s.hardware.Host.Memory), int64(s.RAMDirSize())
+	info.Maintenance = s.Self.InMaintenance() || s.Self.IsDown()
+}
+
+// CheckMemoryToStart returns an error if this host lacks the memory to start a stopped guest with spec.
+func (s *Service) CheckMemoryToStart(operation string, spec vm.Spec) error {
+	_, err := s.AdmitHere(operation, spec, false)
+	return err
+}

@@ -1,0 +1,311 @@
+package disks
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"vmctl/node/admission"
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/pool"
+	"vmctl/node/replication"
+	"vmctl/node/service"
+	"vmctl/node/service/capacity"
+	"vmctl/node/service/hardware"
+	"vmctl/node/service/storage"
+	"vmctl/node/service/topology"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// Mover relocates disks and replicas to other pools or directories of their host.
+type Mover struct {
+	service.Base
+	pools    *pool.Manager
+	hardware *hardware.Service
+	capacity *capacity.Service
+	storage  *storage.Service
+	topology *topology.Service
+}
+
+// NewMover returns a Mover.
+func NewMover(base service.Base, pools *pool.Manager, hardware *hardware.Service, capacity *capacity.Service, storage *storage.Service,
+	topology *topology.Service,
+) *Mover {
+	return &Mover{Base: base, pools: pools, hardware: hardware, capacity: capacity, storage: storage, topology: topology}
+}
+
+// relocationProgressInterval is the minimum time between two progress reports of a disk relocation.
+const relocationProgressInterval = 200 * time.Millisecond
+
+// MoveDisk relocates a guest's disk on this host. The guest is not locked during the copy, so the
+// user may stop or start it meanwhile.
+func (m *Mover) MoveDisk(ctx context.Context, guestName, diskName string, options api.DiskMoveOptions, progress func(api.DiskMove)) (api.DiskMove, error) {
+	if options.Replica {
+		return m.moveReplica(ctx, guestName, diskName, options, progress)
+	}
+	g, err := m.OwnedGuest(guestName)
+	if err != nil {
+		return api.DiskMove{}, err
+	}
+	if !g.TryReserveDisks() {
+		return api.DiskMove{}, api.Errorf(api.Conflict, "move disk %s of %s: a disk of the guest is being moved already", diskName, g.Name()).WithHint("Try again when that is done.")
+	}
+	defer g.ReleaseDisks()
+	status, relocation, err := m.plan(ctx, g, diskName, options)
+	if err != nil || status.State == api.DiskMoved {
+		return status, relocationError(g.Name(), diskName, err)
+	}
+	if status, err = m.execute(ctx, g, status, relocation, progress); err == nil {
+		status.Warnings = append(status.Warnings, m.storage.DiskWarnings(g, diskName)...)
+	}
+	return status, relocationError(g.Name(), diskName, err)
+}
+
+// execute performs a planned relocation.
+func (m *Mover) execute(ctx context.Context, g *guest.Guest, status api.DiskMove, relocation replication.DiskRelocation, progress func(api.DiskMove)) (_ api.DiskMove, err error) {
+	defer m.storage.Space.Reserve(filepath.Dir(relocation.To.Path), relocation.RequiredBytes, func() int64 { return storage.WrittenBytes(relocation.To.Path) })()
+	progress(status)
+	began, lastReport, last := time.Now(), time.Now(), int64(0)
+	relocation.OnProgress = func(done, total int64) {
+		if last = total; time.Since(lastReport) < relocationProgressInterval {
+			return
+		}
+		lastReport = time.Now()
+		progress(copyingStatus(status, done, total, time.Since(began)))
+	}
+	relocation.OnDowntime = func(pause time.Duration) { status.PauseMS = float64(pause.Microseconds()) / 1000 }
+	if m := g.State().Machine(); m != nil && relocation.NewSpec == nil {
+		err = g.Primary.Relocator.RelocateLive(ctx, m, relocation)
+	} else {
+		err = g.Primary.Relocator.RelocateOffline(ctx, relocation)
+	}
+	if err != nil {
+		return status, errors.Join(err, g.UndoUserDiskFileRenames())
+	}
+	if relocation.KeepOldUserFile {
+		status.Warnings = append(status.Warnings, retainOutdated(relocation.To.Path))
+	}
+	text := fmt.Sprintf("disk %s of %s is in %s now; before it was in %s", status.Disk, g.Name(), status.To, status.From)
+	if relocation.ToUserFile { // log the warnings too: a background move has no client to show them
+		text = strings.Join(append([]string{text}, status.Warnings...), "; ")
+	}
+	m.Journal.Record(events.Info, "disk-moved", g.Name(), text)
+	status.State, status.Progress, status.CopiedBytes, status.TotalBytes = api.DiskMoved, 1, last, last
+	return status, nil
+}
+
+// copyingStatus returns status with the progress of a copy that has run for spent.
+func copyingStatus(status api.DiskMove, done, total int64, spent time.Duration) api.DiskMove {
+	status.State, status.CopiedBytes, status.TotalBytes = api.DiskCopying, done, total
+	if status.Progress = 1; total > 0 {
+		status.Progress = float64(done) / float64(total)
+	}
+	if spent > time.Second && status.Progress > 0.01 {
+		status.RemainingSeconds = spent.Seconds() * (1 - status.Progress) / status.Progress
+	}
+	return status
+}
+
+// relocationError adds the attempted operation to err, with a hint that the disk was not moved.
+func relocationError(name, diskName string, err error) error {
+	var apiErr *api.Error
+	if err == nil || errors.As(err, &apiErr) {
+		return err
+	}
+	return api.Errorf(api.Failed, "move disk %s of %s: %v", diskName, name, err).WithHint("The disk is where it was. See `vmctl vm show %s`.", name)
+}
+
+// plan validates a relocation and determines the destination file.
+func (m *Mover) plan(ctx context.Context, g *guest.Guest, diskName string, options api.DiskMoveOptions) (status api.DiskMove, relocation replication.DiskRelocation, err error) {
+	g.AwaitMigrationFinalized(ctx)
+	g.BeginOperation()
+	defer g.EndOperation()
+	spec := g.Spec()
+	if relocation.Disk, err = findDisk("move", spec, diskName); err != nil {
+		return status, relocation, err
+	}
+	if err := g.RefuseIf(ctx, "move a disk of", guest.Frozen); err != nil {
+		return status, relocation, err
+	}
+	if err := g.RefuseIf(ctx, "move a disk of", guest.DisksUnsettled); err != nil {
+		return status, relocation, err
+	}
+	if err := g.RefuseIf(ctx, "move a disk of", guest.Migrating); err != nil {
+		return status, relocation, err
+	}
+	if options.Directory == api.OriginalFile {
+		return m.planReturn(ctx, g, relocation.Disk, options)
+	}
+	diskSpec := spec.Disks[relocation.Disk]
+	from := g.DiskFile(diskSpec)
+	format := options.Format
+	if m.pools.HoldsOnlyRaw(options.Pool) {
+		if format = cmp.Or(format, vm.FormatRaw); format != vm.FormatRaw {
+			return status, relocation, api.Errorf(api.Usage, "move disk %s of %s: the disks of pool %s have the format raw", diskName, spec.Name, options.Pool)
+		}
+	}
+	format = cmp.Or(format, from.Format)
+	if format != vm.FormatRaw && format != vm.FormatQcow2 {
+		return status, relocation, api.Errorf(api.Usage, "move disk %s of %s: there is no disk format %q: use raw or qcow2", diskName, spec.Name, format)
+	}
+	dir, err := m.destination(ctx, g, diskName, options)
+	if err != nil {
+		return status, relocation, err
+	}
+	status = api.DiskMove{VM: spec.Name, Disk: diskName, Node: m.Node, From: from.Path, To: from.Path, Format: format, State: api.DiskCopying}
+	if format == from.Format && sameDirectory(dir, filepath.Dir(from.Path)) {
+		status.State, status.Progress = api.DiskMoved, 1
+		status.Warnings = []string{"the disk is there already"}
+		return status, relocation, nil
+	}
+	file := spec.Name + "-" + diskSpec.Name
+	if dir == g.Layout.DisksDir() {
+		file = diskSpec.Name
+	}
+	relocation.To = vm.DiskFile{Path: vm.UnusedDiskPath(dir, file, format), Format: format}
+	if options.Pool != "" && dir != g.Layout.DisksDir() {
+		relocation.To = pool.NewFile(dir, spec, diskSpec.Name, format)
+	}
+	if relocation.To.Path == diskSpec.Path { // the spec names this path for the user's own file, so avoid it even though that file is gone
+		relocation.To.Path = vm.UnusedDiskPath(dir, file+"-moved", format)
+	}
+	if diskSpec.IsShared() || m.pools.IsShared(options.Pool) {
+		if relocation.NewSpec, err = m.planSharedMove(ctx, g, relocation.Disk, options.Pool, format); err != nil {
+			return status, relocation, err
+		}
+		if relocation.NewSpec.IsShared() {
+			relocation.To = g.DiskFile(*relocation.NewSpec)
+		}
+	}
+	status.To = relocation.To.Path
+	err = m.admit(ctx, g, &status, &relocation, options.Force)
+	if from.Path == diskSpec.Path {
+		status.Warnings = append(status.Warnings, fmt.Sprintf("%s is not removed, because you supplied it; delete it when you no longer need it", from.Path))
+	}
+	return status, relocation, err
+}
+
+// admit fills in the sizes of a relocation. It returns an error if the destination file system is
+// too small or is a tmpfs.
+func (m *Mover) admit(ctx context.Context, g *guest.Guest, status *api.DiskMove, relocation *replication.DiskRelocation, force bool) error {
+	spec, dir := g.Spec(), filepath.Dir(disk.FollowSymlinks(relocation.To.Path))
+	sizes, err := g.Primary.DiskSizes(ctx)
+	if err != nil {
+		return err
+	}
+	relocation.Size = sizes[relocation.Disk].Size
+	need, err := disk.AllocatedBytes(status.From)
+	if err != nil {
+		return err
+	}
+	if spec.Disks[relocation.Disk].Preallocate {
+		need = max(need, relocation.Size)
+	}
+	relocation.RequiredBytes = need
+	free, err := m.storage.Space.UnreservedBytes(dir)
+	if err != nil {
+		return err
+	}
+	admitted, err := admission.CheckDiskRelocation(spec.Name, status.Disk, dir, need, relocation.Size, free, force)
+	m.capacity.RecordForced(spec.Name, admitted)
+	status.Warnings = admitted.Warnings
+	if _, tmpfsErr := disk.TmpfsSize(dir); err == nil && tmpfsErr == nil && !force && !relocation.ToUserFile {
+		err = api.Errorf(api.Unsafe, "move disk %s of %s: %s is in the host's memory: the disk would be lost when the host restarts", status.Disk, spec.Name, dir)
+	}
+	return err
+}
+
+// destination returns the directory of the pool, or the directory, that options name.
+func (m *Mover) destination(ctx context.Context, g *guest.Guest, diskName string, options api.DiskMoveOptions) (dir string, err error) {
+	switch {
+	case options.Pool == "":
+		dir, err = m.directory(g, options.Directory)
+	case options.Directory != "":
+		err = errors.New("give a pool or a directory, not both")
+	case options.Replica:
+		dir, err := m.pools.ReplicaDir(ctx, options.Pool)
+		return cmp.Or(dir, g.Layout.DisksDir()), err
+	default:
+		dir, err := m.pools.Dir(ctx, options.Pool)
+		return cmp.Or(dir, g.Layout.DisksDir()), err
+	}
+	if err != nil {
+		return "", api.Errorf(api.Usage, "move disk %s of %s: %v", diskName, g.Name(), err)
+	}
+	return dir, nil
+}
+
+// directory resolves and validates the destination directory. Directories of other guests are
+// rejected, because they are deleted with those guests.
+func (m *Mover) directory(g *guest.Guest, dir string) (string, error) {
+	if dir == api.DefaultDirectory {
+		return g.Layout.DisksDir(), nil
+	}
+	if !filepath.IsAbs(dir) {
+		return "", fmt.Errorf("%q is not the absolute path of a directory", dir)
+	}
+	real, err := filepath.EvalSymlinks(dir)
+	if err != nil {
+		return "", fmt.Errorf("look for the directory on node %s: %w", m.Node, err)
+	}
+	if info, err := os.Stat(real); err != nil || !info.IsDir() {
+		return "", fmt.Errorf("%s is not a directory", dir)
+	}
+	if sameDirectory(real, g.Layout.DisksDir()) {
+		return g.Layout.DisksDir(), nil
+	}
+	guests, err := filepath.EvalSymlinks(filepath.Dir(g.Layout.State))
+	if err == nil && strings.HasPrefix(real+"/", guests+"/") {
+		return "", fmt.Errorf("%s is managed by vmctl; use %q for the guest's default disk directory", dir, api.DefaultDirectory)
+	}
+	return filepath.Clean(dir), nil
+}
+
+func sameDirectory(a, b string) bool {
+	one, err := os.Stat(a)
+	other, failed := os.Stat(b)
+	return a == b || err == nil && failed == nil && os.SameFile(one, other)
+}
+
+// planSharedMove checks a move of a disk into or out of a shared pool, and returns the disk's new spec.
+func (m *Mover) planSharedMove(ctx context.Context, g *guest.Guest, i int, pool, format string) (*vm.Disk, error) {
+	spec := g.Spec()
+	d := spec.Disks[i]
+	what := fmt.Sprintf("move disk %s of", d.Name)
+	switch {
+	case d.IsFirmwareOrTPM():
+		return nil, api.Errorf(api.Usage, "%s %s: the state of its %s cannot be in a shared pool", what, spec.Name, d.Bus)
+	case g.IsRunning():
+		return nil, api.Errorf(api.Conflict, "%s %s: a disk moves into or out of a shared pool only while its guest is stopped", what, spec.Name).WithHint("First stop it with `vmctl vm stop %s`.", spec.Name)
+	}
+	sizes, err := g.Primary.DiskSizes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	d.Path, d.Pool, d.ReplicaPool, d.Volume, d.Format, d.Size = "", "", "", "", format, vm.Size(sizes[i].Size)
+	if m.pools.IsShared(pool) {
+		d.Pool, d.Volume = pool, vm.NewVolumeName(spec.Name, d.Name)
+	} else if peer := m.Peers.Info(m.Peers.PartnerOf(g.ID)); pool != vm.LocalPool {
+		if there, found := peer.Pools.Find(pool); found && !there.Shared { // the new replica goes there too
+			d.Pool = pool
+		}
+	}
+	spec.Disks = slices.Clone(spec.Disks)
+	spec.Disks[i] = d
+	if err := spec.ValidateChange(g.Spec(), m.hardware.Host); err != nil {
+		return nil, service.SpecError(err)
+	}
+	if err := m.topology.CheckClusterConstraints(what, spec, &spec); err != nil {
+		return nil, err
+	}
+	return &d, m.storage.ReserveSharedDisks(ctx, g, what)
+}

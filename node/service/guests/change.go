@@ -1,0 +1,262 @@
+package guests
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"reflect"
+	"slices"
+	"sync"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/service"
+	"vmctl/node/service/capacity"
+	"vmctl/node/service/devices"
+	"vmctl/node/service/hardware"
+	"vmctl/node/service/status"
+	"vmctl/node/service/storage"
+	"vmctl/node/service/topology"
+	"vmctl/vm"
+	"vmctl/vm/hostdev"
+)
+
+// Editor changes the specs and names of guests.
+type Editor struct {
+	service.Base
+	hardware *hardware.Service
+	capacity *capacity.Service
+	devices  *devices.Service
+	topology *topology.Service
+	viewer   *status.Viewer
+
+	devicesMu sync.Mutex // held from the check that a host device is free until the change is stored
+}
+
+// NewEditor returns an Editor.
+func NewEditor(base service.Base, hardware *hardware.Service, capacity *capacity.Service, devices *devices.Service, topology *topology.Service,
+	viewer *status.Viewer,
+) *Editor {
+	return &Editor{Base: base, hardware: hardware, capacity: capacity, devices: devices, topology: topology, viewer: viewer}
+}
+
+// Change applies a partial spec, in YAML or JSON, to a guest. skipAdmission turns failed checks of
+// failover capacity and MAC addresses into warnings.
+func (e *Editor) Change(ctx context.Context, guestName string, specPatch []byte, skipAdmission bool) (api.VM, error) {
+	unlock := func() {}
+	defer func() { unlock() }()
+	return e.Reconfigure(ctx, guestName, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
+		spec, err := patchedSpec(g, specPatch)
+		if !slices.Equal(spec.Devices, g.Spec().Devices) {
+			e.devicesMu.Lock()
+			unlock = e.devicesMu.Unlock
+		}
+		if err == nil {
+			spec, err = e.devices.ResolveDevices(spec, g.Spec())
+		}
+		if spec = spec.WithEmptyPortsFilled(g.Spec()); g.IsRunning() {
+			spec = spec.WithPortsOf(g.Spec())
+		}
+		return SpecChange{Spec: spec}, err
+	})
+}
+
+func patchedSpec(g *guest.Guest, patch []byte) (vm.Spec, error) {
+	spec, err := vm.PatchSpec(g.Spec(), patch)
+	spec.Disks = storage.StoredDisks(spec.Disks, storage.ShownSpec(g).Disks, g.Spec().Disks)
+	return vm.InheritNICSettings(g.Spec(), spec), err
+}
+
+// Reconfigure changes a guest's spec as planChange describes. planChange is called with the guest's
+// operation lock held.
+func (e *Editor) Reconfigure(ctx context.Context, guestName string, skipAdmission bool, planChange func(*guest.Guest) (SpecChange, error)) (api.VM, error) {
+	g, err := e.OwnedGuest(guestName)
+	if err != nil {
+		return api.VM{}, err
+	}
+	g.AwaitMigrationFinalized(ctx)
+	g.BeginOperation()
+	defer g.EndOperation()
+	if err := g.RefuseIf(ctx, "change", guest.Migrating); err != nil {
+		return api.VM{}, err
+	}
+	old := g.Spec()
+	requested, err := planChange(g)
+	if err != nil {
+		return api.VM{}, err
+	}
+	if err := e.topology.Current().PrepareChange(ctx, g, old, requested.Spec, skipAdmission); err != nil {
+		return api.VM{}, service.Prefixed("change "+old.Name, err)
+	}
+	spec, notes, err := e.validateChange(ctx, g, old, requested)
+	if err != nil {
+		return api.VM{}, err
+	}
+	if spec.Protection.Level != vm.ProtectNone {
+		if err := g.RefuseIf(ctx, "protect", guest.Streaming); err != nil {
+			return api.VM{}, err
+		}
+	}
+	addresses, err := e.capacity.Input().CheckMACs("change", spec, &old, skipAdmission)
+	if err != nil {
+		return api.VM{}, err
+	}
+	e.capacity.RecordForced(spec.Name, addresses)
+	warnings := slices.Concat(notes, addresses.Warnings, e.capacity.Input().SharedIPWarnings(spec, &old), spec.IPFilterWarnings(old))
+	if g.ShouldRun() && (records.HardwareDiffers(old, spec) || spec.Protection.Level != old.Protection.Level) {
+		more, err := e.capacity.AdmitForFailover("change", spec, skipAdmission)
+		if err != nil {
+			return api.VM{}, err
+		}
+		warnings = append(warnings, more...)
+	}
+	if change := func() error { return e.applySpec(ctx, g, old, spec) }; requested.WithDiskFileChanges == nil {
+		err = change()
+	} else {
+		var more []string
+		more, err = requested.WithDiskFileChanges(spec, change)
+		warnings = append(warnings, more...)
+	}
+	if err != nil {
+		return api.VM{}, service.SpecError(err)
+	}
+	if wanted := spec.Protection.ReplicaOn; wanted != old.Protection.ReplicaOn && wanted != "" {
+		warnings = append(warnings, e.topology.Current().RequestPartner(ctx, g, wanted, skipAdmission)...)
+	}
+	if g.IsRunning() {
+		if err := vm.WriteCloudInitSeed(spec, g.Layout); err != nil {
+			return api.VM{}, err
+		}
+	}
+	if spec.Protection.Level != vm.ProtectNone || !slices.Equal(spec.Devices, old.Devices) { // the peer must know the new spec before the command returns
+		if err := e.Peers.SyncIfReachable(ctx, e.Peers.PartnerOf(g.ID)); err != nil {
+			g.Log.Info("the peer will learn of the change later", "reason", err)
+		}
+	}
+	e.Journal.Record(events.Info, "guest-changed", spec.Name, spec.Name+" changed")
+	warnings = append(warnings, e.hardware.WarnUnfiltered(spec.Name, requested.Spec.NICs, old.NICs)...)
+	warnings = append(warnings, e.devices.DeviceConflictWarnings(spec)...)
+	v := e.viewer.View(ctx, g)
+	v.Warnings = append(warnings, ftRecoveryWarnings(spec)...)
+	return v, nil
+}
+
+// applySpec applies a new spec to the guest and stores it.
+func (e *Editor) applySpec(ctx context.Context, g *guest.Guest, old, spec vm.Spec) error {
+	if err := g.InsertCDs(ctx, spec); err != nil {
+		return fmt.Errorf("change the CD of %s on node %s: %w", spec.Name, e.Node, err)
+	}
+	if err := guest.ApplySpec(ctx, g, old, spec); err != nil {
+		return err
+	}
+	return service.StoreWithLevel(ctx, g, spec.Protection.Level, func(r *records.Guest) {
+		r.Spec = spec
+		r.NeedsNoReplica = r.NeedsNoReplica && spec.Protection.Level == vm.ProtectNone // Single tells the peer to delete its copy, so clear it when the guest gets protection
+	})
+}
+
+// validateChange returns the changed spec with defaults applied, or an error if the change is not
+// allowed now.
+func (e *Editor) validateChange(ctx context.Context, g *guest.Guest, old vm.Spec, requested SpecChange) (_ vm.Spec, warnings []string, _ error) {
+	host, warnNoKVM := e.hardware.For(ctx, requested.Spec)
+	if !g.IsRunning() && old.UsesVhost() && !old.DivertsOutput() && e.hardware.CheckCanDivert("change", requested.Spec) != nil {
+		requested.Spec.Vhost = nil // a stopped guest can have ft without vhost-net
+	}
+	spec, warnings, err := completeChange(old, requested.Spec, e.hardware.WithPartner(host, g.ID))
+	if err != nil {
+		return spec, nil, err
+	}
+	if spec.Template && !old.Template && (g.ShouldRun() || g.IsRunning()) {
+		return spec, nil, api.Errorf(api.Conflict, "make %s a template: it is running", old.Name).WithHint("First stop it with `vmctl vm stop %s`.", old.Name)
+	}
+	if requested.WithDiskFileChanges == nil && !vm.HaveSameKernelAndDisks(old, spec) {
+		return spec, nil, api.Errorf(api.Usage, "change %s: the disks, kernel and initrd of a guest cannot change", old.Name).
+			WithHint("To make a disk larger, use `vmctl vm disk resize %s DISK SIZE`. `vmctl vm disk --help` says how to add and remove one.", old.Name)
+	}
+	if records.HardwareDiffers(old, spec) {
+		if err := e.checkHardwareChange(ctx, g, old, spec); err != nil {
+			return spec, nil, err
+		}
+	}
+	if spec.Recovery.Home == "" {
+		spec.Recovery.Home = e.Node // an older release wrote the spec without a home node
+	}
+	if err := e.topology.CheckClusterConstraints("change", spec, &old); err != nil {
+		return spec, nil, err
+	}
+	if g.IsRunning() && old.Protection.Level == vm.ProtectRestart && spec.Protection.ResumesOnFailover() {
+		warnings = append(warnings, spec.Name+" does not fail over until its memory has been copied to the peer; `vmctl status` shows when")
+	}
+	warnNoKVM()
+	return spec, warnings, nil
+}
+
+// completeChange applies defaults to a changed spec, and makes the checks that depend only on the specs and the
+// hosts.
+func completeChange(old, requested vm.Spec, host vm.Host) (spec vm.Spec, warnings []string, _ error) {
+	spec = requested
+	if spec.Name != old.Name || spec.UUID != old.UUID {
+		return spec, nil, api.Errorf(api.Usage, "change %s: the name and the uuid of a guest cannot change in its spec", old.Name).WithHint("`vmctl vm rename` renames a guest.")
+	}
+	if spec.HasDevice(hostdev.PCI) && !old.HasDevice(hostdev.PCI) && spec.Isolation != vm.OnLeaseExpiryKill {
+		spec.Isolation = vm.OnLeaseExpiryKill
+		warnings = append(warnings, spec.Name+" has isolation stop now, because a PCI card keeps working while its guest is frozen")
+	}
+	spec.CloudInit = spec.CloudInit.WithPasswordHashOf(old.CloudInit)
+	spec = spec.WithDefaultsForChange(old, host)
+	spec.CloudInit = spec.CloudInit.WithRevisionBumpedIfChanged(old.CloudInit)
+	if err := spec.ValidateChange(old, host); err != nil {
+		return spec, nil, err
+	}
+	asked := requested
+	asked.Accel = spec.Accel
+	if err := asked.CheckAutoCPUModelResolvable(host); err != nil {
+		return spec, nil, err
+	}
+	protects := old.Protection.Level == vm.ProtectNone && spec.Protection.Level != vm.ProtectNone
+	if err := spec.CheckHostsSupportCPUModel(host); err != nil && (spec.CPU != old.CPU || spec.Accel != old.Accel || protects) {
+		return spec, nil, err
+	}
+	if text := asked.CPUModelWarning(host); text != "" {
+		warnings = append(warnings, text)
+	}
+	if spec.Firmware != old.Firmware || !reflect.DeepEqual([]any{spec.SecureBoot, spec.TPM}, []any{old.SecureBoot, old.TPM}) {
+		return spec, nil, api.Errorf(api.Usage, "change %s: firmware, Secure Boot and TPM are chosen when a guest is created", old.Name).
+			WithHint("Create a new guest with `--disk image=FILE`; `vmctl vm show %s` names the files of its disks.", old.Name)
+	}
+	return spec, warnings, nil
+}
+
+// SpecChange is a requested change to a guest's spec.
+type SpecChange struct {
+	Spec vm.Spec
+	// WithDiskFileChanges lets a change add or remove disks. If WithDiskFileChanges is set, it is called with the validated spec
+	// and must call change, which applies that spec. It creates or deletes disk files before or
+	// after that call. If WithDiskFileChanges is nil, the set of disks must not change.
+	WithDiskFileChanges func(complete vm.Spec, change func() error) (warnings []string, err error)
+}
+
+// checkHardwareChange returns an error if the guest's hardware cannot be changed in its current
+// state.
+func (e *Editor) checkHardwareChange(ctx context.Context, g *guest.Guest, old, spec vm.Spec) error {
+	m, err := g.WaitForStart(ctx) // a starting guest still has the old hardware
+	if err != nil || m == nil && len(old.Disks) == len(spec.Disks) {
+		return err
+	}
+	if err := cmp.Or(g.RefuseIf(ctx, "change", guest.DisksReserved), g.RefuseIf(ctx, "change", guest.InTransition)); err != nil || m == nil {
+		return cmp.Or(err, g.RefuseIf(ctx, "add or remove a disk of", guest.DisksUnsettled))
+	}
+	why := vm.WhyChangeNeedsRestart(old, spec)
+	if g.Primary.Output.BlocksWhenUnprotected() && len(spec.NICs) > len(old.NICs) {
+		why = "with --degraded hold a NIC can be added only while it is stopped"
+	}
+	if why != "" {
+		return api.Errorf(api.Conflict, "change %s: %s", old.Name, why).WithHint("First stop it with `vmctl vm stop %s`.", old.Name)
+	}
+	if runState, err := guest.EffectiveRunState(ctx, m); err != nil || runState != vm.StateRunning {
+		return cmp.Or(err, error(api.Errorf(api.Conflict, "change %s: it is %s, so it cannot respond to a hot-plug request", old.Name, runState).WithHint("Unpause it, or stop it.")))
+	}
+	return nil
+}

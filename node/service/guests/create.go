@@ -1,0 +1,387 @@
+package guests
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/cluster"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/service"
+	"vmctl/node/service/capacity"
+	"vmctl/node/service/devices"
+	"vmctl/node/service/hardware"
+	"vmctl/node/service/status"
+	"vmctl/node/service/storage"
+	"vmctl/node/service/topology"
+	"vmctl/store"
+	"vmctl/vm"
+)
+
+// Creator creates guests, and previews their specs.
+type Creator struct {
+	service.Base
+	db       *store.DB
+	hardware *hardware.Service
+	capacity *capacity.Service
+	devices  *devices.Service
+	storage  *storage.Service
+	topology *topology.Service
+	viewer   *status.Viewer
+	remover  *Remover
+}
+
+// NewCreator returns a Creator.
+func NewCreator(base service.Base, db *store.DB, hardware *hardware.Service, capacity *capacity.Service, devices *devices.Service,
+	storage *storage.Service, topology *topology.Service, viewer *status.Viewer, remover *Remover,
+) *Creator {
+	return &Creator{
+		Base: base, db: db, hardware: hardware, capacity: capacity, devices: devices, storage: storage, topology: topology,
+		viewer: viewer, remover: remover,
+	}
+}
+
+// Create creates a guest. skipAdmission turns failed checks of failover capacity, disk space and
+// MAC addresses into warnings.
+func (c *Creator) Create(ctx context.Context, spec vm.Spec, skipAdmission bool) (api.VM, error) {
+	return c.CreateWithDefaults(ctx, spec, skipAdmission, nil)
+}
+
+// createOptions controls how a guest is created.
+type createOptions struct {
+	fresh bool // the guest is not a clone or restore, so vmctl may choose its CPU and I/O settings
+	force bool
+
+	withVolumes func(vm.Spec) vm.Spec // names the disks in shared pools; may be nil
+}
+
+// complete applies defaults to a spec and validates it. It also returns warnings about those
+// defaults.
+func (opts createOptions) complete(requested vm.Spec, host vm.Host) (spec vm.Spec, warnings []string, err error) {
+	if spec = requested.WithDefaults(host); opts.fresh {
+		spec = spec.WithPhysBitsAndHyperV(host).WithMultiqueueAndVhost(requested, host).WithVirtioForLevel(requested, host)
+	}
+	if opts.withVolumes != nil {
+		spec = opts.withVolumes(spec)
+	}
+	if err := vm.Validate(spec, host); err != nil {
+		return spec, nil, err
+	}
+	switch err := spec.CheckHostsSupportCPUModel(host); {
+	case err != nil && opts.fresh:
+		return spec, nil, err
+	case err != nil: // only warn: a backup must be restorable on a host with an older CPU
+		warnings = append(warnings, events.JoinLines(err.Error())+". The guest boots without these features")
+	}
+	requested.Accel = spec.Accel
+	if text := requested.CPUModelWarning(host); text != "" {
+		warnings = append(warnings, text)
+	}
+	return spec, warnings, nil
+}
+
+// creation is a guest on its way through the steps of create.
+type creation struct {
+	createOptions
+	spec          vm.Spec
+	requestedNICs []vm.NIC // as the user gave them, without defaults
+	hasNewUUID    bool     // the requested UUID could not be used yet
+	warnNoKVM     func()
+	images        vm.SourceImages
+	guest         *guest.Guest
+	usedFiles     []string // the disks of all other guests
+	specWarnings  []string // from prepare
+	warnings      []string // from the later steps
+}
+
+// create creates a guest in five steps: claim, prepare, admit, provision and register. If writeDisks is not nil, it is called
+// to write the disks before the guest is registered.
+func (c *Creator) create(ctx context.Context, spec vm.Spec, opts createOptions, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
+	n := &creation{createOptions: opts, spec: spec, requestedNICs: spec.NICs}
+	host, unclaim, err := c.claim(ctx, n)
+	if err != nil {
+		return api.VM{}, err
+	}
+	defer unclaim()
+	if err := c.prepare(ctx, n, host); err != nil {
+		return api.VM{}, err
+	}
+	unreserve, untrack, err := c.admit(ctx, n)
+	if err != nil {
+		return api.VM{}, err
+	}
+	defer unreserve()
+	// Other guests are admitted meanwhile, because creating the disks may take hours.
+	err = vm.CreateGuestFiles(ctx, n.spec, storage.CreationLayout(n.guest), c.hardware.Host, n.images, n.usedFiles, writeDisks)
+	defer c.capacity.LockAdmission()()
+	if untrack(); err != nil {
+		return api.VM{}, service.SpecError(err)
+	}
+	return c.register(ctx, n)
+}
+
+// claim gives the guest its UUID, name and partner, and returns the host to whose features its defaults must keep.
+func (c *Creator) claim(ctx context.Context, n *creation) (host vm.Host, unclaim func(), err error) {
+	if err := c.capacity.CheckNodeAcceptsGuests("create", n.spec.Name); err != nil {
+		return host, nil, err
+	}
+	if n.hasNewUUID, err = c.topology.IsUUIDRetiring(ctx, n.spec.UUID); err != nil {
+		return host, nil, err
+	} else if n.hasNewUUID {
+		n.spec.UUID = ""
+	}
+	if n.fresh {
+		limited, cancel := context.WithTimeout(ctx, 10*time.Second)
+		for _, node := range c.Peers.Names() {
+			c.hardware.AwaitPeerCPU(limited, node)
+		}
+		cancel()
+	}
+	host, n.warnNoKVM = c.hardware.For(ctx, n.spec)
+	n.spec, unclaim, err = c.topology.Current().ClaimNewGuest(ctx, topology.NewGuest{Spec: n.spec, Host: host, IsCopy: !n.fresh, Force: n.force})
+	return c.hardware.WithPartner(host, n.spec.UUID), unclaim, err
+}
+
+// prepare completes the spec, and checks that QEMU accepts it.
+func (c *Creator) prepare(ctx context.Context, n *creation, host vm.Host) (err error) {
+	n.spec.Recovery.Home = cmp.Or(n.spec.Recovery.Home, c.Node)
+	var defaultNotes, poolNotes, deviceNotes []string
+	if !n.fresh {
+		n.spec, poolNotes = c.storage.DropUnknownPools(n.spec)
+		n.spec, deviceNotes = c.devices.DropUnavailableDevices(n.spec)
+	}
+	if n.spec, err = c.devices.ResolveDevices(n.spec, vm.Spec{}); err != nil {
+		return err
+	}
+	n.withVolumes = c.storage.WithVolumes
+	if n.spec, defaultNotes, err = n.complete(n.spec, host); err != nil {
+		return err
+	}
+	n.specWarnings = slices.Concat(defaultNotes, poolNotes, deviceNotes)
+	if err := c.hardware.DryRun.Check(ctx, n.spec); err != nil {
+		return api.Errorf(api.Usage, "create %s: %v", n.spec.Name, err).WithHint("To see what this host lacks, use `vmctl doctor`.")
+	}
+	return nil
+}
+
+// admit checks that the guest fits. It then reserves the guest's disk space until unreserve, and counts the guest as
+// being provisioned until untrack.
+func (c *Creator) admit(ctx context.Context, n *creation) (unreserve, untrack func(), err error) {
+	defer c.capacity.LockAdmission()()
+	if err := c.checkUnique(ctx, n.spec); err != nil {
+		return nil, nil, err
+	}
+	if err := c.checkFits(ctx, n); err != nil {
+		return nil, nil, err
+	}
+	epoch, err := c.topology.FirstEpoch(n.spec.UUID)
+	if err != nil {
+		return nil, nil, err
+	}
+	pooled, err := c.storage.PlaceNewDisks(ctx, n.spec, n.spec.Disks...)
+	if err != nil {
+		return nil, nil, err
+	}
+	n.guest = c.Guests.NewGuestAtEpoch(n.spec, epoch, pooled...)
+	layout := storage.CreationLayout(n.guest)
+	reserved, unreserve := c.storage.ReserveNewDisks(n.spec, n.images, layout)
+	if short := c.storage.Space.OvercommittedBytes(); short > 0 && reserved > 0 && !n.force { // space was reserved for another guest meanwhile
+		unreserve()
+		return nil, nil, api.Errorf(api.Unsafe,
+			"create %s: its disks need %v immediately, but node %s has reserved its free space for incoming migrations and is short by %v",
+			n.spec.Name, vm.Size(reserved), c.Node, vm.Size(short)).WithHint("Try again when those migrations have finished.")
+	}
+	n.usedFiles = append(c.Guests.UsedDiskPaths(""), c.capacity.Provisioning.DiskPaths()...)
+	return unreserve, c.capacity.Provisioning.Track(n.spec, vm.DiskPaths(n.spec, layout, false)), nil
+}
+
+// checkUnique fails if this node has stopped accepting guests, or if another guest has the name, UUID or a device of spec.
+// All that can have changed since the guest was prepared.
+func (c *Creator) checkUnique(ctx context.Context, spec vm.Spec) error {
+	if err := c.capacity.CheckNodeAcceptsGuests("create", spec.Name); err != nil {
+		return err
+	}
+	c.topology.Current().SyncNames(ctx)
+	if err := c.capacity.CheckNotDefined(spec); err != nil {
+		return err
+	}
+	for _, other := range c.capacity.Provisioning.Specs() {
+		if other.Name == spec.Name || other.UUID == spec.UUID {
+			return api.Errorf(api.Conflict, "create %s: a guest with that name or UUID is being created: %s", spec.Name, other.Name)
+		}
+	}
+	_, err := c.devices.ResolveDevices(spec, vm.Spec{})
+	return err
+}
+
+// checkFits inspects the guest's source images, and checks the guest against the cluster and its capacity.
+func (c *Creator) checkFits(ctx context.Context, n *creation) (err error) {
+	if err := c.topology.CheckClusterConstraints("create", n.spec, nil); err != nil {
+		return err
+	}
+	if err := c.capacity.Input().CheckNewGuest("create", n.spec, c.capacity.RAMDir); err != nil {
+		return err
+	}
+	if n.images, err = vm.InspectSourceImages(ctx, n.spec, c.hardware.Host); err != nil {
+		return service.SpecError(err)
+	}
+	for i, d := range n.spec.Disks {
+		n.spec.Disks[i] = c.storage.WithRoundedSize(n.spec.UUID, d, n.images[d.Name].Size)
+	}
+	if err := c.storage.CheckUserDiskPaths("create "+n.spec.Name, n.spec.Disks...); err != nil {
+		return err
+	}
+	n.warnings, err = c.checkCapacity(ctx, n.spec, n.images, n.force)
+	return err
+}
+
+// register makes the provisioned guest one of the cluster's, and describes it. The caller must hold the admission lock.
+func (c *Creator) register(ctx context.Context, n *creation) (api.VM, error) {
+	g, spec, warnings := n.guest, n.spec, n.warnings
+	if c.Self.InMaintenance() {
+		warnings = append(warnings, fmt.Sprintf("node %s entered maintenance meanwhile: %s stays on it, stopped", c.Node, spec.Name))
+	}
+	if err := g.WriteMetadataFile(c.topology.Current().MetadataMembership()); err != nil {
+		return api.VM{}, errors.Join(err, vm.RemoveUnregisteredGuest(g.Layout.State))
+	}
+	// Finish even if the client disconnects, so that no half-created guest remains.
+	if err := c.store(context.WithoutCancel(ctx), g); err != nil {
+		return api.VM{}, err
+	}
+	c.Journal.Record(events.Info, "guest-created", spec.Name,
+		fmt.Sprintf("%s created: CPUs %d, memory %v, protection %s", spec.Name, spec.CPUs, spec.Memory, spec.Protection.Level))
+	n.warnNoKVM()
+	if err := c.resolveNameConflict(ctx, g); err != nil {
+		return api.VM{}, err
+	}
+	if n.hasNewUUID {
+		warnings = append(warnings, "the UUID in the spec belongs to a guest whose removal has not reached the whole cluster yet, so "+
+			spec.Name+" got a new one: "+spec.UUID)
+	}
+	if missing := c.peerPrerequisiteWarning(g); missing != "" {
+		warnings = append(warnings, missing)
+	}
+	warnings = slices.Concat(warnings, n.specWarnings, c.devices.DeviceConflictWarnings(spec), c.hardware.WarnUnfiltered(spec.Name, n.requestedNICs, nil))
+	v := c.viewer.View(ctx, g)
+	v.Warnings = append(warnings, ftRecoveryWarnings(spec)...)
+	return v, nil
+}
+
+// peerPrerequisiteWarning returns why the peer could not run a protected guest that it has just
+// learned of, or "" if it could.
+func (c *Creator) peerPrerequisiteWarning(g *guest.Guest) string {
+	partner := c.Peers.PartnerOf(g.ID)
+	peerInfo := c.Peers.Info(partner)
+	if missing := peerInfo.MissingPrerequisites[g.ID]; missing != "" && g.Spec().Protection.Level != vm.ProtectNone {
+		return fmt.Sprintf("%s is not protected yet, because it would not work on %s: %s", g.Name(), partner, missing)
+	}
+	return ""
+}
+
+// checkCapacity runs the capacity and MAC address checks for a new guest.
+func (c *Creator) checkCapacity(ctx context.Context, spec vm.Spec, images vm.SourceImages, force bool) (warnings []string, err error) {
+	if spec.Protection.Level != vm.ProtectNone { // unprotected guests are checked when they start
+		if warnings, err = c.capacity.AdmitForFailover("create", spec, force); err != nil {
+			return nil, err
+		}
+		if c.Peers.Any() {
+			warnings = append(warnings, c.capacity.Input().CPUOvercommitWarnings(spec)...)
+		}
+	}
+	addresses, err := c.capacity.Input().CheckMACs("create", spec, nil, force)
+	if err != nil {
+		return nil, err
+	}
+	c.capacity.RecordForced(spec.Name, addresses)
+	disks, err := c.storage.AdmitDisks(ctx, spec, images, force)
+	return slices.Concat(images.ReferencedFileWarnings(spec), warnings, addresses.Warnings, c.capacity.Input().SharedIPWarnings(spec, nil), spec.IPFilterWarnings(vm.Spec{}), disks), err
+}
+
+// resolveNameConflict handles the case that the peer created a guest with the same name as g at the
+// same time. The guest with the lower UUID wins. If g loses, it is removed before it has been
+// started, and an error is returned.
+func (c *Creator) resolveNameConflict(ctx context.Context, g *guest.Guest) error {
+	if len(c.Peers.SyncAllWithin(ctx, cluster.ThoroughSyncTimeout)) == 0 {
+		c.Peers.TriggerSync()
+		return nil
+	}
+	for _, other := range c.Guests.List() {
+		if other.Name() != g.Name() || other.ID >= g.ID {
+			continue
+		}
+		if err := c.remover.Remove(context.WithoutCancel(ctx), g.ID, true); err != nil {
+			return err
+		}
+		return api.Errorf(api.Conflict, "create %s: node %s created a guest with that name at the same moment", g.Name(), other.OwnerName())
+	}
+	return nil
+}
+
+// store stores a new guest and makes this node its owner. On failure it removes the guest
+// completely.
+func (c *Creator) store(ctx context.Context, g *guest.Guest) error {
+	record := g.State().Record()
+	var former *records.Guest // a removed guest with the same UUID
+	err := c.db.Update(func(tx *store.Tx) error {
+		for row, err := range records.Guests.ScanPrefix(tx, "") {
+			if err == nil && !row.Value.Removed && row.Value.Spec.Name == record.Spec.Name {
+				err = api.Errorf(api.Conflict, "create %s: a guest with that name already exists: %s", record.Spec.Name, row.Key)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		if local := g.State().LocalState(); len(local.Relocated) > 0 {
+			if _, err := records.LocalStates.Put(tx, g.ID, local); err != nil {
+				return err
+			}
+		}
+		if row, err := records.Guests.Get(tx, g.ID); err == nil && row.Value.Removed {
+			former = &row.Value
+			_, err := records.Guests.Put(tx, g.ID, record)
+			return err
+		}
+		_, err := records.Guests.Create(tx, g.ID, record)
+		return err
+	})
+	if err != nil {
+		return errors.Join(err, vm.RemoveUnregisteredGuest(g.Layout.State))
+	}
+	if err := vm.ForgetPendingFiles(g.Layout); err != nil {
+		g.Log.Info("cannot delete the list of the new guest's files", "error", err)
+	}
+	g.SetOwner(ha.NodeID(c.Node), record.Epoch)
+	c.Guests.Add(g)
+	if err = c.topology.AddToLeaseCore(ctx, g, record.Epoch); err == nil {
+		return nil
+	}
+	g.MarkRemoved()
+	<-g.CleanupDone()
+	return errors.Join(err, c.db.Update(func(tx *store.Tx) error {
+		if former != nil { // put the removed guest's tombstone back, because the peer may not have seen it yet
+			_, err := records.Guests.Put(tx, g.ID, *former)
+			return err
+		}
+		return records.Guests.DeleteIfExists(tx, g.ID)
+	}))
+}
+
+// CreateWithDefaults creates a guest, with the best available CPU model and I/O settings where the
+// spec names none. If writeDisks is not nil, it is called to write the disks before the guest is
+// registered.
+func (c *Creator) CreateWithDefaults(ctx context.Context, spec vm.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
+	return c.create(ctx, c.hardware.WithNewGuestDefaults(spec), createOptions{fresh: true, force: skipAdmission}, writeDisks)
+}
+
+// CreateGuestFromExactSpec creates a cloned or restored guest, which keeps the hardware in spec. If
+// writeDisks is not nil, it is called to write the disks before the guest is registered.
+func (c *Creator) CreateGuestFromExactSpec(ctx context.Context, spec vm.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
+	return c.create(ctx, spec, createOptions{force: skipAdmission}, writeDisks)
+}

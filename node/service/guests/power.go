@@ -1,0 +1,365 @@
+package guests
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"sync"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/ha/scheduler"
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/peerapi"
+	"vmctl/node/records"
+	"vmctl/node/service"
+	"vmctl/node/service/capacity"
+	"vmctl/node/service/status"
+	"vmctl/node/service/topology"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/vm"
+)
+
+// Power starts, stops, pauses and promotes guests. It only records the desired state and waits: each guest is started by
+// its own goroutine, once the lease core and the planner allow it.
+type Power struct {
+	service.Base
+	planner  *guest.StartPlanner
+	capacity *capacity.Service
+	topology *topology.Service
+	viewer   *status.Viewer
+
+	startMu sync.Mutex // held from a guest's memory check until its desired state is "running"
+}
+
+// NewPower returns a Power.
+func NewPower(base service.Base, planner *guest.StartPlanner, capacity *capacity.Service, topology *topology.Service, viewer *status.Viewer) *Power {
+	return &Power{Base: base, planner: planner, capacity: capacity, topology: topology, viewer: viewer}
+}
+
+// StartGuest starts a guest and waits until it runs. alreadyMeantToRun says that the guest's
+// desired state was "running" before this call.
+func (p *Power) StartGuest(ctx context.Context, g *guest.Guest, alreadyMeantToRun bool) error {
+	return p.StartGuestWithin(ctx, g, alreadyMeantToRun, guest.StartTimeout)
+}
+
+// StartGuestWithin is like StartGuest with a custom timeout.
+func (p *Power) StartGuestWithin(ctx context.Context, g *guest.Guest, alreadyMeantToRun bool, timeout time.Duration) error {
+	if err := p.awaitLease(ctx, g); err != nil {
+		return err
+	}
+	err := p.orderStart(ctx, g, func() (err error) {
+		if !alreadyMeantToRun { // a guest that is meant to run is already counted in the memory check
+			_, err = p.capacity.AdmitHere("start", g.Spec(), false)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return p.awaitStarted(ctx, g, alreadyMeantToRun, timeout)
+}
+
+// DefaultStopTimeout is how long a guest has to shut down if the user gives no timeout.
+const DefaultStopTimeout = time.Minute
+
+// Act starts, stops, kills, resets, pauses or unpauses a guest.
+func (p *Power) Act(ctx context.Context, guestName string, verb api.LifecycleOperation, option api.LifecycleOptions) (api.VM, error) {
+	g, err := p.OwnedGuest(guestName)
+	if err != nil {
+		return api.VM{}, err
+	}
+	killedEarly := verb == api.Kill && guest.KillIfStopping(ctx, g)
+	g.BeginOperation()
+	defer g.EndOperation()
+	if verb != api.Stop && verb != api.Kill {
+		if err := g.RefuseIf(ctx, string(verb), guest.Frozen); err != nil {
+			return api.VM{}, err
+		}
+	}
+	var warnings []string
+	acts := map[api.LifecycleOperation]func(context.Context, *guest.Guest, time.Duration) error{
+		api.Start: func(ctx context.Context, g *guest.Guest, _ time.Duration) (err error) {
+			warnings, err = p.start(ctx, g, option.Force)
+			return err
+		},
+		api.Stop: func(ctx context.Context, g *guest.Guest, timeout time.Duration) (err error) {
+			warnings, err = p.stop(ctx, g, timeout)
+			return err
+		},
+		api.Kill: p.kill, api.Reset: p.reset,
+		api.Pause: func(ctx context.Context, g *guest.Guest, _ time.Duration) (err error) {
+			if err = keepPausedAfterMigration(g); err == nil {
+				warnings, err = p.SetPaused(ctx, g, true)
+			}
+			return err
+		},
+		api.Unpause: func(ctx context.Context, g *guest.Guest, _ time.Duration) (err error) {
+			warnings, err = p.SetPaused(ctx, g, false)
+			return err
+		},
+	}
+	if err := acts[verb](ctx, g, option.Bound); err != nil && !(killedEarly && g.IsOwner() && !g.IsRunning()) {
+		return api.VM{}, service.SpecError(err)
+	}
+	v := p.viewer.View(ctx, g)
+	if verb == api.Start && !g.IsOwner() {
+		warnings = append(warnings, fmt.Sprintf("%s has failed over to node %s; see `vmctl ha why %s`", v.Name, v.Owner, v.Name))
+		if there, ok := p.viewer.PeerVMs(ctx)[g.ID]; ok {
+			v = there
+		}
+	}
+	v.Warnings = warnings
+	return v, nil
+}
+
+// start sets the guest's desired state to "running" and waits until the guest runs.
+func (p *Power) start(ctx context.Context, g *guest.Guest, force bool) (warnings []string, err error) {
+	if g.IsRunning() && g.ShouldRun() { // a running guest that is meant to stop may be started, which cancels the stop
+		return nil, api.Errorf(api.Conflict, "start %s: it is running", g.Name())
+	}
+	if err := g.RefuseIf(ctx, "start", guest.MigratingOffline); err != nil {
+		return nil, err
+	}
+	if err := p.capacity.CheckNodeAcceptsGuests("start", g.Name()); err != nil {
+		return nil, err
+	}
+	if err := p.awaitLease(ctx, g); err != nil {
+		return nil, err
+	}
+	// If QEMU has just exited, wait until the agent has handled the exit. Otherwise the agent would
+	// see the new desired state, "running", and mistake a requested stop for an unexpected exit.
+	if err := g.WaitForExitHandling(ctx); err != nil {
+		return nil, err
+	}
+	wanted := g.ShouldRun()
+	err = p.orderStart(ctx, g, func() (err error) {
+		warnings, err = p.capacity.AdmitForFailover("start", g.Spec(), force)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return warnings, p.awaitStarted(ctx, g, wanted, guest.StartTimeout)
+}
+
+// orderStart sets a guest's desired state to "running" if admit allows it. Concurrent starts are
+// admitted one at a time, so that two guests are not promised the same memory.
+func (p *Power) orderStart(ctx context.Context, g *guest.Guest, admit func() error) error {
+	if g.Spec().Template {
+		return api.Errorf(api.Conflict, "start %s: it is a template", g.Name()).WithHint("Clone it with `vmctl vm clone`, or run `vmctl vm set %s --template=false`.", g.Name())
+	}
+	p.startMu.Lock()
+	defer p.startMu.Unlock()
+	if err := admit(); err != nil {
+		return err
+	}
+	g.ResetFailures()
+	p.planner.Submit(scheduler.UserRequestedStart{ID: ha.GuestID(g.ID)})
+	return g.SetShouldRun(ctx, true)
+}
+
+// awaitStarted waits until a guest that the user started is running. If the start fails, the
+// guest's desired state returns to "stopped". The exception is a guest that was meant to run before
+// the command (wanted), for which the agent keeps retrying.
+func (p *Power) awaitStarted(ctx context.Context, g *guest.Guest, wanted bool, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var failure string
+	err := g.Await(ctx, func(s *state.State) bool {
+		failure = s.FailureReason()
+		return s.IsRunning() || failure != "" || !s.IsOwner()
+	})
+	if err == nil && !g.IsOwner() { // the guest has failed over, for example because its disk here is unusable
+		return p.awaitStartedOnPeer(ctx, g)
+	}
+	if err == nil && failure == "" {
+		return nil
+	}
+	if failure == "" {
+		failure = "it did not run after " + timeout.String()
+	}
+	if !wanted {
+		if err := p.kill(context.WithoutCancel(ctx), g, 0); err != nil {
+			p.Log.Warn("cannot undo a failed start", "error", err)
+		}
+	}
+	return api.Errorf(api.Failed, "start %s: %s", g.Name(), strings.TrimPrefix(failure, "start "+g.Name()+": "))
+}
+
+// awaitStartedOnPeer waits until a guest runs on the peer, which has become its owner.
+func (p *Power) awaitStartedOnPeer(ctx context.Context, g *guest.Guest) error {
+	peer := peerapi.Client(p.Peers, g.OwnerName())
+	defer peer.Close()
+	for ; ctx.Err() == nil; task.Sleep(ctx, 100*time.Millisecond) {
+		if v, err := peer.VM(ctx, g.ID); err == nil && v.PID != 0 {
+			return nil
+		}
+	}
+	return api.Errorf(api.Failed, "start %s: it has failed over to node %s, but does not run there yet", g.Name(), g.OwnerName()).WithHint("See `vmctl ha why %s`.", g.Name())
+}
+
+// awaitLease waits briefly for the guest's lease, and returns an error with the reason if none is
+// granted.
+func (p *Power) awaitLease(ctx context.Context, g *guest.Guest) error {
+	wait, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	ticker := time.NewTicker(20 * time.Millisecond)
+	defer ticker.Stop()
+	for {
+		now := g.State()
+		if now.HasLease() {
+			return nil
+		}
+		select {
+		case <-ticker.C:
+		case <-wait.Done():
+			return api.Errorf(api.Unsafe, "start %s: neither the peer nor the witness confirms that this node may run it: %s", g.Name(), now.LeaseVerdict().Reason).
+				WithHint("See `vmctl cluster status` and `vmctl ha why %s`.", g.Name())
+		}
+	}
+}
+
+// stop shuts the guest down. The desired state is stored first, so that the peer does not restart
+// the guest if this host dies meanwhile. A guest that does not shut down in time is killed, with a
+// warning, because its unwritten data is lost.
+func (p *Power) stop(ctx context.Context, g *guest.Guest, timeout time.Duration) (warnings []string, err error) {
+	if timeout == 0 {
+		timeout = DefaultStopTimeout
+	}
+	err = p.bringDown(ctx, g, "stop", func(ctx context.Context, m *state.Machine) error {
+		began := time.Now()
+		exit, err := m.Shutdown(ctx, timeout)
+		if err == nil && exit.WasForced() {
+			text := fmt.Sprintf("%s did not shut down within %s and was killed", g.Name(), min(timeout, time.Since(began).Round(time.Millisecond)))
+			warnings = append(warnings, text)
+			p.Journal.Record(events.Warning, "guest-stopped-hard", g.Name(), text)
+		}
+		return err
+	})
+	return warnings, err
+}
+
+func (p *Power) kill(ctx context.Context, g *guest.Guest, _ time.Duration) error {
+	return p.bringDown(ctx, g, "kill", func(ctx context.Context, m *state.Machine) error { return m.Kill(ctx) })
+}
+
+// stateKnownTimeout is how long a stop waits to learn whether the guest has a QEMU process.
+const stateKnownTimeout = time.Second
+
+// bringDown marks the guest as stopped and calls terminate on its QEMU. A guest that is starting is
+// terminated once it is up, even if the client has disconnected by then.
+func (p *Power) bringDown(ctx context.Context, g *guest.Guest, verb string, terminate func(context.Context, *state.Machine) error) error {
+	known, cancel := context.WithTimeout(ctx, stateKnownTimeout)
+	defer cancel()
+	_ = g.Await(known, func(s *state.State) bool { return s.CheckedForLeftoverQEMU() }) // just after creation or an agent restart, it is not known yet whether QEMU runs
+	if now := g.State(); !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
+		return api.Errorf(api.Conflict, "%s %s: it is already stopped", verb, g.Name())
+	}
+	if err := g.SetShouldRun(ctx, false); err != nil {
+		return err
+	}
+	if g.State().Starting() {
+		ctx = context.WithoutCancel(ctx)
+	}
+	m, err := g.WaitForStart(ctx)
+	if err != nil || m == nil {
+		return err
+	}
+	if err := terminate(ctx, m); err != nil {
+		return err
+	}
+	if err := g.Await(ctx, func(s *state.State) bool { return s.Machine() != m && !s.HandlingExit() }); err != nil || g.IsOwner() {
+		return err
+	}
+	return api.Errorf(api.Conflict, "%s %s: node %s now owns the guest", verb, g.Name(), g.OwnerName()).WithHint("Try again.")
+}
+
+func (p *Power) reset(ctx context.Context, g *guest.Guest, _ time.Duration) error {
+	return p.onRunning(g, "reset", func(m *state.Machine) error { return m.Reset(ctx) })
+}
+
+func (p *Power) onRunning(g *guest.Guest, verb string, act func(*state.Machine) error) error {
+	m := g.State().Machine()
+	if m == nil {
+		return api.Errorf(api.Conflict, "%s %s: the guest is stopped", verb, g.Name()).WithHint("Start it with `vmctl vm start %s`.", g.Name())
+	}
+	if err := act(m); err != nil {
+		return err
+	}
+	p.Journal.Record(events.Info, "guest-"+verb, g.Name(), fmt.Sprintf("%s: %s by the user", g.Name(), verb))
+	return nil
+}
+
+// SetPaused pauses or unpauses a running guest. The peer is told first, because a failover shortly
+// afterwards would resume from a checkpoint taken before the change.
+func (p *Power) SetPaused(ctx context.Context, g *guest.Guest, paused bool) (warnings []string, err error) {
+	verb, act := "unpause", (*state.Machine).Unpause
+	if paused {
+		verb, act = "pause", (*state.Machine).Pause
+	}
+	record := g.State().Record()
+	before, protected := record.Paused, record.Spec.Protection.Level != vm.ProtectNone
+	err = p.onRunning(g, verb, func(m *state.Machine) error {
+		if err := g.UpdateRecord(func(r *records.Guest) { r.Paused = &paused }); err != nil {
+			return err
+		}
+		if protected && p.Peers.SyncIfReachable(ctx, p.Peers.PartnerOf(g.ID)) != nil {
+			warnings = append(warnings, fmt.Sprintf("the peer does not know about the %s yet: if this host dies now, %s continues there as it was at its last checkpoint", verb, g.Name()))
+		}
+		if full := guest.OutOfSpaceDirsText(ctx, g, m); full != "" && !paused {
+			warnings = append(warnings, fmt.Sprintf("there is still no free space in %s: free some, and %s resumes automatically", full, g.Name()))
+		}
+		if err := act(m, ctx); err != nil {
+			return errors.Join(err, g.UpdateRecord(func(r *records.Guest) { r.Paused = before }))
+		}
+		return nil
+	})
+	return warnings, err
+}
+
+// keepPausedAfterMigration records that a guest that was paused for a migration must stay paused
+// afterwards, because the user has paused it too.
+func keepPausedAfterMigration(g *guest.Guest) error {
+	if migration := g.State().Record().Migration; migration == nil || !migration.UnpauseAfter {
+		return nil
+	}
+	return g.UpdateRecord(func(r *records.Guest) { move := *r.Migration; move.UnpauseAfter = false; r.Migration = &move })
+}
+
+// Console connects to the guest's serial console or, if vnc is set, to its VNC server.
+func (p *Power) Console(ctx context.Context, guestName string, vnc bool) (io.ReadWriteCloser, error) {
+	g, err := p.Guests.Lookup(guestName)
+	if err != nil {
+		return nil, err
+	}
+	m := g.State().Machine()
+	if m == nil {
+		return nil, api.Errorf(api.Conflict, "open the console of %s: it is stopped", guestName)
+	}
+	open, socket := m.DialSerial, g.Layout.SerialSocket()
+	if vnc {
+		if open, socket = m.DialVNC, g.Layout.VNCSocket(); g.Spec().Display != vm.DisplayVNC {
+			return nil, api.Errorf(api.Conflict, "open the screen of %s: it has none", guestName).WithHint("While it is stopped, `vmctl vm set %s --display vnc` gives it one.", guestName)
+		}
+	}
+	line, err := open(ctx, socket)
+	if err != nil {
+		return nil, api.Errorf(api.Conflict, "open the console of %s: %v", guestName, err).WithHint("`vmctl vm logs -f %s` shows what it writes.", guestName)
+	}
+	return line, nil
+}
+
+// SerialLog returns the path of the guest's serial log on this node.
+func (p *Power) SerialLog(_ context.Context, guestName string) (string, error) {
+	g, err := p.Guests.Lookup(guestName)
+	if err != nil {
+		return "", err
+	}
+	return g.Layout.SerialLogPath(), nil
+}

@@ -1,0 +1,123 @@
+package guests
+
+import (
+	"cmp"
+	"context"
+	"reflect"
+	"slices"
+	"strings"
+
+	"vmctl/node/api"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/service"
+	"vmctl/vm"
+)
+
+// Preview returns what a patch would make of an existing guest's spec, or the complete spec of a new guest.
+func (c *Creator) Preview(ctx context.Context, guestName string, patch []byte) (preview api.SpecPreview, err error) {
+	g, err := c.OwnedGuest(guestName)
+	if err != nil && api.AsError(err).Code == api.NotFound {
+		return c.previewNew(ctx, patch)
+	}
+	if err != nil {
+		return preview, err
+	}
+	if g.AwaitMigrationFinalized(ctx); g.State().Record().Migration != nil || g.State().Record().InstantRestore != nil {
+		return preview, api.Errorf(api.Conflict, "%s is being migrated or restored, which changes its spec for the time", guestName)
+	}
+	old := g.Spec()
+	requested, err := patchedSpec(g, patch)
+	if err != nil {
+		return preview, err
+	}
+	host, _ := c.hardware.For(ctx, requested)
+	preview.Current = withActualDiskSizes(ctx, g, old)
+	if preview.Spec, _, err = completeChange(old, requested.WithEmptyPortsFilled(old), c.hardware.WithPartner(host, old.UUID)); err != nil {
+		return preview, err
+	}
+	if !reflect.DeepEqual(old.NICs, preview.Spec.NICs) {
+		err = c.checkBridges(preview.Spec)
+	}
+	if unchanged, _, _ := completeChange(old, old, c.hardware.WithPartner(host, old.UUID)); err == nil && !reflect.DeepEqual(unchanged, preview.Spec) {
+		err = asMistake(c.hardware.CheckPeerSupports("change", preview.Spec))
+	}
+	preview.CannotStart, preview.MissingDevices = c.startBlocker(preview.Spec), c.hardware.MissingDevices(preview.Spec)
+	if g.IsRunning() || g.ShouldRun() {
+		if records.HardwareDiffers(old, preview.Spec) {
+			preview.NeedsRestart = vm.WhyChangeNeedsRestart(old, preview.Spec)
+		}
+		if err := c.checkCouldStart(preview.Spec); err != nil {
+			preview.CannotRestart = api.AsError(err).Message
+		}
+	}
+	return preview, err
+}
+
+// withActualDiskSizes fills in the sizes of disks that have theirs from an image.
+func withActualDiskSizes(ctx context.Context, g *guest.Guest, spec vm.Spec) *vm.Spec {
+	if slices.ContainsFunc(spec.Disks, func(d vm.Disk) bool { return d.Size == 0 }) {
+		if sizes, err := g.Primary.DiskSizes(ctx); err == nil && len(sizes) == len(spec.Disks) {
+			spec.Disks = slices.Clone(spec.Disks)
+			for i := range sizes {
+				spec.Disks[i].Size = cmp.Or(spec.Disks[i].Size, vm.Size(sizes[i].Size))
+			}
+		}
+	}
+	return &spec
+}
+
+func (c *Creator) checkCouldStart(spec vm.Spec) error {
+	_, local := c.capacity.AdmitHere("start", spec, false)
+	_, failover := c.capacity.AdmitForFailover("start", spec, false)
+	return cmp.Or(local, failover)
+}
+
+func (c *Creator) previewNew(ctx context.Context, text []byte) (preview api.SpecPreview, err error) {
+	spec, err := vm.ParseSpec(text)
+	if err != nil {
+		return preview, err
+	}
+	host, _ := c.hardware.For(ctx, spec)
+	spec.Recovery.Home = cmp.Or(spec.Recovery.Home, c.Node)
+	if preview.Spec, _, err = (createOptions{fresh: true, withVolumes: c.storage.WithVolumes}).complete(c.hardware.WithNewGuestDefaults(spec), c.hardware.WithPartner(host, "")); err != nil {
+		return preview, err
+	}
+	if _, err := vm.InspectSourceImages(ctx, preview.Spec, c.hardware.Host); err != nil {
+		return preview, service.SpecError(err)
+	}
+	preview.CannotCreate, preview.CannotStart = c.whyNodeRefusesGuests(spec.Name), c.startBlocker(preview.Spec)
+	return preview, cmp.Or(c.checkBridges(preview.Spec), asMistake(c.hardware.CheckPeerSupports("create", preview.Spec)))
+}
+
+func (c *Creator) checkBridges(spec vm.Spec) error {
+	return asMistake(c.hardware.CheckHostNetwork(spec.Name, spec, false))
+}
+
+// asMistake turns a refusal into a usage error. apply takes a conflict for a busy guest, and would skip that guest.
+func asMistake(err error) error {
+	if err != nil {
+		return api.Errorf(api.Usage, "%s", api.AsError(err).Message)
+	}
+	return nil
+}
+
+// whyNodeRefusesGuests returns why this node neither creates nor starts guests now, with the remedy, or "".
+func (c *Creator) whyNodeRefusesGuests(name string) string {
+	err := c.capacity.CheckNodeAcceptsGuests("start", name)
+	if err == nil {
+		return ""
+	}
+	refusal := api.AsError(err)
+	return strings.TrimSpace(strings.TrimPrefix(refusal.Message, "start "+name+": ") + ". " + refusal.Hint)
+}
+
+// startBlocker returns why this node would not start a guest, or "". It leaves devices to MissingDevices, and
+// ignores forwarded ports, which the running guest holds itself.
+func (c *Creator) startBlocker(spec vm.Spec) string {
+	spec.Devices, spec.NICs = nil, slices.Clone(spec.NICs)
+	for i := range spec.NICs {
+		spec.NICs[i].Forward = nil
+	}
+	return cmp.Or(c.whyNodeRefusesGuests(spec.Name), c.hardware.MissingPrerequisites(spec))
+}

@@ -1,0 +1,78 @@
+package guests
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"vmctl/ha"
+	"vmctl/ha/scheduler"
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/state"
+)
+
+// Promote fails a guest over to this node at an operator's request. confirmPeerOff is the
+// operator's confirmation that the peer's host is powered off.
+func (p *Power) Promote(ctx context.Context, guestName string, confirmPeerOff bool) (api.VM, error) {
+	return p.PromoteWithHostsOff(ctx, guestName, confirmPeerOff, nil)
+}
+
+// PromoteWithHostsOff is like Promote. off names further nodes of a grown cluster that the operator has
+// confirmed to be powered off.
+func (p *Power) PromoteWithHostsOff(ctx context.Context, guestName string, confirmPeerOff bool, off []string) (api.VM, error) {
+	g, err := p.Guests.Lookup(guestName)
+	if err != nil {
+		return api.VM{}, err
+	}
+	// Refuse if this node has no disks of the guest. The lease protocol treats a missing replica
+	// like an outdated one, which the operator may force, so it would take the guest from the only
+	// node that has its disks.
+	partner := p.Peers.PartnerOf(g.ID)
+	confirmPeerOff = confirmPeerOff || slices.Contains(off, partner)
+	if now := g.State(); now.IsUnseated() {
+		return api.VM{}, api.Errorf(api.Conflict, "promote %s: its replica is on node %s", g.Name(), p.StandbyOf(now)).WithHint("Run the command there.")
+	} else if confirmPeerOff && !p.Peers.IsReachable(partner) && !now.IsOwner() && (!now.LocalState().HasDisks() || now.LocalState().Seed || now.LocalState().Seat != now.Seat()) {
+		return api.VM{}, api.Errorf(api.Conflict, "promote %s: node %s has no replica of its disks", g.Name(), p.Node).
+			WithHint("Bring node %s back, or restore a backup with `vmctl backup restore`.", now.Owner())
+	} else if confirmPeerOff && !p.Peers.IsReachable(partner) {
+		if err := p.topology.Current().CheckPromotable(g); err != nil {
+			return api.VM{}, err
+		}
+	}
+	now := g.State()
+	if awaitsFence := now.PendingFailover() != nil && now.HasLease() && g.Spec().HasSharedDisks(); !awaitsFence || !confirmPeerOff || p.Peers.IsReachable(partner) {
+		request := ha.Promote{Guest: ha.GuestID(g.ID), ConfirmPeerOff: confirmPeerOff, AcceptOutdated: confirmPeerOff}
+		err = p.topology.Current().Promote(ctx, g, request, off)
+	}
+	if err != nil {
+		return api.VM{}, promoteError(g.Name(), confirmPeerOff, p.Peers.WithVoterNames(api.AsError(err).Message), err)
+	}
+	g.Secondary.ConfirmFormerOwnerOff(g.State().Epoch())
+	guestName = g.Name()
+	p.planner.Submit(scheduler.UserRequestedStart{ID: ha.GuestID(g.ID)}) // promotion implies that the guest should run
+	p.Journal.Record(events.Warning, "promoted-by-hand", guestName, fmt.Sprintf("a user promoted %s manually and confirmed that the peer is off", guestName))
+	ctx, cancel := context.WithTimeout(ctx, guest.StartTimeout)
+	defer cancel()
+	err = g.Await(ctx, func(s *state.State) bool {
+		return s.PendingFailover() == nil && (s.IsRunning() || !s.ShouldRun() || s.FailureReason() != "")
+	})
+	if err != nil {
+		return api.VM{}, api.Errorf(api.Failed, "promote %s: this node owns the guest now, but the guest did not run after %s", guestName, guest.StartTimeout)
+	}
+	return p.viewer.View(ctx, g), nil
+}
+
+// promoteError adds the guest's name and a hint to the lease core's refusal.
+func promoteError(name string, confirmed bool, reason string, err error) error {
+	e := *api.AsError(err)
+	e.Message = "promote " + name + ": " + reason
+	switch {
+	case e.Code == api.Unsafe && !confirmed:
+		e.Hint = fmt.Sprintf("Make sure that the peer is switched off, then run `vmctl ha promote %s --confirm-peer-off`.", name)
+	case e.Code == api.Unsafe, e.Code == api.Conflict:
+		e.Hint = fmt.Sprintf("See `vmctl ha why %s`.", name)
+	}
+	return &e
+}

@@ -1,0 +1,185 @@
+package guests
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/service"
+	"vmctl/node/service/storage"
+	"vmctl/node/service/topology"
+	"vmctl/store"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// Remover removes guests, with their disks and replicas.
+type Remover struct {
+	service.Base
+	db        *store.DB
+	storage   *storage.Service
+	diverged  *storage.Diverged
+	topology  *topology.Service
+	power     *Power
+	registrar *Registrar
+}
+
+// NewRemover returns a Remover.
+func NewRemover(base service.Base, db *store.DB, storage *storage.Service, diverged *storage.Diverged, topology *topology.Service,
+	power *Power, registrar *Registrar,
+) *Remover {
+	return &Remover{Base: base, db: db, storage: storage, diverged: diverged, topology: topology, power: power, registrar: registrar}
+}
+
+// Remove deletes a guest, its disks and its replica. A running guest is removed only if
+// killIfRunning is set.
+func (r *Remover) Remove(ctx context.Context, guestName string, killIfRunning bool) error {
+	_, err := r.RemoveVM(ctx, guestName, killIfRunning)
+	return err
+}
+
+// RemoveVM is like Remove, but also reports which files were deleted and which were left.
+func (r *Remover) RemoveVM(ctx context.Context, guestName string, killIfRunning bool) (report api.GuestRemovalResult, err error) {
+	if killIfRunning {
+		if err := r.registrar.reclaim(ctx, guestName); err != nil {
+			return report, err
+		}
+	}
+	g, err := r.OwnedGuest(guestName)
+	if err != nil {
+		return report, err
+	}
+	if partner := r.Peers.PartnerOf(g.ID); partner != "" && !r.Peers.IsReachable(partner) && r.topology.Current().NeedsPartnerForRemoval(g) && !killIfRunning {
+		return report, api.Errorf(api.Unreachable, "remove %s: the peer does not answer, so the replica there cannot be removed", guestName).
+			WithHint("Wait for the peer, or give --force. Then the replica is removed when the peer is back.")
+	}
+	g.BeginOperation()
+	defer g.EndOperation()
+	if err := r.storage.RefuseHoldingUserDisks(g); err != nil {
+		return report, err
+	}
+	g.Primary.Relocator.CancelBackgroundRelocation()
+	if err := g.KeepRemovedDisks(ctx); err != nil {
+		return report, service.Prefixed("remove "+g.Name(), err)
+	}
+	if err := r.stopForRemoval(ctx, g, killIfRunning); err != nil {
+		return report, err
+	}
+	if err := r.storage.ClaimSharedDisksForRemoval(ctx, g, killIfRunning); err != nil {
+		return report, err
+	}
+	if err := r.rememberName(g.Spec()); err != nil {
+		return report, err
+	}
+	deleted, left := r.peerRemovalFiles(g)
+	err = g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.RemoveGuest{ID: id, Guest: guest} })
+	if err != nil && api.AsError(err).Code != api.NotFound { // NotFound means that an earlier attempt removed the lease record
+		return report, err
+	}
+	if err := g.Remove(); err != nil {
+		return report, err
+	}
+	select {
+	case <-g.CleanupDone():
+	case <-ctx.Done():
+		return report, ctx.Err()
+	}
+	// The user's next command may go to the peer, and reuse the guest's devices. A failed sync is repeated in the background.
+	informed := r.Peers.SyncAll(ctx)
+	for i, file := range deleted {
+		if !slices.Contains(informed, file.Node) {
+			deleted[i].What += ", as soon as that node is back"
+		}
+	}
+	text := g.Name() + " and its disks removed"
+	if report = g.RemovalReport(); len(report.Left) > 0 {
+		text = g.Name() + " removed, but not all of its disks"
+	}
+	r.Journal.Record(events.Info, "guest-removed", g.Name(), text)
+	return api.GuestRemovalResult{Deleted: slices.Concat(report.Deleted, deleted), Left: slices.Concat(report.Left, left)}, nil
+}
+
+// peerRemovalFiles lists the files that the peer deletes, and those it leaves, when it learns of
+// the guest's removal.
+func (r *Remover) peerRemovalFiles(g *guest.Guest) (deleted, left []api.RemovedGuestFile) {
+	peer := r.Peers.PartnerOf(g.ID)
+	if peer == "" {
+		return nil, nil
+	}
+	now := g.State()
+	if spec := now.Record().Spec; spec.Protection.Level != vm.ProtectNone && (len(spec.LocalDisks()) > 0 || !spec.HasSharedDisks()) {
+		deleted = append(deleted, api.RemovedGuestFile{Node: peer, What: "the replica"})
+		info := r.Peers.Info(peer)
+		for _, d := range spec.LocalDisks() {
+			if name := r.storage.ReplicaPool(g, d.Name); name != "" {
+				if status, _ := info.Pools.Find(name); status.Problem != "" {
+					left = append(left, api.RemovedGuestFile{Node: peer, What: fmt.Sprintf("the replica of disk %s, until pool %s is back", d.Name, name)})
+				}
+			}
+		}
+	}
+	for node, diverged := range r.diverged.DivergedOnPeers(g) {
+		for _, k := range diverged {
+			deleted = append(deleted, api.RemovedGuestFile{Node: node, Path: k.Path, What: fmt.Sprintf("diverged disks of epoch %d", k.Epoch)})
+		}
+	}
+	for _, d := range now.Record().Spec.Disks {
+		if _, here := now.LocalState().UserSuppliedDiskFile(d.Name); d.Path != "" && !here && g.DiskFile(d).Path != d.Path {
+			node := peer
+			if !disk.IsMissing(d.Path) { // this node cannot tell which node has the user's file
+				node = r.Node + " or " + peer
+			}
+			left = append(left, api.RemovedGuestFile{Node: node, Path: d.Path, What: "your file of disk " + d.Name + ", which may be outdated"})
+		}
+	}
+	return deleted, left
+}
+
+// stopForRemoval ensures that a guest is not running and will not be started. If the guest is
+// running, stopForRemoval kills it if force is set, and fails otherwise. A QEMU that this agent has
+// not adopted yet, such as a frozen one, exits when its files are removed.
+func (r *Remover) stopForRemoval(ctx context.Context, g *guest.Guest, force bool) error {
+	if g.Primary.CancelBackgroundResync(); !force {
+		if err := g.RefuseIf(ctx, "remove", guest.MigratingOffline); err != nil {
+			return err
+		}
+		m, err := g.WaitForStart(ctx)
+		if err != nil {
+			return err
+		}
+		if m != nil {
+			return api.Errorf(api.Conflict, "remove %s: it is running", g.Name()).WithHint("First stop it with `vmctl vm stop %s`, or give --force.", g.Name())
+		}
+	}
+	if now := g.State(); !now.CheckedForLeftoverQEMU() || !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
+		return nil
+	}
+	return service.SpecError(r.power.kill(ctx, g, 0))
+}
+
+func (r *Remover) removedNames() records.Settings[string] {
+	return records.NewSharedSettings[string](r.db, "removed-guest", r.Peers.TriggerSync)
+}
+
+// RemovedGuestNames returns, by UUID, the last names of the guests that were renamed and later removed. Their
+// snapshots and backups may have a name that has since passed to another guest.
+func (r *Remover) RemovedGuestNames() map[string]string {
+	names, err := r.removedNames().All()
+	if err != nil {
+		r.Log.Warn("cannot read the names of removed guests", "error", err)
+	}
+	return names
+}
+
+// rememberName records the name of a guest that is about to be removed, if the guest ever had another.
+func (r *Remover) rememberName(spec vm.Spec) error {
+	if spec.OriginalName == "" && r.RemovedGuestNames()[spec.UUID] == "" {
+		return nil
+	}
+	return r.removedNames().Set(spec.UUID, &spec.Name)
+}

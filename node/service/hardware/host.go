@@ -1,0 +1,103 @@
+package hardware
+
+import (
+	"context"
+	"slices"
+
+	"vmctl/node/api"
+	"vmctl/node/cluster"
+	"vmctl/node/events"
+	"vmctl/node/service"
+	"vmctl/vm"
+)
+
+// Service knows which virtual hardware this host and its guests' partners can run.
+type Service struct {
+	service.Base
+	Host          vm.Host // its Accel is set only if the user has chosen one, so use For
+	QEMUVersion   string  // for display
+	DryRun        *vm.QEMUDryRunChecker
+	accelerator   AcceleratorSource
+	prerequisites func(vm.Spec) error // see vm.Platform.CheckPrerequisites
+}
+
+// New returns a Service.
+func New(base service.Base, host vm.Host, qEMUVersion string, dryRun *vm.QEMUDryRunChecker, accelerator AcceleratorSource,
+	prerequisites func(vm.Spec) error,
+) *Service {
+	return &Service{Base: base, Host: host, QEMUVersion: qEMUVersion, DryRun: dryRun, accelerator: accelerator, prerequisites: prerequisites}
+}
+
+// For returns the description of this host, with the accelerator that a guest with spec gets.
+// Call warnNoKVM once the guest exists: it logs an event if the guest got emulation only because
+// KVM is currently unavailable.
+func (s *Service) For(ctx context.Context, spec vm.Spec) (host vm.Host, warnNoKVM func()) {
+	host, warning := s.Host, ""
+	warnNoKVM = func() {
+		if warning != "" {
+			s.Journal.Record(events.Warning, "no-kvm", spec.Name, warning)
+		}
+	}
+	if spec.Accel == vm.AccelTCG {
+		return host, warnNoKVM
+	}
+	found := s.accelerator.Wait(ctx)
+	host.Accel = found.Accel
+	switch {
+	case found.Pending && spec.Accel == vm.AccelKVM:
+		host.Accel = vm.AccelKVM // the spec asks for KVM, so assume that it works until the probe has finished
+	case found.Passing && spec.Accel != vm.AccelKVM:
+		warning = spec.Name + " is configured for slow emulation, because KVM cannot run guests here at present (" + found.Reason + "); " +
+			"once it can, stop the guest and use `vmctl vm set " + spec.Name + " --accel auto --cpu auto`"
+	case found.Pending:
+		warning = "the KVM check has not finished yet, so " + spec.Name + " is configured for slow emulation; " +
+			"once it has, stop the guest and use `vmctl vm set " + spec.Name + " --accel auto --cpu auto`"
+	}
+	return host, warnNoKVM
+}
+
+// CheckHardwareRestorable returns an error if a restore on this host cannot change a guest's
+// hardware from currentSpec back to snapshotSpec.
+func (s *Service) CheckHardwareRestorable(ctx context.Context, snapshotSpec, currentSpec vm.Spec) error {
+	host, _ := s.For(ctx, snapshotSpec)
+	return service.SpecError(snapshotSpec.ValidateChange(currentSpec, host))
+}
+
+// CheckHostNetwork returns an error if this host lacks something that the guest's NICs need, such
+// as a bridge. Call it before copying large amounts of data. Forwarded ports are not checked,
+// because this guest or another may still be using them.
+func (s *Service) CheckHostNetwork(operation string, spec vm.Spec, skipCheck bool) error {
+	if skipCheck || s.prerequisites == nil {
+		return nil
+	}
+	needs := vm.Spec{UUID: spec.UUID, NICs: slices.Clone(spec.NICs)}
+	for i := range needs.NICs {
+		needs.NICs[i].Forward = nil
+	}
+	if err := s.prerequisites(needs); err != nil {
+		return api.Errorf(api.Unsafe, "%s: %v", operation, err).WithHint("Nothing was copied. Fix the problem and run the command again. With --force the guest is created anyway and stays stopped.")
+	}
+	return nil
+}
+
+// MissingDevices describes the required devices of a guest that this host lacks, or returns "".
+func (s *Service) MissingDevices(spec vm.Spec) string {
+	return s.MissingPrerequisites(vm.Spec{UUID: spec.UUID, Devices: spec.Devices})
+}
+
+func (s *Service) MissingPrerequisites(spec vm.Spec) string {
+	if s.prerequisites != nil {
+		if err := s.prerequisites(spec); err != nil {
+			return "node " + s.Node + ": " + events.JoinLines(err.Error())
+		}
+	}
+	return ""
+}
+
+// Accel returns whether guests use KVM or emulation. The result is provisional while KVM is being tested.
+func (s *Service) Accel() string { return s.accelerator.Latest().Accel }
+
+// Advertise adds what this host's QEMU offers to the node's info.
+func (s *Service) Advertise(info *cluster.NodeInfo) {
+	info.QEMU, info.QEMUVersion, info.SpecFields = s.Host.Capabilities.CachedCapabilities(), s.QEMUVersion, vm.SpecFieldsSinceRelease
+}

@@ -1,0 +1,257 @@
+package membership
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/ha/wire"
+	"vmctl/node/api"
+	"vmctl/node/cluster"
+	"vmctl/node/events"
+	"vmctl/node/lease"
+	"vmctl/node/records"
+	"vmctl/node/registry"
+	"vmctl/node/service"
+	"vmctl/node/service/capacity"
+	"vmctl/node/transport"
+)
+
+// Service creates, joins, grows, shrinks and leaves the cluster. It implements api.ClusterManager and api.ClusterGrower.
+type Service struct {
+	service.Base
+	core               *lease.Driver
+	registry           *registry.Registry
+	thirdVotes         *ThirdVotes
+	capacity           *capacity.Service
+	adopter            *Adopter
+	reporter           *Reporter
+	fetchSoleSnapshots func(ctx context.Context, node string) (int, error) // copies what only that node has to this one
+
+	changeMu sync.Mutex // held while this node grows, shrinks or rebuilds the cluster
+	unmerged atomic.Pointer[unmergedRoster]
+}
+
+// New returns a Service.
+func New(base service.Base, core *lease.Driver, registry *registry.Registry, thirdVotes *ThirdVotes, capacity *capacity.Service,
+	adopter *Adopter, reporter *Reporter, fetchSoleSnapshots func(ctx context.Context, node string) (int, error),
+) *Service {
+	return &Service{
+		Base: base, core: core, registry: registry, thirdVotes: thirdVotes, capacity: capacity, adopter: adopter, reporter: reporter,
+		fetchSoleSnapshots: fetchSoleSnapshots,
+	}
+}
+
+// Init creates a cluster with this node as its first member.
+func (s *Service) Init(ctx context.Context, clusterName string) (api.Cluster, error) {
+	if err := s.Peers.Members.CreateCluster(clusterName); err != nil {
+		return api.Cluster{}, err
+	}
+	s.Journal.Record(events.Info, "cluster-made", "", "cluster "+clusterName+" created")
+	return s.reporter.Cluster(ctx)
+}
+
+// NewToken creates a token with which another node can join the cluster.
+func (s *Service) NewToken(context.Context) (api.JoinToken, error) {
+	token, expires, err := s.Peers.Members.NewJoinToken()
+	return api.JoinToken{Token: token, Expires: api.Time{Time: expires}, Command: transport.CommandForToken(token, transport.JoinToken)}, err
+}
+
+// Join adds this node to the cluster of the node at addr.
+func (s *Service) Join(ctx context.Context, addr, token string) (api.Cluster, error) {
+	addr, err := transport.AddrOrFromToken(addr, token, transport.JoinToken)
+	if err = cmp.Or(err, transport.CheckAddr(addr, transport.NodePort)); err != nil {
+		return api.Cluster{}, api.Errorf(api.Usage, "join: %v", err)
+	}
+	if peer, paired := s.Peers.Members.Peer(); paired && !s.Peers.IsReachable(peer.Name) {
+		return s.reconnect(ctx, addr)
+	}
+	mode, err := s.enter(ctx, addr, token)
+	if err != nil {
+		return api.Cluster{}, err
+	}
+	ctx = context.WithoutCancel(ctx) // already a member: finish even if the client left
+	if err := s.configureMembers(ctx); err != nil {
+		return api.Cluster{}, err
+	}
+	s.Journal.Record(events.Info, "cluster-joined", "", "joined the cluster through "+addr)
+	s.Peers.TriggerSync()
+	s.awaitPeer(ctx, mode)
+	return s.reporter.Cluster(ctx)
+}
+
+// enter makes this node a member and replaces its users, tokens and services with the cluster's.
+func (s *Service) enter(ctx context.Context, addr, token string) (mode ha.TiebreakerMode, err error) {
+	defer s.Peers.Syncer.SuspendPeerRecordMerges()()
+	var names []string
+	for _, g := range s.Guests.List() {
+		names = append(names, g.Name())
+	}
+	admission, err := s.Peers.Members.RequestAdmission(ctx, addr, token, names)
+	if err == nil {
+		err = s.adopter.reloadCoreAfter(context.WithoutCancel(ctx), admission.Joins(), func() error { return s.Peers.Members.Enter(admission) })
+	}
+	if mode = admission.Mode; err != nil {
+		return mode, err
+	}
+	dropped, err := s.Peers.Syncer.DeleteClusterSettingsLocally()
+	if len(dropped) > 0 {
+		s.Journal.Record(events.Warning, "cluster-joined", "", "this node adopts the cluster's users, tokens and services and discards its own: "+strings.Join(dropped, ", "))
+	}
+	return mode, err
+}
+
+// reconnect finds the peer at a new address. It is needed when both hosts have changed address, so
+// that neither can notify the other.
+func (s *Service) reconnect(ctx context.Context, addr string) (api.Cluster, error) {
+	if err := s.Peers.Members.SetPeerAddr(ctx, addr); err != nil {
+		return api.Cluster{}, err
+	}
+	s.Peers.TriggerSync()
+	s.awaitPeer(context.WithoutCancel(ctx), "")
+	return s.reporter.Cluster(ctx)
+}
+
+// joinTimeout is how long a join waits for the peer to advertise its capacity and the tiebreaker
+// mode.
+const joinTimeout = 3 * time.Second
+
+// awaitPeer waits until this node has the peer's status and the cluster's tiebreaker mode (witness,
+// fence, bias or none), so that the reply to a join shows both. The mode can arrive later than the
+// peer's first message, so it is checked separately.
+func (s *Service) awaitPeer(ctx context.Context, mode ha.TiebreakerMode) {
+	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
+	defer cancel()
+	ticker := time.NewTicker(20 * time.Millisecond)
+	defer ticker.Stop()
+	for {
+		isUnknown := func(node string) bool {
+			_, received := s.Peers.KnownInfo(node)
+			return !received || !s.Peers.IsReachable(node)
+		}
+		if !slices.ContainsFunc(s.Peers.Names(), isUnknown) && (mode == "" || s.mode(ctx) == mode) {
+			return
+		}
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// mode returns the lease core's tiebreaker mode, or "" if the core does not respond.
+func (s *Service) mode(ctx context.Context) (mode ha.TiebreakerMode) {
+	if s.core.WithLeaseStateMachine(ctx, func(core *ha.LeaseCore) { mode = core.Status().Cluster.Mode }) != nil {
+		return ""
+	}
+	return mode
+}
+
+// ServeJoin handles another node's request to join the cluster.
+func (s *Service) ServeJoin(ctx context.Context, conn *wire.Conn, _ wire.Hello) {
+	var request transport.JoinRequest
+	err := transport.ServeCall(conn, &request, func() (any, error) {
+		if s.Peers.Members.IsGrown() {
+			return s.admitToRoster(ctx, request, conn)
+		}
+		reply, err := s.Peers.Members.AdmitJoiningNode(request, conn.RemoteAddr(), s.mode(ctx))
+		if err != nil {
+			return nil, err
+		}
+		return reply, s.configureMembers(ctx)
+	})
+	if err != nil {
+		s.Journal.RecordThrottled(events.Warning, "join-refused", "", fmt.Sprintf("node %q cannot join: %v", request.Node, err))
+		return
+	}
+	s.Journal.Record(events.Info, "node-joined", "", request.Node+" joined the cluster")
+	s.Peers.TriggerSync()
+}
+
+// configureMembers passes both node names to the lease core. If the cluster has a newer
+// configuration, such as one with a witness, it arrives with the first heartbeat.
+func (s *Service) configureMembers(ctx context.Context) error {
+	record, _ := s.Peers.Members.MembershipAndTLSIdentity()
+	if other, ok := s.Peers.Members.Peer(); ok { // discard state from an earlier node of that name
+		if err := s.Peers.Monitor.Forget(other.Name); err != nil {
+			return err
+		}
+	}
+	if s.invalidateStoppedReplicas(); s.Peers.Members.IsGrown() {
+		return nil
+	}
+	var nodes [2]ha.NodeID
+	for i, member := range record.Members {
+		nodes[i] = ha.NodeID(member.Name)
+	}
+	return s.adopter.configure(ctx, func(config *ha.ClusterConfig) { config.Nodes = nodes })
+}
+
+// invalidateStoppedReplicas marks the replicas of this node's stopped guests outdated. After a
+// change of membership, the peer may be a different host that lacks their data. A running guest
+// needs no such step: its replication checks the ID of the peer's replica whenever it connects, and
+// resyncs a replica that it does not know.
+func (s *Service) invalidateStoppedReplicas() {
+	for _, g := range s.Guests.List() {
+		if now := g.State(); now.IsOwner() && !now.IsRunning() {
+			g.OutdatePeerReplicaAsync(s.core)
+		}
+	}
+}
+
+// admitToRoster handles another node's request to join a grown cluster.
+func (s *Service) admitToRoster(ctx context.Context, request transport.JoinRequest, conn *wire.Conn) (transport.JoinReply, error) {
+	reply, err := s.Peers.Members.AdmitToRoster(request, conn.RemoteAddr(), func(member records.RosterMember, isRepeated bool) error {
+		if err := s.checkMayJoin(ctx, request); err != nil {
+			return err
+		}
+		return s.registry.UpdateRoster(ctx, func(roster *records.Roster) error {
+			switch {
+			case roster.Shrunk:
+				return errNotGrown("join")
+			case roster.Has(member.Name) && isRepeated && !s.Peers.Monitor.HasAdvertised(member.Name): // the first reply was lost
+				return nil
+			case roster.Has(member.Name) && !s.Peers.Monitor.HasAdvertised(member.Name):
+				return api.Errorf(api.Conflict, "a node named %s has joined, but this node has never heard from it", member.Name).
+					WithHint("If that join was interrupted, repeat it with the same token. Otherwise set another `name` in /etc/vmctl/vmctl.yaml, and restart the agent.")
+			case roster.Has(member.Name) || slices.Contains(roster.Expelled, member.Name):
+				return api.Errorf(api.Conflict, "this cluster has or had a node named %s, and never uses a name twice", member.Name).
+					WithHint("Set another `name` in /etc/vmctl/vmctl.yaml, and restart the agent. If this host replaces that node, also run `vmctl cluster remove %s` on a member.", member.Name)
+			case len(roster.Members) >= cluster.MaxNodes:
+				return api.Errorf(api.Conflict, "the cluster has %d nodes, which is the limit", len(roster.Members))
+			}
+			roster.Members = append(roster.Members, member)
+			return nil
+		})
+	})
+	var refusal *api.Error
+	if errors.As(err, &refusal) {
+		return reply, &wire.RefusedError{Code: string(refusal.Code), Message: strings.TrimSuffix(refusal.Message+". "+refusal.Hint, ". ")}
+	}
+	return reply, err
+}
+
+func (s *Service) checkMayJoin(ctx context.Context, request transport.JoinRequest) error {
+	if !request.Seats {
+		return api.Errorf(api.Conflict, "node %s runs a vmctl that supports only two nodes; upgrade it first", request.Node)
+	}
+	// A founder that has not heard of the growth would take the end of a seat for the removal of its guest.
+	synced := s.Peers.SyncAll(ctx)
+	if roster := s.Peers.Members.Roster(); len(roster.Members) == 2 && len(synced) == 0 {
+		return api.Errorf(api.Unreachable, "node %s does not answer, and must be up when the third node joins", s.Peers.Names()[0])
+	}
+	for _, g := range s.Guests.List() {
+		if slices.Contains(request.GuestNames, cluster.GuestNameHash(g.Name())) {
+			return api.Errorf(api.Conflict, "node %s and the cluster both have a guest named %s; rename one with `vmctl vm rename`", request.Node, g.Name())
+		}
+	}
+	return nil
+}

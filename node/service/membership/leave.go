@@ -1,0 +1,225 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/cluster"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/registry"
+	"vmctl/node/service"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/vm"
+)
+
+// Leave removes this node from its cluster. The peer is not notified, because leaving must work
+// when the peer is permanently gone. This node forgets the peer's guests, so that they do not
+// appear in the next cluster it joins.
+func (s *Service) Leave(ctx context.Context) error {
+	defer s.capacity.LockAdmission()()
+	record, id := s.Peers.Members.MembershipAndTLSIdentity()
+	if id == nil {
+		return api.Errorf(api.Conflict, "leave the cluster: this node is not in a cluster").WithHint("There is nothing to do.")
+	}
+	if record.Roster.IsActive() && len(s.Peers.Reachable()) > 0 {
+		return api.Errorf(api.Conflict, "leave the cluster: the other nodes depend on this one").
+			WithHint("Run `vmctl node maintenance on` here, and then `vmctl cluster remove %s` on another node.", s.Node)
+	}
+	if record.Roster.IsActive() {
+		if s.awaitStartupGrace(ctx); ctx.Err() != nil {
+			return ctx.Err()
+		}
+	}
+	peers := s.Peers.Names()
+	peerGuests, err := s.forgetCluster(ctx)
+	if err != nil {
+		return err
+	}
+	for _, node := range peers {
+		if err := s.Peers.Monitor.Forget(node); err != nil {
+			return err
+		}
+	}
+	s.Journal.Record(events.Warning, "cluster-left", "", "left cluster "+record.Identity.ClusterName)
+	for _, g := range peerGuests {
+		g.MarkLeftCluster()
+		select {
+		case <-g.CleanupDone():
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// awaitStartupGrace waits until this node's unprotected guests may run. An agent that has just started
+// first gives the other nodes time to answer, and such a guest would count as lost meanwhile.
+func (s *Service) awaitStartupGrace(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, ha.DefaultLeaseTiming().StartupPeerWait+time.Second)
+	defer cancel()
+	for _, g := range s.Guests.List() {
+		if !g.HasConfiguredProtection() {
+			_ = g.Await(ctx, func(now *state.State) bool { return !now.IsOwner() || now.HasLease() })
+		}
+	}
+}
+
+// forgetCluster deletes this node's cluster membership and its records of the peer's guests, and
+// returns those guests. Records from the peer are not accepted meanwhile, so that the guests do not
+// reappear.
+func (s *Service) forgetCluster(ctx context.Context) (peerGuests []*guest.Guest, err error) {
+	defer s.Peers.Syncer.SuspendPeerRecordMerges()()
+	for _, g := range s.Guests.List() {
+		// In a grown cluster, a guest without a lease may run elsewhere, so it counts as another node's.
+		now := g.State()
+		isLost := s.Peers.Members.IsGrown() && (!now.IsOwner() || !now.HasLease())
+		if isLost && !s.Peers.IsExpelled(s.Node) && (now.IsOwner() || g.HasConfiguredProtection() && !now.IsUnseated()) {
+			return nil, api.Errorf(api.Conflict, "leave the cluster: this node may have the only copy of %s", g.Name()).
+				WithHint("If the other nodes are lost for good, run `vmctl cluster rebuild`, remove them with `vmctl cluster remove`, and run `vmctl ha promote %s`. "+
+					"If the cluster has removed this node, connect it to a member, so that it learns of that.", g.Name())
+		}
+		if err := s.checkCanLeave(g); err != nil && !isLost {
+			return nil, err
+		}
+		if !now.IsOwner() || isLost {
+			peerGuests = append(peerGuests, g)
+		}
+	}
+	return peerGuests, s.becomeStandalone(ctx, peerGuests)
+}
+
+// becomeStandalone reconfigures the lease core, which decides where guests may run, for a single
+// node. A running core cannot drop the peer's guests, so the core is reloaded without them, as
+// after an agent restart. The reload is safe because the new core grants no lease until all earlier
+// ones have expired. The remaining guests are unprotected and need no lease.
+func (s *Service) becomeStandalone(ctx context.Context, peerGuests []*guest.Guest) error {
+	var failed error
+	err := s.core.WithLeaseStateMachine(ctx, func(core *ha.LeaseCore) {
+		alone := ha.ClusterConfig{
+			Gen: core.Status().Cluster.Gen + 1, By: ha.NodeID(s.Node),
+			Nodes: [2]ha.NodeID{ha.NodeID(s.Node)}, Mode: ha.ModeNone,
+		}
+		if failed = s.Self.Update(func(r *cluster.LocalNodeRecord) { r.Boot++ }); failed != nil {
+			return
+		}
+		if failed = s.Peers.Members.Leave(alone, guestIDs(peerGuests)); failed == nil {
+			failed = s.adopter.reloadCore()
+		}
+	})
+	return errors.Join(err, failed)
+}
+
+func guestIDs(guests []*guest.Guest) (list []string) {
+	for _, g := range guests {
+		list = append(list, g.ID)
+	}
+	return list
+}
+
+// checkCanLeave returns an error if g is protected, because its protection depends on both nodes.
+func (s *Service) checkCanLeave(g *guest.Guest) error {
+	name, owner := g.Name(), g.OwnerName()
+	switch {
+	case g.Spec().Protection.Level == vm.ProtectNone:
+		return nil
+	case g.IsOwner():
+		return api.Errorf(api.Conflict, "leave the cluster: %s is protected by the peer", name).
+			WithHint("First run `vmctl vm set %s --protection none`. The guest keeps running.", name)
+	}
+	return api.Errorf(api.Conflict, "leave the cluster: this node has the replica of %s, which node %s owns", name, owner).
+		WithHint("First run `vmctl vm set %s --protection none`. If node %s is lost and will not come back, fail the guest over with `vmctl ha promote %s --confirm-peer-off`.", name, owner, name)
+}
+
+// RemoveNode expels a node from a grown cluster.
+func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) (api.Cluster, error) {
+	attempt := "remove node " + node
+	_, isMember := s.Peers.Members.Member(node)
+	isUp := slices.Contains(s.Peers.SyncAll(ctx), node) || s.Peers.Members.IsGrown() && s.Peers.IsReachable(node)
+	var owned, replicated []string
+	dependent := "" // a guest whose only lease may come from that node's third vote
+	for _, g := range s.Guests.List() {
+		if p := g.State().Record().Placement; p != nil && g.ShouldRun() && g.HasConfiguredProtection() && s.Peers.Silence(p.Owner)+s.Peers.Silence(p.Partner) > 0 {
+			dependent = g.Name()
+		}
+		if p := g.State().Record().Placement; g.OwnerName() == node {
+			owned = append(owned, g.Name())
+		} else if p != nil && p.Partner == node && g.HasConfiguredProtection() {
+			replicated = append(replicated, g.Name())
+		}
+	}
+	switch {
+	case !s.Peers.Members.IsGrown():
+		return api.Cluster{}, api.Errorf(api.Conflict, "%s: a pair has no such command", attempt).WithHint("See `vmctl cluster leave --help`.")
+	case !isMember:
+		return api.Cluster{}, api.Errorf(api.NotFound, "no node is named %.70q", node).WithHint("`vmctl cluster status` lists them.")
+	case node == s.Node:
+		return api.Cluster{}, api.Errorf(api.Conflict, "%s: that is this node", attempt).WithHint("Run the command on another node.")
+	case isUp && confirmOff:
+		return api.Cluster{}, api.Errorf(api.Unsafe, "%s: it answers, so it is not off", attempt)
+	case isUp && (len(owned) > 0 || s.Peers.Monitor.MemberState(node) != api.MemberMaintenance):
+		return api.Cluster{}, api.Errorf(api.Conflict, "%s: it must be in maintenance and own no guest, but owns %d", attempt, len(owned)).WithHint("Run `vmctl --node %s node maintenance on`.", node)
+	case isUp && dependent != "":
+		return api.Cluster{}, api.Errorf(api.Conflict, "%s: a node of %s is unreachable, so that guest may need this one's third vote", attempt, dependent).
+			WithHint("Wait until the guest is protected again, or first remove the unreachable node.")
+	case !isUp && !confirmOff:
+		return api.Cluster{}, api.Errorf(api.Unsafe, "%s: it does not answer, and may still run guests", attempt).WithHint("Make sure that the host is off and stays off, then give --confirm-off.")
+	}
+	var warnings []string
+	var err error
+	if isUp && len(s.Peers.Names()) > 1 {
+		if warnings, err = s.prepareRemoval(ctx, node); err != nil {
+			return api.Cluster{}, service.Prefixed(attempt, err)
+		}
+	}
+	err = updateRoster(ctx, s.Base, s.registry, attempt, func(roster *records.Roster) error {
+		if len(roster.Members) <= 2 && isUp { // the last survivor must be able to remove all others, or it could never promote its replicas
+			return api.Errorf(api.Conflict, "a cluster needs two nodes").WithHint("First add its replacement. Or use `vmctl cluster shrink` and then `vmctl cluster leave`.")
+		}
+		roster.Expel(node)
+		return nil
+	})
+	if err != nil {
+		return api.Cluster{}, err
+	}
+	s.Journal.Record(events.Warning, "node-removed", "", "node "+node+" was removed from the cluster")
+	view, err := s.afterChange(ctx)
+	view.Warnings = append(view.Warnings, warnings...)
+	if len(owned) > 0 {
+		view.Warnings = append(view.Warnings, fmt.Sprintf("node %s owned %s: use `vmctl ha promote` on the node of a guest's replica, or `vmctl vm rm --force` if it has none", node, strings.Join(owned, ", ")))
+	}
+	if len(replicated) > 0 {
+		view.Warnings = append(view.Warnings, "until they have new replicas, these guests are unprotected: "+strings.Join(replicated, ", "))
+	}
+	return view, err
+}
+
+// etcdSettleTimeout is how long a removal waits for etcd's members to be added or promoted.
+const etcdSettleTimeout = 15 * time.Second
+
+// prepareRemoval makes sure that the cluster loses neither etcd nor a snapshot with a node that still answers.
+func (s *Service) prepareRemoval(ctx context.Context, node string) (warnings []string, _ error) {
+	for began := time.Now(); !registry.HasQuorumWithout(s.Peers.Members.Roster(), node, s.Peers.Silence); task.Sleep(ctx, watchInterval) {
+		if time.Since(began) > etcdSettleTimeout || ctx.Err() != nil {
+			return nil, api.Errorf(api.Conflict, "etcd would have no quorum without it").
+				WithHint("`vmctl cluster status` lists etcd's members. First start or remove the unreachable nodes, or wait until other nodes have become members.")
+		}
+	}
+	fetched, err := s.fetchSoleSnapshots(ctx, node)
+	if err != nil {
+		return nil, api.Errorf(api.Failed, "save the snapshots that only it has: %v", err).
+			WithHint("Run the command on a node with more free space, or delete those snapshots with `vmctl snapshot rm`.")
+	}
+	if fetched > 0 {
+		warnings = append(warnings, fmt.Sprintf("the snapshots that only node %s had (%d) were copied to node %s", node, fetched, s.Node))
+	}
+	return warnings, nil
+}

@@ -1,0 +1,290 @@
+package membership
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/cluster"
+	"vmctl/node/events"
+	"vmctl/node/fence"
+	"vmctl/node/lease"
+	"vmctl/node/peerapi"
+	"vmctl/node/records"
+	"vmctl/node/registry"
+	"vmctl/node/service"
+	"vmctl/node/task"
+	"vmctl/node/transport"
+)
+
+// Tiebreaker configures the lease duration and what prevents split brain: a witness, fencing or a preferred node. It
+// implements api.WitnessManager and api.TiebreakerManager.
+type Tiebreaker struct {
+	service.Base
+	core     *lease.Driver
+	registry *registry.Registry
+	device   *fence.Device // powers off the peer, or is nil
+	watchdog Watchdog
+	adopter  *Adopter
+	reporter *Reporter
+}
+
+// NewTiebreaker returns a Tiebreaker.
+func NewTiebreaker(base service.Base, core *lease.Driver, registry *registry.Registry, device *fence.Device, watchdog Watchdog,
+	adopter *Adopter, reporter *Reporter,
+) *Tiebreaker {
+	return &Tiebreaker{Base: base, core: core, registry: registry, device: device, watchdog: watchdog, adopter: adopter, reporter: reporter}
+}
+
+// fenceCheckInterval is how often the fencing device is tested, so that a broken device is noticed
+// before it is needed.
+const fenceCheckInterval = 10 * time.Minute
+
+// FencePeer powers off the peer and reports the result to the lease core.
+func (t *Tiebreaker) FencePeer(ctx context.Context, order ha.Fence) {
+	result := ha.Fenced{ID: order.ID, Err: "this node has no fencing device in its config file"}
+	if device := t.device; device != nil {
+		t.Journal.Record(events.Alarm, "fencing", "", fmt.Sprintf("%s is unreachable: powering it off with %s", order.Node, device.Agent))
+		err := device.PowerOff(ctx, t.Log)
+		if ctx.Err() != nil {
+			return // the next agent orders its own fence operation
+		}
+		result.OK, result.Err = err == nil, ""
+		if err != nil {
+			result.Err = err.Error()
+		}
+	}
+	if result.OK {
+		t.Journal.Record(events.Warning, "fenced", "", fmt.Sprintf("%s is off, as %s confirmed", order.Node, t.device.Agent))
+	}
+	t.core.Submit(result)
+}
+
+// CheckFence queries the peer's power state through this node's fencing device, without changing
+// it.
+func (t *Tiebreaker) CheckFence(ctx context.Context) (api.FenceCheck, error) {
+	check := api.FenceCheck{Node: t.Node}
+	other, _ := t.Peers.Members.Peer()
+	device := t.device
+	if other.Name == "" {
+		return check, api.Errorf(api.Conflict, "check the fencing device: node %s has no peer", t.Node).WithHint("See `vmctl cluster join --help`.")
+	}
+	if device == nil {
+		return check, api.Errorf(api.Conflict, "check the fencing device: node %s has no fencing device for its peer", t.Node).
+			WithHint("Add a section `fence:` to the config file of that node (see the example there), then restart its agent.")
+	}
+	check.Agent, check.Peer = device.Agent, other.Name
+	power, err := device.QueryPowerState(ctx, t.Log)
+	if errors.Is(err, fence.ErrAgentMissing) {
+		return check, api.Errorf(api.Failed, "the fence agent %s is not installed on node %s", device.Agent, t.Node).
+			WithHint("Install the package fence-agents there, or correct `agent` in the section `fence:` of its config file.")
+	}
+	if err != nil {
+		return check, api.Errorf(api.Failed, "the fencing device of node %s does not report whether %s is on: %v", t.Node, other.Name, err)
+	}
+	check.Power = power.String()
+	if power == fence.PowerOff && t.Peers.IsReachable(other.Name) {
+		return check, api.Errorf(api.Failed, "the fencing device of node %s says that %s is off, but that node is on: the device belongs to another machine", t.Node, other.Name)
+	}
+	return check, nil
+}
+
+// WatchFenceDevice raises an alarm while the mode is fence and this node's fencing device fails its
+// check.
+func (t *Tiebreaker) WatchFenceDevice(ctx context.Context) {
+	const kind = "fence-unverified"
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
+	var checked time.Time
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		var mode ha.TiebreakerMode
+		if t.core.WithLeaseStateMachine(ctx, func(core *ha.LeaseCore) { mode = core.Status().Cluster.Mode }) != nil {
+			return
+		}
+		if mode != ha.ModeFence {
+			t.Alarms.RaiseOrClear(kind, "", false, "")
+			checked = time.Time{}
+			continue
+		}
+		if time.Since(checked) < fenceCheckInterval {
+			continue
+		}
+		_, err := t.CheckFence(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		checked = time.Now()
+		text := ""
+		if err != nil {
+			text = err.Error()
+		}
+		t.Alarms.RaiseOrClear(kind, "", err != nil, text)
+	}
+}
+
+// SetMode changes the tiebreaker, which decides where guests run when the nodes cannot reach each
+// other.
+func (t *Tiebreaker) SetMode(ctx context.Context, change api.ModeChange) (api.Cluster, error) {
+	other, paired := t.Peers.Members.Peer()
+	mode := ha.TiebreakerMode(change.Mode)
+	switch {
+	case t.Peers.Members.Identity() == nil:
+		return api.Cluster{}, cluster.NotInClusterError("set the mode " + change.Mode)
+	case t.Peers.Members.IsGrown():
+		return api.Cluster{}, api.Errorf(api.Conflict, "set the mode %s: in a grown cluster, the nodes cast each other's third votes", mode).WithHint("See `vmctl cluster shrink --help`.")
+	case mode == ha.ModeWitness:
+		return api.Cluster{}, api.Errorf(api.Usage, "set the mode witness: add a witness instead").
+			WithHint("Use `vmctl witness add ADDR:PORT --token TOKEN`.")
+	case mode != ha.ModeNone && mode != ha.ModeFence && mode != ha.ModePreferredNode:
+		return api.Cluster{}, api.Errorf(api.Usage, "set the mode %q: use none, fence or bias", change.Mode)
+	case mode == ha.ModePreferredNode && change.Bias != t.Node && (change.Bias != other.Name || !paired):
+		return api.Cluster{}, api.Errorf(api.Usage, "set the mode bias: %q is not one of the two nodes", change.Bias).WithHint("Name the node with --bias NODE.")
+	case mode != ha.ModeNone && !paired:
+		return api.Cluster{}, api.Errorf(api.Conflict, "set the mode %s: this node has no peer yet", mode).WithHint("See `vmctl cluster join`.")
+	}
+	if err := t.checkTiebreakerChange(ctx, "set the mode "+change.Mode); err != nil {
+		return api.Cluster{}, err
+	}
+	if mode == ha.ModeFence {
+		if err := t.checkBothFences(ctx, other.Name); err != nil {
+			return api.Cluster{}, err
+		}
+	}
+	err := t.changeConfig(ctx, func(config *ha.ClusterConfig) {
+		config.Mode, config.Witness, config.Bias, config.FenceDelay = mode, "", "", 0
+		switch mode {
+		case ha.ModePreferredNode:
+			config.Bias = ha.NodeID(change.Bias)
+		case ha.ModeFence:
+			config.FenceDelay = time.Duration(change.DelaySeconds * float64(time.Second))
+		}
+	})
+	if err != nil {
+		return api.Cluster{}, err
+	}
+	texts := map[ha.TiebreakerMode]string{
+		ha.ModeNone: "mode none: there is no automatic failover when a node dies", ha.ModeFence: "mode fence: an unreachable node is powered off by its peer, which then takes over its guests",
+		ha.ModePreferredNode: "mode bias: only " + change.Bias + " takes guests over automatically",
+	}
+	t.Journal.Record(events.Warning, "mode-changed", "", texts[mode])
+	return t.reporter.Cluster(ctx)
+}
+
+// checkTiebreakerChange refuses to change the tiebreaker, such as the witness, while the peer is
+// unreachable. The nodes would then disagree on the tiebreaker, and neither could take over the
+// other's guests. A cluster that has no tiebreaker may always get one.
+func (t *Tiebreaker) checkTiebreakerChange(ctx context.Context, what string) error {
+	core, err := t.core.GuestStatus(ctx, "")
+	if err != nil {
+		return err
+	}
+	other, paired := t.Peers.Members.Peer()
+	if core.Cluster.Mode == ha.ModeNone || !paired || lease.IsVoterReachable(core, core.PeerLastSeen) {
+		return nil
+	}
+	return api.Errorf(api.Unsafe, "%s: node %s is unreachable, and the current mode must still decide where its guests run", what, other.Name).
+		WithHint("Wait until its guests have failed over, or bring %s back. If neither is possible, use `vmctl ha promote VM --confirm-peer-off`.", other.Name)
+}
+
+// checkBothFences returns an error unless the fencing devices of both nodes work.
+func (t *Tiebreaker) checkBothFences(ctx context.Context, other string) error {
+	if _, err := t.CheckFence(ctx); err != nil {
+		return err
+	}
+	if !t.Peers.IsReachable(other) {
+		return api.Errorf(api.Unreachable, "set the mode fence: node %s does not answer, so its fencing device cannot be checked", other)
+	}
+	_, err := peerapi.Client(t.Peers, other).CheckFence(ctx)
+	return err
+}
+
+// changeConfig is configure for a user's command. The nodes exchange their configuration as a whole, so a
+// change that is based on an old one would undo what the user has just changed on the peer.
+func (t *Tiebreaker) changeConfig(ctx context.Context, change func(*ha.ClusterConfig)) error {
+	peer, paired := t.Peers.Members.Peer()
+	if !paired {
+		return t.adopter.configure(ctx, change)
+	}
+	limited, cancel := context.WithTimeout(ctx, service.RequestTimeout)
+	defer cancel()
+	if t.Peers.SyncWith(limited, peer.Name) != nil { // a new peer answers before its heartbeats arrive, so always try
+		return t.adopter.configure(ctx, change)
+	}
+	info := t.Peers.Info(peer.Name)
+	for deadline := time.Now().Add(2 * service.RequestTimeout); t.reporter.ConfigGeneration(ctx) < info.ConfigGeneration; task.Sleep(ctx, 20*time.Millisecond) {
+		if time.Now().After(deadline) || ctx.Err() != nil {
+			return api.Errorf(api.Conflict, "change the cluster's settings: a change on node %s has not arrived here yet", peer.Name).WithHint("Try again, or run the command there.")
+		}
+	}
+	return t.adopter.configure(ctx, change)
+}
+
+// AddWitness enrols the cluster with the witness at addr and makes that witness the tiebreaker.
+func (t *Tiebreaker) AddWitness(ctx context.Context, addr, witnessToken string) (api.Witness, error) {
+	id := t.Peers.Members.Identity()
+	if id == nil {
+		return api.Witness{}, cluster.NotInClusterError("add a witness")
+	}
+	token, err := transport.ParseOneTimeToken(witnessToken, transport.WitnessToken)
+	if err != nil {
+		return api.Witness{}, api.Errorf(api.Usage, "%v", err)
+	}
+	addr, err = transport.AddrOrFromToken(addr, witnessToken, transport.WitnessToken)
+	if err = cmp.Or(err, transport.CheckAddr(addr, transport.WitnessPort)); err != nil {
+		return api.Witness{}, api.Errorf(api.Usage, "add a witness: %v", err)
+	}
+	if err := t.checkTiebreakerChange(ctx, "add a witness"); err != nil {
+		return api.Witness{}, err
+	}
+	reply, err := id.EnrolWithWitness(ctx, addr, token)
+	if err != nil {
+		return api.Witness{}, cluster.ConnectErrorWithHint(err, "Check that the witness runs there (`systemctl status vmctl-witness`) and that the port is open.", "`vmctl witness token` on the machine with that address prints its token.")
+	}
+	witness := cluster.Witness{ID: transport.WitnessID(token.Fingerprint), Name: reply.Witness, Addr: addr, Fingerprint: token.Fingerprint}
+	if err := t.Peers.Members.AddWitnesses([]cluster.Witness{witness}); err != nil {
+		return api.Witness{}, err
+	}
+	t.Peers.SyncAll(ctx) // the other nodes need the address before they use the witness
+	if err := t.setWitness(ctx, "add a witness", ha.ModeWitness, witness.ID); err != nil {
+		return api.Witness{}, err
+	}
+	t.Journal.Record(events.Info, "witness-added", "", fmt.Sprintf("the witness %s at %s is now the tiebreaker", witness.Name, addr))
+	return api.Witness{Name: witness.Name, Addr: addr, Reachable: true}, nil
+}
+
+func (t *Tiebreaker) setWitness(ctx context.Context, attempt string, mode ha.TiebreakerMode, id string) error {
+	if t.Peers.Members.IsGrown() {
+		return updateRoster(ctx, t.Base, t.registry, attempt, func(roster *records.Roster) error { roster.Witness = id; return nil })
+	}
+	return t.changeConfig(ctx, func(config *ha.ClusterConfig) { config.Mode, config.Witness = mode, ha.NodeID(id) })
+}
+
+// RemoveWitness removes the witness from the cluster.
+func (t *Tiebreaker) RemoveWitness(ctx context.Context) error {
+	cluster, err := t.reporter.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	if cluster.Witness == nil {
+		return api.Errorf(api.NotFound, "remove the witness: there is none")
+	}
+	if err := t.checkTiebreakerChange(ctx, "remove the witness"); err != nil {
+		return err
+	}
+	err = t.setWitness(ctx, "remove the witness", ha.ModeNone, "")
+	if err == nil && len(cluster.Members) > 2 {
+		t.Journal.Record(events.Warning, "witness-removed", "", "the witness was removed: only nodes cast third votes now")
+	} else if err == nil {
+		t.Journal.Record(events.Warning, "witness-removed", "", "the witness was removed: there is no automatic failover when a node dies")
+	}
+	return err
+}

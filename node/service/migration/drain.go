@@ -1,0 +1,288 @@
+package migration
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"vmctl/migrate"
+	"vmctl/node/api"
+	"vmctl/node/cluster"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/peerapi"
+	"vmctl/node/service"
+	"vmctl/node/service/capacity"
+	"vmctl/node/service/topology"
+	"vmctl/node/service/uplinks"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/vm"
+)
+
+// Drainer takes this node out of service, for maintenance or for a shutdown.
+type Drainer struct {
+	service.Base
+	capacity        *capacity.Service
+	uplinks         *uplinks.Advisor
+	topology        *topology.Service
+	migrator        *Migrator
+	shutdownTimeout time.Duration // 0 means the default
+	serviceManager  StopTimeoutExtender
+
+	drain         drainProgress
+	shutdownMu    sync.Mutex // held during a drain for shutdown
+	maintenanceMu sync.Mutex // held during a drain for maintenance
+	shutdownOnce  sync.Once
+	shutdownDone  chan struct{}
+}
+
+// NewDrainer returns a Drainer.
+func NewDrainer(base service.Base, capacity *capacity.Service, uplinks *uplinks.Advisor, topology *topology.Service, migrator *Migrator,
+	shutdownTimeout time.Duration, serviceManager StopTimeoutExtender,
+) *Drainer {
+	return &Drainer{
+		Base: base, capacity: capacity, uplinks: uplinks, topology: topology, migrator: migrator, shutdownTimeout: shutdownTimeout,
+		serviceManager: serviceManager, shutdownDone: make(chan struct{}),
+	}
+}
+
+// CheckPeerCanRun fails if the peer lacks something that a running guest needs, so that a switchover would take
+// the guest down.
+func (d *Drainer) CheckPeerCanRun(g *guest.Guest) error {
+	if peerInfo := d.Peers.Info(d.Peers.PartnerOf(g.ID)); peerInfo.MissingPrerequisites[g.ID] != "" && g.IsRunning() {
+		return fmt.Errorf("the peer is missing prerequisites: %s", peerInfo.MissingPrerequisites[g.ID])
+	}
+	return nil
+}
+
+// Timing of the wait for migrated guests to start on the peer.
+const (
+	peerStartTimeout      = 30 * time.Second
+	peerStartPollInterval = 100 * time.Millisecond
+)
+
+// waitForMigratedGuests waits until the named guests run on the peer. It returns the state of each
+// guest that is not running by then.
+func (d *Drainer) waitForMigratedGuests(ctx context.Context, names []string) map[string]string {
+	if len(names) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, peerStartTimeout)
+	defer cancel()
+	peers := map[string]*api.Client{}
+	defer func() {
+		for _, peer := range peers {
+			peer.Close()
+		}
+	}()
+	return pollMigratedGuests(ctx, names, func(ctx context.Context, name string) (api.VM, error) {
+		g, err := d.Guests.Lookup(name)
+		if err != nil {
+			return api.VM{}, err
+		}
+		owner := g.OwnerName()
+		if peers[owner] == nil {
+			peers[owner] = peerapi.Client(d.Peers, owner)
+		}
+		return peers[owner].VM(ctx, name)
+	})
+}
+
+// pollMigratedGuests polls each guest until it is running, turns out to be stopped on purpose, or
+// ctx is done. Running guests are omitted from the result.
+func pollMigratedGuests(ctx context.Context, names []string, getVM func(context.Context, string) (api.VM, error)) map[string]string {
+	states := map[string]string{}
+	for _, name := range names {
+		states[name] = api.MovedStarting
+		for states[name] == api.MovedStarting && ctx.Err() == nil {
+			v, err := getVM(ctx, name)
+			switch {
+			case err != nil || v.Owner != v.Node:
+				task.Sleep(ctx, peerStartPollInterval)
+			case !v.Run:
+				states[name] = api.MovedStopped
+			case v.State == string(vm.StateStopped) || v.State == api.StateUnknown:
+				task.Sleep(ctx, peerStartPollInterval)
+			default:
+				delete(states, name)
+			}
+		}
+	}
+	return states
+}
+
+// Maintenance implements api.MaintenanceManager. Turning maintenance on drains the node: its guests migrate to
+// the peer and no new guests are admitted. Guests that cannot be migrated stay and are listed in
+// the report.
+func (d *Drainer) Maintenance(ctx context.Context, enable bool) (api.MaintenanceResult, error) {
+	report := api.MaintenanceResult{Node: d.Node, On: enable, Moved: []string{}, Stay: []api.UnmigratedGuest{}, Stopped: []api.UnmigratedGuest{}}
+	if err := d.setMaintenance(enable); err != nil {
+		return api.MaintenanceResult{}, err
+	}
+	if !enable {
+		d.Journal.Record(events.Info, "maintenance-off", "", "maintenance is off: this node accepts guests again")
+		if err := d.checkDrainable(ctx); err != nil { // called for its exchange of state, which a later sync repeats
+			d.Log.Debug("the end of maintenance may not have reached the other nodes yet", "reason", err)
+		}
+		return report, nil
+	}
+	d.Journal.Record(events.Warning, "maintenance-on", "", "maintenance is on: this node migrates its guests to the peer")
+	// Checking the peer also tells it that this node is in maintenance. Do that before the drain,
+	// so that the peer reports no failure if this node goes offline meanwhile.
+	refusal := d.checkDrainable(ctx)
+	d.maintenanceMu.Lock()
+	defer d.maintenanceMu.Unlock()
+	defer d.drain.reset()
+	drainCtx, end := d.maintenanceContext(ctx)
+	defer end()
+	for _, result := range d.evacuateAll(drainCtx, refusal) {
+		g, err := result.guest, result.err
+		switch {
+		case g.State().Removed(): // the user removed the guest during the drain
+		case err == nil:
+			report.Moved = append(report.Moved, g.Name())
+		case g.IsRunning() || g.ShouldRun():
+			report.Stay = append(report.Stay, api.UnmigratedGuest{VM: g.Name(), Reason: err.Error()})
+		default:
+			report.Stopped = append(report.Stopped, api.UnmigratedGuest{VM: g.Name(), Reason: err.Error()})
+		}
+	}
+	for _, g := range d.Guests.List() {
+		if g.Secondary.PostCopyEndpoint().IsServingMemory() {
+			d.drain.addGuests(1)
+			d.drain.update(api.Migration{VM: g.Name(), Phase: string(migrate.PostCopy), Phases: []api.MigrationPhase{}})
+		}
+	}
+	d.Guests.WaitForPostCopy(drainCtx) // finish post-copy: the host may be powered off next
+	report.MovedStates = d.waitForMigratedGuests(ctx, report.Moved)
+	for _, stay := range report.Stay {
+		d.Journal.Record(events.Warning, "guest-stays", stay.VM, fmt.Sprintf("%s stays on this node, although the node is in maintenance: %s", stay.VM, stay.Reason))
+	}
+	return report, nil
+}
+
+// setMaintenance persists the maintenance flag. While the flag is set no guest is admitted. A guest
+// whose disks are still being created stays on this node, stopped.
+func (d *Drainer) setMaintenance(on bool) error {
+	defer d.capacity.LockAdmission()()
+	if d.Self.InMaintenance() == on {
+		return nil
+	}
+	return d.Self.Update(func(r *cluster.LocalNodeRecord) { r.Maintenance = on })
+}
+
+// maintenanceContext returns a context that is canceled when maintenance is turned off or the node
+// shuts down, so that long migrations are aborted.
+func (d *Drainer) maintenanceContext(ctx context.Context) (drainCtx context.Context, end func()) {
+	drainCtx, cancel := context.WithCancelCause(ctx)
+	stop := task.Start(drainCtx, func(ctx context.Context) {
+		task.Every(ctx, maintenancePollInterval, func() {
+			if !d.Self.InMaintenance() || d.Self.IsDown() {
+				cancel(errors.New("maintenance was turned off"))
+			}
+		})
+	})
+	return drainCtx, func() { cancel(nil); stop() }
+}
+
+const maintenancePollInterval = 200 * time.Millisecond
+
+// maxConcurrentCopies limits the concurrent migrations that must copy data during a drain. With
+// two, one guest can be checked or switched over while the other is copied. More would only compete
+// for network and disk bandwidth.
+const maxConcurrentCopies = 2
+
+// reprotectTimeout limits the wait for a guest's replica to be in sync again after a failed live
+// migration.
+const reprotectTimeout = 30 * time.Second
+
+// drainResult is the outcome of a drain for one guest. err is nil if the guest was migrated.
+type drainResult struct {
+	guest *guest.Guest
+	err   error
+}
+
+// evacuateAll moves this node's guests to the peer. Guests that are already fully replicated go
+// first, one at a time. If the peer refuses guests, the caller passes the reason in refusal;
+// evacuateAll then moves nothing and returns that error for each guest.
+func (d *Drainer) evacuateAll(ctx context.Context, refusal error) (all []*drainResult) {
+	for _, g := range d.Guests.List() {
+		if g.IsOwner() {
+			all = append(all, &drainResult{g, refusal})
+		}
+	}
+	if refusal != nil {
+		return all
+	}
+	d.drain.addGuests(len(all))
+	var copies []*drainResult
+	for _, result := range all {
+		if !d.isReplicated(result.guest) || result.guest.RebootsOnSwitchover() {
+			copies = append(copies, result)
+			continue
+		}
+		result.err = d.evacuateGuest(ctx, result.guest)
+	}
+	var wg sync.WaitGroup
+	slots := make(chan struct{}, maxConcurrentCopies)
+	for _, result := range copies {
+		slots <- struct{}{}
+		wg.Go(func() {
+			defer func() { <-slots }()
+			result.err = d.evacuateGuest(ctx, result.guest)
+		})
+	}
+	wg.Wait()
+	return all
+}
+
+// isReplicated reports whether the guest is protected and its replica's node can resume it
+// immediately. It returns false for a running guest whose replica is still resyncing.
+func (d *Drainer) isReplicated(g *guest.Guest) bool {
+	now := g.State()
+	return g.HasConfiguredProtection() && (!now.IsRunning() || now.ReplicationPhase() == state.Synced) && d.topology.CanSwitchOver(g)
+}
+
+// evacuateGuest moves a running or stopped guest to the peer. If the live migration of a guest with
+// protection level restart fails, the guest is shut down and booted on the peer instead, unless the
+// user has paused it.
+func (d *Drainer) evacuateGuest(ctx context.Context, g *guest.Guest) error {
+	d.drain.begin(g)
+	defer d.drain.end(g)
+	if err := cmp.Or(d.uplinks.CheckKeepsUplinks(g), d.CheckPeerCanRun(g)); err != nil && !d.Self.IsDown() && len(d.Peers.Names()) < 2 { // no other node could take the guest
+		return err
+	}
+	switch {
+	case g.RebootsOnSwitchover():
+		migrateErr := d.migrator.Evacuate(ctx, g, d.drain.update)
+		if migrateErr == nil || ctx.Err() != nil || g.IsPausedByUser() || !g.RebootsOnSwitchover() {
+			return migrateErr
+		}
+		d.Journal.Record(events.Warning, "guest-boots", g.Name(), fmt.Sprintf("%s will be shut down and booted on the peer, because its live migration failed: %v", g.Name(), migrateErr))
+		synced, cancel := context.WithTimeout(ctx, reprotectTimeout) // a migration changes the protection level temporarily, so the replica must resync after this one
+		defer cancel()
+		_ = g.Await(synced, func(s *state.State) bool { return s.ReplicationPhase() == state.Synced || !s.IsRunning() })
+		return g.SwitchOver(ctx)
+	case d.isReplicated(g):
+		if g.IsRunning() || g.ShouldRun() {
+			return g.SwitchOver(ctx)
+		}
+		if g.TransferStoppedGuest(ctx) == nil {
+			d.Journal.Record(events.Info, "guest-handed-over", g.Name(), fmt.Sprintf("%s, which is stopped, switched over to %s", g.Name(), g.OwnerName()))
+			return nil
+		}
+	}
+	return d.migrator.Evacuate(ctx, g, d.drain.update)
+}
+
+// checkDrainable returns an error if no guest can leave this node. It exchanges state with the other nodes first,
+// because they may have just entered maintenance.
+func (d *Drainer) checkDrainable(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, service.RequestTimeout)
+	defer cancel()
+	return d.topology.Current().CheckDrainable(ctx)
+}

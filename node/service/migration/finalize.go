@@ -1,0 +1,130 @@
+package migration
+
+import (
+	"context"
+	"errors"
+	"os"
+	"sync"
+
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/service"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/vm"
+)
+
+// RunPostMigrationCleanup restores each guest's own protection level and run state after a
+// migration, until ctx is done. It handles the guests that this node owns, whichever node started
+// the migration. Guests are handled concurrently, so none waits for another's disks to be flushed.
+func (m *Migrator) RunPostMigrationCleanup(ctx context.Context) {
+	var finalizing sync.Map // UUIDs being finalized
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	task.Every(ctx, finalizeInterval, func() {
+		for _, g := range m.Guests.List() {
+			if !needsFinalizing(g.State()) || g.IsMigrating() {
+				continue
+			}
+			if _, inProgress := finalizing.LoadOrStore(g.ID, true); inProgress {
+				continue
+			}
+			workers.Go(func() {
+				defer finalizing.Delete(g.ID)
+				if err := m.finalize(g); err != nil {
+					g.Log.Warn("cannot finalize the guest's migration; will retry", "error", err)
+				}
+			})
+		}
+	})
+}
+
+// needsFinalizing reports whether a migration has ended with this node as the owner, so that the
+// guest's original protection level and run state can be restored. That includes a guest that fails
+// to start, because the user cannot correct its spec before then. It excludes a frozen guest, whose
+// QEMU does not respond.
+func needsFinalizing(now state.State) bool {
+	if now.Record().Migration == nil || !now.IsOwner() || now.PendingFailover() != nil || !now.HasLease() {
+		return false
+	}
+	fails := !now.Starting() && (now.FailureReason() != "" || now.LocalState().GaveUp != "")
+	return now.IsRunning() || !now.ShouldRun() || fails
+}
+
+// finalize ends a migration: it restores the guest's protection level and run state and clears the
+// migration record.
+func (m *Migrator) finalize(g *guest.Guest) error {
+	// Once the migration is finalized, the source deletes an unprotected guest's disks, so the copy
+	// here must be durable first. Flush before taking operation lock, so that other commands do not wait.
+	before := g.State()
+	if migration := before.Record().Migration; migration != nil && migration.From != m.Node && migration.Protection.Level == vm.ProtectNone {
+		if err := flushDisks(g); err != nil {
+			return err
+		}
+	}
+	g.BeginOperation()
+	defer g.EndOperation()
+	now := g.State()
+	migration := now.Record().Migration
+	if migration == nil || !now.IsOwner() || now.Removed() || now.Epoch() != before.Epoch() {
+		return nil
+	}
+	if err := m.resumeAfterMigration(g, migration); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), service.RequestTimeout)
+	defer cancel()
+	unprotected := migration.Protection.Level == vm.ProtectNone
+	if unprotected {
+		if err := m.detachReplica(ctx, g, migration.From); err != nil {
+			return err
+		}
+	}
+	if err := service.ChangeLeaseLevel(ctx, g, g.Spec().Protection.Level, migration.Protection.Level); err != nil {
+		return err
+	}
+	single := unprotected && m.mayReleaseOtherCopy(g)
+	return g.UpdateRecord(func(r *records.Guest) {
+		r.Spec.Protection, r.Migration, r.NeedsNoReplica = migration.Protection, nil, single
+		if migration.From != m.Node && r.Spec.Recovery.Home == migration.From && !migration.Draining {
+			r.Spec.Recovery.Home = m.Node // the user moved the guest here, so it must not fail back to the source
+		}
+	})
+}
+
+// mayReleaseOtherCopy reports whether the other node may be told that an unprotected guest needs no copy there. A source
+// with an older release then deletes its disks without asking what this node has kept of them.
+func (m *Migrator) mayReleaseOtherCopy(g *guest.Guest) bool {
+	now := g.State()
+	local, source := now.LocalState(), now.Record().Migration.From
+	if local.DiskFailure != "" {
+		return false
+	}
+	peerInfo := m.Peers.Info(source)
+	return source == m.Node || peerInfo.KeepsWrites || local.Takeover != nil && local.Takeover.Kept == records.KeptAll
+}
+
+// resumeAfterMigration unpauses a guest that was paused for its migration. It does nothing if the
+// user has already unpaused the guest.
+func (m *Migrator) resumeAfterMigration(g *guest.Guest, migration *records.Migration) error {
+	now := g.State()
+	if paused := now.Record().Paused; !migration.UnpauseAfter || paused == nil || !*paused || !now.IsRunning() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), service.RequestTimeout)
+	defer cancel()
+	_, err := m.power.SetPaused(ctx, g, false)
+	return err
+}
+
+// flushDisks syncs the guest's disk files to stable storage.
+func flushDisks(g *guest.Guest) (err error) {
+	for _, d := range g.Spec().LocalDisks() {
+		file, failed := os.Open(g.DiskFile(d).Path)
+		if failed == nil {
+			failed = errors.Join(file.Sync(), file.Close())
+		}
+		err = errors.Join(err, failed)
+	}
+	return err
+}

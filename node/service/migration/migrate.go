@@ -1,0 +1,196 @@
+package migration
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"vmctl/migrate"
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/lease"
+	"vmctl/node/service"
+	"vmctl/node/service/capacity"
+	"vmctl/node/service/guests"
+	"vmctl/node/service/hardware"
+	"vmctl/node/service/storage"
+	"vmctl/node/service/topology"
+	"vmctl/node/service/uplinks"
+	"vmctl/node/task"
+)
+
+// Migrator migrates guests to other nodes. A live migration copies memory by sending checkpoints, so a
+// guest without checkpoints gets a higher protection level for the duration. The original level is
+// saved in the guest's record, and whichever node owns the guest afterwards restores it, even after
+// a crash.
+type Migrator struct {
+	service.Base
+	core     *lease.Driver
+	hardware *hardware.Service
+	capacity *capacity.Service
+	storage  *storage.Service
+	uplinks  *uplinks.Advisor
+	topology *topology.Service
+	power    *guests.Power
+
+	capacityMu sync.Mutex // makes concurrent migrations check the destination's capacity one at a time
+}
+
+// NewMigrator returns a Migrator.
+func NewMigrator(base service.Base, core *lease.Driver, hardware *hardware.Service, capacity *capacity.Service, storage *storage.Service,
+	uplinks *uplinks.Advisor, topology *topology.Service, power *guests.Power,
+) *Migrator {
+	return &Migrator{
+		Base: base, core: core, hardware: hardware, capacity: capacity, storage: storage, uplinks: uplinks, topology: topology,
+		power: power,
+	}
+}
+
+const (
+	finalizeInterval     = 100 * time.Millisecond // time between scans for ended migrations that need cleanup
+	evacuatePollInterval = 200 * time.Millisecond // how often a node drain checks whether a guest's migration has ended
+)
+
+// migrationJob is this node's side of one migration. Package migrate decides the order of the
+// steps, and migrationJob implements that package's interfaces to carry them out.
+type migrationJob struct {
+	*Migrator
+	guest     *guest.Guest
+	options   api.MigrationOptions
+	draining  bool          // the node is being drained
+	status    api.Migration // the guest, source and destination, and the outcome of the seeding; never changed
+	progress  func(api.Migration)
+	diskBytes int64 // bytes that the disks need on the destination
+}
+
+// Migrate migrates a guest to the peer or, in a dry run, only checks that the guest can be
+// migrated.
+func (m *Migrator) Migrate(ctx context.Context, guestName string, options api.MigrationOptions, progress func(api.Migration)) (api.Migration, error) {
+	g, err := m.OwnedGuest(guestName)
+	if err != nil {
+		return api.Migration{}, err
+	}
+	return m.migrateGuest(ctx, g, options, false, progress)
+}
+
+func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api.MigrationOptions, draining bool, progress func(api.Migration)) (api.Migration, error) {
+	initial := api.Migration{VM: g.Name(), From: m.Node, To: m.Peers.PartnerOf(g.ID), Phases: []api.MigrationPhase{}}
+	if !g.TryBeginMigration() {
+		return initial, api.Errorf(api.Conflict, "migrate %s: it is already being migrated", g.Name())
+	}
+	defer g.EndMigration()
+	if err := options.Check(); err != nil {
+		return initial, err
+	}
+	if needsFinalizing(g.State()) { // an earlier migration is not finalized yet
+		if err := m.finalize(g); err != nil {
+			return initial, err
+		}
+	}
+	if err := g.KeepRemovedDisksIfIdle(ctx); err != nil {
+		return initial, service.Prefixed("migrate "+g.Name(), err)
+	}
+	if options.To == m.Node {
+		return initial, api.Errorf(api.Conflict, "migrate %s: it is on node %s already", g.Name(), options.To)
+	}
+	if err := m.topology.Current().PrepareDestination(ctx, g, options, &initial, progress); err != nil {
+		return initial, service.Prefixed("migrate "+g.Name(), err)
+	}
+	if initial.To != m.Peers.PartnerOf(g.ID) { // a dry run has not changed the pair, which the other checks need
+		initial.Phase = string(migrate.DryRunPassed)
+		return initial, nil
+	}
+	job := &migrationJob{Migrator: m, guest: g, options: options, draining: draining, status: initial, progress: progress}
+	status, err := migrate.Run(ctx, migrate.Migration{
+		Guest: initial.VM, From: initial.From, To: initial.To, Options: machineOptions(options, draining), StartTimeout: guest.StartTimeout,
+		Source: job, Reserver: job, Throttler: job, PreCopy: job, PostCopy: job, Offline: job, Destination: job, Observer: job,
+		Log: g.Log, CapacityLock: &m.capacityMu,
+	})
+	return job.apiStatus(status), migrationAPIError(err)
+}
+
+func machineOptions(o api.MigrationOptions, draining bool) migrate.Options {
+	return migrate.Options{
+		DryRun: o.DryRun, PostCopy: o.Mode == api.MovePostcopy, Pause: o.Mode == api.MoveStopped, Draining: draining,
+		Timeout: service.Seconds(o.TimeoutSeconds), Bandwidth: o.MaxBandwidth,
+		PreCopyLimits: migrate.PreCopyLimits{Downtime: service.Seconds(o.DowntimeSeconds), MaxDowntime: service.Seconds(o.MaxDowntimeSeconds), MaxSlowdown: o.MaxSlowdown},
+	}
+}
+
+func (j *migrationJob) apiStatus(s migrate.Status) api.Migration {
+	phases := append([]api.MigrationPhase{}, j.status.Phases...)
+	for _, p := range s.Completed {
+		phases = append(phases, api.MigrationPhase{Phase: string(p.Phase), Seconds: p.Took.Seconds()})
+	}
+	return api.Migration{
+		VM: j.status.VM, From: j.status.From, To: j.status.To, Phase: string(s.Phase), Phases: phases, Warnings: slices.Concat(j.status.Warnings, s.Warnings),
+		Stopped: s.Offline, Paused: s.Paused,
+		Progress: s.Disks.Fraction, RemainingSeconds: s.Disks.RemainingSeconds, MemoryProgress: s.MemoryFractionCopied, SentBytes: s.SentBytes,
+		Rounds: s.Rounds, WrittenPerSecond: s.DirtyRate, LinkPerSecond: s.LinkRate, Slowdown: s.Slowdown,
+		ExpectedDowntimeSeconds: s.ExpectedDowntime.Seconds(), DowntimeSeconds: s.Downtime.Seconds(),
+	}
+}
+
+// migrationAPIError gives a *migrate.Error its API code. It returns any other error unchanged.
+func migrationAPIError(err error) error {
+	var failure *migrate.Error
+	if !errors.As(err, &failure) {
+		return err
+	}
+	code := api.Failed
+	switch failure.Outcome {
+	case migrate.Removed:
+		code = api.Conflict
+	case migrate.MemoryUnconfirmed:
+		code = api.Unreachable
+	}
+	return &api.Error{Code: code, Message: failure.Message, Hint: failure.Hint}
+}
+
+// Progress sends the migration's status to the API client. It implements migrate.Observer.
+func (j *migrationJob) Progress(s migrate.Status) { j.progress(j.apiStatus(s)) }
+
+// Failed implements migrate.Observer.
+func (j *migrationJob) Failed(s migrate.Status, err error) {
+	j.Journal.Record(events.Warning, "migration-failed", j.guest.Name(), fmt.Sprintf("%s (in phase %s)", events.JoinLines(api.AsError(err).Message), s.Phase))
+}
+
+// Completed implements migrate.Observer.
+func (j *migrationJob) Completed(s migrate.Status) {
+	j.Journal.Record(events.Info, "guest-migrated", j.guest.Name(), s.Summary(j.status.VM, j.status.To))
+}
+
+// drainOptions are the migration options for draining a node. They equal the defaults of `vmctl
+// migrate`, because MigrationOptions.Check fills in the fields that are unset here.
+var drainOptions = api.MigrationOptions{MaxSlowdown: migrate.DefaultSlowdown}
+
+// Evacuate migrates a guest to the peer because this node is being drained. The guest keeps its
+// home node, so it can fail back. Evacuate first waits for any migration in progress. It does not
+// wait until the guest runs on the peer, because the caller waits for all guests at the end.
+func (m *Migrator) Evacuate(ctx context.Context, g *guest.Guest, progress func(api.Migration)) error {
+	for g.IsMigrating() {
+		if task.Sleep(ctx, evacuatePollInterval); ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+	}
+	if !g.IsOwner() {
+		return nil
+	}
+	_, err := m.migrateGuest(ctx, g, drainOptions, true, progress)
+	if err == nil || !g.IsOwner() {
+		return nil
+	}
+	return errors.New(migrationFailureReason(g.Name(), m.Node, err))
+}
+
+// migrationFailureReason reduces a migration error to its cause, for the list of guests that stay
+// on a node.
+func migrationFailureReason(name, node string, err error) string {
+	text := strings.TrimPrefix(api.AsError(err).Message, "migrate "+name+": ")
+	return strings.Join(strings.Fields(strings.TrimPrefix(text, "it stays on node "+node+": ")), " ")
+}

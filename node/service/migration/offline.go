@@ -1,0 +1,91 @@
+package migration
+
+import (
+	"context"
+	"errors"
+	"os"
+	"slices"
+	"time"
+
+	"vmctl/migrate"
+	"vmctl/node/guest"
+	"vmctl/node/replication/mirror"
+	"vmctl/vm"
+)
+
+// ReuseReplica reports whether an offline migration may skip the resync, because the destination's
+// replica is already up to date. Only a peer on an older release without ledgers qualifies. With
+// ledgers, a resync is cheap and also detects edits made outside vmctl.
+func (j *migrationJob) ReuseReplica(ctx context.Context) bool {
+	peerInfo := j.Peers.Info(j.status.To)
+	return !peerInfo.HasLedgers && !j.mayBeEdited() && j.isReplicaCurrent(ctx) && j.growPeer(ctx)
+}
+
+// CopyDisks copies the disk data that the destination lacks.
+func (j *migrationJob) CopyDisks(ctx context.Context, progress func(migrate.DiskProgress)) error {
+	return j.guest.Primary.ResyncStoppedGuest(ctx, func(now mirror.State) {
+		fraction := 1.0
+		if now.Total > now.SkippedHoleBytes {
+			fraction = 1 - float64(now.Dirty)/float64(now.Total-now.SkippedHoleBytes)
+		}
+		progress(migrate.DiskProgress{Fraction: fraction, RemainingSeconds: now.ResyncTimeLeft(time.Now()).Seconds()})
+	})
+}
+
+// TransferStopped makes the destination the guest's owner, unless the guest has been started.
+func (j *migrationJob) TransferStopped(ctx context.Context) error {
+	return j.guest.TransferStoppedGuest(ctx)
+}
+
+// AllowStart lifts the block that an offline migration puts on starting the guest.
+func (j *migrationJob) AllowStart() {
+	j.guest.EndOfflineMigration()
+}
+
+// mayBeEdited reports whether a disk may have been changed since QEMU exited, as by fsck or
+// guestfish. The replica lacks such writes, although it is not marked outdated. A file that the
+// user supplied (path=) always counts as changed, because cp -p and mv replace a file without a
+// newer mtime.
+func (j *migrationJob) mayBeEdited() bool {
+	exitInfo, exitErr := os.Stat(j.guest.Layout.ExitRecordPath())
+	return slices.ContainsFunc(j.guest.Spec().Disks, func(d vm.Disk) bool {
+		path := j.guest.DiskFile(d).Path
+		info, err := os.Stat(path)
+		return exitErr != nil || err != nil || path == d.Path || info.ModTime().After(exitInfo.ModTime())
+	})
+}
+
+// isReplicaCurrent reports whether the destination has an up-to-date replica of the guest.
+func (j *migrationJob) isReplicaCurrent(ctx context.Context) (current bool) {
+	if j.guest.Spec().Protection.Level == vm.ProtectNone {
+		return false
+	}
+	status, err := j.core.GuestStatus(ctx, j.guest.ID)
+	return err == nil && len(status.Guests) > 0 && !status.Guests[0].Outdated
+}
+
+// growPeer enlarges the peer's replica of any disk that was resized while the guest was stopped. It
+// reports whether the replica now has all of the guest's disks at their current sizes.
+func (j *migrationJob) growPeer(ctx context.Context) bool {
+	if peerInfo := j.Peers.Info(j.status.To); !peerInfo.GrowsReplicas {
+		return true // the peer's release cannot enlarge replicas, so no resize was allowed
+	}
+	sizes, err := j.guest.Primary.DiskSizes(ctx)
+	if err == nil {
+		err = j.guest.Primary.GrowReplica(ctx, sizes)
+	}
+	if err != nil {
+		j.guest.Log.Info("the replica does not have the guest's disks; all data is compared", "reason", err)
+	}
+	return err == nil
+}
+
+// detachReplica marks the peer's replica outdated after a failed migration of a stopped,
+// unprotected guest, because the peer is about to delete that replica. from is the migration's
+// source.
+func (m *Migrator) detachReplica(ctx context.Context, g *guest.Guest, from string) error {
+	if from != m.Node || g.IsRunning() { // a running guest's replica is marked outdated when its disk mirrors stop
+		return nil
+	}
+	return errors.Join(g.OutdatePeerReplica(ctx, m.core), g.Primary.ClearSwitchoverRecord())
+}

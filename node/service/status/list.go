@@ -1,0 +1,130 @@
+package status
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/cluster"
+	"vmctl/node/guest"
+	"vmctl/node/peerapi"
+)
+
+// OwnedVMs describes the guests that this node owns, without specs or IP addresses. It does not
+// contact the peer.
+func (s *Viewer) OwnedVMs(ctx context.Context) []api.VM {
+	var owned []*guest.Guest
+	for _, g := range s.Guests.List() {
+		if g.IsOwner() {
+			owned = append(owned, g)
+		}
+	}
+	list := make([]api.VM, len(owned))
+	forEachParallel(len(owned), func(i int) {
+		list[i] = s.viewBrief(ctx, owned[i], queryStateCached)
+		list[i].Spec = nil
+	})
+	return list
+}
+
+// forEachParallel calls do for every i in [0, n), several at a time, so that one hung guest does
+// not delay the others.
+func forEachParallel(n int, do func(i int)) {
+	const maxParallel = 8
+	var all sync.WaitGroup
+	slots := make(chan struct{}, maxParallel)
+	for i := range n {
+		slots <- struct{}{}
+		all.Go(func() {
+			defer func() { <-slots }()
+			do(i)
+		})
+	}
+	all.Wait()
+}
+
+// List describes all guests. The peer describes its own guests if it is reachable.
+func (s *Viewer) List(ctx context.Context) ([]api.VM, error) {
+	guests := s.Guests.List()
+	if peerapi.IsFromPeer(ctx) { // the caller asks every owner
+		guests = slices.DeleteFunc(guests, func(g *guest.Guest) bool { return !g.IsOwner() })
+	}
+	return s.viewAll(ctx, guests), nil
+}
+
+func (s *Viewer) viewAll(ctx context.Context, guests []*guest.Guest) []api.VM {
+	var peerViews map[string]api.VM
+	if !peerapi.IsFromPeer(ctx) && slices.ContainsFunc(guests, func(g *guest.Guest) bool { return !g.IsOwner() }) {
+		peerViews = s.PeerVMs(ctx)
+	}
+	list := make([]api.VM, len(guests))
+	forEachParallel(len(guests), func(i int) {
+		v, ok := peerViews[guests[i].ID]
+		if !ok || guests[i].IsOwner() {
+			v = s.View(ctx, guests[i])
+		} else if own := configuredLevel(guests[i].State().Record(), v.Protection.Level); own != "" && v.Protection.Configured == "" { // the owner has an older release
+			v.Protection.Configured = own
+			v.Protection.Now = v.Covered()
+		}
+		v.Spec = nil
+		list[i] = v
+	})
+	return list
+}
+
+// PeerVMs returns the reachable nodes' descriptions of their own guests, by UUID.
+func (s *Viewer) PeerVMs(ctx context.Context) map[string]api.VM {
+	all := map[string]api.VM{}
+	for _, views := range cluster.AskAll(s.Peers.Reachable(), func(node string) (map[string]api.VM, error) { return s.vmsOf(ctx, node), nil }) {
+		for id, v := range views {
+			if v.Epoch >= all[id].Epoch { // a former owner may not know of the failover yet
+				all[id] = v
+			}
+		}
+	}
+	return all
+}
+
+func (s *Viewer) vmsOf(ctx context.Context, node string) map[string]api.VM {
+	views := map[string]api.VM{}
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+	peer := peerapi.Client(s.Peers, node)
+	defer peer.Close()
+	if peerInfo := s.Peers.Info(node); peerInfo.ListsGuestsLocally {
+		list, _ := peer.VMs(ctx) // on failure the guests are shown as unknown
+		for _, v := range list {
+			if v.Owner == v.Node {
+				views[v.UUID] = v
+			}
+		}
+		return views
+	}
+	for _, g := range s.Guests.List() {
+		if g.IsOwner() {
+			continue
+		}
+		v, err := peer.VM(ctx, g.ID)
+		if err != nil && api.AsError(err).Code == api.NotFound {
+			continue // the peer does not know the guest yet
+		}
+		if err != nil {
+			break
+		}
+		if v.Owner == v.Node {
+			views[g.ID] = v
+		}
+	}
+	return views
+}
+
+// Show describes the named guest.
+func (s *Viewer) Show(ctx context.Context, guestName string) (api.VM, error) {
+	g, err := s.Guests.Lookup(guestName)
+	if err != nil {
+		return api.VM{}, err
+	}
+	return s.View(ctx, g), nil
+}

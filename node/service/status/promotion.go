@@ -1,0 +1,121 @@
+package status
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/replication"
+	"vmctl/node/service"
+	"vmctl/vm"
+)
+
+// promotionAdvice returns the command that forces a guest to run on this node, and what that would
+// lose. It applies to a guest that appears to be down and will not fail over automatically. It
+// returns nil if no such promotion is needed or possible.
+func (s *Viewer) promotionAdvice(ctx context.Context, g *guest.Guest) *api.ManualFailoverAdvice {
+	now := g.State()
+	if !now.ShouldRun() || now.Record().Spec.Protection.Level == vm.ProtectNone || now.IsUnseated() || s.Peers.IsExpelled(s.Node) {
+		return nil
+	}
+	core, err := s.core.GuestStatus(ctx, g.ID)
+	peer := s.Peers.PartnerOf(g.ID)
+	if err != nil || peer == "" || !needsManualPromotion(core, ha.GuestID(g.ID)) {
+		return nil
+	}
+	advice := &api.ManualFailoverAdvice{Command: service.PromoteCommandLine(g.Name()), PeerOff: peer, CutOff: isolationWarning(core, s.Node, peer)}
+	if now.IsOwner() {
+		advice.Cost = ownerPromotionCost(g.Name(), peer, now.IsRunning(), now.IsReplicaOutdatedConfirmed())
+		return advice
+	}
+	if now.LocalState().Prepared == 0 {
+		return nil // there is no replica
+	}
+	i := slices.IndexFunc(core.Guests, func(s ha.GuestStatus) bool { return string(s.Guest) == g.ID })
+	fallback, _ := replication.LastConsistentState(&now)
+	var lastSeen time.Time
+	if core.PeerLastSeen != 0 && !core.Guests[i].Outdated {
+		lastSeen = time.Now().Add(-time.Duration(core.Now - core.PeerLastSeen))
+	}
+	advice.Cost = replicaPromotionCost(g.Name(), peer, fallback, core.Guests[i].Outdated, lastSeen, time.Now())
+	return advice
+}
+
+// isolationWarning returns a warning if this node reaches neither the peer nor the witness, or "".
+// In that case its own network has most likely failed, and the guests are still running on the
+// peer.
+func isolationWarning(core ha.LeaseCoreStatus, node, peer string) string {
+	if core.Cluster.Witness == "" || !hasNodeAlarm(core, ha.AlarmPeerLost) || !hasNodeAlarm(core, ha.AlarmWitnessLost) {
+		return ""
+	}
+	return fmt.Sprintf("%s reaches neither %s nor the witness, so it may be %s that is cut off", node, peer, node)
+}
+
+// ownerPromotionCost describes what a guest loses if an operator forces it to run on this node, its
+// last known owner, without a lease. peerOutdated means that the peer's replica is durably marked
+// outdated, so the peer cannot have taken over. Otherwise the peer may have done so, and its copy
+// will replace this node's when it returns.
+func ownerPromotionCost(name, peer string, frozen, peerOutdated bool) string {
+	cost := name + " boots from its own disks, and loses nothing that it had written"
+	if frozen {
+		cost = name + " resumes where it was frozen, and loses nothing"
+	}
+	if peerOutdated {
+		return cost
+	}
+	return fmt.Sprintf("%s, unless it has run on %s since. In that case %s has the newer data: power on %s instead, because it stops this copy when it returns", cost, peer, peer, peer)
+}
+
+// needsManualPromotion reports whether only an operator can get a guest running. That is so in two
+// cases:
+//   - The guest's lease has expired, and neither the peer nor the witness is left to renew it.
+//   - The guest's owner is unreachable, and a persistent condition blocks the failover.
+func needsManualPromotion(core ha.LeaseCoreStatus, id ha.GuestID) bool {
+	raised := func(kind ha.AlarmKind) bool {
+		return slices.Contains(core.Alarms, ha.AlarmStatus{Kind: kind, Guest: id})
+	}
+	if raised(ha.AlarmLeaseExpired) {
+		return hasNodeAlarm(core, ha.AlarmPeerLost) && (core.Cluster.Witness == "" || hasNodeAlarm(core, ha.AlarmWitnessLost))
+	}
+	if !raised(ha.AlarmNotTakenOver) {
+		return false
+	}
+	i := slices.IndexFunc(core.Guests, func(s ha.GuestStatus) bool { return s.Guest == id })
+	return i >= 0 && service.BlocksFailoverPersistently(core.Guests[i].Verdict)
+}
+
+func hasNodeAlarm(core ha.LeaseCoreStatus, kind ha.AlarmKind) bool {
+	return slices.Contains(core.Alarms, ha.AlarmStatus{Kind: kind})
+}
+
+// replicaPromotionCost describes what a guest loses if an operator forces it to run from this
+// node's replica. outdated means that the owner went on writing without the replica. lastSeen is
+// when the owner was last reachable, or zero if that is unknown or the replica was outdated by
+// then.
+func replicaPromotionCost(name, owner string, from records.ReplicaRecoveryPoint, outdated bool, lastSeen, now time.Time) string {
+	stateTime := from.Time
+	if stateTime.IsZero() {
+		stateTime = lastSeen
+	}
+	at := stateTime.Local().Format(time.DateTime) + ", " + now.Sub(stateTime).Round(time.Second).String() + " ago"
+	if from.To == api.FallbackCheckpoint && !lastSeen.IsZero() && !outdated {
+		at = fmt.Sprintf("%s, %.1f s before %s became unreachable", stateTime.Local().Format(time.DateTime), max(0, lastSeen.Sub(stateTime).Seconds()), owner)
+	}
+	switch {
+	case from.To == api.FallbackCheckpoint:
+		return fmt.Sprintf("%s continues as it was at %s. What it did after that is lost", name, at)
+	case from.To == api.FallbackNothing:
+		return fmt.Sprintf("%s boots from disks that mix old and new data, because a copy was under way. Expect damaged files, and do it only if %s is lost for good", name, owner)
+	case stateTime.IsZero():
+		return fmt.Sprintf("%s boots from its disks as they were when %s was last reachable. What was in its memory is lost, and what it wrote after that", name, owner)
+	case from.Unflushed:
+		return fmt.Sprintf("%s boots from its disks as they were at %s, when this host went down. What was in its memory is lost, and what it wrote after that "+
+			"and up to a second before: let it check its file systems", name, at)
+	}
+	return fmt.Sprintf("%s boots from its disks as they were at %s. What was in its memory is lost, and what it wrote after that", name, at)
+}

@@ -1,0 +1,141 @@
+package status
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/replication"
+	"vmctl/node/replication/mirror"
+	"vmctl/node/service"
+	"vmctl/node/state"
+	"vmctl/vm"
+	"vmctl/vm/network"
+)
+
+// whyNoFastFailover returns why a guest that this node owns would not fail over fast now, or "" if it would.
+func (s *Viewer) whyNoFastFailover(ctx context.Context, g *guest.Guest, v api.VM) string {
+	now, partner := g.State(), s.Peers.PartnerOf(g.ID)
+	if why := g.Spec().WhyNoFastFailover(); why != "" || !now.IsRunning() || v.Replica == nil {
+		return cmp.Or(why, "the guest does not run")
+	}
+	if peerInfo, received := s.Peers.KnownInfo(partner); received && !peerInfo.AnswersProbes {
+		return "node " + partner + " runs a release without fast failover"
+	}
+	if why := cmp.Or(now.WhyNotGated(), v.Replica.Lacks); why != "" {
+		return why
+	}
+	core, err := s.core.GuestStatus(ctx, g.ID)
+	switch {
+	case err != nil || len(core.Guests) == 0:
+		return "its lease record cannot be read"
+	case core.Guests[0].FastFailoverObstacle != "":
+		return core.Guests[0].FastFailoverObstacle
+	}
+	_, err = network.SinceLastSegment(nil)
+	return whyProbesFail(partner, s.Peers.AnswersProbes(partner), err)
+}
+
+// whyProbesFail returns why the probes would not detect a dead host, or "" if they would.
+func whyProbesFail(partner string, answers bool, listConnections error) string {
+	switch {
+	case listConnections != nil:
+		return "this host cannot tell a busy link from a dead host (" + listConnections.Error() + "); run `modprobe tcp_diag` on both hosts"
+	case !answers:
+		return "node " + partner + " does not answer probes"
+	}
+	return ""
+}
+
+const reasonFailoverWithheld = "its older vmctl would lose acknowledged writes in a failover, so there is none until the migration has ended"
+
+func (s *Viewer) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
+	partner := s.Peers.PartnerOf(g.ID)
+	peerInfo := s.Peers.Info(partner)
+	standby, now := peerInfo.Standbys[g.ID], g.State()
+	replica := viewReplica(now, s.Peers.IsReachable(partner))
+	replica.Lacks = cmp.Or(peerInfo.MissingPrerequisites[g.ID], s.storage.SharedDiskMismatch(g.Spec()), s.uplinks.PeerUplinkLoss(g.Spec()), now.DiskHealth().SharedLost)
+	if g.Primary.WithholdsFailover(now.Record()) {
+		replica.Lacks = cmp.Or(replica.Lacks, reasonFailoverWithheld)
+	}
+	replica.Node, replica.Standby, replica.StandbyReason, replica.Fallback = partner, standby.State, standby.Reason, s.viewFallback(g)
+	if g.Spec().Protection.ResumesOnFailover() {
+		compat := now.QEMUCompatCheckResult()
+		replica.Trial = &compat
+	}
+	s.topology.Current().DescribeReplica(g, &replica)
+	v.Replica = &replica
+	if median, p99, buffered := g.Primary.Output.PacketDelay(); buffered {
+		v.Protection.Output = &api.OutputBufferingStats{MedianMS: service.Milliseconds(median), P99MS: service.Milliseconds(p99), DroppedBytes: g.Primary.Output.DroppedBytes()}
+	}
+	v.Protection.Now = v.Covered()
+	v.Verified = g.Primary.LastVerification()
+	if now.Protector() == nil {
+		return
+	}
+	tracking := now.Protector().DirtyPageTracking()
+	v.Protection.DirtyTracking, v.Protection.BufferBytes, v.Protection.Strain = tracking.Name, now.Protector().PageBufferBytes(), now.Protector().SlowCheckpointReason()
+	if tracking.Reason != nil {
+		v.Protection.DirtyTrackingReason = events.JoinLines(tracking.Reason.Error())
+	}
+	if last := now.Protector().LastCheckpoint(); last.Sequence != 0 {
+		v.Checkpoint = &api.Checkpoint{
+			Epoch: m.Epoch, Sequence: last.Sequence, Time: api.Time{Time: last.Time},
+			PauseMS: service.Milliseconds(last.Pause), Bytes: last.Bytes,
+		}
+		age := time.Since(last.Time).Seconds()
+		v.RPOSeconds, v.Replica.SyncedSequence = &age, last.Sequence
+	}
+}
+
+// viewReplica describes the peer's replica as far as the owner's own state tells.
+func viewReplica(now state.State, peerReachable bool) api.Replica {
+	status := replication.ReplicaStatus(now, peerReachable)
+	view := api.Replica{State: string(status.State), Reason: status.Reason, Progress: status.Progress, RemainingSeconds: status.RemainingSeconds, Bootable: status.IsBootable}
+	if now.Protector() == nil {
+		return view
+	}
+	view.Resync, view.Verifying, view.IgnoresFlushes = viewResync(status.Disks), now.ActiveReplicaVerification(), status.Disks.PeerIgnoresFlushes
+	if log := now.Protector().ActivityLogStatus(); log != nil {
+		view.ActivityLog = &api.ActivityLog{HotBytes: log.HotExtentBytes, LimitBytes: now.Record().Spec.Protection.ActivityLogHotSetBytes(), Reason: log.InactiveReason}
+	}
+	return view
+}
+
+// viewResync describes the running resync, or the last resync of the current connection. Without a
+// connection it returns the minimum that the next resync has to copy.
+func viewResync(s mirror.State) *api.Resync {
+	if s.Phase == mirror.Detached {
+		return &api.Resync{DirtyBytes: s.Dirty}
+	}
+	kind := api.ResyncPartial
+	if s.Full {
+		kind = api.ResyncFull
+	}
+	return &api.Resync{Kind: kind, TotalBytes: s.Total, ComparedBytes: s.Compared, SentBytes: s.Sent, DirtyBytes: s.Dirty,
+		HoleBytes: s.SkippedHoleBytes, BytesPerSecond: int64(s.ResyncRate(time.Now())), Reason: s.FullResyncReason}
+}
+
+// viewFallback returns the earlier state from which the guest would start if its out-of-sync
+// replica were promoted, or nil if there is nothing to report. It works on both nodes.
+func (s *Viewer) viewFallback(g *guest.Guest) *api.ReplicaFallbackState {
+	now := g.State()
+	fallback, ok := replication.LastConsistentState(&now)
+	if now.IsOwner() {
+		peerInfo := s.Peers.Info(s.Peers.PartnerOf(g.ID))
+		fallback, ok = peerInfo.Fallbacks[g.ID]
+		ok = ok && now.ReplicationPhase() != state.Synced && !replication.ReplicaStatus(now, s.Peers.IsReachable(s.Peers.PartnerOf(g.ID))).IsBootable && now.Record().Spec.Protection.Level != vm.ProtectNone
+	}
+	if !ok {
+		return nil
+	}
+	view := &api.ReplicaFallbackState{To: fallback.To, Bytes: fallback.Bytes, Unflushed: fallback.Unflushed}
+	if !fallback.Time.IsZero() {
+		age := time.Since(fallback.Time).Seconds()
+		view.Time, view.AgeSeconds = &api.Time{Time: fallback.Time}, &age
+	}
+	return view
+}

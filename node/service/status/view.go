@@ -1,0 +1,231 @@
+package status
+
+import (
+	"cmp"
+	"context"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"vmctl/node/api"
+	"vmctl/node/clock"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/lease"
+	"vmctl/node/records"
+	"vmctl/node/service"
+	"vmctl/node/service/storage"
+	"vmctl/node/service/topology"
+	"vmctl/node/service/uplinks"
+	"vmctl/node/state"
+	"vmctl/vm"
+	"vmctl/vm/guard"
+	"vmctl/vm/host"
+	"vmctl/vm/network"
+	"vmctl/vm/qga"
+)
+
+// Viewer describes guests.
+type Viewer struct {
+	service.Base
+	core         *lease.Driver
+	planner      *guest.StartPlanner
+	storage      *storage.Service
+	diverged     *storage.Diverged
+	uplinks      *uplinks.Advisor
+	topology     *topology.Service
+	backupStatus func(uuid string) *api.GuestBackup // nil for a guest without backups
+}
+
+// NewViewer returns a Viewer.
+func NewViewer(base service.Base, core *lease.Driver, planner *guest.StartPlanner, storage *storage.Service, diverged *storage.Diverged,
+	uplinks *uplinks.Advisor, topology *topology.Service, backupStatus func(uuid string) *api.GuestBackup,
+) *Viewer {
+	return &Viewer{
+		Base: base, core: core, planner: planner, storage: storage, diverged: diverged, uplinks: uplinks, topology: topology,
+		backupStatus: backupStatus,
+	}
+}
+
+// guestAddresses returns the IP addresses at which a guest can be reached, IPv4 first. It prefers
+// those reported by the guest agent, and falls back to the cloud-init configuration and this host's
+// neighbour table.
+func guestAddresses(spec vm.Spec, reported []qga.NIC) (addresses []string) {
+	var found []netip.Addr
+	for _, nic := range spec.NICs {
+		if nic.Type == vm.NICUser {
+			continue // not reachable from outside
+		}
+		for _, agentNIC := range reported {
+			if strings.EqualFold(agentNIC.MAC, nic.MAC) {
+				found = append(found, agentNIC.Addresses...)
+			}
+		}
+	}
+	if len(found) == 0 {
+		for _, text := range spec.CloudInit.StaticAddresses() {
+			if address, err := netip.ParseAddr(text); err == nil {
+				found = append(found, address)
+			}
+		}
+		for _, nic := range spec.NICs {
+			found = append(found, network.NeighbourIPs(nic.MAC)...)
+		}
+	}
+	slices.SortStableFunc(found, func(a, b netip.Addr) int { return a.BitLen() - b.BitLen() })
+	for _, address := range found {
+		if text := address.String(); address.IsGlobalUnicast() && !slices.Contains(addresses, text) {
+			addresses = append(addresses, text)
+		}
+	}
+	return addresses
+}
+
+// viewDevices describes a guest's devices. attached is nil unless the guest runs on this node.
+func viewDevices(spec vm.Spec, attached *map[string]error) (list []api.GuestDevice) {
+	for _, d := range spec.Devices {
+		view := api.GuestDevice{Name: d.Name, Type: string(d.Type), Required: d.Required}
+		if attached != nil {
+			problem, known := (*attached)[d.Name]
+			if view.Attached = known && problem == nil; problem != nil {
+				view.Problem = events.JoinLines(problem.Error())
+			}
+		}
+		if d.Name != "" {
+			list = append(list, view)
+		}
+	}
+	return list
+}
+
+// viewInstantRestore returns the progress of the guest's instant restore, or nil if its disks are
+// complete.
+func viewInstantRestore(now state.State) *api.InstantRestoreProgress {
+	restore := now.Record().InstantRestore
+	if restore == nil || restore.Complete {
+		return nil
+	}
+	view := &api.InstantRestoreProgress{Place: restore.Target, Backup: restore.Backup, Progress: now.InstantRestoreProgress()}
+	if level := restore.Protection.Level; level != vm.ProtectNone {
+		view.Protection = level
+	}
+	return view
+}
+
+// View describes a guest as this node sees it.
+func (s *Viewer) View(ctx context.Context, g *guest.Guest) api.VM {
+	v := s.viewBrief(ctx, g, queryState)
+	if now := g.State(); v.PID != 0 && now.IsRunning() {
+		v.Addresses = guestAddresses(g.Spec(), now.Machine().Addresses.NICs())
+	}
+	return v
+}
+
+// viewBrief is like view without the IP addresses, which require reading the kernel's whole
+// neighbour table.
+func (s *Viewer) viewBrief(ctx context.Context, g *guest.Guest, query stateQuery) api.VM {
+	now := g.State()
+	spec := now.Record().Spec
+	v := api.VM{
+		Name: spec.Name, UUID: g.ID, State: string(vm.StateStopped), Reason: now.FailureReason(), Owner: string(now.Owner()), Epoch: now.Epoch(),
+		Node: s.Node, Run: now.ShouldRun(), Home: spec.Recovery.Home, CPUs: spec.CPUs, CPUModel: host.DescribeCPUModel(spec.CPU), Virtio: spec.Virtio, Memory: spec.Memory.String(), Spec: vm.WithExplicitNICFilters(storage.ShownSpec(g)),
+		Protection: api.Protection{Level: spec.Protection.Level, IntervalSeconds: spec.Protection.IntervalSeconds, ResyncRate: int64(spec.Protection.ResyncRate),
+			Degraded: spec.Protection.Degraded, LatencySeconds: spec.Protection.LatencySeconds, MaxSlowdown: spec.Protection.MaxSlowdown},
+		SerialLog: g.Layout.SerialLogPath(), Restarts: len(now.RestartTimes()), Kept: s.diverged.ViewDivergedDisks(g), Promote: s.promotionAdvice(ctx, g), Filling: viewInstantRestore(now),
+	}
+	v.Protection.Configured, v.Protection.FastFailover = configuredLevel(now.Record(), spec.Protection.Level), spec.Protection.FastFailover
+	v.Description, v.Labels, v.Template, v.Devices = spec.Description, spec.Labels, spec.Template, viewDevices(spec, nil)
+	if s.backupStatus != nil {
+		v.Backup = s.backupStatus(g.ID)
+	}
+	if !now.IsOwner() {
+		v.State, v.SerialLog = api.StateUnknown, ""
+		if now.IsUnseated() {
+			if spec.Protection.Level != vm.ProtectNone {
+				v.Replica = &api.Replica{Node: s.StandbyOf(now), State: api.StateUnknown}
+			}
+			return v
+		}
+		v.Replica = &api.Replica{
+			Node: s.Node, State: "standby", SyncedSequence: now.CheckpointSequence(),
+			Standby: now.StandbyStatus().State, StandbyReason: now.StandbyStatus().Reason, Fallback: s.viewFallback(g),
+		}
+		return v
+	}
+	v.Disks = s.storage.ViewDisks(g)
+	if now.LeaseDeadline() != 0 {
+		v.Lease = &api.Lease{Required: now.LeaseDeadline() != guard.NoLeaseDeadline}
+		if v.Lease.Required {
+			v.Lease.RemainingSeconds = float64(now.LeaseDeadline()-guard.BoottimeNS()) / 1e9
+		}
+	}
+	if now.IsRunning() {
+		s.viewMachine(ctx, g, now.Machine(), query, &v)
+		v.Booted = !now.Machine().StartedByPreviousAgent && now.Machine().ResumedConnections == nil && now.Machine().PostCopy == nil
+	}
+	if v.Protection.FastFailover {
+		v.Protection.FastFailoverReason = s.whyNoFastFailover(ctx, g, v)
+		v.Protection.FastFailoverInForce = v.Protection.FastFailoverReason == ""
+	}
+	start := s.planner.GuestRecoveryStatus(g.ID)
+	v.Recovery = &api.RecoveryStatus{State: start.Phase, Reason: start.Text}
+	if !now.IsRunning() && v.Run && v.Reason == "" {
+		v.Reason = start.Text
+	}
+	if !now.IsRunning() && !v.Run && (now.PendingFailover() != nil || now.LocalState().Prepared != 0) { // Prepared != 0: the disks are still a replica, and the failover is about to be reported
+		v.Reason = cmp.Or(v.Reason, service.ReasonTakingOver)
+	}
+	return v
+}
+
+// configuredLevel returns the guest's own protection level if a migration has raised it to level, and otherwise "".
+func configuredLevel(record records.Guest, level string) string {
+	if own := record.OwnProtection().Level; record.Migration != nil && record.Spec.Protection.Level == level && own != level {
+		return own
+	}
+	return ""
+}
+
+func (s *Viewer) viewMachine(ctx context.Context, g *guest.Guest, m *state.Machine, query stateQuery, v *api.VM) {
+	ctx, cancel := context.WithTimeout(ctx, guest.StateQueryTimeout)
+	defer cancel()
+	v.PID, v.QMPSocket, v.Reason = m.Guard().QEMUPID(), g.Layout.AgentQMPSocket(), ""
+	v.State, v.GuestAgent, v.Arriving = api.StateUnknown, viewAgent(m.GuestClockSyncer), viewPostCopy(g, m)
+	v.Devices = viewDevices(g.Spec(), m.Devices.Load())
+	if g.Spec().Display == vm.DisplayVNC {
+		v.VNCSocket = g.Layout.VNCSocket()
+	}
+	if lost := g.State().DiskHealth().SharedLost; lost != "" { // QEMU's monitor may wait for the storage
+		v.State, v.Reason = string(vm.StateIOError), "it is paused until its shared storage is back: "+lost
+	} else {
+		query(ctx, m, v)
+	}
+	if v.Protection.Level != vm.ProtectNone {
+		s.viewProtection(g, m, v)
+	}
+}
+
+// viewPostCopy returns the progress of an incoming post-copy migration, or nil if all memory has
+// arrived.
+func viewPostCopy(g *guest.Guest, m *state.Machine) *api.PostCopyProgress {
+	memory := g.State().LocalState().PostCopy
+	if m.PostCopy == nil || memory == nil {
+		return nil
+	}
+	received, total := m.PostCopy.Progress()
+	return &api.PostCopyProgress{From: memory.From, Progress: float64(received) / float64(max(total, 1))}
+}
+
+// viewAgent returns the status of the guest agent.
+func viewAgent(k *clock.GuestClockSyncer) *api.GuestAgent {
+	if k == nil {
+		return nil
+	}
+	status := k.GuestAgentStatus()
+	view := &api.GuestAgent{Answers: status.Responding, Reason: events.JoinLines(status.Reason)}
+	if !status.LastSeen.IsZero() {
+		behind := status.Behind.Seconds()
+		view.Seen, view.ClockBehindSeconds = &api.Time{Time: status.LastSeen}, &behind
+	}
+	return view
+}

@@ -1,0 +1,194 @@
+package storage
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/peerapi"
+	"vmctl/node/records"
+	"vmctl/node/replication"
+	"vmctl/node/service"
+	"vmctl/node/task"
+)
+
+// Diverged lists, exports and prunes diverged disks.
+type Diverged struct {
+	service.Base
+	policy replication.DivergedDiskRetentionPolicy
+}
+
+// NewDiverged returns a Diverged.
+func NewDiverged(base service.Base, policy replication.DivergedDiskRetentionPolicy) *Diverged {
+	return &Diverged{Base: base, policy: policy}
+}
+
+// LocalDivergedDisks returns this node's diverged disks by guest UUID. Those are a guest's disks as
+// this node last wrote them before the peer took over. The result is advertised to the peer.
+func (d *Diverged) LocalDivergedDisks() map[string][]records.DivergedDisks {
+	all := map[string][]records.DivergedDisks{}
+	for _, g := range d.Guests.List() {
+		list, err := g.Secondary.LastKnownDivergedDisks()
+		if err != nil {
+			g.Log.Warn("cannot list the diverged disks", "error", err)
+		}
+		if len(list) > 0 {
+			all[g.ID] = list
+		}
+	}
+	return all
+}
+
+// ViewDivergedDisks returns a guest's diverged disks on both nodes, as far as this node knows them.
+func (d *Diverged) ViewDivergedDisks(g *guest.Guest) []api.DivergedDisks {
+	list, err := g.Secondary.LastKnownDivergedDisks()
+	if err != nil {
+		g.Log.Warn("cannot list the diverged disks", "error", err)
+	}
+	var view []api.DivergedDisks
+	add := func(node string, list []records.DivergedDisks) {
+		for _, k := range list {
+			view = append(view, api.DivergedDisks{Node: node, Epoch: k.Epoch, Path: k.Path, Bytes: k.Bytes, Since: api.Time{Time: k.Since}, ReplicaComplete: k.ReplicaComplete, Blocks: k.Blocks, Inexact: k.Inexact})
+		}
+	}
+	add(d.Node, list)
+	for node, list := range d.DivergedOnPeers(g) {
+		add(node, list)
+	}
+	return view
+}
+
+// DivergedOnPeers yields each other node that has diverged disks of a guest, with their list.
+func (d *Diverged) DivergedOnPeers(g *guest.Guest) iter.Seq2[string, []records.DivergedDisks] {
+	return func(yield func(string, []records.DivergedDisks) bool) {
+		for _, node := range d.Peers.Names() {
+			if list := d.Peers.DivergedDisks(node, g.ID); len(list) > 0 && !yield(node, list) {
+				return
+			}
+		}
+	}
+}
+
+// peerWithDiverged returns the other node that has a guest's diverged disks of an epoch, or "".
+func (d *Diverged) peerWithDiverged(g *guest.Guest, epoch uint64) string {
+	for node, list := range d.DivergedOnPeers(g) {
+		if slices.ContainsFunc(list, func(k records.DivergedDisks) bool { return k.Epoch == epoch }) {
+			return node
+		}
+	}
+	return ""
+}
+
+// RemoveKept deletes the diverged disks of an epoch, which a former owner retained after a
+// failover. If they are on the peer and localOnly is false, it asks the peer to delete them.
+func (d *Diverged) RemoveKept(ctx context.Context, guestName string, epoch uint64, localOnly bool) error {
+	g, err := d.Guests.Lookup(guestName)
+	if err != nil {
+		return err
+	}
+	list, err := g.Secondary.ListDivergedDisks()
+	if err != nil {
+		return err
+	}
+	for _, k := range list {
+		if k.Epoch == epoch {
+			defer d.Peers.TriggerSync()
+			return g.Secondary.RemoveDivergedDisks(k, "by the user")
+		}
+	}
+	peer := d.peerWithDiverged(g, epoch)
+	switch {
+	case peer == "" || localOnly:
+		return api.Errorf(api.NotFound, "remove diverged disks of %s: there are none of epoch %d", guestName, epoch).WithHint("`vmctl vm diverged %s` lists them.", guestName)
+	case !d.Peers.IsReachable(peer):
+		return api.Errorf(api.Unreachable, "remove diverged disks of %s: they are on the peer, and the peer does not answer", guestName)
+	}
+	if err := peerapi.Client(d.Peers, peer).RemoveKept(ctx, g.ID, epoch, true); err != nil {
+		return err
+	}
+	if err := d.Peers.SyncWith(ctx, peer); err != nil { // so the removed disks are no longer listed
+		d.Log.Info("cannot exchange the list of guests with the peer after diverged disks were removed", "error", err)
+	}
+	return nil
+}
+
+// ExportKept writes a guest's diverged disks, which a former owner retained after a failover, to
+// image files.
+func (d *Diverged) ExportKept(ctx context.Context, guestName string, o api.DivergedExportOptions, progress func(api.DivergedExportProgress)) (result api.DivergedExportProgress, err error) {
+	g, err := d.Guests.Lookup(guestName)
+	if err != nil {
+		return result, err
+	}
+	list, err := g.Secondary.ListDivergedDisks()
+	if err != nil {
+		return result, err
+	}
+	what, isWanted := "export diverged disks of "+g.Name(), func(k records.DivergedDisks) bool { return k.Epoch == o.Epoch }
+	i := slices.IndexFunc(list, isWanted)
+	peer := d.peerWithDiverged(g, o.Epoch)
+	switch info, err := os.Stat(o.Directory); {
+	case i < 0 && peer != "":
+		return result, api.Errorf(api.Conflict, "%s: those of epoch %d are on node %s", what, o.Epoch, peer).WithHint("Run the command there.")
+	case i < 0:
+		return result, api.Errorf(api.NotFound, "%s: there are none of epoch %d", what, o.Epoch).WithHint("`vmctl vm diverged %s` lists them.", guestName)
+	case !list[i].Blocks:
+		return result, api.Errorf(api.Conflict, "%s: those of epoch %d are images already, in %s", what, o.Epoch, list[i].Path)
+	case !filepath.IsAbs(o.Directory) || err != nil || !info.IsDir():
+		return result, api.Errorf(api.Usage, "%s: %q is not a directory on node %s", what, o.Directory, d.Node)
+	}
+	result.VM = g.Name()
+	var lastReport time.Time
+	result.Files, result.Exact, err = g.Secondary.ExportDivergedDisks(ctx, list[i], o.Directory, func(done, total int64) {
+		if result.DoneBytes, result.TotalBytes = done, total; time.Since(lastReport) > time.Second/4 {
+			lastReport = time.Now()
+			progress(result)
+		}
+	})
+	if err != nil {
+		return result, api.Errorf(api.Failed, "%s: %v", what, err)
+	}
+	result.Done = true
+	d.Journal.Record(events.Info, "kept-exported", g.Name(), fmt.Sprintf("exported the diverged disks of %s, epoch %d, to %s", g.Name(), o.Epoch, o.Directory))
+	return result, nil
+}
+
+// pruneInterval is how often diverged disks are checked for pruning.
+const pruneInterval = 10 * time.Second
+
+// RunDivergedDiskPruning periodically deletes diverged disks according to the policy, until ctx
+// is done.
+func (d *Diverged) RunDivergedDiskPruning(ctx context.Context) {
+	for _, g := range d.Guests.List() {
+		g.Secondary.FinishRemovingDivergedDisks()
+	}
+	task.Every(ctx, pruneInterval, func() {
+		for _, g := range d.Guests.List() {
+			var elsewhere []records.DivergedDisks
+			for _, list := range d.DivergedOnPeers(g) {
+				elsewhere = append(elsewhere, list...)
+			}
+			g.Secondary.PruneDivergedDisks(d.policy, elsewhere, func() bool { return g.IsReplicaInSync(ctx) })
+		}
+	})
+}
+
+// DivergedAtRisk describes the data that a migration would put at risk. After an earlier failover,
+// the destination may hold acknowledged writes that exist nowhere else. It keeps them as a log of
+// blocks on top of its replica. Once the guest runs from that replica, the old disks can no longer
+// be rebuilt exactly.
+func DivergedAtRisk(guest, destination string, diverged []records.DivergedDisks) (problems []string) {
+	for _, k := range diverged {
+		if k.Blocks && !k.Inexact && !k.ReplicaComplete {
+			problems = append(problems, fmt.Sprintf("node %s holds the only copy of some acknowledged writes, and can export them exactly only while it has the replica: "+
+				"run `vmctl vm diverged %s --export %d --to DIR` there, then migrate with --force", destination, guest, k.Epoch))
+		}
+	}
+	return problems
+}

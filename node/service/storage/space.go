@@ -1,0 +1,145 @@
+package storage
+
+import (
+	"context"
+	"io/fs"
+	"maps"
+	"path/filepath"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"vmctl/node/admission"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/vm/disk"
+)
+
+// SpaceTracker tracks this host's free space for guest disks, net of reservations.
+type SpaceTracker struct {
+	Node     string
+	StateDir string
+	Guests   *guest.Manager
+	LastSeen func(node string) time.Time // returns when a node was last seen
+
+	mu           sync.Mutex
+	reservations map[*spaceReservation]bool
+}
+
+// spaceReservation reserves space for disks that are being written to a directory.
+type spaceReservation struct {
+	dir   string
+	bytes int64
+	used  func() int64
+}
+
+// UnreservedBytes returns the unreserved free bytes on the file system that contains path.
+func (s *SpaceTracker) UnreservedBytes(path string) (int64, error) {
+	left, err := s.unreserved(path)
+	return max(left, 0), err
+}
+
+// OvercommittedBytes returns by how many bytes the reservations exceed the free space in the state
+// directory.
+func (s *SpaceTracker) OvercommittedBytes() int64 {
+	left, err := s.unreserved(s.StateDir)
+	if err != nil {
+		return 0
+	}
+	return max(-left, 0)
+}
+
+func (s *SpaceTracker) unreserved(path string) (int64, error) {
+	free, err := disk.FreeSpace(path)
+	return free - admission.ReservedBytes(s.reservationsOn(path)), err
+}
+
+// Reserve reserves bytes on the file system of dir until release is called. writtenBytes returns
+// how much of the reservation has been written so far.
+func (s *SpaceTracker) Reserve(dir string, bytes int64, WrittenBytes func() int64) (release func()) {
+	reservation := &spaceReservation{dir, bytes, WrittenBytes}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.reservations == nil {
+		s.reservations = map[*spaceReservation]bool{}
+	}
+	s.reservations[reservation] = true
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.reservations, reservation)
+	}
+}
+
+// reservationsOn returns the reservations on the file system that contains path, including those
+// for incoming migrations.
+func (s *SpaceTracker) reservationsOn(path string) (list []admission.DiskReservation) {
+	s.mu.Lock()
+	reservations := slices.Collect(maps.Keys(s.reservations))
+	s.mu.Unlock()
+	for _, reservation := range reservations {
+		if sameFileSystem(reservation.dir, path) {
+			list = append(list, admission.DiskReservation{Bytes: reservation.bytes, Used: reservation.used()})
+		}
+	}
+	if !sameFileSystem(s.StateDir, path) {
+		return list
+	}
+	for _, g := range s.Guests.ListInvolved() {
+		now := g.State()
+		if migration := now.Record().Migration; migration != nil && migration.From != s.Node && !now.IsOwner() && !now.IsUnseated() {
+			list = append(list, admission.DiskReservation{Bytes: migration.ReservedBytes, Used: replicaUsage(g, now.LocalState()), Unreachable: time.Since(s.LastSeen(migration.From))})
+		}
+	}
+	return list
+}
+
+// reservationStatTimeout keeps a reservation on a dead mount from blocking the queries for other file
+// systems.
+const reservationStatTimeout = time.Second
+
+// sameFileSystem reports whether two paths are on the same file system. It returns false if the first is
+// on a dead mount.
+func sameFileSystem(a, b string) bool {
+	if a == b {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), reservationStatTimeout)
+	defer cancel()
+	same, _ := disk.WithinDeadline(ctx, a, func() (bool, error) { return len(disk.OneDirPerFileSystem([]string{a, b})) < 2, nil })
+	return same
+}
+
+// replicaUsage returns the bytes allocated to a replica's disks on this host.
+func replicaUsage(g *guest.Guest, local records.LocalState) (bytes int64) {
+	if local.Prepared == 0 {
+		return 0
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), reservationStatTimeout)
+	defer cancel()
+	for _, d := range g.Spec().LocalDisks() {
+		path := g.DiskFile(d).Path
+		used, _ := disk.WithinDeadline(ctx, path, func() (int64, error) { return disk.AllocatedBytes(path) }) // 0 if the file does not exist yet
+		bytes += used
+	}
+	return bytes
+}
+
+// dirUsage returns the bytes allocated to the files under dir.
+func dirUsage(dir string) (bytes int64) {
+	_ = filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+		var stat syscall.Stat_t
+		if err == nil && syscall.Lstat(path, &stat) == nil {
+			bytes += stat.Blocks * 512
+		}
+		return nil // the file may have been deleted meanwhile
+	})
+	return bytes
+}
+
+// WrittenBytes returns the space that a disk file occupies, also while it is being created.
+func WrittenBytes(path string) int64 {
+	allocated, _ := disk.AllocatedBytes(path) // 0 until the file has its final name
+	return allocated + disk.BytesAllocatedDuringCreate(path)
+}

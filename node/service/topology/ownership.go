@@ -1,0 +1,100 @@
+package topology
+
+import (
+	"context"
+	"slices"
+
+	"vmctl/ha"
+	"vmctl/ha/seat"
+	"vmctl/node/api"
+	"vmctl/node/cluster"
+	"vmctl/node/guest"
+	"vmctl/node/peerapi"
+	"vmctl/node/replication"
+	"vmctl/node/state"
+)
+
+// Promote asks every other node what it knows of the guest, and then has the lease core decide.
+func (t *grown) Promote(ctx context.Context, g *guest.Guest, request ha.Promote, off []string) error {
+	survey := seat.Survey{Newest: map[ha.NodeID]uint64{}}
+	if request.ConfirmPeerOff {
+		off = append(off, t.Peers.PartnerOf(g.ID))
+	}
+	for _, node := range off {
+		survey.Off = append(survey.Off, ha.NodeID(node))
+	}
+	t.Peers.SyncAll(ctx)
+	for _, m := range t.Peers.Members.Roster().Members {
+		survey.Members = append(survey.Members, ha.NodeID(m.Name))
+	}
+	type answer struct {
+		node string
+		seat uint64
+	}
+	for _, a := range cluster.AskAll(t.Peers.Reachable(), func(node string) (answer, error) {
+		why, err := peerapi.Call(ctx, t.Peers, node, func(peer *api.Client, ctx context.Context) (api.FailoverExplanation, error) {
+			return peer.Why(ctx, g.ID)
+		})
+		return answer{node, why.Seat}, err
+	}) {
+		survey.Newest[ha.NodeID(a.node)] = a.seat
+	}
+	if entries, err := t.registry.Guests(ctx); err == nil {
+		if e, ok := entries[g.ID]; ok {
+			survey.Reserved = &e.Seat
+		}
+	}
+	return t.core.Promote(ctx, request, survey)
+}
+
+// hasUnfinishedFirstCopy reports whether the local replica has never been complete. Promoting it would
+// end with the deletion of the guest's previous replica.
+func hasUnfinishedFirstCopy(now state.State) bool {
+	point, _ := replication.LastConsistentState(&now)
+	return !now.IsOwner() && !isSettled(now) && point.To == api.FallbackNothing
+}
+
+func (t *grown) CheckPromotable(g *guest.Guest) error {
+	now := g.State()
+	if !hasUnfinishedFirstCopy(now) {
+		return nil
+	}
+	return api.Errorf(api.Conflict, "promote %s: the first copy of its disks to node %s is incomplete", g.Name(), t.Node).
+		WithHint("Bring node %s back, or restore a backup. The host of an earlier replica still has older disks, in guests/%s/disks of its state directory.",
+			now.Owner(), g.ID)
+}
+
+func (t *grown) LastEpochOf(ctx context.Context, o Orphan) (uint64, error) {
+	if owner := o.Guest.State().Owner(); !t.Peers.IsExpelled(string(owner)) && !t.hasNoOwner(ctx, o) {
+		return 0, api.Errorf(api.Conflict, "register %s: the cluster knows the guest, and node %s may run it", o.Name, o.Guest.OwnerName())
+	}
+	return max(o.Guest.State().Epoch(), o.Label.Epoch), nil
+}
+
+// ConfirmOwner has nothing to wait for, because a new seat ends the former one.
+func (*grown) ConfirmOwner(context.Context, *guest.Guest, uint64) error { return nil }
+
+func (t *grown) MetadataMembership() (membership guest.ClusterMembership) {
+	if id := t.Peers.Members.Identity(); id != nil {
+		membership.Cluster = id.Cluster
+	}
+	return membership
+}
+
+// hasNoOwner reports whether every node confirms that a guest of this node has no owner, as after a
+// crash during its creation or removal.
+func (t *grown) hasNoOwner(ctx context.Context, o Orphan) bool {
+	peers := t.Peers.Names()
+	if len(t.Peers.SyncAll(ctx)) < len(peers) {
+		return false
+	}
+	now := o.Guest.State()
+	if p := now.Record().Placement; now.Owner() != "" || p != nil && p.Owner != t.Node || p == nil && o.Label.Node != t.Node {
+		return false
+	}
+	owners := cluster.AskAll(peers, func(node string) (string, error) {
+		v, err := peerapi.Call(ctx, t.Peers, node, func(peer *api.Client, ctx context.Context) (api.VM, error) { return peer.VM(ctx, o.Guest.ID) })
+		return v.Owner, err
+	})
+	return len(owners) == len(peers) && !slices.ContainsFunc(owners, func(owner string) bool { return owner != "" && owner != t.Node })
+}

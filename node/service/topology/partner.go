@@ -1,0 +1,253 @@
+package topology
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"vmctl/ha/placement"
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/registry"
+	"vmctl/node/replication/mirror"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// PrepareChange checks the node that a change names for the replica. If the change protects the guest,
+// it chooses the replica's node anew, which costs nothing yet.
+func (t *grown) PrepareChange(ctx context.Context, g *guest.Guest, old, spec vm.Spec, force bool) error {
+	protects := old.Protection.Level == vm.ProtectNone && spec.Protection.Level != vm.ProtectNone && spec.Protection.Level != ""
+	names := spec.Protection.ReplicaOn != old.Protection.ReplicaOn && spec.Protection.ReplicaOn != ""
+	if !protects && !names {
+		return nil
+	}
+	r := t.requestFor(ctx, g, spec.Protection.ReplicaOn)
+	r.spec.Protection, r.spec.Recovery, r.force = spec.Protection, spec.Recovery, force
+	if r.only == t.Node && !names {
+		r.only = ""
+	}
+	if !protects {
+		_, err := t.choosePartner(r, nil)
+		return err
+	}
+	_, err := t.changePartner(ctx, g, r, "it has got protection")
+	if err != nil && !names && t.canSwitchOver(g) { // the present partner will do, as when etcd is unavailable
+		return nil
+	}
+	return err
+}
+
+// needsSeed reports whether a guest's disks should be copied to its next partner before the change of
+// pair. That keeps the present replica usable for the duration of the copy. A running guest whose
+// replica is out of sync has nothing to lose, and neither has a guest that has never run.
+func needsSeed(now state.State) bool {
+	spec := now.Record().Spec
+	return spec.Protection.Level != vm.ProtectNone && len(spec.LocalDisks()) > 0 &&
+		(now.IsRunning() && now.ReplicationPhase() == state.Synced || now.IsStoppedAndIdle() && (isSettled(now) || now.LocalState().Epoch != 0))
+}
+
+// isCatchingUp reports whether a guest's replica has been complete before, and is being resynced. A
+// planned move waits for that, because it can then keep the guest protected.
+func (t *grown) isCatchingUp(now state.State) bool {
+	return now.Record().Spec.Protection.Level != vm.ProtectNone && now.IsRunning() && isSettled(now) &&
+		now.ReplicationPhase() != state.Synced && now.ResyncFailure() == "" && t.Peers.IsReachable(now.Partner())
+}
+
+// RequestPartner acts on a new replica_on. The placer moves a replica that needs a seed. The caller must
+// hold the guest's operation lock.
+func (t *grown) RequestPartner(ctx context.Context, g *guest.Guest, node string, force bool) (warnings []string) {
+	if t.forcedPartners.Delete(g.ID); force {
+		t.forcedPartners.Store(g.ID, node)
+	}
+	now, spec := g.State(), g.Spec()
+	if now.Partner() != node && (needsSeed(now) || t.isCatchingUp(now)) {
+		return []string{fmt.Sprintf("the disks of %s are copied to node %s in the background; at the end, the guest is unprotected %s", spec.Name, node, unprotectedUntil(spec, true))}
+	}
+	changed, err := t.changePartner(ctx, g, t.requestFor(ctx, g, node), "its spec has replica_on "+node)
+	if err != nil {
+		return []string{fmt.Sprintf("the replica moves to node %s later: %s", node, api.AsError(err).Message)}
+	} else if changed && spec.Protection.Level != vm.ProtectNone {
+		return []string{fmt.Sprintf("%s is unprotected until its new replica on node %s is in sync", spec.Name, node)}
+	}
+	return nil
+}
+
+// seedPartner copies a guest's disks to a node. The caller must not hold the guest's operation lock, because
+// that can take hours.
+func (t *grown) seedPartner(ctx context.Context, g *guest.Guest, node string, bandwidth int64, progress func(mirror.State)) error {
+	if problem, _ := t.registry.Health(); problem != "" { // the change of pair would fail afterwards
+		return api.Errorf(api.Unreachable, "%s", problem)
+	}
+	if err := cmp.Or(t.checkDisksTrusted(g.State()), g.RefuseIf(ctx, "move the replica of", guest.InTransition)); err != nil {
+		return err
+	}
+	for ; ctx.Err() == nil; task.Sleep(ctx, placementRetryDelay) {
+		if err := g.Primary.SeedReplica(ctx, node, bandwidth, progress); err != nil {
+			return fmt.Errorf("copy its disks to node %s: %w", node, err)
+		}
+		if g.RefuseIf(ctx, "move the replica of", guest.DisksReserved) == nil { // otherwise keep the seed fresh until the backup or snapshot has ended
+			return nil
+		}
+	}
+	return context.Cause(ctx)
+}
+
+// afterSeed returns the request for the node that has a seed, and thus needs no further disk space.
+func (r placementRequest) afterSeed(node string) placementRequest {
+	r.only, r.diskBytes, r.isSeeded = node, nil, true
+	return r
+}
+
+// moveReplica seeds a node and makes it the guest's partner. A running guest then resyncs by itself.
+func (t *grown) moveReplica(ctx context.Context, g *guest.Guest, node, cause string) error {
+	if err := t.seedPartner(ctx, g, node, 0, func(mirror.State) {}); err != nil {
+		return err
+	}
+	g.BeginOperation()
+	_, err := t.changePartner(ctx, g, t.requestFor(ctx, g, node).afterSeed(node), cause)
+	if g.EndOperation(); err != nil {
+		return err
+	}
+	return t.completeStoppedReplica(ctx, g)
+}
+
+// hasIncompleteReplica reports whether a stopped guest has data, but no complete replica on its partner yet.
+func hasIncompleteReplica(now state.State) bool {
+	return now.IsOwner() && now.IsStoppedAndIdle() && needsSeed(now) && !isSettled(now) && now.LocalState().DiskFailure == "" && now.PendingRestore() == nil
+}
+
+// completeStoppedReplica resyncs such a guest's replica. It gives way to any command for the guest.
+func (t *grown) completeStoppedReplica(ctx context.Context, g *guest.Guest) error {
+	var resync func() error
+	g.BeginOperation()
+	core, err := t.core.GuestStatus(ctx, g.ID)
+	switch {
+	case err != nil || len(core.Guests) == 0 || !hasIncompleteReplica(g.State()) || g.AreDisksReserved():
+	case !core.Guests[0].Outdated: // only the record is behind, as after `cluster grow`
+		err = markSettled(g)
+	default:
+		resync = g.Primary.BeginBackgroundResync(ctx, func() error { return markSettled(g) })
+	}
+	if g.EndOperation(); resync == nil {
+		return err
+	}
+	if err := resync(); err != nil {
+		return fmt.Errorf("complete its replica on node %s: %w", g.State().Partner(), err)
+	}
+	return nil
+}
+
+// checkDisksTrusted fails if the guest's replica may have writes that its own disks have lost.
+func (t *grown) checkDisksTrusted(now state.State) error {
+	if failure := now.LocalState().DiskFailure; failure != "" && !t.Peers.IsExpelled(now.Partner()) {
+		return api.Errorf(api.Conflict, "its replica stays on node %s, because a disk has failed here: %s", now.Partner(), failure)
+	}
+	return nil
+}
+
+// isDueToSettle reports whether the guest's replica has become complete, or is not needed.
+func isDueToSettle(now state.State) bool {
+	return now.IsOwner() && !isSettled(now) && now.Record().Migration == nil && (now.ReplicationPhase() == state.Synced || now.Record().Spec.Protection.Level == vm.ProtectNone)
+}
+
+// markSettled tells the other nodes that the guest's former replica may be deleted.
+func markSettled(g *guest.Guest) error {
+	return g.UpdateRecord(func(r *records.Guest) {
+		if r.Placement != nil {
+			placement := *r.Placement
+			placement.Settled, r.Placement = true, &placement
+		}
+	})
+}
+
+// unprotectedUntil says when a guest is protected again after a change of pair.
+func unprotectedUntil(spec vm.Spec, isSeeded bool) string {
+	switch {
+	case !isSeeded:
+		return "until its new replica is in sync"
+	case spec.Protection.ResumesOnFailover():
+		return "until its last disk writes are copied, and a failover boots it until its memory is copied too"
+	}
+	return "until its last disk writes are copied"
+}
+
+// requestFor returns the request for a new partner of an existing guest.
+func (t *grown) requestFor(ctx context.Context, g *guest.Guest, only string) placementRequest {
+	r := placementRequest{spec: g.Spec(), only: only, diskBytes: map[string]int64{}}
+	if forced, _ := t.forcedPartners.Load(g.ID); forced == only {
+		r.force = true
+	}
+	for i, d := range r.spec.Disks {
+		path := g.DiskFile(d).Path
+		r.diskBytes[d.Name], _ = disk.WithinDeadline(ctx, path, func() (int64, error) { return disk.AllocatedBytes(path) })
+		if pool := t.storage.PoolOf(path); pool != "" && !d.IsShared() {
+			r.spec.Disks = slices.Clone(r.spec.Disks)
+			r.spec.Disks[i].Pool = pool
+		}
+	}
+	return r
+}
+
+// changePartner moves a guest of this node to the best partner for a request, unless that is its
+// partner already. The caller must hold the guest's operation lock. cause begins the explanation.
+func (t *grown) changePartner(ctx context.Context, g *guest.Guest, r placementRequest, cause string) (changed bool, _ error) {
+	if err := cmp.Or(t.checkDisksTrusted(g.State()), g.RefuseIf(ctx, "move the replica of", guest.DisksReserved), g.RefuseIf(ctx, "move the replica of", guest.InTransition)); err != nil {
+		return false, err
+	}
+	if !r.isMigration && g.IsMigrating() { // the migration would hand the guest to the wrong node
+		return false, api.Errorf(api.Conflict, "it is being migrated")
+	}
+	old := g.State().Partner()
+	if _, err := t.choosePartner(r, nil); err != nil { // spare etcd a guest that fits nowhere
+		return false, err
+	}
+	var choice placement.Choice
+	var next registry.Entry
+	err := t.registry.UpdateGuest(ctx, g.ID, func(all map[string]registry.Entry) (_ registry.Entry, err error) {
+		stored := all[g.ID]
+		if stored.Owner == old && stored.Seat == g.State().Seat()+1 { // the former owner has reserved that seat, and then lost the guest
+			stored.Seat--
+		}
+		if next, err = t.entryOf(g, stored); err == nil {
+			choice, err = t.choosePartner(r, all)
+		}
+		if choice.Host != old {
+			next.Seat, next.Partner, next.CopyBytes = next.Seat+1, choice.Host, 0
+			for _, d := range r.spec.LocalDisks() {
+				next.CopyBytes += r.diskBytes[d.Name]
+			}
+		}
+		return next, err
+	})
+	if err != nil || choice.Host == old {
+		return false, err
+	}
+	if err := cmp.Or(t.Peers.SyncIfReachable(ctx, choice.Host), t.thirdVotes.Configure(ctx, choice.Host)); err != nil {
+		return false, api.Errorf(api.Unreachable, "node %s does not answer: %v", choice.Host, err)
+	}
+	reason := cause + "; " + choice.Reason
+	g.CopyBytes.Store(next.CopyBytes)
+	if err := g.ChangePair(ctx, choice.Host, next.Seat, reason); err != nil {
+		return false, err
+	}
+	if g.Spec().Protection.Level != vm.ProtectNone {
+		t.Journal.Record(events.Warning, "replica-reassigned", g.Name(), fmt.Sprintf("the replica of %s moves from node %s to node %s, and the guest is unprotected %s: %s",
+			g.Name(), old, choice.Host, unprotectedUntil(g.Spec(), r.isSeeded), reason))
+	}
+	return true, nil
+}
+
+func (t *grown) CheckDrainable(ctx context.Context) error {
+	t.Peers.SyncAll(ctx)
+	return nil // each guest finds its own destination
+}
+
+func (t *grown) NeedsPartnerForRemoval(g *guest.Guest) bool {
+	return g.HasConfiguredProtection() && !t.Peers.IsExpelled(t.Peers.PartnerOf(g.ID))
+}

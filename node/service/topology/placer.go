@@ -1,0 +1,273 @@
+package topology
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/registry"
+	"vmctl/node/service"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/vm"
+)
+
+const (
+	placementInterval = 500 * time.Millisecond
+	// placementRetryDelay is how long a guest waits after a failed attempt to move its replica.
+	placementRetryDelay = 3 * time.Second
+	// maxFirstSyncs limits the new replicas that one owner fills at a time. A sync that takes longer
+	// than firstSyncPatience stops counting, so that a large guest does not starve the others.
+	maxFirstSyncs     = 2
+	firstSyncPatience = 10 * time.Minute
+	// registryCheckInterval is how often etcd's entries are compared with unchanged guests.
+	registryCheckInterval = time.Minute
+
+	// alarmUnplaced is active while a guest needs a new replica, but cannot get one.
+	alarmUnplaced = "replica-unplaced"
+)
+
+// placer gives this node's guests new replicas, and keeps their records and etcd's entries up to date. Each node
+// places only the guests that it owns. Its state belongs to Run's goroutine.
+type placer struct {
+	service.Base
+	grown *grown
+
+	triedAt      map[string]time.Time    // by UUID
+	lackingSince map[string]time.Time    // by UUID: since when the partner cannot run the guest
+	homeSince    map[string]time.Time    // by node: since when it has been available
+	moves        map[string]*replicaMove // by UUID
+	failedMoves  map[string]failedMove   // by UUID
+	registered   map[string]registry.Entry
+	registeredAt time.Time
+}
+
+// Run places guests until ctx is done. It does nothing in a pair.
+func (p *placer) Run(ctx context.Context) {
+	p.triedAt, p.lackingSince, p.homeSince = map[string]time.Time{}, map[string]time.Time{}, map[string]time.Time{}
+	p.moves, p.failedMoves = map[string]*replicaMove{}, map[string]failedMove{}
+	defer func() {
+		for _, move := range p.moves { // ctx is done, which cancels them
+			<-move.result
+		}
+	}()
+	if p.Peers.Members.Roster() == nil {
+		p.clearAlarmsExcept(nil)
+		if p.Peers.Members.AwaitRoster(ctx); ctx.Err() != nil {
+			return
+		}
+	}
+	for _, g := range p.Guests.List() { // an earlier agent may have stored a record, but not its consequence
+		p.Guests.ObserveSeat(g)
+	}
+	defer task.Start(ctx, func(ctx context.Context) {
+		task.Every(ctx, 2*placementInterval, func() { p.updateRegistry(ctx) })
+	})()
+	task.Every(ctx, placementInterval, func() {
+		if roster := p.Peers.Members.Roster(); roster.IsActive() {
+			p.placeAll(ctx, roster)
+		} else {
+			p.clearAlarmsExcept(nil)
+		}
+	})
+}
+
+// ownedGuests returns the guests that this node owns and may run, highest priority first.
+func (p *placer) ownedGuests() []*guest.Guest {
+	owned := slices.DeleteFunc(p.Guests.ListInvolved(), func(g *guest.Guest) bool {
+		now := g.State()
+		return !now.HasLease() || now.PendingFailover() != nil
+	})
+	slices.SortStableFunc(owned, func(a, b *guest.Guest) int {
+		return cmp.Compare(b.Spec().Recovery.Priority, a.Spec().Recovery.Priority)
+	})
+	return owned
+}
+
+func (p *placer) placeAll(ctx context.Context, roster *records.Roster) {
+	owned, syncing := p.ownedGuests(), 0
+	for _, node := range p.Peers.Names() {
+		if p.Peers.Silence(node) > 0 || p.Peers.CheckAcceptsGuests(node) != nil {
+			delete(p.homeSince, node)
+		} else if p.homeSince[node].IsZero() {
+			p.homeSince[node] = time.Now()
+		}
+	}
+	for _, g := range owned {
+		p.updateRecord(g)
+		if now := g.State(); now.IsRunning() && !isSettled(now) && now.ResyncFailure() == "" && p.Peers.Silence(now.Partner()) == 0 && time.Since(p.triedAt[g.ID]) < firstSyncPatience {
+			syncing++
+		}
+	}
+	failures, seeding := p.collectMoves()
+	unplaced := map[string]bool{}
+	for _, g := range owned {
+		now, err := g.State(), failures[g.ID]
+		only, cause, isUrgent := p.reasonToMove(g, roster)
+		isSeeded, isIncomplete := needsSeed(now), cause == "" && hasIncompleteReplica(now) && p.Peers.Silence(now.Partner()) == 0
+		mayCopy := syncing+seeding < maxFirstSyncs && !p.isBackingOff(g.ID, only) // an unprotected guest does not wait for seeds, but they wait for it
+		unplaced[g.Name()] = cause != "" || isIncomplete || p.moves[g.ID] != nil
+		switch move := p.moves[g.ID]; {
+		case move != nil:
+			if move.isObsolete(now, only, cause, p.Peers.Silence(move.to) > 0) {
+				move.cancel()
+			}
+		case time.Since(p.triedAt[g.ID]) < placementRetryDelay || g.IsMigrating():
+		case isIncomplete && mayCopy:
+			p.startInBackground(ctx, g, now.Partner(), func(ctx context.Context) error { return p.grown.completeStoppedReplica(ctx, g) })
+			seeding++
+		case cause == "" || !isUrgent && p.grown.isCatchingUp(now):
+		case isSeeded && mayCopy:
+			if err = p.startMove(ctx, g, only, cause); err == nil {
+				seeding++
+			}
+		case !isSeeded && (syncing < maxFirstSyncs || !g.IsRunning()) && g.TryBeginOperation():
+			var changed bool
+			changed, err = p.grown.changePartner(ctx, g, p.grown.requestFor(ctx, g, only), cause)
+			g.EndOperation()
+			if p.triedAt[g.ID] = time.Now(); changed && g.IsRunning() {
+				syncing++
+			}
+		}
+		if isIncomplete {
+			cause, isUrgent = "its present one is incomplete", true
+		}
+		if err != nil && ctx.Err() == nil && cause != "" && (isUrgent && (g.ShouldRun() || isSeeded) || only != "" && only == g.Spec().Protection.ReplicaOn && isSeeded) {
+			p.Alarms.RaiseOrClear(alarmUnplaced, g.Name(), true, fmt.Sprintf("%s needs a new replica, because %s, but cannot get one: %s", g.Name(), cause, api.AsError(err).Message))
+		}
+		if err != nil && api.AsError(err).Code == api.Unreachable { // etcd would keep every other guest waiting too
+			unplaced = nil
+			break
+		}
+	}
+	if unplaced != nil {
+		p.clearAlarmsExcept(unplaced)
+	}
+	maps.DeleteFunc(p.triedAt, func(_ string, at time.Time) bool { return time.Since(at) > firstSyncPatience })
+	maps.DeleteFunc(p.failedMoves, func(uuid string, _ failedMove) bool { return p.Guests.Get(uuid) == nil })
+	maps.DeleteFunc(p.lackingSince, func(uuid string, _ time.Time) bool { return p.Guests.Get(uuid) == nil })
+}
+
+func (p *placer) clearAlarmsExcept(unplaced map[string]bool) {
+	for _, alarm := range p.Alarms.List() {
+		if alarm.Kind == alarmUnplaced && !unplaced[alarm.VM] {
+			p.Alarms.RaiseOrClear(alarmUnplaced, alarm.VM, false, "")
+		}
+	}
+}
+
+func isSettled(now state.State) bool {
+	return now.Record().Placement != nil && now.Record().Placement.Settled
+}
+
+// updateRecord tells the other nodes where a guest is, and when its former replica may be deleted.
+func (p *placer) updateRecord(g *guest.Guest) {
+	now := g.State()
+	isStale := now.HasStalePlacement() || now.LocalState().Seat != now.Seat()
+	if !isStale && !isDueToSettle(now) || !g.TryBeginOperation() {
+		return
+	}
+	defer g.EndOperation()
+	var err error
+	if isStale && g.IsOwner() {
+		err = g.RecordSeat("")
+	} else if isDueToSettle(g.State()) {
+		err = markSettled(g)
+	}
+	if err != nil {
+		g.Log.Warn("cannot store the guest's placement; will retry", "error", err)
+	}
+}
+
+// reasonToMove returns why a guest needs another partner, or "". only is the node that it must be, if
+// any. isUrgent is set if the guest is unprotected meanwhile.
+func (p *placer) reasonToMove(g *guest.Guest, roster *records.Roster) (only, cause string, isUrgent bool) {
+	now := g.State()
+	spec, partner := now.Record().Spec, now.Partner()
+	isProtected, isAvailable := spec.Protection.Level != vm.ProtectNone, func(node string) bool { return !p.homeSince[node].IsZero() && roster.Has(node) }
+	info := p.Peers.Info(partner)
+	lacks := cmp.Or(info.MissingPrerequisites[g.ID], missingLabel(spec, info.Labels))
+	if lacks == "" && strings.Contains(now.ResyncFailure(), syscall.ENOSPC.Error()) { // the partner reports only the text of its errors
+		lacks = "it has no space for the replica"
+	}
+	if lacks == "" || !isAvailable(partner) {
+		delete(p.lackingSince, g.ID)
+	} else if p.lackingSince[g.ID].IsZero() {
+		p.lackingSince[g.ID] = time.Now()
+	}
+	wanted, home := spec.Protection.ReplicaOn, spec.Recovery.Home
+	fits := func(node string) bool {
+		_, err := p.grown.choosePartner(placementRequest{spec: spec, only: node}, nil)
+		return err == nil
+	}
+	switch {
+	case now.Record().Migration != nil:
+	case roster.Has(partner) && !now.IsRunning() && !needsSeed(now): // it would fill a new replica only at its next start
+	case isProtected && wanted != partner && isAvailable(wanted) && (roster.Has(partner) && p.Peers.Silence(partner) == 0 || fits(wanted)):
+		return wanted, "its spec has replica_on " + wanted, false
+	case !roster.Has(partner):
+		return "", "node " + partner + " was removed", isProtected
+	case !isProtected:
+	case p.Peers.Silence(partner) > roster.ReprotectAfter:
+		return "", fmt.Sprintf("node %s has been unreachable for more than %v", partner, roster.ReprotectAfter), true
+	case wanted == partner:
+	case !p.lackingSince[g.ID].IsZero() && time.Since(p.lackingSince[g.ID]) > roster.ReprotectAfter:
+		return "", fmt.Sprintf("it would not work on node %s: %s", partner, lacks), true
+	case now.IsRunning() && spec.Recovery.Failback == vm.FailbackWhenSynced && wanted == "" && home != partner && isAvailable(home) && time.Since(p.homeSince[home]) > spec.Recovery.FailbackDelay():
+		return home, "it fails back to its home node " + home, false
+	}
+	return "", "", false
+}
+
+// updateRegistry makes etcd's entries match this node's guests. That also fills a rebuilt etcd.
+func (p *placer) updateRegistry(ctx context.Context) {
+	roster := p.Peers.Members.Roster()
+	if problem, _ := p.grown.registry.Health(); !roster.IsActive() || problem != "" {
+		p.registered = nil
+		return
+	}
+	owned := p.ownedGuests()
+	wanted := map[string]registry.Entry{"": {Seat: roster.Generation, Owner: roster.Seed}} // a new generation counts as a change
+	for _, g := range owned {
+		wanted[g.ID], _ = p.grown.entryOf(g, registry.Entry{})
+	}
+	if maps.Equal(wanted, p.registered) && time.Since(p.registeredAt) < registryCheckInterval {
+		return
+	}
+	stored, err := p.grown.registry.Guests(ctx)
+	for _, g := range owned {
+		if err == nil && stored[g.ID] != wanted[g.ID] && !p.updateEntry(ctx, g, &err) {
+			delete(wanted, g.ID) // try again in the next round
+		}
+	}
+	for uuid, e := range stored {
+		if e.Name != "" && p.Guests.Get(uuid) == nil && (e.Owner == p.Node || !p.grown.isReserved(uuid, e)) && err == nil {
+			p.grown.releaseEntry(ctx, uuid)
+		}
+	}
+	if err == nil {
+		p.registered, p.registeredAt = wanted, time.Now()
+	}
+}
+
+// updateEntry reports whether it had the chance to update a guest's entry. The operation lock keeps it from
+// undoing the reservation of a rename or a change of pair.
+func (p *placer) updateEntry(ctx context.Context, g *guest.Guest, failure *error) bool {
+	if _, claimed := p.Peers.Claim(g.ID); claimed || !g.TryBeginOperation() {
+		return false
+	}
+	defer g.EndOperation()
+	err := p.grown.registry.UpdateGuest(ctx, g.ID, func(all map[string]registry.Entry) (registry.Entry, error) { return p.grown.entryOf(g, all[g.ID]) })
+	if err != error(errSuperseded) {
+		*failure = err
+	}
+	return true
+}
