@@ -13,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	"sigs.k8s.io/yaml"
+	"go.yaml.in/yaml/v3"
 
 	"vmctl/node/api"
 	"vmctl/node/cluster"

@@ -1,13 +1,17 @@
 package node_test
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
 	"vmctl/node"
 	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/fence"
 )
 
 // TestConfigFile checks that a config file is either parsed completely or rejected, and that
@@ -43,5 +47,18 @@ func TestConfigFile(t *testing.T) {
 	}
 	if _, err := read("# nothing yet\n"); err != nil {
 		t.Error(err)
+	}
+}
+
+// TestConfigWithoutSecrets checks what a support report shows of the configuration.
+func TestConfigWithoutSecrets(t *testing.T) {
+	config := node.Config{
+		Name:   "a",
+		Fence:  &fence.Device{Agent: "fence_ipmilan", Options: map[string]string{"password": "hunter2"}},
+		Notify: events.NotifyConfig{{Webhook: "https://example.org/hunter2"}},
+	}
+	settings, err := config.WithoutSecrets()
+	if err != nil || settings["name"] != "a" || settings["fence"] != "fence_ipmilan" || strings.Contains(fmt.Sprint(settings), "hunter2") {
+		t.Errorf("%v, %v", settings, err)
 	}
 }
