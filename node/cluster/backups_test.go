@@ -1,35 +1,24 @@
 package cluster
 
 import (
-	"log/slog"
-	"path/filepath"
 	"testing"
 	"time"
 
 	"vmctl/node/records"
-	"vmctl/node/transport"
-	"vmctl/store"
 )
 
 // TestNewerBackupRecordWins checks that the newer backup record wins a merge, even if it is a
 // removal.
 func TestNewerBackupRecordWins(t *testing.T) {
-	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer db.Close()
-	x := NewRecordSyncer(db, NewMembers(db, "a"), slog.New(slog.DiscardHandler))
-	x.members.identity = &transport.TLSIdentity{}
-	x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeAdminState, map[string][]records.DivergedDisks) { return NodeAdminState{}, nil }
+	x := newSyncNode(t, "a")
 	at := func(seconds int, url string) records.BackupCatalogEntry {
 		return records.BackupCatalogEntry{Changed: time.Unix(int64(seconds), 0), Removed: url == "", Target: &records.BackupTarget{Name: "nas", URL: url}}
 	}
 	for _, step := range []struct {
-		said records.BackupCatalogEntry
-		want string
+		received records.BackupCatalogEntry
+		want     string
 	}{{at(2, "dir:/b"), "dir:/b"}, {at(1, "dir:/a"), "dir:/b"}, {at(3, ""), ""}, {at(2, "dir:/b"), ""}, {at(4, "dir:/c"), "dir:/c"}} {
-		if err := x.MergeFromPeer("b", SyncMessage{Backups: map[string]records.BackupCatalogEntry{"place/nas": step.said}}); err != nil {
+		if err := x.MergeFromPeer("b", SyncMessage{Backups: map[string]records.BackupCatalogEntry{"place/nas": step.received}}); err != nil {
 			t.Fatal(err)
 		}
 		ours, err := x.messageFor("", false)
@@ -37,7 +26,7 @@ func TestNewerBackupRecordWins(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := ours.Backups["place/nas"]; got.Target.URL != step.want || got.Removed != (step.want == "") {
-			t.Errorf("after merging %+v: got %+v, want %s", step.said, got, step.want)
+			t.Errorf("after merging %+v: got %+v, want %s", step.received, got, step.want)
 		}
 	}
 }

@@ -1,14 +1,18 @@
 package cluster
 
 import (
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
 	"vmctl/ha/wire"
+	"vmctl/node/events/eventstest"
+	"vmctl/node/lease"
 	"vmctl/node/records"
 	"vmctl/node/transport"
 	"vmctl/store"
@@ -18,15 +22,8 @@ import (
 // TestNoMergeAfterLeaving checks that a sync in progress cannot bring the peer's guests back after
 // this node has left the cluster.
 func TestNoMergeAfterLeaving(t *testing.T) {
-	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer db.Close()
-	var added []string
-	x := NewRecordSyncer(db, NewMembers(db, "a"), slog.New(slog.DiscardHandler))
-	x.OnGuestRecord = func(id string, _ records.Guest) { added = append(added, id) }
-	x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeAdminState, map[string][]records.DivergedDisks) { return NodeAdminState{}, nil }
+	x := newSyncNode(t, "a")
+	x.members.identity = nil
 	message := SyncMessage{Guests: map[string]records.Guest{"g": {Epoch: 1, Version: 1}}}
 	for _, member := range []bool{false, true} {
 		if member {
@@ -37,29 +34,59 @@ func TestNoMergeAfterLeaving(t *testing.T) {
 		if failed != nil {
 			t.Fatal(failed)
 		}
-		if (err == nil) != member || len(added) > 0 != member || len(stored.Guests) > 0 != member {
-			t.Errorf("member %t: %v, added %q, stored %v", member, err, added, stored.Guests)
+		if (err == nil) != member || len(x.merged) > 0 != member || len(stored.Guests) > 0 != member {
+			t.Errorf("member %t: %v, added %v, stored %v", member, err, x.merged, stored.Guests)
 		}
 	}
 }
 
-// syncNode is a member of a grown cluster whose syncs need no network.
-type syncNode struct {
-	*RecordSyncer
-	t *testing.T
+// mergedGuests implements Local. It holds the guest records that a syncer has passed on.
+type mergedGuests map[string]records.Guest
+
+func (mergedGuests) Info() NodeInfo                                     { return NodeInfo{} }
+func (mergedGuests) DivergedDisks() map[string][]records.DivergedDisks  { return nil }
+func (m mergedGuests) MergeGuestRecord(id string, record records.Guest) { m[id] = record }
+func (mergedGuests) AdoptRoster(*records.Roster) error {
+	return errors.New("no test sends a newer roster")
 }
 
-func newSyncNode(t *testing.T, name string) syncNode {
-	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema})
+// syncNode is a member of a cluster whose syncs need no network.
+type syncNode struct {
+	*RecordSyncer
+	merged mergedGuests
+	t      *testing.T
+}
+
+func openDB(t *testing.T) *store.DB {
+	t.Helper()
+	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { db.Close() })
-	x := NewRecordSyncer(db, NewMembers(db, name), slog.New(slog.DiscardHandler))
-	x.members.identity, x.members.record.Roster = &transport.TLSIdentity{}, &records.Roster{Generation: 1, Version: 1}
-	x.OnGuestRecord = func(string, records.Guest) {}
-	x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeAdminState, map[string][]records.DivergedDisks) { return NodeAdminState{}, nil }
-	return syncNode{x, t}
+	return db
+}
+
+// newSyncer returns a syncer that has heard from no node.
+func newSyncer(t *testing.T, members *Members, local Local) *RecordSyncer {
+	db, log := members.db, slog.New(slog.DiscardHandler)
+	fixture := eventstest.NewFixture(t, db)
+	monitor, core := NewPeerMonitor(db, fixture.Journal, fixture.Alarms, log), lease.NewDriver(db, log, NewPresence(members.self).LastSeen)
+	return NewRecordSyncer(db, &LocalNode{db: db}, members, monitor, core, local, log)
+}
+
+// newSyncNode returns a member of a pair.
+func newSyncNode(t *testing.T, name string) syncNode {
+	members, merged := NewMembers(openDB(t), name), mergedGuests{}
+	members.identity = &transport.TLSIdentity{}
+	return syncNode{newSyncer(t, members, merged), merged, t}
+}
+
+// newGrownSyncNode returns a member of a grown cluster.
+func newGrownSyncNode(t *testing.T, name string) syncNode {
+	n := newSyncNode(t, name)
+	n.members.record.Roster = &records.Roster{Generation: 1, Version: 1}
+	return n
 }
 
 func (n syncNode) must(err error) {
@@ -94,7 +121,7 @@ func (n syncNode) sync(other syncNode) (bytes int) {
 }
 
 func TestSyncTrafficFollowsChanges(t *testing.T) {
-	a, b := newSyncNode(t, "a"), newSyncNode(t, "b")
+	a, b := newGrownSyncNode(t, "a"), newGrownSyncNode(t, "b")
 	for i := range 200 {
 		a.putGuest(fmt.Sprint("guest", i), 1)
 	}
@@ -108,7 +135,7 @@ func TestSyncTrafficFollowsChanges(t *testing.T) {
 
 // TestSyncConverges checks that two nodes are equal after each sync, whatever they learned from a third.
 func TestSyncConverges(t *testing.T) {
-	random, nodes := seedtest.NewRand(), []syncNode{newSyncNode(t, "a"), newSyncNode(t, "b"), newSyncNode(t, "c")}
+	random, nodes := seedtest.NewRand(), []syncNode{newGrownSyncNode(t, "a"), newGrownSyncNode(t, "b"), newGrownSyncNode(t, "c")}
 	for step := range 200 {
 		order, key := random.Perm(len(nodes)), fmt.Sprint(random.IntN(10))
 		switch n, other := nodes[order[0]], nodes[order[1]]; random.IntN(4) {
@@ -127,6 +154,45 @@ func TestSyncConverges(t *testing.T) {
 			if !maps.Equal(ours.versions, theirs.versions) || !maps.EqualFunc(ours.settings, theirs.settings, sameTime) {
 				t.Fatalf("step %d: the nodes differ:\n%+v\n%+v", step, ours, theirs)
 			}
+		}
+	}
+}
+
+func TestMergeTable(t *testing.T) {
+	db := openDB(t)
+	at := func(seconds int64, value string) records.Setting {
+		return records.Setting{Changed: time.Unix(seconds, 0), Value: []byte(value)}
+	}
+	type settings = map[string]records.Setting
+	amendOrReject := func(received, stored records.Setting, isKnown bool) (records.Setting, bool) {
+		received.Value = slices.Concat(stored.Value, received.Value)
+		return received, isKnown
+	}
+	for _, step := range []struct {
+		name                   string
+		received               settings
+		adjust                 func(received, stored records.Setting, isKnown bool) (records.Setting, bool)
+		wantMerged, wantStored string
+	}{
+		{"new", settings{"x": at(2, "a"), "y": at(2, "b")}, nil, "map[x:a y:b]", "map[x:a y:b]"},
+		{"older or as old", settings{"x": at(1, "c"), "y": at(2, "d")}, nil, "map[]", "map[x:a y:b]"},
+		{"newer", settings{"x": at(3, "e")}, nil, "map[x:e]", "map[x:e y:b]"},
+		{"adjusted", settings{"x": at(4, "f"), "y": at(1, "g"), "z": at(4, "h")}, amendOrReject, "map[x:ef]", "map[x:ef y:b]"},
+	} {
+		merged, stored := map[string]string{}, map[string]string{}
+		err := db.Update(func(tx *store.Tx) error {
+			newer, err := mergeTable(tx, records.SharedSettings, step.received, step.adjust)
+			for key, setting := range newer {
+				merged[key] = string(setting.Value)
+			}
+			rows, listErr := records.SharedSettings.List(tx, "")
+			for _, row := range rows {
+				stored[row.Key] = string(row.Value.Value)
+			}
+			return errors.Join(err, listErr)
+		})
+		if err != nil || fmt.Sprint(merged) != step.wantMerged || fmt.Sprint(stored) != step.wantStored {
+			t.Errorf("%s: merged %v and stored %v (%v), want %s and %s", step.name, merged, stored, err, step.wantMerged, step.wantStored)
 		}
 	}
 }

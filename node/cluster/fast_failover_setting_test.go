@@ -18,18 +18,19 @@ func TestFastFailoverSettingSurvivesOlderOwner(t *testing.T) {
 		"the user turns it off":               {"b", true, false},
 		"an older node relays that it is off": {"c", false, false},
 	} {
-		a := newSyncNode(t, "a")
+		a := newGrownSyncNode(t, "a")
 		var merged records.Guest
-		a.OnGuestRecord = func(_ string, r records.Guest) { merged = r }
 		receive := func(r records.Guest, info NodeInfo) {
 			a.must(a.MergeFromPeer("b", SyncMessage{Guests: map[string]records.Guest{"g": r}, Node: info}))
+			merged = a.merged["g"]
 		}
 		with := records.Guest{Epoch: 1, Spec: vm.Spec{Protection: vm.Protection{FastFailover: true}}}
 		receive(records.Guest{Epoch: 1}, NodeInfo{})
 		if receive(with, NodeInfo{AnswersProbes: true}); !merged.Spec.Protection.FastFailover {
 			t.Errorf("%s: the copy of an older node supersedes the complete record", name)
 		}
-		receive(records.Guest{Epoch: 2, Migration: &records.Migration{}, Placement: &records.Placement{Owner: tc.owner}}, NodeInfo{AnswersProbes: tc.knowsSetting})
+		migrating := records.Guest{Epoch: 2, Migration: &records.Migration{}, Placement: &records.Placement{Owner: tc.owner}}
+		receive(migrating, NodeInfo{AnswersProbes: tc.knowsSetting})
 		if merged.Epoch != 2 || merged.Spec.Protection.FastFailover != tc.want || merged.OwnProtection().FastFailover != tc.want {
 			t.Errorf("%s: epoch %d has %+v, and %+v after its migration", name, merged.Epoch, merged.Spec.Protection, merged.OwnProtection())
 		}

@@ -2,28 +2,19 @@ package cluster
 
 import (
 	"errors"
-	"log/slog"
 	"net"
-	"path/filepath"
 	"testing"
 
 	"vmctl/ha"
 	"vmctl/ha/wire"
 	"vmctl/node/model"
-	"vmctl/node/records"
 	"vmctl/node/transport"
-	"vmctl/store"
 )
 
 // TestWildcardPeerChangesAddress checks that a peer that listens on a wildcard address is followed
 // to its new IP address, but only after it has stopped answering at the old one.
 func TestWildcardPeerChangesAddress(t *testing.T) {
-	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer db.Close()
-	m := NewMembers(db, "a", transport.Path{Addr: "127.0.0.1:7440"})
+	m := NewMembers(openDB(t), "a", transport.Path{Addr: "127.0.0.1:7440"})
 	if err := m.CreateCluster("shop"); err != nil {
 		t.Fatal(err)
 	}
@@ -60,20 +51,16 @@ func TestWildcardPeerChangesAddress(t *testing.T) {
 // TestDialRefusesUnknownNode checks that only the current peer's name is dialed, from before a peer
 // has joined until after it has been replaced.
 func TestDialRefusesUnknownNode(t *testing.T) {
-	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer db.Close()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer listener.Close() // the listener never answers, so a dial that is wrongly attempted fails as unreachable
-	m := NewMembers(db, "a", transport.Path{Addr: "127.0.0.1:7440"})
+	m := NewMembers(openDB(t), "a", transport.Path{Addr: "127.0.0.1:7440"})
+	peers := newPeers(t, m, nil)
 	check := func(when, peer string) {
 		t.Helper()
-		if got := m.PartnerOf("guest"); got != peer {
+		if got := peers.PartnerOf("guest"); got != peer {
 			t.Errorf("%s: the guest's partner is %q, want %q", when, got, peer)
 		}
 		for _, node := range []string{"", "a", "b", "c"} {

@@ -2,30 +2,18 @@ package cluster
 
 import (
 	"fmt"
-	"log/slog"
-	"path/filepath"
 	"testing"
 	"time"
 
 	"vmctl/node/records"
-	"vmctl/node/transport"
-	"vmctl/store"
 )
 
 // TestSettingsSync checks that the latest change, including a removal, wins on both nodes, even
 // over a timestamp from a clock that was ahead.
 func TestSettingsSync(t *testing.T) {
 	node := func() (*RecordSyncer, records.Settings[int]) {
-		log := slog.New(slog.DiscardHandler)
-		db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema, Log: log})
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { db.Close() })
-		x := NewRecordSyncer(db, NewMembers(db, "a"), log)
-		x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeAdminState, map[string][]records.DivergedDisks) { return NodeAdminState{}, nil }
-		x.members.identity = &transport.TLSIdentity{}
-		return x, records.NewSharedSettings[int](db, "k", func() {})
+		x := newSyncNode(t, "a")
+		return x.RecordSyncer, records.NewSharedSettings[int](x.db, "k", func() {})
 	}
 	must := func(err error) {
 		t.Helper()
@@ -51,7 +39,7 @@ func TestSettingsSync(t *testing.T) {
 	}
 	must(onA.Set("x", new(1)))
 	must(onB.Set("y", new(2)))
-	must(records.NewLocalSettings[int](onA.DB, "k").Set("own", new(3)))
+	must(records.NewLocalSettings[int](a.db, "k").Set("own", new(3)))
 	both("map[x:1 y:2]")
 	must(a.MergeFromPeer("b", SyncMessage{Settings: map[string]records.Setting{"k/y": {Changed: time.Now().Add(time.Hour), Value: []byte{4}}}}))
 	both("map[x:1 y:4]")
