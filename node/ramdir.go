@@ -7,11 +7,11 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"vmctl/node/api"
+	"vmctl/store/mounts"
 )
 
 // fileSystemNames names the file systems that a misconfigured ram-dir is likely to be on.
@@ -39,26 +39,27 @@ func checkRAMDir(dir string, log *slog.Logger) error {
 		}
 		return api.Errorf(api.Usage, "start the agent: check --ram-dir: %v", err)
 	}
-	var stat unix.Statfs_t
-	if err := unix.Statfs(existing, &stat); err != nil {
+	fileSystem, err := mounts.Statfs(existing)
+	if err != nil {
 		return fmt.Errorf("start the agent: check the file system of --ram-dir %s: %w", existing, err)
 	}
-	if stat.Type == unix.TMPFS_MAGIC {
+	if fileSystem.IsTmpfs() {
 		return nil
 	}
-	name, ok := fileSystemNames[stat.Type]
+	name, ok := fileSystemNames[fileSystem.Type]
 	if !ok {
-		name = fmt.Sprintf("a file system of type %#x", stat.Type)
+		name = fmt.Sprintf("a file system of type %#x", fileSystem.Type)
 	}
 	if used, _ := filepath.Glob(filepath.Join(dir, "*.ram")); len(used) > 0 {
-		log.Error("the memory of guests must be on a tmpfs: when no guest runs here, start the agent with another --ram-dir", "ram-dir", dir, "file system", name)
+		log.Error("the memory of guests must be on a tmpfs: when no guest runs here, start the agent with another --ram-dir",
+			"ram-dir", dir, "file system", name)
 		return nil
 	}
 	return api.Errorf(api.Usage, "start the agent: --ram-dir %s is on %s, not on a tmpfs", dir, name).
 		WithHint("Leave out --ram-dir to use /dev/shm, or mount a tmpfs there: mount -t tmpfs -o size=80%% tmpfs %s", dir)
 }
 
-// ramMountSource is the source name in /proc/mounts of the tmpfs that the agent mounts.
+// ramMountSource is the source, in the table of mounts, of the tmpfs that the agent mounts.
 const ramMountSource = "vmctl-ram"
 
 // mountRAMDir mounts a tmpfs on the default ram-dir. The tmpfs uses transparent huge pages and can
@@ -67,8 +68,9 @@ const ramMountSource = "vmctl-ram"
 // it.
 func mountRAMDir(dir string, log *slog.Logger) (unmount func()) {
 	unmount = func() {
-		mounts, _ := os.ReadFile("/proc/self/mounts")
-		if real, _ := filepath.EvalSymlinks(dir); strings.Contains("\n"+string(mounts), "\n"+ramMountSource+" "+real+" ") && isEmptyDir(dir) {
+		table, _ := mounts.Read()
+		resolved, _ := filepath.EvalSymlinks(dir)
+		if top := table.Holding(resolved); top.Mountpoint == resolved && top.Source == ramMountSource && isEmptyDir(dir) {
 			_ = unix.Unmount(dir, 0) // fails if the tmpfs is busy, which leaves it for the next agent
 		}
 	}

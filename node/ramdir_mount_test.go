@@ -11,8 +11,19 @@ import (
 
 // TestMountRAMDir checks that the tmpfs outlives an agent while it holds guest RAM, and is never
 // mounted over existing files.
-func TestMountRAMDir(t *testing.T) {
-	dir, log := t.TempDir(), slog.New(slog.DiscardHandler)
+func TestMountRAMDir(t *testing.T) { checkMountRAMDir(t, t.TempDir()) }
+
+// TestMountRAMDirWithSpace checks a path that the kernel escapes in the table of mounts.
+func TestMountRAMDirWithSpace(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "guest ram")
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	checkMountRAMDir(t, dir)
+}
+
+func checkMountRAMDir(t *testing.T, dir string) {
+	log := slog.New(slog.DiscardHandler)
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
 	ram := filepath.Join(dir, "guest.ram")
 	check := func(err error, want bool) {
@@ -26,12 +37,12 @@ func TestMountRAMDir(t *testing.T) {
 	mountRAMDir(dir, log)
 	check(os.Remove(ram), false)
 
-	mounts := inHostMountNamespace()
+	isMounted := inHostMountNamespace()
 	unmount := mountRAMDir(dir, log)
-	check(os.WriteFile(ram, nil, 0o600), mounts)
+	check(os.WriteFile(ram, nil, 0o600), isMounted)
 	unmount()
 	unmount = mountRAMDir(dir, log)
-	check(os.Remove(ram), mounts)
+	check(os.Remove(ram), isMounted)
 	unmount()
 	check(nil, false)
 }
