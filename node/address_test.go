@@ -44,7 +44,8 @@ func TestBothAddressesChange(t *testing.T) {
 	for _, n := range []*agent{a, b} {
 		eventually(t, "the nodes to find each other", func() bool {
 			cluster, err := n.Cluster(t.Context())
-			return err == nil && cluster.Members[0].Addr == a.addr && cluster.Members[1].Addr == b.addr && cluster.Members[0].Reachable && cluster.Members[1].Reachable
+			return err == nil && cluster.Members[0].Addr == a.addr && cluster.Members[1].Addr == b.addr &&
+				cluster.Members[0].Reachable && cluster.Members[1].Reachable
 		})
 	}
 }

@@ -38,8 +38,9 @@ type Config struct {
 	RAMDir     string `yaml:"ram-dir"` // tmpfs that holds guest RAM
 	Accel      string `yaml:"accel"`
 
-	Listen        transport.AddrList `yaml:"listen"`         // addresses for peer connections, in order of preference; empty lets `cluster init` or `cluster join` choose
-	Advertise     transport.AddrList `yaml:"advertise"`      // addresses advertised to the peer; defaults to Listen
+	// Listen holds the addresses for other nodes' connections, in order of preference. If it is empty, `cluster init` or `cluster join` chooses.
+	Listen        transport.AddrList `yaml:"listen"`
+	Advertise     transport.AddrList `yaml:"advertise"`      // addresses advertised to the other nodes; defaults to Listen
 	HeartbeatOnly transport.AddrList `yaml:"heartbeat-only"` // advertised addresses that carry no replication
 	paths         []transport.Path   // derived from Advertise and HeartbeatOnly
 
@@ -52,10 +53,11 @@ type Config struct {
 
 	// DirtyTracking is auto (the default), uffd-sync or hashing.
 	DirtyTracking string `yaml:"dirty-tracking"`
-	// Fence is the device that powers off the peer, or nil if this node has none.
+
 	// Labels describe this host. A guest with host_labels is placed only on hosts that have them.
 	Labels map[string]string `yaml:"labels"`
 
+	// Fence is the device that powers off the other node of a pair, or nil if this node has none.
 	Fence    *fence.Device `yaml:"fence"`
 	Watchdog string        `yaml:"watchdog"` // device that resets this host; empty disables it
 	// GuestMemory limits the total memory of guests and replicas, for example 6G. The default is
@@ -112,12 +114,16 @@ type Config struct {
 
 // configTypeNames gives the config file's Go types the plain names that parse errors show to users.
 var configTypeNames = parse.ErrorHints{
-	StructNames: map[string]string{"Config": "the settings", "Device": "fence", "NotifyTarget": "a target of notify", "Thresholds": "thresholds", "GuestThresholds": "a guest of thresholds"},
+	StructNames: map[string]string{
+		"Config": "the settings", "Device": "fence", "NotifyTarget": "a target of notify",
+		"Thresholds": "thresholds", "GuestThresholds": "a guest of thresholds",
+	},
 	ExpectedValueByType: map[string]string{
 		"node.Config": "a list of settings (name: NAME and so on)", "fence.Device": "a mapping (agent: NAME and so on)",
 		"map[string]transport.AddrList": "a mapping from bridges to addresses (br0: 192.168.1.1)",
 		"events.NotifyConfig":           "a list of targets", "events.NotifyTarget": "a target (syslog: true and so on)",
-		"metrics.Thresholds": "a mapping (host-cpu: 90 and so on)", "[]metrics.GuestThresholds": "a list of guests", "metrics.GuestThresholds": "a guest (vm: NAME and so on)",
+		"metrics.Thresholds": "a mapping (host-cpu: 90 and so on)", "[]metrics.GuestThresholds": "a list of guests",
+		"metrics.GuestThresholds": "a guest (vm: NAME and so on)",
 	},
 }
 
@@ -238,7 +244,8 @@ func makeDir(flag, dir string) error {
 		return api.Errorf(api.Failed, "start the agent: create the directory of --%s: %v", flag, err).WithHint("Run it as root.")
 	}
 	if err != nil {
-		return api.Errorf(api.Failed, "start the agent: create the directory of --%s: %v", flag, err).WithHint("Give another directory with --%s, or as `%s` in the config file.", flag, flag)
+		return api.Errorf(api.Failed, "start the agent: create the directory of --%s: %v", flag, err).
+			WithHint("Give another directory with --%s, or as `%s` in the config file.", flag, flag)
 	}
 	return nil
 }

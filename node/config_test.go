@@ -42,7 +42,8 @@ func TestConfigFile(t *testing.T) {
 		t.Errorf("%+v, %v", config, err)
 	}
 	config, err = read("thresholds: {host-cpu: 80, disk-full: 7d, guests: [{vm: db, memory: 99, checkpoint-age: 10}]}\n")
-	if own := config.Thresholds; err != nil || *own.HostCPU != 80 || *own.DiskFull != 7*24*time.Hour || own.GuestMemory != nil || *own.Guests[0].Memory != 99 || *own.Guests[0].CheckpointAge != 10*time.Second {
+	if own := config.Thresholds; err != nil || *own.HostCPU != 80 || *own.DiskFull != 7*24*time.Hour || own.GuestMemory != nil ||
+		*own.Guests[0].Memory != 99 || *own.Guests[0].CheckpointAge != 10*time.Second {
 		t.Errorf("%+v, %v", own, err)
 	}
 	if _, err := read("# nothing yet\n"); err != nil {

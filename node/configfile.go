@@ -92,7 +92,7 @@ func extractStateDir(data []byte) string {
 // directory.
 func readLastConfig(stateDir string, data []byte, startErr error) (Config, time.Time, error) {
 	// Do not fall back if the user may have changed state-dir. The old state directory could hold
-	// stale lease records, with which a guest might run on both nodes.
+	// stale lease records, with which a guest might run on two nodes.
 	if strings.Contains(api.AsError(startErr).Message, "state-dir") || stateDirKey.Match(data) && extractStateDir(data) == "" {
 		return Config{}, time.Time{}, errors.New("the error may concern the state directory")
 	}

@@ -139,7 +139,8 @@ func TestCreateFromJSON(t *testing.T) {
 	if err != nil || made.UUID != v.UUID || len(made.Warnings) > 0 || made.Epoch <= v.Epoch {
 		t.Errorf("recreated from its spec: %+v, %v", made, err)
 	}
-	wantError(t, "another with its UUID", errOf(a.Create(t.Context(), fmt.Appendf(nil, "{name: db, memory: 64M, uuid: %s}", made.UUID))), api.Conflict, "Leave out the `uuid`")
+	sameUUID := fmt.Appendf(nil, "{name: db, memory: 64M, uuid: %s}", made.UUID)
+	wantError(t, "another with its UUID", errOf(a.Create(t.Context(), sameUUID)), api.Conflict, "Leave out the `uuid`")
 }
 
 func TestNamesAreUniqueInCluster(t *testing.T) {
@@ -279,7 +280,8 @@ func TestCreateWarnsIfPeerCannotRunGuest(t *testing.T) {
 	}
 	defer taken.Close()
 	for level, want := range map[string]int{"restart": 1, "none": 0} {
-		v, err := a.Create(t.Context(), fmt.Appendf(nil, "{name: %s, protection: {level: %s}, nics: [{type: user, forward: ['tcp:%v:80']}]}", level, level, taken.Addr()))
+		spec := fmt.Appendf(nil, "{name: %s, protection: {level: %s}, nics: [{type: user, forward: ['tcp:%v:80']}]}", level, level, taken.Addr())
+		v, err := a.Create(t.Context(), spec)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -58,7 +58,8 @@ func (c *Config) dirsFiles() []string {
 // readLastConfig matches that text.
 func (c *Config) checkDirs() error {
 	if point := disk.MissingFstabMount(filepath.Join(c.StateDir, databaseName)); point != "" && !hasDatabase(c.StateDir) {
-		return api.Errorf(api.Conflict, "start the agent: state-dir %s is on %s, which is in /etc/fstab but not mounted", c.StateDir, point).WithHint("Mount it.")
+		return api.Errorf(api.Conflict, "start the agent: state-dir %s is on %s, which is in /etc/fstab but not mounted", c.StateDir, point).
+			WithHint("Mount it.")
 	}
 	for _, launch := range guard.ListRunning() {
 		if err := c.checkRunning(launch); err != nil {
@@ -112,7 +113,8 @@ func ramDirOf(l guard.LaunchConfig) string {
 // the change would lose this node's guests or cluster.
 func (c *Config) checkLastUsed(file string) error {
 	last, err := readUsedDirs(file)
-	if errors.Is(err, fs.ErrNotExist) && file == c.dirsFile && !hasDatabase(c.StateDir) && filepath.Base(file) == usedDirsName && hasDatabase(filepath.Dir(file)) {
+	hasLeftDefault := !hasDatabase(c.StateDir) && filepath.Base(file) == usedDirsName && hasDatabase(filepath.Dir(file))
+	if errors.Is(err, fs.ErrNotExist) && file == c.dirsFile && hasLeftDefault {
 		last, err = usedDirs{State: filepath.Dir(file)}, nil // an earlier release, which wrote no such file, used the default state directory
 	}
 	switch {
@@ -164,7 +166,8 @@ func checkMovedState(db *store.DB, stateDir string) error {
 			for _, moved := range row.Value.Relocated {
 				old, rest, ok := strings.Cut(moved.Path, own)
 				if ok && !exists(moved.Path) && exists(stateDir+own+rest) {
-					return api.Errorf(api.Conflict, "start the agent: state-dir was moved to %s, but a guest still refers to its disk as %s", stateDir, moved.Path).
+					return api.Errorf(api.Conflict, "start the agent: state-dir was moved to %s, but a guest still refers to its disk as %s",
+						stateDir, moved.Path).
 						WithHint("Link the old path to the new one: ln -s %s/guests %s/guests", stateDir, old)
 				}
 			}
@@ -182,7 +185,8 @@ func (n *Node) recordDirs() {
 			continue
 		}
 		if left, _ := os.ReadDir(last.RAM); i == 0 && len(left) > 0 && !sameDir(last.RAM, now.RAM) {
-			n.base.Journal.Record(events.Warning, "ram-dir-changed", "", fmt.Sprintf("ram-dir has changed to %s. The files in %s still take memory and are not used: delete them", now.RAM, last.RAM))
+			text := fmt.Sprintf("ram-dir has changed to %s. The files in %s still take memory and are not used: delete them", now.RAM, last.RAM)
+			n.base.Journal.Record(events.Warning, "ram-dir-changed", "", text)
 		}
 		if err := writeUsedDirs(file, now); err != nil {
 			n.log.Warn("cannot record the state directory, so a later change of it may go unnoticed", "error", err)

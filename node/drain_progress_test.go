@@ -18,7 +18,8 @@ func TestDrainProgress(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return now.Guests == 2 && now.Done == 0 && len(now.Moving) == 2 && now.Moving[0].VM == "db" && now.Moving[0].Phase == "pre-copy" && now.Moving[1].Progress > 0
+		return now.Guests == 2 && now.Done == 0 && len(now.Moving) == 2 &&
+			now.Moving[0].VM == "db" && now.Moving[0].Phase == "pre-copy" && now.Moving[1].Progress > 0
 	})
 	if _, err := a.Maintenance(ctx, false); err != nil {
 		t.Fatal(err)

@@ -55,7 +55,8 @@ func TestUsedAndForeignTokens(t *testing.T) {
 	}
 	witnessToken := "vmctl-g6FrpHdpdG5lc3M" // a witness token, and a truncated one
 	wantError(t, "a token of the wrong kind", errOf(startAgent(t, "c").Join(ctx, a.addr, witnessToken)), api.Usage, "token")
-	wantError(t, "a join token for a witness", errOf(a.AddWitness(ctx, a.addr, a.token(t))), api.Usage, "what is needed is a witness token, which `vmctl witness token` prints")
+	wantError(t, "a join token for a witness", errOf(a.AddWitness(ctx, a.addr, a.token(t))), api.Usage,
+		"what is needed is a witness token, which `vmctl witness token` prints")
 	wantError(t, "no witness to remove", a.RemoveWitness(ctx), api.NotFound, "there is none")
 }
 
@@ -99,10 +100,13 @@ func TestStartRefused(t *testing.T) {
 		"a long runtime directory":       {func(n *agent) { n.config.RuntimeDir += strings.Repeat("/long", 20) }, api.Usage, "shorter"},
 		"a name with a slash":            {func(n *agent) { n.config.Name = "a/b" }, api.Usage, "lower-case"},
 		"a name of dots":                 {func(n *agent) { n.config.Name = ".." }, api.Usage, "lower-case"},
-		"an address without a port":      {func(n *agent) { n.config.Listen = "127.0.0.1" }, api.Usage, `--listen: "127.0.0.1" has no port: write 127.0.0.1:7440`},
-		"another host's address":         {func(n *agent) { n.config.Listen = "192.0.2.1:7440" }, api.Usage, "192.0.2.1"},
-		"an advertised nonsense":         {func(n *agent) { n.config.Advertise = "nonsense" }, api.Usage, "--advertise"},
-		"an accelerator":                 {func(n *agent) { n.config.Accel = "turbo" }, api.Usage, "turbo"},
+		"an address without a port": {
+			func(n *agent) { n.config.Listen = "127.0.0.1" }, api.Usage,
+			`--listen: "127.0.0.1" has no port: write 127.0.0.1:7440`,
+		},
+		"another host's address": {func(n *agent) { n.config.Listen = "192.0.2.1:7440" }, api.Usage, "192.0.2.1"},
+		"an advertised nonsense": {func(n *agent) { n.config.Advertise = "nonsense" }, api.Usage, "--advertise"},
+		"an accelerator":         {func(n *agent) { n.config.Accel = "turbo" }, api.Usage, "turbo"},
 	} {
 		n := &agent{config: newConfig(t, "n")}
 		test.change(n)

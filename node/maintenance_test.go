@@ -22,7 +22,8 @@ func TestMaintenanceMovesStoppedGuests(t *testing.T) {
 	plain, covered := a.createStoppedGuest(t, "plain", image, ""), a.createStoppedGuest(t, "covered", image, ", protection: {level: restart}")
 	for _, on := range []*agent{a, b} {
 		report, err := on.Maintenance(ctx, true)
-		if err != nil || strings.Join(report.Moved, " ") != "covered plain" || len(report.Stay)+len(report.Stopped) != 0 || report.MovedStates["plain"] != api.MovedStopped {
+		if err != nil || strings.Join(report.Moved, " ") != "covered plain" || len(report.Stay)+len(report.Stopped) != 0 ||
+			report.MovedStates["plain"] != api.MovedStopped {
 			t.Fatalf("%s: %+v, %v", on.config.Name, report, err)
 		}
 		to := map[*agent]*agent{a: b, b: a}[on]
@@ -136,7 +137,8 @@ func TestMaintenanceLiveMigrates(t *testing.T) {
 	}
 	// The guest named "plain" is protected only for its migration, so it must not raise an
 	// "unprotected" alarm.
-	if kinds := slices.Concat(a.guestEventKinds(t, "plain"), b.guestEventKinds(t, "plain")); slices.Contains(kinds, "unprotected") || !slices.Contains(kinds, "guest-migrated") {
+	kinds := slices.Concat(a.guestEventKinds(t, "plain"), b.guestEventKinds(t, "plain"))
+	if slices.Contains(kinds, "unprotected") || !slices.Contains(kinds, "guest-migrated") {
 		t.Errorf("events for the migration of an unprotected guest: %v", kinds)
 	}
 }

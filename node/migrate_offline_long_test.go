@@ -111,7 +111,8 @@ func TestOfflineMigration(t *testing.T) {
 	eventually(t, "it to be protected", func() bool { now, err := b.VM(ctx, "web"); return err == nil && now.Protection.Level == "resume" })
 	a.wantDisksRetained(t, v)
 	began := time.Now()
-	if _, err := a.migrate(ctx, "web", api.MigrationOptions{}); err != nil { // the replica is outdated, but node a's disks need only be compared, not sent in full
+	// The replica is outdated, but node a's disks need only be compared, not sent in full.
+	if _, err := a.migrate(ctx, "web", api.MigrationOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("migrated back in %v", time.Since(began))

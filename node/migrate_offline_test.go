@@ -34,7 +34,9 @@ func newSparseImage(t *testing.T, size int64) (path string) {
 // appended to its spec.
 func (a *agent) createStoppedGuest(t *testing.T, name, image, extraSpec string) api.VM {
 	t.Helper()
-	v, err := a.Create(t.Context(), fmt.Appendf(nil, "{name: %s, memory: 64M, disks: [{name: q, image: %s, format: qcow2}, {name: r, image: %s, format: raw}]%s}", name, image, image, extraSpec))
+	spec := fmt.Appendf(nil, "{name: %s, memory: 64M, disks: [{name: q, image: %s, format: qcow2}, {name: r, image: %s, format: raw}]%s}",
+		name, image, image, extraSpec)
+	v, err := a.Create(t.Context(), spec)
 	if err != nil {
 		t.Fatal(err)
 	}

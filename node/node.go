@@ -141,7 +141,8 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 	}
 	served, limited := make(chan error, 1), api.LimitSocket(server, socket)
 	go func() { served <- server.Serve(limited) }()
-	n.base.Journal.Record(events.Info, "agent-started", "", fmt.Sprintf("agent %s started, QEMU %s, %s", n.config.Version, n.hardware.QEMUVersion, n.hardware.Accel()))
+	started := fmt.Sprintf("agent %s started, QEMU %s, %s", n.config.Version, n.hardware.QEMUVersion, n.hardware.Accel())
+	n.base.Journal.Record(events.Info, "agent-started", "", started)
 	n.base.Alarms.RaiseOrClear(alarmConfiguration, "", n.config.Mistake != "", n.config.Mistake)
 	n.recordDirs()
 	n.base.Guests.WaitForQEMUAdoption(callerCtx, adoptTimeout)

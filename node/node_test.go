@@ -98,7 +98,8 @@ func TestAddAndRemoveWitness(t *testing.T) {
 	a, b := startPair(t)
 	wantError(t, "a witness where nobody is", errOf(a.AddWitness(ctx, freeAddr(t), token())), api.Unreachable, "cannot be reached")
 	wantError(t, "a witness at a node's address", errOf(a.AddWitness(ctx, b.addr, token())), api.Unsafe, "certificate")
-	wantError(t, "a witness by a join token", errOf(a.AddWitness(ctx, addr, a.token(t))), api.Usage, "what is needed is a witness token, which `vmctl witness token` prints")
+	wantError(t, "a witness by a join token", errOf(a.AddWitness(ctx, addr, a.token(t))), api.Usage,
+		"what is needed is a witness token, which `vmctl witness token` prints")
 	wantError(t, "a witness at no address", errOf(a.AddWitness(ctx, "nonsense", token())), api.Usage, "write nonsense:7441")
 	used := token()
 	if _, err := a.AddWitness(ctx, addr, used); err != nil {

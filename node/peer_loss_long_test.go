@@ -96,7 +96,8 @@ func TestLeave(t *testing.T) {
 	waitForGuests(a, "theirs of b", "web of a")
 	waitForGuests(b, "theirs of b", "web of a")
 	wantError(t, "a leave of a protected guest's owner", a.Leave(ctx), api.Conflict, "First run `vmctl vm set web --protection none`.")
-	wantError(t, "a leave of a replica's holder", b.Leave(ctx), api.Conflict, "If node a is lost and will not come back, fail the guest over with `vmctl ha promote web")
+	wantError(t, "a leave of a replica's holder", b.Leave(ctx), api.Conflict,
+		"If node a is lost and will not come back, fail the guest over with `vmctl ha promote web")
 	if _, err := a.Change(ctx, "web", []byte("protection: {level: none}")); err != nil {
 		t.Fatal(err)
 	}

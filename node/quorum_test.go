@@ -14,7 +14,8 @@ const fenceScript = `#!/bin/sh
 action=
 while read -r line; do case $line in action=*) action=${line#*=};; esac; done
 case $action in
-metadata) echo '<?xml version="1.0" ?><resource-agent name="f"><parameters/><actions><action name="on"/><action name="off"/><action name="reboot"/><action name="status"/></actions></resource-agent>';;
+metadata) echo '<?xml version="1.0" ?><resource-agent name="f"><parameters/>' \
+	'<actions><action name="on"/><action name="off"/><action name="reboot"/><action name="status"/></actions></resource-agent>';;
 status) echo "Status: $(cat "$(dirname "$0")/power")"; [ "$(cat "$(dirname "$0")/power")" = ON ] || exit 2;;
 esac
 `

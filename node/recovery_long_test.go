@@ -92,7 +92,8 @@ func TestRecoveryWaitsForMissingDisk(t *testing.T) {
 	}
 	a = runAgent(t, a.config)
 	eventually(t, "an alarm", func() bool { return slices.Contains(a.alarmKinds(t), "guest-failed") })
-	if v, err := a.VM(ctx, "web"); err != nil || !v.Run || !strings.Contains(v.Reason, disk) { // the guest has a single start attempt, which must not be used up
+	// The guest has a single start attempt, which must not be used up.
+	if v, err := a.VM(ctx, "web"); err != nil || !v.Run || !strings.Contains(v.Reason, disk) {
 		t.Errorf("recovery does not wait for the disk: %+v, %v", v, err)
 	}
 	if err := os.Rename(disk+".away", disk); err != nil {

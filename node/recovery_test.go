@@ -45,7 +45,7 @@ func TestAdmissionChecksPeerCapacity(t *testing.T) {
 	if err != nil || len(v.Warnings) != 1 || !strings.Contains(v.Warnings[0], "641MiB") {
 		t.Errorf("with force: %q, %v", v.Warnings, err)
 	}
-	wantError(t, "a start of it", errOf(a.Act(ctx, "web", api.Start, 0)), api.Unsafe, "start web: if the other node fails, b must run")
+	wantError(t, "a start of it", errOf(a.Act(ctx, "web", api.Start, 0)), api.Unsafe, "start web: if another node fails, b must run")
 	if v, err := a.VM(ctx, "web"); err != nil || v.Run || v.State != "stopped" {
 		t.Errorf("after the refusal: %+v, %v", v, err)
 	}
@@ -57,7 +57,8 @@ func TestRecoverySettingsAreValidated(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
 	ctx := t.Context()
-	wantError(t, "after a guest that is not there", errOf(a.Create(ctx, []byte("{name: web, recovery: {after: [db]}}"))), api.Usage, `recovery after "db": there is no guest of that name`)
+	wantError(t, "after a guest that is not there", errOf(a.Create(ctx, []byte("{name: web, recovery: {after: [db]}}"))), api.Usage,
+		`recovery after "db": there is no guest of that name`)
 	wantError(t, "a home that is not there", errOf(a.Create(ctx, []byte("{name: web, recovery: {home: z}}"))), api.Usage, `recovery home "z"`)
 	if v := a.createGuest(t, "{name: db, memory: 64M}"); v.Home != "a" {
 		t.Errorf("home is %q", v.Home)

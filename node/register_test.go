@@ -132,7 +132,8 @@ func TestRegisterCopiedGuest(t *testing.T) {
 	}
 	wantError(t, "without a word", errOf(b.Register(ctx, v.UUID, api.RegisterOptions{})), api.Unsafe, "Node a may run the guest")
 	wantError(t, "a second copy", errOf(b.Register(ctx, v.UUID+".old", api.RegisterOptions{ConfirmPeerOff: true})), api.Conflict, "a copy of the directory")
-	wantError(t, "without a label", errOf(b.Register(ctx, "00000000-0000-4000-8000-000000000000", api.RegisterOptions{})), api.Conflict, "has no readable label")
+	wantError(t, "without a label", errOf(b.Register(ctx, "00000000-0000-4000-8000-000000000000", api.RegisterOptions{})),
+		api.Conflict, "has no readable label")
 	if list, err := b.Unregistered(ctx); err != nil || len(list) != 3 {
 		t.Errorf("%+v, %v", list, err)
 	}

@@ -23,7 +23,9 @@ func TestResizeStopped(t *testing.T) {
 	if err := os.WriteFile(outside, make([]byte, 1<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	v, err := a.Create(ctx, fmt.Appendf(nil, "{name: web, memory: 64M, protection: {level: resume}, disks: [{name: r, size: 10M, format: raw}, {name: q, size: 10M, format: qcow2}, {name: o, path: %s, format: raw}, {name: p, size: 2M, format: raw, preallocate: true}]}", outside))
+	v, err := a.Create(ctx, fmt.Appendf(nil, "{name: web, memory: 64M, protection: {level: resume}, disks: ["+
+		"{name: r, size: 10M, format: raw}, {name: q, size: 10M, format: qcow2}, "+
+		"{name: o, path: %s, format: raw}, {name: p, size: 2M, format: raw, preallocate: true}]}", outside))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -133,7 +133,8 @@ func newBenchAgent(b *testing.B, name string) *benchAgent {
 	ram, err := os.MkdirTemp("/dev/shm", "n")
 	mustSucceed(b, err)
 	a := &benchAgent{config: node.Config{
-		Name: name, StateDir: filepath.Join(root, "s"), RuntimeDir: filepath.Join(root, "r"), RAMDir: ram, Listen: transport.AddrList(freeAddr(b)), Accel: "tcg",
+		Name: name, StateDir: filepath.Join(root, "s"), RuntimeDir: filepath.Join(root, "r"), RAMDir: ram,
+		Listen: transport.AddrList(freeAddr(b)), Accel: "tcg",
 	}}
 	a.start(b)
 	b.Cleanup(func() { a.stop(); os.RemoveAll(root); os.RemoveAll(ram) })

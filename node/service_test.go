@@ -112,7 +112,9 @@ func TestNotifications(t *testing.T) {
 	}
 	config := newConfig(t, "a")
 	config.Notify = events.NotifyConfig{
-		{Webhook: hangs.URL, Timeout: time.Second}, {Webhook: recorder.URL, Least: events.NotifySeverityAlarm}, {Exec: program, Least: events.NotifySeverityAlarm},
+		{Webhook: hangs.URL, Timeout: time.Second},
+		{Webhook: recorder.URL, Least: events.NotifySeverityAlarm},
+		{Exec: program, Least: events.NotifySeverityAlarm},
 	}
 	a, b := runAgent(t, config), startAgent(t, "b")
 	join(t, a, b)
@@ -189,7 +191,8 @@ func TestInvalidNotifyTarget(t *testing.T) {
 	config := newConfig(t, "a")
 	config.Notify = events.NotifyConfig{{Exec: filepath.Join(t.TempDir(), "none")}}
 	a := runAgent(t, config) // a missing program must not keep the agent from starting
-	if status, err := a.Status(t.Context()); err != nil || len(status.Node.Alarms) != 1 || !strings.Contains(status.Node.Alarms[0].Text, "notify: target 1: find the program") {
+	status, err := a.Status(t.Context())
+	if err != nil || len(status.Node.Alarms) != 1 || !strings.Contains(status.Node.Alarms[0].Text, "notify: target 1: find the program") {
 		t.Errorf("%+v, %v", status.Node.Alarms, err)
 	}
 	a.stop()

@@ -176,6 +176,7 @@ func TestWatchdogMissing(t *testing.T) {
 	a := runAgent(t, config)
 	eventually(t, "an alarm", func() bool {
 		status, err := a.Status(t.Context())
-		return err == nil && len(status.Node.Alarms) == 1 && status.Node.Alarms[0].Kind == "watchdog" && strings.Contains(status.Node.Alarms[0].Text, config.Watchdog)
+		return err == nil && len(status.Node.Alarms) == 1 && status.Node.Alarms[0].Kind == "watchdog" &&
+			strings.Contains(status.Node.Alarms[0].Text, config.Watchdog)
 	})
 }

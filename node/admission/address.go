@@ -32,7 +32,8 @@ func (p Cluster) CheckMACs(operation string, spec vm.Spec, oldSpec *vm.Spec, all
 					result.warn(text + ". If both are on one network, neither can be reached reliably")
 				case !allowDuplicate:
 					return result, model.Errorf(model.Unsafe, "%s %s: %s, on the same bridge %s", operation, spec.Name, text, nic.Bridge).
-						WithHint("Omit the NIC's `mac` to generate a unique one. With --force the command works, but while both guests run, neither can be reached reliably.")
+						WithHint("Omit the NIC's `mac` to generate a unique one. " +
+							"With --force the command works, but while both guests run, neither can be reached reliably.")
 				default:
 					result.force(text + ", on the same bridge " + nic.Bridge)
 				}

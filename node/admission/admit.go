@@ -35,18 +35,20 @@ func (p Cluster) CheckNewGuest(operation string, spec vm.Spec, ramDir string) er
 	}
 	need, has := spec.ResourceRequirements(), p.Host(p.Self).Capacity
 	if has.Memory > 0 && need.Memory > has.Memory {
-		return model.Errorf(model.Conflict, "%s %s: it needs %v of memory, but this host has only %v for guests", operation, spec.Name, roundToMiB(need.Memory), roundToMiB(has.Memory)).
+		return model.Errorf(model.Conflict, "%s %s: it needs %v of memory, but this host has only %v for guests",
+			operation, spec.Name, roundToMiB(need.Memory), roundToMiB(has.Memory)).
 			WithHint("Give the guest less memory.")
 	}
 	if has.TmpfsMemory > 0 && need.TmpfsMemory > has.TmpfsMemory {
-		return model.Errorf(model.Conflict, "%s %s: it needs %v of memory, but the tmpfs %s has only %v", operation, spec.Name, roundToMiB(need.TmpfsMemory), ramDir, roundToMiB(has.TmpfsMemory)).
+		return model.Errorf(model.Conflict, "%s %s: it needs %v of memory, but the tmpfs %s has only %v",
+			operation, spec.Name, roundToMiB(need.TmpfsMemory), ramDir, roundToMiB(has.TmpfsMemory)).
 			WithHint("Enlarge the tmpfs (`mount -o remount,size=...`, and /etc/fstab), start the agent with another --ram-dir, or give the guest less memory.")
 	}
 	return nil
 }
 
 // CheckLocalMemory rejects a guest that does not fit on this host alongside the host's running
-// guests and the replicas of the peer's guests. With allowOvercommit, the guest is admitted with a
+// guests and the replicas of other nodes' guests. With allowOvercommit, the guest is admitted with a
 // warning.
 func (p Cluster) CheckLocalMemory(operation string, spec vm.Spec, allowOvercommit bool) (result CheckWarnings, err error) {
 	short := shortage(p.ResourcesNeededIfPeerFails(p.Self, spec), p.Host(p.Self).Capacity)
@@ -56,15 +58,16 @@ func (p Cluster) CheckLocalMemory(operation string, spec vm.Spec, allowOvercommi
 	text := fmt.Sprintf("node %s would have to run %s", p.Self, short)
 	if !allowOvercommit {
 		return result, model.Errorf(model.Conflict, "%s %s: %s", operation, spec.Name, text).
-			WithHint("Stop another guest, or give this one less memory. `vmctl vm start %s --force` skips the check, but a guest is killed if the host runs out of memory.", spec.Name)
+			WithHint("Stop another guest, or give this one less memory. "+
+				"`vmctl vm start %s --force` skips the check, but a guest is killed if the host runs out of memory.", spec.Name)
 	}
 	result.force(text)
 	return result, nil
 }
 
-// CheckFailoverCapacity rejects a guest if adding it would leave one node unable to run all
-// protected guests alone. operation, such as "start", begins the error message. With
-// allowOvercommit, the guest is admitted with a single warning that covers both hosts.
+// CheckFailoverCapacity rejects a guest if adding it would leave a node unable to take over the
+// protected guests of a failed one. operation, such as "start", begins the error message. With
+// allowOvercommit, the guest is admitted with a single warning that covers all hosts.
 func (p Cluster) CheckFailoverCapacity(operation string, spec vm.Spec, allowOvercommit bool) (result CheckWarnings, err error) {
 	without := spec
 	without.Name = ""
@@ -78,7 +81,8 @@ func (p Cluster) CheckFailoverCapacity(operation string, spec vm.Spec, allowOver
 			text := FailoverShortageText(host.Name, need, host.Capacity)
 			if !allowOvercommit {
 				return result, model.Errorf(model.Unsafe, "%s %s: %s", operation, spec.Name, text).
-					WithHint("Stop guests, or give them less memory or less protection. With --force the command works, but some guests may not start after a failure.")
+					WithHint("Stop guests, or give them less memory or less protection. " +
+						"With --force the command works, but some guests may not start after a failure.")
 			}
 			shortages = append(shortages, text)
 		}
@@ -89,7 +93,7 @@ func (p Cluster) CheckFailoverCapacity(operation string, spec vm.Spec, allowOver
 	return result, nil
 }
 
-// CPUOvercommitWarnings warns if a new guest would overcommit a node's CPUs after the other node
+// CPUOvercommitWarnings warns if a new guest would overcommit a node's CPUs after another node
 // fails. Overcommitted guests still work, so the warning is not repeated for a node that was
 // already overcommitted.
 func (p Cluster) CPUOvercommitWarnings(spec vm.Spec) (warnings []string) {
@@ -111,7 +115,7 @@ func (p Cluster) CPUOvercommitWarnings(spec vm.Spec) (warnings []string) {
 		warnings = append(warnings, fmt.Sprintf("%s has %d CPUs, but %s", spec.Name, spec.CPUs, strings.Join(small, " and ")))
 	}
 	if shared != nil {
-		warnings = append(warnings, "if the other node fails, "+strings.Join(shared, ", or "))
+		warnings = append(warnings, "if another node fails, "+strings.Join(shared, ", or "))
 	}
 	return warnings
 }

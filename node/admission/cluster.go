@@ -8,7 +8,7 @@ import (
 	"vmctl/vm"
 )
 
-// Guest is a guest on either node, as the admission checks see it.
+// Guest is a guest on any node, as the admission checks see it.
 type Guest struct {
 	Spec      vm.Spec
 	Owner     string
@@ -26,7 +26,7 @@ type Host struct {
 // Cluster describes the hosts and all guests as seen from one node.
 type Cluster struct {
 	Self   string
-	Hosts  []Host // a single entry if this node has no peer
+	Hosts  []Host // a single entry if this node is alone
 	Guests []Guest
 	// PartnerOf returns the partner of a guest that this node adds. It is nil in a pair.
 	PartnerOf func(uuid string) string
@@ -88,7 +88,7 @@ func (g Guest) ForPlacement() placement.Guest {
 	return out
 }
 
-// GuestsFitIfPeerFails returns what a node needs without its peer and whether its capacity suffices.
+// GuestsFitIfPeerFails returns what a node needs after the worst failure of another node, and whether its capacity suffices.
 // fits is nil if the capacity is unknown.
 func (p Cluster) GuestsFitIfPeerFails(node string) (need vm.ResourceRequirements, fits *bool) {
 	need = p.ResourcesNeededIfPeerFails(node, vm.Spec{})
@@ -99,7 +99,7 @@ func (p Cluster) GuestsFitIfPeerFails(node string) (need vm.ResourceRequirements
 	return need, fits
 }
 
-// FailoverCapacityProblem describes the nodes that could not run all protected guests alone, or
+// FailoverCapacityProblem describes the nodes that could not take over the guests of a failed node, or
 // returns "". conclusive is false if no problem was found but a node has not reported its capacity
 // yet, as after an agent restart.
 func (p Cluster) FailoverCapacityProblem() (text string, conclusive bool) {
@@ -121,9 +121,9 @@ func (p Cluster) FailoverCapacityProblem() (text string, conclusive bool) {
 	return strings.Join(shortages, "; ") + ": some of these guests would not start", true
 }
 
-// FailoverShortageText describes what a node would have to run alone, compared with its capacity.
+// FailoverShortageText describes what a node would have to run after a failover, compared with its capacity.
 func FailoverShortageText(node string, needed, capacity vm.ResourceRequirements) string {
-	return fmt.Sprintf("if the other node fails, %s must run %s", node, shortage(needed, capacity))
+	return fmt.Sprintf("if another node fails, %s must run %s", node, shortage(needed, capacity))
 }
 
 // shortage describes the resource of which a node has too little, or returns "". A zero capacity is
@@ -133,7 +133,8 @@ func shortage(need, has vm.ResourceRequirements) string {
 	case has.Memory > 0 && need.Memory > has.Memory:
 		return fmt.Sprintf("guests with %v of memory, but has only %v", roundToMiB(need.Memory), roundToMiB(has.Memory))
 	case has.TmpfsMemory > 0 && need.TmpfsMemory > has.TmpfsMemory:
-		return fmt.Sprintf("guests with %v of memory, but its tmpfs has only %v (enlarge the tmpfs, or use another --ram-dir)", roundToMiB(need.TmpfsMemory), roundToMiB(has.TmpfsMemory))
+		return fmt.Sprintf("guests with %v of memory, but its tmpfs has only %v (enlarge the tmpfs, or use another --ram-dir)",
+			roundToMiB(need.TmpfsMemory), roundToMiB(has.TmpfsMemory))
 	}
 	return ""
 }

@@ -18,17 +18,27 @@ func TestCapacityProblem(t *testing.T) {
 		want                    string
 		known                   bool
 	}{
-		"both can":                    {localMemory: 4 * vm.GiB, peerMemory: 4 * vm.GiB, known: true},
-		"the peer cannot":             {localMemory: 4 * vm.GiB, peerMemory: vm.GiB, want: "b must run guests with 1412MiB of memory, but has only 1GiB: some", known: true},
-		"neither can":                 {localMemory: vm.GiB, peerMemory: vm.GiB, want: "a must run guests with 1412MiB of memory, but has only 1GiB; if", known: true},
+		"both can": {localMemory: 4 * vm.GiB, peerMemory: 4 * vm.GiB, known: true},
+		"the peer cannot": {
+			localMemory: 4 * vm.GiB, peerMemory: vm.GiB,
+			want: "b must run guests with 1412MiB of memory, but has only 1GiB: some", known: true,
+		},
+		"neither can": {
+			localMemory: vm.GiB, peerMemory: vm.GiB,
+			want: "a must run guests with 1412MiB of memory, but has only 1GiB; if", known: true,
+		},
 		"the peer has not said":       {localMemory: 4 * vm.GiB},
 		"this one cannot in any case": {localMemory: vm.GiB, want: "a must run", known: true},
-		"the peer's tmpfs is small":   {localMemory: 4 * vm.GiB, peerMemory: 4 * vm.GiB, files: 1000 * vm.MiB, want: "b must run guests with 1GiB of memory, but its tmpfs has only 1000MiB", known: true},
-		"it is just large enough":     {localMemory: 4 * vm.GiB, peerMemory: 4 * vm.GiB, files: vm.GiB, known: true},
-		"there is no peer":            {alone: true, localMemory: vm.MiB, known: true},
+		"the peer's tmpfs is small": {
+			localMemory: 4 * vm.GiB, peerMemory: 4 * vm.GiB, files: 1000 * vm.MiB,
+			want: "b must run guests with 1GiB of memory, but its tmpfs has only 1000MiB", known: true,
+		},
+		"it is just large enough": {localMemory: 4 * vm.GiB, peerMemory: 4 * vm.GiB, files: vm.GiB, known: true},
+		"there is no peer":        {alone: true, localMemory: vm.MiB, known: true},
 	} {
 		p := Cluster{Self: "a", Hosts: []Host{
-			{Name: "a", Capacity: vm.ResourceRequirements{Memory: c.localMemory}, CapacityKnown: true}, {Name: "b", Capacity: vm.ResourceRequirements{Memory: c.peerMemory, TmpfsMemory: c.files}, CapacityKnown: c.peerMemory > 0},
+			{Name: "a", Capacity: vm.ResourceRequirements{Memory: c.localMemory}, CapacityKnown: true},
+			{Name: "b", Capacity: vm.ResourceRequirements{Memory: c.peerMemory, TmpfsMemory: c.files}, CapacityKnown: c.peerMemory > 0},
 		}}
 		if c.alone {
 			p.Hosts = p.Hosts[:1]
@@ -57,7 +67,7 @@ func TestOneWarningForBothHosts(t *testing.T) {
 	if started, _ := p.CheckFailoverCapacity("start", spec, true); !slices.Equal(started.Warnings, created.Warnings) {
 		t.Errorf("created: %q\nstarted: %q", created.Warnings, started.Warnings)
 	}
-	if _, err := p.CheckFailoverCapacity("start", spec, false); err == nil || !strings.Contains(err.Error(), "start web: if the other node fails") {
+	if _, err := p.CheckFailoverCapacity("start", spec, false); err == nil || !strings.Contains(err.Error(), "start web: if another node fails") {
 		t.Error(err)
 	}
 }
@@ -75,7 +85,7 @@ func TestCPUWarnings(t *testing.T) {
 		want  string
 	}{
 		{2, "", ""},
-		{1, "b", "if the other node fails, guests with 3 CPUs must share the 2 CPUs of a, or guests with 3 CPUs must share the 2 CPUs of b"},
+		{1, "b", "if another node fails, guests with 3 CPUs must share the 2 CPUs of a, or guests with 3 CPUs must share the 2 CPUs of b"},
 		{4, "", "web has 4 CPUs, but node a has only 2 and node b has only 2"},
 	} {
 		if p.Guests = nil; c.owner != "" {

@@ -21,16 +21,18 @@ type DiskSpaceDemand struct {
 }
 
 // CheckNewDisks rejects a new guest whose initial disk allocation exceeds a host's free space.
-// Sparse images that may later outgrow the free space give a single warning that covers both hosts.
+// Sparse images that may later outgrow the free space give a single warning that covers all hosts.
 func CheckNewDisks(guestName string, needs []DiskSpaceDemand, allowOvercommit bool) (result CheckWarnings, err error) {
 	var shortages []string
 	fullSize := int64(0)
 	for _, n := range needs {
 		switch {
 		case n.Required.Initial > n.Free:
-			text := fmt.Sprintf("create %s: its disks need %v immediately, but %s has only %v free", guestName, roundSize(n.Required.Initial), n.Node, roundSize(n.Free))
+			text := fmt.Sprintf("create %s: its disks need %v immediately, but %s has only %v free",
+				guestName, roundSize(n.Required.Initial), n.Node, roundSize(n.Free))
 			if !allowOvercommit {
-				return result, model.Errorf(model.Unsafe, "%s", text).WithHint("Free some space there, or make the disks smaller. With --force it is attempted anyway.")
+				return result, model.Errorf(model.Unsafe, "%s", text).
+					WithHint("Free some space there, or make the disks smaller. With --force it is attempted anyway.")
 			}
 			result.force(text)
 		case n.Required.Full > n.Free:
@@ -39,7 +41,8 @@ func CheckNewDisks(guestName string, needs []DiskSpaceDemand, allowOvercommit bo
 		}
 	}
 	if shortages != nil {
-		result.warn(fmt.Sprintf("the disks of %s may grow to %v, but %s. When the space is full, the guest is paused or loses its protection", guestName, roundSize(fullSize), strings.Join(shortages, " and ")))
+		result.warn(fmt.Sprintf("the disks of %s may grow to %v, but %s. When the space is full, the guest is paused or loses its protection",
+			guestName, roundSize(fullSize), strings.Join(shortages, " and ")))
 	}
 	return result, nil
 }
@@ -60,7 +63,8 @@ func CheckDiskGrowth(guestName, diskName string, extraBytes int64, spaces []Free
 		if extraBytes <= r.Free {
 			continue
 		}
-		text := fmt.Sprintf("resize disk %s of %s: the disk may need %v more space, but %s has only %v free", diskName, guestName, vm.Size(extraBytes), r.Node, roundToMiB(vm.Size(r.Free)))
+		text := fmt.Sprintf("resize disk %s of %s: the disk may need %v more space, but %s has only %v free",
+			diskName, guestName, vm.Size(extraBytes), r.Node, roundToMiB(vm.Size(r.Free)))
 		if !allowOvercommit {
 			return result, model.Errorf(model.Unsafe, "%s", text).
 				WithHint("Free some space. With --force the command works, but when the space is full, the guest is paused or loses its protection.")
@@ -72,16 +76,21 @@ func CheckDiskGrowth(guestName, diskName string, extraBytes int64, spaces []Free
 
 // CheckDiskRelocation rejects moving a disk whose allocated size exceeds the free space in dir. It
 // warns if the disk may later outgrow that space.
-func CheckDiskRelocation(guestName, diskName, dir string, allocatedBytes, virtualBytes, freeBytes int64, allowOvercommit bool) (result CheckWarnings, err error) {
+func CheckDiskRelocation(
+	guestName, diskName, dir string, allocatedBytes, virtualBytes, freeBytes int64, allowOvercommit bool,
+) (result CheckWarnings, err error) {
 	switch {
 	case allocatedBytes > freeBytes:
-		text := fmt.Sprintf("move disk %s of %s: the disk takes %v, but %s has only %v free", diskName, guestName, roundSize(allocatedBytes), dir, roundSize(freeBytes))
+		text := fmt.Sprintf("move disk %s of %s: the disk takes %v, but %s has only %v free",
+			diskName, guestName, roundSize(allocatedBytes), dir, roundSize(freeBytes))
 		if !allowOvercommit {
-			return result, model.Errorf(model.Unsafe, "%s", text).WithHint("Free some space there. With --force it is attempted anyway; if the space runs out, the disk stays where it is.")
+			return result, model.Errorf(model.Unsafe, "%s", text).
+				WithHint("Free some space there. With --force it is attempted anyway; if the space runs out, the disk stays where it is.")
 		}
 		result.force(text)
 	case virtualBytes > freeBytes:
-		result.warn(fmt.Sprintf("disk %s of %s may grow to %v, but %s has only %v free. When it is full, the guest is paused", diskName, guestName, roundSize(virtualBytes), dir, roundSize(freeBytes)))
+		result.warn(fmt.Sprintf("disk %s of %s may grow to %v, but %s has only %v free. When it is full, the guest is paused",
+			diskName, guestName, roundSize(virtualBytes), dir, roundSize(freeBytes)))
 	}
 	return result, nil
 }

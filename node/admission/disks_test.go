@@ -18,9 +18,12 @@ func TestCheckNewDisks(t *testing.T) {
 		refused string
 		warned  string
 	}{
-		"it fits":           {needs: []DiskSpaceDemand{need("a", vm.GiB, 0, vm.GiB)}},
-		"it may grow":       {needs: []DiskSpaceDemand{need("a", vm.GiB, 0, 2*vm.GiB)}, warned: "web may grow to 2GiB, but a has only 1GiB free"},
-		"the peer is small": {needs: []DiskSpaceDemand{need("a", 9*vm.GiB, vm.GiB, 2*vm.GiB), need("b", vm.GiB/2, vm.GiB, 2*vm.GiB)}, refused: "need 1GiB immediately, but b has only 512MiB free"},
+		"it fits":     {needs: []DiskSpaceDemand{need("a", vm.GiB, 0, vm.GiB)}},
+		"it may grow": {needs: []DiskSpaceDemand{need("a", vm.GiB, 0, 2*vm.GiB)}, warned: "web may grow to 2GiB, but a has only 1GiB free"},
+		"the peer is small": {
+			needs:   []DiskSpaceDemand{need("a", 9*vm.GiB, vm.GiB, 2*vm.GiB), need("b", vm.GiB/2, vm.GiB, 2*vm.GiB)},
+			refused: "need 1GiB immediately, but b has only 512MiB free",
+		},
 	} {
 		a, err := CheckNewDisks("web", c.needs, false)
 		if (err != nil) != (c.refused != "") || err != nil && !strings.Contains(err.Error(), c.refused) {

@@ -3,7 +3,7 @@ package admission
 import "time"
 
 // DiskReservation is disk space on a node that is set aside for an incoming migration or a disk being
-// created. Memory needs no reservation: a migrating guest is a protected guest of the peer, so it
+// created. Memory needs no reservation: a migrating guest is a protected guest of its source, so it
 // is already counted.
 type DiskReservation struct {
 	Bytes       int64

@@ -23,11 +23,11 @@ type GuestManager interface {
 	// Show returns the named guest.
 	Show(ctx context.Context, name string) (VM, error)
 	// Remove deletes a guest, its disks and its replica. With force it kills a running guest, and
-	// proceeds even if the peer is unreachable.
+	// proceeds even if the partner is unreachable.
 	Remove(ctx context.Context, name string, force bool) error
 	// RemoveKept deletes diverged disks, the copy of a guest's disks that its former owner set
 	// aside after a failover. epoch, the counter of ownership changes, selects the copy. RemoveKept
-	// acts on both nodes, or only on this node if localOnly is true.
+	// acts on all nodes, or only on this node if localOnly is true.
 	RemoveKept(ctx context.Context, name string, epoch uint64, localOnly bool) error
 }
 
@@ -60,7 +60,7 @@ type LifecycleController interface {
 	// SerialLog returns the path of the guest's serial log on this node.
 	SerialLog(ctx context.Context, name string) (path string, err error)
 	// Promote performs a manual failover of a guest to this node. confirmPeerOff is the operator's
-	// confirmation that the peer's host is powered off.
+	// confirmation that the owner's host is powered off.
 	Promote(ctx context.Context, name string, confirmPeerOff bool) (VM, error)
 }
 
@@ -136,7 +136,7 @@ type GuestRegistrar interface {
 
 // GuestRequestRouter locates the node that must serve a request about a guest.
 type GuestRequestRouter interface {
-	// Route returns a transport to the peer if the peer owns the named guest, or an error if that
-	// peer is unreachable. Otherwise it returns nil, and this node serves the request.
+	// Route returns a transport to the named guest's owner if that is another node, or an error if that
+	// node is unreachable. Otherwise it returns nil, and this node serves the request.
 	Route(name string) (http.RoundTripper, error)
 }

@@ -47,7 +47,7 @@ type BackupPlan struct {
 // backups.
 type BackupRetention = schedule.Policy
 
-// MostCA is the maximum size in bytes of the CA certificates for an S3 backup target. Both nodes
+// MostCA is the maximum size in bytes of the CA certificates for an S3 backup target. All nodes
 // store the certificates.
 const MostCA = 64 << 10
 
@@ -244,18 +244,18 @@ type BackupRestoreOptions struct {
 // BackupManager is the part of the API that manages backup targets and backups. Its methods may call
 // their onProgress callback frequently.
 type BackupManager interface {
-	// AddPlace adds a backup target to both nodes.
+	// AddPlace adds a backup target to all nodes.
 	AddPlace(ctx context.Context, options BackupTargetOptions) (BackupTarget, error)
 	// Places lists the backup targets.
 	Places(ctx context.Context) ([]BackupTarget, error)
-	// RemovePlace removes a target from both nodes. The data on the target is not deleted.
+	// RemovePlace removes a target from all nodes. The data on the target is not deleted.
 	RemovePlace(ctx context.Context, name string) error
 
 	// Backups lists the backups of a guest, or of all guests if vm is empty.
 	Backups(ctx context.Context, vm string) (BackupList, error)
 	// Backup backs up a guest to a target.
 	Backup(ctx context.Context, vm string, options BackupOptions, onProgress func(BackupProgress)) (BackupProgress, error)
-	// KeepReplica backs up a guest that runs on the peer from this node's replica of it. The peer
+	// KeepReplica backs up a guest that runs on another node from this node's replica of it. The owner
 	// makes this call.
 	KeepReplica(ctx context.Context, vm string, options ReplicaBackupOptions, onProgress func(ReplicaBackupProgress)) (ReplicaBackupProgress, error)
 	// RestoreBackup restores a guest from a backup or, if options.As is set, creates a new guest

@@ -25,7 +25,7 @@ type BalanceHostUtilization struct {
 	Memory      float64 `json:"memory"`
 	CPUAfter    float64 `json:"cpu_after"`
 	MemoryAfter float64 `json:"memory_after"`
-	// NeededBytes is the memory that the host would need for the guests of both nodes if its peer
+	// NeededBytes is the memory that the host would need for its guests and its replicas if another node
 	// failed after the recommended migration.
 	NeededBytes int64 `json:"needed_bytes"`
 	MemoryBytes int64 `json:"memory_bytes"`
@@ -61,7 +61,7 @@ type Balancer interface {
 	// SetAuto turns automatic balancing on or off.
 	SetAuto(ctx context.Context, on bool) (BalanceRecommendation, error)
 	// Services lists the load-balanced virtual IP addresses. If localOnly is true, it returns this
-	// node's view without asking the peer.
+	// node's view without asking the other nodes.
 	Services(ctx context.Context, localOnly bool) ([]LoadBalancedService, error)
 	// SetService adds a service, or replaces the service with the same name.
 	SetService(ctx context.Context, s LoadBalancedService) (LoadBalancedService, error)
@@ -88,7 +88,7 @@ const (
 
 // Values of FailoverPrediction.Fate that only the failure of a component has.
 const (
-	FateMigrates    = "migrates"    // the guest is live-migrated to the peer
+	FateMigrates    = "migrates"    // the guest is live-migrated to another node
 	FateUnreachable = "unreachable" // the guest keeps running, but clients cannot reach it
 	FateIsolated    = "isolated"    // the nodes lose each other, so the tiebreaker decides
 	FatePauses      = "pauses"      // the guest is paused until an operator acts

@@ -7,7 +7,7 @@ import (
 )
 
 // callerHeader is the HTTP header that says on whose behalf a request is made (a Caller). An agent
-// trusts the whole header if its own web console or its peer sent it. From any other client it
+// trusts the whole header if its own web console or another node sent it. From any other client it
 // accepts only Caller.SudoUser.
 const callerHeader = "Vmctl-Caller"
 

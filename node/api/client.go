@@ -51,7 +51,7 @@ func newClient(name string, transport http.RoundTripper) *Client {
 	return &Client{socket: name, http: &http.Client{Transport: transport, CheckRedirect: noRedirect}, pingInterval: defaultPingInterval}
 }
 
-// peerTransport carries requests to the other node's agent. It marks them as forwarded, so that the
+// peerTransport carries requests to another node's agent. It marks them as forwarded, so that the
 // other agent serves them itself instead of forwarding them back.
 type peerTransport struct{ next http.RoundTripper }
 
@@ -207,7 +207,7 @@ func (c *Client) Init(ctx context.Context, clusterName string) (out Cluster, err
 	return c.InitListening(ctx, clusterName, "")
 }
 
-// InitListening is like Init, and names the address on which the node listens for its peer.
+// InitListening is like Init, and names the address on which the node listens for other nodes.
 func (c *Client) InitListening(ctx context.Context, clusterName, listen string) (out Cluster, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/cluster/init", withListen(map[string]string{"name": clusterName}, listen), &out)
 }
@@ -230,7 +230,7 @@ func (c *Client) Join(ctx context.Context, memberAddr, token string) (out Cluste
 	return c.JoinListening(ctx, memberAddr, token, "")
 }
 
-// JoinListening is like Join, and names the address on which the node listens for its peer.
+// JoinListening is like Join, and names the address on which the node listens for other nodes.
 func (c *Client) JoinListening(ctx context.Context, memberAddr, token, listen string) (out Cluster, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/cluster/join", withListen(map[string]string{"addr": memberAddr, "token": token}, listen), &out)
 }
@@ -330,7 +330,7 @@ func (c *Client) query(params url.Values) string {
 }
 
 // Remove deletes a guest, its disks and its replica. With force it kills a running guest, and
-// proceeds even if the peer is unreachable.
+// proceeds even if the partner is unreachable.
 func (c *Client) Remove(ctx context.Context, guestName string, force bool) error {
 	return c.callVM(ctx, http.MethodDelete, "vms", guestName, fmt.Sprintf("?force=%t", force), nil, nil)
 }

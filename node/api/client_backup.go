@@ -10,7 +10,7 @@ import (
 // BackupClient is the client for the backup API.
 type BackupClient struct{ *Client }
 
-// AddPlace adds a backup target to both nodes.
+// AddPlace adds a backup target to all nodes.
 func (c BackupClient) AddPlace(ctx context.Context, options BackupTargetOptions) (out BackupTarget, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/backup/places", options, &out)
 }
@@ -20,7 +20,7 @@ func (c BackupClient) Places(ctx context.Context) (out []BackupTarget, err error
 	return out, c.call(ctx, http.MethodGet, "/v1/backup/places", nil, &out)
 }
 
-// RemovePlace removes a backup target from both nodes, without deleting its data.
+// RemovePlace removes a backup target from all nodes, without deleting its data.
 func (c BackupClient) RemovePlace(ctx context.Context, targetName string) error {
 	path, err := targetPath(targetName, "")
 	if err != nil {
@@ -80,7 +80,9 @@ func (c BackupClient) Run(ctx context.Context, guestName string, options BackupO
 
 // Restore restores a guest from a backup. It calls onProgress with each progress update, and
 // finally with the result.
-func (c BackupClient) Restore(ctx context.Context, guestName string, options BackupRestoreOptions, onProgress func(BackupProgress) error) (BackupProgress, error) {
+func (c BackupClient) Restore(
+	ctx context.Context, guestName string, options BackupRestoreOptions, onProgress func(BackupProgress) error,
+) (BackupProgress, error) {
 	if options.As == "" {
 		return requireBackupDone(streamGuestCall(ctx, c.Client, guestName, "restore-backup", options, onProgress))
 	}

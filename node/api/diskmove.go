@@ -47,7 +47,7 @@ type DiskMoveOptions struct {
 	Force     bool   `json:"force"`     // skip the check for free disk space
 
 	Pool    string `json:"pool,omitempty"`    // a storage pool, in place of Directory
-	Replica bool   `json:"replica,omitempty"` // move the disk's replica on the peer instead
+	Replica bool   `json:"replica,omitempty"` // move the disk's replica on the partner instead
 }
 
 // DiskMover relocates guest disks to other directories on the same host. onProgress may be called
@@ -63,7 +63,9 @@ func (b *Backend) moveDisk(r request, options DiskMoveOptions, onProgress func(D
 
 // MoveDisk relocates a guest's disk. It calls onProgress with each progress update, and finally
 // with the result. If ctx is done before that, the disk stays in its old location.
-func (c *Client) MoveDisk(ctx context.Context, guestName, diskName string, options DiskMoveOptions, onProgress func(DiskMove) error) (last DiskMove, err error) {
+func (c *Client) MoveDisk(
+	ctx context.Context, guestName, diskName string, options DiskMoveOptions, onProgress func(DiskMove) error,
+) (last DiskMove, err error) {
 	if diskName == "" || diskName == "." || diskName == ".." { // in a URL path, such a name would address a different API call
 		return last, Errorf(NotFound, "%s has no disk %q", guestName, diskName)
 	}

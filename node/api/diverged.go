@@ -49,7 +49,9 @@ func (b *Backend) removeDiverged(r request) (empty, error) {
 
 // ExportKept writes the disks that a node set aside after a guest's failover to image files. It
 // calls onProgress with each progress update, and finally with the result.
-func (c *Client) ExportKept(ctx context.Context, guestName string, options DivergedExportOptions, onProgress func(DivergedExportProgress) error) (DivergedExportProgress, error) {
+func (c *Client) ExportKept(
+	ctx context.Context, guestName string, options DivergedExportOptions, onProgress func(DivergedExportProgress) error,
+) (DivergedExportProgress, error) {
 	last, err := streamGuestCall(ctx, c, guestName, "export-kept", options, onProgress)
 	if err == nil && !last.Done {
 		err = Errorf(Unreachable, "the agent stopped reporting the export of the diverged disks of %s", guestName)

@@ -13,5 +13,5 @@
 // Invariants:
 //   - Every failure is JSON: {"error": {"code", "message", "hint"}}.
 //   - Fields may be added to the types in this package, but never renamed or removed.
-//   - A request about a guest that the peer owns is forwarded to the peer at most once.
+//   - A request about a guest that another node owns is forwarded to that node at most once.
 package api

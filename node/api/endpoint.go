@@ -20,7 +20,7 @@ func (r request) guest() string { return r.PathValue("vm") }
 // flag returns a boolean query parameter.
 func (r request) flag(name string) bool { return r.query(name) == "true" }
 
-// fromPeer reports whether the peer's agent sent the request.
+// fromPeer reports whether another node's agent sent the request.
 func (r request) fromPeer() bool { return r.Header.Get(forwardedHeader) != "" }
 
 // empty is the body type of a request without a body, and of a response that is just {}.
@@ -118,7 +118,7 @@ func parsing[In any](e endpoint) endpoint {
 	return e
 }
 
-// onOwner returns e, marked so that its requests are forwarded to the peer if the peer owns the
+// onOwner returns e, marked so that its requests are forwarded to the node that owns the
 // guest that the URL path names.
 func onOwner(e endpoint) endpoint {
 	e.forwarded = true

@@ -105,7 +105,9 @@ func (b *Backend) importGuest(r request, options ImportOptions, onProgress func(
 
 // ExportGuest writes a guest of this node to a file. It calls onProgress with each progress update,
 // and finally with the result.
-func (c *Client) ExportGuest(ctx context.Context, guestName string, options ExportOptions, onProgress func(ImportExportProgress) error) (ImportExportProgress, error) {
+func (c *Client) ExportGuest(
+	ctx context.Context, guestName string, options ExportOptions, onProgress func(ImportExportProgress) error,
+) (ImportExportProgress, error) {
 	last, err := streamGuestCall(ctx, c, guestName, "export", options, onProgress)
 	return last, requireExportDone(err, last)
 }

@@ -236,7 +236,8 @@ func serveAt(t *testing.T, f *fakeBackend, socket string) (stop func()) {
 		t.Fatal(err)
 	}
 	backend := &Backend{
-		Node: "a", Machines: f, Operator: f, Clusters: f, Witnesses: f, Thirds: f, Observer: f, Hosts: f, Router: f, Verifier: f.verifier, Migrator: f, Resizer: f, DiskMover: f, Log: slog.New(slog.DiscardHandler),
+		Node: "a", Machines: f, Operator: f, Clusters: f, Witnesses: f, Thirds: f, Observer: f, Hosts: f, Router: f,
+		Verifier: f.verifier, Migrator: f, Resizer: f, DiskMover: f, Log: slog.New(slog.DiscardHandler),
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	server := &http.Server{Handler: backend.Handler(), BaseContext: func(net.Listener) context.Context { return ctx }}

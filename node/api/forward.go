@@ -17,14 +17,14 @@ const (
 	// showTimeout limits how long the node that owns a guest may take to answer a forwarded request
 	// for the guest's status. After that, this node answers from what it knows itself.
 	showTimeout = 2 * time.Second
-	// ownerCheckInterval is how often this node checks that the peer is still reachable while it
-	// waits for the peer to serve a forwarded request. The check is needed because a connection to
+	// ownerCheckInterval is how often this node checks that the other node is still reachable while it
+	// waits for that node to serve a forwarded request. The check is needed because a connection to
 	// a dead host does not close by itself.
 	ownerCheckInterval = 500 * time.Millisecond
 )
 
-// forwardToOwner returns a handler that forwards the request to the peer if the peer owns the
-// guest, and calls local otherwise. If the peer does not respond, a request to show the guest falls
+// forwardToOwner returns a handler that forwards the request to another node if that owns the
+// guest, and calls local otherwise. If the owner does not respond, a request to show the guest falls
 // back to this node's view.
 func (b *Backend) forwardToOwner(local http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
@@ -42,7 +42,8 @@ func (b *Backend) forwardToOwner(local http.HandlerFunc) http.HandlerFunc {
 		case show:
 			b.showFromOwner(w, r, peer, local)
 		default:
-			b.forward(w, r, b.proxy(peer), "the owner of the guest", func() (http.RoundTripper, error) { return b.Router.Route(r.PathValue("vm")) })
+			route := func() (http.RoundTripper, error) { return b.Router.Route(r.PathValue("vm")) }
+			b.forward(w, r, b.proxy(peer), "the owner of the guest", route)
 		}
 	}
 }

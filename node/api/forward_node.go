@@ -51,7 +51,8 @@ func (c *Client) OnNode(ctx context.Context, nodeName string) (*Client, error) {
 	addressed.node = nodeName
 	status, err := addressed.HA(ctx)
 	if err == nil && status.Node != nodeName {
-		err = Errorf(Conflict, "the agent of node %s cannot forward calls to node %s", status.Node, nodeName).WithHint("Upgrade vmctl, or run the command on %s.", nodeName)
+		err = Errorf(Conflict, "the agent of node %s cannot forward calls to node %s", status.Node, nodeName).
+			WithHint("Upgrade vmctl, or run the command on %s.", nodeName)
 	}
 	return &addressed, err
 }

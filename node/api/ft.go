@@ -5,7 +5,7 @@ import (
 )
 
 // OutputBufferingMeasurement is the progress or result of measuring the overhead of protection level ft, which
-// buffers ("holds") a guest's network output until the peer has the next checkpoint. Before is the
+// buffers ("holds") a guest's network output until the partner has the next checkpoint. Before is the
 // overhead without buffering, and With is the overhead with it.
 type OutputBufferingMeasurement struct {
 	VM       string               `json:"vm"`
@@ -33,7 +33,7 @@ type CheckpointOverhead struct {
 	Checkpoints float64 `json:"checkpoints"`  // checkpoints per second
 	PauseMS     float64 `json:"pause_ms"`     // median time for which a checkpoint pauses the guest
 	Stopped     float64 `json:"stopped"`      // fraction of time that the guest is paused
-	BytesSecond int64   `json:"bytes_second"` // memory and device state sent to the peer
+	BytesSecond int64   `json:"bytes_second"` // memory and device state sent to the partner
 	CPU         float64 `json:"cpu"`          // the agent's CPU use for all guests, in cores
 
 	Traffic *NICThroughput `json:"traffic,omitempty"` // nil if unknown
@@ -55,7 +55,9 @@ type OutputBufferingMeasureOptions struct {
 type OutputBufferingMeasurer interface {
 	// TryHeld turns on the network output buffering of level ft for a limited time, measures its
 	// overhead and recommends a protection level.
-	TryHeld(ctx context.Context, name string, options OutputBufferingMeasureOptions, onProgress func(OutputBufferingMeasurement)) (OutputBufferingMeasurement, error)
+	TryHeld(
+		ctx context.Context, name string, options OutputBufferingMeasureOptions, onProgress func(OutputBufferingMeasurement),
+	) (OutputBufferingMeasurement, error)
 }
 
 func (b *Backend) measureFT(r request, options OutputBufferingMeasureOptions, onProgress func(OutputBufferingMeasurement)) (OutputBufferingMeasurement, error) {
@@ -64,7 +66,9 @@ func (b *Backend) measureFT(r request, options OutputBufferingMeasureOptions, on
 
 // TryHeld buffers a guest's output for a limited time and measures the overhead. It calls
 // onProgress with each progress update, and finally with the result.
-func (c *Client) TryHeld(ctx context.Context, guestName string, options OutputBufferingMeasureOptions, onProgress func(OutputBufferingMeasurement) error) (OutputBufferingMeasurement, error) {
+func (c *Client) TryHeld(
+	ctx context.Context, guestName string, options OutputBufferingMeasureOptions, onProgress func(OutputBufferingMeasurement) error,
+) (OutputBufferingMeasurement, error) {
 	last, err := streamGuestCall(ctx, c, guestName, "try-ft", options, onProgress)
 	if err == nil && last.State != HeldDone {
 		err = Errorf(Unreachable, "the agent stopped reporting the progress of the measurement")

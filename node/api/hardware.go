@@ -87,7 +87,8 @@ func (c DeviceClient) Remove(ctx context.Context, guestName, disksOrNICs, device
 	if deviceID == "" || deviceID == "." || deviceID == ".." { // in a URL path, such a name would address a different API call
 		return out, Errorf(NotFound, "%s has no %q among its %s", guestName, deviceID, disksOrNICs)
 	}
-	return out, c.callVM(ctx, http.MethodDelete, "vms", guestName, fmt.Sprintf("/%s/%s?delete=%t", disksOrNICs, url.PathEscape(deviceID), deleteDiskFile), nil, &out)
+	path := fmt.Sprintf("/%s/%s?delete=%t", disksOrNICs, url.PathEscape(deviceID), deleteDiskFile)
+	return out, c.callVM(ctx, http.MethodDelete, "vms", guestName, path, nil, &out)
 }
 
 // Tune adjusts the operating system inside a guest through the guest agent, and returns the steps.

@@ -49,7 +49,10 @@ func (l *JobList) Track(ctx context.Context, operation, guestName string) (_ con
 		return ctx, func() {}
 	}
 	caller, _ := ctx.Value(callerKey{}).(Caller)
-	job := &runningJob{Job: Job{ID: strings.ToLower(rand.Text()[:8]), Operation: operation, VM: guestName, User: cmp.Or(caller.SudoUser, caller.User), Started: Time{Time: time.Now()}}}
+	job := &runningJob{Job: Job{
+		ID: strings.ToLower(rand.Text()[:8]), Operation: operation, VM: guestName,
+		User: cmp.Or(caller.SudoUser, caller.User), Started: Time{Time: time.Now()},
+	}}
 	ctx, job.cancel = context.WithCancel(context.WithValue(ctx, jobKey{}, job))
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -118,7 +121,7 @@ func (b *Backend) asJob(operation string, next http.HandlerFunc) http.HandlerFun
 	}
 }
 
-// askPeers calls each reachable peer, unless the request came from a peer.
+// askPeers calls each other node that is reachable, unless the request came from one of them.
 func (b *Backend) askPeers(r request, call func(context.Context, *Client)) {
 	if r.fromPeer() || b.Peers == nil {
 		return
@@ -138,7 +141,7 @@ func (b *Backend) listJobs(r request) ([]Job, error) {
 		jobs = append(jobs, job.view(b.Node))
 	}
 	b.askPeers(r, func(ctx context.Context, peer *Client) {
-		more, _ := peer.Jobs(ctx) // an older peer has no job list
+		more, _ := peer.Jobs(ctx) // an older node has no job list
 		jobs = append(jobs, more...)
 	})
 	return jobs, nil
@@ -161,7 +164,7 @@ func (b *Backend) cancelJob(r request) (_ empty, err error) {
 	return empty{}, err
 }
 
-// Jobs lists the operations in progress on both nodes.
+// Jobs lists the operations in progress on all nodes.
 func (c *Client) Jobs(ctx context.Context) (out []Job, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/jobs", nil, &out)
 }

@@ -68,10 +68,14 @@ func socketLanes() RequestQueues {
 		Workers: 3, IdleFactor: 2, MaxWorkerTime: 50 * time.Millisecond, MaxBodyBytes: MaxOtherBody,
 	}
 	reads, streams, changes := base, base, base
-	reads.Active, reads.MaxWorkerTime, reads.Bandwidth, reads.WriteTimeout = throttle.ConcurrencyLimit{PerClient: 16, Total: 32}, time.Second, 32<<20, time.Minute
+	reads.Active = throttle.ConcurrencyLimit{PerClient: 16, Total: 32}
+	reads.MaxWorkerTime, reads.Bandwidth, reads.WriteTimeout = time.Second, 32<<20, time.Minute
 	streams.Bandwidth = 16 << 20 // streams have no write timeout, because output piped to a pager may stay unread indefinitely
 	changes.MaxBodyBytes = MaxBody
-	return RequestQueues{Reads: throttle.NewRequestQueue(reads), Streams: throttle.NewRequestQueue(streams), Changes: throttle.NewRequestQueue(changes), Uploads: NewUploadQueue()}
+	return RequestQueues{
+		Reads: throttle.NewRequestQueue(reads), Streams: throttle.NewRequestQueue(streams),
+		Changes: throttle.NewRequestQueue(changes), Uploads: NewUploadQueue(),
+	}
 }
 
 // NewUploadQueue returns the admission queue for uploads.

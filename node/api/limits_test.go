@@ -105,7 +105,9 @@ func TestClientPagesEvents(t *testing.T) {
 }
 
 func TestListsArePaged(t *testing.T) {
-	for query, want := range map[string]string{"": "abc", "limit=2": "ab", "offset=1&limit=1": "b", "offset=1&limit=18446744073709551615": "bc", "offset=9": "", "limit=-1": "400"} {
+	for query, want := range map[string]string{
+		"": "abc", "limit=2": "ab", "offset=1&limit=1": "b", "offset=1&limit=18446744073709551615": "bc", "offset=9": "", "limit=-1": "400",
+	} {
 		w := httptest.NewRecorder()
 		numberedAgent(0).ServeHTTP(w, httptest.NewRequest("GET", "/v1/vms?"+query, nil))
 		var list []VM

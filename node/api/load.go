@@ -40,7 +40,7 @@ type GuestLoad struct {
 	Sent     float64 `json:"sent_bytes"`
 	// MemoryUsed is the fraction of guest memory that is in use, as reported by the guest agent.
 	MemoryUsed *float64 `json:"memory_used,omitempty"`
-	// CheckpointAge is the age of the newest checkpoint on the peer, in seconds.
+	// CheckpointAge is the age of the newest checkpoint on the partner, in seconds.
 	CheckpointAge *float64 `json:"checkpoint_age_seconds,omitempty"`
 	// The following fields only feed the threshold alarms. They are not stored in the load history.
 	CPUs    int           `json:"-"`
@@ -55,7 +55,8 @@ func (l *Load) Add(earlierSample, laterSample NodeUsage) {
 		return
 	}
 	h := laterSample.Host
-	host := HostLoad{Name: laterSample.Node, Pressure: h.MemoryPressure, Celsius: h.Celsius, CPU: (h.BusySeconds - earlierSample.Host.BusySeconds) / seconds / float64(max(h.CPUs, 1))}
+	cpu := (h.BusySeconds - earlierSample.Host.BusySeconds) / seconds / float64(max(h.CPUs, 1))
+	host := HostLoad{Name: laterSample.Node, Pressure: h.MemoryPressure, Celsius: h.Celsius, CPU: cpu}
 	if h.MemoryBytes > 0 {
 		host.Memory = 1 - float64(h.AvailableBytes)/float64(h.MemoryBytes)
 	}
@@ -132,7 +133,7 @@ const (
 
 // LoadHistoryReader returns historical load.
 type LoadHistoryReader interface {
-	// History returns the load of both nodes since the given time, with a resolution of the given
+	// History returns the load of all nodes since the given time, with a resolution of the given
 	// number of points.
 	History(ctx context.Context, since time.Time, points int) (LoadHistory, error)
 }
@@ -156,7 +157,7 @@ func (b *Backend) showLoadHistory(r request) (LoadHistory, error) {
 // LoadClient is the client for load history, balancing and services.
 type LoadClient struct{ Client *Client }
 
-// History returns the load of both nodes since the given time, with a resolution of the given
+// History returns the load of all nodes since the given time, with a resolution of the given
 // number of points.
 func (l LoadClient) History(ctx context.Context, since time.Time, maxPoints int) (out LoadHistory, err error) {
 	query := url.Values{"since": {since.UTC().Format(time.RFC3339)}, "points": {strconv.Itoa(maxPoints)}}

@@ -4,12 +4,12 @@ import (
 	"context"
 )
 
-// Migration is the progress or result of migrating a guest to the peer.
+// Migration is the progress or result of migrating a guest to another node.
 type Migration struct {
 	VM       string  `json:"vm"`
 	From     string  `json:"from"`
 	To       string  `json:"to"`
-	Phase    string  `json:"phase"`    // current phase; "done" once the guest runs on the peer, "checked" after a dry run
+	Phase    string  `json:"phase"`    // current phase; "done" once the guest runs on the destination, "checked" after a dry run
 	Progress float64 `json:"progress"` // disk copy progress, 0 to 1
 	// RemainingSeconds is the estimated time left for the disk copy, omitted if unknown.
 	RemainingSeconds float64 `json:"remaining_seconds,omitempty"`
@@ -24,7 +24,7 @@ type Migration struct {
 	Slowdown         float64 `json:"slowdown"`              // fraction of time for which the migration pauses or throttles the guest, 0 to 1
 	// ExpectedDowntimeSeconds is the estimated downtime if the switchover happened now.
 	// DowntimeSeconds is the measured downtime, up to the moment when this node learned that the
-	// guest runs on the peer.
+	// guest runs on the destination.
 	ExpectedDowntimeSeconds float64 `json:"expected_downtime_seconds,omitempty"`
 	DowntimeSeconds         float64 `json:"downtime_seconds,omitempty"`
 
@@ -73,7 +73,7 @@ type MigrationOptions struct {
 const (
 	MovePrecopy  = "precopy"  // the guest runs while it is copied
 	MoveStopped  = "stop"     // the guest is paused for the whole copy
-	MovePostcopy = "postcopy" // the guest runs on the peer before its memory has arrived
+	MovePostcopy = "postcopy" // the guest runs on the destination before its memory has arrived
 )
 
 // Defaults and limits of MigrationOptions.
@@ -106,7 +106,8 @@ func (o *MigrationOptions) Check() error {
 	case o.MaxDowntimeSeconds < o.DowntimeSeconds:
 		return Errorf(Usage, "a longest downtime of %v s is shorter than the downtime aimed at, %v s", o.MaxDowntimeSeconds, o.DowntimeSeconds)
 	case o.MaxDowntimeSeconds > maxAllowedDowntime:
-		return Errorf(Usage, "a downtime of %v s is above %d s: for milliseconds write 100ms, for more use mode %s", o.MaxDowntimeSeconds, maxAllowedDowntime, MoveStopped)
+		return Errorf(Usage, "a downtime of %v s is above %d s: for milliseconds write 100ms, for more use mode %s",
+			o.MaxDowntimeSeconds, maxAllowedDowntime, MoveStopped)
 	case !(o.MaxSlowdown >= 0 && o.MaxSlowdown <= 0.9):
 		return Errorf(Usage, "the slowdown must be between 0 and 90 %%")
 	case o.MaxBandwidth != 0 && o.MaxBandwidth < minBandwidth:
@@ -115,7 +116,7 @@ func (o *MigrationOptions) Check() error {
 	return nil
 }
 
-// Migrator migrates guests to the peer. onProgress may be called frequently.
+// Migrator migrates guests to another node. onProgress may be called frequently.
 type Migrator interface {
 	// Migrate migrates the named guest or, in a dry run, only checks that it can be migrated.
 	Migrate(ctx context.Context, name string, options MigrationOptions, onProgress func(Migration)) (Migration, error)
@@ -125,8 +126,8 @@ func (b *Backend) migrate(r request, options MigrationOptions, onProgress func(M
 	return b.Migrator.Migrate(r.Context(), r.guest(), options, onProgress)
 }
 
-// Migrate migrates a guest to the peer. It calls onProgress with each progress update, and finally
-// with the result. If ctx is done before the peer owns the guest, the guest stays on its current
+// Migrate migrates a guest to another node. It calls onProgress with each progress update, and finally
+// with the result. If ctx is done before the destination owns the guest, the guest stays on its current
 // node.
 func (c *Client) Migrate(ctx context.Context, guestName string, options MigrationOptions, onProgress func(Migration) error) (Migration, error) {
 	last, err := streamGuestCall(ctx, c, guestName, "migrate", options, onProgress)

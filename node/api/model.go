@@ -25,7 +25,7 @@ const (
 	MemberDown        = model.MemberDown
 )
 
-// QEMUCompatCheck is the result of the compatibility check, which tests whether the peer's QEMU can load the
+// QEMUCompatCheck is the result of the compatibility check, which tests whether the partner's QEMU can load the
 // guest's machine state.
 type QEMUCompatCheck = model.Trial
 

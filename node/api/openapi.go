@@ -64,14 +64,18 @@ func (s schemaRegistry) operation(route Route) object {
 	}
 	for param := range strings.FieldsSeq(route.query) {
 		name, isBool := strings.CutSuffix(param, "?")
-		parameters = append(parameters, object{"name": name, "in": "query", "schema": object{"type": map[bool]string{true: "boolean", false: "string"}[isBool]}})
+		kind := map[bool]string{true: "boolean", false: "string"}[isBool]
+		parameters = append(parameters, object{"name": name, "in": "query", "schema": object{"type": kind}})
 	}
 	switch route.format {
 	case jsonValue:
 		responses["200"] = s.body("done", "json", cmp.Or(route.out, reflect.TypeFor[object]()))
 	case jsonLines:
 		line := object{"anyOf": []object{s.schemaFor(route.out), s.schemaFor(reflect.TypeFor[errorResponse]())}}
-		responses["200"] = object{"description": "one JSON object per line; the last may be an error", "content": object{"application/x-ndjson": object{"schema": line}}}
+		responses["200"] = object{
+			"description": "one JSON object per line; the last may be an error",
+			"content":     object{"application/x-ndjson": object{"schema": line}},
+		}
 	case octetStream:
 		responses["200"] = s.body("bytes", "octet-stream", reflect.TypeFor[string]())
 	case protocolUpgrade:

@@ -11,7 +11,7 @@ type Pool struct {
 	Name       string `json:"name"`
 	Node       string `json:"node"`
 	Location   string `json:"location"` // dir:PATH, lvmthin:VG/POOL or rbd:[USER@]POOL
-	Shared     bool   `json:"shared"`   // both nodes use the same copy of each disk
+	Shared     bool   `json:"shared"`   // all nodes use the same copy of each disk
 	Default    bool   `json:"default"`  // disks that name no pool are created here
 	FreeBytes  int64  `json:"free_bytes"`
 	TotalBytes int64  `json:"total_bytes"`       // 0 if the storage does not report its space
@@ -24,7 +24,7 @@ type Pool struct {
 type PoolOptions struct {
 	Name     string `json:"name"`
 	Location string `json:"location"` // dir:PATH, lvmthin:VG/POOL or rbd:[USER@]POOL
-	Shared   bool   `json:"shared"`   // both nodes use the same copy of each disk
+	Shared   bool   `json:"shared"`   // all nodes use the same copy of each disk
 	Default  bool   `json:"default"`
 	// Replace accepts new, empty storage at the location of an existing pool.
 	Replace bool `json:"replace,omitempty"`
@@ -33,7 +33,7 @@ type PoolOptions struct {
 
 // PoolManager manages storage pools.
 type PoolManager interface {
-	// ListPools lists the pools of both nodes.
+	// ListPools lists the pools of all nodes.
 	ListPools(ctx context.Context) ([]Pool, error)
 	// AddPool maps a pool on this node.
 	AddPool(ctx context.Context, options PoolOptions) (Pool, error)
@@ -51,7 +51,7 @@ func (b *Backend) removePool(r request) (empty, error) {
 	return empty{}, b.Pools.RemovePool(r.Context(), r.query("name"))
 }
 
-// Pools lists the storage pools of both nodes.
+// Pools lists the storage pools of all nodes.
 func (c *Client) Pools(ctx context.Context) (out []Pool, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/pools", nil, &out)
 }

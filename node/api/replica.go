@@ -5,7 +5,7 @@ import (
 )
 
 // ReplicaBackupOptions holds the parameters for backing up a guest from its replica. The node that runs
-// the guest sends them to its peer, which either snapshots the replica or copies such a snapshot to
+// the guest sends them to its partner, which either snapshots the replica or copies such a snapshot to
 // a backup target.
 type ReplicaBackupOptions struct {
 	// Snapshot is the ID of an existing snapshot to copy to the backup target that the field Place
@@ -38,7 +38,9 @@ const (
 
 // KeepReplica asks the node that holds a guest's replica to snapshot the replica or to copy a
 // snapshot to a target. It reports progress like BackupClient.Run.
-func (c BackupClient) KeepReplica(ctx context.Context, guestName string, options ReplicaBackupOptions, onProgress func(ReplicaBackupProgress) error) (last ReplicaBackupProgress, err error) {
+func (c BackupClient) KeepReplica(
+	ctx context.Context, guestName string, options ReplicaBackupOptions, onProgress func(ReplicaBackupProgress) error,
+) (last ReplicaBackupProgress, err error) {
 	path, err := resourcePath("backup/replicas", guestName, "")
 	if err != nil {
 		return last, err

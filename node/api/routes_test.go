@@ -38,7 +38,8 @@ func TestRouteTable(t *testing.T) {
 			t.Errorf("a read-only role may call %s", route.Pattern)
 		}
 		lines = append(lines, fmt.Sprintf("%s role=%s forwarded=%t query=%s in=%s out=%s format=%s\n",
-			route.Pattern, route.Role, route.forwarded, strings.ReplaceAll(route.query, " ", ","), describe(route.in), describe(route.out), formats[route.format]))
+			route.Pattern, route.Role, route.forwarded, strings.ReplaceAll(route.query, " ", ","),
+			describe(route.in), describe(route.out), formats[route.format]))
 	}
 	slices.Sort(lines)
 	golden.Compare(t, "routes.golden", strings.Join(lines, ""))
@@ -123,7 +124,8 @@ func TestQueryParametersAreDocumented(t *testing.T) {
 		if documented["offset"] { // every list can be paginated, but only long lists advertise that
 			_, _ = paginate(request{r, record}, reflect.Zero(route.out).Interface())
 		}
-		if slices.Contains([]LifecycleOperation{Start, Stop, Kill, Reset, Pause, Unpause}, LifecycleOperation(strings.TrimPrefix(route.Pattern, "POST /v1/vms/{vm}/"))) {
+		verb := LifecycleOperation(strings.TrimPrefix(route.Pattern, "POST /v1/vms/{vm}/"))
+		if slices.Contains([]LifecycleOperation{Start, Stop, Kill, Reset, Pause, Unpause}, verb) {
 			documented["force"], documented["timeout"] = true, true // every lifecycle route reads these two, but only those that use them document them
 		}
 		if !maps.Equal(read, documented) {

@@ -19,7 +19,7 @@ import (
 // maxBody is the maximum size of a request body. A spec takes only a few kilobytes.
 const maxBody = 1 << 20
 
-// forwardedHeader marks a request from the peer's agent. Such a request is never forwarded again.
+// forwardedHeader marks a request from another node's agent. Such a request is never forwarded again.
 const forwardedHeader = "Vmctl-Forwarded-By"
 
 // Backend holds the implementations that the API server calls.
@@ -67,7 +67,7 @@ type Backend struct {
 	Logins      LoginProber
 	Jobs        *JobList
 	Peers       PeerRouter
-	// WithPeerListener runs enter, which creates or joins a cluster, once the node listens for a peer. listen is
+	// WithPeerListener runs enter, which creates or joins a cluster, once the node listens for other nodes. listen is
 	// the address that the user has asked for, or "".
 	WithPeerListener func(listen string, enter func() (Cluster, error)) (Cluster, error)
 

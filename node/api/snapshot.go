@@ -88,7 +88,7 @@ type SnapshotOptions struct {
 	Quiesce        bool    `json:"quiesce"`         // freeze the file systems through the guest agent
 	ExpiresSeconds float64 `json:"expires_seconds"` // time until automatic removal; 0 means never
 	Backup         bool    `json:"-"`               // not sent by clients; the snapshot is for a backup, and is removed once the backup is done with it
-	Passing        bool    `json:"-"`               // not sent by clients; the snapshot is temporary and is never copied to the peer
+	Passing        bool    `json:"-"`               // not sent by clients; the snapshot is temporary and is never copied to another node
 }
 
 // RestoreOptions holds the parameters for reverting a guest to a snapshot.
@@ -196,13 +196,17 @@ func (c *Client) RemoveSnapshot(ctx context.Context, guestName, snapshotName str
 
 // TakeSnapshot takes a snapshot of a guest. It calls onProgress with each progress update, and
 // finally with the result.
-func (c *Client) TakeSnapshot(ctx context.Context, guestName string, options SnapshotOptions, onProgress func(SnapshotProgress) error) (SnapshotProgress, error) {
+func (c *Client) TakeSnapshot(
+	ctx context.Context, guestName string, options SnapshotOptions, onProgress func(SnapshotProgress) error,
+) (SnapshotProgress, error) {
 	return c.streamSnapshotCall(ctx, guestName, "snapshots", options, onProgress)
 }
 
 // RestoreSnapshot reverts a guest to a snapshot. It calls onProgress with each progress update, and
 // finally with the result.
-func (c *Client) RestoreSnapshot(ctx context.Context, guestName, snapshotName string, options RestoreOptions, onProgress func(SnapshotProgress) error) (last SnapshotProgress, err error) {
+func (c *Client) RestoreSnapshot(
+	ctx context.Context, guestName, snapshotName string, options RestoreOptions, onProgress func(SnapshotProgress) error,
+) (last SnapshotProgress, err error) {
 	path, err := snapshotPath(snapshotName, "/restore")
 	if err != nil {
 		return last, err
@@ -212,7 +216,9 @@ func (c *Client) RestoreSnapshot(ctx context.Context, guestName, snapshotName st
 
 // CloneSnapshot creates a guest from a snapshot. It calls onProgress with each progress update, and
 // finally with the result.
-func (c *Client) CloneSnapshot(ctx context.Context, guestName, snapshotName string, options CloneOptions, onProgress func(SnapshotProgress) error) (last SnapshotProgress, err error) {
+func (c *Client) CloneSnapshot(
+	ctx context.Context, guestName, snapshotName string, options CloneOptions, onProgress func(SnapshotProgress) error,
+) (last SnapshotProgress, err error) {
 	path, err := snapshotPath(snapshotName, "/clone")
 	if err != nil {
 		return last, err

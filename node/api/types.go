@@ -18,7 +18,7 @@ type VM struct {
 	Node       string      `json:"node"` // node that served the request
 	Run        bool        `json:"run"`  // the guest is supposed to be running, whatever its actual state
 	Protection Protection  `json:"protection"`
-	RPOSeconds *float64    `json:"rpo_seconds"` // age of the newest checkpoint on the peer; null if there is none
+	RPOSeconds *float64    `json:"rpo_seconds"` // age of the newest checkpoint on the partner; null if there is none
 	Checkpoint *Checkpoint `json:"checkpoint"`
 	Replica    *Replica    `json:"replica"`
 	Lease      *Lease      `json:"lease"`
@@ -134,7 +134,7 @@ type Protection struct {
 	// Configured is the guest's own level, none or restart, while a migration has raised Level. A failover then
 	// boots the guest from its newest disks.
 	Configured string `json:"configured,omitempty"`
-	// Degraded says what level ft does with the guest's network output while the peer is
+	// Degraded says what level ft does with the guest's network output while the partner is
 	// unavailable: "run" sends it unbuffered, and "hold" blocks it.
 	Degraded string `json:"degraded,omitempty"`
 	// LatencySeconds is the target for how long level ft delays the guest's network output. It
@@ -164,7 +164,7 @@ type Protection struct {
 func (p Protection) Resumes() bool { return p.Level == "resume" || p.Level == "ft" }
 
 // OutputBufferingStats holds recent statistics of output buffering at level ft: how long the guest's network
-// packets waited for the peer to acknowledge a checkpoint.
+// packets waited for the partner to acknowledge a checkpoint.
 type OutputBufferingStats struct {
 	MedianMS float64 `json:"median_ms"`
 	P99MS    float64 `json:"p99_ms"`
@@ -172,7 +172,7 @@ type OutputBufferingStats struct {
 	DroppedBytes int64 `json:"dropped_bytes,omitempty"` // output dropped because the buffer was full
 }
 
-// Checkpoint describes the newest checkpoint that the peer has committed.
+// Checkpoint describes the newest checkpoint that the partner has committed.
 type Checkpoint struct {
 	Epoch    uint64  `json:"epoch"`
 	Sequence uint64  `json:"sequence"`
@@ -181,7 +181,7 @@ type Checkpoint struct {
 	Bytes    int64   `json:"bytes"`
 }
 
-// Replica describes the peer's copy of a guest. State is one of none, connecting, resync, synced
+// Replica describes the partner's copy of a guest. State is one of none, connecting, resync, synced
 // and outdated.
 type Replica struct {
 	Node           string  `json:"node"`
@@ -191,7 +191,7 @@ type Replica struct {
 	Progress       float64 `json:"progress"` // resync progress, 0 to 1
 	// RemainingSeconds is the estimated time left for the resync, omitted if unknown.
 	RemainingSeconds float64          `json:"remaining_seconds,omitempty"`
-	Trial            *QEMUCompatCheck `json:"trial,omitempty"` // whether the peer's QEMU can load the guest's checkpoints, as reported by the owner
+	Trial            *QEMUCompatCheck `json:"trial,omitempty"` // whether the partner's QEMU can load the guest's checkpoints, as reported by the owner
 	// Standby is the state of the QEMU process that waits on the replica's node to resume the
 	// guest. It is empty if unknown, as when that node runs an older release.
 	Standby       string               `json:"standby,omitempty"`
@@ -208,7 +208,7 @@ type Replica struct {
 	NoThirdVote string `json:"no_third_vote,omitempty"`
 	// Bootable is set while a new replica has all disk writes, but not the guest's memory yet. A failover would boot the guest.
 	Bootable bool `json:"bootable,omitempty"`
-	// IgnoresFlushes is set if the replica's node runs release 0.3.0 or earlier. A power cut of both hosts can then
+	// IgnoresFlushes is set if the replica's node runs release 0.3.0 or earlier. A power cut of owner and partner can then
 	// cost the replica any writes of the last second.
 	IgnoresFlushes bool `json:"ignores_flushes,omitempty"`
 	// Seed is set while the disks are copied to the node that is to hold the replica next.
@@ -231,7 +231,7 @@ type ReplicaFallbackState struct {
 	To         string   `json:"to"`
 	Time       *Time    `json:"time,omitempty"`        // time of the fallback state
 	AgeSeconds *float64 `json:"age_seconds,omitempty"` // age of the fallback state
-	Bytes      int64    `json:"bytes"`                 // disk space that the fallback state uses on the peer
+	Bytes      int64    `json:"bytes"`                 // disk space that the fallback state uses on the partner
 	// Unflushed is set if a flush of the replica has failed, or its host lost power while release 0.3.0 or
 	// earlier was writing to the disks. Up to one second of the last writes is then missing.
 	Unflushed bool `json:"unflushed,omitempty"`
@@ -244,7 +244,7 @@ const (
 )
 
 // Resync describes the current or last resync of the replica's disks. DirtyBytes is the amount of
-// data that may currently differ; it is also valid while the peer is unreachable.
+// data that may currently differ; it is also valid while the partner is unreachable.
 type Resync struct {
 	Kind          string `json:"kind,omitempty"`
 	TotalBytes    int64  `json:"total_bytes"`
@@ -287,13 +287,13 @@ type Node struct {
 	Guests      int     `json:"guests"`
 	Alarms      []Alarm `json:"alarms"`
 	Watchdog    string  `json:"watchdog,omitempty"` // watchdog device that resets this host
-	// ListenAddrs lists all addresses for peer connections in order of preference. Listen is the first.
+	// ListenAddrs lists all addresses for other nodes' connections in order of preference. Listen is the first.
 	ListenAddrs []string `json:"listen_addrs,omitempty"`
-	// Uplinks describes the bridges that running guests of either node use.
+	// Uplinks describes the bridges that running guests of any node use.
 	Uplinks []Uplink `json:"uplinks,omitempty"`
 	Pools   []Pool   `json:"pools,omitempty"` // this node's storage pools
 	// WatchdogLeaseSeconds is the shortest lease duration with which the watchdog still resets a
-	// hung host before the peer starts its guests.
+	// hung host before other nodes start its guests.
 	WatchdogLeaseSeconds float64 `json:"watchdog_lease_seconds,omitempty"`
 
 	Console *ConsoleStatus `json:"console,omitempty"` // omitted if the node serves no web console
@@ -353,7 +353,7 @@ type Member struct {
 	Reachable bool     `json:"reachable"`
 	SeenAgo   *float64 `json:"seen_seconds_ago"`
 	// CPUs and MemoryBytes are the node's capacity for guests; 0 means unknown. NeededCPUs and
-	// NeededBytes are what the node would need to also run the protected guests of a failed peer.
+	// NeededBytes are what the node would need to also run the protected guests of a failed node.
 	// Fits reports whether the capacity covers that need; null means unknown.
 	CPUs        int   `json:"cpus"`
 	MemoryBytes int64 `json:"memory_bytes"`
@@ -361,11 +361,11 @@ type Member struct {
 	NeededBytes int64 `json:"needed_bytes"`
 	Fits        *bool `json:"fits"`
 	// FileBytes is the size of the tmpfs for guest memory; 0 means unknown.
-	// NeededFileBytes is how much of it the node would need if the other node failed.
+	// NeededFileBytes is how much of it the node would need if another node failed.
 	FileBytes       int64 `json:"file_bytes"`
 	NeededFileBytes int64 `json:"needed_file_bytes"`
 
-	State MemberState `json:"state,omitempty"` // in service, in maintenance or shut down, as the peer last announced
+	State MemberState `json:"state,omitempty"` // in service, in maintenance or shut down, as the node last announced
 
 	// In a grown cluster, Votes counts the guests for which the node holds a third vote. EndedSeats counts its lease
 	// records of former replicas and removed guests, which wait for another node's confirmation.
@@ -373,7 +373,7 @@ type Member struct {
 	EndedSeats int               `json:"ended_seats,omitempty"`
 	Labels     map[string]string `json:"labels,omitempty"`
 
-	// Paths describes the network paths to the peer in order of preference. It is empty for this node.
+	// Paths describes the network paths to the node in order of preference. It is empty for this node.
 	Paths []NetworkPath `json:"paths,omitempty"`
 
 	// Version and QEMU are empty until the node has reported them.
@@ -396,7 +396,7 @@ type Uplink struct {
 	Reason string `json:"reason,omitempty"` // why the uplink is lost; names the interface
 }
 
-// NetworkPath is one of the addresses at which this node reaches its peer.
+// NetworkPath is one of the addresses at which this node reaches another node.
 type NetworkPath struct {
 	Addr          string `json:"addr"`
 	Interface     string `json:"interface,omitempty"` // the local interface that the path last used
@@ -430,7 +430,7 @@ type FailoverExplanation struct {
 	// preferred node.
 	Recovery  *RecoveryStatus       `json:"recovery,omitempty"`
 	Isolation string                `json:"isolation,omitempty"` // what happens to the guest when its lease expires
-	Fallback  *ReplicaFallbackState `json:"fallback,omitempty"`  // older guest state from which a manual failover to the peer would start
+	Fallback  *ReplicaFallbackState `json:"fallback,omitempty"`  // older guest state from which a manual failover to the partner would start
 	// Promote says how to fail the guest over to this node by hand. It is set only if no automatic
 	// failover is possible, so that an operator must decide.
 	Promote *ManualFailoverAdvice `json:"promote,omitempty"`

@@ -18,7 +18,7 @@ type NotifyTest struct {
 	Error  string  `json:"error,omitempty"`
 }
 
-// States of guests that were migrated to the peer but are not running there.
+// States of guests that were migrated to another node but are not running there.
 const (
 	MovedStarting = "starting"
 	MovedStopped  = "stopped" // the desired state is stopped
@@ -31,7 +31,7 @@ type NodeShutdownResult struct {
 	Stopped []UnmigratedGuest `json:"stopped"` // guests that were shut down, each with how it stopped and why it was not migrated
 	Stay    []UnmigratedGuest `json:"stay"`    // guests that could not be stopped
 
-	MovedStates map[string]string `json:"moved_states,omitempty"` // states of migrated guests that are not running on the peer
+	MovedStates map[string]string `json:"moved_states,omitempty"` // states of migrated guests that are not running on their destination
 }
 
 // MaintenanceResult reports what happened to a node's guests when maintenance mode was turned on or off.
@@ -43,7 +43,7 @@ type MaintenanceResult struct {
 
 	Stopped []UnmigratedGuest `json:"stopped,omitempty"` // stopped guests that were not migrated
 
-	MovedStates map[string]string `json:"moved_states,omitempty"` // states of migrated guests that are not running on the peer
+	MovedStates map[string]string `json:"moved_states,omitempty"` // states of migrated guests that are not running on their destination
 }
 
 // DrainProgress is the progress of draining a node for maintenance or shutdown. The zero value means
@@ -66,7 +66,7 @@ type UnregisteredGuest struct {
 	Name    string `json:"name"` // empty if the files record no name
 	Path    string `json:"path"`
 	Problem string `json:"problem,omitempty"` // why the guest cannot be registered as it is
-	Left    bool   `json:"left,omitempty"`    // the other node kept the guest when this node left the cluster
+	Left    bool   `json:"left,omitempty"`    // another node kept the guest when this node left the cluster
 }
 
 // RegisterOptions holds the parameters for registering an unregistered guest.

@@ -29,17 +29,25 @@ func exampleTime() Time {
 func TestGoldenJSON(t *testing.T) {
 	seenAgo := 0.125
 	for file, value := range map[string]any{
-		"vm.json":     exampleVM(),
-		"no-vm.json":  VM{},
-		"event.json":  Event{Sequence: 9, Time: exampleTime(), Node: "a", Kind: "guest-started", VM: "web", Severity: "info", Message: "web started", Detail: map[string]string{"k": "v"}},
+		"vm.json":    exampleVM(),
+		"no-vm.json": VM{},
+		"event.json": Event{
+			Sequence: 9, Time: exampleTime(), Node: "a", Kind: "guest-started", VM: "web", Severity: "info",
+			Message: "web started", Detail: map[string]string{"k": "v"},
+		},
 		"status.json": Status{Node: Node{Name: "a", Started: exampleTime(), Alarms: []Alarm{{Kind: "k", Text: "t", Since: exampleTime()}}}, VMs: []VM{}},
 		"ha.json": HAStatus{
 			Node: "a", Mode: "witness", Peer: &Member{Name: "b", Addr: "b:1", Reachable: true, SeenAgo: &seenAgo},
 			Witness: &Witness{Name: "w", Addr: "w:1"}, Guests: []HAGuest{{VM: "web", LastRenewal: &seenAgo}},
 		},
-		"cluster.json":     Cluster{Name: "shop", ID: "id", Mode: "none", Self: "a", Members: []Member{{Name: "a", Addr: "a:1"}}},
-		"maintenance.json": MaintenanceResult{Node: "a", On: true, Moved: []string{"web"}, Stay: []UnmigratedGuest{{VM: "db", Reason: "r"}}, Stopped: []UnmigratedGuest{{VM: "x", Reason: "r"}}},
-		"shutdown.json":    NodeShutdownResult{Node: "a", Moved: []string{"web"}, Stopped: []UnmigratedGuest{{VM: "db", Reason: "guest; r"}}, Stay: []UnmigratedGuest{}},
+		"cluster.json": Cluster{Name: "shop", ID: "id", Mode: "none", Self: "a", Members: []Member{{Name: "a", Addr: "a:1"}}},
+		"maintenance.json": MaintenanceResult{
+			Node: "a", On: true, Moved: []string{"web"},
+			Stay: []UnmigratedGuest{{VM: "db", Reason: "r"}}, Stopped: []UnmigratedGuest{{VM: "x", Reason: "r"}},
+		},
+		"shutdown.json": NodeShutdownResult{
+			Node: "a", Moved: []string{"web"}, Stopped: []UnmigratedGuest{{VM: "db", Reason: "guest; r"}}, Stay: []UnmigratedGuest{},
+		},
 		"notify.json": struct {
 			Targets []NotifyTarget
 			Tests   []NotifyTest

@@ -42,7 +42,7 @@ type GuestUsage struct {
 	Cards         []NICUsage  `json:"cards"`
 	// MemoryUsed is the fraction of guest memory that is in use, as reported by the guest agent.
 	MemoryUsed *float64 `json:"memory_used,omitempty"`
-	// CheckpointAge is the age of the newest checkpoint on the peer, in seconds.
+	// CheckpointAge is the age of the newest checkpoint on the partner, in seconds.
 	CheckpointAge *float64 `json:"checkpoint_age_seconds,omitempty"`
 }
 
@@ -75,7 +75,7 @@ type NICUsage struct {
 type UsageReporter interface {
 	// Usage returns the counters of this node.
 	Usage(ctx context.Context) (NodeUsage, error)
-	// PeerUsage returns the counters that the peer reports.
+	// PeerUsage returns the counters that the other node of a cluster of two reports.
 	PeerUsage(ctx context.Context) (NodeUsage, error)
 }
 
@@ -91,7 +91,7 @@ func (c *Client) Usage(ctx context.Context) (out NodeUsage, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/usage", nil, &out)
 }
 
-// PeerUsage returns the resource counters of the peer and its guests.
+// PeerUsage returns the resource counters of the other node and its guests, in a cluster of two.
 func (c *Client) PeerUsage(ctx context.Context) (out NodeUsage, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/usage?peer=true", nil, &out)
 }

@@ -27,7 +27,8 @@ func (p *planner) planTargets(ctx context.Context, desired *Desired) error {
 		current, exists := p.targets[d.Name]
 		if p.targets[d.Name] = current; d.absent() {
 			if delete(p.targets, d.Name); exists {
-				p.add(d.Header, Change{Action: Remove, Reason: "its backups stay", run: func(ctx context.Context) ([]string, error) { return nil, backups.RemovePlace(ctx, d.Name) }})
+				remove := func(ctx context.Context) ([]string, error) { return nil, backups.RemovePlace(ctx, d.Name) }
+				p.add(d.Header, Change{Action: Remove, Reason: "its backups stay", run: remove})
 			}
 			continue
 		}

@@ -47,7 +47,8 @@ func (p *planner) planGuests(ctx context.Context, desired *Desired) error {
 		case d.absent() && current.Run:
 			p.refuse(d.Header, "it is running, and removal deletes its disks; apply `state: stopped` first")
 		case d.absent():
-			p.add(d.Header, Change{Action: Remove, Reason: "with its disks", run: func(ctx context.Context) ([]string, error) { return nil, p.agent.Remove(ctx, current.UUID, false) }})
+			remove := func(ctx context.Context) ([]string, error) { return nil, p.agent.Remove(ctx, current.UUID, false) }
+			p.add(d.Header, Change{Action: Remove, Reason: "with its disks", run: remove})
 		default:
 			p.planExistingGuest(ctx, d, current)
 		}
@@ -72,7 +73,8 @@ func (p *planner) checkUniqueMACs(desired *Desired) {
 func (p *planner) checkRemovedPools(desired *Desired) {
 	for _, d := range desired.pools {
 		for _, v := range p.status.VMs {
-			if d.absent() && !desired.removesGuest(v.Name) && slices.ContainsFunc(v.Disks, func(f api.DiskFile) bool { return f.Pool == d.id || f.ReplicaPool == d.id }) {
+			usesPool := slices.ContainsFunc(v.Disks, func(f api.DiskFile) bool { return f.Pool == d.id || f.ReplicaPool == d.id })
+			if d.absent() && !desired.removesGuest(v.Name) && usesPool {
 				p.refuse(d.Header, "it holds a disk of %s", v.Name)
 			}
 		}
@@ -198,7 +200,8 @@ func (p *planner) planNewGuest(ctx context.Context, d *guestDocument) {
 		p.refuse(d.Header, "it cannot start: %s", preview.CannotStart)
 	}
 	p.planned = append(p.planned, plannedGuest{Guest: admission.Guest{Spec: preview.Spec, Owner: node, ShouldRun: runs}, Header: d.Header, starts: runs})
-	p.add(d.Header, Change{Action: Create, Node: shownNode, Differences: diff(fields{"name": d.Name}, d.fields), run: func(ctx context.Context) (warnings []string, err error) {
+	differences := diff(fields{"name": d.Name}, d.fields)
+	p.add(d.Header, Change{Action: Create, Node: shownNode, Differences: differences, run: func(ctx context.Context) (warnings []string, err error) {
 		if isPlaced { // the earlier steps have changed the hosts' load
 			agent, _ = p.agent.ForNewGuest(ctx, requested)
 		}
@@ -269,7 +272,8 @@ func (p *planner) planExistingGuest(ctx context.Context, d *guestDocument, v api
 			c.Action, c.Reason = Update, ""
 			p.add(d.Header, c)
 		default:
-			restart.Differences, restart.Reason, whileStopped = append(restart.Differences, c.Differences...), cmp.Or(restart.Reason, c.Reason), append(whileStopped, c.run)
+			restart.Differences, restart.Reason = append(restart.Differences, c.Differences...), cmp.Or(restart.Reason, c.Reason)
+			whileStopped = append(whileStopped, c.run)
 		}
 	}
 	if p.Restart && restart.Reason != "" {

@@ -121,7 +121,9 @@ func (p *planner) diskChanges(ctx context.Context, d *guestDocument, v api.VM, c
 			continue
 		}
 		existing := current.Disks[at]
-		if wanted.Bus != "" && wanted.Bus != cmp.Or(existing.Bus, vm.BusVirtio) || wanted.Pool != "" && wanted.Pool != existing.Pool || wanted.Format != "" && wanted.Format != existing.Format {
+		if wanted.Bus != "" && wanted.Bus != cmp.Or(existing.Bus, vm.BusVirtio) ||
+			wanted.Pool != "" && wanted.Pool != existing.Pool ||
+			wanted.Format != "" && wanted.Format != existing.Format {
 			p.warn(d.Header, "disk %s keeps its bus, format and pool; see `vmctl vm set --bus` and `vmctl vm disk move`", name)
 		}
 		switch size := existing.Size; {
@@ -131,7 +133,8 @@ func (p *planner) diskChanges(ctx context.Context, d *guestDocument, v api.VM, c
 		case wanted.Name == "" && slices.ContainsFunc(current.Disks, func(disk vm.Disk) bool { return disk.Name == fmt.Sprint("disk", len(d.Disks)) }):
 			p.refuse(d.Header, "the file lists fewer disks than the guest has, so a disk that grows needs its name")
 		default:
-			changes = append(changes, Change{Differences: []Difference{{"disks." + name + ".size", size.String(), wanted.Size.String()}}, run: func(ctx context.Context) ([]string, error) {
+			differences := []Difference{{"disks." + name + ".size", size.String(), wanted.Size.String()}}
+			changes = append(changes, Change{Differences: differences, run: func(ctx context.Context) ([]string, error) {
 				resized, err := p.agent.ResizeDisk(ctx, v.UUID, name, wanted.Size.String())
 				return resized.Warnings, err
 			}})
@@ -150,7 +153,7 @@ func (p *planner) newDisk(ctx context.Context, d *guestDocument, v api.VM, curre
 	scratch := "new-disk-" + v.UUID
 	owner, err := p.agent.OnNode(ctx, v.Owner)
 	if err == nil {
-		protection := fields{"level": cmp.Or(d.Protection.Level, current.Protection.Level)} // the peer must know a protected disk's settings
+		protection := fields{"level": cmp.Or(d.Protection.Level, current.Protection.Level)} // the partner must know a protected disk's settings
 		_, err = owner.Preview(ctx, scratch, fields{"name": d.Name, "protection": protection, "disks": []fields{p.previewDisk(d.Header, disk)}})
 	}
 	if !p.accepted(d.Header, err) {

@@ -152,7 +152,8 @@ func (p *planner) planDevices(ctx context.Context, desired *Desired) error {
 			}
 		}
 		p.devices[d.id] = planned
-		p.add(d.Header, Change{Action: createOrUpdate(exists), Differences: diff(fields{"on": before}, fields{"on": wanted}), run: func(ctx context.Context) ([]string, error) {
+		differences := diff(fields{"on": before}, fields{"on": wanted})
+		p.add(d.Header, Change{Action: createOrUpdate(exists), Differences: differences, run: func(ctx context.Context) ([]string, error) {
 			device, err := p.agent.AddHostDevice(ctx, api.HostDeviceOptions{Name: d.id, On: wanted, Force: d.Force})
 			return device.Warnings, err
 		}})

@@ -145,7 +145,8 @@ func Load(paths []string, read func(path string) ([]byte, error)) (*Desired, err
 		}
 	}
 	if len(d.fileOf)+len(d.problems) == 0 {
-		return nil, api.Errorf(api.Usage, "apply: %s holds no document", strings.Join(paths, ", ")).WithHint("The files of a directory must end in .yaml, .yml or .json.")
+		return nil, api.Errorf(api.Usage, "apply: %s holds no document", strings.Join(paths, ", ")).
+			WithHint("The files of a directory must end in .yaml, .yml or .json.")
 	}
 	return d, d.problems.err()
 }

@@ -27,7 +27,8 @@ func TestOnlyTheGivenKeysAreManaged(t *testing.T) {
 
 func FuzzLoad(f *testing.F) {
 	for text, want := range map[string]string{
-		"name: a\n---\nname: b\nmemroy: 1G": `"memory"`, "kind: pool\nname: a\nlocaton: x": `"location"`, "kind: vm": "use guest, pool", "kind: pool": "has no name",
+		"name: a\n---\nname: b\nmemroy: 1G": `"memory"`, "kind: pool\nname: a\nlocaton: x": `"location"`,
+		"kind: vm": "use guest, pool", "kind: pool": "has no name",
 		"kind: pool\nname: a\nstate: running": "present, absent", "- name: a": "a mapping", "# nothing": "no document", "name: a\n---\nname: a": "also in",
 	} {
 		f.Add(text)

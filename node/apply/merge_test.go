@@ -31,7 +31,8 @@ func TestScheduleKeepsOmittedSettings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := desired.schedules[0].appliedTo(api.BackupPlan{Schedule: "daily", Keep: api.BackupRetention{Daily: 7, Weekly: 4, Yearly: 10}, NoMemory: true, Quiesce: true})
+	current := api.BackupPlan{Schedule: "daily", Keep: api.BackupRetention{Daily: 7, Weekly: 4, Yearly: 10}, NoMemory: true, Quiesce: true}
+	got := desired.schedules[0].appliedTo(current)
 	if got != (api.BackupPlan{Schedule: "daily", Keep: api.BackupRetention{Daily: 3, Yearly: 10}, Quiesce: true}) {
 		t.Errorf("the schedule becomes %+v", got)
 	}

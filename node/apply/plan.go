@@ -157,7 +157,8 @@ func (p *Plan) Run(ctx context.Context, report func(Change)) error {
 		report(*c)
 	}
 	if skipped > 0 {
-		return api.Errorf(api.Conflict, "apply: %d of the objects could not be compared or changed now", skipped).WithHint("All others are done. Run the command again later.")
+		return api.Errorf(api.Conflict, "apply: %d of the objects could not be compared or changed now", skipped).
+			WithHint("All others are done. Run the command again later.")
 	}
 	return nil
 }

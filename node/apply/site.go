@@ -61,7 +61,8 @@ func (p *planner) checkSite(ctx context.Context) error {
 			p.refuse(g.Header, "%s", strings.TrimPrefix(api.AsError(err).Message, "change "+g.id+": "))
 		}
 		p.Warnings = slices.Concat(p.Warnings, site.SharedIPWarnings(g.Spec, &g.old), g.Spec.IPFilterWarnings(g.old))
-		if problem := scheduler.StartOrderProblem(g.id, g.Spec.Recovery.After, after); problem != "" && !slices.Equal(g.Spec.Recovery.After, g.old.Recovery.After) {
+		problem := scheduler.StartOrderProblem(g.id, g.Spec.Recovery.After, after)
+		if problem != "" && !slices.Equal(g.Spec.Recovery.After, g.old.Recovery.After) {
 			p.refuse(g.Header, "%s", problem)
 		}
 		for _, d := range g.Spec.Devices {

@@ -32,7 +32,7 @@ func (o origin) String() string {
 		also = append(also, "logged in as "+o.Login)
 	}
 	switch {
-	case o.User == "" && o.peer != "": // a peer with an older release forwards calls without the user's name
+	case o.User == "" && o.peer != "": // a node with an older release forwards calls without the user's name
 		return "node " + o.peer + " or one of its users"
 	case o.User == "":
 		return "the agent"
@@ -75,7 +75,10 @@ func (o origin) detail() (pairs []string) {
 
 func sanitizedCaller(r *http.Request) api.Caller {
 	c := api.ClaimedCaller(r.Header)
-	return api.Caller{User: sanitize(c.User, maxNameLen), SudoUser: sanitize(c.SudoUser, maxNameLen), Login: sanitize(c.Login, maxNameLen), Address: sanitize(c.Address, maxNameLen)}
+	return api.Caller{
+		User: sanitize(c.User, maxNameLen), SudoUser: sanitize(c.SudoUser, maxNameLen),
+		Login: sanitize(c.Login, maxNameLen), Address: sanitize(c.Address, maxNameLen),
+	}
 }
 
 type credentialsKey struct{}

@@ -53,7 +53,7 @@ func (w *outcomeWriter) Write(p []byte) (int, error) {
 }
 
 // Hijack implements http.Hijacker. It records the call as accepted, because the proxy that forwards
-// a guest console to the peer never calls WriteHeader.
+// a guest console to another node never calls WriteHeader.
 func (w *outcomeWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	w.recordStatus(http.StatusSwitchingProtocols)
 	return http.NewResponseController(w.ResponseWriter).Hijack()

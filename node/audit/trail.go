@@ -72,13 +72,14 @@ func (t *Trail) AuditSocketCalls(next http.Handler) http.Handler {
 	return t.handler(next, func(r *http.Request) origin { return origin{Caller: localCaller(r)} })
 }
 
-// AuditForwardedCalls returns a handler that audits calls forwarded by the peer.
+// AuditForwardedCalls returns a handler that audits calls forwarded by another node.
 func (t *Trail) AuditForwardedCalls(peerName string, next http.Handler) http.Handler {
 	return t.handler(next, func(r *http.Request) origin { return origin{Caller: sanitizedCaller(r), peer: peerName} })
 }
 
 func (t *Trail) handler(next http.Handler, identify func(*http.Request) origin) http.Handler {
-	changes := sync.OnceValue(func() http.Handler { // build this mux only when needed, because most connections from the peer make only GET calls
+	// Build this mux only when needed, because most connections from other nodes make only GET calls.
+	changes := sync.OnceValue(func() http.Handler {
 		mux := http.NewServeMux()
 		mux.Handle("/", next)
 		for _, route := range api.Routes() {
@@ -139,7 +140,7 @@ func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route api.Route, w
 		io.Reader
 		io.Closer
 	}{io.MultiReader(bytes.NewReader(body), r.Body), r.Body}
-	api.SetCaller(r.Context(), r.Header) // tells the peer who the caller is, in case the call is forwarded
+	api.SetCaller(r.Context(), r.Header) // tells the other node who the caller is, in case the call is forwarded
 
 	args := parseArguments(route.Fields(), r.URL.Query(), body)
 	c := t.describe(r, who, args)
@@ -151,7 +152,7 @@ func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route api.Route, w
 	returned := false
 	defer func() {
 		guest, failure := writer.outcome()
-		if !returned { // the handler panicked, as the proxy does when the peer's response is cut off
+		if !returned { // the handler panicked, as the proxy does when another node's response is cut off
 			failure = api.Errorf(api.Unreachable, "the response was cut off; the call may or may not have taken effect")
 		}
 		if failure != nil {
@@ -159,7 +160,8 @@ func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route api.Route, w
 			return
 		}
 		requested()
-		if spec, ok := t.LookupGuestSpec(guest); ok && !slices.Contains(c.guests, spec.Name) { // the request did not name this guest, as in an import, so record the call for the guest now
+		// The request did not name this guest, as in an import, so record the call for the guest now.
+		if spec, ok := t.LookupGuestSpec(guest); ok && !slices.Contains(c.guests, spec.Name) {
 			t.recordRequest(c, []string{spec.Name})
 		}
 	}()
@@ -170,7 +172,8 @@ func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route api.Route, w
 func (t *Trail) describe(r *http.Request, who origin, args *arguments) call {
 	c := call{origin: who, method: r.Method, path: sanitize(r.URL.EscapedPath(), maxValueLen), forced: args.forced}
 	names := []string{r.PathValue("vm"), args.get("vm"), args.get("as")}
-	if r.Pattern == "POST /v1/vms" || r.Pattern == "POST /v1/import" || strings.HasSuffix(r.Pattern, "/clone") || strings.Contains(r.Pattern, "/unregistered/") {
+	if r.Pattern == "POST /v1/vms" || r.Pattern == "POST /v1/import" ||
+		strings.HasSuffix(r.Pattern, "/clone") || strings.Contains(r.Pattern, "/unregistered/") {
 		names = append(names, args.get("name"))
 	}
 	for _, name := range names {
@@ -268,7 +271,10 @@ var guestInPath = regexp.MustCompile(`^/(?:lines|v1/(?:vms|ha|node/unregistered|
 // RecordDeniedCall records a call that the web console refused. user is empty if the client is not
 // authenticated.
 func (t *Trail) RecordDeniedCall(r *http.Request, user, reason string) {
-	c := call{origin: origin{Caller: api.Caller{User: user, Address: r.RemoteAddr}}, method: sanitize(r.Method, maxNameLen), path: sanitize(r.URL.EscapedPath(), maxValueLen)}
+	c := call{
+		origin: origin{Caller: api.Caller{User: user, Address: r.RemoteAddr}},
+		method: sanitize(r.Method, maxNameLen), path: sanitize(r.URL.EscapedPath(), maxValueLen),
+	}
 	c.forced = r.URL.Query().Get("force") == "true"
 	guest := ""
 	if m := guestInPath.FindStringSubmatch(r.URL.Path); m != nil {

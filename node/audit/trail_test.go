@@ -145,9 +145,11 @@ func TestChangesAreDescribed(t *testing.T) {
 // recorded.
 func TestLateOutcome(t *testing.T) {
 	trail, j := newTrail()
-	forwardCall(trail, respondWith(200, `{"phase": "copy"}`+"\n"+`{"error": {"code": "failed", "message": "the disk is full"}}`+"\n"), "POST /v1/vms/web/backup", "{}")
+	progress := `{"phase": "copy"}` + "\n" + `{"error": {"code": "failed", "message": "the disk is full"}}` + "\n"
+	forwardCall(trail, respondWith(200, progress), "POST /v1/vms/web/backup", "{}")
 	forwardCall(trail, respondWith(200, `{"phase": "copy"}`+"\n"+`{"vm": "web"}`+"\n"), "POST /v1/import", `{"path": "/a.ova"}`)
-	if e := j.events; len(e) != 4 || e[1].kind != EventCallFailed || !strings.HasSuffix(e[1].message, "the disk is full") || e[3].kind != EventCallRequested || e[3].guest != "web" {
+	if e := j.events; len(e) != 4 || e[1].kind != EventCallFailed || !strings.HasSuffix(e[1].message, "the disk is full") ||
+		e[3].kind != EventCallRequested || e[3].guest != "web" {
 		t.Errorf("%+v", e)
 	}
 }
@@ -213,7 +215,8 @@ func FuzzArguments(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body string) {
 		known := map[string]bool{"name": true, "disks": true, "size": true}
 		before := parseArguments(known, nil, []byte("disks: [{size: 1}, {size: 2}]"))
-		if got := parseArguments(known, nil, []byte(body)).describe(before); len([]rune(got)) > maxChangesLen+4 || strings.ContainsFunc(got, unicode.IsControl) {
+		got := parseArguments(known, nil, []byte(body)).describe(before)
+		if len([]rune(got)) > maxChangesLen+4 || strings.ContainsFunc(got, unicode.IsControl) {
 			t.Errorf("%q", got)
 		}
 	})

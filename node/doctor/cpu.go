@@ -23,8 +23,8 @@ func cpuLevelFinding(qemu host.QEMUCapabilities) Finding {
 	case !qemu.KVM.FeaturesKnown():
 		return Finding{GradeOK, subject, "up to " + qemu.TCG.HighestPSABILevel() + ", emulated", ""}
 	case !qemu.Vhost:
-		return Finding{GradeWarning, subject, fmt.Sprintf("up to %s (%s), but %s cannot be opened", qemu.KVM.HighestPSABILevel(), qemu.KVM.Vendor, host.VhostDevice),
-			"guests' NICs are slower without vhost-net; run `modprobe vhost_net`"}
+		found := fmt.Sprintf("up to %s (%s), but %s cannot be opened", qemu.KVM.HighestPSABILevel(), qemu.KVM.Vendor, host.VhostDevice)
+		return Finding{GradeWarning, subject, found, "guests' NICs are slower without vhost-net; run `modprobe vhost_net`"}
 	}
 	return Finding{GradeOK, subject, fmt.Sprintf("up to %s (%s), with vhost-net", qemu.KVM.HighestPSABILevel(), qemu.KVM.Vendor), ""}
 }

@@ -43,13 +43,20 @@ type Finding struct {
 
 // ExamineHost runs all checks and returns their findings.
 func ExamineHost(ctx context.Context) []Finding {
-	return []Finding{checkQEMU(), checkGuestHardware(ctx), checkSnapshots(ctx), checkKVM(ctx), checkCPULevel(), checkMemory(), checkShm(), checkSwap(), checkTun(), checkSwtpmProfile("/"), checkMACFilter(network.CheckNICFilterSupport()), checkBridgeFirewall("/proc/sys/net/bridge", network.BridgesBlockedByFirewall), checkBridgePorts("/sys/class/net"), checkSpanningTree("/sys/class/net"), checkDirtyTracking(uffd.SupportedMode()), checkWatchdog("/dev/watchdog"), checkClock()}
+	return []Finding{
+		checkQEMU(), checkGuestHardware(ctx), checkSnapshots(ctx), checkKVM(ctx), checkCPULevel(),
+		checkMemory(), checkShm(), checkSwap(), checkTun(), checkSwtpmProfile("/"),
+		checkMACFilter(network.CheckNICFilterSupport()), checkBridgeFirewall("/proc/sys/net/bridge", network.BridgesBlockedByFirewall),
+		checkBridgePorts("/sys/class/net"), checkSpanningTree("/sys/class/net"),
+		checkDirtyTracking(uffd.SupportedMode()), checkWatchdog("/dev/watchdog"), checkClock(),
+	}
 }
 
 func checkQEMU() Finding {
 	host, err := vm.ProbeHost(vm.AccelTCG)
 	if err != nil {
-		return Finding{GradeFailure, "QEMU", oneLine(err), "apt install --no-install-recommends qemu-system-x86 qemu-utils seabios, or dnf install qemu-kvm qemu-img seabios-bin"}
+		return Finding{GradeFailure, "QEMU", oneLine(err),
+			"apt install --no-install-recommends qemu-system-x86 qemu-utils seabios, or dnf install qemu-kvm qemu-img seabios-bin"}
 	}
 	return Finding{GradeOK, "QEMU", host.QEMU + ", " + host.Firmware, ""}
 }
@@ -77,7 +84,8 @@ func checkGuestHardware(ctx context.Context) Finding {
 		return Finding{GradeFailure, subject, spec.Machine + ": " + oneLine(err), advice}
 	}
 	if without := spec.DisabledOptionalDevices(); len(without) > 0 {
-		return Finding{GradeWarning, subject, fmt.Sprintf("QEMU starts %s, without %s", spec.Machine, strings.Join(without, ", ")), "new guests will not have these devices; the other host must have the same machine type"}
+		return Finding{GradeWarning, subject, fmt.Sprintf("QEMU starts %s, without %s", spec.Machine, strings.Join(without, ", ")),
+			"new guests will not have these devices; the other hosts must have the same machine type"}
 	}
 	return Finding{GradeOK, subject, "QEMU starts " + spec.Machine + " with every device", ""}
 }
@@ -115,9 +123,12 @@ func checkKVM(ctx context.Context) Finding {
 	case err != nil:
 		return Finding{GradeWarning, "KVM", "not tested: " + oneLine(err), "fix the problem, then run `vmctl doctor` again"}
 	case found.Pending:
-		return Finding{GradeWarning, "KVM", "has not answered yet: " + found.Reason, "this host may be too busy; the agent retries automatically, and new guests wait for the result; run `vmctl doctor` again when the load is lower"}
+		return Finding{GradeWarning, "KVM", "has not answered yet: " + found.Reason,
+			"this host may be too busy; the agent retries automatically, and new guests wait for the result; run `vmctl doctor` again when the load is lower"}
 	case found.Accel != host.KVM:
-		return Finding{GradeWarning, "KVM", found.Reason, "guests run slowly, because QEMU emulates their CPUs; enable virtualization in the BIOS or UEFI, load kvm_intel or kvm_amd, stop other hypervisors such as VirtualBox, or use a physical host"}
+		return Finding{GradeWarning, "KVM", found.Reason,
+			"guests run slowly, because QEMU emulates their CPUs; enable virtualization in the BIOS or UEFI, " +
+				"load kvm_intel or kvm_amd, stop other hypervisors such as VirtualBox, or use a physical host"}
 	}
 	return Finding{GradeOK, "KVM", found.Reason, ""}
 }
@@ -132,10 +143,12 @@ func checkMemory() Finding {
 
 func checkShm() Finding {
 	if fs, err := mounts.Statfs("/dev/shm"); err != nil || !fs.IsTmpfs() {
-		return Finding{GradeFailure, "/dev/shm", "is not a tmpfs", "vmctl stores guest RAM there; mount a tmpfs there, or give the agent another one with --ram-dir"}
+		return Finding{GradeFailure, "/dev/shm", "is not a tmpfs",
+			"vmctl stores guest RAM there; mount a tmpfs there, or give the agent another one with --ram-dir"}
 	}
 	if setting, _ := os.ReadFile("/sys/kernel/mm/transparent_hugepage/shmem_enabled"); strings.Contains(string(setting), "[deny]") {
-		return Finding{GradeWarning, "/dev/shm", "has no huge pages", "guests run slower under KVM; write `never` to /sys/kernel/mm/transparent_hugepage/shmem_enabled, which leaves the choice to each tmpfs"}
+		return Finding{GradeWarning, "/dev/shm", "has no huge pages",
+			"guests run slower under KVM; write `never` to /sys/kernel/mm/transparent_hugepage/shmem_enabled, which leaves the choice to each tmpfs"}
 	}
 	return Finding{GradeOK, "/dev/shm", "is a tmpfs; the agent mounts its own below it for guest RAM", ""}
 }
@@ -161,8 +174,9 @@ func checkTun() Finding {
 // MAC addresses. err is the result of the attempt.
 func checkMACFilter(err error) Finding {
 	if err != nil {
-		return Finding{GradeWarning, "MAC filter", "cannot be loaded: " + oneLine(err), "new NICs get `filter: off`, so a guest can send with any MAC address, " +
-			"and a guest with vhost-net cannot switch to ft while it runs; run vmctl as root, on a kernel with eBPF, outside a container that forbids it"}
+		return Finding{GradeWarning, "MAC filter", "cannot be loaded: " + oneLine(err),
+			"new NICs get `filter: off`, so a guest can send with any MAC address, " +
+				"and a guest with vhost-net cannot switch to ft while it runs; run vmctl as root, on a kernel with eBPF, outside a container that forbids it"}
 	}
 	return Finding{GradeOK, "MAC filter", "can be loaded", ""}
 }
@@ -172,12 +186,14 @@ func checkMACFilter(err error) Finding {
 // sysctl files in dir.
 func checkBridgeFirewall(dir string, blockedBridges func() ([]string, error)) Finding {
 	if blocked, err := blockedBridges(); err == nil && len(blocked) > 0 {
-		return Finding{GradeFailure, "bridges", "this host's firewall drops traffic across " + strings.Join(blocked, ", "), "guests on the bridge are unreachable; " + network.FirewallUnblockAdvice(blocked[0])}
+		return Finding{GradeFailure, "bridges", "this host's firewall drops traffic across " + strings.Join(blocked, ", "),
+			"guests on the bridge are unreachable; " + network.FirewallUnblockAdvice(blocked[0])}
 	}
 	for _, setting := range []string{"bridge-nf-call-iptables", "bridge-nf-call-ip6tables"} {
 		if data, err := os.ReadFile(filepath.Join(dir, setting)); err == nil && strings.TrimSpace(string(data)) != "0" {
 			return Finding{GradeWarning, "bridges", "this host's firewall filters bridged traffic (net.bridge." + setting + ")",
-				"if its forward policy is drop, as with Docker, guests on a bridge are unreachable; allow their traffic, for example with `iptables -I FORWARD -i br0 -o br0 -j ACCEPT`"}
+				"if its forward policy is drop, as with Docker, guests on a bridge are unreachable; " +
+					"allow their traffic, for example with `iptables -I FORWARD -i br0 -o br0 -j ACCEPT`"}
 		}
 	}
 	return Finding{GradeOK, "bridges", "the firewall does not filter bridged traffic", ""}
@@ -199,7 +215,8 @@ func checkBridgePorts(dir string) Finding {
 		bridges = append(bridges, fmt.Sprintf("%s has %d", filepath.Base(filepath.Dir(portDir)), len(ports)))
 	}
 	if !connected {
-		return Finding{GradeWarning, subject, strings.Join(bridges, ", "), "guests cannot reach the LAN through a bridge without ports; add the host's NIC to the bridge, and check the NIC's name with `ip link`"}
+		return Finding{GradeWarning, subject, strings.Join(bridges, ", "),
+			"guests cannot reach the LAN through a bridge without ports; add the host's NIC to the bridge, and check the NIC's name with `ip link`"}
 	}
 	return Finding{GradeOK, subject, strings.Join(bridges, ", "), ""}
 }
@@ -223,7 +240,8 @@ func checkSpanningTree(dir string) Finding {
 		if wait := 2 * time.Duration(hundredths) * 10 * time.Millisecond; wait > maxHarmlessSTPDelay {
 			name := filepath.Base(filepath.Dir(filepath.Dir(path)))
 			return Finding{GradeWarning, subject, fmt.Sprintf("guests that boot on %s have no network for %v", name, wait),
-				fmt.Sprintf("if this bridge is not part of a network loop, disable STP: `ip link set %s type bridge stp_state 0`, and in netplan `parameters: {stp: false}`, or `nmcli connection modify %s bridge.stp no`", name, name)}
+				fmt.Sprintf("if this bridge is not part of a network loop, disable STP: `ip link set %s type bridge stp_state 0`, "+
+					"and in netplan `parameters: {stp: false}`, or `nmcli connection modify %s bridge.stp no`", name, name)}
 		}
 	}
 	return Finding{GradeOK, subject, "no bridge delays new guests", ""}
@@ -253,8 +271,10 @@ func checkDirtyTracking(mode uffd.WriteFaultMode, err error) Finding {
 // because that would arm it.
 func checkWatchdog(device string) Finding {
 	if _, err := os.Stat(device); err != nil {
-		return Finding{GradeWarning, "watchdog", "no device found", "nothing resets this host if its kernel hangs, or if guard and agent are stopped together; " +
-			"load the driver of the board, ipmi_watchdog or softdog with a file in /etc/modules-load.d, and set `watchdog: " + device + "` in /etc/vmctl/vmctl.yaml"}
+		return Finding{GradeWarning, "watchdog", "no device found",
+			"nothing resets this host if its kernel hangs, or if guard and agent are stopped together; " +
+				"load the driver of the board, ipmi_watchdog or softdog with a file in /etc/modules-load.d, " +
+				"and set `watchdog: " + device + "` in /etc/vmctl/vmctl.yaml"}
 	}
 	return watchdogFinding(device, watchdog.InspectDevice(device))
 }
@@ -268,13 +288,18 @@ func watchdogFinding(device string, info watchdog.DeviceInfo) Finding {
 	found += fmt.Sprintf(", minimum timeout %v, needs leases of at least %v", info.MinTimeout, lease)
 	switch {
 	case info.NoWayOut:
-		return Finding{GradeWarning, "watchdog", found + ", cannot be disarmed", "after a protected guest ran here, the device must be fed until the host shuts down, else it resets the host; load the driver with nowayout=0"}
+		return Finding{GradeWarning, "watchdog", found + ", cannot be disarmed",
+			"after a protected guest ran here, the device must be fed until the host shuts down, " +
+				"else it resets the host; load the driver with nowayout=0"}
 	case lease > ha.DefaultLeaseTiming().Lease && !info.Active:
-		return Finding{GradeWarning, "watchdog", found, fmt.Sprintf("to use it, set `watchdog: %s` in /etc/vmctl/vmctl.yaml and run `vmctl ha timing %v`; with a shorter lease it resets this host too late", device, lease)}
+		return Finding{GradeWarning, "watchdog", found,
+			fmt.Sprintf("to use it, set `watchdog: %s` in /etc/vmctl/vmctl.yaml and run `vmctl ha timing %v`; "+
+				"with a shorter lease it resets this host too late", device, lease)}
 	case info.Active:
 		return Finding{GradeOK, "watchdog", found + ", armed", "if another program feeds it, such as systemd (RuntimeWatchdogSec=), vmctl cannot use it"}
 	}
-	return Finding{GradeOK, "watchdog", found, "vmctl can use it to reset this host when nothing else can stop a guest: set `watchdog: " + device + "` in /etc/vmctl/vmctl.yaml"}
+	return Finding{GradeOK, "watchdog", found,
+		"vmctl can use it to reset this host when nothing else can stop a guest: set `watchdog: " + device + "` in /etc/vmctl/vmctl.yaml"}
 }
 
 func checkClock() Finding {

@@ -60,7 +60,7 @@ func (a *Alarms) Load() error {
 }
 
 // inheritedAlarmTimeout is how long an alarm from before the agent's restart stays active unless it
-// is raised again. It exceeds the time needed to detect an unreachable peer or witness.
+// is raised again. It exceeds the time needed to detect an unreachable node or witness.
 const inheritedAlarmTimeout = 30 * time.Second
 
 // inheritedPollInterval is how often the lease state is polled to see whether an alarm that a
@@ -70,7 +70,9 @@ const inheritedPollInterval = 250 * time.Millisecond
 // ClearStaleAfterAgentRestart clears the alarms that a previous agent left active and that this agent
 // does not raise again, since their cause has disappeared. An alarm is cleared as soon as the lease
 // state shows that it is resolved, and otherwise after inheritedAlarmTimeout.
-func (a *Alarms) ClearStaleAfterAgentRestart(ctx context.Context, leaseStatus func(context.Context) (ha.LeaseCoreStatus, error), guestName func(ha.GuestID) string) {
+func (a *Alarms) ClearStaleAfterAgentRestart(
+	ctx context.Context, leaseStatus func(context.Context) (ha.LeaseCoreStatus, error), guestName func(ha.GuestID) string,
+) {
 	ticker := time.NewTicker(inheritedPollInterval)
 	defer ticker.Stop()
 	for end := time.Now().Add(inheritedAlarmTimeout); time.Now().Before(end) && a.hasInherited(); {
@@ -146,7 +148,10 @@ func (a *Alarms) RaiseOrClear(kind, guest string, raise bool, text string, advic
 		alarm := model.Alarm{Kind: kind, VM: guest, Text: text, Since: model.Time{Time: time.Now()}}
 		a.raised[key] = alarm
 		a.journal.add(entry{
-			Event: eventRecord{Time: alarm.Since.Time, Kind: kind, Guest: guest, Severity: Alarm, Message: strings.Join(append([]string{text}, advice...), ". "), State: AlarmOn},
+			Event: eventRecord{
+				Time: alarm.Since.Time, Kind: kind, Guest: guest, Severity: Alarm,
+				Message: strings.Join(append([]string{text}, advice...), ". "), State: AlarmOn,
+			},
 			alarm: alarmRecord{Kind: kind, Guest: guest, Text: text, Since: alarm.Since.Time},
 		})
 	}

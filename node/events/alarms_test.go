@@ -83,7 +83,8 @@ func TestResolvedAlarmsClearImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var core atomic.Pointer[ha.LeaseCoreStatus]
 		core.Store(&ha.LeaseCoreStatus{Self: "a", Now: 5})
-		go next.Alarms.ClearStaleAfterAgentRestart(t.Context(), func(context.Context) (ha.LeaseCoreStatus, error) { return *core.Load(), nil }, func(id ha.GuestID) string { return string(id) })
+		status := func(context.Context) (ha.LeaseCoreStatus, error) { return *core.Load(), nil }
+		go next.Alarms.ClearStaleAfterAgentRestart(t.Context(), status, func(id ha.GuestID) string { return string(id) })
 		synctest.Wait()
 		if n := len(next.Alarms.List()); n != 7 {
 			t.Errorf("only %d of 7 alarms are active before any state is known", n)

@@ -293,7 +293,8 @@ func TestAlarmsInAFullQueue(t *testing.T) {
 func TestNeverBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
-		n := newNotifierWithSenders([]sender{&fakeSender{hang: true}, &fakeSender{answer: func(int, NotificationPayload) error { return errors.New("away") }}}, discardLog)
+		failing := &fakeSender{answer: func(int, NotificationPayload) error { return errors.New("away") }}
+		n := newNotifierWithSenders([]sender{&fakeSender{hang: true}, failing}, discardLog)
 		began := time.Now()
 		for i := range 10000 {
 			n.Notify(Event{Kind: fmt.Sprint(i)})

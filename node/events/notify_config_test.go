@@ -30,7 +30,8 @@ func parseConfig(data []byte) (NotifyConfig, error) {
 }
 
 func TestParseConfig(t *testing.T) {
-	c, err := parseConfig([]byte("- {webhook: 'https://example.com/x', secret_file: /s, ca_file: /c, timeout: 5s}\n- exec: /usr/local/bin/page\n- syslog: true\n"))
+	c, err := parseConfig([]byte("- {webhook: 'https://example.com/x', secret_file: /s, ca_file: /c, timeout: 5s}\n" +
+		"- exec: /usr/local/bin/page\n- syslog: true\n"))
 	if err != nil || len(c) != 3 || c[0].Timeout != 5*time.Second || c[1].timeout() != defaultTimeout || !c[2].Syslog {
 		t.Errorf("got %+v, %v", c, err)
 	}
@@ -92,7 +93,8 @@ func TestNewNotifierReportsBadFiles(t *testing.T) {
 		"has no certificate": {Webhook: "https://x", CAFile: plain},
 		"read ca_file":       {Webhook: "https://x", CAFile: good + "x"},
 	} {
-		if err := missing(NotifyConfig{{Syslog: true}, target}); err == nil || !strings.Contains(err.Error(), wantErr) || !strings.Contains(err.Error(), "target 2") {
+		err := missing(NotifyConfig{{Syslog: true}, target})
+		if err == nil || !strings.Contains(err.Error(), wantErr) || !strings.Contains(err.Error(), "target 2") {
 			t.Errorf("%+v: %v", target, err)
 		}
 	}
@@ -108,7 +110,8 @@ func TestLazyTarget(t *testing.T) {
 	if err != nil || n.SetupError() == nil {
 		t.Fatalf("%v, missing %v", err, n.SetupError())
 	}
-	if r := n.SendTestNotification(t.Context(), Event{Kind: "x"})[0]; r.Target != "exec "+path || r.Err == nil || !strings.Contains(r.Err.Error(), "find the program") {
+	r := n.SendTestNotification(t.Context(), Event{Kind: "x"})[0]
+	if r.Target != "exec "+path || r.Err == nil || !strings.Contains(r.Err.Error(), "find the program") {
 		t.Errorf("without the program: %+v", r)
 	}
 	if err := os.WriteFile(path, []byte("#!/bin/sh\n"), 0o755); err != nil {

@@ -87,7 +87,8 @@ func (m *mailer) send(ctx context.Context, d NotificationPayload) error {
 }
 
 func (m *mailer) handshake(conn net.Conn) (*smtp.Client, error) {
-	local := conn.RemoteAddr().(*net.TCPAddr).IP.IsLoopback() && m.CAFile == "" // skip STARTTLS on loopback, where the certificate would not match the host name
+	// Skip STARTTLS on loopback, where the certificate would not match the host name.
+	local := conn.RemoteAddr().(*net.TCPAddr).IP.IsLoopback() && m.CAFile == ""
 	if m.server.Scheme == "smtps" {
 		conn = tls.Client(conn, m.tls)
 	}

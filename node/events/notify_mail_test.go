@@ -130,17 +130,23 @@ func TestMail(t *testing.T) {
 		"TLS at once, LOGIN":  {fakeSMTP{implicitTLS: true, auth: "LOGIN"}, secure, "tls|me|s3cret|" + envelope, 1, "", false},
 		"no TLS, no password": {fakeSMTP{auth: "PLAIN"}, secure, "", 0, "begin TLS", false},
 		"another certificate": {fakeSMTP{implicitTLS: true, auth: "PLAIN"}, NotifyTarget{User: "me"}, "tls", 0, "certificate", false},
-		"a wrong password":    {fakeSMTP{startTLS: true, auth: "PLAIN", replies: map[string]string{"AUTH": "535 wrong"}}, secure, "tls|me s3cret|*", 0, "535", false},
-		"greylisting":         {fakeSMTP{replies: map[string]string{anne: "450 later", ben: "450 later"}}, NotifyTarget{}, envelope, 0, "ben@example.org: 450", false},
-		"a full mailbox":      {fakeSMTP{replies: map[string]string{ben: "452 full"}}, NotifyTarget{}, envelope, 1, "not taken for all: ben@example.org: 452", false},
-		"one is unknown":      {fakeSMTP{replies: map[string]string{anne: "550 who"}}, NotifyTarget{}, envelope, 1, "not taken for all: anne@example.org: 550", false},
-		"no relay":            {fakeSMTP{replies: map[string]string{anne: "554 no", ben: "554 no"}}, NotifyTarget{}, envelope, 0, "554", false},
-		"taken for spam":      {fakeSMTP{replies: map[string]string{".": "554 spam"}}, NotifyTarget{}, envelope, 1, "spam", true},
-		"a full disk":         {fakeSMTP{replies: map[string]string{".": "452 full"}}, NotifyTarget{}, envelope, 1, "full", false},
-		"half a greeting":     {fakeSMTP{replies: map[string]string{"": "220-wait"}}, NotifyTarget{Timeout: time.Second / 2}, "", 0, "does not answer within", false},
+		"a wrong password": {fakeSMTP{startTLS: true, auth: "PLAIN", replies: map[string]string{"AUTH": "535 wrong"}},
+			secure, "tls|me s3cret|*", 0, "535", false},
+		"greylisting": {fakeSMTP{replies: map[string]string{anne: "450 later", ben: "450 later"}},
+			NotifyTarget{}, envelope, 0, "ben@example.org: 450", false},
+		"a full mailbox": {fakeSMTP{replies: map[string]string{ben: "452 full"}},
+			NotifyTarget{}, envelope, 1, "not taken for all: ben@example.org: 452", false},
+		"one is unknown": {fakeSMTP{replies: map[string]string{anne: "550 who"}},
+			NotifyTarget{}, envelope, 1, "not taken for all: anne@example.org: 550", false},
+		"no relay":       {fakeSMTP{replies: map[string]string{anne: "554 no", ben: "554 no"}}, NotifyTarget{}, envelope, 0, "554", false},
+		"taken for spam": {fakeSMTP{replies: map[string]string{".": "554 spam"}}, NotifyTarget{}, envelope, 1, "spam", true},
+		"a full disk":    {fakeSMTP{replies: map[string]string{".": "452 full"}}, NotifyTarget{}, envelope, 1, "full", false},
+		"half a greeting": {fakeSMTP{replies: map[string]string{"": "220-wait"}},
+			NotifyTarget{Timeout: time.Second / 2}, "", 0, "does not answer within", false},
 	} {
 		err := sendMail(t, &c.fakeSMTP, c.target, sampleDelivery)
-		if (err == nil) != (c.err == "") || err != nil && (!strings.Contains(err.Error(), c.err) || strings.Contains(err.Error(), "s3cret")) || errors.Is(err, errRefused) != c.forGood {
+		isExpected := err != nil && strings.Contains(err.Error(), c.err) && !strings.Contains(err.Error(), "s3cret")
+		if (err == nil) != (c.err == "") || err != nil && !isExpected || errors.Is(err, errRefused) != c.forGood {
 			t.Errorf("%s: %v", name, err)
 		}
 		if heard := strings.Join(c.fakeSMTP.received, "|"); heard != c.heard || len(c.fakeSMTP.messages) != c.letters {
@@ -173,7 +179,8 @@ func TestMailInjection(t *testing.T) {
 		t.Errorf("%q", letter.Header)
 	}
 	body, _ := io.ReadAll(quotedprintable.NewReader(letter.Body))
-	if text := string(body); !strings.HasPrefix(text, strings.ReplaceAll(d.Message, "\r", "")) || !strings.Contains(text, "2 equal events") || !strings.Contains(text, "alarms.md, under peer-lost") {
+	if text := string(body); !strings.HasPrefix(text, strings.ReplaceAll(d.Message, "\r", "")) ||
+		!strings.Contains(text, "2 equal events") || !strings.Contains(text, "alarms.md, under peer-lost") {
 		t.Error(text)
 	}
 }
@@ -182,7 +189,8 @@ func TestInvalidMailConfig(t *testing.T) {
 	const to = "anne@example.org"
 	for wantErr, wrong := range map[string]NotifyTarget{
 		"give addresses": {Mail: "anne"}, "give one address": {Mail: to, From: to + "\r\nBcc: " + to}, "use smtp://": {Mail: to, Server: "mail.example.org:25"},
-		"server: use": {Mail: to, Server: "smtp://me:s3cret@mail.example.org"}, "or neither": {Mail: to, User: "me"}, "only with mail": {Syslog: true, From: to},
+		"server: use": {Mail: to, Server: "smtp://me:s3cret@mail.example.org"},
+		"or neither":  {Mail: to, User: "me"}, "only with mail": {Syslog: true, From: to},
 	} {
 		if err := wrong.check(); err == nil || !strings.Contains(err.Error(), wantErr) || strings.Contains(err.Error(), "s3cret") {
 			t.Errorf("%s: %v", wantErr, err)

@@ -83,7 +83,9 @@ func (n *Notifier) NotificationCursors() []NotificationCursor {
 // cursors holds the delivery positions that the previous agent stored, and newestPosition is the
 // position of the journal's newest event. eventsAfter returns the events after a position, oldest
 // first.
-func (n *Notifier) ReplayUndelivered(cursors []NotificationCursor, newestPosition uint64, activeAlarms []Event, eventsAfter func(position uint64) []Event) []RemovedNotifyTarget {
+func (n *Notifier) ReplayUndelivered(
+	cursors []NotificationCursor, newestPosition uint64, activeAlarms []Event, eventsAfter func(position uint64) []Event,
+) []RemovedNotifyTarget {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.lastPosition = newestPosition

@@ -337,7 +337,10 @@ func TestResumeWithAWrongClock(t *testing.T) {
 }
 
 func TestIdentity(t *testing.T) {
-	c := NotifyConfig{{Webhook: "https://x/?token=hidden"}, {Webhook: "https://x/?token=other"}, {Exec: "/a"}, {Syslog: true}, {Syslog: true}, {Webhook: "https://x/?token=hidden", Least: NotifySeverityAlarm}}
+	c := NotifyConfig{
+		{Webhook: "https://x/?token=hidden"}, {Webhook: "https://x/?token=other"}, {Exec: "/a"},
+		{Syslog: true}, {Syslog: true}, {Webhook: "https://x/?token=hidden", Least: NotifySeverityAlarm},
+	}
 	seen := map[string]bool{}
 	for i := range c {
 		kind, key := c.identity(i)

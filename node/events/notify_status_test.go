@@ -49,8 +49,11 @@ func TestMinimumSeverity(t *testing.T) {
 		f := &fakeSender{}
 		n := startNotifier(t, f)
 		n.targets[0].minRank = severityRank(NotifySeverityWarning)
-		for _, e := range []Event{{Kind: "a", Severity: NotifySeverityInfo}, {Kind: "b", Severity: NotifySeverityWarning}, {Kind: "c", Severity: NotifySeverityAlarm},
-			{Kind: "d", Severity: NotifySeverityAlarm, State: AlarmOn}, {Kind: "d", Severity: NotifySeverityInfo, State: AlarmOff}, {Kind: "e", Severity: NotifySeverityInfo}} {
+		for _, e := range []Event{
+			{Kind: "a", Severity: NotifySeverityInfo}, {Kind: "b", Severity: NotifySeverityWarning}, {Kind: "c", Severity: NotifySeverityAlarm},
+			{Kind: "d", Severity: NotifySeverityAlarm, State: AlarmOn}, {Kind: "d", Severity: NotifySeverityInfo, State: AlarmOff},
+			{Kind: "e", Severity: NotifySeverityInfo},
+		} {
 			n.Notify(e)
 		}
 		synctest.Wait()
@@ -99,7 +102,10 @@ func TestTestNotification(t *testing.T) {
 	good := writeTempFile(t, "good", "#!/bin/sh\nexit 0\n", 0o755)
 	fails := writeTempFile(t, "fails", "#!/bin/sh\necho no modem; exit 3\n", 0o755)
 	slow := writeTempFile(t, "slow", "#!/bin/sh\nexec sleep 60\n", 0o755)
-	n, err := NewNotifier(NotifyConfig{{Webhook: server.URL + "/good"}, {Webhook: server.URL + "/bad"}, {Exec: good}, {Exec: fails}, {Exec: slow, Timeout: 100 * time.Millisecond}}, discardLog)
+	n, err := NewNotifier(NotifyConfig{
+		{Webhook: server.URL + "/good"}, {Webhook: server.URL + "/bad"},
+		{Exec: good}, {Exec: fails}, {Exec: slow, Timeout: 100 * time.Millisecond},
+	}, discardLog)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -143,7 +143,11 @@ func TestSeverity(t *testing.T) {
 		severity string
 		state    AlarmState
 		want     int
-	}{{NotifySeverityAlarm, AlarmOn, 1}, {NotifySeverityAlarm, NoAlarmChange, 1}, {NotifySeverityInfo, AlarmOff, 5}, {NotifySeverityAlarm, AlarmOff, 5}, {NotifySeverityWarning, NoAlarmChange, 4}, {NotifySeverityInfo, NoAlarmChange, 6}, {"", NoAlarmChange, 6}} {
+	}{
+		{NotifySeverityAlarm, AlarmOn, 1}, {NotifySeverityAlarm, NoAlarmChange, 1},
+		{NotifySeverityInfo, AlarmOff, 5}, {NotifySeverityAlarm, AlarmOff, 5},
+		{NotifySeverityWarning, NoAlarmChange, 4}, {NotifySeverityInfo, NoAlarmChange, 6}, {"", NoAlarmChange, 6},
+	} {
 		if got := syslogSeverity(NotificationPayload{Severity: test.severity, State: test.state}); got != test.want {
 			t.Errorf("%s %s: %d, want %d", test.severity, test.state, got, test.want)
 		}

@@ -138,7 +138,9 @@ func TestWebhookResponses(t *testing.T) {
 		timeout  time.Duration
 	}{
 		{path: "/200", ca: ca}, {path: "/204", ca: ca}, {path: "/endless", ca: ca},
-		{path: "/301", ca: ca, says: "does not follow redirects"}, {path: "/302", ca: ca, says: "does not follow redirects"}, {path: "/307", ca: ca, says: "does not follow redirects"},
+		{path: "/301", ca: ca, says: "does not follow redirects"},
+		{path: "/302", ca: ca, says: "does not follow redirects"},
+		{path: "/307", ca: ca, says: "does not follow redirects"},
 		{path: "/308", ca: ca, says: "does not follow redirects"},
 		{path: "/400", ca: ca, refused: true, says: "400"}, {path: "/413", ca: ca, refused: true}, {path: "/422", ca: ca, refused: true},
 		{path: "/401", ca: ca, says: "401"}, {path: "/404", ca: ca, says: "404"}, {path: "/500", ca: ca, says: "500"},
@@ -182,7 +184,8 @@ func TestWebhookResponses(t *testing.T) {
 
 func TestHook(t *testing.T) {
 	dir := t.TempDir()
-	path := writeTempFile(t, "hook", "#!/bin/sh\ncd "+dir+"\ncat >input\nenv >environment\necho \"args:$*\" >arguments\ncut -d' ' -f5 /proc/self/stat >group\necho $$ >pid\necho said; exit 3\n", 0o755)
+	path := writeTempFile(t, "hook", "#!/bin/sh\ncd "+dir+"\ncat >input\nenv >environment\necho \"args:$*\" >arguments\n"+
+		"cut -d' ' -f5 /proc/self/stat >group\necho $$ >pid\necho said; exit 3\n", 0o755)
 	t.Setenv("AGENTS_OWN", "1")
 	var log bytes.Buffer
 	h, err := newHook(NotifyTarget{Exec: path}, slog.New(slog.NewTextHandler(&log, nil)))

@@ -157,7 +157,9 @@ func (a *fenceAgent) invoke(ctx context.Context, action string) (*fenceResult, s
 	r, err := runFenceAgent(ctx, a.path, []byte(input))
 	redact := newRedactor(slices.Collect(maps.Values(secrets)))
 	stdout, stderr := redact.clean(r.stdout.buf.String(), r.stdout.truncated), redact.clean(r.stderr.buf.String(), r.stderr.truncated)
-	attributes := []any{"action", action, "took", time.Since(began).Round(time.Millisecond), "stdout", abbreviate(stdout, 1000), "stderr", abbreviate(stderr, 2000)}
+	attributes := []any{
+		"action", action, "took", time.Since(began).Round(time.Millisecond), "stdout", abbreviate(stdout, 1000), "stderr", abbreviate(stderr, 2000),
+	}
 	if err != nil {
 		a.log.Warn("fence agent failed", append(attributes, "error", err)...)
 		return r, "", err

@@ -106,20 +106,32 @@ func TestPowerOff(t *testing.T) {
 		says              string
 	}{
 		{name: "off", body: `case $action in off) exit 0;; status) status OFF;; esac`, calls: "metadata off status"},
-		{name: "a liar", body: `case $action in off) echo "Success: Powered OFF";; status) status ON;; esac`, stop: "status", want: ErrNotConfirmed, says: "is on"},
-		{name: "a liar, until the time is up", body: `case $action in off) echo "Success: Powered OFF";; status) status ON;; esac`, timeout: 4 * time.Second, want: ErrNotConfirmed, says: "the fencing timeout has expired"},
-		{name: "status unknown, then on, then off", body: `n=$(grep -c status "$here/calls"); case $action in off) exit 0;; status) [ $n = 1 ] && exit 1; [ $n = 2 ] && status ON; status OFF;; esac`,
+		{name: "a liar", body: `case $action in off) echo "Success: Powered OFF";; status) status ON;; esac`,
+			stop: "status", want: ErrNotConfirmed, says: "is on"},
+		{name: "a liar, until the time is up", body: `case $action in off) echo "Success: Powered OFF";; status) status ON;; esac`,
+			timeout: 4 * time.Second, want: ErrNotConfirmed, says: "the fencing timeout has expired"},
+		{name: "status unknown, then on, then off", body: `n=$(grep -c status "$here/calls"); ` +
+			`case $action in off) exit 0;; status) [ $n = 1 ] && exit 1; [ $n = 2 ] && status ON; status OFF;; esac`,
 			calls: "metadata off status status status"},
-		{name: "off fails once", body: `case $action in off) [ $(grep -c off "$here/calls") = 2 ];; status) status OFF;; esac`, calls: "metadata off off status"},
-		{name: "off always fails, status says off", body: `case $action in off) echo "no route to the board" >&2; exit 1;; status) status OFF;; esac`, stop: "off", want: ErrAgent, says: "no route to the board"},
+		{name: "off fails once", body: `case $action in off) [ $(grep -c off "$here/calls") = 2 ];; status) status OFF;; esac`,
+			calls: "metadata off off status"},
+		{name: "off always fails, status says off", body: `case $action in off) echo "no route to the board" >&2; exit 1;; status) status OFF;; esac`,
+			stop: "off", want: ErrAgent, says: "no route to the board"},
 		{name: "off ends with 2", body: `case $action in off) exit 2;; status) status OFF;; esac`, stop: "off", want: ErrAgent, says: "exit code 2"},
-		{name: "status crashes with the code of off", body: `case $action in off) exit 0;; status) echo "syntax error" >&2; exit 2;; esac`, stop: "status", want: ErrNotConfirmed, says: "no clear answer (exit code 2: syntax error)"},
-		{name: "status says both", body: `case $action in off) exit 0;; status) echo Status: ON; status OFF;; esac`, stop: "status", want: ErrNotConfirmed, says: "no clear answer"},
-		{name: "status says off with the code of on", body: `case $action in off) exit 0;; status) echo Status: OFF; exit 0;; esac`, stop: "status", want: ErrNotConfirmed},
-		{name: "status says off on standard error", body: `case $action in off) exit 0;; status) echo Status: OFF >&2; exit 2;; esac`, stop: "status", want: ErrNotConfirmed},
-		{name: "status says off in endless words", body: `case $action in off) exit 0;; status) echo Status: OFF; head -c 300000 /dev/zero; exit 2;; esac`, stop: "status", want: ErrNotConfirmed},
-		{name: "killed by a signal", body: `case $action in off) kill -SEGV $$;; status) status OFF;; esac`, stop: "off", want: ErrAgent, says: "segmentation fault"},
-		{name: "off hangs once", body: `case $action in off) [ $(grep -c off "$here/calls") = 2 ] || sleep 100;; status) status OFF;; esac`, timeout: 8 * time.Second, calls: "metadata off off status"},
+		{name: "status crashes with the code of off", body: `case $action in off) exit 0;; status) echo "syntax error" >&2; exit 2;; esac`,
+			stop: "status", want: ErrNotConfirmed, says: "no clear answer (exit code 2: syntax error)"},
+		{name: "status says both", body: `case $action in off) exit 0;; status) echo Status: ON; status OFF;; esac`,
+			stop: "status", want: ErrNotConfirmed, says: "no clear answer"},
+		{name: "status says off with the code of on", body: `case $action in off) exit 0;; status) echo Status: OFF; exit 0;; esac`,
+			stop: "status", want: ErrNotConfirmed},
+		{name: "status says off on standard error", body: `case $action in off) exit 0;; status) echo Status: OFF >&2; exit 2;; esac`,
+			stop: "status", want: ErrNotConfirmed},
+		{name: "status says off in endless words", body: `case $action in off) exit 0;; status) echo Status: OFF; head -c 300000 /dev/zero; exit 2;; esac`,
+			stop: "status", want: ErrNotConfirmed},
+		{name: "killed by a signal", body: `case $action in off) kill -SEGV $$;; status) status OFF;; esac`,
+			stop: "off", want: ErrAgent, says: "segmentation fault"},
+		{name: "off hangs once", body: `case $action in off) [ $(grep -c off "$here/calls") = 2 ] || sleep 100;; status) status OFF;; esac`,
+			timeout: 8 * time.Second, calls: "metadata off off status"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
@@ -313,7 +325,8 @@ func TestFenceVerify(t *testing.T) {
 	} {
 		d := newFakeDevice(t, test.body)
 		got, err := d.QueryPowerState(t.Context(), nil)
-		if got != test.want || (err != nil) != (test.want == PowerUnknown) || err != nil && (!errors.Is(err, ErrAgent) || !strings.Contains(err.Error(), test.says)) {
+		isExpected := errors.Is(err, ErrAgent) && strings.Contains(err.Error(), test.says)
+		if got != test.want || (err != nil) != (test.want == PowerUnknown) || err != nil && !isExpected {
 			t.Errorf("%s: %v, %v", test.body, got, err)
 		}
 		if got := calls(t, d); got != "metadata status" {

@@ -26,7 +26,7 @@ var (
 	ErrNotConfirmed = errors.New("not confirmed to be off")
 )
 
-// Device describes how to power off the peer. A zero Timeout means defaultFenceTimeout.
+// Device describes how to power off the other node of a pair. A zero Timeout means defaultFenceTimeout.
 type Device struct {
 	Agent       string            `yaml:"agent"`        // name (fence_...) or absolute path
 	Options     map[string]string `yaml:"options"`      // as documented in the agent's manual page

@@ -178,7 +178,8 @@ func FuzzParseDevice(f *testing.F) {
 			return
 		}
 		for name, value := range d.Options {
-			if len(strings.Fields(name)) != 1 || strings.ContainsAny(name, "=#") || strings.ContainsAny(value, "\r\n\x00") || normalizeOption(name) == "action" {
+			if len(strings.Fields(name)) != 1 || strings.ContainsAny(name, "=#") || strings.ContainsAny(value, "\r\n\x00") ||
+				normalizeOption(name) == "action" {
 				t.Errorf("option %q=%q", name, value)
 			}
 		}
@@ -189,7 +190,8 @@ func FuzzParseDevice(f *testing.F) {
 }
 
 func FuzzMetadata(f *testing.F) {
-	f.Add([]byte("warning\n<?xml version=\"1.0\" ?><resource-agent><parameters><parameter name=\"ip\"/></parameters><actions><action name=\"off\"/></actions></resource-agent>"))
+	f.Add([]byte("warning\n<?xml version=\"1.0\" ?><resource-agent>" +
+		"<parameters><parameter name=\"ip\"/></parameters><actions><action name=\"off\"/></actions></resource-agent>"))
 	f.Add([]byte("<a><b"))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		m, err := parseMetadata(data)

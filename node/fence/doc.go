@@ -1,4 +1,4 @@
-// Package fence takes a host out of service by force: the peer through its power supply, and this
+// Package fence takes a host out of service by force: a pair's other node through its power supply, and this
 // host through its watchdog.
 //
 // # Fencing

@@ -24,7 +24,7 @@ const (
 	feederPollInterval = time.Second
 	// MinWatchdogLease is the shortest lease duration with which vmctl arms the hardware watchdog.
 	// With a shorter lease, even a watchdog timeout of 1 s would reset a hung host only after the
-	// peer had taken over its guests.
+	// partners had taken over its guests.
 	MinWatchdogLease = 1500 * time.Millisecond
 	// feederStartTimeout is how long the process that feeds the watchdog device may take to answer
 	// after its start.
@@ -103,7 +103,7 @@ func (a *Watchdog) inherited(ctx context.Context) watchdog.DaemonState {
 }
 
 // MinSafeLeaseDuration returns the shortest lease duration with which the watchdog still resets a
-// hung host before the peer starts its guests. It returns 0 without a watchdog. The value may rise
+// hung host before other nodes start its guests. It returns 0 without a watchdog. The value may rise
 // when the device is armed for the first time.
 func (a *Watchdog) MinSafeLeaseDuration() time.Duration {
 	// No watchdog is configured, but a feeder process from before the agent's restart may still
@@ -136,7 +136,8 @@ func (a *Watchdog) Run(ctx context.Context) {
 	}
 	for ctx.Err() == nil {
 		if lease := a.config.LeaseDuration(); lease < MinWatchdogLease {
-			a.config.Alarm(true, fmt.Sprintf("the watchdog %s is not active: it needs leases of at least %v, and they last %v (see `vmctl ha timing`). Guests run without it",
+			a.config.Alarm(true, fmt.Sprintf("the watchdog %s is not active: it needs leases of at least %v, and they last %v "+
+				"(see `vmctl ha timing`). Guests run without it",
 				a.config.Device, MinWatchdogLease, lease))
 			wait.Sleep(ctx, feederRetryInterval)
 			continue
@@ -246,10 +247,12 @@ func (a *Watchdog) alarmText(s watchdog.DaemonState, refused string) string {
 	case refused != "":
 		return fmt.Sprintf("one guest runs without the watchdog: %s", refused)
 	case a.config.LeaseDuration() < a.MinSafeLeaseDuration():
-		return fmt.Sprintf("the watchdog %s would reset this host too late for a safe failover: its shortest timeout needs leases of at least %v, and they last %v. %s",
+		return fmt.Sprintf("the watchdog %s would reset this host too late for a safe failover: "+
+			"its shortest timeout needs leases of at least %v, and they last %v. %s",
 			a.config.Device, a.MinSafeLeaseDuration(), a.config.LeaseDuration(), leaseAdvice(a.MinSafeLeaseDuration()))
 	case s.LateSeconds > 0: // only the watchdog process of an earlier release reports this
-		return fmt.Sprintf("the watchdog %s has a shortest timeout of %.0f s: it would reset this host %.2f s too late for a safe failover, until the guests that started with the earlier vmctl have stopped and the agent was restarted",
+		return fmt.Sprintf("the watchdog %s has a shortest timeout of %.0f s: it would reset this host %.2f s too late for a safe failover, "+
+			"until the guests that started with the earlier vmctl have stopped and the agent was restarted",
 			a.config.Device, s.TimeoutSeconds, s.LateSeconds)
 	}
 	return ""

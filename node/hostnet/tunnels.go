@@ -130,7 +130,7 @@ func (n *PrivateNetworkTunnels) tunnel(ctx context.Context, name, node string, t
 	}
 }
 
-// ReceivePeerFrames receives a private network's Ethernet frames from the peer, and sends
+// ReceivePeerFrames receives a private network's Ethernet frames from another node, and sends
 // keepalives in return.
 func (n *PrivateNetworkTunnels) ReceivePeerFrames(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(0, networkTimeout)

@@ -37,7 +37,7 @@ type UplinkMonitor struct {
 	// Targets lists, by bridge, addresses of which one must answer.
 	Targets map[string][]netip.Addr
 	Alarms  *events.Alarms
-	// OnChange is called when the peer should learn of a change.
+	// OnChange is called when the other nodes should learn of a change.
 	OnChange func()
 	Log      *slog.Logger
 

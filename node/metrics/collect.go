@@ -12,7 +12,7 @@ import (
 )
 
 // StatusAndUsageSource provides the status and usage of this node and the guests it owns, without
-// contacting the peer.
+// contacting other nodes.
 type StatusAndUsageSource interface {
 	Status(ctx context.Context) (api.Status, error)
 	Usage(ctx context.Context) (api.NodeUsage, error)
@@ -108,7 +108,8 @@ func (t emitter) node(s api.Status) {
 	t.gauge("start_time_seconds", "Start time of the agent, as a Unix timestamp.", float64(s.Node.Started.Unix()))
 	t.gauge("maintenance", "Whether the node is in maintenance mode, in which no guests fail over to it.", boolValue(s.Node.Maintenance))
 	for _, a := range s.Node.Alarms {
-		t.gauge("alarm_start_time_seconds", "Time at which an active alarm was raised, as a Unix timestamp.", float64(a.Since.Unix()), labels{{"kind", a.Kind}, {"vm", a.VM}})
+		t.gauge("alarm_start_time_seconds", "Time at which an active alarm was raised, as a Unix timestamp.",
+			float64(a.Since.Unix()), labels{{"kind", a.Kind}, {"vm", a.VM}})
 	}
 	for _, p := range s.Node.Pools {
 		pool := labels{{"pool", p.Name}}
@@ -129,12 +130,13 @@ func (t emitter) node(s api.Status) {
 		if m.Name == s.Node.Name {
 			continue
 		}
-		t.gauge("peer_up", "Whether the peer is reachable.", boolValue(m.Reachable), labels{{"peer", m.Name}})
+		t.gauge("peer_up", "Whether the named node is reachable.", boolValue(m.Reachable), labels{{"peer", m.Name}})
 		for _, p := range m.Paths {
-			t.gauge("peer_path_up", "Whether the peer answers heartbeats at one of its addresses.", boolValue(p.Up), labels{{"peer", m.Name}, {"address", p.Addr}})
+			t.gauge("peer_path_up", "Whether the named node answers heartbeats at one of its addresses.",
+				boolValue(p.Up), labels{{"peer", m.Name}, {"address", p.Addr}})
 		}
 		if m.Fits != nil {
-			t.gauge("peer_fits", "Whether the peer has capacity for all protected guests.", boolValue(*m.Fits), labels{{"peer", m.Name}})
+			t.gauge("peer_fits", "Whether the named node has capacity for all protected guests.", boolValue(*m.Fits), labels{{"peer", m.Name}})
 		}
 	}
 	if w := s.Cluster.Witness; w != nil {
@@ -147,7 +149,8 @@ func (t emitter) node(s api.Status) {
 
 func (t emitter) guest(v api.VM) {
 	vmLabels := labels{{"vm", v.Name}}
-	t.gauge("guest_info", "UUID, protection level and state of the guest. Always 1.", 1, vmLabels, labels{{"uuid", v.UUID}, {"protection", v.Protection.Level}, {"state", v.State}})
+	t.gauge("guest_info", "UUID, protection level and state of the guest. Always 1.", 1, vmLabels,
+		labels{{"uuid", v.UUID}, {"protection", v.Protection.Level}, {"state", v.State}})
 	if v.State != api.StateUnknown {
 		t.gauge("guest_up", "Whether the guest is running.", boolValue(v.State == string(vm.StateRunning)), vmLabels)
 	}
@@ -157,7 +160,8 @@ func (t emitter) guest(v api.VM) {
 		t.gauge("guest_memory_bytes", "Configured memory size of the guest.", float64(size), vmLabels)
 	}
 	if v.Lease != nil && v.Lease.Required {
-		t.gauge("guest_lease_remaining_seconds", "How long the guest may keep running without a lease renewal from the peer or witness.", v.Lease.RemainingSeconds, vmLabels)
+		t.gauge("guest_lease_remaining_seconds", "How long the guest may keep running without a lease renewal from its partner or third vote.",
+			v.Lease.RemainingSeconds, vmLabels)
 	}
 	if v.GuestAgent != nil {
 		t.gauge("guest_agent_up", "Whether the guest agent responds.", boolValue(v.GuestAgent.Answers), vmLabels)
@@ -172,26 +176,28 @@ func (t emitter) protection(v api.VM, vmLabels labels) {
 	}
 	t.gauge("guest_protected", "Whether the guest is protected at its configured level.", boolValue(v.Protection.Now == v.Protection.Level), vmLabels)
 	if r := v.Replica; r != nil {
-		t.gauge("guest_replica_synced", "Whether the peer has every acknowledged write.", boolValue(r.State == "synced"), vmLabels)
+		t.gauge("guest_replica_synced", "Whether the partner has every acknowledged write.", boolValue(r.State == "synced"), vmLabels)
 		if r.Resync != nil {
 			t.gauge("guest_replica_behind_bytes", "Upper bound of the data that the replica's disks are missing.", float64(r.Resync.DirtyBytes), vmLabels)
 		}
 	}
 	if v.RPOSeconds != nil {
-		t.gauge("guest_checkpoint_age_seconds", "Age of the newest checkpoint on the peer: the memory state that a failover would lose.", *v.RPOSeconds, vmLabels)
+		t.gauge("guest_checkpoint_age_seconds", "Age of the newest checkpoint on the partner: the memory state that a failover would lose.",
+			*v.RPOSeconds, vmLabels)
 	}
 	if c := v.Checkpoint; c != nil {
-		t.counter("guest_checkpoints_total", "Checkpoints of the guest that the peer has received.", float64(c.Sequence), vmLabels)
+		t.counter("guest_checkpoints_total", "Checkpoints of the guest that the partner has received.", float64(c.Sequence), vmLabels)
 		t.gauge("guest_checkpoint_pause_seconds", "How long the guest was paused for its last checkpoint.", c.PauseMS/1000, vmLabels)
 		t.gauge("guest_checkpoint_bytes", "Size of the guest's last checkpoint.", float64(c.Bytes), vmLabels)
 	}
 	if p := v.Protection; p.DirtyTracking != "" {
 		t.gauge("guest_dirty_tracking", "How checkpoints find the guest's dirty pages; always 1.", 1, vmLabels, labels{{"method", p.DirtyTracking}})
 		t.gauge("guest_checkpoint_buffer_bytes", "Memory used by the dirty page buffer on the owner.", float64(p.BufferBytes), vmLabels)
-		t.gauge("guest_checkpoint_strained", "Whether checkpoints are less frequent than configured, or throttle the guest.", boolValue(p.Strain != ""), vmLabels)
+		t.gauge("guest_checkpoint_strained", "Whether checkpoints are less frequent than configured, or throttle the guest.",
+			boolValue(p.Strain != ""), vmLabels)
 	}
 	if o := v.Protection.Output; o != nil {
-		const help = "How long recent guest output was buffered until the peer acknowledged its checkpoint."
+		const help = "How long recent guest output was buffered until the partner acknowledged its checkpoint."
 		t.gauge("guest_output_delay_seconds", help, o.MedianMS/1000, vmLabels, labels{{"part", "half"}})
 		t.gauge("guest_output_delay_seconds", help, o.P99MS/1000, vmLabels, labels{{"part", "99 of 100"}})
 	}
@@ -205,7 +211,8 @@ func (t emitter) backup(b *api.GuestBackup, vmLabels labels) {
 		t.gauge("guest_backup_time_seconds", "Time of the guest's newest backup, as a Unix timestamp.", float64(b.Time.Unix()), vmLabels)
 	}
 	if b.Tried != nil {
-		t.gauge("guest_tried_backup_time_seconds", "Time of the newest backup that had a restore test, as a Unix timestamp.", float64(b.Tried.Made.Unix()), vmLabels)
+		t.gauge("guest_tried_backup_time_seconds", "Time of the newest backup that had a restore test, as a Unix timestamp.",
+			float64(b.Tried.Made.Unix()), vmLabels)
 		t.gauge("guest_tried_backup_works", "Whether the last restore test succeeded.", boolValue(b.Tried.Failed == ""), vmLabels)
 	}
 }

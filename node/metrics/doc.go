@@ -7,11 +7,11 @@
 //   - Unknown values are omitted, never made up.
 //   - Metric names and units follow Prometheus conventions, and metrics are never renamed or
 //     removed.
-//   - Only a guest's owner reports that guest, so both nodes can be scraped.
+//   - Only a guest's owner reports that guest, so all nodes can be scraped.
 //
 // # Load history
 //
-// A LoadHistoryRecorder stores the resource usage of both hosts and their guests.
+// A LoadHistoryRecorder stores the resource usage of all hosts and their guests.
 //
 //   - The history has its own file of bounded size. The agent works even if that file is missing or
 //     corrupt.

@@ -24,7 +24,10 @@ func TestHistoryRetainsOneWeek(t *testing.T) {
 	load := api.Load{Hosts: []api.HostLoad{{Name: "node-a", CPU: 0.5, Received: 1e6}, {Name: "node-b", CPU: 0.5, Sent: 1e6}}}
 	for i := range 5 {
 		used, age := 0.5, 0.3
-		load.Guests = append(load.Guests, api.GuestLoad{VM: fmt.Sprintf("guest-%d", i), Node: "node-a", CPU: 0.25, Memory: 1 << 30, Read: 1e5, Written: 1e6, Received: 1e5, Sent: 1e6, MemoryUsed: &used, CheckpointAge: &age})
+		load.Guests = append(load.Guests, api.GuestLoad{
+			VM: fmt.Sprintf("guest-%d", i), Node: "node-a", CPU: 0.25, Memory: 1 << 30, Read: 1e5, Written: 1e6,
+			Received: 1e5, Sent: 1e6, MemoryUsed: &used, CheckpointAge: &age,
+		})
 	}
 	now := time.Now()
 	r := record{Seconds: 60}
@@ -53,7 +56,8 @@ func TestHistoryRetainsOneWeek(t *testing.T) {
 		t.Fatalf("%d points, %v", len(week.Points), err)
 	}
 	for i, p := range week.Points {
-		if math.Abs(p.Seconds-24*3600) > 1200 || len(p.Hosts) != 2 || len(p.Guests) != 5 || p.Guests[0].CPU != 0.25 || p.Guests[3].Written != 1e6 || *p.Guests[0].MemoryUsed != 0.5 {
+		if math.Abs(p.Seconds-24*3600) > 1200 || len(p.Hosts) != 2 || len(p.Guests) != 5 ||
+			p.Guests[0].CPU != 0.25 || p.Guests[3].Written != 1e6 || *p.Guests[0].MemoryUsed != 0.5 {
 			t.Errorf("day %d: %v s, %+v", i, p.Seconds, p.Load)
 		}
 	}

@@ -83,12 +83,16 @@ func (r record) point() api.LoadPoint {
 	p := api.LoadPoint{Time: api.Time{Time: time.Unix(r.Time, 0)}, Seconds: r.Seconds, Load: api.Load{Hosts: []api.HostLoad{}, Guests: []api.GuestLoad{}}}
 	for _, e := range r.Entries {
 		if e.Host == "" {
-			p.Hosts = append(p.Hosts, api.HostLoad{Name: e.Name, CPU: e.scaled(0, ratioScale), Memory: e.scaled(1, ratioScale), Disk: e.scaled(2, ratioScale), Received: e.scaled(3, 1), Sent: e.scaled(4, 1)})
+			p.Hosts = append(p.Hosts, api.HostLoad{
+				Name: e.Name, CPU: e.scaled(0, ratioScale), Memory: e.scaled(1, ratioScale), Disk: e.scaled(2, ratioScale),
+				Received: e.scaled(3, 1), Sent: e.scaled(4, 1),
+			})
 			continue
 		}
 		p.Guests = append(p.Guests, api.GuestLoad{
 			VM: e.Name, Node: e.Host, CPU: e.scaled(0, milliScale), Memory: int64(e.scaled(1, 1)) << 20, Read: e.scaled(2, 1), Written: e.scaled(3, 1),
-			Received: e.scaled(4, 1), Sent: e.scaled(5, 1), MemoryUsed: e.scaledOrNil(6, ratioScale), CheckpointAge: e.scaledOrNil(checkpointAgeIndex, milliScale),
+			Received: e.scaled(4, 1), Sent: e.scaled(5, 1),
+			MemoryUsed: e.scaledOrNil(6, ratioScale), CheckpointAge: e.scaledOrNil(checkpointAgeIndex, milliScale),
 		})
 	}
 	return p

@@ -23,7 +23,8 @@ type fakeMeasurer struct {
 
 func (s fakeMeasurer) usage(node string) api.NodeUsage {
 	passed := time.Since(s.began)
-	u := api.NodeUsage{Node: node, Time: api.Time{Time: time.Now()}, Host: api.HostUsage{CPUs: 2, BusySeconds: passed.Seconds(), MemoryBytes: 100, AvailableBytes: 25}}
+	host := api.HostUsage{CPUs: 2, BusySeconds: passed.Seconds(), MemoryBytes: 100, AvailableBytes: 25}
+	u := api.NodeUsage{Node: node, Time: api.Time{Time: time.Now()}, Host: host}
 	if s.owner(passed) == node {
 		age := 0.5
 		u.Guests = []api.GuestUsage{{VM: "web", UUID: "1", CPUSeconds: passed.Seconds() / 2, ResidentBytes: 512 << 20, CheckpointAge: &age}}

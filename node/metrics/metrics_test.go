@@ -31,11 +31,16 @@ func sampleSource() fakeSource {
 	card := api.NICUsage{Name: "52:54:00:00:00:01", ReceivedBytes: 7}
 	return fakeSource{
 		status: api.Status{
-			Node:    api.Node{Name: "a", Version: `1"\`, Alarms: []api.Alarm{{Kind: "peer-lost", Since: at}}},
-			Cluster: &api.Cluster{Members: []api.Member{{Name: "a"}, {Name: "b", Fits: &fits}}, Witness: &api.Witness{Name: "w", Reachable: true}, Etcd: &api.EtcdStatus{Problem: "no quorum"}},
+			Node: api.Node{Name: "a", Version: `1"\`, Alarms: []api.Alarm{{Kind: "peer-lost", Since: at}}},
+			Cluster: &api.Cluster{
+				Members: []api.Member{{Name: "a"}, {Name: "b", Fits: &fits}},
+				Witness: &api.Witness{Name: "w", Reachable: true},
+				Etcd:    &api.EtcdStatus{Problem: "no quorum"},
+			},
 			VMs: []api.VM{
 				{
-					Name: "till", PID: 1, State: "running", Run: true, Memory: "512M", RPOSeconds: &age, Lease: &api.Lease{Required: true, RemainingSeconds: 1.5},
+					Name: "till", PID: 1, State: "running", Run: true, Memory: "512M", RPOSeconds: &age,
+					Lease:      &api.Lease{Required: true, RemainingSeconds: 1.5},
 					Protection: api.Protection{Level: "ft", Now: "ft", Output: &api.OutputBufferingStats{MedianMS: 20, P99MS: 50}},
 					Checkpoint: &api.Checkpoint{Sequence: 9, PauseMS: 5}, Replica: &api.Replica{State: "synced", Resync: &api.Resync{}},
 					Backup: &api.GuestBackup{Time: &at, Tried: &api.RestoreTestResult{Made: at}}, GuestAgent: &api.GuestAgent{},
@@ -45,8 +50,11 @@ func sampleSource() fakeSource {
 			},
 		},
 		usage: api.NodeUsage{
-			Host:   api.HostUsage{MemoryPressure: &pressure, Celsius: &age, SpaceBytes: 1, Cards: []api.NICUsage{card}},
-			Guests: []api.GuestUsage{{VM: "till", CPUSeconds: 3, MemoryUsed: &pressure, Disks: []api.DiskUsage{{Name: "disk0", WrittenBytes: 4096}}, Cards: []api.NICUsage{card}}},
+			Host: api.HostUsage{MemoryPressure: &pressure, Celsius: &age, SpaceBytes: 1, Cards: []api.NICUsage{card}},
+			Guests: []api.GuestUsage{{
+				VM: "till", CPUSeconds: 3, MemoryUsed: &pressure,
+				Disks: []api.DiskUsage{{Name: "disk0", WrittenBytes: 4096}}, Cards: []api.NICUsage{card},
+			}},
 		},
 	}
 }
@@ -64,9 +72,12 @@ func scrape(t *testing.T, source StatusAndUsageSource) string {
 func TestMetrics(t *testing.T) {
 	all := scrape(t, sampleSource())
 	for _, line := range []string{
-		`vmctl_build_info{accel="",qemu="",version="1\"\\"} 1`, `vmctl_alarm_start_time_seconds{kind="peer-lost",vm=""} 1000`, `vmctl_peer_up{peer="b"} 0`, `vmctl_witness_up{witness="w"} 1`, `vmctl_etcd_up 0`,
-		`vmctl_guest_up{vm="till"} 1`, `vmctl_guest_up{vm="spare"} 0`, `vmctl_guest_memory_bytes{vm="spare"} 1.073741824e+09`, `vmctl_guest_protected{vm="till"} 1`,
-		`vmctl_guest_checkpoint_age_seconds{vm="till"} 0.25`, `vmctl_guest_checkpoints_total{vm="till"} 9`, `vmctl_guest_tried_backup_works{vm="till"} 1`, `vmctl_guest_memory_used_ratio{vm="till"} 0.5`,
+		`vmctl_build_info{accel="",qemu="",version="1\"\\"} 1`, `vmctl_alarm_start_time_seconds{kind="peer-lost",vm=""} 1000`,
+		`vmctl_peer_up{peer="b"} 0`, `vmctl_witness_up{witness="w"} 1`, `vmctl_etcd_up 0`,
+		`vmctl_guest_up{vm="till"} 1`, `vmctl_guest_up{vm="spare"} 0`,
+		`vmctl_guest_memory_bytes{vm="spare"} 1.073741824e+09`, `vmctl_guest_protected{vm="till"} 1`,
+		`vmctl_guest_checkpoint_age_seconds{vm="till"} 0.25`, `vmctl_guest_checkpoints_total{vm="till"} 9`,
+		`vmctl_guest_tried_backup_works{vm="till"} 1`, `vmctl_guest_memory_used_ratio{vm="till"} 0.5`,
 		`vmctl_guest_disk_written_bytes_total{disk="disk0",vm="till"} 4096`, `vmctl_guest_network_receive_bytes_total{card="52:54:00:00:00:01",vm="till"} 7`,
 		`vmctl_host_memory_pressure_ratio 0.5`, `vmctl_host_network_receive_bytes_total{card="52:54:00:00:00:01"} 7`,
 	} {
@@ -74,7 +85,10 @@ func TestMetrics(t *testing.T) {
 			t.Errorf("missing %s", line)
 		}
 	}
-	for _, unknown := range []string{`checkpoint_age_seconds{vm="spare"}`, `guest_protected{vm="spare"}`, `lease_remaining_seconds{vm="spare"}`, `backup_time_seconds{vm="spare"}`, `guest_up{vm="silent"}`} {
+	for _, unknown := range []string{
+		`checkpoint_age_seconds{vm="spare"}`, `guest_protected{vm="spare"}`, `lease_remaining_seconds{vm="spare"}`,
+		`backup_time_seconds{vm="spare"}`, `guest_up{vm="silent"}`,
+	} {
 		if strings.Contains(all, unknown) {
 			t.Errorf("%s is exported although its value is unknown", unknown)
 		}

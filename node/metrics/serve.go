@@ -78,7 +78,8 @@ func (s *Server) serve(ctx context.Context) error {
 	}
 	s.Alarm(false, "")
 	server := &http.Server{
-		Handler: newScrapeHandler(s.Source, s.Log), ReadHeaderTimeout: 10 * time.Second, ReadTimeout: 10 * time.Second, WriteTimeout: 30 * time.Second, IdleTimeout: 5 * time.Minute,
+		Handler:           newScrapeHandler(s.Source, s.Log),
+		ReadHeaderTimeout: 10 * time.Second, ReadTimeout: 10 * time.Second, WriteTimeout: 30 * time.Second, IdleTimeout: 5 * time.Minute,
 		MaxHeaderBytes: 16 << 10, BaseContext: func(net.Listener) context.Context { return ctx },
 	}
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()

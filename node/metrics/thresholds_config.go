@@ -14,7 +14,7 @@ type Thresholds struct {
 	HostCPU        *float64          `yaml:"host-cpu"`        // percent of all CPUs
 	GuestMemory    *float64          `yaml:"guest-memory"`    // percent of the guest's memory
 	DiskFull       *time.Duration    `yaml:"disk-full"`       // alarm if the guests' storage is forecast to be full within this time; 0 disables
-	CheckpointAge  *time.Duration    `yaml:"checkpoint-age"`  // age of a guest's newest checkpoint on the peer; 0 disables
+	CheckpointAge  *time.Duration    `yaml:"checkpoint-age"`  // age of a guest's newest checkpoint on the partner; 0 disables
 	GuestCPU       *float64          `yaml:"guest-cpu"`       // percent of the guest's vCPUs
 	MemoryPressure *float64          `yaml:"memory-pressure"` // percent of time stalled on memory
 	DiskLatency    *time.Duration    `yaml:"disk-latency"`    // mean latency of a guest's disk requests; 0 disables
@@ -57,7 +57,10 @@ const minAgeThreshold = time.Second
 
 // Check validates the thresholds, independently of the rest of the configuration.
 func (t Thresholds) Check() error {
-	percents := map[string]*float64{"host-cpu": t.HostCPU, "guest-memory": t.GuestMemory, "guest-cpu": t.GuestCPU, "memory-pressure": t.MemoryPressure, "balance-cpu": t.BalanceCPU, "balance-memory": t.BalanceMemory}
+	percents := map[string]*float64{
+		"host-cpu": t.HostCPU, "guest-memory": t.GuestMemory, "guest-cpu": t.GuestCPU, "memory-pressure": t.MemoryPressure,
+		"balance-cpu": t.BalanceCPU, "balance-memory": t.BalanceMemory,
+	}
 	times := map[string]*time.Duration{"disk-full": t.DiskFull, "checkpoint-age": t.CheckpointAge}
 	lowest := min(firstSetOr(0, t.NetworkErrors), firstSetOr(0, t.Temperature), float64(firstSetOr(0, t.DiskLatency)))
 	seen := map[string]bool{}
@@ -129,5 +132,9 @@ func (t Thresholds) MaxCheckpointAge(guest string, checkpointInterval time.Durat
 
 // BalancerThresholds returns the host load above which guests should migrate away.
 func (t Thresholds) BalancerThresholds() scheduler.LoadBalancingThresholds {
-	return scheduler.LoadBalancingThresholds{CPU: firstSetOr(defaultBalanceCPU, t.BalanceCPU) / 100, Memory: firstSetOr(defaultBalanceMemory, t.BalanceMemory) / 100, Window: firstSetOr(defaultBalanceAfter, t.BalanceAfter)}
+	return scheduler.LoadBalancingThresholds{
+		CPU:    firstSetOr(defaultBalanceCPU, t.BalanceCPU) / 100,
+		Memory: firstSetOr(defaultBalanceMemory, t.BalanceMemory) / 100,
+		Window: firstSetOr(defaultBalanceAfter, t.BalanceAfter),
+	}
 }

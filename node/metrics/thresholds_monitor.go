@@ -59,7 +59,10 @@ type alarmState struct {
 func (w *ThresholdMonitor) RestoreState(activeAlarms []api.Alarm, loadHistory []api.LoadPoint) {
 	w.alarms = map[[2]string]*alarmState{}
 	for _, a := range activeAlarms {
-		if slices.Contains([]string{AlarmHostBusy, AlarmGuestMemory, AlarmDiskFilling, AlarmHostMemory, AlarmHostHot, AlarmNetworkErrors, AlarmDiskSlow, AlarmGuestBusy}, a.Kind) {
+		kinds := []string{
+			AlarmHostBusy, AlarmGuestMemory, AlarmDiskFilling, AlarmHostMemory, AlarmHostHot, AlarmNetworkErrors, AlarmDiskSlow, AlarmGuestBusy,
+		}
+		if slices.Contains(kinds, a.Kind) {
 			w.alarms[[2]string{a.Kind, a.VM}] = &alarmState{on: true, text: a.Text}
 			w.SetAlarm(a.Kind, a.VM, true, a.Text)
 		}
@@ -86,9 +89,12 @@ func (w *ThresholdMonitor) UpdateLoadAlarms(now time.Time, load api.Load) {
 			continue
 		}
 		raiseAt := firstSetOr(defaultHostCPU, t.HostCPU)
-		observe(AlarmHostBusy, "", 100*h.CPU, raiseAt, max(raiseAt-10, raiseAt/2), fmt.Sprintf("the CPUs of this host are %.0f %% busy and have been above %.0f %% for a while: guests are slow, and checkpoints may be late", 100*h.CPU, raiseAt))
+		text := fmt.Sprintf("the CPUs of this host are %.0f %% busy and have been above %.0f %% for a while: guests are slow, and checkpoints may be late",
+			100*h.CPU, raiseAt)
+		observe(AlarmHostBusy, "", 100*h.CPU, raiseAt, max(raiseAt-10, raiseAt/2), text)
 		if raiseAt := firstSetOr(defaultMemoryPressure, t.MemoryPressure); h.Pressure != nil {
-			observe(AlarmHostMemory, "", 100**h.Pressure, raiseAt, raiseAt/2, fmt.Sprintf("processes on this host are stalled on memory %.0f %% of the time", 100**h.Pressure))
+			text := fmt.Sprintf("processes on this host are stalled on memory %.0f %% of the time", 100**h.Pressure)
+			observe(AlarmHostMemory, "", 100**h.Pressure, raiseAt, raiseAt/2, text)
 		}
 		if raiseAt := firstSetOr(defaultTemperature, t.Temperature); h.Celsius != nil && raiseAt > 0 {
 			observe(AlarmHostHot, "", *h.Celsius, raiseAt, raiseAt-5, fmt.Sprintf("a sensor of this host reads %.0f °C", *h.Celsius))
@@ -105,7 +111,8 @@ func (w *ThresholdMonitor) UpdateLoadAlarms(now time.Time, load api.Load) {
 			continue
 		}
 		if raiseAt := firstSetOr(defaultDiskLatency, t.forGuest(g.VM).DiskLatency, t.DiskLatency); raiseAt > 0 && float64(g.Latency)/float64(raiseAt) > worst {
-			worst, slow = float64(g.Latency)/float64(raiseAt), fmt.Sprintf("guest disk latency is high: %s for %v per request", g.VM, g.Latency.Round(time.Millisecond))
+			worst = float64(g.Latency) / float64(raiseAt)
+			slow = fmt.Sprintf("guest disk latency is high: %s for %v per request", g.VM, g.Latency.Round(time.Millisecond))
 		}
 		if raiseAt := firstSetOr(defaultGuestCPU, t.forGuest(g.VM).CPU, t.GuestCPU); g.CPUs > 0 && raiseAt < 100 {
 			busy := min(100, 100*g.CPU/float64(g.CPUs))
@@ -113,7 +120,8 @@ func (w *ThresholdMonitor) UpdateLoadAlarms(now time.Time, load api.Load) {
 		}
 		if g.MemoryUsed != nil {
 			raiseAt := firstSetOr(defaultGuestMemory, t.forGuest(g.VM).Memory, t.GuestMemory)
-			observe(AlarmGuestMemory, g.VM, 100**g.MemoryUsed, raiseAt, max(raiseAt-5, raiseAt/2), fmt.Sprintf("%s uses %.0f %% of its memory", g.VM, 100**g.MemoryUsed))
+			text := fmt.Sprintf("%s uses %.0f %% of its memory", g.VM, 100**g.MemoryUsed)
+			observe(AlarmGuestMemory, g.VM, 100**g.MemoryUsed, raiseAt, max(raiseAt-5, raiseAt/2), text)
 		}
 	}
 	if w.alarms[[2]string{AlarmHostMemory, ""}] != nil && !w.isActive(AlarmDiskSlow) {
@@ -147,8 +155,9 @@ func (w *ThresholdMonitor) stepDisk(now time.Time, used float64) {
 	if low || threshold == 0 || used < w.peakUsed-diskFreedFraction {
 		clearMinutes = debounceMinutes
 	}
-	w.update(AlarmDiskFilling, "", urgency, 1, 0.5, clearMinutes, fmt.Sprintf("the file system with the disks of guests is %.0f %% full. It grew all the time in the last %s, and will be full in about %s",
-		100*used, formatRoughly(w.diskForecast.window), formatRoughly(w.diskForecast.left)))
+	text := fmt.Sprintf("the file system with the disks of guests is %.0f %% full. It grew all the time in the last %s, and will be full in about %s",
+		100*used, formatRoughly(w.diskForecast.window), formatRoughly(w.diskForecast.left))
+	w.update(AlarmDiskFilling, "", urgency, 1, 0.5, clearMinutes, text)
 	if w.isActive(AlarmDiskFilling) {
 		w.peakUsed = max(w.peakUsed, used)
 	} else {

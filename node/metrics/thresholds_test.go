@@ -25,13 +25,14 @@ type testMonitor struct {
 
 func newTestMonitor(t Thresholds) *testMonitor {
 	w := &testMonitor{active: map[string]bool{}}
-	w.ThresholdMonitor = ThresholdMonitor{Thresholds: t, Node: "a", IsSpaceLow: func() bool { return w.low }, SetAlarm: func(kind, guest string, on bool, text string) {
+	setAlarm := func(kind, guest string, on bool, text string) {
 		if w.active[kind+guest] != on {
 			w.active[kind+guest] = on
 			w.transitions = append(w.transitions, fmt.Sprintf("%d %s%s %t", w.minute, kind, guest, on))
 		}
 		w.text = text
-	}}
+	}
+	w.ThresholdMonitor = ThresholdMonitor{Thresholds: t, Node: "a", IsSpaceLow: func() bool { return w.low }, SetAlarm: setAlarm}
 	w.RestoreState(nil, nil)
 	return w
 }
@@ -70,7 +71,8 @@ func TestHostBusy(t *testing.T) {
 func TestGuestMemory(t *testing.T) {
 	w := newTestMonitor(Thresholds{Guests: []GuestThresholds{{VM: "db", Memory: ptr(99.0)}}})
 	load := api.Load{Guests: []api.GuestLoad{
-		{VM: "db", Node: "a", MemoryUsed: ptr(0.97)}, {VM: "web", Node: "a", MemoryUsed: ptr(0.97)}, {VM: "mail", Node: "a"}, {VM: "there", Node: "b", MemoryUsed: ptr(1.0)},
+		{VM: "db", Node: "a", MemoryUsed: ptr(0.97)}, {VM: "web", Node: "a", MemoryUsed: ptr(0.97)},
+		{VM: "mail", Node: "a"}, {VM: "there", Node: "b", MemoryUsed: ptr(1.0)},
 	}}
 	w.advance(20, steady(load))
 	if w.text != "web uses 97 % of its memory" {
@@ -152,9 +154,12 @@ func TestMaxCheckpointAge(t *testing.T) {
 		t    Thresholds
 		want time.Duration
 	}{
-		"nothing said":   {Thresholds{}, 5 * half},
-		"for all":        {Thresholds{CheckpointAge: ptr(time.Minute)}, time.Minute},
-		"for this one":   {Thresholds{CheckpointAge: ptr(time.Minute), Guests: []GuestThresholds{{VM: "web", CheckpointAge: ptr(10 * time.Second)}}}, 10 * time.Second},
+		"nothing said": {Thresholds{}, 5 * half},
+		"for all":      {Thresholds{CheckpointAge: ptr(time.Minute)}, time.Minute},
+		"for this one": {
+			Thresholds{CheckpointAge: ptr(time.Minute), Guests: []GuestThresholds{{VM: "web", CheckpointAge: ptr(10 * time.Second)}}},
+			10 * time.Second,
+		},
 		"never":          {Thresholds{CheckpointAge: ptr(time.Duration(0))}, math.MaxInt64},
 		"less than two":  {Thresholds{CheckpointAge: ptr(half)}, 2 * half},
 		"of another one": {Thresholds{Guests: []GuestThresholds{{VM: "db", CheckpointAge: ptr(10 * time.Second)}}}, 5 * half},

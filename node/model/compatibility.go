@@ -7,15 +7,15 @@ const (
 	TrialRefused = "refused"
 )
 
-// Trial is the result of the compatibility check, which tests whether the peer's QEMU can load the
-// guest's machine state as saved by this node's QEMU. Until the check passes, the peer would boot
+// Trial is the result of the compatibility check, which tests whether the partner's QEMU can load the
+// guest's machine state as saved by this node's QEMU. Until the check passes, the partner would boot
 // the guest instead of resuming it, so the guest counts as protected only at level "restart".
 type Trial struct {
 	State  string `json:"state"`
 	Reason string `json:"reason,omitempty"`
 }
 
-// Why explains why the peer is not considered able to resume the guest. t may be nil.
+// Why explains why the partner is not considered able to resume the guest. t may be nil.
 func (t *Trial) Why() string {
 	switch {
 	case t != nil && t.State == TrialRefused:

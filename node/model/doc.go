@@ -6,6 +6,6 @@
 //
 // Invariants:
 //   - Type names and JSON field names are part of the API, and must not change.
-//   - The values of the constants are stored and sent to the peer, and must not change.
+//   - The values of the constants are stored and sent to other nodes, and must not change.
 //   - The package performs no I/O and imports no other package of node.
 package model

@@ -20,7 +20,7 @@ type EventFilter struct {
 	Since  time.Time
 	After  uint64 // select only events with a higher sequence number
 	Follow bool
-	Peer   bool // read the peer's event log; the peer must be reachable
+	Peer   bool // read the event log of the other node of a cluster of two, which must be reachable
 }
 
 // Alarm is a problem that stays active until its cause is resolved.

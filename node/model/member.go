@@ -1,6 +1,6 @@
 package model
 
-// MemberState is the state that a node announces to its peer: in service, in maintenance or shut
+// MemberState is the state that a node announces to the others: in service, in maintenance or shut
 // down.
 type MemberState string
 

@@ -11,7 +11,7 @@ type Removal struct {
 // RemovalFile is a file or directory of a removed guest.
 type RemovalFile struct {
 	Node string `json:"node"`
-	Path string `json:"path,omitempty"` // empty if the file is on the peer and only the peer knows its path
+	Path string `json:"path,omitempty"` // empty if the file is on another node, and only that node knows its path
 	What string `json:"what"`           // human-readable description
 }
 

@@ -15,7 +15,7 @@ type Verification struct {
 	HoleBytes        int64   `json:"hole_bytes,omitempty"`
 	BytesPerSecond   int64   `json:"bytes_per_second,omitempty"`  // set while disks are compared
 	RemainingSeconds float64 `json:"remaining_seconds,omitempty"` // estimated time left for the disks
-	// For a guest with checkpoints, memory is compared after the disks if the peer's release
+	// For a guest with checkpoints, memory is compared after the disks if the partner's release
 	// supports that.
 	MemoryComparedBytes int64 `json:"memory_compared_bytes,omitempty"`
 	MemoryDifferedBytes int64 `json:"memory_differed_bytes,omitempty"` // memory that differed and was sent again

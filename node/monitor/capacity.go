@@ -16,14 +16,14 @@ import (
 )
 
 const (
-	// alarmWouldNotFit is active while one node alone could not run the guests of both. This
+	// alarmWouldNotFit is active while a node could not take over the guests of a failed one. This
 	// happens after a user bypasses the capacity check with --force, or when a node's memory
 	// shrinks.
 	alarmWouldNotFit      = "would-not-fit"
 	capacityCheckInterval = time.Second
 )
 
-// alarmPeerLacks is active while the peer is missing something that a protected guest needs in
+// alarmPeerLacks is active while the partner is missing something that a protected guest needs in
 // order to run there, such as a bridge.
 const alarmPeerLacks = "peer-lacks"
 
@@ -34,12 +34,13 @@ func (m *Monitor) watchFailoverCapacity(ctx context.Context) {
 			m.Alarms.RaiseOrClear(alarmWouldNotFit, "", text != "", text)
 		}
 		for _, g := range m.Guests.List() {
-			peerInfo, received := m.Peers.KnownInfo(m.Peers.PartnerOf(g.ID))
-			now, missing := g.State(), peerInfo.MissingPrerequisites[g.ID]
+			partner := m.Peers.PartnerOf(g.ID)
+			info, received := m.Peers.KnownInfo(partner)
+			now, missing := g.State(), info.MissingPrerequisites[g.ID]
 			active := received && now.IsOwner() && now.IsRunning() && now.Record().Spec.Protection.Level != vm.ProtectNone && missing != ""
 			name, text := now.Record().Spec.Name, ""
 			if active {
-				text = fmt.Sprintf("%s would not work on the peer: %s", name, missing)
+				text = fmt.Sprintf("%s would not work on node %s: %s", name, partner, missing)
 			}
 			m.Alarms.RaiseOrClear(alarmPeerLacks, name, active, text)
 		}
@@ -50,7 +51,7 @@ func (m *Monitor) watchFailoverCapacity(ctx context.Context) {
 const memoryCheckInterval = 250 * time.Millisecond
 
 // watchMemory samples the host's available memory until ctx is done. When memory runs short, the
-// node frees the checkpointed RAM that it holds for one of the peer's guests, and records an event.
+// node frees the checkpointed RAM that it holds for one of the other nodes' guests, and records an event.
 func (m *Monitor) watchMemory(ctx context.Context) {
 	failed := false // log only the first of consecutive failures
 	task.Every(ctx, memoryCheckInterval, func() {
@@ -66,8 +67,9 @@ func (m *Monitor) watchMemory(ctx context.Context) {
 			return
 		}
 		name := m.Guests.NameOf(ha.GuestID(evicted.Guest))
-		m.Journal.Record(events.Warning, "memory-short", name, fmt.Sprintf("this host has only %d MiB of free memory. To free memory, %s has no checkpoints for now (%d MiB)",
-			available>>20, name, evicted.Bytes>>20))
+		text := fmt.Sprintf("this host has only %d MiB of free memory. To free memory, %s has no checkpoints for now (%d MiB)",
+			available>>20, name, evicted.Bytes>>20)
+		m.Journal.Record(events.Warning, "memory-short", name, text)
 	})
 }
 

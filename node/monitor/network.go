@@ -32,7 +32,8 @@ func (m *Monitor) watchBridges(ctx context.Context) {
 			}
 			bridges, err := m.platform.ReattachTaps(now.Record().Spec)
 			if len(bridges) > 0 {
-				m.Journal.Record(events.Warning, "network-joined", g.Name(), g.Name()+" was reattached to "+strings.Join(bridges, ", ")+" because the bridge had been recreated")
+				text := g.Name() + " was reattached to " + strings.Join(bridges, ", ") + " because the bridge had been recreated"
+				m.Journal.Record(events.Warning, "network-joined", g.Name(), text)
 			}
 			text := ""
 			if err != nil {
@@ -44,16 +45,16 @@ func (m *Monitor) watchBridges(ctx context.Context) {
 }
 
 const (
-	// alarmPathLost is active while one of several paths to the peer is down.
+	// alarmPathLost is active while one of several paths to a node is down.
 	alarmPathLost     = "path-lost"
 	pathCheckInterval = time.Second
 	// pathAlarmDelay is how long a path must be down, and another one up, before the alarm is raised.
-	// The paths of a peer that starts or stops do not all change at the same instant.
+	// The paths of a node that starts or stops do not all change at the same instant.
 	pathAlarmDelay = 2 * time.Second
 )
 
 // watchPaths updates alarmPathLost until ctx is done. While every path is down, the alarm for the
-// lost peer says so instead.
+// lost node says so instead.
 func (m *Monitor) watchPaths(ctx context.Context) {
 	var degradedSince time.Time
 	task.Every(ctx, pathCheckInterval, func() {
@@ -79,7 +80,7 @@ func (m *Monitor) watchPaths(ctx context.Context) {
 }
 
 // lostPathsText describes the paths that are down, or returns "" if all or none are.
-func lostPathsText(peer string, paths []cluster.PathStatus) string {
+func lostPathsText(node string, paths []cluster.PathStatus) string {
 	var lost []string
 	for _, path := range paths {
 		if !path.Up {
@@ -93,7 +94,7 @@ func lostPathsText(peer string, paths []cluster.PathStatus) string {
 	if i := cluster.ReplicationPath(paths); i >= 0 {
 		effect = "replication uses " + pathText(paths[i])
 	}
-	return fmt.Sprintf("node %s does not answer at %s; %s", peer, strings.Join(lost, " or "), effect)
+	return fmt.Sprintf("node %s does not answer at %s; %s", node, strings.Join(lost, " or "), effect)
 }
 
 func pathText(path cluster.PathStatus) string {

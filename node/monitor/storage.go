@@ -66,7 +66,8 @@ func (m *Monitor) watchSpace(ctx context.Context) {
 				texts = append(texts, fmt.Sprintf("only %v of %v are free at %s", vm.Size(free)/vm.MiB*vm.MiB, vm.Size(total)/vm.MiB*vm.MiB, dir))
 			}
 		}
-		m.Alarms.RaiseOrClear(alarmDiskLow, "", len(texts) > 0, strings.Join(texts, ", and ")+". When it is full, guests that write are paused, and replicas on this node become outdated")
+		text := strings.Join(texts, ", and ") + ". When it is full, guests that write are paused, and replicas on this node become outdated"
+		m.Alarms.RaiseOrClear(alarmDiskLow, "", len(texts) > 0, text)
 	})
 }
 

@@ -3,7 +3,7 @@
 //
 // Each host maps a name itself. A host keeps its files in a subdirectory with the node's name, so both
 // hosts can use the same network share. That subdirectory holds a marker file with the pool's ID.
-// In a shared pool, both hosts use the same files and the same marker.
+// In a shared pool, all hosts use the same files and the same marker.
 //
 // Invariants:
 //   - A pool without its marker is unavailable. A share that is not mounted is therefore never taken

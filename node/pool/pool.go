@@ -63,7 +63,11 @@ type Manager struct {
 
 // Open loads the pools of a node. It does not touch their storage.
 func Open(db *store.DB, node, stateDir string) (*Manager, error) {
-	m := &Manager{node: node, stateDir: stateDir, definitions: records.NewLocalSettings[definition](db, "pool"), defaults: records.NewLocalSettings[string](db, "default-pool")}
+	m := &Manager{
+		node: node, stateDir: stateDir,
+		definitions: records.NewLocalSettings[definition](db, "pool"),
+		defaults:    records.NewLocalSettings[string](db, "default-pool"),
+	}
 	m.deferred = records.NewLocalSettings[deferredDeletion](db, "deferred-deletion")
 	return m, m.load()
 }
@@ -164,7 +168,8 @@ func (m *Manager) unknown(name string) error {
 	if m != nil {
 		node = "node " + m.node
 	}
-	return model.Errorf(model.NotFound, "%s has no pool %q", node, name).WithHint("`vmctl pool ls` lists the pools. Each host maps a name with `vmctl pool add`.")
+	return model.Errorf(model.NotFound, "%s has no pool %q", node, name).
+		WithHint("`vmctl pool ls` lists the pools. Each host maps a name with `vmctl pool add`.")
 }
 
 // Of returns the pool that holds a file, or "" if the file is in none.
@@ -221,7 +226,7 @@ func parseLocation(location string, shared bool) (pool definition, err error) {
 // Options are the properties of a pool apart from its location.
 type Options struct {
 	Default bool
-	Shared  bool // both hosts use the same copy of each disk; implied for RBD
+	Shared  bool // all hosts use the same copy of each disk; implied for RBD
 	// Replace accepts the storage that is at the location of an existing pool now, although it has another ID.
 	Replace bool
 }
@@ -321,7 +326,7 @@ func (m *Manager) Remove(ctx context.Context, name string) error {
 			return err
 		}
 	}
-	if err := errors.Join(m.definitions.Set(name, nil), m.load()); err != nil || pool.Shared || pool.Kind != "" { // the other host needs a shared pool's marker
+	if err := errors.Join(m.definitions.Set(name, nil), m.load()); err != nil || pool.Shared || pool.Kind != "" { // other hosts need a shared pool's marker
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)

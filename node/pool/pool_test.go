@@ -108,7 +108,8 @@ func TestAddRefusals(t *testing.T) {
 	for _, c := range [][3]string{
 		{"../x", "dir:" + root, "use a name"}, {"default", "dir:" + root, "another meaning"}, {vm.LocalPool, "dir:/srv", "built-in"},
 		{"fast", "dir:/srv", "remove it first"}, {"twin", "dir:" + root, "pool fast already"}, {"x", root, "dir:PATH"},
-		{"x", "dir:srv", "absolute"}, {"x", "zfs:tank", "lvmthin:VG/POOL"}, {"x", "lvmthin:-f/x", "VG/POOL"}, {"x", "rbd:a/b", "USER@POOL"}, {"x", "dir:" + root + "/none", "no such file"},
+		{"x", "dir:srv", "absolute"}, {"x", "zfs:tank", "lvmthin:VG/POOL"}, {"x", "lvmthin:-f/x", "VG/POOL"},
+		{"x", "rbd:a/b", "USER@POOL"}, {"x", "dir:" + root + "/none", "no such file"},
 		{"x", "dir:" + filepath.Join(m.stateDir, "guests"), "managed by vmctl"},
 	} {
 		if err := m.Add(t.Context(), c[0], c[1], Options{Default: true}); err == nil || !strings.Contains(err.Error(), c[2]) {

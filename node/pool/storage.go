@@ -19,7 +19,7 @@ import (
 
 const (
 	markerName = ".vmctl-pool"
-	// sharedDirName is the subdirectory that both hosts use in a shared directory. No node can have this name.
+	// sharedDirName is the subdirectory that all hosts use in a shared directory. No node can have this name.
 	sharedDirName = "_shared"
 	// maxNeighbours limits the entries of a pool's directory that are searched for other nodes' markers.
 	maxNeighbours = 64
@@ -29,7 +29,7 @@ const (
 type storage interface {
 	// dir returns the directory, as package disk understands it, of this host's disks.
 	dir() string
-	// claim prepares the storage and returns its ID. It keeps an existing ID, which the other host or an
+	// claim prepares the storage and returns its ID. It keeps an existing ID, which another host or an
 	// earlier database of this one has written.
 	claim(ctx context.Context) (id string, err error)
 	// inspect fails unless the storage works and has the given ID.

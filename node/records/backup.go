@@ -6,10 +6,10 @@ import (
 	"vmctl/store"
 )
 
-// BackupCatalogEntry is an entry of the backup catalog, which both nodes store. The last write wins.
+// BackupCatalogEntry is an entry of the backup catalog, which all nodes store. The last write wins.
 type BackupCatalogEntry struct {
 	Changed time.Time `msgpack:"changed"`
-	Removed bool      `msgpack:"removed,omitempty"` // the entry was deleted; the tombstone stays because the peer may be unreachable
+	Removed bool      `msgpack:"removed,omitempty"` // the entry was deleted; the tombstone stays because a node may be unreachable
 	// At most one of these fields is set.
 	Target      *BackupTarget `msgpack:"place,omitempty"`
 	Guest       *BackupStatus `msgpack:"guest,omitempty"`
@@ -65,7 +65,7 @@ type BackupStatus struct {
 	Full    bool      `msgpack:"full,omitempty"`    // the failure is due to a full target
 	// Begun is the start of the last scheduled run.
 	Begun time.Time `msgpack:"begun,omitempty"`
-	// RestoreTest is the last restore test. It is stored in a separate record, because either node may
+	// RestoreTest is the last restore test. It is stored in a separate record, because any node may
 	// run a test, while only the guest's owner writes the BackupStatus.
 	RestoreTest *RestoreTest `msgpack:"-"`
 }
@@ -80,7 +80,7 @@ type DamagedBackups struct {
 func DamagedBackupsKey(target string) string { return "damage/" + target }
 
 // BackupFlagKeyPrefix starts the keys of backup catalog entries that serve as flags and have no
-// content. A flag is a key rather than a field because a peer on an older release keeps unknown
+// content. A flag is a key rather than a field because a node on an older release keeps unknown
 // keys but drops unknown fields.
 const BackupFlagKeyPrefix = "mark/"
 

@@ -12,7 +12,8 @@ func TestUpgradedPeerLearnsTheToken(t *testing.T) {
 	complete := BackupCatalogEntry{Changed: now, Target: &BackupTarget{Name: "cloud", SessionToken: "t"}}
 	stripped := BackupCatalogEntry{Changed: now, Target: &BackupTarget{Name: "cloud"}}
 	later := BackupCatalogEntry{Changed: now.Add(1), Target: stripped.Target}
-	if !complete.NewerThan(stripped) || stripped.NewerThan(complete) || complete.NewerThan(complete) || complete.NewerThan(later) || !later.NewerThan(complete) {
+	if !complete.NewerThan(stripped) || stripped.NewerThan(complete) || complete.NewerThan(complete) ||
+		complete.NewerThan(later) || !later.NewerThan(complete) {
 		t.Error("the wrong version wins")
 	}
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // HardwareHash returns a hash of the parts of a spec that define the virtual hardware, which
-// determines whether saved device state is compatible. Both nodes compare it, so its computation
+// determines whether saved device state is compatible. The owner and its partner compare it, so its computation
 // must not change.
 func HardwareHash(spec vm.Spec) []byte {
 	spec.Protection, spec.Restart, spec.Recovery, spec.Autostart = vm.Protection{}, vm.Restart{}, vm.Recovery{}, false

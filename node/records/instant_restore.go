@@ -7,8 +7,8 @@ import (
 )
 
 // InstantRestore identifies the backup of an instant restore, in which a guest runs while its disks
-// are still being streamed from the backup. Both nodes store the record until the disks are
-// complete, so that neither deletes that backup.
+// are still being streamed from the backup. All nodes store the record until the disks are
+// complete, so that none deletes that backup.
 type InstantRestore struct {
 	Target string     `msgpack:"place" json:"place"`
 	Backup string     `msgpack:"backup" json:"backup"` // the backup's ID

@@ -18,7 +18,7 @@ type GuestMetadataFile struct {
 	UUID    string  `json:"uuid"`
 	Node    string  `json:"node"`              // the node that owns the directory
 	Cluster string  `json:"cluster,omitempty"` // the ID of that node's cluster
-	Peer    string  `json:"peer,omitempty"`    // that node's peer
+	Peer    string  `json:"peer,omitempty"`    // the guest's partner on that node
 	Replica bool    `json:"replica,omitempty"` // the disks are or were a replica; see LocalState.Replica
 	Epoch   uint64  `json:"epoch,omitempty"`   // the epoch in which the guest last ran here; see LocalState.Epoch
 	LeftTo  string  `json:"left,omitempty"`    // the node that kept the guest when this one left the cluster
@@ -33,7 +33,7 @@ type GuestMetadataFile struct {
 // GuestMetadataFileName is the name of the metadata file in a guest's directory.
 const GuestMetadataFileName = "guest.json"
 
-// IsReplicaOfPeersGuest reports whether the directory holds a replica of the peer's guest, from which the
+// IsReplicaOfPeersGuest reports whether the directory holds a replica of another node's guest, from which the
 // guest has never run on this node.
 func (l GuestMetadataFile) IsReplicaOfPeersGuest() bool { return l.Replica && l.Epoch == 0 }
 

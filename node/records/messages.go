@@ -101,8 +101,8 @@ type MissingBootFiles struct {
 	Names []string `msgpack:"names"`
 }
 
-// QEMUCompatCheckRequest starts a check whether the peer's QEMU can load a guest's device state.
-// The peer answers with its QEMUIdentity. The guest's owner then sends the state as a test, unless
+// QEMUCompatCheckRequest starts a check whether the partner's QEMU can load a guest's device state.
+// The partner answers with its QEMUIdentity. The guest's owner then sends the state as a test, unless
 // it has already tested that QEMU with the same virtual hardware.
 type QEMUCompatCheckRequest struct {
 	// Spec identifies the record whose hardware is checked. Older versions do not send it.

@@ -8,15 +8,15 @@ import (
 	"vmctl/vm"
 )
 
-// Guest is a guest's configuration and desired state, which both nodes store. The node that owns
-// the guest writes the record and sends it to the peer. Which node that is, is stored separately,
+// Guest is a guest's configuration and desired state, which all nodes store. The node that owns
+// the guest writes the record and sends it to the others. Which node that is, is stored separately,
 // in ha.GuestRecord.
 type Guest struct {
 	Spec    vm.Spec   `msgpack:"spec"`
 	Epoch   uint64    `msgpack:"epoch"`   // epoch of the owner that wrote the record
 	Version uint64    `msgpack:"version"` // incremented by every change within the epoch
 	Run     bool      `msgpack:"run"`     // the user wants the guest to run
-	Removed bool      `msgpack:"removed"` // tombstone, kept until the peer knows
+	Removed bool      `msgpack:"removed"` // tombstone, kept until all nodes know
 	Created time.Time `msgpack:"created"`
 	// Paused records whether the user last paused (true) or unpaused (false) the guest. It
 	// overrides the run state in a checkpoint, which may predate that command. It is nil if there
@@ -24,7 +24,7 @@ type Guest struct {
 	Paused *bool `msgpack:"paused,omitempty"`
 	// Migration is the migration that is in progress or not yet finalized, if any.
 	Migration *Migration `msgpack:"move,omitempty"`
-	// NeedsNoReplica tells the peer to delete its copy of the guest. It is set when the migration of an
+	// NeedsNoReplica tells the partner to delete its copy of the guest. It is set when the migration of an
 	// unprotected guest has ended, successfully or not, because such a guest needs only one copy.
 	NeedsNoReplica bool `msgpack:"single,omitempty"`
 	// Snapshots are the snapshots from which the guest's state descends, nearest first.
@@ -97,7 +97,7 @@ func (r Guest) newerSettings() int {
 	return n
 }
 
-// LocalState describes a guest's files on this node. It is not sent to the peer.
+// LocalState describes a guest's files on this node. It is not sent to other nodes.
 type LocalState struct {
 	// Replica is set if the disks are a replica, or were one before this node took over. Such disks
 	// are raw images in the guest's directory, whatever the spec says.
@@ -117,10 +117,10 @@ type LocalState struct {
 	From *SwitchoverPoint `msgpack:"from,omitempty"`
 	// Takeover says what these disks have kept of the previous owner's writes. It is final once Prepared is 0.
 	Takeover *Takeover `msgpack:"takeover,omitempty"`
-	// SwitchedOver is the point at which this node switched the guest over to the peer. It is nil if there
+	// SwitchedOver is the point at which this node switched the guest over to the partner. It is nil if there
 	// was no switchover, or if the disks here have been written to since.
 	SwitchedOver *SwitchoverPoint `msgpack:"left,omitempty"`
-	// SwitchedOverAt is when this node switched the guest over to the peer. It is valid only if SwitchedOver is
+	// SwitchedOverAt is when this node switched the guest over to the partner. It is valid only if SwitchedOver is
 	// set.
 	SwitchedOverAt time.Time `msgpack:"left_at,omitempty"`
 	// GaveUp is the reason why the agent no longer tries to start the guest, or "".
@@ -132,7 +132,7 @@ type LocalState struct {
 	// PostCopy is set while a post-copy migration to this node is still fetching memory.
 	PostCopy *IncomingPostCopy `msgpack:"arriving,omitempty"`
 	// SwitchoverEpoch is set to the guest's epoch when this node begins to switch the running guest over to
-	// the peer, and is 0 otherwise. After an interrupted switchover, it shows that the guest may
+	// the partner, and is 0 otherwise. After an interrupted switchover, it shows that the guest may
 	// still be paused.
 	SwitchoverEpoch uint64 `msgpack:"giving,omitempty"`
 	// Prepared is nonzero if this node has set up the disks of a replica. It is the guest's

@@ -2,7 +2,7 @@ package records
 
 import "time"
 
-// StandbyStatus is the status of the QEMU that waits to take over a guest. Both nodes show it to
+// StandbyStatus is the status of the QEMU that waits to take over a guest. Owner and partner show it to
 // users.
 type StandbyStatus struct {
 	State  string `msgpack:"state"` // such as model.StandbyReady; empty if not checked yet
@@ -10,7 +10,7 @@ type StandbyStatus struct {
 }
 
 // StandbyFailed is the prefix of StandbyStatus.Reason if the standby's QEMU does not start. The
-// peer matches this text, and older releases send it too, so it must not change.
+// owner matches this text, and older releases send it too, so it must not change.
 const StandbyFailed = "it could not start"
 
 func (s StandbyStatus) String() string {

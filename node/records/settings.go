@@ -14,7 +14,7 @@ import (
 // does not understand.
 type Setting struct {
 	Changed time.Time `msgpack:"changed"`
-	Value   []byte    `msgpack:"value"` // empty is a tombstone, kept for the peer
+	Value   []byte    `msgpack:"value"` // empty is a tombstone, kept for the other nodes
 }
 
 // NewerThan reports whether s supersedes other.

@@ -9,7 +9,7 @@ import (
 )
 
 // UserSuppliedDiskFile is a disk file on this node that the user supplied with path=. It is
-// recorded per node, because the same path on the other node may be an unrelated file.
+// recorded per node, because the same path on another node may be an unrelated file.
 //
 // vmctl never deletes this file. Whenever possible, the file holds the disk or the disk's replica.
 type UserSuppliedDiskFile struct {
@@ -17,7 +17,7 @@ type UserSuppliedDiskFile struct {
 	Path   string `msgpack:"path" json:"path"`
 	Format string `msgpack:"format" json:"format"`
 	// Outdated is set while this file is stale, because the disk's current data is in another file
-	// on either node.
+	// on any node.
 	Outdated bool `msgpack:"outdated,omitempty" json:"outdated,omitempty"`
 	// Fingerprint identifies the file's state when it became outdated. A file that has changed
 	// since then is not overwritten.

@@ -50,7 +50,8 @@ type memberChange struct{ add, remove string }
 func planMembers(roster *records.Roster, leader string, failures map[string]int, silence, broken func(node string) time.Duration) memberChange {
 	spare := ""
 	for _, host := range roster.Members {
-		if (spare == "" || failures[host.Name] < failures[spare]) && silence(host.Name) == 0 && !slices.ContainsFunc(roster.Etcd, func(m records.EtcdMember) bool { return m.Node == host.Name }) {
+		isMember := slices.ContainsFunc(roster.Etcd, func(m records.EtcdMember) bool { return m.Node == host.Name })
+		if (spare == "" || failures[host.Name] < failures[spare]) && silence(host.Name) == 0 && !isMember {
 			spare = host.Name
 		}
 	}
@@ -114,7 +115,9 @@ func (r *Registry) maintainMembers(ctx context.Context) {
 
 // stepMembers takes one step. A change goes to etcd's own member list first and to the roster second,
 // so the first part repairs an interrupted change.
-func (r *Registry) stepMembers(ctx context.Context, s session, local *records.Roster, answered map[records.EtcdMember]time.Time, failures map[string]int) (steady bool, _ error) {
+func (r *Registry) stepMembers(
+	ctx context.Context, s session, local *records.Roster, answered map[records.EtcdMember]time.Time, failures map[string]int,
+) (steady bool, _ error) {
 	roster, _, err := s.readRoster(ctx, local)
 	if err != nil {
 		return false, err

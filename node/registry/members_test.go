@@ -28,7 +28,9 @@ func TestPlanMembers(t *testing.T) {
 		"a damaged member is replaced":          {hosts: "abc", members: "abc", broken: durations{"c": time.Hour}, want: memberChange{remove: "c"}},
 		"a surplus is taken from a silent host": {hosts: "abcdef", members: "abcde", silence: durations{"d": time.Second}, want: memberChange{remove: "d"}},
 	} {
-		got := planMembers(rosterOf(c.hosts, c.members, c.learner), "a", c.failures, func(node string) time.Duration { return c.silence[node] }, func(node string) time.Duration { return c.broken[node] })
+		silence := func(node string) time.Duration { return c.silence[node] }
+		broken := func(node string) time.Duration { return c.broken[node] }
+		got := planMembers(rosterOf(c.hosts, c.members, c.learner), "a", c.failures, silence, broken)
 		if got != c.want {
 			t.Errorf("%s: got %+v, want %+v", name, got, c.want)
 		}

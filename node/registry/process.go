@@ -268,7 +268,8 @@ func (r *Registry) bootstrap(ctx context.Context, roster *records.Roster) error 
 			r.setHealth(nil)
 			return r.Adopt(context.WithoutCancel(ctx), roster)
 		case embedded && r.member.hasExited():
-			return model.Errorf(model.Failed, "start etcd: %s", lastLine(r.logPath())).WithHint("etcd needs the ports of %s and %s. Its log is %s.", config.ClientURL, config.PeerURL, r.logPath())
+			return model.Errorf(model.Failed, "start etcd: %s", lastLine(r.logPath())).
+				WithHint("etcd needs the ports of %s and %s. Its log is %s.", config.ClientURL, config.PeerURL, r.logPath())
 		case ctx.Err() != nil || time.Now().After(deadline):
 			return model.Errorf(model.Unreachable, "%s", model.AsError(err).Message).WithHint("Nothing has changed. Check etcd's address and certificates.")
 		}

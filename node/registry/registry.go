@@ -171,7 +171,8 @@ func (r *Registry) do(ctx context.Context, roster *records.Roster, operation fun
 		err = fmt.Errorf("it has no quorum, or did not answer within %v", requestTimeout)
 	}
 	return model.Errorf(model.Unreachable, "etcd is unavailable: %v", err).
-		WithHint("Guests still run, start, stop and fail over. Start the hosts of etcd's members (see `vmctl cluster status`). If most of them are lost, use `vmctl cluster rebuild`.")
+		WithHint("Guests still run, start, stop and fail over. Start the hosts of etcd's members (see `vmctl cluster status`). " +
+			"If most of them are lost, use `vmctl cluster rebuild`.")
 }
 
 func (s session) rosterKey() string { return s.prefix + "roster" }

@@ -160,7 +160,8 @@ func (s Site) pinCheck(host Host) func(*x509.Certificate) error {
 			return nil
 		}
 		return api.Errorf(api.Unsafe, "remote %s: the certificate of %s has changed, so nothing was sent", s.Name, host.URL).
-			WithHint("It now has the fingerprint %s. If `vmctl console enable` on that host prints the same, run `vmctl remote add %s %s --replace --fingerprint FINGERPRINT`.", api.CertificateFingerprint(leaf), s.Name, host.URL)
+			WithHint("It now has the fingerprint %s. If `vmctl console enable` on that host prints the same, "+
+				"run `vmctl remote add %s %s --replace --fingerprint FINGERPRINT`.", api.CertificateFingerprint(leaf), s.Name, host.URL)
 	}
 }
 
@@ -181,7 +182,8 @@ func (h Host) dial(ctx context.Context, accept func(*x509.Certificate) error) (n
 func (h Host) Certificate(ctx context.Context) (leaf *x509.Certificate, err error) {
 	conn, err := h.dial(ctx, func(presented *x509.Certificate) error { leaf = presented; return nil })
 	if err != nil {
-		return nil, api.Errorf(api.Unreachable, "connect to %s: %s", h.URL, dialFailure(err)).WithHint("Run `vmctl console enable` on that host, and check that its port is open.")
+		return nil, api.Errorf(api.Unreachable, "connect to %s: %s", h.URL, dialFailure(err)).
+			WithHint("Run `vmctl console enable` on that host, and check that its port is open.")
 	}
 	conn.Close()
 	return leaf, nil
@@ -231,7 +233,8 @@ func (s Site) Complete(ctx context.Context, otherURLs []string) (_ Site, warning
 			}
 			problem = fmt.Errorf("it does not answer at %s; give its URL after the first", host.URL)
 		}
-		warnings = append(warnings, fmt.Sprintf("node %s cannot stand in for %s: %v, and add the remote again with --replace", member.Name, status.Node.Name, problem))
+		warnings = append(warnings, fmt.Sprintf("node %s cannot stand in for %s: %v, and add the remote again with --replace",
+			member.Name, status.Node.Name, problem))
 	}
 	for _, url := range otherURLs {
 		warnings = append(warnings, url+" is not used, because the site reports no further web console")

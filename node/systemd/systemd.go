@@ -80,7 +80,7 @@ func (h *Manager) IsHostShuttingDown(ctx context.Context) bool {
 // stopping process. It may be called repeatedly.
 func (h *Manager) ExtendStopTimeout(extension time.Duration) {
 	if h.isService {
-		h.notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\nSTATUS=moving guests to the peer", extension.Microseconds()))
+		h.notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\nSTATUS=migrating guests to other nodes", extension.Microseconds()))
 	}
 }
 

@@ -62,7 +62,8 @@ func etcdConfig(c registry.MemberConfig) (*embed.Config, error) {
 		config.ClusterState = embed.ClusterStateFlagExisting
 	}
 	for field, text := range map[*[]url.URL]string{
-		&config.ListenClientUrls: c.ListenClient, &config.AdvertiseClientUrls: c.ClientURL, &config.ListenPeerUrls: c.ListenPeer, &config.AdvertisePeerUrls: c.PeerURL,
+		&config.ListenClientUrls: c.ListenClient, &config.AdvertiseClientUrls: c.ClientURL,
+		&config.ListenPeerUrls: c.ListenPeer, &config.AdvertisePeerUrls: c.PeerURL,
 	} {
 		parsed, err := url.Parse(text)
 		if err != nil {
