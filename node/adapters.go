@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"time"
 
 	"vmctl/node/api"
 	"vmctl/node/cluster"
@@ -13,6 +14,7 @@ import (
 	"vmctl/node/service/status"
 	"vmctl/node/service/storage"
 	"vmctl/node/transport"
+	"vmctl/snapshot"
 )
 
 // The API's released interfaces group their calls differently from the services. These types regroup them.
@@ -68,6 +70,24 @@ func (l localSide) MergeGuestRecord(id string, record records.Guest) {
 
 func (l localSide) AdoptRoster(roster *records.Roster) error {
 	return l.n.membership.AdoptPeerRoster(context.Background(), roster)
+}
+
+// agentForGuests implements guest.Agent.
+type agentForGuests struct {
+	n   *Node
+	ctx context.Context // the agent's
+}
+
+func (a agentForGuests) IsNodeShuttingDown() bool { return a.n.base.Self.IsDown() }
+
+func (a agentForGuests) OnRecordWritten() { a.n.prober.UpdateTargets() }
+
+func (a agentForGuests) OpenBackupStore(ctx context.Context, target string) (*snapshot.Store, error) {
+	return a.n.backups.OpenTargetStore(ctx, target)
+}
+
+func (a agentForGuests) RestoreLatestSnapshot(uuid string, before time.Time) {
+	a.n.tasks.Go(func() { a.n.snapshots.RollBackCrashedGuest(a.ctx, uuid, before) })
 }
 
 // peerServer returns the server of the connections from other nodes.

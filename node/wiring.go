@@ -8,7 +8,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"runtime"
 	"time"
 
 	"vmctl/ha/wire"
@@ -26,10 +25,6 @@ import (
 	"vmctl/node/peerapi"
 	"vmctl/node/pool"
 	"vmctl/node/records"
-	"vmctl/node/replication"
-	"vmctl/node/replication/checkpoint"
-	"vmctl/node/replication/replica"
-	"vmctl/node/run"
 	"vmctl/node/service"
 	"vmctl/node/service/balance"
 	"vmctl/node/service/capacity"
@@ -43,7 +38,6 @@ import (
 	"vmctl/node/service/storage"
 	"vmctl/node/service/topology"
 	"vmctl/node/service/uplinks"
-	"vmctl/node/state"
 	"vmctl/node/systemd"
 	"vmctl/node/transport"
 	"vmctl/node/vote"
@@ -79,7 +73,8 @@ func (n *Node) wire(ctx context.Context) (err error) {
 		return err
 	}
 	for _, step := range []func(context.Context, *parts) error{
-		n.wireEvents, n.wireCluster, n.wireGuests, n.wireHost, n.wireMembership, n.wireCommands, n.wireBackups, n.wireMonitoring,
+		n.wireEvents, n.wireCluster, n.wirePlatform, n.wireGuests, n.wireNetworks, n.wireHost,
+		n.wireMembership, n.wireCommands, n.wireBackups, n.wireMonitoring,
 	} {
 		if err := step(ctx, &p); err != nil {
 			return err
@@ -98,6 +93,7 @@ type parts struct {
 	host          probedHost
 	pools         *pool.Manager
 	platform      vm.Platform
+	qemu          *vm.InstalledQEMU
 	dryRun        *vm.QEMUDryRunChecker
 	watchdog      *fence.Watchdog
 	planner       *guest.StartPlanner
@@ -158,13 +154,13 @@ func (n *Node) wireCluster(context.Context, *parts) (err error) {
 	return nil
 }
 
-// wireGuests builds what runs and replicates guests.
-func (n *Node) wireGuests(ctx context.Context, p *parts) (err error) {
-	config, peers, journal, alarms := n.config, n.base.Peers, n.base.Journal, n.base.Alarms
+// wirePlatform builds what stores disks and starts QEMU on this host.
+func (n *Node) wirePlatform(ctx context.Context, p *parts) (err error) {
+	config := n.config
 	if p.pools, err = pool.Open(n.db, config.Name, config.StateDir); err != nil {
 		return err
 	}
-	p.pools.OnLeft = func(text string) { journal.Record(events.Warning, "files-left", "", text) }
+	p.pools.OnLeft = func(text string) { n.base.Journal.Record(events.Warning, "files-left", "", text) }
 	p.watchdog = fence.NewWatchdog(fence.WatchdogConfig{
 		Device: config.Watchdog, Socket: filepath.Join(config.RuntimeDir, "watchdog.sock"), LogPath: filepath.Join(config.StateDir, "watchdog.log"),
 		VmctlBinaryPath: p.program, Alarm: n.alarm("watchdog"), LeaseDuration: n.core.LeaseDuration, Log: n.log,
@@ -173,8 +169,8 @@ func (n *Node) wireGuests(ctx context.Context, p *parts) (err error) {
 	if err := vm.RemoveStaleCompatCheckFiles(checkEnv); err != nil {
 		n.log.Warn("cannot remove the test files of an earlier agent", "error", err)
 	}
-	installed := vm.NewInstalledQEMU(p.host.QEMU)
-	p.dryRun = vm.NewQEMUDryRunChecker(checkEnv, installed)
+	p.qemu = vm.NewInstalledQEMU(p.host.QEMU)
+	p.dryRun = vm.NewQEMUDryRunChecker(checkEnv, p.qemu)
 	p.platform = vm.NewPlatform(p.program, guard.DetectLauncher(ctx), n.log)
 	if p.platform.DirtyPageMode, err = dirtyTrackingSelector(config.DirtyTracking); err != nil {
 		return err
@@ -182,58 +178,42 @@ func (n *Node) wireGuests(ctx context.Context, p *parts) (err error) {
 	p.platform.Jail, p.platform.JailPaths = config.Jail == nil || *config.Jail, config.JailPaths
 	p.platform.LocateDevice = func(uuid, name string) (hostdev.Location, error) { return n.devices.LocateGuestDevice(uuid, name) }
 	p.store = snapshot.NewLocalStore(filepath.Join(config.StateDir, "snapshots"))
+	n.run(p.watchdog.Run)
+	return nil
+}
+
+// wireGuests builds what runs and replicates guests.
+func (n *Node) wireGuests(ctx context.Context, p *parts) error {
+	config, peers := n.config, n.base.Peers
+	p.planner = guest.NewStartPlanner(config.Name, peers, n.base.Journal, n.base.Alarms)
+	deps := guest.NodeDeps{
+		Name: config.Name, StateDir: config.StateDir, RuntimeDir: config.RuntimeDir, RAMDir: config.RAMDir,
+		DiskTimeout: config.DiskTimeout, RPOLimit: config.Thresholds.MaxCheckpointAge,
+		Host: p.host.Host, Platform: p.platform, QEMU: p.qemu, RAMBudget: p.host.budget, Pools: p.pools, Snapshots: p.store,
+		DB: n.db, Log: n.log, Journal: n.base.Journal, Alarms: n.base.Alarms,
+		Core: n.core, Peers: peers, Planner: p.planner, Agent: agentForGuests{n, ctx}, WatchGuard: p.watchdog.WatchGuard,
+	}
+	if config.Fence != nil {
+		deps.PowerOffPeer = config.Fence.SharedPowerOff(n.log)
+	}
+	manager := guest.NewManager(deps)
+	n.base.Guests = manager
+	n.prober = monitor.NewProber(n.base, n.core)
+	maps.Copy(n.handlers, manager.ReplicationHandlers())
+	n.run(manager.Run, manager.ExpirePostCopyMemory, n.prober.Run, func(ctx context.Context) { p.planner.Run(ctx, manager, p.uplinkMonitor) })
+	return nil
+}
+
+// wireNetworks builds what watches the uplinks of the guests' bridges, and carries their private networks.
+func (n *Node) wireNetworks(_ context.Context, p *parts) error {
+	peers := n.base.Peers
 	p.uplinkMonitor = &hostnet.UplinkMonitor{
 		Bridges: func() []string { return uplinks.UsedBridges(n.base.Guests) },
-		Targets: config.uplinkTargets, Alarms: alarms, OnChange: peers.TriggerSync, Log: n.log,
+		Targets: n.config.uplinkTargets, Alarms: n.base.Alarms, OnChange: peers.TriggerSync, Log: n.log,
 	}
-	p.planner = guest.NewStartPlanner(config.Name)
-	runner := &run.Runner{
-		Host: p.host.Host, Platform: p.platform, Core: n.core, Journal: journal, Log: n.log,
-		WatchGuard: p.watchdog.WatchGuard, UsedDisks: func(except string) []string { return n.base.Guests.UsedDiskPaths(except) },
-	}
-	var powerOffPeer func(context.Context) error
-	if config.Fence != nil {
-		powerOffPeer = config.Fence.SharedPowerOff(n.log)
-	}
-	budget := p.host.budget
-	n.base.Guests = guest.NewManager(&guest.NodeDeps{
-		Name: config.Name, RAMDir: config.RAMDir, DB: n.db, Core: n.core, Planner: p.planner, Journal: journal, Alarms: alarms, Runner: runner,
-		IsShuttingDown: n.base.Self.IsDown, CheckPeerAcceptsGuests: peers.CheckAcceptsGuests, Snapshots: p.store, DiskTimeout: config.DiskTimeout,
-		OpenBackupStore: func(ctx context.Context, target string) (*snapshot.Store, error) {
-			return n.backups.OpenTargetStore(ctx, target)
-		},
-		RestoreLatestSnapshot: func(id string, before time.Time) {
-			n.tasks.Go(func() { n.snapshots.RollBackCrashedGuest(ctx, id, before) })
-		},
-		State: state.NodeDeps{
-			Name: config.Name, DB: n.db, Pools: p.pools, Log: n.log, OnRenamed: alarms.RenameGuest, IsGrown: peers.Members.IsGrown,
-			Layout:          func(id string) vm.Layout { return vm.NewLayout(config.StateDir, config.RuntimeDir, config.RAMDir, id) },
-			OnRecordWritten: func() { peers.TriggerSync(); n.prober.UpdateTargets() },
-		},
-		Secondary: &replication.SecondaryService{
-			Runner: runner, Pools: p.pools, Journal: journal, RAMDir: config.RAMDir, Compat: replication.NewQEMUCompatStateLoader(checkEnv, installed),
-			NotifyPeer: peers.TriggerSync, NotifyNode: peers.TriggerSyncWith, UnreachableSince: peers.UnreachableSince, LastSeen: peers.LastSeen,
-			UplinkedBridges: func(node string) []string { return peers.Info(node).UplinkedBridges },
-			SpareMemory:     func(g *state.Guest) int64 { return n.base.Guests.SpareBytesForReplicaRAM(budget, g) },
-			FindSecondary:   func(id string) *replication.Secondary { return n.base.Guests.SecondaryOf(id) },
-			PartnerOf:       peers.PartnerOf, Dial: peers.DialBulk, UnmountedMountPoint: disk.MissingFstabMount, LeaseStatus: n.core.GuestStatus,
-			DialAnyPath: peers.Dial, IsReachable: peers.IsReachable, PowerOffPeer: powerOffPeer,
-		},
-		Primary: &replication.PrimaryDeps{
-			Runner: runner, Pools: p.pools, DB: n.db, Journal: journal, Alarms: alarms, Peer: peers,
-			Compat: replication.NewQEMUCompatChecker(installed), CompatCheckEnv: checkEnv, RPOLimit: config.Thresholds.MaxCheckpointAge,
-			BandwidthArbiter: replica.NewBandwidthArbiter(), PauseSerializer: checkpoint.NewGuestPauseSerializer(runtime.NumCPU()),
-			SpareMemory:    func(g *state.Guest) int64 { return guest.SpareBytesForRAMCopy(budget, g) },
-			IsShuttingDown: func() bool { return n.base.Guests.IsAgentStopping() },
-		},
-	})
-	p.planner.Guests, p.planner.Core, p.planner.Peers, p.planner.Uplinks = n.base.Guests, n.core, peers, p.uplinkMonitor
-	p.planner.Journal, p.planner.Alarms = journal, alarms
-	n.prober = monitor.NewProber(n.base, n.core)
 	tunnels := &hostnet.PrivateNetworkTunnels{Peers: peers.Names, Dial: peers.Dial, Log: n.log, GuestSpecs: n.base.Guests.Specs}
 	n.handlers[hostnet.ConnPurposePrivateNetwork] = tunnels.ReceivePeerFrames
-	maps.Copy(n.handlers, n.base.Guests.ReplicationHandlers())
-	n.run(n.base.Guests.Run, n.base.Guests.ExpirePostCopyMemory, p.planner.Run, p.watchdog.Run, p.uplinkMonitor.Run, n.prober.Run, tunnels.Run)
+	n.run(p.uplinkMonitor.Run, tunnels.Run)
 	return nil
 }
 

@@ -20,7 +20,7 @@ func TestSnapshotReuseAcrossTargets(t *testing.T) {
 	} {
 		b := newFixture(t)
 		g := b.addGuest("web")
-		g.Primary.Relocator.TryReserveDisks() // prevents a new snapshot
+		g.TryReserveDisks() // prevents a new snapshot
 		b.snapshot("web", "backup-1", randomBytes(1, 100), func(r *snapshot.Record) { r.RunState, r.Memory = test.state, test.memory })
 		if err := b.startScheduledBackup(t.Context(), "nas", records.BackupPlan{NoMemory: test.noMemory}, g, time.Time{}); (err == nil) != test.used {
 			t.Errorf("%+v: %v", test, err)

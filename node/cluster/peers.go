@@ -82,6 +82,10 @@ func (p *Peers) AssignedPartners() func(uuid string) string {
 	}
 }
 
+// UsesSeats reports whether each guest has a seat of its own (package ha/seat), which its record names. It follows the
+// stored roster, so it never waits for the lease core, and is valid before that is loaded.
+func (p *Peers) UsesSeats() bool { return p.Members.IsGrown() }
+
 // BeginClaim marks a UUID as that of a guest that is being created. It fails if the UUID is claimed already.
 func (p *Peers) BeginClaim(uuid string) (ok bool) {
 	_, isTaken := p.claims.LoadOrStore(uuid, records.Placement{})
@@ -143,6 +147,11 @@ func (p *Peers) Info(node string) NodeInfo {
 func (p *Peers) KnownInfo(node string) (info NodeInfo, received bool) {
 	info, updates := p.Syncer.PeerInfo(node)
 	return info, updates != 0
+}
+
+// InfoWithSequence is like Info, and also returns how often the node has advertised its info.
+func (p *Peers) InfoWithSequence(node string) (info NodeInfo, sequence uint64) {
+	return p.Syncer.PeerInfo(node)
 }
 
 // InfoOf is like KnownInfo, but also accepts this node's name.

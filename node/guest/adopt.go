@@ -106,8 +106,8 @@ func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status g
 		}
 	}
 	m := &state.Machine{
-		Machine: vm.NewMachine(g.host.Runner.Platform, g.Spec(), g.Layout, client),
-		Epoch:   status.Epoch, StartedByPreviousAgent: true, StopLeaseForwarding: g.host.Runner.ForwardLeaseToGuard(g.Guest, client, status.Epoch),
+		Machine: vm.NewMachine(g.host.Platform, g.Spec(), g.Layout, client),
+		Epoch:   status.Epoch, StartedByPreviousAgent: true, StopLeaseForwarding: g.host.runner.ForwardLeaseToGuard(g.Guest, client, status.Epoch),
 	}
 	memoryComplete, err := g.resumePostCopy(ctx, m)
 	if err == nil {

@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -8,15 +9,37 @@ import (
 	"time"
 
 	"vmctl/node/model"
+	"vmctl/node/replication/mirror"
 	"vmctl/node/state"
 )
 
-// This file is the one place that knows whether a guest is busy, and with what.
+// This file is the one place that knows whether a guest is busy, and with what. Other packages lock and reserve a
+// guest only through it.
 
 // operations is what this agent is doing with a guest. What outlasts the agent is in the guest's state.
 type operations struct {
-	lock      sync.Mutex // the operation lock, which serializes the steps of commands
-	migrating atomic.Bool
+	lock         sync.Mutex // the operation lock, which serializes the steps of commands
+	migrating    atomic.Bool
+	changingPair atomic.Bool
+	resync       atomic.Pointer[backgroundJob] // see BeginBackgroundResync
+
+	disksMu          sync.Mutex
+	areDisksReserved bool
+	relocation       *backgroundJob // what has reserved the disks, if a user's command may cancel it
+}
+
+// backgroundJob is work that vmctl has started by itself, and that gives way to a user's command.
+type backgroundJob struct {
+	cancel context.CancelFunc
+	done   chan struct{}
+}
+
+// stop cancels the job, if there is one, and waits for it to end.
+func (j *backgroundJob) stop() {
+	if j != nil {
+		j.cancel()
+		<-j.done
+	}
 }
 
 // BeginOperation takes the guest's operation lock. A long operation holds it only for its decisive steps, and
@@ -35,19 +58,93 @@ func (g *Guest) AwaitOperation() {
 	g.EndOperation()
 }
 
-// TryReserveDisks keeps other snapshots, backups, restores and relocations off the guest's disks until ReleaseDisks.
-func (g *Guest) TryReserveDisks() bool { return g.Primary.Relocator.TryReserveDisks() }
+// TryReserveDisks keeps other snapshots, backups, restores and relocations off the guest's disks until ReleaseDisks, and
+// reports whether the disks were free. It first cancels a background relocation.
+func (g *Guest) TryReserveDisks() bool {
+	g.CancelBackgroundRelocation()
+	return g.operations.reserveDisks(nil)
+}
 
-// TryReserveDisksPreemptibly is like TryReserveDisks for background work, which a user's command cancels.
+// TryReserveDisksPreemptibly is like TryReserveDisks for a background relocation. cancel is called when a user's command
+// needs the disks.
 func (g *Guest) TryReserveDisksPreemptibly(cancel context.CancelFunc) bool {
-	return g.Primary.Relocator.TryReserveDisksPreemptibly(cancel)
+	return g.operations.reserveDisks(&backgroundJob{cancel, make(chan struct{})})
+}
+
+func (o *operations) reserveDisks(relocation *backgroundJob) bool {
+	o.disksMu.Lock()
+	defer o.disksMu.Unlock()
+	if o.areDisksReserved {
+		return false
+	}
+	o.areDisksReserved, o.relocation = true, relocation
+	return true
 }
 
 // ReleaseDisks ends a reservation of the disks.
-func (g *Guest) ReleaseDisks() { g.Primary.Relocator.ReleaseDisks() }
+func (g *Guest) ReleaseDisks() {
+	o := &g.operations
+	o.disksMu.Lock()
+	defer o.disksMu.Unlock()
+	if o.relocation != nil {
+		close(o.relocation.done)
+	}
+	o.areDisksReserved, o.relocation = false, nil
+}
 
 // AreDisksReserved reports whether an operation has reserved the guest's disks.
-func (g *Guest) AreDisksReserved() bool { return g.Primary.Relocator.AreDisksReserved() }
+func (g *Guest) AreDisksReserved() bool {
+	g.operations.disksMu.Lock()
+	defer g.operations.disksMu.Unlock()
+	return g.operations.areDisksReserved
+}
+
+// CancelBackgroundRelocation cancels the holder of a preemptible reservation, and waits until it has released the disks.
+func (g *Guest) CancelBackgroundRelocation() {
+	g.operations.disksMu.Lock()
+	relocation := g.operations.relocation
+	g.operations.disksMu.Unlock()
+	relocation.stop()
+}
+
+// BeginBackgroundResync blocks starts of a stopped guest, and returns a function that resyncs its replica and
+// then lifts the block. That function calls onSynced before it does so. It is nil if the guest is not stopped.
+// The caller must hold the operation lock during this call, but not during the resync.
+func (g *Guest) BeginBackgroundResync(ctx context.Context, onSynced func() error) (run func() error) {
+	if g.State().MigratingOffline() || !g.BeginOfflineMigration() {
+		return nil
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	resync := &backgroundJob{cancel, make(chan struct{})}
+	g.operations.resync.Store(resync)
+	return func() error {
+		defer close(resync.done)
+		defer g.operations.resync.Store(nil)
+		defer g.EndOfflineMigration()
+		defer cancel()
+		if err := g.Primary.ResyncStoppedGuest(ctx, func(mirror.State) {}); err != nil {
+			return cmp.Or(ctx.Err(), err)
+		}
+		return onSynced()
+	}
+}
+
+// CancelBackgroundResync makes such a resync give way to a user's operation, and waits until it has.
+func (g *Guest) CancelBackgroundResync() { g.operations.resync.Load().stop() }
+
+// TryBlockStarts keeps a stopped guest from starting until UnblockStarts, so that its disks can be migrated. It
+// reports false if the guest runs or is about to. It first cancels a background resync.
+func (g *Guest) TryBlockStarts() bool {
+	g.CancelBackgroundResync()
+	return g.BeginOfflineMigration()
+}
+
+// UnblockStarts ends what TryBlockStarts has begun.
+func (g *Guest) UnblockStarts() { g.EndOfflineMigration() }
+
+// IsChangingPair reports whether the guest is between two seats. Its lease records have no protection
+// level meanwhile, so they do not report it as unprotected.
+func (g *Guest) IsChangingPair() bool { return g.operations.changingPair.Load() }
 
 // TryBeginMigration marks the guest as being migrated by this agent until EndMigration, unless it is already.
 func (g *Guest) TryBeginMigration() bool { return g.operations.migrating.CompareAndSwap(false, true) }
@@ -100,7 +197,7 @@ func (g *Guest) errMigrating(attempt string) *model.Error {
 
 // Migrating applies until a migration from or to this node is finalized.
 func Migrating(_ context.Context, g *Guest, attempt string) error {
-	g.Primary.CancelBackgroundResync()
+	g.CancelBackgroundResync()
 	switch now := g.State(); {
 	case now.Record().Migration == nil:
 		return nil
@@ -115,7 +212,7 @@ func Migrating(_ context.Context, g *Guest, attempt string) error {
 
 // MigratingOffline applies while the stopped guest's disks are copied to another node, and must not change.
 func MigratingOffline(_ context.Context, g *Guest, attempt string) error {
-	if g.Primary.CancelBackgroundResync(); !g.State().MigratingOffline() {
+	if g.CancelBackgroundResync(); !g.State().MigratingOffline() {
 		return nil
 	}
 	return g.errMigrating(attempt).WithHint("Try again when the migration has finished, or cancel the running `vmctl migrate` first.")
@@ -123,7 +220,7 @@ func MigratingOffline(_ context.Context, g *Guest, attempt string) error {
 
 // DisksReserved applies while another operation uses the guest's disks.
 func DisksReserved(_ context.Context, g *Guest, attempt string) error {
-	if g.Primary.Relocator.CancelBackgroundRelocation(); !g.AreDisksReserved() {
+	if g.CancelBackgroundRelocation(); !g.AreDisksReserved() {
 		return nil
 	}
 	return g.refusal(attempt, "its disks are in use by a snapshot, backup, export, restore or disk move").WithHint("Try again when that is done.")
@@ -152,7 +249,7 @@ func InTransition(ctx context.Context, g *Guest, attempt string) error {
 	if err := g.WaitForExitHandling(ctx); err != nil {
 		return err
 	}
-	g.Primary.CancelBackgroundResync()
+	g.CancelBackgroundResync()
 	switch now := g.State(); {
 	case now.Record().Migration != nil:
 		return g.errMigrating(attempt)
@@ -177,7 +274,7 @@ func DisksUnsettled(ctx context.Context, g *Guest, attempt string) error {
 	_ = g.Await(adopted, func(s *state.State) bool {
 		return s.CheckedForLeftoverQEMU() && (!s.IsRunning() || s.LeaseDeadline() != 0)
 	})
-	g.Primary.CancelBackgroundResync()
+	g.CancelBackgroundResync()
 	switch now := g.State(); {
 	case now.MigratingOffline():
 		return MigratingOffline(ctx, g, attempt)

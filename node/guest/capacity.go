@@ -28,15 +28,15 @@ func replicaImageSize(st state.State) int64 {
 }
 
 // SpareBytesForRAMCopy returns how many bytes this host can spare for a copy of the guest's memory.
-func SpareBytesForRAMCopy(budget *host.CheckpointRAMBudget, g *state.Guest) int64 {
-	return budget.AllowedGrowthBytes(g.ID, replicaImageSize(g.State()) > 0, time.Now())
+func (a *Manager) SpareBytesForRAMCopy(g *state.Guest) int64 {
+	return a.host.RAMBudget.AllowedGrowthBytes(g.ID, replicaImageSize(g.State()) > 0, time.Now())
 }
 
 // SpareBytesForReplicaRAM returns how many bytes this host can spare for a replica's memory image,
 // which is a file in the RAM directory. Space for pages that other guests have not touched yet
 // stays reserved for those guests, because a guest dies if one of its pages cannot be allocated.
-func (a *Manager) SpareBytesForReplicaRAM(budget *host.CheckpointRAMBudget, g *state.Guest) int64 {
-	spare := SpareBytesForRAMCopy(budget, g)
+func (a *Manager) SpareBytesForReplicaRAM(g *state.Guest) int64 {
+	spare := a.SpareBytesForRAMCopy(g)
 	if free, err := disk.FreeSpace(a.host.RAMDir); err == nil {
 		spare = min(spare, max(0, free-a.reservedMemory(g.ID)))
 	}

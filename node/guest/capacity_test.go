@@ -1,7 +1,6 @@
 package guest
 
 import (
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -69,13 +68,11 @@ func TestIsInSync(t *testing.T) {
 // TestImageLeavesSpaceForGuests checks that the space offered for a replica image excludes what
 // running guests and other replicas may still allocate.
 func TestImageLeavesSpaceForGuests(t *testing.T) {
-	dir := t.TempDir()
-	hostInfo := &NodeDeps{RAMDir: dir, Planner: &fakePlanner{}, State: state.NodeDeps{
-		Name: "a", Layout: func(id string) vm.Layout { return vm.NewLayout("/s", "/r", dir, id) }, Log: slog.New(slog.DiscardHandler),
-	}}
-	all, budget := NewManager(hostInfo), host.NewCheckpointRAMBudget(0)
+	deps := newTestDeps(t.TempDir())
+	deps.RAMBudget = host.NewCheckpointRAMBudget(0)
+	all, budget := NewManager(deps), deps.RAMBudget
 	add := func(id string, size vm.Size, level string, change func(*statetest.StateFields)) *Guest {
-		g := New(hostInfo, id, records.Guest{Spec: vm.Spec{Name: id, Memory: size, Protection: vm.Protection{Level: level}}}, records.LocalState{})
+		g := all.NewGuestFromRecord(id, records.Guest{Spec: vm.Spec{Name: id, Memory: size, Protection: vm.Protection{Level: level}}}, records.LocalState{})
 		g.Guest.SetOwner("b", 1)
 		statetest.SetState(g, change)
 		all.Add(g)
@@ -97,7 +94,7 @@ func TestImageLeavesSpaceForGuests(t *testing.T) {
 		t.Errorf("%d bytes are reserved, want %d", got, want)
 	}
 	budget.UpdateAndPickCopyToEvict(time.Now(), 7, nil)
-	if got := all.SpareBytesForReplicaRAM(budget, asked.Guest); got != 7 {
+	if got := all.SpareBytesForReplicaRAM(asked.Guest); got != 7 {
 		t.Errorf("the spare memory is %d, want the host's 7", got)
 	}
 }

@@ -38,13 +38,9 @@ func (g *Guest) ChangePair(ctx context.Context, partner string, reserved uint64,
 	return change(ctx)
 }
 
-// IsChangingPair reports whether the guest is between two seats. Its lease records have no protection
-// level meanwhile, so they do not report it as unprotected.
-func (g *Guest) IsChangingPair() bool { return g.changingPair.Load() }
-
 func (g *Guest) advanceTo(ctx context.Context, goal seat.Goal, reason string) error {
-	g.changingPair.Store(true)
-	defer g.changingPair.Store(false)
+	g.operations.changingPair.Store(true)
+	defer g.operations.changingPair.Store(false)
 	limited, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	// Every later write must be allowed without the old replica, and the new seat begins outdated.

@@ -53,7 +53,7 @@ func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from s
 		err = g.resumeOnPeer(ctx, record.OwnProtection())
 	} else {
 		g.DelayStartUntil(now.Add(rollbackTimeout))
-		g.host.RestoreLatestSnapshot(g.ID, lastAlive)
+		g.host.Agent.RestoreLatestSnapshot(g.ID, lastAlive)
 	}
 	if err != nil {
 		return from, errors.Join(err, g.UpdateRecord(func(r *records.Guest) { r.RolledBackAt = record.RolledBackAt }))
@@ -67,12 +67,12 @@ func (g crashHandler) resumeOnPeer(ctx context.Context, protection vm.Protection
 	if !protection.ResumesOnFailover() {
 		return errors.New("it has no checkpoint, because its protection is " + protection.Level)
 	}
-	if err := g.host.CheckPeerAcceptsGuests(g.Primary.ReplicaNode()); err != nil {
+	if err := g.host.Peers.CheckAcceptsGuests(g.Primary.ReplicaNode()); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, crashSwitchoverTimeout)
 	defer cancel()
-	if err := g.host.Primary.Peer.SyncWith(ctx, g.Primary.ReplicaNode()); err != nil { // the peer needs the time of this rollback to detect a crash loop
+	if err := g.host.Peers.SyncWith(ctx, g.Primary.ReplicaNode()); err != nil { // the peer needs the time of this rollback to detect a crash loop
 		return err
 	}
 	return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })

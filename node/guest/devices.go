@@ -66,7 +66,7 @@ func (g *Guest) attachDevices(ctx context.Context, m *state.Machine) {
 			g.host.Alarms.RaiseOrClear(alarmDevice, g.Name(), len(missing) > 0, g.Name()+" runs without "+strings.Join(missing, "; "))
 		}
 	}
-	if !g.host.Primary.IsShuttingDown() {
+	if !g.host.guests.IsAgentStopping() {
 		g.host.Alarms.RaiseOrClear(alarmDevice, g.Name(), false, "")
 	}
 }

@@ -292,7 +292,7 @@ func (g *Guest) probeDisks(ctx context.Context) string {
 	defer cancel()
 	for _, d := range g.Spec().LocalDisks() {
 		if path := g.DiskFile(d).Path; disk.IsThinVolume(path) {
-			g.host.Primary.Pools.ProblemAt(probeCtx, path) // activates the volume after a reboot
+			g.host.Pools.ProblemAt(probeCtx, path) // activates the volume after a reboot
 		}
 		if err := disk.ProbeImage(probeCtx, g.DiskFile(d).Path, false); disk.IsStorageFailure(err) && ctx.Err() == nil {
 			return err.Error()

@@ -18,7 +18,7 @@ func (g *Guest) watchEvents(ctx context.Context, m *state.Machine) {
 	record := g.host.Journal.Record
 	full := diskFullHandler{Guest: g, machine: m}
 	defer func() {
-		if !g.host.Primary.IsShuttingDown() { // clear the disk-error alarm, unless the next agent is to inherit it
+		if !g.host.guests.IsAgentStopping() { // clear the disk-error alarm, unless the next agent is to inherit it
 			full.onRunState(ctx, vm.StateStopped)
 		}
 	}()

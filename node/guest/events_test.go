@@ -24,7 +24,11 @@ func TestDiskErrorOutlivesTheAgent(t *testing.T) {
 			monitor.Handle("query-status", func(*qmptest.Call) (any, error) {
 				return map[string]any{"status": "io-error", "running": false}, nil
 			})
-			g.host.Primary.IsShuttingDown = func() bool { return agentStops }
+			if agentStops {
+				stopped, cancel := context.WithCancel(t.Context())
+				cancel()
+				g.host.guests.Run(stopped)
+			}
 			m := mustAdopt(t, g, client)
 			stop := task.Start(t.Context(), func(ctx context.Context) { g.watchEvents(ctx, m) })
 			for len(g.desk.ActiveAlarmKinds()) == 0 && t.Context().Err() == nil {

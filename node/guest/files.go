@@ -31,7 +31,7 @@ func (g *Guest) deleteFiles() error {
 	}
 	toDelete, unreachable := g.managedFiles()
 	g.removal.Left = append(g.removal.Left, unreachable...)
-	err = errors.Join(g.deleteSharedDisks(), g.Secondary.RemoveReplica(), g.Secondary.RemoveRelocatedAndDivergedDisks(), vm.CleanUpAfterExit(g.host.Runner.Platform, g.Spec(), g.Layout, false), vm.RemoveGuestFiles(g.Layout))
+	err = errors.Join(g.deleteSharedDisks(), g.Secondary.RemoveReplica(), g.Secondary.RemoveRelocatedAndDivergedDisks(), vm.CleanUpAfterExit(g.host.Platform, g.Spec(), g.Layout, false), vm.RemoveGuestFiles(g.Layout))
 	for _, f := range toDelete {
 		if disk.IsMissing(f.Path) {
 			g.removal.Deleted = append(g.removal.Deleted, f)
@@ -55,7 +55,7 @@ func (g *Guest) deleteSharedDisks() (failures error) {
 		file := g.removalFile(g.DiskFile(d).Path, "shared disk "+d.Name)
 		deleted := g.State().LocalState().DeletesShared
 		if deleted {
-			left, err := g.host.State.Pools.Delete(context.Background(), file.Path)
+			left, err := g.host.Pools.Delete(context.Background(), file.Path)
 			if deleted, failures = err == nil && left == "", errors.Join(failures, err); err != nil {
 				file.What += ", which could not be deleted: " + events.JoinLines(err.Error())
 			} else if left != "" {
@@ -127,7 +127,7 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 
 // managedFiles returns the disks and diverged disks that a removal deletes, and the disks that it cannot reach.
 func (g *Guest) managedFiles() (files, unreachable []model.RemovalFile) {
-	pools := g.host.State.Pools
+	pools := g.host.Pools
 	for _, d := range g.Spec().LocalDisks() {
 		path := g.DiskFile(d).Path
 		if path == d.Path {
@@ -143,7 +143,7 @@ func (g *Guest) managedFiles() (files, unreachable []model.RemovalFile) {
 			unreachable = append(unreachable, g.removalFile(path, what))
 		}
 	}
-	diverged, _ := g.Secondary.ListDivergedDisks() // the deletion itself reports any error
+	diverged, _ := g.Secondary.Diverged.List() // the deletion itself reports any error
 	for _, k := range diverged {
 		files = append(files, g.removalFile(k.Path, fmt.Sprintf("diverged disks of epoch %d", k.Epoch)))
 	}

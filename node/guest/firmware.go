@@ -26,7 +26,7 @@ func persistFirmware(ctx context.Context, g *Guest) {
 	task.Every(ctx, firmwareSyncInterval, func() {
 		err := syncer.syncIfChanged(g.DiskFile(disks[i]).Path)
 		if err != nil && !failed {
-			g.host.Runner.Log.Warn("cannot sync the UEFI variables", "vm", g.Name(), "error", err)
+			g.host.Log.Warn("cannot sync the UEFI variables", "vm", g.Name(), "error", err)
 		}
 		failed = err != nil
 	})

@@ -10,53 +10,14 @@ import (
 
 	"vmctl/ha"
 	"vmctl/ha/scheduler"
-	"vmctl/node/events"
-	"vmctl/node/lease"
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/replication"
-	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/snapshot"
-	"vmctl/store"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 )
-
-// NodeDeps holds the dependencies that all guests of a node share.
-type NodeDeps struct {
-	Name      string
-	RAMDir    string
-	DB        *store.DB
-	Core      *lease.Driver
-	Planner   StartPlannerEventSink
-	Journal   *events.Journal
-	Alarms    *events.Alarms
-	Runner    *run.Runner
-	Secondary *replication.SecondaryService
-	Primary   *replication.PrimaryDeps
-	State     state.NodeDeps
-	// DiskTimeout is how long a disk request may hang before the disk counts as failed. Zero means
-	// DefaultDiskTimeout.
-	DiskTimeout time.Duration
-	// Snapshots is this node's local snapshot store.
-	Snapshots *snapshot.LocalStore
-	// OpenBackupStore opens the snapshot store of a backup target.
-	OpenBackupStore func(ctx context.Context, place string) (*snapshot.Store, error)
-	// RestoreLatestSnapshot restores a stopped guest from its latest snapshot in the background. If the time
-	// before is not zero, only snapshots taken earlier are considered.
-	RestoreLatestSnapshot func(id string, before time.Time)
-	// IsShuttingDown reports whether this node is being shut down, in which case no guest is
-	// started.
-	IsShuttingDown func() bool
-	// CheckPeerAcceptsGuests returns an error if the named node, by its last known state, does not accept
-	// guests.
-	CheckPeerAcceptsGuests func(node string) error
-}
-
-// StartPlannerEventSink receives guest events and decides when guests are started.
-type StartPlannerEventSink interface{ Submit(scheduler.Event) }
 
 // Guest is one guest as seen from this node. Its goroutine (reconcile) owns the guest's processes
 // and files. Other goroutines make requests by updating the state.
@@ -66,33 +27,37 @@ type Guest struct {
 	Primary   *replication.Primary   // replication role while this node owns the guest
 
 	// CopyBytes is how much disk space the guest's last change of pair needed on the new partner.
-	CopyBytes    atomic.Int64
-	changingPair atomic.Bool
-	operations   operations
+	CopyBytes atomic.Int64
 
-	host              *NodeDeps
+	host             *localNode
+	operations       operations
+	removal          model.Removal // the files that the guest's removal deleted and left; set by clean
+	cleaned          chan struct{} // closed when the cleanup of a removed guest has finished
+	probed           chan struct{} // closed after the check for a QEMU process that a previous agent left
+	leaseRecordStale chan struct{} // asks maintainLeaseRecord to check the lease record; capacity 1
+	lastLabel        labelInputs   // what the guest's metadata file was last written from; guarded by WithRecordWritesBlocked
+
+	// Only the guest's goroutine writes these fields.
+	markProbed        func()                       // closes probed
+	attempt           *scheduler.AttemptGuestStart // the current or last start attempt
 	fastFailoverEpoch uint64                       // the epoch of the last fast failover to this node
 	oldCopyEndsAt     time.Time                    // when the lease of the copy that it replaced has expired
-	removal           model.Removal                // the files that the guest's removal deleted and left; set by clean
-	cleaned           chan struct{}                // closed when the cleanup of a removed guest has finished
-	probed            chan struct{}                // closed after the check for a QEMU process that a previous agent left
-	leaseRecordStale  chan struct{}                // asks maintainLeaseRecord to check the lease record; capacity 1
-	markProbed        func()                       // closes probed; only the guest's goroutine calls it
-	attempt           *scheduler.AttemptGuestStart // the current or last start attempt; only the guest's goroutine uses it
-	lastLabel         labelInputs                  // what the guest's metadata file was last written from; guarded by WithRecordWritesBlocked
-	retainedAt        time.Time                    // when QEMU's RAM file and taps were kept for a snapshot restore, or zero; only the guest's goroutine uses it
-	storageLostAt     time.Time                    // since when only the peer has had the shared storage of a guest that is due to boot; only the guest's goroutine uses it
-	retainedTaps      vm.Spec                      // spec of the taps kept for a snapshot restore; only the guest's goroutine uses it
+	storageLostAt     time.Time                    // since when only the partner has had the shared storage of a guest that is due to boot
+	retainedAt        time.Time                    // when QEMU's RAM file and taps were kept for a snapshot restore, or zero
+	retainedTaps      vm.Spec                      // spec of those taps
 }
 
-// New returns a Guest for the given stored state. Its goroutine starts when it is added to a
-// running Manager.
-func New(host *NodeDeps, uuid string, record records.Guest, local records.LocalState) *Guest {
-	s := state.New(host.State, uuid, record, local, plannerObserver(host.Planner, uuid))
+// NewGuestFromRecord returns a Guest with the given stored state. The Manager does not know the guest until it is passed to Add.
+func (a *Manager) NewGuestFromRecord(uuid string, record records.Guest, local records.LocalState) *Guest {
+	s := state.New(a.host.state, uuid, record, local, plannerObserver(a.host.Planner, uuid))
 	return &Guest{
-		Guest: s, Secondary: replication.NewSecondary(host.Secondary, s), Primary: replication.NewPrimary(host.Primary, s), host: host,
+		Guest:            s,
+		Secondary:        replication.NewSecondary(a.host.replication, s),
+		Primary:          replication.NewPrimary(a.host.replication, s),
+		host:             a.host,
+		cleaned:          make(chan struct{}),
+		probed:           make(chan struct{}),
 		leaseRecordStale: make(chan struct{}, 1),
-		cleaned:          make(chan struct{}), probed: make(chan struct{}),
 	}
 }
 
@@ -102,7 +67,7 @@ var errYielded = errors.New("another node is now the owner of the guest")
 // the guest's replica otherwise, until ctx is done or the guest is removed.
 func (g *Guest) reconcile(ctx context.Context, onRemoved func(*Guest)) {
 	defer g.Secondary.Close()
-	defer g.Secondary.StopStandbyQEMU("the agent stops")
+	defer g.Secondary.Standby.Stop("the agent stops")
 	g.markProbed = sync.OnceFunc(func() {
 		close(g.probed)
 		g.FinishLeftoverQEMUCheck()
@@ -160,7 +125,7 @@ func (g *Guest) CleanupDone() <-chan struct{} { return g.cleaned }
 // InspectDisk returns the image information of one of the guest's disks. It fails if the image refers
 // to a file that the guest's sandbox hides.
 func (g *Guest) InspectDisk(ctx context.Context, d vm.Disk) (disk.Info, error) {
-	return g.host.Runner.InspectDisk(ctx, g.Guest, d)
+	return g.host.runner.InspectDisk(ctx, g.Guest, d)
 }
 
 // RequestFromLeaseCore sends a request about this guest to the lease core and waits for the reply.

@@ -14,15 +14,13 @@ import (
 	"vmctl/node/events/eventstest"
 	"vmctl/node/lease/leasetest"
 	"vmctl/node/records"
-	"vmctl/node/replication"
-	"vmctl/node/replication/checkpoint"
-	"vmctl/node/replication/replica"
 	"vmctl/node/run"
 	"vmctl/node/run/runtest"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
 	"vmctl/vm"
 	"vmctl/vm/guard"
+	"vmctl/vm/host"
 	"vmctl/vm/qmp/qmptest"
 )
 
@@ -40,6 +38,24 @@ func (p *fakePlanner) Submit(event scheduler.Event) {
 	p.events = append(p.events, event)
 }
 
+// idleAgent is an agent that keeps running, and has no backups.
+type idleAgent struct{ Agent }
+
+func (idleAgent) IsNodeShuttingDown() bool { return false }
+func (idleAgent) OnRecordWritten()         {}
+
+// newTestDeps returns the dependencies of node a that need neither a database nor a goroutine. Its files are in dir.
+func newTestDeps(dir string) NodeDeps {
+	log := slog.New(slog.DiscardHandler)
+	budget := host.NewCheckpointRAMBudget(0)
+	budget.UpdateAndPickCopyToEvict(time.Now(), 1<<40, nil)
+	return NodeDeps{
+		Name: "a", StateDir: dir, RuntimeDir: dir, RAMDir: dir, Log: log, Platform: vm.NewPlatform("", nil, log), RAMBudget: budget,
+		Peers: &statetest.FakePeers{}, Planner: &fakePlanner{}, Agent: idleAgent{},
+		WatchGuard: func(guard.LaunchConfig) func() { return func() {} },
+	}
+}
+
 // testGuest is a guest as seen from node a, with recorders for its alarms and planner events.
 type testGuest struct {
 	*Guest
@@ -49,25 +65,13 @@ type testGuest struct {
 
 func newTestGuest(t *testing.T, owner ha.NodeID) *testGuest {
 	t.Helper()
-	fixture := statetest.NewGuest(t, owner)
-	desk, planner, log := fixture.EventFixture, &fakePlanner{}, slog.New(slog.DiscardHandler)
+	deps, fixture, planner := newTestDeps(t.TempDir()), statetest.NewGuest(t, owner), &fakePlanner{}
+	desk := fixture.EventFixture
+	deps.DB, deps.Journal, deps.Alarms, deps.Planner = fixture.Host.DB, desk.Journal, desk.Alarms, planner
 	// The lease core must stop before the store is closed.
-	core := leasetest.StartDriver(t, fixture.Host.DB, "a", ha.ClusterConfig{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"})
-	runner := &run.Runner{
-		Core: core, Journal: desk.Journal, Log: log, Platform: vm.NewPlatform("", nil, log),
-		WatchGuard: func(guard.LaunchConfig) func() { return func() {} }, UsedDisks: func(string) []string { return nil },
-	}
-	host := &NodeDeps{
-		Name: "a", RAMDir: t.TempDir(), DB: fixture.Host.DB, Core: core, Planner: planner, Journal: desk.Journal, Alarms: desk.Alarms, Runner: runner,
-		State: fixture.Host, IsShuttingDown: func() bool { return false }, CheckPeerAcceptsGuests: func(string) error { return nil },
-		Secondary: &replication.SecondaryService{Runner: runner, Journal: desk.Journal, NotifyPeer: func() {}, PartnerOf: func(string) string { return "" }},
-		Primary: &replication.PrimaryDeps{
-			Runner: runner, DB: fixture.Host.DB, Journal: desk.Journal, Alarms: desk.Alarms, BandwidthArbiter: replica.NewBandwidthArbiter(), PauseSerializer: checkpoint.NewGuestPauseSerializer(2),
-			SpareMemory: func(*state.Guest) int64 { return 1 << 40 }, IsShuttingDown: func() bool { return false },
-		},
-	}
+	deps.Core = leasetest.StartDriver(t, deps.DB, "a", ha.ClusterConfig{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"})
 	st := fixture.State()
-	g := New(host, statetest.ID, st.Record(), st.LocalState())
+	g := NewManager(deps).NewGuestFromRecord(statetest.ID, st.Record(), st.LocalState())
 	g.Guest.SetOwner(owner, 1)
 	return &testGuest{g, desk, planner}
 }

@@ -25,7 +25,7 @@ const alarmLimits = "not-limited"
 func reconcileHardware(ctx context.Context, g *Guest, m *state.Machine) {
 	qemuEvents, cancel := m.Events()
 	defer cancel()
-	if _, ended := m.Exited(); g.host.Runner.Platform.Jail && !m.StartedByPreviousAgent && !ended && guard.JailUIDOfProcess(m.Guard().QEMUPID()) == 0 {
+	if _, ended := m.Exited(); g.host.Platform.Jail && !m.StartedByPreviousAgent && !ended && guard.JailUIDOfProcess(m.Guard().QEMUPID()) == 0 {
 		g.host.Journal.RecordThrottled(events.Warning, "not-jailed", g.Name(), fmt.Sprintf("the QEMU of %s runs as the agent's user; %s says why", g.Name(), g.Layout.QEMULogPath()))
 	}
 	defer func() { g.host.Alarms.RaiseOrClear(alarmLimits, g.Name(), false, "") }()

@@ -35,7 +35,7 @@ func (g *Guest) tryKillLeftover(ctx context.Context, reason string) error {
 	case errors.Is(err, guard.ErrNoGuard):
 		return nil
 	case errors.Is(err, guard.ErrGone): // QEMU exited while no agent was running
-		g.host.Runner.CleanUpAfterExit(g.Guest)
+		g.host.runner.CleanUpAfterExit(g.Guest)
 		return nil
 	case err != nil:
 		return err
@@ -55,6 +55,6 @@ func (g *Guest) tryKillLeftover(ctx context.Context, reason string) error {
 	if statusErr != nil || !status.Standby { // a leftover standby process never ran the guest
 		g.host.Journal.Record(events.Warning, "process-ended", g.Name(), fmt.Sprintf("killed a process of %s that still ran on this node: %s", g.Name(), reason))
 	}
-	g.host.Runner.CleanUpAfterExit(g.Guest)
+	g.host.runner.CleanUpAfterExit(g.Guest)
 	return nil
 }

@@ -25,7 +25,7 @@ import (
 // Manager holds all guests that this node knows, whichever node owns them, and runs their
 // goroutines.
 type Manager struct {
-	host *NodeDeps
+	host *localNode
 
 	removed []*Guest // removed guests whose files a previous agent left
 
@@ -35,11 +35,6 @@ type Manager struct {
 	cleaning map[string]*Guest // removed guests whose cleanup has not finished
 	ctx      context.Context   // nil before Run
 	tasks    sync.WaitGroup
-}
-
-// NewManager returns an empty Manager. Call Load to populate it.
-func NewManager(host *NodeDeps) *Manager {
-	return &Manager{host: host, byID: map[string]*Guest{}, cleaning: map[string]*Guest{}}
 }
 
 // Load creates a Guest for every stored record. Their goroutines start when Run is called.
@@ -57,7 +52,7 @@ func (a *Manager) Load() error {
 				a.loadRemoved(row.Key, row.Value, local.Value)
 				continue
 			}
-			a.Add(New(a.host, row.Key, row.Value, local.Value))
+			a.Add(a.NewGuestFromRecord(row.Key, row.Value, local.Value))
 		}
 		return nil
 	})
@@ -65,7 +60,7 @@ func (a *Manager) Load() error {
 
 // loadRemoved queues the cleanup of a removed guest that a previous agent did not finish.
 func (a *Manager) loadRemoved(id string, record records.Guest, local records.LocalState) {
-	g := New(a.host, id, record, records.LocalState{
+	g := a.NewGuestFromRecord(id, record, records.LocalState{
 		Replica: local.Replica, Epoch: local.Epoch, SwitchedOver: local.SwitchedOver, Relocated: local.Relocated, UserFiles: local.UserFiles, Unused: local.Unused, DeletesShared: local.DeletesShared,
 	})
 	if _, err := os.Stat(g.Layout.State); errors.Is(err, fs.ErrNotExist) {
@@ -236,7 +231,7 @@ func (a *Manager) MergeRecord(uuid string, record records.Guest) {
 	case !record.Removed && a.pendingRemoval(uuid) != nil: // a restore recreated a removed guest: delete the old files first
 		a.tasks.Go(func() { a.addAfterCleanup(uuid) })
 	case g == nil && !record.Removed:
-		g = New(a.host, uuid, record, a.loadLocalState(uuid))
+		g = a.NewGuestFromRecord(uuid, record, a.loadLocalState(uuid))
 		g.Secondary.RecheckHostPrerequisites() // check now, so that the reply to the peer says what this host lacks to run the new guest
 		a.Add(g)
 		a.loadOwner(g)
@@ -251,12 +246,10 @@ func (a *Manager) MergeRecord(uuid string, record records.Guest) {
 	}
 }
 
-func (a *Manager) isGrown() bool { return a.host.State.IsGrown != nil && a.host.State.IsGrown() }
-
-// ObserveSeat tells the lease core of a grown cluster which seat the guest's record names. That ends
+// ObserveSeat tells the lease core which seat the guest's record names, if the cluster uses seats. That ends
 // any earlier seat on this node.
 func (a *Manager) ObserveSeat(g *Guest) {
-	if !a.isGrown() {
+	if !a.host.Peers.UsesSeats() {
 		return
 	}
 	id := seat.ID{UUID: g.ID}
@@ -285,7 +278,7 @@ func (a *Manager) addAfterCleanup(id string) {
 	if err == nil {
 		a.MergeRecord(id, row.Value)
 	} else if !errors.Is(err, store.ErrNotFound) {
-		a.host.Runner.Log.Error("cannot read the record of a guest", "guest", id, "error", err)
+		a.host.Log.Error("cannot read the record of a guest", "guest", id, "error", err)
 	}
 }
 
@@ -299,7 +292,7 @@ func (a *Manager) loadLocalState(id string) records.LocalState {
 		return err
 	})
 	if errors.Is(err, store.ErrNotFound) {
-		label, _ := records.ReadGuestMetadataFile(a.host.State.Layout(id).State)
+		label, _ := records.ReadGuestMetadataFile(a.host.state.Layout(id).State)
 		switch {
 		case label.UUID != id:
 			return records.LocalState{}
@@ -309,7 +302,7 @@ func (a *Manager) loadLocalState(id string) records.LocalState {
 		return label.LocalState()
 	}
 	if err != nil {
-		a.host.Runner.Log.Error("cannot read the local state of the guest", "guest", id, "error", err)
+		a.host.Log.Error("cannot read the local state of the guest", "guest", id, "error", err)
 	}
 	return row.Value
 }
@@ -318,7 +311,7 @@ func (a *Manager) loadLocalState(id string) records.LocalState {
 // peer before the guest's own record. Call it after Add, so that a lease record that arrives
 // meanwhile is not missed.
 func (a *Manager) loadOwner(g *Guest) {
-	if a.isGrown() {
+	if a.host.Peers.UsesSeats() {
 		a.ObserveSeat(g)
 		return
 	}
@@ -361,22 +354,24 @@ func (a *Manager) SecondaryOf(uuid string) *replication.Secondary {
 // ReplicationHandlers returns the handlers for replication connections from the peer, keyed by
 // purpose.
 func (a *Manager) ReplicationHandlers() map[string]transport.ConnHandler {
-	return a.host.Secondary.Handlers()
+	return a.host.replication.Handlers()
 }
 
 // ExpirePostCopyMemory deletes the memory that this node still holds for guests that left by
 // post-copy migration, once the peer has stopped requesting it.
 func (a *Manager) ExpirePostCopyMemory(ctx context.Context) {
-	a.host.Secondary.PrunePostCopyMemory(ctx)
+	a.host.replication.PrunePostCopyMemory(ctx)
 }
 
 // WaitForPostCopy waits until the peer has pulled all guest memory that it needs from this node.
-func (a *Manager) WaitForPostCopy(ctx context.Context) { a.host.Secondary.WaitUntilPostCopyServed(ctx) }
+func (a *Manager) WaitForPostCopy(ctx context.Context) {
+	a.host.replication.WaitUntilPostCopyServed(ctx)
+}
 
 // NewGuestFromFiles returns a Guest for files that already exist on this node. The Manager does not
 // know the guest until it is passed to Add.
 func (a *Manager) NewGuestFromFiles(spec vm.Spec, local records.LocalState) *Guest {
-	return New(a.host, spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: 1, Version: 1}, local)
+	return a.NewGuestFromRecord(spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: 1, Version: 1}, local)
 }
 
 // NewGuest returns a new Guest. The Manager does not know the guest until it is passed to Add.
@@ -386,7 +381,7 @@ func (a *Manager) NewGuest(spec vm.Spec) *Guest { return a.NewGuestAtEpoch(spec,
 // than all epochs of the removed guest, and is 1 if there was none. pooled lists the disks that are
 // outside the guest's directory. The Manager does not know the guest until it is passed to Add.
 func (a *Manager) NewGuestAtEpoch(spec vm.Spec, epoch uint64, pooled ...records.RelocatedDisk) *Guest {
-	return New(a.host, spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: epoch, Version: 1}, records.LocalState{Relocated: pooled})
+	return a.NewGuestFromRecord(spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: epoch, Version: 1}, records.LocalState{Relocated: pooled})
 }
 
 // SeatPartner returns the partner in a guest's seat, or "" if the guest is unknown or has no seat.

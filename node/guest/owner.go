@@ -33,7 +33,7 @@ func waitForFailoverState(ctx context.Context, g *state.Guest) error {
 func (g *Guest) runAsOwner(ctx context.Context) {
 	roleCtx, endRole := g.roleContext(ctx, true)
 	defer endRole()
-	defer g.Secondary.StopStandbyQEMU("this node owns the guest")
+	defer g.Secondary.Standby.Stop("this node owns the guest")
 	if waitForFailoverState(roleCtx, g.Guest) != nil {
 		return
 	}
@@ -63,7 +63,7 @@ func (g *Guest) runAsOwner(ctx context.Context) {
 // clearStartAlarm clears alarmStart, unless the agent is stopping. The next agent then inherits the
 // alarm.
 func (g *Guest) clearStartAlarm() {
-	if !g.host.Primary.IsShuttingDown() {
+	if !g.host.guests.IsAgentStopping() {
 		g.host.Alarms.RaiseOrClear(alarmStart, g.Name(), false, "")
 	}
 }
@@ -71,7 +71,7 @@ func (g *Guest) clearStartAlarm() {
 // bringUp waits until the guest should and may run, then adopts, resumes or boots it.
 func (g *Guest) bringUp(ctx context.Context) (*state.Machine, error) {
 	g.attempt = nil
-	if !g.Secondary.HasStandbyQEMU() { // a standby is started only after any previous agent's QEMU is gone, so there is nothing to adopt
+	if !g.Secondary.Standby.Exists() { // a standby is started only after any previous agent's QEMU is gone, so there is nothing to adopt
 		if m, err := g.adopt(ctx); m != nil || err != nil {
 			return m, err
 		}
@@ -96,7 +96,7 @@ func (g *Guest) bringUp(ctx context.Context) (*state.Machine, error) {
 			}
 		}
 		if g.attempt != nil {
-			g.Secondary.StopStandbyQEMU("the guest is booted")
+			g.Secondary.Standby.Stop("the guest is booted")
 			return g.boot(ctx)
 		}
 	}
@@ -131,11 +131,11 @@ func (g *Guest) waitForStartPermission(ctx context.Context) (failover *ha.TakeOv
 			if err := g.storeDesiredState(*failover); err != nil {
 				return nil, err
 			}
-			g.Secondary.PrefetchRelease(ctx, failover.Epoch)
+			g.Secondary.Shared.PrefetchRelease(ctx, failover.Epoch)
 		}
 		wait := time.Until(st.NoStartBefore())
 		switch {
-		case !g.hasLease() || wait > 0 || g.host.IsShuttingDown() || st.MigratingOffline():
+		case !g.hasLease() || wait > 0 || g.host.Agent.IsNodeShuttingDown() || st.MigratingOffline():
 		case failover != nil && !st.ShouldRun():
 			return failover, nil
 		case st.ShouldRun() && st.PermittedStartAttempt() != nil && g.beginStart(st.PermittedStartAttempt()):
@@ -219,7 +219,7 @@ func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	if err := g.clearPaused(); err != nil {
 		return nil, err
 	}
-	m, err := g.host.Runner.Boot(ctx, g.Guest, epoch, vm.StartOptions{UseReplicaDisks: st.LocalState().Replica})
+	m, err := g.host.runner.Boot(ctx, g.Guest, epoch, vm.StartOptions{UseReplicaDisks: st.LocalState().Replica})
 	if err != nil {
 		return nil, err
 	}

@@ -12,7 +12,6 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/hostnet"
-	"vmctl/node/lease"
 	"vmctl/node/records"
 	"vmctl/vm/guard"
 )
@@ -21,14 +20,9 @@ import (
 // executes its actions. Any goroutine may submit events. They are processed in order, and
 // submitting never blocks.
 type StartPlanner struct {
-	// These fields must be set before Run.
-	Guests  *Manager
-	Core    *lease.Driver
-	Peers   *cluster.Peers
-	Journal *events.Journal
-	Alarms  *events.Alarms
-	Uplinks *hostnet.UplinkMonitor
-
+	peers     PlannerPeers
+	journal   *events.Journal
+	alarms    *events.Alarms
 	scheduler *scheduler.RecoveryPlanner
 
 	mu     sync.Mutex
@@ -37,7 +31,9 @@ type StartPlanner struct {
 	wake   chan struct{} // capacity 1
 
 	// These fields belong to the Run goroutine.
-	peers        map[string]scheduler.PeerNodeStateReport
+	guests       *Manager
+	uplinks      *hostnet.UplinkMonitor
+	reported     map[string]scheduler.PeerNodeStateReport
 	staleInfoSeq map[string]uint64 // a node's status reports up to this number predate its last outage and are stale
 	health       scheduler.LocalNodeAlarmReport
 	running      map[string]bool
@@ -51,15 +47,30 @@ const peerDownTimeout = time.Second
 // plannerTickInterval is how often the planner samples the time, the peer and the alarms.
 const plannerTickInterval = 100 * time.Millisecond
 
-// NewStartPlanner returns the start planner of the named node.
-func NewStartPlanner(nodeName string) *StartPlanner {
+// PlannerPeers is what the planner needs of the other nodes. *cluster.Peers implements it, and describes each method.
+type PlannerPeers interface {
+	Names() []string
+	IsMember(node string) bool
+	PartnerOf(uuid string) string
+	LastSeen(node string) time.Time
+	InfoWithSequence(node string) (cluster.NodeInfo, uint64)
+	TriggerSync()
+}
+
+// NewStartPlanner returns the start planner of the named node. It queues events until Run is called.
+func NewStartPlanner(nodeName string, peers PlannerPeers, journal *events.Journal, alarms *events.Alarms) *StartPlanner {
 	return &StartPlanner{
-		scheduler: scheduler.NewRecoveryPlanner(nodeName, scheduler.DefaultRecoveryTiming()),
-		states:    map[ha.GuestID]scheduler.RecoveryStatus{}, wake: make(chan struct{}, 1), running: map[string]bool{},
-		peers: map[string]scheduler.PeerNodeStateReport{}, staleInfoSeq: map[string]uint64{},
+		peers: peers, journal: journal, alarms: alarms,
+		scheduler:    scheduler.NewRecoveryPlanner(nodeName, scheduler.DefaultRecoveryTiming()),
+		states:       map[ha.GuestID]scheduler.RecoveryStatus{},
+		wake:         make(chan struct{}, 1),
+		reported:     map[string]scheduler.PeerNodeStateReport{},
+		staleInfoSeq: map[string]uint64{},
+		running:      map[string]bool{},
 	}
 }
 
+// Submit queues an event for the scheduler.
 func (p *StartPlanner) Submit(event scheduler.Event) {
 	p.mu.Lock()
 	p.queue = append(p.queue, event)
@@ -80,8 +91,10 @@ func (p *StartPlanner) GuestRecoveryStatus(uuid string) scheduler.RecoveryStatus
 	return scheduler.RecoveryStatus{Phase: scheduler.PhaseIdle}
 }
 
-// Run steps the planner until ctx is done.
-func (p *StartPlanner) Run(ctx context.Context) {
+// Run steps the planner until ctx is done. The guests submit events to the planner, and the uplinks are those that the
+// guests use, so both are built after the planner.
+func (p *StartPlanner) Run(ctx context.Context, guests *Manager, uplinks *hostnet.UplinkMonitor) {
+	p.guests, p.uplinks = guests, uplinks
 	defer p.failbacks.Wait()
 	ticker := time.NewTicker(plannerTickInterval)
 	defer ticker.Stop()
@@ -92,7 +105,7 @@ func (p *StartPlanner) Run(ctx context.Context) {
 		case <-p.wake:
 		case <-ticker.C:
 		}
-		p.observe(ctx)
+		p.observe()
 		p.mu.Lock()
 		queue := append(p.queue, scheduler.Tick{})
 		p.queue = nil
@@ -107,7 +120,7 @@ func (p *StartPlanner) Run(ctx context.Context) {
 func (p *StartPlanner) step(ctx context.Context, event scheduler.Event) {
 	if g, ok := event.(scheduler.GuestStateReport); ok && p.running[string(g.ID)] != g.Running {
 		p.running[string(g.ID)] = g.Running
-		p.Peers.TriggerSync() // guests on the peer may depend on this guest
+		p.peers.TriggerSync() // guests on the peer may depend on this guest
 	}
 	for _, action := range p.scheduler.Step(ha.Time(guard.BoottimeNS()), event) {
 		p.execute(ctx, action)
@@ -117,7 +130,7 @@ func (p *StartPlanner) step(ctx context.Context, event scheduler.Event) {
 // publish copies the scheduler's state of each guest to where GuestRecoveryStatus reads it.
 func (p *StartPlanner) publish() {
 	states := map[ha.GuestID]scheduler.RecoveryStatus{}
-	for _, g := range p.Guests.ListInvolved() {
+	for _, g := range p.guests.ListInvolved() {
 		states[ha.GuestID(g.ID)] = p.scheduler.RecoveryStatus(ha.GuestID(g.ID))
 	}
 	p.mu.Lock()
@@ -128,11 +141,11 @@ func (p *StartPlanner) publish() {
 func (p *StartPlanner) execute(ctx context.Context, action scheduler.Action) {
 	switch a := action.(type) {
 	case scheduler.AttemptGuestStart:
-		if g := p.Guests.Get(string(a.ID)); g != nil {
+		if g := p.guests.Get(string(a.ID)); g != nil {
 			g.PermitStart(a)
 		}
 	case scheduler.PersistStartAbandonedReason:
-		if g := p.Guests.Get(string(a.ID)); g != nil {
+		if g := p.guests.Get(string(a.ID)); g != nil {
 			if err := g.UpdateLocalState(func(p *records.LocalState) { p.GaveUp = a.Reason }); err != nil {
 				g.Log.Error("cannot store whether vmctl gave up on starting the guest", "error", err)
 			}
@@ -140,9 +153,9 @@ func (p *StartPlanner) execute(ctx context.Context, action scheduler.Action) {
 	case scheduler.StartFailback:
 		p.failbacks.Go(func() { p.failBack(ctx, a) })
 	case scheduler.Alarm:
-		p.Alarms.RaiseOrClear(string(a.Kind), p.Guests.NameOf(a.ID), a.On, a.Text)
+		p.alarms.RaiseOrClear(string(a.Kind), p.guests.NameOf(a.ID), a.On, a.Text)
 	case scheduler.RecoveryExplanation:
-		p.Journal.Record(severityOf(a.Kind), string(a.Kind), p.Guests.NameOf(a.ID), a.Text)
+		p.journal.Record(severityOf(a.Kind), string(a.Kind), p.guests.NameOf(a.ID), a.Text)
 	}
 }
 
@@ -158,7 +171,7 @@ func severityOf(kind scheduler.AlarmOrExplanationKind) string {
 
 func (p *StartPlanner) failBack(ctx context.Context, a scheduler.StartFailback) {
 	done := scheduler.FailbackDone{ID: a.ID}
-	if g := p.Guests.Get(string(a.ID)); g == nil {
+	if g := p.guests.Get(string(a.ID)); g == nil {
 		done.Err = "it was removed"
 	} else if err := g.SwitchOver(ctx); err != nil {
 		done.Err = err.Error()
@@ -167,30 +180,30 @@ func (p *StartPlanner) failBack(ctx context.Context, a scheduler.StartFailback) 
 }
 
 // observe queues events for changes of the peer and of the alarms.
-func (p *StartPlanner) observe(ctx context.Context) {
+func (p *StartPlanner) observe() {
 	var changes []scheduler.Event
-	for _, node := range p.Peers.Names() {
-		if peer := p.observePeer(ctx, node); !reflect.DeepEqual(peer, p.peers[node]) {
-			p.peers[node] = peer
+	for _, node := range p.peers.Names() {
+		if peer := p.observePeer(node); !reflect.DeepEqual(peer, p.reported[node]) {
+			p.reported[node] = peer
 			changes = append(changes, peer)
 		}
 	}
-	for node := range p.peers {
-		if !p.Peers.IsMember(node) {
-			delete(p.peers, node)
+	for node := range p.reported {
+		if !p.peers.IsMember(node) {
+			delete(p.reported, node)
 			changes = append(changes, scheduler.PeerNodeStateReport{Name: node, Removed: true})
 		}
 	}
-	uplinks, _ := p.Uplinks.States()
-	nodeAlarm, guestAlarms := p.Alarms.MigrationBlockers()
+	uplinks, _ := p.uplinks.States()
+	nodeAlarm, guestAlarms := p.alarms.MigrationBlockers()
 	if health := (scheduler.LocalNodeAlarmReport{Alarm: nodeAlarm}); health != p.health {
 		p.health = health
 		changes = append(changes, health)
-		p.Peers.TriggerSync()
+		p.peers.TriggerSync()
 	}
-	for _, g := range p.Guests.ListInvolved() {
-		text, partner := guestAlarms[g.Name()], p.Peers.PartnerOf(g.ID)
-		info := p.Peers.Info(partner)
+	for _, g := range p.guests.ListInvolved() {
+		text, partner := guestAlarms[g.Name()], p.peers.PartnerOf(g.ID)
+		info, _ := p.peers.InfoWithSequence(partner)
 		if bridge := scheduler.WorseOnPeer(g.Spec().Bridges(), uplinks, info.Uplinks); bridge != "" && text == "" {
 			text = fmt.Sprintf("on node %s, %s", partner, hostnet.UplinkText(bridge, info.Uplinks[bridge]))
 		}
@@ -205,10 +218,10 @@ func (p *StartPlanner) observe(ctx context.Context) {
 	p.mu.Unlock()
 }
 
-func (p *StartPlanner) observePeer(ctx context.Context, node string) scheduler.PeerNodeStateReport {
-	info, seq := p.Peers.Syncer.PeerInfo(node)
+func (p *StartPlanner) observePeer(node string) scheduler.PeerNodeStateReport {
+	info, seq := p.peers.InfoWithSequence(node)
 	peer := scheduler.PeerNodeStateReport{Name: node, Maintenance: info.Maintenance, Alarm: info.Alarm}
-	peer.Up = time.Since(p.Peers.LastSeen(node)) < peerDownTimeout
+	peer.Up = time.Since(p.peers.LastSeen(node)) < peerDownTimeout
 	if !peer.Up {
 		p.staleInfoSeq[node] = seq
 	}
@@ -227,7 +240,7 @@ func (p *StartPlanner) runningOnPeer(info cluster.NodeInfo) (list []ha.GuestID) 
 	if info.Memory != 0 {
 		return list
 	}
-	for _, g := range p.Guests.List() {
+	for _, g := range p.guests.List() {
 		if !g.IsOwner() && g.ShouldRun() {
 			list = append(list, ha.GuestID(g.ID))
 		}

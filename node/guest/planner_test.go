@@ -1,12 +1,13 @@
 package guest
 
 import (
+	"context"
 	"errors"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,12 +15,10 @@ import (
 	"vmctl/ha"
 	"vmctl/ha/scheduler"
 	"vmctl/node/cluster"
-	"vmctl/node/cluster/clustertest"
 	"vmctl/node/events"
 	"vmctl/node/events/eventstest"
-	"vmctl/node/lease/leasetest"
+	"vmctl/node/hostnet"
 	"vmctl/node/records"
-	"vmctl/node/replication"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
 	"vmctl/node/task"
@@ -27,36 +26,66 @@ import (
 	"vmctl/vm/guard"
 )
 
+// clockedPeers is node a's view of node b. The silence of b grows only when the test says so.
+type clockedPeers struct {
+	statetest.FakePeers
+
+	mu       sync.Mutex
+	silence  time.Duration
+	info     cluster.NodeInfo
+	sequence uint64
+}
+
+func (p *clockedPeers) Names() []string           { return []string{"b"} }
+func (p *clockedPeers) IsMember(node string) bool { return node == "a" || node == "b" }
+
+func (p *clockedPeers) LastSeen(string) time.Time {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return time.Now().Add(-p.silence)
+}
+
+func (p *clockedPeers) InfoWithSequence(string) (cluster.NodeInfo, uint64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.info, p.sequence
+}
+
+// change modifies the fields while the planner is idle, and does not wake it.
+func (p *clockedPeers) change(do func()) {
+	synctest.Wait()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	do()
+}
+
 // plannerFixture is the running start planner of node a, whose peer is b. The guests' goroutines do
 // not run, so a start that the planner permits stays visible.
 type plannerFixture struct {
 	*StartPlanner
-	t    *testing.T
-	host *NodeDeps
-	desk *eventstest.Fixture
+	t       *testing.T
+	manager *Manager
+	peer    *clockedPeers
+	desk    *eventstest.Fixture
 }
 
 // withPlanner runs test in a synctest bubble. At first the peer is reachable and runs no guests.
 func withPlanner(t *testing.T, test func(*testing.T, *plannerFixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		f := &plannerFixture{StartPlanner: NewStartPlanner("a"), t: t}
+		f := &plannerFixture{t: t, peer: &clockedPeers{}}
 		dir, err := os.MkdirTemp("/dev/shm", "vmctl-") // fsync is free
 		f.must(err)
 		t.Cleanup(func() { _ = os.RemoveAll(dir) })
-		db, log := eventstest.OpenDB(t, filepath.Join(dir, "db")), slog.New(slog.DiscardHandler)
+		db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
 		t.Cleanup(func() { _ = db.Close() })
 
-		f.Members = clustertest.Pair(t, db)
 		f.desk = eventstest.NewFixture(t, db)
-		f.host = &NodeDeps{Name: "a", DB: db, Planner: f.StartPlanner, Journal: f.desk.Journal, Alarms: f.desk.Alarms, State: state.NodeDeps{
-			Name: "a", DB: db, Log: log, OnRecordWritten: func() {}, Layout: func(id string) vm.Layout { return vm.NewLayout(dir, dir, dir, id) },
-		}}
-		f.host.Primary = &replication.PrimaryDeps{Peer: cluster.PeerLink{Members: f.Members}}
-		f.Guests, f.RecordSyncer, f.Journal, f.Alarms = NewManager(f.host), cluster.NewRecordSyncer(db, f.Members, log), f.desk.Journal, f.desk.Alarms
-		f.Core = leasetest.StartDriver(t, db, "a", ha.ClusterConfig{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone})
-		f.advanceLeaseClock(24 * time.Hour)
-		t.Cleanup(task.Start(t.Context(), f.Run))
+		f.StartPlanner = NewStartPlanner("a", f.peer, f.desk.Journal, f.desk.Alarms)
+		deps := newTestDeps(dir)
+		deps.DB, deps.Journal, deps.Alarms, deps.Peers, deps.Planner = db, f.desk.Journal, f.desk.Alarms, f.peer, f.StartPlanner
+		f.manager = NewManager(deps)
+		t.Cleanup(task.Start(t.Context(), func(ctx context.Context) { f.Run(ctx, f.manager, &hostnet.UplinkMonitor{}) }))
 		f.hearFromPeer()
 		f.syncFromPeer(cluster.NodeInfo{Memory: 1})
 		test(t, f)
@@ -70,13 +99,8 @@ func (f *plannerFixture) must(err error) {
 	}
 }
 
-// advanceLeaseClock moves the lease core's clock forward, without waking the planner. The core
-// normally reads CLOCK_BOOTTIME, which synctest does not fake. However, the core ignores readings
-// that go backwards, so once its clock is ahead of the real clock, only this function moves it.
-func (f *plannerFixture) advanceLeaseClock(d time.Duration) {
-	synctest.Wait()
-	f.must(f.Core.WithLeaseStateMachine(f.t.Context(), func(c *ha.LeaseCore) { c.Step(c.Status().Now+ha.Time(d), ha.Tick{}) }))
-}
+// silencePeer adds to the time since the peer was last seen, without waking the planner.
+func (f *plannerFixture) silencePeer(d time.Duration) { f.peer.change(func() { f.peer.silence += d }) }
 
 // settle lets the planner sample the peer and the alarms, and waits until it is idle.
 func (f *plannerFixture) settle() {
@@ -86,20 +110,20 @@ func (f *plannerFixture) settle() {
 }
 
 func (f *plannerFixture) hearFromPeer() {
-	f.Core.Deliver("", ha.Ack{From: "b", FromBoot: 1})
+	f.peer.change(func() { f.peer.silence = 0 })
 	f.settle()
 }
 
 func (f *plannerFixture) syncFromPeer(info cluster.NodeInfo) {
-	f.must(f.RecordSyncer.MergeFromPeer("b", cluster.SyncMessage{Node: info}))
+	f.peer.change(func() { f.peer.info, f.peer.sequence = info, f.peer.sequence+1 })
 	f.settle()
 }
 
 // add adds a guest that should run, with its name as its UUID.
 func (f *plannerFixture) add(name string, owner ha.NodeID, recovery vm.Recovery) *Guest {
 	spec := vm.Spec{Name: name, Recovery: recovery, Protection: vm.Protection{Level: vm.ProtectResume}}
-	g := New(f.host, name, records.Guest{Spec: spec, Epoch: 1, Run: true}, records.LocalState{})
-	f.Guests.Add(g)
+	g := f.manager.NewGuestFromRecord(name, records.Guest{Spec: spec, Epoch: 1, Run: true}, records.LocalState{})
+	f.manager.Add(g)
 	g.SetOwner(owner, 1)
 	if g.IsOwner() {
 		g.RenewLease(ha.RenewLease{Epoch: 1, Deadline: ha.Time(guard.NoLeaseDeadline)})
@@ -161,7 +185,7 @@ func TestPlannerIgnoresStalePeerInfo(t *testing.T) {
 		f.add("db", "b", vm.Recovery{})
 		runsDB := cluster.NodeInfo{Memory: 1, Running: []string{"db"}}
 		f.syncFromPeer(runsDB)
-		f.advanceLeaseClock(peerDownTimeout)
+		f.silencePeer(peerDownTimeout)
 		f.settle()
 		f.hearFromPeer()
 		web := f.add("web", "a", vm.Recovery{After: []string{"db"}})
@@ -202,7 +226,7 @@ func TestPlannerTellsFailoverFromSwitchover(t *testing.T) {
 	} {
 		withPlanner(t, func(t *testing.T, f *plannerFixture) {
 			web := f.add("web", "b", vm.Recovery{Action: test.action})
-			f.advanceLeaseClock(test.silence)
+			f.silencePeer(test.silence)
 			web.TakeOver(ha.TakeOver{Epoch: 2, Deadline: ha.Time(guard.NoLeaseDeadline), Run: true, Level: test.level})
 			f.wantStart(test.name, web, test.want)
 			if got := f.desk.ActiveAlarmKinds(); !slices.Equal(got, test.alarms) {
@@ -233,12 +257,12 @@ func TestPlannerStoresGivingUp(t *testing.T) {
 		web := f.add("web", "a", vm.Recovery{Attempts: 1})
 		f.Submit(scheduler.StartFailed{ID: "web", Method: scheduler.Restart, Reason: "no such bridge"})
 		f.wantReason(web, "no such bridge")
-		if stored, alarms := f.Guests.loadLocalState("web").GaveUp, f.desk.ActiveAlarmKinds(); stored == "" || !slices.Equal(alarms, []string{"web/recovery-failed"}) {
+		if stored, alarms := f.manager.loadLocalState("web").GaveUp, f.desk.ActiveAlarmKinds(); stored == "" || !slices.Equal(alarms, []string{"web/recovery-failed"}) {
 			t.Errorf("after the failure: stored %q, alarms %q", stored, alarms)
 		}
 		f.Submit(scheduler.UserRequestedStart{ID: "web"})
 		f.wantReason(web, "")
-		if stored, alarms := f.Guests.loadLocalState("web").GaveUp, f.desk.ActiveAlarmKinds(); stored != "" || alarms != nil || f.GuestRecoveryStatus("web").Phase != scheduler.PhaseStarting {
+		if stored, alarms := f.manager.loadLocalState("web").GaveUp, f.desk.ActiveAlarmKinds(); stored != "" || alarms != nil || f.GuestRecoveryStatus("web").Phase != scheduler.PhaseStarting {
 			t.Errorf("after the user's start: stored %q, alarms %q, state %+v", stored, alarms, f.GuestRecoveryStatus("web"))
 		}
 	})
@@ -248,9 +272,9 @@ func TestPlannerStoresGivingUp(t *testing.T) {
 // and that a failed failback is reported and not repeated at once.
 func TestPlannerFailsBackOnlyWhenHealthy(t *testing.T) {
 	withPlanner(t, func(t *testing.T, f *plannerFixture) {
-		f.host.CheckPeerAcceptsGuests = func(string) error { return errors.New("the peer refuses") } // makes every failback fail
-		f.Alarms.RaiseOrClear(string(ha.AlarmWitnessLost), "", true, "alarm of the node")
-		f.Alarms.RaiseOrClear(alarmLimits, "web", true, "alarm of the guest")
+		f.peer.Refusal = errors.New("the peer refuses") // makes every failback fail
+		f.desk.Alarms.RaiseOrClear(string(ha.AlarmWitnessLost), "", true, "alarm of the node")
+		f.desk.Alarms.RaiseOrClear(alarmLimits, "web", true, "alarm of the guest")
 		f.syncFromPeer(cluster.NodeInfo{Memory: 1, Maintenance: true})
 		// The scheduler runs on the real clock, so this settle time must round to zero.
 		web := f.add("web", "a", vm.Recovery{Home: "b", Failback: string(scheduler.FailbackWhenSynced), SettleSeconds: 1e-12})
@@ -261,13 +285,13 @@ func TestPlannerFailsBackOnlyWhenHealthy(t *testing.T) {
 		f.wantReason(web, "alarm of the peer")
 		f.syncFromPeer(cluster.NodeInfo{Memory: 1})
 		f.wantReason(web, "alarm of the guest")
-		f.Alarms.RaiseOrClear(alarmLimits, "web", false, "")
+		f.desk.Alarms.RaiseOrClear(alarmLimits, "web", false, "")
 		f.wantReason(web, "alarm of the node")
-		f.Alarms.RaiseOrClear(string(ha.AlarmWitnessLost), "", false, "")
+		f.desk.Alarms.RaiseOrClear(string(ha.AlarmWitnessLost), "", false, "")
 		f.wantReason(web, "retried later")
 
-		f.Journal.Flush()
-		logged, err := f.Journal.EventsAfter(0)
+		f.desk.Journal.Flush()
+		logged, err := f.desk.Journal.EventsAfter(0)
 		f.must(err)
 		var failures []string
 		for _, event := range logged {

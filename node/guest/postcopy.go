@@ -31,8 +31,8 @@ func (g *Guest) SwitchOverPostCopy(ctx context.Context, onPhase func(migrate.Pha
 	switch {
 	case m == nil:
 		return errors.New("it does not run")
-	case g.host.CheckPeerAcceptsGuests(g.Primary.ReplicaNode()) != nil:
-		return g.host.CheckPeerAcceptsGuests(g.Primary.ReplicaNode())
+	case g.host.Peers.CheckAcceptsGuests(g.Primary.ReplicaNode()) != nil:
+		return g.host.Peers.CheckAcceptsGuests(g.Primary.ReplicaNode())
 	case st.ReplicationPhase() != state.Synced:
 		return errors.New("its replica is not complete")
 	}
@@ -43,7 +43,7 @@ func (g *Guest) SwitchOverPostCopy(ctx context.Context, onPhase func(migrate.Pha
 			return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
 		},
 		OnOwnershipTransferred: func() {
-			g.Secondary.MarkHandedOver(records.SwitchoverPoint{Epoch: m.Epoch})
+			g.Secondary.Shared.MarkHandedOver(records.SwitchoverPoint{Epoch: m.Epoch})
 			onPhase(migrate.Activation)
 		},
 	})

@@ -39,7 +39,7 @@ func (g *Guest) Remove() error {
 // clean deletes the local processes, files and records of a removed guest.
 func (g *Guest) clean(ctx context.Context, onRemoved func(*Guest)) {
 	defer close(g.cleaned)
-	g.Secondary.StopStandbyQEMU("the guest was removed")
+	g.Secondary.Standby.Stop("the guest was removed")
 	g.Secondary.Close()
 	g.killLeftover(ctx, "the guest was removed")
 	if ctx.Err() != nil {

@@ -47,7 +47,7 @@ func TestRemovalEndsOwnerRole(t *testing.T) {
 func TestRemovedGuestIsHiddenBeforeCleanup(t *testing.T) {
 	t.Parallel()
 	g := newTestGuest(t, "b")
-	manager := NewManager(g.host) // not running, so the cleanup never starts
+	manager := NewManager(g.host.NodeDeps) // not running, so the cleanup never starts
 	manager.Add(g.Guest)
 	if _, err := manager.Lookup(g.Name()); err != nil {
 		t.Fatal(err)

@@ -107,7 +107,7 @@ func (g *Guest) isKnownMissing(ctx context.Context, path string) bool {
 	ctx, cancel := context.WithTimeout(ctx, time.Second/2)
 	defer cancel()
 	missing, _ := disk.WithinDeadline(ctx, path, func() (bool, error) {
-		return g.host.State.Pools.Unreachable(ctx, path) == "" && disk.IsMissing(path), nil // in this order, because the check activates thin volumes
+		return g.host.Pools.Unreachable(ctx, path) == "" && disk.IsMissing(path), nil // in this order, because the check activates thin volumes
 	})
 	return missing
 }

@@ -101,7 +101,9 @@ func (g SnapshotRestorer) finishInterrupted() error {
 func (g SnapshotRestorer) readMemory(ctx context.Context, from records.PendingRestore, file *memory.WritableImage, live *memory.Image) (wasRunning bool, captured time.Time, devices []byte, err error) {
 	open := g.host.Snapshots.Open
 	if from.Target != "" {
-		open = func(ctx context.Context) (*snapshot.Store, error) { return g.host.OpenBackupStore(ctx, from.Target) }
+		open = func(ctx context.Context) (*snapshot.Store, error) {
+			return g.host.Agent.OpenBackupStore(ctx, from.Target)
+		}
 	}
 	snapshots, err := open(ctx)
 	if err != nil {
@@ -172,13 +174,13 @@ func sweep(g *Guest) {
 	restore, protected := st.PendingRestore(), st.Record().Spec.Protection.Level != vm.ProtectNone
 	if restore != nil && restore.Memory && !protected && sameTaps(restore.Spec, st.Record().Spec) {
 		g.retainedAt, g.retainedTaps = time.Now(), restore.Spec
-		g.host.Runner.RemoveReplicationFiles(g.Guest)
+		g.host.runner.RemoveReplicationFiles(g.Guest)
 		if err := removeIfExists(g.Layout.GuardConfigPath()); err != nil { // a leftover configuration would make adopt look for a running guard
 			g.Log.Warn("cannot remove the guard configuration of the stopped guest", "error", err)
 		}
 		return
 	}
-	g.host.Runner.CleanUpAfterExit(g.Guest)
+	g.host.runner.CleanUpAfterExit(g.Guest)
 }
 
 // sweepRetained removes the memory file and tap devices that were kept for a restore, if no restore
@@ -186,7 +188,7 @@ func sweep(g *Guest) {
 func sweepRetained(g *Guest) {
 	if !g.retainedAt.IsZero() {
 		g.retainedAt = time.Time{}
-		g.host.Runner.CleanUpAfterExit(g.Guest)
+		g.host.runner.CleanUpAfterExit(g.Guest)
 	}
 }
 
@@ -246,7 +248,7 @@ func (g SnapshotRestorer) Restore(ctx context.Context, restore records.PendingRe
 // repeat it if this agent dies.
 func (g SnapshotRestorer) resume(ctx context.Context, from records.PendingRestore) (*state.Machine, error) {
 	st, ram := g.State(), g.Layout.RAMPath()
-	if err := g.host.Runner.Platform.CheckPrerequisites(g.Spec()); err != nil {
+	if err := g.host.Platform.CheckPrerequisites(g.Spec()); err != nil {
 		return nil, err
 	}
 	file, reused, err := g.openMemoryFile()
@@ -261,7 +263,7 @@ func (g SnapshotRestorer) resume(ctx context.Context, from records.PendingRestor
 	}
 	var captured time.Time
 	wasRunning, savedState := false, string(vm.StatePaused)
-	m, err := g.host.Runner.StartFromSavedState(ctx, g.Guest.Guest, st.Epoch(), run.SavedState{
+	m, err := g.host.runner.StartFromSavedState(ctx, g.Guest.Guest, st.Epoch(), run.SavedState{
 		RAM: ram, ShouldRun: func() bool { return wasRunning }, CapturedAt: func() time.Time { return captured },
 		LoadRAM: func(ctx context.Context) (devices []byte, err error) {
 			if wasRunning, captured, devices, err = g.readMemory(ctx, from, file, live); wasRunning {

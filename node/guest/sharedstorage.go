@@ -47,7 +47,7 @@ func (g *Guest) diskTimeout() time.Duration { return cmp.Or(g.host.DiskTimeout, 
 // shows a hang, and an idle guest has no request that could hang.
 func (w *sharedStorageWatcher) poolOutage(ctx context.Context, now time.Time) (problem string) {
 	for _, d := range w.Spec().SharedDisks() {
-		problem = cmp.Or(problem, w.host.Primary.Pools.SharedProblem(d.Pool))
+		problem = cmp.Or(problem, w.host.Pools.SharedProblem(d.Pool))
 	}
 	if problem == "" {
 		w.stuckSince = time.Time{}
@@ -126,7 +126,7 @@ func (w *sharedStorageWatcher) retryFailedIO(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, diskFailoverTimeout/2)
 	defer cancel()
 	paused := w.State().Record().Paused
-	return (paused == nil || !*paused) && w.Secondary.ProbeSharedDisks(ctx) == nil && w.machine.RetryFailedIO(ctx) == nil
+	return (paused == nil || !*paused) && w.Secondary.Shared.Probe(ctx) == nil && w.machine.RetryFailedIO(ctx) == nil
 }
 
 func (w *sharedStorageWatcher) pause(ctx context.Context) {
@@ -187,7 +187,7 @@ func (g *Guest) failOverForSharedStorage(ctx context.Context, failure string) er
 // storage, and then returns errYielded. It first waits for the disk timeout, because a host that has just
 // booted may still be mounting its shares.
 func (g *Guest) failOverIfSharedStorageLost(ctx context.Context) error {
-	failure := g.Secondary.ProbeSharedDisks(ctx)
+	failure := g.Secondary.Shared.Probe(ctx)
 	if st := g.State(); failure == nil || st.PendingRestore() != nil { // a restore may be about to replace a missing disk
 		g.storageLostAt = time.Time{}
 		return nil
@@ -208,7 +208,7 @@ func (g *Guest) prepareSharedDisks(ctx context.Context) error {
 		return nil
 	}
 	if st := g.State(); st.PendingRestore() == nil { // a restore replaces the disks
-		if err := g.Secondary.ShutOutEarlierQEMUs(ctx); err != nil {
+		if err := g.Secondary.Shared.ShutOutEarlierQEMUs(ctx); err != nil {
 			return fmt.Errorf("start %s: %w: %w", g.Name(), vm.ErrMissingPrerequisite, err)
 		}
 	}
@@ -219,7 +219,7 @@ func (g *Guest) prepareSharedDisks(ctx context.Context) error {
 
 // awaitLeaseForSharedLeftovers waits briefly for the lease without which no volume in a shared pool is deleted.
 func (g *Guest) awaitLeaseForSharedLeftovers(ctx context.Context) {
-	pools := g.host.Primary.Pools
+	pools := g.host.Pools
 	if slices.ContainsFunc(g.State().LocalState().Unused, func(path string) bool { return pools.IsShared(pools.Of(path)) }) {
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
@@ -230,7 +230,7 @@ func (g *Guest) awaitLeaseForSharedLeftovers(ctx context.Context) {
 // killIfOnlyPeerHasStorage kills a QEMU that the previous agent paused for hanging storage, so that the guest
 // can restart on the peer. Such a QEMU cannot be adopted, because its monitor waits for the storage.
 func (g *Guest) killIfOnlyPeerHasStorage(ctx context.Context) {
-	if !g.State().LocalState().StoragePause || g.checkPeerHasSharedStorage(ctx) != nil || g.Secondary.ProbeSharedDisks(ctx) == nil || ctx.Err() != nil {
+	if !g.State().LocalState().StoragePause || g.checkPeerHasSharedStorage(ctx) != nil || g.Secondary.Shared.Probe(ctx) == nil || ctx.Err() != nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, guardTimeout)

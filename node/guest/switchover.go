@@ -38,8 +38,8 @@ func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate
 		return errors.New("it is not protected, so the peer has no copy of it")
 	case m == nil:
 		return errors.New("it does not run")
-	case g.host.CheckPeerAcceptsGuests(g.Primary.ReplicaNode()) != nil: // uses the peer's last reported state, which a node drain refreshes beforehand
-		return g.host.CheckPeerAcceptsGuests(g.Primary.ReplicaNode())
+	case g.host.Peers.CheckAcceptsGuests(g.Primary.ReplicaNode()) != nil: // uses the peer's last reported state, which a node drain refreshes beforehand
+		return g.host.Peers.CheckAcceptsGuests(g.Primary.ReplicaNode())
 	case st.ReplicationPhase() != state.Synced:
 		return errors.New("its replica is not complete")
 	}
@@ -103,7 +103,7 @@ func (g *Guest) switchOverLive(ctx context.Context, m *state.Machine, onPhase fu
 		onPhase(migrate.Commitment)
 		point := records.SwitchoverPoint{Epoch: m.Epoch, Sequence: sequence}
 		return g.TransferOwnership(ctx, point, func() {
-			g.Secondary.MarkHandedOver(point)
+			g.Secondary.Shared.MarkHandedOver(point)
 			onPhase(migrate.Activation)
 		})
 	}

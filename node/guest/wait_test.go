@@ -1,7 +1,6 @@
 package guest
 
 import (
-	"log/slog"
 	"testing"
 	"testing/synctest"
 
@@ -9,7 +8,6 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
-	"vmctl/vm"
 )
 
 // TestStopDuringStart checks that a stop during a start, such as a failover, waits for the start's
@@ -18,8 +16,7 @@ func TestStopDuringStart(t *testing.T) {
 	for name, started := range map[string]*state.Machine{"it comes up": {}, "it fails": nil} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				host := &NodeDeps{Planner: &fakePlanner{}, State: state.NodeDeps{Layout: func(string) vm.Layout { return vm.Layout{} }, Log: slog.New(slog.DiscardHandler)}}
-				g := New(host, "u", records.Guest{Run: true}, records.LocalState{})
+				g := NewManager(newTestDeps(t.TempDir())).NewGuestFromRecord("u", records.Guest{Run: true}, records.LocalState{})
 				plan := &scheduler.AttemptGuestStart{}
 				statetest.SetState(g, func(s *statetest.StateFields) { s.Plan = plan })
 				if !g.beginStart(plan) {

@@ -24,7 +24,7 @@ const (
 // clearAlarms clears alarms that no longer apply on this node. It does nothing during agent
 // shutdown, so that the next agent inherits them.
 func (s *Primary) clearAlarms(kinds ...string) {
-	if s.host.IsShuttingDown() {
+	if s.host.Guests.IsAgentStopping() {
 		return
 	}
 	for _, kind := range kinds {
@@ -51,7 +51,7 @@ type failureStreak struct {
 // unreachable resets the streak, because an unreachable peer has its own alarm. The streak also
 // starts anew if the replica has been in sync since the last failure.
 func (s *Primary) countFailure(f failureStreak, err error, wasUnreachable bool, now time.Time) failureStreak {
-	if wasUnreachable || !s.host.Peer.IsReachable(s.ReplicaNode()) {
+	if wasUnreachable || !s.host.Peers.IsReachable(s.ReplicaNode()) {
 		return failureStreak{}
 	}
 	if s.lastStopReason() == "" || f.count == 0 {

@@ -37,10 +37,10 @@ func syncRecords(ctx context.Context, s *Primary) error {
 			return err
 		}
 	}
-	if err := s.host.Peer.SyncWith(ctx, s.ReplicaNode()); err != nil {
+	if err := s.host.Peers.SyncWith(ctx, s.ReplicaNode()); err != nil {
 		return err
 	}
-	return s.host.Peer.Info(s.ReplicaNode()).CheckSupportsSpec(s.guest.Spec())
+	return s.host.Peers.Info(s.ReplicaNode()).CheckSupportsSpec(s.guest.Spec())
 }
 
 // sendCurrentBootFiles calls SendBootFiles with the guest's current spec.
@@ -59,7 +59,7 @@ func (s *Primary) sendBootFilesTo(ctx context.Context, node string, spec vm.Spec
 	if err != nil || len(files)+len(spec.CDROMs) == 0 { // offer even an empty list if there are CD drives: the peer deletes CD images that are not offered
 		return err
 	}
-	conn, err := s.host.Peer.DialBulk(ctx, node, records.PurposeBoot, s.guest.ID, wire.Options{ReadTimeout: time.Minute, WriteTimeout: 10 * time.Second})
+	conn, err := s.host.Peers.DialBulk(ctx, node, records.PurposeBoot, s.guest.ID, wire.Options{ReadTimeout: time.Minute, WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return err
 	}

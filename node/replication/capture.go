@@ -29,7 +29,7 @@ import (
 type SnapshotCapturer struct {
 	primary *Primary
 	guest   *state.Guest
-	host    *PrimaryDeps
+	host    *Service
 
 	pauseMu  sync.Mutex // serializes captures, hotplugs and the start of replication
 	baseline atomic.Pointer[memory.SnapshotPageHashes]
@@ -98,7 +98,7 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 		take.WrapPause = s.withFrozenFS(m)
 	}
 	if withMemory {
-		take.Spool = memory.SnapshotSpoolOptions{Dir: layout.State, SpareMemory: s.host.SpareMemory(s.guest)}
+		take.Spool = memory.SnapshotSpoolOptions{Dir: layout.State, SpareMemory: s.host.Guests.SpareBytesForRAMCopy(s.guest)}
 		if last := s.LastSnapshotPageHashes(); last != nil && opts.IsUsableBase(last.ID) {
 			take.Spool.Baseline = last
 		}
@@ -108,7 +108,7 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 		return capture, err
 	}
 	config := checkpoint.CaptureConfig{
-		UUID: s.guest.ID, Machine: m, SequenceCounterPath: filepath.Join(layout.State, "sequence"), PauseSerializer: s.host.PauseSerializer, Log: s.guest.Log, CaptureOptions: take,
+		UUID: s.guest.ID, Machine: m, SequenceCounterPath: filepath.Join(layout.State, "sequence"), PauseSerializer: s.host.pauses, Log: s.guest.Log, CaptureOptions: take,
 		DiskFiles: s.primary.diskFiles,
 	}
 	if withMemory {
@@ -130,7 +130,7 @@ func (s *SnapshotCapturer) CaptureOffline(ctx context.Context, opts CaptureOptio
 		s.trackChanges(ctx, nil, opts.ID)
 	}
 	capture = &SnapshotCapture{capturer: s, id: opts.ID, GuestCapture: checkpoint.GuestCapture{Time: time.Now(), RunState: string(vm.StateStopped)}}
-	capture.dir, err = os.MkdirTemp(s.host.CompatCheckEnv.RuntimeDir, "t-") // if this agent crashes, the next one removes the directory
+	capture.dir, err = os.MkdirTemp(s.host.RuntimeDir, "t-") // if this agent crashes, the next one removes the directory
 	return capture, errors.Join(err, capture.CheckValid())
 }
 

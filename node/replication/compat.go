@@ -30,9 +30,9 @@ const (
 // alarmIncompatible is raised while the peer's QEMU cannot load the guest's state.
 const alarmIncompatible = "state-would-not-load"
 
-// QEMUCompatChecker caches the verdicts of compatibility checks, which test whether the peer's QEMU
+// compatChecker caches the verdicts of compatibility checks, which test whether the peer's QEMU
 // can load a guest's state. It allows one check at a time, because each costs half a CPU second.
-type QEMUCompatChecker struct {
+type compatChecker struct {
 	checking  chan struct{} // semaphore of capacity 1
 	installed *vm.InstalledQEMU
 
@@ -45,16 +45,15 @@ type cachedVerdict struct {
 	at time.Time
 }
 
-// NewQEMUCompatChecker returns a QEMUCompatChecker with an empty cache.
-func NewQEMUCompatChecker(installed *vm.InstalledQEMU) *QEMUCompatChecker {
-	return &QEMUCompatChecker{checking: make(chan struct{}, 1), installed: installed, verdicts: map[compatKey]cachedVerdict{}}
+func newCompatChecker(installed *vm.InstalledQEMU) *compatChecker {
+	return &compatChecker{checking: make(chan struct{}, 1), installed: installed, verdicts: map[compatKey]cachedVerdict{}}
 }
 
 // compatKey identifies a verdict by the virtual hardware and the QEMU builds that save and load the
 // state.
 type compatKey struct{ shape, sourceQEMU, targetQEMU string }
 
-func (t *QEMUCompatChecker) lookup(key compatKey) (records.QEMUCompatCheckResult, bool) {
+func (t *compatChecker) lookup(key compatKey) (records.QEMUCompatCheckResult, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	verdict, ok := t.verdicts[key]
@@ -62,7 +61,7 @@ func (t *QEMUCompatChecker) lookup(key compatKey) (records.QEMUCompatCheckResult
 }
 
 // store caches a verdict and reports whether it is new or differs from the previous verdict.
-func (t *QEMUCompatChecker) store(key compatKey, verdict records.QEMUCompatCheckResult) (changed bool) {
+func (t *compatChecker) store(key compatKey, verdict records.QEMUCompatCheckResult) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	before, ok := t.verdicts[key]
@@ -150,11 +149,11 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompa
 			err = fmt.Errorf("test whether the peer can resume the guest: %w", err)
 		}
 	}()
-	if err := s.host.Peer.Info(s.ReplicaNode()).CheckSupportsSpec(s.guest.Spec()); err != nil {
+	if err := s.host.Peers.Info(s.ReplicaNode()).CheckSupportsSpec(s.guest.Spec()); err != nil {
 		return verdict, err
 	}
 	record := s.guest.State().Record()
-	t, shape := s.host.Compat, vm.HardwareOnlySpec(record.Spec)
+	t, shape := s.host.compatChecker, vm.HardwareOnlySpec(record.Spec)
 	select {
 	case t.checking <- struct{}{}:
 		defer func() { <-t.checking }()
@@ -180,7 +179,7 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompa
 	if verdict, ok := t.lookup(key); ok {
 		return verdict, nil
 	}
-	saved, err := vm.SaveCrossHostCompatState(ctx, s.host.CompatCheckEnv, shape)
+	saved, err := vm.SaveCrossHostCompatState(ctx, s.host.compatEnv, shape)
 	if err != nil {
 		return verdict, err
 	}

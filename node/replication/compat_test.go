@@ -13,7 +13,7 @@ import (
 // TestVerdictAppliesOnlyToItsKey checks that a cached verdict is not used for other hardware or
 // other QEMU builds.
 func TestVerdictAppliesOnlyToItsKey(t *testing.T) {
-	checker := NewQEMUCompatChecker(nil)
+	checker := newCompatChecker(nil)
 	known := compatKey{"shape", "a", "b"}
 	checker.store(known, records.QEMUCompatCheckResult{Loads: true})
 	if v, ok := checker.lookup(known); !ok || !v.Loads {
@@ -30,7 +30,7 @@ func TestVerdictAppliesOnlyToItsKey(t *testing.T) {
 // and that a positive verdict does not.
 func TestOnlyRefusalsExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		checker, refused, loads := NewQEMUCompatChecker(nil), compatKey{"shape", "a", "b"}, compatKey{"shape", "a", "a"}
+		checker, refused, loads := newCompatChecker(nil), compatKey{"shape", "a", "b"}, compatKey{"shape", "a", "a"}
 		for range 2 {
 			changed := checker.store(refused, records.QEMUCompatCheckResult{Reason: "no memory"})
 			if first := checker.store(loads, records.QEMUCompatCheckResult{Loads: true}); changed != first {
@@ -55,8 +55,8 @@ func TestOnlyRefusalsExpire(t *testing.T) {
 func TestCompatAlarmDoesNotFlap(t *testing.T) {
 	t.Parallel()
 	s := newTestPrimary(t)
-	d, shuttingDown := s.test.EventFixture, false
-	s.host.IsShuttingDown = func() bool { return shuttingDown }
+	d, guests := s.test.EventFixture, &fakeGuests{}
+	s.host.Guests = guests
 	unknown, refused := model.Trial{State: model.TrialUnknown, Reason: "nobody answers"}, model.Trial{State: model.TrialRefused, Reason: "another QEMU"}
 	raised := []string{"web/state-would-not-load"}
 	s.reportCompat("web", refused)
@@ -69,10 +69,10 @@ func TestCompatAlarmDoesNotFlap(t *testing.T) {
 
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
-	shuttingDown = true
+	guests.isAgentStopping = true
 	s.WatchPeerQEMUCompat(canceled)
 	d.WantAlarmsAndNotifications(t, "the agent ends", raised, nil)
-	shuttingDown = false
+	guests.isAgentStopping = false
 	s.WatchPeerQEMUCompat(canceled)
 	d.WantAlarmsAndNotifications(t, "the guest ends", nil, []string{"web/state-would-not-loadoff"})
 }

@@ -90,10 +90,10 @@ const replicaCheckTimeout = 4 * time.Second
 // CheckReplicaWorks asks the peer whether it could run the guest from its replica now. The cause of a
 // local disk failure, such as a file server, may have hit the replica too.
 func (s *Primary) CheckReplicaWorks(ctx context.Context) error {
-	if !s.host.Peer.IsReachable(s.ReplicaNode()) {
+	if !s.host.Peers.IsReachable(s.ReplicaNode()) {
 		return errors.New("the peer is unreachable")
 	}
-	if !s.host.Peer.Info(s.ReplicaNode()).ChecksReplicas {
+	if !s.host.Peers.Info(s.ReplicaNode()).ChecksReplicas {
 		return nil
 	}
 	timeout := replicaCheckTimeout + time.Second
@@ -112,7 +112,7 @@ func (s *Primary) CheckReplicaWorks(ctx context.Context) error {
 }
 
 // serveReplicaCheck answers Primary.CheckReplicaWorks.
-func (h *SecondaryService) serveReplicaCheck(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+func (h *Service) serveReplicaCheck(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(replicaCheckTimeout, replicaCheckTimeout)
 	ctx, cancel := context.WithTimeout(ctx, replicaCheckTimeout)
 	defer cancel()
@@ -125,7 +125,7 @@ func (h *SecondaryService) serveReplicaCheck(ctx context.Context, conn *wire.Con
 		if problem := s.probeImages(ctx, true); problem != "" {
 			return nil, refuse(model.Conflict, "%s", problem)
 		}
-		if err := s.ProbeSharedDisks(ctx); err != nil {
+		if err := s.Shared.Probe(ctx); err != nil {
 			return nil, refuse(model.Conflict, "%v", err)
 		}
 		now := s.guest.State()
@@ -174,7 +174,7 @@ func (s *Secondary) watchStorage(ctx context.Context) {
 			probeCtx, cancel := context.WithTimeout(ctx, storageProbeTimeout)
 			problem = s.probeImages(probeCtx, false)
 			cancel()
-			s.recallDelegations(ctx)
+			s.Shared.recallDelegations(ctx)
 		}
 		// The images of a closed replica are also missing for a moment while it is rebuilt.
 		stayedOpen, failed := now.Replica() != nil && s.guest.State().Replica() == now.Replica(), problem != ""

@@ -176,7 +176,7 @@ func TestGrowReplicaRefusesOlderPeer(t *testing.T) {
 	if err := s.GrowReplica(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "older version") {
 		t.Errorf("growing the replica on an older peer: got %v, want a refusal", err)
 	}
-	s.peer.info.GrowsReplicas = true
+	s.test.Peers.Advertised.GrowsReplicas = true
 	if err := s.GrowReplica(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "nobody answers") {
 		t.Errorf("the request was not sent to a peer that supports growing: %v", err)
 	}

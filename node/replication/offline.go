@@ -1,7 +1,6 @@
 package replication
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -70,7 +69,7 @@ func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, progr
 			return nil
 		},
 	}
-	dir, err := os.MkdirTemp(s.host.CompatCheckEnv.RuntimeDir, "t-") // if this agent crashes, the next one removes the directory
+	dir, err := os.MkdirTemp(s.host.RuntimeDir, "t-") // if this agent crashes, the next one removes the directory
 	if err != nil {
 		return err
 	}
@@ -169,41 +168,5 @@ func (s *Primary) openOfflineDisk(ctx context.Context, d vm.Disk, socket string,
 			return opened, errors.Join(fmt.Errorf("connect to qemu-nbd: %w", err), exitErr)
 		case <-time.After(5 * time.Millisecond):
 		}
-	}
-}
-
-// offlineResync is a resync of a stopped guest that no user has asked for.
-type offlineResync struct {
-	cancel context.CancelFunc
-	done   chan struct{}
-}
-
-// BeginBackgroundResync blocks starts of a stopped guest, and returns a function that resyncs its replica and
-// then lifts the block. That function calls onSynced before it does so. It is nil if the guest is not stopped.
-// The caller must exclude other operations on the guest during this call, but not during the resync.
-func (s *Primary) BeginBackgroundResync(ctx context.Context, onSynced func() error) (run func() error) {
-	if s.guest.State().MigratingOffline() || !s.guest.BeginOfflineMigration() {
-		return nil
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	resync := &offlineResync{cancel, make(chan struct{})}
-	s.backgroundResync.Store(resync)
-	return func() error {
-		defer close(resync.done)
-		defer s.backgroundResync.Store(nil)
-		defer s.guest.EndOfflineMigration()
-		defer cancel()
-		if err := s.ResyncStoppedGuest(ctx, func(mirror.State) {}); err != nil {
-			return cmp.Or(ctx.Err(), err)
-		}
-		return onSynced()
-	}
-}
-
-// CancelBackgroundResync makes such a resync give way to a user's operation, and waits until it has.
-func (s *Primary) CancelBackgroundResync() {
-	if resync := s.backgroundResync.Load(); resync != nil {
-		resync.cancel()
-		<-resync.done
 	}
 }

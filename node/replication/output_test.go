@@ -26,7 +26,7 @@ func (d confirmingCore) Submit(event ha.Event) {
 // resyncingPeer is a reachable fake peer. It calls begun when a resync is about to start, then
 // fails.
 type resyncingPeer struct {
-	silentPeer
+	statetest.FakePeers
 	begun func()
 }
 
@@ -54,7 +54,7 @@ func TestOutputUnbufferedDuringResync(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 			defer cancel()
 			var opened, reached bool
-			s.host.Peer = &resyncingPeer{begun: func() { opened, reached = s.Output.isOpen(), true; cancel() }}
+			s.host.Peers = &resyncingPeer{begun: func() { opened, reached = s.Output.isOpen(), true; cancel() }}
 			s.runProtected(ctx, &state.Machine{Epoch: 1})
 			if !reached || opened != want {
 				t.Errorf("gate open: %t, want %t; peer reached: %t", opened, want, reached)

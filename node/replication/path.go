@@ -23,7 +23,7 @@ func (s *Primary) watchForBetterPath(ctx context.Context, remote *atomic.Pointer
 	task.Every(ctx, pathCheckInterval, func() {
 		now := s.guest.State()
 		migrating := now.Record().Migration != nil || now.MigrationThrottle() != nil || now.LocalState().SwitchoverEpoch == now.Epoch() || now.InPlannedStop()
-		if addr := remote.Load(); addr != nil && !migrating && s.host.Peer.HasBetterPath(s.ReplicaNode(), *addr) {
+		if addr := remote.Load(); addr != nil && !migrating && s.host.Peers.HasBetterPath(s.ReplicaNode(), *addr) {
 			endLink(errBetterPath)
 		}
 	})

@@ -14,59 +14,17 @@ import (
 	"unicode"
 
 	"vmctl/ha/wire"
-	"vmctl/node/cluster"
 	"vmctl/node/events"
-	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/replication/mirror"
-	"vmctl/node/replication/replica"
 	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/store"
 	"vmctl/vm"
 	"vmctl/vm/guard"
 	"vmctl/vm/wait"
 )
-
-// PrimaryDeps holds the node-wide dependencies that all primaries share.
-type PrimaryDeps struct {
-	Runner           *run.Runner
-	DB               *store.DB
-	Journal          *events.Journal
-	Alarms           *events.Alarms
-	Peer             Peer
-	Pools            *pool.Manager
-	Compat           *QEMUCompatChecker
-	CompatCheckEnv   vm.QEMUCompatCheckEnv
-	BandwidthArbiter *replica.BandwidthArbiter        // shares the link to the peer among guests
-	PauseSerializer  *checkpoint.GuestPauseSerializer // staggers the guests' pauses
-	// SpareMemory returns how many bytes of RAM this host can spare for a guest's dirty pages.
-	SpareMemory func(g *state.Guest) int64
-	// IsShuttingDown reports whether the agent is shutting down. Alarms then stay raised for the
-	// next agent.
-	IsShuttingDown func() bool
-	// RPOLimit returns the checkpoint age above which a guest with the given checkpoint interval
-	// raises an alarm.
-	RPOLimit func(guest string, interval time.Duration) time.Duration
-}
-
-// Peer is what replication needs from the other node.
-type Peer interface {
-	// PartnerOf returns the name of the node that holds the replica of a guest, or "" if there is
-	// no such node.
-	PartnerOf(guest string) string
-	DialBulk(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error)
-	// HasBetterPath reports whether a connection to remote should be replaced by one on another path.
-	HasBetterPath(node string, remote net.Addr) bool
-	// SyncWith synchronizes the guest records with the named node.
-	SyncWith(ctx context.Context, node string) error
-	// IsReachable reports whether the named node's heartbeats arrive.
-	IsReachable(node string) bool
-	// Info returns what the named node last advertised about itself.
-	Info(node string) cluster.NodeInfo
-}
 
 // Primary replicates one guest to the peer while this node owns the guest.
 type Primary struct {
@@ -76,7 +34,7 @@ type Primary struct {
 	Output    *OutputBuffer
 
 	guest    *state.Guest
-	host     *PrimaryDeps
+	host     *Service
 	disks    []records.DiskSize // virtual sizes of the disks; only the Replicate goroutine uses it
 	mode     string             // protection level being replicated, with ft counted as resume; only the Replicate goroutine uses it
 	reconfig reconfigSlot
@@ -91,8 +49,7 @@ type Primary struct {
 	// running.
 	backgroundVerify atomic.Pointer[backgroundJob]
 
-	backgroundResync atomic.Pointer[offlineResync]
-	endLink          atomic.Pointer[context.CancelCauseFunc] // ends the latest link to the replica; nil before the first
+	endLink atomic.Pointer[context.CancelCauseFunc] // ends the latest link to the replica; nil before the first
 
 	seedMu sync.Mutex // held by SeedReplica
 	seed   atomic.Pointer[activeSeed]
@@ -102,7 +59,7 @@ type Primary struct {
 }
 
 // NewPrimary returns the primary for a guest. Replication starts with Replicate.
-func NewPrimary(host *PrimaryDeps, guest *state.Guest) *Primary {
+func NewPrimary(host *Service, guest *state.Guest) *Primary {
 	s := &Primary{Pacer: MigrationThrottler{guest}, guest: guest, host: host, reconfig: reconfigSlot{guest: guest}}
 	s.Relocator, s.Capturer, s.Output = &DiskRelocator{primary: s, guest: guest}, &SnapshotCapturer{primary: s, guest: guest, host: host}, &OutputBuffer{primary: s}
 	return s
@@ -110,11 +67,11 @@ func NewPrimary(host *PrimaryDeps, guest *state.Guest) *Primary {
 
 // ReplicaNode returns the name of the node that the guest is replicated to, or "" if there is none.
 // It can change while the guest runs, so every connection asks again.
-func (s *Primary) ReplicaNode() string { return s.host.Peer.PartnerOf(s.guest.ID) }
+func (s *Primary) ReplicaNode() string { return s.host.Peers.PartnerOf(s.guest.ID) }
 
 // dial opens a connection to the guest's replica node.
 func (s *Primary) dial(ctx context.Context, purpose string, opts wire.Options) (*wire.Conn, error) {
-	return s.host.Peer.DialBulk(ctx, s.ReplicaNode(), purpose, s.guest.ID, opts)
+	return s.host.Peers.DialBulk(ctx, s.ReplicaNode(), purpose, s.guest.ID, opts)
 }
 
 // Range of the backoff between attempts to connect to the peer's replica.
@@ -256,7 +213,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 	defer task.Start(ctx, func(ctx context.Context) { s.watchCheckpoints(ctx, protector) })()
 	retry, mirrored, streak := minRetryDelay, s.adoptMirror(ctx, m, protector), failureStreak{}
 	for s.awaitHealthyDisks(ctx) == nil && ctx.Err() == nil {
-		began, unreachable := time.Now(), !s.host.Peer.IsReachable(s.ReplicaNode())
+		began, unreachable := time.Now(), !s.host.Peers.IsReachable(s.ReplicaNode())
 		if !mirrored {
 			err = s.startMirror(ctx, m, protector)
 			mirrored = err == nil
@@ -340,7 +297,7 @@ func (s *Primary) lastStopReason() string {
 // reachable, it also clears the previous attempt's error from the status. Any other reason for the
 // outdated replica, such as a disk resize, stays in the status.
 func (s *Primary) beginAttempt(phase state.ReplicationPhase) {
-	stopReason, reachable := s.lastStopReason(), phase == state.Resync || s.host.Peer.IsReachable(s.ReplicaNode())
+	stopReason, reachable := s.lastStopReason(), phase == state.Resync || s.host.Peers.IsReachable(s.ReplicaNode())
 	s.guest.BeginReplicationAttempt(phase, reachable, stopReason)
 }
 
@@ -349,7 +306,7 @@ func (s *Primary) waitBeforeRetry(ctx context.Context, delay time.Duration, unre
 	ctx, cancel := context.WithTimeout(ctx, delay)
 	defer cancel()
 	for ctx.Err() == nil {
-		reachable := s.host.Peer.IsReachable(s.ReplicaNode())
+		reachable := s.host.Peers.IsReachable(s.ReplicaNode())
 		if reachable && unreachable {
 			return true
 		}
@@ -544,9 +501,9 @@ func (s *Primary) protectorConfig(m *state.Machine, level string) checkpoint.Pro
 		ResyncBitmapFile: mirror.ResyncBitmapFileOptions{Path: run.DiskDirtyBitmapPath(layout), QEMUInstanceID: fmt.Sprintf("%s %d", vm.HostBootID(), pid), ReuseExistingFile: m.StartedByPreviousAgent},
 		ResyncRate:       s.Pacer.diskRate,
 		Mirror:           m.DiskMirror(target, export), MirrorTargetSocket: target, NBDSocket: export, Machine: m,
-		SpareMemory: func() int64 { return s.host.SpareMemory(s.guest) },
+		SpareMemory: func() int64 { return s.host.Guests.SpareBytesForRAMCopy(s.guest) },
 		Outdated:    s.isOutdatedIn(m.Epoch), IsOutdated: func() bool { return s.isOutdatedIn(m.Epoch) }, MarkReplicaOutdated: s.markOutdated, MarkReplicaInSync: s.onSynced,
-		BandwidthArbiter: s.host.BandwidthArbiter, MigrationThrottle: s.Pacer.current, PauseSerializer: s.host.PauseSerializer, Log: s.guest.Log,
+		BandwidthArbiter: s.host.bandwidth, MigrationThrottle: s.Pacer.current, PauseSerializer: s.host.pauses, Log: s.guest.Log,
 		DiskFiles: s.diskFiles, Discarder: m.ImageDiscarder(), MayDeferFlush: s.mayDeferFlush,
 		IsPausedForCheckpoints: func() bool { return s.guest.Spec().Protection.ResumesOnFailover() },
 		ActivityLog: &checkpoint.ActivityLogConfig{

@@ -1,19 +1,15 @@
 package replication
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"vmctl/ha/wire"
-	"vmctl/node/cluster"
 	"vmctl/node/records"
 	"vmctl/node/run"
 	"vmctl/node/state"
@@ -21,36 +17,35 @@ import (
 	"vmctl/vm"
 )
 
-// silentPeer is a fake peer on which every call fails.
-type silentPeer struct {
-	reachable bool
-	info      cluster.NodeInfo
+// fakeGuests is a node with plenty of memory and no other guest.
+type fakeGuests struct{ isAgentStopping bool }
+
+func (*fakeGuests) SecondaryOf(string) *Secondary              { return nil }
+func (*fakeGuests) SpareBytesForRAMCopy(*state.Guest) int64    { return 1 << 40 }
+func (*fakeGuests) SpareBytesForReplicaRAM(*state.Guest) int64 { return 1 << 40 }
+func (g *fakeGuests) IsAgentStopping() bool                    { return g.isAgentStopping }
+
+// newTestService returns the service of the node of g. All file systems of its host are mounted.
+func newTestService(g *statetest.Guest, ramDir string) *Service {
+	journal := g.EventFixture.Journal
+	service := NewService(NodeDeps{
+		RAMDir: ramDir, DB: g.Host.DB, Journal: journal, Alarms: g.EventFixture.Alarms, Peers: g.Peers, Guests: &fakeGuests{},
+		Runner: &run.Runner{Core: &statetest.FakeLeaseCore{}, Journal: journal, Log: slog.New(slog.DiscardHandler)},
+	})
+	service.unmountedMountPoint = func(string) string { return "" }
+	return service
 }
 
-func (p *silentPeer) PartnerOf(string) string { return "b" }
-func (p *silentPeer) Dial(context.Context, string, string, string, wire.Options) (*wire.Conn, error) {
-	return nil, errors.New("nobody answers")
-}
-func (p *silentPeer) SyncWith(context.Context, string) error { return errors.New("nobody answers") }
-func (p *silentPeer) HasBetterPath(string, net.Addr) bool    { return false }
-func (p *silentPeer) IsReachable(string) bool                { return p.reachable }
-func (p *silentPeer) Info(string) cluster.NodeInfo           { return p.info }
-
-// testPrimary is a Primary together with its test guest and fake peer.
+// testPrimary is a Primary together with its test guest.
 type testPrimary struct {
 	*Primary
 	test *statetest.Guest
-	peer *silentPeer
 }
 
 func newTestPrimary(t *testing.T) *testPrimary {
 	t.Helper()
-	g, peer := statetest.NewGuest(t, "a"), &silentPeer{}
-	host := &PrimaryDeps{
-		Runner: &run.Runner{Core: &statetest.FakeLeaseCore{}, Journal: g.EventFixture.Journal, Log: slog.New(slog.DiscardHandler)},
-		DB:     g.Host.DB, Journal: g.EventFixture.Journal, Alarms: g.EventFixture.Alarms, Peer: peer, IsShuttingDown: func() bool { return false },
-	}
-	return &testPrimary{NewPrimary(host, g.Guest), g, peer}
+	g := statetest.NewGuest(t, "a")
+	return &testPrimary{NewPrimary(newTestService(g, ""), g.Guest), g}
 }
 
 func TestCheckpointLateness(t *testing.T) {
@@ -91,7 +86,7 @@ func TestResyncAlarm(t *testing.T) {
 	if len(d.ActiveAlarmKinds()) != 0 || f.count != 0 {
 		t.Errorf("%+v without a peer: %q", f, d.ActiveAlarmKinds())
 	}
-	s.peer.reachable = true
+	s.test.Peers.Reachable = true
 	for range 2 * maxResyncFailures { // enough failures, but within too short a time
 		fail(time.Second)
 	}
@@ -135,7 +130,7 @@ func TestBeginAttemptClearsStaleReason(t *testing.T) {
 	s.onReplicationLost(errDisk)
 	s.beginAttempt(state.Connecting)
 	want("the peer is silent", errDisk.Error())
-	s.peer.reachable = true
+	s.test.Peers.Reachable = true
 	s.beginAttempt(state.Connecting)
 	want("it is back", "")
 	s.onReplicationLost(errDisk)
@@ -162,7 +157,7 @@ func TestUnreachablePeerIsNotSynced(t *testing.T) {
 // immediately.
 func TestReturningPeerSkipsBackoff(t *testing.T) {
 	s := newTestPrimary(t)
-	s.peer.reachable = true
+	s.test.Peers.Reachable = true
 	if !s.waitBeforeRetry(t.Context(), time.Hour, true) {
 		t.Error("the peer's return was not detected")
 	}

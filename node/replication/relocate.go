@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"vmctl/node/events"
@@ -49,48 +50,14 @@ const (
 	copyProgressInterval = 200 * time.Millisecond // time between progress reports
 )
 
-// DiskRelocator moves the disks of one guest to other files on the same host, one at a time. A
-// relocation first reserves the guest's disks with TryReserveDisks. Snapshots and restores do the
-// same, so that they do not overlap with a relocation.
+// DiskRelocator moves the disks of one guest to other files on the same host, one at a time. Its caller must have
+// reserved the guest's disks, so that a relocation does not overlap with a snapshot or restore.
 type DiskRelocator struct {
 	primary *Primary
 	guest   *state.Guest
 
-	opMu sync.Mutex // held while relocating a running guest's disk or cleaning up
-
-	mu      sync.Mutex
-	busy    bool // an operation has reserved the guest's disks
-	copying bool // files are being written outside QEMU, so unused files must not be deleted
-
-	background *backgroundJob // the current relocation, if a user's command may cancel it
-}
-
-// TryReserveDisks cancels any background relocation and tries to reserve the guest's disks. If it
-// returns true, the caller must release the reservation.
-func (s *DiskRelocator) TryReserveDisks() (reserved bool) {
-	s.CancelBackgroundRelocation()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	free := !s.busy
-	s.busy = true
-	return free
-}
-
-// ReleaseDisks releases the reservation taken by TryReserveDisks or TryReserveDisksPreemptibly.
-func (s *DiskRelocator) ReleaseDisks() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.background != nil {
-		close(s.background.done)
-	}
-	s.busy, s.background = false, nil
-}
-
-// AreDisksReserved reports whether the guest's disks are reserved.
-func (s *DiskRelocator) AreDisksReserved() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.busy
+	opMu    sync.Mutex  // held while relocating a running guest's disk or cleaning up
+	copying atomic.Bool // files are being written outside QEMU, so unused files must not be deleted
 }
 
 // RelocateLive moves a disk of the running guest to another file. The switch is one durable step
@@ -383,10 +350,7 @@ func (s *DiskRelocator) sweep() {
 // RemoveLeftoverFiles deletes the files left over from relocations of a stopped guest, unless a
 // copy is running.
 func (s *DiskRelocator) RemoveLeftoverFiles() {
-	s.mu.Lock()
-	copying := s.copying
-	s.mu.Unlock()
-	if !copying {
+	if !s.copying.Load() {
 		s.sweep()
 	}
 }
@@ -407,9 +371,9 @@ func checkStillStopped(now state.State) error {
 // RelocateOffline moves a disk of a stopped guest to another file. It does not block a start of the
 // guest: the relocation then fails with ErrGuestNoLongerStopped and the disk stays in its old file.
 func (s *DiskRelocator) RelocateOffline(ctx context.Context, r DiskRelocation) error {
-	s.setCopying(true)
+	s.copying.Store(true)
 	defer s.sweep()
-	defer s.setCopying(false)
+	defer s.copying.Store(false)
 	path, err := s.recordDestination(r)
 	if err != nil {
 		return err
@@ -473,17 +437,11 @@ func (s *DiskRelocator) reseal(r DiskRelocation) error {
 func (s *DiskRelocator) CreateFilesWithCleanup(ctx context.Context, paths []string, writeFiles func(context.Context) error) error {
 	s.opMu.Lock()
 	defer s.opMu.Unlock()
-	s.setCopying(true)
+	s.copying.Store(true)
 	defer s.sweep()
-	defer s.setCopying(false)
+	defer s.copying.Store(false)
 	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Unused = append(p.Unused[:len(p.Unused):len(p.Unused)], paths...) }); err != nil {
 		return err
 	}
 	return writeFiles(ctx)
-}
-
-func (s *DiskRelocator) setCopying(copying bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.copying = copying
 }

@@ -128,12 +128,12 @@ func TestSweep(t *testing.T) {
 	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Unused = []string{dest, s.from} }); err != nil {
 		t.Fatal(err)
 	}
-	s.Relocator.setCopying(true)
+	s.Relocator.copying.Store(true)
 	s.Relocator.RemoveLeftoverFiles()
 	if _, err := os.Stat(dest); err != nil {
 		t.Errorf("while a disk is copied: %v", err)
 	}
-	s.Relocator.setCopying(false)
+	s.Relocator.copying.Store(false)
 	s.Relocator.RemoveLeftoverFiles()
 	s.wantOnlyFile(t, s.from)
 }

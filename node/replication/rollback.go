@@ -34,7 +34,7 @@ func mayResumePrevious(own vm.Protection) bool { return own.Level == vm.ProtectR
 // WithholdsFailover reports whether the replica of a migrating guest stays marked outdated up to the switchover. A
 // peer with an older release would resume a round of the migration in a failover, and so lose acknowledged writes.
 func (s *Primary) WithholdsFailover(record records.Guest) bool {
-	return record.BorrowsCheckpoints() && !record.Spec.HasSharedDisks() && !s.host.Peer.Info(s.ReplicaNode()).KeepsWrites
+	return record.BorrowsCheckpoints() && !record.Spec.HasSharedDisks() && !s.host.Peers.Info(s.ReplicaNode()).KeepsWrites
 }
 
 // mayBootBeforeCheckpoint reports whether owner and standby treat a guest's replica as with protection restart until it has

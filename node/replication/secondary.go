@@ -12,14 +12,11 @@ import (
 
 	"vmctl/ha"
 	"vmctl/ha/seat"
-	"vmctl/ha/wire"
 	"vmctl/node/events"
 	"vmctl/node/model"
-	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/replication/replica"
-	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
@@ -27,94 +24,54 @@ import (
 	"vmctl/vm/guard"
 )
 
-// SecondaryService holds the node-wide dependencies that all secondaries share, and serves the other
-// node's replication connections.
-type SecondaryService struct {
-	Runner  *run.Runner
-	Journal *events.Journal
-	RAMDir  string
-	Pools   *pool.Manager
-	Compat  *QEMUCompatStateLoader
-	// PartnerOf returns the name of the node with which this node shares a guest. That node either
-	// owns the guest or holds its replica.
-	PartnerOf func(guest string) string
-	// Dial connects to the named node.
-	Dial func(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error)
-	// DialAnyPath is like Dial, but may use a path that is reserved for heartbeats.
-	DialAnyPath func(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error)
-	// IsReachable reports whether the named node's heartbeats arrive.
-	IsReachable func(node string) bool
-	// PowerOffPeer returns nil once the fence device confirms that the peer is off. It is nil without a device.
-	PowerOffPeer func(context.Context) error
-	// NotifyPeer schedules sending this node's state to the peer. It does not block.
-	NotifyPeer func()
-	// NotifyNode is like NotifyPeer for one node of a cluster.
-	NotifyNode func(node string)
-	// UnreachableSince returns when the named node last became unreachable, or the zero Time if it
-	// never did.
-	UnreachableSince func(node string) time.Time
-	// LastSeen returns when the last message from the named node arrived.
-	LastSeen func(node string) time.Time
-	// UplinkedBridges returns the names of a node's network bridges that have an uplink,
-	// which is a port that does not belong to a guest.
-	UplinkedBridges func(node string) []string
-	// SpareMemory returns how many more bytes the guest's memory image may use on this host.
-	SpareMemory func(g *state.Guest) int64
-	// UnmountedMountPoint returns the mount point of the file system that should contain path if that file
-	// system is not mounted, and "" otherwise.
-	UnmountedMountPoint func(path string) string
-	// LeaseStatus returns what the lease core, which decides where guests may run, knows about a guest.
-	LeaseStatus func(ctx context.Context, guest string) (ha.LeaseCoreStatus, error)
-	// FindSecondary returns the secondary of a guest, or nil if the guest is unknown.
-	FindSecondary func(id string) *Secondary
+// localGuest is what a Secondary and its parts share: the guest, and where its replica's files are on this node.
+type localGuest struct {
+	guest *state.Guest
+	host  *Service
 }
 
-// Secondary holds one guest's replica and standby while the peer owns the guest, and promotes them
-// on failover.
+func (s *localGuest) partner() string { return s.host.Peers.PartnerOf(s.guest.ID) }
+
+func (s *localGuest) partnerLastSeen() time.Time { return s.host.Peers.LastSeen(s.partner()) }
+
+// Secondary holds one guest's replica while another node owns the guest, and promotes it on failover.
 type Secondary struct {
-	guest     *state.Guest
-	host      *SecondaryService
-	replicaMu sync.Mutex   // held while the replica is opened, closed or prepared
-	standby   *standbyQEMU // needs no lock: maintainStandby owns it while running, and the guest's goroutine otherwise
-	incoming  incomingSlot
-	released  bool // the replica of an ended seat has given up its memory; only the guest's goroutine uses it
-	reported  bool // Run has been called before; only the guest's goroutine uses it
+	localGuest
+	Standby  *Standby
+	Diverged *DivergedStore
+	Shared   *SharedDisks
+
+	replicaMu sync.Mutex             // held while the replica is opened, closed or prepared
+	opened    map[string]os.FileInfo // the images as last opened, by path; guarded by replicaMu
+	released  bool                   // the replica of an ended seat has given up its memory; only the guest's goroutine uses it
+	reported  bool                   // Run has been called before; only the guest's goroutine uses it
 	ages      ageEstimator
 	seeding   seedActivity
-	opened    map[string]os.FileInfo // the images as last opened, by path; guarded by replicaMu
 
-	divergedAges    retentionAges                           // belongs to PruneDivergedDisks
-	firstCheckpoint chan struct{}                           // signals that a first checkpoint is on its way; capacity 1
-	kernelSilent    chan struct{}                           // signals that a fast failover waits for a sync of the replica; capacity 1
-	storageFailure  atomic.Value                            // a string that says how the replica's storage has failed; unset or "" if it works
-	lastDiverged    atomic.Value                            // the last result of LastKnownDivergedDisks
-	hasNoDiverged   atomic.Bool                             // that result was empty, and this node was a bystander
-	servedBytes     atomic.Int64                            // bytes of memory served in post-copy migrations
-	formerOwnerOff  atomic.Uint64                           // the epoch of this node whose former owner is known to have been powered off
-	release         releaseAnswer                           // belongs to the goroutine of the owner role
-	handedOver      atomic.Pointer[records.SwitchoverPoint] // the last live switchover from this node
-	releasedTo      atomic.Uint64                           // the epoch of the last owner that has received a release from this node
+	kernelSilent   chan struct{} // signals that a fast failover waits for a sync of the replica; capacity 1
+	storageFailure atomic.Value  // a string that says how the replica's storage has failed; unset or "" if it works
+	servedBytes    atomic.Int64  // bytes of memory served in post-copy migrations
 }
 
 // NewSecondary returns the secondary for a guest. It does not open the replica.
-func NewSecondary(host *SecondaryService, guest *state.Guest) *Secondary {
-	s := &Secondary{guest: guest, host: host, firstCheckpoint: make(chan struct{}, 1), kernelSilent: make(chan struct{}, 1)}
+func NewSecondary(host *Service, guest *state.Guest) *Secondary {
+	local := localGuest{guest, host}
+	s := &Secondary{localGuest: local, kernelSilent: make(chan struct{}, 1)}
+	s.Standby = &Standby{localGuest: local, firstCheckpoint: make(chan struct{}, 1)}
+	s.Diverged = &DivergedStore{localGuest: local, replicaMu: &s.replicaMu}
+	s.Shared = &SharedDisks{localGuest: local, standby: s.Standby}
 	if guest.State().LocalState().Seed { // the owner may be about to reconnect to this new agent
 		s.seeding.endedAt = time.Now()
 	}
 	return s
 }
 
-func (s *Secondary) partner() string { return s.host.PartnerOf(s.guest.ID) }
-
-func (s *Secondary) partnerLastSeen() time.Time { return s.host.LastSeen(s.partner()) }
-
 // replicaPollInterval is how often the replica is checked for changes to report to the lease core.
 const replicaPollInterval = 200 * time.Millisecond
 
 // Run performs the secondary role until ctx is canceled. It opens the replica after an agent start,
 // maintains the standby, and reports to the lease core whether failover is possible. The
-// replication streams themselves are served by SecondaryService.Handlers.
+// replication streams themselves are served by Service.Handlers.
 func (s *Secondary) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		if s.guest.IsBystander() {
@@ -127,7 +84,7 @@ func (s *Secondary) Run(ctx context.Context) {
 
 // standBy does the little that a bystander must do, and waits for a change. It needs no further goroutines.
 func (s *Secondary) standBy(ctx context.Context) {
-	s.hasNoDiverged.Store(false)
+	s.Diverged.isKnownEmpty.Store(false)
 	for _, changed := s.guest.Watch(); s.guest.IsBystander() && ctx.Err() == nil; _, changed = s.guest.Watch() {
 		s.RecheckHostPrerequisites()
 		s.discardUnneededCopy()
@@ -146,7 +103,7 @@ func (s *Secondary) holdReplica(ctx context.Context) {
 	}
 	defer task.Start(ctx, s.watchPrerequisites)()
 	defer task.Start(ctx, s.watchStorage)()
-	defer task.Start(ctx, s.maintainStandby)()
+	defer task.Start(ctx, s.Standby.maintain)()
 	ticker := time.NewTicker(replicaPollInterval)
 	defer ticker.Stop()
 	lastReport := ha.StandbyReplicaReport{}
@@ -265,8 +222,8 @@ func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error)
 	}
 	config := checkpoint.ReplicaConfig{
 		UUID: s.guest.ID, Epoch: place.Prepared, Dir: s.replicaDir(), RAMDir: s.host.RAMDir,
-		MaxRAM: func() int64 { return int64(s.guest.Spec().MemoryFileSize()) }, SpareMemory: func() int64 { return s.host.SpareMemory(s.guest) }, BootID: vm.HostBootID(), Log: s.guest.Log,
-		OwnerSilentSince: func() time.Time { return s.host.UnreachableSince(s.partner()) }, OwnerLastSeen: s.partnerLastSeen, OnEvent: s.warn, Ledger: s.guest.Ledger(), DivergedBlockLog: s.retention(place),
+		MaxRAM: func() int64 { return int64(s.guest.Spec().MemoryFileSize()) }, SpareMemory: func() int64 { return s.host.Guests.SpareBytesForReplicaRAM(s.guest) }, BootID: vm.HostBootID(), Log: s.guest.Log,
+		OwnerSilentSince: func() time.Time { return s.host.Peers.UnreachableSince(s.partner()) }, OwnerLastSeen: s.partnerLastSeen, OnEvent: s.warn, Ledger: s.guest.Ledger(), DivergedBlockLog: s.Diverged.retention(place),
 	}
 	for i, d := range place.Disks {
 		image := checkpoint.DiskImage{Name: d.Name, Path: s.replicaDisk(d.Name), Size: d.Size, UndoBase: s.undoBase(d.Name)}
@@ -287,7 +244,7 @@ func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error)
 	if err != nil {
 		return nil, err
 	}
-	if err := errors.Join(s.checkRetention(place, rep), s.markSwitchoverDisksConsistent(place, rep), s.recordOpenedImages(place)); err != nil {
+	if err := errors.Join(s.Diverged.checkRetention(place, rep), s.markSwitchoverDisksConsistent(place, rep), s.recordOpenedImages(place)); err != nil {
 		return nil, errors.Join(err, rep.Close())
 	}
 	s.guest.SetReplica(rep)
@@ -296,18 +253,18 @@ func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error)
 }
 
 // warn logs a warning event for the guest.
-func (s *Secondary) warn(kind, text string) {
+func (s *localGuest) warn(kind, text string) {
 	s.host.Journal.Record(events.Warning, kind, s.guest.Name(), text)
 }
 
-func (s *Secondary) replicaDir() string { return filepath.Join(s.guest.Layout.State, "replica") }
+func (s *localGuest) replicaDir() string { return filepath.Join(s.guest.Layout.State, "replica") }
 
-func (s *Secondary) replicaDisk(name string) string {
+func (s *localGuest) replicaDisk(name string) string {
 	return s.guest.DiskLayout().DiskFile(vm.Disk{Name: name}, true).Path
 }
 
 // undoBase returns the path that locates the undo logs of a replica's disk.
-func (s *Secondary) undoBase(name string) string {
+func (s *localGuest) undoBase(name string) string {
 	if path := s.replicaDisk(name); !disk.IsHostDevice(path) {
 		return path
 	}
@@ -336,7 +293,7 @@ func (s *Secondary) closeLocked() {
 // the guest. It does nothing while a failover is pending, because the failover needs all three.
 func (s *Secondary) OnBecameOwner() {
 	if s.guest.State().PendingFailover() == nil {
-		s.StopStandbyQEMU("this node owns the guest")
+		s.Standby.Stop("this node owns the guest")
 		s.Close()
 		s.discardUndo()
 	}

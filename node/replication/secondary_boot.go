@@ -25,7 +25,7 @@ const (
 )
 
 // serveBoot receives the guest's kernel, initrd and CD images from the guest's owner.
-func (h *SecondaryService) serveBoot(_ context.Context, conn *wire.Conn, hello wire.Hello) {
+func (h *Service) serveBoot(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(time.Minute, 10*time.Second)
 	var offered, missing []records.BootFile
 	var dir string

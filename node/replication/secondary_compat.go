@@ -13,24 +13,22 @@ import (
 	"vmctl/vm"
 )
 
-// QEMUCompatStateLoader tests whether this node's QEMU could resume a peer's guest, by loading a
+// compatLoader tests whether this node's QEMU could resume a peer's guest, by loading a
 // sample device state that the peer sends. It loads one state at a time, because each load costs
 // half a CPU second.
-type QEMUCompatStateLoader struct {
-	place     vm.QEMUCompatCheckEnv
+type compatLoader struct {
+	env       vm.QEMUCompatCheckEnv
 	installed *vm.InstalledQEMU
 	loading   chan struct{} // semaphore of capacity 1
 }
 
-// NewQEMUCompatStateLoader returns a QEMUCompatStateLoader that runs the installed QEMU in the given
-// environment.
-func NewQEMUCompatStateLoader(env vm.QEMUCompatCheckEnv, installed *vm.InstalledQEMU) *QEMUCompatStateLoader {
-	return &QEMUCompatStateLoader{place: env, installed: installed, loading: make(chan struct{}, 1)}
+func newCompatLoader(env vm.QEMUCompatCheckEnv, installed *vm.InstalledQEMU) *compatLoader {
+	return &compatLoader{env: env, installed: installed, loading: make(chan struct{}, 1)}
 }
 
 // serveCompatCheck loads the owner's test state the way this node would load the guest's state, and
 // returns the verdict to the owner.
-func (h *SecondaryService) serveCompatCheck(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+func (h *Service) serveCompatCheck(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(2*vm.CompatCheckTimeout, 10*time.Second)
 	var id string
 	var question records.QEMUCompatCheckRequest
@@ -46,7 +44,7 @@ func (h *SecondaryService) serveCompatCheck(ctx context.Context, conn *wire.Conn
 				return nil, err
 			}
 		}
-		id, err = h.Compat.installed.DeviceStateCompatFingerprint()
+		id, err = h.compatLoader.installed.DeviceStateCompatFingerprint()
 		return records.QEMUIdentity{QEMU: id}, err
 	})
 	if err != nil {
@@ -55,11 +53,11 @@ func (h *SecondaryService) serveCompatCheck(ctx context.Context, conn *wire.Conn
 	}
 	var state vm.CrossHostCompatState
 	err = transport.ServeCall(conn, &state, func() (any, error) {
-		s := h.FindSecondary(hello.Guest)
+		s := h.Guests.SecondaryOf(hello.Guest)
 		if s == nil {
 			return nil, refuse(model.NotFound, "this node does not know the guest any more")
 		}
-		err := h.Compat.load(ctx, vm.HardwareOnlySpec(s.guest.Spec()), state)
+		err := h.compatLoader.load(ctx, vm.HardwareOnlySpec(s.guest.Spec()), state)
 		if err != nil && !errors.Is(err, vm.ErrQEMUIncompatible) {
 			return nil, err
 		}
@@ -74,12 +72,12 @@ func (h *SecondaryService) serveCompatCheck(ctx context.Context, conn *wire.Conn
 	}
 }
 
-func (t *QEMUCompatStateLoader) load(ctx context.Context, shape vm.Spec, state vm.CrossHostCompatState) error {
+func (t *compatLoader) load(ctx context.Context, shape vm.Spec, state vm.CrossHostCompatState) error {
 	select {
 	case t.loading <- struct{}{}:
 		defer func() { <-t.loading }()
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	return vm.LoadCrossHostCompatState(ctx, t.place, shape, state)
+	return vm.LoadCrossHostCompatState(ctx, t.env, shape, state)
 }

@@ -54,7 +54,7 @@ func (s *Secondary) discardUnneededCopy() {
 	}
 	now := s.guest.State()
 	if now.StandbyStatus().State == model.StandbyReady || now.StandbyStatus().State == model.StandbyStarting {
-		return // maintainStandby has to stop the standby first
+		return // Standby.maintain has to stop the standby first
 	}
 	s.closeLocked()
 	err := os.RemoveAll(s.guest.Layout.BootFilesDir())
@@ -91,7 +91,7 @@ func (s *Secondary) discardUnneededCopy() {
 func (s *Secondary) isCopyUnneeded() bool {
 	now := s.guest.State()
 	p := now.Record().Placement
-	isElsewhere := now.IsUnseated() && p != nil && p.Settled && !s.backsDivergedWrites(now) &&
+	isElsewhere := now.IsUnseated() && p != nil && p.Settled && !s.Diverged.needsReplica(now) &&
 		(p.Seat > now.LocalState().Seat && !s.isAwaitingSeed(now) || s.hasAbandonedSeed(now))
 	if !now.Record().NeedsNoReplica && !isElsewhere || now.IsOwner() || now.Owner() == "" || now.IsRunning() || now.Record().Epoch != now.Epoch() {
 		return false
@@ -127,9 +127,9 @@ func (s *Secondary) keepAsDiverged(place records.LocalState) error {
 	return s.guest.UpdateLocalState(func(p *records.LocalState) { *p = remaining })
 }
 
-// backsDivergedWrites reports whether the replica is the base of diverged blocks that hold the only
+// needsReplica reports whether the replica is the base of diverged blocks that hold the only
 // copy of acknowledged writes.
-func (s *Secondary) backsDivergedWrites(now state.State) bool {
+func (s *DivergedStore) needsReplica(now state.State) bool {
 	retained := now.LocalState().Retained
 	return retained != nil && disk.IsMissing(filepath.Join(s.divergedDir(retained.Epoch), inSyncMarker))
 }

@@ -92,7 +92,7 @@ func TestFormerOwnerDeletesOnlyWithProof(t *testing.T) {
 			s.discardUnneededCopy()
 			got := deleted
 			if hasOldData(t, s.divergedDir(3)) {
-				got = map[bool]string{false: complete, true: incomplete}[s.hasUnreplicatedWrites(3)]
+				got = map[bool]string{false: complete, true: incomplete}[s.Diverged.hasUnreplicatedWrites(3)]
 			}
 			if got != c.want || s.place().HasDisks() || hasOldData(t, s.guest.Layout.DisksDir()) {
 				t.Errorf("%s, has left the pair: %t: the disks are %s, want %s; %+v", name, hasLeftPair, got, c.want, s.place())

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -33,8 +35,17 @@ const (
 	relocatedInfix    = ".moved."
 )
 
-// ListDivergedDisks returns the guest's diverged disks on this node, newest epoch first.
-func (s *Secondary) ListDivergedDisks() ([]records.DivergedDisks, error) {
+// DivergedStore lists, retains, exports and removes a guest's diverged disks on this node.
+type DivergedStore struct {
+	localGuest
+	replicaMu    *sync.Mutex   // the Secondary's
+	ages         retentionAges // belongs to Prune
+	lastKnown    atomic.Value  // the last result of LastKnown
+	isKnownEmpty atomic.Bool   // that result was empty, and this node was a bystander
+}
+
+// List returns the guest's diverged disks on this node, newest epoch first.
+func (s *DivergedStore) List() ([]records.DivergedDisks, error) {
 	entries, err := os.ReadDir(s.guest.Layout.State)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("list the diverged disks: %w", err)
@@ -58,25 +69,25 @@ func (s *Secondary) ListDivergedDisks() ([]records.DivergedDisks, error) {
 	return list, nil
 }
 
-// listTimeout limits LastKnownDivergedDisks.
+// listTimeout limits DivergedStore.LastKnown.
 const listTimeout = 2 * time.Second
 
-// LastKnownDivergedDisks is like ListDivergedDisks, but returns the previous list if the storage hangs.
+// LastKnown is like DivergedStore.List, but returns the previous list if the storage hangs.
 // The node's status and its exchanges with the peer must not wait for a dead mount.
-func (s *Secondary) LastKnownDivergedDisks() ([]records.DivergedDisks, error) {
+func (s *DivergedStore) LastKnown() ([]records.DivergedDisks, error) {
 	isBystander := s.guest.IsBystander() // its disks cannot diverge, so an empty list stays empty
-	if isBystander && s.hasNoDiverged.Load() {
+	if isBystander && s.isKnownEmpty.Load() {
 		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), listTimeout)
 	defer cancel()
-	list, err := disk.WithinDeadline(ctx, filepath.Join(s.guest.Layout.State, divergedDirPrefix), s.ListDivergedDisks)
+	list, err := disk.WithinDeadline(ctx, filepath.Join(s.guest.Layout.State, divergedDirPrefix), s.List)
 	if errors.Is(err, disk.ErrNoAnswer) {
-		list, _ = s.lastDiverged.Load().([]records.DivergedDisks)
+		list, _ = s.lastKnown.Load().([]records.DivergedDisks)
 		return slices.Clone(list), nil
 	}
-	s.lastDiverged.Store(slices.Clone(list))
-	s.hasNoDiverged.Store(isBystander && err == nil && len(list) == 0)
+	s.lastKnown.Store(slices.Clone(list))
+	s.isKnownEmpty.Store(isBystander && err == nil && len(list) == 0)
 	return list, err
 }
 
@@ -147,7 +158,7 @@ func (s *Secondary) clearForReplica(place records.LocalState, request records.Op
 	if len(reused) == 0 && disk.IsMissing(dir) {
 		err = disk.DurableRenameNoReplace(disks, dir)
 	} else {
-		err = s.preserveInPlace(dir, reused)
+		err = s.Diverged.preserveInPlace(dir, reused)
 	}
 	if err != nil {
 		return fmt.Errorf("keep the former owner's disks: %w", err)
@@ -157,7 +168,7 @@ func (s *Secondary) clearForReplica(place records.LocalState, request records.Op
 		text += fmt.Sprintf(". Only the blocks that differ from the replica are retained: `vmctl vm diverged %s --export %d` on this node gives exact images until the guest runs here again", name, place.Epoch)
 	}
 	s.host.Journal.Record(events.Warning, "disks-kept", name, text)
-	s.host.NotifyPeer() // the peer lists diverged disks too
+	s.host.Peers.TriggerSync() // the peer lists diverged disks too
 	return nil
 }
 
@@ -165,9 +176,9 @@ func notReused(moved []records.RelocatedDisk, reused []records.DiskSize) []recor
 	return slices.DeleteFunc(slices.Clone(moved), func(d records.RelocatedDisk) bool { return hasDisk(reused, d.Name) })
 }
 
-// RemoveDivergedDisks deletes diverged disks, after logging an event that includes reason. If the
-// agent stops halfway, FinishRemovingDivergedDisks completes the removal.
-func (s *Secondary) RemoveDivergedDisks(diverged records.DivergedDisks, reason string) error {
+// Remove deletes diverged disks, after logging an event that includes reason. If the
+// agent stops halfway, DivergedStore.FinishRemovals completes the removal.
+func (s *DivergedStore) Remove(diverged records.DivergedDisks, reason string) error {
 	name := s.guest.Name()
 	s.host.Journal.Record(events.Warning, "kept-removed", name, fmt.Sprintf("removed the diverged disks of %s, epoch %d, which were retained in %s since %s (%d MiB): %s",
 		name, diverged.Epoch, diverged.Path, diverged.Since.Format(time.DateTime), diverged.Bytes>>20, reason))
@@ -181,13 +192,13 @@ func (s *Secondary) RemoveDivergedDisks(diverged records.DivergedDisks, reason s
 	if err := os.Rename(diverged.Path, tombstone); err != nil {
 		return fmt.Errorf("remove the diverged disks: %w", err)
 	}
-	if err := s.removeDivergedDir(tombstone); err != nil {
+	if err := s.removeDir(tombstone); err != nil {
 		return fmt.Errorf("remove the diverged disks: %w", err)
 	}
 	return nil
 }
 
-func (s *Secondary) stopRetaining() error {
+func (s *DivergedStore) stopRetaining() error {
 	s.replicaMu.Lock()
 	defer s.replicaMu.Unlock()
 	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Retained = nil }); err != nil {
@@ -199,11 +210,11 @@ func (s *Secondary) stopRetaining() error {
 	return nil
 }
 
-// FinishRemovingDivergedDisks completes interrupted removals of diverged disks.
-func (s *Secondary) FinishRemovingDivergedDisks() {
+// FinishRemovals completes interrupted removals of diverged disks.
+func (s *DivergedStore) FinishRemovals() {
 	leftovers, err := filepath.Glob(filepath.Join(s.guest.Layout.State, divergedDirPrefix+"*"+removedSuffix))
 	for _, path := range leftovers {
-		err = errors.Join(err, s.removeDivergedDir(path))
+		err = errors.Join(err, s.removeDir(path))
 	}
 	if err != nil {
 		s.guest.Log.Warn("cannot delete the files of removed disks", "error", err)

@@ -28,7 +28,7 @@ import (
 
 const divergedSuffix = ".diverged"
 
-func (s *Secondary) divergedDir(epoch uint64) string {
+func (s *localGuest) divergedDir(epoch uint64) string {
 	return filepath.Join(s.guest.Layout.State, fmt.Sprintf("%s%d", divergedDirPrefix, epoch))
 }
 
@@ -61,7 +61,7 @@ func (s *Secondary) distrustUserFiles(place records.LocalState, reused []records
 // preserveInPlace sets a former owner's disks aside in dir. The disks in reused stay where they
 // are, to become the replica; for each of them it creates an empty log in dir, which will receive
 // the overwritten blocks. All other files are moved into dir. It is idempotent.
-func (s *Secondary) preserveInPlace(dir string, reused []records.DiskSize) error {
+func (s *DivergedStore) preserveInPlace(dir string, reused []records.DiskSize) error {
 	if err := (durable.FileSystem{}).MakeDir(dir); err != nil {
 		return err
 	}
@@ -119,8 +119,8 @@ func linkTarget(path string) string {
 	return target
 }
 
-// divergedLog returns the path of the log that retains the old content of a replica's disk, or "".
-func (s *Secondary) divergedLog(place records.LocalState, name string) string {
+// blockLog returns the path of the log that retains the old content of a replica's disk, or "".
+func (s *DivergedStore) blockLog(place records.LocalState, name string) string {
 	if place.Retained == nil {
 		return ""
 	}
@@ -133,13 +133,13 @@ func (s *Secondary) divergedLog(place records.LocalState, name string) string {
 
 // hasUnreplicatedWrites reports whether the diverged disks of an epoch may contain acknowledged
 // writes that the new owner never received.
-func (s *Secondary) hasUnreplicatedWrites(epoch uint64) bool {
+func (s *DivergedStore) hasUnreplicatedWrites(epoch uint64) bool {
 	return disk.IsMissing(filepath.Join(s.divergedDir(epoch), inSyncMarker))
 }
 
 // retentionLimit returns the size at which a log of diverged blocks stops recording. It returns 0,
 // meaning no limit, until the resync has completed.
-func (s *Secondary) retentionLimit(r records.DivergedBlockLog, diskSize int64) int64 {
+func (s *DivergedStore) retentionLimit(r records.DivergedBlockLog, diskSize int64) int64 {
 	switch {
 	case !r.Resynced:
 		return 0
@@ -151,7 +151,7 @@ func (s *Secondary) retentionLimit(r records.DivergedBlockLog, diskSize int64) i
 
 // retention returns the settings with which the replica retains the old content of its disks, or
 // nil if it retains nothing.
-func (s *Secondary) retention(place records.LocalState) *checkpoint.DivergedBlockLogConfig {
+func (s *DivergedStore) retention(place records.LocalState) *checkpoint.DivergedBlockLogConfig {
 	if place.Retained == nil {
 		return nil
 	}
@@ -161,7 +161,7 @@ func (s *Secondary) retention(place records.LocalState) *checkpoint.DivergedBloc
 			if rescued := filepath.Join(s.divergedDir(r.Epoch), name+"."+vm.FormatRaw); !disk.IsMissing(rescued) {
 				return "" // rescueDiverged has moved the old image aside, so the new replica's blocks must not be logged
 			}
-			return s.divergedLog(place, name)
+			return s.blockLog(place, name)
 		},
 		Limit: func(size int64) int64 { return s.retentionLimit(r, size) },
 		OnFirstResyncDone: func(bytes int64) error {
@@ -183,7 +183,7 @@ func (s *Secondary) retention(place records.LocalState) *checkpoint.DivergedBloc
 
 // checkRetention stops the logging of diverged blocks if a reboot of this host may have lost the
 // tail of the logs.
-func (s *Secondary) checkRetention(place records.LocalState, rep *checkpoint.Replica) error {
+func (s *DivergedStore) checkRetention(place records.LocalState, rep *checkpoint.Replica) error {
 	if place.Retained == nil || !isFromEarlierBoot(*place.Retained) {
 		return nil
 	}
@@ -201,7 +201,7 @@ func isFromEarlierBoot(r records.DivergedBlockLog) bool {
 }
 
 // endRetention records that the logs of diverged blocks no longer track writes to the replica.
-func (s *Secondary) endRetention(why string) error {
+func (s *DivergedStore) endRetention(why string) error {
 	was := s.guest.State().LocalState().Retained
 	if was == nil {
 		return nil
@@ -213,7 +213,7 @@ func (s *Secondary) endRetention(why string) error {
 	return nil
 }
 
-func (s *Secondary) reportRetentionEnded(was *records.DivergedBlockLog, why string) {
+func (s *DivergedStore) reportRetentionEnded(was *records.DivergedBlockLog, why string) {
 	if was == nil {
 		return
 	}
@@ -223,7 +223,7 @@ func (s *Secondary) reportRetentionEnded(was *records.DivergedBlockLog, why stri
 	}
 	s.host.Journal.Record(severity, "kept-inexact", name, fmt.Sprintf(
 		"the diverged blocks of %s, epoch %d, no longer give an exact image of the old disks, because %s. The blocks are retained; an export takes all other blocks from the current disks", name, was.Epoch, why))
-	s.host.NotifyPeer()
+	s.host.Peers.TriggerSync()
 }
 
 // rescueDiverged is called before a replica image is deleted or shrunk. That image, together with
@@ -232,7 +232,7 @@ func (s *Secondary) reportRetentionEnded(was *records.DivergedBlockLog, why stri
 // the log to it, which restores the old disk. Otherwise it just stops the logging.
 func (s *Secondary) rescueDiverged(name string) error {
 	place := s.guest.State().LocalState()
-	log := s.divergedLog(place, name)
+	log := s.Diverged.blockLog(place, name)
 	if log == "" {
 		return nil
 	}
@@ -242,8 +242,8 @@ func (s *Secondary) rescueDiverged(name string) error {
 		removed := "the replica of disk " + name + " was removed"
 		// Until the resync has moved them into the log, only the image has the writes that a failover has rolled back.
 		hasUndoneWrites := !place.Retained.Resynced && s.guest.State().Record().KeptOf(place.Retained.Epoch) == records.KeptToCheckpoint
-		if !s.hasUnreplicatedWrites(place.Retained.Epoch) && !hasUndoneWrites || isUserFile {
-			return s.endRetention(removed)
+		if !s.Diverged.hasUnreplicatedWrites(place.Retained.Epoch) && !hasUndoneWrites || isUserFile {
+			return s.Diverged.endRetention(removed)
 		}
 		err := errors.New("it is a thin volume")
 		if !disk.IsThinVolume(s.replicaImage(name)) {
@@ -251,7 +251,7 @@ func (s *Secondary) rescueDiverged(name string) error {
 		}
 		switch {
 		case err != nil && place.Retained.Resynced:
-			return s.endRetention(removed)
+			return s.Diverged.endRetention(removed)
 		case err != nil: // the resync is incomplete, so diverged blocks that it has not reached exist only in the image
 			return fmt.Errorf("%w; export it with `vmctl vm diverged %s --export %d --to DIR` on this node, then remove it with --rm", err, s.guest.Name(), place.Retained.Epoch)
 		}
@@ -287,9 +287,9 @@ func (s *Secondary) rescueBeforeRemoval(wanted []records.DiskSize) error {
 	return nil
 }
 
-// ExportDivergedDisks writes a raw image into dir for each diverged disk that is stored as a block
+// Export writes a raw image into dir for each diverged disk that is stored as a block
 // log. It returns the new files and whether they match the old disks exactly.
-func (s *Secondary) ExportDivergedDisks(ctx context.Context, diverged records.DivergedDisks, dir string, progress func(done, total int64)) (files []string, exact bool, err error) {
+func (s *DivergedStore) Export(ctx context.Context, diverged records.DivergedDisks, dir string, progress func(done, total int64)) (files []string, exact bool, err error) {
 	entries, err := os.ReadDir(diverged.Path)
 	if err != nil {
 		return nil, false, err
@@ -314,7 +314,7 @@ func (s *Secondary) ExportDivergedDisks(ctx context.Context, diverged records.Di
 
 // exportBase returns the path of the raw image to which a log of diverged blocks is applied to
 // rebuild the old disk, or "" if there is no such image.
-func (s *Secondary) exportBase(k records.DivergedDisks, name string) string {
+func (s *DivergedStore) exportBase(k records.DivergedDisks, name string) string {
 	if rescued := filepath.Join(k.Path, name+"."+vm.FormatRaw); !disk.IsMissing(rescued) {
 		return rescued
 	}
@@ -329,7 +329,7 @@ func (s *Secondary) exportBase(k records.DivergedDisks, name string) string {
 	return ""
 }
 
-func (s *Secondary) exportDisk(ctx context.Context, log, base, path string, progress func(done, total int64)) (err error) {
+func (s *DivergedStore) exportDisk(ctx context.Context, log, base, path string, progress func(done, total int64)) (err error) {
 	blocks, err := undo.OpenDivergedBlockLog(log)
 	if err != nil {
 		return err

@@ -32,7 +32,7 @@ func newDivergedOwner(t *testing.T, unreplicated bool) *testSecondary {
 	}
 	replica, err := undo.Open(s.replicaDisk("d1"), 16*kib)
 	must(t, err)
-	must(t, replica.StartDivergedBlockLog(undo.DivergedBlockLogOptions{Path: s.divergedLog(s.place(), "d1"), OnLogFailure: func(why error) error { return why }}))
+	must(t, replica.StartDivergedBlockLog(undo.DivergedBlockLogOptions{Path: s.Diverged.blockLog(s.place(), "d1"), OnLogFailure: func(why error) error { return why }}))
 	_, err = replica.WriteAt(bytes.Repeat([]byte{9}, 4*kib), 4*kib)
 	must(t, errors.Join(err, replica.Close()))
 	return s
@@ -47,7 +47,7 @@ func must(t *testing.T, err error) {
 
 func (s *testSecondary) divergedOf(t *testing.T, epoch uint64) records.DivergedDisks {
 	t.Helper()
-	list, err := s.ListDivergedDisks()
+	list, err := s.Diverged.List()
 	must(t, err)
 	for _, k := range list {
 		if k.Epoch == epoch {
@@ -81,7 +81,7 @@ func TestRemovedReplicaMakesOtherDivergedBlocksInexact(t *testing.T) {
 func TestFullFileSystemStopsOnlyAResyncOverAcknowledgedWrites(t *testing.T) {
 	for _, c := range []struct{ precious, resynced, stops bool }{{true, false, true}, {true, true, false}, {false, false, false}} {
 		s := newDivergedOwner(t, c.precious)
-		retention := s.retention(s.place())
+		retention := s.Diverged.retention(s.place())
 		if c.resynced {
 			must(t, retention.OnFirstResyncDone(4*kib))
 		}
@@ -100,7 +100,7 @@ func TestExportDivergedOverwritesNothing(t *testing.T) {
 	dir := t.TempDir()
 	taken := filepath.Join(dir, s.guest.Name()+"-d0-epoch-3.raw")
 	must(t, os.WriteFile(taken, []byte("mine"), 0o600))
-	if _, _, err := s.ExportDivergedDisks(t.Context(), s.divergedOf(t, 3), dir, func(_, _ int64) {}); !errors.Is(err, os.ErrExist) {
+	if _, _, err := s.Diverged.Export(t.Context(), s.divergedOf(t, 3), dir, func(_, _ int64) {}); !errors.Is(err, os.ErrExist) {
 		t.Errorf("the export over a file returned %v", err)
 	}
 	wantContent(t, taken, []byte("mine"))
@@ -135,7 +135,7 @@ func TestSettingDisksAsideIsRepeated(t *testing.T) {
 			if old.ReplicaComplete != c.inSync {
 				t.Errorf("the diverged disks are %+v", old)
 			}
-			if must(t, s.RemoveDivergedDisks(old, "test")); disk.IsMissing(s.replicaDisk("d1")) {
+			if must(t, s.Diverged.Remove(old, "test")); disk.IsMissing(s.replicaDisk("d1")) {
 				t.Error("the replica was deleted with the diverged disks")
 			}
 		})
@@ -150,7 +150,7 @@ func TestDiskThatIsNoLongerReusedLosesItsLog(t *testing.T) {
 	request.Disks = diskSizes(8*kib, 8*kib)
 	_, err := s.prepare(t.Context(), "b", request)
 	must(t, err)
-	if log := s.divergedLog(s.place(), "d1"); log != "" {
+	if log := s.Diverged.blockLog(s.place(), "d1"); log != "" {
 		t.Errorf("the new replica of d1 logs to %s", log)
 	}
 	wantContent(t, filepath.Join(s.divergedDir(3), "d1.raw"), oldSecondDisk)
@@ -159,7 +159,7 @@ func TestDiskThatIsNoLongerReusedLosesItsLog(t *testing.T) {
 func TestInterruptedRescueKeepsTheLogFromTheNewReplica(t *testing.T) {
 	s := newDivergedOwner(t, true)
 	must(t, os.Rename(s.replicaDisk("d1"), filepath.Join(s.divergedDir(3), "d1.raw")))
-	if log := s.retention(s.place()).LogPath("d1"); log != "" {
+	if log := s.Diverged.retention(s.place()).LogPath("d1"); log != "" {
 		t.Errorf("the new replica of d1 logs to %s", log)
 	}
 }

@@ -2,7 +2,6 @@ package replication
 
 import (
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,8 +11,6 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/records"
-	"vmctl/node/run"
-	"vmctl/node/state"
 	"vmctl/node/state/statetest"
 	"vmctl/store"
 )
@@ -35,12 +32,7 @@ func (s *testSecondary) put(change func(*records.LocalState)) {
 func newTestSecondary(t *testing.T, owner ha.NodeID) *testSecondary {
 	t.Helper()
 	g := statetest.NewGuest(t, owner)
-	host := &SecondaryService{
-		Runner:  &run.Runner{Core: &statetest.FakeLeaseCore{}, Journal: g.EventFixture.Journal, Log: slog.New(slog.DiscardHandler)},
-		Journal: g.EventFixture.Journal, RAMDir: t.TempDir(), NotifyPeer: func() {}, NotifyNode: func(string) {}, PartnerOf: func(string) string { return "b" }, UnreachableSince: func(string) time.Time { return time.Time{} },
-		LastSeen: func(string) time.Time { return time.Time{} }, SpareMemory: func(*state.Guest) int64 { return 1 << 40 },
-	}
-	s := &testSecondary{NewSecondary(host, g.Guest), g}
+	s := &testSecondary{NewSecondary(newTestService(g, t.TempDir()), g.Guest), g}
 	for _, epoch := range []int{9, 10, 3} { // numeric order differs from name order
 		path := filepath.Join(g.Layout.State, fmt.Sprintf("%s%d", divergedDirPrefix, epoch))
 		if err := os.MkdirAll(path, 0o700); err != nil {
@@ -60,7 +52,7 @@ func newTestSecondary(t *testing.T, owner ha.NodeID) *testSecondary {
 
 func (s *testSecondary) divergedEpochs(t *testing.T) (epochs []uint64) {
 	t.Helper()
-	list, err := s.ListDivergedDisks()
+	list, err := s.Diverged.List()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -136,15 +128,15 @@ func TestPruneDiverged(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s.PruneDivergedDisks(DivergedDiskRetentionPolicy{KeepNewest: 1}, nil, outdated)
+	s.Diverged.Prune(DivergedDiskRetentionPolicy{KeepNewest: 1}, nil, outdated)
 	if got := s.divergedEpochs(t); !slices.Equal(got, []uint64{10, 9, 3}) {
 		t.Errorf("without an in-sync replica, retained epochs %v", got)
 	}
-	s.PruneDivergedDisks(DivergedDiskRetentionPolicy{KeepNewest: 1, MinAge: time.Hour}, nil, inSync)
+	s.Diverged.Prune(DivergedDiskRetentionPolicy{KeepNewest: 1, MinAge: time.Hour}, nil, inSync)
 	if got := s.divergedEpochs(t); len(got) != 3 || len(d.Notified) != 0 {
 		t.Errorf("below the minimum age: retained epochs %v, notified %q", got, d.Notified)
 	}
-	s.PruneDivergedDisks(DivergedDiskRetentionPolicy{KeepNewest: 1}, nil, inSync)
+	s.Diverged.Prune(DivergedDiskRetentionPolicy{KeepNewest: 1}, nil, inSync)
 	if got := s.divergedEpochs(t); !slices.Equal(got, []uint64{10}) {
 		t.Errorf("retained epochs %v", got)
 	}
@@ -153,7 +145,7 @@ func TestPruneDiverged(t *testing.T) {
 	if err != nil || len(page) != 2 || !strings.Contains(page[0].Message, "epoch 9") || !strings.Contains(page[0].Message, divergedDirPrefix+"9") || !strings.Contains(page[0].Message, "1 MiB") {
 		t.Errorf("%+v, %v", page, err)
 	}
-	s.FinishRemovingDivergedDisks()
+	s.Diverged.FinishRemovals()
 	if _, err := os.Stat(filepath.Join(s.guest.Layout.State, divergedDirPrefix+"2"+removedSuffix)); !os.IsNotExist(err) {
 		t.Errorf("an interrupted removal was not finished: %v", err)
 	}
@@ -188,7 +180,7 @@ func TestDivergedDisksRecordReplicaState(t *testing.T) {
 		if err := s.clearForReplica(records.LocalState{Epoch: c.epoch}, records.OpenReplicaRequest{}, false, nil); err != nil {
 			t.Fatal(err)
 		}
-		list, err := s.ListDivergedDisks()
+		list, err := s.Diverged.List()
 		if err != nil || list[0].Epoch != c.epoch || list[0].ReplicaComplete != c.want {
 			t.Errorf("epoch %d, %+v: %+v, %v", c.epoch, c.end, list, err)
 		}

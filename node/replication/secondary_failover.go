@@ -42,7 +42,7 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 	var failure error
 	var finalCheckpoint uint64
 	if s.guest.Spec().HasSharedDisks() {
-		if finalCheckpoint, err = s.acquireSharedDisks(ctx, failover.Epoch); err != nil {
+		if finalCheckpoint, err = s.Shared.acquire(ctx, failover.Epoch); err != nil {
 			return nil, err
 		}
 		if mode == ResumeFromCheckpoint && finalCheckpoint == 0 {
@@ -52,7 +52,7 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 	s.guest.Ledger().PromoteReplica()
 	defer func(was *records.DivergedBlockLog) {
 		if s.guest.State().LocalState().Retained == nil {
-			s.reportRetentionEnded(was, "this node owns the guest again")
+			s.Diverged.reportRetentionEnded(was, "this node owns the guest again")
 		}
 	}(s.guest.State().LocalState().Retained)
 	if mode != StayStopped {
@@ -75,7 +75,7 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 		return nil, failure // the checkpoint is not at fault and is retained
 	}
 	if m == nil {
-		s.StopStandbyQEMU("cannot resume the guest")
+		s.Standby.Stop("cannot resume the guest")
 		if err := s.promoteDisks(ctx, failover.Epoch); err != nil {
 			return nil, err
 		}
@@ -108,12 +108,12 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 // other checkpoint may be used, because shared disks cannot be rolled back. It returns errMustBoot if
 // the guest's own protection level rules the checkpoint out.
 func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver, only uint64) (*state.Machine, string, error) {
-	if s.standby == nil { // a running standby proves that this host can run the guest
+	if !s.Standby.Exists() { // a running standby proves that this host can run the guest
 		if err := s.host.Runner.Platform.CheckPrerequisites(s.guest.Spec()); err != nil {
 			return nil, "", fmt.Errorf("resume %s: %w", s.guest.Name(), err)
 		}
 	}
-	awaitTraffic := s.attractTraffic()
+	awaitTraffic := s.Standby.attractTraffic()
 	defer awaitTraffic()
 	rep, err := s.open(ctx)
 	if err != nil {
@@ -198,7 +198,7 @@ func (s *Secondary) CloseReplicaAfterResume() {
 // resumeFromCheckpoint resumes the guest in its standby or, if that fails, in a new QEMU.
 func (s *Secondary) resumeFromCheckpoint(ctx context.Context, epoch uint64, last replica.Checkpoint, rep *checkpoint.Replica) (m *state.Machine, how string, err error) {
 	from := fmt.Sprintf("from checkpoint %d, epoch %d, ", last.Sequence, epoch)
-	m, standbyErr := s.resumeInStandby(ctx, epoch, last, rep)
+	m, standbyErr := s.Standby.resume(ctx, epoch, s.savedState(last, rep))
 	if standbyErr == nil {
 		return m, from + "by its standby", nil
 	}

@@ -42,7 +42,7 @@ func (s *Secondary) refreshFallback(ctx context.Context) {
 	}
 	s.guest.SetReplicaRecoveryPoint(fallback)
 	if fallback.To != previous.To || fallback.To == model.FallbackDisks && !fallback.Time.Equal(previous.Time) {
-		s.host.NotifyPeer()
+		s.host.Peers.TriggerSync()
 	}
 }
 

@@ -86,7 +86,7 @@ func (s *Secondary) closeIfImageLost() {
 func (s *Secondary) releaseLost() error {
 	if lost := s.lostImages(); len(lost) > 0 {
 		s.closeLocked()
-		err := errors.Join(s.RemoveReplica(), s.endRetention(lost[0]+" was deleted or replaced"))
+		err := errors.Join(s.RemoveReplica(), s.Diverged.endRetention(lost[0]+" was deleted or replaced"))
 		for _, path := range lost {
 			err = errors.Join(err, checkpoint.DiscardUndoLogs(path))
 		}

@@ -18,12 +18,12 @@ import (
 // in learning that ownership was transferred.
 const commitWaitTimeout = 3 * time.Second
 
-func (h *SecondaryService) postCopyStore() postcopy.SourceRAMFileStore {
+func (h *Service) postCopyStore() postcopy.SourceRAMFileStore {
 	return postcopy.SourceRAMFileStore{Dir: h.RAMDir}
 }
 
 // servePages serves a migrated guest's memory to the node that now runs the guest.
-func (h *SecondaryService) servePages(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+func (h *Service) servePages(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(0, 10*time.Second)
 	var request records.PostCopyPagesRequest
 	var memory *os.File
@@ -41,7 +41,7 @@ func (h *SecondaryService) servePages(ctx context.Context, conn *wire.Conn, hell
 		defer memory.Close()
 		if err == nil {
 			sent, rate := func(int) {}, func() int64 { return 0 }
-			if s := h.FindSecondary(hello.Guest); s != nil {
+			if s := h.Guests.SecondaryOf(hello.Guest); s != nil {
 				sent, rate = func(bytes int) { s.servedBytes.Add(int64(bytes)) }, s.PostCopyEndpoint().rateLimit
 			}
 			err = h.postCopyStore().Serve(ctx, conn, memory, sent, rate)
@@ -62,7 +62,7 @@ func (s PostCopyEndpoint) rateLimit() int64 {
 	return 0
 }
 
-func (h *SecondaryService) openPages(ctx context.Context, guest string, request records.PostCopyPagesRequest) (*os.File, error) {
+func (h *Service) openPages(ctx context.Context, guest string, request records.PostCopyPagesRequest) (*os.File, error) {
 	for until := time.Now().Add(commitWaitTimeout); ; {
 		memory, err := h.postCopyStore().Open(guest, request.Token, request.OnlyAfterSwitchover)
 		if !errors.Is(err, postcopy.ErrGone) || !request.OnlyAfterSwitchover || time.Now().After(until) || ctx.Err() != nil {
@@ -79,7 +79,7 @@ func (h *SecondaryService) openPages(ctx context.Context, guest string, request 
 
 // WaitUntilPostCopyServed blocks until the other node has pulled all guest memory that it needs
 // from this node, or ctx is canceled.
-func (h *SecondaryService) WaitUntilPostCopyServed(ctx context.Context) {
+func (h *Service) WaitUntilPostCopyServed(ctx context.Context) {
 	for h.postCopyStore().InUse() && ctx.Err() == nil {
 		wait.Sleep(ctx, replicaPollInterval)
 	}
@@ -87,7 +87,7 @@ func (h *SecondaryService) WaitUntilPostCopyServed(ctx context.Context) {
 
 // PrunePostCopyMemory periodically deletes the memory of migrated guests that is no longer
 // requested. It runs until ctx is canceled.
-func (h *SecondaryService) PrunePostCopyMemory(ctx context.Context) {
+func (h *Service) PrunePostCopyMemory(ctx context.Context) {
 	err := h.postCopyStore().RemoveUncommitted()
 	for {
 		if err != nil {

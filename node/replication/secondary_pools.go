@@ -160,7 +160,7 @@ func (s *Secondary) switchImage(ctx context.Context, move *imageMove) error {
 	if openErr == nil && switched {
 		openErr = reopened.MarkDisksConsistent(time.Now())
 	}
-	s.host.NotifyPeer()
+	s.host.Peers.TriggerSync()
 	return errors.Join(err, openErr)
 }
 

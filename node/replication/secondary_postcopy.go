@@ -57,7 +57,7 @@ type incomingMigration struct {
 }
 
 // incomingSlot passes an incoming post-copy migration from the connection handler to
-// maintainStandby, the goroutine that starts the QEMU for it.
+// Standby.maintain, the goroutine that starts the QEMU for it.
 type incomingSlot struct {
 	mu   sync.Mutex
 	next *incomingMigration
@@ -86,7 +86,7 @@ type PostCopyEndpoint struct{ *Secondary }
 func (s *Secondary) PostCopyEndpoint() PostCopyEndpoint { return PostCopyEndpoint{s} }
 
 // servePostCopy handles the owner's request to migrate a guest to this node with post-copy.
-func (h *SecondaryService) servePostCopy(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+func (h *Service) servePostCopy(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(2*incomingTimeout, 10*time.Second)
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	var request records.PostCopyRequest
@@ -98,7 +98,7 @@ func (h *SecondaryService) servePostCopy(ctx context.Context, conn *wire.Conn, h
 			return nil, err
 		}
 		s = secondary.PostCopyEndpoint()
-		a, err = s.prepareIncoming(ctx, hello.Node, request)
+		a, err = s.Standby.prepareIncoming(ctx, hello.Node, request)
 		return struct{}{}, err
 	})
 	if a != nil {
@@ -121,8 +121,8 @@ func (h *SecondaryService) servePostCopy(ctx context.Context, conn *wire.Conn, h
 	_ = s.guest.Await(timeoutCtx, func(now *state.State) bool { return now.Epoch() != request.Epoch })
 }
 
-// prepareIncoming has maintainStandby start an incoming QEMU, and waits until that QEMU is ready.
-func (s PostCopyEndpoint) prepareIncoming(ctx context.Context, from string, request records.PostCopyRequest) (*incomingMigration, error) {
+// prepareIncoming has Standby.maintain start an incoming QEMU, and waits until that QEMU is ready.
+func (s *Standby) prepareIncoming(ctx context.Context, from string, request records.PostCopyRequest) (*incomingMigration, error) {
 	now := s.guest.State()
 	if now.Owner() != ha.NodeID(from) || now.Epoch() != request.Epoch || now.LocalState().Prepared != request.Epoch {
 		return nil, refuse(model.Conflict, "this node has no replica of the guest at epoch %d", request.Epoch)
@@ -143,15 +143,15 @@ func (s PostCopyEndpoint) prepareIncoming(ctx context.Context, from string, requ
 }
 
 // runIncoming starts the incoming QEMU and supervises it until this node owns the guest or the
-// migration is aborted. It runs on the goroutine of maintainStandby.
-func (s PostCopyEndpoint) runIncoming(ctx context.Context, a *incomingMigration) {
-	s.StopStandbyQEMU("a post-copy migration is starting")
+// migration is aborted. It runs on the goroutine of Standby.maintain.
+func (s *Standby) runIncoming(ctx context.Context, a *incomingMigration) {
+	s.Stop("a post-copy migration is starting")
 	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.PostCopy = &a.memory }); err != nil {
 		a.ready <- err
 		return
 	}
 	defer func() {
-		if s.standby != nil {
+		if s.qemu != nil {
 			return
 		}
 		if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.PostCopy = nil }); err != nil {
@@ -166,7 +166,7 @@ func (s PostCopyEndpoint) runIncoming(ctx context.Context, a *incomingMigration)
 	a.mu.Lock()
 	a.machine = m
 	a.mu.Unlock()
-	s.standby = &standbyQEMU{Machine: m, startedAt: time.Now(), incoming: a}
+	s.qemu = &standbyQEMU{Machine: m, startedAt: time.Now(), incoming: a}
 	a.ready <- nil
 	select {
 	case <-ctx.Done(): // this node may now own the guest, so leave the QEMU running to resume it
@@ -175,13 +175,13 @@ func (s PostCopyEndpoint) runIncoming(ctx context.Context, a *incomingMigration)
 			<-ctx.Done() // this node now owns the guest, so ctx is about to be canceled
 			return
 		}
-		s.StopStandbyQEMU("the post-copy migration was aborted")
+		s.Stop("the post-copy migration was aborted")
 	case <-m.Done():
-		s.StopStandbyQEMU("the incoming QEMU exited")
+		s.Stop("the incoming QEMU exited")
 	}
 }
 
-func (s PostCopyEndpoint) startIncomingQEMU(ctx context.Context) (*state.Machine, error) {
+func (s *Standby) startIncomingQEMU(ctx context.Context) (*state.Machine, error) {
 	prepared := s.guest.State().LocalState().Prepared
 	request := s.host.Runner.NewStartRequest(s.guest, prepared+1, guard.NoLeaseDeadline, vm.StartOptions{Incoming: true, Postcopy: true, UseReplicaDisks: true, NICsDisconnected: true})
 	machine, err := vm.Start(ctx, s.host.Runner.Platform, request)
@@ -279,7 +279,7 @@ func (s PostCopyEndpoint) newPull(feed postcopy.GuestMemory, memory records.Inco
 // dialPages connects to the node that holds the guest's memory. The error wraps postcopy.ErrGone if
 // that node no longer has the memory.
 func (s PostCopyEndpoint) dialPages(ctx context.Context, request records.PostCopyPagesRequest) (*wire.Conn, error) {
-	conn, err := s.host.Dial(ctx, s.host.PartnerOf(s.guest.ID), records.PurposePages, s.guest.ID, wire.Options{ReadTimeout: pageRequestTimeout, WriteTimeout: pageRequestTimeout})
+	conn, err := s.host.Peers.DialBulk(ctx, s.partner(), records.PurposePages, s.guest.ID, wire.Options{ReadTimeout: pageRequestTimeout, WriteTimeout: pageRequestTimeout})
 	if err != nil {
 		return nil, err
 	}
@@ -302,18 +302,17 @@ func (s PostCopyEndpoint) dialPages(ctx context.Context, request records.PostCop
 // there is no such guest. After an error the guest's memory is lost, but its disks are as the guest
 // left them.
 func (s PostCopyEndpoint) resumeIncoming(ctx context.Context, failover ha.TakeOver) (*state.Machine, error) {
-	if s.standby == nil || s.standby.incoming == nil {
+	if s.Standby.qemu == nil || s.Standby.qemu.incoming == nil {
 		s.reportMissedSwitchover(ctx, failover)
 		return nil, nil
 	}
-	a, m := s.standby.incoming, s.standby.Machine
+	a, m := s.Standby.qemu.incoming, s.Standby.qemu.Machine
 	err := s.activateIncoming(ctx, failover, a, m)
 	if err != nil {
-		s.StopStandbyQEMU(err.Error())
+		s.Standby.Stop(err.Error())
 		return nil, fmt.Errorf("resume the guest after the post-copy switchover: %w", err)
 	}
-	s.standby = nil
-	s.setStandbyStatus("", "")
+	s.Standby.markPromoted()
 	return m, nil
 }
 

@@ -30,7 +30,7 @@ func TestIncomingMigrationIsRecordedFirst(t *testing.T) {
 			}
 		}
 		a := &incomingMigration{memory: records.IncomingPostCopy{Epoch: 1}, ready: make(chan error, 1), requestDone: make(chan struct{})}
-		s.PostCopyEndpoint().runIncoming(t.Context(), a)
+		s.Standby.runIncoming(t.Context(), a)
 		if err := <-a.ready; err == nil || started != stored {
 			t.Errorf("store works: %v; QEMU started: %v, %v", stored, started, err)
 		}

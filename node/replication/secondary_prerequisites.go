@@ -38,21 +38,21 @@ func (s *Secondary) RecheckHostPrerequisites() {
 		missing = events.JoinLines(strings.TrimPrefix(err.Error(), vm.ErrMissingPrerequisite.Error()+": "))
 	} else if failure, _ := s.storageFailure.Load().(string); failure != "" {
 		missing = failure
-	} else if problem := s.sharedStorageProblem(); problem != "" {
+	} else if problem := s.Shared.problem(); problem != "" {
 		missing = problem
 	} else if unmounted := s.unmountedDisk(); unmounted != "" {
 		missing = unmounted
 	} else if slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Type == vm.NICBridge }) {
 		if localUplinked, err := network.BridgesWithUplink(); err == nil {
 			firewalled, _ := network.BridgesBlockedByFirewall() // an unreadable firewall is not reported as a problem
-			missing = findIsolatedNIC(spec, s.host.UplinkedBridges(s.partner()), localUplinked, firewalled)
+			missing = findIsolatedNIC(spec, s.host.Peers.Info(s.partner()).UplinkedBridges, localUplinked, firewalled)
 		}
 	}
 	if s.guest.State().MissingHostPrerequisites() == missing {
 		return
 	}
 	s.guest.SetMissingHostPrerequisites(missing)
-	s.host.NotifyPeer()
+	s.host.Peers.TriggerSync()
 }
 
 // findIsolatedNIC describes the first NIC that would be cut off on this host, or returns "". A NIC

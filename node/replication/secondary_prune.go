@@ -42,21 +42,21 @@ func (p DivergedDiskRetentionPolicy) removable(list, onPeer []records.DivergedDi
 	return expired
 }
 
-// PruneDivergedDisks removes the diverged disks that the policy allows, but only if isInSync reports
+// Prune removes the diverged disks that the policy allows, but only if isInSync reports
 // that the guest's replica is in sync. Until then the diverged disks may be the only other copy.
 // Calls must not overlap.
-func (s *Secondary) PruneDivergedDisks(policy DivergedDiskRetentionPolicy, onPeer []records.DivergedDisks, isInSync func() bool) {
-	list, err := s.ListDivergedDisks()
+func (s *DivergedStore) Prune(policy DivergedDiskRetentionPolicy, onPeer []records.DivergedDisks, isInSync func() bool) {
+	list, err := s.List()
 	if err != nil {
 		s.guest.Log.Warn("cannot read the diverged disks", "error", err)
 		return
 	}
 	if policy.MinAge > 0 {
-		if err := s.divergedAges.advance(filepath.Join(s.guest.Layout.State, divergedAgesFile), list); err != nil {
+		if err := s.ages.advance(filepath.Join(s.guest.Layout.State, divergedAgesFile), list); err != nil {
 			s.guest.Log.Warn("cannot store the age of the diverged disks; they may be retained for longer", "error", err)
 		}
 	}
-	expired := policy.removable(list, onPeer, s.divergedAges.byEpoch)
+	expired := policy.removable(list, onPeer, s.ages.byEpoch)
 	if len(expired) == 0 || !isInSync() {
 		return
 	}
@@ -65,11 +65,11 @@ func (s *Secondary) PruneDivergedDisks(policy DivergedDiskRetentionPolicy, onPee
 		why = fmt.Sprintf("the replica is complete, the newest %d copies are kept, and the failover lost no more than the protection level allows", policy.KeepNewest)
 	}
 	for _, k := range expired {
-		if err := s.RemoveDivergedDisks(k, why); err != nil {
+		if err := s.Remove(k, why); err != nil {
 			s.host.Journal.Record(events.Warning, "kept-stays", s.guest.Name(), err.Error())
 		}
 	}
-	s.host.NotifyPeer()
+	s.host.Peers.TriggerSync()
 }
 
 const (

@@ -37,7 +37,7 @@ func (s *Secondary) releaseImage(ctx context.Context, last *lastCheckpoint) (pen
 	}
 	// The local guest record may be stale. Confirm that the guest is stopped with the lease core
 	// (package ha), whose view decides whether a failover would resume the guest.
-	leases, err := s.host.LeaseStatus(ctx, s.guest.ID)
+	leases, err := s.host.Leases.GuestStatus(ctx, s.guest.ID)
 	if err == nil && len(leases.Guests) == 1 && !leases.Guests[0].Run {
 		err = now.Replica().InvalidateCheckpoints(ctx, status.Epoch, status.Sequence, "the guest was stopped")
 	}

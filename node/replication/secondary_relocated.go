@@ -46,7 +46,7 @@ func (s *Secondary) unmountedDisk() string {
 	for _, d := range disks {
 		if _, err := statImage(d.Path); errors.Is(err, disk.ErrNoAnswer) {
 			return fmt.Sprintf("the storage of the replica of disk %s has failed: %v", d.Name, err)
-		} else if !errors.Is(err, os.ErrNotExist) || s.host.UnmountedMountPoint == nil {
+		} else if !errors.Is(err, os.ErrNotExist) {
 			continue
 		}
 		if disk.IsHostDevice(d.Path) && time.Duration(guard.BoottimeNS()) < deviceWait {
@@ -55,7 +55,7 @@ func (s *Secondary) unmountedDisk() string {
 		if problem := s.host.Pools.ProblemAt(context.Background(), d.Path); problem != "" {
 			return fmt.Sprintf("disk %s: %s", d.Name, problem)
 		}
-		if point := s.host.UnmountedMountPoint(d.Path); point != "" {
+		if point := s.host.unmountedMountPoint(d.Path); point != "" {
 			return fmt.Sprintf("disk %s: %s is in /etc/fstab and not mounted", d.Name, point)
 		}
 	}
@@ -112,9 +112,9 @@ func isRelocatedLink(path string) bool {
 	return err == nil && info.Mode()&os.ModeSymlink != 0 && strings.Contains(filepath.Base(path), relocatedInfix)
 }
 
-// removeDivergedDir deletes a directory of diverged disks. It deletes the targets of its links
+// removeDir deletes a directory of diverged disks. It deletes the targets of its links
 // first.
-func (s *Secondary) removeDivergedDir(dir string) error {
+func (s *DivergedStore) removeDir(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -154,7 +154,7 @@ func (s *Secondary) removeRelocated(place records.LocalState) (err error) {
 func (s *Secondary) RemoveRelocatedAndDivergedDisks() error {
 	list, err := filepath.Glob(filepath.Join(s.guest.Layout.State, divergedDirPrefix+"*"))
 	for _, dir := range list {
-		err = errors.Join(err, s.removeDivergedDir(dir))
+		err = errors.Join(err, s.Diverged.removeDir(dir))
 	}
 	return errors.Join(err, s.removeRelocated(s.guest.State().LocalState()))
 }

@@ -69,7 +69,7 @@ func TestRelocatedDiskIsPreserved(t *testing.T) {
 	if now := s.replicaDisk("d1"); now != filepath.Join(dir, "web-d1.raw") {
 		t.Errorf("the replica's disk is %s", now)
 	}
-	list, err := s.ListDivergedDisks()
+	list, err := s.Diverged.List()
 	i := slices.IndexFunc(list, func(k records.DivergedDisks) bool { return k.Epoch == 3 })
 	if err != nil || i < 0 || list[i].Bytes < 3<<20 {
 		t.Fatalf("the diverged disks are %+v, %v", list, err)
@@ -77,7 +77,7 @@ func TestRelocatedDiskIsPreserved(t *testing.T) {
 	if raw, err := os.ReadFile(filepath.Join(list[i].Path, "d1.moved.qcow2")); err != nil || len(raw) != 3<<20 {
 		t.Errorf("the diverged disk has %d bytes, %v", len(raw), err)
 	}
-	if err := s.RemoveDivergedDisks(list[i], "of the test"); err != nil {
+	if err := s.Diverged.Remove(list[i], "of the test"); err != nil {
 		t.Fatal(err)
 	}
 	if files := dirNames(t, dir); slices.Contains(files, "web-d1.qcow2") || !slices.Contains(files, "web-d1.raw") {
@@ -165,7 +165,7 @@ func TestReplicaWaitsForItsFileSystem(t *testing.T) {
 	}
 	s.Close()
 	mounted := false
-	s.host.UnmountedMountPoint = func(string) string {
+	s.host.unmountedMountPoint = func(string) string {
 		if mounted {
 			return ""
 		}

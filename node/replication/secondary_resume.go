@@ -24,18 +24,18 @@ var errNoStandby = errors.New("there was no standby")
 
 // attractTraffic starts to redirect the network to the standby, if there is one, so that the durable writes of a
 // failover do not delay that. The standby must not be used until the returned function has been called.
-func (s *Secondary) attractTraffic() (wait func()) {
+func (s *Standby) attractTraffic() (wait func()) {
 	var done sync.WaitGroup
-	if w := s.standby; w != nil {
+	if w := s.qemu; w != nil {
 		done.Go(func() { run.AttractTraffic(s.guest, w.Machine) })
 	}
 	return done.Wait
 }
 
-// resumeInStandby resumes the guest in its standby QEMU. After an error the standby is gone, but a
+// resume resumes the guest in its standby QEMU. After an error the standby is gone, but a
 // new QEMU can still use the checkpoint, unless the standby got as far as committing it.
-func (s *Secondary) resumeInStandby(ctx context.Context, epoch uint64, from replica.Checkpoint, rep *checkpoint.Replica) (*state.Machine, error) {
-	w := s.standby
+func (s *Standby) resume(ctx context.Context, epoch uint64, saved run.SavedState) (*state.Machine, error) {
+	w := s.qemu
 	if w == nil {
 		return nil, fmt.Errorf("%w: %s", errNoStandby, s.guest.State().StandbyStatus())
 	}
@@ -44,17 +44,16 @@ func (s *Secondary) resumeInStandby(ctx context.Context, epoch uint64, from repl
 	var err error
 	if end, ended := w.Exited(); ended {
 		err = fmt.Errorf("it stopped: %s", end)
-	} else if why := w.unfitReason(s.guest, from.RAMPath); why != "" {
+	} else if why := w.unfitReason(s.guest, saved.RAM); why != "" {
 		err = errors.New(why)
 	} else if err = vm.WriteCloudInitSeed(s.guest.Spec(), s.guest.Layout); err == nil { // the cloud-init seed may have changed since the standby started
-		err = s.host.Runner.Resume(ctx, s.guest, w.Machine, epoch, s.savedState(from, rep))
+		err = s.host.Runner.Resume(ctx, s.guest, w.Machine, epoch, saved)
 	}
 	if err != nil {
-		s.StopStandbyQEMU(err.Error())
+		s.Stop(err.Error())
 		return nil, fmt.Errorf("resume it in its standby: %w", err)
 	}
-	s.standby = nil
-	s.setStandbyStatus("", "")
+	s.markPromoted()
 	return w.Machine, nil
 }
 

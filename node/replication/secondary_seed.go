@@ -41,7 +41,7 @@ func (a *seedActivity) isRecent() bool {
 
 // prepareSeed opens the copy that the owner fills before this node joins the guest's pair.
 func (s *Secondary) prepareSeed(ctx context.Context, from ha.NodeID, request records.OpenReplicaRequest) (*checkpoint.Replica, error) {
-	s.recallDelegations(ctx)
+	s.Shared.recallDelegations(ctx)
 	s.replicaMu.Lock()
 	defer s.replicaMu.Unlock()
 	now := s.guest.State()

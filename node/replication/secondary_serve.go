@@ -15,7 +15,7 @@ import (
 )
 
 // Handlers returns the handlers for connections from the other node, keyed by purpose.
-func (h *SecondaryService) Handlers() map[string]transport.ConnHandler {
+func (h *Service) Handlers() map[string]transport.ConnHandler {
 	return map[string]transport.ConnHandler{
 		records.PurposeDisks:        h.streamHandler((*checkpoint.Replica).ReceiveDiskWrites),
 		records.PurposeCheckpoint:   h.streamHandler((*checkpoint.Replica).ReceiveCheckpoints),
@@ -30,11 +30,11 @@ func (h *SecondaryService) Handlers() map[string]transport.ConnHandler {
 
 // lookup returns the secondary of the guest that hello names. For an unknown guest it schedules a
 // sync with the peer and refuses the connection.
-func (h *SecondaryService) lookup(hello wire.Hello) (*Secondary, error) {
-	if s := h.FindSecondary(hello.Guest); s != nil {
+func (h *Service) lookup(hello wire.Hello) (*Secondary, error) {
+	if s := h.Guests.SecondaryOf(hello.Guest); s != nil {
 		return s, nil
 	}
-	h.NotifyPeer()
+	h.Peers.TriggerSync()
 	return nil, refuse(model.NotFound, "this node does not know the guest yet")
 }
 
@@ -44,7 +44,7 @@ func refuse(code model.Code, format string, args ...any) error {
 
 // streamHandler returns a handler that prepares the replica and then calls serve to apply the
 // owner's disk writes or checkpoints.
-func (h *SecondaryService) streamHandler(serve func(*checkpoint.Replica, context.Context, checkpoint.Stream) error) transport.ConnHandler {
+func (h *Service) streamHandler(serve func(*checkpoint.Replica, context.Context, checkpoint.Stream) error) transport.ConnHandler {
 	return func(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 		conn.SetTimeouts(0, 10*time.Second)
 		var request records.OpenReplicaRequest
@@ -65,7 +65,7 @@ func (h *SecondaryService) streamHandler(serve func(*checkpoint.Replica, context
 				return nil, err
 			}
 			if hello.Purpose == records.PurposeCheckpoint {
-				s.expectFirstCheckpoint(ctx, replica)
+				s.Standby.expectFirstCheckpoint(ctx, replica)
 			}
 			if hello.Purpose != records.PurposeDisks || request.Grow {
 				return records.OpenReplicaResponse{}, nil
@@ -111,7 +111,7 @@ func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records
 	if err := s.awaitSpec(wait, request); err != nil {
 		return nil, err
 	}
-	s.recallDelegations(ctx)
+	s.Shared.recallDelegations(ctx)
 	s.replicaMu.Lock()
 	defer s.replicaMu.Unlock()
 	now := s.guest.State()

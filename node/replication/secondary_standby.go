@@ -18,6 +18,14 @@ import (
 	"vmctl/vm/guard"
 )
 
+// Standby maintains the QEMU process that waits on this node for a failover or a post-copy migration of the guest.
+type Standby struct {
+	localGuest
+	qemu            *standbyQEMU // nil if there is none; needs no lock: maintain owns it while running, and the guest's goroutine otherwise
+	incoming        incomingSlot
+	firstCheckpoint chan struct{} // signals that a first checkpoint is on its way; capacity 1
+}
+
 // standbyQEMU is a pre-started QEMU that waits for the guest's device state. It has the replica's
 // memory image and disks open while checkpoints are applied to them. It executes no guest code
 // until a failover has made this node the guest's owner.
@@ -45,54 +53,54 @@ const (
 	guardExitTimeout = time.Second
 )
 
-// maintainStandby keeps a standby QEMU running for the replica until ctx is canceled. It leaves the
+// maintain keeps a standby QEMU running for the replica until ctx is canceled. It leaves the
 // standby running when it returns, so that a failover can use it.
-func (s *Secondary) maintainStandby(ctx context.Context) {
+func (s *Standby) maintain(ctx context.Context) {
 	ticker := time.NewTicker(replicaPollInterval)
 	defer ticker.Stop()
 	backoff, notBefore := minStandbyBackoff, time.Time{}
 	for {
 		current, changed := s.guest.Watch()
 		if a := s.incoming.take(); a != nil && ctx.Err() == nil {
-			s.PostCopyEndpoint().runIncoming(ctx, a)
+			s.runIncoming(ctx, a)
 		}
 		if ctx.Err() != nil {
 			return
 		}
-		ram, reason := s.standbyRAM(ctx)
+		ram, reason := s.memoryImage(ctx)
 		if ctx.Err() == nil {
-			s.stopStandbyIfUnfit(ram, reason)
+			s.stopIfUnfit(ram, reason)
 		}
 		var dead <-chan struct{}
-		if s.standby != nil {
-			dead = s.standby.Done()
+		if s.qemu != nil {
+			dead = s.qemu.Done()
 		}
 		switch {
 		case ctx.Err() != nil:
 			return
 		case reason != "":
-			s.setStandbyStatus(model.StandbyOff, reason)
-		case s.standby == nil && time.Now().After(notBefore):
-			if err := s.startStandby(ctx, ram); err == nil {
+			s.setStatus(model.StandbyOff, reason)
+		case s.qemu == nil && time.Now().After(notBefore):
+			if err := s.start(ctx, ram); err == nil {
 				continue
 			} else if ctx.Err() == nil {
-				s.reportStandbyFailure(fmt.Errorf("%s: %w", records.StandbyFailed, err))
+				s.reportFailure(fmt.Errorf("%s: %w", records.StandbyFailed, err))
 				notBefore, backoff = time.Now().Add(backoff), min(2*backoff, maxStandbyBackoff)
 			}
 		}
-		if reason != "" && s.standby == nil && (current.Replica() == nil || current.IsStoppedAndIdle()) && awaitChange(ctx, changed, s.firstCheckpoint) {
+		if reason != "" && s.qemu == nil && (current.Replica() == nil || current.IsStoppedAndIdle()) && awaitChange(ctx, changed, s.firstCheckpoint) {
 			continue
 		}
 		select {
 		case <-ticker.C:
 		case <-s.firstCheckpoint:
 		case <-dead:
-			end, _ := s.standby.Exited()
-			if time.Since(s.standby.startedAt) > maxStandbyBackoff {
+			end, _ := s.qemu.Exited()
+			if time.Since(s.qemu.startedAt) > maxStandbyBackoff {
 				backoff = minStandbyBackoff
 			}
-			s.StopStandbyQEMU("")
-			s.reportStandbyFailure(fmt.Errorf("it stopped: %s", end))
+			s.Stop("")
+			s.reportFailure(fmt.Errorf("it stopped: %s", end))
 			notBefore, backoff = time.Now().Add(backoff), min(2*backoff, maxStandbyBackoff)
 		case <-ctx.Done():
 			return
@@ -100,23 +108,23 @@ func (s *Secondary) maintainStandby(ctx context.Context) {
 	}
 }
 
-// stopStandbyIfUnfit stops the standby if reason is not empty or the standby could not resume the
+// stopIfUnfit stops the standby if reason is not empty or the standby could not resume the
 // guest.
-func (s *Secondary) stopStandbyIfUnfit(ram, reason string) {
-	if s.standby == nil {
+func (s *Standby) stopIfUnfit(ram, reason string) {
+	if s.qemu == nil {
 		return
 	}
 	if reason == "" {
-		reason = s.standby.unfitReason(s.guest, ram)
+		reason = s.qemu.unfitReason(s.guest, ram)
 	}
-	if _, ended := s.standby.Exited(); reason != "" && !ended {
-		s.StopStandbyQEMU(reason)
+	if _, ended := s.qemu.Exited(); reason != "" && !ended {
+		s.Stop(reason)
 	}
 }
 
 // expectFirstCheckpoint triggers the start of a standby while the first checkpoint is still being
 // transferred. The memory image is filled while the standby has it open.
-func (s *Secondary) expectFirstCheckpoint(ctx context.Context, replica *checkpoint.Replica) {
+func (s *Standby) expectFirstCheckpoint(ctx context.Context, replica *checkpoint.Replica) {
 	if s.guest.Spec().NoStandbyReason() != "" {
 		return
 	}
@@ -130,9 +138,9 @@ func (s *Secondary) expectFirstCheckpoint(ctx context.Context, replica *checkpoi
 	}
 }
 
-// standbyRAM returns the path of the memory image for a standby, or the reason why there should be
+// memoryImage returns the path of the memory image for a standby, or the reason why there should be
 // no standby.
-func (s *Secondary) standbyRAM(ctx context.Context) (ram, reason string) {
+func (s *Standby) memoryImage(ctx context.Context) (ram, reason string) {
 	now := s.guest.State()
 	if why := now.Record().Spec.NoStandbyReason(); why != "" {
 		return "", why
@@ -156,14 +164,14 @@ func (s *Secondary) standbyRAM(ctx context.Context) (ram, reason string) {
 	return status.RAMPath, ""
 }
 
-// startStandby starts the standby QEMU. The standby needs no lease, because its guard lets it run
+// start starts the standby QEMU. The standby needs no lease, because its guard lets it run
 // the guest only after a failover has begun a new ownership epoch.
-func (s *Secondary) startStandby(ctx context.Context, ram string) error {
-	s.setStandbyStatus(model.StandbyStarting, "")
+func (s *Standby) start(ctx context.Context, ram string) error {
+	s.setStatus(model.StandbyStarting, "")
 	// Check the spec again. If the guest has just lost its protection, discardUnneededCopy may have
 	// deleted its files before the status above was set.
 	if why := s.guest.Spec().NoStandbyReason(); why != "" {
-		s.setStandbyStatus(model.StandbyOff, why)
+		s.setStatus(model.StandbyOff, why)
 		return nil
 	}
 	prepared := s.guest.State().LocalState().Prepared
@@ -185,8 +193,8 @@ func (s *Secondary) startStandby(ctx context.Context, ram string) error {
 		s.guest.Log.Debug("cannot query the standby's CPU in advance; a failover queries it again", "error", err)
 	}
 	w.Machine = m
-	s.standby = w
-	s.setStandbyStatus(model.StandbyReady, "")
+	s.qemu = w
+	s.setStatus(model.StandbyReady, "")
 	name := s.guest.Name()
 	s.host.Journal.Record(events.Info, "standby-ready", name, fmt.Sprintf("the standby of %s is ready on this node: process %d, started in %d ms", name, m.Guard().QEMUPID(), time.Since(w.startedAt).Milliseconds()))
 	return nil
@@ -233,17 +241,17 @@ func (w *standbyQEMU) mismatch(spec vm.Spec, ram string) string {
 	return ""
 }
 
-// HasStandbyQEMU reports whether a standby exists.
-func (s *Secondary) HasStandbyQEMU() bool { return s.standby != nil }
+// Exists reports whether a standby exists.
+func (s *Standby) Exists() bool { return s.qemu != nil }
 
-// StopStandbyQEMU kills the standby, if any, and waits for it to exit. reason is logged and shown in
+// Stop kills the standby, if any, and waits for it to exit. reason is logged and shown in
 // the standby's status.
-func (s *Secondary) StopStandbyQEMU(reason string) {
-	w := s.standby
+func (s *Standby) Stop(reason string) {
+	w := s.qemu
 	if w == nil {
 		return
 	}
-	s.standby = nil
+	s.qemu = nil
 	w.KillNow()
 	if w.incoming != nil {
 		w.incoming.abort()
@@ -263,17 +271,23 @@ func (s *Secondary) StopStandbyQEMU(reason string) {
 	}
 	w.Close()
 	s.host.Runner.CleanUpAfterExit(s.guest)
-	s.setStandbyStatus(model.StandbyOff, reason)
+	s.setStatus(model.StandbyOff, reason)
 	s.guest.Log.Info("the guest's standby was stopped", "reason", reason)
 }
 
-func (s *Secondary) reportStandbyFailure(err error) {
+// markPromoted forgets the process, which now runs the guest.
+func (s *Standby) markPromoted() {
+	s.qemu = nil
+	s.setStatus("", "")
+}
+
+func (s *Standby) reportFailure(err error) {
 	reason, name := events.JoinLines(err.Error()), s.guest.Name()
-	s.setStandbyStatus(model.StandbyOff, reason)
+	s.setStatus(model.StandbyOff, reason)
 	s.host.Journal.Record(events.Warning, "standby-failed", name, fmt.Sprintf("%s has no standby on this node, so a failover must start a new QEMU and takes longer: %s", name, reason))
 }
 
-func (s *Secondary) setStandbyStatus(standbyState, reason string) {
+func (s *Standby) setStatus(standbyState, reason string) {
 	status := records.StandbyStatus{State: standbyState, Reason: reason}
 	if s.guest.State().StandbyStatus() == status {
 		return
@@ -281,6 +295,6 @@ func (s *Secondary) setStandbyStatus(standbyState, reason string) {
 	s.guest.SetStandbyStatus(status)
 	// Only the owner displays the status. Every node sets it for a new guest, so telling all would cost N² syncs.
 	if owner := s.partner(); owner != "" {
-		s.host.NotifyNode(owner)
+		s.host.Peers.TriggerSyncWith(owner)
 	}
 }

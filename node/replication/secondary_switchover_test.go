@@ -83,7 +83,7 @@ func TestSwitchoverDisksBecomeReplica(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			inPlace := s.divergedLog(s.place(), "d1") != ""
+			inPlace := s.Diverged.blockLog(s.place(), "d1") != ""
 			isKept := hasOldData(t, kept) || inPlace && bytes.Contains(s.exported(t, "d1"), []byte{7})
 			if isKept != c.keeps || hasOldData(t, s.guest.Layout.DisksDir()) != (inPlace || !c.keeps) {
 				t.Errorf("retained as diverged: %t, in place: %t, in the replica: %t", isKept, inPlace, hasOldData(t, s.guest.Layout.DisksDir()))
@@ -102,7 +102,7 @@ func TestSwitchoverDisksBecomeReplica(t *testing.T) {
 func (s *testSecondary) exported(t *testing.T, name string) []byte {
 	t.Helper()
 	epoch, dir := s.place().Retained.Epoch, t.TempDir()
-	_, exact, err := s.ExportDivergedDisks(t.Context(), records.DivergedDisks{Epoch: epoch, Path: s.divergedDir(epoch)}, dir, func(_, _ int64) {})
+	_, exact, err := s.Diverged.Export(t.Context(), records.DivergedDisks{Epoch: epoch, Path: s.divergedDir(epoch)}, dir, func(_, _ int64) {})
 	if err != nil || !exact {
 		t.Fatalf("the export is exact: %v: %v", exact, err)
 	}

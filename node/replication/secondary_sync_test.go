@@ -37,7 +37,7 @@ func TestNoClaimBeforeTheReplicaIsDurable(t *testing.T) {
 	s, rep := newRestartReplica(t)
 	type moment struct{ ready, synced bool }
 	poll := func(lastSeen time.Time) (reports []moment) {
-		s.host.LastSeen = func(string) time.Time { return lastSeen }
+		s.test.Peers.SeenAt = lastSeen
 		s.syncBeforeClaim(func(r ha.StandbyReplicaReport) { reports = append(reports, moment{r.Ready, rep.AreDisksSynced()}) }, s.candidate(t.Context()), false)
 		return reports
 	}

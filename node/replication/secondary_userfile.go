@@ -97,7 +97,7 @@ func (s *Secondary) restoreDivergedName(f records.UserSuppliedDiskFile) error {
 
 // replicaImage returns the path of the replica's image of a disk. It resolves a symbolic link only
 // if the user supplied that path (path=), because vmctl itself creates no links there.
-func (s *Secondary) replicaImage(name string) string {
+func (s *localGuest) replicaImage(name string) string {
 	path := s.replicaDisk(name)
 	if f, _ := s.guest.State().LocalState().UserSuppliedDiskFile(name); f.Path == path {
 		return disk.FollowSymlinks(path)

@@ -115,7 +115,7 @@ func TestUserFileIsReplicaInPlaceAfterSwitchover(t *testing.T) {
 	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().SwitchedOver}); err != nil {
 		t.Fatal(err)
 	}
-	if kept, err := s.ListDivergedDisks(); s.replicaDisk("d1") != path || slices.ContainsFunc(kept, func(k records.DivergedDisks) bool { return k.Epoch == 3 }) || err != nil {
+	if kept, err := s.Diverged.List(); s.replicaDisk("d1") != path || slices.ContainsFunc(kept, func(k records.DivergedDisks) bool { return k.Epoch == 3 }) || err != nil {
 		t.Errorf("the replica is in %s; the diverged disks are %v, %v", s.replicaDisk("d1"), kept, err)
 	}
 	wantContent(t, path, content)
@@ -170,6 +170,6 @@ func TestDetachedUserFileGetsItsNameBack(t *testing.T) {
 	must(t, err)
 	_, err = s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8 * kib)})
 	must(t, err)
-	must(t, s.RemoveDivergedDisks(s.divergedOf(t, 3), "test"))
+	must(t, s.Diverged.Remove(s.divergedOf(t, 3), "test"))
 	wantContent(t, path, content)
 }

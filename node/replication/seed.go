@@ -41,7 +41,7 @@ func (s *Primary) SeedReplica(ctx context.Context, node string, bandwidth int64,
 			fail(errors.New(reason))
 		}
 	})()
-	dir, err := os.MkdirTemp(s.host.CompatCheckEnv.RuntimeDir, "t-") // if this agent crashes, the next one removes the directory
+	dir, err := os.MkdirTemp(s.host.RuntimeDir, "t-") // if this agent crashes, the next one removes the directory
 	if err != nil {
 		return err
 	}
@@ -154,10 +154,10 @@ func watchSeed(ctx context.Context, seeder *mirror.Seeder, progress func(mirror.
 }
 
 func (s *Primary) seedOnce(ctx context.Context, node string, request records.OpenReplicaRequest, seeder *mirror.Seeder) error {
-	if err := s.host.Peer.SyncWith(ctx, node); err != nil {
+	if err := s.host.Peers.SyncWith(ctx, node); err != nil {
 		return err
 	}
-	conn, err := s.host.Peer.DialBulk(ctx, node, records.PurposeDisks, s.guest.ID, wire.Options{WriteTimeout: 10 * time.Second})
+	conn, err := s.host.Peers.DialBulk(ctx, node, records.PurposeDisks, s.guest.ID, wire.Options{WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return err
 	}

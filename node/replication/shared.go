@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"vmctl/ha/wire"
@@ -82,8 +83,22 @@ func (s *Primary) localSizes(sizes []records.DiskSize) []records.DiskSize {
 	})
 }
 
-// forSharedDisks calls do concurrently for the path of each shared disk.
-func (s *Secondary) forSharedDisks(ctx context.Context, do func(ctx context.Context, path string) error) error {
+// SharedDisks passes a guest's shared disks from one owner to the next.
+type SharedDisks struct {
+	localGuest
+	standby *Standby
+
+	// These fields are used on the new owner.
+	release        releaseAnswer // belongs to the goroutine of the owner role
+	formerOwnerOff atomic.Uint64 // the epoch of this node whose former owner is known to have been powered off
+
+	// These fields are used on the former owner.
+	handedOver atomic.Pointer[records.SwitchoverPoint] // the last live switchover from this node
+	releasedTo atomic.Uint64                           // the epoch of the last owner that has received a release from this node
+}
+
+// forEach calls do concurrently for the path of each shared disk.
+func (s *SharedDisks) forEach(ctx context.Context, do func(ctx context.Context, path string) error) error {
 	ctx, cancel := context.WithTimeout(ctx, sharedAccessTimeout)
 	defer cancel()
 	disks := s.guest.Spec().SharedDisks()
@@ -102,49 +117,49 @@ func (s *Secondary) forSharedDisks(ctx context.Context, do func(ctx context.Cont
 	return errors.Join(failures...)
 }
 
-// ProbeSharedDisks returns an error unless this host can use all shared disks of the guest now.
-func (s *Secondary) ProbeSharedDisks(ctx context.Context) error {
-	return s.forSharedDisks(ctx, func(ctx context.Context, path string) error { return disk.ProbeImage(ctx, path, false) })
+// Probe returns an error unless this host can use all shared disks of the guest now.
+func (s *SharedDisks) Probe(ctx context.Context) error {
+	return s.forEach(ctx, func(ctx context.Context, path string) error { return disk.ProbeImage(ctx, path, false) })
 }
 
 // CheckCanRelease returns an error if a planned handover would hang on this host's shared storage, or would
 // get this host fenced.
-func (s *Secondary) CheckCanRelease(ctx context.Context) error {
-	if !s.guest.IsRunning() && !s.inSharedDirectory() {
+func (s *SharedDisks) CheckCanRelease(ctx context.Context) error {
+	if !s.guest.IsRunning() && !s.areInDirectory() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
-	if err := s.ProbeSharedDisks(ctx); err != nil {
+	if err := s.Probe(ctx); err != nil {
 		return fmt.Errorf("this node cannot reach its shared storage: %w", err)
 	}
 	return nil
 }
 
-// inSharedDirectory reports whether the guest has a shared disk that only a fence device can protect.
-func (s *Secondary) inSharedDirectory() bool {
+// areInDirectory reports whether the guest has a shared disk that only a fence device can protect.
+func (s *SharedDisks) areInDirectory() bool {
 	return slices.ContainsFunc(s.guest.Spec().SharedDisks(), func(d vm.Disk) bool { return !disk.IsRBD(s.guest.DiskFile(d).Path) })
 }
 
 // recallDelegations opens the guest's files in shared directories. That makes an NFS server recall the owner's
 // write delegation, which would block this host for a whole NFS lease after the owner has died.
-func (s *Secondary) recallDelegations(ctx context.Context) {
-	if s.inSharedDirectory() {
+func (s *SharedDisks) recallDelegations(ctx context.Context) {
+	if s.areInDirectory() {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
-		_ = s.ProbeSharedDisks(ctx) // the pool's own probe reports a failure
+		_ = s.Probe(ctx) // the pool's own probe reports a failure
 	}
 }
 
-// sharedStorageProblem returns why this host could not take the guest's shared disks over, or "". It does
+// problem returns why this host could not take the guest's shared disks over, or "". It does
 // not touch the storage.
-func (s *Secondary) sharedStorageProblem() string {
+func (s *SharedDisks) problem() string {
 	for _, d := range s.guest.Spec().SharedDisks() {
 		if problem := s.host.Pools.SharedProblem(d.Pool); problem != "" {
 			return problem
 		}
 	}
-	if s.host.PowerOffPeer == nil && s.inSharedDirectory() {
+	if s.host.PowerOffPeer == nil && s.areInDirectory() {
 		return "it has no fence device, which a shared directory needs"
 	}
 	return ""
@@ -152,15 +167,15 @@ func (s *Secondary) sharedStorageProblem() string {
 
 // ShutOutEarlierQEMUs ensures before a boot that no earlier QEMU can still write to a shared
 // disk. The peer must be marked outdated, or its QEMU could be blocklisted.
-func (s *Secondary) ShutOutEarlierQEMUs(ctx context.Context) error {
+func (s *SharedDisks) ShutOutEarlierQEMUs(ctx context.Context) error {
 	// An operator may have promoted the guest on the peer while this host was down.
-	if now := s.guest.State(); now.Epoch() > 1 && now.LocalState().WriterBoot != vm.HostBootID() && s.inSharedDirectory() {
+	if now := s.guest.State(); now.Epoch() > 1 && now.LocalState().WriterBoot != vm.HostBootID() && s.areInDirectory() {
 		_, err := s.requestRelease(ctx, now.Epoch())
 		if refused := new(wire.RefusedError); errors.As(err, &refused) && refused.Code == string(model.Conflict) {
-			return fmt.Errorf("%s may still write to the shared disks: %w. Repair its storage, or power it off", s.host.PartnerOf(s.guest.ID), err)
+			return fmt.Errorf("%s may still write to the shared disks: %w. Repair its storage, or power it off", s.partner(), err)
 		}
 	}
-	return s.forSharedDisks(ctx, func(ctx context.Context, path string) error {
+	return s.forEach(ctx, func(ctx context.Context, path string) error {
 		if disk.IsRBD(path) {
 			return disk.FenceRBD(ctx, path, true)
 		}
@@ -170,27 +185,27 @@ func (s *Secondary) ShutOutEarlierQEMUs(ctx context.Context) error {
 
 // ConfirmFormerOwnerOff records the operator's word that the owner before the given epoch is powered off. It
 // replaces the fence device, which may have lost its power together with the host.
-func (s *Secondary) ConfirmFormerOwnerOff(epoch uint64) {
+func (s *SharedDisks) ConfirmFormerOwnerOff(epoch uint64) {
 	s.formerOwnerOff.Store(epoch)
 	s.guest.WakeWaiters()
 }
 
-// acquireSharedDisks shuts the former owner out of the guest's shared disks. It returns the checkpoint at
+// acquire shuts the former owner out of the guest's shared disks. It returns the checkpoint at
 // which that owner has paused the guest for good, or 0. No other checkpoint matches the disks.
-func (s *Secondary) acquireSharedDisks(ctx context.Context, epoch uint64) (finalCheckpoint uint64, err error) {
+func (s *SharedDisks) acquire(ctx context.Context, epoch uint64) (finalCheckpoint uint64, err error) {
 	if s.release.epoch != epoch || s.release.err != nil && time.Since(s.release.at) > time.Second {
 		s.fetchRelease(ctx, epoch)
 	}
 	release, refusal := s.release.SharedDiskRelease, s.release.err
 	if !release.Quiesced {
-		s.StopStandbyQEMU("the former owner has not handed over the guest's memory")
-		err = s.ProbeSharedDisks(ctx) // a host that could not run the guest must not power off the other
+		s.standby.Stop("the former owner has not handed over the guest's memory")
+		err = s.Probe(ctx) // a host that could not run the guest must not power off the other
 	}
-	if err == nil && refusal != nil && s.inSharedDirectory() {
+	if err == nil && refusal != nil && s.areInDirectory() {
 		err = s.powerOffFormerOwner(ctx, epoch, refusal)
 	}
 	if err == nil {
-		err = s.forSharedDisks(ctx, func(ctx context.Context, path string) error {
+		err = s.forEach(ctx, func(ctx context.Context, path string) error {
 			if !disk.IsRBD(path) {
 				return nil
 			}
@@ -211,22 +226,22 @@ type releaseAnswer struct {
 	at    time.Time
 }
 
-func (s *Secondary) fetchRelease(ctx context.Context, epoch uint64) {
+func (s *SharedDisks) fetchRelease(ctx context.Context, epoch uint64) {
 	release, err := s.requestRelease(ctx, epoch)
 	s.release = releaseAnswer{release, err, epoch, time.Now()}
 }
 
 // PrefetchRelease asks for the release of a shared directory before it is the guest's turn to start. By then, a
 // former owner that reboots would be unreachable, and would be fenced.
-func (s *Secondary) PrefetchRelease(ctx context.Context, epoch uint64) {
-	if s.release.epoch != epoch && s.inSharedDirectory() {
+func (s *SharedDisks) PrefetchRelease(ctx context.Context, epoch uint64) {
+	if s.release.epoch != epoch && s.areInDirectory() {
 		s.fetchRelease(ctx, epoch)
 	}
 }
 
 // AwaitReleaseFetched is the former owner's counterpart of PrefetchRelease.
-func (s *Secondary) AwaitReleaseFetched(ctx context.Context) {
-	if s.inSharedDirectory() {
+func (s *SharedDisks) AwaitReleaseFetched(ctx context.Context) {
+	if s.areInDirectory() {
 		ctx, cancel := context.WithTimeout(ctx, releasePatience)
 		defer cancel()
 		_ = s.guest.Await(ctx, func(now *state.State) bool { return now.IsOwner() || s.releasedTo.Load() >= now.Epoch() })
@@ -235,21 +250,21 @@ func (s *Secondary) AwaitReleaseFetched(ctx context.Context) {
 
 // MarkHandedOver records that the guest is paused for good at point. The durable record follows only after the
 // replicated disks are flushed, which the new owner must not wait for.
-func (s *Secondary) MarkHandedOver(point records.SwitchoverPoint) {
+func (s *SharedDisks) MarkHandedOver(point records.SwitchoverPoint) {
 	s.handedOver.Store(&point)
 	s.guest.WakeWaiters()
 }
 
 // requestRelease asks the former owner to confirm that it has no write in flight.
-func (s *Secondary) requestRelease(ctx context.Context, epoch uint64) (release records.SharedDiskRelease, err error) {
-	if time.Since(s.partnerLastSeen()) >= switchoverWindow && !s.host.IsReachable(s.partner()) {
+func (s *SharedDisks) requestRelease(ctx context.Context, epoch uint64) (release records.SharedDiskRelease, err error) {
+	if time.Since(s.partnerLastSeen()) >= switchoverWindow && !s.host.Peers.IsReachable(s.partner()) {
 		return release, errors.New("it is unreachable")
 	}
 	ctx, cancel := context.WithTimeout(ctx, releasePatience)
 	defer cancel()
 	for ; ; wait.Sleep(ctx, minRetryDelay) {
 		var conn *wire.Conn
-		conn, err = s.host.DialAnyPath(ctx, s.host.PartnerOf(s.guest.ID), records.PurposeRelease, s.guest.ID, wire.Options{ReadTimeout: releasePatience, WriteTimeout: releaseTimeout})
+		conn, err = s.host.Peers.Dial(ctx, s.partner(), records.PurposeRelease, s.guest.ID, wire.Options{ReadTimeout: releasePatience, WriteTimeout: releaseTimeout})
 		if err == nil {
 			err = transport.Call(conn, records.SharedDiskReleaseRequest{Epoch: epoch}, &release)
 			conn.Close()
@@ -260,8 +275,8 @@ func (s *Secondary) requestRelease(ctx context.Context, epoch uint64) (release r
 	}
 }
 
-func (s *Secondary) powerOffFormerOwner(ctx context.Context, epoch uint64, refusal error) error {
-	name, peer := s.guest.Name(), s.host.PartnerOf(s.guest.ID)
+func (s *SharedDisks) powerOffFormerOwner(ctx context.Context, epoch uint64, refusal error) error {
+	name, peer := s.guest.Name(), s.partner()
 	isOff := func(*state.State) bool { return s.formerOwnerOff.Load() == epoch }
 	err := errors.New("this node has no fence device")
 	if s.host.PowerOffPeer != nil && !isOff(nil) {
@@ -279,7 +294,7 @@ func (s *Secondary) powerOffFormerOwner(ctx context.Context, epoch uint64, refus
 }
 
 // serveRelease answers requestRelease.
-func (h *SecondaryService) serveRelease(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+func (h *Service) serveRelease(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(releaseTimeout, releaseTimeout)
 	var request records.SharedDiskReleaseRequest
 	s, err := h.lookup(hello)
@@ -287,17 +302,17 @@ func (h *SecondaryService) serveRelease(ctx context.Context, conn *wire.Conn, he
 		if err != nil {
 			return nil, err
 		}
-		return s.releaseSharedDisks(ctx, request.Epoch)
+		return s.Shared.grantRelease(ctx, request.Epoch)
 	})
 	if err == nil {
-		s.releasedTo.Store(request.Epoch)
+		s.Shared.releasedTo.Store(request.Epoch)
 		s.guest.WakeWaiters()
 	}
 }
 
-// releaseSharedDisks succeeds once this host, the owner before epoch, cannot write to a shared directory any
+// grantRelease succeeds once this host, the owner before epoch, cannot write to a shared directory any
 // more. RBD images need no release, because the new owner blocklists their clients in any case.
-func (s *Secondary) releaseSharedDisks(ctx context.Context, epoch uint64) (records.SharedDiskRelease, error) {
+func (s *SharedDisks) grantRelease(ctx context.Context, epoch uint64) (records.SharedDiskRelease, error) {
 	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
 	var release records.SharedDiskRelease
@@ -324,7 +339,7 @@ func (s *Secondary) releaseSharedDisks(ctx context.Context, epoch uint64) (recor
 	}
 	ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout-time.Second)
 	defer cancel()
-	err := s.forSharedDisks(ctx, func(ctx context.Context, path string) error {
+	err := s.forEach(ctx, func(ctx context.Context, path string) error {
 		if disk.IsRBD(path) {
 			return nil
 		}

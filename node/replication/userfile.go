@@ -1,7 +1,6 @@
 package replication
 
 import (
-	"context"
 	"slices"
 
 	"vmctl/node/records"
@@ -13,37 +12,6 @@ import (
 // If a disk that the user supplied (path=) was replicated into another file, it is later copied
 // back by an ordinary disk relocation. The user's outdated file is renamed first, and is deleted
 // only after the copy is complete under the original name.
-
-// backgroundJob is a disk relocation or replica verification that vmctl started by itself. A user's
-// command may cancel it.
-type backgroundJob struct {
-	cancel context.CancelFunc
-	done   chan struct{}
-}
-
-// TryReserveDisksPreemptibly reserves the guest's disks for a background relocation, and reports
-// whether they were free. cancel is called when a user's command needs the disks.
-func (s *DiskRelocator) TryReserveDisksPreemptibly(cancel context.CancelFunc) (reserved bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.busy {
-		return false
-	}
-	s.busy, s.background = true, &backgroundJob{cancel, make(chan struct{})}
-	return true
-}
-
-// CancelBackgroundRelocation cancels the background relocation, if there is one, and waits for it
-// to end.
-func (s *DiskRelocator) CancelBackgroundRelocation() {
-	s.mu.Lock()
-	move := s.background
-	s.mu.Unlock()
-	if move != nil {
-		move.cancel()
-		<-move.done
-	}
-}
 
 // renameOutdated renames the user's outdated file and returns the path at which to create its
 // successor.

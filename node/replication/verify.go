@@ -26,6 +26,12 @@ const verifyProgressInterval = 250 * time.Millisecond
 // in sync again.
 const alarmDiffers = "replica-differed"
 
+// backgroundJob is a verification that vmctl started by itself. A user's verification cancels it.
+type backgroundJob struct {
+	cancel context.CancelFunc
+	done   chan struct{}
+}
+
 // VerifyReplica compares the guest's disks and memory with the replica, and waits until any
 // differences are repaired. If inBackground is set, it idles half of the time to spare the disks
 // and the link, and a foreground verification preempts it.

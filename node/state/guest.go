@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"vmctl/ha"
+	"vmctl/node/events"
 	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/replication/ledger"
@@ -35,18 +36,23 @@ type Guest struct {
 
 // NodeDeps holds the node-level dependencies of a Guest.
 type NodeDeps struct {
-	OnRenamed func(oldName, newName string) // may be nil
-
 	Name   string
 	Layout func(id string) vm.Layout
 	DB     *store.DB
 	Log    *slog.Logger
 	Pools  *pool.Manager
-	// OnRecordWritten is called after this node has changed a guest record, so that the change can
-	// be sent to the peer.
+	Alarms *events.Alarms
+	Peers  Peers
+	// OnRecordWritten is called after this node has changed a guest record. It must not block.
 	OnRecordWritten func()
-	// IsGrown reports whether this node is in a cluster of more than a pair. It may be nil.
-	IsGrown func() bool
+}
+
+// Peers is what a Guest needs of the other nodes. *cluster.Peers implements it.
+type Peers interface {
+	// UsesSeats reports whether a guest's record names its seat.
+	UsesSeats() bool
+	// TriggerSync sends this node's records to all others in the background.
+	TriggerSync()
 }
 
 // New returns a Guest with the given stored state. onChange is called for every update, in order
@@ -151,8 +157,8 @@ func (g *Guest) MergeRecord(record records.Guest) {
 		s.removed = s.removed || record.Removed
 		s.followPlacement()
 	})
-	if oldName != record.Spec.Name && !record.Removed && g.host.OnRenamed != nil {
-		g.host.OnRenamed(oldName, record.Spec.Name)
+	if oldName != record.Spec.Name && !record.Removed {
+		g.host.Alarms.RenameGuest(oldName, record.Spec.Name)
 	}
 }
 
@@ -163,7 +169,7 @@ func (g *Guest) UpdateRecord(change func(*records.Guest)) error {
 	g.storeMu.Lock()
 	defer g.storeMu.Unlock()
 	s := g.State()
-	record, grown := s.record, g.host.IsGrown != nil && g.host.IsGrown()
+	record, usesSeats := s.record, g.host.Peers.UsesSeats()
 	err := g.host.DB.Update(func(tx *store.Tx) error {
 		stored, err := records.Guests.Get(tx, g.ID)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
@@ -172,7 +178,7 @@ func (g *Guest) UpdateRecord(change func(*records.Guest)) error {
 		if stored.Value.NewerThan(record) {
 			record = stored.Value
 		}
-		if record.Placement = s.placement(record.Placement); !grown {
+		if record.Placement = s.placement(record.Placement); !usesSeats {
 			record.Placement = nil
 		}
 		if takeover := s.UnlistedTakeover(); takeover != nil {
@@ -190,6 +196,7 @@ func (g *Guest) UpdateRecord(change func(*records.Guest)) error {
 		return err
 	}
 	g.MergeRecord(record)
+	g.host.Peers.TriggerSync()
 	g.host.OnRecordWritten()
 	return nil
 }

@@ -49,7 +49,7 @@ func (p *Power) PromoteWithHostsOff(ctx context.Context, guestName string, confi
 	if err != nil {
 		return api.VM{}, promoteError(g.Name(), confirmPeerOff, p.Peers.WithVoterNames(api.AsError(err).Message), err)
 	}
-	g.Secondary.ConfirmFormerOwnerOff(g.State().Epoch())
+	g.Secondary.Shared.ConfirmFormerOwnerOff(g.State().Epoch())
 	guestName = g.Name()
 	p.planner.Submit(scheduler.UserRequestedStart{ID: ha.GuestID(g.ID)}) // promotion implies that the guest should run
 	p.Journal.Record(events.Warning, "promoted-by-hand", guestName, fmt.Sprintf("a user promoted %s manually and confirmed that the peer is off", guestName))

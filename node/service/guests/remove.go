@@ -63,7 +63,7 @@ func (r *Remover) RemoveVM(ctx context.Context, guestName string, killIfRunning 
 	if err := r.storage.RefuseHoldingUserDisks(g); err != nil {
 		return report, err
 	}
-	g.Primary.Relocator.CancelBackgroundRelocation()
+	g.CancelBackgroundRelocation()
 	if err := g.KeepRemovedDisks(ctx); err != nil {
 		return report, service.Prefixed("remove "+g.Name(), err)
 	}
@@ -144,7 +144,7 @@ func (r *Remover) peerRemovalFiles(g *guest.Guest) (deleted, left []api.RemovedG
 // running, stopForRemoval kills it if force is set, and fails otherwise. A QEMU that this agent has
 // not adopted yet, such as a frozen one, exits when its files are removed.
 func (r *Remover) stopForRemoval(ctx context.Context, g *guest.Guest, force bool) error {
-	if g.Primary.CancelBackgroundResync(); !force {
+	if g.CancelBackgroundResync(); !force {
 		if err := g.RefuseIf(ctx, "remove", guest.MigratingOffline); err != nil {
 			return err
 		}

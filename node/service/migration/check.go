@@ -60,7 +60,7 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 		}
 		if problem := cmp.Or(j.storage.SharedDiskMismatch(spec), now.DiskHealth().SharedLost); problem != "" {
 			problems = append(problems, problem)
-		} else if err := j.guest.Secondary.CheckCanRelease(ctx); err != nil && (now.IsRunning() || !options.Force) {
+		} else if err := j.guest.Secondary.Shared.CheckCanRelease(ctx); err != nil && (now.IsRunning() || !options.Force) {
 			problems = append(problems, err.Error())
 		}
 	}

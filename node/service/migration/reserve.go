@@ -66,7 +66,7 @@ func (j *migrationJob) reserveLive(ctx context.Context, spec vm.Spec, record *re
 // reserveOffline keeps the guest stopped during the migration, and stores record.
 func (j *migrationJob) reserveOffline(record *records.Migration) error {
 	g := j.guest
-	if g.Primary.CancelBackgroundResync(); !g.BeginOfflineMigration() {
+	if !g.TryBlockStarts() {
 		return errStillStarting(g)
 	}
 	err := g.UpdateRecord(func(r *records.Guest) { r.NeedsNoReplica, r.Migration = false, record })

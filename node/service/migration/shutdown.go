@@ -89,7 +89,7 @@ func (d *Drainer) DrainForShutdown(ctx context.Context, cause string) (api.NodeS
 	d.Guests.WaitForPostCopy(ctx)
 	for _, g := range d.Guests.List() {
 		if tried[g.ID] {
-			g.Secondary.AwaitReleaseFetched(ctx)
+			g.Secondary.Shared.AwaitReleaseFetched(ctx)
 		}
 	}
 	d.Journal.Record(events.Info, "node-empty", "", fmt.Sprintf("guests moved to the peer: %d; stopped: %d; still running: %d", len(report.Moved), len(report.Stopped), len(report.Stay)))

@@ -96,7 +96,7 @@ func (m *Migrator) migrateToUplink(ctx context.Context, g *guest.Guest, copies c
 	if bridge == "" {
 		return nil
 	}
-	if err := g.Secondary.CheckCanRelease(ctx); err != nil { // the guest's disk watcher restarts it on the peer instead
+	if err := g.Secondary.Shared.CheckCanRelease(ctx); err != nil { // the guest's disk watcher restarts it on the peer instead
 		return err
 	}
 	local, _ := m.uplinks.Monitor.States()

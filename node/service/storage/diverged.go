@@ -35,7 +35,7 @@ func NewDiverged(base service.Base, policy replication.DivergedDiskRetentionPoli
 func (d *Diverged) LocalDivergedDisks() map[string][]records.DivergedDisks {
 	all := map[string][]records.DivergedDisks{}
 	for _, g := range d.Guests.List() {
-		list, err := g.Secondary.LastKnownDivergedDisks()
+		list, err := g.Secondary.Diverged.LastKnown()
 		if err != nil {
 			g.Log.Warn("cannot list the diverged disks", "error", err)
 		}
@@ -48,7 +48,7 @@ func (d *Diverged) LocalDivergedDisks() map[string][]records.DivergedDisks {
 
 // ViewDivergedDisks returns a guest's diverged disks on both nodes, as far as this node knows them.
 func (d *Diverged) ViewDivergedDisks(g *guest.Guest) []api.DivergedDisks {
-	list, err := g.Secondary.LastKnownDivergedDisks()
+	list, err := g.Secondary.Diverged.LastKnown()
 	if err != nil {
 		g.Log.Warn("cannot list the diverged disks", "error", err)
 	}
@@ -93,14 +93,14 @@ func (d *Diverged) RemoveKept(ctx context.Context, guestName string, epoch uint6
 	if err != nil {
 		return err
 	}
-	list, err := g.Secondary.ListDivergedDisks()
+	list, err := g.Secondary.Diverged.List()
 	if err != nil {
 		return err
 	}
 	for _, k := range list {
 		if k.Epoch == epoch {
 			defer d.Peers.TriggerSync()
-			return g.Secondary.RemoveDivergedDisks(k, "by the user")
+			return g.Secondary.Diverged.Remove(k, "by the user")
 		}
 	}
 	peer := d.peerWithDiverged(g, epoch)
@@ -126,7 +126,7 @@ func (d *Diverged) ExportKept(ctx context.Context, guestName string, o api.Diver
 	if err != nil {
 		return result, err
 	}
-	list, err := g.Secondary.ListDivergedDisks()
+	list, err := g.Secondary.Diverged.List()
 	if err != nil {
 		return result, err
 	}
@@ -145,7 +145,7 @@ func (d *Diverged) ExportKept(ctx context.Context, guestName string, o api.Diver
 	}
 	result.VM = g.Name()
 	var lastReport time.Time
-	result.Files, result.Exact, err = g.Secondary.ExportDivergedDisks(ctx, list[i], o.Directory, func(done, total int64) {
+	result.Files, result.Exact, err = g.Secondary.Diverged.Export(ctx, list[i], o.Directory, func(done, total int64) {
 		if result.DoneBytes, result.TotalBytes = done, total; time.Since(lastReport) > time.Second/4 {
 			lastReport = time.Now()
 			progress(result)
@@ -166,7 +166,7 @@ const pruneInterval = 10 * time.Second
 // is done.
 func (d *Diverged) RunDivergedDiskPruning(ctx context.Context) {
 	for _, g := range d.Guests.List() {
-		g.Secondary.FinishRemovingDivergedDisks()
+		g.Secondary.Diverged.FinishRemovals()
 	}
 	task.Every(ctx, pruneInterval, func() {
 		for _, g := range d.Guests.List() {
@@ -174,7 +174,7 @@ func (d *Diverged) RunDivergedDiskPruning(ctx context.Context) {
 			for _, list := range d.DivergedOnPeers(g) {
 				elsewhere = append(elsewhere, list...)
 			}
-			g.Secondary.PruneDivergedDisks(d.policy, elsewhere, func() bool { return g.IsReplicaInSync(ctx) })
+			g.Secondary.Diverged.Prune(d.policy, elsewhere, func() bool { return g.IsReplicaInSync(ctx) })
 		}
 	})
 }

@@ -15,7 +15,7 @@ import (
 // PrepareDestination sends a protected guest to its replica, if it can.
 func (t *grown) PrepareDestination(ctx context.Context, g *guest.Guest, options api.MigrationOptions, status *api.Migration, progress func(api.Migration)) error {
 	t.Peers.SyncAll(ctx)
-	g.Primary.CancelBackgroundResync()
+	g.CancelBackgroundResync()
 	if !options.DryRun { // wait for a change of pair that began before the migration; later ones are refused
 		g.AwaitOperation()
 	}

@@ -132,7 +132,7 @@ func (t *grown) completeStoppedReplica(ctx context.Context, g *guest.Guest) erro
 	case !core.Guests[0].Outdated: // only the record is behind, as after `cluster grow`
 		err = markSettled(g)
 	default:
-		resync = g.Primary.BeginBackgroundResync(ctx, func() error { return markSettled(g) })
+		resync = g.BeginBackgroundResync(ctx, func() error { return markSettled(g) })
 	}
 	if g.EndOperation(); resync == nil {
 		return err

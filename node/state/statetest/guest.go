@@ -21,6 +21,7 @@ type Guest struct {
 	*state.Guest
 	EventFixture *eventstest.Fixture
 	Host         state.NodeDeps
+	Peers        *FakePeers
 }
 
 // NewGuest returns a Guest that owner owns at epoch 1.
@@ -29,9 +30,9 @@ func NewGuest(t *testing.T, owner ha.NodeID) *Guest {
 	dir := t.TempDir()
 	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
 	t.Cleanup(func() { _ = db.Close() })
-	g := &Guest{EventFixture: eventstest.NewFixture(t, db)}
+	g := &Guest{EventFixture: eventstest.NewFixture(t, db), Peers: &FakePeers{}}
 	g.Host = state.NodeDeps{
-		Name: "a", DB: db, Log: slog.New(slog.DiscardHandler), OnRecordWritten: func() {},
+		Name: "a", DB: db, Log: slog.New(slog.DiscardHandler), Alarms: g.EventFixture.Alarms, Peers: g.Peers, OnRecordWritten: func() {},
 		Layout: func(id string) vm.Layout { return vm.NewLayout(dir, dir, dir, id) },
 	}
 	record := records.Guest{Spec: vm.Spec{Name: "web", Protection: vm.Protection{Level: vm.ProtectResume}}}
