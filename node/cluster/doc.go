@@ -1,8 +1,8 @@
 // Package cluster is this node's view of the other nodes: who they are, how to reach them, what they
 // advertise, and the records that all nodes share. A pair is a cluster of two.
 //
-// Other packages use [Peers]. They ask for a guest's partner, a node by name, or all nodes. Only this
-// package and package membership know whether the cluster has an etcd.
+// Other packages use [Peers]. They ask for a guest's partner, a node by name, or all nodes. Outside this
+// package, only registry, membership and topology know whether the cluster has an etcd.
 //
 // The package must not decide which node may run a guest. The lease core does that.
 //

@@ -76,11 +76,15 @@ func (m *Members) AdmitJoiningNode(request transport.JoinRequest, from net.Addr,
 		return refuse(model.Usage, "node name %q is not usable", request.Node)
 	}
 	if request.Node == m.self {
-		return refuse(model.Conflict, "this cluster already has a node named %s; start the agent here with another --name, or `name` in /etc/vmctl/vmctl.yaml", request.Node)
+		return refuse(model.Conflict, "this cluster already has a node named %s; start the agent here with another --name, "+
+			"or `name` in /etc/vmctl/vmctl.yaml", request.Node)
 	}
 	if other, ok := m.record.PeerOf(m.self); ok && other.Name != request.Node {
-		return refuse(model.Conflict, "the cluster already has two nodes: %s and %s. To add a third, first run `vmctl cluster grow` on %[1]s. If %s replaces %[2]s, it must take over that node name, whatever its host name: "+
-			"make sure that the old host stays off, set `name: %[2]s` in /etc/vmctl/vmctl.yaml on the new one, run `systemctl restart vmctl`, and join with the same token", m.self, other.Name, request.Node)
+		return refuse(model.Conflict, "the cluster already has two nodes: %s and %s. To add a third, first run `vmctl cluster grow` on %[1]s. "+
+			"If %s replaces %[2]s, it must take over that node name, whatever its host name: "+
+			"make sure that the old host stays off, set `name: %[2]s` in /etc/vmctl/vmctl.yaml on the new one, "+
+			"run `systemctl restart vmctl`, and join with the same token",
+			m.self, other.Name, request.Node)
 	}
 	if err := m.useToken(request, false); err != nil {
 		return transport.JoinReply{}, err
@@ -101,7 +105,9 @@ func (m *Members) AdmitJoiningNode(request transport.JoinRequest, from net.Addr,
 
 // AdmitToRoster handles a request to join a grown cluster. enrol adds the node to the roster, and is
 // called only for a valid token. A node that was never heard from may repeat its request.
-func (m *Members) AdmitToRoster(request transport.JoinRequest, from net.Addr, enrol func(member records.RosterMember, isRepeated bool) error) (transport.JoinReply, error) {
+func (m *Members) AdmitToRoster(
+	request transport.JoinRequest, from net.Addr, enrol func(member records.RosterMember, isRepeated bool) error,
+) (transport.JoinReply, error) {
 	if !IsValidNodeOrClusterName(request.Node) {
 		return transport.JoinReply{}, &wire.RefusedError{Code: string(model.Usage), Message: fmt.Sprintf("node name %q is not usable", request.Node)}
 	}
@@ -160,7 +166,8 @@ func validToken(tx *store.Tx, request transport.JoinRequest, mayRepeat bool) (jo
 		err = &wire.RefusedError{Code: string(model.Unsafe), Message: "the token is not from this cluster; create one with `vmctl cluster token`"}
 	case err != nil:
 	case row.Value.UsedBy != "" && !(mayRepeat && row.Value.UsedBy == request.Node):
-		err = &wire.RefusedError{Code: string(model.Unsafe), Message: fmt.Sprintf("the token was used already, by %s; create a new one with `vmctl cluster token`", row.Value.UsedBy)}
+		message := fmt.Sprintf("the token was used already, by %s; create a new one with `vmctl cluster token`", row.Value.UsedBy)
+		err = &wire.RefusedError{Code: string(model.Unsafe), Message: message}
 	case time.Now().After(row.Value.Expires):
 		err = &wire.RefusedError{Code: string(model.Unsafe), Message: "the token has expired; create a new one with `vmctl cluster token`"}
 	}
@@ -217,20 +224,23 @@ func (m *Members) RequestAdmission(ctx context.Context, memberAddr, tokenText st
 			WithHint("To leave that cluster, use `vmctl cluster leave`.")
 	}
 	if addr == "" {
-		return Admission{}, model.Errorf(model.Conflict, "join through %s: this agent does not listen for a peer", memberAddr).
+		return Admission{}, model.Errorf(model.Conflict, "join through %s: this agent does not listen for other nodes", memberAddr).
 			WithHint("Start the agent with --listen ADDR:PORT.")
 	}
 	if isOwnAddr(memberAddr, addr) || slices.ContainsFunc(m.paths, func(own transport.Path) bool { return isOwnAddr(memberAddr, own.Addr) }) {
 		return Admission{}, model.Errorf(model.Unreachable, "join through %s: that is the address of this node itself", memberAddr).
-			WithHint("Give the address of the other node, where the token is from.")
+			WithHint("Give the address of the node where the token is from.")
 	}
 	token, err := transport.ParseOneTimeToken(tokenText, transport.JoinToken)
 	if err != nil {
 		return Admission{}, model.Errorf(model.Usage, "%v", err)
 	}
-	id, extraBytes, err := transport.JoinCluster(ctx, memberAddr, token, transport.JoinRequest{Node: m.self, Addr: addr, Paths: m.OwnPaths(), Seats: true, GuestNames: nameHashes(guestNames)})
+	request := transport.JoinRequest{Node: m.self, Addr: addr, Paths: m.OwnPaths(), Seats: true, GuestNames: nameHashes(guestNames)}
+	id, extraBytes, err := transport.JoinCluster(ctx, memberAddr, token, request)
 	if err != nil {
-		return Admission{}, ConnectErrorWithHint(err, "Check that the agent there runs, that it listens on that address (`vmctl cluster status`), and that the port is open.", "Get a token with `vmctl cluster token` on the node with that address.")
+		return Admission{}, ConnectErrorWithHint(err,
+			"Check that the agent there runs, that it listens on that address (`vmctl cluster status`), and that the port is open.",
+			"Get a token with `vmctl cluster token` on the node with that address.")
 	}
 	var extra joinExtra
 	if err := wire.Decode(extraBytes, &extra); err != nil {
@@ -261,7 +271,7 @@ func (m *Members) Enter(a Admission) error {
 // Joins returns how often a node has joined the cluster.
 func (a Admission) Joins() uint64 { return a.record.Joins }
 
-// SetPeerAddr stores a new address for the peer, after verifying that the peer answers there.
+// SetPeerAddr stores a new address for the other node of a pair, after verifying that it answers there.
 func (m *Members) SetPeerAddr(ctx context.Context, addr string) error {
 	record, id := m.MembershipAndTLSIdentity()
 	peerNode, ok := record.PeerOf(m.self)
@@ -270,7 +280,8 @@ func (m *Members) SetPeerAddr(ctx context.Context, addr string) error {
 	}
 	conn, err := id.Dial(ctx, transport.DialTarget{Name: peerNode.Name, Addr: addr}, ConnPurposeRecordSync, "", wire.Options{})
 	if err != nil {
-		return model.Errorf(model.Conflict, "join through %s: this node is already in cluster %s, and its peer %s does not answer there: %v", addr, record.Identity.ClusterName, peerNode.Name, err).
+		return model.Errorf(model.Conflict, "join through %s: this node is already in cluster %s, and its peer %s does not answer there: %v",
+			addr, record.Identity.ClusterName, peerNode.Name, err).
 			WithHint("Give the address at which %s listens. To leave the cluster, use `vmctl cluster leave`.", peerNode.Name)
 	}
 	m.mu.Lock()
@@ -305,7 +316,8 @@ func ConnectErrorWithHint(err error, unreachableHint, wrongPeerHint string) erro
 		return &model.Error{Code: model.Unsafe, Message: err.Error(), Hint: wrongPeerHint}
 	case errors.Is(err, transport.ErrHandshakeTimeout):
 		return &model.Error{Code: model.Unreachable, Message: err.Error(),
-			Hint: "If the agent there runs, set the NICs of both hosts to the MTU of the switch between them, usually 1500: `ip link set dev eno1 mtu 1500`, and the same in the network configuration."}
+			Hint: "If the agent there runs, set the NICs of both hosts to the MTU of the switch between them, usually 1500: " +
+				"`ip link set dev eno1 mtu 1500`, and the same in the network configuration."}
 	case errors.Is(err, transport.ErrUnreachable):
 		return &model.Error{Code: model.Unreachable, Message: err.Error(), Hint: unreachableHint}
 	}

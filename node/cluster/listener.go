@@ -162,10 +162,10 @@ func (l *Listener) serveChosen(addr string, sockets Sockets) {
 	})
 }
 
-// listenRetryInterval is the delay between attempts to bind the peer address.
+// listenRetryInterval is the delay between attempts to bind an address.
 const listenRetryInterval = time.Second
 
-// serve serves peer connections on every address until ctx is done. It retries an address whose
+// serve serves the other nodes on every address until ctx is done. It retries an address whose
 // listener is missing or fails.
 func (l *Listener) serve(ctx context.Context, addrs []string, sockets Sockets) {
 	server := l.newServer()
@@ -176,9 +176,9 @@ func (l *Listener) serve(ctx context.Context, addrs []string, sockets Sockets) {
 		defer mu.Unlock()
 		problems[i] = problem
 		found := slices.DeleteFunc(slices.Clone(problems), func(p string) bool { return p == "" })
-		text := "the peer cannot reach this node: "
+		text := "other nodes cannot reach this node: "
 		if len(found) < len(addrs) {
-			text = "the peer cannot reach this node on every path: "
+			text = "other nodes cannot reach this node on every path: "
 		}
 		l.alarms.RaiseOrClear(alarmListener, "", len(found) > 0, text+strings.Join(found, "; "))
 	}
@@ -227,13 +227,15 @@ func loopbackWarning(listen string, boundAddr net.Addr) string {
 	return fmt.Sprintf("%s resolves to the loopback address %s on this host; set `listen` to the host's network address", name, addr.IP)
 }
 
-// alarmListener is active while the peer cannot reach this node.
+// alarmListener is active while other nodes cannot reach this node.
 const alarmListener = "peer-listener"
 
 // listenError converts a bind error into an API error with a hint about --listen.
 func listenError(err error) error {
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return model.Errorf(model.Conflict, "listen for the peer: %v", err).WithHint("Another program uses this address. Give this agent another --listen.")
+		return model.Errorf(model.Conflict, "listen for other nodes: %v", err).
+			WithHint("Another program uses this address. Give this agent another --listen.")
 	}
-	return model.Errorf(model.Usage, "listen for the peer: %v", err).WithHint("Check that --listen is an address of this host.")
+	return model.Errorf(model.Usage, "listen for other nodes: %v", err).
+		WithHint("Check that --listen is an address of this host.")
 }

@@ -33,7 +33,7 @@ func IsValidNodeOrClusterName(name string) bool { return namePattern.MatchString
 type Members struct {
 	db   *store.DB
 	self string
-	addr string // preferred address that this node advertises to its peer
+	addr string // preferred address that this node advertises to the others
 	// paths are all advertised addresses.
 	paths    []transport.Path
 	observed pathTable
@@ -141,6 +141,7 @@ func (m *Members) AwaitRoster(ctx context.Context) {
 	}
 }
 
+// MembershipAndTLSIdentity returns the membership record and the identity that belongs to it, which is nil outside a cluster.
 func (m *Members) MembershipAndTLSIdentity() (MembershipRecord, *transport.TLSIdentity) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -185,6 +186,7 @@ func (m *Members) Member(name string) (member Member, ok bool) {
 	return Member{}, false
 }
 
+// PeerOf returns the first member other than the named one, which in a pair is its peer.
 func (r MembershipRecord) PeerOf(selfName string) (peer Member, ok bool) {
 	for _, member := range r.Members {
 		if member.Name != selfName {
@@ -207,7 +209,9 @@ func (m *Members) UpdateMemberAddr(memberName, advertisedAddr string, from net.A
 	if i < 0 || advertisedAddr == "" {
 		return nil
 	}
-	if old := m.record.Members[i]; old.Advertised == advertisedAddr && !(m.dialFailed[memberName] && from != nil && transport.HasWildcardHost(advertisedAddr) && old.Addr != resolveAdvertised(advertisedAddr, from)) {
+	old := m.record.Members[i]
+	hasMoved := m.dialFailed[memberName] && from != nil && transport.HasWildcardHost(advertisedAddr) && old.Addr != resolveAdvertised(advertisedAddr, from)
+	if old.Advertised == advertisedAddr && !hasMoved {
 		return nil
 	}
 	record := m.record
@@ -229,7 +233,8 @@ func (m *Members) UpdateMemberAddr(memberName, advertisedAddr string, from net.A
 func (m *Members) CheckIsMember(nodeName string) error {
 	record, _ := m.MembershipAndTLSIdentity()
 	if nodeName != m.self && m.IsExpelled(nodeName) {
-		return errors.Join(&wire.RefusedError{Code: codeExpelled, Message: fmt.Sprintf("node %q was removed from this cluster", nodeName)}, transport.ErrUntrusted)
+		refusal := &wire.RefusedError{Code: codeExpelled, Message: fmt.Sprintf("node %q was removed from this cluster", nodeName)}
+		return errors.Join(refusal, transport.ErrUntrusted)
 	}
 	if !slices.ContainsFunc(record.Members, func(i Member) bool { return i.Name == nodeName }) {
 		return fmt.Errorf("node %q has left this cluster: %w", nodeName, transport.ErrUntrusted)
@@ -237,6 +242,7 @@ func (m *Members) CheckIsMember(nodeName string) error {
 	return nil
 }
 
+// CreateCluster makes this node the only member of a new cluster.
 func (m *Members) CreateCluster(name string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -248,7 +254,7 @@ func (m *Members) CreateCluster(name string) error {
 		return model.Errorf(model.Usage, "cluster name %q: use lower-case letters, digits, '-' and '.', 63 at most", name)
 	}
 	if m.addr == "" {
-		return model.Errorf(model.Conflict, "create cluster %s: this agent does not listen for a peer", name).
+		return model.Errorf(model.Conflict, "create cluster %s: this agent does not listen for other nodes", name).
 			WithHint("Start the agent with --listen ADDR:PORT.")
 	}
 	id, err := transport.NewClusterIdentity(uuid.NewString(), name, m.self)
@@ -280,7 +286,7 @@ func (m *Members) ReplaceWitnessIDsWithNames(text string) string {
 	return vote.WithPlainNames(text)
 }
 
-// AddWitnesses stores witnesses learned from the peer or from an enrollment.
+// AddWitnesses stores witnesses learned from another node or from an enrollment.
 func (m *Members) AddWitnesses(witnesses []Witness) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -304,7 +310,7 @@ func (m *Members) AddWitnesses(witnesses []Witness) error {
 }
 
 // Leave takes this node out of its cluster, in one durable transaction. It deletes the membership
-// record and the records of the peer's guests, and stores the given single-node configuration for
+// record and the records of the other nodes' guests, and stores the given single-node configuration for
 // the lease protocol.
 func (m *Members) Leave(standaloneConfig ha.ClusterConfig, peerGuestIDs []string) error {
 	m.mu.Lock()
@@ -317,7 +323,8 @@ func (m *Members) Leave(standaloneConfig ha.ClusterConfig, peerGuestIDs []string
 		})
 		err = errors.Join(err, MembershipTable.DeleteIfExists(tx, store.SingletonKey))
 		for _, id := range peerGuestIDs {
-			err = errors.Join(err, records.Guests.DeleteIfExists(tx, id), records.FailoverWriteLossRecords.DeleteIfExists(tx, id), records.Verifications.DeleteIfExists(tx, id))
+			err = errors.Join(err, records.Guests.DeleteIfExists(tx, id),
+				records.FailoverWriteLossRecords.DeleteIfExists(tx, id), records.Verifications.DeleteIfExists(tx, id))
 		}
 		return err
 	})

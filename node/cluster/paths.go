@@ -19,10 +19,10 @@ import (
 	"vmctl/vm/network"
 )
 
-// A path is one of the peer's addresses. Every path has a lease connection of its own, whose
+// A path is one of another node's addresses. Every path has a lease connection of its own, whose
 // heartbeats show whether the path works. All other connections use the best path that works.
 
-// PathStatus describes one path to the peer.
+// PathStatus describes one path to another node.
 type PathStatus struct {
 	transport.Path // HeartbeatOnly is set if either node keeps replication off the path
 	Up             bool
@@ -33,7 +33,7 @@ type PathStatus struct {
 }
 
 // pathTable holds what the lease connections have shown about each path, by the path's position in
-// the peer's list.
+// the node's list.
 type pathTable struct {
 	mu     sync.Mutex
 	byNode map[string]*[transport.MaxPaths]PathStatus
@@ -95,7 +95,7 @@ func (m *Members) PeerPaths(node string) (list []PathStatus) {
 	defer m.observed.mu.Unlock()
 	for i, path := range peer.AllPaths() {
 		status := m.observed.of(node)[i]
-		if status.Addr != path.Addr { // the peer has changed its list, and the path has not reconnected yet
+		if status.Addr != path.Addr { // the node has changed its list, and the path has not reconnected yet
 			status = PathStatus{}
 		}
 		status.Addr, status.HeartbeatOnly = path.Addr, status.HeartbeatOnly || path.HeartbeatOnly
@@ -118,7 +118,7 @@ func (m *Members) PathCount(to ha.NodeID) int {
 	return 1
 }
 
-// SetPathUp records that the lease connection on a path to the peer came up or went down. It
+// SetPathUp records that the lease connection on a path to another node came up or went down. It
 // reports whether any path is up.
 func (m *Members) SetPathUp(node string, path int, up bool) (anyUp bool) {
 	m.observed.mu.Lock()
@@ -150,7 +150,10 @@ func (m *Members) DialVoter(ctx context.Context, partner, to ha.NodeID, path int
 	if err != nil {
 		return nil, err
 	}
-	status := PathStatus{Path: transport.Path{Addr: paths[path].Addr, HeartbeatOnly: m.isHeartbeatOnly(conn.LocalAddr())}, Interface: interfaceWithAddr(conn.LocalAddr()), remote: conn.RemoteAddr().String()}
+	status := PathStatus{
+		Path:      transport.Path{Addr: paths[path].Addr, HeartbeatOnly: m.isHeartbeatOnly(conn.LocalAddr())},
+		Interface: interfaceWithAddr(conn.LocalAddr()), remote: conn.RemoteAddr().String(),
+	}
 	m.observed.mu.Lock()
 	defer m.observed.mu.Unlock()
 	m.observed.of(peer.Name)[path] = status
@@ -178,22 +181,28 @@ func (m *Members) DialBulk(ctx context.Context, node, purpose, guest string, opt
 	return m.dial(ctx, node, purpose, guest, opts, true)
 }
 
-var errHeartbeatOnly = fmt.Errorf("every path to the peer is reserved for heartbeats; see `heartbeat-only` in the config files of both nodes (%w)", transport.ErrUnreachable)
+func errHeartbeatOnly(node string) error {
+	return fmt.Errorf("every path to node %s is reserved for heartbeats; see `heartbeat-only` in its config file and in this node's (%w)",
+		node, transport.ErrUnreachable)
+}
 
 func (m *Members) dial(ctx context.Context, node, purpose, guest string, opts wire.Options, bulk bool) (conn *wire.Conn, err error) {
 	id := m.Identity()
-	if _, ok := m.Member(node); node != "" && m.IsGrown() && !ok {
+	switch _, isMember := m.Member(node); {
+	case node == "" && m.IsGrown():
+		return nil, model.Errorf(model.Unreachable, "the guest has no partner")
+	case !isMember && m.IsGrown():
 		return nil, model.Errorf(model.Unreachable, "node %s is not a member of the cluster", node)
-	} else if !ok || id == nil || node == m.self {
+	case !isMember || id == nil || node == m.self:
 		return nil, model.Errorf(model.Unreachable, "this node has no peer")
 	}
 	var refused *wire.RefusedError
-	err = errHeartbeatOnly
+	err = errHeartbeatOnly(node)
 	for _, addr := range dialOrder(m.PeerPaths(node), bulk) {
 		conn, err = id.Dial(ctx, transport.DialTarget{Name: node, Addr: addr}, purpose, guest, opts)
 		if err == nil && bulk && m.isHeartbeatOnly(conn.LocalAddr()) { // the path has had no lease connection yet, which would have shown this
 			conn.Close()
-			conn, err = nil, errHeartbeatOnly
+			conn, err = nil, errHeartbeatOnly(node)
 		}
 		if err == nil || errors.As(err, &refused) || ctx.Err() != nil {
 			break
@@ -282,4 +291,36 @@ func ipOf(addr string) netip.Addr {
 func interfaceWithAddr(local net.Addr) string {
 	name, _ := network.InterfaceWithAddr(ipOf(local.String()))
 	return name
+}
+
+// NewLeaseLinks returns the connections of the lease protocol, which last until ctx is done.
+func (p *Peers) NewLeaseLinks(ctx context.Context) *lease.Links {
+	return lease.NewLinks(ctx, p.Members, linkEndpoint{p}, p.Syncer.log)
+}
+
+// linkEndpoint implements lease.Endpoint.
+type linkEndpoint struct{ peers *Peers }
+
+func (e linkEndpoint) LeaseDuration() time.Duration { return e.peers.core.LeaseDuration() }
+
+func (e linkEndpoint) Deliver(partner ha.NodeID, m ha.Message) {
+	if m.Sender() == partner {
+		if e.peers.Members.IsExpelled(string(partner)) { // its connection has outlived its membership
+			return
+		}
+		e.peers.MarkSeen(string(partner))
+	}
+	e.peers.core.Deliver(partner, m)
+}
+
+func (e linkEndpoint) LinkChanged(partner, to ha.NodeID, path int, up bool) {
+	if to != partner {
+		e.peers.core.SubmitToPair(partner, ha.WitnessLink{Up: up})
+		return
+	}
+	anyUp := e.peers.Members.SetPathUp(string(partner), path, up)
+	if up {
+		e.peers.TriggerSyncWith(string(partner))
+	}
+	e.peers.core.SubmitToPair(partner, ha.PeerLink{Up: anyUp})
 }

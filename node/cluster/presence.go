@@ -123,3 +123,48 @@ func (p *Peers) ServePresence(_ context.Context, conn *wire.Conn, hello wire.Hel
 		}
 	}
 }
+
+// PeerLastSeenTracker records when a node's last message arrived, and when the node last went
+// silent. Silence reveals a dead node much sooner than a broken TCP connection does.
+type PeerLastSeenTracker struct {
+	mu                sync.Mutex
+	last, lastSilence time.Time
+}
+
+// silenceThreshold is how long no message may arrive before the node counts as silent. It is longer
+// than the interval between two heartbeats.
+const silenceThreshold = time.Second
+
+// MarkSeen records that a message from the node arrived at now.
+func (c *PeerLastSeenTracker) MarkSeen(now time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.isSilent(now) {
+		c.lastSilence = c.last
+	}
+	c.last = now
+}
+
+// LastSeen returns when the node's last message arrived, or the zero Time if none has.
+func (c *PeerLastSeenTracker) LastSeen() time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.last
+}
+
+// isSilent reports whether the node's last message is older than silenceThreshold. The caller must
+// hold c.mu.
+func (c *PeerLastSeenTracker) isSilent(now time.Time) bool {
+	return !c.last.IsZero() && now.Sub(c.last) > silenceThreshold
+}
+
+// LastContactLossTime returns when messages from the node last stopped arriving, whether or not
+// they have resumed since. It returns the zero Time if they have never stopped.
+func (c *PeerLastSeenTracker) LastContactLossTime(now time.Time) time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.isSilent(now) {
+		return c.last
+	}
+	return c.lastSilence
+}

@@ -22,6 +22,7 @@ type MembershipRecord struct {
 	Roster *records.Roster `msgpack:"roster,omitempty"`
 }
 
+// Member is a node of the cluster and its addresses.
 type Member struct {
 	Name string `msgpack:"name"`
 	Addr string `msgpack:"addr"`
@@ -31,6 +32,7 @@ type Member struct {
 	Paths []transport.Path `msgpack:"paths,omitempty"`
 }
 
+// Witness is a witness with which the cluster has enrolled.
 type Witness struct {
 	ID          string `msgpack:"id"` // changes when the witness gets a new state directory
 	Name        string `msgpack:"name"`

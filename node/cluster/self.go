@@ -69,6 +69,7 @@ func RecordAgentStart(db *store.DB, nodeName string) (*LocalNode, error) {
 	return s, err
 }
 
+// Record returns a copy of the stored record.
 func (s *LocalNode) Record() LocalNodeRecord {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -84,7 +85,8 @@ func renameNode(tx *store.Tx, old, name string) error {
 	}
 	_, err = MembershipTable.Get(tx, store.SingletonKey)
 	if err == nil || len(leases) > 0 {
-		return model.Errorf(model.Conflict, "start the agent as %s: this state directory belongs to node %s, which keeps its name while it has guests or a cluster: take `name` out of the configuration", name, old).
+		return model.Errorf(model.Conflict, "start the agent as %s: this state directory belongs to node %s, "+
+			"which keeps its name while it has guests or a cluster: take `name` out of the configuration", name, old).
 			WithHint("Use --name %s, or another --state-dir.", old)
 	}
 	if !errors.Is(err, store.ErrNotFound) {
@@ -145,6 +147,7 @@ func (s *LocalNode) RecordAutostartDone(bootID string) error {
 	return s.put(record)
 }
 
+// InMaintenance reports whether the user has put this node into maintenance.
 func (s *LocalNode) InMaintenance() bool { return s.Record().Maintenance }
 
 // IsDown reports whether this node is shutting down, in which case no guest may start on it.

@@ -3,10 +3,12 @@ package cluster
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"sync"
 
 	"github.com/cespare/xxhash/v2"
 
+	"vmctl/ha/wire"
 	"vmctl/node/records"
 	"vmctl/store"
 )
@@ -89,4 +91,39 @@ func newSharedRecords(guests map[string]*store.Row[records.Guest], settings map[
 	}
 	s.digest |= 1 // 0 means that a node sends no digest
 	return s
+}
+
+// maxBatchBytes limits the size of the guest records in one message. It is well below the maximum
+// frame size.
+const maxBatchBytes = 1 << 20
+
+// delta returns a message with the guest records that the receiver lacks, given its versions of them. Unless
+// it is brief, the message also has all versions, settings and backup records.
+func (s *sharedRecords) delta(peerVersions map[string]records.GuestRecordVersion, brief bool) (SyncMessage, error) {
+	k, all, size := SyncMessage{Guests: map[string]records.Guest{}, Brief: brief}, s.guests, 0
+	if !brief {
+		k.Versions, k.Settings, k.Backups = s.versions, s.settings, s.backups
+	}
+	for id, version := range s.versions {
+		if !needsRecord(peerVersions, id, version) {
+			continue
+		}
+		// A node with an earlier release drops the fields that it does not know, so its copy of a
+		// record can look outdated forever. Such records do not count toward maxBatchBytes, or they
+		// would crowd out the others in every message.
+		if theirs, known := peerVersions[id]; known && theirs.Epoch == version.Epoch && theirs.Number == version.Number {
+			k.Guests[id] = all[id].Value
+			continue
+		}
+		if size >= maxBatchBytes {
+			k.More = true
+			continue
+		}
+		encoded, err := wire.Encode(all[id].Value)
+		if err != nil {
+			return k, fmt.Errorf("encode the record of guest %s: %w", id, err)
+		}
+		k.Guests[id], size = all[id].Value, size+len(encoded)
+	}
+	return k, nil
 }

@@ -16,8 +16,8 @@ import (
 	"vmctl/store"
 )
 
-// NodeAdminState says whether a node is in maintenance or was shut down. Each node sends it to its
-// peer with every sync.
+// NodeAdminState says whether a node is in maintenance or was shut down. Each node sends it to the
+// others with every sync.
 type NodeAdminState struct {
 	Node        string `msgpack:"node"`
 	Version     uint64 `msgpack:"version"` // incremented when Maintenance or Down changes
@@ -182,7 +182,7 @@ func (p *PeerMonitor) SetAdminState(state NodeAdminState) {
 		return err
 	})
 	if err != nil {
-		p.log.Error("cannot store the peer's state", "error", err)
+		p.log.Error("cannot store the state of another node", "node", state.Node, "error", err)
 	}
 	p.update(state.Node, func(s *peerState) { s.NodeAdminState = state })
 }
@@ -216,7 +216,7 @@ func (p *PeerMonitor) CheckAcceptsGuests(node string) error {
 	if state.describe() == "" {
 		return nil
 	}
-	return fmt.Errorf("the peer does not accept guests: %s (%s)", state.describe(), state.remedy())
+	return fmt.Errorf("node %s does not accept guests: %s (%s)", node, state.describe(), state.remedy())
 }
 
 // MemberState returns whether a node is in service, in maintenance or shut down, as it last announced.

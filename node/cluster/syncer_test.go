@@ -17,6 +17,7 @@ import (
 	"vmctl/node/transport"
 	"vmctl/store"
 	"vmctl/store/seedtest"
+	"vmctl/vm"
 )
 
 // TestNoMergeAfterLeaving checks that a sync in progress cannot bring the peer's guests back after
@@ -195,4 +196,98 @@ func TestMergeTable(t *testing.T) {
 			t.Errorf("%s: merged %v and stored %v (%v), want %s and %s", step.name, merged, stored, err, step.wantMerged, step.wantStored)
 		}
 	}
+}
+
+// TestNewerBackupRecordWins checks that the newer backup record wins a merge, even if it is a
+// removal.
+func TestNewerBackupRecordWins(t *testing.T) {
+	x := newSyncNode(t, "a")
+	at := func(seconds int, url string) records.BackupCatalogEntry {
+		return records.BackupCatalogEntry{Changed: time.Unix(int64(seconds), 0), Removed: url == "", Target: &records.BackupTarget{Name: "nas", URL: url}}
+	}
+	for _, step := range []struct {
+		received records.BackupCatalogEntry
+		want     string
+	}{{at(2, "dir:/b"), "dir:/b"}, {at(1, "dir:/a"), "dir:/b"}, {at(3, ""), ""}, {at(2, "dir:/b"), ""}, {at(4, "dir:/c"), "dir:/c"}} {
+		if err := x.MergeFromPeer("b", SyncMessage{Backups: map[string]records.BackupCatalogEntry{"place/nas": step.received}}); err != nil {
+			t.Fatal(err)
+		}
+		ours, err := x.messageFor("", false)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := ours.Backups["place/nas"]; got.Target.URL != step.want || got.Removed != (step.want == "") {
+			t.Errorf("after merging %+v: got %+v, want %s", step.received, got, step.want)
+		}
+	}
+}
+
+// TestFastFailoverSettingSurvivesOlderOwner checks that only a node that knows the setting can turn it off.
+func TestFastFailoverSettingSurvivesOlderOwner(t *testing.T) {
+	for name, tc := range map[string]struct {
+		owner        string
+		knowsSetting bool
+		want         bool
+	}{
+		"an older owner drops it":             {"b", false, true},
+		"the user turns it off":               {"b", true, false},
+		"an older node relays that it is off": {"c", false, false},
+	} {
+		a := newGrownSyncNode(t, "a")
+		var merged records.Guest
+		receive := func(r records.Guest, info NodeInfo) {
+			a.must(a.MergeFromPeer("b", SyncMessage{Guests: map[string]records.Guest{"g": r}, Node: info}))
+			merged = a.merged["g"]
+		}
+		with := records.Guest{Epoch: 1, Spec: vm.Spec{Protection: vm.Protection{FastFailover: true}}}
+		receive(records.Guest{Epoch: 1}, NodeInfo{})
+		if receive(with, NodeInfo{AnswersProbes: true}); !merged.Spec.Protection.FastFailover {
+			t.Errorf("%s: the copy of an older node supersedes the complete record", name)
+		}
+		migrating := records.Guest{Epoch: 2, Migration: &records.Migration{}, Placement: &records.Placement{Owner: tc.owner}}
+		receive(migrating, NodeInfo{AnswersProbes: tc.knowsSetting})
+		if merged.Epoch != 2 || merged.Spec.Protection.FastFailover != tc.want || merged.OwnProtection().FastFailover != tc.want {
+			t.Errorf("%s: epoch %d has %+v, and %+v after its migration", name, merged.Epoch, merged.Spec.Protection, merged.OwnProtection())
+		}
+	}
+}
+
+// TestSettingsSync checks that the latest change, including a removal, wins on both nodes, even
+// over a timestamp from a clock that was ahead.
+func TestSettingsSync(t *testing.T) {
+	node := func() (*RecordSyncer, records.Settings[int]) {
+		x := newSyncNode(t, "a")
+		return x.RecordSyncer, records.NewSharedSettings[int](x.db, "k", func() {})
+	}
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	a, onA := node()
+	b, onB := node()
+	both := func(want string) {
+		t.Helper()
+		for _, direction := range [][2]*RecordSyncer{{a, b}, {b, a}} {
+			message, err := direction[0].messageFor("", false)
+			must(err)
+			must(direction[1].MergeFromPeer("b", message))
+			must(direction[1].MergeFromPeer("b", SyncMessage{})) // the previous release sends no settings
+		}
+		for _, s := range []records.Settings[int]{onA, onB} {
+			if all, err := s.All(); err != nil || fmt.Sprint(all) != want {
+				t.Errorf("%v, %v; want %s", all, err, want)
+			}
+		}
+	}
+	must(onA.Set("x", new(1)))
+	must(onB.Set("y", new(2)))
+	must(records.NewLocalSettings[int](a.db, "k").Set("own", new(3)))
+	both("map[x:1 y:2]")
+	must(a.MergeFromPeer("b", SyncMessage{Settings: map[string]records.Setting{"k/y": {Changed: time.Now().Add(time.Hour), Value: []byte{4}}}}))
+	both("map[x:1 y:4]")
+	must(onB.Set("x", nil))
+	must(onB.Set("y", new(5)))
+	both("map[y:5]")
 }

@@ -1,0 +1,187 @@
+package cluster
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"vmctl/node/records"
+	"vmctl/store"
+)
+
+// SuspendPeerRecordMerges keeps this node from merging other nodes' records until release is called.
+func (x *RecordSyncer) SuspendPeerRecordMerges() (release func()) {
+	x.mergeMu.Lock()
+	return x.mergeMu.Unlock
+}
+
+// MergeFromPeer stores the records in a message from another node that are newer than this node's.
+func (x *RecordSyncer) MergeFromPeer(node string, theirs SyncMessage) error {
+	x.mergeMu.Lock()
+	defer x.mergeMu.Unlock()
+	if x.members.Identity() == nil {
+		return errors.New("this node has left the cluster")
+	}
+	if err := x.members.AddWitnesses(theirs.Witnesses); err != nil {
+		return err
+	}
+	if theirs.Roster.NewerThan(x.members.Roster()) {
+		if err := x.local.AdoptRoster(theirs.Roster); err != nil {
+			return err
+		}
+	}
+	if _, ok := x.members.Member(node); ok && node == theirs.State.Node {
+		x.monitor.SetAdminState(theirs.State)
+		x.monitor.SetDivergedDisks(node, theirs.Diverged)
+	}
+	updated, err := x.storeNewer(node, theirs)
+	if err != nil {
+		return err
+	}
+	for id, record := range updated {
+		x.local.MergeGuestRecord(id, record)
+	}
+	ours, err := x.cache.load(x.db)
+	if err != nil {
+		return err
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	peer := x.peer(node)
+	switch {
+	case theirs.Digest == ours.digest:
+		peer.versions = ours.versions
+	case !theirs.Brief:
+		peer.versions = theirs.versions()
+	}
+	peer.info, peer.digests, peer.infoSeq = theirs.Node, theirs.Digest != 0, peer.infoSeq+1
+	return nil
+}
+
+// storeNewer stores the newer records of a message in one transaction, and returns the guest records among them.
+func (x *RecordSyncer) storeNewer(node string, theirs SyncMessage) (guests map[string]records.Guest, err error) {
+	err = x.db.UpdateIfChanged(func(tx *store.Tx) (err error) {
+		guests, err = mergeTable(tx, records.Guests, theirs.Guests, func(received, stored records.Guest, isKnown bool) (records.Guest, bool) {
+			return withDroppedSettings(received, stored, node, theirs.Node), isKnown || !received.Removed
+		})
+		if err == nil {
+			_, err = mergeTable(tx, records.SharedSettings, theirs.Settings, nil)
+		}
+		if err == nil {
+			_, err = mergeTable(tx, records.Backups, theirs.Backups, nil)
+		}
+		return err
+	})
+	return guests, err
+}
+
+// mergeTable stores the received records that are new or newer, and returns them. If adjust is not nil, it may
+// amend or reject each of them first.
+func mergeTable[T interface{ NewerThan(T) bool }](tx *store.Tx, table store.Table[T], received map[string]T,
+	adjust func(received, stored T, isKnown bool) (_ T, accept bool),
+) (map[string]T, error) {
+	merged := map[string]T{}
+	for key, record := range received {
+		row, err := table.Get(tx, key)
+		isKnown := err == nil
+		accept := !isKnown || record.NewerThan(row.Value)
+		if accept && adjust != nil {
+			record, accept = adjust(record, row.Value, isKnown)
+		}
+		if !accept {
+			continue
+		}
+		if _, err := table.Put(tx, key, record); err != nil {
+			return nil, err
+		}
+		merged[key] = record
+	}
+	return merged, nil
+}
+
+// tombstoneTTL is how long the record of a removed guest is retained after all nodes know of the
+// removal. Without that record, a sync that began before the removal could bring the guest back.
+const tombstoneTTL = 10 * time.Minute
+
+// pruneTombstones deletes the records of removed guests. Each is deleted tombstoneTTL after the
+// other nodes' messages first showed that all of them know of the removal.
+func (x *RecordSyncer) pruneTombstones() error {
+	ours, err := x.cache.load(x.db)
+	if err != nil {
+		return err
+	}
+	nodes := x.members.Peers()
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	var expired []string
+	for id, record := range ours.versions {
+		isUnaware := func(node string) bool {
+			other, known := x.peer(node).versions[id]
+			return x.peer(node).versions == nil || known && !other.Removed
+		}
+		if !record.Removed || slices.ContainsFunc(nodes, isUnaware) {
+			delete(x.tombstoneSince, id) // the guest may have been recreated
+			continue
+		}
+		since, seen := x.tombstoneSince[id]
+		switch {
+		case !seen:
+			x.tombstoneSince[id] = time.Now()
+		case time.Since(since) > tombstoneTTL:
+			expired = append(expired, id)
+			delete(x.tombstoneSince, id)
+		}
+	}
+	if len(expired) == 0 {
+		return nil
+	}
+	return x.db.Update(func(tx *store.Tx) error {
+		for _, id := range expired {
+			if err := records.Guests.DeleteIfExists(tx, id); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// withDroppedSettings returns the newer record that a node has sent, with the fast failover setting of the
+// stored one if that node owns the guest and does not know the setting. It has then dropped the setting
+// unawares.
+func withDroppedSettings(received, stored records.Guest, sender string, info NodeInfo) records.Guest {
+	isOwner := received.Placement == nil || received.Placement.Owner == sender
+	if info.AnswersProbes || !isOwner || !stored.Spec.Protection.FastFailover {
+		return received
+	}
+	received.Spec.Protection.FastFailover = true
+	if received.Migration != nil {
+		migration := *received.Migration
+		migration.Protection.FastFailover, received.Migration = true, &migration
+	}
+	return received
+}
+
+// DeleteClusterSettingsLocally deletes this node's copy of the cluster-wide settings without
+// notifying other nodes, and returns the keys that had a value. A node calls it when it joins a
+// cluster, so that the user accounts of its former cluster do not enter the new one. The caller
+// must first call SuspendPeerRecordMerges.
+func (x *RecordSyncer) DeleteClusterSettingsLocally() (deletedKeys []string, err error) {
+	err = x.db.Update(func(tx *store.Tx) error {
+		var keys []string
+		for row, err := range records.SharedSettings.ScanPrefix(tx, "") {
+			if err != nil {
+				return err
+			}
+			if keys = append(keys, row.Key); len(row.Value.Value) > 0 {
+				deletedKeys = append(deletedKeys, row.Key)
+			}
+		}
+		for _, key := range keys {
+			if err := records.SharedSettings.DeleteIfExists(tx, key); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return deletedKeys, err
+}

@@ -1,0 +1,160 @@
+package cluster
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"vmctl/ha/scheduler"
+	"vmctl/node/pool"
+	"vmctl/node/records"
+	"vmctl/node/transport"
+	"vmctl/vm"
+	"vmctl/vm/host"
+)
+
+// SyncMessage carries one node's guest records, settings and status to another. Applying
+// messages is idempotent and independent of their order.
+type SyncMessage struct {
+	Guests    map[string]records.Guest              `msgpack:"guests"`
+	Witnesses []Witness                             `msgpack:"witnesses"`
+	Node      NodeInfo                              `msgpack:"node"`  // empty if sent by an earlier release
+	State     NodeAdminState                        `msgpack:"state"` // the sender's maintenance and shutdown state; empty if sent by an earlier release
+	Diverged  map[string][]records.DivergedDisks    `msgpack:"kept"`  // disk copies that the sender set aside after failovers, by guest
+	Backups   map[string]records.BackupCatalogEntry `msgpack:"backups,omitempty"`
+	Settings  map[string]records.Setting            `msgpack:"settings,omitempty"`
+	// Versions lists the version of every guest record that the sender has. Guests then holds only
+	// the records that the receiver lacks. An earlier release omits Versions and sends all records
+	// in Guests.
+	Versions map[string]records.GuestRecordVersion `msgpack:"versions,omitempty"`
+	// More is set if the receiver is missing more records than fit into one message.
+	More bool `msgpack:"more,omitempty"`
+	// Roster is nil if the cluster has never grown.
+	Roster *records.Roster `msgpack:"roster,omitempty"`
+	// Digest summarizes the sender's records, settings and backup records. Only a grown cluster uses it.
+	Digest uint64 `msgpack:"digest,omitempty"`
+	// Brief is set if Versions, Settings and Backups are left out, in the expectation that the digests
+	// match once Guests is merged. If they do not, a complete message follows.
+	Brief bool `msgpack:"brief,omitempty"`
+}
+
+// versions returns the version of every guest record that the sender of k has.
+func (k SyncMessage) versions() map[string]records.GuestRecordVersion {
+	if k.Versions != nil {
+		return k.Versions
+	}
+	versions := make(map[string]records.GuestRecordVersion, len(k.Guests))
+	for id, record := range k.Guests {
+		versions[id] = records.VersionOf(record)
+	}
+	return versions
+}
+
+// needsRecord reports whether a node needs version v of a guest's record, given the versions that
+// it has. A node does not need the removal record of a guest that it never knew.
+func needsRecord(peerVersions map[string]records.GuestRecordVersion, id string, v records.GuestRecordVersion) bool {
+	theirs, known := peerVersions[id]
+	return known && v.NewerThan(theirs) || !known && !v.Removed
+}
+
+// hasUnsent reports whether a node still needs a guest record that message k left out.
+// peerVersions lists the record versions that a node has.
+func (k SyncMessage) hasUnsent(peerVersions map[string]records.GuestRecordVersion) bool {
+	for id, version := range k.Versions {
+		if _, included := k.Guests[id]; !included && needsRecord(peerVersions, id, version) {
+			return true
+		}
+	}
+	return false
+}
+
+// NodeInfo is what a node advertises about itself. Older agents advertise nothing, in which case
+// Memory is 0.
+type NodeInfo struct {
+	CPUs                int                   `msgpack:"cpus"`
+	Memory              int64                 `msgpack:"memory"`          // bytes available to guests
+	TmpfsBytes          int64                 `msgpack:"files,omitempty"` // size of the tmpfs that holds guest memory
+	Maintenance         bool                  `msgpack:"maintenance"`
+	Addr                string                `msgpack:"addr,omitempty"`      // address at which the others can reach the node
+	FreeDiskBytes       int64                 `msgpack:"room,omitempty"`      // free, unreserved bytes for guest disks
+	OvercommittedBytes  int64                 `msgpack:"short,omitempty"`     // bytes reserved for incoming guests beyond the free space
+	GrowsReplicas       bool                  `msgpack:"grows,omitempty"`     // the node can enlarge a replica's disks
+	HasLedgers          bool                  `msgpack:"ledgers,omitempty"`   // the node keeps resync metadata (package ledger) for each replica
+	FinalizesMigrations bool                  `msgpack:"moves,omitempty"`     // the node restores a guest's configured protection level after a migration
+	StoresSnapshots     bool                  `msgpack:"snapshots,omitempty"` // the node stores copies of other nodes' snapshots
+	BuffersOutput       bool                  `msgpack:"holds,omitempty"`     // the node supports the output buffering of protection level ft
+	SupportsS3Options   bool                  `msgpack:"buckets,omitempty"`   // the node supports session tokens and custom CAs for S3 backup targets
+	ListsGuestsLocally  bool                  `msgpack:"lists,omitempty"`     // the node answers another's request for its guests without calling back
+	SpecFields          []string              `msgpack:"words,omitempty"`     // the newer spec fields that the node supports; see vm.SpecFieldsSinceRelease
+	QEMU                host.QEMUCapabilities `msgpack:"qemu,omitempty"`      // what the node's QEMU offers to guests
+	Alarm               string                `msgpack:"alarm"`               // text of an active alarm that blocks automatic migration to the node
+	Running             []string              `msgpack:"running"`             // UUIDs of the guests running on the node
+	// Paths lists all of the node's addresses if it has several. Addr is then the first of them.
+	Paths []transport.Path `msgpack:"paths,omitempty"`
+	// Uplinks holds the state of each of the node's bridges whose uplink is down, or has been lately.
+	// It is meaningful only if WatchesUplinks is set.
+	Uplinks        scheduler.Uplinks `msgpack:"uplinks,omitempty"`
+	WatchesUplinks bool              `msgpack:"watches_uplinks,omitempty"`
+	// Pools lists the node's storage pools. It is empty for an older agent. ReplicaPools has an entry
+	// for each guest of which the node has a replica, by UUID. The entry gives the pool of each disk that
+	// is not at its default path.
+	Pools        pool.Statuses                `msgpack:"pools,omitempty"`
+	ReplicaPools map[string]map[string]string `msgpack:"replica_pools,omitempty"`
+	// ChecksReplicas is set if the node serves records.PurposeReplicaCheck.
+	ChecksReplicas bool `msgpack:"checks_replicas,omitempty"`
+	// KeepsWrites is set if the node never resumes a round of a migration in a failover, and deletes the disks of
+	// a guest that it has owned only if the guest's record has a records.Takeover with all their writes.
+	KeepsWrites bool `msgpack:"keeps_writes,omitempty"`
+	// AnswersProbes is set if the node knows of fast failover, and a KernelProber does not disturb its agent.
+	AnswersProbes bool `msgpack:"answers_probes,omitempty"`
+	// Standbys holds, for each guest of which the node has a replica, the state of the QEMU process
+	// that waits to resume the guest. The key is the guest's UUID.
+	Standbys map[string]records.StandbyStatus `msgpack:"standbys,omitempty"`
+	// MissingPrerequisites says, for each guest of which the node has a replica, what the node is missing to run
+	// the guest, such as a bridge. The key is the guest's UUID.
+	MissingPrerequisites map[string]string `msgpack:"lacks,omitempty"`
+	// UplinkedBridges lists the node's bridges that have an uplink, that is, that connect more than just
+	// guests. Such a bridge has a port that is not a tap device, or the host has an address on it.
+	UplinkedBridges []string `msgpack:"leading,omitempty"`
+	// Fallbacks holds, for each of the node's out-of-sync replicas, the older guest state from
+	// which a manual failover could start. The key is the guest's UUID.
+	Fallbacks map[string]records.ReplicaRecoveryPoint `msgpack:"fallbacks,omitempty"`
+
+	Version     string       `msgpack:"version,omitempty"`
+	QEMUVersion string       `msgpack:"qemu_version,omitempty"`
+	Console     *ConsoleInfo `msgpack:"console,omitempty"`
+
+	// ConfigGeneration is the Gen of the pair's ha.ClusterConfig on the node, or 0 if it is unknown.
+	ConfigGeneration uint64 `msgpack:"config_generation,omitempty"`
+
+	// Seats is set if the node can be a member of a grown cluster. GrowBlocker says why its pair cannot grow.
+	Seats       bool   `msgpack:"seats,omitempty"`
+	GrowBlocker string `msgpack:"grow_blocker,omitempty"`
+	// The remaining fields are set only in a grown cluster.
+	Bridges []string          `msgpack:"bridges,omitempty"`
+	Labels  map[string]string `msgpack:"labels,omitempty"`
+	Load    float64           `msgpack:"load,omitempty"`  // the busy fraction of the CPUs
+	Seeds   []string          `msgpack:"seeds,omitempty"` // UUIDs of the guests whose disks are being copied ahead to the node
+	// EndedSeats counts the node's lease records of former seats and of removed guests. Votes counts the
+	// records that it holds as a third vote.
+	EndedSeats int `msgpack:"ended_seats,omitempty"`
+	Votes      int `msgpack:"votes,omitempty"`
+}
+
+// CheckSupportsSpec returns an error if spec uses a field that the node's vmctl release does not
+// know. That node would ignore the field and give the guest different virtual hardware.
+func (i NodeInfo) CheckSupportsSpec(spec vm.Spec) error {
+	for _, field := range spec.FieldsUnknownToLastRelease() {
+		if !slices.Contains(i.SpecFields, field) {
+			return fmt.Errorf("the version of vmctl on the guest's partner does not know %s: upgrade vmctl there", field)
+		}
+	}
+	return nil
+}
+
+// ConsoleInfo describes a node's web console and its certificate.
+type ConsoleInfo struct {
+	URL     string    `msgpack:"url"`
+	Expires time.Time `msgpack:"expires"`
+	KeyPin  string    `msgpack:"key_pin"`
+}
