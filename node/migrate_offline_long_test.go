@@ -159,7 +159,7 @@ func TestOfflineMigrationInProgress(t *testing.T) {
 	case err := <-moved:
 		t.Fatalf("the migration ended before any copy progress: %v", err)
 	}
-	wantError(t, "start", errOf(a.Act(ctx, "web", api.Start, 0)), api.Conflict, "it is being migrated to the other node")
+	wantError(t, "start", errOf(a.Act(ctx, "web", api.Start, 0)), api.Conflict, "it is being migrated to node b")
 	wantError(t, "resize", errOf(a.ResizeDisk(ctx, "web", "r", "+1M")), api.Conflict, "being migrated")
 	wantError(t, "remove", a.Remove(ctx, "web", false), api.Conflict, "being migrated")
 	wantError(t, "change", errOf(a.Change(ctx, "web", []byte("{cpus: 2}"))), api.Conflict, "being migrated")

@@ -187,12 +187,16 @@ func Frozen(ctx context.Context, g *Guest, attempt string) error {
 	if !g.IsFrozen(ctx) {
 		return nil
 	}
-	return g.refusal(attempt, "it is frozen, because %s", ReasonNoLease).
+	return g.refusal(attempt, "it is frozen, because %s", g.WhyFrozen()).
 		WithHint("It continues by itself when it has a lease again. `vmctl ha why %s` says what you can do.", g.Name())
 }
 
 func (g *Guest) errMigrating(attempt string) *model.Error {
-	return g.refusal(attempt, "it is being migrated to the other node").WithHint("Try again when the migration has finished.")
+	destination := g.DescribePartner()
+	if migration := g.State().Record().Migration; migration != nil && migration.From != g.host.Name {
+		destination = "node " + g.host.Name
+	}
+	return g.refusal(attempt, "it is being migrated to %s", destination).WithHint("Try again when the migration has finished.")
 }
 
 // Migrating applies until a migration from or to this node is finalized.
@@ -254,7 +258,7 @@ func InTransition(ctx context.Context, g *Guest, attempt string) error {
 	case now.Record().Migration != nil:
 		return g.errMigrating(attempt)
 	case now.LocalState().PostCopy != nil:
-		return g.refusal(attempt, "its memory is still arriving from the other node").WithHint("Try again in a moment.")
+		return g.refusal(attempt, "its memory is still arriving from node %s", now.LocalState().PostCopy.From).WithHint("Try again in a moment.")
 	case now.MigratingOffline():
 		return MigratingOffline(ctx, g, attempt)
 	case now.DiskHealth().SharedLost != "":
@@ -279,7 +283,7 @@ func DisksUnsettled(ctx context.Context, g *Guest, attempt string) error {
 	case now.MigratingOffline():
 		return MigratingOffline(ctx, g, attempt)
 	case now.IsRunning() && !now.HasLease():
-		return model.Errorf(model.Unsafe, "%s %s: neither the peer nor the witness confirms that this node may run the guest", attempt, g.Name()).
+		return model.Errorf(model.Unsafe, "%s %s: %s that this node may run the guest", attempt, g.Name(), g.nobodyConfirms()).
 			WithHint("See `vmctl ha why %s`.", g.Name())
 	case !now.IsRunning() && now.PendingFailover() != nil: // the disk files have not been promoted from a replica yet
 		return g.refusal(attempt, "the failover or switchover to this node has not finished").WithHint("Try again in a moment.")

@@ -26,7 +26,7 @@ func (g *Guest) InsertCDs(ctx context.Context, spec vm.Spec) error {
 		}
 		if st.Protector() != nil {
 			if err := g.Primary.SendBootFiles(ctx, spec); err != nil && (g.State().ReplicationPhase() == state.Synced || g.State().IsReplicaInSyncConfirmed()) { // a peer that is not in sync gets the images when replication reconnects
-				return fmt.Errorf("copy the CD to the other node: %w", err)
+				return fmt.Errorf("copy the CD to %s: %w", g.DescribePartner(), err)
 			}
 		}
 		if m != nil {

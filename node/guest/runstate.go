@@ -8,9 +8,6 @@ import (
 	"vmctl/vm/guard"
 )
 
-// ReasonNoLease explains why a guest is frozen.
-const ReasonNoLease = "its lease has ended: neither the peer nor the witness confirms that this node may run it"
-
 // StateQueryTimeout limits a query of a guest's run state. A frozen QEMU never responds.
 const StateQueryTimeout = time.Second
 
@@ -24,6 +21,15 @@ type GuardClient interface {
 func (g *Guest) IsFrozen(ctx context.Context) bool {
 	m := g.State().Machine()
 	return m != nil && isFrozenByGuard(ctx, m.Guard())
+}
+
+// WhyFrozen explains a guest for which IsFrozen is true.
+func (g *Guest) WhyFrozen() string {
+	return "its lease has ended: " + g.nobodyConfirms() + " that this node may run it"
+}
+
+func (g *Guest) nobodyConfirms() string {
+	return "neither " + g.DescribePartner() + " nor the third vote confirms"
 }
 
 // isFrozenByGuard reports whether the guard has frozen its guest.

@@ -105,7 +105,7 @@ func (w *sharedStorageWatcher) recover(ctx context.Context, failure string, paus
 	case err != nil:
 		w.refusedAt = time.Now()
 	case time.Since(w.refusedAt) < 2*w.diskTimeout(): // storage that returns does not reach both hosts at once
-		err = errors.New("the peer has only just regained access, and this node may be about to")
+		err = fmt.Errorf("%s has only just regained access, and this node may be about to", w.DescribePartner())
 	default:
 		err = w.failOverForSharedStorage(ctx, failure)
 	}
@@ -113,7 +113,7 @@ func (w *sharedStorageWatcher) recover(ctx context.Context, failure string, paus
 		return err == nil
 	}
 	name := w.Name()
-	w.host.Alarms.RaiseOrClear(alarmSharedStorage, name, true, fmt.Sprintf("%s is paused until its shared storage is back: %s. It cannot restart on the peer, because %s", name, failure, events.JoinLines(err.Error())))
+	w.host.Alarms.RaiseOrClear(alarmSharedStorage, name, true, fmt.Sprintf("%s is paused until its shared storage is back: %s. It cannot restart on %s, because %s", name, failure, w.DescribePartner(), events.JoinLines(err.Error())))
 	if !pausedByError && w.pausing.CompareAndSwap(false, true) {
 		w.pauses.Go(func() { w.pause(ctx) })
 	}
@@ -165,7 +165,7 @@ func (g *Guest) checkPeerHasSharedStorage(ctx context.Context) error {
 		return errors.New("its replica is not in sync")
 	default: // a migration or a boot has marked the peer outdated, but there is no replica that could lack a write
 		if err := g.Primary.SendSpecToPeer(ctx); err != nil {
-			return fmt.Errorf("the peer cannot be prepared for it: %w", err)
+			return fmt.Errorf("%s cannot be prepared for it: %w", g.DescribePartner(), err)
 		}
 	}
 	return g.Primary.CheckReplicaWorks(ctx)
@@ -236,7 +236,7 @@ func (g *Guest) killIfOnlyPeerHasStorage(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, guardTimeout)
 	defer cancel()
 	if guard.KillUnresponsive(ctx, g.Layout.GuardConfigPath()) == nil {
-		g.host.Journal.Record(events.Warning, "process-ended", g.Name(), fmt.Sprintf("killed the paused QEMU of %s, because only the peer has its shared storage", g.Name()))
+		g.host.Journal.Record(events.Warning, "process-ended", g.Name(), fmt.Sprintf("killed the paused QEMU of %s, because only %s has its shared storage", g.Name(), g.DescribePartner()))
 		g.storageLostAt = time.Now().Add(-g.diskTimeout())
 	}
 }

@@ -183,7 +183,7 @@ func (g *Guest) SetShouldRun(ctx context.Context, shouldRun bool) error {
 	confirmCtx, cancel := context.WithTimeout(ctx, stopConfirmTimeout)
 	defer cancel()
 	if g.Await(confirmCtx, func(s *state.State) bool { return s.AckedLeaseChangeCount() != before.AckedLeaseChangeCount() }) != nil {
-		g.Log.Warn("neither the peer nor the witness has confirmed that the guest must stay stopped")
+		g.Log.Warn("neither the partner nor the third vote has confirmed that the guest must stay stopped", "partner", g.State().Partner())
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate
 	m, protection := st.Machine(), st.Record().Spec.Protection
 	switch {
 	case protection.Level == vm.ProtectNone:
-		return errors.New("it is not protected, so the peer has no copy of it")
+		return errors.New("it is not protected, so no other node has a copy of it")
 	case m == nil:
 		return errors.New("it does not run")
 	case g.host.Peers.CheckAcceptsGuests(g.Primary.ReplicaNode()) != nil: // uses the peer's last reported state, which a node drain refreshes beforehand

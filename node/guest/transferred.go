@@ -22,6 +22,6 @@ func (a *Manager) KillIfSwitchedOver(leaseRecord ha.GuestRecord) {
 	defer cancel()
 	err := guard.KillUnresponsive(ctx, g.Layout.GuardConfigPath())
 	if err != nil && !errors.Is(err, guard.ErrNoGuard) && !errors.Is(err, guard.ErrGone) {
-		g.Log.Warn("cannot kill a guest whose ownership was transferred to the peer", "error", err)
+		g.Log.Warn("cannot kill a guest whose ownership was transferred", "owner", leaseRecord.Owner, "error", err)
 	}
 }

@@ -89,7 +89,8 @@ func (s *Primary) watchCheckpoints(ctx context.Context, p *checkpoint.Protector)
 		}
 		age, late := checkpointLateness(s.guest.State().ReplicationPhase() == state.Synced, p.LastCheckpoint().Time, s.interval(), time.Now())
 		s.host.Alarms.RaiseOrClear(alarmCheckpoint, s.guest.Name(), late,
-			fmt.Sprintf("the newest checkpoint of %s on the peer was %s old: a failover would lose that much work", s.guest.Name(), age.Round(time.Second)))
+			fmt.Sprintf("the newest checkpoint of %s on %s was %s old: a failover would lose that much work",
+				s.guest.Name(), s.guest.DescribePartner(), age.Round(time.Second)))
 	})
 }
 
@@ -120,9 +121,9 @@ type rpoWatch struct {
 
 // text returns the alarm text. It names the worst RPO rather than the latest, because the alarm
 // stays raised for a while after checkpoints have caught up.
-func (w *rpoWatch) text(guest string, limit time.Duration) string {
-	return fmt.Sprintf("the newest checkpoint of %s on the peer was up to %s old, and more than %s is too much: if this host died, that much work would be lost",
-		guest, w.worst.Round(100*time.Millisecond), limit)
+func (w *rpoWatch) text(guest, partner string, limit time.Duration) string {
+	return fmt.Sprintf("the newest checkpoint of %s on %s was up to %s old, and more than %s is too much: if this host died, that much work would be lost",
+		guest, partner, w.worst.Round(100*time.Millisecond), limit)
 }
 
 // step records an RPO sample and reports whether the alarm is raised.
@@ -155,7 +156,7 @@ func (s *Primary) WatchRPO(ctx context.Context) {
 		if protection := now.Record().Spec.Protection; protection.ResumesOnFailover() {
 			rpo, limit := CurrentRPO(now.Protector()), s.host.RPOLimit(name, protection.CheckpointInterval())
 			on := watch.step(time.Now(), rpo, limit)
-			s.host.Alarms.RaiseOrClear(alarmRPO, name, on, watch.text(name, limit))
+			s.host.Alarms.RaiseOrClear(alarmRPO, name, on, watch.text(name, now.DescribePartner(), limit))
 		} else {
 			watch = rpoWatch{}
 			s.host.Alarms.RaiseOrClear(alarmRPO, name, false, "")

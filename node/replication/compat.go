@@ -137,7 +137,8 @@ func (s *Primary) reportCompat(name string, result model.Trial) {
 		return
 	}
 	s.host.Alarms.RaiseOrClear(alarmIncompatible, name, result.State == model.TrialRefused,
-		fmt.Sprintf("after a failover, the peer could only boot %s from its disks, not resume it: %s. Install the same QEMU on both nodes, and use a CPU model that both hosts support", name, result.Reason))
+		fmt.Sprintf("after a failover, %s could only boot %s from its disks, not resume it: %s. "+
+			"Install the same QEMU on all nodes, and use a CPU model that all hosts support", now.DescribePartner(), name, result.Reason))
 }
 
 // runCompatCheck finds out whether the peer's QEMU can load the guest's state. It asks the peer for
@@ -146,7 +147,7 @@ func (s *Primary) reportCompat(name string, result model.Trial) {
 func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompatCheckResult, err error) {
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("test whether the peer can resume the guest: %w", err)
+			err = fmt.Errorf("test whether %s can resume the guest: %w", s.guest.DescribePartner(), err)
 		}
 	}()
 	if err := s.host.Peers.Info(s.ReplicaNode()).CheckSupportsSpec(s.guest.Spec()); err != nil {
@@ -187,7 +188,7 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompa
 		return verdict, err
 	}
 	if verdict.QEMU != key.targetQEMU {
-		return verdict, errors.New("the QEMU of the peer has changed")
+		return verdict, fmt.Errorf("the QEMU of %s has changed", s.guest.DescribePartner())
 	}
 	if !verdict.Loads && key.shape != vm.HardwareHash(vm.HardwareOnlySpec(s.guest.Spec())) { // the peer may have tested the old state against the new spec
 		return verdict, errors.New("the guest's hardware changed during the test")
@@ -196,9 +197,9 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompa
 		return verdict, nil
 	}
 	name := s.guest.Name()
-	outcome := "the peer's QEMU can load the state of " + name
+	outcome := fmt.Sprintf("the QEMU of %s can load the state of %s", s.guest.DescribePartner(), name)
 	if !verdict.Loads {
-		outcome = fmt.Sprintf("the peer's QEMU cannot load the state of %s: %s", name, verdict.Reason)
+		outcome = fmt.Sprintf("the QEMU of %s cannot load the state of %s: %s", s.guest.DescribePartner(), name, verdict.Reason)
 	}
 	s.host.Journal.Record(events.Info, "state-tried", name, outcome)
 	return verdict, nil

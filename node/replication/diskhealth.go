@@ -91,7 +91,7 @@ const replicaCheckTimeout = 4 * time.Second
 // local disk failure, such as a file server, may have hit the replica too.
 func (s *Primary) CheckReplicaWorks(ctx context.Context) error {
 	if !s.host.Peers.IsReachable(s.ReplicaNode()) {
-		return errors.New("the peer is unreachable")
+		return fmt.Errorf("%s is unreachable", s.guest.DescribePartner())
 	}
 	if !s.host.Peers.Info(s.ReplicaNode()).ChecksReplicas {
 		return nil

@@ -2,7 +2,6 @@ package replication
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -53,14 +52,12 @@ func (o *OutputBuffer) ConfirmOwnership(ctx context.Context, m *state.Machine) e
 		case hasExited:
 			return errExitedDuringCapture
 		case !now.HasLease():
-			return errors.New("the peer may have taken the guest over: neither it nor the witness confirms this node as the owner")
+			return fmt.Errorf("%s may have taken the guest over: neither it nor the third vote confirms this node as the owner", now.DescribePartner())
 		case ctx.Err() != nil:
 			return fmt.Errorf("confirm that this node still owns the guest: %w", context.Cause(ctx))
 		}
 	}
 }
-
-var errPeerSilent = errors.New("the peer's host does not answer on any path")
 
 // OnPeerKernelSilent gives up the replica of a guest with protection ft, whose replies and disk writes would
 // otherwise wait for the timeouts of the link. With `degraded: hold` that would gain nothing.
@@ -70,7 +67,7 @@ func (s *Primary) OnPeerKernelSilent() {
 		return
 	}
 	if end := s.endLink.Load(); end != nil {
-		(*end)(errPeerSilent)
+		(*end)(fmt.Errorf("the host of %s does not answer on any path", now.DescribePartner()))
 	}
 	now.Protector().GiveUpPeer()
 }

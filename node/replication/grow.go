@@ -2,7 +2,6 @@ package replication
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -127,7 +126,7 @@ func (s *Primary) imageSizes(ctx context.Context, disks []vm.Disk) (sizes []reco
 // GrowReplica asks the peer to enlarge the replica's disks to sizes.
 func (s *Primary) GrowReplica(ctx context.Context, sizes []records.DiskSize) error {
 	if !s.host.Peers.Info(s.ReplicaNode()).GrowsReplicas {
-		return errors.New("the peer runs an older version that cannot do this")
+		return fmt.Errorf("%s runs an older version that cannot do this", s.guest.DescribePartner())
 	}
 	conn, err := s.dial(ctx, records.PurposeDisks, wire.Options{ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second})
 	if err != nil {

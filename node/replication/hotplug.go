@@ -17,7 +17,7 @@ const hotplugTimeout = 5 * time.Minute
 // Hotplug changes the running guest's hardware to match a new spec, and stores that spec. Devices
 // are removed before the spec is stored and added afterwards, so recovery from a crash only has to
 // add missing devices. On failure Hotplug tries to roll back. The caller must hold the guest's
-// the operation lock.
+// operation lock.
 func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, newSpec vm.Spec) error {
 	return s.reconfigure(ctx, m, "its hardware has changed; the replica is outdated until its next resync", func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, hotplugTimeout)

@@ -44,7 +44,7 @@ func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hook
 	defer conn.Close() // closing does not abort: the peer keeps waiting for the ownership transfer for a while
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	if err := transport.Call(conn, records.PostCopyRequest{Epoch: m.Epoch, Token: token}, &struct{}{}); err != nil {
-		return fmt.Errorf("prepare the other node for post-copy migration: %w", err)
+		return fmt.Errorf("prepare %s for post-copy migration: %w", s.guest.DescribePartner(), err)
 	}
 	ramStore, layout := postcopy.SourceRAMFileStore{Dir: filepath.Dir(s.guest.Layout.RAMPath())}, s.guest.Layout
 	defer func() {
@@ -69,7 +69,7 @@ func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hook
 			return err
 		}
 		if err := transport.Call(conn, records.PostCopyDeviceState{Devices: devices, Ran: wasRunning}, &struct{}{}); err != nil {
-			return fmt.Errorf("load the guest's devices on the other node: %w", err)
+			return fmt.Errorf("load the guest's devices on %s: %w", s.guest.DescribePartner(), err)
 		}
 		return nil
 	}

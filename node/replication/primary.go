@@ -267,14 +267,15 @@ func (s *Primary) markOutdated(ctx context.Context) error {
 }
 
 func (s *Primary) onReplicationLost(err error) {
-	reason := "the connection to the peer was lost"
+	partner := s.guest.DescribePartner()
+	reason := "the connection to " + partner + " was lost"
 	if err != nil {
 		reason = events.JoinLines(err.Error())
 	}
 	before := s.setStopReason(reason)
 	s.guest.SetReplicationPhaseOutdated(reason)
 	if withoutNumbers(before) != withoutNumbers(reason) {
-		s.host.Journal.Record(events.Warning, "replication-lost", s.guest.Name(), "replication to the peer has stopped: "+reason)
+		s.host.Journal.Record(events.Warning, "replication-lost", s.guest.Name(), "replication to "+partner+" has stopped: "+reason)
 	}
 }
 

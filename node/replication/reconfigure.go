@@ -54,7 +54,7 @@ func (s *Primary) reconfigure(ctx context.Context, m *state.Machine, reason stri
 		return err
 	case <-m.Done():
 	case <-wait.Done():
-		failure = fmt.Errorf("cannot stop its disk mirrors to the peer: %w", wait.Err())
+		failure = fmt.Errorf("cannot stop its disk mirrors to %s: %w", s.guest.DescribePartner(), wait.Err())
 	}
 	if s.reconfig.compareAndSwap(request, nil) { // the request was withdrawn before Replicate began it
 		return failure

@@ -356,7 +356,7 @@ func (s *DiskRelocator) RemoveLeftoverFiles() {
 }
 
 // ErrGuestNoLongerStopped is returned when a guest is started or changes owner while its disks are read offline.
-var ErrGuestNoLongerStopped = errors.New("the guest was started or migrated to the other node in the meantime")
+var ErrGuestNoLongerStopped = errors.New("the guest was started or migrated to another node in the meantime")
 
 // checkStillStopped returns ErrGuestNoLongerStopped unless this node owns the guest, and the guest is stopped
 // and not about to start.

@@ -44,7 +44,7 @@ func TestRPOTextNamesWorstAge(t *testing.T) {
 		now = now.Add(time.Second)
 		on = w.step(now, rpo, limit)
 	}
-	if text := w.text("web", limit); !on || !strings.Contains(text, "up to 4.1s old, and more than 2.5s") {
+	if text := w.text("web", "node b", limit); !on || !strings.Contains(text, "up to 4.1s old, and more than 2.5s") {
 		t.Errorf("alarm %t: %s", on, text)
 	}
 }

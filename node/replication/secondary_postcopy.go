@@ -447,7 +447,7 @@ func (s PostCopyEndpoint) FinishIncomingMigration(ctx context.Context) error {
 			break
 		}
 		if time.Now().After(until) {
-			s.guest.Log.Info("cannot tell the other node to free the guest's memory; it will do so in a few minutes", "reason", err)
+			s.guest.Log.Info("cannot tell the source to free the guest's memory; it will do so in a few minutes", "node", memory.From, "reason", err)
 			break
 		}
 	}

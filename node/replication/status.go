@@ -23,7 +23,7 @@ type PeerReplicaStatus struct {
 func ReplicaStatus(guestState state.State, peerReachable bool) PeerReplicaStatus {
 	status := PeerReplicaStatus{State: guestState.ReplicationPhase(), Reason: guestState.ReplicationPhaseReason()}
 	if guestState.ReplicationPhase() == state.Synced && !peerReachable {
-		status.State, status.Reason = state.Connecting, "the peer is unreachable"
+		status.State, status.Reason = state.Connecting, guestState.DescribePartner()+" is unreachable"
 	}
 	if guestState.Protector() == nil {
 		return status

@@ -133,7 +133,7 @@ func (s *Primary) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *
 	})
 	v.MemoryComparedBytes, v.MemoryDifferedBytes = found.Compared, found.Differed
 	if found.Differed > 0 {
-		s.host.Journal.Record(events.Warning, "replica-repaired", v.VM, fmt.Sprintf("%d bytes of the replica's memory of %s differed and are sent again; check the memory of the other host", found.Differed, v.VM))
+		s.host.Journal.Record(events.Warning, "replica-repaired", v.VM, fmt.Sprintf("%d bytes of the replica's memory of %s differed and are sent again; check the memory of %s", found.Differed, v.VM, s.guest.DescribePartner()))
 	}
 	if found.Differed > 0 || found.TrackerMissedWrite {
 		v.State = model.VerifyRepaired

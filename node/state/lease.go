@@ -85,7 +85,7 @@ func (g *Guest) ConfirmReplicaState(epoch, request uint64, attached bool) {
 		}
 		s.attached, s.detached = attached, !attached
 		if !attached && s.phase == Synced { // show the replica as outdated even if replication has not given up on the peer yet
-			s.phase, s.reason = Outdated, "the peer did not acknowledge in time"
+			s.phase, s.reason = Outdated, s.DescribePartner()+" did not acknowledge in time"
 		}
 	})
 }
@@ -120,7 +120,7 @@ func (g *Guest) OutdatePeerReplica(ctx context.Context, leaseCore LeaseEventSink
 	}
 	epoch := g.requestReplicaState(leaseCore, false)
 	if err := g.Await(ctx, func(s *State) bool { return s.detached && s.epoch == epoch }); err != nil {
-		return fmt.Errorf("mark the peer's replica outdated: %w", err)
+		return fmt.Errorf("mark the replica on %s outdated: %w", g.DescribePartner(), err)
 	}
 	return nil
 }
@@ -136,7 +136,7 @@ func (g *Guest) EnableFailoverToReplica(ctx context.Context, leaseCore LeaseEven
 	epoch := g.requestReplicaState(leaseCore, true)
 	err := g.Await(ctx, func(s *State) bool { return s.epoch != epoch || !s.requestedInSync || s.attached })
 	if err != nil {
-		return fmt.Errorf("wait until the peer knows that its replica is in sync: %w", err)
+		return fmt.Errorf("wait until %s knows that its replica is in sync: %w", g.DescribePartner(), err)
 	}
 	if st := g.State(); !st.attached || st.epoch != epoch {
 		return errors.New("the replica became outdated again right after its resync")

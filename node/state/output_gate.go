@@ -46,7 +46,7 @@ func (s *State) WhyNotGated() string {
 	case !s.attached:
 		return "the replica is not in sync"
 	case s.compatCheck.State == model.TrialRefused:
-		return "the peer would have to boot the guest"
+		return s.DescribePartner() + " would have to boot the guest"
 	}
 	return ""
 }

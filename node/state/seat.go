@@ -19,6 +19,17 @@ func (s State) Partner() string {
 	return s.partner
 }
 
+// DescribePartner names the guest's partner for a message, as in "node b".
+func (s State) DescribePartner() string {
+	if s.Partner() == "" {
+		return "the guest's partner"
+	}
+	return "node " + s.Partner()
+}
+
+// DescribePartner is like State.DescribePartner.
+func (g *Guest) DescribePartner() string { return g.State().DescribePartner() }
+
 // SetSeat records that this node is the owner or the standby in the given seat.
 func (g *Guest) SetSeat(number uint64, partner string) {
 	if s := g.State(); s.seat != number || s.partner != partner || s.unseated {

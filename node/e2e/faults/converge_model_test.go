@@ -97,6 +97,11 @@ func (g *modelGuest) randomData(size int) []byte {
 	return data
 }
 
+// awaitsLease reports whether a command was refused because no other voter confirms the guest's lease.
+func awaitsLease(out string) bool {
+	return strings.Contains(out, "nor the third vote confirms") || strings.Contains(out, "nor the witness confirms")
+}
+
 // mustRun runs a vmctl command on the owner and fails the test on error. It retries in only two
 // cases:
 //   - vmctl says to try again.
@@ -107,7 +112,7 @@ func (g *modelGuest) mustRun(args ...string) {
 	var code int
 	_ = lab.Eventually(g.t.Context(), settleTimeout, func() error {
 		out, code = g.vmctl(g.owner, args...)
-		if code != 0 && (strings.Contains(out, "Try again") || g.peerDown && strings.Contains(out, "nor the witness confirms")) {
+		if code != 0 && (strings.Contains(out, "Try again") || g.peerDown && awaitsLease(out)) {
 			return errors.New(out)
 		}
 		return nil

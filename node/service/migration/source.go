@@ -36,7 +36,7 @@ func (j *migrationJob) DescribeStateAfterAbort() (text, hint string) {
 	case !now.IsRunning():
 		return "", ""
 	case g.IsFrozen(ctx):
-		return "; it is frozen there, because " + guest.ReasonNoLease, hint
+		return "; it is frozen there, because " + g.WhyFrozen(), hint
 	case now.LeaseDeadline() != guard.NoLeaseDeadline && j.isIsolated(ctx):
 		return fmt.Sprintf("; neither the peer nor the witness answers, so it will be frozen there in %.1f s, when its lease ends", max(left, 0)), hint
 	}

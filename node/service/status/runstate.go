@@ -39,7 +39,7 @@ func fillRunState(ctx context.Context, client guest.GuardClient, m guest.RunStat
 	defer cancel()
 	status, err := client.Status(guardCtx)
 	if err == nil && status.Frozen {
-		v.State, v.Reason = api.StateFrozen, guest.ReasonNoLease
+		v.State = api.StateFrozen // only the caller knows the partner that the reason names
 		return
 	}
 	guardTimedOut := errors.Is(err, context.DeadlineExceeded)

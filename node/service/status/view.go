@@ -197,8 +197,8 @@ func (s *Viewer) viewMachine(ctx context.Context, g *guest.Guest, m *state.Machi
 	}
 	if lost := g.State().DiskHealth().SharedLost; lost != "" { // QEMU's monitor may wait for the storage
 		v.State, v.Reason = string(vm.StateIOError), "it is paused until its shared storage is back: "+lost
-	} else {
-		query(ctx, m, v)
+	} else if query(ctx, m, v); v.State == api.StateFrozen {
+		v.Reason = g.WhyFrozen()
 	}
 	if v.Protection.Level != vm.ProtectNone {
 		s.viewProtection(g, m, v)
