@@ -17,6 +17,7 @@ import (
 	"vmctl/node"
 	"vmctl/node/api"
 	"vmctl/node/transport"
+	"vmctl/vm/wait/waittest"
 )
 
 // agent is a node that runs in the test process.
@@ -177,11 +178,7 @@ func (a *agent) files(t *testing.T) (list []string) {
 // eventually polls until test returns true, and fails the test after 15 seconds.
 func eventually(t *testing.T, what string, test func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(15 * time.Second); !test(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting for %s", what)
-		}
-	}
+	waittest.Poller{Interval: 10 * time.Millisecond, Timeout: 15 * time.Second}.Until(t, what, test)
 }
 
 // wantError checks that err has the given code and that its message or hint contains substr.

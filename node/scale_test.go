@@ -20,6 +20,7 @@ import (
 	"vmctl/node/witness"
 	"vmctl/store"
 	"vmctl/vm"
+	"vmctl/vm/wait/waittest"
 )
 
 // BenchmarkDefinedGuests measures a pair with a witness and many stopped guests, half of them on
@@ -185,11 +186,7 @@ func formPair(b *testing.B, first, second *benchAgent) {
 
 func await(b *testing.B, what string, test func() bool) {
 	b.Helper()
-	for deadline := time.Now().Add(3 * time.Minute); !test(); <-time.After(time.Second) {
-		if time.Now().After(deadline) {
-			b.Fatal("timed out waiting for ", what)
-		}
-	}
+	waittest.Poller{Interval: time.Second, Timeout: 3 * time.Minute}.Until(b, what, test)
 }
 
 func mustSucceed(b *testing.B, err error) {

@@ -51,7 +51,7 @@ func (p Cluster) CheckNewGuest(operation string, spec vm.Spec, ramDir string) er
 // guests and the replicas of other nodes' guests. With allowOvercommit, the guest is admitted with a
 // warning.
 func (p Cluster) CheckLocalMemory(operation string, spec vm.Spec, allowOvercommit bool) (result CheckWarnings, err error) {
-	short := shortage(p.ResourcesNeededIfPeerFails(p.Self, spec), p.Host(p.Self).Capacity)
+	short := shortage(p.resourcesNeededIfPeerFails(p.Self, spec), p.Host(p.Self).Capacity)
 	if short == "" {
 		return result, nil
 	}
@@ -73,7 +73,7 @@ func (p Cluster) CheckFailoverCapacity(operation string, spec vm.Spec, allowOver
 	without.Name = ""
 	var shortages []string
 	for _, host := range p.Hosts {
-		need, before := p.ResourcesNeededIfPeerFails(host.Name, spec), p.ResourcesNeededIfPeerFails(host.Name, without)
+		need, before := p.resourcesNeededIfPeerFails(host.Name, spec), p.resourcesNeededIfPeerFails(host.Name, without)
 		if !host.CapacityKnown || need == before {
 			continue
 		}
@@ -101,7 +101,7 @@ func (p Cluster) CPUOvercommitWarnings(spec vm.Spec) (warnings []string) {
 	without.Name = ""
 	var small, shared []string
 	for _, host := range p.Hosts {
-		need, before := p.ResourcesNeededIfPeerFails(host.Name, spec).CPUs, p.ResourcesNeededIfPeerFails(host.Name, without).CPUs
+		need, before := p.resourcesNeededIfPeerFails(host.Name, spec).CPUs, p.resourcesNeededIfPeerFails(host.Name, without).CPUs
 		if !host.CapacityKnown || need == before {
 			continue
 		}
@@ -137,7 +137,7 @@ func (p Cluster) CheckpointMemoryWarning(spec vm.Spec, hostMemory, hostReserve v
 	if !spec.Protection.ResumesOnFailover() {
 		return ""
 	}
-	need := p.ResourcesNeededIfPeerFails(p.Self, spec).Memory + checkpointOverhead(spec)
+	need := p.resourcesNeededIfPeerFails(p.Self, spec).Memory + checkpointOverhead(spec)
 	for _, g := range p.Guests {
 		if g.Owner == p.Self && g.ShouldRun && g.Spec.UUID != spec.UUID && g.Spec.Protection.ResumesOnFailover() {
 			need += checkpointOverhead(g.Spec)

@@ -42,11 +42,11 @@ func (p Cluster) Host(name string) Host {
 	return Host{Name: name}
 }
 
-// ResourcesNeededIfPeerFails returns the resources that a node needs in the worst failure of another
+// resourcesNeededIfPeerFails returns the resources that a node needs in the worst failure of another
 // node (see placement.Need), not counting stopped guests. To test a new or
 // edited guest, pass its spec as addedGuest; it then counts as running on p.Self. Otherwise pass a
 // spec without a name.
-func (p Cluster) ResourcesNeededIfPeerFails(node string, addedGuest vm.Spec) (need vm.ResourceRequirements) {
+func (p Cluster) resourcesNeededIfPeerFails(node string, addedGuest vm.Spec) (need vm.ResourceRequirements) {
 	var guests []placement.Guest
 	add := func(g Guest) {
 		if g.Partner == "" { // in a pair, every other owner is the peer, even an unknown one
@@ -91,7 +91,7 @@ func (g Guest) ForPlacement() placement.Guest {
 // GuestsFitIfPeerFails returns what a node needs after the worst failure of another node, and whether its capacity suffices.
 // fits is nil if the capacity is unknown.
 func (p Cluster) GuestsFitIfPeerFails(node string) (need vm.ResourceRequirements, fits *bool) {
-	need = p.ResourcesNeededIfPeerFails(node, vm.Spec{})
+	need = p.resourcesNeededIfPeerFails(node, vm.Spec{})
 	if host := p.Host(node); host.CapacityKnown {
 		ok := shortage(need, host.Capacity) == ""
 		fits = &ok
@@ -111,7 +111,7 @@ func (p Cluster) FailoverCapacityProblem() (text string, conclusive bool) {
 	for _, host := range p.Hosts {
 		if !host.CapacityKnown {
 			conclusive = false
-		} else if need := p.ResourcesNeededIfPeerFails(host.Name, vm.Spec{}); shortage(need, host.Capacity) != "" {
+		} else if need := p.resourcesNeededIfPeerFails(host.Name, vm.Spec{}); shortage(need, host.Capacity) != "" {
 			shortages = append(shortages, FailoverShortageText(host.Name, need, host.Capacity))
 		}
 	}

@@ -3,7 +3,9 @@ package admission
 import (
 	"strings"
 	"testing"
+	"time"
 
+	"vmctl/node/model"
 	"vmctl/vm"
 )
 
@@ -34,6 +36,45 @@ func TestCheckNewDisks(t *testing.T) {
 		}
 		if a, err := CheckNewDisks("web", c.needs, true); err != nil || (len(a.Forced) > 0) != (c.refused != "") {
 			t.Errorf("%s with force: %+v, %v", name, a, err)
+		}
+	}
+}
+
+func TestCheckRelocation(t *testing.T) {
+	const gib = int64(vm.GiB)
+	for what, c := range map[string]struct {
+		takes, full, free int64
+		force             bool
+		refused, warned   bool
+	}{
+		"room for all of it":       {takes: gib, full: 10 * gib, free: 20 * gib},
+		"room for what it has":     {takes: gib, full: 10 * gib, free: 2 * gib, warned: true},
+		"no room":                  {takes: 3 * gib, full: 10 * gib, free: 2 * gib, refused: true},
+		"no room, and it is tried": {takes: 3 * gib, full: 10 * gib, free: 2 * gib, force: true, warned: true},
+	} {
+		a, err := CheckDiskRelocation("web", "disk0", "/srv", c.takes, c.full, c.free, c.force)
+		if (err != nil) != c.refused || (len(a.Warnings) > 0) != c.warned || err != nil && model.AsError(err).Code != model.Unsafe {
+			t.Errorf("%s: %+v, %v", what, a, err)
+		}
+	}
+}
+
+// TestReservedBytes checks that bytes already written are not counted twice, and that a reservation
+// expires when the node that made it stays unreachable.
+func TestReservedBytes(t *testing.T) {
+	for name, c := range map[string]struct {
+		list []DiskReservation
+		want int64
+	}{
+		"none":                 {},
+		"two":                  {[]DiskReservation{{Bytes: 5}, {Bytes: 7}}, 12},
+		"half of it is there":  {[]DiskReservation{{Bytes: 8, Used: 4}, {Bytes: 1}}, 5},
+		"more is there":        {[]DiskReservation{{Bytes: 8, Used: 9}, {Bytes: 1}}, 1},
+		"its owner is silent":  {[]DiskReservation{{Bytes: 8, Unreachable: time.Minute}}, 8},
+		"its owner is no more": {[]DiskReservation{{Bytes: 8, Unreachable: time.Hour}, {Bytes: 1}}, 1},
+	} {
+		if got := ReservedBytes(c.list); got != c.want {
+			t.Errorf("%s: %d, want %d", name, got, c.want)
 		}
 	}
 }

@@ -7,15 +7,19 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"math"
 	"net/http"
+	"net/http/httptest"
 	"path/filepath"
 	"reflect"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"vmctl/vm/specs"
+	"vmctl/vm/wait/waittest"
 )
 
 func TestEveryCallReachesItsBackend(t *testing.T) {
@@ -217,9 +221,7 @@ func TestAgentStopsDuringCall(t *testing.T) {
 	stop := serveAt(t, f, socket)
 	failed := make(chan error, 1)
 	go func() { _, err := newTestClient(t, socket).Act(t.Context(), "web", Stop, 0); failed <- err }()
-	for len(f.recorded()) == 0 {
-		time.Sleep(time.Millisecond)
-	}
+	waittest.Poller{Interval: time.Millisecond, Timeout: time.Minute}.Until(t, "the call to arrive", func() bool { return len(f.recorded()) > 0 })
 	stop()
 	if e := asErrorOrZero(<-failed); e.Code != Unreachable {
 		t.Fatalf("%+v", e)
@@ -297,3 +299,23 @@ func withForce(c *Client) *Client {
 }
 
 func errOnly(_ any, err error) error { return err }
+
+func TestChangesWaitForAdoption(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		adopted := make(chan struct{})
+		handler := (&Backend{Adopted: adopted, Log: slog.New(slog.DiscardHandler)}).Handler()
+		answered := make(chan string, 2)
+		for _, method := range []string{http.MethodPost, http.MethodGet} {
+			go func() {
+				handler.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(method, "/v1/unknown", nil))
+				answered <- method
+			}()
+		}
+		synctest.Wait()
+		if first := <-answered; first != http.MethodGet || len(answered) > 0 {
+			t.Fatalf("before the adoption, %s and %d more requests were answered", first, len(answered))
+		}
+		close(adopted)
+		<-answered
+	})
+}

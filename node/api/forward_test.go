@@ -268,3 +268,71 @@ func TestEventStreamErrors(t *testing.T) {
 		t.Errorf("the agent stopped while a client followed events: %v", err)
 	}
 }
+
+// MoveDisk simulates relocating the disk "my disk" and rejects all other disks. With Force it fails
+// midway.
+func (f *fakeBackend) MoveDisk(_ context.Context, name, disk string, options DiskMoveOptions, onProgress func(DiskMove)) (DiskMove, error) {
+	if disk != "my disk" {
+		return DiskMove{}, Errorf(NotFound, "no disk %s", disk)
+	}
+	m := DiskMove{VM: name, Disk: disk, To: options.Directory, Format: options.Format, State: DiskCopying}
+	onProgress(m)
+	if options.Force {
+		return m, Errorf(Failed, "in the middle")
+	}
+	m.State = DiskMoved
+	return m, nil
+}
+
+// TestMoveDiskIsForwardedToOwner checks that a relocation reaches the owner through the other node,
+// with a disk name that needs URL escaping.
+func TestMoveDiskIsForwardedToOwner(t *testing.T) {
+	_, _, c, _ := startPair(t)
+	updates := 0
+	onProgress := func(DiskMove) error { updates++; return nil }
+	last, err := c.MoveDisk(t.Context(), "web", "my disk", DiskMoveOptions{Directory: "/srv", Format: "raw"}, onProgress)
+	if err != nil || last.State != DiskMoved || last.Disk != "my disk" || last.To != "/srv" || last.Format != "raw" || updates != 2 {
+		t.Errorf("%+v after %d progress updates: %v", last, updates, err)
+	}
+	if _, err := c.MoveDisk(t.Context(), "web", "my disk", DiskMoveOptions{Force: true}, onProgress); err == nil || AsError(err).Message != "in the middle" {
+		t.Errorf("a failing disk relocation: %v", err)
+	}
+	for _, disk := range []string{"other", "", "..", "a/../b"} {
+		if _, err := c.MoveDisk(t.Context(), "web", disk, DiskMoveOptions{}, onProgress); err == nil || AsError(err).Code != NotFound {
+			t.Errorf("disk %q: %v", disk, err)
+		}
+	}
+}
+
+// fakeMigrator sends five progress updates and then succeeds.
+type fakeMigrator struct{ options MigrationOptions }
+
+func (m *fakeMigrator) Migrate(ctx context.Context, name string, options MigrationOptions, onProgress func(Migration)) (Migration, error) {
+	m.options = options
+	for range 5 {
+		onProgress(Migration{VM: name, Phase: "pre-copy"})
+		select {
+		case <-ctx.Done():
+			return Migration{}, context.Cause(ctx)
+		case <-time.After(20 * time.Millisecond):
+		}
+	}
+	return Migration{VM: name, Phase: MigrationDone}, nil
+}
+
+// TestMigrateIsForwardedToOwner checks that a forwarded request runs to completion after its
+// response has started streaming.
+func TestMigrateIsForwardedToOwner(t *testing.T) {
+	_, second, c, _ := startPair(t)
+	migrator := &fakeMigrator{}
+	second.migrator = migrator
+	updates := 0
+	last, err := c.Migrate(t.Context(), "web", MigrationOptions{Protect: true}, func(Migration) error { updates++; return nil })
+	if err != nil || last.Phase != MigrationDone || updates != 6 || !migrator.options.Protect {
+		t.Errorf("%+v after %d progress updates, with %+v: %v", last, updates, migrator.options, err)
+	}
+}
+
+func (f *fakeBackend) Migrate(ctx context.Context, name string, options MigrationOptions, onProgress func(Migration)) (Migration, error) {
+	return f.migrator.Migrate(ctx, name, options, onProgress)
+}

@@ -2,8 +2,12 @@ package api
 
 import (
 	"context"
+	"io"
 	"net/http"
 	"net/url"
+	"strconv"
+	"sync"
+	"time"
 )
 
 // Image is a downloaded disk image that is cached on this node.
@@ -70,4 +74,85 @@ func (c *Client) Images(ctx context.Context) (out []Image, err error) {
 // RemoveImage deletes a cached image, identified by its name or URL.
 func (c *Client) RemoveImage(ctx context.Context, nameOrURL string) error {
 	return c.call(ctx, http.MethodDelete, "/v1/images?"+url.Values{"name": {nameOrURL}}.Encode(), nil, nil)
+}
+
+const uploadPath = "/v1/images/upload"
+
+// IsUpload reports whether a request's body is a file, which must be streamed and has no size limit.
+func IsUpload(r *http.Request) bool { return r.Method == http.MethodPut && r.URL.Path == uploadPath }
+
+// ImageUploader receives files.
+type ImageUploader interface {
+	// UploadImage stores a disk image, ISO image or export file. size is -1 if it is unknown.
+	UploadImage(ctx context.Context, name string, size int64, content io.Reader) (Image, error)
+}
+
+func (b *Backend) uploadImage(r request) (Image, error) {
+	return b.Uploader.UploadImage(r.Context(), r.query("name"), r.ContentLength, &uploadReader{request: r.Request})
+}
+
+// uploadReader reports how much of a request's body has arrived as the progress of its job.
+type uploadReader struct {
+	request *http.Request
+	read    int64
+}
+
+func (u *uploadReader) Read(p []byte) (int, error) {
+	n, err := u.request.Body.Read(p)
+	u.read += int64(n)
+	ReportJobProgress(u.request.Context(), map[string]int64{"done_bytes": u.read, "total_bytes": u.request.ContentLength})
+	return n, err
+}
+
+// uploadIdleTimeout ends an upload whose client has stopped sending.
+const uploadIdleTimeout = time.Minute
+
+// limitUploadStalls makes a read of an upload fail after uploadIdleTimeout, and as soon as the request is cancelled.
+func limitUploadStalls(next http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if IsUpload(r) && r.ContentLength != 0 {
+			body := &deadlineBody{ReadCloser: r.Body, control: http.NewResponseController(w)}
+			expire := func() { body.setDeadline(time.Unix(1, 0), true) }
+			defer expire() // otherwise the server waits for the rest of a refused upload before it responds
+			defer context.AfterFunc(r.Context(), expire)()
+			r = r.WithContext(r.Context())
+			r.Body = body
+		}
+		next(w, r)
+	}
+}
+
+type deadlineBody struct {
+	io.ReadCloser
+	mu      sync.Mutex
+	control *http.ResponseController // nil once the deadline is final, because a proxy can read after its handler has returned
+}
+
+func (b *deadlineBody) Read(p []byte) (int, error) {
+	b.setDeadline(time.Now().Add(uploadIdleTimeout), false)
+	n, err := b.ReadCloser.Read(p)
+	b.setDeadline(time.Time{}, err == io.EOF) // HTTP/2 would also count the time between reads
+	return n, err
+}
+
+func (b *deadlineBody) setDeadline(deadline time.Time, final bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.control != nil {
+		_ = b.control.SetReadDeadline(deadline) // fails only on a closed connection
+	}
+	if final {
+		b.control = nil
+	}
+}
+
+// UploadImage stores size bytes as an image on the node.
+func (c *Client) UploadImage(ctx context.Context, name string, size int64, content io.Reader) (out Image, err error) {
+	header := http.Header{"Content-Length": {strconv.FormatInt(size, 10)}}
+	response, err := c.open(ctx, http.MethodPut, uploadPath+"?"+url.Values{"name": {name}}.Encode(), content, header)
+	if err != nil {
+		return out, err
+	}
+	defer response.Body.Close()
+	return out, c.decode(response.Body, &out)
 }

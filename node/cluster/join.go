@@ -235,7 +235,7 @@ func (m *Members) RequestAdmission(ctx context.Context, memberAddr, tokenText st
 	if err != nil {
 		return Admission{}, model.Errorf(model.Usage, "%v", err)
 	}
-	request := transport.JoinRequest{Node: m.self, Addr: addr, Paths: m.OwnPaths(), Seats: true, GuestNames: nameHashes(guestNames)}
+	request := transport.JoinRequest{Node: m.self, Addr: addr, Paths: m.ownPaths(), Seats: true, GuestNames: nameHashes(guestNames)}
 	id, extraBytes, err := transport.JoinCluster(ctx, memberAddr, token, request)
 	if err != nil {
 		return Admission{}, ConnectErrorWithHint(err,

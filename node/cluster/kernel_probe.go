@@ -211,9 +211,9 @@ func (t *tcpProbes) close() {
 	}
 }
 
-// ProbeAddrs returns a node's address on each path. A host name counts once a lease connection has resolved it.
-func (m *Members) ProbeAddrs(node string) (addrs []netip.AddrPort) {
-	for _, path := range m.PeerPaths(node) {
+// probeAddrs returns a node's address on each path. A host name counts once a lease connection has resolved it.
+func (m *Members) probeAddrs(node string) (addrs []netip.AddrPort) {
+	for _, path := range m.peerPaths(node) {
 		addr, err := netip.ParseAddrPort(path.Addr)
 		if err != nil {
 			addr, err = netip.ParseAddrPort(path.remote)
@@ -225,8 +225,8 @@ func (m *Members) ProbeAddrs(node string) (addrs []netip.AddrPort) {
 	return addrs
 }
 
-// SetAnswersProbes stores the result of AnswersProbes.
-func (m *Members) SetAnswersProbes(node string, answers bool) {
+// setAnswersProbes stores the result of AnswersProbes.
+func (m *Members) setAnswersProbes(node string, answers bool) {
 	m.observed.answering.Store(node, answers)
 }
 

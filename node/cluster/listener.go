@@ -61,7 +61,7 @@ func (l *Listener) Addrs() transport.AddrList {
 
 // Advertise adds the node's addresses to its info.
 func (l *Listener) Advertise(info *NodeInfo) {
-	info.Addr, info.Paths = cmp.Or(l.advertise, l.Addrs()).First(), l.members.OwnPaths()
+	info.Addr, info.Paths = cmp.Or(l.advertise, l.Addrs()).First(), l.members.ownPaths()
 }
 
 // Sockets are the configured addresses that could be bound.
@@ -147,7 +147,7 @@ func (l *Listener) Enter(listen string, enter func() error) error {
 
 func (l *Listener) setChosen(addr string) {
 	l.chosen.Store(addr)
-	l.members.SetOwnAddr(cmp.Or(l.advertise.First(), addr))
+	l.members.setOwnAddr(cmp.Or(l.advertise.First(), addr))
 }
 
 // serveChosen serves addr instead of the address chosen before, or nothing if addr is empty. The caller must hold l.mu.

@@ -58,8 +58,8 @@ func NewMembers(db *store.DB, selfName string, advertised ...transport.Path) *Me
 	return m
 }
 
-// SetOwnAddr sets the advertised address of a node that has none in its configuration.
-func (m *Members) SetOwnAddr(addr string) {
+// setOwnAddr sets the advertised address of a node that has none in its configuration.
+func (m *Members) setOwnAddr(addr string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.addr = addr
@@ -88,12 +88,12 @@ func (m *Members) Load() error {
 	if m.identity, err = transport.ParseTLSIdentity(row.Value.Identity); err != nil {
 		return err
 	}
-	return errors.Join(m.UpdateMemberAddr(m.self, m.addr, nil), m.updateMemberPaths(m.self, m.OwnPaths()))
+	return errors.Join(m.updateMemberAddr(m.self, m.addr, nil), m.updateMemberPaths(m.self, m.ownPaths()))
 }
 
 // ownMember returns this node's entry in the membership record.
 func (m *Members) ownMember() Member {
-	return Member{Name: m.self, Addr: m.addr, Advertised: m.addr, Paths: m.OwnPaths()}
+	return Member{Name: m.self, Addr: m.addr, Advertised: m.addr, Paths: m.ownPaths()}
 }
 
 // save stores record durably, in one transaction with the given changes, and then makes it current.
@@ -196,13 +196,13 @@ func (r MembershipRecord) PeerOf(selfName string) (peer Member, ok bool) {
 	return Member{}, false
 }
 
-// UpdateMemberAddr stores a member's address if its advertised address has changed. from is the
+// updateMemberAddr stores a member's address if its advertised address has changed. from is the
 // remote address of the member's current connection.
 //
 // A member that advertises a wildcard host, such as 0.0.0.0, advertises the same address after its
-// IP address has changed. For such a member, UpdateMemberAddr switches to the IP address of from
+// IP address has changed. For such a member, updateMemberAddr switches to the IP address of from
 // once the member stops answering at the old one.
-func (m *Members) UpdateMemberAddr(memberName, advertisedAddr string, from net.Addr) error {
+func (m *Members) updateMemberAddr(memberName, advertisedAddr string, from net.Addr) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	i := slices.IndexFunc(m.record.Members, func(member Member) bool { return member.Name == memberName })

@@ -32,7 +32,7 @@ func TestWildcardPeerChangesAddress(t *testing.T) {
 	from := &net.TCPAddr{IP: net.IPv4(192, 168, 1, 22), Port: 40000}
 	at := func(when, advertised, want string) {
 		t.Helper()
-		if err := m.UpdateMemberAddr("b", advertised, from); err != nil {
+		if err := m.updateMemberAddr("b", advertised, from); err != nil {
 			t.Fatal(err)
 		}
 		if b, _ := m.Peer(); b.Addr != want {

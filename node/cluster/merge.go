@@ -32,7 +32,7 @@ func (x *RecordSyncer) MergeFromPeer(node string, theirs SyncMessage) error {
 	}
 	if _, ok := x.members.Member(node); ok && node == theirs.State.Node {
 		x.monitor.SetAdminState(theirs.State)
-		x.monitor.SetDivergedDisks(node, theirs.Diverged)
+		x.monitor.setDivergedDisks(node, theirs.Diverged)
 	}
 	updated, err := x.storeNewer(node, theirs)
 	if err != nil {

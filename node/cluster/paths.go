@@ -52,8 +52,8 @@ func (t *pathTable) of(node string) *[transport.MaxPaths]PathStatus {
 	return t.byNode[node]
 }
 
-// AllPaths returns the member's paths in order of preference.
-func (m Member) AllPaths() []transport.Path {
+// allPaths returns the member's paths in order of preference.
+func (m Member) allPaths() []transport.Path {
 	if len(m.Paths) < 2 {
 		return []transport.Path{{Addr: m.Addr}}
 	}
@@ -62,9 +62,9 @@ func (m Member) AllPaths() []transport.Path {
 	return paths
 }
 
-// OwnPaths returns the paths that this node advertises in addition to its preferred address: all
+// ownPaths returns the paths that this node advertises in addition to its preferred address: all
 // of them if it has several, and nil otherwise.
-func (m *Members) OwnPaths() []transport.Path {
+func (m *Members) ownPaths() []transport.Path {
 	if len(m.paths) < 2 {
 		return nil
 	}
@@ -85,15 +85,15 @@ func (m *Members) updateMemberPaths(memberName string, paths []transport.Path) e
 	return m.save(record)
 }
 
-// PeerPaths returns the status of each path to another node, in order of preference.
-func (m *Members) PeerPaths(node string) (list []PathStatus) {
+// peerPaths returns the status of each path to another node, in order of preference.
+func (m *Members) peerPaths(node string) (list []PathStatus) {
 	peer, ok := m.Member(node)
 	if !ok {
 		return nil
 	}
 	m.observed.mu.Lock()
 	defer m.observed.mu.Unlock()
-	for i, path := range peer.AllPaths() {
+	for i, path := range peer.allPaths() {
 		status := m.observed.of(node)[i]
 		if status.Addr != path.Addr { // the node has changed its list, and the path has not reconnected yet
 			status = PathStatus{}
@@ -118,9 +118,9 @@ func (m *Members) PathCount(to ha.NodeID) int {
 	return 1
 }
 
-// SetPathUp records that the lease connection on a path to another node came up or went down. It
+// setPathUp records that the lease connection on a path to another node came up or went down. It
 // reports whether any path is up.
-func (m *Members) SetPathUp(node string, path int, up bool) (anyUp bool) {
+func (m *Members) setPathUp(node string, path int, up bool) (anyUp bool) {
 	m.observed.mu.Lock()
 	defer m.observed.mu.Unlock()
 	paths := m.observed.of(node)
@@ -142,7 +142,7 @@ func (m *Members) DialVoter(ctx context.Context, partner, to ha.NodeID, path int
 		return id.Dial(ctx, transport.DialTarget{Addr: w.Addr, Fingerprint: w.Fingerprint}, lease.ConnectionPurpose, "", lease.WitnessConnOptions())
 	}
 	peer, ok := m.Member(string(to))
-	paths := peer.AllPaths()
+	paths := peer.allPaths()
 	if !ok || path >= len(paths) {
 		return nil, fmt.Errorf("connect to %s: its address is not known yet: %w", to, transport.ErrUnreachable)
 	}
@@ -198,7 +198,7 @@ func (m *Members) dial(ctx context.Context, node, purpose, guest string, opts wi
 	}
 	var refused *wire.RefusedError
 	err = errHeartbeatOnly(node)
-	for _, addr := range dialOrder(m.PeerPaths(node), bulk) {
+	for _, addr := range dialOrder(m.peerPaths(node), bulk) {
 		conn, err = id.Dial(ctx, transport.DialTarget{Name: node, Addr: addr}, purpose, guest, opts)
 		if err == nil && bulk && m.isHeartbeatOnly(conn.LocalAddr()) { // the path has had no lease connection yet, which would have shown this
 			conn.Close()
@@ -255,7 +255,7 @@ const pathSettleTime = 30 * time.Second
 // HasBetterPath reports whether replication should leave its connection to remote, because a
 // preferred path has been up for pathSettleTime or its own path is now reserved for heartbeats.
 func (m *Members) HasBetterPath(node string, remote net.Addr) bool {
-	return hasBetterPath(m.PeerPaths(node), remote.String(), time.Now())
+	return hasBetterPath(m.peerPaths(node), remote.String(), time.Now())
 }
 
 func hasBetterPath(paths []PathStatus, remote string, now time.Time) bool {
@@ -318,7 +318,7 @@ func (e linkEndpoint) LinkChanged(partner, to ha.NodeID, path int, up bool) {
 		e.peers.core.SubmitToPair(partner, ha.WitnessLink{Up: up})
 		return
 	}
-	anyUp := e.peers.Members.SetPathUp(string(partner), path, up)
+	anyUp := e.peers.Members.setPathUp(string(partner), path, up)
 	if up {
 		e.peers.TriggerSyncWith(string(partner))
 	}

@@ -125,9 +125,9 @@ func (p *PeerMonitor) updatePlannedAlarms() {
 	p.setAlarm("peer-maintenance", prefix, func(s peerState) (bool, string) { return s.Maintenance, s.describe() })
 }
 
-// SetDivergedDisks stores a node's list of diverged disks: the copies of guests' disks that it set
+// setDivergedDisks stores a node's list of diverged disks: the copies of guests' disks that it set
 // aside after failovers.
-func (p *PeerMonitor) SetDivergedDisks(node string, disksByGuest map[string][]records.DivergedDisks) {
+func (p *PeerMonitor) setDivergedDisks(node string, disksByGuest map[string][]records.DivergedDisks) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	peer := p.peers[node]
@@ -202,9 +202,9 @@ func (p *PeerMonitor) ResetContacts() {
 	}
 }
 
-// DescribeMaintenanceOrShutdown describes a node's maintenance or shutdown for display. It returns ""
+// describeAbsence describes a node's maintenance or shutdown for display. It returns ""
 // if the node is in service.
-func (p *PeerMonitor) DescribeMaintenanceOrShutdown(node string) string {
+func (p *PeerMonitor) describeAbsence(node string) string {
 	return p.get(node).describe()
 }
 

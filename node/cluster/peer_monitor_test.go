@@ -72,10 +72,10 @@ func TestPeerAlarms(t *testing.T) {
 	if err := p.CheckAcceptsGuests("b"); err == nil || !strings.HasSuffix(err.Error(), "b was shut down (start its agent)") {
 		t.Errorf("a peer that was shut down: %v", err)
 	}
-	if got := p.DescribeMaintenanceOrShutdown("b"); got != "b was shut down" || p.MemberState("b") != "down" {
+	if got := p.describeAbsence("b"); got != "b was shut down" || p.MemberState("b") != "down" {
 		t.Errorf("announced %q, %q", got, p.MemberState("b"))
 	}
-	p.SetDivergedDisks("b", map[string][]records.DivergedDisks{"web": {{Epoch: 7}}})
+	p.setDivergedDisks("b", map[string][]records.DivergedDisks{"web": {{Epoch: 7}}})
 	if err := p.Forget("b"); err != nil { // the cluster is formed again
 		t.Fatal(err)
 	}
@@ -83,7 +83,7 @@ func TestPeerAlarms(t *testing.T) {
 		t.Errorf("diverged disks are still listed: %v", diverged)
 	}
 	advertise(0, false, false)
-	if got := fresh(); got.Load("b") != nil || got.DescribeMaintenanceOrShutdown("b") != "" {
-		t.Errorf("a new peer with the same name inherited the state %q", got.DescribeMaintenanceOrShutdown("b"))
+	if got := fresh(); got.Load("b") != nil || got.describeAbsence("b") != "" {
+		t.Errorf("a new peer with the same name inherited the state %q", got.describeAbsence("b"))
 	}
 }

@@ -168,7 +168,7 @@ func (p *Peers) CheckAcceptsGuests(node string) error { return p.Monitor.CheckAc
 
 // DescribeAbsence describes a node's maintenance or shutdown. It returns "" if the node is in service.
 func (p *Peers) DescribeAbsence(node string) string {
-	return p.Monitor.DescribeMaintenanceOrShutdown(node)
+	return p.Monitor.describeAbsence(node)
 }
 
 // DivergedDisks returns the diverged disks that a node last reported for a guest.
@@ -190,7 +190,7 @@ func (p *Peers) DialBulk(ctx context.Context, node, purpose, guest string, opts 
 }
 
 // Paths returns the status of each path to a node, in order of preference.
-func (p *Peers) Paths(node string) []PathStatus { return p.Members.PeerPaths(node) }
+func (p *Peers) Paths(node string) []PathStatus { return p.Members.peerPaths(node) }
 
 // HasBetterPath reports whether replication should leave its connection to remote for another path.
 func (p *Peers) HasBetterPath(node string, remote net.Addr) bool {
@@ -207,10 +207,10 @@ func (p *Peers) KernelProber(node string, onSilence func(time.Duration)) KernelP
 			if !p.Info(node).AnswersProbes { // an older agent would log each probe
 				return nil
 			}
-			return p.Members.ProbeAddrs(node)
+			return p.Members.probeAddrs(node)
 		},
 		OnSilence:   onSilence,
-		OnAnswering: func(answers bool) { p.Members.SetAnswersProbes(node, answers) },
+		OnAnswering: func(answers bool) { p.Members.setAnswersProbes(node, answers) },
 	}
 }
 

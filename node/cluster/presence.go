@@ -30,7 +30,7 @@ type Presence struct {
 	self    string
 	started time.Time
 
-	contacts sync.Map // *PeerLastSeenTracker by node
+	contacts sync.Map // *contactTracker by node
 }
 
 // NewPresence returns a Presence that has heard from no node yet.
@@ -46,12 +46,12 @@ func (p *Presence) Uptime() time.Duration { return time.Since(p.started) }
 func (p *Presence) LastSeen(node string) time.Time { return p.Of(node).LastSeen() }
 
 // Of returns the tracker of a node.
-func (p *Presence) Of(node string) *PeerLastSeenTracker {
+func (p *Presence) Of(node string) *contactTracker {
 	tracker, ok := p.contacts.Load(node)
 	if !ok {
-		tracker, _ = p.contacts.LoadOrStore(node, new(PeerLastSeenTracker))
+		tracker, _ = p.contacts.LoadOrStore(node, new(contactTracker))
 	}
-	return tracker.(*PeerLastSeenTracker)
+	return tracker.(*contactTracker)
 }
 
 // MarkSeen records that a message from a node has arrived.
@@ -124,9 +124,9 @@ func (p *Peers) ServePresence(_ context.Context, conn *wire.Conn, hello wire.Hel
 	}
 }
 
-// PeerLastSeenTracker records when a node's last message arrived, and when the node last went
+// contactTracker records when a node's last message arrived, and when the node last went
 // silent. Silence reveals a dead node much sooner than a broken TCP connection does.
-type PeerLastSeenTracker struct {
+type contactTracker struct {
 	mu                sync.Mutex
 	last, lastSilence time.Time
 }
@@ -136,7 +136,7 @@ type PeerLastSeenTracker struct {
 const silenceThreshold = time.Second
 
 // MarkSeen records that a message from the node arrived at now.
-func (c *PeerLastSeenTracker) MarkSeen(now time.Time) {
+func (c *contactTracker) MarkSeen(now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.isSilent(now) {
@@ -146,7 +146,7 @@ func (c *PeerLastSeenTracker) MarkSeen(now time.Time) {
 }
 
 // LastSeen returns when the node's last message arrived, or the zero Time if none has.
-func (c *PeerLastSeenTracker) LastSeen() time.Time {
+func (c *contactTracker) LastSeen() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.last
@@ -154,13 +154,13 @@ func (c *PeerLastSeenTracker) LastSeen() time.Time {
 
 // isSilent reports whether the node's last message is older than silenceThreshold. The caller must
 // hold c.mu.
-func (c *PeerLastSeenTracker) isSilent(now time.Time) bool {
+func (c *contactTracker) isSilent(now time.Time) bool {
 	return !c.last.IsZero() && now.Sub(c.last) > silenceThreshold
 }
 
 // LastContactLossTime returns when messages from the node last stopped arriving, whether or not
 // they have resumed since. It returns the zero Time if they have never stopped.
-func (c *PeerLastSeenTracker) LastContactLossTime(now time.Time) time.Time {
+func (c *contactTracker) LastContactLossTime(now time.Time) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.isSilent(now) {

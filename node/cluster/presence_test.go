@@ -6,7 +6,7 @@ import (
 )
 
 func TestContact(t *testing.T) {
-	var c PeerLastSeenTracker
+	var c contactTracker
 	at := func(seconds float64) time.Time { return time.Unix(1000, int64(seconds*1e9)) }
 	want := func(now float64, since time.Time) {
 		t.Helper()

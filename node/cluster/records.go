@@ -28,7 +28,7 @@ type Member struct {
 	Addr string `msgpack:"addr"`
 	// Advertised is the address that the node last advertised, which may have a wildcard host.
 	Advertised string `msgpack:"told,omitempty"`
-	// Paths lists all of the node's addresses if it has several, and is empty otherwise. See AllPaths.
+	// Paths lists all of the node's addresses if it has several, and is empty otherwise. See allPaths.
 	Paths []transport.Path `msgpack:"paths,omitempty"`
 }
 

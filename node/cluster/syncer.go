@@ -229,7 +229,7 @@ func (x *RecordSyncer) ServeSync(_ context.Context, conn *wire.Conn, hello wire.
 
 // updatePeerAddr stores another node's address, which may change with its configuration.
 func (x *RecordSyncer) updatePeerAddr(theirs SyncMessage, conn *wire.Conn) {
-	err := x.members.UpdateMemberAddr(theirs.State.Node, theirs.Node.Addr, conn.RemoteAddr())
+	err := x.members.updateMemberAddr(theirs.State.Node, theirs.Node.Addr, conn.RemoteAddr())
 	if err = errors.Join(err, x.members.updateMemberPaths(theirs.State.Node, theirs.Node.Paths)); err != nil {
 		x.log.Warn("cannot store the address of another node", "node", theirs.State.Node, "error", err)
 	}

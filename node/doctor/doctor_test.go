@@ -2,13 +2,17 @@ package doctor
 
 import (
 	"encoding/json"
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 
 	"vmctl/vm"
+	"vmctl/vm/watchdog"
 )
 
 // validateFindings returns the findings by subject. It fails the test for a finding that is
@@ -173,5 +177,48 @@ func TestJSON(t *testing.T) {
 	got, err := json.Marshal(Finding{GradeFailure, "s", "f", "a"})
 	if err != nil || string(got) != `{"grade":"BAD","subject":"s","found":"f","advice":"a"}` {
 		t.Errorf("%s, %v", got, err)
+	}
+}
+
+func TestSwtpmProfile(t *testing.T) {
+	packaged, err := os.ReadFile("../../packaging/package/files/swtpm.apparmor")
+	if err != nil {
+		t.Fatal(err)
+	}
+	const enforced, include = "man (enforce)\nswtpm (enforce)\n", `include if exists "` + swtpmRules + `"`
+	for name, c := range map[string]struct {
+		profiles, site, rules string
+		want                  Grade
+	}{
+		"no AppArmor":          {"", "", "", GradeOK},
+		"complain mode":        {"swtpm (complain)\n", "", "", GradeOK},
+		"no rules":             {enforced, "", string(packaged), GradeWarning},
+		"included":             {enforced, include, string(packaged), GradeOK},
+		"commented out":        {enforced, "# " + include, string(packaged), GradeWarning},
+		"included but missing": {enforced, include, "", GradeWarning},
+		"copied":               {enforced, string(packaged), "", GradeOK},
+	} {
+		root := t.TempDir()
+		for path, text := range map[string]string{"/sys/kernel/security/apparmor/profiles": c.profiles, swtpmSiteRules: c.site, swtpmRules: c.rules} {
+			if err := errors.Join(os.MkdirAll(filepath.Dir(root+path), 0o755), os.WriteFile(root+path, []byte(text), 0o644)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := checkSwtpmProfile(root); got.Grade != c.want {
+			t.Errorf("%s: %+v", name, got)
+		}
+	}
+}
+
+func TestIntelWatchdogNeedsLongerLease(t *testing.T) {
+	f := watchdogFinding("/dev/watchdog", watchdog.DeviceInfo{Identity: watchdog.IntelTCO, MinTimeout: 3 * time.Second})
+	if f.Grade != GradeWarning || !strings.Contains(f.Found, "leases of at least 3.5s") || !strings.Contains(f.Advice, "ha timing 3.5s") {
+		t.Errorf("%+v", f)
+	}
+}
+
+func TestMACFilterCannotBeLoaded(t *testing.T) {
+	if f := checkMACFilter(syscall.EPERM); f.Grade != GradeWarning || !strings.Contains(f.Advice, "filter: off") {
+		t.Errorf("%+v", f)
 	}
 }

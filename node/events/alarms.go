@@ -12,6 +12,7 @@ import (
 	"vmctl/node/model"
 	"vmctl/store"
 	"vmctl/vm/redact"
+	"vmctl/vm/wait"
 )
 
 // Alarms tracks the active alarms. Raising and clearing an alarm each record an event and notify
@@ -37,6 +38,7 @@ type alarmRecord struct {
 
 func (r alarmRecord) key() string { return r.Kind + "/" + r.Guest }
 
+// NewAlarms returns the alarms of a journal. Call Load to read the stored ones.
 func NewAlarms(j *Journal) *Alarms {
 	return &Alarms{journal: j, raised: map[[2]string]model.Alarm{}, inherited: map[[2]string]bool{}}
 }
@@ -73,15 +75,11 @@ const inheritedPollInterval = 250 * time.Millisecond
 func (a *Alarms) ClearStaleAfterAgentRestart(
 	ctx context.Context, leaseStatus func(context.Context) (ha.LeaseCoreStatus, error), guestName func(ha.GuestID) string,
 ) {
-	ticker := time.NewTicker(inheritedPollInterval)
-	defer ticker.Stop()
 	for end := time.Now().Add(inheritedAlarmTimeout); time.Now().Before(end) && a.hasInherited(); {
 		if status, err := leaseStatus(ctx); err == nil {
 			a.clearResolved(status, guestName)
 		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, inheritedPollInterval) {
 			return
 		}
 	}
@@ -210,6 +208,7 @@ func (a *Alarms) ClearLeaseAlarms() {
 	}
 }
 
+// List returns the active alarms.
 func (a *Alarms) List() []model.Alarm {
 	a.mu.Lock()
 	defer a.mu.Unlock()

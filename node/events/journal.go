@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"iter"
 	"log/slog"
@@ -17,6 +18,7 @@ import (
 	"vmctl/store"
 	"vmctl/vm/parse"
 	"vmctl/vm/redact"
+	"vmctl/vm/wait"
 )
 
 // Event severities.
@@ -80,6 +82,7 @@ type Journal struct {
 	stored    chan struct{}            // closed and replaced after each write, to wake readers that follow the log
 }
 
+// NewJournal returns the event log of the named node. notify receives each event that is to be notified.
 func NewJournal(db *store.DB, nodeName string, log *slog.Logger, notify func(Event)) *Journal {
 	var id [6]byte
 	_, _ = rand.Read(id[:]) // never fails
@@ -305,6 +308,7 @@ func (j *Journal) Events(ctx context.Context, filter model.EventFilter) iter.Seq
 // pageSize is the maximum number of events read in one transaction.
 const pageSize = 500
 
+// EventsAfter returns one page of the stored events that follow a sequence number.
 func (j *Journal) EventsAfter(afterSequence uint64) ([]model.Event, error) {
 	var page []model.Event
 	err := j.db.View(func(tx *store.Tx) error {
@@ -317,5 +321,73 @@ func (j *Journal) EventsAfter(afterSequence uint64) ([]model.Event, error) {
 		}
 		return err
 	})
+	return page, err
+}
+
+// maxExpendableEvents is the log's quota for expendable events, those that a client or guest can
+// trigger at will. The log retains this many in addition to maxEvents other events.
+const maxExpendableEvents = 2000
+
+// expendableLog holds the sequence numbers of the events in eventLog that were recorded with
+// RecordLowPriorityEvent.
+var expendableLog = store.NewLog[uint64]("expendable-events")
+
+// RecordLowPriorityEvent is like Record, for an event that a client or guest can trigger at will.
+// Such events have their own quota in the log, so a flood of them cannot push out other events.
+func (j *Journal) RecordLowPriorityEvent(severity, kind, guest, message string, detail ...string) {
+	j.add(entry{Event: newRecord(severity, kind, guest, message, detail), expendable: true})
+}
+
+func newRecord(severity, kind, guest, message string, detail []string) eventRecord {
+	event := eventRecord{Time: time.Now(), Kind: kind, Guest: guest, Severity: severity, Message: replaceUUIDs(guest, JoinLines(message))}
+	for i := 0; i+1 < len(detail); i += 2 {
+		if event.Detail == nil {
+			event.Detail = map[string]string{}
+		}
+		event.Detail[detail[i]] = detail[i+1]
+	}
+	return event
+}
+
+// markExpendable counts the event with sequence number seq toward maxExpendableEvents, and removes
+// the oldest such event if that quota is exceeded.
+func markExpendable(tx *store.Tx, seq uint64) error {
+	count, err := expendableLog.Append(tx, seq)
+	if err != nil || count <= maxExpendableEvents {
+		return err
+	}
+	oldest, _ := expendableLog.EntriesAfter(tx, 0, 1) // a damaged entry must not stop the journal
+	for _, e := range oldest {
+		err = errors.Join(eventLog.Remove(tx, e.Value), expendableLog.Remove(tx, e.Seq))
+	}
+	if len(oldest) == 0 {
+		_, err = expendableLog.Trim(tx, maxExpendableEvents)
+	}
+	return err
+}
+
+// trimLog removes the oldest events beyond maxEvents. Events from RecordLowPriorityEvent have their
+// own quota and are not counted.
+func trimLog(tx *store.Tx) error {
+	newest, _ := expendableLog.Last(tx) // Seq is 0 if there is none
+	_, err := eventLog.Trim(tx, maxEvents+int(min(newest.Seq, maxExpendableEvents)))
+	return err
+}
+
+// maxMessage is the maximum length of an event's message, in bytes. A message may quote client
+// input.
+const maxMessage = 8 << 10
+
+// scan returns the next page of events, like EventsAfter, but limits the CPU use of clients that
+// read the whole log. Readers take turns, and each sleeps after a full page for as long as the read
+// took. Together they therefore use at most half a CPU.
+func (j *Journal) scan(ctx context.Context, last uint64) ([]model.Event, error) {
+	j.scanning <- struct{}{}
+	defer func() { <-j.scanning }()
+	began := time.Now()
+	page, err := j.EventsAfter(last)
+	if len(page) == pageSize {
+		wait.Sleep(ctx, time.Since(began))
+	}
 	return page, err
 }

@@ -1,11 +1,21 @@
 package events
 
 import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
+	"log/slog"
 	"net/url"
+	"os"
 	"path/filepath"
+	"syscall"
 	"time"
+
+	"vmctl/vm/parse"
 )
 
 // NotifyConfig lists the notification targets; it is the "notify:" section of the agent's config
@@ -108,4 +118,105 @@ func (t NotifyTarget) timeout() time.Duration {
 		return defaultTimeout
 	}
 	return t.Timeout
+}
+
+// newTLSConfig returns a TLS configuration that trusts the certificates in the file at path, or the
+// system's CAs if path is empty.
+func newTLSConfig(path string) (*tls.Config, error) {
+	settings := &tls.Config{MinVersion: tls.VersionTLS12}
+	if path != "" {
+		pem, err := parse.ReadTextFile(path)
+		if err != nil {
+			return nil, fmt.Errorf("read ca_file: %w", err)
+		}
+		settings.RootCAs = x509.NewCertPool()
+		if !settings.RootCAs.AppendCertsFromPEM(pem) {
+			return nil, fmt.Errorf("read ca_file: %s has no certificate", path)
+		}
+	}
+	return settings, nil
+}
+
+// readSecret reads a secret file, or returns nil if path is empty. It is called for every delivery
+// attempt, so that a secret can be rotated without a restart.
+func readSecret(path string) ([]byte, error) {
+	if path == "" {
+		return nil, nil
+	}
+	file, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		return nil, fmt.Errorf("read secret_file: %w", err)
+	}
+	defer file.Close()
+	info, err := file.Stat()
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("read secret_file: %w", err)
+	case !info.Mode().IsRegular():
+		return nil, fmt.Errorf("read secret_file: %s is not a regular file", path)
+	case info.Mode().Perm()&0o077 != 0:
+		return nil, fmt.Errorf("read secret_file: other users may read it; run: chmod 600 %s", path)
+	}
+	secret, err := io.ReadAll(io.LimitReader(file, 4096))
+	if err != nil {
+		return nil, fmt.Errorf("read secret_file: %w", err)
+	}
+	if secret = bytes.TrimRight(secret, "\r\n"); len(secret) == 0 {
+		return nil, fmt.Errorf("read secret_file: %s is empty", path)
+	}
+	return secret, nil
+}
+
+// newSender returns the sender for a target. It fails if a file that the target names is missing or
+// invalid.
+func (t NotifyTarget) newSender(log *slog.Logger) (sender, error) {
+	switch {
+	case t.Webhook != "":
+		return newWebhook(t)
+	case t.Mail != "":
+		return newMailer(t)
+	case t.Exec != "":
+		return newHook(t, log)
+	}
+	return newSyslog(t), nil
+}
+
+// lazySender stands in for a target whose files were missing or invalid when the agent started. It
+// tries to create the real sender on every delivery.
+type lazySender struct {
+	target NotifyTarget
+	log    *slog.Logger
+}
+
+func (l lazySender) name() string {
+	if l.target.Exec != "" {
+		return "exec " + l.target.Exec
+	}
+	if l.target.Mail != "" {
+		return "mail " + l.target.Mail
+	}
+	host := ""
+	if address, err := url.Parse(l.target.Webhook); err == nil {
+		host = address.Host
+	}
+	return "webhook " + host
+}
+
+func (l lazySender) send(ctx context.Context, d NotificationPayload) error {
+	s, err := l.target.newSender(l.log)
+	if err != nil {
+		return err
+	}
+	return s.send(ctx, d)
+}
+
+func (l lazySender) test(ctx context.Context, d NotificationPayload) error {
+	s, err := l.target.newSender(l.log)
+	if err != nil {
+		return err
+	}
+	if tester, ok := s.(tester); ok {
+		return tester.test(ctx, d)
+	}
+	return s.send(ctx, d)
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"vmctl/vm/wait"
 )
 
 // NotifyTargetStatus holds the delivery statistics of a notification target.
@@ -84,14 +86,7 @@ func (n *Notifier) Drain(ctx context.Context) {
 		n.summarize(t)
 	}
 	n.mu.Unlock()
-	ticker := time.NewTicker(drainPollInterval)
-	defer ticker.Stop()
-	for !n.isDrained() {
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return
-		}
+	for !n.isDrained() && wait.Sleep(ctx, drainPollInterval) {
 	}
 }
 

@@ -23,6 +23,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"vmctl/vm/wait/waittest"
 )
 
 func writeTempFile(t *testing.T, name, text string, mode os.FileMode) string {
@@ -257,15 +259,12 @@ func TestHookIsKilled(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(5 * time.Millisecond) {
-			stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-			if err != nil || bytes.Contains(stat, []byte(") Z ")) {
-				break
+		waittest.Poller{Interval: 5 * time.Millisecond, Timeout: 5 * time.Second}.UntilNil(t, func() error {
+			if stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid)); err == nil && !bytes.Contains(stat, []byte(") Z ")) {
+				return fmt.Errorf("%s: the child is still running: %s", test.name, stat)
 			}
-			if time.Now().After(deadline) {
-				t.Fatalf("%s: the child is still running: %s", test.name, stat)
-			}
-		}
+			return nil
+		})
 		if err := os.Remove(path); err != nil {
 			t.Fatal(err)
 		}

@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"vmctl/vm/wait/waittest"
 )
 
 // TestMain raises the parallelism, because these tests mostly wait.
@@ -203,17 +205,12 @@ func TestFenceAgentChildrenAreKilled(t *testing.T) {
 // reaped yet.
 func waitForProcessExit(t *testing.T, pid int) {
 	t.Helper()
-	deadline := time.Now().Add(5 * time.Second)
-	for {
-		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-		if err != nil || bytes.Contains(stat, []byte(") Z ")) {
-			return
+	waittest.Poller{Interval: 5 * time.Millisecond, Timeout: 5 * time.Second}.UntilNil(t, func() error {
+		if stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid)); err == nil && !bytes.Contains(stat, []byte(") Z ")) {
+			return fmt.Errorf("process %d is still running: %s", pid, stat)
 		}
-		if time.Now().After(deadline) {
-			t.Fatalf("process %d is still running: %s", pid, stat)
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
+		return nil
+	})
 }
 
 func TestPowerOffCancel(t *testing.T) {

@@ -38,19 +38,18 @@ var (
 // LoadHistoryRecorder samples the load of all nodes every minute, stores it, and answers history
 // queries.
 type LoadHistoryRecorder struct {
-	Path     string // of the history database
-	Source   api.UsageReporter
-	Others   api.OthersUsageReporter
-	OnSample func(api.Load) // called with each minute's load; may be nil
-	Log      *slog.Logger
+	Path   string // of the history database
+	Source api.UsageReporter
+	Others api.OthersUsageReporter
+	Log    *slog.Logger
 
 	mu     sync.Mutex
 	db     *store.DB
 	failed bool // the last write failed, and that was logged
 }
 
-// Run records samples until ctx is done.
-func (k *LoadHistoryRecorder) Run(ctx context.Context) {
+// Run records samples until ctx is done. It passes each minute's load to onSample.
+func (k *LoadHistoryRecorder) Run(ctx context.Context, onSample func(api.Load)) {
 	defer k.close()
 	last := k.sample(ctx)
 	task.Every(ctx, sampleInterval, func() {
@@ -70,9 +69,7 @@ func (k *LoadHistoryRecorder) Run(ctx context.Context) {
 			k.Log.Warn("cannot record the load history", "error", err)
 		}
 		k.failed = err != nil
-		if k.OnSample != nil {
-			k.OnSample(load)
-		}
+		onSample(load)
 	})
 }
 

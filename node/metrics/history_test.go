@@ -3,6 +3,7 @@ package metrics
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"math"
 	"os"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/store"
 )
 
 // fakeMeasurer simulates two hosts and one guest that uses half a CPU.
@@ -66,10 +68,9 @@ func TestHistory(t *testing.T) {
 		}
 		k.Source, k.Others = measurer, measurer
 		samples := 0
-		k.OnSample = func(api.Load) { samples++ }
 		for range 2 { // the second run is the restarted agent
 			ctx, cancel := context.WithTimeout(t.Context(), time.Hour+time.Second)
-			k.Run(ctx)
+			k.Run(ctx, func(api.Load) { samples++ })
 			cancel()
 		}
 		if samples != 120 {
@@ -123,4 +124,36 @@ func (m fakeMeasurer) OthersUsage(ctx context.Context) []api.NodeUsage {
 		return []api.NodeUsage{usage}
 	}
 	return nil
+}
+
+func TestHistoryOfManyGuestsHasFewerPoints(t *testing.T) {
+	k := &LoadHistoryRecorder{Path: filepath.Join(t.TempDir(), "history.db"), Log: slog.New(slog.DiscardHandler)}
+	db, err := k.open()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer k.close()
+	const guests, minutes = 1000, 60
+	r, since := record{Seconds: 60}, time.Now().Add(-minutes*time.Minute)
+	for i := range guests {
+		r.Entries = append(r.Entries, entry{Name: fmt.Sprint(i), Host: "a"})
+	}
+	err = db.Update(func(tx *store.Tx) (err error) {
+		for i := 1; i <= minutes && err == nil; i++ {
+			r.Time = since.Unix() + int64(60*i)
+			_, err = minuteLog.Append(tx, r)
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	out, err := k.History(t.Context(), since, minutes)
+	seconds := 0.0
+	for _, p := range out.Points {
+		seconds += p.Seconds
+	}
+	if err != nil || len(out.Points)*guests > maxEntries || seconds != 60*minutes {
+		t.Errorf("%d points that cover %v s: %v", len(out.Points), seconds, err)
+	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"vmctl/node/throttle"
 	"vmctl/vm/wait"
 )
 
@@ -107,4 +108,21 @@ func (s *Server) listen(ctx context.Context) (net.Listener, error) {
 	}
 	const socketMode = 0o660 // lets root grant access to a scraper's group
 	return listener, errors.Join(os.Chmod(s.Addr, socketMode))
+}
+
+// limit applies the connection and request limits that docs/reference/limits.md documents to the
+// metrics server. It returns the listener that the server must use.
+func limit(server *http.Server, listener net.Listener) net.Listener {
+	next := server.Handler
+	lane := throttle.NewRequestQueue(throttle.RequestQueueLimits{
+		Active: throttle.ConcurrencyLimit{PerClient: 2, Total: 4}, Queued: throttle.ConcurrencyLimit{PerClient: 64, Total: 128}, Timeout: 5 * time.Second,
+		Workers: 1, IdleFactor: 3, MaxWorkerTime: time.Second, Bandwidth: 8 << 20, WriteTimeout: 10 * time.Second,
+	})
+	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if err := lane.Serve(w, r, throttle.RateLimitKeyOfRequest(r.Context()), next); err != nil {
+			http.Error(w, err.Error(), throttle.RefusalHTTPStatus(w, err))
+		}
+	})
+	table := &throttle.ConnLimiter{Limit: throttle.ConcurrencyLimit{PerClient: 64, Total: 256}, InboundBytesPerSecond: 64 << 10}
+	return table.LimitServer(server, listener)
 }

@@ -88,6 +88,5 @@ func (m *Monitor) RecordLoad(ctx context.Context, history *metrics.LoadHistoryRe
 		m.Log.Warn("cannot read the load history; load alarms start without it", "error", err)
 	}
 	watch.RestoreState(m.Alarms.List(), past.Points)
-	history.OnSample = func(load api.Load) { watch.UpdateLoadAlarms(time.Now(), load) }
-	history.Run(ctx)
+	history.Run(ctx, func(load api.Load) { watch.UpdateLoadAlarms(time.Now(), load) })
 }

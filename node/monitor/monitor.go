@@ -20,7 +20,7 @@ type Monitor struct {
 	capacity *capacity.Service
 }
 
-// New returns a Monitor.
+// New returns a Monitor, which is idle until Run.
 func New(base service.Base, platform vm.Platform, budget *host.CheckpointRAMBudget, pools *pool.Manager, capacity *capacity.Service) *Monitor {
 	return &Monitor{Base: base, platform: platform, budget: budget, pools: pools, capacity: capacity}
 }

@@ -18,12 +18,12 @@ type Prober struct {
 	service.Base
 	core *lease.Driver
 
-	probeTargetsChanged chan struct{} // capacity 1
+	targetsChanged chan struct{} // capacity 1
 }
 
-// NewProber returns a Prober.
+// NewProber returns a Prober, which is idle until Run.
 func NewProber(base service.Base, core *lease.Driver) *Prober {
-	return &Prober{Base: base, core: core, probeTargetsChanged: make(chan struct{}, 1)}
+	return &Prober{Base: base, core: core, targetsChanged: make(chan struct{}, 1)}
 }
 
 // probeTargetsInterval is how often the nodes to probe are determined without a change of a guest record.
@@ -32,7 +32,7 @@ const probeTargetsInterval = time.Second
 // UpdateTargets makes Run determine the nodes to probe. It never blocks.
 func (p *Prober) UpdateTargets() {
 	select {
-	case p.probeTargetsChanged <- struct{}{}:
+	case p.targetsChanged <- struct{}{}:
 	default:
 	}
 }
@@ -41,7 +41,7 @@ func (p *Prober) UpdateTargets() {
 func (p *Prober) Run(ctx context.Context) {
 	defer task.Start(ctx, func(ctx context.Context) { task.Every(ctx, probeTargetsInterval, p.UpdateTargets) })()
 	partners := func() []string { return slices.Collect(maps.Keys(p.Guests.FTGuestsByPartner())) }
-	task.ForEachOn(ctx, func() <-chan struct{} { return p.probeTargetsChanged }, partners, func(ctx context.Context, partner string) {
+	task.ForEachOn(ctx, func() <-chan struct{} { return p.targetsChanged }, partners, func(ctx context.Context, partner string) {
 		p.Peers.KernelProber(partner, func(silence time.Duration) {
 			p.onKernelSilence(partner, silence, p.Guests.FTGuestsByPartner()[partner])
 		}).Run(ctx)

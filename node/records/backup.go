@@ -3,7 +3,9 @@ package records
 import (
 	"time"
 
+	"vmctl/snapshot/schedule"
 	"vmctl/store"
+	"vmctl/vm"
 )
 
 // BackupCatalogEntry is an entry of the backup catalog, which all nodes store. The last write wins.
@@ -109,3 +111,63 @@ func BackupTargetKey(targetName string) string { return "place/" + targetName }
 
 // BackupStatusKey returns the key of a guest's BackupStatus on a target.
 func BackupStatusKey(guestUUID, target string) string { return "guest/" + guestUUID + "/" + target }
+
+// BackupPlan is the schedule and retention policy for backups to one backup target. Target is the
+// target's name.
+type BackupPlan struct {
+	Target   string          `msgpack:"place"`
+	VM       string          `msgpack:"vm,omitempty"` // empty for all guests without their own plan on the target
+	Schedule string          `msgpack:"schedule"`     // empty for manual backups only
+	Keep     schedule.Policy `msgpack:"keep"`
+	NoMemory bool            `msgpack:"no_memory,omitempty"`
+	Quiesce  bool            `msgpack:"quiesce,omitempty"`
+	Since    time.Time       `msgpack:"since"` // runs due before this time do not count as missed
+	// VMName is the guest's name when the plan was set. It identifies the plan after the guest's removal.
+	VMName string `msgpack:"vm_name,omitempty"`
+}
+
+// RestoreTest is the result of the last attempt to start a guest from a backup.
+type RestoreTest struct {
+	VM       string        `msgpack:"vm"`
+	Target   string        `msgpack:"place"`
+	ID       string        `msgpack:"id"`   // ID of the tested backup
+	Captured time.Time     `msgpack:"made"` // the point in time that the backup captures
+	Time     time.Time     `msgpack:"time"`
+	Took     time.Duration `msgpack:"took"` // from the start until the guest's first sign of life
+	Failed   string        `msgpack:"failed,omitempty"`
+}
+
+// BackupPlanKey returns the key of a guest's plan on a target, or of the target's default plan if
+// guestUUID is empty.
+func BackupPlanKey(target, guestUUID string) string { return "plan/" + target + "/" + guestUUID }
+
+// RestoreTestKey returns the key of a guest's last RestoreTest on a target.
+func RestoreTestKey(guestUUID, target string) string { return "trial/" + guestUUID + "/" + target }
+
+// InstantRestore identifies the backup of an instant restore, in which a guest runs while its disks
+// are still being streamed from the backup. All nodes store the record until the disks are
+// complete, so that none deletes that backup.
+type InstantRestore struct {
+	Target string     `msgpack:"place" json:"place"`
+	Backup string     `msgpack:"backup" json:"backup"` // the backup's ID
+	Key    string     `msgpack:"key" json:"key"`       // the backup's object key on the backup target
+	Time   time.Time  `msgpack:"time" json:"time"`     // the point in time that the backup captures
+	Disks  []DiskSize `msgpack:"disks" json:"disks"`
+	// OnCrash and Protection are applied to the guest when the restore completes.
+	OnCrash    string        `msgpack:"on_crash" json:"on_crash"`
+	Protection vm.Protection `msgpack:"protection" json:"protection"`
+	// Complete is set once the disks are complete.
+	Complete bool `msgpack:"whole,omitempty" json:"whole,omitempty"`
+}
+
+// PeerSnapshotCopyStatus tracks another node's copy of a snapshot.
+type PeerSnapshotCopyStatus struct {
+	// Created is set once this node has created the copy. It is not created again if the user removes
+	// it.
+	Created bool `msgpack:"made"`
+	// Remove is set if the copy must be removed as soon as that node is reachable.
+	Remove bool `msgpack:"remove,omitempty"`
+}
+
+// SnapshotCopies stores, by snapshot ID, the status of each snapshot's copy on another node.
+var SnapshotCopies = store.NewTable[PeerSnapshotCopyStatus]("snapshots")

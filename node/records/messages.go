@@ -1,6 +1,8 @@
 package records
 
 import (
+	"time"
+
 	"vmctl/ha/wire"
 	"vmctl/node/replication/ledger"
 )
@@ -119,4 +121,92 @@ type QEMUCompatCheckResult struct {
 	QEMU   string `msgpack:"qemu"`
 	Loads  bool   `msgpack:"loads"`
 	Reason string `msgpack:"reason"`
+}
+
+// The types (purposes) of the two connections that a post-copy migration opens.
+const (
+	PurposePostCopy = "arrive" // source to destination: start a QEMU, then load the device state
+	PurposePages    = "pages"  // destination to source: fetch memory
+)
+
+// PostCopyRequest asks the destination to start a QEMU that waits for the guest.
+type PostCopyRequest struct {
+	Epoch uint64 `msgpack:"epoch"`
+	Token string `msgpack:"token"` // identifies the guest's memory on the source
+}
+
+// PostCopyDeviceState carries the device state of the paused guest. The destination replies once
+// QEMU has loaded it.
+type PostCopyDeviceState struct {
+	Devices []byte `msgpack:"devices"`
+	Ran     bool   `msgpack:"ran"` // the guest was running and is to be resumed
+}
+
+// PostCopyAbort tells the destination that the guest stays on the source.
+type PostCopyAbort struct{}
+
+// PostCopyPagesRequest asks the source for a guest's memory. A refusal means that the source does
+// not have it.
+type PostCopyPagesRequest struct {
+	Token string `msgpack:"token"`
+	// OnlyAfterSwitchover asks the source to serve the memory only if it has already transferred the guest's
+	// ownership to the destination.
+	OnlyAfterSwitchover bool `msgpack:"given"`
+	// Arrived reports that all memory has been received. No page requests follow.
+	Arrived bool `msgpack:"arrived,omitempty"`
+}
+
+// IncomingPostCopy identifies the memory that a guest still has to fetch in a post-copy migration to
+// this node.
+type IncomingPostCopy struct {
+	Epoch uint64 `msgpack:"epoch"` // the source's epoch
+	Token string `msgpack:"token"`
+	From  string `msgpack:"from"` // the source node
+}
+
+// StandbyStatus is the status of the QEMU that waits to take over a guest. Owner and partner show it to
+// users.
+type StandbyStatus struct {
+	State  string `msgpack:"state"` // such as model.StandbyReady; empty if not checked yet
+	Reason string `msgpack:"reason"`
+}
+
+// StandbyFailed is the prefix of StandbyStatus.Reason if the standby's QEMU does not start. The
+// owner matches this text, and older releases send it too, so it must not change.
+const StandbyFailed = "it could not start"
+
+// String returns why the standby is not ready.
+func (s StandbyStatus) String() string {
+	if s.Reason == "" {
+		return "it was not ready"
+	}
+	return s.Reason
+}
+
+// ReplicaRecoveryPoint is the earlier state from which a guest would start if an operator promoted
+// its out-of-sync replica. Such a replica is never promoted automatically. The secondary determines
+// the state and reports it to the primary.
+type ReplicaRecoveryPoint struct {
+	To    string    `msgpack:"to"` // such as model.FallbackCheckpoint; empty if the replica is in sync
+	Time  time.Time `msgpack:"time"`
+	Bytes int64     `msgpack:"bytes"` // space used to retain this state
+	// Unflushed is set if the host crashed or lost power while the disks were being written.
+	Unflushed bool `msgpack:"unflushed,omitempty"`
+}
+
+// DivergedDisks are a guest's disks as this node last wrote them before a failover. They may hold
+// writes that no other node has.
+type DivergedDisks struct {
+	Epoch uint64    `msgpack:"epoch"`
+	Path  string    `msgpack:"path"`
+	Bytes int64     `msgpack:"bytes"` // space used
+	Since time.Time `msgpack:"since"`
+	// ReplicaComplete is set if the node that took over had every acknowledged write, so that the failover
+	// lost no more than the guest's protection level allows.
+	ReplicaComplete bool `msgpack:"whole,omitempty"`
+	// Blocks is set if the disks are not a full copy, but only the blocks that differ from this
+	// node's replica. Inexact is set if the replica has since changed without its old blocks being
+	// saved, so the disks cannot be rebuilt exactly. See api.DivergedDisks.
+	Blocks  bool `msgpack:"blocks,omitempty"`
+	Inexact bool `msgpack:"inexact,omitempty"`
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"vmctl/store"
+	"vmctl/vm/hostdev"
 )
 
 // Setting is a stored user setting. The last write wins. A node also passes on settings that it
@@ -93,4 +94,10 @@ func (s Settings[T]) Set(name string, value *T) (err error) {
 		_, err = table.Put(tx, key, next)
 		return err
 	})
+}
+
+// HostDevice maps a device name to hardware. It is a shared setting.
+type HostDevice struct {
+	Type hostdev.Type      `msgpack:"type"`
+	On   map[string]string `msgpack:"on"` // location by node name
 }

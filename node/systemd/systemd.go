@@ -25,8 +25,7 @@ type systemdConn interface {
 	Close()
 }
 
-// Manager talks to systemd. It is also usable on a host without
-// systemd, and is safe for concurrent use.
+// Manager talks to systemd. It is also usable on a host without systemd, and is safe for concurrent use.
 type Manager struct {
 	log       *slog.Logger
 	dial      func(context.Context) (systemdConn, error)
@@ -48,27 +47,27 @@ func NewManager(log *slog.Logger) *Manager {
 // dialSystemd connects to systemd. It prefers systemd's private socket, because the D-Bus daemon
 // may stop before the agent does.
 func dialSystemd(ctx context.Context) (systemdConn, error) {
-	m, err := dbus.NewSystemdConnectionContext(ctx)
+	conn, err := dbus.NewSystemdConnectionContext(ctx)
 	if err == nil {
-		return m, nil
+		return conn, nil
 	}
 	return dbus.NewWithContext(ctx)
 }
 
 // IsHostShuttingDown reports whether the host is shutting down or rebooting.
-func (h *Manager) IsHostShuttingDown(ctx context.Context) bool {
-	if !h.booted {
+func (m *Manager) IsHostShuttingDown(ctx context.Context) bool {
+	if !m.booted {
 		return false
 	}
-	m, err := h.dial(ctx)
+	conn, err := m.dial(ctx)
 	if err != nil {
-		h.log.Warn("cannot ask systemd whether the host is shutting down; guests keep running", "error", err)
+		m.log.Warn("cannot ask systemd whether the host is shutting down; guests keep running", "error", err)
 		return false
 	}
-	defer m.Close()
-	state, err := m.SystemStateContext(ctx)
+	defer conn.Close()
+	state, err := conn.SystemStateContext(ctx)
 	if err != nil {
-		h.log.Warn("cannot ask systemd whether the host is shutting down; guests keep running", "error", err)
+		m.log.Warn("cannot ask systemd whether the host is shutting down; guests keep running", "error", err)
 		return false
 	}
 	// The value may be quoted, as in D-Bus text format.
@@ -78,31 +77,31 @@ func (h *Manager) IsHostShuttingDown(ctx context.Context) bool {
 
 // ExtendStopTimeout asks systemd to wait for the given time, counted from now, before it kills this
 // stopping process. It may be called repeatedly.
-func (h *Manager) ExtendStopTimeout(extension time.Duration) {
-	if h.isService {
-		h.notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\nSTATUS=migrating guests to other nodes", extension.Microseconds()))
+func (m *Manager) ExtendStopTimeout(extension time.Duration) {
+	if m.isService {
+		m.notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\nSTATUS=migrating guests to other nodes", extension.Microseconds()))
 	}
 }
 
 // StopOwnService asks systemd to stop this process's service, so that it is not restarted, and does
 // not wait for the result. It reports whether the process runs as a service.
-func (h *Manager) StopOwnService(ctx context.Context) (isService bool, _ error) {
-	if !h.booted || !h.isService {
+func (m *Manager) StopOwnService(ctx context.Context) (isService bool, _ error) {
+	if !m.booted || !m.isService {
 		return false, nil
 	}
-	m, err := h.dial(ctx)
+	conn, err := m.dial(ctx)
 	if err != nil {
 		return true, fmt.Errorf("stop this service: systemd does not answer: %w", err)
 	}
-	defer m.Close()
-	name, err := m.GetUnitNameByPID(ctx, uint32(os.Getpid()))
+	defer conn.Close()
+	name, err := conn.GetUnitNameByPID(ctx, uint32(os.Getpid()))
 	if err != nil {
 		return true, fmt.Errorf("stop this service: find its name: %w", err)
 	}
 	if !strings.HasSuffix(name, ".service") {
 		return false, nil // started manually in a login session
 	}
-	if _, err := m.StopUnitContext(ctx, name, "replace", nil); err != nil {
+	if _, err := conn.StopUnitContext(ctx, name, "replace", nil); err != nil {
 		return true, fmt.Errorf("stop %s: %w", name, err)
 	}
 	return true, nil
@@ -116,8 +115,8 @@ const (
 
 // HoldStorage keeps the file systems of the paths mounted until the agent and the guests have stopped.
 // It runs until ctx is done, because pools and disks are added, and file systems are mounted late.
-func (h *Manager) HoldStorage(ctx context.Context, paths func() []string) {
-	if !h.booted || !h.isService {
+func (m *Manager) HoldStorage(ctx context.Context, paths func() []string) {
+	if !m.booted || !m.isService {
 		return
 	}
 	held, lastProblem := map[string]bool{}, ""
@@ -128,7 +127,7 @@ func (h *Manager) HoldStorage(ctx context.Context, paths func() []string) {
 		}
 		if problems != nil && problems.Error() != lastProblem && ctx.Err() == nil {
 			lastProblem = problems.Error()
-			h.log.Warn("a shutdown of this host may stop the guests' storage before the guests", "error", problems)
+			m.log.Warn("a shutdown of this host may stop the guests' storage before the guests", "error", problems)
 		}
 	}
 }
@@ -142,12 +141,12 @@ func holdMountOf(ctx context.Context, path string, held map[string]bool) error {
 	}
 	ctx, cancel = context.WithTimeout(ctx, holdTimeout)
 	defer cancel()
-	systemd, err := stoporder.Connect(ctx)
+	conn, err := stoporder.Connect(ctx)
 	if err != nil {
 		return err
 	}
-	defer systemd.Close()
-	err = systemd.Hold(ctx, point)
+	defer conn.Close()
+	err = conn.Hold(ctx, point)
 	held[point] = err == nil
 	return err
 }

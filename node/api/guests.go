@@ -1,0 +1,188 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+
+	"vmctl/vm/specs"
+)
+
+func (b *Backend) listVMs(r request) ([]VM, error) {
+	return b.Machines.List(r.Context())
+}
+
+func (b *Backend) createVM(r request) (VM, error) {
+	body, err := readBody(r.Request)
+	if err != nil {
+		return VM{}, err
+	}
+	spec, err := specs.ParseSpec(body)
+	if err != nil {
+		return VM{}, err
+	}
+	return b.Machines.Create(r.Context(), spec, r.flag("force"))
+}
+
+func (b *Backend) showVM(r request) (VM, error) {
+	return b.Machines.Show(r.Context(), r.guest())
+}
+
+func (b *Backend) updateVM(r request) (VM, error) {
+	body, err := readBody(r.Request)
+	if err != nil {
+		return VM{}, err
+	}
+	return b.Machines.Change(r.Context(), r.guest(), body, r.flag("force"))
+}
+
+// lifecycle returns the handler of a lifecycle operation.
+func lifecycle(verb LifecycleOperation) func(*Backend, request) (VM, error) {
+	return func(b *Backend, r request) (VM, error) {
+		timeout, err := r.seconds("timeout")
+		if err != nil {
+			return VM{}, err
+		}
+		return b.Operator.Act(r.Context(), r.guest(), verb, LifecycleOptions{Bound: timeout, Force: r.flag("force")})
+	}
+}
+
+// RenameOptions holds the new name of a guest.
+type RenameOptions struct {
+	Name string `json:"name"`
+}
+
+// SpecPreview is the outcome that a spec would have.
+type SpecPreview struct {
+	Current *specs.Spec `json:"current"` // null if the guest does not exist
+	Spec    specs.Spec  `json:"spec"`    // with all defaults
+	// NeedsRestart says why the change is possible only while the guest is stopped.
+	NeedsRestart string `json:"needs_restart,omitempty"`
+	// CannotRestart says why a running guest would lack the capacity to start again. --force skips that check.
+	CannotRestart string `json:"cannot_restart,omitempty"`
+	// CannotCreate says why the node would not create a new guest now.
+	CannotCreate string `json:"cannot_create,omitempty"`
+	// CannotStart says why the guest's host would not start it, even with --force.
+	CannotStart string `json:"cannot_start,omitempty"`
+	// MissingDevices names the required devices that the guest's host lacks. It is separate from CannotStart,
+	// because a plan may map those devices first.
+	MissingDevices string `json:"missing_devices,omitempty"`
+}
+
+// RestartBlocker returns why a running guest that is stopped now would not start again, or "".
+func (p SpecPreview) RestartBlocker(force bool) string {
+	if force {
+		p.CannotRestart = ""
+	}
+	return cmp.Or(p.CannotStart, p.MissingDevices, p.CannotRestart)
+}
+
+// GuestEditor renames guests and previews changes.
+type GuestEditor interface {
+	// Rename renames a guest, which may be running.
+	Rename(ctx context.Context, guestName, newName string) (VM, error)
+	// Preview validates a patch for an existing guest, or the spec of a new one. It changes nothing, and does
+	// not check capacity, or whether the pools, devices and guests that the spec names exist.
+	Preview(ctx context.Context, guestName string, spec []byte) (SpecPreview, error)
+}
+
+// GuestCloner clones guests.
+type GuestCloner interface {
+	// CloneGuest creates a guest with a copy of another guest's current disks.
+	CloneGuest(ctx context.Context, guestName string, options CloneOptions, onProgress func(SnapshotProgress)) (SnapshotProgress, error)
+}
+
+func (b *Backend) renameVM(r request, options RenameOptions) (VM, error) {
+	return b.Editor.Rename(r.Context(), r.guest(), options.Name)
+}
+
+func (b *Backend) previewVM(r request) (SpecPreview, error) {
+	body, err := readBody(r.Request)
+	if err != nil {
+		return SpecPreview{}, err
+	}
+	return b.Editor.Preview(r.Context(), r.guest(), body)
+}
+
+func (b *Backend) cloneVM(r request, options CloneOptions, onProgress func(SnapshotProgress)) (SnapshotProgress, error) {
+	return b.Cloner.CloneGuest(r.Context(), r.guest(), options, onProgress)
+}
+
+// Rename renames a guest.
+func (c *Client) Rename(ctx context.Context, guestName, newName string) (out VM, err error) {
+	return out, c.callVM(ctx, http.MethodPost, "vms", guestName, "/rename", RenameOptions{newName}, &out)
+}
+
+// Preview returns the outcome of a patch for an existing guest, or of the spec of a new one.
+func (c *Client) Preview(ctx context.Context, guestName string, specFields map[string]any) (out SpecPreview, err error) {
+	return out, c.callVM(ctx, http.MethodPost, "vms", guestName, "/preview", specFields, &out)
+}
+
+// CloneVM creates a guest with a copy of another guest's disks. It reports progress like TakeSnapshot.
+func (c *Client) CloneVM(ctx context.Context, guestName string, options CloneOptions, onProgress func(SnapshotProgress) error) (SnapshotProgress, error) {
+	return c.streamSnapshotCall(ctx, guestName, "clone", options, onProgress)
+}
+
+// LoginStatus says how a user can log in to a guest.
+type LoginStatus struct {
+	SSH    bool   `json:"ssh"`              // an SSH server answers the guest's host
+	Prompt bool   `json:"prompt"`           // the serial console has shown a login prompt since the boot
+	Reason string `json:"reason,omitempty"` // why SSH is false
+}
+
+// LoginProber tells whether a guest has booted far enough for a login.
+type LoginProber interface {
+	// LoginStatus probes a guest without sending it any input.
+	LoginStatus(ctx context.Context, guestName string) (LoginStatus, error)
+}
+
+func (b *Backend) showLoginStatus(r request) (LoginStatus, error) {
+	return b.Logins.LoginStatus(r.Context(), r.guest())
+}
+
+// LoginStatus says how a user can log in to a guest.
+func (c *Client) LoginStatus(ctx context.Context, guestName string) (out LoginStatus, err error) {
+	return out, c.callVM(ctx, http.MethodGet, "vms", guestName, "/login", nil, &out)
+}
+
+// GuestRemover may be implemented in addition to GuestManager, to report which files the removal of a guest
+// deleted.
+type GuestRemover interface {
+	// RemoveVM is like GuestManager.Remove, but also returns a report.
+	RemoveVM(ctx context.Context, name string, force bool) (GuestRemovalResult, error)
+}
+
+func (b *Backend) removeVM(r request) (GuestRemovalResult, error) {
+	if remover, ok := b.Machines.(GuestRemover); ok {
+		return remover.RemoveVM(r.Context(), r.guest(), r.flag("force"))
+	}
+	return GuestRemovalResult{}, b.Machines.Remove(r.Context(), r.guest(), r.flag("force"))
+}
+
+// RemoveVM is like Remove, but also returns a report. Older agents return an empty report.
+func (c *Client) RemoveVM(ctx context.Context, guestName string, force bool) (out GuestRemovalResult, err error) {
+	err = c.callVM(ctx, http.MethodDelete, "vms", guestName, fmt.Sprintf("?force=%t", force), nil, &out)
+	return out, err
+}
+
+// ReplicaVerifier compares a guest's replica with the owner's copy. onProgress may be called frequently.
+type ReplicaVerifier interface {
+	// Verify compares the replica of the named guest and repairs any differences.
+	Verify(ctx context.Context, name string, onProgress func(ReplicaVerification)) (ReplicaVerification, error)
+}
+
+func (b *Backend) verify(r request, _ empty, onProgress func(ReplicaVerification)) (ReplicaVerification, error) {
+	return b.Verifier.Verify(r.Context(), r.guest(), onProgress)
+}
+
+// Verify compares a guest's replica with the owner's disks and repairs any differences. It calls
+// onProgress with each progress update, and finally with the result.
+func (c *Client) Verify(ctx context.Context, guestName string, onProgress func(ReplicaVerification) error) (ReplicaVerification, error) {
+	last, err := streamGuestCall(ctx, c, guestName, "verify", nil, onProgress)
+	if err == nil && !last.Over() {
+		err = Errorf(Unreachable, "the agent stopped reporting the progress of the verification").
+			WithHint("See `vmctl vm show %s`.", guestName)
+	}
+	return last, err
+}

@@ -1,0 +1,181 @@
+package records
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"slices"
+	"time"
+
+	"github.com/vmihailenco/msgpack/v5"
+
+	"vmctl/vm"
+	"vmctl/vm/cloudinit"
+)
+
+// Guest is a guest's configuration and desired state, which all nodes store. The node that owns
+// the guest writes the record and sends it to the others. Which node that is, is stored separately,
+// in ha.GuestRecord.
+type Guest struct {
+	Spec    vm.Spec   `msgpack:"spec"`
+	Epoch   uint64    `msgpack:"epoch"`   // epoch of the owner that wrote the record
+	Version uint64    `msgpack:"version"` // incremented by every change within the epoch
+	Run     bool      `msgpack:"run"`     // the user wants the guest to run
+	Removed bool      `msgpack:"removed"` // tombstone, kept until all nodes know
+	Created time.Time `msgpack:"created"`
+	// Paused records whether the user last paused (true) or unpaused (false) the guest. It
+	// overrides the run state in a checkpoint, which may predate that command. It is nil if there
+	// was no such command, or if an older agent wrote the record.
+	Paused *bool `msgpack:"paused,omitempty"`
+	// Migration is the migration that is in progress or not yet finalized, if any.
+	Migration *Migration `msgpack:"move,omitempty"`
+	// NeedsNoReplica tells the partner to delete its copy of the guest. It is set when the migration of an
+	// unprotected guest has ended, successfully or not, because such a guest needs only one copy.
+	NeedsNoReplica bool `msgpack:"single,omitempty"`
+	// Snapshots are the snapshots from which the guest's state descends, nearest first.
+	Snapshots []string `msgpack:"snapshots,omitempty"`
+	// RolledBackAt is when the guest was last rolled back to an earlier state after a crash, or nil if
+	// never.
+	RolledBackAt *time.Time `msgpack:"back,omitempty"`
+	// InstantRestore is the instant restore that is streaming the guest's disks, if any.
+	InstantRestore *InstantRestore `msgpack:"filling,omitempty"`
+	// Placement is nil in a pair.
+	Placement *Placement `msgpack:"placement,omitempty"`
+	// Takeovers are the latest changes of owner, oldest first. An owner with an older release drops them.
+	Takeovers []Takeover `msgpack:"takeovers,omitempty"`
+}
+
+// OwnProtection returns the protection that the user has configured. During a migration, the spec may have a higher level.
+func (r Guest) OwnProtection() vm.Protection {
+	if r.Migration != nil {
+		return r.Migration.Protection
+	}
+	return r.Spec.Protection
+}
+
+// BorrowsCheckpoints reports whether the guest has checkpoints only as the rounds of a migration.
+func (r Guest) BorrowsCheckpoints() bool {
+	return r.Spec.Protection.ResumesOnFailover() && !r.OwnProtection().ResumesOnFailover()
+}
+
+// Migration records a migration in progress. A migration temporarily changes the guest's protection
+// level in order to replicate it; Protection is the setting to restore afterwards.
+type Migration struct {
+	From       string        `msgpack:"from"` // the source node
+	Protection vm.Protection `msgpack:"protection"`
+	// Draining is set if the guest migrates because the source is being drained. The source then stays
+	// the guest's home node, the target of a failback.
+	Draining bool `msgpack:"away,omitempty"`
+	// UnpauseAfter is set if the guest was paused for the migration and must be unpaused afterwards.
+	UnpauseAfter bool `msgpack:"still,omitempty"`
+	// ReservedBytes is the number of bytes that the destination reserves for the disks, or 0 if it already
+	// had a replica.
+	ReservedBytes int64 `msgpack:"takes,omitempty"`
+	// KeepsMirrors is set if the disk replication of a guest with protection restart continues unchanged, and the
+	// rounds of the migration are sent beside it.
+	KeepsMirrors bool `msgpack:"keeps_mirrors,omitempty"`
+}
+
+// NewerThan reports whether guest record r supersedes other. Of two copies of the same version, the
+// one with more settings wins, because a node on an older release drops unknown settings from its
+// copy.
+func (r Guest) NewerThan(other Guest) bool {
+	if r.Epoch != other.Epoch || r.Version != other.Version {
+		return r.Epoch > other.Epoch || r.Epoch == other.Epoch && r.Version > other.Version
+	}
+	return r.newerSettings() > other.newerSettings()
+}
+
+// newerSettings counts the settings in the record that a node on the previous release does not know
+// and would drop: new hardware settings, new load balancing and protection settings, and the takeovers.
+func (r Guest) newerSettings() int {
+	n := len(r.Spec.FieldsUnknownToLastRelease()) + len(r.Spec.Recovery.ApartFrom) + len(r.Takeovers)
+	if r.Spec.Recovery.Pinned {
+		n++
+	}
+	if r.Spec.Protection.HotSet != 0 {
+		n++
+	}
+	if r.Spec.Protection.FastFailover {
+		n++
+	}
+	return n
+}
+
+// HardwareHash returns a hash of the parts of a spec that define the virtual hardware, which
+// determines whether saved device state is compatible. The owner and its partner compare it, so its computation
+// must not change.
+func HardwareHash(spec vm.Spec) []byte {
+	spec.Protection, spec.Restart, spec.Recovery, spec.Autostart = vm.Protection{}, vm.Restart{}, vm.Recovery{}, false
+	spec.Isolation, spec.Standby, spec.CDROMs = "", nil, vm.WithoutCDMedia(spec.CDROMs)
+	spec.Limits, spec.Disks = vm.Limits{}, vm.WithoutPools(spec.Disks)
+	spec.Name, spec.OriginalName = cmp.Or(spec.OriginalName, spec.Name), ""
+	spec.Description, spec.Labels, spec.Template, spec.Devices = "", nil, false, spec.DeviceHardware()
+	if spec.CloudInit != nil { // the seed disk's content is not device state
+		spec.CloudInit = new(cloudinit.CloudInit)
+	}
+	data, err := msgpack.Marshal(spec)
+	if err != nil {
+		return nil
+	}
+	sum := sha256.Sum256(data)
+	return sum[:]
+}
+
+// HardwareDiffers reports whether two specs define different virtual hardware.
+func HardwareDiffers(a, b vm.Spec) bool { return !bytes.Equal(HardwareHash(a), HardwareHash(b)) }
+
+// Takeover is a new owner's statement of what it has kept of the writes that its replica received from the
+// former owner. It is made only when those writes are durable. The former owner cannot know this by itself: its
+// replica may have been in sync, and then have been rolled back to a checkpoint.
+type Takeover struct {
+	Epoch uint64     `msgpack:"epoch"` // the former owner's epoch
+	Kept  KeptWrites `msgpack:"kept"`
+}
+
+// KeptWrites says which of a replica's writes a takeover has kept.
+type KeptWrites string
+
+// Values of KeptWrites.
+const (
+	KeptAll          KeptWrites = "all"
+	KeptToCheckpoint KeptWrites = "checkpoint" // a rollback or a power cut has cost writes, as the guest's protection level allows
+	KeptUnknown      KeptWrites = "unknown"    // a resync was incomplete, or the replica may have lost any of its last writes
+)
+
+// maxTakeovers limits Guest.Takeovers. A former owner whose epoch is not listed keeps its disks.
+const maxTakeovers = 8
+
+// KeptOf returns what the takeover that ended an epoch has kept, or "" if its owner has not said so.
+func (r Guest) KeptOf(epoch uint64) KeptWrites {
+	if i := slices.IndexFunc(r.Takeovers, func(t Takeover) bool { return t.Epoch == epoch }); i >= 0 {
+		return r.Takeovers[i].Kept
+	}
+	return ""
+}
+
+// AddTakeover lists a takeover in the record, unless its epoch is listed already.
+func (r *Guest) AddTakeover(t Takeover) {
+	if r.KeptOf(t.Epoch) == "" {
+		r.Takeovers = slices.Concat(r.Takeovers[max(0, len(r.Takeovers)+1-maxTakeovers):], []Takeover{t})
+	}
+}
+
+// GuestRecordVersion holds the parts of a guest record that decide which of two records is newer.
+// Its field NewerSettings is the number of settings in the record that an older vmctl would drop.
+type GuestRecordVersion struct {
+	Epoch         uint64 `msgpack:"e"`
+	Number        uint64 `msgpack:"n"`
+	NewerSettings int    `msgpack:"w,omitempty"`
+	Removed       bool   `msgpack:"r,omitempty"`
+}
+
+// VersionOf returns the version of a record.
+func VersionOf(record Guest) GuestRecordVersion {
+	return GuestRecordVersion{record.Epoch, record.Version, record.newerSettings(), record.Removed}
+}
+
+// NewerThan reports whether v supersedes other, by the same rule as Guest.NewerThan.
+func (v GuestRecordVersion) NewerThan(other GuestRecordVersion) bool {
+	return cmp.Or(cmp.Compare(v.Epoch, other.Epoch), cmp.Compare(v.Number, other.Number), cmp.Compare(v.NewerSettings, other.NewerSettings)) > 0
+}
