@@ -20,7 +20,7 @@ var layers = []string{
 	"node/cli node/e2e",
 	"packaging",
 	"node node/witness node/apply node/remote",
-	"node/backup node/monitor",
+	"node/backup node/monitor node/service/agenttest",
 	"node/service/balance node/service/disks node/service/migration",
 	"node/service/guests",
 	"node/service/status",
@@ -67,7 +67,7 @@ var allowedImporters = map[string][]string{
 	"github.com/vishvananda/netlink":      {"vm", "node/e2e", "packaging"},
 	"github.com/digitalocean/go-qemu/qmp": {"vm"},
 	"github.com/minio/minio-go/v7":        {"snapshot"},
-	"vmctl/vm/qmp":                        {"vm", "node/e2e", "packaging"},
+	"vmctl/vm/qmp":                        {"vm", "node/e2e", "node/service/agenttest", "packaging"},
 }
 
 // edge lists the directories whose packages serve, call or present the HTTP API. Only these
@@ -122,7 +122,8 @@ func layerOf(importPath string) (layer string, known bool) {
 
 // checkImport returns why package from must not import package to, or "" if the import is allowed.
 // Test files have two more rights: they may import other layers of the same level, and this
-// module's packages that allowedImporters restricts. They still must not import a higher layer.
+// module's packages that allowedImporters restricts. They still must not import a higher layer, except
+// for the fixture that the services' tests share.
 func checkImport(from, to string, test bool) string {
 	layer, known := layerOf(from)
 	if !known {
@@ -149,6 +150,8 @@ func checkImport(from, to string, test bool) string {
 	case !isEdge(from) && isEdge(to) && layer != "." && !test:
 		return from + " imports " + to + ": the core must not depend on a package at the edge"
 	case layer == target, layerLevels[target] < layerLevels[layer], test && layerLevels[target] == layerLevels[layer]:
+		return ""
+	case test && target == "node/service/agenttest" && within(from, "vmctl/node/service"):
 		return ""
 	}
 	return from + " imports " + to + ": a package may import only from its own layer or a lower one"
@@ -249,6 +252,8 @@ func TestCheckImport(t *testing.T) {
 		{"vmctl/node/api", "github.com/urfave/cli/v2", false, false},
 		{"vmctl/node", "vmctl/node/api", true, true},
 		{"vmctl/node/service", "vmctl/node/api", true, true},
+		{"vmctl/node/service/guests", "vmctl/node/service/agenttest", false, true},
+		{"vmctl/node/guest", "vmctl/node/service/agenttest", false, false},
 		{"vmctl/node/metrics", "vmctl/node/api", true, true},
 		{"vmctl/packaging/lab", "vmctl/node/api", true, true},
 		{"vmctl/node/guest", "vmctl/node/api", false, false},

@@ -276,12 +276,12 @@ func (n *Node) wireMembership(_ context.Context, p *parts) error {
 	n.leaseAlarms = membership.NewLeaseAlarms(n.base, n.core)
 	n.adopter = membership.NewAdopter(n.base, n.core, votes, n.leaseAlarms)
 	etcd := membership.NewRegistry(n.base, p.program, n.adopter)
-	thirdVotes := membership.NewThirdVotes(n.base, n.core)
+	thirdVotes, clientOf := membership.NewThirdVotes(n.base, n.core), peerapi.Clients(n.base.Peers)
 	p.reporter = membership.NewReporter(n.base, n.core, p.pools, etcd, votes, thirdVotes, p.capacity, n.config.Labels, p.self.DescribeMember)
-	n.tiebreaker = membership.NewTiebreaker(n.base, n.core, etcd, n.config.Fence, p.watchdog, n.adopter, p.reporter)
+	n.tiebreaker = membership.NewTiebreaker(n.base, n.core, clientOf, etcd, n.config.Fence, p.watchdog, n.adopter, p.reporter)
 	fetchSnapshots := func(ctx context.Context, node string) (int, error) { return n.snapshots.FetchSoleCopies(ctx, node) }
 	n.membership = membership.New(n.base, n.core, etcd, thirdVotes, p.capacity, n.adopter, p.reporter, fetchSnapshots)
-	p.topology = topology.New(n.base, n.db, n.core, etcd, thirdVotes, n.hardware, p.capacity, n.devices, p.storage)
+	p.topology = topology.New(n.base, n.db, n.core, clientOf, etcd, thirdVotes, n.hardware, p.capacity, n.devices, p.storage)
 
 	b := &n.backend
 	b.Clusters, b.Grower, b.Witnesses, b.Thirds, b.Placer = clusterAPI{n.membership, p.reporter}, n.membership, n.tiebreaker, n.tiebreaker, p.topology

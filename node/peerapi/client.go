@@ -26,6 +26,14 @@ func Client(peers *cluster.Peers, node string) *api.Client {
 	return api.NewRemoteClient(node, &http.Transport{IdleConnTimeout: idleTimeout, DialContext: Dialer(peers.Dial, node, ConnPurpose)})
 }
 
+// ClientFunc returns a client for the named node's API.
+type ClientFunc func(node string) *api.Client
+
+// Clients returns Client as a ClientFunc.
+func Clients(peers *cluster.Peers) ClientFunc {
+	return func(node string) *api.Client { return Client(peers, node) }
+}
+
 // Call makes one short call of a node's API. It fails at once if that node is unreachable.
 func Call[T any](ctx context.Context, peers *cluster.Peers, node string, call func(*api.Client, context.Context) (T, error)) (result T, err error) {
 	if !peers.IsReachable(node) {

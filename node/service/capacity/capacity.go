@@ -1,8 +1,6 @@
 package capacity
 
 import (
-	"sync"
-
 	"vmctl/node/admission"
 	"vmctl/node/api"
 	"vmctl/node/cluster"
@@ -24,12 +22,12 @@ type Service struct {
 	budget   *host.CheckpointRAMBudget
 
 	Provisioning ProvisioningGuests
-	admitMu      sync.Mutex // serializes the admission of new guests
+	admitting    chan struct{} // the admission lock; capacity 1
 }
 
 // New returns a Service.
 func New(base service.Base, hardware *hardware.Service, ramDir string, memory vm.Size, budget *host.CheckpointRAMBudget) *Service {
-	return &Service{Base: base, hardware: hardware, RAMDir: ramDir, memory: memory, budget: budget}
+	return &Service{Base: base, hardware: hardware, RAMDir: ramDir, memory: memory, budget: budget, admitting: make(chan struct{}, 1)}
 }
 
 // HostCapacity returns a cluster node's capacity for guests. The peer's capacity is known only once
@@ -113,8 +111,8 @@ func (s *Service) RecordForced(guest string, admitted admission.CheckWarnings) {
 // LockAdmission blocks the admission and registration of guests until release is called. Guests
 // that were already admitted continue to create their disks.
 func (s *Service) LockAdmission() (release func()) {
-	s.admitMu.Lock()
-	return s.admitMu.Unlock
+	s.admitting <- struct{}{}
+	return func() { <-s.admitting }
 }
 
 // CheckNotDefined returns an error if this node knows a guest with the name or UUID of a new one.

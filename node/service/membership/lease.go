@@ -10,7 +10,6 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/fence"
-	"vmctl/node/peerapi"
 	"vmctl/node/records"
 )
 
@@ -70,7 +69,7 @@ func (t *Tiebreaker) checkWatchdogMinimum(ctx context.Context, length time.Durat
 		if !t.Peers.IsReachable(node) {
 			continue
 		}
-		if status, err := peerapi.Client(t.Peers, node).Status(ctx); err == nil {
+		if status, err := t.clientOf(node).Status(ctx); err == nil {
 			nodes = append(nodes, status.Node)
 		}
 	}
@@ -88,7 +87,7 @@ func (t *Tiebreaker) checkWatchdogMinimum(ctx context.Context, length time.Durat
 func (t *Tiebreaker) requireNoWatchdog(ctx context.Context, length time.Duration) error {
 	devices := map[string]string{t.Node: t.watchdog.DevicePath(ctx)}
 	for _, other := range t.Peers.Names() {
-		status, err := peerapi.Client(t.Peers, other).Status(ctx)
+		status, err := t.clientOf(other).Status(ctx)
 		if err != nil {
 			return api.Errorf(api.Unreachable, "a lease of %v: node %s must answer first, because a host with a watchdog needs at least %v: %v",
 				length, other, fence.MinWatchdogLease, err)

@@ -26,6 +26,7 @@ import (
 type Tiebreaker struct {
 	service.Base
 	core     *lease.Driver
+	clientOf peerapi.ClientFunc
 	registry *registry.Registry
 	device   *fence.Device // powers off the peer, or is nil
 	watchdog Watchdog
@@ -34,10 +35,10 @@ type Tiebreaker struct {
 }
 
 // NewTiebreaker returns a Tiebreaker.
-func NewTiebreaker(base service.Base, core *lease.Driver, registry *registry.Registry, device *fence.Device, watchdog Watchdog,
-	adopter *Adopter, reporter *Reporter,
+func NewTiebreaker(base service.Base, core *lease.Driver, clientOf peerapi.ClientFunc, registry *registry.Registry, device *fence.Device,
+	watchdog Watchdog, adopter *Adopter, reporter *Reporter,
 ) *Tiebreaker {
-	return &Tiebreaker{Base: base, core: core, registry: registry, device: device, watchdog: watchdog, adopter: adopter, reporter: reporter}
+	return &Tiebreaker{Base: base, core: core, clientOf: clientOf, registry: registry, device: device, watchdog: watchdog, adopter: adopter, reporter: reporter}
 }
 
 // fenceCheckInterval is how often the fencing device is tested, so that a broken device is noticed
@@ -203,7 +204,7 @@ func (t *Tiebreaker) checkBothFences(ctx context.Context, other string) error {
 	if !t.Peers.IsReachable(other) {
 		return api.Errorf(api.Unreachable, "set the mode fence: node %s does not answer, so its fencing device cannot be checked", other)
 	}
-	_, err := peerapi.Client(t.Peers, other).CheckFence(ctx)
+	_, err := t.clientOf(other).CheckFence(ctx)
 	return err
 }
 

@@ -19,7 +19,8 @@ import (
 // pair is the Topology of two nodes, or of one. Every guest has the same partner, so there is nothing to choose or to reserve.
 type pair struct {
 	service.Base
-	core *lease.Driver
+	core     *lease.Driver
+	clientOf peerapi.ClientFunc
 }
 
 func (p *pair) PlaceGuest(context.Context, vm.Spec) (api.GuestPlacement, error) {
@@ -77,7 +78,7 @@ func (p *pair) LastEpochOf(ctx context.Context, o Orphan) (uint64, error) {
 	if o.OthersAreOff {
 		return max(o.Guest.State().Record().Epoch, o.Label.Epoch), nil
 	}
-	v, err := peerapi.Client(p.Peers, p.Peers.PartnerOf(o.Guest.ID)).VM(ctx, o.Guest.ID)
+	v, err := p.clientOf(p.Peers.PartnerOf(o.Guest.ID)).VM(ctx, o.Guest.ID)
 	if err != nil {
 		return 0, err
 	}
@@ -98,7 +99,7 @@ func (p *pair) ConfirmOwner(ctx context.Context, g *guest.Guest, epoch uint64) e
 	ctx, cancel := context.WithTimeout(ctx, peerAckTimeout)
 	defer cancel()
 	for ctx.Err() == nil {
-		if v, err := peerapi.Client(p.Peers, p.Peers.PartnerOf(g.ID)).VM(ctx, g.ID); err == nil && v.Owner == p.Node && v.Epoch >= epoch {
+		if v, err := p.clientOf(p.Peers.PartnerOf(g.ID)).VM(ctx, g.ID); err == nil && v.Owner == p.Node && v.Epoch >= epoch {
 			return nil
 		}
 		task.Sleep(ctx, 100*time.Millisecond)

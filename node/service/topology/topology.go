@@ -12,6 +12,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/guest"
 	"vmctl/node/lease"
+	"vmctl/node/peerapi"
 	"vmctl/node/records"
 	"vmctl/node/registry"
 	"vmctl/node/service"
@@ -117,11 +118,11 @@ type Service struct {
 }
 
 // New returns a Service.
-func New(base service.Base, db *store.DB, core *lease.Driver, registry *registry.Registry, thirdVotes *membership.ThirdVotes,
-	hardware *hardware.Service, capacity *capacity.Service, devices *devices.Service, storage *storage.Service,
+func New(base service.Base, db *store.DB, core *lease.Driver, clientOf peerapi.ClientFunc, registry *registry.Registry,
+	thirdVotes *membership.ThirdVotes, hardware *hardware.Service, capacity *capacity.Service, devices *devices.Service, storage *storage.Service,
 ) *Service {
 	return &Service{
-		Base: base, db: db, core: core, hardware: hardware, storage: storage, pair: &pair{base, core},
+		Base: base, db: db, core: core, hardware: hardware, storage: storage, pair: &pair{base, core, clientOf},
 		grown: &grown{
 			Base: base, db: db, core: core, registry: registry, thirdVotes: thirdVotes,
 			hardware: hardware, capacity: capacity, devices: devices, storage: storage,

@@ -1,0 +1,49 @@
+package balance
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"vmctl/node/admission"
+	"vmctl/node/api"
+	"vmctl/vm"
+)
+
+func TestImmovableReason(t *testing.T) {
+	type facts struct {
+		v    api.VM
+		spec vm.Spec
+		used api.GuestUsage
+	}
+	for why, change := range map[string]func(*facts){
+		"pinned":                         func(f *facts) { f.spec.Recovery.Pinned = true },
+		"paused":                         func(f *facts) { f.v.State = "paused" },
+		"another operation":              func(f *facts) { f.used.Busy = true },
+		"being copied":                   func(f *facts) { f.v.Arriving = &api.PostCopyProgress{} },
+		"replica is not":                 func(f *facts) { f.v.Protection.Level = vm.ProtectResume },
+		"tied to its host":               func(f *facts) { f.spec.NICs = []vm.NIC{{Type: vm.NICUser}} },
+		"user-supplied file on its host": func(f *facts) { f.spec.Disks = []vm.Disk{{Path: "/dev/sdb"}} },
+		"b alone could not":              func(*facts) {}, // b's capacity is unknown
+	} {
+		f := facts{v: api.VM{Name: "web", State: "running", Protection: api.Protection{Level: vm.ProtectNone}}}
+		change(&f)
+		if got := immovableReason(f.v, f.spec, f.used, admission.Cluster{}, "b"); !strings.Contains(got, why) {
+			t.Errorf("%q, want %q", got, why)
+		}
+	}
+}
+
+// TestLastSeenOnPeer checks that a manual migration or a failover counts like a migration by the
+// balancer.
+func TestLastSeenOnPeer(t *testing.T) {
+	var past []api.LoadPoint
+	for i, node := range []string{"b", "b", "a", "a"} {
+		past = append(past, api.LoadPoint{Time: api.Time{Time: time.Unix(int64(i+1), 0)}, Load: api.Load{Guests: []api.GuestLoad{{VM: "web", Node: node}, {VM: "db", Node: "b"}}}})
+	}
+	for tried, want := range map[int64]int64{0: 2, 3: 3} {
+		if got := lastSeenOnPeer(api.VM{Name: "web", Owner: "a"}, time.Unix(tried, 0), past); got.Unix() != want {
+			t.Errorf("last attempt at %d: got %d, want %d", tried, got.Unix(), want)
+		}
+	}
+}

@@ -1,0 +1,24 @@
+package guests
+
+import (
+	"testing"
+
+	"vmctl/node/service/servicetest"
+	"vmctl/vm"
+)
+
+// TestChangeKeepsLeaseLevelIfTheStoreFails checks that a failed change of protection does not reach
+// the lease core, which decides on failovers.
+func TestChangeKeepsLeaseLevelIfTheStoreFails(t *testing.T) {
+	g := servicetest.NewStoppedGuest(t)
+	g.BreakStore()
+	old := g.Spec()
+	spec := old
+	spec.Protection.Level = vm.ProtectRestart
+	if new(Editor).applySpec(t.Context(), g.Guest, old, spec) == nil {
+		t.Fatal("the change succeeded without a store")
+	}
+	if level := g.LeaseLevel(); level != vm.ProtectNone {
+		t.Errorf("the lease core has level %s", level)
+	}
+}
