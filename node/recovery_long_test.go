@@ -3,6 +3,7 @@
 package node_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -105,5 +106,139 @@ func TestRecoveryWaitsForMissingDisk(t *testing.T) {
 	})
 	if _, err := a.Act(ctx, "web", api.Kill, time.Second); err != nil {
 		t.Error(err)
+	}
+}
+
+// TestAutostart checks that autostart guests start in dependency order when the host boots, even if
+// a user had stopped them. A restart of the agent alone starts nothing.
+func TestAutostart(t *testing.T) {
+	t.Parallel()
+	config := newConfig(t, "a")
+	config.BootID = "boot-1"
+	a := runAgent(t, config)
+	a.createGuest(t, "{name: db, memory: 64M, autostart: true}")
+	a.createGuest(t, "{name: app, memory: 64M, autostart: true, recovery: {after: [db], priority: 9}}")
+	a.createGuest(t, "{name: other, memory: 64M}")
+	defer func() { // runs before the last agent is stopped
+		for _, name := range []string{"app", "db", "other"} {
+			_ = a.Remove(context.Background(), name, true)
+		}
+	}()
+	restartAgent := func(boot string) {
+		t.Helper()
+		a.stop()
+		config.BootID = boot
+		a = runAgent(t, config)
+	}
+	wanted := func() (names []string) {
+		t.Helper()
+		vms, err := a.VMs(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, v := range vms {
+			if v.Run {
+				names = append(names, v.Name)
+			}
+		}
+		return names
+	}
+	restartAgent("boot-1")
+	time.Sleep(200 * time.Millisecond)
+	if names := wanted(); len(names) > 0 {
+		t.Errorf("an agent restart started %v", names)
+	}
+	if _, err := a.Maintenance(t.Context(), true); err != nil {
+		t.Fatal(err)
+	}
+	restartAgent("boot-2")
+	time.Sleep(200 * time.Millisecond)
+	if names := wanted(); len(names) > 0 {
+		t.Errorf("autostart during maintenance started %v", names)
+	}
+	if _, err := a.Maintenance(t.Context(), false); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "both to run", func() bool {
+		app, err := a.VM(t.Context(), "app")
+		return err == nil && app.State == "running"
+	})
+	if names := wanted(); !slices.Equal(names, []string{"app", "db"}) {
+		t.Errorf("a host boot started %v, want app and db", names)
+	}
+	if db, err := a.VM(t.Context(), "db"); err != nil || db.State != "running" {
+		t.Errorf("app did not wait for db, which is %s, %v", db.State, err)
+	}
+	if _, err := a.Act(t.Context(), "db", api.Kill, 0); err != nil {
+		t.Fatal(err)
+	}
+	restartAgent("boot-2")
+	time.Sleep(200 * time.Millisecond)
+	if names := wanted(); !slices.Equal(names, []string{"app"}) {
+		t.Errorf("guests set to run after the user stopped db: %v", names)
+	}
+}
+
+// TestWouldNotFit checks that a guest is refused if one node alone could not run it along with all
+// others. If the guest is forced in, both nodes raise an alarm until the guests fit again. They
+// also raise the alarm when an agent restarts with less guest memory.
+func TestWouldNotFit(t *testing.T) {
+	t.Parallel()
+	a := startAgent(t, "a")
+	small := newConfig(t, "b")
+	small.GuestMemory = "600M"
+	b := runAgent(t, small)
+	join(t, a, b)
+	ctx := t.Context()
+	for _, name := range []string{"one", "two"} {
+		if _, err := a.Create(ctx, fmt.Appendf(nil, "{name: %s, memory: 64M}", name)); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := a.Act(ctx, name, api.Start, 0); err != nil {
+			t.Fatal(err)
+		}
+	}
+	protect := []byte("protection: {level: restart}")
+	eventually(t, "the peer to say what it has", func() bool {
+		cluster, err := a.Cluster(ctx)
+		return err == nil && cluster.Members[1].Fits != nil
+	})
+	if _, err := a.Change(ctx, "one", protect); err != nil {
+		t.Fatalf("one guest fits: %v", err)
+	}
+	wantError(t, "a second guest for b", errOf(a.Change(ctx, "two", protect)), api.Unsafe, "b must run")
+	raised := func(n *agent) func() bool {
+		return func() bool { return slices.Contains(n.alarmKinds(t), "would-not-fit") }
+	}
+	if raised(a)() || raised(b)() {
+		t.Errorf("alarms although the guests fit: %q, %q", a.alarmKinds(t), b.alarmKinds(t))
+	}
+	a.Force = true
+	if v, err := a.Change(ctx, "two", protect); err != nil || len(v.Warnings) == 0 {
+		t.Fatalf("a forced change: %+v, %v", v, err)
+	}
+	eventually(t, "an alarm on the owner", raised(a))
+	eventually(t, "an alarm on the peer", raised(b))
+	status, err := a.Status(ctx)
+	if err != nil || status.Protected {
+		t.Errorf("%+v, %v", status, err)
+	}
+	if _, err := a.Act(ctx, "two", api.Kill, 0); err != nil {
+		t.Fatal(err)
+	}
+	for _, n := range []*agent{a, b} {
+		eventually(t, "the alarm of "+n.config.Name+" to end", func() bool {
+			return !raised(n)() && slices.Contains(n.eventKinds(t), "would-not-fit-over")
+		})
+	}
+	b.stop()
+	small.GuestMemory = "100M"
+	b = runAgent(t, small)
+	eventually(t, "an alarm when a node has less memory", raised(b))
+	eventually(t, "its peer to say so, too", raised(a))
+	for _, name := range []string{"one", "two"} {
+		if err := a.Remove(ctx, name, true); err != nil {
+			t.Error(err)
+		}
 	}
 }
