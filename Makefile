@@ -77,8 +77,8 @@ PURE := ./ha ./ha/model ./ha/placement ./ha/scheduler ./ha/seat ./ha/sim/...
 # Packages whose tests hold leases in real time.
 LEASED := ./node ./node/guest ./node/lease ./vm/guard ./vm/watchdog
 # Packages whose tests need no clock, so that they can wait for the processor as long as it takes.
-CLOCKLESS := $(PURE) ./migrate ./node/backup ./node/replication/ledger ./node/replication/undo ./snapshot/repository ./snapshot/schedule \
-  ./store ./vm/convert ./vm/memory
+CLOCKLESS := $(PURE) ./migrate ./node/replication/ledger ./node/replication/undo ./snapshot/repository ./snapshot/schedule \
+  ./node/service/backup ./node/service/snapshots ./node/service/transfer ./store ./vm/convert ./vm/memory
 # Packages that the gate does not run under the race detector.
 UNRACED = . ./packaging/package ./ha/seat ./node/registry/member $(E2E)
 # Packages whose tests run the built binary; the race detector would see nothing of it.

@@ -20,7 +20,8 @@ var layers = []string{
 	"node/cli node/e2e",
 	"packaging",
 	"node node/witness node/apply node/remote",
-	"node/backup node/monitor node/service/agenttest",
+	"node/monitor node/service/agenttest node/service/backup node/service/transfer",
+	"node/service/snapshots",
 	"node/service/balance node/service/disks node/service/migration",
 	"node/service/guests",
 	"node/service/status",
@@ -33,7 +34,7 @@ var layers = []string{
 	"node/replication",
 	"node/run",
 	"node/state",
-	"node/audit node/cluster node/fence node/hostnet node/systemd",
+	"node/audit node/backupconfig node/cluster node/fence node/hostnet node/systemd",
 	"node/vote node/registry",
 	"node/events node/lease node/admission node/clock node/doctor node/pool node/metrics node/support node/web",
 	"node/api node/records node/task node/transport",
@@ -74,7 +75,7 @@ var allowedImporters = map[string][]string{
 // packages and package node may import node/api. All other packages use node/model instead, so that
 // HTTP types do not become the domain model.
 var edge = []string{
-	"node/api", "node/apply", "node/remote", "node/audit", "node/backup", "node/cli", "node/e2e", "node/metrics",
+	"node/api", "node/apply", "node/remote", "node/audit", "node/backupconfig", "node/cli", "node/e2e", "node/metrics",
 	"node/monitor", "node/peerapi", "node/service", "node/web", "node/witness", "packaging",
 }
 

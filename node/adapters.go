@@ -7,12 +7,15 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/records"
+	"vmctl/node/service/backup"
 	"vmctl/node/service/disks"
 	"vmctl/node/service/guests"
 	"vmctl/node/service/membership"
 	"vmctl/node/service/migration"
+	"vmctl/node/service/snapshots"
 	"vmctl/node/service/status"
 	"vmctl/node/service/storage"
+	"vmctl/node/service/transfer"
 	"vmctl/node/transport"
 	"vmctl/snapshot"
 )
@@ -38,6 +41,22 @@ type (
 	hostAPI struct {
 		*migration.Drainer
 		*status.Host
+	}
+	snapshotAPI struct {
+		*snapshots.Service
+		*snapshots.Restorer
+		*snapshots.Cloner
+	}
+	backupAPI struct {
+		*backup.Targets
+		*backup.Maintainer
+		*backup.Runner
+		*backup.Restorer
+		*backup.Tester
+	}
+	transferAPI struct {
+		*transfer.Exporter
+		*transfer.Importer
 	}
 )
 
@@ -74,8 +93,9 @@ func (l localSide) AdoptRoster(roster *records.Roster) error {
 
 // agentForGuests implements guest.Agent.
 type agentForGuests struct {
-	n   *Node
-	ctx context.Context // the agent's
+	n     *Node
+	ctx   context.Context // the agent's
+	repos *backup.Repositories
 }
 
 func (a agentForGuests) IsNodeShuttingDown() bool { return a.n.base.Self.IsDown() }
@@ -83,11 +103,11 @@ func (a agentForGuests) IsNodeShuttingDown() bool { return a.n.base.Self.IsDown(
 func (a agentForGuests) OnRecordWritten() { a.n.prober.UpdateTargets() }
 
 func (a agentForGuests) OpenBackupStore(ctx context.Context, target string) (*snapshot.Store, error) {
-	return a.n.backups.OpenTargetStore(ctx, target)
+	return a.repos.OpenTargetStore(ctx, target)
 }
 
 func (a agentForGuests) RestoreLatestSnapshot(uuid string, before time.Time) {
-	a.n.tasks.Go(func() { a.n.snapshots.RollBackCrashedGuest(a.ctx, uuid, before) })
+	a.n.tasks.Go(func() { a.n.restorer.RollBackCrashedGuest(a.ctx, uuid, before) })
 }
 
 // peerServer returns the server of the connections from other nodes.

@@ -15,7 +15,6 @@ import (
 	"vmctl/ha"
 	"vmctl/node/api"
 	"vmctl/node/audit"
-	"vmctl/node/backup"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/lease"
@@ -26,6 +25,7 @@ import (
 	"vmctl/node/service/hardware"
 	"vmctl/node/service/membership"
 	"vmctl/node/service/migration"
+	"vmctl/node/service/snapshots"
 	"vmctl/node/service/storage"
 	"vmctl/node/task"
 	"vmctl/node/transport"
@@ -53,8 +53,7 @@ type Node struct {
 	membership  *membership.Service
 	tiebreaker  *membership.Tiebreaker
 	drainer     *migration.Drainer
-	snapshots   *backup.SnapshotManager
-	backups     *backup.Manager
+	restorer    *snapshots.Restorer
 
 	backend     api.Backend
 	handlers    map[string]transport.ConnHandler // for connections from other nodes, by purpose

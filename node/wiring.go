@@ -13,7 +13,6 @@ import (
 	"vmctl/ha/wire"
 	"vmctl/node/api"
 	"vmctl/node/audit"
-	"vmctl/node/backup"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/fence"
@@ -26,6 +25,7 @@ import (
 	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/service"
+	"vmctl/node/service/backup"
 	"vmctl/node/service/balance"
 	"vmctl/node/service/capacity"
 	"vmctl/node/service/devices"
@@ -34,9 +34,11 @@ import (
 	"vmctl/node/service/hardware"
 	"vmctl/node/service/membership"
 	"vmctl/node/service/migration"
+	"vmctl/node/service/snapshots"
 	"vmctl/node/service/status"
 	"vmctl/node/service/storage"
 	"vmctl/node/service/topology"
+	"vmctl/node/service/transfer"
 	"vmctl/node/service/uplinks"
 	"vmctl/node/systemd"
 	"vmctl/node/transport"
@@ -99,6 +101,9 @@ type parts struct {
 	planner       *guest.StartPlanner
 	uplinkMonitor *hostnet.UplinkMonitor
 	store         *snapshot.LocalStore
+	stores        *snapshots.Stores
+	catalog       *backup.Catalog
+	repos         *backup.Repositories
 
 	capacity *capacity.Service
 	storage  *storage.Service
@@ -113,6 +118,7 @@ type parts struct {
 	editor   *guests.Editor
 	power    *guests.Power
 	remover  *guests.Remover
+	targets  *backup.Targets
 }
 
 // run makes each function run in a goroutine of its own, from the agent's start to its end.
@@ -185,13 +191,15 @@ func (n *Node) wirePlatform(ctx context.Context, p *parts) (err error) {
 // wireGuests builds what runs and replicates guests.
 func (n *Node) wireGuests(ctx context.Context, p *parts) error {
 	config, peers := n.config, n.base.Peers
+	p.catalog = backup.NewCatalog(n.db, peers.TriggerSync)
+	p.repos = backup.NewRepositories(p.catalog, p.store)
 	p.planner = guest.NewStartPlanner(config.Name, peers, n.base.Journal, n.base.Alarms)
 	deps := guest.NodeDeps{
 		Name: config.Name, StateDir: config.StateDir, RuntimeDir: config.RuntimeDir, RAMDir: config.RAMDir,
 		DiskTimeout: config.DiskTimeout, RPOLimit: config.Thresholds.MaxCheckpointAge,
 		Host: p.host.Host, Platform: p.platform, QEMU: p.qemu, RAMBudget: p.host.budget, Pools: p.pools, Snapshots: p.store,
 		DB: n.db, Log: n.log, Journal: n.base.Journal, Alarms: n.base.Alarms,
-		Core: n.core, Peers: peers, Planner: p.planner, Agent: agentForGuests{n, ctx}, WatchGuard: p.watchdog.WatchGuard,
+		Core: n.core, Peers: peers, Planner: p.planner, Agent: agentForGuests{n, ctx, p.repos}, WatchGuard: p.watchdog.WatchGuard,
 	}
 	if config.Fence != nil {
 		deps.PowerOffPeer = config.Fence.SharedPowerOff(n.log)
@@ -228,6 +236,7 @@ func (n *Node) wireHost(_ context.Context, p *parts) error {
 	n.devices = devices.New(n.base, n.db, hostdev.Host{}, p.capacity)
 	p.storage = storage.New(n.base, p.pools, n.core, n.hardware, p.capacity, n.config.Fence != nil)
 	n.diverged = storage.NewDiverged(n.base, retention)
+	p.stores = snapshots.NewStores(n.base, n.db, p.store)
 	verifier := storage.NewVerifier(n.base)
 	p.images = &storage.ImageCache{DownloadCache: &disk.ImageDownloadCache{Dir: filepath.Join(n.config.StateDir, "images")}}
 	p.uplinks = uplinks.New(n.base, p.uplinkMonitor)
@@ -279,8 +288,7 @@ func (n *Node) wireMembership(_ context.Context, p *parts) error {
 	thirdVotes, clientOf := membership.NewThirdVotes(n.base, n.core), peerapi.Clients(n.base.Peers)
 	p.reporter = membership.NewReporter(n.base, n.core, p.pools, etcd, votes, thirdVotes, p.capacity, n.config.Labels, p.self.DescribeMember)
 	n.tiebreaker = membership.NewTiebreaker(n.base, n.core, clientOf, etcd, n.config.Fence, p.watchdog, n.adopter, p.reporter)
-	fetchSnapshots := func(ctx context.Context, node string) (int, error) { return n.snapshots.FetchSoleCopies(ctx, node) }
-	n.membership = membership.New(n.base, n.core, etcd, thirdVotes, p.capacity, n.adopter, p.reporter, fetchSnapshots)
+	n.membership = membership.New(n.base, n.core, etcd, thirdVotes, p.capacity, n.adopter, p.reporter, p.stores.FetchSoleCopies)
 	p.topology = topology.New(n.base, n.db, n.core, clientOf, etcd, thirdVotes, n.hardware, p.capacity, n.devices, p.storage)
 
 	b := &n.backend
@@ -298,8 +306,7 @@ func (n *Node) wireMembership(_ context.Context, p *parts) error {
 
 // wireCommands builds the services that describe, change and migrate guests.
 func (n *Node) wireCommands(_ context.Context, p *parts) error {
-	backupStatus := func(uuid string) *api.GuestBackup { return n.backups.GuestBackupStatus(uuid) }
-	p.viewer = status.NewViewer(n.base, n.core, p.planner, p.storage, n.diverged, p.uplinks, p.topology, backupStatus)
+	p.viewer = status.NewViewer(n.base, n.core, p.planner, p.storage, n.diverged, p.uplinks, p.topology, p.catalog.GuestBackupStatus)
 	p.status = status.New(n.base, n.core, p.planner, p.self, p.reporter, p.uplinks, p.topology, p.viewer)
 	p.power = guests.NewPower(n.base, p.planner, p.capacity, p.topology, p.viewer)
 	registrar := guests.NewRegistrar(n.base, n.db, n.hardware, p.capacity, p.topology, p.viewer)
@@ -321,16 +328,26 @@ func (n *Node) wireCommands(_ context.Context, p *parts) error {
 	return nil
 }
 
+// wireBackups builds the services for snapshots, and those that build on them: backups, exports and imports.
 func (n *Node) wireBackups(_ context.Context, p *parts) error {
 	b := &n.backend
-	n.snapshots = backup.NewSnapshotManager(n.base, n.db, p.store, p.host.qemuVersion, backup.NewPeerSnapshotStore(n.base.Peers),
-		p.pools, n.hardware, p.capacity, p.storage, p.topology, p.creator, p.power, p.remover, b.Jobs)
-	catalog := &backup.Catalog{DB: n.db, TriggerPeerSync: n.base.Peers.TriggerSync}
-	n.backups = backup.NewManager(n.base, n.snapshots, catalog, b.Jobs, p.host.budget, n.hardware, p.storage, p.status, p.editor, p.power, p.remover)
-	b.Snapshotter, b.Cloner, b.Backups = n.snapshots, n.snapshots, n.backups
-	b.Exporter = backup.NewImportExporter(n.base, n.snapshots, n.hardware, p.storage, p.power)
-	n.handlers[backup.ConnPurposeSnapshots] = n.snapshots.ServeStore
-	n.run(n.snapshots.Run, n.backups.Run, n.backups.RunInstantRestores)
+	snaps := snapshots.New(p.stores, p.remover, p.host.qemuVersion)
+	n.restorer = snapshots.NewRestorer(snaps, p.pools, n.hardware, p.capacity, p.storage, p.power)
+	cloner := snapshots.NewCloner(snaps, p.capacity, p.topology, p.creator, p.power, disk.QEMUImg{Path: p.host.QEMUImg})
+	b.Snapshotter, b.Cloner = snapshotAPI{snaps, n.restorer, cloner}, cloner
+	n.handlers[snapshots.ConnPurpose] = p.stores.ServeStore
+
+	p.targets = backup.NewTargets(n.base, p.repos, p.storage, p.status, p.remover)
+	maintainer := backup.NewMaintainer(p.targets)
+	runner := backup.NewRunner(p.targets, maintainer, snaps, b.Jobs)
+	instant := backup.NewInstantRestorer(n.base, p.repos, cloner, p.editor, p.power, p.remover)
+	restorer := backup.NewRestorer(p.targets, instant, n.restorer, cloner, n.hardware, p.power)
+	tester := backup.NewTester(p.targets, cloner, p.power, p.remover, p.host.budget, b.Jobs)
+	b.Backups = backupAPI{p.targets, maintainer, runner, restorer, tester}
+
+	exporter := transfer.NewExporter(n.base, snaps, p.storage, p.host.QEMUImg)
+	b.Exporter = transferAPI{exporter, transfer.NewImporter(n.base, snaps, cloner, n.hardware, p.creator, p.power)}
+	n.run(p.stores.Run, runner.Run, tester.Run, instant.RunInstantRestores)
 	return nil
 }
 
@@ -344,7 +361,7 @@ func (n *Node) wireMonitoring(_ context.Context, p *parts) error {
 	b := &n.backend
 	b.Measurer, b.OthersMeasurer, b.Historian, b.Balancer = usage, usage, history, balancer
 	b.Forecaster = status.NewForecaster(n.base, n.core, p.capacity, p.reporter, p.uplinks, p.viewer, p.status)
-	b.Support = status.NewSupport(n.base, n.config, n.devices, p.storage, p.status, n.backups.Places)
+	b.Support = status.NewSupport(n.base, n.config, n.devices, p.storage, p.status, p.targets.Places)
 	n.run(watcher.Run, balancer.Run, balancer.RunLoadBalancedServices,
 		func(ctx context.Context) { watcher.RecordLoad(ctx, history, n.config.Thresholds) })
 	if n.config.Metrics != "" {
@@ -358,7 +375,7 @@ func (n *Node) removeTemporaryFiles(p *parts) {
 		_, err := p.pools.Delete(ctx, path)
 		return err
 	})
-	if err := errors.Join(err, backup.RemoveStaleTempDirs(n.config.StateDir), p.images.DownloadCache.RemoveInterruptedUploads()); err != nil {
+	if err := errors.Join(err, snapshots.RemoveStaleTempDirs(n.config.StateDir), p.images.DownloadCache.RemoveInterruptedUploads()); err != nil {
 		n.log.Warn("cannot remove temporary files left by an earlier agent", "error", err)
 	}
 }

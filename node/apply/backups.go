@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"vmctl/node/api"
-	"vmctl/node/backup"
+	"vmctl/node/backupconfig"
 	"vmctl/vm"
 	"vmctl/vm/parse"
 )
@@ -73,7 +73,7 @@ func (p *planner) targetOptions(d *Target, current api.BackupTarget) (api.Backup
 	if current.URL != "" && options.URL != current.URL {
 		return options, fmt.Errorf("it is at %s, and cannot move; give the new location another name", current.URL)
 	}
-	if err := backup.CheckTarget(options); err != nil || current.URL != "" {
+	if err := backupconfig.CheckTarget(options); err != nil || current.URL != "" {
 		return options, err
 	}
 	// A key that vmctl generated would be printed once, into the log of an unattended run.
@@ -114,7 +114,7 @@ func (p *planner) planSchedules(_ context.Context, desired *Desired) error {
 			_, err := api.BackupClient{Client: p.agent}.Plan(ctx, d.Target, wanted)
 			return nil, err
 		}
-		switch err := backup.CheckPlan(wanted); {
+		switch err := backupconfig.CheckPlan(wanted); {
 		case !hasTarget:
 			p.refuse(d.Header, "no backup target is named %q", d.Target)
 		case d.VM != "" && !hasGuest:

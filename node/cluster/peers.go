@@ -49,6 +49,15 @@ func (p *Peers) AllNodes() (names []string) {
 	return names
 }
 
+// Cluster returns the ID and the name of this node's cluster, and reports whether it is in one.
+func (p *Peers) Cluster() (id, name string, ok bool) {
+	identity := p.Members.Identity()
+	if identity == nil {
+		return "", "", false
+	}
+	return identity.Cluster, identity.ClusterName, true
+}
+
 // IsMember reports whether the cluster has a node of that name, which may be this one.
 func (p *Peers) IsMember(node string) bool {
 	_, ok := p.Members.Member(node)

@@ -13,6 +13,9 @@
 //	disks       adding, enlarging, moving and removing disks
 //	migration   migrations and drains
 //	balance     load balancing
+//	snapshots   taking, restoring and cloning snapshots, and their copies on the partners
+//	backup      backup targets, plans, runs and restores
+//	transfer    export, import, V2V and P2V
 //
 // Each service embeds [Base], and gets its other dependencies from its constructor. All are safe for concurrent use.
 // Only membership and topology know whether the cluster has an etcd. Package guest knows whether a guest is busy.

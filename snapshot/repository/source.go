@@ -11,12 +11,6 @@ import (
 	"vmctl/store/sparse"
 )
 
-// Extent is sparse.Range.
-type Extent = sparse.Range
-
-// Extents is sparse.Ranges.
-type Extents = sparse.Ranges
-
 // SparseSource supplies content that may have holes, such as a disk, to a SnapshotWriter. ReadAt is
 // called concurrently.
 type SparseSource interface {

@@ -1,0 +1,77 @@
+package backupconfig
+
+import (
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/records"
+	"vmctl/snapshot"
+	"vmctl/snapshot/repository"
+	"vmctl/snapshot/schedule"
+	"vmctl/vm/redact"
+)
+
+const (
+	// DirectoryScheme starts the URL of a target that is a directory.
+	DirectoryScheme = "dir:"
+	bucketScheme    = "s3:"
+)
+
+// NewBackend returns the storage backend for a target's record. It performs no I/O.
+func NewBackend(p records.BackupTarget) (repository.Backend, error) {
+	path, isDirectory := strings.CutPrefix(p.URL, DirectoryScheme)
+	switch {
+	case isDirectory && !filepath.IsAbs(path):
+		return nil, api.Errorf(api.Usage, "%s: the directory must be an absolute path", p.URL).WithHint("For example dir:/mnt/nas/vmctl.")
+	case isDirectory:
+		return &repository.DirectoryBackend{Path: filepath.Clean(path), ReservedBytesFor: snapshot.ReservedFreeBytes}, nil
+	case !strings.HasPrefix(p.URL, bucketScheme):
+		return nil, api.Errorf(api.Usage, "%q is not a valid backup target", redact.URL(p.URL)).
+			WithHint("Use dir:PATH for a directory, or s3:URL for a bucket, such as s3:https://s3.example.com/bucket/site.")
+	}
+	bucket, err := repository.NewS3Backend(repository.S3BackendOptions{
+		URL: p.URL, AccessKey: p.AccessKey, SecretKey: p.SecretKey, SessionToken: p.SessionToken, Region: p.Region, CA: p.CA,
+	})
+	if err != nil {
+		return nil, api.Errorf(api.Usage, "%v", err)
+	}
+	return bucket, nil
+}
+
+var targetNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
+
+// CheckTarget validates the name and URL of a target without contacting it.
+func CheckTarget(o api.BackupTargetOptions) error {
+	if !targetNamePattern.MatchString(o.Name) {
+		return api.Errorf(api.Usage, "%q is not a valid target name: use up to 63 letters, digits, dots, dashes and underscores", o.Name)
+	}
+	_, err := NewBackend(records.BackupTarget{Name: o.Name, URL: o.URL, AccessKey: o.AccessKey, SecretKey: o.SecretKey, Region: o.Region})
+	return err
+}
+
+// minPlanInterval is the shortest interval that a backup schedule may have.
+const minPlanInterval = 5 * time.Minute
+
+// CheckPlan validates a schedule and its retention policy.
+func CheckPlan(plan api.BackupPlan) error {
+	if k := plan.Keep; min(k.Last, k.Hourly, k.Daily, k.Weekly, k.Monthly, k.Yearly) < schedule.KeepAll {
+		return api.Errorf(api.Usage, "keep: use counts of 0 or more, or -1 for all")
+	}
+	if plan.Schedule != "" {
+		calendar, err := schedule.ParseCalendar(plan.Schedule)
+		if err == nil {
+			err = calendar.CheckMinInterval(minPlanInterval)
+		}
+		if err == nil && calendar.Next(time.Now()).IsZero() {
+			err = fmt.Errorf("schedule %q: that time is over and never recurs", plan.Schedule)
+		}
+		if err != nil {
+			return api.Errorf(api.Usage, "%v", err)
+		}
+	}
+	return nil
+}

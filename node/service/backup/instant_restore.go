@@ -1,0 +1,315 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/service"
+	"vmctl/node/service/guests"
+	"vmctl/node/service/snapshots"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/snapshot"
+	"vmctl/vm"
+	"vmctl/vm/nbd"
+)
+
+// InstantRestorer starts guests from their backups at once, and streams their disks while they run.
+type InstantRestorer struct {
+	service.Base
+	repos   *Repositories
+	cloner  *snapshots.Cloner
+	editor  *guests.Editor
+	power   *guests.Power
+	remover *guests.Remover
+
+	streaming sync.Map      // UUIDs of the guests that have a block streaming job
+	wakeup    chan struct{} // signals a new instant restore
+}
+
+// NewInstantRestorer returns an InstantRestorer.
+func NewInstantRestorer(base service.Base, repos *Repositories, cloner *snapshots.Cloner, editor *guests.Editor, power *guests.Power,
+	remover *guests.Remover,
+) *InstantRestorer {
+	return &InstantRestorer{Base: base, repos: repos, cloner: cloner, editor: editor, power: power, remover: remover, wakeup: make(chan struct{}, 1)}
+}
+
+// restoreInstant creates a guest from a backup and starts it before its disks are local.
+// RunInstantRestores serves the guest's reads from the backup target, and streams the remaining
+// blocks in the background. If this recreates a deleted guest and the backup includes RAM, the RAM
+// is loaded first and the guest resumes.
+func (ir *InstantRestorer) restoreInstant(ctx context.Context, found storedBackup, o api.BackupRestoreOptions,
+	progress func(api.BackupProgress),
+) (work api.BackupProgress, err error) {
+	view, name := found.view(), found.Spec.Name
+	if o.As != "" {
+		name = o.As
+	} else if g := ir.Guests.Get(found.VM); g != nil {
+		return work, api.Errorf(api.Conflict, "instant restore of %s: the guest still exists", g.Name()).
+			WithHint("Omit --instant, or restore to a new guest with --as NAME.")
+	}
+	work = api.BackupProgress{Place: found.target.Name, Backup: &view}
+	work.SnapshotWork = api.SnapshotProgress{VM: name, Snapshot: found.Name, Phase: api.SnapshotStarting}
+	progress(work)
+	v, err := ir.cloner.CreateForInstantRestore(ctx, found.Snapshot, found.store, name, o.As == "", o.Force)
+	if err != nil {
+		return work, targetError("restore "+name+" from "+found.target.Name, err)
+	}
+	work.Warnings = v.Warnings
+	if err := ir.beginStreaming(ctx, v.UUID, found); err != nil { // the new guest has no data yet, so remove it
+		if failed := ir.remover.Remove(context.WithoutCancel(ctx), v.UUID, true); failed != nil {
+			ir.Log.Warn("cannot remove a partially restored guest", "vm", name, "error", failed)
+		}
+		return work, targetError("restore "+name+" from "+found.target.Name, err)
+	}
+	text := fmt.Sprintf("%s was created from its backup of %s in target %s, and streams its disks from there while it runs",
+		name, found.Time.Local().Format(time.DateTime), found.target.Name)
+	ir.Journal.Record(events.Info, "guest-filling", name, text)
+	if found.Memory && !o.NoMemory && v.UUID == found.VM {
+		work.Resumed, err = ir.cloner.ResumeFromMemory(ctx, found.Snapshot, found.target.Name)
+	} else {
+		_, err = ir.power.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: o.Force})
+	}
+	if err != nil {
+		return work, snapshots.NotStartedError(name, err)
+	}
+	work.Phase, work.Progress = api.SnapshotDone, 1
+	return work, nil
+}
+
+// beginStreaming records that a new guest reads its disks from a backup. The record protects the
+// backup from deletion.
+func (ir *InstantRestorer) beginStreaming(ctx context.Context, uuid string, found storedBackup) error {
+	g, err := ir.OwnedGuest(uuid)
+	if err != nil {
+		return err
+	}
+	from := records.InstantRestore{Target: found.target.Name, Backup: found.ID, Key: found.Key, Time: found.Time, Protection: found.Spec.Protection}
+	if found.Spec.Restart.OnCrash == vm.OnCrashResumeCheckpoint { // resuming after a crash needs checkpoints, which a streaming guest lacks
+		from.OnCrash = vm.OnCrashResumeCheckpoint
+	}
+	for _, d := range found.Disks {
+		from.Disks = append(from.Disks, records.DiskSize{Name: d.Name, Size: d.Size})
+	}
+	if err := g.UpdateRecord(func(r *records.Guest) { r.InstantRestore = &from }); err != nil {
+		return err
+	}
+	if _, err := found.store.Get(ctx, found.Key); err != nil { // check that nobody deleted the backup before the guest's record protected it
+		return err
+	}
+	select {
+	case ir.wakeup <- struct{}{}:
+	default:
+	}
+	return nil
+}
+
+const (
+	// streamPollInterval is how often guests are checked for disks that must still be streamed from
+	// a backup (instant restore). Polling finds the restores that an agent restart interrupted, and
+	// those of guests that have moved to this node.
+	streamPollInterval = time.Second
+	// streamRetryDelay is the wait before block streaming is retried after a failure.
+	streamRetryDelay = 10 * time.Second
+)
+
+// RunInstantRestores completes instant restores until ctx is cancelled. It serves guests' disk
+// reads from their backups, and streams the remaining blocks while the guests run. After it
+// returns, a read of a block that is not streamed yet waits until the next agent serves it.
+func (ir *InstantRestorer) RunInstantRestores(ctx context.Context) {
+	var jobs sync.WaitGroup
+	defer waitForShutdown(&jobs)
+	for ctx.Err() == nil {
+		for _, g := range ir.Guests.List() {
+			if now := g.State(); now.Record().InstantRestore == nil || !now.IsOwner() || now.Removed() {
+				continue
+			}
+			if _, hasJob := ir.streaming.LoadOrStore(g.ID, true); hasJob {
+				continue
+			}
+			jobs.Go(func() {
+				defer ir.streaming.Delete(g.ID)
+				if err := ir.completeInstantRestore(ctx, g); err != nil && ctx.Err() == nil {
+					g.Log.Warn("cannot stream the disks of a guest from its backup", "error", err)
+					task.Sleep(ctx, streamPollInterval)
+				}
+			})
+		}
+		select {
+		case <-ir.wakeup:
+		case <-time.After(streamPollInterval):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// errNotOwner means that the guest was deleted or is now owned by another node.
+var errNotOwner = errors.New("this node no longer owns the guest")
+
+// completeInstantRestore streams the guest's disks from its backup, then re-enables the guest's
+// protection.
+func (ir *InstantRestorer) completeInstantRestore(ctx context.Context, g *guest.Guest) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer task.Start(ctx, func(ctx context.Context) {
+		if g.Await(ctx, func(s *state.State) bool { return s.Removed() || !s.IsOwner() }) == nil {
+			cancel(errNotOwner)
+		}
+	})()
+	from := *g.State().Record().InstantRestore
+	if !from.Complete {
+		if err := ir.serveFromBackup(ctx, g, from); err != nil {
+			return err
+		}
+		from.Complete = true
+		if err := g.UpdateRecord(func(r *records.Guest) { r.InstantRestore = &from }); err != nil {
+			return err
+		}
+		text := fmt.Sprintf("all disks of %s are now local, restored from its backup of %s", g.Name(), from.Time.Local().Format(time.DateTime))
+		ir.Journal.Record(events.Info, "guest-filled", g.Name(), text)
+	}
+	ir.restoreProtection(ctx, g, from)
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return g.UpdateRecord(func(r *records.Guest) { r.InstantRestore = nil })
+}
+
+// serveFromBackup exports the backup's disks to QEMU over NBD until block streaming is complete.
+func (ir *InstantRestorer) serveFromBackup(ctx context.Context, g *guest.Guest, from records.InstantRestore) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	exports, stalled := map[string]nbd.Export{}, stalledDisks{causes: map[string]error{}}
+	stalled.notify = func(text string) {
+		ir.Alarms.RaiseOrClear(alarmGuestWaitsForBackup, g.Name(), text != "", g.Name()+" waits for its disks: "+text)
+	}
+	stalled.notify("") // clear an alarm left by a previous agent
+	for _, d := range from.Disks {
+		export := &snapshot.InstantRestoreDisk{
+			Disk: snapshot.Disk{Name: d.Name, Size: d.Size}, SnapshotKey: from.Key, OnStall: func(cause error) { stalled.update(d.Name, from.Target, cause) },
+			OpenStore: func(ctx context.Context) (*snapshot.Store, error) { return ir.repos.OpenTargetStore(ctx, from.Target) },
+		}
+		exports[d.Name] = export.NBDExport(ctx)
+	}
+	listener, err := listenForQEMU(g.Layout.InstantRestoreNBDSocket())
+	if err != nil {
+		return err
+	}
+	served := make(chan error, 1)
+	go func() { served <- nbd.NewServer(exports, g.Log).Serve(ctx, listener) }()
+	err = ir.streamUntilDone(ctx, g)
+	cancel()
+	return errors.Join(err, <-served)
+}
+
+// listenForQEMU opens a Unix socket that only QEMU can reach, replacing any stale socket at path.
+func listenForQEMU(path string) (net.Listener, error) {
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return nil, err
+	}
+	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	listener, err := net.Listen("unix", path)
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Chmod(path, 0o666); err != nil { // QEMU runs as another user; the directory restricts access
+		return nil, errors.Join(err, listener.Close())
+	}
+	return listener, nil
+}
+
+// stalledDisks tracks the disks of a guest whose reads are waiting for the backup target.
+type stalledDisks struct {
+	notify func(text string) // text is empty when no disk is stalled
+
+	mu     sync.Mutex
+	causes map[string]error
+}
+
+func (l *stalledDisks) update(disk, target string, cause error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if delete(l.causes, disk); cause != nil {
+		l.causes[disk] = cause
+	}
+	for _, cause := range l.causes {
+		l.notify(fmt.Sprintf("target %s cannot be read: %s", target, oneLine(cause)))
+		return
+	}
+	l.notify("")
+}
+
+// streamUntilDone runs block streaming whenever the guest is running, and retries until all disks
+// are complete.
+func (ir *InstantRestorer) streamUntilDone(ctx context.Context, g *guest.Guest) error {
+	for {
+		var m *state.Machine
+		if err := g.Await(ctx, func(s *state.State) bool { m = s.Machine(); return m != nil }); err != nil {
+			return err
+		}
+		err := streamDisks(ctx, g, m)
+		if err == nil || ctx.Err() != nil {
+			return err
+		}
+		if _, ended := m.Exited(); !ended {
+			text := fmt.Sprintf("streaming the disks of %s failed and will be retried: %s", g.Name(), oneLine(err))
+			ir.Journal.Record(events.Warning, "fill-failed", g.Name(), text)
+		}
+		task.Sleep(ctx, streamRetryDelay)
+	}
+}
+
+// streamDisks streams the disks of a running guest one at a time, and publishes the progress.
+func streamDisks(ctx context.Context, g *guest.Guest, m *state.Machine) error {
+	var before, totalSize int64
+	disks := g.State().Record().InstantRestore.Disks
+	for _, d := range disks {
+		totalSize += d.Size
+	}
+	for i, d := range disks {
+		err := m.StreamFromBacking(ctx, i, func(done, total int64) {
+			part := float64(done) / float64(max(total, 1)) * float64(d.Size)
+			g.SetInstantRestoreProgress((float64(before) + part) / float64(max(totalSize, 1)))
+		})
+		if err != nil {
+			return err
+		}
+		before += d.Size
+	}
+	return nil
+}
+
+// restoreProtection gives the guest the protection level and crash policy that it had when it was
+// backed up.
+func (ir *InstantRestorer) restoreProtection(ctx context.Context, g *guest.Guest, from records.InstantRestore) {
+	level := from.Protection.Level
+	if level == vm.ProtectNone || level == "" {
+		return
+	}
+	wanted := map[string]any{"protection": from.Protection}
+	if from.OnCrash != "" {
+		wanted["restart"] = map[string]string{"on_crash": from.OnCrash}
+	}
+	change, err := json.Marshal(wanted)
+	if err == nil {
+		_, err = ir.editor.Change(ctx, g.ID, change, false)
+	}
+	if err != nil && ctx.Err() == nil {
+		text := fmt.Sprintf("the disks of %s are restored, but its protection %s could not be re-enabled: %s", g.Name(), level, oneLine(err))
+		ir.Journal.Record(events.Warning, "guest-unprotected", g.Name(), text)
+	}
+}

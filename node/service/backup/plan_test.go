@@ -1,0 +1,129 @@
+package backup
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/uuid"
+
+	"vmctl/node/api"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/service/snapshots/snapshotstest"
+	"vmctl/vm"
+)
+
+// TestDueAndLate checks that missed runs result in one backup, on whichever node owns the guest,
+// and that two consecutive misses count as late.
+func TestDueAndLate(t *testing.T) {
+	daily := &records.BackupPlan{Schedule: "daily", Since: testTime(1, 12)}
+	for _, test := range []struct {
+		name        string
+		plan        *records.BackupPlan
+		begun, last time.Time
+		now         time.Time
+		due, late   bool
+	}{
+		{"no plan", nil, time.Time{}, time.Time{}, testTime(5, 0), false, false},
+		{"by hand", &records.BackupPlan{Since: testTime(1, 12)}, time.Time{}, time.Time{}, testTime(30, 0), false, false},
+		{"of a newer vmctl", &records.BackupPlan{Schedule: "at dawn", Since: testTime(1, 12)}, time.Time{}, time.Time{}, testTime(30, 0), false, false},
+		{"not yet", daily, time.Time{}, time.Time{}, testTime(1, 23), false, false},
+		{"first", daily, time.Time{}, time.Time{}, testTime(2, 0), true, false},
+		{"first missed", daily, time.Time{}, time.Time{}, testTime(2, 23), true, false},
+		{"both missed", daily, time.Time{}, time.Time{}, testTime(3, 3), true, true},
+		{"begun after a week", daily, testTime(8, 1), testTime(1, 13), testTime(8, 2), false, true},
+		{"made after a week", daily, testTime(8, 1), testTime(8, 1), testTime(8, 2), false, false},
+		{"the clock was ahead", daily, testTime(20, 0), testTime(20, 0), testTime(3, 1), true, false},
+		{
+			"the clock was ahead when it was planned", &records.BackupPlan{Schedule: "daily", Since: testTime(20, 0)},
+			time.Time{}, time.Time{}, testTime(3, 1), true, false,
+		},
+		{"and it was done since", &records.BackupPlan{Schedule: "daily", Since: testTime(20, 0)}, testTime(3, 1), testTime(3, 1), testTime(3, 2), false, false},
+		{"the other node's clock is ahead", daily, testTime(3, 1), testTime(3, 1), testTime(3, 1).Add(-time.Minute), false, false},
+		{"the place is away", daily, testTime(5, 0), testTime(3, 0), testTime(5, 1), false, false},
+		{"the place is away for long", daily, testTime(5, 0), testTime(3, 0), testTime(5, 3), false, true},
+	} {
+		r := records.BackupStatus{Begun: test.begun, Last: test.last}
+		if _, got := isDue(test.plan, r, test.now); got != test.due {
+			t.Errorf("%s: due %t", test.name, got)
+		}
+		if got := isLate(test.plan, r, test.now); got != test.late {
+			t.Errorf("%s: late %t", test.name, got)
+		}
+	}
+}
+
+// TestMatchPlan checks that a guest's own plan takes precedence over the plan for all guests.
+func TestMatchPlan(t *testing.T) {
+	all, own := records.BackupPlan{Schedule: "daily"}, records.BackupPlan{VM: "web", Schedule: "hourly"}
+	for _, plans := range [][]records.BackupPlan{{all, own}, {own, all}} {
+		if a, b := matchPlan(plans, "web"), matchPlan(plans, "db"); a.Schedule != "hourly" || b.Schedule != "daily" {
+			t.Errorf("web: %+v, db: %+v", a, b)
+		}
+	}
+	if p := matchPlan([]records.BackupPlan{own}, "db"); p != nil {
+		t.Errorf("a guest without a plan matched %+v", p)
+	}
+}
+
+// TestEffectivePlan checks that a new guest has missed no runs, and that test guests and other nodes'
+// guests have no plan.
+func TestEffectivePlan(t *testing.T) {
+	b := newFixture(t)
+	plans := []records.BackupPlan{{Schedule: "daily", Since: testTime(1, 0)}}
+	add := func(name string, mine bool) *guest.Guest {
+		g := b.Host.Guests.NewGuest(vm.Spec{Name: name, UUID: name})
+		if mine {
+			g.SetOwner("a", 1)
+		}
+		return g
+	}
+	if plan := effectivePlan(plans, add("web", true)); plan == nil || time.Since(plan.Since) > time.Hour {
+		t.Errorf("the plan of a new guest is %+v", plan)
+	}
+	testGuest := b.Host.Guests.NewGuest(vm.Spec{
+		Name: testGuestPrefix + "4kqx7zpa", UUID: markAsTestUUID(uuid.New()).String(), CPUs: 1,
+		Protection: vm.Protection{Level: vm.ProtectNone}, Restart: vm.Restart{Policy: vm.RestartNever},
+	})
+	testGuest.SetOwner("a", 1)
+	for _, g := range []*guest.Guest{add("db", false), testGuest} {
+		if plan := effectivePlan(plans, g); plan != nil {
+			t.Errorf("%s: %+v", g.Name(), plan)
+		}
+	}
+}
+
+// TestPastScheduleIsRejected checks that a schedule that can never be due is refused, since the
+// user would rely on backups that never run.
+func TestPastScheduleIsRejected(t *testing.T) {
+	b := newFixture(t)
+	_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + t.TempDir()})
+	b.Must(err)
+	_, err = b.PlanBackups(t.Context(), "nas", api.BackupPlan{Schedule: "2026-01-02 22:00"})
+	if snapshotstest.ErrorCode(err) != api.Usage || !strings.Contains(fmt.Sprint(err), "is over") {
+		t.Errorf("%v", err)
+	}
+}
+
+func TestRemoveScheduleOfRemovedGuest(t *testing.T) {
+	b := newFixture(t)
+	b.addDirectoryTarget("nas")
+	b.AddGuest("present")
+	b.backup("nas", b.snapshot("old", "first", snapshotstest.RandomBytes(1, 4096)))
+	for _, plan := range []records.BackupPlan{{VM: "web-uuid", VMName: "web"}, {VM: "old-uuid"}, {VM: "nameless-uuid"}} {
+		b.Must(b.catalog.update(records.BackupPlanKey("nas", plan.VM), func(r *records.BackupCatalogEntry) error { r.Plan = &plan; return nil }))
+	}
+	for name, wasOff := range map[string]bool{"web": false, "old": false, "nameless-uuid": false, "present": true, "": true} {
+		if got, err := b.PlanBackups(t.Context(), "nas", api.BackupPlan{VM: name, Off: true}); err != nil || got.WasOff != wasOff {
+			t.Errorf("%q: got %+v, %v", name, got, err)
+		}
+	}
+	if plans, err := b.catalog.plans("nas"); err != nil || len(plans) > 0 {
+		t.Errorf("the plans %+v remain: %v", plans, err)
+	}
+	if _, err := b.PlanBackups(t.Context(), "nas", api.BackupPlan{VM: "web", Off: true}); snapshotstest.ErrorCode(err) != api.NotFound {
+		t.Errorf("an unknown guest: %v", err)
+	}
+}

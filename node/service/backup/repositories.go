@@ -1,0 +1,267 @@
+package backup
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strings"
+	"sync"
+	"syscall"
+
+	"vmctl/node/api"
+	"vmctl/node/backupconfig"
+	"vmctl/node/records"
+	"vmctl/snapshot"
+	"vmctl/snapshot/repository"
+)
+
+// Repositories opens the repositories of backup targets and keeps them open, so that each index is read only once.
+type Repositories struct {
+	catalog *Catalog
+	local   *snapshot.LocalStore
+
+	mu   sync.Mutex
+	open map[string]cachedRepository // by target name
+}
+
+// NewRepositories returns the Repositories of a node whose own snapshot store is local.
+func NewRepositories(catalog *Catalog, local *snapshot.LocalStore) *Repositories {
+	return &Repositories{catalog: catalog, local: local, open: map[string]cachedRepository{}}
+}
+
+// options labels this node's locks in a repository with the ID of its local snapshot store. That ID survives a power
+// failure, so a restarted agent recognizes its old locks as stale and need not wait for them to expire.
+func (rp *Repositories) options(ctx context.Context, key string) repository.Options {
+	name, err := rp.local.LockOwnerID(ctx)
+	if err != nil { // the ID of the local snapshot store is unavailable, so take locks anonymously
+		name = ""
+	}
+	return repository.Options{Key: []byte(key), HighCompression: true, LockOwnerID: name, MaintainCatalog: true, CatalogLabel: catalogLabel}
+}
+
+type cachedRepository struct {
+	target     records.BackupTarget
+	backend    repository.Backend
+	header     []byte // the repository's header; a change means that another disk is mounted at the target's path
+	repository *repository.Repository
+}
+
+func (rp *Repositories) get(ctx context.Context, p records.BackupTarget) (*repository.Repository, error) {
+	cached, err := rp.load(ctx, p)
+	return cached.repository, err
+}
+
+// backend returns the storage backend through which the target's repository was opened.
+func (rp *Repositories) backend(ctx context.Context, p records.BackupTarget) (repository.Backend, error) {
+	cached, err := rp.load(ctx, p)
+	return cached.backend, err
+}
+
+// withQuota wraps backend to enforce the target's size limit, if it has one.
+func withQuota(p records.BackupTarget, backend repository.Backend) repository.Backend {
+	if p.Limit <= 0 {
+		return backend
+	}
+	return repository.NewQuotaBackend(backend, p.Limit)
+}
+
+func (rp *Repositories) load(ctx context.Context, p records.BackupTarget) (cachedRepository, error) {
+	rp.mu.Lock()
+	cached := rp.open[p.Name]
+	rp.mu.Unlock()
+	backend, err := backupconfig.NewBackend(p)
+	if err != nil {
+		return cachedRepository{}, err
+	}
+	if cached.target == p {
+		if header, err := repository.HeaderJSON(ctx, backend); err != nil {
+			return cachedRepository{}, err
+		} else if bytes.Equal(header, cached.header) {
+			return cached, nil
+		}
+	}
+	backend = withQuota(p, backend)
+	r, err := rp.openByAnyKey(ctx, p, backend)
+	if err != nil {
+		return cachedRepository{}, err
+	}
+	return rp.add(ctx, p, backend, r)
+}
+
+// openByAnyKey opens a target's repository with whichever of the target's encryption keys fits. A
+// target can have several keys, because the user may swap removable disks at its path.
+func (rp *Repositories) openByAnyKey(ctx context.Context, p records.BackupTarget, backend repository.Backend) (r *repository.Repository, err error) {
+	for _, key := range targetKeys(p) {
+		if r, err = repository.Open(ctx, backend, rp.options(ctx, key)); !errors.Is(err, repository.ErrWrongKey) {
+			break
+		}
+	}
+	return r, err
+}
+
+// targetKeys returns the target's encryption keys, most recently added first.
+func targetKeys(p records.BackupTarget) []string {
+	return append([]string{p.Key}, strings.FieldsFunc(p.OtherKeys, func(c rune) bool { return c == 0 })...)
+}
+
+func (rp *Repositories) add(ctx context.Context, p records.BackupTarget, backend repository.Backend, r *repository.Repository) (cachedRepository, error) {
+	header, err := repository.HeaderJSON(ctx, backend)
+	if err != nil {
+		return cachedRepository{}, err
+	}
+	if !bytes.Contains(header, []byte(r.ID())) { // another host overwrote the header, so data written through r would be unreadable
+		return cachedRepository{}, api.Errorf(api.Conflict, "another host initialized %s at the same time", backend).
+			WithHint("Try again with the key that the other host used.")
+	}
+	rp.mu.Lock()
+	defer rp.mu.Unlock()
+	rp.open[p.Name] = cachedRepository{p, backend, header, r}
+	return rp.open[p.Name], nil
+}
+
+func (rp *Repositories) store(ctx context.Context, p records.BackupTarget) (*snapshot.Store, error) {
+	r, err := rp.get(ctx, p)
+	if err != nil {
+		return nil, err
+	}
+	return snapshot.NewStore(r), nil
+}
+
+// openOrInit opens the target's repository, or initializes one if none exists. If a new repository
+// has no key, openOrInit generates a key and stores it in p. With anyKey, the target's other keys
+// are tried too.
+func (rp *Repositories) openOrInit(ctx context.Context, p *records.BackupTarget, anyKey, dryRun bool) (created bool, err error) {
+	backend, err := backupconfig.NewBackend(*p)
+	if err != nil {
+		return false, err
+	}
+	options := rp.options(ctx, p.Key)
+	r, err := repository.Open(ctx, withQuota(*p, backend), options)
+	if normalized := cmp.Or(normalizeKey(p.Key), strings.TrimSpace(p.Key)); errors.Is(err, repository.ErrWrongKey) && normalized != "" {
+		options.Key = []byte(normalized)
+		if repo, failed := repository.Open(ctx, withQuota(*p, backend), options); failed == nil {
+			p.Key, r, err = normalized, repo, nil
+		}
+	}
+	if errors.Is(err, repository.ErrWrongKey) && anyKey {
+		r, err = rp.openByAnyKey(ctx, *p, withQuota(*p, backend))
+	}
+	if errors.Is(err, repository.ErrUnreachable) {
+		if err := checkEmpty(ctx, backend); err != nil || dryRun {
+			return false, err
+		}
+		if p.Key == "" {
+			p.Key = repository.NewKey()
+		}
+		options.Key = []byte(p.Key)
+		created, backend = true, withQuota(*p, backend)
+		r, err = repository.Init(ctx, backend, options)
+	}
+	if err != nil || dryRun {
+		return false, err
+	}
+	_, err = rp.add(ctx, *p, backend, r)
+	return created, err
+}
+
+// checkEmpty fails if a new repository cannot be created in backend. A directory must exist and be
+// empty.
+func checkEmpty(ctx context.Context, backend repository.Backend) error {
+	directory, ok := backend.(*repository.DirectoryBackend)
+	if !ok { // a bucket may also hold unrelated objects
+		return backend.List(ctx, "snapshots/", func(string, int64) error { return nil })
+	}
+	entries, err := os.ReadDir(directory.Path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return api.Errorf(api.NotFound, "there is no directory %s", directory.Path).
+			WithHint("If a disk or share belongs there, mount it. Otherwise create the directory.")
+	}
+	if err != nil {
+		return err
+	}
+	for _, entry := range entries {
+		if entry.Name() != "lost+found" {
+			return api.Errorf(api.Conflict, "%s has other files, such as %s, and no backups", directory.Path, entry.Name()).
+				WithHint("Use an empty directory, such as a new subdirectory.")
+		}
+	}
+	return nil
+}
+
+// targetError converts an error from a backup target into an API error with a hint.
+func targetError(op string, err error) error {
+	var apiErr *api.Error
+	switch {
+	case err == nil, errors.Is(err, context.Canceled):
+		return err
+	case errors.As(err, &apiErr):
+		return &api.Error{Code: apiErr.Code, Message: op + ": " + apiErr.Message, Hint: apiErr.Hint}
+	case len(snapshot.UnreadableSnapshotKeys(err)) > 0:
+		return api.Errorf(api.Failed, "%s: %v", op, err).
+			WithHint("If you have no good copy of that file, remove it: %s.", removeDamagedCommand(snapshot.UnreadableSnapshotKeys(err)[0]))
+	case errors.Is(err, repository.ErrWrongKey):
+		return api.Errorf(api.Usage, "%s: %v", op, err).WithHint("Specify the file with the right key: --key-file FILE.")
+	case errors.Is(err, repository.ErrUntrustedCert):
+		return api.Errorf(api.Unreachable, "%s: %v", op, err).
+			WithHint("If the server has a private CA, give its certificate: `vmctl backup target add NAME URL --ca-file FILE`.")
+	case errors.Is(err, repository.ErrSessionToken):
+		return api.Errorf(api.Failed, "%s: %v", op, err).
+			WithHint("Run `vmctl backup target add NAME URL` again with new credentials. The target's backups and plans are preserved.")
+	case errors.Is(err, repository.ErrUnreachable), errors.Is(err, context.DeadlineExceeded):
+		return api.Errorf(api.Unreachable, "%s: %v", op, err)
+	case errors.Is(err, syscall.EROFS):
+		return api.Errorf(api.Conflict, "%s: the target is read-only", op).
+			WithHint("Its backups can still be restored. " +
+				"For anything else, mount it read-write, and check `dmesg`: a file system with errors becomes read-only.")
+	case errors.Is(err, repository.ErrFull):
+		return api.Errorf(api.Conflict, "%s: %v", op, err).WithHint("Remove old backups with `vmctl backup prune`, or give the target more space.")
+	}
+	return api.Errorf(api.Failed, "%s: %v", op, err)
+}
+
+// oneLine returns the text of err with all whitespace collapsed to single spaces.
+func oneLine(err error) string {
+	return strings.Join(strings.Fields(fmt.Sprint(err)), " ")
+}
+
+// OpenTargetStore opens the snapshot store of the named backup target.
+func (rp *Repositories) OpenTargetStore(ctx context.Context, targetName string) (*snapshot.Store, error) {
+	target, err := rp.catalog.target(targetName)
+	if err != nil {
+		return nil, err
+	}
+	return rp.store(ctx, target)
+}
+
+// normalizeKey repairs an encryption key that vmctl generated and a person saved or retyped from
+// paper. It tolerates lower case, a leading "key" label, whitespace and byte order marks. It
+// returns the key as `backup target add` printed it, or "" if text is not such a key.
+func normalizeKey(text string) string {
+	text = strings.Map(func(r rune) rune {
+		switch {
+		case r >= 'A' && r <= 'Z', r >= '2' && r <= '7':
+			return r
+		case r == '0': // keys are base32, so 0 and 8 are misreadings of O and B
+			return 'O'
+		case r == '8':
+			return 'B'
+		}
+		return -1
+	}, strings.ToUpper(text))
+	const length, group = 26, 5
+	if len(text) == length+len("KEY") {
+		text = strings.TrimPrefix(text, "KEY")
+	}
+	if len(text) != length {
+		return ""
+	}
+	var groups []string
+	for ; len(text) > group; text = text[group:] {
+		groups = append(groups, text[:group])
+	}
+	return strings.Join(append(groups, text), "-")
+}

@@ -1,0 +1,134 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"vmctl/node/api"
+	"vmctl/node/service"
+	"vmctl/node/service/guests"
+	"vmctl/node/service/hardware"
+	"vmctl/node/service/snapshots"
+)
+
+// Restorer restores guests from their backups.
+type Restorer struct {
+	service.Base
+	targets  *Targets
+	instant  *InstantRestorer
+	restorer *snapshots.Restorer
+	cloner   *snapshots.Cloner
+	hardware *hardware.Service
+	power    *guests.Power
+}
+
+// NewRestorer returns a Restorer.
+func NewRestorer(targets *Targets, instant *InstantRestorer, restorer *snapshots.Restorer, cloner *snapshots.Cloner, hardware *hardware.Service,
+	power *guests.Power,
+) *Restorer {
+	return &Restorer{Base: targets.Base, targets: targets, instant: instant, restorer: restorer, cloner: cloner, hardware: hardware, power: power}
+}
+
+// RestoreBackup restores a guest from a backup or, if o.As is set, creates a new guest from the
+// backup. Data that is already on this node, for example from an interrupted attempt, is not
+// transferred again.
+func (rs *Restorer) RestoreBackup(ctx context.Context, guestName string, o api.BackupRestoreOptions,
+	progress func(api.BackupProgress),
+) (work api.BackupProgress, err error) {
+	found, warnings, err := rs.targets.selectWithWarnings(ctx, guestName, o)
+	if err != nil {
+		return work, err
+	}
+	found = rs.targets.withCurrentName(found)
+	if err := cmp.Or(rs.checkRestoreName(found, o.As), rs.checkRestoreCanStart(found, o)); err != nil {
+		return work, err
+	}
+	creates := o.As != "" || rs.Guests.Get(found.VM) == nil
+	work, err = rs.restore(ctx, found, o, progress)
+	// A newly created guest needs its backup schedule even if it failed to start.
+	if g, lookupErr := rs.Guests.Lookup(cmp.Or(o.As, found.Spec.Name)); creates && lookupErr == nil {
+		more, failed := rs.targets.reschedule(ctx, found, g.ID, g.Name(), o.As != "")
+		if warnings = append(warnings, more...); failed != nil {
+			warnings = append(warnings, fmt.Sprintf("%s may have no backup schedule: %s", g.Name(), oneLine(failed)))
+		}
+	}
+	work.Warnings = append(work.Warnings, warnings...)
+	return work, err
+}
+
+func (rs *Restorer) restore(ctx context.Context, found storedBackup, o api.BackupRestoreOptions,
+	progress func(api.BackupProgress),
+) (work api.BackupProgress, err error) {
+	if o.As == "" || o.Start || o.Instant {
+		if err := rs.hardware.CheckHostNetwork("restore "+found.Spec.Name, found.Spec, o.Force); err != nil {
+			return work, err
+		}
+	}
+	if o.Instant {
+		return rs.instant.restoreInstant(ctx, found, o, progress)
+	}
+	view := found.view()
+	work = api.BackupProgress{Place: found.target.Name, Backup: &view}
+	work.SnapshotWork = api.SnapshotProgress{VM: found.Spec.Name, Snapshot: found.Name, Phase: api.BackupCopying, TotalBytes: found.Bytes}
+	progress(work)
+	snap, err := rs.targets.fetch(ctx, found, func(read int64) {
+		update := work
+		update.DoneBytes, update.Progress = read, float64(read)/float64(max(found.Bytes, 1))
+		progress(update)
+	})
+	if err != nil {
+		return work, targetError("download the backup of "+found.Spec.Name+" from "+found.target.Name, err)
+	}
+	snapshotProgress := func(s api.SnapshotProgress) { work.SnapshotWork = s; progress(work) }
+	restore := api.RestoreOptions{DiscardCurrent: o.DiscardCurrent, NoMemory: o.NoMemory, Force: o.Force}
+	g := rs.Guests.Get(found.VM)
+	switch {
+	case o.As != "":
+		work.SnapshotWork, err = rs.cloner.CloneSnapshot(ctx, found.VM, snap.ID, api.CloneOptions{Name: o.As, Start: o.Start, Force: o.Force}, snapshotProgress)
+		return work, err
+	case g == nil:
+		work.SnapshotWork, err = rs.cloner.RecreateDeletedGuest(ctx, snap.ID, found.Spec.Name, restore, snapshotProgress)
+	default:
+		work.SnapshotWork, err = rs.restorer.RestoreSnapshot(ctx, found.VM, snap.ID, restore, snapshotProgress)
+	}
+	if err != nil || !o.Start {
+		return work, err
+	}
+	if g == nil {
+		g, err = rs.Guests.Lookup(found.Spec.Name)
+	}
+	if err == nil && !g.ShouldRun() {
+		_, err = rs.power.Act(ctx, g.ID, api.Start, api.LifecycleOptions{Force: o.Force})
+	}
+	if err != nil {
+		return work, snapshots.NotStartedError(found.Spec.Name, err)
+	}
+	return work, nil
+}
+
+// checkRestoreName fails if the restored guest's name is invalid or in use. It runs before the
+// download, which may take hours.
+func (rs *Restorer) checkRestoreName(found storedBackup, as string) error {
+	if as != "" {
+		return rs.cloner.CheckNewGuestName(as)
+	}
+	if other, err := rs.Guests.Lookup(found.Spec.Name); err == nil && rs.Guests.Get(found.VM) == nil {
+		return api.Errorf(api.Conflict, "restore %s: another guest has that name, with UUID %s", found.Spec.Name, other.ID).
+			WithHint("Restore under a new name with --as NAME.")
+	}
+	return nil
+}
+
+// checkRestoreCanStart refuses to start a template, before anything is downloaded or overwritten.
+func (rs *Restorer) checkRestoreCanStart(found storedBackup, o api.BackupRestoreOptions) error {
+	template := found.Spec.Template
+	if g := rs.Guests.Get(found.VM); g != nil { // a restore keeps the current setting
+		template = g.Spec().Template
+	}
+	if template && o.As == "" && (o.Start || o.Instant) {
+		return api.Errorf(api.Conflict, "restore %s: it is a template, which cannot be started", found.Spec.Name).
+			WithHint("Nothing was changed. Omit --start and --instant, or restore to a new guest with --as NAME.")
+	}
+	return nil
+}

@@ -1,0 +1,213 @@
+package snapshots
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/vm"
+	"vmctl/vm/cloudinit"
+)
+
+// TemporaryTTL is the expiry of the snapshot that a clone or an export takes, in case the agent dies before removing it.
+const TemporaryTTL = 24 * time.Hour
+
+// CloneGuest creates a guest from a temporary snapshot of another guest's disks.
+func (c *Cloner) CloneGuest(ctx context.Context, guestName string, options api.CloneOptions,
+	progress func(api.SnapshotProgress),
+) (work api.SnapshotProgress, err error) {
+	g, err := c.OwnedGuest(guestName)
+	if err != nil {
+		return work, err
+	}
+	if options.Memory {
+		return work, api.Errorf(api.Usage, "clone %s: a clone with a new identity must boot", guestName).
+			WithHint("`vmctl snapshot clone --memory` resumes a copy.")
+	}
+	if _, err := c.withCloneAddresses(g.Spec(), g.Spec(), options); err != nil {
+		return work, err
+	}
+	if err := errors.Join(c.CheckNewGuestName(options.Name), c.capacity.CheckNodeAcceptsGuests("create", options.Name)); err != nil {
+		return work, err
+	}
+	taken, err := c.snapshots.TakeSnapshot(ctx, g.ID, api.SnapshotOptions{
+		Name: "clone-" + time.Now().Format("20060102-150405.000"), Description: "being cloned to " + options.Name,
+		NoMemory: true, Quiesce: HasGuestAgent(g), ExpiresSeconds: TemporaryTTL.Seconds(), Passing: true,
+	}, progress)
+	if err != nil {
+		return work, err
+	}
+	work, err = c.CloneSnapshot(ctx, g.ID, taken.Result.ID, options, progress)
+	if failed := c.snapshots.RemoveSnapshot(context.WithoutCancel(ctx), g.ID, taken.Result.ID); failed != nil {
+		work.Warnings = append(work.Warnings, fmt.Sprintf("the temporary snapshot %s stays until it expires: %v", taken.Snapshot, failed))
+	}
+	if source := g.Spec(); source.CloudInit == nil && len(options.IP) > 0 {
+		work.Warnings = append(work.Warnings, fmt.Sprintf("%s has no cloud-init settings: --ip takes effect only if cloud-init is installed in it; "+
+			"otherwise %s keeps its address, host name and SSH host keys", source.Name, options.Name))
+	} else if source.CloudInit == nil && len(source.NICs) > 0 {
+		work.Warnings = append(work.Warnings, fmt.Sprintf("%s has no cloud-init, so the host name, "+
+			"SSH host keys and any static address inside %s are those of %s", source.Name, options.Name, source.Name))
+	} else if source.CloudInit != nil && strings.Contains(source.CloudInit.UserData, "bootcmd") {
+		work.Warnings = append(work.Warnings, fmt.Sprintf("the bootcmd in the user data replaces vmctl's, "+
+			"so %s keeps the machine ID of %s; reset /etc/machine-id in it", options.Name, source.Name))
+	}
+	if original := g.Spec().CloudInit; original != nil && original.Gateway != "" {
+		if cloned := original.ForCloneAt(options.IP, options.Gateway, options.DNS); cloned.Gateway == "" && len(cloned.StaticAddresses()) > 0 {
+			work.Warnings = append(work.Warnings, fmt.Sprintf("%s has no gateway, because %s is outside its network; "+
+				"set one with `vmctl vm set %[1]s --gateway`", options.Name, original.Gateway))
+		}
+	}
+	return work, err
+}
+
+// CloneSnapshot creates a new guest from the named snapshot.
+func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string, options api.CloneOptions,
+	progress func(api.SnapshotProgress),
+) (work api.SnapshotProgress, err error) {
+	if err := c.CheckNewGuestName(options.Name); err != nil {
+		return work, err
+	}
+	snap, err := c.snapshots.find(ctx, vmName, snapshotName)
+	if err != nil {
+		return work, err
+	}
+	if err := snap.CheckDisksMatchSpec(); err != nil {
+		return work, err
+	}
+	if options.Memory && !snap.Memory {
+		return work, api.Errorf(api.Usage, "clone %s: snapshot %s has no memory", vmName, snapshotName).WithHint("Omit --memory to boot the new guest instead.")
+	}
+	work = api.SnapshotProgress{VM: options.Name, Snapshot: snap.Name, Phase: api.SnapshotRestoring}
+	dir, err := os.MkdirTemp(c.StateDir, clonePrefix) // if the agent is killed, its next start removes this directory
+	if err != nil {
+		return work, err
+	}
+	defer os.RemoveAll(dir)
+	spec, err := cloneSpec(ctx, snap, options.Name, dir)
+	if err != nil {
+		return work, snapshotError("clone "+vmName, err)
+	}
+	if spec, err = c.withCloneAddresses(spec, snap.Spec, options); err != nil {
+		return work, err
+	}
+	for i, nic := range spec.NICs {
+		if options.Memory && (nic.Filter != "" || len(nic.IP) > 0) {
+			spec.NICs[i].Filter, spec.NICs[i].IP = "", nil
+			warning := fmt.Sprintf("nic %d of %s has no filter: until the guest reboots, it sends with the MAC address of %s", i, options.Name, snap.Spec.Name)
+			work.Warnings = append(work.Warnings, warning)
+		}
+	}
+	spec, unfiltered := withCloneFilters(spec, options.IP)
+	work.Warnings = append(work.Warnings, unfiltered...)
+	v, err := c.creator.CreateGuestFromExactSpec(ctx, spec, options.Force, c.diskWriter(snap, spec, &work, progress))
+	if err != nil {
+		return work, snapshotError("clone "+vmName, err)
+	}
+	c.Journal.Record(events.Info, "snapshot-cloned", v.Name, fmt.Sprintf("%s was cloned from snapshot %s of %s", v.Name, snap.Name, snap.Spec.Name))
+	work.Warnings = append(work.Warnings, v.Warnings...)
+	for _, nic := range spec.NICs {
+		if len(nic.Forward) > 0 || nic.Type == vm.NICTap {
+			warning := fmt.Sprintf("%s has the same forwarded ports or taps as %s: only one of them can run at a time", v.Name, snap.Spec.Name)
+			work.Warnings = append(work.Warnings, warning)
+			break
+		}
+	}
+	if options.Memory {
+		work.Phase = api.SnapshotStarting
+		progress(work)
+		if err := c.resumeClone(ctx, v.UUID, snap); err != nil {
+			return work, NotStartedError(v.Name, err)
+		}
+		work.Resumed = true
+	} else if options.Start {
+		work.Phase = api.SnapshotStarting
+		progress(work)
+		if _, err := c.power.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: options.Force}); err != nil {
+			return work, NotStartedError(v.Name, err)
+		}
+	}
+	work.Phase, work.Progress = api.SnapshotDone, 1
+	return work, nil
+}
+
+// resumeClone starts a clone, which already has the snapshot's disks, from the snapshot's memory.
+func (c *Cloner) resumeClone(ctx context.Context, uuid string, snap storedSnapshot) error {
+	g, err := c.OwnedGuest(uuid)
+	if err != nil {
+		return err
+	}
+	if snap, err = c.snapshots.fetch(ctx, snap); err != nil {
+		return err
+	}
+	plan := records.PendingRestore{Snapshot: snap.Key, Name: snap.Name, Spec: g.Spec(), Memory: true}
+	for _, d := range plan.Spec.Disks {
+		file := g.DiskFile(d)
+		plan.Disks = append(plan.Disks, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: file.Format})
+	}
+	g.BeginOperation()
+	defer g.EndOperation()
+	if err := (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan); err != nil {
+		return err
+	}
+	return c.power.StartGuest(ctx, g, false)
+}
+
+// withCloneAddresses gives a clone the requested addresses. It inherits the original's DNS servers, and the
+// gateways that it can reach.
+func (c *Cloner) withCloneAddresses(clone, original vm.Spec, options api.CloneOptions) (vm.Spec, error) {
+	if len(options.IP)+len(options.DNS) == 0 && options.Gateway == "" {
+		return clone, nil
+	}
+	clone.CloudInit = original.CloudInit.ForCloneAt(options.IP, options.Gateway, options.DNS)
+	if problems := clone.CloudInit.Check(len(clone.NICs)); len(problems) > 0 {
+		return clone, &vm.SpecError{Name: options.Name, Problems: problems}
+	}
+	for _, g := range c.Guests.List() {
+		for _, address := range clone.CloudInit.StaticAddresses() {
+			if other := g.Spec(); slices.Contains(other.CloudInit.StaticAddresses(), address) && !other.Template && !options.Force {
+				return clone, api.Errorf(api.Conflict, "clone %s: guest %s has the address %s", original.Name, other.Name, address).
+					WithHint("Give another --ip, or use --force.")
+			}
+		}
+	}
+	return clone, nil
+}
+
+// withCloneFilters makes the source address filters follow a clone's addresses. The original's addresses would cut
+// the clone off. A network in the filter of a NIC without a static address stays, because it can cover a DHCP range.
+func withCloneFilters(clone vm.Spec, ip []string) (_ vm.Spec, warnings []string) {
+	clone.NICs = slices.Clone(clone.NICs)
+	for i, nic := range clone.NICs {
+		if len(nic.IP) == 0 {
+			continue
+		}
+		var allowed, dropped []string
+		if i < len(ip) {
+			allowed = (&cloudinit.CloudInit{IP: ip[i : i+1]}).StaticAddresses()
+		}
+		if clone.NICs[i].IP = allowed; len(allowed) > 0 {
+			continue
+		}
+		for _, entry := range nic.IP {
+			if network, err := netip.ParsePrefix(entry); err == nil && !network.IsSingleIP() {
+				allowed = append(allowed, entry)
+			} else {
+				dropped = append(dropped, entry)
+			}
+		}
+		if clone.NICs[i].IP = allowed; len(dropped) > 0 {
+			warnings = append(warnings, fmt.Sprintf("nic %d of %s does not inherit the address filter ip=%s; set its own with `vmctl vm set --nic`",
+				i, clone.Name, strings.Join(dropped, ",")))
+		}
+	}
+	return clone, warnings
+}

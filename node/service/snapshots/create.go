@@ -1,0 +1,337 @@
+package snapshots
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/service"
+	"vmctl/node/service/capacity"
+	"vmctl/node/service/guests"
+	"vmctl/node/service/topology"
+	"vmctl/snapshot"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// Cloner creates guests from snapshots: clones, and removed guests that come back.
+type Cloner struct {
+	service.Base
+	snapshots *Service
+	capacity  *capacity.Service
+	topology  *topology.Service
+	creator   *guests.Creator
+	power     *guests.Power
+	qemuImg   disk.QEMUImg
+}
+
+// NewCloner returns a Cloner.
+func NewCloner(snapshots *Service, capacity *capacity.Service, topology *topology.Service, creator *guests.Creator, power *guests.Power,
+	qemuImg disk.QEMUImg,
+) *Cloner {
+	return &Cloner{Base: snapshots.Base, snapshots: snapshots, capacity: capacity, topology: topology, creator: creator, power: power, qemuImg: qemuImg}
+}
+
+// CheckNewGuestName fails if name is invalid or in use by a guest. Call it before copying data for
+// a new guest.
+func (c *Cloner) CheckNewGuestName(name string) error {
+	if err := vm.CheckGuestName(name); err != nil {
+		return api.Errorf(api.Usage, "%v", err)
+	}
+	if other, err := c.Guests.Lookup(name); err == nil {
+		return api.Errorf(api.Conflict, "there is a guest named %s already, with UUID %s", name, other.ID).WithHint("Choose another name for the new guest.")
+	}
+	return nil
+}
+
+// NotStartedError wraps the start error of a guest that was just created or restored. The message
+// says that the guest exists, so that the user does not create a second copy.
+func NotStartedError(name string, err error) error {
+	apiErr := *api.AsError(err)
+	apiErr.Message = fmt.Sprintf("%s and its disks are in place, but it did not start: %s", name, apiErr.Message)
+	apiErr.Hint = strings.TrimSpace(fmt.Sprintf("%s When that is fixed, start it: `vmctl vm start %s`.", apiErr.Hint, name))
+	return &apiErr
+}
+
+// RecreateDeletedGuest restores a deleted guest from a local snapshot under name, with its UUID and MAC
+// addresses. The guest resumes from the snapshot's memory, or stays stopped if there is none. The
+// old UUID cannot be reused until the other nodes and the third vote have acknowledged the deletion. If they
+// have not, the guest gets a new UUID and boots instead of resuming.
+func (c *Cloner) RecreateDeletedGuest(ctx context.Context, snapshotID, name string, options api.RestoreOptions,
+	progress func(api.SnapshotProgress),
+) (work api.SnapshotProgress, err error) {
+	snap, err := c.snapshots.findLocalByID(ctx, snapshotID)
+	if err != nil {
+		return work, err
+	}
+	uuidFree, err := c.topology.AwaitUUIDFree(ctx, snap.VM)
+	if err != nil {
+		return work, err
+	}
+	v, err := c.createGuest(ctx, snap, name, options.Force, func(spec *vm.Spec) {
+		spec.Devices, spec.Template = snap.Spec.Devices, snap.Spec.Template
+		if spec.NICs, spec.CloudInit = snap.Spec.NICs, snap.Spec.CloudInit; uuidFree {
+			spec.UUID = snap.VM
+		}
+	}, &work, progress)
+	if err != nil {
+		return work, snapshotError("restore "+name, err)
+	}
+	text := fmt.Sprintf("%s was recreated with its state as of %s", v.Name, snap.Time.Local().Format("2006-01-02 15:04:05"))
+	c.Journal.Record(events.Info, "guest-revived", v.Name, text)
+	work.Warnings = append(work.Warnings, v.Warnings...)
+	work.Warnings = append(work.Warnings, userFileWarnings(snap.Spec)...)
+	if !uuidFree {
+		work.Warnings = append(work.Warnings, fmt.Sprintf("another node or the third vote has not yet acknowledged the removal of %s, "+
+			"so it has a new UUID and its memory is not used", name))
+	}
+	if snap.Memory && !options.NoMemory {
+		work.Phase = api.SnapshotStarting
+		progress(work)
+		if !uuidFree {
+			_, err = c.power.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: options.Force})
+		} else {
+			if work.Resumed, err = c.ResumeFromMemory(ctx, snap.Snapshot, ""); err == nil && !work.Resumed {
+				warning := fmt.Sprintf("%s has booted, because its saved memory cannot be used here: `vmctl events` shows why", name)
+				work.Warnings = append(work.Warnings, warning)
+			}
+		}
+	}
+	if err != nil {
+		return work, NotStartedError(v.Name, err)
+	}
+	work.Phase, work.Progress = api.SnapshotDone, 1
+	return work, nil
+}
+
+// CreateFromLocal creates a stopped guest with a new identity from a snapshot on this node. adjust makes the final
+// changes to its spec.
+func (c *Cloner) CreateFromLocal(ctx context.Context, snapshotID, guestName string, skipAdmission bool, adjust func(*vm.Spec),
+	progress func(api.SnapshotProgress),
+) (guestID string, err error) {
+	snap, err := c.snapshots.findLocalByID(ctx, snapshotID)
+	if err != nil {
+		return "", err
+	}
+	v, err := c.createGuest(ctx, snap, guestName, skipAdmission, adjust, new(api.SnapshotProgress), progress)
+	return v.UUID, err
+}
+
+// createGuest creates a guest with the snapshot's disks. adjust makes the final changes to its
+// spec.
+func (c *Cloner) createGuest(ctx context.Context, snap storedSnapshot, name string, force bool, adjust func(*vm.Spec),
+	work *api.SnapshotProgress, progress func(api.SnapshotProgress),
+) (v api.VM, err error) {
+	*work = api.SnapshotProgress{VM: name, Snapshot: snap.Name, Phase: api.SnapshotRestoring}
+	dir, err := os.MkdirTemp(c.StateDir, clonePrefix)
+	if err != nil {
+		return v, err
+	}
+	defer os.RemoveAll(dir)
+	spec, err := cloneSpec(ctx, snap, name, dir)
+	if err != nil {
+		return v, err
+	}
+	spec.Accel = vm.AccelAuto
+	adjust(&spec)
+	return c.creator.CreateGuestFromExactSpec(ctx, spec, force, c.diskWriter(snap, spec, work, progress))
+}
+
+// diskWriter returns a function that writes the snapshot's disks to a new guest. The function fails
+// if free space falls below the reserve for the other guests.
+func (c *Cloner) diskWriter(snap storedSnapshot, spec vm.Spec, work *api.SnapshotProgress,
+	progress func(api.SnapshotProgress),
+) func(context.Context, vm.Layout) error {
+	return func(ctx context.Context, l vm.Layout) error {
+		ctx, cancel := context.WithCancelCause(ctx)
+		defer cancel(nil)
+		defer watchSpace(ctx, c.StateDir, cancel)()
+		var files []records.RelocatedDisk
+		for _, d := range spec.Disks {
+			files = append(files, records.RelocatedDisk{Name: d.Name, Path: l.DiskFile(d, false).Path, Format: vm.FormatRaw})
+		}
+		if err := fillDisks(ctx, snap, files, work, progress); err != nil {
+			return causeOr(ctx, err)
+		}
+		return nil
+	}
+}
+
+// minTargetRate is the slowest assumed rate, in bytes per second, at which guest memory is read
+// from a backup target. It determines the start timeout.
+const minTargetRate = 4 << 20
+
+// ResumeFromMemory starts a guest, just created with the snapshot's disks, from the snapshot's
+// memory. target names the backup target that holds the snapshot, or is empty for a local snapshot.
+// resumed is false if the memory was unusable and the guest booted.
+func (c *Cloner) ResumeFromMemory(ctx context.Context, snap snapshot.Snapshot, target string) (resumed bool, err error) {
+	g, err := c.OwnedGuest(snap.VM)
+	if err != nil {
+		return false, err
+	}
+	plan := records.PendingRestore{Snapshot: snap.Key, Target: target, Name: snap.Name, From: snap.SelfAndAncestorIDs(), Spec: g.Spec(), Memory: true}
+	for _, d := range plan.Spec.Disks {
+		file := g.DiskFile(d)
+		plan.Disks = append(plan.Disks, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: file.Format})
+	}
+	g.BeginOperation()
+	err = (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan)
+	g.EndOperation()
+	if err != nil {
+		return false, err
+	}
+	timeout := guest.StartTimeout
+	if target != "" {
+		timeout += time.Duration(plan.Spec.Memory/minTargetRate) * time.Second
+	}
+	if err := c.power.StartGuestWithin(ctx, g, false, timeout); err != nil {
+		return false, err
+	}
+	m := g.State().Machine()
+	return m != nil && m.RestoredFromSnapshot, nil
+}
+
+// CreateForInstantRestore creates a guest from a snapshot in any store without copying its disks.
+// The disks are qcow2 overlays that read unwritten blocks from the NBD socket vm.Layout.InstantRestoreNBDSocket.
+// The caller must export each disk there under its name. The guest is unprotected until all blocks
+// have been streamed. With sameIdentity, the guest keeps the snapshot's UUID and MAC addresses, as
+// in RecreateDeletedGuest.
+func (c *Cloner) CreateForInstantRestore(ctx context.Context, snap snapshot.Snapshot, store *snapshot.Store, guestName string,
+	sameIdentity, skipAdmission bool,
+) (v api.VM, err error) {
+	if err := snap.CheckDisksMatchSpec(); err != nil {
+		return v, err
+	}
+	uuidFree := false
+	if sameIdentity {
+		if uuidFree, err = c.topology.AwaitUUIDFree(ctx, snap.VM); err != nil {
+			return v, err
+		}
+	}
+	dir, err := os.MkdirTemp(c.StateDir, clonePrefix)
+	if err != nil {
+		return v, err
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	spec, err := cloneSpec(ctx, storedSnapshot{Snapshot: snap, store: store}, guestName, dir)
+	if err != nil {
+		return v, err
+	}
+	spec.Accel, spec.Protection = vm.AccelAuto, vm.Protection{Level: vm.ProtectNone}
+	if spec.Restart.OnCrash == vm.OnCrashResumeCheckpoint { // resuming after a crash needs checkpoints, which start only once the disks are complete
+		spec.Restart.OnCrash = ""
+	}
+	var unfiltered []string
+	if sameIdentity {
+		spec.NICs, spec.CloudInit, spec.Devices = snap.Spec.NICs, snap.Spec.CloudInit, snap.Spec.Devices
+	} else {
+		spec, unfiltered = withCloneFilters(spec, nil)
+	}
+	if uuidFree {
+		spec.UUID = snap.VM
+	}
+	var preallocated []string
+	for i, d := range spec.Disks {
+		if d.Preallocate {
+			preallocated = append(preallocated, d.Name)
+		}
+		spec.Disks[i].Format, spec.Disks[i].Preallocate = vm.FormatQcow2, false
+	}
+	v, err = c.creator.CreateGuestFromExactSpec(ctx, spec, skipAdmission, func(ctx context.Context, l vm.Layout) error {
+		for _, d := range spec.Disks {
+			path := l.DiskFile(d, false).Path
+			if err := c.qemuImg.SetNBDBacking(ctx, path, l.InstantRestoreNBDSocket(), d.Name); err != nil {
+				return err
+			}
+			holes, err := store.DiskHoles(ctx, snap.Key, d.Name)
+			if err != nil {
+				return err
+			}
+			var ranges [][2]int64
+			for _, hole := range holes {
+				ranges = append(ranges, [2]int64{hole.Start, hole.End - hole.Start})
+			}
+			if err := c.qemuImg.ZeroRanges(ctx, path, ranges); err != nil { // harmless: the holes are then streamed like data
+				c.Log.Info("cannot mark the holes of a disk that is streamed from a backup", "disk", path, "reason", err)
+			}
+		}
+		return nil
+	})
+	v.Warnings = append(v.Warnings, unfiltered...)
+	if sameIdentity {
+		v.Warnings = append(v.Warnings, userFileWarnings(snap.Spec)...)
+	}
+	for _, name := range preallocated {
+		v.Warnings = append(v.Warnings, fmt.Sprintf("disk %s is no longer preallocated", name))
+	}
+	return v, err
+}
+
+// maxBootFileSize is the maximum size of a kernel or initrd in bytes.
+const maxBootFileSize = 2 << 30
+
+// cloneSpec returns the spec of a new guest with the snapshot's hardware, and writes the snapshot's
+// boot files to dir.
+func cloneSpec(ctx context.Context, snap storedSnapshot, name, dir string) (vm.Spec, error) {
+	spec := snap.Spec
+	spec.Name, spec.UUID, spec.Recovery.Home, spec.CloudInit = name, "", "", snap.Spec.CloudInit.ForClonedGuest()
+	spec.Disks, spec.NICs = nil, append([]vm.NIC{}, snap.Spec.NICs...)
+	spec.Devices, spec.Template, spec.OriginalName = spec.EmptyPorts(), false, ""
+	spec.CDROMs = vm.WithoutCDMedia(spec.CDROMs) // snapshots do not include CD images
+	for i := range spec.NICs {
+		spec.NICs[i].MAC = ""
+	}
+	for i, d := range snap.Disks {
+		diskSpec := snap.Spec.Disks[i] // start from the snapshot's disk spec: QEMU loads the saved device state only if the disk keeps its bus address
+		diskSpec.Name, diskSpec.Size, diskSpec.Format, diskSpec.Path, diskSpec.Image = d.Name, vm.Size(d.Size), vm.FormatRaw, "", ""
+		diskSpec.Volume = "" // it belongs to the original
+		spec.Disks = append(spec.Disks, diskSpec)
+	}
+	for part, path := range map[string]*string{snapshot.KernelPartName: &spec.Kernel, snapshot.InitrdPartName: &spec.Initrd} {
+		if *path == "" {
+			continue
+		}
+		*path = filepath.Join(dir, part)
+		file, err := os.Create(*path)
+		if err != nil {
+			return spec, err
+		}
+		err = snap.store.RestoreKernelOrInitrd(ctx, snap.Key, part, snapshot.LimitRestoreTargetSize(file, maxBootFileSize))
+		if err = errors.Join(err, file.Close()); err != nil {
+			return spec, err
+		}
+	}
+	return spec, nil
+}
+
+// clonePrefix starts the names of the temporary directories that hold boot files while a clone is
+// created.
+const clonePrefix = "clone-"
+
+// ImportDirPrefix starts the names of the temporary directories into which an import unpacks disks.
+const ImportDirPrefix = "clone-import-"
+
+// tempDirName matches only the names that os.MkdirTemp makes, because the user may keep disks in the
+// state directory too.
+var tempDirName = regexp.MustCompile(`^(` + clonePrefix + `|` + ImportDirPrefix + `)\d+$`)
+
+// RemoveStaleTempDirs removes the temporary clone and import directories that a previous agent left
+// in stateDir. No clone or import may run concurrently.
+func RemoveStaleTempDirs(stateDir string) error {
+	entries, err := os.ReadDir(stateDir)
+	for _, entry := range entries {
+		if entry.IsDir() && tempDirName.MatchString(entry.Name()) {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(stateDir, entry.Name())))
+		}
+	}
+	return err
+}

@@ -1,0 +1,263 @@
+package snapshots
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/pool"
+	"vmctl/node/service"
+	"vmctl/node/service/capacity"
+	"vmctl/node/service/guests"
+	"vmctl/node/service/hardware"
+	"vmctl/node/service/storage"
+	"vmctl/snapshot"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// Restorer reverts guests to their snapshots.
+type Restorer struct {
+	service.Base
+	snapshots *Service
+	pools     *pool.Manager
+	hardware  *hardware.Service
+	capacity  *capacity.Service
+	storage   *storage.Service
+	power     *guests.Power
+}
+
+// NewRestorer returns a Restorer.
+func NewRestorer(snapshots *Service, pools *pool.Manager, hardware *hardware.Service, capacity *capacity.Service, storage *storage.Service,
+	power *guests.Power,
+) *Restorer {
+	return &Restorer{Base: snapshots.Base, snapshots: snapshots, pools: pools, hardware: hardware, capacity: capacity, storage: storage, power: power}
+}
+
+// RestoreSnapshot reverts a guest to the named snapshot.
+func (r *Restorer) RestoreSnapshot(ctx context.Context, vmName, snapshotName string, options api.RestoreOptions,
+	progress func(api.SnapshotProgress),
+) (work api.SnapshotProgress, err error) {
+	g, err := r.OwnedGuest(vmName)
+	if err != nil {
+		return work, err
+	}
+	snap, err := r.snapshots.find(ctx, vmName, snapshotName)
+	if err != nil {
+		return work, err
+	}
+	if err := r.capacity.CheckNodeAcceptsGuests("restore", g.Name()); err != nil {
+		return work, err
+	}
+	if !g.TryReserveDisks() {
+		return work, disksBusyError("restore", g)
+	}
+	defer g.ReleaseDisks()
+	g.AwaitMigrationFinalized(ctx)
+	if err := g.RefuseIf(ctx, "restore", guest.InTransition); err != nil {
+		return work, err
+	}
+	if err := r.hardware.CheckHostNetwork("restore "+g.Name(), snap.Spec, options.Force); err != nil {
+		return work, err
+	}
+	resumes := snap.Memory && !options.NoMemory && !g.Spec().Template
+	if missing := r.hardware.MissingDevices(g.Spec()); missing != "" && (resumes || g.ShouldRun()) {
+		return work, api.Errorf(api.Conflict, "restore %s: it would not start afterwards: %s", g.Name(), missing).
+			WithHint("Nothing was changed. Plug the device in, or stop the guest and restore with --no-memory.")
+	}
+	if resumes && !slices.Equal(restoredSpec(g.Spec(), snap.Spec).DeviceHardware(), snap.Spec.DeviceHardware()) {
+		return work, api.Errorf(api.Conflict, "restore %s: it has devices that the memory of snapshot %s does not know", g.Name(), snap.Name).
+			WithHint("Restore with --no-memory, which boots the guest.")
+	}
+	target := snap.Snapshot
+	if err := r.hardware.CheckVhostRestorable(restoredSpec(g.Spec(), target.Spec), g.Spec()); err != nil {
+		if resumes {
+			return work, err
+		}
+		target.Spec.Vhost = nil // a guest that boots can do without it
+	}
+	if resumes && !g.ShouldRun() { // check the memory now, because a start that is refused later would leave the restore half done
+		if err := r.capacity.CheckMemoryToStart("restore", restoredSpec(g.Spec(), snap.Spec)); err != nil {
+			return work, api.AsError(err).WithHint("Nothing was changed. Stop another guest, or restore only the disks with --no-memory.")
+		}
+	}
+	work = api.SnapshotProgress{VM: g.Name(), Snapshot: snap.Name, Phase: api.SnapshotRestoring}
+	if !options.DiscardCurrent {
+		saved, warnings, err := r.snapshots.take(ctx, g, api.SnapshotOptions{Description: "before " + snap.Name + " was restored"}, "before-restore-", progress)
+		if err != nil {
+			return work, snapshotError(fmt.Sprintf("restore %s: snapshot its current state", g.Name()), err)
+		}
+		work.Kept, work.Warnings = saved.Name, warnings
+	}
+	current := g.Spec()
+	if err := errors.Join(snap.CheckDisksMatchSpec(), r.hardware.CheckHardwareRestorable(ctx, restoredSpec(current, target.Spec), current)); err != nil {
+		return work, err
+	}
+	to, err := planDisks(g, target)
+	if err != nil {
+		return work, snapshotError("restore "+g.Name(), err)
+	}
+	for _, dir := range to.directories() {
+		if err := r.checkRestoreSpace(g, dir, to.spaceNeeded(dir, snap.Snapshot), options.Force); err != nil {
+			return work, err
+		}
+	}
+	if snap, err = r.snapshots.fetch(ctx, snap); err != nil {
+		return work, snapshotError("restore "+g.Name(), err)
+	}
+	wanted := g.ShouldRun()
+	if err := r.restore(ctx, g, snap, to, resumes, &work, progress); err != nil {
+		return work, snapshotError(fmt.Sprintf("restore %s from snapshot %s", g.Name(), snap.Name), err)
+	}
+	if resumes || wanted {
+		work.Phase = api.SnapshotStarting
+		progress(work)
+		if err := r.power.StartGuest(ctx, g, wanted); err != nil {
+			return work, err
+		}
+		m := g.State().Machine()
+		work.Resumed = m != nil && m.RestoredFromSnapshot
+	}
+	if g.State().Machine() == nil { // for a running guest, the old disk files are deleted in the background
+		g.Primary.Relocator.RemoveLeftoverFiles()
+	}
+	if resumes && !work.Resumed {
+		work.Warnings = append(work.Warnings, fmt.Sprintf("the guest boots from the disks of the snapshot, "+
+			"because its memory could not be used: see `vmctl events --vm %s`", g.Name()))
+	}
+	work.Phase, work.Progress = api.SnapshotDone, 1
+	return work, nil
+}
+
+// checkRestoreSpace fails if the restore, which writes up to need bytes to dir, would use the free
+// space that is reserved for running guests. force skips the check.
+func (r *Restorer) checkRestoreSpace(g *guest.Guest, dir string, need int64, force bool) error {
+	free, total, err := disk.FileSystemSpace(dir)
+	if err != nil || force || free-need >= snapshot.ReservedFreeBytes(total) {
+		return err
+	}
+	return api.Errorf(api.Unsafe, "restore %s: the snapshot needs up to %v in addition to the current disks, and node %s has %v free in %s",
+		g.Name(), vm.Size(need)/vm.MiB*vm.MiB, r.Node, vm.Size(free)/vm.MiB*vm.MiB, dir).
+		WithHint("Free some space, or use --force to try anyway.")
+}
+
+// restoredSpec returns a guest's spec after a restore. The hardware comes from the snapshot, while
+// the name, protection and other management settings keep their current values.
+func restoredSpec(current, spec vm.Spec) vm.Spec {
+	spec.Name, spec.Protection, spec.Restart, spec.Isolation = current.Name, current.Protection, current.Restart, current.Isolation
+	spec.Recovery, spec.Autostart, spec.Standby, spec.Limits = current.Recovery, current.Autostart, current.Standby, current.Limits
+	spec.OriginalName, spec.Description, spec.Labels, spec.Template = current.OriginalName, current.Description, current.Labels, current.Template
+	// The guest keeps its devices, because those of the snapshot may belong to other guests by now.
+	spec.Devices = current.WithPortsOf(spec).Devices
+	spec.Disks = slices.Clone(spec.Disks)
+	for i, d := range spec.Disks { // a disk is restored to where it is now
+		var now vm.Disk
+		if at := slices.IndexFunc(current.Disks, func(o vm.Disk) bool { return o.Name == d.Name }); at >= 0 {
+			now = current.Disks[at]
+		}
+		if d.IsShared() || now.IsShared() {
+			d.Pool, d.ReplicaPool, d.Volume, d.Format = now.Pool, now.ReplicaPool, now.Volume, vm.FormatRaw
+			if d.Path != "" {
+				d.Path, d.Size = "", now.Size
+			}
+			spec.Disks[i] = d
+		}
+	}
+	spec.CDROMs = vm.WithoutCDMedia(spec.CDROMs)
+	copy(spec.CDROMs, current.CDROMs) // keep the CDs that are inserted now, because snapshots do not include CD images
+	return spec
+}
+
+// restore writes the snapshot's disks next to the guest's current disks, then switches the guest
+// over to them.
+func (r *Restorer) restore(ctx context.Context, g *guest.Guest, snap storedSnapshot, to diskPlan, resumes bool, work *api.SnapshotProgress,
+	progress func(api.SnapshotProgress),
+) error {
+	plan := to.plan
+	plan.Snapshot, plan.Name, plan.From, plan.Memory = snap.Key, snap.Name, snap.SelfAndAncestorIDs(), resumes
+	return g.Primary.Relocator.CreateFilesWithCleanup(ctx, to.paths(), func(ctx context.Context) error {
+		ctx, cancel := context.WithCancelCause(ctx)
+		defer cancel(nil)
+		for _, dir := range to.directories() {
+			defer watchSpace(ctx, dir, cancel)()
+		}
+		if err := r.writeDisks(ctx, g.ID, snap, to.raw, work, progress); err != nil {
+			return causeOr(ctx, err)
+		}
+		if err := to.finish(ctx, disk.QEMUImg{Path: r.hardware.Host.QEMUImg}); err != nil {
+			return causeOr(ctx, err)
+		}
+		work.Warnings = append(work.Warnings, to.warnings...)
+		g.BeginOperation()
+		defer g.EndOperation()
+		if err := g.RefuseIf(ctx, "restore", guest.InTransition); err != nil {
+			return err
+		}
+		return (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan)
+	})
+}
+
+// RollBackCrashedGuest resumes a crashed guest from its newest snapshot with memory. If takenBefore
+// is not zero, the snapshot must be older than that time. The crashed state is saved as a snapshot
+// first. If the rollback fails, the guest boots instead.
+func (r *Restorer) RollBackCrashedGuest(ctx context.Context, uuid string, takenBefore time.Time) {
+	g := r.Guests.Get(uuid)
+	if g == nil {
+		return
+	}
+	name, err := r.rollbackSnapshot(ctx, uuid, g.State().Record().Snapshots, takenBefore)
+	if err == nil {
+		_, err = r.RestoreSnapshot(ctx, uuid, name, api.RestoreOptions{}, func(api.SnapshotProgress) {})
+	}
+	if err != nil {
+		text := fmt.Sprintf("%s boots after its crash, because it cannot resume from a snapshot: %s", g.Name(), events.JoinLines(err.Error()))
+		r.Journal.Record(events.Warning, "snapshot-booted", g.Name(), text)
+		g.ClearStartDelay()
+	}
+}
+
+// rollbackSnapshot returns the ID of the guest's newest snapshot with memory. It skips snapshots of
+// states that the user has left behind by reverting to an earlier snapshot. ancestors lists the
+// snapshots from which the guest's current state descends.
+func (r *Restorer) rollbackSnapshot(ctx context.Context, uuid string, ancestors []string, before time.Time) (string, error) {
+	list, err := r.snapshots.listForGuest(ctx, uuid)
+	if err != nil {
+		return "", err
+	}
+	skip := abandonedSnapshots(list, ancestors)
+	for i := len(list) - 1; i >= 0; i-- {
+		if list[i].Memory && !skip[list[i].ID] && (before.IsZero() || list[i].Time.Before(before)) {
+			return list[i].ID, nil
+		}
+	}
+	return "", api.Errorf(api.NotFound, "no usable snapshot includes its memory")
+}
+
+// preRestoreNamePattern matches the names of the snapshots that a restore takes automatically.
+var preRestoreNamePattern = regexp.MustCompile(`^before-restore-\d{8}-\d{6}(-\d+)?$`)
+
+// abandonedSnapshots returns the IDs of the snapshots that the user has left behind by reverting
+// the guest to an earlier snapshot. Each revert first takes an automatic snapshot. That snapshot is
+// abandoned, and so are its ancestors, except those in ancestors, the guest's current lineage.
+// ancestors alone cannot decide, because it may be stale after a failover.
+func abandonedSnapshots(list []storedSnapshot, ancestors []string) map[string]bool {
+	ids := map[string]bool{}
+	for _, snap := range list {
+		if !preRestoreNamePattern.MatchString(snap.Name) {
+			continue
+		}
+		ids[snap.ID] = true
+		for _, id := range snap.Before {
+			if len(ancestors) > 0 && !slices.Contains(ancestors, id) {
+				ids[id] = true
+			}
+		}
+	}
+	return ids
+}

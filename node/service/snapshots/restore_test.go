@@ -1,0 +1,82 @@
+package snapshots
+
+import (
+	"encoding/json"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/service/snapshots/snapshotstest"
+	"vmctl/node/state/statetest"
+	"vmctl/snapshot"
+	"vmctl/snapshot/repository"
+	"vmctl/vm"
+)
+
+// TestRestoredSpec checks that a restore reverts the hardware but not the name or the management
+// settings.
+func TestRestoredSpec(t *testing.T) {
+	then := vm.Spec{Name: "old", UUID: "u", CPUs: 1, Memory: vm.GiB, Disks: []vm.Disk{{Name: "disk0"}}, Protection: vm.Protection{Level: vm.ProtectNone}}
+	now := vm.Spec{
+		Name: "new", UUID: "u", CPUs: 4, Memory: 2 * vm.GiB, Protection: vm.Protection{Level: vm.ProtectResume}, Restart: vm.Restart{Policy: vm.RestartAlways},
+		Isolation: vm.OnLeaseExpiryKill, Recovery: vm.Recovery{Home: "a"}, Autostart: true, Standby: new(bool),
+	}
+	got := restoredSpec(now, then)
+	if got.CPUs != 1 || got.Memory != vm.GiB || len(got.Disks) != 1 || got.UUID != "u" {
+		t.Errorf("the hardware is %+v", got)
+	}
+	if got.Name != "new" || got.Protection != now.Protection || got.Restart != now.Restart || got.Isolation != vm.OnLeaseExpiryKill ||
+		got.Recovery.Home != "a" || !got.Autostart || got.Standby == nil {
+		t.Errorf("the restore changed the management settings: %+v", got)
+	}
+}
+
+// TestConvertedUserFileStaysUserOwned checks that a converted path= file is not recorded as a
+// relocated disk, which would be deleted with the guest.
+func TestConvertedUserFileStaysUserOwned(t *testing.T) {
+	d := vm.Disk{Name: "data", Path: filepath.Join(t.TempDir(), "data.img"), Format: vm.FormatQcow2}
+	on := statetest.NewGuest(t, "a")
+	on.SetDisks(d)
+	d.Format = vm.FormatRaw // the format when the snapshot was taken
+	var snap snapshot.Snapshot
+	snap.Spec.Disks, snap.Disks = []vm.Disk{d}, slices.Grow(snap.Disks, 1)[:1]
+	snap.Disks[0].Name = d.Name
+	to, err := planDisks(&guest.Guest{Guest: on.Guest}, snap)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var after records.LocalState
+	to.plan.SwitchToRestoredDisks(&after)
+	if f, ok := after.UserSuppliedDiskFile(d.Name); !ok || f.Format != vm.FormatQcow2 || len(after.Relocated) > 0 {
+		t.Errorf("the user's files are %v, the relocated files are %v", after.UserFiles, after.Relocated)
+	}
+}
+
+// TestCrashAfterRestore checks that a rollback does not return to a state that a restore has
+// discarded.
+func TestCrashAfterRestore(t *testing.T) {
+	h := snapshotstest.NewPairedHost(t)
+	restorer := NewRestorer(newService(h), nil, nil, nil, nil, nil)
+	_, err := h.Local.Open(t.Context())
+	h.Must(err)
+	r, err := repository.Open(t.Context(), h.Local.Backend(), repository.Options{})
+	h.Must(err)
+	var before []string
+	for i, name := range []string{"good", "before-restore-of-mine", "before-restore-20261224-103015", "before-restore-20261224-103015-2"} {
+		w, err := r.BeginSnapshot(t.Context(), nil)
+		h.Must(err)
+		record, err := json.Marshal(snapshot.Record{ID: name, VM: "web", Name: name, Memory: true, Before: before})
+		h.Must(err)
+		_, err = w.Commit(t.Context(), repository.SnapshotDescription{Time: time.Unix(int64(i), 0), More: map[string]string{"record": string(record)}})
+		h.Must(err)
+		before = append([]string{name}, before...)
+	}
+	for want, ancestors := range map[string][]string{"good": {"good"}, "before-restore-of-mine": nil} {
+		if id, err := restorer.rollbackSnapshot(t.Context(), "web", ancestors, time.Time{}); err != nil || id != want {
+			t.Errorf("a guest with ancestors %v rolls back to %s: %v", ancestors, id, err)
+		}
+	}
+}

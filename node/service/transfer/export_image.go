@@ -1,0 +1,285 @@
+package transfer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/snapshot"
+	"vmctl/snapshot/repository"
+	"vmctl/store/durable"
+	"vmctl/vm"
+	"vmctl/vm/convert"
+	"vmctl/vm/disk"
+	"vmctl/vm/nbd"
+)
+
+// exportJob is the state of one export to another hypervisor's format or to a block device.
+type exportJob struct {
+	*Exporter
+	name  string
+	store *snapshot.Store
+	snap  snapshot.Snapshot
+	meter *progressMeter
+	read  atomic.Int64 // data bytes read so far for VMDK output
+}
+
+// exportImage writes a guest as an OVA, or one of its disks as an image for another hypervisor.
+func (e *Exporter) exportImage(ctx context.Context, g *guest.Guest, o api.ExportOptions,
+	progress func(api.ImportExportProgress),
+) (work api.ImportExportProgress, err error) {
+	op := fmt.Sprintf("export %s", g.Name())
+	if _, err := os.Lstat(o.Path); err == nil {
+		return work, fileError(op, o.Path, fs.ErrExist)
+	}
+	diskName := ""
+	if o.Format != api.ExportOVA {
+		if diskName, err = selectDisk(g, o.Disk); err != nil {
+			return work, err
+		}
+	}
+	j, work, cleanup, err := e.beginExport(ctx, g, o, progress)
+	if err != nil {
+		return work, err
+	}
+	defer func() { err = errors.Join(err, cleanup()) }()
+	part := o.Path + ".part"
+	file, err := os.OpenFile(part, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600) // nothing in these formats proves that vmctl wrote an existing file
+	if errors.Is(err, fs.ErrExist) {
+		err = repository.ErrPartialExists
+	}
+	if err != nil {
+		return work, fileError(op, o.Path, err)
+	}
+	durable.BypassNFSCache(file)
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, os.Remove(part))
+		}
+	}()
+	defer file.Close()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	if disk.OnSameFileSystem(filepath.Dir(o.Path), e.StateDir) {
+		defer watchTransferSpace(ctx, e.StateDir, cancel)()
+	}
+	switch o.Format {
+	case api.ExportOVA:
+		err = j.writeOVA(ctx, file)
+	case api.ExportVMDK:
+		_, err = j.writeVMDK(ctx, diskName, file)
+	default:
+		err = j.convertDisk(ctx, diskName, o.Format, part)
+	}
+	if err == nil {
+		err = file.Sync()
+	}
+	if err == nil {
+		err = renameNoReplace(part, o.Path)
+	}
+	if err != nil {
+		return work, fileError(op, o.Path, abortCauseOr(ctx, err))
+	}
+	e.Journal.Record(events.Info, "guest-exported", g.Name(), fmt.Sprintf("%s was exported to %s", g.Name(), o.Path))
+	work.Phase, work.Progress = api.SnapshotDone, 1
+	return work, nil
+}
+
+// renameNoReplace durably renames part to path. It fails if path exists.
+func renameNoReplace(part, path string) error {
+	err := unix.Renameat2(unix.AT_FDCWD, part, unix.AT_FDCWD, path, unix.RENAME_NOREPLACE)
+	if errors.Is(err, unix.EINVAL) { // the file system lacks RENAME_NOREPLACE
+		if _, statErr := os.Lstat(path); statErr == nil {
+			return fs.ErrExist
+		}
+		err = os.Rename(part, path)
+	}
+	if err != nil {
+		return err
+	}
+	return disk.SyncDirectory(filepath.Dir(path))
+}
+
+// beginExport returns a job for the snapshot that the options name, or for a new snapshot without
+// memory. cleanup removes the new snapshot.
+func (e *Exporter) beginExport(ctx context.Context, g *guest.Guest, o api.ExportOptions,
+	progress func(api.ImportExportProgress),
+) (j *exportJob, work api.ImportExportProgress, cleanup func() error, err error) {
+	work.Path, o.NoMemory = o.Path, true
+	from, snap, cleanup, err := e.snapshotForExport(ctx, g.Name(), o, func(s api.SnapshotProgress) { work.SnapshotWork = s; progress(work) })
+	if err != nil {
+		return nil, work, cleanup, err
+	}
+	work.SnapshotWork, work.Guest = api.SnapshotProgress{VM: g.Name(), Snapshot: snap.Name, Phase: api.ExportWriting}, exportedGuestView(snap)
+	work.Guest.Memory, work.Warnings = false, portabilityWarnings(snap.Spec)
+	for i, d := range snap.Disks {
+		onBoard := i < len(snap.Spec.Disks) && snap.Spec.Disks[i].IsFirmwareOrTPM()
+		if onBoard || o.Disk != "" && o.Disk != d.Name {
+			continue
+		}
+		size, err := from.DiskDataSize(ctx, snap.Key, d.Name)
+		if err != nil {
+			return nil, work, nil, errors.Join(err, cleanup())
+		}
+		work.TotalBytes += size
+	}
+	progress(work)
+	return &exportJob{Exporter: e, name: g.Name(), store: from, snap: snap, meter: newProgressMeter(progress, work, api.ExportWriting)}, work, cleanup, nil
+}
+
+// portabilityWarnings returns a warning for each setting that the guest may need to boot, but that
+// an export for another hypervisor cannot hold.
+func portabilityWarnings(s vm.Spec) (warnings []string) {
+	if s.TPM != nil && *s.TPM {
+		warnings = append(warnings, "its TPM is not exported: a disk locked by the TPM, for example with BitLocker, will need its recovery key")
+	}
+	if s.Firmware == convert.UEFI {
+		warnings = append(warnings, `its UEFI variables are not exported: the destination needs UEFI, and boots the loader in \EFI\BOOT on the disk`)
+	}
+	if len(s.Boot) > 0 {
+		warnings = append(warnings, "its boot order is not exported: "+strings.Join(s.Boot, ", "))
+	}
+	for i, n := range s.NICs {
+		if n.VLAN != 0 {
+			warnings = append(warnings, fmt.Sprintf("nic %d must be put in VLAN %d on the destination", i, n.VLAN))
+		}
+	}
+	if s.Kernel != "" {
+		warnings = append(warnings, "its --kernel is not exported: the disk needs its own boot loader and kernel")
+	}
+	return warnings
+}
+
+// selectDisk returns the name of the requested disk, or of the guest's only disk if name is empty.
+func selectDisk(g *guest.Guest, name string) (string, error) {
+	var names []string
+	disks := slices.DeleteFunc(slices.Clone(g.Spec().Disks), vm.Disk.IsFirmwareOrTPM)
+	for _, d := range disks {
+		if d.Name == name || name == "" && len(disks) == 1 {
+			return d.Name, nil
+		}
+		names = append(names, d.Name)
+	}
+	switch {
+	case len(names) == 0:
+		return "", api.Errorf(api.Conflict, "export %s: it has no disk", g.Name())
+	case name != "":
+		return "", api.Errorf(api.NotFound, "export %s: it has no disk %s, only %s", g.Name(), name, strings.Join(names, ", "))
+	}
+	return "", api.Errorf(api.Usage, "export %s: it has %d disks, and this export holds only one: %s", g.Name(), len(names), strings.Join(names, ", ")).
+		WithHint("Select one, for example --disk %s. An OVA holds all disks.", names[0])
+}
+
+// sparseDisk reads a disk of a snapshot and can tell which ranges are holes.
+type sparseDisk struct {
+	*repository.SnapshotStreamReader
+}
+
+// NextDataRange returns the first range at or after from that is not a hole. It implements
+// convert.SparseReader and nbd.SparseDevice.
+func (c sparseDisk) NextDataRange(from int64) (start, end int64, err error) {
+	run, err := c.SnapshotStreamReader.NextDataRange(from)
+	return run.Start, run.End, err
+}
+
+// countingDisk is a sparseDisk that counts the bytes read from it.
+type countingDisk struct {
+	sparseDisk
+	read *atomic.Int64
+}
+
+func (c countingDisk) ReadAt(p []byte, off int64) (int, error) {
+	n, err := c.sparseDisk.ReadAt(p, off)
+	c.read.Add(int64(n))
+	return n, err
+}
+
+func (j *exportJob) writeVMDK(ctx context.Context, name string, to io.Writer) (int64, error) {
+	stream, err := j.store.OpenDisk(ctx, j.snap.Key, name)
+	if err != nil {
+		return 0, err
+	}
+	id := crc32.ChecksumIEEE([]byte(j.snap.ID + name))
+	return convert.WriteVMDK(ctx, to, countingDisk{sparseDisk{stream}, &j.read}, stream.Size(), id, func(int64) { j.meter.report(j.read.Load()) })
+}
+
+func (j *exportJob) writeOVA(ctx context.Context, file *os.File) error {
+	s := j.snap.Spec
+	g := convert.SourceGuest{Name: s.Name, CPUs: s.CPUs, Memory: int64(s.Memory), Firmware: cmp.Or(s.Firmware, convert.BIOS), OS: s.OS}
+	var names []string
+	for i, d := range j.snap.Disks {
+		if s.Disks[i].IsFirmwareOrTPM() {
+			continue
+		}
+		names = append(names, d.Name)
+		g.Disks = append(g.Disks, convert.Disk{File: fmt.Sprintf("%s-disk%d.vmdk", s.Name, i+1), Size: d.Size})
+	}
+	for _, n := range s.NICs {
+		g.NICs = append(g.NICs, convert.NIC{MAC: n.MAC, Network: cmp.Or(n.Bridge, "NAT")})
+	}
+	return convert.WriteOVA(file, g, func(i int, to io.Writer) (int64, error) { return j.writeVMDK(ctx, names[i], to) })
+}
+
+// nbdDisk is a snapshot's disk as a read-only NBD device for qemu-img.
+type nbdDisk struct{ sparseDisk }
+
+var _ nbd.SparseDevice = nbdDisk{}
+
+func (s nbdDisk) ReadAt(p []byte, off int64) (int, error) {
+	n, err := s.SnapshotStreamReader.ReadAt(p, off)
+	if errors.Is(err, io.EOF) {
+		clear(p[n:])
+		return len(p), nil
+	}
+	return n, err
+}
+
+func (nbdDisk) WriteAt([]byte, int64) (int, error) { return 0, unix.EPERM }
+
+func (nbdDisk) Discard(int64, int64, bool) error { return unix.EPERM }
+
+func (nbdDisk) Flush() error { return nil }
+
+// convertDisk writes a disk in the given format with qemu-img, which reads the disk over NBD.
+func (j *exportJob) convertDisk(ctx context.Context, name, format, path string) error {
+	stream, err := j.store.OpenDisk(ctx, j.snap.Key, name)
+	if err != nil {
+		return err
+	}
+	dir, err := os.MkdirTemp("", "vmctl-export-") // use the system's temporary directory, because the path of a Unix socket must be short
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	socket := filepath.Join(dir, "disk")
+	listener, err := net.Listen("unix", socket)
+	if err != nil {
+		return err
+	}
+	serving, stop := context.WithCancel(ctx)
+	served := make(chan error, 1)
+	go func() {
+		served <- nbd.NewServer(map[string]nbd.Export{"": {Device: nbdDisk{sparseDisk{stream}}, ReadOnly: true}}, j.Log).Serve(serving, listener)
+	}()
+	err = (disk.UntrustedImageConverter{Path: j.qemuImg}).CopyFromNBD(ctx, socket, format, path, func(fraction float64) {
+		j.meter.report(int64(fraction * float64(j.meter.work.TotalBytes)))
+	})
+	stop()
+	<-served // the NBD server's error after stop is not a failure
+	return err
+}
