@@ -186,6 +186,12 @@ func (m *Members) Member(name string) (member Member, ok bool) {
 	return Member{}, false
 }
 
+// AddrOf returns the address of a member, or "".
+func (m *Members) AddrOf(node string) string {
+	member, _ := m.Member(node)
+	return member.Addr
+}
+
 // PeerOf returns the first member other than the named one, which in a pair is its peer.
 func (r MembershipRecord) PeerOf(selfName string) (peer Member, ok bool) {
 	for _, member := range r.Members {

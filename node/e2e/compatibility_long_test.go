@@ -67,7 +67,7 @@ func TestDryRunChecksCompatibility(t *testing.T) {
 		}
 		for _, mode := range []string{"precopy", "postcopy"} {
 			out, err := b.A.RunVmctl(t.Context(), "migrate", lab.GuestName, "--dry-run", "--mode", mode)
-			refused := err != nil && strings.Contains(err.Error(), "the peer cannot load its state")
+			refused := err != nil && strings.Contains(err.Error(), "its partner cannot load its state")
 			if refused != incompatible || !incompatible && !strings.Contains(out, "can be migrated to node b") {
 				t.Errorf("%s, another QEMU: %t: %s, %v", mode, incompatible, out, err)
 			}

@@ -108,7 +108,7 @@ func TestNodeShutdownUnprotected(t *testing.T) {
 	b.must(err)
 	out, err := b.A.RunVmctl(t.Context(), "node", "shutdown")
 	b.must(err)
-	if !strings.Contains(out, "was stopped: guest; the peer does not accept guests") {
+	if !strings.Contains(out, "was stopped: guest; node "+b.B.Name+" does not accept guests") {
 		t.Error(out)
 	}
 	_, err = b.B.RunVmctl(t.Context(), "node", "maintenance", "off")

@@ -56,7 +56,7 @@ type watchedBridge struct {
 // States returns the notable states of this host's uplinks. The caller must not modify them. known
 // is false until the first sample has been taken.
 func (m *UplinkMonitor) States() (states scheduler.Uplinks, known bool) {
-	if m == nil || m.states.Load() == nil {
+	if m.states.Load() == nil {
 		return nil, false
 	}
 	return *m.states.Load(), true

@@ -33,11 +33,11 @@ type Trial struct {
 func (t *Trial) Why() string {
 	switch {
 	case t != nil && t.State == TrialRefused:
-		return "the peer cannot load its state: " + t.Reason
+		return "its partner cannot load its state: " + t.Reason
 	case t != nil && t.Reason != "":
-		return "it is not known whether the peer can load its state: " + t.Reason
+		return "it is not known whether its partner can load its state: " + t.Reason
 	}
-	return "it is not known yet whether the peer can load its state"
+	return "it is not known yet whether its partner can load its state"
 }
 
 // Verification is the progress or result of comparing a guest's replica with the owner's copy.

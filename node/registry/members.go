@@ -90,7 +90,7 @@ func (r *Registry) maintainMembers(ctx context.Context) {
 	var checked *records.Roster
 	var checkedAt time.Time
 	task.Every(ctx, memberCheckInterval, func() {
-		roster := r.Roster()
+		roster := r.Cluster.Roster()
 		config, isMember := r.memberConfig(roster)
 		if !isMember || roster == checked && time.Since(checkedAt) < steadyCheckInterval {
 			return
@@ -173,7 +173,7 @@ func (r *Registry) stepMembers(
 		failures[change.remove]++
 		_, err = s.MemberRemove(ctx, actual[change.remove].ID)
 	case change.add != "":
-		m := records.EtcdMember{Node: change.add, Addr: r.AddrOf(change.add), Learner: true}
+		m := records.EtcdMember{Node: change.add, Addr: r.Cluster.AddrOf(change.add), Learner: true}
 		if _, err = s.MemberAddAsLearner(ctx, []string{peerURL(m.Addr)}); err == nil {
 			r.Log.Info("adding an etcd member", "node", change.add)
 			err = r.setMember(ctx, m.Node, &m)
@@ -200,7 +200,7 @@ func (r *Registry) setMember(ctx context.Context, node string, member *records.E
 // handOverLeadership needs a client of its own, because only the leader accepts the request.
 func (r *Registry) handOverLeadership(ctx context.Context, roster *records.Roster, actual map[string]*etcdserverpb.Member) error {
 	config, _ := r.memberConfig(roster)
-	client, err := newClient([]string{config.ClientURL}, r.Identity().ServiceClientConfig(ServerName))
+	client, err := newClient([]string{config.ClientURL}, r.Cluster.Identity().ServiceClientConfig(ServerName))
 	if err != nil {
 		return err
 	}

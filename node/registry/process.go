@@ -120,7 +120,7 @@ func (r *Registry) logPath() string { return filepath.Join(r.Dir, "etcd.log") }
 
 // startMember starts the local member. The caller must hold r.memberMu.
 func (r *Registry) startMember(config MemberConfig) error {
-	id := r.Identity()
+	id := r.Cluster.Identity()
 	if id == nil {
 		return errors.New("this node has left the cluster")
 	}
@@ -191,7 +191,7 @@ func (r *Registry) MemberProblem() string {
 func (r *Registry) superviseMember() {
 	r.memberMu.Lock()
 	defer r.memberMu.Unlock()
-	config, wanted := r.memberConfig(r.Roster())
+	config, wanted := r.memberConfig(r.Cluster.Roster())
 	if p := r.member; p != nil && p.dataDir == config.DataDir {
 		if info, err := os.Stat(r.logPath()); err == nil && info.Size() > maxLogSize {
 			_ = os.Truncate(r.logPath(), 0)
@@ -293,12 +293,12 @@ const (
 func (r *Registry) Run(ctx context.Context) {
 	r.setHealth(nil)
 	r.superviseMember()
-	r.AwaitRoster(ctx)
+	r.Cluster.AwaitRoster(ctx)
 	var tasks sync.WaitGroup
 	tasks.Go(func() { task.Every(ctx, superviseInterval, r.superviseMember) })
 	tasks.Go(func() {
 		task.Every(ctx, pollInterval, func() {
-			if r.Roster().IsActive() {
+			if r.Cluster.Roster().IsActive() {
 				r.poll(ctx)
 			} else if r.memberMu.TryLock() { // a bootstrap uses the client before the roster is active
 				r.closeClient()

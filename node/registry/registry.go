@@ -27,20 +27,27 @@ import (
 // requestTimeout limits one operation on etcd. It spans a leader election.
 const requestTimeout = 5 * time.Second
 
+// Membership is the node's stored view of its cluster. cluster.Members implements it.
+type Membership interface {
+	// Identity returns nil outside a cluster.
+	Identity() *transport.TLSIdentity
+	// Roster returns the node's copy of the roster, or nil. AwaitRoster waits until it has one.
+	Roster() *records.Roster
+	AwaitRoster(context.Context)
+	// AddrOf returns a node's address.
+	AddrOf(node string) string
+}
+
 // Registry is a node's access to etcd. It is safe for concurrent use.
 type Registry struct {
-	Node     string
-	Dir      string   // holds the data and the certificates of the local etcd member
-	Command  []string // runs an etcd member, given a MemberConfig on standard input
-	Identity func() *transport.TLSIdentity
-	// Roster returns the node's copy of the roster, and Adopt offers it a newer one.
-	Roster func() *records.Roster
-	Adopt  func(context.Context, *records.Roster) error
-	// AwaitRoster waits until the node has a roster.
-	AwaitRoster func(context.Context)
-	// Silence returns for how long a node has been unreachable, or 0. AddrOf returns its address.
+	Node    string
+	Dir     string   // holds the data and the certificates of the local etcd member
+	Command []string // runs an etcd member, given a MemberConfig on standard input
+	Cluster Membership
+	// Adopt offers the node a newer roster.
+	Adopt func(context.Context, *records.Roster) error
+	// Silence returns for how long a node has been unreachable, or 0.
 	Silence func(node string) time.Duration
-	AddrOf  func(node string) string
 	Log     *slog.Logger
 
 	memberMu sync.Mutex // guards member, and is held during a bootstrap
@@ -62,7 +69,7 @@ type session struct {
 }
 
 func (r *Registry) open(roster *records.Roster) (session, error) {
-	id := r.Identity()
+	id := r.Cluster.Identity()
 	if id == nil || roster == nil {
 		return session{}, errors.New("this node is not in a grown cluster")
 	}
@@ -215,7 +222,7 @@ func (s session) putIf(ctx context.Context, condition clientv3.Cmp, key string, 
 // UpdateRoster changes the roster in etcd, and then has this node adopt it. change may be called
 // more than once.
 func (r *Registry) UpdateRoster(ctx context.Context, change func(*records.Roster) error) error {
-	return r.UpdateRosterOf(ctx, r.Roster(), change)
+	return r.UpdateRosterOf(ctx, r.Cluster.Roster(), change)
 }
 
 // UpdateRosterOf is like UpdateRoster, but uses the etcd of a roster that this node may not have adopted.
@@ -271,7 +278,7 @@ func (s session) readGuests(ctx context.Context) (entries map[string]Entry, revi
 
 // Guests returns all entries by UUID, from a linearizable read.
 func (r *Registry) Guests(ctx context.Context) (entries map[string]Entry, _ error) {
-	err := r.do(ctx, r.Roster(), func(ctx context.Context, s session) (err error) {
+	err := r.do(ctx, r.Cluster.Roster(), func(ctx context.Context, s session) (err error) {
 		entries, _, err = s.readGuests(ctx)
 		return err
 	})
@@ -281,7 +288,7 @@ func (r *Registry) Guests(ctx context.Context) (entries map[string]Entry, _ erro
 // UpdateGuest stores the entry that decide returns, provided that no entry has changed since decide
 // saw them. It calls decide again otherwise.
 func (r *Registry) UpdateGuest(ctx context.Context, uuid string, decide func(all map[string]Entry) (Entry, error)) error {
-	return r.do(ctx, r.Roster(), func(ctx context.Context, s session) error {
+	return r.do(ctx, r.Cluster.Roster(), func(ctx context.Context, s session) error {
 		for {
 			all, revision, err := s.readGuests(ctx)
 			if err != nil {
@@ -309,8 +316,8 @@ func (r *Registry) Health() (problem string, duration time.Duration) {
 // poll checks that etcd has a quorum, and adopts its roster. A node that was removed learns of it only this way.
 func (r *Registry) poll(ctx context.Context) {
 	var roster *records.Roster
-	err := r.do(ctx, r.Roster(), func(ctx context.Context, s session) (err error) {
-		roster, _, err = s.readRoster(ctx, r.Roster())
+	err := r.do(ctx, r.Cluster.Roster(), func(ctx context.Context, s session) (err error) {
+		roster, _, err = s.readRoster(ctx, r.Cluster.Roster())
 		return err
 	})
 	r.setHealth(err)

@@ -49,6 +49,17 @@ type node struct {
 	roster *records.Roster
 }
 
+// membership implements registry.Membership.
+type membership struct {
+	self  *node
+	nodes map[string]*node
+}
+
+func (m membership) Identity() *transport.TLSIdentity { return m.self.id }
+func (m membership) Roster() *records.Roster          { return m.self.known() }
+func (m membership) AwaitRoster(context.Context)      {}
+func (m membership) AddrOf(name string) string        { return m.nodes[name].addr() }
+
 var lastHost atomic.Int32
 
 // newNodes returns the running nodes a, b and c of the cluster "shop". Each has a loopback address of its own, because etcd's ports are fixed.
@@ -63,9 +74,8 @@ func newNodes(t *testing.T) (a, b, c *node) {
 		n := &node{t: t, id: id, dir: t.TempDir(), host: fmt.Sprintf("127.%d.%d.%d", 1+os.Getpid()/256%254, os.Getpid()%256, 1+lastHost.Add(1)%254)}
 		n.Registry = &registry.Registry{
 			Node: name, Dir: n.dir, Command: []string{program, "etcd"}, Log: slog.New(slog.DiscardHandler),
-			Identity: func() *transport.TLSIdentity { return id }, Roster: n.known, AwaitRoster: func(context.Context) {},
-			Adopt:   func(_ context.Context, roster *records.Roster) error { n.adopt(roster); return nil },
-			Silence: n.silenceOf, AddrOf: func(other string) string { return nodes[other].addr() },
+			Cluster: membership{n, nodes}, Silence: n.silenceOf,
+			Adopt: func(_ context.Context, roster *records.Roster) error { n.adopt(roster); return nil },
 		}
 		nodes[name] = n
 	}

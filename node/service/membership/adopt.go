@@ -193,10 +193,8 @@ func (a *Adopter) configure(ctx context.Context, change func(*ha.ClusterConfig))
 // NewRegistry returns the node's client and member of etcd, which is idle until the cluster grows. program is the
 // path of this binary.
 func NewRegistry(base service.Base, program string, adopter *Adopter) *registry.Registry {
-	members := base.Peers.Members
 	return &registry.Registry{
 		Node: base.Node, Dir: filepath.Join(base.StateDir, "etcd"), Command: []string{program, "etcd"}, Log: base.Log,
-		Identity: members.Identity, Roster: members.Roster, AwaitRoster: members.AwaitRoster, Adopt: adopter.AdoptRoster, Silence: base.Peers.Silence,
-		AddrOf: func(node string) string { member, _ := members.Member(node); return member.Addr },
+		Cluster: base.Peers.Members, Adopt: adopter.AdoptRoster, Silence: base.Peers.Silence,
 	}
 }

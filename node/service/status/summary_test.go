@@ -82,7 +82,7 @@ func TestSummaryCompatibilityCheck(t *testing.T) {
 		wantText  string
 	}{
 		"loads":            {vm.ProtectResume, &api.QEMUCompatCheck{State: api.TrialLoads}, true, "1 of 1"},
-		"refused":          {vm.ProtectResume, &api.QEMUCompatCheck{State: api.TrialRefused, Reason: "vring.num"}, false, "the peer cannot load its state: vring.num"},
+		"refused":          {vm.ProtectResume, &api.QEMUCompatCheck{State: api.TrialRefused, Reason: "vring.num"}, false, "its partner cannot load its state: vring.num"},
 		"unknown":          {vm.ProtectResume, &api.QEMUCompatCheck{State: api.TrialUnknown}, false, "not known yet"},
 		"not said":         {vm.ProtectResume, nil, false, "not known yet"},
 		"restart needs no": {vm.ProtectRestart, nil, true, "1 of 1"},
