@@ -16,7 +16,6 @@ import (
 	"vmctl/node/service/status"
 	"vmctl/node/service/storage"
 	"vmctl/node/service/transfer"
-	"vmctl/node/transport"
 	"vmctl/snapshot"
 )
 
@@ -108,13 +107,4 @@ func (a agentForGuests) OpenBackupStore(ctx context.Context, target string) (*sn
 
 func (a agentForGuests) RestoreLatestSnapshot(uuid string, before time.Time) {
 	a.n.tasks.Go(func() { a.n.restorer.RollBackCrashedGuest(a.ctx, uuid, before) })
-}
-
-// peerServer returns the server of the connections from other nodes.
-func (n *Node) peerServer() *transport.Server {
-	members := n.base.Peers.Members
-	return &transport.Server{
-		Self: n.config.Name, Authorizer: transport.NodeAuthorizer{Identity: members.Identity, CheckMember: members.CheckIsMember},
-		Log: n.log, Handlers: n.handlers,
-	}
 }

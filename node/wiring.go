@@ -67,7 +67,7 @@ func (n *Node) wire(ctx context.Context) (err error) {
 	if err := n.notifier.SetupError(); err != nil && n.config.Mistake == "" {
 		n.config.Mistake = configAlarmText("a notification target is unusable", err)
 	}
-	var p parts
+	p := parts{presence: cluster.NewPresence(n.config.Name)} // dates the agent's start, so it precedes the slow probes
 	if p.program, err = os.Executable(); err != nil {
 		return fmt.Errorf("find this program: %w", err)
 	}
@@ -93,6 +93,7 @@ func (n *Node) wire(ctx context.Context) (err error) {
 type parts struct {
 	program       string // the path of this binary
 	host          probedHost
+	presence      *cluster.Presence
 	pools         *pool.Manager
 	platform      vm.Platform
 	qemu          *vm.InstalledQEMU
@@ -139,22 +140,21 @@ func (n *Node) wireEvents(context.Context, *parts) error {
 }
 
 // wireCluster builds the view of the other nodes, and the lease core.
-func (n *Node) wireCluster(context.Context, *parts) (err error) {
+func (n *Node) wireCluster(_ context.Context, p *parts) (err error) {
 	members := cluster.NewMembers(n.db, n.config.Name, n.config.paths...)
 	if err := members.Load(); err != nil {
 		return err
 	}
-	if n.listener, err = cluster.NewListener(members, n.config.Listen, n.config.Advertise, n.base.Alarms, n.peerServer); err != nil {
+	if n.listener, err = cluster.NewListener(members, n.config.Listen, n.config.Advertise, n.handlers, n.base.Alarms, n.log); err != nil {
 		return err
 	}
 	monitor := cluster.NewPeerMonitor(n.db, n.base.Journal, n.base.Alarms, n.log)
 	if err := monitor.Load(members.Peers()...); err != nil {
 		return err
 	}
-	presence := cluster.NewPresence(n.config.Name)
-	n.core = lease.NewDriver(n.db, n.log, presence.LastSeen)
+	n.core = lease.NewDriver(n.db, n.log, p.presence.LastSeen)
 	syncer := cluster.NewRecordSyncer(n.db, n.base.Self, members, monitor, n.core, localSide{n}, n.log)
-	n.base.Peers = cluster.NewPeers(syncer, presence, n.core, func(uuid string) string { return n.base.Guests.SeatPartner(uuid) })
+	n.base.Peers = cluster.NewPeers(syncer, p.presence, n.core, func(uuid string) string { return n.base.Guests.SeatPartner(uuid) })
 	n.handlers[cluster.ConnPurposeRecordSync], n.handlers[cluster.ConnPurposePresence] = syncer.ServeSync, n.base.Peers.ServePresence
 	n.run(syncer.Run, n.base.Peers.RunPresence)
 	return nil
@@ -163,10 +163,10 @@ func (n *Node) wireCluster(context.Context, *parts) (err error) {
 // wirePlatform builds what stores disks and starts QEMU on this host.
 func (n *Node) wirePlatform(ctx context.Context, p *parts) (err error) {
 	config := n.config
-	if p.pools, err = pool.Open(n.db, config.Name, config.StateDir); err != nil {
+	reportLeft := func(text string) { n.base.Journal.Record(events.Warning, "files-left", "", text) }
+	if p.pools, err = pool.Open(n.db, config.Name, config.StateDir, reportLeft); err != nil {
 		return err
 	}
-	p.pools.OnLeft = func(text string) { n.base.Journal.Record(events.Warning, "files-left", "", text) }
 	p.watchdog = fence.NewWatchdog(fence.WatchdogConfig{
 		Device: config.Watchdog, Socket: filepath.Join(config.RuntimeDir, "watchdog.sock"), LogPath: filepath.Join(config.StateDir, "watchdog.log"),
 		VmctlBinaryPath: p.program, Alarm: n.alarm("watchdog"), LeaseDuration: n.core.LeaseDuration, Log: n.log,
@@ -219,7 +219,7 @@ func (n *Node) wireNetworks(_ context.Context, p *parts) error {
 		Bridges: func() []string { return uplinks.UsedBridges(n.base.Guests) },
 		Targets: n.config.uplinkTargets, Alarms: n.base.Alarms, OnChange: peers.TriggerSync, Log: n.log,
 	}
-	tunnels := &hostnet.PrivateNetworkTunnels{Peers: peers.Names, Dial: peers.Dial, Log: n.log, GuestSpecs: n.base.Guests.Specs}
+	tunnels := &hostnet.PrivateNetworkTunnels{Peers: peers, Log: n.log, GuestSpecs: n.base.Guests.Specs}
 	n.handlers[hostnet.ConnPurposePrivateNetwork] = tunnels.ReceivePeerFrames
 	n.run(p.uplinkMonitor.Run, tunnels.Run)
 	return nil

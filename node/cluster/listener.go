@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"slices"
 	"strings"
@@ -28,7 +29,8 @@ type Listener struct {
 	listen    transport.AddrList
 	advertise transport.AddrList
 	stored    records.Settings[string]
-	newServer func() *transport.Server
+	handlers  map[string]transport.ConnHandler
+	log       *slog.Logger
 
 	chosen atomic.Value // a string
 
@@ -39,11 +41,13 @@ type Listener struct {
 
 const chosenListenKey = "peer"
 
-// NewListener returns a listener for the configured addresses, or for the stored one. newServer is not called before
-// Run or Enter.
-func NewListener(members *Members, listen, advertise transport.AddrList, alarms *events.Alarms, newServer func() *transport.Server) (*Listener, error) {
+// NewListener returns a listener for the configured addresses, or for the stored one. handlers serve the connections
+// by their purpose, and may be added to until Run or Enter is called.
+func NewListener(
+	members *Members, listen, advertise transport.AddrList, handlers map[string]transport.ConnHandler, alarms *events.Alarms, log *slog.Logger,
+) (*Listener, error) {
 	l := &Listener{
-		members: members, alarms: alarms, listen: listen, advertise: advertise, newServer: newServer,
+		members: members, alarms: alarms, listen: listen, advertise: advertise, handlers: handlers, log: log,
 		stored: records.NewLocalSettings[string](members.db, "listen"),
 	}
 	stored, err := l.stored.All()
@@ -168,7 +172,8 @@ const listenRetryInterval = time.Second
 // serve serves the other nodes on every address until ctx is done. It retries an address whose
 // listener is missing or fails.
 func (l *Listener) serve(ctx context.Context, addrs []string, sockets Sockets) {
-	server := l.newServer()
+	authorizer := transport.NodeAuthorizer{Identity: l.members.Identity, CheckMember: l.members.CheckIsMember}
+	server := &transport.Server{Self: l.members.self, Authorizer: authorizer, Handlers: l.handlers, Log: l.log}
 	var mu sync.Mutex
 	problems := make([]string, len(addrs))
 	report := func(i int, problem string) {

@@ -26,13 +26,18 @@ const (
 	networkTimeout                     = 3 * time.Second // silence after which a connection is closed
 )
 
+// Peers are the other nodes. cluster.Peers implements it.
+type Peers interface {
+	Names() []string
+	Dial(ctx context.Context, node, purpose, name string, opts wire.Options) (*wire.Conn, error)
+}
+
 // PrivateNetworkTunnels connects the private guest networks of all nodes. Each node has one trunk on a
 // network's bridge, and a tunnel to every other node. A frame from a tunnel goes only to the trunk,
 // so the mesh has no loops.
 type PrivateNetworkTunnels struct {
 	GuestSpecs func() []vm.Spec
-	Peers      func() []string // returns the names of the nodes to connect the networks to
-	Dial       func(ctx context.Context, node, purpose, name string, opts wire.Options) (*wire.Conn, error)
+	Peers      Peers
 	Log        *slog.Logger
 
 	trunks sync.Map // *trunk by network name
@@ -42,7 +47,7 @@ type PrivateNetworkTunnels struct {
 func (n *PrivateNetworkTunnels) Run(ctx context.Context) {
 	task.ForEach(ctx, networkPollInterval, n.networks, func(networkCtx context.Context, name string) {
 		for ; networkCtx.Err() == nil; wait.Sleep(networkCtx, networkPollInterval) {
-			if len(n.Peers()) == 0 {
+			if len(n.Peers.Names()) == 0 {
 				continue
 			}
 			if err := n.join(networkCtx, name); err != nil {
@@ -82,7 +87,7 @@ func (n *PrivateNetworkTunnels) join(ctx context.Context, name string) error {
 	n.trunks.Store(name, t)
 	defer n.trunks.Delete(name)
 	defer task.Start(ctx, func(ctx context.Context) {
-		task.ForEach(ctx, networkPollInterval, n.Peers, func(ctx context.Context, node string) {
+		task.ForEach(ctx, networkPollInterval, n.Peers.Names, func(ctx context.Context, node string) {
 			for ; ctx.Err() == nil; wait.Sleep(ctx, networkPollInterval) {
 				if n.tunnel(ctx, name, node, t) && t.isIsolated() {
 					tap.Close() // opening it again repairs a deleted bridge or a detached tap
@@ -102,7 +107,7 @@ func (n *PrivateNetworkTunnels) join(ctx context.Context, name string) error {
 // tunnel sends a trunk's frames to one node, for as long as that node answers. Each call has a new
 // queue, so that no stale frames are sent.
 func (n *PrivateNetworkTunnels) tunnel(ctx context.Context, name, node string, t *trunk) (wasConnected bool) {
-	conn, err := n.Dial(ctx, node, ConnPurposePrivateNetwork, name, wire.Options{ReadTimeout: networkTimeout, WriteTimeout: networkTimeout})
+	conn, err := n.Peers.Dial(ctx, node, ConnPurposePrivateNetwork, name, wire.Options{ReadTimeout: networkTimeout, WriteTimeout: networkTimeout})
 	if err != nil {
 		return false // another alarm reports an unreachable node
 	}

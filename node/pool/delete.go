@@ -43,7 +43,7 @@ func (m *Manager) definitionOf(path string) (name string, _ definition) {
 }
 
 // Delete deletes a disk file and its undo log, wherever it is. If its storage is unreachable, Delete
-// reports the file to OnLeft, and returns a sentence that says what becomes of it. DeleteDeferred then
+// reports the file to onLeft, and returns a sentence that says what becomes of it. DeleteDeferred then
 // deletes the file if it is in a pool. Without an error, the caller may forget the file.
 func (m *Manager) Delete(ctx context.Context, path string) (left string, err error) {
 	problem := m.Unreachable(ctx, path)
@@ -62,8 +62,8 @@ func (m *Manager) Delete(ctx context.Context, path string) (left string, err err
 }
 
 func (m *Manager) reportLeft(path, why string) {
-	if m != nil && m.OnLeft != nil {
-		m.OnLeft(fmt.Sprintf("%s is not deleted: %s", path, why))
+	if m != nil {
+		m.onLeft(fmt.Sprintf("%s is not deleted: %s", path, why))
 	}
 }
 

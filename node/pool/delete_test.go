@@ -53,7 +53,7 @@ func TestDeferredDeletion(t *testing.T) {
 			}
 			reports := ""
 			s.Manager = reopen()
-			s.OnLeft = func(text string) { reports += text }
+			s.onLeft = func(text string) { reports += text }
 			retry := func() {
 				_, err := s.DeleteDeferred(t.Context(), func() []string { return s.used })
 				must(t, err)

@@ -44,13 +44,11 @@ func (d definition) location() string { return cmp.Or(d.Kind, "dir") + ":" + d.P
 
 // Manager holds this host's pools. A nil Manager has only the pool vm.LocalPool.
 type Manager struct {
-	// OnLeft receives a message for each disk that cannot be deleted now. It may be nil.
-	OnLeft func(text string)
-
 	node, stateDir string
 	definitions    records.Settings[definition]
 	defaults       records.Settings[string]
 	deferred       records.Settings[deferredDeletion]
+	onLeft         func(text string)
 
 	changeMu sync.Mutex // serializes Add and Remove
 
@@ -61,14 +59,15 @@ type Manager struct {
 	statuses    Statuses          // from the last check; replaced, never modified
 }
 
-// Open loads the pools of a node. It does not touch their storage.
-func Open(db *store.DB, node, stateDir string) (*Manager, error) {
+// Open loads the pools of a node. It does not touch their storage. onLeft receives a message for each disk that
+// cannot be deleted at once.
+func Open(db *store.DB, node, stateDir string, onLeft func(text string)) (*Manager, error) {
 	m := &Manager{
-		node: node, stateDir: stateDir,
+		node: node, stateDir: stateDir, onLeft: onLeft,
 		definitions: records.NewLocalSettings[definition](db, "pool"),
 		defaults:    records.NewLocalSettings[string](db, "default-pool"),
+		deferred:    records.NewLocalSettings[deferredDeletion](db, "deferred-deletion"),
 	}
-	m.deferred = records.NewLocalSettings[deferredDeletion](db, "deferred-deletion")
 	return m, m.load()
 }
 

@@ -25,7 +25,7 @@ func newManager(t *testing.T, node string) (*Manager, func() *Manager) {
 	must(t, err)
 	t.Cleanup(func() { _ = db.Close() })
 	reopen := func() *Manager {
-		m, err := Open(db, node, dir)
+		m, err := Open(db, node, dir, func(string) {})
 		must(t, err)
 		return m
 	}

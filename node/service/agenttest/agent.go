@@ -111,7 +111,7 @@ func New(t *testing.T, name, addr string) *Agent {
 	n.Events, n.Core, n.DeviceRoot = eventstest.NewFixture(t, n.DB), leasetest.NewDriver(n.DB), filepath.Join(dir, "root")
 	n.host = vm.Host{CPUs: 4, Memory: testHostMemory, QEMUImg: filepath.Join(dir, "qemu-img")}
 	n.Base = service.Base{Node: name, StateDir: dir, Journal: n.Events.Journal, Alarms: n.Events.Alarms, Log: slog.New(slog.DiscardHandler)}
-	pools, err := pool.Open(n.DB, name, dir)
+	pools, err := pool.Open(n.DB, name, dir, func(string) {})
 	n.Must(err)
 	n.wireCluster(addr)
 	n.wireGuests(pools)

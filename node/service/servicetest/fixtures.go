@@ -65,7 +65,7 @@ func NewStoppedGuest(t *testing.T) *StoppedGuest {
 	db, leases := eventstest.OpenDB(t, filepath.Join(dir, "db")), eventstest.OpenDB(t, filepath.Join(dir, "leases"))
 	t.Cleanup(func() { _, _ = db.Close(), leases.Close() })
 	base, _ := PairBase(t, eventstest.NewFixture(t, db))
-	pools, err := pool.Open(db, "a", dir)
+	pools, err := pool.Open(db, "a", dir, func(string) {})
 	if err != nil {
 		t.Fatal(err)
 	}
