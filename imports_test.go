@@ -26,7 +26,8 @@ var layers = []string{
 	"node/service/guests",
 	"node/service/status",
 	"node/service/topology",
-	"node/service/devices node/service/membership node/service/storage node/service/uplinks",
+	"node/service/membership node/service/uplinks",
+	"node/service/devices node/service/storage",
 	"node/service/capacity",
 	"node/service/hardware",
 	"node/service node/peerapi",
@@ -204,9 +205,10 @@ func TestClientsAreLight(t *testing.T) {
 // TestOnlyMembershipKnowsOfEtcd keeps pairs and grown clusters from becoming two modes of the whole agent.
 func TestOnlyMembershipKnowsOfEtcd(t *testing.T) {
 	membership := []string{"node/cluster", "node/registry", "node/service/membership", "node/service/topology"}
-	asks := regexp.MustCompile(`\bIsGrown\b|\.Roster\(\)|Members\.Peer\(\)`)
+	asks := regexp.MustCompile(`\bIsGrown\b|\.Roster\(\)|Members\.Peer\(\)|\b[pP]eers\.(Members|Syncer|Monitor|Presence)\b`)
 	for _, path := range goFiles(t) {
-		if strings.HasSuffix(path, "_test.go") || slices.ContainsFunc(membership, func(dir string) bool { return within(path, dir) }) {
+		isTest := strings.HasSuffix(path, "_test.go") || strings.HasSuffix(filepath.Dir(path), "test")
+		if isTest || slices.ContainsFunc(membership, func(dir string) bool { return within(path, dir) }) {
 			continue
 		}
 		data, err := os.ReadFile(path)
@@ -214,7 +216,7 @@ func TestOnlyMembershipKnowsOfEtcd(t *testing.T) {
 			t.Fatal(err)
 		}
 		if found := asks.Find(data); found != nil {
-			t.Errorf("%s has %s: ask cluster.Peers or topology.Topology instead", path, found)
+			t.Errorf("%s has %s: ask a method of cluster.Peers, or package topology, instead", path, found)
 		}
 	}
 }

@@ -2,7 +2,7 @@ package cluster
 
 import (
 	"context"
-	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"slices"
@@ -143,6 +143,9 @@ func (p *Peers) UnreachableSince(node string) time.Time {
 	return p.Presence.Of(node).LastContactLossTime(time.Now())
 }
 
+// AgentStarted returns when this agent started. It has heard from no node before that.
+func (p *Peers) AgentStarted() time.Time { return p.Presence.started }
+
 // Silence returns for how long a node has been unreachable, or 0.
 func (p *Peers) Silence(node string) time.Duration { return p.Presence.Silence(node) }
 
@@ -243,7 +246,7 @@ func (p *Peers) SyncWith(ctx context.Context, node string) error { return p.Sync
 // SyncIfReachable is like SyncWith, but fails at once if the node is unreachable, and soon if it hangs.
 func (p *Peers) SyncIfReachable(ctx context.Context, node string) error {
 	if !p.IsReachable(node) {
-		return errors.New("the peer is unreachable")
+		return fmt.Errorf("node %s is unreachable", node)
 	}
 	ctx, cancel := context.WithTimeout(ctx, partnerSyncTimeout)
 	defer cancel()
@@ -263,7 +266,7 @@ func (p *Peers) SyncAllWithin(ctx context.Context, timeout time.Duration) (synce
 	return AskAll(p.Reachable(), func(node string) (string, error) {
 		err := p.SyncWith(ctx, node)
 		if err != nil {
-			p.Syncer.log.Info("cannot exchange the list of guests with a peer", "node", node, "error", err)
+			p.Syncer.log.Info("cannot exchange records with another node", "node", node, "error", err)
 			p.TriggerSyncWith(node)
 		}
 		return node, err

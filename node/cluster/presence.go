@@ -36,9 +36,6 @@ type Presence struct {
 // NewPresence returns a Presence that has heard from no node yet.
 func NewPresence(self string) *Presence { return &Presence{self: self, started: time.Now()} }
 
-// Started returns when this agent began to listen for the other nodes.
-func (p *Presence) Started() time.Time { return p.started }
-
 // Uptime returns for how long this agent has listened for the other nodes.
 func (p *Presence) Uptime() time.Duration { return time.Since(p.started) }
 

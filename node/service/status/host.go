@@ -123,7 +123,7 @@ func (h *Host) Describe() api.Node {
 	}
 	addrs, host := h.listener.Addrs(), h.hardware.Host
 	return api.Node{
-		Name: h.Node, Version: h.version, PID: os.Getpid(), Started: api.Time{Time: h.Peers.Presence.Started()},
+		Name: h.Node, Version: h.version, PID: os.Getpid(), Started: api.Time{Time: h.Peers.AgentStarted()},
 		Listen: addrs.First(), ListenAddrs: addrs.Addrs(), Console: h.console.Status(),
 		Accel: h.hardware.Accel(), QEMU: h.hardware.QEMUVersion, CPUs: host.CPUs, MemoryBytes: int64(host.Memory),
 		Uplinks: h.uplinks.View(), Pools: h.storage.LocalPools(),
