@@ -6,10 +6,13 @@ import (
 	"fmt"
 	"time"
 
+	"vmctl/ha"
+	"vmctl/ha/seat"
 	"vmctl/node/events"
 	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/guard"
+	"vmctl/vm/wait"
 )
 
 // guardTimeout is how long a newly started agent waits for a guard, QEMU's supervisor process, to
@@ -19,13 +22,13 @@ const guardTimeout = time.Second
 // adopt attaches to the QEMU process that a previous agent left running. It returns a nil machine
 // if there is no process, or if the process has exited or had to be killed.
 func (g *Guest) adopt(ctx context.Context) (*state.Machine, error) {
-	g.killIfOnlyPeerHasStorage(ctx)
+	g.killIfOnlyPartnerHasStorage(ctx)
 	client, err := g.attachGuard(ctx)
 	if errors.Is(err, guard.ErrNoGuard) {
 		return nil, nil
 	}
 	if errors.Is(err, guard.ErrGone) {
-		sweep(g)
+		g.cleanUpAfterExit()
 		return nil, nil
 	}
 	if err != nil {
@@ -144,7 +147,7 @@ func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status g
 }
 
 // abortInterruptedSwitchover continues a guest that a previous agent paused for a switchover to the
-// peer and never transferred. The guard does not undo such a pause, so this agent must.
+// partner and never transferred. The guard does not undo such a pause, so this agent must.
 func (g *Guest) abortInterruptedSwitchover(ctx context.Context, m *state.Machine) error {
 	st := g.State()
 	if st.LocalState().SwitchoverEpoch == 0 {
@@ -208,4 +211,69 @@ func (g *Guest) killUnadoptable(client *guard.Client, reason error) error {
 	}
 	<-client.Done()
 	return client.Close()
+}
+
+// killLeftover kills a process of the guest that a previous agent left and that must not run here.
+// reason is shown in the event log. killLeftover retries until ctx is done, because QEMU may be
+// running behind an unresponsive guard.
+func (g *Guest) killLeftover(ctx context.Context, reason string) {
+	for reported := false; ; reported = true {
+		err := g.tryKillLeftover(ctx, reason)
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		if !reported {
+			g.host.Journal.Record(events.Alarm, "process-stays", g.Name(), fmt.Sprintf("a process of %s may still run on this node, although %s; it could not be killed: %v", g.Name(), reason, err))
+		}
+		wait.Sleep(ctx, time.Second)
+	}
+}
+
+// tryKillLeftover makes one attempt to kill the QEMU process that a previous agent left. It returns
+// nil if no process of the guest remains on this node.
+func (g *Guest) tryKillLeftover(ctx context.Context, reason string) error {
+	client, err := g.attachGuard(ctx)
+	switch {
+	case errors.Is(err, guard.ErrNoGuard):
+		return nil
+	case errors.Is(err, guard.ErrGone): // QEMU exited while no agent was running
+		g.host.runner.CleanUpAfterExit(g.Guest)
+		return nil
+	case err != nil:
+		return err
+	}
+	defer client.Close()
+	statusCtx, cancel := context.WithTimeout(ctx, guardTimeout)
+	defer cancel()
+	status, statusErr := client.Status(statusCtx)
+	if err := client.KillQEMUDirectly(); err != nil {
+		return err
+	}
+	select {
+	case <-client.Done():
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if statusErr != nil || !status.Standby { // a leftover standby process never ran the guest
+		g.host.Journal.Record(events.Warning, "process-ended", g.Name(), fmt.Sprintf("killed a process of %s that still ran on this node: %s", g.Name(), reason))
+	}
+	g.host.runner.CleanUpAfterExit(g.Guest)
+	return nil
+}
+
+// KillIfSwitchedOver kills the guest's local QEMU if leaseRecord shows that this node has handed
+// the guest to the partner. Such a QEMU may exist if a previous agent could not tell whether the
+// handover was stored, and continued the guest. Call KillIfSwitchedOver before the partner is told of
+// the handover, or the guest would run twice.
+func (a *Manager) KillIfSwitchedOver(leaseRecord ha.GuestRecord) {
+	g := a.Get(seat.Of(leaseRecord.Guest).UUID)
+	if g == nil || !leaseRecord.Handed {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
+	defer cancel()
+	err := guard.KillUnresponsive(ctx, g.Layout.GuardConfigPath())
+	if err != nil && !errors.Is(err, guard.ErrNoGuard) && !errors.Is(err, guard.ErrGone) {
+		g.Log.Warn("cannot kill a guest whose ownership was transferred", "owner", leaseRecord.Owner, "error", err)
+	}
 }

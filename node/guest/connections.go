@@ -35,7 +35,7 @@ func (g *Guest) newConnectionWatch(m *state.Machine, resumed bool) *network.Conn
 	return network.NewConnTracker(config)
 }
 
-// watchConnections tracks the TCP connections of a guest that may be resumed on the peer. It also
+// watchConnections tracks the TCP connections of a guest that may be resumed on the partner. It also
 // resets the connections that broke when the guest was resumed here.
 func (g *Guest) watchConnections(ctx context.Context, m *state.Machine) {
 	resumable := func(s *state.State) bool { return s.Record().Spec.Protection.ResumesOnFailover() }

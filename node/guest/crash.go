@@ -7,11 +7,15 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/node/clock"
+	"vmctl/node/events"
 	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/node/task"
 	"vmctl/vm"
 )
 
-// crashSwitchoverTimeout is how long a crashed guest waits for the peer to become its owner.
+// crashSwitchoverTimeout is how long a crashed guest waits for the partner to become its owner.
 const crashSwitchoverTimeout = 5 * time.Second
 
 // rollbackTimeout is how long it may take to preserve a crashed guest's disks and restore those of
@@ -50,7 +54,7 @@ func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from s
 		return from, err
 	}
 	if from == "checkpoint" {
-		err = g.resumeOnPeer(ctx, record.OwnProtection())
+		err = g.resumeOnPartner(ctx, record.OwnProtection())
 	} else {
 		g.DelayStartUntil(now.Add(rollbackTimeout))
 		g.host.Agent.RestoreLatestSnapshot(g.ID, lastAlive)
@@ -62,8 +66,8 @@ func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from s
 	return from, nil
 }
 
-// resumeOnPeer transfers ownership to the peer, which resumes the guest from its last checkpoint.
-func (g crashHandler) resumeOnPeer(ctx context.Context, protection vm.Protection) error {
+// resumeOnPartner transfers ownership to the partner, which resumes the guest from its last checkpoint.
+func (g crashHandler) resumeOnPartner(ctx context.Context, protection vm.Protection) error {
 	if !protection.ResumesOnFailover() {
 		return errors.New("it has no checkpoint, because its protection is " + protection.Level)
 	}
@@ -72,8 +76,94 @@ func (g crashHandler) resumeOnPeer(ctx context.Context, protection vm.Protection
 	}
 	ctx, cancel := context.WithTimeout(ctx, crashSwitchoverTimeout)
 	defer cancel()
-	if err := g.host.Peers.SyncWith(ctx, g.Primary.ReplicaNode()); err != nil { // the peer needs the time of this rollback to detect a crash loop
+	if err := g.host.Peers.SyncWith(ctx, g.Primary.ReplicaNode()); err != nil { // the partner needs the time of this rollback to detect a crash loop
 		return err
 	}
 	return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
+}
+
+// hangCheckInterval is the time between checks for signs of life.
+const hangCheckInterval = 2 * time.Second
+
+// hangDetector measures how long a guest has shown no sign of life. The zero value is ready to use.
+type hangDetector struct {
+	since     time.Time // start of the silence; zero while the guest is alive
+	lastAlive time.Time // last time the guest was certainly alive
+	lastCheck time.Time
+	disks     uint64
+}
+
+// observe records a sample and returns how long the guest has shown no sign of life. It returns 0
+// if the guest agent responds or the guest uses its disks. It also returns 0 if the guest agent has
+// closed its port, because the guest agent then exited cleanly. The silence is measured up to the
+// last request that the guest agent failed to answer, not up to now.
+func (s *hangDetector) observe(now time.Time, agent clock.GuestAgentStatus, signs vm.Liveness) time.Duration {
+	if agent.LastSeen.After(s.lastAlive) {
+		s.lastAlive = agent.LastSeen
+	}
+	used := signs.DiskOps != s.disks
+	if used && s.lastCheck.After(s.lastAlive) {
+		s.lastAlive = s.lastCheck
+	}
+	s.lastCheck, s.disks = now, signs.DiskOps
+	switch {
+	case agent.Responding || !signs.SerialPortOpen || used:
+		s.since = time.Time{}
+		return 0
+	case s.since.IsZero():
+		s.since = now
+	}
+	return max(0, agent.LastFailure.Sub(s.since))
+}
+
+// watchForHang stops a hung guest if hang detection is configured, so that the restart policy
+// applies.
+func watchForHang(ctx context.Context, g *Guest, m *state.Machine) {
+	if m.GuestClockSyncer == nil {
+		return
+	}
+	var detector hangDetector
+	task.Every(ctx, hangCheckInterval, func() {
+		st := g.State()
+		timeout := st.Record().Spec.Restart.LivenessTimeout()
+		// A guest that waits for streamed disk blocks or post-copy pages would look hung.
+		if timeout == 0 || st.Record().InstantRestore != nil || st.LocalState().PostCopy != nil {
+			detector = hangDetector{}
+			return
+		}
+		queryCtx, cancel := context.WithTimeout(ctx, queryTimeout)
+		defer cancel()
+		runState, err := m.RunState(queryCtx)
+		if err != nil || runState != vm.StateRunning {
+			detector = hangDetector{}
+			return
+		}
+		signs, err := m.QueryLiveness(queryCtx)
+		if err != nil {
+			detector = hangDetector{}
+			return
+		}
+		silentFor := detector.observe(time.Now(), m.GuestClockSyncer.GuestAgentStatus(), signs)
+		if silentFor < timeout {
+			return
+		}
+		name := g.Name()
+		g.host.Journal.Record(events.Alarm, "guest-silent", name, fmt.Sprintf("%s has hung: for %.0f s its agent has not answered, and it has not used its disks", name, silentFor.Seconds()))
+		m.LastAlive = detector.lastAlive
+		if err := m.KillWithExitReason(ctx, vm.ExitGuestHung); err != nil {
+			g.Log.Warn("cannot stop a guest that has hung", "error", err)
+		}
+	})
+}
+
+// handlePanic stops a guest after a kernel panic, unless its restart policy is never.
+func (g crashHandler) handlePanic(ctx context.Context, m *state.Machine) {
+	name := g.Name()
+	g.host.Journal.Record(events.Alarm, "guest-panicked", name, fmt.Sprintf("the kernel of %s crashed (panic); see `vmctl vm logs %s`", name, name))
+	if g.Spec().Restart.Policy == vm.RestartNever {
+		return // leave the guest for inspection
+	}
+	if err := m.KillWithExitReason(ctx, vm.ExitPanicked); err != nil {
+		g.Log.Warn("cannot stop a guest after a kernel panic", "error", err)
+	}
 }

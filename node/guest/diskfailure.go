@@ -18,9 +18,9 @@ import (
 	"vmctl/vm/wait"
 )
 
-// When a guest's disk fails, this node hands the guest to the peer, which continues as after a host
+// When a guest's disk fails, this node hands the guest to the partner, which continues as after a host
 // failure. The lease core refuses the handover if the replica is outdated, and otherwise kills QEMU
-// before the peer learns of it. So QEMU need not respond, and keeps running if the handover fails.
+// before the partner learns of it. So QEMU need not respond, and keeps running if the handover fails.
 
 // alarmDiskFailed is raised while a guest's disk on this node has failed, and after the guest has left
 // for that reason, until the disk has been resynced in full.
@@ -38,7 +38,7 @@ const (
 	diskErrorMemory = 5 * time.Second
 	// flushProbeTimeout limits one attempt to flush the disks of a guest that lacks space.
 	flushProbeTimeout = 2 * time.Second
-	// diskFailoverTimeout limits one attempt to hand the guest to the peer.
+	// diskFailoverTimeout limits one attempt to hand the guest to the partner.
 	diskFailoverTimeout = 10 * time.Second
 )
 
@@ -214,7 +214,7 @@ func (w *diskWatcher) forgetFailure(ctx context.Context) {
 	w.host.Alarms.RaiseOrClear(alarmDiskFailed, w.Name(), false, "")
 }
 
-// failOverForDisk hands the guest to the peer because a local disk has failed. If the disk was in use, it
+// failOverForDisk hands the guest to the partner because a local disk has failed. If the disk was in use, it
 // may have lost writes, so the failure is stored even if the handover is impossible.
 func (g *Guest) failOverForDisk(ctx context.Context, failure string, inUse bool) error {
 	if st := g.State(); st.ProtectionLevel() == vm.ProtectNone {
@@ -241,7 +241,7 @@ func (g *Guest) failOverForDisk(ctx context.Context, failure string, inUse bool)
 }
 
 // storeDiskFailure does not stop at a database that has failed or hangs too. The lease core must get to
-// its write of the handover and fail there, so that the node's leases expire and the peer takes over.
+// its write of the handover and fail there, so that the node's leases expire and the partner takes over.
 func (g *Guest) storeDiskFailure(ctx context.Context, failure string) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
@@ -255,14 +255,14 @@ func (g *Guest) diskFailoverText(failure string) string {
 	return fmt.Sprintf("a disk of %s has failed on this node: %s. The guest has failed over to %s", g.Name(), failure, g.OwnerName())
 }
 
-// isReplicaEligible reports whether the lease record shows the peer's replica as in sync.
+// isReplicaEligible reports whether the lease record shows the partner's replica as in sync.
 func (g *Guest) isReplicaEligible(ctx context.Context) bool {
 	status, err := g.host.Core.GuestStatus(ctx, g.ID)
 	leases := status.Guests
 	return err == nil && len(leases) == 1 && !leases[0].Outdated
 }
 
-// failOverIfDiskUnusable hands a guest that is about to boot to the peer if one of its disks has failed,
+// failOverIfDiskUnusable hands a guest that is about to boot to the partner if one of its disks has failed,
 // and then returns errYielded. It must be called before the boot marks the replica outdated. Without a
 // replica that is in sync, the boot proceeds and reports any error of the disk.
 func (g *Guest) failOverIfDiskUnusable(ctx context.Context) error {
@@ -322,3 +322,5 @@ func (g *Guest) alarmUntilResynced(ctx context.Context) {
 		wait.Sleep(ctx, diskCheckInterval)
 	}
 }
+
+func (g *Guest) diskTimeout() time.Duration { return cmp.Or(g.host.DiskTimeout, DefaultDiskTimeout) }

@@ -1,12 +1,13 @@
 // Package guest runs the reconcile loop of each guest on this host. The loop plays the role that
-// the lease core assigns to this node, owner or peer, and drives the guest to the state that its
+// the lease core assigns to this node, owner or secondary, and drives the guest to the state that its
 // user asked for.
 //
 // The lease core decides whether a guest may run here. The planner decides when it is started.
+// busy.go knows whether a command may use a guest now.
 //
 // Invariants:
 //   - One goroutine per guest starts, adopts and terminates the guest's QEMU process.
-//   - A guest boots from its disks only under a lease, and only after the peer's replica has been
+//   - A guest boots from its disks only under a lease, and only after the partner's replica has been
 //     marked outdated, so that unreplicated writes are safe.
 //   - Each role is a function that runs for as long as the node has that role. Everything the
 //     function starts ends when it returns.

@@ -31,12 +31,12 @@ func TestDiskErrorOutlivesTheAgent(t *testing.T) {
 			}
 			m := mustAdopt(t, g, client)
 			stop := task.Start(t.Context(), func(ctx context.Context) { g.watchEvents(ctx, m) })
-			for len(g.desk.ActiveAlarmKinds()) == 0 && t.Context().Err() == nil {
+			for len(g.recorded.ActiveAlarmKinds()) == 0 && t.Context().Err() == nil {
 				wait.Sleep(t.Context(), time.Millisecond)
 			}
 			stop()
-			if raised := len(g.desk.ActiveAlarmKinds()) == 1; raised != agentStops {
-				t.Errorf("the active alarms are %q", g.desk.ActiveAlarmKinds())
+			if raised := len(g.recorded.ActiveAlarmKinds()) == 1; raised != agentStops {
+				t.Errorf("the active alarms are %q", g.recorded.ActiveAlarmKinds())
 			}
 		})
 	}

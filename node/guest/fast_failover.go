@@ -12,13 +12,6 @@ import (
 	"vmctl/vm/wait"
 )
 
-// ConfirmOutputMayOpen records the lease core's confirmation that a guest can no longer fail over fast.
-func (a *Manager) ConfirmOutputMayOpen(answer ha.OutputMayOpen) {
-	if g := a.Get(string(answer.Guest)); g != nil {
-		g.ConfirmOutputMayOpen(answer)
-	}
-}
-
 // FTGuestsByPartner returns the guests with protection ft that should run, by the other node of their pair.
 func (a *Manager) FTGuestsByPartner() map[string][]*Guest {
 	byPartner := map[string][]*Guest{}
@@ -48,7 +41,7 @@ func (g *Guest) noteFastFailover(failover ha.TakeOver) {
 const announceInterval = time.Second
 
 // announceUntil repeats the announcement of the guest's location until after the given time. A stalled former owner
-// may still send frames that the peer had acknowledged, and each teaches the switches the old port.
+// may still send frames that the partner had acknowledged, and each teaches the switches the old port.
 func (g *Guest) announceUntil(ctx context.Context, m *state.Machine, end time.Time) {
 	for time.Now().Before(end) {
 		if wait.Sleep(ctx, announceInterval); ctx.Err() != nil {
@@ -58,13 +51,4 @@ func (g *Guest) announceUntil(ctx context.Context, m *state.Machine, end time.Ti
 			g.Log.Info("cannot announce the guest's new location to the network", "error", err)
 		}
 	}
-}
-
-// mayAttachDevices reports whether the guest's host devices can be attached, and waits a moment for that. Their
-// output bypasses the gate.
-func (g *Guest) mayAttachDevices(ctx context.Context) bool {
-	g.SetGateBypassed(true)
-	ctx, cancel := context.WithTimeout(ctx, devicePollInterval)
-	defer cancel()
-	return g.Await(ctx, func(s *state.State) bool { return !s.MayFailOverFast() }) == nil
 }

@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"vmctl/ha"
 	"vmctl/ha/scheduler"
 	"vmctl/node/model"
 	"vmctl/node/records"
@@ -16,14 +15,13 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
-	"vmctl/vm/disk"
 )
 
 // Guest is one guest as seen from this node. Its goroutine (reconcile) owns the guest's processes
 // and files. Other goroutines make requests by updating the state.
 type Guest struct {
 	*state.Guest
-	Secondary *replication.Secondary // replication role while the peer owns the guest
+	Secondary *replication.Secondary // replication role while another node owns the guest
 	Primary   *replication.Primary   // replication role while this node owns the guest
 
 	// CopyBytes is how much disk space the guest's last change of pair needed on the new partner.
@@ -31,11 +29,11 @@ type Guest struct {
 
 	host             *localNode
 	operations       operations
-	removal          model.Removal // the files that the guest's removal deleted and left; set by clean
-	cleaned          chan struct{} // closed when the cleanup of a removed guest has finished
-	probed           chan struct{} // closed after the check for a QEMU process that a previous agent left
-	leaseRecordStale chan struct{} // asks maintainLeaseRecord to check the lease record; capacity 1
-	lastLabel        labelInputs   // what the guest's metadata file was last written from; guarded by WithRecordWritesBlocked
+	removal          model.Removal  // the files that the guest's removal deleted and left; set by clean
+	cleaned          chan struct{}  // closed when the cleanup of a removed guest has finished
+	probed           chan struct{}  // closed after the check for a QEMU process that a previous agent left
+	leaseRecordStale chan struct{}  // asks maintainLeaseRecord to check the lease record; capacity 1
+	lastMetadata     metadataInputs // what the guest's metadata file was last written from; guarded by WithRecordWritesBlocked
 
 	// Only the guest's goroutine writes these fields.
 	markProbed        func()                       // closes probed
@@ -82,13 +80,13 @@ func (g *Guest) reconcile(ctx context.Context, onRemoved func(*Guest)) {
 		case st.IsOwner():
 			g.runAsOwner(ctx)
 		default:
-			g.runAsPeer(ctx)
+			g.runAsSecondary(ctx)
 		}
 	}
 }
 
 // roleContext returns a context that lasts while this node keeps its role: the guest's owner if
-// owner is true, and its peer otherwise. The context is canceled with errYielded when the role
+// owner is true, and its secondary otherwise. The context is canceled with errYielded when the role
 // changes or the guest is removed. The caller must call the returned function.
 func (g *Guest) roleContext(ctx context.Context, owner bool) (context.Context, func()) {
 	roleCtx, cancel := context.WithCancelCause(ctx)
@@ -103,8 +101,8 @@ func (g *Guest) roleContext(ctx context.Context, owner bool) (context.Context, f
 	return roleCtx, func() { cancel(nil); <-done }
 }
 
-// runAsPeer maintains the guest's replica for as long as this node does not own the guest.
-func (g *Guest) runAsPeer(ctx context.Context) {
+// runAsSecondary maintains the guest's replica for as long as this node does not own the guest.
+func (g *Guest) runAsSecondary(ctx context.Context) {
 	roleCtx, endRole := g.roleContext(ctx, false)
 	defer endRole()
 	reason := fmt.Sprintf("node %s owns the guest now", g.OwnerName())
@@ -121,14 +119,3 @@ func (g *Guest) runAsPeer(ctx context.Context) {
 
 // CleanupDone returns a channel that is closed when the cleanup of a removed guest has finished.
 func (g *Guest) CleanupDone() <-chan struct{} { return g.cleaned }
-
-// InspectDisk returns the image information of one of the guest's disks. It fails if the image refers
-// to a file that the guest's sandbox hides.
-func (g *Guest) InspectDisk(ctx context.Context, d vm.Disk) (disk.Info, error) {
-	return g.host.runner.InspectDisk(ctx, g.Guest, d)
-}
-
-// RequestFromLeaseCore sends a request about this guest to the lease core and waits for the reply.
-func (g *Guest) RequestFromLeaseCore(ctx context.Context, newEvent func(requestID uint64, guest ha.GuestID) ha.Event) error {
-	return g.host.Core.SubmitAndWait(ctx, func(requestID uint64) ha.Event { return newEvent(requestID, ha.GuestID(g.ID)) })
-}

@@ -59,21 +59,21 @@ func newTestDeps(dir string) NodeDeps {
 // testGuest is a guest as seen from node a, with recorders for its alarms and planner events.
 type testGuest struct {
 	*Guest
-	desk    *eventstest.Fixture
-	planned *fakePlanner
+	recorded *eventstest.Fixture
+	planned  *fakePlanner
 }
 
 func newTestGuest(t *testing.T, owner ha.NodeID) *testGuest {
 	t.Helper()
 	deps, fixture, planner := newTestDeps(t.TempDir()), statetest.NewGuest(t, owner), &fakePlanner{}
-	desk := fixture.EventFixture
-	deps.DB, deps.Journal, deps.Alarms, deps.Planner = fixture.Host.DB, desk.Journal, desk.Alarms, planner
+	recorded := fixture.EventFixture
+	deps.DB, deps.Journal, deps.Alarms, deps.Planner = fixture.Host.DB, recorded.Journal, recorded.Alarms, planner
 	// The lease core must stop before the store is closed.
 	deps.Core = leasetest.StartDriver(t, deps.DB, "a", ha.ClusterConfig{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"})
 	st := fixture.State()
 	g := NewManager(deps).NewGuestFromRecord(statetest.ID, st.Record(), st.LocalState())
 	g.Guest.SetOwner(owner, 1)
-	return &testGuest{g, desk, planner}
+	return &testGuest{g, recorded, planner}
 }
 
 // newLeftoverGuest returns a guest as a previous agent would leave it, with a real guard and a

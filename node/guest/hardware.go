@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -11,7 +14,9 @@ import (
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/state"
+	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 	"vmctl/vm/wait"
 )
@@ -80,7 +85,7 @@ func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
 
 // ApplySpec adapts a guest to a spec that is about to be stored. For a running guest it hot-plugs
 // devices or changes the resource limits. Otherwise, if the number of disks changes, it marks the
-// peer's replica outdated.
+// partner's replica outdated.
 func ApplySpec(ctx context.Context, g *Guest, oldSpec, newSpec vm.Spec) (err error) {
 	switch m := g.State().Machine(); {
 	case m != nil && records.HardwareDiffers(oldSpec, newSpec):
@@ -101,4 +106,150 @@ func ApplySpec(ctx context.Context, g *Guest, oldSpec, newSpec vm.Spec) (err err
 		return model.Errorf(model.Failed, "change %s: %v", oldSpec.Name, err)
 	}
 	return nil
+}
+
+// InsertCDs changes the guest's CDs to those of spec, a new spec that the caller stores afterwards.
+// Each image is copied to the partner before it is inserted, so that the partner has it in a failover.
+// The caller must hold the operation lock.
+func (g *Guest) InsertCDs(ctx context.Context, spec vm.Spec) error {
+	st := g.State()
+	for i, d := range spec.CDROMs {
+		if old := st.Record().Spec.CDROMs; i < len(old) && old[i] == d {
+			continue
+		}
+		if err := vm.CopyISOTo(ctx, g.Layout.BootFilesDir(), d); err != nil {
+			return err
+		}
+		m, err := g.WaitForStart(ctx)
+		if err != nil {
+			return err
+		}
+		if st.Protector() != nil {
+			if err := g.Primary.SendBootFiles(ctx, spec); err != nil && (g.State().ReplicationPhase() == state.Synced || g.State().IsReplicaInSyncConfirmed()) { // a partner that is not in sync gets the images when replication reconnects
+				return fmt.Errorf("copy the CD to %s: %w", g.DescribePartner(), err)
+			}
+		}
+		if m != nil {
+			if err := (vm.FirmwareTPMAndCDROMs{Machine: m.Machine}).ChangeCD(ctx, i, d); err != nil {
+				return err
+			}
+		}
+	}
+	return vm.RemoveUnusedISOs(g.Layout.BootFilesDir(), spec.CDROMs)
+}
+
+const (
+	// alarmDevice is raised while a guest runs without one of its host devices.
+	alarmDevice = "device-missing"
+	// deviceAlarmDelay keeps a replug, or a serial server that is freed after a migration, from raising it.
+	deviceAlarmDelay   = 3 * time.Second
+	devicePollInterval = 500 * time.Millisecond
+)
+
+// attachDevices keeps a running guest connected to its host devices, and follows replugs and changes of the
+// mappings.
+func (g *Guest) attachDevices(ctx context.Context, m *state.Machine) {
+	if len(g.Spec().Devices) == 0 { // ports cannot be added to a running guest
+		return
+	}
+	attacher := vm.NewDeviceAttacher(m.Machine)
+	defer attacher.Close()
+	var previous map[string]error
+	for completeAt := time.Now(); ctx.Err() == nil; wait.Sleep(ctx, devicePollInterval) {
+		if !g.hasLease() {
+			if previous != nil || time.Since(completeAt) > deviceAlarmDelay { // a restarted agent has yet to renew the lease
+				attacher.ReleaseSerialServers(ctx, g.Spec())
+			}
+			continue
+		}
+		spec := g.Spec()
+		hasDevices := slices.ContainsFunc(spec.Devices, func(d vm.Device) bool { return d.Name != "" })
+		if hasDevices && !g.mayAttachDevices(ctx) {
+			continue
+		}
+		results := attacher.Reconcile(ctx, spec)
+		if results == nil || ctx.Err() != nil {
+			continue
+		}
+		if !hasDevices && spec.Protection.FastFailover && attacher.HasDetachedAll(ctx, spec) {
+			g.SetGateBypassed(false)
+		}
+		m.Devices.Store(&results)
+		var missing []string
+		for _, name := range slices.Sorted(maps.Keys(results)) {
+			if before, known := previous[name]; results[name] != nil {
+				missing = append(missing, fmt.Sprintf("device %s: %s", name, events.JoinLines(results[name].Error())))
+			} else if before != nil || !known && (previous != nil || !m.StartedByPreviousAgent) {
+				g.host.Journal.RecordThrottled(events.Info, "device-attached", g.Name(), fmt.Sprintf("device %s is attached to %s", name, g.Name()))
+			}
+		}
+		if previous = results; len(missing) == 0 {
+			completeAt = time.Now()
+		}
+		if len(missing) == 0 || time.Since(completeAt) > deviceAlarmDelay {
+			g.host.Alarms.RaiseOrClear(alarmDevice, g.Name(), len(missing) > 0, g.Name()+" runs without "+strings.Join(missing, "; "))
+		}
+	}
+	if !g.host.guests.IsAgentStopping() {
+		g.host.Alarms.RaiseOrClear(alarmDevice, g.Name(), false, "")
+	}
+}
+
+// firmwareSyncInterval bounds the changes to UEFI variables that a power failure can lose.
+const firmwareSyncInterval = 100 * time.Millisecond
+
+// persistFirmware makes the guest's UEFI variables durable, until ctx is done. A flash has no flush command,
+// so QEMU leaves its writes in the page cache.
+func persistFirmware(ctx context.Context, g *Guest) {
+	disks := g.Spec().Disks
+	i := slices.IndexFunc(disks, func(d vm.Disk) bool { return d.Bus == vm.BusFirmware })
+	if i < 0 {
+		return
+	}
+	syncer, failed := changeSyncer{sync: disk.Sync}, false
+	task.Every(ctx, firmwareSyncInterval, func() {
+		err := syncer.syncIfChanged(g.DiskFile(disks[i]).Path)
+		if err != nil && !failed {
+			g.host.Log.Warn("cannot sync the UEFI variables", "vm", g.Name(), "error", err)
+		}
+		failed = err != nil
+	})
+}
+
+// changeSyncer syncs a file that another process writes, and leaves the drive alone while the file is idle.
+type changeSyncer struct {
+	sync     func(path string) error
+	modified time.Time
+	settled  bool // the file was synced twice with this mtime, which is too coarse to show a write just after the first sync
+}
+
+func (s *changeSyncer) syncIfChanged(path string) error {
+	info, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	unchanged := info.ModTime().Equal(s.modified)
+	if unchanged && s.settled {
+		return nil
+	}
+	if err := s.sync(path); err != nil {
+		return err
+	}
+	s.modified, s.settled = info.ModTime(), unchanged
+	return nil
+}
+
+// mayAttachDevices reports whether the guest's host devices can be attached, and waits a moment for that. Their
+// output bypasses the gate.
+func (g *Guest) mayAttachDevices(ctx context.Context) bool {
+	g.SetGateBypassed(true)
+	ctx, cancel := context.WithTimeout(ctx, devicePollInterval)
+	defer cancel()
+	return g.Await(ctx, func(s *state.State) bool { return !s.MayFailOverFast() }) == nil
+}
+
+// InspectDisk returns the image information of one of the guest's disks. It fails if the image refers
+// to a file that the guest's sandbox hides.
+func (g *Guest) InspectDisk(ctx context.Context, d vm.Disk) (disk.Info, error) {
+	return g.host.runner.InspectDisk(ctx, g.Guest, d)
 }

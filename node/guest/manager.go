@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/seat"
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/replication"
@@ -224,7 +223,7 @@ func (a *Manager) NameOf(id ha.GuestID) string {
 	return string(id)
 }
 
-// MergeRecord applies a guest record received from the peer, and adds the guest if it is new.
+// MergeRecord applies a guest record received from another node, and adds the guest if it is new.
 func (a *Manager) MergeRecord(uuid string, record records.Guest) {
 	g := a.Get(uuid)
 	switch {
@@ -232,7 +231,7 @@ func (a *Manager) MergeRecord(uuid string, record records.Guest) {
 		a.tasks.Go(func() { a.addAfterCleanup(uuid) })
 	case g == nil && !record.Removed:
 		g = a.NewGuestFromRecord(uuid, record, a.loadLocalState(uuid))
-		g.Secondary.RecheckHostPrerequisites() // check now, so that the reply to the peer says what this host lacks to run the new guest
+		g.Secondary.RecheckHostPrerequisites() // check now, so that the reply to the sender says what this host lacks to run the new guest
 		a.Add(g)
 		a.loadOwner(g)
 	case g != nil:
@@ -243,21 +242,6 @@ func (a *Manager) MergeRecord(uuid string, record records.Guest) {
 		if p := record.Placement; p != nil && (p.Seat > g.State().Seat() || g.State().IsUnseated()) {
 			a.ObserveSeat(g)
 		}
-	}
-}
-
-// ObserveSeat tells the lease core which seat the guest's record names, if the cluster uses seats. That ends
-// any earlier seat on this node.
-func (a *Manager) ObserveSeat(g *Guest) {
-	if !a.host.Peers.UsesSeats() {
-		return
-	}
-	id := seat.ID{UUID: g.ID}
-	if p := g.State().Record().Placement; p != nil {
-		id.Number = p.Seat
-	}
-	if err := a.host.Core.Observe(context.Background(), id); err != nil {
-		g.Log.Info("cannot pass the guest's seat to the lease core", "error", err)
 	}
 }
 
@@ -308,7 +292,7 @@ func (a *Manager) loadLocalState(id string) records.LocalState {
 }
 
 // loadOwner sets a new guest's owner from the stored lease record, which may have arrived from the
-// peer before the guest's own record. Call it after Add, so that a lease record that arrives
+// partner before the guest's own record. Call it after Add, so that a lease record that arrives
 // meanwhile is not missed.
 func (a *Manager) loadOwner(g *Guest) {
 	if a.host.Peers.UsesSeats() {
@@ -351,19 +335,19 @@ func (a *Manager) SecondaryOf(uuid string) *replication.Secondary {
 	return nil
 }
 
-// ReplicationHandlers returns the handlers for replication connections from the peer, keyed by
+// ReplicationHandlers returns the handlers for replication connections from other nodes, keyed by
 // purpose.
 func (a *Manager) ReplicationHandlers() map[string]transport.ConnHandler {
 	return a.host.replication.Handlers()
 }
 
 // ExpirePostCopyMemory deletes the memory that this node still holds for guests that left by
-// post-copy migration, once the peer has stopped requesting it.
+// post-copy migration, once their new owner has stopped requesting it.
 func (a *Manager) ExpirePostCopyMemory(ctx context.Context) {
 	a.host.replication.PrunePostCopyMemory(ctx)
 }
 
-// WaitForPostCopy waits until the peer has pulled all guest memory that it needs from this node.
+// WaitForPostCopy waits until the new owners have pulled all guest memory that they need from this node.
 func (a *Manager) WaitForPostCopy(ctx context.Context) {
 	a.host.replication.WaitUntilPostCopyServed(ctx)
 }
@@ -382,14 +366,6 @@ func (a *Manager) NewGuest(spec vm.Spec) *Guest { return a.NewGuestAtEpoch(spec,
 // outside the guest's directory. The Manager does not know the guest until it is passed to Add.
 func (a *Manager) NewGuestAtEpoch(spec vm.Spec, epoch uint64, pooled ...records.RelocatedDisk) *Guest {
 	return a.NewGuestFromRecord(spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: epoch, Version: 1}, records.LocalState{Relocated: pooled})
-}
-
-// SeatPartner returns the partner in a guest's seat, or "" if the guest is unknown or has no seat.
-func (a *Manager) SeatPartner(uuid string) string {
-	if g := a.Get(uuid); g != nil {
-		return g.State().Partner()
-	}
-	return ""
 }
 
 // Specs returns the specs of all guests.

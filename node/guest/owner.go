@@ -45,7 +45,7 @@ func (g *Guest) runAsOwner(ctx context.Context) {
 		g.Log.Error("cannot finish the removal of a disk", "error", err)
 	}
 	defer g.clearStartAlarm() // starting the guest is now up to the next owner
-	defer sweepRetained(g)
+	defer g.cleanUpRetained()
 	for roleCtx.Err() == nil {
 		m, err := g.bringUp(roleCtx)
 		if err != nil {
@@ -152,7 +152,7 @@ func (g *Guest) waitForStartPermission(ctx context.Context) (failover *ha.TakeOv
 		case <-changed:
 		case <-timer.C:
 			if time.Since(g.retainedAt) > retainTimeout { // also true if no memory file was kept for a restore
-				sweepRetained(g)
+				g.cleanUpRetained()
 			}
 		case <-ctx.Done():
 			timer.Stop()
@@ -189,7 +189,7 @@ func (g *Guest) storeDesiredState(failover ha.TakeOver) error {
 	return nil
 }
 
-// boot starts the guest from its disks, or from a pending snapshot restore. The peer's replica is
+// boot starts the guest from its disks, or from a pending snapshot restore. The partner's replica is
 // durably marked outdated first, because the guest's writes will not be replicated right away.
 func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	name := g.Name()
@@ -200,7 +200,7 @@ func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 		return nil, err
 	}
 	// Mark the replica outdated even for an unprotected guest. The guest may have been protected
-	// until recently, and the peer could take it over until the peer or the witness has learned of
+	// until recently, and the partner could take it over until the partner or the third vote has learned of
 	// the change. After that, OutdatePeerReplica returns immediately.
 	if err := g.OutdatePeerReplica(ctx, g.host.Core); err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)

@@ -62,7 +62,7 @@ func TestFullDiskRetriesResume(t *testing.T) {
 		if second == nil || second.Method != c.next {
 			t.Errorf("%s: the next start is %+v, want %s", c.name, second, c.next)
 		}
-		g.desk.WantAlarmsAndNotifications(t, c.name, c.alarms, c.told)
+		g.recorded.WantAlarmsAndNotifications(t, c.name, c.alarms, c.told)
 	}
 }
 

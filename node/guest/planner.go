@@ -13,6 +13,8 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/hostnet"
 	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/vm"
 	"vmctl/vm/guard"
 )
 
@@ -40,11 +42,11 @@ type StartPlanner struct {
 	failbacks    sync.WaitGroup
 }
 
-// peerDownTimeout is how long the peer may be silent before the planner considers it down. The peer
+// peerDownTimeout is how long a node may be silent before the planner considers it down. An owner
 // is silent for longer than this before a failover, but not during a planned switchover.
 const peerDownTimeout = time.Second
 
-// plannerTickInterval is how often the planner samples the time, the peer and the alarms.
+// plannerTickInterval is how often the planner samples the time, the other nodes and the alarms.
 const plannerTickInterval = 100 * time.Millisecond
 
 // PlannerPeers is what the planner needs of the other nodes. *cluster.Peers implements it, and describes each method.
@@ -120,7 +122,7 @@ func (p *StartPlanner) Run(ctx context.Context, guests *Manager, uplinks *hostne
 func (p *StartPlanner) step(ctx context.Context, event scheduler.Event) {
 	if g, ok := event.(scheduler.GuestStateReport); ok && p.running[string(g.ID)] != g.Running {
 		p.running[string(g.ID)] = g.Running
-		p.peers.TriggerSync() // guests on the peer may depend on this guest
+		p.peers.TriggerSync() // guests on other nodes may depend on this guest
 	}
 	for _, action := range p.scheduler.Step(ha.Time(guard.BoottimeNS()), event) {
 		p.execute(ctx, action)
@@ -179,7 +181,7 @@ func (p *StartPlanner) failBack(ctx context.Context, a scheduler.StartFailback) 
 	p.Submit(done)
 }
 
-// observe queues events for changes of the peer and of the alarms.
+// observe queues events for changes of the other nodes and of the alarms.
 func (p *StartPlanner) observe() {
 	var changes []scheduler.Event
 	for _, node := range p.peers.Names() {
@@ -212,7 +214,7 @@ func (p *StartPlanner) observe() {
 		}
 	}
 	// Put these events at the front of the queue. A failover may already be queued, and the
-	// scheduler must first learn of its cause, which is that the peer is down.
+	// scheduler must first learn of its cause, which is that the owner is down.
 	p.mu.Lock()
 	p.queue = append(changes, p.queue...)
 	p.mu.Unlock()
@@ -231,7 +233,7 @@ func (p *StartPlanner) observePeer(node string) scheduler.PeerNodeStateReport {
 	return peer
 }
 
-// runningOnPeer returns the guests that run on the peer. An older agent does not report them, so
+// runningOnPeer returns the guests that run on another node. An older agent does not report them, so
 // the guests that should run there are assumed to be running.
 func (p *StartPlanner) runningOnPeer(info cluster.NodeInfo) (list []ha.GuestID) {
 	for _, id := range info.Running {
@@ -246,4 +248,42 @@ func (p *StartPlanner) runningOnPeer(info cluster.NodeInfo) (list []ha.GuestID) 
 		}
 	}
 	return list
+}
+
+// plannerObserver returns a callback that reports changes of a guest's state to the start planner.
+// The callback ignores a removed guest: Guest.clean reports the removal once, and any later update
+// would add the guest to the planner again.
+func plannerObserver(planner StartPlannerEventSink, id string) func(*state.State) {
+	var lastSent scheduler.GuestStateReport
+	return func(s *state.State) {
+		if s.Removed() {
+			return
+		}
+		if view := plannerView(id, s); !reflect.DeepEqual(view, lastSent) {
+			lastSent = view
+			planner.Submit(view)
+		}
+	}
+}
+
+// plannerView converts a guest's state to the planner's view of it.
+func plannerView(id string, s *state.State) scheduler.GuestStateReport {
+	spec, failingOver := s.Record().Spec, s.PendingFailover() != nil && s.PendingFailover().Epoch == s.Epoch() && s.IsOwner()
+	return scheduler.GuestStateReport{
+		ID: ha.GuestID(id), Name: spec.Name, Policy: policyOf(spec), Home: spec.Recovery.Home, Run: s.ShouldRun(),
+		Mine: s.IsOwner(), Epoch: s.Epoch(), Covered: spec.Protection.Level != vm.ProtectNone && !s.IsUnseated(), Partner: s.Partner(),
+		Taking: failingOver, Resumable: failingOver && s.PendingFailover().Level != ha.LevelRestart && !s.ReplicaMemoryLost() && !s.ReplicaHasMigrationRound(),
+		Fast:    failingOver && s.PendingFailover().Fast,
+		Running: s.IsRunning(), Looking: s.IsOwner() && (!s.CheckedForLeftoverQEMU() || s.LeaseDeadline() == 0 && s.PendingFailover() == nil), GaveUp: s.LocalState().GaveUp,
+		Synced: s.ReplicationPhase() == state.Synced && s.Record().OwnProtection().ResumesOnFailover(), Alarm: s.AlarmText(),
+	}
+}
+
+// policyOf converts a spec's recovery settings to the planner's policy.
+func policyOf(spec vm.Spec) scheduler.RecoveryPolicy {
+	r := spec.Recovery.WithDefaults()
+	return scheduler.RecoveryPolicy{
+		Action: scheduler.FailoverStartMethod(r.Action), Priority: r.Priority, After: r.After, Attempts: r.Attempts, Backoff: r.StartBackoff(),
+		Failback: scheduler.FailbackPolicy(r.Failback), Settle: r.FailbackDelay(),
+	}
 }

@@ -63,10 +63,10 @@ func (p *clockedPeers) change(do func()) {
 // not run, so a start that the planner permits stays visible.
 type plannerFixture struct {
 	*StartPlanner
-	t       *testing.T
-	manager *Manager
-	peer    *clockedPeers
-	desk    *eventstest.Fixture
+	t        *testing.T
+	manager  *Manager
+	peer     *clockedPeers
+	recorded *eventstest.Fixture
 }
 
 // withPlanner runs test in a synctest bubble. At first the peer is reachable and runs no guests.
@@ -80,10 +80,10 @@ func withPlanner(t *testing.T, test func(*testing.T, *plannerFixture)) {
 		db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
 		t.Cleanup(func() { _ = db.Close() })
 
-		f.desk = eventstest.NewFixture(t, db)
-		f.StartPlanner = NewStartPlanner("a", f.peer, f.desk.Journal, f.desk.Alarms)
+		f.recorded = eventstest.NewFixture(t, db)
+		f.StartPlanner = NewStartPlanner("a", f.peer, f.recorded.Journal, f.recorded.Alarms)
 		deps := newTestDeps(dir)
-		deps.DB, deps.Journal, deps.Alarms, deps.Peers, deps.Planner = db, f.desk.Journal, f.desk.Alarms, f.peer, f.StartPlanner
+		deps.DB, deps.Journal, deps.Alarms, deps.Peers, deps.Planner = db, f.recorded.Journal, f.recorded.Alarms, f.peer, f.StartPlanner
 		f.manager = NewManager(deps)
 		t.Cleanup(task.Start(t.Context(), func(ctx context.Context) { f.Run(ctx, f.manager, &hostnet.UplinkMonitor{}) }))
 		f.hearFromPeer()
@@ -229,7 +229,7 @@ func TestPlannerTellsFailoverFromSwitchover(t *testing.T) {
 			f.silencePeer(test.silence)
 			web.TakeOver(ha.TakeOver{Epoch: 2, Deadline: ha.Time(guard.NoLeaseDeadline), Run: true, Level: test.level})
 			f.wantStart(test.name, web, test.want)
-			if got := f.desk.ActiveAlarmKinds(); !slices.Equal(got, test.alarms) {
+			if got := f.recorded.ActiveAlarmKinds(); !slices.Equal(got, test.alarms) {
 				t.Errorf("%s: the alarms are %q, want %q", test.name, got, test.alarms)
 			}
 		})
@@ -257,12 +257,12 @@ func TestPlannerStoresGivingUp(t *testing.T) {
 		web := f.add("web", "a", vm.Recovery{Attempts: 1})
 		f.Submit(scheduler.StartFailed{ID: "web", Method: scheduler.Restart, Reason: "no such bridge"})
 		f.wantReason(web, "no such bridge")
-		if stored, alarms := f.manager.loadLocalState("web").GaveUp, f.desk.ActiveAlarmKinds(); stored == "" || !slices.Equal(alarms, []string{"web/recovery-failed"}) {
+		if stored, alarms := f.manager.loadLocalState("web").GaveUp, f.recorded.ActiveAlarmKinds(); stored == "" || !slices.Equal(alarms, []string{"web/recovery-failed"}) {
 			t.Errorf("after the failure: stored %q, alarms %q", stored, alarms)
 		}
 		f.Submit(scheduler.UserRequestedStart{ID: "web"})
 		f.wantReason(web, "")
-		if stored, alarms := f.manager.loadLocalState("web").GaveUp, f.desk.ActiveAlarmKinds(); stored != "" || alarms != nil || f.GuestRecoveryStatus("web").Phase != scheduler.PhaseStarting {
+		if stored, alarms := f.manager.loadLocalState("web").GaveUp, f.recorded.ActiveAlarmKinds(); stored != "" || alarms != nil || f.GuestRecoveryStatus("web").Phase != scheduler.PhaseStarting {
 			t.Errorf("after the user's start: stored %q, alarms %q, state %+v", stored, alarms, f.GuestRecoveryStatus("web"))
 		}
 	})
@@ -273,8 +273,8 @@ func TestPlannerStoresGivingUp(t *testing.T) {
 func TestPlannerFailsBackOnlyWhenHealthy(t *testing.T) {
 	withPlanner(t, func(t *testing.T, f *plannerFixture) {
 		f.peer.Refusal = errors.New("the peer refuses") // makes every failback fail
-		f.desk.Alarms.RaiseOrClear(string(ha.AlarmWitnessLost), "", true, "alarm of the node")
-		f.desk.Alarms.RaiseOrClear(alarmLimits, "web", true, "alarm of the guest")
+		f.recorded.Alarms.RaiseOrClear(string(ha.AlarmWitnessLost), "", true, "alarm of the node")
+		f.recorded.Alarms.RaiseOrClear(alarmLimits, "web", true, "alarm of the guest")
 		f.syncFromPeer(cluster.NodeInfo{Memory: 1, Maintenance: true})
 		// The scheduler runs on the real clock, so this settle time must round to zero.
 		web := f.add("web", "a", vm.Recovery{Home: "b", Failback: string(scheduler.FailbackWhenSynced), SettleSeconds: 1e-12})
@@ -285,13 +285,13 @@ func TestPlannerFailsBackOnlyWhenHealthy(t *testing.T) {
 		f.wantReason(web, "alarm of the peer")
 		f.syncFromPeer(cluster.NodeInfo{Memory: 1})
 		f.wantReason(web, "alarm of the guest")
-		f.desk.Alarms.RaiseOrClear(alarmLimits, "web", false, "")
+		f.recorded.Alarms.RaiseOrClear(alarmLimits, "web", false, "")
 		f.wantReason(web, "alarm of the node")
-		f.desk.Alarms.RaiseOrClear(string(ha.AlarmWitnessLost), "", false, "")
+		f.recorded.Alarms.RaiseOrClear(string(ha.AlarmWitnessLost), "", false, "")
 		f.wantReason(web, "retried later")
 
-		f.desk.Journal.Flush()
-		logged, err := f.desk.Journal.EventsAfter(0)
+		f.recorded.Journal.Flush()
+		logged, err := f.recorded.Journal.EventsAfter(0)
 		f.must(err)
 		var failures []string
 		for _, event := range logged {

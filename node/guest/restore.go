@@ -86,7 +86,7 @@ func (g SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 
 // finishInterrupted completes an interrupted snapshot restore of a guest that is meant to stay
 // stopped. Such a guest may already have the snapshot's spec while some of its disks are still the
-// old ones. Shared disks wait for the next start, because this node may have lost them to the peer meanwhile.
+// old ones. Shared disks wait for the next start, because this node may have lost them to the partner meanwhile.
 func (g SnapshotRestorer) finishInterrupted() error {
 	st := g.State()
 	if restore := st.PendingRestore(); restore != nil && !st.InPlannedStop() && !st.ShouldRun() && !g.Spec().HasSharedDisks() {
@@ -167,9 +167,9 @@ func (g SnapshotRestorer) checkMemorySpace(size int64) error {
 // retained for its restart.
 const retainTimeout = 10 * time.Second
 
-// sweep cleans up after QEMU has exited. If an unprotected guest is about to be restored from a
+// cleanUpAfterExit cleans up after QEMU has exited. If an unprotected guest is about to be restored from a
 // snapshot with memory, its memory file and taps are retained briefly for reuse.
-func sweep(g *Guest) {
+func (g *Guest) cleanUpAfterExit() {
 	st := g.State()
 	restore, protected := st.PendingRestore(), st.Record().Spec.Protection.Level != vm.ProtectNone
 	if restore != nil && restore.Memory && !protected && sameTaps(restore.Spec, st.Record().Spec) {
@@ -183,9 +183,9 @@ func sweep(g *Guest) {
 	g.host.runner.CleanUpAfterExit(g.Guest)
 }
 
-// sweepRetained removes the memory file and tap devices that were kept for a restore, if no restore
+// cleanUpRetained removes the memory file and tap devices that were kept for a restore, if no restore
 // has used them.
-func sweepRetained(g *Guest) {
+func (g *Guest) cleanUpRetained() {
 	if !g.retainedAt.IsZero() {
 		g.retainedAt = time.Time{}
 		g.host.runner.CleanUpAfterExit(g.Guest)

@@ -26,7 +26,7 @@ const alarmSharedStorage = "shared-storage-lost"
 const sharedRetryInterval = 2 * time.Second
 
 // sharedStorageWatcher detects that this host has lost the shared storage of a running guest. It restarts the
-// guest on the peer if the peer has the storage. Otherwise it pauses the guest until the storage is back.
+// guest on the partner if the partner has the storage. Otherwise it pauses the guest until the storage is back.
 type sharedStorageWatcher struct {
 	*Guest
 	machine *state.Machine
@@ -34,14 +34,12 @@ type sharedStorageWatcher struct {
 	requests   int64                  // requests to the shared disks that had completed at the last sample
 	stuckSince time.Time              // since when a pool is unavailable and no request has completed; otherwise zero
 	retriedAt  time.Time              // when QEMU last repeated failed requests
-	refusedAt  time.Time              // when the peer could last not take the guest
+	refusedAt  time.Time              // when the partner could last not take the guest
 	busy       []vm.VirtqueuePosition // at sampledAt
 	sampledAt  time.Time
 	pausing    atomic.Bool
 	pauses     sync.WaitGroup
 }
-
-func (g *Guest) diskTimeout() time.Duration { return cmp.Or(g.host.DiskTimeout, DefaultDiskTimeout) }
 
 // poolOutage returns why a shared pool counts as lost, or "". librbd waits inside QEMU, where no system call
 // shows a hang, and an idle guest has no request that could hang.
@@ -91,7 +89,7 @@ func (w *sharedStorageWatcher) rbdHangs(ctx context.Context, now time.Time) bool
 	return slices.ContainsFunc(w.busy, func(at vm.VirtqueuePosition) bool { return slices.Contains(before, at) })
 }
 
-// recover makes one attempt to end the outage for the guest, and reports whether the peer has taken the guest.
+// recover makes one attempt to end the outage for the guest, and reports whether the partner has taken the guest.
 func (w *sharedStorageWatcher) recover(ctx context.Context, failure string, pausedByError bool) (failedOver bool) {
 	if pausedByError && time.Since(w.retriedAt) > w.diskTimeout() && w.retryFailedIO(ctx) {
 		w.retriedAt = time.Now()
@@ -99,7 +97,7 @@ func (w *sharedStorageWatcher) recover(ctx context.Context, failure string, paus
 	}
 	err := errors.New("the requests would hang there too")
 	if failure != rbdHang {
-		err = w.checkPeerHasSharedStorage(ctx)
+		err = w.checkPartnerHasSharedStorage(ctx)
 	}
 	switch {
 	case err != nil:
@@ -154,7 +152,7 @@ func (g *Guest) endStoragePause(ctx context.Context, m *state.Machine) error {
 	return g.storeStoragePause(false)
 }
 
-func (g *Guest) checkPeerHasSharedStorage(ctx context.Context) error {
+func (g *Guest) checkPartnerHasSharedStorage(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, diskFailoverTimeout)
 	defer cancel()
 	switch st := g.State(); {
@@ -163,7 +161,7 @@ func (g *Guest) checkPeerHasSharedStorage(ctx context.Context) error {
 	case g.isReplicaEligible(ctx):
 	case len(g.Spec().LocalDisks()) > 0:
 		return errors.New("its replica is not in sync")
-	default: // a migration or a boot has marked the peer outdated, but there is no replica that could lack a write
+	default: // a migration or a boot has marked the partner outdated, but there is no replica that could lack a write
 		if err := g.Primary.SendSpecToPeer(ctx); err != nil {
 			return fmt.Errorf("%s cannot be prepared for it: %w", g.DescribePartner(), err)
 		}
@@ -183,7 +181,7 @@ func (g *Guest) failOverForSharedStorage(ctx context.Context, failure string) er
 	return nil
 }
 
-// failOverIfSharedStorageLost hands a guest that is about to boot to the peer if only the peer has its shared
+// failOverIfSharedStorageLost hands a guest that is about to boot to the partner if only the partner has its shared
 // storage, and then returns errYielded. It first waits for the disk timeout, because a host that has just
 // booted may still be mounting its shares.
 func (g *Guest) failOverIfSharedStorageLost(ctx context.Context) error {
@@ -192,7 +190,7 @@ func (g *Guest) failOverIfSharedStorageLost(ctx context.Context) error {
 		g.storageLostAt = time.Time{}
 		return nil
 	}
-	if g.storageLostAt.IsZero() || g.checkPeerHasSharedStorage(ctx) != nil {
+	if g.storageLostAt.IsZero() || g.checkPartnerHasSharedStorage(ctx) != nil {
 		g.storageLostAt = time.Now()
 	}
 	if time.Since(g.storageLostAt) >= g.diskTimeout() && g.failOverForSharedStorage(ctx, events.JoinLines(failure.Error())) == nil {
@@ -202,7 +200,7 @@ func (g *Guest) failOverIfSharedStorageLost(ctx context.Context) error {
 	return fmt.Errorf("start %s: %w: %w", g.Name(), vm.ErrMissingPrerequisite, failure)
 }
 
-// prepareSharedDisks makes the next QEMU the only writer of the shared disks. The peer must be marked outdated.
+// prepareSharedDisks makes the next QEMU the only writer of the shared disks. The partner must be marked outdated.
 func (g *Guest) prepareSharedDisks(ctx context.Context) error {
 	if !g.Spec().HasSharedDisks() {
 		return nil
@@ -227,10 +225,10 @@ func (g *Guest) awaitLeaseForSharedLeftovers(ctx context.Context) {
 	}
 }
 
-// killIfOnlyPeerHasStorage kills a QEMU that the previous agent paused for hanging storage, so that the guest
-// can restart on the peer. Such a QEMU cannot be adopted, because its monitor waits for the storage.
-func (g *Guest) killIfOnlyPeerHasStorage(ctx context.Context) {
-	if !g.State().LocalState().StoragePause || g.checkPeerHasSharedStorage(ctx) != nil || g.Secondary.Shared.Probe(ctx) == nil || ctx.Err() != nil {
+// killIfOnlyPartnerHasStorage kills a QEMU that the previous agent paused for hanging storage, so that the guest
+// can restart on the partner. Such a QEMU cannot be adopted, because its monitor waits for the storage.
+func (g *Guest) killIfOnlyPartnerHasStorage(ctx context.Context) {
+	if !g.State().LocalState().StoragePause || g.checkPartnerHasSharedStorage(ctx) != nil || g.Secondary.Shared.Probe(ctx) == nil || ctx.Err() != nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, guardTimeout)

@@ -10,7 +10,6 @@ import (
 	"vmctl/ha"
 	"vmctl/ha/scheduler"
 	"vmctl/node/events"
-	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/vm"
 )
@@ -70,7 +69,7 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	g.endDiskWatch(exited)
 	g.EndQEMUSupervision(exited)
 	if exited {
-		sweep(g)
+		g.cleanUpAfterExit()
 		if !g.handleLostMemory(m) {
 			g.handleExit(ctx, m, exit, time.Since(began))
 		}
@@ -156,34 +155,4 @@ func isFailure(exit vm.Exit) bool {
 		return false
 	}
 	return true
-}
-
-// stopConfirmTimeout is how long a stop waits for the peer or the witness to acknowledge it.
-const stopConfirmTimeout = 2 * time.Second
-
-// SetShouldRun stores whether the guest should run, both in the guest record and in the lease core,
-// which propagates the setting to the peer and the witness.
-func (g *Guest) SetShouldRun(ctx context.Context, shouldRun bool) error {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-	defer cancel()
-	before := g.State()
-	err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.SetRun{ID: id, Guest: guest, Run: shouldRun} })
-	if err != nil {
-		return err
-	}
-	if err := g.UpdateRecord(func(r *records.Guest) { r.Run = shouldRun }); err != nil || shouldRun {
-		return err
-	}
-	g.clearStartAlarm() // a stopped guest is not expected to start
-	if before.Record().Run == shouldRun {
-		return nil
-	}
-	// Until the peer or the witness knows of the stop, a failover would restart the guest. The stop
-	// remains in effect even if neither answers.
-	confirmCtx, cancel := context.WithTimeout(ctx, stopConfirmTimeout)
-	defer cancel()
-	if g.Await(confirmCtx, func(s *state.State) bool { return s.AckedLeaseChangeCount() != before.AckedLeaseChangeCount() }) != nil {
-		g.Log.Warn("neither the partner nor the third vote has confirmed that the guest must stay stopped", "partner", g.State().Partner())
-	}
-	return nil
 }

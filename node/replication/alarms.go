@@ -16,7 +16,7 @@ import (
 // and an expiring lease are raised in package ha instead.
 const (
 	alarmProtection = "protection-failed" // replication cannot start
-	alarmResync     = "resync-failing"    // the peer is reachable, but resyncs keep failing
+	alarmResync     = "resync-failing"    // the partner is reachable, but resyncs keep failing
 	alarmCheckpoint = "checkpoint-late"   // the disks are in sync, but checkpoints are overdue
 	alarmRPO        = "rpo-exceeded"      // a failover would lose more work than the user accepts
 )
@@ -33,22 +33,22 @@ func (s *Primary) clearAlarms(kinds ...string) {
 }
 
 // The resync alarm is raised after maxResyncFailures consecutive failures that span at least
-// resyncAlarmDelay while the peer is reachable. The delay is needed because a peer that has just
+// resyncAlarmDelay while the partner is reachable. The delay is needed because a partner that has just
 // died or just started briefly counts as reachable without answering.
 const (
 	maxResyncFailures = 3
 	resyncAlarmDelay  = 15 * time.Second
 )
 
-// failureStreak counts consecutive replication attempts that failed while the peer was reachable.
+// failureStreak counts consecutive replication attempts that failed while the partner was reachable.
 type failureStreak struct {
 	count int
 	since time.Time
 }
 
 // countFailure adds a failed replication attempt to the streak of consecutive failures, and raises
-// the resync alarm once the streak is long enough. An attempt that began or ended with the peer
-// unreachable resets the streak, because an unreachable peer has its own alarm. The streak also
+// the resync alarm once the streak is long enough. An attempt that began or ended with the partner
+// unreachable resets the streak, because an unreachable partner has its own alarm. The streak also
 // starts anew if the replica has been in sync since the last failure.
 func (s *Primary) countFailure(f failureStreak, err error, wasUnreachable bool, now time.Time) failureStreak {
 	if wasUnreachable || !s.host.Peers.IsReachable(s.ReplicaNode()) {
@@ -165,7 +165,7 @@ func (s *Primary) WatchRPO(ctx context.Context) {
 	}
 }
 
-// CurrentRPO returns the age of a guest's newest checkpoint on the peer, or 0 if there is none.
+// CurrentRPO returns the age of a guest's newest checkpoint on the partner, or 0 if there is none.
 func CurrentRPO(protector *checkpoint.Protector) time.Duration {
 	if protector != nil {
 		if last := protector.LastCheckpoint(); last.Sequence != 0 {

@@ -1,7 +1,9 @@
 package replication
 
 import (
+	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -11,44 +13,19 @@ import (
 	"time"
 
 	"vmctl/ha/wire"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/transport"
 	"vmctl/vm"
+	"vmctl/vm/disk"
 )
-
-// openStream asks the peer to open its replica for a replication stream on conn, and returns the
-// answer. Canceling ctx aborts the request, but does not affect conn after openStream has returned.
-// On error conn is closed.
-func openStream(ctx context.Context, conn *wire.Conn, request records.OpenReplicaRequest) (answer records.OpenReplicaResponse, err error) {
-	stop := context.AfterFunc(ctx, func() { conn.Close() })
-	err = transport.Call(conn, request, &answer)
-	if !stop() || err != nil {
-		conn.Close()
-		return answer, errors.Join(err, ctx.Err())
-	}
-	return answer, nil
-}
-
-// syncRecords synchronizes the guest records with the peer. It fails if the peer does not support
-// every field of the guest's spec, because such a peer must not get a replica.
-func syncRecords(ctx context.Context, s *Primary) error {
-	if now := s.guest.State(); now.UnlistedTakeover() != nil { // the former owner needs it before its disks become the replica
-		if err := s.guest.UpdateRecord(func(*records.Guest) {}); err != nil {
-			return err
-		}
-	}
-	if err := s.host.Peers.SyncWith(ctx, s.ReplicaNode()); err != nil {
-		return err
-	}
-	return s.host.Peers.Info(s.ReplicaNode()).CheckSupportsSpec(s.guest.Spec())
-}
 
 // sendCurrentBootFiles calls SendBootFiles with the guest's current spec.
 func (s *Primary) sendCurrentBootFiles(ctx context.Context) error {
 	return s.SendBootFiles(ctx, s.guest.Spec())
 }
 
-// SendBootFiles sends the kernel, initrd and CD images of spec that the peer is missing. spec may
+// SendBootFiles sends the kernel, initrd and CD images of spec that the partner is missing. spec may
 // be a new spec that has not been stored yet.
 func (s *Primary) SendBootFiles(ctx context.Context, spec vm.Spec) error {
 	return s.sendBootFilesTo(ctx, s.ReplicaNode(), spec)
@@ -56,7 +33,7 @@ func (s *Primary) SendBootFiles(ctx context.Context, spec vm.Spec) error {
 
 func (s *Primary) sendBootFilesTo(ctx context.Context, node string, spec vm.Spec) error {
 	files, err := bootFiles(spec, s.guest.Layout)
-	if err != nil || len(files)+len(spec.CDROMs) == 0 { // offer even an empty list if there are CD drives: the peer deletes CD images that are not offered
+	if err != nil || len(files)+len(spec.CDROMs) == 0 { // offer even an empty list if there are CD drives: the partner deletes CD images that are not offered
 		return err
 	}
 	conn, err := s.host.Peers.DialBulk(ctx, node, records.PurposeBoot, s.guest.ID, wire.Options{ReadTimeout: time.Minute, WriteTimeout: 10 * time.Second})
@@ -77,7 +54,7 @@ func (s *Primary) sendBootFilesTo(ctx context.Context, node string, spec vm.Spec
 	if len(wanted.Names) == 0 {
 		return nil
 	}
-	_, _, err = conn.Receive() // the peer confirms that it has stored all files
+	_, _, err = conn.Receive() // the partner confirms that it has stored all files
 	return err
 }
 
@@ -121,4 +98,113 @@ func sendFile(conn *wire.Conn, path string) error {
 			return err
 		}
 	}
+}
+
+// Limits on the size of a kernel or initrd, and on the number of boot files.
+const (
+	maxBootFileSize = 1 << 30
+	maxBootFiles    = 2 + vm.MaxCDROMs
+)
+
+// serveBoot receives the guest's kernel, initrd and CD images from the guest's owner.
+func (h *Service) serveBoot(_ context.Context, conn *wire.Conn, hello wire.Hello) {
+	conn.SetTimeouts(time.Minute, 10*time.Second)
+	var offered, missing []records.BootFile
+	var dir string
+	end := func() {}
+	defer func() { end() }()
+	err := transport.ServeCall(conn, &offered, func() (any, error) {
+		s, err := h.lookup(hello)
+		if err != nil {
+			return nil, err
+		}
+		if s.guest.State().IsUnseated() {
+			end = s.seeding.begin()
+		}
+		s.replicaMu.Lock() // keeps files that are being deleted from being reported as present
+		defer s.replicaMu.Unlock()
+		if now := s.guest.State(); now.IsOwner() || now.Record().NeedsNoReplica || len(offered) > maxBootFiles {
+			return nil, refuse(model.Conflict, "this node does not need these boot files")
+		}
+		dir = s.guest.Layout.BootFilesDir()
+		var wanted records.MissingBootFiles
+		var drives []vm.Drive
+		for _, f := range offered {
+			if drives = append(drives, vm.Drive{Copy: f.Name}); hasBootFile(dir, f) {
+				continue
+			}
+			if vm.IsPrivateISOFilename(f.Name) {
+				if err := vm.CheckFreeSpaceForISOCopy(dir, f.Size); err != nil {
+					return nil, refuse(model.Unsafe, "%v", err)
+				}
+			}
+			missing, wanted.Names = append(missing, f), append(wanted.Names, f.Name)
+		}
+		return wanted, vm.RemoveUnusedISOs(dir, drives)
+	})
+	for i := 0; err == nil && i < len(missing); i++ {
+		err = receiveFile(conn, dir, missing[i])
+	}
+	if err == nil && len(missing) > 0 {
+		err = conn.Send(records.KindBootFileChunk, []byte{})
+	}
+	if err != nil {
+		h.Runner.Log.Info("cannot receive the boot files of the guest", "vm", hello.Guest, "error", err)
+	}
+}
+
+func hasBootFile(dir string, f records.BootFile) bool {
+	if vm.IsPrivateISOFilename(f.Name) {
+		return vm.ISOPathIn(dir, vm.Drive{Copy: f.Name}) != ""
+	}
+	_, sum, err := records.FileSHA256(filepath.Join(dir, filepath.Base(f.Name)))
+	return err == nil && bytes.Equal(sum, f.Sum)
+}
+
+// receiveFile receives one file and installs it atomically, after checking its length and, except
+// for a CD image, its checksum.
+func receiveFile(conn *wire.Conn, dir string, f records.BootFile) error {
+	cd := vm.IsPrivateISOFilename(f.Name)
+	if f.Size < 0 || f.Size > vm.MaxISOSize || f.Size > maxBootFileSize && !cd {
+		return fmt.Errorf("boot file %s of %d bytes is refused", f.Name, f.Size)
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	path := filepath.Join(dir, filepath.Base(f.Name))
+	file, err := os.OpenFile(path+".new", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	defer os.Remove(path + ".new") // already renamed on success
+	defer file.Close()
+	hash := sha256.New()
+	for got := int64(0); got < f.Size; {
+		_, body, err := conn.Receive()
+		if err != nil {
+			return err
+		}
+		var part []byte
+		if err := wire.Decode(body, &part); err != nil {
+			return err
+		}
+		got += int64(len(part))
+		if len(part) == 0 || got > f.Size {
+			return fmt.Errorf("boot file %s: wrong length: %w", f.Name, wire.ErrMalformed)
+		}
+		hash.Write(part)
+		if _, err := file.Write(part); err != nil {
+			return err
+		}
+	}
+	if !cd && !bytes.Equal(hash.Sum(nil), f.Sum) {
+		return fmt.Errorf("boot file %s arrived damaged", f.Name)
+	}
+	if err := file.Sync(); err != nil {
+		return err
+	}
+	if err := os.Rename(path+".new", path); err != nil {
+		return err
+	}
+	return errors.Join(disk.SyncDirectory(dir), disk.SyncDirectory(filepath.Dir(dir))) // the replica must be bootable after a power cut
 }

@@ -22,15 +22,15 @@ const (
 	compatCheckInterval = 20 * time.Second
 	minCompatRetryDelay = time.Second
 	maxCompatRetryDelay = 30 * time.Second
-	// refusalTTL is how long to cache the result that the peer's QEMU cannot load a guest's state.
-	// The load may have failed for a temporary reason, such as a lack of memory on the peer.
+	// refusalTTL is how long to cache the result that the partner's QEMU cannot load a guest's state.
+	// The load may have failed for a temporary reason, such as a lack of memory on the partner.
 	refusalTTL = 5 * time.Minute
 )
 
-// alarmIncompatible is raised while the peer's QEMU cannot load the guest's state.
+// alarmIncompatible is raised while the partner's QEMU cannot load the guest's state.
 const alarmIncompatible = "state-would-not-load"
 
-// compatChecker caches the verdicts of compatibility checks, which test whether the peer's QEMU
+// compatChecker caches the verdicts of compatibility checks, which test whether the partner's QEMU
 // can load a guest's state. It allows one check at a time, because each costs half a CPU second.
 type compatChecker struct {
 	checking  chan struct{} // semaphore of capacity 1
@@ -69,7 +69,7 @@ func (t *compatChecker) store(key compatKey, verdict records.QEMUCompatCheckResu
 	return !ok || before.QEMUCompatCheckResult != verdict
 }
 
-// WatchPeerQEMUCompat periodically checks whether the peer could resume the running guest, until
+// WatchPeerQEMUCompat periodically checks whether the partner could resume the running guest, until
 // ctx is canceled.
 func (s *Primary) WatchPeerQEMUCompat(ctx context.Context) {
 	defer s.clearAlarms(alarmIncompatible)
@@ -110,7 +110,7 @@ func (s *Primary) WatchPeerQEMUCompat(ctx context.Context) {
 	}
 }
 
-// CheckPeerQEMUCompat checks whether the peer could resume the running guest, whatever its protection
+// CheckPeerQEMUCompat checks whether the partner could resume the running guest, whatever its protection
 // level. An error means that no verdict could be obtained.
 func (s *Primary) CheckPeerQEMUCompat(ctx context.Context) (model.Trial, error) {
 	verdict, err := s.runCompatCheck(ctx)
@@ -123,7 +123,7 @@ func (s *Primary) CheckPeerQEMUCompat(ctx context.Context) (model.Trial, error) 
 	return model.Trial{State: model.TrialRefused, Reason: events.JoinLines(verdict.Reason)}, nil
 }
 
-// reportCompat publishes whether the peer's QEMU can load the guest's state, and updates the alarm.
+// reportCompat publishes whether the partner's QEMU can load the guest's state, and updates the alarm.
 // If the check got no answer, the earlier result and alarm are kept, even those from a previous
 // agent, because they depend on the QEMU builds and not on the link.
 func (s *Primary) reportCompat(name string, result model.Trial) {
@@ -141,9 +141,9 @@ func (s *Primary) reportCompat(name string, result model.Trial) {
 			"Install the same QEMU on all nodes, and use a CPU model that all hosts support", now.DescribePartner(), name, result.Reason))
 }
 
-// runCompatCheck finds out whether the peer's QEMU can load the guest's state. It asks the peer for
+// runCompatCheck finds out whether the partner's QEMU can load the guest's state. It asks the partner for
 // its QEMU build. Unless a result for that build is cached, it then sends the device state of a
-// test VM with the guest's hardware for the peer to load.
+// test VM with the guest's hardware for the partner to load.
 func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompatCheckResult, err error) {
 	defer func() {
 		if err != nil {
@@ -190,7 +190,7 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompa
 	if verdict.QEMU != key.targetQEMU {
 		return verdict, fmt.Errorf("the QEMU of %s has changed", s.guest.DescribePartner())
 	}
-	if !verdict.Loads && key.shape != vm.HardwareHash(vm.HardwareOnlySpec(s.guest.Spec())) { // the peer may have tested the old state against the new spec
+	if !verdict.Loads && key.shape != vm.HardwareHash(vm.HardwareOnlySpec(s.guest.Spec())) { // the partner may have tested the old state against the new spec
 		return verdict, errors.New("the guest's hardware changed during the test")
 	}
 	if !t.store(key, verdict) {
@@ -203,4 +203,73 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompa
 	}
 	s.host.Journal.Record(events.Info, "state-tried", name, outcome)
 	return verdict, nil
+}
+
+// compatLoader tests whether this node's QEMU could resume another node's guest, by loading a
+// sample device state that the partner sends. It loads one state at a time, because each load costs
+// half a CPU second.
+type compatLoader struct {
+	env       vm.QEMUCompatCheckEnv
+	installed *vm.InstalledQEMU
+	loading   chan struct{} // semaphore of capacity 1
+}
+
+func newCompatLoader(env vm.QEMUCompatCheckEnv, installed *vm.InstalledQEMU) *compatLoader {
+	return &compatLoader{env: env, installed: installed, loading: make(chan struct{}, 1)}
+}
+
+// serveCompatCheck loads the owner's test state the way this node would load the guest's state, and
+// returns the verdict to the owner.
+func (h *Service) serveCompatCheck(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+	conn.SetTimeouts(2*vm.CompatCheckTimeout, 10*time.Second)
+	var id string
+	var question records.QEMUCompatCheckRequest
+	err := transport.ServeCall(conn, &question, func() (any, error) {
+		s, err := h.lookup(hello)
+		if err != nil {
+			return nil, err
+		}
+		// Wait for the owner's version of the spec. With a stale spec, this node's QEMU would
+		// refuse a device that was just added.
+		if question.Spec != nil {
+			if err := s.awaitRevision(ctx, *question.Spec); err != nil {
+				return nil, err
+			}
+		}
+		id, err = h.compatLoader.installed.DeviceStateCompatFingerprint()
+		return records.QEMUIdentity{QEMU: id}, err
+	})
+	if err != nil {
+		h.Runner.Log.Info("cannot answer the owner's compatibility check", "error", err)
+		return
+	}
+	var state vm.CrossHostCompatState
+	err = transport.ServeCall(conn, &state, func() (any, error) {
+		s := h.Guests.SecondaryOf(hello.Guest)
+		if s == nil {
+			return nil, refuse(model.NotFound, "this node does not know the guest any more")
+		}
+		err := h.compatLoader.load(ctx, vm.HardwareOnlySpec(s.guest.Spec()), state)
+		if err != nil && !errors.Is(err, vm.ErrQEMUIncompatible) {
+			return nil, err
+		}
+		verdict := records.QEMUCompatCheckResult{QEMU: id, Loads: err == nil}
+		if err != nil {
+			verdict.Reason = events.JoinLines(err.Error())
+		}
+		return verdict, nil
+	})
+	if err != nil {
+		h.Runner.Log.Debug("the compatibility check ended", "vm", hello.Guest, "reason", err)
+	}
+}
+
+func (t *compatLoader) load(ctx context.Context, shape vm.Spec, state vm.CrossHostCompatState) error {
+	select {
+	case t.loading <- struct{}{}:
+		defer func() { <-t.loading }()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	return vm.LoadCrossHostCompatState(ctx, t.env, shape, state)
 }

@@ -87,7 +87,7 @@ func (s *Primary) dropUntrustedPageCache() {
 // replicaCheckTimeout limits the test of a replica's storage before a failover to it.
 const replicaCheckTimeout = 4 * time.Second
 
-// CheckReplicaWorks asks the peer whether it could run the guest from its replica now. The cause of a
+// CheckReplicaWorks asks the partner whether it could run the guest from its replica now. The cause of a
 // local disk failure, such as a file server, may have hit the replica too.
 func (s *Primary) CheckReplicaWorks(ctx context.Context) error {
 	if !s.host.Peers.IsReachable(s.ReplicaNode()) {

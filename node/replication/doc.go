@@ -1,6 +1,6 @@
-// Package replication keeps a guest's replica on the peer in sync and turns that replica into the
+// Package replication keeps a guest's replica on the partner in sync and turns that replica into the
 // running guest on failover or switchover. Each node has a [Primary] and a [Secondary] for every
-// guest and uses the one that matches its current role.
+// guest and uses the one that matches its current role. They share the node's [Service].
 //
 // # Primary
 //
@@ -17,9 +17,10 @@
 //
 // # Secondary
 //
-// The secondary runs on the peer. It holds the replica and the standby, a pre-started QEMU that
+// The secondary runs on the partner. It holds the replica and the standby, a pre-started QEMU that
 // waits for the guest's state. The lease core (package ha) decides whether this node may run the
-// guest; the secondary only carries out the failover.
+// guest; the secondary only carries out the failover. Its parts [Standby], [DivergedStore] and
+// [SharedDisks] have state of their own.
 //
 // Invariants:
 //   - Opening, preparing and closing a replica are serialized.

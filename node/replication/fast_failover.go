@@ -36,7 +36,7 @@ func (o *OutputBuffer) ReportGate(ctx context.Context, epoch uint64) {
 func needsGate(now *state.State) bool { return now.MustBufferOutput() || now.MayFailOverFast() }
 
 // ConfirmOwnership waits until it is certain that the guest's present state is not that of a mute copy which a
-// fast failover has replaced. A later checkpoint that the peer has committed proves that.
+// fast failover has replaced. A later checkpoint that the partner has committed proves that.
 func (o *OutputBuffer) ConfirmOwnership(ctx context.Context, m *state.Machine) error {
 	progress := func() (assigned, committed uint64) {
 		o.mu.Lock()

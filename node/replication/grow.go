@@ -4,13 +4,16 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"vmctl/ha/wire"
 	"vmctl/node/events"
 	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
 	"vmctl/vm"
+	"vmctl/vm/disk"
 )
 
 // resizeTimeout limits how long QEMU and the file system may take to query or resize disks.
@@ -123,7 +126,7 @@ func (s *Primary) imageSizes(ctx context.Context, disks []vm.Disk) (sizes []reco
 	return sizes, nil
 }
 
-// GrowReplica asks the peer to enlarge the replica's disks to sizes.
+// GrowReplica asks the partner to enlarge the replica's disks to sizes.
 func (s *Primary) GrowReplica(ctx context.Context, sizes []records.DiskSize) error {
 	if !s.host.Peers.Info(s.ReplicaNode()).GrowsReplicas {
 		return fmt.Errorf("%s runs an older version that cannot do this", s.guest.DescribePartner())
@@ -135,4 +138,76 @@ func (s *Primary) GrowReplica(ctx context.Context, sizes []records.DiskSize) err
 	defer conn.Close()
 	_, err = openStream(ctx, conn, records.OpenReplicaRequest{Seat: s.guest.State().Seat(), Epoch: s.guest.State().Epoch(), Disks: s.localSizes(sizes), Grow: true})
 	return err
+}
+
+// isGrowth reports whether request names the existing replica and only enlarges its disks.
+func isGrowth(local records.LocalState, request records.OpenReplicaRequest) bool {
+	if local.Prepared == 0 || local.Prepared != request.Epoch || local.Epoch != 0 || slices.Equal(local.Disks, request.Disks) {
+		return false
+	}
+	return slices.EqualFunc(local.Disks, request.Disks, func(has, wants records.DiskSize) bool {
+		return has.Name == wants.Name && has.Size <= wants.Size
+	})
+}
+
+// grow enlarges the replica's disks and preserves their content and their last consistent state.
+// Only the owner marks the replica in sync again, after a resync. The new sizes are recorded before
+// any image is resized, so opening the replica after a crash completes the resize.
+func (s *Secondary) grow(ctx context.Context, local records.LocalState, request records.OpenReplicaRequest) (*checkpoint.Replica, error) {
+	if local.DisksBeforeGrowth != nil { // finish an interrupted resize first
+		if _, err := s.openLocked(ctx); err != nil {
+			return nil, err
+		}
+	}
+	for _, d := range request.Disks {
+		if path := s.replicaDisk(d.Name); request.Grow && disk.IsHostDevice(path) {
+			if size, _ := disk.RawSize(path); size != d.Size {
+				return nil, fmt.Errorf("the replica of disk %s is the device %s, which must first be enlarged to exactly %v", d.Name, path, vm.Size(d.Size))
+			}
+		}
+	}
+	if err := s.beginImageChanges(); err != nil {
+		return nil, err
+	}
+	err := s.guest.UpdateLocalState(func(p *records.LocalState) {
+		p.DisksBeforeGrowth, p.Disks = p.Disks, request.Disks
+		if !request.Grow {
+			p.BootID = vm.HostBootID()
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	replica, err := s.openLocked(ctx)
+	if err == nil && request.Grow { // closing records the resized images in the ledger; do it now, because a resync might never follow
+		s.closeLocked()
+		replica, err = s.openLocked(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	name := s.guest.Name()
+	s.host.Journal.Record(events.Info, "replica-grown", name, fmt.Sprintf("the replica of %s now has larger disks: %s", name, growthText(local.Disks, request.Disks)))
+	return replica, nil
+}
+
+// finishGrowth records that all images have reached their new sizes.
+func (s *Secondary) finishGrowth() {
+	if s.guest.State().LocalState().DisksBeforeGrowth == nil {
+		return
+	}
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.DisksBeforeGrowth = nil }); err != nil {
+		s.guest.Log.Warn("cannot record the new sizes of the replica's disks; the next start checks them again", "error", err)
+	}
+}
+
+// growthText describes the disks whose size has changed.
+func growthText(before, after []records.DiskSize) string {
+	var parts []string
+	for i, d := range after {
+		if before[i].Size != d.Size {
+			parts = append(parts, fmt.Sprintf("%s from %d to %d bytes", d.Name, before[i].Size, d.Size))
+		}
+	}
+	return strings.Join(parts, ", ")
 }

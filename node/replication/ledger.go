@@ -145,7 +145,7 @@ var errUntracked = errors.New("the changed blocks since that snapshot are unknow
 // snapshot. The parameter earlier is that snapshot's ID.
 func (i *SnapshotCapture) changedExtentsFromLedger(ctx context.Context, diskIndex int, earlier string) (sparse.Ranges, error) {
 	name := i.capturer.guest.Spec().Disks[diskIndex].Name
-	if i.capturer.guest.Spec().Disks[diskIndex].IsShared() { // the other host writes to it too
+	if i.capturer.guest.Spec().Disks[diskIndex].IsShared() { // other hosts write to it too
 		return nil, errUntracked
 	}
 	var recent ledger.ChunksByDisk

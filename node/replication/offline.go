@@ -23,7 +23,7 @@ import (
 // connection is retried, and the copy continues where it stopped.
 const offlineStallTimeout = 10 * time.Second
 
-// ResyncStoppedGuest resyncs the peer's replica of a stopped guest. The replica is in sync if it
+// ResyncStoppedGuest resyncs the partner's replica of a stopped guest. The replica is in sync if it
 // returns nil. The caller must prevent the guest from starting and its disks from changing in the
 // meantime.
 func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.State)) error {
@@ -112,7 +112,7 @@ func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, progr
 	}
 }
 
-// connectOffline has the peer prepare its replica, then copies over that connection until it
+// connectOffline has the partner prepare its replica, then copies over that connection until it
 // closes. With a nil copier it only prepares the replica.
 func (s *Primary) connectOffline(ctx context.Context, sizes []records.DiskSize, copier *mirror.Replicator) error {
 	if err := syncRecords(ctx, s); err != nil {
@@ -133,7 +133,7 @@ func (s *Primary) connectOffline(ctx context.Context, sizes []records.DiskSize, 
 	if copier == nil {
 		return conn.Close()
 	}
-	return copier.AttachStream(ctx, conn, mirrorPeerFrom(answer))
+	return copier.AttachStream(ctx, conn, replicaInfoFrom(answer))
 }
 
 // offlineDisk is a read-only NBD connection to a disk of a stopped guest.

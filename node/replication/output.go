@@ -38,10 +38,10 @@ const gateTimeout = 10 * time.Second
 
 // OutputBuffer decides when a guest's outgoing packets are held back. The packets wait in a
 // vm.OutputBuffer, called the gate. An open gate passes packets through, and a closed gate holds
-// them until the peer has their checkpoint.
+// them until the partner has their checkpoint.
 //
 // With protection level ft, the gate is closed whenever a failover could roll the guest back:
-//   - from before the first checkpoint that the peer could resume, until the lease core confirms
+//   - from before the first checkpoint that the partner could resume, until the lease core confirms
 //     that the replica is outdated and no failover can happen;
 //   - with `degraded: hold`, always.
 //
@@ -54,8 +54,8 @@ type OutputBuffer struct {
 	connected           bool             // checkpoints are being taken
 	open                bool
 	marked              uint64 // sequence of the last checkpoint taken while packets were held; 0 if none
-	assigned, committed uint64 // sequences of the last checkpoint taken, and of the last that the peer has committed
-	safe                bool   // the peer has committed a checkpoint taken while packets were held, so a failover undoes no sent packet
+	assigned, committed uint64 // sequences of the last checkpoint taken, and of the last that the partner has committed
+	safe                bool   // the partner has committed a checkpoint taken while packets were held, so a failover undoes no sent packet
 }
 
 var _ checkpoint.FailClosedOutputBuffer = (*OutputBuffer)(nil)
@@ -113,13 +113,13 @@ func (o *OutputBuffer) AssignToCheckpoint(sequence uint64) (buffering bool) {
 	return !o.open
 }
 
-// ReleaseCheckpoint sends the packets of a checkpoint that the peer has committed. It implements
+// ReleaseCheckpoint sends the packets of a checkpoint that the partner has committed. It implements
 // checkpoint.OutputBuffer.
 func (o *OutputBuffer) ReleaseCheckpoint(sequence uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.committed = sequence
-	// With `degraded: hold`, keep the packets while the replica is outdated, because the peer could
+	// With `degraded: hold`, keep the packets while the replica is outdated, because the partner could
 	// not fail over to this checkpoint. A later checkpoint releases them.
 	if o.gate == nil || o.BlocksWhenUnprotected() && !o.primary.guest.State().IsReplicaInSyncConfirmed() {
 		return
@@ -153,7 +153,7 @@ func (o *OutputBuffer) currentGate() *vm.OutputBuffer {
 	return o.gate
 }
 
-// onDisconnected records that the connection to the peer is gone and checkpoints have stopped.
+// onDisconnected records that the connection to the partner is gone and checkpoints have stopped.
 func (o *OutputBuffer) onDisconnected() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -350,4 +350,26 @@ func (o *OutputBuffer) PacketDelay() (median, p99 time.Duration, buffering bool)
 		return median, p99, true
 	}
 	return 0, 0, false
+}
+
+// FramesToReplay returns the packets that wait for a checkpoint and travel with it. It implements
+// checkpoint.OutputBuffer.
+func (o *OutputBuffer) FramesToReplay(sequence uint64) []byte {
+	if gate := o.currentGate(); gate != nil {
+		return gate.FramesToReplay(sequence)
+	}
+	return nil
+}
+
+// renewGate replaces the buffer for the guest's outgoing packets (the gate) after a hotplug. It
+// closes the old buffer and waits until that is detached. OutputBuffer.run then creates a new one
+// for the guest's current NICs.
+func (o *OutputBuffer) renewGate(ctx context.Context) {
+	gate := o.currentGate()
+	if gate == nil {
+		return
+	}
+	for _ = gate.Close(); o.currentGate() == gate && ctx.Err() == nil; {
+		wait.Sleep(ctx, gatePollInterval)
+	}
 }

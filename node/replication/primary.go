@@ -4,29 +4,22 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net"
-	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 	"unicode"
 
-	"vmctl/ha/wire"
 	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
-	"vmctl/node/replication/mirror"
-	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
-	"vmctl/vm/guard"
 	"vmctl/vm/wait"
 )
 
-// Primary replicates one guest to the peer while this node owns the guest.
+// Primary replicates one guest to the partner while this node owns the guest.
 type Primary struct {
 	Relocator *DiskRelocator
 	Capturer  *SnapshotCapturer
@@ -69,12 +62,7 @@ func NewPrimary(host *Service, guest *state.Guest) *Primary {
 // It can change while the guest runs, so every connection asks again.
 func (s *Primary) ReplicaNode() string { return s.host.Peers.PartnerOf(s.guest.ID) }
 
-// dial opens a connection to the guest's replica node.
-func (s *Primary) dial(ctx context.Context, purpose string, opts wire.Options) (*wire.Conn, error) {
-	return s.host.Peers.DialBulk(ctx, s.ReplicaNode(), purpose, s.guest.ID, opts)
-}
-
-// Range of the backoff between attempts to connect to the peer's replica.
+// Range of the backoff between attempts to connect to the partner's replica.
 const (
 	minRetryDelay = 200 * time.Millisecond
 	maxRetryDelay = 5 * time.Second
@@ -174,22 +162,6 @@ func (s *Primary) runUnprotected(ctx context.Context, m *state.Machine) {
 	<-ctx.Done()
 }
 
-// CloseProtector closes the guest's checkpoint.Protector, if there is one. QEMU's disk mirrors
-// write to the protector, so call CloseProtector only when QEMU has exited, is being left to the
-// next agent, or has no mirrors any more.
-func (s *Primary) CloseProtector() {
-	protector := s.guest.State().Protector()
-	if protector == nil {
-		return
-	}
-	s.guest.SetProtector(nil)
-	s.onReplicaRepaired(nil)
-	s.quiesced = protector.HasSwitchedOver()
-	if err := protector.Close(); err != nil {
-		s.guest.Log.Warn("cannot stop the protection cleanly", "error", err)
-	}
-}
-
 // runProtected replicates the guest until ctx is canceled, reconnecting with backoff.
 func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 	defer s.clearAlarms(alarmProtection, alarmResync, alarmCheckpoint)
@@ -207,7 +179,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 	}
 	s.host.Alarms.RaiseOrClear(alarmProtection, s.guest.Name(), false, "")
 	if spec := s.guest.Spec(); len(s.disks) == 0 && spec.HasSharedDisks() && !protector.HasCheckpoints() {
-		s.keepPeerPrepared(ctx, m)
+		s.keepPartnerPrepared(ctx, m)
 		return
 	}
 	defer task.Start(ctx, func(ctx context.Context) { s.watchCheckpoints(ctx, protector) })()
@@ -224,7 +196,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 			s.Output.onDisconnected()
 		}
 		// After a switchover or an exit of QEMU, the disks no longer change, so the replica is
-		// still in sync. Wait here instead of marking it outdated, which would keep the peer from
+		// still in sync. Wait here instead of marking it outdated, which would keep the partner from
 		// taking the guest.
 		if errors.Is(err, checkpoint.ErrSwitchedOver) || m.IsCausedByQEMUExit(ctx, err) {
 			<-ctx.Done()
@@ -255,7 +227,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// markOutdated durably marks the peer's replica as outdated. It first waits while the guest's own
+// markOutdated durably marks the partner's replica as outdated. It first waits while the guest's own
 // disks are in trouble, unless the replica is outdated already.
 func (s *Primary) markOutdated(ctx context.Context) error {
 	if !s.guest.State().IsReplicaOutdatedConfirmed() {
@@ -294,7 +266,7 @@ func (s *Primary) lastStopReason() string {
 	return s.stopReason
 }
 
-// beginAttempt sets the replication phase for a new attempt to connect and resync. If the peer is
+// beginAttempt sets the replication phase for a new attempt to connect and resync. If the partner is
 // reachable, it also clears the previous attempt's error from the status. Any other reason for the
 // outdated replica, such as a disk resize, stays in the status.
 func (s *Primary) beginAttempt(phase state.ReplicationPhase) {
@@ -302,7 +274,7 @@ func (s *Primary) beginAttempt(phase state.ReplicationPhase) {
 	s.guest.BeginReplicationAttempt(phase, reachable, stopReason)
 }
 
-// waitBeforeRetry waits for delay. It returns true early if an unreachable peer becomes reachable.
+// waitBeforeRetry waits for delay. It returns true early if an unreachable partner becomes reachable.
 func (s *Primary) waitBeforeRetry(ctx context.Context, delay time.Duration, unreachable bool) (reconnected bool) {
 	ctx, cancel := context.WithTimeout(ctx, delay)
 	defer cancel()
@@ -327,262 +299,10 @@ func withoutNumbers(text string) string {
 	}, text)
 }
 
-// replicateOnce connects to the peer and replicates until the connection is lost.
-func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkpoint.Protector) error {
-	s.beginAttempt(state.Connecting)
-	if err := syncRecords(ctx, s); err != nil {
-		return err
-	}
-	// Send the boot files (kernel, initrd and CD images) in parallel with the disk resync. The
-	// replica must not get in sync without them, so the checkpoint stream waits for them. If the
-	// guest has no checkpoints, the disk stream waits instead.
-	ctx, fail := context.WithCancelCause(ctx)
-	defer fail(nil)
-	s.endLink.Store(&fail)
-	bootFilesSent := make(chan struct{})
-	defer task.Start(ctx, func(ctx context.Context) {
-		defer close(bootFilesSent)
-		if err := s.sendCurrentBootFiles(ctx); err != nil {
-			fail(err)
-		}
-	})()
-	var remote atomic.Pointer[net.Addr]
-	defer task.Start(ctx, func(ctx context.Context) { s.watchForBetterPath(ctx, &remote, fail) })()
-	defer task.Start(ctx, func(ctx context.Context) { s.abortResyncOnDiskFailure(ctx, fail) })()
-	dial := func(purpose string) checkpoint.DialFunc {
-		return func(ctx context.Context) (checkpoint.Stream, mirror.ReplicaInfo, error) {
-			if purpose == records.PurposeCheckpoint || !p.HasCheckpoints() {
-				<-bootFilesSent
-			}
-			if err := context.Cause(ctx); err != nil {
-				return nil, mirror.ReplicaInfo{}, err
-			}
-			conn, info, err := s.openReplication(ctx, m, purpose)
-			if err != nil {
-				return nil, info, err
-			}
-			remote.CompareAndSwap(nil, new(conn.RemoteAddr()))
-			return conn, info, nil
-		}
-	}
-	s.beginAttempt(state.Resync)
-	var roundsErr error
-	stopRounds := task.Start(ctx, func(ctx context.Context) {
-		if roundsErr = s.serveMigrations(ctx, m, p, dial(records.PurposeCheckpoint)); roundsErr != nil {
-			fail(roundsErr)
-		}
-	})
-	err := p.ReplicateOverLink(ctx, dial(records.PurposeDisks), dial(records.PurposeCheckpoint), s.interval)
-	if stopRounds(); errors.Is(roundsErr, checkpoint.ErrSwitchedOver) || errors.Is(roundsErr, vm.ErrMirrorJobFailed) {
-		return roundsErr
-	}
-	if errors.Is(context.Cause(ctx), errBetterPath) && !errors.Is(err, checkpoint.ErrSwitchedOver) && !errors.Is(err, vm.ErrMirrorJobFailed) {
-		return errBetterPath
-	}
-	return err
-}
-
-// openReplication opens one stream to the peer's replica.
-func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose string) (*wire.Conn, mirror.ReplicaInfo, error) {
-	conn, err := s.dial(ctx, purpose, wire.Options{WriteTimeout: 10 * time.Second})
-	if err != nil {
-		return nil, mirror.ReplicaInfo{}, err
-	}
-	now := s.guest.State()
-	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{Seat: now.Seat(), Epoch: m.Epoch, Disks: s.disks, From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.replicaPools()})
-	if err != nil {
-		return nil, mirror.ReplicaInfo{}, err
-	}
-	return conn, mirrorPeerFrom(answer), nil
-}
-
-func mirrorPeerFrom(answer records.OpenReplicaResponse) mirror.ReplicaInfo {
-	return mirror.ReplicaInfo{Replica: answer.Replica, SupportsHold: answer.RetainsOldData, SupportsHoles: answer.Holes, SupportsFlush: answer.Flushes, Ledger: answer.Ledger}
-}
-
 func (s *Primary) interval() time.Duration { return s.guest.Spec().Protection.CheckpointInterval() }
 
-// MigrationThrottler controls how fast a guest's disks and memory are copied to the peer.
-type MigrationThrottler struct{ guest *state.Guest }
-
-func (p MigrationThrottler) current() checkpoint.MigrationThrottle {
-	if pace := p.guest.State().MigrationThrottle(); pace != nil {
-		return *pace
-	}
-	return checkpoint.MigrationThrottle{}
-}
-
-// UpdateThrottle modifies the throttling of the guest's migration. It does nothing if no migration
-// is running.
-func (p MigrationThrottler) UpdateThrottle(change func(*checkpoint.MigrationThrottle)) {
-	p.guest.UpdateMigrationThrottle(change)
-}
-
-// diskRate returns the lower of the guest's resync rate and its migration bandwidth, or 0 for no
-// limit.
-func (p MigrationThrottler) diskRate() int64 {
-	return lowerLimit(int64(p.guest.Spec().Protection.ResyncRate), p.current().Rate)
-}
-
-// lowerLimit returns the lower of two limits, of which 0 means none.
-func lowerLimit(a, b int64) int64 {
-	if a == 0 || b == 0 {
-		return max(a, b)
-	}
-	return min(a, b)
-}
-
-// ServeAdoptedQEMUDiskMirrors starts serving the disk mirrors that a previous agent set up in an
-// adopted QEMU. Call it before the first QMP command, because QEMU may hang until its mirrors are
-// served.
-func (s *Primary) ServeAdoptedQEMUDiskMirrors(m *state.Machine) error {
-	if err := s.guest.Ledger().AdoptRunningQEMU(); err != nil {
-		return err
-	}
-	now := s.guest.State()
-	if m.PostCopy != nil || len(now.LocalState().Sizes) != len(now.Record().Spec.LocalDisks()) {
-		return nil
-	}
-	if now.Record().Spec.Protection.Level == vm.ProtectNone && len(now.LocalState().Sizes) == 0 { // disk sizes stay stored until the mirrors are stopped, so there are no mirrors
-		return nil
-	}
-	s.disks = now.LocalState().Sizes
-	protector, err := s.newProtector(m)
-	if err == nil {
-		s.guest.SetProtector(protector)
-	}
-	return err
-}
-
-// ensureProtector returns the checkpoint.Protector that replicates the running guest, and creates
-// it if necessary. It may already exist if QEMU was adopted from a previous agent.
-func (s *Primary) ensureProtector(ctx context.Context, m *state.Machine) (*checkpoint.Protector, error) {
-	if p := s.guest.State().Protector(); p != nil {
-		return p, nil
-	}
-	sizes, err := queryDiskSizes(ctx, m)
-	if err != nil {
-		return nil, err
-	}
-	sizes = s.localSizes(sizes)
-	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Sizes = sizes }); err != nil {
-		return nil, err
-	}
-	s.disks = sizes
-	protector, err := s.newProtector(m)
-	if err == nil {
-		s.guest.SetProtector(protector)
-	}
-	return protector, err
-}
-
-// isOutdatedIn reports whether the peer's replica is durably marked outdated in the given epoch.
+// isOutdatedIn reports whether the partner's replica is durably marked outdated in the given epoch.
 func (s *Primary) isOutdatedIn(epoch uint64) bool {
 	now := s.guest.State()
 	return now.IsReplicaOutdatedConfirmed() && now.Epoch() == epoch
-}
-
-// newProtector creates the checkpoint.Protector that replicates the running guest. The protector
-// immediately listens for QEMU's disk mirror connections.
-func (s *Primary) newProtector(m *state.Machine) (*checkpoint.Protector, error) {
-	now := s.guest.State()
-	level := now.Record().Spec.Protection.Level
-	if mirrored := now.MirroredLevel(); mirrored != vm.ProtectNone {
-		level = mirrored
-	}
-	s.mode = replicationMode(level)
-	return checkpoint.NewProtector(s.protectorConfig(m, level))
-}
-
-func (s *Primary) protectorConfig(m *state.Machine, level string) checkpoint.ProtectorConfig {
-	spec, layout, pid := s.guest.Spec(), s.guest.Layout, m.Guard().QEMUPID()
-	target, export := run.DiskMirrorSocket(layout), run.NBDExportSocket(layout)
-	config := checkpoint.ProtectorConfig{
-		UUID: s.guest.ID, Epoch: m.Epoch, SpecHash: records.HardwareHash(spec), SequenceCounterPath: filepath.Join(layout.State, "sequence"),
-		ResyncBitmapFile: mirror.ResyncBitmapFileOptions{Path: run.DiskDirtyBitmapPath(layout), QEMUInstanceID: fmt.Sprintf("%s %d", vm.HostBootID(), pid), ReuseExistingFile: m.StartedByPreviousAgent},
-		ResyncRate:       s.Pacer.diskRate,
-		Mirror:           m.DiskMirror(target, export), MirrorTargetSocket: target, NBDSocket: export, Machine: m,
-		SpareMemory: func() int64 { return s.host.Guests.SpareBytesForRAMCopy(s.guest) },
-		Outdated:    s.isOutdatedIn(m.Epoch), IsOutdated: func() bool { return s.isOutdatedIn(m.Epoch) }, MarkReplicaOutdated: s.markOutdated, MarkReplicaInSync: s.onSynced,
-		BandwidthArbiter: s.host.bandwidth, MigrationThrottle: s.Pacer.current, PauseSerializer: s.host.pauses, Log: s.guest.Log,
-		DiskFiles: s.diskFiles, Discarder: m.ImageDiscarder(), MayDeferFlush: s.mayDeferFlush,
-		IsPausedForCheckpoints: func() bool { return s.guest.Spec().Protection.ResumesOnFailover() },
-		ActivityLog: &checkpoint.ActivityLogConfig{
-			Ledger: s.guest.Ledger(), WriteTracker: s.diskTracking(m),
-			ConnectToGuard: func(ctx context.Context) (io.Closer, error) {
-				return guard.ConnectActivityLogInvalidator(ctx, layout.ActivityLogInvalidatorSocket())
-			},
-			MaxHotExtentBytes: func() int64 { return s.guest.Spec().Protection.ActivityLogHotSetBytes() },
-		},
-	}
-	for _, d := range s.disks {
-		config.Disks = append(config.Disks, checkpoint.MirroredDisk{Name: d.Name, Size: d.Size})
-	}
-	if (vm.Protection{Level: level}).ResumesOnFailover() {
-		config.RAMPath, config.RAMSize = layout.RAMPath(), int64(spec.MemoryFileSize())
-		config.Output, config.OutputBufferingBudget = s.Output, s.Output.budget
-		config.MarkReplicaBootable = s.markBootable
-		config.IsMigrationRound = func() bool { return !s.guest.State().Record().OwnProtection().ResumesOnFailover() }
-		config.ClockLag = m.GuestClockLostTime
-		config.Connections = func() []byte { return m.Connections.Load().EncodedConnections() } // m.Connections is set before the first checkpoint
-		config.DirtyPageLog, config.SyncVideoRAM = s.dirtyLog(m), s.screenRefresher(m)
-	}
-	return config
-}
-
-// onSynced is called when a resync has completed. It marks the replica as in sync.
-func (s *Primary) onSynced(ctx context.Context) error {
-	if !s.WithholdsFailover(s.guest.State().Record()) {
-		if err := s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core); err != nil {
-			return err
-		}
-	}
-	s.setStopReason("")
-	s.guest.MarkReplicaSynced()
-	name := s.guest.Name()
-	s.host.Alarms.RaiseOrClear(alarmResync, name, false, "")
-	protector := s.guest.State().Protector()
-	s.onReplicaRepaired(protector)
-	text := fmt.Sprintf("the replica of %s is complete", name)
-	if protector != nil {
-		text += ": " + resyncText(protector.MirrorState())
-		if protector.MirrorState().Full {
-			s.markLedgerVerified()
-		}
-	}
-	s.host.Journal.Record(events.Info, "replica-synced", name, text)
-	return nil
-}
-
-// markBootable enables a failover to a new replica whose disks are in sync, while the guest's memory is still being copied.
-func (s *Primary) markBootable(ctx context.Context) (marked bool, _ error) {
-	now := s.guest.State()
-	if !mayBootBeforeCheckpoint(now) || s.WithholdsFailover(now.Record()) {
-		return false, nil
-	}
-	if now.ResyncFailure() != "" { // a link that keeps failing would clear and raise the alarms each time
-		return false, nil
-	}
-	if err := s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core); err != nil {
-		return false, err
-	}
-	until := "its memory is copied too"
-	if now.Record().BorrowsCheckpoints() {
-		until = "the switchover"
-	}
-	s.host.Journal.Record(events.Info, "replica-bootable", s.guest.Name(),
-		fmt.Sprintf("the disks of %s are in sync on node %s; until %s, a failover boots the guest", s.guest.Name(), s.ReplicaNode(), until))
-	return true, nil
-}
-
-// InvalidateCheckpoints tells the peer that the guest was stopped on purpose, so that a failover
-// does not resume it from a checkpoint.
-func (s *Primary) InvalidateCheckpoints(ctx context.Context, reason string) {
-	p := s.guest.State().Protector()
-	if p == nil {
-		return
-	}
-	if err := p.InvalidateCheckpoints(ctx, reason); err != nil {
-		s.guest.Log.Info("cannot invalidate the checkpoints; they are not used, because the guest must stay stopped", "error", err)
-	}
 }

@@ -2,19 +2,14 @@ package replication
 
 import (
 	"errors"
-	"fmt"
 	"log/slog"
-	"os"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"vmctl/node/records"
 	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
-	"vmctl/vm"
 )
 
 // fakeGuests is a node with plenty of memory and no other guest.
@@ -48,74 +43,7 @@ func newTestPrimary(t *testing.T) *testPrimary {
 	return &testPrimary{NewPrimary(newTestService(g, ""), g.Guest), g}
 }
 
-func TestCheckpointLateness(t *testing.T) {
-	now := time.Unix(1000, 0)
-	for _, c := range []struct {
-		synced   bool
-		age      time.Duration
-		interval time.Duration
-		late     bool
-	}{
-		{true, 29 * time.Second, time.Second, false}, {true, 31 * time.Second, time.Second, true}, {false, time.Hour, time.Second, false},
-		{true, time.Minute, 5 * time.Second, false}, {true, 101 * time.Second, 5 * time.Second, true},
-	} {
-		if _, late := checkpointLateness(c.synced, now.Add(-c.age), c.interval, now); late != c.late {
-			t.Errorf("%+v: %v", c, late)
-		}
-	}
-	if _, late := checkpointLateness(true, time.Time{}, time.Second, now); late {
-		t.Error("a guest without a first checkpoint is reported as late")
-	}
-}
-
 var errDisk = errors.New("the peer's disk is full")
-
-// TestResyncAlarm checks that only failures against a reachable peer count toward the alarm.
-func TestResyncAlarm(t *testing.T) {
-	s := newTestPrimary(t)
-	d := s.test.EventFixture
-	now, f, unreachable := time.Unix(1000, 0), failureStreak{}, false
-	fail := func(after time.Duration) {
-		now = now.Add(after)
-		f = s.countFailure(f, errDisk, unreachable, now)
-		s.onReplicationLost(errDisk)
-	}
-	for range 5 {
-		fail(resyncAlarmDelay)
-	}
-	if len(d.ActiveAlarmKinds()) != 0 || f.count != 0 {
-		t.Errorf("%+v without a peer: %q", f, d.ActiveAlarmKinds())
-	}
-	s.test.Peers.Reachable = true
-	for range 2 * maxResyncFailures { // enough failures, but within too short a time
-		fail(time.Second)
-	}
-	s.setStopReason("") // the replica was in sync for a while, then the lease core marked it outdated
-	fail(resyncAlarmDelay)
-	fail(resyncAlarmDelay)
-	if len(d.ActiveAlarmKinds()) != 0 {
-		t.Errorf("too early: %q, %+v", d.ActiveAlarmKinds(), f)
-	}
-	unreachable = true // the link was cut, and the peer is back by the time the attempt fails
-	fail(time.Second)
-	unreachable = false
-	fail(time.Second)
-	fail(resyncAlarmDelay)
-	if len(d.ActiveAlarmKinds()) != 0 {
-		t.Errorf("after a disconnect: %q, %+v", d.ActiveAlarmKinds(), f)
-	}
-	fail(time.Second)
-	if got := fmt.Sprint(d.ActiveAlarmKinds()); got != "[web/resync-failing]" || !strings.Contains(d.Alarms.List()[0].Text, errDisk.Error()) {
-		t.Errorf("after %+v: %s", f, got)
-	}
-	if got := s.guest.State().ResyncFailure(); got != errDisk.Error() { // a migration aborts when it sees this failure
-		t.Errorf("the failure reason is %q", got)
-	}
-	s.clearAlarms(alarmResync)
-	if len(d.ActiveAlarmKinds()) != 0 {
-		t.Errorf("after the alarm was cleared: %q", d.ActiveAlarmKinds())
-	}
-}
 
 // TestBeginAttemptClearsStaleReason checks that a connection error is shown while the peer is
 // unreachable but not during a resync, whereas a disk resize remains the reason.
@@ -166,35 +94,6 @@ func TestReturningPeerSkipsBackoff(t *testing.T) {
 	}
 }
 
-// TestRecordSwitchover checks that a switchover is recorded only for disks that are durable and
-// have not yet become the new owner's replica.
-func TestRecordSwitchover(t *testing.T) {
-	s := newTestPrimary(t)
-	disk := vm.Disk{Name: "d0", Format: vm.FormatRaw}
-	s.test.SetDisks(disk)
-	path := s.guest.Layout.DiskFile(disk, false).Path
-	if err := errors.Join(os.MkdirAll(s.guest.Layout.DisksDir(), 0o700), os.WriteFile(path, nil, 0o600)); err != nil {
-		t.Fatal(err)
-	}
-	left := func(place records.LocalState, sequence uint64) *records.SwitchoverPoint {
-		s.test.SetLocalState(place)
-		s.RecordSwitchover(records.SwitchoverPoint{Epoch: 3, Sequence: sequence})
-		return s.guest.State().LocalState().SwitchedOver
-	}
-	if at := left(records.LocalState{Epoch: 3}, 78); at == nil || *at != (records.SwitchoverPoint{Epoch: 3, Sequence: 78}) {
-		t.Errorf("the switchover point is %+v", at)
-	}
-	if at := left(records.LocalState{Replica: true, Prepared: 4}, 79); at != nil {
-		t.Errorf("the new owner's replica has the switchover point %+v", at)
-	}
-	if err := os.Remove(path); err != nil {
-		t.Fatal(err)
-	}
-	if at := left(records.LocalState{Epoch: 3}, 80); at != nil {
-		t.Errorf("the switchover point %+v was recorded although the flush failed", at)
-	}
-}
-
 // TestWaitAfterResume checks that replication waits for resumeGracePeriod only if the guest has
 // just resumed on this node.
 func TestWaitAfterResume(t *testing.T) {
@@ -213,5 +112,22 @@ func TestWaitAfterResume(t *testing.T) {
 				t.Errorf("%+v: %v", test.machine, time.Since(began))
 			}
 		})
+	}
+}
+
+// TestWithoutNumbers checks that failures which differ only in numbers compare equal, and so
+// produce one event.
+func TestWithoutNumbers(t *testing.T) {
+	for _, c := range []struct {
+		a, b string
+		same bool
+	}{
+		{"peer refused checkpoint 1/37: no room", "peer refused checkpoint 1/38: no room", true},
+		{"dial 10.0.0.2:7440: refused", "dial 10.0.0.2:7440: no route to host", false},
+		{"", "link lost", false},
+	} {
+		if same := withoutNumbers(c.a) == withoutNumbers(c.b); same != c.same {
+			t.Errorf("%q and %q: %t", c.a, c.b, same)
+		}
 	}
 }

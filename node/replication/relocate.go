@@ -80,7 +80,7 @@ func (s *DiskRelocator) RelocateLive(ctx context.Context, m *state.Machine, r Di
 	current := s.guest.DiskFile(s.guest.Spec().Disks[r.Disk])
 	switch {
 	case current == r.To:
-		return s.reseal(r)
+		return s.updateFingerprint(r)
 	case exited && r.ToUserFile: // leave the path= file alone; the next cleanup deletes only what this relocation created
 		return errors.New("the guest does not run here any more")
 	case exited:
@@ -119,7 +119,7 @@ func (s *DiskRelocator) pivot(ctx context.Context, m *state.Machine, r DiskReloc
 		if err := m.FinishRelocationCopy(timeoutCtx, r.Disk); err != nil {
 			return err
 		}
-		// If this QEMU has exited, the peer may own the guest and be replicating into these files.
+		// If this QEMU has exited, the partner may own the guest and be replicating into these files.
 		return s.guest.UpdateLocalStateIf(checkStillRunsIn(m), s.commitFunc(r))
 	})
 }
@@ -250,7 +250,7 @@ func (s *DiskRelocator) recoverInterrupted(ctx context.Context, m *state.Machine
 	}
 	defer s.opMu.Unlock()
 	if m.StartedByPreviousAgent && s.guest.Spec().Protection.Level != vm.ProtectNone {
-		// Mark the replica outdated so that mirrored writes complete without the peer. QEMU's
+		// Mark the replica outdated so that mirrored writes complete without the partner. QEMU's
 		// monitor would block while such writes are pending.
 		if err := s.primary.markOutdated(ctx); err != nil {
 			s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
@@ -388,7 +388,7 @@ func (s *DiskRelocator) RelocateOffline(ctx context.Context, r DiskRelocation) e
 	if err := s.guest.UpdateLocalStateIf(checkStillStopped, s.commitFunc(r)); err != nil {
 		return err
 	}
-	return s.reseal(r)
+	return s.updateFingerprint(r)
 }
 
 // commitSharedMove switches a stopped guest to the new copy of a disk that enters or leaves a shared pool.
@@ -426,8 +426,8 @@ func (s *DiskRelocator) commitSharedMove(r DiskRelocation) error {
 	return err
 }
 
-// reseal tells the ledger that the new file of a disk has the content of the old one.
-func (s *DiskRelocator) reseal(r DiskRelocation) error {
+// updateFingerprint tells the ledger that the new file of a disk has the content of the old one.
+func (s *DiskRelocator) updateFingerprint(r DiskRelocation) error {
 	return s.guest.Ledger().UpdateImageFingerprint(s.guest.Spec().Disks[r.Disk].Name)
 }
 
@@ -444,4 +444,31 @@ func (s *DiskRelocator) CreateFilesWithCleanup(ctx context.Context, paths []stri
 		return err
 	}
 	return writeFiles(ctx)
+}
+
+// If a disk that the user supplied (path=) was replicated into another file, it is later copied
+// back by an ordinary disk relocation. The user's outdated file is renamed first, and is deleted
+// only after the copy is complete under the original name.
+
+// renameOutdated renames the user's outdated file and returns the path at which to create its
+// successor.
+func renameOutdated(path string) (string, error) {
+	target := disk.FollowSymlinks(path)
+	if disk.IsMissing(target) {
+		return target, nil
+	}
+	if outdated := target + state.OutdatedSuffix; !disk.IsMissing(outdated) { // move an older renamed file aside, because this relocation must not delete it
+		if err := disk.DurableRenameNoReplace(outdated, disk.UnusedPath(target+".old")); err != nil {
+			return "", err
+		}
+	}
+	return target, disk.DurableRenameNoReplace(target, target+state.OutdatedSuffix)
+}
+
+// useUserFile records that a disk is in the user's path= file, and removes that file from the list
+// of files to delete.
+func useUserFile(p *records.LocalState, d vm.Disk) {
+	p.UseUserSuppliedDiskFile(d)
+	target := disk.FollowSymlinks(d.Path)
+	p.Unused = slices.DeleteFunc(slices.Clone(p.Unused), func(path string) bool { return path == target })
 }

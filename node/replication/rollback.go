@@ -32,7 +32,7 @@ func mayResume(own vm.Protection, last replica.Checkpoint, rollsBack bool) bool 
 func mayResumePrevious(own vm.Protection) bool { return own.Level == vm.ProtectResume }
 
 // WithholdsFailover reports whether the replica of a migrating guest stays marked outdated up to the switchover. A
-// peer with an older release would resume a round of the migration in a failover, and so lose acknowledged writes.
+// partner with an older release would resume a round of the migration in a failover, and so lose acknowledged writes.
 func (s *Primary) WithholdsFailover(record records.Guest) bool {
 	return record.BorrowsCheckpoints() && !record.Spec.HasSharedDisks() && !s.host.Peers.Info(s.ReplicaNode()).KeepsWrites
 }

@@ -65,3 +65,33 @@ func (s *Primary) sendRounds(ctx context.Context, m *state.Machine, disks *check
 	}
 	return err
 }
+
+// MigrationThrottler controls how fast a guest's disks and memory are copied to the partner.
+type MigrationThrottler struct{ guest *state.Guest }
+
+func (p MigrationThrottler) current() checkpoint.MigrationThrottle {
+	if throttle := p.guest.State().MigrationThrottle(); throttle != nil {
+		return *throttle
+	}
+	return checkpoint.MigrationThrottle{}
+}
+
+// UpdateThrottle modifies the throttling of the guest's migration. It does nothing if no migration
+// is running.
+func (p MigrationThrottler) UpdateThrottle(change func(*checkpoint.MigrationThrottle)) {
+	p.guest.UpdateMigrationThrottle(change)
+}
+
+// diskRate returns the lower of the guest's resync rate and its migration bandwidth, or 0 for no
+// limit.
+func (p MigrationThrottler) diskRate() int64 {
+	return lowerLimit(int64(p.guest.Spec().Protection.ResyncRate), p.current().Rate)
+}
+
+// lowerLimit returns the lower of two limits, of which 0 means none.
+func lowerLimit(a, b int64) int64 {
+	if a == 0 || b == 0 {
+		return max(a, b)
+	}
+	return min(a, b)
+}

@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -11,7 +12,6 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/seat"
 	"vmctl/node/events"
 	"vmctl/node/model"
 	"vmctl/node/records"
@@ -21,7 +21,6 @@ import (
 	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/disk"
-	"vmctl/vm/guard"
 )
 
 // localGuest is what a Secondary and its parts share: the guest, and where its replica's files are on this node.
@@ -127,7 +126,7 @@ func (s *Secondary) holdReplica(ctx context.Context) {
 				s.guest.Log.Debug("cannot invalidate an obsolete checkpoint; will retry", "error", err)
 			}
 		}
-		s.refreshFallback(ctx)
+		s.refreshRecoveryPoint(ctx)
 		if s.discardUnneededCopy(); s.guest.IsBystander() && current.Replica() == nil && current.ReplicaRecoveryPoint().To == "" && current.StandbyStatus().State != model.StandbyReady {
 			return
 		}
@@ -164,37 +163,6 @@ func awaitChange(ctx context.Context, changed, wake <-chan struct{}) (woken bool
 	return false
 }
 
-// candidate returns the replica's readiness for failover, in the form that the lease core expects.
-func (s *Secondary) candidate(ctx context.Context) ha.StandbyReplicaReport {
-	now := s.guest.State()
-	candidate := ha.StandbyReplicaReport{Guest: seat.ID{UUID: s.guest.ID, Number: now.LocalState().Seat}.Guest()}
-	if now.Replica() == nil || now.LocalState().Seed {
-		return candidate
-	}
-	status, err := now.Replica().Status(ctx)
-	if err != nil {
-		return candidate
-	}
-	s.ages.observe(status.Time, guard.BoottimeNS())
-	rebooted := now.LocalState().BootID != vm.HostBootID()
-	s.guest.SetReplicaMemoryLost(rebooted && !status.Resumable)
-	if now.Replica().DiskConsistency().Unflushed { // the disks have lost acknowledged writes
-		candidate.Epoch = now.LocalState().Prepared
-		return candidate
-	}
-	if now.Record().Spec.Protection.Level == vm.ProtectRestart || (rebooted || mayBootBeforeCheckpoint(now)) && !status.Resumable {
-		// There is no checkpoint, because the protection level is restart, the replica is new, or a
-		// reboot of this host erased the memory image. A failover would boot the guest from the
-		// replica's disks. The owner tracks whether those are in sync, so only check here that they
-		// exist and, after a reboot, that they are consistent.
-		candidate.Ready, candidate.Epoch = now.LocalState().Prepared != 0 && (!rebooted || len(now.LocalState().Disks) == 0 || now.Replica().DiskConsistency().Consistent), now.LocalState().Prepared
-		return candidate
-	}
-	candidate.Ready, candidate.Epoch, candidate.Sequence = status.Resumable, status.Epoch, status.Sequence
-	s.guest.SetReplicaCheckpoint(status.Sequence, status.AllocatedRAMBytes)
-	return candidate
-}
-
 var errNoReplica = errors.New("this node has no replica of the guest")
 
 // open returns the local replica and opens it if necessary. It fails with errNoReplica if there is
@@ -210,8 +178,8 @@ func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error)
 	if now.Replica() != nil {
 		return now.Replica(), nil
 	}
-	place := now.LocalState()
-	if place.Prepared == 0 || hasEndedSeat(now) {
+	local := now.LocalState()
+	if local.Prepared == 0 || hasEndedSeat(now) {
 		return nil, errNoReplica
 	}
 	if unmounted := s.unmountedDisk(); unmounted != "" {
@@ -221,19 +189,19 @@ func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error)
 		return nil, fmt.Errorf("open the replica: %s was deleted or replaced", lost[0])
 	}
 	config := checkpoint.ReplicaConfig{
-		UUID: s.guest.ID, Epoch: place.Prepared, Dir: s.replicaDir(), RAMDir: s.host.RAMDir,
+		UUID: s.guest.ID, Epoch: local.Prepared, Dir: s.replicaDir(), RAMDir: s.host.RAMDir,
 		MaxRAM: func() int64 { return int64(s.guest.Spec().MemoryFileSize()) }, SpareMemory: func() int64 { return s.host.Guests.SpareBytesForReplicaRAM(s.guest) }, BootID: vm.HostBootID(), Log: s.guest.Log,
-		OwnerSilentSince: func() time.Time { return s.host.Peers.UnreachableSince(s.partner()) }, OwnerLastSeen: s.partnerLastSeen, OnEvent: s.warn, Ledger: s.guest.Ledger(), DivergedBlockLog: s.Diverged.retention(place),
+		OwnerSilentSince: func() time.Time { return s.host.Peers.UnreachableSince(s.partner()) }, OwnerLastSeen: s.partnerLastSeen, OnEvent: s.warn, Ledger: s.guest.Ledger(), DivergedBlockLog: s.Diverged.retention(local),
 	}
-	for i, d := range place.Disks {
+	for i, d := range local.Disks {
 		image := checkpoint.DiskImage{Name: d.Name, Path: s.replicaDisk(d.Name), Size: d.Size, UndoBase: s.undoBase(d.Name)}
-		if place.DisksBeforeGrowth != nil && disk.IsThinVolume(image.Path) {
+		if local.DisksBeforeGrowth != nil && disk.IsThinVolume(image.Path) {
 			if err := disk.GrowThinVolume(ctx, image.Path, d.Size); err != nil {
 				return nil, fmt.Errorf("open the replica: %w", err)
 			}
 		}
-		if place.DisksBeforeGrowth != nil {
-			image.PreviousSize = place.DisksBeforeGrowth[i].Size
+		if local.DisksBeforeGrowth != nil {
+			image.PreviousSize = local.DisksBeforeGrowth[i].Size
 		}
 		config.Disks = append(config.Disks, image)
 	}
@@ -244,7 +212,7 @@ func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error)
 	if err != nil {
 		return nil, err
 	}
-	if err := errors.Join(s.Diverged.checkRetention(place, rep), s.markSwitchoverDisksConsistent(place, rep), s.recordOpenedImages(place)); err != nil {
+	if err := errors.Join(s.Diverged.checkRetention(local, rep), s.markSwitchoverDisksConsistent(local, rep), s.recordOpenedImages(local)); err != nil {
 		return nil, errors.Join(err, rep.Close())
 	}
 	s.guest.SetReplica(rep)
@@ -310,7 +278,7 @@ func (s *Secondary) CleanUpAfterFailover(ctx context.Context) {
 // discardUndo deletes the undo logs of a replica that has been promoted. The guest has continued
 // from the disks, so they must not be rolled back any more.
 func (s *Secondary) discardUndo() {
-	s.replicaMu.Lock() // if the peer takes the guest back, a new replica must not open these disks meanwhile
+	s.replicaMu.Lock() // if the partner takes the guest back, a new replica must not open these disks meanwhile
 	defer s.replicaMu.Unlock()
 	now := s.guest.State()
 	if !now.IsOwner() || now.PendingFailover() != nil || now.LocalState().Prepared != 0 || now.Replica() != nil {
@@ -347,4 +315,33 @@ func StandbyStatus(guestState *state.State) (standby records.StandbyStatus, ok b
 // RemoveReplica deletes the replica's metadata and memory image, but not its disk images.
 func (s *Secondary) RemoveReplica() error {
 	return replica.Remove(replica.Config{Dir: s.replicaDir(), RAMDir: s.host.RAMDir, Name: s.guest.ID})
+}
+
+// CheckpointViewOptions are the options of OpenCheckpointView.
+type CheckpointViewOptions struct {
+	checkpoint.PointInTimeViewOptions
+	NotOlderThan time.Time // a checkpoint taken before this time, by the owner's clock, is an error
+}
+
+// OpenCheckpointView returns a read-only view of the replica's last checkpoint, and the spec that
+// matches it. Replication continues while the view is open. The caller must close the view.
+func (s *Secondary) OpenCheckpointView(ctx context.Context, opts CheckpointViewOptions) (view checkpoint.ReplicaPointInTimeView, spec vm.Spec, err error) {
+	now := s.guest.State()
+	if now.Replica() == nil || now.IsOwner() || now.LocalState().Prepared != now.Epoch() {
+		return view, spec, errNoReplica
+	}
+	if view, err = now.Replica().OpenPointInTimeView(ctx, opts.PointInTimeViewOptions); err != nil {
+		return view, spec, err
+	}
+	spec = s.guest.Spec()
+	switch at := time.Unix(0, view.Time); {
+	case view.Epoch != now.Epoch() || at.Before(opts.NotOlderThan):
+		err = fmt.Errorf("the replica is behind: its last checkpoint is from %s", at.Format(time.DateTime))
+	case !bytes.Equal(view.SpecHash, records.HardwareHash(spec)):
+		err = errors.New("the hardware of the guest has just changed")
+	}
+	if err != nil {
+		err = errors.Join(err, view.Close())
+	}
+	return view, spec, err
 }

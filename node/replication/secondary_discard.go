@@ -1,11 +1,12 @@
 package replication
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
+	"time"
 
 	"vmctl/node/events"
 	"vmctl/node/model"
@@ -58,8 +59,8 @@ func (s *Secondary) discardUnneededCopy() {
 	}
 	s.closeLocked()
 	err := os.RemoveAll(s.guest.Layout.BootFilesDir())
-	if place := now.LocalState(); place.Epoch != 0 && len(now.Record().Spec.LocalDisks()) > 0 && !s.guest.HasNextOwnerAllWrites(place.Epoch) {
-		if err = errors.Join(err, s.keepAsDiverged(place)); err != nil {
+	if local := now.LocalState(); local.Epoch != 0 && len(now.Record().Spec.LocalDisks()) > 0 && !s.guest.HasNextOwnerAllWrites(local.Epoch) {
+		if err = errors.Join(err, s.keepAsDiverged(local)); err != nil {
 			s.guest.Log.Warn("cannot set aside the disks of a guest that has left this node; will retry", "error", err)
 		}
 		return
@@ -105,19 +106,19 @@ func (s *Secondary) isCopyUnneeded() bool {
 
 // keepAsDiverged sets the disks from which the guest ran here aside, on a node that gets no replica. A file that
 // the user supplied (path=) stays in place, and is never overwritten. It can be repeated until its result is stored.
-func (s *Secondary) keepAsDiverged(place records.LocalState) error {
+func (s *Secondary) keepAsDiverged(local records.LocalState) error {
 	if err := s.guest.Ledger().Invalidate(""); err != nil {
 		return err
 	}
-	if len(place.Relocated) > 0 && disk.IsMissing(s.divergedDir(place.Epoch)) { // the links to relocated disks need a directory
+	if len(local.Relocated) > 0 && disk.IsMissing(s.divergedDir(local.Epoch)) { // the links to relocated disks need a directory
 		if err := os.MkdirAll(s.guest.Layout.DisksDir(), 0o700); err != nil {
 			return err
 		}
 	}
-	if err := s.clearForReplica(place, records.OpenReplicaRequest{Disks: place.Disks}, false, nil); err != nil {
+	if err := s.clearForReplica(local, records.OpenReplicaRequest{Disks: local.Disks}, false, nil); err != nil {
 		return err
 	}
-	remaining := records.LocalState{UserFiles: slices.Clone(place.UserFiles), FormerLocations: place.Relocated}
+	remaining := records.LocalState{UserFiles: slices.Clone(local.UserFiles), FormerLocations: local.Relocated}
 	for i, f := range remaining.UserFiles {
 		if !f.Outdated {
 			remaining.UserFiles[i].Outdated, remaining.UserFiles[i].Fingerprint = true, ""
@@ -127,9 +128,45 @@ func (s *Secondary) keepAsDiverged(place records.LocalState) error {
 	return s.guest.UpdateLocalState(func(p *records.LocalState) { *p = remaining })
 }
 
-// needsReplica reports whether the replica is the base of diverged blocks that hold the only
-// copy of acknowledged writes.
-func (s *DivergedStore) needsReplica(now state.State) bool {
-	retained := now.LocalState().Retained
-	return retained != nil && disk.IsMissing(filepath.Join(s.divergedDir(retained.Epoch), inSyncMarker))
+// releaseDelay is how long a stopped guest's last checkpoint is retained. Checkpoints keep arriving
+// while a guest shuts down, and invalidating each would make the owner resend all memory.
+const releaseDelay = 5 * time.Second
+
+// lastCheckpoint is a stopped guest's newest checkpoint, and when it was first seen.
+type lastCheckpoint struct {
+	epoch, sequence uint64
+	since           time.Time
+}
+
+// releaseImage invalidates the replica's checkpoint of a stopped guest, which frees the memory
+// image and stops the standby. The disks are not affected. The memory must be freed because
+// admission control does not count stopped guests, and the owner asks for it only when a guest
+// shuts itself down. pending is true while there is still an image to free.
+func (s *Secondary) releaseImage(ctx context.Context, last *lastCheckpoint) (pending bool) {
+	now := s.guest.State()
+	if now.Replica() == nil || !now.IsStoppedAndIdle() {
+		*last = lastCheckpoint{}
+		return false
+	}
+	status, err := now.Replica().Status(ctx)
+	if err != nil || !status.Resumable {
+		return false
+	}
+	if status.Epoch != last.epoch || status.Sequence != last.sequence {
+		*last = lastCheckpoint{status.Epoch, status.Sequence, time.Now()}
+	}
+	if time.Since(last.since) < releaseDelay {
+		return true
+	}
+	// The local guest record may be stale. Confirm that the guest is stopped with the lease core
+	// (package ha), whose view decides whether a failover would resume the guest.
+	leases, err := s.host.Leases.GuestStatus(ctx, s.guest.ID)
+	if err == nil && len(leases.Guests) == 1 && !leases.Guests[0].Run {
+		err = now.Replica().InvalidateCheckpoints(ctx, status.Epoch, status.Sequence, "the guest was stopped")
+	}
+	if err != nil && ctx.Err() == nil {
+		s.guest.Log.Warn("cannot free the memory image of a stopped guest", "error", err)
+	}
+	last.since = time.Now()
+	return true
 }

@@ -94,8 +94,8 @@ func TestFormerOwnerDeletesOnlyWithProof(t *testing.T) {
 			if hasOldData(t, s.divergedDir(3)) {
 				got = map[bool]string{false: complete, true: incomplete}[s.Diverged.hasUnreplicatedWrites(3)]
 			}
-			if got != c.want || s.place().HasDisks() || hasOldData(t, s.guest.Layout.DisksDir()) {
-				t.Errorf("%s, has left the pair: %t: the disks are %s, want %s; %+v", name, hasLeftPair, got, c.want, s.place())
+			if got != c.want || s.local().HasDisks() || hasOldData(t, s.guest.Layout.DisksDir()) {
+				t.Errorf("%s, has left the pair: %t: the disks are %s, want %s; %+v", name, hasLeftPair, got, c.want, s.local())
 			}
 		}
 	}

@@ -141,7 +141,7 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver,
 			p.Takeover = &records.Takeover{Epoch: p.Prepared, Kept: records.KeptAll}
 		}
 		p.Replica, p.Epoch, p.Resuming = true, failover.Epoch, s.runStateAfterResume(last)
-		p.From, p.SwitchedOver, p.PostCopy, p.Retained = momentOf(last), nil, nil, nil
+		p.From, p.SwitchedOver, p.PostCopy, p.Retained = switchoverPointOf(last), nil, nil, nil
 	})
 	if err != nil {
 		return nil, "", err
@@ -166,7 +166,7 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver,
 	return m, how, nil
 }
 
-func momentOf(c replica.Checkpoint) *records.SwitchoverPoint {
+func switchoverPointOf(c replica.Checkpoint) *records.SwitchoverPoint {
 	return &records.SwitchoverPoint{Epoch: c.SourceEpoch, Sequence: c.Sequence}
 }
 
@@ -232,7 +232,7 @@ func (s *Secondary) resumeFromPrevious(ctx context.Context, epoch uint64, last r
 	}
 	why := fmt.Sprintf("checkpoint %d was not usable: %s", last.Sequence, events.JoinLines(loadErr.Error()))
 	err = s.guest.UpdateLocalState(func(p *records.LocalState) {
-		p.From, p.Takeover = momentOf(previous), &records.Takeover{Epoch: p.Prepared, Kept: records.KeptToCheckpoint}
+		p.From, p.Takeover = switchoverPointOf(previous), &records.Takeover{Epoch: p.Prepared, Kept: records.KeptToCheckpoint}
 	})
 	if err != nil {
 		return nil, "", errors.Join(loadErr, err)
@@ -247,19 +247,19 @@ func (s *Secondary) resumeFromPrevious(ctx context.Context, epoch uint64, last r
 // promoteDisks makes the replica's disks the guest's own, including the last replicated write. The
 // extra functions modify the stored state in the same update.
 func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...func(*records.LocalState)) error {
-	if place := s.guest.State().LocalState(); place.Prepared == 0 && place.Epoch == epoch {
+	if local := s.guest.State().LocalState(); local.Prepared == 0 && local.Epoch == epoch {
 		return nil // a previous agent promoted the disks and died before the lease core stored the failover
 	}
 	rep, err := s.open(ctx)
 	if err != nil {
 		return err
 	}
-	place, content := s.guest.State().LocalState(), rep.DiskConsistency()
+	local, content := s.guest.State().LocalState(), rep.DiskConsistency()
 	if err := rep.PromoteDisks(ctx, epoch); err != nil && !errors.Is(err, replica.ErrPromoted) {
 		return err
 	}
 	s.Close()
-	for _, d := range place.Disks { // the former owner gives up its disks on the word of the record below
+	for _, d := range local.Disks { // the former owner gives up its disks on the word of the record below
 		if err := disk.Sync(s.replicaDisk(d.Name)); err != nil {
 			return err
 		}
@@ -268,7 +268,7 @@ func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...fun
 		s.warnIfUnflushed()
 	}
 	return s.guest.UpdateLocalState(func(p *records.LocalState) {
-		p.Takeover = &records.Takeover{Epoch: p.Prepared, Kept: keptByBoot(place, content)}
+		p.Takeover = &records.Takeover{Epoch: p.Prepared, Kept: keptByBoot(local, content)}
 		if p.From, p.SwitchedOver, p.Retained = nil, nil, nil; p.Takeover.Kept == records.KeptAll {
 			p.From = &records.SwitchoverPoint{Epoch: p.Prepared}
 		}
@@ -280,15 +280,15 @@ func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...fun
 }
 
 // keptByBoot returns which of the replica's writes a guest has if it boots from the replica's disks.
-func keptByBoot(place records.LocalState, content mirror.ReplicaConsistency) records.KeptWrites {
-	hasRebooted := len(place.Disks) > 0 && place.BootID != vm.HostBootID()
+func keptByBoot(local records.LocalState, content mirror.ReplicaConsistency) records.KeptWrites {
+	hasRebooted := len(local.Disks) > 0 && local.BootID != vm.HostBootID()
 	switch {
 	case content.HasPreResyncContent, !content.Consistent && (content.Unflushed || hasRebooted):
 		return records.KeptUnknown
 	case content.Crashed: // the power cut has cost only writes that the guest was not promised yet
 		return records.KeptToCheckpoint
-	case place.Takeover != nil: // a resume has failed, possibly after its rollback
-		return place.Takeover.Kept
+	case local.Takeover != nil: // a resume has failed, possibly after its rollback
+		return local.Takeover.Kept
 	}
 	return records.KeptAll
 }
@@ -296,7 +296,7 @@ func keptByBoot(place records.LocalState, content mirror.ReplicaConsistency) rec
 // warnIfUnflushed logs a warning if this host has rebooted since an inconsistent replica was last written.
 // A power loss may have dropped any of its last writes.
 func (s *Secondary) warnIfUnflushed() {
-	if place := s.guest.State().LocalState(); len(place.Disks) == 0 || place.BootID == "" || place.BootID == vm.HostBootID() {
+	if local := s.guest.State().LocalState(); len(local.Disks) == 0 || local.BootID == "" || local.BootID == vm.HostBootID() {
 		return
 	}
 	s.warn("disks-unflushed", fmt.Sprintf(

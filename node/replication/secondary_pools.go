@@ -24,7 +24,7 @@ import (
 	"vmctl/vm/disk"
 )
 
-// replicaPools returns the pool in which the peer is to create the replica of each disk that names one.
+// replicaPools returns the pool in which the partner is to create the replica of each disk that names one.
 func (s *Primary) replicaPools() map[string]string {
 	pools := map[string]string{}
 	for _, d := range s.guest.Spec().LocalDisks() {
@@ -38,11 +38,11 @@ func (s *Primary) replicaPools() map[string]string {
 // imagesInPools returns new files in pools for the requested disks that this node has never had. Every
 // other disk stays where it is or was.
 func (s *Secondary) imagesInPools(ctx context.Context, request records.OpenReplicaRequest) (images []records.RelocatedDisk, err error) {
-	place := s.guest.State().LocalState()
+	local := s.guest.State().LocalState()
 	for _, d := range request.Disks {
-		_, isUserFile := place.UserSuppliedDiskFile(d.Name)
+		_, isUserFile := local.UserSuppliedDiskFile(d.Name)
 		ownFile := filepath.Join(s.guest.Layout.DisksDir(), d.Name)
-		if isUserFile || hasImage(place.Relocated, d.Name) || hasImage(place.FormerLocations, d.Name) || !disk.IsMissing(ownFile+"."+vm.FormatRaw) || !disk.IsMissing(ownFile+"."+vm.FormatQcow2) {
+		if isUserFile || hasImage(local.Relocated, d.Name) || hasImage(local.FormerLocations, d.Name) || !disk.IsMissing(ownFile+"."+vm.FormatRaw) || !disk.IsMissing(ownFile+"."+vm.FormatQcow2) {
 			continue
 		}
 		dir, err := s.host.Pools.ReplicaDir(ctx, request.Pools[d.Name])
@@ -125,7 +125,7 @@ func (s *Secondary) switchImage(ctx context.Context, move *imageMove) error {
 	if now := s.guest.State(); checkStillReplica(now) != nil || now.Replica() != rep || !rep.DiskConsistency().Consistent {
 		return errors.New("the replica was rebuilt, resynced or promoted meanwhile")
 	}
-	err := s.unseal()
+	err := s.beginImageChanges()
 	if err == nil {
 		_, err = move.copyChanges(ctx)
 	}

@@ -18,7 +18,6 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/transport"
 	"vmctl/vm"
-	"vmctl/vm/guard"
 	"vmctl/vm/wait"
 )
 
@@ -115,88 +114,10 @@ func (h *Service) servePostCopy(ctx context.Context, conn *wire.Conn, hello wire
 	if transport.ServeCall(conn, &records.PostCopyAbort{}, func() (any, error) { return struct{}{}, nil }) == nil {
 		return
 	}
-	// Wait until the lease core learns the new owner, possibly through the witness.
+	// Wait until the lease core learns the new owner, possibly through the third vote.
 	timeoutCtx, cancel := context.WithTimeout(ctx, postCopyStallTimeout)
 	defer cancel()
 	_ = s.guest.Await(timeoutCtx, func(now *state.State) bool { return now.Epoch() != request.Epoch })
-}
-
-// prepareIncoming has Standby.maintain start an incoming QEMU, and waits until that QEMU is ready.
-func (s *Standby) prepareIncoming(ctx context.Context, from string, request records.PostCopyRequest) (*incomingMigration, error) {
-	now := s.guest.State()
-	if now.Owner() != ha.NodeID(from) || now.Epoch() != request.Epoch || now.LocalState().Prepared != request.Epoch {
-		return nil, refuse(model.Conflict, "this node has no replica of the guest at epoch %d", request.Epoch)
-	}
-	a := &incomingMigration{memory: records.IncomingPostCopy{Epoch: request.Epoch, Token: request.Token, From: from}, ready: make(chan error, 1), requestDone: make(chan struct{})}
-	s.incoming.put(a)
-	ctx, cancel := context.WithTimeout(ctx, incomingTimeout)
-	defer cancel()
-	select {
-	case err := <-a.ready:
-		if err != nil {
-			err = refuse(model.Conflict, "cannot start a QEMU for the incoming guest: %v", err)
-		}
-		return a, err
-	case <-ctx.Done():
-		return a, refuse(model.Failed, "the QEMU for the incoming guest was not ready within %v", incomingTimeout)
-	}
-}
-
-// runIncoming starts the incoming QEMU and supervises it until this node owns the guest or the
-// migration is aborted. It runs on the goroutine of Standby.maintain.
-func (s *Standby) runIncoming(ctx context.Context, a *incomingMigration) {
-	s.Stop("a post-copy migration is starting")
-	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.PostCopy = &a.memory }); err != nil {
-		a.ready <- err
-		return
-	}
-	defer func() {
-		if s.qemu != nil {
-			return
-		}
-		if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.PostCopy = nil }); err != nil {
-			s.guest.Log.Warn("cannot record that the post-copy migration was aborted", "error", err)
-		}
-	}()
-	m, err := s.startIncomingQEMU(ctx)
-	if err != nil {
-		a.ready <- err
-		return
-	}
-	a.mu.Lock()
-	a.machine = m
-	a.mu.Unlock()
-	s.qemu = &standbyQEMU{Machine: m, startedAt: time.Now(), incoming: a}
-	a.ready <- nil
-	select {
-	case <-ctx.Done(): // this node may now own the guest, so leave the QEMU running to resume it
-	case <-a.requestDone:
-		if s.guest.IsOwner() {
-			<-ctx.Done() // this node now owns the guest, so ctx is about to be canceled
-			return
-		}
-		s.Stop("the post-copy migration was aborted")
-	case <-m.Done():
-		s.Stop("the incoming QEMU exited")
-	}
-}
-
-func (s *Standby) startIncomingQEMU(ctx context.Context) (*state.Machine, error) {
-	prepared := s.guest.State().LocalState().Prepared
-	request := s.host.Runner.NewStartRequest(s.guest, prepared+1, guard.NoLeaseDeadline, vm.StartOptions{Incoming: true, Postcopy: true, UseReplicaDisks: true, NICsDisconnected: true})
-	machine, err := vm.Start(ctx, s.host.Runner.Platform, request)
-	if err != nil {
-		return nil, err
-	}
-	m := &state.Machine{Machine: machine, Epoch: prepared}
-	if err := m.PreparePostcopy(ctx); err != nil {
-		m.KillNow()
-		<-m.Done()
-		m.Close()
-		s.host.Runner.CleanUpAfterExit(s.guest)
-		return nil, err
-	}
-	return m, nil
 }
 
 // loadDevices loads the device state into the incoming QEMU and serves the page faults that this
@@ -422,7 +343,7 @@ func (s PostCopyEndpoint) ResumeMemoryPull(ctx context.Context, qemuPID int) (*p
 	return p, nil
 }
 
-// IsServingMemory reports whether this node still holds memory of the guest for the other node to
+// IsServingMemory reports whether this node still holds memory of the guest for its new owner to
 // pull.
 func (s PostCopyEndpoint) IsServingMemory() bool {
 	return s.host.postCopyStore().HasCommittedMemory(s.guest.ID)

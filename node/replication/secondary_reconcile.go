@@ -4,14 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
+	"vmctl/ha"
 	"vmctl/node/events"
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
+	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 )
@@ -24,25 +28,25 @@ import (
 // That is safe because the owner marks the replica outdated before it opens a stream. A request
 // that only enlarges the disks (Grow) comes without that mark, so it never causes a rebuild.
 func (s *Secondary) reconcile(ctx context.Context, request records.OpenReplicaRequest) (replica *checkpoint.Replica, err error) {
-	switch place := s.guest.State().LocalState(); {
-	case (place.Seat != request.Seat || place.Seed) && request.Grow:
+	switch local := s.guest.State().LocalState(); {
+	case (local.Seat != request.Seat || local.Seed) && request.Grow:
 		return nil, refuse(model.Conflict, "this node has no replica yet")
-	case place.Seat != request.Seat && place.HasDisks(): // the owner's ledger has tracked another node's copy meanwhile
+	case local.Seat != request.Seat && local.HasDisks(): // the owner's ledger has tracked another node's copy meanwhile
 		s.closeLocked()
 		if err := s.guest.Ledger().Invalidate("the replica was on another node meanwhile"); err != nil {
 			return nil, err
 		}
 		return s.rebuild(ctx, request)
-	case place.Seed != request.Seed: // a rebuild keeps the images and their ledger
+	case local.Seed != request.Seed: // a rebuild keeps the images and their ledger
 		return s.rebuild(ctx, request)
 	case request.Grow && len(s.lostImages()) > 0:
 		return nil, refuse(model.Conflict, "a file of the replica was deleted or replaced")
 	case len(s.detachedUserFiles(request))+len(s.lostImages()) > 0 && !request.Grow:
 		return s.rebuild(ctx, request)
-	case place.Prepared == request.Epoch && slices.Equal(place.Disks, request.Disks):
-		replica, err = s.rejoin(ctx, place, request)
-	case isGrowth(place, request):
-		replica, err = s.grow(ctx, place, request)
+	case local.Prepared == request.Epoch && slices.Equal(local.Disks, request.Disks):
+		replica, err = s.rejoin(ctx, local, request)
+	case isGrowth(local, request):
+		replica, err = s.grow(ctx, local, request)
 	case request.Grow:
 		return nil, refuse(model.Conflict, "this node has no replica of that epoch")
 	default:
@@ -58,16 +62,16 @@ func (s *Secondary) reconcile(ctx context.Context, request records.OpenReplicaRe
 	return s.rebuild(ctx, request)
 }
 
-// unseal closes the replica, and tells the ledger that vmctl is about to change its images.
-func (s *Secondary) unseal() error {
+// beginImageChanges closes the replica, and tells the ledger that vmctl is about to change its images.
+func (s *Secondary) beginImageChanges() error {
 	s.closeLocked()
 	_, err := s.guest.Ledger().BeginReplicaWrites()
 	return err
 }
 
 // rejoin opens a replica that already has the requested disks.
-func (s *Secondary) rejoin(ctx context.Context, place records.LocalState, request records.OpenReplicaRequest) (*checkpoint.Replica, error) {
-	if place.BootID != vm.HostBootID() && !request.Grow {
+func (s *Secondary) rejoin(ctx context.Context, local records.LocalState, request records.OpenReplicaRequest) (*checkpoint.Replica, error) {
+	if local.BootID != vm.HostBootID() && !request.Grow {
 		if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.BootID = vm.HostBootID() }); err != nil {
 			return nil, err
 		}
@@ -86,7 +90,7 @@ func (s *Secondary) rebuild(ctx context.Context, request records.OpenReplicaRequ
 	if err := s.guest.RecoverFromDiskFailure(ctx); err != nil {
 		return nil, err
 	}
-	if err := s.unseal(); err != nil {
+	if err := s.beginImageChanges(); err != nil {
 		return nil, err
 	}
 	// Delete the leftovers of a disk relocation, so that they are not mistaken for a disk later.
@@ -102,37 +106,37 @@ func (s *Secondary) rebuild(ctx context.Context, request records.OpenReplicaRequ
 	if err := s.releaseLost(); err != nil {
 		return nil, err
 	}
-	place := s.guest.State().LocalState()
-	left := s.switchoverMoment(place, request)
-	retained, reused := place.Retained, []records.DiskSize(nil)
-	if place.Epoch != 0 && left == nil {
-		if retained, reused = nil, s.reusableDisks(place, request); len(reused) > 0 {
-			retained = &records.DivergedBlockLog{Epoch: place.Epoch}
+	local := s.guest.State().LocalState()
+	left := s.reusableSwitchoverPoint(local, request)
+	retained, reused := local.Retained, []records.DiskSize(nil)
+	if local.Epoch != 0 && left == nil {
+		if retained, reused = nil, s.reusableDisks(local, request); len(reused) > 0 {
+			retained = &records.DivergedBlockLog{Epoch: local.Epoch}
 		}
 	}
-	if err := s.distrustUserFiles(place, reused); err != nil {
+	if err := s.distrustUserFiles(local, reused); err != nil {
 		return nil, err
 	}
-	files, err := s.replicaUserFiles(place, request, reused)
+	files, err := s.replicaUserFiles(local, request, reused)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.clearForReplica(place, request, left != nil, reused); err != nil {
+	if err := s.clearForReplica(local, request, left != nil, reused); err != nil {
 		return nil, err
 	}
-	moved := place.Relocated
-	if place.Epoch != 0 && left == nil {
+	moved := local.Relocated
+	if local.Epoch != 0 && left == nil {
 		inPlace := slices.DeleteFunc(slices.Clone(moved), func(d records.RelocatedDisk) bool { return !hasDisk(reused, d.Name) })
-		moved = append(inPlace, s.newImagesNextTo(notReused(place.Relocated, reused))...)
-	} else if err := s.dropUnwanted(place, request.Disks, left != nil); err != nil {
+		moved = append(inPlace, s.newImagesNextTo(notReused(local.Relocated, reused))...)
+	} else if err := s.dropUnwanted(local, request.Disks, left != nil); err != nil {
 		return nil, err
 	}
-	moved = s.nonDefaultImages(append(s.withUserFiles(moved, place, files), pooled...), request.Disks)
+	moved = s.nonDefaultImages(append(s.withUserFiles(moved, local, files), pooled...), request.Disks)
 	err = s.guest.UpdateLocalState(func(p *records.LocalState) {
-		*p = records.LocalState{Replica: true, Seat: request.Seat, Seed: request.Seed, Prepared: request.Epoch, Disks: request.Disks, SwitchedOver: left, SwitchedOverAt: place.SwitchedOverAt, BootID: vm.HostBootID(), Relocated: moved, UserFiles: files, Retained: retained}
+		*p = records.LocalState{Replica: true, Seat: request.Seat, Seed: request.Seed, Prepared: request.Epoch, Disks: request.Disks, SwitchedOver: left, SwitchedOverAt: local.SwitchedOverAt, BootID: vm.HostBootID(), Relocated: moved, UserFiles: files, Retained: retained}
 	})
 	if err == nil {
-		err = s.createUserFiles(place.Epoch)
+		err = s.createUserFiles(local.Epoch)
 	}
 	if err != nil {
 		return nil, err
@@ -152,8 +156,8 @@ func hasDisk(disks []records.DiskSize, name string) bool {
 // dropUnwanted deletes this node's copies of disks that the guest no longer has. The owner had all
 // their data when it removed them. switchedOver is set if the files are this node's own disks from
 // before a switchover, which may have any format.
-func (s *Secondary) dropUnwanted(place records.LocalState, wanted []records.DiskSize, switchedOver bool) error {
-	if place.Prepared == 0 && !switchedOver {
+func (s *Secondary) dropUnwanted(local records.LocalState, wanted []records.DiskSize, switchedOver bool) error {
+	if local.Prepared == 0 && !switchedOver {
 		return nil
 	}
 	needed := map[string]bool{}
@@ -166,7 +170,7 @@ func (s *Secondary) dropUnwanted(place records.LocalState, wanted []records.Disk
 		}
 	}
 	var paths []string
-	for _, d := range place.Relocated {
+	for _, d := range local.Relocated {
 		paths = append(paths, d.Path)
 	}
 	entries, err := os.ReadDir(s.guest.Layout.DisksDir())
@@ -230,4 +234,193 @@ func resizeImage(ctx context.Context, path string, size int64) error {
 		return fmt.Errorf("resize the replica's disk to match the owner's: %w", err)
 	}
 	return nil
+}
+
+// A user may delete or replace a file while the guest is on another node, not knowing that
+// the file is the replica. Writes would then go to a file that no failover can open.
+
+// recordOpenedImages remembers which files the replica has opened. The inodes of path= files are
+// also stored durably, so that a file replaced while no agent runs is not overwritten. The caller
+// must hold s.replicaMu.
+func (s *Secondary) recordOpenedImages(local records.LocalState) error {
+	s.opened = map[string]os.FileInfo{}
+	for _, d := range local.Disks {
+		path := s.replicaDisk(d.Name)
+		if info, err := os.Stat(path); err == nil {
+			s.opened[path] = info
+		}
+	}
+	inodes := map[string]string{}
+	for _, f := range local.UserFiles {
+		if inode := disk.FileID(f.Path); inode != "" && !f.Outdated {
+			inodes[f.Path] = inode
+		}
+	}
+	if maps.Equal(inodes, local.Inodes) {
+		return nil
+	}
+	return s.guest.UpdateLocalState(func(p *records.LocalState) { p.Inodes = inodes })
+}
+
+// lostImages returns the paths of the images that were deleted or replaced after the replica opened
+// them. The caller must hold s.replicaMu.
+func (s *Secondary) lostImages() (lost []string) {
+	local := s.guest.State().LocalState()
+	if local.Prepared == 0 {
+		return nil
+	}
+	for path, was := range s.opened {
+		if now, err := statImage(path); errors.Is(err, os.ErrNotExist) || err == nil && !os.SameFile(was, now) {
+			lost = append(lost, path)
+		}
+	}
+	for path, was := range local.Inodes {
+		if _, err := statImage(path); errors.Is(err, disk.ErrNoAnswer) {
+			continue
+		}
+		if now := disk.FileID(path); now != was && (now != "" || disk.IsMissing(path)) {
+			lost = append(lost, path)
+		}
+	}
+	for _, d := range local.Relocated {
+		if disk.IsThinVolume(d.Path) && disk.IsMissing(d.Path) { // unlike a file, opening it would not create it
+			lost = append(lost, d.Path)
+		}
+	}
+	slices.Sort(lost)
+	return slices.Compact(lost)
+}
+
+// closeIfImageLost ends the streams of a replica that has lost a file, so that the owner marks
+// it outdated and has it rebuilt. Until then nothing is deleted: the user may put the file back.
+func (s *Secondary) closeIfImageLost() {
+	if s.guest.State().Replica() == nil || !s.replicaMu.TryLock() {
+		return
+	}
+	defer s.replicaMu.Unlock()
+	if lost := s.lostImages(); len(lost) > 0 {
+		s.closeLocked()
+		s.warn("replica-rebuilt", fmt.Sprintf("the replica of %s has to be rebuilt, because %s was deleted or replaced; that file was one of its disks", s.guest.Name(), lost[0]))
+	}
+}
+
+// releaseLost prepares the rebuild of a replica whose image file was deleted or replaced. The
+// rebuild creates a deleted file again. If the user has replaced a file that they supplied (path=),
+// releaseLost clears the file's Fingerprint, which keeps the new file from being overwritten.
+func (s *Secondary) releaseLost() error {
+	if lost := s.lostImages(); len(lost) > 0 {
+		s.closeLocked()
+		err := errors.Join(s.RemoveReplica(), s.Diverged.endRetention(lost[0]+" was deleted or replaced"))
+		for _, path := range lost {
+			err = errors.Join(err, checkpoint.DiscardUndoLogs(path))
+		}
+		for _, f := range s.guest.State().LocalState().UserFiles {
+			if slices.Contains(lost, f.Path) {
+				err = errors.Join(err, s.discardUserFileUndo(f))
+			}
+		}
+		if err != nil {
+			return err
+		}
+		if err := s.guest.UpdateLocalState(func(p *records.LocalState) {
+			p.Prepared, p.Disks, p.DisksBeforeGrowth, p.SwitchedOver, p.UserFiles = 0, nil, nil, nil, slices.Clone(p.UserFiles)
+			for i, f := range p.UserFiles {
+				if slices.Contains(lost, f.Path) {
+					p.UserFiles[i].Outdated, p.UserFiles[i].Fingerprint = true, ""
+				}
+			}
+		}); err != nil {
+			return err
+		}
+	}
+	s.opened = nil // the rebuild may create new files at these paths, which must not count as replaced
+	return nil
+}
+
+// clearForReplica makes room for a new replica. It deletes the old replica's state. If the guest
+// last ran on this node, it also sets the disks aside as diverged, because they may hold writes
+// that exist nowhere else. The disks listed in reused stay in place and become the replica. After a
+// planned switchover (switchedOver), all disks do.
+func (s *Secondary) clearForReplica(local records.LocalState, request records.OpenReplicaRequest, switchedOver bool, reused []records.DiskSize) error {
+	s.closeLocked()
+	if err := s.RemoveReplica(); err != nil {
+		return err
+	}
+	for _, d := range request.Disks {
+		if err := checkpoint.DiscardUndoLogs(s.undoBase(d.Name)); err != nil {
+			return err
+		}
+	}
+	if local.Epoch == 0 || switchedOver {
+		return nil
+	}
+	disks, name, dir := s.guest.Layout.DisksDir(), s.guest.Name(), s.divergedDir(local.Epoch)
+	if entries, _ := os.ReadDir(disks); len(entries)+len(local.Relocated)+len(reused) == 0 && s.guest.Spec().HasSharedDisks() { // shared disks do not diverge
+		return nil
+	}
+	if _, err := os.Stat(disks); errors.Is(err, os.ErrNotExist) && len(reused) == 0 {
+		if disk.IsMissing(dir) {
+			return nil
+		}
+		return disk.SyncDirectory(s.guest.Layout.State) // an interrupted attempt may have renamed the directory without syncing
+	}
+	if err := errors.Join(os.MkdirAll(disks, 0o700), s.linkRelocated(notReused(local.Relocated, reused))); err != nil {
+		return fmt.Errorf("keep the former owner's disks: %w", err)
+	}
+	if s.guest.FailoverKeptAllWrites(local.Epoch) {
+		if err := os.WriteFile(filepath.Join(disks, inSyncMarker), nil, 0o600); err != nil {
+			return fmt.Errorf("keep the former owner's disks: %w", err)
+		}
+	}
+	var err error
+	if len(reused) == 0 && disk.IsMissing(dir) {
+		err = disk.DurableRenameNoReplace(disks, dir)
+	} else {
+		err = s.Diverged.preserveInPlace(dir, reused)
+	}
+	if err != nil {
+		return fmt.Errorf("keep the former owner's disks: %w", err)
+	}
+	text := fmt.Sprintf("retained the diverged disks of %s, epoch %d, in %s: they may contain writes that the new owner never received", name, local.Epoch, dir)
+	if len(reused) > 0 {
+		text += fmt.Sprintf(". Only the blocks that differ from the replica are retained: `vmctl vm diverged %s --export %d` on this node gives exact images until the guest runs here again", name, local.Epoch)
+	}
+	s.host.Journal.Record(events.Warning, "disks-kept", name, text)
+	s.host.Peers.TriggerSync() // the partner lists diverged disks too
+	return nil
+}
+
+func notReused(moved []records.RelocatedDisk, reused []records.DiskSize) []records.RelocatedDisk {
+	return slices.DeleteFunc(slices.Clone(moved), func(d records.RelocatedDisk) bool { return hasDisk(reused, d.Name) })
+}
+
+// prepare opens the replica for the owner's epoch. It refuses the request unless from owns the
+// guest in that epoch.
+func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records.OpenReplicaRequest) (*checkpoint.Replica, error) {
+	wait, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	// The heartbeat that announces the new epoch may arrive slightly after the request.
+	if err := s.guest.Await(wait, func(s *state.State) bool {
+		return s.Owner() == from && s.Epoch() >= request.Epoch && s.Seat() >= request.Seat && !s.IsUnseated()
+	}); err != nil {
+		return nil, refuse(model.Conflict, "this node does not know %s as the owner at epoch %d", from, request.Epoch)
+	}
+	if err := s.awaitSpec(wait, request); err != nil {
+		return nil, err
+	}
+	s.Shared.recallDelegations(ctx)
+	s.replicaMu.Lock()
+	defer s.replicaMu.Unlock()
+	now := s.guest.State()
+	switch {
+	case now.Epoch() != request.Epoch:
+		return nil, refuse(model.Conflict, "epoch %d is over; the current epoch is %d", request.Epoch, now.Epoch())
+	case now.Seat() != request.Seat || now.IsUnseated():
+		return nil, refuse(model.Conflict, "the guest has changed its pair since")
+	case now.IsRunning():
+		return nil, refuse(model.Conflict, "the process of the former owner still runs")
+	case s.unmountedDisk() != "":
+		return nil, refuse(model.Conflict, "%s", s.unmountedDisk())
+	}
+	return s.reconcile(ctx, request)
 }

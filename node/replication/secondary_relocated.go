@@ -18,7 +18,7 @@ import (
 )
 
 // This file handles disks that the user moved to other directories while this node owned the guest.
-// When the peer takes over, such a disk either becomes the replica in place, or is preserved as a
+// When the partner takes over, such a disk either becomes the replica in place, or is preserved as a
 // diverged disk while a new replica image is created next to it.
 
 // isExternal reports whether a disk is outside the guest's own disk directory.
@@ -32,10 +32,10 @@ const deviceWait = 5 * time.Minute
 // unmountedDisk describes a disk whose file system is not mounted yet, or returns "". Creating a
 // new image there would fill the wrong file system, and the mount would later hide the image.
 func (s *Secondary) unmountedDisk() string {
-	place := s.guest.State().LocalState()
-	disks := slices.Concat(place.Relocated, place.FormerLocations)
-	for _, f := range place.UserFiles {
-		if !f.Outdated || !place.HasDisks() {
+	local := s.guest.State().LocalState()
+	disks := slices.Concat(local.Relocated, local.FormerLocations)
+	for _, f := range local.UserFiles {
+		if !f.Outdated || !local.HasDisks() {
 			path := f.Path
 			if _, err := statImage(path); !errors.Is(err, disk.ErrNoAnswer) {
 				path = disk.FollowSymlinks(path)
@@ -112,37 +112,13 @@ func isRelocatedLink(path string) bool {
 	return err == nil && info.Mode()&os.ModeSymlink != 0 && strings.Contains(filepath.Base(path), relocatedInfix)
 }
 
-// removeDir deletes a directory of diverged disks. It deletes the targets of its links
-// first.
-func (s *DivergedStore) removeDir(dir string) error {
-	entries, err := os.ReadDir(dir)
-	if errors.Is(err, os.ErrNotExist) {
-		return nil
-	}
-	for _, entry := range entries {
-		link := filepath.Join(dir, entry.Name())
-		if !isRelocatedLink(link) {
-			continue
-		}
-		path, linkErr := os.Readlink(link)
-		if linkErr == nil {
-			linkErr = s.guest.DeleteDiskFile(path)
-		}
-		err = errors.Join(err, linkErr)
-	}
-	if err != nil {
-		return err
-	}
-	return os.RemoveAll(dir)
-}
-
 // removeRelocated deletes the relocated disks and the files left over from relocations.
-func (s *Secondary) removeRelocated(place records.LocalState) (err error) {
-	for _, d := range place.Relocated {
+func (s *Secondary) removeRelocated(local records.LocalState) (err error) {
+	for _, d := range local.Relocated {
 		err = errors.Join(err, s.guest.DeleteDiskFile(d.Path))
 	}
-	for _, path := range place.Unused {
-		if place.DeletesShared && s.guest.State().Removed() || !s.host.Pools.IsShared(s.host.Pools.Of(path)) { // the owner may be using a shared volume
+	for _, path := range local.Unused {
+		if local.DeletesShared && s.guest.State().Removed() || !s.host.Pools.IsShared(s.host.Pools.Of(path)) { // the owner may be using a shared volume
 			err = errors.Join(err, s.guest.DeleteDiskFile(path))
 		}
 	}

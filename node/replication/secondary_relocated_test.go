@@ -43,7 +43,7 @@ func dirNames(t *testing.T, dir string) (list []string) {
 // switchover.
 func TestRelocatedDiskBecomesReplica(t *testing.T) {
 	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
-	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().SwitchedOver}); err != nil {
+	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.local().SwitchedOver}); err != nil {
 		t.Fatal(err)
 	}
 	raw, err := os.ReadFile(filepath.Join(dir, "web-d1.raw"))
@@ -97,8 +97,8 @@ func TestRelocationLeftoverIsDeleted(t *testing.T) {
 	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
 		t.Fatal(err)
 	}
-	if files := dirNames(t, dir); slices.Contains(files, "web-d0.raw") || !slices.Contains(files, "web-d1.raw") || len(s.place().Unused) != 0 {
-		t.Errorf("the files are %v, the local state is %+v", files, s.place())
+	if files := dirNames(t, dir); slices.Contains(files, "web-d0.raw") || !slices.Contains(files, "web-d1.raw") || len(s.local().Unused) != 0 {
+		t.Errorf("the files are %v, the local state is %+v", files, s.local())
 	}
 }
 
@@ -112,8 +112,8 @@ func TestRelocatedDiskDirectoryIsGone(t *testing.T) {
 	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
 		t.Fatal(err)
 	}
-	if want := filepath.Join(s.guest.Layout.DisksDir(), "d1.raw"); s.replicaDisk("d1") != want || len(s.place().Relocated) != 0 {
-		t.Errorf("the replica's disk is %s, the relocated disks are %v", s.replicaDisk("d1"), s.place().Relocated)
+	if want := filepath.Join(s.guest.Layout.DisksDir(), "d1.raw"); s.replicaDisk("d1") != want || len(s.local().Relocated) != 0 {
+		t.Errorf("the replica's disk is %s, the relocated disks are %v", s.replicaDisk("d1"), s.local().Relocated)
 	}
 }
 
@@ -150,8 +150,8 @@ func TestRelocatedDiskDiscardedAfterMigration(t *testing.T) {
 		s.Record.NeedsNoReplica, s.Record.Epoch, s.Record.Takeovers = true, s.Epoch, []records.Takeover{{Epoch: 3, Kept: records.KeptAll}}
 	})
 	s.discardUnneededCopy()
-	if files := dirNames(t, dir); len(files) != 0 || len(s.place().Relocated) != 0 {
-		t.Errorf("leftover files: %v, local state %+v", files, s.place())
+	if files := dirNames(t, dir); len(files) != 0 || len(s.local().Relocated) != 0 {
+		t.Errorf("leftover files: %v, local state %+v", files, s.local())
 	}
 }
 
@@ -159,7 +159,7 @@ func TestRelocatedDiskDiscardedAfterMigration(t *testing.T) {
 // not recreated in the empty mount point, either at agent start or at the owner's request.
 func TestReplicaWaitsForItsFileSystem(t *testing.T) {
 	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
-	request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().SwitchedOver}
+	request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.local().SwitchedOver}
 	if _, err := s.prepare(t.Context(), "b", request); err != nil {
 		t.Fatal(err)
 	}

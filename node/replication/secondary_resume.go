@@ -2,8 +2,7 @@ package replication
 
 import (
 	"context"
-	"errors"
-	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -15,47 +14,6 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/guard"
 )
-
-// standbyResumeTimeout limits resuming a guest in its standby, which normally takes milliseconds.
-const standbyResumeTimeout = 3 * time.Second
-
-// errNoStandby means that no standby was running. It is not reported as a standby failure.
-var errNoStandby = errors.New("there was no standby")
-
-// attractTraffic starts to redirect the network to the standby, if there is one, so that the durable writes of a
-// failover do not delay that. The standby must not be used until the returned function has been called.
-func (s *Standby) attractTraffic() (wait func()) {
-	var done sync.WaitGroup
-	if w := s.qemu; w != nil {
-		done.Go(func() { run.AttractTraffic(s.guest, w.Machine) })
-	}
-	return done.Wait
-}
-
-// resume resumes the guest in its standby QEMU. After an error the standby is gone, but a
-// new QEMU can still use the checkpoint, unless the standby got as far as committing it.
-func (s *Standby) resume(ctx context.Context, epoch uint64, saved run.SavedState) (*state.Machine, error) {
-	w := s.qemu
-	if w == nil {
-		return nil, fmt.Errorf("%w: %s", errNoStandby, s.guest.State().StandbyStatus())
-	}
-	ctx, cancel := context.WithTimeout(ctx, standbyResumeTimeout)
-	defer cancel()
-	var err error
-	if end, ended := w.Exited(); ended {
-		err = fmt.Errorf("it stopped: %s", end)
-	} else if why := w.unfitReason(s.guest, saved.RAM); why != "" {
-		err = errors.New(why)
-	} else if err = vm.WriteCloudInitSeed(s.guest.Spec(), s.guest.Layout); err == nil { // the cloud-init seed may have changed since the standby started
-		err = s.host.Runner.Resume(ctx, s.guest, w.Machine, epoch, saved)
-	}
-	if err != nil {
-		s.Stop(err.Error())
-		return nil, fmt.Errorf("resume it in its standby: %w", err)
-	}
-	s.markPromoted()
-	return w.Machine, nil
-}
 
 // resumeInNewQEMU loads a checkpoint into a new QEMU, and resumes the guest unless it is to stay
 // paused.
@@ -90,4 +48,40 @@ func runStateAfterResume(record records.Guest, from replica.Checkpoint) string {
 		return string(vm.StatePaused)
 	}
 	return string(vm.StateRunning)
+}
+
+// ageEstimator measures the age of checkpoints without comparing the clocks of two hosts, either of
+// which may be wrong. A checkpoint's stamp is the owner's wall clock in nanoseconds.
+type ageEstimator struct {
+	mu       sync.Mutex
+	watching bool
+	last     int64
+	lags     []int64 // local CLOCK_BOOTTIME at arrival minus the owner's timestamp, for recent checkpoints
+}
+
+// lagWindow is the number of recent checkpoints for which the arrival time is compared with the
+// owner's timestamp. The smallest difference approximates the offset between the two hosts' clocks.
+const lagWindow = 16
+
+// observe records the owner's timestamp of the replica's newest checkpoint. stamp is 0 if there is
+// no checkpoint.
+func (s *ageEstimator) observe(stamp, boottime int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.watching && stamp != s.last && stamp != 0 { // skip the first checkpoint seen, which may have arrived long ago
+		s.lags = append(s.lags[max(0, len(s.lags)+1-lagWindow):], boottime-stamp)
+	}
+	s.watching, s.last = true, stamp
+}
+
+// age returns how long ago a checkpoint was captured. If this agent saw no checkpoint arrive,
+// it has to rely on the wall clocks.
+func (s *ageEstimator) age(stamp, boottime int64, wall time.Time) time.Duration {
+	s.observe(stamp, boottime)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.lags) == 0 {
+		return max(0, wall.Sub(time.Unix(0, stamp)))
+	}
+	return time.Duration(max(0, boottime-stamp-slices.Min(s.lags)))
 }

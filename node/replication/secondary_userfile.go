@@ -7,8 +7,10 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
@@ -25,12 +27,12 @@ import (
 // is based. An older spec is dangerous if the owner has replaced a user-supplied (path=) disk by
 // another disk of the same name: the new disk's replica would overwrite the user's file.
 func (s *Secondary) awaitSpec(ctx context.Context, request records.OpenReplicaRequest) error {
-	place := s.guest.State().LocalState()
+	local := s.guest.State().LocalState()
 	switch {
-	case len(place.UserFiles) == 0:
+	case len(local.UserFiles) == 0:
 	case request.Spec != nil:
 		return s.awaitRevision(ctx, *request.Spec)
-	case place.Prepared != request.Epoch: // ignore a timeout: an owner on an older release may not write a record in each epoch
+	case local.Prepared != request.Epoch: // ignore a timeout: an owner on an older release may not write a record in each epoch
 		_ = s.guest.Await(ctx, func(now *state.State) bool { return now.Record().Epoch >= request.Epoch })
 	}
 	return nil
@@ -113,10 +115,10 @@ func (s *Secondary) divergedPath(f records.UserSuppliedDiskFile, epoch uint64) s
 // replicaUserFiles decides which user-supplied (path=) files a new replica may use as its images,
 // and marks the others Outdated in the list that it returns. It first preserves the content of
 // files that may hold unreplicated writes. It can be repeated until its result is stored.
-func (s *Secondary) replicaUserFiles(place records.LocalState, request records.OpenReplicaRequest, reused []records.DiskSize) ([]records.UserSuppliedDiskFile, error) {
+func (s *Secondary) replicaUserFiles(local records.LocalState, request records.OpenReplicaRequest, reused []records.DiskSize) ([]records.UserSuppliedDiskFile, error) {
 	s.closeLocked()
-	switchedOver := place.SwitchedOver != nil && request.From != nil && *place.SwitchedOver == *request.From && place.SwitchedOver.Epoch == place.Epoch
-	files := slices.Clone(place.UserFiles)
+	switchedOver := local.SwitchedOver != nil && request.From != nil && *local.SwitchedOver == *request.From && local.SwitchedOver.Epoch == local.Epoch
+	files := slices.Clone(local.UserFiles)
 	for i := range files {
 		f := &files[i]
 		if size, _ := disk.RawSize(f.Path); disk.IsHostDevice(f.Path) && !slices.Contains(request.Disks, records.DiskSize{Name: f.Name, Size: size}) {
@@ -127,11 +129,11 @@ func (s *Secondary) replicaUserFiles(place records.LocalState, request records.O
 			continue
 		}
 		if f.Outdated {
-			f.Outdated = f.Format != vm.FormatRaw || place.HasDisks() || !f.IsSafeToOverwrite()
+			f.Outdated = f.Format != vm.FormatRaw || local.HasDisks() || !f.IsSafeToOverwrite()
 			continue
 		}
-		if place.Epoch != 0 && !switchedOver && !hasDisk(reused, f.Name) {
-			retained, err := s.retainDiverged(*f, place.Epoch)
+		if local.Epoch != 0 && !switchedOver && !hasDisk(reused, f.Name) {
+			retained, err := s.retainDiverged(*f, local.Epoch)
 			if err != nil {
 				return nil, err
 			}
@@ -183,20 +185,20 @@ func (s *Secondary) retainDiverged(f records.UserSuppliedDiskFile, epoch uint64)
 // withUserFiles adjusts moved, the list of replica images that are not at their default paths. It
 // drops each disk that is replicated directly into the user's own file (path=). It adds a new image
 // for each other disk whose directory the user chose.
-func (s *Secondary) withUserFiles(moved []records.RelocatedDisk, place records.LocalState, files []records.UserSuppliedDiskFile) []records.RelocatedDisk {
+func (s *Secondary) withUserFiles(moved []records.RelocatedDisk, local records.LocalState, files []records.UserSuppliedDiskFile) []records.RelocatedDisk {
 	moved = slices.Clone(moved)
 	add := func(former records.RelocatedDisk) {
 		if !slices.ContainsFunc(moved, func(d records.RelocatedDisk) bool { return d.Name == former.Name }) {
 			moved = append(moved, s.newImagesNextTo([]records.RelocatedDisk{former})...)
 		}
 	}
-	for _, d := range place.FormerLocations {
+	for _, d := range local.FormerLocations {
 		add(d)
 	}
 	for _, f := range files {
-		if before, _ := place.UserSuppliedDiskFile(f.Name); !f.Outdated {
+		if before, _ := local.UserSuppliedDiskFile(f.Name); !f.Outdated {
 			moved = slices.DeleteFunc(moved, func(d records.RelocatedDisk) bool { return d.Name == f.Name })
-		} else if !before.Outdated || !place.HasDisks() {
+		} else if !before.Outdated || !local.HasDisks() {
 			add(records.RelocatedDisk{Name: f.Name, Path: disk.FollowSymlinks(f.Path)})
 		}
 	}
@@ -227,8 +229,8 @@ func (s *Secondary) createUserFiles(epoch uint64) error {
 // forgetReplica clears the record of a deleted replica. It retains the disk locations that the user
 // chose, in case the guest returns.
 func (s *Secondary) forgetReplica() error {
-	place := s.guest.State().LocalState()
-	remaining := records.LocalState{UserFiles: slices.Clone(place.UserFiles), FormerLocations: place.Relocated}
+	local := s.guest.State().LocalState()
+	remaining := records.LocalState{UserFiles: slices.Clone(local.UserFiles), FormerLocations: local.Relocated}
 	for i, f := range remaining.UserFiles {
 		if f.Outdated {
 			continue
@@ -242,4 +244,15 @@ func (s *Secondary) forgetReplica() error {
 		return err
 	}
 	return s.guest.UndoUserDiskFileRenames()
+}
+
+// awaitRevision waits until this node has the wanted revision of the guest's record. The record
+// arrives on another connection than the request that depends on it.
+func (s *Secondary) awaitRevision(ctx context.Context, want records.GuestRecordRevision) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	if s.guest.Await(ctx, func(now *state.State) bool { return now.Record().IsAtLeastRevision(want) }) != nil {
+		return refuse(model.Conflict, "this node has not received the guest's current spec yet")
+	}
+	return nil
 }

@@ -44,12 +44,12 @@ func TestDivergedUserFileSurvivesInterruptions(t *testing.T) {
 			s, path, content := newWithUserFile(t)
 			request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}
 			if steps > 0 {
-				if _, err := s.replicaUserFiles(s.place(), request, nil); err != nil {
+				if _, err := s.replicaUserFiles(s.local(), request, nil); err != nil {
 					t.Fatal(err)
 				}
 			}
 			if steps > 1 {
-				if err := s.clearForReplica(s.place(), request, false, nil); err != nil {
+				if err := s.clearForReplica(s.local(), request, false, nil); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -82,7 +82,7 @@ func TestDetachedUserFileIsLeftAlone(t *testing.T) {
 	statetest.SetState(s.guest, func(s *statetest.StateFields) {
 		s.Record.Spec.Disks = []vm.Disk{s.Record.Spec.Disks[0], {Name: "d1", Format: vm.FormatRaw, Size: 16 * kib}}
 	})
-	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().SwitchedOver}); err != nil {
+	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.local().SwitchedOver}); err != nil {
 		t.Fatal(err)
 	}
 	if s.replicaDisk("d1") == path {
@@ -95,7 +95,7 @@ func TestDetachedUserFileIsLeftAlone(t *testing.T) {
 // replication stream arrives before the updated spec.
 func TestUserFileIsNotOpenedWithAStaleSpec(t *testing.T) {
 	s, path, content := newWithUserFile(t)
-	request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().SwitchedOver, Spec: s.guest.State().Record().Revision()}
+	request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.local().SwitchedOver, Spec: s.guest.State().Record().Revision()}
 	request.Spec.Version++
 	if _, err := s.prepare(t.Context(), "b", request); err == nil {
 		t.Fatal("the replica was opened before the spec arrived")
@@ -112,7 +112,7 @@ func TestUserFileIsNotOpenedWithAStaleSpec(t *testing.T) {
 
 func TestUserFileIsReplicaInPlaceAfterSwitchover(t *testing.T) {
 	s, path, content := newWithUserFile(t)
-	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().SwitchedOver}); err != nil {
+	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.local().SwitchedOver}); err != nil {
 		t.Fatal(err)
 	}
 	if kept, err := s.Diverged.List(); s.replicaDisk("d1") != path || slices.ContainsFunc(kept, func(k records.DivergedDisks) bool { return k.Epoch == 3 }) || err != nil {
@@ -127,7 +127,7 @@ func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 	for name, other := range map[string][]byte{"deleted": nil, "replaced": []byte("another file of the user")} {
 		t.Run(name, func(t *testing.T) {
 			s, path, _ := newWithUserFile(t)
-			request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().SwitchedOver}
+			request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.local().SwitchedOver}
 			first, err := s.prepare(t.Context(), "b", request)
 			if err != nil {
 				t.Fatal(err)
@@ -166,7 +166,7 @@ func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 
 func TestDetachedUserFileGetsItsNameBack(t *testing.T) {
 	s, path, content := newWithUserFile(t)
-	_, err := s.replicaUserFiles(s.place(), records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 8*kib)}, nil)
+	_, err := s.replicaUserFiles(s.local(), records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 8*kib)}, nil)
 	must(t, err)
 	_, err = s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8 * kib)})
 	must(t, err)

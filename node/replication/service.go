@@ -2,6 +2,7 @@ package replication
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"runtime"
 	"time"
@@ -10,11 +11,14 @@ import (
 	"vmctl/ha/wire"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/pool"
+	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/replication/replica"
 	"vmctl/node/run"
 	"vmctl/node/state"
+	"vmctl/node/transport"
 	"vmctl/store"
 	"vmctl/vm"
 	"vmctl/vm/disk"
@@ -100,5 +104,77 @@ func NewService(deps NodeDeps) *Service {
 		bandwidth:           replica.NewBandwidthArbiter(),
 		pauses:              checkpoint.NewGuestPauseSerializer(runtime.NumCPU()),
 		unmountedMountPoint: disk.MissingFstabMount,
+	}
+}
+
+// Handlers returns the handlers for connections from other nodes, keyed by purpose.
+func (h *Service) Handlers() map[string]transport.ConnHandler {
+	return map[string]transport.ConnHandler{
+		records.PurposeDisks:        h.streamHandler((*checkpoint.Replica).ReceiveDiskWrites),
+		records.PurposeCheckpoint:   h.streamHandler((*checkpoint.Replica).ReceiveCheckpoints),
+		records.PurposeBoot:         h.serveBoot,
+		records.PurposeCompatCheck:  h.serveCompatCheck,
+		records.PurposePostCopy:     h.servePostCopy,
+		records.PurposePages:        h.servePages,
+		records.PurposeReplicaCheck: h.serveReplicaCheck,
+		records.PurposeRelease:      h.serveRelease,
+	}
+}
+
+// lookup returns the secondary of the guest that hello names. For an unknown guest it schedules a
+// sync and refuses the connection.
+func (h *Service) lookup(hello wire.Hello) (*Secondary, error) {
+	if s := h.Guests.SecondaryOf(hello.Guest); s != nil {
+		return s, nil
+	}
+	h.Peers.TriggerSync()
+	return nil, refuse(model.NotFound, "this node does not know the guest yet")
+}
+
+func refuse(code model.Code, format string, args ...any) error {
+	return &wire.RefusedError{Code: string(code), Message: fmt.Sprintf(format, args...)}
+}
+
+// streamHandler returns a handler that prepares the replica and then calls serve to apply the
+// owner's disk writes or checkpoints.
+func (h *Service) streamHandler(serve func(*checkpoint.Replica, context.Context, checkpoint.Stream) error) transport.ConnHandler {
+	return func(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+		conn.SetTimeouts(0, 10*time.Second)
+		var request records.OpenReplicaRequest
+		var replica *checkpoint.Replica
+		name, end := hello.Guest, func() {}
+		defer func() { end() }()
+		err := transport.ServeCall(conn, &request, func() (any, error) {
+			s, err := h.lookup(hello)
+			if err != nil {
+				return nil, err
+			}
+			name = s.guest.Name()
+			prepare := s.prepare
+			if request.Seed {
+				prepare, end = s.prepareSeed, s.seeding.begin()
+			}
+			if replica, err = prepare(ctx, ha.NodeID(hello.Node), request); err != nil {
+				return nil, err
+			}
+			if hello.Purpose == records.PurposeCheckpoint {
+				s.Standby.expectFirstCheckpoint(ctx, replica)
+			}
+			if hello.Purpose != records.PurposeDisks || request.Grow {
+				return records.OpenReplicaResponse{}, nil
+			}
+			if err := s.dropObsoleteCheckpoint(ctx, replica); err != nil {
+				return nil, err
+			}
+			info, err := replica.PrepareDiskHandshake()
+			return records.OpenReplicaResponse{Replica: info.Replica, RetainsOldData: info.SupportsHold, Holes: info.SupportsHoles, Flushes: info.SupportsFlush, Ledger: info.Ledger}, err
+		})
+		if err == nil && hello.Purpose == records.PurposeDisks && len(request.Disks) == 0 {
+			return
+		}
+		if err == nil && !request.Grow {
+			err = serve(replica, ctx, conn)
+		}
+		h.Runner.Log.Info("replication stream ended", "vm", name, "purpose", hello.Purpose, "reason", err)
 	}
 }

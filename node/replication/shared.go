@@ -33,13 +33,13 @@ const (
 	releasePatience = 10 * time.Second
 	// sharedAccessTimeout limits probing, draining or blocklisting.
 	sharedAccessTimeout = 20 * time.Second
-	// handshakeInterval is the time between two checks that the peer is still prepared for a failover.
+	// handshakeInterval is the time between two checks that the partner is still prepared for a failover.
 	handshakeInterval = time.Minute
 )
 
-// keepPeerPrepared protects a guest whose disks are all shared, until ctx is canceled. The peer needs only
+// keepPartnerPrepared protects a guest whose disks are all shared, until ctx is canceled. The partner needs only
 // the spec and the boot files, so it stays eligible for a failover while it is unreachable.
-func (s *Primary) keepPeerPrepared(ctx context.Context, m *state.Machine) {
+func (s *Primary) keepPartnerPrepared(ctx context.Context, m *state.Machine) {
 	if m.StartedByPreviousAgent {
 		if err := m.ResumeIfLeftPausedByAgent(ctx); err != nil {
 			s.guest.Log.Warn("cannot resume the guest that this agent adopted", "error", err)
@@ -48,7 +48,7 @@ func (s *Primary) keepPeerPrepared(ctx context.Context, m *state.Machine) {
 	s.beginAttempt(state.Connecting)
 	for retry := minRetryDelay; ctx.Err() == nil; {
 		delay := handshakeInterval
-		if err := s.preparePeer(ctx); err == nil {
+		if err := s.preparePartner(ctx); err == nil {
 			retry = minRetryDelay
 		} else if ctx.Err() == nil {
 			s.onReplicationLost(err)
@@ -58,10 +58,10 @@ func (s *Primary) keepPeerPrepared(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// SendSpecToPeer gives the peer all that it needs to boot a guest whose disks are all shared.
+// SendSpecToPeer gives the partner all that it needs to boot a guest whose disks are all shared.
 func (s *Primary) SendSpecToPeer(ctx context.Context) error { return s.connectOffline(ctx, nil, nil) }
 
-func (s *Primary) preparePeer(ctx context.Context) error {
+func (s *Primary) preparePartner(ctx context.Context) error {
 	if err := s.SendSpecToPeer(ctx); err != nil || s.guest.State().ReplicationPhase() == state.Synced {
 		return err
 	}
@@ -166,9 +166,9 @@ func (s *SharedDisks) problem() string {
 }
 
 // ShutOutEarlierQEMUs ensures before a boot that no earlier QEMU can still write to a shared
-// disk. The peer must be marked outdated, or its QEMU could be blocklisted.
+// disk. The partner must be marked outdated, or its QEMU could be blocklisted.
 func (s *SharedDisks) ShutOutEarlierQEMUs(ctx context.Context) error {
-	// An operator may have promoted the guest on the peer while this host was down.
+	// An operator may have promoted the guest on the partner while this host was down.
 	if now := s.guest.State(); now.Epoch() > 1 && now.LocalState().WriterBoot != vm.HostBootID() && s.areInDirectory() {
 		_, err := s.requestRelease(ctx, now.Epoch())
 		if refused := new(wire.RefusedError); errors.As(err, &refused) && refused.Code == string(model.Conflict) {

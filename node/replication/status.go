@@ -8,7 +8,7 @@ import (
 	"vmctl/node/state"
 )
 
-// PeerReplicaStatus is the state of the peer's replica, as the primary knows it.
+// PeerReplicaStatus is the state of the partner's replica, as the primary knows it.
 type PeerReplicaStatus struct {
 	State            state.ReplicationPhase
 	Reason           string       // explains State
@@ -18,8 +18,8 @@ type PeerReplicaStatus struct {
 	RemainingSeconds float64      // estimated time left for the resync; 0 if unknown
 }
 
-// ReplicaStatus returns the status of the peer's replica. A synced replica is reported as
-// connecting while the peer is unreachable, because its real state is unknown.
+// ReplicaStatus returns the status of the partner's replica. A synced replica is reported as
+// connecting while the partner is unreachable, because its real state is unknown.
 func ReplicaStatus(guestState state.State, peerReachable bool) PeerReplicaStatus {
 	status := PeerReplicaStatus{State: guestState.ReplicationPhase(), Reason: guestState.ReplicationPhaseReason()}
 	if guestState.ReplicationPhase() == state.Synced && !peerReachable {

@@ -2,14 +2,25 @@ package replication
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"time"
 
 	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
+	"vmctl/vm"
+	"vmctl/vm/disk"
 )
 
+// After a switchover, the former owner's disks are identical to those that the new owner started
+// from. They become the replica in place, so only later writes cross the link.
+//
+// To prove that the disks are identical, both owners must name the same records.SwitchoverPoint. The
+// former owner records the checkpoint at which it stopped, and writes nothing afterwards. The new
+// owner names the state that it started from, which differs if it had to use an older checkpoint.
+
 // RecordSwitchover fsyncs the disks of a paused or stopped guest and records the checkpoint at
-// which the peer took the guest over. The peer continues from the same content, so the local disks
+// which the partner took the guest over. The partner continues from the same content, so the local disks
 // can later become the replica without being copied. Nothing is recorded if they already have.
 func (s *Primary) RecordSwitchover(point records.SwitchoverPoint) {
 	err := s.FsyncDisks()
@@ -44,4 +55,58 @@ func (s *Primary) FsyncDisks() (err error) {
 		err = errors.Join(err, file.Sync(), file.Close())
 	}
 	return err
+}
+
+// reusableSwitchoverPoint returns the epoch and checkpoint at which this node transferred the guest, if
+// the local disks can become the replica unchanged. Otherwise it returns nil.
+func (s *Secondary) reusableSwitchoverPoint(local records.LocalState, request records.OpenReplicaRequest) *records.SwitchoverPoint {
+	if local.SwitchedOver == nil || request.From == nil || *local.SwitchedOver != *request.From || local.SwitchedOver.Epoch != local.Epoch {
+		return nil
+	}
+	for _, d := range request.Disks {
+		if !s.isUsableAsReplica(d, local.Replica) {
+			return nil
+		}
+	}
+	return local.SwitchedOver
+}
+
+// isUsableAsReplica reports whether the guest's disk d is a raw file or device with the path and size
+// that its replica would have.
+func (s *Secondary) isUsableAsReplica(d records.DiskSize, replica bool) bool {
+	if size, ok := imageSize(s.replicaImage(d.Name)); !ok || size != d.Size {
+		return false
+	}
+	for _, specDisk := range s.guest.Spec().Disks {
+		if specDisk.Name == d.Name {
+			return s.guest.DiskLayout().DiskFile(specDisk, replica) == (vm.DiskFile{Path: s.replicaDisk(d.Name), Format: vm.FormatRaw})
+		}
+	}
+	return false
+}
+
+// markSwitchoverDisksConsistent records in the replica that its disks are consistent as of the
+// switchover, so that a failover can fall back to that state during the resync. It takes effect
+// only once, before the first write to the disks.
+func (s *Secondary) markSwitchoverDisksConsistent(local records.LocalState, replica *checkpoint.Replica) error {
+	if local.SwitchedOver == nil {
+		return nil
+	}
+	leftAt := local.SwitchedOverAt
+	if leftAt.IsZero() { // older agents did not record the time
+		leftAt = time.Now()
+	}
+	if err := replica.MarkDisksConsistent(leftAt); err != nil {
+		return fmt.Errorf("turn the disks that the guest left here into a replica: %w", err)
+	}
+	return s.guest.UpdateLocalState(func(p *records.LocalState) { p.SwitchedOver = nil })
+}
+
+// imageSize returns the size of a regular file or a block device. ok is false for anything else.
+func imageSize(path string) (size int64, ok bool) {
+	if info, err := os.Lstat(path); err != nil || !info.Mode().IsRegular() && !disk.IsDevice(path) {
+		return 0, false
+	}
+	size, err := disk.RawSize(path)
+	return size, err == nil
 }

@@ -22,7 +22,7 @@ const guardKillTimeout = time.Second
 
 // guardGrace is how long after a lease expires the agent asks the guard whether it has frozen the
 // guest, and guardStatusTimeout is how long it waits for the answer. Their sum must stay below
-// ha.LeaseTiming.MaxGuestStopTime, the time that the peer allows for stopping the guest before a failover.
+// ha.LeaseTiming.MaxGuestStopTime, the time that the partner allows for stopping the guest before a failover.
 const (
 	guardGrace         = 50 * time.Millisecond
 	guardStatusTimeout = 100 * time.Millisecond

@@ -10,6 +10,7 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/state"
 	"vmctl/vm"
+	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 )
 
@@ -21,10 +22,10 @@ type Runner struct {
 	Journal  *events.Journal
 	Log      *slog.Logger
 	// WatchGuard registers a guard with the host's watchdog until the returned function is called.
-	WatchGuard func(guard.LaunchConfig) (uncover func())
+	WatchGuard func(guard.LaunchConfig) (unregister func())
 	// UsedDisks returns the disk files of all guests on this node except the one with the given
 	// UUID.
-	UsedDisks func(but string) []string
+	UsedDisks func(exceptID string) []string
 }
 
 // ErrNoLease is returned when a guest is started without a valid lease. It does not count as a
@@ -123,4 +124,27 @@ func (r *Runner) RemoveReplicationFiles(g *state.Guest) {
 	if err != nil {
 		g.Log.Warn("cannot remove all files of the stopped guest", "error", err)
 	}
+}
+
+// CheckDiskBackingFilesAllowed verifies that a disk image refers to no file that the guest's
+// sandbox hides. A tool that opens the image as root would otherwise follow such a reference.
+func (r *Runner) CheckDiskBackingFilesAllowed(g *state.Guest, d vm.Disk) (err error) {
+	switch file := g.DiskFile(d); {
+	case !r.Platform.Jail:
+	case file.Path != d.Path:
+		err = disk.CheckSelfContained(file.Path, file.Format, g.Layout.InstantRestoreNBDSocket(), d.Name)
+	default:
+		_, err = disk.ResolveReferencedFiles(file.Path, file.Format, r.UsedDisks(""))
+	}
+	return err
+}
+
+// InspectDisk returns the image information of a disk, after CheckDiskBackingFilesAllowed has found
+// the image safe to open.
+func (r *Runner) InspectDisk(ctx context.Context, g *state.Guest, d vm.Disk) (disk.Info, error) {
+	if err := r.CheckDiskBackingFilesAllowed(g, d); err != nil {
+		return disk.Info{}, err
+	}
+	file := g.DiskFile(d)
+	return disk.QEMUImg{Path: r.Host.QEMUImg}.InfoWithFormat(ctx, file.Path, file.Format)
 }

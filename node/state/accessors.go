@@ -10,7 +10,7 @@ import (
 	"vmctl/node/replication/checkpoint"
 )
 
-// Record returns the guest record that both nodes share.
+// Record returns the guest record that all nodes share.
 func (s State) Record() records.Guest { return s.record }
 
 // LocalState returns the stored state of the guest's files on this node.
@@ -33,17 +33,17 @@ func (s State) PendingGuardArmRequestID() uint64 { return s.arm }
 // PendingFailover returns the pending failover to this node, or nil.
 func (s State) PendingFailover() *ha.TakeOver { return s.failover }
 
-// IsReplicaOutdatedConfirmed reports whether the peer's replica is durably marked outdated, so that it
+// IsReplicaOutdatedConfirmed reports whether the partner's replica is durably marked outdated, so that it
 // cannot take over.
 func (s State) IsReplicaOutdatedConfirmed() bool { return s.detached }
 
-// IsReplicaInSyncConfirmed reports whether the peer's replica is marked as in sync and the peer has
-// confirmed that mark, so that the peer can take the guest over.
+// IsReplicaInSyncConfirmed reports whether the partner's replica is marked as in sync and the partner has
+// confirmed that mark, so that the partner can take the guest over.
 func (s State) IsReplicaInSyncConfirmed() bool { return s.attached }
 
 // AckedLeaseChangeCount returns how many changes of the guest's lease record (its owner, protection
-// level and desired state) the peer or the witness has acknowledged.
-func (s State) AckedLeaseChangeCount() uint64 { return s.settled }
+// level and desired state) the partner or the third vote has acknowledged.
+func (s State) AckedLeaseChangeCount() uint64 { return s.ackedChanges }
 
 // LeaseVerdict returns the lease core's latest explanation of why this node may or may not run the
 // guest.
@@ -56,11 +56,11 @@ func (s State) PermittedStartAttempt() *scheduler.AttemptGuestStart { return s.p
 // Machine returns the guest's QEMU process on this node, or nil.
 func (s State) Machine() *Machine { return s.machine }
 
-// Protector returns the object that replicates the running guest to the peer, or nil while the
+// Protector returns the object that replicates the running guest to the partner, or nil while the
 // guest is unprotected.
 func (s State) Protector() *checkpoint.Protector { return s.protector }
 
-// Replica returns the open replica of a peer's guest, or nil.
+// Replica returns the open replica of another node's guest, or nil.
 func (s State) Replica() *checkpoint.Replica { return s.replica }
 
 // CheckedForLeftoverQEMU reports whether the agent has checked for a QEMU process that a previous
@@ -101,7 +101,7 @@ func (s State) AlarmText() string { return s.alarm }
 // InstantRestoreProgress returns the fraction of the disks that an instant restore has streamed.
 func (s State) InstantRestoreProgress() float64 { return s.streamedFraction }
 
-// ReplicationPhase returns the replication state of the peer's replica.
+// ReplicationPhase returns the replication state of the partner's replica.
 func (s State) ReplicationPhase() ReplicationPhase { return s.phase }
 
 // ReplicationPhaseReason returns why replication is in its current phase, such as why the replica is
@@ -117,12 +117,12 @@ func (s State) ReplicaDiffers() bool { return s.replicaDiffers }
 // ActiveReplicaVerification returns the replica verification in progress, or nil.
 func (s State) ActiveReplicaVerification() *model.Verification { return s.verifying }
 
-// QEMUCompatCheckResult returns the result of the check whether the peer can resume the guest.
+// QEMUCompatCheckResult returns the result of the check whether the partner can resume the guest.
 func (s State) QEMUCompatCheckResult() model.Trial { return s.compatCheck }
 
 // MigrationThrottle returns the checkpoint interval and CPU throttling that the guest's migration
 // requests, or nil if there is no migration.
-func (s State) MigrationThrottle() *checkpoint.MigrationThrottle { return s.pace }
+func (s State) MigrationThrottle() *checkpoint.MigrationThrottle { return s.throttle }
 
 // CheckpointSequence returns the sequence number of the replica's newest checkpoint.
 func (s State) CheckpointSequence() uint64 { return s.sequence }
@@ -150,7 +150,7 @@ func (s State) StandbyStatus() records.StandbyStatus { return s.standby }
 
 // ReplicaRecoveryPoint returns the earlier state from which the guest would start if its out-of-sync
 // replica were promoted.
-func (s State) ReplicaRecoveryPoint() records.ReplicaRecoveryPoint { return s.fallback }
+func (s State) ReplicaRecoveryPoint() records.ReplicaRecoveryPoint { return s.recoveryPoint }
 
 // MissingHostPrerequisites returns what this host is missing to run the guest, or "".
 func (s State) MissingHostPrerequisites() string { return s.missingPrerequisites }

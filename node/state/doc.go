@@ -1,4 +1,4 @@
-// Package state holds what this node knows about one guest: the record that both nodes share, the
+// Package state holds what this node knows about one guest: the record that all nodes share, the
 // state of the local files, the lease core's decisions, and the running QEMU process. The
 // lease core (package ha) decides which node may run the guest.
 //

@@ -162,9 +162,9 @@ func (g *Guest) MergeRecord(record records.Guest) {
 	}
 }
 
-// UpdateRecord durably changes the guest record and notifies the peer. If the database has a newer
+// UpdateRecord durably changes the guest record and notifies the other nodes. If the database has a newer
 // record than the one in memory, change is applied to the newer one. That happens when a record
-// from the peer has been stored but not yet passed to MergeRecord.
+// from another node has been stored but not yet passed to MergeRecord.
 func (g *Guest) UpdateRecord(change func(*records.Guest)) error {
 	g.storeMu.Lock()
 	defer g.storeMu.Unlock()

@@ -76,7 +76,7 @@ func (g *Guest) YieldOwnership(yield ha.GiveUpOwnership) {
 
 // ConfirmReplicaState records the lease core's answer to requestReplicaState: the replica is now
 // durably marked as in sync (attached) or as outdated. An answer to an older request is ignored.
-// Otherwise a late "outdated" could let the guest make unreplicated writes while the peer can still
+// Otherwise a late "outdated" could let the guest make unreplicated writes while the partner can still
 // take over.
 func (g *Guest) ConfirmReplicaState(epoch, request uint64, attached bool) {
 	g.update(func(s *State) {
@@ -84,7 +84,7 @@ func (g *Guest) ConfirmReplicaState(epoch, request uint64, attached bool) {
 			return
 		}
 		s.attached, s.detached = attached, !attached
-		if !attached && s.phase == Synced { // show the replica as outdated even if replication has not given up on the peer yet
+		if !attached && s.phase == Synced { // show the replica as outdated even if replication has not given up on the partner yet
 			s.phase, s.reason = Outdated, s.DescribePartner()+" did not acknowledge in time"
 		}
 	})
@@ -108,12 +108,12 @@ func (g *Guest) requestReplicaState(leaseCore LeaseEventSink, inSync bool) (epoc
 	return epoch
 }
 
-// OutdatePeerReplicaAsync marks the peer's replica outdated without waiting for confirmation.
+// OutdatePeerReplicaAsync marks the partner's replica outdated without waiting for confirmation.
 func (g *Guest) OutdatePeerReplicaAsync(leaseCore LeaseEventSink) {
 	g.requestReplicaState(leaseCore, false)
 }
 
-// OutdatePeerReplica marks the peer's replica outdated and waits until that is durable.
+// OutdatePeerReplica marks the partner's replica outdated and waits until that is durable.
 func (g *Guest) OutdatePeerReplica(ctx context.Context, leaseCore LeaseEventSink) error {
 	if g.State().detached {
 		return nil
@@ -125,11 +125,11 @@ func (g *Guest) OutdatePeerReplica(ctx context.Context, leaseCore LeaseEventSink
 	return nil
 }
 
-// attachTimeout is how long the peer may take to store that its replica is in sync.
+// attachTimeout is how long the partner may take to store that its replica is in sync.
 const attachTimeout = 10 * time.Second
 
-// EnableFailoverToReplica marks the peer's replica as in sync and waits until the peer has confirmed that
-// mark. If this node fails after the call has succeeded, the peer takes the guest over.
+// EnableFailoverToReplica marks the partner's replica as in sync and waits until the partner has confirmed that
+// mark. If this node fails after the call has succeeded, the partner takes the guest over.
 func (g *Guest) EnableFailoverToReplica(ctx context.Context, leaseCore LeaseEventSink) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, attachTimeout, errors.New("its heartbeats do not confirm it"))
 	defer cancel()
@@ -154,9 +154,9 @@ func (g *Guest) ClearGuardArmRequest(requestID uint64) {
 	})
 }
 
-// CountAckedLeaseChange records that the peer or the witness has acknowledged the latest change of
+// CountAckedLeaseChange records that the partner or the third vote has acknowledged the latest change of
 // the lease record.
-func (g *Guest) CountAckedLeaseChange() { g.update(func(s *State) { s.settled++ }) }
+func (g *Guest) CountAckedLeaseChange() { g.update(func(s *State) { s.ackedChanges++ }) }
 
 // SetLeaseVerdict stores the lease core's latest explanation of why this node may or may not run
 // the guest.

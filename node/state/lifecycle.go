@@ -22,7 +22,7 @@ const (
 	Stopping                LifecycleStage = "stopping"          // QEMU still runs, but is meant to exit
 	Exiting                 LifecycleStage = "exiting"           // QEMU has exited, and the exit is being handled
 	Failed                  LifecycleStage = "failed"            // the guest should run, but could not; a retry may follow
-	MigratingOffline        LifecycleStage = "migrating offline" // the stopped guest's disks are copied to the peer
+	MigratingOffline        LifecycleStage = "migrating offline" // the stopped guest's disks are copied to the partner
 	Removed                 LifecycleStage = "removed"           // the guest was deleted; its QEMU and files may not be gone yet
 )
 

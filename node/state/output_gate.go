@@ -5,7 +5,7 @@ import (
 	"vmctl/node/model"
 )
 
-// The peer may take a gated guest over while it still executes here (ha.GuestRecord.Gated). Until the lease
+// The partner may take a gated guest over while it still executes here (ha.GuestRecord.Gated). Until the lease
 // core confirms that this is no longer possible, nothing may leave the guest without a committed checkpoint.
 
 // gatePhase is what the lease core has been told about the running guest's output.
@@ -24,7 +24,7 @@ type outputGate struct {
 	isBypassed bool   // a host device may be attached
 }
 
-// MayFailOverFast reports whether the peer may be running the guest already, although this node has a lease.
+// MayFailOverFast reports whether the partner may be running the guest already, although this node has a lease.
 func (s *State) MayFailOverFast() bool { return s.gate.phase != ungated }
 
 // IsGatedOnOwner reports whether this node's lease record allows a fast failover of the guest.
@@ -62,7 +62,7 @@ func (g *Guest) ResetOutputGate(isAdopted bool) {
 }
 
 // ReportOutputGate tells the lease core whether the guest is gated, if that has changed or if repeat is set.
-// isClosed says that the peer has committed a checkpoint that was taken under the closed gate. The caller must
+// isClosed says that the partner has committed a checkpoint that was taken under the closed gate. The caller must
 // keep the gate from opening during the call.
 func (g *Guest) ReportOutputGate(leaseCore LeaseEventSink, epoch uint64, isClosed, repeat bool) {
 	event, isDue := ha.OutputGated{Guest: ha.GuestID(g.ID), Epoch: epoch}, false

@@ -4,12 +4,14 @@ import (
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
+	"vmctl/store"
+	"vmctl/vm"
 )
 
 // The following methods are used on the node that owns the guest.
 
 // BeginReplicationAttempt sets the replication phase for a new attempt to replicate the guest.
-// lastStopReason is why the previous attempt ended. Once the peer is reachable, that text is
+// lastStopReason is why the previous attempt ended. Once the partner is reachable, that text is
 // obsolete, so it is removed from ReplicationPhaseReason.
 func (g *Guest) BeginReplicationAttempt(phase ReplicationPhase, peerReachable bool, lastStopReason string) {
 	g.update(func(s *State) {
@@ -25,7 +27,7 @@ func (g *Guest) MarkReplicaSynced() {
 }
 
 // SetReplicationPhaseOutdated sets the replication phase, which users see, to Outdated. That does not keep
-// the peer from taking over; OutdatePeerReplica does.
+// the partner from taking over; OutdatePeerReplica does.
 func (g *Guest) SetReplicationPhaseOutdated(reason string) {
 	g.update(func(s *State) { s.phase, s.reason = Outdated, reason })
 }
@@ -38,7 +40,7 @@ func (g *Guest) SetResyncFailure(reason string) {
 	g.update(func(s *State) { s.resyncFailure = reason })
 }
 
-// SetProtector stores the object that replicates the running guest to the peer, or nil when
+// SetProtector stores the object that replicates the running guest to the partner, or nil when
 // replication ends.
 func (g *Guest) SetProtector(p *checkpoint.Protector) { g.update(func(s *State) { s.protector = p }) }
 
@@ -58,7 +60,7 @@ func (g *Guest) ClearReplicaDiffers() (differed bool) {
 	return differed
 }
 
-// SetQEMUCompatCheckResult stores the result of the check whether the peer can resume the guest.
+// SetQEMUCompatCheckResult stores the result of the check whether the partner can resume the guest.
 func (g *Guest) SetQEMUCompatCheckResult(result model.Trial) {
 	g.update(func(s *State) { s.compatCheck = result })
 }
@@ -75,18 +77,18 @@ func (g *Guest) EndFTBenchmark() { g.update(func(s *State) { s.measuringFT = fal
 
 // SetMigrationThrottle stores the checkpoint interval and CPU throttling that a migration requests,
 // or nil when the migration ends.
-func (g *Guest) SetMigrationThrottle(pace *checkpoint.MigrationThrottle) {
-	g.update(func(s *State) { s.pace = pace })
+func (g *Guest) SetMigrationThrottle(throttle *checkpoint.MigrationThrottle) {
+	g.update(func(s *State) { s.throttle = throttle })
 }
 
 // UpdateMigrationThrottle replaces the throttle settings of the migration, if there is one, with a
 // changed copy. It calls change under the lock.
 func (g *Guest) UpdateMigrationThrottle(change func(*checkpoint.MigrationThrottle)) {
 	g.update(func(s *State) {
-		if s.pace != nil {
-			pace := *s.pace
-			change(&pace)
-			s.pace = &pace
+		if s.throttle != nil {
+			throttle := *s.throttle
+			change(&throttle)
+			s.throttle = &throttle
 		}
 	})
 }
@@ -118,10 +120,51 @@ func (g *Guest) SetStandbyStatus(status records.StandbyStatus) {
 // SetReplicaRecoveryPoint stores the last consistent state of the local replica. The guest would
 // start from that state if the replica were promoted while it is out of sync.
 func (g *Guest) SetReplicaRecoveryPoint(f records.ReplicaRecoveryPoint) {
-	g.update(func(s *State) { s.fallback = f })
+	g.update(func(s *State) { s.recoveryPoint = f })
 }
 
 // SetMissingHostPrerequisites stores what this host is missing to run the guest, or "" if nothing.
 func (g *Guest) SetMissingHostPrerequisites(missing string) {
 	g.update(func(s *State) { s.missingPrerequisites = missing })
+}
+
+// UnlistedTakeover returns the completed takeover by this node that the guest's record does not list yet, or nil. Disks
+// that have failed since then prove nothing.
+func (s *State) UnlistedTakeover() *records.Takeover {
+	if t := s.local.Takeover; t != nil && s.IsOwner() && s.local.Prepared == 0 && s.local.DiskFailure == "" && s.record.KeptOf(t.Epoch) == "" {
+		return t
+	}
+	return nil
+}
+
+// HasNextOwnerAllWrites reports whether the next owner has durably stored all that this node's disks of an epoch contain.
+// That takes the word of both owners: this one has switched the guest over, and the other has kept every write. After a
+// failover, these disks may have writes that were never sent.
+func (g *Guest) HasNextOwnerAllWrites(epoch uint64) bool {
+	now := g.State()
+	hasSwitchedOver := now.local.SwitchedOver != nil && now.local.SwitchedOver.Epoch == epoch
+	isSwitchingOver := now.local.SwitchoverEpoch == epoch && g.wasReplicaInSyncAtEndOf(epoch) // Left is stored only after a flush of the disks
+	return now.record.KeptOf(epoch) == records.KeptAll && (hasSwitchedOver || isSwitchingOver)
+}
+
+// FailoverKeptAllWrites reports whether the takeover that ended such an epoch has kept all writes that the guest's
+// protection level promises. It returns false if that is unknown.
+func (g *Guest) FailoverKeptAllWrites(epoch uint64) bool {
+	switch record := g.State().record; record.KeptOf(epoch) {
+	case records.KeptAll, records.KeptToCheckpoint:
+		return g.wasReplicaInSyncAtEndOf(epoch)
+	case "": // an owner with an older release, which may have rolled back the migration of an unprotected guest
+		return record.OwnProtection().Level != vm.ProtectNone && g.wasReplicaInSyncAtEndOf(epoch)
+	}
+	return false
+}
+
+func (g *Guest) wasReplicaInSyncAtEndOf(epoch uint64) bool {
+	inSync := false
+	_ = g.host.DB.View(func(tx *store.Tx) error {
+		row, err := records.FailoverWriteLossRecords.Get(tx, g.ID)
+		inSync = err == nil && row.Value.ReplicaComplete && row.Value.Epoch == epoch
+		return err
+	})
+	return inSync
 }

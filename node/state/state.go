@@ -12,7 +12,7 @@ import (
 	"vmctl/vm/guard"
 )
 
-// ReplicationPhase is the replication state of the peer's replica, as shown in the API.
+// ReplicationPhase is the replication state of the partner's replica, as shown in the API.
 type ReplicationPhase string
 
 // Values of ReplicationPhase.
@@ -40,10 +40,10 @@ type State struct {
 	arm             uint64
 	failover        *ha.TakeOver // pending failover to this node
 	detached        bool         // the replica is durably outdated
-	attached        bool         // the peer has confirmed that its replica is in sync and can take over
+	attached        bool         // the partner has confirmed that its replica is in sync and can take over
 	requestedInSync bool         // the replica state last sent to the lease core
 	replicaRequest  uint64       // counts the changes of requestedInSync
-	settled         uint64       // counts lease record changes that the peer or the witness has acknowledged
+	ackedChanges    uint64       // counts lease record changes that the partner or the third vote has acknowledged
 	verdict         ha.DecisionExplanation
 	recordIsGated   bool // see IsGatedOnOwner
 	gate            outputGate
@@ -54,14 +54,14 @@ type State struct {
 	// Runtime state on this node.
 	machine          *Machine              // nil if QEMU is not running
 	protector        *checkpoint.Protector // replicates machine; nil while it is unprotected
-	replica          *checkpoint.Replica   // the open replica of a peer's guest, or nil
+	replica          *checkpoint.Replica   // the open replica of another node's guest, or nil
 	probed           bool                  // the agent has checked for a QEMU process that a previous agent left
 	starting         bool                  // a start attempt is in progress
 	handlingExit     bool                  // QEMU has exited, and the exit is being handled
 	removed          bool                  // the guest was removed
 	leftCluster      bool                  // the guest was dropped when this node left the cluster; its files stay
 	plannedStop      bool                  // a switchover, restore or node shutdown stops the guest; do not restart it
-	migratingOffline bool                  // disks are being copied to the peer; blocks starts
+	migratingOffline bool                  // disks are being copied to the partner; blocks starts
 	failure          string                // why the guest is not running although it should
 	restarts         []time.Time
 	noStartBefore    time.Time // the guest is not started before this time
@@ -69,7 +69,7 @@ type State struct {
 	streamedFraction float64   // fraction of the disks streamed so far in an instant restore
 
 	// State that is used while this node owns the guest.
-	phase          ReplicationPhase // replication state of the peer's replica
+	phase          ReplicationPhase // replication state of the partner's replica
 	reason         string           // why replication is in that phase
 	diskHealth     DiskHealth
 	resyncFailure  string              // why resync keeps failing; empty otherwise
@@ -77,14 +77,14 @@ type State struct {
 	verifying      *model.Verification // the verification in progress, or nil
 	compatCheck    model.Trial
 	measuringFT    bool                          // output is buffered temporarily to measure the overhead
-	pace           *checkpoint.MigrationThrottle // set while the guest is about to be migrated
+	throttle       *checkpoint.MigrationThrottle // set while the guest is about to be migrated
 
 	// State that is used while this node holds the guest's replica.
 	sequence             uint64                       // sequence number of the replica's newest checkpoint
 	imageSize            int64                        // bytes that the replica's memory image occupies
 	memoryLost           bool                         // a host reboot lost the replica's memory; the guest can only boot
 	standby              records.StandbyStatus        // the standby QEMU process on this node
-	fallback             records.ReplicaRecoveryPoint // the earlier state from which an out-of-sync replica would be promoted
+	recoveryPoint        records.ReplicaRecoveryPoint // the earlier state from which an out-of-sync replica would be promoted
 	missingPrerequisites string                       // what this host is missing to run the guest; empty if nothing
 
 	self ha.NodeID
@@ -145,7 +145,7 @@ func (s *State) NeedsRoundsBesideMirrors() bool {
 	return migration != nil && migration.KeepsMirrors && migration.From == string(s.self)
 }
 
-// MustBufferOutput reports whether the guest's network output must be buffered until the peer has the
+// MustBufferOutput reports whether the guest's network output must be buffered until the partner has the
 // corresponding checkpoint.
 func (s *State) MustBufferOutput() bool {
 	level := s.ProtectionLevel()

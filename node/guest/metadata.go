@@ -1,0 +1,63 @@
+package guest
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+
+	"vmctl/node/records"
+	"vmctl/node/state"
+)
+
+// ClusterMembership names this node's cluster and, in a pair, its peer, for the metadata files
+// (records.GuestMetadataFile) in guest directories.
+type ClusterMembership struct{ Cluster, Peer string }
+
+// metadataInputs holds the values on which a metadata file depends, to detect when it must be rewritten.
+type metadataInputs struct {
+	membership     ClusterMembership
+	epoch, version uint64 // epoch and version of the guest record
+	localEpoch     uint64 // last ownership epoch in which the guest ran on this node
+	replica        bool
+	moved          string
+}
+
+// WriteGuestMetadataFiles updates the metadata file (records.GuestMetadataFile) in the directory of
+// every guest on this node.
+func (a *Manager) WriteGuestMetadataFiles(membership ClusterMembership) {
+	for _, g := range a.List() {
+		if err := g.WriteMetadataFile(membership); err != nil {
+			g.Log.Warn("cannot write the label in the guest's directory", "error", err)
+		}
+	}
+}
+
+// WriteMetadataFile writes the metadata file, which describes the guest whose files are in the
+// directory, if its content has changed. A guest without a directory has no metadata file.
+func (g *Guest) WriteMetadataFile(membership ClusterMembership) error {
+	return g.WithRecordWritesBlocked(func(s state.State) error {
+		inputs := metadataInputs{membership, s.Record().Epoch, s.Record().Version, s.LocalState().Epoch, s.LocalState().Replica, fmt.Sprint(s.LocalState().Relocated, s.LocalState().UserFiles)}
+		if s.Removed() || inputs == g.lastMetadata {
+			return nil
+		}
+		if _, err := os.Stat(g.Layout.State); errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		err := g.metadataOf(s, membership).Write(g.Layout.State)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		if err == nil {
+			g.lastMetadata = inputs
+		}
+		return err
+	})
+}
+
+func (g *Guest) metadataOf(s state.State, membership ClusterMembership) records.GuestMetadataFile {
+	return records.GuestMetadataFile{
+		UUID: g.ID, Node: g.host.Name, Cluster: membership.Cluster, Peer: membership.Peer, Replica: s.LocalState().Replica, Epoch: s.LocalState().Epoch, Spec: s.Record().Spec,
+		Relocated: s.LocalState().Relocated, UserFiles: s.LocalState().UserFiles, InstantRestore: s.Record().InstantRestore,
+	}
+}

@@ -1,0 +1,104 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/ha/seat"
+	"vmctl/node/records"
+	"vmctl/vm/wait"
+)
+
+const (
+	// changeTimeout limits the wait for the old partner or third vote to give up a guest.
+	changeTimeout      = 10 * time.Second
+	changePollInterval = 20 * time.Millisecond
+)
+
+// ChangePair gives a guest that this node owns another partner, in the seat that the registry has
+// reserved. The guest keeps running, and is unprotected until its new replica is in sync. The caller
+// must hold the operation lock. reason is stored for `ha why`.
+func (g *Guest) ChangePair(ctx context.Context, partner string, reserved uint64, reason string) error {
+	m, err := g.WaitForStart(ctx)
+	if err != nil {
+		return err
+	}
+	level := ha.ProtectionLevel(g.Spec().Protection.Level)
+	goal := seat.Goal{UUID: g.ID, Partner: ha.NodeID(partner), Level: level, Reserved: reserved}
+	change := func(ctx context.Context) error { return g.advanceTo(ctx, goal, reason) }
+	if m != nil {
+		return g.Primary.WithoutReplication(ctx, m, "its replica moves to node "+partner, change)
+	}
+	if g.ShouldRun() { // a start would begin to replicate to the old partner
+		return errors.New("it is about to start")
+	}
+	return change(ctx)
+}
+
+func (g *Guest) advanceTo(ctx context.Context, goal seat.Goal, reason string) error {
+	g.operations.changingPair.Store(true)
+	defer g.operations.changingPair.Store(false)
+	limited, cancel := context.WithTimeout(ctx, changeTimeout)
+	defer cancel()
+	// Every later write must be allowed without the old replica, and the new seat begins outdated.
+	err := g.OutdatePeerReplica(limited, g.host.Core)
+	for ; err == nil; wait.Sleep(limited, changePollInterval) {
+		var current seat.Seat
+		if current, err = g.host.Core.Advance(limited, goal); err == nil && current.Partner == goal.Partner && current.Record.Level == goal.Level {
+			return g.RecordSeat(reason)
+		}
+		err = errors.Join(err, limited.Err())
+	}
+	// Abandon the change. Without a reservation, Advance only restores the protection level.
+	goal.Reserved = 0
+	if _, failure := g.host.Core.Advance(context.WithoutCancel(ctx), goal); failure != nil {
+		g.MarkLeaseRecordStale()
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Errorf("neither node %s nor the third vote confirms that the old replica is out of use", g.State().Partner())
+	}
+	return err
+}
+
+// RecordSeat stores the owner's current seat in the guest's local state and record. reason, unless
+// empty, says why the partner was chosen.
+func (g *Guest) RecordSeat(reason string) error {
+	now := g.State()
+	if now.LocalState().Seat != now.Seat() {
+		if err := g.UpdateLocalState(func(p *records.LocalState) { p.Seat = now.Seat() }); err != nil {
+			return err
+		}
+	}
+	return g.UpdateRecord(func(r *records.Guest) {
+		if r.Placement != nil && reason != "" {
+			placement := *r.Placement
+			placement.Reason, r.Placement = reason, &placement
+		}
+	})
+}
+
+// ObserveSeat tells the lease core which seat the guest's record names, if the cluster uses seats. That ends
+// any earlier seat on this node.
+func (a *Manager) ObserveSeat(g *Guest) {
+	if !a.host.Peers.UsesSeats() {
+		return
+	}
+	id := seat.ID{UUID: g.ID}
+	if p := g.State().Record().Placement; p != nil {
+		id.Number = p.Seat
+	}
+	if err := a.host.Core.Observe(context.Background(), id); err != nil {
+		g.Log.Info("cannot pass the guest's seat to the lease core", "error", err)
+	}
+}
+
+// SeatPartner returns the partner in a guest's seat, or "" if the guest is unknown or has no seat.
+func (a *Manager) SeatPartner(uuid string) string {
+	if g := a.Get(uuid); g != nil {
+		return g.State().Partner()
+	}
+	return ""
+}

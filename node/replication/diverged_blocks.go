@@ -1,0 +1,366 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"vmctl/node/events"
+	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
+	"vmctl/node/replication/undo"
+	"vmctl/node/state"
+	"vmctl/store/durable"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// After a failover, the former owner's raw disks become the new replica in place, although they may
+// hold writes that the new owner never received. Before the resync or a later write overwrites a
+// block, its old content is saved in the log, so that the replica and the log together can
+// reproduce the old disk. Logging ends when the guest runs here again or the log reaches its size
+// limit.
+
+// divergedSuffix ends the name of a log of diverged blocks.
+const divergedSuffix = ".diverged"
+
+func (s *localGuest) divergedDir(epoch uint64) string {
+	return filepath.Join(s.guest.Layout.State, fmt.Sprintf("%s%d", divergedDirPrefix, epoch))
+}
+
+// reusableDisks returns the former owner's disks that can become the replica in place.
+func (s *Secondary) reusableDisks(local records.LocalState, request records.OpenReplicaRequest) (disks []records.DiskSize) {
+	for _, d := range request.Disks {
+		size, ok := imageSize(s.replicaImage(d.Name))
+		if !ok || size == 0 || size > d.Size || size < d.Size && disk.IsHostDevice(s.replicaImage(d.Name)) {
+			continue
+		}
+		if d.Size = size; s.isUsableAsReplica(d, local.Replica) {
+			disks = append(disks, d)
+		}
+	}
+	return disks
+}
+
+// distrustUserFiles forces a full resync if a file that the user supplied (path=) is about to
+// become the replica. The user may have changed that file from another system while this host was
+// down, and the ledger has no record of the file's inode and ctime that would reveal it.
+func (s *Secondary) distrustUserFiles(local records.LocalState, reused []records.DiskSize) error {
+	for _, d := range reused {
+		if _, isUserFile := local.UserSuppliedDiskFile(d.Name); isUserFile {
+			return s.guest.Ledger().Invalidate(fmt.Sprintf("disk %s is a path= file that was not sealed when the guest left", d.Name))
+		}
+	}
+	return nil
+}
+
+// preserveInPlace sets a former owner's disks aside in dir. The disks in reused stay where they
+// are, to become the replica; for each of them it creates an empty log in dir, which will receive
+// the overwritten blocks. All other files are moved into dir. It is idempotent.
+func (s *DivergedStore) preserveInPlace(dir string, reused []records.DiskSize) error {
+	if err := (durable.FileSystem{}).MakeDir(dir); err != nil {
+		return err
+	}
+	entries, err := os.ReadDir(s.guest.Layout.DisksDir())
+	if err != nil {
+		return err
+	}
+	for _, entry := range entries {
+		path := filepath.Join(s.guest.Layout.DisksDir(), entry.Name())
+		if slices.ContainsFunc(reused, func(d records.DiskSize) bool { return s.replicaDisk(d.Name) == path }) {
+			continue
+		}
+		if err := moveToDiverged(path, filepath.Join(dir, entry.Name())); err != nil {
+			return err
+		}
+	}
+	// Remove the empty block logs that an interrupted attempt left. If a log's disk is not reused
+	// this time, the log would save blocks of the new replica as if they were the old disk's.
+	logs, _ := filepath.Glob(filepath.Join(dir, "*"+divergedSuffix))
+	for _, log := range logs {
+		if err := os.Remove(log); err != nil {
+			return err
+		}
+	}
+	for _, d := range reused {
+		// An interrupted attempt may have put a symbolic link to this disk into dir. Remove the
+		// link, because deleting dir also deletes the link's target, which is now the replica.
+		if link := filepath.Join(dir, d.Name+relocatedInfix+vm.FormatRaw); linkTarget(link) == s.replicaDisk(d.Name) {
+			if err := os.Remove(link); err != nil {
+				return err
+			}
+		}
+		if err := undo.CreateDivergedBlockLog(durable.FileSystem{}, filepath.Join(dir, d.Name+divergedSuffix), d.Size); err != nil {
+			return err
+		}
+	}
+	return disk.SyncDirectory(s.guest.Layout.DisksDir())
+}
+
+// moveToDiverged moves a file into a directory of diverged disks. The marker file and the symbolic
+// links are created anew by every attempt, so if an interrupted attempt has already moved the same
+// one, moveToDiverged just deletes the duplicate.
+func moveToDiverged(from, to string) error {
+	err := disk.DurableRenameNoReplace(from, to)
+	sameLink := linkTarget(from) != "" && linkTarget(from) == linkTarget(to)
+	if errors.Is(err, os.ErrExist) && (sameLink || filepath.Base(from) == inSyncMarker) {
+		return os.Remove(from)
+	}
+	return err
+}
+
+// linkTarget returns the target of a symbolic link, or "" if path is not a link.
+func linkTarget(path string) string {
+	target, _ := os.Readlink(path)
+	return target
+}
+
+// blockLog returns the path of the log that retains the old content of a replica's disk, or "".
+func (s *DivergedStore) blockLog(local records.LocalState, name string) string {
+	if local.Retained == nil {
+		return ""
+	}
+	path := filepath.Join(s.divergedDir(local.Retained.Epoch), name+divergedSuffix)
+	if disk.IsMissing(path) {
+		return ""
+	}
+	return path
+}
+
+// hasUnreplicatedWrites reports whether the diverged disks of an epoch may contain acknowledged
+// writes that the new owner never received.
+func (s *DivergedStore) hasUnreplicatedWrites(epoch uint64) bool {
+	return disk.IsMissing(filepath.Join(s.divergedDir(epoch), inSyncMarker))
+}
+
+// retentionLimit returns the size at which a log of diverged blocks stops recording. It returns 0,
+// meaning no limit, until the resync has completed.
+func (s *DivergedStore) retentionLimit(r records.DivergedBlockLog, diskSize int64) int64 {
+	switch {
+	case !r.Resynced:
+		return 0
+	case s.hasUnreplicatedWrites(r.Epoch):
+		return r.Diverged + max(diskSize/4, int64(vm.GiB))
+	}
+	return r.Diverged + int64(vm.GiB)
+}
+
+// retention returns the settings with which the replica retains the old content of its disks, or
+// nil if it retains nothing.
+func (s *DivergedStore) retention(local records.LocalState) *checkpoint.DivergedBlockLogConfig {
+	if local.Retained == nil {
+		return nil
+	}
+	r := *local.Retained
+	return &checkpoint.DivergedBlockLogConfig{
+		LogPath: func(name string) string {
+			if rescued := filepath.Join(s.divergedDir(r.Epoch), name+"."+vm.FormatRaw); !disk.IsMissing(rescued) {
+				return "" // rescueDiverged has moved the old image aside, so the new replica's blocks must not be logged
+			}
+			return s.blockLog(local, name)
+		},
+		Limit: func(size int64) int64 { return s.retentionLimit(r, size) },
+		OnFirstResyncDone: func(bytes int64) error {
+			r.Resynced, r.Diverged, r.BootID = true, bytes, vm.HostBootID()
+			return s.guest.UpdateLocalState(func(p *records.LocalState) {
+				if p.Retained != nil {
+					p.Retained = new(r)
+				}
+			})
+		},
+		OnLogFailure: func(why error) error {
+			if now := s.guest.State().LocalState().Retained; now != nil && !now.Resynced && s.hasUnreplicatedWrites(now.Epoch) {
+				return fmt.Errorf("keep the diverged blocks of epoch %d: %w; free space on this node, or remove them with `vmctl vm diverged %s --rm %d`", now.Epoch, why, s.guest.Name(), now.Epoch)
+			}
+			return s.endRetention(events.JoinLines(why.Error()))
+		},
+	}
+}
+
+// checkRetention stops the logging of diverged blocks if a reboot of this host may have lost the
+// tail of the logs.
+func (s *DivergedStore) checkRetention(local records.LocalState, rep *checkpoint.Replica) error {
+	if local.Retained == nil || !isFromEarlierBoot(*local.Retained) {
+		return nil
+	}
+	if content := rep.DiskConsistency(); !content.Consistent || content.Crashed {
+		rep.StopLoggingDivergedBlocks()
+		return s.endRetention("this host lost power while the replica was written to")
+	}
+	r := *local.Retained
+	r.BootID = vm.HostBootID()
+	return s.guest.UpdateLocalState(func(p *records.LocalState) { p.Retained = &r })
+}
+
+func isFromEarlierBoot(r records.DivergedBlockLog) bool {
+	return r.Resynced && r.BootID != vm.HostBootID()
+}
+
+// endRetention records that the logs of diverged blocks no longer track writes to the replica.
+func (s *DivergedStore) endRetention(why string) error {
+	was := s.guest.State().LocalState().Retained
+	if was == nil {
+		return nil
+	}
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Retained = nil }); err != nil {
+		return err
+	}
+	s.reportRetentionEnded(was, why)
+	return nil
+}
+
+func (s *DivergedStore) reportRetentionEnded(was *records.DivergedBlockLog, why string) {
+	if was == nil {
+		return
+	}
+	severity, name := events.Info, s.guest.Name()
+	if s.hasUnreplicatedWrites(was.Epoch) {
+		severity = events.Warning
+	}
+	s.host.Journal.Record(severity, "kept-inexact", name, fmt.Sprintf(
+		"the diverged blocks of %s, epoch %d, no longer give an exact image of the old disks, because %s. The blocks are retained; an export takes all other blocks from the current disks", name, was.Epoch, why))
+	s.host.Peers.TriggerSync()
+}
+
+// rescueDiverged is called before a replica image is deleted or shrunk. That image, together with
+// the log of its overwritten blocks, may be the only copy of the disk that this node had before a
+// failover. If that disk has unreplicated writes, rescueDiverged moves the image aside and applies
+// the log to it, which restores the old disk. Otherwise it just stops the logging.
+func (s *Secondary) rescueDiverged(name string) error {
+	local := s.guest.State().LocalState()
+	log := s.Diverged.blockLog(local, name)
+	if log == "" {
+		return nil
+	}
+	image := strings.TrimSuffix(log, divergedSuffix) + "." + vm.FormatRaw
+	_, isUserFile := local.UserSuppliedDiskFile(name)
+	if disk.IsMissing(image) {
+		removed := "the replica of disk " + name + " was removed"
+		// Until the resync has moved them into the log, only the image has the writes that a failover has rolled back.
+		hasUndoneWrites := !local.Retained.Resynced && s.guest.State().Record().KeptOf(local.Retained.Epoch) == records.KeptToCheckpoint
+		if !s.Diverged.hasUnreplicatedWrites(local.Retained.Epoch) && !hasUndoneWrites || isUserFile {
+			return s.Diverged.endRetention(removed)
+		}
+		err := errors.New("it is a thin volume")
+		if !disk.IsThinVolume(s.replicaImage(name)) {
+			err = disk.DurableRenameNoReplace(s.replicaImage(name), image)
+		}
+		switch {
+		case err != nil && local.Retained.Resynced:
+			return s.Diverged.endRetention(removed)
+		case err != nil: // the resync is incomplete, so diverged blocks that it has not reached exist only in the image
+			return fmt.Errorf("%w; export it with `vmctl vm diverged %s --export %d --to DIR` on this node, then remove it with --rm", err, s.guest.Name(), local.Retained.Epoch)
+		}
+		delete(s.opened, s.replicaDisk(name))
+	}
+	file, err := os.OpenFile(image, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	blocks, err := undo.OpenDivergedBlockLog(log)
+	if err != nil {
+		return err
+	}
+	defer blocks.Close()
+	if err := errors.Join(blocks.RestoreOldBlocks(file), file.Sync()); err != nil {
+		return err
+	}
+	return os.Remove(log)
+}
+
+// rescueBeforeRemoval calls rescueDiverged for each replica image that is about to be deleted or
+// shrunk. wanted lists the disks that the replica will have afterwards.
+func (s *Secondary) rescueBeforeRemoval(wanted []records.DiskSize) error {
+	for _, d := range s.guest.State().LocalState().Disks {
+		if slices.ContainsFunc(wanted, func(w records.DiskSize) bool { return w.Name == d.Name && w.Size >= d.Size }) {
+			continue
+		}
+		if err := s.rescueDiverged(d.Name); err != nil {
+			return fmt.Errorf("keep the old content of disk %s: %w", d.Name, err)
+		}
+	}
+	return nil
+}
+
+// Export writes a raw image into dir for each diverged disk that is stored as a block
+// log. It returns the new files and whether they match the old disks exactly.
+func (s *DivergedStore) Export(ctx context.Context, diverged records.DivergedDisks, dir string, progress func(done, total int64)) (files []string, exact bool, err error) {
+	entries, err := os.ReadDir(diverged.Path)
+	if err != nil {
+		return nil, false, err
+	}
+	exact = true
+	for _, entry := range entries {
+		name, ok := strings.CutSuffix(entry.Name(), divergedSuffix)
+		if !ok {
+			continue
+		}
+		path := filepath.Join(dir, fmt.Sprintf("%s-%s-epoch-%d.%s", s.guest.Name(), name, diverged.Epoch, vm.FormatRaw))
+		base := s.exportBase(diverged, name)
+		exact = exact && base != ""
+		if err := s.exportDisk(ctx, filepath.Join(diverged.Path, entry.Name()), base, path, progress); err != nil {
+			return files, false, fmt.Errorf("export disk %s to %s: %w", name, path, err)
+		}
+		files = append(files, path)
+	}
+	retained := s.guest.State().LocalState().Retained
+	return files, exact && retained != nil && retained.Epoch == diverged.Epoch && !isFromEarlierBoot(*retained), nil
+}
+
+// exportBase returns the path of the raw image to which a log of diverged blocks is applied to
+// rebuild the old disk, or "" if there is no such image.
+func (s *DivergedStore) exportBase(k records.DivergedDisks, name string) string {
+	if rescued := filepath.Join(k.Path, name+"."+vm.FormatRaw); !disk.IsMissing(rescued) {
+		return rescued
+	}
+	if image := s.replicaImage(name); hasDisk(s.guest.State().LocalState().Disks, name) && !disk.IsMissing(image) {
+		return image
+	}
+	for _, d := range s.guest.Spec().Disks {
+		if file := s.guest.DiskFile(d); d.Name == name && file.Format == vm.FormatRaw && !disk.IsMissing(file.Path) {
+			return file.Path
+		}
+	}
+	return ""
+}
+
+func (s *DivergedStore) exportDisk(ctx context.Context, log, base, path string, progress func(done, total int64)) (err error) {
+	blocks, err := undo.OpenDivergedBlockLog(log)
+	if err != nil {
+		return err
+	}
+	defer blocks.Close()
+	if !disk.IsMissing(path) {
+		return os.ErrExist
+	}
+	image, err := os.OpenFile(path+".part", os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if err = errors.Join(err, image.Close()); err != nil {
+			_ = os.Remove(image.Name())
+		}
+	}()
+	if base != "" {
+		if err := disk.CopySparse(ctx, base, image, blocks.OldDiskSize(), progress); err != nil {
+			return err
+		}
+	}
+	if err := errors.Join(blocks.RestoreOldBlocks(image), image.Sync()); err != nil {
+		return err
+	}
+	return disk.DurableRenameNoReplace(image.Name(), path)
+}
+
+// needsReplica reports whether the replica is the base of diverged blocks that hold the only
+// copy of acknowledged writes.
+func (s *DivergedStore) needsReplica(now state.State) bool {
+	retained := now.LocalState().Retained
+	return retained != nil && disk.IsMissing(filepath.Join(s.divergedDir(retained.Epoch), inSyncMarker))
+}

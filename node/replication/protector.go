@@ -1,0 +1,264 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"vmctl/node/events"
+	"vmctl/node/model"
+	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
+	"vmctl/node/replication/mirror"
+	"vmctl/node/run"
+	"vmctl/node/state"
+	"vmctl/vm"
+	"vmctl/vm/guard"
+	"vmctl/vm/memory"
+)
+
+// alarmTracking is raised when a running dirty page tracker fails, and cleared when QEMU exits.
+const alarmTracking = "dirty-tracking-failed"
+
+// dirtyLogCache holds the dirty log of the guest's current QEMU, shared by checkpoints and
+// snapshots.
+type dirtyLogCache struct {
+	mu      sync.Mutex
+	machine *vm.Machine
+	log     *memory.DirtyLog
+}
+
+func (s *Primary) dirtyLog(m *state.Machine) *memory.DirtyLog {
+	d := &s.dirty
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.machine != m.Machine {
+		open := func() (memory.DirtyPageTracker, error) { return m.TrackDirtyPages(s.guest.Layout.RAMPath()) }
+		d.machine, d.log = m.Machine, memory.NewDirtyLog(uint64(m.Spec().MemoryFileSize())/memory.PageSize, open, func(reason error) { s.onTrackingFailed(m, reason) })
+	}
+	return d.log
+}
+
+func (s *Primary) onTrackingFailed(m *state.Machine, reason error) {
+	if errors.Is(reason, memory.ErrMissedWrite) {
+		reason = errors.Join(reason, m.MarkDirtyTrackingUnreliable())
+	}
+	name, why := s.guest.Name(), events.JoinLines(reason.Error())
+	s.host.Journal.Record(events.Warning, "memory-compared", name, "every checkpoint hashes all memory of the guest from now on: "+why)
+	s.host.Alarms.RaiseOrClear(alarmTracking, name, true, fmt.Sprintf(
+		"dirty page tracking of %s has failed: %s. Checkpoints hash all of its memory, which repairs the replica and lengthens the pauses, until the guest is restarted or migrated. Take a new snapshot or backup if you rely on the memory of recent ones", name, why))
+}
+
+// videoRAMRefresher returns a function that copies the guest's video memory into its RAM file, or nil
+// if the guest has no video memory.
+func (s *Primary) videoRAMRefresher(m *state.Machine) func(context.Context) error {
+	if m.Spec().VideoMemory() == 0 {
+		return nil
+	}
+	log := s.dirtyLog(m)
+	written := func(offset int64) { log.MarkDirty(memory.PageRun{First: uint64(offset) / memory.PageSize, Count: 1}) }
+	return func(ctx context.Context) error {
+		err := m.RefreshVRAMCopy(ctx, s.guest.Layout.RAMPath(), written)
+		if errors.Is(err, vm.ErrVideoMemoryUnmapped) {
+			return fmt.Errorf("%w: %w", checkpoint.ErrCaptureNotReady, err)
+		}
+		return err
+	}
+}
+
+func (s *Primary) diskFiles() (paths []string) {
+	for _, d := range s.guest.Spec().LocalDisks() {
+		paths = append(paths, s.guest.DiskFile(d).Path)
+	}
+	return paths
+}
+
+// Timeouts for starting new mirrors and for checking whether existing mirrors can be adopted.
+const (
+	mirrorStartTimeout = 20 * time.Second
+	mirrorAdoptTimeout = 5 * time.Second
+)
+
+// mayDeferFlush reports whether the guest is promised only its last checkpoint, and the partner can resume one.
+func (s *Primary) mayDeferFlush() bool {
+	now := s.guest.State()
+	return now.ReplicationPhase() == state.Synced && now.Record().OwnProtection().ResumesOnFailover() && now.QEMUCompatCheckResult().State == model.TrialLoads
+}
+
+// stopMirror marks the replica outdated and stops the mirrors of a guest that keeps running.
+func (s *Primary) stopMirror(ctx context.Context) error {
+	protector := s.guest.State().Protector()
+	if protector == nil {
+		return nil
+	}
+	err := s.markOutdated(ctx)
+	if err == nil {
+		err = protector.StopDiskMirrors(ctx)
+	}
+	if err != nil && ctx.Err() == nil {
+		s.host.Journal.Record(events.Alarm, "mirror-stays", s.guest.Name(), "cannot stop the disk mirrors: "+err.Error())
+	}
+	return err
+}
+
+// startMirror makes QEMU mirror the guest's disk writes to this agent, which forwards them to the
+// partner. The guest's writes are briefly not mirrored, so the replica is marked outdated first.
+func (s *Primary) startMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) error {
+	if m.StartedByPreviousAgent {
+		if err := m.ResumeIfLeftPausedByAgent(ctx); err != nil {
+			return err
+		}
+	}
+	if err := s.markOutdated(ctx); err != nil {
+		return err
+	}
+	timeoutCtx, cancel := context.WithTimeout(ctx, mirrorStartTimeout)
+	defer cancel()
+	return p.StartDiskMirrors(timeoutCtx)
+}
+
+// adoptMirror reuses the disk mirrors that a previous agent set up in QEMU, provided that they have
+// missed no guest write, and reports whether it did. It first marks the replica outdated, so that
+// the guest's writes need not wait until the partner is connected again.
+func (s *Primary) adoptMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) bool {
+	if !m.StartedByPreviousAgent {
+		return false
+	}
+	err := m.ResumeIfLeftPausedByAgent(ctx)
+	if err == nil {
+		err = s.markOutdated(ctx)
+	}
+	if err == nil {
+		timeoutCtx, cancel := context.WithTimeout(ctx, mirrorAdoptTimeout)
+		defer cancel()
+		err = p.AdoptDiskMirrors(timeoutCtx)
+	}
+	if err != nil {
+		s.guest.Log.Info("restarting the disk mirrors", "reason", err)
+	}
+	return err == nil
+}
+
+// CloseProtector closes the guest's checkpoint.Protector, if there is one. QEMU's disk mirrors
+// write to the protector, so call CloseProtector only when QEMU has exited, is being left to the
+// next agent, or has no mirrors any more.
+func (s *Primary) CloseProtector() {
+	protector := s.guest.State().Protector()
+	if protector == nil {
+		return
+	}
+	s.guest.SetProtector(nil)
+	s.onReplicaRepaired(nil)
+	s.quiesced = protector.HasSwitchedOver()
+	if err := protector.Close(); err != nil {
+		s.guest.Log.Warn("cannot stop the protection cleanly", "error", err)
+	}
+}
+
+// ServeAdoptedQEMUDiskMirrors starts serving the disk mirrors that a previous agent set up in an
+// adopted QEMU. Call it before the first QMP command, because QEMU may hang until its mirrors are
+// served.
+func (s *Primary) ServeAdoptedQEMUDiskMirrors(m *state.Machine) error {
+	if err := s.guest.Ledger().AdoptRunningQEMU(); err != nil {
+		return err
+	}
+	now := s.guest.State()
+	if m.PostCopy != nil || len(now.LocalState().Sizes) != len(now.Record().Spec.LocalDisks()) {
+		return nil
+	}
+	if now.Record().Spec.Protection.Level == vm.ProtectNone && len(now.LocalState().Sizes) == 0 { // disk sizes stay stored until the mirrors are stopped, so there are no mirrors
+		return nil
+	}
+	s.disks = now.LocalState().Sizes
+	protector, err := s.newProtector(m)
+	if err == nil {
+		s.guest.SetProtector(protector)
+	}
+	return err
+}
+
+// ensureProtector returns the checkpoint.Protector that replicates the running guest, and creates
+// it if necessary. It may already exist if QEMU was adopted from a previous agent.
+func (s *Primary) ensureProtector(ctx context.Context, m *state.Machine) (*checkpoint.Protector, error) {
+	if p := s.guest.State().Protector(); p != nil {
+		return p, nil
+	}
+	sizes, err := queryDiskSizes(ctx, m)
+	if err != nil {
+		return nil, err
+	}
+	sizes = s.localSizes(sizes)
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Sizes = sizes }); err != nil {
+		return nil, err
+	}
+	s.disks = sizes
+	protector, err := s.newProtector(m)
+	if err == nil {
+		s.guest.SetProtector(protector)
+	}
+	return protector, err
+}
+
+// newProtector creates the checkpoint.Protector that replicates the running guest. The protector
+// immediately listens for QEMU's disk mirror connections.
+func (s *Primary) newProtector(m *state.Machine) (*checkpoint.Protector, error) {
+	now := s.guest.State()
+	level := now.Record().Spec.Protection.Level
+	if mirrored := now.MirroredLevel(); mirrored != vm.ProtectNone {
+		level = mirrored
+	}
+	s.mode = replicationMode(level)
+	return checkpoint.NewProtector(s.protectorConfig(m, level))
+}
+
+func (s *Primary) protectorConfig(m *state.Machine, level string) checkpoint.ProtectorConfig {
+	spec, layout, pid := s.guest.Spec(), s.guest.Layout, m.Guard().QEMUPID()
+	target, export := run.DiskMirrorSocket(layout), run.NBDExportSocket(layout)
+	config := checkpoint.ProtectorConfig{
+		UUID: s.guest.ID, Epoch: m.Epoch, SpecHash: records.HardwareHash(spec), SequenceCounterPath: filepath.Join(layout.State, "sequence"),
+		ResyncBitmapFile: mirror.ResyncBitmapFileOptions{Path: run.DiskDirtyBitmapPath(layout), QEMUInstanceID: fmt.Sprintf("%s %d", vm.HostBootID(), pid), ReuseExistingFile: m.StartedByPreviousAgent},
+		ResyncRate:       s.Pacer.diskRate,
+		Mirror:           m.DiskMirror(target, export), MirrorTargetSocket: target, NBDSocket: export, Machine: m,
+		SpareMemory: func() int64 { return s.host.Guests.SpareBytesForRAMCopy(s.guest) },
+		Outdated:    s.isOutdatedIn(m.Epoch), IsOutdated: func() bool { return s.isOutdatedIn(m.Epoch) }, MarkReplicaOutdated: s.markOutdated, MarkReplicaInSync: s.onSynced,
+		BandwidthArbiter: s.host.bandwidth, MigrationThrottle: s.Pacer.current, PauseSerializer: s.host.pauses, Log: s.guest.Log,
+		DiskFiles: s.diskFiles, Discarder: m.ImageDiscarder(), MayDeferFlush: s.mayDeferFlush,
+		IsPausedForCheckpoints: func() bool { return s.guest.Spec().Protection.ResumesOnFailover() },
+		ActivityLog: &checkpoint.ActivityLogConfig{
+			Ledger: s.guest.Ledger(), WriteTracker: s.diskTracking(m),
+			ConnectToGuard: func(ctx context.Context) (io.Closer, error) {
+				return guard.ConnectActivityLogInvalidator(ctx, layout.ActivityLogInvalidatorSocket())
+			},
+			MaxHotExtentBytes: func() int64 { return s.guest.Spec().Protection.ActivityLogHotSetBytes() },
+		},
+	}
+	for _, d := range s.disks {
+		config.Disks = append(config.Disks, checkpoint.MirroredDisk{Name: d.Name, Size: d.Size})
+	}
+	if (vm.Protection{Level: level}).ResumesOnFailover() {
+		config.RAMPath, config.RAMSize = layout.RAMPath(), int64(spec.MemoryFileSize())
+		config.Output, config.OutputBufferingBudget = s.Output, s.Output.budget
+		config.MarkReplicaBootable = s.markBootable
+		config.IsMigrationRound = func() bool { return !s.guest.State().Record().OwnProtection().ResumesOnFailover() }
+		config.ClockLag = m.GuestClockLostTime
+		config.Connections = func() []byte { return m.Connections.Load().EncodedConnections() } // m.Connections is set before the first checkpoint
+		config.DirtyPageLog, config.SyncVideoRAM = s.dirtyLog(m), s.videoRAMRefresher(m)
+	}
+	return config
+}
+
+// InvalidateCheckpoints tells the partner that the guest was stopped on purpose, so that a failover
+// does not resume it from a checkpoint.
+func (s *Primary) InvalidateCheckpoints(ctx context.Context, reason string) {
+	p := s.guest.State().Protector()
+	if p == nil {
+		return
+	}
+	if err := p.InvalidateCheckpoints(ctx, reason); err != nil {
+		s.guest.Log.Info("cannot invalidate the checkpoints; they are not used, because the guest must stay stopped", "error", err)
+	}
+}

@@ -1,0 +1,174 @@
+package replication
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/ha/seat"
+	"vmctl/node/events"
+	"vmctl/node/model"
+	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
+	"vmctl/node/state"
+	"vmctl/vm"
+	"vmctl/vm/guard"
+	"vmctl/vm/network"
+	"vmctl/vm/wait"
+)
+
+// computeRecoveryPoint returns the last consistent state that the local replica can be rolled back to.
+func computeRecoveryPoint(ctx context.Context, record records.Guest, replica *checkpoint.Replica) records.ReplicaRecoveryPoint {
+	spec, content := record.Spec, replica.DiskConsistency()
+	if record.OwnProtection().ResumesOnFailover() && !spec.HasSharedDisks() {
+		if status, err := replica.Status(ctx); err == nil && status.Resumable {
+			return records.ReplicaRecoveryPoint{To: model.FallbackCheckpoint, Time: time.Unix(0, status.Time), Bytes: content.UndoLogBytes}
+		}
+	}
+	switch {
+	case len(spec.LocalDisks()) == 0, content.Consistent && content.Replicating:
+		return records.ReplicaRecoveryPoint{}
+	case content.Consistent, content.HasPreResyncContent, content.Unflushed:
+		return records.ReplicaRecoveryPoint{To: model.FallbackDisks, Time: content.Time, Bytes: content.UndoLogBytes, Unflushed: content.Unflushed && !content.HasPreResyncContent}
+	}
+	return records.ReplicaRecoveryPoint{To: model.FallbackNothing}
+}
+
+// refreshRecoveryPoint stores in the guest's state what a failover to the local replica would fall back
+// to: a checkpoint, the disks or nothing. It notifies the owner of significant changes, because the
+// owner displays the fallback too.
+func (s *Secondary) refreshRecoveryPoint(ctx context.Context) {
+	var fallback records.ReplicaRecoveryPoint
+	current := s.guest.State()
+	if current.Replica() != nil {
+		fallback = computeRecoveryPoint(ctx, current.Record(), current.Replica())
+	}
+	previous := current.ReplicaRecoveryPoint()
+	if fallback == previous {
+		return
+	}
+	s.guest.SetReplicaRecoveryPoint(fallback)
+	if fallback.To != previous.To || fallback.To == model.FallbackDisks && !fallback.Time.Equal(previous.Time) {
+		s.host.Peers.TriggerSync()
+	}
+}
+
+// LastConsistentState returns the last consistent state that the local replica can be rolled back
+// to. ok is false if this node owns the guest or there is no fallback to report.
+func LastConsistentState(guestState *state.State) (fallback records.ReplicaRecoveryPoint, ok bool) {
+	return guestState.ReplicaRecoveryPoint(), !guestState.IsOwner() && guestState.ReplicaRecoveryPoint().To != ""
+}
+
+// hostCheckInterval is how often the host is checked for a guest's prerequisites. Bridges and their
+// ports can change at any time.
+const hostCheckInterval = 2 * time.Second
+
+// watchPrerequisites calls RecheckHostPrerequisites periodically until ctx is canceled.
+func (s *Secondary) watchPrerequisites(ctx context.Context) {
+	for ctx.Err() == nil {
+		_, changed := s.guest.Watch()
+		s.RecheckHostPrerequisites()
+		if now := s.guest.State(); now.IsStoppedAndIdle() && now.MissingHostPrerequisites() == "" {
+			awaitChange(ctx, changed, nil)
+		}
+		wait.Sleep(ctx, hostCheckInterval)
+	}
+}
+
+// RecheckHostPrerequisites determines what this host is missing to run the guest with its
+// current spec. It stores the result in the guest's state and notifies the owner of a change.
+func (s *Secondary) RecheckHostPrerequisites() {
+	spec, missing := s.guest.Spec(), ""
+	if err := s.host.Runner.Platform.CheckPrerequisites(spec); err != nil {
+		// Strip the prefix: the text is shown on the owner, where "this host" would mislead.
+		missing = events.JoinLines(strings.TrimPrefix(err.Error(), vm.ErrMissingPrerequisite.Error()+": "))
+	} else if failure, _ := s.storageFailure.Load().(string); failure != "" {
+		missing = failure
+	} else if problem := s.Shared.problem(); problem != "" {
+		missing = problem
+	} else if unmounted := s.unmountedDisk(); unmounted != "" {
+		missing = unmounted
+	} else if slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Type == vm.NICBridge }) {
+		if localUplinked, err := network.BridgesWithUplink(); err == nil {
+			firewalled, _ := network.BridgesBlockedByFirewall() // an unreadable firewall is not reported as a problem
+			missing = findIsolatedNIC(spec, s.host.Peers.Info(s.partner()).UplinkedBridges, localUplinked, firewalled)
+		}
+	}
+	if s.guest.State().MissingHostPrerequisites() == missing {
+		return
+	}
+	s.guest.SetMissingHostPrerequisites(missing)
+	s.host.Peers.TriggerSync()
+}
+
+// findIsolatedNIC describes the first NIC that would be cut off on this host, or returns "". A NIC
+// is cut off if its bridge has an uplink on the owner but none here, or if the local firewall
+// blocks the bridge.
+func findIsolatedNIC(spec vm.Spec, ownerUplinked, localUplinked, firewalled []string) string {
+	for i, nic := range spec.NICs {
+		switch {
+		case nic.Type != vm.NICBridge:
+		case slices.Contains(ownerUplinked, nic.Bridge) && !slices.Contains(localUplinked, nic.Bridge):
+			return fmt.Sprintf("nic %d: the guest would be unreachable there, because the bridge %s has no uplink: %s", i, nic.Bridge, network.BridgeUplinkAdvice)
+		case slices.Contains(firewalled, nic.Bridge):
+			return fmt.Sprintf("nic %d: the guest would be unreachable there, because the firewall of that host drops traffic across the bridge %s: %s", i, nic.Bridge, network.FirewallUnblockAdvice(nic.Bridge))
+		}
+	}
+	return ""
+}
+
+// syncAfterSilence is how long the owner may be silent before this node prepares to claim its guests. It is
+// shorter than any lease.
+const syncAfterSilence = 400 * time.Millisecond
+
+// syncBeforeClaim makes the replica durable once its owner is silent, and keeps the lease core from claiming the guest
+// until then. If this host lost power after a claim, it would otherwise return as the owner of disks that lack writes.
+func (s *Secondary) syncBeforeClaim(report func(ha.StandbyReplicaReport), candidate ha.StandbyReplicaReport, isKernelSilent bool) {
+	rep := s.guest.State().Replica()
+	if !candidate.Ready || rep == nil || rep.AreDisksSynced() || !isKernelSilent && time.Since(s.partnerLastSeen()) < syncAfterSilence {
+		report(candidate)
+		return
+	}
+	unsynced := candidate
+	unsynced.Ready = false
+	report(unsynced)
+	if err := rep.SyncDisks(); err != nil || rep.DiskConsistency().Unflushed { // another goroutine's sync may have received the error
+		s.guest.Log.Warn("cannot make the replica durable", "error", err)
+		return
+	}
+	report(candidate)
+}
+
+// candidate returns the replica's readiness for failover, in the form that the lease core expects.
+func (s *Secondary) candidate(ctx context.Context) ha.StandbyReplicaReport {
+	now := s.guest.State()
+	candidate := ha.StandbyReplicaReport{Guest: seat.ID{UUID: s.guest.ID, Number: now.LocalState().Seat}.Guest()}
+	if now.Replica() == nil || now.LocalState().Seed {
+		return candidate
+	}
+	status, err := now.Replica().Status(ctx)
+	if err != nil {
+		return candidate
+	}
+	s.ages.observe(status.Time, guard.BoottimeNS())
+	rebooted := now.LocalState().BootID != vm.HostBootID()
+	s.guest.SetReplicaMemoryLost(rebooted && !status.Resumable)
+	if now.Replica().DiskConsistency().Unflushed { // the disks have lost acknowledged writes
+		candidate.Epoch = now.LocalState().Prepared
+		return candidate
+	}
+	if now.Record().Spec.Protection.Level == vm.ProtectRestart || (rebooted || mayBootBeforeCheckpoint(now)) && !status.Resumable {
+		// There is no checkpoint, because the protection level is restart, the replica is new, or a
+		// reboot of this host erased the memory image. A failover would boot the guest from the
+		// replica's disks. The owner tracks whether those are in sync, so only check here that they
+		// exist and, after a reboot, that they are consistent.
+		candidate.Ready, candidate.Epoch = now.LocalState().Prepared != 0 && (!rebooted || len(now.LocalState().Disks) == 0 || now.Replica().DiskConsistency().Consistent), now.LocalState().Prepared
+		return candidate
+	}
+	candidate.Ready, candidate.Epoch, candidate.Sequence = status.Resumable, status.Epoch, status.Sequence
+	s.guest.SetReplicaCheckpoint(status.Sequence, status.AllocatedRAMBytes)
+	return candidate
+}
