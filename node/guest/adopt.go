@@ -194,7 +194,8 @@ func (g *Guest) attachGuard(ctx context.Context) (*guard.Client, error) {
 	if err == nil || ctx.Err() != nil || !errors.Is(err, context.DeadlineExceeded) {
 		return client, err
 	}
-	g.host.Journal.Record(events.Alarm, "guard-stuck", g.Name(), fmt.Sprintf("the guard of %s does not answer, so it cannot enforce the lease: killing the guard and the guest", g.Name()))
+	text := fmt.Sprintf("the guard of %s does not answer, so it cannot enforce the lease: killing the guard and the guest", g.Name())
+	g.host.Journal.Record(events.Alarm, "guard-stuck", g.Name(), text)
 	timeoutCtx, cancel = context.WithTimeout(ctx, guardTimeout)
 	defer cancel()
 	if err := guard.KillUnresponsive(timeoutCtx, g.Layout.GuardConfigPath()); err != nil {
@@ -223,7 +224,8 @@ func (g *Guest) killLeftover(ctx context.Context, reason string) {
 			return
 		}
 		if !reported {
-			g.host.Journal.Record(events.Alarm, "process-stays", g.Name(), fmt.Sprintf("a process of %s may still run on this node, although %s; it could not be killed: %v", g.Name(), reason, err))
+			text := fmt.Sprintf("a process of %s may still run on this node, although %s; it could not be killed: %v", g.Name(), reason, err)
+			g.host.Journal.Record(events.Alarm, "process-stays", g.Name(), text)
 		}
 		wait.Sleep(ctx, time.Second)
 	}
@@ -255,7 +257,8 @@ func (g *Guest) tryKillLeftover(ctx context.Context, reason string) error {
 		return ctx.Err()
 	}
 	if statusErr != nil || !status.Standby { // a leftover standby process never ran the guest
-		g.host.Journal.Record(events.Warning, "process-ended", g.Name(), fmt.Sprintf("killed a process of %s that still ran on this node: %s", g.Name(), reason))
+		text := fmt.Sprintf("killed a process of %s that still ran on this node: %s", g.Name(), reason)
+		g.host.Journal.Record(events.Warning, "process-ended", g.Name(), text)
 	}
 	g.host.runner.CleanUpAfterExit(g.Guest)
 	return nil

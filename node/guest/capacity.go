@@ -9,9 +9,9 @@ import (
 	"vmctl/vm/memory"
 )
 
-// ReplicaMemoryImages returns how much RAM this host uses for its copy of the memory of each of the
-// partner's guests. When this host has to free such a copy, it does so by refusing the guest's next
-// checkpoint, so that the partner learns that the copy is gone.
+// ReplicaMemoryImages returns how much RAM this host uses for its copy of the memory of other nodes'
+// guests. When this host has to free such a copy, it does so by refusing the guest's next
+// checkpoint, so that the owner learns that the copy is gone.
 func (a *Manager) ReplicaMemoryImages() (images []host.CheckpointRAMCopy) {
 	for _, g := range a.List() {
 		images = append(images, host.CheckpointRAMCopy{Guest: g.ID, Bytes: replicaImageSize(g.State())})

@@ -37,7 +37,9 @@ func TestIsInSync(t *testing.T) {
 		}
 		for known := false; !known; {
 			if err := g.host.Core.WithLeaseStateMachine(t.Context(), func(c *ha.LeaseCore) {
-				known = slices.ContainsFunc(c.Status().Guests, func(k ha.GuestStatus) bool { return k.ReplicaResumable == ready && k.Outdated == record.Outdated })
+				known = slices.ContainsFunc(c.Status().Guests, func(k ha.GuestStatus) bool {
+					return k.ReplicaResumable == ready && k.Outdated == record.Outdated
+				})
 			}); err != nil {
 				t.Fatal(err)
 			}

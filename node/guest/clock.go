@@ -56,10 +56,14 @@ func (g *Guest) newClockSyncer(m *state.Machine) *clock.GuestClockSyncer {
 			if resumed {
 				behind = "behind by its downtime"
 			}
-			record(events.Warning, "clock-behind", g.Name(), fmt.Sprintf("the clock of %s is %s, unless the guest uses NTP. Install qemu-guest-agent in the guest: %v", g.Name(), behind, cause))
+			text := fmt.Sprintf("the clock of %s is %s, unless the guest uses NTP. Install qemu-guest-agent in the guest: %v", g.Name(), behind, cause)
+			record(events.Warning, "clock-behind", g.Name(), text)
 		},
 		OnUnexplainedLag: func(behind time.Duration) {
-			record(events.Warning, "clock-behind", g.Name(), fmt.Sprintf("the clock of %s stays %.1f s behind that of node %s, because vmctl adds only the time that the guest is known to have lost. Check NTP on the host and in the guest", g.Name(), behind.Seconds(), g.host.Name))
+			text := fmt.Sprintf("the clock of %s stays %.1f s behind that of node %s, "+
+				"because vmctl adds only the time that the guest is known to have lost. Check NTP on the host and in the guest",
+				g.Name(), behind.Seconds(), g.host.Name)
+			record(events.Warning, "clock-behind", g.Name(), text)
 		},
 		OnPoll: func(ctx context.Context, agent clock.GuestAgent) {
 			if client, ok := agent.(*qga.Client); ok {

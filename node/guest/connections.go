@@ -28,7 +28,8 @@ func (g *Guest) newConnectionWatch(m *state.Machine, resumed bool) *network.Conn
 			WaitRunning:      func(ctx context.Context) error { return awaitRunning(ctx, m) },
 			ConfirmOwnership: func(ctx context.Context) error { return g.Primary.Output.ConfirmOwnership(ctx, m) },
 			OnReset: func(number int) {
-				g.host.Journal.Record(events.Info, "connections-ended", g.Name(), fmt.Sprintf("reset %d TCP connections of %s that could not continue from its last checkpoint", number, g.Name()))
+				text := fmt.Sprintf("reset %d TCP connections of %s that could not continue from its last checkpoint", number, g.Name())
+				g.host.Journal.Record(events.Info, "connections-ended", g.Name(), text)
 			},
 		}
 	}

@@ -148,7 +148,8 @@ func watchForHang(ctx context.Context, g *Guest, m *state.Machine) {
 			return
 		}
 		name := g.Name()
-		g.host.Journal.Record(events.Alarm, "guest-silent", name, fmt.Sprintf("%s has hung: for %.0f s its agent has not answered, and it has not used its disks", name, silentFor.Seconds()))
+		text := fmt.Sprintf("%s has hung: for %.0f s its agent has not answered, and it has not used its disks", name, silentFor.Seconds())
+		g.host.Journal.Record(events.Alarm, "guest-silent", name, text)
 		m.LastAlive = detector.lastAlive
 		if err := m.KillWithExitReason(ctx, vm.ExitGuestHung); err != nil {
 			g.Log.Warn("cannot stop a guest that has hung", "error", err)

@@ -103,7 +103,8 @@ func (w *diskWatcher) run(ctx context.Context) {
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		w.host.Alarms.RaiseOrClear(alarmDiskFailed, name, true, fmt.Sprintf("a disk of %s has failed on this node: %s. The guest cannot fail over, because %s", name, failure, events.JoinLines(err.Error())))
+		text := fmt.Sprintf("a disk of %s has failed on this node: %s. The guest cannot fail over, because %s", name, failure, events.JoinLines(err.Error()))
+		w.host.Alarms.RaiseOrClear(alarmDiskFailed, name, true, text)
 	}
 }
 
@@ -207,7 +208,8 @@ func (w *diskWatcher) forgetFailure(ctx context.Context) {
 	if w.State().LocalState().DiskFailure != "" {
 		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 		defer cancel()
-		if runState, err := w.machine.RunState(ctx); err != nil || runState != vm.StateRunning && runState != vm.StatePaused || w.State().DiskHealth().Stalled || w.StoreDiskFailure("") != nil {
+		runState, err := w.machine.RunState(ctx)
+		if err != nil || runState != vm.StateRunning && runState != vm.StatePaused || w.State().DiskHealth().Stalled || w.StoreDiskFailure("") != nil {
 			return
 		}
 	}
@@ -276,7 +278,8 @@ func (g *Guest) failOverIfDiskUnusable(ctx context.Context) error {
 			if err == nil {
 				return errYielded
 			}
-			return fmt.Errorf("start %s: %w: a disk has failed: %s. The guest cannot fail over, because %w. To give up the replica and start from this node's disks, run `vmctl vm set %[1]s --protection none`",
+			return fmt.Errorf("start %s: %w: a disk has failed: %s. The guest cannot fail over, because %w. "+
+				"To give up the replica and start from this node's disks, run `vmctl vm set %[1]s --protection none`",
 				g.Name(), vm.ErrMissingPrerequisite, failure, err)
 		}
 	}

@@ -101,7 +101,8 @@ func (f *diskFullHandler) onRunState(ctx context.Context, runState vm.RunState) 
 	if time.Since(f.lastRetry) > 2*maxRetryDelay {
 		f.backoff = 0
 	}
-	f.host.Alarms.RaiseOrClear("disk-error", name, runState == vm.StateIOError, fmt.Sprintf("%s is paused, because this host could not read or write its disk. %s", name, advice))
+	text := fmt.Sprintf("%s is paused, because this host could not read or write its disk. %s", name, advice)
+	f.host.Alarms.RaiseOrClear("disk-error", name, runState == vm.StateIOError, text)
 }
 
 // retryWrite continues the guest once there is free space, unless the user has paused it, it is

@@ -82,7 +82,8 @@ func newLeftoverGuest(t *testing.T) (*testGuest, *guard.Client, *qmptest.Server)
 	t.Helper()
 	path := runtest.ShortTempDir(t)
 	client := runtest.StartGuard(t, guard.LaunchConfig{
-		QMPSocket: path("gqmp"), ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"), ExitPath: path("exit"), Epoch: 3, DeadlineNS: guard.NoLeaseDeadline,
+		QMPSocket: path("gqmp"), ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"),
+		ExitPath: path("exit"), Epoch: 3, DeadlineNS: guard.NoLeaseDeadline,
 	})
 	g := newTestGuest(t, "a")
 	g.Layout = vm.Layout{State: path(""), Runtime: path(""), RAMFile: path("ram")}

@@ -31,7 +31,8 @@ func reconcileHardware(ctx context.Context, g *Guest, m *state.Machine) {
 	qemuEvents, cancel := m.Events()
 	defer cancel()
 	if _, ended := m.Exited(); g.host.Platform.Jail && !m.StartedByPreviousAgent && !ended && guard.JailUIDOfProcess(m.Guard().QEMUPID()) == 0 {
-		g.host.Journal.RecordThrottled(events.Warning, "not-jailed", g.Name(), fmt.Sprintf("the QEMU of %s runs as the agent's user; %s says why", g.Name(), g.Layout.QEMULogPath()))
+		text := fmt.Sprintf("the QEMU of %s runs as the agent's user; %s says why", g.Name(), g.Layout.QEMULogPath())
+		g.host.Journal.RecordThrottled(events.Warning, "not-jailed", g.Name(), text)
 	}
 	defer func() { g.host.Alarms.RaiseOrClear(alarmLimits, g.Name(), false, "") }()
 	for ctx.Err() == nil {
@@ -45,7 +46,8 @@ func reconcileHardware(ctx context.Context, g *Guest, m *state.Machine) {
 		if g.Spec().Limits != spec.Limits || g.Spec().Memory != spec.Memory { // the spec changed in the meantime
 			err = vm.ApplyResourceLimits(ctx, m.Machine, spec, g.Spec())
 		}
-		g.host.Alarms.RaiseOrClear(alarmLimits, g.Name(), err != nil, fmt.Sprintf("%s runs without its limits: %s", g.Name(), events.JoinLines(fmt.Sprint(err))))
+		text := fmt.Sprintf("%s runs without its limits: %s", g.Name(), events.JoinLines(fmt.Sprint(err)))
+		g.host.Alarms.RaiseOrClear(alarmLimits, g.Name(), err != nil, text)
 		if err != nil || !plugged {
 			wait.Sleep(ctx, 5*time.Second)
 			continue
@@ -77,7 +79,8 @@ func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
 	defer g.EndOperation()
 	missing, err := g.Hotplugger(m).MissingDevices(ctx)
 	if len(missing) > 0 {
-		g.host.Journal.RecordThrottled(events.Warning, "device-returned", g.Name(), fmt.Sprintf("%s is missing %s of its spec; plugging it in again", g.Name(), strings.Join(missing, " and ")))
+		text := fmt.Sprintf("%s is missing %s of its spec; plugging it in again", g.Name(), strings.Join(missing, " and "))
+		g.host.Journal.RecordThrottled(events.Warning, "device-returned", g.Name(), text)
 		err = g.Primary.Hotplug(ctx, m, g.Spec())
 	}
 	return err == nil
@@ -95,12 +98,14 @@ func ApplySpec(ctx context.Context, g *Guest, oldSpec, newSpec vm.Spec) (err err
 			_ = vm.ApplyResourceLimits(ctx, m.Machine, newSpec, oldSpec) // best-effort undo: a failure would have the same cause as err
 		}
 	case len(oldSpec.Disks) != len(newSpec.Disks) && g.State().LocalState().DiskFailure != "":
-		err = model.Errorf(model.Conflict, "change %s: a disk has failed on this node, so the replica must stay in sync", oldSpec.Name).WithHint("Start the guest first.")
+		err = model.Errorf(model.Conflict, "change %s: a disk has failed on this node, so the replica must stay in sync", oldSpec.Name).
+			WithHint("Start the guest first.")
 	case len(oldSpec.Disks) != len(newSpec.Disks):
 		err = g.OutdatePeerReplica(ctx, g.host.Core)
 	}
 	if errors.Is(err, vm.ErrUnplugTimeout) {
-		return model.Errorf(model.Conflict, "change %s: %v", oldSpec.Name, err).WithHint("Nothing was changed. Release the device in the guest, or stop the guest.")
+		return model.Errorf(model.Conflict, "change %s: %v", oldSpec.Name, err).
+			WithHint("Nothing was changed. Release the device in the guest, or stop the guest.")
 	}
 	if err != nil {
 		return model.Errorf(model.Failed, "change %s: %v", oldSpec.Name, err)
@@ -125,7 +130,9 @@ func (g *Guest) InsertCDs(ctx context.Context, spec vm.Spec) error {
 			return err
 		}
 		if st.Protector() != nil {
-			if err := g.Primary.SendBootFiles(ctx, spec); err != nil && (g.State().ReplicationPhase() == state.Synced || g.State().IsReplicaInSyncConfirmed()) { // a partner that is not in sync gets the images when replication reconnects
+			// A partner that is not in sync gets the images when replication reconnects.
+			err := g.Primary.SendBootFiles(ctx, spec)
+			if err != nil && (g.State().ReplicationPhase() == state.Synced || g.State().IsReplicaInSyncConfirmed()) {
 				return fmt.Errorf("copy the CD to %s: %w", g.DescribePartner(), err)
 			}
 		}

@@ -60,7 +60,8 @@ func (a *Manager) Load() error {
 // loadRemoved queues the cleanup of a removed guest that a previous agent did not finish.
 func (a *Manager) loadRemoved(id string, record records.Guest, local records.LocalState) {
 	g := a.NewGuestFromRecord(id, record, records.LocalState{
-		Replica: local.Replica, Epoch: local.Epoch, SwitchedOver: local.SwitchedOver, Relocated: local.Relocated, UserFiles: local.UserFiles, Unused: local.Unused, DeletesShared: local.DeletesShared,
+		Replica: local.Replica, Epoch: local.Epoch, SwitchedOver: local.SwitchedOver, Relocated: local.Relocated,
+		UserFiles: local.UserFiles, Unused: local.Unused, DeletesShared: local.DeletesShared,
 	})
 	if _, err := os.Stat(g.Layout.State); errors.Is(err, fs.ErrNotExist) {
 		return
@@ -204,7 +205,8 @@ func (a *Manager) Lookup(nameOrUUID string) (found *Guest, err error) {
 			continue
 		}
 		if found != nil {
-			return nil, model.Errorf(model.Conflict, "two guests have the name %q: %s on node %s and %s on node %s", nameOrUUID, found.ID, found.OwnerName(), g.ID, g.OwnerName()).
+			return nil, model.Errorf(model.Conflict, "two guests have the name %q: %s on node %s and %s on node %s",
+				nameOrUUID, found.ID, found.OwnerName(), g.ID, g.OwnerName()).
 				WithHint("Use the UUID of the guest instead of its name.")
 		}
 		found = g
@@ -291,8 +293,8 @@ func (a *Manager) loadLocalState(id string) records.LocalState {
 	return row.Value
 }
 
-// loadOwner sets a new guest's owner from the stored lease record, which may have arrived from the
-// partner before the guest's own record. Call it after Add, so that a lease record that arrives
+// loadOwner sets a new guest's owner from the stored lease record, which may have arrived from
+// another node before the guest's own record. Call it after Add, so that a lease record that arrives
 // meanwhile is not missed.
 func (a *Manager) loadOwner(g *Guest) {
 	if a.host.Peers.UsesSeats() {

@@ -37,7 +37,8 @@ func (a *Manager) WriteGuestMetadataFiles(membership ClusterMembership) {
 // directory, if its content has changed. A guest without a directory has no metadata file.
 func (g *Guest) WriteMetadataFile(membership ClusterMembership) error {
 	return g.WithRecordWritesBlocked(func(s state.State) error {
-		inputs := metadataInputs{membership, s.Record().Epoch, s.Record().Version, s.LocalState().Epoch, s.LocalState().Replica, fmt.Sprint(s.LocalState().Relocated, s.LocalState().UserFiles)}
+		record, local := s.Record(), s.LocalState()
+		inputs := metadataInputs{membership, record.Epoch, record.Version, local.Epoch, local.Replica, fmt.Sprint(local.Relocated, local.UserFiles)}
 		if s.Removed() || inputs == g.lastMetadata {
 			return nil
 		}
@@ -57,7 +58,8 @@ func (g *Guest) WriteMetadataFile(membership ClusterMembership) error {
 
 func (g *Guest) metadataOf(s state.State, membership ClusterMembership) records.GuestMetadataFile {
 	return records.GuestMetadataFile{
-		UUID: g.ID, Node: g.host.Name, Cluster: membership.Cluster, Peer: membership.Peer, Replica: s.LocalState().Replica, Epoch: s.LocalState().Epoch, Spec: s.Record().Spec,
+		UUID: g.ID, Node: g.host.Name, Cluster: membership.Cluster, Peer: membership.Peer,
+		Replica: s.LocalState().Replica, Epoch: s.LocalState().Epoch, Spec: s.Record().Spec,
 		Relocated: s.LocalState().Relocated, UserFiles: s.LocalState().UserFiles, InstantRestore: s.Record().InstantRestore,
 	}
 }

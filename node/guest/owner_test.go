@@ -29,7 +29,10 @@ func TestFullDiskRetriesResume(t *testing.T) {
 		told   []string
 	}{
 		{"full disk", full, scheduler.Resume, true, []string{"web/guest-failed"}, []string{"web/guest-failedon"}}, // the alarm lasts while the disk is full
-		{"no bridge yet", fmt.Errorf("resume web: %w", vm.ErrMissingPrerequisite), scheduler.Resume, true, []string{"web/guest-failed"}, []string{"web/guest-failedon"}},
+		{
+			"no bridge yet", fmt.Errorf("resume web: %w", vm.ErrMissingPrerequisite), scheduler.Resume, true,
+			[]string{"web/guest-failed"}, []string{"web/guest-failedon"},
+		},
 		{"bad state", errors.New("load the device state: QEMU says no"), scheduler.Restart, false, nil, nil},
 	} {
 		g := newTestGuest(t, "a")

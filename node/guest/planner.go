@@ -268,14 +268,18 @@ func plannerObserver(planner StartPlannerEventSink, id string) func(*state.State
 
 // plannerView converts a guest's state to the planner's view of it.
 func plannerView(id string, s *state.State) scheduler.GuestStateReport {
-	spec, failingOver := s.Record().Spec, s.PendingFailover() != nil && s.PendingFailover().Epoch == s.Epoch() && s.IsOwner()
+	spec, failover := s.Record().Spec, s.PendingFailover()
+	failingOver := failover != nil && failover.Epoch == s.Epoch() && s.IsOwner()
 	return scheduler.GuestStateReport{
 		ID: ha.GuestID(id), Name: spec.Name, Policy: policyOf(spec), Home: spec.Recovery.Home, Run: s.ShouldRun(),
-		Mine: s.IsOwner(), Epoch: s.Epoch(), Covered: spec.Protection.Level != vm.ProtectNone && !s.IsUnseated(), Partner: s.Partner(),
-		Taking: failingOver, Resumable: failingOver && s.PendingFailover().Level != ha.LevelRestart && !s.ReplicaMemoryLost() && !s.ReplicaHasMigrationRound(),
-		Fast:    failingOver && s.PendingFailover().Fast,
-		Running: s.IsRunning(), Looking: s.IsOwner() && (!s.CheckedForLeftoverQEMU() || s.LeaseDeadline() == 0 && s.PendingFailover() == nil), GaveUp: s.LocalState().GaveUp,
-		Synced: s.ReplicationPhase() == state.Synced && s.Record().OwnProtection().ResumesOnFailover(), Alarm: s.AlarmText(),
+		Mine: s.IsOwner(), Epoch: s.Epoch(), Partner: s.Partner(), Running: s.IsRunning(), GaveUp: s.LocalState().GaveUp, Alarm: s.AlarmText(),
+
+		Covered:   spec.Protection.Level != vm.ProtectNone && !s.IsUnseated(),
+		Taking:    failingOver,
+		Resumable: failingOver && failover.Level != ha.LevelRestart && !s.ReplicaMemoryLost() && !s.ReplicaHasMigrationRound(),
+		Fast:      failingOver && failover.Fast,
+		Looking:   s.IsOwner() && (!s.CheckedForLeftoverQEMU() || s.LeaseDeadline() == 0 && failover == nil),
+		Synced:    s.ReplicationPhase() == state.Synced && s.Record().OwnProtection().ResumesOnFailover(),
 	}
 }
 

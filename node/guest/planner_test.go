@@ -257,12 +257,14 @@ func TestPlannerStoresGivingUp(t *testing.T) {
 		web := f.add("web", "a", vm.Recovery{Attempts: 1})
 		f.Submit(scheduler.StartFailed{ID: "web", Method: scheduler.Restart, Reason: "no such bridge"})
 		f.wantReason(web, "no such bridge")
-		if stored, alarms := f.manager.loadLocalState("web").GaveUp, f.recorded.ActiveAlarmKinds(); stored == "" || !slices.Equal(alarms, []string{"web/recovery-failed"}) {
+		stored, alarms := f.manager.loadLocalState("web").GaveUp, f.recorded.ActiveAlarmKinds()
+		if stored == "" || !slices.Equal(alarms, []string{"web/recovery-failed"}) {
 			t.Errorf("after the failure: stored %q, alarms %q", stored, alarms)
 		}
 		f.Submit(scheduler.UserRequestedStart{ID: "web"})
 		f.wantReason(web, "")
-		if stored, alarms := f.manager.loadLocalState("web").GaveUp, f.recorded.ActiveAlarmKinds(); stored != "" || alarms != nil || f.GuestRecoveryStatus("web").Phase != scheduler.PhaseStarting {
+		stored, alarms = f.manager.loadLocalState("web").GaveUp, f.recorded.ActiveAlarmKinds()
+		if stored != "" || alarms != nil || f.GuestRecoveryStatus("web").Phase != scheduler.PhaseStarting {
 			t.Errorf("after the user's start: stored %q, alarms %q, state %+v", stored, alarms, f.GuestRecoveryStatus("web"))
 		}
 	})

@@ -66,7 +66,11 @@ func (g *Guest) clean(ctx context.Context, onRemoved func(*Guest)) {
 		g.host.Journal.Record(events.Warning, "guest-files", g.Name(), "cannot delete all files of a removed guest: "+err.Error())
 	}
 	err = g.host.DB.Update(func(tx *store.Tx) error {
-		return errors.Join(records.LocalStates.DeleteIfExists(tx, g.ID), records.Verifications.DeleteIfExists(tx, g.ID), records.FailoverWriteLossRecords.DeleteIfExists(tx, g.ID))
+		return errors.Join(
+			records.LocalStates.DeleteIfExists(tx, g.ID),
+			records.Verifications.DeleteIfExists(tx, g.ID),
+			records.FailoverWriteLossRecords.DeleteIfExists(tx, g.ID),
+		)
 	})
 	if err != nil {
 		g.Log.Warn("cannot delete the record of a removed guest", "error", err)
@@ -91,7 +95,9 @@ func (g *Guest) reportOrphanedFiles() {
 	for _, d := range g.State().LocalState().DiskFiles() {
 		files = append(files, d.Path)
 	}
-	g.host.Journal.Record(events.Warning, "guest-left", g.Name(), fmt.Sprintf("%s belongs to node %s, and this node has forgotten it; its files stay in %s until you delete them", g.Name(), g.OwnerName(), strings.Join(files, ", ")))
+	text := fmt.Sprintf("%s belongs to node %s, and this node has forgotten it; its files stay in %s until you delete them",
+		g.Name(), g.OwnerName(), strings.Join(files, ", "))
+	g.host.Journal.Record(events.Warning, "guest-left", g.Name(), text)
 }
 
 // RemovalReport returns the files that the guest's removal deleted on this node, and those that it
@@ -109,7 +115,13 @@ func (g *Guest) deleteFiles() error {
 	}
 	toDelete, unreachable := g.managedFiles()
 	g.removal.Left = append(g.removal.Left, unreachable...)
-	err = errors.Join(g.deleteSharedDisks(), g.Secondary.RemoveReplica(), g.Secondary.RemoveRelocatedAndDivergedDisks(), vm.CleanUpAfterExit(g.host.Platform, g.Spec(), g.Layout, false), vm.RemoveGuestFiles(g.Layout))
+	err = errors.Join(
+		g.deleteSharedDisks(),
+		g.Secondary.RemoveReplica(),
+		g.Secondary.RemoveRelocatedAndDivergedDisks(),
+		vm.CleanUpAfterExit(g.host.Platform, g.Spec(), g.Layout, false),
+		vm.RemoveGuestFiles(g.Layout),
+	)
 	for _, f := range toDelete {
 		if disk.IsMissing(f.Path) {
 			g.removal.Deleted = append(g.removal.Deleted, f)
@@ -195,7 +207,8 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 		if err != nil {
 			return left, err
 		}
-		left = append(left, g.removalFile(path, fmt.Sprintf("the current data of disk %s, in format %s; the guest did not use %s any more", d.Name, file.Format, d.Path)))
+		what := fmt.Sprintf("the current data of disk %s, in format %s; the guest did not use %s any more", d.Name, file.Format, d.Path)
+		left = append(left, g.removalFile(path, what))
 		if err := g.UpdateLocalState(func(p *records.LocalState) { p.SetDiskFile(d.Name, vm.DiskFile{}) }); err != nil {
 			return left, err
 		}

@@ -80,7 +80,8 @@ func (g *Guest) filesOfRemovedDisks() (map[string]vm.DiskFile, error) {
 	}
 	st := g.State()
 	local, record := st.LocalState(), st.Record()
-	if local.Prepared != 0 || st.PendingRestore() != nil || record.InstantRestore != nil { // the spec and the files may disagree until a promotion or restore ends
+	// The spec and the files may disagree until a promotion or restore ends.
+	if local.Prepared != 0 || st.PendingRestore() != nil || record.InstantRestore != nil {
 		return nil, nil
 	}
 	files, known := local.DiskFiles(), slices.Clone(local.Unused)
@@ -90,7 +91,8 @@ func (g *Guest) filesOfRemovedDisks() (map[string]vm.DiskFile, error) {
 	for _, entry := range entries {
 		path, format := filepath.Join(g.Layout.DisksDir(), entry.Name()), strings.TrimPrefix(filepath.Ext(entry.Name()), ".")
 		name := strings.TrimSuffix(entry.Name(), "."+format)
-		if _, placed := files[name]; !placed && entry.Type().IsRegular() && (format == vm.FormatRaw || format == vm.FormatQcow2) && !slices.Contains(known, path) {
+		isImage := entry.Type().IsRegular() && (format == vm.FormatRaw || format == vm.FormatQcow2)
+		if _, placed := files[name]; !placed && isImage && !slices.Contains(known, path) {
 			files[name] = vm.DiskFile{Path: path, Format: format}
 		}
 	}

@@ -47,10 +47,13 @@ func (g SnapshotRestorer) startPending(ctx context.Context) (*state.Machine, err
 	}
 	name := g.Name()
 	if err != nil {
-		g.host.Journal.Record(events.Warning, "snapshot-booted", name, fmt.Sprintf("%s boots from the disks of snapshot %s, because its memory cannot be used: %s", name, restore.Name, events.JoinLines(err.Error())))
+		text := fmt.Sprintf("%s boots from the disks of snapshot %s, because its memory cannot be used: %s",
+			name, restore.Name, events.JoinLines(err.Error()))
+		g.host.Journal.Record(events.Warning, "snapshot-booted", name, text)
 		return nil, g.UpdateLocalState(func(p *records.LocalState) { p.Restore, p.Resuming = nil, "" })
 	}
-	g.host.Journal.Record(events.Info, "guest-restored", name, fmt.Sprintf("%s resumed from snapshot %s in %d ms", name, restore.Name, time.Since(began).Milliseconds()))
+	text := fmt.Sprintf("%s resumed from snapshot %s in %d ms", name, restore.Name, time.Since(began).Milliseconds())
+	g.host.Journal.Record(events.Info, "guest-restored", name, text)
 	return m, nil
 }
 
@@ -69,7 +72,8 @@ func (g SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 	err := g.UpdateRecord(func(r *records.Guest) {
 		spec := restore.Spec
 		// These may have changed while the restore was pending.
-		spec.Name, spec.OriginalName, spec.Description, spec.Labels, spec.Template = r.Spec.Name, r.Spec.OriginalName, r.Spec.Description, r.Spec.Labels, r.Spec.Template
+		spec.Name, spec.OriginalName = r.Spec.Name, r.Spec.OriginalName
+		spec.Description, spec.Labels, spec.Template = r.Spec.Description, r.Spec.Labels, r.Spec.Template
 		r.Spec, r.Paused, r.Snapshots = spec, nil, restore.From
 	})
 	if err == nil {
@@ -98,7 +102,9 @@ func (g SnapshotRestorer) finishInterrupted() error {
 // readMemory writes the snapshot's memory to file. It returns whether the guest was running, the
 // capture time and the device state. live is a memory mapping of file if the file still holds the
 // guest's previous memory, and nil otherwise.
-func (g SnapshotRestorer) readMemory(ctx context.Context, from records.PendingRestore, file *memory.WritableImage, live *memory.Image) (wasRunning bool, captured time.Time, devices []byte, err error) {
+func (g SnapshotRestorer) readMemory(
+	ctx context.Context, from records.PendingRestore, file *memory.WritableImage, live *memory.Image,
+) (wasRunning bool, captured time.Time, devices []byte, err error) {
 	open := g.host.Snapshots.Open
 	if from.Target != "" {
 		open = func(ctx context.Context) (*snapshot.Store, error) {

@@ -87,7 +87,7 @@ func (g *Guest) IsPausedByUser() bool {
 }
 
 // IsReplicaInSync reports whether the guest is running with a replica that is in sync. It works on
-// the owner and on other nodes.
+// any node.
 func (g *Guest) IsReplicaInSync(ctx context.Context) bool {
 	st := g.State()
 	if owned := st.IsOwner(); owned || st.Record().Spec.Protection.Level == vm.ProtectNone {
@@ -97,7 +97,10 @@ func (g *Guest) IsReplicaInSync(ctx context.Context) bool {
 		return p != nil && p.Settled
 	}
 	status, err := g.host.Core.GuestStatus(ctx, g.ID)
-	return err == nil && len(status.Guests) > 0 && status.Guests[0].ReplicaResumable && !status.Guests[0].Outdated && lease.IsVoterReachable(status, status.PeerLastSeen)
+	if err != nil || len(status.Guests) == 0 {
+		return false
+	}
+	return status.Guests[0].ReplicaResumable && !status.Guests[0].Outdated && lease.IsVoterReachable(status, status.PeerLastSeen)
 }
 
 // KillIfStopping kills a guest that is being shut down and reports whether it did. It does not take

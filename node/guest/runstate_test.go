@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 
@@ -9,6 +10,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
 	"vmctl/vm"
+	"vmctl/vm/guard"
 	"vmctl/vm/qmp/qmptest"
 )
 
@@ -77,5 +79,58 @@ func TestStopDuringStart(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// scriptedGuard is a guard that answers with a fixed status, or never.
+type scriptedGuard struct{ isFrozen, hangs bool }
+
+func (scriptedGuard) QEMUPID() int { return 1 }
+
+func (g scriptedGuard) Status(ctx context.Context) (guard.Status, error) {
+	if g.hangs {
+		<-ctx.Done()
+	}
+	return guard.Status{Frozen: g.isFrozen}, ctx.Err()
+}
+
+// TestFrozenOnlyIfTheGuardSaysSo checks that a guard that hangs neither blocks a command nor makes its guest count as frozen.
+func TestFrozenOnlyIfTheGuardSaysSo(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for client, want := range map[scriptedGuard]bool{{}: false, {isFrozen: true}: true, {isFrozen: true, hangs: true}: false} {
+			if got := isFrozenByGuard(t.Context(), client); got != want {
+				t.Errorf("%+v: frozen: %t", client, got)
+			}
+		}
+	})
+}
+
+// checkpointingQEMU is a guest that is always paused for a checkpoint, except inside
+// WithRunStateLock.
+type checkpointingQEMU struct {
+	runState  vm.RunState // between checkpoints
+	exclusive bool
+}
+
+func (c *checkpointingQEMU) RunState(context.Context) (vm.RunState, error) {
+	if c.exclusive {
+		return c.runState, nil
+	}
+	return vm.StatePaused, nil
+}
+
+func (c *checkpointingQEMU) WithRunStateLock(ctx context.Context, f func(context.Context) error) error {
+	c.exclusive = true
+	defer func() { c.exclusive = false }()
+	return f(ctx)
+}
+
+// TestRunStateDuringCheckpoint checks that a guest paused for a checkpoint is not reported as
+// paused. A migration would otherwise copy it as if it dirtied no memory.
+func TestRunStateDuringCheckpoint(t *testing.T) {
+	for _, want := range []vm.RunState{vm.StateRunning, vm.StatePaused} {
+		if state, err := EffectiveRunState(t.Context(), &checkpointingQEMU{runState: want}); state != want || err != nil {
+			t.Errorf("%s, not %s: %v", state, want, err)
+		}
 	}
 }

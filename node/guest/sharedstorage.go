@@ -111,7 +111,9 @@ func (w *sharedStorageWatcher) recover(ctx context.Context, failure string, paus
 		return err == nil
 	}
 	name := w.Name()
-	w.host.Alarms.RaiseOrClear(alarmSharedStorage, name, true, fmt.Sprintf("%s is paused until its shared storage is back: %s. It cannot restart on %s, because %s", name, failure, w.DescribePartner(), events.JoinLines(err.Error())))
+	text := fmt.Sprintf("%s is paused until its shared storage is back: %s. It cannot restart on %s, because %s",
+		name, failure, w.DescribePartner(), events.JoinLines(err.Error()))
+	w.host.Alarms.RaiseOrClear(alarmSharedStorage, name, true, text)
 	if !pausedByError && w.pausing.CompareAndSwap(false, true) {
 		w.pauses.Go(func() { w.pause(ctx) })
 	}
@@ -177,7 +179,8 @@ func (g *Guest) failOverForSharedStorage(ctx context.Context, failure string) er
 	}); err != nil {
 		return err
 	}
-	g.host.Journal.Record(events.Warning, "disk-failover", g.Name(), fmt.Sprintf("this node has lost the shared storage of %s: %s. The guest restarts on %s", g.Name(), failure, g.OwnerName()))
+	text := fmt.Sprintf("this node has lost the shared storage of %s: %s. The guest restarts on %s", g.Name(), failure, g.OwnerName())
+	g.host.Journal.Record(events.Warning, "disk-failover", g.Name(), text)
 	return nil
 }
 
@@ -234,7 +237,8 @@ func (g *Guest) killIfOnlyPartnerHasStorage(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, guardTimeout)
 	defer cancel()
 	if guard.KillUnresponsive(ctx, g.Layout.GuardConfigPath()) == nil {
-		g.host.Journal.Record(events.Warning, "process-ended", g.Name(), fmt.Sprintf("killed the paused QEMU of %s, because only %s has its shared storage", g.Name(), g.DescribePartner()))
+		text := fmt.Sprintf("killed the paused QEMU of %s, because only %s has its shared storage", g.Name(), g.DescribePartner())
+		g.host.Journal.Record(events.Warning, "process-ended", g.Name(), text)
 		g.storageLostAt = time.Now().Add(-g.diskTimeout())
 	}
 }

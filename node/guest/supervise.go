@@ -133,7 +133,8 @@ func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, 
 		}
 	}
 	if restart {
-		record(events.Warning, "guest-restart", name, fmt.Sprintf("%s stopped (%s) and starts again in %s: %s", name, exit, delay.Round(time.Millisecond), reason))
+		text := fmt.Sprintf("%s stopped (%s) and starts again in %s: %s", name, exit, delay.Round(time.Millisecond), reason)
+		record(events.Warning, "guest-restart", name, text)
 		g.ScheduleRestart(delay)
 		return
 	}

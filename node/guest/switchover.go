@@ -57,7 +57,8 @@ func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate
 	if err != nil {
 		return err
 	}
-	g.host.Journal.Record(events.Info, "guest-handed-over", g.Name(), fmt.Sprintf("%s switched over to %s in %d ms", g.Name(), g.OwnerName(), time.Since(began).Milliseconds()))
+	text := fmt.Sprintf("%s switched over to %s in %d ms", g.Name(), g.OwnerName(), time.Since(began).Milliseconds())
+	g.host.Journal.Record(events.Info, "guest-handed-over", g.Name(), text)
 	return nil
 }
 
@@ -253,7 +254,8 @@ func (g *Guest) resumePostCopy(ctx context.Context, m *state.Machine) (complete 
 // guest's memory. If not, it kills the guest and returns an error.
 func verifyMemoryComplete(ctx context.Context, m *state.Machine) error {
 	complete, err := m.IsPostcopyComplete(ctx)
-	for until := time.Now().Add(exitGracePeriod); err == nil && !complete && time.Now().Before(until) && ctx.Err() == nil; { // QEMU may be placing the last pages
+	// QEMU may be placing the last pages.
+	for until := time.Now().Add(exitGracePeriod); err == nil && !complete && time.Now().Before(until) && ctx.Err() == nil; {
 		wait.Sleep(ctx, exitGracePeriod/20)
 		complete, err = m.IsPostcopyComplete(ctx)
 	}
@@ -272,7 +274,8 @@ func (g *Guest) handleLostMemory(m *state.Machine) bool {
 	if m.PostCopyErr == nil || !st.IsOwner() || !st.ShouldRun() {
 		return false
 	}
-	g.host.Journal.Record(events.Alarm, "memory-lost", g.Name(), fmt.Sprintf("%s boots from its disks, because its memory was lost in its migration: %v", g.Name(), m.PostCopyErr))
+	text := fmt.Sprintf("%s boots from its disks, because its memory was lost in its migration: %v", g.Name(), m.PostCopyErr)
+	g.host.Journal.Record(events.Alarm, "memory-lost", g.Name(), text)
 	g.host.Planner.Submit(scheduler.GuestExited{ID: ha.GuestID(g.ID)})
 	return true
 }

@@ -58,7 +58,8 @@ func (s *Primary) countFailure(f failureStreak, err error, wasUnreachable bool, 
 		f = failureStreak{since: now}
 	}
 	if f.count++; f.count >= maxResyncFailures && now.Sub(f.since) >= resyncAlarmDelay {
-		s.host.Alarms.RaiseOrClear(alarmResync, s.guest.Name(), true, fmt.Sprintf("the replica of %s is still not complete after %d attempts: %v", s.guest.Name(), f.count, err))
+		text := fmt.Sprintf("the replica of %s is still not complete after %d attempts: %v", s.guest.Name(), f.count, err)
+		s.host.Alarms.RaiseOrClear(alarmResync, s.guest.Name(), true, text)
 		s.setFailing(events.JoinLines(err.Error()))
 	}
 	return f
@@ -84,7 +85,8 @@ func (s *Primary) watchCheckpoints(ctx context.Context, p *checkpoint.Protector)
 		if now := s.guest.State(); !ReplicaStatus(now, true).IsBootable || now.Record().BorrowsCheckpoints() {
 			bootableSince = time.Now()
 		} else if time.Since(bootableSince) > minLateAge {
-			s.host.Alarms.RaiseOrClear(alarmCheckpoint, s.guest.Name(), true, fmt.Sprintf("the new replica of %s has no checkpoint yet: a failover would boot the guest", s.guest.Name()))
+			text := fmt.Sprintf("the new replica of %s has no checkpoint yet: a failover would boot the guest", s.guest.Name())
+			s.host.Alarms.RaiseOrClear(alarmCheckpoint, s.guest.Name(), true, text)
 			return
 		}
 		age, late := checkpointLateness(s.guest.State().ReplicationPhase() == state.Synced, p.LastCheckpoint().Time, s.interval(), time.Now())

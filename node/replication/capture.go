@@ -106,12 +106,14 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 			take.Spool.Baseline = last
 		}
 	}
-	if p := s.guest.State().Protector(); p != nil && p.HasCheckpoints() { // checkpoints and snapshots number their pauses from one counter, so let the checkpointer pause the guest
+	// Checkpoints and snapshots number their pauses from one counter, so let the checkpointer pause the guest.
+	if p := s.guest.State().Protector(); p != nil && p.HasCheckpoints() {
 		capture.GuestCapture, err = p.CaptureSnapshot(ctx, take, withMemory)
 		return capture, err
 	}
 	config := checkpoint.CaptureConfig{
-		UUID: s.guest.ID, Machine: m, SequenceCounterPath: filepath.Join(layout.State, "sequence"), PauseSerializer: s.host.pauses, Log: s.guest.Log, CaptureOptions: take,
+		UUID: s.guest.ID, Machine: m, SequenceCounterPath: filepath.Join(layout.State, "sequence"),
+		PauseSerializer: s.host.pauses, Log: s.guest.Log, CaptureOptions: take,
 		DiskFiles: s.primary.diskFiles,
 	}
 	if withMemory {
@@ -325,7 +327,9 @@ func (s *SnapshotCapturer) thaw(ctx context.Context, agent *qga.Client) (thawed 
 		}
 		for agent = nil; agent == nil; {
 			if ctx.Err() != nil {
-				s.host.Journal.Record(events.Warning, "guest-stays-frozen", s.guest.Name(), fmt.Sprintf("the agent in %s does not thaw its file systems, which were frozen for a snapshot; vmctl tries again: %v", s.guest.Name(), err))
+				text := fmt.Sprintf("the agent in %s does not thaw its file systems, which were frozen for a snapshot; vmctl tries again: %v",
+					s.guest.Name(), err)
+				s.host.Journal.Record(events.Warning, "guest-stays-frozen", s.guest.Name(), text)
 				return 0, fmt.Errorf("thaw the guest's file systems: %w", err)
 			}
 			wait.Sleep(ctx, time.Second/4)

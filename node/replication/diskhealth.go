@@ -133,7 +133,8 @@ func (h *Service) serveReplicaCheck(ctx context.Context, conn *wire.Conn, hello 
 			return nil, refuse(model.Conflict, "%s", missing)
 		}
 		// A stopped guest has no checkpoint, and boots from the disks.
-		hasDisks := now.Replica() != nil && now.LocalState().Prepared == request.Epoch && (len(now.LocalState().Disks) == 0 || now.Replica().DiskConsistency().Consistent)
+		rep, local := now.Replica(), now.LocalState()
+		hasDisks := rep != nil && local.Prepared == request.Epoch && (len(local.Disks) == 0 || rep.DiskConsistency().Consistent)
 		if report := s.candidate(ctx); !hasDisks && (!report.Ready || report.Epoch != request.Epoch) {
 			return nil, refuse(model.Conflict, "it is not complete")
 		}

@@ -124,8 +124,9 @@ func statDiverged(k *records.DivergedDisks) error {
 // agent stops halfway, DivergedStore.FinishRemovals completes the removal.
 func (s *DivergedStore) Remove(diverged records.DivergedDisks, reason string) error {
 	name := s.guest.Name()
-	s.host.Journal.Record(events.Warning, "kept-removed", name, fmt.Sprintf("removed the diverged disks of %s, epoch %d, which were retained in %s since %s (%d MiB): %s",
-		name, diverged.Epoch, diverged.Path, diverged.Since.Format(time.DateTime), diverged.Bytes>>20, reason))
+	text := fmt.Sprintf("removed the diverged disks of %s, epoch %d, which were retained in %s since %s (%d MiB): %s",
+		name, diverged.Epoch, diverged.Path, diverged.Since.Format(time.DateTime), diverged.Bytes>>20, reason)
+	s.host.Journal.Record(events.Warning, "kept-removed", name, text)
 	s.host.Journal.Flush()
 	if now := s.guest.State(); now.LocalState().Retained != nil && now.LocalState().Retained.Epoch == diverged.Epoch {
 		if err := s.stopRetaining(); err != nil {
@@ -213,7 +214,8 @@ func (s *DivergedStore) Prune(policy DivergedDiskRetentionPolicy, onPeer []recor
 	}
 	why := fmt.Sprintf("the replica is complete, the newest %d copies are kept, and these disks are older than %v", policy.KeepNewest, policy.MinAge)
 	if policy.MinAge == 0 {
-		why = fmt.Sprintf("the replica is complete, the newest %d copies are kept, and the failover lost no more than the protection level allows", policy.KeepNewest)
+		why = fmt.Sprintf("the replica is complete, the newest %d copies are kept, and the failover lost no more than the protection level allows",
+			policy.KeepNewest)
 	}
 	for _, k := range expired {
 		if err := s.Remove(k, why); err != nil {

@@ -174,7 +174,8 @@ func (s *DivergedStore) retention(local records.LocalState) *checkpoint.Diverged
 		},
 		OnLogFailure: func(why error) error {
 			if now := s.guest.State().LocalState().Retained; now != nil && !now.Resynced && s.hasUnreplicatedWrites(now.Epoch) {
-				return fmt.Errorf("keep the diverged blocks of epoch %d: %w; free space on this node, or remove them with `vmctl vm diverged %s --rm %d`", now.Epoch, why, s.guest.Name(), now.Epoch)
+				return fmt.Errorf("keep the diverged blocks of epoch %d: %w; free space on this node, "+
+					"or remove them with `vmctl vm diverged %s --rm %d`", now.Epoch, why, s.guest.Name(), now.Epoch)
 			}
 			return s.endRetention(events.JoinLines(why.Error()))
 		},
@@ -221,8 +222,9 @@ func (s *DivergedStore) reportRetentionEnded(was *records.DivergedBlockLog, why 
 	if s.hasUnreplicatedWrites(was.Epoch) {
 		severity = events.Warning
 	}
-	s.host.Journal.Record(severity, "kept-inexact", name, fmt.Sprintf(
-		"the diverged blocks of %s, epoch %d, no longer give an exact image of the old disks, because %s. The blocks are retained; an export takes all other blocks from the current disks", name, was.Epoch, why))
+	text := fmt.Sprintf("the diverged blocks of %s, epoch %d, no longer give an exact image of the old disks, because %s. The blocks are retained; "+
+		"an export takes all other blocks from the current disks", name, was.Epoch, why)
+	s.host.Journal.Record(severity, "kept-inexact", name, text)
 	s.host.Peers.TriggerSync()
 }
 
@@ -253,7 +255,8 @@ func (s *Secondary) rescueDiverged(name string) error {
 		case err != nil && local.Retained.Resynced:
 			return s.Diverged.endRetention(removed)
 		case err != nil: // the resync is incomplete, so diverged blocks that it has not reached exist only in the image
-			return fmt.Errorf("%w; export it with `vmctl vm diverged %s --export %d --to DIR` on this node, then remove it with --rm", err, s.guest.Name(), local.Retained.Epoch)
+			return fmt.Errorf("%w; export it with `vmctl vm diverged %s --export %d --to DIR` on this node, then remove it with --rm",
+				err, s.guest.Name(), local.Retained.Epoch)
 		}
 		delete(s.opened, s.replicaDisk(name))
 	}
@@ -289,7 +292,9 @@ func (s *Secondary) rescueBeforeRemoval(wanted []records.DiskSize) error {
 
 // Export writes a raw image into dir for each diverged disk that is stored as a block
 // log. It returns the new files and whether they match the old disks exactly.
-func (s *DivergedStore) Export(ctx context.Context, diverged records.DivergedDisks, dir string, progress func(done, total int64)) (files []string, exact bool, err error) {
+func (s *DivergedStore) Export(
+	ctx context.Context, diverged records.DivergedDisks, dir string, progress func(done, total int64),
+) (files []string, exact bool, err error) {
 	entries, err := os.ReadDir(diverged.Path)
 	if err != nil {
 		return nil, false, err

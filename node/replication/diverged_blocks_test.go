@@ -32,7 +32,8 @@ func newDivergedOwner(t *testing.T, unreplicated bool) *testSecondary {
 	}
 	replica, err := undo.Open(s.replicaDisk("d1"), 16*kib)
 	must(t, err)
-	must(t, replica.StartDivergedBlockLog(undo.DivergedBlockLogOptions{Path: s.Diverged.blockLog(s.local(), "d1"), OnLogFailure: func(why error) error { return why }}))
+	options := undo.DivergedBlockLogOptions{Path: s.Diverged.blockLog(s.local(), "d1"), OnLogFailure: func(why error) error { return why }}
+	must(t, replica.StartDivergedBlockLog(options))
 	_, err = replica.WriteAt(bytes.Repeat([]byte{9}, 4*kib), 4*kib)
 	must(t, errors.Join(err, replica.Close()))
 	return s

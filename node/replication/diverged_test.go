@@ -74,8 +74,11 @@ func TestDivergedPolicy(t *testing.T) {
 		policy DivergedDiskRetentionPolicy
 		want   string // epochs that may be pruned
 	}{
-		{DivergedDiskRetentionPolicy{KeepNewest: 2, MinAge: 7 * day}, "[8 7 6]"}, {DivergedDiskRetentionPolicy{KeepNewest: 4, MinAge: 7 * day}, "[6]"}, {DivergedDiskRetentionPolicy{KeepNewest: 0, MinAge: 7 * day}, "[8 7 6]"},
-		{DivergedDiskRetentionPolicy{KeepNewest: 0, MinAge: time.Minute}, "[10 9 8 7 6]"}, {DivergedDiskRetentionPolicy{KeepNewest: 2, MinAge: 31 * day}, "[6]"},
+		{DivergedDiskRetentionPolicy{KeepNewest: 2, MinAge: 7 * day}, "[8 7 6]"},
+		{DivergedDiskRetentionPolicy{KeepNewest: 4, MinAge: 7 * day}, "[6]"},
+		{DivergedDiskRetentionPolicy{KeepNewest: 0, MinAge: 7 * day}, "[8 7 6]"},
+		{DivergedDiskRetentionPolicy{KeepNewest: 0, MinAge: time.Minute}, "[10 9 8 7 6]"},
+		{DivergedDiskRetentionPolicy{KeepNewest: 2, MinAge: 31 * day}, "[6]"},
 		{DivergedDiskRetentionPolicy{KeepNewest: -1, MinAge: 7 * day}, "[]"}, {DivergedDiskRetentionPolicy{KeepNewest: -1, MinAge: time.Minute}, "[]"},
 		{DivergedDiskRetentionPolicy{KeepNewest: 2}, "[7]"}, // without kept-for, the only copy of acknowledged writes stays at any age
 	} {
@@ -143,7 +146,8 @@ func TestPruneDiverged(t *testing.T) {
 	}
 	d.WantAlarmsAndNotifications(t, "removal", nil, []string{"web/kept-removed", "web/kept-removed"})
 	page, err := d.Journal.EventsAfter(0)
-	if err != nil || len(page) != 2 || !strings.Contains(page[0].Message, "epoch 9") || !strings.Contains(page[0].Message, divergedDirPrefix+"9") || !strings.Contains(page[0].Message, "1 MiB") {
+	if err != nil || len(page) != 2 || !strings.Contains(page[0].Message, "epoch 9") ||
+		!strings.Contains(page[0].Message, divergedDirPrefix+"9") || !strings.Contains(page[0].Message, "1 MiB") {
 		t.Errorf("%+v, %v", page, err)
 	}
 	s.Diverged.FinishRemovals()

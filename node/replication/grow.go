@@ -136,7 +136,9 @@ func (s *Primary) GrowReplica(ctx context.Context, sizes []records.DiskSize) err
 		return err
 	}
 	defer conn.Close()
-	_, err = openStream(ctx, conn, records.OpenReplicaRequest{Seat: s.guest.State().Seat(), Epoch: s.guest.State().Epoch(), Disks: s.localSizes(sizes), Grow: true})
+	_, err = openStream(ctx, conn, records.OpenReplicaRequest{
+		Seat: s.guest.State().Seat(), Epoch: s.guest.State().Epoch(), Disks: s.localSizes(sizes), Grow: true,
+	})
 	return err
 }
 
@@ -187,7 +189,8 @@ func (s *Secondary) grow(ctx context.Context, local records.LocalState, request 
 		return nil, err
 	}
 	name := s.guest.Name()
-	s.host.Journal.Record(events.Info, "replica-grown", name, fmt.Sprintf("the replica of %s now has larger disks: %s", name, growthText(local.Disks, request.Disks)))
+	text := fmt.Sprintf("the replica of %s now has larger disks: %s", name, growthText(local.Disks, request.Disks))
+	s.host.Journal.Record(events.Info, "replica-grown", name, text)
 	return replica, nil
 }
 

@@ -148,7 +148,8 @@ func TestGrowsBetweenProtectors(t *testing.T) {
 		t.Errorf("shrinking the disk: %v, QEMU resizes %v", err, s.resizes)
 	}
 	s.set(4*vm.MiB, errors.New("the file system says no"))
-	if err := s.GrowDisk(t.Context(), s.m, 0, int64(8*vm.MiB)); err == nil || !strings.Contains(err.Error(), "says no") || s.guest.Spec().Disks[0].Size != 4*vm.MiB {
+	if err := s.GrowDisk(t.Context(), s.m, 0, int64(8*vm.MiB)); err == nil || !strings.Contains(err.Error(), "says no") ||
+		s.guest.Spec().Disks[0].Size != 4*vm.MiB {
 		t.Errorf("when QEMU refuses: %v, the spec has %v", err, s.guest.Spec().Disks[0].Size)
 	}
 	stop()
@@ -164,7 +165,8 @@ func TestGrowsBetweenProtectors(t *testing.T) {
 // replica is marked outdated.
 func TestGrowMarksReplicaOutdatedFirst(t *testing.T) {
 	s := newResizableGuest(t, vm.Disk{Name: "d0", Size: vm.MiB, Format: vm.FormatRaw})
-	statetest.SetState(s.guest, func(s *statetest.StateFields) { s.Detached = false }) // the replica is not outdated, and no lease core answers a request to mark it
+	// The replica is not outdated, and no lease core answers a request to mark it.
+	statetest.SetState(s.guest, func(s *statetest.StateFields) { s.Detached = false })
 	timeoutCtx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := s.growUnmirrored(timeoutCtx, s.m, 0, int64(4*vm.MiB)); err == nil || len(s.resizes) != 0 || s.guest.Spec().Disks[0].Size != vm.MiB {
@@ -221,7 +223,8 @@ func (s *testSecondary) wantGrownDisks(t *testing.T, what string, sizes ...int64
 			t.Fatal(err)
 		}
 		oldSize := []int{8 * kib, 16 * kib}[i]
-		if int64(len(raw)) != size || bytes.Count(raw, []byte{7}) != oldSize || bytes.Count(raw[:oldSize], []byte{7}) != oldSize || bytes.Count(raw, []byte{0}) != len(raw)-oldSize {
+		if int64(len(raw)) != size || bytes.Count(raw, []byte{7}) != oldSize ||
+			bytes.Count(raw[:oldSize], []byte{7}) != oldSize || bytes.Count(raw, []byte{0}) != len(raw)-oldSize {
 			t.Errorf("%s: d%d has %d bytes, want %d; %d bytes of old data", what, i, len(raw), size, bytes.Count(raw, []byte{7}))
 		}
 	}

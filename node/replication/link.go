@@ -141,7 +141,9 @@ func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose
 		return nil, mirror.ReplicaInfo{}, err
 	}
 	now := s.guest.State()
-	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{Seat: now.Seat(), Epoch: m.Epoch, Disks: s.disks, From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.replicaPools()})
+	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{
+		Seat: now.Seat(), Epoch: m.Epoch, Disks: s.disks, From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.replicaPools(),
+	})
 	if err != nil {
 		return nil, mirror.ReplicaInfo{}, err
 	}
@@ -149,7 +151,10 @@ func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose
 }
 
 func replicaInfoFrom(answer records.OpenReplicaResponse) mirror.ReplicaInfo {
-	return mirror.ReplicaInfo{Replica: answer.Replica, SupportsHold: answer.RetainsOldData, SupportsHoles: answer.Holes, SupportsFlush: answer.Flushes, Ledger: answer.Ledger}
+	return mirror.ReplicaInfo{
+		Replica: answer.Replica, SupportsHold: answer.RetainsOldData,
+		SupportsHoles: answer.Holes, SupportsFlush: answer.Flushes, Ledger: answer.Ledger,
+	}
 }
 
 // onSynced is called when a resync has completed. It marks the replica as in sync.

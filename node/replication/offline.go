@@ -126,7 +126,10 @@ func (s *Primary) connectOffline(ctx context.Context, sizes []records.DiskSize, 
 		return err
 	}
 	now := s.guest.State()
-	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{Seat: s.guest.State().Seat(), Epoch: now.Epoch(), Disks: sizes, From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.replicaPools()})
+	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{
+		Seat: s.guest.State().Seat(), Epoch: now.Epoch(), Disks: sizes,
+		From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.replicaPools(),
+	})
 	if err != nil {
 		return err
 	}

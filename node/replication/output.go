@@ -262,7 +262,9 @@ func (o *OutputBuffer) runGate(ctx context.Context, m *state.Machine) {
 	gate, err := o.attachGate(ctx, m)
 	if err != nil {
 		if !m.IsCausedByQEMUExit(ctx, err) && ctx.Err() == nil {
-			alarms.RaiseOrClear(alarmOutput, guest.Name(), true, fmt.Sprintf("the network output of %s cannot be buffered, and either leaves unprotected or is lost: %s", guest.Name(), events.JoinLines(err.Error())))
+			text := fmt.Sprintf("the network output of %s cannot be buffered, and either leaves unprotected or is lost: %s",
+				guest.Name(), events.JoinLines(err.Error()))
+			alarms.RaiseOrClear(alarmOutput, guest.Name(), true, text)
 		}
 		wait.Sleep(ctx, minRetryDelay)
 		return

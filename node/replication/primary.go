@@ -54,7 +54,9 @@ type Primary struct {
 // NewPrimary returns the primary for a guest. Replication starts with Replicate.
 func NewPrimary(host *Service, guest *state.Guest) *Primary {
 	s := &Primary{Pacer: MigrationThrottler{guest}, guest: guest, host: host, reconfig: reconfigSlot{guest: guest}}
-	s.Relocator, s.Capturer, s.Output = &DiskRelocator{primary: s, guest: guest}, &SnapshotCapturer{primary: s, guest: guest, host: host}, &OutputBuffer{primary: s}
+	s.Relocator = &DiskRelocator{primary: s, guest: guest}
+	s.Capturer = &SnapshotCapturer{primary: s, guest: guest, host: host}
+	s.Output = &OutputBuffer{primary: s}
 	return s
 }
 

@@ -38,7 +38,8 @@ func (s *Primary) dirtyLog(m *state.Machine) *memory.DirtyLog {
 	defer d.mu.Unlock()
 	if d.machine != m.Machine {
 		open := func() (memory.DirtyPageTracker, error) { return m.TrackDirtyPages(s.guest.Layout.RAMPath()) }
-		d.machine, d.log = m.Machine, memory.NewDirtyLog(uint64(m.Spec().MemoryFileSize())/memory.PageSize, open, func(reason error) { s.onTrackingFailed(m, reason) })
+		pages := uint64(m.Spec().MemoryFileSize()) / memory.PageSize
+		d.machine, d.log = m.Machine, memory.NewDirtyLog(pages, open, func(reason error) { s.onTrackingFailed(m, reason) })
 	}
 	return d.log
 }
@@ -49,8 +50,10 @@ func (s *Primary) onTrackingFailed(m *state.Machine, reason error) {
 	}
 	name, why := s.guest.Name(), events.JoinLines(reason.Error())
 	s.host.Journal.Record(events.Warning, "memory-compared", name, "every checkpoint hashes all memory of the guest from now on: "+why)
-	s.host.Alarms.RaiseOrClear(alarmTracking, name, true, fmt.Sprintf(
-		"dirty page tracking of %s has failed: %s. Checkpoints hash all of its memory, which repairs the replica and lengthens the pauses, until the guest is restarted or migrated. Take a new snapshot or backup if you rely on the memory of recent ones", name, why))
+	text := fmt.Sprintf("dirty page tracking of %s has failed: %s. Checkpoints hash all of its memory, "+
+		"which repairs the replica and lengthens the pauses, until the guest is restarted or migrated. "+
+		"Take a new snapshot or backup if you rely on the memory of recent ones", name, why)
+	s.host.Alarms.RaiseOrClear(alarmTracking, name, true, text)
 }
 
 // videoRAMRefresher returns a function that copies the guest's video memory into its RAM file, or nil
@@ -170,7 +173,8 @@ func (s *Primary) ServeAdoptedQEMUDiskMirrors(m *state.Machine) error {
 	if m.PostCopy != nil || len(now.LocalState().Sizes) != len(now.Record().Spec.LocalDisks()) {
 		return nil
 	}
-	if now.Record().Spec.Protection.Level == vm.ProtectNone && len(now.LocalState().Sizes) == 0 { // disk sizes stay stored until the mirrors are stopped, so there are no mirrors
+	// Disk sizes stay stored until the mirrors are stopped, so there are no mirrors.
+	if now.Record().Spec.Protection.Level == vm.ProtectNone && len(now.LocalState().Sizes) == 0 {
 		return nil
 	}
 	s.disks = now.LocalState().Sizes
@@ -220,11 +224,15 @@ func (s *Primary) protectorConfig(m *state.Machine, level string) checkpoint.Pro
 	target, export := run.DiskMirrorSocket(layout), run.NBDExportSocket(layout)
 	config := checkpoint.ProtectorConfig{
 		UUID: s.guest.ID, Epoch: m.Epoch, SpecHash: records.HardwareHash(spec), SequenceCounterPath: filepath.Join(layout.State, "sequence"),
-		ResyncBitmapFile: mirror.ResyncBitmapFileOptions{Path: run.DiskDirtyBitmapPath(layout), QEMUInstanceID: fmt.Sprintf("%s %d", vm.HostBootID(), pid), ReuseExistingFile: m.StartedByPreviousAgent},
-		ResyncRate:       s.Pacer.diskRate,
-		Mirror:           m.DiskMirror(target, export), MirrorTargetSocket: target, NBDSocket: export, Machine: m,
-		SpareMemory: func() int64 { return s.host.Guests.SpareBytesForRAMCopy(s.guest) },
-		Outdated:    s.isOutdatedIn(m.Epoch), IsOutdated: func() bool { return s.isOutdatedIn(m.Epoch) }, MarkReplicaOutdated: s.markOutdated, MarkReplicaInSync: s.onSynced,
+		ResyncBitmapFile: mirror.ResyncBitmapFileOptions{
+			Path: run.DiskDirtyBitmapPath(layout), QEMUInstanceID: fmt.Sprintf("%s %d", vm.HostBootID(), pid), ReuseExistingFile: m.StartedByPreviousAgent,
+		},
+		ResyncRate: s.Pacer.diskRate,
+		Mirror:     m.DiskMirror(target, export), MirrorTargetSocket: target, NBDSocket: export, Machine: m,
+		SpareMemory:         func() int64 { return s.host.Guests.SpareBytesForRAMCopy(s.guest) },
+		Outdated:            s.isOutdatedIn(m.Epoch),
+		IsOutdated:          func() bool { return s.isOutdatedIn(m.Epoch) },
+		MarkReplicaOutdated: s.markOutdated, MarkReplicaInSync: s.onSynced,
 		BandwidthArbiter: s.host.bandwidth, MigrationThrottle: s.Pacer.current, PauseSerializer: s.host.pauses, Log: s.guest.Log,
 		DiskFiles: s.diskFiles, Discarder: m.ImageDiscarder(), MayDeferFlush: s.mayDeferFlush,
 		IsPausedForCheckpoints: func() bool { return s.guest.Spec().Protection.ResumesOnFailover() },

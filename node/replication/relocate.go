@@ -144,7 +144,8 @@ func (s *DiskRelocator) startLive(ctx context.Context, m *state.Machine, r DiskR
 	options := s.createOptions(r, path)
 	from := s.guest.DiskFile(s.guest.Spec().Disks[r.Disk])
 	// qemu-img cannot read a qcow2 image that QEMU is changing. The mirror job would fill a thin volume with zeroes.
-	if allocated, err := disk.AllocatedBytes(from.Path); err != nil || from.Format != vm.FormatRaw || !isMostlyHoles(r.Size, allocated) && !disk.IsThinVolume(path) {
+	allocated, err := disk.AllocatedBytes(from.Path)
+	if err != nil || from.Format != vm.FormatRaw || !isMostlyHoles(r.Size, allocated) && !disk.IsThinVolume(path) {
 		if err := s.create(ctx, r, options); err != nil {
 			return err
 		}
@@ -187,7 +188,9 @@ func (s *DiskRelocator) create(ctx context.Context, r DiskRelocation, options di
 
 // copyImage creates the destination file as a copy of the disk's data, and returns the size of that
 // data. It gives up as soon as check returns an error for the guest's state.
-func (s *DiskRelocator) copyImage(ctx context.Context, r DiskRelocation, options disk.CreateOptions, check func(state.State) error) (allocated int64, err error) {
+func (s *DiskRelocator) copyImage(
+	ctx context.Context, r DiskRelocation, options disk.CreateOptions, check func(state.State) error,
+) (allocated int64, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer task.Start(ctx, func(ctx context.Context) {
@@ -329,7 +332,8 @@ func (s *DiskRelocator) settleDisk(ctx context.Context, m *state.Machine, i int)
 	}
 	// QEMU uses another file than the stored state names. Store QEMU's file, because it has the
 	// guest's latest writes.
-	s.primary.host.Journal.Record(events.Warning, "disk-elsewhere", name, fmt.Sprintf("disk %s of %s is in %s, and not in %s", d.Name, name, actual.Path, recorded.Path))
+	text := fmt.Sprintf("disk %s of %s is in %s, and not in %s", d.Name, name, actual.Path, recorded.Path)
+	s.primary.host.Journal.Record(events.Warning, "disk-elsewhere", name, text)
 	writeErr := s.guest.UpdateLocalState(func(p *records.LocalState) {
 		if p.SetDiskFile(d.Name, actual); actual.Path == d.Path {
 			useUserFile(p, d)

@@ -46,7 +46,8 @@ func TestKeptByBoot(t *testing.T) {
 		"written up to a power cut": {content: mirror.ReplicaConsistency{Unflushed: true}, want: records.KeptUnknown},
 		"in a resync":               {bootID: vm.HostBootID(), content: mirror.ReplicaConsistency{HasPreResyncContent: true}, want: records.KeptUnknown},
 		"after a failed resume": {
-			bootID: vm.HostBootID(), earlier: &records.Takeover{Kept: records.KeptToCheckpoint}, content: mirror.ReplicaConsistency{Consistent: true}, want: records.KeptToCheckpoint,
+			bootID: vm.HostBootID(), earlier: &records.Takeover{Kept: records.KeptToCheckpoint},
+			content: mirror.ReplicaConsistency{Consistent: true}, want: records.KeptToCheckpoint,
 		},
 	} {
 		if got := keptByBoot(records.LocalState{Disks: diskSizes(kib), BootID: c.bootID, Takeover: c.earlier}, c.content); got != c.want {

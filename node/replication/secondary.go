@@ -127,7 +127,9 @@ func (s *Secondary) holdReplica(ctx context.Context) {
 			}
 		}
 		s.refreshRecoveryPoint(ctx)
-		if s.discardUnneededCopy(); s.guest.IsBystander() && current.Replica() == nil && current.ReplicaRecoveryPoint().To == "" && current.StandbyStatus().State != model.StandbyReady {
+		s.discardUnneededCopy()
+		holdsNothing := current.Replica() == nil && current.ReplicaRecoveryPoint().To == "" && current.StandbyStatus().State != model.StandbyReady
+		if s.guest.IsBystander() && holdsNothing {
 			return
 		}
 		if pending := s.releaseImage(ctx, &last); !pending && (current.Replica() == nil || current.IsStoppedAndIdle()) {
@@ -190,8 +192,11 @@ func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error)
 	}
 	config := checkpoint.ReplicaConfig{
 		UUID: s.guest.ID, Epoch: local.Prepared, Dir: s.replicaDir(), RAMDir: s.host.RAMDir,
-		MaxRAM: func() int64 { return int64(s.guest.Spec().MemoryFileSize()) }, SpareMemory: func() int64 { return s.host.Guests.SpareBytesForReplicaRAM(s.guest) }, BootID: vm.HostBootID(), Log: s.guest.Log,
-		OwnerSilentSince: func() time.Time { return s.host.Peers.UnreachableSince(s.partner()) }, OwnerLastSeen: s.partnerLastSeen, OnEvent: s.warn, Ledger: s.guest.Ledger(), DivergedBlockLog: s.Diverged.retention(local),
+		MaxRAM:      func() int64 { return int64(s.guest.Spec().MemoryFileSize()) },
+		SpareMemory: func() int64 { return s.host.Guests.SpareBytesForReplicaRAM(s.guest) },
+		BootID:      vm.HostBootID(), Log: s.guest.Log,
+		OwnerSilentSince: func() time.Time { return s.host.Peers.UnreachableSince(s.partner()) }, OwnerLastSeen: s.partnerLastSeen,
+		OnEvent: s.warn, Ledger: s.guest.Ledger(), DivergedBlockLog: s.Diverged.retention(local),
 	}
 	for i, d := range local.Disks {
 		image := checkpoint.DiskImage{Name: d.Name, Path: s.replicaDisk(d.Name), Size: d.Size, UndoBase: s.undoBase(d.Name)}

@@ -81,7 +81,8 @@ func (s *Secondary) discardUnneededCopy() {
 	if p := now.Record().Placement; p != nil && now.Record().Spec.Protection.Level != vm.ProtectNone {
 		protection = "has its replica on node " + p.Partner
 	}
-	s.host.Journal.Record(events.Info, "copy-removed", now.Record().Spec.Name, fmt.Sprintf("deleted this node's copy of %s: it runs on node %s, and %s", now.Record().Spec.Name, now.OwnerName(), protection))
+	text := fmt.Sprintf("deleted this node's copy of %s: it runs on node %s, and %s", now.Record().Spec.Name, now.OwnerName(), protection)
+	s.host.Journal.Record(events.Info, "copy-removed", now.Record().Spec.Name, text)
 }
 
 // isCopyUnneeded reports whether the guest needs no copy on this node, and this node has
@@ -122,7 +123,8 @@ func (s *Secondary) keepAsDiverged(local records.LocalState) error {
 	for i, f := range remaining.UserFiles {
 		if !f.Outdated {
 			remaining.UserFiles[i].Outdated, remaining.UserFiles[i].Fingerprint = true, ""
-			s.warn("disks-kept", fmt.Sprintf("%s may contain writes of %s that its new owner lacks; vmctl will not overwrite that file", f.Path, s.guest.Name()))
+			text := fmt.Sprintf("%s may contain writes of %s that its new owner lacks; vmctl will not overwrite that file", f.Path, s.guest.Name())
+			s.warn("disks-kept", text)
 		}
 	}
 	return s.guest.UpdateLocalState(func(p *records.LocalState) { *p = remaining })

@@ -180,7 +180,8 @@ func (s *Secondary) checkMemorySpace(from replica.Checkpoint) error {
 	}
 	free, err := disk.FreeSpace(s.host.RAMDir)
 	if needed := from.RAMSize - allocated; err == nil && free < needed {
-		return fmt.Errorf("resume %s: its memory may need %d MiB more, but only %d MiB are free at %s: %w", s.guest.Name(), needed>>20, free>>20, s.host.RAMDir, syscall.ENOSPC)
+		return fmt.Errorf("resume %s: its memory may need %d MiB more, but only %d MiB are free at %s: %w",
+			s.guest.Name(), needed>>20, free>>20, s.host.RAMDir, syscall.ENOSPC)
 	}
 	return nil
 }
@@ -196,7 +197,9 @@ func (s *Secondary) CloseReplicaAfterResume() {
 }
 
 // resumeFromCheckpoint resumes the guest in its standby or, if that fails, in a new QEMU.
-func (s *Secondary) resumeFromCheckpoint(ctx context.Context, epoch uint64, last replica.Checkpoint, rep *checkpoint.Replica) (m *state.Machine, how string, err error) {
+func (s *Secondary) resumeFromCheckpoint(
+	ctx context.Context, epoch uint64, last replica.Checkpoint, rep *checkpoint.Replica,
+) (m *state.Machine, how string, err error) {
 	from := fmt.Sprintf("from checkpoint %d, epoch %d, ", last.Sequence, epoch)
 	m, standbyErr := s.Standby.resume(ctx, epoch, s.savedState(last, rep))
 	if standbyErr == nil {
@@ -222,7 +225,9 @@ func (s *Secondary) resumeFromCheckpoint(ctx context.Context, epoch uint64, last
 // resumeFromPrevious resumes the guest from the checkpoint before the one that failed to load. The
 // disks are rolled back only after a successful load, so a fallback to booting uses the newest
 // disks.
-func (s *Secondary) resumeFromPrevious(ctx context.Context, epoch uint64, last replica.Checkpoint, rep *checkpoint.Replica, loadErr error) (m *state.Machine, how string, err error) {
+func (s *Secondary) resumeFromPrevious(
+	ctx context.Context, epoch uint64, last replica.Checkpoint, rep *checkpoint.Replica, loadErr error,
+) (m *state.Machine, how string, err error) {
 	if err := rep.RevertToPreviousCheckpoint(ctx); err != nil {
 		return nil, "", errors.Join(loadErr, err)
 	}
@@ -299,6 +304,7 @@ func (s *Secondary) warnIfUnflushed() {
 	if local := s.guest.State().LocalState(); len(local.Disks) == 0 || local.BootID == "" || local.BootID == vm.HostBootID() {
 		return
 	}
-	s.warn("disks-unflushed", fmt.Sprintf(
-		"%s continues from the disks of its replica, and this host restarted after they were written. If the host lost power then, up to one second of the last writes is missing", s.guest.Name()))
+	text := fmt.Sprintf("%s continues from the disks of its replica, and this host restarted after they were written. If the host lost power then, "+
+		"up to one second of the last writes is missing", s.guest.Name())
+	s.warn("disks-unflushed", text)
 }

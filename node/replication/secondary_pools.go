@@ -42,7 +42,8 @@ func (s *Secondary) imagesInPools(ctx context.Context, request records.OpenRepli
 	for _, d := range request.Disks {
 		_, isUserFile := local.UserSuppliedDiskFile(d.Name)
 		ownFile := filepath.Join(s.guest.Layout.DisksDir(), d.Name)
-		if isUserFile || hasImage(local.Relocated, d.Name) || hasImage(local.FormerLocations, d.Name) || !disk.IsMissing(ownFile+"."+vm.FormatRaw) || !disk.IsMissing(ownFile+"."+vm.FormatQcow2) {
+		hasLocation := isUserFile || hasImage(local.Relocated, d.Name) || hasImage(local.FormerLocations, d.Name)
+		if hasLocation || !disk.IsMissing(ownFile+"."+vm.FormatRaw) || !disk.IsMissing(ownFile+"."+vm.FormatQcow2) {
 			continue
 		}
 		dir, err := s.host.Pools.ReplicaDir(ctx, request.Pools[d.Name])
@@ -50,7 +51,8 @@ func (s *Secondary) imagesInPools(ctx context.Context, request records.OpenRepli
 			return nil, refuse(model.Conflict, "%v", err)
 		}
 		if dir != "" {
-			images = append(images, records.RelocatedDisk{Name: d.Name, Path: pool.NewFile(dir, s.guest.Spec(), d.Name, vm.FormatRaw).Path, Format: vm.FormatRaw})
+			file := pool.NewFile(dir, s.guest.Spec(), d.Name, vm.FormatRaw)
+			images = append(images, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: vm.FormatRaw})
 		}
 	}
 	return images, nil

@@ -200,7 +200,8 @@ func (s PostCopyEndpoint) newPull(feed postcopy.GuestMemory, memory records.Inco
 // dialPages connects to the node that holds the guest's memory. The error wraps postcopy.ErrGone if
 // that node no longer has the memory.
 func (s PostCopyEndpoint) dialPages(ctx context.Context, request records.PostCopyPagesRequest) (*wire.Conn, error) {
-	conn, err := s.host.Peers.DialBulk(ctx, s.partner(), records.PurposePages, s.guest.ID, wire.Options{ReadTimeout: pageRequestTimeout, WriteTimeout: pageRequestTimeout})
+	options := wire.Options{ReadTimeout: pageRequestTimeout, WriteTimeout: pageRequestTimeout}
+	conn, err := s.host.Peers.DialBulk(ctx, s.partner(), records.PurposePages, s.guest.ID, options)
 	if err != nil {
 		return nil, err
 	}

@@ -32,7 +32,9 @@ func computeRecoveryPoint(ctx context.Context, record records.Guest, replica *ch
 	case len(spec.LocalDisks()) == 0, content.Consistent && content.Replicating:
 		return records.ReplicaRecoveryPoint{}
 	case content.Consistent, content.HasPreResyncContent, content.Unflushed:
-		return records.ReplicaRecoveryPoint{To: model.FallbackDisks, Time: content.Time, Bytes: content.UndoLogBytes, Unflushed: content.Unflushed && !content.HasPreResyncContent}
+		return records.ReplicaRecoveryPoint{
+			To: model.FallbackDisks, Time: content.Time, Bytes: content.UndoLogBytes, Unflushed: content.Unflushed && !content.HasPreResyncContent,
+		}
 	}
 	return records.ReplicaRecoveryPoint{To: model.FallbackNothing}
 }
@@ -112,9 +114,11 @@ func findIsolatedNIC(spec vm.Spec, ownerUplinked, localUplinked, firewalled []st
 		switch {
 		case nic.Type != vm.NICBridge:
 		case slices.Contains(ownerUplinked, nic.Bridge) && !slices.Contains(localUplinked, nic.Bridge):
-			return fmt.Sprintf("nic %d: the guest would be unreachable there, because the bridge %s has no uplink: %s", i, nic.Bridge, network.BridgeUplinkAdvice)
+			return fmt.Sprintf("nic %d: the guest would be unreachable there, because the bridge %s has no uplink: %s",
+				i, nic.Bridge, network.BridgeUplinkAdvice)
 		case slices.Contains(firewalled, nic.Bridge):
-			return fmt.Sprintf("nic %d: the guest would be unreachable there, because the firewall of that host drops traffic across the bridge %s: %s", i, nic.Bridge, network.FirewallUnblockAdvice(nic.Bridge))
+			return fmt.Sprintf("nic %d: the guest would be unreachable there, because the firewall of that host drops traffic across the bridge %s: %s",
+				i, nic.Bridge, network.FirewallUnblockAdvice(nic.Bridge))
 		}
 	}
 	return ""
@@ -165,7 +169,8 @@ func (s *Secondary) candidate(ctx context.Context) ha.StandbyReplicaReport {
 		// reboot of this host erased the memory image. A failover would boot the guest from the
 		// replica's disks. The owner tracks whether those are in sync, so only check here that they
 		// exist and, after a reboot, that they are consistent.
-		candidate.Ready, candidate.Epoch = now.LocalState().Prepared != 0 && (!rebooted || len(now.LocalState().Disks) == 0 || now.Replica().DiskConsistency().Consistent), now.LocalState().Prepared
+		candidate.Epoch = now.LocalState().Prepared
+		candidate.Ready = candidate.Epoch != 0 && (!rebooted || len(now.LocalState().Disks) == 0 || now.Replica().DiskConsistency().Consistent)
 		return candidate
 	}
 	candidate.Ready, candidate.Epoch, candidate.Sequence = status.Resumable, status.Epoch, status.Sequence

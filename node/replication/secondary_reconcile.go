@@ -133,7 +133,10 @@ func (s *Secondary) rebuild(ctx context.Context, request records.OpenReplicaRequ
 	}
 	moved = s.nonDefaultImages(append(s.withUserFiles(moved, local, files), pooled...), request.Disks)
 	err = s.guest.UpdateLocalState(func(p *records.LocalState) {
-		*p = records.LocalState{Replica: true, Seat: request.Seat, Seed: request.Seed, Prepared: request.Epoch, Disks: request.Disks, SwitchedOver: left, SwitchedOverAt: local.SwitchedOverAt, BootID: vm.HostBootID(), Relocated: moved, UserFiles: files, Retained: retained}
+		*p = records.LocalState{
+			Replica: true, Seat: request.Seat, Seed: request.Seed, Prepared: request.Epoch, Disks: request.Disks, SwitchedOver: left,
+			SwitchedOverAt: local.SwitchedOverAt, BootID: vm.HostBootID(), Relocated: moved, UserFiles: files, Retained: retained,
+		}
 	})
 	if err == nil {
 		err = s.createUserFiles(local.Epoch)
@@ -211,7 +214,8 @@ func (s *Secondary) nonDefaultImages(moved []records.RelocatedDisk, wanted []rec
 		path := s.guest.Layout.DiskFile(vm.Disk{Name: d.Name}, true).Path
 		placed := slices.ContainsFunc(images, func(m records.RelocatedDisk) bool { return m.Name == d.Name })
 		if !placed && slices.ContainsFunc(images, func(m records.RelocatedDisk) bool { return m.Path == path }) {
-			images = append(images, records.RelocatedDisk{Name: d.Name, Path: vm.UnusedDiskPath(filepath.Dir(path), d.Name+".replica", vm.FormatRaw), Format: vm.FormatRaw})
+			free := vm.UnusedDiskPath(filepath.Dir(path), d.Name+".replica", vm.FormatRaw)
+			images = append(images, records.RelocatedDisk{Name: d.Name, Path: free, Format: vm.FormatRaw})
 		}
 	}
 	return images
@@ -300,7 +304,9 @@ func (s *Secondary) closeIfImageLost() {
 	defer s.replicaMu.Unlock()
 	if lost := s.lostImages(); len(lost) > 0 {
 		s.closeLocked()
-		s.warn("replica-rebuilt", fmt.Sprintf("the replica of %s has to be rebuilt, because %s was deleted or replaced; that file was one of its disks", s.guest.Name(), lost[0]))
+		text := fmt.Sprintf("the replica of %s has to be rebuilt, because %s was deleted or replaced; that file was one of its disks",
+			s.guest.Name(), lost[0])
+		s.warn("replica-rebuilt", text)
 	}
 }
 
@@ -383,7 +389,8 @@ func (s *Secondary) clearForReplica(local records.LocalState, request records.Op
 	}
 	text := fmt.Sprintf("retained the diverged disks of %s, epoch %d, in %s: they may contain writes that the new owner never received", name, local.Epoch, dir)
 	if len(reused) > 0 {
-		text += fmt.Sprintf(". Only the blocks that differ from the replica are retained: `vmctl vm diverged %s --export %d` on this node gives exact images until the guest runs here again", name, local.Epoch)
+		text += fmt.Sprintf(". Only the blocks that differ from the replica are retained: "+
+			"`vmctl vm diverged %s --export %d` on this node gives exact images until the guest runs here again", name, local.Epoch)
 	}
 	s.host.Journal.Record(events.Warning, "disks-kept", name, text)
 	s.host.Peers.TriggerSync() // the partner lists diverged disks too

@@ -65,7 +65,8 @@ func (s *Secondary) releaseDetached(request records.OpenReplicaRequest) error {
 			return err
 		}
 		name := s.guest.Name()
-		s.host.Journal.Record(events.Info, "disk-removed", name, fmt.Sprintf("%s is no longer disk %s of %s; the file stays, and may lack the last writes", f.Path, f.Name, name))
+		text := fmt.Sprintf("%s is no longer disk %s of %s; the file stays, and may lack the last writes", f.Path, f.Name, name)
+		s.host.Journal.Record(events.Info, "disk-removed", name, text)
 	}
 	return nil
 }
@@ -115,7 +116,9 @@ func (s *Secondary) divergedPath(f records.UserSuppliedDiskFile, epoch uint64) s
 // replicaUserFiles decides which user-supplied (path=) files a new replica may use as its images,
 // and marks the others Outdated in the list that it returns. It first preserves the content of
 // files that may hold unreplicated writes. It can be repeated until its result is stored.
-func (s *Secondary) replicaUserFiles(local records.LocalState, request records.OpenReplicaRequest, reused []records.DiskSize) ([]records.UserSuppliedDiskFile, error) {
+func (s *Secondary) replicaUserFiles(
+	local records.LocalState, request records.OpenReplicaRequest, reused []records.DiskSize,
+) ([]records.UserSuppliedDiskFile, error) {
 	s.closeLocked()
 	switchedOver := local.SwitchedOver != nil && request.From != nil && *local.SwitchedOver == *request.From && local.SwitchedOver.Epoch == local.Epoch
 	files := slices.Clone(local.UserFiles)
@@ -123,7 +126,9 @@ func (s *Secondary) replicaUserFiles(local records.LocalState, request records.O
 		f := &files[i]
 		if size, _ := disk.RawSize(f.Path); disk.IsHostDevice(f.Path) && !slices.Contains(request.Disks, records.DiskSize{Name: f.Name, Size: size}) {
 			if !f.Outdated {
-				s.warn("disk-displaced", fmt.Sprintf("the replica of disk %s of %s is a file, because %s is missing or has another size than the disk", f.Name, s.guest.Name(), f.Path))
+				text := fmt.Sprintf("the replica of disk %s of %s is a file, because %s is missing or has another size than the disk",
+					f.Name, s.guest.Name(), f.Path)
+				s.warn("disk-displaced", text)
 			}
 			f.Outdated, f.Fingerprint = true, ""
 			continue
@@ -163,7 +168,9 @@ func (s *Secondary) retainDiverged(f records.UserSuppliedDiskFile, epoch uint64)
 		// file is renamed.
 		if f.Format == vm.FormatRaw || os.Link(target, preserved) != nil {
 			if err := disk.DurableRenameNoReplace(target, preserved); err != nil {
-				s.warn("disk-displaced", fmt.Sprintf("the replica of disk %s of %s is not in %s, which may have writes that the new owner never received and cannot be renamed: %v", f.Name, s.guest.Name(), f.Path, err))
+				text := fmt.Sprintf("the replica of disk %s of %s is not in %s, "+
+					"which may have writes that the new owner never received and cannot be renamed: %v", f.Name, s.guest.Name(), f.Path, err)
+				s.warn("disk-displaced", text)
 				return false, nil
 			}
 		}

@@ -115,7 +115,8 @@ func TestUserFileIsReplicaInPlaceAfterSwitchover(t *testing.T) {
 	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.local().SwitchedOver}); err != nil {
 		t.Fatal(err)
 	}
-	if kept, err := s.Diverged.List(); s.replicaDisk("d1") != path || slices.ContainsFunc(kept, func(k records.DivergedDisks) bool { return k.Epoch == 3 }) || err != nil {
+	kept, err := s.Diverged.List()
+	if s.replicaDisk("d1") != path || slices.ContainsFunc(kept, func(k records.DivergedDisks) bool { return k.Epoch == 3 }) || err != nil {
 		t.Errorf("the replica is in %s; the diverged disks are %v, %v", s.replicaDisk("d1"), kept, err)
 	}
 	wantContent(t, path, content)

@@ -68,7 +68,8 @@ func (s *Primary) SeedReplica(ctx context.Context, node string, bandwidth int64,
 	}
 	defer task.Start(ctx, func(ctx context.Context) { watchSeed(ctx, seeder, progress, fail) })()
 	request := records.OpenReplicaRequest{
-		Seed: true, Seat: began.Seat() + 1, Epoch: began.Epoch(), Disks: sizes, From: began.LocalState().From, Spec: began.Record().Revision(), Pools: s.replicaPools(),
+		Seed: true, Seat: began.Seat() + 1, Epoch: began.Epoch(), Disks: sizes,
+		From: began.LocalState().From, Spec: began.Record().Revision(), Pools: s.replicaPools(),
 	}
 	for {
 		err = s.seedOnce(ctx, node, request, seeder)

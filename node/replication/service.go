@@ -167,7 +167,10 @@ func (h *Service) streamHandler(serve func(*checkpoint.Replica, context.Context,
 				return nil, err
 			}
 			info, err := replica.PrepareDiskHandshake()
-			return records.OpenReplicaResponse{Replica: info.Replica, RetainsOldData: info.SupportsHold, Holes: info.SupportsHoles, Flushes: info.SupportsFlush, Ledger: info.Ledger}, err
+			return records.OpenReplicaResponse{
+				Replica: info.Replica, RetainsOldData: info.SupportsHold,
+				Holes: info.SupportsHoles, Flushes: info.SupportsFlush, Ledger: info.Ledger,
+			}, err
 		})
 		if err == nil && hello.Purpose == records.PurposeDisks && len(request.Disks) == 0 {
 			return

@@ -264,7 +264,8 @@ func (s *SharedDisks) requestRelease(ctx context.Context, epoch uint64) (release
 	defer cancel()
 	for ; ; wait.Sleep(ctx, minRetryDelay) {
 		var conn *wire.Conn
-		conn, err = s.host.Peers.Dial(ctx, s.partner(), records.PurposeRelease, s.guest.ID, wire.Options{ReadTimeout: releasePatience, WriteTimeout: releaseTimeout})
+		options := wire.Options{ReadTimeout: releasePatience, WriteTimeout: releaseTimeout}
+		conn, err = s.host.Peers.Dial(ctx, s.partner(), records.PurposeRelease, s.guest.ID, options)
 		if err == nil {
 			err = transport.Call(conn, records.SharedDiskReleaseRequest{Epoch: epoch}, &release)
 			conn.Close()
@@ -284,13 +285,16 @@ func (s *SharedDisks) powerOffFormerOwner(ctx context.Context, epoch uint64, ref
 		defer task.Start(ctx, func(ctx context.Context) { _ = s.guest.Await(ctx, isOff); cancel() })()
 		if err = s.host.PowerOffPeer(ctx); err == nil {
 			s.formerOwnerOff.Store(epoch)
-			s.warn("fenced", fmt.Sprintf("%s is powered off, because it may have had writes to the shared disks of %s in flight: %s", peer, name, events.JoinLines(refusal.Error())))
+			text := fmt.Sprintf("%s is powered off, because it may have had writes to the shared disks of %s in flight: %s",
+				peer, name, events.JoinLines(refusal.Error()))
+			s.warn("fenced", text)
 		}
 	}
 	if isOff(nil) {
 		return nil
 	}
-	return fmt.Errorf("%s may still write to them, and cannot be powered off: %w. Power it off, and run `vmctl ha promote %s --confirm-peer-off`", peer, err, name)
+	return fmt.Errorf("%s may still write to them, and cannot be powered off: %w. Power it off, and run `vmctl ha promote %s --confirm-peer-off`",
+		peer, err, name)
 }
 
 // serveRelease answers requestRelease.

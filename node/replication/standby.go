@@ -178,7 +178,8 @@ func (s *Standby) start(ctx context.Context, ram string) error {
 		return nil
 	}
 	prepared := s.guest.State().LocalState().Prepared
-	request := s.host.Runner.NewStartRequest(s.guest, prepared+1, guard.NoLeaseDeadline, vm.StartOptions{Incoming: true, UseReplicaDisks: true, NICsDisconnected: true})
+	options := vm.StartOptions{Incoming: true, UseReplicaDisks: true, NICsDisconnected: true}
+	request := s.host.Runner.NewStartRequest(s.guest, prepared+1, guard.NoLeaseDeadline, options)
 	request.Layout.RAMFile = ram
 	// Remember the QEMU binary along with the disks and the memory image, so that a QEMU upgrade
 	// restarts the standby. Only the installed QEMU is tested for whether it can load the guest's
@@ -199,7 +200,9 @@ func (s *Standby) start(ctx context.Context, ram string) error {
 	s.qemu = w
 	s.setStatus(model.StandbyReady, "")
 	name := s.guest.Name()
-	s.host.Journal.Record(events.Info, "standby-ready", name, fmt.Sprintf("the standby of %s is ready on this node: process %d, started in %d ms", name, m.Guard().QEMUPID(), time.Since(w.startedAt).Milliseconds()))
+	text := fmt.Sprintf("the standby of %s is ready on this node: process %d, started in %d ms",
+		name, m.Guard().QEMUPID(), time.Since(w.startedAt).Milliseconds())
+	s.host.Journal.Record(events.Info, "standby-ready", name, text)
 	return nil
 }
 
@@ -287,7 +290,8 @@ func (s *Standby) markPromoted() {
 func (s *Standby) reportFailure(err error) {
 	reason, name := events.JoinLines(err.Error()), s.guest.Name()
 	s.setStatus(model.StandbyOff, reason)
-	s.host.Journal.Record(events.Warning, "standby-failed", name, fmt.Sprintf("%s has no standby on this node, so a failover must start a new QEMU and takes longer: %s", name, reason))
+	text := fmt.Sprintf("%s has no standby on this node, so a failover must start a new QEMU and takes longer: %s", name, reason)
+	s.host.Journal.Record(events.Warning, "standby-failed", name, text)
 }
 
 func (s *Standby) setStatus(standbyState, reason string) {
@@ -308,7 +312,10 @@ func (s *Standby) prepareIncoming(ctx context.Context, from string, request reco
 	if now.Owner() != ha.NodeID(from) || now.Epoch() != request.Epoch || now.LocalState().Prepared != request.Epoch {
 		return nil, refuse(model.Conflict, "this node has no replica of the guest at epoch %d", request.Epoch)
 	}
-	a := &incomingMigration{memory: records.IncomingPostCopy{Epoch: request.Epoch, Token: request.Token, From: from}, ready: make(chan error, 1), requestDone: make(chan struct{})}
+	a := &incomingMigration{
+		memory: records.IncomingPostCopy{Epoch: request.Epoch, Token: request.Token, From: from},
+		ready:  make(chan error, 1), requestDone: make(chan struct{}),
+	}
 	s.incoming.put(a)
 	ctx, cancel := context.WithTimeout(ctx, incomingTimeout)
 	defer cancel()
@@ -364,7 +371,8 @@ func (s *Standby) runIncoming(ctx context.Context, a *incomingMigration) {
 
 func (s *Standby) startIncomingQEMU(ctx context.Context) (*state.Machine, error) {
 	prepared := s.guest.State().LocalState().Prepared
-	request := s.host.Runner.NewStartRequest(s.guest, prepared+1, guard.NoLeaseDeadline, vm.StartOptions{Incoming: true, Postcopy: true, UseReplicaDisks: true, NICsDisconnected: true})
+	options := vm.StartOptions{Incoming: true, Postcopy: true, UseReplicaDisks: true, NICsDisconnected: true}
+	request := s.host.Runner.NewStartRequest(s.guest, prepared+1, guard.NoLeaseDeadline, options)
 	machine, err := vm.Start(ctx, s.host.Runner.Platform, request)
 	if err != nil {
 		return nil, err

@@ -49,18 +49,26 @@ func TestSwitchoverDisksBecomeReplica(t *testing.T) {
 		link   bool // replace the second disk with a symbolic link
 		keeps  bool
 	}{
-		"handed over":                            {from: from},
-		"again a replica's disks":                {from: from, change: func(s *statetest.StateFields) { s.Local.Replica, s.Record.Spec.Disks[0].Format = true, vm.FormatQcow2 }},
-		"an owner of the version before":         {keeps: true},
-		"resumed from the checkpoint before":     {from: &records.SwitchoverPoint{Epoch: 3, Sequence: 76}, keeps: true},
-		"booted, not resumed":                    {from: &records.SwitchoverPoint{Epoch: 3, Sequence: 0}, keeps: true},
-		"taken over in another epoch":            {from: &records.SwitchoverPoint{Epoch: 2, Sequence: 77}, keeps: true},
-		"lost to a failover":                     {from: from, change: func(s *statetest.StateFields) { s.Local.SwitchedOver = nil }, keeps: true},
-		"run here since":                         {from: from, change: func(s *statetest.StateFields) { s.Local.Epoch = 5 }, keeps: true},
-		"another format":                         {from: from, change: func(s *statetest.StateFields) { s.Record.Spec.Disks[1].Format = vm.FormatQcow2 }, keeps: true},
-		"a disk outside":                         {from: from, change: func(s *statetest.StateFields) { s.Record.Spec.Disks[0].Path = "/dev/null" }, keeps: true},
-		"a disk that grew":                       {from: from, sizes: diskSizes(8*kib, 32*kib), keeps: true},
-		"a disk of another name":                 {from: from, sizes: []records.DiskSize{{Name: "d0", Size: 8 * kib}, {Name: "x", Size: 16 * kib}}, keeps: true},
+		"handed over": {from: from},
+		"again a replica's disks": {
+			from: from, change: func(s *statetest.StateFields) { s.Local.Replica, s.Record.Spec.Disks[0].Format = true, vm.FormatQcow2 },
+		},
+		"an owner of the version before":     {keeps: true},
+		"resumed from the checkpoint before": {from: &records.SwitchoverPoint{Epoch: 3, Sequence: 76}, keeps: true},
+		"booted, not resumed":                {from: &records.SwitchoverPoint{Epoch: 3, Sequence: 0}, keeps: true},
+		"taken over in another epoch":        {from: &records.SwitchoverPoint{Epoch: 2, Sequence: 77}, keeps: true},
+		"lost to a failover":                 {from: from, change: func(s *statetest.StateFields) { s.Local.SwitchedOver = nil }, keeps: true},
+		"run here since":                     {from: from, change: func(s *statetest.StateFields) { s.Local.Epoch = 5 }, keeps: true},
+		"another format": {
+			from: from, change: func(s *statetest.StateFields) { s.Record.Spec.Disks[1].Format = vm.FormatQcow2 }, keeps: true,
+		},
+		"a disk outside": {
+			from: from, change: func(s *statetest.StateFields) { s.Record.Spec.Disks[0].Path = "/dev/null" }, keeps: true,
+		},
+		"a disk that grew": {from: from, sizes: diskSizes(8*kib, 32*kib), keeps: true},
+		"a disk of another name": {
+			from: from, sizes: []records.DiskSize{{Name: "d0", Size: 8 * kib}, {Name: "x", Size: 16 * kib}}, keeps: true,
+		},
 		"a disk whose place is another's":        {from: from, link: true, keeps: true},
 		"disks that nobody took out of the spec": {from: from, sizes: diskSizes(8 * kib)},
 	} {
@@ -88,7 +96,8 @@ func TestSwitchoverDisksBecomeReplica(t *testing.T) {
 			if isKept != c.keeps || hasOldData(t, s.guest.Layout.DisksDir()) != (inPlace || !c.keeps) {
 				t.Errorf("retained as diverged: %t, in place: %t, in the replica: %t", isKept, inPlace, hasOldData(t, s.guest.Layout.DisksDir()))
 			}
-			if content := replica.DiskConsistency(); content.Consistent == c.keeps || content.HasPreResyncContent || content.Consistent && !content.Time.Equal(switchoverTime) {
+			if content := replica.DiskConsistency(); content.Consistent == c.keeps || content.HasPreResyncContent ||
+				content.Consistent && !content.Time.Equal(switchoverTime) {
 				t.Errorf("the replica's consistency is %+v", content)
 			}
 			if s.local().SwitchedOver != nil || s.local().Epoch != 0 || s.local().Prepared != 4 || s.local().From != nil {
@@ -127,7 +136,10 @@ func (s *testSecondary) replaceWithLink(t *testing.T) {
 // since.
 func TestSwitchoverDisksMarkedConsistentOnce(t *testing.T) {
 	s := newFormerOwner(t)
-	s.test.SetLocalState(records.LocalState{Replica: true, Prepared: 4, SwitchedOver: s.local().SwitchedOver, SwitchedOverAt: switchoverTime, BootID: vm.HostBootID(), Disks: diskSizes(8*kib, 16*kib)})
+	s.test.SetLocalState(records.LocalState{
+		Replica: true, Prepared: 4, SwitchedOver: s.local().SwitchedOver,
+		SwitchedOverAt: switchoverTime, BootID: vm.HostBootID(), Disks: diskSizes(8*kib, 16*kib),
+	})
 	for _, consistent := range []bool{true, false} {
 		replica, err := s.open(t.Context())
 		if err != nil {
@@ -160,7 +172,8 @@ func TestPromoteDisksWithoutCheckpoint(t *testing.T) {
 		t.Errorf("notified %q", d.Notified)
 	}
 	// The power cut may have dropped writes, so the former owner must not take its disks for identical.
-	if s.local().From != nil || *s.local().Takeover != (records.Takeover{Epoch: 4, Kept: records.KeptUnknown}) || s.local().SwitchedOver != nil || s.local().Epoch != 5 {
+	if s.local().From != nil || *s.local().Takeover != (records.Takeover{Epoch: 4, Kept: records.KeptUnknown}) ||
+		s.local().SwitchedOver != nil || s.local().Epoch != 5 {
 		t.Errorf("the local state is %+v", s.local())
 	}
 	// The agent that promoted the disks may have been killed before the lease core stored the

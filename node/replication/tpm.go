@@ -98,6 +98,7 @@ func (s *Primary) qemuImg() disk.QEMUImg { return disk.QEMUImg{Path: s.host.Runn
 
 func (s *Primary) reportUnsavedTPM(err error) {
 	name := s.guest.Name()
-	s.host.Journal.Record(events.Warning, "tpm-not-stored", name,
-		fmt.Sprintf("%s would boot on another host with an older state of its TPM; this is tried again while it runs here: %s", name, events.JoinLines(err.Error())))
+	text := fmt.Sprintf("%s would boot on another host with an older state of its TPM; this is tried again while it runs here: %s",
+		name, events.JoinLines(err.Error()))
+	s.host.Journal.Record(events.Warning, "tpm-not-stored", name, text)
 }

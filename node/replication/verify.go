@@ -42,9 +42,11 @@ func (s *Primary) VerifyReplica(ctx context.Context, onProgress func(model.Verif
 		return model.Verification{}, model.Errorf(model.Conflict, "verify the replica of %s: the guest is not protected and has no replica", name).
 			WithHint("To protect it, use `vmctl vm set %s --protection resume`.", name)
 	case !now.IsRunning():
-		return model.Verification{}, model.Errorf(model.Conflict, "verify the replica of %s: the guest is stopped", name).WithHint("Start it with `vmctl vm start %s`.", name)
+		return model.Verification{}, model.Errorf(model.Conflict, "verify the replica of %s: the guest is stopped", name).
+			WithHint("Start it with `vmctl vm start %s`.", name)
 	case now.Protector() == nil || now.ReplicationPhase() != state.Synced:
-		return model.Verification{}, model.Errorf(model.Conflict, "verify the replica of %s: the replica is not complete, it is %s", name, now.ReplicationPhase()).
+		return model.Verification{}, model.Errorf(model.Conflict, "verify the replica of %s: the replica is not complete, it is %s",
+			name, now.ReplicationPhase()).
 			WithHint("vmctl already compares such a replica. To wait for it, use `vmctl vm wait %s --state synced`.", name)
 	}
 	if inBackground {
@@ -133,7 +135,9 @@ func (s *Primary) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *
 	})
 	v.MemoryComparedBytes, v.MemoryDifferedBytes = found.Compared, found.Differed
 	if found.Differed > 0 {
-		s.host.Journal.Record(events.Warning, "replica-repaired", v.VM, fmt.Sprintf("%d bytes of the replica's memory of %s differed and are sent again; check the memory of %s", found.Differed, v.VM, s.guest.DescribePartner()))
+		text := fmt.Sprintf("%d bytes of the replica's memory of %s differed and are sent again; check the memory of %s",
+			found.Differed, v.VM, s.guest.DescribePartner())
+		s.host.Journal.Record(events.Warning, "replica-repaired", v.VM, text)
 	}
 	if found.Differed > 0 || found.TrackerMissedWrite {
 		v.State = model.VerifyRepaired
@@ -173,8 +177,9 @@ func (s *Primary) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *m
 func (s *Primary) onReplicaDiffers(ranges []mirror.DiskRange) {
 	name := s.guest.Name()
 	s.guest.MarkReplicaDiffers()
-	s.host.Alarms.RaiseOrClear(alarmDiffers, name, true, fmt.Sprintf(
-		"the replica of %s was complete, but differs from the disks: %s. The replica is outdated now, and all data is compared again", name, rangesText(ranges)))
+	text := fmt.Sprintf("the replica of %s was complete, but differs from the disks: %s. The replica is outdated now, and all data is compared again",
+		name, rangesText(ranges))
+	s.host.Alarms.RaiseOrClear(alarmDiffers, name, true, text)
 }
 
 // onReplicaRepaired clears alarmDiffers when the replica is in sync again. It is called with a nil
@@ -186,7 +191,9 @@ func (s *Primary) onReplicaRepaired(p *checkpoint.Protector) {
 	name := s.guest.Name()
 	if p != nil {
 		sent, ranges := p.ResyncDifferences()
-		s.host.Journal.Record(events.Warning, "replica-repaired", name, fmt.Sprintf("repaired %d bytes of the replica of %s: %s; backups that were read from the replica before may have the same damage", sent, name, rangesText(ranges)))
+		text := fmt.Sprintf("repaired %d bytes of the replica of %s: %s; backups that were read from the replica before may have the same damage",
+			sent, name, rangesText(ranges))
+		s.host.Journal.Record(events.Warning, "replica-repaired", name, text)
 	}
 	s.host.Alarms.RaiseOrClear(alarmDiffers, name, false, "")
 }
@@ -206,7 +213,10 @@ func rangesText(ranges []mirror.DiskRange) string {
 }
 
 func (s *Primary) storeVerification(v model.Verification) error {
-	record := records.ReplicaVerification{Time: v.Time.Time, State: v.State, Compared: v.ComparedBytes, Differed: v.DifferedBytes, Repaired: v.RepairedBytes, Unsettled: v.UnsettledBytes}
+	record := records.ReplicaVerification{
+		Time: v.Time.Time, State: v.State, Compared: v.ComparedBytes,
+		Differed: v.DifferedBytes, Repaired: v.RepairedBytes, Unsettled: v.UnsettledBytes,
+	}
 	err := s.host.DB.Update(func(tx *store.Tx) error {
 		_, err := records.Verifications.Put(tx, s.guest.ID, record)
 		return err

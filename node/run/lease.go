@@ -39,7 +39,8 @@ func (r *Runner) ForwardLeaseToGuard(g *state.Guest, guardClient vm.Guard, epoch
 	return task.Start(context.Background(), func(ctx context.Context) {
 		defer r.WatchGuard(guardClient.LaunchConfig())()
 		var sent int64
-		enforced := guardClient.LaunchConfig().DeadlineNS // the last deadline that the guard accepted; 0 once it has passed and the agent has checked the freeze
+		// enforced is the last deadline that the guard accepted, or 0 once it has passed and the agent has checked the freeze.
+		enforced := guardClient.LaunchConfig().DeadlineNS
 		isolation := guardClient.LaunchConfig().Isolation
 		expiry := time.NewTimer(0)
 		defer expiry.Stop()
@@ -96,7 +97,8 @@ func (r *Runner) verifyFrozen(ctx context.Context, g *state.Guest, client vm.Gua
 	if failed := guard.KillUnresponsive(killCtx, client.LaunchConfig().ConfigPath); failed != nil && !errors.Is(failed, guard.ErrGone) {
 		g.Log.Warn("cannot kill a guard that does not answer", "error", failed)
 	}
-	r.Journal.Record(events.Alarm, "guard-failed", g.Name(), fmt.Sprintf("the lease of %s has ended, but its guard did not freeze the guest, so the guest was killed (%v, %v)", g.Name(), err, killErr))
+	text := fmt.Sprintf("the lease of %s has ended, but its guard did not freeze the guest, so the guest was killed (%v, %v)", g.Name(), err, killErr)
+	r.Journal.Record(events.Alarm, "guard-failed", g.Name(), text)
 }
 
 func statusWithin(ctx context.Context, client vm.Guard, timeout time.Duration) (guard.Status, error) {

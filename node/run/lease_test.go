@@ -32,7 +32,8 @@ const leaseLeft = 3 * time.Second
 func stoppedGuard(t *testing.T, renewed bool) {
 	path := runtest.ShortTempDir(t)
 	client := runtest.StartGuard(t, guard.LaunchConfig{
-		ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"), ExitPath: path("exit"), Epoch: 3, DeadlineNS: guard.BoottimeNS() + int64(leaseLeft),
+		ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"),
+		ExitPath: path("exit"), Epoch: 3, DeadlineNS: guard.BoottimeNS() + int64(leaseLeft),
 	})
 	status, err := client.Status(t.Context())
 	if err != nil {
@@ -41,7 +42,9 @@ func stoppedGuard(t *testing.T, renewed bool) {
 	g := statetest.NewGuest(t, "a")
 	g.SetOwner("a", 3)
 	runner := &Runner{
-		Core: &statetest.FakeLeaseCore{}, Journal: g.EventFixture.Journal, Log: slog.New(slog.DiscardHandler), WatchGuard: func(guard.LaunchConfig) func() { return func() {} },
+		Core: &statetest.FakeLeaseCore{}, Journal: g.EventFixture.Journal,
+		Log:        slog.New(slog.DiscardHandler),
+		WatchGuard: func(guard.LaunchConfig) func() { return func() {} },
 	}
 	stop := runner.ForwardLeaseToGuard(g.Guest, client, 3)
 	defer stop()
@@ -83,7 +86,8 @@ func TestLateGuardKeepsFrozenGuest(t *testing.T) {
 	t.Parallel()
 	path := runtest.ShortTempDir(t)
 	client := runtest.StartGuard(t, guard.LaunchConfig{
-		ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"), ExitPath: path("exit"), Epoch: 3, DeadlineNS: guard.BoottimeNS() + int64(leaseLeft),
+		ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"),
+		ExitPath: path("exit"), Epoch: 3, DeadlineNS: guard.BoottimeNS() + int64(leaseLeft),
 	})
 	status, err := client.Status(t.Context())
 	if err != nil {
@@ -92,7 +96,9 @@ func TestLateGuardKeepsFrozenGuest(t *testing.T) {
 	g := statetest.NewGuest(t, "a")
 	g.SetOwner("a", 3)
 	runner := &Runner{
-		Core: &statetest.FakeLeaseCore{}, Journal: g.EventFixture.Journal, Log: slog.New(slog.DiscardHandler), WatchGuard: func(guard.LaunchConfig) func() { return func() {} },
+		Core: &statetest.FakeLeaseCore{}, Journal: g.EventFixture.Journal,
+		Log:        slog.New(slog.DiscardHandler),
+		WatchGuard: func(guard.LaunchConfig) func() { return func() {} },
 	}
 	defer runner.ForwardLeaseToGuard(g.Guest, client, 3)()
 	for _, pid := range []int{status.GuardPID, client.QEMUPID()} {
@@ -121,7 +127,9 @@ func TestLateGuardKeepsFrozenGuest(t *testing.T) {
 func TestArmedLeaseIsShorter(t *testing.T) {
 	t.Parallel()
 	path, short, long := runtest.ShortTempDir(t), guard.BoottimeNS()+int64(time.Minute), guard.BoottimeNS()+int64(time.Hour)
-	client := runtest.StartGuard(t, guard.LaunchConfig{ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"), ExitPath: path("exit"), Epoch: 3, DeadlineNS: long})
+	client := runtest.StartGuard(t, guard.LaunchConfig{
+		ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"), ExitPath: path("exit"), Epoch: 3, DeadlineNS: long,
+	})
 	g := statetest.NewGuest(t, "a")
 	runner := &Runner{Core: &statetest.FakeLeaseCore{}, Log: slog.New(slog.DiscardHandler)}
 	for _, c := range []struct {

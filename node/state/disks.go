@@ -77,7 +77,8 @@ func (g *Guest) RecoverFromDiskFailure(ctx context.Context) error {
 func (g *Guest) openLedger(local records.LocalState) *ledger.Ledger {
 	return ledger.Open(ledger.Options{
 		Dir: g.Layout.State, ActivityLogFileName: filepath.Base(g.Layout.ActivityLogPath()), Guest: g.ID, Log: g.Log,
-		BootID: vm.HostBootID(), BootTime: time.Now().Add(-time.Duration(guard.BoottimeNS())), GuestRanSinceReplica: local.Epoch != 0, ImagePath: g.diskPath, ReferencedFiles: g.referencedFiles,
+		BootID: vm.HostBootID(), BootTime: time.Now().Add(-time.Duration(guard.BoottimeNS())),
+		GuestRanSinceReplica: local.Epoch != 0, ImagePath: g.diskPath, ReferencedFiles: g.referencedFiles,
 	})
 }
 

@@ -41,7 +41,8 @@ func TestAttachWaitsForPeer(t *testing.T) {
 func TestOutdatedDuringAttach(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := statetest.NewGuest(t, "a")
-		if err := g.EnableFailoverToReplica(t.Context(), fakeCore(func(ha.ReplicaState) { go g.OutdatePeerReplicaAsync(fakeCore(func(ha.ReplicaState) {})) })); err == nil {
+		outdating := fakeCore(func(ha.ReplicaState) { go g.OutdatePeerReplicaAsync(fakeCore(func(ha.ReplicaState) {})) })
+		if err := g.EnableFailoverToReplica(t.Context(), outdating); err == nil {
 			t.Error("AttachReplica succeeded although the replica was outdated meanwhile")
 		}
 	})

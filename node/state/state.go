@@ -124,7 +124,8 @@ func (s *State) ShouldRun() bool {
 // exception is a QEMU adopted from a previous agent, which may still have disk mirrors.
 func (s *State) ProtectionLevel() string {
 	migration := s.record.Migration
-	if migration != nil && migration.From != string(s.self) && migration.Protection.Level == vm.ProtectNone && s.machine != nil && !s.machine.StartedByPreviousAgent {
+	hasArrived := migration != nil && migration.From != string(s.self)
+	if hasArrived && migration.Protection.Level == vm.ProtectNone && s.machine != nil && !s.machine.StartedByPreviousAgent {
 		return vm.ProtectNone
 	}
 	return s.record.Spec.Protection.Level
