@@ -164,6 +164,13 @@ func (g *Guest) IsBusy() bool {
 	return g.AreDisksReserved()
 }
 
+// HasOperationInProgress reports whether a guest's state shows a migration, failover, restore, start or planned stop.
+// Background work waits for those to end. Unlike a Conflict, it cancels nothing.
+func HasOperationInProgress(now state.State) bool {
+	isMigrating := now.Record().Migration != nil || now.LocalState().PostCopy != nil || now.MigratingOffline()
+	return isMigrating || now.PendingFailover() != nil || now.PendingRestore() != nil || now.InPlannedStop() || now.Starting()
+}
+
 // A Conflict returns an error if the guest's state rules out an operation. attempt, such as "resize a disk of", begins
 // the message. A Conflict first cancels the background work that would be in the way.
 type Conflict func(ctx context.Context, g *Guest, attempt string) error

@@ -30,7 +30,7 @@ const (
 
 // dueToReturn returns the index of a disk that can be copied back to the user's file now, or -1.
 func dueToReturn(now state.State) int {
-	busy := now.Record().Migration != nil || now.PendingFailover() != nil || now.LocalState().PostCopy != nil || now.PendingRestore() != nil || now.MigratingOffline() || now.InPlannedStop() || now.Starting()
+	busy := guest.HasOperationInProgress(now)
 	if len(now.LocalState().UserFiles) == 0 || !now.IsOwner() || now.Removed() || !now.CheckedForLeftoverQEMU() || !now.HasLease() || busy || now.ShouldRun() != now.IsRunning() {
 		return -1
 	}
