@@ -78,7 +78,7 @@ func (l localSide) Info() (info cluster.NodeInfo) {
 }
 
 func (l localSide) DivergedDisks() map[string][]records.DivergedDisks {
-	return l.n.diverged.LocalDivergedDisks()
+	return l.n.diverged.Local()
 }
 
 func (l localSide) MergeGuestRecord(id string, record records.Guest) {

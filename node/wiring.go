@@ -182,7 +182,7 @@ func (n *Node) wirePlatform(ctx context.Context, p *parts) (err error) {
 		return err
 	}
 	p.platform.Jail, p.platform.JailPaths = config.Jail == nil || *config.Jail, config.JailPaths
-	p.platform.LocateDevice = func(uuid, name string) (hostdev.Location, error) { return n.devices.LocateGuestDevice(uuid, name) }
+	p.platform.LocateDevice = func(uuid, name string) (hostdev.Location, error) { return n.devices.Locate(uuid, name) }
 	p.store = snapshot.NewLocalStore(filepath.Join(config.StateDir, "snapshots"))
 	n.run(p.watchdog.Run)
 	return nil
@@ -254,7 +254,7 @@ func (n *Node) wireHost(_ context.Context, p *parts) error {
 		peerapi.ServeAPI(ctx, conn, n.trail.AuditForwardedCalls(hello.Node, b.Handler()), n.log)
 	}
 	n.advertisers = append(n.advertisers, n.listener, n.hardware, p.capacity, p.storage, p.uplinks, p.self)
-	n.run(p.host.Capabilities.RefreshPeriodically, n.diverged.RunDivergedDiskPruning, verifier.RunReplicaVerification, n.trail.Run, console.Run,
+	n.run(p.host.Capabilities.RefreshPeriodically, n.diverged.RunPruning, verifier.Run, n.trail.Run, console.Run,
 		func(ctx context.Context) { p.host.accelerator.Watch(ctx, n.base.Journal) })
 	if manager, ok := n.config.Host.(*systemd.Manager); ok {
 		paths := func() []string { return p.storage.UsedPaths(n.config.StateDir, n.config.RuntimeDir, n.config.RAMDir) }

@@ -15,8 +15,8 @@ import (
 
 type fromPeer struct{}
 
-// WithPeerOrigin marks ctx as that of a request that another agent makes for itself.
-func WithPeerOrigin(ctx context.Context) context.Context {
+// withPeerOrigin marks ctx as that of a request that another agent makes for itself.
+func withPeerOrigin(ctx context.Context) context.Context {
 	return context.WithValue(ctx, fromPeer{}, true)
 }
 
@@ -27,7 +27,7 @@ func IsFromPeer(ctx context.Context) bool { return ctx.Value(fromPeer{}) != nil 
 func ServeAPI(ctx context.Context, conn *wire.Conn, handler http.Handler, log *slog.Logger) {
 	Serve(ctx, conn, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get(api.NodeHeader) == "" { // a user who addresses this node gets its full view
-			r = r.WithContext(WithPeerOrigin(r.Context()))
+			r = r.WithContext(withPeerOrigin(r.Context()))
 		}
 		handler.ServeHTTP(w, r)
 	}), log)

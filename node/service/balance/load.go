@@ -94,7 +94,7 @@ func (b *Balancer) measure(ctx context.Context, status api.Status, sampleTime ti
 			}
 			guests = append(guests, scheduler.LoadBalancingGuest{
 				Name: v.Name, Host: side, Usage: scheduler.CPUAndMemory{CPU: busy[[2]string{u.Node, v.Name}] / seconds, Memory: float64(own.ResidentBytes)},
-				CopyBytes: float64(migrationBytes(v, own, to)), LastMigrated: lastSeenOnPeer(v, tried[v.Name], past.Points), AntiAffinity: g.Spec().Recovery.ApartFrom, PinReason: pinned,
+				CopyBytes: float64(migrationBytes(v, own, to)), LastMigrated: lastSeenElsewhere(v, tried[v.Name], past.Points), AntiAffinity: g.Spec().Recovery.ApartFrom, PinReason: pinned,
 			})
 		}
 		return guests
@@ -120,9 +120,9 @@ func migrationBytes(v api.VM, used api.GuestUsage, to string) int64 {
 	return used.ResidentBytes
 }
 
-// lastSeenOnPeer returns when the guest last ran on a host other than its current owner, according
+// lastSeenElsewhere returns when the guest last ran on a host other than its current owner, according
 // to the load history in past. It returns last instead if that time is later.
-func lastSeenOnPeer(v api.VM, last time.Time, past []api.LoadPoint) time.Time {
+func lastSeenElsewhere(v api.VM, last time.Time, past []api.LoadPoint) time.Time {
 	for _, point := range past {
 		if point.Time.After(last) && slices.ContainsFunc(point.Guests, func(g api.GuestLoad) bool { return g.VM == v.Name && g.Node != v.Owner }) {
 			last = point.Time.Time

@@ -1,6 +1,9 @@
 package capacity
 
 import (
+	"slices"
+	"sync"
+
 	"vmctl/node/admission"
 	"vmctl/node/api"
 	"vmctl/node/cluster"
@@ -30,18 +33,18 @@ func New(base service.Base, hardware *hardware.Service, ramDir string, memory vm
 	return &Service{Base: base, hardware: hardware, RAMDir: ramDir, memory: memory, budget: budget, admitting: make(chan struct{}, 1)}
 }
 
-// HostCapacity returns a cluster node's capacity for guests. The peer's capacity is known only once
+// OfHost returns a cluster node's capacity for guests. The peer's capacity is known only once
 // the peer has advertised it.
-func (s *Service) HostCapacity(node string) admission.Host {
+func (s *Service) OfHost(node string) admission.Host {
 	if node == s.Node {
-		return admission.Host{Name: node, Capacity: vm.ResourceRequirements{Memory: s.hardware.Host.Memory, TmpfsMemory: s.RAMDirSize(), CPUs: s.hardware.Host.CPUs}, CapacityKnown: s.hardware.Host.Memory > 0}
+		return admission.Host{Name: node, Capacity: vm.ResourceRequirements{Memory: s.hardware.Host.Memory, TmpfsMemory: s.ramDirSize(), CPUs: s.hardware.Host.CPUs}, CapacityKnown: s.hardware.Host.Memory > 0}
 	}
 	peerInfo := s.Peers.Info(node)
 	return admission.Host{Name: node, Capacity: vm.ResourceRequirements{Memory: vm.Size(peerInfo.Memory), TmpfsMemory: vm.Size(peerInfo.TmpfsBytes), CPUs: peerInfo.CPUs}, CapacityKnown: peerInfo.Memory > 0}
 }
 
-// RAMDirSize returns the size of the tmpfs that holds guest memory, or 0 if it is unknown.
-func (s *Service) RAMDirSize() vm.Size {
+// ramDirSize returns the size of the tmpfs that holds guest memory, or 0 if it is unknown.
+func (s *Service) ramDirSize() vm.Size {
 	size, err := disk.TmpfsSize(s.RAMDir)
 	if err != nil {
 		return 0
@@ -55,10 +58,10 @@ func (s *Service) Input() admission.Cluster {
 	guests := s.Guests.List()
 	p := admission.Cluster{Self: s.Node, Guests: make([]admission.Guest, 0, len(guests)), PartnerOf: s.Peers.AssignedPartners()}
 	for _, node := range s.Peers.AllNodes() {
-		p.Hosts = append(p.Hosts, s.HostCapacity(node))
+		p.Hosts = append(p.Hosts, s.OfHost(node))
 	}
 	if len(p.Hosts) == 0 { // not in a cluster
-		p.Hosts = append(p.Hosts, s.HostCapacity(s.Node))
+		p.Hosts = append(p.Hosts, s.OfHost(s.Node))
 	}
 	for _, g := range guests {
 		known := s.AdmissionGuest(g)
@@ -147,7 +150,7 @@ func (s *Service) CheckNodeAcceptsGuests(verb, name string) error {
 
 // Advertise adds this host's capacity to the node's info.
 func (s *Service) Advertise(info *cluster.NodeInfo) {
-	info.CPUs, info.Memory, info.TmpfsBytes = s.hardware.Host.CPUs, int64(s.hardware.Host.Memory), int64(s.RAMDirSize())
+	info.CPUs, info.Memory, info.TmpfsBytes = s.hardware.Host.CPUs, int64(s.hardware.Host.Memory), int64(s.ramDirSize())
 	info.Maintenance = s.Self.InMaintenance() || s.Self.IsDown()
 }
 
@@ -155,4 +158,49 @@ func (s *Service) Advertise(info *cluster.NodeInfo) {
 func (s *Service) CheckMemoryToStart(operation string, spec vm.Spec) error {
 	_, err := s.AdmitHere(operation, spec, false)
 	return err
+}
+
+// ProvisioningGuests tracks guests whose disks are being created and that are not registered yet. The
+// zero value is empty.
+type ProvisioningGuests struct {
+	mu   sync.Mutex
+	list []*pendingGuest
+}
+
+type pendingGuest struct {
+	spec  vm.Spec
+	files []string
+}
+
+// Track tracks a guest and its disk files until untrack is called.
+func (g *ProvisioningGuests) Track(spec vm.Spec, diskPaths []string) (untrack func()) {
+	added := &pendingGuest{spec, diskPaths}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.list = append(g.list, added)
+	return func() {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		g.list = slices.DeleteFunc(g.list, func(o *pendingGuest) bool { return o == added })
+	}
+}
+
+// Specs returns the specs of the pending guests.
+func (g *ProvisioningGuests) Specs() (specs []vm.Spec) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, o := range g.list {
+		specs = append(specs, o.spec)
+	}
+	return specs
+}
+
+// DiskPaths returns the disk files of the pending guests.
+func (g *ProvisioningGuests) DiskPaths() (paths []string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, o := range g.list {
+		paths = append(paths, o.files...)
+	}
+	return paths
 }

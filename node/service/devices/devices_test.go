@@ -16,13 +16,13 @@ import (
 
 func TestOnlyOneOfTwoGuestsGetsADevice(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		n.Must(n.Devices.DeviceMappings().Set("printer", &records.HostDevice{Type: hostdev.USB, On: map[string]string{"a": "usb:dead:beef"}}))
+		n.Must(n.Devices.Mappings().Set("printer", &records.HostDevice{Type: hostdev.USB, On: map[string]string{"a": "usb:dead:beef"}}))
 		spec := agenttest.Spec("till", vm.ProtectNone)
 		spec.Devices = []vm.Device{{Name: "printer", Type: hostdev.USB}}
 		loser := n.MustCreate(spec)
 		spec.Name, spec.UUID = "rival", "00000000-0000-4000-8000-000000000001"
-		n.Must(errorOf(n.Devices.LocateGuestDevice(n.AddPeerGuest(spec), "printer")))
-		if _, err := n.Devices.LocateGuestDevice(loser, "printer"); !strings.Contains(fmt.Sprint(err), "guest rival has it too") {
+		n.Must(errorOf(n.Devices.Locate(n.AddPeerGuest(spec), "printer")))
+		if _, err := n.Devices.Locate(loser, "printer"); !strings.Contains(fmt.Sprint(err), "guest rival has it too") {
 			t.Errorf("the second guest: %v", err)
 		}
 		v, err := n.Editor.Change(t.Context(), "till", []byte("autostart: true"), false)

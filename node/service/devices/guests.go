@@ -12,9 +12,9 @@ import (
 	"vmctl/vm/hostdev"
 )
 
-// LocateDevice returns where this host has the named device.
-func (s *Service) LocateDevice(name string) (hostdev.Location, error) {
-	all, err := s.DeviceMappings().All()
+// localLocation returns where this host has the named device.
+func (s *Service) localLocation(name string) (hostdev.Location, error) {
+	all, err := s.Mappings().All()
 	location := all[name].On[s.Node]
 	if err != nil || location == "" {
 		return hostdev.Location{}, cmp.Or(err, fmt.Errorf("node %s has no mapping for it; see `vmctl device add --help`", s.Node))
@@ -38,7 +38,7 @@ func (s *Service) deviceUser(name, exceptUUID string) string {
 
 // checkDeviceAvailable returns the type of a device, or why the guest cannot have it.
 func (s *Service) checkDeviceAvailable(spec vm.Spec, d vm.Device) (hostdev.Type, *api.Error) {
-	all, err := s.DeviceMappings().All()
+	all, err := s.Mappings().All()
 	if err != nil {
 		return "", api.AsError(err)
 	}
@@ -54,9 +54,9 @@ func (s *Service) checkDeviceAvailable(spec vm.Spec, d vm.Device) (hostdev.Type,
 	return mapping.Type, s.checkIOMMUGroup(spec.Name, d.Name, mapping.On[s.Node], all)
 }
 
-// ResolveDevices fills in the types of a spec's devices. It fails for a device that old does not have and that
+// Resolve fills in the types of a spec's devices. It fails for a device that old does not have and that
 // is unknown or belongs to another guest.
-func (s *Service) ResolveDevices(spec, old vm.Spec) (vm.Spec, error) {
+func (s *Service) Resolve(spec, old vm.Spec) (vm.Spec, error) {
 	spec.Devices = slices.Clone(spec.Devices)
 	for i, d := range spec.Devices {
 		if d.Name == "" {
@@ -72,8 +72,8 @@ func (s *Service) ResolveDevices(spec, old vm.Spec) (vm.Spec, error) {
 	return spec, nil
 }
 
-// DropUnavailableDevices leaves a restored guest an empty port for each device that it cannot have here.
-func (s *Service) DropUnavailableDevices(spec vm.Spec) (_ vm.Spec, warnings []string) {
+// DropUnavailable leaves a restored guest an empty port for each device that it cannot have here.
+func (s *Service) DropUnavailable(spec vm.Spec) (_ vm.Spec, warnings []string) {
 	devices := spec.Devices
 	spec.Devices = nil
 	for _, d := range devices {
@@ -99,19 +99,19 @@ func (s *Service) rivalsFor(guestUUID, name string) (rivals []vm.Spec) {
 	return rivals
 }
 
-// LocateGuestDevice is LocateDevice for a guest that is about to use the device. Of several guests that have it, only
+// Locate is localLocation for a guest that is about to use the device. Of several guests that have it, only
 // the one with the lowest UUID gets it, so that all hosts choose alike.
-func (s *Service) LocateGuestDevice(guestUUID, name string) (hostdev.Location, error) {
+func (s *Service) Locate(guestUUID, name string) (hostdev.Location, error) {
 	for _, rival := range s.rivalsFor(guestUUID, name) {
 		if rival.UUID < guestUUID {
 			return hostdev.Location{}, fmt.Errorf("guest %s has it too, and takes precedence; remove it from one guest with `vmctl vm set NAME --remove-device %s`", rival.Name, name)
 		}
 	}
-	return s.LocateDevice(name)
+	return s.localLocation(name)
 }
 
-// DeviceConflictWarnings warns about each device of a guest that another guest has too.
-func (s *Service) DeviceConflictWarnings(spec vm.Spec) (warnings []string) {
+// ConflictWarnings warns about each device of a guest that another guest has too.
+func (s *Service) ConflictWarnings(spec vm.Spec) (warnings []string) {
 	for _, d := range spec.Devices {
 		if d.Name == "" {
 			continue

@@ -33,8 +33,8 @@ func New(base service.Base, db *store.DB, host hostdev.Host, capacity *capacity.
 
 const maxHostDevices = 256
 
-// DeviceMappings returns the stored mappings, by name.
-func (s *Service) DeviceMappings() records.Settings[records.HostDevice] {
+// Mappings returns the stored mappings, by name.
+func (s *Service) Mappings() records.Settings[records.HostDevice] {
 	return records.NewSharedSettings[records.HostDevice](s.db, "device", s.Peers.TriggerSync)
 }
 
@@ -56,7 +56,7 @@ func (s *Service) view(name string, stored records.HostDevice) api.HostDevice {
 
 // ListDevices lists the mappings and whether their hardware is present.
 func (s *Service) ListDevices(ctx context.Context, localOnly bool) ([]api.HostDevice, error) {
-	all, err := s.DeviceMappings().All()
+	all, err := s.Mappings().All()
 	peerProblems := map[[2]string]string{}
 	for _, peer := range s.Peers.Names() {
 		if localOnly || len(all) == 0 {
@@ -102,7 +102,7 @@ func (s *Service) nameOf(d hostdev.Device, all map[string]records.HostDevice) st
 
 // ScanDevices lists the hardware that is plugged in.
 func (s *Service) ScanDevices(ctx context.Context, localOnly bool) (api.DeviceScan, error) {
-	all, err := s.DeviceMappings().All()
+	all, err := s.Mappings().All()
 	scan := api.DeviceScan{Devices: []api.DeviceMapping{}}
 	for _, d := range s.host.Scan() {
 		sameType := maps.Clone(all)
@@ -123,7 +123,7 @@ func (s *Service) ScanDevices(ctx context.Context, localOnly bool) (api.DeviceSc
 
 // AddDevice adds or changes a mapping, after each of its nodes has found the hardware.
 func (s *Service) AddDevice(ctx context.Context, options api.HostDeviceOptions, localOnly bool) (api.HostDevice, error) {
-	all, err := s.DeviceMappings().All()
+	all, err := s.Mappings().All()
 	if err != nil {
 		return api.HostDevice{}, err
 	}
@@ -231,7 +231,7 @@ func (s *Service) RemoveDevice(ctx context.Context, name string) error {
 }
 
 func (s *Service) store(ctx context.Context, name string, device *records.HostDevice, eventKind, outcome string) error {
-	if err := s.DeviceMappings().Set(name, device); err != nil {
+	if err := s.Mappings().Set(name, device); err != nil {
 		return err
 	}
 	s.Journal.Record(events.Info, eventKind, "", "device "+name+" was "+outcome)

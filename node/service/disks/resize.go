@@ -172,7 +172,7 @@ func (e *Editor) admitGrowth(ctx context.Context, g *guest.Guest, i int, more in
 				WithHint("First upgrade vmctl on that node.")
 		}
 		if received {
-			space, _, err := e.storage.PeerSpace(partner, cmp.Or(e.storage.ReplicaPool(g, spec.Disks[i].Name), vm.LocalPool))
+			space, _, err := e.storage.ReplicaSpace(partner, cmp.Or(e.storage.ReplicaPool(g, spec.Disks[i].Name), vm.LocalPool))
 			if err != nil {
 				return nil, err
 			}

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 
 	"vmctl/node/api"
@@ -54,7 +56,7 @@ func (e *Editor) Change(ctx context.Context, guestName string, specPatch []byte,
 			unlock = e.devicesMu.Unlock
 		}
 		if err == nil {
-			spec, err = e.devices.ResolveDevices(spec, g.Spec())
+			spec, err = e.devices.Resolve(spec, g.Spec())
 		}
 		if spec = spec.WithEmptyPortsFilled(g.Spec()); g.IsRunning() {
 			spec = spec.WithPortsOf(g.Spec())
@@ -137,7 +139,7 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, skipAdmissio
 	}
 	e.Journal.Record(events.Info, "guest-changed", spec.Name, spec.Name+" changed")
 	warnings = append(warnings, e.hardware.WarnUnfiltered(spec.Name, requested.Spec.NICs, old.NICs)...)
-	warnings = append(warnings, e.devices.DeviceConflictWarnings(spec)...)
+	warnings = append(warnings, e.devices.ConflictWarnings(spec)...)
 	v := e.viewer.View(ctx, g)
 	v.Warnings = append(warnings, ftRecoveryWarnings(spec)...)
 	return v, nil
@@ -259,4 +261,31 @@ func (e *Editor) checkHardwareChange(ctx context.Context, g *guest.Guest, old, s
 		return cmp.Or(err, error(api.Errorf(api.Conflict, "change %s: it is %s, so it cannot respond to a hot-plug request", old.Name, runState).WithHint("Unpause it, or stop it.")))
 	}
 	return nil
+}
+
+// AddNIC attaches a NIC to a guest.
+func (e *Editor) AddNIC(ctx context.Context, guestName string, nic vm.NIC, skipAdmission bool) (api.VM, error) {
+	return e.Reconfigure(ctx, guestName, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
+		spec := g.Spec()
+		if spec.HasHotplug() {
+			nic.Removable = nic.Removable || nic.Bridge+nic.Network != ""
+		}
+		return SpecChange{Spec: vm.EditNICs(spec, -1, e.hardware.WithNewGuestDefaults(vm.Spec{NICs: []vm.NIC{nic}}).NICs...)}, nil
+	})
+}
+
+// RemoveNIC removes a guest's NIC, identified by its MAC address or its position in the spec.
+func (e *Editor) RemoveNIC(ctx context.Context, guestName, macOrIndex string) (api.VM, error) {
+	return e.Reconfigure(ctx, guestName, false, func(g *guest.Guest) (SpecChange, error) {
+		spec := g.Spec()
+		i, err := strconv.Atoi(macOrIndex)
+		if err != nil {
+			i = slices.IndexFunc(spec.NICs, func(n vm.NIC) bool { return strings.EqualFold(n.MAC, macOrIndex) })
+		}
+		if i < 0 || i >= len(spec.NICs) {
+			return SpecChange{}, api.Errorf(api.NotFound, "remove NIC %s of %s: it has no such NIC", macOrIndex, guestName).
+				WithHint("Give the NIC's MAC address or its index in the spec, starting at 0; see `vmctl vm show %s`.", guestName)
+		}
+		return SpecChange{Spec: vm.EditNICs(spec, i)}, nil
+	})
 }

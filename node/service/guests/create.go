@@ -140,7 +140,7 @@ func (c *Creator) claim(ctx context.Context, n *creation) (host vm.Host, unclaim
 	if n.fresh {
 		limited, cancel := context.WithTimeout(ctx, 10*time.Second)
 		for _, node := range c.Peers.Names() {
-			c.hardware.AwaitPeerCPU(limited, node)
+			c.hardware.AwaitCPUFeatures(limited, node)
 		}
 		cancel()
 	}
@@ -155,9 +155,9 @@ func (c *Creator) prepare(ctx context.Context, n *creation, host vm.Host) (err e
 	var defaultNotes, poolNotes, deviceNotes []string
 	if !n.fresh {
 		n.spec, poolNotes = c.storage.DropUnknownPools(n.spec)
-		n.spec, deviceNotes = c.devices.DropUnavailableDevices(n.spec)
+		n.spec, deviceNotes = c.devices.DropUnavailable(n.spec)
 	}
-	if n.spec, err = c.devices.ResolveDevices(n.spec, vm.Spec{}); err != nil {
+	if n.spec, err = c.devices.Resolve(n.spec, vm.Spec{}); err != nil {
 		return err
 	}
 	n.withVolumes = c.storage.WithVolumes
@@ -217,7 +217,7 @@ func (c *Creator) checkUnique(ctx context.Context, spec vm.Spec) error {
 			return api.Errorf(api.Conflict, "create %s: a guest with that name or UUID is being created: %s", spec.Name, other.Name)
 		}
 	}
-	_, err := c.devices.ResolveDevices(spec, vm.Spec{})
+	_, err := c.devices.Resolve(spec, vm.Spec{})
 	return err
 }
 
@@ -265,18 +265,18 @@ func (c *Creator) register(ctx context.Context, n *creation) (api.VM, error) {
 		warnings = append(warnings, "the UUID in the spec belongs to a guest whose removal has not reached the whole cluster yet, so "+
 			spec.Name+" got a new one: "+spec.UUID)
 	}
-	if missing := c.peerPrerequisiteWarning(g); missing != "" {
+	if missing := c.partnerPrerequisiteWarning(g); missing != "" {
 		warnings = append(warnings, missing)
 	}
-	warnings = slices.Concat(warnings, n.specWarnings, c.devices.DeviceConflictWarnings(spec), c.hardware.WarnUnfiltered(spec.Name, n.requestedNICs, nil))
+	warnings = slices.Concat(warnings, n.specWarnings, c.devices.ConflictWarnings(spec), c.hardware.WarnUnfiltered(spec.Name, n.requestedNICs, nil))
 	v := c.viewer.View(ctx, g)
 	v.Warnings = append(warnings, ftRecoveryWarnings(spec)...)
 	return v, nil
 }
 
-// peerPrerequisiteWarning returns why the peer could not run a protected guest that it has just
+// partnerPrerequisiteWarning returns why the peer could not run a protected guest that it has just
 // learned of, or "" if it could.
-func (c *Creator) peerPrerequisiteWarning(g *guest.Guest) string {
+func (c *Creator) partnerPrerequisiteWarning(g *guest.Guest) string {
 	partner := c.Peers.PartnerOf(g.ID)
 	peerInfo := c.Peers.Info(partner)
 	if missing := peerInfo.MissingPrerequisites[g.ID]; missing != "" && g.Spec().Protection.Level != vm.ProtectNone {

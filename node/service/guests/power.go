@@ -110,7 +110,7 @@ func (p *Power) Act(ctx context.Context, guestName string, verb api.LifecycleOpe
 	v := p.viewer.View(ctx, g)
 	if verb == api.Start && !g.IsOwner() {
 		warnings = append(warnings, fmt.Sprintf("%s has failed over to node %s; see `vmctl ha why %s`", v.Name, v.Owner, v.Name))
-		if there, ok := p.viewer.PeerVMs(ctx)[g.ID]; ok {
+		if there, ok := p.viewer.RemoteVMs(ctx)[g.ID]; ok {
 			v = there
 		}
 	}
@@ -176,7 +176,7 @@ func (p *Power) awaitStarted(ctx context.Context, g *guest.Guest, wanted bool, t
 		return s.IsRunning() || failure != "" || !s.IsOwner()
 	})
 	if err == nil && !g.IsOwner() { // the guest has failed over, for example because its disk here is unusable
-		return p.awaitStartedOnPeer(ctx, g)
+		return p.awaitStartedOnNewOwner(ctx, g)
 	}
 	if err == nil && failure == "" {
 		return nil
@@ -192,8 +192,8 @@ func (p *Power) awaitStarted(ctx context.Context, g *guest.Guest, wanted bool, t
 	return api.Errorf(api.Failed, "start %s: %s", g.Name(), strings.TrimPrefix(failure, "start "+g.Name()+": "))
 }
 
-// awaitStartedOnPeer waits until a guest runs on the peer, which has become its owner.
-func (p *Power) awaitStartedOnPeer(ctx context.Context, g *guest.Guest) error {
+// awaitStartedOnNewOwner waits until a guest runs on the peer, which has become its owner.
+func (p *Power) awaitStartedOnNewOwner(ctx context.Context, g *guest.Guest) error {
 	peer := peerapi.Client(p.Peers, g.OwnerName())
 	defer peer.Close()
 	for ; ctx.Err() == nil; task.Sleep(ctx, 100*time.Millisecond) {

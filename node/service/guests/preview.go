@@ -40,7 +40,7 @@ func (c *Creator) Preview(ctx context.Context, guestName string, patch []byte) (
 		err = c.checkBridges(preview.Spec)
 	}
 	if unchanged, _, _ := completeChange(old, old, c.hardware.WithPartner(host, old.UUID)); err == nil && !reflect.DeepEqual(unchanged, preview.Spec) {
-		err = asMistake(c.hardware.CheckPeerSupports("change", preview.Spec))
+		err = asMistake(c.hardware.CheckPartnerSupports("change", preview.Spec))
 	}
 	preview.CannotStart, preview.MissingDevices = c.startBlocker(preview.Spec), c.hardware.MissingDevices(preview.Spec)
 	if g.IsRunning() || g.ShouldRun() {
@@ -87,7 +87,7 @@ func (c *Creator) previewNew(ctx context.Context, text []byte) (preview api.Spec
 		return preview, service.SpecError(err)
 	}
 	preview.CannotCreate, preview.CannotStart = c.whyNodeRefusesGuests(spec.Name), c.startBlocker(preview.Spec)
-	return preview, cmp.Or(c.checkBridges(preview.Spec), asMistake(c.hardware.CheckPeerSupports("create", preview.Spec)))
+	return preview, cmp.Or(c.checkBridges(preview.Spec), asMistake(c.hardware.CheckPartnerSupports("create", preview.Spec)))
 }
 
 func (c *Creator) checkBridges(spec vm.Spec) error {

@@ -143,7 +143,7 @@ func (r *Registrar) Register(ctx context.Context, nameOrUUID string, option api.
 		return api.VM{}, err
 	}
 	defer r.capacity.LockAdmission()()
-	if err := r.fetchPeerRecords(ctx, nameOrUUID, option.ConfirmPeerOff); err != nil {
+	if err := r.fetchRecords(ctx, nameOrUUID, option.ConfirmPeerOff); err != nil {
 		return api.VM{}, err
 	}
 	f, err := r.findOrphan(nameOrUUID) // the peer's records are known by now
@@ -171,15 +171,15 @@ func (r *Registrar) Register(ctx context.Context, nameOrUUID string, option api.
 	return v, nil
 }
 
-// canSkipPeer reports whether there is no peer to consult: the node has none, or the peer is
+// canSkipOthers reports whether there is no peer to consult: the node has none, or the peer is
 // unreachable and the user has confirmed that it is off. Being unreachable alone proves nothing.
-func (r *Registrar) canSkipPeer(confirmed bool) bool {
+func (r *Registrar) canSkipOthers(confirmed bool) bool {
 	return !r.Peers.Any() || confirmed && len(r.Peers.Reachable()) == 0
 }
 
-// fetchPeerRecords gets the peer's guest records, which tell whether the peer runs the guest.
-func (r *Registrar) fetchPeerRecords(ctx context.Context, name string, confirmed bool) error {
-	if r.canSkipPeer(confirmed) {
+// fetchRecords gets the peer's guest records, which tell whether the peer runs the guest.
+func (r *Registrar) fetchRecords(ctx context.Context, name string, confirmed bool) error {
+	if r.canSkipOthers(confirmed) {
 		return nil
 	}
 	for _, node := range r.Peers.Names() {
@@ -222,7 +222,7 @@ func (r *Registrar) findOrphan(name string) (match orphanDir, err error) {
 func (r *Registrar) lastEpoch(ctx context.Context, f orphanDir, confirmed bool) (uint64, error) {
 	here := r.topology.Current().MetadataMembership()
 	if f.known != nil {
-		return r.topology.Current().LastEpochOf(ctx, topology.Orphan{Name: f.Name, Guest: f.known, Label: f.label, OthersAreOff: r.canSkipPeer(confirmed)})
+		return r.topology.Current().LastEpochOf(ctx, topology.Orphan{Name: f.Name, Guest: f.known, Label: f.label, OthersAreOff: r.canSkipOthers(confirmed)})
 	}
 	if at := f.label; !confirmed && (at.Node != r.Node || at.Cluster != "" && at.Cluster != here.Cluster) {
 		where, other := "on node "+at.Node, at.Node
@@ -339,7 +339,7 @@ func (r *Registrar) takeOwnership(ctx context.Context, f orphanDir, g *guest.Gue
 		r.Guests.ObserveSeat(g)
 		return nil
 	}
-	if r.canSkipPeer(confirmed) {
+	if r.canSkipOthers(confirmed) {
 		return nil
 	}
 	return r.topology.Current().ConfirmOwner(ctx, g, epoch)

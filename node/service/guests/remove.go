@@ -76,7 +76,7 @@ func (r *Remover) RemoveVM(ctx context.Context, guestName string, killIfRunning 
 	if err := r.rememberName(g.Spec()); err != nil {
 		return report, err
 	}
-	deleted, left := r.peerRemovalFiles(g)
+	deleted, left := r.remoteFiles(g)
 	err = g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.RemoveGuest{ID: id, Guest: guest} })
 	if err != nil && api.AsError(err).Code != api.NotFound { // NotFound means that an earlier attempt removed the lease record
 		return report, err
@@ -104,9 +104,9 @@ func (r *Remover) RemoveVM(ctx context.Context, guestName string, killIfRunning 
 	return api.GuestRemovalResult{Deleted: slices.Concat(report.Deleted, deleted), Left: slices.Concat(report.Left, left)}, nil
 }
 
-// peerRemovalFiles lists the files that the peer deletes, and those it leaves, when it learns of
+// remoteFiles lists the files that the peer deletes, and those it leaves, when it learns of
 // the guest's removal.
-func (r *Remover) peerRemovalFiles(g *guest.Guest) (deleted, left []api.RemovedGuestFile) {
+func (r *Remover) remoteFiles(g *guest.Guest) (deleted, left []api.RemovedGuestFile) {
 	peer := r.Peers.PartnerOf(g.ID)
 	if peer == "" {
 		return nil, nil
@@ -123,7 +123,7 @@ func (r *Remover) peerRemovalFiles(g *guest.Guest) (deleted, left []api.RemovedG
 			}
 		}
 	}
-	for node, diverged := range r.diverged.DivergedOnPeers(g) {
+	for node, diverged := range r.diverged.OnOtherNodes(g) {
 		for _, k := range diverged {
 			deleted = append(deleted, api.RemovedGuestFile{Node: node, Path: k.Path, What: fmt.Sprintf("diverged disks of epoch %d", k.Epoch)})
 		}

@@ -3,12 +3,14 @@ package hardware
 import (
 	"context"
 	"slices"
+	"time"
 
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/service"
 	"vmctl/vm"
+	"vmctl/vm/host"
 )
 
 // Service knows which virtual hardware this host and its guests' partners can run.
@@ -56,9 +58,9 @@ func (s *Service) For(ctx context.Context, spec vm.Spec) (host vm.Host, warnNoKV
 	return host, warnNoKVM
 }
 
-// CheckHardwareRestorable returns an error if a restore on this host cannot change a guest's
+// CheckRestorable returns an error if a restore on this host cannot change a guest's
 // hardware from currentSpec back to snapshotSpec.
-func (s *Service) CheckHardwareRestorable(ctx context.Context, snapshotSpec, currentSpec vm.Spec) error {
+func (s *Service) CheckRestorable(ctx context.Context, snapshotSpec, currentSpec vm.Spec) error {
 	host, _ := s.For(ctx, snapshotSpec)
 	return service.SpecError(snapshotSpec.ValidateChange(currentSpec, host))
 }
@@ -100,4 +102,64 @@ func (s *Service) Accel() string { return s.accelerator.Latest().Accel }
 // Advertise adds what this host's QEMU offers to the node's info.
 func (s *Service) Advertise(info *cluster.NodeInfo) {
 	info.QEMU, info.QEMUVersion, info.SpecFields = s.Host.Capabilities.CachedCapabilities(), s.QEMUVersion, vm.SpecFieldsSinceRelease
+}
+
+// AcceleratorSource tells whether guests on this host use KVM or emulation.
+type AcceleratorSource interface {
+	Latest() host.AccelProbeResult
+	Wait(context.Context) host.AccelProbeResult
+}
+
+// Accelerator is the AcceleratorSource of a real host.
+type Accelerator struct {
+	Chosen   string              // the user's choice, or ""
+	Detector *host.AccelDetector // nil if the user has chosen
+}
+
+// Latest returns whether guests on this host use KVM or emulation. The result is provisional
+// while the agent is still testing whether KVM works.
+func (a Accelerator) Latest() host.AccelProbeResult {
+	if a.Detector == nil {
+		return host.AccelProbeResult{Accel: a.Chosen}
+	}
+	return a.Detector.LatestResult()
+}
+
+// accelProbeTimeout limits how long guest creation waits for the KVM probe.
+const accelProbeTimeout = 30 * time.Second
+
+// Wait is like Latest, but waits for a pending KVM probe.
+func (a Accelerator) Wait(ctx context.Context) host.AccelProbeResult {
+	if a.Detector == nil {
+		return a.Latest()
+	}
+	return a.Detector.WaitForResult(ctx, accelProbeTimeout)
+}
+
+// Watch records a warning if guests must be emulated, and repeats the KVM probe until
+// its result is conclusive.
+func (a Accelerator) Watch(ctx context.Context, journal *events.Journal) {
+	if a.Detector == nil {
+		return
+	}
+	warnEmulated := func(found host.AccelProbeResult) {
+		journal.Record(events.Warning, "no-kvm", "", "guests run slowly, because QEMU must emulate the CPU: "+found.Reason)
+	}
+	first := a.Detector.LatestResult()
+	switch {
+	case first.Pending:
+		journal.Record(events.Warning, "kvm-silent", "", "the KVM probe has no result yet and will be repeated: "+first.Reason)
+	case first.Accel == host.TCG:
+		warnEmulated(first)
+	}
+	if !first.Pending && !first.Passing {
+		return
+	}
+	a.Detector.ProbeUntilConclusive(ctx)
+	switch found := a.Detector.LatestResult(); {
+	case found.Accel == host.KVM:
+		journal.Record(events.Info, "kvm-works", "", "KVM works: "+found.Reason)
+	case first.Pending && !found.Pending:
+		warnEmulated(found)
+	}
 }

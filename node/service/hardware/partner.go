@@ -14,8 +14,8 @@ import (
 	"vmctl/vm/network"
 )
 
-// CheckPeerSupports fails if a protected guest uses a setting that the peer's release lacks.
-func (s *Service) CheckPeerSupports(verb string, spec vm.Spec) error {
+// CheckPartnerSupports fails if a protected guest uses a setting that the peer's release lacks.
+func (s *Service) CheckPartnerSupports(verb string, spec vm.Spec) error {
 	if peerInfo, received := s.Peers.KnownInfo(s.Peers.PartnerOf(spec.UUID)); received && !peerInfo.BuffersOutput && spec.Protection.Level == vm.ProtectFT {
 		return api.Errorf(api.Conflict, "%s %s: the other node's version of vmctl does not know protection ft", verb, spec.Name).
 			WithHint("Upgrade it first, or use protection resume.")
@@ -46,9 +46,9 @@ func (s *Service) WithPartner(host vm.Host, uuid string) vm.Host {
 	return host
 }
 
-// AwaitPeerCPU waits briefly for a peer that has just started to report its CPU features. A new
+// AwaitCPUFeatures waits briefly for a peer that has just started to report its CPU features. A new
 // guest's CPU model is chosen from the features of both hosts.
-func (s *Service) AwaitPeerCPU(ctx context.Context, node string) {
+func (s *Service) AwaitCPUFeatures(ctx context.Context, node string) {
 	for requested := false; s.Peers.IsReachable(node) && ctx.Err() == nil; requested = true {
 		peerInfo, received := s.Peers.KnownInfo(node)
 		if reports := peerInfo.CheckSupportsSpec(vm.Spec{Queues: 2}) == nil; peerInfo.QEMU.TCG.FeaturesKnown() || received && !reports {

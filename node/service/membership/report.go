@@ -147,7 +147,7 @@ func (r *Reporter) describeGrown(out *api.Cluster, roster *records.Roster) {
 	}
 	if record, _ := r.Peers.Members.MembershipAndTLSIdentity(); roster.Witness != "" {
 		w, _ := record.Witness(ha.NodeID(roster.Witness))
-		silence, isReachable := r.thirdVotes.WitnessSilence()
+		silence, isReachable := r.thirdVotes.witnessSilence()
 		if out.Witness = (&api.Witness{Name: w.Name, Addr: w.Addr, Reachable: isReachable}); silence < r.Peers.Presence.Uptime() {
 			out.Witness.SeenAgo = new(silence.Seconds())
 		}

@@ -75,9 +75,9 @@ func (t *ThirdVotes) noteWitness(pair ha.LeaseCoreStatus) {
 	}
 }
 
-// WitnessSilence returns the time since the cluster's witness last answered. A witness that no pair
+// witnessSilence returns the time since the cluster's witness last answered. A witness that no pair
 // uses is asked only once per sweepInterval.
-func (t *ThirdVotes) WitnessSilence() (silence time.Duration, isReachable bool) {
+func (t *ThirdVotes) witnessSilence() (silence time.Duration, isReachable bool) {
 	silence = time.Since(time.Unix(0, t.witnessSeen.Load()))
 	return silence, silence < sweepInterval+voterPatience
 }
@@ -136,7 +136,7 @@ func (t *ThirdVotes) situation(roster *records.Roster, partner string) voterSitu
 	}
 	if s.witness != "" {
 		s.existing = append(s.existing, s.witness)
-		if _, isReachable := t.WitnessSilence(); isReachable {
+		if _, isReachable := t.witnessSilence(); isReachable {
 			s.usable = append(s.usable, s.witness)
 		} else if t.Peers.Presence.Uptime() < sweepInterval+patience {
 			s.tolerated = append(s.tolerated, s.witness)

@@ -38,21 +38,21 @@ func (j *migrationJob) AwaitDiskFiles(ctx context.Context) []string { return j.a
 // Connect returns a connection for polling the guest's state on the destination. The caller must
 // close it.
 func (j *migrationJob) Connect() migrate.DestinationClient {
-	return peerGuest{peerapi.Client(j.Peers, j.status.To), j.guest}
+	return destinationGuest{peerapi.Client(j.Peers, j.status.To), j.guest}
 }
 
-// peerGuest implements migrate.DestinationClient with the peer's API.
-type peerGuest struct {
+// destinationGuest implements migrate.DestinationClient with the peer's API.
+type destinationGuest struct {
 	client *api.Client
 	guest  *guest.Guest
 }
 
-func (p peerGuest) Guest(ctx context.Context) (migrate.DestinationGuestState, error) {
+func (p destinationGuest) Guest(ctx context.Context) (migrate.DestinationGuestState, error) {
 	v, err := p.client.VM(ctx, p.guest.Name())
 	return remoteState(v), err
 }
 
-func (p peerGuest) Close() { p.client.Close() }
+func (p destinationGuest) Close() { p.client.Close() }
 
 func remoteState(v api.VM) migrate.DestinationGuestState {
 	s := migrate.DestinationGuestState{

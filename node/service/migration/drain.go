@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -50,9 +52,9 @@ func NewDrainer(base service.Base, capacity *capacity.Service, uplinks *uplinks.
 	}
 }
 
-// CheckPeerCanRun fails if the peer lacks something that a running guest needs, so that a switchover would take
+// checkPartnerCanRun fails if the peer lacks something that a running guest needs, so that a switchover would take
 // the guest down.
-func (d *Drainer) CheckPeerCanRun(g *guest.Guest) error {
+func (d *Drainer) checkPartnerCanRun(g *guest.Guest) error {
 	if peerInfo := d.Peers.Info(d.Peers.PartnerOf(g.ID)); peerInfo.MissingPrerequisites[g.ID] != "" && g.IsRunning() {
 		return fmt.Errorf("the peer is missing prerequisites: %s", peerInfo.MissingPrerequisites[g.ID])
 	}
@@ -61,8 +63,8 @@ func (d *Drainer) CheckPeerCanRun(g *guest.Guest) error {
 
 // Timing of the wait for migrated guests to start on the peer.
 const (
-	peerStartTimeout      = 30 * time.Second
-	peerStartPollInterval = 100 * time.Millisecond
+	arrivalTimeout      = 30 * time.Second
+	arrivalPollInterval = 100 * time.Millisecond
 )
 
 // waitForMigratedGuests waits until the named guests run on the peer. It returns the state of each
@@ -71,7 +73,7 @@ func (d *Drainer) waitForMigratedGuests(ctx context.Context, names []string) map
 	if len(names) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, peerStartTimeout)
+	ctx, cancel := context.WithTimeout(ctx, arrivalTimeout)
 	defer cancel()
 	peers := map[string]*api.Client{}
 	defer func() {
@@ -102,11 +104,11 @@ func pollMigratedGuests(ctx context.Context, names []string, getVM func(context.
 			v, err := getVM(ctx, name)
 			switch {
 			case err != nil || v.Owner != v.Node:
-				task.Sleep(ctx, peerStartPollInterval)
+				task.Sleep(ctx, arrivalPollInterval)
 			case !v.Run:
 				states[name] = api.MovedStopped
 			case v.State == string(vm.StateStopped) || v.State == api.StateUnknown:
-				task.Sleep(ctx, peerStartPollInterval)
+				task.Sleep(ctx, arrivalPollInterval)
 			default:
 				delete(states, name)
 			}
@@ -253,12 +255,12 @@ func (d *Drainer) isReplicated(g *guest.Guest) bool {
 func (d *Drainer) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 	d.drain.begin(g)
 	defer d.drain.end(g)
-	if err := cmp.Or(d.uplinks.CheckKeepsUplinks(g), d.CheckPeerCanRun(g)); err != nil && !d.Self.IsDown() && len(d.Peers.Names()) < 2 { // no other node could take the guest
+	if err := cmp.Or(d.uplinks.CheckPartner(g), d.checkPartnerCanRun(g)); err != nil && !d.Self.IsDown() && len(d.Peers.Names()) < 2 { // no other node could take the guest
 		return err
 	}
 	switch {
 	case g.RebootsOnSwitchover():
-		migrateErr := d.migrator.Evacuate(ctx, g, d.drain.update)
+		migrateErr := d.migrator.evacuate(ctx, g, d.drain.update)
 		if migrateErr == nil || ctx.Err() != nil || g.IsPausedByUser() || !g.RebootsOnSwitchover() {
 			return migrateErr
 		}
@@ -276,7 +278,7 @@ func (d *Drainer) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 			return nil
 		}
 	}
-	return d.migrator.Evacuate(ctx, g, d.drain.update)
+	return d.migrator.evacuate(ctx, g, d.drain.update)
 }
 
 // checkDrainable returns an error if no guest can leave this node. It exchanges state with the other nodes first,
@@ -285,4 +287,62 @@ func (d *Drainer) checkDrainable(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, service.RequestTimeout)
 	defer cancel()
 	return d.topology.Current().CheckDrainable(ctx)
+}
+
+// drainProgress tracks the progress of a drain for clients that wait for it.
+type drainProgress struct {
+	mu           sync.Mutex
+	guests, done int
+	migrations   map[string]api.Migration // by guest name
+}
+
+// Emptying returns the progress of the current drain, which moves all guests off this node. It
+// implements api.MaintenanceManager.
+func (d *Drainer) Emptying(context.Context) (api.DrainProgress, error) {
+	e := &d.drain
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	moving := slices.Collect(maps.Values(e.migrations))
+	slices.SortFunc(moving, func(a, b api.Migration) int { return cmp.Compare(a.VM, b.VM) })
+	return api.DrainProgress{Guests: e.guests, Done: e.done, Moving: append([]api.Migration{}, moving...)}, nil
+}
+
+// addGuests increases the number of guests to migrate.
+func (e *drainProgress) addGuests(guests int) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.guests += guests
+	if e.migrations == nil {
+		e.migrations = map[string]api.Migration{}
+	}
+}
+
+// reset clears the progress when the drain has finished.
+func (e *drainProgress) reset() {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.guests, e.done, e.migrations = 0, 0, nil
+}
+
+// update records the progress of one guest's migration.
+func (e *drainProgress) update(m api.Migration) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.migrations != nil && !m.Over() {
+		e.migrations[m.VM] = m
+	}
+}
+
+// begin lists a guest as being moved to the peer, in the phase stop-and-copy. If the guest needs a
+// full migration, update later reports the actual phase.
+func (e *drainProgress) begin(g *guest.Guest) {
+	e.update(api.Migration{VM: g.Name(), Phase: string(migrate.StopAndCopy), Phases: []api.MigrationPhase{}})
+}
+
+// end counts a guest as done, whether or not it left the node.
+func (e *drainProgress) end(g *guest.Guest) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	delete(e.migrations, g.Name())
+	e.done++
 }

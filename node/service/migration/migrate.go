@@ -169,10 +169,10 @@ func (j *migrationJob) Completed(s migrate.Status) {
 // migrate`, because MigrationOptions.Check fills in the fields that are unset here.
 var drainOptions = api.MigrationOptions{MaxSlowdown: migrate.DefaultSlowdown}
 
-// Evacuate migrates a guest to the peer because this node is being drained. The guest keeps its
+// evacuate migrates a guest to the peer because this node is being drained. The guest keeps its
 // home node, so it can fail back. Evacuate first waits for any migration in progress. It does not
 // wait until the guest runs on the peer, because the caller waits for all guests at the end.
-func (m *Migrator) Evacuate(ctx context.Context, g *guest.Guest, progress func(api.Migration)) error {
+func (m *Migrator) evacuate(ctx context.Context, g *guest.Guest, progress func(api.Migration)) error {
 	for g.IsMigrating() {
 		if task.Sleep(ctx, evacuatePollInterval); ctx.Err() != nil {
 			return context.Cause(ctx)

@@ -18,7 +18,7 @@ import (
 // ledgers, a resync is cheap and also detects edits made outside vmctl.
 func (j *migrationJob) ReuseReplica(ctx context.Context) bool {
 	peerInfo := j.Peers.Info(j.status.To)
-	return !peerInfo.HasLedgers && !j.mayBeEdited() && j.isReplicaCurrent(ctx) && j.growPeer(ctx)
+	return !peerInfo.HasLedgers && !j.mayBeEdited() && j.isReplicaCurrent(ctx) && j.growReplica(ctx)
 }
 
 // CopyDisks copies the disk data that the destination lacks.
@@ -64,9 +64,9 @@ func (j *migrationJob) isReplicaCurrent(ctx context.Context) (current bool) {
 	return err == nil && len(status.Guests) > 0 && !status.Guests[0].Outdated
 }
 
-// growPeer enlarges the peer's replica of any disk that was resized while the guest was stopped. It
+// growReplica enlarges the peer's replica of any disk that was resized while the guest was stopped. It
 // reports whether the replica now has all of the guest's disks at their current sizes.
-func (j *migrationJob) growPeer(ctx context.Context) bool {
+func (j *migrationJob) growReplica(ctx context.Context) bool {
 	if peerInfo := j.Peers.Info(j.status.To); !peerInfo.GrowsReplicas {
 		return true // the peer's release cannot enlarge replicas, so no resize was allowed
 	}

@@ -1,16 +1,23 @@
 package migration
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
+	"strings"
 
 	"vmctl/migrate"
+	"vmctl/node/admission"
 	"vmctl/node/api"
 	"vmctl/node/guest"
 	"vmctl/node/records"
 	"vmctl/node/service"
+	"vmctl/node/service/storage"
 	"vmctl/vm"
+	"vmctl/vm/hostdev"
 )
 
 // Reserve stores the migration in the guest's record, and prepares the guest for the given kind of
@@ -107,3 +114,136 @@ func (j *migrationJob) CheckCapacity(ctx context.Context) error {
 // Release restores the protection level and run state that the guest had before the migration. That
 // also frees the capacity that the destination reserved for the guest.
 func (j *migrationJob) Release() error { return j.finalize(j.guest) }
+
+// Check returns one error that lists all the problems that would keep the guest from running on the
+// destination. It implements migrate.CapacityReserver.
+func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
+	options, name, now := j.options, j.guest.Name(), j.guest.State()
+	if j.status.To == "" {
+		return nil, api.Errorf(api.Conflict, "migrate %s: node %s has no peer", name, j.Node).WithHint("See `vmctl cluster join --help`.")
+	}
+	if !now.IsRunning() && (now.MayBeStarting() || now.ShouldRun()) {
+		return nil, errStillStarting(j.guest)
+	}
+	if restore := now.PendingRestore(); restore != nil && !now.IsRunning() { // a migration begins a new epoch, which would invalidate the restore
+		return nil, api.Errorf(api.Conflict, "migrate %s: the restore of snapshot %s is not complete", name, restore.Name).WithHint("Complete it with `vmctl vm start %s`.", name)
+	}
+	if err := j.guest.RefuseIf(ctx, "migrate", guest.Streaming); err != nil {
+		return nil, err
+	}
+	if j.guest.Spec().HasDevice(hostdev.PCI) && (now.IsRunning() || options.Protect) {
+		return nil, api.Errorf(api.Conflict, "migrate %s: %s", name, vm.WhyPCIRulesOutMemoryCapture).WithHint("Stop the guest, and migrate it without --protect.")
+	}
+	var problems []string
+	exchangeCtx, cancel := context.WithTimeout(ctx, service.RequestTimeout)
+	defer cancel()
+	if err := j.Peers.SyncWith(exchangeCtx, j.status.To); err != nil {
+		return nil, api.Errorf(api.Unreachable, "migrate %s: node %s does not answer: %v", name, j.status.To, err)
+	}
+	if err := j.Peers.CheckAcceptsGuests(j.status.To); err != nil {
+		problems = append(problems, err.Error())
+	}
+	peerInfo := j.Peers.Info(j.status.To)
+	if !peerInfo.FinalizesMigrations {
+		if flags := requiredFlags(options, j.guest.Spec().Protection, now.IsRunning()); flags != "" {
+			problems = append(problems, fmt.Sprintf("node %s runs an older vmctl: upgrade it first, or use %s", j.status.To, flags))
+		}
+	}
+	if missing := peerInfo.MissingPrerequisites[j.guest.ID]; missing != "" {
+		problems = append(problems, fmt.Sprintf("node %s is missing prerequisites: %s", j.status.To, missing))
+	}
+	if spec := j.guest.Spec(); spec.HasSharedDisks() {
+		if options.Protect {
+			problems = append(problems, "--protect means protection resume, which shared disks rule out")
+		}
+		if problem := cmp.Or(j.storage.SharedDiskMismatch(spec), now.DiskHealth().SharedLost); problem != "" {
+			problems = append(problems, problem)
+		} else if err := j.guest.Secondary.Shared.CheckCanRelease(ctx); err != nil && (now.IsRunning() || !options.Force) {
+			problems = append(problems, err.Error())
+		}
+	}
+	if err := j.uplinks.CheckPartner(j.guest); err != nil && options.Force {
+		warnings = append(warnings, err.Error())
+	} else if err != nil {
+		problems = append(problems, err.Error())
+	}
+	if problem := j.checkDiskSpace(ctx); problem != "" {
+		problems = append(problems, problem)
+	}
+	if diverged := j.Peers.DivergedDisks(j.status.To, j.guest.ID); !options.Force && !j.draining {
+		problems = append(problems, storage.DivergedAtRisk(name, j.status.To, diverged)...)
+	}
+	if j.guest.Spec().Protection.Level != vm.ProtectNone && len(j.guest.Spec().LocalDisks()) > 0 && j.guest.Ledger().NeedsReplicaVerification() {
+		warnings = append(warnings, fmt.Sprintf("the replica of %s has not been verified since the last crash; if its image on node %s may have been modified or damaged, run `vmctl vm verify %s` before a migration", name, j.status.To, name))
+	}
+	if now.IsRunning() {
+		if slices.ContainsFunc(j.guest.Spec().NICs, func(n vm.NIC) bool { return n.Type == vm.NICUser }) {
+			warnings = append(warnings, fmt.Sprintf("connections of %s through --nic user do not survive the migration: they use the address of node %s", name, j.Node))
+		}
+		compat := now.QEMUCompatCheckResult()
+		if options.DryRun && compat.State == api.TrialUnknown { // a real migration checks QEMU compatibility during pre-copy
+			var err error
+			if compat, err = j.guest.Primary.CheckPeerQEMUCompat(ctx); err != nil {
+				warnings = append(warnings, fmt.Sprintf("it is not known whether the QEMU of node %s can load its state: %v", j.status.To, err))
+			}
+		}
+		if compat.State == api.TrialRefused {
+			problems = append(problems, compat.Why())
+		}
+		admissionWarnings, err := j.capacity.AdmitForFailover("migrate", j.migrationSpec(), options.Force)
+		if err != nil {
+			problems = append(problems, api.AsError(err).Message)
+		}
+		warnings = append(warnings, admissionWarnings...)
+	}
+	if len(problems) > 0 {
+		return warnings, api.Errorf(api.Conflict, "migrate %s: it could not run on node %s:\n  %s", name, j.status.To, strings.Join(problems, "\n  "))
+	}
+	return warnings, nil
+}
+
+// requiredFlags returns the flags that the user must add to migrate to a node whose release
+// predates migration support, or "" if none are missing. Such a node never restores the guest's own
+// protection level and run state, so the guest keeps those that it had during the migration.
+func requiredFlags(options api.MigrationOptions, protection vm.Protection, runs bool) string {
+	var flags []string
+	if runs && (options.Mode == api.MoveStopped || options.Mode == api.MovePostcopy) {
+		flags = append(flags, "--mode "+api.MovePrecopy)
+	}
+	if !options.Protect && !protection.ResumesOnFailover() {
+		flags = append(flags, "--protect")
+	}
+	return strings.Join(flags, " ")
+}
+
+// checkDiskSpace returns why the disks of a guest without a replica do not fit on the destination,
+// or "". It also sets diskBytes, which the destination reserves in its state directory.
+func (j *migrationJob) checkDiskSpace(ctx context.Context) string {
+	if j.guest.Spec().Protection.Level != vm.ProtectNone {
+		return ""
+	}
+	needed, spaces := map[string]int64{}, map[string]admission.FreeDiskSpace{}
+	for _, d := range j.guest.Spec().LocalDisks() {
+		info, err := j.guest.InspectDisk(ctx, d)
+		if err != nil {
+			return err.Error()
+		}
+		space, pool, err := j.storage.ReplicaSpace(j.status.To, d.PoolForCopy(j.storage.PoolOf(j.guest.DiskFile(d).Path)))
+		if err != nil {
+			return api.AsError(err).Message
+		}
+		needed[pool], spaces[pool] = needed[pool]+info.ActualSize, space
+	}
+	j.diskBytes = needed[vm.LocalPool]
+	for _, pool := range slices.Sorted(maps.Keys(needed)) {
+		if space := spaces[pool]; needed[pool] > space.Free {
+			return fmt.Sprintf("its disks need %v, but %s has only %v free", vm.Size(needed[pool]), storage.PoolLabel(pool, "node "+j.status.To), vm.Size(space.Free))
+		}
+	}
+	return ""
+}
+
+func errStillStarting(g *guest.Guest) error {
+	return api.Errorf(api.Conflict, "migrate %s: it is due to start, but is not running yet", g.Name()).
+		WithHint("Try again when it runs, or stop it first with `vmctl vm stop %s`.", g.Name())
+}

@@ -108,7 +108,7 @@ func (d *Drainer) drainGuests(ctx context.Context, pending []*guest.Guest, refus
 			switchoverErr := refusal
 			// A guest that needs a device of this host stays, so that it runs again when the host returns.
 			if slices.ContainsFunc(g.Spec().Devices, func(d vm.Device) bool { return d.Required }) {
-				switchoverErr = cmp.Or(refusal, d.CheckPeerCanRun(g))
+				switchoverErr = cmp.Or(refusal, d.checkPartnerCanRun(g))
 			}
 			// A guest without a complete replica needs a live migration. A paused guest with
 			// protection level restart also tries one, because the alternative is to unpause it,
@@ -153,7 +153,7 @@ func (d *Drainer) migrateBefore(ctx context.Context, g *guest.Guest, deadline ti
 		return context.Cause(ctx)
 	}
 	began := time.Now()
-	return d.migrator.Evacuate(ctx, g, func(m api.Migration) {
+	return d.migrator.evacuate(ctx, g, func(m api.Migration) {
 		d.drain.update(m)
 		if err := checkCopyFits(m.RemainingSeconds, time.Until(deadline)); err != nil && time.Since(began) > copyEstimateDelay {
 			cancel(err)

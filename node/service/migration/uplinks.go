@@ -62,7 +62,7 @@ func (m *Migrator) evacuateCutOffGuest(ctx context.Context, g *guest.Guest, copi
 		})
 	})()
 	for retry := minUplinkRetry; ctx.Err() == nil && g.IsOwner(); task.Sleep(ctx, uplinkCheckInterval) {
-		if m.uplinks.UplinkToGain(g) == "" || g.IsMigrating() {
+		if m.uplinks.BridgeToGain(g) == "" || g.IsMigrating() {
 			continue
 		}
 		if err := m.migrateToUplink(ctx, g, copies); err != nil && ctx.Err() == nil {
@@ -92,7 +92,7 @@ func (m *Migrator) migrateToUplink(ctx context.Context, g *guest.Guest, copies c
 	if err := m.Peers.SyncWith(syncCtx, peer); err != nil {
 		return fmt.Errorf("node %s does not answer: %w", peer, err)
 	}
-	bridge := m.uplinks.UplinkToGain(g)
+	bridge := m.uplinks.BridgeToGain(g)
 	if bridge == "" {
 		return nil
 	}
@@ -101,5 +101,5 @@ func (m *Migrator) migrateToUplink(ctx context.Context, g *guest.Guest, copies c
 	}
 	local, _ := m.uplinks.Monitor.States()
 	m.Journal.Record(events.Warning, "uplink-migration", g.Name(), fmt.Sprintf("migrating %s to %s, because %s", g.Name(), peer, hostnet.UplinkText(bridge, local[bridge])))
-	return m.Evacuate(ctx, g, func(api.Migration) {})
+	return m.evacuate(ctx, g, func(api.Migration) {})
 }

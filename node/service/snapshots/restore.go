@@ -96,7 +96,7 @@ func (r *Restorer) RestoreSnapshot(ctx context.Context, vmName, snapshotName str
 		work.Kept, work.Warnings = saved.Name, warnings
 	}
 	current := g.Spec()
-	if err := errors.Join(snap.CheckDisksMatchSpec(), r.hardware.CheckHardwareRestorable(ctx, restoredSpec(current, target.Spec), current)); err != nil {
+	if err := errors.Join(snap.CheckDisksMatchSpec(), r.hardware.CheckRestorable(ctx, restoredSpec(current, target.Spec), current)); err != nil {
 		return work, err
 	}
 	to, err := planDisks(g, target)

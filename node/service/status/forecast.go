@@ -179,7 +179,7 @@ func (f *Forecaster) withoutUplink(g *guest.Guest, v api.VM) (fate, reason strin
 	if len(bridges) == 0 {
 		return string(ha.KeepsRunning), "it has no NIC on a bridge"
 	}
-	if blocker := f.uplinks.UplinkEvacuationBlocker(g); blocker != "" {
+	if blocker := f.uplinks.EvacuationBlocker(g); blocker != "" {
 		return api.FateUnreachable, "it would not migrate, because " + blocker
 	}
 	remaining := slices.DeleteFunc(f.Peers.Paths(f.Peers.PartnerOf(g.ID)), func(p cluster.PathStatus) bool { return !p.Up || slices.Contains(bridges, p.Interface) })

@@ -113,8 +113,8 @@ func (h *Host) Advertise(info *cluster.NodeInfo) {
 	}
 }
 
-// Describe returns the node's status for the API.
-func (h *Host) Describe() api.Node {
+// describe returns the node's status for the API.
+func (h *Host) describe() api.Node {
 	own := 0
 	for _, g := range h.Guests.List() {
 		if g.IsOwner() {

@@ -12,9 +12,9 @@ import (
 	"vmctl/node/peerapi"
 )
 
-// OwnedVMs describes the guests that this node owns, without specs or IP addresses. It does not
+// ownedVMs describes the guests that this node owns, without specs or IP addresses. It does not
 // contact the peer.
-func (s *Viewer) OwnedVMs(ctx context.Context) []api.VM {
+func (s *Viewer) ownedVMs(ctx context.Context) []api.VM {
 	var owned []*guest.Guest
 	for _, g := range s.Guests.List() {
 		if g.IsOwner() {
@@ -57,7 +57,7 @@ func (s *Viewer) List(ctx context.Context) ([]api.VM, error) {
 func (s *Viewer) viewAll(ctx context.Context, guests []*guest.Guest) []api.VM {
 	var peerViews map[string]api.VM
 	if !peerapi.IsFromPeer(ctx) && slices.ContainsFunc(guests, func(g *guest.Guest) bool { return !g.IsOwner() }) {
-		peerViews = s.PeerVMs(ctx)
+		peerViews = s.RemoteVMs(ctx)
 	}
 	list := make([]api.VM, len(guests))
 	forEachParallel(len(guests), func(i int) {
@@ -74,8 +74,8 @@ func (s *Viewer) viewAll(ctx context.Context, guests []*guest.Guest) []api.VM {
 	return list
 }
 
-// PeerVMs returns the reachable nodes' descriptions of their own guests, by UUID.
-func (s *Viewer) PeerVMs(ctx context.Context) map[string]api.VM {
+// RemoteVMs returns the reachable nodes' descriptions of their own guests, by UUID.
+func (s *Viewer) RemoteVMs(ctx context.Context) map[string]api.VM {
 	all := map[string]api.VM{}
 	for _, views := range cluster.AskAll(s.Peers.Reachable(), func(node string) (map[string]api.VM, error) { return s.vmsOf(ctx, node), nil }) {
 		for id, v := range views {

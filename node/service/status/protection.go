@@ -57,7 +57,7 @@ func (s *Viewer) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
 	peerInfo := s.Peers.Info(partner)
 	standby, now := peerInfo.Standbys[g.ID], g.State()
 	replica := viewReplica(now, s.Peers.IsReachable(partner))
-	replica.Lacks = cmp.Or(peerInfo.MissingPrerequisites[g.ID], s.storage.SharedDiskMismatch(g.Spec()), s.uplinks.PeerUplinkLoss(g.Spec()), now.DiskHealth().SharedLost)
+	replica.Lacks = cmp.Or(peerInfo.MissingPrerequisites[g.ID], s.storage.SharedDiskMismatch(g.Spec()), s.uplinks.LossOnPartner(g.Spec()), now.DiskHealth().SharedLost)
 	if g.Primary.WithholdsFailover(now.Record()) {
 		replica.Lacks = cmp.Or(replica.Lacks, reasonFailoverWithheld)
 	}

@@ -1,9 +1,13 @@
 package status
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"iter"
 	"regexp"
 	"slices"
+	"sync"
 	"time"
 
 	"vmctl/node/api"
@@ -43,7 +47,7 @@ const peerAlarmsTimeout = 2 * time.Second
 // Standing returns the active alarms of this node and, unless localOnly is set, of a reachable
 // peer.
 func (s *Service) Standing(ctx context.Context, localOnly bool) []api.NodeAlarms {
-	all := []api.NodeAlarms{{Node: s.Node, Alarms: s.host.Describe().Alarms}}
+	all := []api.NodeAlarms{{Node: s.Node, Alarms: s.host.describe().Alarms}}
 	if localOnly {
 		return all
 	}
@@ -79,10 +83,82 @@ func (s *Service) LoginStatus(ctx context.Context, guestName string) (status api
 
 // Status returns the status summary of the node, the cluster and the guests.
 func (s *Service) Status(ctx context.Context) (api.Status, error) {
-	status := api.Status{Node: s.host.Describe(), VMs: s.viewer.viewAll(ctx, s.Guests.List())}
+	status := api.Status{Node: s.host.describe(), VMs: s.viewer.viewAll(ctx, s.Guests.List())}
 	if cluster, err := s.reporter.Cluster(ctx); err == nil {
 		status.Cluster = &cluster
 	}
 	status.Protected, status.Summary = protectionSummary(status)
 	return status, nil
+}
+
+// Events yields the events that match filter. If filter.Follow is set, it continues with new events
+// until ctx is done.
+func (s *Service) Events(ctx context.Context, filter api.EventFilter) iter.Seq2[api.Event, error] {
+	if filter.Peer {
+		return s.peerEvents(ctx, filter)
+	}
+	s.Journal.Flush()
+	return s.Journal.Events(ctx, filter)
+}
+
+// errStopIteration ends an event stream whose consumer has stopped reading.
+var errStopIteration = errors.New("no more events are wanted")
+
+func (s *Service) peerEvents(ctx context.Context, filter api.EventFilter) iter.Seq2[api.Event, error] {
+	filter.Peer = false
+	return func(yield func(api.Event, error) bool) {
+		if !s.Peers.Any() {
+			return
+		}
+		nodes := s.Peers.Reachable()
+		if len(nodes) == 0 {
+			yield(api.Event{}, api.Errorf(api.Unreachable, "read the events of the other node: it does not answer"))
+			return
+		}
+		err := s.readEvents(ctx, nodes, filter, func(event api.Event) error {
+			if !yield(event, nil) {
+				return errStopIteration
+			}
+			return nil
+		})
+		if err != nil && !errors.Is(err, errStopIteration) {
+			yield(api.Event{}, err)
+		}
+	}
+}
+
+// readEvents passes on the events of several nodes: sorted by time or, when following, as they arrive.
+// It fails only if no node answers.
+func (s *Service) readEvents(ctx context.Context, nodes []string, filter api.EventFilter, each func(api.Event) error) error {
+	if len(nodes) == 1 {
+		return peerapi.Client(s.Peers, nodes[0]).Events(ctx, filter, each)
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	var mu sync.Mutex
+	var past []api.Event
+	answered := cluster.AskAll(nodes, func(node string) (string, error) {
+		return node, peerapi.Client(s.Peers, node).Events(ctx, filter, func(event api.Event) error {
+			mu.Lock()
+			defer mu.Unlock()
+			if !filter.Follow {
+				past = append(past, event)
+			} else if ctx.Err() == nil {
+				if err := each(event); err != nil {
+					cancel(err)
+				}
+			}
+			return context.Cause(ctx)
+		})
+	})
+	if ctx.Err() != nil || len(answered) == 0 {
+		return cmp.Or(context.Cause(ctx), error(api.Errorf(api.Unreachable, "read the events of the other nodes: none answers")))
+	}
+	slices.SortStableFunc(past, func(a, b api.Event) int { return a.Time.Compare(b.Time.Time) })
+	for _, event := range past {
+		if err := each(event); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -49,10 +49,10 @@ func protectionSummary(s api.Status) (bool, string) {
 			continue
 		}
 		if missing == "" {
-			missing, reason = v.Name, unprotectedReason(v, peerDownReason(s.Cluster, v))
+			missing, reason = v.Name, unprotectedReason(v, partnerDownReason(s.Cluster, v))
 		}
 		if p := v.Protection; p.Level == vm.ProtectFT && p.Degraded == vm.DegradedBlockOutput && v.State == string(vm.StateRunning) && v.Replica != nil && v.Replica.State != "synced" {
-			missing, reason = v.Name, fmt.Sprintf("%s. Its network output is blocked meanwhile; `vmctl vm set %s --degraded run` unblocks it", unprotectedReason(v, peerDownReason(s.Cluster, v)), v.Name)
+			missing, reason = v.Name, fmt.Sprintf("%s. Its network output is blocked meanwhile; `vmctl vm set %s --degraded run` unblocks it", unprotectedReason(v, partnerDownReason(s.Cluster, v)), v.Name)
 		}
 	}
 	switch {
@@ -70,8 +70,8 @@ func protectionSummary(s api.Status) (bool, string) {
 		return false, "no running guest has protection"
 	case covered < wanted:
 		return false, fmt.Sprintf("%d of %d protected guests have their full protection; %s %s", covered, wanted, missing, reason)
-	case shutDownPeer(s) != "":
-		return false, replicatedText(covered) + ", but " + shutDownPeer(s) + " was shut down on purpose, and cannot take over"
+	case shutDownPartner(s) != "":
+		return false, replicatedText(covered) + ", but " + shutDownPartner(s) + " was shut down on purpose, and cannot take over"
 	case undersized != nil:
 		return false, admission.FailoverShortageText(undersized.Name, vm.ResourceRequirements{Memory: vm.Size(undersized.NeededBytes), TmpfsMemory: vm.Size(undersized.NeededFileBytes)}, vm.ResourceRequirements{Memory: vm.Size(undersized.MemoryBytes), TmpfsMemory: vm.Size(undersized.FileBytes)}) + ": some of these guests would not start"
 	case s.Cluster.Mode == string(ha.ModeNone):
@@ -92,8 +92,8 @@ func ignoredFlushesText(guests []api.VM) string {
 	return ""
 }
 
-// peerDownReason returns why the other node of a guest's pair is unreachable, or "" if it is reachable.
-func peerDownReason(c *api.Cluster, v api.VM) string {
+// partnerDownReason returns why the other node of a guest's pair is unreachable, or "" if it is reachable.
+func partnerDownReason(c *api.Cluster, v api.VM) string {
 	for i := 0; c != nil && i < len(c.Members); i++ {
 		switch m := c.Members[i]; {
 		case m.Name == c.Self || m.Reachable:
@@ -108,7 +108,7 @@ func peerDownReason(c *api.Cluster, v api.VM) string {
 }
 
 // unprotectedReason returns why a guest lacks its configured protection. peerDown is the result of
-// peerDownReason.
+// partnerDownReason.
 func unprotectedReason(v api.VM, peerDown string) string {
 	switch {
 	case v.State == api.StateUnknown && v.Owner != v.Node:
@@ -136,9 +136,9 @@ func unprotectedReason(v api.VM, peerDown string) string {
 	return "is not protected, because its replica is not complete"
 }
 
-// shutDownPeer returns a node that was told to shut down while it is the failover target of a
+// shutDownPartner returns a node that was told to shut down while it is the failover target of a
 // guest, or "".
-func shutDownPeer(s api.Status) string {
+func shutDownPartner(s api.Status) string {
 	for _, m := range s.Cluster.Members {
 		if m.State == api.MemberDown && slices.ContainsFunc(s.VMs, func(v api.VM) bool {
 			return v.Run && v.Protection.Level != vm.ProtectNone && v.Owner != m.Name && (!s.Cluster.Grown || v.Replica != nil && v.Replica.Node == m.Name)

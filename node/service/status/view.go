@@ -3,9 +3,11 @@ package status
 import (
 	"cmp"
 	"context"
+	"errors"
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"vmctl/node/api"
 	"vmctl/node/clock"
@@ -131,7 +133,7 @@ func (s *Viewer) viewBrief(ctx context.Context, g *guest.Guest, query stateQuery
 		Node: s.Node, Run: now.ShouldRun(), Home: spec.Recovery.Home, CPUs: spec.CPUs, CPUModel: host.DescribeCPUModel(spec.CPU), Virtio: spec.Virtio, Memory: spec.Memory.String(), Spec: vm.WithExplicitNICFilters(storage.ShownSpec(g)),
 		Protection: api.Protection{Level: spec.Protection.Level, IntervalSeconds: spec.Protection.IntervalSeconds, ResyncRate: int64(spec.Protection.ResyncRate),
 			Degraded: spec.Protection.Degraded, LatencySeconds: spec.Protection.LatencySeconds, MaxSlowdown: spec.Protection.MaxSlowdown},
-		SerialLog: g.Layout.SerialLogPath(), Restarts: len(now.RestartTimes()), Kept: s.diverged.ViewDivergedDisks(g), Promote: s.promotionAdvice(ctx, g), Filling: viewInstantRestore(now),
+		SerialLog: g.Layout.SerialLogPath(), Restarts: len(now.RestartTimes()), Kept: s.diverged.Describe(g), Promote: s.promotionAdvice(ctx, g), Filling: viewInstantRestore(now),
 	}
 	v.Protection.Configured, v.Protection.FastFailover = configuredLevel(now.Record(), spec.Protection.Level), spec.Protection.FastFailover
 	v.Description, v.Labels, v.Template, v.Devices = spec.Description, spec.Labels, spec.Template, viewDevices(spec, nil)
@@ -228,4 +230,49 @@ func viewAgent(k *clock.GuestClockSyncer) *api.GuestAgent {
 		view.Seen, view.ClockBehindSeconds = &api.Time{Time: status.LastSeen}, &behind
 	}
 	return view
+}
+
+// stateQuery fills in the run state of v.
+type stateQuery func(ctx context.Context, m *state.Machine, v *api.VM)
+
+// queryState is a stateQuery that always asks the guard and QEMU.
+func queryState(ctx context.Context, m *state.Machine, v *api.VM) { fillRunState(ctx, m.Guard(), m, v) }
+
+// queryStateCached is a stateQuery that skips the query if the guest was recently seen running.
+// v.Lease must already be filled in: a guest without a lease is frozen, so the cache does not
+// apply.
+func queryStateCached(ctx context.Context, m *state.Machine, v *api.VM) {
+	queriedAt := time.Now()
+	if leased := v.Lease != nil && (!v.Lease.Required || v.Lease.RemainingSeconds > 0); leased && m.StatusCache.IsKnownRunning(queriedAt) {
+		v.State = string(vm.StateRunning)
+		return
+	}
+	if queryState(ctx, m, v); v.State == string(vm.StateRunning) && v.Reason == "" {
+		m.StatusCache.MarkRunning(queriedAt)
+	}
+}
+
+// fillRunState sets the run state of v and the reason for any problem. The guard gets only half of
+// the timeout, so QEMU is still queried if the guard is hung or stopped.
+func fillRunState(ctx context.Context, client guest.GuardClient, m guest.RunStater, v *api.VM) {
+	guardCtx, cancel := context.WithTimeout(ctx, guest.StateQueryTimeout/2)
+	defer cancel()
+	status, err := client.Status(guardCtx)
+	if err == nil && status.Frozen {
+		v.State = api.StateFrozen // only the caller knows the partner that the reason names
+		return
+	}
+	guardTimedOut := errors.Is(err, context.DeadlineExceeded)
+	runState, err := guest.EffectiveRunState(ctx, m)
+	if runState != "" {
+		v.State = string(runState)
+	}
+	switch {
+	case guardTimedOut:
+		v.Reason = guard.UnresponsiveGuardMessage(client.QEMUPID())
+	case runState != "" && err != nil:
+		v.Reason = err.Error()
+	case errors.Is(err, context.DeadlineExceeded):
+		v.Reason = vm.UnresponsiveQEMUMessage(v.Name)
+	}
 }

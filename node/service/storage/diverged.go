@@ -30,9 +30,9 @@ func NewDiverged(base service.Base, policy replication.DivergedDiskRetentionPoli
 	return &Diverged{Base: base, policy: policy}
 }
 
-// LocalDivergedDisks returns this node's diverged disks by guest UUID. Those are a guest's disks as
+// Local returns this node's diverged disks by guest UUID. Those are a guest's disks as
 // this node last wrote them before the peer took over. The result is advertised to the peer.
-func (d *Diverged) LocalDivergedDisks() map[string][]records.DivergedDisks {
+func (d *Diverged) Local() map[string][]records.DivergedDisks {
 	all := map[string][]records.DivergedDisks{}
 	for _, g := range d.Guests.List() {
 		list, err := g.Secondary.Diverged.LastKnown()
@@ -46,8 +46,8 @@ func (d *Diverged) LocalDivergedDisks() map[string][]records.DivergedDisks {
 	return all
 }
 
-// ViewDivergedDisks returns a guest's diverged disks on both nodes, as far as this node knows them.
-func (d *Diverged) ViewDivergedDisks(g *guest.Guest) []api.DivergedDisks {
+// Describe returns a guest's diverged disks on both nodes, as far as this node knows them.
+func (d *Diverged) Describe(g *guest.Guest) []api.DivergedDisks {
 	list, err := g.Secondary.Diverged.LastKnown()
 	if err != nil {
 		g.Log.Warn("cannot list the diverged disks", "error", err)
@@ -59,14 +59,14 @@ func (d *Diverged) ViewDivergedDisks(g *guest.Guest) []api.DivergedDisks {
 		}
 	}
 	add(d.Node, list)
-	for node, list := range d.DivergedOnPeers(g) {
+	for node, list := range d.OnOtherNodes(g) {
 		add(node, list)
 	}
 	return view
 }
 
-// DivergedOnPeers yields each other node that has diverged disks of a guest, with their list.
-func (d *Diverged) DivergedOnPeers(g *guest.Guest) iter.Seq2[string, []records.DivergedDisks] {
+// OnOtherNodes yields each other node that has diverged disks of a guest, with their list.
+func (d *Diverged) OnOtherNodes(g *guest.Guest) iter.Seq2[string, []records.DivergedDisks] {
 	return func(yield func(string, []records.DivergedDisks) bool) {
 		for _, node := range d.Peers.Names() {
 			if list := d.Peers.DivergedDisks(node, g.ID); len(list) > 0 && !yield(node, list) {
@@ -76,9 +76,9 @@ func (d *Diverged) DivergedOnPeers(g *guest.Guest) iter.Seq2[string, []records.D
 	}
 }
 
-// peerWithDiverged returns the other node that has a guest's diverged disks of an epoch, or "".
-func (d *Diverged) peerWithDiverged(g *guest.Guest, epoch uint64) string {
-	for node, list := range d.DivergedOnPeers(g) {
+// otherNodeWith returns the other node that has a guest's diverged disks of an epoch, or "".
+func (d *Diverged) otherNodeWith(g *guest.Guest, epoch uint64) string {
+	for node, list := range d.OnOtherNodes(g) {
 		if slices.ContainsFunc(list, func(k records.DivergedDisks) bool { return k.Epoch == epoch }) {
 			return node
 		}
@@ -103,7 +103,7 @@ func (d *Diverged) RemoveKept(ctx context.Context, guestName string, epoch uint6
 			return g.Secondary.Diverged.Remove(k, "by the user")
 		}
 	}
-	peer := d.peerWithDiverged(g, epoch)
+	peer := d.otherNodeWith(g, epoch)
 	switch {
 	case peer == "" || localOnly:
 		return api.Errorf(api.NotFound, "remove diverged disks of %s: there are none of epoch %d", guestName, epoch).WithHint("`vmctl vm diverged %s` lists them.", guestName)
@@ -132,7 +132,7 @@ func (d *Diverged) ExportKept(ctx context.Context, guestName string, o api.Diver
 	}
 	what, isWanted := "export diverged disks of "+g.Name(), func(k records.DivergedDisks) bool { return k.Epoch == o.Epoch }
 	i := slices.IndexFunc(list, isWanted)
-	peer := d.peerWithDiverged(g, o.Epoch)
+	peer := d.otherNodeWith(g, o.Epoch)
 	switch info, err := os.Stat(o.Directory); {
 	case i < 0 && peer != "":
 		return result, api.Errorf(api.Conflict, "%s: those of epoch %d are on node %s", what, o.Epoch, peer).WithHint("Run the command there.")
@@ -162,16 +162,16 @@ func (d *Diverged) ExportKept(ctx context.Context, guestName string, o api.Diver
 // pruneInterval is how often diverged disks are checked for pruning.
 const pruneInterval = 10 * time.Second
 
-// RunDivergedDiskPruning periodically deletes diverged disks according to the policy, until ctx
+// RunPruning periodically deletes diverged disks according to the policy, until ctx
 // is done.
-func (d *Diverged) RunDivergedDiskPruning(ctx context.Context) {
+func (d *Diverged) RunPruning(ctx context.Context) {
 	for _, g := range d.Guests.List() {
 		g.Secondary.Diverged.FinishRemovals()
 	}
 	task.Every(ctx, pruneInterval, func() {
 		for _, g := range d.Guests.List() {
 			var elsewhere []records.DivergedDisks
-			for _, list := range d.DivergedOnPeers(g) {
+			for _, list := range d.OnOtherNodes(g) {
 				elsewhere = append(elsewhere, list...)
 			}
 			g.Secondary.Diverged.Prune(d.policy, elsewhere, func() bool { return g.IsReplicaInSync(ctx) })

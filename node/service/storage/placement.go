@@ -120,9 +120,9 @@ func (s *Service) DropUnknownPools(spec vm.Spec) (_ vm.Spec, warnings []string) 
 	return spec, warnings
 }
 
-// PeerSpace returns the free space of the peer's pool, and the pool's name. An empty name selects the
+// ReplicaSpace returns the free space of the peer's pool, and the pool's name. An empty name selects the
 // peer's default pool.
-func (s *Service) PeerSpace(peer, name string) (space admission.FreeDiskSpace, poolName string, err error) {
+func (s *Service) ReplicaSpace(peer, name string) (space admission.FreeDiskSpace, poolName string, err error) {
 	info, _ := s.Peers.InfoOf(peer)
 	status, mapped := info.Pools.FindForReplica(name)
 	switch {
@@ -179,7 +179,7 @@ func (s *Service) replicaDemands(spec vm.Spec, images vm.SourceImages) (needs []
 	spaces := map[string]admission.FreeDiskSpace{}
 	spec.Disks = spec.LocalDisks()
 	groups := groupDisks(spec, func(d vm.Disk) string {
-		space, name, failure := s.PeerSpace(s.Peers.PartnerOf(spec.UUID), d.PoolForCopy(s.PoolOfNewDisk(d)))
+		space, name, failure := s.ReplicaSpace(s.Peers.PartnerOf(spec.UUID), d.PoolForCopy(s.PoolOfNewDisk(d)))
 		spaces[name], err = space, cmp.Or(err, failure)
 		if text := s.commonStorageWarning(s.Peers.PartnerOf(spec.UUID), d.Name, s.PoolOfNewDisk(d), name); text != "" {
 			warnings = append(warnings, text)

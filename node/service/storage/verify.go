@@ -39,9 +39,9 @@ const (
 	verifyRetryInterval = time.Hour
 )
 
-// RunReplicaVerification periodically verifies the replicas of this node's guests, one at a time,
+// Run periodically verifies the replicas of this node's guests, one at a time,
 // until ctx is done.
-func (s *Verifier) RunReplicaVerification(ctx context.Context) {
+func (s *Verifier) Run(ctx context.Context) {
 	ticker := time.NewTicker(verifyPollInterval)
 	defer ticker.Stop()
 	tried, unclean := map[string]time.Time{}, map[string]time.Time{}

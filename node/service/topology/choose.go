@@ -88,7 +88,7 @@ func missingNetwork(spec vm.Spec, info cluster.NodeInfo) string {
 
 func (t *grown) missingDevice(spec vm.Spec, node string) string {
 	for _, d := range spec.Devices {
-		if all, _ := t.devices.DeviceMappings().All(); d.Required && all[d.Name].On[node] == "" {
+		if all, _ := t.devices.Mappings().All(); d.Required && all[d.Name].On[node] == "" {
 			return "it has no mapping for the required device " + d.Name
 		}
 	}
@@ -101,7 +101,7 @@ func (t *grown) missingStorage(r placementRequest, node string) string {
 		r.diskBytes = nil
 	}
 	for _, d := range r.spec.LocalDisks() {
-		space, pool, err := t.storage.PeerSpace(node, d.PoolForCopy(t.storage.PoolOfNewDisk(d)))
+		space, pool, err := t.storage.ReplicaSpace(node, d.PoolForCopy(t.storage.PoolOfNewDisk(d)))
 		if err != nil {
 			return api.AsError(err).Message
 		}
@@ -116,7 +116,7 @@ func (t *grown) missingStorage(r placementRequest, node string) string {
 
 func (t *grown) placementHost(r placementRequest, node string) placement.Host {
 	info, _ := t.Peers.InfoOf(node)
-	return placement.Host{Name: node, Capacity: admission.PlacementResources(t.capacity.HostCapacity(node).Capacity), Load: info.Load, Unfit: t.whyUnfit(r, node)}
+	return placement.Host{Name: node, Capacity: admission.PlacementResources(t.capacity.OfHost(node).Capacity), Load: info.Load, Unfit: t.whyUnfit(r, node)}
 }
 
 // placedGuests returns all guests, and those that are meant to run.
@@ -258,7 +258,7 @@ func (t *grown) whyUnfitToOwn(spec vm.Spec, node string) string {
 			return "it has no pool " + d.Pool
 		}
 	}
-	mappings, _ := t.devices.DeviceMappings().All()
+	mappings, _ := t.devices.Mappings().All()
 	for _, d := range spec.Devices {
 		if mappings[d.Name].On[node] == "" {
 			return "it has no mapping for the device " + d.Name

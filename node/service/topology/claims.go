@@ -35,7 +35,7 @@ func (t *grown) ClaimNewGuest(ctx context.Context, n NewGuest) (_ vm.Spec, relea
 			spec.Protection.ReplicaOn = ""
 		}
 		tentative, _ = t.storage.DropUnknownPools(spec)
-		tentative, _ = t.devices.DropUnavailableDevices(tentative)
+		tentative, _ = t.devices.DropUnavailable(tentative)
 	}
 	release, err := t.claimGuest(ctx, "create", tentative.WithDefaults(t.hardware.WithPartner(n.Host, spec.UUID)), n.Force)
 	return spec, release, err

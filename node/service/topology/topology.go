@@ -176,7 +176,7 @@ func (s *Service) CheckClusterConstraints(verb string, spec vm.Spec, before *vm.
 			return err
 		}
 	}
-	if err := s.hardware.CheckPeerSupports(verb, spec); err != nil {
+	if err := s.hardware.CheckPartnerSupports(verb, spec); err != nil {
 		return err
 	}
 	if mismatch := s.storage.SharedDiskMismatch(spec); mismatch != "" && spec.Protection.Level != vm.ProtectNone {

@@ -36,25 +36,25 @@ func (a *Advisor) IsCutOff(g *guest.Guest) bool {
 	return now.Lifecycle() == state.Running && local.FirstLost(now.Record().Spec.Bridges()) != ""
 }
 
-// UplinkToGain returns the bridge for whose sake the guest should migrate to the peer now, or "".
-func (a *Advisor) UplinkToGain(g *guest.Guest) string {
+// BridgeToGain returns the bridge for whose sake the guest should migrate to the peer now, or "".
+func (a *Advisor) BridgeToGain(g *guest.Guest) string {
 	local, _ := a.Monitor.States()
 	peer := a.Peers.Info(a.Peers.PartnerOf(g.ID))
-	if !peer.WatchesUplinks || peer.MissingPrerequisites[g.ID] != "" || a.Peers.CheckAcceptsGuests(a.Peers.PartnerOf(g.ID)) != nil || !a.Peers.IsReachable(a.Peers.PartnerOf(g.ID)) || a.divergedAtRiskOnPeer(g) != "" {
+	if !peer.WatchesUplinks || peer.MissingPrerequisites[g.ID] != "" || a.Peers.CheckAcceptsGuests(a.Peers.PartnerOf(g.ID)) != nil || !a.Peers.IsReachable(a.Peers.PartnerOf(g.ID)) || a.divergedAtRiskOnPartner(g) != "" {
 		return ""
 	}
 	return scheduler.BetterOnPeer(g.Spec().Bridges(), local, peer.Uplinks)
 }
 
-// divergedAtRiskOnPeer describes the acknowledged writes that a migration would make unrecoverable, or
+// divergedAtRiskOnPartner describes the acknowledged writes that a migration would make unrecoverable, or
 // returns "".
-func (a *Advisor) divergedAtRiskOnPeer(g *guest.Guest) string {
+func (a *Advisor) divergedAtRiskOnPartner(g *guest.Guest) string {
 	peer := a.Peers.PartnerOf(g.ID)
 	return strings.Join(storage.DivergedAtRisk(g.Name(), peer, a.Peers.DivergedDisks(peer, g.ID)), "; ")
 }
 
-// PeerUplinkLoss describes an uplink of the guest that the peer has lost, or returns "".
-func (a *Advisor) PeerUplinkLoss(spec vm.Spec) string {
+// LossOnPartner describes an uplink of the guest that the peer has lost, or returns "".
+func (a *Advisor) LossOnPartner(spec vm.Spec) string {
 	peer := a.Peers.Info(a.Peers.PartnerOf(spec.UUID))
 	if bridge := peer.Uplinks.FirstLost(spec.Bridges()); bridge != "" {
 		return hostnet.UplinkText(bridge, peer.Uplinks[bridge])
@@ -62,8 +62,8 @@ func (a *Advisor) PeerUplinkLoss(spec vm.Spec) string {
 	return ""
 }
 
-// CheckKeepsUplinks returns an error if the running guest would lose an uplink on the peer.
-func (a *Advisor) CheckKeepsUplinks(g *guest.Guest) error {
+// CheckPartner returns an error if the running guest would lose an uplink on the peer.
+func (a *Advisor) CheckPartner(g *guest.Guest) error {
 	local, _ := a.Monitor.States()
 	peer := a.Peers.Info(a.Peers.PartnerOf(g.ID))
 	for _, bridge := range g.Spec().Bridges() {
@@ -74,25 +74,25 @@ func (a *Advisor) CheckKeepsUplinks(g *guest.Guest) error {
 	return nil
 }
 
-// UplinkNote explains why a guest that has lost an uplink is still on this node, or returns "".
-func (a *Advisor) UplinkNote(g *guest.Guest) string {
+// Note explains why a guest that has lost an uplink is still on this node, or returns "".
+func (a *Advisor) Note(g *guest.Guest) string {
 	if !a.IsCutOff(g) {
 		return ""
 	}
 	local, _ := a.Monitor.States()
 	bridge := local.FirstLost(g.Spec().Bridges())
-	if reason := a.UplinkEvacuationBlocker(g); reason != "" {
+	if reason := a.EvacuationBlocker(g); reason != "" {
 		return fmt.Sprintf("%s; %s stays here, because %s", hostnet.UplinkText(bridge, local[bridge]), g.Name(), reason)
 	}
 	return fmt.Sprintf("%s; %s is being migrated to %s", hostnet.UplinkText(bridge, local[bridge]), g.Name(), a.Peers.PartnerOf(g.ID))
 }
 
-// UplinkEvacuationBlocker returns why the guest would not migrate if it lost an uplink, or "".
-func (a *Advisor) UplinkEvacuationBlocker(g *guest.Guest) string {
+// EvacuationBlocker returns why the guest would not migrate if it lost an uplink, or "".
+func (a *Advisor) EvacuationBlocker(g *guest.Guest) string {
 	name := a.Peers.PartnerOf(g.ID)
 	peer := a.Peers.Info(name)
 	switch {
-	case a.UplinkToGain(g) != "":
+	case a.BridgeToGain(g) != "":
 		return ""
 	case name == "" || !a.Peers.IsReachable(name):
 		return "no other node is reachable"
@@ -100,8 +100,8 @@ func (a *Advisor) UplinkEvacuationBlocker(g *guest.Guest) string {
 		return fmt.Sprintf("node %s runs an older vmctl, which does not report its uplinks", name)
 	case peer.MissingPrerequisites[g.ID] != "":
 		return fmt.Sprintf("it would not work on node %s: %s", name, peer.MissingPrerequisites[g.ID])
-	case a.divergedAtRiskOnPeer(g) != "":
-		return a.divergedAtRiskOnPeer(g)
+	case a.divergedAtRiskOnPartner(g) != "":
+		return a.divergedAtRiskOnPartner(g)
 	}
 	if err := a.Peers.CheckAcceptsGuests(name); err != nil {
 		return err.Error()
