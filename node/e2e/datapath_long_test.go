@@ -95,7 +95,7 @@ func TestFTForVhostGuestOfTheRelease(t *testing.T) {
 	b.upgrade(b.A)
 	b.waitSynced(b.A)
 	_, refusal := b.A.RunVmctl(t.Context(), strings.Fields(setFT)...)
-	if refusal == nil || !strings.Contains(refusal.Error(), "other node's version of vmctl cannot buffer") {
+	if refusal == nil || !strings.Contains(refusal.Error(), "'s version of vmctl cannot buffer") {
 		t.Fatalf("ft beside a peer of the release: %v", refusal)
 	}
 	b.cli(b.A, "vm create idle --memory 32M --disk 1M --nic bridge=br0 --vhost --protection resume")

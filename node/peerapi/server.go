@@ -13,12 +13,8 @@ import (
 	"vmctl/node/api"
 )
 
+// fromPeer marks the context of a request that another agent makes for itself.
 type fromPeer struct{}
-
-// withPeerOrigin marks ctx as that of a request that another agent makes for itself.
-func withPeerOrigin(ctx context.Context) context.Context {
-	return context.WithValue(ctx, fromPeer{}, true)
-}
 
 // IsFromPeer reports whether another agent makes a request for itself. It is answered without asking further nodes.
 func IsFromPeer(ctx context.Context) bool { return ctx.Value(fromPeer{}) != nil }
@@ -27,7 +23,7 @@ func IsFromPeer(ctx context.Context) bool { return ctx.Value(fromPeer{}) != nil 
 func ServeAPI(ctx context.Context, conn *wire.Conn, handler http.Handler, log *slog.Logger) {
 	Serve(ctx, conn, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get(api.NodeHeader) == "" { // a user who addresses this node gets its full view
-			r = r.WithContext(withPeerOrigin(r.Context()))
+			r = r.WithContext(context.WithValue(r.Context(), fromPeer{}, true))
 		}
 		handler.ServeHTTP(w, r)
 	}), log)

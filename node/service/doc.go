@@ -19,4 +19,6 @@
 //
 // Each service embeds [Base], and gets its other dependencies from its constructor. All are safe for concurrent use.
 // Only membership and topology know whether the cluster has an etcd. Package guest knows whether a guest is busy.
+//
+// Packages servicetest and agenttest hold the fixtures of their tests.
 package service

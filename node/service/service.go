@@ -46,6 +46,14 @@ func (b *Base) StandbyOf(now state.State) string {
 	return now.OwnerName() // no node has to leave room for the guest
 }
 
+// DescribePartner names a guest's partner for a message, as in "node b".
+func (b *Base) DescribePartner(uuid string) string {
+	if partner := b.Peers.PartnerOf(uuid); partner != "" {
+		return "node " + partner
+	}
+	return "the guest's partner"
+}
+
 // OwnedGuest returns the named guest, or an error if this node does not own it.
 func (b *Base) OwnedGuest(name string) (*guest.Guest, error) {
 	g, err := b.Guests.Lookup(name)
@@ -54,7 +62,8 @@ func (b *Base) OwnedGuest(name string) (*guest.Guest, error) {
 	}
 	if g.State().Owner() == "" {
 		return nil, api.Errorf(api.Conflict, "it is not known which node owns %s", name).
-			WithHint("Try again. If its host has lost its database, `vmctl vm register %s` on that host recovers the guest, and `vmctl vm rm %s --force` removes it.", name, name)
+			WithHint("Try again. If its host has lost its database, `vmctl vm register %s` on that host recovers the guest, "+
+				"and `vmctl vm rm %s --force` removes it.", name, name)
 	}
 	if b.Peers.IsExpelled(g.OwnerName()) && !g.IsOwner() {
 		return nil, api.Errorf(api.Conflict, "%s belongs to node %s, which was removed", g.Name(), g.OwnerName()).
@@ -69,7 +78,9 @@ func (b *Base) OwnedGuest(name string) (*guest.Guest, error) {
 // SpecError maps errors of package vm to API error codes.
 func SpecError(err error) error {
 	if errors.Is(err, disk.ErrTooLarge) {
-		return api.Errorf(api.Usage, "%v", err).WithHint("Make the disk smaller, or put the agent's --state-dir on a file system that allows larger files: ext4 up to 16 TiB, XFS and btrfs up to 8 EiB.")
+		return api.Errorf(api.Usage, "%v", err).
+			WithHint("Make the disk smaller, or put the agent's --state-dir on a file system that allows larger files: " +
+				"ext4 up to 16 TiB, XFS and btrfs up to 8 EiB.")
 	}
 	codes := []struct {
 		is   error

@@ -231,7 +231,7 @@ func (s service) checkPoweroff() {
 	// and that systemd did not kill it.
 	last := -1
 	for _, message := range []string{"this node shuts down together with its host", "web was stopped because this node shuts down (guest)",
-		"guests moved to the peer: 0; stopped: 1; still running: 0",
+		"guests moved to other nodes: 0; stopped: 1; still running: 0",
 		"Stopped vmctl.service", "Stopped vmctl-storage.service", "Unmounting srv-my\\x2dpool.mount"} {
 		at := bytes.LastIndex(journal, []byte(message))
 		if at <= last {

@@ -146,6 +146,7 @@ func (n *Agent) wireGuests(pools *pool.Manager) {
 		Platform: vm.Platform{LaunchGuard: n.QEMU.launch, DialMonitor: n.QEMU.dial, Network: noTaps{}, Log: n.Log},
 		DB:       n.DB, Log: n.Log, Journal: n.Journal, Alarms: n.Alarms,
 		Core: n.Core, Peers: n.Peers, Planner: n.Planner, Agent: servicetest.IdleAgent{},
+		RPOLimit:   func(string, time.Duration) time.Duration { return time.Hour },
 		WatchGuard: func(guard.LaunchConfig) func() { return func() {} },
 	})
 }

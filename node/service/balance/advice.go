@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -77,11 +78,11 @@ func (b *Balancer) advise(ctx context.Context, sampleTime time.Duration) (api.Ba
 	}
 	pairs, seconds, err := b.measure(ctx, status, sampleTime)
 	if err != nil && api.AsError(err).Code == api.NotFound {
-		out.Reason = "the peer runs an older vmctl that does not report its load"
+		out.Reason = "node " + strings.Join(b.Peers.Names(), " or ") + " runs an older vmctl that does not report its load"
 		return out, nil
 	}
 	if err != nil {
-		return out, fmt.Errorf("measure the load of both hosts: %w", err)
+		return out, fmt.Errorf("measure the load of the hosts: %w", err)
 	}
 	best, advice := scheduler.ChooseMigrationAmong(pairs, time.Now())
 	pair, capacity := pairs[best], b.capacity.Input()
@@ -106,7 +107,8 @@ func (b *Balancer) advise(ctx context.Context, sampleTime time.Duration) (api.Ba
 			after = advice.HostsAfterMigration[i].Used
 		}
 		out.Hosts = append(out.Hosts, api.BalanceHostUtilization{
-			Name: h.Name, CPU: h.Used.CPU / h.Capacity.CPU, Memory: h.Used.Memory / h.Capacity.Memory, CPUAfter: after.CPU / h.Capacity.CPU, MemoryAfter: after.Memory / h.Capacity.Memory,
+			Name: h.Name, CPU: h.Used.CPU / h.Capacity.CPU, Memory: h.Used.Memory / h.Capacity.Memory,
+			CPUAfter: after.CPU / h.Capacity.CPU, MemoryAfter: after.Memory / h.Capacity.Memory,
 			NeededBytes: int64(need.Memory), MemoryBytes: int64(capacity.Host(h.Name).Capacity.Memory), Fits: fits != nil && *fits,
 		})
 	}
@@ -115,15 +117,18 @@ func (b *Balancer) advise(ctx context.Context, sampleTime time.Duration) (api.Ba
 
 // blockedReason returns why no guest can be migrated regardless of load, or "".
 func (b *Balancer) blockedReason(status api.Status) string {
+	peers, isAlone := b.Peers.Names(), len(b.Peers.Reachable()) == 0
 	switch {
 	case status.Cluster == nil || len(status.Cluster.Members) < 2:
 		return "this node has no peer"
-	case len(b.Peers.Reachable()) == 0:
-		return "the other node does not answer"
+	case isAlone && len(peers) == 1:
+		return "node " + peers[0] + " does not answer"
+	case isAlone:
+		return "no other node answers"
 	case status.Node.Maintenance:
 		return "this node is in maintenance"
 	}
-	if peers := b.Peers.Names(); len(peers) == 1 { // among more nodes, those that are out of service are skipped
+	if len(peers) == 1 { // among more nodes, those that are out of service are skipped
 		if err := b.Peers.CheckAcceptsGuests(peers[0]); err != nil {
 			return err.Error()
 		}

@@ -1,12 +1,15 @@
 package balance
 
 import (
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"vmctl/node/admission"
 	"vmctl/node/api"
+	"vmctl/node/events/eventstest"
+	"vmctl/node/service/servicetest"
 	"vmctl/vm"
 )
 
@@ -39,11 +42,22 @@ func TestImmovableReason(t *testing.T) {
 func TestLastSeenOnPeer(t *testing.T) {
 	var past []api.LoadPoint
 	for i, node := range []string{"b", "b", "a", "a"} {
-		past = append(past, api.LoadPoint{Time: api.Time{Time: time.Unix(int64(i+1), 0)}, Load: api.Load{Guests: []api.GuestLoad{{VM: "web", Node: node}, {VM: "db", Node: "b"}}}})
+		guests := []api.GuestLoad{{VM: "web", Node: node}, {VM: "db", Node: "b"}}
+		past = append(past, api.LoadPoint{Time: api.Time{Time: time.Unix(int64(i+1), 0)}, Load: api.Load{Guests: guests}})
 	}
 	for tried, want := range map[int64]int64{0: 2, 3: 3} {
 		if got := lastSeenElsewhere(api.VM{Name: "web", Owner: "a"}, time.Unix(tried, 0), past); got.Unix() != want {
 			t.Errorf("last attempt at %d: got %d, want %d", tried, got.Unix(), want)
 		}
+	}
+}
+
+func TestBalancingNamesTheSilentPeer(t *testing.T) {
+	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
+	defer db.Close()
+	base, _ := servicetest.PairBase(t, eventstest.NewFixture(t, db))
+	b, pair := &Balancer{Base: base}, api.Status{Cluster: &api.Cluster{Members: make([]api.Member, 2)}}
+	if reason := b.blockedReason(pair); reason != "node b does not answer" {
+		t.Errorf("the reason is %q", reason)
 	}
 }

@@ -30,10 +30,11 @@ func (b *Balancer) usage(ctx context.Context) ([]api.NodeUsage, error) {
 	return append([]api.NodeUsage{own}, others...), errors.Join(err, failed)
 }
 
-// measure collects the scheduler's input for the busiest host paired with each other host.
-// It also returns the number of seconds over which the CPU
-// load was averaged.
-func (b *Balancer) measure(ctx context.Context, status api.Status, sampleTime time.Duration) (pairs []scheduler.LoadBalancingInput, seconds float64, err error) {
+// measure collects the scheduler's input for the busiest host paired with each other host. It also returns the
+// number of seconds over which the CPU load was averaged.
+func (b *Balancer) measure(ctx context.Context, status api.Status,
+	sampleTime time.Duration,
+) (pairs []scheduler.LoadBalancingInput, seconds float64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, sampleTime+20*time.Second)
 	defer cancel()
 	used, err := b.usage(ctx)
@@ -72,7 +73,8 @@ func (b *Balancer) measure(ctx context.Context, status api.Status, sampleTime ti
 	base, hosts, busiest := scheduler.LoadBalancingInput{Thresholds: b.thresholds}, make([]scheduler.HostLoad, len(used)), 0
 	for i, u := range used {
 		has := scheduler.CPUAndMemory{CPU: float64(max(u.Host.CPUs, 1)), Memory: float64(max(u.Host.MemoryBytes, 1))}
-		hosts[i] = scheduler.HostLoad{Name: u.Node, Capacity: has, Used: scheduler.CPUAndMemory{CPU: has.CPU * busy[[2]string{u.Node}] / seconds, Memory: has.Memory - float64(u.Host.AvailableBytes)}}
+		load := scheduler.CPUAndMemory{CPU: has.CPU * busy[[2]string{u.Node}] / seconds, Memory: has.Memory - float64(u.Host.AvailableBytes)}
+		hosts[i] = scheduler.HostLoad{Name: u.Node, Capacity: has, Used: load}
 		if base.LoadToThresholdRatio(hosts[i]) > base.LoadToThresholdRatio(hosts[busiest]) {
 			busiest = i
 		}
@@ -94,7 +96,8 @@ func (b *Balancer) measure(ctx context.Context, status api.Status, sampleTime ti
 			}
 			guests = append(guests, scheduler.LoadBalancingGuest{
 				Name: v.Name, Host: side, Usage: scheduler.CPUAndMemory{CPU: busy[[2]string{u.Node, v.Name}] / seconds, Memory: float64(own.ResidentBytes)},
-				CopyBytes: float64(migrationBytes(v, own, to)), LastMigrated: lastSeenElsewhere(v, tried[v.Name], past.Points), AntiAffinity: g.Spec().Recovery.ApartFrom, PinReason: pinned,
+				CopyBytes: float64(migrationBytes(v, own, to)), LastMigrated: lastSeenElsewhere(v, tried[v.Name], past.Points),
+				AntiAffinity: g.Spec().Recovery.ApartFrom, PinReason: pinned,
 			})
 		}
 		return guests
@@ -112,7 +115,7 @@ func (b *Balancer) measure(ctx context.Context, status api.Status, sampleTime ti
 
 // migrationBytes estimates how many bytes migrating the guest sends. A guest sends its memory and its
 // disks, unless the destination has its replica. It then costs only its memory, which is sent during the migration
-// or, if the peer has checkpoints, back to the new replica afterwards.
+// or, if the destination has checkpoints, back to the new replica afterwards.
 func migrationBytes(v api.VM, used api.GuestUsage, to string) int64 {
 	if v.Protection.Level == vm.ProtectNone || v.Replica != nil && v.Replica.Node != to {
 		return used.ResidentBytes + used.DiskBytes

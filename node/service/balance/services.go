@@ -58,16 +58,16 @@ func (b *Balancer) RemoveService(_ context.Context, name string) error {
 	return sharedSettings[api.LoadBalancedService](b, "service").Set(name, nil)
 }
 
-// Services lists the load-balanced services. If localOnly is set, it does not ask the peer.
+// Services lists the load-balanced services. If localOnly is set, it does not ask the other nodes.
 func (b *Balancer) Services(ctx context.Context, localOnly bool) ([]api.LoadBalancedService, error) {
 	all, err := sharedSettings[api.LoadBalancedService](b, "service").All()
-	var peerServices []api.LoadBalancedService
+	var remote []api.LoadBalancedService
 	if !localOnly && len(all) > 0 {
 		peerCtx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
-		peerServices = slices.Concat(cluster.AskAll(b.Peers.Reachable(), func(node string) ([]api.LoadBalancedService, error) {
+		remote = slices.Concat(cluster.AskAll(b.Peers.Reachable(), func(node string) ([]api.LoadBalancedService, error) {
 			return api.LoadClient{Client: peerapi.Client(b.Peers, node)}.Services(peerCtx)
-		})...) // on failure, a service that runs on the peer is shown without a node
+		})...) // on failure, a service that runs on another node is shown without a node
 	}
 	list := []api.LoadBalancedService{}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
@@ -76,8 +76,8 @@ func (b *Balancer) Services(ctx context.Context, localOnly bool) ([]api.LoadBala
 		state, _ := stored.(network.VIPServiceState)
 		if s.Healthy, s.Problem = state.Healthy, state.Problem; state.Here {
 			s.Node = b.Node
-		} else if i := slices.IndexFunc(peerServices, func(o api.LoadBalancedService) bool { return o.Name == name && o.Node != "" }); i >= 0 {
-			s = peerServices[i]
+		} else if i := slices.IndexFunc(remote, func(o api.LoadBalancedService) bool { return o.Name == name && o.Node != "" }); i >= 0 {
+			s = remote[i]
 		}
 		list = append(list, s)
 	}

@@ -33,14 +33,14 @@ func New(base service.Base, hardware *hardware.Service, ramDir string, memory vm
 	return &Service{Base: base, hardware: hardware, RAMDir: ramDir, memory: memory, budget: budget, admitting: make(chan struct{}, 1)}
 }
 
-// OfHost returns a cluster node's capacity for guests. The peer's capacity is known only once
-// the peer has advertised it.
+// OfHost returns a node's capacity for guests. That of another node is known only once it has advertised it.
 func (s *Service) OfHost(node string) admission.Host {
+	info := s.Peers.Info(node)
+	has := vm.ResourceRequirements{Memory: vm.Size(info.Memory), TmpfsMemory: vm.Size(info.TmpfsBytes), CPUs: info.CPUs}
 	if node == s.Node {
-		return admission.Host{Name: node, Capacity: vm.ResourceRequirements{Memory: s.hardware.Host.Memory, TmpfsMemory: s.ramDirSize(), CPUs: s.hardware.Host.CPUs}, CapacityKnown: s.hardware.Host.Memory > 0}
+		has = vm.ResourceRequirements{Memory: s.hardware.Host.Memory, TmpfsMemory: s.ramDirSize(), CPUs: s.hardware.Host.CPUs}
 	}
-	peerInfo := s.Peers.Info(node)
-	return admission.Host{Name: node, Capacity: vm.ResourceRequirements{Memory: vm.Size(peerInfo.Memory), TmpfsMemory: vm.Size(peerInfo.TmpfsBytes), CPUs: peerInfo.CPUs}, CapacityKnown: peerInfo.Memory > 0}
+	return admission.Host{Name: node, Capacity: has, CapacityKnown: has.Memory > 0}
 }
 
 // ramDirSize returns the size of the tmpfs that holds guest memory, or 0 if it is unknown.
@@ -89,17 +89,17 @@ func (s *Service) AdmitHere(verb string, spec vm.Spec, force bool) (warnings []s
 	return admitted.Warnings, err
 }
 
-// AdmitForFailover returns an error if, with this guest, one node could no longer run all protected
-// guests alone. A node without a peer checks only its own memory.
+// AdmitForFailover returns an error if, with this guest, the failure of a node would leave too little memory
+// for its protected guests. A standalone node checks only its own memory.
 func (s *Service) AdmitForFailover(verb string, spec vm.Spec, force bool) (warnings []string, err error) {
 	if !s.Peers.Any() {
 		return s.AdmitHere(verb, spec, force)
 	}
-	pair := s.Input()
-	if text := pair.CheckpointMemoryWarning(spec, s.memory, vm.Size(s.budget.ReservedBytes())); text != "" {
+	input := s.Input()
+	if text := input.CheckpointMemoryWarning(spec, s.memory, vm.Size(s.budget.ReservedBytes())); text != "" {
 		warnings = append(warnings, text)
 	}
-	admitted, err := pair.CheckFailoverCapacity(verb, spec, force)
+	admitted, err := input.CheckFailoverCapacity(verb, spec, force)
 	s.RecordForced(spec.Name, admitted)
 	return append(warnings, admitted.Warnings...), err
 }

@@ -49,7 +49,8 @@ func (s *Service) checkDeviceAvailable(spec vm.Spec, d vm.Device) (hostdev.Type,
 	case d.Type != "" && d.Type != mapping.Type:
 		return "", api.Errorf(api.Usage, "device %s has the type %s, not %s", d.Name, mapping.Type, d.Type)
 	case user != "":
-		return "", api.Errorf(api.Conflict, "device %s belongs to guest %s", d.Name, user).WithHint("Remove it there with `vmctl vm set %s --remove-device %s`.", user, d.Name)
+		return "", api.Errorf(api.Conflict, "device %s belongs to guest %s", d.Name, user).
+			WithHint("Remove it there with `vmctl vm set %s --remove-device %s`.", user, d.Name)
 	}
 	return mapping.Type, s.checkIOMMUGroup(spec.Name, d.Name, mapping.On[s.Node], all)
 }
@@ -99,12 +100,13 @@ func (s *Service) rivalsFor(guestUUID, name string) (rivals []vm.Spec) {
 	return rivals
 }
 
-// Locate is localLocation for a guest that is about to use the device. Of several guests that have it, only
+// Locate returns where this host has a device that a guest is about to use. Of several guests that have it, only
 // the one with the lowest UUID gets it, so that all hosts choose alike.
 func (s *Service) Locate(guestUUID, name string) (hostdev.Location, error) {
 	for _, rival := range s.rivalsFor(guestUUID, name) {
 		if rival.UUID < guestUUID {
-			return hostdev.Location{}, fmt.Errorf("guest %s has it too, and takes precedence; remove it from one guest with `vmctl vm set NAME --remove-device %s`", rival.Name, name)
+			return hostdev.Location{}, fmt.Errorf("guest %s has it too, and takes precedence; "+
+				"remove it from one guest with `vmctl vm set NAME --remove-device %s`", rival.Name, name)
 		}
 	}
 	return s.localLocation(name)
@@ -121,7 +123,8 @@ func (s *Service) ConflictWarnings(spec vm.Spec) (warnings []string) {
 			if rival.UUID < spec.UUID {
 				winner = rival.Name
 			}
-			warnings = append(warnings, fmt.Sprintf("device %s was given to both %s and %s, and only %s can use it; remove it from one guest with `vmctl vm set NAME --remove-device %[1]s`", d.Name, spec.Name, rival.Name, winner))
+			warnings = append(warnings, fmt.Sprintf("device %s was given to both %s and %s, and only %s can use it; "+
+				"remove it from one guest with `vmctl vm set NAME --remove-device %[1]s`", d.Name, spec.Name, rival.Name, winner))
 		}
 	}
 	return warnings
@@ -130,15 +133,15 @@ func (s *Service) ConflictWarnings(spec vm.Spec) (warnings []string) {
 // checkIOMMUGroup refuses a guest the card at a location on this node, if another guest has a card of the same IOMMU
 // group. Only one of the two guests could run.
 func (s *Service) checkIOMMUGroup(guestName, name, location string, all map[string]records.HostDevice) *api.Error {
-	find := s.find
-	card, _ := find(location)
+	card, _ := s.find(location)
 	if guestName == "" || card.Location.Type != hostdev.PCI {
 		return nil
 	}
 	for _, otherName := range slices.Sorted(maps.Keys(all)) {
 		if user := s.deviceUser(otherName, ""); user != "" && user != guestName {
-			if other, _ := find(all[otherName].On[s.Node]); card.SharesIOMMUGroup(other) {
-				return api.Errorf(api.Conflict, "device %s is in one IOMMU group of node %s with device %s, which belongs to guest %s", name, s.Node, otherName, user).
+			if other, _ := s.find(all[otherName].On[s.Node]); card.SharesIOMMUGroup(other) {
+				return api.Errorf(api.Conflict, "device %s is in one IOMMU group of node %s with device %s, which belongs to guest %s",
+					name, s.Node, otherName, user).
 					WithHint("Give both devices to one guest, or move a card to another slot.")
 			}
 		}

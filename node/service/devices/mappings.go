@@ -57,7 +57,7 @@ func (s *Service) view(name string, stored records.HostDevice) api.HostDevice {
 // ListDevices lists the mappings and whether their hardware is present.
 func (s *Service) ListDevices(ctx context.Context, localOnly bool) ([]api.HostDevice, error) {
 	all, err := s.Mappings().All()
-	peerProblems := map[[2]string]string{}
+	remoteProblems := map[[2]string]string{}
 	for _, peer := range s.Peers.Names() {
 		if localOnly || len(all) == 0 {
 			break
@@ -66,7 +66,7 @@ func (s *Service) ListDevices(ctx context.Context, localOnly bool) ([]api.HostDe
 		for _, d := range devices {
 			for _, m := range d.Mappings {
 				if m.Node == peer {
-					peerProblems[[2]string{d.Name, m.Node}] = m.Problem
+					remoteProblems[[2]string{d.Name, m.Node}] = m.Problem
 				}
 			}
 		}
@@ -79,7 +79,7 @@ func (s *Service) ListDevices(ctx context.Context, localOnly bool) ([]api.HostDe
 				if _, err := s.find(m.Location); err != nil {
 					view.Mappings[i].Problem = err.Error()
 				}
-			} else if problem, reported := peerProblems[[2]string{name, m.Node}]; reported {
+			} else if problem, reported := remoteProblems[[2]string{name, m.Node}]; reported {
 				view.Mappings[i].Problem = problem
 			} else {
 				view.Mappings[i].Problem = "the node does not answer"
@@ -107,7 +107,9 @@ func (s *Service) ScanDevices(ctx context.Context, localOnly bool) (api.DeviceSc
 	for _, d := range s.host.Scan() {
 		sameType := maps.Clone(all)
 		maps.DeleteFunc(sameType, func(_ string, m records.HostDevice) bool { return m.Type != d.Location.Type })
-		scan.Devices = append(scan.Devices, api.DeviceMapping{Node: s.Node, Location: d.Location.String(), Description: d.Description, Device: s.nameOf(d, sameType), Problem: d.Problem})
+		scan.Devices = append(scan.Devices, api.DeviceMapping{
+			Node: s.Node, Location: d.Location.String(), Description: d.Description, Device: s.nameOf(d, sameType), Problem: d.Problem,
+		})
 	}
 	for _, peer := range s.Peers.Names() {
 		if localOnly {
@@ -160,7 +162,8 @@ func (s *Service) AddDevice(ctx context.Context, options api.HostDeviceOptions, 
 	}
 	for _, node := range append([]string{s.Node}, s.Peers.Names()...) {
 		if device.On[node] == "" {
-			view.Warnings = append(view.Warnings, fmt.Sprintf("node %s has no mapping for %s: a guest runs there without it, or not at all if the device is required", node, options.Name))
+			view.Warnings = append(view.Warnings,
+				fmt.Sprintf("node %s has no mapping for %s: a guest runs there without it, or not at all if the device is required", node, options.Name))
 		}
 	}
 	if options.DryRun {
@@ -235,6 +238,6 @@ func (s *Service) store(ctx context.Context, name string, device *records.HostDe
 		return err
 	}
 	s.Journal.Record(events.Info, eventKind, "", "device "+name+" was "+outcome)
-	s.Peers.SyncAll(ctx) // the user's next command may go to the peer
+	s.Peers.SyncAll(ctx) // the user's next command may go to another node
 	return nil
 }

@@ -59,7 +59,8 @@ func (e *Editor) AddDisk(ctx context.Context, guestName string, d vm.Disk, skipA
 		}
 		d = e.storage.WithVolume(spec.Name, e.storage.WithRoundedSize(spec.UUID, d, source.Size))
 		if g.IsRunning() && disk.IsRBD(g.DiskFile(d).Path) && !g.Layout.CanOpenRBD() {
-			return guests.SpecChange{}, api.Errorf(api.Conflict, "add a disk to %s: its QEMU has no access to Ceph, so it can get its first RBD disk only while it is stopped", spec.Name)
+			return guests.SpecChange{}, api.Errorf(api.Conflict,
+				"add a disk to %s: its QEMU has no access to Ceph, so it can get its first RBD disk only while it is stopped", spec.Name)
 		}
 		return guests.SpecChange{Spec: vm.EditDisks(spec, -1, d), WithDiskFileChanges: func(spec vm.Spec, change func() error) ([]string, error) {
 			d := spec.Disks[len(spec.Disks)-1]
@@ -164,7 +165,8 @@ func (e *Editor) RemoveDisk(ctx context.Context, guestName, diskName string, del
 		spec := g.Spec()
 		i := diskIndex(spec, diskName)
 		if i < 0 || spec.Disks[i].IsFirmwareOrTPM() {
-			return guests.SpecChange{}, api.Errorf(api.NotFound, "remove disk %s of %s: it has no removable disk of that name", diskName, guestName).WithHint("See `vmctl vm show %s`.", guestName)
+			return guests.SpecChange{}, api.Errorf(api.NotFound, "remove disk %s of %s: it has no removable disk of that name", diskName, guestName).
+				WithHint("See `vmctl vm show %s`.", guestName)
 		}
 		d := spec.Disks[i]
 		file, keeps := g.DiskFile(d), !deleteFile || d.Path != ""
@@ -199,7 +201,7 @@ func (e *Editor) RemoveDisk(ctx context.Context, guestName, diskName string, del
 	})
 }
 
-// checkDiskKeepable refuses to remove a protected disk whose file this node cannot reach. The peer deletes
+// checkDiskKeepable refuses to remove a protected disk whose file this node cannot reach. The partner deletes
 // the replica of a removed disk, which may then be the only copy.
 func (e *Editor) checkDiskKeepable(ctx context.Context, g *guest.Guest, d vm.Disk) error {
 	if d.IsShared() || g.Spec().Protection.Level == vm.ProtectNone {

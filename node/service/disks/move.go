@@ -58,7 +58,8 @@ func (m *Mover) MoveDisk(ctx context.Context, guestName, diskName string, option
 		return api.DiskMove{}, err
 	}
 	if !g.TryReserveDisks() {
-		return api.DiskMove{}, api.Errorf(api.Conflict, "move disk %s of %s: a disk of the guest is being moved already", diskName, g.Name()).WithHint("Try again when that is done.")
+		return api.DiskMove{}, api.Errorf(api.Conflict, "move disk %s of %s: a disk of the guest is being moved already", diskName, g.Name()).
+			WithHint("Try again when that is done.")
 	}
 	defer g.ReleaseDisks()
 	status, relocation, err := m.plan(ctx, g, diskName, options)
@@ -72,8 +73,11 @@ func (m *Mover) MoveDisk(ctx context.Context, guestName, diskName string, option
 }
 
 // execute performs a planned relocation.
-func (m *Mover) execute(ctx context.Context, g *guest.Guest, status api.DiskMove, relocation replication.DiskRelocation, progress func(api.DiskMove)) (_ api.DiskMove, err error) {
-	defer m.storage.Space.Reserve(filepath.Dir(relocation.To.Path), relocation.RequiredBytes, func() int64 { return storage.WrittenBytes(relocation.To.Path) })()
+func (m *Mover) execute(ctx context.Context, g *guest.Guest, status api.DiskMove, relocation replication.DiskRelocation,
+	progress func(api.DiskMove),
+) (_ api.DiskMove, err error) {
+	written := func() int64 { return storage.WrittenBytes(relocation.To.Path) }
+	defer m.storage.Space.Reserve(filepath.Dir(relocation.To.Path), relocation.RequiredBytes, written)()
 	progress(status)
 	began, lastReport, last := time.Now(), time.Now(), int64(0)
 	relocation.OnProgress = func(done, total int64) {
@@ -83,9 +87,9 @@ func (m *Mover) execute(ctx context.Context, g *guest.Guest, status api.DiskMove
 		lastReport = time.Now()
 		progress(copyingStatus(status, done, total, time.Since(began)))
 	}
-	relocation.OnDowntime = func(pause time.Duration) { status.PauseMS = float64(pause.Microseconds()) / 1000 }
-	if m := g.State().Machine(); m != nil && relocation.NewSpec == nil {
-		err = g.Primary.Relocator.RelocateLive(ctx, m, relocation)
+	relocation.OnDowntime = func(pause time.Duration) { status.PauseMS = service.Milliseconds(pause) }
+	if machine := g.State().Machine(); machine != nil && relocation.NewSpec == nil {
+		err = g.Primary.Relocator.RelocateLive(ctx, machine, relocation)
 	} else {
 		err = g.Primary.Relocator.RelocateOffline(ctx, relocation)
 	}
@@ -126,7 +130,9 @@ func relocationError(name, diskName string, err error) error {
 }
 
 // plan validates a relocation and determines the destination file.
-func (m *Mover) plan(ctx context.Context, g *guest.Guest, diskName string, options api.DiskMoveOptions) (status api.DiskMove, relocation replication.DiskRelocation, err error) {
+func (m *Mover) plan(ctx context.Context, g *guest.Guest, diskName string,
+	options api.DiskMoveOptions,
+) (status api.DiskMove, relocation replication.DiskRelocation, err error) {
 	g.AwaitMigrationFinalized(ctx)
 	g.BeginOperation()
 	defer g.EndOperation()
@@ -220,7 +226,8 @@ func (m *Mover) admit(ctx context.Context, g *guest.Guest, status *api.DiskMove,
 	m.capacity.RecordForced(spec.Name, admitted)
 	status.Warnings = admitted.Warnings
 	if _, tmpfsErr := disk.TmpfsSize(dir); err == nil && tmpfsErr == nil && !force && !relocation.ToUserFile {
-		err = api.Errorf(api.Unsafe, "move disk %s of %s: %s is in the host's memory: the disk would be lost when the host restarts", status.Disk, spec.Name, dir)
+		err = api.Errorf(api.Unsafe, "move disk %s of %s: %s is in the host's memory: the disk would be lost when the host restarts",
+			status.Disk, spec.Name, dir)
 	}
 	return err
 }
@@ -286,7 +293,8 @@ func (m *Mover) planSharedMove(ctx context.Context, g *guest.Guest, i int, pool,
 	case d.IsFirmwareOrTPM():
 		return nil, api.Errorf(api.Usage, "%s %s: the state of its %s cannot be in a shared pool", what, spec.Name, d.Bus)
 	case g.IsRunning():
-		return nil, api.Errorf(api.Conflict, "%s %s: a disk moves into or out of a shared pool only while its guest is stopped", what, spec.Name).WithHint("First stop it with `vmctl vm stop %s`.", spec.Name)
+		return nil, api.Errorf(api.Conflict, "%s %s: a disk moves into or out of a shared pool only while its guest is stopped", what, spec.Name).
+			WithHint("First stop it with `vmctl vm stop %s`.", spec.Name)
 	}
 	sizes, err := g.Primary.DiskSizes(ctx)
 	if err != nil {
@@ -295,8 +303,8 @@ func (m *Mover) planSharedMove(ctx context.Context, g *guest.Guest, i int, pool,
 	d.Path, d.Pool, d.ReplicaPool, d.Volume, d.Format, d.Size = "", "", "", "", format, vm.Size(sizes[i].Size)
 	if m.pools.IsShared(pool) {
 		d.Pool, d.Volume = pool, vm.NewVolumeName(spec.Name, d.Name)
-	} else if peer := m.Peers.Info(m.Peers.PartnerOf(g.ID)); pool != vm.LocalPool {
-		if there, found := peer.Pools.Find(pool); found && !there.Shared { // the new replica goes there too
+	} else if info := m.Peers.Info(m.Peers.PartnerOf(g.ID)); pool != vm.LocalPool {
+		if there, found := info.Pools.Find(pool); found && !there.Shared { // the new replica goes there too
 			d.Pool = pool
 		}
 	}
@@ -331,28 +339,30 @@ func (m *Mover) moveReplica(ctx context.Context, guestName, diskName string, opt
 		status, err := m.moveLocalReplica(ctx, g, diskName, options, progress)
 		return status, relocationError(g.Name(), diskName, err)
 	}
-	peer := m.Peers.PartnerOf(g.ID)
-	switch info := m.Peers.Info(peer); {
-	case g.Spec().Protection.Level == vm.ProtectNone || peer == "":
+	partner := m.Peers.PartnerOf(g.ID)
+	switch info := m.Peers.Info(partner); {
+	case g.Spec().Protection.Level == vm.ProtectNone || partner == "":
 		return api.DiskMove{}, api.Errorf(api.Conflict, "%s: the guest is not protected, so it has no replica", what)
-	case !m.Peers.IsReachable(peer):
-		return api.DiskMove{}, api.Errorf(api.Unreachable, "%s: node %s does not answer", what, peer)
+	case !m.Peers.IsReachable(partner):
+		return api.DiskMove{}, api.Errorf(api.Unreachable, "%s: node %s does not answer", what, partner)
 	case len(info.Pools) == 0:
-		return api.DiskMove{}, api.Errorf(api.Conflict, "%s: node %s runs an older vmctl", what, peer).WithHint("Upgrade it first.")
+		return api.DiskMove{}, api.Errorf(api.Conflict, "%s: node %s runs an older vmctl", what, partner).WithHint("Upgrade it first.")
 	}
-	status, err := peerapi.Client(m.Peers, peer).MoveDisk(ctx, g.ID, diskName, options, func(m api.DiskMove) error {
+	status, err := peerapi.Client(m.Peers, partner).MoveDisk(ctx, g.ID, diskName, options, func(m api.DiskMove) error {
 		if m.State != api.DiskMoved {
 			progress(m)
 		}
 		return nil
 	})
-	if err == nil && m.Peers.SyncIfReachable(ctx, peer) == nil {
+	if err == nil && m.Peers.SyncIfReachable(ctx, partner) == nil {
 		status.Warnings = append(status.Warnings, m.storage.DiskWarnings(g, diskName)...)
 	}
 	return status, err
 }
 
-func (m *Mover) moveLocalReplica(ctx context.Context, g *guest.Guest, diskName string, options api.DiskMoveOptions, progress func(api.DiskMove)) (api.DiskMove, error) {
+func (m *Mover) moveLocalReplica(ctx context.Context, g *guest.Guest, diskName string, options api.DiskMoveOptions,
+	progress func(api.DiskMove),
+) (api.DiskMove, error) {
 	if !g.TryReserveDisks() {
 		return api.DiskMove{}, api.Errorf(api.Conflict, "move the replica of disk %s of %s: a replica of the guest is being moved already", diskName, g.Name())
 	}
@@ -395,6 +405,7 @@ func (m *Mover) moveLocalReplica(ctx context.Context, g *guest.Guest, diskName s
 		return status, err
 	}
 	status.CopiedBytes = need
-	m.Journal.Record(events.Info, "replica-moved", g.Name(), fmt.Sprintf("the replica of disk %s of %s is in %s now; before it was in %s", diskName, g.Name(), status.To, from))
+	m.Journal.Record(events.Info, "replica-moved", g.Name(),
+		fmt.Sprintf("the replica of disk %s of %s is in %s now; before it was in %s", diskName, g.Name(), status.To, from))
 	return status, nil
 }

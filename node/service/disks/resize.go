@@ -86,7 +86,8 @@ func (e *Editor) resize(ctx context.Context, g *guest.Guest, diskName string, gr
 	case err != nil:
 		return nil, api.Errorf(api.Usage, "resize disk %s of %s: %v", diskName, g.Name(), err)
 	case newSize < oldSize:
-		return nil, api.Errorf(api.Conflict, "resize disk %s of %s: the disk has %v, and %v is smaller: a disk only grows", diskName, g.Name(), vm.Size(oldSize), vm.Size(newSize)).
+		return nil, api.Errorf(api.Conflict, "resize disk %s of %s: the disk has %v, and %v is smaller: a disk only grows",
+			diskName, g.Name(), vm.Size(oldSize), vm.Size(newSize)).
 			WithHint("Nothing was changed.")
 	case newSize == oldSize:
 		return nil, g.Primary.RecordDiskSize(i, newSize)
@@ -95,7 +96,8 @@ func (e *Editor) resize(ctx context.Context, g *guest.Guest, diskName string, gr
 	if path := g.DiskFile(d).Path; !disk.IsHostDevice(path) {
 		newSize = e.storage.RoundedSize(g.ID, newSize, cmp.Or(e.pools.Of(path), vm.LocalPool), cmp.Or(e.storage.ReplicaPool(g, d.Name), vm.LocalPool))
 	} else if size, _ := disk.RawSize(path); size != newSize {
-		return nil, api.Errorf(api.Conflict, "resize disk %s of %s: the device %s has %v", diskName, g.Name(), path, vm.Size(size)).WithHint("First enlarge the device, and then give its exact size.")
+		return nil, api.Errorf(api.Conflict, "resize disk %s of %s: the device %s has %v", diskName, g.Name(), path, vm.Size(size)).
+			WithHint("First enlarge the device, and then give its exact size.")
 	} else {
 		g.Ledger().InvalidateModifiedImages() // the resync must not assume that the new part is empty
 	}
@@ -118,12 +120,13 @@ func (e *Editor) resize(ctx context.Context, g *guest.Guest, diskName string, gr
 	if err != nil {
 		return nil, err
 	}
-	e.Journal.Record(events.Info, "disk-resized", g.Name(), fmt.Sprintf("disk %s of %s was resized to %v from %v", diskName, g.Name(), vm.Size(newSize), vm.Size(oldSize)))
+	e.Journal.Record(events.Info, "disk-resized", g.Name(),
+		fmt.Sprintf("disk %s of %s was resized to %v from %v", diskName, g.Name(), vm.Size(newSize), vm.Size(oldSize)))
 	return warnings, nil
 }
 
-// growStopped enlarges a stopped guest's disk locally, in the spec and on the peer. An unreachable
-// peer catches up at the next resync or failover. That is safe because the existing data is
+// growStopped enlarges a stopped guest's disk locally, in the spec and on the partner. An unreachable
+// partner catches up at the next resync or failover. That is safe because the existing data is
 // unchanged and the new range is empty.
 func (e *Editor) growStopped(ctx context.Context, g *guest.Guest, i int, sizes []records.DiskSize, size int64) error {
 	spec := g.Spec()
@@ -143,12 +146,12 @@ func (e *Editor) growStopped(ctx context.Context, g *guest.Guest, i int, sizes [
 		err = g.Primary.GrowReplica(ctx, sizes)
 	}
 	if err != nil {
-		e.Log.Info("the disk on the peer will grow later", "vm", spec.Name, "reason", err)
+		e.Log.Info("the replica will grow later", "vm", spec.Name, "reason", err)
 	}
 	return nil
 }
 
-// admitGrowth returns an error if either host lacks the space to enlarge the disk, or if the peer
+// admitGrowth returns an error if this host or the partner lacks the space to enlarge the disk, or if the partner
 // is too old to enlarge its replica.
 func (e *Editor) admitGrowth(ctx context.Context, g *guest.Guest, i int, more int64, force bool) (warnings []string, err error) {
 	spec := g.Spec()
@@ -162,13 +165,14 @@ func (e *Editor) admitGrowth(ctx context.Context, g *guest.Guest, i int, more in
 	spaces := []admission.FreeDiskSpace{{Node: e.Node, Free: free}}
 	if partner := e.Peers.PartnerOf(g.ID); partner != "" && spec.Protection.Level != vm.ProtectNone && !spec.Disks[i].IsShared() {
 		if e.Peers.IsReachable(partner) {
-			if err := e.Peers.SyncWith(ctx, e.Peers.PartnerOf(g.ID)); err != nil {
-				e.Log.Info("cannot exchange the list of guests with the peer before a disk is enlarged", "error", err)
+			if err := e.Peers.SyncWith(ctx, partner); err != nil {
+				e.Log.Info("cannot exchange the list of guests before a disk is enlarged", "node", partner, "error", err)
 			}
 		}
-		peerInfo, received := e.Peers.KnownInfo(partner)
-		if received && !peerInfo.GrowsReplicas {
-			return nil, api.Errorf(api.Conflict, "resize disk %s of %s: node %s runs an older version of vmctl, which cannot enlarge the replica", spec.Disks[i].Name, spec.Name, partner).
+		info, received := e.Peers.KnownInfo(partner)
+		if received && !info.GrowsReplicas {
+			return nil, api.Errorf(api.Conflict, "resize disk %s of %s: node %s runs an older version of vmctl, which cannot enlarge the replica",
+				spec.Disks[i].Name, spec.Name, partner).
 				WithHint("First upgrade vmctl on that node.")
 		}
 		if received {
@@ -196,5 +200,6 @@ func findDisk(verb string, spec vm.Spec, name string) (int, error) {
 	if len(names) == 0 {
 		names = []string{"none"}
 	}
-	return 0, api.Errorf(api.NotFound, "%s disk %s of %s: the guest has no disk with that name", verb, name, spec.Name).WithHint("Its disks are: %s.", strings.Join(names, ", "))
+	return 0, api.Errorf(api.NotFound, "%s disk %s of %s: the guest has no disk with that name", verb, name, spec.Name).
+		WithHint("Its disks are: %s.", strings.Join(names, ", "))
 }

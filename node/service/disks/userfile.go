@@ -31,7 +31,8 @@ const (
 // dueToReturn returns the index of a disk that can be copied back to the user's file now, or -1.
 func dueToReturn(now state.State) int {
 	busy := guest.HasOperationInProgress(now)
-	if len(now.LocalState().UserFiles) == 0 || !now.IsOwner() || now.Removed() || !now.CheckedForLeftoverQEMU() || !now.HasLease() || busy || now.ShouldRun() != now.IsRunning() {
+	isSettled := now.CheckedForLeftoverQEMU() && now.HasLease() && now.ShouldRun() == now.IsRunning()
+	if len(now.LocalState().UserFiles) == 0 || !now.IsOwner() || now.Removed() || !isSettled || busy {
 		return -1
 	}
 	return slices.IndexFunc(now.Record().Spec.Disks, func(d vm.Disk) bool {
@@ -92,12 +93,14 @@ func (m *Mover) returnDisk(ctx context.Context, g *guest.Guest) error {
 		return err
 	}
 	if disk.IsHostDevice(diskSpec.Path) {
-		m.Journal.Record(events.Warning, "disk-displaced", g.Name(), fmt.Sprintf("disk %s of %s stays in %s; the device %s is outdated", diskSpec.Name, g.Name(), g.DiskFile(diskSpec).Path, diskSpec.Path))
+		m.Journal.Record(events.Warning, "disk-displaced", g.Name(),
+			fmt.Sprintf("disk %s of %s stays in %s; the device %s is outdated", diskSpec.Name, g.Name(), g.DiskFile(diskSpec).Path, diskSpec.Path))
 		return g.UpdateLocalState(func(p *records.LocalState) { p.ForgetUserSuppliedDiskFile(diskSpec.Name) })
 	}
 	if f, _ := now.LocalState().UserSuppliedDiskFile(diskSpec.Name); !f.IsSafeToOverwrite() && !disk.IsMissing(f.Path) {
 		m.Journal.Record(events.Warning, "disk-displaced", g.Name(), fmt.Sprintf(
-			"disk %s of %s stays in %s, because %s was changed while the guest did not use it; `vmctl vm disk move %s %s %s` returns the disk and keeps that file under another name",
+			"disk %s of %s stays in %s, because %s was changed while the guest did not use it; "+
+				"`vmctl vm disk move %s %s %s` returns the disk and keeps that file under another name",
 			diskSpec.Name, g.Name(), g.DiskFile(diskSpec).Path, f.Path, g.Name(), diskSpec.Name, api.OriginalFile))
 		return g.UpdateLocalState(func(p *records.LocalState) { p.ForgetUserSuppliedDiskFile(diskSpec.Name) })
 	}
@@ -105,14 +108,17 @@ func (m *Mover) returnDisk(ctx context.Context, g *guest.Guest) error {
 	if err == nil {
 		_, err = m.execute(ctx, g, status, relocation, func(api.DiskMove) {})
 	}
-	if after := g.State(); err == nil || ctx.Err() != nil || errors.Is(err, replication.ErrGuestNoLongerStopped) || after.Machine() != now.Machine() || dueToReturn(after) < 0 {
+	after := g.State()
+	if err == nil || ctx.Err() != nil || errors.Is(err, replication.ErrGuestNoLongerStopped) || after.Machine() != now.Machine() || dueToReturn(after) < 0 {
 		return nil
 	}
 	return fmt.Errorf("cannot return disk %s of %s to %s: %w", diskSpec.Name, g.Name(), diskSpec.Path, err)
 }
 
 // planReturn plans the copy of disk i back to the file that the user supplied (path=).
-func (m *Mover) planReturn(ctx context.Context, g *guest.Guest, i int, options api.DiskMoveOptions) (status api.DiskMove, relocation replication.DiskRelocation, err error) {
+func (m *Mover) planReturn(ctx context.Context, g *guest.Guest, i int,
+	options api.DiskMoveOptions,
+) (status api.DiskMove, relocation replication.DiskRelocation, err error) {
 	diskSpec := g.Spec().Disks[i]
 	refuse := func(code api.Code, why any) error {
 		return api.Errorf(code, "move disk %s of %s: %v", diskSpec.Name, g.Name(), why)
@@ -123,7 +129,9 @@ func (m *Mover) planReturn(ctx context.Context, g *guest.Guest, i int, options a
 	case options.Format != "" && options.Format != diskSpec.Format:
 		return status, relocation, refuse(api.Usage, "its original file has the format "+diskSpec.Format)
 	}
-	status = api.DiskMove{VM: g.Name(), Disk: diskSpec.Name, Node: m.Node, From: g.DiskFile(diskSpec).Path, To: diskSpec.Path, Format: diskSpec.Format, State: api.DiskCopying}
+	status = api.DiskMove{
+		VM: g.Name(), Disk: diskSpec.Name, Node: m.Node, From: g.DiskFile(diskSpec).Path, To: diskSpec.Path, Format: diskSpec.Format, State: api.DiskCopying,
+	}
 	if status.From == status.To {
 		status.State, status.Progress, status.Warnings = api.DiskMoved, 1, []string{"the disk is there already"}
 		return status, relocation, nil
@@ -136,7 +144,8 @@ func (m *Mover) planReturn(ctx context.Context, g *guest.Guest, i int, options a
 	}
 	f, known := g.State().LocalState().UserSuppliedDiskFile(diskSpec.Name)
 	relocation = replication.DiskRelocation{Disk: i, To: vm.DiskFile{Path: diskSpec.Path, Format: diskSpec.Format}, ToUserFile: true}
-	relocation.KeepOldUserFile = !disk.IsMissing(diskSpec.Path) && (!known || !f.IsSafeToOverwrite() || disk.HasInternalSnapshots(diskSpec.Path, diskSpec.Format))
+	relocation.KeepOldUserFile = !disk.IsMissing(diskSpec.Path) &&
+		(!known || !f.IsSafeToOverwrite() || disk.HasInternalSnapshots(diskSpec.Path, diskSpec.Format))
 	if disk.IsMissing(diskSpec.Path) { // an interrupted attempt may have renamed the user's file with OutdatedSuffix
 		relocation.KeepOldUserFile = !disk.IsMissing(disk.FollowSymlinks(diskSpec.Path) + state.OutdatedSuffix)
 	}
@@ -173,7 +182,7 @@ func (m *Mover) checkReplaceable(g *guest.Guest, path string) error {
 		return err
 	}
 	defer file.Close()
-	if errors.Is(unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK) { // the other node's replica may hold the lock, on a shared file system
+	if errors.Is(unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK) { // the partner's replica may hold the lock, on a shared file system
 		return fmt.Errorf("%s is in use by another process", path)
 	}
 	return disk.CheckNotMountPoint(path)

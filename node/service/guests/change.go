@@ -132,9 +132,9 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, skipAdmissio
 			return api.VM{}, err
 		}
 	}
-	if spec.Protection.Level != vm.ProtectNone || !slices.Equal(spec.Devices, old.Devices) { // the peer must know the new spec before the command returns
+	if spec.Protection.Level != vm.ProtectNone || !slices.Equal(spec.Devices, old.Devices) { // the partner must know the new spec before the command returns
 		if err := e.Peers.SyncIfReachable(ctx, e.Peers.PartnerOf(g.ID)); err != nil {
-			g.Log.Info("the peer will learn of the change later", "reason", err)
+			g.Log.Info("the partner will learn of the change later", "reason", err)
 		}
 	}
 	e.Journal.Record(events.Info, "guest-changed", spec.Name, spec.Name+" changed")
@@ -155,7 +155,8 @@ func (e *Editor) applySpec(ctx context.Context, g *guest.Guest, old, spec vm.Spe
 	}
 	return service.StoreWithLevel(ctx, g, spec.Protection.Level, func(r *records.Guest) {
 		r.Spec = spec
-		r.NeedsNoReplica = r.NeedsNoReplica && spec.Protection.Level == vm.ProtectNone // Single tells the peer to delete its copy, so clear it when the guest gets protection
+		// NeedsNoReplica tells the partner to delete its copy, so clear it when the guest gets protection.
+		r.NeedsNoReplica = r.NeedsNoReplica && spec.Protection.Level == vm.ProtectNone
 	})
 }
 
@@ -189,7 +190,8 @@ func (e *Editor) validateChange(ctx context.Context, g *guest.Guest, old vm.Spec
 		return spec, nil, err
 	}
 	if g.IsRunning() && old.Protection.Level == vm.ProtectRestart && spec.Protection.ResumesOnFailover() {
-		warnings = append(warnings, spec.Name+" does not fail over until its memory has been copied to the peer; `vmctl status` shows when")
+		warnings = append(warnings, spec.Name+" does not fail over until its memory has been copied to "+e.DescribePartner(g.ID)+
+			"; `vmctl status` shows when")
 	}
 	warnNoKVM()
 	return spec, warnings, nil
@@ -200,7 +202,8 @@ func (e *Editor) validateChange(ctx context.Context, g *guest.Guest, old vm.Spec
 func completeChange(old, requested vm.Spec, host vm.Host) (spec vm.Spec, warnings []string, _ error) {
 	spec = requested
 	if spec.Name != old.Name || spec.UUID != old.UUID {
-		return spec, nil, api.Errorf(api.Usage, "change %s: the name and the uuid of a guest cannot change in its spec", old.Name).WithHint("`vmctl vm rename` renames a guest.")
+		return spec, nil, api.Errorf(api.Usage, "change %s: the name and the uuid of a guest cannot change in its spec", old.Name).
+			WithHint("`vmctl vm rename` renames a guest.")
 	}
 	if spec.HasDevice(hostdev.PCI) && !old.HasDevice(hostdev.PCI) && spec.Isolation != vm.OnLeaseExpiryKill {
 		spec.Isolation = vm.OnLeaseExpiryKill
@@ -234,9 +237,9 @@ func completeChange(old, requested vm.Spec, host vm.Host) (spec vm.Spec, warning
 // SpecChange is a requested change to a guest's spec.
 type SpecChange struct {
 	Spec vm.Spec
-	// WithDiskFileChanges lets a change add or remove disks. If WithDiskFileChanges is set, it is called with the validated spec
-	// and must call change, which applies that spec. It creates or deletes disk files before or
-	// after that call. If WithDiskFileChanges is nil, the set of disks must not change.
+	// WithDiskFileChanges lets a change add or remove disks. It is called with the validated spec and must call change,
+	// which applies that spec. It creates or deletes disk files before or after that call. If it is nil, the set of disks
+	// must not change.
 	WithDiskFileChanges func(complete vm.Spec, change func() error) (warnings []string, err error)
 }
 
@@ -258,7 +261,8 @@ func (e *Editor) checkHardwareChange(ctx context.Context, g *guest.Guest, old, s
 		return api.Errorf(api.Conflict, "change %s: %s", old.Name, why).WithHint("First stop it with `vmctl vm stop %s`.", old.Name)
 	}
 	if runState, err := guest.EffectiveRunState(ctx, m); err != nil || runState != vm.StateRunning {
-		return cmp.Or(err, error(api.Errorf(api.Conflict, "change %s: it is %s, so it cannot respond to a hot-plug request", old.Name, runState).WithHint("Unpause it, or stop it.")))
+		return cmp.Or(err, error(api.Errorf(api.Conflict, "change %s: it is %s, so it cannot respond to a hot-plug request", old.Name, runState).
+			WithHint("Unpause it, or stop it.")))
 	}
 	return nil
 }

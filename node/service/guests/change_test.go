@@ -82,7 +82,8 @@ func TestPreviewRefusesWhatThePeerLacks(t *testing.T) {
 		n.SyncFromPeer(cluster.SyncMessage{Node: older})
 		n.Must(errorOf(n.Creator.Preview(t.Context(), "till", []byte("{}"))))
 		n.WantRefusal(errorOf(n.Creator.Preview(t.Context(), "till", []byte("labels: {a: b}"))), api.Usage, "does not know labels")
-		n.WantRefusal(errorOf(n.Creator.Preview(t.Context(), "new", []byte("name: new\nlabels: {a: b}\nprotection: {level: resume}"))), api.Usage, "does not know labels")
+		spec := []byte("name: new\nlabels: {a: b}\nprotection: {level: resume}")
+		n.WantRefusal(errorOf(n.Creator.Preview(t.Context(), "new", spec)), api.Usage, "does not know labels")
 	})
 }
 

@@ -58,24 +58,20 @@ func (c *Creator) Create(ctx context.Context, spec vm.Spec, skipAdmission bool) 
 type createOptions struct {
 	fresh bool // the guest is not a clone or restore, so vmctl may choose its CPU and I/O settings
 	force bool
-
-	withVolumes func(vm.Spec) vm.Spec // names the disks in shared pools; may be nil
 }
 
 // complete applies defaults to a spec and validates it. It also returns warnings about those
 // defaults.
-func (opts createOptions) complete(requested vm.Spec, host vm.Host) (spec vm.Spec, warnings []string, err error) {
-	if spec = requested.WithDefaults(host); opts.fresh {
+func (c *Creator) complete(requested vm.Spec, host vm.Host, fresh bool) (spec vm.Spec, warnings []string, err error) {
+	if spec = requested.WithDefaults(host); fresh {
 		spec = spec.WithPhysBitsAndHyperV(host).WithMultiqueueAndVhost(requested, host).WithVirtioForLevel(requested, host)
 	}
-	if opts.withVolumes != nil {
-		spec = opts.withVolumes(spec)
-	}
+	spec = c.storage.WithVolumes(spec)
 	if err := vm.Validate(spec, host); err != nil {
 		return spec, nil, err
 	}
 	switch err := spec.CheckHostsSupportCPUModel(host); {
-	case err != nil && opts.fresh:
+	case err != nil && fresh:
 		return spec, nil, err
 	case err != nil: // only warn: a backup must be restorable on a host with an older CPU
 		warnings = append(warnings, events.JoinLines(err.Error())+". The guest boots without these features")
@@ -117,10 +113,10 @@ func (c *Creator) create(ctx context.Context, spec vm.Spec, opts createOptions, 
 	if err != nil {
 		return api.VM{}, err
 	}
-	defer unreserve()
 	// Other guests are admitted meanwhile, because creating the disks may take hours.
 	err = vm.CreateGuestFiles(ctx, n.spec, storage.CreationLayout(n.guest), c.hardware.Host, n.images, n.usedFiles, writeDisks)
 	defer c.capacity.LockAdmission()()
+	defer unreserve() // before the next admission, which would count the written disks twice
 	if untrack(); err != nil {
 		return api.VM{}, service.SpecError(err)
 	}
@@ -160,8 +156,7 @@ func (c *Creator) prepare(ctx context.Context, n *creation, host vm.Host) (err e
 	if n.spec, err = c.devices.Resolve(n.spec, vm.Spec{}); err != nil {
 		return err
 	}
-	n.withVolumes = c.storage.WithVolumes
-	if n.spec, defaultNotes, err = n.complete(n.spec, host); err != nil {
+	if n.spec, defaultNotes, err = c.complete(n.spec, host, n.fresh); err != nil {
 		return err
 	}
 	n.specWarnings = slices.Concat(defaultNotes, poolNotes, deviceNotes)
@@ -274,12 +269,12 @@ func (c *Creator) register(ctx context.Context, n *creation) (api.VM, error) {
 	return v, nil
 }
 
-// partnerPrerequisiteWarning returns why the peer could not run a protected guest that it has just
+// partnerPrerequisiteWarning returns why the partner could not run a protected guest that it has just
 // learned of, or "" if it could.
 func (c *Creator) partnerPrerequisiteWarning(g *guest.Guest) string {
 	partner := c.Peers.PartnerOf(g.ID)
-	peerInfo := c.Peers.Info(partner)
-	if missing := peerInfo.MissingPrerequisites[g.ID]; missing != "" && g.Spec().Protection.Level != vm.ProtectNone {
+	info := c.Peers.Info(partner)
+	if missing := info.MissingPrerequisites[g.ID]; missing != "" && g.Spec().Protection.Level != vm.ProtectNone {
 		return fmt.Sprintf("%s is not protected yet, because it would not work on %s: %s", g.Name(), partner, missing)
 	}
 	return ""
@@ -301,10 +296,11 @@ func (c *Creator) checkCapacity(ctx context.Context, spec vm.Spec, images vm.Sou
 	}
 	c.capacity.RecordForced(spec.Name, addresses)
 	disks, err := c.storage.AdmitDisks(ctx, spec, images, force)
-	return slices.Concat(images.ReferencedFileWarnings(spec), warnings, addresses.Warnings, c.capacity.Input().SharedIPWarnings(spec, nil), spec.IPFilterWarnings(vm.Spec{}), disks), err
+	network := slices.Concat(addresses.Warnings, c.capacity.Input().SharedIPWarnings(spec, nil), spec.IPFilterWarnings(vm.Spec{}))
+	return slices.Concat(images.ReferencedFileWarnings(spec), warnings, network, disks), err
 }
 
-// resolveNameConflict handles the case that the peer created a guest with the same name as g at the
+// resolveNameConflict handles the case that another node created a guest with the same name as g at the
 // same time. The guest with the lower UUID wins. If g loses, it is removed before it has been
 // started, and an error is returned.
 func (c *Creator) resolveNameConflict(ctx context.Context, g *guest.Guest) error {
@@ -365,7 +361,7 @@ func (c *Creator) store(ctx context.Context, g *guest.Guest) error {
 	g.MarkRemoved()
 	<-g.CleanupDone()
 	return errors.Join(err, c.db.Update(func(tx *store.Tx) error {
-		if former != nil { // put the removed guest's tombstone back, because the peer may not have seen it yet
+		if former != nil { // put the removed guest's tombstone back, because other nodes may not have seen it yet
 			_, err := records.Guests.Put(tx, g.ID, *former)
 			return err
 		}
@@ -382,6 +378,8 @@ func (c *Creator) CreateWithDefaults(ctx context.Context, spec vm.Spec, skipAdmi
 
 // CreateGuestFromExactSpec creates a cloned or restored guest, which keeps the hardware in spec. If
 // writeDisks is not nil, it is called to write the disks before the guest is registered.
-func (c *Creator) CreateGuestFromExactSpec(ctx context.Context, spec vm.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
+func (c *Creator) CreateGuestFromExactSpec(ctx context.Context, spec vm.Spec, skipAdmission bool,
+	writeDisks func(context.Context, vm.Layout) error,
+) (api.VM, error) {
 	return c.create(ctx, spec, createOptions{force: skipAdmission}, writeDisks)
 }

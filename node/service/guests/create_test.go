@@ -118,7 +118,8 @@ func TestCommandsDuringCreate(t *testing.T) {
 func TestInterruptedCreate(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
 		spec, failure := agenttest.Spec("web", vm.ProtectNone), errors.New("the image is damaged")
-		if _, err := n.Creator.CreateWithDefaults(t.Context(), spec, false, func(context.Context, vm.Layout) error { return failure }); !errors.Is(err, failure) {
+		_, err := n.Creator.CreateWithDefaults(t.Context(), spec, false, func(context.Context, vm.Layout) error { return failure })
+		if !errors.Is(err, failure) {
 			t.Errorf("got %v, want %v", err, failure)
 		}
 		wantGuestDirs(n, 0)

@@ -21,7 +21,7 @@ type FTMeter struct {
 	service.Base
 }
 
-// NewFTMeter returns a FTMeter.
+// NewFTMeter returns an FTMeter.
 func NewFTMeter(base service.Base) *FTMeter {
 	return &FTMeter{Base: base}
 }
@@ -36,8 +36,10 @@ const (
 
 // TryHeld buffers the guest's network output for a limited time, as level ft would, measures the
 // overhead and recommends a protection level.
-func (f *FTMeter) TryHeld(ctx context.Context, guestName string, options api.OutputBufferingMeasureOptions, progress func(api.OutputBufferingMeasurement)) (api.OutputBufferingMeasurement, error) {
-	span := time.Duration(options.Seconds * float64(time.Second))
+func (f *FTMeter) TryHeld(ctx context.Context, guestName string, options api.OutputBufferingMeasureOptions,
+	progress func(api.OutputBufferingMeasurement),
+) (api.OutputBufferingMeasurement, error) {
+	span := service.Seconds(options.Seconds)
 	result := api.OutputBufferingMeasurement{VM: guestName, State: api.HeldMeasuring}
 	if span < minFTBenchmark || span > maxFTBenchmark {
 		return result, api.Errorf(api.Usage, "the measurement must last from %v to %v, not %v", minFTBenchmark, maxFTBenchmark, span)
@@ -48,12 +50,14 @@ func (f *FTMeter) TryHeld(ctx context.Context, guestName string, options api.Out
 	}
 	switch now := g.State(); {
 	case now.ProtectionLevel() == vm.ProtectFT:
-		return result, api.Errorf(api.Conflict, "%s has protection ft", guestName).WithHint("`vmctl vm show %s` shows how long its output is buffered.", guestName)
+		return result, api.Errorf(api.Conflict, "%s has protection ft", guestName).
+			WithHint("`vmctl vm show %s` shows how long its output is buffered.", guestName)
 	case now.Record().OwnProtection().Level != vm.ProtectResume:
 		return result, api.Errorf(api.Conflict, "try ft with %s: it is not currently protected at level resume", guestName).
 			WithHint("Run `vmctl vm set %s --protection resume`, and then `vmctl vm wait %s --state synced`.", guestName, guestName)
 	case now.ReplicationPhase() != state.Synced || now.Protector() == nil:
-		return result, api.Errorf(api.Conflict, "try ft with %s: it has to run, with its replica in sync", guestName).WithHint("`vmctl vm show %s` says what is missing.", guestName)
+		return result, api.Errorf(api.Conflict, "try ft with %s: it has to run, with its replica in sync", guestName).
+			WithHint("`vmctl vm show %s` says what is missing.", guestName)
 	}
 	report := func(done time.Duration) {
 		result.Progress = min(1, float64(done)/float64(span))
@@ -157,5 +161,6 @@ func ftRecoveryWarnings(s vm.Spec) []string {
 	if s.Protection.Level != vm.ProtectFT || s.Recovery.Action == vm.RecoverResume {
 		return nil
 	}
-	return []string{fmt.Sprintf("with --recovery %s a failover loses the memory and the connections of %s, although it has protection ft: use --recovery resume", s.Recovery.Action, s.Name)}
+	return []string{fmt.Sprintf("with --recovery %s a failover loses the memory and the connections of %s, "+
+		"although it has protection ft: use --recovery resume", s.Recovery.Action, s.Name)}
 }

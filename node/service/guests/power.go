@@ -23,6 +23,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/wait"
 )
 
 // Power starts, stops, pauses and promotes guests. It only records the desired state and waits: each guest is started by
@@ -152,7 +153,8 @@ func (p *Power) start(ctx context.Context, g *guest.Guest, force bool) (warnings
 // admitted one at a time, so that two guests are not promised the same memory.
 func (p *Power) orderStart(ctx context.Context, g *guest.Guest, admit func() error) error {
 	if g.Spec().Template {
-		return api.Errorf(api.Conflict, "start %s: it is a template", g.Name()).WithHint("Clone it with `vmctl vm clone`, or run `vmctl vm set %s --template=false`.", g.Name())
+		return api.Errorf(api.Conflict, "start %s: it is a template", g.Name()).
+			WithHint("Clone it with `vmctl vm clone`, or run `vmctl vm set %s --template=false`.", g.Name())
 	}
 	p.startMu.Lock()
 	defer p.startMu.Unlock()
@@ -192,40 +194,34 @@ func (p *Power) awaitStarted(ctx context.Context, g *guest.Guest, wanted bool, t
 	return api.Errorf(api.Failed, "start %s: %s", g.Name(), strings.TrimPrefix(failure, "start "+g.Name()+": "))
 }
 
-// awaitStartedOnNewOwner waits until a guest runs on the peer, which has become its owner.
+// awaitStartedOnNewOwner waits until a guest runs on the node that has become its owner.
 func (p *Power) awaitStartedOnNewOwner(ctx context.Context, g *guest.Guest) error {
-	peer := peerapi.Client(p.Peers, g.OwnerName())
-	defer peer.Close()
+	owner := peerapi.Client(p.Peers, g.OwnerName())
+	defer owner.Close()
 	for ; ctx.Err() == nil; task.Sleep(ctx, 100*time.Millisecond) {
-		if v, err := peer.VM(ctx, g.ID); err == nil && v.PID != 0 {
+		if v, err := owner.VM(ctx, g.ID); err == nil && v.PID != 0 {
 			return nil
 		}
 	}
-	return api.Errorf(api.Failed, "start %s: it has failed over to node %s, but does not run there yet", g.Name(), g.OwnerName()).WithHint("See `vmctl ha why %s`.", g.Name())
+	return api.Errorf(api.Failed, "start %s: it has failed over to node %s, but does not run there yet", g.Name(), g.OwnerName()).
+		WithHint("See `vmctl ha why %s`.", g.Name())
 }
 
 // awaitLease waits briefly for the guest's lease, and returns an error with the reason if none is
 // granted.
 func (p *Power) awaitLease(ctx context.Context, g *guest.Guest) error {
-	wait, cancel := context.WithTimeout(ctx, 5*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	ticker := time.NewTicker(20 * time.Millisecond)
-	defer ticker.Stop()
-	for {
-		now := g.State()
-		if now.HasLease() {
-			return nil
-		}
-		select {
-		case <-ticker.C:
-		case <-wait.Done():
-			return api.Errorf(api.Unsafe, "start %s: neither the peer nor the witness confirms that this node may run it: %s", g.Name(), now.LeaseVerdict().Reason).
-				WithHint("See `vmctl cluster status` and `vmctl ha why %s`.", g.Name())
+	for now := g.State(); !now.HasLease(); now = g.State() {
+		if !wait.Sleep(ctx, 20*time.Millisecond) {
+			return api.Errorf(api.Unsafe, "start %s: neither %s nor the third vote confirms that this node may run it: %s",
+				g.Name(), p.DescribePartner(g.ID), now.LeaseVerdict().Reason).WithHint("See `vmctl cluster status` and `vmctl ha why %s`.", g.Name())
 		}
 	}
+	return nil
 }
 
-// stop shuts the guest down. The desired state is stored first, so that the peer does not restart
+// stop shuts the guest down. The desired state is stored first, so that the partner does not restart
 // the guest if this host dies meanwhile. A guest that does not shut down in time is killed, with a
 // warning, because its unwritten data is lost.
 func (p *Power) stop(ctx context.Context, g *guest.Guest, timeout time.Duration) (warnings []string, err error) {
@@ -257,7 +253,8 @@ const stateKnownTimeout = time.Second
 func (p *Power) bringDown(ctx context.Context, g *guest.Guest, verb string, terminate func(context.Context, *state.Machine) error) error {
 	known, cancel := context.WithTimeout(ctx, stateKnownTimeout)
 	defer cancel()
-	_ = g.Await(known, func(s *state.State) bool { return s.CheckedForLeftoverQEMU() }) // just after creation or an agent restart, it is not known yet whether QEMU runs
+	// Just after creation or an agent restart, it is not known yet whether QEMU runs.
+	_ = g.Await(known, func(s *state.State) bool { return s.CheckedForLeftoverQEMU() })
 	if now := g.State(); !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
 		return api.Errorf(api.Conflict, "%s %s: it is already stopped", verb, g.Name())
 	}
@@ -296,7 +293,7 @@ func (p *Power) onRunning(g *guest.Guest, verb string, act func(*state.Machine) 
 	return nil
 }
 
-// SetPaused pauses or unpauses a running guest. The peer is told first, because a failover shortly
+// SetPaused pauses or unpauses a running guest. The partner is told first, because a failover shortly
 // afterwards would resume from a checkpoint taken before the change.
 func (p *Power) SetPaused(ctx context.Context, g *guest.Guest, paused bool) (warnings []string, err error) {
 	verb, act := "unpause", (*state.Machine).Unpause
@@ -310,7 +307,9 @@ func (p *Power) SetPaused(ctx context.Context, g *guest.Guest, paused bool) (war
 			return err
 		}
 		if protected && p.Peers.SyncIfReachable(ctx, p.Peers.PartnerOf(g.ID)) != nil {
-			warnings = append(warnings, fmt.Sprintf("the peer does not know about the %s yet: if this host dies now, %s continues there as it was at its last checkpoint", verb, g.Name()))
+			warnings = append(warnings, fmt.Sprintf(
+				"%s does not know about the %s yet: if this host dies now, %s continues there as it was at its last checkpoint",
+				p.DescribePartner(g.ID), verb, g.Name()))
 		}
 		if full := guest.OutOfSpaceDirsText(ctx, g, m); full != "" && !paused {
 			warnings = append(warnings, fmt.Sprintf("there is still no free space in %s: free some, and %s resumes automatically", full, g.Name()))
@@ -345,7 +344,8 @@ func (p *Power) Console(ctx context.Context, guestName string, vnc bool) (io.Rea
 	open, socket := m.DialSerial, g.Layout.SerialSocket()
 	if vnc {
 		if open, socket = m.DialVNC, g.Layout.VNCSocket(); g.Spec().Display != vm.DisplayVNC {
-			return nil, api.Errorf(api.Conflict, "open the screen of %s: it has none", guestName).WithHint("While it is stopped, `vmctl vm set %s --display vnc` gives it one.", guestName)
+			return nil, api.Errorf(api.Conflict, "open the screen of %s: it has none", guestName).
+				WithHint("While it is stopped, `vmctl vm set %s --display vnc` gives it one.", guestName)
 		}
 	}
 	line, err := open(ctx, socket)

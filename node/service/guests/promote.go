@@ -14,7 +14,7 @@ import (
 )
 
 // Promote fails a guest over to this node at an operator's request. confirmPeerOff is the
-// operator's confirmation that the peer's host is powered off.
+// operator's confirmation that the host of the guest's partner is powered off.
 func (p *Power) Promote(ctx context.Context, guestName string, confirmPeerOff bool) (api.VM, error) {
 	return p.PromoteWithHostsOff(ctx, guestName, confirmPeerOff, nil)
 }
@@ -30,29 +30,33 @@ func (p *Power) PromoteWithHostsOff(ctx context.Context, guestName string, confi
 	// like an outdated one, which the operator may force, so it would take the guest from the only
 	// node that has its disks.
 	partner := p.Peers.PartnerOf(g.ID)
+	partnerName := p.DescribePartner(g.ID)
 	confirmPeerOff = confirmPeerOff || slices.Contains(off, partner)
+	isPartnerOff := confirmPeerOff && !p.Peers.IsReachable(partner)
 	if now := g.State(); now.IsUnseated() {
 		return api.VM{}, api.Errorf(api.Conflict, "promote %s: its replica is on node %s", g.Name(), p.StandbyOf(now)).WithHint("Run the command there.")
-	} else if confirmPeerOff && !p.Peers.IsReachable(partner) && !now.IsOwner() && (!now.LocalState().HasDisks() || now.LocalState().Seed || now.LocalState().Seat != now.Seat()) {
+	} else if isPartnerOff && !now.IsOwner() && (!now.LocalState().HasDisks() || now.LocalState().Seed || now.LocalState().Seat != now.Seat()) {
 		return api.VM{}, api.Errorf(api.Conflict, "promote %s: node %s has no replica of its disks", g.Name(), p.Node).
 			WithHint("Bring node %s back, or restore a backup with `vmctl backup restore`.", now.Owner())
-	} else if confirmPeerOff && !p.Peers.IsReachable(partner) {
+	} else if isPartnerOff {
 		if err := p.topology.Current().CheckPromotable(g); err != nil {
 			return api.VM{}, err
 		}
 	}
 	now := g.State()
-	if awaitsFence := now.PendingFailover() != nil && now.HasLease() && g.Spec().HasSharedDisks(); !awaitsFence || !confirmPeerOff || p.Peers.IsReachable(partner) {
+	awaitsFence := now.PendingFailover() != nil && now.HasLease() && g.Spec().HasSharedDisks()
+	if !awaitsFence || !confirmPeerOff || p.Peers.IsReachable(partner) {
 		request := ha.Promote{Guest: ha.GuestID(g.ID), ConfirmPeerOff: confirmPeerOff, AcceptOutdated: confirmPeerOff}
 		err = p.topology.Current().Promote(ctx, g, request, off)
 	}
 	if err != nil {
-		return api.VM{}, promoteError(g.Name(), confirmPeerOff, p.Peers.WithVoterNames(api.AsError(err).Message), err)
+		return api.VM{}, promoteError(g.Name(), partnerName, confirmPeerOff, p.Peers.WithVoterNames(api.AsError(err).Message), err)
 	}
 	g.Secondary.Shared.ConfirmFormerOwnerOff(g.State().Epoch())
 	guestName = g.Name()
 	p.planner.Submit(scheduler.UserRequestedStart{ID: ha.GuestID(g.ID)}) // promotion implies that the guest should run
-	p.Journal.Record(events.Warning, "promoted-by-hand", guestName, fmt.Sprintf("a user promoted %s manually and confirmed that the peer is off", guestName))
+	p.Journal.Record(events.Warning, "promoted-by-hand", guestName,
+		fmt.Sprintf("a user promoted %s manually and confirmed that %s is off", guestName, partnerName))
 	ctx, cancel := context.WithTimeout(ctx, guest.StartTimeout)
 	defer cancel()
 	err = g.Await(ctx, func(s *state.State) bool {
@@ -65,12 +69,12 @@ func (p *Power) PromoteWithHostsOff(ctx context.Context, guestName string, confi
 }
 
 // promoteError adds the guest's name and a hint to the lease core's refusal.
-func promoteError(name string, confirmed bool, reason string, err error) error {
+func promoteError(name, partner string, confirmed bool, reason string, err error) error {
 	e := *api.AsError(err)
 	e.Message = "promote " + name + ": " + reason
 	switch {
 	case e.Code == api.Unsafe && !confirmed:
-		e.Hint = fmt.Sprintf("Make sure that the peer is switched off, then run `vmctl ha promote %s --confirm-peer-off`.", name)
+		e.Hint = fmt.Sprintf("Make sure that %s is switched off, then run `vmctl ha promote %s --confirm-peer-off`.", partner, name)
 	case e.Code == api.Unsafe, e.Code == api.Conflict:
 		e.Hint = fmt.Sprintf("See `vmctl ha why %s`.", name)
 	}

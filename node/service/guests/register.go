@@ -48,7 +48,7 @@ func NewRegistrar(base service.Base, db *store.DB, hardware *hardware.Service, c
 type orphanDir struct {
 	api.UnregisteredGuest
 	label records.GuestMetadataFile
-	known *guest.Guest // set if the peer has sent its record of the guest
+	known *guest.Guest // set if another node has sent its record of the guest
 }
 
 const (
@@ -74,7 +74,8 @@ func (r *Registrar) Run(ctx context.Context) {
 			}
 		}
 		before = now
-		r.Alarms.RaiseOrClear(alarmUnregistered, "", len(texts) > 0, "this node has the files of guests that it does not know: "+strings.Join(texts, ", ")+". `vmctl vm register` lists and registers them")
+		r.Alarms.RaiseOrClear(alarmUnregistered, "", len(texts) > 0,
+			"this node has the files of guests that it does not know: "+strings.Join(texts, ", ")+". `vmctl vm register` lists and registers them")
 	})
 }
 
@@ -114,8 +115,8 @@ func (r *Registrar) findOrphans() (list []orphanDir, err error) {
 
 // isOwnerless reports whether no node is known to own a guest, or only removed nodes have had it.
 func (r *Registrar) isOwnerless(g *guest.Guest) bool {
-	now, members := g.State(), r.Peers
-	return now.Owner() == "" || members.IsExpelled(string(now.Owner())) && (!g.HasConfiguredProtection() || members.IsExpelled(r.StandbyOf(now)))
+	now := g.State()
+	return now.Owner() == "" || r.Peers.IsExpelled(string(now.Owner())) && (!g.HasConfiguredProtection() || r.Peers.IsExpelled(r.StandbyOf(now)))
 }
 
 // isRecorded reports whether the database has a record of the guest, as it does during a removal.
@@ -146,7 +147,7 @@ func (r *Registrar) Register(ctx context.Context, nameOrUUID string, option api.
 	if err := r.fetchRecords(ctx, nameOrUUID, option.ConfirmPeerOff); err != nil {
 		return api.VM{}, err
 	}
-	f, err := r.findOrphan(nameOrUUID) // the peer's records are known by now
+	f, err := r.findOrphan(nameOrUUID) // the other nodes' records are known by now
 	if err != nil {
 		return api.VM{}, err
 	}
@@ -161,7 +162,7 @@ func (r *Registrar) Register(ctx context.Context, nameOrUUID string, option api.
 	if err != nil {
 		return api.VM{}, err
 	}
-	if err := r.takeOwnership(ctx, f, g, epoch+2, option.ConfirmPeerOff); err != nil { // skip epoch+1, which a failover on the peer may have used
+	if err := r.takeOwnership(ctx, f, g, epoch+2, option.ConfirmPeerOff); err != nil { // skip epoch+1, which a failover may have used
 		return api.VM{}, err
 	}
 	r.Journal.Record(events.Info, "guest-registered", g.Name(), fmt.Sprintf("%s was registered from its files in %s", g.Name(), f.Path))
@@ -171,13 +172,13 @@ func (r *Registrar) Register(ctx context.Context, nameOrUUID string, option api.
 	return v, nil
 }
 
-// canSkipOthers reports whether there is no peer to consult: the node has none, or the peer is
-// unreachable and the user has confirmed that it is off. Being unreachable alone proves nothing.
+// canSkipOthers reports whether there is no node to consult: there is no other, or all are
+// unreachable and the user has confirmed that they are off. Being unreachable alone proves nothing.
 func (r *Registrar) canSkipOthers(confirmed bool) bool {
 	return !r.Peers.Any() || confirmed && len(r.Peers.Reachable()) == 0
 }
 
-// fetchRecords gets the peer's guest records, which tell whether the peer runs the guest.
+// fetchRecords gets the other nodes' guest records, which tell whether one of them runs the guest.
 func (r *Registrar) fetchRecords(ctx context.Context, name string, confirmed bool) error {
 	if r.canSkipOthers(confirmed) {
 		return nil
@@ -204,7 +205,8 @@ func (r *Registrar) findOrphan(name string) (match orphanDir, err error) {
 			continue
 		}
 		if match.UUID != "" {
-			return match, api.Errorf(api.Conflict, "register %s: there are several guests of that name", name).WithHint("Give the UUID. `vmctl vm register` lists them.")
+			return match, api.Errorf(api.Conflict, "register %s: there are several guests of that name", name).
+				WithHint("Give the UUID. `vmctl vm register` lists them.")
 		}
 		match = f
 	}
@@ -229,15 +231,17 @@ func (r *Registrar) lastEpoch(ctx context.Context, f orphanDir, confirmed bool) 
 		if at.Peer != "" {
 			where, other = where+" in a cluster with node "+at.Peer, at.Peer
 		}
-		return 0, api.Errorf(api.Unsafe, "register %s: its files were last used %s. Node %s may run the guest, and it must not run twice", f.Name, where, other).
-			WithHint("If this node was in that cluster, join it again first: then the other node can be asked. Otherwise make sure that no other host runs the guest, and give --confirm-peer-off.")
+		return 0, api.Errorf(api.Unsafe, "register %s: its files were last used %s. Node %s may run the guest, and it must not run twice",
+			f.Name, where, other).
+			WithHint("If this node was in that cluster, join it again first: then its nodes can be asked. " +
+				"Otherwise make sure that no other host runs the guest, and give --confirm-peer-off.")
 	}
 	return f.label.Epoch, nil
 }
 
 // reclaim makes this node the owner of a guest that it owned before it lost its database, whatever
-// the state of the guest's files. It does nothing if the guest's owner is known or the peer is
-// unreachable.
+// the state of the guest's files. It does nothing if the guest's owner is known or no other node is
+// reachable.
 func (r *Registrar) reclaim(ctx context.Context, name string) error {
 	g, err := r.Guests.Lookup(name)
 	if err != nil {
@@ -256,10 +260,11 @@ func (r *Registrar) reclaim(ctx context.Context, name string) error {
 }
 
 // buildGuest builds and validates the guest that a directory describes. The guest is not registered
-// yet, unless the peer has sent its record.
+// yet, unless another node has sent its record.
 func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g *guest.Guest, warnings []string, err error) {
 	refuse := func(err error) error {
-		return api.Errorf(api.Conflict, "register %s: %v", f.Name, err).WithHint("The guest's definition is in %s.", filepath.Join(f.Path, records.GuestMetadataFileName))
+		return api.Errorf(api.Conflict, "register %s: %v", f.Name, err).
+			WithHint("The guest's definition is in %s.", filepath.Join(f.Path, records.GuestMetadataFileName))
 	}
 	g = f.known
 	if g == nil {
@@ -284,7 +289,8 @@ func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g
 	spec := g.Spec()
 	for _, other := range r.Guests.List() {
 		if other.Name() == spec.Name && other.ID != g.ID {
-			return nil, nil, api.Errorf(api.Conflict, "register %s: there is another guest of that name on node %s", spec.Name, other.OwnerName()).WithHint("Give this one another name with --name.")
+			return nil, nil, api.Errorf(api.Conflict, "register %s: there is another guest of that name on node %s", spec.Name, other.OwnerName()).
+				WithHint("Give this one another name with --name.")
 		}
 	}
 	if err := vm.CheckExistingGuestFiles(spec, g.DiskLayout(), g.State().LocalState().Replica, r.Guests.UsedDiskPaths(g.ID)); err != nil {
@@ -301,7 +307,7 @@ func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g
 
 // takeOwnership makes this node the owner of a stopped guest.
 func (r *Registrar) takeOwnership(ctx context.Context, f orphanDir, g *guest.Guest, epoch uint64, confirmed bool) error {
-	g.BeginOperation() // keep the guest from being started until the peer knows its new owner
+	g.BeginOperation() // keep the guest from being started until its partner knows its new owner
 	defer g.EndOperation()
 	record := g.State().Record()
 	ctx = context.WithoutCancel(ctx) // must run to completion from here

@@ -54,9 +54,10 @@ func (r *Remover) RemoveVM(ctx context.Context, guestName string, killIfRunning 
 	if err != nil {
 		return report, err
 	}
-	if partner := r.Peers.PartnerOf(g.ID); partner != "" && !r.Peers.IsReachable(partner) && r.topology.Current().NeedsPartnerForRemoval(g) && !killIfRunning {
-		return report, api.Errorf(api.Unreachable, "remove %s: the peer does not answer, so the replica there cannot be removed", guestName).
-			WithHint("Wait for the peer, or give --force. Then the replica is removed when the peer is back.")
+	partner := r.Peers.PartnerOf(g.ID)
+	if partner != "" && !r.Peers.IsReachable(partner) && r.topology.Current().NeedsPartnerForRemoval(g) && !killIfRunning {
+		return report, api.Errorf(api.Unreachable, "remove %s: node %s does not answer, so the replica there cannot be removed", guestName, partner).
+			WithHint("Wait for that node, or give --force. Then the replica is removed when the node is back.")
 	}
 	g.BeginOperation()
 	defer g.EndOperation()
@@ -89,7 +90,7 @@ func (r *Remover) RemoveVM(ctx context.Context, guestName string, killIfRunning 
 	case <-ctx.Done():
 		return report, ctx.Err()
 	}
-	// The user's next command may go to the peer, and reuse the guest's devices. A failed sync is repeated in the background.
+	// The user's next command may go to another node, and reuse the guest's devices. A failed sync is repeated in the background.
 	informed := r.Peers.SyncAll(ctx)
 	for i, file := range deleted {
 		if !slices.Contains(informed, file.Node) {
@@ -104,21 +105,21 @@ func (r *Remover) RemoveVM(ctx context.Context, guestName string, killIfRunning 
 	return api.GuestRemovalResult{Deleted: slices.Concat(report.Deleted, deleted), Left: slices.Concat(report.Left, left)}, nil
 }
 
-// remoteFiles lists the files that the peer deletes, and those it leaves, when it learns of
+// remoteFiles lists the files that other nodes delete, and those they leave, when they learn of
 // the guest's removal.
 func (r *Remover) remoteFiles(g *guest.Guest) (deleted, left []api.RemovedGuestFile) {
-	peer := r.Peers.PartnerOf(g.ID)
-	if peer == "" {
+	partner := r.Peers.PartnerOf(g.ID)
+	if partner == "" {
 		return nil, nil
 	}
 	now := g.State()
 	if spec := now.Record().Spec; spec.Protection.Level != vm.ProtectNone && (len(spec.LocalDisks()) > 0 || !spec.HasSharedDisks()) {
-		deleted = append(deleted, api.RemovedGuestFile{Node: peer, What: "the replica"})
-		info := r.Peers.Info(peer)
+		deleted = append(deleted, api.RemovedGuestFile{Node: partner, What: "the replica"})
+		info := r.Peers.Info(partner)
 		for _, d := range spec.LocalDisks() {
 			if name := r.storage.ReplicaPool(g, d.Name); name != "" {
 				if status, _ := info.Pools.Find(name); status.Problem != "" {
-					left = append(left, api.RemovedGuestFile{Node: peer, What: fmt.Sprintf("the replica of disk %s, until pool %s is back", d.Name, name)})
+					left = append(left, api.RemovedGuestFile{Node: partner, What: fmt.Sprintf("the replica of disk %s, until pool %s is back", d.Name, name)})
 				}
 			}
 		}
@@ -130,9 +131,9 @@ func (r *Remover) remoteFiles(g *guest.Guest) (deleted, left []api.RemovedGuestF
 	}
 	for _, d := range now.Record().Spec.Disks {
 		if _, here := now.LocalState().UserSuppliedDiskFile(d.Name); d.Path != "" && !here && g.DiskFile(d).Path != d.Path {
-			node := peer
+			node := partner
 			if !disk.IsMissing(d.Path) { // this node cannot tell which node has the user's file
-				node = r.Node + " or " + peer
+				node = r.Node + " or " + partner
 			}
 			left = append(left, api.RemovedGuestFile{Node: node, Path: d.Path, What: "your file of disk " + d.Name + ", which may be outdated"})
 		}

@@ -30,7 +30,7 @@ func (e *Editor) Rename(ctx context.Context, guestName, newName string) (api.VM,
 	e.Peers.SyncAll(ctx)
 	if _, err := e.Guests.Lookup(newName); err != nil && e.storeName(ctx, g, oldName) == nil {
 		e.Peers.SyncAll(ctx)
-		return api.VM{}, api.Errorf(api.Conflict, "rename %s: the peer has just given the name %s to another guest", oldName, newName)
+		return api.VM{}, api.Errorf(api.Conflict, "rename %s: another node has just given the name %s to another guest", oldName, newName)
 	}
 	e.Journal.Record(events.Info, "guest-renamed", newName, oldName+" was renamed to "+newName)
 	v := e.viewer.View(ctx, g)
@@ -53,7 +53,8 @@ func (e *Editor) storeName(ctx context.Context, g *guest.Guest, name string) err
 	}
 	defer e.capacity.LockAdmission()()
 	e.Peers.SyncAll(ctx)
-	if _, err := e.Guests.Lookup(name); err == nil || api.AsError(err).Code != api.NotFound || slices.ContainsFunc(e.capacity.Provisioning.Specs(), func(s vm.Spec) bool { return s.Name == name }) {
+	isBeingCreated := slices.ContainsFunc(e.capacity.Provisioning.Specs(), func(s vm.Spec) bool { return s.Name == name })
+	if _, err := e.Guests.Lookup(name); err == nil || api.AsError(err).Code != api.NotFound || isBeingCreated {
 		return api.Errorf(api.Conflict, "rename %s: a guest named %s already exists", g.Name(), name)
 	}
 	old := g.Spec()
@@ -87,10 +88,13 @@ func (e *Editor) renameReferences(ctx context.Context, oldName, newName string) 
 		if err == nil && other.IsOwner() {
 			_, err = e.Change(ctx, other.ID, patch, false)
 		} else if err == nil {
-			_, err = peerapi.Call(ctx, e.Peers, other.OwnerName(), func(peer *api.Client, ctx context.Context) (api.VM, error) { return peer.Change(ctx, other.ID, patch) })
+			_, err = peerapi.Call(ctx, e.Peers, other.OwnerName(), func(peer *api.Client, ctx context.Context) (api.VM, error) {
+				return peer.Change(ctx, other.ID, patch)
+			})
 		}
 		if err != nil {
-			warnings = append(warnings, fmt.Sprintf("%s still names %s in --after or --anti-affinity (%s); correct that with `vmctl vm set`", other.Name(), oldName, api.AsError(err).Message))
+			warnings = append(warnings, fmt.Sprintf("%s still names %s in --after or --anti-affinity (%s); correct that with `vmctl vm set`",
+				other.Name(), oldName, api.AsError(err).Message))
 		}
 	}
 	return warnings

@@ -24,7 +24,8 @@ func (e *Editor) Tune(ctx context.Context, guestName string, dryRun bool) (api.G
 	}
 	m := g.State().Machine()
 	if m == nil {
-		return api.GuestTuningResult{}, api.Errorf(api.Conflict, "tune %s: it does not run", guestName).WithHint("Start it with `vmctl vm start %s`.", guestName)
+		return api.GuestTuningResult{}, api.Errorf(api.Conflict, "tune %s: it does not run", guestName).
+			WithHint("Start it with `vmctl vm start %s`.", guestName)
 	}
 	ctx, cancel := context.WithTimeout(ctx, tuneTimeout)
 	defer cancel()
@@ -51,7 +52,8 @@ func (e *Editor) Tune(ctx context.Context, guestName string, dryRun bool) (api.G
 		err := withAgent(func(agent *qga.Client) (err error) { output, exited, err = agent.ShellStatus(ctx, pid); return err })
 		var refused *qga.Error
 		if errors.As(err, &refused) || ctx.Err() != nil || g.State().Machine() != m {
-			return api.GuestTuningResult{}, api.Errorf(api.Failed, "tune %s: the guest did not report a result: %v", guestName, err).WithHint("It does no harm to run the command again.")
+			return api.GuestTuningResult{}, api.Errorf(api.Failed, "tune %s: the guest did not report a result: %v", guestName, err).
+				WithHint("It does no harm to run the command again.")
 		}
 		if exited {
 			if !dryRun {

@@ -24,10 +24,10 @@ type Service struct {
 }
 
 // New returns a Service.
-func New(base service.Base, host vm.Host, qEMUVersion string, dryRun *vm.QEMUDryRunChecker, accelerator AcceleratorSource,
+func New(base service.Base, host vm.Host, qemuVersion string, dryRun *vm.QEMUDryRunChecker, accelerator AcceleratorSource,
 	prerequisites func(vm.Spec) error,
 ) *Service {
-	return &Service{Base: base, Host: host, QEMUVersion: qEMUVersion, DryRun: dryRun, accelerator: accelerator, prerequisites: prerequisites}
+	return &Service{Base: base, Host: host, QEMUVersion: qemuVersion, DryRun: dryRun, accelerator: accelerator, prerequisites: prerequisites}
 }
 
 // For returns the description of this host, with the accelerator that a guest with spec gets.
@@ -69,7 +69,7 @@ func (s *Service) CheckRestorable(ctx context.Context, snapshotSpec, currentSpec
 // as a bridge. Call it before copying large amounts of data. Forwarded ports are not checked,
 // because this guest or another may still be using them.
 func (s *Service) CheckHostNetwork(operation string, spec vm.Spec, skipCheck bool) error {
-	if skipCheck || s.prerequisites == nil {
+	if skipCheck {
 		return nil
 	}
 	needs := vm.Spec{UUID: spec.UUID, NICs: slices.Clone(spec.NICs)}
@@ -77,7 +77,8 @@ func (s *Service) CheckHostNetwork(operation string, spec vm.Spec, skipCheck boo
 		needs.NICs[i].Forward = nil
 	}
 	if err := s.prerequisites(needs); err != nil {
-		return api.Errorf(api.Unsafe, "%s: %v", operation, err).WithHint("Nothing was copied. Fix the problem and run the command again. With --force the guest is created anyway and stays stopped.")
+		return api.Errorf(api.Unsafe, "%s: %v", operation, err).
+			WithHint("Nothing was copied. Fix the problem and run the command again. With --force the guest is created anyway and stays stopped.")
 	}
 	return nil
 }
@@ -87,11 +88,10 @@ func (s *Service) MissingDevices(spec vm.Spec) string {
 	return s.MissingPrerequisites(vm.Spec{UUID: spec.UUID, Devices: spec.Devices})
 }
 
+// MissingPrerequisites describes what this host lacks to start a guest, or returns "".
 func (s *Service) MissingPrerequisites(spec vm.Spec) string {
-	if s.prerequisites != nil {
-		if err := s.prerequisites(spec); err != nil {
-			return "node " + s.Node + ": " + events.JoinLines(err.Error())
-		}
+	if err := s.prerequisites(spec); err != nil {
+		return "node " + s.Node + ": " + events.JoinLines(err.Error())
 	}
 	return ""
 }

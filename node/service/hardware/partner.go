@@ -14,16 +14,19 @@ import (
 	"vmctl/vm/network"
 )
 
-// CheckPartnerSupports fails if a protected guest uses a setting that the peer's release lacks.
+// CheckPartnerSupports fails if a protected guest uses a setting that its partner's release lacks.
 func (s *Service) CheckPartnerSupports(verb string, spec vm.Spec) error {
-	if peerInfo, received := s.Peers.KnownInfo(s.Peers.PartnerOf(spec.UUID)); received && !peerInfo.BuffersOutput && spec.Protection.Level == vm.ProtectFT {
-		return api.Errorf(api.Conflict, "%s %s: the other node's version of vmctl does not know protection ft", verb, spec.Name).
+	partner := s.Peers.PartnerOf(spec.UUID)
+	info, received := s.Peers.KnownInfo(partner)
+	switch {
+	case !received || spec.Protection.Level == vm.ProtectNone:
+		return nil
+	case !info.BuffersOutput && spec.Protection.Level == vm.ProtectFT:
+		return api.Errorf(api.Conflict, "%s %s: node %s's version of vmctl does not know protection ft", verb, spec.Name, partner).
 			WithHint("Upgrade it first, or use protection resume.")
 	}
-	if peerInfo, received := s.Peers.KnownInfo(s.Peers.PartnerOf(spec.UUID)); received && spec.Protection.Level != vm.ProtectNone {
-		if err := peerInfo.CheckSupportsSpec(spec); err != nil {
-			return api.Errorf(api.Conflict, "%s %s: %v", verb, spec.Name, err).WithHint("Until then the guest can run without protection.")
-		}
+	if err := info.CheckSupportsSpec(spec); err != nil {
+		return api.Errorf(api.Conflict, "%s %s: %v", verb, spec.Name, err).WithHint("Until then the guest can run without protection.")
 	}
 	return nil
 }
@@ -46,12 +49,12 @@ func (s *Service) WithPartner(host vm.Host, uuid string) vm.Host {
 	return host
 }
 
-// AwaitCPUFeatures waits briefly for a peer that has just started to report its CPU features. A new
-// guest's CPU model is chosen from the features of both hosts.
+// AwaitCPUFeatures waits briefly for a node that has just started to report its CPU features. A new
+// guest's CPU model is chosen from the features of all hosts.
 func (s *Service) AwaitCPUFeatures(ctx context.Context, node string) {
 	for requested := false; s.Peers.IsReachable(node) && ctx.Err() == nil; requested = true {
-		peerInfo, received := s.Peers.KnownInfo(node)
-		if reports := peerInfo.CheckSupportsSpec(vm.Spec{Queues: 2}) == nil; peerInfo.QEMU.TCG.FeaturesKnown() || received && !reports {
+		info, received := s.Peers.KnownInfo(node)
+		if reports := info.CheckSupportsSpec(vm.Spec{Queues: 2}) == nil; info.QEMU.TCG.FeaturesKnown() || received && !reports {
 			return
 		}
 		if requested {
@@ -74,8 +77,9 @@ func (s *Service) CheckCanDivert(verb string, spec vm.Spec) error {
 		return api.Errorf(api.Conflict, "%s %s: node %s cannot buffer the output of a NIC with vhost-net: %v", verb, spec.Name, s.Node, err).
 			WithHint("See `vmctl doctor`, " + otherwise)
 	}
-	if peer, received := s.Peers.KnownInfo(s.Peers.PartnerOf(spec.UUID)); received && !slices.Contains(peer.SpecFields, vm.FTWithVhost) {
-		return api.Errorf(api.Conflict, "%s %s: the other node's version of vmctl cannot buffer the output of a NIC with vhost-net", verb, spec.Name).
+	partner := s.Peers.PartnerOf(spec.UUID)
+	if info, received := s.Peers.KnownInfo(partner); received && !slices.Contains(info.SpecFields, vm.FTWithVhost) {
+		return api.Errorf(api.Conflict, "%s %s: node %s's version of vmctl cannot buffer the output of a NIC with vhost-net", verb, spec.Name, partner).
 			WithHint("Upgrade it first, " + otherwise)
 	}
 	return nil
@@ -92,7 +96,7 @@ func (s *Service) CheckVhostRestorable(restored, current vm.Spec) error {
 }
 
 // WithNewGuestDefaults applies the defaults for new guests (see vm.WithNewGuestDefaults). In a
-// cluster, it does so only if the peer is known to support them.
+// cluster, it does so only if the other nodes are known to support them.
 func (s *Service) WithNewGuestDefaults(spec vm.Spec) vm.Spec {
 	if s.Peers.LackingNewGuestDefaults() != "" {
 		return spec

@@ -69,7 +69,7 @@ func (a *Adopter) LoadCore() error {
 	return nil
 }
 
-// joinBits splits a node's incarnation number, which tells the peer and the witness that the node's
+// joinBits splits a node's incarnation number, which tells the other voters that the node's
 // agent has restarted. The low joinBits bits count agent starts, and the higher bits count joins to
 // the cluster.
 const joinBits = 32
@@ -77,7 +77,7 @@ const joinBits = 32
 // reloadCoreAfter calls change on the lease core's goroutine, and then restarts the core from the store
 // with a new incarnation number (a count of agent starts). joins is the cluster's count of joins. It
 // makes the number higher than any that a node of this name has used: a replacement host would
-// otherwise count from one, and the peer and the witness would discard its messages as stale.
+// otherwise count from one, and the other voters would discard its messages as stale.
 func (a *Adopter) reloadCoreAfter(ctx context.Context, joins uint64, change func() error) error {
 	var failed error
 	err := a.core.WithLeaseStateMachine(ctx, func(*ha.LeaseCore) {

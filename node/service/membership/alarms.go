@@ -98,7 +98,8 @@ func (l *LeaseAlarms) shouldDelayAlarm() func(heldAlarm) bool {
 			return time.Since(pending.since) < modeAlarmDelay
 		case ha.AlarmUnprotected:
 			g := l.Guests.Get(string(pending.alarm.Guest))
-			return g != nil && (!g.HasConfiguredProtection() || time.Since(pending.since) < initialSyncGrace && isInitialSync(g.State()) && l.isAvailable(l.Peers.PartnerOf(g.ID)))
+			return g != nil && (!g.HasConfiguredProtection() ||
+				time.Since(pending.since) < initialSyncGrace && isInitialSync(g.State()) && l.isAvailable(l.Peers.PartnerOf(g.ID)))
 		}
 		return false
 	}
@@ -112,10 +113,11 @@ const initialSyncGrace = 10 * time.Second
 // since the guest started on this node. A migrating guest always counts as such, because the
 // migration may rebuild the replica and reports its own errors.
 func isInitialSync(now state.State) bool {
-	return now.Record().Migration != nil || now.ReplicationPhaseReason() == "" && (now.ReplicationPhase() == state.Unreplicated || now.ReplicationPhase() == state.Connecting || now.ReplicationPhase() == state.Resync)
+	isSyncing := slices.Contains([]state.ReplicationPhase{state.Unreplicated, state.Connecting, state.Resync}, now.ReplicationPhase())
+	return now.Record().Migration != nil || now.ReplicationPhaseReason() == "" && isSyncing
 }
 
-// isAvailable reports whether the peer was seen within the last two seconds and has not
+// isAvailable reports whether a node was seen within the last two seconds and has not
 // announced maintenance or a shutdown.
 func (l *LeaseAlarms) isAvailable(node string) bool {
 	return time.Since(l.Peers.LastSeen(node)) < 2*time.Second && l.Peers.DescribeAbsence(node) == ""
@@ -155,7 +157,8 @@ func (l *LeaseAlarms) raiseCoreAlarm(a ha.Alarm) {
 	}
 	name := l.Guests.NameOf(a.Guest)
 	var advice []string
-	if g := l.Guests.Get(string(a.Guest)); a.Kind == ha.AlarmNotTakenOver && a.On && g != nil && service.BlocksFailoverPersistently(g.State().LeaseVerdict().Verdict) {
+	g := l.Guests.Get(string(a.Guest))
+	if a.Kind == ha.AlarmNotTakenOver && a.On && g != nil && service.BlocksFailoverPersistently(g.State().LeaseVerdict().Verdict) {
 		advice = append(advice, fmt.Sprintf("If host %s is off, and only then, run on %s: %s", g.OwnerName(), l.Node, service.PromoteCommandLine(name)))
 	}
 	l.Alarms.RaiseOrClear(string(a.Kind), name, a.On, text, advice...)
@@ -243,10 +246,12 @@ func (s *Service) WatchMembers(ctx context.Context) {
 		if !isExpelled {
 			memberAt = time.Now()
 		} else if !slices.ContainsFunc(s.Guests.List(), (*guest.Guest).IsOwner) {
-			isVoting := problem == "" && time.Since(memberAt) < memberHandoverTimeout && slices.ContainsFunc(roster.Etcd, func(m records.EtcdMember) bool { return m.Node == s.Node })
+			isVoting := problem == "" && time.Since(memberAt) < memberHandoverTimeout &&
+				slices.ContainsFunc(roster.Etcd, func(m records.EtcdMember) bool { return m.Node == s.Node })
 			isExpelled = !isVoting && s.Leave(ctx) != nil
 		}
-		s.Alarms.RaiseOrClear(alarmExpelled, "", isExpelled, "the cluster has removed this node; `vmctl cluster leave` makes it a standalone node with its unprotected guests")
+		s.Alarms.RaiseOrClear(alarmExpelled, "", isExpelled,
+			"the cluster has removed this node; `vmctl cluster leave` makes it a standalone node with its unprotected guests")
 		if !roster.IsActive() {
 			clear(joinedAt)
 			return
@@ -256,7 +261,8 @@ func (s *Service) WatchMembers(ctx context.Context) {
 				joinedAt[node] = time.Now()
 			}
 			silence := min(s.Peers.Silence(node), time.Since(joinedAt[node]))
-			s.Peers.Monitor.SetContactLost(node, silence > service.RequestTimeout, fmt.Sprintf("%s has been unreachable for %v", node, silence.Round(time.Second)))
+			s.Peers.Monitor.SetContactLost(node, silence > service.RequestTimeout,
+				fmt.Sprintf("%s has been unreachable for %v", node, silence.Round(time.Second)))
 		}
 	}
 	if s.Peers.Members.Roster() == nil {

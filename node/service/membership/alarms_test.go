@@ -88,7 +88,8 @@ func TestUnprotectedAlarmIncludesPeerState(t *testing.T) {
 	base.Peers.Monitor.SetAdminState(cluster.NodeAdminState{Node: "b", Maintenance: true, Version: 1})
 	l.OnNotice(ha.Alarm{Kind: ha.AlarmUnprotected, Guest: "u", On: true, Text: "not in sync"})
 	l.OnNotice(ha.Alarm{Kind: ha.AlarmPeerLost, On: true, Text: "silent"})
-	d.WantAlarmsAndNotifications(t, "unprotected", []string{"peer-maintenance", "u/unprotected"}, []string{"peer-maintenanceon", "u/unprotectedon", "peer-away"})
+	d.WantAlarmsAndNotifications(t, "unprotected", []string{"peer-maintenance", "u/unprotected"},
+		[]string{"peer-maintenanceon", "u/unprotectedon", "peer-away"})
 	if text := d.Alarms.List()[1].Text; text != "not in sync: b is in maintenance" {
 		t.Error(text)
 	}

@@ -40,7 +40,8 @@ func (s *Service) Grow(ctx context.Context, options api.GrowOptions) (api.Cluste
 	}
 	peer, paired := s.Peers.Members.Peer()
 	if !paired {
-		return api.Cluster{}, api.Errorf(api.Conflict, "%s: it must have two nodes first", attempt).WithHint("Add the second with `vmctl cluster token` and `vmctl cluster join`.")
+		return api.Cluster{}, api.Errorf(api.Conflict, "%s: it must have two nodes first", attempt).
+			WithHint("Add the second with `vmctl cluster token` and `vmctl cluster join`.")
 	}
 	if err := s.Peers.SyncIfReachable(ctx, peer.Name); err != nil {
 		return api.Cluster{}, api.Errorf(api.Unreachable, "%s: node %s does not answer: %v", attempt, peer.Name, err)
@@ -77,7 +78,8 @@ func (s *Service) bootstrap(ctx context.Context, roster *records.Roster, externa
 	if external != nil {
 		isUsable := func(text string) bool {
 			u, err := url.Parse(text)
-			return err == nil && (u.Scheme == "https" || u.Scheme == "http") && u.Host != "" && u.User == nil && strings.HasPrefix(external.URLs[0], u.Scheme+":")
+			return err == nil && (u.Scheme == "https" || u.Scheme == "http") && u.Host != "" && u.User == nil &&
+				strings.HasPrefix(external.URLs[0], u.Scheme+":")
 		}
 		if len(external.URLs) == 0 || slices.ContainsFunc(external.URLs, func(text string) bool { return !isUsable(text) }) {
 			return api.Errorf(api.Usage, "give etcd's URLs as https://HOST:PORT, or all as http://HOST:PORT")
@@ -100,7 +102,7 @@ func (s *Service) afterChange(ctx context.Context) (api.Cluster, error) {
 	return s.reporter.Cluster(ctx)
 }
 
-// AdoptPeerRoster adopts another node's roster. If this node has missed a rebuild, it may have gone on changing the
+// AdoptPeerRoster adopts another node's roster. If this node has missed a rebuild, it may have continued to change the
 // membership in the former etcd. Those changes go into the new etcd first.
 func (s *Service) AdoptPeerRoster(ctx context.Context, roster *records.Roster) error {
 	old, merged := s.Peers.Members.Roster(), *roster
@@ -115,7 +117,8 @@ func (s *Service) AdoptPeerRoster(ctx context.Context, roster *records.Roster) e
 	if err := s.registry.UpdateRosterOf(ctx, roster, func(stored *records.Roster) error { stored.MergeMembership(old); return nil }); err != nil {
 		s.unmerged.Store(&unmergedRoster{roster, time.Now()})
 		s.Journal.RecordThrottled(events.Warning, "etcd-diverged", "",
-			fmt.Sprintf("node %s has rebuilt etcd, but that etcd is unavailable, so this node keeps the former one. If this lasts, run `vmctl cluster rebuild` here", roster.Seed))
+			fmt.Sprintf("node %s has rebuilt etcd, but that etcd is unavailable, so this node keeps the former one. "+
+				"If this lasts, run `vmctl cluster rebuild` here", roster.Seed))
 	}
 	return nil // the guests' records must be merged either way
 }
@@ -225,10 +228,12 @@ func (s *Service) SetOptions(ctx context.Context, options api.ClusterOptions) (a
 		return api.Cluster{}, api.Errorf(api.Usage, "reprotect after %g s: use a time from %v to 30 days", seconds, minReprotectAfter)
 	}
 	after := service.Seconds(options.ReprotectAfterSeconds)
-	if err := updateRoster(ctx, s.Base, s.registry, "change the cluster's settings", func(roster *records.Roster) error { roster.ReprotectAfter = after; return nil }); err != nil {
+	change := func(roster *records.Roster) error { roster.ReprotectAfter = after; return nil }
+	if err := updateRoster(ctx, s.Base, s.registry, "change the cluster's settings", change); err != nil {
 		return api.Cluster{}, err
 	}
-	s.Journal.Record(events.Info, "cluster-changed", "", fmt.Sprintf("a guest gets a new replica when the node of its replica has been unreachable for %v", after))
+	s.Journal.Record(events.Info, "cluster-changed", "",
+		fmt.Sprintf("a guest gets a new replica when the node of its replica has been unreachable for %v", after))
 	return s.afterChange(ctx)
 }
 

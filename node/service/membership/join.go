@@ -22,6 +22,7 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/service/capacity"
 	"vmctl/node/transport"
+	"vmctl/vm/wait"
 )
 
 // Service creates, joins, grows, shrinks and leaves the cluster. It implements api.ClusterManager and api.ClusterGrower.
@@ -103,7 +104,8 @@ func (s *Service) enter(ctx context.Context, addr, token string) (mode ha.Tiebre
 	}
 	dropped, err := s.Peers.Syncer.DeleteClusterSettingsLocally()
 	if len(dropped) > 0 {
-		s.Journal.Record(events.Warning, "cluster-joined", "", "this node adopts the cluster's users, tokens and services and discards its own: "+strings.Join(dropped, ", "))
+		s.Journal.Record(events.Warning, "cluster-joined", "",
+			"this node adopts the cluster's users, tokens and services and discards its own: "+strings.Join(dropped, ", "))
 	}
 	return mode, err
 }
@@ -119,29 +121,22 @@ func (s *Service) reconnect(ctx context.Context, addr string) (api.Cluster, erro
 	return s.reporter.Cluster(ctx)
 }
 
-// joinTimeout is how long a join waits for the peer to advertise its capacity and the tiebreaker
+// joinTimeout is how long a join waits for the other nodes to advertise their capacity and the tiebreaker
 // mode.
 const joinTimeout = 3 * time.Second
 
-// awaitPeer waits until this node has the peer's status and the cluster's tiebreaker mode (witness,
-// fence, bias or none), so that the reply to a join shows both. The mode can arrive later than the
-// peer's first message, so it is checked separately.
+// awaitPeer waits until this node has the other nodes' status and the cluster's tiebreaker mode (witness,
+// fence, bias or none), so that the reply to a join shows both. The mode can arrive later than a
+// node's first message, so it is checked separately.
 func (s *Service) awaitPeer(ctx context.Context, mode ha.TiebreakerMode) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
-	ticker := time.NewTicker(20 * time.Millisecond)
-	defer ticker.Stop()
-	for {
-		isUnknown := func(node string) bool {
-			_, received := s.Peers.KnownInfo(node)
-			return !received || !s.Peers.IsReachable(node)
-		}
-		if !slices.ContainsFunc(s.Peers.Names(), isUnknown) && (mode == "" || s.mode(ctx) == mode) {
-			return
-		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
+	isUnknown := func(node string) bool {
+		_, received := s.Peers.KnownInfo(node)
+		return !received || !s.Peers.IsReachable(node)
+	}
+	for slices.ContainsFunc(s.Peers.Names(), isUnknown) || mode != "" && s.mode(ctx) != mode {
+		if !wait.Sleep(ctx, 20*time.Millisecond) {
 			return
 		}
 	}
@@ -196,8 +191,8 @@ func (s *Service) configureMembers(ctx context.Context) error {
 }
 
 // invalidateStoppedReplicas marks the replicas of this node's stopped guests outdated. After a
-// change of membership, the peer may be a different host that lacks their data. A running guest
-// needs no such step: its replication checks the ID of the peer's replica whenever it connects, and
+// change of membership, the partner may be a different host that lacks their data. A running guest
+// needs no such step: its replication checks the ID of the replica whenever it connects, and
 // resyncs a replica that it does not know.
 func (s *Service) invalidateStoppedReplicas() {
 	for _, g := range s.Guests.List() {
@@ -221,10 +216,12 @@ func (s *Service) admitToRoster(ctx context.Context, request transport.JoinReque
 				return nil
 			case roster.Has(member.Name) && !s.Peers.Monitor.HasAdvertised(member.Name):
 				return api.Errorf(api.Conflict, "a node named %s has joined, but this node has never heard from it", member.Name).
-					WithHint("If that join was interrupted, repeat it with the same token. Otherwise set another `name` in /etc/vmctl/vmctl.yaml, and restart the agent.")
+					WithHint("If that join was interrupted, repeat it with the same token. " +
+						"Otherwise set another `name` in /etc/vmctl/vmctl.yaml, and restart the agent.")
 			case roster.Has(member.Name) || slices.Contains(roster.Expelled, member.Name):
 				return api.Errorf(api.Conflict, "this cluster has or had a node named %s, and never uses a name twice", member.Name).
-					WithHint("Set another `name` in /etc/vmctl/vmctl.yaml, and restart the agent. If this host replaces that node, also run `vmctl cluster remove %s` on a member.", member.Name)
+					WithHint("Set another `name` in /etc/vmctl/vmctl.yaml, and restart the agent. "+
+						"If this host replaces that node, also run `vmctl cluster remove %s` on a member.", member.Name)
 			case len(roster.Members) >= cluster.MaxNodes:
 				return api.Errorf(api.Conflict, "the cluster has %d nodes, which is the limit", len(roster.Members))
 			}

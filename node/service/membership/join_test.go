@@ -173,7 +173,8 @@ func TestLeaveWithoutPeer(t *testing.T) {
 		n.WantRefusal(errorOf(n.Guests.Lookup("db")), api.NotFound, "db")
 		after := n.LeaseStatus()
 		if after.Cluster.Nodes != [2]ha.NodeID{"a"} || after.Cluster.Mode != ha.ModeNone || after.AgentStartCount <= before.AgentStartCount {
-			t.Errorf("the lease core has %+v and incarnation %d, want one node, no tiebreaker and more than %d", after.Cluster, after.AgentStartCount, before.AgentStartCount)
+			t.Errorf("the lease core has %+v and incarnation %d, want one node, no tiebreaker and more than %d",
+				after.Cluster, after.AgentStartCount, before.AgentStartCount)
 		}
 		if len(after.Guests) != 1 || after.Guests[0].Guest != ha.GuestID(own) {
 			t.Errorf("the lease core has the guests %+v, want only the node's own", after.Guests)
@@ -197,7 +198,9 @@ func listenLoopback(t *testing.T) net.Listener {
 }
 
 func serveOn(t *testing.T, listener net.Listener, gate transport.ConnAuthorizer, purpose string, handler transport.ConnHandler) {
-	server := &transport.Server{Self: "server", Authorizer: gate, Handlers: map[string]transport.ConnHandler{purpose: handler}, Log: slog.New(slog.DiscardHandler)}
+	server := &transport.Server{
+		Self: "server", Authorizer: gate, Handlers: map[string]transport.ConnHandler{purpose: handler}, Log: slog.New(slog.DiscardHandler),
+	}
 	t.Cleanup(task.Start(t.Context(), func(ctx context.Context) { _ = server.Serve(ctx, listener) }))
 }
 

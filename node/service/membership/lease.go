@@ -11,6 +11,7 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/fence"
 	"vmctl/node/records"
+	"vmctl/node/service"
 )
 
 // Watchdog is this host's watchdog.
@@ -26,7 +27,7 @@ func (t *Tiebreaker) SetLease(ctx context.Context, change api.LeaseChange) (api.
 	if t.Peers.Members.Identity() == nil {
 		return api.Cluster{}, cluster.NotInClusterError("set the lease duration")
 	}
-	length := time.Duration(change.Seconds * float64(time.Second)).Round(time.Millisecond)
+	length := service.Seconds(change.Seconds).Round(time.Millisecond)
 	if length < ha.MinLease || length > ha.MaxLease {
 		return api.Cluster{}, api.Errorf(api.Usage, "a lease of %v: use a time from %v to %v", length, ha.MinLease, ha.MaxLease)
 	}
@@ -58,7 +59,7 @@ func (t *Tiebreaker) SetLease(ctx context.Context, change api.LeaseChange) (api.
 }
 
 // checkWatchdogMinimum returns an error if the lease would be shortened below what a node's
-// hardware watchdog needs. An unreachable peer is not checked; it raises an alarm later if the
+// hardware watchdog needs. An unreachable node is not checked; it raises an alarm later if the
 // lease is too short for its watchdog.
 func (t *Tiebreaker) checkWatchdogMinimum(ctx context.Context, length time.Duration) error {
 	if length >= t.core.LeaseDuration() {
@@ -75,14 +76,15 @@ func (t *Tiebreaker) checkWatchdogMinimum(ctx context.Context, length time.Durat
 	}
 	for _, node := range nodes {
 		if length.Seconds() < node.WatchdogLeaseSeconds {
-			return api.Errorf(api.Conflict, "a lease of %v: the watchdog %s of node %s needs at least %g s", length, node.Watchdog, node.Name, node.WatchdogLeaseSeconds).
+			return api.Errorf(api.Conflict, "a lease of %v: the watchdog %s of node %s needs at least %g s",
+				length, node.Watchdog, node.Name, node.WatchdogLeaseSeconds).
 				WithHint("Use a longer lease, or a watchdog with a shorter timeout.")
 		}
 	}
 	return nil
 }
 
-// requireNoWatchdog returns an error if either node uses a watchdog. It is called for leases so
+// requireNoWatchdog returns an error if any node uses a watchdog. It is called for leases so
 // short that a watchdog would reset a healthy host.
 func (t *Tiebreaker) requireNoWatchdog(ctx context.Context, length time.Duration) error {
 	devices := map[string]string{t.Node: t.watchdog.DevicePath(ctx)}
@@ -97,7 +99,8 @@ func (t *Tiebreaker) requireNoWatchdog(ctx context.Context, length time.Duration
 	for node, device := range devices {
 		if device != "" {
 			return api.Errorf(api.Conflict, "a lease of %v: the watchdog %s of node %s needs at least %v", length, device, node, fence.MinWatchdogLease).
-				WithHint("Use a longer lease. Or take `watchdog` out of the config file of that node and restart its agent; guests that run there keep the watchdog until they are stopped.")
+				WithHint("Use a longer lease. Or take `watchdog` out of the config file of that node and restart its agent; " +
+					"guests that run there keep the watchdog until they are stopped.")
 		}
 	}
 	return nil

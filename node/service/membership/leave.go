@@ -21,8 +21,8 @@ import (
 	"vmctl/vm"
 )
 
-// Leave removes this node from its cluster. The peer is not notified, because leaving must work
-// when the peer is permanently gone. This node forgets the peer's guests, so that they do not
+// Leave removes this node from its cluster. The other nodes are not notified, because leaving must work
+// when they are permanently gone. This node forgets their guests, so that they do not
 // appear in the next cluster it joins.
 func (s *Service) Leave(ctx context.Context) error {
 	defer s.capacity.LockAdmission()()
@@ -40,7 +40,7 @@ func (s *Service) Leave(ctx context.Context) error {
 		}
 	}
 	peers := s.Peers.Names()
-	peerGuests, err := s.forgetCluster(ctx)
+	foreign, err := s.forgetCluster(ctx)
 	if err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func (s *Service) Leave(ctx context.Context) error {
 		}
 	}
 	s.Journal.Record(events.Warning, "cluster-left", "", "left cluster "+record.Identity.ClusterName)
-	for _, g := range peerGuests {
+	for _, g := range foreign {
 		g.MarkLeftCluster()
 		select {
 		case <-g.CleanupDone():
@@ -73,10 +73,10 @@ func (s *Service) awaitStartupGrace(ctx context.Context) {
 	}
 }
 
-// forgetCluster deletes this node's cluster membership and its records of the peer's guests, and
-// returns those guests. Records from the peer are not accepted meanwhile, so that the guests do not
+// forgetCluster deletes this node's cluster membership and its records of the other nodes' guests, and
+// returns those guests. Records from other nodes are not accepted meanwhile, so that the guests do not
 // reappear.
-func (s *Service) forgetCluster(ctx context.Context) (peerGuests []*guest.Guest, err error) {
+func (s *Service) forgetCluster(ctx context.Context) (foreign []*guest.Guest, err error) {
 	defer s.Peers.Syncer.SuspendPeerRecordMerges()()
 	for _, g := range s.Guests.List() {
 		// In a grown cluster, a guest without a lease may run elsewhere, so it counts as another node's.
@@ -84,24 +84,25 @@ func (s *Service) forgetCluster(ctx context.Context) (peerGuests []*guest.Guest,
 		isLost := s.Peers.Members.IsGrown() && (!now.IsOwner() || !now.HasLease())
 		if isLost && !s.Peers.IsExpelled(s.Node) && (now.IsOwner() || g.HasConfiguredProtection() && !now.IsUnseated()) {
 			return nil, api.Errorf(api.Conflict, "leave the cluster: this node may have the only copy of %s", g.Name()).
-				WithHint("If the other nodes are lost for good, run `vmctl cluster rebuild`, remove them with `vmctl cluster remove`, and run `vmctl ha promote %s`. "+
+				WithHint("If the other nodes are lost for good, run `vmctl cluster rebuild`, remove them with `vmctl cluster remove`, "+
+					"and run `vmctl ha promote %s`. "+
 					"If the cluster has removed this node, connect it to a member, so that it learns of that.", g.Name())
 		}
 		if err := s.checkCanLeave(g); err != nil && !isLost {
 			return nil, err
 		}
 		if !now.IsOwner() || isLost {
-			peerGuests = append(peerGuests, g)
+			foreign = append(foreign, g)
 		}
 	}
-	return peerGuests, s.becomeStandalone(ctx, peerGuests)
+	return foreign, s.becomeStandalone(ctx, foreign)
 }
 
 // becomeStandalone reconfigures the lease core, which decides where guests may run, for a single
-// node. A running core cannot drop the peer's guests, so the core is reloaded without them, as
+// node. A running core cannot drop the other nodes' guests, so the core is reloaded without them, as
 // after an agent restart. The reload is safe because the new core grants no lease until all earlier
 // ones have expired. The remaining guests are unprotected and need no lease.
-func (s *Service) becomeStandalone(ctx context.Context, peerGuests []*guest.Guest) error {
+func (s *Service) becomeStandalone(ctx context.Context, foreign []*guest.Guest) error {
 	var failed error
 	err := s.core.WithLeaseStateMachine(ctx, func(core *ha.LeaseCore) {
 		alone := ha.ClusterConfig{
@@ -111,7 +112,7 @@ func (s *Service) becomeStandalone(ctx context.Context, peerGuests []*guest.Gues
 		if failed = s.Self.Update(func(r *cluster.LocalNodeRecord) { r.Boot++ }); failed != nil {
 			return
 		}
-		if failed = s.Peers.Members.Leave(alone, guestIDs(peerGuests)); failed == nil {
+		if failed = s.Peers.Members.Leave(alone, guestIDs(foreign)); failed == nil {
 			failed = s.adopter.reloadCore()
 		}
 	})
@@ -125,18 +126,19 @@ func guestIDs(guests []*guest.Guest) (list []string) {
 	return list
 }
 
-// checkCanLeave returns an error if g is protected, because its protection depends on both nodes.
+// checkCanLeave returns an error if g is protected, because its protection depends on its partner.
 func (s *Service) checkCanLeave(g *guest.Guest) error {
 	name, owner := g.Name(), g.OwnerName()
 	switch {
 	case g.Spec().Protection.Level == vm.ProtectNone:
 		return nil
 	case g.IsOwner():
-		return api.Errorf(api.Conflict, "leave the cluster: %s is protected by the peer", name).
+		return api.Errorf(api.Conflict, "leave the cluster: %s is protected by %s", name, s.DescribePartner(g.ID)).
 			WithHint("First run `vmctl vm set %s --protection none`. The guest keeps running.", name)
 	}
 	return api.Errorf(api.Conflict, "leave the cluster: this node has the replica of %s, which node %s owns", name, owner).
-		WithHint("First run `vmctl vm set %s --protection none`. If node %s is lost and will not come back, fail the guest over with `vmctl ha promote %s --confirm-peer-off`.", name, owner, name)
+		WithHint("First run `vmctl vm set %s --protection none`. "+
+			"If node %s is lost and will not come back, fail the guest over with `vmctl ha promote %s --confirm-peer-off`.", name, owner, name)
 }
 
 // RemoveNode expels a node from a grown cluster.
@@ -147,7 +149,8 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 	var owned, replicated []string
 	dependent := "" // a guest whose only lease may come from that node's third vote
 	for _, g := range s.Guests.List() {
-		if p := g.State().Record().Placement; p != nil && g.ShouldRun() && g.HasConfiguredProtection() && s.Peers.Silence(p.Owner)+s.Peers.Silence(p.Partner) > 0 {
+		p := g.State().Record().Placement
+		if p != nil && g.ShouldRun() && g.HasConfiguredProtection() && s.Peers.Silence(p.Owner)+s.Peers.Silence(p.Partner) > 0 {
 			dependent = g.Name()
 		}
 		if p := g.State().Record().Placement; g.OwnerName() == node {
@@ -166,12 +169,14 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 	case isUp && confirmOff:
 		return api.Cluster{}, api.Errorf(api.Unsafe, "%s: it answers, so it is not off", attempt)
 	case isUp && (len(owned) > 0 || s.Peers.Monitor.MemberState(node) != api.MemberMaintenance):
-		return api.Cluster{}, api.Errorf(api.Conflict, "%s: it must be in maintenance and own no guest, but owns %d", attempt, len(owned)).WithHint("Run `vmctl --node %s node maintenance on`.", node)
+		return api.Cluster{}, api.Errorf(api.Conflict, "%s: it must be in maintenance and own no guest, but owns %d", attempt, len(owned)).
+			WithHint("Run `vmctl --node %s node maintenance on`.", node)
 	case isUp && dependent != "":
 		return api.Cluster{}, api.Errorf(api.Conflict, "%s: a node of %s is unreachable, so that guest may need this one's third vote", attempt, dependent).
 			WithHint("Wait until the guest is protected again, or first remove the unreachable node.")
 	case !isUp && !confirmOff:
-		return api.Cluster{}, api.Errorf(api.Unsafe, "%s: it does not answer, and may still run guests", attempt).WithHint("Make sure that the host is off and stays off, then give --confirm-off.")
+		return api.Cluster{}, api.Errorf(api.Unsafe, "%s: it does not answer, and may still run guests", attempt).
+			WithHint("Make sure that the host is off and stays off, then give --confirm-off.")
 	}
 	var warnings []string
 	var err error
@@ -182,7 +187,8 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 	}
 	err = updateRoster(ctx, s.Base, s.registry, attempt, func(roster *records.Roster) error {
 		if len(roster.Members) <= 2 && isUp { // the last survivor must be able to remove all others, or it could never promote its replicas
-			return api.Errorf(api.Conflict, "a cluster needs two nodes").WithHint("First add its replacement. Or use `vmctl cluster shrink` and then `vmctl cluster leave`.")
+			return api.Errorf(api.Conflict, "a cluster needs two nodes").
+				WithHint("First add its replacement. Or use `vmctl cluster shrink` and then `vmctl cluster leave`.")
 		}
 		roster.Expel(node)
 		return nil
@@ -194,7 +200,9 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 	view, err := s.afterChange(ctx)
 	view.Warnings = append(view.Warnings, warnings...)
 	if len(owned) > 0 {
-		view.Warnings = append(view.Warnings, fmt.Sprintf("node %s owned %s: use `vmctl ha promote` on the node of a guest's replica, or `vmctl vm rm --force` if it has none", node, strings.Join(owned, ", ")))
+		view.Warnings = append(view.Warnings, fmt.Sprintf(
+			"node %s owned %s: use `vmctl ha promote` on the node of a guest's replica, or `vmctl vm rm --force` if it has none",
+			node, strings.Join(owned, ", ")))
 	}
 	if len(replicated) > 0 {
 		view.Warnings = append(view.Warnings, "until they have new replicas, these guests are unprotected: "+strings.Join(replicated, ", "))
@@ -210,7 +218,8 @@ func (s *Service) prepareRemoval(ctx context.Context, node string) (warnings []s
 	for began := time.Now(); !registry.HasQuorumWithout(s.Peers.Members.Roster(), node, s.Peers.Silence); task.Sleep(ctx, watchInterval) {
 		if time.Since(began) > etcdSettleTimeout || ctx.Err() != nil {
 			return nil, api.Errorf(api.Conflict, "etcd would have no quorum without it").
-				WithHint("`vmctl cluster status` lists etcd's members. First start or remove the unreachable nodes, or wait until other nodes have become members.")
+				WithHint("`vmctl cluster status` lists etcd's members. " +
+					"First start or remove the unreachable nodes, or wait until other nodes have become members.")
 		}
 	}
 	fetched, err := s.fetchSoleSnapshots(ctx, node)

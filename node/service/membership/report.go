@@ -83,7 +83,9 @@ func (r *Reporter) Cluster(ctx context.Context) (api.Cluster, error) {
 			}
 			info := r.Peers.Info(m.Name)
 			if member.Version, member.QEMU = info.Version, info.QEMUVersion; info.Console != nil {
-				member.Console = &api.ConsoleStatus{URL: info.Console.URL, CertificateExpires: api.Time{Time: info.Console.Expires}, KeyPin: info.Console.KeyPin}
+				member.Console = &api.ConsoleStatus{
+					URL: info.Console.URL, CertificateExpires: api.Time{Time: info.Console.Expires}, KeyPin: info.Console.KeyPin,
+				}
 			}
 		} else {
 			r.describeSelf(&member)
@@ -110,7 +112,9 @@ func (r *Reporter) Cluster(ctx context.Context) (api.Cluster, error) {
 
 func viewPaths(paths []cluster.PathStatus) (view []api.NetworkPath) {
 	for i, p := range paths {
-		view = append(view, api.NetworkPath{Addr: p.Addr, Interface: p.Interface, Up: p.Up, HeartbeatOnly: p.HeartbeatOnly, Replication: i == cluster.ReplicationPath(paths)})
+		view = append(view, api.NetworkPath{
+			Addr: p.Addr, Interface: p.Interface, Up: p.Up, HeartbeatOnly: p.HeartbeatOnly, Replication: i == cluster.ReplicationPath(paths),
+		})
 	}
 	return view
 }

@@ -118,7 +118,10 @@ type voterSituation struct {
 }
 
 func (t *ThirdVotes) situation(roster *records.Roster, partner string) voterSituation {
-	s := voterSituation{pair: min(t.Node, partner) + "/" + max(t.Node, partner), isPartnerPresent: time.Since(t.Peers.LastSeen(partner)) < partnerFreshness, witness: roster.Witness}
+	s := voterSituation{
+		pair:             min(t.Node, partner) + "/" + max(t.Node, partner),
+		isPartnerPresent: time.Since(t.Peers.LastSeen(partner)) < partnerFreshness, witness: roster.Witness,
+	}
 	patience := voterPatience
 	if t.Node > partner { // the partner acts first, if it has lost the voter too
 		patience *= 2

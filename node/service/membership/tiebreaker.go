@@ -89,7 +89,8 @@ func (t *Tiebreaker) CheckFence(ctx context.Context) (api.FenceCheck, error) {
 	}
 	check.Power = power.String()
 	if power == fence.PowerOff && t.Peers.IsReachable(other.Name) {
-		return check, api.Errorf(api.Failed, "the fencing device of node %s says that %s is off, but that node is on: the device belongs to another machine", t.Node, other.Name)
+		return check, api.Errorf(api.Failed, "the fencing device of node %s says that %s is off, but that node is on: the device belongs to another machine",
+			t.Node, other.Name)
 	}
 	return check, nil
 }
@@ -98,15 +99,8 @@ func (t *Tiebreaker) CheckFence(ctx context.Context) (api.FenceCheck, error) {
 // check.
 func (t *Tiebreaker) WatchFenceDevice(ctx context.Context) {
 	const kind = "fence-unverified"
-	ticker := time.NewTicker(time.Second)
-	defer ticker.Stop()
 	var checked time.Time
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
+	task.Every(ctx, time.Second, func() {
 		var mode ha.TiebreakerMode
 		if t.core.WithLeaseStateMachine(ctx, func(core *ha.LeaseCore) { mode = core.Status().Cluster.Mode }) != nil {
 			return
@@ -114,10 +108,10 @@ func (t *Tiebreaker) WatchFenceDevice(ctx context.Context) {
 		if mode != ha.ModeFence {
 			t.Alarms.RaiseOrClear(kind, "", false, "")
 			checked = time.Time{}
-			continue
+			return
 		}
 		if time.Since(checked) < fenceCheckInterval {
-			continue
+			return
 		}
 		_, err := t.CheckFence(ctx)
 		if ctx.Err() != nil {
@@ -129,7 +123,7 @@ func (t *Tiebreaker) WatchFenceDevice(ctx context.Context) {
 			text = err.Error()
 		}
 		t.Alarms.RaiseOrClear(kind, "", err != nil, text)
-	}
+	})
 }
 
 // SetMode changes the tiebreaker, which decides where guests run when the nodes cannot reach each
@@ -141,14 +135,16 @@ func (t *Tiebreaker) SetMode(ctx context.Context, change api.ModeChange) (api.Cl
 	case t.Peers.Members.Identity() == nil:
 		return api.Cluster{}, cluster.NotInClusterError("set the mode " + change.Mode)
 	case t.Peers.Members.IsGrown():
-		return api.Cluster{}, api.Errorf(api.Conflict, "set the mode %s: in a grown cluster, the nodes cast each other's third votes", mode).WithHint("See `vmctl cluster shrink --help`.")
+		return api.Cluster{}, api.Errorf(api.Conflict, "set the mode %s: in a grown cluster, the nodes cast each other's third votes", mode).
+			WithHint("See `vmctl cluster shrink --help`.")
 	case mode == ha.ModeWitness:
 		return api.Cluster{}, api.Errorf(api.Usage, "set the mode witness: add a witness instead").
 			WithHint("Use `vmctl witness add ADDR:PORT --token TOKEN`.")
 	case mode != ha.ModeNone && mode != ha.ModeFence && mode != ha.ModePreferredNode:
 		return api.Cluster{}, api.Errorf(api.Usage, "set the mode %q: use none, fence or bias", change.Mode)
 	case mode == ha.ModePreferredNode && change.Bias != t.Node && (change.Bias != other.Name || !paired):
-		return api.Cluster{}, api.Errorf(api.Usage, "set the mode bias: %q is not one of the two nodes", change.Bias).WithHint("Name the node with --bias NODE.")
+		return api.Cluster{}, api.Errorf(api.Usage, "set the mode bias: %q is not one of the two nodes", change.Bias).
+			WithHint("Name the node with --bias NODE.")
 	case mode != ha.ModeNone && !paired:
 		return api.Cluster{}, api.Errorf(api.Conflict, "set the mode %s: this node has no peer yet", mode).WithHint("See `vmctl cluster join`.")
 	}
@@ -166,14 +162,15 @@ func (t *Tiebreaker) SetMode(ctx context.Context, change api.ModeChange) (api.Cl
 		case ha.ModePreferredNode:
 			config.Bias = ha.NodeID(change.Bias)
 		case ha.ModeFence:
-			config.FenceDelay = time.Duration(change.DelaySeconds * float64(time.Second))
+			config.FenceDelay = service.Seconds(change.DelaySeconds)
 		}
 	})
 	if err != nil {
 		return api.Cluster{}, err
 	}
 	texts := map[ha.TiebreakerMode]string{
-		ha.ModeNone: "mode none: there is no automatic failover when a node dies", ha.ModeFence: "mode fence: an unreachable node is powered off by its peer, which then takes over its guests",
+		ha.ModeNone:          "mode none: there is no automatic failover when a node dies",
+		ha.ModeFence:         "mode fence: an unreachable node is powered off by its peer, which then takes over its guests",
 		ha.ModePreferredNode: "mode bias: only " + change.Bias + " takes guests over automatically",
 	}
 	t.Journal.Record(events.Warning, "mode-changed", "", texts[mode])
@@ -223,7 +220,8 @@ func (t *Tiebreaker) changeConfig(ctx context.Context, change func(*ha.ClusterCo
 	info := t.Peers.Info(peer.Name)
 	for deadline := time.Now().Add(2 * service.RequestTimeout); t.reporter.ConfigGeneration(ctx) < info.ConfigGeneration; task.Sleep(ctx, 20*time.Millisecond) {
 		if time.Now().After(deadline) || ctx.Err() != nil {
-			return api.Errorf(api.Conflict, "change the cluster's settings: a change on node %s has not arrived here yet", peer.Name).WithHint("Try again, or run the command there.")
+			return api.Errorf(api.Conflict, "change the cluster's settings: a change on node %s has not arrived here yet", peer.Name).
+				WithHint("Try again, or run the command there.")
 		}
 	}
 	return t.adopter.configure(ctx, change)
@@ -248,7 +246,9 @@ func (t *Tiebreaker) AddWitness(ctx context.Context, addr, witnessToken string) 
 	}
 	reply, err := id.EnrolWithWitness(ctx, addr, token)
 	if err != nil {
-		return api.Witness{}, cluster.ConnectErrorWithHint(err, "Check that the witness runs there (`systemctl status vmctl-witness`) and that the port is open.", "`vmctl witness token` on the machine with that address prints its token.")
+		return api.Witness{}, cluster.ConnectErrorWithHint(err,
+			"Check that the witness runs there (`systemctl status vmctl-witness`) and that the port is open.",
+			"`vmctl witness token` on the machine with that address prints its token.")
 	}
 	witness := cluster.Witness{ID: transport.WitnessID(token.Fingerprint), Name: reply.Witness, Addr: addr, Fingerprint: token.Fingerprint}
 	if err := t.Peers.Members.AddWitnesses([]cluster.Witness{witness}); err != nil {
@@ -258,7 +258,11 @@ func (t *Tiebreaker) AddWitness(ctx context.Context, addr, witnessToken string) 
 	if err := t.setWitness(ctx, "add a witness", ha.ModeWitness, witness.ID); err != nil {
 		return api.Witness{}, err
 	}
-	t.Journal.Record(events.Info, "witness-added", "", fmt.Sprintf("the witness %s at %s is now the tiebreaker", witness.Name, addr))
+	role := "is now the tiebreaker"
+	if len(t.Peers.Names()) > 1 {
+		role = "now casts the third vote of a pair when no node can"
+	}
+	t.Journal.Record(events.Info, "witness-added", "", fmt.Sprintf("the witness %s at %s %s", witness.Name, addr, role))
 	return api.Witness{Name: witness.Name, Addr: addr, Reachable: true}, nil
 }
 

@@ -23,17 +23,13 @@ func (j *migrationJob) IsReachable() bool { return j.Peers.IsReachable(j.status.
 // Standby reports whether the destination has yet to start a standby QEMU for the guest, and why
 // its latest attempt failed, if it did.
 func (j *migrationJob) Standby() (pending bool, failure string) {
-	peerInfo := j.Peers.Info(j.status.To)
-	standby := peerInfo.Standbys[j.guest.ID]
+	info := j.Peers.Info(j.status.To)
+	standby := info.Standbys[j.guest.ID]
 	if strings.HasPrefix(standby.Reason, records.StandbyFailed) {
 		failure = standby.Reason
 	}
 	return standby.State != api.StandbyReady && j.guest.Spec().NoStandbyReason() == "", failure
 }
-
-// AwaitDiskFiles waits briefly for the migrated guest's disks to reach their final files on the
-// destination, and returns a warning for each disk that has not.
-func (j *migrationJob) AwaitDiskFiles(ctx context.Context) []string { return j.awaitReturned(ctx) }
 
 // Connect returns a connection for polling the guest's state on the destination. The caller must
 // close it.
@@ -41,7 +37,7 @@ func (j *migrationJob) Connect() migrate.DestinationClient {
 	return destinationGuest{peerapi.Client(j.Peers, j.status.To), j.guest}
 }
 
-// destinationGuest implements migrate.DestinationClient with the peer's API.
+// destinationGuest implements migrate.DestinationClient with the destination's API.
 type destinationGuest struct {
 	client *api.Client
 	guest  *guest.Guest
@@ -71,9 +67,9 @@ const (
 	returnPollInterval = 250 * time.Millisecond
 )
 
-// awaitReturned waits briefly for the destination to copy disks back to the user's files there. It
+// AwaitDiskFiles waits briefly for the destination to copy disks back to the user's files there. It
 // returns a warning for each path= disk that is still in another file.
-func (j *migrationJob) awaitReturned(ctx context.Context) (warnings []string) {
+func (j *migrationJob) AwaitDiskFiles(ctx context.Context) (warnings []string) {
 	if j.draining || !slices.ContainsFunc(j.guest.Spec().Disks, func(d vm.Disk) bool { return d.Path != "" }) {
 		return nil
 	}
@@ -95,9 +91,11 @@ func (j *migrationJob) awaitReturned(ctx context.Context) (warnings []string) {
 	for _, f := range files {
 		switch user, here := j.guest.State().LocalState().UserSuppliedDiskFile(f.Name); {
 		case f.Returning:
-			warnings = append(warnings, fmt.Sprintf("disk %s is in %s until it is copied back to the file given with path=; `vmctl vm show %s` says when that is done", f.Name, f.Path, j.status.VM))
+			warnings = append(warnings, fmt.Sprintf("disk %s is in %s until it is copied back to the file given with path=; "+
+				"`vmctl vm show %s` says when that is done", f.Name, f.Path, j.status.VM))
 		case here:
-			warnings = append(warnings, fmt.Sprintf("disk %s is in %s on node %s; do not use %s until the guest is back on node %s", f.Name, f.Path, j.status.To, user.Path, j.status.From))
+			warnings = append(warnings, fmt.Sprintf("disk %s is in %s on node %s; do not use %s until the guest is back on node %s",
+				f.Name, f.Path, j.status.To, user.Path, j.status.From))
 		case f.Displaced:
 			warnings = append(warnings, fmt.Sprintf("disk %s is in %s on node %s, and not in the file given with path=", f.Name, f.Path, j.status.To))
 		}

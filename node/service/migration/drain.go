@@ -10,6 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"vmctl/migrate"
 	"vmctl/node/api"
 	"vmctl/node/cluster"
@@ -52,22 +54,23 @@ func NewDrainer(base service.Base, capacity *capacity.Service, uplinks *uplinks.
 	}
 }
 
-// checkPartnerCanRun fails if the peer lacks something that a running guest needs, so that a switchover would take
+// checkPartnerCanRun fails if a running guest's partner lacks something that it needs, so that a switchover would take
 // the guest down.
 func (d *Drainer) checkPartnerCanRun(g *guest.Guest) error {
-	if peerInfo := d.Peers.Info(d.Peers.PartnerOf(g.ID)); peerInfo.MissingPrerequisites[g.ID] != "" && g.IsRunning() {
-		return fmt.Errorf("the peer is missing prerequisites: %s", peerInfo.MissingPrerequisites[g.ID])
+	partner := d.Peers.PartnerOf(g.ID)
+	if missing := d.Peers.Info(partner).MissingPrerequisites[g.ID]; missing != "" && g.IsRunning() {
+		return fmt.Errorf("node %s is missing prerequisites: %s", partner, missing)
 	}
 	return nil
 }
 
-// Timing of the wait for migrated guests to start on the peer.
+// Timing of the wait for migrated guests to start on their new owners.
 const (
 	arrivalTimeout      = 30 * time.Second
 	arrivalPollInterval = 100 * time.Millisecond
 )
 
-// waitForMigratedGuests waits until the named guests run on the peer. It returns the state of each
+// waitForMigratedGuests waits until the named guests run on their new owners. It returns the state of each
 // guest that is not running by then.
 func (d *Drainer) waitForMigratedGuests(ctx context.Context, names []string) map[string]string {
 	if len(names) == 0 {
@@ -118,7 +121,7 @@ func pollMigratedGuests(ctx context.Context, names []string, getVM func(context.
 }
 
 // Maintenance implements api.MaintenanceManager. Turning maintenance on drains the node: its guests migrate to
-// the peer and no new guests are admitted. Guests that cannot be migrated stay and are listed in
+// other nodes and no new guests are admitted. Guests that cannot be migrated stay and are listed in
 // the report.
 func (d *Drainer) Maintenance(ctx context.Context, enable bool) (api.MaintenanceResult, error) {
 	report := api.MaintenanceResult{Node: d.Node, On: enable, Moved: []string{}, Stay: []api.UnmigratedGuest{}, Stopped: []api.UnmigratedGuest{}}
@@ -132,9 +135,9 @@ func (d *Drainer) Maintenance(ctx context.Context, enable bool) (api.Maintenance
 		}
 		return report, nil
 	}
-	d.Journal.Record(events.Warning, "maintenance-on", "", "maintenance is on: this node migrates its guests to the peer")
-	// Checking the peer also tells it that this node is in maintenance. Do that before the drain,
-	// so that the peer reports no failure if this node goes offline meanwhile.
+	d.Journal.Record(events.Warning, "maintenance-on", "", "maintenance is on: this node migrates its guests to other nodes")
+	// The check also tells the other nodes that this node is in maintenance. Do that before the drain,
+	// so that they report no failure if this node goes offline meanwhile.
 	refusal := d.checkDrainable(ctx)
 	d.maintenanceMu.Lock()
 	defer d.maintenanceMu.Unlock()
@@ -162,7 +165,8 @@ func (d *Drainer) Maintenance(ctx context.Context, enable bool) (api.Maintenance
 	d.Guests.WaitForPostCopy(drainCtx) // finish post-copy: the host may be powered off next
 	report.MovedStates = d.waitForMigratedGuests(ctx, report.Moved)
 	for _, stay := range report.Stay {
-		d.Journal.Record(events.Warning, "guest-stays", stay.VM, fmt.Sprintf("%s stays on this node, although the node is in maintenance: %s", stay.VM, stay.Reason))
+		d.Journal.Record(events.Warning, "guest-stays", stay.VM,
+			fmt.Sprintf("%s stays on this node, although the node is in maintenance: %s", stay.VM, stay.Reason))
 	}
 	return report, nil
 }
@@ -208,8 +212,8 @@ type drainResult struct {
 	err   error
 }
 
-// evacuateAll moves this node's guests to the peer. Guests that are already fully replicated go
-// first, one at a time. If the peer refuses guests, the caller passes the reason in refusal;
+// evacuateAll moves this node's guests to other nodes. Guests that are already fully replicated go
+// first, one at a time. If no node accepts guests, the caller passes the reason in refusal;
 // evacuateAll then moves nothing and returns that error for each guest.
 func (d *Drainer) evacuateAll(ctx context.Context, refusal error) (all []*drainResult) {
 	for _, g := range d.Guests.List() {
@@ -229,16 +233,12 @@ func (d *Drainer) evacuateAll(ctx context.Context, refusal error) (all []*drainR
 		}
 		result.err = d.evacuateGuest(ctx, result.guest)
 	}
-	var wg sync.WaitGroup
-	slots := make(chan struct{}, maxConcurrentCopies)
+	var group errgroup.Group
+	group.SetLimit(maxConcurrentCopies)
 	for _, result := range copies {
-		slots <- struct{}{}
-		wg.Go(func() {
-			defer func() { <-slots }()
-			result.err = d.evacuateGuest(ctx, result.guest)
-		})
+		group.Go(func() error { result.err = d.evacuateGuest(ctx, result.guest); return nil })
 	}
-	wg.Wait()
+	_ = group.Wait() // the errors are in the results
 	return all
 }
 
@@ -249,13 +249,14 @@ func (d *Drainer) isReplicated(g *guest.Guest) bool {
 	return g.HasConfiguredProtection() && (!now.IsRunning() || now.ReplicationPhase() == state.Synced) && d.topology.CanSwitchOver(g)
 }
 
-// evacuateGuest moves a running or stopped guest to the peer. If the live migration of a guest with
-// protection level restart fails, the guest is shut down and booted on the peer instead, unless the
+// evacuateGuest moves a running or stopped guest to another node. If the live migration of a guest with
+// protection level restart fails, the guest is shut down and booted on its partner instead, unless the
 // user has paused it.
 func (d *Drainer) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 	d.drain.begin(g)
 	defer d.drain.end(g)
-	if err := cmp.Or(d.uplinks.CheckPartner(g), d.checkPartnerCanRun(g)); err != nil && !d.Self.IsDown() && len(d.Peers.Names()) < 2 { // no other node could take the guest
+	hasAlternative := len(d.Peers.Names()) > 1
+	if err := cmp.Or(d.uplinks.CheckPartner(g), d.checkPartnerCanRun(g)); err != nil && !d.Self.IsDown() && !hasAlternative {
 		return err
 	}
 	switch {
@@ -264,8 +265,10 @@ func (d *Drainer) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 		if migrateErr == nil || ctx.Err() != nil || g.IsPausedByUser() || !g.RebootsOnSwitchover() {
 			return migrateErr
 		}
-		d.Journal.Record(events.Warning, "guest-boots", g.Name(), fmt.Sprintf("%s will be shut down and booted on the peer, because its live migration failed: %v", g.Name(), migrateErr))
-		synced, cancel := context.WithTimeout(ctx, reprotectTimeout) // a migration changes the protection level temporarily, so the replica must resync after this one
+		d.Journal.Record(events.Warning, "guest-boots", g.Name(),
+			fmt.Sprintf("%s will be shut down and booted on %s, because its live migration failed: %v", g.Name(), d.DescribePartner(g.ID), migrateErr))
+		// A migration changes the protection level temporarily, so the replica must resync after this one.
+		synced, cancel := context.WithTimeout(ctx, reprotectTimeout)
 		defer cancel()
 		_ = g.Await(synced, func(s *state.State) bool { return s.ReplicationPhase() == state.Synced || !s.IsRunning() })
 		return g.SwitchOver(ctx)
@@ -333,7 +336,7 @@ func (e *drainProgress) update(m api.Migration) {
 	}
 }
 
-// begin lists a guest as being moved to the peer, in the phase stop-and-copy. If the guest needs a
+// begin lists a guest as being switched over, in the phase stop-and-copy. If the guest needs a
 // full migration, update later reports the actual phase.
 func (e *drainProgress) begin(g *guest.Guest) {
 	e.update(api.Migration{VM: g.Name(), Phase: string(migrate.StopAndCopy), Phases: []api.MigrationPhase{}})

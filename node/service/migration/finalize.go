@@ -55,7 +55,7 @@ func needsFinalizing(now state.State) bool {
 // migration record.
 func (m *Migrator) finalize(g *guest.Guest) error {
 	// Once the migration is finalized, the source deletes an unprotected guest's disks, so the copy
-	// here must be durable first. Flush before taking operation lock, so that other commands do not wait.
+	// here must be durable first. Flush before taking the operation lock, so that other commands do not wait.
 	before := g.State()
 	if migration := before.Record().Migration; migration != nil && migration.From != m.Node && migration.Protection.Level == vm.ProtectNone {
 		if err := flushDisks(g); err != nil {
@@ -83,16 +83,16 @@ func (m *Migrator) finalize(g *guest.Guest) error {
 	if err := service.ChangeLeaseLevel(ctx, g, g.Spec().Protection.Level, migration.Protection.Level); err != nil {
 		return err
 	}
-	single := unprotected && m.mayReleaseOtherCopy(g)
+	needsNoReplica := unprotected && m.mayReleaseOtherCopy(g)
 	return g.UpdateRecord(func(r *records.Guest) {
-		r.Spec.Protection, r.Migration, r.NeedsNoReplica = migration.Protection, nil, single
+		r.Spec.Protection, r.Migration, r.NeedsNoReplica = migration.Protection, nil, needsNoReplica
 		if migration.From != m.Node && r.Spec.Recovery.Home == migration.From && !migration.Draining {
 			r.Spec.Recovery.Home = m.Node // the user moved the guest here, so it must not fail back to the source
 		}
 	})
 }
 
-// mayReleaseOtherCopy reports whether the other node may be told that an unprotected guest needs no copy there. A source
+// mayReleaseOtherCopy reports whether the partner may be told that an unprotected guest needs no copy there. A source
 // with an older release then deletes its disks without asking what this node has kept of them.
 func (m *Migrator) mayReleaseOtherCopy(g *guest.Guest) bool {
 	now := g.State()
@@ -100,8 +100,8 @@ func (m *Migrator) mayReleaseOtherCopy(g *guest.Guest) bool {
 	if local.DiskFailure != "" {
 		return false
 	}
-	peerInfo := m.Peers.Info(source)
-	return source == m.Node || peerInfo.KeepsWrites || local.Takeover != nil && local.Takeover.Kept == records.KeptAll
+	info := m.Peers.Info(source)
+	return source == m.Node || info.KeepsWrites || local.Takeover != nil && local.Takeover.Kept == records.KeptAll
 }
 
 // resumeAfterMigration unpauses a guest that was paused for its migration. It does nothing if the

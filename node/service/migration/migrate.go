@@ -68,7 +68,7 @@ type migrationJob struct {
 	diskBytes int64 // bytes that the disks need on the destination
 }
 
-// Migrate migrates a guest to the peer or, in a dry run, only checks that the guest can be
+// Migrate migrates a guest to another node or, in a dry run, only checks that the guest can be
 // migrated.
 func (m *Migrator) Migrate(ctx context.Context, guestName string, options api.MigrationOptions, progress func(api.Migration)) (api.Migration, error) {
 	g, err := m.OwnedGuest(guestName)
@@ -78,7 +78,9 @@ func (m *Migrator) Migrate(ctx context.Context, guestName string, options api.Mi
 	return m.migrateGuest(ctx, g, options, false, progress)
 }
 
-func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api.MigrationOptions, draining bool, progress func(api.Migration)) (api.Migration, error) {
+func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api.MigrationOptions, draining bool,
+	progress func(api.Migration),
+) (api.Migration, error) {
 	initial := api.Migration{VM: g.Name(), From: m.Node, To: m.Peers.PartnerOf(g.ID), Phases: []api.MigrationPhase{}}
 	if !g.TryBeginMigration() {
 		return initial, api.Errorf(api.Conflict, "migrate %s: it is already being migrated", g.Name())
@@ -118,7 +120,9 @@ func machineOptions(o api.MigrationOptions, draining bool) migrate.Options {
 	return migrate.Options{
 		DryRun: o.DryRun, PostCopy: o.Mode == api.MovePostcopy, Pause: o.Mode == api.MoveStopped, Draining: draining,
 		Timeout: service.Seconds(o.TimeoutSeconds), Bandwidth: o.MaxBandwidth,
-		PreCopyLimits: migrate.PreCopyLimits{Downtime: service.Seconds(o.DowntimeSeconds), MaxDowntime: service.Seconds(o.MaxDowntimeSeconds), MaxSlowdown: o.MaxSlowdown},
+		PreCopyLimits: migrate.PreCopyLimits{
+			Downtime: service.Seconds(o.DowntimeSeconds), MaxDowntime: service.Seconds(o.MaxDowntimeSeconds), MaxSlowdown: o.MaxSlowdown,
+		},
 	}
 }
 
@@ -169,9 +173,9 @@ func (j *migrationJob) Completed(s migrate.Status) {
 // migrate`, because MigrationOptions.Check fills in the fields that are unset here.
 var drainOptions = api.MigrationOptions{MaxSlowdown: migrate.DefaultSlowdown}
 
-// evacuate migrates a guest to the peer because this node is being drained. The guest keeps its
-// home node, so it can fail back. Evacuate first waits for any migration in progress. It does not
-// wait until the guest runs on the peer, because the caller waits for all guests at the end.
+// evacuate migrates a guest to another node because this node is being drained. The guest keeps its
+// home node, so it can fail back. It first waits for any migration in progress. It does not
+// wait until the guest runs there, because the caller waits for all guests at the end.
 func (m *Migrator) evacuate(ctx context.Context, g *guest.Guest, progress func(api.Migration)) error {
 	for g.IsMigrating() {
 		if task.Sleep(ctx, evacuatePollInterval); ctx.Err() != nil {

@@ -37,7 +37,8 @@ func TestReserveRecordsTheMigration(t *testing.T) {
 				t.Fatalf("%s: %v", kind, err)
 			}
 			now := job.guest.State()
-			if now.Record().Spec.Protection.Level != level || g.LeaseLevel() != level || now.Record().NeedsNoReplica || now.MigratingOffline() != (kind == migrate.KindOffline) {
+			if now.Record().Spec.Protection.Level != level || g.LeaseLevel() != level || now.Record().NeedsNoReplica ||
+				now.MigratingOffline() != (kind == migrate.KindOffline) {
 				t.Errorf("%s: the lease has level %s and the state is %+v", kind, g.LeaseLevel(), now)
 			}
 			if move := now.Record().Migration; move.From != "a" || move.Protection.Level != finalLevel || move.ReservedBytes != 42 {
@@ -55,7 +56,8 @@ func TestReserveChangesNothingIfTheStoreFails(t *testing.T) {
 			t.Fatalf("%s: the reservation succeeded without a store", kind)
 		}
 		if now := job.guest.State(); g.LeaseLevel() != vm.ProtectNone || now.Record().Migration != nil || now.MigratingOffline() {
-			t.Errorf("%s: the lease has level %s, the migration record is %v, starts blocked: %t", kind, g.LeaseLevel(), now.Record().Migration, now.MigratingOffline())
+			t.Errorf("%s: the lease has level %s, the migration record is %v, starts blocked: %t",
+				kind, g.LeaseLevel(), now.Record().Migration, now.MigratingOffline())
 		}
 	}
 }
@@ -80,8 +82,10 @@ func TestMigrationErrorCodes(t *testing.T) {
 func TestMigrationStatusInTheAPI(t *testing.T) {
 	job := &migrationJob{status: api.Migration{VM: "web", From: "a", To: "b"}}
 	got := job.apiStatus(migrate.Status{
-		Phase: migrate.Done, Completed: []migrate.PhaseDuration{{Phase: migrate.PreCopy, Took: time.Second}}, Warnings: []string{"w"}, Offline: true, Paused: true,
-		Disks: migrate.DiskProgress{Fraction: 0.1, RemainingSeconds: 2}, MemoryFractionCopied: 0.3, SentBytes: 4, Rounds: 5, DirtyRate: 6, LinkRate: 7, Slowdown: 0.8,
+		Phase: migrate.Done, Completed: []migrate.PhaseDuration{{Phase: migrate.PreCopy, Took: time.Second}},
+		Warnings: []string{"w"}, Offline: true, Paused: true,
+		Disks: migrate.DiskProgress{Fraction: 0.1, RemainingSeconds: 2}, MemoryFractionCopied: 0.3, SentBytes: 4,
+		Rounds: 5, DirtyRate: 6, LinkRate: 7, Slowdown: 0.8,
 		ExpectedDowntime: 9 * time.Second, Downtime: 10 * time.Second,
 	})
 	want := api.Migration{

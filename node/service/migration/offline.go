@@ -14,11 +14,11 @@ import (
 )
 
 // ReuseReplica reports whether an offline migration may skip the resync, because the destination's
-// replica is already up to date. Only a peer on an older release without ledgers qualifies. With
+// replica is already up to date. Only a destination on an older release without ledgers qualifies. With
 // ledgers, a resync is cheap and also detects edits made outside vmctl.
 func (j *migrationJob) ReuseReplica(ctx context.Context) bool {
-	peerInfo := j.Peers.Info(j.status.To)
-	return !peerInfo.HasLedgers && !j.mayBeEdited() && j.isReplicaCurrent(ctx) && j.growReplica(ctx)
+	info := j.Peers.Info(j.status.To)
+	return !info.HasLedgers && !j.mayBeEdited() && j.isReplicaCurrent(ctx) && j.growReplica(ctx)
 }
 
 // CopyDisks copies the disk data that the destination lacks.
@@ -64,11 +64,11 @@ func (j *migrationJob) isReplicaCurrent(ctx context.Context) (current bool) {
 	return err == nil && len(status.Guests) > 0 && !status.Guests[0].Outdated
 }
 
-// growReplica enlarges the peer's replica of any disk that was resized while the guest was stopped. It
+// growReplica enlarges the destination's replica of any disk that was resized while the guest was stopped. It
 // reports whether the replica now has all of the guest's disks at their current sizes.
 func (j *migrationJob) growReplica(ctx context.Context) bool {
-	if peerInfo := j.Peers.Info(j.status.To); !peerInfo.GrowsReplicas {
-		return true // the peer's release cannot enlarge replicas, so no resize was allowed
+	if info := j.Peers.Info(j.status.To); !info.GrowsReplicas {
+		return true // the destination's release cannot enlarge replicas, so no resize was allowed
 	}
 	sizes, err := j.guest.Primary.DiskSizes(ctx)
 	if err == nil {
@@ -80,8 +80,8 @@ func (j *migrationJob) growReplica(ctx context.Context) bool {
 	return err == nil
 }
 
-// detachReplica marks the peer's replica outdated after a failed migration of a stopped,
-// unprotected guest, because the peer is about to delete that replica. from is the migration's
+// detachReplica marks the destination's replica outdated after a failed migration of a stopped,
+// unprotected guest, because that node is about to delete that replica. from is the migration's
 // source.
 func (m *Migrator) detachReplica(ctx context.Context, g *guest.Guest, from string) error {
 	if from != m.Node || g.IsRunning() { // a running guest's replica is marked outdated when its disk mirrors stop

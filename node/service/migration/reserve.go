@@ -63,7 +63,7 @@ func (j *migrationJob) reserveLive(ctx context.Context, spec vm.Spec, record *re
 	if g := j.guest; record.Protection.Level == vm.ProtectRestart && spec.Protection.ResumesOnFailover() {
 		if !g.Primary.WithholdsFailover(records.Guest{Spec: spec, Migration: record}) {
 			record.KeepsMirrors = len(spec.LocalDisks()) > 0
-		} else if err := g.OutdatePeerReplica(ctx, j.core); err != nil { // the new level would let the peer resume a round of an earlier migration
+		} else if err := g.OutdatePeerReplica(ctx, j.core); err != nil { // the new level would let the partner resume a round of an earlier migration
 			return err
 		}
 	}
@@ -99,8 +99,9 @@ func (j *migrationJob) CheckCapacity(ctx context.Context) error {
 	if err := j.Peers.SyncWith(ctx, j.status.To); err != nil {
 		return fmt.Errorf("node %s does not answer: %w", j.status.To, err)
 	}
-	if peerInfo := j.Peers.Info(j.status.To); peerInfo.OvercommittedBytes > 0 && j.diskBytes > 0 {
-		return fmt.Errorf("its disks need %v, but node %s has reserved its free space for other guests and is short by %v", vm.Size(j.diskBytes), j.status.To, vm.Size(peerInfo.OvercommittedBytes))
+	if info := j.Peers.Info(j.status.To); info.OvercommittedBytes > 0 && j.diskBytes > 0 {
+		return fmt.Errorf("its disks need %v, but node %s has reserved its free space for other guests and is short by %v",
+			vm.Size(j.diskBytes), j.status.To, vm.Size(info.OvercommittedBytes))
 	}
 	if !j.guest.IsRunning() {
 		return nil
@@ -126,13 +127,15 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 		return nil, errStillStarting(j.guest)
 	}
 	if restore := now.PendingRestore(); restore != nil && !now.IsRunning() { // a migration begins a new epoch, which would invalidate the restore
-		return nil, api.Errorf(api.Conflict, "migrate %s: the restore of snapshot %s is not complete", name, restore.Name).WithHint("Complete it with `vmctl vm start %s`.", name)
+		return nil, api.Errorf(api.Conflict, "migrate %s: the restore of snapshot %s is not complete", name, restore.Name).
+			WithHint("Complete it with `vmctl vm start %s`.", name)
 	}
 	if err := j.guest.RefuseIf(ctx, "migrate", guest.Streaming); err != nil {
 		return nil, err
 	}
 	if j.guest.Spec().HasDevice(hostdev.PCI) && (now.IsRunning() || options.Protect) {
-		return nil, api.Errorf(api.Conflict, "migrate %s: %s", name, vm.WhyPCIRulesOutMemoryCapture).WithHint("Stop the guest, and migrate it without --protect.")
+		return nil, api.Errorf(api.Conflict, "migrate %s: %s", name, vm.WhyPCIRulesOutMemoryCapture).
+			WithHint("Stop the guest, and migrate it without --protect.")
 	}
 	var problems []string
 	exchangeCtx, cancel := context.WithTimeout(ctx, service.RequestTimeout)
@@ -143,13 +146,13 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	if err := j.Peers.CheckAcceptsGuests(j.status.To); err != nil {
 		problems = append(problems, err.Error())
 	}
-	peerInfo := j.Peers.Info(j.status.To)
-	if !peerInfo.FinalizesMigrations {
+	info := j.Peers.Info(j.status.To)
+	if !info.FinalizesMigrations {
 		if flags := requiredFlags(options, j.guest.Spec().Protection, now.IsRunning()); flags != "" {
 			problems = append(problems, fmt.Sprintf("node %s runs an older vmctl: upgrade it first, or use %s", j.status.To, flags))
 		}
 	}
-	if missing := peerInfo.MissingPrerequisites[j.guest.ID]; missing != "" {
+	if missing := info.MissingPrerequisites[j.guest.ID]; missing != "" {
 		problems = append(problems, fmt.Sprintf("node %s is missing prerequisites: %s", j.status.To, missing))
 	}
 	if spec := j.guest.Spec(); spec.HasSharedDisks() {
@@ -174,11 +177,13 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 		problems = append(problems, storage.DivergedAtRisk(name, j.status.To, diverged)...)
 	}
 	if j.guest.Spec().Protection.Level != vm.ProtectNone && len(j.guest.Spec().LocalDisks()) > 0 && j.guest.Ledger().NeedsReplicaVerification() {
-		warnings = append(warnings, fmt.Sprintf("the replica of %s has not been verified since the last crash; if its image on node %s may have been modified or damaged, run `vmctl vm verify %s` before a migration", name, j.status.To, name))
+		warnings = append(warnings, fmt.Sprintf("the replica of %s has not been verified since the last crash; "+
+			"if its image on node %s may have been modified or damaged, run `vmctl vm verify %s` before a migration", name, j.status.To, name))
 	}
 	if now.IsRunning() {
 		if slices.ContainsFunc(j.guest.Spec().NICs, func(n vm.NIC) bool { return n.Type == vm.NICUser }) {
-			warnings = append(warnings, fmt.Sprintf("connections of %s through --nic user do not survive the migration: they use the address of node %s", name, j.Node))
+			warnings = append(warnings,
+				fmt.Sprintf("connections of %s through --nic user do not survive the migration: they use the address of node %s", name, j.Node))
 		}
 		compat := now.QEMUCompatCheckResult()
 		if options.DryRun && compat.State == api.TrialUnknown { // a real migration checks QEMU compatibility during pre-copy
@@ -237,7 +242,8 @@ func (j *migrationJob) checkDiskSpace(ctx context.Context) string {
 	j.diskBytes = needed[vm.LocalPool]
 	for _, pool := range slices.Sorted(maps.Keys(needed)) {
 		if space := spaces[pool]; needed[pool] > space.Free {
-			return fmt.Sprintf("its disks need %v, but %s has only %v free", vm.Size(needed[pool]), storage.PoolLabel(pool, "node "+j.status.To), vm.Size(space.Free))
+			return fmt.Sprintf("its disks need %v, but %s has only %v free",
+				vm.Size(needed[pool]), storage.PoolLabel(pool, "node "+j.status.To), vm.Size(space.Free))
 		}
 	}
 	return ""

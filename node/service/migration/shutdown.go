@@ -37,7 +37,7 @@ type StopTimeoutExtender interface {
 // ShutdownDone returns a channel that is closed when a user has shut the node down, and the agent must stop.
 func (d *Drainer) ShutdownDone() <-chan struct{} { return d.shutdownDone }
 
-// Shutdown implements api.MaintenanceManager. It migrates running guests to the peer, stops those that cannot be
+// Shutdown implements api.MaintenanceManager. It migrates running guests to other nodes, stops those that cannot be
 // migrated, and then stops the agent. The guests' desired state is unchanged, so guests left on
 // this node start again with the next agent.
 func (d *Drainer) Shutdown(ctx context.Context) (api.NodeShutdownResult, error) {
@@ -61,7 +61,7 @@ func (d *Drainer) DrainForShutdown(ctx context.Context, cause string) (api.NodeS
 	defer cancel()
 	defer task.Start(ctx, d.extendStopTimeout)()
 	report := api.NodeShutdownResult{Node: d.Node, Moved: []string{}, Stopped: []api.UnmigratedGuest{}, Stay: []api.UnmigratedGuest{}}
-	d.Journal.Record(events.Warning, "node-shutdown", "", "this node shuts down "+cause+": it migrates its guests to the peer and stops the rest")
+	d.Journal.Record(events.Warning, "node-shutdown", "", "this node shuts down "+cause+": it migrates its guests to other nodes and stops the rest")
 	if err := d.Self.Update(func(r *cluster.LocalNodeRecord) { r.Down = true }); err != nil {
 		return report, err
 	}
@@ -92,7 +92,8 @@ func (d *Drainer) DrainForShutdown(ctx context.Context, cause string) (api.NodeS
 			g.Secondary.Shared.AwaitReleaseFetched(ctx)
 		}
 	}
-	d.Journal.Record(events.Info, "node-empty", "", fmt.Sprintf("guests moved to the peer: %d; stopped: %d; still running: %d", len(report.Moved), len(report.Stopped), len(report.Stay)))
+	d.Journal.Record(events.Info, "node-empty", "",
+		fmt.Sprintf("guests moved to other nodes: %d; stopped: %d; still running: %d", len(report.Moved), len(report.Stopped), len(report.Stay)))
 	return report, nil
 }
 
@@ -112,7 +113,7 @@ func (d *Drainer) drainGuests(ctx context.Context, pending []*guest.Guest, refus
 			}
 			// A guest without a complete replica needs a live migration. A paused guest with
 			// protection level restart also tries one, because the alternative is to unpause it,
-			// shut it down and boot it on the peer.
+			// shut it down and boot it on its partner.
 			copied := d.isReplicated(g)
 			if switchoverErr == nil && (!copied || g.RebootsOnSwitchover() && g.IsPausedByUser()) {
 				copies <- struct{}{}
@@ -142,7 +143,7 @@ func (d *Drainer) drainGuests(ctx context.Context, pending []*guest.Guest, refus
 	wg.Wait()
 }
 
-// migrateBefore migrates a guest to the peer during a node shutdown. It gives up at the deadline,
+// migrateBefore migrates a guest during a node shutdown. It gives up at the deadline,
 // or as soon as the migration's estimated remaining time exceeds the deadline.
 func (d *Drainer) migrateBefore(ctx context.Context, g *guest.Guest, deadline time.Time) error {
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -161,7 +162,7 @@ func (d *Drainer) migrateBefore(ctx context.Context, g *guest.Guest, deadline ti
 	})
 }
 
-var errNoTimeToCopy = errors.New("there was no time to copy it to the peer")
+var errNoTimeToCopy = errors.New("there was no time to copy it to another node")
 
 // checkCopyFits returns an error if a copy that needs the given number of seconds cannot finish in
 // the time left. Zero seconds means that there is no estimate.
@@ -175,7 +176,7 @@ func checkCopyFits(seconds float64, left time.Duration) error {
 	return fmt.Errorf("%w, which would take %v more", errNoTimeToCopy, time.Duration(seconds)*time.Second)
 }
 
-// switchOverOrStop switches one guest over to the peer, or shuts the guest down if that fails. A
+// switchOverOrStop switches one guest over to its partner, or shuts the guest down if that fails. A
 // non-nil switchoverErr means that a switchover is already known to be impossible. For a guest that
 // was shut down, reason says how it stopped and why.
 func (d *Drainer) switchOverOrStop(ctx context.Context, g *guest.Guest, switchoverErr error) (moved bool, reason string, err error) {
@@ -199,10 +200,11 @@ func (d *Drainer) switchOverOrStop(ctx context.Context, g *guest.Guest, switchov
 	// Shutdown kills QEMU after the timeout, because the host goes down regardless.
 	outcome, err := m.Shutdown(context.WithoutCancel(ctx), timeout)
 	if err != nil {
-		return false, "", fmt.Errorf("it could not be moved to the peer (%w) and could not be stopped: %w", switchoverErr, err)
+		return false, "", fmt.Errorf("it could not be moved to another node (%w) and could not be stopped: %w", switchoverErr, err)
 	}
 	reason = fmt.Sprintf("%s; %s", outcome, switchoverErr)
-	d.Journal.Record(events.Warning, "guest-stopped-for-shutdown", g.Name(), fmt.Sprintf("%s was stopped because this node shuts down (%s). It could not be moved to the peer: %s", g.Name(), outcome, switchoverErr))
+	d.Journal.Record(events.Warning, "guest-stopped-for-shutdown", g.Name(),
+		fmt.Sprintf("%s was stopped because this node shuts down (%s). It could not be moved to another node: %s", g.Name(), outcome, switchoverErr))
 	return false, reason, nil
 }
 
@@ -215,14 +217,7 @@ func powerdownTimeout(left, total time.Duration) time.Duration {
 
 // extendStopTimeout keeps extending the service manager's stop timeout until ctx is done.
 func (d *Drainer) extendStopTimeout(ctx context.Context) {
-	ticker := time.NewTicker(stopTimeoutExtension / 4)
-	defer ticker.Stop()
-	for {
-		d.serviceManager.ExtendStopTimeout(stopTimeoutExtension)
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return
-		}
-	}
+	extend := func() { d.serviceManager.ExtendStopTimeout(stopTimeoutExtension) }
+	extend()
+	task.Every(ctx, stopTimeoutExtension/4, extend)
 }

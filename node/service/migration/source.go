@@ -29,7 +29,7 @@ func (j *migrationJob) DescribeStateAfterAbort() (text, hint string) {
 	defer cancel()
 	_ = g.WaitForExitHandling(ctx)
 	now, name := g.State(), g.Name()
-	hint = fmt.Sprintf("%s continues by itself as soon as the peer or the witness answers. See `vmctl ha why %s`.", name, name)
+	hint = fmt.Sprintf("%s continues by itself as soon as node %s or the third vote answers. See `vmctl ha why %[1]s`.", name, j.status.To)
 	switch left := float64(now.LeaseDeadline()-guard.BoottimeNS()) / 1e9; {
 	case !now.IsRunning() && now.ShouldRun() && now.FailureReason() != "":
 		return "; " + now.FailureReason(), ""
@@ -38,12 +38,13 @@ func (j *migrationJob) DescribeStateAfterAbort() (text, hint string) {
 	case g.IsFrozen(ctx):
 		return "; it is frozen there, because " + g.WhyFrozen(), hint
 	case now.LeaseDeadline() != guard.NoLeaseDeadline && j.isIsolated(ctx):
-		return fmt.Sprintf("; neither the peer nor the witness answers, so it will be frozen there in %.1f s, when its lease ends", max(left, 0)), hint
+		return fmt.Sprintf("; neither node %s nor the third vote answers, so it will be frozen there in %.1f s, when its lease ends",
+			j.status.To, max(left, 0)), hint
 	}
 	return "", ""
 }
 
-// isIsolated reports whether this node can reach neither the peer nor the witness.
+// isIsolated reports whether this node can reach neither the destination nor the third vote.
 func (j *migrationJob) isIsolated(ctx context.Context) (isolated bool) {
 	now, err := j.core.GuestStatus(ctx, j.guest.ID)
 	return err == nil && !lease.IsVoterReachable(now, now.PeerLastSeen) && !lease.IsVoterReachable(now, now.WitnessLastSeen)
@@ -93,7 +94,10 @@ func (r guestReplication) MemoryProgress() migrate.MemoryProgress {
 
 func (r guestReplication) Watch() (migrate.PreCopyRound, uint64, <-chan struct{}) {
 	last, next := r.now.Protector().WatchCheckpoints()
-	return migrate.PreCopyRound{Bytes: last.PageBytes, DirtyingPeriod: last.SincePrevious, TransferDuration: last.SendTime, BandwidthLimitWait: last.RateLimitWait, Pause: last.Pause - last.SlowdownTime, Rate: last.Rate}, last.Sequence, next
+	return migrate.PreCopyRound{
+		Bytes: last.PageBytes, DirtyingPeriod: last.SincePrevious, TransferDuration: last.SendTime,
+		BandwidthLimitWait: last.RateLimitWait, Pause: last.Pause - last.SlowdownTime, Rate: last.Rate,
+	}, last.Sequence, next
 }
 
 func (r guestReplication) LastPause() time.Time { return r.now.Protector().LastCheckpoint().Time }

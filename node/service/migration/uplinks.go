@@ -21,11 +21,11 @@ const (
 	// A guest whose migration has failed is tried again after a delay that doubles within this range.
 	minUplinkRetry = 2 * time.Second
 	maxUplinkRetry = 5 * time.Minute
-	// maxUplinkCopies limits the concurrent migrations of guests that have no checkpoint on the peer.
+	// maxUplinkCopies limits the concurrent migrations of guests that have no checkpoint on their partner.
 	maxUplinkCopies = 2
 )
 
-// RunUplinkEvacuation migrates the running guests that have lost an uplink which the peer still has,
+// RunUplinkEvacuation migrates the running guests that have lost an uplink which their partner still has,
 // until ctx is done.
 func (m *Migrator) RunUplinkEvacuation(ctx context.Context) {
 	var workers sync.WaitGroup
@@ -33,7 +33,7 @@ func (m *Migrator) RunUplinkEvacuation(ctx context.Context) {
 	var active sync.Map // holds the UUIDs of the guests that have a worker
 	copies := make(chan struct{}, maxUplinkCopies)
 	task.Every(ctx, uplinkCheckInterval, func() {
-		if local, _ := m.uplinks.Monitor.States(); len(local) == 0 {
+		if len(m.uplinks.Local()) == 0 {
 			return
 		}
 		for _, g := range m.Guests.List() {
@@ -66,14 +66,15 @@ func (m *Migrator) evacuateCutOffGuest(ctx context.Context, g *guest.Guest, copi
 			continue
 		}
 		if err := m.migrateToUplink(ctx, g, copies); err != nil && ctx.Err() == nil {
-			m.Journal.Record(events.Warning, "uplink-migration-failed", g.Name(), fmt.Sprintf("%s stays on this node without its uplink; next attempt in %v: %s", g.Name(), retry, events.JoinLines(err.Error())))
+			m.Journal.Record(events.Warning, "uplink-migration-failed", g.Name(),
+				fmt.Sprintf("%s stays on this node without its uplink; next attempt in %v: %s", g.Name(), retry, events.JoinLines(err.Error())))
 			task.Sleep(ctx, retry)
 			retry = min(2*retry, maxUplinkRetry)
 		}
 	}
 }
 
-// migrateToUplink makes one attempt to migrate a guest to the peer, if fresh state from the peer
+// migrateToUplink makes one attempt to migrate a guest to its partner, if fresh state from that node
 // confirms that the guest gains an uplink there.
 func (m *Migrator) migrateToUplink(ctx context.Context, g *guest.Guest, copies chan struct{}) error {
 	now := g.State()
@@ -88,18 +89,19 @@ func (m *Migrator) migrateToUplink(ctx context.Context, g *guest.Guest, copies c
 	}
 	syncCtx, cancel := context.WithTimeout(ctx, service.RequestTimeout)
 	defer cancel()
-	peer := m.Peers.PartnerOf(g.ID)
-	if err := m.Peers.SyncWith(syncCtx, peer); err != nil {
-		return fmt.Errorf("node %s does not answer: %w", peer, err)
+	partner := m.Peers.PartnerOf(g.ID)
+	if err := m.Peers.SyncWith(syncCtx, partner); err != nil {
+		return fmt.Errorf("node %s does not answer: %w", partner, err)
 	}
 	bridge := m.uplinks.BridgeToGain(g)
 	if bridge == "" {
 		return nil
 	}
-	if err := g.Secondary.Shared.CheckCanRelease(ctx); err != nil { // the guest's disk watcher restarts it on the peer instead
+	if err := g.Secondary.Shared.CheckCanRelease(ctx); err != nil { // the guest's disk watcher restarts it on the partner instead
 		return err
 	}
-	local, _ := m.uplinks.Monitor.States()
-	m.Journal.Record(events.Warning, "uplink-migration", g.Name(), fmt.Sprintf("migrating %s to %s, because %s", g.Name(), peer, hostnet.UplinkText(bridge, local[bridge])))
+	local := m.uplinks.Local()
+	m.Journal.Record(events.Warning, "uplink-migration", g.Name(),
+		fmt.Sprintf("migrating %s to %s, because %s", g.Name(), partner, hostnet.UplinkText(bridge, local[bridge])))
 	return m.evacuate(ctx, g, func(api.Migration) {})
 }

@@ -44,7 +44,7 @@ func NewForecaster(base service.Base, core *lease.Driver, capacity *capacity.Ser
 }
 
 // Without predicts what happens to each guest if the named node or witness fails. If localOnly is
-// set, it does not ask the peer.
+// set, it does not ask the other nodes.
 func (f *Forecaster) Without(ctx context.Context, failedMember string, localOnly bool) ([]api.FailoverPrediction, error) {
 	if component, node, ok := strings.Cut(failedMember, ":"); ok {
 		return f.withoutComponent(ctx, component, node)
@@ -54,7 +54,8 @@ func (f *Forecaster) Without(ctx context.Context, failedMember string, localOnly
 		return nil, err
 	}
 	self, peer := failedMember == f.Node, slices.Contains(f.Peers.Names(), failedMember)
-	if !self && !peer && (status.Cluster == nil || status.Cluster.Witness == nil || failedMember != "witness" && failedMember != status.Cluster.Witness.Name) {
+	isWitness := status.Cluster != nil && status.Cluster.Witness != nil && (failedMember == "witness" || failedMember == status.Cluster.Witness.Name)
+	if !self && !peer && !isWitness {
 		return nil, api.Errorf(api.NotFound, "%q is neither a node nor the witness of this cluster", failedMember).WithHint("See `vmctl cluster status`.")
 	}
 	list := []api.FailoverPrediction{}
@@ -82,7 +83,9 @@ func (f *Forecaster) Without(ctx context.Context, failedMember string, localOnly
 		switch {
 		case i < 0 || slices.ContainsFunc(list, func(o api.FailoverPrediction) bool { return o.VM == v.Name }):
 		case self:
-			list = append(list, api.FailoverPrediction{VM: v.Name, Fate: string(ha.StaysDown), Node: f.Node, Reason: "no other node is reachable for a failover"})
+			list = append(list, api.FailoverPrediction{
+				VM: v.Name, Fate: string(ha.StaysDown), Node: f.Node, Reason: "no other node is reachable for a failover",
+			})
 		default:
 			list = append(list, f.predict(ctx, v, decided[i], status))
 		}
@@ -99,6 +102,7 @@ func (f *Forecaster) predict(ctx context.Context, v api.VM, decided ha.VoterLoss
 	if decided.Outcome != ha.FailsOver || g == nil || status.Cluster == nil {
 		return out
 	}
+	isRefused := v.Replica != nil && v.Replica.Trial != nil && v.Replica.Trial.State == api.TrialRefused
 	switch action := g.Spec().Recovery.Action; {
 	case action == vm.RecoverLeaveStopped:
 		out.Fate, out.Reason = string(ha.StaysDown), "its recovery action is leave"
@@ -106,7 +110,7 @@ func (f *Forecaster) predict(ctx context.Context, v api.VM, decided ha.VoterLoss
 		out.Fate, out.Reason = string(ha.StaysDown), g.State().MissingHostPrerequisites()
 	case g.State().Record().BorrowsCheckpoints():
 		out.Fate, out.Seconds, out.Reason = "boots", status.Cluster.TakeoverSeconds, out.Reason+"; "+migrationNote(g)
-	case action == vm.RecoverRestart || !v.Protection.Resumes() || v.Replica != nil && v.Replica.Trial != nil && v.Replica.Trial.State == api.TrialRefused || lacksCheckpoint(ctx, g):
+	case action == vm.RecoverRestart || !v.Protection.Resumes() || isRefused || lacksCheckpoint(ctx, g):
 		out.Fate, out.Seconds = "boots", status.Cluster.TakeoverSeconds
 	default:
 		out.Fate, out.Seconds = "resumes", status.Cluster.TakeoverSeconds
@@ -114,7 +118,7 @@ func (f *Forecaster) predict(ctx context.Context, v api.VM, decided ha.VoterLoss
 	if fencing := storage.DescribeStorageFencing(g, v.Owner); fencing != "" && out.Fate != string(ha.StaysDown) {
 		out.Fate, out.Reason = "boots", out.Reason+"; "+fencing
 	}
-	if local, _ := f.uplinks.Monitor.States(); local.FirstLost(g.Spec().Bridges()) != "" {
+	if local := f.uplinks.Local(); local.FirstLost(g.Spec().Bridges()) != "" {
 		bridge := local.FirstLost(g.Spec().Bridges())
 		out.Reason += "; but it would be unreachable, because " + hostnet.UplinkText(bridge, local[bridge])
 	}
@@ -142,7 +146,8 @@ func (f *Forecaster) withoutComponent(ctx context.Context, component, node strin
 	}[component]
 	switch {
 	case !known:
-		return nil, api.Errorf(api.Usage, "unknown failure %q: use %s, %s, %s or %s", component, api.FailurePower, api.FailureUplink, api.FailureDisk, api.FailureLink)
+		return nil, api.Errorf(api.Usage, "unknown failure %q: use %s, %s, %s or %s",
+			component, api.FailurePower, api.FailureUplink, api.FailureDisk, api.FailureLink)
 	case node != f.Node && !slices.Contains(f.Peers.Names(), node):
 		return nil, api.Errorf(api.NotFound, "%q is not a node of this cluster", node).WithHint("See `vmctl cluster status`.")
 	case node != f.Node:
@@ -182,22 +187,25 @@ func (f *Forecaster) withoutUplink(g *guest.Guest, v api.VM) (fate, reason strin
 	if blocker := f.uplinks.EvacuationBlocker(g); blocker != "" {
 		return api.FateUnreachable, "it would not migrate, because " + blocker
 	}
-	remaining := slices.DeleteFunc(f.Peers.Paths(f.Peers.PartnerOf(g.ID)), func(p cluster.PathStatus) bool { return !p.Up || slices.Contains(bridges, p.Interface) })
+	partner := f.Peers.PartnerOf(g.ID)
+	remaining := slices.DeleteFunc(f.Peers.Paths(partner), func(p cluster.PathStatus) bool { return !p.Up || slices.Contains(bridges, p.Interface) })
+	migration := fmt.Sprintf("its live migration to %s would start after %v", partner, scheduler.UplinkLossDelay)
+	sameBridge := "this node reaches node " + partner + " only through the same bridge"
 	switch {
 	case cluster.ReplicationPath(remaining) >= 0 && g.Spec().HasSharedDisks():
-		return api.FateMigrates, fmt.Sprintf("its live migration to %s would start after %v; if its shared storage is behind the same uplink, see `--failure %s` instead", f.Peers.PartnerOf(g.ID), scheduler.UplinkLossDelay, api.FailureDisk)
+		return api.FateMigrates, fmt.Sprintf("%s; if its shared storage is behind the same uplink, see `--failure %s` instead", migration, api.FailureDisk)
 	case cluster.ReplicationPath(remaining) >= 0:
-		return api.FateMigrates, fmt.Sprintf("its live migration to %s would start after %v", f.Peers.PartnerOf(g.ID), scheduler.UplinkLossDelay)
+		return api.FateMigrates, migration
 	case len(remaining) > 0:
-		return api.FateUnreachable, "it could not migrate, because the remaining paths to the peer are reserved for heartbeats"
+		return api.FateUnreachable, "it could not migrate, because the remaining paths to node " + partner + " are reserved for heartbeats"
 	case v.Protection.Level == vm.ProtectNone:
-		return api.FateUnreachable, "it could not migrate, because this node reaches the peer only through the same bridge"
+		return api.FateUnreachable, "it could not migrate, because " + sameBridge
 	}
-	return api.FateIsolated, fmt.Sprintf("this node reaches the peer only through the same bridge; if that goes for the witness too, the guest fails over as in `vmctl ha what-if %s`", f.Node)
+	return api.FateIsolated, fmt.Sprintf("%s; if that goes for the third vote too, the guest fails over as in `vmctl ha what-if %s`", sameBridge, f.Node)
 }
 
 func (f *Forecaster) withoutDisk(g *guest.Guest, v api.VM) (fate, reason string) {
-	peer := f.Peers.PartnerOf(g.ID)
+	partner := f.Peers.PartnerOf(g.ID)
 	switch covered := v.Covered(); {
 	case len(g.Spec().Disks) == 0:
 		return string(ha.KeepsRunning), "it has no disk"
@@ -208,11 +216,12 @@ func (f *Forecaster) withoutDisk(g *guest.Guest, v api.VM) (fate, reason string)
 	case g.Spec().Recovery.Action == vm.RecoverLeaveStopped:
 		return string(ha.StaysDown), "its recovery action is leave"
 	case g.Spec().HasSharedDisks():
-		return "boots", fmt.Sprintf("it would restart on %s if that node still has the shared storage, and otherwise pause until the storage is back; %s", peer, storage.DescribeStorageFencing(g, v.Owner))
+		return "boots", fmt.Sprintf("it would restart on %s if that node still has the shared storage, and otherwise pause until the storage is back; %s",
+			partner, storage.DescribeStorageFencing(g, v.Owner))
 	case covered == vm.ProtectRestart || g.Spec().Recovery.Action == vm.RecoverRestart:
-		return "boots", "it would fail over to its replica on " + peer
+		return "boots", "it would fail over to its replica on " + partner
 	}
-	return "resumes", "it would fail over to its last checkpoint on " + peer
+	return "resumes", "it would fail over to its last checkpoint on " + partner
 }
 
 // withoutReplicationLink predicts the failure of the path that replication uses now.

@@ -71,7 +71,7 @@ func (h *Host) NotifyTest(ctx context.Context) ([]api.NotifyTest, error) {
 	for _, r := range h.notifier.SendTestNotification(ctx, events.Event{
 		Kind: "notify-test", Severity: events.Info, Node: h.Node, Message: "this is a test notification from node " + h.Node,
 	}) {
-		test := api.NotifyTest{Target: r.Target, OK: r.Err == nil, Millis: float64(r.Took.Microseconds()) / 1000}
+		test := api.NotifyTest{Target: r.Target, OK: r.Err == nil, Millis: service.Milliseconds(r.Took)}
 		if r.Err != nil {
 			test.Error = r.Err.Error()
 		}

@@ -3,8 +3,9 @@ package status
 import (
 	"context"
 	"slices"
-	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"vmctl/node/api"
 	"vmctl/node/cluster"
@@ -13,7 +14,7 @@ import (
 )
 
 // ownedVMs describes the guests that this node owns, without specs or IP addresses. It does not
-// contact the peer.
+// contact other nodes.
 func (s *Viewer) ownedVMs(ctx context.Context) []api.VM {
 	var owned []*guest.Guest
 	for _, g := range s.Guests.List() {
@@ -32,20 +33,15 @@ func (s *Viewer) ownedVMs(ctx context.Context) []api.VM {
 // forEachParallel calls do for every i in [0, n), several at a time, so that one hung guest does
 // not delay the others.
 func forEachParallel(n int, do func(i int)) {
-	const maxParallel = 8
-	var all sync.WaitGroup
-	slots := make(chan struct{}, maxParallel)
+	var all errgroup.Group
+	all.SetLimit(8)
 	for i := range n {
-		slots <- struct{}{}
-		all.Go(func() {
-			defer func() { <-slots }()
-			do(i)
-		})
+		all.Go(func() error { do(i); return nil })
 	}
-	all.Wait()
+	_ = all.Wait() // no call fails
 }
 
-// List describes all guests. The peer describes its own guests if it is reachable.
+// List describes all guests. Each reachable node describes its own guests.
 func (s *Viewer) List(ctx context.Context) ([]api.VM, error) {
 	guests := s.Guests.List()
 	if peerapi.IsFromPeer(ctx) { // the caller asks every owner
@@ -55,16 +51,17 @@ func (s *Viewer) List(ctx context.Context) ([]api.VM, error) {
 }
 
 func (s *Viewer) viewAll(ctx context.Context, guests []*guest.Guest) []api.VM {
-	var peerViews map[string]api.VM
+	var remoteViews map[string]api.VM
 	if !peerapi.IsFromPeer(ctx) && slices.ContainsFunc(guests, func(g *guest.Guest) bool { return !g.IsOwner() }) {
-		peerViews = s.RemoteVMs(ctx)
+		remoteViews = s.RemoteVMs(ctx)
 	}
 	list := make([]api.VM, len(guests))
 	forEachParallel(len(guests), func(i int) {
-		v, ok := peerViews[guests[i].ID]
+		v, ok := remoteViews[guests[i].ID]
 		if !ok || guests[i].IsOwner() {
 			v = s.View(ctx, guests[i])
-		} else if own := configuredLevel(guests[i].State().Record(), v.Protection.Level); own != "" && v.Protection.Configured == "" { // the owner has an older release
+		} else if own := configuredLevel(guests[i].State().Record(), v.Protection.Level); own != "" && v.Protection.Configured == "" {
+			// The owner has an older release.
 			v.Protection.Configured = own
 			v.Protection.Now = v.Covered()
 		}
@@ -93,7 +90,7 @@ func (s *Viewer) vmsOf(ctx context.Context, node string) map[string]api.VM {
 	defer cancel()
 	peer := peerapi.Client(s.Peers, node)
 	defer peer.Close()
-	if peerInfo := s.Peers.Info(node); peerInfo.ListsGuestsLocally {
+	if info := s.Peers.Info(node); info.ListsGuestsLocally {
 		list, _ := peer.VMs(ctx) // on failure the guests are shown as unknown
 		for _, v := range list {
 			if v.Owner == v.Node {
@@ -108,7 +105,7 @@ func (s *Viewer) vmsOf(ctx context.Context, node string) map[string]api.VM {
 		}
 		v, err := peer.VM(ctx, g.ID)
 		if err != nil && api.AsError(err).Code == api.NotFound {
-			continue // the peer does not know the guest yet
+			continue // the node does not know the guest yet
 		}
 		if err != nil {
 			break

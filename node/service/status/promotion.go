@@ -24,13 +24,13 @@ func (s *Viewer) promotionAdvice(ctx context.Context, g *guest.Guest) *api.Manua
 		return nil
 	}
 	core, err := s.core.GuestStatus(ctx, g.ID)
-	peer := s.Peers.PartnerOf(g.ID)
-	if err != nil || peer == "" || !needsManualPromotion(core, ha.GuestID(g.ID)) {
+	partner := s.Peers.PartnerOf(g.ID)
+	if err != nil || partner == "" || !needsManualPromotion(core, ha.GuestID(g.ID)) {
 		return nil
 	}
-	advice := &api.ManualFailoverAdvice{Command: service.PromoteCommandLine(g.Name()), PeerOff: peer, CutOff: isolationWarning(core, s.Node, peer)}
+	advice := &api.ManualFailoverAdvice{Command: service.PromoteCommandLine(g.Name()), PeerOff: partner, CutOff: isolationWarning(core, s.Node, partner)}
 	if now.IsOwner() {
-		advice.Cost = ownerPromotionCost(g.Name(), peer, now.IsRunning(), now.IsReplicaOutdatedConfirmed())
+		advice.Cost = ownerPromotionCost(g.Name(), partner, now.IsRunning(), now.IsReplicaOutdatedConfirmed())
 		return advice
 	}
 	if now.LocalState().Prepared == 0 {
@@ -42,38 +42,39 @@ func (s *Viewer) promotionAdvice(ctx context.Context, g *guest.Guest) *api.Manua
 	if core.PeerLastSeen != 0 && !core.Guests[i].Outdated {
 		lastSeen = time.Now().Add(-time.Duration(core.Now - core.PeerLastSeen))
 	}
-	advice.Cost = replicaPromotionCost(g.Name(), peer, fallback, core.Guests[i].Outdated, lastSeen, time.Now())
+	advice.Cost = replicaPromotionCost(g.Name(), partner, fallback, core.Guests[i].Outdated, lastSeen, time.Now())
 	return advice
 }
 
-// isolationWarning returns a warning if this node reaches neither the peer nor the witness, or "".
+// isolationWarning returns a warning if this node reaches neither the partner nor the third vote, or "".
 // In that case its own network has most likely failed, and the guests are still running on the
-// peer.
-func isolationWarning(core ha.LeaseCoreStatus, node, peer string) string {
+// partner.
+func isolationWarning(core ha.LeaseCoreStatus, node, partner string) string {
 	if core.Cluster.Witness == "" || !hasNodeAlarm(core, ha.AlarmPeerLost) || !hasNodeAlarm(core, ha.AlarmWitnessLost) {
 		return ""
 	}
-	return fmt.Sprintf("%s reaches neither %s nor the witness, so it may be %s that is cut off", node, peer, node)
+	return fmt.Sprintf("%s reaches neither %s nor the third vote, so it may be %s that is cut off", node, partner, node)
 }
 
 // ownerPromotionCost describes what a guest loses if an operator forces it to run on this node, its
-// last known owner, without a lease. peerOutdated means that the peer's replica is durably marked
-// outdated, so the peer cannot have taken over. Otherwise the peer may have done so, and its copy
+// last known owner, without a lease. partnerOutdated means that the partner's replica is durably marked
+// outdated, so the partner cannot have taken over. Otherwise the partner may have done so, and its copy
 // will replace this node's when it returns.
-func ownerPromotionCost(name, peer string, frozen, peerOutdated bool) string {
+func ownerPromotionCost(name, partner string, frozen, partnerOutdated bool) string {
 	cost := name + " boots from its own disks, and loses nothing that it had written"
 	if frozen {
 		cost = name + " resumes where it was frozen, and loses nothing"
 	}
-	if peerOutdated {
+	if partnerOutdated {
 		return cost
 	}
-	return fmt.Sprintf("%s, unless it has run on %s since. In that case %s has the newer data: power on %s instead, because it stops this copy when it returns", cost, peer, peer, peer)
+	return fmt.Sprintf("%s, unless it has run on %s since. In that case %s has the newer data: "+
+		"power on %s instead, because it stops this copy when it returns", cost, partner, partner, partner)
 }
 
 // needsManualPromotion reports whether only an operator can get a guest running. That is so in two
 // cases:
-//   - The guest's lease has expired, and neither the peer nor the witness is left to renew it.
+//   - The guest's lease has expired, and neither the partner nor the third vote is left to renew it.
 //   - The guest's owner is unreachable, and a persistent condition blocks the failover.
 func needsManualPromotion(core ha.LeaseCoreStatus, id ha.GuestID) bool {
 	raised := func(kind ha.AlarmKind) bool {
@@ -110,11 +111,14 @@ func replicaPromotionCost(name, owner string, from records.ReplicaRecoveryPoint,
 	case from.To == api.FallbackCheckpoint:
 		return fmt.Sprintf("%s continues as it was at %s. What it did after that is lost", name, at)
 	case from.To == api.FallbackNothing:
-		return fmt.Sprintf("%s boots from disks that mix old and new data, because a copy was under way. Expect damaged files, and do it only if %s is lost for good", name, owner)
+		return fmt.Sprintf("%s boots from disks that mix old and new data, because a copy was under way. "+
+			"Expect damaged files, and do it only if %s is lost for good", name, owner)
 	case stateTime.IsZero():
-		return fmt.Sprintf("%s boots from its disks as they were when %s was last reachable. What was in its memory is lost, and what it wrote after that", name, owner)
+		return fmt.Sprintf("%s boots from its disks as they were when %s was last reachable. "+
+			"What was in its memory is lost, and what it wrote after that", name, owner)
 	case from.Unflushed:
-		return fmt.Sprintf("%s boots from its disks as they were at %s, when this host went down. What was in its memory is lost, and what it wrote after that "+
+		return fmt.Sprintf("%s boots from its disks as they were at %s, when this host went down. "+
+			"What was in its memory is lost, and what it wrote after that "+
 			"and up to a second before: let it check its file systems", name, at)
 	}
 	return fmt.Sprintf("%s boots from its disks as they were at %s. What was in its memory is lost, and what it wrote after that", name, at)

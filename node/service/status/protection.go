@@ -22,7 +22,7 @@ func (s *Viewer) whyNoFastFailover(ctx context.Context, g *guest.Guest, v api.VM
 	if why := g.Spec().WhyNoFastFailover(); why != "" || !now.IsRunning() || v.Replica == nil {
 		return cmp.Or(why, "the guest does not run")
 	}
-	if peerInfo, received := s.Peers.KnownInfo(partner); received && !peerInfo.AnswersProbes {
+	if info, received := s.Peers.KnownInfo(partner); received && !info.AnswersProbes {
 		return "node " + partner + " runs a release without fast failover"
 	}
 	if why := cmp.Or(now.WhyNotGated(), v.Replica.Lacks); why != "" {
@@ -43,7 +43,7 @@ func (s *Viewer) whyNoFastFailover(ctx context.Context, g *guest.Guest, v api.VM
 func whyProbesFail(partner string, answers bool, listConnections error) string {
 	switch {
 	case listConnections != nil:
-		return "this host cannot tell a busy link from a dead host (" + listConnections.Error() + "); run `modprobe tcp_diag` on both hosts"
+		return "this host cannot tell a busy link from a dead host (" + listConnections.Error() + "); run `modprobe tcp_diag` here and on node " + partner
 	case !answers:
 		return "node " + partner + " does not answer probes"
 	}
@@ -54,10 +54,11 @@ const reasonFailoverWithheld = "its older vmctl would lose acknowledged writes i
 
 func (s *Viewer) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
 	partner := s.Peers.PartnerOf(g.ID)
-	peerInfo := s.Peers.Info(partner)
-	standby, now := peerInfo.Standbys[g.ID], g.State()
+	info := s.Peers.Info(partner)
+	standby, now := info.Standbys[g.ID], g.State()
 	replica := viewReplica(now, s.Peers.IsReachable(partner))
-	replica.Lacks = cmp.Or(peerInfo.MissingPrerequisites[g.ID], s.storage.SharedDiskMismatch(g.Spec()), s.uplinks.LossOnPartner(g.Spec()), now.DiskHealth().SharedLost)
+	replica.Lacks = cmp.Or(info.MissingPrerequisites[g.ID], s.storage.SharedDiskMismatch(g.Spec()), s.uplinks.LossOnPartner(g.Spec()),
+		now.DiskHealth().SharedLost)
 	if g.Primary.WithholdsFailover(now.Record()) {
 		replica.Lacks = cmp.Or(replica.Lacks, reasonFailoverWithheld)
 	}
@@ -69,7 +70,9 @@ func (s *Viewer) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
 	s.topology.Current().DescribeReplica(g, &replica)
 	v.Replica = &replica
 	if median, p99, buffered := g.Primary.Output.PacketDelay(); buffered {
-		v.Protection.Output = &api.OutputBufferingStats{MedianMS: service.Milliseconds(median), P99MS: service.Milliseconds(p99), DroppedBytes: g.Primary.Output.DroppedBytes()}
+		v.Protection.Output = &api.OutputBufferingStats{
+			MedianMS: service.Milliseconds(median), P99MS: service.Milliseconds(p99), DroppedBytes: g.Primary.Output.DroppedBytes(),
+		}
 	}
 	v.Protection.Now = v.Covered()
 	v.Verified = g.Primary.LastVerification()
@@ -77,7 +80,8 @@ func (s *Viewer) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
 		return
 	}
 	tracking := now.Protector().DirtyPageTracking()
-	v.Protection.DirtyTracking, v.Protection.BufferBytes, v.Protection.Strain = tracking.Name, now.Protector().PageBufferBytes(), now.Protector().SlowCheckpointReason()
+	v.Protection.DirtyTracking = tracking.Name
+	v.Protection.BufferBytes, v.Protection.Strain = now.Protector().PageBufferBytes(), now.Protector().SlowCheckpointReason()
 	if tracking.Reason != nil {
 		v.Protection.DirtyTrackingReason = events.JoinLines(tracking.Reason.Error())
 	}
@@ -91,16 +95,21 @@ func (s *Viewer) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
 	}
 }
 
-// viewReplica describes the peer's replica as far as the owner's own state tells.
-func viewReplica(now state.State, peerReachable bool) api.Replica {
-	status := replication.ReplicaStatus(now, peerReachable)
-	view := api.Replica{State: string(status.State), Reason: status.Reason, Progress: status.Progress, RemainingSeconds: status.RemainingSeconds, Bootable: status.IsBootable}
+// viewReplica describes a guest's replica as far as the owner's own state tells.
+func viewReplica(now state.State, partnerReachable bool) api.Replica {
+	status := replication.ReplicaStatus(now, partnerReachable)
+	view := api.Replica{
+		State: string(status.State), Reason: status.Reason,
+		Progress: status.Progress, RemainingSeconds: status.RemainingSeconds, Bootable: status.IsBootable,
+	}
 	if now.Protector() == nil {
 		return view
 	}
 	view.Resync, view.Verifying, view.IgnoresFlushes = viewResync(status.Disks), now.ActiveReplicaVerification(), status.Disks.PeerIgnoresFlushes
 	if log := now.Protector().ActivityLogStatus(); log != nil {
-		view.ActivityLog = &api.ActivityLog{HotBytes: log.HotExtentBytes, LimitBytes: now.Record().Spec.Protection.ActivityLogHotSetBytes(), Reason: log.InactiveReason}
+		view.ActivityLog = &api.ActivityLog{
+			HotBytes: log.HotExtentBytes, LimitBytes: now.Record().Spec.Protection.ActivityLogHotSetBytes(), Reason: log.InactiveReason,
+		}
 	}
 	return view
 }
@@ -120,14 +129,15 @@ func viewResync(s mirror.State) *api.Resync {
 }
 
 // viewFallback returns the earlier state from which the guest would start if its out-of-sync
-// replica were promoted, or nil if there is nothing to report. It works on both nodes.
+// replica were promoted, or nil if there is nothing to report. It works on the owner and on its partner.
 func (s *Viewer) viewFallback(g *guest.Guest) *api.ReplicaFallbackState {
 	now := g.State()
 	fallback, ok := replication.LastConsistentState(&now)
 	if now.IsOwner() {
-		peerInfo := s.Peers.Info(s.Peers.PartnerOf(g.ID))
-		fallback, ok = peerInfo.Fallbacks[g.ID]
-		ok = ok && now.ReplicationPhase() != state.Synced && !replication.ReplicaStatus(now, s.Peers.IsReachable(s.Peers.PartnerOf(g.ID))).IsBootable && now.Record().Spec.Protection.Level != vm.ProtectNone
+		partner := s.Peers.PartnerOf(g.ID)
+		fallback, ok = s.Peers.Info(partner).Fallbacks[g.ID]
+		ok = ok && now.ReplicationPhase() != state.Synced && !replication.ReplicaStatus(now, s.Peers.IsReachable(partner)).IsBootable &&
+			now.Record().Spec.Protection.Level != vm.ProtectNone
 	}
 	if !ok {
 		return nil

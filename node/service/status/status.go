@@ -41,11 +41,11 @@ func New(base service.Base, core *lease.Driver, planner *guest.StartPlanner, hos
 	return &Service{Base: base, core: core, planner: planner, host: host, reporter: reporter, uplinks: uplinks, topology: topology, viewer: viewer}
 }
 
-// peerAlarmsTimeout limits the query of the peer's alarms.
+// peerAlarmsTimeout limits the query of the other nodes' alarms.
 const peerAlarmsTimeout = 2 * time.Second
 
-// Standing returns the active alarms of this node and, unless localOnly is set, of a reachable
-// peer.
+// Standing returns the active alarms of this node and, unless localOnly is set, of the reachable
+// other nodes.
 func (s *Service) Standing(ctx context.Context, localOnly bool) []api.NodeAlarms {
 	all := []api.NodeAlarms{{Node: s.Node, Alarms: s.host.describe().Alarms}}
 	if localOnly {
@@ -112,7 +112,7 @@ func (s *Service) peerEvents(ctx context.Context, filter api.EventFilter) iter.S
 		}
 		nodes := s.Peers.Reachable()
 		if len(nodes) == 0 {
-			yield(api.Event{}, api.Errorf(api.Unreachable, "read the events of the other node: it does not answer"))
+			yield(api.Event{}, errNoEvents(s.Peers.Names()))
 			return
 		}
 		err := s.readEvents(ctx, nodes, filter, func(event api.Event) error {
@@ -152,7 +152,7 @@ func (s *Service) readEvents(ctx context.Context, nodes []string, filter api.Eve
 		})
 	})
 	if ctx.Err() != nil || len(answered) == 0 {
-		return cmp.Or(context.Cause(ctx), error(api.Errorf(api.Unreachable, "read the events of the other nodes: none answers")))
+		return cmp.Or(context.Cause(ctx), errNoEvents(nodes))
 	}
 	slices.SortStableFunc(past, func(a, b api.Event) int { return a.Time.Compare(b.Time.Time) })
 	for _, event := range past {
@@ -161,4 +161,12 @@ func (s *Service) readEvents(ctx context.Context, nodes []string, filter api.Eve
 		}
 	}
 	return nil
+}
+
+// errNoEvents is the error for nodes of which none answers.
+func errNoEvents(nodes []string) error {
+	if len(nodes) == 1 {
+		return api.Errorf(api.Unreachable, "read the events of node %s: it does not answer", nodes[0])
+	}
+	return api.Errorf(api.Unreachable, "read the events of the other nodes: none answers")
 }

@@ -51,15 +51,18 @@ func protectionSummary(s api.Status) (bool, string) {
 		if missing == "" {
 			missing, reason = v.Name, unprotectedReason(v, partnerDownReason(s.Cluster, v))
 		}
-		if p := v.Protection; p.Level == vm.ProtectFT && p.Degraded == vm.DegradedBlockOutput && v.State == string(vm.StateRunning) && v.Replica != nil && v.Replica.State != "synced" {
-			missing, reason = v.Name, fmt.Sprintf("%s. Its network output is blocked meanwhile; `vmctl vm set %s --degraded run` unblocks it", unprotectedReason(v, partnerDownReason(s.Cluster, v)), v.Name)
+		blocksOutput := v.Protection.Level == vm.ProtectFT && v.Protection.Degraded == vm.DegradedBlockOutput
+		if blocksOutput && v.State == string(vm.StateRunning) && v.Replica != nil && v.Replica.State != "synced" {
+			missing, reason = v.Name, fmt.Sprintf("%s. Its network output is blocked meanwhile; `vmctl vm set %s --degraded run` unblocks it",
+				unprotectedReason(v, partnerDownReason(s.Cluster, v)), v.Name)
 		}
 	}
 	switch {
 	case needsPromotion.Promote != nil && needsPromotion.Owner != needsPromotion.Node && needsPromotion.Promote.CutOff != "":
 		return false, fmt.Sprintf("%s. It cannot tell whether %s runs on %s", needsPromotion.Promote.CutOff, needsPromotion.Name, needsPromotion.Owner)
 	case needsPromotion.Promote != nil && needsPromotion.Owner != needsPromotion.Node:
-		return false, fmt.Sprintf("%s may be down, because its host %s is unreachable. It does not fail over automatically; you can start it on %s", needsPromotion.Name, needsPromotion.Owner, needsPromotion.Node)
+		return false, fmt.Sprintf("%s may be down, because its host %s is unreachable. It does not fail over automatically; you can start it on %s",
+			needsPromotion.Name, needsPromotion.Owner, needsPromotion.Node)
 	case frozen == 1:
 		return false, fmt.Sprintf("%s is frozen, because %s", firstFrozen.Name, firstFrozen.Reason)
 	case frozen > 1:
@@ -73,7 +76,9 @@ func protectionSummary(s api.Status) (bool, string) {
 	case shutDownPartner(s) != "":
 		return false, replicatedText(covered) + ", but " + shutDownPartner(s) + " was shut down on purpose, and cannot take over"
 	case undersized != nil:
-		return false, admission.FailoverShortageText(undersized.Name, vm.ResourceRequirements{Memory: vm.Size(undersized.NeededBytes), TmpfsMemory: vm.Size(undersized.NeededFileBytes)}, vm.ResourceRequirements{Memory: vm.Size(undersized.MemoryBytes), TmpfsMemory: vm.Size(undersized.FileBytes)}) + ": some of these guests would not start"
+		need := vm.ResourceRequirements{Memory: vm.Size(undersized.NeededBytes), TmpfsMemory: vm.Size(undersized.NeededFileBytes)}
+		has := vm.ResourceRequirements{Memory: vm.Size(undersized.MemoryBytes), TmpfsMemory: vm.Size(undersized.FileBytes)}
+		return false, admission.FailoverShortageText(undersized.Name, need, has) + ": some of these guests would not start"
 	case s.Cluster.Mode == string(ha.ModeNone):
 		return false, replicatedText(covered) + ", but without a witness, fencing or bias there is no automatic failover"
 	case s.Cluster.Witness != nil && !s.Cluster.Witness.Reachable && !s.Cluster.Grown:
@@ -92,7 +97,7 @@ func ignoredFlushesText(guests []api.VM) string {
 	return ""
 }
 
-// partnerDownReason returns why the other node of a guest's pair is unreachable, or "" if it is reachable.
+// partnerDownReason returns why a guest's partner is unreachable, or "" if it is reachable.
 func partnerDownReason(c *api.Cluster, v api.VM) string {
 	for i := 0; c != nil && i < len(c.Members); i++ {
 		switch m := c.Members[i]; {
@@ -107,9 +112,9 @@ func partnerDownReason(c *api.Cluster, v api.VM) string {
 	return ""
 }
 
-// unprotectedReason returns why a guest lacks its configured protection. peerDown is the result of
+// unprotectedReason returns why a guest lacks its configured protection. partnerDown is the result of
 // partnerDownReason.
-func unprotectedReason(v api.VM, peerDown string) string {
+func unprotectedReason(v api.VM, partnerDown string) string {
 	switch {
 	case v.State == api.StateUnknown && v.Owner != v.Node:
 		if v.Owner == "" {
@@ -126,9 +131,9 @@ func unprotectedReason(v api.VM, peerDown string) string {
 		return "would be booted, not resumed: " + v.Replica.Trial.Why()
 	case v.Replica != nil && v.Replica.Lacks != "":
 		return "would not work on " + v.Replica.Node + ": " + v.Replica.Lacks
-	case peerDown != "":
-		return "is not protected, because " + peerDown
-	case v.Replica != nil && v.Replica.Reason != "" && v.Replica.Node != "": // for example, the peer's disk is full
+	case partnerDown != "":
+		return "is not protected, because " + partnerDown
+	case v.Replica != nil && v.Replica.Reason != "" && v.Replica.Node != "": // for example, the partner's disk is full
 		return "is not protected, because its replica on " + v.Replica.Node + " is not complete: " + v.Replica.Reason
 	case v.Replica != nil && v.Replica.Reason != "":
 		return "is not protected, because its replica is not complete: " + v.Replica.Reason

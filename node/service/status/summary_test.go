@@ -12,7 +12,10 @@ import (
 // TestSummaryIncludesReason checks that the summary explains why a guest is not protected.
 func TestSummaryIncludesReason(t *testing.T) {
 	why := &api.Replica{State: "outdated", Reason: "too little memory for checkpoints"}
-	s := api.Status{VMs: []api.VM{{Name: "web", Run: true, Protection: api.Protection{Level: "resume"}, Replica: why}}, Cluster: &api.Cluster{Members: make([]api.Member, 2)}}
+	s := api.Status{
+		VMs:     []api.VM{{Name: "web", Run: true, Protection: api.Protection{Level: "resume"}, Replica: why}},
+		Cluster: &api.Cluster{Members: make([]api.Member, 2)},
+	}
 	const head = "0 of 1 protected guests have their full protection; web is not protected, because its replica is not complete"
 	for _, want := range []string{head + ": too little memory for checkpoints", head} {
 		if protected, text := protectionSummary(s); protected || text != want {
@@ -25,7 +28,10 @@ func TestSummaryIncludesReason(t *testing.T) {
 // TestSummaryMissingPrerequisite checks that the summary names what the peer lacks to run a guest.
 func TestSummaryMissingPrerequisite(t *testing.T) {
 	s := api.Status{
-		VMs:     []api.VM{{Name: "web", Run: true, Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{Node: "b", State: "synced", Lacks: "nic 0: no such bridge: br0"}}},
+		VMs: []api.VM{{
+			Name: "web", Run: true, Protection: api.Protection{Level: "restart"},
+			Replica: &api.Replica{Node: "b", State: "synced", Lacks: "nic 0: no such bridge: br0"},
+		}},
 		Cluster: &api.Cluster{Mode: "witness", Members: make([]api.Member, 2)},
 	}
 	if protected, text := protectionSummary(s); protected || !strings.Contains(text, "web would not work on b: nic 0: no such bridge: br0") {
@@ -35,9 +41,13 @@ func TestSummaryMissingPrerequisite(t *testing.T) {
 
 // TestSummaryHungGuest checks that the summary says what to do about an unresponsive QEMU.
 func TestSummaryHungGuest(t *testing.T) {
-	hung := api.VM{Name: "web", Run: true, Node: "a", Owner: "a", State: api.StateUnknown, Reason: vm.UnresponsiveQEMUMessage("web"), Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{State: "connecting"}}
+	hung := api.VM{
+		Name: "web", Run: true, Node: "a", Owner: "a", State: api.StateUnknown, Reason: vm.UnresponsiveQEMUMessage("web"),
+		Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{State: "connecting"},
+	}
 	s := api.Status{VMs: []api.VM{hung}, Cluster: &api.Cluster{Mode: "witness", Members: make([]api.Member, 2)}}
-	if protected, text := protectionSummary(s); protected || !strings.Contains(text, "web cannot be judged: its QEMU does not answer") || !strings.Contains(text, "`vmctl vm kill web`") {
+	protected, text := protectionSummary(s)
+	if protected || !strings.Contains(text, "web cannot be judged: its QEMU does not answer") || !strings.Contains(text, "`vmctl vm kill web`") {
 		t.Errorf("%t, %s", protected, text)
 	}
 }
@@ -50,7 +60,8 @@ func TestSummaryInstantRestore(t *testing.T) {
 		{Name: "web", Run: true, Protection: level, Replica: &api.Replica{State: "synced"}},
 		{Name: "db", Run: true, Protection: api.Protection{Level: "none"}, Filling: &api.InstantRestoreProgress{Progress: 0.42, Protection: "resume"}},
 	}, Cluster: &api.Cluster{Mode: "witness", Members: make([]api.Member, 2)}}
-	if protected, text := protectionSummary(s); protected || text != "1 of 2 protected guests have their full protection; db will be protected when its disks are restored (42 % done)" {
+	protected, text := protectionSummary(s)
+	if protected || text != "1 of 2 protected guests have their full protection; db will be protected when its disks are restored (42 % done)" {
 		t.Errorf("%t, %s", protected, text)
 	}
 	s.VMs[1].Filling.Protection = ""
@@ -63,11 +74,13 @@ func TestSummaryInstantRestore(t *testing.T) {
 func TestSummaryPlural(t *testing.T) {
 	one := api.VM{Name: "web", Run: true, Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{State: "synced"}}
 	s := api.Status{VMs: []api.VM{one}, Cluster: &api.Cluster{Mode: string(ha.ModeNone), Members: make([]api.Member, 2)}}
-	if protected, text := protectionSummary(s); protected || text != "1 guest is replicated, but without a witness, fencing or bias there is no automatic failover" {
+	protected, text := protectionSummary(s)
+	if protected || text != "1 guest is replicated, but without a witness, fencing or bias there is no automatic failover" {
 		t.Errorf("%t, %s", protected, text)
 	}
 	s.VMs, s.Cluster.Mode, s.Cluster.Witness = append(s.VMs, one), "witness", &api.Witness{}
-	if protected, text := protectionSummary(s); protected || text != "2 guests are replicated, but there is no automatic failover while the witness cannot be reached" {
+	protected, text = protectionSummary(s)
+	if protected || text != "2 guests are replicated, but there is no automatic failover while the witness cannot be reached" {
 		t.Errorf("%t, %s", protected, text)
 	}
 }
@@ -81,8 +94,10 @@ func TestSummaryCompatibilityCheck(t *testing.T) {
 		protected bool
 		wantText  string
 	}{
-		"loads":            {vm.ProtectResume, &api.QEMUCompatCheck{State: api.TrialLoads}, true, "1 of 1"},
-		"refused":          {vm.ProtectResume, &api.QEMUCompatCheck{State: api.TrialRefused, Reason: "vring.num"}, false, "its partner cannot load its state: vring.num"},
+		"loads": {vm.ProtectResume, &api.QEMUCompatCheck{State: api.TrialLoads}, true, "1 of 1"},
+		"refused": {
+			vm.ProtectResume, &api.QEMUCompatCheck{State: api.TrialRefused, Reason: "vring.num"}, false, "its partner cannot load its state: vring.num",
+		},
 		"unknown":          {vm.ProtectResume, &api.QEMUCompatCheck{State: api.TrialUnknown}, false, "not known yet"},
 		"not said":         {vm.ProtectResume, nil, false, "not known yet"},
 		"restart needs no": {vm.ProtectRestart, nil, true, "1 of 1"},
@@ -161,7 +176,9 @@ func TestSummaryNamesTheHost(t *testing.T) {
 // guests.
 func TestSummaryIsolatedHost(t *testing.T) {
 	advice := &api.ManualFailoverAdvice{Command: "vmctl ha promote web", CutOff: "b hears nobody"}
-	s := api.Status{VMs: []api.VM{{Name: "web", Run: true, Node: "b", Owner: "a", State: api.StateUnknown, Protection: api.Protection{Level: "resume"}, Promote: advice}}}
+	s := api.Status{
+		VMs: []api.VM{{Name: "web", Run: true, Node: "b", Owner: "a", State: api.StateUnknown, Protection: api.Protection{Level: "resume"}, Promote: advice}},
+	}
 	if _, text := protectionSummary(s); !strings.HasPrefix(text, "b hears nobody") || strings.Contains(text, "start") {
 		t.Error(text)
 	}
@@ -172,7 +189,8 @@ func TestSummaryNamesANodeThatIgnoresFlushes(t *testing.T) {
 	if text := ignoredFlushesText(guests); text != "" {
 		t.Errorf("with current nodes: %q", text)
 	}
-	if text := ignoredFlushesText(append(guests, api.VM{Replica: &api.Replica{Node: "b", IgnoresFlushes: true}})); !strings.Contains(text, "Until b is upgraded") {
+	text := ignoredFlushesText(append(guests, api.VM{Replica: &api.Replica{Node: "b", IgnoresFlushes: true}}))
+	if !strings.Contains(text, "Until b is upgraded") {
 		t.Errorf("with an older node: %q", text)
 	}
 }

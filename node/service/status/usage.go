@@ -117,7 +117,7 @@ func (u *Usage) usageOf(ctx context.Context, machine *state.Machine, nics map[st
 	return used, err
 }
 
-// PeerUsage returns the resource counters that the peer reports.
+// PeerUsage returns the resource counters of the only other node.
 func (u *Usage) PeerUsage(ctx context.Context) (api.NodeUsage, error) {
 	peers := u.Peers.Names()
 	if len(peers) > 1 {
@@ -127,7 +127,7 @@ func (u *Usage) PeerUsage(ctx context.Context) (api.NodeUsage, error) {
 		return api.NodeUsage{}, api.Errorf(api.NotFound, "get the peer's resource usage: this node has no peer")
 	}
 	if !u.Peers.IsReachable(peers[0]) {
-		return api.NodeUsage{}, api.Errorf(api.Unreachable, "get the peer's resource usage: the peer does not answer")
+		return api.NodeUsage{}, api.Errorf(api.Unreachable, "get the peer's resource usage: node %s does not answer", peers[0])
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()

@@ -36,7 +36,7 @@ type Viewer struct {
 	diverged     *storage.Diverged
 	uplinks      *uplinks.Advisor
 	topology     *topology.Service
-	backupStatus func(uuid string) *api.GuestBackup // nil for a guest without backups
+	backupStatus func(uuid string) *api.GuestBackup // returns nil for a guest without backups
 }
 
 // NewViewer returns a Viewer.
@@ -123,22 +123,23 @@ func (s *Viewer) View(ctx context.Context, g *guest.Guest) api.VM {
 	return v
 }
 
-// viewBrief is like view without the IP addresses, which require reading the kernel's whole
+// viewBrief is like View without the IP addresses, which require reading the kernel's whole
 // neighbour table.
 func (s *Viewer) viewBrief(ctx context.Context, g *guest.Guest, query stateQuery) api.VM {
 	now := g.State()
 	spec := now.Record().Spec
 	v := api.VM{
-		Name: spec.Name, UUID: g.ID, State: string(vm.StateStopped), Reason: now.FailureReason(), Owner: string(now.Owner()), Epoch: now.Epoch(),
-		Node: s.Node, Run: now.ShouldRun(), Home: spec.Recovery.Home, CPUs: spec.CPUs, CPUModel: host.DescribeCPUModel(spec.CPU), Virtio: spec.Virtio, Memory: spec.Memory.String(), Spec: vm.WithExplicitNICFilters(storage.ShownSpec(g)),
-		Protection: api.Protection{Level: spec.Protection.Level, IntervalSeconds: spec.Protection.IntervalSeconds, ResyncRate: int64(spec.Protection.ResyncRate),
-			Degraded: spec.Protection.Degraded, LatencySeconds: spec.Protection.LatencySeconds, MaxSlowdown: spec.Protection.MaxSlowdown},
-		SerialLog: g.Layout.SerialLogPath(), Restarts: len(now.RestartTimes()), Kept: s.diverged.Describe(g), Promote: s.promotionAdvice(ctx, g), Filling: viewInstantRestore(now),
-	}
-	v.Protection.Configured, v.Protection.FastFailover = configuredLevel(now.Record(), spec.Protection.Level), spec.Protection.FastFailover
-	v.Description, v.Labels, v.Template, v.Devices = spec.Description, spec.Labels, spec.Template, viewDevices(spec, nil)
-	if s.backupStatus != nil {
-		v.Backup = s.backupStatus(g.ID)
+		Name: spec.Name, UUID: g.ID, Description: spec.Description, Labels: spec.Labels, Template: spec.Template,
+		State: string(vm.StateStopped), Reason: now.FailureReason(), Run: now.ShouldRun(), Restarts: len(now.RestartTimes()),
+		Node: s.Node, Owner: string(now.Owner()), Epoch: now.Epoch(), Home: spec.Recovery.Home,
+		CPUs: spec.CPUs, CPUModel: host.DescribeCPUModel(spec.CPU), Virtio: spec.Virtio, Memory: spec.Memory.String(),
+		Spec: vm.WithExplicitNICFilters(storage.ShownSpec(g)), Devices: viewDevices(spec, nil), SerialLog: g.Layout.SerialLogPath(),
+		Protection: api.Protection{
+			Level: spec.Protection.Level, Configured: configuredLevel(now.Record(), spec.Protection.Level), FastFailover: spec.Protection.FastFailover,
+			IntervalSeconds: spec.Protection.IntervalSeconds, ResyncRate: int64(spec.Protection.ResyncRate),
+			Degraded: spec.Protection.Degraded, LatencySeconds: spec.Protection.LatencySeconds, MaxSlowdown: spec.Protection.MaxSlowdown,
+		},
+		Kept: s.diverged.Describe(g), Promote: s.promotionAdvice(ctx, g), Filling: viewInstantRestore(now), Backup: s.backupStatus(g.ID),
 	}
 	if !now.IsOwner() {
 		v.State, v.SerialLog = api.StateUnknown, ""
@@ -174,7 +175,8 @@ func (s *Viewer) viewBrief(ctx context.Context, g *guest.Guest, query stateQuery
 	if !now.IsRunning() && v.Run && v.Reason == "" {
 		v.Reason = start.Text
 	}
-	if !now.IsRunning() && !v.Run && (now.PendingFailover() != nil || now.LocalState().Prepared != 0) { // Prepared != 0: the disks are still a replica, and the failover is about to be reported
+	// Prepared != 0: the disks are still a replica, and the failover is about to be reported.
+	if !now.IsRunning() && !v.Run && (now.PendingFailover() != nil || now.LocalState().Prepared != 0) {
 		v.Reason = cmp.Or(v.Reason, service.ReasonTakingOver)
 	}
 	return v

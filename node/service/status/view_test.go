@@ -32,7 +32,10 @@ func TestGuestAddresses(t *testing.T) {
 		}
 		return c
 	}
-	reported := []qga.NIC{nic("", "127.0.0.1"), nic("52:54:00:FF:00:01", "fe80::1", "2001:db8::1", "10.0.0.6"), nic("52:54:00:ff:00:02", "10.0.2.15"), nic("02:42:00:00:00:01", "172.17.0.1")}
+	reported := []qga.NIC{
+		nic("", "127.0.0.1"), nic("52:54:00:FF:00:01", "fe80::1", "2001:db8::1", "10.0.0.6"),
+		nic("52:54:00:ff:00:02", "10.0.2.15"), nic("02:42:00:00:00:01", "172.17.0.1"),
+	}
 	if got := guestAddresses(spec, reported); !slices.Equal(got, []string{"10.0.0.6", "2001:db8::1"}) {
 		t.Errorf("the addresses reported by the guest agent are %q", got)
 	}

@@ -71,7 +71,10 @@ func (s *Service) Why(ctx context.Context, guestName string) (api.FailoverExplan
 	if err != nil {
 		return api.FailoverExplanation{}, err
 	}
-	why := api.FailoverExplanation{VM: spec.Name, Verdict: string(now.LeaseVerdict().Verdict), Reason: currentReason(now.LeaseVerdict(), g.OwnerName(), core), Isolation: describeIsolation(spec), Fallback: s.viewer.viewFallback(g), Promote: s.viewer.promotionAdvice(ctx, g), History: []api.Event{}}
+	why := api.FailoverExplanation{
+		VM: spec.Name, Verdict: string(now.LeaseVerdict().Verdict), Reason: currentReason(now.LeaseVerdict(), g.OwnerName(), core),
+		Isolation: describeIsolation(spec), Fallback: s.viewer.viewFallback(g), Promote: s.viewer.promotionAdvice(ctx, g), History: []api.Event{},
+	}
 	if start := s.planner.GuestRecoveryStatus(g.ID); now.IsOwner() {
 		why.Recovery = &api.RecoveryStatus{State: start.Phase, Reason: start.Text}
 	}
@@ -114,22 +117,23 @@ const maxWhyEvents = 50
 func describeIsolation(spec vm.Spec) string {
 	switch {
 	case spec.Protection.Level == vm.ProtectNone:
-		return "not protected: the guest needs no lease and keeps running when the peer and the witness are unreachable"
+		return "not protected: the guest needs no lease and keeps running when its node is cut off from all others"
 	case spec.Isolation == vm.OnLeaseExpiryKill:
 		return "stop: when its lease ends, the guest is stopped here. It boots when it has a lease again"
 	}
 	return "freeze: when its lease ends, the guest is frozen here. It continues when it has a lease again"
 }
 
-// maintenanceNote describes how maintenance or shutdown of either node affects a guest, or returns
+// maintenanceNote describes how maintenance or shutdown of its owner or partner affects a guest, or returns
 // "".
 func (s *Service) maintenanceNote(g *guest.Guest) string {
-	peer, inMaintenance := s.Peers.DescribeAbsence(s.Peers.PartnerOf(g.ID)), s.Self.InMaintenance()
+	absence, inMaintenance := s.Peers.DescribeAbsence(s.Peers.PartnerOf(g.ID)), s.Self.InMaintenance()
 	switch own := g.IsOwner(); {
-	case own && peer != "":
-		return fmt.Sprintf("%s: guests cannot be switched over to it, but %s would still fail over to it if this node died", peer, g.Name())
+	case own && absence != "":
+		return fmt.Sprintf("%s: guests cannot be switched over to it, but %s would still fail over to it if this node died", absence, g.Name())
 	case !own && inMaintenance && !g.State().IsUnseated():
-		return fmt.Sprintf("this node is in maintenance: %s cannot be switched over to it, but %s would still fail over to it if %s died", g.Name(), g.Name(), g.OwnerName())
+		return fmt.Sprintf("this node is in maintenance: %s cannot be switched over to it, but %s would still fail over to it if %s died",
+			g.Name(), g.Name(), g.OwnerName())
 	}
 	return ""
 }

@@ -20,9 +20,15 @@ func TestReplicaPromotionCost(t *testing.T) {
 		lastSeen time.Time
 		want     string
 	}{
-		{records.ReplicaRecoveryPoint{To: api.FallbackCheckpoint, Time: at}, false, at.Add(400 * time.Millisecond), "as it was at 2026-03-04 05:05:00, 0.4 s before a became unreachable"},
+		{
+			records.ReplicaRecoveryPoint{To: api.FallbackCheckpoint, Time: at}, false, at.Add(400 * time.Millisecond),
+			"as it was at 2026-03-04 05:05:00, 0.4 s before a became unreachable",
+		},
 		{records.ReplicaRecoveryPoint{To: api.FallbackCheckpoint, Time: at}, true, time.Time{}, "as it was at 2026-03-04 05:05:00, 1m0s ago"},
-		{records.ReplicaRecoveryPoint{To: api.FallbackDisks, Time: at}, false, time.Time{}, "as they were at 2026-03-04 05:05:00, 1m0s ago. What was in its memory is lost, and what it wrote after that"},
+		{
+			records.ReplicaRecoveryPoint{To: api.FallbackDisks, Time: at}, false, time.Time{},
+			"as they were at 2026-03-04 05:05:00, 1m0s ago. What was in its memory is lost, and what it wrote after that",
+		},
 		{records.ReplicaRecoveryPoint{}, false, at, "as they were at 2026-03-04 05:05:00, 1m0s ago"},
 		{records.ReplicaRecoveryPoint{}, true, time.Time{}, "when a was last reachable"},
 		{records.ReplicaRecoveryPoint{To: api.FallbackDisks, Time: at, Unflushed: true}, false, time.Time{}, "up to a second before"},
@@ -40,7 +46,8 @@ func TestOwnerPromotionCost(t *testing.T) {
 	for _, frozen := range []bool{false, true} {
 		for _, outdated := range []bool{false, true} {
 			got := ownerPromotionCost("till", "b", frozen, outdated)
-			if !strings.Contains(got, "loses nothing") || strings.Contains(got, "where it was frozen") != frozen || strings.Contains(got, "unless it has run on b since") == outdated {
+			if !strings.Contains(got, "loses nothing") || strings.Contains(got, "where it was frozen") != frozen ||
+				strings.Contains(got, "unless it has run on b since") == outdated {
 				t.Errorf("frozen %t, outdated %t: %s", frozen, outdated, got)
 			}
 		}
@@ -67,7 +74,10 @@ func TestNeedsManualPromotion(t *testing.T) {
 		"the owner is silent for a second":   {[]ha.AlarmStatus{peer, witness}, ha.NoWitness, false},
 		"of another guest there is an alarm": {[]ha.AlarmStatus{{Kind: ha.AlarmNotTakenOver, Guest: "x"}, peer}, ha.NoWitness, false},
 	} {
-		core := ha.LeaseCoreStatus{Cluster: ha.ClusterConfig{Witness: "w"}, Alarms: c.alarms, Guests: []ha.GuestStatus{{GuestRecord: ha.GuestRecord{Guest: "g"}, Verdict: c.verdict}}}
+		core := ha.LeaseCoreStatus{
+			Cluster: ha.ClusterConfig{Witness: "w"}, Alarms: c.alarms,
+			Guests: []ha.GuestStatus{{GuestRecord: ha.GuestRecord{Guest: "g"}, Verdict: c.verdict}},
+		}
 		if got := needsManualPromotion(core, "g"); got != c.want {
 			t.Errorf("%s: %t", name, got)
 		}

@@ -31,7 +31,7 @@ func NewDiverged(base service.Base, policy replication.DivergedDiskRetentionPoli
 }
 
 // Local returns this node's diverged disks by guest UUID. Those are a guest's disks as
-// this node last wrote them before the peer took over. The result is advertised to the peer.
+// this node last wrote them before another node took over. The result is advertised to the other nodes.
 func (d *Diverged) Local() map[string][]records.DivergedDisks {
 	all := map[string][]records.DivergedDisks{}
 	for _, g := range d.Guests.List() {
@@ -46,7 +46,7 @@ func (d *Diverged) Local() map[string][]records.DivergedDisks {
 	return all
 }
 
-// Describe returns a guest's diverged disks on both nodes, as far as this node knows them.
+// Describe returns a guest's diverged disks on all nodes, as far as this node knows them.
 func (d *Diverged) Describe(g *guest.Guest) []api.DivergedDisks {
 	list, err := g.Secondary.Diverged.LastKnown()
 	if err != nil {
@@ -55,7 +55,10 @@ func (d *Diverged) Describe(g *guest.Guest) []api.DivergedDisks {
 	var view []api.DivergedDisks
 	add := func(node string, list []records.DivergedDisks) {
 		for _, k := range list {
-			view = append(view, api.DivergedDisks{Node: node, Epoch: k.Epoch, Path: k.Path, Bytes: k.Bytes, Since: api.Time{Time: k.Since}, ReplicaComplete: k.ReplicaComplete, Blocks: k.Blocks, Inexact: k.Inexact})
+			view = append(view, api.DivergedDisks{
+				Node: node, Epoch: k.Epoch, Path: k.Path, Bytes: k.Bytes, Since: api.Time{Time: k.Since},
+				ReplicaComplete: k.ReplicaComplete, Blocks: k.Blocks, Inexact: k.Inexact,
+			})
 		}
 	}
 	add(d.Node, list)
@@ -87,7 +90,7 @@ func (d *Diverged) otherNodeWith(g *guest.Guest, epoch uint64) string {
 }
 
 // RemoveKept deletes the diverged disks of an epoch, which a former owner retained after a
-// failover. If they are on the peer and localOnly is false, it asks the peer to delete them.
+// failover. If they are on another node and localOnly is false, it asks that node to delete them.
 func (d *Diverged) RemoveKept(ctx context.Context, guestName string, epoch uint64, localOnly bool) error {
 	g, err := d.Guests.Lookup(guestName)
 	if err != nil {
@@ -103,25 +106,28 @@ func (d *Diverged) RemoveKept(ctx context.Context, guestName string, epoch uint6
 			return g.Secondary.Diverged.Remove(k, "by the user")
 		}
 	}
-	peer := d.otherNodeWith(g, epoch)
+	holder := d.otherNodeWith(g, epoch)
 	switch {
-	case peer == "" || localOnly:
-		return api.Errorf(api.NotFound, "remove diverged disks of %s: there are none of epoch %d", guestName, epoch).WithHint("`vmctl vm diverged %s` lists them.", guestName)
-	case !d.Peers.IsReachable(peer):
-		return api.Errorf(api.Unreachable, "remove diverged disks of %s: they are on the peer, and the peer does not answer", guestName)
+	case holder == "" || localOnly:
+		return api.Errorf(api.NotFound, "remove diverged disks of %s: there are none of epoch %d", guestName, epoch).
+			WithHint("`vmctl vm diverged %s` lists them.", guestName)
+	case !d.Peers.IsReachable(holder):
+		return api.Errorf(api.Unreachable, "remove diverged disks of %s: they are on node %s, and that node does not answer", guestName, holder)
 	}
-	if err := peerapi.Client(d.Peers, peer).RemoveKept(ctx, g.ID, epoch, true); err != nil {
+	if err := peerapi.Client(d.Peers, holder).RemoveKept(ctx, g.ID, epoch, true); err != nil {
 		return err
 	}
-	if err := d.Peers.SyncWith(ctx, peer); err != nil { // so the removed disks are no longer listed
-		d.Log.Info("cannot exchange the list of guests with the peer after diverged disks were removed", "error", err)
+	if err := d.Peers.SyncWith(ctx, holder); err != nil { // so the removed disks are no longer listed
+		d.Log.Info("cannot exchange the list of guests after diverged disks were removed", "node", holder, "error", err)
 	}
 	return nil
 }
 
 // ExportKept writes a guest's diverged disks, which a former owner retained after a failover, to
 // image files.
-func (d *Diverged) ExportKept(ctx context.Context, guestName string, o api.DivergedExportOptions, progress func(api.DivergedExportProgress)) (result api.DivergedExportProgress, err error) {
+func (d *Diverged) ExportKept(ctx context.Context, guestName string, o api.DivergedExportOptions,
+	progress func(api.DivergedExportProgress),
+) (result api.DivergedExportProgress, err error) {
 	g, err := d.Guests.Lookup(guestName)
 	if err != nil {
 		return result, err
@@ -132,10 +138,10 @@ func (d *Diverged) ExportKept(ctx context.Context, guestName string, o api.Diver
 	}
 	what, isWanted := "export diverged disks of "+g.Name(), func(k records.DivergedDisks) bool { return k.Epoch == o.Epoch }
 	i := slices.IndexFunc(list, isWanted)
-	peer := d.otherNodeWith(g, o.Epoch)
+	holder := d.otherNodeWith(g, o.Epoch)
 	switch info, err := os.Stat(o.Directory); {
-	case i < 0 && peer != "":
-		return result, api.Errorf(api.Conflict, "%s: those of epoch %d are on node %s", what, o.Epoch, peer).WithHint("Run the command there.")
+	case i < 0 && holder != "":
+		return result, api.Errorf(api.Conflict, "%s: those of epoch %d are on node %s", what, o.Epoch, holder).WithHint("Run the command there.")
 	case i < 0:
 		return result, api.Errorf(api.NotFound, "%s: there are none of epoch %d", what, o.Epoch).WithHint("`vmctl vm diverged %s` lists them.", guestName)
 	case !list[i].Blocks:
@@ -186,7 +192,8 @@ func (d *Diverged) RunPruning(ctx context.Context) {
 func DivergedAtRisk(guest, destination string, diverged []records.DivergedDisks) (problems []string) {
 	for _, k := range diverged {
 		if k.Blocks && !k.Inexact && !k.ReplicaComplete {
-			problems = append(problems, fmt.Sprintf("node %s holds the only copy of some acknowledged writes, and can export them exactly only while it has the replica: "+
+			problems = append(problems, fmt.Sprintf("node %s holds the only copy of some acknowledged writes, "+
+				"and can export them exactly only while it has the replica: "+
 				"run `vmctl vm diverged %s --export %d --to DIR` there, then migrate with --force", destination, guest, k.Epoch))
 		}
 	}

@@ -19,14 +19,14 @@ import (
 )
 
 // AdmitDisks returns an error if a new guest's disks do not fit on this host or, for a protected
-// guest, on the peer.
+// guest, on its partner.
 func (s *Service) AdmitDisks(ctx context.Context, spec vm.Spec, images vm.SourceImages, force bool) (warnings []string, err error) {
 	needs, err := s.localDemands(ctx, spec, images)
 	if err != nil {
 		return nil, err
 	}
-	paired := s.Peers.Any()
-	if peerInfo, received := s.Peers.KnownInfo(s.Peers.PartnerOf(spec.UUID)); paired && spec.Protection.Level != vm.ProtectNone && received && peerInfo.GrowsReplicas { // older agents may not advertise free space
+	info, received := s.Peers.KnownInfo(s.Peers.PartnerOf(spec.UUID))
+	if s.Peers.Any() && spec.Protection.Level != vm.ProtectNone && received && info.GrowsReplicas { // older agents may not advertise free space
 		var replicas []admission.DiskSpaceDemand
 		if replicas, warnings, err = s.replicaDemands(spec, images); err != nil {
 			return nil, err
@@ -63,10 +63,10 @@ func (s *Service) PlaceNewDisks(ctx context.Context, guest vm.Spec, disks ...vm.
 }
 
 // RoundedSize rounds the size of a disk up to whole extents of the LVM pools that hold it and its replica.
-func (s *Service) RoundedSize(uuid string, size int64, localPool, peerPool string) int64 {
+func (s *Service) RoundedSize(uuid string, size int64, localPool, replicaPool string) int64 {
 	info := s.Peers.Info(s.Peers.PartnerOf(uuid))
 	here, _ := s.pools.Statuses().Find(localPool)
-	there, _ := info.Pools.FindForReplica(peerPool)
+	there, _ := info.Pools.FindForReplica(replicaPool)
 	if extent := max(here.Granularity, there.Granularity); extent > 0 {
 		return (size + extent - 1) / extent * extent
 	}
@@ -103,8 +103,10 @@ func (s *Service) DropUnknownPools(spec vm.Spec) (_ vm.Spec, warnings []string) 
 			warnings = append(warnings, fmt.Sprintf("node %s has no pool %s, so disk %s is in pool %s", s.Node, d.Pool, d.Name, s.pools.OrDefault("")))
 			d.Pool = ""
 		}
-		if name := s.PoolOfNewDisk(*d); s.pools.HoldsOnlyRaw(name) && d.Format != vm.FormatRaw || s.pools.IsShared(name) && spec.Protection.ResumesOnFailover() {
-			warnings = append(warnings, fmt.Sprintf("pool %s does not allow the format or the protection of disk %s, so it is in pool %s", name, d.Name, vm.LocalPool))
+		name := s.PoolOfNewDisk(*d)
+		if s.pools.HoldsOnlyRaw(name) && d.Format != vm.FormatRaw || s.pools.IsShared(name) && spec.Protection.ResumesOnFailover() {
+			warnings = append(warnings,
+				fmt.Sprintf("pool %s does not allow the format or the protection of disk %s, so it is in pool %s", name, d.Name, vm.LocalPool))
 			d.Pool = vm.LocalPool
 		}
 		if s.pools.IsShared(s.PoolOfNewDisk(*d)) {
@@ -112,7 +114,8 @@ func (s *Service) DropUnknownPools(spec vm.Spec) (_ vm.Spec, warnings []string) 
 		} else if name := d.PoolForCopy(s.PoolOfNewDisk(*d)); name != "" && len(info.Pools) > 0 {
 			if status, mapped := info.Pools.Find(name); !mapped || status.Shared {
 				fallback, _ := info.Pools.FindForReplica("")
-				warnings = append(warnings, fmt.Sprintf("node %s has no pool %s, so a replica of disk %s goes to pool %s", s.Peers.PartnerOf(spec.UUID), name, d.Name, fallback.Name))
+				warnings = append(warnings, fmt.Sprintf("node %s has no pool %s, so a replica of disk %s goes to pool %s",
+					s.Peers.PartnerOf(spec.UUID), name, d.Name, fallback.Name))
 				d.ReplicaPool = fallback.Name
 			}
 		}
@@ -120,23 +123,23 @@ func (s *Service) DropUnknownPools(spec vm.Spec) (_ vm.Spec, warnings []string) 
 	return spec, warnings
 }
 
-// ReplicaSpace returns the free space of the peer's pool, and the pool's name. An empty name selects the
-// peer's default pool.
-func (s *Service) ReplicaSpace(peer, name string) (space admission.FreeDiskSpace, poolName string, err error) {
-	info, _ := s.Peers.InfoOf(peer)
+// ReplicaSpace returns the free space of a node's pool for a replica, and the pool's name. An empty name selects the
+// node's default pool.
+func (s *Service) ReplicaSpace(node, name string) (space admission.FreeDiskSpace, poolName string, err error) {
+	info, _ := s.Peers.InfoOf(node)
 	status, mapped := info.Pools.FindForReplica(name)
 	switch {
 	case status.Name == vm.LocalPool || !mapped && (name == "" || name == vm.LocalPool): // an older agent has only its state directory
-		return admission.FreeDiskSpace{Node: peer, Free: info.FreeDiskBytes}, vm.LocalPool, nil
+		return admission.FreeDiskSpace{Node: node, Free: info.FreeDiskBytes}, vm.LocalPool, nil
 	case !mapped:
-		return space, name, api.Errorf(api.NotFound, "node %s has no pool %q for its copy of the disk", peer, name).
+		return space, name, api.Errorf(api.NotFound, "node %s has no pool %q for its copy of the disk", node, name).
 			WithHint("Add the pool there with `vmctl pool add`, or name one of its pools with replica-pool=.")
 	case status.Shared:
-		return space, name, api.Errorf(api.Usage, "pool %s is shared on node %s, so it holds no replicas", name, peer)
+		return space, name, api.Errorf(api.Usage, "pool %s is shared on node %s, so it holds no replicas", name, node)
 	case status.Problem != "":
-		return space, name, api.Errorf(api.Conflict, "pool %s is unavailable on node %s: %s", status.Name, peer, status.Problem)
+		return space, name, api.Errorf(api.Conflict, "pool %s is unavailable on node %s: %s", status.Name, node, status.Problem)
 	}
-	return admission.FreeDiskSpace{Node: PoolLabel(status.Name, peer), Free: status.Free}, status.Name, nil
+	return admission.FreeDiskSpace{Node: PoolLabel(status.Name, node), Free: status.Free}, status.Name, nil
 }
 
 // PoolLabel names a pool of a node in messages about free space.
@@ -174,7 +177,7 @@ func (s *Service) localDemands(ctx context.Context, spec vm.Spec, images vm.Sour
 	return needs, nil
 }
 
-// replicaDemands returns what the replicas of the new disks of a spec need in each of the peer's pools.
+// replicaDemands returns what the replicas of the new disks of a spec need in each of the partner's pools.
 func (s *Service) replicaDemands(spec vm.Spec, images vm.SourceImages) (needs []admission.DiskSpaceDemand, warnings []string, err error) {
 	spaces := map[string]admission.FreeDiskSpace{}
 	spec.Disks = spec.LocalDisks()

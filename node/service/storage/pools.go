@@ -37,11 +37,11 @@ func New(base service.Base, pools *pool.Manager, core *lease.Driver, hardware *h
 ) *Service {
 	return &Service{
 		Base: base, pools: pools, core: core, hardware: hardware, capacity: capacity, hasFenceDevice: hasFenceDevice,
-		Space: &SpaceTracker{Node: base.Node, StateDir: base.StateDir, Guests: base.Guests, LastSeen: base.Peers.LastSeen},
+		Space: &SpaceTracker{base: base, reservations: map[*spaceReservation]bool{}},
 	}
 }
 
-// ListPools lists the pools of both nodes.
+// ListPools lists the pools of all nodes.
 func (s *Service) ListPools(ctx context.Context) ([]api.Pool, error) {
 	list := viewPools(s.Node, s.pools.Refresh(ctx))
 	synced := s.Peers.SyncAll(ctx)
@@ -62,7 +62,10 @@ func (s *Service) ListPools(ctx context.Context) ([]api.Pool, error) {
 func viewPools(node string, statuses pool.Statuses) []api.Pool {
 	list := []api.Pool{}
 	for _, s := range statuses {
-		list = append(list, api.Pool{Name: s.Name, Node: node, Location: s.Location, Shared: s.Shared, Default: s.Default, FreeBytes: s.Free, TotalBytes: s.Total, Problem: s.Problem})
+		list = append(list, api.Pool{
+			Name: s.Name, Node: node, Location: s.Location, Shared: s.Shared, Default: s.Default,
+			FreeBytes: s.Free, TotalBytes: s.Total, Problem: s.Problem,
+		})
 	}
 	return list
 }
@@ -77,7 +80,8 @@ func (s *Service) AddPool(ctx context.Context, options api.PoolOptions) (api.Poo
 		location, shared, err := s.pools.Check(ctx, options.Name, options.Location, pool.Options{Shared: options.Shared, Replace: options.Replace})
 		return api.Pool{Name: options.Name, Node: s.Node, Location: location, Shared: shared, Default: options.Default}, err
 	}
-	if err := s.pools.Add(ctx, options.Name, options.Location, pool.Options{Default: options.Default, Shared: options.Shared, Replace: options.Replace}); err != nil {
+	settings := pool.Options{Default: options.Default, Shared: options.Shared, Replace: options.Replace}
+	if err := s.pools.Add(ctx, options.Name, options.Location, settings); err != nil {
 		return api.Pool{}, err
 	}
 	status, _ := s.pools.Refresh(context.WithoutCancel(ctx)).Find(options.Name)
@@ -93,12 +97,14 @@ func (s *Service) AddPool(ctx context.Context, options api.PoolOptions) (api.Poo
 		info := s.Peers.Info(peer)
 		if other, mapped := info.Pools.Find(status.Name); status.Shared {
 			if mismatch := s.sharedPoolMismatch(peer, status.Name); mismatch != "" {
-				view.Warnings = append(view.Warnings, mismatch+": until both nodes map the same storage, its guests cannot migrate or fail over")
+				view.Warnings = append(view.Warnings, mismatch+": until all nodes map the same storage, its guests cannot migrate or fail over")
 			}
 		} else if !mapped {
-			view.Warnings = append(view.Warnings, fmt.Sprintf("node %s has no pool %s yet: add it there too, or give protected disks a replica-pool", peer, status.Name))
+			view.Warnings = append(view.Warnings,
+				fmt.Sprintf("node %s has no pool %s yet: add it there too, or give protected disks a replica-pool", peer, status.Name))
 		} else if common := pool.CommonStorage(status, other); common != "" {
-			view.Warnings = append(view.Warnings, fmt.Sprintf("both nodes have this pool on %s: give protected disks another replica-pool, or one failure takes both copies", common))
+			view.Warnings = append(view.Warnings, fmt.Sprintf(
+				"nodes %s and %s have this pool on %s: give protected disks another replica-pool, or one failure takes both copies", s.Node, peer, common))
 		}
 	}
 	return view, nil
@@ -158,7 +164,7 @@ func (s *Service) replicaPools() map[string]map[string]string {
 	return pools
 }
 
-// ReplicaPool returns the peer's pool that holds the replica of a disk, or "" if there is no replica or
+// ReplicaPool returns the partner's pool that holds the replica of a disk, or "" if there is no replica or
 // it is in no pool.
 func (s *Service) ReplicaPool(g *guest.Guest, diskName string) string {
 	info := s.Peers.Info(s.Peers.PartnerOf(g.ID))
@@ -170,11 +176,11 @@ func (s *Service) ReplicaPool(g *guest.Guest, diskName string) string {
 }
 
 // commonStorageWarning returns a warning if one failure would take both a local pool and a pool of the
-// peer, which hold the copies of a disk. Otherwise it returns "".
-func (s *Service) commonStorageWarning(peer, diskName, localPool, peerPool string) string {
+// partner, which hold the copies of a disk. Otherwise it returns "".
+func (s *Service) commonStorageWarning(peer, diskName, localPool, replicaPool string) string {
 	info := s.Peers.Info(peer)
 	here, _ := s.pools.Statuses().Find(localPool)
-	there, _ := info.Pools.Find(peerPool)
+	there, _ := info.Pools.Find(replicaPool)
 	if common := pool.CommonStorage(here, there); common != "" {
 		return fmt.Sprintf("both copies of disk %s are on %s, so one failure takes both; put one of them into another pool", diskName, common)
 	}

@@ -29,13 +29,16 @@ func (s *Service) checkSharedPoolAddable(ctx context.Context, options api.PoolOp
 		return nil, api.Errorf(api.Unsafe, "add pool %s: a shared directory needs a fence device, which only a pair can use", options.Name).
 			WithHint("Use Ceph RBD, or add the pool without --shared.")
 	} else if options.Shared && !s.hasFenceDevice && strings.HasPrefix(options.Location, "dir:") {
-		return nil, api.Errorf(api.Unsafe, "add pool %s: a shared directory needs a fence device, and node %s has none. Only a power-off keeps a failed host's late writes from corrupting the disk", options.Name, s.Node).
-			WithHint("Configure `fence` in the settings of both hosts. Or add the pool without --shared: each host then keeps its own copy of a disk there, which needs no fence and allows protection resume.")
+		return nil, api.Errorf(api.Unsafe, "add pool %s: a shared directory needs a fence device, and node %s has none. "+
+			"Only a power-off keeps a failed host's late writes from corrupting the disk", options.Name, s.Node).
+			WithHint("Configure `fence` in the settings of both hosts. Or add the pool without --shared: " +
+				"each host then keeps its own copy of a disk there, which needs no fence and allows protection resume.")
 	} else if dir, isDir := strings.CutPrefix(options.Location, "dir:"); options.Shared && isDir {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		if nfs, err := disk.IsOnNFS(ctx, dir); err == nil && !nfs {
-			warnings = append(warnings, dir+" is not on NFS, the only file system on which a shared directory is known to be safe; on others, QEMU can corrupt a 4 KiB block after a read error")
+			warnings = append(warnings, dir+" is not on NFS, the only file system on which a shared directory is known to be safe; "+
+				"on others, QEMU can corrupt a 4 KiB block after a read error")
 		}
 	}
 	return warnings, nil
@@ -51,7 +54,7 @@ func (s *Service) WithVolume(guestName string, d vm.Disk) vm.Disk {
 	return d
 }
 
-// WithVolumes applies withVolume to all disks of a new guest.
+// WithVolumes applies WithVolume to all disks of a new guest.
 func (s *Service) WithVolumes(spec vm.Spec) vm.Spec {
 	spec.Disks = slices.Clone(spec.Disks)
 	for i, d := range spec.Disks {
@@ -60,7 +63,7 @@ func (s *Service) WithVolumes(spec vm.Spec) vm.Spec {
 	return spec
 }
 
-// sharedPoolMismatch returns why the peer's pool of the given name is not this node's shared pool, or "".
+// sharedPoolMismatch returns why another node's pool of the given name is not this node's shared pool, or "".
 func (s *Service) sharedPoolMismatch(peer, name string) string {
 	info, received := s.Peers.KnownInfo(peer)
 	here, checked := s.pools.Statuses().Find(name)
@@ -74,11 +77,12 @@ func (s *Service) sharedPoolMismatch(peer, name string) string {
 	return ""
 }
 
-// SharedDiskMismatch returns the first sharedPoolMismatch of a guest's disks, or "".
+// SharedDiskMismatch returns why a guest's partner lacks the storage of one of its shared disks, or "".
 func (s *Service) SharedDiskMismatch(spec vm.Spec) string {
 	return s.SharedDiskMismatchOn(s.Peers.PartnerOf(spec.UUID), spec)
 }
 
+// SharedDiskMismatchOn is like SharedDiskMismatch for the named node.
 func (s *Service) SharedDiskMismatchOn(peer string, spec vm.Spec) string {
 	for _, d := range spec.SharedDisks() {
 		if text := s.sharedPoolMismatch(peer, d.Pool); text != "" {
@@ -94,7 +98,8 @@ func (s *Service) ReserveSharedDisks(ctx context.Context, g *guest.Guest, verb s
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	if g.OutdatePeerReplica(ctx, s.core) != nil || g.Await(ctx, func(s *state.State) bool { return s.IsOwner() && s.HasLease() }) != nil {
-		return api.Errorf(api.Unsafe, "%s %s: neither the peer nor the witness confirms that this node owns its shared disks", verb, g.Name()).WithHint("See `vmctl ha why %s`.", g.Name())
+		return api.Errorf(api.Unsafe, "%s %s: neither %s nor the third vote confirms that this node owns its shared disks",
+			verb, g.Name(), s.DescribePartner(g.ID)).WithHint("See `vmctl ha why %s`.", g.Name())
 	}
 	return nil
 }

@@ -13,15 +13,13 @@ import (
 	"vmctl/node/admission"
 	"vmctl/node/guest"
 	"vmctl/node/records"
+	"vmctl/node/service"
 	"vmctl/vm/disk"
 )
 
 // SpaceTracker tracks this host's free space for guest disks, net of reservations.
 type SpaceTracker struct {
-	Node     string
-	StateDir string
-	Guests   *guest.Manager
-	LastSeen func(node string) time.Time // returns when a node was last seen
+	base service.Base
 
 	mu           sync.Mutex
 	reservations map[*spaceReservation]bool
@@ -43,7 +41,7 @@ func (s *SpaceTracker) UnreservedBytes(path string) (int64, error) {
 // OvercommittedBytes returns by how many bytes the reservations exceed the free space in the state
 // directory.
 func (s *SpaceTracker) OvercommittedBytes() int64 {
-	left, err := s.unreserved(s.StateDir)
+	left, err := s.unreserved(s.base.StateDir)
 	if err != nil {
 		return 0
 	}
@@ -57,13 +55,10 @@ func (s *SpaceTracker) unreserved(path string) (int64, error) {
 
 // Reserve reserves bytes on the file system of dir until release is called. writtenBytes returns
 // how much of the reservation has been written so far.
-func (s *SpaceTracker) Reserve(dir string, bytes int64, WrittenBytes func() int64) (release func()) {
-	reservation := &spaceReservation{dir, bytes, WrittenBytes}
+func (s *SpaceTracker) Reserve(dir string, bytes int64, writtenBytes func() int64) (release func()) {
+	reservation := &spaceReservation{dir, bytes, writtenBytes}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.reservations == nil {
-		s.reservations = map[*spaceReservation]bool{}
-	}
 	s.reservations[reservation] = true
 	return func() {
 		s.mu.Lock()
@@ -83,13 +78,14 @@ func (s *SpaceTracker) reservationsOn(path string) (list []admission.DiskReserva
 			list = append(list, admission.DiskReservation{Bytes: reservation.bytes, Used: reservation.used()})
 		}
 	}
-	if !sameFileSystem(s.StateDir, path) {
+	if !sameFileSystem(s.base.StateDir, path) {
 		return list
 	}
-	for _, g := range s.Guests.ListInvolved() {
+	for _, g := range s.base.Guests.ListInvolved() {
 		now := g.State()
-		if migration := now.Record().Migration; migration != nil && migration.From != s.Node && !now.IsOwner() && !now.IsUnseated() {
-			list = append(list, admission.DiskReservation{Bytes: migration.ReservedBytes, Used: replicaUsage(g, now.LocalState()), Unreachable: time.Since(s.LastSeen(migration.From))})
+		if migration := now.Record().Migration; migration != nil && migration.From != s.base.Node && !now.IsOwner() && !now.IsUnseated() {
+			used, silence := replicaUsage(g, now.LocalState()), time.Since(s.base.Peers.LastSeen(migration.From))
+			list = append(list, admission.DiskReservation{Bytes: migration.ReservedBytes, Used: used, Unreachable: silence})
 		}
 	}
 	return list

@@ -33,7 +33,7 @@ func ShownSpec(g *guest.Guest) vm.Spec {
 	return spec
 }
 
-// StoredDisks undoes shownSpec for a spec that the user has edited. shownSpec hides the path of
+// StoredDisks undoes ShownSpec for a spec that the user has edited. ShownSpec hides the path of
 // some disks. If the user left a disk's name, path, format and size as they were shown, the disk
 // gets its stored path, format and size back.
 func StoredDisks(changed, shown, stored []vm.Disk) []vm.Disk {
@@ -105,7 +105,8 @@ func (s *Service) CheckUserDiskPaths(operation string, added ...vm.Disk) error {
 		}
 		for _, overlay := range all {
 			if readsFrom(overlay, d.Path) {
-				return api.Errorf(api.Conflict, "%s: %s is a backing file or data file of the disk %s, which a write to it would corrupt", operation, d.Path, overlay.Path).
+				return api.Errorf(api.Conflict, "%s: %s is a backing file or data file of the disk %s, which a write to it would corrupt",
+					operation, d.Path, overlay.Path).
 					WithHint("Use image= for a copy of it.")
 			}
 		}

@@ -10,6 +10,7 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/service"
 	"vmctl/node/state"
+	"vmctl/node/task"
 )
 
 // Verifier compares replicas with their owners' disks.
@@ -42,20 +43,14 @@ const (
 // Run periodically verifies the replicas of this node's guests, one at a time,
 // until ctx is done.
 func (s *Verifier) Run(ctx context.Context) {
-	ticker := time.NewTicker(verifyPollInterval)
-	defer ticker.Stop()
 	tried, unclean := map[string]time.Time{}, map[string]time.Time{}
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case now := <-ticker.C:
-			if g := s.dueForVerify(now, tried, unclean); g != nil {
-				tried[g.ID] = now
-				s.verifyInBackground(ctx, g)
-			}
+	task.Every(ctx, verifyPollInterval, func() {
+		now := time.Now()
+		if g := s.dueForVerify(now, tried, unclean); g != nil {
+			tried[g.ID] = now
+			s.verifyInBackground(ctx, g)
 		}
-	}
+	})
 }
 
 func (s *Verifier) verifyInBackground(ctx context.Context, g *guest.Guest) {
@@ -72,8 +67,8 @@ func (s *Verifier) verifyInBackground(ctx context.Context, g *guest.Guest) {
 // nil.
 func (s *Verifier) dueForVerify(now time.Time, tried, unclean map[string]time.Time) *guest.Guest {
 	for _, g := range s.Guests.List() {
-		s := g.State()
-		eligible, last := s.IsOwner() && s.IsRunning() && s.ReplicationPhase() == state.Synced, s.Record().Created
+		st := g.State()
+		eligible, last := st.IsOwner() && st.IsRunning() && st.ReplicationPhase() == state.Synced, st.Record().Created
 		if v := g.Primary.LastVerification(); v != nil {
 			last = v.Time.Time
 		} else {

@@ -48,13 +48,13 @@ func (t *grown) whyUnfit(r placementRequest, node string) string {
 	case info.MissingPrerequisites[r.spec.UUID] != "":
 		return info.MissingPrerequisites[r.spec.UUID]
 	}
-	if err := cmp.Or(info.CheckSupportsSpec(r.spec), t.checkCPUModelOn(r.spec, info)); err != nil {
+	if err := cmp.Or(info.CheckSupportsSpec(r.spec), checkCPUModelOn(r.spec, info)); err != nil {
 		return events.JoinLines(err.Error())
 	}
 	return cmp.Or(missingLabel(r.spec, info.Labels), missingNetwork(r.spec, info), t.missingDevice(r.spec, node), t.missingStorage(r, node))
 }
 
-func (t *grown) checkCPUModelOn(spec vm.Spec, info cluster.NodeInfo) error {
+func checkCPUModelOn(spec vm.Spec, info cluster.NodeInfo) error {
 	if missing := info.QEMU.CPUSupportFor(spec.Accel).MissingFeatures(spec.CPU); len(missing) > 0 {
 		return fmt.Errorf("its CPU lacks %s", strings.Join(missing, ", "))
 	}
@@ -108,7 +108,8 @@ func (t *grown) missingStorage(r placementRequest, node string) string {
 		if needed[pool] += r.diskBytes[d.Name]; needed[pool] > space.Free {
 			return fmt.Sprintf("the disks need %v, but its pool %s has only %v free", vm.Size(needed[pool]), pool, vm.Size(space.Free))
 		} else if needed[pool] > 0 && needed[pool]+r.promised[node] > space.Free {
-			return fmt.Sprintf("the disks need %v, and other guests' copies need up to %v of the %v that its pool %s has free", vm.Size(needed[pool]), vm.Size(r.promised[node]), vm.Size(space.Free), pool)
+			return fmt.Sprintf("the disks need %v, and other guests' copies need up to %v of the %v that its pool %s has free",
+				vm.Size(needed[pool]), vm.Size(r.promised[node]), vm.Size(space.Free), pool)
 		}
 	}
 	return t.storage.SharedDiskMismatchOn(node, r.spec)
@@ -161,7 +162,8 @@ func (t *grown) choosePartner(r placementRequest, reserved map[string]registry.E
 		i := max(0, slices.IndexFunc(hosts, func(h placement.Host) bool { return t.Peers.IsReachable(h.Name) }))
 		choice.Host, choice.Reason = hosts[i].Name, "no node fits: "+choice.Reason
 	case r.only == t.Node:
-		return choice, api.Errorf(api.Conflict, "node %s owns it, and cannot have its replica too", t.Node).WithHint("Name another node, or migrate the guest first.")
+		return choice, api.Errorf(api.Conflict, "node %s owns it, and cannot have its replica too", t.Node).
+			WithHint("Name another node, or migrate the guest first.")
 	case r.only != "" && len(hosts) == 0:
 		return choice, api.Errorf(api.NotFound, "no other node is named %.70q", r.only).WithHint("`vmctl cluster status` lists them.")
 	default:

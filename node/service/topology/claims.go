@@ -66,9 +66,11 @@ func (t *grown) claimGuest(ctx context.Context, verb string, spec vm.Spec, force
 			if e := all[spec.UUID]; t.isReserved(spec.UUID, e) && e.Owner != t.Node && !t.Peers.IsExpelled(e.Owner) {
 				return e, api.Errorf(api.Conflict, "a guest with that UUID already exists: %s on node %s", e.Name, e.Owner)
 			}
-			choice, err := t.choosePartner(placementRequest{spec: spec, only: spec.Protection.ReplicaOn, force: force || spec.Protection.Level == vm.ProtectNone}, all)
+			r := placementRequest{spec: spec, only: spec.Protection.ReplicaOn, force: force || spec.Protection.Level == vm.ProtectNone}
+			choice, err := t.choosePartner(r, all)
 			claim = records.Placement{Seat: max(newest, all[spec.UUID].Seat) + 1, Owner: t.Node, Partner: choice.Host, Reason: choice.Reason}
-			return registry.Entry{Name: spec.Name, Seat: claim.Seat, Owner: t.Node, Partner: claim.Partner, Epoch: former + 1}, cmp.Or(t.checkNameFree(all, spec.UUID, spec.Name), err)
+			entry := registry.Entry{Name: spec.Name, Seat: claim.Seat, Owner: t.Node, Partner: claim.Partner, Epoch: former + 1}
+			return entry, cmp.Or(t.checkNameFree(all, spec.UUID, spec.Name), err)
 		})
 	}
 	if err != nil {

@@ -2,6 +2,7 @@ package topology
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -59,9 +60,12 @@ func (*pair) PrepareDestination(_ context.Context, _ *guest.Guest, options api.M
 func (*pair) WhyUnfit(vm.Spec, string) string { return "" }
 
 func (p *pair) CheckDrainable(ctx context.Context) error {
-	peer, _ := p.Peers.Members.Peer()
+	peer, paired := p.Peers.Members.Peer()
+	if !paired {
+		return errors.New("this node has no peer")
+	}
 	if err := p.Peers.SyncWith(ctx, peer.Name); err != nil {
-		return fmt.Errorf("the peer does not answer: %w", err)
+		return fmt.Errorf("node %s does not answer: %w", peer.Name, err)
 	}
 	return p.Peers.CheckAcceptsGuests(peer.Name)
 }
@@ -104,7 +108,8 @@ func (p *pair) ConfirmOwner(ctx context.Context, g *guest.Guest, epoch uint64) e
 		}
 		task.Sleep(ctx, 100*time.Millisecond)
 	}
-	return api.Errorf(api.Unreachable, "register %s: the peer has not confirmed the new owner yet", g.Name()).WithHint("See `vmctl vm show %s`.", g.Name())
+	return api.Errorf(api.Unreachable, "register %s: %s has not confirmed the new owner yet", g.Name(), p.DescribePartner(g.ID)).
+		WithHint("See `vmctl vm show %s`.", g.Name())
 }
 
 func (p *pair) MetadataMembership() guest.ClusterMembership {

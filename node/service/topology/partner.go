@@ -70,7 +70,8 @@ func (t *grown) RequestPartner(ctx context.Context, g *guest.Guest, node string,
 	}
 	now, spec := g.State(), g.Spec()
 	if now.Partner() != node && (needsSeed(now) || t.isCatchingUp(now)) {
-		return []string{fmt.Sprintf("the disks of %s are copied to node %s in the background; at the end, the guest is unprotected %s", spec.Name, node, unprotectedUntil(spec, true))}
+		return []string{fmt.Sprintf("the disks of %s are copied to node %s in the background; at the end, the guest is unprotected %s",
+			spec.Name, node, unprotectedUntil(spec, true))}
 	}
 	changed, err := t.changePartner(ctx, g, t.requestFor(ctx, g, node), "its spec has replica_on "+node)
 	if err != nil {
@@ -156,7 +157,8 @@ func (t *grown) checkDisksTrusted(now state.State) error {
 
 // isDueToSettle reports whether the guest's replica has become complete, or is not needed.
 func isDueToSettle(now state.State) bool {
-	return now.IsOwner() && !isSettled(now) && now.Record().Migration == nil && (now.ReplicationPhase() == state.Synced || now.Record().Spec.Protection.Level == vm.ProtectNone)
+	return now.IsOwner() && !isSettled(now) && now.Record().Migration == nil &&
+		(now.ReplicationPhase() == state.Synced || now.Record().Spec.Protection.Level == vm.ProtectNone)
 }
 
 // markSettled tells the other nodes that the guest's former replica may be deleted.
@@ -200,7 +202,8 @@ func (t *grown) requestFor(ctx context.Context, g *guest.Guest, only string) pla
 // changePartner moves a guest of this node to the best partner for a request, unless that is its
 // partner already. The caller must hold the guest's operation lock. cause begins the explanation.
 func (t *grown) changePartner(ctx context.Context, g *guest.Guest, r placementRequest, cause string) (changed bool, _ error) {
-	if err := cmp.Or(t.checkDisksTrusted(g.State()), g.RefuseIf(ctx, "move the replica of", guest.DisksReserved), g.RefuseIf(ctx, "move the replica of", guest.InTransition)); err != nil {
+	const attempt = "move the replica of"
+	if err := cmp.Or(t.checkDisksTrusted(g.State()), g.RefuseIf(ctx, attempt, guest.DisksReserved), g.RefuseIf(ctx, attempt, guest.InTransition)); err != nil {
 		return false, err
 	}
 	if !r.isMigration && g.IsMigrating() { // the migration would hand the guest to the wrong node
@@ -240,7 +243,8 @@ func (t *grown) changePartner(ctx context.Context, g *guest.Guest, r placementRe
 		return false, err
 	}
 	if g.Spec().Protection.Level != vm.ProtectNone {
-		t.Journal.Record(events.Warning, "replica-reassigned", g.Name(), fmt.Sprintf("the replica of %s moves from node %s to node %s, and the guest is unprotected %s: %s",
+		t.Journal.Record(events.Warning, "replica-reassigned", g.Name(), fmt.Sprintf(
+			"the replica of %s moves from node %s to node %s, and the guest is unprotected %s: %s",
 			g.Name(), old, choice.Host, unprotectedUntil(g.Spec(), r.isSeeded), reason))
 	}
 	return true, nil
@@ -256,7 +260,9 @@ func (t *grown) NeedsPartnerForRemoval(g *guest.Guest) bool {
 }
 
 // PrepareDestination sends a protected guest to its replica, if it can.
-func (t *grown) PrepareDestination(ctx context.Context, g *guest.Guest, options api.MigrationOptions, status *api.Migration, progress func(api.Migration)) error {
+func (t *grown) PrepareDestination(ctx context.Context, g *guest.Guest, options api.MigrationOptions, status *api.Migration,
+	progress func(api.Migration),
+) error {
 	t.Peers.SyncAll(ctx)
 	g.CancelBackgroundResync()
 	if !options.DryRun { // wait for a change of pair that began before the migration; later ones are refused
@@ -274,7 +280,8 @@ func (t *grown) PrepareDestination(ctx context.Context, g *guest.Guest, options 
 	}
 	isSeeded := needsSeed(g.State())
 	if status.To, r.only = choice.Host, choice.Host; isProtected && g.IsRunning() {
-		status.Warnings = []string{fmt.Sprintf("node %s has no replica of %s; at the end of the copy, the guest is unprotected %s", choice.Host, g.Name(), unprotectedUntil(g.Spec(), true))}
+		status.Warnings = []string{fmt.Sprintf("node %s has no replica of %s; at the end of the copy, the guest is unprotected %s",
+			choice.Host, g.Name(), unprotectedUntil(g.Spec(), true))}
 		if !isSeeded {
 			status.Warnings = []string{fmt.Sprintf("node %s has no replica of %s, so the guest is unprotected while it is copied there", choice.Host, g.Name())}
 		}

@@ -105,7 +105,9 @@ func (p *placer) placeAll(ctx context.Context, roster *records.Roster) {
 	}
 	for _, g := range owned {
 		p.updateRecord(g)
-		if now := g.State(); now.IsRunning() && !isSettled(now) && now.ResyncFailure() == "" && p.Peers.Silence(now.Partner()) == 0 && time.Since(p.triedAt[g.ID]) < firstSyncPatience {
+		now := g.State()
+		isFirstSync := now.IsRunning() && !isSettled(now) && now.ResyncFailure() == ""
+		if isFirstSync && p.Peers.Silence(now.Partner()) == 0 && time.Since(p.triedAt[g.ID]) < firstSyncPatience {
 			syncing++
 		}
 	}
@@ -142,8 +144,10 @@ func (p *placer) placeAll(ctx context.Context, roster *records.Roster) {
 		if isIncomplete {
 			cause, isUrgent = "its present one is incomplete", true
 		}
-		if err != nil && ctx.Err() == nil && cause != "" && (isUrgent && (g.ShouldRun() || isSeeded) || only != "" && only == g.Spec().Protection.ReplicaOn && isSeeded) {
-			p.Alarms.RaiseOrClear(alarmUnplaced, g.Name(), true, fmt.Sprintf("%s needs a new replica, because %s, but cannot get one: %s", g.Name(), cause, api.AsError(err).Message))
+		isRequested := only != "" && only == g.Spec().Protection.ReplicaOn
+		if err != nil && ctx.Err() == nil && cause != "" && (isUrgent && (g.ShouldRun() || isSeeded) || isRequested && isSeeded) {
+			p.Alarms.RaiseOrClear(alarmUnplaced, g.Name(), true,
+				fmt.Sprintf("%s needs a new replica, because %s, but cannot get one: %s", g.Name(), cause, api.AsError(err).Message))
 		}
 		if err != nil && api.AsError(err).Code == api.Unreachable { // etcd would keep every other guest waiting too
 			unplaced = nil
@@ -223,7 +227,8 @@ func (p *placer) reasonToMove(g *guest.Guest, roster *records.Roster) (only, cau
 	case wanted == partner:
 	case !p.lackingSince[g.ID].IsZero() && time.Since(p.lackingSince[g.ID]) > roster.ReprotectAfter:
 		return "", fmt.Sprintf("it would not work on node %s: %s", partner, lacks), true
-	case now.IsRunning() && spec.Recovery.Failback == vm.FailbackWhenSynced && wanted == "" && home != partner && isAvailable(home) && time.Since(p.homeSince[home]) > spec.Recovery.FailbackDelay():
+	case now.IsRunning() && spec.Recovery.Failback == vm.FailbackWhenSynced && wanted == "" && home != partner &&
+		isAvailable(home) && time.Since(p.homeSince[home]) > spec.Recovery.FailbackDelay():
 		return home, "it fails back to its home node " + home, false
 	}
 	return "", "", false
@@ -323,7 +328,8 @@ func (p *placer) startMove(ctx context.Context, g *guest.Guest, only, cause stri
 		return err
 	}
 	for _, node := range p.Peers.Names() { // continue an interrupted seed, unless that keeps failing
-		if info := p.Peers.Info(node); only == "" && slices.Contains(info.Seeds, g.ID) && choice.Rejected[node] == "" && p.failedMoves[g.ID].delay < time.Minute {
+		info := p.Peers.Info(node)
+		if only == "" && slices.Contains(info.Seeds, g.ID) && choice.Rejected[node] == "" && p.failedMoves[g.ID].delay < time.Minute {
 			choice.Host = node
 		}
 	}
@@ -358,7 +364,8 @@ func (p *placer) collectMoves() (failures map[string]error, active int) {
 			}
 			p.failedMoves[uuid] = p.failedMoves[uuid].again(move.to, time.Now())
 			p.Journal.Record(events.Warning, "replica-move-failed", move.name,
-				fmt.Sprintf("cannot move the replica of %s; the next attempt is in %v: %s", move.name, p.failedMoves[uuid].delay, events.JoinLines(api.AsError(err).Message)))
+				fmt.Sprintf("cannot move the replica of %s; the next attempt is in %v: %s",
+					move.name, p.failedMoves[uuid].delay, events.JoinLines(api.AsError(err).Message)))
 		default:
 			if time.Since(move.began) < firstSyncPatience {
 				active++

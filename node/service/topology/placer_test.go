@@ -9,7 +9,9 @@ import (
 
 func TestFailedMovesBackOff(t *testing.T) {
 	var f failedMove
-	for _, want := range []time.Duration{3 * time.Second, 12 * time.Second, 48 * time.Second, 192 * time.Second, 768 * time.Second, 3072 * time.Second, time.Hour} {
+	for _, want := range []time.Duration{
+		3 * time.Second, 12 * time.Second, 48 * time.Second, 192 * time.Second, 768 * time.Second, 3072 * time.Second, time.Hour,
+	} {
 		if f = f.again("c", time.Time{}); f.delay != want {
 			t.Fatalf("the delay is %v, want %v", f.delay, want)
 		}
@@ -21,7 +23,9 @@ func TestFailedMovesBackOff(t *testing.T) {
 
 func TestHostBoundResource(t *testing.T) {
 	for want, spec := range map[string]vm.Spec{
-		"":                    {Disks: []vm.Disk{{Size: vm.GiB}, {Image: "https://example.org/debian.qcow2"}}, NICs: []vm.NIC{{Bridge: "br0"}, {Type: vm.NICUser}}},
+		"": {
+			Disks: []vm.Disk{{Size: vm.GiB}, {Image: "https://example.org/debian.qcow2"}}, NICs: []vm.NIC{{Bridge: "br0"}, {Type: vm.NICUser}},
+		},
 		"the file /srv/a.raw": {Disks: []vm.Disk{{Path: "/srv/a.raw"}}},
 		"the file /srv/a.iso": {CDROMs: []vm.Drive{{Image: "/srv/a.iso"}}},
 		"the tap device tap0": {NICs: []vm.NIC{{Tap: "tap0"}}},

@@ -168,7 +168,7 @@ func (s *Service) AddToLeaseCore(ctx context.Context, g *guest.Guest, epoch uint
 	return nil
 }
 
-// CheckClusterConstraints validates the parts of a spec that depend on the cluster: peer support,
+// CheckClusterConstraints validates the parts of a spec that depend on the cluster: partner support,
 // start order and home node. before is the spec being replaced, or nil.
 func (s *Service) CheckClusterConstraints(verb string, spec vm.Spec, before *vm.Spec) error {
 	if before == nil || !before.DivertsOutput() {
@@ -180,14 +180,14 @@ func (s *Service) CheckClusterConstraints(verb string, spec vm.Spec, before *vm.
 		return err
 	}
 	if mismatch := s.storage.SharedDiskMismatch(spec); mismatch != "" && spec.Protection.Level != vm.ProtectNone {
-		return api.Errorf(api.Conflict, "%s %s: %s", verb, spec.Name, mismatch).WithHint("Map the same storage on both hosts with `vmctl pool add --shared`.")
+		return api.Errorf(api.Conflict, "%s %s: %s", verb, spec.Name, mismatch).WithHint("Map the same storage on all hosts with `vmctl pool add --shared`.")
 	}
 	after := spec.Recovery.After
 	if before == nil || !slices.Equal(before.Recovery.After, after) {
 		known := map[string][]string{}
 		for _, g := range s.Guests.List() {
-			s := g.Spec()
-			known[s.Name] = s.Recovery.After
+			other := g.Spec()
+			known[other.Name] = other.Recovery.After
 		}
 		if problem := scheduler.StartOrderProblem(spec.Name, after, known); problem != "" {
 			return api.Errorf(api.Usage, "%s %s: %s", verb, spec.Name, problem)

@@ -8,6 +8,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/records"
 	"vmctl/store"
+	"vmctl/vm/wait"
 )
 
 // A guest that is recreated after its removal keeps its UUID. Nodes and witnesses that knew the
@@ -22,12 +23,12 @@ func (s *Service) FirstEpoch(uuid string) (uint64, error) {
 	return former + 2, err // a failover of the removed guest may have used former+1
 }
 
-// uuidReleaseTimeout is how long to wait for the peer and the witness to learn of a guest's
+// uuidReleaseTimeout is how long to wait for the other voters to learn of a guest's
 // removal.
 const uuidReleaseTimeout = 5 * time.Second
 
-// AwaitUUIDFree reports whether a new guest may use uuid: either no guest has had it, or the peer
-// and the witness know that its guest was removed, and this node has deleted its files. It waits
+// AwaitUUIDFree reports whether a new guest may use uuid: either no guest has had it, or the other
+// voters know that its guest was removed, and this node has deleted its files. It waits
 // briefly for a removal to propagate.
 func (s *Service) AwaitUUIDFree(ctx context.Context, uuid string) (free bool, err error) {
 	if g := s.Guests.Get(uuid); g != nil && !g.State().Removed() {
@@ -37,12 +38,10 @@ func (s *Service) AwaitUUIDFree(ctx context.Context, uuid string) (free bool, er
 	ctx, cancel := context.WithTimeout(ctx, uuidReleaseTimeout)
 	defer cancel()
 	for !free && err == nil {
-		select {
-		case <-time.After(uuidReleaseTimeout / 50):
-			free, err = s.isUUIDFree(ctx, uuid)
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, uuidReleaseTimeout/50) {
 			return false, nil
 		}
+		free, err = s.isUUIDFree(ctx, uuid)
 	}
 	if err == nil {
 		err = s.Guests.WaitForCleanup(ctx, uuid)
@@ -72,7 +71,7 @@ func (s *Service) isUUIDFree(ctx context.Context, uuid string) (free bool, err e
 	}
 	free = true
 	err = s.core.WithLeaseStateMachine(ctx, func(core *ha.LeaseCore) {
-		for _, g := range core.Status().Guests { // a removed guest is listed until the peer and the witness know
+		for _, g := range core.Status().Guests { // a removed guest is listed until the other voters know
 			free = free && string(g.Guest) != uuid
 		}
 	})

@@ -1,0 +1,83 @@
+package topology_test
+
+import (
+	"strings"
+	"testing"
+
+	"vmctl/node/api"
+	"vmctl/node/records"
+	"vmctl/node/service/agenttest"
+	"vmctl/node/service/topology"
+	"vmctl/vm"
+)
+
+// TestPairHasNothingToChoose checks that a new guest stays on this node, and that a copy forgets the replica node of
+// its original, which may be at another site.
+func TestPairHasNothingToChoose(t *testing.T) {
+	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
+		spec := agenttest.Spec("web", vm.ProtectRestart)
+		spec.Recovery.Home, spec.Protection.ReplicaOn = "b", "c"
+		if placed, err := n.Topology.PlaceGuest(t.Context(), spec); err != nil || placed.Node != "a" {
+			t.Errorf("the guest is placed on %q (%v), want a", placed.Node, err)
+		}
+		for isCopy, want := range map[bool]string{false: "c", true: ""} {
+			claimed, release, err := n.Topology.Current().ClaimNewGuest(t.Context(), topology.NewGuest{Spec: spec, IsCopy: isCopy})
+			n.Must(err)
+			if release(); claimed.Protection.ReplicaOn != want {
+				t.Errorf("copy %t: replica_on is %q, want %q", isCopy, claimed.Protection.ReplicaOn, want)
+			}
+		}
+	})
+}
+
+func TestPairMigratesOnlyToThePeer(t *testing.T) {
+	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
+		g := n.Guests.Get(n.MustCreate(agenttest.Spec("web", vm.ProtectNone)))
+		prepare := func(to string) error {
+			status := api.Migration{To: n.Peers.PartnerOf(g.ID)}
+			return n.Topology.Current().PrepareDestination(t.Context(), g, api.MigrationOptions{To: to}, &status, func(api.Migration) {})
+		}
+		n.Must(prepare(""))
+		n.Must(prepare("b"))
+		n.WantRefusal(prepare("c"), api.NotFound, `no other node is named "c"`)
+	})
+}
+
+// TestDrainNeedsThePeer relies on the fixture's peer, which answers no sync.
+func TestDrainNeedsThePeer(t *testing.T) {
+	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+		if err := n.Topology.Current().CheckDrainable(t.Context()); err == nil || !strings.Contains(err.Error(), "has no peer") {
+			t.Errorf("a standalone node: %v", err)
+		}
+	})
+	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
+		if err := n.Topology.Current().CheckDrainable(t.Context()); err == nil || !strings.Contains(err.Error(), "node b does not answer") {
+			t.Errorf("a pair: %v", err)
+		}
+	})
+}
+
+// TestOrphanOfAPair checks that an orphan is not taken from a peer that owns it or cannot be asked, and that its epoch
+// is the highest that anybody knows.
+func TestOrphanOfAPair(t *testing.T) {
+	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
+		g := n.Guests.Get(n.AddPeerGuest(agenttest.Spec("db", vm.ProtectNone)))
+		pair, orphan := n.Topology.Current(), topology.Orphan{Name: "db", Guest: g, Label: records.GuestMetadataFile{Epoch: 4}}
+		if _, err := pair.LastEpochOf(t.Context(), orphan); err == nil {
+			t.Error("the orphan has an epoch without the peer's answer")
+		}
+		n.Peer.SetReply("/v1/vms/"+g.ID, api.VM{Owner: "b", Epoch: 6})
+		_, err := pair.LastEpochOf(t.Context(), orphan)
+		n.WantRefusal(err, api.Conflict, "belongs to node b")
+
+		n.Peer.SetReply("/v1/vms/"+g.ID, api.VM{Owner: "a", Epoch: 6})
+		for areOff, want := range map[bool]uint64{false: 6, true: 4} {
+			orphan.OthersAreOff = areOff
+			if epoch, err := pair.LastEpochOf(t.Context(), orphan); err != nil || epoch != want {
+				t.Errorf("peer off %t: epoch %d (%v), want %d", areOff, epoch, err, want)
+			}
+		}
+		n.Must(pair.ConfirmOwner(t.Context(), g, 6))
+		n.WantRefusal(pair.ConfirmOwner(t.Context(), g, 8), api.Unreachable, "node b has not confirmed")
+	})
+}
