@@ -27,6 +27,7 @@ import (
 	"vmctl/vm/host"
 	"vmctl/vm/memory"
 	"vmctl/vm/parse"
+	"vmctl/vm/specs"
 	"vmctl/vm/uffd"
 )
 
@@ -185,7 +186,7 @@ func (c *Config) check() error {
 	if c.DiskTimeout != 0 && (c.DiskTimeout < 5*time.Second || c.DiskTimeout > time.Hour) {
 		return api.Errorf(api.Usage, "disk-timeout %v: use 5 s to one hour", c.DiskTimeout)
 	}
-	if c.Accel != "" && c.Accel != vm.AccelAuto && c.Accel != vm.AccelKVM && c.Accel != vm.AccelTCG {
+	if c.Accel != "" && c.Accel != specs.AccelAuto && c.Accel != specs.AccelKVM && c.Accel != specs.AccelTCG {
 		return api.Errorf(api.Usage, "--accel %q: use auto, kvm or tcg", c.Accel)
 	}
 	if c.Fence != nil {
@@ -333,21 +334,21 @@ func dirtyTrackingSelector(setting string) (func() (uffd.WriteFaultMode, error),
 
 // memoryLimits returns how much of the host's memory guests may use and how much must stay free,
 // according to the configuration.
-func (c *Config) memoryLimits(hostMemory vm.Size) (guests, reserve vm.Size, err error) {
-	guests, reserve = hostMemory, vm.Size(host.DefaultMemoryReserve(int64(hostMemory)))
+func (c *Config) memoryLimits(hostMemory specs.Size) (guests, reserve specs.Size, err error) {
+	guests, reserve = hostMemory, specs.Size(host.DefaultMemoryReserve(int64(hostMemory)))
 	if text := c.MemoryReserve; text != "" {
-		if reserve, err = vm.ParseSize(text); err == nil && reserve > 0 && reserve < vm.MiB {
+		if reserve, err = specs.ParseSize(text); err == nil && reserve > 0 && reserve < specs.MiB {
 			return 0, 0, api.Errorf(api.Usage, "--memory-reserve %q is %v: give a unit, such as 512M or 1G", text, reserve)
 		}
 		if err != nil || reserve < 0 || reserve > hostMemory {
-			return 0, 0, api.Errorf(api.Usage, "--memory-reserve %q: use a size such as 1G, at most this host's %v", text, hostMemory/vm.MiB*vm.MiB)
+			return 0, 0, api.Errorf(api.Usage, "--memory-reserve %q: use a size such as 1G, at most this host's %v", text, hostMemory/specs.MiB*specs.MiB)
 		}
 	}
 	if text := c.GuestMemory; text != "" {
-		if guests, err = vm.ParseSize(text); err != nil || guests <= 0 || guests > hostMemory {
-			return 0, 0, api.Errorf(api.Usage, "--guest-memory %q: use a size such as 6G, at most this host's %v", text, hostMemory/vm.MiB*vm.MiB)
+		if guests, err = specs.ParseSize(text); err != nil || guests <= 0 || guests > hostMemory {
+			return 0, 0, api.Errorf(api.Usage, "--guest-memory %q: use a size such as 6G, at most this host's %v", text, hostMemory/specs.MiB*specs.MiB)
 		}
-		if guests < vm.MiB { // the unit was probably omitted
+		if guests < specs.MiB { // the unit was probably omitted
 			return 0, 0, api.Errorf(api.Usage, "--guest-memory %q is %v: give a unit, such as 512M or 6G", text, guests)
 		}
 	}

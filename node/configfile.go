@@ -17,6 +17,7 @@ import (
 	"vmctl/store/durable"
 	"vmctl/vm"
 	"vmctl/vm/redact"
+	"vmctl/vm/specs"
 )
 
 // alarmConfiguration is active while the config file has an error.
@@ -149,7 +150,7 @@ func CheckConfigFile(path string, applyFlags func(*Config)) error {
 	if err := checkRAMDir(config.RAMDir, config.Log); err != nil {
 		return err
 	}
-	host, _ := vm.ProbeHost(vm.AccelTCG) // ProbeHost fills in the host's memory size even if it fails
+	host, _ := vm.ProbeHost(specs.AccelTCG) // ProbeHost fills in the host's memory size even if it fails
 	if _, _, err := config.memoryLimits(host.Memory); err != nil {
 		return err
 	}

@@ -12,12 +12,13 @@ import (
 	"vmctl/node/service/hardware"
 	"vmctl/vm"
 	"vmctl/vm/host"
+	"vmctl/vm/specs"
 )
 
 // probedHost is what the agent finds out about its host at startup.
 type probedHost struct {
 	vm.Host     // its Memory is what guests may use
-	totalMemory vm.Size
+	totalMemory specs.Size
 	qemuVersion string
 	accelerator hardware.Accelerator
 	budget      *host.CheckpointRAMBudget
@@ -25,7 +26,7 @@ type probedHost struct {
 
 // probeHost detects the host's QEMU, memory and accelerator.
 func probeHost(ctx context.Context, config Config) (h probedHost, err error) {
-	if h.Host, err = vm.ProbeHost(strings.TrimPrefix(config.Accel, vm.AccelAuto)); err != nil {
+	if h.Host, err = vm.ProbeHost(strings.TrimPrefix(config.Accel, specs.AccelAuto)); err != nil {
 		return h, fmt.Errorf("this host cannot run guests yet: %w", err)
 	}
 	forGuests, reserve, err := config.memoryLimits(h.Memory)

@@ -11,6 +11,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestMaintenanceMovesStoppedGuests checks that maintenance also drains stopped guests, protected
@@ -59,7 +60,7 @@ func TestMaintenanceDuringResync(t *testing.T) {
 	}
 	eventually(t, "the guest to run there as its user wants", func() bool {
 		now, err := b.VM(t.Context(), "web")
-		return err == nil && now.State == string(vm.StateRunning) && now.Protection.Level == vm.ProtectRestart
+		return err == nil && now.State == string(vm.StateRunning) && now.Protection.Level == specs.ProtectRestart
 	})
 }
 

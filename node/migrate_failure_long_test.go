@@ -13,6 +13,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/store"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // startSlowMigration starts an unprotected guest and begins a migration whose disk copy would take
@@ -63,7 +64,7 @@ func TestFailedMigrationReportsFrozenGuest(t *testing.T) {
 	runAgent(t, b.config)
 	eventually(t, "the guest to continue", func() bool {
 		v, err := a.VM(t.Context(), "web")
-		return err == nil && v.State == string(vm.StateRunning) && v.Protection.Level == vm.ProtectNone
+		return err == nil && v.State == string(vm.StateRunning) && v.Protection.Level == specs.ProtectNone
 	})
 }
 
@@ -100,7 +101,7 @@ func TestChangeMigratedGuestThatFailsToStart(t *testing.T) {
 		}
 		guest := row.Value
 		guest.Run, guest.Migration = true, &records.Migration{From: "b", Protection: guest.Spec.Protection}
-		guest.Spec.Protection.Level = vm.ProtectResume
+		guest.Spec.Protection.Level = specs.ProtectResume
 		if _, err := records.Guests.Put(tx, v.UUID, guest); err != nil {
 			return err
 		}
@@ -117,7 +118,7 @@ func TestChangeMigratedGuestThatFailsToStart(t *testing.T) {
 		return err == nil && now.Run && strings.Contains(now.Reason, "format")
 	})
 	began := time.Now()
-	if now, err := a.Change(t.Context(), "web", []byte("{cpus: 2}")); err != nil || now.CPUs != 2 || now.Protection.Level != vm.ProtectNone {
+	if now, err := a.Change(t.Context(), "web", []byte("{cpus: 2}")); err != nil || now.CPUs != 2 || now.Protection.Level != specs.ProtectNone {
 		t.Errorf("after %v: %+v, %v", time.Since(began), now, err)
 	}
 }
@@ -133,7 +134,7 @@ func TestReplicaStaysInRelocatedDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, disk := range []string{"q", "r"} {
-		options := api.DiskMoveOptions{Directory: dir, Format: vm.FormatRaw}
+		options := api.DiskMoveOptions{Directory: dir, Format: specs.FormatRaw}
 		if _, err := b.MoveDisk(ctx, "web", disk, options, func(api.DiskMove) error { return nil }); err != nil {
 			t.Fatal(err)
 		}
@@ -168,7 +169,7 @@ func TestKillDuringMigration(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantError(t, "a move of a guest that is stopped", <-moved, api.Failed, "it stays on node a: it has stopped")
-	if now, err := a.Act(t.Context(), "web", api.Start, 0); err != nil || now.State != string(vm.StateRunning) || now.Protection.Level != vm.ProtectNone {
+	if now, err := a.Act(t.Context(), "web", api.Start, 0); err != nil || now.State != string(vm.StateRunning) || now.Protection.Level != specs.ProtectNone {
 		t.Errorf("after the restart the guest is %s with protection %s, %v", now.State, now.Protection.Level, err)
 	}
 	b.wantNoDisks(t, v)

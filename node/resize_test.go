@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"vmctl/node/api"
-	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // TestResizeStopped grows the disks of a stopped guest through either node, and checks that a
@@ -37,18 +37,18 @@ func TestResizeStopped(t *testing.T) {
 		force      bool
 		code       api.Code // empty for success
 		say        string
-		is, spec   vm.Size // actual and configured size afterwards
+		is, spec   specs.Size // actual and configured size afterwards
 	}{
-		{a, "r", "20M", false, "", "", 20 * vm.MiB, 20 * vm.MiB},
-		{a, "r", "20M", false, "", "", 20 * vm.MiB, 20 * vm.MiB},
-		{b, "q", "+6M", false, "", "", 16 * vm.MiB, 16 * vm.MiB},
-		{a, "o", "3M", false, "", "", 3 * vm.MiB, 0},
-		{a, "p", "4M", false, "", "", 4 * vm.MiB, 4 * vm.MiB},
-		{a, "r", "19M", false, api.Conflict, "only grows", 20 * vm.MiB, 20 * vm.MiB},
-		{a, "r", "900T", false, api.Unsafe, "free", 20 * vm.MiB, 20 * vm.MiB},
-		{a, "r", "+1", false, api.Usage, "multiple of 512", 20 * vm.MiB, 20 * vm.MiB},
-		{a, "r", "much", false, api.Usage, "much", 20 * vm.MiB, 20 * vm.MiB},
-		{a, "q", "1T", true, "", "", 1 * vm.TiB, 1 * vm.TiB},
+		{a, "r", "20M", false, "", "", 20 * specs.MiB, 20 * specs.MiB},
+		{a, "r", "20M", false, "", "", 20 * specs.MiB, 20 * specs.MiB},
+		{b, "q", "+6M", false, "", "", 16 * specs.MiB, 16 * specs.MiB},
+		{a, "o", "3M", false, "", "", 3 * specs.MiB, 0},
+		{a, "p", "4M", false, "", "", 4 * specs.MiB, 4 * specs.MiB},
+		{a, "r", "19M", false, api.Conflict, "only grows", 20 * specs.MiB, 20 * specs.MiB},
+		{a, "r", "900T", false, api.Unsafe, "free", 20 * specs.MiB, 20 * specs.MiB},
+		{a, "r", "+1", false, api.Usage, "multiple of 512", 20 * specs.MiB, 20 * specs.MiB},
+		{a, "r", "much", false, api.Usage, "much", 20 * specs.MiB, 20 * specs.MiB},
+		{a, "q", "1T", true, "", "", 1 * specs.TiB, 1 * specs.TiB},
 	} {
 		what := fmt.Sprintf("resize %s to %s", step.disk, step.size)
 		client := *step.on.Client
@@ -82,18 +82,18 @@ func TestResizeStopped(t *testing.T) {
 		cluster, err := a.Cluster(ctx)
 		return err == nil && !cluster.Members[1].Reachable
 	})
-	if _, err := a.ResizeDisk(ctx, "web", "r", "+1M"); err != nil || a.specSize(t, "web", "r") != 21*vm.MiB {
+	if _, err := a.ResizeDisk(ctx, "web", "r", "+1M"); err != nil || a.specSize(t, "web", "r") != 21*specs.MiB {
 		t.Errorf("without the peer: %v", err)
 	}
 	b = runAgent(t, b.config)
-	eventually(t, "the peer to hear of it", func() bool { return b.specSize(t, "web", "r") == 21*vm.MiB })
+	eventually(t, "the peer to hear of it", func() bool { return b.specSize(t, "web", "r") == 21*specs.MiB })
 	if kinds := strings.Join(a.eventKinds(t), " "); !strings.Contains(kinds, "disk-resized") || !strings.Contains(kinds, "overcommitted") {
 		t.Errorf("events: %s", kinds)
 	}
 }
 
 // specSize returns the size of a disk in the node's copy of the guest's spec.
-func (a *agent) specSize(t *testing.T, name, diskName string) vm.Size {
+func (a *agent) specSize(t *testing.T, name, diskName string) specs.Size {
 	t.Helper()
 	v, err := a.VM(t.Context(), name)
 	if err != nil {
@@ -103,7 +103,7 @@ func (a *agent) specSize(t *testing.T, name, diskName string) vm.Size {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var spec vm.Spec
+	var spec specs.Spec
 	if err := json.Unmarshal(raw, &spec); err != nil {
 		t.Fatal(err)
 	}

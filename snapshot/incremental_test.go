@@ -12,8 +12,8 @@ import (
 
 	"vmctl/store/seedtest"
 	"vmctl/store/sparse"
-	"vmctl/vm"
 	"vmctl/vm/memory"
+	"vmctl/vm/specs"
 )
 
 var partRandom = seedtest.NewRand()
@@ -62,7 +62,7 @@ func TestUnchangedDiskIsNotRead(t *testing.T) {
 		request := PutRequest{
 			Record: Record{
 				ID: string(rune('A' + i)), VM: "guest", Name: "one", Time: time.Now(), Disks: []Disk{{"disk0", int64(len(disk))}}, Files: []string{c.stamp},
-				Spec: vm.Spec{Disks: []vm.Disk{{Name: "disk0"}}},
+				Spec: specs.Spec{Disks: []specs.Disk{{Name: "disk0"}}},
 			},
 			CandidateBaseIDs: []string{last}, CheckConsistent: func() error { return nil }, StaticDisk: func(int) SparseReader { return source },
 		}

@@ -8,8 +8,8 @@ import (
 	"sync"
 
 	"vmctl/snapshot/repository"
-	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // LocalStore is this host's snapshot store, in a directory of the agent. The store is opened on
@@ -42,7 +42,9 @@ func reservedSpaceAt(dir string) int64 {
 
 // ReservedFreeBytes returns how many bytes snapshots must leave free for guests on a file system of
 // the given size.
-func ReservedFreeBytes(fileSystemBytes int64) int64 { return min(fileSystemBytes/50, int64(2*vm.GiB)) }
+func ReservedFreeBytes(fileSystemBytes int64) int64 {
+	return min(fileSystemBytes/50, int64(2*specs.GiB))
+}
 
 // Backend returns the store's files as a storage backend. The agent serves the backend to the other
 // node, which may also write to it.
@@ -114,7 +116,7 @@ func EstimateRepositoryGrowth(snapshots []Snapshot) (bytes int64) {
 // twice the expected growth and 5% of total, with the 5% capped at 10 GiB. If the space was low at
 // the previous check (wasLow), the threshold is 20% higher, so that the result does not flap.
 func IsSpaceLow(free, total, growth int64, wasLow bool) bool {
-	threshold := max(2*growth, min(total/20, int64(10*vm.GiB)))
+	threshold := max(2*growth, min(total/20, int64(10*specs.GiB)))
 	if wasLow {
 		threshold += threshold / 5
 	}

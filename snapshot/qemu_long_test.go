@@ -19,6 +19,7 @@ import (
 	"vmctl/vm/disk"
 	"vmctl/vm/nbd"
 	"vmctl/vm/qmp/qmptest"
+	"vmctl/vm/specs"
 )
 
 var qemuRandom = seedtest.NewRand()
@@ -132,7 +133,7 @@ func TestSnapshotIsPointInTime(t *testing.T) {
 		}
 		request := PutRequest{
 			Record: Record{
-				ID: id, VM: "guest", Name: id, Time: time.Now(), Disks: []Disk{{"disk0", size}}, Spec: vm.Spec{Disks: []vm.Disk{{Name: "disk0"}}},
+				ID: id, VM: "guest", Name: id, Time: time.Now(), Disks: []Disk{{"disk0", size}}, Spec: specs.Spec{Disks: []specs.Disk{{Name: "disk0"}}},
 			},
 			OpenDiskView: b.open, CheckConsistent: func() error { return nil }, DiskChangesSince: b.changed,
 		}

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Record is a snapshot's metadata. It is stored as JSON, so fields may be added but never renamed.
@@ -23,7 +23,7 @@ type Record struct {
 	// have been removed since.
 	Before []string `json:"before,omitempty"`
 
-	Spec     vm.Spec       `json:"spec"`
+	Spec     specs.Spec    `json:"spec"`
 	RunState string        `json:"run_state"` // QEMU's run state; "stopped" without a QEMU
 	Memory   bool          `json:"memory"`
 	Quiesced bool          `json:"quiesced,omitempty"` // the guest agent froze the file systems
@@ -83,7 +83,7 @@ func (r Record) check() error {
 // CheckDisksMatchSpec fails unless the snapshot contains exactly the disks that its guest spec
 // lists. A guest can be created only from such a snapshot.
 func (r Record) CheckDisksMatchSpec() error {
-	same := slices.EqualFunc(r.Disks, r.Spec.Disks, func(has Disk, wants vm.Disk) bool { return has.Name == wants.Name })
+	same := slices.EqualFunc(r.Disks, r.Spec.Disks, func(has Disk, wants specs.Disk) bool { return has.Name == wants.Name })
 	if !same {
 		return fmt.Errorf("snapshot %s is damaged: its disks do not match its guest's spec", r.Name)
 	}

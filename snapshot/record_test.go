@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"vmctl/snapshot/repository"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 func TestNames(t *testing.T) {
@@ -40,7 +40,7 @@ func TestHostileRecords(t *testing.T) {
 	record := func(name string, disks ...string) (r Record) {
 		r.Name = name
 		for _, d := range disks {
-			r.Disks, r.Spec.Disks = append(r.Disks, Disk{Name: d}), append(r.Spec.Disks, vm.Disk{Name: d})
+			r.Disks, r.Spec.Disks = append(r.Disks, Disk{Name: d}), append(r.Spec.Disks, specs.Disk{Name: d})
 		}
 		return r
 	}

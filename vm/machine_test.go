@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/vm/boottime"
 	"vmctl/vm/guard"
 	"vmctl/vm/network"
 	"vmctl/vm/qmp"
@@ -388,7 +389,7 @@ func TestAdopt(t *testing.T) {
 
 func TestStartUsesTheRenewedLease(t *testing.T) {
 	r := testRequest(t, nil)
-	r.DeadlineNS, r.CurrentDeadline = guard.BoottimeNS(), func() int64 { return guard.NoLeaseDeadline }
+	r.DeadlineNS, r.CurrentDeadline = boottime.NowNS(), func() int64 { return guard.NoLeaseDeadline }
 	mustState(t, mustStart(t, realPlatform(t), r), StateRunning)
 }
 

@@ -6,16 +6,16 @@ import (
 	"strings"
 
 	"vmctl/node/model"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // CheckMACs rejects a NIC whose MAC address another guest uses on the same bridge; allowDuplicate
 // turns the error into a warning. A duplicate on another network only gives a warning, since the
 // two networks may or may not be connected. When a guest is edited, oldSpec is its previous spec,
 // and unchanged NICs are skipped.
-func (p Cluster) CheckMACs(operation string, spec vm.Spec, oldSpec *vm.Spec, allowDuplicate bool) (result CheckWarnings, err error) {
+func (p Cluster) CheckMACs(operation string, spec specs.Spec, oldSpec *specs.Spec, allowDuplicate bool) (result CheckWarnings, err error) {
 	for i, nic := range spec.NICs {
-		if nic.Type == vm.NICUser || oldSpec != nil && hasNIC(*oldSpec, nic) { // user-mode networks are private to the guest
+		if nic.Type == specs.NICUser || oldSpec != nil && hasNIC(*oldSpec, nic) { // user-mode networks are private to the guest
 			continue
 		}
 		for _, g := range p.Guests {
@@ -23,12 +23,12 @@ func (p Cluster) CheckMACs(operation string, spec vm.Spec, oldSpec *vm.Spec, all
 				continue
 			}
 			for _, other := range g.Spec.NICs {
-				if other.Type == vm.NICUser || !strings.EqualFold(other.MAC, nic.MAC) {
+				if other.Type == specs.NICUser || !strings.EqualFold(other.MAC, nic.MAC) {
 					continue
 				}
 				text := fmt.Sprintf("nic %d has the MAC address %s, which guest %s on node %s has too", i, nic.MAC, g.Spec.Name, g.Owner)
 				switch {
-				case nic.Type != vm.NICBridge || nic.Bridge != other.Bridge:
+				case nic.Type != specs.NICBridge || nic.Bridge != other.Bridge:
 					result.warn(text + ". If both are on one network, neither can be reached reliably")
 				case !allowDuplicate:
 					return result, model.Errorf(model.Unsafe, "%s %s: %s, on the same bridge %s", operation, spec.Name, text, nic.Bridge).
@@ -44,7 +44,7 @@ func (p Cluster) CheckMACs(operation string, spec vm.Spec, oldSpec *vm.Spec, all
 }
 
 // hasNIC reports whether spec has a NIC with the same MAC address on the same network.
-func hasNIC(spec vm.Spec, nic vm.NIC) bool {
+func hasNIC(spec specs.Spec, nic specs.NIC) bool {
 	for _, c := range spec.NICs {
 		if strings.EqualFold(c.MAC, nic.MAC) && c.Type == nic.Type && c.Bridge == nic.Bridge && c.Tap == nic.Tap {
 			return true
@@ -55,7 +55,7 @@ func hasNIC(spec vm.Spec, nic vm.NIC) bool {
 
 // SharedIPWarnings warns about each static address that another guest has too. It is no error, because the guests
 // may be on separate networks, or never run together. The addresses of oldSpec, if any, are skipped.
-func (p Cluster) SharedIPWarnings(spec vm.Spec, oldSpec *vm.Spec) (warnings []string) {
+func (p Cluster) SharedIPWarnings(spec specs.Spec, oldSpec *specs.Spec) (warnings []string) {
 	for _, address := range spec.CloudInit.StaticAddresses() {
 		if spec.Template || oldSpec != nil && slices.Contains(oldSpec.CloudInit.StaticAddresses(), address) {
 			continue

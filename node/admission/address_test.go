@@ -4,32 +4,32 @@ import (
 	"strings"
 	"testing"
 
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestCheckMACs checks that a duplicate MAC address is detected among the guests of both nodes, and
 // is not reported again for an existing NIC.
 func TestCheckMACs(t *testing.T) {
 	const mac = "52:54:00:aa:bb:cc"
-	bridge := func(name, mac string) vm.NIC { return vm.NIC{Type: vm.NICBridge, Bridge: name, MAC: mac} }
-	web := vm.Spec{Name: "web", UUID: "1", NICs: []vm.NIC{bridge("br0", mac)}}
+	bridge := func(name, mac string) specs.NIC { return specs.NIC{Type: specs.NICBridge, Bridge: name, MAC: mac} }
+	web := specs.Spec{Name: "web", UUID: "1", NICs: []specs.NIC{bridge("br0", mac)}}
 	p := Cluster{Self: "a", Guests: []Guest{{Spec: web, Owner: "b"}}}
 	for name, c := range map[string]struct {
-		nic           vm.NIC
-		before        *vm.Spec
+		nic           specs.NIC
+		before        *specs.Spec
 		uuid          string
 		refused, warn bool
 	}{
 		"same bridge":             {nic: bridge("br0", strings.ToUpper(mac)), refused: true},
 		"another address":         {nic: bridge("br0", "52:54:00:aa:bb:cd")},
 		"another bridge":          {nic: bridge("br1", mac), warn: true},
-		"a tap":                   {nic: vm.NIC{Type: vm.NICTap, Tap: "tap0", MAC: mac}, warn: true},
-		"a network of its own":    {nic: vm.NIC{Type: vm.NICUser, MAC: mac}},
+		"a tap":                   {nic: specs.NIC{Type: specs.NICTap, Tap: "tap0", MAC: mac}, warn: true},
+		"a network of its own":    {nic: specs.NIC{Type: specs.NICUser, MAC: mac}},
 		"the guest itself":        {nic: bridge("br0", mac), uuid: "1"},
-		"it had it before":        {nic: bridge("br0", mac), before: &vm.Spec{NICs: []vm.NIC{bridge("br0", mac)}}},
-		"it was elsewhere before": {nic: bridge("br0", mac), before: &vm.Spec{NICs: []vm.NIC{bridge("br1", mac)}}, refused: true},
+		"it had it before":        {nic: bridge("br0", mac), before: &specs.Spec{NICs: []specs.NIC{bridge("br0", mac)}}},
+		"it was elsewhere before": {nic: bridge("br0", mac), before: &specs.Spec{NICs: []specs.NIC{bridge("br1", mac)}}, refused: true},
 	} {
-		spec := vm.Spec{Name: "copy", UUID: "2" + c.uuid, NICs: []vm.NIC{c.nic}}
+		spec := specs.Spec{Name: "copy", UUID: "2" + c.uuid, NICs: []specs.NIC{c.nic}}
 		if c.uuid != "" {
 			spec.UUID = c.uuid
 		}

@@ -6,7 +6,7 @@ import (
 
 	"vmctl/node/model"
 	"vmctl/node/replication/checkpoint"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // CheckWarnings holds the warnings of an admission check that passed.
@@ -28,7 +28,7 @@ const maxGuests = 1016
 
 // CheckNewGuest rejects a new guest that could never run on this host, or that would exceed
 // maxGuests. The memory of other guests is ignored, because a stopped guest uses none.
-func (p Cluster) CheckNewGuest(operation string, spec vm.Spec, ramDir string) error {
+func (p Cluster) CheckNewGuest(operation string, spec specs.Spec, ramDir string) error {
 	if len(p.Guests) >= maxGuests {
 		return model.Errorf(model.Conflict, "%s %s: %d guests are defined, which is the limit", operation, spec.Name, len(p.Guests)).
 			WithHint("Remove a guest first (see `vmctl vm ls`).")
@@ -50,7 +50,7 @@ func (p Cluster) CheckNewGuest(operation string, spec vm.Spec, ramDir string) er
 // CheckLocalMemory rejects a guest that does not fit on this host alongside the host's running
 // guests and the replicas of other nodes' guests. With allowOvercommit, the guest is admitted with a
 // warning.
-func (p Cluster) CheckLocalMemory(operation string, spec vm.Spec, allowOvercommit bool) (result CheckWarnings, err error) {
+func (p Cluster) CheckLocalMemory(operation string, spec specs.Spec, allowOvercommit bool) (result CheckWarnings, err error) {
 	short := shortage(p.resourcesNeededIfPeerFails(p.Self, spec), p.Host(p.Self).Capacity)
 	if short == "" {
 		return result, nil
@@ -68,7 +68,7 @@ func (p Cluster) CheckLocalMemory(operation string, spec vm.Spec, allowOvercommi
 // CheckFailoverCapacity rejects a guest if adding it would leave a node unable to take over the
 // protected guests of a failed one. operation, such as "start", begins the error message. With
 // allowOvercommit, the guest is admitted with a single warning that covers all hosts.
-func (p Cluster) CheckFailoverCapacity(operation string, spec vm.Spec, allowOvercommit bool) (result CheckWarnings, err error) {
+func (p Cluster) CheckFailoverCapacity(operation string, spec specs.Spec, allowOvercommit bool) (result CheckWarnings, err error) {
 	without := spec
 	without.Name = ""
 	var shortages []string
@@ -96,7 +96,7 @@ func (p Cluster) CheckFailoverCapacity(operation string, spec vm.Spec, allowOver
 // CPUOvercommitWarnings warns if a new guest would overcommit a node's CPUs after another node
 // fails. Overcommitted guests still work, so the warning is not repeated for a node that was
 // already overcommitted.
-func (p Cluster) CPUOvercommitWarnings(spec vm.Spec) (warnings []string) {
+func (p Cluster) CPUOvercommitWarnings(spec specs.Spec) (warnings []string) {
 	without := spec
 	without.Name = ""
 	var small, shared []string
@@ -126,14 +126,14 @@ func CPUOvercommitText(node string, guestCPUs, hostCPUs int) string {
 	return fmt.Sprintf("guests with %d CPUs must share the %d CPUs of %s", guestCPUs, hostCPUs, node)
 }
 
-func checkpointOverhead(s vm.Spec) vm.Size {
-	return vm.Size(checkpoint.HostMemoryOverhead(int64(s.MemoryFileSize())))
+func checkpointOverhead(s specs.Spec) specs.Size {
+	return specs.Size(checkpoint.HostMemoryOverhead(int64(s.MemoryFileSize())))
 }
 
 // CheckpointMemoryWarning returns a warning if this host may run out of memory once the guest in
 // spec is added, or "" otherwise. It compares hostMemory, less hostReserve, with the memory of the
 // guests, of the replicas, and of the hashes and buffers that checkpoints need.
-func (p Cluster) CheckpointMemoryWarning(spec vm.Spec, hostMemory, hostReserve vm.Size) string {
+func (p Cluster) CheckpointMemoryWarning(spec specs.Spec, hostMemory, hostReserve specs.Size) string {
 	if !spec.Protection.ResumesOnFailover() {
 		return ""
 	}

@@ -5,12 +5,12 @@ import (
 	"strings"
 
 	"vmctl/ha/placement"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Guest is a guest on any node, as the admission checks see it.
 type Guest struct {
-	Spec      vm.Spec
+	Spec      specs.Spec
 	Owner     string
 	Partner   string // the other node of the guest's pair; empty means every other node
 	ShouldRun bool   // the guest runs or is meant to run
@@ -19,8 +19,8 @@ type Guest struct {
 // Host is a node's capacity for guests.
 type Host struct {
 	Name          string
-	Capacity      vm.ResourceRequirements // zero fields are unknown
-	CapacityKnown bool                    // the node has reported its capacity
+	Capacity      specs.ResourceRequirements // zero fields are unknown
+	CapacityKnown bool                       // the node has reported its capacity
 }
 
 // Cluster describes the hosts and all guests as seen from one node.
@@ -46,7 +46,7 @@ func (p Cluster) Host(name string) Host {
 // node (see placement.Need), not counting stopped guests. To test a new or
 // edited guest, pass its spec as addedGuest; it then counts as running on p.Self. Otherwise pass a
 // spec without a name.
-func (p Cluster) resourcesNeededIfPeerFails(node string, addedGuest vm.Spec) (need vm.ResourceRequirements) {
+func (p Cluster) resourcesNeededIfPeerFails(node string, addedGuest specs.Spec) (need specs.ResourceRequirements) {
 	var guests []placement.Guest
 	add := func(g Guest) {
 		if g.Partner == "" { // in a pair, every other owner is the peer, even an unknown one
@@ -68,11 +68,11 @@ func (p Cluster) resourcesNeededIfPeerFails(node string, addedGuest vm.Spec) (ne
 		add(added)
 	}
 	total := placement.Need(guests, node)
-	return vm.ResourceRequirements{Memory: vm.Size(total.Memory), TmpfsMemory: vm.Size(total.Tmpfs), CPUs: total.CPUs}
+	return specs.ResourceRequirements{Memory: specs.Size(total.Memory), TmpfsMemory: specs.Size(total.Tmpfs), CPUs: total.CPUs}
 }
 
 // PlacementResources converts resources to the form of package placement.
-func PlacementResources(r vm.ResourceRequirements) placement.Resources {
+func PlacementResources(r specs.ResourceRequirements) placement.Resources {
 	return placement.Resources{Memory: int64(r.Memory), Tmpfs: int64(r.TmpfsMemory), CPUs: r.CPUs}
 }
 
@@ -82,7 +82,7 @@ func (g Guest) ForPlacement() placement.Guest {
 		UUID: g.Spec.UUID, Name: g.Spec.Name, Owner: g.Owner, Uses: PlacementResources(g.Spec.ResourceRequirements()),
 		Resident: g.Spec.Protection.ResumesOnFailover(), ApartFrom: g.Spec.Recovery.ApartFrom,
 	}
-	if g.Spec.Protection.Level != vm.ProtectNone {
+	if g.Spec.Protection.Level != specs.ProtectNone {
 		out.Replica = g.Partner
 	}
 	return out
@@ -90,8 +90,8 @@ func (g Guest) ForPlacement() placement.Guest {
 
 // GuestsFitIfPeerFails returns what a node needs after the worst failure of another node, and whether its capacity suffices.
 // fits is nil if the capacity is unknown.
-func (p Cluster) GuestsFitIfPeerFails(node string) (need vm.ResourceRequirements, fits *bool) {
-	need = p.resourcesNeededIfPeerFails(node, vm.Spec{})
+func (p Cluster) GuestsFitIfPeerFails(node string) (need specs.ResourceRequirements, fits *bool) {
+	need = p.resourcesNeededIfPeerFails(node, specs.Spec{})
 	if host := p.Host(node); host.CapacityKnown {
 		ok := shortage(need, host.Capacity) == ""
 		fits = &ok
@@ -111,7 +111,7 @@ func (p Cluster) FailoverCapacityProblem() (text string, conclusive bool) {
 	for _, host := range p.Hosts {
 		if !host.CapacityKnown {
 			conclusive = false
-		} else if need := p.resourcesNeededIfPeerFails(host.Name, vm.Spec{}); shortage(need, host.Capacity) != "" {
+		} else if need := p.resourcesNeededIfPeerFails(host.Name, specs.Spec{}); shortage(need, host.Capacity) != "" {
 			shortages = append(shortages, FailoverShortageText(host.Name, need, host.Capacity))
 		}
 	}
@@ -122,13 +122,13 @@ func (p Cluster) FailoverCapacityProblem() (text string, conclusive bool) {
 }
 
 // FailoverShortageText describes what a node would have to run after a failover, compared with its capacity.
-func FailoverShortageText(node string, needed, capacity vm.ResourceRequirements) string {
+func FailoverShortageText(node string, needed, capacity specs.ResourceRequirements) string {
 	return fmt.Sprintf("if another node fails, %s must run %s", node, shortage(needed, capacity))
 }
 
 // shortage describes the resource of which a node has too little, or returns "". A zero capacity is
 // unknown and is not checked.
-func shortage(need, has vm.ResourceRequirements) string {
+func shortage(need, has specs.ResourceRequirements) string {
 	switch {
 	case has.Memory > 0 && need.Memory > has.Memory:
 		return fmt.Sprintf("guests with %v of memory, but has only %v", roundToMiB(need.Memory), roundToMiB(has.Memory))
@@ -140,4 +140,4 @@ func shortage(need, has vm.ResourceRequirements) string {
 }
 
 // roundToMiB rounds a size down to whole MiB for display.
-func roundToMiB(size vm.Size) vm.Size { return size / vm.MiB * vm.MiB }
+func roundToMiB(size specs.Size) specs.Size { return size / specs.MiB * specs.MiB }

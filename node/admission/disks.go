@@ -7,6 +7,7 @@ import (
 
 	"vmctl/node/model"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // FreeDiskSpace is a node's free space for guest disks.
@@ -49,11 +50,11 @@ func CheckNewDisks(guestName string, needs []DiskSpaceDemand, allowOvercommit bo
 }
 
 // roundSize rounds a byte count down for display: to GiB from 10 GiB upwards, otherwise to MiB.
-func roundSize(bytes int64) vm.Size {
-	if size := vm.Size(bytes); size < 10*vm.GiB {
+func roundSize(bytes int64) specs.Size {
+	if size := specs.Size(bytes); size < 10*specs.GiB {
 		return roundToMiB(size)
 	}
-	return vm.Size(bytes) / vm.GiB * vm.GiB
+	return specs.Size(bytes) / specs.GiB * specs.GiB
 }
 
 // CheckDiskGrowth rejects enlarging a disk by more than a host has free. With allowOvercommit it only
@@ -65,7 +66,7 @@ func CheckDiskGrowth(guestName, diskName string, extraBytes int64, spaces []Free
 			continue
 		}
 		text := fmt.Sprintf("resize disk %s of %s: the disk may need %v more space, but %s has only %v free",
-			diskName, guestName, vm.Size(extraBytes), r.Node, roundToMiB(vm.Size(r.Free)))
+			diskName, guestName, specs.Size(extraBytes), r.Node, roundToMiB(specs.Size(r.Free)))
 		if !allowOvercommit {
 			return result, model.Errorf(model.Unsafe, "%s", text).
 				WithHint("Free some space. With --force the command works, but when the space is full, the guest is paused or loses its protection.")

@@ -7,12 +7,13 @@ import (
 
 	"vmctl/node/model"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestCheckNewDisks checks that the initial allocation must fit, while possible growth only gives a
 // warning.
 func TestCheckNewDisks(t *testing.T) {
-	need := func(node string, free vm.Size, now, full vm.Size) DiskSpaceDemand {
+	need := func(node string, free specs.Size, now, full specs.Size) DiskSpaceDemand {
 		return DiskSpaceDemand{FreeDiskSpace{node, int64(free)}, vm.DiskSpaceRequirement{Initial: int64(now), Full: int64(full)}}
 	}
 	for name, c := range map[string]struct {
@@ -20,10 +21,10 @@ func TestCheckNewDisks(t *testing.T) {
 		refused string
 		warned  string
 	}{
-		"it fits":     {needs: []DiskSpaceDemand{need("a", vm.GiB, 0, vm.GiB)}},
-		"it may grow": {needs: []DiskSpaceDemand{need("a", vm.GiB, 0, 2*vm.GiB)}, warned: "web may grow to 2GiB, but a has only 1GiB free"},
+		"it fits":     {needs: []DiskSpaceDemand{need("a", specs.GiB, 0, specs.GiB)}},
+		"it may grow": {needs: []DiskSpaceDemand{need("a", specs.GiB, 0, 2*specs.GiB)}, warned: "web may grow to 2GiB, but a has only 1GiB free"},
 		"the peer is small": {
-			needs:   []DiskSpaceDemand{need("a", 9*vm.GiB, vm.GiB, 2*vm.GiB), need("b", vm.GiB/2, vm.GiB, 2*vm.GiB)},
+			needs:   []DiskSpaceDemand{need("a", 9*specs.GiB, specs.GiB, 2*specs.GiB), need("b", specs.GiB/2, specs.GiB, 2*specs.GiB)},
 			refused: "need 1GiB immediately, but b has only 512MiB free",
 		},
 	} {
@@ -41,7 +42,7 @@ func TestCheckNewDisks(t *testing.T) {
 }
 
 func TestCheckRelocation(t *testing.T) {
-	const gib = int64(vm.GiB)
+	const gib = int64(specs.GiB)
 	for what, c := range map[string]struct {
 		takes, full, free int64
 		force             bool

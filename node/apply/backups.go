@@ -10,8 +10,8 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/backupconfig"
-	"vmctl/vm"
 	"vmctl/vm/parse"
+	"vmctl/vm/specs"
 )
 
 func (p *planner) planTargets(ctx context.Context, desired *Desired) error {
@@ -37,7 +37,7 @@ func (p *planner) planTargets(ctx context.Context, desired *Desired) error {
 			p.refuse(d.Header, "%s", api.AsError(err).Message)
 			continue
 		}
-		differences := diff(fields{"url": current.URL, "limit": vm.Size(current.LimitBytes)}, fields{"url": options.URL, "limit": vm.Size(options.LimitBytes)})
+		differences := diff(fields{"url": current.URL, "limit": specs.Size(current.LimitBytes)}, fields{"url": options.URL, "limit": specs.Size(options.LimitBytes)})
 		if len(differences) == 0 {
 			continue
 		}
@@ -58,7 +58,7 @@ func (p *planner) planTargets(ctx context.Context, desired *Desired) error {
 func (p *planner) targetOptions(d *Target, current api.BackupTarget) (api.BackupTargetOptions, error) {
 	options := api.BackupTargetOptions{Name: d.Name, URL: d.URL, LimitBytes: current.LimitBytes}
 	if d.Limit != nil {
-		if options.LimitBytes = int64(*d.Limit); *d.Limit != 0 && *d.Limit < 64*vm.MiB {
+		if options.LimitBytes = int64(*d.Limit); *d.Limit != 0 && *d.Limit < 64*specs.MiB {
 			return options, errors.New("limit: use 64M or more, or 0 for none")
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"vmctl/node/admission"
 	"vmctl/node/api"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 func (d *Desired) removesGuest(name string) bool {
@@ -304,7 +305,7 @@ func (p *planner) planExistingGuest(ctx context.Context, d *guestDocument, v api
 		p.warn(d.Header, "it stays paused; `vmctl vm unpause %s` resumes it", d.Name)
 	}
 	for i, disk := range d.Disks {
-		if !slices.ContainsFunc(whole.Spec.Disks, func(old vm.Disk) bool { return old.Name == cmp.Or(disk.Name, fmt.Sprint("disk", i)) }) {
+		if !slices.ContainsFunc(whole.Spec.Disks, func(old specs.Disk) bool { return old.Name == cmp.Or(disk.Name, fmt.Sprint("disk", i)) }) {
 			whole.Spec.Disks = append(whole.Spec.Disks, disk)
 		}
 	}
@@ -332,7 +333,7 @@ func (p *planner) change(uuid string, patch fields) step {
 }
 
 // livePart returns the keys of a patch that a running guest accepts, and the spec that results.
-func (p *planner) livePart(ctx context.Context, uuid string, patch fields, current vm.Spec) (fields, vm.Spec) {
+func (p *planner) livePart(ctx context.Context, uuid string, patch fields, current specs.Spec) (fields, specs.Spec) {
 	live := fields{}
 	for size := -1; size != len(live); { // a key may be valid only together with a later one
 		size = len(live)

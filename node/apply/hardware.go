@@ -8,12 +8,12 @@ import (
 	"strings"
 
 	"vmctl/node/api"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // patchFor returns the patch that gives an existing guest the settings of its document, except for its disks. The
 // API replaces lists, so each list keeps the items and values that the document does not mention.
-func (p *planner) patchFor(d *guestDocument, current vm.Spec) fields {
+func (p *planner) patchFor(d *guestDocument, current specs.Spec) fields {
 	patch, stored := overlay(d.fields, nil), toFields(current)
 	for _, key := range []string{"disks", "kernel", "initrd"} {
 		delete(patch, key)
@@ -65,11 +65,11 @@ func matchNICs(existing, wanted []fields) (indexes []int) {
 	return indexes
 }
 
-func (p *planner) mergeNICs(h Header, spec vm.Spec, existing, wanted []fields) []fields {
+func (p *planner) mergeNICs(h Header, spec specs.Spec, existing, wanted []fields) []fields {
 	for n, i := range matchNICs(existing, wanted) {
 		nic := wanted[n]
 		if i < 0 {
-			spec = vm.EditNICs(spec, -1, vm.NIC{Removable: spec.HasHotplug() && (nic["bridge"] != nil || nic["network"] != nil)})
+			spec = specs.EditNICs(spec, -1, specs.NIC{Removable: spec.HasHotplug() && (nic["bridge"] != nil || nic["network"] != nil)})
 			existing = append(existing, overlay(toFields(spec.NICs[len(spec.NICs)-1]), nic))
 			continue
 		}
@@ -107,7 +107,7 @@ func mergeDevices(existing, wanted []fields) []fields {
 }
 
 // diskChanges adds and enlarges disks, which are matched by name. A change has a Reason if it needs a restart.
-func (p *planner) diskChanges(ctx context.Context, d *guestDocument, v api.VM, current vm.Spec) (changes []Change) {
+func (p *planner) diskChanges(ctx context.Context, d *guestDocument, v api.VM, current specs.Spec) (changes []Change) {
 	listed, documented := map[string]bool{}, objects(d.fields["disks"])
 	for i, wanted := range d.Disks[:min(len(d.Disks), len(documented))] {
 		name := cmp.Or(wanted.Name, fmt.Sprint("disk", i))
@@ -115,13 +115,13 @@ func (p *planner) diskChanges(ctx context.Context, d *guestDocument, v api.VM, c
 			p.refuse(d.Header, "disk %s is listed twice", name)
 		}
 		listed[name] = true
-		at := slices.IndexFunc(current.Disks, func(disk vm.Disk) bool { return disk.Name == name })
+		at := slices.IndexFunc(current.Disks, func(disk specs.Disk) bool { return disk.Name == name })
 		if at < 0 {
 			changes = append(changes, p.newDisk(ctx, d, v, current, overlay(documented[i], fields{"name": name})))
 			continue
 		}
 		existing := current.Disks[at]
-		if wanted.Bus != "" && wanted.Bus != cmp.Or(existing.Bus, vm.BusVirtio) ||
+		if wanted.Bus != "" && wanted.Bus != cmp.Or(existing.Bus, specs.BusVirtio) ||
 			wanted.Pool != "" && wanted.Pool != existing.Pool ||
 			wanted.Format != "" && wanted.Format != existing.Format {
 			p.warn(d.Header, "disk %s keeps its bus, format and pool; see `vmctl vm set --bus` and `vmctl vm disk move`", name)
@@ -130,7 +130,7 @@ func (p *planner) diskChanges(ctx context.Context, d *guestDocument, v api.VM, c
 		case wanted.Size == 0 || wanted.Size == size:
 		case wanted.Size < size:
 			p.warn(d.Header, "disk %s keeps its size of %v, because a disk cannot shrink", name, size)
-		case wanted.Name == "" && slices.ContainsFunc(current.Disks, func(disk vm.Disk) bool { return disk.Name == fmt.Sprint("disk", len(d.Disks)) }):
+		case wanted.Name == "" && slices.ContainsFunc(current.Disks, func(disk specs.Disk) bool { return disk.Name == fmt.Sprint("disk", len(d.Disks)) }):
 			p.refuse(d.Header, "the file lists fewer disks than the guest has, so a disk that grows needs its name")
 		default:
 			differences := []Difference{{"disks." + name + ".size", size.String(), wanted.Size.String()}}
@@ -148,7 +148,7 @@ func (p *planner) diskChanges(ctx context.Context, d *guestDocument, v api.VM, c
 	return changes
 }
 
-func (p *planner) newDisk(ctx context.Context, d *guestDocument, v api.VM, current vm.Spec, disk fields) Change {
+func (p *planner) newDisk(ctx context.Context, d *guestDocument, v api.VM, current specs.Spec, disk fields) Change {
 	// The preview of a guest that does not exist validates the disk and its image on the owner.
 	scratch := "new-disk-" + v.UUID
 	owner, err := p.agent.OnNode(ctx, v.Owner)
@@ -165,7 +165,7 @@ func (p *planner) newDisk(ctx context.Context, d *guestDocument, v api.VM, curre
 			added, err := api.DeviceClient{Client: p.agent}.Add(ctx, v.UUID, "disks", disk)
 			return added.Warnings, err
 		})}
-	if v.Run && (!current.HasHotplug() || disk["bus"] == vm.BusSATA) {
+	if v.Run && (!current.HasHotplug() || disk["bus"] == specs.BusSATA) {
 		change.Reason = "a disk can be hot-plugged only with hotplug and bus virtio"
 	}
 	return change

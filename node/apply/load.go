@@ -13,8 +13,8 @@ import (
 	"strings"
 
 	"vmctl/node/api"
-	"vmctl/vm"
 	"vmctl/vm/parse"
+	"vmctl/vm/specs"
 )
 
 // Kinds of documents.
@@ -47,9 +47,9 @@ type Header struct {
 func (h Header) absent() bool { return h.State == stateAbsent }
 
 type guestDocument struct {
-	Header  `yaml:",inline"`
-	vm.Spec `yaml:",inline"`
-	fields  fields // the keys that the document sets
+	Header     `yaml:",inline"`
+	specs.Spec `yaml:",inline"`
+	fields     fields // the keys that the document sets
 }
 
 // perNode gives a location for all nodes, or for each node by name.
@@ -75,14 +75,14 @@ type deviceDocument struct {
 // Target describes a backup target. Its paths are on the machine that runs the command.
 type Target struct {
 	Header      `yaml:",inline"`
-	Name        string   `yaml:"name"`
-	URL         string   `yaml:"url"`
-	Limit       *vm.Size `yaml:"limit"`
-	KeyFile     string   `yaml:"key_file"`
-	Credentials string   `yaml:"credentials"`
-	Profile     string   `yaml:"profile"`
-	Region      string   `yaml:"region"`
-	CAFile      string   `yaml:"ca_file"`
+	Name        string      `yaml:"name"`
+	URL         string      `yaml:"url"`
+	Limit       *specs.Size `yaml:"limit"`
+	KeyFile     string      `yaml:"key_file"`
+	Credentials string      `yaml:"credentials"`
+	Profile     string      `yaml:"profile"`
+	Region      string      `yaml:"region"`
+	CAFile      string      `yaml:"ca_file"`
 }
 
 type scheduleDocument struct {
@@ -192,7 +192,7 @@ func (d *Desired) addDocument(file string, text []byte) error {
 	_ = parse.UnmarshalUntrustedYAML(text, &raw) // the strict decoder below explains a syntax error
 	kind, _ := raw["kind"].(string)
 	kind = cmp.Or(kind, kindGuest)
-	hints := vm.SpecErrorHints()
+	hints := specs.SpecErrorHints()
 	for _, name := range []string{"guestDocument", "poolDocument", "deviceDocument", "Target", "scheduleDocument"} {
 		hints.StructNames[name], hints.ExpectedValueByType["apply."+name] = "a "+kind, "a mapping (name: NAME and so on)"
 	}
@@ -213,7 +213,7 @@ func (d *Desired) addDocument(file string, text []byte) error {
 		delete(raw, "kind")
 		delete(raw, "state")
 		g.fields = typedFields(raw, toFields(g.Spec)).(fields)
-		h, g.id, d.guests, states, err = &g.Header, g.Name, append(d.guests, g), append(states, stateRunning, stateStopped), vm.CheckGuestName(g.Name)
+		h, g.id, d.guests, states, err = &g.Header, g.Name, append(d.guests, g), append(states, stateRunning, stateStopped), specs.CheckGuestName(g.Name)
 	case kindPool:
 		p := new(poolDocument)
 		err = parse.DecodeYAML(text, p, hints)

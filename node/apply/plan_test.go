@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"vmctl/node/api"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // fakeAgent is node a. It runs the guest till, which requires the device printer. Any change of till needs a restart.
@@ -30,7 +30,7 @@ func (a *fakeAgent) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	switch path := r.URL.Path; {
 	case strings.HasSuffix(path, "/preview"):
-		current := vm.Spec{Name: "till", UUID: "u", Devices: []vm.Device{{Name: "printer", Required: true}}}
+		current := specs.Spec{Name: "till", UUID: "u", Devices: []specs.Device{{Name: "printer", Required: true}}}
 		preview := a.preview
 		if preview.Current, preview.Spec = &current, current; string(body) != "{}" {
 			preview.Spec.CPUs, preview.NeedsRestart = 2, "its CPUs change"

@@ -10,15 +10,15 @@ import (
 	"vmctl/ha/scheduler"
 	"vmctl/node/admission"
 	"vmctl/node/api"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // plannedGuest is the guest of a document as it will be after the plan.
 type plannedGuest struct {
 	admission.Guest
 	Header
-	old    vm.Spec // zero for a new guest
-	starts bool    // the plan starts or restarts the guest
+	old    specs.Spec // zero for a new guest
+	starts bool       // the plan starts or restarts the guest
 }
 
 // checkSite finds the conflicts between guests. The agent cannot preview them, because it knows neither the other
@@ -82,7 +82,7 @@ func (p *planner) checkSite(ctx context.Context) error {
 // checkExclusive refuses the disk files and host ports that two guests would share.
 func (p *planner) checkExclusive(g plannedGuest, other admission.Guest) {
 	for _, d := range g.Spec.Disks {
-		samePath := func(o vm.Disk) bool { return d.Path != "" && filepath.Clean(o.Path) == filepath.Clean(d.Path) }
+		samePath := func(o specs.Disk) bool { return d.Path != "" && filepath.Clean(o.Path) == filepath.Clean(d.Path) }
 		if slices.ContainsFunc(other.Spec.Disks, samePath) && !slices.ContainsFunc(g.old.Disks, samePath) {
 			p.refuse(g.Header, "guest %s has the disk %s too", other.Spec.Name, d.Path)
 		}

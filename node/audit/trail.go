@@ -18,8 +18,8 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/events"
-	"vmctl/vm"
 	"vmctl/vm/redact"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -45,7 +45,7 @@ type EventRecorder interface {
 type Trail struct {
 	Journal EventRecorder
 	// LookupGuestSpec looks up a guest by name or UUID.
-	LookupGuestSpec func(name string) (vm.Spec, bool)
+	LookupGuestSpec func(name string) (specs.Spec, bool)
 
 	mu       sync.Mutex
 	throttle throttle

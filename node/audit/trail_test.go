@@ -18,7 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/node/api"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 const webID = "651268ef-3396-4761-8958-0b177f74e163"
@@ -46,8 +46,8 @@ func (j *fakeJournal) RecordLowPriorityEvent(severity, kind, guest, message stri
 
 func newTrail() (*Trail, *fakeJournal) {
 	j := new(fakeJournal)
-	return &Trail{Journal: j, LookupGuestSpec: func(name string) (vm.Spec, bool) {
-		return vm.Spec{Name: "web", CPUs: 1, Memory: 32 * vm.MiB, Boot: []string{"d0", "d1"}}, name == "web" || name == webID
+	return &Trail{Journal: j, LookupGuestSpec: func(name string) (specs.Spec, bool) {
+		return specs.Spec{Name: "web", CPUs: 1, Memory: 32 * specs.MiB, Boot: []string{"d0", "d1"}}, name == "web" || name == webID
 	}}, j
 }
 

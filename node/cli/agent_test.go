@@ -20,6 +20,7 @@ import (
 	"vmctl/ha/golden"
 	"vmctl/node/api"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // fakeAgent returns the same response to every request and records the requests.
@@ -97,9 +98,9 @@ func TestMaxSlowdownAcceptsZero(t *testing.T) {
 // show`.
 func TestShowOutputIsValidSpec(t *testing.T) {
 	off := false
-	spec := vm.Spec{
-		Name: "yes", UUID: exampleVM.UUID, CPUs: 2, Memory: 1536 * vm.MiB, Append: "a: b # c", RNG: &off, Disks: []vm.Disk{{Name: "1e3", Size: vm.GiB}},
-		NICs: []vm.NIC{{}}, Protection: vm.Protection{Level: "restart", ResyncRate: vm.MiB}, Restart: vm.Restart{WindowSeconds: 30 * 86400},
+	spec := specs.Spec{
+		Name: "yes", UUID: exampleVM.UUID, CPUs: 2, Memory: 1536 * specs.MiB, Append: "a: b # c", RNG: &off, Disks: []specs.Disk{{Name: "1e3", Size: specs.GiB}},
+		NICs: []specs.NIC{{}}, Protection: specs.Protection{Level: "restart", ResyncRate: specs.MiB}, Restart: specs.Restart{WindowSeconds: 30 * 86400},
 	}.WithDefaults(vm.Host{})
 	shown := exampleVM
 	shown.Spec = spec
@@ -112,7 +113,7 @@ func TestShowOutputIsValidSpec(t *testing.T) {
 		if code, _, stderr := run(out, "vm", "create", "-f", "-"); code != 0 {
 			t.Fatal(stderr)
 		}
-		if got, err := vm.ParseSpec([]byte(a.body)); err != nil || !reflect.DeepEqual(got, spec) {
+		if got, err := specs.ParseSpec([]byte(a.body)); err != nil || !reflect.DeepEqual(got, spec) {
 			t.Errorf("%s: %v\ngot  %+v\nwant %+v", format, err, got, spec)
 		}
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/vm"
 	"vmctl/vm/parse"
+	"vmctl/vm/specs"
 )
 
 func backupTargetCommand() *cli.Command {
@@ -66,8 +66,8 @@ func targetAdd(c *cli.Context) error {
 	}
 	options := api.BackupTargetOptions{Name: args[0], URL: args[1]}
 	if limitText := c.String("limit"); limitText != "" {
-		limit, err := vm.ParseSize(limitText)
-		if err != nil || limit < 64*vm.MiB {
+		limit, err := specs.ParseSize(limitText)
+		if err != nil || limit < 64*specs.MiB {
 			return usageErrorf(c, "--limit: %q is not a size of 64M or more", limitText)
 		}
 		options.LimitBytes = int64(limit)

@@ -15,8 +15,8 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/version"
-	"vmctl/vm"
 	"vmctl/vm/redact"
+	"vmctl/vm/specs"
 )
 
 // defaultRuntimeDir holds the sockets. defaultStateDir holds everything that must survive a reboot.
@@ -148,7 +148,7 @@ func reportError(err error, stderr io.Writer) int {
 
 // classifyError returns a copy of err as an API error. An invalid spec is a usage error.
 func classifyError(err error) api.Error {
-	if errors.Is(err, vm.ErrBadSpec) {
+	if errors.Is(err, specs.ErrBadSpec) {
 		return api.Error{Code: api.Usage, Message: err.Error()}
 	}
 	return *api.AsError(err)

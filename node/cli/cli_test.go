@@ -16,7 +16,7 @@ import (
 	"vmctl/ha/golden"
 	"vmctl/node/api"
 	"vmctl/node/version"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // run calls Main as a shell would, and returns the exit code and the output.
@@ -74,7 +74,7 @@ func TestExitCodes(t *testing.T) {
 	for want, err := range map[int]error{
 		0: nil,
 		1: errors.New("plain"),
-		2: fmt.Errorf("wrapped: %w", &vm.SpecError{Problems: []string{"x"}}),
+		2: fmt.Errorf("wrapped: %w", &specs.SpecError{Problems: []string{"x"}}),
 		3: api.Errorf(api.NotFound, "x"),
 		4: fmt.Errorf("wrapped: %w", api.Errorf(api.Conflict, "x")),
 		5: errors.Join(api.Errorf(api.Unreachable, "x"), errors.New("y")),

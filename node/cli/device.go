@@ -10,8 +10,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/vm"
 	"vmctl/vm/hostdev"
+	"vmctl/vm/specs"
 )
 
 func deviceCommand() *cli.Command {
@@ -115,16 +115,16 @@ func deviceRemove(c *cli.Context) error {
 }
 
 // editDevices applies --remove-device and --device to a guest's devices.
-func editDevices(c *cli.Context, devices []vm.Device) ([]vm.Device, error) {
+func editDevices(c *cli.Context, devices []specs.Device) ([]specs.Device, error) {
 	index := func(name string) int {
-		return slices.IndexFunc(devices, func(d vm.Device) bool { return d.Name == name && name != "" })
+		return slices.IndexFunc(devices, func(d specs.Device) bool { return d.Name == name && name != "" })
 	}
 	for name := range strings.FieldsSeq(strings.ReplaceAll(c.String("remove-device"), ",", " ")) {
 		switch i := index(name); {
 		case i < 0:
 			return nil, api.Errorf(api.NotFound, "--remove-device: the guest has no device %q", name)
-		case devices[i].Type == hostdev.Serial && (vm.Spec{Devices: devices[i+1:]}).HasDevice(hostdev.Serial):
-			devices[i] = vm.Device{Type: hostdev.Serial} // the later devices keep their COM ports
+		case devices[i].Type == hostdev.Serial && (specs.Spec{Devices: devices[i+1:]}).HasDevice(hostdev.Serial):
+			devices[i] = specs.Device{Type: hostdev.Serial} // the later devices keep their COM ports
 		default:
 			devices = slices.Delete(devices, i, i+1)
 		}
@@ -136,11 +136,11 @@ func editDevices(c *cli.Context, devices []vm.Device) ([]vm.Device, error) {
 			return nil, usageErrorf(c, "--device %q: use NAME or NAME,required", text)
 		}
 		if index(name) < 0 {
-			devices = append(devices, vm.Device{Name: name})
+			devices = append(devices, specs.Device{Name: name})
 		}
 		devices[index(name)].Required = required
 	}
-	return append([]vm.Device{}, devices...), nil
+	return append([]specs.Device{}, devices...), nil
 }
 
 func guestDeviceText(d api.GuestDevice) string {

@@ -13,7 +13,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 func importCommand() *cli.Command {
@@ -83,7 +83,7 @@ func importGuest(c *cli.Context) error {
 		return usageErrorf(c, "--cpus %d: use more than 0", options.CPUs)
 	}
 	if c.IsSet("memory") {
-		size, err := vm.ParseSize(c.String("memory"))
+		size, err := specs.ParseSize(c.String("memory"))
 		if err != nil || size <= 0 {
 			return usageErrorf(c, "--memory: %v", cmp.Or(err, errors.New("use more than 0")))
 		}

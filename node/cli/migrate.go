@@ -10,8 +10,8 @@ import (
 
 	phase "vmctl/migrate"
 	"vmctl/node/api"
-	"vmctl/vm"
 	"vmctl/vm/parse"
+	"vmctl/vm/specs"
 )
 
 func migrateCommand() *cli.Command {
@@ -150,7 +150,7 @@ func migrationOptions(c *cli.Context) (api.MigrationOptions, error) {
 	}
 	options.MaxSlowdown = slowdown / 100
 	if c.IsSet("max-bandwidth") {
-		size, err := vm.ParseSize(strings.TrimSuffix(c.String("max-bandwidth"), "/s"))
+		size, err := specs.ParseSize(strings.TrimSuffix(c.String("max-bandwidth"), "/s"))
 		if err != nil {
 			return options, usageErrorf(c, "--max-bandwidth: %v", err)
 		}

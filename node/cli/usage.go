@@ -11,8 +11,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"vmctl/vm"
 	"vmctl/vm/parse"
+	"vmctl/vm/specs"
 )
 
 // commandGroup returns a command that only contains subcommands.
@@ -172,10 +172,10 @@ func suggestCommand(c *cli.Context, typed string) string {
 // cannot tell.
 func guessOptionKey(flag, value string) string {
 	if flag == "disk" {
-		switch _, err := vm.ParseSize(value); {
+		switch _, err := specs.ParseSize(value); {
 		case err == nil:
 			return "size"
-		case value == vm.FormatRaw || value == vm.FormatQcow2:
+		case value == specs.FormatRaw || value == specs.FormatQcow2:
 			return "format"
 		case looksLikeFile(value):
 			return "image"
@@ -188,7 +188,7 @@ func guessOptionKey(flag, value string) string {
 		return err == nil
 	}
 	switch {
-	case value == vm.NICUser || value == vm.NICBridge || value == vm.NICTap:
+	case value == specs.NICUser || value == specs.NICBridge || value == specs.NICTap:
 		return "type"
 	case macErr == nil:
 		return "mac"

@@ -14,7 +14,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 func vmCommand() *cli.Command {
@@ -141,7 +141,7 @@ func selectorFlag() cli.Flag {
 
 // selectGuests lists the guests that --label selects.
 func selectGuests(c *cli.Context) ([]api.VM, error) {
-	matches, err := vm.ParseLabelSelector(c.StringSlice("label"))
+	matches, err := specs.ParseLabelSelector(c.StringSlice("label"))
 	if err != nil {
 		return nil, usageErrorf(c, "%v", err)
 	}
@@ -250,8 +250,8 @@ func vmRenameCommand() *cli.Command {
 	}
 }
 
-// decodeSpec converts the untyped spec in an API response to a vm.Spec.
-func decodeSpec(v api.VM) (spec vm.Spec, err error) {
+// decodeSpec converts the untyped spec in an API response to a specs.Spec.
+func decodeSpec(v api.VM) (spec specs.Spec, err error) {
 	data, err := json.Marshal(v.Spec)
 	if err == nil {
 		err = json.Unmarshal(data, &spec)

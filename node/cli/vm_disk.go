@@ -9,7 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 func vmDiskCommand() *cli.Command {
@@ -122,13 +122,13 @@ func displacedText(d api.DiskFile) string {
 
 // poolsText names the pools of a disk and its replica, unless both are in the state directory.
 func poolsText(d api.DiskFile) (text string) {
-	if d.Pool != "" && d.Pool != vm.LocalPool {
+	if d.Pool != "" && d.Pool != specs.LocalPool {
 		text = "; pool " + d.Pool
 	}
 	if d.Shared {
 		text += "; shared"
 	}
-	if d.ReplicaPool != "" && (d.ReplicaPool != vm.LocalPool || text != "") {
+	if d.ReplicaPool != "" && (d.ReplicaPool != specs.LocalPool || text != "") {
 		text += "; replica in pool " + d.ReplicaPool
 	}
 	return text

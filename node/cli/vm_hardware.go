@@ -13,8 +13,8 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"vmctl/node/api"
-	"vmctl/vm"
 	"vmctl/vm/parse"
+	"vmctl/vm/specs"
 )
 
 func vmNICCommand() *cli.Command {
@@ -120,7 +120,7 @@ func addLimitFields(c *cli.Context, fields map[string]any) error {
 			continue
 		}
 		if size, ok := c.Value(name).(string); ok {
-			if _, err := vm.ParseSize(size); err != nil {
+			if _, err := specs.ParseSize(size); err != nil {
 				return usageErrorf(c, "--%s: %v", name, err)
 			}
 		}
@@ -163,7 +163,7 @@ func vmCDROM(c *cli.Context) error {
 			WithHint("To add a drive, stop the guest and run `vmctl vm set %s --cdrom FILE`. Give the flag twice for two drives.", spec.Name)
 	}
 	result := "is empty"
-	if drives[n-1] = (vm.Drive{}); args[1] != "eject" {
+	if drives[n-1] = (specs.Drive{}); args[1] != "eject" {
 		drives[n-1].Image, result = absPath(args[1]), "has "+args[1]
 	}
 	change, err := yaml.Marshal(map[string]any{"cdroms": drives})
@@ -256,7 +256,7 @@ func addDeviceOption(options map[string]any, key, value string) error {
 		}
 		options[key] = on
 	case "size":
-		size, err := vm.ParseSize(value)
+		size, err := specs.ParseSize(value)
 		if err != nil && looksLikeFile(value) {
 			return missingKeyError("disk", value)
 		}

@@ -5,7 +5,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // platformFlags returns the spec flags for a guest's OS profile, firmware, boot order and built-in
@@ -44,14 +44,14 @@ func addPlatformFields(c *cli.Context, fields map[string]any) {
 	if !c.IsSet("cdrom") {
 		return
 	}
-	drives := []vm.Drive{}
+	drives := []specs.Drive{}
 	for _, file := range c.StringSlice("cdrom") {
 		switch file {
 		case "none":
 		case "empty":
-			drives = append(drives, vm.Drive{})
+			drives = append(drives, specs.Drive{})
 		default:
-			drives = append(drives, vm.Drive{Image: absPath(file)})
+			drives = append(drives, specs.Drive{Image: absPath(file)})
 		}
 	}
 	fields["cdroms"] = drives
@@ -73,7 +73,7 @@ func addDiskBusFields(c *cli.Context, guest string, fields map[string]any) error
 	found := false
 	for i, d := range spec.Disks {
 		if !d.IsFirmwareOrTPM() && (!singleDisk || d.Name == name) {
-			spec.Disks[i].Bus, spec.Disks[i].Removable, found = bus, d.Removable && bus == vm.BusVirtio, true
+			spec.Disks[i].Bus, spec.Disks[i].Removable, found = bus, d.Removable && bus == specs.BusVirtio, true
 		}
 	}
 	if !found || bus == "" {
@@ -85,7 +85,7 @@ func addDiskBusFields(c *cli.Context, guest string, fields map[string]any) error
 
 // fetchSpec gets a guest's current spec from the agent. A command that changes one disk or CD drive
 // needs the spec, because it must send the whole list back.
-func fetchSpec(c *cli.Context, guest string) (spec vm.Spec, err error) {
+func fetchSpec(c *cli.Context, guest string) (spec specs.Spec, err error) {
 	agent := agentClient(c)
 	defer agent.Close()
 	v, err := agent.VM(c.Context, guest)

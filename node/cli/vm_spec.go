@@ -7,8 +7,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"vmctl/vm"
 	"vmctl/vm/parse"
+	"vmctl/vm/specs"
 )
 
 // specFlags returns the flags that describe a guest, mostly named after the keys of the spec file.
@@ -37,11 +37,11 @@ func specFlags(change bool) []cli.Flag {
 		&cli.StringFlag{Name: "append", Usage: "kernel command `LINE` for --kernel"},
 		&cli.StringFlag{
 			Name: "display", Usage: "display `KIND`: none, or vnc (VGA with VNC on a unix socket, listed by 'vmctl vm show')",
-			DefaultText: defaultText(vm.DisplayNone),
+			DefaultText: defaultText(specs.DisplayNone),
 		},
 		&cli.StringFlag{
 			Name: "machine", Usage: "QEMU machine `TYPE`: a versioned q35",
-			DefaultText: defaultText(vm.DefaultMachine + ", or the newest that owner and partner support"),
+			DefaultText: defaultText(specs.DefaultMachine + ", or the newest that owner and partner support"),
 		},
 		&cli.StringFlag{
 			Name: "cpu", Usage: "CPU `MODEL`: auto, a level such as x86-64-v3, or a QEMU model",
@@ -161,7 +161,7 @@ func specFields(c *cli.Context) (map[string]any, error) {
 		}
 	}
 	if c.IsSet("device") || c.IsSet("remove-device") {
-		var current vm.Spec
+		var current specs.Spec
 		if c.Command.Name == "set" {
 			if current, err = fetchSpec(c, c.Args().First()); err != nil {
 				return nil, err
@@ -301,7 +301,7 @@ func checkSpecFlags(c *cli.Context) error {
 			return usageErrorf(c, "--%s is empty; leave the flag out %s", name, ifElse(c.Command.Name == "set", "to change nothing", "for the default"))
 		}
 		if name == "memory" || name == "resync-rate" || name == "activity-log" {
-			size, err := vm.ParseSize(c.String(name))
+			size, err := specs.ParseSize(c.String(name))
 			if err != nil {
 				return usageErrorf(c, "--%s: %v", name, err)
 			}

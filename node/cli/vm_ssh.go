@@ -14,6 +14,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -72,7 +73,7 @@ func awaitSSH(c *cli.Context, v api.VM, localNode, user string) (api.VM, error) 
 	spec, _ := decodeSpec(v)
 	hasUser := user != "" || spec.CloudInit != nil && spec.CloudInit.User != ""
 	reachable := spec.SSHEndpoint(v.Addresses, v.Owner == localNode) != "" ||
-		slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Type != vm.NICUser })
+		slices.ContainsFunc(spec.NICs, func(n specs.NIC) bool { return n.Type != specs.NICUser })
 	if timeout == 0 || !v.Run || v.State == "paused" || !hasUser || !reachable {
 		return v, err
 	}

@@ -10,7 +10,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"vmctl/node/api"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestExportNameProblem checks that export rejects a file name that misrepresents the file's
@@ -64,7 +64,7 @@ func TestProtectionTextShowsBlockedOutput(t *testing.T) {
 // rule would have no effect.
 func TestApartFromUnknownGuest(t *testing.T) {
 	web := exampleVM
-	web.Spec = vm.Spec{Name: "web", Recovery: vm.Recovery{ApartFrom: []string{"db", "dsn"}}}
+	web.Spec = specs.Spec{Name: "web", Recovery: specs.Recovery{ApartFrom: []string{"db", "dsn"}}}
 	serveAgent(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var answer any = web
 		if r.Method == http.MethodGet {

@@ -13,7 +13,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 	"vmctl/vm/tune"
 )
 
@@ -60,7 +60,7 @@ func tuneGuest(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	if spec.OS == vm.OSWindows {
+	if spec.OS == specs.OSWindows {
 		return api.Errorf(api.Usage, "tune %s: only Linux guests are supported", name).
 			WithHint("In Windows, run virtio-win-guest-tools.exe from the virtio-win CD.")
 	}
@@ -112,16 +112,16 @@ func tuneBySSH(c *cli.Context, agent *api.Client, v api.VM, user string) (api.Gu
 	return api.GuestTuningResult{Steps: tune.ParseOutput(string(output))}, nil
 }
 
-func restartWithVirtio(c *cli.Context, agent *api.Client, spec vm.Spec) error {
+func restartWithVirtio(c *cli.Context, agent *api.Client, spec specs.Spec) error {
 	for i, d := range spec.Disks {
 		if !d.IsFirmwareOrTPM() {
-			spec.Disks[i].Bus = vm.BusVirtio
+			spec.Disks[i].Bus = specs.BusVirtio
 		}
 	}
 	for i := range spec.NICs {
-		spec.NICs[i].Model = vm.ModelVirtio
+		spec.NICs[i].Model = specs.ModelVirtio
 	}
-	patch := map[string]any{"disks": append([]vm.Disk{}, spec.Disks...), "nics": append([]vm.NIC{}, spec.NICs...)}
+	patch := map[string]any{"disks": append([]specs.Disk{}, spec.Disks...), "nics": append([]specs.NIC{}, spec.NICs...)}
 	preview, _ := agent.Preview(c.Context, spec.Name, patch) // an older agent has no preview
 	if why := preview.RestartBlocker(false); why != "" {
 		return api.Errorf(api.Conflict, "restart %s: it would not start again: %s", spec.Name, why).

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/ha"
-	"vmctl/node/task"
 	"vmctl/vm/network"
+	"vmctl/vm/wait"
 )
 
 const (
@@ -67,9 +67,9 @@ func (p KernelProber) run(ctx context.Context, probes kernelProbes) {
 	for {
 		isSent, wasAnswering := probes.send(), meter.isAnswering()
 		if wasAnswering {
-			task.Sleep(ctx, ha.KernelProbeInterval)
+			wait.Sleep(ctx, ha.KernelProbeInterval)
 		} else {
-			task.Sleep(ctx, idleProbeInterval)
+			wait.Sleep(ctx, idleProbeInterval)
 		}
 		if ctx.Err() != nil {
 			return

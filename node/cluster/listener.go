@@ -19,6 +19,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/task"
 	"vmctl/node/transport"
+	"vmctl/vm/wait"
 )
 
 // Listener accepts the connections of the other nodes. If the configuration has no `listen`, `cluster init` or
@@ -203,7 +204,7 @@ func (l *Listener) serve(ctx context.Context, addrs []string, sockets Sockets) {
 				if err != nil && ctx.Err() == nil {
 					report(i, err.Error()+listenAdvice(err))
 				}
-				task.Sleep(ctx, listenRetryInterval)
+				wait.Sleep(ctx, listenRetryInterval)
 			}
 		})
 	}

@@ -13,6 +13,7 @@ import (
 	"vmctl/node/lease"
 	"vmctl/node/records"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Peers is the view of the other nodes that the rest of the agent has, whether they are a pair or more. It is
@@ -121,7 +122,7 @@ func (p *Peers) SupportsFencing() bool { return !p.Members.IsGrown() }
 // that can be in a grown cluster supports them.
 func (p *Peers) LackingNewGuestDefaults() string {
 	peer, paired := p.Members.Peer()
-	if paired && p.Info(peer.Name).CheckSupportsSpec(vm.WithNewGuestDefaults(vm.Spec{})) != nil {
+	if paired && p.Info(peer.Name).CheckSupportsSpec(vm.WithNewGuestDefaults(specs.Spec{})) != nil {
 		return peer.Name
 	}
 	return ""

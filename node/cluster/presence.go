@@ -8,6 +8,7 @@ import (
 	"vmctl/ha"
 	"vmctl/ha/wire"
 	"vmctl/node/task"
+	"vmctl/vm/wait"
 )
 
 // ConnPurposePresence identifies the connections on which the nodes of a grown cluster show each
@@ -87,7 +88,7 @@ func (p *Peers) RunPresence(ctx context.Context) {
 		}
 		return nodes
 	}, func(ctx context.Context, node string) {
-		for ; ctx.Err() == nil; task.Sleep(ctx, redialDelay) {
+		for ; ctx.Err() == nil; wait.Sleep(ctx, redialDelay) {
 			p.ping(ctx, node)
 		}
 	})
@@ -100,7 +101,7 @@ func (p *Peers) ping(ctx context.Context, node string) {
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	for ; conn.Send(kindPing, nil) == nil; task.Sleep(ctx, pingInterval) {
+	for ; conn.Send(kindPing, nil) == nil; wait.Sleep(ctx, pingInterval) {
 		if _, _, err := conn.Receive(); err != nil {
 			return
 		}

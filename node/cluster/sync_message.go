@@ -9,8 +9,7 @@ import (
 	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/transport"
-	"vmctl/vm"
-	"vmctl/vm/host"
+	"vmctl/vm/specs"
 )
 
 // SyncMessage carries one node's guest records, settings and status to another. Applying
@@ -71,24 +70,24 @@ func (k SyncMessage) hasUnsent(peerVersions map[string]records.GuestRecordVersio
 // NodeInfo is what a node advertises about itself. Older agents advertise nothing, in which case
 // Memory is 0.
 type NodeInfo struct {
-	CPUs                int                   `msgpack:"cpus"`
-	Memory              int64                 `msgpack:"memory"`          // bytes available to guests
-	TmpfsBytes          int64                 `msgpack:"files,omitempty"` // size of the tmpfs that holds guest memory
-	Maintenance         bool                  `msgpack:"maintenance"`
-	Addr                string                `msgpack:"addr,omitempty"`      // address at which the others can reach the node
-	FreeDiskBytes       int64                 `msgpack:"room,omitempty"`      // free, unreserved bytes for guest disks
-	OvercommittedBytes  int64                 `msgpack:"short,omitempty"`     // bytes reserved for incoming guests beyond the free space
-	GrowsReplicas       bool                  `msgpack:"grows,omitempty"`     // the node can enlarge a replica's disks
-	HasLedgers          bool                  `msgpack:"ledgers,omitempty"`   // the node keeps resync metadata (package ledger) for each replica
-	FinalizesMigrations bool                  `msgpack:"moves,omitempty"`     // the node restores a guest's configured protection level after a migration
-	StoresSnapshots     bool                  `msgpack:"snapshots,omitempty"` // the node stores copies of other nodes' snapshots
-	BuffersOutput       bool                  `msgpack:"holds,omitempty"`     // the node supports the output buffering of protection level ft
-	SupportsS3Options   bool                  `msgpack:"buckets,omitempty"`   // the node supports session tokens and custom CAs for S3 backup targets
-	ListsGuestsLocally  bool                  `msgpack:"lists,omitempty"`     // the node answers another's request for its guests without calling back
-	SpecFields          []string              `msgpack:"words,omitempty"`     // the newer spec fields that the node supports; see vm.SpecFieldsSinceRelease
-	QEMU                host.QEMUCapabilities `msgpack:"qemu,omitempty"`      // what the node's QEMU offers to guests
-	Alarm               string                `msgpack:"alarm"`               // text of an active alarm that blocks automatic migration to the node
-	Running             []string              `msgpack:"running"`             // UUIDs of the guests running on the node
+	CPUs                int                    `msgpack:"cpus"`
+	Memory              int64                  `msgpack:"memory"`          // bytes available to guests
+	TmpfsBytes          int64                  `msgpack:"files,omitempty"` // size of the tmpfs that holds guest memory
+	Maintenance         bool                   `msgpack:"maintenance"`
+	Addr                string                 `msgpack:"addr,omitempty"`      // address at which the others can reach the node
+	FreeDiskBytes       int64                  `msgpack:"room,omitempty"`      // free, unreserved bytes for guest disks
+	OvercommittedBytes  int64                  `msgpack:"short,omitempty"`     // bytes reserved for incoming guests beyond the free space
+	GrowsReplicas       bool                   `msgpack:"grows,omitempty"`     // the node can enlarge a replica's disks
+	HasLedgers          bool                   `msgpack:"ledgers,omitempty"`   // the node keeps resync metadata (package ledger) for each replica
+	FinalizesMigrations bool                   `msgpack:"moves,omitempty"`     // the node restores a guest's configured protection level after a migration
+	StoresSnapshots     bool                   `msgpack:"snapshots,omitempty"` // the node stores copies of other nodes' snapshots
+	BuffersOutput       bool                   `msgpack:"holds,omitempty"`     // the node supports the output buffering of protection level ft
+	SupportsS3Options   bool                   `msgpack:"buckets,omitempty"`   // the node supports session tokens and custom CAs for S3 backup targets
+	ListsGuestsLocally  bool                   `msgpack:"lists,omitempty"`     // the node answers another's request for its guests without calling back
+	SpecFields          []string               `msgpack:"words,omitempty"`     // the newer spec fields that the node supports; see specs.SpecFieldsSinceRelease
+	QEMU                specs.QEMUCapabilities `msgpack:"qemu,omitempty"`      // what the node's QEMU offers to guests
+	Alarm               string                 `msgpack:"alarm"`               // text of an active alarm that blocks automatic migration to the node
+	Running             []string               `msgpack:"running"`             // UUIDs of the guests running on the node
 	// Paths lists all of the node's addresses if it has several. Addr is then the first of them.
 	Paths []transport.Path `msgpack:"paths,omitempty"`
 	// Uplinks holds the state of each of the node's bridges whose uplink is down, or has been lately.
@@ -143,7 +142,7 @@ type NodeInfo struct {
 
 // CheckSupportsSpec returns an error if spec uses a field that the node's vmctl release does not
 // know. That node would ignore the field and give the guest different virtual hardware.
-func (i NodeInfo) CheckSupportsSpec(spec vm.Spec) error {
+func (i NodeInfo) CheckSupportsSpec(spec specs.Spec) error {
 	for _, field := range spec.FieldsUnknownToLastRelease() {
 		if !slices.Contains(i.SpecFields, field) {
 			return fmt.Errorf("the version of vmctl on the guest's partner does not know %s: upgrade vmctl there", field)

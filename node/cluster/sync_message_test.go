@@ -9,22 +9,22 @@ import (
 	"vmctl/ha/wire"
 	"vmctl/node/records"
 	"vmctl/store"
-	"vmctl/vm"
 	"vmctl/vm/cloudinit"
+	"vmctl/vm/specs"
 )
 
 // TestOlderPeerSpecFields checks that a peer with the previous release gets no replica of a guest
 // whose spec has fields that it does not know. The peer's copy of the spec lacks those fields, and
 // must not replace the complete spec after the peer is upgraded.
 func TestOlderPeerSpecFields(t *testing.T) {
-	spec := vm.Spec{Name: "web", CloudInit: new(cloudinit.CloudInit)}
+	spec := specs.Spec{Name: "web", CloudInit: new(cloudinit.CloudInit)}
 	if err := (NodeInfo{}).CheckSupportsSpec(spec); err == nil {
 		t.Error("cloud_init was accepted for a peer of the previous release")
 	}
-	if err := (NodeInfo{SpecFields: vm.SpecFieldsSinceRelease}).CheckSupportsSpec(spec); err != nil {
+	if err := (NodeInfo{SpecFields: specs.SpecFieldsSinceRelease}).CheckSupportsSpec(spec); err != nil {
 		t.Error(err)
 	}
-	if err := (NodeInfo{}).CheckSupportsSpec(vm.Spec{Name: "web"}); err != nil {
+	if err := (NodeInfo{}).CheckSupportsSpec(specs.Spec{Name: "web"}); err != nil {
 		t.Error(err)
 	}
 	ours := records.Guest{Spec: spec, Epoch: 3, Version: 7}
@@ -44,7 +44,7 @@ func TestDeltaSendsMissingRecords(t *testing.T) {
 	rows, other := map[string]*store.Row[records.Guest]{}, SyncMessage{Guests: map[string]records.Guest{}}
 	put := func(id string, record records.Guest) { rows[id] = &store.Row[records.Guest]{Value: record} }
 	for i := range 1000 {
-		put(strconv.Itoa(i), records.Guest{Epoch: 1, Version: 1, Spec: vm.Spec{Name: strings.Repeat("x", 8<<10)}})
+		put(strconv.Itoa(i), records.Guest{Epoch: 1, Version: 1, Spec: specs.Spec{Name: strings.Repeat("x", 8<<10)}})
 	}
 	send := func() SyncMessage {
 		message, err := newSharedRecords(rows, nil, nil, nil).delta(other.versions(), false)

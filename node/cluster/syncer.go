@@ -13,6 +13,7 @@ import (
 	"vmctl/node/task"
 	"vmctl/node/transport"
 	"vmctl/store"
+	"vmctl/vm/wait"
 )
 
 // ConnPurposeRecordSync identifies the connections on which the nodes synchronize their records.
@@ -145,7 +146,7 @@ func (x *RecordSyncer) Run(ctx context.Context) {
 			if err := x.SyncWith(ctx, node); err != nil {
 				x.log.Debug("cannot exchange records with another node", "node", node, "error", err)
 			}
-			task.Sleep(ctx, minSyncGap*time.Duration(len(x.members.Peers()))) // the same total rate in a cluster of any size
+			wait.Sleep(ctx, minSyncGap*time.Duration(len(x.members.Peers()))) // the same total rate in a cluster of any size
 		}
 	})
 }

@@ -17,7 +17,7 @@ import (
 	"vmctl/node/transport"
 	"vmctl/store"
 	"vmctl/store/seedtest"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestNoMergeAfterLeaving checks that a sync in progress cannot bring the peer's guests back after
@@ -239,7 +239,7 @@ func TestFastFailoverSettingSurvivesOlderOwner(t *testing.T) {
 			a.must(a.MergeFromPeer("b", SyncMessage{Guests: map[string]records.Guest{"g": r}, Node: info}))
 			merged = a.merged["g"]
 		}
-		with := records.Guest{Epoch: 1, Spec: vm.Spec{Protection: vm.Protection{FastFailover: true}}}
+		with := records.Guest{Epoch: 1, Spec: specs.Spec{Protection: specs.Protection{FastFailover: true}}}
 		receive(records.Guest{Epoch: 1}, NodeInfo{})
 		if receive(with, NodeInfo{AnswersProbes: true}); !merged.Spec.Protection.FastFailover {
 			t.Errorf("%s: the copy of an older node supersedes the complete record", name)

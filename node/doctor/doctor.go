@@ -19,6 +19,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/host"
 	"vmctl/vm/network"
+	"vmctl/vm/specs"
 	"vmctl/vm/uffd"
 	"vmctl/vm/watchdog"
 )
@@ -53,7 +54,7 @@ func ExamineHost(ctx context.Context) []Finding {
 }
 
 func checkQEMU() Finding {
-	host, err := vm.ProbeHost(vm.AccelTCG)
+	host, err := vm.ProbeHost(specs.AccelTCG)
 	if err != nil {
 		return Finding{GradeFailure, "QEMU", oneLine(err),
 			"apt install --no-install-recommends qemu-system-x86 qemu-utils seabios, or dnf install qemu-kvm qemu-img seabios-bin"}
@@ -65,7 +66,7 @@ func checkQEMU() Finding {
 // code.
 func checkGuestHardware(ctx context.Context) Finding {
 	const subject = "guest hardware"
-	host, err := vm.ProbeHost(vm.AccelTCG)
+	host, err := vm.ProbeHost(specs.AccelTCG)
 	if err != nil {
 		return Finding{GradeWarning, subject, "not tested, because QEMU is incomplete", "fix QEMU first"}
 	}
@@ -78,7 +79,7 @@ func checkGuestHardware(ctx context.Context) Finding {
 		return Finding{GradeWarning, subject, "not tested: " + oneLine(err), "free up space in " + os.TempDir()}
 	}
 	defer os.RemoveAll(dir)
-	spec := vm.Spec{Name: "doctor", Disks: []vm.Disk{{}}, NICs: []vm.NIC{{Type: vm.NICBridge}}, Display: vm.DisplayVNC}.WithDefaults(host)
+	spec := specs.Spec{Name: "doctor", Disks: []specs.Disk{{}}, NICs: []specs.NIC{{Type: specs.NICBridge}}, Display: specs.DisplayVNC}.WithDefaults(host)
 	place := vm.QEMUCompatCheckEnv{Host: host, RuntimeDir: dir, RAMDir: dir}
 	if err := vm.NewQEMUDryRunChecker(place, vm.NewInstalledQEMU(host.QEMU)).Check(ctx, spec); err != nil {
 		return Finding{GradeFailure, subject, spec.Machine + ": " + oneLine(err), advice}
@@ -93,7 +94,7 @@ func checkGuestHardware(ctx context.Context) Finding {
 // checkSnapshots reports whether QEMU can take snapshots of running guests.
 func checkSnapshots(ctx context.Context) Finding {
 	const subject = "snapshots"
-	hostInfo, err := vm.ProbeHost(vm.AccelTCG)
+	hostInfo, err := vm.ProbeHost(specs.AccelTCG)
 	if err != nil {
 		return Finding{GradeWarning, subject, "not tested, because QEMU is incomplete", "fix QEMU first"}
 	}
@@ -114,7 +115,7 @@ func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", ";
 const kvmProbeTimeout = 20 * time.Second
 
 func checkKVM(ctx context.Context) Finding {
-	hostInfo, err := vm.ProbeHost(vm.AccelTCG)
+	hostInfo, err := vm.ProbeHost(specs.AccelTCG)
 	if err != nil {
 		return Finding{GradeWarning, "KVM", "not tested, because QEMU is incomplete", "fix QEMU first"}
 	}
@@ -342,12 +343,12 @@ func checkSwtpmProfile(root string) Finding {
 // checkCPULevel reports the x86-64 level that this host can give a new guest, and whether vhost-net
 // is available.
 func checkCPULevel() Finding {
-	host, _ := vm.ProbeHost(vm.AccelTCG) // checkQEMU reports any error
+	host, _ := vm.ProbeHost(specs.AccelTCG) // checkQEMU reports any error
 	qemu, _ := host.Capabilities.ProbeIfChanged()
 	return cpuLevelFinding(qemu)
 }
 
-func cpuLevelFinding(qemu host.QEMUCapabilities) Finding {
+func cpuLevelFinding(qemu specs.QEMUCapabilities) Finding {
 	const subject = "guest CPU"
 	switch {
 	case !qemu.KVM.FeaturesKnown() && !qemu.TCG.FeaturesKnown():

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/vm"
+	"vmctl/vm/specs"
 	"vmctl/vm/watchdog"
 )
 
@@ -46,7 +46,7 @@ func TestExamine(t *testing.T) {
 	if f := by["QEMU"]; f.Grade != GradeOK || !strings.Contains(f.Found, "qemu-system-x86_64") {
 		t.Errorf("%+v", f)
 	}
-	if f := by["guest hardware"]; f.Grade != GradeOK || !strings.Contains(f.Found, vm.DefaultMachine) {
+	if f := by["guest hardware"]; f.Grade != GradeOK || !strings.Contains(f.Found, specs.DefaultMachine) {
 		t.Errorf("%+v", f)
 	}
 	if f := by["snapshots"]; f.Grade != GradeOK {

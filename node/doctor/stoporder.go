@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 	"vmctl/vm/stoporder"
 )
 
@@ -21,7 +21,7 @@ const stopOrderTimeout = 2 * time.Second
 func CheckStopOrder(ctx context.Context, locations map[string]string) (findings []Finding) {
 	for _, name := range slices.Sorted(maps.Keys(locations)) {
 		what, point, held, err := "pool "+name, "/", false, error(nil)
-		if name == vm.LocalPool {
+		if name == specs.LocalPool {
 			what = "the state directory"
 		}
 		dir, isDir := strings.CutPrefix(locations[name], "dir:")

@@ -12,8 +12,8 @@ import (
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
-	"vmctl/vm"
 	"vmctl/vm/host"
+	"vmctl/vm/specs"
 )
 
 // TestIsInSync checks how each node decides that a replica is in sync. The owner uses the
@@ -73,26 +73,26 @@ func TestImageLeavesSpaceForGuests(t *testing.T) {
 	deps := newTestDeps(t.TempDir())
 	deps.RAMBudget = host.NewCheckpointRAMBudget(0)
 	all, budget := NewManager(deps), deps.RAMBudget
-	add := func(id string, size vm.Size, level string, change func(*statetest.StateFields)) *Guest {
-		g := all.NewGuestFromRecord(id, records.Guest{Spec: vm.Spec{Name: id, Memory: size, Protection: vm.Protection{Level: level}}}, records.LocalState{})
+	add := func(id string, size specs.Size, level string, change func(*statetest.StateFields)) *Guest {
+		g := all.NewGuestFromRecord(id, records.Guest{Spec: specs.Spec{Name: id, Memory: size, Protection: specs.Protection{Level: level}}}, records.LocalState{})
 		g.Guest.SetOwner("b", 1)
 		statetest.SetState(g, change)
 		all.Add(g)
 		return g
 	}
 	replica := func(s *statetest.StateFields) { s.Replica = &checkpoint.Replica{} }
-	asked := add("asked", 100*vm.MiB, vm.ProtectResume, replica)
-	runs := add("runs", 50*vm.MiB, vm.ProtectNone, func(s *statetest.StateFields) { s.Owner, s.Machine = "a", &state.Machine{} })
+	asked := add("asked", 100*specs.MiB, specs.ProtectResume, replica)
+	runs := add("runs", 50*specs.MiB, specs.ProtectNone, func(s *statetest.StateFields) { s.Owner, s.Machine = "a", &state.Machine{} })
 	if err := os.MkdirAll(filepath.Dir(runs.Layout.RAMPath()), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(runs.Layout.RAMPath(), make([]byte, 10*vm.MiB), 0o600); err != nil {
+	if err := os.WriteFile(runs.Layout.RAMPath(), make([]byte, 10*specs.MiB), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	add("other", 30*vm.MiB, vm.ProtectResume, func(s *statetest.StateFields) { s.Replica, s.ImageSize = &checkpoint.Replica{}, int64(25*vm.MiB) })
-	add("disks", 1000*vm.MiB, vm.ProtectRestart, replica)
-	add("stopped", 1000*vm.MiB, vm.ProtectNone, func(s *statetest.StateFields) { s.Owner = "a" })
-	if got, want := all.reservedMemory(asked.ID), int64((40+5)*vm.MiB); got != want {
+	add("other", 30*specs.MiB, specs.ProtectResume, func(s *statetest.StateFields) { s.Replica, s.ImageSize = &checkpoint.Replica{}, int64(25*specs.MiB) })
+	add("disks", 1000*specs.MiB, specs.ProtectRestart, replica)
+	add("stopped", 1000*specs.MiB, specs.ProtectNone, func(s *statetest.StateFields) { s.Owner = "a" })
+	if got, want := all.reservedMemory(asked.ID), int64((40+5)*specs.MiB); got != want {
 		t.Errorf("%d bytes are reserved, want %d", got, want)
 	}
 	budget.UpdateAndPickCopyToEvict(time.Now(), 7, nil)

@@ -13,6 +13,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // crashSwitchoverTimeout is how long a crashed guest waits for the partner to become its owner.
@@ -36,9 +37,9 @@ type crashHandler struct{ *Guest }
 func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from string, err error) {
 	record := g.State().Record()
 	switch record.Spec.Restart.OnCrash {
-	case vm.OnCrashResumeCheckpoint:
+	case specs.OnCrashResumeCheckpoint:
 		from = "checkpoint"
-	case vm.OnCrashRestoreSnapshot:
+	case specs.OnCrashRestoreSnapshot:
 		from = "snapshot"
 	default:
 		return "", nil
@@ -67,7 +68,7 @@ func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from s
 }
 
 // resumeOnPartner transfers ownership to the partner, which resumes the guest from its last checkpoint.
-func (g crashHandler) resumeOnPartner(ctx context.Context, protection vm.Protection) error {
+func (g crashHandler) resumeOnPartner(ctx context.Context, protection specs.Protection) error {
 	if !protection.ResumesOnFailover() {
 		return errors.New("it has no checkpoint, because its protection is " + protection.Level)
 	}
@@ -161,7 +162,7 @@ func watchForHang(ctx context.Context, g *Guest, m *state.Machine) {
 func (g crashHandler) handlePanic(ctx context.Context, m *state.Machine) {
 	name := g.Name()
 	g.host.Journal.Record(events.Alarm, "guest-panicked", name, fmt.Sprintf("the kernel of %s crashed (panic); see `vmctl vm logs %s`", name, name))
-	if g.Spec().Restart.Policy == vm.RestartNever {
+	if g.Spec().Restart.Policy == specs.RestartNever {
 		return // leave the guest for inspection
 	}
 	if err := m.KillWithExitReason(ctx, vm.ExitPanicked); err != nil {

@@ -15,6 +15,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -177,7 +178,7 @@ func (w *diskWatcher) assess(ctx context.Context, now time.Time) (failure string
 		failure, onShared = cmp.Or(w.lastError, "QEMU has paused the guest for an I/O error"), w.onShared
 	case stall.For >= timeout:
 		failure = fmt.Sprintf("I/O to %s has hung for more than %v", stall.Path, timeout)
-		onShared = slices.ContainsFunc(w.Spec().SharedDisks(), func(d vm.Disk) bool { return filepath.Base(stall.Path) == d.Volume })
+		onShared = slices.ContainsFunc(w.Spec().SharedDisks(), func(d specs.Disk) bool { return filepath.Base(stall.Path) == d.Volume })
 	}
 	health := state.DiskHealth{Failure: failure, Stalled: stall.For >= suspectStall, SharedLost: w.shared.poolOutage(ctx, now)}
 	if onShared {
@@ -219,7 +220,7 @@ func (w *diskWatcher) forgetFailure(ctx context.Context) {
 // failOverForDisk hands the guest to the partner because a local disk has failed. If the disk was in use, it
 // may have lost writes, so the failure is stored even if the handover is impossible.
 func (g *Guest) failOverForDisk(ctx context.Context, failure string, inUse bool) error {
-	if st := g.State(); st.ProtectionLevel() == vm.ProtectNone {
+	if st := g.State(); st.ProtectionLevel() == specs.ProtectNone {
 		return errors.New("it is not protected")
 	}
 	if inUse {
@@ -268,7 +269,7 @@ func (g *Guest) isReplicaEligible(ctx context.Context) bool {
 // and then returns errYielded. It must be called before the boot marks the replica outdated. Without a
 // replica that is in sync, the boot proceeds and reports any error of the disk.
 func (g *Guest) failOverIfDiskUnusable(ctx context.Context) error {
-	if st := g.State(); st.ProtectionLevel() != vm.ProtectNone && st.PendingRestore() == nil && !st.IsReplicaOutdatedConfirmed() && g.isReplicaEligible(ctx) {
+	if st := g.State(); st.ProtectionLevel() != specs.ProtectNone && st.PendingRestore() == nil && !st.IsReplicaOutdatedConfirmed() && g.isReplicaEligible(ctx) {
 		failure := st.LocalState().DiskFailure
 		if failure == "" {
 			failure = g.probeDisks(ctx)
@@ -321,7 +322,7 @@ func (g *Guest) alarmUntilResynced(ctx context.Context) {
 	}
 	g.host.Alarms.RaiseOrClear(alarmDiskFailed, g.Name(), true, g.diskFailoverText(failure))
 	defer func() { g.host.Alarms.RaiseOrClear(alarmDiskFailed, g.Name(), false, "") }()
-	for ctx.Err() == nil && g.Spec().Protection.Level != vm.ProtectNone && (g.State().LocalState().DiskFailure != "" || !g.IsReplicaInSync(ctx)) {
+	for ctx.Err() == nil && g.Spec().Protection.Level != specs.ProtectNone && (g.State().LocalState().DiskFailure != "" || !g.IsReplicaInSync(ctx)) {
 		wait.Sleep(ctx, diskCheckInterval)
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/events"
 	"vmctl/node/state"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -17,7 +17,7 @@ func (a *Manager) FTGuestsByPartner() map[string][]*Guest {
 	byPartner := map[string][]*Guest{}
 	for _, g := range a.List() {
 		now := g.State()
-		isFT := now.Record().Spec.Protection.Level == vm.ProtectFT && now.ShouldRun() || now.IsGatedOnOwner()
+		isFT := now.Record().Spec.Protection.Level == specs.ProtectFT && now.ShouldRun() || now.IsGatedOnOwner()
 		if isFT && !now.IsUnseated() && now.Partner() != "" {
 			byPartner[now.Partner()] = append(byPartner[now.Partner()], g)
 		}

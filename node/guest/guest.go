@@ -14,7 +14,7 @@ import (
 	"vmctl/node/replication"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Guest is one guest as seen from this node. Its goroutine (reconcile) owns the guest's processes
@@ -42,7 +42,7 @@ type Guest struct {
 	oldCopyEndsAt     time.Time                    // when the lease of the copy that it replaced has expired
 	storageLostAt     time.Time                    // since when only the partner has had the shared storage of a guest that is due to boot
 	retainedAt        time.Time                    // when QEMU's RAM file and taps were kept for a snapshot restore, or zero
-	retainedTaps      vm.Spec                      // spec of those taps
+	retainedTaps      specs.Spec                   // spec of those taps
 }
 
 // NewGuestFromRecord returns a Guest with the given stored state. The Manager does not know the guest until it is passed to Add.

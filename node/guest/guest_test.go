@@ -22,6 +22,7 @@ import (
 	"vmctl/vm/guard"
 	"vmctl/vm/host"
 	"vmctl/vm/qmp/qmptest"
+	"vmctl/vm/specs"
 )
 
 func TestMain(m *testing.M) { runtest.RunTestsOrActAsGuard(m) }
@@ -89,7 +90,7 @@ func newLeftoverGuest(t *testing.T) (*testGuest, *guard.Client, *qmptest.Server)
 	g.Layout = vm.Layout{State: path(""), Runtime: path(""), RAMFile: path("ram")}
 	g.Guest.SetOwner("a", 3)
 	statetest.SetState(g, func(s *statetest.StateFields) {
-		s.Record.Spec.Disks, s.Record.Spec.Protection.Level = []vm.Disk{{Name: "d"}}, vm.ProtectRestart
+		s.Record.Spec.Disks, s.Record.Spec.Protection.Level = []specs.Disk{{Name: "d"}}, specs.ProtectRestart
 		s.Local.Sizes = []records.DiskSize{{Name: "d", Size: 1 << 20}}
 	})
 	monitor := qmptest.StartServer(t)

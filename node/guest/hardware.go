@@ -18,6 +18,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -38,7 +39,7 @@ func reconcileHardware(ctx context.Context, g *Guest, m *state.Machine) {
 	for ctx.Err() == nil {
 		plugged := replug(ctx, g, m) // first, because it waits until a removal in progress has changed the spec
 		spec := g.Spec()
-		unlimited := vm.Spec{NICs: spec.NICs}
+		unlimited := specs.Spec{NICs: spec.NICs}
 		err := vm.ApplyResourceLimits(ctx, m.Machine, unlimited, spec)
 		if ctx.Err() != nil || m.IsCausedByQEMUExit(ctx, err) {
 			return
@@ -89,7 +90,7 @@ func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
 // ApplySpec adapts a guest to a spec that is about to be stored. For a running guest it hot-plugs
 // devices or changes the resource limits. Otherwise, if the number of disks changes, it marks the
 // partner's replica outdated.
-func ApplySpec(ctx context.Context, g *Guest, oldSpec, newSpec vm.Spec) (err error) {
+func ApplySpec(ctx context.Context, g *Guest, oldSpec, newSpec specs.Spec) (err error) {
 	switch m := g.State().Machine(); {
 	case m != nil && records.HardwareDiffers(oldSpec, newSpec):
 		err = g.Primary.Hotplug(ctx, m, newSpec)
@@ -116,7 +117,7 @@ func ApplySpec(ctx context.Context, g *Guest, oldSpec, newSpec vm.Spec) (err err
 // InsertCDs changes the guest's CDs to those of spec, a new spec that the caller stores afterwards.
 // Each image is copied to the partner before it is inserted, so that the partner has it in a failover.
 // The caller must hold the operation lock.
-func (g *Guest) InsertCDs(ctx context.Context, spec vm.Spec) error {
+func (g *Guest) InsertCDs(ctx context.Context, spec specs.Spec) error {
 	st := g.State()
 	for i, d := range spec.CDROMs {
 		if old := st.Record().Spec.CDROMs; i < len(old) && old[i] == d {
@@ -170,7 +171,7 @@ func (g *Guest) attachDevices(ctx context.Context, m *state.Machine) {
 			continue
 		}
 		spec := g.Spec()
-		hasDevices := slices.ContainsFunc(spec.Devices, func(d vm.Device) bool { return d.Name != "" })
+		hasDevices := slices.ContainsFunc(spec.Devices, func(d specs.Device) bool { return d.Name != "" })
 		if hasDevices && !g.mayAttachDevices(ctx) {
 			continue
 		}
@@ -209,7 +210,7 @@ const firmwareSyncInterval = 100 * time.Millisecond
 // so QEMU leaves its writes in the page cache.
 func persistFirmware(ctx context.Context, g *Guest) {
 	disks := g.Spec().Disks
-	i := slices.IndexFunc(disks, func(d vm.Disk) bool { return d.Bus == vm.BusFirmware })
+	i := slices.IndexFunc(disks, func(d specs.Disk) bool { return d.Bus == specs.BusFirmware })
 	if i < 0 {
 		return
 	}
@@ -257,6 +258,6 @@ func (g *Guest) mayAttachDevices(ctx context.Context) bool {
 
 // InspectDisk returns the image information of one of the guest's disks. It fails if the image refers
 // to a file that the guest's sandbox hides.
-func (g *Guest) InspectDisk(ctx context.Context, d vm.Disk) (disk.Info, error) {
+func (g *Guest) InspectDisk(ctx context.Context, d specs.Disk) (disk.Info, error) {
 	return g.host.runner.InspectDisk(ctx, g.Guest, d)
 }

@@ -12,6 +12,7 @@ import (
 	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/qmp/qmptest"
+	"vmctl/vm/specs"
 )
 
 // QEMU reports an unplug before the command that asked for it has stored the new spec.
@@ -20,9 +21,9 @@ func TestRemovedDiskIsNotThrottled(t *testing.T) {
 	g, client, monitor := newLeftoverGuest(t)
 	monitor.SetReply("query-status", map[string]any{"status": "running", "running": true})
 	m := mustAdopt(t, g, client)
-	kept, removed := vm.Disk{Name: "kept", Slot: 2}, vm.Disk{Name: "removed", Slot: 1, Removable: true}
-	setDisks := func(disks ...vm.Disk) {
-		statetest.SetState(g, func(s *statetest.StateFields) { s.Record.Spec.Disks, s.Record.Spec.Limits.IOWrite = disks, vm.MiB })
+	kept, removed := specs.Disk{Name: "kept", Slot: 2}, specs.Disk{Name: "removed", Slot: 1, Removable: true}
+	setDisks := func(disks ...specs.Disk) {
+		statetest.SetState(g, func(s *statetest.StateFields) { s.Record.Spec.Disks, s.Record.Spec.Limits.IOWrite = disks, specs.MiB })
 		m.SetSpec(g.Spec())
 	}
 	setDisks(removed, kept)

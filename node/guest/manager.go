@@ -18,7 +18,7 @@ import (
 	"vmctl/node/replication"
 	"vmctl/node/transport"
 	"vmctl/store"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Manager holds all guests that this node knows, whichever node owns them, and runs their
@@ -356,22 +356,22 @@ func (a *Manager) WaitForPostCopy(ctx context.Context) {
 
 // NewGuestFromFiles returns a Guest for files that already exist on this node. The Manager does not
 // know the guest until it is passed to Add.
-func (a *Manager) NewGuestFromFiles(spec vm.Spec, local records.LocalState) *Guest {
+func (a *Manager) NewGuestFromFiles(spec specs.Spec, local records.LocalState) *Guest {
 	return a.NewGuestFromRecord(spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: 1, Version: 1}, local)
 }
 
 // NewGuest returns a new Guest. The Manager does not know the guest until it is passed to Add.
-func (a *Manager) NewGuest(spec vm.Spec) *Guest { return a.NewGuestAtEpoch(spec, 1) }
+func (a *Manager) NewGuest(spec specs.Spec) *Guest { return a.NewGuestAtEpoch(spec, 1) }
 
 // NewGuestAtEpoch returns a new Guest that may reuse the UUID of a removed guest. epoch must be higher
 // than all epochs of the removed guest, and is 1 if there was none. pooled lists the disks that are
 // outside the guest's directory. The Manager does not know the guest until it is passed to Add.
-func (a *Manager) NewGuestAtEpoch(spec vm.Spec, epoch uint64, pooled ...records.RelocatedDisk) *Guest {
+func (a *Manager) NewGuestAtEpoch(spec specs.Spec, epoch uint64, pooled ...records.RelocatedDisk) *Guest {
 	return a.NewGuestFromRecord(spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: epoch, Version: 1}, records.LocalState{Relocated: pooled})
 }
 
 // Specs returns the specs of all guests.
-func (a *Manager) Specs() (all []vm.Spec) {
+func (a *Manager) Specs() (all []specs.Spec) {
 	for _, g := range a.List() {
 		all = append(all, g.Spec())
 	}
@@ -379,13 +379,13 @@ func (a *Manager) Specs() (all []vm.Spec) {
 }
 
 // LookupSpec returns the spec of the named guest, and reports whether there is one.
-func (a *Manager) LookupSpec(name string) (vm.Spec, bool) {
+func (a *Manager) LookupSpec(name string) (specs.Spec, bool) {
 	if name == "" {
-		return vm.Spec{}, false
+		return specs.Spec{}, false
 	}
 	g, err := a.Lookup(name)
 	if err != nil {
-		return vm.Spec{}, false
+		return specs.Spec{}, false
 	}
 	return g.Spec(), true
 }

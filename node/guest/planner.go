@@ -14,8 +14,8 @@ import (
 	"vmctl/node/hostnet"
 	"vmctl/node/records"
 	"vmctl/node/state"
-	"vmctl/vm"
-	"vmctl/vm/guard"
+	"vmctl/vm/boottime"
+	"vmctl/vm/specs"
 )
 
 // StartPlanner drives the scheduler that orders guest starts. One goroutine steps the scheduler and
@@ -124,7 +124,7 @@ func (p *StartPlanner) step(ctx context.Context, event scheduler.Event) {
 		p.running[string(g.ID)] = g.Running
 		p.peers.TriggerSync() // guests on other nodes may depend on this guest
 	}
-	for _, action := range p.scheduler.Step(ha.Time(guard.BoottimeNS()), event) {
+	for _, action := range p.scheduler.Step(ha.Time(boottime.NowNS()), event) {
 		p.execute(ctx, action)
 	}
 }
@@ -274,7 +274,7 @@ func plannerView(id string, s *state.State) scheduler.GuestStateReport {
 		ID: ha.GuestID(id), Name: spec.Name, Policy: policyOf(spec), Home: spec.Recovery.Home, Run: s.ShouldRun(),
 		Mine: s.IsOwner(), Epoch: s.Epoch(), Partner: s.Partner(), Running: s.IsRunning(), GaveUp: s.LocalState().GaveUp, Alarm: s.AlarmText(),
 
-		Covered:   spec.Protection.Level != vm.ProtectNone && !s.IsUnseated(),
+		Covered:   spec.Protection.Level != specs.ProtectNone && !s.IsUnseated(),
 		Taking:    failingOver,
 		Resumable: failingOver && failover.Level != ha.LevelRestart && !s.ReplicaMemoryLost() && !s.ReplicaHasMigrationRound(),
 		Fast:      failingOver && failover.Fast,
@@ -284,7 +284,7 @@ func plannerView(id string, s *state.State) scheduler.GuestStateReport {
 }
 
 // policyOf converts a spec's recovery settings to the planner's policy.
-func policyOf(spec vm.Spec) scheduler.RecoveryPolicy {
+func policyOf(spec specs.Spec) scheduler.RecoveryPolicy {
 	r := spec.Recovery.WithDefaults()
 	return scheduler.RecoveryPolicy{
 		Action: scheduler.FailoverStartMethod(r.Action), Priority: r.Priority, After: r.After, Attempts: r.Attempts, Backoff: r.StartBackoff(),

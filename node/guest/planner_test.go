@@ -22,8 +22,8 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
 	"vmctl/node/task"
-	"vmctl/vm"
 	"vmctl/vm/guard"
+	"vmctl/vm/specs"
 )
 
 // clockedPeers is node a's view of node b. The silence of b grows only when the test says so.
@@ -120,8 +120,8 @@ func (f *plannerFixture) syncFromPeer(info cluster.NodeInfo) {
 }
 
 // add adds a guest that should run, with its name as its UUID.
-func (f *plannerFixture) add(name string, owner ha.NodeID, recovery vm.Recovery) *Guest {
-	spec := vm.Spec{Name: name, Recovery: recovery, Protection: vm.Protection{Level: vm.ProtectResume}}
+func (f *plannerFixture) add(name string, owner ha.NodeID, recovery specs.Recovery) *Guest {
+	spec := specs.Spec{Name: name, Recovery: recovery, Protection: specs.Protection{Level: specs.ProtectResume}}
 	g := f.manager.NewGuestFromRecord(name, records.Guest{Spec: spec, Epoch: 1, Run: true}, records.LocalState{})
 	f.manager.Add(g)
 	g.SetOwner(owner, 1)
@@ -168,8 +168,8 @@ func (f *plannerFixture) wantReason(g *Guest, says string) {
 
 func TestPlannerWaitsForLocalDependency(t *testing.T) {
 	withPlanner(t, func(t *testing.T, f *plannerFixture) {
-		db := f.add("db", "a", vm.Recovery{})
-		web := f.add("web", "a", vm.Recovery{After: []string{"db"}})
+		db := f.add("db", "a", specs.Recovery{})
+		web := f.add("web", "a", specs.Recovery{After: []string{"db"}})
 		f.wantStart("at first", db, scheduler.Restart)
 		f.wantStart("while db starts", web, "")
 		f.wantReason(web, "waits for db")
@@ -182,13 +182,13 @@ func TestPlannerWaitsForLocalDependency(t *testing.T) {
 // does not count as running when the peer returns, because its host may have rebooted.
 func TestPlannerIgnoresStalePeerInfo(t *testing.T) {
 	withPlanner(t, func(t *testing.T, f *plannerFixture) {
-		f.add("db", "b", vm.Recovery{})
+		f.add("db", "b", specs.Recovery{})
 		runsDB := cluster.NodeInfo{Memory: 1, Running: []string{"db"}}
 		f.syncFromPeer(runsDB)
 		f.silencePeer(peerDownTimeout)
 		f.settle()
 		f.hearFromPeer()
-		web := f.add("web", "a", vm.Recovery{After: []string{"db"}})
+		web := f.add("web", "a", specs.Recovery{After: []string{"db"}})
 		f.wantStart("before a new sync", web, "")
 		f.syncFromPeer(runsDB)
 		f.wantStart("after a new sync", web, scheduler.Restart)
@@ -199,8 +199,8 @@ func TestPlannerIgnoresStalePeerInfo(t *testing.T) {
 // sends.
 func TestPlannerWithOlderPeer(t *testing.T) {
 	withPlanner(t, func(t *testing.T, f *plannerFixture) {
-		f.add("db", "b", vm.Recovery{})
-		web := f.add("web", "a", vm.Recovery{After: []string{"db"}})
+		f.add("db", "b", specs.Recovery{})
+		web := f.add("web", "a", specs.Recovery{After: []string{"db"}})
 		f.wantStart("the peer reports no running guest", web, "")
 		f.syncFromPeer(cluster.NodeInfo{})
 		f.wantStart("the peer cannot report", web, scheduler.Restart)
@@ -225,7 +225,7 @@ func TestPlannerTellsFailoverFromSwitchover(t *testing.T) {
 		{"switchover with action leave", "leave", peerDownTimeout / 2, ha.LevelResume, scheduler.Resume, nil},
 	} {
 		withPlanner(t, func(t *testing.T, f *plannerFixture) {
-			web := f.add("web", "b", vm.Recovery{Action: test.action})
+			web := f.add("web", "b", specs.Recovery{Action: test.action})
 			f.silencePeer(test.silence)
 			web.TakeOver(ha.TakeOver{Epoch: 2, Deadline: ha.Time(guard.NoLeaseDeadline), Run: true, Level: test.level})
 			f.wantStart(test.name, web, test.want)
@@ -240,7 +240,7 @@ func TestPlannerTellsFailoverFromSwitchover(t *testing.T) {
 // after the scheduler's decision.
 func TestPlannerDropsOvertakenStart(t *testing.T) {
 	withPlanner(t, func(t *testing.T, f *plannerFixture) {
-		web := f.add("web", "a", vm.Recovery{})
+		web := f.add("web", "a", specs.Recovery{})
 		web.YieldOwnership(ha.GiveUpOwnership{Owner: "b", Epoch: 2})
 		f.execute(t.Context(), scheduler.AttemptGuestStart{ID: "web", Epoch: 2, Method: scheduler.Restart})
 		f.wantStart("the peer owns it", web, "")
@@ -254,7 +254,7 @@ func TestPlannerDropsOvertakenStart(t *testing.T) {
 // by the next agent, until the user starts it.
 func TestPlannerStoresGivingUp(t *testing.T) {
 	withPlanner(t, func(t *testing.T, f *plannerFixture) {
-		web := f.add("web", "a", vm.Recovery{Attempts: 1})
+		web := f.add("web", "a", specs.Recovery{Attempts: 1})
 		f.Submit(scheduler.StartFailed{ID: "web", Method: scheduler.Restart, Reason: "no such bridge"})
 		f.wantReason(web, "no such bridge")
 		stored, alarms := f.manager.loadLocalState("web").GaveUp, f.recorded.ActiveAlarmKinds()
@@ -279,7 +279,7 @@ func TestPlannerFailsBackOnlyWhenHealthy(t *testing.T) {
 		f.recorded.Alarms.RaiseOrClear(alarmLimits, "web", true, "alarm of the guest")
 		f.syncFromPeer(cluster.NodeInfo{Memory: 1, Maintenance: true})
 		// The scheduler runs on the real clock, so this settle time must round to zero.
-		web := f.add("web", "a", vm.Recovery{Home: "b", Failback: string(scheduler.FailbackWhenSynced), SettleSeconds: 1e-12})
+		web := f.add("web", "a", specs.Recovery{Home: "b", Failback: string(scheduler.FailbackWhenSynced), SettleSeconds: 1e-12})
 		f.reportRunning(web, true)
 
 		f.wantReason(web, "maintenance")

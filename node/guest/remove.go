@@ -20,6 +20,7 @@ import (
 	"vmctl/store"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // FinishRemoval completes an interrupted removal of a guest that this node owns. In that case a
@@ -168,7 +169,7 @@ func (g *Guest) removalFile(path, what string) model.RemovalFile {
 // preserveUserDisks protects the data of path= disks from deletion and returns the preserved files.
 func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 	st := g.State()
-	if !slices.ContainsFunc(st.Record().Spec.Disks, func(d vm.Disk) bool { return d.Path != "" }) {
+	if !slices.ContainsFunc(st.Record().Spec.Disks, func(d specs.Disk) bool { return d.Path != "" }) {
 		return nil, nil
 	}
 	// LocalState.Unused lists leftovers of disk moves, such as a half-written copy. Delete those

@@ -16,6 +16,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // A disk leaves the spec before its file is kept or deleted. If the agent dies in between, nothing says
@@ -91,7 +92,7 @@ func (g *Guest) filesOfRemovedDisks() (map[string]vm.DiskFile, error) {
 	for _, entry := range entries {
 		path, format := filepath.Join(g.Layout.DisksDir(), entry.Name()), strings.TrimPrefix(filepath.Ext(entry.Name()), ".")
 		name := strings.TrimSuffix(entry.Name(), "."+format)
-		isImage := entry.Type().IsRegular() && (format == vm.FormatRaw || format == vm.FormatQcow2)
+		isImage := entry.Type().IsRegular() && (format == specs.FormatRaw || format == specs.FormatQcow2)
 		if _, placed := files[name]; !placed && isImage && !slices.Contains(known, path) {
 			files[name] = vm.DiskFile{Path: path, Format: format}
 		}

@@ -17,6 +17,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/memory"
+	"vmctl/vm/specs"
 )
 
 // SnapshotRestorer groups the methods that restore a guest from a snapshot.
@@ -164,7 +165,7 @@ func (g SnapshotRestorer) openMemoryFile() (file *memory.WritableImage, reused b
 func (g SnapshotRestorer) checkMemorySpace(size int64) error {
 	free, err := disk.FreeSpace(g.host.RAMDir)
 	if err == nil && free < size {
-		err = fmt.Errorf("%w: the memory of %s needs %v, %v are free at %s", vm.ErrNoSpace, g.Name(), vm.Size(size), vm.Size(free), g.host.RAMDir)
+		err = fmt.Errorf("%w: the memory of %s needs %v, %v are free at %s", vm.ErrNoSpace, g.Name(), specs.Size(size), specs.Size(free), g.host.RAMDir)
 	}
 	return err
 }
@@ -177,7 +178,7 @@ const retainTimeout = 10 * time.Second
 // snapshot with memory, its memory file and taps are retained briefly for reuse.
 func (g *Guest) cleanUpAfterExit() {
 	st := g.State()
-	restore, protected := st.PendingRestore(), st.Record().Spec.Protection.Level != vm.ProtectNone
+	restore, protected := st.PendingRestore(), st.Record().Spec.Protection.Level != specs.ProtectNone
 	if restore != nil && restore.Memory && !protected && sameTaps(restore.Spec, st.Record().Spec) {
 		g.retainedAt, g.retainedTaps = time.Now(), restore.Spec
 		g.host.runner.RemoveReplicationFiles(g.Guest)
@@ -296,6 +297,6 @@ func (g SnapshotRestorer) resume(ctx context.Context, from records.PendingRestor
 }
 
 // sameTaps reports whether two specs need identical tap devices.
-func sameTaps(a, b vm.Spec) bool {
+func sameTaps(a, b specs.Spec) bool {
 	return reflect.DeepEqual(a.NICs, b.NICs) && a.UsesVhost() == b.UsesVhost() && a.Queues == b.Queues
 }

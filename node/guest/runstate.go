@@ -11,6 +11,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/guard"
+	"vmctl/vm/specs"
 )
 
 // StateQueryTimeout limits a query of a guest's run state. A frozen QEMU never responds.
@@ -70,14 +71,14 @@ func EffectiveRunState(ctx context.Context, m RunStater) (runState vm.RunState, 
 // HasConfiguredProtection reports whether the user has configured protection for the guest. It
 // ignores the temporary level used during a migration.
 func (g *Guest) HasConfiguredProtection() bool {
-	return g.State().Record().OwnProtection().Level != vm.ProtectNone
+	return g.State().Record().OwnProtection().Level != specs.ProtectNone
 }
 
 // RebootsOnSwitchover reports whether a switchover would lose the running guest's memory, because
 // only its disks are replicated.
 func (g *Guest) RebootsOnSwitchover() bool {
 	now := g.State()
-	return now.IsRunning() && now.Record().Spec.Protection.Level == vm.ProtectRestart
+	return now.IsRunning() && now.Record().Spec.Protection.Level == specs.ProtectRestart
 }
 
 // IsPausedByUser reports whether the user has paused the guest.
@@ -90,7 +91,7 @@ func (g *Guest) IsPausedByUser() bool {
 // any node.
 func (g *Guest) IsReplicaInSync(ctx context.Context) bool {
 	st := g.State()
-	if owned := st.IsOwner(); owned || st.Record().Spec.Protection.Level == vm.ProtectNone {
+	if owned := st.IsOwner(); owned || st.Record().Spec.Protection.Level == specs.ProtectNone {
 		return owned && st.ReplicationPhase() == state.Synced
 	}
 	if p := st.Record().Placement; st.IsUnseated() { // only the guest's pair knows more

@@ -16,6 +16,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/guard"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -158,7 +159,7 @@ func (g *Guest) checkPartnerHasSharedStorage(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, diskFailoverTimeout)
 	defer cancel()
 	switch st := g.State(); {
-	case st.ProtectionLevel() == vm.ProtectNone:
+	case st.ProtectionLevel() == specs.ProtectNone:
 		return errors.New("it is not protected")
 	case g.isReplicaEligible(ctx):
 	case len(g.Spec().LocalDisks()) > 0:

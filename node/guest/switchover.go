@@ -13,8 +13,8 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/replication"
 	"vmctl/node/state"
-	"vmctl/vm"
 	"vmctl/vm/postcopy"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -38,7 +38,7 @@ func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate
 	st := g.State()
 	m, protection := st.Machine(), st.Record().Spec.Protection
 	switch {
-	case protection.Level == vm.ProtectNone:
+	case protection.Level == specs.ProtectNone:
 		return errors.New("it is not protected, so no other node has a copy of it")
 	case m == nil:
 		return errors.New("it does not run")

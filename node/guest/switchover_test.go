@@ -9,7 +9,7 @@ import (
 
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestTransferStoppedFlushesFirst checks that the disks are flushed before the operation lock is taken, so that
@@ -24,7 +24,7 @@ func TestTransferStoppedFlushesFirst(t *testing.T) {
 	g := newTestGuest(t, "a")
 	statetest.SetState(g, func(s *statetest.StateFields) {
 		s.Probed, s.Record.Run = true, true
-		s.Record.Spec.Disks = []vm.Disk{{Name: "d0", Path: disk, Format: vm.FormatRaw}}
+		s.Record.Spec.Disks = []specs.Disk{{Name: "d0", Path: disk, Format: specs.FormatRaw}}
 	})
 	g.BeginOperation() // simulate a running command
 	result := make(chan error, 1)

@@ -11,8 +11,8 @@ import (
 
 	"vmctl/ha/wire"
 	"vmctl/node/task"
-	"vmctl/vm"
 	"vmctl/vm/network"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -36,7 +36,7 @@ type Peers interface {
 // network's bridge, and a tunnel to every other node. A frame from a tunnel goes only to the trunk,
 // so the mesh has no loops.
 type PrivateNetworkTunnels struct {
-	GuestSpecs func() []vm.Spec
+	GuestSpecs func() []specs.Spec
 	Peers      Peers
 	Log        *slog.Logger
 

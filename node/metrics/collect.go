@@ -9,6 +9,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // StatusAndUsageSource provides the status and usage of this node and the guests it owns, without
@@ -156,7 +157,7 @@ func (t emitter) guest(v api.VM) {
 	}
 	t.gauge("guest_wanted", "Whether the guest's desired state is running.", boolValue(v.Run), vmLabels)
 	t.gauge("guest_cpus", "Number of vCPUs of the guest.", float64(v.CPUs), vmLabels)
-	if size, err := vm.ParseSize(v.Memory); err == nil {
+	if size, err := specs.ParseSize(v.Memory); err == nil {
 		t.gauge("guest_memory_bytes", "Configured memory size of the guest.", float64(size), vmLabels)
 	}
 	if v.Lease != nil && v.Lease.Required {
@@ -171,7 +172,7 @@ func (t emitter) guest(v api.VM) {
 }
 
 func (t emitter) protection(v api.VM, vmLabels labels) {
-	if v.Protection.Level == vm.ProtectNone || v.PID == 0 {
+	if v.Protection.Level == specs.ProtectNone || v.PID == 0 {
 		return
 	}
 	t.gauge("guest_protected", "Whether the guest is protected at its configured level.", boolValue(v.Protection.Now == v.Protection.Level), vmLabels)

@@ -11,8 +11,8 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/metrics"
 	"vmctl/node/task"
-	"vmctl/vm"
 	"vmctl/vm/host"
+	"vmctl/vm/specs"
 )
 
 const (
@@ -37,7 +37,7 @@ func (m *Monitor) watchFailoverCapacity(ctx context.Context) {
 			partner := m.Peers.PartnerOf(g.ID)
 			info, received := m.Peers.KnownInfo(partner)
 			now, missing := g.State(), info.MissingPrerequisites[g.ID]
-			active := received && now.IsOwner() && now.IsRunning() && now.Record().Spec.Protection.Level != vm.ProtectNone && missing != ""
+			active := received && now.IsOwner() && now.IsRunning() && now.Record().Spec.Protection.Level != specs.ProtectNone && missing != ""
 			name, text := now.Record().Spec.Name, ""
 			if active {
 				text = fmt.Sprintf("%s would not work on node %s: %s", name, partner, missing)

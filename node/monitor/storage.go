@@ -11,9 +11,10 @@ import (
 
 	"vmctl/node/events"
 	"vmctl/node/task"
-	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/logfile"
+	"vmctl/vm/specs"
+	"vmctl/vm/wait"
 )
 
 // logTrimInterval is how often the size of guest logs is checked. A guest controls how much it
@@ -63,7 +64,7 @@ func (m *Monitor) watchSpace(ctx context.Context) {
 		for _, space := range disk.SpaceByFileSystem(ctx, m.diskDirectories(), spaceCheckInterval) { // writers to a failed directory report its error
 			dir, free, total := space.Dir, space.Free, space.Total
 			if low[dir] = isSpaceLow(free, total, low[dir]); low[dir] {
-				texts = append(texts, fmt.Sprintf("only %v of %v are free at %s", vm.Size(free)/vm.MiB*vm.MiB, vm.Size(total)/vm.MiB*vm.MiB, dir))
+				texts = append(texts, fmt.Sprintf("only %v of %v are free at %s", specs.Size(free)/specs.MiB*specs.MiB, specs.Size(total)/specs.MiB*specs.MiB, dir))
 			}
 		}
 		text := strings.Join(texts, ", and ") + ". When it is full, guests that write are paused, and replicas on this node become outdated"
@@ -94,10 +95,10 @@ const (
 // watchPools checks the storage pools until ctx is done.
 func (m *Monitor) watchPools(ctx context.Context) {
 	defer task.Start(ctx, m.deleteDeferredDisks)()
-	for last := ""; ctx.Err() == nil; task.Sleep(ctx, poolCheckInterval) {
+	for last := ""; ctx.Err() == nil; wait.Sleep(ctx, poolCheckInterval) {
 		var problems []string
 		for _, s := range m.pools.Refresh(ctx) {
-			if s.Problem != "" && s.Name != vm.LocalPool { // the lease core reports a failed state directory
+			if s.Problem != "" && s.Name != specs.LocalPool { // the lease core reports a failed state directory
 				problems = append(problems, fmt.Sprintf("pool %s is unavailable: %s", s.Name, s.Problem))
 			}
 		}

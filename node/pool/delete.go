@@ -32,7 +32,7 @@ func (m *Manager) Unreachable(ctx context.Context, path string) string {
 	return ""
 }
 
-// definitionOf returns the pool that holds a file. The name is "" for vm.LocalPool and for no pool.
+// definitionOf returns the pool that holds a file. The name is "" for specs.LocalPool and for no pool.
 func (m *Manager) definitionOf(path string) (name string, _ definition) {
 	pools, _ := m.current()
 	name = m.Of(path)

@@ -18,6 +18,7 @@ import (
 	"vmctl/store"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 const (
@@ -42,7 +43,7 @@ type definition struct {
 
 func (d definition) location() string { return cmp.Or(d.Kind, "dir") + ":" + d.Path }
 
-// Manager holds this host's pools. A nil Manager has only the pool vm.LocalPool.
+// Manager holds this host's pools. A nil Manager has only the pool specs.LocalPool.
 type Manager struct {
 	node, stateDir string
 	definitions    records.Settings[definition]
@@ -93,11 +94,11 @@ func (m *Manager) load() error {
 
 func (m *Manager) current() (pools map[string]definition, defaultName string) {
 	if m == nil {
-		return nil, vm.LocalPool
+		return nil, specs.LocalPool
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.pools, cmp.Or(m.defaultName, vm.LocalPool)
+	return m.pools, cmp.Or(m.defaultName, specs.LocalPool)
 }
 
 // SharedDirs returns the directory of each shared pool by name. The caller must not modify the map.
@@ -120,7 +121,7 @@ func (m *Manager) HoldsOnlyRaw(name string) bool {
 }
 
 // ReplicaDir is like Dir for a replica, which cannot be in a shared pool. If the default pool is shared, the
-// default for replicas is vm.LocalPool.
+// default for replicas is specs.LocalPool.
 func (m *Manager) ReplicaDir(ctx context.Context, name string) (string, error) {
 	switch {
 	case m.IsShared(name):
@@ -141,14 +142,14 @@ func (m *Manager) OrDefault(name string) string {
 func (m *Manager) Has(name string) bool {
 	pools, _ := m.current()
 	_, exists := pools[name]
-	return exists || name == vm.LocalPool
+	return exists || name == specs.LocalPool
 }
 
 // Dir returns the directory for new files in a pool, after checking that its storage is there. An empty
-// name selects the default pool. Dir returns "" for vm.LocalPool, whose files are in each guest's own
+// name selects the default pool. Dir returns "" for specs.LocalPool, whose files are in each guest's own
 // directory.
 func (m *Manager) Dir(ctx context.Context, name string) (string, error) {
-	if name = m.OrDefault(name); name == vm.LocalPool {
+	if name = m.OrDefault(name); name == specs.LocalPool {
 		return "", nil
 	}
 	pools, _ := m.current()
@@ -180,21 +181,21 @@ func (m *Manager) Of(path string) string {
 		}
 	}
 	if m != nil && strings.HasPrefix(path, filepath.Join(m.stateDir, "guests")+"/") {
-		return vm.LocalPool
+		return specs.LocalPool
 	}
 	return ""
 }
 
 // NewFile returns an unused path in a pool's directory for a disk. The name includes part of the
 // guest's UUID, because clusters with the same node names may use the same share.
-func NewFile(dir string, guest vm.Spec, diskName, format string) vm.DiskFile {
+func NewFile(dir string, guest specs.Spec, diskName, format string) vm.DiskFile {
 	return vm.DiskFile{Path: vm.UnusedDiskPath(dir, fmt.Sprintf("%s-%s-%.8s", guest.Name, diskName, guest.UUID), format), Format: format}
 }
 
 // ExistingFile returns a file that exists directly in dir, the directory of the named pool or the state
 // directory.
 func ExistingFile(name, dir string) string {
-	if name == vm.LocalPool {
+	if name == specs.LocalPool {
 		return filepath.Join(dir, "vmctl.db")
 	}
 	return filepath.Join(dir, markerName)
@@ -234,7 +235,7 @@ type Options struct {
 // pool would be shared.
 func (m *Manager) Check(ctx context.Context, name, location string, options Options) (canonical string, shared bool, _ error) {
 	pool, err := parseLocation(location, options.Shared)
-	if err = cmp.Or(vm.CheckPoolName(name), err); err == nil {
+	if err = cmp.Or(specs.CheckPoolName(name), err); err == nil {
 		pools, _ := m.current()
 		err = m.checkAddable(pools, name, pool, options.Replace)
 	}
@@ -255,7 +256,7 @@ func (m *Manager) Add(ctx context.Context, name, location string, options Option
 	m.changeMu.Lock()
 	defer m.changeMu.Unlock()
 	pool, err := parseLocation(location, options.Shared)
-	if err = cmp.Or(vm.CheckPoolName(name), err); err != nil {
+	if err = cmp.Or(specs.CheckPoolName(name), err); err != nil {
 		return model.Errorf(model.Usage, "add pool %q: %v", name, err)
 	}
 	pools, defaultName := m.current()
@@ -298,7 +299,7 @@ func (m *Manager) checkAddable(pools map[string]definition, name string, pool de
 		}
 	}
 	switch {
-	case name == vm.LocalPool:
+	case name == specs.LocalPool:
 		return errors.New("that is the name of the built-in pool in the state directory")
 	case len(pools) >= maxPools:
 		return fmt.Errorf("the limit of %d pools is reached", maxPools)
@@ -316,7 +317,7 @@ func (m *Manager) Remove(ctx context.Context, name string) error {
 	pools, defaultName := m.current()
 	pool, exists := pools[name]
 	switch {
-	case name == vm.LocalPool:
+	case name == specs.LocalPool:
 		return model.Errorf(model.Usage, "remove pool %s: it is the built-in pool in the state directory", name)
 	case !exists:
 		return m.unknown(name)
@@ -340,7 +341,7 @@ func (m *Manager) Remove(ctx context.Context, name string) error {
 	return nil
 }
 
-// names returns the names of the pools, with vm.LocalPool first.
+// names returns the names of the pools, with specs.LocalPool first.
 func names(pools map[string]definition) []string {
-	return append([]string{vm.LocalPool}, slices.Sorted(maps.Keys(pools))...)
+	return append([]string{specs.LocalPool}, slices.Sorted(maps.Keys(pools))...)
 }

@@ -8,7 +8,7 @@ import (
 
 	"vmctl/node/records"
 	"vmctl/store"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 func must(t *testing.T, err error) {
@@ -106,7 +106,7 @@ func TestAddRefusals(t *testing.T) {
 	root := t.TempDir()
 	must(t, m.Add(t.Context(), "fast", "dir:"+root, Options{}))
 	for _, c := range [][3]string{
-		{"../x", "dir:" + root, "use a name"}, {"default", "dir:" + root, "another meaning"}, {vm.LocalPool, "dir:/srv", "built-in"},
+		{"../x", "dir:" + root, "use a name"}, {"default", "dir:" + root, "another meaning"}, {specs.LocalPool, "dir:/srv", "built-in"},
 		{"fast", "dir:/srv", "remove it first"}, {"twin", "dir:" + root, "pool fast already"}, {"x", root, "dir:PATH"},
 		{"x", "dir:srv", "absolute"}, {"x", "zfs:tank", "lvmthin:VG/POOL"}, {"x", "lvmthin:-f/x", "VG/POOL"},
 		{"x", "rbd:a/b", "USER@POOL"}, {"x", "dir:" + root + "/none", "no such file"},

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"sync"
 
-	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // Status describes one pool of a host. The nodes exchange it.
@@ -45,7 +45,7 @@ func (list Statuses) FindForReplica(name string) (Status, bool) {
 	if status, found := list.Find(name); name != "" || !status.Shared {
 		return status, found
 	}
-	return list.Find(vm.LocalPool)
+	return list.Find(specs.LocalPool)
 }
 
 // CommonStorage names what two pools of different hosts have in common, so that one failure would take
@@ -109,7 +109,7 @@ func (m *Manager) check(ctx context.Context, name string, pool definition) Statu
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	storage := m.storage(pool)
-	if name == vm.LocalPool {
+	if name == specs.LocalPool {
 		pool.Path, storage = m.stateDir, directory{path: m.stateDir}
 	}
 	status, err := disk.WithinDeadline(ctx, storage.dir(), func() (Status, error) { return storage.inspect(ctx, pool.ID) })

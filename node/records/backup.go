@@ -5,7 +5,7 @@ import (
 
 	"vmctl/snapshot/schedule"
 	"vmctl/store"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // BackupCatalogEntry is an entry of the backup catalog, which all nodes store. The last write wins.
@@ -154,8 +154,8 @@ type InstantRestore struct {
 	Time   time.Time  `msgpack:"time" json:"time"`     // the point in time that the backup captures
 	Disks  []DiskSize `msgpack:"disks" json:"disks"`
 	// OnCrash and Protection are applied to the guest when the restore completes.
-	OnCrash    string        `msgpack:"on_crash" json:"on_crash"`
-	Protection vm.Protection `msgpack:"protection" json:"protection"`
+	OnCrash    string           `msgpack:"on_crash" json:"on_crash"`
+	Protection specs.Protection `msgpack:"protection" json:"protection"`
 	// Complete is set once the disks are complete.
 	Complete bool `msgpack:"whole,omitempty" json:"whole,omitempty"`
 }

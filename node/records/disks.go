@@ -6,6 +6,7 @@ import (
 
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // RelocatedDisk is the file on this node of a disk that is not at its default path.
@@ -51,7 +52,7 @@ type PendingRestore struct {
 	From     []string        `msgpack:"from"`            // the snapshots from which the restored guest descends (Guest.Snapshots)
 	Name     string          `msgpack:"name"`            // the snapshot's display name
 	Epoch    uint64          `msgpack:"epoch"`           // this node's epoch as owner; a later epoch invalidates the restore
-	Spec     vm.Spec         `msgpack:"spec"`            // the guest's spec after the restore
+	Spec     specs.Spec      `msgpack:"spec"`            // the guest's spec after the restore
 	Disks    []RelocatedDisk `msgpack:"disks"`           // the snapshot's disks, already written to their own files
 	Old      []string        `msgpack:"old"`             // previous disk files, deleted afterwards
 	Memory   bool            `msgpack:"memory"`
@@ -107,8 +108,8 @@ type UserSuppliedDiskFile struct {
 }
 
 // IsInSpec reports whether spec still assigns this file to the guest.
-func (f UserSuppliedDiskFile) IsInSpec(spec vm.Spec) bool {
-	return slices.ContainsFunc(spec.Disks, func(d vm.Disk) bool { return d.Name == f.Name && d.Path == f.Path })
+func (f UserSuppliedDiskFile) IsInSpec(spec specs.Spec) bool {
+	return slices.ContainsFunc(spec.Disks, func(d specs.Disk) bool { return d.Name == f.Name && d.Path == f.Path })
 }
 
 // IsSafeToOverwrite reports whether vmctl may copy the disk's current data back to this outdated
@@ -132,7 +133,7 @@ func (p LocalState) UserSuppliedDiskFile(diskName string) (UserSuppliedDiskFile,
 }
 
 // UseUserSuppliedDiskFile records that a disk is in the file that its spec names.
-func (p *LocalState) UseUserSuppliedDiskFile(d vm.Disk) {
+func (p *LocalState) UseUserSuppliedDiskFile(d specs.Disk) {
 	p.SetDiskFile(d.Name, vm.DiskFile{})
 	p.UserFiles = append(p.UserFiles, UserSuppliedDiskFile{Name: d.Name, Path: d.Path, Format: d.Format})
 }

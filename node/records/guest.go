@@ -9,20 +9,20 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
-	"vmctl/vm"
 	"vmctl/vm/cloudinit"
+	"vmctl/vm/specs"
 )
 
 // Guest is a guest's configuration and desired state, which all nodes store. The node that owns
 // the guest writes the record and sends it to the others. Which node that is, is stored separately,
 // in ha.GuestRecord.
 type Guest struct {
-	Spec    vm.Spec   `msgpack:"spec"`
-	Epoch   uint64    `msgpack:"epoch"`   // epoch of the owner that wrote the record
-	Version uint64    `msgpack:"version"` // incremented by every change within the epoch
-	Run     bool      `msgpack:"run"`     // the user wants the guest to run
-	Removed bool      `msgpack:"removed"` // tombstone, kept until all nodes know
-	Created time.Time `msgpack:"created"`
+	Spec    specs.Spec `msgpack:"spec"`
+	Epoch   uint64     `msgpack:"epoch"`   // epoch of the owner that wrote the record
+	Version uint64     `msgpack:"version"` // incremented by every change within the epoch
+	Run     bool       `msgpack:"run"`     // the user wants the guest to run
+	Removed bool       `msgpack:"removed"` // tombstone, kept until all nodes know
+	Created time.Time  `msgpack:"created"`
 	// Paused records whether the user last paused (true) or unpaused (false) the guest. It
 	// overrides the run state in a checkpoint, which may predate that command. It is nil if there
 	// was no such command, or if an older agent wrote the record.
@@ -46,7 +46,7 @@ type Guest struct {
 }
 
 // OwnProtection returns the protection that the user has configured. During a migration, the spec may have a higher level.
-func (r Guest) OwnProtection() vm.Protection {
+func (r Guest) OwnProtection() specs.Protection {
 	if r.Migration != nil {
 		return r.Migration.Protection
 	}
@@ -61,8 +61,8 @@ func (r Guest) BorrowsCheckpoints() bool {
 // Migration records a migration in progress. A migration temporarily changes the guest's protection
 // level in order to replicate it; Protection is the setting to restore afterwards.
 type Migration struct {
-	From       string        `msgpack:"from"` // the source node
-	Protection vm.Protection `msgpack:"protection"`
+	From       string           `msgpack:"from"` // the source node
+	Protection specs.Protection `msgpack:"protection"`
 	// Draining is set if the guest migrates because the source is being drained. The source then stays
 	// the guest's home node, the target of a failback.
 	Draining bool `msgpack:"away,omitempty"`
@@ -105,10 +105,10 @@ func (r Guest) newerSettings() int {
 // HardwareHash returns a hash of the parts of a spec that define the virtual hardware, which
 // determines whether saved device state is compatible. The owner and its partner compare it, so its computation
 // must not change.
-func HardwareHash(spec vm.Spec) []byte {
-	spec.Protection, spec.Restart, spec.Recovery, spec.Autostart = vm.Protection{}, vm.Restart{}, vm.Recovery{}, false
-	spec.Isolation, spec.Standby, spec.CDROMs = "", nil, vm.WithoutCDMedia(spec.CDROMs)
-	spec.Limits, spec.Disks = vm.Limits{}, vm.WithoutPools(spec.Disks)
+func HardwareHash(spec specs.Spec) []byte {
+	spec.Protection, spec.Restart, spec.Recovery, spec.Autostart = specs.Protection{}, specs.Restart{}, specs.Recovery{}, false
+	spec.Isolation, spec.Standby, spec.CDROMs = "", nil, specs.WithoutCDMedia(spec.CDROMs)
+	spec.Limits, spec.Disks = specs.Limits{}, specs.WithoutPools(spec.Disks)
 	spec.Name, spec.OriginalName = cmp.Or(spec.OriginalName, spec.Name), ""
 	spec.Description, spec.Labels, spec.Template, spec.Devices = "", nil, false, spec.DeviceHardware()
 	if spec.CloudInit != nil { // the seed disk's content is not device state
@@ -123,7 +123,7 @@ func HardwareHash(spec vm.Spec) []byte {
 }
 
 // HardwareDiffers reports whether two specs define different virtual hardware.
-func HardwareDiffers(a, b vm.Spec) bool { return !bytes.Equal(HardwareHash(a), HardwareHash(b)) }
+func HardwareDiffers(a, b specs.Spec) bool { return !bytes.Equal(HardwareHash(a), HardwareHash(b)) }
 
 // Takeover is a new owner's statement of what it has kept of the writes that its replica received from the
 // former owner. It is made only when those writes are durable. The former owner cannot know this by itself: its

@@ -9,20 +9,20 @@ import (
 	"path/filepath"
 
 	"vmctl/store/durable"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // GuestMetadataFile is a file in a guest's directory that describes the guest. It makes the directory
 // self-contained, so that a node that has lost its database can register the guest again.
 type GuestMetadataFile struct {
-	UUID    string  `json:"uuid"`
-	Node    string  `json:"node"`              // the node that owns the directory
-	Cluster string  `json:"cluster,omitempty"` // the ID of that node's cluster
-	Peer    string  `json:"peer,omitempty"`    // the guest's partner on that node
-	Replica bool    `json:"replica,omitempty"` // the disks are or were a replica; see LocalState.Replica
-	Epoch   uint64  `json:"epoch,omitempty"`   // the epoch in which the guest last ran here; see LocalState.Epoch
-	LeftTo  string  `json:"left,omitempty"`    // the node that kept the guest when this one left the cluster
-	Spec    vm.Spec `json:"spec"`
+	UUID    string     `json:"uuid"`
+	Node    string     `json:"node"`              // the node that owns the directory
+	Cluster string     `json:"cluster,omitempty"` // the ID of that node's cluster
+	Peer    string     `json:"peer,omitempty"`    // the guest's partner on that node
+	Replica bool       `json:"replica,omitempty"` // the disks are or were a replica; see LocalState.Replica
+	Epoch   uint64     `json:"epoch,omitempty"`   // the epoch in which the guest last ran here; see LocalState.Epoch
+	LeftTo  string     `json:"left,omitempty"`    // the node that kept the guest when this one left the cluster
+	Spec    specs.Spec `json:"spec"`
 
 	Relocated []RelocatedDisk        `json:"moved,omitempty"`      // disks that are not at their default path
 	UserFiles []UserSuppliedDiskFile `json:"user_files,omitempty"` // disk files that the user supplied with path=

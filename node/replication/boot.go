@@ -18,6 +18,7 @@ import (
 	"vmctl/node/transport"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // sendCurrentBootFiles calls SendBootFiles with the guest's current spec.
@@ -27,11 +28,11 @@ func (s *Primary) sendCurrentBootFiles(ctx context.Context) error {
 
 // SendBootFiles sends the kernel, initrd and CD images of spec that the partner is missing. spec may
 // be a new spec that has not been stored yet.
-func (s *Primary) SendBootFiles(ctx context.Context, spec vm.Spec) error {
+func (s *Primary) SendBootFiles(ctx context.Context, spec specs.Spec) error {
 	return s.sendBootFilesTo(ctx, s.ReplicaNode(), spec)
 }
 
-func (s *Primary) sendBootFilesTo(ctx context.Context, node string, spec vm.Spec) error {
+func (s *Primary) sendBootFilesTo(ctx context.Context, node string, spec specs.Spec) error {
 	files, err := bootFiles(spec, s.guest.Layout)
 	if err != nil || len(files)+len(spec.CDROMs) == 0 { // offer even an empty list if there are CD drives: the partner deletes CD images that are not offered
 		return err
@@ -58,7 +59,7 @@ func (s *Primary) sendBootFilesTo(ctx context.Context, node string, spec vm.Spec
 	return err
 }
 
-func bootFiles(spec vm.Spec, layout vm.Layout) (files []records.BootFile, err error) {
+func bootFiles(spec specs.Spec, layout vm.Layout) (files []records.BootFile, err error) {
 	for _, path := range slices.Compact(vm.CDImagePaths(spec, layout)) { // CD images are too large to hash, so their names identify them
 		if info, err := os.Stat(path); err == nil {
 			files = append(files, records.BootFile{Name: info.Name(), Size: info.Size()})
@@ -103,7 +104,7 @@ func sendFile(conn *wire.Conn, path string) error {
 // Limits on the size of a kernel or initrd, and on the number of boot files.
 const (
 	maxBootFileSize = 1 << 30
-	maxBootFiles    = 2 + vm.MaxCDROMs
+	maxBootFiles    = 2 + specs.MaxCDROMs
 )
 
 // serveBoot receives the guest's kernel, initrd and CD images from the guest's owner.
@@ -128,12 +129,12 @@ func (h *Service) serveBoot(_ context.Context, conn *wire.Conn, hello wire.Hello
 		}
 		dir = s.guest.Layout.BootFilesDir()
 		var wanted records.MissingBootFiles
-		var drives []vm.Drive
+		var drives []specs.Drive
 		for _, f := range offered {
-			if drives = append(drives, vm.Drive{Copy: f.Name}); hasBootFile(dir, f) {
+			if drives = append(drives, specs.Drive{Copy: f.Name}); hasBootFile(dir, f) {
 				continue
 			}
-			if vm.IsPrivateISOFilename(f.Name) {
+			if specs.IsPrivateISOFilename(f.Name) {
 				if err := vm.CheckFreeSpaceForISOCopy(dir, f.Size); err != nil {
 					return nil, refuse(model.Unsafe, "%v", err)
 				}
@@ -154,8 +155,8 @@ func (h *Service) serveBoot(_ context.Context, conn *wire.Conn, hello wire.Hello
 }
 
 func hasBootFile(dir string, f records.BootFile) bool {
-	if vm.IsPrivateISOFilename(f.Name) {
-		return vm.ISOPathIn(dir, vm.Drive{Copy: f.Name}) != ""
+	if specs.IsPrivateISOFilename(f.Name) {
+		return vm.ISOPathIn(dir, specs.Drive{Copy: f.Name}) != ""
 	}
 	_, sum, err := records.FileSHA256(filepath.Join(dir, filepath.Base(f.Name)))
 	return err == nil && bytes.Equal(sum, f.Sum)
@@ -164,7 +165,7 @@ func hasBootFile(dir string, f records.BootFile) bool {
 // receiveFile receives one file and installs it atomically, after checking its length and, except
 // for a CD image, its checksum.
 func receiveFile(conn *wire.Conn, dir string, f records.BootFile) error {
-	cd := vm.IsPrivateISOFilename(f.Name)
+	cd := specs.IsPrivateISOFilename(f.Name)
 	if f.Size < 0 || f.Size > vm.MaxISOSize || f.Size > maxBootFileSize && !cd {
 		return fmt.Errorf("boot file %s of %d bytes is refused", f.Name, f.Size)
 	}

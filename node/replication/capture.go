@@ -24,6 +24,7 @@ import (
 	"vmctl/vm/memory"
 	"vmctl/vm/nbd"
 	"vmctl/vm/qga"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -266,7 +267,7 @@ func (s *SnapshotCapturer) recoverInterrupted(ctx context.Context, m *state.Mach
 	if _, err := os.Lstat(s.viewsDir()); errors.Is(err, fs.ErrNotExist) {
 		return
 	}
-	if m.StartedByPreviousAgent && s.guest.Spec().Protection.Level != vm.ProtectNone {
+	if m.StartedByPreviousAgent && s.guest.Spec().Protection.Level != specs.ProtectNone {
 		// Mark the replica outdated so that mirrored writes complete without the partner. QEMU's
 		// monitor would block while such writes are pending.
 		if err := s.primary.markOutdated(ctx); err != nil {

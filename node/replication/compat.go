@@ -15,6 +15,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/transport"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // The compatibility check is repeated, because QEMU may be upgraded on either node at any time.
@@ -83,10 +84,10 @@ func (s *Primary) WatchPeerQEMUCompat(ctx context.Context) {
 			retry = minCompatRetryDelay
 		}
 		result, wait := model.Trial{State: model.TrialUnknown}, compatCheckInterval
-		shape := vm.HardwareOnlySpec(s.guest.Spec())
+		shape := specs.HardwareOnlySpec(s.guest.Spec())
 		current := s.guest.State()
 		level, wasSynced := current.ProtectionLevel(), current.ReplicationPhase() == state.Synced
-		if (vm.Protection{Level: level}).ResumesOnFailover() {
+		if (specs.Protection{Level: level}).ResumesOnFailover() {
 			verdict, err := s.runCompatCheck(ctx)
 			switch {
 			case err != nil:
@@ -104,7 +105,7 @@ func (s *Primary) WatchPeerQEMUCompat(ctx context.Context) {
 		waitCtx, cancel := context.WithTimeout(ctx, wait)
 		_ = s.guest.Await(waitCtx, func(now *state.State) bool {
 			peerIsBack := result.Reason != "" && !wasSynced && now.ReplicationPhase() == state.Synced // check again as soon as the replica is back in sync
-			return now.ProtectionLevel() != level || peerIsBack || now.Partner() != partner || !reflect.DeepEqual(shape, vm.HardwareOnlySpec(now.Record().Spec))
+			return now.ProtectionLevel() != level || peerIsBack || now.Partner() != partner || !reflect.DeepEqual(shape, specs.HardwareOnlySpec(now.Record().Spec))
 		})
 		cancel()
 	}
@@ -154,7 +155,7 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompa
 		return verdict, err
 	}
 	record := s.guest.State().Record()
-	t, shape := s.host.compatChecker, vm.HardwareOnlySpec(record.Spec)
+	t, shape := s.host.compatChecker, specs.HardwareOnlySpec(record.Spec)
 	select {
 	case t.checking <- struct{}{}:
 		defer func() { <-t.checking }()
@@ -173,7 +174,7 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompa
 	if err := transport.Call(conn, records.QEMUCompatCheckRequest{Spec: record.Revision()}, &peerInfo); err != nil {
 		return verdict, err
 	}
-	key := compatKey{shape: vm.HardwareHash(shape), targetQEMU: peerInfo.QEMU}
+	key := compatKey{shape: specs.HardwareHash(shape), targetQEMU: peerInfo.QEMU}
 	if key.sourceQEMU, err = t.installed.DeviceStateCompatFingerprint(); err != nil {
 		return verdict, err
 	}
@@ -190,7 +191,7 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompa
 	if verdict.QEMU != key.targetQEMU {
 		return verdict, fmt.Errorf("the QEMU of %s has changed", s.guest.DescribePartner())
 	}
-	if !verdict.Loads && key.shape != vm.HardwareHash(vm.HardwareOnlySpec(s.guest.Spec())) { // the partner may have tested the old state against the new spec
+	if !verdict.Loads && key.shape != specs.HardwareHash(specs.HardwareOnlySpec(s.guest.Spec())) { // the partner may have tested the old state against the new spec
 		return verdict, errors.New("the guest's hardware changed during the test")
 	}
 	if !t.store(key, verdict) {
@@ -249,7 +250,7 @@ func (h *Service) serveCompatCheck(ctx context.Context, conn *wire.Conn, hello w
 		if s == nil {
 			return nil, refuse(model.NotFound, "this node does not know the guest any more")
 		}
-		err := h.compatLoader.load(ctx, vm.HardwareOnlySpec(s.guest.Spec()), state)
+		err := h.compatLoader.load(ctx, specs.HardwareOnlySpec(s.guest.Spec()), state)
 		if err != nil && !errors.Is(err, vm.ErrQEMUIncompatible) {
 			return nil, err
 		}
@@ -264,7 +265,7 @@ func (h *Service) serveCompatCheck(ctx context.Context, conn *wire.Conn, hello w
 	}
 }
 
-func (t *compatLoader) load(ctx context.Context, shape vm.Spec, state vm.CrossHostCompatState) error {
+func (t *compatLoader) load(ctx context.Context, shape specs.Spec, state vm.CrossHostCompatState) error {
 	select {
 	case t.loading <- struct{}{}:
 		defer func() { <-t.loading }()

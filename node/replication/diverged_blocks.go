@@ -17,6 +17,7 @@ import (
 	"vmctl/store/durable"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // After a failover, the former owner's raw disks become the new replica in place, although they may
@@ -89,7 +90,7 @@ func (s *DivergedStore) preserveInPlace(dir string, reused []records.DiskSize) e
 	for _, d := range reused {
 		// An interrupted attempt may have put a symbolic link to this disk into dir. Remove the
 		// link, because deleting dir also deletes the link's target, which is now the replica.
-		if link := filepath.Join(dir, d.Name+relocatedInfix+vm.FormatRaw); linkTarget(link) == s.replicaDisk(d.Name) {
+		if link := filepath.Join(dir, d.Name+relocatedInfix+specs.FormatRaw); linkTarget(link) == s.replicaDisk(d.Name) {
 			if err := os.Remove(link); err != nil {
 				return err
 			}
@@ -144,9 +145,9 @@ func (s *DivergedStore) retentionLimit(r records.DivergedBlockLog, diskSize int6
 	case !r.Resynced:
 		return 0
 	case s.hasUnreplicatedWrites(r.Epoch):
-		return r.Diverged + max(diskSize/4, int64(vm.GiB))
+		return r.Diverged + max(diskSize/4, int64(specs.GiB))
 	}
-	return r.Diverged + int64(vm.GiB)
+	return r.Diverged + int64(specs.GiB)
 }
 
 // retention returns the settings with which the replica retains the old content of its disks, or
@@ -158,7 +159,7 @@ func (s *DivergedStore) retention(local records.LocalState) *checkpoint.Diverged
 	r := *local.Retained
 	return &checkpoint.DivergedBlockLogConfig{
 		LogPath: func(name string) string {
-			if rescued := filepath.Join(s.divergedDir(r.Epoch), name+"."+vm.FormatRaw); !disk.IsMissing(rescued) {
+			if rescued := filepath.Join(s.divergedDir(r.Epoch), name+"."+specs.FormatRaw); !disk.IsMissing(rescued) {
 				return "" // rescueDiverged has moved the old image aside, so the new replica's blocks must not be logged
 			}
 			return s.blockLog(local, name)
@@ -238,7 +239,7 @@ func (s *Secondary) rescueDiverged(name string) error {
 	if log == "" {
 		return nil
 	}
-	image := strings.TrimSuffix(log, divergedSuffix) + "." + vm.FormatRaw
+	image := strings.TrimSuffix(log, divergedSuffix) + "." + specs.FormatRaw
 	_, isUserFile := local.UserSuppliedDiskFile(name)
 	if disk.IsMissing(image) {
 		removed := "the replica of disk " + name + " was removed"
@@ -305,7 +306,7 @@ func (s *DivergedStore) Export(
 		if !ok {
 			continue
 		}
-		path := filepath.Join(dir, fmt.Sprintf("%s-%s-epoch-%d.%s", s.guest.Name(), name, diverged.Epoch, vm.FormatRaw))
+		path := filepath.Join(dir, fmt.Sprintf("%s-%s-epoch-%d.%s", s.guest.Name(), name, diverged.Epoch, specs.FormatRaw))
 		base := s.exportBase(diverged, name)
 		exact = exact && base != ""
 		if err := s.exportDisk(ctx, filepath.Join(diverged.Path, entry.Name()), base, path, progress); err != nil {
@@ -320,14 +321,14 @@ func (s *DivergedStore) Export(
 // exportBase returns the path of the raw image to which a log of diverged blocks is applied to
 // rebuild the old disk, or "" if there is no such image.
 func (s *DivergedStore) exportBase(k records.DivergedDisks, name string) string {
-	if rescued := filepath.Join(k.Path, name+"."+vm.FormatRaw); !disk.IsMissing(rescued) {
+	if rescued := filepath.Join(k.Path, name+"."+specs.FormatRaw); !disk.IsMissing(rescued) {
 		return rescued
 	}
 	if image := s.replicaImage(name); hasDisk(s.guest.State().LocalState().Disks, name) && !disk.IsMissing(image) {
 		return image
 	}
 	for _, d := range s.guest.Spec().Disks {
-		if file := s.guest.DiskFile(d); d.Name == name && file.Format == vm.FormatRaw && !disk.IsMissing(file.Path) {
+		if file := s.guest.DiskFile(d); d.Name == name && file.Format == specs.FormatRaw && !disk.IsMissing(file.Path) {
 			return file.Path
 		}
 	}

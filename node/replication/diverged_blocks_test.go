@@ -11,8 +11,8 @@ import (
 	"vmctl/node/replication/undo"
 	"vmctl/node/state/statetest"
 	"vmctl/store"
-	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 var oldSecondDisk = bytes.Repeat([]byte{7}, 16*kib)
@@ -117,9 +117,9 @@ func TestSettingDisksAsideIsRepeated(t *testing.T) {
 		inSync      bool
 		interrupted []records.DiskSize
 	}{
-		"the replica was in sync":          {vm.FormatRaw, true, both},
-		"a relocated disk is not reusable": {vm.FormatQcow2, false, both},
-		"a relocated disk became reusable": {vm.FormatRaw, false, first},
+		"the replica was in sync":          {specs.FormatRaw, true, both},
+		"a relocated disk is not reusable": {specs.FormatQcow2, false, both},
+		"a relocated disk became reusable": {specs.FormatRaw, false, first},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, _ := newWithRelocatedDisk(t, c.format)

@@ -12,8 +12,8 @@ import (
 	"vmctl/ha"
 	"vmctl/node/state/statetest"
 	"vmctl/node/task"
-	"vmctl/vm"
 	"vmctl/vm/guard"
+	"vmctl/vm/specs"
 )
 
 // gateReports is a fake lease core that answers nothing.
@@ -38,7 +38,7 @@ func (g *gatedGuest) startGateReports() gateReports {
 }
 
 func allowFastFailover(s *statetest.StateFields) {
-	s.Record.Spec.Protection = vm.Protection{Level: vm.ProtectFT, FastFailover: true}
+	s.Record.Spec.Protection = specs.Protection{Level: specs.ProtectFT, FastFailover: true}
 	s.Attached, s.Deadline = true, guard.NoLeaseDeadline
 }
 
@@ -62,7 +62,7 @@ func TestLevelChangeKeepsGateUntilConfirmed(t *testing.T) {
 	_, err = io.WriteString(out, frame)
 	g.must(err)
 
-	g.setProtection(vm.ProtectResume, "")
+	g.setProtection(specs.ProtectResume, "")
 	request := reports.next(false)
 	g.guest.ConfirmOutputMayOpen(ha.OutputMayOpen{Epoch: 1, Request: request.Request - 1})
 	g.must(in.SetReadDeadline(time.Now().Add(100 * time.Millisecond)))
@@ -79,7 +79,7 @@ func TestLevelChangeKeepsGateUntilConfirmed(t *testing.T) {
 // TestAdoptedFilterStaysUntilConfirmed has an agent that died right after a change to the level resume.
 func TestAdoptedFilterStaysUntilConfirmed(t *testing.T) {
 	g := newGatedGuest(t)
-	g.setProtection(vm.ProtectResume, "")
+	g.setProtection(specs.ProtectResume, "")
 	g.machine.StartedByPreviousAgent = true
 	g.guest.ResetOutputGate(true)
 	request := g.startGateReports().next(false)
@@ -97,7 +97,7 @@ func TestAdoptedFilterStaysUntilConfirmed(t *testing.T) {
 func TestHostDeviceAndGateExcludeEachOther(t *testing.T) {
 	g, core := statetest.NewGuest(t, "a"), &statetest.FakeLeaseCore{}
 	statetest.SetState(g, allowFastFailover)
-	statetest.SetState(g, func(s *statetest.StateFields) { s.Record.Spec.Devices = []vm.Device{{Type: "serial"}} })
+	statetest.SetState(g, func(s *statetest.StateFields) { s.Record.Spec.Devices = []specs.Device{{Type: "serial"}} })
 	expect := func(when string, want bool) {
 		t.Helper()
 		g.ReportOutputGate(core, 1, true, false)

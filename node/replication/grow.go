@@ -14,6 +14,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // resizeTimeout limits how long QEMU and the file system may take to query or resize disks.
@@ -113,7 +114,7 @@ func (s *Primary) DiskSizes(ctx context.Context) ([]records.DiskSize, error) {
 }
 
 // imageSizes returns the sizes of disks of a stopped guest.
-func (s *Primary) imageSizes(ctx context.Context, disks []vm.Disk) (sizes []records.DiskSize, _ error) {
+func (s *Primary) imageSizes(ctx context.Context, disks []specs.Disk) (sizes []records.DiskSize, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, resizeTimeout)
 	defer cancel()
 	for _, d := range disks {
@@ -164,7 +165,7 @@ func (s *Secondary) grow(ctx context.Context, local records.LocalState, request 
 	for _, d := range request.Disks {
 		if path := s.replicaDisk(d.Name); request.Grow && disk.IsHostDevice(path) {
 			if size, _ := disk.RawSize(path); size != d.Size {
-				return nil, fmt.Errorf("the replica of disk %s is the device %s, which must first be enlarged to exactly %v", d.Name, path, vm.Size(d.Size))
+				return nil, fmt.Errorf("the replica of disk %s is the device %s, which must first be enlarged to exactly %v", d.Name, path, specs.Size(d.Size))
 			}
 		}
 	}

@@ -22,6 +22,7 @@ import (
 	"vmctl/vm/guard"
 	"vmctl/vm/qmp"
 	"vmctl/vm/qmp/qmptest"
+	"vmctl/vm/specs"
 )
 
 // resizableGuest is a locally owned guest with an outdated replica. Its fake QEMU reports and
@@ -44,12 +45,12 @@ func (noGuard) Done() <-chan struct{}                            { return nil }
 func (noGuard) QEMUExited() <-chan struct{}                      { return nil }
 func (noGuard) Status(context.Context) (s guard.Status, _ error) { return s, nil }
 
-func newResizableGuest(t *testing.T, disks ...vm.Disk) *resizableGuest {
+func newResizableGuest(t *testing.T, disks ...specs.Disk) *resizableGuest {
 	t.Helper()
 	s := &resizableGuest{testPrimary: newTestPrimary(t)}
 	s.test.SetDisks(disks...)
 	statetest.SetState(s.guest, func(s *statetest.StateFields) {
-		s.Detached, s.Deadline, s.Record.Spec.Protection.Level = true, 1<<62, vm.ProtectNone
+		s.Detached, s.Deadline, s.Record.Spec.Protection.Level = true, 1<<62, specs.ProtectNone
 	})
 	if err := os.MkdirAll(s.guest.Layout.DisksDir(), 0o700); err != nil {
 		t.Fatal(err)
@@ -58,7 +59,7 @@ func newResizableGuest(t *testing.T, disks ...vm.Disk) *resizableGuest {
 		if err := os.WriteFile(s.guest.Layout.DiskFile(disk, false).Path, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		s.sizes = append(s.sizes, int64(vm.MiB))
+		s.sizes = append(s.sizes, int64(specs.MiB))
 	}
 	server := qmptest.StartFakeMachine(t, "running")
 	server.Handle("query-named-block-nodes", func(*qmptest.Call) (any, error) {
@@ -99,7 +100,7 @@ func newResizableGuest(t *testing.T, disks ...vm.Disk) *resizableGuest {
 }
 
 // set sets the size of the first disk and the error that QEMU returns for a resize.
-func (s *resizableGuest) set(size vm.Size, fail error) {
+func (s *resizableGuest) set(size specs.Size, fail error) {
 	s.qemu.Lock()
 	defer s.qemu.Unlock()
 	s.sizes[0], s.fail = int64(size), fail
@@ -110,24 +111,24 @@ func (s *resizableGuest) set(size vm.Size, fail error) {
 func TestReconcileDiskSizes(t *testing.T) {
 	outside := filepath.Join(t.TempDir(), "outside")
 	for name, test := range map[string]struct {
-		disk      vm.Disk
-		is        vm.Size
+		disk      specs.Disk
+		is        specs.Size
 		fail      error
-		spec, got vm.Size // expected sizes afterwards
+		spec, got specs.Size // expected sizes afterwards
 	}{
-		"they agree":                {vm.Disk{Size: 2 * vm.MiB}, 2 * vm.MiB, nil, 2 * vm.MiB, 2 * vm.MiB},
-		"cut before the spec":       {vm.Disk{Size: 1 * vm.MiB}, 2 * vm.MiB, nil, 2 * vm.MiB, 2 * vm.MiB},
-		"a copy that had not grown": {vm.Disk{Size: 3 * vm.MiB}, 2 * vm.MiB, nil, 3 * vm.MiB, 3 * vm.MiB},
-		"QEMU refuses":              {vm.Disk{Size: 3 * vm.MiB}, 2 * vm.MiB, errors.New("no"), 3 * vm.MiB, 2 * vm.MiB},
-		"of an image":               {vm.Disk{Image: "/i"}, 2 * vm.MiB, nil, 0, 2 * vm.MiB},
-		"a file that exists":        {vm.Disk{Path: outside}, 2 * vm.MiB, nil, 0, 2 * vm.MiB},
+		"they agree":                {specs.Disk{Size: 2 * specs.MiB}, 2 * specs.MiB, nil, 2 * specs.MiB, 2 * specs.MiB},
+		"cut before the spec":       {specs.Disk{Size: 1 * specs.MiB}, 2 * specs.MiB, nil, 2 * specs.MiB, 2 * specs.MiB},
+		"a copy that had not grown": {specs.Disk{Size: 3 * specs.MiB}, 2 * specs.MiB, nil, 3 * specs.MiB, 3 * specs.MiB},
+		"QEMU refuses":              {specs.Disk{Size: 3 * specs.MiB}, 2 * specs.MiB, errors.New("no"), 3 * specs.MiB, 2 * specs.MiB},
+		"of an image":               {specs.Disk{Image: "/i"}, 2 * specs.MiB, nil, 0, 2 * specs.MiB},
+		"a file that exists":        {specs.Disk{Path: outside}, 2 * specs.MiB, nil, 0, 2 * specs.MiB},
 	} {
-		test.disk.Name, test.disk.Format = "d0", vm.FormatRaw
+		test.disk.Name, test.disk.Format = "d0", specs.FormatRaw
 		s := newResizableGuest(t, test.disk)
 		s.set(test.is, test.fail)
 		s.reconcileDiskSizes(t.Context(), s.m)
 		if got := s.guest.Spec().Disks[0].Size; got != test.spec || s.sizes[0] != int64(test.got) {
-			t.Errorf("%s: the spec has %v, want %v; the disk has %v, want %v", name, got, test.spec, vm.Size(s.sizes[0]), test.got)
+			t.Errorf("%s: the spec has %v, want %v; the disk has %v, want %v", name, got, test.spec, specs.Size(s.sizes[0]), test.got)
 		}
 	}
 }
@@ -135,28 +136,28 @@ func TestReconcileDiskSizes(t *testing.T) {
 // TestGrowsBetweenProtectors checks that Replicate applies a resize request, and that a failed
 // request changes nothing.
 func TestGrowsBetweenProtectors(t *testing.T) {
-	s := newResizableGuest(t, vm.Disk{Name: "d0", Size: vm.MiB, Format: vm.FormatRaw})
+	s := newResizableGuest(t, specs.Disk{Name: "d0", Size: specs.MiB, Format: specs.FormatRaw})
 	old := s.guest.Spec().Disks
 	stop := task.Start(t.Context(), func(ctx context.Context) { s.Replicate(ctx, s.m) })
-	if err := s.GrowDisk(t.Context(), s.m, 0, int64(4*vm.MiB)); err != nil {
+	if err := s.GrowDisk(t.Context(), s.m, 0, int64(4*specs.MiB)); err != nil {
 		t.Fatal(err)
 	}
-	if s.guest.Spec().Disks[0].Size != 4*vm.MiB || s.sizes[0] != int64(4*vm.MiB) || old[0].Size != vm.MiB {
-		t.Errorf("the spec has %v, previously %v; the disk has %v", s.guest.Spec().Disks[0].Size, old[0].Size, vm.Size(s.sizes[0]))
+	if s.guest.Spec().Disks[0].Size != 4*specs.MiB || s.sizes[0] != int64(4*specs.MiB) || old[0].Size != specs.MiB {
+		t.Errorf("the spec has %v, previously %v; the disk has %v", s.guest.Spec().Disks[0].Size, old[0].Size, specs.Size(s.sizes[0]))
 	}
-	if err := s.GrowDisk(t.Context(), s.m, 0, int64(2*vm.MiB)); err == nil || len(s.resizes) != 1 {
+	if err := s.GrowDisk(t.Context(), s.m, 0, int64(2*specs.MiB)); err == nil || len(s.resizes) != 1 {
 		t.Errorf("shrinking the disk: %v, QEMU resizes %v", err, s.resizes)
 	}
-	s.set(4*vm.MiB, errors.New("the file system says no"))
-	if err := s.GrowDisk(t.Context(), s.m, 0, int64(8*vm.MiB)); err == nil || !strings.Contains(err.Error(), "says no") ||
-		s.guest.Spec().Disks[0].Size != 4*vm.MiB {
+	s.set(4*specs.MiB, errors.New("the file system says no"))
+	if err := s.GrowDisk(t.Context(), s.m, 0, int64(8*specs.MiB)); err == nil || !strings.Contains(err.Error(), "says no") ||
+		s.guest.Spec().Disks[0].Size != 4*specs.MiB {
 		t.Errorf("when QEMU refuses: %v, the spec has %v", err, s.guest.Spec().Disks[0].Size)
 	}
 	stop()
 	// Without a running Replicate the request times out and is withdrawn.
 	timeoutCtx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
-	if err := s.GrowDisk(timeoutCtx, s.m, 0, int64(8*vm.MiB)); !errors.Is(err, context.DeadlineExceeded) || s.reconfig.pending.Load() != nil {
+	if err := s.GrowDisk(timeoutCtx, s.m, 0, int64(8*specs.MiB)); !errors.Is(err, context.DeadlineExceeded) || s.reconfig.pending.Load() != nil {
 		t.Errorf("when no protector handles the request: %v, still pending %v", err, s.reconfig.pending.Load())
 	}
 }
@@ -164,12 +165,12 @@ func TestGrowsBetweenProtectors(t *testing.T) {
 // TestGrowMarksReplicaOutdatedFirst checks that QEMU is not asked to resize a disk until the
 // replica is marked outdated.
 func TestGrowMarksReplicaOutdatedFirst(t *testing.T) {
-	s := newResizableGuest(t, vm.Disk{Name: "d0", Size: vm.MiB, Format: vm.FormatRaw})
+	s := newResizableGuest(t, specs.Disk{Name: "d0", Size: specs.MiB, Format: specs.FormatRaw})
 	// The replica is not outdated, and no lease core answers a request to mark it.
 	statetest.SetState(s.guest, func(s *statetest.StateFields) { s.Detached = false })
 	timeoutCtx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if err := s.growUnmirrored(timeoutCtx, s.m, 0, int64(4*vm.MiB)); err == nil || len(s.resizes) != 0 || s.guest.Spec().Disks[0].Size != vm.MiB {
+	if err := s.growUnmirrored(timeoutCtx, s.m, 0, int64(4*specs.MiB)); err == nil || len(s.resizes) != 0 || s.guest.Spec().Disks[0].Size != specs.MiB {
 		t.Errorf("%v, QEMU resizes %v", err, s.resizes)
 	}
 }

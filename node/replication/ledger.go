@@ -12,6 +12,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/store/sparse"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 func (s *Primary) diskTracking(m *state.Machine) *vm.DiskWriteTracker {
@@ -75,7 +76,7 @@ func (s *Primary) markLedgerVerified() {
 // incremental snapshot. With restart, it must do so for a guest with a TPM, whose last change then
 // reaches the replica through the disk mirror.
 func (s *Primary) delayExit(ctx context.Context, m *state.Machine) {
-	wait := s.level() == vm.ProtectNone && len(s.guest.Ledger().TrackedSnapshotIDs()) > 0 || s.level() == vm.ProtectRestart && s.guest.Spec().HasTPM()
+	wait := s.level() == specs.ProtectNone && len(s.guest.Ledger().TrackedSnapshotIDs()) > 0 || s.level() == specs.ProtectRestart && s.guest.Spec().HasTPM()
 	if wait == s.exitDelayed.Load() && !m.StartedByPreviousAgent {
 		return
 	}
@@ -126,7 +127,7 @@ func (s *Primary) hasShutDown(ctx context.Context, m *state.Machine) bool {
 // be taken. If the guest is running, the caller must hold pauseMu.
 func (s *SnapshotCapturer) trackChanges(ctx context.Context, m *state.Machine, id string) {
 	diskLedger := s.guest.Ledger()
-	if m != nil && s.guest.State().Protector() == nil && s.primary.level() == vm.ProtectNone {
+	if m != nil && s.guest.State().Protector() == nil && s.primary.level() == specs.ProtectNone {
 		if err := checkpoint.MoveDirtyBitmapsToLedger(ctx, s.primary.diskTracking(m), diskLedger); err != nil {
 			s.guest.Log.Info("the changed blocks since this snapshot are not stored", "error", err)
 			return
@@ -163,7 +164,7 @@ func (i *SnapshotCapture) changedExtentsFromLedger(ctx context.Context, diskInde
 	}
 	changed.Union(recent[name])
 	extents := sparse.Ranges{}
-	for span := range changed.ByteRanges(int64(vm.PiB)) {
+	for span := range changed.ByteRanges(int64(specs.PiB)) {
 		extents = append(extents, span)
 	}
 	return extents, nil

@@ -14,8 +14,8 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/replication/mirror"
 	"vmctl/node/task"
-	"vmctl/vm"
 	"vmctl/vm/nbd"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -149,7 +149,7 @@ func (s offlineDisk) Close() error { return errors.Join(s.Client.Close(), <-s.ex
 
 // openOfflineDisk serves a disk of any format with qemu-nbd and connects to it for reading. If
 // shared is set, the guest can still be started while the disk is open.
-func (s *Primary) openOfflineDisk(ctx context.Context, d vm.Disk, socket string, shared bool) (opened offlineDisk, err error) {
+func (s *Primary) openOfflineDisk(ctx context.Context, d specs.Disk, socket string, shared bool) (opened offlineDisk, err error) {
 	if err := s.host.Runner.CheckDiskBackingFilesAllowed(s.guest, d); err != nil {
 		return opened, err
 	}

@@ -13,6 +13,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -135,7 +136,7 @@ func (o *OutputBuffer) ReleaseCheckpoint(sequence uint64) {
 // (`degraded: hold`).
 func (o *OutputBuffer) BlocksWhenUnprotected() bool {
 	p := o.primary.guest.Spec().Protection
-	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedBlockOutput
+	return p.Level == specs.ProtectFT && p.Degraded == specs.DegradedBlockOutput
 }
 
 // WaitingSince returns a channel that receives the time at which packets started to wait for a

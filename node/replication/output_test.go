@@ -21,6 +21,7 @@ import (
 	"vmctl/vm/guard"
 	"vmctl/vm/qmp"
 	"vmctl/vm/qmp/qmptest"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait/waittest"
 )
 
@@ -49,7 +50,7 @@ func (c *resyncingPeer) SyncWith(context.Context, string) error {
 // take hours, unless `degraded: hold` is set. No failover can roll the guest back while the replica
 // is outdated.
 func TestOutputUnbufferedDuringResync(t *testing.T) {
-	for degraded, want := range map[string]bool{vm.DegradedSendOutput: true, vm.DegradedBlockOutput: false} {
+	for degraded, want := range map[string]bool{specs.DegradedSendOutput: true, specs.DegradedBlockOutput: false} {
 		t.Run(degraded, func(t *testing.T) {
 			s := newTestPrimary(t)
 			s.host.Runner.Core = confirmingCore{s.guest}
@@ -59,7 +60,7 @@ func TestOutputUnbufferedDuringResync(t *testing.T) {
 			}
 			t.Cleanup(func() { _ = protector.Close() })
 			statetest.SetState(s.guest, func(now *statetest.StateFields) {
-				now.Protector, now.Record.Spec.Protection = protector, vm.Protection{Level: vm.ProtectFT, Degraded: degraded}
+				now.Protector, now.Record.Spec.Protection = protector, specs.Protection{Level: specs.ProtectFT, Degraded: degraded}
 			})
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 			defer cancel()
@@ -69,7 +70,7 @@ func TestOutputUnbufferedDuringResync(t *testing.T) {
 			if !reached || opened != want {
 				t.Errorf("gate open: %t, want %t; peer reached: %t", opened, want, reached)
 			}
-			statetest.SetState(s.guest, func(now *statetest.StateFields) { now.Record.Spec.Protection.Degraded = vm.DegradedBlockOutput })
+			statetest.SetState(s.guest, func(now *statetest.StateFields) { now.Record.Spec.Protection.Degraded = specs.DegradedBlockOutput })
 			if s.Output.onReplicaOutdated(1); s.Output.isOpen() {
 				t.Error("the gate is open despite degraded=hold")
 			}
@@ -135,8 +136,8 @@ func newGatedGuest(t *testing.T) *gatedGuest {
 	server.SetReply("qom-list", []any{})
 	server.SetReply("chardev-add", nil)
 	server.SetReply("object-add", nil)
-	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.Record.Spec.NICs = []vm.NIC{{Type: vm.NICUser}} })
-	g.setProtection(vm.ProtectFT, vm.DegradedSendOutput)
+	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.Record.Spec.NICs = []specs.NIC{{Type: specs.NICUser}} })
+	g.setProtection(specs.ProtectFT, specs.DegradedSendOutput)
 	platform := vm.NewPlatform("", nil, slog.New(slog.DiscardHandler))
 	platform.DialMonitor = func(ctx context.Context, _ string) (vm.Monitor, error) {
 		return qmp.Dial(ctx, server.SocketPath(), nil)
@@ -167,7 +168,7 @@ func (g *gatedGuest) listen(path string) net.Listener {
 
 func (g *gatedGuest) setProtection(level, degraded string) {
 	statetest.SetState(g.guest, func(s *statetest.StateFields) {
-		s.Record.Spec.Protection = vm.Protection{Level: level, Degraded: degraded}
+		s.Record.Spec.Protection = specs.Protection{Level: level, Degraded: degraded}
 	})
 }
 
@@ -189,7 +190,7 @@ func TestOutputAlarmClears(t *testing.T) {
 	if alarm := fmt.Sprint(g.host.Alarms.List()); !strings.Contains(alarm, "leaves unprotected") {
 		t.Errorf("QEMU has no filter, and the alarm is %s", alarm)
 	}
-	g.setProtection(vm.ProtectResume, "")
+	g.setProtection(specs.ProtectResume, "")
 	g.waitUntil("the alarm ends", func() bool { return len(g.host.Alarms.List()) == 0 })
 }
 
@@ -241,9 +242,9 @@ func TestDegradedModeAppliesImmediately(t *testing.T) {
 	g := newGatedGuest(t)
 	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.Detached = true })
 	g.startAndAwaitGate()
-	g.setProtection(vm.ProtectFT, vm.DegradedBlockOutput)
+	g.setProtection(specs.ProtectFT, specs.DegradedBlockOutput)
 	g.waitUntil("nothing leaves", func() bool { return !g.Output.isOpen() })
-	g.setProtection(vm.ProtectFT, vm.DegradedSendOutput)
+	g.setProtection(specs.ProtectFT, specs.DegradedSendOutput)
 	g.waitUntil("all leaves", g.Output.isOpen)
 }
 
@@ -251,7 +252,7 @@ func TestDegradedModeAppliesImmediately(t *testing.T) {
 // protection level resume while the overhead of ft is being measured.
 func TestOverheadTestIgnoresDegradedHold(t *testing.T) {
 	g := newGatedGuest(t)
-	g.setProtection(vm.ProtectResume, vm.DegradedBlockOutput)
+	g.setProtection(specs.ProtectResume, specs.DegradedBlockOutput)
 	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.MeasuringFT, s.Detached = true, true })
 	if g.startAndAwaitGate(); !g.Output.isOpen() {
 		t.Error("output is blocked without a peer during the overhead test")
@@ -262,11 +263,11 @@ func TestOverheadTestIgnoresDegradedHold(t *testing.T) {
 // output was unbuffered at the previous protection level.
 func TestDegradedHoldClosesOpenGate(t *testing.T) {
 	g := newGatedGuest(t)
-	g.setProtection(vm.ProtectRestart, "")
+	g.setProtection(specs.ProtectRestart, "")
 	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.Detached = true })
 	g.Output.onReplicaOutdated(1)
 	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.Detached = false })
-	g.setProtection(vm.ProtectFT, vm.DegradedBlockOutput)
+	g.setProtection(specs.ProtectFT, specs.DegradedBlockOutput)
 	if g.startAndAwaitGate(); g.Output.isOpen() {
 		t.Error("the gate is open, want output blocked")
 	}
@@ -286,7 +287,7 @@ func TestBufferedPacketsFlushedOnGateRemoval(t *testing.T) {
 	const frame = "\x00\x00\x00\x06\x00\x00\x00\x00answer"
 	_, err = io.WriteString(out, frame)
 	g.must(err)
-	g.setProtection(vm.ProtectResume, "")
+	g.setProtection(specs.ProtectResume, "")
 	g.must(in.SetReadDeadline(time.Now().Add(10 * time.Second)))
 	if left, err := io.ReadAll(in); err != nil || string(left) != frame {
 		t.Errorf("%q leaves, %v", left, err)
@@ -297,7 +298,7 @@ func TestBufferedPacketsFlushedOnGateRemoval(t *testing.T) {
 // output unless the peer could fail over to it.
 func TestDegradedHoldBlocksUntilInSync(t *testing.T) {
 	g := newGatedGuest(t)
-	g.setProtection(vm.ProtectFT, vm.DegradedBlockOutput)
+	g.setProtection(specs.ProtectFT, specs.DegradedBlockOutput)
 	g.startAndAwaitGate()
 	out, err := g.out.Accept()
 	g.must(err)

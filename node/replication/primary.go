@@ -16,6 +16,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -88,7 +89,7 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 		s.delayExit(ctx, m)
 		s.reconcileDiskSizes(ctx, m)
 		level := s.level()
-		if s.guest.State().Protector() != nil && (s.mode != replicationMode(level) || level == vm.ProtectNone) {
+		if s.guest.State().Protector() != nil && (s.mode != replicationMode(level) || level == specs.ProtectNone) {
 			// The existing disk mirrors do not match the protection level. Either the level changed
 			// while this agent adopted the guest, or the previous agent died before it had stopped
 			// them. stopMirror logs its own errors.
@@ -103,7 +104,7 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 				cancelMode()
 			}
 		})
-		if level == vm.ProtectNone {
+		if level == specs.ProtectNone {
 			s.storePromotion()
 			s.runUnprotected(modeCtx, m)
 		} else {
@@ -126,8 +127,8 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 
 // replicationMode maps protection levels that differ only in output buffering to the same value.
 func replicationMode(level string) string {
-	if level == vm.ProtectFT {
-		return vm.ProtectResume
+	if level == specs.ProtectFT {
+		return specs.ProtectResume
 	}
 	return level
 }

@@ -19,6 +19,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/guard"
 	"vmctl/vm/memory"
+	"vmctl/vm/specs"
 )
 
 // alarmTracking is raised when a running dirty page tracker fails, and cleared when QEMU exits.
@@ -174,7 +175,7 @@ func (s *Primary) ServeAdoptedQEMUDiskMirrors(m *state.Machine) error {
 		return nil
 	}
 	// Disk sizes stay stored until the mirrors are stopped, so there are no mirrors.
-	if now.Record().Spec.Protection.Level == vm.ProtectNone && len(now.LocalState().Sizes) == 0 {
+	if now.Record().Spec.Protection.Level == specs.ProtectNone && len(now.LocalState().Sizes) == 0 {
 		return nil
 	}
 	s.disks = now.LocalState().Sizes
@@ -212,7 +213,7 @@ func (s *Primary) ensureProtector(ctx context.Context, m *state.Machine) (*check
 func (s *Primary) newProtector(m *state.Machine) (*checkpoint.Protector, error) {
 	now := s.guest.State()
 	level := now.Record().Spec.Protection.Level
-	if mirrored := now.MirroredLevel(); mirrored != vm.ProtectNone {
+	if mirrored := now.MirroredLevel(); mirrored != specs.ProtectNone {
 		level = mirrored
 	}
 	s.mode = replicationMode(level)
@@ -247,7 +248,7 @@ func (s *Primary) protectorConfig(m *state.Machine, level string) checkpoint.Pro
 	for _, d := range s.disks {
 		config.Disks = append(config.Disks, checkpoint.MirroredDisk{Name: d.Name, Size: d.Size})
 	}
-	if (vm.Protection{Level: level}).ResumesOnFailover() {
+	if (specs.Protection{Level: level}).ResumesOnFailover() {
 		config.RAMPath, config.RAMSize = layout.RAMPath(), int64(spec.MemoryFileSize())
 		config.Output, config.OutputBufferingBudget = s.Output, s.Output.budget
 		config.MarkReplicaBootable = s.markBootable

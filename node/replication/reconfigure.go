@@ -10,6 +10,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // reconfiguration is a change to a running guest, such as a disk resize or a hotplug, that is
@@ -72,7 +73,7 @@ func (s *Primary) reconfigure(ctx context.Context, m *state.Machine, reason stri
 // reason.
 func (s *Primary) reportPendingReconfig() {
 	request, spec := s.reconfig.pending.Load(), s.guest.Spec()
-	if request == nil || spec.Protection.Level == vm.ProtectNone {
+	if request == nil || spec.Protection.Level == specs.ProtectNone {
 		return
 	}
 	s.guest.SetReplicationPhaseOutdated(request.reason)
@@ -105,7 +106,7 @@ const hotplugTimeout = 5 * time.Minute
 // are removed before the spec is stored and added afterwards, so recovery from a crash only has to
 // add missing devices. On failure Hotplug tries to roll back. The caller must hold the guest's
 // operation lock.
-func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, newSpec vm.Spec) error {
+func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, newSpec specs.Spec) error {
 	return s.reconfigure(ctx, m, "its hardware has changed; the replica is outdated until its next resync", func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, hotplugTimeout)
 		defer cancel()
@@ -115,7 +116,7 @@ func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, newSpec vm.Spec
 			return err
 		}
 		from, machine := s.guest.Spec(), s.guest.Hotplugger(m)
-		apply := func(was, spec vm.Spec) error {
+		apply := func(was, spec specs.Spec) error {
 			err := machine.UnplugExtraDevices(ctx, spec)
 			if err == nil {
 				err = s.guest.UpdateRecord(func(r *records.Guest) { spec.Protection = r.Spec.Protection; r.Spec = spec })

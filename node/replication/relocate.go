@@ -15,6 +15,7 @@ import (
 	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -36,7 +37,7 @@ type DiskRelocation struct {
 	// old content is deleted after the move, unless KeepOldUserFile is set.
 	ToUserFile, KeepOldUserFile bool
 	// NewSpec replaces the disk's spec in a move into or out of a shared pool, and is nil otherwise.
-	NewSpec *vm.Disk
+	NewSpec *specs.Disk
 	// OnProgress receives the bytes copied and the total. OnDowntime receives how long a running
 	// guest was paused to switch files.
 	OnProgress func(done, total int64)
@@ -145,7 +146,7 @@ func (s *DiskRelocator) startLive(ctx context.Context, m *state.Machine, r DiskR
 	from := s.guest.DiskFile(s.guest.Spec().Disks[r.Disk])
 	// qemu-img cannot read a qcow2 image that QEMU is changing. The mirror job would fill a thin volume with zeroes.
 	allocated, err := disk.AllocatedBytes(from.Path)
-	if err != nil || from.Format != vm.FormatRaw || !isMostlyHoles(r.Size, allocated) && !disk.IsThinVolume(path) {
+	if err != nil || from.Format != specs.FormatRaw || !isMostlyHoles(r.Size, allocated) && !disk.IsThinVolume(path) {
 		if err := s.create(ctx, r, options); err != nil {
 			return err
 		}
@@ -252,7 +253,7 @@ func (s *DiskRelocator) recoverInterrupted(ctx context.Context, m *state.Machine
 		return
 	}
 	defer s.opMu.Unlock()
-	if m.StartedByPreviousAgent && s.guest.Spec().Protection.Level != vm.ProtectNone {
+	if m.StartedByPreviousAgent && s.guest.Spec().Protection.Level != specs.ProtectNone {
 		// Mark the replica outdated so that mirrored writes complete without the partner. QEMU's
 		// monitor would block while such writes are pending.
 		if err := s.primary.markOutdated(ctx); err != nil {
@@ -471,7 +472,7 @@ func renameOutdated(path string) (string, error) {
 
 // useUserFile records that a disk is in the user's path= file, and removes that file from the list
 // of files to delete.
-func useUserFile(p *records.LocalState, d vm.Disk) {
+func useUserFile(p *records.LocalState, d specs.Disk) {
 	p.UseUserSuppliedDiskFile(d)
 	target := disk.FollowSymlinks(d.Path)
 	p.Unused = slices.DeleteFunc(slices.Clone(p.Unused), func(path string) bool { return path == target })

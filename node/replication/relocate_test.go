@@ -13,6 +13,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state/statetest"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // stoppedGuest is a stopped guest with one 8 MiB disk that contains a pattern.
@@ -25,7 +26,7 @@ type stoppedGuest struct {
 func newStoppedGuest(t *testing.T) *stoppedGuest {
 	t.Helper()
 	s := &stoppedGuest{testPrimary: newTestPrimary(t), dir: t.TempDir()}
-	d := vm.Disk{Name: "disk0", Size: 8 * vm.MiB, Format: vm.FormatRaw}
+	d := specs.Disk{Name: "disk0", Size: 8 * specs.MiB, Format: specs.FormatRaw}
 	s.test.SetDisks(d)
 	s.from = s.guest.DiskFile(d).Path
 	content := make([]byte, 8<<20)
@@ -70,7 +71,7 @@ func TestRelocateOffline(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	dest := s.relocation(vm.FormatQcow2)
+	dest := s.relocation(specs.FormatQcow2)
 	if err := s.Relocator.RelocateOffline(t.Context(), dest); err != nil {
 		t.Fatal(err)
 	}
@@ -78,7 +79,7 @@ func TestRelocateOffline(t *testing.T) {
 	if out, err := exec.Command("qemu-img", "check", "-f", "qcow2", dest.To.Path).CombinedOutput(); err != nil {
 		t.Errorf("%v: %s", err, out)
 	}
-	back := s.relocation(vm.FormatRaw)
+	back := s.relocation(specs.FormatRaw)
 	back.To.Path = s.from
 	if err := s.Relocator.RelocateOffline(t.Context(), back); err != nil {
 		t.Fatal(err)
@@ -93,7 +94,7 @@ func TestRelocateOffline(t *testing.T) {
 // in place and no files behind.
 func TestRelocateOfflineFails(t *testing.T) {
 	s := newStoppedGuest(t)
-	gone := s.relocation(vm.FormatRaw)
+	gone := s.relocation(specs.FormatRaw)
 	gone.To.Path = filepath.Join(s.dir, "nowhere", "d.raw")
 	if err := s.Relocator.RelocateOffline(t.Context(), gone); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("a missing directory: %v", err)
@@ -101,12 +102,12 @@ func TestRelocateOfflineFails(t *testing.T) {
 	s.wantOnlyFile(t, s.from)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := s.Relocator.RelocateOffline(ctx, s.relocation(vm.FormatRaw)); !errors.Is(err, context.Canceled) {
+	if err := s.Relocator.RelocateOffline(ctx, s.relocation(specs.FormatRaw)); !errors.Is(err, context.Canceled) {
 		t.Errorf("a cancelled relocation: %v", err)
 	}
 	s.wantOnlyFile(t, s.from)
 	statetest.SetState(s.guest, func(s *statetest.StateFields) { s.Record.Run = true })
-	if err := s.Relocator.RelocateOffline(t.Context(), s.relocation(vm.FormatRaw)); !errors.Is(err, ErrGuestNoLongerStopped) {
+	if err := s.Relocator.RelocateOffline(t.Context(), s.relocation(specs.FormatRaw)); !errors.Is(err, ErrGuestNoLongerStopped) {
 		t.Errorf("a guest started during the relocation: %v", err)
 	}
 	s.wantOnlyFile(t, s.from)
@@ -146,8 +147,8 @@ func TestRelocateKeepsUserFile(t *testing.T) {
 	if err := os.Rename(s.from, userFile); err != nil {
 		t.Fatal(err)
 	}
-	s.test.SetDisks(vm.Disk{Name: "disk0", Path: userFile, Format: vm.FormatRaw})
-	move := s.relocation(vm.FormatRaw)
+	s.test.SetDisks(specs.Disk{Name: "disk0", Path: userFile, Format: specs.FormatRaw})
+	move := s.relocation(specs.FormatRaw)
 	if err := s.Relocator.RelocateOffline(t.Context(), move); err != nil {
 		t.Fatal(err)
 	}

@@ -9,7 +9,7 @@ import (
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/replication/replica"
 	"vmctl/node/state"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Resuming a checkpoint rolls the disks back to it. This file decides when a guest's own protection level allows
@@ -23,13 +23,13 @@ var errMustBoot = errors.New("its protection level keeps every acknowledged writ
 //
 // The owner marks the rounds of a migration, because this node's record may be stale. The record is checked as
 // well, because an owner with an older release marks nothing.
-func mayResume(own vm.Protection, last replica.Checkpoint, rollsBack bool) bool {
+func mayResume(own specs.Protection, last replica.Checkpoint, rollsBack bool) bool {
 	return !last.IsMigrationRound && (own.ResumesOnFailover() || !rollsBack)
 }
 
 // mayResumePrevious reports whether a guest may continue from the checkpoint before last. With protection ft, that
 // would undo writes behind replies that have left.
-func mayResumePrevious(own vm.Protection) bool { return own.Level == vm.ProtectResume }
+func mayResumePrevious(own specs.Protection) bool { return own.Level == specs.ProtectResume }
 
 // WithholdsFailover reports whether the replica of a migrating guest stays marked outdated up to the switchover. A
 // partner with an older release would resume a round of the migration in a failover, and so lose acknowledged writes.
@@ -43,7 +43,7 @@ func (s *Primary) WithholdsFailover(record records.Guest) bool {
 func mayBootBeforeCheckpoint(now state.State) bool {
 	record := now.Record()
 	isNewPair := record.Placement != nil && !record.Placement.Settled && !record.Spec.HasSharedDisks()
-	return record.Spec.Protection.ResumesOnFailover() && (record.OwnProtection().Level == vm.ProtectRestart || isNewPair)
+	return record.Spec.Protection.ResumesOnFailover() && (record.OwnProtection().Level == specs.ProtectRestart || isNewPair)
 }
 
 // dropObsoleteCheckpoint invalidates a checkpoint that a migration or an earlier protection level has left, once

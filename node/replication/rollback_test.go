@@ -7,6 +7,7 @@ import (
 	"vmctl/node/replication/mirror"
 	"vmctl/node/replication/replica"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 func TestMayResume(t *testing.T) {
@@ -14,21 +15,21 @@ func TestMayResume(t *testing.T) {
 		own                      string
 		isRound, rollsBack, want bool
 	}{
-		"a failover with resume":                   {own: vm.ProtectResume, rollsBack: true, want: true},
-		"a failover with ft":                       {own: vm.ProtectFT, rollsBack: true, want: true},
-		"a round, although the record says resume": {own: vm.ProtectResume, isRound: true, rollsBack: true},
-		"a round of an idle guest":                 {own: vm.ProtectRestart, isRound: true},
-		"an unmarked round with restart":           {own: vm.ProtectRestart, rollsBack: true},
-		"an unmarked round with none":              {own: vm.ProtectNone, rollsBack: true},
-		"a switchover with restart":                {own: vm.ProtectRestart, want: true},
-		"a switchover with none":                   {own: vm.ProtectNone, want: true},
+		"a failover with resume":                   {own: specs.ProtectResume, rollsBack: true, want: true},
+		"a failover with ft":                       {own: specs.ProtectFT, rollsBack: true, want: true},
+		"a round, although the record says resume": {own: specs.ProtectResume, isRound: true, rollsBack: true},
+		"a round of an idle guest":                 {own: specs.ProtectRestart, isRound: true},
+		"an unmarked round with restart":           {own: specs.ProtectRestart, rollsBack: true},
+		"an unmarked round with none":              {own: specs.ProtectNone, rollsBack: true},
+		"a switchover with restart":                {own: specs.ProtectRestart, want: true},
+		"a switchover with none":                   {own: specs.ProtectNone, want: true},
 	} {
-		if got := mayResume(vm.Protection{Level: c.own}, replica.Checkpoint{IsMigrationRound: c.isRound}, c.rollsBack); got != c.want {
+		if got := mayResume(specs.Protection{Level: c.own}, replica.Checkpoint{IsMigrationRound: c.isRound}, c.rollsBack); got != c.want {
 			t.Errorf("%s: %t", name, got)
 		}
 	}
-	for level, want := range map[string]bool{vm.ProtectNone: false, vm.ProtectRestart: false, vm.ProtectResume: true, vm.ProtectFT: false} {
-		if got := mayResumePrevious(vm.Protection{Level: level}); got != want {
+	for level, want := range map[string]bool{specs.ProtectNone: false, specs.ProtectRestart: false, specs.ProtectResume: true, specs.ProtectFT: false} {
+		if got := mayResumePrevious(specs.Protection{Level: level}); got != want {
 			t.Errorf("the previous checkpoint with %s: %t", level, got)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // A guest with protection restart keeps its disk mirrors and their link throughout a migration. Restarting them for the
@@ -39,7 +39,7 @@ func (s *Primary) sendRounds(ctx context.Context, m *state.Machine, disks *check
 	if err := syncRecords(ctx, s); err != nil {
 		return err
 	}
-	config := s.protectorConfig(m, vm.ProtectResume)
+	config := s.protectorConfig(m, specs.ProtectResume)
 	config.Output, config.MarkReplicaInSync = nil, func(context.Context) error { s.endFirstRound(); return nil }
 	s.Capturer.pauseMu.Lock() // see runProtected
 	rounds, err := disks.WithCheckpoints(config)

@@ -21,6 +21,7 @@ import (
 	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // localGuest is what a Secondary and its parts share: the guest, and where its replica's files are on this node.
@@ -233,7 +234,7 @@ func (s *localGuest) warn(kind, text string) {
 func (s *localGuest) replicaDir() string { return filepath.Join(s.guest.Layout.State, "replica") }
 
 func (s *localGuest) replicaDisk(name string) string {
-	return s.guest.DiskLayout().DiskFile(vm.Disk{Name: name}, true).Path
+	return s.guest.DiskLayout().DiskFile(specs.Disk{Name: name}, true).Path
 }
 
 // undoBase returns the path that locates the undo logs of a replica's disk.
@@ -330,7 +331,7 @@ type CheckpointViewOptions struct {
 
 // OpenCheckpointView returns a read-only view of the replica's last checkpoint, and the spec that
 // matches it. Replication continues while the view is open. The caller must close the view.
-func (s *Secondary) OpenCheckpointView(ctx context.Context, opts CheckpointViewOptions) (view checkpoint.ReplicaPointInTimeView, spec vm.Spec, err error) {
+func (s *Secondary) OpenCheckpointView(ctx context.Context, opts CheckpointViewOptions) (view checkpoint.ReplicaPointInTimeView, spec specs.Spec, err error) {
 	now := s.guest.State()
 	if now.Replica() == nil || now.IsOwner() || now.LocalState().Prepared != now.Epoch() {
 		return view, spec, errNoReplica

@@ -12,8 +12,8 @@ import (
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/state"
-	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // hasEndedSeat reports whether this node's files of the guest belong to a pair that the guest has left.
@@ -78,7 +78,7 @@ func (s *Secondary) discardUnneededCopy() {
 		return
 	}
 	protection := "is not protected"
-	if p := now.Record().Placement; p != nil && now.Record().Spec.Protection.Level != vm.ProtectNone {
+	if p := now.Record().Placement; p != nil && now.Record().Spec.Protection.Level != specs.ProtectNone {
 		protection = "has its replica on node " + p.Partner
 	}
 	text := fmt.Sprintf("deleted this node's copy of %s: it runs on node %s, and %s", now.Record().Spec.Name, now.OwnerName(), protection)

@@ -11,7 +11,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state/statetest"
 	"vmctl/store"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestDiscardBootFilesOfAbortedMigration checks that the boot files are deleted once the owner no
@@ -56,9 +56,9 @@ func TestFormerOwnerDeletesOnlyWithProof(t *testing.T) {
 	}{
 		"a switchover":                          {switchedOver: true, kept: records.KeptAll, want: deleted},
 		"a failover that booted":                {inSync: true, kept: records.KeptAll, want: complete},
-		"a failover that rolled back":           {level: vm.ProtectResume, inSync: true, kept: records.KeptToCheckpoint, want: complete},
-		"a switchover that rolled back":         {level: vm.ProtectResume, switchedOver: true, inSync: true, kept: records.KeptToCheckpoint, want: complete},
-		"a power cut of the new owner":          {level: vm.ProtectResume, switchedOver: true, inSync: true, kept: records.KeptUnknown, want: incomplete},
+		"a failover that rolled back":           {level: specs.ProtectResume, inSync: true, kept: records.KeptToCheckpoint, want: complete},
+		"a switchover that rolled back":         {level: specs.ProtectResume, switchedOver: true, inSync: true, kept: records.KeptToCheckpoint, want: complete},
+		"a power cut of the new owner":          {level: specs.ProtectResume, switchedOver: true, inSync: true, kept: records.KeptUnknown, want: incomplete},
 		"an outdated replica":                   {kept: records.KeptAll, want: incomplete},
 		"an older release may have rolled back": {inSync: true, want: incomplete},
 		"a guest that ran from its replica":     {resuming: true, kept: records.KeptAll, want: incomplete},
@@ -73,7 +73,7 @@ func TestFormerOwnerDeletesOnlyWithProof(t *testing.T) {
 				t.Fatal(err)
 			}
 			statetest.SetState(s.guest, func(s *statetest.StateFields) {
-				s.Record.Epoch, s.Record.Spec.Protection.Level, s.Record.NeedsNoReplica = s.Epoch, cmp.Or(c.level, vm.ProtectNone), !hasLeftPair
+				s.Record.Epoch, s.Record.Spec.Protection.Level, s.Record.NeedsNoReplica = s.Epoch, cmp.Or(c.level, specs.ProtectNone), !hasLeftPair
 				s.Record.Placement = &records.Placement{Seat: 1, Owner: "b", Partner: "c", Settled: true}
 				s.Record.AddTakeover(records.Takeover{Epoch: 2, Kept: records.KeptAll})
 				if c.kept != "" {

@@ -17,6 +17,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/memory"
+	"vmctl/vm/specs"
 )
 
 // PromotionStartMode says how a guest is started after a failover or switchover.
@@ -157,7 +158,7 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver,
 		// Output buffering may have been turned off after the checkpoint was taken, so check the
 		// protection level too. The level is enough to tell, because it always changes before
 		// buffering starts or stops.
-		m.OutputWasBuffered = last.OutputBuffered && s.guest.Spec().Protection.Level == vm.ProtectFT
+		m.OutputWasBuffered = last.OutputBuffered && s.guest.Spec().Protection.Level == specs.ProtectFT
 	}
 	if err != nil {
 		return nil, "", err

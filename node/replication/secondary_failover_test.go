@@ -8,7 +8,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/records"
 	"vmctl/node/state/statetest"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // undoLogs returns the paths of the replica's undo logs.
@@ -25,7 +25,7 @@ func (s *testSecondary) undoLogs(t *testing.T) []string {
 // complete, and not before.
 func TestUndoLogsDeletedAfterFailover(t *testing.T) {
 	s := newWithReplica(t)
-	s.test.SetDisks(vm.Disk{Name: "d0", Format: vm.FormatQcow2}, vm.Disk{Name: "d1", Format: vm.FormatRaw})
+	s.test.SetDisks(specs.Disk{Name: "d0", Format: specs.FormatQcow2}, specs.Disk{Name: "d1", Format: specs.FormatRaw})
 	if _, err := s.open(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -22,6 +22,7 @@ import (
 	"vmctl/store/durable"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // replicaPools returns the pool in which the partner is to create the replica of each disk that names one.
@@ -43,7 +44,7 @@ func (s *Secondary) imagesInPools(ctx context.Context, request records.OpenRepli
 		_, isUserFile := local.UserSuppliedDiskFile(d.Name)
 		ownFile := filepath.Join(s.guest.Layout.DisksDir(), d.Name)
 		hasLocation := isUserFile || hasImage(local.Relocated, d.Name) || hasImage(local.FormerLocations, d.Name)
-		if hasLocation || !disk.IsMissing(ownFile+"."+vm.FormatRaw) || !disk.IsMissing(ownFile+"."+vm.FormatQcow2) {
+		if hasLocation || !disk.IsMissing(ownFile+"."+specs.FormatRaw) || !disk.IsMissing(ownFile+"."+specs.FormatQcow2) {
 			continue
 		}
 		dir, err := s.host.Pools.ReplicaDir(ctx, request.Pools[d.Name])
@@ -51,8 +52,8 @@ func (s *Secondary) imagesInPools(ctx context.Context, request records.OpenRepli
 			return nil, refuse(model.Conflict, "%v", err)
 		}
 		if dir != "" {
-			file := pool.NewFile(dir, s.guest.Spec(), d.Name, vm.FormatRaw)
-			images = append(images, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: vm.FormatRaw})
+			file := pool.NewFile(dir, s.guest.Spec(), d.Name, specs.FormatRaw)
+			images = append(images, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: specs.FormatRaw})
 		}
 	}
 	return images, nil
@@ -86,7 +87,7 @@ func (s *Secondary) RelocateImage(ctx context.Context, diskName, to string, prog
 		return err
 	}
 	defer func() { err = errors.Join(err, s.guest.DeleteUnusedDiskFiles()) }()
-	if err := (disk.QEMUImg{}).Create(ctx, disk.CreateOptions{Path: to, Format: vm.FormatRaw, Size: local.Disks[i].Size}); err != nil {
+	if err := (disk.QEMUImg{}).Create(ctx, disk.CreateOptions{Path: to, Format: specs.FormatRaw, Size: local.Disks[i].Size}); err != nil {
 		return err
 	}
 	target, err := os.OpenFile(to, os.O_RDWR, 0)
@@ -142,8 +143,8 @@ func (s *Secondary) switchImage(ctx context.Context, move *imageMove) error {
 	}
 	if err == nil {
 		err = s.guest.UpdateLocalState(func(p *records.LocalState) {
-			file := vm.DiskFile{Path: move.target.Name(), Format: vm.FormatRaw}
-			if file == s.guest.Layout.DiskFile(vm.Disk{Name: move.disk.Name}, true) {
+			file := vm.DiskFile{Path: move.target.Name(), Format: specs.FormatRaw}
+			if file == s.guest.Layout.DiskFile(specs.Disk{Name: move.disk.Name}, true) {
 				file = vm.DiskFile{}
 			}
 			p.SetDiskFile(move.disk.Name, file)

@@ -15,8 +15,9 @@ import (
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
 	"vmctl/vm"
-	"vmctl/vm/guard"
+	"vmctl/vm/boottime"
 	"vmctl/vm/network"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -93,7 +94,7 @@ func (s *Secondary) RecheckHostPrerequisites() {
 		missing = problem
 	} else if unmounted := s.unmountedDisk(); unmounted != "" {
 		missing = unmounted
-	} else if slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Type == vm.NICBridge }) {
+	} else if slices.ContainsFunc(spec.NICs, func(n specs.NIC) bool { return n.Type == specs.NICBridge }) {
 		if localUplinked, err := network.BridgesWithUplink(); err == nil {
 			firewalled, _ := network.BridgesBlockedByFirewall() // an unreadable firewall is not reported as a problem
 			missing = findIsolatedNIC(spec, s.host.Peers.Info(s.partner()).UplinkedBridges, localUplinked, firewalled)
@@ -109,10 +110,10 @@ func (s *Secondary) RecheckHostPrerequisites() {
 // findIsolatedNIC describes the first NIC that would be cut off on this host, or returns "". A NIC
 // is cut off if its bridge has an uplink on the owner but none here, or if the local firewall
 // blocks the bridge.
-func findIsolatedNIC(spec vm.Spec, ownerUplinked, localUplinked, firewalled []string) string {
+func findIsolatedNIC(spec specs.Spec, ownerUplinked, localUplinked, firewalled []string) string {
 	for i, nic := range spec.NICs {
 		switch {
-		case nic.Type != vm.NICBridge:
+		case nic.Type != specs.NICBridge:
 		case slices.Contains(ownerUplinked, nic.Bridge) && !slices.Contains(localUplinked, nic.Bridge):
 			return fmt.Sprintf("nic %d: the guest would be unreachable there, because the bridge %s has no uplink: %s",
 				i, nic.Bridge, network.BridgeUplinkAdvice)
@@ -157,14 +158,14 @@ func (s *Secondary) candidate(ctx context.Context) ha.StandbyReplicaReport {
 	if err != nil {
 		return candidate
 	}
-	s.ages.observe(status.Time, guard.BoottimeNS())
+	s.ages.observe(status.Time, boottime.NowNS())
 	rebooted := now.LocalState().BootID != vm.HostBootID()
 	s.guest.SetReplicaMemoryLost(rebooted && !status.Resumable)
 	if now.Replica().DiskConsistency().Unflushed { // the disks have lost acknowledged writes
 		candidate.Epoch = now.LocalState().Prepared
 		return candidate
 	}
-	if now.Record().Spec.Protection.Level == vm.ProtectRestart || (rebooted || mayBootBeforeCheckpoint(now)) && !status.Resumable {
+	if now.Record().Spec.Protection.Level == specs.ProtectRestart || (rebooted || mayBootBeforeCheckpoint(now)) && !status.Resumable {
 		// There is no checkpoint, because the protection level is restart, the replica is new, or a
 		// reboot of this host erased the memory image. A failover would boot the guest from the
 		// replica's disks. The owner tracks whether those are in sync, so only check here that they

@@ -17,12 +17,13 @@ import (
 	"vmctl/node/replication/undo"
 	"vmctl/node/state/statetest"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestFindIsolatedNIC checks that a NIC is reported if it has connectivity on the owner but would
 // have none here.
 func TestFindIsolatedNIC(t *testing.T) {
-	spec := vm.Spec{NICs: []vm.NIC{{Type: vm.NICUser}, {Type: vm.NICBridge, Bridge: "br0"}}}
+	spec := specs.Spec{NICs: []specs.NIC{{Type: specs.NICUser}, {Type: specs.NICBridge, Bridge: "br0"}}}
 	for name, test := range map[string]struct {
 		there, here, walled []string
 		want                string
@@ -47,7 +48,7 @@ func TestFindIsolatedNIC(t *testing.T) {
 // newRestartReplica opens a replica of a guest with protection restart. It has unsynced writes, as far as it knows.
 func newRestartReplica(t *testing.T) (*testSecondary, *checkpoint.Replica) {
 	s := newTestSecondary(t, "b")
-	statetest.SetState(s.guest, func(g *statetest.StateFields) { g.Record.Spec.Protection.Level = vm.ProtectRestart })
+	statetest.SetState(s.guest, func(g *statetest.StateFields) { g.Record.Spec.Protection.Level = specs.ProtectRestart })
 	s.put(func(p *records.LocalState) {
 		*p = records.LocalState{Replica: true, Prepared: 1, BootID: vm.HostBootID(), Disks: []records.DiskSize{{Name: "disk0", Size: 1 << 20}}}
 	})
@@ -129,7 +130,7 @@ func TestNoUndoLogWithoutCheckpoints(t *testing.T) {
 func TestFlushesWaitUntilThePeerCanResume(t *testing.T) {
 	g := statetest.NewGuest(t, "a")
 	s := &Primary{guest: g.Guest}
-	statetest.SetState(g.Guest, func(g *statetest.StateFields) { g.Record.Spec.Protection.Level = vm.ProtectResume })
+	statetest.SetState(g.Guest, func(g *statetest.StateFields) { g.Record.Spec.Protection.Level = specs.ProtectResume })
 	for _, step := range []struct {
 		name string
 		do   func()
@@ -140,7 +141,7 @@ func TestFlushesWaitUntilThePeerCanResume(t *testing.T) {
 		{"after it", func() { g.SetQEMUCompatCheckResult(model.Trial{State: model.TrialLoads}) }, true},
 		{"in the migration of a guest with protection restart", func() {
 			statetest.SetState(g.Guest, func(g *statetest.StateFields) {
-				g.Record.Migration = &records.Migration{Protection: vm.Protection{Level: vm.ProtectRestart}}
+				g.Record.Migration = &records.Migration{Protection: specs.Protection{Level: specs.ProtectRestart}}
 			})
 		}, false},
 	} {

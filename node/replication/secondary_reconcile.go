@@ -18,6 +18,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // reconcile opens the replica with the disks that the owner requests, whatever state the local
@@ -181,7 +182,7 @@ func (s *Secondary) dropUnwanted(local records.LocalState, wanted []records.Disk
 		return fmt.Errorf("look for the replica's copies of removed disks: %w", err)
 	}
 	for _, entry := range entries {
-		if ext := filepath.Ext(entry.Name()); entry.Type().IsRegular() && (ext == "."+vm.FormatRaw || switchedOver && ext == "."+vm.FormatQcow2) {
+		if ext := filepath.Ext(entry.Name()); entry.Type().IsRegular() && (ext == "."+specs.FormatRaw || switchedOver && ext == "."+specs.FormatQcow2) {
 			paths = append(paths, filepath.Join(s.guest.Layout.DisksDir(), entry.Name()))
 		}
 	}
@@ -202,7 +203,7 @@ func (s *Secondary) nonDefaultImages(moved []records.RelocatedDisk, wanted []rec
 	for _, d := range moved {
 		switch {
 		case !hasDisk(wanted, d.Name):
-		case d.Format == vm.FormatRaw:
+		case d.Format == specs.FormatRaw:
 			images = append(images, d)
 		default:
 			images = append(images, s.newImagesNextTo([]records.RelocatedDisk{d})...)
@@ -211,11 +212,11 @@ func (s *Secondary) nonDefaultImages(moved []records.RelocatedDisk, wanted []rec
 	for _, d := range wanted {
 		// Another disk may occupy this disk's default path. For example, a restore may have put the
 		// disk "data" into data-2.raw, the default path of "data-2".
-		path := s.guest.Layout.DiskFile(vm.Disk{Name: d.Name}, true).Path
+		path := s.guest.Layout.DiskFile(specs.Disk{Name: d.Name}, true).Path
 		placed := slices.ContainsFunc(images, func(m records.RelocatedDisk) bool { return m.Name == d.Name })
 		if !placed && slices.ContainsFunc(images, func(m records.RelocatedDisk) bool { return m.Path == path }) {
-			free := vm.UnusedDiskPath(filepath.Dir(path), d.Name+".replica", vm.FormatRaw)
-			images = append(images, records.RelocatedDisk{Name: d.Name, Path: free, Format: vm.FormatRaw})
+			free := vm.UnusedDiskPath(filepath.Dir(path), d.Name+".replica", specs.FormatRaw)
+			images = append(images, records.RelocatedDisk{Name: d.Name, Path: free, Format: specs.FormatRaw})
 		}
 	}
 	return images

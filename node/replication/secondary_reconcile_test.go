@@ -10,6 +10,7 @@ import (
 
 	"vmctl/node/records"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestReplicaFollowsAnyLayout prepares a replica for every combination of leftover state and
@@ -38,7 +39,7 @@ func TestReplicaFollowsAnyLayout(t *testing.T) {
 			must(t, os.WriteFile(filepath.Join(s.replicaDir(), "checkpoint"), []byte("damaged"), 0o600))
 		},
 		"in the default file of another disk": func(t *testing.T, s *testSecondary) {
-			file := vm.DiskFile{Path: s.replicaDisk("d2"), Format: vm.FormatRaw}
+			file := vm.DiskFile{Path: s.replicaDisk("d2"), Format: specs.FormatRaw}
 			must(t, os.Rename(s.replicaDisk("d0"), file.Path))
 			s.put(func(p *records.LocalState) { p.SetDiskFile("d0", file) })
 		},

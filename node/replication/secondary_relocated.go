@@ -12,8 +12,9 @@ import (
 
 	"vmctl/node/records"
 	"vmctl/vm"
+	"vmctl/vm/boottime"
 	"vmctl/vm/disk"
-	"vmctl/vm/guard"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -49,7 +50,7 @@ func (s *Secondary) unmountedDisk() string {
 		} else if !errors.Is(err, os.ErrNotExist) {
 			continue
 		}
-		if disk.IsHostDevice(d.Path) && time.Duration(guard.BoottimeNS()) < deviceWait {
+		if disk.IsHostDevice(d.Path) && time.Duration(boottime.NowNS()) < deviceWait {
 			return fmt.Sprintf("disk %s: the device %s has not appeared yet", d.Name, d.Path)
 		}
 		if problem := s.host.Pools.ProblemAt(context.Background(), d.Path); problem != "" {
@@ -84,8 +85,8 @@ func (s *Secondary) newImagesNextTo(moved []records.RelocatedDisk) (images []rec
 		if info, err := os.Stat(dir); err != nil || !info.IsDir() || !s.isExternal(d) || disk.IsHostDevice(d.Path) {
 			continue
 		}
-		path := vm.UnusedDiskPath(dir, s.guest.Name()+"-"+d.Name, vm.FormatRaw)
-		images = append(images, records.RelocatedDisk{Name: d.Name, Path: path, Format: vm.FormatRaw})
+		path := vm.UnusedDiskPath(dir, s.guest.Name()+"-"+d.Name, specs.FormatRaw)
+		images = append(images, records.RelocatedDisk{Name: d.Name, Path: path, Format: specs.FormatRaw})
 	}
 	return images
 }

@@ -13,6 +13,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state/statetest"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // newWithRelocatedDisk is like newFormerOwner, but the second disk has been relocated to dir.
@@ -42,7 +43,7 @@ func dirNames(t *testing.T, dir string) (list []string) {
 // TestRelocatedDiskBecomesReplica checks that a relocated disk becomes the replica in place after a
 // switchover.
 func TestRelocatedDiskBecomesReplica(t *testing.T) {
-	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
+	s, dir := newWithRelocatedDisk(t, specs.FormatRaw)
 	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.local().SwitchedOver}); err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +59,7 @@ func TestRelocatedDiskBecomesReplica(t *testing.T) {
 // TestRelocatedDiskIsPreserved checks that after a failover a relocated disk is listed, counted and
 // removed with the other diverged disks, and that the new replica is in the same directory.
 func TestRelocatedDiskIsPreserved(t *testing.T) {
-	s, dir := newWithRelocatedDisk(t, vm.FormatQcow2)
+	s, dir := newWithRelocatedDisk(t, specs.FormatQcow2)
 	old := filepath.Join(dir, "web-d1.qcow2")
 	if err := os.WriteFile(old, bytes.Repeat([]byte{7}, 3<<20), 0o600); err != nil {
 		t.Fatal(err)
@@ -88,7 +89,7 @@ func TestRelocatedDiskIsPreserved(t *testing.T) {
 // TestRelocationLeftoverIsDeleted checks that a leftover file is deleted before another disk can
 // take its name.
 func TestRelocationLeftoverIsDeleted(t *testing.T) {
-	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
+	s, dir := newWithRelocatedDisk(t, specs.FormatRaw)
 	leftover := filepath.Join(dir, "web-d0.raw")
 	if err := os.WriteFile(leftover, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -105,7 +106,7 @@ func TestRelocationLeftoverIsDeleted(t *testing.T) {
 // TestRelocatedDiskDirectoryIsGone checks that the replica is created in the guest's own directory
 // if the directory of a relocated disk has been removed.
 func TestRelocatedDiskDirectoryIsGone(t *testing.T) {
-	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
+	s, dir := newWithRelocatedDisk(t, specs.FormatRaw)
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}
@@ -120,7 +121,7 @@ func TestRelocatedDiskDirectoryIsGone(t *testing.T) {
 // TestRelocatedDisksRemovedWithGuest checks that current, diverged and leftover files are deleted,
 // and that an unrelated file in the same directory stays.
 func TestRelocatedDisksRemovedWithGuest(t *testing.T) {
-	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
+	s, dir := newWithRelocatedDisk(t, specs.FormatRaw)
 	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
 		t.Fatal(err)
 	}
@@ -145,7 +146,7 @@ func TestRelocatedDisksRemovedWithGuest(t *testing.T) {
 // TestRelocatedDiskDiscardedAfterMigration checks that no file of an unprotected guest stays
 // behind.
 func TestRelocatedDiskDiscardedAfterMigration(t *testing.T) {
-	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
+	s, dir := newWithRelocatedDisk(t, specs.FormatRaw)
 	statetest.SetState(s.guest, func(s *statetest.StateFields) {
 		s.Record.NeedsNoReplica, s.Record.Epoch, s.Record.Takeovers = true, s.Epoch, []records.Takeover{{Epoch: 3, Kept: records.KeptAll}}
 	})
@@ -158,7 +159,7 @@ func TestRelocatedDiskDiscardedAfterMigration(t *testing.T) {
 // TestReplicaWaitsForItsFileSystem checks that a disk on a file system which is not mounted yet is
 // not recreated in the empty mount point, either at agent start or at the owner's request.
 func TestReplicaWaitsForItsFileSystem(t *testing.T) {
-	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
+	s, dir := newWithRelocatedDisk(t, specs.FormatRaw)
 	request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.local().SwitchedOver}
 	if _, err := s.prepare(t.Context(), "b", request); err != nil {
 		t.Fatal(err)

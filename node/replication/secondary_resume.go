@@ -12,7 +12,7 @@ import (
 	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/vm"
-	"vmctl/vm/guard"
+	"vmctl/vm/boottime"
 )
 
 // resumeInNewQEMU loads a checkpoint into a new QEMU, and resumes the guest unless it is to stay
@@ -27,7 +27,7 @@ func (s *Secondary) savedState(from replica.Checkpoint, rep *checkpoint.Replica)
 	return run.SavedState{
 		Devices: from.DeviceState, RAM: from.RAMPath, Connections: from.Connections, Output: from.Output,
 		CapturedAt: func() time.Time {
-			return time.Now().Add(-from.ClockLag - s.ages.age(from.Time, guard.BoottimeNS(), time.Now()))
+			return time.Now().Add(-from.ClockLag - s.ages.age(from.Time, boottime.NowNS(), time.Now()))
 		},
 		ShouldRun: func() bool { return s.runStateAfterResume(from) == string(vm.StateRunning) },
 		Commit:    func(ctx context.Context) error { _, err := rep.ActivatePromotedCheckpoint(ctx); return err },

@@ -13,14 +13,14 @@ import (
 	"vmctl/node/replication/replica"
 	"vmctl/node/state/statetest"
 	"vmctl/node/task"
-	"vmctl/vm"
 	"vmctl/vm/memory"
+	"vmctl/vm/specs"
 )
 
 // TestCandidateAfterHostReboot checks that a replica is ready after a reboot only if its disks were
 // consistent and durable when the host went down. Its memory is lost, so the guest would be booted.
 func TestCandidateAfterHostReboot(t *testing.T) {
-	for _, level := range []string{vm.ProtectRestart, vm.ProtectResume} {
+	for _, level := range []string{specs.ProtectRestart, specs.ProtectResume} {
 		for name, c := range map[string]struct{ rested, ready bool }{
 			"rested":     {true, true},
 			"written to": {false, false},
@@ -61,7 +61,7 @@ func TestFirstCheckpointAfterHostReboot(t *testing.T) {
 	ctx, dir := t.Context(), t.TempDir()
 	s := newTestSecondary(t, "b")
 	statetest.SetState(s.guest, func(g *statetest.StateFields) {
-		g.Record.Spec.Protection.Level, g.Record.Spec.Memory = vm.ProtectResume, 32<<20
+		g.Record.Spec.Protection.Level, g.Record.Spec.Memory = specs.ProtectResume, 32<<20
 	})
 	s.put(func(p *records.LocalState) {
 		*p = records.LocalState{Replica: true, Prepared: 1, BootID: "an earlier one"}

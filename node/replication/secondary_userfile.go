@@ -14,8 +14,8 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
-	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // A user file is a disk file that the user specified with path=. A raw user file becomes the
@@ -134,7 +134,7 @@ func (s *Secondary) replicaUserFiles(
 			continue
 		}
 		if f.Outdated {
-			f.Outdated = f.Format != vm.FormatRaw || local.HasDisks() || !f.IsSafeToOverwrite()
+			f.Outdated = f.Format != specs.FormatRaw || local.HasDisks() || !f.IsSafeToOverwrite()
 			continue
 		}
 		if local.Epoch != 0 && !switchedOver && !hasDisk(reused, f.Name) {
@@ -148,7 +148,7 @@ func (s *Secondary) replicaUserFiles(
 			}
 		}
 		f.Fingerprint = disk.SizeAndMtimeStamp(f.Path)
-		f.Outdated = f.Format != vm.FormatRaw || !f.IsSafeToOverwrite()
+		f.Outdated = f.Format != specs.FormatRaw || !f.IsSafeToOverwrite()
 	}
 	return files, nil
 }
@@ -166,7 +166,7 @@ func (s *Secondary) retainDiverged(f records.UserSuppliedDiskFile, epoch uint64)
 		}
 		// A qcow2 file never becomes the replica, so it is hard-linked and keeps its name. A raw
 		// file is renamed.
-		if f.Format == vm.FormatRaw || os.Link(target, preserved) != nil {
+		if f.Format == specs.FormatRaw || os.Link(target, preserved) != nil {
 			if err := disk.DurableRenameNoReplace(target, preserved); err != nil {
 				text := fmt.Sprintf("the replica of disk %s of %s is not in %s, "+
 					"which may have writes that the new owner never received and cannot be renamed: %v", f.Name, s.guest.Name(), f.Path, err)

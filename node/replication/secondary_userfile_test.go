@@ -10,16 +10,16 @@ import (
 
 	"vmctl/node/records"
 	"vmctl/node/state/statetest"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // newWithUserFile is like newFormerOwner, but the second disk is a raw path= file. It also returns
 // that file's path and content.
 func newWithUserFile(t *testing.T) (s *testSecondary, path string, content []byte) {
-	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
-	d := vm.Disk{Name: "d1", Path: filepath.Join(dir, "web-d1.raw"), Format: vm.FormatRaw}
+	s, dir := newWithRelocatedDisk(t, specs.FormatRaw)
+	d := specs.Disk{Name: "d1", Path: filepath.Join(dir, "web-d1.raw"), Format: specs.FormatRaw}
 	statetest.SetState(s.guest, func(s *statetest.StateFields) {
-		s.Record.Epoch, s.Record.Spec.Disks = 4, []vm.Disk{s.Record.Spec.Disks[0], d}
+		s.Record.Epoch, s.Record.Spec.Disks = 4, []specs.Disk{s.Record.Spec.Disks[0], d}
 	})
 	s.put(func(p *records.LocalState) { p.UseUserSuppliedDiskFile(d) })
 	content, err := os.ReadFile(d.Path)
@@ -80,7 +80,7 @@ func TestDivergedUserFileSurvivesInterruptions(t *testing.T) {
 func TestDetachedUserFileIsLeftAlone(t *testing.T) {
 	s, path, content := newWithUserFile(t)
 	statetest.SetState(s.guest, func(s *statetest.StateFields) {
-		s.Record.Spec.Disks = []vm.Disk{s.Record.Spec.Disks[0], {Name: "d1", Format: vm.FormatRaw, Size: 16 * kib}}
+		s.Record.Spec.Disks = []specs.Disk{s.Record.Spec.Disks[0], {Name: "d1", Format: specs.FormatRaw, Size: 16 * kib}}
 	})
 	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.local().SwitchedOver}); err != nil {
 		t.Fatal(err)
@@ -102,7 +102,7 @@ func TestUserFileIsNotOpenedWithAStaleSpec(t *testing.T) {
 	}
 	statetest.SetState(s.guest, func(s *statetest.StateFields) {
 		s.Record.Version++
-		s.Record.Spec.Disks = []vm.Disk{s.Record.Spec.Disks[0], {Name: "d1", Format: vm.FormatRaw, Size: 16 * kib}}
+		s.Record.Spec.Disks = []specs.Disk{s.Record.Spec.Disks[0], {Name: "d1", Format: specs.FormatRaw, Size: 16 * kib}}
 	})
 	if _, err := s.prepare(t.Context(), "b", request); err != nil || s.replicaDisk("d1") == path {
 		t.Errorf("the replica is in %s: %v", s.replicaDisk("d1"), err)

@@ -20,8 +20,8 @@ import (
 	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/vm"
 	"vmctl/vm/nbd"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -100,7 +100,7 @@ func (s *Primary) SeedProgress() (node string, _ mirror.State) {
 
 // seedInterruption returns why a seed that was started in the state began cannot continue, or "".
 func seedInterruption(began, now *state.State) string {
-	sameName := func(a, b vm.Disk) bool { return a.Name == b.Name }
+	sameName := func(a, b specs.Disk) bool { return a.Name == b.Name }
 	switch {
 	case now.Removed():
 		return "the guest was removed"
@@ -110,7 +110,7 @@ func seedInterruption(began, now *state.State) string {
 		return "the guest was started or stopped"
 	case now.LocalState().DiskFailure != began.LocalState().DiskFailure:
 		return "a disk of the guest has failed"
-	case now.Record().Spec.Protection.Level == vm.ProtectNone:
+	case now.Record().Spec.Protection.Level == specs.ProtectNone:
 		return "the guest's protection was turned off"
 	case !slices.EqualFunc(now.Record().Spec.Disks, began.Record().Spec.Disks, sameName):
 		return "the guest's disks were changed"

@@ -19,6 +19,7 @@ import (
 	"vmctl/node/transport"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -79,7 +80,7 @@ func (s *Primary) preparePartner(ctx context.Context) error {
 func (s *Primary) localSizes(sizes []records.DiskSize) []records.DiskSize {
 	shared := s.guest.Spec().SharedDisks()
 	return slices.DeleteFunc(slices.Clone(sizes), func(size records.DiskSize) bool {
-		return slices.ContainsFunc(shared, func(d vm.Disk) bool { return d.Name == size.Name })
+		return slices.ContainsFunc(shared, func(d specs.Disk) bool { return d.Name == size.Name })
 	})
 }
 
@@ -138,7 +139,7 @@ func (s *SharedDisks) CheckCanRelease(ctx context.Context) error {
 
 // areInDirectory reports whether the guest has a shared disk that only a fence device can protect.
 func (s *SharedDisks) areInDirectory() bool {
-	return slices.ContainsFunc(s.guest.Spec().SharedDisks(), func(d vm.Disk) bool { return !disk.IsRBD(s.guest.DiskFile(d).Path) })
+	return slices.ContainsFunc(s.guest.Spec().SharedDisks(), func(d specs.Disk) bool { return !disk.IsRBD(s.guest.DiskFile(d).Path) })
 }
 
 // recallDelegations opens the guest's files in shared directories. That makes an NFS server recall the owner's

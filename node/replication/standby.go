@@ -19,6 +19,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"
+	"vmctl/vm/specs"
 )
 
 // Standby maintains the QEMU process that waits on this node for a failover or a post-copy migration of the guest.
@@ -184,7 +185,7 @@ func (s *Standby) start(ctx context.Context, ram string) error {
 	// Remember the QEMU binary along with the disks and the memory image, so that a QEMU upgrade
 	// restarts the standby. Only the installed QEMU is tested for whether it can load the guest's
 	// state.
-	w, err := newStandbyQEMU(request.Spec, append(vm.DiskPaths(vm.Spec{Disks: request.Spec.LocalDisks()}, request.Layout, true), ram, s.host.Runner.Host.QEMU))
+	w, err := newStandbyQEMU(request.Spec, append(vm.DiskPaths(specs.Spec{Disks: request.Spec.LocalDisks()}, request.Layout, true), ram, s.host.Runner.Host.QEMU))
 	if err != nil {
 		return err
 	}
@@ -208,14 +209,14 @@ func (s *Standby) start(ctx context.Context, ram string) error {
 
 // newStandbyQEMU returns a standbyQEMU that has no process yet. It notes the inodes and sizes of
 // files before QEMU opens them, so that a later replacement is detected.
-func newStandbyQEMU(spec vm.Spec, files []string) (*standbyQEMU, error) {
+func newStandbyQEMU(spec specs.Spec, files []string) (*standbyQEMU, error) {
 	w := &standbyQEMU{startedAt: time.Now(), hardware: string(records.HardwareHash(spec)), files: map[string]os.FileInfo{}, sizes: map[string]int64{}}
 	for _, path := range files {
 		info, err := os.Stat(path)
 		if err != nil {
 			return nil, err
 		}
-		w.files[path], w.sizes[path] = info, disk.VirtualSize(path, vm.FormatRaw)
+		w.files[path], w.sizes[path] = info, disk.VirtualSize(path, specs.FormatRaw)
 	}
 	return w, nil
 }
@@ -231,7 +232,7 @@ func (w *standbyQEMU) unfitReason(g *state.Guest, ram string) string {
 
 // mismatch returns how spec, ram or the open files differ from those that the standby was started
 // with, or "" if they match.
-func (w *standbyQEMU) mismatch(spec vm.Spec, ram string) string {
+func (w *standbyQEMU) mismatch(spec specs.Spec, ram string) string {
 	if w.hardware != string(records.HardwareHash(spec)) {
 		return "the hardware of the guest has changed"
 	}
@@ -240,7 +241,7 @@ func (w *standbyQEMU) mismatch(spec vm.Spec, ram string) string {
 	}
 	for path, was := range w.files {
 		now, err := os.Stat(path)
-		if err != nil || !os.SameFile(was, now) || w.sizes[path] != disk.VirtualSize(path, vm.FormatRaw) {
+		if err != nil || !os.SameFile(was, now) || w.sizes[path] != disk.VirtualSize(path, specs.FormatRaw) {
 			return fmt.Sprintf("the file %s was replaced", path)
 		}
 	}

@@ -8,19 +8,19 @@ import (
 
 	"vmctl/node/records"
 	"vmctl/node/replication/replica"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestStandbyMismatch checks that a standby is valid only for the hardware and the exact files that
 // it was started with.
 func TestStandbyMismatch(t *testing.T) {
-	spec := vm.Spec{Name: "web", CPUs: 1, Memory: 128 * vm.MiB}
+	spec := specs.Spec{Name: "web", CPUs: 1, Memory: 128 * specs.MiB}
 	other := spec
 	other.CPUs = 2
 	sameHardware := spec // differs only in settings that are not virtual hardware
-	sameHardware.Standby, sameHardware.Isolation = new(bool), vm.OnLeaseExpiryKill
+	sameHardware.Standby, sameHardware.Isolation = new(bool), specs.OnLeaseExpiryKill
 	tests := map[string]struct {
-		spec   vm.Spec
+		spec   specs.Spec
 		ram    string
 		change func(disk string) error
 		says   string

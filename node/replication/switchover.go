@@ -10,6 +10,7 @@ import (
 	"vmctl/node/replication/checkpoint"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // After a switchover, the former owner's disks are identical to those that the new owner started
@@ -79,7 +80,7 @@ func (s *Secondary) isUsableAsReplica(d records.DiskSize, replica bool) bool {
 	}
 	for _, specDisk := range s.guest.Spec().Disks {
 		if specDisk.Name == d.Name {
-			return s.guest.DiskLayout().DiskFile(specDisk, replica) == (vm.DiskFile{Path: s.replicaDisk(d.Name), Format: vm.FormatRaw})
+			return s.guest.DiskLayout().DiskFile(specDisk, replica) == (vm.DiskFile{Path: s.replicaDisk(d.Name), Format: specs.FormatRaw})
 		}
 	}
 	return false

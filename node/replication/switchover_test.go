@@ -14,6 +14,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state/statetest"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // switchoverTime is when the former owner transferred the guest.
@@ -24,7 +25,7 @@ var switchoverTime = time.Date(2026, 11, 26, 14, 53, 35, 0, time.UTC)
 func newFormerOwner(t *testing.T) *testSecondary {
 	s := newWithReplica(t)
 	s.test.SetLocalState(records.LocalState{Epoch: 3, SwitchedOver: &records.SwitchoverPoint{Epoch: 3, Sequence: 77}, SwitchedOverAt: switchoverTime})
-	s.test.SetDisks(vm.Disk{Name: "d0", Format: vm.FormatRaw}, vm.Disk{Name: "d1", Format: vm.FormatRaw})
+	s.test.SetDisks(specs.Disk{Name: "d0", Format: specs.FormatRaw}, specs.Disk{Name: "d1", Format: specs.FormatRaw})
 	return s
 }
 
@@ -51,7 +52,9 @@ func TestSwitchoverDisksBecomeReplica(t *testing.T) {
 	}{
 		"handed over": {from: from},
 		"again a replica's disks": {
-			from: from, change: func(s *statetest.StateFields) { s.Local.Replica, s.Record.Spec.Disks[0].Format = true, vm.FormatQcow2 },
+			from: from, change: func(s *statetest.StateFields) {
+				s.Local.Replica, s.Record.Spec.Disks[0].Format = true, specs.FormatQcow2
+			},
 		},
 		"an owner of the version before":     {keeps: true},
 		"resumed from the checkpoint before": {from: &records.SwitchoverPoint{Epoch: 3, Sequence: 76}, keeps: true},
@@ -60,7 +63,7 @@ func TestSwitchoverDisksBecomeReplica(t *testing.T) {
 		"lost to a failover":                 {from: from, change: func(s *statetest.StateFields) { s.Local.SwitchedOver = nil }, keeps: true},
 		"run here since":                     {from: from, change: func(s *statetest.StateFields) { s.Local.Epoch = 5 }, keeps: true},
 		"another format": {
-			from: from, change: func(s *statetest.StateFields) { s.Record.Spec.Disks[1].Format = vm.FormatQcow2 }, keeps: true,
+			from: from, change: func(s *statetest.StateFields) { s.Record.Spec.Disks[1].Format = specs.FormatQcow2 }, keeps: true,
 		},
 		"a disk outside": {
 			from: from, change: func(s *statetest.StateFields) { s.Record.Spec.Disks[0].Path = "/dev/null" }, keeps: true,
@@ -205,7 +208,7 @@ func TestNoUnflushedWarningWithoutReboot(t *testing.T) {
 // have not yet become the new owner's replica.
 func TestRecordSwitchover(t *testing.T) {
 	s := newTestPrimary(t)
-	disk := vm.Disk{Name: "d0", Format: vm.FormatRaw}
+	disk := specs.Disk{Name: "d0", Format: specs.FormatRaw}
 	s.test.SetDisks(disk)
 	path := s.guest.Layout.DiskFile(disk, false).Path
 	if err := errors.Join(os.MkdirAll(s.guest.Layout.DisksDir(), 0o700), os.WriteFile(path, nil, 0o600)); err != nil {

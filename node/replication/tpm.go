@@ -12,6 +12,7 @@ import (
 	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // tpmSaveInterval is how often the TPM state is saved, and thus how much of it the replica can lack
@@ -83,7 +84,7 @@ func (s *Primary) saveTPMOfStoppedGuest(ctx context.Context, justRan bool) {
 	}
 }
 
-func (s *Primary) readTPMDisk(ctx context.Context, d vm.Disk) ([]byte, error) {
+func (s *Primary) readTPMDisk(ctx context.Context, d specs.Disk) ([]byte, error) {
 	if err := s.host.Runner.CheckDiskBackingFilesAllowed(s.guest, d); err != nil {
 		return nil, err
 	}

@@ -15,7 +15,7 @@ import (
 	"vmctl/node/replication/replica"
 	"vmctl/node/state"
 	"vmctl/store"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -38,7 +38,7 @@ type backgroundJob struct {
 func (s *Primary) VerifyReplica(ctx context.Context, onProgress func(model.Verification), inBackground bool) (model.Verification, error) {
 	now, name := s.guest.State(), s.guest.Name()
 	switch {
-	case now.Record().Spec.Protection.Level == vm.ProtectNone:
+	case now.Record().Spec.Protection.Level == specs.ProtectNone:
 		return model.Verification{}, model.Errorf(model.Conflict, "verify the replica of %s: the guest is not protected and has no replica", name).
 			WithHint("To protect it, use `vmctl vm set %s --protection resume`.", name)
 	case !now.IsRunning():

@@ -11,6 +11,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/boottime"
 	"vmctl/vm/guard"
 )
 
@@ -50,13 +51,13 @@ func (r *Runner) ForwardLeaseToGuard(g *state.Guest, guardClient vm.Guard, epoch
 				isolation = wanted
 				updateIsolation(ctx, g, guardClient, wanted)
 			}
-			if s.Epoch() == epoch && s.LeaseDeadline() != sent && s.LeaseDeadline() > guard.BoottimeNS() {
+			if s.Epoch() == epoch && s.LeaseDeadline() != sent && s.LeaseDeadline() > boottime.NowNS() {
 				if err := r.renew(ctx, g, guardClient, s, enforced); err == nil {
 					sent, enforced = s.LeaseDeadline(), s.LeaseDeadline()
 				}
 			}
 			if enforced != 0 && enforced != guard.NoLeaseDeadline {
-				expiry.Reset(time.Duration(max(enforced-guard.BoottimeNS(), 0)) + guardGrace)
+				expiry.Reset(time.Duration(max(enforced-boottime.NowNS(), 0)) + guardGrace)
 			}
 			select {
 			case <-changed:
@@ -79,15 +80,15 @@ func (r *Runner) ForwardLeaseToGuard(g *state.Guest, guardClient vm.Guard, epoch
 // otherwise prevent the guest from starting again.
 func (r *Runner) verifyFrozen(ctx context.Context, g *state.Guest, client vm.Guard) {
 	var err error
-	for begin := guard.BoottimeNS(); ; {
+	for begin := boottime.NowNS(); ; {
 		var status guard.Status
 		if status, err = statusWithin(ctx, client, guardStatusTimeout); ctx.Err() != nil || errors.Is(err, guard.ErrGone) {
 			return
 		}
-		if err == nil && (status.Frozen || status.Deadline > guard.BoottimeNS()) {
+		if err == nil && (status.Frozen || status.Deadline > boottime.NowNS()) {
 			return
 		}
-		if !errors.Is(err, context.DeadlineExceeded) || guard.BoottimeNS()-begin > int64(frozenGuardTimeout) || !guard.IsProcessStopped(client.QEMUPID()) {
+		if !errors.Is(err, context.DeadlineExceeded) || boottime.NowNS()-begin > int64(frozenGuardTimeout) || !guard.IsProcessStopped(client.QEMUPID()) {
 			break
 		}
 	}
@@ -123,7 +124,7 @@ func updateIsolation(ctx context.Context, g *state.Guest, client vm.Guard, wante
 // must check that the guest is frozen.
 func (r *Runner) renew(ctx context.Context, g *state.Guest, client vm.Guard, s state.State, enforced int64) error {
 	timeout := renewTimeout
-	if left := enforced - guard.BoottimeNS(); left > 0 {
+	if left := enforced - boottime.NowNS(); left > 0 {
 		timeout = min(timeout, time.Duration(min(left, int64(renewTimeout)))+guardGrace)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)

@@ -11,6 +11,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/run/runtest"
 	"vmctl/node/state/statetest"
+	"vmctl/vm/boottime"
 	"vmctl/vm/guard"
 )
 
@@ -33,7 +34,7 @@ func stoppedGuard(t *testing.T, renewed bool) {
 	path := runtest.ShortTempDir(t)
 	client := runtest.StartGuard(t, guard.LaunchConfig{
 		ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"),
-		ExitPath: path("exit"), Epoch: 3, DeadlineNS: guard.BoottimeNS() + int64(leaseLeft),
+		ExitPath: path("exit"), Epoch: 3, DeadlineNS: boottime.NowNS() + int64(leaseLeft),
 	})
 	status, err := client.Status(t.Context())
 	if err != nil {
@@ -50,7 +51,7 @@ func stoppedGuard(t *testing.T, renewed bool) {
 	defer stop()
 	deadline := status.Deadline
 	if renewed {
-		deadline = guard.BoottimeNS() + int64(leaseLeft)
+		deadline = boottime.NowNS() + int64(leaseLeft)
 		g.RenewLease(ha.RenewLease{Epoch: 3, Deadline: ha.Time(deadline)})
 		for s := status; s.Deadline != deadline; time.Sleep(time.Millisecond) {
 			if s, err = client.Status(t.Context()); err != nil {
@@ -67,8 +68,8 @@ func stoppedGuard(t *testing.T, renewed bool) {
 	case <-time.After(10 * time.Second):
 		t.Fatal("a guest whose guard is stopped still runs after its lease expired")
 	}
-	t.Logf("killed %v after the deadline", time.Duration(guard.BoottimeNS()-deadline))
-	if guard.BoottimeNS() < deadline {
+	t.Logf("killed %v after the deadline", time.Duration(boottime.NowNS()-deadline))
+	if boottime.NowNS() < deadline {
 		t.Error("killed before the deadline")
 	}
 	stop() // waits until the guard has been killed too
@@ -87,7 +88,7 @@ func TestLateGuardKeepsFrozenGuest(t *testing.T) {
 	path := runtest.ShortTempDir(t)
 	client := runtest.StartGuard(t, guard.LaunchConfig{
 		ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"),
-		ExitPath: path("exit"), Epoch: 3, DeadlineNS: guard.BoottimeNS() + int64(leaseLeft),
+		ExitPath: path("exit"), Epoch: 3, DeadlineNS: boottime.NowNS() + int64(leaseLeft),
 	})
 	status, err := client.Status(t.Context())
 	if err != nil {
@@ -106,7 +107,7 @@ func TestLateGuardKeepsFrozenGuest(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	late := time.Duration(status.Deadline-guard.BoottimeNS()) + guardGrace + 5*guardStatusTimeout
+	late := time.Duration(status.Deadline-boottime.NowNS()) + guardGrace + 5*guardStatusTimeout
 	select {
 	case <-client.QEMUExited():
 		t.Error("a frozen guest was killed, because its guard answered late")
@@ -126,7 +127,7 @@ func TestLateGuardKeepsFrozenGuest(t *testing.T) {
 // that applied in between.
 func TestArmedLeaseIsShorter(t *testing.T) {
 	t.Parallel()
-	path, short, long := runtest.ShortTempDir(t), guard.BoottimeNS()+int64(time.Minute), guard.BoottimeNS()+int64(time.Hour)
+	path, short, long := runtest.ShortTempDir(t), boottime.NowNS()+int64(time.Minute), boottime.NowNS()+int64(time.Hour)
 	client := runtest.StartGuard(t, guard.LaunchConfig{
 		ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"), ExitPath: path("exit"), Epoch: 3, DeadlineNS: long,
 	})

@@ -10,6 +10,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/guard"
 	"vmctl/vm/network"
+	"vmctl/vm/specs"
 )
 
 // SavedState is a point-in-time capture of a guest from which a QEMU process can resume.
@@ -140,7 +141,7 @@ func replayOutput(m *state.Machine, frames []byte) error {
 // to resume. A client retransmits for the first time after about 0.2 s, and if that segment still goes to
 // the former owner, nothing can make the client repeat it before another 0.2 s have passed.
 func AttractTraffic(g *state.Guest, standby *state.Machine) {
-	if g.Spec().Protection.Level != vm.ProtectFT || mustBlockOutput(g) || standby.ResumedCapture != nil {
+	if g.Spec().Protection.Level != specs.ProtectFT || mustBlockOutput(g) || standby.ResumedCapture != nil {
 		return
 	}
 	standby.ResumedCapture = &network.EarlyCapture{}
@@ -152,7 +153,7 @@ func AttractTraffic(g *state.Guest, standby *state.Machine) {
 // mustBlockOutput reports whether the guest may send no network output until it is protected.
 func mustBlockOutput(g *state.Guest) bool {
 	p := g.Spec().Protection
-	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedBlockOutput
+	return p.Level == specs.ProtectFT && p.Degraded == specs.DegradedBlockOutput
 }
 
 // BlockNetworkOutputIfRequired holds back the network output of a guest that may send nothing while

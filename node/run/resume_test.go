@@ -16,6 +16,7 @@ import (
 	"vmctl/vm/guard"
 	"vmctl/vm/qmp"
 	"vmctl/vm/qmp/qmptest"
+	"vmctl/vm/specs"
 )
 
 // fakeGuard is a guard that accepts every request.
@@ -35,10 +36,10 @@ func (fakeGuard) Close() error                                                  
 // the guest continues. If blocking fails, the guest stays paused and its saved state is not
 // consumed. The checkpoint's frames are replayed only once it is consumed, because the guest may boot until then.
 func TestOutputBlockedBeforeResume(t *testing.T) {
-	for name, degraded := range map[string]string{"hold": vm.DegradedBlockOutput, "run": vm.DegradedSendOutput, "refused": vm.DegradedBlockOutput,
-		"no rollback": vm.DegradedBlockOutput} {
+	for name, degraded := range map[string]string{"hold": specs.DegradedBlockOutput, "run": specs.DegradedSendOutput, "refused": specs.DegradedBlockOutput,
+		"no rollback": specs.DegradedBlockOutput} {
 		t.Run(name, func(t *testing.T) {
-			want, refused, committed := degraded == vm.DegradedBlockOutput, name == "refused", false
+			want, refused, committed := degraded == specs.DegradedBlockOutput, name == "refused", false
 			server := qmptest.StartFakeMachine(t, qmp.StateInMigrate)
 			server.SetReply("qom-list", []any{})
 			server.Handle("chardev-add", func(call *qmptest.Call) (any, error) {
@@ -70,8 +71,8 @@ func TestOutputBlockedBeforeResume(t *testing.T) {
 			})
 			g := statetest.NewGuest(t, "a")
 			statetest.SetState(g, func(s *statetest.StateFields) {
-				s.Record.Spec.NICs = []vm.NIC{{Type: vm.NICUser}}
-				s.Record.Spec.Protection = vm.Protection{Level: vm.ProtectFT, Degraded: degraded}
+				s.Record.Spec.NICs = []specs.NIC{{Type: specs.NICUser}}
+				s.Record.Spec.Protection = specs.Protection{Level: specs.ProtectFT, Degraded: degraded}
 			})
 			g.RenewLease(ha.RenewLease{Epoch: 1, Deadline: ha.Time(guard.NoLeaseDeadline)})
 			platform := vm.NewPlatform("", nil, slog.New(slog.DiscardHandler))

@@ -12,6 +12,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"
+	"vmctl/vm/specs"
 )
 
 // Runner starts QEMU processes on this host.
@@ -128,7 +129,7 @@ func (r *Runner) RemoveReplicationFiles(g *state.Guest) {
 
 // CheckDiskBackingFilesAllowed verifies that a disk image refers to no file that the guest's
 // sandbox hides. A tool that opens the image as root would otherwise follow such a reference.
-func (r *Runner) CheckDiskBackingFilesAllowed(g *state.Guest, d vm.Disk) (err error) {
+func (r *Runner) CheckDiskBackingFilesAllowed(g *state.Guest, d specs.Disk) (err error) {
 	switch file := g.DiskFile(d); {
 	case !r.Platform.Jail:
 	case file.Path != d.Path:
@@ -141,7 +142,7 @@ func (r *Runner) CheckDiskBackingFilesAllowed(g *state.Guest, d vm.Disk) (err er
 
 // InspectDisk returns the image information of a disk, after CheckDiskBackingFilesAllowed has found
 // the image safe to open.
-func (r *Runner) InspectDisk(ctx context.Context, g *state.Guest, d vm.Disk) (disk.Info, error) {
+func (r *Runner) InspectDisk(ctx context.Context, g *state.Guest, d specs.Disk) (disk.Info, error) {
 	if err := r.CheckDiskBackingFilesAllowed(g, d); err != nil {
 		return disk.Info{}, err
 	}

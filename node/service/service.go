@@ -16,6 +16,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // RequestTimeout limits one request to another node or to the lease core.
@@ -87,7 +88,7 @@ func SpecError(err error) error {
 		code api.Code
 	}{
 		{disk.ErrDownloadNotStandalone, api.Unsafe}, {disk.ErrFreeSpaceReserved, api.Conflict},
-		{vm.ErrBadSpec, api.Usage}, {vm.ErrInUse, api.Conflict}, {vm.ErrExists, api.Conflict}, {vm.ErrRunning, api.Conflict},
+		{specs.ErrBadSpec, api.Usage}, {vm.ErrInUse, api.Conflict}, {vm.ErrExists, api.Conflict}, {vm.ErrRunning, api.Conflict},
 		{vm.ErrStopped, api.Conflict}, {vm.ErrNotFound, api.NotFound}, {os.ErrNotExist, api.Usage}, {vm.ErrNoSpace, api.Conflict},
 	}
 	for _, c := range codes {

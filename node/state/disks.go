@@ -13,8 +13,9 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/replication/ledger"
 	"vmctl/vm"
+	"vmctl/vm/boottime"
 	"vmctl/vm/disk"
-	"vmctl/vm/guard"
+	"vmctl/vm/specs"
 )
 
 // DiskHealth describes the storage below the disks of a guest that runs on this node. The zero value
@@ -77,7 +78,7 @@ func (g *Guest) RecoverFromDiskFailure(ctx context.Context) error {
 func (g *Guest) openLedger(local records.LocalState) *ledger.Ledger {
 	return ledger.Open(ledger.Options{
 		Dir: g.Layout.State, ActivityLogFileName: filepath.Base(g.Layout.ActivityLogPath()), Guest: g.ID, Log: g.Log,
-		BootID: vm.HostBootID(), BootTime: time.Now().Add(-time.Duration(guard.BoottimeNS())),
+		BootID: vm.HostBootID(), BootTime: time.Now().Add(-time.Duration(boottime.NowNS())),
 		GuestRanSinceReplica: local.Epoch != 0, ImagePath: g.diskPath, ReferencedFiles: g.referencedFiles,
 	})
 }
@@ -89,7 +90,7 @@ func (g *Guest) diskPath(name string) string {
 			return g.DiskFile(d).Path
 		}
 	}
-	return g.DiskFile(vm.Disk{Name: name}).Path
+	return g.DiskFile(specs.Disk{Name: name}).Path
 }
 
 // referencedFiles returns the external data files and backing files of a disk's image. Only an
@@ -106,7 +107,7 @@ func (g *Guest) referencedFiles(name string) (data, backing []string) {
 
 // DiskFileChangeToken returns a string that changes whenever the disk's image, data file or backing
 // file changes. It returns "" if changes of one of these files cannot be detected.
-func (g *Guest) DiskFileChangeToken(d vm.Disk) string {
+func (g *Guest) DiskFileChangeToken(d specs.Disk) string {
 	if d.IsShared() { // this host may have cached the attributes
 		return ""
 	}
@@ -191,12 +192,12 @@ const OutdatedSuffix = ".outdated"
 // that was created on this node. The owner calls it before the guest can migrate or fail over, so
 // that the disks can later be copied back to those files.
 func (g *Guest) RecordUserSuppliedDiskFiles() error {
-	missing := func(p records.LocalState, d vm.Disk) bool {
+	missing := func(p records.LocalState, d specs.Disk) bool {
 		_, placed := p.DiskFiles()[d.Name]
 		return d.Path != "" && !p.Replica && !placed
 	}
 	st := g.State()
-	if !slices.ContainsFunc(st.record.Spec.Disks, func(d vm.Disk) bool { return missing(st.local, d) }) {
+	if !slices.ContainsFunc(st.record.Spec.Disks, func(d specs.Disk) bool { return missing(st.local, d) }) {
 		return nil
 	}
 	return g.UpdateLocalState(func(p *records.LocalState) {

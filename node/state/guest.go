@@ -13,6 +13,7 @@ import (
 	"vmctl/node/replication/ledger"
 	"vmctl/store"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Guest holds the state of one guest. It is safe for concurrent use.
@@ -127,7 +128,7 @@ func (g *Guest) Name() string {
 }
 
 // Spec returns the guest's current spec.
-func (g *Guest) Spec() vm.Spec {
+func (g *Guest) Spec() specs.Spec {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.state.record.Spec
@@ -141,7 +142,7 @@ func (g *Guest) DiskLayout() vm.Layout {
 }
 
 // DiskFile returns the file that backs disk d on this host.
-func (g *Guest) DiskFile(d vm.Disk) vm.DiskFile {
+func (g *Guest) DiskFile(d specs.Disk) vm.DiskFile {
 	return g.DiskLayout().DiskFile(d, g.State().local.Replica)
 }
 

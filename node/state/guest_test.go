@@ -10,7 +10,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
 	"vmctl/store"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestUpdateRecordKeepsPeerChanges checks that a concurrent write by the peer is not lost, whether
@@ -82,16 +82,16 @@ func TestProtectionLevel(t *testing.T) {
 		adopted     bool
 		want        string
 	}{
-		{"", "", false, vm.ProtectResume},
-		{"b", vm.ProtectNone, false, vm.ProtectNone},
-		{"b", vm.ProtectNone, true, vm.ProtectResume},
-		{"b", vm.ProtectResume, false, vm.ProtectResume},
-		{"a", vm.ProtectNone, false, vm.ProtectResume},
+		{"", "", false, specs.ProtectResume},
+		{"b", specs.ProtectNone, false, specs.ProtectNone},
+		{"b", specs.ProtectNone, true, specs.ProtectResume},
+		{"b", specs.ProtectResume, false, specs.ProtectResume},
+		{"a", specs.ProtectNone, false, specs.ProtectResume},
 	} {
 		statetest.SetState(g, func(s *statetest.StateFields) {
 			s.Machine, s.Record.Migration = &state.Machine{StartedByPreviousAgent: test.adopted}, nil
 			if test.from != "" {
-				s.Record.Migration = &records.Migration{From: test.from, Protection: vm.Protection{Level: test.keeps}}
+				s.Record.Migration = &records.Migration{From: test.from, Protection: specs.Protection{Level: test.keeps}}
 			}
 		})
 		if now := g.State(); now.ProtectionLevel() != test.want {

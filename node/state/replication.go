@@ -5,7 +5,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
 	"vmctl/store"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // The following methods are used on the node that owns the guest.
@@ -154,7 +154,7 @@ func (g *Guest) FailoverKeptAllWrites(epoch uint64) bool {
 	case records.KeptAll, records.KeptToCheckpoint:
 		return g.wasReplicaInSyncAtEndOf(epoch)
 	case "": // an owner with an older release, which may have rolled back the migration of an unprotected guest
-		return record.OwnProtection().Level != vm.ProtectNone && g.wasReplicaInSyncAtEndOf(epoch)
+		return record.OwnProtection().Level != specs.ProtectNone && g.wasReplicaInSyncAtEndOf(epoch)
 	}
 	return false
 }

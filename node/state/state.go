@@ -8,8 +8,8 @@ import (
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
-	"vmctl/vm"
-	"vmctl/vm/guard"
+	"vmctl/vm/boottime"
+	"vmctl/vm/specs"
 )
 
 // ReplicationPhase is the replication state of the partner's replica, as shown in the API.
@@ -94,7 +94,7 @@ type State struct {
 func (s *State) IsOwner() bool { return s.owner == s.self }
 
 // HasLease reports whether this node owns the guest and holds an unexpired lease.
-func (s *State) HasLease() bool { return s.deadline > guard.BoottimeNS() && s.IsOwner() }
+func (s *State) HasLease() bool { return s.deadline > boottime.NowNS() && s.IsOwner() }
 
 // IsRunning reports whether the guest has a QEMU process on this node.
 func (s *State) IsRunning() bool { return s.machine != nil }
@@ -125,8 +125,8 @@ func (s *State) ShouldRun() bool {
 func (s *State) ProtectionLevel() string {
 	migration := s.record.Migration
 	hasArrived := migration != nil && migration.From != string(s.self)
-	if hasArrived && migration.Protection.Level == vm.ProtectNone && s.machine != nil && !s.machine.StartedByPreviousAgent {
-		return vm.ProtectNone
+	if hasArrived && migration.Protection.Level == specs.ProtectNone && s.machine != nil && !s.machine.StartedByPreviousAgent {
+		return specs.ProtectNone
 	}
 	return s.record.Spec.Protection.Level
 }
@@ -150,7 +150,7 @@ func (s *State) NeedsRoundsBesideMirrors() bool {
 // corresponding checkpoint.
 func (s *State) MustBufferOutput() bool {
 	level := s.ProtectionLevel()
-	return level == vm.ProtectFT || level == vm.ProtectResume && s.measuringFT
+	return level == specs.ProtectFT || level == specs.ProtectResume && s.measuringFT
 }
 
 // PendingRestore returns the unfinished snapshot restore of the guest, or nil. A restore is void

@@ -12,9 +12,9 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 	"github.com/coreos/go-systemd/v22/dbus"
 
-	"vmctl/node/task"
 	"vmctl/vm/disk"
 	"vmctl/vm/stoporder"
+	"vmctl/vm/wait"
 )
 
 // systemdConn is the subset of the systemd D-Bus API that the agent uses.
@@ -120,7 +120,7 @@ func (m *Manager) HoldStorage(ctx context.Context, paths func() []string) {
 		return
 	}
 	held, lastProblem := map[string]bool{}, ""
-	for ; ctx.Err() == nil; task.Sleep(ctx, stopOrderInterval) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, stopOrderInterval) {
 		var problems error
 		for _, path := range paths() {
 			problems = errors.Join(problems, holdMountOf(ctx, path, held))

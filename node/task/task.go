@@ -4,8 +4,6 @@ import (
 	"context"
 	"slices"
 	"time"
-
-	"vmctl/vm/wait"
 )
 
 // Start calls run in a new goroutine. The returned function cancels run's context and waits for run
@@ -29,11 +27,6 @@ func Every(ctx context.Context, period time.Duration, do func()) {
 			do()
 		}
 	}
-}
-
-// Sleep waits for the given duration, or until ctx is done.
-func Sleep(ctx context.Context, duration time.Duration) {
-	wait.Sleep(ctx, duration)
 }
 
 // ForEach keeps one goroutine running for each key that keys returns, until ctx is done. It calls keys

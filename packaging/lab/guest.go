@@ -16,7 +16,7 @@ import (
 	"vmctl/packaging/testguest"
 	"vmctl/vm"
 	"vmctl/vm/guard"
-	"vmctl/vm/host"
+	"vmctl/vm/specs"
 )
 
 // GuestBootFiles holds the paths of the test guest's kernel, initrds and base disk.
@@ -75,7 +75,7 @@ func (h *Host) create(ctx context.Context, name, memory string, files GuestBootF
 	// Use the baseline CPU model. The default model has wider vector registers, and emulating them
 	// slows these busy guests by a quarter.
 	for _, defaultFlag := range [][]string{
-		{"--memory", memory}, {"--cpu", host.BaselineCPU}, {"--kernel", files.Kernel}, {"--initrd", files.Initrd}, {"--append", cmdline},
+		{"--memory", memory}, {"--cpu", specs.BaselineCPU}, {"--kernel", files.Kernel}, {"--initrd", files.Initrd}, {"--append", cmdline},
 	} {
 		if !slices.Contains(flags, defaultFlag[0]) { // a flag may be given only once
 			args = append(args, defaultFlag...)

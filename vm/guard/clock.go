@@ -4,15 +4,10 @@ import (
 	"math"
 
 	"golang.org/x/sys/unix"
-
-	"vmctl/vm/boottime"
 )
 
 // NoLeaseDeadline is the deadline of a guest that needs no lease.
 const NoLeaseDeadline int64 = math.MaxInt64
-
-// BoottimeNS returns boottime.NowNS.
-func BoottimeNS() int64 { return boottime.NowNS() }
 
 // timerFD is a CLOCK_BOOTTIME timerfd that takes absolute times.
 type timerFD struct{ fd int }

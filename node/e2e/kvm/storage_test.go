@@ -18,7 +18,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/packaging/lab"
-	"vmctl/vm/host"
+	"vmctl/vm/specs"
 )
 
 // storageSteps are the steps that -kvm.storage selects.
@@ -160,7 +160,7 @@ func (s *site) awaitAlarm(h *lab.Host, kind string, raised bool) (text string) {
 func (s *site) startWriter(flags string) {
 	s.Helper()
 	began := time.Now()
-	out := s.cli(s.owner, "--output json vm create "+lab.GuestName+" --memory 32M --firmware bios --display none --cpu "+host.BaselineCPU+" --start "+flags)
+	out := s.cli(s.owner, "--output json vm create "+lab.GuestName+" --memory 32M --firmware bios --display none --cpu "+specs.BaselineCPU+" --start "+flags)
 	s.must(json.Unmarshal([]byte(out), &s.vm))
 	s.expectWritingOn(s.owner, "creation", began)
 	s.awaitProtected()

@@ -41,6 +41,7 @@ import (
 	"vmctl/vm/guard"
 	"vmctl/vm/host"
 	"vmctl/vm/hostdev"
+	"vmctl/vm/specs"
 )
 
 // Agent is a node's services on top of a real store, lease core, start planner and guest manager.
@@ -80,8 +81,8 @@ type Agent struct {
 // testHostMemory is the memory that each node has for guests: enough for one guest of
 // largeGuestMemory, but not for two.
 const (
-	testHostMemory   = 1024 * vm.MiB
-	largeGuestMemory = 512 * vm.MiB
+	testHostMemory   = 1024 * specs.MiB
+	largeGuestMemory = 512 * specs.MiB
 )
 
 // WithNode runs test in a synctest bubble with node a, which is not in a cluster.
@@ -154,7 +155,7 @@ func (n *Agent) wireGuests(pools *pool.Manager) {
 func (n *Agent) wireServices(pools *pool.Manager) {
 	base := n.Base
 	dryRun := vm.NewQEMUDryRunChecker(vm.QEMUCompatCheckEnv{}, vm.NewInstalledQEMU("")) // without a QEMU it accepts every spec
-	hw := hardware.New(base, n.host, "", dryRun, hardware.Accelerator{Chosen: vm.AccelTCG}, func(vm.Spec) error { return n.MissingPrerequisite })
+	hw := hardware.New(base, n.host, "", dryRun, hardware.Accelerator{Chosen: specs.AccelTCG}, func(specs.Spec) error { return n.MissingPrerequisite })
 	n.Capacity = capacity.New(base, hw, n.StateDir, 4*testHostMemory, host.NewCheckpointRAMBudget(0))
 	n.Devices = devices.New(base, n.DB, hostdev.Host{Root: n.DeviceRoot}, n.Capacity)
 	space, diverged := storage.New(base, pools, n.Core, hw, n.Capacity, false), storage.NewDiverged(base, replication.DivergedDiskRetentionPolicy{})

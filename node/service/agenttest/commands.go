@@ -11,22 +11,23 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Spec returns the spec of a small guest without disks.
-func Spec(name, level string) vm.Spec {
-	return vm.Spec{Name: name, Memory: 64 * vm.MiB, GuestAgent: new(false), Protection: vm.Protection{Level: level}}
+func Spec(name, level string) specs.Spec {
+	return specs.Spec{Name: name, Memory: 64 * specs.MiB, GuestAgent: new(false), Protection: specs.Protection{Level: level}}
 }
 
 // LargeSpec returns the spec of a guest that fits on a host only once.
-func LargeSpec(name, level string) vm.Spec {
+func LargeSpec(name, level string) specs.Spec {
 	spec := Spec(name, level)
 	spec.Memory = largeGuestMemory
 	return spec
 }
 
 // MustCreate creates a guest and returns its UUID.
-func (n *Agent) MustCreate(spec vm.Spec) string {
+func (n *Agent) MustCreate(spec specs.Spec) string {
 	n.T.Helper()
 	v, err := n.Creator.Create(n.T.Context(), spec, false)
 	n.Must(err)
@@ -35,7 +36,7 @@ func (n *Agent) MustCreate(spec vm.Spec) string {
 }
 
 // MustRun creates and starts a guest, and returns its UUID.
-func (n *Agent) MustRun(spec vm.Spec) string {
+func (n *Agent) MustRun(spec specs.Spec) string {
 	n.T.Helper()
 	id := n.MustCreate(spec)
 	n.Must(n.Do(spec.Name, api.Start))

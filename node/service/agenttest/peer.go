@@ -14,7 +14,7 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/records"
 	"vmctl/store"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Peer is node b. Its lease core is real, but its clock never advances, so it only answers
@@ -109,7 +109,7 @@ func (n *Agent) pair() {
 // CurrentPeerInfo is what a peer of this release advertises.
 func CurrentPeerInfo() cluster.NodeInfo {
 	return cluster.NodeInfo{
-		CPUs: 4, Memory: int64(testHostMemory), FreeDiskBytes: 1 << 40, GrowsReplicas: true, BuffersOutput: true, SpecFields: vm.SpecFieldsSinceRelease,
+		CPUs: 4, Memory: int64(testHostMemory), FreeDiskBytes: 1 << 40, GrowsReplicas: true, BuffersOutput: true, SpecFields: specs.SpecFieldsSinceRelease,
 	}
 }
 
@@ -131,7 +131,7 @@ func (n *Agent) LosePeer() {
 }
 
 // AddPeerGuest adds a guest that runs on the peer, and returns its UUID.
-func (n *Agent) AddPeerGuest(spec vm.Spec) string {
+func (n *Agent) AddPeerGuest(spec specs.Spec) string {
 	n.T.Helper()
 	spec = spec.WithDefaults(n.host)
 	n.SyncFromPeer(cluster.SyncMessage{Node: CurrentPeerInfo(), Guests: map[string]records.Guest{spec.UUID: {Spec: spec, Epoch: 1, Version: 1, Run: true}}})

@@ -18,7 +18,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/snapshot/repository"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Maintainer checks the backups in targets, and removes them: by retention, or at the user's request.
@@ -169,7 +169,7 @@ func describeLosses(f repository.MissingDataReport) (list []string) {
 		list = append(list, parseEntry(e).String()+" needs packs that are missing or truncated")
 	}
 	if f.Orphaned > 0 {
-		size := (vm.Size(f.Orphaned) + vm.KiB - 1) / vm.KiB * vm.KiB
+		size := (specs.Size(f.Orphaned) + specs.KiB - 1) / specs.KiB * specs.KiB
 		list = append(list, fmt.Sprintf("%v of data belong to no backup: a record is missing, or an older vmctl has removed or interrupted a backup", size))
 	}
 	return list

@@ -20,7 +20,7 @@ import (
 	"vmctl/node/service/snapshots/snapshotstest"
 	"vmctl/snapshot"
 	"vmctl/snapshot/schedule"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestCheckAndPrune checks that a damaged pack is repaired from local snapshots, and that prune
@@ -136,7 +136,7 @@ func TestFullTargetIsPruned(t *testing.T) {
 	if !now.Full || now.Waiting != third.ID {
 		t.Errorf("the catalog has %+v", now)
 	}
-	b.Host.Guests.Add(b.Host.Guests.NewGuest(vm.Spec{Name: "web", UUID: third.VM}))
+	b.Host.Guests.Add(b.Host.Guests.NewGuest(specs.Spec{Name: "web", UUID: third.VM}))
 	b.Must(b.catalog.update(records.BackupPlanKey("small", ""), func(r *records.BackupCatalogEntry) error {
 		r.Plan = &records.BackupPlan{Target: "small", Keep: schedule.Policy{Last: 1}}
 		return nil

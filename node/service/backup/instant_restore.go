@@ -22,8 +22,9 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/snapshot"
-	"vmctl/vm"
 	"vmctl/vm/nbd"
+	"vmctl/vm/specs"
+	"vmctl/vm/wait"
 )
 
 // InstantRestorer starts guests from their backups at once, and streams their disks while they run.
@@ -97,8 +98,8 @@ func (ir *InstantRestorer) beginStreaming(ctx context.Context, uuid string, foun
 		return err
 	}
 	from := records.InstantRestore{Target: found.target.Name, Backup: found.ID, Key: found.Key, Time: found.Time, Protection: found.Spec.Protection}
-	if found.Spec.Restart.OnCrash == vm.OnCrashResumeCheckpoint { // resuming after a crash needs checkpoints, which a streaming guest lacks
-		from.OnCrash = vm.OnCrashResumeCheckpoint
+	if found.Spec.Restart.OnCrash == specs.OnCrashResumeCheckpoint { // resuming after a crash needs checkpoints, which a streaming guest lacks
+		from.OnCrash = specs.OnCrashResumeCheckpoint
 	}
 	for _, d := range found.Disks {
 		from.Disks = append(from.Disks, records.DiskSize{Name: d.Name, Size: d.Size})
@@ -143,7 +144,7 @@ func (ir *InstantRestorer) RunInstantRestores(ctx context.Context) {
 				defer ir.streaming.Delete(g.ID)
 				if err := ir.completeInstantRestore(ctx, g); err != nil && ctx.Err() == nil {
 					g.Log.Warn("cannot stream the disks of a guest from its backup", "error", err)
-					task.Sleep(ctx, streamPollInterval)
+					wait.Sleep(ctx, streamPollInterval)
 				}
 			})
 		}
@@ -269,7 +270,7 @@ func (ir *InstantRestorer) streamUntilDone(ctx context.Context, g *guest.Guest) 
 			text := fmt.Sprintf("streaming the disks of %s failed and will be retried: %s", g.Name(), oneLine(err))
 			ir.Journal.Record(events.Warning, "fill-failed", g.Name(), text)
 		}
-		task.Sleep(ctx, streamRetryDelay)
+		wait.Sleep(ctx, streamRetryDelay)
 	}
 }
 
@@ -297,7 +298,7 @@ func streamDisks(ctx context.Context, g *guest.Guest, m *state.Machine) error {
 // backed up.
 func (ir *InstantRestorer) restoreProtection(ctx context.Context, g *guest.Guest, from records.InstantRestore) {
 	level := from.Protection.Level
-	if level == vm.ProtectNone || level == "" {
+	if level == specs.ProtectNone || level == "" {
 		return
 	}
 	wanted := map[string]any{"protection": from.Protection}

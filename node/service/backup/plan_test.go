@@ -12,7 +12,7 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/records"
 	"vmctl/node/service/snapshots/snapshotstest"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestDueAndLate checks that missed runs result in one backup, on whichever node owns the guest,
@@ -74,7 +74,7 @@ func TestEffectivePlan(t *testing.T) {
 	b := newFixture(t)
 	plans := []records.BackupPlan{{Schedule: "daily", Since: testTime(1, 0)}}
 	add := func(name string, mine bool) *guest.Guest {
-		g := b.Host.Guests.NewGuest(vm.Spec{Name: name, UUID: name})
+		g := b.Host.Guests.NewGuest(specs.Spec{Name: name, UUID: name})
 		if mine {
 			g.SetOwner("a", 1)
 		}
@@ -83,9 +83,9 @@ func TestEffectivePlan(t *testing.T) {
 	if plan := effectivePlan(plans, add("web", true)); plan == nil || time.Since(plan.Since) > time.Hour {
 		t.Errorf("the plan of a new guest is %+v", plan)
 	}
-	testGuest := b.Host.Guests.NewGuest(vm.Spec{
+	testGuest := b.Host.Guests.NewGuest(specs.Spec{
 		Name: testGuestPrefix + "4kqx7zpa", UUID: markAsTestUUID(uuid.New()).String(), CPUs: 1,
-		Protection: vm.Protection{Level: vm.ProtectNone}, Restart: vm.Restart{Policy: vm.RestartNever},
+		Protection: specs.Protection{Level: specs.ProtectNone}, Restart: specs.Restart{Policy: specs.RestartNever},
 	})
 	testGuest.SetOwner("a", 1)
 	for _, g := range []*guest.Guest{add("db", false), testGuest} {

@@ -13,7 +13,7 @@ import (
 	"vmctl/node/state/statetest"
 	"vmctl/snapshot"
 	"vmctl/snapshot/schedule"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestExpiredBackups checks that the newest good backup and the newest tested backup are retained
@@ -178,7 +178,7 @@ func TestBackupInUseIsRetained(t *testing.T) {
 		ids = append(ids, snap.ID)
 		time.Sleep(time.Millisecond) // backups are ordered by time
 	}
-	g := b.Host.Guests.NewGuest(vm.Spec{Name: "again", UUID: "again-uuid"})
+	g := b.Host.Guests.NewGuest(specs.Spec{Name: "again", UUID: "again-uuid"})
 	b.Host.Guests.Add(g)
 	statetest.SetState(g, func(s *statetest.StateFields) {
 		s.Record.InstantRestore = &records.InstantRestore{Target: "nas", Backup: ids[0]}

@@ -12,7 +12,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/service/snapshots/snapshotstest"
 	"vmctl/snapshot"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestNameIsCheckedBeforeDownload checks that an invalid name fails before the download, which may
@@ -42,7 +42,7 @@ func TestTemplateIsNotRestoredToBeStarted(t *testing.T) {
 	b.addDirectoryTarget("nas")
 	b.backup("nas", b.snapshot("former", "first", snapshotstest.RandomBytes(1, 4096)))
 	b.backup("nas", b.snapshot("removed", "first", snapshotstest.RandomBytes(2, 4096), func(r *snapshot.Record) { r.Spec.Template = true }))
-	b.Host.Guests.Add(b.Host.Guests.NewGuest(vm.Spec{Name: "renamed", UUID: "former-uuid", Template: true}))
+	b.Host.Guests.Add(b.Host.Guests.NewGuest(specs.Spec{Name: "renamed", UUID: "former-uuid", Template: true}))
 	for _, name := range []string{"renamed", "removed"} {
 		_, err := b.RestoreBackup(t.Context(), name, api.BackupRestoreOptions{Start: true}, func(api.BackupProgress) { t.Error("the restore has begun") })
 		if snapshotstest.ErrorCode(err) != api.Conflict || !strings.Contains(fmt.Sprint(err), "restore "+name+": it is a template") {
@@ -110,9 +110,9 @@ func TestWeeklyRestoreTest(t *testing.T) {
 // backed up and not removed.
 func TestUserGuestWithTestPrefix(t *testing.T) {
 	b := newFixture(t)
-	g := b.Host.Guests.NewGuest(vm.Spec{
+	g := b.Host.Guests.NewGuest(specs.Spec{
 		Name: testGuestPrefix + "database", UUID: "0b6f3c1e-7a52-4d08-9c33-5e1f2a4b6c7d", CPUs: 1,
-		Protection: vm.Protection{Level: vm.ProtectNone}, Restart: vm.Restart{Policy: vm.RestartNever},
+		Protection: specs.Protection{Level: specs.ProtectNone}, Restart: specs.Restart{Policy: specs.RestartNever},
 	})
 	g.SetOwner("a", 1)
 	b.Host.Guests.Add(g)

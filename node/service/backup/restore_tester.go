@@ -23,9 +23,9 @@ import (
 	"vmctl/node/service/snapshots"
 	"vmctl/node/task"
 	"vmctl/snapshot"
-	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/host"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -138,14 +138,14 @@ func (rt *Tester) checkTestResources(snap snapshot.Snapshot) error {
 		return err
 	}
 	if needs := int64(snap.Spec.ResourceRequirements().Memory) + rt.budget.ReservedBytes(); free < needs {
-		return fmt.Errorf("it needs %v of memory, and %v are free", vm.Size(needs), vm.Size(free)/vm.MiB*vm.MiB)
+		return fmt.Errorf("it needs %v of memory, and %v are free", specs.Size(needs), specs.Size(free)/specs.MiB*specs.MiB)
 	}
 	left, total, err := disk.FileSystemSpace(rt.StateDir)
 	if err != nil {
 		return err
 	}
 	if needs := 2*snap.Bytes + snapshot.ReservedFreeBytes(total); left < needs { // the data is stored twice: as a local snapshot and as the test guest's disks
-		return fmt.Errorf("it needs %v of disk space, and %v are free", vm.Size(needs)/vm.MiB*vm.MiB, vm.Size(left)/vm.MiB*vm.MiB)
+		return fmt.Errorf("it needs %v of disk space, and %v are free", specs.Size(needs)/specs.MiB*specs.MiB, specs.Size(left)/specs.MiB*specs.MiB)
 	}
 	return nil
 }
@@ -202,7 +202,7 @@ func (rt *Tester) bootTestGuest(ctx context.Context, snap snapshot.Snapshot, o a
 		case !g.IsRunning():
 			return 0, "it stopped before it finished booting", nil
 		}
-		task.Sleep(ctx, 200*time.Millisecond)
+		wait.Sleep(ctx, 200*time.Millisecond)
 	}
 	return 0, "", bootTimeoutError{timeout, marker}
 }
@@ -239,21 +239,21 @@ func hasBooted(g *guest.Guest, marker string) bool {
 }
 
 // markAsTestGuest turns a spec into that of a restore test's guest, which has no NICs, and is never failed over or restarted.
-func markAsTestGuest(spec *vm.Spec) {
+func markAsTestGuest(spec *specs.Spec) {
 	spec.UUID = markAsTestUUID(uuid.New()).String()
 	spec.Labels = nil // a selector must not match the test guest
-	spec.NICs, spec.CPUs, spec.Autostart, spec.Recovery = nil, 1, false, vm.Recovery{}
-	spec.Protection, spec.Restart = vm.Protection{Level: vm.ProtectNone}, vm.Restart{Policy: vm.RestartNever}
+	spec.NICs, spec.CPUs, spec.Autostart, spec.Recovery = nil, 1, false, specs.Recovery{}
+	spec.Protection, spec.Restart = specs.Protection{Level: specs.ProtectNone}, specs.Restart{Policy: specs.RestartNever}
 }
 
 // isTestGuest reports whether a spec belongs to the temporary guest of a restore test; see
 // markAsTestGuest. Only the UUID proves that, because a user may give a guest such a name
 // and spec.
-func isTestGuest(s vm.Spec) bool {
+func isTestGuest(s specs.Spec) bool {
 	id, named := strings.CutPrefix(s.Name, testGuestPrefix)
 	parsed, err := uuid.Parse(s.UUID)
 	return err == nil && parsed == markAsTestUUID(parsed) && named && len(id) == shortIDLength && len(s.NICs) == 0 && s.CPUs == 1 && !s.Autostart &&
-		s.Protection.Level == vm.ProtectNone && s.Restart.Policy == vm.RestartNever
+		s.Protection.Level == specs.ProtectNone && s.Restart.Policy == specs.RestartNever
 }
 
 // markAsTestUUID replaces the last 48 bits of a random UUID with a checksum of the others. The mark is thus

@@ -15,7 +15,7 @@ import (
 	"vmctl/node/state/statetest"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestDiskUnpluggedDuringCopy checks that the snapshot stays pending and is copied when the disk
@@ -123,8 +123,8 @@ func TestFullTargetHint(t *testing.T) {
 // its replica. This includes ft guests, whose output would be buffered during a local snapshot.
 func TestReplicaBackupEligibility(t *testing.T) {
 	b := newFixture(t)
-	for level, notApplicable := range map[string]bool{vm.ProtectRestart: true, vm.ProtectFT: false} {
-		g := b.Host.Guests.NewGuest(vm.Spec{Name: "web", UUID: "web", Protection: vm.Protection{Level: level}})
+	for level, notApplicable := range map[string]bool{specs.ProtectRestart: true, specs.ProtectFT: false} {
+		g := b.Host.Guests.NewGuest(specs.Spec{Name: "web", UUID: "web", Protection: specs.Protection{Level: level}})
 		statetest.SetState(g, func(s *statetest.StateFields) { s.Machine = &state.Machine{} })
 		if err := b.checkReplicaUsable(g, api.BackupOptions{}); errors.Is(err, errReplicaNotApplicable) != notApplicable {
 			t.Errorf("%s: %v", level, err)

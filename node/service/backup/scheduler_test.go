@@ -12,7 +12,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/service/snapshots/snapshotstest"
 	"vmctl/snapshot"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestFailingCopyDoesNotBlockOthers checks that one guest's permanent failure does not prevent the
@@ -109,7 +109,7 @@ func TestAlarms(t *testing.T) {
 	b := newFixture(t)
 	_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + t.TempDir()})
 	b.Must(err)
-	g := b.Host.Guests.NewGuest(vm.Spec{Name: "web", UUID: "web-uuid"})
+	g := b.Host.Guests.NewGuest(specs.Spec{Name: "web", UUID: "web-uuid"})
 	b.Host.Guests.Add(g)
 	b.Events.Notified = nil
 	began := time.Now() // after the guest's creation

@@ -19,7 +19,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/service/snapshots/snapshotstest"
 	"vmctl/snapshot/repository"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 const headerFile = "vmctl-repository"
@@ -129,7 +129,7 @@ func TestTargetLowAlarm(t *testing.T) {
 	options := api.BackupTargetOptions{Name: "nas", URL: "dir:" + t.TempDir(), LimitBytes: 10 << 20}
 	_, err := b.AddPlace(t.Context(), options)
 	b.Must(err)
-	g := b.Host.Guests.NewGuest(vm.Spec{Name: "web", UUID: "web-uuid"})
+	g := b.Host.Guests.NewGuest(specs.Spec{Name: "web", UUID: "web-uuid"})
 	b.Host.Guests.Add(g)
 	g.SetOwner("a", 1)
 	worker, now := &targetWorker{Runner: b.Runner, retries: map[string]retryState{}}, time.Now()

@@ -20,6 +20,7 @@ import (
 	"vmctl/node/task"
 	"vmctl/store"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Balancer balances guests between the hosts and runs load-balanced services. It implements api.Balancer.
@@ -154,7 +155,7 @@ func withOwner(capacity admission.Cluster, guest, to string) admission.Cluster {
 }
 
 // immovableReason returns why the balancer must not migrate a guest to the given host, or "".
-func immovableReason(v api.VM, spec vm.Spec, used api.GuestUsage, capacity admission.Cluster, to string) string {
+func immovableReason(v api.VM, spec specs.Spec, used api.GuestUsage, capacity admission.Cluster, to string) string {
 	switch _, fits := withOwner(capacity, v.Name, to).GuestsFitIfPeerFails(to); {
 	case spec.Recovery.Pinned:
 		return "it is pinned"
@@ -166,11 +167,11 @@ func immovableReason(v api.VM, spec vm.Spec, used api.GuestUsage, capacity admis
 		return "another operation is in progress on it"
 	case v.Filling != nil || v.Arriving != nil:
 		return "its disks or its memory are being copied"
-	case v.Protection.Level != vm.ProtectNone && v.Covered() != v.Protection.Level:
+	case v.Protection.Level != specs.ProtectNone && v.Covered() != v.Protection.Level:
 		return "its replica is not ready"
-	case slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Type != vm.NICBridge }):
+	case slices.ContainsFunc(spec.NICs, func(n specs.NIC) bool { return n.Type != specs.NICBridge }):
 		return "one of its NICs is tied to its host"
-	case v.Protection.Level == vm.ProtectNone && slices.ContainsFunc(spec.Disks, func(d vm.Disk) bool { return d.Path != "" }):
+	case v.Protection.Level == specs.ProtectNone && slices.ContainsFunc(spec.Disks, func(d specs.Disk) bool { return d.Path != "" }):
 		return "one of its disks is a user-supplied file on its host"
 	case fits == nil || !*fits:
 		return to + " alone could not hold it and all protected guests"

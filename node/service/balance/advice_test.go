@@ -10,13 +10,13 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events/eventstest"
 	"vmctl/node/service/servicetest"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 func TestImmovableReason(t *testing.T) {
 	type facts struct {
 		v    api.VM
-		spec vm.Spec
+		spec specs.Spec
 		used api.GuestUsage
 	}
 	for why, change := range map[string]func(*facts){
@@ -24,12 +24,12 @@ func TestImmovableReason(t *testing.T) {
 		"paused":                         func(f *facts) { f.v.State = "paused" },
 		"another operation":              func(f *facts) { f.used.Busy = true },
 		"being copied":                   func(f *facts) { f.v.Arriving = &api.PostCopyProgress{} },
-		"replica is not":                 func(f *facts) { f.v.Protection.Level = vm.ProtectResume },
-		"tied to its host":               func(f *facts) { f.spec.NICs = []vm.NIC{{Type: vm.NICUser}} },
-		"user-supplied file on its host": func(f *facts) { f.spec.Disks = []vm.Disk{{Path: "/dev/sdb"}} },
+		"replica is not":                 func(f *facts) { f.v.Protection.Level = specs.ProtectResume },
+		"tied to its host":               func(f *facts) { f.spec.NICs = []specs.NIC{{Type: specs.NICUser}} },
+		"user-supplied file on its host": func(f *facts) { f.spec.Disks = []specs.Disk{{Path: "/dev/sdb"}} },
 		"b alone could not":              func(*facts) {}, // b's capacity is unknown
 	} {
-		f := facts{v: api.VM{Name: "web", State: "running", Protection: api.Protection{Level: vm.ProtectNone}}}
+		f := facts{v: api.VM{Name: "web", State: "running", Protection: api.Protection{Level: specs.ProtectNone}}}
 		change(&f)
 		if got := immovableReason(f.v, f.spec, f.used, admission.Cluster{}, "b"); !strings.Contains(got, why) {
 			t.Errorf("%q, want %q", got, why)

@@ -8,8 +8,8 @@ import (
 
 	"vmctl/ha/scheduler"
 	"vmctl/node/api"
-	"vmctl/node/task"
-	"vmctl/vm"
+	"vmctl/vm/specs"
+	"vmctl/vm/wait"
 )
 
 // minHistoryWindow is the shortest period over which the per-minute load history gives an average.
@@ -47,7 +47,7 @@ func (b *Balancer) measure(ctx context.Context, status api.Status,
 		return len(p.Hosts) < len(used) || time.Since(p.Time.Time) > b.thresholds.Window
 	})
 	if len(recent) == 0 || b.thresholds.Window < minHistoryWindow {
-		task.Sleep(ctx, sampleTime)
+		wait.Sleep(ctx, sampleTime)
 		later, err := b.usage(ctx)
 		if err != nil {
 			return nil, 0, err
@@ -117,7 +117,7 @@ func (b *Balancer) measure(ctx context.Context, status api.Status,
 // disks, unless the destination has its replica. It then costs only its memory, which is sent during the migration
 // or, if the destination has checkpoints, back to the new replica afterwards.
 func migrationBytes(v api.VM, used api.GuestUsage, to string) int64 {
-	if v.Protection.Level == vm.ProtectNone || v.Replica != nil && v.Replica.Node != to {
+	if v.Protection.Level == specs.ProtectNone || v.Replica != nil && v.Replica.Node != to {
 		return used.ResidentBytes + used.DiskBytes
 	}
 	return used.ResidentBytes

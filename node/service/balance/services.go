@@ -15,8 +15,8 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/peerapi"
 	"vmctl/node/task"
-	"vmctl/vm"
 	"vmctl/vm/network"
+	"vmctl/vm/specs"
 )
 
 // alarmService is raised while a backend is down or this node cannot take a service's address.
@@ -32,7 +32,7 @@ func parseService(s api.LoadBalancedService) (network.VIPService, error) {
 func (b *Balancer) SetService(_ context.Context, s api.LoadBalancedService) (api.LoadBalancedService, error) {
 	s.Node, s.Healthy, s.Problem = "", nil, ""
 	parsed, err := parseService(s)
-	if vm.CheckGuestName(s.Name) != nil {
+	if specs.CheckGuestName(s.Name) != nil {
 		err = errors.New("use a name of a-z, 0-9, '-' and '.'")
 	}
 	if err = cmp.Or(err, network.CheckBridgeExists(s.Bridge)); err != nil {

@@ -11,9 +11,9 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/service"
 	"vmctl/node/service/hardware"
-	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/host"
+	"vmctl/vm/specs"
 )
 
 // Service admits guests to this node, and to the cluster.
@@ -21,7 +21,7 @@ type Service struct {
 	service.Base
 	hardware *hardware.Service
 	RAMDir   string
-	memory   vm.Size // all of the host's memory
+	memory   specs.Size // all of the host's memory
 	budget   *host.CheckpointRAMBudget
 
 	Provisioning ProvisioningGuests
@@ -29,27 +29,27 @@ type Service struct {
 }
 
 // New returns a Service.
-func New(base service.Base, hardware *hardware.Service, ramDir string, memory vm.Size, budget *host.CheckpointRAMBudget) *Service {
+func New(base service.Base, hardware *hardware.Service, ramDir string, memory specs.Size, budget *host.CheckpointRAMBudget) *Service {
 	return &Service{Base: base, hardware: hardware, RAMDir: ramDir, memory: memory, budget: budget, admitting: make(chan struct{}, 1)}
 }
 
 // OfHost returns a node's capacity for guests. That of another node is known only once it has advertised it.
 func (s *Service) OfHost(node string) admission.Host {
 	info := s.Peers.Info(node)
-	has := vm.ResourceRequirements{Memory: vm.Size(info.Memory), TmpfsMemory: vm.Size(info.TmpfsBytes), CPUs: info.CPUs}
+	has := specs.ResourceRequirements{Memory: specs.Size(info.Memory), TmpfsMemory: specs.Size(info.TmpfsBytes), CPUs: info.CPUs}
 	if node == s.Node {
-		has = vm.ResourceRequirements{Memory: s.hardware.Host.Memory, TmpfsMemory: s.ramDirSize(), CPUs: s.hardware.Host.CPUs}
+		has = specs.ResourceRequirements{Memory: s.hardware.Host.Memory, TmpfsMemory: s.ramDirSize(), CPUs: s.hardware.Host.CPUs}
 	}
 	return admission.Host{Name: node, Capacity: has, CapacityKnown: has.Memory > 0}
 }
 
 // ramDirSize returns the size of the tmpfs that holds guest memory, or 0 if it is unknown.
-func (s *Service) ramDirSize() vm.Size {
+func (s *Service) ramDirSize() specs.Size {
 	size, err := disk.TmpfsSize(s.RAMDir)
 	if err != nil {
 		return 0
 	}
-	return vm.Size(size)
+	return specs.Size(size)
 }
 
 // Input returns the cluster's hosts and all guests, including those being provisioned, as
@@ -83,7 +83,7 @@ func (s *Service) AdmissionGuest(g *guest.Guest) admission.Guest {
 }
 
 // AdmitHere returns an error if this host lacks the memory to run the guest.
-func (s *Service) AdmitHere(verb string, spec vm.Spec, force bool) (warnings []string, err error) {
+func (s *Service) AdmitHere(verb string, spec specs.Spec, force bool) (warnings []string, err error) {
 	admitted, err := s.Input().CheckLocalMemory(verb, spec, force)
 	s.RecordForced(spec.Name, admitted)
 	return admitted.Warnings, err
@@ -91,12 +91,12 @@ func (s *Service) AdmitHere(verb string, spec vm.Spec, force bool) (warnings []s
 
 // AdmitForFailover returns an error if, with this guest, the failure of a node would leave too little memory
 // for its protected guests. A standalone node checks only its own memory.
-func (s *Service) AdmitForFailover(verb string, spec vm.Spec, force bool) (warnings []string, err error) {
+func (s *Service) AdmitForFailover(verb string, spec specs.Spec, force bool) (warnings []string, err error) {
 	if !s.Peers.Any() {
 		return s.AdmitHere(verb, spec, force)
 	}
 	input := s.Input()
-	if text := input.CheckpointMemoryWarning(spec, s.memory, vm.Size(s.budget.ReservedBytes())); text != "" {
+	if text := input.CheckpointMemoryWarning(spec, s.memory, specs.Size(s.budget.ReservedBytes())); text != "" {
 		warnings = append(warnings, text)
 	}
 	admitted, err := input.CheckFailoverCapacity(verb, spec, force)
@@ -119,7 +119,7 @@ func (s *Service) LockAdmission() (release func()) {
 }
 
 // CheckNotDefined returns an error if this node knows a guest with the name or UUID of a new one.
-func (s *Service) CheckNotDefined(spec vm.Spec) error {
+func (s *Service) CheckNotDefined(spec specs.Spec) error {
 	for _, g := range s.Guests.List() {
 		if g.Name() == spec.Name || g.ID == spec.UUID {
 			refused := api.Errorf(api.Conflict, "create %s: a guest with that name or UUID already exists: %s on node %s", spec.Name, g.Name(), g.OwnerName())
@@ -155,7 +155,7 @@ func (s *Service) Advertise(info *cluster.NodeInfo) {
 }
 
 // CheckMemoryToStart returns an error if this host lacks the memory to start a stopped guest with spec.
-func (s *Service) CheckMemoryToStart(operation string, spec vm.Spec) error {
+func (s *Service) CheckMemoryToStart(operation string, spec specs.Spec) error {
 	_, err := s.AdmitHere(operation, spec, false)
 	return err
 }
@@ -168,12 +168,12 @@ type ProvisioningGuests struct {
 }
 
 type pendingGuest struct {
-	spec  vm.Spec
+	spec  specs.Spec
 	files []string
 }
 
 // Track tracks a guest and its disk files until untrack is called.
-func (g *ProvisioningGuests) Track(spec vm.Spec, diskPaths []string) (untrack func()) {
+func (g *ProvisioningGuests) Track(spec specs.Spec, diskPaths []string) (untrack func()) {
 	added := &pendingGuest{spec, diskPaths}
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -186,7 +186,7 @@ func (g *ProvisioningGuests) Track(spec vm.Spec, diskPaths []string) (untrack fu
 }
 
 // Specs returns the specs of the pending guests.
-func (g *ProvisioningGuests) Specs() (specs []vm.Spec) {
+func (g *ProvisioningGuests) Specs() (specs []specs.Spec) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, o := range g.list {

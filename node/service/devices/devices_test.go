@@ -10,15 +10,15 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
-	"vmctl/vm"
 	"vmctl/vm/hostdev"
+	"vmctl/vm/specs"
 )
 
 func TestOnlyOneOfTwoGuestsGetsADevice(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
 		n.Must(n.Devices.Mappings().Set("printer", &records.HostDevice{Type: hostdev.USB, On: map[string]string{"a": "usb:dead:beef"}}))
-		spec := agenttest.Spec("till", vm.ProtectNone)
-		spec.Devices = []vm.Device{{Name: "printer", Type: hostdev.USB}}
+		spec := agenttest.Spec("till", specs.ProtectNone)
+		spec.Devices = []specs.Device{{Name: "printer", Type: hostdev.USB}}
 		loser := n.MustCreate(spec)
 		spec.Name, spec.UUID = "rival", "00000000-0000-4000-8000-000000000001"
 		n.Must(errorOf(n.Devices.Locate(n.AddPeerGuest(spec), "printer")))
@@ -43,9 +43,9 @@ func TestGuestsCannotShareAnIOMMUGroup(t *testing.T) {
 			n.Must(errors.Join(os.MkdirAll(dir, 0o755), os.Symlink("../"+group, dir+"/iommu_group")))
 		}
 		n.Must(errors.Join(mapTo("gpu", "01:00.0"), mapTo("neighbour", "02:00.0"), mapTo("nic", "03:00.0")))
-		with := func(name, device string) vm.Spec {
-			spec := agenttest.Spec(name, vm.ProtectNone)
-			spec.Devices = []vm.Device{{Name: device}}
+		with := func(name, device string) specs.Spec {
+			spec := agenttest.Spec(name, specs.ProtectNone)
+			spec.Devices = []specs.Device{{Name: device}}
 			return spec
 		}
 		n.MustCreate(with("first", "gpu"))

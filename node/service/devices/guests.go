@@ -8,8 +8,8 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/records"
-	"vmctl/vm"
 	"vmctl/vm/hostdev"
+	"vmctl/vm/specs"
 )
 
 // localLocation returns where this host has the named device.
@@ -24,12 +24,12 @@ func (s *Service) localLocation(name string) (hostdev.Location, error) {
 
 // deviceUser returns the name of the guest that has a device, or "". It ignores the guest exceptUUID.
 func (s *Service) deviceUser(name, exceptUUID string) string {
-	specs := s.capacity.Provisioning.Specs()
+	all := s.capacity.Provisioning.Specs()
 	for _, g := range s.Guests.List() {
-		specs = append(specs, g.Spec())
+		all = append(all, g.Spec())
 	}
-	for _, spec := range specs {
-		if spec.UUID != exceptUUID && slices.ContainsFunc(spec.Devices, func(d vm.Device) bool { return d.Name == name }) {
+	for _, spec := range all {
+		if spec.UUID != exceptUUID && slices.ContainsFunc(spec.Devices, func(d specs.Device) bool { return d.Name == name }) {
 			return spec.Name
 		}
 	}
@@ -37,7 +37,7 @@ func (s *Service) deviceUser(name, exceptUUID string) string {
 }
 
 // checkDeviceAvailable returns the type of a device, or why the guest cannot have it.
-func (s *Service) checkDeviceAvailable(spec vm.Spec, d vm.Device) (hostdev.Type, *api.Error) {
+func (s *Service) checkDeviceAvailable(spec specs.Spec, d specs.Device) (hostdev.Type, *api.Error) {
 	all, err := s.Mappings().All()
 	if err != nil {
 		return "", api.AsError(err)
@@ -57,14 +57,14 @@ func (s *Service) checkDeviceAvailable(spec vm.Spec, d vm.Device) (hostdev.Type,
 
 // Resolve fills in the types of a spec's devices. It fails for a device that old does not have and that
 // is unknown or belongs to another guest.
-func (s *Service) Resolve(spec, old vm.Spec) (vm.Spec, error) {
+func (s *Service) Resolve(spec, old specs.Spec) (specs.Spec, error) {
 	spec.Devices = slices.Clone(spec.Devices)
 	for i, d := range spec.Devices {
 		if d.Name == "" {
 			continue
 		}
 		var refusal *api.Error
-		if had := slices.IndexFunc(old.Devices, func(o vm.Device) bool { return o.Name == d.Name }); had >= 0 {
+		if had := slices.IndexFunc(old.Devices, func(o specs.Device) bool { return o.Name == d.Name }); had >= 0 {
 			spec.Devices[i].Type = old.Devices[had].Type
 		} else if spec.Devices[i].Type, refusal = s.checkDeviceAvailable(spec, d); refusal != nil {
 			return spec, refusal
@@ -74,13 +74,13 @@ func (s *Service) Resolve(spec, old vm.Spec) (vm.Spec, error) {
 }
 
 // DropUnavailable leaves a restored guest an empty port for each device that it cannot have here.
-func (s *Service) DropUnavailable(spec vm.Spec) (_ vm.Spec, warnings []string) {
+func (s *Service) DropUnavailable(spec specs.Spec) (_ specs.Spec, warnings []string) {
 	devices := spec.Devices
 	spec.Devices = nil
 	for _, d := range devices {
 		if _, refusal := s.checkDeviceAvailable(spec, d); d.Name != "" && refusal != nil {
 			warnings = append(warnings, fmt.Sprintf("%s lacks one of its devices: %s", spec.Name, refusal.Message))
-			if d = (vm.Device{Type: d.Type}); d.Type == hostdev.PCI {
+			if d = (specs.Device{Type: d.Type}); d.Type == hostdev.PCI {
 				continue
 			}
 		}
@@ -91,9 +91,9 @@ func (s *Service) DropUnavailable(spec vm.Spec) (_ vm.Spec, warnings []string) {
 
 // rivalsFor returns the other guests that have a device. There are some only if two hosts have assigned the device
 // at the same time, or during a partition.
-func (s *Service) rivalsFor(guestUUID, name string) (rivals []vm.Spec) {
+func (s *Service) rivalsFor(guestUUID, name string) (rivals []specs.Spec) {
 	for _, g := range s.Guests.List() {
-		if spec := g.Spec(); g.ID != guestUUID && slices.ContainsFunc(spec.Devices, func(d vm.Device) bool { return d.Name == name }) {
+		if spec := g.Spec(); g.ID != guestUUID && slices.ContainsFunc(spec.Devices, func(d specs.Device) bool { return d.Name == name }) {
 			rivals = append(rivals, spec)
 		}
 	}
@@ -113,7 +113,7 @@ func (s *Service) Locate(guestUUID, name string) (hostdev.Location, error) {
 }
 
 // ConflictWarnings warns about each device of a guest that another guest has too.
-func (s *Service) ConflictWarnings(spec vm.Spec) (warnings []string) {
+func (s *Service) ConflictWarnings(spec specs.Spec) (warnings []string) {
 	for _, d := range spec.Devices {
 		if d.Name == "" {
 			continue

@@ -14,8 +14,8 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/service/capacity"
 	"vmctl/store"
-	"vmctl/vm"
 	"vmctl/vm/hostdev"
+	"vmctl/vm/specs"
 )
 
 // Service maps names to the hosts' devices, and gives them to guests. It implements api.HostDeviceManager.
@@ -178,7 +178,7 @@ func (s *Service) merged(old records.HostDevice, options api.HostDeviceOptions) 
 	refuse := func(format string, args ...any) (records.HostDevice, error) {
 		return device, api.Errorf(api.Usage, "add device %.70q: %s", options.Name, fmt.Sprintf(format, args...))
 	}
-	if vm.CheckGuestName(options.Name) != nil {
+	if specs.CheckGuestName(options.Name) != nil {
 		return refuse("use a name of 1 to 63 of a-z, 0-9, '-' and '.'")
 	}
 	maps.Copy(device.On, old.On)
@@ -227,7 +227,7 @@ func (s *Service) checkLocal(ctx context.Context, name, location string, inUse b
 func (s *Service) RemoveDevice(ctx context.Context, name string) error {
 	s.Peers.SyncAll(ctx)
 	defer s.capacity.LockAdmission()()
-	if _, refusal := s.checkDeviceAvailable(vm.Spec{}, vm.Device{Name: name}); refusal != nil {
+	if _, refusal := s.checkDeviceAvailable(specs.Spec{}, specs.Device{Name: name}); refusal != nil {
 		return refusal
 	}
 	return s.store(ctx, name, nil, "device-removed", "removed")

@@ -21,6 +21,7 @@ import (
 	"vmctl/node/service/storage"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // Editor adds, removes and enlarges the disks of guests.
@@ -42,7 +43,7 @@ func NewEditor(base service.Base, pools *pool.Manager, hardware *hardware.Servic
 }
 
 // AddDisk attaches a disk to a guest.
-func (e *Editor) AddDisk(ctx context.Context, guestName string, d vm.Disk, skipAdmission bool) (api.VM, error) {
+func (e *Editor) AddDisk(ctx context.Context, guestName string, d specs.Disk, skipAdmission bool) (api.VM, error) {
 	return e.editor.Reconfigure(ctx, guestName, skipAdmission, func(g *guest.Guest) (guests.SpecChange, error) {
 		spec := g.Spec()
 		for n := 0; d.Name == ""; n++ {
@@ -50,8 +51,8 @@ func (e *Editor) AddDisk(ctx context.Context, guestName string, d vm.Disk, skipA
 				d.Name = free
 			}
 		}
-		if spec.HasHotplug() && (d.Bus == vm.BusVirtio || d.Bus == "" && (spec.OS != vm.OSWindows || g.IsRunning())) {
-			d.Bus, d.Removable = vm.BusVirtio, true
+		if spec.HasHotplug() && (d.Bus == specs.BusVirtio || d.Bus == "" && (spec.OS != specs.OSWindows || g.IsRunning())) {
+			d.Bus, d.Removable = specs.BusVirtio, true
 		}
 		var source disk.Image
 		if d.Image != "" && e.storage.WithRoundedSize(spec.UUID, d, 1) != d {
@@ -62,7 +63,7 @@ func (e *Editor) AddDisk(ctx context.Context, guestName string, d vm.Disk, skipA
 			return guests.SpecChange{}, api.Errorf(api.Conflict,
 				"add a disk to %s: its QEMU has no access to Ceph, so it can get its first RBD disk only while it is stopped", spec.Name)
 		}
-		return guests.SpecChange{Spec: vm.EditDisks(spec, -1, d), WithDiskFileChanges: func(spec vm.Spec, change func() error) ([]string, error) {
+		return guests.SpecChange{Spec: specs.EditDisks(spec, -1, d), WithDiskFileChanges: func(spec specs.Spec, change func() error) ([]string, error) {
 			d := spec.Disks[len(spec.Disks)-1]
 			if d.IsShared() { // nothing else would find the volume after a crash
 				var warnings []string
@@ -92,9 +93,9 @@ func (e *Editor) AddDisk(ctx context.Context, guestName string, d vm.Disk, skipA
 
 // createDiskFile creates the image of a new disk, or validates and records the user's file of a
 // path= disk.
-func (e *Editor) createDiskFile(ctx context.Context, g *guest.Guest, d vm.Disk, force bool) (warnings []string, err error) {
+func (e *Editor) createDiskFile(ctx context.Context, g *guest.Guest, d specs.Disk, force bool) (warnings []string, err error) {
 	d.Slot, d.Removable = 0, false
-	diskOnly := vm.Spec{Name: g.Name(), Memory: 16 * vm.MiB, Disks: []vm.Disk{d}}.WithDefaults(e.hardware.Host)
+	diskOnly := specs.Spec{Name: g.Name(), Memory: 16 * specs.MiB, Disks: []specs.Disk{d}}.WithDefaults(e.hardware.Host)
 	if err := vm.Validate(diskOnly, e.hardware.Host); err != nil {
 		return nil, err
 	}
@@ -175,7 +176,7 @@ func (e *Editor) RemoveDisk(ctx context.Context, guestName, diskName string, del
 				return guests.SpecChange{}, err
 			}
 		}
-		return guests.SpecChange{Spec: vm.EditDisks(spec, i), WithDiskFileChanges: func(_ vm.Spec, change func() error) ([]string, error) {
+		return guests.SpecChange{Spec: specs.EditDisks(spec, i), WithDiskFileChanges: func(_ specs.Spec, change func() error) ([]string, error) {
 			if d.IsShared() && !g.IsRunning() {
 				if err := e.storage.ReserveSharedDisks(ctx, g, "remove a disk of"); err != nil {
 					return nil, err
@@ -203,8 +204,8 @@ func (e *Editor) RemoveDisk(ctx context.Context, guestName, diskName string, del
 
 // checkDiskKeepable refuses to remove a protected disk whose file this node cannot reach. The partner deletes
 // the replica of a removed disk, which may then be the only copy.
-func (e *Editor) checkDiskKeepable(ctx context.Context, g *guest.Guest, d vm.Disk) error {
-	if d.IsShared() || g.Spec().Protection.Level == vm.ProtectNone {
+func (e *Editor) checkDiskKeepable(ctx context.Context, g *guest.Guest, d specs.Disk) error {
+	if d.IsShared() || g.Spec().Protection.Level == specs.ProtectNone {
 		return nil
 	}
 	path := g.DiskFile(d).Path
@@ -239,6 +240,6 @@ func (e *Editor) deleteDiskFile(ctx context.Context, g *guest.Guest, diskName st
 	return text, nil
 }
 
-func diskIndex(spec vm.Spec, name string) int {
-	return slices.IndexFunc(spec.Disks, func(d vm.Disk) bool { return d.Name == name })
+func diskIndex(spec specs.Spec, name string) int {
+	return slices.IndexFunc(spec.Disks, func(d specs.Disk) bool { return d.Name == name })
 }

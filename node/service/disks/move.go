@@ -25,6 +25,7 @@ import (
 	"vmctl/node/service/topology"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // Mover relocates disks and replicas to other pools or directories of their host.
@@ -156,12 +157,12 @@ func (m *Mover) plan(ctx context.Context, g *guest.Guest, diskName string,
 	from := g.DiskFile(diskSpec)
 	format := options.Format
 	if m.pools.HoldsOnlyRaw(options.Pool) {
-		if format = cmp.Or(format, vm.FormatRaw); format != vm.FormatRaw {
+		if format = cmp.Or(format, specs.FormatRaw); format != specs.FormatRaw {
 			return status, relocation, api.Errorf(api.Usage, "move disk %s of %s: the disks of pool %s have the format raw", diskName, spec.Name, options.Pool)
 		}
 	}
 	format = cmp.Or(format, from.Format)
-	if format != vm.FormatRaw && format != vm.FormatQcow2 {
+	if format != specs.FormatRaw && format != specs.FormatQcow2 {
 		return status, relocation, api.Errorf(api.Usage, "move disk %s of %s: there is no disk format %q: use raw or qcow2", diskName, spec.Name, format)
 	}
 	dir, err := m.destination(ctx, g, diskName, options)
@@ -285,7 +286,7 @@ func sameDirectory(a, b string) bool {
 }
 
 // planSharedMove checks a move of a disk into or out of a shared pool, and returns the disk's new spec.
-func (m *Mover) planSharedMove(ctx context.Context, g *guest.Guest, i int, pool, format string) (*vm.Disk, error) {
+func (m *Mover) planSharedMove(ctx context.Context, g *guest.Guest, i int, pool, format string) (*specs.Disk, error) {
 	spec := g.Spec()
 	d := spec.Disks[i]
 	what := fmt.Sprintf("move disk %s of", d.Name)
@@ -300,10 +301,10 @@ func (m *Mover) planSharedMove(ctx context.Context, g *guest.Guest, i int, pool,
 	if err != nil {
 		return nil, err
 	}
-	d.Path, d.Pool, d.ReplicaPool, d.Volume, d.Format, d.Size = "", "", "", "", format, vm.Size(sizes[i].Size)
+	d.Path, d.Pool, d.ReplicaPool, d.Volume, d.Format, d.Size = "", "", "", "", format, specs.Size(sizes[i].Size)
 	if m.pools.IsShared(pool) {
-		d.Pool, d.Volume = pool, vm.NewVolumeName(spec.Name, d.Name)
-	} else if info := m.Peers.Info(m.Peers.PartnerOf(g.ID)); pool != vm.LocalPool {
+		d.Pool, d.Volume = pool, specs.NewVolumeName(spec.Name, d.Name)
+	} else if info := m.Peers.Info(m.Peers.PartnerOf(g.ID)); pool != specs.LocalPool {
 		if there, found := info.Pools.Find(pool); found && !there.Shared { // the new replica goes there too
 			d.Pool = pool
 		}
@@ -332,7 +333,7 @@ func (m *Mover) moveReplica(ctx context.Context, guestName, diskName string, opt
 		return api.DiskMove{}, api.Errorf(api.Conflict, "move the replica of disk %s of %s: a shared disk has no replica", diskName, g.Name())
 	}
 	what := fmt.Sprintf("move the replica of disk %s of %s", diskName, g.Name())
-	if options.Format != "" && options.Format != vm.FormatRaw || options.Directory == api.OriginalFile {
+	if options.Format != "" && options.Format != specs.FormatRaw || options.Directory == api.OriginalFile {
 		return api.DiskMove{}, api.Errorf(api.Usage, "%s: a replica is a raw file in a pool or directory", what)
 	}
 	if !g.IsOwner() {
@@ -341,7 +342,7 @@ func (m *Mover) moveReplica(ctx context.Context, guestName, diskName string, opt
 	}
 	partner := m.Peers.PartnerOf(g.ID)
 	switch info := m.Peers.Info(partner); {
-	case g.Spec().Protection.Level == vm.ProtectNone || partner == "":
+	case g.Spec().Protection.Level == specs.ProtectNone || partner == "":
 		return api.DiskMove{}, api.Errorf(api.Conflict, "%s: the guest is not protected, so it has no replica", what)
 	case !m.Peers.IsReachable(partner):
 		return api.DiskMove{}, api.Errorf(api.Unreachable, "%s: node %s does not answer", what, partner)
@@ -371,14 +372,14 @@ func (m *Mover) moveLocalReplica(ctx context.Context, g *guest.Guest, diskName s
 	if err != nil {
 		return api.DiskMove{}, err
 	}
-	from := g.DiskLayout().DiskFile(vm.Disk{Name: diskName}, true).Path
-	status := api.DiskMove{VM: g.Name(), Disk: diskName, Node: m.Node, From: from, To: from, Format: vm.FormatRaw, State: api.DiskMoved, Progress: 1}
+	from := g.DiskLayout().DiskFile(specs.Disk{Name: diskName}, true).Path
+	status := api.DiskMove{VM: g.Name(), Disk: diskName, Node: m.Node, From: from, To: from, Format: specs.FormatRaw, State: api.DiskMoved, Progress: 1}
 	if sameDirectory(dir, filepath.Dir(from)) {
 		status.Warnings = []string{"the replica is there already"}
 		return status, nil
 	}
-	if status.To = pool.NewFile(dir, g.Spec(), diskName, vm.FormatRaw).Path; dir == g.Layout.DisksDir() {
-		status.To = vm.UnusedDiskPath(dir, diskName, vm.FormatRaw)
+	if status.To = pool.NewFile(dir, g.Spec(), diskName, specs.FormatRaw).Path; dir == g.Layout.DisksDir() {
+		status.To = vm.UnusedDiskPath(dir, diskName, specs.FormatRaw)
 	}
 	need, err := disk.AllocatedBytes(from)
 	if err != nil {

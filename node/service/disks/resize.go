@@ -16,12 +16,13 @@ import (
 	"vmctl/node/service"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // ResizeDisk enlarges a guest's disk. size is either the new size, such as "20G", or an increment,
 // such as "+5G".
 func (e *Editor) ResizeDisk(ctx context.Context, guestName, diskName, size string, skipSpaceCheck bool) (api.VM, error) {
-	growth, err := vm.ParseDiskResize(size)
+	growth, err := specs.ParseDiskResize(size)
 	if err != nil {
 		return api.VM{}, api.Errorf(api.Usage, "resize disk %s of %s: %v", diskName, guestName, err)
 	}
@@ -56,7 +57,7 @@ func resizeError(name, diskName string, err error) error {
 	return api.Errorf(api.Failed, "resize disk %s of %s: %v", diskName, name, err).WithHint("See `vmctl vm show %s`. A disk cannot become smaller.", name)
 }
 
-func (e *Editor) resize(ctx context.Context, g *guest.Guest, diskName string, growth vm.DiskResize, force bool) (warnings []string, err error) {
+func (e *Editor) resize(ctx context.Context, g *guest.Guest, diskName string, growth specs.DiskResize, force bool) (warnings []string, err error) {
 	i, err := findDisk("resize", g.Spec(), diskName)
 	if err != nil {
 		return nil, err
@@ -87,16 +88,16 @@ func (e *Editor) resize(ctx context.Context, g *guest.Guest, diskName string, gr
 		return nil, api.Errorf(api.Usage, "resize disk %s of %s: %v", diskName, g.Name(), err)
 	case newSize < oldSize:
 		return nil, api.Errorf(api.Conflict, "resize disk %s of %s: the disk has %v, and %v is smaller: a disk only grows",
-			diskName, g.Name(), vm.Size(oldSize), vm.Size(newSize)).
+			diskName, g.Name(), specs.Size(oldSize), specs.Size(newSize)).
 			WithHint("Nothing was changed.")
 	case newSize == oldSize:
 		return nil, g.Primary.RecordDiskSize(i, newSize)
 	}
 	d := g.Spec().Disks[i]
 	if path := g.DiskFile(d).Path; !disk.IsHostDevice(path) {
-		newSize = e.storage.RoundedSize(g.ID, newSize, cmp.Or(e.pools.Of(path), vm.LocalPool), cmp.Or(e.storage.ReplicaPool(g, d.Name), vm.LocalPool))
+		newSize = e.storage.RoundedSize(g.ID, newSize, cmp.Or(e.pools.Of(path), specs.LocalPool), cmp.Or(e.storage.ReplicaPool(g, d.Name), specs.LocalPool))
 	} else if size, _ := disk.RawSize(path); size != newSize {
-		return nil, api.Errorf(api.Conflict, "resize disk %s of %s: the device %s has %v", diskName, g.Name(), path, vm.Size(size)).
+		return nil, api.Errorf(api.Conflict, "resize disk %s of %s: the device %s has %v", diskName, g.Name(), path, specs.Size(size)).
 			WithHint("First enlarge the device, and then give its exact size.")
 	} else {
 		g.Ledger().InvalidateModifiedImages() // the resync must not assume that the new part is empty
@@ -121,7 +122,7 @@ func (e *Editor) resize(ctx context.Context, g *guest.Guest, diskName string, gr
 		return nil, err
 	}
 	e.Journal.Record(events.Info, "disk-resized", g.Name(),
-		fmt.Sprintf("disk %s of %s was resized to %v from %v", diskName, g.Name(), vm.Size(newSize), vm.Size(oldSize)))
+		fmt.Sprintf("disk %s of %s was resized to %v from %v", diskName, g.Name(), specs.Size(newSize), specs.Size(oldSize)))
 	return warnings, nil
 }
 
@@ -137,7 +138,7 @@ func (e *Editor) growStopped(ctx context.Context, g *guest.Guest, i int, sizes [
 	if err := errors.Join(g.Ledger().UpdateImageFingerprint(spec.Disks[i].Name), g.Primary.RecordDiskSize(i, size)); err != nil {
 		return err
 	}
-	if spec.Protection.Level == vm.ProtectNone || !e.Peers.IsReachable(e.Peers.PartnerOf(g.ID)) {
+	if spec.Protection.Level == specs.ProtectNone || !e.Peers.IsReachable(e.Peers.PartnerOf(g.ID)) {
 		return nil
 	}
 	sizes[i].Size = size
@@ -163,7 +164,7 @@ func (e *Editor) admitGrowth(ctx context.Context, g *guest.Guest, i int, more in
 		free = math.MaxInt64 / 4
 	}
 	spaces := []admission.FreeDiskSpace{{Node: e.Node, Free: free}}
-	if partner := e.Peers.PartnerOf(g.ID); partner != "" && spec.Protection.Level != vm.ProtectNone && !spec.Disks[i].IsShared() {
+	if partner := e.Peers.PartnerOf(g.ID); partner != "" && spec.Protection.Level != specs.ProtectNone && !spec.Disks[i].IsShared() {
 		if e.Peers.IsReachable(partner) {
 			if err := e.Peers.SyncWith(ctx, partner); err != nil {
 				e.Log.Info("cannot exchange the list of guests before a disk is enlarged", "node", partner, "error", err)
@@ -176,7 +177,7 @@ func (e *Editor) admitGrowth(ctx context.Context, g *guest.Guest, i int, more in
 				WithHint("First upgrade vmctl on that node.")
 		}
 		if received {
-			space, _, err := e.storage.ReplicaSpace(partner, cmp.Or(e.storage.ReplicaPool(g, spec.Disks[i].Name), vm.LocalPool))
+			space, _, err := e.storage.ReplicaSpace(partner, cmp.Or(e.storage.ReplicaPool(g, spec.Disks[i].Name), specs.LocalPool))
 			if err != nil {
 				return nil, err
 			}
@@ -189,7 +190,7 @@ func (e *Editor) admitGrowth(ctx context.Context, g *guest.Guest, i int, more in
 }
 
 // findDisk returns the index of the named disk in spec.
-func findDisk(verb string, spec vm.Spec, name string) (int, error) {
+func findDisk(verb string, spec specs.Spec, name string) (int, error) {
 	var names []string
 	for i, d := range spec.Disks {
 		if d.Name == name {

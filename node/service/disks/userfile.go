@@ -21,6 +21,8 @@ import (
 	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
+	"vmctl/vm/wait"
 )
 
 const (
@@ -35,7 +37,7 @@ func dueToReturn(now state.State) int {
 	if len(now.LocalState().UserFiles) == 0 || !now.IsOwner() || now.Removed() || !isSettled || busy {
 		return -1
 	}
-	return slices.IndexFunc(now.Record().Spec.Disks, func(d vm.Disk) bool {
+	return slices.IndexFunc(now.Record().Spec.Disks, func(d specs.Disk) bool {
 		f, _ := now.LocalState().UserSuppliedDiskFile(d.Name)
 		return f.Outdated && f.Path == d.Path
 	})
@@ -59,7 +61,7 @@ func (m *Mover) RunCopyBackToUserFiles(ctx context.Context) {
 				defer active.Delete(g.ID)
 				if err := m.returnDisk(ctx, g); err != nil {
 					m.Journal.RecordThrottled(events.Warning, "disk-displaced", g.Name(), events.JoinLines(err.Error())+"; vmctl tries again")
-					task.Sleep(ctx, returnRetryInterval)
+					wait.Sleep(ctx, returnRetryInterval)
 				}
 			})
 		}

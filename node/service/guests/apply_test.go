@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"vmctl/node/service/servicetest"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestChangeKeepsLeaseLevelIfTheStoreFails checks that a failed change of protection does not reach
@@ -14,11 +14,11 @@ func TestChangeKeepsLeaseLevelIfTheStoreFails(t *testing.T) {
 	g.BreakStore()
 	old := g.Spec()
 	spec := old
-	spec.Protection.Level = vm.ProtectRestart
+	spec.Protection.Level = specs.ProtectRestart
 	if new(Editor).applySpec(t.Context(), g.Guest, old, spec) == nil {
 		t.Fatal("the change succeeded without a store")
 	}
-	if level := g.LeaseLevel(); level != vm.ProtectNone {
+	if level := g.LeaseLevel(); level != specs.ProtectNone {
 		t.Errorf("the lease core has level %s", level)
 	}
 }

@@ -9,7 +9,7 @@ import (
 
 	"vmctl/node/events"
 	"vmctl/node/guest"
-	"vmctl/node/task"
+	"vmctl/vm/wait"
 )
 
 // Autostart starts this node's autostart guests, once per host boot. In maintenance mode it waits
@@ -18,7 +18,7 @@ import (
 func (p *Power) Autostart(ctx context.Context, bootID string) {
 	if p.Self.HostRebooted(bootID) {
 		for p.Self.InMaintenance() && ctx.Err() == nil {
-			task.Sleep(ctx, time.Second)
+			wait.Sleep(ctx, time.Second)
 		}
 		for _, g := range inStartOrder(p.Guests.List()) {
 			if ctx.Err() != nil { // the next agent starts the rest

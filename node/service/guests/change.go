@@ -23,6 +23,7 @@ import (
 	"vmctl/node/service/topology"
 	"vmctl/vm"
 	"vmctl/vm/hostdev"
+	"vmctl/vm/specs"
 )
 
 // Editor changes the specs and names of guests.
@@ -65,8 +66,8 @@ func (e *Editor) Change(ctx context.Context, guestName string, specPatch []byte,
 	})
 }
 
-func patchedSpec(g *guest.Guest, patch []byte) (vm.Spec, error) {
-	spec, err := vm.PatchSpec(g.Spec(), patch)
+func patchedSpec(g *guest.Guest, patch []byte) (specs.Spec, error) {
+	spec, err := specs.PatchSpec(g.Spec(), patch)
 	spec.Disks = storage.StoredDisks(spec.Disks, storage.ShownSpec(g).Disks, g.Spec().Disks)
 	return vm.InheritNICSettings(g.Spec(), spec), err
 }
@@ -96,7 +97,7 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, skipAdmissio
 	if err != nil {
 		return api.VM{}, err
 	}
-	if spec.Protection.Level != vm.ProtectNone {
+	if spec.Protection.Level != specs.ProtectNone {
 		if err := g.RefuseIf(ctx, "protect", guest.Streaming); err != nil {
 			return api.VM{}, err
 		}
@@ -132,7 +133,7 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, skipAdmissio
 			return api.VM{}, err
 		}
 	}
-	if spec.Protection.Level != vm.ProtectNone || !slices.Equal(spec.Devices, old.Devices) { // the partner must know the new spec before the command returns
+	if spec.Protection.Level != specs.ProtectNone || !slices.Equal(spec.Devices, old.Devices) { // the partner must know the new spec before the command returns
 		if err := e.Peers.SyncIfReachable(ctx, e.Peers.PartnerOf(g.ID)); err != nil {
 			g.Log.Info("the partner will learn of the change later", "reason", err)
 		}
@@ -146,7 +147,7 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, skipAdmissio
 }
 
 // applySpec applies a new spec to the guest and stores it.
-func (e *Editor) applySpec(ctx context.Context, g *guest.Guest, old, spec vm.Spec) error {
+func (e *Editor) applySpec(ctx context.Context, g *guest.Guest, old, spec specs.Spec) error {
 	if err := g.InsertCDs(ctx, spec); err != nil {
 		return fmt.Errorf("change the CD of %s on node %s: %w", spec.Name, e.Node, err)
 	}
@@ -156,13 +157,13 @@ func (e *Editor) applySpec(ctx context.Context, g *guest.Guest, old, spec vm.Spe
 	return service.StoreWithLevel(ctx, g, spec.Protection.Level, func(r *records.Guest) {
 		r.Spec = spec
 		// NeedsNoReplica tells the partner to delete its copy, so clear it when the guest gets protection.
-		r.NeedsNoReplica = r.NeedsNoReplica && spec.Protection.Level == vm.ProtectNone
+		r.NeedsNoReplica = r.NeedsNoReplica && spec.Protection.Level == specs.ProtectNone
 	})
 }
 
 // validateChange returns the changed spec with defaults applied, or an error if the change is not
 // allowed now.
-func (e *Editor) validateChange(ctx context.Context, g *guest.Guest, old vm.Spec, requested SpecChange) (_ vm.Spec, warnings []string, _ error) {
+func (e *Editor) validateChange(ctx context.Context, g *guest.Guest, old specs.Spec, requested SpecChange) (_ specs.Spec, warnings []string, _ error) {
 	host, warnNoKVM := e.hardware.For(ctx, requested.Spec)
 	if !g.IsRunning() && old.UsesVhost() && !old.DivertsOutput() && e.hardware.CheckCanDivert("change", requested.Spec) != nil {
 		requested.Spec.Vhost = nil // a stopped guest can have ft without vhost-net
@@ -174,7 +175,7 @@ func (e *Editor) validateChange(ctx context.Context, g *guest.Guest, old vm.Spec
 	if spec.Template && !old.Template && (g.ShouldRun() || g.IsRunning()) {
 		return spec, nil, api.Errorf(api.Conflict, "make %s a template: it is running", old.Name).WithHint("First stop it with `vmctl vm stop %s`.", old.Name)
 	}
-	if requested.WithDiskFileChanges == nil && !vm.HaveSameKernelAndDisks(old, spec) {
+	if requested.WithDiskFileChanges == nil && !specs.HaveSameKernelAndDisks(old, spec) {
 		return spec, nil, api.Errorf(api.Usage, "change %s: the disks, kernel and initrd of a guest cannot change", old.Name).
 			WithHint("To make a disk larger, use `vmctl vm disk resize %s DISK SIZE`. `vmctl vm disk --help` says how to add and remove one.", old.Name)
 	}
@@ -189,7 +190,7 @@ func (e *Editor) validateChange(ctx context.Context, g *guest.Guest, old vm.Spec
 	if err := e.topology.CheckClusterConstraints("change", spec, &old); err != nil {
 		return spec, nil, err
 	}
-	if g.IsRunning() && old.Protection.Level == vm.ProtectRestart && spec.Protection.ResumesOnFailover() {
+	if g.IsRunning() && old.Protection.Level == specs.ProtectRestart && spec.Protection.ResumesOnFailover() {
 		warnings = append(warnings, spec.Name+" does not fail over until its memory has been copied to "+e.DescribePartner(g.ID)+
 			"; `vmctl status` shows when")
 	}
@@ -199,14 +200,14 @@ func (e *Editor) validateChange(ctx context.Context, g *guest.Guest, old vm.Spec
 
 // completeChange applies defaults to a changed spec, and makes the checks that depend only on the specs and the
 // hosts.
-func completeChange(old, requested vm.Spec, host vm.Host) (spec vm.Spec, warnings []string, _ error) {
+func completeChange(old, requested specs.Spec, host vm.Host) (spec specs.Spec, warnings []string, _ error) {
 	spec = requested
 	if spec.Name != old.Name || spec.UUID != old.UUID {
 		return spec, nil, api.Errorf(api.Usage, "change %s: the name and the uuid of a guest cannot change in its spec", old.Name).
 			WithHint("`vmctl vm rename` renames a guest.")
 	}
-	if spec.HasDevice(hostdev.PCI) && !old.HasDevice(hostdev.PCI) && spec.Isolation != vm.OnLeaseExpiryKill {
-		spec.Isolation = vm.OnLeaseExpiryKill
+	if spec.HasDevice(hostdev.PCI) && !old.HasDevice(hostdev.PCI) && spec.Isolation != specs.OnLeaseExpiryKill {
+		spec.Isolation = specs.OnLeaseExpiryKill
 		warnings = append(warnings, spec.Name+" has isolation stop now, because a PCI card keeps working while its guest is frozen")
 	}
 	spec.CloudInit = spec.CloudInit.WithPasswordHashOf(old.CloudInit)
@@ -220,7 +221,7 @@ func completeChange(old, requested vm.Spec, host vm.Host) (spec vm.Spec, warning
 	if err := asked.CheckAutoCPUModelResolvable(host); err != nil {
 		return spec, nil, err
 	}
-	protects := old.Protection.Level == vm.ProtectNone && spec.Protection.Level != vm.ProtectNone
+	protects := old.Protection.Level == specs.ProtectNone && spec.Protection.Level != specs.ProtectNone
 	if err := spec.CheckHostsSupportCPUModel(host); err != nil && (spec.CPU != old.CPU || spec.Accel != old.Accel || protects) {
 		return spec, nil, err
 	}
@@ -236,16 +237,16 @@ func completeChange(old, requested vm.Spec, host vm.Host) (spec vm.Spec, warning
 
 // SpecChange is a requested change to a guest's spec.
 type SpecChange struct {
-	Spec vm.Spec
+	Spec specs.Spec
 	// WithDiskFileChanges lets a change add or remove disks. It is called with the validated spec and must call change,
 	// which applies that spec. It creates or deletes disk files before or after that call. If it is nil, the set of disks
 	// must not change.
-	WithDiskFileChanges func(complete vm.Spec, change func() error) (warnings []string, err error)
+	WithDiskFileChanges func(complete specs.Spec, change func() error) (warnings []string, err error)
 }
 
 // checkHardwareChange returns an error if the guest's hardware cannot be changed in its current
 // state.
-func (e *Editor) checkHardwareChange(ctx context.Context, g *guest.Guest, old, spec vm.Spec) error {
+func (e *Editor) checkHardwareChange(ctx context.Context, g *guest.Guest, old, spec specs.Spec) error {
 	m, err := g.WaitForStart(ctx) // a starting guest still has the old hardware
 	if err != nil || m == nil && len(old.Disks) == len(spec.Disks) {
 		return err
@@ -268,13 +269,13 @@ func (e *Editor) checkHardwareChange(ctx context.Context, g *guest.Guest, old, s
 }
 
 // AddNIC attaches a NIC to a guest.
-func (e *Editor) AddNIC(ctx context.Context, guestName string, nic vm.NIC, skipAdmission bool) (api.VM, error) {
+func (e *Editor) AddNIC(ctx context.Context, guestName string, nic specs.NIC, skipAdmission bool) (api.VM, error) {
 	return e.Reconfigure(ctx, guestName, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
 		spec := g.Spec()
 		if spec.HasHotplug() {
 			nic.Removable = nic.Removable || nic.Bridge+nic.Network != ""
 		}
-		return SpecChange{Spec: vm.EditNICs(spec, -1, e.hardware.WithNewGuestDefaults(vm.Spec{NICs: []vm.NIC{nic}}).NICs...)}, nil
+		return SpecChange{Spec: specs.EditNICs(spec, -1, e.hardware.WithNewGuestDefaults(specs.Spec{NICs: []specs.NIC{nic}}).NICs...)}, nil
 	})
 }
 
@@ -284,12 +285,12 @@ func (e *Editor) RemoveNIC(ctx context.Context, guestName, macOrIndex string) (a
 		spec := g.Spec()
 		i, err := strconv.Atoi(macOrIndex)
 		if err != nil {
-			i = slices.IndexFunc(spec.NICs, func(n vm.NIC) bool { return strings.EqualFold(n.MAC, macOrIndex) })
+			i = slices.IndexFunc(spec.NICs, func(n specs.NIC) bool { return strings.EqualFold(n.MAC, macOrIndex) })
 		}
 		if i < 0 || i >= len(spec.NICs) {
 			return SpecChange{}, api.Errorf(api.NotFound, "remove NIC %s of %s: it has no such NIC", macOrIndex, guestName).
 				WithHint("Give the NIC's MAC address or its index in the spec, starting at 0; see `vmctl vm show %s`.", guestName)
 		}
-		return SpecChange{Spec: vm.EditNICs(spec, i)}, nil
+		return SpecChange{Spec: specs.EditNICs(spec, i)}, nil
 	})
 }

@@ -11,13 +11,13 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/service/agenttest"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 func TestChangeRefusals(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		n.MustCreate(agenttest.Spec("db", vm.ProtectNone))
-		web := agenttest.Spec("web", vm.ProtectNone)
+		n.MustCreate(agenttest.Spec("db", specs.ProtectNone))
+		web := agenttest.Spec("web", specs.ProtectNone)
 		web.Recovery.After = []string{"db"}
 		n.MustCreate(web)
 		before := n.Show("db").Spec
@@ -37,7 +37,7 @@ func TestChangeRefusals(t *testing.T) {
 // hot-plugged only while the guest is stopped.
 func TestChangeOfRunningGuest(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
-		id := n.MustRun(agenttest.Spec("web", vm.ProtectNone))
+		id := n.MustRun(agenttest.Spec("web", specs.ProtectNone))
 		n.Must(n.Set("web", "recovery: {priority: 5}", false))
 		n.WantRefusal(n.Set("web", "cpus: 2", true), api.Conflict, "vm stop web")
 		n.Must(n.Do("web", api.Stop))
@@ -52,8 +52,8 @@ func TestChangeOfRunningGuest(t *testing.T) {
 // level that the user sees.
 func TestProtectionReachesPeer(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		id := n.MustCreate(agenttest.Spec("web", vm.ProtectNone))
-		for _, level := range []string{vm.ProtectRestart, vm.ProtectNone} {
+		id := n.MustCreate(agenttest.Spec("web", specs.ProtectNone))
+		for _, level := range []string{specs.ProtectRestart, specs.ProtectNone} {
 			n.Must(n.Set("web", "protection: {level: "+level+"}", false))
 			shown := n.Show("web").Protection.Level
 			if _, record := n.Peer.Status(id); shown != level || record.Level != ha.ProtectionLevel(level) {
@@ -65,10 +65,10 @@ func TestProtectionReachesPeer(t *testing.T) {
 
 func TestProtectionNeedsFailoverCapacity(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		n.MustRun(agenttest.LargeSpec("web", vm.ProtectNone))
-		n.AddPeerGuest(agenttest.LargeSpec("db", vm.ProtectNone))
+		n.MustRun(agenttest.LargeSpec("web", specs.ProtectNone))
+		n.AddPeerGuest(agenttest.LargeSpec("db", specs.ProtectNone))
 		n.WantRefusal(n.Set("web", "protection: {level: restart}", false), api.Unsafe, "--force")
-		if level := n.Show("web").Protection.Level; level != vm.ProtectNone {
+		if level := n.Show("web").Protection.Level; level != specs.ProtectNone {
 			t.Errorf("a refused change has set protection %s", level)
 		}
 	})
@@ -76,7 +76,7 @@ func TestProtectionNeedsFailoverCapacity(t *testing.T) {
 
 func TestPreviewRefusesWhatThePeerLacks(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		n.MustCreate(agenttest.Spec("till", vm.ProtectResume))
+		n.MustCreate(agenttest.Spec("till", specs.ProtectResume))
 		older := agenttest.CurrentPeerInfo()
 		older.SpecFields = slices.DeleteFunc(slices.Clone(older.SpecFields), func(field string) bool { return field == "labels" })
 		n.SyncFromPeer(cluster.SyncMessage{Node: older})
@@ -89,7 +89,7 @@ func TestPreviewRefusesWhatThePeerLacks(t *testing.T) {
 
 func TestPreviewReportsWhatBlocksAStart(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
-		n.MustRun(agenttest.Spec("till", vm.ProtectNone))
+		n.MustRun(agenttest.Spec("till", specs.ProtectNone))
 		blocker := func() string {
 			preview, err := n.Creator.Preview(t.Context(), "till", []byte("memory: 96M"))
 			n.Must(err)

@@ -23,6 +23,7 @@ import (
 	"vmctl/node/service/topology"
 	"vmctl/store"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Creator creates guests, and previews their specs.
@@ -50,7 +51,7 @@ func NewCreator(base service.Base, db *store.DB, hardware *hardware.Service, cap
 
 // Create creates a guest. skipAdmission turns failed checks of failover capacity, disk space and
 // MAC addresses into warnings.
-func (c *Creator) Create(ctx context.Context, spec vm.Spec, skipAdmission bool) (api.VM, error) {
+func (c *Creator) Create(ctx context.Context, spec specs.Spec, skipAdmission bool) (api.VM, error) {
 	return c.CreateWithDefaults(ctx, spec, skipAdmission, nil)
 }
 
@@ -62,7 +63,7 @@ type createOptions struct {
 
 // complete applies defaults to a spec and validates it. It also returns warnings about those
 // defaults.
-func (c *Creator) complete(requested vm.Spec, host vm.Host, fresh bool) (spec vm.Spec, warnings []string, err error) {
+func (c *Creator) complete(requested specs.Spec, host vm.Host, fresh bool) (spec specs.Spec, warnings []string, err error) {
 	if spec = requested.WithDefaults(host); fresh {
 		spec = spec.WithPhysBitsAndHyperV(host).WithMultiqueueAndVhost(requested, host).WithVirtioForLevel(requested, host)
 	}
@@ -86,9 +87,9 @@ func (c *Creator) complete(requested vm.Spec, host vm.Host, fresh bool) (spec vm
 // creation is a guest on its way through the steps of create.
 type creation struct {
 	createOptions
-	spec          vm.Spec
-	requestedNICs []vm.NIC // as the user gave them, without defaults
-	hasNewUUID    bool     // the requested UUID could not be used yet
+	spec          specs.Spec
+	requestedNICs []specs.NIC // as the user gave them, without defaults
+	hasNewUUID    bool        // the requested UUID could not be used yet
 	warnNoKVM     func()
 	images        vm.SourceImages
 	guest         *guest.Guest
@@ -99,7 +100,7 @@ type creation struct {
 
 // create creates a guest in five steps: claim, prepare, admit, provision and register. If writeDisks is not nil, it is called
 // to write the disks before the guest is registered.
-func (c *Creator) create(ctx context.Context, spec vm.Spec, opts createOptions, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
+func (c *Creator) create(ctx context.Context, spec specs.Spec, opts createOptions, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
 	n := &creation{createOptions: opts, spec: spec, requestedNICs: spec.NICs}
 	host, unclaim, err := c.claim(ctx, n)
 	if err != nil {
@@ -153,7 +154,7 @@ func (c *Creator) prepare(ctx context.Context, n *creation, host vm.Host) (err e
 		n.spec, poolNotes = c.storage.DropUnknownPools(n.spec)
 		n.spec, deviceNotes = c.devices.DropUnavailable(n.spec)
 	}
-	if n.spec, err = c.devices.Resolve(n.spec, vm.Spec{}); err != nil {
+	if n.spec, err = c.devices.Resolve(n.spec, specs.Spec{}); err != nil {
 		return err
 	}
 	if n.spec, defaultNotes, err = c.complete(n.spec, host, n.fresh); err != nil {
@@ -191,7 +192,7 @@ func (c *Creator) admit(ctx context.Context, n *creation) (unreserve, untrack fu
 		unreserve()
 		return nil, nil, api.Errorf(api.Unsafe,
 			"create %s: its disks need %v immediately, but node %s has reserved its free space for incoming migrations and is short by %v",
-			n.spec.Name, vm.Size(reserved), c.Node, vm.Size(short)).WithHint("Try again when those migrations have finished.")
+			n.spec.Name, specs.Size(reserved), c.Node, specs.Size(short)).WithHint("Try again when those migrations have finished.")
 	}
 	n.usedFiles = append(c.Guests.UsedDiskPaths(""), c.capacity.Provisioning.DiskPaths()...)
 	return unreserve, c.capacity.Provisioning.Track(n.spec, vm.DiskPaths(n.spec, layout, false)), nil
@@ -199,7 +200,7 @@ func (c *Creator) admit(ctx context.Context, n *creation) (unreserve, untrack fu
 
 // checkUnique fails if this node has stopped accepting guests, or if another guest has the name, UUID or a device of spec.
 // All that can have changed since the guest was prepared.
-func (c *Creator) checkUnique(ctx context.Context, spec vm.Spec) error {
+func (c *Creator) checkUnique(ctx context.Context, spec specs.Spec) error {
 	if err := c.capacity.CheckNodeAcceptsGuests("create", spec.Name); err != nil {
 		return err
 	}
@@ -212,7 +213,7 @@ func (c *Creator) checkUnique(ctx context.Context, spec vm.Spec) error {
 			return api.Errorf(api.Conflict, "create %s: a guest with that name or UUID is being created: %s", spec.Name, other.Name)
 		}
 	}
-	_, err := c.devices.Resolve(spec, vm.Spec{})
+	_, err := c.devices.Resolve(spec, specs.Spec{})
 	return err
 }
 
@@ -274,15 +275,15 @@ func (c *Creator) register(ctx context.Context, n *creation) (api.VM, error) {
 func (c *Creator) partnerPrerequisiteWarning(g *guest.Guest) string {
 	partner := c.Peers.PartnerOf(g.ID)
 	info := c.Peers.Info(partner)
-	if missing := info.MissingPrerequisites[g.ID]; missing != "" && g.Spec().Protection.Level != vm.ProtectNone {
+	if missing := info.MissingPrerequisites[g.ID]; missing != "" && g.Spec().Protection.Level != specs.ProtectNone {
 		return fmt.Sprintf("%s is not protected yet, because it would not work on %s: %s", g.Name(), partner, missing)
 	}
 	return ""
 }
 
 // checkCapacity runs the capacity and MAC address checks for a new guest.
-func (c *Creator) checkCapacity(ctx context.Context, spec vm.Spec, images vm.SourceImages, force bool) (warnings []string, err error) {
-	if spec.Protection.Level != vm.ProtectNone { // unprotected guests are checked when they start
+func (c *Creator) checkCapacity(ctx context.Context, spec specs.Spec, images vm.SourceImages, force bool) (warnings []string, err error) {
+	if spec.Protection.Level != specs.ProtectNone { // unprotected guests are checked when they start
 		if warnings, err = c.capacity.AdmitForFailover("create", spec, force); err != nil {
 			return nil, err
 		}
@@ -296,7 +297,7 @@ func (c *Creator) checkCapacity(ctx context.Context, spec vm.Spec, images vm.Sou
 	}
 	c.capacity.RecordForced(spec.Name, addresses)
 	disks, err := c.storage.AdmitDisks(ctx, spec, images, force)
-	network := slices.Concat(addresses.Warnings, c.capacity.Input().SharedIPWarnings(spec, nil), spec.IPFilterWarnings(vm.Spec{}))
+	network := slices.Concat(addresses.Warnings, c.capacity.Input().SharedIPWarnings(spec, nil), spec.IPFilterWarnings(specs.Spec{}))
 	return slices.Concat(images.ReferencedFileWarnings(spec), warnings, network, disks), err
 }
 
@@ -372,13 +373,13 @@ func (c *Creator) store(ctx context.Context, g *guest.Guest) error {
 // CreateWithDefaults creates a guest, with the best available CPU model and I/O settings where the
 // spec names none. If writeDisks is not nil, it is called to write the disks before the guest is
 // registered.
-func (c *Creator) CreateWithDefaults(ctx context.Context, spec vm.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
+func (c *Creator) CreateWithDefaults(ctx context.Context, spec specs.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
 	return c.create(ctx, c.hardware.WithNewGuestDefaults(spec), createOptions{fresh: true, force: skipAdmission}, writeDisks)
 }
 
 // CreateGuestFromExactSpec creates a cloned or restored guest, which keeps the hardware in spec. If
 // writeDisks is not nil, it is called to write the disks before the guest is registered.
-func (c *Creator) CreateGuestFromExactSpec(ctx context.Context, spec vm.Spec, skipAdmission bool,
+func (c *Creator) CreateGuestFromExactSpec(ctx context.Context, spec specs.Spec, skipAdmission bool,
 	writeDisks func(context.Context, vm.Layout) error,
 ) (api.VM, error) {
 	return c.create(ctx, spec, createOptions{force: skipAdmission}, writeDisks)

@@ -15,9 +15,10 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/service/agenttest"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
-func createGuest(n *agenttest.Agent, spec vm.Spec, force bool) error {
+func createGuest(n *agenttest.Agent, spec specs.Spec, force bool) error {
 	return errorOf(n.Creator.Create(n.T.Context(), spec, force))
 }
 
@@ -36,20 +37,20 @@ func wantGuestDirs(n *agenttest.Agent, count int) {
 
 func TestCreateRefusals(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		id := n.MustCreate(agenttest.Spec("web", vm.ProtectNone))
-		n.AddPeerGuest(agenttest.Spec("db", vm.ProtectNone))
+		id := n.MustCreate(agenttest.Spec("web", specs.ProtectNone))
+		n.AddPeerGuest(agenttest.Spec("db", specs.ProtectNone))
 		for _, test := range []struct {
-			change func(*vm.Spec)
+			change func(*specs.Spec)
 			code   api.Code
 			says   string
 		}{
-			{func(s *vm.Spec) { s.Name = "web" }, api.Conflict, "web on node a"},
-			{func(s *vm.Spec) { s.Name = "db" }, api.Conflict, "db on node b"},
-			{func(s *vm.Spec) { s.UUID = id }, api.Conflict, "`uuid`"},
-			{func(s *vm.Spec) { s.Recovery.After = []string{"nosuch"} }, api.Usage, "nosuch"},
-			{func(s *vm.Spec) { s.Recovery.Home = "c" }, api.Usage, `"c"`},
+			{func(s *specs.Spec) { s.Name = "web" }, api.Conflict, "web on node a"},
+			{func(s *specs.Spec) { s.Name = "db" }, api.Conflict, "db on node b"},
+			{func(s *specs.Spec) { s.UUID = id }, api.Conflict, "`uuid`"},
+			{func(s *specs.Spec) { s.Recovery.After = []string{"nosuch"} }, api.Usage, "nosuch"},
+			{func(s *specs.Spec) { s.Recovery.Home = "c" }, api.Usage, `"c"`},
 		} {
-			spec := agenttest.Spec("new", vm.ProtectNone)
+			spec := agenttest.Spec("new", specs.ProtectNone)
 			test.change(&spec)
 			n.WantRefusal(createGuest(n, spec, true), test.code, test.says) // --force overrides none of these
 		}
@@ -61,10 +62,10 @@ func TestCreateRefusals(t *testing.T) {
 // all protected guests, and that --force leaves a trace.
 func TestCreateKeepsFailoverCapacity(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		n.AddPeerGuest(agenttest.LargeSpec("db", vm.ProtectRestart))
-		n.WantRefusal(createGuest(n, agenttest.LargeSpec("web", vm.ProtectRestart), false), api.Unsafe, "--force")
-		n.MustCreate(agenttest.LargeSpec("unprotected", vm.ProtectNone))
-		v, err := n.Creator.Create(t.Context(), agenttest.LargeSpec("web", vm.ProtectRestart), true)
+		n.AddPeerGuest(agenttest.LargeSpec("db", specs.ProtectRestart))
+		n.WantRefusal(createGuest(n, agenttest.LargeSpec("web", specs.ProtectRestart), false), api.Unsafe, "--force")
+		n.MustCreate(agenttest.LargeSpec("unprotected", specs.ProtectNone))
+		v, err := n.Creator.Create(t.Context(), agenttest.LargeSpec("web", specs.ProtectRestart), true)
 		if events := n.Logged("overcommitted"); err != nil || len(v.Warnings) == 0 || len(events) != 1 {
 			t.Errorf("with --force: error %v, warnings %q, events %q", err, v.Warnings, events)
 		}
@@ -78,12 +79,12 @@ func TestCreateConsidersPeer(t *testing.T) {
 		info := agenttest.CurrentPeerInfo()
 		info.BuffersOutput, info.FreeDiskBytes = false, 1<<20
 		n.SyncFromPeer(cluster.SyncMessage{Node: info})
-		n.WantRefusal(createGuest(n, agenttest.Spec("web", vm.ProtectFT), false), api.Conflict, "ft")
-		for _, level := range []string{vm.ProtectRestart, vm.ProtectNone} {
+		n.WantRefusal(createGuest(n, agenttest.Spec("web", specs.ProtectFT), false), api.Conflict, "ft")
+		for _, level := range []string{specs.ProtectRestart, specs.ProtectNone} {
 			spec := agenttest.Spec("web-"+level, level)
-			spec.Disks = []vm.Disk{{Size: 2 * vm.MiB}}
+			spec.Disks = []specs.Disk{{Size: 2 * specs.MiB}}
 			v, err := n.Creator.Create(t.Context(), spec, false)
-			if warned := strings.Contains(strings.Join(v.Warnings, " "), "b has only"); err != nil || warned != (level != vm.ProtectNone) {
+			if warned := strings.Contains(strings.Join(v.Warnings, " "), "b has only"); err != nil || warned != (level != specs.ProtectNone) {
 				t.Errorf("protection %s: error %v, warnings %q", level, err, v.Warnings)
 			}
 		}
@@ -94,7 +95,7 @@ func TestCreateConsidersPeer(t *testing.T) {
 // name but blocks neither other guests nor maintenance.
 func TestCommandsDuringCreate(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
-		v, err := n.Creator.CreateWithDefaults(t.Context(), agenttest.Spec("web", vm.ProtectNone), false, func(context.Context, vm.Layout) error {
+		v, err := n.Creator.CreateWithDefaults(t.Context(), agenttest.Spec("web", specs.ProtectNone), false, func(context.Context, vm.Layout) error {
 			admitted := make(chan struct{})
 			go func() { n.Capacity.LockAdmission()(); close(admitted) }()
 			select {
@@ -102,8 +103,8 @@ func TestCommandsDuringCreate(t *testing.T) {
 			case <-time.After(time.Second):
 				return errors.New("no other guest can be created meanwhile")
 			}
-			n.WantRefusal(createGuest(n, agenttest.Spec("web", vm.ProtectNone), false), api.Conflict, "being created")
-			n.MustCreate(agenttest.Spec("db", vm.ProtectNone))
+			n.WantRefusal(createGuest(n, agenttest.Spec("web", specs.ProtectNone), false), api.Conflict, "being created")
+			n.MustCreate(agenttest.Spec("db", specs.ProtectNone))
 			setMaintenance(n, true)
 			return nil
 		})
@@ -117,7 +118,7 @@ func TestCommandsDuringCreate(t *testing.T) {
 // TestInterruptedCreate checks that a guest exists either completely or not at all.
 func TestInterruptedCreate(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
-		spec, failure := agenttest.Spec("web", vm.ProtectNone), errors.New("the image is damaged")
+		spec, failure := agenttest.Spec("web", specs.ProtectNone), errors.New("the image is damaged")
 		_, err := n.Creator.CreateWithDefaults(t.Context(), spec, false, func(context.Context, vm.Layout) error { return failure })
 		if !errors.Is(err, failure) {
 			t.Errorf("got %v, want %v", err, failure)
@@ -139,9 +140,9 @@ func TestUnavailableNodeTakesNoWork(t *testing.T) {
 		"shut down":       func(r *cluster.LocalNodeRecord) { r.Down = true },
 	} {
 		agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
-			n.MustRun(agenttest.Spec("web", vm.ProtectNone))
+			n.MustRun(agenttest.Spec("web", specs.ProtectNone))
 			n.Must(n.Self.Update(change))
-			n.WantRefusal(createGuest(n, agenttest.Spec("db", vm.ProtectNone), true), api.Conflict, says)
+			n.WantRefusal(createGuest(n, agenttest.Spec("db", specs.ProtectNone), true), api.Conflict, says)
 			n.Must(n.Do("web", api.Stop))
 			n.WantRefusal(errorOf(n.Power.Act(t.Context(), "web", api.Start, api.LifecycleOptions{Force: true})), api.Conflict, says)
 			wantStopped(n, "web")
@@ -153,7 +154,7 @@ func TestUnavailableNodeTakesNoWork(t *testing.T) {
 
 func TestRemoveRunningGuest(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		n.MustRun(agenttest.Spec("web", vm.ProtectNone))
+		n.MustRun(agenttest.Spec("web", specs.ProtectNone))
 		n.WantRefusal(n.Remover.Remove(t.Context(), "web", false), api.Conflict, "vm stop web")
 		if n.QEMU.Running() != 1 {
 			t.Fatal("a refused removal has stopped the guest")
@@ -163,13 +164,13 @@ func TestRemoveRunningGuest(t *testing.T) {
 			t.Error("the removed guest still runs")
 		}
 		wantGuestDirs(n, 0)
-		n.MustCreate(agenttest.Spec("web", vm.ProtectNone)) // the name is free at once
+		n.MustCreate(agenttest.Spec("web", specs.ProtectNone)) // the name is free at once
 	})
 }
 
 func TestRemoveWhilePeerIsLost(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		n.MustCreate(agenttest.Spec("web", vm.ProtectRestart))
+		n.MustCreate(agenttest.Spec("web", specs.ProtectRestart))
 		n.LosePeer()
 		n.WantRefusal(n.Remover.Remove(t.Context(), "web", false), api.Unreachable, "--force")
 		wantGuestDirs(n, 1)
@@ -187,7 +188,7 @@ func TestRemoveWhilePeerIsLost(t *testing.T) {
 // of the removal.
 func TestUUIDReuseAfterRemoval(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		spec := agenttest.Spec("web", vm.ProtectRestart)
+		spec := agenttest.Spec("web", specs.ProtectRestart)
 		spec.UUID = n.MustCreate(spec)
 		n.Must(n.Remover.Remove(t.Context(), "web", false))
 		synctest.Wait()

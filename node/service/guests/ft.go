@@ -12,8 +12,9 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/service"
 	"vmctl/node/state"
-	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/specs"
+	"vmctl/vm/wait"
 )
 
 // FTMeter measures the overhead that fault tolerance, with its output buffering, would have for a guest.
@@ -49,10 +50,10 @@ func (f *FTMeter) TryHeld(ctx context.Context, guestName string, options api.Out
 		return result, err
 	}
 	switch now := g.State(); {
-	case now.ProtectionLevel() == vm.ProtectFT:
+	case now.ProtectionLevel() == specs.ProtectFT:
 		return result, api.Errorf(api.Conflict, "%s has protection ft", guestName).
 			WithHint("`vmctl vm show %s` shows how long its output is buffered.", guestName)
-	case now.Record().OwnProtection().Level != vm.ProtectResume:
+	case now.Record().OwnProtection().Level != specs.ProtectResume:
 		return result, api.Errorf(api.Conflict, "try ft with %s: it is not currently protected at level resume", guestName).
 			WithHint("Run `vmctl vm set %s --protection resume`, and then `vmctl vm wait %s --state synced`.", guestName, guestName)
 	case now.ReplicationPhase() != state.Synced || now.Protector() == nil:
@@ -91,15 +92,15 @@ func recommendLevel(result api.OutputBufferingMeasurement, latency time.Duration
 	wanted := service.Milliseconds(latency)
 	switch {
 	case result.With.Stopped > maxPausedShare:
-		return vm.ProtectResume, fmt.Sprintf("it would be paused %.0f %% of the time", 100*result.With.Stopped)
+		return specs.ProtectResume, fmt.Sprintf("it would be paused %.0f %% of the time", 100*result.With.Stopped)
 	case result.Latency.P99MS == 0:
-		return vm.ProtectResume, "it sent nothing, so the cost of ft is not known; try again while clients use it"
+		return specs.ProtectResume, "it sent nothing, so the cost of ft is not known; try again while clients use it"
 	case result.DroppedBytes > 0:
-		return vm.ProtectResume, "it sends more than can be buffered"
+		return specs.ProtectResume, "it sends more than can be buffered"
 	case result.Latency.MedianMS > maxLatencyFactor*wanted:
-		return vm.ProtectResume, fmt.Sprintf("its replies would be delayed by %.0f ms instead of %.0f", result.Latency.MedianMS, wanted)
+		return specs.ProtectResume, fmt.Sprintf("its replies would be delayed by %.0f ms instead of %.0f", result.Latency.MedianMS, wanted)
 	}
-	return vm.ProtectFT, fmt.Sprintf("its replies are delayed by %.0f ms, and a failover rolls none of them back", result.Latency.MedianMS)
+	return specs.ProtectFT, fmt.Sprintf("its replies are delayed by %.0f ms, and a failover rolls none of them back", result.Latency.MedianMS)
 }
 
 // measureOverhead measures the cost of the guest's checkpoints for the given time.
@@ -130,7 +131,7 @@ func measureOverhead(ctx context.Context, g *guest.Guest, span time.Duration, pr
 			lastReport = time.Now()
 			progress(time.Since(began))
 		}
-		task.Sleep(ctx, time.Second/200)
+		wait.Sleep(ctx, time.Second/200)
 	}
 	seconds := time.Since(began).Seconds()
 	if out, in, ok := vm.GuestNetworkBytes(g.Spec()); ok && known {
@@ -157,8 +158,8 @@ func processCPUTime() time.Duration {
 
 // ftRecoveryWarnings warns about an ft guest whose recovery action does not resume it, so that it
 // pays for output buffering without any benefit.
-func ftRecoveryWarnings(s vm.Spec) []string {
-	if s.Protection.Level != vm.ProtectFT || s.Recovery.Action == vm.RecoverResume {
+func ftRecoveryWarnings(s specs.Spec) []string {
+	if s.Protection.Level != specs.ProtectFT || s.Recovery.Action == specs.RecoverResume {
 		return nil
 	}
 	return []string{fmt.Sprintf("with --recovery %s a failover loses the memory and the connections of %s, "+

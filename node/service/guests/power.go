@@ -21,8 +21,7 @@ import (
 	"vmctl/node/service/status"
 	"vmctl/node/service/topology"
 	"vmctl/node/state"
-	"vmctl/node/task"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -198,7 +197,7 @@ func (p *Power) awaitStarted(ctx context.Context, g *guest.Guest, wanted bool, t
 func (p *Power) awaitStartedOnNewOwner(ctx context.Context, g *guest.Guest) error {
 	owner := peerapi.Client(p.Peers, g.OwnerName())
 	defer owner.Close()
-	for ; ctx.Err() == nil; task.Sleep(ctx, 100*time.Millisecond) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, 100*time.Millisecond) {
 		if v, err := owner.VM(ctx, g.ID); err == nil && v.PID != 0 {
 			return nil
 		}
@@ -301,7 +300,7 @@ func (p *Power) SetPaused(ctx context.Context, g *guest.Guest, paused bool) (war
 		verb, act = "pause", (*state.Machine).Pause
 	}
 	record := g.State().Record()
-	before, protected := record.Paused, record.Spec.Protection.Level != vm.ProtectNone
+	before, protected := record.Paused, record.Spec.Protection.Level != specs.ProtectNone
 	err = p.onRunning(g, verb, func(m *state.Machine) error {
 		if err := g.UpdateRecord(func(r *records.Guest) { r.Paused = &paused }); err != nil {
 			return err
@@ -343,7 +342,7 @@ func (p *Power) Console(ctx context.Context, guestName string, vnc bool) (io.Rea
 	}
 	open, socket := m.DialSerial, g.Layout.SerialSocket()
 	if vnc {
-		if open, socket = m.DialVNC, g.Layout.VNCSocket(); g.Spec().Display != vm.DisplayVNC {
+		if open, socket = m.DialVNC, g.Layout.VNCSocket(); g.Spec().Display != specs.DisplayVNC {
 			return nil, api.Errorf(api.Conflict, "open the screen of %s: it has none", guestName).
 				WithHint("While it is stopped, `vmctl vm set %s --display vnc` gives it one.", guestName)
 		}

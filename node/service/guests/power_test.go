@@ -13,6 +13,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/service/agenttest"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // wantStopped checks that a guest is stopped, and that neither this node nor the peer would start it.
@@ -31,7 +32,7 @@ func wantStopped(n *agenttest.Agent, name string) {
 
 func TestStartAndStop(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
-		n.MustCreate(agenttest.Spec("web", vm.ProtectNone))
+		n.MustCreate(agenttest.Spec("web", specs.ProtectNone))
 		n.WantRefusal(n.Do("web", api.Stop), api.Conflict, "already stopped")
 		n.WantRefusal(n.Do("web", api.Reset), api.Conflict, "vm start web")
 		v, err := n.Power.Act(t.Context(), "web", api.Start, api.LifecycleOptions{})
@@ -50,7 +51,7 @@ func TestStartAndStop(t *testing.T) {
 // TestOnlyOwnerRunsCommands checks that a node does not act on a guest of its peer.
 func TestOnlyOwnerRunsCommands(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		n.AddPeerGuest(agenttest.Spec("db", vm.ProtectRestart))
+		n.AddPeerGuest(agenttest.Spec("db", specs.ProtectRestart))
 		for _, err := range []error{
 			n.Do("db", api.Start), n.Do("db", api.Kill), n.Set("db", "cpus: 2", true), n.Remover.Remove(t.Context(), "db", true),
 			errorOf(n.Disks.ResizeDisk(t.Context(), "db", "disk0", "1G", true)),
@@ -63,7 +64,7 @@ func TestOnlyOwnerRunsCommands(t *testing.T) {
 // TestFailedStartIsUndone checks that a guest whose start the user saw fail does not start later.
 func TestFailedStartIsUndone(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
-		n.MustCreate(agenttest.Spec("web", vm.ProtectNone))
+		n.MustCreate(agenttest.Spec("web", specs.ProtectNone))
 		n.QEMU.OnLaunch = func() error { return errors.New("no such device") }
 		n.WantRefusal(n.Do("web", api.Start), api.Failed, "no such device")
 		wantStopped(n, "web")
@@ -79,8 +80,8 @@ func TestFailedStartIsUndone(t *testing.T) {
 // start is admitted.
 func TestStartingGuestHoldsItsMemory(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
-		n.MustCreate(agenttest.LargeSpec("web", vm.ProtectNone))
-		n.MustCreate(agenttest.LargeSpec("db", vm.ProtectNone))
+		n.MustCreate(agenttest.LargeSpec("web", specs.ProtectNone))
+		n.MustCreate(agenttest.LargeSpec("db", specs.ProtectNone))
 		finishStart := beginSlowStart(n, "web")
 		n.WantRefusal(n.Do("db", api.Start), api.Conflict, "--force")
 		finishStart()
@@ -113,7 +114,7 @@ func beginSlowStart(n *agenttest.Agent, name string) (finish func()) {
 // running, even if the client disconnects first.
 func TestStopOutlastsItsClient(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		n.MustCreate(agenttest.Spec("web", vm.ProtectNone))
+		n.MustCreate(agenttest.Spec("web", specs.ProtectNone))
 		finishStart := beginSlowStart(n, "web")
 		ctx, disconnect := context.WithCancel(t.Context())
 		var client sync.WaitGroup
@@ -131,7 +132,7 @@ func TestStopOutlastsItsClient(t *testing.T) {
 // peer did not know, the peer would restart the guest.
 func TestPeerLearnsOfStopFirst(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		id := n.MustRun(agenttest.Spec("web", vm.ProtectNone))
+		id := n.MustRun(agenttest.Spec("web", specs.ProtectNone))
 		// A heartbeat tells the peer of the start.
 		n.Core.Submit(ha.PeerLink{Up: true})
 		synctest.Wait()
@@ -152,7 +153,7 @@ func TestPeerLearnsOfStopFirst(t *testing.T) {
 // may have lost data. An unreachable peer does not prevent the stop.
 func TestStopKillsAfterTimeout(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		n.MustRun(agenttest.Spec("web", vm.ProtectNone))
+		n.MustRun(agenttest.Spec("web", specs.ProtectNone))
 		n.LosePeer()
 		var firstPress time.Time
 		n.QEMU.OnPowerButton = func() bool {
@@ -175,7 +176,7 @@ func TestStartWithoutLeaseNeedsPromotion(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
 		n.Must(errorOf(n.Tiebreaker.SetMode(t.Context(), api.ModeChange{Mode: "bias", Bias: "b"})))
 		n.LosePeer()
-		n.MustCreate(agenttest.Spec("web", vm.ProtectRestart))
+		n.MustCreate(agenttest.Spec("web", specs.ProtectRestart))
 		n.QEMU.OnLaunch = func() error { return errors.New("launched") } // fakeQEMU cannot run a protected guest
 
 		n.WantRefusal(errorOf(n.Power.Act(t.Context(), "web", api.Start, api.LifecycleOptions{Force: true})), api.Unsafe, "ha why web")
@@ -193,7 +194,7 @@ func TestStartWithoutLeaseNeedsPromotion(t *testing.T) {
 // TestPromoteRefusals checks that a guest is not taken from a peer that may still run it.
 func TestPromoteRefusals(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		n.AddPeerGuest(agenttest.Spec("db", vm.ProtectRestart))
+		n.AddPeerGuest(agenttest.Spec("db", specs.ProtectRestart))
 		n.WantRefusal(errorOf(n.Power.Promote(t.Context(), "db", true)), api.Unsafe, "b is alive")
 		n.LosePeer()
 		n.WantRefusal(errorOf(n.Power.Promote(t.Context(), "db", false)), api.Unsafe, "ha promote db --confirm-peer-off")

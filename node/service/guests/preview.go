@@ -12,6 +12,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Preview returns what a patch would make of an existing guest's spec, or the complete spec of a new guest.
@@ -55,26 +56,26 @@ func (c *Creator) Preview(ctx context.Context, guestName string, patch []byte) (
 }
 
 // withActualDiskSizes fills in the sizes of disks that have theirs from an image.
-func withActualDiskSizes(ctx context.Context, g *guest.Guest, spec vm.Spec) *vm.Spec {
-	if slices.ContainsFunc(spec.Disks, func(d vm.Disk) bool { return d.Size == 0 }) {
+func withActualDiskSizes(ctx context.Context, g *guest.Guest, spec specs.Spec) *specs.Spec {
+	if slices.ContainsFunc(spec.Disks, func(d specs.Disk) bool { return d.Size == 0 }) {
 		if sizes, err := g.Primary.DiskSizes(ctx); err == nil && len(sizes) == len(spec.Disks) {
 			spec.Disks = slices.Clone(spec.Disks)
 			for i := range sizes {
-				spec.Disks[i].Size = cmp.Or(spec.Disks[i].Size, vm.Size(sizes[i].Size))
+				spec.Disks[i].Size = cmp.Or(spec.Disks[i].Size, specs.Size(sizes[i].Size))
 			}
 		}
 	}
 	return &spec
 }
 
-func (c *Creator) checkCouldStart(spec vm.Spec) error {
+func (c *Creator) checkCouldStart(spec specs.Spec) error {
 	_, local := c.capacity.AdmitHere("start", spec, false)
 	_, failover := c.capacity.AdmitForFailover("start", spec, false)
 	return cmp.Or(local, failover)
 }
 
 func (c *Creator) previewNew(ctx context.Context, text []byte) (preview api.SpecPreview, err error) {
-	spec, err := vm.ParseSpec(text)
+	spec, err := specs.ParseSpec(text)
 	if err != nil {
 		return preview, err
 	}
@@ -90,7 +91,7 @@ func (c *Creator) previewNew(ctx context.Context, text []byte) (preview api.Spec
 	return preview, cmp.Or(c.checkBridges(preview.Spec), asMistake(c.hardware.CheckPartnerSupports("create", preview.Spec)))
 }
 
-func (c *Creator) checkBridges(spec vm.Spec) error {
+func (c *Creator) checkBridges(spec specs.Spec) error {
 	return asMistake(c.hardware.CheckHostNetwork(spec.Name, spec, false))
 }
 
@@ -114,7 +115,7 @@ func (c *Creator) whyNodeRefusesGuests(name string) string {
 
 // startBlocker returns why this node would not start a guest, or "". It leaves devices to MissingDevices, and
 // ignores forwarded ports, which the running guest holds itself.
-func (c *Creator) startBlocker(spec vm.Spec) string {
+func (c *Creator) startBlocker(spec specs.Spec) string {
 	spec.Devices, spec.NICs = nil, slices.Clone(spec.NICs)
 	for i := range spec.NICs {
 		spec.NICs[i].Forward = nil

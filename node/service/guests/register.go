@@ -23,6 +23,7 @@ import (
 	"vmctl/node/task"
 	"vmctl/store"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Registrar registers guests whose files are on this node but that are missing from its database, because the database
@@ -279,7 +280,7 @@ func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g
 		if !r.Peers.IsMember(spec.Recovery.Home) {
 			spec.Recovery.Home = r.Node
 		}
-		if err := spec.ValidateChange(vm.Spec{}, host); err != nil { // validate as a change, because the images that the disks were created from may be gone
+		if err := spec.ValidateChange(specs.Spec{}, host); err != nil { // validate as a change, because the images that the disks were created from may be gone
 			return nil, nil, refuse(err)
 		}
 		warnNoKVM()

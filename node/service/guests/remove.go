@@ -14,8 +14,8 @@ import (
 	"vmctl/node/service/storage"
 	"vmctl/node/service/topology"
 	"vmctl/store"
-	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // Remover removes guests, with their disks and replicas.
@@ -113,7 +113,7 @@ func (r *Remover) remoteFiles(g *guest.Guest) (deleted, left []api.RemovedGuestF
 		return nil, nil
 	}
 	now := g.State()
-	if spec := now.Record().Spec; spec.Protection.Level != vm.ProtectNone && (len(spec.LocalDisks()) > 0 || !spec.HasSharedDisks()) {
+	if spec := now.Record().Spec; spec.Protection.Level != specs.ProtectNone && (len(spec.LocalDisks()) > 0 || !spec.HasSharedDisks()) {
 		deleted = append(deleted, api.RemovedGuestFile{Node: partner, What: "the replica"})
 		info := r.Peers.Info(partner)
 		for _, d := range spec.LocalDisks() {
@@ -178,7 +178,7 @@ func (r *Remover) RemovedGuestNames() map[string]string {
 }
 
 // rememberName records the name of a guest that is about to be removed, if the guest ever had another.
-func (r *Remover) rememberName(spec vm.Spec) error {
+func (r *Remover) rememberName(spec specs.Spec) error {
 	if spec.OriginalName == "" && r.RemovedGuestNames()[spec.UUID] == "" {
 		return nil
 	}

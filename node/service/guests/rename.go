@@ -14,12 +14,13 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Rename renames a guest, which may be running, and updates the guests that refer to it.
 func (e *Editor) Rename(ctx context.Context, guestName, newName string) (api.VM, error) {
 	g, err := e.OwnedGuest(guestName)
-	if err = cmp.Or(err, vm.CheckGuestName(newName)); err != nil {
+	if err = cmp.Or(err, specs.CheckGuestName(newName)); err != nil {
 		return api.VM{}, err
 	}
 	oldName := g.Name()
@@ -53,7 +54,7 @@ func (e *Editor) storeName(ctx context.Context, g *guest.Guest, name string) err
 	}
 	defer e.capacity.LockAdmission()()
 	e.Peers.SyncAll(ctx)
-	isBeingCreated := slices.ContainsFunc(e.capacity.Provisioning.Specs(), func(s vm.Spec) bool { return s.Name == name })
+	isBeingCreated := slices.ContainsFunc(e.capacity.Provisioning.Specs(), func(s specs.Spec) bool { return s.Name == name })
 	if _, err := e.Guests.Lookup(name); err == nil || api.AsError(err).Code != api.NotFound || isBeingCreated {
 		return api.Errorf(api.Conflict, "rename %s: a guest named %s already exists", g.Name(), name)
 	}

@@ -7,9 +7,9 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/events"
-	"vmctl/node/task"
 	"vmctl/vm/qga"
 	"vmctl/vm/tune"
+	"vmctl/vm/wait"
 )
 
 // tuneTimeout is long enough for an emulated guest to rebuild its initramfs.
@@ -61,6 +61,6 @@ func (e *Editor) Tune(ctx context.Context, guestName string, dryRun bool) (api.G
 			}
 			return api.GuestTuningResult{Steps: tune.ParseOutput(string(output))}, nil
 		}
-		task.Sleep(ctx, time.Second)
+		wait.Sleep(ctx, time.Second)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"vmctl/node/service"
 	"vmctl/vm"
 	"vmctl/vm/host"
+	"vmctl/vm/specs"
 )
 
 // fixedProbe is an AcceleratorSource whose result never changes.
@@ -42,7 +43,7 @@ func TestAcceleratorChoice(t *testing.T) {
 		{host.AccelProbeResult{Accel: host.KVM}, host.TCG, host.TCG, nil},
 	} {
 		s := New(service.Base{Journal: desk.Journal}, vm.Host{}, "", nil, fixedProbe(test.found), nil)
-		spec := vm.Spec{Name: "web", Accel: test.wanted}
+		spec := specs.Spec{Name: "web", Accel: test.wanted}
 		host, warnNoKVM := s.For(t.Context(), spec)
 		spec = spec.WithDefaults(host)
 		err := vm.Validate(spec, host)
@@ -61,12 +62,12 @@ func TestFTWithVhostIsRefusedWithoutEBPF(t *testing.T) {
 	if err := unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &none[0]); err != nil {
 		t.Fatal(err)
 	}
-	spec := vm.Spec{Name: "till", Vhost: new(true), NICs: []vm.NIC{{Type: vm.NICBridge}}, Protection: vm.Protection{Level: vm.ProtectFT}}
+	spec := specs.Spec{Name: "till", Vhost: new(true), NICs: []specs.NIC{{Type: specs.NICBridge}}, Protection: specs.Protection{Level: specs.ProtectFT}}
 	var s Service
 	if err := s.CheckCanDivert("change", spec); err == nil || !strings.Contains(err.Error(), "cannot buffer the output of a NIC with vhost-net") {
 		t.Errorf("a host that may not load eBPF programs answers: %v", err)
 	}
-	spec.Protection.Level = vm.ProtectResume
+	spec.Protection.Level = specs.ProtectResume
 	if err := s.CheckCanDivert("change", spec); err != nil {
 		t.Errorf("a guest without ft is refused: %v", err)
 	}

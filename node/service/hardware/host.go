@@ -11,6 +11,7 @@ import (
 	"vmctl/node/service"
 	"vmctl/vm"
 	"vmctl/vm/host"
+	"vmctl/vm/specs"
 )
 
 // Service knows which virtual hardware this host and its guests' partners can run.
@@ -20,12 +21,12 @@ type Service struct {
 	QEMUVersion   string  // for display
 	DryRun        *vm.QEMUDryRunChecker
 	accelerator   AcceleratorSource
-	prerequisites func(vm.Spec) error // see vm.Platform.CheckPrerequisites
+	prerequisites func(specs.Spec) error // see vm.Platform.CheckPrerequisites
 }
 
 // New returns a Service.
 func New(base service.Base, host vm.Host, qemuVersion string, dryRun *vm.QEMUDryRunChecker, accelerator AcceleratorSource,
-	prerequisites func(vm.Spec) error,
+	prerequisites func(specs.Spec) error,
 ) *Service {
 	return &Service{Base: base, Host: host, QEMUVersion: qemuVersion, DryRun: dryRun, accelerator: accelerator, prerequisites: prerequisites}
 }
@@ -33,22 +34,22 @@ func New(base service.Base, host vm.Host, qemuVersion string, dryRun *vm.QEMUDry
 // For returns the description of this host, with the accelerator that a guest with spec gets.
 // Call warnNoKVM once the guest exists: it logs an event if the guest got emulation only because
 // KVM is currently unavailable.
-func (s *Service) For(ctx context.Context, spec vm.Spec) (host vm.Host, warnNoKVM func()) {
+func (s *Service) For(ctx context.Context, spec specs.Spec) (host vm.Host, warnNoKVM func()) {
 	host, warning := s.Host, ""
 	warnNoKVM = func() {
 		if warning != "" {
 			s.Journal.Record(events.Warning, "no-kvm", spec.Name, warning)
 		}
 	}
-	if spec.Accel == vm.AccelTCG {
+	if spec.Accel == specs.AccelTCG {
 		return host, warnNoKVM
 	}
 	found := s.accelerator.Wait(ctx)
 	host.Accel = found.Accel
 	switch {
-	case found.Pending && spec.Accel == vm.AccelKVM:
-		host.Accel = vm.AccelKVM // the spec asks for KVM, so assume that it works until the probe has finished
-	case found.Passing && spec.Accel != vm.AccelKVM:
+	case found.Pending && spec.Accel == specs.AccelKVM:
+		host.Accel = specs.AccelKVM // the spec asks for KVM, so assume that it works until the probe has finished
+	case found.Passing && spec.Accel != specs.AccelKVM:
 		warning = spec.Name + " is configured for slow emulation, because KVM cannot run guests here at present (" + found.Reason + "); " +
 			"once it can, stop the guest and use `vmctl vm set " + spec.Name + " --accel auto --cpu auto`"
 	case found.Pending:
@@ -60,7 +61,7 @@ func (s *Service) For(ctx context.Context, spec vm.Spec) (host vm.Host, warnNoKV
 
 // CheckRestorable returns an error if a restore on this host cannot change a guest's
 // hardware from currentSpec back to snapshotSpec.
-func (s *Service) CheckRestorable(ctx context.Context, snapshotSpec, currentSpec vm.Spec) error {
+func (s *Service) CheckRestorable(ctx context.Context, snapshotSpec, currentSpec specs.Spec) error {
 	host, _ := s.For(ctx, snapshotSpec)
 	return service.SpecError(snapshotSpec.ValidateChange(currentSpec, host))
 }
@@ -68,11 +69,11 @@ func (s *Service) CheckRestorable(ctx context.Context, snapshotSpec, currentSpec
 // CheckHostNetwork returns an error if this host lacks something that the guest's NICs need, such
 // as a bridge. Call it before copying large amounts of data. Forwarded ports are not checked,
 // because this guest or another may still be using them.
-func (s *Service) CheckHostNetwork(operation string, spec vm.Spec, skipCheck bool) error {
+func (s *Service) CheckHostNetwork(operation string, spec specs.Spec, skipCheck bool) error {
 	if skipCheck {
 		return nil
 	}
-	needs := vm.Spec{UUID: spec.UUID, NICs: slices.Clone(spec.NICs)}
+	needs := specs.Spec{UUID: spec.UUID, NICs: slices.Clone(spec.NICs)}
 	for i := range needs.NICs {
 		needs.NICs[i].Forward = nil
 	}
@@ -84,12 +85,12 @@ func (s *Service) CheckHostNetwork(operation string, spec vm.Spec, skipCheck boo
 }
 
 // MissingDevices describes the required devices of a guest that this host lacks, or returns "".
-func (s *Service) MissingDevices(spec vm.Spec) string {
-	return s.MissingPrerequisites(vm.Spec{UUID: spec.UUID, Devices: spec.Devices})
+func (s *Service) MissingDevices(spec specs.Spec) string {
+	return s.MissingPrerequisites(specs.Spec{UUID: spec.UUID, Devices: spec.Devices})
 }
 
 // MissingPrerequisites describes what this host lacks to start a guest, or returns "".
-func (s *Service) MissingPrerequisites(spec vm.Spec) string {
+func (s *Service) MissingPrerequisites(spec specs.Spec) string {
 	if err := s.prerequisites(spec); err != nil {
 		return "node " + s.Node + ": " + events.JoinLines(err.Error())
 	}
@@ -101,7 +102,7 @@ func (s *Service) Accel() string { return s.accelerator.Latest().Accel }
 
 // Advertise adds what this host's QEMU offers to the node's info.
 func (s *Service) Advertise(info *cluster.NodeInfo) {
-	info.QEMU, info.QEMUVersion, info.SpecFields = s.Host.Capabilities.CachedCapabilities(), s.QEMUVersion, vm.SpecFieldsSinceRelease
+	info.QEMU, info.QEMUVersion, info.SpecFields = s.Host.Capabilities.CachedCapabilities(), s.QEMUVersion, specs.SpecFieldsSinceRelease
 }
 
 // AcceleratorSource tells whether guests on this host use KVM or emulation.

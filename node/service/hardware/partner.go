@@ -9,19 +9,20 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/events"
-	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/network"
+	"vmctl/vm/specs"
+	"vmctl/vm/wait"
 )
 
 // CheckPartnerSupports fails if a protected guest uses a setting that its partner's release lacks.
-func (s *Service) CheckPartnerSupports(verb string, spec vm.Spec) error {
+func (s *Service) CheckPartnerSupports(verb string, spec specs.Spec) error {
 	partner := s.Peers.PartnerOf(spec.UUID)
 	info, received := s.Peers.KnownInfo(partner)
 	switch {
-	case !received || spec.Protection.Level == vm.ProtectNone:
+	case !received || spec.Protection.Level == specs.ProtectNone:
 		return nil
-	case !info.BuffersOutput && spec.Protection.Level == vm.ProtectFT:
+	case !info.BuffersOutput && spec.Protection.Level == specs.ProtectFT:
 		return api.Errorf(api.Conflict, "%s %s: node %s's version of vmctl does not know protection ft", verb, spec.Name, partner).
 			WithHint("Upgrade it first, or use protection resume.")
 	}
@@ -37,7 +38,7 @@ func (s *Service) WithPartner(host vm.Host, uuid string) vm.Host {
 	partner := s.Peers.PartnerOf(uuid)
 	for _, node := range s.Peers.Names() {
 		info := s.Peers.Info(node)
-		if info.CheckSupportsSpec(vm.Spec{Virtio: vm.VirtioLegacy}) != nil {
+		if info.CheckSupportsSpec(specs.Spec{Virtio: specs.VirtioLegacy}) != nil {
 			host.PeerLacksLegacyVirtio = true
 		}
 		if node == partner {
@@ -54,11 +55,11 @@ func (s *Service) WithPartner(host vm.Host, uuid string) vm.Host {
 func (s *Service) AwaitCPUFeatures(ctx context.Context, node string) {
 	for requested := false; s.Peers.IsReachable(node) && ctx.Err() == nil; requested = true {
 		info, received := s.Peers.KnownInfo(node)
-		if reports := info.CheckSupportsSpec(vm.Spec{Queues: 2}) == nil; info.QEMU.TCG.FeaturesKnown() || received && !reports {
+		if reports := info.CheckSupportsSpec(specs.Spec{Queues: 2}) == nil; info.QEMU.TCG.FeaturesKnown() || received && !reports {
 			return
 		}
 		if requested {
-			task.Sleep(ctx, 100*time.Millisecond)
+			wait.Sleep(ctx, 100*time.Millisecond)
 		}
 		if s.Peers.SyncWith(ctx, node) != nil {
 			return
@@ -68,7 +69,7 @@ func (s *Service) AwaitCPUFeatures(ctx context.Context, node string) {
 
 // CheckCanDivert fails if a guest has protection ft and vhost-net, and this node or its partner
 // could not buffer the guest's output.
-func (s *Service) CheckCanDivert(verb string, spec vm.Spec) error {
+func (s *Service) CheckCanDivert(verb string, spec specs.Spec) error {
 	if !spec.DivertsOutput() {
 		return nil
 	}
@@ -78,7 +79,7 @@ func (s *Service) CheckCanDivert(verb string, spec vm.Spec) error {
 			WithHint("See `vmctl doctor`, " + otherwise)
 	}
 	partner := s.Peers.PartnerOf(spec.UUID)
-	if info, received := s.Peers.KnownInfo(partner); received && !slices.Contains(info.SpecFields, vm.FTWithVhost) {
+	if info, received := s.Peers.KnownInfo(partner); received && !slices.Contains(info.SpecFields, specs.FTWithVhost) {
 		return api.Errorf(api.Conflict, "%s %s: node %s's version of vmctl cannot buffer the output of a NIC with vhost-net", verb, spec.Name, partner).
 			WithHint("Upgrade it first, " + otherwise)
 	}
@@ -87,7 +88,7 @@ func (s *Service) CheckCanDivert(verb string, spec vm.Spec) error {
 
 // CheckVhostRestorable fails if a restore would give vhost-net back to a guest with protection ft, whose output
 // could then not be buffered.
-func (s *Service) CheckVhostRestorable(restored, current vm.Spec) error {
+func (s *Service) CheckVhostRestorable(restored, current specs.Spec) error {
 	if err := s.CheckCanDivert("restore", restored); err != nil && !current.DivertsOutput() {
 		return api.AsError(err).WithHint("Nothing was changed. The snapshot was taken with vhost-net: set --protection resume first, " +
 			"or restore only the disks with --no-memory.")
@@ -97,7 +98,7 @@ func (s *Service) CheckVhostRestorable(restored, current vm.Spec) error {
 
 // WithNewGuestDefaults applies the defaults for new guests (see vm.WithNewGuestDefaults). In a
 // cluster, it does so only if the other nodes are known to support them.
-func (s *Service) WithNewGuestDefaults(spec vm.Spec) vm.Spec {
+func (s *Service) WithNewGuestDefaults(spec specs.Spec) specs.Spec {
 	if s.Peers.LackingNewGuestDefaults() != "" {
 		return spec
 	}
@@ -108,9 +109,9 @@ func (s *Service) WithNewGuestDefaults(spec vm.Spec) vm.Spec {
 // spoofing filter by default but cannot. The list requested holds the NICs as the user gave them,
 // without defaults, so that a filter turned off on purpose causes no warning. NICs that the guest
 // already had, listed in before, are skipped.
-func (s *Service) WarnUnfiltered(guest string, requested, before []vm.NIC) (warnings []string) {
+func (s *Service) WarnUnfiltered(guest string, requested, before []specs.NIC) (warnings []string) {
 	for i, nic := range requested {
-		had := slices.ContainsFunc(before, func(old vm.NIC) bool { return reflect.DeepEqual(old, nic) })
+		had := slices.ContainsFunc(before, func(old specs.NIC) bool { return reflect.DeepEqual(old, nic) })
 		if had || nic.Bridge+nic.Network == "" || nic.Filter != "" || len(nic.IP) > 0 {
 			continue
 		}

@@ -15,7 +15,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/registry"
 	"vmctl/node/service"
-	"vmctl/node/task"
+	"vmctl/vm/wait"
 )
 
 // Limits and default of the roster's ReprotectAfter. The default outlasts a host's reboot, after which
@@ -158,7 +158,7 @@ func (s *Service) Shrink(ctx context.Context) (api.Cluster, error) {
 	limited, cancel := context.WithTimeout(ctx, shrinkTimeout)
 	defer cancel()
 	for blocker := s.shrinkBlocker(limited); blocker != ""; {
-		if task.Sleep(limited, watchInterval); limited.Err() != nil {
+		if wait.Sleep(limited, watchInterval); limited.Err() != nil {
 			return api.Cluster{}, api.Errorf(api.Conflict, "%s: %s", attempt, blocker)
 		}
 		blocker = s.shrinkBlocker(ctx)

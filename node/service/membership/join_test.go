@@ -19,6 +19,7 @@ import (
 	"vmctl/node/transport"
 	"vmctl/store"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 func TestClusterCommandsNeedCluster(t *testing.T) {
@@ -112,7 +113,7 @@ func TestJoin(t *testing.T) {
 // host's replicas nor its maintenance.
 func TestReplacedPeerStartsAfresh(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		id := n.MustCreate(agenttest.Spec("web", vm.ProtectRestart))
+		id := n.MustCreate(agenttest.Spec("web", specs.ProtectRestart))
 		n.Must(n.Guests.Get(id).EnableFailoverToReplica(t.Context(), n.Core))
 		n.SyncFromPeer(cluster.SyncMessage{Node: agenttest.CurrentPeerInfo(), State: cluster.NodeAdminState{Version: 7, Maintenance: true}})
 		if n.LeaseStatus().Guests[0].Outdated || n.Peers.CheckAcceptsGuests("b") == nil {
@@ -143,10 +144,10 @@ func TestReplacedPeerStartsAfresh(t *testing.T) {
 
 func TestLeaveRefusedWithProtectedGuests(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		n.MustCreate(agenttest.Spec("web", vm.ProtectRestart))
+		n.MustCreate(agenttest.Spec("web", specs.ProtectRestart))
 		n.WantRefusal(n.Membership.Leave(t.Context()), api.Conflict, "vm set web --protection none")
 		n.Must(n.Remover.Remove(t.Context(), "web", false))
-		n.AddPeerGuest(agenttest.Spec("db", vm.ProtectRestart))
+		n.AddPeerGuest(agenttest.Spec("db", specs.ProtectRestart))
 		n.WantRefusal(n.Membership.Leave(t.Context()), api.Conflict, "ha promote db")
 		if _, paired := n.Peers.Members.Peer(); !paired || n.Show("db").Owner != "b" {
 			t.Error("a refused leave has changed the cluster")
@@ -158,8 +159,8 @@ func TestLeaveRefusedWithProtectedGuests(t *testing.T) {
 // keep running, and nothing of the old cluster follows it into the next one.
 func TestLeaveWithoutPeer(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		own := n.MustRun(agenttest.Spec("web", vm.ProtectNone))
-		n.AddPeerGuest(agenttest.Spec("db", vm.ProtectNone))
+		own := n.MustRun(agenttest.Spec("web", specs.ProtectNone))
+		n.AddPeerGuest(agenttest.Spec("db", specs.ProtectNone))
 		n.Must(errorOf(n.Tiebreaker.SetMode(t.Context(), api.ModeChange{Mode: "bias", Bias: "b"})))
 		n.SyncFromPeer(cluster.SyncMessage{Node: agenttest.CurrentPeerInfo(), State: cluster.NodeAdminState{Version: 1, Down: true}})
 		n.LosePeer()

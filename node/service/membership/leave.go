@@ -17,8 +17,8 @@ import (
 	"vmctl/node/registry"
 	"vmctl/node/service"
 	"vmctl/node/state"
-	"vmctl/node/task"
-	"vmctl/vm"
+	"vmctl/vm/specs"
+	"vmctl/vm/wait"
 )
 
 // Leave removes this node from its cluster. The other nodes are not notified, because leaving must work
@@ -130,7 +130,7 @@ func guestIDs(guests []*guest.Guest) (list []string) {
 func (s *Service) checkCanLeave(g *guest.Guest) error {
 	name, owner := g.Name(), g.OwnerName()
 	switch {
-	case g.Spec().Protection.Level == vm.ProtectNone:
+	case g.Spec().Protection.Level == specs.ProtectNone:
 		return nil
 	case g.IsOwner():
 		return api.Errorf(api.Conflict, "leave the cluster: %s is protected by %s", name, s.DescribePartner(g.ID)).
@@ -215,7 +215,7 @@ const etcdSettleTimeout = 15 * time.Second
 
 // prepareRemoval makes sure that the cluster loses neither etcd nor a snapshot with a node that still answers.
 func (s *Service) prepareRemoval(ctx context.Context, node string) (warnings []string, _ error) {
-	for began := time.Now(); !registry.HasQuorumWithout(s.Peers.Members.Roster(), node, s.Peers.Silence); task.Sleep(ctx, watchInterval) {
+	for began := time.Now(); !registry.HasQuorumWithout(s.Peers.Members.Roster(), node, s.Peers.Silence); wait.Sleep(ctx, watchInterval) {
 		if time.Since(began) > etcdSettleTimeout || ctx.Err() != nil {
 			return nil, api.Errorf(api.Conflict, "etcd would have no quorum without it").
 				WithHint("`vmctl cluster status` lists etcd's members. " +

@@ -17,6 +17,7 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/task"
 	"vmctl/node/vote"
+	"vmctl/vm/wait"
 )
 
 const (
@@ -187,7 +188,7 @@ func (t *ThirdVotes) sweepVoters(ctx context.Context) {
 		}
 		return t.Peers.Names()
 	}, func(ctx context.Context, voter string) {
-		for ; ctx.Err() == nil; task.Sleep(ctx, sweepInterval) {
+		for ; ctx.Err() == nil; wait.Sleep(ctx, sweepInterval) {
 			if roster := t.Peers.Members.Roster(); t.sweep(ctx, roster, voter) == nil && voter == roster.Witness {
 				t.witnessSeen.Store(time.Now().UnixNano())
 			}

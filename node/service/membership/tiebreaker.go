@@ -19,6 +19,7 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/task"
 	"vmctl/node/transport"
+	"vmctl/vm/wait"
 )
 
 // Tiebreaker configures the lease duration and what prevents split brain: a witness, fencing or a preferred node. It
@@ -218,7 +219,7 @@ func (t *Tiebreaker) changeConfig(ctx context.Context, change func(*ha.ClusterCo
 		return t.adopter.configure(ctx, change)
 	}
 	info := t.Peers.Info(peer.Name)
-	for deadline := time.Now().Add(2 * service.RequestTimeout); t.reporter.ConfigGeneration(ctx) < info.ConfigGeneration; task.Sleep(ctx, 20*time.Millisecond) {
+	for deadline := time.Now().Add(2 * service.RequestTimeout); t.reporter.ConfigGeneration(ctx) < info.ConfigGeneration; wait.Sleep(ctx, 20*time.Millisecond) {
 		if time.Now().After(deadline) || ctx.Err() != nil {
 			return api.Errorf(api.Conflict, "change the cluster's settings: a change on node %s has not arrived here yet", peer.Name).
 				WithHint("Try again, or run the command there.")

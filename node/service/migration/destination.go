@@ -13,8 +13,9 @@ import (
 	"vmctl/node/peerapi"
 	"vmctl/node/records"
 	"vmctl/node/service"
-	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/specs"
+	"vmctl/vm/wait"
 )
 
 // IsReachable implements migrate.Destination.
@@ -70,7 +71,7 @@ const (
 // AwaitDiskFiles waits briefly for the destination to copy disks back to the user's files there. It
 // returns a warning for each path= disk that is still in another file.
 func (j *migrationJob) AwaitDiskFiles(ctx context.Context) (warnings []string) {
-	if j.draining || !slices.ContainsFunc(j.guest.Spec().Disks, func(d vm.Disk) bool { return d.Path != "" }) {
+	if j.draining || !slices.ContainsFunc(j.guest.Spec().Disks, func(d specs.Disk) bool { return d.Path != "" }) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, returnTimeout)
@@ -86,7 +87,7 @@ func (j *migrationJob) AwaitDiskFiles(ctx context.Context) (warnings []string) {
 		if files = v.Disks; !slices.ContainsFunc(files, func(f api.DiskFile) bool { return f.Returning }) {
 			break
 		}
-		task.Sleep(ctx, returnPollInterval)
+		wait.Sleep(ctx, returnPollInterval)
 	}
 	for _, f := range files {
 		switch user, here := j.guest.State().LocalState().UserSuppliedDiskFile(f.Name); {

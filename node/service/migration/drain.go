@@ -25,6 +25,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/wait"
 )
 
 // Drainer takes this node out of service, for maintenance or for a shutdown.
@@ -107,11 +108,11 @@ func pollMigratedGuests(ctx context.Context, names []string, getVM func(context.
 			v, err := getVM(ctx, name)
 			switch {
 			case err != nil || v.Owner != v.Node:
-				task.Sleep(ctx, arrivalPollInterval)
+				wait.Sleep(ctx, arrivalPollInterval)
 			case !v.Run:
 				states[name] = api.MovedStopped
 			case v.State == string(vm.StateStopped) || v.State == api.StateUnknown:
-				task.Sleep(ctx, arrivalPollInterval)
+				wait.Sleep(ctx, arrivalPollInterval)
 			default:
 				delete(states, name)
 			}

@@ -11,7 +11,7 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // RunPostMigrationCleanup restores each guest's own protection level and run state after a
@@ -57,7 +57,7 @@ func (m *Migrator) finalize(g *guest.Guest) error {
 	// Once the migration is finalized, the source deletes an unprotected guest's disks, so the copy
 	// here must be durable first. Flush before taking the operation lock, so that other commands do not wait.
 	before := g.State()
-	if migration := before.Record().Migration; migration != nil && migration.From != m.Node && migration.Protection.Level == vm.ProtectNone {
+	if migration := before.Record().Migration; migration != nil && migration.From != m.Node && migration.Protection.Level == specs.ProtectNone {
 		if err := flushDisks(g); err != nil {
 			return err
 		}
@@ -74,7 +74,7 @@ func (m *Migrator) finalize(g *guest.Guest) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), service.RequestTimeout)
 	defer cancel()
-	unprotected := migration.Protection.Level == vm.ProtectNone
+	unprotected := migration.Protection.Level == specs.ProtectNone
 	if unprotected {
 		if err := m.detachReplica(ctx, g, migration.From); err != nil {
 			return err

@@ -13,8 +13,8 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
-	"vmctl/vm"
 	"vmctl/vm/guard"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait/waittest"
 )
 
@@ -27,9 +27,9 @@ func TestFinalizeFlushesWithoutLock(t *testing.T) {
 		t.Fatal(err)
 	}
 	fixture := statetest.NewGuest(t, "a")
-	fixture.SetDisks(vm.Disk{Name: "d0", Path: disk, Format: vm.FormatRaw})
+	fixture.SetDisks(specs.Disk{Name: "d0", Path: disk, Format: specs.FormatRaw})
 	statetest.SetState(fixture, func(s *statetest.StateFields) {
-		s.Record.Migration = &records.Migration{From: "b", Protection: vm.Protection{Level: vm.ProtectNone}}
+		s.Record.Migration = &records.Migration{From: "b", Protection: specs.Protection{Level: specs.ProtectNone}}
 	})
 	g := &guest.Guest{Guest: fixture.Guest}
 	m := &Migrator{Base: service.Base{Node: "a"}}

@@ -21,7 +21,7 @@ import (
 	"vmctl/node/service/storage"
 	"vmctl/node/service/topology"
 	"vmctl/node/service/uplinks"
-	"vmctl/node/task"
+	"vmctl/vm/wait"
 )
 
 // Migrator migrates guests to other nodes. A live migration copies memory by sending checkpoints, so a
@@ -178,7 +178,7 @@ var drainOptions = api.MigrationOptions{MaxSlowdown: migrate.DefaultSlowdown}
 // wait until the guest runs there, because the caller waits for all guests at the end.
 func (m *Migrator) evacuate(ctx context.Context, g *guest.Guest, progress func(api.Migration)) error {
 	for g.IsMigrating() {
-		if task.Sleep(ctx, evacuatePollInterval); ctx.Err() != nil {
+		if wait.Sleep(ctx, evacuatePollInterval); ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 	}

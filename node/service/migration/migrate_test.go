@@ -11,7 +11,7 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/service/hardware"
 	"vmctl/node/service/servicetest"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // newMigrationJob returns a job for a stopped, unprotected guest.
@@ -25,12 +25,12 @@ func newMigrationJob(t *testing.T) (*migrationJob, *servicetest.StoppedGuest) {
 // migrationLevels holds the protection level that an unprotected guest has during each kind of
 // migration.
 var migrationLevels = map[migrate.Kind]string{
-	migrate.KindPreCopy: vm.ProtectResume, migrate.KindPostCopy: vm.ProtectRestart, migrate.KindOffline: vm.ProtectNone,
+	migrate.KindPreCopy: specs.ProtectResume, migrate.KindPostCopy: specs.ProtectRestart, migrate.KindOffline: specs.ProtectNone,
 }
 
 func TestReserveRecordsTheMigration(t *testing.T) {
 	for kind, level := range migrationLevels {
-		for protect, finalLevel := range map[bool]string{false: vm.ProtectNone, true: vm.ProtectResume} {
+		for protect, finalLevel := range map[bool]string{false: specs.ProtectNone, true: specs.ProtectResume} {
 			job, g := newMigrationJob(t)
 			job.options.Protect, job.diskBytes = protect, 42
 			if err := job.Reserve(t.Context(), kind); err != nil {
@@ -55,7 +55,7 @@ func TestReserveChangesNothingIfTheStoreFails(t *testing.T) {
 		if err := job.Reserve(t.Context(), kind); err == nil {
 			t.Fatalf("%s: the reservation succeeded without a store", kind)
 		}
-		if now := job.guest.State(); g.LeaseLevel() != vm.ProtectNone || now.Record().Migration != nil || now.MigratingOffline() {
+		if now := job.guest.State(); g.LeaseLevel() != specs.ProtectNone || now.Record().Migration != nil || now.MigratingOffline() {
 			t.Errorf("%s: the lease has level %s, the migration record is %v, starts blocked: %t",
 				kind, g.LeaseLevel(), now.Record().Migration, now.MigratingOffline())
 		}
@@ -110,14 +110,14 @@ func TestRequiredFlags(t *testing.T) {
 		protect, runs bool
 		want          string
 	}{
-		{api.MovePrecopy, vm.ProtectResume, false, true, ""},
-		{api.MovePrecopy, vm.ProtectNone, true, true, ""},
-		{api.MovePrecopy, vm.ProtectRestart, false, true, "--protect"},
-		{api.MoveStopped, vm.ProtectResume, false, true, "--mode precopy"},
-		{api.MovePostcopy, vm.ProtectNone, false, true, "--mode precopy --protect"},
-		{api.MoveStopped, vm.ProtectResume, false, false, ""},
+		{api.MovePrecopy, specs.ProtectResume, false, true, ""},
+		{api.MovePrecopy, specs.ProtectNone, true, true, ""},
+		{api.MovePrecopy, specs.ProtectRestart, false, true, "--protect"},
+		{api.MoveStopped, specs.ProtectResume, false, true, "--mode precopy"},
+		{api.MovePostcopy, specs.ProtectNone, false, true, "--mode precopy --protect"},
+		{api.MoveStopped, specs.ProtectResume, false, false, ""},
 	} {
-		if got := requiredFlags(api.MigrationOptions{Mode: c.mode, Protect: c.protect}, vm.Protection{Level: c.level}, c.runs); got != c.want {
+		if got := requiredFlags(api.MigrationOptions{Mode: c.mode, Protect: c.protect}, specs.Protection{Level: c.level}, c.runs); got != c.want {
 			t.Errorf("%+v: %q", c, got)
 		}
 	}

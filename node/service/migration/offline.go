@@ -10,7 +10,7 @@ import (
 	"vmctl/migrate"
 	"vmctl/node/guest"
 	"vmctl/node/replication/mirror"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // ReuseReplica reports whether an offline migration may skip the resync, because the destination's
@@ -48,7 +48,7 @@ func (j *migrationJob) AllowStart() {
 // newer mtime.
 func (j *migrationJob) mayBeEdited() bool {
 	exitInfo, exitErr := os.Stat(j.guest.Layout.ExitRecordPath())
-	return slices.ContainsFunc(j.guest.Spec().Disks, func(d vm.Disk) bool {
+	return slices.ContainsFunc(j.guest.Spec().Disks, func(d specs.Disk) bool {
 		path := j.guest.DiskFile(d).Path
 		info, err := os.Stat(path)
 		return exitErr != nil || err != nil || path == d.Path || info.ModTime().After(exitInfo.ModTime())
@@ -57,7 +57,7 @@ func (j *migrationJob) mayBeEdited() bool {
 
 // isReplicaCurrent reports whether the destination has an up-to-date replica of the guest.
 func (j *migrationJob) isReplicaCurrent(ctx context.Context) (current bool) {
-	if j.guest.Spec().Protection.Level == vm.ProtectNone {
+	if j.guest.Spec().Protection.Level == specs.ProtectNone {
 		return false
 	}
 	status, err := j.core.GuestStatus(ctx, j.guest.ID)

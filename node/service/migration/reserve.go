@@ -16,8 +16,8 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/node/service/storage"
-	"vmctl/vm"
 	"vmctl/vm/hostdev"
+	"vmctl/vm/specs"
 )
 
 // Reserve stores the migration in the guest's record, and prepares the guest for the given kind of
@@ -51,16 +51,16 @@ func (j *migrationJob) Reserve(ctx context.Context, kind migrate.Kind) error {
 		return j.reserveOffline(record)
 	case kind == migrate.KindPreCopy:
 		spec = withCheckpoints
-	case spec.Protection.Level == vm.ProtectNone: // post-copy needs only the disks replicated; a protected guest keeps its level
-		spec.Protection.Level = vm.ProtectRestart
+	case spec.Protection.Level == specs.ProtectNone: // post-copy needs only the disks replicated; a protected guest keeps its level
+		spec.Protection.Level = specs.ProtectRestart
 		spec = spec.WithDefaults(j.hardware.Host)
 	}
 	return j.reserveLive(ctx, spec, record)
 }
 
 // reserveLive gives a running guest the spec that it has during the migration, and stores record.
-func (j *migrationJob) reserveLive(ctx context.Context, spec vm.Spec, record *records.Migration) error {
-	if g := j.guest; record.Protection.Level == vm.ProtectRestart && spec.Protection.ResumesOnFailover() {
+func (j *migrationJob) reserveLive(ctx context.Context, spec specs.Spec, record *records.Migration) error {
+	if g := j.guest; record.Protection.Level == specs.ProtectRestart && spec.Protection.ResumesOnFailover() {
 		if !g.Primary.WithholdsFailover(records.Guest{Spec: spec, Migration: record}) {
 			record.KeepsMirrors = len(spec.LocalDisks()) > 0
 		} else if err := g.OutdatePeerReplica(ctx, j.core); err != nil { // the new level would let the partner resume a round of an earlier migration
@@ -84,10 +84,10 @@ func (j *migrationJob) reserveOffline(record *records.Migration) error {
 }
 
 // migrationSpec returns the guest's spec during the migration, with checkpoints enabled.
-func (j *migrationJob) migrationSpec() vm.Spec {
+func (j *migrationJob) migrationSpec() specs.Spec {
 	spec := j.guest.Spec()
 	if !spec.Protection.ResumesOnFailover() {
-		spec.Protection.Level = vm.ProtectResume
+		spec.Protection.Level = specs.ProtectResume
 		spec = spec.WithDefaults(j.hardware.Host)
 	}
 	return spec
@@ -101,7 +101,7 @@ func (j *migrationJob) CheckCapacity(ctx context.Context) error {
 	}
 	if info := j.Peers.Info(j.status.To); info.OvercommittedBytes > 0 && j.diskBytes > 0 {
 		return fmt.Errorf("its disks need %v, but node %s has reserved its free space for other guests and is short by %v",
-			vm.Size(j.diskBytes), j.status.To, vm.Size(info.OvercommittedBytes))
+			specs.Size(j.diskBytes), j.status.To, specs.Size(info.OvercommittedBytes))
 	}
 	if !j.guest.IsRunning() {
 		return nil
@@ -134,7 +134,7 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 		return nil, err
 	}
 	if j.guest.Spec().HasDevice(hostdev.PCI) && (now.IsRunning() || options.Protect) {
-		return nil, api.Errorf(api.Conflict, "migrate %s: %s", name, vm.WhyPCIRulesOutMemoryCapture).
+		return nil, api.Errorf(api.Conflict, "migrate %s: %s", name, specs.WhyPCIRulesOutMemoryCapture).
 			WithHint("Stop the guest, and migrate it without --protect.")
 	}
 	var problems []string
@@ -176,12 +176,12 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	if diverged := j.Peers.DivergedDisks(j.status.To, j.guest.ID); !options.Force && !j.draining {
 		problems = append(problems, storage.DivergedAtRisk(name, j.status.To, diverged)...)
 	}
-	if j.guest.Spec().Protection.Level != vm.ProtectNone && len(j.guest.Spec().LocalDisks()) > 0 && j.guest.Ledger().NeedsReplicaVerification() {
+	if j.guest.Spec().Protection.Level != specs.ProtectNone && len(j.guest.Spec().LocalDisks()) > 0 && j.guest.Ledger().NeedsReplicaVerification() {
 		warnings = append(warnings, fmt.Sprintf("the replica of %s has not been verified since the last crash; "+
 			"if its image on node %s may have been modified or damaged, run `vmctl vm verify %s` before a migration", name, j.status.To, name))
 	}
 	if now.IsRunning() {
-		if slices.ContainsFunc(j.guest.Spec().NICs, func(n vm.NIC) bool { return n.Type == vm.NICUser }) {
+		if slices.ContainsFunc(j.guest.Spec().NICs, func(n specs.NIC) bool { return n.Type == specs.NICUser }) {
 			warnings = append(warnings,
 				fmt.Sprintf("connections of %s through --nic user do not survive the migration: they use the address of node %s", name, j.Node))
 		}
@@ -210,7 +210,7 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 // requiredFlags returns the flags that the user must add to migrate to a node whose release
 // predates migration support, or "" if none are missing. Such a node never restores the guest's own
 // protection level and run state, so the guest keeps those that it had during the migration.
-func requiredFlags(options api.MigrationOptions, protection vm.Protection, runs bool) string {
+func requiredFlags(options api.MigrationOptions, protection specs.Protection, runs bool) string {
 	var flags []string
 	if runs && (options.Mode == api.MoveStopped || options.Mode == api.MovePostcopy) {
 		flags = append(flags, "--mode "+api.MovePrecopy)
@@ -224,7 +224,7 @@ func requiredFlags(options api.MigrationOptions, protection vm.Protection, runs 
 // checkDiskSpace returns why the disks of a guest without a replica do not fit on the destination,
 // or "". It also sets diskBytes, which the destination reserves in its state directory.
 func (j *migrationJob) checkDiskSpace(ctx context.Context) string {
-	if j.guest.Spec().Protection.Level != vm.ProtectNone {
+	if j.guest.Spec().Protection.Level != specs.ProtectNone {
 		return ""
 	}
 	needed, spaces := map[string]int64{}, map[string]admission.FreeDiskSpace{}
@@ -239,11 +239,11 @@ func (j *migrationJob) checkDiskSpace(ctx context.Context) string {
 		}
 		needed[pool], spaces[pool] = needed[pool]+info.ActualSize, space
 	}
-	j.diskBytes = needed[vm.LocalPool]
+	j.diskBytes = needed[specs.LocalPool]
 	for _, pool := range slices.Sorted(maps.Keys(needed)) {
 		if space := spaces[pool]; needed[pool] > space.Free {
 			return fmt.Sprintf("its disks need %v, but %s has only %v free",
-				vm.Size(needed[pool]), storage.PoolLabel(pool, "node "+j.status.To), vm.Size(space.Free))
+				specs.Size(needed[pool]), storage.PoolLabel(pool, "node "+j.status.To), specs.Size(space.Free))
 		}
 	}
 	return ""

@@ -17,7 +17,7 @@ import (
 	"vmctl/node/service/guests"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Limits of a planned shutdown.
@@ -108,7 +108,7 @@ func (d *Drainer) drainGuests(ctx context.Context, pending []*guest.Guest, refus
 		wg.Go(func() {
 			switchoverErr := refusal
 			// A guest that needs a device of this host stays, so that it runs again when the host returns.
-			if slices.ContainsFunc(g.Spec().Devices, func(d vm.Device) bool { return d.Required }) {
+			if slices.ContainsFunc(g.Spec().Devices, func(d specs.Device) bool { return d.Required }) {
 				switchoverErr = cmp.Or(refusal, d.checkPartnerCanRun(g))
 			}
 			// A guest without a complete replica needs a live migration. A paused guest with

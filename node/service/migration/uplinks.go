@@ -14,6 +14,7 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/state"
 	"vmctl/node/task"
+	"vmctl/vm/wait"
 )
 
 const (
@@ -61,14 +62,14 @@ func (m *Migrator) evacuateCutOffGuest(ctx context.Context, g *guest.Guest, copi
 			}
 		})
 	})()
-	for retry := minUplinkRetry; ctx.Err() == nil && g.IsOwner(); task.Sleep(ctx, uplinkCheckInterval) {
+	for retry := minUplinkRetry; ctx.Err() == nil && g.IsOwner(); wait.Sleep(ctx, uplinkCheckInterval) {
 		if m.uplinks.BridgeToGain(g) == "" || g.IsMigrating() {
 			continue
 		}
 		if err := m.migrateToUplink(ctx, g, copies); err != nil && ctx.Err() == nil {
 			m.Journal.Record(events.Warning, "uplink-migration-failed", g.Name(),
 				fmt.Sprintf("%s stays on this node without its uplink; next attempt in %v: %s", g.Name(), retry, events.JoinLines(err.Error())))
-			task.Sleep(ctx, retry)
+			wait.Sleep(ctx, retry)
 			retry = min(2*retry, maxUplinkRetry)
 		}
 	}

@@ -18,7 +18,7 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/state/statetest"
 	"vmctl/store"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // PairBase returns the Base and the idle lease core of node a, which has no guests and has never seen its peer b.
@@ -70,7 +70,7 @@ func NewStoppedGuest(t *testing.T) *StoppedGuest {
 		t.Fatal(err)
 	}
 	core := leasetest.StartDriver(t, leases, "a", ha.ClusterConfig{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"})
-	record := records.Guest{Spec: vm.Spec{Name: "web", UUID: statetest.ID, Protection: vm.Protection{Level: vm.ProtectNone}}, NeedsNoReplica: true}
+	record := records.Guest{Spec: specs.Spec{Name: "web", UUID: statetest.ID, Protection: specs.Protection{Level: specs.ProtectNone}}, NeedsNoReplica: true}
 	g := guest.NewManager(guest.NodeDeps{
 		Name: "a", StateDir: dir, RuntimeDir: dir, RAMDir: dir, Pools: pools, DB: db, Log: base.Log, Journal: base.Journal, Alarms: base.Alarms,
 		Core: core, Peers: base.Peers, Planner: idlePlanner{}, Agent: IdleAgent{},

@@ -14,8 +14,8 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/node/records"
-	"vmctl/vm"
 	"vmctl/vm/cloudinit"
+	"vmctl/vm/specs"
 )
 
 // TemporaryTTL is the expiry of the snapshot that a clone or an export takes, in case the agent dies before removing it.
@@ -115,7 +115,7 @@ func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string,
 	c.Journal.Record(events.Info, "snapshot-cloned", v.Name, fmt.Sprintf("%s was cloned from snapshot %s of %s", v.Name, snap.Name, snap.Spec.Name))
 	work.Warnings = append(work.Warnings, v.Warnings...)
 	for _, nic := range spec.NICs {
-		if len(nic.Forward) > 0 || nic.Type == vm.NICTap {
+		if len(nic.Forward) > 0 || nic.Type == specs.NICTap {
 			warning := fmt.Sprintf("%s has the same forwarded ports or taps as %s: only one of them can run at a time", v.Name, snap.Spec.Name)
 			work.Warnings = append(work.Warnings, warning)
 			break
@@ -163,13 +163,13 @@ func (c *Cloner) resumeClone(ctx context.Context, uuid string, snap storedSnapsh
 
 // withCloneAddresses gives a clone the requested addresses. It inherits the original's DNS servers, and the
 // gateways that it can reach.
-func (c *Cloner) withCloneAddresses(clone, original vm.Spec, options api.CloneOptions) (vm.Spec, error) {
+func (c *Cloner) withCloneAddresses(clone, original specs.Spec, options api.CloneOptions) (specs.Spec, error) {
 	if len(options.IP)+len(options.DNS) == 0 && options.Gateway == "" {
 		return clone, nil
 	}
 	clone.CloudInit = original.CloudInit.ForCloneAt(options.IP, options.Gateway, options.DNS)
 	if problems := clone.CloudInit.Check(len(clone.NICs)); len(problems) > 0 {
-		return clone, &vm.SpecError{Name: options.Name, Problems: problems}
+		return clone, &specs.SpecError{Name: options.Name, Problems: problems}
 	}
 	for _, g := range c.Guests.List() {
 		for _, address := range clone.CloudInit.StaticAddresses() {
@@ -184,7 +184,7 @@ func (c *Cloner) withCloneAddresses(clone, original vm.Spec, options api.CloneOp
 
 // withCloneFilters makes the source address filters follow a clone's addresses. The original's addresses would cut
 // the clone off. A network in the filter of a NIC without a static address stays, because it can cover a DHCP range.
-func withCloneFilters(clone vm.Spec, ip []string) (_ vm.Spec, warnings []string) {
+func withCloneFilters(clone specs.Spec, ip []string) (_ specs.Spec, warnings []string) {
 	clone.NICs = slices.Clone(clone.NICs)
 	for i, nic := range clone.NICs {
 		if len(nic.IP) == 0 {

@@ -18,6 +18,7 @@ import (
 	"vmctl/snapshot/repository"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 func TestCloneFilterFollowsItsAddress(t *testing.T) {
@@ -31,7 +32,7 @@ func TestCloneFilterFollowsItsAddress(t *testing.T) {
 		{"10.0.0.5", "10.0.0.6/24", "10.0.0.6", 0},
 		{"", "10.0.0.6/24", "", 0},
 	} {
-		original := vm.Spec{NICs: []vm.NIC{{IP: strings.Fields(test.filter)}}}
+		original := specs.Spec{NICs: []specs.NIC{{IP: strings.Fields(test.filter)}}}
 		clone, warnings := withCloneFilters(original, strings.Fields(test.ip))
 		isOriginalIntact := strings.Join(original.NICs[0].IP, " ") == test.filter
 		if !slices.Equal(clone.NICs[0].IP, strings.Fields(test.want)) || len(warnings) != test.warnings || !isOriginalIntact {
@@ -85,7 +86,7 @@ func TestCloneRespectsSpaceReserve(t *testing.T) {
 	}
 	snap := storedSnapshot{store: snapshot.NewStore(r)}
 	snap.Key, snap.Disks = committed.ID, []snapshot.Disk{{Name: "disk0", Size: 4 << 10}}
-	spec := vm.Spec{Name: "new", Disks: []vm.Disk{{Name: "disk0"}}}
+	spec := specs.Spec{Name: "new", Disks: []specs.Disk{{Name: "disk0"}}}
 	layout := vm.Layout{State: t.TempDir()}
 	path := layout.DiskFile(spec.Disks[0], false).Path
 	if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, nil, 0o600)); err != nil {

@@ -12,7 +12,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/snapshot"
 	"vmctl/store"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // syncCopies copies this node's snapshots of protected guests to their partners, and deletes other nodes'
@@ -109,7 +109,7 @@ func (s *Stores) needsCopy(k storedSnapshot) bool {
 		return false
 	}
 	isSource := k.Node == s.Node || g != nil && g.IsOwner() && s.hasAssignedPartners() // a new replica's node gets the older snapshots too
-	return isSource && !k.Passing && g != nil && g.Spec().Protection.Level != vm.ProtectNone
+	return isSource && !k.Passing && g != nil && g.Spec().Protection.Level != specs.ProtectNone
 }
 
 // copyRecords returns the status of each copy on a node, and its key, by snapshot ID. Once partners are assigned,

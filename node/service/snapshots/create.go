@@ -21,6 +21,7 @@ import (
 	"vmctl/snapshot"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // Cloner creates guests from snapshots: clones, and removed guests that come back.
@@ -44,7 +45,7 @@ func NewCloner(snapshots *Service, capacity *capacity.Service, topology *topolog
 // CheckNewGuestName fails if name is invalid or in use by a guest. Call it before copying data for
 // a new guest.
 func (c *Cloner) CheckNewGuestName(name string) error {
-	if err := vm.CheckGuestName(name); err != nil {
+	if err := specs.CheckGuestName(name); err != nil {
 		return api.Errorf(api.Usage, "%v", err)
 	}
 	if other, err := c.Guests.Lookup(name); err == nil {
@@ -77,7 +78,7 @@ func (c *Cloner) RecreateDeletedGuest(ctx context.Context, snapshotID, name stri
 	if err != nil {
 		return work, err
 	}
-	v, err := c.createGuest(ctx, snap, name, options.Force, func(spec *vm.Spec) {
+	v, err := c.createGuest(ctx, snap, name, options.Force, func(spec *specs.Spec) {
 		spec.Devices, spec.Template = snap.Spec.Devices, snap.Spec.Template
 		if spec.NICs, spec.CloudInit = snap.Spec.NICs, snap.Spec.CloudInit; uuidFree {
 			spec.UUID = snap.VM
@@ -115,7 +116,7 @@ func (c *Cloner) RecreateDeletedGuest(ctx context.Context, snapshotID, name stri
 
 // CreateFromLocal creates a stopped guest with a new identity from a snapshot on this node. adjust makes the final
 // changes to its spec.
-func (c *Cloner) CreateFromLocal(ctx context.Context, snapshotID, guestName string, skipAdmission bool, adjust func(*vm.Spec),
+func (c *Cloner) CreateFromLocal(ctx context.Context, snapshotID, guestName string, skipAdmission bool, adjust func(*specs.Spec),
 	progress func(api.SnapshotProgress),
 ) (guestID string, err error) {
 	snap, err := c.snapshots.findLocalByID(ctx, snapshotID)
@@ -128,7 +129,7 @@ func (c *Cloner) CreateFromLocal(ctx context.Context, snapshotID, guestName stri
 
 // createGuest creates a guest with the snapshot's disks. adjust makes the final changes to its
 // spec.
-func (c *Cloner) createGuest(ctx context.Context, snap storedSnapshot, name string, force bool, adjust func(*vm.Spec),
+func (c *Cloner) createGuest(ctx context.Context, snap storedSnapshot, name string, force bool, adjust func(*specs.Spec),
 	work *api.SnapshotProgress, progress func(api.SnapshotProgress),
 ) (v api.VM, err error) {
 	*work = api.SnapshotProgress{VM: name, Snapshot: snap.Name, Phase: api.SnapshotRestoring}
@@ -141,14 +142,14 @@ func (c *Cloner) createGuest(ctx context.Context, snap storedSnapshot, name stri
 	if err != nil {
 		return v, err
 	}
-	spec.Accel = vm.AccelAuto
+	spec.Accel = specs.AccelAuto
 	adjust(&spec)
 	return c.creator.CreateGuestFromExactSpec(ctx, spec, force, c.diskWriter(snap, spec, work, progress))
 }
 
 // diskWriter returns a function that writes the snapshot's disks to a new guest. The function fails
 // if free space falls below the reserve for the other guests.
-func (c *Cloner) diskWriter(snap storedSnapshot, spec vm.Spec, work *api.SnapshotProgress,
+func (c *Cloner) diskWriter(snap storedSnapshot, spec specs.Spec, work *api.SnapshotProgress,
 	progress func(api.SnapshotProgress),
 ) func(context.Context, vm.Layout) error {
 	return func(ctx context.Context, l vm.Layout) error {
@@ -157,7 +158,7 @@ func (c *Cloner) diskWriter(snap storedSnapshot, spec vm.Spec, work *api.Snapsho
 		defer watchSpace(ctx, c.StateDir, cancel)()
 		var files []records.RelocatedDisk
 		for _, d := range spec.Disks {
-			files = append(files, records.RelocatedDisk{Name: d.Name, Path: l.DiskFile(d, false).Path, Format: vm.FormatRaw})
+			files = append(files, records.RelocatedDisk{Name: d.Name, Path: l.DiskFile(d, false).Path, Format: specs.FormatRaw})
 		}
 		if err := fillDisks(ctx, snap, files, work, progress); err != nil {
 			return causeOr(ctx, err)
@@ -226,8 +227,8 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, snap snapshot.Snap
 	if err != nil {
 		return v, err
 	}
-	spec.Accel, spec.Protection = vm.AccelAuto, vm.Protection{Level: vm.ProtectNone}
-	if spec.Restart.OnCrash == vm.OnCrashResumeCheckpoint { // resuming after a crash needs checkpoints, which start only once the disks are complete
+	spec.Accel, spec.Protection = specs.AccelAuto, specs.Protection{Level: specs.ProtectNone}
+	if spec.Restart.OnCrash == specs.OnCrashResumeCheckpoint { // resuming after a crash needs checkpoints, which start only once the disks are complete
 		spec.Restart.OnCrash = ""
 	}
 	var unfiltered []string
@@ -244,7 +245,7 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, snap snapshot.Snap
 		if d.Preallocate {
 			preallocated = append(preallocated, d.Name)
 		}
-		spec.Disks[i].Format, spec.Disks[i].Preallocate = vm.FormatQcow2, false
+		spec.Disks[i].Format, spec.Disks[i].Preallocate = specs.FormatQcow2, false
 	}
 	v, err = c.creator.CreateGuestFromExactSpec(ctx, spec, skipAdmission, func(ctx context.Context, l vm.Layout) error {
 		for _, d := range spec.Disks {
@@ -281,18 +282,18 @@ const maxBootFileSize = 2 << 30
 
 // cloneSpec returns the spec of a new guest with the snapshot's hardware, and writes the snapshot's
 // boot files to dir.
-func cloneSpec(ctx context.Context, snap storedSnapshot, name, dir string) (vm.Spec, error) {
+func cloneSpec(ctx context.Context, snap storedSnapshot, name, dir string) (specs.Spec, error) {
 	spec := snap.Spec
 	spec.Name, spec.UUID, spec.Recovery.Home, spec.CloudInit = name, "", "", snap.Spec.CloudInit.ForClonedGuest()
-	spec.Disks, spec.NICs = nil, append([]vm.NIC{}, snap.Spec.NICs...)
+	spec.Disks, spec.NICs = nil, append([]specs.NIC{}, snap.Spec.NICs...)
 	spec.Devices, spec.Template, spec.OriginalName = spec.EmptyPorts(), false, ""
-	spec.CDROMs = vm.WithoutCDMedia(spec.CDROMs) // snapshots do not include CD images
+	spec.CDROMs = specs.WithoutCDMedia(spec.CDROMs) // snapshots do not include CD images
 	for i := range spec.NICs {
 		spec.NICs[i].MAC = ""
 	}
 	for i, d := range snap.Disks {
 		diskSpec := snap.Spec.Disks[i] // start from the snapshot's disk spec: QEMU loads the saved device state only if the disk keeps its bus address
-		diskSpec.Name, diskSpec.Size, diskSpec.Format, diskSpec.Path, diskSpec.Image = d.Name, vm.Size(d.Size), vm.FormatRaw, "", ""
+		diskSpec.Name, diskSpec.Size, diskSpec.Format, diskSpec.Path, diskSpec.Image = d.Name, specs.Size(d.Size), specs.FormatRaw, "", ""
 		diskSpec.Volume = "" // it belongs to the original
 		spec.Disks = append(spec.Disks, diskSpec)
 	}

@@ -11,7 +11,7 @@ import (
 	"vmctl/node/service/snapshots/snapshotstest"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestExpiryWithWrongClock follows a snapshot that expires after two days. It must expire at the last
@@ -93,7 +93,7 @@ func TestSnapshotSpaceAlarm(t *testing.T) {
 		if err := w.AddBlob("memory", data); err != nil {
 			t.Fatal(err)
 		}
-		record, err := json.Marshal(snapshot.Record{ID: fmt.Sprint(n), VM: "web", Name: fmt.Sprint("n", n), Time: time.Now(), Spec: vm.Spec{Name: "web"}})
+		record, err := json.Marshal(snapshot.Record{ID: fmt.Sprint(n), VM: "web", Name: fmt.Sprint("n", n), Time: time.Now(), Spec: specs.Spec{Name: "web"}})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -18,8 +18,8 @@ import (
 	"vmctl/node/service/hardware"
 	"vmctl/node/service/storage"
 	"vmctl/snapshot"
-	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // Restorer reverts guests to their snapshots.
@@ -143,13 +143,13 @@ func (r *Restorer) checkRestoreSpace(g *guest.Guest, dir string, need int64, for
 		return err
 	}
 	return api.Errorf(api.Unsafe, "restore %s: the snapshot needs up to %v in addition to the current disks, and node %s has %v free in %s",
-		g.Name(), vm.Size(need)/vm.MiB*vm.MiB, r.Node, vm.Size(free)/vm.MiB*vm.MiB, dir).
+		g.Name(), specs.Size(need)/specs.MiB*specs.MiB, r.Node, specs.Size(free)/specs.MiB*specs.MiB, dir).
 		WithHint("Free some space, or use --force to try anyway.")
 }
 
 // restoredSpec returns a guest's spec after a restore. The hardware comes from the snapshot, while
 // the name, protection and other management settings keep their current values.
-func restoredSpec(current, spec vm.Spec) vm.Spec {
+func restoredSpec(current, spec specs.Spec) specs.Spec {
 	spec.Name, spec.Protection, spec.Restart, spec.Isolation = current.Name, current.Protection, current.Restart, current.Isolation
 	spec.Recovery, spec.Autostart, spec.Standby, spec.Limits = current.Recovery, current.Autostart, current.Standby, current.Limits
 	spec.OriginalName, spec.Description, spec.Labels, spec.Template = current.OriginalName, current.Description, current.Labels, current.Template
@@ -157,19 +157,19 @@ func restoredSpec(current, spec vm.Spec) vm.Spec {
 	spec.Devices = current.WithPortsOf(spec).Devices
 	spec.Disks = slices.Clone(spec.Disks)
 	for i, d := range spec.Disks { // a disk is restored to where it is now
-		var now vm.Disk
-		if at := slices.IndexFunc(current.Disks, func(o vm.Disk) bool { return o.Name == d.Name }); at >= 0 {
+		var now specs.Disk
+		if at := slices.IndexFunc(current.Disks, func(o specs.Disk) bool { return o.Name == d.Name }); at >= 0 {
 			now = current.Disks[at]
 		}
 		if d.IsShared() || now.IsShared() {
-			d.Pool, d.ReplicaPool, d.Volume, d.Format = now.Pool, now.ReplicaPool, now.Volume, vm.FormatRaw
+			d.Pool, d.ReplicaPool, d.Volume, d.Format = now.Pool, now.ReplicaPool, now.Volume, specs.FormatRaw
 			if d.Path != "" {
 				d.Path, d.Size = "", now.Size
 			}
 			spec.Disks[i] = d
 		}
 	}
-	spec.CDROMs = vm.WithoutCDMedia(spec.CDROMs)
+	spec.CDROMs = specs.WithoutCDMedia(spec.CDROMs)
 	copy(spec.CDROMs, current.CDROMs) // keep the CDs that are inserted now, because snapshots do not include CD images
 	return spec
 }

@@ -18,6 +18,7 @@ import (
 	"vmctl/snapshot"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // diskPlan holds the files to which a restore writes a snapshot's disks. A disk that the guest
@@ -40,13 +41,13 @@ func planDisks(g *guest.Guest, snap snapshot.Snapshot) (p diskPlan, err error) {
 	replaced := map[string]bool{}
 	for i, d := range snap.Disks {
 		diskSpec := &p.plan.Spec.Disks[i]
-		at := slices.IndexFunc(current.Disks, func(o vm.Disk) bool { return o.Name == d.Name && (o.Path == diskSpec.Path || o.Path == "") })
-		final := vm.DiskFile{Path: g.Layout.DiskFile(vm.Disk{Name: d.Name}, true).Path, Format: vm.FormatRaw}
+		at := slices.IndexFunc(current.Disks, func(o specs.Disk) bool { return o.Name == d.Name && (o.Path == diskSpec.Path || o.Path == "") })
+		final := vm.DiskFile{Path: g.Layout.DiskFile(specs.Disk{Name: d.Name}, true).Path, Format: specs.FormatRaw}
 		if at >= 0 {
 			final = g.DiskFile(current.Disks[at])
 		} else if was := snap.Spec.Disks[i]; was.IsShared() {
 			p.warnings = append(p.warnings, fmt.Sprintf("the removed disk %s is restored to pool %s; move it back with `vmctl vm disk move %s %s %s`",
-				d.Name, vm.LocalPool, current.Name, d.Name, was.Pool))
+				d.Name, specs.LocalPool, current.Name, d.Name, was.Pool))
 		}
 		written := final
 		if filepath.Dir(final.Path) == g.Layout.DisksDir() {
@@ -65,7 +66,7 @@ func planDisks(g *guest.Guest, snap snapshot.Snapshot) (p diskPlan, err error) {
 				if size, err := disk.RawSize(target); err != nil || size < d.Size {
 					return p, cmp.Or(err, fmt.Errorf("the device %s is smaller than disk %s in the snapshot", target, d.Name))
 				}
-				written.Path = p.unusedPath(g.Layout.DisksDir(), d.Name+"-restoring", vm.FormatRaw)
+				written.Path = p.unusedPath(g.Layout.DisksDir(), d.Name+"-restoring", specs.FormatRaw)
 			}
 			p.plan.Staged = append(p.plan.Staged, records.StagedDisk{From: written.Path, To: target})
 		}
@@ -73,7 +74,7 @@ func planDisks(g *guest.Guest, snap snapshot.Snapshot) (p diskPlan, err error) {
 		case diskSpec.Path != "" && (at < 0 || current.Disks[at].Path == ""): // the guest has stopped using the user's file since the snapshot
 			warning := fmt.Sprintf("disk %s is restored to %s; %s is no longer a disk of the guest, and stays as it is", d.Name, final.Path, diskSpec.Path)
 			p.warnings = append(p.warnings, warning)
-			diskSpec.Path, diskSpec.Size, diskSpec.Format = "", vm.Size(d.Size), final.Format
+			diskSpec.Path, diskSpec.Size, diskSpec.Format = "", specs.Size(d.Size), final.Format
 		case diskSpec.Path == final.Path:
 			diskSpec.Format = final.Format // the user may have converted the file to another format since the snapshot
 			if other := disk.BackingOrDataFile(final.Path, final.Format); other != "" {
@@ -83,8 +84,8 @@ func planDisks(g *guest.Guest, snap snapshot.Snapshot) (p diskPlan, err error) {
 				p.retain = append(p.retain, disk.FollowSymlinks(final.Path))
 			}
 		}
-		raw := records.RelocatedDisk{Name: d.Name, Path: written.Path, Format: vm.FormatRaw}
-		if written.Format != vm.FormatRaw {
+		raw := records.RelocatedDisk{Name: d.Name, Path: written.Path, Format: specs.FormatRaw}
+		if written.Format != specs.FormatRaw {
 			raw.Path = disk.UnusedPath(written.Path + ".raw")
 		}
 		p.raw, p.converted = append(p.raw, raw), append(p.converted, written)
@@ -139,7 +140,7 @@ func (p diskPlan) spaceNeeded(dir string, snap snapshot.Snapshot) int64 {
 	for i, raw := range p.raw {
 		if disk.OnSameFileSystem(dir, filepath.Dir(raw.Path)) {
 			size += snap.Disks[i].Size
-			if p.converted[i].Format != vm.FormatRaw {
+			if p.converted[i].Format != specs.FormatRaw {
 				copies = 2
 			}
 		}
@@ -153,7 +154,7 @@ func (p *diskPlan) finish(ctx context.Context, tool disk.QEMUImg) error {
 	for i, raw := range p.raw {
 		if to := p.converted[i]; to.Path != raw.Path {
 			request := disk.CreateOptions{
-				Path: to.Path, Format: to.Format, Image: raw.Path, ImageFormat: vm.FormatRaw, Preallocate: p.plan.Spec.Disks[i].Preallocate,
+				Path: to.Path, Format: to.Format, Image: raw.Path, ImageFormat: specs.FormatRaw, Preallocate: p.plan.Spec.Disks[i].Preallocate,
 			}
 			if err := errors.Join(tool.Create(ctx, request), disk.Remove(raw.Path)); err != nil {
 				return err
@@ -177,7 +178,7 @@ func (p *diskPlan) finish(ctx context.Context, tool disk.QEMUImg) error {
 
 // userFileWarnings returns a warning for each disk that was a user-supplied file (path=). A guest
 // that is recreated from a snapshot gets new files instead.
-func userFileWarnings(spec vm.Spec) (warnings []string) {
+func userFileWarnings(spec specs.Spec) (warnings []string) {
 	for _, d := range spec.Disks {
 		if d.Path != "" {
 			warning := fmt.Sprintf("disk %s is restored to the guest's own directory; %s is not touched, and the guest does not use it", d.Name, d.Path)
@@ -194,7 +195,7 @@ func (r *Restorer) writeDisks(ctx context.Context, guestID string, snap storedSn
 	for i, d := range snap.Disks {
 		request := disk.CreateOptions{Path: files[i].Path, Format: files[i].Format, Size: d.Size}
 		if disk.IsThinVolume(request.Path) { // the snapshot may be from before the disk moved there
-			request.Size = r.storage.RoundedSize(guestID, d.Size, r.pools.Of(request.Path), vm.LocalPool)
+			request.Size = r.storage.RoundedSize(guestID, d.Size, r.pools.Of(request.Path), specs.LocalPool)
 		}
 		for _, spec := range snap.Spec.Disks {
 			request.Preallocate = request.Preallocate || spec.Name == d.Name && spec.Preallocate

@@ -13,22 +13,22 @@ import (
 	"vmctl/node/state/statetest"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestRestoredSpec checks that a restore reverts the hardware but not the name or the management
 // settings.
 func TestRestoredSpec(t *testing.T) {
-	then := vm.Spec{Name: "old", UUID: "u", CPUs: 1, Memory: vm.GiB, Disks: []vm.Disk{{Name: "disk0"}}, Protection: vm.Protection{Level: vm.ProtectNone}}
-	now := vm.Spec{
-		Name: "new", UUID: "u", CPUs: 4, Memory: 2 * vm.GiB, Protection: vm.Protection{Level: vm.ProtectResume}, Restart: vm.Restart{Policy: vm.RestartAlways},
-		Isolation: vm.OnLeaseExpiryKill, Recovery: vm.Recovery{Home: "a"}, Autostart: true, Standby: new(bool),
+	then := specs.Spec{Name: "old", UUID: "u", CPUs: 1, Memory: specs.GiB, Disks: []specs.Disk{{Name: "disk0"}}, Protection: specs.Protection{Level: specs.ProtectNone}}
+	now := specs.Spec{
+		Name: "new", UUID: "u", CPUs: 4, Memory: 2 * specs.GiB, Protection: specs.Protection{Level: specs.ProtectResume}, Restart: specs.Restart{Policy: specs.RestartAlways},
+		Isolation: specs.OnLeaseExpiryKill, Recovery: specs.Recovery{Home: "a"}, Autostart: true, Standby: new(bool),
 	}
 	got := restoredSpec(now, then)
-	if got.CPUs != 1 || got.Memory != vm.GiB || len(got.Disks) != 1 || got.UUID != "u" {
+	if got.CPUs != 1 || got.Memory != specs.GiB || len(got.Disks) != 1 || got.UUID != "u" {
 		t.Errorf("the hardware is %+v", got)
 	}
-	if got.Name != "new" || got.Protection != now.Protection || got.Restart != now.Restart || got.Isolation != vm.OnLeaseExpiryKill ||
+	if got.Name != "new" || got.Protection != now.Protection || got.Restart != now.Restart || got.Isolation != specs.OnLeaseExpiryKill ||
 		got.Recovery.Home != "a" || !got.Autostart || got.Standby == nil {
 		t.Errorf("the restore changed the management settings: %+v", got)
 	}
@@ -37,12 +37,12 @@ func TestRestoredSpec(t *testing.T) {
 // TestConvertedUserFileStaysUserOwned checks that a converted path= file is not recorded as a
 // relocated disk, which would be deleted with the guest.
 func TestConvertedUserFileStaysUserOwned(t *testing.T) {
-	d := vm.Disk{Name: "data", Path: filepath.Join(t.TempDir(), "data.img"), Format: vm.FormatQcow2}
+	d := specs.Disk{Name: "data", Path: filepath.Join(t.TempDir(), "data.img"), Format: specs.FormatQcow2}
 	on := statetest.NewGuest(t, "a")
 	on.SetDisks(d)
-	d.Format = vm.FormatRaw // the format when the snapshot was taken
+	d.Format = specs.FormatRaw // the format when the snapshot was taken
 	var snap snapshot.Snapshot
-	snap.Spec.Disks, snap.Disks = []vm.Disk{d}, slices.Grow(snap.Disks, 1)[:1]
+	snap.Spec.Disks, snap.Disks = []specs.Disk{d}, slices.Grow(snap.Disks, 1)[:1]
 	snap.Disks[0].Name = d.Name
 	to, err := planDisks(&guest.Guest{Guest: on.Guest}, snap)
 	if err != nil {
@@ -50,7 +50,7 @@ func TestConvertedUserFileStaysUserOwned(t *testing.T) {
 	}
 	var after records.LocalState
 	to.plan.SwitchToRestoredDisks(&after)
-	if f, ok := after.UserSuppliedDiskFile(d.Name); !ok || f.Format != vm.FormatQcow2 || len(after.Relocated) > 0 {
+	if f, ok := after.UserSuppliedDiskFile(d.Name); !ok || f.Format != specs.FormatQcow2 || len(after.Relocated) > 0 {
 		t.Errorf("the user's files are %v, the relocated files are %v", after.UserFiles, after.Relocated)
 	}
 }

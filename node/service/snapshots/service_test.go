@@ -16,7 +16,7 @@ import (
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
 	"vmctl/store/shmtest"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 func TestMain(m *testing.M) { os.Exit(shmtest.RunTestsOnTmpfs(m)) }
@@ -56,7 +56,7 @@ func withDamage(t *testing.T) (s *Service, goodKey string) {
 	h.Must(err)
 	w, err := r.BeginSnapshot(t.Context(), nil)
 	h.Must(err)
-	record, err := json.Marshal(snapshot.Record{ID: "1", VM: "web", Name: "good", Spec: vm.Spec{Name: "web"}})
+	record, err := json.Marshal(snapshot.Record{ID: "1", VM: "web", Name: "good", Spec: specs.Spec{Name: "web"}})
 	h.Must(err)
 	good, err := w.Commit(t.Context(), repository.SnapshotDescription{Guest: "web", More: map[string]string{"record": string(record)}})
 	h.Must(err)

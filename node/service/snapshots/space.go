@@ -9,6 +9,7 @@ import (
 	"vmctl/snapshot"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -23,7 +24,7 @@ func watchSpace(ctx context.Context, dir string, abort context.CancelCauseFunc) 
 		if err != nil || free >= snapshot.ReservedFreeBytes(total) {
 			return false
 		}
-		abort(fmt.Errorf("%w: only %v free in %s, which is reserved for guests", vm.ErrNoSpace, vm.Size(free)/vm.MiB*vm.MiB, dir))
+		abort(fmt.Errorf("%w: only %v free in %s, which is reserved for guests", vm.ErrNoSpace, specs.Size(free)/specs.MiB*specs.MiB, dir))
 		return true
 	}
 	if abortIfLow() {
@@ -77,9 +78,9 @@ func (s *Stores) updateSpaceAlarm(ctx context.Context) error {
 
 // FreeSpaceText describes the space left and how much of it the next snapshots are expected to use.
 func FreeSpaceText(left, next int64) string {
-	text := fmt.Sprintf("%v are left for them", vm.Size(left)/vm.MiB*vm.MiB)
-	if next >= int64(vm.MiB) {
-		text += fmt.Sprintf(", and the next ones will add about %v", vm.Size(next)/vm.MiB*vm.MiB)
+	text := fmt.Sprintf("%v are left for them", specs.Size(left)/specs.MiB*specs.MiB)
+	if next >= int64(specs.MiB) {
+		text += fmt.Sprintf(", and the next ones will add about %v", specs.Size(next)/specs.MiB*specs.MiB)
 	}
 	return text
 }

@@ -20,6 +20,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/hostdev"
 	"vmctl/vm/memory"
+	"vmctl/vm/specs"
 )
 
 // TakeSnapshot takes a snapshot of a guest that this node owns.
@@ -82,7 +83,7 @@ func (s *Service) take(ctx context.Context, g *guest.Guest, options api.Snapshot
 	}
 	if g.Spec().HasDevice(hostdev.PCI) && !options.NoMemory {
 		if options.NoMemory = true; g.IsRunning() {
-			warnings = append(warnings, "the snapshot has no memory, because "+vm.WhyPCIRulesOutMemoryCapture)
+			warnings = append(warnings, "the snapshot has no memory, because "+specs.WhyPCIRulesOutMemoryCapture)
 		}
 	}
 	work := api.SnapshotProgress{VM: g.Name(), Snapshot: options.Name, Phase: api.SnapshotTaking}
@@ -213,7 +214,7 @@ func (s *Service) capture(ctx context.Context, g *guest.Guest, store *snapshot.S
 	return t, captured, nil
 }
 
-func bootFiles(l vm.Layout, spec vm.Spec) map[string]string {
+func bootFiles(l vm.Layout, spec specs.Spec) map[string]string {
 	files := map[string]string{}
 	if spec.Kernel != "" {
 		files[snapshot.KernelPartName] = l.KernelPath()

@@ -21,7 +21,7 @@ import (
 	"vmctl/node/service/storage"
 	"vmctl/node/service/uplinks"
 	"vmctl/node/vote"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Forecaster predicts what happens to each guest if a node, one of its components or the witness is lost. It asks the
@@ -104,13 +104,13 @@ func (f *Forecaster) predict(ctx context.Context, v api.VM, decided ha.VoterLoss
 	}
 	isRefused := v.Replica != nil && v.Replica.Trial != nil && v.Replica.Trial.State == api.TrialRefused
 	switch action := g.Spec().Recovery.Action; {
-	case action == vm.RecoverLeaveStopped:
+	case action == specs.RecoverLeaveStopped:
 		out.Fate, out.Reason = string(ha.StaysDown), "its recovery action is leave"
 	case g.State().MissingHostPrerequisites() != "":
 		out.Fate, out.Reason = string(ha.StaysDown), g.State().MissingHostPrerequisites()
 	case g.State().Record().BorrowsCheckpoints():
 		out.Fate, out.Seconds, out.Reason = "boots", status.Cluster.TakeoverSeconds, out.Reason+"; "+migrationNote(g)
-	case action == vm.RecoverRestart || !v.Protection.Resumes() || isRefused || lacksCheckpoint(ctx, g):
+	case action == specs.RecoverRestart || !v.Protection.Resumes() || isRefused || lacksCheckpoint(ctx, g):
 		out.Fate, out.Seconds = "boots", status.Cluster.TakeoverSeconds
 	default:
 		out.Fate, out.Seconds = "resumes", status.Cluster.TakeoverSeconds
@@ -168,7 +168,7 @@ func (f *Forecaster) withoutComponent(ctx context.Context, component, node strin
 		switch {
 		case g.IsOwner():
 			out.Fate, out.Reason = predict(g, f.viewer.View(ctx, g))
-		case g.Spec().Protection.Level == vm.ProtectNone || g.State().IsUnseated():
+		case g.Spec().Protection.Level == specs.ProtectNone || g.State().IsUnseated():
 		case component == api.FailureLink:
 			_, out.Reason = f.withoutReplicationLink(g, api.VM{})
 		case component == api.FailureDisk || len(g.Spec().Bridges()) > 0:
@@ -198,7 +198,7 @@ func (f *Forecaster) withoutUplink(g *guest.Guest, v api.VM) (fate, reason strin
 		return api.FateMigrates, migration
 	case len(remaining) > 0:
 		return api.FateUnreachable, "it could not migrate, because the remaining paths to node " + partner + " are reserved for heartbeats"
-	case v.Protection.Level == vm.ProtectNone:
+	case v.Protection.Level == specs.ProtectNone:
 		return api.FateUnreachable, "it could not migrate, because " + sameBridge
 	}
 	return api.FateIsolated, fmt.Sprintf("%s; if that goes for the third vote too, the guest fails over as in `vmctl ha what-if %s`", sameBridge, f.Node)
@@ -209,16 +209,16 @@ func (f *Forecaster) withoutDisk(g *guest.Guest, v api.VM) (fate, reason string)
 	switch covered := v.Covered(); {
 	case len(g.Spec().Disks) == 0:
 		return string(ha.KeepsRunning), "it has no disk"
-	case v.Protection.Level == vm.ProtectNone:
+	case v.Protection.Level == specs.ProtectNone:
 		return api.FatePauses, "it is not protected"
-	case covered == vm.ProtectNone:
+	case covered == specs.ProtectNone:
 		return api.FatePauses, "it " + unprotectedReason(v, "")
-	case g.Spec().Recovery.Action == vm.RecoverLeaveStopped:
+	case g.Spec().Recovery.Action == specs.RecoverLeaveStopped:
 		return string(ha.StaysDown), "its recovery action is leave"
 	case g.Spec().HasSharedDisks():
 		return "boots", fmt.Sprintf("it would restart on %s if that node still has the shared storage, and otherwise pause until the storage is back; %s",
 			partner, storage.DescribeStorageFencing(g, v.Owner))
-	case covered == vm.ProtectRestart || g.Spec().Recovery.Action == vm.RecoverRestart:
+	case covered == specs.ProtectRestart || g.Spec().Recovery.Action == specs.RecoverRestart:
 		return "boots", "it would fail over to its replica on " + partner
 	}
 	return "resumes", "it would fail over to its last checkpoint on " + partner
@@ -232,7 +232,7 @@ func (f *Forecaster) withoutReplicationLink(g *guest.Guest, _ api.VM) (fate, rea
 	}
 	fate = string(ha.KeepsRunning)
 	switch i := cluster.ReplicationPath(paths); {
-	case g.Spec().Protection.Level == vm.ProtectNone:
+	case g.Spec().Protection.Level == specs.ProtectNone:
 		return fate, "it is not protected, so it needs no link"
 	case i >= 0:
 		return fate, "replication would continue at " + paths[i].Addr + " after a short resync"

@@ -7,12 +7,12 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/service/agenttest"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 func TestLoginIgnoresEarlierPrompts(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
-		id := n.MustCreate(agenttest.Spec("till", vm.ProtectNone))
+		id := n.MustCreate(agenttest.Spec("till", specs.ProtectNone))
 		layout, log := n.Layout(id), ""
 		prompt := func() {
 			log += "till login: \n"

@@ -12,7 +12,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/replication"
 	"vmctl/node/service"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // promotionAdvice returns the command that forces a guest to run on this node, and what that would
@@ -20,7 +20,7 @@ import (
 // returns nil if no such promotion is needed or possible.
 func (s *Viewer) promotionAdvice(ctx context.Context, g *guest.Guest) *api.ManualFailoverAdvice {
 	now := g.State()
-	if !now.ShouldRun() || now.Record().Spec.Protection.Level == vm.ProtectNone || now.IsUnseated() || s.Peers.IsExpelled(s.Node) {
+	if !now.ShouldRun() || now.Record().Spec.Protection.Level == specs.ProtectNone || now.IsUnseated() || s.Peers.IsExpelled(s.Node) {
 		return nil
 	}
 	core, err := s.core.GuestStatus(ctx, g.ID)

@@ -12,8 +12,8 @@ import (
 	"vmctl/node/replication/mirror"
 	"vmctl/node/service"
 	"vmctl/node/state"
-	"vmctl/vm"
 	"vmctl/vm/network"
+	"vmctl/vm/specs"
 )
 
 // whyNoFastFailover returns why a guest that this node owns would not fail over fast now, or "" if it would.
@@ -137,7 +137,7 @@ func (s *Viewer) viewFallback(g *guest.Guest) *api.ReplicaFallbackState {
 		partner := s.Peers.PartnerOf(g.ID)
 		fallback, ok = s.Peers.Info(partner).Fallbacks[g.ID]
 		ok = ok && now.ReplicationPhase() != state.Synced && !replication.ReplicaStatus(now, s.Peers.IsReachable(partner)).IsBootable &&
-			now.Record().Spec.Protection.Level != vm.ProtectNone
+			now.Record().Spec.Protection.Level != specs.ProtectNone
 	}
 	if !ok {
 		return nil

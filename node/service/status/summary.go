@@ -9,6 +9,7 @@ import (
 	"vmctl/node/admission"
 	"vmctl/node/api"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // protectionSummary reports whether all protected guests would survive the loss of their host, with
@@ -21,7 +22,7 @@ func protectionSummary(s api.Status) (bool, string) {
 	for _, v := range s.VMs {
 		streaming := v.Filling != nil && v.Filling.Protection != ""
 		level := cmp.Or(v.Protection.Configured, v.Protection.Level)
-		if level == vm.ProtectNone && !streaming || !v.Run {
+		if level == specs.ProtectNone && !streaming || !v.Run {
 			continue
 		}
 		wanted++
@@ -51,7 +52,7 @@ func protectionSummary(s api.Status) (bool, string) {
 		if missing == "" {
 			missing, reason = v.Name, unprotectedReason(v, partnerDownReason(s.Cluster, v))
 		}
-		blocksOutput := v.Protection.Level == vm.ProtectFT && v.Protection.Degraded == vm.DegradedBlockOutput
+		blocksOutput := v.Protection.Level == specs.ProtectFT && v.Protection.Degraded == specs.DegradedBlockOutput
 		if blocksOutput && v.State == string(vm.StateRunning) && v.Replica != nil && v.Replica.State != "synced" {
 			missing, reason = v.Name, fmt.Sprintf("%s. Its network output is blocked meanwhile; `vmctl vm set %s --degraded run` unblocks it",
 				unprotectedReason(v, partnerDownReason(s.Cluster, v)), v.Name)
@@ -76,8 +77,8 @@ func protectionSummary(s api.Status) (bool, string) {
 	case shutDownPartner(s) != "":
 		return false, replicatedText(covered) + ", but " + shutDownPartner(s) + " was shut down on purpose, and cannot take over"
 	case undersized != nil:
-		need := vm.ResourceRequirements{Memory: vm.Size(undersized.NeededBytes), TmpfsMemory: vm.Size(undersized.NeededFileBytes)}
-		has := vm.ResourceRequirements{Memory: vm.Size(undersized.MemoryBytes), TmpfsMemory: vm.Size(undersized.FileBytes)}
+		need := specs.ResourceRequirements{Memory: specs.Size(undersized.NeededBytes), TmpfsMemory: specs.Size(undersized.NeededFileBytes)}
+		has := specs.ResourceRequirements{Memory: specs.Size(undersized.MemoryBytes), TmpfsMemory: specs.Size(undersized.FileBytes)}
 		return false, admission.FailoverShortageText(undersized.Name, need, has) + ": some of these guests would not start"
 	case s.Cluster.Mode == string(ha.ModeNone):
 		return false, replicatedText(covered) + ", but without a witness, fencing or bias there is no automatic failover"
@@ -125,9 +126,9 @@ func unprotectedReason(v api.VM, partnerDown string) string {
 		return "cannot be judged: " + v.Reason
 	case (v.State == string(vm.StateStopped) || v.State == string(vm.StateIOError)) && v.Reason != "":
 		return "does not run: " + v.Reason
-	case v.Covered() == vm.ProtectRestart && v.Replica.Bootable:
+	case v.Covered() == specs.ProtectRestart && v.Replica.Bootable:
 		return "would be booted, not resumed, until its memory is copied to " + v.Replica.Node
-	case v.Covered() == vm.ProtectRestart:
+	case v.Covered() == specs.ProtectRestart:
 		return "would be booted, not resumed: " + v.Replica.Trial.Why()
 	case v.Replica != nil && v.Replica.Lacks != "":
 		return "would not work on " + v.Replica.Node + ": " + v.Replica.Lacks
@@ -146,7 +147,7 @@ func unprotectedReason(v api.VM, partnerDown string) string {
 func shutDownPartner(s api.Status) string {
 	for _, m := range s.Cluster.Members {
 		if m.State == api.MemberDown && slices.ContainsFunc(s.VMs, func(v api.VM) bool {
-			return v.Run && v.Protection.Level != vm.ProtectNone && v.Owner != m.Name && (!s.Cluster.Grown || v.Replica != nil && v.Replica.Node == m.Name)
+			return v.Run && v.Protection.Level != specs.ProtectNone && v.Owner != m.Name && (!s.Cluster.Grown || v.Replica != nil && v.Replica.Node == m.Name)
 		}) {
 			return m.Name
 		}

@@ -7,6 +7,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/api"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestSummaryIncludesReason checks that the summary explains why a guest is not protected.
@@ -94,13 +95,13 @@ func TestSummaryCompatibilityCheck(t *testing.T) {
 		protected bool
 		wantText  string
 	}{
-		"loads": {vm.ProtectResume, &api.QEMUCompatCheck{State: api.TrialLoads}, true, "1 of 1"},
+		"loads": {specs.ProtectResume, &api.QEMUCompatCheck{State: api.TrialLoads}, true, "1 of 1"},
 		"refused": {
-			vm.ProtectResume, &api.QEMUCompatCheck{State: api.TrialRefused, Reason: "vring.num"}, false, "its partner cannot load its state: vring.num",
+			specs.ProtectResume, &api.QEMUCompatCheck{State: api.TrialRefused, Reason: "vring.num"}, false, "its partner cannot load its state: vring.num",
 		},
-		"unknown":          {vm.ProtectResume, &api.QEMUCompatCheck{State: api.TrialUnknown}, false, "not known yet"},
-		"not said":         {vm.ProtectResume, nil, false, "not known yet"},
-		"restart needs no": {vm.ProtectRestart, nil, true, "1 of 1"},
+		"unknown":          {specs.ProtectResume, &api.QEMUCompatCheck{State: api.TrialUnknown}, false, "not known yet"},
+		"not said":         {specs.ProtectResume, nil, false, "not known yet"},
+		"restart needs no": {specs.ProtectRestart, nil, true, "1 of 1"},
 	} {
 		s := api.Status{
 			Cluster: &api.Cluster{Mode: "witness", Members: []api.Member{{Name: "a"}, {Name: "b"}}},
@@ -120,7 +121,7 @@ func TestSummaryCompatibilityCheck(t *testing.T) {
 func TestSummaryGuestNotRunning(t *testing.T) {
 	web := api.VM{
 		Name: "web", Run: true, State: api.StateFrozen, Reason: "its lease has ended", Owner: "a", Node: "a",
-		Protection: api.Protection{Level: vm.ProtectRestart}, Replica: &api.Replica{State: "synced"},
+		Protection: api.Protection{Level: specs.ProtectRestart}, Replica: &api.Replica{State: "synced"},
 	}
 	db := web
 	db.Name = "db"

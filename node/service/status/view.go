@@ -21,10 +21,11 @@ import (
 	"vmctl/node/service/uplinks"
 	"vmctl/node/state"
 	"vmctl/vm"
+	"vmctl/vm/boottime"
 	"vmctl/vm/guard"
-	"vmctl/vm/host"
 	"vmctl/vm/network"
 	"vmctl/vm/qga"
+	"vmctl/vm/specs"
 )
 
 // Viewer describes guests.
@@ -52,10 +53,10 @@ func NewViewer(base service.Base, core *lease.Driver, planner *guest.StartPlanne
 // guestAddresses returns the IP addresses at which a guest can be reached, IPv4 first. It prefers
 // those reported by the guest agent, and falls back to the cloud-init configuration and this host's
 // neighbour table.
-func guestAddresses(spec vm.Spec, reported []qga.NIC) (addresses []string) {
+func guestAddresses(spec specs.Spec, reported []qga.NIC) (addresses []string) {
 	var found []netip.Addr
 	for _, nic := range spec.NICs {
-		if nic.Type == vm.NICUser {
+		if nic.Type == specs.NICUser {
 			continue // not reachable from outside
 		}
 		for _, agentNIC := range reported {
@@ -84,7 +85,7 @@ func guestAddresses(spec vm.Spec, reported []qga.NIC) (addresses []string) {
 }
 
 // viewDevices describes a guest's devices. attached is nil unless the guest runs on this node.
-func viewDevices(spec vm.Spec, attached *map[string]error) (list []api.GuestDevice) {
+func viewDevices(spec specs.Spec, attached *map[string]error) (list []api.GuestDevice) {
 	for _, d := range spec.Devices {
 		view := api.GuestDevice{Name: d.Name, Type: string(d.Type), Required: d.Required}
 		if attached != nil {
@@ -108,7 +109,7 @@ func viewInstantRestore(now state.State) *api.InstantRestoreProgress {
 		return nil
 	}
 	view := &api.InstantRestoreProgress{Place: restore.Target, Backup: restore.Backup, Progress: now.InstantRestoreProgress()}
-	if level := restore.Protection.Level; level != vm.ProtectNone {
+	if level := restore.Protection.Level; level != specs.ProtectNone {
 		view.Protection = level
 	}
 	return view
@@ -132,8 +133,8 @@ func (s *Viewer) viewBrief(ctx context.Context, g *guest.Guest, query stateQuery
 		Name: spec.Name, UUID: g.ID, Description: spec.Description, Labels: spec.Labels, Template: spec.Template,
 		State: string(vm.StateStopped), Reason: now.FailureReason(), Run: now.ShouldRun(), Restarts: len(now.RestartTimes()),
 		Node: s.Node, Owner: string(now.Owner()), Epoch: now.Epoch(), Home: spec.Recovery.Home,
-		CPUs: spec.CPUs, CPUModel: host.DescribeCPUModel(spec.CPU), Virtio: spec.Virtio, Memory: spec.Memory.String(),
-		Spec: vm.WithExplicitNICFilters(storage.ShownSpec(g)), Devices: viewDevices(spec, nil), SerialLog: g.Layout.SerialLogPath(),
+		CPUs: spec.CPUs, CPUModel: specs.DescribeCPUModel(spec.CPU), Virtio: spec.Virtio, Memory: spec.Memory.String(),
+		Spec: specs.WithExplicitNICFilters(storage.ShownSpec(g)), Devices: viewDevices(spec, nil), SerialLog: g.Layout.SerialLogPath(),
 		Protection: api.Protection{
 			Level: spec.Protection.Level, Configured: configuredLevel(now.Record(), spec.Protection.Level), FastFailover: spec.Protection.FastFailover,
 			IntervalSeconds: spec.Protection.IntervalSeconds, ResyncRate: int64(spec.Protection.ResyncRate),
@@ -144,7 +145,7 @@ func (s *Viewer) viewBrief(ctx context.Context, g *guest.Guest, query stateQuery
 	if !now.IsOwner() {
 		v.State, v.SerialLog = api.StateUnknown, ""
 		if now.IsUnseated() {
-			if spec.Protection.Level != vm.ProtectNone {
+			if spec.Protection.Level != specs.ProtectNone {
 				v.Replica = &api.Replica{Node: s.StandbyOf(now), State: api.StateUnknown}
 			}
 			return v
@@ -159,7 +160,7 @@ func (s *Viewer) viewBrief(ctx context.Context, g *guest.Guest, query stateQuery
 	if now.LeaseDeadline() != 0 {
 		v.Lease = &api.Lease{Required: now.LeaseDeadline() != guard.NoLeaseDeadline}
 		if v.Lease.Required {
-			v.Lease.RemainingSeconds = float64(now.LeaseDeadline()-guard.BoottimeNS()) / 1e9
+			v.Lease.RemainingSeconds = float64(now.LeaseDeadline()-boottime.NowNS()) / 1e9
 		}
 	}
 	if now.IsRunning() {
@@ -196,7 +197,7 @@ func (s *Viewer) viewMachine(ctx context.Context, g *guest.Guest, m *state.Machi
 	v.PID, v.QMPSocket, v.Reason = m.Guard().QEMUPID(), g.Layout.AgentQMPSocket(), ""
 	v.State, v.GuestAgent, v.Arriving = api.StateUnknown, viewAgent(m.GuestClockSyncer), viewPostCopy(g, m)
 	v.Devices = viewDevices(g.Spec(), m.Devices.Load())
-	if g.Spec().Display == vm.DisplayVNC {
+	if g.Spec().Display == specs.DisplayVNC {
 		v.VNCSocket = g.Layout.VNCSocket()
 	}
 	if lost := g.State().DiskHealth().SharedLost; lost != "" { // QEMU's monitor may wait for the storage
@@ -204,7 +205,7 @@ func (s *Viewer) viewMachine(ctx context.Context, g *guest.Guest, m *state.Machi
 	} else if query(ctx, m, v); v.State == api.StateFrozen {
 		v.Reason = g.WhyFrozen()
 	}
-	if v.Protection.Level != vm.ProtectNone {
+	if v.Protection.Level != specs.ProtectNone {
 		s.viewProtection(g, m, v)
 	}
 }

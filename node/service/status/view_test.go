@@ -15,11 +15,12 @@ import (
 	"vmctl/vm/cloudinit"
 	"vmctl/vm/guard"
 	"vmctl/vm/qga"
+	"vmctl/vm/specs"
 )
 
 func TestGuestAddresses(t *testing.T) {
-	spec := vm.Spec{
-		NICs:      []vm.NIC{{Type: vm.NICBridge, MAC: "52:54:00:ff:00:01"}, {Type: vm.NICUser, MAC: "52:54:00:ff:00:02"}},
+	spec := specs.Spec{
+		NICs:      []specs.NIC{{Type: specs.NICBridge, MAC: "52:54:00:ff:00:01"}, {Type: specs.NICUser, MAC: "52:54:00:ff:00:02"}},
 		CloudInit: &cloudinit.CloudInit{IP: []string{"fd00::5/64,10.0.0.5/24"}},
 	}
 	if got := guestAddresses(spec, nil); !slices.Equal(got, []string{"10.0.0.5", "fd00::5"}) {

@@ -10,7 +10,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/api"
 	"vmctl/node/guest"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // HA returns the state of the lease protocol as this node sees it.
@@ -114,11 +114,11 @@ func currentReason(verdict ha.DecisionExplanation, owner string, core ha.LeaseCo
 const maxWhyEvents = 50
 
 // describeIsolation describes what happens to a guest of this node when its lease expires.
-func describeIsolation(spec vm.Spec) string {
+func describeIsolation(spec specs.Spec) string {
 	switch {
-	case spec.Protection.Level == vm.ProtectNone:
+	case spec.Protection.Level == specs.ProtectNone:
 		return "not protected: the guest needs no lease and keeps running when its node is cut off from all others"
-	case spec.Isolation == vm.OnLeaseExpiryKill:
+	case spec.Isolation == specs.OnLeaseExpiryKill:
 		return "stop: when its lease ends, the guest is stopped here. It boots when it has a lease again"
 	}
 	return "freeze: when its lease ends, the guest is frozen here. It continues when it has a lease again"

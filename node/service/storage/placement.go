@@ -16,17 +16,18 @@ import (
 	"vmctl/node/service"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // AdmitDisks returns an error if a new guest's disks do not fit on this host or, for a protected
 // guest, on its partner.
-func (s *Service) AdmitDisks(ctx context.Context, spec vm.Spec, images vm.SourceImages, force bool) (warnings []string, err error) {
+func (s *Service) AdmitDisks(ctx context.Context, spec specs.Spec, images vm.SourceImages, force bool) (warnings []string, err error) {
 	needs, err := s.localDemands(ctx, spec, images)
 	if err != nil {
 		return nil, err
 	}
 	info, received := s.Peers.KnownInfo(s.Peers.PartnerOf(spec.UUID))
-	if s.Peers.Any() && spec.Protection.Level != vm.ProtectNone && received && info.GrowsReplicas { // older agents may not advertise free space
+	if s.Peers.Any() && spec.Protection.Level != specs.ProtectNone && received && info.GrowsReplicas { // older agents may not advertise free space
 		var replicas []admission.DiskSpaceDemand
 		if replicas, warnings, err = s.replicaDemands(spec, images); err != nil {
 			return nil, err
@@ -39,16 +40,16 @@ func (s *Service) AdmitDisks(ctx context.Context, spec vm.Spec, images vm.Source
 }
 
 // PoolOfNewDisk returns the pool in which this host creates a disk.
-func (s *Service) PoolOfNewDisk(d vm.Disk) string {
+func (s *Service) PoolOfNewDisk(d specs.Disk) string {
 	if d.IsFirmwareOrTPM() || d.Path != "" {
-		return vm.LocalPool
+		return specs.LocalPool
 	}
 	return s.pools.OrDefault(d.Pool)
 }
 
 // PlaceNewDisks returns the files of those disks of a guest that are to be created outside its own
 // directory.
-func (s *Service) PlaceNewDisks(ctx context.Context, guest vm.Spec, disks ...vm.Disk) (placed []records.RelocatedDisk, err error) {
+func (s *Service) PlaceNewDisks(ctx context.Context, guest specs.Spec, disks ...specs.Disk) (placed []records.RelocatedDisk, err error) {
 	for _, d := range disks {
 		dir, err := s.pools.Dir(ctx, s.PoolOfNewDisk(d))
 		if err != nil {
@@ -74,10 +75,10 @@ func (s *Service) RoundedSize(uuid string, size int64, localPool, replicaPool st
 }
 
 // WithRoundedSize applies RoundedSize to a new disk, whose source image has imageSize bytes.
-func (s *Service) WithRoundedSize(uuid string, d vm.Disk, imageSize int64) vm.Disk {
+func (s *Service) WithRoundedSize(uuid string, d specs.Disk, imageSize int64) specs.Disk {
 	size, name := cmp.Or(int64(d.Size), imageSize), s.PoolOfNewDisk(d)
 	if rounded := s.RoundedSize(uuid, size, name, d.PoolForCopy(name)); rounded != size && d.Path == "" {
-		d.Size = vm.Size(rounded)
+		d.Size = specs.Size(rounded)
 	}
 	return d
 }
@@ -94,7 +95,7 @@ func CreationLayout(g *guest.Guest) vm.Layout {
 
 // DropUnknownPools clears the pools that the hosts do not have from the spec of a restored or cloned
 // guest. A backup must be restorable at another site.
-func (s *Service) DropUnknownPools(spec vm.Spec) (_ vm.Spec, warnings []string) {
+func (s *Service) DropUnknownPools(spec specs.Spec) (_ specs.Spec, warnings []string) {
 	info := s.Peers.Info(s.Peers.PartnerOf(spec.UUID))
 	spec.Disks = slices.Clone(spec.Disks)
 	for i := range spec.Disks {
@@ -104,10 +105,10 @@ func (s *Service) DropUnknownPools(spec vm.Spec) (_ vm.Spec, warnings []string) 
 			d.Pool = ""
 		}
 		name := s.PoolOfNewDisk(*d)
-		if s.pools.HoldsOnlyRaw(name) && d.Format != vm.FormatRaw || s.pools.IsShared(name) && spec.Protection.ResumesOnFailover() {
+		if s.pools.HoldsOnlyRaw(name) && d.Format != specs.FormatRaw || s.pools.IsShared(name) && spec.Protection.ResumesOnFailover() {
 			warnings = append(warnings,
-				fmt.Sprintf("pool %s does not allow the format or the protection of disk %s, so it is in pool %s", name, d.Name, vm.LocalPool))
-			d.Pool = vm.LocalPool
+				fmt.Sprintf("pool %s does not allow the format or the protection of disk %s, so it is in pool %s", name, d.Name, specs.LocalPool))
+			d.Pool = specs.LocalPool
 		}
 		if s.pools.IsShared(s.PoolOfNewDisk(*d)) {
 			d.ReplicaPool = ""
@@ -129,8 +130,8 @@ func (s *Service) ReplicaSpace(node, name string) (space admission.FreeDiskSpace
 	info, _ := s.Peers.InfoOf(node)
 	status, mapped := info.Pools.FindForReplica(name)
 	switch {
-	case status.Name == vm.LocalPool || !mapped && (name == "" || name == vm.LocalPool): // an older agent has only its state directory
-		return admission.FreeDiskSpace{Node: node, Free: info.FreeDiskBytes}, vm.LocalPool, nil
+	case status.Name == specs.LocalPool || !mapped && (name == "" || name == specs.LocalPool): // an older agent has only its state directory
+		return admission.FreeDiskSpace{Node: node, Free: info.FreeDiskBytes}, specs.LocalPool, nil
 	case !mapped:
 		return space, name, api.Errorf(api.NotFound, "node %s has no pool %q for its copy of the disk", node, name).
 			WithHint("Add the pool there with `vmctl pool add`, or name one of its pools with replica-pool=.")
@@ -144,14 +145,14 @@ func (s *Service) ReplicaSpace(node, name string) (space admission.FreeDiskSpace
 
 // PoolLabel names a pool of a node in messages about free space.
 func PoolLabel(name, node string) string {
-	if name == vm.LocalPool {
+	if name == specs.LocalPool {
 		return node
 	}
 	return fmt.Sprintf("pool %s on %s", name, node)
 }
 
 // localDemands returns what the new disks of a spec need in each of this host's pools.
-func (s *Service) localDemands(ctx context.Context, spec vm.Spec, images vm.SourceImages) (needs []admission.DiskSpaceDemand, err error) {
+func (s *Service) localDemands(ctx context.Context, spec specs.Spec, images vm.SourceImages) (needs []admission.DiskSpaceDemand, err error) {
 	groups := groupDisks(spec, s.PoolOfNewDisk)
 	for _, name := range slices.Sorted(maps.Keys(groups)) {
 		dir, err := s.pools.Dir(ctx, name)
@@ -159,7 +160,7 @@ func (s *Service) localDemands(ctx context.Context, spec vm.Spec, images vm.Sour
 			return nil, err
 		}
 		for _, d := range groups[name].Disks {
-			if s.pools.HoldsOnlyRaw(name) && d.Format != vm.FormatRaw || d.Preallocate && disk.IsVolume(filepath.Join(dir, d.Name)) {
+			if s.pools.HoldsOnlyRaw(name) && d.Format != specs.FormatRaw || d.Preallocate && disk.IsVolume(filepath.Join(dir, d.Name)) {
 				return nil, api.Errorf(api.Usage, "disk %s: the disks of pool %s are raw and thin; leave out format and preallocate", d.Name, name)
 			}
 		}
@@ -178,10 +179,10 @@ func (s *Service) localDemands(ctx context.Context, spec vm.Spec, images vm.Sour
 }
 
 // replicaDemands returns what the replicas of the new disks of a spec need in each of the partner's pools.
-func (s *Service) replicaDemands(spec vm.Spec, images vm.SourceImages) (needs []admission.DiskSpaceDemand, warnings []string, err error) {
+func (s *Service) replicaDemands(spec specs.Spec, images vm.SourceImages) (needs []admission.DiskSpaceDemand, warnings []string, err error) {
 	spaces := map[string]admission.FreeDiskSpace{}
 	spec.Disks = spec.LocalDisks()
-	groups := groupDisks(spec, func(d vm.Disk) string {
+	groups := groupDisks(spec, func(d specs.Disk) string {
 		space, name, failure := s.ReplicaSpace(s.Peers.PartnerOf(spec.UUID), d.PoolForCopy(s.PoolOfNewDisk(d)))
 		spaces[name], err = space, cmp.Or(err, failure)
 		if text := s.commonStorageWarning(s.Peers.PartnerOf(spec.UUID), d.Name, s.PoolOfNewDisk(d), name); text != "" {
@@ -197,21 +198,21 @@ func (s *Service) replicaDemands(spec vm.Spec, images vm.SourceImages) (needs []
 }
 
 // groupDisks splits a spec into one spec for each pool, which has that pool's disks.
-func groupDisks(spec vm.Spec, poolOf func(vm.Disk) string) map[string]vm.Spec {
-	groups := map[string]vm.Spec{}
+func groupDisks(spec specs.Spec, poolOf func(specs.Disk) string) map[string]specs.Spec {
+	groups := map[string]specs.Spec{}
 	for _, d := range spec.Disks {
 		name := poolOf(d)
-		groups[name] = vm.Spec{Name: spec.Name, Disks: append(groups[name].Disks, d)}
+		groups[name] = specs.Spec{Name: spec.Name, Disks: append(groups[name].Disks, d)}
 	}
 	return groups
 }
 
 // ReserveNewDisks reserves the initial space of a new guest's disks until release is called. It returns
 // the bytes that it has reserved in the state directory.
-func (s *Service) ReserveNewDisks(spec vm.Spec, images vm.SourceImages, layout vm.Layout) (inStateDir int64, release func()) {
+func (s *Service) ReserveNewDisks(spec specs.Spec, images vm.SourceImages, layout vm.Layout) (inStateDir int64, release func()) {
 	var releases []func()
 	for _, d := range spec.Disks {
-		required, _ := images.RequiredSpace(vm.Spec{Disks: []vm.Disk{d}})
+		required, _ := images.RequiredSpace(specs.Spec{Disks: []specs.Disk{d}})
 		file, inPool := layout.Relocated[d.Name]
 		if !inPool {
 			inStateDir += required.Initial

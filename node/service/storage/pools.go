@@ -17,6 +17,7 @@ import (
 	"vmctl/node/service/capacity"
 	"vmctl/node/service/hardware"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Service manages the pools, and decides in which of them disks and replicas lie. It implements api.PoolManager.
@@ -122,7 +123,7 @@ func (s *Service) RemovePool(ctx context.Context, name string) error {
 	if slices.ContainsFunc(s.capacity.Provisioning.DiskPaths(), func(path string) bool { return s.pools.Of(path) == name }) {
 		users = append(users, "a guest that is being created")
 	}
-	if len(users) > 0 && name != vm.LocalPool {
+	if len(users) > 0 && name != specs.LocalPool {
 		return api.Errorf(api.Conflict, "remove pool %s: it holds disks or replicas of %s", name, strings.Join(users, ", ")).
 			WithHint("Move them to another pool with `vmctl vm disk move`.")
 	}
@@ -140,8 +141,8 @@ func (s *Service) RemovePool(ctx context.Context, name string) error {
 func externalFiles(g *guest.Guest) []string {
 	local := g.State().LocalState()
 	paths := slices.Clone(local.Unused)
-	if g.IsOwner() || g.Spec().Protection.Level != vm.ProtectNone && !g.State().IsUnseated() {
-		paths = append(paths, vm.DiskPaths(vm.Spec{Disks: g.Spec().SharedDisks()}, g.DiskLayout(), false)...)
+	if g.IsOwner() || g.Spec().Protection.Level != specs.ProtectNone && !g.State().IsUnseated() {
+		paths = append(paths, vm.DiskPaths(specs.Spec{Disks: g.Spec().SharedDisks()}, g.DiskLayout(), false)...)
 	}
 	for _, d := range local.Relocated {
 		paths = append(paths, d.Path)
@@ -172,7 +173,7 @@ func (s *Service) ReplicaPool(g *guest.Guest, diskName string) string {
 	if name, listed := disks[diskName]; listed || !hasReplica {
 		return name
 	}
-	return vm.LocalPool
+	return specs.LocalPool
 }
 
 // commonStorageWarning returns a warning if one failure would take both a local pool and a pool of the
@@ -192,7 +193,7 @@ func (s *Service) ViewDisks(g *guest.Guest) []api.DiskFile {
 	files := diskFiles(g)
 	for i := range files {
 		f := &files[i]
-		if f.Pool = s.pools.Of(f.Path); g.Spec().Protection.Level != vm.ProtectNone && !f.Shared {
+		if f.Pool = s.pools.Of(f.Path); g.Spec().Protection.Level != specs.ProtectNone && !f.Shared {
 			f.ReplicaPool = s.ReplicaPool(g, f.Name)
 		}
 		if f.Pool != "" && f.ReplicaPool != "" {

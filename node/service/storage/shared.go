@@ -12,8 +12,8 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/records"
 	"vmctl/node/state"
-	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // checkSharedPoolAddable returns an error if this host could not shut the other out of a new shared pool.
@@ -45,9 +45,9 @@ func (s *Service) checkSharedPoolAddable(ctx context.Context, options api.PoolOp
 }
 
 // WithVolume returns a new disk with its volume, if the disk is to be created in a shared pool.
-func (s *Service) WithVolume(guestName string, d vm.Disk) vm.Disk {
+func (s *Service) WithVolume(guestName string, d specs.Disk) specs.Disk {
 	if name := s.PoolOfNewDisk(d); s.pools.IsShared(name) {
-		d.Pool, d.Volume = name, vm.NewVolumeName(guestName, d.Name)
+		d.Pool, d.Volume = name, specs.NewVolumeName(guestName, d.Name)
 	} else {
 		d.Volume = "" // a copied spec must not lead to another guest's disk
 	}
@@ -55,7 +55,7 @@ func (s *Service) WithVolume(guestName string, d vm.Disk) vm.Disk {
 }
 
 // WithVolumes applies WithVolume to all disks of a new guest.
-func (s *Service) WithVolumes(spec vm.Spec) vm.Spec {
+func (s *Service) WithVolumes(spec specs.Spec) specs.Spec {
 	spec.Disks = slices.Clone(spec.Disks)
 	for i, d := range spec.Disks {
 		spec.Disks[i] = s.WithVolume(spec.Name, d)
@@ -78,12 +78,12 @@ func (s *Service) sharedPoolMismatch(peer, name string) string {
 }
 
 // SharedDiskMismatch returns why a guest's partner lacks the storage of one of its shared disks, or "".
-func (s *Service) SharedDiskMismatch(spec vm.Spec) string {
+func (s *Service) SharedDiskMismatch(spec specs.Spec) string {
 	return s.SharedDiskMismatchOn(s.Peers.PartnerOf(spec.UUID), spec)
 }
 
 // SharedDiskMismatchOn is like SharedDiskMismatch for the named node.
-func (s *Service) SharedDiskMismatchOn(peer string, spec vm.Spec) string {
+func (s *Service) SharedDiskMismatchOn(peer string, spec specs.Spec) string {
 	for _, d := range spec.SharedDisks() {
 		if text := s.sharedPoolMismatch(peer, d.Pool); text != "" {
 			return text

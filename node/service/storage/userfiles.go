@@ -9,13 +9,14 @@ import (
 	"vmctl/node/guest"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // ShownSpec returns the spec as users see it. If a disk's data is currently not in the file that
 // the user supplied (path=), the disk appears without its path, so that the spec never names a file
 // that the guest does not use. The stored spec keeps the path, because the data is later copied
 // back there.
-func ShownSpec(g *guest.Guest) vm.Spec {
+func ShownSpec(g *guest.Guest) specs.Spec {
 	now := g.State()
 	spec := now.Record().Spec
 	spec.Disks = slices.Clone(spec.Disks)
@@ -24,9 +25,9 @@ func ShownSpec(g *guest.Guest) vm.Spec {
 			continue
 		}
 		if file := g.DiskFile(d); now.IsOwner() && file.Path != d.Path {
-			d.Path, d.Format, d.Size = "", file.Format, vm.Size(disk.VirtualSize(file.Path, file.Format))
+			d.Path, d.Format, d.Size = "", file.Format, specs.Size(disk.VirtualSize(file.Path, file.Format))
 		} else if _, here := now.LocalState().UserSuppliedDiskFile(d.Name); here && !now.IsOwner() && now.Owner() != "" {
-			d.Path, d.Format, d.Size = "", vm.FormatRaw, vm.Size(disk.VirtualSize(d.Path, d.Format))
+			d.Path, d.Format, d.Size = "", specs.FormatRaw, specs.Size(disk.VirtualSize(d.Path, d.Format))
 		}
 		spec.Disks[i] = d
 	}
@@ -36,7 +37,7 @@ func ShownSpec(g *guest.Guest) vm.Spec {
 // StoredDisks undoes ShownSpec for a spec that the user has edited. ShownSpec hides the path of
 // some disks. If the user left a disk's name, path, format and size as they were shown, the disk
 // gets its stored path, format and size back.
-func StoredDisks(changed, shown, stored []vm.Disk) []vm.Disk {
+func StoredDisks(changed, shown, stored []specs.Disk) []specs.Disk {
 	changed = slices.Clone(changed)
 	for i, d := range changed[:min(len(changed), len(shown), len(stored))] {
 		if was := shown[i]; d.Name == was.Name && d.Path == was.Path && d.Format == was.Format && d.Size == was.Size {
@@ -83,8 +84,8 @@ func (s *Service) CheckOutsideGuestDirs(operation, path string) error {
 
 // CheckUserDiskPaths rejects new path= disks that vmctl would delete, and those that another disk
 // uses as its backing file or data file.
-func (s *Service) CheckUserDiskPaths(operation string, added ...vm.Disk) error {
-	added = slices.DeleteFunc(slices.Clone(added), func(d vm.Disk) bool { return d.Path == "" })
+func (s *Service) CheckUserDiskPaths(operation string, added ...specs.Disk) error {
+	added = slices.DeleteFunc(slices.Clone(added), func(d specs.Disk) bool { return d.Path == "" })
 	if len(added) == 0 {
 		return nil
 	}
@@ -116,7 +117,7 @@ func (s *Service) CheckUserDiskPaths(operation string, added ...vm.Disk) error {
 
 // readsFrom reports whether a path= disk depends on the file at path. A broken or rejected backing
 // chain is followed as far as possible; starting its guest reports the error.
-func readsFrom(d vm.Disk, path string) bool {
+func readsFrom(d specs.Disk, path string) bool {
 	if d.Path == "" {
 		return false
 	}

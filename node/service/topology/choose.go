@@ -15,14 +15,14 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/hostnet"
 	"vmctl/node/registry"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // This file chooses the owners and the partners of a grown cluster's guests.
 
 // placementRequest asks for a partner.
 type placementRequest struct {
-	spec  vm.Spec
+	spec  specs.Spec
 	only  string // the node that the user wants, or ""
 	force bool   // accept a node that does not fit
 	// diskBytes is the space that each disk of an existing guest uses, by name.
@@ -54,7 +54,7 @@ func (t *grown) whyUnfit(r placementRequest, node string) string {
 	return cmp.Or(missingLabel(r.spec, info.Labels), missingNetwork(r.spec, info), t.missingDevice(r.spec, node), t.missingStorage(r, node))
 }
 
-func checkCPUModelOn(spec vm.Spec, info cluster.NodeInfo) error {
+func checkCPUModelOn(spec specs.Spec, info cluster.NodeInfo) error {
 	if missing := info.QEMU.CPUSupportFor(spec.Accel).MissingFeatures(spec.CPU); len(missing) > 0 {
 		return fmt.Errorf("its CPU lacks %s", strings.Join(missing, ", "))
 	}
@@ -64,7 +64,7 @@ func checkCPUModelOn(spec vm.Spec, info cluster.NodeInfo) error {
 	return nil
 }
 
-func missingLabel(spec vm.Spec, labels map[string]string) string {
+func missingLabel(spec specs.Spec, labels map[string]string) string {
 	for _, label := range spec.Recovery.HostLabels {
 		key, value, _ := strings.Cut(label, "=")
 		if has, ok := labels[key]; !ok || has != value {
@@ -74,9 +74,9 @@ func missingLabel(spec vm.Spec, labels map[string]string) string {
 	return ""
 }
 
-func missingNetwork(spec vm.Spec, info cluster.NodeInfo) string {
+func missingNetwork(spec specs.Spec, info cluster.NodeInfo) string {
 	for _, nic := range spec.NICs {
-		if nic.Type == vm.NICBridge && nic.Network == "" && !slices.Contains(info.Bridges, nic.Bridge) { // vmctl creates the bridge of a guest-only network
+		if nic.Type == specs.NICBridge && nic.Network == "" && !slices.Contains(info.Bridges, nic.Bridge) { // vmctl creates the bridge of a guest-only network
 			return "it has no bridge " + nic.Bridge
 		}
 	}
@@ -86,7 +86,7 @@ func missingNetwork(spec vm.Spec, info cluster.NodeInfo) string {
 	return ""
 }
 
-func (t *grown) missingDevice(spec vm.Spec, node string) string {
+func (t *grown) missingDevice(spec specs.Spec, node string) string {
 	for _, d := range spec.Devices {
 		if all, _ := t.devices.Mappings().All(); d.Required && all[d.Name].On[node] == "" {
 			return "it has no mapping for the required device " + d.Name
@@ -106,10 +106,10 @@ func (t *grown) missingStorage(r placementRequest, node string) string {
 			return api.AsError(err).Message
 		}
 		if needed[pool] += r.diskBytes[d.Name]; needed[pool] > space.Free {
-			return fmt.Sprintf("the disks need %v, but its pool %s has only %v free", vm.Size(needed[pool]), pool, vm.Size(space.Free))
+			return fmt.Sprintf("the disks need %v, but its pool %s has only %v free", specs.Size(needed[pool]), pool, specs.Size(space.Free))
 		} else if needed[pool] > 0 && needed[pool]+r.promised[node] > space.Free {
 			return fmt.Sprintf("the disks need %v, and other guests' copies need up to %v of the %v that its pool %s has free",
-				vm.Size(needed[pool]), vm.Size(r.promised[node]), vm.Size(space.Free), pool)
+				specs.Size(needed[pool]), specs.Size(r.promised[node]), specs.Size(space.Free), pool)
 		}
 	}
 	return t.storage.SharedDiskMismatchOn(node, r.spec)
@@ -175,7 +175,7 @@ func (t *grown) choosePartner(r placementRequest, reserved map[string]registry.E
 // replicaReasonPrefix separates the reason for a new guest's partner from that for its owner.
 const replicaReasonPrefix = ". For the replica, "
 
-func (t *grown) PlaceGuest(ctx context.Context, spec vm.Spec) (api.GuestPlacement, error) {
+func (t *grown) PlaceGuest(ctx context.Context, spec specs.Spec) (api.GuestPlacement, error) {
 	here := api.GuestPlacement{Node: t.Node}
 	if resource := hostBoundResource(spec); resource != "" {
 		here.Reason = "the guest uses " + resource + " of this host"
@@ -192,7 +192,7 @@ func (t *grown) PlaceGuest(ctx context.Context, spec vm.Spec) (api.GuestPlacemen
 }
 
 // hostBoundResource names something in a spec that other hosts would not find, or returns "".
-func hostBoundResource(spec vm.Spec) string {
+func hostBoundResource(spec specs.Spec) string {
 	files := []string{spec.Kernel, spec.Initrd}
 	for _, d := range spec.Disks {
 		files = append(files, d.Image, d.Path)
@@ -216,10 +216,10 @@ func hostBoundResource(spec vm.Spec) string {
 }
 
 // thinDiskAllowance is the free space that a host needs for a new thin disk to be chosen as its owner.
-const thinDiskAllowance = 4 * vm.GiB
+const thinDiskAllowance = 4 * specs.GiB
 
 // chooseOwner ranks all nodes for a new guest. spec must have its defaults.
-func (t *grown) chooseOwner(spec vm.Spec) placement.Choice {
+func (t *grown) chooseOwner(spec specs.Spec) placement.Choice {
 	var candidates, replicaHosts []placement.Host
 	r := placementRequest{spec: spec, diskBytes: map[string]int64{}}
 	for _, d := range spec.Disks {
@@ -227,7 +227,7 @@ func (t *grown) chooseOwner(spec vm.Spec) placement.Choice {
 			r.diskBytes[d.Name] = int64(min(cmp.Or(d.Size, thinDiskAllowance), thinDiskAllowance))
 		}
 	}
-	if spec.Protection.Level != vm.ProtectNone {
+	if spec.Protection.Level != specs.ProtectNone {
 		replicaHosts = []placement.Host{}
 	}
 	for _, node := range append([]string{t.Node}, t.Peers.Names()...) {
@@ -247,16 +247,16 @@ func (t *grown) chooseOwner(spec vm.Spec) placement.Choice {
 }
 
 // whyUnfitToOwn adds to whyUnfit what only the owner needs.
-func (t *grown) whyUnfitToOwn(spec vm.Spec, node string) string {
+func (t *grown) whyUnfitToOwn(spec specs.Spec, node string) string {
 	if node == spec.Protection.ReplicaOn {
 		return "it is to hold the replica"
 	}
 	info, _ := t.Peers.InfoOf(node)
-	if spec.Accel == vm.AccelKVM && node != t.Node && !info.QEMU.KVM.FeaturesKnown() {
+	if spec.Accel == specs.AccelKVM && node != t.Node && !info.QEMU.KVM.FeaturesKnown() {
 		return "it cannot use KVM"
 	}
 	for _, d := range spec.Disks {
-		if _, mapped := info.Pools.Find(d.Pool); d.Pool != "" && d.Pool != vm.LocalPool && !mapped {
+		if _, mapped := info.Pools.Find(d.Pool); d.Pool != "" && d.Pool != specs.LocalPool && !mapped {
 			return "it has no pool " + d.Pool
 		}
 	}
@@ -270,14 +270,14 @@ func (t *grown) whyUnfitToOwn(spec vm.Spec, node string) string {
 }
 
 // explainOwner says, for `ha why`, whether this node was the best one for a guest that it is creating.
-func (t *grown) explainOwner(spec vm.Spec) string {
+func (t *grown) explainOwner(spec specs.Spec) string {
 	if choice := t.chooseOwner(spec); choice.Host == t.Node && hostBoundResource(spec) == "" {
 		return "as the owner, " + choice.Reason
 	}
 	return "it was created on " + t.Node + " by request"
 }
 
-func (t *grown) WhyUnfit(spec vm.Spec, node string) string {
+func (t *grown) WhyUnfit(spec specs.Spec, node string) string {
 	return t.whyUnfit(placementRequest{spec: spec}, node)
 }
 

@@ -14,19 +14,19 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/registry"
 	"vmctl/node/service"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // This file reserves the names and seats of a grown cluster's guests in etcd.
 
-func (t *grown) ClaimNewGuest(ctx context.Context, n NewGuest) (_ vm.Spec, release func(), _ error) {
+func (t *grown) ClaimNewGuest(ctx context.Context, n NewGuest) (_ specs.Spec, release func(), _ error) {
 	spec := n.Spec
 	if spec.UUID == "" {
 		spec.UUID = uuid.NewString()
 	} else { // only other nodes may know that a guest has had this UUID
 		t.Peers.SyncAllWithin(ctx, cluster.ThoroughSyncTimeout)
 	}
-	if err := cmp.Or(vm.CheckGuestName(spec.Name), t.capacity.CheckNotDefined(spec)); err != nil {
+	if err := cmp.Or(specs.CheckGuestName(spec.Name), t.capacity.CheckNotDefined(spec)); err != nil {
 		return spec, nil, service.SpecError(err)
 	}
 	tentative := spec
@@ -41,7 +41,7 @@ func (t *grown) ClaimNewGuest(ctx context.Context, n NewGuest) (_ vm.Spec, relea
 	return spec, release, err
 }
 
-func (t *grown) ClaimOrphan(ctx context.Context, spec vm.Spec) (release func(), _ error) {
+func (t *grown) ClaimOrphan(ctx context.Context, spec specs.Spec) (release func(), _ error) {
 	return t.claimGuest(ctx, "register", spec, true)
 }
 
@@ -52,7 +52,7 @@ func (t *grown) HighestEpochElsewhere(uuid string) uint64 { return t.Peers.Highe
 
 // claimGuest reserves the name, the first seat and a partner for a guest that this node is about to
 // own. The caller must call release when the guest is registered, or has failed to be.
-func (t *grown) claimGuest(ctx context.Context, verb string, spec vm.Spec, force bool) (release func(), _ error) {
+func (t *grown) claimGuest(ctx context.Context, verb string, spec specs.Spec, force bool) (release func(), _ error) {
 	if !t.Peers.BeginClaim(spec.UUID) {
 		return nil, api.Errorf(api.Conflict, "%s %s: a guest with that UUID is being created", verb, spec.Name)
 	}
@@ -66,7 +66,7 @@ func (t *grown) claimGuest(ctx context.Context, verb string, spec vm.Spec, force
 			if e := all[spec.UUID]; t.isReserved(spec.UUID, e) && e.Owner != t.Node && !t.Peers.IsExpelled(e.Owner) {
 				return e, api.Errorf(api.Conflict, "a guest with that UUID already exists: %s on node %s", e.Name, e.Owner)
 			}
-			r := placementRequest{spec: spec, only: spec.Protection.ReplicaOn, force: force || spec.Protection.Level == vm.ProtectNone}
+			r := placementRequest{spec: spec, only: spec.Protection.ReplicaOn, force: force || spec.Protection.Level == specs.ProtectNone}
 			choice, err := t.choosePartner(r, all)
 			claim = records.Placement{Seat: max(newest, all[spec.UUID].Seat) + 1, Owner: t.Node, Partner: choice.Host, Reason: choice.Reason}
 			entry := registry.Entry{Name: spec.Name, Seat: claim.Seat, Owner: t.Node, Partner: claim.Partner, Epoch: former + 1}

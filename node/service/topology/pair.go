@@ -13,8 +13,8 @@ import (
 	"vmctl/node/lease"
 	"vmctl/node/peerapi"
 	"vmctl/node/service"
-	"vmctl/node/task"
-	"vmctl/vm"
+	"vmctl/vm/specs"
+	"vmctl/vm/wait"
 )
 
 // pair is the Topology of two nodes, or of one. Every guest has the same partner, so there is nothing to choose or to reserve.
@@ -24,18 +24,20 @@ type pair struct {
 	clientOf peerapi.ClientFunc
 }
 
-func (p *pair) PlaceGuest(context.Context, vm.Spec) (api.GuestPlacement, error) {
+func (p *pair) PlaceGuest(context.Context, specs.Spec) (api.GuestPlacement, error) {
 	return api.GuestPlacement{Node: p.Node}, nil
 }
 
-func (*pair) ClaimNewGuest(_ context.Context, n NewGuest) (_ vm.Spec, release func(), _ error) {
+func (*pair) ClaimNewGuest(_ context.Context, n NewGuest) (_ specs.Spec, release func(), _ error) {
 	if n.IsCopy {
 		n.Spec.Protection.ReplicaOn = ""
 	}
 	return n.Spec, func() {}, nil
 }
 
-func (*pair) ClaimOrphan(context.Context, vm.Spec) (release func(), _ error) { return func() {}, nil }
+func (*pair) ClaimOrphan(context.Context, specs.Spec) (release func(), _ error) {
+	return func() {}, nil
+}
 
 func (*pair) ClaimName(context.Context, *guest.Guest, string) error { return nil }
 
@@ -45,7 +47,9 @@ func (p *pair) SyncNames(ctx context.Context) {
 
 func (*pair) HighestEpochElsewhere(string) uint64 { return 0 }
 
-func (*pair) PrepareChange(context.Context, *guest.Guest, vm.Spec, vm.Spec, bool) error { return nil }
+func (*pair) PrepareChange(context.Context, *guest.Guest, specs.Spec, specs.Spec, bool) error {
+	return nil
+}
 
 func (*pair) RequestPartner(context.Context, *guest.Guest, string, bool) []string { return nil }
 
@@ -57,7 +61,7 @@ func (*pair) PrepareDestination(_ context.Context, _ *guest.Guest, options api.M
 }
 
 // WhyUnfit knows no reason: there is no alternative, so the operation itself finds out.
-func (*pair) WhyUnfit(vm.Spec, string) string { return "" }
+func (*pair) WhyUnfit(specs.Spec, string) string { return "" }
 
 func (p *pair) CheckDrainable(ctx context.Context) error {
 	peer, paired := p.Peers.Members.Peer()
@@ -106,7 +110,7 @@ func (p *pair) ConfirmOwner(ctx context.Context, g *guest.Guest, epoch uint64) e
 		if v, err := p.clientOf(p.Peers.PartnerOf(g.ID)).VM(ctx, g.ID); err == nil && v.Owner == p.Node && v.Epoch >= epoch {
 			return nil
 		}
-		task.Sleep(ctx, 100*time.Millisecond)
+		wait.Sleep(ctx, 100*time.Millisecond)
 	}
 	return api.Errorf(api.Unreachable, "register %s: %s has not confirmed the new owner yet", g.Name(), p.DescribePartner(g.ID)).
 		WithHint("See `vmctl vm show %s`.", g.Name())

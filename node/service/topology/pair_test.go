@@ -8,14 +8,14 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
 	"vmctl/node/service/topology"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // TestPairHasNothingToChoose checks that a new guest stays on this node, and that a copy forgets the replica node of
 // its original, which may be at another site.
 func TestPairHasNothingToChoose(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		spec := agenttest.Spec("web", vm.ProtectRestart)
+		spec := agenttest.Spec("web", specs.ProtectRestart)
 		spec.Recovery.Home, spec.Protection.ReplicaOn = "b", "c"
 		if placed, err := n.Topology.PlaceGuest(t.Context(), spec); err != nil || placed.Node != "a" {
 			t.Errorf("the guest is placed on %q (%v), want a", placed.Node, err)
@@ -32,7 +32,7 @@ func TestPairHasNothingToChoose(t *testing.T) {
 
 func TestPairMigratesOnlyToThePeer(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		g := n.Guests.Get(n.MustCreate(agenttest.Spec("web", vm.ProtectNone)))
+		g := n.Guests.Get(n.MustCreate(agenttest.Spec("web", specs.ProtectNone)))
 		prepare := func(to string) error {
 			status := api.Migration{To: n.Peers.PartnerOf(g.ID)}
 			return n.Topology.Current().PrepareDestination(t.Context(), g, api.MigrationOptions{To: to}, &status, func(api.Migration) {})
@@ -61,7 +61,7 @@ func TestDrainNeedsThePeer(t *testing.T) {
 // is the highest that anybody knows.
 func TestOrphanOfAPair(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		g := n.Guests.Get(n.AddPeerGuest(agenttest.Spec("db", vm.ProtectNone)))
+		g := n.Guests.Get(n.AddPeerGuest(agenttest.Spec("db", specs.ProtectNone)))
 		pair, orphan := n.Topology.Current(), topology.Orphan{Name: "db", Guest: g, Label: records.GuestMetadataFile{Epoch: 4}}
 		if _, err := pair.LastEpochOf(t.Context(), orphan); err == nil {
 			t.Error("the orphan has an epoch without the peer's answer")

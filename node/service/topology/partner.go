@@ -17,15 +17,15 @@ import (
 	"vmctl/node/replication/mirror"
 	"vmctl/node/service"
 	"vmctl/node/state"
-	"vmctl/node/task"
-	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
+	"vmctl/vm/wait"
 )
 
 // PrepareChange checks the node that a change names for the replica. If the change protects the guest,
 // it chooses the replica's node anew, which costs nothing yet.
-func (t *grown) PrepareChange(ctx context.Context, g *guest.Guest, old, spec vm.Spec, force bool) error {
-	protects := old.Protection.Level == vm.ProtectNone && spec.Protection.Level != vm.ProtectNone && spec.Protection.Level != ""
+func (t *grown) PrepareChange(ctx context.Context, g *guest.Guest, old, spec specs.Spec, force bool) error {
+	protects := old.Protection.Level == specs.ProtectNone && spec.Protection.Level != specs.ProtectNone && spec.Protection.Level != ""
 	names := spec.Protection.ReplicaOn != old.Protection.ReplicaOn && spec.Protection.ReplicaOn != ""
 	if !protects && !names {
 		return nil
@@ -51,14 +51,14 @@ func (t *grown) PrepareChange(ctx context.Context, g *guest.Guest, old, spec vm.
 // replica is out of sync has nothing to lose, and neither has a guest that has never run.
 func needsSeed(now state.State) bool {
 	spec := now.Record().Spec
-	return spec.Protection.Level != vm.ProtectNone && len(spec.LocalDisks()) > 0 &&
+	return spec.Protection.Level != specs.ProtectNone && len(spec.LocalDisks()) > 0 &&
 		(now.IsRunning() && now.ReplicationPhase() == state.Synced || now.IsStoppedAndIdle() && (isSettled(now) || now.LocalState().Epoch != 0))
 }
 
 // isCatchingUp reports whether a guest's replica has been complete before, and is being resynced. A
 // planned move waits for that, because it can then keep the guest protected.
 func (t *grown) isCatchingUp(now state.State) bool {
-	return now.Record().Spec.Protection.Level != vm.ProtectNone && now.IsRunning() && isSettled(now) &&
+	return now.Record().Spec.Protection.Level != specs.ProtectNone && now.IsRunning() && isSettled(now) &&
 		now.ReplicationPhase() != state.Synced && now.ResyncFailure() == "" && t.Peers.IsReachable(now.Partner())
 }
 
@@ -76,7 +76,7 @@ func (t *grown) RequestPartner(ctx context.Context, g *guest.Guest, node string,
 	changed, err := t.changePartner(ctx, g, t.requestFor(ctx, g, node), "its spec has replica_on "+node)
 	if err != nil {
 		return []string{fmt.Sprintf("the replica moves to node %s later: %s", node, api.AsError(err).Message)}
-	} else if changed && spec.Protection.Level != vm.ProtectNone {
+	} else if changed && spec.Protection.Level != specs.ProtectNone {
 		return []string{fmt.Sprintf("%s is unprotected until its new replica on node %s is in sync", spec.Name, node)}
 	}
 	return nil
@@ -91,7 +91,7 @@ func (t *grown) seedPartner(ctx context.Context, g *guest.Guest, node string, ba
 	if err := cmp.Or(t.checkDisksTrusted(g.State()), g.RefuseIf(ctx, "move the replica of", guest.InTransition)); err != nil {
 		return err
 	}
-	for ; ctx.Err() == nil; task.Sleep(ctx, placementRetryDelay) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, placementRetryDelay) {
 		if err := g.Primary.SeedReplica(ctx, node, bandwidth, progress); err != nil {
 			return fmt.Errorf("copy its disks to node %s: %w", node, err)
 		}
@@ -158,7 +158,7 @@ func (t *grown) checkDisksTrusted(now state.State) error {
 // isDueToSettle reports whether the guest's replica has become complete, or is not needed.
 func isDueToSettle(now state.State) bool {
 	return now.IsOwner() && !isSettled(now) && now.Record().Migration == nil &&
-		(now.ReplicationPhase() == state.Synced || now.Record().Spec.Protection.Level == vm.ProtectNone)
+		(now.ReplicationPhase() == state.Synced || now.Record().Spec.Protection.Level == specs.ProtectNone)
 }
 
 // markSettled tells the other nodes that the guest's former replica may be deleted.
@@ -172,7 +172,7 @@ func markSettled(g *guest.Guest) error {
 }
 
 // unprotectedUntil says when a guest is protected again after a change of pair.
-func unprotectedUntil(spec vm.Spec, isSeeded bool) string {
+func unprotectedUntil(spec specs.Spec, isSeeded bool) string {
 	switch {
 	case !isSeeded:
 		return "until its new replica is in sync"
@@ -242,7 +242,7 @@ func (t *grown) changePartner(ctx context.Context, g *guest.Guest, r placementRe
 	if err := g.ChangePair(ctx, choice.Host, next.Seat, reason); err != nil {
 		return false, err
 	}
-	if g.Spec().Protection.Level != vm.ProtectNone {
+	if g.Spec().Protection.Level != specs.ProtectNone {
 		t.Journal.Record(events.Warning, "replica-reassigned", g.Name(), fmt.Sprintf(
 			"the replica of %s moves from node %s to node %s, and the guest is unprotected %s: %s",
 			g.Name(), old, choice.Host, unprotectedUntil(g.Spec(), r.isSeeded), reason))

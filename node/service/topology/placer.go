@@ -19,7 +19,7 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 const (
@@ -198,7 +198,7 @@ func (p *placer) updateRecord(g *guest.Guest) {
 func (p *placer) reasonToMove(g *guest.Guest, roster *records.Roster) (only, cause string, isUrgent bool) {
 	now := g.State()
 	spec, partner := now.Record().Spec, now.Partner()
-	isProtected, isAvailable := spec.Protection.Level != vm.ProtectNone, func(node string) bool { return !p.homeSince[node].IsZero() && roster.Has(node) }
+	isProtected, isAvailable := spec.Protection.Level != specs.ProtectNone, func(node string) bool { return !p.homeSince[node].IsZero() && roster.Has(node) }
 	info := p.Peers.Info(partner)
 	lacks := cmp.Or(info.MissingPrerequisites[g.ID], missingLabel(spec, info.Labels))
 	if lacks == "" && strings.Contains(now.ResyncFailure(), syscall.ENOSPC.Error()) { // the partner reports only the text of its errors
@@ -227,7 +227,7 @@ func (p *placer) reasonToMove(g *guest.Guest, roster *records.Roster) (only, cau
 	case wanted == partner:
 	case !p.lackingSince[g.ID].IsZero() && time.Since(p.lackingSince[g.ID]) > roster.ReprotectAfter:
 		return "", fmt.Sprintf("it would not work on node %s: %s", partner, lacks), true
-	case now.IsRunning() && spec.Recovery.Failback == vm.FailbackWhenSynced && wanted == "" && home != partner &&
+	case now.IsRunning() && spec.Recovery.Failback == specs.FailbackWhenSynced && wanted == "" && home != partner &&
 		isAvailable(home) && time.Since(p.homeSince[home]) > spec.Recovery.FailbackDelay():
 		return home, "it fails back to its home node " + home, false
 	}

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 func TestFailedMovesBackOff(t *testing.T) {
@@ -22,14 +22,14 @@ func TestFailedMovesBackOff(t *testing.T) {
 }
 
 func TestHostBoundResource(t *testing.T) {
-	for want, spec := range map[string]vm.Spec{
+	for want, spec := range map[string]specs.Spec{
 		"": {
-			Disks: []vm.Disk{{Size: vm.GiB}, {Image: "https://example.org/debian.qcow2"}}, NICs: []vm.NIC{{Bridge: "br0"}, {Type: vm.NICUser}},
+			Disks: []specs.Disk{{Size: specs.GiB}, {Image: "https://example.org/debian.qcow2"}}, NICs: []specs.NIC{{Bridge: "br0"}, {Type: specs.NICUser}},
 		},
-		"the file /srv/a.raw": {Disks: []vm.Disk{{Path: "/srv/a.raw"}}},
-		"the file /srv/a.iso": {CDROMs: []vm.Drive{{Image: "/srv/a.iso"}}},
-		"the tap device tap0": {NICs: []vm.NIC{{Tap: "tap0"}}},
-		"a forwarded port":    {NICs: []vm.NIC{{Forward: []string{"tcp:127.0.0.1:80:80"}}}},
+		"the file /srv/a.raw": {Disks: []specs.Disk{{Path: "/srv/a.raw"}}},
+		"the file /srv/a.iso": {CDROMs: []specs.Drive{{Image: "/srv/a.iso"}}},
+		"the tap device tap0": {NICs: []specs.NIC{{Tap: "tap0"}}},
+		"a forwarded port":    {NICs: []specs.NIC{{Forward: []string{"tcp:127.0.0.1:80:80"}}}},
 	} {
 		if got := hostBoundResource(spec); got != want {
 			t.Errorf("got %q, want %q", got, want)

@@ -23,18 +23,19 @@ import (
 	"vmctl/node/service/storage"
 	"vmctl/store"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Topology is everything in which the commands for a guest differ between a pair and a grown cluster.
 type Topology interface {
 	// PlaceGuest returns the node on which a new guest should be created. It reserves nothing. If no node fits, it
 	// returns this one, whose refusal to create the guest then has the details.
-	PlaceGuest(ctx context.Context, spec vm.Spec) (api.GuestPlacement, error)
+	PlaceGuest(ctx context.Context, spec specs.Spec) (api.GuestPlacement, error)
 	// ClaimNewGuest reserves a name and a partner, and returns the spec to continue with. The caller must call release
 	// when the guest is registered, or has failed to be.
-	ClaimNewGuest(ctx context.Context, n NewGuest) (_ vm.Spec, release func(), _ error)
+	ClaimNewGuest(ctx context.Context, n NewGuest) (_ specs.Spec, release func(), _ error)
 	// ClaimOrphan is like ClaimNewGuest for a guest that is registered from its files.
-	ClaimOrphan(ctx context.Context, spec vm.Spec) (release func(), _ error)
+	ClaimOrphan(ctx context.Context, spec specs.Spec) (release func(), _ error)
 	// ClaimName reserves a new name for a guest that this node owns. The caller must hold its operation lock.
 	ClaimName(ctx context.Context, g *guest.Guest, name string) error
 	// SyncNames fetches the guests whose names a claim has not ruled out.
@@ -44,14 +45,14 @@ type Topology interface {
 
 	// PrepareChange checks or chooses the partner that a guest needs with a changed spec. The caller must hold the
 	// guest's operation lock.
-	PrepareChange(ctx context.Context, g *guest.Guest, old, spec vm.Spec, force bool) error
+	PrepareChange(ctx context.Context, g *guest.Guest, old, spec specs.Spec, force bool) error
 	// RequestPartner acts on a new replica_on. The caller must hold the guest's operation lock.
 	RequestPartner(ctx context.Context, g *guest.Guest, node string, force bool) (warnings []string)
 	// PrepareDestination changes status.To from the guest's partner to the destination of a migration. Except in a dry
 	// run, it makes that node the partner.
 	PrepareDestination(ctx context.Context, g *guest.Guest, options api.MigrationOptions, status *api.Migration, progress func(api.Migration)) error
 	// WhyUnfit returns why a node cannot take a guest whatever its free memory, or "".
-	WhyUnfit(spec vm.Spec, node string) string
+	WhyUnfit(spec specs.Spec, node string) string
 	// CheckDrainable exchanges state with the other nodes, and fails if it is certain that no guest can leave this one.
 	CheckDrainable(ctx context.Context) error
 	// NeedsPartnerForRemoval reports whether a guest's removal must reach its partner.
@@ -76,7 +77,7 @@ type Topology interface {
 
 // NewGuest is a guest that this node is about to create.
 type NewGuest struct {
-	Spec   vm.Spec
+	Spec   specs.Spec
 	Host   vm.Host // this host, with the guest's accelerator
 	IsCopy bool    // a clone or a restore, whose spec may name the nodes, pools and devices of another site
 	Force  bool
@@ -142,7 +143,7 @@ func (s *Service) Current() Topology {
 func (s *Service) Run(ctx context.Context) { (&placer{Base: s.Base, grown: s.grown}).Run(ctx) }
 
 // PlaceGuest implements api.GuestPlacer.
-func (s *Service) PlaceGuest(ctx context.Context, spec vm.Spec) (api.GuestPlacement, error) {
+func (s *Service) PlaceGuest(ctx context.Context, spec specs.Spec) (api.GuestPlacement, error) {
 	return s.Current().PlaceGuest(ctx, spec)
 }
 
@@ -170,7 +171,7 @@ func (s *Service) AddToLeaseCore(ctx context.Context, g *guest.Guest, epoch uint
 
 // CheckClusterConstraints validates the parts of a spec that depend on the cluster: partner support,
 // start order and home node. before is the spec being replaced, or nil.
-func (s *Service) CheckClusterConstraints(verb string, spec vm.Spec, before *vm.Spec) error {
+func (s *Service) CheckClusterConstraints(verb string, spec specs.Spec, before *specs.Spec) error {
 	if before == nil || !before.DivertsOutput() {
 		if err := s.hardware.CheckCanDivert(verb, spec); err != nil {
 			return err
@@ -179,7 +180,7 @@ func (s *Service) CheckClusterConstraints(verb string, spec vm.Spec, before *vm.
 	if err := s.hardware.CheckPartnerSupports(verb, spec); err != nil {
 		return err
 	}
-	if mismatch := s.storage.SharedDiskMismatch(spec); mismatch != "" && spec.Protection.Level != vm.ProtectNone {
+	if mismatch := s.storage.SharedDiskMismatch(spec); mismatch != "" && spec.Protection.Level != specs.ProtectNone {
 		return api.Errorf(api.Conflict, "%s %s: %s", verb, spec.Name, mismatch).WithHint("Map the same storage on all hosts with `vmctl pool add --shared`.")
 	}
 	after := spec.Recovery.After

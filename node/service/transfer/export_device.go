@@ -11,8 +11,8 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
-	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // exportDevice writes a guest's disk to a block device of this host, so that a physical machine can
@@ -40,7 +40,7 @@ func (e *Exporter) exportDevice(ctx context.Context, g *guest.Guest, o api.Expor
 	info.Mark = fmt.Sprintf("%08x", crc32.ChecksumIEEE(identity))
 	for _, d := range g.Spec().Disks {
 		if d.Name == name && int64(d.Size) > device.Size {
-			return work, api.Errorf(api.Conflict, "%s: the guest's disk is %v, but the device is only %v", op, d.Size, vm.Size(device.Size))
+			return work, api.Errorf(api.Conflict, "%s: the guest's disk is %v, but the device is only %v", op, d.Size, specs.Size(device.Size))
 		}
 	}
 	if o.Replace == "" {
@@ -76,7 +76,7 @@ func (j *exportJob) writeDevice(ctx context.Context, name string, to *disk.HostB
 	}
 	size := stream.Size()
 	if size > to.Size {
-		return fmt.Errorf("the guest's disk is %v, but the device is only %v", vm.Size(size), vm.Size(to.Size))
+		return fmt.Errorf("the guest's disk is %v, but the device is only %v", specs.Size(size), specs.Size(to.Size))
 	}
 	buf := make([]byte, 4<<20)
 	for at, done := int64(0), int64(0); at < size; {

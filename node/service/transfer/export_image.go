@@ -23,10 +23,10 @@ import (
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
 	"vmctl/store/durable"
-	"vmctl/vm"
 	"vmctl/vm/convert"
 	"vmctl/vm/disk"
 	"vmctl/vm/nbd"
+	"vmctl/vm/specs"
 )
 
 // exportJob is the state of one export to another hypervisor's format or to a block device.
@@ -144,7 +144,7 @@ func (e *Exporter) beginExport(ctx context.Context, g *guest.Guest, o api.Export
 
 // portabilityWarnings returns a warning for each setting that the guest may need to boot, but that
 // an export for another hypervisor cannot hold.
-func portabilityWarnings(s vm.Spec) (warnings []string) {
+func portabilityWarnings(s specs.Spec) (warnings []string) {
 	if s.TPM != nil && *s.TPM {
 		warnings = append(warnings, "its TPM is not exported: a disk locked by the TPM, for example with BitLocker, will need its recovery key")
 	}
@@ -168,7 +168,7 @@ func portabilityWarnings(s vm.Spec) (warnings []string) {
 // selectDisk returns the name of the requested disk, or of the guest's only disk if name is empty.
 func selectDisk(g *guest.Guest, name string) (string, error) {
 	var names []string
-	disks := slices.DeleteFunc(slices.Clone(g.Spec().Disks), vm.Disk.IsFirmwareOrTPM)
+	disks := slices.DeleteFunc(slices.Clone(g.Spec().Disks), specs.Disk.IsFirmwareOrTPM)
 	for _, d := range disks {
 		if d.Name == name || name == "" && len(disks) == 1 {
 			return d.Name, nil

@@ -18,6 +18,7 @@ import (
 	"vmctl/snapshot/repository"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 func checkAbsolutePath(path string) error {
@@ -89,7 +90,7 @@ func watchTransferSpace(ctx context.Context, dir string, cancel context.CancelCa
 	return task.Start(ctx, func(ctx context.Context) {
 		task.Every(ctx, transferSpaceInterval, func() {
 			if free, total, err := disk.FileSystemSpace(dir); err == nil && free < snapshot.ReservedFreeBytes(total) {
-				cancel(fmt.Errorf("%w: only %v free in %s, which is reserved for guests", vm.ErrNoSpace, vm.Size(free)/vm.MiB*vm.MiB, dir))
+				cancel(fmt.Errorf("%w: only %v free in %s, which is reserved for guests", vm.ErrNoSpace, specs.Size(free)/specs.MiB*specs.MiB, dir))
 			}
 		})
 	})

@@ -21,6 +21,7 @@ import (
 	"vmctl/vm/convert"
 	"vmctl/vm/disk"
 	"vmctl/vm/network"
+	"vmctl/vm/specs"
 )
 
 // importJob is the state of one import from another hypervisor or from a running machine.
@@ -82,7 +83,7 @@ func (c *importJob) plan(ctx context.Context) error {
 func (c *importJob) validateSpec() error {
 	host := c.hardware.Host
 	err := vm.Validate(c.spec().WithDefaults(host), host)
-	if f := c.work.Foreign; err != nil && (f.CPUs > host.CPUs || vm.Size(f.Memory) > host.Memory) {
+	if f := c.work.Foreign; err != nil && (f.CPUs > host.CPUs || specs.Size(f.Memory) > host.Memory) {
 		return api.Errorf(api.Usage, "import %s: %v", c.options.Path, err).WithHint("Reduce its size with --cpus and --memory.")
 	}
 	return err
@@ -114,7 +115,7 @@ func (c *importJob) noteHardware() {
 	if c.guest.Firmware == convert.UEFI {
 		c.note("its UEFI variables are not imported, and Secure Boot is off: if its boot loader is not at a standard path, add a boot entry from its display")
 	}
-	if slices.ContainsFunc(c.spec().Disks, func(d vm.Disk) bool { return d.Bus == vm.BusSATA }) {
+	if slices.ContainsFunc(c.spec().Disks, func(d specs.Disk) bool { return d.Bus == specs.BusSATA }) {
 		c.note("its disks use SATA, which all but cloud kernels support; if it has virtio drivers, `vmctl vm set %s --bus virtio` makes them faster", c.work.VM)
 	}
 }
@@ -194,8 +195,8 @@ func (c *importJob) inspectDisks(ctx context.Context) error {
 			if err != nil {
 				return fmt.Errorf("%w: disk %s: %w", convert.ErrInvalidImportSource, d.File, err)
 			}
-			if d.Size > 0 && (d.Size-image.Size > int64(vm.MiB) || image.Size-d.Size > int64(vm.MiB)) {
-				c.note("disk %s has size %v, not %v as its description says", d.File, vm.Size(image.Size), vm.Size(d.Size))
+			if d.Size > 0 && (d.Size-image.Size > int64(specs.MiB) || image.Size-d.Size > int64(specs.MiB)) {
+				c.note("disk %s has size %v, not %v as its description says", d.File, specs.Size(image.Size), specs.Size(d.Size))
 			}
 			c.noteFiles(view.Name, source)
 			view.Size, view.Format = image.Size, source.Format
@@ -206,7 +207,7 @@ func (c *importJob) inspectDisks(ctx context.Context) error {
 		case d.Size == 0:
 			return fmt.Errorf("%w: disk %d has neither a file nor a size", convert.ErrInvalidImportSource, i+1)
 		}
-		c.sizes = append(c.sizes, max(int64(vm.MiB), (view.Size+511)/512*512))
+		c.sizes = append(c.sizes, max(int64(specs.MiB), (view.Size+511)/512*512))
 		c.work.TotalBytes += view.Size
 		c.work.Foreign.Disks = append(c.work.Foreign.Disks, view)
 	}
@@ -224,33 +225,33 @@ func (c *importJob) noteFiles(name string, source disk.SourceImage) {
 }
 
 // spec returns the spec of the imported guest.
-func (c *importJob) spec() vm.Spec {
+func (c *importJob) spec() specs.Spec {
 	f := c.work.Foreign
-	s := vm.Spec{Name: c.work.VM, CPUs: f.CPUs, Memory: vm.Size(f.Memory), Display: vm.DisplayVNC, Firmware: f.Firmware}
+	s := specs.Spec{Name: c.work.VM, CPUs: f.CPUs, Memory: specs.Size(f.Memory), Display: specs.DisplayVNC, Firmware: f.Firmware}
 	if c.guest.IsWindows() { // add no TPM and no Secure Boot: a new TPM could not unseal the old TPM's secrets
-		s.OS, s.SecureBoot, s.TPM = vm.OSWindows, new(false), new(false)
+		s.OS, s.SecureBoot, s.TPM = specs.OSWindows, new(false), new(false)
 	}
 	if id, err := uuid.Parse(c.guest.UUID); err == nil && id != uuid.Nil && c.Guests.Get(id.String()) == nil {
 		s.UUID = id.String()
 	}
-	ports := vm.SATAPorts
+	ports := specs.SATAPorts
 	for i, d := range f.Disks {
-		bus := vm.BusVirtio
+		bus := specs.BusVirtio
 		if ports > 0 && !c.guest.CanUseVirtioDisk(i, d.Format) {
-			bus, ports = vm.BusSATA, ports-1
+			bus, ports = specs.BusSATA, ports-1
 		}
-		s.Disks = append(s.Disks, vm.Disk{Name: d.Name, Size: vm.Size(c.sizes[i]), Format: vm.FormatRaw, Bus: bus})
+		s.Disks = append(s.Disks, specs.Disk{Name: d.Name, Size: specs.Size(c.sizes[i]), Format: specs.FormatRaw, Bus: bus})
 	}
 	if c.guest.BootDisk != 0 {
 		s.Boot = []string{f.Disks[c.guest.BootDisk].Name}
 	}
 	for i, n := range f.NICs {
-		nic := vm.NIC{Type: vm.NICUser, MAC: n.MAC, Bridge: n.Bridge, Network: n.Private, VLAN: n.VLAN}
-		if model := c.guest.NICs[i].Model; model == vm.ModelVirtio || model == vm.ModelE1000E {
+		nic := specs.NIC{Type: specs.NICUser, MAC: n.MAC, Bridge: n.Bridge, Network: n.Private, VLAN: n.VLAN}
+		if model := c.guest.NICs[i].Model; model == specs.ModelVirtio || model == specs.ModelE1000E {
 			nic.Model = model
 		}
 		if n.Bridge+n.Private != "" {
-			nic.Type = vm.NICBridge
+			nic.Type = specs.NICBridge
 		}
 		s.NICs = append(s.NICs, nic)
 	}
@@ -262,7 +263,7 @@ func (c *importJob) apiError(ctx context.Context, err error) error {
 	var apiErr *api.Error
 	op := "import " + c.options.Path
 	switch {
-	case ctx.Err() != nil, errors.As(err, &apiErr), errors.Is(err, vm.ErrBadSpec):
+	case ctx.Err() != nil, errors.As(err, &apiErr), errors.Is(err, specs.ErrBadSpec):
 		return err
 	case errors.Is(err, convert.ErrSelectGuest):
 		return api.Errorf(api.Usage, "%s: %v", op, err).WithHint("Import each guest separately with --guest NAME.")
@@ -298,9 +299,9 @@ func (c *importJob) noteChanges() {
 		c.note("it boots from %s", spec.Boot[0])
 	}
 	for i, n := range spec.NICs {
-		defaultModel := vm.ModelVirtio
-		if spec.OS == vm.OSWindows {
-			defaultModel = vm.ModelE1000E
+		defaultModel := specs.ModelVirtio
+		if spec.OS == specs.OSWindows {
+			defaultModel = specs.ModelE1000E
 		}
 		if was, is := c.guest.NICs[i].Model, cmp.Or(n.Model, defaultModel); was != "" && was != is {
 			c.note("NIC %d had model %.40s, and is %s here", i+1, was, is)
@@ -312,7 +313,7 @@ func (c *importJob) noteChanges() {
 }
 
 // hasMerged reports whether bus has disks that were on a different bus in the source guest.
-func (c *importJob) hasMerged(spec vm.Spec, bus string) bool {
+func (c *importJob) hasMerged(spec specs.Spec, bus string) bool {
 	for i, d := range spec.Disks {
 		if d.Bus == bus && c.guest.Disks[i].Bus != bus {
 			return true
@@ -326,7 +327,7 @@ func linuxName(bus string, position int) (letters string) {
 	for ; position > 0; position = (position - 1) / 26 {
 		letters = string(rune('a'+(position-1)%26)) + letters
 	}
-	if bus == vm.BusVirtio {
+	if bus == specs.BusVirtio {
 		return "/dev/vd" + letters
 	}
 	return "/dev/sd" + letters

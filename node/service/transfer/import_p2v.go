@@ -18,6 +18,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/convert"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // p2vSource is an SSH connection to a running machine that is being imported.
@@ -197,7 +198,7 @@ func (c *importJob) copyInPasses(ctx context.Context, r p2vSource, disks []conve
 		}
 	}()
 	for i, d := range disks {
-		path := l.DiskFile(vm.Disk{Name: c.work.Foreign.Disks[i].Name, Format: vm.FormatRaw}, false).Path
+		path := l.DiskFile(specs.Disk{Name: c.work.Foreign.Disks[i].Name, Format: specs.FormatRaw}, false).Path
 		file, err := disk.OpenWriter(ctx, path)
 		if err != nil {
 			return err

@@ -15,6 +15,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/convert"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // importV2V creates a guest from the files of another hypervisor.
@@ -91,7 +92,7 @@ func (c *importJob) checkSpace() error {
 		return err
 	}
 	return api.Errorf(api.Unsafe, "import %s: its disks need about %v, and node %s has %v free",
-		c.options.Path, vm.Size(c.dataBytes)/vm.MiB*vm.MiB, c.Node, vm.Size(free)/vm.MiB*vm.MiB).
+		c.options.Path, specs.Size(c.dataBytes)/specs.MiB*specs.MiB, c.Node, specs.Size(free)/specs.MiB*specs.MiB).
 		WithHint("Free some space, or use --force to try anyway.")
 }
 
@@ -146,7 +147,7 @@ func (c *importJob) copyDisks(ctx context.Context, l vm.Layout) error {
 			return err
 		}
 		size := c.work.Foreign.Disks[i].Size
-		to := l.DiskFile(vm.Disk{Name: c.work.Foreign.Disks[i].Name, Format: vm.FormatRaw}, false).Path
+		to := l.DiskFile(specs.Disk{Name: c.work.Foreign.Disks[i].Name, Format: specs.FormatRaw}, false).Path
 		report := func(fraction float64) { meter.report(before + int64(fraction*float64(size))) }
 		if err := (disk.UntrustedImageConverter{Path: c.hardware.Host.QEMUImg}).CopyToRaw(ctx, source, to, report); err != nil {
 			return fmt.Errorf("copy disk %s: %w", d.File, err)
@@ -197,7 +198,7 @@ func (c *importJob) restoreVMA(ctx context.Context, l vm.Layout) (err error) {
 		}
 	}()
 	for i, d := range c.guest.Disks {
-		path := l.DiskFile(vm.Disk{Name: c.work.Foreign.Disks[i].Name, Format: vm.FormatRaw}, false).Path
+		path := l.DiskFile(specs.Disk{Name: c.work.Foreign.Disks[i].Name, Format: specs.FormatRaw}, false).Path
 		if targets["drive-"+d.Slot], err = disk.OpenWriter(ctx, path); err != nil {
 			delete(targets, "drive-"+d.Slot)
 			return err

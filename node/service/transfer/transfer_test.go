@@ -21,6 +21,7 @@ import (
 	"vmctl/store/shmtest"
 	"vmctl/vm"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 func TestMain(m *testing.M) { os.Exit(shmtest.RunTestsOnTmpfs(m)) }
@@ -52,7 +53,7 @@ func TestExportFileTooLarge(t *testing.T) {
 // not get.
 func TestPortabilityWarnings(t *testing.T) {
 	yes := true
-	for want, spec := range map[string]vm.Spec{"TPM": {TPM: &yes}, "UEFI": {Firmware: "uefi"}, "--kernel": {Kernel: "vmlinuz"}} {
+	for want, spec := range map[string]specs.Spec{"TPM": {TPM: &yes}, "UEFI": {Firmware: "uefi"}, "--kernel": {Kernel: "vmlinuz"}} {
 		if got := portabilityWarnings(spec); len(got) != 1 || !strings.Contains(got[0], want) {
 			t.Errorf("%s: %q", want, got)
 		}
@@ -64,7 +65,7 @@ func TestPortabilityWarnings(t *testing.T) {
 func TestFailedImportLeavesNoSnapshot(t *testing.T) {
 	source, path := snapshotstest.NewHost(t), filepath.Join(t.TempDir(), "web.vmctl")
 	snap := source.Snapshot("web", "exported", snapshotstest.RandomBytes(1, 1<<16), func(r *snapshot.Record) {
-		r.Spec.Disks = []vm.Disk{{Name: "disk0", Size: 1 << 16}}
+		r.Spec.Disks = []specs.Disk{{Name: "disk0", Size: 1 << 16}}
 	})
 	from, err := source.Local.Open(t.Context())
 	source.Must(err)
@@ -81,7 +82,7 @@ func TestFailedImportLeavesNoSnapshot(t *testing.T) {
 	b.StateDir = filepath.Join(b.StateDir, "missing")
 	snaps := newSnapshots(b)
 	cloner := snapshots.NewCloner(snaps, nil, nil, nil, nil, disk.QEMUImg{})
-	anyNetwork := hardware.New(b.Base, vm.Host{}, "", nil, nil, func(vm.Spec) error { return nil })
+	anyNetwork := hardware.New(b.Base, vm.Host{}, "", nil, nil, func(specs.Spec) error { return nil })
 	importer := NewImporter(b.Base, snaps, cloner, anyNetwork, nil, nil)
 	_, err = importer.ImportGuest(t.Context(), api.ImportOptions{Path: path, Name: "copy"}, func(api.ImportExportProgress) {})
 	if !errors.Is(err, fs.ErrNotExist) {
@@ -97,7 +98,7 @@ func TestExportSparesPartFile(t *testing.T) {
 	for _, format := range []string{api.ExportVmctl, api.ExportOVA} {
 		b, path := snapshotstest.NewHost(t), filepath.Join(t.TempDir(), "web")
 		b.AddGuest("web")
-		b.Snapshot("web", "first", snapshotstest.RandomBytes(1, 1<<16), func(r *snapshot.Record) { r.Spec.Disks = []vm.Disk{{Name: "disk0", Size: 1 << 16}} })
+		b.Snapshot("web", "first", snapshotstest.RandomBytes(1, 1<<16), func(r *snapshot.Record) { r.Spec.Disks = []specs.Disk{{Name: "disk0", Size: 1 << 16}} })
 		b.Must(os.WriteFile(path+".part", []byte("mine"), 0o600))
 		exporter := NewExporter(b.Base, newSnapshots(b), &storage.Service{Base: b.Base}, "")
 		_, err := exporter.ExportGuest(t.Context(), "web", api.ExportOptions{Path: path, Format: format, Snapshot: "first"}, func(api.ImportExportProgress) {})

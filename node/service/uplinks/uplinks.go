@@ -13,8 +13,8 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/service/storage"
 	"vmctl/node/state"
-	"vmctl/vm"
 	"vmctl/vm/network"
+	"vmctl/vm/specs"
 )
 
 // Advisor tells whether a guest has lost an uplink, and whether its partner could give it one.
@@ -60,7 +60,7 @@ func (a *Advisor) divergedAtRiskOnPartner(g *guest.Guest) string {
 }
 
 // LossOnPartner describes an uplink of the guest that its partner has lost, or returns "".
-func (a *Advisor) LossOnPartner(spec vm.Spec) string {
+func (a *Advisor) LossOnPartner(spec specs.Spec) string {
 	info := a.Peers.Info(a.Peers.PartnerOf(spec.UUID))
 	if bridge := info.Uplinks.FirstLost(spec.Bridges()); bridge != "" {
 		return hostnet.UplinkText(bridge, info.Uplinks[bridge])

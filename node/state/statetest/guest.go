@@ -10,6 +10,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // ID is the guest's UUID.
@@ -35,7 +36,7 @@ func NewGuest(t *testing.T, owner ha.NodeID) *Guest {
 		Name: "a", DB: db, Log: slog.New(slog.DiscardHandler), Alarms: g.EventFixture.Alarms, Peers: g.Peers, OnRecordWritten: func() {},
 		Layout: func(id string) vm.Layout { return vm.NewLayout(dir, dir, dir, id) },
 	}
-	record := records.Guest{Spec: vm.Spec{Name: "web", Protection: vm.Protection{Level: vm.ProtectResume}}}
+	record := records.Guest{Spec: specs.Spec{Name: "web", Protection: specs.Protection{Level: specs.ProtectResume}}}
 	g.Guest = state.New(g.Host, ID, record, records.LocalState{}, func(*state.State) {})
 	g.SetOwner(owner, 1)
 	return g
@@ -47,7 +48,7 @@ func (g *Guest) SetLocalState(local records.LocalState) {
 }
 
 // SetDisks sets the disks of the guest's spec.
-func (g *Guest) SetDisks(disks ...vm.Disk) {
+func (g *Guest) SetDisks(disks ...specs.Disk) {
 	SetState(g, func(s *StateFields) { s.Record.Spec.Disks = disks })
 }
 

@@ -21,6 +21,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/nbd"
 	"vmctl/vm/qmp"
+	"vmctl/vm/specs"
 )
 
 // connPurpose is the label with which the transport identifies the connection between primary and
@@ -197,7 +198,7 @@ func activityLogConfig(dir string, monitor qmp.Executor, config childConfig) (*c
 		WriteTracker: &vm.DiskWriteTracker{Monitor: monitor, Disks: []vm.BlockDevice{{Monitor: monitor, Name: diskName}},
 			ActivityLogSocket: filepath.Join(dir, "log"), NBDSocket: config.Export},
 		ConnectToGuard:    func(context.Context) (io.Closer, error) { return io.NopCloser(nil), nil }, // a storage daemon has no guard
-		MaxHotExtentBytes: vm.Protection{}.ActivityLogHotSetBytes,
+		MaxHotExtentBytes: specs.Protection{}.ActivityLogHotSetBytes,
 	}, l.RecordQEMUStart()
 }
 

@@ -19,7 +19,7 @@ import (
 	"vmctl/ha/wire"
 	"vmctl/node/lease"
 	"vmctl/node/transport"
-	"vmctl/vm/guard"
+	"vmctl/vm/boottime"
 )
 
 // node simulates one host of a two-node cluster: its lease state machine (core) and its connection
@@ -72,7 +72,7 @@ func newNode(ctx context.Context, id, other *transport.TLSIdentity, to transport
 		Mode: ha.ModeWitness, Witness: ha.NodeID(transport.WitnessID(to.Fingerprint)),
 	}
 	core, err := ha.NewLeaseCore(ha.LeaseCoreSetup{
-		Self: n.self, AgentStartCount: 1, Timing: ha.DefaultLeaseTiming(), Start: ha.Time(guard.BoottimeNS()), Cluster: cluster,
+		Self: n.self, AgentStartCount: 1, Timing: ha.DefaultLeaseTiming(), Start: ha.Time(boottime.NowNS()), Cluster: cluster,
 	})
 	if err != nil {
 		return nil, err
@@ -148,7 +148,7 @@ func (n *node) run(ctx context.Context, guests int, delay time.Duration) {
 // step feeds an event to the lease state machine and performs the resulting actions. It simulates a
 // guard that accepts each lease deadline immediately, and a replica that is in sync.
 func (n *node) step(event ha.Event) {
-	for _, action := range n.core.Step(ha.Time(guard.BoottimeNS()), event) {
+	for _, action := range n.core.Step(ha.Time(boottime.NowNS()), event) {
 		switch a := action.(type) {
 		case ha.Send:
 			n.send(a)

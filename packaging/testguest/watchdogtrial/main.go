@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"vmctl/vm/boottime"
 	"vmctl/vm/guard"
 	"vmctl/vm/watchdog"
 )
@@ -115,7 +116,7 @@ func testStuckGuard(ctx context.Context, agent *watchdog.Client) error {
 	}
 	report("guard stopped")
 	for range 200 {
-		report("alive %d ms after the deadline", (guard.BoottimeNS()-s.Deadline)/1e6)
+		report("alive %d ms after the deadline", (boottime.NowNS()-s.Deadline)/1e6)
 		time.Sleep(50 * time.Millisecond)
 	}
 	return errors.New("the host was not reset")
@@ -125,7 +126,7 @@ func startGuard(ctx context.Context, agent *watchdog.Client, name string) (*guar
 	guest, err := guard.Start(ctx, "/proc/self/exe", guard.LaunchConfig{
 		Guest: guard.GuestIdentity{Name: name, UUID: name}, Argv: []string{"/bin/busybox", "sleep", "600"},
 		ConfigPath: "/" + name + ".json", LogPath: "/" + name + ".log", Socket: "/" + name + ".sock", ExitPath: "/" + name + ".exit",
-		Epoch: 1, DeadlineNS: guard.BoottimeNS() + lease,
+		Epoch: 1, DeadlineNS: boottime.NowNS() + lease,
 	}, &guard.SetsidLauncher{})
 	if err != nil {
 		return nil, err
@@ -138,7 +139,7 @@ func startGuard(ctx context.Context, agent *watchdog.Client, name string) (*guar
 
 func renewFor(ctx context.Context, guest *guard.Client, duration time.Duration) error {
 	for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
-		if err := guest.RenewLease(ctx, 1, guard.BoottimeNS()+lease); err != nil {
+		if err := guest.RenewLease(ctx, 1, boottime.NowNS()+lease); err != nil {
 			return err
 		}
 	}

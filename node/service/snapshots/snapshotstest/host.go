@@ -20,7 +20,7 @@ import (
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
 	"vmctl/store"
-	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // Host is node a, with an empty snapshot store and no guests.
@@ -73,7 +73,7 @@ func (h *Host) RemovedGuestNames() map[string]string { return nil }
 
 // AddGuest adds a stopped guest that this node owns. Its UUID is its name and "-uuid".
 func (h *Host) AddGuest(name string) *guest.Guest {
-	g := h.Guests.NewGuest(vm.Spec{Name: name, UUID: name + "-uuid"})
+	g := h.Guests.NewGuest(specs.Spec{Name: name, UUID: name + "-uuid"})
 	g.SetOwner("a", 1)
 	h.Guests.Add(g)
 	return g
@@ -92,7 +92,7 @@ func (h *Host) Snapshot(vmName, name string, disk []byte, changes ...func(*snaps
 	h.Must(w.AddStream(ctx, "disk.disk0", size, repository.BytesSource(disk), nil))
 	about := snapshot.Record{
 		ID: strings.ToUpper(vmName + name), VM: vmName + "-uuid", Name: name, Node: "a", Time: time.Now(), Bytes: size,
-		Spec: vm.Spec{Name: vmName}, Disks: []snapshot.Disk{{Name: "disk0", Size: size}},
+		Spec: specs.Spec{Name: vmName}, Disks: []snapshot.Disk{{Name: "disk0", Size: size}},
 	}
 	for _, change := range changes {
 		change(&about)
