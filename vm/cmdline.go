@@ -28,6 +28,8 @@ type StartOptions struct {
 	// NoHostNetwork connects bridge and tap NICs to dummy hubs. The host's network is untouched,
 	// and the device state is the same as with taps.
 	NoHostNetwork bool
+	// NoKernel leaves out the kernel, which is no part of the device state.
+	NoKernel bool
 	// ReuseTaps reuses the taps left by the guest's previous QEMU, which had the same NICs.
 	ReuseTaps bool
 	// NoVhost runs NICs that are configured for vhost-net without it. Start sets it if the host
@@ -106,7 +108,7 @@ func Cmdline(s specs.Spec, l Layout, h Host, options StartOptions) []string {
 	for i, n := range s.NICs {
 		line = append(line, nicArguments(s, i, n, options)...)
 	}
-	if s.Kernel != "" {
+	if s.Kernel != "" && !options.NoKernel {
 		line = append(line, "-kernel", l.KernelPath())
 		if s.Initrd != "" {
 			line = append(line, "-initrd", l.InitrdPath())

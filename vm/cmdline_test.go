@@ -266,6 +266,16 @@ func TestBIOSBootsFromModernDisks(t *testing.T) {
 	}
 }
 
+func TestCompatCheckHasTheGuestsDiskDevices(t *testing.T) {
+	for _, kernel := range []string{"", "/boot/vmlinuz"} {
+		s := specs.Spec{Name: "bios", Virtio: specs.VirtioLegacy, Kernel: kernel, Disks: []specs.Disk{{Size: specs.GiB}}}.WithDefaults(testHost())
+		guest, checked := diskDeviceArguments(s, 0, Layout{})[1], diskDeviceArguments(specs.HardwareOnlySpec(s), 0, Layout{})[1]
+		if strings.Contains(guest, "disable-modern") != strings.Contains(checked, "disable-modern") {
+			t.Errorf("with the kernel %q, the guest has %s, but the check has %s", kernel, guest, checked)
+		}
+	}
+}
+
 func FuzzParseSpec(f *testing.F) {
 	f.Add([]byte("name: a\ndisks: [{size: 1G}]\n"))
 	f.Add([]byte("name: &x a\nuuid: *x\n---\n"))

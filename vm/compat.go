@@ -236,7 +236,7 @@ func withCompatMachine(
 	// started it exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	env.Host.VGAROM = "" // the VGA ROM is not needed, because this QEMU never boots
+	env.Host.VGAROM, o.NoKernel = "", true // neither is needed, because this QEMU never boots
 	line := Cmdline(hardware, m.layout, env.Host, o)
 	qemu := exec.CommandContext(ctx, line[0], line[1:]...)
 	qemu.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}

@@ -146,7 +146,12 @@ func (s Spec) FieldsUnknownToLastRelease() []string {
 // unless it is cleared here, so that the check covers a new setting by itself.
 func HardwareOnlySpec(s Spec) Spec {
 	s.Name, s.UUID, s.OriginalName, s.Description, s.Labels, s.Template = "trial", "", "", "", nil, false
-	s.OS, s.Kernel, s.Initrd, s.Append, s.Boot = "", "", "", "", nil
+	s.OS, s.Initrd, s.Append, s.Boot = "", "", "", nil
+	if s.Kernel != "" && s.Virtio == VirtioLegacy { // its disks are legacy devices only if the BIOS need not boot from them
+		s.Kernel = "kernel"
+	} else {
+		s.Kernel = ""
+	}
 	s.Protection, s.Restart, s.Recovery, s.Limits = Protection{}, Restart{}, Recovery{}, Limits{}
 	s.Isolation, s.Autostart, s.Standby = "", false, nil
 	s.CDROMs, s.Devices = WithoutCDMedia(s.CDROMs), s.EmptyPorts()
