@@ -32,8 +32,14 @@ func platformFlags(change bool) []cli.Flag {
 	}
 }
 
+// plainFlags are the platform flags whose value goes unchanged to the spec's key of the same name. An empty value clears
+// a setting that is clearable, and is refused for the others.
+var plainFlags = map[string]struct{ clearable bool }{
+	"os": {}, "firmware": {}, "secure-boot": {}, "tpm": {}, "tablet": {}, "virtio": {},
+}
+
 func addPlatformFields(c *cli.Context, fields map[string]any) {
-	for _, name := range []string{"os", "firmware", "secure-boot", "tpm", "tablet", "virtio"} {
+	for name := range plainFlags {
 		if c.IsSet(name) {
 			fields[strings.ReplaceAll(name, "-", "_")] = c.Value(name)
 		}

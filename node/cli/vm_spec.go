@@ -290,7 +290,7 @@ func checkSpecFlags(c *cli.Context) error {
 		name := flag.Names()[0]
 		_, isBool := flag.(*cli.BoolFlag)
 		clears := slices.Contains([]string{"kernel", "initrd", "append", "cloud-init", "gateway", "boot", "description", "replica-on", "host-label"}, name)
-		if !c.IsSet(name) || isBool || clears && c.Command.Name == "set" {
+		if !c.IsSet(name) || isBool || (clears || plainFlags[name].clearable) && c.Command.Name == "set" {
 			continue
 		}
 		value := c.Value(name)
