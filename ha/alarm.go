@@ -74,10 +74,11 @@ func (c *LeaseCore) updateAlarms() {
 		leased := mine && r.Run && c.now-max(c.start, g.hold.since) > c.timers.lease && !inStartupGrace(c, g)
 		c.setAlarmLazy(AlarmLeaseExpired, r.Guest, leased && remaining <= 0, func() string { return c.leaseExpiredText(g) })
 		expiring := leased && remaining > 0 && remaining < g.hold.leaseLength/2
-		c.setAlarm(AlarmLeaseExpiring, r.Guest, expiring, "the lease expires soon, because neither the peer nor the witness renews it")
+		c.setAlarm(AlarmLeaseExpiring, r.Guest, expiring, "the lease expires soon, because neither the partner nor the third vote renews it")
 		c.updateNotTakenOverAlarm(g)
 		stuck := r.Promised != 0 && g.cand.claimID != 0 && !c.isReachable(r.Arbiter)
-		c.setAlarm(AlarmFailoverClaimUnanswered, r.Guest, stuck, "a failover has begun, but the witness does not answer; the guest cannot run until it does")
+		c.setAlarm(AlarmFailoverClaimUnanswered, r.Guest, stuck,
+			"a failover has begun, but the third vote does not answer; the guest cannot run until it does")
 	}
 	c.setAlarmLazy(AlarmTiebreakerPending, "", modePending, c.modePendingText)
 	if c.cluster.Mode != ModeFence || c.isReachable(peer) {
@@ -96,7 +97,7 @@ func (c *LeaseCore) updateNotTakenOverAlarm(g *guest) {
 	c.setAlarmLazy(AlarmNotTakenOver, r.Guest, lost, func() string { return c.notTakenOverText(g) })
 }
 
-const unprotectedText = "the replica on the peer is not in sync, so the guest cannot fail over"
+const unprotectedText = "the replica on the partner is not in sync, so the guest cannot fail over"
 
 func (c *LeaseCore) leaseExpiredText(g *guest) string {
 	return "the guest must not run: " + c.noLeaseReason(g)

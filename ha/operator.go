@@ -29,7 +29,7 @@ func (c *LeaseCore) promote(e Promote) {
 	case c.now-c.start <= c.timers.failureTimeout:
 		refuse(CodeUnsafe, "this node just started; try again in %v", time.Duration(c.timers.failureTimeout-(c.now-c.start)))
 	case g.rec.Owner == c.self && witnessUp:
-		refuse(CodeUnsafe, "the witness %s answers, but does not confirm the lease", witnessID)
+		refuse(CodeUnsafe, "the third vote, %s, answers, but does not confirm the lease", witnessID)
 	case g.rec.Owner == c.self:
 		c.forceUnleased(g, e)
 	case (g.rec.Outdated || !g.cand.ready) && !e.AcceptOutdated:
@@ -76,7 +76,7 @@ func (c *LeaseCore) forceUnleased(g *guest, e Promote) {
 		g.hold.arm, g.hold.armFor, g.hold.armSent = 0, "", false
 		c.bumpRevision(g)
 	}
-	c.explain(g, Promoted, func() string { return "an operator confirmed that the peer is off: runs without a lease" })
+	c.explain(g, Promoted, func() string { return "an operator confirmed that the partner is off: runs without a lease" })
 	c.reply(e.ID, OK, "runs without a lease")
 }
 

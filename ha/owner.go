@@ -139,11 +139,11 @@ func (c *LeaseCore) switchOver(e Switchover) {
 	case g.rec.Taking:
 		c.reply(e.ID, CodeConflict, "the guest is being taken over here")
 	case c.peer() == "" || !c.isReachable(c.peer()):
-		c.reply(e.ID, CodeUnreachable, "the peer is unreachable")
+		c.reply(e.ID, CodeUnreachable, "the partner is unreachable")
 	case g.rec.Outdated && !e.StateFullyMigrated:
-		c.reply(e.ID, CodeOutdated, "the replica on the peer is not in sync")
+		c.reply(e.ID, CodeOutdated, "the replica on the partner is not in sync")
 	case g.rec.Arbiter != g.rec.Bound || g.hold.arm != 0:
-		c.reply(e.ID, CodeConflict, "the witness is being changed; try again")
+		c.reply(e.ID, CodeConflict, "the third vote is being changed; try again")
 	default:
 		r := &g.rec
 		r.Epoch, r.Rev = r.Epoch+1, 0

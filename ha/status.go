@@ -162,7 +162,7 @@ func predictFailover(c *LeaseCore, g *guest) (VoterLossOutcome, string) {
 	case arbiter == c.self:
 		return FailsOver, "its lease from " + string(c.self) + " would expire"
 	case !c.isReachable(arbiter):
-		return StaysDown, "the witness " + string(arbiter) + " is unreachable"
+		return StaysDown, "the third vote, " + string(arbiter) + ", is unreachable"
 	}
 	return FailsOver, string(c.self) + " and " + string(arbiter) + " would vote for it"
 }

@@ -122,7 +122,7 @@ func TestWithoutNumbers(t *testing.T) {
 		a, b string
 		same bool
 	}{
-		{"peer refused checkpoint 1/37: no room", "peer refused checkpoint 1/38: no room", true},
+		{"the replica refused checkpoint 1/37: no room", "the replica refused checkpoint 1/38: no room", true},
 		{"dial 10.0.0.2:7440: refused", "dial 10.0.0.2:7440: no route to host", false},
 		{"", "link lost", false},
 	} {

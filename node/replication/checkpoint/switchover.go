@@ -12,7 +12,7 @@ import (
 )
 
 // ErrSwitchedOver ends replication after ownership of the guest has been transferred to the peer.
-var ErrSwitchedOver = errors.New("the guest was switched over to the peer")
+var ErrSwitchedOver = errors.New("the guest was switched over to its partner")
 
 // switchoverTimeout is the maximum pause for a switchover, including the transfer of the final
 // checkpoint. After the timeout the guest resumes on this host.

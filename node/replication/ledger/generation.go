@@ -58,7 +58,7 @@ func (l *Ledger) match(r *ReplicaResyncState, noLostWrites bool) (m ReplicaCompa
 		return ReplicaComparison{FullResyncReason: "the replica's host runs a version without disk generations"}
 	}
 	if m.FullResyncReason = l.Reason; m.FullResyncReason == "" && r.Reason != "" {
-		m.FullResyncReason = "on the peer, " + r.Reason
+		m.FullResyncReason = "on the replica's host, " + r.Reason
 	}
 	theirs, theirsErr := r.OutOfSync.decode()
 	unconfirmed, unconfirmedErr := r.Unconfirmed.decode()

@@ -22,9 +22,9 @@ var (
 	// errReplaced ends a link when a newer one is attached.
 	errReplaced = errors.New("link was replaced by a newer one")
 	// ErrPeerTimeout ends a link whose peer does not reply in time.
-	ErrPeerTimeout = errors.New("peer does not answer")
+	ErrPeerTimeout = errors.New("the replica's host does not answer")
 	// errPeer ends a link when the peer reports a failure or rejects the stream.
-	errPeer = errors.New("peer reports a failure")
+	errPeer = errors.New("the replica's host reports a failure")
 	// errOptions means that the Options are invalid.
 	errOptions = errors.New("bad replicator options")
 )

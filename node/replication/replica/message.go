@@ -248,7 +248,7 @@ func (m refusedMessage) asError() error {
 	if !ok {
 		sentinel = errCommitFailed
 	}
-	return &peerError{fmt.Sprintf("peer refused checkpoint %d/%d: %.300s", m.Epoch, m.Sequence, m.Reason), sentinel}
+	return &peerError{fmt.Sprintf("the replica refused checkpoint %d/%d: %.300s", m.Epoch, m.Sequence, m.Reason), sentinel}
 }
 
 // peerError wraps a sentinel error with the peer's message.

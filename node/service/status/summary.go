@@ -92,7 +92,8 @@ func protectionSummary(s api.Status) (bool, string) {
 func ignoredFlushesText(guests []api.VM) string {
 	for _, v := range guests {
 		if v.Replica != nil && v.Replica.IgnoresFlushes {
-			return fmt.Sprintf(". Until %s is upgraded, its replicas can lose the last second of writes if both hosts lose power", v.Replica.Node)
+			return fmt.Sprintf(". Until %s is upgraded, its replicas can lose the last second of writes if it loses power together with their owner",
+				v.Replica.Node)
 		}
 	}
 	return ""
