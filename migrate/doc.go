@@ -21,5 +21,5 @@
 //
 // The package only decides: it holds the order of the steps, the timeouts and the [PreCopyController]
 // rule. It reaches QEMU, leases, stored records and the destination through the interfaces in
-// [Migration], which package node/service implements.
+// [Migration], which package node/service/migration implements.
 package migrate

@@ -1,4 +1,4 @@
-// Package lab builds two hosts and a witness from network namespaces, for end-to-end tests,
+// Package lab builds two or more hosts and a witness from network namespaces, for end-to-end tests,
 // benchmarks and the demo. The hosts run real agents and real QEMU processes. A simulated power cut
 // kills every process of a host and clears its RAM directory.
 //

@@ -3,7 +3,7 @@
 //
 // Memory, chain and disks all encode the same step count. A guest restored from memory and disks of
 // different points in time therefore detects the mismatch at its next step, and reports it
-// permanently in Status.Broken.
+// permanently in GuestStatus.Broken.
 //
 // The package must not know how the guest is booted or observed. It is used both inside the guest
 // by the workload, and outside by tests that read the disks of a stopped guest.
