@@ -47,14 +47,14 @@ func (p *LocalState) SetDiskFile(diskName string, file vm.DiskFile) {
 // available, and cleared just before the guest resumes. If a newly started agent finds it, the
 // agent kills any QEMU process of the guest and completes the restore before anything else.
 type PendingRestore struct {
-	Snapshot string          `msgpack:"snapshot"`        // the snapshot's key, on this node or on the target
-	Target   string          `msgpack:"place,omitempty"` // the backup target, if the snapshot is there
-	From     []string        `msgpack:"from"`            // the snapshots from which the restored guest descends (Guest.Snapshots)
-	Name     string          `msgpack:"name"`            // the snapshot's display name
-	Epoch    uint64          `msgpack:"epoch"`           // this node's epoch as owner; a later epoch invalidates the restore
-	Spec     specs.Spec      `msgpack:"spec"`            // the guest's spec after the restore
-	Disks    []RelocatedDisk `msgpack:"disks"`           // the snapshot's disks, already written to their own files
-	Old      []string        `msgpack:"old"`             // previous disk files, deleted afterwards
+	Snapshot string          `msgpack:"snapshot"`                     // the snapshot's key, on this node or on the target
+	Target   string          `msgpack:"place,omitempty" json:"Place"` // the backup target, if the snapshot is there
+	From     []string        `msgpack:"from"`                         // the snapshots from which the restored guest descends (Guest.Snapshots)
+	Name     string          `msgpack:"name"`                         // the snapshot's display name
+	Epoch    uint64          `msgpack:"epoch"`                        // this node's epoch as owner; a later epoch invalidates the restore
+	Spec     specs.Spec      `msgpack:"spec"`                         // the guest's spec after the restore
+	Disks    []RelocatedDisk `msgpack:"disks"`                        // the snapshot's disks, already written to their own files
+	Old      []string        `msgpack:"old"`                          // previous disk files, deleted afterwards
 	Memory   bool            `msgpack:"memory"`
 	// Staged lists files that are renamed to their paths in Disks once the guest has stopped.
 	Staged []StagedDisk `msgpack:"staged,omitempty"`

@@ -1,6 +1,8 @@
 package records
 
 import (
+	"encoding/json"
+	"strings"
 	"testing"
 
 	"github.com/vmihailenco/msgpack/v5"
@@ -41,5 +43,20 @@ func TestAppliedRestoreHasNoStagedFiles(t *testing.T) {
 	}
 	if len(restore.Staged) != 1 {
 		t.Error("the record that other goroutines may read was changed in place")
+	}
+}
+
+// The support report has a guest's LocalState as JSON, in which a field without a tag has its Go name.
+func TestLocalStateKeepsItsReleasedJSONKeys(t *testing.T) {
+	text, err := json.Marshal(LocalState{Restore: &PendingRestore{}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	const released = `Replica Epoch Seat Seed Sizes From Left LeftAt GaveUp Resuming Arriving Giving Prepared Disks Was BootID Moved UserFiles
+		Inodes Former Unused Restore Retained Standing DiskFailure WriterBoot StoragePause DeletesShared Snapshot Place Name Spec Old Memory Staged`
+	for key := range strings.FieldsSeq(released) {
+		if !strings.Contains(string(text), `"`+key+`":`) {
+			t.Errorf("the key %s is missing", key)
+		}
 	}
 }

@@ -7,7 +7,8 @@ import (
 	"vmctl/store"
 )
 
-// LocalState describes a guest's files on this node. It is not sent to other nodes.
+// LocalState describes a guest's files on this node. It is not sent to other nodes. The JSON tags keep
+// the released keys in the support report.
 type LocalState struct {
 	// Replica is set if the disks are a replica, or were one before this node took over. Such disks
 	// are raw images in the guest's directory, whatever the spec says.
@@ -29,10 +30,10 @@ type LocalState struct {
 	Takeover *Takeover `msgpack:"takeover,omitempty"`
 	// SwitchedOver is the point at which this node switched the guest over to the partner. It is nil if there
 	// was no switchover, or if the disks here have been written to since.
-	SwitchedOver *SwitchoverPoint `msgpack:"left,omitempty"`
+	SwitchedOver *SwitchoverPoint `msgpack:"left,omitempty" json:"Left"`
 	// SwitchedOverAt is when this node switched the guest over to the partner. It is valid only if SwitchedOver is
 	// set.
-	SwitchedOverAt time.Time `msgpack:"left_at,omitempty"`
+	SwitchedOverAt time.Time `msgpack:"left_at,omitempty" json:"LeftAt"`
 	// GaveUp is the reason why the agent no longer tries to start the guest, or "".
 	GaveUp string `msgpack:"gave_up,omitempty"`
 	// Resuming is set while the guest is being resumed from a checkpoint or snapshot. It holds the
@@ -40,21 +41,21 @@ type LocalState struct {
 	// may be only partly resumed.
 	Resuming string `msgpack:"resuming,omitempty"`
 	// PostCopy is set while a post-copy migration to this node is still fetching memory.
-	PostCopy *IncomingPostCopy `msgpack:"arriving,omitempty"`
+	PostCopy *IncomingPostCopy `msgpack:"arriving,omitempty" json:"Arriving"`
 	// SwitchoverEpoch is set to the guest's epoch when this node begins to switch the running guest over to
 	// the partner, and is 0 otherwise. After an interrupted switchover, it shows that the guest may
 	// still be paused.
-	SwitchoverEpoch uint64 `msgpack:"giving,omitempty"`
+	SwitchoverEpoch uint64 `msgpack:"giving,omitempty" json:"Giving"`
 	// Prepared is nonzero if this node has set up the disks of a replica. It is the guest's
 	// ownership epoch for which the replica was set up.
 	Prepared uint64     `msgpack:"prepared"`
 	Disks    []DiskSize `msgpack:"disks"` // sizes of the replica's disks
 	// DisksBeforeGrowth holds the old disk sizes while the replica's images are being enlarged to the sizes in
 	// the field Disks. It is nil otherwise.
-	DisksBeforeGrowth []DiskSize `msgpack:"was,omitempty"`
+	DisksBeforeGrowth []DiskSize `msgpack:"was,omitempty" json:"Was"`
 	BootID            string     `msgpack:"boot_id"` // this host's boot ID when replication last connected
 	// Relocated lists the disks of the guest or replica that are not at their default path.
-	Relocated []RelocatedDisk `msgpack:"moved,omitempty"`
+	Relocated []RelocatedDisk `msgpack:"moved,omitempty" json:"Moved"`
 	// UserFiles are the files on this node that the user supplied with path=.
 	UserFiles []UserSuppliedDiskFile `msgpack:"user_files,omitempty"`
 	// Inodes maps the path of each user-supplied (path=) file that the replica has opened to the
@@ -62,7 +63,7 @@ type LocalState struct {
 	Inodes map[string]string `msgpack:"inodes,omitempty"`
 	// FormerLocations lists the custom locations that the guest's disks had before this node deleted its
 	// copy of the guest. If the guest returns, its disks are created in the same directories.
-	FormerLocations []RelocatedDisk `msgpack:"former,omitempty"`
+	FormerLocations []RelocatedDisk `msgpack:"former,omitempty" json:"Former"`
 	// Unused lists files that may be left over from moving a disk to another directory: the old
 	// file and the new one. Once no move is in progress, those that the guest does not use are
 	// deleted.
@@ -75,7 +76,7 @@ type LocalState struct {
 	Retained *DivergedBlockLog `msgpack:"retained,omitempty"`
 	// PausedForRelocation is set while the running guest is paused to finish moving a disk to another file.
 	// The pause lasts until QEMU has switched to the new file, which this record already names.
-	PausedForRelocation bool `msgpack:"standing,omitempty"`
+	PausedForRelocation bool `msgpack:"standing,omitempty" json:"Standing"`
 	// DiskFailure says how the storage of a disk has failed while this node owned the guest. Until it is
 	// cleared, the disks may lack any write, and are not the source of a resync.
 	DiskFailure string `msgpack:"disk_failure,omitempty"`
