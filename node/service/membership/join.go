@@ -135,11 +135,21 @@ func (s *Service) awaitPeer(ctx context.Context, mode ha.TiebreakerMode) {
 		_, received := s.Peers.KnownInfo(node)
 		return !received || !s.Peers.IsReachable(node)
 	}
-	for slices.ContainsFunc(s.Peers.Names(), isUnknown) || mode != "" && s.mode(ctx) != mode {
+	for slices.ContainsFunc(s.Peers.Names(), isUnknown) || s.isPeerUnheardByCore(ctx) || mode != "" && s.mode(ctx) != mode {
 		if !wait.Sleep(ctx, 20*time.Millisecond) {
 			return
 		}
 	}
+}
+
+// isPeerUnheardByCore reports whether the lease core of a pair has not heard the peer. It can lag behind the failure
+// detector, because it drops the messages that arrive before it knows the peer's name.
+func (s *Service) isPeerUnheardByCore(ctx context.Context) bool {
+	if _, paired := s.Peers.Members.Peer(); !paired {
+		return false
+	}
+	core, err := s.core.GuestStatus(ctx, "")
+	return err != nil || !lease.IsVoterReachable(core, core.PeerLastSeen)
 }
 
 // mode returns the lease core's tiebreaker mode, or "" if the core does not respond.

@@ -8,13 +8,16 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"vmctl/ha"
 	"vmctl/ha/wire"
 	"vmctl/node/api"
 	"vmctl/node/cluster"
+	"vmctl/node/lease"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
+	"vmctl/node/service/membership"
 	"vmctl/node/task"
 	"vmctl/node/transport"
 	"vmctl/store"
@@ -105,6 +108,27 @@ func TestJoin(t *testing.T) {
 		// ignore a node whose boot count has gone down.
 		if boot := replacement.LeaseStatus().AgentStartCount; boot < firstBoot+1e9 {
 			t.Errorf("the replacement has incarnation %d, and the first host began with %d", boot, firstBoot)
+		}
+	})
+}
+
+// TestJoinWaitsForTheLeaseCore covers a heartbeat that arrives before the lease core knows the peer's name. The failure
+// detector counts it, but the core drops it, and the reply to the join shows what the core has heard.
+func TestJoinWaitsForTheLeaseCore(t *testing.T) {
+	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
+		hearsEverybody := lease.NewDriver(n.DB, n.Log, func(string) time.Time { return time.Now() })
+		base := n.Base
+		base.Peers = cluster.NewPeers(n.Peers.Syncer, n.Peers.Presence, hearsEverybody, nil)
+		waits := func() bool {
+			began := time.Now()
+			membership.AwaitPeer(membership.New(base, n.Core, nil, nil, nil, nil, nil, nil), t.Context(), ha.ModeNone)
+			return time.Since(began) > 0
+		}
+		if waits() {
+			t.Error("the join waits for a peer that the lease core has heard")
+		}
+		if n.LosePeer(); !waits() {
+			t.Error("the join ends before the lease core has heard the peer")
 		}
 	})
 }
