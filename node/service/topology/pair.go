@@ -53,7 +53,8 @@ func (*pair) PrepareChange(context.Context, *guest.Guest, specs.Spec, specs.Spec
 
 func (*pair) RequestPartner(context.Context, *guest.Guest, string, bool) []string { return nil }
 
-func (*pair) PrepareDestination(_ context.Context, _ *guest.Guest, options api.MigrationOptions, status *api.Migration, _ func(api.Migration)) error {
+func (p *pair) PrepareDestination(_ context.Context, g *guest.Guest, options api.MigrationOptions, status *api.Migration, _ func(api.Migration)) error {
+	status.To = p.Peers.PartnerOf(g.ID) // the peer may have joined or left since the migration began
 	if options.To != "" && options.To != status.To {
 		return api.Errorf(api.NotFound, "no other node is named %.70q", options.To).WithHint("`vmctl cluster status` lists them.")
 	}

@@ -43,6 +43,21 @@ func TestPairMigratesOnlyToThePeer(t *testing.T) {
 	})
 }
 
+// TestPairMigratesToItsPresentPeer covers a peer that joins or leaves while a migration begins. A destination other
+// than the partner would make the migration end as a passed dry run, which a drain takes for success.
+func TestPairMigratesToItsPresentPeer(t *testing.T) {
+	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
+		g := n.Guests.Get(n.MustCreate(agenttest.Spec("web", specs.ProtectNone)))
+		for _, former := range []string{"", "c"} {
+			status := api.Migration{To: former}
+			n.Must(n.Topology.Current().PrepareDestination(t.Context(), g, api.MigrationOptions{}, &status, func(api.Migration) {}))
+			if status.To != "b" {
+				t.Errorf("the destination is %q, want b", status.To)
+			}
+		}
+	})
+}
+
 // TestDrainNeedsThePeer relies on the fixture's peer, which answers no sync.
 func TestDrainNeedsThePeer(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
