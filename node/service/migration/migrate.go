@@ -103,9 +103,8 @@ func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api
 	if err := m.topology.Current().PrepareDestination(ctx, g, options, &initial, progress); err != nil {
 		return initial, service.Prefixed("migrate "+g.Name(), err)
 	}
-	if initial.To != m.Peers.PartnerOf(g.ID) { // a dry run has not changed the pair, which the other checks need
-		initial.Phase = string(migrate.DryRunPassed)
-		return initial, nil
+	if initial.To != m.Peers.PartnerOf(g.ID) {
+		return endWithoutPair(initial, options.DryRun)
 	}
 	job := &migrationJob{Migrator: m, guest: g, options: options, draining: draining, status: initial, progress: progress}
 	status, err := migrate.Run(ctx, migrate.Migration{
@@ -197,4 +196,14 @@ func (m *Migrator) evacuate(ctx context.Context, g *guest.Guest, progress func(a
 func migrationFailureReason(name, node string, err error) string {
 	text := strings.TrimPrefix(api.AsError(err).Message, "migrate "+name+": ")
 	return strings.Join(strings.Fields(strings.TrimPrefix(text, "it stays on node "+node+": ")), " ")
+}
+
+// endWithoutPair ends a migration whose destination is not the guest's partner. A dry run has not changed the pair, which
+// the other checks need. A real migration has lost its partner to a change of the cluster.
+func endWithoutPair(status api.Migration, isDryRun bool) (api.Migration, error) {
+	if !isDryRun {
+		return status, api.Errorf(api.Conflict, "migrate %s: the cluster has changed meanwhile", status.VM).WithHint("Try again.")
+	}
+	status.Phase = string(migrate.DryRunPassed)
+	return status, nil
 }

@@ -122,3 +122,13 @@ func TestRequiredFlags(t *testing.T) {
 		}
 	}
 }
+
+// A drain would report the guest as moved.
+func TestOnlyADryRunPassesWithoutThePair(t *testing.T) {
+	if status, err := endWithoutPair(api.Migration{VM: "web"}, true); err != nil || status.Phase != string(migrate.DryRunPassed) {
+		t.Errorf("a dry run ends in phase %q with %v", status.Phase, err)
+	}
+	if status, err := endWithoutPair(api.Migration{VM: "web"}, false); err == nil || status.Phase != "" {
+		t.Errorf("a real migration ends in phase %q with %v", status.Phase, err)
+	}
+}
