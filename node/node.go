@@ -117,10 +117,10 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 	}
 	defer socket.Close()
 	peerSockets, err := n.listener.Bind(len(n.base.Guests.List()) > 0)
-	defer peerSockets.Close()
 	if err != nil {
 		return err
 	}
+	defer peerSockets.Close()
 
 	// The notifier and the event log must outlive everything that records events.
 	callerCtx, ctx := ctx, context.WithoutCancel(ctx)

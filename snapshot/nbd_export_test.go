@@ -69,7 +69,9 @@ func (l *exportFixture) createSnapshotIn(r *repository.Repository) {
 	w, err := r.BeginSnapshot(l.t.Context(), nil)
 	l.must(err)
 	l.must(w.AddStream(l.t.Context(), diskPart+"disk0", size, repository.BytesSource(l.content), nil))
-	record, err := json.Marshal(Record{ID: "one", VM: "guest", Name: "one", Disks: []Disk{{"disk0", size}}, Spec: specs.Spec{Disks: []specs.Disk{{Name: "disk0"}}}})
+	record, err := json.Marshal(Record{
+		ID: "one", VM: "guest", Name: "one", Disks: []Disk{{"disk0", size}}, Spec: specs.Spec{Disks: []specs.Disk{{Name: "disk0"}}},
+	})
 	l.must(err)
 	description := repository.SnapshotDescription{Guest: "guest", Name: "one", Time: time.Now(), More: map[string]string{recordKey: string(record)}}
 	stored, err := w.Commit(l.t.Context(), description)

@@ -37,7 +37,8 @@ func (p *planner) planTargets(ctx context.Context, desired *Desired) error {
 			p.refuse(d.Header, "%s", api.AsError(err).Message)
 			continue
 		}
-		differences := diff(fields{"url": current.URL, "limit": specs.Size(current.LimitBytes)}, fields{"url": options.URL, "limit": specs.Size(options.LimitBytes)})
+		differences := diff(fields{"url": current.URL, "limit": specs.Size(current.LimitBytes)},
+			fields{"url": options.URL, "limit": specs.Size(options.LimitBytes)})
 		if len(differences) == 0 {
 			continue
 		}

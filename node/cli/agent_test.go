@@ -99,8 +99,9 @@ func TestMaxSlowdownAcceptsZero(t *testing.T) {
 func TestShowOutputIsValidSpec(t *testing.T) {
 	off := false
 	spec := specs.Spec{
-		Name: "yes", UUID: exampleVM.UUID, CPUs: 2, Memory: 1536 * specs.MiB, Append: "a: b # c", RNG: &off, Disks: []specs.Disk{{Name: "1e3", Size: specs.GiB}},
-		NICs: []specs.NIC{{}}, Protection: specs.Protection{Level: "restart", ResyncRate: specs.MiB}, Restart: specs.Restart{WindowSeconds: 30 * 86400},
+		Name: "yes", UUID: exampleVM.UUID, CPUs: 2, Memory: 1536 * specs.MiB, Append: "a: b # c", RNG: &off,
+		Disks: []specs.Disk{{Name: "1e3", Size: specs.GiB}},
+		NICs:  []specs.NIC{{}}, Protection: specs.Protection{Level: "restart", ResyncRate: specs.MiB}, Restart: specs.Restart{WindowSeconds: 30 * 86400},
 	}.WithDefaults(vm.Host{})
 	shown := exampleVM
 	shown.Spec = spec

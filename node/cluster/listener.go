@@ -90,7 +90,8 @@ func (l *Listener) Bind(hasGuests bool) (Sockets, error) {
 		if err == nil {
 			sockets[addr] = socket
 		} else if l.members.Identity() == nil && !hasGuests {
-			return sockets, listenError(err)
+			sockets.Close()
+			return nil, listenError(err)
 		}
 	}
 	return sockets, nil

@@ -74,7 +74,8 @@ func TestImageLeavesSpaceForGuests(t *testing.T) {
 	deps.RAMBudget = host.NewCheckpointRAMBudget(0)
 	all, budget := NewManager(deps), deps.RAMBudget
 	add := func(id string, size specs.Size, level string, change func(*statetest.StateFields)) *Guest {
-		g := all.NewGuestFromRecord(id, records.Guest{Spec: specs.Spec{Name: id, Memory: size, Protection: specs.Protection{Level: level}}}, records.LocalState{})
+		spec := specs.Spec{Name: id, Memory: size, Protection: specs.Protection{Level: level}}
+		g := all.NewGuestFromRecord(id, records.Guest{Spec: spec}, records.LocalState{})
 		g.Guest.SetOwner("b", 1)
 		statetest.SetState(g, change)
 		all.Add(g)

@@ -269,7 +269,8 @@ func (g *Guest) isReplicaEligible(ctx context.Context) bool {
 // and then returns errYielded. It must be called before the boot marks the replica outdated. Without a
 // replica that is in sync, the boot proceeds and reports any error of the disk.
 func (g *Guest) failOverIfDiskUnusable(ctx context.Context) error {
-	if st := g.State(); st.ProtectionLevel() != specs.ProtectNone && st.PendingRestore() == nil && !st.IsReplicaOutdatedConfirmed() && g.isReplicaEligible(ctx) {
+	if st := g.State(); st.ProtectionLevel() != specs.ProtectNone && st.PendingRestore() == nil &&
+		!st.IsReplicaOutdatedConfirmed() && g.isReplicaEligible(ctx) {
 		failure := st.LocalState().DiskFailure
 		if failure == "" {
 			failure = g.probeDisks(ctx)

@@ -64,7 +64,8 @@ func (m *Monitor) watchSpace(ctx context.Context) {
 		for _, space := range disk.SpaceByFileSystem(ctx, m.diskDirectories(), spaceCheckInterval) { // writers to a failed directory report its error
 			dir, free, total := space.Dir, space.Free, space.Total
 			if low[dir] = isSpaceLow(free, total, low[dir]); low[dir] {
-				texts = append(texts, fmt.Sprintf("only %v of %v are free at %s", specs.Size(free)/specs.MiB*specs.MiB, specs.Size(total)/specs.MiB*specs.MiB, dir))
+				texts = append(texts, fmt.Sprintf("only %v of %v are free at %s",
+					specs.Size(free)/specs.MiB*specs.MiB, specs.Size(total)/specs.MiB*specs.MiB, dir))
 			}
 		}
 		text := strings.Join(texts, ", and ") + ". When it is full, guests that write are paused, and replicas on this node become outdated"

@@ -105,7 +105,8 @@ func (s *Primary) WatchPeerQEMUCompat(ctx context.Context) {
 		waitCtx, cancel := context.WithTimeout(ctx, wait)
 		_ = s.guest.Await(waitCtx, func(now *state.State) bool {
 			peerIsBack := result.Reason != "" && !wasSynced && now.ReplicationPhase() == state.Synced // check again as soon as the replica is back in sync
-			return now.ProtectionLevel() != level || peerIsBack || now.Partner() != partner || !reflect.DeepEqual(shape, specs.HardwareOnlySpec(now.Record().Spec))
+			return now.ProtectionLevel() != level || peerIsBack || now.Partner() != partner ||
+				!reflect.DeepEqual(shape, specs.HardwareOnlySpec(now.Record().Spec))
 		})
 		cancel()
 	}
@@ -191,7 +192,8 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompa
 	if verdict.QEMU != key.targetQEMU {
 		return verdict, fmt.Errorf("the QEMU of %s has changed", s.guest.DescribePartner())
 	}
-	if !verdict.Loads && key.shape != specs.HardwareHash(specs.HardwareOnlySpec(s.guest.Spec())) { // the partner may have tested the old state against the new spec
+	// The partner may have tested the old state against the new spec.
+	if !verdict.Loads && key.shape != specs.HardwareHash(specs.HardwareOnlySpec(s.guest.Spec())) {
 		return verdict, errors.New("the guest's hardware changed during the test")
 	}
 	if !t.store(key, verdict) {

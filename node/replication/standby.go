@@ -185,7 +185,8 @@ func (s *Standby) start(ctx context.Context, ram string) error {
 	// Remember the QEMU binary along with the disks and the memory image, so that a QEMU upgrade
 	// restarts the standby. Only the installed QEMU is tested for whether it can load the guest's
 	// state.
-	w, err := newStandbyQEMU(request.Spec, append(vm.DiskPaths(specs.Spec{Disks: request.Spec.LocalDisks()}, request.Layout, true), ram, s.host.Runner.Host.QEMU))
+	disks := vm.DiskPaths(specs.Spec{Disks: request.Spec.LocalDisks()}, request.Layout, true)
+	w, err := newStandbyQEMU(request.Spec, append(disks, ram, s.host.Runner.Host.QEMU))
 	if err != nil {
 		return err
 	}

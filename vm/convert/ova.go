@@ -4,7 +4,6 @@ import (
 	"archive/tar"
 	"bufio"
 	"bytes"
-	stdbytes "bytes"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/xml"
@@ -104,7 +103,7 @@ func buildManifest(descriptorName string, g SourceGuest, sums []hash.Hash) []byt
 }
 
 func escapeXML(text string) string {
-	var out stdbytes.Buffer
+	var out bytes.Buffer
 	_ = xml.EscapeText(&out, []byte(text)) // writing to a buffer cannot fail
 	return out.String()
 }
@@ -113,7 +112,7 @@ func escapeXML(text string) string {
 // diskFileSizes holds the size of each disk file. VMware requires the elements of an item in
 // alphabetical order.
 func buildOVF(g SourceGuest, diskFileSizes []int64) []byte {
-	var out stdbytes.Buffer
+	var out bytes.Buffer
 	line := func(format string, args ...any) { fmt.Fprintf(&out, format+"\n", args...) }
 	line(`<?xml version="1.0" encoding="UTF-8"?>`)
 	line(`<Envelope xmlns="http://schemas.dmtf.org/ovf/envelope/1" xmlns:ovf="http://schemas.dmtf.org/ovf/envelope/1" ` +

@@ -373,7 +373,9 @@ func (c *Creator) store(ctx context.Context, g *guest.Guest) error {
 // CreateWithDefaults creates a guest, with the best available CPU model and I/O settings where the
 // spec names none. If writeDisks is not nil, it is called to write the disks before the guest is
 // registered.
-func (c *Creator) CreateWithDefaults(ctx context.Context, spec specs.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
+func (c *Creator) CreateWithDefaults(
+	ctx context.Context, spec specs.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error,
+) (api.VM, error) {
 	return c.create(ctx, c.hardware.WithNewGuestDefaults(spec), createOptions{fresh: true, force: skipAdmission}, writeDisks)
 }
 

@@ -19,9 +19,13 @@ import (
 // TestRestoredSpec checks that a restore reverts the hardware but not the name or the management
 // settings.
 func TestRestoredSpec(t *testing.T) {
-	then := specs.Spec{Name: "old", UUID: "u", CPUs: 1, Memory: specs.GiB, Disks: []specs.Disk{{Name: "disk0"}}, Protection: specs.Protection{Level: specs.ProtectNone}}
+	then := specs.Spec{
+		Name: "old", UUID: "u", CPUs: 1, Memory: specs.GiB, Disks: []specs.Disk{{Name: "disk0"}},
+		Protection: specs.Protection{Level: specs.ProtectNone},
+	}
 	now := specs.Spec{
-		Name: "new", UUID: "u", CPUs: 4, Memory: 2 * specs.GiB, Protection: specs.Protection{Level: specs.ProtectResume}, Restart: specs.Restart{Policy: specs.RestartAlways},
+		Name: "new", UUID: "u", CPUs: 4, Memory: 2 * specs.GiB,
+		Protection: specs.Protection{Level: specs.ProtectResume}, Restart: specs.Restart{Policy: specs.RestartAlways},
 		Isolation: specs.OnLeaseExpiryKill, Recovery: specs.Recovery{Home: "a"}, Autostart: true, Standby: new(bool),
 	}
 	got := restoredSpec(now, then)

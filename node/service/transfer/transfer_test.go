@@ -98,7 +98,9 @@ func TestExportSparesPartFile(t *testing.T) {
 	for _, format := range []string{api.ExportVmctl, api.ExportOVA} {
 		b, path := snapshotstest.NewHost(t), filepath.Join(t.TempDir(), "web")
 		b.AddGuest("web")
-		b.Snapshot("web", "first", snapshotstest.RandomBytes(1, 1<<16), func(r *snapshot.Record) { r.Spec.Disks = []specs.Disk{{Name: "disk0", Size: 1 << 16}} })
+		b.Snapshot("web", "first", snapshotstest.RandomBytes(1, 1<<16), func(r *snapshot.Record) {
+			r.Spec.Disks = []specs.Disk{{Name: "disk0", Size: 1 << 16}}
+		})
 		b.Must(os.WriteFile(path+".part", []byte("mine"), 0o600))
 		exporter := NewExporter(b.Base, newSnapshots(b), &storage.Service{Base: b.Base}, "")
 		_, err := exporter.ExportGuest(t.Context(), "web", api.ExportOptions{Path: path, Format: format, Snapshot: "first"}, func(api.ImportExportProgress) {})
