@@ -31,7 +31,10 @@ type Image struct {
 // need, shortens the boot by a quarter. Another tenth is saved by skipping the slowest unused
 // initcalls: kprobes, the KDF self-test, CUBIC congestion control, the slab and hugetlb sysfs
 // files, certificates and encrypted keys.
-const KernelArgs = "console=ttyS0 quiet mitigations=off cryptomgr.notests ipv6.disable=1 initcall_blacklist=init_kprobe_trace," +
+//
+// On a busy machine, QEMU raises the timer's interrupts too late for the kernel's check of them, and the
+// kernel then routes them another way. A guest under KVM skips that check by itself.
+const KernelArgs = "console=ttyS0 quiet no_timer_check mitigations=off cryptomgr.notests ipv6.disable=1 initcall_blacklist=init_kprobe_trace," +
 	"crypto_kdf108_init,cubictcp_register,slab_sysfs_init,hugetlb_init,memory_tier_init,load_system_certificate_list,init_encrypted"
 
 //go:embed init.sh
