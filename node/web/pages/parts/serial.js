@@ -35,7 +35,7 @@ export function Serial({ guest }) {
     const { terminal } = shown.current, socket = new WebSocket(lineOf(guest.name, 'serial'));
     // A terminal also answers the guest's queries. Those of a person who only watches would garble the typist's input.
     const typing = terminal.onData(keys =>
-      inside.current.contains(document.activeElement) && socket.readyState === WebSocket.OPEN && socket.send(new TextEncoder().encode(keys)));
+      inside.current?.contains(document.activeElement) && socket.readyState === WebSocket.OPEN && socket.send(new TextEncoder().encode(keys)));
     const hangUp = () => { typing.dispose(); socket.onmessage = null; socket.close(); };
     signal.addEventListener('abort', hangUp);
     Object.assign(socket, { binaryType: 'arraybuffer', onopen: opened, onmessage: ({ data }) => terminal.write(new Uint8Array(data)) });
