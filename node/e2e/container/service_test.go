@@ -130,7 +130,10 @@ func (s service) waitUntil(what string, done func() bool) {
 
 func (s service) isGuestRunning() bool {
 	out, err := s.host.RunCommand(s.Context(), "vmctl", "vm", "show", "web", "--output", "json")
-	return err == nil && strings.Contains(out, `"running"`)
+	var shown struct {
+		State string `json:"state"`
+	}
+	return err == nil && json.Unmarshal([]byte(out), &shown) == nil && shown.State == "running"
 }
 
 func (s service) agentPID() int {
