@@ -274,7 +274,7 @@ func TestIsolatedOwnerFreezesAndThaws(t *testing.T) {
 		status, err := b.A.RunVmctl(t.Context(), "status")
 		hint := "vmctl ha promote " + lab.GuestName + " --confirm-peer-off\n      " + lab.GuestName + " resumes where it was frozen"
 		if err == nil && !strings.Contains(status, hint) {
-			err = fmt.Errorf("a does not say how it can go on:\n%s", status)
+			err = fmt.Errorf("a does not report how to continue:\n%s", status)
 		}
 		return err
 	}))
@@ -282,7 +282,7 @@ func TestIsolatedOwnerFreezesAndThaws(t *testing.T) {
 	b.must(b.A.PlugNetwork(t.Context()))
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
 		if now, _, _ := b.recorder.LastGuestStatus(); now.Counter <= at.Counter || now.Token != at.Token {
-			return fmt.Errorf("the guest stands still at counter %d", now.Counter)
+			return fmt.Errorf("the guest makes no progress at counter %d", now.Counter)
 		}
 		return nil
 	}))
