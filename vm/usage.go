@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -120,32 +119,49 @@ type HostUsage struct {
 	NICs    map[string]NICStats // physical interfaces only
 }
 
-// HostUsage returns the resource usage of the host.
+// HostUsage returns the resource usage of the host. It parses only the lines of /proc/stat and
+// /proc/meminfo that it needs, whereas procfs rejects a whole file for one odd counter.
 func (s ProcFS) HostUsage() (h HostUsage, err error) {
 	proc, err := procfs.NewFS(s.path("/proc"))
 	if err != nil {
 		return h, err
 	}
-	stat, statErr := proc.Stat()
-	memory, err := proc.Meminfo()
-	if err := cmp.Or(statErr, err); err != nil {
+	if err := cmp.Or(s.readCPUTimes(&h), s.readMemory(&h)); err != nil {
 		return h, err
 	}
-	cpu := stat.CPUTotal // user and nice include guest time
-	duration := func(seconds float64) time.Duration {
-		return time.Duration(math.Round(seconds/clockTick.Seconds())) * clockTick
-	}
-	h = HostUsage{
-		CPUs: len(stat.CPU), Busy: duration(cpu.User + cpu.Nice + cpu.System + cpu.IRQ + cpu.SoftIRQ),
-		IOWait: duration(cpu.Iowait), Stolen: duration(cpu.Steal), Celsius: s.celsius(), NICs: s.physicalNICs(),
-	}
-	if memory.MemTotalBytes != nil && memory.MemAvailableBytes != nil {
-		h.Memory, h.Available = int64(*memory.MemTotalBytes), int64(*memory.MemAvailableBytes)
-	}
+	h.Celsius, h.NICs = s.celsius(), s.physicalNICs()
 	if pressure, err := proc.PSIStatsForResource("memory"); err == nil && pressure.Some != nil {
 		h.MemoryPressure = new(pressure.Some.Avg10 / 100)
 	}
 	return h, nil
+}
+
+func (s ProcFS) readCPUTimes(h *HostUsage) error {
+	stat, err := os.ReadFile(s.path("/proc/stat"))
+	for line := range strings.Lines(string(stat)) {
+		if times, isTotal := strings.CutPrefix(line, "cpu "); isTotal {
+			var user, nice, system, idle, iowait, irq, softirq, steal time.Duration // in ticks; user and nice include guest time
+			if _, err := fmt.Sscan(times, &user, &nice, &system, &idle, &iowait, &irq, &softirq, &steal); err != nil {
+				return fmt.Errorf("%s has a malformed line: %q", s.path("/proc/stat"), line)
+			}
+			h.Busy, h.IOWait, h.Stolen = (user+nice+system+irq+softirq)*clockTick, iowait*clockTick, steal*clockTick
+		} else if strings.HasPrefix(line, "cpu") {
+			h.CPUs++
+		}
+	}
+	return err
+}
+
+func (s ProcFS) readMemory(h *HostUsage) error {
+	meminfo, err := os.ReadFile(s.path("/proc/meminfo"))
+	wanted := map[string]*int64{"MemTotal:": &h.Memory, "MemAvailable:": &h.Available}
+	for line := range strings.Lines(string(meminfo)) {
+		if fields := strings.Fields(line); len(fields) > 1 && wanted[fields[0]] != nil {
+			kibibytes, _ := strconv.ParseInt(fields[1], 10, 64) // 0 means unknown
+			*wanted[fields[0]] = kibibytes << 10
+		}
+	}
+	return err
 }
 
 func (s ProcFS) celsius() (hottest *float64) {

@@ -92,6 +92,35 @@ func TestHostUsage(t *testing.T) {
 	}
 }
 
+// Some vendors' kernels print a counter that has overflowed as a negative number.
+func TestHostUsageIgnoresOtherCounters(t *testing.T) {
+	const stat = "cpu  100 100 100 5000 200 50 50 300 90 0\ncpu0 1 1 1 1 1 1 1 1 1 1\n"
+	const meminfo = "MemTotal: 2048 kB\nMemAvailable: 1024 kB\n"
+	for name, extra := range map[string]struct{ stat, meminfo string }{
+		"negative forks":       {stat: "processes -2000000000\n"},
+		"negative interrupts":  {stat: "intr 7 -1 8\n"},
+		"fewer softirqs":       {stat: "softirq 3 1 2\n"},
+		"negative memory":      {meminfo: "Committed_AS: -4 kB\n"},
+		"value joined to name": {meminfo: "ShadowCallStack:12345678 kB\n"},
+		"empty line":           {stat: "\n", meminfo: "\n"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h, err := fakeSystemStats(t, map[string]string{"/proc/stat": stat + extra.stat, "/proc/meminfo": extra.meminfo + meminfo}).HostUsage()
+			if err != nil || h.CPUs != 1 || h.Busy != 4*time.Second || h.Memory != 2<<20 || h.Available != 1<<20 {
+				t.Errorf("got %+v, %v", h, err)
+			}
+		})
+	}
+}
+
+func TestHostUsageNeedsCPUTimes(t *testing.T) {
+	for _, stat := range []string{"cpu  1 2 3\n", "cpu  1 2 x 4 5 6 7 8\n"} {
+		if h, err := fakeSystemStats(t, map[string]string{"/proc/stat": stat, "/proc/meminfo": ""}).HostUsage(); err == nil {
+			t.Errorf("%q gives %+v", stat, h)
+		}
+	}
+}
+
 func TestLocalNICStats(t *testing.T) {
 	if _, ok := (ProcFS{}).NICStats()["lo"]; !ok {
 		t.Errorf("no loopback among %v", ProcFS{}.NICStats())
