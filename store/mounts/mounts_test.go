@@ -9,15 +9,12 @@ import (
 )
 
 func TestTable(t *testing.T) {
-	table, err := Parse([]byte(`22 1 8:1 / / rw - ext4 /dev/sda1 rw
+	table := Parse([]byte(`22 1 8:1 / / rw - ext4 /dev/sda1 rw
 41 40 0:51 / /mnt/nas/tmp rw - tmpfs  rw
 40 22 0:50 / /mnt/nas rw shared:1 master:2 - nfs4 nas:/vm rw,addr=10.0.0.9
 42 22 8:2 / /srv/a\040b\134c rw - ext4 /dev/sda2 rw
 43 42 8:3 / /srv/a\040b\134c rw - xfs /dev/sda3 rw
 `))
-	if err != nil {
-		t.Fatal(err)
-	}
 	for path, want := range map[string]int{"/": 22, "/mnt/nas2": 22, "/mnt/nas": 40, "/mnt/nas/a": 40, "/mnt/nas/tmp/a": 41, `/srv/a b\c/d`: 43} {
 		if got := table.Holding(path); got.ID != want {
 			t.Errorf("%s is on %+v, want mount %d", path, got, want)
@@ -67,5 +64,16 @@ func TestStatfs(t *testing.T) {
 	}
 	if got, err := Statfs(filepath.Join(t.TempDir(), "missing")); err != unix.ENOENT || got != (FileSystem{}) {
 		t.Errorf("a missing path: %+v, %v", got, err)
+	}
+}
+
+// An empty table would let the checks for soft NFS mounts and for mounted devices pass.
+func TestOddLineHidesNoOtherMount(t *testing.T) {
+	table := Parse([]byte(`22 1 8:1 / / rw - ext4 /dev/sda1 rw
+23 22 0:9 / /odd rw
+40 22 0:50 / /mnt/nas rw - nfs4 nas:/vm rw,soft
+`))
+	if got := table.Holding("/mnt/nas/a"); len(table) != 2 || got.FSType != "nfs4" {
+		t.Errorf("among %d mounts, /mnt/nas/a is on %+v", len(table), got)
 	}
 }

@@ -28,12 +28,17 @@ func readFile(path string) (Table, error) {
 	if err != nil {
 		return nil, err
 	}
-	return Parse(text)
+	return Parse(text), nil
 }
 
-// Parse parses the content of a mountinfo file.
-func Parse(text []byte) (Table, error) {
-	return mountinfo.GetMountsFromReader(bytes.NewReader(text), nil)
+// Parse parses the content of a mountinfo file. It skips a malformed line, for which the library would reject all.
+func Parse(text []byte) (table Table) {
+	for line := range bytes.Lines(text) {
+		if parsed, err := mountinfo.GetMountsFromReader(bytes.NewReader(line), nil); err == nil {
+			table = append(table, parsed...)
+		}
+	}
+	return table
 }
 
 // IsMountPoint reports whether something is mounted at exactly this path.

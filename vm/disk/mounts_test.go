@@ -29,7 +29,7 @@ UUID=6 /home ext4 defaults 0 2
 		"/home/web-disk0.raw":         "",
 		"/web-disk0.raw":              "",
 	} {
-		if got := missingMount(path, fstab, parseMounts(t, mountinfo)); got != want {
+		if got := missingMount(path, fstab, mounts.Parse([]byte(mountinfo))); got != want {
 			t.Errorf("%s: the missing mount is %q, want %q", path, got, want)
 		}
 	}
@@ -37,19 +37,10 @@ UUID=6 /home ext4 defaults 0 2
 32 22 8:4 / /srv/my\040disks rw - ext4 /dev/sdc rw
 `
 	for _, path := range []string{"/srv/fast/web-disk0.raw", "/srv/my disks/web-disk0.raw"} {
-		if got := missingMount(path, fstab, parseMounts(t, later)); got != "" {
+		if got := missingMount(path, fstab, mounts.Parse([]byte(later))); got != "" {
 			t.Errorf("%s: %q is reported missing although it is mounted", path, got)
 		}
 	}
-}
-
-func parseMounts(t *testing.T, mountinfo string) mounts.Table {
-	t.Helper()
-	table, err := mounts.Parse([]byte(mountinfo))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return table
 }
 
 func TestFileServer(t *testing.T) {
@@ -65,7 +56,7 @@ func TestFileServer(t *testing.T) {
 		"/mnt/nas/tmp/a":  "",
 		"/mnt/my share/a": "10.0.0.8",
 	} {
-		if got := fileServer(parseMounts(t, mountinfo).Holding(path)); got != want {
+		if got := fileServer(mounts.Parse([]byte(mountinfo)).Holding(path)); got != want {
 			t.Errorf("%s is on %q, want %q", path, got, want)
 		}
 	}
