@@ -1,6 +1,7 @@
 package ha
 
 import (
+	"cmp"
 	"fmt"
 	"sort"
 )
@@ -68,13 +69,12 @@ func (c *LeaseCore) updateAlarms() {
 		r := g.rec
 		mine := r.Owner == c.self && !r.Gone
 		modePending = modePending || (mine && c.desiredArbiter(g) != "" && r.Bound != c.desiredArbiter(g))
-		c.setAlarm(AlarmUnprotected, r.Guest, mine && peer != "" && r.Run && r.Level != LevelNone && r.Outdated,
-			unprotectedText)
+		c.setAlarmLazy(AlarmUnprotected, r.Guest, mine && peer != "" && r.Run && r.Level != LevelNone && r.Outdated, c.unprotectedText)
 		remaining := c.deadline(g) - c.now
 		leased := mine && r.Run && c.now-max(c.start, g.hold.since) > c.timers.lease && !inStartupGrace(c, g)
 		c.setAlarmLazy(AlarmLeaseExpired, r.Guest, leased && remaining <= 0, func() string { return c.leaseExpiredText(g) })
 		expiring := leased && remaining > 0 && remaining < g.hold.leaseLength/2
-		c.setAlarm(AlarmLeaseExpiring, r.Guest, expiring, "the lease expires soon, because neither the partner nor the third vote renews it")
+		c.setAlarmLazy(AlarmLeaseExpiring, r.Guest, expiring, c.leaseExpiringText)
 		c.updateNotTakenOverAlarm(g)
 		stuck := r.Promised != 0 && g.cand.claimID != 0 && !c.isReachable(r.Arbiter)
 		c.setAlarm(AlarmFailoverClaimUnanswered, r.Guest, stuck,
@@ -97,7 +97,13 @@ func (c *LeaseCore) updateNotTakenOverAlarm(g *guest) {
 	c.setAlarmLazy(AlarmNotTakenOver, r.Guest, lost, func() string { return c.notTakenOverText(g) })
 }
 
-const unprotectedText = "the replica on the partner is not in sync, so the guest cannot fail over"
+func (c *LeaseCore) unprotectedText() string {
+	return fmt.Sprintf("the replica on %s is not in sync, so the guest cannot fail over", c.peer())
+}
+
+func (c *LeaseCore) leaseExpiringText() string {
+	return fmt.Sprintf("the lease expires soon, because neither %s nor the third vote renews it", cmp.Or(c.peer(), "the partner"))
+}
 
 func (c *LeaseCore) leaseExpiredText(g *guest) string {
 	return "the guest must not run: " + c.noLeaseReason(g)
@@ -127,7 +133,7 @@ func (c *LeaseCore) CurrentAlarms() (alarms []Alarm) {
 		case key.kind == AlarmTiebreakerPending:
 			alarm.Text = c.modePendingText()
 		case key.kind == AlarmUnprotected:
-			alarm.Text = unprotectedText
+			alarm.Text = c.unprotectedText()
 		case key.kind == AlarmLeaseExpired && g != nil:
 			alarm.Text = c.leaseExpiredText(g)
 		case key.kind == AlarmNotTakenOver && g != nil:

@@ -1,6 +1,7 @@
 package ha
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 )
@@ -76,7 +77,9 @@ func (c *LeaseCore) forceUnleased(g *guest, e Promote) {
 		g.hold.arm, g.hold.armFor, g.hold.armSent = 0, "", false
 		c.bumpRevision(g)
 	}
-	c.explain(g, Promoted, func() string { return "an operator confirmed that the partner is off: runs without a lease" })
+	c.explain(g, Promoted, func() string {
+		return fmt.Sprintf("an operator confirmed that %s is off: runs without a lease", cmp.Or(c.peer(), "the partner"))
+	})
 	c.reply(e.ID, OK, "runs without a lease")
 }
 

@@ -1,6 +1,9 @@
 package ha
 
-import "fmt"
+import (
+	"cmp"
+	"fmt"
+)
 
 // This file holds the transitions by which a node gains or loses ownership of a guest.
 
@@ -139,9 +142,9 @@ func (c *LeaseCore) switchOver(e Switchover) {
 	case g.rec.Taking:
 		c.reply(e.ID, CodeConflict, "the guest is being taken over here")
 	case c.peer() == "" || !c.isReachable(c.peer()):
-		c.reply(e.ID, CodeUnreachable, "the partner is unreachable")
+		c.reply(e.ID, CodeUnreachable, fmt.Sprintf("%s is unreachable", cmp.Or(c.peer(), "the partner")))
 	case g.rec.Outdated && !e.StateFullyMigrated:
-		c.reply(e.ID, CodeOutdated, "the replica on the partner is not in sync")
+		c.reply(e.ID, CodeOutdated, fmt.Sprintf("the replica on %s is not in sync", c.peer()))
 	case g.rec.Arbiter != g.rec.Bound || g.hold.arm != 0:
 		c.reply(e.ID, CodeConflict, "the third vote is being changed; try again")
 	default:

@@ -30,7 +30,7 @@ over if one other node failed. A guest that would not fit is refused (exit code 
 use --force. The same applies if a host has too little free space to create the disks, or if
 another guest on the same bridge has the same MAC address.
 
-In a cluster of more than two nodes, vmctl chooses the guest's node, unless the guest uses files
+In a cluster that has grown, vmctl chooses the guest's node, unless the guest uses files
 of this host. To choose it yourself, use 'vmctl --node NAME vm create'.
 
 Examples:

@@ -81,7 +81,7 @@ func (m *Members) AdmitJoiningNode(request transport.JoinRequest, from net.Addr,
 	}
 	if other, ok := m.record.PeerOf(m.self); ok && other.Name != request.Node {
 		return refuse(model.Conflict, "the cluster already has two nodes: %s and %s. To add a third, first run `vmctl cluster grow` on %[1]s. "+
-			"If %s replaces %[2]s, it must take over that node name, whatever its host name: "+
+			"If %[3]s replaces %[2]s, it must take over that node name, whatever its host name: "+
 			"make sure that the old host stays off, set `name: %[2]s` in /etc/vmctl/vmctl.yaml on the new one, "+
 			"run `systemctl restart vmctl`, and join with the same token",
 			m.self, other.Name, request.Node)

@@ -35,7 +35,7 @@ func (d *Driver) NodeAlarms(ctx context.Context) (alarms []ha.Alarm, err error) 
 }
 
 func pairAlarmText(kind ha.AlarmKind, partner ha.NodeID, status ha.LeaseCoreStatus) string {
-	vote := "the third vote of the pair with " + string(partner) + ", " + string(status.Cluster.Witness) + ","
+	vote := string(status.Cluster.Witness) + ", the third vote for this node and " + string(partner) + ","
 	switch kind {
 	case ha.AlarmWitnessLost:
 		return vote + " is unreachable"

@@ -37,6 +37,7 @@ func TestGrowLoseAHostAndShrink(t *testing.T) {
 	}
 	c.run(third, "cluster set --reprotect-after 5s")
 	c.expectRefusal(c.A, "cluster shrink", "it has 3 nodes")
+	c.expectRefusal(c.A, "ha fence-check", "a grown cluster uses none")
 
 	step("place an owner")
 	c.waitForPlacement(`{"name": "scale", "memory": "32M", "protection": {"level": "restart", "replica_on": "c"}}`, c.B)

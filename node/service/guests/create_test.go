@@ -176,7 +176,7 @@ func TestRemoveWhilePeerIsLost(t *testing.T) {
 		wantGuestDirs(n, 1)
 		report, err := n.Remover.RemoveVM(t.Context(), "web", true)
 		n.Must(err)
-		if !slices.ContainsFunc(report.Deleted, func(f api.RemovedGuestFile) bool { return f.Node == "b" && strings.Contains(f.What, "back") }) {
+		if !slices.ContainsFunc(report.Deleted, func(f api.RemovedGuestFile) bool { return f.Node == "b" && strings.HasSuffix(f.What, "back)") }) {
 			t.Errorf("the report does not mention the deferred deletion of the replica: %+v", report)
 		}
 		wantGuestDirs(n, 0)

@@ -94,7 +94,7 @@ func (r *Remover) RemoveVM(ctx context.Context, guestName string, killIfRunning 
 	informed := r.Peers.SyncAll(ctx)
 	for i, file := range deleted {
 		if !slices.Contains(informed, file.Node) {
-			deleted[i].What += ", as soon as that node is back"
+			deleted[i].What += " (pending until its node is back)"
 		}
 	}
 	text := g.Name() + " and its disks removed"

@@ -97,6 +97,7 @@ func TestJoin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := agenttest.New(t, "c", "c:7440")
 		c.WantRefusal(errorOf(c.Membership.Join(t.Context(), addr, second)), api.Conflict, "two nodes")
+		c.WantRefusal(errorOf(c.Membership.Join(t.Context(), addr, second)), api.Conflict, "If c replaces b")
 
 		replacement := agenttest.New(t, "b", "b:7440")
 		c.WantRefusal(errorOf(replacement.Membership.Join(t.Context(), addr, first)), api.Unsafe, "used already")

@@ -72,11 +72,14 @@ func (t *Tiebreaker) CheckFence(ctx context.Context) (api.FenceCheck, error) {
 	check := api.FenceCheck{Node: t.Node}
 	other, _ := t.Peers.Members.Peer()
 	device := t.device
+	if t.Peers.Members.IsGrown() {
+		return check, api.Errorf(api.Conflict, "check the fencing device: a grown cluster uses none, because its nodes cast each other's third votes")
+	}
 	if other.Name == "" {
 		return check, api.Errorf(api.Conflict, "check the fencing device: node %s has no peer", t.Node).WithHint("See `vmctl cluster join --help`.")
 	}
 	if device == nil {
-		return check, api.Errorf(api.Conflict, "check the fencing device: node %s has no fencing device for its peer", t.Node).
+		return check, api.Errorf(api.Conflict, "check the fencing device: node %s has no fencing device for %s", t.Node, other.Name).
 			WithHint("Add a section `fence:` to the config file of that node (see the example there), then restart its agent.")
 	}
 	check.Agent, check.Peer = device.Agent, other.Name
