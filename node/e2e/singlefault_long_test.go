@@ -238,9 +238,14 @@ func testStateDirectoryFails(t *testing.T, fault faultyfs.Fault) {
 }
 
 // TestStorageFailsWhileStopped starts a guest whose storage has vanished since it was stopped.
-func TestStorageFailsWhileStopped(t *testing.T) {
+func TestStorageFailsWhileStopped(t *testing.T) { testStorageFailsAfter(t, "vm stop") }
+
+// A killed guest leaves its last checkpoint on the partner for some seconds. Resuming it would undo the later writes.
+func TestStorageFailsAfterKill(t *testing.T) { testStorageFailsAfter(t, "vm kill") }
+
+func testStorageFailsAfter(t *testing.T, command string) {
 	s := newRedundantSite(t, "resume", "guests", noMoreSettings)
-	s.cli(s.A, "vm stop "+lab.GuestName)
+	s.cli(s.A, command+" "+lab.GuestName)
 	s.storage[s.A].Set(faultyfs.Vanished)
 	started := time.Now()
 	s.cli(s.A, "vm start "+lab.GuestName)

@@ -182,6 +182,9 @@ const stopConfirmTimeout = 2 * time.Second
 // SetShouldRun stores whether the guest should run, both in the guest record and in the lease core,
 // which propagates the setting to the partner and the third vote.
 func (g *Guest) SetShouldRun(ctx context.Context, shouldRun bool) error {
+	if shouldRun {
+		g.dropCheckpointBeforeStart(ctx)
+	}
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	before := g.State()
@@ -204,4 +207,16 @@ func (g *Guest) SetShouldRun(ctx context.Context, shouldRun bool) error {
 		g.Log.Warn("neither the partner nor the third vote has confirmed that the guest must stay stopped", "partner", g.State().Partner())
 	}
 	return nil
+}
+
+// dropCheckpointBeforeStart makes sure that a failover of a stopped guest's start boots it. From the moment at which the
+// guest should run until its boot marks the replica outdated, the partner could resume the checkpoint of its last run.
+func (g *Guest) dropCheckpointBeforeStart(ctx context.Context) {
+	now := g.State()
+	if now.IsRunning() || now.ShouldRun() || !now.Record().Spec.Protection.ResumesOnFailover() || !g.isReplicaEligible(ctx) {
+		return
+	}
+	if err := g.Primary.DropStoppedCheckpoint(ctx); err != nil { // a partner that cannot open its replica cannot resume it either
+		g.Log.Warn("cannot invalidate the checkpoint of the guest's last run", "partner", now.Partner(), "error", err)
+	}
 }

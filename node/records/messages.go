@@ -37,6 +37,8 @@ type SharedDiskRelease struct {
 // says why not.
 type ReplicaCheckRequest struct {
 	Epoch uint64 `msgpack:"epoch"`
+	// DropsCheckpoint asks instead for the invalidation of a stopped guest's checkpoint. 0.3.0 ignores it, and checks.
+	DropsCheckpoint bool `msgpack:"drops_checkpoint,omitempty"`
 }
 
 // OpenReplicaRequest is the primary's first message on a replication stream.

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"vmctl/ha"
 	"vmctl/ha/wire"
 	"vmctl/node/events"
 	"vmctl/node/model"
@@ -96,12 +97,7 @@ func (s *Primary) CheckReplicaWorks(ctx context.Context) error {
 	if !s.host.Peers.Info(s.ReplicaNode()).ChecksReplicas {
 		return nil
 	}
-	timeout := replicaCheckTimeout + time.Second
-	conn, err := s.dial(ctx, records.PurposeReplicaCheck, wire.Options{ReadTimeout: timeout, WriteTimeout: timeout})
-	if err == nil {
-		defer conn.Close()
-		err = transport.Call(conn, records.ReplicaCheckRequest{Epoch: s.guest.State().Epoch()}, &struct{}{})
-	}
+	err := s.callReplicaCheck(ctx, records.ReplicaCheckRequest{Epoch: s.guest.State().Epoch()})
 	if err != nil && s.guest.Spec().HasSharedDisks() {
 		return fmt.Errorf("node %s cannot use its disks: %w", s.ReplicaNode(), err)
 	}
@@ -111,7 +107,17 @@ func (s *Primary) CheckReplicaWorks(ctx context.Context) error {
 	return nil
 }
 
-// serveReplicaCheck answers Primary.CheckReplicaWorks.
+func (s *Primary) callReplicaCheck(ctx context.Context, request records.ReplicaCheckRequest) error {
+	timeout := replicaCheckTimeout + time.Second
+	conn, err := s.dial(ctx, records.PurposeReplicaCheck, wire.Options{ReadTimeout: timeout, WriteTimeout: timeout})
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	return transport.Call(conn, request, &struct{}{})
+}
+
+// serveReplicaCheck answers Primary.CheckReplicaWorks and Primary.DropStoppedCheckpoint.
 func (h *Service) serveReplicaCheck(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(replicaCheckTimeout, replicaCheckTimeout)
 	ctx, cancel := context.WithTimeout(ctx, replicaCheckTimeout)
@@ -121,6 +127,9 @@ func (h *Service) serveReplicaCheck(ctx context.Context, conn *wire.Conn, hello 
 		s, err := h.lookup(hello)
 		if err != nil {
 			return nil, err
+		}
+		if request.DropsCheckpoint {
+			return struct{}{}, s.dropStoppedCheckpoint(ctx, ha.NodeID(hello.Node), request.Epoch)
 		}
 		if problem := s.probeImages(ctx, true); problem != "" {
 			return nil, refuse(model.Conflict, "%s", problem)

@@ -268,6 +268,6 @@ func (s *Primary) InvalidateCheckpoints(ctx context.Context, reason string) {
 		return
 	}
 	if err := p.InvalidateCheckpoints(ctx, reason); err != nil {
-		s.guest.Log.Info("cannot invalidate the checkpoints; they are not used, because the guest must stay stopped", "error", err)
+		s.guest.Log.Info("cannot invalidate the checkpoints yet; they are not used while the guest must stay stopped", "error", err)
 	}
 }

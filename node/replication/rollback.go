@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 
+	"vmctl/ha"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/replication/replica"
@@ -54,10 +56,39 @@ func (s *Secondary) dropObsoleteCheckpoint(ctx context.Context, rep *checkpoint.
 	if s.guest.Spec().Protection.ResumesOnFailover() {
 		return nil
 	}
+	return s.invalidateUpTo(ctx, rep, marker, "the guest's protection level has no checkpoints")
+}
+
+// DropStoppedCheckpoint has the partner invalidate the checkpoint of a stopped guest that is about to be started. The partner
+// keeps it for releaseDelay, and a failover during the start would resume it and undo the writes up to the stop.
+func (s *Primary) DropStoppedCheckpoint(ctx context.Context) error {
+	if node := s.ReplicaNode(); !s.host.Peers.IsReachable(node) || !s.host.Peers.Info(node).ChecksReplicas {
+		return nil
+	}
+	return s.callReplicaCheck(ctx, records.ReplicaCheckRequest{Epoch: s.guest.State().Epoch(), DropsCheckpoint: true})
+}
+
+// dropStoppedCheckpoint answers Primary.DropStoppedCheckpoint.
+func (s *Secondary) dropStoppedCheckpoint(ctx context.Context, from ha.NodeID, epoch uint64) error {
+	now := s.guest.State()
+	if now.Owner() != from || now.Epoch() != epoch {
+		return refuse(model.Conflict, "this node does not know %s as the owner at epoch %d", from, epoch)
+	}
+	rep, err := s.open(ctx)
+	if errors.Is(err, errNoReplica) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return s.invalidateUpTo(ctx, rep, rep.NewestMarker(), "the guest was stopped")
+}
+
+// invalidateUpTo invalidates the replica's checkpoint, and the unfinished ones up to a marker.
+func (s *Secondary) invalidateUpTo(ctx context.Context, rep *checkpoint.Replica, marker uint64, reason string) error {
 	status, err := rep.Status(ctx)
 	if err != nil || !status.HasMemory && marker == 0 {
 		return err
 	}
 	epoch := cmp.Or(status.Epoch, s.guest.State().LocalState().Prepared)
-	return rep.InvalidateCheckpoints(ctx, epoch, max(status.Sequence, marker), "the guest's protection level has no checkpoints")
+	return rep.InvalidateCheckpoints(ctx, epoch, max(status.Sequence, marker), reason)
 }
