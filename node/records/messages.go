@@ -39,6 +39,8 @@ type ReplicaCheckRequest struct {
 	Epoch uint64 `msgpack:"epoch"`
 	// DropsCheckpoint asks instead for the invalidation of a stopped guest's checkpoint. 0.3.0 ignores it, and checks.
 	DropsCheckpoint bool `msgpack:"drops_checkpoint,omitempty"`
+	// AwaitsClean delays the answer instead until the replica is marked clean after an offline copy. 0.3.0 ignores it too.
+	AwaitsClean bool `msgpack:"awaits_clean,omitempty"`
 }
 
 // OpenReplicaRequest is the primary's first message on a replication stream.

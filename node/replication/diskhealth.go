@@ -117,7 +117,7 @@ func (s *Primary) callReplicaCheck(ctx context.Context, request records.ReplicaC
 	return transport.Call(conn, request, &struct{}{})
 }
 
-// serveReplicaCheck answers Primary.CheckReplicaWorks and Primary.DropStoppedCheckpoint.
+// serveReplicaCheck answers Primary.CheckReplicaWorks, DropStoppedCheckpoint and awaitCleanReplica.
 func (h *Service) serveReplicaCheck(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(replicaCheckTimeout, replicaCheckTimeout)
 	ctx, cancel := context.WithTimeout(ctx, replicaCheckTimeout)
@@ -130,6 +130,9 @@ func (h *Service) serveReplicaCheck(ctx context.Context, conn *wire.Conn, hello 
 		}
 		if request.DropsCheckpoint {
 			return struct{}{}, s.dropStoppedCheckpoint(ctx, ha.NodeID(hello.Node), request.Epoch)
+		}
+		if rep := s.guest.State().Replica(); request.AwaitsClean && rep != nil {
+			return struct{}{}, rep.WaitUntilClean(ctx)
 		}
 		if problem := s.probeImages(ctx, true); problem != "" {
 			return nil, refuse(model.Conflict, "%s", problem)

@@ -44,13 +44,25 @@ func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.S
 	}
 	if len(sizes) == 0 {
 		err = s.connectOffline(ctx, nil, nil)
-	} else {
-		err = s.copyDisks(ctx, sizes, progress)
+	} else if err = s.copyDisks(ctx, sizes, progress); err == nil {
+		s.awaitCleanReplica(ctx)
 	}
 	if err != nil {
 		return err
 	}
 	return s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core)
+}
+
+// awaitCleanReplica waits until the partner has marked its replica clean. If it took the guest over before that and
+// lost power, it could not vouch for all writes, and this node would keep its disks as diverged. That is all that a
+// failure here risks.
+func (s *Primary) awaitCleanReplica(ctx context.Context) {
+	if !s.host.Peers.Info(s.ReplicaNode()).ChecksReplicas {
+		return
+	}
+	if err := s.callReplicaCheck(ctx, records.ReplicaCheckRequest{Epoch: s.guest.State().Epoch(), AwaitsClean: true}); err != nil {
+		s.guest.Log.Info("the partner has not confirmed that its replica is marked clean", "reason", err)
+	}
 }
 
 // copyDisks resyncs all disks with the replica, reconnecting as often as necessary.

@@ -254,7 +254,8 @@ func (s *Secondary) resumeFromPrevious(
 // extra functions modify the stored state in the same update.
 func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...func(*records.LocalState)) error {
 	if local := s.guest.State().LocalState(); local.Prepared == 0 && local.Epoch == epoch {
-		return nil // a previous agent promoted the disks and died before the lease core stored the failover
+		// A previous agent promoted the disks and died before the lease core stored the failover.
+		return checkpoint.DiscardIdentity(s.replicaDir())
 	}
 	rep, err := s.open(ctx)
 	if err != nil {
@@ -273,7 +274,7 @@ func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...fun
 	if !content.Consistent {
 		s.warnIfUnflushed()
 	}
-	return s.guest.UpdateLocalState(func(p *records.LocalState) {
+	err = s.guest.UpdateLocalState(func(p *records.LocalState) {
 		p.Takeover = &records.Takeover{Epoch: p.Prepared, Kept: keptByBoot(local, content)}
 		if p.From, p.SwitchedOver, p.Retained = nil, nil, nil; p.Takeover.Kept == records.KeptAll {
 			p.From = &records.SwitchoverPoint{Epoch: p.Prepared}
@@ -283,6 +284,10 @@ func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...fun
 			change(p)
 		}
 	})
+	if err != nil {
+		return err
+	}
+	return checkpoint.DiscardIdentity(s.replicaDir()) // last, because a repeated promotion reads from it what the disks hold
 }
 
 // keptByBoot returns which of the replica's writes a guest has if it boots from the replica's disks.

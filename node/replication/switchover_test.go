@@ -12,7 +12,9 @@ import (
 	"time"
 
 	"vmctl/node/records"
+	"vmctl/node/replication/mirror"
 	"vmctl/node/state/statetest"
+	"vmctl/store/durable"
 	"vmctl/vm"
 	"vmctl/vm/specs"
 )
@@ -230,5 +232,33 @@ func TestRecordSwitchover(t *testing.T) {
 	}
 	if at := left(records.LocalState{Epoch: 3}, 80); at != nil {
 		t.Errorf("the switchover point %+v was recorded although the flush failed", at)
+	}
+}
+
+// TestPowerCutInAPromotion looks at what a reboot would find up to the moment at which the takeover is stored. Without
+// its identity, the replica could no longer say that it has all writes, and the former owner would keep its disks.
+func TestPowerCutInAPromotion(t *testing.T) {
+	s := closedReplicaWith(t, "rests", true)
+	isConsistentAfterReboot := func() bool {
+		identity, err := mirror.OpenReplicaStateFile(durable.FileSystem{}, filepath.Join(s.replicaDir(), "identity"), "next", []string{s.replicaDisk("disk0")})
+		return err == nil && identity.Consistency() == mirror.ReplicaConsistency{Consistent: true, Time: identity.Consistency().Time}
+	}
+	stored, err := os.ReadFile(filepath.Join(s.replicaDir(), "identity"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = s.promoteDisks(t.Context(), 2, func(*records.LocalState) {
+		if !isConsistentAfterReboot() {
+			t.Error("the replica has forgotten its state before the takeover is stored")
+		}
+	})
+	if err != nil || s.local().Takeover.Kept != records.KeptAll || isConsistentAfterReboot() {
+		t.Errorf("the takeover is %+v (%v), or the guest's disks still count as a replica", s.local().Takeover, err)
+	}
+	if err := os.WriteFile(filepath.Join(s.replicaDir(), "identity"), stored, 0o600); err != nil { // the agent died before the removal
+		t.Fatal(err)
+	}
+	if err := s.promoteDisks(t.Context(), 2); err != nil || isConsistentAfterReboot() {
+		t.Errorf("the next agent leaves the guest's disks their identity as a replica (%v)", err)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -19,6 +20,9 @@ import (
 
 // Stream is a connection that carries either disk writes or checkpoints. wire.Conn implements it.
 type Stream = replica.Stream
+
+// identityFile is the name of the mirror.ReplicaStateFile in ReplicaConfig.Dir.
+const identityFile = "identity"
 
 // DiskImage describes the local replica of one guest disk. The image is always raw.
 type DiskImage struct {
@@ -105,7 +109,7 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 		if err := config.files.MakeDir(config.Dir); err != nil {
 			return nil, fmt.Errorf("open the replica: %w", err)
 		}
-		if r.identity, err = mirror.OpenReplicaStateFile(config.files, filepath.Join(config.Dir, "identity"), config.BootID, paths); err != nil {
+		if r.identity, err = mirror.OpenReplicaStateFile(config.files, filepath.Join(config.Dir, identityFile), config.BootID, paths); err != nil {
 			return nil, err
 		}
 		if fresh {
@@ -223,6 +227,14 @@ func (r *Replica) SyncDisks() error {
 	return r.receiver.Sync()
 }
 
+// WaitUntilClean waits until all disk streams have ended, and the disks are durable and marked clean.
+func (r *Replica) WaitUntilClean(ctx context.Context) error {
+	if r.receiver == nil {
+		return nil
+	}
+	return r.receiver.WaitForSessions(ctx)
+}
+
 // Status returns the state of the replica's checkpoint.
 func (r *Replica) Status(ctx context.Context) (replica.Status, error) { return r.replica.Status(ctx) }
 
@@ -254,7 +266,8 @@ func (r *Replica) ActivatePromotedCheckpoint(ctx context.Context) (ramPath strin
 
 // PromoteDisks fences earlier owners and releases the disks, for a guest that will be booted
 // instead of resumed. The disks keep their last write. If a resync was in progress, the disks are
-// restored to their state before the resync, provided that state was preserved.
+// restored to their state before the resync, provided that state was preserved. Call Close and
+// DiscardIdentity before the guest writes to them.
 func (r *Replica) PromoteDisks(ctx context.Context, newEpoch uint64) error {
 	if err := r.replica.FenceOlderEpochs(ctx, newEpoch); err != nil {
 		return err
@@ -272,11 +285,17 @@ func (r *Replica) PromoteDisks(ctx context.Context, newEpoch uint64) error {
 			r.config.OnEvent("disks-set-back", fmt.Sprintf("a disk resync was incomplete. The disks were restored to their state before the resync, from %s, "+
 				"%s ago. Later writes are lost", asOf.UTC().Format(time.RFC3339), time.Since(asOf).Round(time.Second)))
 		}
-		if err := r.identity.RotateContentIDWithoutSync(); err != nil {
-			return err
-		}
 	}
 	return r.closeDisks()
+}
+
+// DiscardIdentity removes the identity of the closed replica in dir, whose disks become a guest's own. It needs no
+// sync, like mirror.ReplicaStateFile.RotateContentIDWithoutSync.
+func DiscardIdentity(dir string) error {
+	if err := os.Remove(filepath.Join(dir, identityFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("remove the identity of a replica: %w", err)
+	}
+	return nil
 }
 
 // Close ends all streams and closes the files.

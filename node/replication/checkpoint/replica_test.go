@@ -62,8 +62,8 @@ func TestReplicaIdentity(t *testing.T) {
 	if bytes.Equal(second, first) {
 		t.Error("the replica identity survived a power cut")
 	}
-	must(s.PromoteDisks(t.Context(), 2))
-	if _, err := s.identity.MarkDirty(); err != nil || bytes.Equal(s.identity.ContentID(), second) {
+	must(errors.Join(s.PromoteDisks(t.Context(), 2), s.Close(), DiscardIdentity(s.config.Dir)))
+	if s = open("3"); bytes.Equal(identityOf(s), second) {
 		t.Error("the replica identity survived a failover")
 	}
 	must(s.Close())

@@ -2,8 +2,11 @@ package mirror
 
 import (
 	"bytes"
+	"context"
+	"errors"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 	"time"
 
@@ -99,5 +102,33 @@ func TestIdentityOnAFullDisk(t *testing.T) {
 	must(t, err)
 	if bytes.Equal(i.ContentID(), id) {
 		t.Error("the replica still has its old identity")
+	}
+}
+
+// An offline migration hands the guest over when WaitForSessions has returned, and this host may lose power at once.
+func TestReplicaIsCleanAfterItsSessions(t *testing.T) {
+	r, _ := newReceiver(t)
+	path := filepath.Join(t.TempDir(), "identity")
+	identity, err := OpenReplicaStateFile(durable.FileSystem{}, path, "1", nil)
+	must(t, err)
+	r.opts.StateFile = identity
+	owner, peer := pipe()
+	var serving sync.WaitGroup
+	defer serving.Wait()
+	serving.Go(func() { _ = r.Serve(t.Context(), peer) })
+	must(t, owner.Send(KindHello, hello()))
+	must(t, owner.Send(KindWrite, &Write{ID: 1, Data: []byte("x")}))
+	_, _, err = owner.Receive()
+	must(t, errors.Join(err, identity.SetConsistent(time.Now())))
+	expired, cancel := context.WithCancel(t.Context())
+	if cancel(); r.WaitForSessions(expired) == nil {
+		t.Error("the wait ends while a stream may write")
+	}
+	owner.Close()
+	must(t, r.WaitForSessions(t.Context()))
+	rebooted, err := OpenReplicaStateFile(durable.FileSystem{}, path, "2", nil)
+	must(t, err)
+	if content := rebooted.Consistency(); !content.Consistent || content.Crashed {
+		t.Errorf("after a power cut, the replica is %+v", content)
 	}
 }

@@ -65,11 +65,12 @@ type Receiver struct {
 	mu        sync.Mutex
 	streamID  uint64 // identifies the stream that may write
 	stream    Stream // nil if there is none
+	sessions  int    // admitted streams that have not yet ended and run markClean
 	stopped   bool
 	epoch     uint64 // highest epoch seen from an owner
 	marked    bool
 	mark      uint64        // newest rollback marker that is set on all disks
-	changed   chan struct{} // closed and replaced when stream, stopped or mark changes
+	changed   chan struct{} // closed and replaced when stream, sessions, stopped or mark changes
 	syncs     syncState
 	holding   bool   // undo logs preserve the disks' content from before a resync
 	retaining bool   // OnResynced has yet to be called
@@ -132,6 +133,31 @@ func (r *Receiver) WaitForMarker(ctx context.Context, sequence uint64) error {
 		}
 		return fmt.Errorf("wait for marker %d of %s: %w", sequence, r.opts.Guest, err)
 	}
+}
+
+// WaitForSessions waits until every stream has ended, and has marked the replica clean if it could.
+func (r *Receiver) WaitForSessions(ctx context.Context) error {
+	for {
+		r.mu.Lock()
+		sessions, changed := r.sessions, r.changed
+		r.mu.Unlock()
+		if sessions == 0 {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return fmt.Errorf("wait for the end of the replication of %s: %w", r.opts.Guest, ctx.Err())
+		}
+	}
+}
+
+// endSession is the last step of an admitted stream.
+func (r *Receiver) endSession() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.sessions--
+	r.broadcast()
 }
 
 // invalidateContent handles an error that leaves a disk's content unknown, by invalidating the
@@ -202,7 +228,7 @@ func (r *Receiver) Close() error {
 	return err
 }
 
-// broadcast wakes WaitForMarker. r.mu must be held.
+// broadcast wakes WaitForMarker and WaitForSessions. r.mu must be held.
 func (r *Receiver) broadcast() {
 	close(r.changed)
 	r.changed = make(chan struct{})
@@ -256,6 +282,7 @@ func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, streamID, 
 		r.stream.Close()
 	}
 	r.stream = stream
+	r.sessions++
 	r.broadcast()
 	return disks, r.streamID, token, nil
 }

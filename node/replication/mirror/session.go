@@ -54,6 +54,7 @@ func (r *Receiver) Serve(ctx context.Context, stream Stream) error {
 	}
 	admitted := err == nil
 	if admitted {
+		defer r.endSession()
 		r.lastFrame.Store(time.Now().UnixNano())
 		r.log.Info("replication stream from the owner started", "epoch", hello.Epoch)
 		s.writeThrough = !hello.Flushes
