@@ -107,7 +107,12 @@ func (l *Lab) MeasureGuestResumeTime(ctx context.Context, h *Host, timeout time.
 	defer cancel()
 	last, longest, packet := time.Now(), time.Duration(0), make([]byte, 4096)
 	done := make(chan error, 1)
-	go func() { done <- interruptGuest() }()
+	go func() {
+		err := interruptGuest()
+		if done <- err; err != nil {
+			cancel() // the guest may stay silent
+		}
+	}()
 	for ctx.Err() == nil {
 		n, _, err := unix.Recvfrom(fd, packet, 0)
 		if err != nil || recordPayload(packet[:n]) == nil {

@@ -109,16 +109,8 @@ func measureVmctlAndQEMU(ctx context.Context, t *testbed.Testbed, memory int) er
 	if err := prepareGuest(ctx, t, memory); err != nil {
 		return err
 	}
-	savevm := sample{Way: bySavevm, Time: time.Now()}
-	var err error
-	if savevm.Pause, savevm.Bytes, err = t.MeasureSaveVM(ctx); err != nil {
-		return err
-	}
-	savevm.Total = millisecondsSince(savevm.Time)
-	if err := measureRestore(ctx, t, &savevm, func() error { return t.RunHMP(ctx, "loadvm bench") }); err != nil {
-		return err
-	}
-	if err := t.RunHMP(ctx, "delvm bench"); err != nil {
+	savevm, err := measureQEMU(ctx, t)
+	if err != nil {
 		return err
 	}
 	first, err := takeVmctlSnapshot(ctx, t, "first")
@@ -143,6 +135,40 @@ func measureVmctlAndQEMU(ctx context.Context, t *testbed.Testbed, memory int) er
 	}
 	second.Way = byVmctlIncremental
 	return errors.Join(record(first, memory), record(second, memory), record(savevm, memory))
+}
+
+// measureQEMU measures savevm and loadvm. loadvm refuses a disk with dirty bitmaps, so the agent is away meanwhile,
+// and its bitmaps are removed.
+func measureQEMU(ctx context.Context, t *testbed.Testbed) (s sample, err error) {
+	if err := t.Owner.KillAgent(); err != nil {
+		return s, err
+	}
+	nodes, err := testbed.BlockNodes(ctx, t.Monitor)
+	for _, node := range nodes {
+		for _, bitmap := range node.Bitmaps {
+			err = errors.Join(err, t.Monitor.Execute(ctx, "block-dirty-bitmap-remove", map[string]any{"node": node.Name, "name": bitmap.Name}, nil))
+		}
+	}
+	if err != nil {
+		return s, err
+	}
+	s = sample{Way: bySavevm, Time: time.Now()}
+	if s.Pause, s.Bytes, err = t.MeasureSaveVM(ctx); err != nil {
+		return s, err
+	}
+	s.Total = millisecondsSince(s.Time)
+	if err := measureRestore(ctx, t, &s, func() error { return t.RunHMP(ctx, "loadvm bench") }); err != nil {
+		return s, err
+	}
+	if err := errors.Join(t.RunHMP(ctx, "delvm bench"), t.Owner.StartAgent(ctx)); err != nil {
+		return s, err
+	}
+	return s, t.Await(ctx, func(v api.VM) error {
+		if v.State != "running" {
+			return fmt.Errorf("the guest is %s", v.State)
+		}
+		return nil
+	})
 }
 
 // measureRestore runs command and records two times in s: until the guest's first datagram, and

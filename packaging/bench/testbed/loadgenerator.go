@@ -103,9 +103,10 @@ func (t *Testbed) RunLoad(ctx context.Context, urlPath string, query url.Values)
 
 // BlockNode is a node of a QEMU's block graph.
 type BlockNode struct {
-	Name   string `json:"node-name"`
-	Driver string `json:"drv"`
-	Image  struct {
+	Name    string                  `json:"node-name"`
+	Driver  string                  `json:"drv"`
+	Bitmaps []struct{ Name string } `json:"dirty-bitmaps"`
+	Image   struct {
 		Snapshots []struct {
 			StateBytes int64 `json:"vm-state-size"`
 		}
