@@ -37,6 +37,9 @@ type SnapshotCapturer struct {
 
 	pauseMu  sync.Mutex // serializes captures, hotplugs and the start of replication
 	baseline atomic.Pointer[memory.SnapshotPageHashes]
+
+	recoveryMu sync.Mutex
+	recovered  *state.Machine // the QEMU that is known to have no capture of a previous agent
 }
 
 // LastSnapshotPageHashes returns the page hashes of the guest's last snapshot with memory, or nil if
@@ -84,6 +87,7 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 			err = errors.Join(err, capture.Close(ctx))
 		}
 	}()
+	s.recoverInterrupted(ctx, m)
 	if err := os.Mkdir(s.viewsDir(), 0o700); err != nil {
 		return capture, fmt.Errorf("create the directory for the point-in-time capture: %w", err)
 	}
@@ -262,9 +266,13 @@ func (i *SnapshotCapture) Close(ctx context.Context) error {
 	return errors.Join(err, i.GuestCapture.Close(), os.RemoveAll(i.capturer.viewsDir()))
 }
 
-// recoverInterrupted cleans up a capture that a previous agent left open.
+// recoverInterrupted cleans up a capture that a previous agent left open. Both Replicate and the first capture
+// call it, in either order, so it does nothing once it has succeeded.
 func (s *SnapshotCapturer) recoverInterrupted(ctx context.Context, m *state.Machine) {
-	if _, err := os.Lstat(s.viewsDir()); errors.Is(err, fs.ErrNotExist) {
+	s.recoveryMu.Lock()
+	defer s.recoveryMu.Unlock()
+	if _, err := os.Lstat(s.viewsDir()); s.recovered == m || errors.Is(err, fs.ErrNotExist) {
+		s.recovered = m
 		return
 	}
 	if m.StartedByPreviousAgent && s.guest.Spec().Protection.Level != specs.ProtectNone {
@@ -278,7 +286,9 @@ func (s *SnapshotCapturer) recoverInterrupted(ctx context.Context, m *state.Mach
 	if err == nil {
 		err = os.RemoveAll(s.viewsDir())
 	}
-	if err != nil && ctx.Err() == nil {
+	if err == nil {
+		s.recovered = m
+	} else if ctx.Err() == nil {
 		s.guest.Log.Warn("cannot clean up an interrupted snapshot", "error", err)
 	}
 }
