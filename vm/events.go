@@ -2,7 +2,9 @@ package vm
 
 import (
 	"encoding/json"
+	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"vmctl/vm/qmp"
@@ -108,7 +110,8 @@ func (t *runStateTracker) Apply(name string, data json.RawMessage) (kind EventKi
 		if detail.Action == "stop" {
 			t.PausedForSpace, t.PausedForFailure = t.PausedForSpace || !ok, t.PausedForFailure || ok
 		}
-		if ok {
+		// An exiting QEMU detaches its disks, and then fails the requests that were still queued.
+		if isExiting := t.Evidence.Cause != ""; ok && !(isExiting && strings.EqualFold(failure.Reason, syscall.ENOMEDIUM.Error())) {
 			t.DiskError = failure
 			return EventDiskError
 		}

@@ -13,6 +13,7 @@ import (
 
 func TestRunStateTracker(t *testing.T) {
 	type event struct{ name, data string }
+	noMedium := event{"BLOCK_IO_ERROR", `{"action":"stop","reason":"No medium found"}`}
 	tests := []struct {
 		name   string
 		events []event
@@ -31,6 +32,10 @@ func TestRunStateTracker(t *testing.T) {
 		{"reset of QEMU's own", []event{{"RESET", `{"guest":false,"reason":"none"}`}}, nil, StateRunning},
 		{"off", []event{{"POWERDOWN", ""}, {"SHUTDOWN", `{"guest":true,"reason":"guest-shutdown"}`}, {"STOP", ""}}, []EventKind{EventShutdown}, StateShutdown},
 		{"quit", []event{{"SHUTDOWN", `{"guest":false,"reason":"host-qmp-quit"}`}}, nil, StateRunning},
+		{"a request outlives the disks that an exiting QEMU closes", []event{{"SHUTDOWN", `{"reason":"host-signal"}`}, noMedium}, nil, StateRunning},
+		{"the last flush fails", []event{{"SHUTDOWN", `{"reason":"host-signal"}`}, {"BLOCK_IO_ERROR", `{"reason":"Input/output error"}`}},
+			[]EventKind{EventDiskError}, StateRunning},
+		{"a card is pulled", []event{noMedium}, []EventKind{EventDiskError}, StateRunning},
 		{"sleep", []event{{"SUSPEND", ""}}, nil, StateSuspended},
 		{"nonsense", []event{{"SHUTDOWN", `[1]`}, {"RESET", `{"guest":7}`}, {"FOO", `{`}}, nil, StateRunning},
 	}
