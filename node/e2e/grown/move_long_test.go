@@ -116,7 +116,9 @@ func TestPowerCutDuringAMoveToAThirdHost(t *testing.T) {
 		c.waitNoticed()
 		c.powerOn(c.A)
 		c.expectNoWriteLost("till", logs)
-		c.waitProtected()
+		if owner := c.Node(c.waitProtected()["till"].Owner); owner != c.B { // the replica first returns to where --replica-on wants it
+			c.waitForPair("till", owner, c.B)
+		}
 		c.run(c.A, "vm verify till")
 		c.removeAllGuests()
 	}
