@@ -39,7 +39,7 @@ var layers = []string{
 	"node/vote node/registry",
 	"node/events node/lease node/admission node/clock node/doctor node/pool node/metrics node/support node/web",
 	"node/api node/records node/task node/transport",
-	"migrate node/model node/throttle",
+	"migrate node/model node/operation node/throttle",
 	"node/replication/checkpoint",
 	"node/replication/mirror node/replication/replica",
 	"node/replication/ledger node/replication/undo snapshot",

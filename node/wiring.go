@@ -21,6 +21,7 @@ import (
 	"vmctl/node/lease"
 	"vmctl/node/metrics"
 	"vmctl/node/monitor"
+	"vmctl/node/operation"
 	"vmctl/node/peerapi"
 	"vmctl/node/pool"
 	"vmctl/node/records"
@@ -68,6 +69,7 @@ func (n *Node) wire(ctx context.Context) (err error) {
 		n.config.Mistake = configAlarmText("a notification target is unusable", err)
 	}
 	p := parts{presence: cluster.NewPresence(n.config.Name)} // dates the agent's start, so it precedes the slow probes
+	p.recoverers = guest.Recoverers{OfGuest: map[operation.Kind]guest.Recoverer{}, OfHost: map[operation.Kind]guest.HostRecoverer{}}
 	if p.program, err = os.Executable(); err != nil {
 		return fmt.Errorf("find this program: %w", err)
 	}
@@ -81,6 +83,9 @@ func (n *Node) wire(ctx context.Context) (err error) {
 		if err := step(ctx, &p); err != nil {
 			return err
 		}
+	}
+	if err := n.base.Guests.UndoInterruptedCreations(); err != nil {
+		n.log.Warn("cannot undo the creation of a guest that an earlier agent has left", "error", err)
 	}
 	n.removeTemporaryFiles(&p)
 	if err := n.base.Guests.Load(); err != nil {
@@ -100,6 +105,7 @@ type parts struct {
 	dryRun        *vm.QEMUDryRunChecker
 	watchdog      *fence.Watchdog
 	planner       *guest.StartPlanner
+	recoverers    guest.Recoverers
 	uplinkMonitor *hostnet.UplinkMonitor
 	store         *snapshot.LocalStore
 	stores        *snapshots.Stores
@@ -208,7 +214,8 @@ func (n *Node) wireGuests(ctx context.Context, p *parts) error {
 	n.base.Guests = manager
 	n.prober = monitor.NewProber(n.base, n.core)
 	maps.Copy(n.handlers, manager.ReplicationHandlers())
-	n.run(manager.Run, manager.ExpirePostCopyMemory, n.prober.Run, func(ctx context.Context) { p.planner.Run(ctx, manager, p.uplinkMonitor) })
+	n.run(manager.Run, manager.ExpirePostCopyMemory, n.prober.Run, func(ctx context.Context) { p.planner.Run(ctx, manager, p.uplinkMonitor) },
+		func(ctx context.Context) { manager.RecoverOperations(ctx, p.recoverers) })
 	return nil
 }
 
@@ -320,10 +327,13 @@ func (n *Node) wireCommands(_ context.Context, p *parts) error {
 
 	b, all := &n.backend, guestAPI{p.creator, p.editor, p.remover, p.viewer, n.diverged}
 	b.Machines, b.Editor, b.Operator, b.Promoter, b.Registrar = all, all, p.power, p.power, registrar
-	b.Observer, b.Alarmer, b.Logins = p.status, p.status, p.status
+	b.Observer, b.Alarmer, b.Logins, b.StoredJobs = p.status, p.status, p.status, p.status
 	b.Fitter, b.Resizer, b.DiskMover = hardwareAPI{p.editor, diskEditor}, diskEditor, diskMover
 	b.Migrator, b.Hosts, b.Holder = migrator, hostAPI{n.drainer, p.self}, guests.NewFTMeter(n.base)
-	n.run(registrar.Run, diskMover.RunCopyBackToUserFiles, migrator.RunPostMigrationCleanup, migrator.RunUplinkEvacuation,
+	guests.AddRecoverers(p.recoverers, p.editor, p.remover)
+	disks.AddRecoverers(p.recoverers, diskEditor)
+	migration.AddRecoverers(p.recoverers, migrator, n.drainer)
+	n.run(registrar.Run, diskMover.RunCopyBackToUserFiles, migrator.RunUplinkEvacuation,
 		func(ctx context.Context) { p.power.Autostart(ctx, n.config.BootID) })
 	return nil
 }
@@ -347,7 +357,9 @@ func (n *Node) wireBackups(_ context.Context, p *parts) error {
 
 	exporter := transfer.NewExporter(n.base, snaps, p.storage, p.host.QEMUImg)
 	b.Exporter = transferAPI{exporter, transfer.NewImporter(n.base, snaps, cloner, n.hardware, p.creator, p.power)}
-	n.run(p.stores.Run, runner.Run, tester.Run, instant.RunInstantRestores)
+	snapshots.AddRecoverers(p.recoverers, n.restorer, cloner)
+	instant.AddRecoverer(p.recoverers)
+	n.run(p.stores.Run, runner.Run, tester.Run)
 	return nil
 }
 

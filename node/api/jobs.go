@@ -3,7 +3,6 @@ package api
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"net/http"
 	"slices"
@@ -11,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"vmctl/node/operation"
 )
 
 // DetachHeader, with any value, lets an operation continue when its client disconnects.
@@ -26,6 +27,14 @@ type Job struct {
 	Started   Time    `json:"started"`
 	Phase     string  `json:"phase,omitempty"`
 	Progress  float64 `json:"progress"` // of the phase, 0 to 1
+}
+
+// StoredJobManager knows the operations that have outlasted their requests.
+type StoredJobManager interface {
+	// StoredJobs lists those of this node and, with ofUnreachable, those of guests whose owner does not answer.
+	StoredJobs(ofUnreachable bool) []Job
+	// AbandonJob drops one at whatever step it is, and reports whether this node has it.
+	AbandonJob(id string) (found bool, _ error)
 }
 
 // JobList tracks the running jobs of one node. It is safe for concurrent use. A nil JobList tracks nothing.
@@ -44,15 +53,19 @@ type runningJob struct {
 type jobKey struct{}
 
 // Track lists a job until done is called. Cancelling the job cancels the returned context.
-func (l *JobList) Track(ctx context.Context, operation, guestName string) (_ context.Context, done func()) {
+func (l *JobList) Track(ctx context.Context, summary, guestName string) (_ context.Context, done func()) {
 	if l == nil {
 		return ctx, func() {}
 	}
 	caller, _ := ctx.Value(callerKey{}).(Caller)
 	job := &runningJob{Job: Job{
-		ID: strings.ToLower(rand.Text()[:8]), Operation: operation, VM: guestName,
+		ID: operation.NewJobID(), Operation: summary, VM: guestName,
 		User: cmp.Or(caller.SudoUser, caller.User), Started: Time{Time: time.Now()},
 	}}
+	ctx = operation.WithJob(ctx, operation.Job{ID: job.ID, User: job.User, OnWait: func(reason string) {
+		var update any = map[string]string{"phase": reason}
+		job.progress.Store(&update)
+	}})
 	ctx, job.cancel = context.WithCancel(context.WithValue(ctx, jobKey{}, job))
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -108,14 +121,14 @@ func (j *runningJob) view(node string) Job {
 }
 
 // asJob wraps the handler of a route that changes state.
-func (b *Backend) asJob(operation string, next http.HandlerFunc) http.HandlerFunc {
-	operation, _, _ = strings.Cut(operation, ";")
+func (b *Backend) asJob(summary string, next http.HandlerFunc) http.HandlerFunc {
+	summary, _, _ = strings.Cut(summary, ";")
 	return func(w http.ResponseWriter, r *http.Request) {
 		ctx := r.Context()
 		if r.Header.Get(DetachHeader) != "" {
 			ctx = context.WithoutCancel(ctx)
 		}
-		ctx, done := b.Jobs.Track(ctx, operation, r.PathValue("vm"))
+		ctx, done := b.Jobs.Track(ctx, summary, r.PathValue("vm"))
 		defer done()
 		next(w, r.WithContext(ctx))
 	}
@@ -144,6 +157,14 @@ func (b *Backend) listJobs(r request) ([]Job, error) {
 		more, _ := peer.Jobs(ctx) // an older node has no job list
 		jobs = append(jobs, more...)
 	})
+	if b.StoredJobs == nil {
+		return jobs, nil
+	}
+	for _, stored := range b.StoredJobs.StoredJobs(!r.fromPeer()) {
+		if !slices.ContainsFunc(jobs, func(job Job) bool { return job.ID == stored.ID }) {
+			jobs = append(jobs, stored)
+		}
+	}
 	return jobs, nil
 }
 
@@ -155,10 +176,15 @@ func (b *Backend) cancelJob(r request) (_ empty, err error) {
 			return empty{}, nil
 		}
 	}
+	if b.StoredJobs != nil {
+		if found, err := b.StoredJobs.AbandonJob(id); found {
+			return empty{}, err
+		}
+	}
 	err = Errorf(NotFound, "no job with the ID %q is running", id).WithHint("`vmctl job ls` lists them.")
 	b.askPeers(r, func(ctx context.Context, peer *Client) {
-		if peer.CancelJob(ctx, id) == nil {
-			err = nil
+		if answer := peer.CancelJob(ctx, id); answer == nil || AsError(answer).Code == Conflict {
+			err = answer
 		}
 	})
 	return empty{}, err

@@ -66,6 +66,7 @@ type Backend struct {
 	Support     SupportReporter
 	Logins      LoginProber
 	Jobs        *JobList
+	StoredJobs  StoredJobManager
 	Peers       PeerRouter
 	// WithPeerListener runs enter, which creates or joins a cluster, once the node listens for other nodes. listen is
 	// the address that the user has asked for, or "".

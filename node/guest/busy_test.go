@@ -1,13 +1,13 @@
 package guest
 
 import (
-	"context"
 	"errors"
 	"strings"
 	"testing"
 
 	"vmctl/ha"
 	"vmctl/node/model"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
@@ -28,40 +28,28 @@ func TestConflicts(t *testing.T) {
 	type fields = statetest.StateFields
 	set := func(change func(*fields)) func(*Guest) { return func(g *Guest) { statetest.SetState(g, change) } }
 	conflicts := map[string]Conflict{
-		"Frozen": Frozen, "Migrating": Migrating, "MigratingOffline": MigratingOffline, "DisksReserved": DisksReserved,
-		"Streaming": Streaming, "InTransition": InTransition, "DisksUnsettled": DisksUnsettled,
+		"Frozen": Frozen, "Disks": InUse(operation.Disks), "Placement": InUse(operation.Placement), "Streaming": Streaming,
+		"InTransition": InTransition, "DisksUnsettled": DisksUnsettled, "RestorePending": RestorePending,
 	}
-	const toPartner, streamed = "it is being migrated to node b", "still being streamed from backup target nas"
+	const migrating, streamed = "it is being migrated", "still being streamed from backup target nas"
 	for name, test := range map[string]struct {
 		prepare func(*Guest)
 		want    map[string]string // the reason by conflict
 	}{
 		"idle": {func(*Guest) {}, nil},
-		"migrating away": {
+		"migrating": {
 			set(func(s *fields) { s.Record.Migration = &records.Migration{From: "a"} }),
-			map[string]string{"Migrating": toPartner, "InTransition": toPartner},
+			map[string]string{"Disks": migrating, "Placement": migrating},
 		},
-		"migrated here": {
-			set(func(s *fields) { s.Record.Migration = &records.Migration{From: "b"} }),
-			map[string]string{"Migrating": "is being finalized", "InTransition": "it is being migrated to node a"},
+		"being captured": {
+			func(g *Guest) { admit(t, g, operation.Snapshot) },
+			map[string]string{"Disks": "it is being captured"},
 		},
-		"migrated here, but not resumed": {
-			set(func(s *fields) { s.Record.Migration, s.Failure = &records.Migration{From: "b"}, "no bridge" }),
-			map[string]string{"Migrating": "has not resumed yet: no bridge", "InTransition": "it is being migrated to node a"},
-		},
-		"starts blocked": {
-			func(g *Guest) { g.TryBlockStarts() },
-			map[string]string{"MigratingOffline": toPartner, "InTransition": toPartner, "DisksUnsettled": toPartner},
-		},
-		"disks reserved": {
-			func(g *Guest) { g.TryReserveDisks() },
-			map[string]string{"DisksReserved": "its disks are in use"},
-		},
+		"waiting for the operation lock": {func(g *Guest) { admit(t, g, operation.AddDisk) }, nil},
 		"streaming": {
 			set(func(s *fields) { s.Record.InstantRestore = &records.InstantRestore{Target: "nas"} }),
-			map[string]string{"Streaming": streamed, "InTransition": streamed, "DisksUnsettled": streamed},
+			map[string]string{"Streaming": streamed, "Disks": streamed, "Placement": streamed},
 		},
-		"streamed": {set(func(s *fields) { s.Record.InstantRestore = &records.InstantRestore{Target: "nas", Complete: true} }), nil},
 		"memory arriving": {
 			set(func(s *fields) { s.Local.PostCopy = &records.IncomingPostCopy{From: "b"} }),
 			map[string]string{"InTransition": "its memory is still arriving from node b"},
@@ -80,7 +68,7 @@ func TestConflicts(t *testing.T) {
 		},
 		"restoring": {
 			set(func(s *fields) { s.Local.Restore = &records.PendingRestore{Name: "monday", Epoch: 1} }),
-			map[string]string{"DisksUnsettled": "the restore of snapshot monday is not finished"},
+			map[string]string{"DisksUnsettled": "the restore of snapshot monday is not finished", "RestorePending": "monday"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -116,67 +104,10 @@ func TestDisksAreUnsettledWithoutLease(t *testing.T) {
 func TestRefuseIfReturnsTheFirstConflict(t *testing.T) {
 	t.Parallel()
 	g := newIdleGuest(t)
-	if !g.TryBlockStarts() || !g.TryReserveDisks() {
-		t.Fatal("an idle guest cannot be reserved")
-	}
-	err := g.RefuseIf(t.Context(), "change", Streaming, DisksReserved, MigratingOffline)
-	wantRefusal(t, "RefuseIf", err, model.Conflict, "its disks are in use")
-}
-
-// TestReservationsAreExclusive checks that each way to claim a guest has one holder at a time.
-func TestReservationsAreExclusive(t *testing.T) {
-	t.Parallel()
-	g := newIdleGuest(t)
-	for _, test := range []struct {
-		name   string
-		begin  func() bool
-		end    func()
-		isHeld func() bool
-	}{
-		{"operation", g.TryBeginOperation, g.EndOperation, g.IsBusy},
-		{"disks", g.TryReserveDisks, g.ReleaseDisks, g.IsBusy},
-		{"disks for background work", func() bool { return g.TryReserveDisksPreemptibly(func() {}) }, g.ReleaseDisks, g.AreDisksReserved},
-		{"migration", g.TryBeginMigration, g.EndMigration, g.IsMigrating},
-	} {
-		if test.isHeld() || !test.begin() {
-			t.Fatalf("%s: an idle guest is taken", test.name)
-		}
-		if test.begin() || !test.isHeld() {
-			t.Errorf("%s: a second holder is admitted, or the first does not show", test.name)
-		}
-		if test.end(); test.isHeld() {
-			t.Errorf("%s: the guest stays taken", test.name)
-		}
-	}
-}
-
-// TestBackgroundWorkGivesWay checks that a command cancels what vmctl has started by itself, and waits for it to end.
-func TestBackgroundWorkGivesWay(t *testing.T) {
-	t.Parallel()
-	g := newIdleGuest(t)
-	relocating, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	if !g.TryReserveDisksPreemptibly(cancel) {
-		t.Fatal("the disks of an idle guest are reserved")
-	}
-	context.AfterFunc(relocating, g.ReleaseDisks)
-	if !g.TryReserveDisks() {
-		t.Error("a background relocation keeps a command off the disks")
-	}
-	g.ReleaseDisks()
-
-	resync := g.BeginBackgroundResync(t.Context(), func() error { return nil }) // the partner never answers
-	if resync == nil || !g.State().MigratingOffline() {
-		t.Fatal("the resync of a stopped guest does not block starts")
-	}
-	result := make(chan error, 1)
-	go func() { result <- resync() }()
-	if err := g.RefuseIf(t.Context(), "start", MigratingOffline); err != nil {
-		t.Errorf("a background resync keeps the guest from starting: %v", err)
-	}
-	if err := <-result; !errors.Is(err, context.Canceled) {
-		t.Errorf("the resync ended with %v", err)
-	}
+	admit(t, g, operation.Migrate)
+	admit(t, g, operation.Snapshot)
+	err := g.RefuseIf(t.Context(), "change", Streaming, InUse(operation.Disks), InUse(operation.Placement))
+	wantRefusal(t, "RefuseIf", err, model.Conflict, "it is being captured")
 }
 
 // TestPendingRestoreBlocksDiskChanges checks that disks cannot be changed while a restore is

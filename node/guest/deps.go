@@ -86,7 +86,7 @@ type localNode struct {
 
 // NewManager returns an empty Manager. Call Load to populate it.
 func NewManager(deps NodeDeps) *Manager {
-	a := &Manager{byID: map[string]*Guest{}, cleaning: map[string]*Guest{}}
+	a := &Manager{byID: map[string]*Guest{}, cleaning: map[string]*Guest{}, added: make(chan struct{}, 1)}
 	a.host = &localNode{NodeDeps: deps, guests: a}
 	a.host.runner = &run.Runner{
 		Host: deps.Host, Platform: deps.Platform, Core: deps.Core, Journal: deps.Journal, Log: deps.Log,

@@ -3,7 +3,7 @@
 // user asked for.
 //
 // The lease core decides whether a guest may run here. The planner decides when it is started.
-// busy.go knows whether a command may use a guest now.
+// Commands are admitted, stored and recovered as operations (operations.go, recovery.go).
 //
 // Invariants:
 //   - One goroutine per guest starts, adopts and terminates the guest's QEMU process.

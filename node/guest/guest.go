@@ -113,6 +113,7 @@ func (g *Guest) runAsSecondary(ctx context.Context) {
 		g.Primary.RecordUnobservedQEMUExit()
 	}
 	g.markProbed()
+	g.cleanUpAsFormerOwner(roleCtx)
 	defer task.Start(roleCtx, g.alarmUntilResynced)()
 	g.Secondary.Run(roleCtx)
 }

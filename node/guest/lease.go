@@ -145,14 +145,17 @@ func (g *Guest) reconcileLeaseRecord(ctx context.Context) error {
 		wait.Sleep(ctx, time.Second/5)
 	}
 	defer g.EndOperation()
+	return g.RepairLeaseRecord(ctx)
+}
+
+// RepairLeaseRecord copies the guest's protection level and desired state to its lease record. The caller must hold the
+// operation lock.
+func (g *Guest) RepairLeaseRecord(ctx context.Context) error {
 	record := g.State().Record()
 	err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
 		return ha.SetLevel{ID: id, Guest: guest, Level: ha.ProtectionLevel(record.Spec.Protection.Level)}
 	})
-	if record.Run {
-		err = errors.Join(err, g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.SetRun{ID: id, Guest: guest, Run: true} }))
-	}
-	return err
+	return errors.Join(err, g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.SetRun{ID: id, Guest: guest, Run: record.Run} }))
 }
 
 func (g *Guest) leaseRecordDiffers(ctx context.Context) bool {

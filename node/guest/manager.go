@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"vmctl/ha"
@@ -27,6 +28,10 @@ type Manager struct {
 	host *localNode
 
 	removed []*Guest // removed guests whose files a previous agent left
+
+	attended         sync.Map      // the IDs of the host's operations that a command or a recovery runs
+	hasHostLeftovers atomic.Bool   // the recovery must look at the host's stored operations
+	added            chan struct{} // wakes the recovery, which serves the disks of an instant restore; capacity 1
 
 	mu       sync.Mutex
 	byID     map[string]*Guest
@@ -51,7 +56,9 @@ func (a *Manager) Load() error {
 				a.loadRemoved(row.Key, row.Value, local.Value)
 				continue
 			}
-			a.Add(a.NewGuestFromRecord(row.Key, row.Value, local.Value))
+			g := a.NewGuestFromRecord(row.Key, row.Value, local.Value)
+			g.operations.interrupted = interruptedOperations(row.Value, a.host.Name)
+			a.Add(g)
 		}
 		return nil
 	})
@@ -128,6 +135,10 @@ func (a *Manager) Add(g *Guest) {
 	a.byID[g.ID], a.sorted = g, nil
 	if a.ctx != nil {
 		a.startLoop(g, a.drop)
+	}
+	select {
+	case a.added <- struct{}{}:
+	default:
 	}
 }
 

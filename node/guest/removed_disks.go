@@ -13,15 +13,48 @@ import (
 	"time"
 
 	"vmctl/node/events"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
 
-// A disk leaves the spec before its file is kept or deleted. If the agent dies in between, nothing says
-// which of the two the user wanted, so the file is kept. That must happen before a migration or the
-// guest's removal deletes this node's files.
+// A disk leaves the spec before its file is kept or deleted. The file is deleted only if a stored operation allows that.
+// Any other file of a disk that the guest lacks is kept, before a migration or the guest's removal deletes this node's files.
+
+// HasDisk reports whether a spec has a disk of the given name.
+func HasDisk(spec specs.Spec, name string) bool {
+	return slices.ContainsFunc(spec.Disks, func(d specs.Disk) bool { return d.Name == name })
+}
+
+// DisposeOfDisk deletes or keeps the file of a disk that an interrupted operation has removed, or has failed to add.
+func (g *Guest) DisposeOfDisk(ctx context.Context, op operation.Record) error {
+	files, err := g.filesOfRemovedDisks()
+	if err != nil {
+		return err
+	}
+	file := vm.DiskFile{Path: op.File}
+	if op.Node != g.host.Name {
+		// The former owner may have added the disk after all, so only a removal is proof enough here.
+		if op.DeletesFile = op.DeletesFile && op.Kind == operation.RemoveDisk; !g.isSharedFile(op.File) {
+			file = files[op.Disk]
+		}
+	}
+	if op.DeletesFile && file.Path != "" && !slices.Contains(g.host.guests.UsedDiskPaths(""), file.Path) {
+		if err := g.DeleteDiskFile(file.Path); err != nil {
+			return err
+		}
+		if err := g.ForgetDiskFile(op.Disk, file); err != nil {
+			return err
+		}
+	}
+	return g.KeepRemovedDisks(ctx)
+}
+
+func (g *Guest) isSharedFile(path string) bool {
+	return path != "" && g.host.Pools.IsShared(g.host.Pools.Of(path))
+}
 
 // KeepDiskFile moves the file of a disk that the guest does not have to where no operation on the guest
 // touches it. It logs and returns a message with the new path.
@@ -64,9 +97,9 @@ func (g *Guest) KeepRemovedDisks(ctx context.Context) error {
 	return nil
 }
 
-// KeepRemovedDisksIfIdle calls KeepRemovedDisks unless a command holds the operation lock.
+// KeepRemovedDisksIfIdle calls KeepRemovedDisks unless a command holds the operation lock, or a stored operation will.
 func (g *Guest) KeepRemovedDisksIfIdle(ctx context.Context) error {
-	if !g.TryBeginOperation() {
+	if g.OwnedOperations().Has(operation.OfKind(operation.AddDisk, operation.RemoveDisk)) || !g.TryBeginOperation() {
 		return nil
 	}
 	defer g.EndOperation()

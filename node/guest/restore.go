@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"vmctl/node/events"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/run"
 	"vmctl/node/state"
@@ -71,11 +72,8 @@ func (g SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 		}
 	}
 	err := g.UpdateRecord(func(r *records.Guest) {
-		spec := restore.Spec
-		// These may have changed while the restore was pending.
-		spec.Name, spec.OriginalName = r.Spec.Name, r.Spec.OriginalName
-		spec.Description, spec.Labels, spec.Template = r.Spec.Description, r.Spec.Labels, r.Spec.Template
-		r.Spec, r.Paused, r.Snapshots = spec, nil, restore.From
+		r.Spec, r.Paused, r.Snapshots = records.WithSettingsOf(restore.Spec, r.Spec), nil, restore.From
+		r.Operations = r.Operations.WithCommitted(operation.Restore)
 	})
 	if err == nil {
 		err = g.UpdateLocalState(func(p *records.LocalState) {

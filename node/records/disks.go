@@ -142,3 +142,11 @@ func (p *LocalState) UseUserSuppliedDiskFile(d specs.Disk) {
 func (p *LocalState) ForgetUserSuppliedDiskFile(diskName string) {
 	p.UserFiles = slices.DeleteFunc(slices.Clone(p.UserFiles), func(f UserSuppliedDiskFile) bool { return f.Name == diskName })
 }
+
+// WithSettingsOf returns a snapshot's spec with the settings that a restore leaves as they are: all that is not hardware.
+func WithSettingsOf(spec, current specs.Spec) specs.Spec {
+	spec.Name, spec.Protection, spec.Restart, spec.Isolation = current.Name, current.Protection, current.Restart, current.Isolation
+	spec.Recovery, spec.Autostart, spec.Standby, spec.Limits = current.Recovery, current.Autostart, current.Standby, current.Limits
+	spec.OriginalName, spec.Description, spec.Labels, spec.Template = current.OriginalName, current.Description, current.Labels, current.Template
+	return spec
+}

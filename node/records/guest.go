@@ -9,6 +9,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
+	"vmctl/node/operation"
 	"vmctl/vm/cloudinit"
 	"vmctl/vm/specs"
 )
@@ -43,6 +44,8 @@ type Guest struct {
 	Placement *Placement `msgpack:"placement,omitempty"`
 	// Takeovers are the latest changes of owner, oldest first. An owner with an older release drops them.
 	Takeovers []Takeover `msgpack:"takeovers,omitempty"`
+	// Operations are the commands that have begun and not ended; see StoredOperations. An owner with an older release drops them.
+	Operations operation.List `msgpack:"operations,omitempty"`
 }
 
 // OwnProtection returns the protection that the user has configured. During a migration, the spec may have a higher level.
@@ -87,9 +90,9 @@ func (r Guest) NewerThan(other Guest) bool {
 }
 
 // newerSettings counts the settings in the record that a node on the previous release does not know
-// and would drop: new hardware settings, new load balancing and protection settings, and the takeovers.
+// and would drop: new hardware settings, new load balancing and protection settings, the takeovers and the operations.
 func (r Guest) newerSettings() int {
-	n := len(r.Spec.FieldsUnknownToLastRelease()) + len(r.Spec.Recovery.ApartFrom) + len(r.Takeovers)
+	n := len(r.Spec.FieldsUnknownToLastRelease()) + len(r.Spec.Recovery.ApartFrom) + len(r.Takeovers) + len(r.Operations)
 	if r.Spec.Recovery.Pinned {
 		n++
 	}

@@ -18,7 +18,7 @@
 //	transfer    export, import, V2V and P2V
 //
 // Each service embeds [Base], and gets its other dependencies from its constructor. All are safe for concurrent use.
-// Only membership and topology know whether the cluster has an etcd. Package guest knows whether a guest is busy.
+// Only membership and topology know whether the cluster has an etcd. Package guest admits their operations.
 //
 // Packages servicetest and agenttest hold the fixtures of their tests.
 package service

@@ -8,6 +8,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/events"
+	"vmctl/node/operation"
 	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/replication/ledger"
@@ -166,7 +167,17 @@ func (g *Guest) MergeRecord(record records.Guest) {
 // UpdateRecord durably changes the guest record and notifies the other nodes. If the database has a newer
 // record than the one in memory, change is applied to the newer one. That happens when a record
 // from another node has been stored but not yet passed to MergeRecord.
-func (g *Guest) UpdateRecord(change func(*records.Guest)) error {
+func (g *Guest) UpdateRecord(change func(*records.Guest)) error { return g.updateRecord(false, change) }
+
+// ErrNotOwned means that the guest belongs to another node, or has been removed.
+var ErrNotOwned = errors.New("this node does not own the guest")
+
+// UpdateOwnedRecord is like UpdateRecord, but fails with ErrNotOwned instead of writing in the epoch of another owner.
+func (g *Guest) UpdateOwnedRecord(change func(*records.Guest)) error {
+	return g.updateRecord(true, change)
+}
+
+func (g *Guest) updateRecord(mustOwn bool, change func(*records.Guest)) error {
 	g.storeMu.Lock()
 	defer g.storeMu.Unlock()
 	s := g.State()
@@ -178,6 +189,9 @@ func (g *Guest) UpdateRecord(change func(*records.Guest)) error {
 		}
 		if stored.Value.NewerThan(record) {
 			record = stored.Value
+		}
+		if mustOwn && (!s.IsOwner() || s.removed || record.Removed || record.Epoch > s.epoch) {
+			return ErrNotOwned
 		}
 		if record.Placement = s.placement(record.Placement); !usesSeats {
 			record.Placement = nil
@@ -278,3 +292,16 @@ func (g *Guest) IsBystander() bool {
 	defer g.mu.Unlock()
 	return g.state.unseated && !g.state.local.HasDisks() && g.state.machine == nil
 }
+
+// OwnedOperations returns the guest's stored operations if this node owns it. It copies nothing for a guest without any.
+func (g *Guest) OwnedOperations() operation.List {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if r := &g.state.record; g.state.IsOwner() && !g.state.removed && (len(r.Operations) > 0 || r.Migration != nil || r.InstantRestore != nil) {
+		return r.StoredOperations()
+	}
+	return nil
+}
+
+// NodeName returns the name of this node.
+func (g *Guest) NodeName() string { return g.host.Name }

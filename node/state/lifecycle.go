@@ -178,11 +178,9 @@ func (g *Guest) MarkLeftCluster() { g.update(func(s *State) { s.removed, s.leftC
 // SetAlarmText stores the text of the active alarm about the guest, or "" if there is none.
 func (g *Guest) SetAlarmText(text string) { g.update(func(s *State) { s.alarm = text }) }
 
-// SetInstantRestore notes in the guest's record that its disks are still being streamed from a
-// backup (an instant restore). The change is made only in memory, so use it before the record is
-// first stored. It wakes no waiters.
-func (g *Guest) SetInstantRestore(restore *records.InstantRestore) {
-	g.updateQuietly(func(s *State) { s.record.InstantRestore = restore })
+// PrepareFirstRecord changes the record of a new guest in memory, before it is first stored. It wakes no waiters.
+func (g *Guest) PrepareFirstRecord(change func(*records.Guest)) {
+	g.updateQuietly(func(s *State) { change(&s.record) })
 }
 
 // SetInstantRestoreProgress stores the progress of an instant restore. It wakes no waiters.

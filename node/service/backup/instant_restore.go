@@ -15,6 +15,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/node/service/guests"
@@ -35,20 +36,17 @@ type InstantRestorer struct {
 	editor  *guests.Editor
 	power   *guests.Power
 	remover *guests.Remover
-
-	streaming sync.Map      // UUIDs of the guests that have a block streaming job
-	wakeup    chan struct{} // signals a new instant restore
 }
 
 // NewInstantRestorer returns an InstantRestorer.
 func NewInstantRestorer(base service.Base, repos *Repositories, cloner *snapshots.Cloner, editor *guests.Editor, power *guests.Power,
 	remover *guests.Remover,
 ) *InstantRestorer {
-	return &InstantRestorer{Base: base, repos: repos, cloner: cloner, editor: editor, power: power, remover: remover, wakeup: make(chan struct{}, 1)}
+	return &InstantRestorer{Base: base, repos: repos, cloner: cloner, editor: editor, power: power, remover: remover}
 }
 
 // restoreInstant creates a guest from a backup and starts it before its disks are local.
-// RunInstantRestores serves the guest's reads from the backup target, and streams the remaining
+// The operation's recovery serves the guest's reads from the backup target, and streams the remaining
 // blocks in the background. If this recreates a deleted guest and the backup includes RAM, the RAM
 // is loaded first and the guest resumes.
 func (ir *InstantRestorer) restoreInstant(ctx context.Context, found storedBackup, o api.BackupRestoreOptions,
@@ -64,12 +62,17 @@ func (ir *InstantRestorer) restoreInstant(ctx context.Context, found storedBacku
 	work = api.BackupProgress{Place: found.target.Name, Backup: &view}
 	work.SnapshotWork = api.SnapshotProgress{VM: name, Snapshot: found.Name, Phase: api.SnapshotStarting}
 	progress(work)
+	ctx, op := ir.Guests.BeginOnHost(ctx, operation.Create, name)
+	defer op.End()
+	if op.InstantRestore, op.Record.Starts = streamFrom(found), true; found.Memory && !o.NoMemory {
+		op.Record.Resume = snapshots.SavedMemoryOf(found.Snapshot, found.target.Name)
+	}
 	v, err := ir.cloner.CreateForInstantRestore(ctx, found.Snapshot, found.store, name, o.As == "", o.Force)
 	if err != nil {
 		return work, targetError("restore "+name+" from "+found.target.Name, err)
 	}
 	work.Warnings = v.Warnings
-	if err := ir.beginStreaming(ctx, v.UUID, found); err != nil { // the new guest has no data yet, so remove it
+	if _, err := found.store.Get(ctx, found.Key); err != nil { // the backup was deleted before the guest's record protected it
 		if failed := ir.remover.Remove(context.WithoutCancel(ctx), v.UUID, true); failed != nil {
 			ir.Log.Warn("cannot remove a partially restored guest", "vm", name, "error", failed)
 		}
@@ -78,8 +81,8 @@ func (ir *InstantRestorer) restoreInstant(ctx context.Context, found storedBacku
 	text := fmt.Sprintf("%s was created from its backup of %s in target %s, and streams its disks from there while it runs",
 		name, found.Time.Local().Format(time.DateTime), found.target.Name)
 	ir.Journal.Record(events.Info, "guest-filling", name, text)
-	if found.Memory && !o.NoMemory && v.UUID == found.VM {
-		work.Resumed, err = ir.cloner.ResumeFromMemory(ctx, found.Snapshot, found.target.Name)
+	if op.Record.Resume != nil {
+		work.Resumed, err = ir.cloner.ResumeFromMemory(ctx, v.UUID, *op.Record.Resume)
 	} else {
 		_, err = ir.power.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: o.Force})
 	}
@@ -90,13 +93,8 @@ func (ir *InstantRestorer) restoreInstant(ctx context.Context, found storedBacku
 	return work, nil
 }
 
-// beginStreaming records that a new guest reads its disks from a backup. The record protects the
-// backup from deletion.
-func (ir *InstantRestorer) beginStreaming(ctx context.Context, uuid string, found storedBackup) error {
-	g, err := ir.OwnedGuest(uuid)
-	if err != nil {
-		return err
-	}
+// streamFrom returns the record of a new guest that reads its disks from a backup. It protects the backup from deletion.
+func streamFrom(found storedBackup) *records.InstantRestore {
 	from := records.InstantRestore{Target: found.target.Name, Backup: found.ID, Key: found.Key, Time: found.Time, Protection: found.Spec.Protection}
 	if found.Spec.Restart.OnCrash == specs.OnCrashResumeCheckpoint { // resuming after a crash needs checkpoints, which a streaming guest lacks
 		from.OnCrash = specs.OnCrashResumeCheckpoint
@@ -104,56 +102,28 @@ func (ir *InstantRestorer) beginStreaming(ctx context.Context, uuid string, foun
 	for _, d := range found.Disks {
 		from.Disks = append(from.Disks, records.DiskSize{Name: d.Name, Size: d.Size})
 	}
-	if err := g.UpdateRecord(func(r *records.Guest) { r.InstantRestore = &from }); err != nil {
-		return err
-	}
-	if _, err := found.store.Get(ctx, found.Key); err != nil { // check that nobody deleted the backup before the guest's record protected it
-		return err
-	}
-	select {
-	case ir.wakeup <- struct{}{}:
-	default:
-	}
-	return nil
+	return &from
 }
 
-const (
-	// streamPollInterval is how often guests are checked for disks that must still be streamed from
-	// a backup (instant restore). Polling finds the restores that an agent restart interrupted, and
-	// those of guests that have moved to this node.
-	streamPollInterval = time.Second
-	// streamRetryDelay is the wait before block streaming is retried after a failure.
-	streamRetryDelay = 10 * time.Second
-)
+// streamRetryDelay is the wait before block streaming is retried after a failure.
+const streamRetryDelay = 10 * time.Second
 
-// RunInstantRestores completes instant restores until ctx is cancelled. It serves guests' disk
-// reads from their backups, and streams the remaining blocks while the guests run. After it
-// returns, a read of a block that is not streamed yet waits until the next agent serves it.
-func (ir *InstantRestorer) RunInstantRestores(ctx context.Context) {
-	var jobs sync.WaitGroup
-	defer waitForShutdown(&jobs)
-	for ctx.Err() == nil {
-		for _, g := range ir.Guests.List() {
-			if now := g.State(); now.Record().InstantRestore == nil || !now.IsOwner() || now.Removed() {
-				continue
-			}
-			if _, hasJob := ir.streaming.LoadOrStore(g.ID, true); hasJob {
-				continue
-			}
-			jobs.Go(func() {
-				defer ir.streaming.Delete(g.ID)
-				if err := ir.completeInstantRestore(ctx, g); err != nil && ctx.Err() == nil {
-					g.Log.Warn("cannot stream the disks of a guest from its backup", "error", err)
-					wait.Sleep(ctx, streamPollInterval)
-				}
-			})
-		}
+// AddRecoverer has instant restores completed by their guests' owner. That needs no lease, because a QEMU that waits for a
+// block does not respond. While no agent runs, a read of a block that is not streamed yet waits.
+func (ir *InstantRestorer) AddRecoverer(r guest.Recoverers) {
+	complete := func(ctx context.Context, g *guest.Guest, _ operation.Record) (isCompleted bool, _ error) {
+		var job sync.WaitGroup
+		defer waitForShutdown(&job)
+		result := make(chan error, 1)
+		job.Go(func() { result <- ir.completeInstantRestore(ctx, g) })
 		select {
-		case <-ir.wakeup:
-		case <-time.After(streamPollInterval):
+		case err := <-result:
+			return true, err
 		case <-ctx.Done():
+			return false, context.Cause(ctx)
 		}
 	}
+	r.OfGuest[operation.InstantRestore] = guest.Recoverer{IsDue: func(*guest.Guest) bool { return true }, Recover: complete, IsRoutine: true}
 }
 
 // errNotOwner means that the guest was deleted or is now owned by another node.

@@ -6,6 +6,8 @@ import (
 	"fmt"
 
 	"vmctl/node/api"
+	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/service"
 	"vmctl/node/service/guests"
 	"vmctl/node/service/hardware"
@@ -45,6 +47,12 @@ func (rs *Restorer) RestoreBackup(ctx context.Context, guestName string, o api.B
 		return work, err
 	}
 	creates := o.As != "" || rs.Guests.Get(found.VM) == nil
+	if creates {
+		var op *guest.HostOperation
+		ctx, op = rs.Guests.BeginOnHost(ctx, operation.Create, cmp.Or(o.As, found.Spec.Name))
+		defer op.End()
+		op.Record.Starts, op.Record.Force = o.Start, o.Force
+	}
 	work, err = rs.restore(ctx, found, o, progress)
 	// A newly created guest needs its backup schedule even if it failed to start.
 	if g, lookupErr := rs.Guests.Lookup(cmp.Or(o.As, found.Spec.Name)); creates && lookupErr == nil {

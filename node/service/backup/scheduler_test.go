@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/service/snapshots/snapshotstest"
 	"vmctl/snapshot"
@@ -86,7 +87,9 @@ func TestSnapshotReuseAcrossTargets(t *testing.T) {
 	} {
 		b := newFixture(t)
 		g := b.AddGuest("web")
-		g.TryReserveDisks() // prevents a new snapshot
+		if _, _, err := g.Admit(t.Context(), "move", operation.Record{Kind: operation.MoveDisk}); err != nil { // prevents a new snapshot
+			t.Fatal(err)
+		}
 		b.snapshot("web", "backup-1", snapshotstest.RandomBytes(1, 100), func(r *snapshot.Record) { r.RunState, r.Memory = test.state, test.memory })
 		if err := b.startScheduledBackup(t.Context(), "nas", records.BackupPlan{NoMemory: test.noMemory}, g, time.Time{}); (err == nil) != test.used {
 			t.Errorf("%+v: %v", test, err)

@@ -11,6 +11,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/service"
@@ -44,7 +45,7 @@ func NewEditor(base service.Base, pools *pool.Manager, hardware *hardware.Servic
 
 // AddDisk attaches a disk to a guest.
 func (e *Editor) AddDisk(ctx context.Context, guestName string, d specs.Disk, skipAdmission bool) (api.VM, error) {
-	return e.editor.Reconfigure(ctx, guestName, skipAdmission, func(g *guest.Guest) (guests.SpecChange, error) {
+	return e.editor.Reconfigure(ctx, guestName, operation.AddDisk, skipAdmission, func(g *guest.Guest) (guests.SpecChange, error) {
 		spec := g.Spec()
 		for n := 0; d.Name == ""; n++ {
 			if free := fmt.Sprint("disk", n); diskIndex(spec, free) < 0 {
@@ -63,19 +64,19 @@ func (e *Editor) AddDisk(ctx context.Context, guestName string, d specs.Disk, sk
 			return guests.SpecChange{}, api.Errorf(api.Conflict,
 				"add a disk to %s: its QEMU has no access to Ceph, so it can get its first RBD disk only while it is stopped", spec.Name)
 		}
-		return guests.SpecChange{Spec: specs.EditDisks(spec, -1, d), WithDiskFileChanges: func(spec specs.Spec, change func() error) ([]string, error) {
+		add := func(op *guest.Operation, spec specs.Spec, change func() error) ([]string, error) {
 			d := spec.Disks[len(spec.Disks)-1]
 			if d.IsShared() { // nothing else would find the volume after a crash
 				var warnings []string
 				err := g.Primary.Relocator.CreateFilesWithCleanup(ctx, []string{g.DiskFile(d).Path}, func(ctx context.Context) (err error) {
-					if warnings, err = e.createDiskFile(ctx, g, d, skipAdmission); err != nil {
+					if warnings, err = e.createDiskFile(ctx, g, op, d, skipAdmission); err != nil {
 						return err
 					}
 					return change()
 				})
 				return warnings, err
 			}
-			warnings, err := e.createDiskFile(ctx, g, d, skipAdmission)
+			warnings, err := e.createDiskFile(ctx, g, op, d, skipAdmission)
 			if err != nil {
 				return nil, err
 			}
@@ -87,13 +88,14 @@ func (e *Editor) AddDisk(ctx context.Context, guestName string, d specs.Disk, sk
 				err = errors.Join(err, g.UpdateLocalState(func(p *records.LocalState) { p.ForgetUserSuppliedDiskFile(d.Name) }))
 			}
 			return warnings, err
-		}}, nil
+		}
+		return guests.SpecChange{Spec: specs.EditDisks(spec, -1, d), Disk: d.Name, WithDiskFileChanges: add}, nil
 	})
 }
 
 // createDiskFile creates the image of a new disk, or validates and records the user's file of a
 // path= disk.
-func (e *Editor) createDiskFile(ctx context.Context, g *guest.Guest, d specs.Disk, force bool) (warnings []string, err error) {
+func (e *Editor) createDiskFile(ctx context.Context, g *guest.Guest, op *guest.Operation, d specs.Disk, force bool) (warnings []string, err error) {
 	d.Slot, d.Removable = 0, false
 	diskOnly := specs.Spec{Name: g.Name(), Memory: 16 * specs.MiB, Disks: []specs.Disk{d}}.WithDefaults(e.hardware.Host)
 	if err := vm.Validate(diskOnly, e.hardware.Host); err != nil {
@@ -155,6 +157,10 @@ func (e *Editor) createDiskFile(ctx context.Context, g *guest.Guest, d specs.Dis
 			return nil, err
 		}
 	}
+	op.Plan(func(r *operation.Record) { r.File, r.DeletesFile = file.Path, true })
+	if err := op.Store(); err != nil {
+		return nil, err
+	}
 	request := disk.CreateOptions{Path: file.Path, Format: file.Format, Size: int64(d.Size), Preallocate: d.Preallocate}
 	return warnings, images[d.Name].CopyTo(ctx, disk.QEMUImg{Path: e.hardware.Host.QEMUImg}, request)
 }
@@ -162,7 +168,7 @@ func (e *Editor) createDiskFile(ctx context.Context, g *guest.Guest, d specs.Dis
 // RemoveDisk detaches a disk from a guest. The disk's file is deleted only if deleteFile is set and
 // the user did not supply the file (path=).
 func (e *Editor) RemoveDisk(ctx context.Context, guestName, diskName string, deleteFile bool) (api.VM, error) {
-	return e.editor.Reconfigure(ctx, guestName, false, func(g *guest.Guest) (guests.SpecChange, error) {
+	return e.editor.Reconfigure(ctx, guestName, operation.RemoveDisk, false, func(g *guest.Guest) (guests.SpecChange, error) {
 		spec := g.Spec()
 		i := diskIndex(spec, diskName)
 		if i < 0 || spec.Disks[i].IsFirmwareOrTPM() {
@@ -176,11 +182,15 @@ func (e *Editor) RemoveDisk(ctx context.Context, guestName, diskName string, del
 				return guests.SpecChange{}, err
 			}
 		}
-		return guests.SpecChange{Spec: specs.EditDisks(spec, i), WithDiskFileChanges: func(_ specs.Spec, change func() error) ([]string, error) {
+		remove := func(op *guest.Operation, _ specs.Spec, change func() error) ([]string, error) {
 			if d.IsShared() && !g.IsRunning() {
 				if err := e.storage.ReserveSharedDisks(ctx, g, "remove a disk of"); err != nil {
 					return nil, err
 				}
+			}
+			op.Plan(func(r *operation.Record) { r.File, r.DeletesFile = file.Path, !keeps })
+			if err := op.Store(); err != nil {
+				return nil, err
 			}
 			if err := change(); err != nil {
 				return nil, err
@@ -198,7 +208,8 @@ func (e *Editor) RemoveDisk(ctx context.Context, guestName, diskName string, del
 				messages = append(messages, fmt.Sprintf("%s is kept too, and may be outdated: the guest was no longer using it", d.Path))
 			}
 			return messages, g.ForgetDiskFile(d.Name, file) // last, so that the next agent finds the file after a crash
-		}}, nil
+		}
+		return guests.SpecChange{Spec: specs.EditDisks(spec, i), Disk: d.Name, WithDiskFileChanges: remove}, nil
 	})
 }
 

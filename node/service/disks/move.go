@@ -15,6 +15,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/peerapi"
 	"vmctl/node/pool"
 	"vmctl/node/replication"
@@ -58,14 +59,18 @@ func (m *Mover) MoveDisk(ctx context.Context, guestName, diskName string, option
 	if err != nil {
 		return api.DiskMove{}, err
 	}
-	if !g.TryReserveDisks() {
-		return api.DiskMove{}, api.Errorf(api.Conflict, "move disk %s of %s: a disk of the guest is being moved already", diskName, g.Name()).
-			WithHint("Try again when that is done.")
+	ctx, op, err := g.Admit(ctx, "move disk "+diskName+" of", operation.Record{Kind: operation.MoveDisk, Disk: diskName})
+	if err != nil {
+		return api.DiskMove{}, err
 	}
-	defer g.ReleaseDisks()
+	defer op.End()
 	status, relocation, err := m.plan(ctx, g, diskName, options)
 	if err != nil || status.State == api.DiskMoved {
 		return status, relocationError(g.Name(), diskName, err)
+	}
+	op.Plan(func(r *operation.Record) { r.File = relocation.To.Path })
+	if err := op.Store(); err != nil {
+		return status, err
 	}
 	if status, err = m.execute(ctx, g, status, relocation, progress); err == nil {
 		status.Warnings = append(status.Warnings, m.storage.DiskWarnings(g, diskName)...)
@@ -134,7 +139,6 @@ func relocationError(name, diskName string, err error) error {
 func (m *Mover) plan(ctx context.Context, g *guest.Guest, diskName string,
 	options api.DiskMoveOptions,
 ) (status api.DiskMove, relocation replication.DiskRelocation, err error) {
-	g.AwaitMigrationFinalized(ctx)
 	g.BeginOperation()
 	defer g.EndOperation()
 	spec := g.Spec()
@@ -145,9 +149,6 @@ func (m *Mover) plan(ctx context.Context, g *guest.Guest, diskName string,
 		return status, relocation, err
 	}
 	if err := g.RefuseIf(ctx, "move a disk of", guest.DisksUnsettled); err != nil {
-		return status, relocation, err
-	}
-	if err := g.RefuseIf(ctx, "move a disk of", guest.Migrating); err != nil {
 		return status, relocation, err
 	}
 	if options.Directory == api.OriginalFile {
@@ -364,10 +365,11 @@ func (m *Mover) moveReplica(ctx context.Context, guestName, diskName string, opt
 func (m *Mover) moveLocalReplica(ctx context.Context, g *guest.Guest, diskName string, options api.DiskMoveOptions,
 	progress func(api.DiskMove),
 ) (api.DiskMove, error) {
-	if !g.TryReserveDisks() {
-		return api.DiskMove{}, api.Errorf(api.Conflict, "move the replica of disk %s of %s: a replica of the guest is being moved already", diskName, g.Name())
+	ctx, op, err := g.Admit(ctx, "move the replica of disk "+diskName+" of", operation.Record{Kind: operation.MoveReplica, Disk: diskName})
+	if err != nil {
+		return api.DiskMove{}, err
 	}
-	defer g.ReleaseDisks()
+	defer op.End()
 	dir, err := m.destination(ctx, g, diskName, options)
 	if err != nil {
 		return api.DiskMove{}, err

@@ -12,6 +12,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/vm"
@@ -30,7 +31,11 @@ func (e *Editor) ResizeDisk(ctx context.Context, guestName, diskName, size strin
 	if err != nil {
 		return api.VM{}, err
 	}
-	g.AwaitMigrationFinalized(ctx)
+	ctx, op, err := g.Admit(ctx, "resize a disk of", operation.Record{Kind: operation.GrowDisk, Disk: diskName})
+	if err != nil {
+		return api.VM{}, err
+	}
+	defer op.End()
 	g.BeginOperation()
 	defer g.EndOperation()
 	if err := g.RefuseIf(ctx, "resize a disk of", guest.Frozen); err != nil {
@@ -39,7 +44,7 @@ func (e *Editor) ResizeDisk(ctx context.Context, guestName, diskName, size strin
 	if err := g.WaitForExitHandling(ctx); err != nil {
 		return api.VM{}, err
 	}
-	warnings, err := e.resize(ctx, g, diskName, growth, skipSpaceCheck)
+	warnings, err := e.resize(ctx, g, op, growth, skipSpaceCheck)
 	if err != nil {
 		return api.VM{}, resizeError(g.Name(), diskName, err)
 	}
@@ -57,7 +62,8 @@ func resizeError(name, diskName string, err error) error {
 	return api.Errorf(api.Failed, "resize disk %s of %s: %v", diskName, name, err).WithHint("See `vmctl vm show %s`. A disk cannot become smaller.", name)
 }
 
-func (e *Editor) resize(ctx context.Context, g *guest.Guest, diskName string, growth specs.DiskResize, force bool) (warnings []string, err error) {
+func (e *Editor) resize(ctx context.Context, g *guest.Guest, op *guest.Operation, growth specs.DiskResize, force bool) (warnings []string, err error) {
+	diskName := op.Record().Disk
 	i, err := findDisk("resize", g.Spec(), diskName)
 	if err != nil {
 		return nil, err
@@ -70,9 +76,6 @@ func (e *Editor) resize(ctx context.Context, g *guest.Guest, diskName string, gr
 		return nil, err
 	}
 	if err := g.RefuseIf(ctx, "resize a disk of", guest.DisksUnsettled); err != nil {
-		return nil, err
-	}
-	if err := g.RefuseIf(ctx, "resize a disk of", guest.DisksReserved); err != nil {
 		return nil, err
 	}
 	sizes, err := g.Primary.DiskSizes(ctx)
@@ -113,6 +116,10 @@ func (e *Editor) resize(ctx context.Context, g *guest.Guest, diskName string, gr
 	if err := vm.CheckDiskFileSizeLimit(g.DiskFile(g.Spec().Disks[i]), newSize); err != nil {
 		return nil, fmt.Errorf("resize disk %s of %s: %w", diskName, g.Name(), err)
 	}
+	op.Plan(func(r *operation.Record) { r.Size = newSize })
+	if err := op.Store(); err != nil {
+		return nil, err
+	}
 	if m != nil {
 		err = g.Primary.GrowDisk(ctx, m, i, newSize)
 	} else {
@@ -135,13 +142,22 @@ func (e *Editor) growStopped(ctx context.Context, g *guest.Guest, i int, sizes [
 	if err := vm.GrowStoppedDisk(ctx, e.hardware.Host, spec.Disks[i], g.DiskFile(spec.Disks[i]), size); err != nil {
 		return err
 	}
-	if err := errors.Join(g.Ledger().UpdateImageFingerprint(spec.Disks[i].Name), g.Primary.RecordDiskSize(i, size)); err != nil {
+	if err := g.Ledger().UpdateImageFingerprint(spec.Disks[i].Name); err != nil {
+		return err
+	}
+	sizes[i].Size = size
+	return e.announceGrowth(ctx, g, i, sizes)
+}
+
+// announceGrowth gives the spec and the replica the size that a stopped guest's disk has grown to.
+func (e *Editor) announceGrowth(ctx context.Context, g *guest.Guest, i int, sizes []records.DiskSize) error {
+	spec := g.Spec()
+	if err := g.Primary.RecordDiskSize(i, sizes[i].Size); err != nil {
 		return err
 	}
 	if spec.Protection.Level == specs.ProtectNone || !e.Peers.IsReachable(e.Peers.PartnerOf(g.ID)) {
 		return nil
 	}
-	sizes[i].Size = size
 	err := e.Peers.SyncWith(ctx, e.Peers.PartnerOf(g.ID))
 	if err == nil {
 		err = g.Primary.GrowReplica(ctx, sizes)

@@ -15,6 +15,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/replication"
 	"vmctl/node/state"
@@ -71,19 +72,20 @@ func (m *Mover) RunCopyBackToUserFiles(ctx context.Context) {
 // returnDisk copies one of the guest's disks back to the file that the user supplied (path=). It
 // returns nil if a user's command cancels the copy.
 func (m *Mover) returnDisk(ctx context.Context, g *guest.Guest) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	ctx, op := g.TryAdmitInBackground(ctx, operation.Record{Kind: operation.ReturnDisk})
+	if op == nil {
+		return nil
+	}
+	defer op.End()
 	if !g.TryBeginOperation() {
 		return nil
 	}
 	now := g.State()
-	i := dueToReturn(now)
-	begun := i >= 0 && g.TryReserveDisksPreemptibly(cancel)
 	g.EndOperation() // unlock before the copy: a command may take the lock and then wait for the copy to end
-	if !begun {
+	i := dueToReturn(now)
+	if i < 0 {
 		return nil
 	}
-	defer g.ReleaseDisks()
 	diskSpec := now.Record().Spec.Disks[i]
 	if !now.IsRunning() {
 		g.Primary.Relocator.RemoveLeftoverFiles()

@@ -47,6 +47,7 @@ func (p *Power) autostart(ctx context.Context, g *guest.Guest) error {
 	if _, err := p.capacity.AdmitHere("start", spec, false); err != nil {
 		return err
 	}
+	g.CancelBackgroundWork()
 	if err := g.SetShouldRun(ctx, true); err != nil {
 		return err
 	}

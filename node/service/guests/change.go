@@ -13,6 +13,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/node/service/capacity"
@@ -50,7 +51,7 @@ func NewEditor(base service.Base, hardware *hardware.Service, capacity *capacity
 func (e *Editor) Change(ctx context.Context, guestName string, specPatch []byte, skipAdmission bool) (api.VM, error) {
 	unlock := func() {}
 	defer func() { unlock() }()
-	return e.Reconfigure(ctx, guestName, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
+	return e.Reconfigure(ctx, guestName, operation.Change, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
 		spec, err := patchedSpec(g, specPatch)
 		if !slices.Equal(spec.Devices, g.Spec().Devices) {
 			e.devicesMu.Lock()
@@ -74,17 +75,20 @@ func patchedSpec(g *guest.Guest, patch []byte) (specs.Spec, error) {
 
 // Reconfigure changes a guest's spec as planChange describes. planChange is called with the guest's
 // operation lock held.
-func (e *Editor) Reconfigure(ctx context.Context, guestName string, skipAdmission bool, planChange func(*guest.Guest) (SpecChange, error)) (api.VM, error) {
+func (e *Editor) Reconfigure(ctx context.Context, guestName string, kind operation.Kind, skipAdmission bool,
+	planChange func(*guest.Guest) (SpecChange, error),
+) (api.VM, error) {
 	g, err := e.OwnedGuest(guestName)
 	if err != nil {
 		return api.VM{}, err
 	}
-	g.AwaitMigrationFinalized(ctx)
-	g.BeginOperation()
-	defer g.EndOperation()
-	if err := g.RefuseIf(ctx, "change", guest.Migrating); err != nil {
+	ctx, op, err := g.Admit(ctx, "change", operation.Record{Kind: kind})
+	if err != nil {
 		return api.VM{}, err
 	}
+	defer op.End()
+	g.BeginOperation()
+	defer g.EndOperation()
 	old := g.Spec()
 	requested, err := planChange(g)
 	if err != nil {
@@ -93,7 +97,7 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, skipAdmissio
 	if err := e.topology.Current().PrepareChange(ctx, g, old, requested.Spec, skipAdmission); err != nil {
 		return api.VM{}, service.Prefixed("change "+old.Name, err)
 	}
-	spec, notes, err := e.validateChange(ctx, g, old, requested)
+	spec, notes, err := e.validateChange(ctx, g, op, old, requested)
 	if err != nil {
 		return api.VM{}, err
 	}
@@ -115,11 +119,19 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, skipAdmissio
 		}
 		warnings = append(warnings, more...)
 	}
+	op.Plan(func(r *operation.Record) {
+		if r.Disk = requested.Disk; kind == operation.Change && records.HardwareDiffers(old, spec) {
+			r.Hardware, r.Protection = records.HardwareHash(spec), &spec.Protection
+		}
+	})
+	if err := op.Store(); err != nil {
+		return api.VM{}, err
+	}
 	if change := func() error { return e.applySpec(ctx, g, old, spec) }; requested.WithDiskFileChanges == nil {
 		err = change()
 	} else {
 		var more []string
-		more, err = requested.WithDiskFileChanges(spec, change)
+		more, err = requested.WithDiskFileChanges(op, spec, change)
 		warnings = append(warnings, more...)
 	}
 	if err != nil {
@@ -154,8 +166,13 @@ func (e *Editor) applySpec(ctx context.Context, g *guest.Guest, old, spec specs.
 	if err := guest.ApplySpec(ctx, g, old, spec); err != nil {
 		return err
 	}
+	return storeSpec(ctx, g, spec)
+}
+
+// storeSpec stores a changed spec, and thereby commits the change.
+func storeSpec(ctx context.Context, g *guest.Guest, spec specs.Spec) error {
 	return service.StoreWithLevel(ctx, g, spec.Protection.Level, func(r *records.Guest) {
-		r.Spec = spec
+		r.Spec, r.Operations = spec, r.Operations.WithCommitted(operation.Change)
 		// NeedsNoReplica tells the partner to delete its copy, so clear it when the guest gets protection.
 		r.NeedsNoReplica = r.NeedsNoReplica && spec.Protection.Level == specs.ProtectNone
 	})
@@ -163,7 +180,9 @@ func (e *Editor) applySpec(ctx context.Context, g *guest.Guest, old, spec specs.
 
 // validateChange returns the changed spec with defaults applied, or an error if the change is not
 // allowed now.
-func (e *Editor) validateChange(ctx context.Context, g *guest.Guest, old specs.Spec, requested SpecChange) (_ specs.Spec, warnings []string, _ error) {
+func (e *Editor) validateChange(ctx context.Context, g *guest.Guest, op *guest.Operation, old specs.Spec,
+	requested SpecChange,
+) (_ specs.Spec, warnings []string, _ error) {
 	host, warnNoKVM := e.hardware.For(ctx, requested.Spec)
 	if !g.IsRunning() && old.UsesVhost() && !old.DivertsOutput() && e.hardware.CheckCanDivert("change", requested.Spec) != nil {
 		requested.Spec.Vhost = nil // a stopped guest can have ft without vhost-net
@@ -179,8 +198,13 @@ func (e *Editor) validateChange(ctx context.Context, g *guest.Guest, old specs.S
 		return spec, nil, api.Errorf(api.Usage, "change %s: the disks, kernel and initrd of a guest cannot change", old.Name).
 			WithHint("To make a disk larger, use `vmctl vm disk resize %s DISK SIZE`. `vmctl vm disk --help` says how to add and remove one.", old.Name)
 	}
+	if !reflect.DeepEqual(records.WithSettingsOf(spec, old), old) { // the guest's next start would undo the change
+		if err := g.RefuseIf(ctx, "change", guest.RestorePending); err != nil {
+			return spec, nil, err
+		}
+	}
 	if records.HardwareDiffers(old, spec) {
-		if err := e.checkHardwareChange(ctx, g, old, spec); err != nil {
+		if err := e.checkHardwareChange(ctx, g, op, old, spec); err != nil {
 			return spec, nil, err
 		}
 	}
@@ -238,20 +262,21 @@ func completeChange(old, requested specs.Spec, host vm.Host) (spec specs.Spec, w
 // SpecChange is a requested change to a guest's spec.
 type SpecChange struct {
 	Spec specs.Spec
+	Disk string // the name of the disk that is added or removed
 	// WithDiskFileChanges lets a change add or remove disks. It is called with the validated spec and must call change,
 	// which applies that spec. It creates or deletes disk files before or after that call. If it is nil, the set of disks
 	// must not change.
-	WithDiskFileChanges func(complete specs.Spec, change func() error) (warnings []string, err error)
+	WithDiskFileChanges func(op *guest.Operation, complete specs.Spec, change func() error) (warnings []string, err error)
 }
 
 // checkHardwareChange returns an error if the guest's hardware cannot be changed in its current
 // state.
-func (e *Editor) checkHardwareChange(ctx context.Context, g *guest.Guest, old, spec specs.Spec) error {
+func (e *Editor) checkHardwareChange(ctx context.Context, g *guest.Guest, op *guest.Operation, old, spec specs.Spec) error {
 	m, err := g.WaitForStart(ctx) // a starting guest still has the old hardware
 	if err != nil || m == nil && len(old.Disks) == len(spec.Disks) {
 		return err
 	}
-	if err := cmp.Or(g.RefuseIf(ctx, "change", guest.DisksReserved), g.RefuseIf(ctx, "change", guest.InTransition)); err != nil || m == nil {
+	if err := cmp.Or(op.Claim(ctx, "change", operation.Disks), g.RefuseIf(ctx, "change", guest.InTransition)); err != nil || m == nil {
 		return cmp.Or(err, g.RefuseIf(ctx, "add or remove a disk of", guest.DisksUnsettled))
 	}
 	why := vm.WhyChangeNeedsRestart(old, spec)
@@ -270,7 +295,7 @@ func (e *Editor) checkHardwareChange(ctx context.Context, g *guest.Guest, old, s
 
 // AddNIC attaches a NIC to a guest.
 func (e *Editor) AddNIC(ctx context.Context, guestName string, nic specs.NIC, skipAdmission bool) (api.VM, error) {
-	return e.Reconfigure(ctx, guestName, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
+	return e.Reconfigure(ctx, guestName, operation.Change, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
 		spec := g.Spec()
 		if spec.HasHotplug() {
 			nic.Removable = nic.Removable || nic.Bridge+nic.Network != ""
@@ -281,7 +306,7 @@ func (e *Editor) AddNIC(ctx context.Context, guestName string, nic specs.NIC, sk
 
 // RemoveNIC removes a guest's NIC, identified by its MAC address or its position in the spec.
 func (e *Editor) RemoveNIC(ctx context.Context, guestName, macOrIndex string) (api.VM, error) {
-	return e.Reconfigure(ctx, guestName, false, func(g *guest.Guest) (SpecChange, error) {
+	return e.Reconfigure(ctx, guestName, operation.Change, false, func(g *guest.Guest) (SpecChange, error) {
 		spec := g.Spec()
 		i, err := strconv.Atoi(macOrIndex)
 		if err != nil {

@@ -13,6 +13,7 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/node/service/capacity"
@@ -87,6 +88,7 @@ func (c *Creator) complete(requested specs.Spec, host vm.Host, fresh bool) (spec
 // creation is a guest on its way through the steps of create.
 type creation struct {
 	createOptions
+	op            *guest.HostOperation
 	spec          specs.Spec
 	requestedNICs []specs.NIC // as the user gave them, without defaults
 	hasNewUUID    bool        // the requested UUID could not be used yet
@@ -101,7 +103,9 @@ type creation struct {
 // create creates a guest in five steps: claim, prepare, admit, provision and register. If writeDisks is not nil, it is called
 // to write the disks before the guest is registered.
 func (c *Creator) create(ctx context.Context, spec specs.Spec, opts createOptions, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
-	n := &creation{createOptions: opts, spec: spec, requestedNICs: spec.NICs}
+	ctx, op := c.Guests.BeginOnHost(ctx, operation.Create, spec.Name)
+	defer op.End()
+	n := &creation{createOptions: opts, op: op, spec: spec, requestedNICs: spec.NICs}
 	host, unclaim, err := c.claim(ctx, n)
 	if err != nil {
 		return api.VM{}, err
@@ -115,13 +119,27 @@ func (c *Creator) create(ctx context.Context, spec specs.Spec, opts createOption
 		return api.VM{}, err
 	}
 	// Other guests are admitted meanwhile, because creating the disks may take hours.
-	err = vm.CreateGuestFiles(ctx, n.spec, storage.CreationLayout(n.guest), c.hardware.Host, n.images, n.usedFiles, writeDisks)
+	err = vm.CreateGuestFiles(ctx, n.spec, storage.CreationLayout(n.guest), c.hardware.Host, n.images, n.usedFiles, n.thenStore(writeDisks))
 	defer c.capacity.LockAdmission()()
 	defer unreserve() // before the next admission, which would count the written disks twice
 	if untrack(); err != nil {
 		return api.VM{}, service.SpecError(err)
 	}
 	return c.register(ctx, n)
+}
+
+// thenStore extends writeDisks, which may be nil, to store the creation. A staging directory needs no such record to be
+// deleted after a crash, but the final directory does.
+func (n *creation) thenStore(writeDisks func(context.Context, vm.Layout) error) func(context.Context, vm.Layout) error {
+	return func(ctx context.Context, layout vm.Layout) error {
+		if writeDisks != nil {
+			if err := writeDisks(ctx, layout); err != nil {
+				return err
+			}
+		}
+		n.op.Record.Guest = n.spec.UUID
+		return n.op.Store()
+	}
 }
 
 // claim gives the guest its UUID, name and partner, and returns the host to whose features its defaults must keep.
@@ -244,11 +262,12 @@ func (c *Creator) register(ctx context.Context, n *creation) (api.VM, error) {
 	if c.Self.InMaintenance() {
 		warnings = append(warnings, fmt.Sprintf("node %s entered maintenance meanwhile: %s stays on it, stopped", c.Node, spec.Name))
 	}
+	n.op.AttachTo(g)
 	if err := g.WriteMetadataFile(c.topology.Current().MetadataMembership()); err != nil {
 		return api.VM{}, errors.Join(err, vm.RemoveUnregisteredGuest(g.Layout.State))
 	}
 	// Finish even if the client disconnects, so that no half-created guest remains.
-	if err := c.store(context.WithoutCancel(ctx), g); err != nil {
+	if err := c.store(context.WithoutCancel(ctx), g, n.op); err != nil {
 		return api.VM{}, err
 	}
 	c.Journal.Record(events.Info, "guest-created", spec.Name,
@@ -323,7 +342,7 @@ func (c *Creator) resolveNameConflict(ctx context.Context, g *guest.Guest) error
 
 // store stores a new guest and makes this node its owner. On failure it removes the guest
 // completely.
-func (c *Creator) store(ctx context.Context, g *guest.Guest) error {
+func (c *Creator) store(ctx context.Context, g *guest.Guest, op *guest.HostOperation) error {
 	record := g.State().Record()
 	var former *records.Guest // a removed guest with the same UUID
 	err := c.db.Update(func(tx *store.Tx) error {
@@ -334,6 +353,9 @@ func (c *Creator) store(ctx context.Context, g *guest.Guest) error {
 			if err != nil {
 				return err
 			}
+		}
+		if err := op.Commit(tx); err != nil {
+			return err
 		}
 		if local := g.State().LocalState(); len(local.Relocated) > 0 {
 			if _, err := records.LocalStates.Put(tx, g.ID, local); err != nil {

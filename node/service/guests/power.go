@@ -14,6 +14,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/peerapi"
 	"vmctl/node/records"
 	"vmctl/node/service"
@@ -74,6 +75,13 @@ func (p *Power) Act(ctx context.Context, guestName string, verb api.LifecycleOpe
 	if err != nil {
 		return api.VM{}, err
 	}
+	var op *guest.Operation
+	if verb == api.Start {
+		if ctx, op, err = g.Admit(ctx, "start", operation.Record{Kind: operation.Start}); err != nil {
+			return api.VM{}, err
+		}
+		defer op.End()
+	}
 	killedEarly := verb == api.Kill && guest.KillIfStopping(ctx, g)
 	g.BeginOperation()
 	defer g.EndOperation()
@@ -85,7 +93,7 @@ func (p *Power) Act(ctx context.Context, guestName string, verb api.LifecycleOpe
 	var warnings []string
 	acts := map[api.LifecycleOperation]func(context.Context, *guest.Guest, time.Duration) error{
 		api.Start: func(ctx context.Context, g *guest.Guest, _ time.Duration) (err error) {
-			warnings, err = p.start(ctx, g, option.Force)
+			warnings, err = p.start(ctx, g, op, option.Force)
 			return err
 		},
 		api.Stop: func(ctx context.Context, g *guest.Guest, timeout time.Duration) (err error) {
@@ -119,12 +127,9 @@ func (p *Power) Act(ctx context.Context, guestName string, verb api.LifecycleOpe
 }
 
 // start sets the guest's desired state to "running" and waits until the guest runs.
-func (p *Power) start(ctx context.Context, g *guest.Guest, force bool) (warnings []string, err error) {
+func (p *Power) start(ctx context.Context, g *guest.Guest, op *guest.Operation, force bool) (warnings []string, err error) {
 	if g.IsRunning() && g.ShouldRun() { // a running guest that is meant to stop may be started, which cancels the stop
 		return nil, api.Errorf(api.Conflict, "start %s: it is running", g.Name())
-	}
-	if err := g.RefuseIf(ctx, "start", guest.MigratingOffline); err != nil {
-		return nil, err
 	}
 	if err := p.capacity.CheckNodeAcceptsGuests("start", g.Name()); err != nil {
 		return nil, err
@@ -139,8 +144,10 @@ func (p *Power) start(ctx context.Context, g *guest.Guest, force bool) (warnings
 	}
 	wanted := g.ShouldRun()
 	err = p.orderStart(ctx, g, func() (err error) {
-		warnings, err = p.capacity.AdmitForFailover("start", g.Spec(), force)
-		return err
+		if warnings, err = p.capacity.AdmitForFailover("start", g.Spec(), force); err != nil {
+			return err
+		}
+		return op.Store()
 	})
 	if err != nil {
 		return nil, err

@@ -9,6 +9,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/vm"
@@ -24,8 +25,12 @@ func (c *Creator) Preview(ctx context.Context, guestName string, patch []byte) (
 	if err != nil {
 		return preview, err
 	}
-	if g.AwaitMigrationFinalized(ctx); g.State().Record().Migration != nil || g.State().Record().InstantRestore != nil {
-		return preview, api.Errorf(api.Conflict, "%s is being migrated or restored, which changes its spec for the time", guestName)
+	if g.OwnedOperations().Has(operation.OfKind(operation.Migrate, operation.InstantRestore)) { // both change the spec for a time
+		_, op, err := g.Admit(ctx, "preview a change of", operation.Record{Kind: operation.Preview})
+		if err != nil {
+			return preview, err
+		}
+		defer op.End()
 	}
 	old := g.Spec()
 	requested, err := patchedSpec(g, patch)

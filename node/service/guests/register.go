@@ -285,7 +285,7 @@ func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g
 		}
 		warnNoKVM()
 		g = r.Guests.NewGuestFromFiles(spec, f.label.LocalState())
-		g.SetInstantRestore(f.label.InstantRestore)
+		g.PrepareFirstRecord(func(r *records.Guest) { r.InstantRestore = f.label.InstantRestore })
 	}
 	spec := g.Spec()
 	for _, other := range r.Guests.List() {

@@ -9,6 +9,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/node/service/storage"
@@ -59,16 +60,21 @@ func (r *Remover) RemoveVM(ctx context.Context, guestName string, killIfRunning 
 		return report, api.Errorf(api.Unreachable, "remove %s: node %s does not answer, so the replica there cannot be removed", guestName, partner).
 			WithHint("Wait for that node, or give --force. Then the replica is removed when the node is back.")
 	}
+	ctx, op, err := g.Admit(ctx, "remove", operation.Record{Kind: operation.Remove})
+	if err != nil {
+		return report, err
+	}
+	defer op.Leave() // a removal that has been stored is completed, even if this attempt fails
 	g.BeginOperation()
 	defer g.EndOperation()
 	if err := r.storage.RefuseHoldingUserDisks(g); err != nil {
 		return report, err
 	}
-	g.CancelBackgroundRelocation()
+	g.CancelBackgroundWork()
 	if err := g.KeepRemovedDisks(ctx); err != nil {
 		return report, service.Prefixed("remove "+g.Name(), err)
 	}
-	if err := r.stopForRemoval(ctx, g, killIfRunning); err != nil {
+	if err := r.stopForRemoval(ctx, g, op, killIfRunning); err != nil {
 		return report, err
 	}
 	if err := r.storage.ClaimSharedDisksForRemoval(ctx, g, killIfRunning); err != nil {
@@ -144,9 +150,9 @@ func (r *Remover) remoteFiles(g *guest.Guest) (deleted, left []api.RemovedGuestF
 // stopForRemoval ensures that a guest is not running and will not be started. If the guest is
 // running, stopForRemoval kills it if force is set, and fails otherwise. A QEMU that this agent has
 // not adopted yet, such as a frozen one, exits when its files are removed.
-func (r *Remover) stopForRemoval(ctx context.Context, g *guest.Guest, force bool) error {
-	if g.CancelBackgroundResync(); !force {
-		if err := g.RefuseIf(ctx, "remove", guest.MigratingOffline); err != nil {
+func (r *Remover) stopForRemoval(ctx context.Context, g *guest.Guest, op *guest.Operation, force bool) error {
+	if !force {
+		if err := g.RefuseIf(ctx, "remove", guest.InUse(operation.Power)); err != nil {
 			return err
 		}
 		m, err := g.WaitForStart(ctx)
@@ -159,6 +165,11 @@ func (r *Remover) stopForRemoval(ctx context.Context, g *guest.Guest, force bool
 	}
 	if now := g.State(); !now.CheckedForLeftoverQEMU() || !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
 		return nil
+	}
+	if force { // without this, a crash would leave a guest that is killed, but not removed
+		if err := op.Store(); err != nil {
+			return err
+		}
 	}
 	return service.SpecError(r.power.kill(ctx, g, 0))
 }

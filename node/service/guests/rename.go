@@ -10,6 +10,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/peerapi"
 	"vmctl/node/records"
 	"vmctl/node/service"
@@ -23,30 +24,30 @@ func (e *Editor) Rename(ctx context.Context, guestName, newName string) (api.VM,
 	if err = cmp.Or(err, specs.CheckGuestName(newName)); err != nil {
 		return api.VM{}, err
 	}
+	ctx, op, err := g.Admit(ctx, "rename", operation.Record{Kind: operation.Rename, Name: newName})
+	if err != nil {
+		return api.VM{}, err
+	}
+	defer op.End()
 	oldName := g.Name()
-	if err := e.storeName(ctx, g, newName); err != nil {
+	op.Plan(func(r *operation.Record) { r.FormerName = oldName })
+	if err := e.storeName(ctx, g, op, newName); err != nil {
 		return api.VM{}, err
 	}
 	ctx = context.WithoutCancel(ctx)
 	e.Peers.SyncAll(ctx)
-	if _, err := e.Guests.Lookup(newName); err != nil && e.storeName(ctx, g, oldName) == nil {
+	if _, err := e.Guests.Lookup(newName); err != nil && e.storeName(ctx, g, op, oldName) == nil {
 		e.Peers.SyncAll(ctx)
 		return api.VM{}, api.Errorf(api.Conflict, "rename %s: another node has just given the name %s to another guest", oldName, newName)
 	}
 	e.Journal.Record(events.Info, "guest-renamed", newName, oldName+" was renamed to "+newName)
 	v := e.viewer.View(ctx, g)
-	if _, err := e.Guests.Lookup(oldName); err != nil { // after a partition, a second guest may still have the name
-		v.Warnings = e.renameReferences(ctx, oldName, newName)
-	}
+	op.Release() // two guests that name each other may be renamed at once
+	v.Warnings = e.renameReferences(ctx, oldName, newName)
 	return v, nil
 }
 
-func (e *Editor) storeName(ctx context.Context, g *guest.Guest, name string) error {
-	g.AwaitMigrationFinalized(ctx)
-	if !g.TryReserveDisks() { // a restore in progress would bring the old name back
-		return api.Errorf(api.Conflict, "rename %s: a snapshot, backup, restore or disk move is in progress", g.Name()).WithHint("Try again when that is done.")
-	}
-	defer g.ReleaseDisks()
+func (e *Editor) storeName(ctx context.Context, g *guest.Guest, op *guest.Operation, name string) error {
 	g.BeginOperation()
 	defer g.EndOperation()
 	if err := g.RefuseIf(ctx, "rename", guest.InTransition); err != nil {
@@ -67,7 +68,11 @@ func (e *Editor) storeName(ctx context.Context, g *guest.Guest, name string) err
 	if err := e.topology.Current().ClaimName(ctx, g, name); err != nil {
 		return service.Prefixed("rename "+old.Name, err)
 	}
-	if err := g.UpdateRecord(func(r *records.Guest) { r.Spec.Name, r.Spec.OriginalName = spec.Name, spec.OriginalName }); err != nil || !g.IsRunning() {
+	err := g.UpdateOwnedRecord(func(r *records.Guest) {
+		r.Spec.Name, r.Spec.OriginalName = spec.Name, spec.OriginalName
+		op.AddTo(r)
+	})
+	if err != nil || !g.IsRunning() {
 		return err
 	}
 	return vm.WriteCloudInitSeed(spec, g.Layout)
@@ -75,6 +80,9 @@ func (e *Editor) storeName(ctx context.Context, g *guest.Guest, name string) err
 
 // renameReferences updates the start order and anti-affinity of the other guests.
 func (e *Editor) renameReferences(ctx context.Context, oldName, newName string) (warnings []string) {
+	if _, err := e.Guests.Lookup(oldName); err == nil { // after a partition, a second guest may still have the name
+		return nil
+	}
 	for _, other := range e.Guests.List() {
 		policy, changes := other.Spec().Recovery, map[string][]string{}
 		for key, names := range map[string][]string{"after": policy.After, "apart_from": policy.ApartFrom} {

@@ -17,6 +17,7 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/peerapi"
 	"vmctl/node/service"
 	"vmctl/node/service/capacity"
@@ -126,6 +127,14 @@ func pollMigratedGuests(ctx context.Context, names []string, getVM func(context.
 // the report.
 func (d *Drainer) Maintenance(ctx context.Context, enable bool) (api.MaintenanceResult, error) {
 	report := api.MaintenanceResult{Node: d.Node, On: enable, Moved: []string{}, Stay: []api.UnmigratedGuest{}, Stopped: []api.UnmigratedGuest{}}
+	if enable {
+		var op *guest.HostOperation
+		ctx, op = d.Guests.BeginOnHost(ctx, operation.Drain, "")
+		defer op.End()
+		if err := op.Store(); err != nil {
+			return api.MaintenanceResult{}, err
+		}
+	}
 	if err := d.setMaintenance(enable); err != nil {
 		return api.MaintenanceResult{}, err
 	}

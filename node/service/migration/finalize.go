@@ -4,40 +4,14 @@ import (
 	"context"
 	"errors"
 	"os"
-	"sync"
 
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/node/state"
-	"vmctl/node/task"
 	"vmctl/vm/specs"
 )
-
-// RunPostMigrationCleanup restores each guest's own protection level and run state after a
-// migration, until ctx is done. It handles the guests that this node owns, whichever node started
-// the migration. Guests are handled concurrently, so none waits for another's disks to be flushed.
-func (m *Migrator) RunPostMigrationCleanup(ctx context.Context) {
-	var finalizing sync.Map // UUIDs being finalized
-	var workers sync.WaitGroup
-	defer workers.Wait()
-	task.Every(ctx, finalizeInterval, func() {
-		for _, g := range m.Guests.List() {
-			if !needsFinalizing(g.State()) || g.IsMigrating() {
-				continue
-			}
-			if _, inProgress := finalizing.LoadOrStore(g.ID, true); inProgress {
-				continue
-			}
-			workers.Go(func() {
-				defer finalizing.Delete(g.ID)
-				if err := m.finalize(g); err != nil {
-					g.Log.Warn("cannot finalize the guest's migration; will retry", "error", err)
-				}
-			})
-		}
-	})
-}
 
 // needsFinalizing reports whether a migration has ended with this node as the owner, so that the
 // guest's original protection level and run state can be restored. That includes a guest that fails
@@ -86,6 +60,7 @@ func (m *Migrator) finalize(g *guest.Guest) error {
 	needsNoReplica := unprotected && m.mayReleaseOtherCopy(g)
 	return g.UpdateRecord(func(r *records.Guest) {
 		r.Spec.Protection, r.Migration, r.NeedsNoReplica = migration.Protection, nil, needsNoReplica
+		r.Operations = r.Operations.Without(operation.OfKind(operation.Migrate))
 		if migration.From != m.Node && r.Spec.Recovery.Home == migration.From && !migration.Draining {
 			r.Spec.Recovery.Home = m.Node // the user moved the guest here, so it must not fail back to the source
 		}

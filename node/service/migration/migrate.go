@@ -1,6 +1,7 @@
 package migration
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/node/lease"
+	"vmctl/node/operation"
 	"vmctl/node/service"
 	"vmctl/node/service/capacity"
 	"vmctl/node/service/guests"
@@ -51,16 +53,15 @@ func NewMigrator(base service.Base, core *lease.Driver, hardware *hardware.Servi
 	}
 }
 
-const (
-	finalizeInterval     = 100 * time.Millisecond // time between scans for ended migrations that need cleanup
-	evacuatePollInterval = 200 * time.Millisecond // how often a node drain checks whether a guest's migration has ended
-)
+// evacuatePollInterval is how often a node drain checks whether a guest's migration has ended.
+const evacuatePollInterval = 200 * time.Millisecond
 
 // migrationJob is this node's side of one migration. Package migrate decides the order of the
 // steps, and migrationJob implements that package's interfaces to carry them out.
 type migrationJob struct {
 	*Migrator
 	guest     *guest.Guest
+	op        *guest.Operation
 	options   api.MigrationOptions
 	draining  bool          // the node is being drained
 	status    api.Migration // the guest, source and destination, and the outcome of the seeding; never changed
@@ -82,18 +83,14 @@ func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api
 	progress func(api.Migration),
 ) (api.Migration, error) {
 	initial := api.Migration{VM: g.Name(), From: m.Node, To: m.Peers.PartnerOf(g.ID), Phases: []api.MigrationPhase{}}
-	if !g.TryBeginMigration() {
-		return initial, api.Errorf(api.Conflict, "migrate %s: it is already being migrated", g.Name())
-	}
-	defer g.EndMigration()
 	if err := options.Check(); err != nil {
 		return initial, err
 	}
-	if needsFinalizing(g.State()) { // an earlier migration is not finalized yet
-		if err := m.finalize(g); err != nil {
-			return initial, err
-		}
+	ctx, op, err := g.Admit(ctx, "migrate", operation.Record{Kind: operation.Migrate, Destination: cmp.Or(options.To, initial.To)})
+	if err != nil {
+		return initial, err
 	}
+	defer op.End()
 	if err := g.KeepRemovedDisksIfIdle(ctx); err != nil {
 		return initial, service.Prefixed("migrate "+g.Name(), err)
 	}
@@ -106,7 +103,8 @@ func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api
 	if initial.To != m.Peers.PartnerOf(g.ID) {
 		return endWithoutPair(initial, options.DryRun)
 	}
-	job := &migrationJob{Migrator: m, guest: g, options: options, draining: draining, status: initial, progress: progress}
+	op.Plan(func(r *operation.Record) { r.Destination = initial.To })
+	job := &migrationJob{Migrator: m, guest: g, op: op, options: options, draining: draining, status: initial, progress: progress}
 	status, err := migrate.Run(ctx, migrate.Migration{
 		Guest: initial.VM, From: initial.From, To: initial.To, Options: machineOptions(options, draining), StartTimeout: guest.StartTimeout,
 		Source: job, Reserver: job, Throttler: job, PreCopy: job, PostCopy: job, Offline: job, Destination: job, Observer: job,

@@ -39,7 +39,7 @@ func (j *migrationJob) TransferStopped(ctx context.Context) error {
 
 // AllowStart lifts the block that an offline migration puts on starting the guest.
 func (j *migrationJob) AllowStart() {
-	j.guest.UnblockStarts()
+	j.guest.EndOfflineMigration()
 }
 
 // mayBeEdited reports whether a disk may have been changed since QEMU exited, as by fsck or

@@ -13,6 +13,7 @@ import (
 	"vmctl/node/admission"
 	"vmctl/node/api"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/node/service/storage"
@@ -23,7 +24,13 @@ import (
 // Reserve stores the migration in the guest's record, and prepares the guest for the given kind of
 // migration. The destination reserves space for the guest as long as that migration record exists.
 func (j *migrationJob) Reserve(ctx context.Context, kind migrate.Kind) error {
-	g := j.guest
+	g, needs := j.guest, operation.Migrate.UsesOnceStored()
+	if kind == migrate.KindOffline {
+		needs |= operation.Power
+	}
+	if err := j.op.Claim(ctx, "migrate", needs); err != nil {
+		return err
+	}
 	g.BeginOperation()
 	defer g.EndOperation()
 	if kind == migrate.KindOffline {
@@ -34,12 +41,6 @@ func (j *migrationJob) Reserve(ctx context.Context, kind migrate.Kind) error {
 	now, withCheckpoints := g.State(), j.migrationSpec()
 	if now.Removed() {
 		return migrate.GuestRemovedError(j.status.VM)
-	}
-	if now.Record().Migration != nil {
-		return api.Errorf(api.Conflict, "migrate %s: an earlier migration is being finalized", g.Name()).WithHint("Try again in a moment.")
-	}
-	if err := g.RefuseIf(ctx, "migrate", guest.DisksReserved); err != nil {
-		return err
 	}
 	spec := now.Record().Spec
 	record := &records.Migration{From: j.Node, Protection: spec.Protection, Draining: j.draining, ReservedBytes: j.diskBytes}
@@ -67,16 +68,22 @@ func (j *migrationJob) reserveLive(ctx context.Context, spec specs.Spec, record 
 			return err
 		}
 	}
-	return service.StoreWithLevel(ctx, j.guest, spec.Protection.Level, func(r *records.Guest) { r.Spec, r.NeedsNoReplica, r.Migration = spec, false, record })
+	return service.StoreWithLevel(ctx, j.guest, spec.Protection.Level, func(r *records.Guest) {
+		r.Spec, r.NeedsNoReplica, r.Migration = spec, false, record
+		j.op.AddTo(r)
+	})
 }
 
 // reserveOffline keeps the guest stopped during the migration, and stores record.
 func (j *migrationJob) reserveOffline(record *records.Migration) error {
 	g := j.guest
-	if !g.TryBlockStarts() {
+	if !g.BeginOfflineMigration() {
 		return errStillStarting(g)
 	}
-	err := g.UpdateRecord(func(r *records.Guest) { r.NeedsNoReplica, r.Migration = false, record })
+	err := g.UpdateRecord(func(r *records.Guest) {
+		r.NeedsNoReplica, r.Migration = false, record
+		j.op.AddTo(r)
+	})
 	if err != nil {
 		j.AllowStart()
 	}
@@ -129,9 +136,6 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	if restore := now.PendingRestore(); restore != nil && !now.IsRunning() { // a migration begins a new epoch, which would invalidate the restore
 		return nil, api.Errorf(api.Conflict, "migrate %s: the restore of snapshot %s is not complete", name, restore.Name).
 			WithHint("Complete it with `vmctl vm start %s`.", name)
-	}
-	if err := j.guest.RefuseIf(ctx, "migrate", guest.Streaming); err != nil {
-		return nil, err
 	}
 	if j.guest.Spec().HasDevice(hostdev.PCI) && (now.IsRunning() || options.Protect) {
 		return nil, api.Errorf(api.Conflict, "migrate %s: %s", name, specs.WhyPCIRulesOutMemoryCapture).

@@ -12,13 +12,12 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/events"
-	"vmctl/node/guest"
-	"vmctl/node/records"
+	"vmctl/node/operation"
 	"vmctl/vm/cloudinit"
 	"vmctl/vm/specs"
 )
 
-// TemporaryTTL is the expiry of the snapshot that a clone or an export takes, in case the agent dies before removing it.
+// TemporaryTTL is the expiry of the snapshot that a clone or an export takes, in case it cannot be removed at the end.
 const TemporaryTTL = 24 * time.Hour
 
 // CloneGuest creates a guest from a temporary snapshot of another guest's disks.
@@ -39,8 +38,14 @@ func (c *Cloner) CloneGuest(ctx context.Context, guestName string, options api.C
 	if err := errors.Join(c.CheckNewGuestName(options.Name), c.capacity.CheckNodeAcceptsGuests("create", options.Name)); err != nil {
 		return work, err
 	}
+	ctx, op := c.Guests.BeginOnHost(ctx, operation.Clone, options.Name)
+	defer op.End()
+	name, err := PlanTemporarySnapshot(op)
+	if err != nil {
+		return work, err
+	}
 	taken, err := c.snapshots.TakeSnapshot(ctx, g.ID, api.SnapshotOptions{
-		Name: "clone-" + time.Now().Format("20060102-150405.000"), Description: "being cloned to " + options.Name,
+		Name: name, Description: "being cloned to " + options.Name,
 		NoMemory: true, Quiesce: HasGuestAgent(g), ExpiresSeconds: TemporaryTTL.Seconds(), Passing: true,
 	}, progress)
 	if err != nil {
@@ -108,6 +113,14 @@ func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string,
 	}
 	spec, unfiltered := withCloneFilters(spec, options.IP)
 	work.Warnings = append(work.Warnings, unfiltered...)
+	ctx, op := c.Guests.BeginOnHost(ctx, operation.Clone, options.Name)
+	defer op.End()
+	if op.Record.Starts, op.Record.Force = options.Start, options.Force; options.Memory {
+		if snap, err = c.snapshots.fetch(ctx, snap); err != nil {
+			return work, snapshotError("clone "+vmName, err)
+		}
+		op.Record.Resume = &operation.SavedMemory{Key: snap.Key, Name: snap.Name}
+	}
 	v, err := c.creator.CreateGuestFromExactSpec(ctx, spec, options.Force, c.diskWriter(snap, spec, &work, progress))
 	if err != nil {
 		return work, snapshotError("clone "+vmName, err)
@@ -124,7 +137,7 @@ func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string,
 	if options.Memory {
 		work.Phase = api.SnapshotStarting
 		progress(work)
-		if err := c.resumeClone(ctx, v.UUID, snap); err != nil {
+		if _, err := c.ResumeFromMemory(ctx, v.UUID, *op.Record.Resume); err != nil {
 			return work, NotStartedError(v.Name, err)
 		}
 		work.Resumed = true
@@ -137,28 +150,6 @@ func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string,
 	}
 	work.Phase, work.Progress = api.SnapshotDone, 1
 	return work, nil
-}
-
-// resumeClone starts a clone, which already has the snapshot's disks, from the snapshot's memory.
-func (c *Cloner) resumeClone(ctx context.Context, uuid string, snap storedSnapshot) error {
-	g, err := c.OwnedGuest(uuid)
-	if err != nil {
-		return err
-	}
-	if snap, err = c.snapshots.fetch(ctx, snap); err != nil {
-		return err
-	}
-	plan := records.PendingRestore{Snapshot: snap.Key, Name: snap.Name, Spec: g.Spec(), Memory: true}
-	for _, d := range plan.Spec.Disks {
-		file := g.DiskFile(d)
-		plan.Disks = append(plan.Disks, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: file.Format})
-	}
-	g.BeginOperation()
-	defer g.EndOperation()
-	if err := (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan); err != nil {
-		return err
-	}
-	return c.power.StartGuest(ctx, g, false)
 }
 
 // withCloneAddresses gives a clone the requested addresses. It inherits the original's DNS servers, and the

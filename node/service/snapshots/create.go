@@ -13,6 +13,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/node/service/capacity"
@@ -78,6 +79,13 @@ func (c *Cloner) RecreateDeletedGuest(ctx context.Context, snapshotID, name stri
 	if err != nil {
 		return work, err
 	}
+	ctx, op := c.Guests.BeginOnHost(ctx, operation.Create, name)
+	defer op.End()
+	if op.Record.Force = options.Force; snap.Memory && !options.NoMemory {
+		if op.Record.Starts = true; uuidFree {
+			op.Record.Resume = SavedMemoryOf(snap.Snapshot, "")
+		}
+	}
 	v, err := c.createGuest(ctx, snap, name, options.Force, func(spec *specs.Spec) {
 		spec.Devices, spec.Template = snap.Spec.Devices, snap.Spec.Template
 		if spec.NICs, spec.CloudInit = snap.Spec.NICs, snap.Spec.CloudInit; uuidFree {
@@ -101,7 +109,7 @@ func (c *Cloner) RecreateDeletedGuest(ctx context.Context, snapshotID, name stri
 		if !uuidFree {
 			_, err = c.power.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: options.Force})
 		} else {
-			if work.Resumed, err = c.ResumeFromMemory(ctx, snap.Snapshot, ""); err == nil && !work.Resumed {
+			if work.Resumed, err = c.ResumeFromMemory(ctx, v.UUID, *op.Record.Resume); err == nil && !work.Resumed {
 				warning := fmt.Sprintf("%s has booted, because its saved memory cannot be used here: `vmctl events` shows why", name)
 				work.Warnings = append(work.Warnings, warning)
 			}
@@ -171,27 +179,44 @@ func (c *Cloner) diskWriter(snap storedSnapshot, spec specs.Spec, work *api.Snap
 // from a backup target. It determines the start timeout.
 const minTargetRate = 4 << 20
 
-// ResumeFromMemory starts a guest, just created with the snapshot's disks, from the snapshot's
-// memory. target names the backup target that holds the snapshot, or is empty for a local snapshot.
-// resumed is false if the memory was unusable and the guest booted.
-func (c *Cloner) ResumeFromMemory(ctx context.Context, snap snapshot.Snapshot, target string) (resumed bool, err error) {
-	g, err := c.OwnedGuest(snap.VM)
+// SavedMemoryOf names a snapshot's memory. target is the backup target that holds the snapshot, or empty for a local one.
+func SavedMemoryOf(snap snapshot.Snapshot, target string) *operation.SavedMemory {
+	return &operation.SavedMemory{Key: snap.Key, Target: target, Name: snap.Name, Ancestors: snap.SelfAndAncestorIDs()}
+}
+
+// ResumeFromMemory starts a guest, just created with a snapshot's disks, from that snapshot's memory. resumed is false if
+// the memory was unusable and the guest booted.
+func (c *Cloner) ResumeFromMemory(ctx context.Context, uuid string, from operation.SavedMemory) (resumed bool, err error) {
+	g, err := c.OwnedGuest(uuid)
 	if err != nil {
 		return false, err
 	}
-	plan := records.PendingRestore{Snapshot: snap.Key, Target: target, Name: snap.Name, From: snap.SelfAndAncestorIDs(), Spec: g.Spec(), Memory: true}
+	return c.resume(ctx, g, from)
+}
+
+func (c *Cloner) resume(ctx context.Context, g *guest.Guest, from operation.SavedMemory) (resumed bool, err error) {
+	ctx, op, err := g.Admit(ctx, "start", operation.Record{Kind: operation.Start})
+	if err != nil {
+		return false, err
+	}
+	defer op.End()
+	plan := records.PendingRestore{Snapshot: from.Key, Target: from.Target, Name: from.Name, From: from.Ancestors, Spec: g.Spec(), Memory: true}
 	for _, d := range plan.Spec.Disks {
 		file := g.DiskFile(d)
 		plan.Disks = append(plan.Disks, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: file.Format})
 	}
 	g.BeginOperation()
-	err = (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan)
+	if now := g.State(); now.ShouldRun() || now.LocalState().Epoch != 0 { // the memory would not fit what the guest has written
+		err = api.Errorf(api.Conflict, "resume %s: it has been started meanwhile", g.Name())
+	} else {
+		err = (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan)
+	}
 	g.EndOperation()
 	if err != nil {
 		return false, err
 	}
 	timeout := guest.StartTimeout
-	if target != "" {
+	if from.Target != "" {
 		timeout += time.Duration(plan.Spec.Memory/minTargetRate) * time.Second
 	}
 	if err := c.power.StartGuestWithin(ctx, g, false, timeout); err != nil {
@@ -237,8 +262,12 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, snap snapshot.Snap
 	} else {
 		spec, unfiltered = withCloneFilters(spec, nil)
 	}
+	ctx, op := c.Guests.BeginOnHost(ctx, operation.Create, guestName)
+	defer op.End()
 	if uuidFree {
 		spec.UUID = snap.VM
+	} else {
+		op.Record.Resume = nil // the memory belongs to the other UUID
 	}
 	var preallocated []string
 	for i, d := range spec.Disks {

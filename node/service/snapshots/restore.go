@@ -11,7 +11,9 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/pool"
+	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/node/service/capacity"
 	"vmctl/node/service/guests"
@@ -55,11 +57,11 @@ func (r *Restorer) RestoreSnapshot(ctx context.Context, vmName, snapshotName str
 	if err := r.capacity.CheckNodeAcceptsGuests("restore", g.Name()); err != nil {
 		return work, err
 	}
-	if !g.TryReserveDisks() {
-		return work, disksBusyError("restore", g)
+	ctx, op, err := g.Admit(ctx, "restore", operation.Record{Kind: operation.Restore, Source: snap.Name})
+	if err != nil {
+		return work, err
 	}
-	defer g.ReleaseDisks()
-	g.AwaitMigrationFinalized(ctx)
+	defer op.End()
 	if err := g.RefuseIf(ctx, "restore", guest.InTransition); err != nil {
 		return work, err
 	}
@@ -86,6 +88,10 @@ func (r *Restorer) RestoreSnapshot(ctx context.Context, vmName, snapshotName str
 		if err := r.capacity.CheckMemoryToStart("restore", restoredSpec(g.Spec(), snap.Spec)); err != nil {
 			return work, api.AsError(err).WithHint("Nothing was changed. Stop another guest, or restore only the disks with --no-memory.")
 		}
+	}
+	op.Plan(func(r *operation.Record) { r.Starts = resumes })
+	if err := op.Store(); err != nil {
+		return work, err
 	}
 	work = api.SnapshotProgress{VM: g.Name(), Snapshot: snap.Name, Phase: api.SnapshotRestoring}
 	if !options.DiscardCurrent {
@@ -150,9 +156,7 @@ func (r *Restorer) checkRestoreSpace(g *guest.Guest, dir string, need int64, for
 // restoredSpec returns a guest's spec after a restore. The hardware comes from the snapshot, while
 // the name, protection and other management settings keep their current values.
 func restoredSpec(current, spec specs.Spec) specs.Spec {
-	spec.Name, spec.Protection, spec.Restart, spec.Isolation = current.Name, current.Protection, current.Restart, current.Isolation
-	spec.Recovery, spec.Autostart, spec.Standby, spec.Limits = current.Recovery, current.Autostart, current.Standby, current.Limits
-	spec.OriginalName, spec.Description, spec.Labels, spec.Template = current.OriginalName, current.Description, current.Labels, current.Template
+	spec = records.WithSettingsOf(spec, current)
 	// The guest keeps its devices, because those of the snapshot may belong to other guests by now.
 	spec.Devices = current.WithPortsOf(spec).Devices
 	spec.Disks = slices.Clone(spec.Disks)

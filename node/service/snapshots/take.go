@@ -11,6 +11,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/replication"
 	"vmctl/node/replication/checkpoint"
@@ -31,10 +32,11 @@ func (s *Service) TakeSnapshot(ctx context.Context, guestName string, options ap
 	if err != nil {
 		return api.SnapshotProgress{}, err
 	}
-	if !g.TryReserveDisks() {
-		return api.SnapshotProgress{}, disksBusyError("take a snapshot of", g)
+	ctx, op, err := g.Admit(ctx, "take a snapshot of", operation.Record{Kind: operation.Snapshot})
+	if err != nil {
+		return api.SnapshotProgress{}, err
 	}
-	defer g.ReleaseDisks()
+	defer op.End()
 	snap, warnings, err := s.take(ctx, g, options, "", progress)
 	if err != nil {
 		return api.SnapshotProgress{}, snapshotError("take a snapshot of "+g.Name(), err)
@@ -48,11 +50,6 @@ func (s *Service) TakeSnapshot(ctx context.Context, guestName string, options ap
 		VM: g.Name(), Snapshot: snap.Name, Phase: api.SnapshotDone, Progress: 1, DoneBytes: snap.Bytes, TotalBytes: snap.Bytes,
 		Result: &view, Warnings: warnings,
 	}, nil
-}
-
-func disksBusyError(verb string, g *guest.Guest) error {
-	return api.Errorf(api.Conflict, "%s %s: its disks are in use by another snapshot, backup, export, restore or disk move", verb, g.Name()).
-		WithHint("Try again when that is done.")
 }
 
 // take snapshots a guest. If options has no name, take generates one that starts with prefix.
@@ -100,7 +97,7 @@ func (s *Service) take(ctx context.Context, g *guest.Guest, options api.Snapshot
 		return snap, nil, causeOr(ctx, err)
 	}
 	snap = storedSnapshot{stored, store, []string{s.Node}}
-	if err := g.UpdateRecord(func(r *records.Guest) { r.Snapshots = snap.SelfAndAncestorIDs() }); err != nil {
+	if err := g.UpdateOwnedRecord(func(r *records.Guest) { r.Snapshots = snap.SelfAndAncestorIDs() }); err != nil {
 		warnings = append(warnings, fmt.Sprintf("cannot record the snapshot as the parent of the guest's current state: %v", err))
 	}
 	text := fmt.Sprintf("snapshot %s of %s taken; the guest was paused for %d ms", snap.Name, g.Name(), snap.Pause.Milliseconds())
@@ -157,7 +154,6 @@ func (s *Service) captureAndStore(ctx context.Context, g *guest.Guest, options a
 func (s *Service) capture(ctx context.Context, g *guest.Guest, store *snapshot.Store,
 	options api.SnapshotOptions,
 ) (t snapshot.PutRequest, captured *replication.SnapshotCapture, err error) {
-	g.AwaitMigrationFinalized(ctx)
 	g.BeginOperation()
 	defer g.EndOperation()
 	if err := g.RefuseIf(ctx, "take a snapshot of", guest.InTransition); err != nil {

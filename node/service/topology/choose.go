@@ -28,8 +28,6 @@ type placementRequest struct {
 	// diskBytes is the space that each disk of an existing guest uses, by name.
 	diskBytes map[string]int64
 	isSeeded  bool // the node has the guest's disks already
-	// isMigration is set if the guest's migration makes the request.
-	isMigration bool
 	// promised is the space that copies in progress may still need, by node.
 	promised map[string]int64
 }

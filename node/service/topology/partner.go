@@ -12,6 +12,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/registry"
 	"vmctl/node/replication/mirror"
 	"vmctl/node/service"
@@ -78,14 +79,14 @@ func (t *grown) seedPartner(ctx context.Context, g *guest.Guest, node string, ba
 	if problem, _ := t.registry.Health(); problem != "" { // the change of pair would fail afterwards
 		return api.Errorf(api.Unreachable, "%s", problem)
 	}
-	if err := cmp.Or(t.checkDisksTrusted(g.State()), g.RefuseIf(ctx, "move the replica of", guest.InTransition)); err != nil {
+	if err := cmp.Or(t.checkDisksTrusted(g.State()), g.RefuseIf(ctx, "move the replica of", guest.InUse(operation.Placement), guest.InTransition)); err != nil {
 		return err
 	}
 	for ; ctx.Err() == nil; wait.Sleep(ctx, placementRetryDelay) {
 		if err := g.Primary.SeedReplica(ctx, node, bandwidth, progress); err != nil {
 			return fmt.Errorf("copy its disks to node %s: %w", node, err)
 		}
-		if g.RefuseIf(ctx, "move the replica of", guest.DisksReserved) == nil { // otherwise keep the seed fresh until the backup or snapshot has ended
+		if g.RefuseIf(ctx, "move the replica of", guest.InUse(operation.Disks)) == nil { // otherwise keep the seed fresh until the backup or snapshot has ended
 			return nil
 		}
 	}
@@ -151,11 +152,8 @@ func (t *grown) requestFor(ctx context.Context, g *guest.Guest, only string) pla
 // partner already. The caller must hold the guest's operation lock. cause begins the explanation.
 func (t *grown) changePartner(ctx context.Context, g *guest.Guest, r placementRequest, cause string) (changed bool, _ error) {
 	const attempt = "move the replica of"
-	if err := cmp.Or(t.checkDisksTrusted(g.State()), g.RefuseIf(ctx, attempt, guest.DisksReserved), g.RefuseIf(ctx, attempt, guest.InTransition)); err != nil {
+	if err := cmp.Or(t.checkDisksTrusted(g.State()), g.RefuseIf(ctx, attempt, guest.InUse(operation.Disks|operation.Placement), guest.InTransition)); err != nil {
 		return false, err
-	}
-	if !r.isMigration && g.IsMigrating() { // the migration would hand the guest to the wrong node
-		return false, api.Errorf(api.Conflict, "it is being migrated")
 	}
 	old := g.State().Partner()
 	if _, err := t.choosePartner(r, nil); err != nil { // spare etcd a guest that fits nowhere
@@ -212,7 +210,6 @@ func (t *grown) PrepareDestination(ctx context.Context, g *guest.Guest, options 
 	progress func(api.Migration),
 ) error {
 	t.Peers.SyncAll(ctx)
-	g.CancelBackgroundResync()
 	if !options.DryRun { // wait for a change of pair that began before the migration; later ones are refused
 		g.AwaitOperation()
 	}
@@ -221,7 +218,7 @@ func (t *grown) PrepareDestination(ctx context.Context, g *guest.Guest, options 
 		return nil
 	}
 	r := t.requestFor(ctx, g, options.To)
-	r.force, r.isMigration = options.Force && options.To != "", true
+	r.force = options.Force && options.To != ""
 	choice, err := t.choosePartner(r, nil)
 	if err != nil || choice.Host == partner {
 		return err
@@ -238,7 +235,7 @@ func (t *grown) PrepareDestination(ctx context.Context, g *guest.Guest, options 
 		return nil
 	}
 	if isSeeded {
-		if err := g.RefuseIf(ctx, "move the replica of", guest.DisksReserved); err != nil {
+		if err := g.RefuseIf(ctx, "move the replica of", guest.InUse(operation.Disks)); err != nil {
 			return err
 		}
 		if err := t.seedDestination(ctx, g, options, status, progress); err != nil {

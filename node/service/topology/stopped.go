@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/vm/specs"
@@ -30,7 +31,7 @@ func (t *grown) completeStoppedReplica(ctx context.Context, g *guest.Guest) erro
 	g.BeginOperation()
 	core, err := t.core.GuestStatus(ctx, g.ID)
 	switch {
-	case err != nil || len(core.Guests) == 0 || !hasIncompleteReplica(g.State()) || g.AreDisksReserved():
+	case err != nil || len(core.Guests) == 0 || !hasIncompleteReplica(g.State()) || g.IsInUse(operation.Disks):
 	case !core.Guests[0].Outdated: // only the record is behind, as after `cluster grow`
 		err = markSettled(g)
 	default:

@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"sync"
 	"time"
 
 	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/operation"
 	"vmctl/node/service"
 	"vmctl/node/service/snapshots"
 	"vmctl/node/service/storage"
@@ -111,15 +113,7 @@ func (e *Exporter) snapshotForExport(ctx context.Context, name string, o api.Exp
 	if o.Snapshot != "" {
 		info, err = e.snapshots.ShowSnapshot(ctx, name, o.Snapshot)
 	} else {
-		var taken api.SnapshotProgress
-		taken, err = e.snapshots.TakeSnapshot(ctx, name, api.SnapshotOptions{
-			Name: "export-" + time.Now().Format("20060102-150405.000"), Description: "being exported",
-			NoMemory: o.NoMemory, ExpiresSeconds: snapshots.TemporaryTTL.Seconds(), Passing: true,
-		}, progress)
-		if err == nil {
-			info = *taken.Result
-			cleanup = func() error { return e.snapshots.RemoveSnapshot(context.WithoutCancel(ctx), name, info.ID) }
-		}
+		info, cleanup, err = e.takeTemporarySnapshot(ctx, name, o, progress)
 	}
 	if err != nil {
 		return nil, snap, cleanup, err
@@ -128,6 +122,25 @@ func (e *Exporter) snapshotForExport(ctx context.Context, name string, o api.Exp
 		err = errors.Join(err, cleanup())
 	}
 	return from, snap, cleanup, err
+}
+
+func (e *Exporter) takeTemporarySnapshot(ctx context.Context, name string, o api.ExportOptions,
+	progress func(api.SnapshotProgress),
+) (_ api.Snapshot, cleanup func() error, err error) {
+	ctx, op := e.Guests.BeginOnHost(ctx, operation.Export, name)
+	options := api.SnapshotOptions{Description: "being exported", NoMemory: o.NoMemory, ExpiresSeconds: snapshots.TemporaryTTL.Seconds(), Passing: true}
+	var taken api.SnapshotProgress
+	if options.Name, err = snapshots.PlanTemporarySnapshot(op); err == nil {
+		taken, err = e.snapshots.TakeSnapshot(ctx, name, options, progress)
+	}
+	if err != nil {
+		op.End()
+		return api.Snapshot{}, func() error { return nil }, err
+	}
+	return *taken.Result, sync.OnceValue(func() error {
+		defer op.End()
+		return e.snapshots.RemoveSnapshot(context.WithoutCancel(ctx), name, taken.Result.ID)
+	}), nil
 }
 
 func archivePreamble(name, uuid string) string {

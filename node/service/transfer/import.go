@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"vmctl/node/api"
+	"vmctl/node/operation"
 	"vmctl/node/service"
 	"vmctl/node/service/guests"
 	"vmctl/node/service/hardware"
@@ -35,6 +36,9 @@ func NewImporter(base service.Base, snapshots *snapshots.Service, cloner *snapsh
 // ImportGuest creates a guest from an export file, from another hypervisor's files or from a
 // running machine.
 func (im *Importer) ImportGuest(ctx context.Context, o api.ImportOptions, progress func(api.ImportExportProgress)) (work api.ImportExportProgress, err error) {
+	ctx, op := im.Guests.BeginOnHost(ctx, operation.Import, o.Name)
+	defer op.End()
+	op.Record.Starts, op.Record.Force = o.Start, o.Force
 	if strings.HasPrefix(o.Path, "ssh://") {
 		return im.importMachine(ctx, o, progress)
 	}
@@ -80,6 +84,10 @@ func (im *Importer) ImportGuest(ctx context.Context, o api.ImportOptions, progre
 	}
 	var copied snapshot.Snapshot
 	if _, _, err := findLocal(ctx, im.snapshots.Local, snap.ID); err != nil { // copy the snapshot only if this node does not have it yet
+		op.Record.Name, op.Record.TemporarySnapshot = work.VM, snap.ID
+		if err := op.Store(); err != nil {
+			return work, err
+		}
 		if copied, err = from.Copy(ctx, snap, to, func(read int64) {
 			update := work
 			update.DoneBytes, update.Progress = read, float64(read)/float64(max(snap.Bytes, 1))

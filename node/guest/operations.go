@@ -1,0 +1,261 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"vmctl/node/model"
+	"vmctl/node/operation"
+	"vmctl/node/records"
+	"vmctl/node/state"
+)
+
+// Operation is an operation that this agent has admitted for a guest.
+type Operation struct {
+	guest  *Guest
+	cancel context.CancelFunc // nil unless it is background work or a recovery
+
+	holder operation.Holder // guarded by guest.operations.mu
+}
+
+// operations is what this agent is doing with a guest. The guest's record has what must outlast the agent.
+type operations struct {
+	lock         sync.Mutex // the operation lock, which serializes the steps of commands
+	changingPair atomic.Bool
+
+	mu     sync.Mutex
+	active []*Operation
+	// interrupted holds the operations that the previous agent has left, until they are recovered.
+	interrupted operation.List
+}
+
+// settleTimeout is how long a command waits for a state that is about to end, so that a script's next command is not refused.
+const settleTimeout = 3 * time.Second
+
+// Admit begins an operation once no other is in its way. attempt, such as "resize a disk of", begins the message of a
+// refusal. The caller must use the returned context, must not hold the operation lock, and must call End.
+func (g *Guest) Admit(ctx context.Context, attempt string, request operation.Record) (context.Context, *Operation, error) {
+	ctx, request = operation.Begin(ctx, request, g.NodeName(), time.Now())
+	o := &Operation{guest: g, holder: operation.Holder{Record: request}}
+	return ctx, o, o.Claim(ctx, attempt, request.Kind.Uses())
+}
+
+// TryAdmitInBackground begins work that vmctl has started by itself, or returns nil if the guest is busy. A command that
+// needs the guest cancels the returned context, and waits for End.
+func (g *Guest) TryAdmitInBackground(ctx context.Context, request operation.Record) (context.Context, *Operation) {
+	ctx, request = operation.Begin(ctx, request, g.NodeName(), time.Now())
+	o := &Operation{guest: g, holder: operation.Holder{Record: request}}
+	ctx, o.cancel = context.WithCancel(ctx)
+	if verdict, _ := o.tryClaim(request.Kind.Uses()); verdict != operation.Proceed {
+		o.cancel()
+		return ctx, nil
+	}
+	return ctx, o
+}
+
+// Claim gives the operation further resources, by the same rules as its admission.
+func (o *Operation) Claim(ctx context.Context, attempt string, needs operation.Resource) error {
+	g, onWait := o.guest, operation.JobOf(ctx).OnWait
+	wasOwner, patience := g.IsOwner(), time.NewTimer(settleTimeout)
+	defer patience.Stop()
+	for isPatient, hasWaited := true, false; ; hasWaited = true {
+		now, changed := g.Watch()
+		if hasWaited && wasOwner && (!now.IsOwner() || now.Removed()) {
+			return g.errNotOwned(attempt)
+		}
+		verdict, holder := o.tryClaim(needs)
+		switch {
+		case verdict == operation.Proceed:
+			if hasWaited && onWait != nil {
+				onWait("")
+			}
+			return nil
+		case verdict == operation.Refuse, verdict == operation.WaitBriefly && !isPatient && !holder.IsFinishing:
+			return g.errInTheWay(attempt, o.Record().Kind, holder)
+		case verdict == operation.Preempt:
+			g.cancelActive(holder.Is)
+		case onWait != nil:
+			onWait("waiting for job " + holder.ID)
+		}
+		select {
+		case <-changed:
+		case <-patience.C:
+			isPatient = false
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
+func (o *Operation) tryClaim(needs operation.Resource) (operation.Verdict, operation.Holder) {
+	all := &o.guest.operations
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	verdict, holder := operation.Decide(o.holder.Record, needs, o.guest.holders())
+	if verdict == operation.Proceed {
+		if o.holder.Uses |= needs; !slices.Contains(all.active, o) {
+			all.active = append(all.active, o)
+		}
+	}
+	return verdict, holder
+}
+
+// holders returns the active operations and, on the owner, the stored ones. The caller must hold g.operations.mu.
+func (g *Guest) holders() (holders []operation.Holder) {
+	for _, o := range g.operations.active {
+		holders = append(holders, o.holder)
+	}
+	for _, stored := range g.OwnedOperations() {
+		if i := slices.IndexFunc(holders, func(h operation.Holder) bool { return h.Is(stored) }); i >= 0 {
+			holders[i].Committed = stored.Committed
+		} else {
+			holders = append(holders, operation.Holder{Record: stored, Uses: stored.Kind.UsesOnceStored(), IsUnattended: true})
+		}
+	}
+	return holders
+}
+
+// Holders returns the operations that are in progress, or wait to be recovered, on this node.
+func (g *Guest) Holders() []operation.Holder {
+	g.operations.mu.Lock()
+	defer g.operations.mu.Unlock()
+	return g.holders()
+}
+
+// cancelActive cancels the background work and the recoveries that match, and returns them.
+func (g *Guest) cancelActive(matches func(operation.Record) bool) (cancelled []*Operation) {
+	g.operations.mu.Lock()
+	defer g.operations.mu.Unlock()
+	for _, o := range g.operations.active {
+		if o.cancel != nil && matches(o.holder.Record) {
+			o.cancel()
+			cancelled = append(cancelled, o)
+		}
+	}
+	return cancelled
+}
+
+// stopActive is like cancelActive, but waits until they have ended.
+func (g *Guest) stopActive(matches func(operation.Record) bool) {
+	for _, o := range g.cancelActive(matches) {
+		for _, changed := g.Watch(); o.isActive(); _, changed = g.Watch() {
+			<-changed
+		}
+	}
+}
+
+func (o *Operation) isActive() bool {
+	o.guest.operations.mu.Lock()
+	defer o.guest.operations.mu.Unlock()
+	return slices.Contains(o.guest.operations.active, o)
+}
+
+func (g *Guest) errInTheWay(attempt string, kind operation.Kind, holder operation.Holder) error {
+	refusal := g.refusal(attempt, "%s", holder.Obstacle(kind))
+	switch now := g.State(); {
+	case holder.Kind == operation.InstantRestore && !now.ShouldRun():
+		return refusal.WithHint("The disks are streamed only while the guest runs: start it with `vmctl vm start %s`.", g.Name())
+	case holder.Kind == operation.InstantRestore:
+		return refusal.WithHint("Try again when they are complete; `vmctl vm show %s` shows the progress.", g.Name())
+	case holder.IsUnattended && now.FailureReason() != "":
+		return refusal.WithHint("It does not start: %s. First stop it with `vmctl vm stop %s`.", now.FailureReason(), g.Name())
+	case holder.IsUnattended:
+		return refusal.WithHint("That job is about to end. Try again in a moment; `vmctl job ls` shows it.")
+	}
+	return refusal.WithHint("Try again when that is done, or cancel it with `vmctl job cancel %s`.", holder.ID)
+}
+
+func (g *Guest) errNotOwned(attempt string) error {
+	if g.IsRemoved() {
+		return model.Errorf(model.NotFound, "%s %s: it has been removed", attempt, g.Name())
+	}
+	return g.refusal(attempt, "it belongs to node %s now", g.OwnerName()).WithHint("Try again.")
+}
+
+// Record returns the operation's record.
+func (o *Operation) Record() operation.Record {
+	o.guest.operations.mu.Lock()
+	defer o.guest.operations.mu.Unlock()
+	return o.holder.Record
+}
+
+// Plan changes the operation's parameters, without storing them.
+func (o *Operation) Plan(change func(*operation.Record)) {
+	o.guest.operations.mu.Lock()
+	defer o.guest.operations.mu.Unlock()
+	change(&o.holder.Record)
+}
+
+// Store writes the operation into the guest's record, so that it is recovered after a crash. It must precede the first
+// effect, and fails if this node has lost the guest.
+func (o *Operation) Store() error {
+	err := o.guest.UpdateOwnedRecord(o.AddTo)
+	if errors.Is(err, state.ErrNotOwned) {
+		return o.guest.errNotOwned("begin the " + o.Record().Noun() + " of")
+	}
+	return err
+}
+
+// AddTo is like Store, for an operation whose first effect is a write of the guest's record.
+func (o *Operation) AddTo(r *records.Guest) {
+	o.guest.operations.mu.Lock()
+	defer o.guest.operations.mu.Unlock()
+	o.holder.Uses |= o.holder.Kind.UsesOnceStored()
+	r.Operations = r.Operations.With(o.holder.Record)
+}
+
+// Release frees the resources of an operation whose remaining steps do not need them.
+func (o *Operation) Release() {
+	o.guest.operations.mu.Lock()
+	o.holder.Uses = 0
+	o.guest.operations.mu.Unlock()
+	o.guest.WakeWaiters()
+}
+
+func (o *Operation) setFinishing(isFinishing bool) {
+	o.guest.operations.mu.Lock()
+	o.holder.IsFinishing = isFinishing
+	o.guest.operations.mu.Unlock()
+	o.guest.WakeWaiters()
+}
+
+// endSyncTimeout limits the wait for the partner to learn that an operation has ended.
+const endSyncTimeout = 2 * time.Second
+
+// End ends an operation that has happened, or that its command has undone. An agent that stops leaves it stored instead,
+// because that may have cut the command short.
+func (o *Operation) End() {
+	g := o.guest
+	isDropped := g.State().Record().Operations.Has(o.Record().Is) && !g.host.guests.IsAgentStopping() && o.drop() == nil
+	o.Leave()
+	// A failover to a partner that knows only an earlier step would undo what the command is about to report.
+	if partner := g.State().Partner(); isDropped && g.HasConfiguredProtection() && g.host.Peers.IsReachable(partner) {
+		ctx, cancel := context.WithTimeout(context.Background(), endSyncTimeout)
+		defer cancel()
+		if err := g.host.Peers.SyncWith(ctx, partner); err != nil {
+			g.Log.Info("the partner will learn of the end of an operation later", "reason", err)
+		}
+	}
+}
+
+// drop removes the operation from the guest's record. If that fails, the recovery finds it there.
+func (o *Operation) drop() error {
+	record := o.Record()
+	return o.guest.UpdateOwnedRecord(func(r *records.Guest) { r.Operations = r.Operations.Without(record.Is) })
+}
+
+// Leave ends the command, but leaves the stored operation to the recovery.
+func (o *Operation) Leave() {
+	all := &o.guest.operations
+	all.mu.Lock()
+	all.active = slices.DeleteFunc(all.active, func(other *Operation) bool { return other == o })
+	all.mu.Unlock()
+	if o.cancel != nil {
+		o.cancel()
+	}
+	o.guest.WakeWaiters()
+}

@@ -1,0 +1,118 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"vmctl/node/model"
+	"vmctl/node/operation"
+	"vmctl/node/state/statetest"
+)
+
+func admit(t *testing.T, g *Guest, kind operation.Kind) *Operation {
+	t.Helper()
+	_, op, err := g.Admit(t.Context(), "change", operation.Record{Kind: kind, Source: "monday"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return op
+}
+
+// request asks for an admission in the background, and returns once the request waits or has its answer.
+func request(ctx context.Context, g *Guest, kind operation.Kind) <-chan error {
+	answer := make(chan error, 1)
+	go func() {
+		_, _, err := g.Admit(ctx, "change", operation.Record{Kind: kind})
+		answer <- err
+	}()
+	synctest.Wait()
+	return answer
+}
+
+// inBubble runs a test with an idle guest and a fake clock.
+func inBubble(t *testing.T, test func(*testing.T, *Guest)) {
+	g := newIdleGuest(t)
+	synctest.Test(t, func(t *testing.T) {
+		g.WakeWaiters() // replaces the channel that waiters block on with one of the bubble
+		test(t, g)
+	})
+}
+
+func TestARequestWaitsForABriefOperation(t *testing.T) {
+	inBubble(t, func(t *testing.T, g *Guest) {
+		first, waitsFor := admit(t, g, operation.AddDisk), make(chan string, 2)
+		answer := request(operation.WithJob(t.Context(), operation.Job{ID: "second", OnWait: func(reason string) { waitsFor <- reason }}), g, operation.Rename)
+		if reason := <-waitsFor; len(answer) > 0 || !strings.Contains(reason, first.Record().ID) {
+			t.Fatalf("the request has %d answers, and is %q", len(answer), reason)
+		}
+		if first.End(); <-answer != nil {
+			t.Error("the request is refused after the operation has ended")
+		}
+	})
+}
+
+func TestAWaitingRequestDoesNotFollowTheGuest(t *testing.T) {
+	inBubble(t, func(t *testing.T, g *Guest) {
+		first := admit(t, g, operation.Change)
+		answer := request(t.Context(), g, operation.Change)
+		g.SetOwner("b", 9)
+		wantRefusal(t, "Admit", <-answer, model.Conflict, "it belongs to node b now")
+		if err := first.Store(); err == nil || g.State().Record().Epoch == 9 {
+			t.Errorf("a former owner has written the record of its successor: %v", err)
+		}
+	})
+}
+
+func TestALongOperationRefusesByName(t *testing.T) {
+	t.Parallel()
+	g := newIdleGuest(t)
+	restore := admit(t, g, operation.Restore)
+	_, _, err := g.Admit(t.Context(), "change", operation.Record{Kind: operation.Change})
+	wantRefusal(t, "Admit", err, model.Conflict, "it is being restored from snapshot monday (job "+restore.Record().ID)
+	if !g.IsBusy() {
+		t.Error("a guest that is being restored is not busy")
+	}
+}
+
+func TestAnInterruptedOperationKeepsItsResources(t *testing.T) {
+	inBubble(t, func(t *testing.T, g *Guest) {
+		statetest.SetState(g, func(s *statetest.StateFields) {
+			s.Record.Operations = operation.List{{ID: "earlier", Kind: operation.RemoveDisk, Disk: "data"}}
+		})
+		began := time.Now()
+		wantRefusal(t, "Admit", <-request(t.Context(), g, operation.AddDisk), model.Conflict, "disk data is being removed (job earlier)")
+		if waited := time.Since(began); waited != settleTimeout {
+			t.Errorf("the request has waited for %v", waited)
+		}
+	})
+}
+
+// TestBackgroundWorkGivesWay checks that a command cancels what vmctl has started by itself, and waits for it to end.
+func TestBackgroundWorkGivesWay(t *testing.T) {
+	t.Parallel()
+	g := newIdleGuest(t)
+	copying, background := g.TryAdmitInBackground(t.Context(), operation.Record{Kind: operation.ReturnDisk})
+	context.AfterFunc(copying, background.End)
+	snapshot := admit(t, g, operation.Snapshot)
+	if g.BeginBackgroundResync(t.Context(), func() error { return nil }) != nil {
+		t.Fatal("background work begins beside a command")
+	}
+	snapshot.End()
+
+	resync := g.BeginBackgroundResync(t.Context(), func() error { return nil }) // the partner never answers
+	if resync == nil || !g.State().MigratingOffline() {
+		t.Fatal("the resync of a stopped guest does not block starts")
+	}
+	result := make(chan error, 1)
+	go func() { result <- resync() }()
+	if admit(t, g, operation.Start); g.State().MigratingOffline() {
+		t.Error("a background resync keeps the guest from starting")
+	}
+	if err := <-result; !errors.Is(err, context.Canceled) {
+		t.Errorf("the resync ended with %v", err)
+	}
+}

@@ -1,0 +1,291 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"vmctl/node/events"
+	"vmctl/node/operation"
+	"vmctl/node/records"
+	"vmctl/vm/wait"
+)
+
+// A Recoverer completes or undoes a stored operation of one kind, on whichever node owns the guest.
+type Recoverer struct {
+	// IsDue reports whether the time has come. If it is nil, the guest must have a lease, and be neither starting nor exiting.
+	IsDue func(*Guest) bool
+	// Recover is repeated until it succeeds, or fails with ErrGaveUp. It does not hold the operation lock.
+	Recover func(context.Context, *Guest, operation.Record) (isCompleted bool, _ error)
+	// IsRoutine is set if the operation is completed this way even without a crash. Its completion is then no event.
+	IsRoutine bool
+}
+
+// A HostRecoverer is like a Recoverer, for an operation that is stored on its host.
+type HostRecoverer struct {
+	IsDue     func(operation.Record) bool
+	Recover   func(context.Context, operation.Record) (isCompleted bool, _ error)
+	IsRoutine bool
+}
+
+// Recoverers holds the recoverers by kind. Each service adds its own.
+type Recoverers struct {
+	OfGuest map[operation.Kind]Recoverer
+	OfHost  map[operation.Kind]HostRecoverer
+}
+
+// ErrGaveUp marks the failure of a last step, such as a start, that would also have ended the command.
+var ErrGaveUp = errors.New("its last step has failed")
+
+const (
+	recoveryInterval   = 100 * time.Millisecond
+	recoveryRetryDelay = time.Second
+	// alarmStuck is raised while the recovery of an operation has been failing for stuckAfter.
+	alarmStuck = "operation-stuck"
+	stuckAfter = time.Minute
+)
+
+// RecoverOperations completes or undoes the stored operations that no command runs, until ctx is done. They are recovered
+// concurrently, because some take hours.
+func (a *Manager) RecoverOperations(ctx context.Context, recoverers Recoverers) {
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	for _, alarm := range a.host.Alarms.List() {
+		if alarm.Kind == alarmStuck {
+			a.host.Alarms.RaiseOrClear(alarmStuck, alarm.VM, false, "")
+		}
+	}
+	ticker := time.NewTicker(recoveryInterval)
+	defer ticker.Stop()
+	for a.hasHostLeftovers.Store(true); ctx.Err() == nil; {
+		for _, g := range a.List() {
+			for _, op := range g.OwnedOperations() {
+				if o, ctx := g.attend(ctx, op); o != nil {
+					workers.Go(func() { defer o.Leave(); g.recover(ctx, o, recoverers.OfGuest[op.Kind]) })
+				}
+			}
+		}
+		for _, op := range a.attendHostLeftovers() {
+			workers.Go(func() { defer a.attended.Delete(op.ID); a.recoverOnHost(ctx, op, recoverers.OfHost[op.Kind]) })
+		}
+		select {
+		case <-ticker.C:
+		case <-a.added:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// attend makes a stored operation active for its recovery. It returns nil if the operation is active already.
+func (g *Guest) attend(ctx context.Context, op operation.Record) (*Operation, context.Context) {
+	g.operations.mu.Lock()
+	defer g.operations.mu.Unlock()
+	if slices.ContainsFunc(g.operations.active, func(o *Operation) bool { return o.holder.Is(op) }) {
+		return nil, ctx
+	}
+	o := &Operation{guest: g, holder: operation.Holder{Record: op, Uses: op.Kind.UsesOnceStored(), IsUnattended: true}}
+	ctx, o.cancel = context.WithCancel(operation.WithJob(ctx, operation.Job{ID: op.ID, User: op.User}))
+	g.operations.active = append(g.operations.active, o)
+	return o, ctx
+}
+
+func (g *Guest) recover(ctx context.Context, o *Operation, r Recoverer) {
+	if r.IsDue == nil {
+		r.IsDue = isSettled
+	}
+	op := o.Record()
+	g.host.guests.persevere(ctx, op, g.Name, r.IsRoutine, func() (outcome, error) {
+		stored, isStored := g.OwnedOperations().Find(op.Is) // its command may have ended it a moment ago
+		switch {
+		case !isStored:
+			return vanished, nil
+		case !r.IsDue(g):
+			return notDue, nil
+		}
+		isCompleted, err := false, error(errUnknownKind)
+		if r.Recover != nil {
+			o.setFinishing(true)
+			isCompleted, err = r.Recover(ctx, g, stored)
+		}
+		if err != nil {
+			defer o.setFinishing(false)
+		}
+		if err == nil || errors.Is(err, ErrGaveUp) {
+			g.takeInterrupted(op.Is)
+			if g.OwnedOperations().Has(op.Is) {
+				err = cmp.Or(o.drop(), err)
+			}
+		}
+		return outcomeOf(isCompleted), err
+	})
+}
+
+// isSettled reports whether the guest has a lease, and is not in the middle of a failover, a start or an exit.
+func isSettled(g *Guest) bool {
+	now := g.State()
+	return now.HasLease() && now.PendingFailover() == nil && !now.MayBeStarting() && !now.HandlingExit()
+}
+
+var errUnknownKind = fmt.Errorf("%w: it needs a later version of vmctl", ErrGaveUp)
+
+// attendHostLeftovers returns the host's stored operations that nothing runs, and marks them as attended.
+func (a *Manager) attendHostLeftovers() (leftovers operation.List) {
+	if !a.hasHostLeftovers.Swap(false) {
+		return nil
+	}
+	list, err := a.HostOperations()
+	if err != nil {
+		a.host.Log.Warn("cannot read the stored operations", "error", err)
+	}
+	for _, op := range list {
+		if _, isAttended := a.attended.LoadOrStore(op.ID, true); !isAttended {
+			leftovers = append(leftovers, op)
+		}
+	}
+	return leftovers
+}
+
+func (a *Manager) recoverOnHost(ctx context.Context, op operation.Record, r HostRecoverer) {
+	ctx = operation.WithJob(ctx, operation.Job{ID: op.ID, User: op.User})
+	a.persevere(ctx, op, func() string { return op.Name }, r.IsRoutine, func() (outcome, error) {
+		switch list, err := a.HostOperations(); {
+		case err != nil || !list.Has(op.Is):
+			return vanished, err
+		case r.IsDue != nil && !r.IsDue(op):
+			return notDue, nil
+		}
+		isCompleted, err := false, error(errUnknownKind)
+		if r.Recover != nil {
+			isCompleted, err = r.Recover(ctx, op)
+		}
+		if ctx.Err() == nil && (err == nil || errors.Is(err, ErrGaveUp)) {
+			err = cmp.Or(a.dropHostOperation(op.ID), err)
+		}
+		return outcomeOf(isCompleted), err
+	})
+}
+
+type outcome int
+
+const (
+	notDue outcome = iota
+	vanished
+	undone
+	completed
+)
+
+func outcomeOf(isCompleted bool) outcome {
+	if isCompleted {
+		return completed
+	}
+	return undone
+}
+
+// persevere repeats attempt until it has recovered an operation, and records the result. guestName returns "" if the
+// operation has no guest.
+func (a *Manager) persevere(ctx context.Context, op operation.Record, guestName func() string, isRoutine bool, attempt func() (outcome, error)) {
+	var failingSince time.Time
+	defer func() {
+		if !failingSince.IsZero() {
+			a.host.Alarms.RaiseOrClear(alarmStuck, guestName(), false, "")
+		}
+	}()
+	for delay := time.Duration(0); wait.Sleep(ctx, delay); {
+		result, err := attempt()
+		name := guestName()
+		subject := describeInterrupted(op, name)
+		switch {
+		case ctx.Err() != nil, result == vanished && err == nil, result == completed && err == nil && isRoutine:
+		case errors.Is(err, ErrGaveUp):
+			a.host.Journal.Record(events.Warning, "operation-failed", name, subject+", and "+events.JoinLines(err.Error()))
+		case err != nil:
+			if delay = recoveryRetryDelay; failingSince.IsZero() {
+				failingSince = time.Now()
+				a.host.Log.Warn("cannot recover an operation; will retry", "vm", name, "operation", op.Kind, "job", op.ID, "error", err)
+			} else if time.Since(failingSince) > stuckAfter {
+				a.host.Alarms.RaiseOrClear(alarmStuck, name, true, subject+", and can be neither completed nor undone: "+events.JoinLines(err.Error()))
+			}
+			continue
+		case result == notDue:
+			delay = recoveryInterval
+			continue
+		case result == completed:
+			a.host.Journal.Record(events.Info, "operation-completed", name, subject+", and has been completed")
+		default:
+			a.host.Journal.Record(events.Warning, "operation-undone", name, subject+", and has been undone")
+		}
+		return
+	}
+}
+
+func describeInterrupted(op operation.Record, guestName string) string {
+	if guestName != "" {
+		guestName += ": "
+	}
+	return fmt.Sprintf("%sthe %s (job %s) was interrupted on node %s", guestName, op.Noun(), op.ID, op.Node)
+}
+
+// AbandonOperation drops the stored operations of a job that no command runs, at whatever step they are. It reports whether
+// there was one. A migration and an instant restore cannot be abandoned, because the guest depends on their end.
+func (g *Guest) AbandonOperation(id string) (found bool, _ error) {
+	for _, holder := range g.Holders() {
+		if holder.ID != id || !holder.IsUnattended {
+			continue
+		}
+		if holder.Kind == operation.Migrate || holder.Kind == operation.InstantRestore {
+			return true, g.refusal("cancel the "+holder.Noun()+" of", "it ends by itself")
+		}
+		if err := g.UpdateOwnedRecord(func(r *records.Guest) { r.Operations = r.Operations.Without(holder.Is) }); err != nil {
+			return true, err
+		}
+		g.cancelActive(holder.Is)
+		g.host.Journal.Record(events.Warning, "operation-failed", g.Name(), describeInterrupted(holder.Record, g.Name())+", and a user has cancelled it")
+		found = true
+	}
+	return found, nil
+}
+
+// takeInterrupted returns and forgets those of the previous agent's operations that match.
+func (g *Guest) takeInterrupted(matches func(operation.Record) bool) operation.List {
+	g.operations.mu.Lock()
+	defer g.operations.mu.Unlock()
+	all := g.operations.interrupted
+	g.operations.interrupted = all.Without(matches)
+	return all.Without(func(op operation.Record) bool { return !matches(op) })
+}
+
+// interruptedOperations returns the operations of a stored record that have begun on the given node.
+func interruptedOperations(record records.Guest, node string) (list operation.List) {
+	for _, op := range record.Operations {
+		if op.Node == node && op.Kind != operation.Migrate {
+			op.DeletesFile = op.DeletesFile && !HasDisk(record.Spec, op.Disk) // the guest may have written to a disk that it had
+			list = append(list, op)
+		}
+	}
+	return list
+}
+
+// cleanUpAsFormerOwner does this host's part of the operations that were interrupted here before another node took the guest
+// over. That node may never have learned of them.
+func (g *Guest) cleanUpAsFormerOwner(ctx context.Context) {
+	if g.State().Owner() == "" {
+		return
+	}
+	for _, op := range g.takeInterrupted(func(operation.Record) bool { return true }) {
+		text := fmt.Sprintf("%s, and node %s has taken the guest over; `vmctl vm show %s` shows whether it has taken effect",
+			describeInterrupted(op, g.Name()), g.OwnerName(), g.Name())
+		g.host.Journal.Record(events.Warning, "operation-interrupted", g.Name(), text)
+		if op.Kind != operation.AddDisk && op.Kind != operation.RemoveDisk {
+			continue
+		}
+		if op.DeletesFile = op.DeletesFile && !g.isSharedFile(op.File); !HasDisk(g.Spec(), op.Disk) { // only the owner's spec is certainly current
+			if err := g.DisposeOfDisk(ctx, op); err != nil {
+				g.Log.Error("cannot finish the removal of a disk", "error", err)
+			}
+		}
+	}
+}

@@ -1,0 +1,145 @@
+package operation
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+)
+
+// Resource is a set of the parts of a guest that only one operation at a time may use.
+type Resource uint8
+
+// The parts of a guest.
+const (
+	Disks     Resource = 1 << iota // the disks' files
+	Spec                           // the configuration
+	Placement                      // the owner and the partner
+	Power                          // whether a stopped guest starts
+
+	All = Disks | Spec | Placement | Power
+)
+
+// pace says what a request does that needs a resource of a running operation.
+type pace int
+
+const (
+	brief      pace = iota // it waits
+	long                   // it is refused
+	queued                 // it waits if it is of the same kind, and is refused otherwise
+	background             // it cancels the operation, and waits for its end
+)
+
+type rule struct {
+	uses       Resource // from its admission on
+	onceStored Resource // in addition, while it is stored
+	pace       pace
+	noun       string // names it in events and in the list of jobs
+	doing      string // says what happens to the guest, in a refusal
+}
+
+// rules is the one table of what may overlap. Stopping, killing and removing a guest use no resource, so nothing refuses
+// them.
+var rules = map[Kind]rule{
+	Start:          {Power, 0, brief, "start", "it is being started"},
+	Change:         {Spec, 0, brief, "change", "it is being changed"},
+	Preview:        {Spec | Placement, 0, brief, "preview", "a change is being previewed"},
+	Rename:         {Spec | Disks, 0, brief, "renaming to {name}", "it is being renamed to {name}"},
+	AddDisk:        {Spec | Disks, 0, brief, "addition of disk {disk}", "disk {disk} is being added"},
+	GrowDisk:       {Spec | Disks, 0, brief, "growth of disk {disk}", "disk {disk} is being enlarged"},
+	RemoveDisk:     {Spec | Disks, 0, brief, "removal of disk {disk}", "disk {disk} is being removed"},
+	MoveDisk:       {Disks, 0, long, "move of disk {disk}", "disk {disk} is being moved"},
+	MoveReplica:    {Disks, 0, long, "move of the replica of disk {disk}", "the replica of disk {disk} is being moved"},
+	Snapshot:       {Disks, 0, queued, "snapshot", "it is being captured for a snapshot, backup, export or clone"},
+	Restore:        {Spec | Disks | Placement, 0, long, "restore of snapshot {source}", "it is being restored from snapshot {source}"},
+	InstantRestore: {Disks | Placement, 0, long, "instant restore", "its disks are still being streamed from backup target {source}"},
+	Migrate:        {Placement, Spec | Disks, long, "migration to {destination}", "it is being migrated to {destination}"},
+	Remove:         {0, All, brief, "removal", "it is being removed"},
+	ReturnDisk:     {Disks, 0, background, "return of disk {disk}", "disk {disk} is being copied back to its file"},
+	Resync:         {All, 0, background, "resync", "its replica is being resynced"},
+	Create:         {noun: "creation"},
+	Clone:          {noun: "cloning"},
+	Import:         {noun: "import"},
+	Export:         {noun: "export"},
+	Drain:          {noun: "drain"},
+}
+
+// Uses returns the resources that an operation of this kind needs to be admitted.
+func (k Kind) Uses() Resource { return rules[k].uses }
+
+// UsesOnceStored returns the resources that a stored operation of this kind uses.
+func (k Kind) UsesOnceStored() Resource { return rules[k].uses | rules[k].onceStored }
+
+// IsBackground reports whether an operation of this kind gives way to every command.
+func (k Kind) IsBackground() bool { return rules[k].pace == background }
+
+// Holder is an operation that uses resources.
+type Holder struct {
+	Record
+	Uses Resource
+	// IsUnattended is set if no command runs the operation any more, so that it is due to be completed or undone.
+	IsUnattended bool
+	// IsFinishing is set while that is being done.
+	IsFinishing bool
+}
+
+// Verdict says what a request does about an operation.
+type Verdict int
+
+// Values of Verdict, from the least to the most restrictive.
+const (
+	Proceed     Verdict = iota
+	Preempt             // cancel the operation, and wait for its end
+	Wait                // wait for its end
+	WaitBriefly         // wait a moment, and then be refused unless it is finishing
+	Refuse
+)
+
+// Decide returns what a request that needs some resources must do, and about which of the holders. The operations of one
+// job never conflict with each other.
+func Decide(request Record, needs Resource, holders []Holder) (verdict Verdict, about Holder) {
+	for _, holder := range holders {
+		if v := decide(request, needs, holder); v > verdict {
+			verdict, about = v, holder
+		}
+	}
+	return verdict, about
+}
+
+func decide(request Record, needs Resource, holder Holder) Verdict {
+	switch pace := rules[holder.Kind].pace; {
+	case needs&holder.Uses == 0 || holder.ID == request.ID && request.ID != "":
+		return Proceed
+	case request.Kind.IsBackground() || holder.Kind == InstantRestore && !holder.Committed:
+		return Refuse
+	case holder.IsUnattended:
+		return WaitBriefly
+	case pace == background:
+		return Preempt
+	case pace == brief || pace == queued && holder.Kind == request.Kind:
+		return Wait
+	}
+	return Refuse
+}
+
+// Noun names the operation, as in "removal of disk data".
+func (r Record) Noun() string { return r.expand(cmp.Or(rules[r.Kind].noun, string(r.Kind))) }
+
+// Obstacle says why the operation is in the way of a request of the given kind, and names its job.
+func (r Record) Obstacle(to Kind) string {
+	text := r.expand(rules[r.Kind].doing)
+	if to == r.Kind {
+		text = strings.Replace(text, " is being ", " is already being ", 1)
+	}
+	if r.User == "" {
+		return fmt.Sprintf("%s (job %s)", text, r.ID)
+	}
+	return fmt.Sprintf("%s (job %s of %s)", text, r.ID, r.User)
+}
+
+func (r Record) expand(text string) string {
+	destination := "another node"
+	if r.Destination != "" {
+		destination = "node " + r.Destination
+	}
+	return strings.NewReplacer("{name}", r.Name, " {disk}", strings.TrimRight(" "+r.Disk, " "), "{source}", r.Source, "{destination}", destination).Replace(text)
+}

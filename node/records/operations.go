@@ -1,0 +1,29 @@
+package records
+
+import (
+	"vmctl/node/operation"
+	"vmctl/store"
+)
+
+// HostOperations holds, by job ID, this node's operations that belong to no existing guest.
+var HostOperations = store.NewTable[operation.Record]("operations")
+
+// StoredOperations returns the guest's unfinished operations. Older releases know a migration and an instant restore only
+// by their own fields, so those fields decide whether there is one.
+func (r Guest) StoredOperations() operation.List {
+	list := r.Operations.Without(operation.OfKind(operation.Migrate))
+	implied := operation.Record{ID: r.Spec.UUID[:min(8, len(r.Spec.UUID))], Started: r.Created}
+	if r.Migration != nil {
+		migration, found := r.Operations.Find(operation.OfKind(operation.Migrate))
+		if !found {
+			migration = implied
+			migration.Kind, migration.Node = operation.Migrate, r.Migration.From
+		}
+		list = append(list, migration)
+	}
+	if r.InstantRestore != nil {
+		implied.Kind, implied.Source, implied.Committed = operation.InstantRestore, r.InstantRestore.Target, r.InstantRestore.Complete
+		list = append(list, implied)
+	}
+	return list
+}

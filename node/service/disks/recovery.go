@@ -1,0 +1,56 @@
+package disks
+
+import (
+	"context"
+
+	"vmctl/node/guest"
+	"vmctl/node/operation"
+)
+
+// AddRecoverers says how the interrupted commands of this package are completed or undone.
+func AddRecoverers(r guest.Recoverers, editor *Editor) {
+	r.OfGuest[operation.AddDisk] = guest.Recoverer{Recover: recoverAdditionOrRemoval}
+	r.OfGuest[operation.RemoveDisk] = guest.Recoverer{Recover: recoverAdditionOrRemoval}
+	r.OfGuest[operation.GrowDisk] = guest.Recoverer{Recover: editor.recoverGrowth}
+	r.OfGuest[operation.MoveDisk] = guest.Recoverer{Recover: recoverMove}
+}
+
+// recoverAdditionOrRemoval disposes of the disk's file unless the spec, whose write is the commit point, has the disk. The
+// guest's goroutine plugs a disk in that only the spec has.
+func recoverAdditionOrRemoval(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
+	g.BeginOperation()
+	defer g.EndOperation()
+	if guest.HasDisk(g.Spec(), op.Disk) {
+		return op.Kind == operation.AddDisk, nil
+	}
+	return op.Kind == operation.RemoveDisk, g.DisposeOfDisk(ctx, op)
+}
+
+// recoverGrowth completes a growth that the disk's file or the spec shows. A disk cannot shrink, so the first of the two
+// writes is the commit point.
+func (e *Editor) recoverGrowth(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
+	g.BeginOperation()
+	defer g.EndOperation()
+	i := diskIndex(g.Spec(), op.Disk)
+	if i < 0 {
+		return false, nil
+	}
+	sizes, err := g.Primary.DiskSizes(ctx)
+	switch {
+	case err != nil || max(sizes[i].Size, int64(g.Spec().Disks[i].Size)) < op.Size:
+		return false, err
+	case sizes[i].Size < op.Size || g.IsRunning(): // a start and an adoption give the file and the spec the larger size
+		return true, g.Primary.RecordDiskSize(i, max(sizes[i].Size, op.Size))
+	}
+	return true, e.announceGrowth(ctx, g, i, sizes)
+}
+
+// recoverMove deletes the file that a move has left unused. The commit point is the write that names the new file. A running
+// guest's replication does the same, once QEMU has closed the file.
+func recoverMove(_ context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
+	if !g.IsRunning() {
+		g.Primary.Relocator.RemoveLeftoverFiles()
+	}
+	i := diskIndex(g.Spec(), op.Disk)
+	return i >= 0 && g.DiskFile(g.Spec().Disks[i]).Path == op.File, nil
+}

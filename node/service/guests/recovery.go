@@ -1,0 +1,73 @@
+package guests
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"strings"
+
+	"vmctl/node/guest"
+	"vmctl/node/operation"
+	"vmctl/node/records"
+	"vmctl/vm"
+)
+
+// AddRecoverers says how the interrupted commands of this package are completed or undone.
+func AddRecoverers(r guest.Recoverers, editor *Editor, remover *Remover) {
+	r.OfGuest[operation.Start] = guest.Recoverer{Recover: recoverStart}
+	r.OfGuest[operation.Change] = guest.Recoverer{Recover: recoverChange}
+	r.OfGuest[operation.Rename] = guest.Recoverer{Recover: editor.recoverRename}
+	r.OfGuest[operation.Remove] = guest.Recoverer{Recover: remover.recoverRemoval}
+}
+
+// recoverStart has only the lease record to repair. The commit point is the write of the desired state, which the guest's
+// goroutine then follows.
+func recoverStart(ctx context.Context, g *guest.Guest, _ operation.Record) (isCompleted bool, _ error) {
+	g.BeginOperation()
+	defer g.EndOperation()
+	return g.ShouldRun(), g.RepairLeaseRecord(ctx)
+}
+
+// recoverChange recovers a change of the spec. The commit point is the first write of the new spec. A hot-plug makes that
+// write without the new protection.
+func recoverChange(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
+	g.BeginOperation()
+	defer g.EndOperation()
+	if !op.Committed && op.Protection != nil && bytes.Equal(op.Hardware, records.HardwareHash(g.Spec())) {
+		spec := g.Spec()
+		spec.Protection, op.Committed = *op.Protection, true
+		if err := storeSpec(ctx, g, spec); err != nil {
+			return false, err
+		}
+	}
+	if g.IsRunning() {
+		if err := vm.WriteCloudInitSeed(g.Spec(), g.Layout); err != nil {
+			return false, err
+		}
+	}
+	return op.Committed, g.RepairLeaseRecord(ctx)
+}
+
+// recoverRename recovers a renaming, whose commit point is the write of the new name. A name that was only reserved in etcd
+// is freed in the background.
+func (e *Editor) recoverRename(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
+	if g.Name() != op.Name {
+		return false, nil
+	}
+	if g.IsRunning() {
+		if err := vm.WriteCloudInitSeed(g.Spec(), g.Layout); err != nil {
+			return false, err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, guest.StartTimeout) // the recovery of another guest's renaming may be waiting for this one
+	defer cancel()
+	if warnings := e.renameReferences(ctx, op.FormerName, op.Name); len(warnings) > 0 {
+		return true, fmt.Errorf("%w: %s", guest.ErrGaveUp, strings.Join(warnings, "; "))
+	}
+	return true, nil
+}
+
+// recoverRemoval completes a removal. It is stored only once nothing can refuse it, so that write is its commit point.
+func (r *Remover) recoverRemoval(ctx context.Context, g *guest.Guest, _ operation.Record) (isCompleted bool, _ error) {
+	return true, r.Remove(ctx, g.ID, true)
+}
