@@ -225,3 +225,20 @@ func TestInterruptedDrainContinues(t *testing.T) {
 		t.Errorf("the guest belongs to %s, %v", v.Owner, err)
 	}
 }
+
+func TestAChangeThatAFailoverUndoesIsReported(t *testing.T) {
+	t.Parallel()
+	a, b := startPair(t)
+	v := a.mustCreate(t, "{name: web, memory: 16M}")
+	b.stop()
+	if _, err := a.Change(t.Context(), "web", []byte("memory: 32M")); err != nil {
+		t.Fatal(err)
+	}
+	a.stop()
+	b.restartAfter(t, func(tx *store.Tx) error {
+		row, err := records.Guests.Get(tx, v.UUID)
+		row.Value.BeginEpoch(2)
+		return errors.Join(err, errOf(records.Guests.Put(tx, v.UUID, row.Value)))
+	})
+	runAgent(t, a.config).wantEvent(t, "operation-undone", "check these settings: memory")
+}

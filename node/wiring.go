@@ -328,6 +328,7 @@ func (n *Node) wireCommands(_ context.Context, p *parts) error {
 	b, all := &n.backend, guestAPI{p.creator, p.editor, p.remover, p.viewer, n.diverged}
 	b.Machines, b.Editor, b.Operator, b.Promoter, b.Registrar = all, all, p.power, p.power, registrar
 	b.Observer, b.Alarmer, b.Logins, b.StoredJobs = p.status, p.status, p.status, p.status
+	b.Launcher = guests.Launcher{Creator: p.creator, Power: p.power}
 	b.Fitter, b.Resizer, b.DiskMover = hardwareAPI{p.editor, diskEditor}, diskEditor, diskMover
 	b.Migrator, b.Hosts, b.Holder = migrator, hostAPI{n.drainer, p.self}, guests.NewFTMeter(n.base)
 	guests.AddRecoverers(p.recoverers, p.editor, p.remover)
@@ -358,6 +359,7 @@ func (n *Node) wireBackups(_ context.Context, p *parts) error {
 	exporter := transfer.NewExporter(n.base, snaps, p.storage, p.host.QEMUImg)
 	b.Exporter = transferAPI{exporter, transfer.NewImporter(n.base, snaps, cloner, n.hardware, p.creator, p.power)}
 	snapshots.AddRecoverers(p.recoverers, n.restorer, cloner)
+	restorer.AddRecoverer(p.recoverers)
 	instant.AddRecoverer(p.recoverers)
 	n.run(p.stores.Run, runner.Run, tester.Run)
 	return nil

@@ -282,7 +282,7 @@ func (c *Client) VM(ctx context.Context, name string) (out VM, err error) {
 
 // Create creates a guest from a YAML or JSON spec.
 func (c *Client) Create(ctx context.Context, guestSpec []byte) (out VM, err error) {
-	return c.sendSpec(ctx, http.MethodPost, "/v1/vms"+c.query(nil), guestSpec)
+	return c.sendSpec(ctx, http.MethodPost, "/v1/vms"+c.query(nil), guestSpec, nil)
 }
 
 // Change updates a guest's spec with the fields of a partial spec in YAML or JSON.
@@ -291,13 +291,13 @@ func (c *Client) Change(ctx context.Context, guestName string, partialSpec []byt
 	if err != nil {
 		return VM{}, err
 	}
-	return c.sendSpec(ctx, http.MethodPatch, path+c.query(nil), partialSpec)
+	return c.sendSpec(ctx, http.MethodPatch, path+c.query(nil), partialSpec, nil)
 }
 
-func (c *Client) sendSpec(ctx context.Context, method, path string, body []byte) (out VM, err error) {
+func (c *Client) sendSpec(ctx context.Context, method, path string, body []byte, header http.Header) (out VM, err error) {
 	ctx, stop := c.withLivenessCheck(ctx)
 	defer stop()
-	response, err := c.open(ctx, method, path, bytes.NewReader(body), nil)
+	response, err := c.open(ctx, method, path, bytes.NewReader(body), header)
 	if err != nil {
 		return out, err
 	}

@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"slices"
+	"strings"
 
 	"vmctl/vm/specs"
 )
@@ -22,7 +24,43 @@ func (b *Backend) createVM(r request) (VM, error) {
 	if err != nil {
 		return VM{}, err
 	}
+	if r.Header.Get(StartHeader) != "" && b.Launcher != nil {
+		return b.Launcher.CreateAndStart(r.Context(), spec, r.flag("force"))
+	}
 	return b.Machines.Create(r.Context(), spec, r.flag("force"))
+}
+
+// StartHeader, with any value, has a new guest started by the operation that creates it.
+const StartHeader = "Vmctl-Start"
+
+// GuestLauncher creates and starts a guest in one operation.
+type GuestLauncher interface {
+	CreateAndStart(ctx context.Context, spec specs.Spec, force bool) (VM, error)
+}
+
+// CreateAndStart creates a guest and starts it. A guest that fails to start remains created.
+func (c *Client) CreateAndStart(ctx context.Context, guestSpec []byte) (VM, error) {
+	created, err := c.sendSpec(ctx, http.MethodPost, "/v1/vms"+c.query(nil), guestSpec, http.Header{StartHeader: {"1"}})
+	if err != nil || created.Run {
+		return created, err
+	}
+	v, err := c.Act(ctx, created.Name, Start, 0) // release 0.3.0 ignores the header
+	if err != nil {
+		return v, CreatedButNotStarted(created, err)
+	}
+	v.Warnings = append(created.Warnings, slices.DeleteFunc(v.Warnings, func(text string) bool { return slices.Contains(created.Warnings, text) })...)
+	return v, nil
+}
+
+// CreatedButNotStarted adds to the error of a new guest's start that the guest exists, and the warnings of its creation.
+func CreatedButNotStarted(created VM, err error) error {
+	e := *AsError(err)
+	e.Hint += fmt.Sprintf(" The guest %s was created: `vmctl vm start %[1]s` tries to start it again, `vmctl vm rm %[1]s` removes it.", created.Name)
+	for _, warning := range created.Warnings {
+		e.Hint += "\nwarning: " + warning
+	}
+	e.Hint = strings.TrimSpace(e.Hint)
+	return &e
 }
 
 func (b *Backend) showVM(r request) (VM, error) {

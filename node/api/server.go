@@ -67,6 +67,7 @@ type Backend struct {
 	Logins      LoginProber
 	Jobs        *JobList
 	StoredJobs  StoredJobManager
+	Launcher    GuestLauncher
 	Peers       PeerRouter
 	// WithPeerListener runs enter, which creates or joins a cluster, once the node listens for other nodes. listen is
 	// the address that the user has asked for, or "".

@@ -7,7 +7,6 @@ import (
 	"io"
 	"regexp"
 	"slices"
-	"strings"
 	"text/tabwriter"
 
 	"github.com/urfave/cli/v2"
@@ -57,33 +56,19 @@ func vmCreate(c *cli.Context) error {
 		return err
 	}
 	agent.Force = c.Bool("force")
-	v, err := agent.Create(c.Context, spec)
+	create := agent.Create
+	if c.Bool("start") {
+		create = agent.CreateAndStart
+	}
+	v, err := create(c.Context, spec)
 	if err != nil {
 		return err
 	}
 	v.Warnings = append(v.Warnings, antiAffinityWarnings(c.Context, agent, v)...)
 	printWarnings(c, v.Warnings...)
-	if c.Bool("start") {
-		created := v
-		if v, err = agent.Act(c.Context, created.Name, api.Start, 0); err != nil {
-			return withCreatedHint(created.Name, err)
-		}
-		v.Warnings = slices.DeleteFunc(v.Warnings, func(text string) bool { return slices.Contains(created.Warnings, text) })
-		printWarnings(c, v.Warnings...)
-		v.Warnings = append(created.Warnings, v.Warnings...) // JSON output lists the warnings from both creating and starting
-	}
 	return printResult(c, v, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s created%s, %s\n", v.Name, ifElse(placement.Node == "", "", " on node "+placement.Node), v.State)
 	})
-}
-
-// withCreatedHint extends the error from a failed `vm create --start` with a hint that the guest
-// was created although it did not start.
-func withCreatedHint(name string, err error) error {
-	e := *api.AsError(err)
-	created := fmt.Sprintf(" The guest %s was created: `vmctl vm start %s` tries to start it again, `vmctl vm rm %s` removes it.", name, name, name)
-	e.Hint = strings.TrimSpace(e.Hint + created)
-	return &e
 }
 
 func requestedSpec(c *cli.Context) ([]byte, error) {

@@ -143,7 +143,7 @@ func (g *Guest) InsertCDs(ctx context.Context, spec specs.Spec) error {
 			}
 		}
 	}
-	return vm.RemoveUnusedISOs(g.Layout.BootFilesDir(), spec.CDROMs)
+	return nil
 }
 
 const (

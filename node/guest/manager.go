@@ -249,6 +249,7 @@ func (a *Manager) MergeRecord(uuid string, record records.Guest) {
 		a.loadOwner(g)
 	case g != nil:
 		devices := g.Spec().Devices
+		g.reportLostChanges(record)
 		if g.MergeRecord(record); !g.IsOwner() && !slices.Equal(devices, g.Spec().Devices) {
 			g.Secondary.RecheckHostPrerequisites()
 		}

@@ -17,7 +17,7 @@ import (
 // Operation is an operation that this agent has admitted for a guest.
 type Operation struct {
 	guest  *Guest
-	cancel context.CancelFunc // nil unless it is background work or a recovery
+	cancel context.CancelFunc // nil for a creation
 
 	holder operation.Holder // guarded by guest.operations.mu
 }
@@ -41,7 +41,12 @@ const settleTimeout = 3 * time.Second
 func (g *Guest) Admit(ctx context.Context, attempt string, request operation.Record) (context.Context, *Operation, error) {
 	ctx, request = operation.Begin(ctx, request, g.NodeName(), time.Now())
 	o := &Operation{guest: g, holder: operation.Holder{Record: request}}
-	return ctx, o, o.Claim(ctx, attempt, request.Kind.Uses())
+	ctx, o.cancel = context.WithCancel(ctx)
+	if err := o.Claim(ctx, attempt, request.Kind.Uses()); err != nil {
+		o.cancel()
+		return ctx, nil, err
+	}
+	return ctx, o, nil
 }
 
 // TryAdmitInBackground begins work that vmctl has started by itself, or returns nil if the guest is busy. A command that
@@ -126,7 +131,10 @@ func (g *Guest) Holders() []operation.Holder {
 	return g.holders()
 }
 
-// cancelActive cancels the background work and the recoveries that match, and returns them.
+// CancelOperations cancels the operations of the given kinds, and does not wait for their end.
+func (g *Guest) CancelOperations(kinds ...operation.Kind) { g.cancelActive(operation.OfKind(kinds...)) }
+
+// cancelActive cancels the operations that match, and returns them.
 func (g *Guest) cancelActive(matches func(operation.Record) bool) (cancelled []*Operation) {
 	g.operations.mu.Lock()
 	defer g.operations.mu.Unlock()
@@ -206,6 +214,23 @@ func (o *Operation) AddTo(r *records.Guest) {
 	defer o.guest.operations.mu.Unlock()
 	o.holder.Uses |= o.holder.Kind.UsesOnceStored()
 	r.Operations = r.Operations.With(o.holder.Record)
+}
+
+// WithoutLock runs a step that may take hours, and releases the operation lock meanwhile, so that the guest can be stopped
+// or switched over. It fails if the guest has been started or lost by then. The caller must hold that lock.
+func (o *Operation) WithoutLock(attempt string, step func() error) error {
+	g := o.guest
+	before := g.State()
+	g.EndOperation()
+	err := step()
+	g.BeginOperation()
+	switch now := g.State(); {
+	case !now.IsOwner() || now.Removed() || now.Epoch() != before.Epoch():
+		return g.errNotOwned(attempt)
+	case err == nil && (now.ShouldRun() && !before.ShouldRun() || now.ShouldRun() != now.IsRunning()):
+		return g.refusal(attempt, "it has been started or stopped meanwhile").WithHint("Try again.")
+	}
+	return err
 }
 
 // Release frees the resources of an operation whose remaining steps do not need them.

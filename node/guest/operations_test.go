@@ -116,3 +116,20 @@ func TestBackgroundWorkGivesWay(t *testing.T) {
 		t.Errorf("the resync ended with %v", err)
 	}
 }
+
+func TestALongStepLetsTheGuestGo(t *testing.T) {
+	t.Parallel()
+	g := newIdleGuest(t)
+	op := admit(t, g, operation.AddDisk)
+	g.BeginOperation()
+	defer g.EndOperation()
+	err := op.WithoutLock("change", func() error {
+		if !g.TryBeginOperation() {
+			return errors.New("a stop or a switchover would wait for the step")
+		}
+		defer g.EndOperation()
+		g.SetOwner("b", 9)
+		return nil
+	})
+	wantRefusal(t, "WithoutLock", err, model.Conflict, "it belongs to node b now")
+}

@@ -44,7 +44,7 @@ var rules = map[Kind]rule{
 	Change:         {Spec, 0, brief, "change", "it is being changed"},
 	Preview:        {Spec | Placement, 0, brief, "preview", "a change is being previewed"},
 	Rename:         {Spec | Disks, 0, brief, "renaming to {name}", "it is being renamed to {name}"},
-	AddDisk:        {Spec | Disks, 0, brief, "addition of disk {disk}", "disk {disk} is being added"},
+	AddDisk:        {Spec | Disks | Power, 0, brief, "addition of disk {disk}", "disk {disk} is being added"},
 	GrowDisk:       {Spec | Disks, 0, brief, "growth of disk {disk}", "disk {disk} is being enlarged"},
 	RemoveDisk:     {Spec | Disks, 0, brief, "removal of disk {disk}", "disk {disk} is being removed"},
 	MoveDisk:       {Disks, 0, long, "move of disk {disk}", "disk {disk} is being moved"},

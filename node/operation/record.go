@@ -57,11 +57,11 @@ type Record struct {
 	Committed bool `msgpack:"committed,omitempty"`
 
 	// Each kind uses some of these parameters.
-	Guest       string `msgpack:"guest,omitempty"` // the UUID of a new guest, once its files are complete
-	Name        string `msgpack:"name,omitempty"`  // of a new or renamed guest
-	FormerName  string `msgpack:"former_name,omitempty"`
+	Guest       string `msgpack:"guest,omitempty"`       // the UUID of a new guest, once its files are complete
+	Name        string `msgpack:"name,omitempty"`        // of a new or renamed guest
+	FormerName  string `msgpack:"former_name,omitempty"` // of a renamed guest, or of a removed one that is restored
 	Destination string `msgpack:"destination,omitempty"` // a node
-	Source      string `msgpack:"source,omitempty"`      // a snapshot or a backup target, for display
+	Source      string `msgpack:"source,omitempty"`      // a snapshot or a backup target
 	Disk        string `msgpack:"disk,omitempty"`
 	File        string `msgpack:"file,omitempty"` // the disk's file on Node
 	Size        int64  `msgpack:"size,omitempty"`
@@ -70,9 +70,12 @@ type Record struct {
 	DeletesFile bool              `msgpack:"deletes_file,omitempty"`
 	Hardware    []byte            `msgpack:"hardware,omitempty"` // the hash of the new hardware, if it changes
 	Protection  *specs.Protection `msgpack:"protection,omitempty"`
+	ChangesCD   bool              `msgpack:"changes_cd,omitempty"`
 	Starts      bool              `msgpack:"starts,omitempty"` // the guest is started at the end
 	Force       bool              `msgpack:"force,omitempty"`
 	Resume      *SavedMemory      `msgpack:"resume,omitempty"` // what a new guest starts from, if it does not boot
+	// Backup is the ID of the backup, on the target Source, whose schedule a new guest gets.
+	Backup string `msgpack:"backup,omitempty"`
 	// TemporarySnapshot is the ID or the name of a snapshot on Node that exists only for the operation.
 	TemporarySnapshot string `msgpack:"temporary_snapshot,omitempty"`
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"crypto/sha256"
+	"encoding/json"
 	"slices"
 	"time"
 
@@ -46,6 +47,8 @@ type Guest struct {
 	Takeovers []Takeover `msgpack:"takeovers,omitempty"`
 	// Operations are the commands that have begun and not ended; see StoredOperations. An owner with an older release drops them.
 	Operations operation.List `msgpack:"operations,omitempty"`
+	// Inherited identifies the record that the present owner found when it took the guest over.
+	Inherited *InheritedRecord `msgpack:"inherited,omitempty"`
 }
 
 // OwnProtection returns the protection that the user has configured. During a migration, the spec may have a higher level.
@@ -54,6 +57,37 @@ func (r Guest) OwnProtection() specs.Protection {
 		return r.Migration.Protection
 	}
 	return r.Spec.Protection
+}
+
+// OwnSpec returns the spec as the user has configured it; see OwnProtection.
+func (r Guest) OwnSpec() specs.Spec {
+	r.Spec.Protection = r.OwnProtection()
+	return r.Spec
+}
+
+// InheritedRecord identifies a version of a guest record, and its spec.
+type InheritedRecord struct {
+	Epoch    uint64 `msgpack:"epoch"`
+	Version  uint64 `msgpack:"version"`
+	SpecHash []byte `msgpack:"spec_hash"`
+}
+
+// BeginEpoch makes the record the first one of a new owner.
+func (r *Guest) BeginEpoch(epoch uint64) {
+	r.Inherited = &InheritedRecord{r.Epoch, r.Version, r.specHash()}
+	r.Epoch, r.Version = epoch, 0
+}
+
+// Lacks reports whether r's owner has taken the guest over without a change of the spec that earlier has.
+func (r Guest) Lacks(earlier Guest) bool {
+	from := r.Inherited
+	return from != nil && from.Epoch == earlier.Epoch && from.Version < earlier.Version && !bytes.Equal(from.SpecHash, earlier.specHash())
+}
+
+func (r Guest) specHash() []byte {
+	data, _ := json.Marshal(r.OwnSpec()) // unlike msgpack, JSON sorts the labels
+	sum := sha256.Sum256(data)
+	return sum[:8]
 }
 
 // BorrowsCheckpoints reports whether the guest has checkpoints only as the rounds of a migration.

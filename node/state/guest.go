@@ -199,10 +199,10 @@ func (g *Guest) updateRecord(mustOwn bool, change func(*records.Guest)) error {
 		if takeover := s.UnlistedTakeover(); takeover != nil {
 			record.AddTakeover(*takeover)
 		}
-		change(&record)
 		if s.epoch > record.Epoch {
-			record.Epoch, record.Version = s.epoch, 0
+			record.BeginEpoch(s.epoch)
 		}
+		change(&record)
 		record.Version++
 		_, err = records.Guests.Put(tx, g.ID, record)
 		return err

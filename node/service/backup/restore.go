@@ -3,7 +3,9 @@ package backup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 
 	"vmctl/node/api"
 	"vmctl/node/guest"
@@ -51,7 +53,10 @@ func (rs *Restorer) RestoreBackup(ctx context.Context, guestName string, o api.B
 		var op *guest.HostOperation
 		ctx, op = rs.Guests.BeginOnHost(ctx, operation.Create, cmp.Or(o.As, found.Spec.Name))
 		defer op.End()
-		op.Record.Starts, op.Record.Force = o.Start, o.Force
+		op.Record.Starts, op.Record.Force, op.Record.Source, op.Record.Backup = o.Start, o.Force, found.target.Name, found.ID
+		if o.As == "" {
+			op.Record.FormerName = found.Spec.Name
+		}
 	}
 	work, err = rs.restore(ctx, found, o, progress)
 	// A newly created guest needs its backup schedule even if it failed to start.
@@ -63,6 +68,27 @@ func (rs *Restorer) RestoreBackup(ctx context.Context, guestName string, o api.B
 	}
 	work.Warnings = append(work.Warnings, warnings...)
 	return work, err
+}
+
+// AddRecoverer extends the completion of a creation, which r must have already: a guest from a backup gets its schedule too.
+func (rs *Restorer) AddRecoverer(r guest.Recoverers) {
+	creation := r.OfGuest[operation.Create]
+	r.OfGuest[operation.Create] = guest.Recoverer{Recover: func(ctx context.Context, g *guest.Guest, op operation.Record) (bool, error) {
+		isCompleted, err := creation.Recover(ctx, g, op)
+		if op.Backup == "" {
+			return isCompleted, err
+		}
+		list, _, failure := rs.targets.listTargets(ctx, op.Source)
+		if i := slices.IndexFunc(list, func(b storedBackup) bool { return b.ID == op.Backup }); i >= 0 {
+			_, failure = rs.targets.reschedule(ctx, list[i], g.ID, g.Name(), op.FormerName == "")
+		} else if failure == nil {
+			failure = fmt.Errorf("target %s does not list its backup", op.Source)
+		}
+		if failure != nil {
+			err = errors.Join(err, fmt.Errorf("%w: it may have no backup schedule: %w", guest.ErrGaveUp, failure))
+		}
+		return isCompleted, err
+	}}
 }
 
 func (rs *Restorer) restore(ctx context.Context, found storedBackup, o api.BackupRestoreOptions,

@@ -162,7 +162,14 @@ func (e *Editor) createDiskFile(ctx context.Context, g *guest.Guest, op *guest.O
 		return nil, err
 	}
 	request := disk.CreateOptions{Path: file.Path, Format: file.Format, Size: int64(d.Size), Preallocate: d.Preallocate}
-	return warnings, images[d.Name].CopyTo(ctx, disk.QEMUImg{Path: e.hardware.Host.QEMUImg}, request)
+	create := func() error { return images[d.Name].CopyTo(ctx, disk.QEMUImg{Path: e.hardware.Host.QEMUImg}, request) }
+	if d.Image == "" && !d.Preallocate {
+		return warnings, create()
+	}
+	if err = op.WithoutLock("add a disk to", create); err != nil && !d.IsShared() {
+		err = errors.Join(err, g.DeleteDiskFile(file.Path))
+	}
+	return warnings, err
 }
 
 // RemoveDisk detaches a disk from a guest. The disk's file is deleted only if deleteFile is set and

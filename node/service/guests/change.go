@@ -120,7 +120,7 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, kind operati
 		warnings = append(warnings, more...)
 	}
 	op.Plan(func(r *operation.Record) {
-		if r.Disk = requested.Disk; kind == operation.Change && records.HardwareDiffers(old, spec) {
+		if r.Disk, r.ChangesCD = requested.Disk, !slices.Equal(old.CDROMs, spec.CDROMs); kind == operation.Change && records.HardwareDiffers(old, spec) {
 			r.Hardware, r.Protection = records.HardwareHash(spec), &spec.Protection
 		}
 	})
@@ -166,7 +166,10 @@ func (e *Editor) applySpec(ctx context.Context, g *guest.Guest, old, spec specs.
 	if err := guest.ApplySpec(ctx, g, old, spec); err != nil {
 		return err
 	}
-	return storeSpec(ctx, g, spec)
+	if err := storeSpec(ctx, g, spec); err != nil {
+		return err
+	}
+	return vm.RemoveUnusedISOs(g.Layout.BootFilesDir(), spec.CDROMs)
 }
 
 // storeSpec stores a changed spec, and thereby commits the change.

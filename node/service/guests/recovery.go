@@ -45,7 +45,25 @@ func recoverChange(ctx context.Context, g *guest.Guest, op operation.Record) (is
 			return false, err
 		}
 	}
+	if op.ChangesCD {
+		if err := recoverCDs(ctx, g, op.Committed); err != nil {
+			return false, err
+		}
+	}
 	return op.Committed, g.RepairLeaseRecord(ctx)
+}
+
+// recoverCDs gives the guest the CDs of its spec, and deletes the images of the others.
+func recoverCDs(ctx context.Context, g *guest.Guest, areInserted bool) error {
+	drives := g.Spec().CDROMs
+	if m := g.State().Machine(); m != nil && !areInserted {
+		for i, drive := range drives {
+			if err := (vm.FirmwareTPMAndCDROMs{Machine: m.Machine}).ChangeCD(ctx, i, drive); err != nil {
+				return err
+			}
+		}
+	}
+	return vm.RemoveUnusedISOs(g.Layout.BootFilesDir(), drives)
 }
 
 // recoverRename recovers a renaming, whose commit point is the write of the new name. A name that was only reserved in etcd

@@ -77,6 +77,7 @@ func (r *Remover) RemoveVM(ctx context.Context, guestName string, killIfRunning 
 	if err := r.stopForRemoval(ctx, g, op, killIfRunning); err != nil {
 		return report, err
 	}
+	g.CancelOperations(operation.AddDisk)
 	if err := r.storage.ClaimSharedDisksForRemoval(ctx, g, killIfRunning); err != nil {
 		return report, err
 	}

@@ -53,7 +53,7 @@ func NewMigrator(base service.Base, core *lease.Driver, hardware *hardware.Servi
 	}
 }
 
-// evacuatePollInterval is how often a node drain checks whether a guest's migration has ended.
+// evacuatePollInterval is how often a node drain checks whether a guest's operations have ended.
 const evacuatePollInterval = 200 * time.Millisecond
 
 // migrationJob is this node's side of one migration. Package migrate decides the order of the
@@ -171,10 +171,11 @@ func (j *migrationJob) Completed(s migrate.Status) {
 var drainOptions = api.MigrationOptions{MaxSlowdown: migrate.DefaultSlowdown}
 
 // evacuate migrates a guest to another node because this node is being drained. The guest keeps its
-// home node, so it can fail back. It first waits for any migration in progress. It does not
+// home node, so it can fail back. It first waits for the commands that use the guest. It does not
 // wait until the guest runs there, because the caller waits for all guests at the end.
 func (m *Migrator) evacuate(ctx context.Context, g *guest.Guest, progress func(api.Migration)) error {
-	for g.IsMigrating() {
+	isInTheWay := func(h operation.Holder) bool { return !h.IsUnattended && !h.Kind.IsBackground() && h.Uses != 0 }
+	for slices.ContainsFunc(g.Holders(), isInTheWay) {
 		if wait.Sleep(ctx, evacuatePollInterval); ctx.Err() != nil {
 			return context.Cause(ctx)
 		}

@@ -8,6 +8,7 @@ import (
 
 	"vmctl/migrate"
 	"vmctl/node/api"
+	"vmctl/node/operation"
 	"vmctl/node/service"
 	"vmctl/node/service/hardware"
 	"vmctl/node/service/servicetest"
@@ -19,7 +20,11 @@ func newMigrationJob(t *testing.T) (*migrationJob, *servicetest.StoppedGuest) {
 	t.Helper()
 	g := servicetest.NewStoppedGuest(t)
 	migrator := &Migrator{Base: service.Base{Node: "a"}, core: g.Core, hardware: new(hardware.Service)}
-	return &migrationJob{Migrator: migrator, guest: g.Guest}, g
+	_, op, err := g.Guest.Admit(t.Context(), "migrate", operation.Record{Kind: operation.Migrate})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &migrationJob{Migrator: migrator, guest: g.Guest, op: op}, g
 }
 
 // migrationLevels holds the protection level that an unprotected guest has during each kind of

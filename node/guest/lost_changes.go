@@ -1,0 +1,32 @@
+package guest
+
+import (
+	"fmt"
+	"reflect"
+	"strings"
+
+	"vmctl/node/events"
+	"vmctl/node/records"
+)
+
+// reportLostChanges records an event if next, the record of a later owner, descends from an earlier spec than this node
+// knows. The former owner has then accepted a change that it could not pass on.
+func (g *Guest) reportLostChanges(next records.Guest) {
+	known := g.State().Record()
+	if next.Removed || !next.Lacks(known) {
+		return
+	}
+	had, has := reflect.ValueOf(known.OwnSpec()), reflect.ValueOf(next.OwnSpec())
+	var keys []string
+	for i := range had.NumField() {
+		if field := had.Type().Field(i); field.IsExported() && !reflect.DeepEqual(had.Field(i).Interface(), has.Field(i).Interface()) {
+			key, _, _ := strings.Cut(field.Tag.Get("yaml"), ",")
+			keys = append(keys, key)
+		}
+	}
+	if len(keys) > 0 {
+		text := fmt.Sprintf("a change of %s was undone by its failover, because it had not reached the new owner; check these settings: %s",
+			known.Spec.Name, strings.Join(keys, ", "))
+		g.host.Journal.Record(events.Warning, "operation-undone", next.Spec.Name, text)
+	}
+}
