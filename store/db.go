@@ -161,7 +161,13 @@ func (db *DB) update(fn func(*Tx) error, alwaysCommit bool) (err error) {
 	})
 }
 
+// BeforeCommit is nil in vmctl. The crash sweep's agents set it before they start.
+var BeforeCommit func()
+
 func (db *DB) commit(tx *bolt.Tx) (err error) {
+	if BeforeCommit != nil {
+		BeforeCommit()
+	}
 	defer db.recoverDamage(&err, anyPanic)()
 	id := tx.ID()
 	if err := tx.Commit(); err != nil {

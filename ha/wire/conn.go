@@ -32,6 +32,10 @@ var (
 	ErrMalformed     = errors.New("malformed frame")
 )
 
+// BeforeSend is nil in vmctl. The crash sweep's agents set it before they start, and see each frame's body,
+// and the bytes of each write to an unframed connection.
+var BeforeSend func(conn net.Conn, message any)
+
 // Options configures a connection. The zero value has the default frame size limit and no timeouts.
 type Options struct {
 	MaxFrame       int           // bytes; 0 means defaultMaxFrame
@@ -85,6 +89,9 @@ func (c *Conn) Version() int { return c.version }
 func (c *Conn) Send(kind FrameKind, body any) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
+	if BeforeSend != nil {
+		BeforeSend(c.raw, body)
+	}
 	c.out.Reset()
 	c.out.Write(make([]byte, headerSize))
 	if err := c.encoder.EncodeUint(uint64(kind)); err != nil {
@@ -274,6 +281,13 @@ type unframed struct {
 }
 
 func (u *unframed) Read(p []byte) (int, error) { return u.in.Read(p) }
+
+func (u *unframed) Write(p []byte) (int, error) {
+	if BeforeSend != nil {
+		BeforeSend(u.Conn, p)
+	}
+	return u.Conn.Write(p)
+}
 
 // Timeouts returns the timeouts of Receive and Send.
 func (c *Conn) Timeouts() (read, write time.Duration) {
