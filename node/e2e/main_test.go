@@ -237,13 +237,16 @@ func (b *testbed) expectNoFailover() {
 	}
 }
 
-// dumpDiagnostics logs, after a test failure, the hosts' logs, the guest's console, the
-// notifications, and when the guest ran on which host.
+// dumpDiagnostics logs, after a test failure, the hosts' logs, the guest's console or, if that is
+// empty, its vCPU registers, the notifications, and when the guest ran on which host.
 func (b *testbed) dumpDiagnostics() {
 	for _, h := range b.Hosts() {
 		b.t.Logf("--- log of %s\n%s", h.Name, lab.LastLines(b.logOf(h), 40))
 		if console := h.SerialLogTail(b.vm.UUID); console != "" {
 			b.t.Logf("--- the guest's console on %s\n%s", h.Name, console)
+		} else if ctx := context.Background(); b.vm.UUID != "" && h.ActiveQEMUPID(ctx, b.vm.UUID) != 0 {
+			vcpus, err := h.KillAgentAndDumpVCPUs(ctx, b.vm.UUID)
+			b.t.Logf("--- the guest's console on %s is empty; its vCPUs (error: %v)\n%s", h.Name, err, vcpus)
 		}
 	}
 	if b.webhook != nil {
