@@ -145,7 +145,7 @@ test-fresh:
 # Everything with the build tag "long", in parts that also work alone. A second run makes only the parts
 # that have not yet passed for the current tree. A+B runs B at idle priority beside A.
 PARTS = $(E2E_PARTS) test-kvm-bookworm test-kvm-trixie test-storage-bookworm test-storage-trixie test-devices \
-  unit-long test-console test-ansible test-powercuts chaos newer test-cloud+sim-long
+  unit-long test-console test-ansible test-powercuts chaos $(SWEEP_PARTS) newer test-cloud+sim-long
 .PHONY: test-long test-long-status
 test-long:
 	@packaging/testenv/parts.sh run $(PARTS)
@@ -170,7 +170,7 @@ sim-long: deps
 
 # The other end-to-end packages are parts by themselves, and the large ones are cut further:
 # e2e-long-faults.2of4 runs every fourth test of node/e2e/faults, beginning with the second.
-APART := chaos kvm cloud console ansible powercuts
+APART := chaos kvm cloud console ansible powercuts sweep
 SHARES.e2e := 12
 SHARES.faults := 4
 SHARES.grown := 4
@@ -255,6 +255,28 @@ CHAOS ?=
 chaos: PACKAGES += qemu-block-extra ceph-common ceph-mon ceph-osd
 chaos: guest
 	$(GOTEST) -tags long ./node/e2e/chaos $(CHAOS)
+
+# Every operation is interrupted at every durable write and message, which takes hours. A second run continues the first.
+# SWEEP="-sweep.operations ^2/migrate -sweep.for 10m" runs less; sweep.2of8 is the second of eight shares.
+SWEEP ?=
+SWEEPTEST = $(GOTEST) -tags long -v -timeout 0 ./node/e2e/sweep $(SWEEP)
+SWEEP_PARTS := sweep-planted sweep-sample sweep-random-sample
+.PHONY: sweep sweep-replay sweep-random $(SWEEP_PARTS)
+sweep: deps
+	$(SWEEPTEST) -run 'TestSweep$$'
+sweep.%: deps
+	$(SWEEPTEST) -run 'TestSweep$$' -sweep.share $*
+sweep-replay: deps
+	$(SWEEPTEST) -run 'TestReplay$$' -sweep.replay '$(CASE)'
+sweep-random: deps
+	$(GOTEST) -tags long -v -timeout 0 ./node/e2e/sweep -random.seeds 200 $(SWEEP) -run 'TestRandomOperations$$'
+sweep-planted: deps
+	$(SWEEPTEST) -run 'TestPlantedFaults$$' -parallel 3
+sweep-sample: deps
+	$(SWEEPTEST) -run 'TestSweep$$' -sweep.sample 200
+sweep-random-sample: deps
+	$(SWEEPTEST) -run 'TestRandomOperations$$' -random.seeds 12
+	$(SWEEPTEST) -run 'TestRandomOperations$$' -random.seeds 3 -random.large -sweep.labs 1
 
 .PHONY: bench
 bench: deps guest

@@ -56,16 +56,20 @@ func firstRun(trace string) (time.Time, error) {
 		if !found {
 			continue
 		}
-		_, stamp, _ = strings.Cut(strings.TrimSuffix(stamp, ":"), "@")
-		seconds, micros, _ := strings.Cut(stamp, ".")
-		s, err := strconv.ParseInt(seconds, 10, 64)
-		us, err2 := strconv.ParseInt(micros, 10, 64)
-		if err := errors.Join(err, err2); err != nil {
-			return time.Time{}, fmt.Errorf("when it ran is not to be read: %w", err)
-		}
-		return time.Unix(s, us*int64(time.Microsecond)), nil
+		return parseTraceTime(stamp)
 	}
 	return time.Time{}, nil
+}
+
+func parseTraceTime(stamp string) (time.Time, error) {
+	_, stamp, _ = strings.Cut(strings.TrimSuffix(stamp, ":"), "@")
+	seconds, micros, _ := strings.Cut(stamp, ".")
+	s, err := strconv.ParseInt(seconds, 10, 64)
+	us, err2 := strconv.ParseInt(micros, 10, 64)
+	if err := errors.Join(err, err2); err != nil {
+		return time.Time{}, fmt.Errorf("when it ran is not to be read: %w", err)
+	}
+	return time.Unix(s, us*int64(time.Microsecond)), nil
 }
 
 // checkOverlap is called when the vCPU threads on both hosts used CPU time in the same sampling
@@ -117,7 +121,11 @@ func (h *Host) installQEMU() error {
 	if err != nil {
 		return err
 	}
-	script := strings.NewReplacer("QEMU", qemu, "DIR", h.traceDir()).Replace(tracingQEMUScript)
+	script := tracingQEMUScript
+	if h.lab.TraceSerial {
+		script = strings.Replace(script, ";; esac", traceSerialOptions+";; esac", 1)
+	}
+	script = strings.NewReplacer("QEMU", qemu, "DIR", h.traceDir()).Replace(script)
 	return errors.Join(os.MkdirAll(filepath.Dir(h.DefaultQEMUPath()), 0o755),
 		os.WriteFile(h.DefaultQEMUPath(), []byte(script), 0o755), os.Chmod(h.traceDir(), 0o777))
 }

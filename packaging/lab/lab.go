@@ -34,6 +34,7 @@ type Lab struct {
 	Dir           string // root of the lab's files on disk
 	VmctlPath     string // path of vmctl
 	Accel         string // the hosts' accelerator; "" means tcg
+	TraceSerial   bool   // record the guests' serial output for Host.SerialTraces; set it before the hosts start
 	A, B, Witness *Host
 	Log           func(format string, args ...any)
 

@@ -13,7 +13,7 @@ tree_id() (
 	trap 'rm -rf "$scratch"' EXIT
 	export GIT_INDEX_FILE=$scratch/index GIT_OBJECT_DIRECTORY=$scratch GIT_ALTERNATE_OBJECT_DIRECTORIES=$objects
 	tree=$(git read-tree HEAD && git add --all && git write-tree) || exit
-	{ echo "$tree"; env | sed -nE '/^(VMCTL_\w+|GOFLAGS|RUN|KVM|CHAOS|POWERCUTS)=/p' | sort; } | sha256sum | cut -c1-12
+	{ echo "$tree"; env | sed -nE '/^(VMCTL_\w+|GOFLAGS|RUN|KVM|CHAOS|POWERCUTS|SWEEP)=/p' | sort; } | sha256sum | cut -c1-12
 )
 
 # state_of TREE PART prints the state and the seconds of the part's last attempt.
