@@ -175,9 +175,12 @@ func removeDisk(ctx context.Context, c *call) error {
 }
 
 func (c *call) capture(take func() error) error {
-	c.captured.from = time.Now()
-	defer func() { c.captured.to = time.Now() }()
-	return take()
+	c.captured.from = cmp.Or(c.captured.from, time.Now()) // an earlier attempt may have succeeded unnoticed
+	err := take()
+	if err == nil {
+		c.captured.to = time.Now()
+	}
+	return err
 }
 
 func snapshot(ctx context.Context, c *call) error {
@@ -193,7 +196,7 @@ func restore(ctx context.Context, c *call) error {
 
 // expectCopy announces a copy of the captured guest or, if nothing was captured, of the present one.
 func (c *call) expectCopy() {
-	c.promise(c.unused, func(p *promise) { p.source, p.copied = c.id, cmp.Or(c.captured, span{from: time.Now()}) })
+	c.promise(c.unused, func(p *promise) { p.source, p.copied = c.id, cmp.Or(p.copied, c.captured, span{from: time.Now()}) })
 }
 
 func backUp(ctx context.Context, c *call) error {

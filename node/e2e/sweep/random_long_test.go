@@ -3,7 +3,6 @@
 package sweep
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -13,12 +12,14 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"vmctl/node/api"
 	"vmctl/packaging/lab"
 	"vmctl/vm/specs"
+	"vmctl/vm/wait"
 )
 
 var (
@@ -26,7 +27,7 @@ var (
 	seeds     = flag.Uint64("random.seeds", 3, "how many seeds to run; they take turns on 2, 3 and 4 hosts")
 	steps     = flag.Int("random.operations", 30, "how many operations each seed requests")
 	large     = flag.Bool("random.large", false, "give the first guest 4 GiB of memory and a disk of 10 GiB")
-	again     = flag.Bool("random.again", false, "run the seeds even if the journal has their results")
+	again     = flag.Bool("random.again", false, "run the seeds even if the journal has their results, and print their requests and faults")
 )
 
 var largeGuest = guestSize{memory: 4 << 30, disk: 10 << 30, data: 256 << 20}
@@ -54,7 +55,10 @@ func TestRandomOperations(t *testing.T) {
 				return nil, b.run(t.Context(), options, hosts, func(s *site) error {
 					r := &randomRun{site: s, random: rand.New(rand.NewPCG(seed, 0)), sizes: map[string]guestSize{}}
 					err := r.run(t.Context())
-					t.Logf("seed %d on %d hosts: %d of %d operations have succeeded, under %d faults", seed, hosts, r.successes, *steps, r.faults)
+					t.Logf("seed %d on %d hosts: %d of %d operations have succeeded, under %d faults", seed, hosts, r.successes.Load(), *steps, r.faults)
+					if *again {
+						t.Log(strings.Join(s.diary, "\n"))
+					}
 					return err
 				})
 			}})
@@ -66,13 +70,13 @@ func TestRandomOperations(t *testing.T) {
 // randomRun is the scenario of one seed. Its choices depend only on the seed, and never on the outcome of a request.
 type randomRun struct {
 	*site
-	random *rand.Rand
-	sizes  map[string]guestSize // of the guests that exist if all requests succeed
-	faults int
+	random    *rand.Rand
+	sizes     map[string]guestSize // of the guests that exist if all requests succeed
+	faults    int
+	successes atomic.Int32
 
-	writesMu  sync.Mutex
-	writes    map[string][]write // by the key of a fact
-	successes int
+	writesMu sync.Mutex
+	writes   map[string][]write // by the key of a fact
 }
 
 // write is a request's attempt to set a fact.
@@ -165,9 +169,7 @@ func (r *randomRun) chooseOperation(step int) (operation, *call) {
 	c := &call{
 		site: r.site, client: r.clients[h], host: h.Name, id: id, name: id, unused: fmt.Sprint("g", step), size: r.sizes[id], growth: int64(step+1) << 20,
 	}
-	if op.toThird || !r.isPair() && r.random.IntN(2) == 0 {
-		c.destination = pick(r.random, r.Nodes()).Name
-	}
+	c.destination = pick(r.random, r.Nodes()).Name
 	switch {
 	case op.name == "remove":
 		delete(r.sizes, id)
@@ -179,42 +181,68 @@ func (r *randomRun) chooseOperation(step int) (operation, *call) {
 	return op, c
 }
 
+// A request that meets a dead host or a busy guest is repeated, or an outage would use up most of a seed.
+const (
+	maxAttempts = 6
+	retryDelay  = 500 * time.Millisecond
+)
+
 // request runs an operation with its preparations, and records what they may have changed.
 func (r *randomRun) request(ctx context.Context, op operation, c *call) {
 	ctx, cancel := context.WithTimeout(ctx, 2*r.patience)
 	defer cancel()
-	guests, _ := c.client.VMs(ctx)
-	for _, v := range guests {
-		if r.noteCheckpoint(v); guestID(v.Name) == c.id {
-			c.name = v.Name
-		}
-	}
-	changes, began := op.changes(c), time.Now()
-	if len(op.prepare) > 0 && !op.copies { // the guest may be left as any of the steps has left it
-		r.record(facts{c.id + "/run": anyValue, c.id + "/data": anyValue}, began, api.Errorf(api.Failed, "a preparation"))
-	}
-	r.note("request on %s: %s %s (destination %q, new %s)", c.host, op.name, c.name, c.destination, c.unused)
-	var err error
 	for _, prepare := range op.prepare {
-		if err = cmp.Or(err, ctx.Err()); err == nil {
-			err = prepare(ctx, c)
+		if op.copies {
+			if r.attempt(ctx, "prepare "+op.name, prepare, c, nil) != nil {
+				return
+			}
+			continue
 		}
+		_ = r.attempt(ctx, "prepare "+op.name, prepare, c, func(*call) facts { return facts{c.id + "/run": anyValue, c.id + "/data": anyValue} })
 	}
-	if err == nil {
-		err = op.request(ctx, c)
-	}
+	changes := op.changes
 	switch op.name {
 	case "restore":
-		changes = facts{c.id + "/run": anyValue, c.id + "/data": anyValue, c.id + "/disk0": anyValue, c.id + "/replica-on": anyValue}
+		changes = func(*call) facts {
+			return facts{c.id + "/run": anyValue, c.id + "/data": anyValue, c.id + "/disk0": anyValue, c.id + "/replica-on": anyValue}
+		}
 	case "drain":
-		_, _ = c.client.Maintenance(ctx, false) // if this fails, the final check ends the maintenance
 		changes = nil
+		defer func() { _, _ = c.client.Maintenance(ctx, false) }() // if this fails, the final check ends the maintenance
 	}
-	if op.copies && err != nil {
-		changes[c.unused+"/run"] = anyValue
+	if r.attempt(ctx, op.name, op.request, c, changes) == nil {
+		r.successes.Add(1)
 	}
-	r.note("reply to %s %s: %v", op.name, c.name, err)
-	r.record(changes, began, err)
+}
+
+func (r *randomRun) attempt(ctx context.Context, what string, request step, c *call, changes func(*call) facts) (err error) {
+	for range maxAttempts {
+		r.lookUpGuest(ctx, c)
+		r.note("request on %s: %s %s (destination %s, new %s)", c.host, what, c.name, c.destination, c.unused)
+		began := time.Now()
+		err = request(ctx, c)
+		r.note("reply to %s %s: %v", what, c.name, err)
+		if changes != nil {
+			r.record(changes(c), began, err)
+		}
+		if err == nil || api.AsError(err).Code != api.Unreachable && api.AsError(err).Code != api.Conflict || !wait.Sleep(ctx, retryDelay) {
+			break
+		}
+	}
+	return err
+}
+
+// lookUpGuest finds the guest's present name, and replaces a destination that is its owner.
+func (r *randomRun) lookUpGuest(ctx context.Context, c *call) {
+	guests, _ := c.client.VMs(ctx) // the request reports a dead agent
+	for _, v := range guests {
+		if r.noteCheckpoint(v); guestID(v.Name) != c.id {
+			continue
+		}
+		if c.name = v.Name; v.Owner == c.destination {
+			c.destination = r.Nodes()[(slices.Index(r.Nodes(), r.Node(v.Owner))+1)%len(r.Nodes())].Name
+		}
+	}
 }
 
 func (r *randomRun) record(changes facts, began time.Time, err error) {
@@ -222,9 +250,6 @@ func (r *randomRun) record(changes facts, began time.Time, err error) {
 	defer r.writesMu.Unlock()
 	for key, value := range changes {
 		r.writes[key] = append(r.writes[key], write{value, began, time.Now(), err})
-	}
-	if err == nil {
-		r.successes++
 	}
 }
 
@@ -236,7 +261,7 @@ func (r *randomRun) checkFacts(now facts) error {
 		}
 		isPossible := func(w write) bool {
 			mayBeInTransit := w.err != nil && (api.AsError(w.err).Code == api.Unreachable || errors.Is(w.err, context.DeadlineExceeded))
-			return (w.value == anyValue || w.value == now[key]) && (mayBeInTransit || w.value == anyValue ||
+			return (w.value == anyValue || w.value == now[key]) && (mayBeInTransit ||
 				!slices.ContainsFunc(writes, func(later write) bool { return later.err == nil && later.began.After(w.ended) }))
 		}
 		if slices.ContainsFunc(writes, func(w write) bool { return w.err == nil }) && !slices.ContainsFunc(writes, isPossible) {
