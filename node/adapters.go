@@ -90,6 +90,10 @@ func (l localSide) AdoptRoster(roster *records.Roster) error {
 	return l.n.membership.AdoptPeerRoster(context.Background(), roster)
 }
 
+func (l localSide) CommitSetting(ctx context.Context, key string, next func(records.Setting) (records.Setting, error)) error {
+	return l.n.membership.CommitSetting(ctx, key, next)
+}
+
 // agentForGuests implements guest.Agent.
 type agentForGuests struct {
 	n     *Node

@@ -8,7 +8,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"time"
 
 	"vmctl/ha/wire"
 	"vmctl/node/api"
@@ -197,7 +196,7 @@ func (n *Node) wirePlatform(ctx context.Context, p *parts) (err error) {
 // wireGuests builds what runs and replicates guests.
 func (n *Node) wireGuests(ctx context.Context, p *parts) error {
 	config, peers := n.config, n.base.Peers
-	p.catalog = backup.NewCatalog(n.db, peers.TriggerSync)
+	p.catalog = backup.NewCatalog(n.db, peers)
 	p.repos = backup.NewRepositories(p.catalog, p.store)
 	p.planner = guest.NewStartPlanner(config.Name, peers, n.base.Journal, n.base.Alarms)
 	deps := guest.NodeDeps{
@@ -273,14 +272,8 @@ func (n *Node) wireHost(_ context.Context, p *parts) error {
 func (n *Node) newWebConsole() *web.Server {
 	record, peers := n.trail.RecordWebConsoleEvent, n.base.Peers
 	host, _, _ := net.SplitHostPort(n.config.Advertise.Last()) // the first may be a direct cable, which no browser reaches
-	// A new token may be used on another node at once.
-	shareAccounts := func() {
-		if len(peers.SyncAllWithin(context.Background(), time.Second)) < len(peers.Names()) {
-			peers.TriggerSync()
-		}
-	}
 	return &web.Server{
-		Authenticator: web.NewAuthenticator(n.db, shareAccounts, record), Options: records.NewLocalSettings[api.ConsoleOptions](n.db, "console"),
+		Authenticator: web.NewAuthenticator(n.db, peers, record), Options: records.NewLocalSettings[api.ConsoleOptions](n.db, "console"),
 		Socket: n.APISocketPath(), CertificateDir: n.config.StateDir, Host: host,
 		RecordEvent: record, Audit: n.trail, OnStatusChange: peers.TriggerSync, Alarm: n.alarm("console"), Log: n.log,
 	}
@@ -308,6 +301,9 @@ func (n *Node) wireMembership(_ context.Context, p *parts) error {
 	maps.Copy(n.handlers, votes.Handlers())
 	n.advertisers = append(n.advertisers, p.reporter)
 	n.run(etcd.Run, thirdVotes.Run, n.leaseAlarms.Run, n.membership.WatchMembers, n.tiebreaker.WatchFenceDevice, p.topology.Run)
+	conflicts := &membership.Conflicts{Base: n.base}
+	b.Conflicts = conflicts
+	n.run(conflicts.Run, n.tiebreaker.ApplySettings, n.membership.PullSettings)
 	return nil
 }
 

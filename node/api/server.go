@@ -33,6 +33,7 @@ type Backend struct {
 	Hosts          MaintenanceManager
 	Thirds         TiebreakerManager
 	Grower         ClusterGrower
+	Conflicts      ConflictResolver
 	Promoter       ClusterPromoter
 	OthersMeasurer OthersUsageReporter
 	Verifier       ReplicaVerifier

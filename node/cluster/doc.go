@@ -8,7 +8,7 @@
 //
 // Invariants:
 //   - A node stores its state durably before it advertises it.
-//   - Records may arrive late, twice, or in any order. The newer record wins.
+//   - Records may arrive late, twice, or in any order. The newer record wins, and concurrent changes of a setting are all kept.
 //   - A node that has left a cluster accepts no further records from it.
 //   - Every call to another node names that node. Members resolves the name when it dials, and
 //     refuses a name that is not a member's.

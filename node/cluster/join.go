@@ -255,17 +255,17 @@ func (m *Members) RequestAdmission(ctx context.Context, memberAddr, tokenText st
 	return Admission{extra.Mode, record, extra.Sponsor}, nil
 }
 
-// Enter makes this node a member. The caller must be on the lease core's goroutine, and reload the core.
-func (m *Members) Enter(a Admission) error {
+// Enter makes this node a member, in one transaction with the given change. The caller must be on the lease core's goroutine, and reload the core.
+func (m *Members) Enter(a Admission, with func(*store.Tx) error) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.identity != nil {
 		return model.Errorf(model.Conflict, "join: this node has entered cluster %s meanwhile", m.record.Identity.ClusterName)
 	}
 	if !a.record.Roster.IsActive() {
-		return m.save(a.record)
+		return m.save(a.record, with)
 	}
-	return m.save(a.record, func(tx *store.Tx) error { return lease.MigrateToSeats(tx, ha.NodeID(m.self), ha.NodeID(a.sponsor)) })
+	return m.save(a.record, with, func(tx *store.Tx) error { return lease.MigrateToSeats(tx, ha.NodeID(m.self), ha.NodeID(a.sponsor)) })
 }
 
 // Joins returns how often a node has joined the cluster.

@@ -3,8 +3,10 @@ package cluster
 import (
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
+	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/store"
 )
@@ -54,24 +56,42 @@ func (x *RecordSyncer) MergeFromPeer(node string, theirs SyncMessage) error {
 	case !theirs.Brief:
 		peer.versions = theirs.versions()
 	}
+	if peer.settings = nil; !x.members.IsGrown() {
+		peer.settings = ours.userSettings
+	}
 	peer.info, peer.digests, peer.infoSeq = theirs.Node, theirs.Digest != 0, peer.infoSeq+1
 	return nil
 }
 
 // storeNewer stores the newer records of a message in one transaction, and returns the guest records among them.
 func (x *RecordSyncer) storeNewer(node string, theirs SyncMessage) (guests map[string]records.Guest, err error) {
+	x.mu.Lock()
+	shared := x.peer(node).settings
+	x.mu.Unlock()
+	hasCatalog := !theirs.Brief && (theirs.Digest != 0 || !x.members.IsGrown()) // another node that is joining sends no digest
+	var leftOut []string
+	var hasJoined bool
 	err = x.db.UpdateIfChanged(func(tx *store.Tx) (err error) {
 		guests, err = mergeTable(tx, records.Guests, theirs.Guests, func(received, stored records.Guest, isKnown bool) (records.Guest, bool) {
 			return withDroppedSettings(received, stored, node, theirs.Node), isKnown || !received.Removed
 		})
-		if err == nil {
-			_, err = mergeTable(tx, records.SharedSettings, theirs.Settings, nil)
+		if err == nil && isJoining(tx) {
+			if shared, hasJoined = nil, hasCatalog; hasCatalog {
+				leftOut, err = adoptCatalog(tx, x.writer(), theirs.Backups)
+			}
+			theirs.Backups = nil
 		}
-		if err == nil {
-			_, err = mergeTable(tx, records.Backups, theirs.Backups, nil)
+		if err != nil {
+			return err
 		}
-		return err
+		return mergeSettings(tx, node, theirs, shared)
 	})
+	if err == nil && hasJoined {
+		if x.TriggerSync(); len(leftOut) > 0 {
+			x.monitor.journal.Record(events.Warning, "cluster-joined", "",
+				"the cluster has another backup target of the same name, so this node discards "+strings.Join(leftOut, ", and "))
+		}
+	}
 	return guests, err
 }
 
@@ -159,29 +179,4 @@ func withDroppedSettings(received, stored records.Guest, sender string, info Nod
 		migration.Protection.FastFailover, received.Migration = true, &migration
 	}
 	return received
-}
-
-// DeleteClusterSettingsLocally deletes this node's copy of the cluster-wide settings without
-// notifying other nodes, and returns the keys that had a value. A node calls it when it joins a
-// cluster, so that the user accounts of its former cluster do not enter the new one. The caller
-// must first call SuspendPeerRecordMerges.
-func (x *RecordSyncer) DeleteClusterSettingsLocally() (deletedKeys []string, err error) {
-	err = x.db.Update(func(tx *store.Tx) error {
-		var keys []string
-		for row, err := range records.SharedSettings.ScanPrefix(tx, "") {
-			if err != nil {
-				return err
-			}
-			if keys = append(keys, row.Key); len(row.Value.Value) > 0 {
-				deletedKeys = append(deletedKeys, row.Key)
-			}
-		}
-		for _, key := range keys {
-			if err := records.SharedSettings.DeleteIfExists(tx, key); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	return deletedKeys, err
 }

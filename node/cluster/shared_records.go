@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/cespare/xxhash/v2"
 
@@ -19,6 +20,8 @@ type sharedRecords struct {
 	versions map[string]records.GuestRecordVersion
 	settings map[string]records.Setting
 	backups  map[string]records.BackupCatalogEntry
+	// userSettings holds those of settings and backups that users change.
+	userSettings map[string]records.Setting
 	// digest is equal on two nodes if neither has anything to send to the other.
 	digest uint64
 }
@@ -62,6 +65,7 @@ func newSharedRecords(guests map[string]*store.Row[records.Guest], settings map[
 	s := &sharedRecords{
 		guests: guests, versions: make(map[string]records.GuestRecordVersion, len(guests)),
 		settings: make(map[string]records.Setting, len(settings)), backups: make(map[string]records.BackupCatalogEntry, len(backups)),
+		userSettings: map[string]records.Setting{},
 	}
 	var buf []byte
 	add := func(table byte, key string, version ...uint64) { // a sum does not depend on the order
@@ -83,14 +87,29 @@ func newSharedRecords(guests map[string]*store.Row[records.Guest], settings map[
 	}
 	for key, row := range settings {
 		s.settings[key] = row.Value
-		add('s', key, uint64(row.Value.Changed.UnixNano()))
+		if add('s', key, stamps(row.Value.Changed, row.Value.History)...); records.IsUserSetting(key) {
+			s.userSettings[key] = row.Value
+		}
 	}
 	for key, row := range backups {
 		s.backups[key] = row.Value
-		add('b', key, uint64(row.Value.Changed.UnixNano()))
+		if add('b', key, stamps(row.Value.Changed, row.Value.History)...); records.IsBackupSetting(key) {
+			s.userSettings[key] = row.Value.AsSetting()
+		}
 	}
 	s.digest |= 1 // 0 means that a node sends no digest
 	return s
+}
+
+// stamps identifies a version of a setting. Without a conflict it does so as release 0.3.0 does, so that their digests match.
+func stamps(changed time.Time, history *records.History) []uint64 {
+	list := []uint64{uint64(changed.UnixNano())}
+	if history != nil && len(history.Heads) > 1 {
+		for _, head := range history.Heads {
+			list = append(list, uint64(head.Stamp))
+		}
+	}
+	return list
 }
 
 // maxBatchBytes limits the size of the guest records in one message. It is well below the maximum

@@ -36,6 +36,8 @@ type Local interface {
 	MergeGuestRecord(id string, record records.Guest)
 	// AdoptRoster receives a newer roster.
 	AdoptRoster(*records.Roster) error
+	// CommitSetting changes a setting in the etcd of a grown cluster; see registry.Registry.UpdateSetting.
+	CommitSetting(ctx context.Context, key string, next func(committed records.Setting) (records.Setting, error)) error
 }
 
 // Reachability tells which nodes answer. lease.Driver implements it.
@@ -69,6 +71,7 @@ type peerSync struct {
 	info     NodeInfo                              // its latest advertised info
 	infoSeq  uint64                                // counts the updates of info
 	versions map[string]records.GuestRecordVersion // its record versions at the last sync; replaced, never modified
+	settings map[string]records.Setting // the user settings after the last sync of a pair, or nil
 	digests  bool                                  // it accepts brief messages
 	kick     chan struct{}                         // capacity 1; requests a sync
 }
@@ -156,8 +159,9 @@ func (x *RecordSyncer) SyncWith(ctx context.Context, nodeName string) error {
 	// Take and release the merge lock, to wait for a cluster join in progress. The join must delete
 	// this node's old settings before a sync can send them to the new cluster.
 	x.SuspendPeerRecordMerges()()
+	isJoining := x.isJoining()
 	x.mu.Lock()
-	brief := x.peer(nodeName).digests
+	brief := x.peer(nodeName).digests && !isJoining
 	x.mu.Unlock()
 	for range maxRounds {
 		if done, err := x.round(ctx, nodeName, brief); done || err != nil {
@@ -241,6 +245,7 @@ func (x *RecordSyncer) messageFor(node string, brief bool) (SyncMessage, error) 
 	record, _ := x.members.MembershipAndTLSIdentity()
 	info := x.local.Info()
 	state, diverged := x.self.AdminState(), x.local.DivergedDisks()
+	isJoining := x.isJoining() // before the records are loaded, which the end of a join changes
 	all, err := x.cache.load(x.db)
 	if err != nil {
 		return SyncMessage{}, err
@@ -250,7 +255,9 @@ func (x *RecordSyncer) messageFor(node string, brief bool) (SyncMessage, error) 
 	x.mu.Unlock()
 	k, err := all.delta(peerVersions, brief)
 	k.Witnesses, k.Roster, k.Node, k.State, k.Diverged = record.Witnesses, record.Roster, info, state, diverged
-	if record.Roster.IsActive() {
+	if isJoining {
+		k.Backups = nil
+	} else if record.Roster.IsActive() {
 		k.Digest = all.digest
 	}
 	return k, err

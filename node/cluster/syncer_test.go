@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -49,6 +50,10 @@ func (mergedGuests) DivergedDisks() map[string][]records.DivergedDisks  { return
 func (m mergedGuests) MergeGuestRecord(id string, record records.Guest) { m[id] = record }
 func (mergedGuests) AdoptRoster(*records.Roster) error {
 	return errors.New("no test sends a newer roster")
+}
+
+func (mergedGuests) CommitSetting(context.Context, string, func(records.Setting) (records.Setting, error)) error {
+	return errors.New("there is no etcd")
 }
 
 // syncNode is a member of a cluster whose syncs need no network.
@@ -203,7 +208,10 @@ func TestMergeTable(t *testing.T) {
 func TestNewerBackupRecordWins(t *testing.T) {
 	x := newSyncNode(t, "a")
 	at := func(seconds int, url string) records.BackupCatalogEntry {
-		return records.BackupCatalogEntry{Changed: time.Unix(int64(seconds), 0), Removed: url == "", Target: &records.BackupTarget{Name: "nas", URL: url}}
+		if url == "" {
+			return records.BackupCatalogEntry{Changed: time.Unix(int64(seconds), 0), Removed: true}
+		}
+		return records.BackupCatalogEntry{Changed: time.Unix(int64(seconds), 0), Target: &records.BackupTarget{Name: "nas", URL: url}}
 	}
 	for _, step := range []struct {
 		received records.BackupCatalogEntry
@@ -216,7 +224,7 @@ func TestNewerBackupRecordWins(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := ours.Backups["place/nas"]; got.Target.URL != step.want || got.Removed != (step.want == "") {
+		if got := ours.Backups["place/nas"]; got.Removed != (step.want == "") || !got.Removed && got.Target.URL != step.want {
 			t.Errorf("after merging %+v: got %+v, want %s", step.received, got, step.want)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"vmctl/vm/specs"
 )
 
-// BackupCatalogEntry is an entry of the backup catalog, which all nodes store. The last write wins.
+// BackupCatalogEntry is an entry of the backup catalog, which all nodes store. Changed and History are as in a Setting.
 type BackupCatalogEntry struct {
 	Changed time.Time `msgpack:"changed"`
 	Removed bool      `msgpack:"removed,omitempty"` // the entry was deleted; the tombstone stays because a node may be unreachable
@@ -19,6 +19,8 @@ type BackupCatalogEntry struct {
 	RestoreTest *RestoreTest  `msgpack:"trial,omitempty"`
 
 	Damage *DamagedBackups `msgpack:"damage,omitempty"`
+
+	History *History `msgpack:"history,omitempty"` // of a target or plan
 }
 
 // NewerThan reports whether catalog entry b supersedes other. The later change wins. Of two copies

@@ -11,15 +11,19 @@ import (
 	"vmctl/vm/hostdev"
 )
 
-// Setting is a stored user setting. The last write wins. A node also passes on settings that it
-// does not understand.
+// Setting is a stored setting. A node also passes on settings that it does not understand.
 type Setting struct {
+	// Changed rises with every change, even if the clock does not. It orders the copies that have no History.
 	Changed time.Time `msgpack:"changed"`
 	Value   []byte    `msgpack:"value"` // empty is a tombstone, kept for the other nodes
+	// History is set in the settings that users change. Release 0.3.0 drops it.
+	History *History `msgpack:"history,omitempty"`
 }
 
-// NewerThan reports whether s supersedes other.
-func (s Setting) NewerThan(other Setting) bool { return s.Changed.After(other.Changed) }
+// NewerThan reports whether s supersedes other, if one of them has no History.
+func (s Setting) NewerThan(other Setting) bool {
+	return s.Changed.After(other.Changed) || s.Changed.Equal(other.Changed) && s.History != nil && other.History == nil
+}
 
 // SharedSettings holds the settings that are replicated between the nodes.
 var (
@@ -35,7 +39,7 @@ type Settings[T any] struct {
 	changed  func()
 }
 
-// NewSharedSettings returns settings that all nodes share. changed is called after each write, to pass it on.
+// NewSharedSettings returns records that the agents write and share; see also UserSettings. changed is called after each write, to pass it on.
 func NewSharedSettings[T any](db *store.DB, kind string, changed func()) Settings[T] {
 	return Settings[T]{db, kind, true, changed}
 }
@@ -71,12 +75,11 @@ func (s Settings[T]) All() (map[string]T, error) {
 }
 
 // Set stores a setting, or removes it if value is nil.
-func (s Settings[T]) Set(name string, value *T) (err error) {
-	key, next := s.kind+"/"+name, Setting{Changed: time.Now()}
-	if value != nil {
-		if next.Value, err = msgpack.Marshal(value); err != nil {
-			return err
-		}
+func (s Settings[T]) Set(name string, value *T) error {
+	key := s.kind + "/" + name
+	data, err := encode(value)
+	if err != nil {
+		return err
 	}
 	table := s.table()
 	defer s.changed()
@@ -88,10 +91,7 @@ func (s Settings[T]) Set(name string, value *T) (err error) {
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
 			return err
 		}
-		if !next.Changed.After(row.Value.Changed) { // the stored value's timestamp is in the future (clock skew), but this write must still win
-			next.Changed = row.Value.Changed.Add(1)
-		}
-		_, err = table.Put(tx, key, next)
+		_, err = table.Put(tx, key, Setting{Changed: stampAfter(row.Value.Changed, time.Now()), Value: data})
 		return err
 	})
 }

@@ -1,4 +1,4 @@
-// Package registry keeps the roster of a grown cluster, the names of its guests and their reserved
+// Package registry keeps the roster of a grown cluster, its settings, the names of its guests and their reserved
 // seats in etcd, and runs the embedded etcd.
 //
 // Invariants:

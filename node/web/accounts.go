@@ -49,7 +49,7 @@ type Authenticator struct {
 	// on it.
 	PBKDF2Iterations int
 
-	accounts records.Settings[account]
+	accounts records.UserSettings[account]
 	record   func(kind, text string)
 	hashing  chan struct{} // semaphore that allows one password hash at a time, so that logins cannot take the CPUs from the guests
 
@@ -58,11 +58,11 @@ type Authenticator struct {
 	attempts loginAttempts
 }
 
-// NewAuthenticator returns an Authenticator that stores its accounts in db. It calls notifyPeer
-// after an account has changed, and recordEvent to write to the event log.
-func NewAuthenticator(db *store.DB, notifyPeer func(), recordEvent func(kind, text string)) *Authenticator {
+// NewAuthenticator returns an Authenticator that stores its accounts in db, through writer. It calls
+// recordEvent to write to the event log.
+func NewAuthenticator(db *store.DB, writer records.SettingWriter, recordEvent func(kind, text string)) *Authenticator {
 	return &Authenticator{
-		accounts: records.NewSharedSettings[account](db, "account", notifyPeer),
+		accounts: records.NewUserSettings[account](db, records.KindAccount, writer),
 		record:   recordEvent, PBKDF2Iterations: 600_000, hashing: make(chan struct{}, 1), sessions: map[string]session{}, attempts: loginAttempts{},
 	}
 }
@@ -127,7 +127,7 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 		stored.Hash = hashSecret(a.Secret)
 	}
 	if err == nil {
-		err = k.accounts.Set(a.Name, &stored)
+		err = k.accounts.Replace(a.Name, previous, &stored)
 	}
 	if err != nil {
 		return api.Account{}, err

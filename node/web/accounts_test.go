@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/records"
 	"vmctl/store"
 )
 
@@ -19,7 +20,7 @@ func TestAuthentication(t *testing.T) {
 	}
 	defer db.Close()
 	synctest.Test(t, func(t *testing.T) {
-		k, from := NewAuthenticator(db, func() {}, func(_, _ string) {}), netip.MustParseAddr("192.0.2.1")
+		k, from := NewAuthenticator(db, records.LocalWriter{DB: db}, func(_, _ string) {}), netip.MustParseAddr("192.0.2.1")
 		k.PBKDF2Iterations = 1
 		const password = "twelve letters"
 		set := func(a api.Account) string {

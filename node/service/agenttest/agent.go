@@ -197,6 +197,10 @@ func (l localSide) AdoptRoster(roster *records.Roster) error {
 	return l.n.Membership.AdoptPeerRoster(l.n.T.Context(), roster)
 }
 
+func (l localSide) CommitSetting(ctx context.Context, key string, next func(records.Setting) (records.Setting, error)) error {
+	return l.n.Membership.CommitSetting(ctx, key, next)
+}
+
 // SetFenceDevice replaces Tiebreaker with one that has the device, which may be nil.
 func (n *Agent) SetFenceDevice(device *fence.Device) { n.Tiebreaker = n.newTiebreaker(device) }
 

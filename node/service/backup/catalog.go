@@ -7,25 +7,33 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/cluster"
 	"vmctl/node/records"
 	"vmctl/store"
 )
 
 // Catalog is the cluster's record of backup targets, plans, restore tests and per-guest backup
-// status. Its rows are replicated to all nodes, and the latest change wins. It is distinct from the
+// status. Its rows are replicated to all nodes. It is distinct from the
 // repository catalog that is stored inside each target.
 type Catalog struct {
-	db          *store.DB
-	triggerSync func()
+	db    *store.DB
+	peers *cluster.Peers
 }
 
-// NewCatalog returns a Catalog that calls triggerSync after each change, to have it sent to the other nodes.
-func NewCatalog(db *store.DB, triggerSync func()) *Catalog {
-	return &Catalog{db: db, triggerSync: triggerSync}
-}
+// NewCatalog returns a Catalog whose changes are sent to peers.
+func NewCatalog(db *store.DB, peers *cluster.Peers) *Catalog { return &Catalog{db: db, peers: peers} }
 
 // update applies change to a row and stores the result. If change fails, the row is not modified.
 func (c *Catalog) update(key string, change func(*records.BackupCatalogEntry) error) error {
+	if records.IsBackupSetting(key) {
+		return c.peers.ChangeSetting(key, func(current records.Setting) ([]byte, error) {
+			next, err := current.AsBackupEntry()
+			if next.Removed = false; err == nil {
+				err = change(&next)
+			}
+			return next.AsSetting().Value, err
+		})
+	}
 	err := c.db.Update(func(tx *store.Tx) error {
 		row, err := records.Backups.Get(tx, key)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
@@ -46,7 +54,7 @@ func (c *Catalog) update(key string, change func(*records.BackupCatalogEntry) er
 		return err
 	})
 	if err == nil {
-		c.triggerSync()
+		c.peers.TriggerSync()
 	}
 	return err
 }

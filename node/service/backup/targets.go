@@ -92,6 +92,9 @@ func (ts *Targets) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api
 			WithHint("Use that target, or give this one its own directory or prefix. " +
 				"Disks that rotate through one path are one target: add each under the same name.")
 	}
+	if err := ts.Peers.CheckSettingsWritable(ctx); err != nil { // a new repository is useless unless its key is stored
+		return api.BackupTarget{}, service.Prefixed(op, err)
+	}
 	created, err := ts.repos.openOrInit(ctx, &p, o.Key == "", o.DryRun)
 	if err != nil {
 		return api.BackupTarget{}, targetError(op, err)
@@ -100,7 +103,14 @@ func (ts *Targets) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api
 		return api.BackupTarget{Name: p.Name, URL: p.URL}, nil
 	}
 	// Store the target even if the client has disconnected, or a generated key would be lost.
-	if err := ts.catalog.update(records.BackupTargetKey(p.Name), func(r *records.BackupCatalogEntry) error { r.Target = &p; return nil }); err != nil {
+	err = ts.catalog.update(records.BackupTargetKey(p.Name), func(r *records.BackupCatalogEntry) error {
+		if r.Target != nil && *r.Target != p && !slices.Contains(all, *r.Target) {
+			return records.ChangedMeanwhileError("target " + p.Name)
+		}
+		r.Target = &p
+		return nil
+	})
+	if err != nil {
 		return api.BackupTarget{}, err
 	}
 	ts.Journal.Record(events.Info, "backup-place-added", "", fmt.Sprintf("added backup target %s at %s", p.Name, p.URL))
@@ -188,7 +198,7 @@ func (ts *Targets) Places(ctx context.Context) ([]api.BackupTarget, error) {
 }
 
 // RemovePlace removes a backup target from all nodes. The data in the target is not deleted.
-func (ts *Targets) RemovePlace(_ context.Context, targetName string) error {
+func (ts *Targets) RemovePlace(ctx context.Context, targetName string) error {
 	if targetName == "" {
 		return api.Errorf(api.Usage, "the target name is empty")
 	}
@@ -201,6 +211,9 @@ func (ts *Targets) RemovePlace(_ context.Context, targetName string) error {
 			return api.Errorf(api.Conflict, "remove target %s: %s is still streaming its disks from there", targetName, g.Name()).
 				WithHint("`vmctl vm show %s` shows the progress.", g.Name())
 		}
+	}
+	if err := ts.Peers.CheckSettingsWritable(ctx); err != nil {
+		return service.Prefixed("remove target "+targetName, err)
 	}
 	guests, err := ts.catalog.guestStatuses("")
 	if err != nil {

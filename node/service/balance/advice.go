@@ -47,14 +47,18 @@ func sharedSettings[T any](b *Balancer, kind string) records.Settings[T] {
 	return records.NewSharedSettings[T](b.db, kind, b.Peers.TriggerSync)
 }
 
+func userSettings[T any](b *Balancer, kind string) records.UserSettings[T] {
+	return records.NewUserSettings[T](b.db, kind, b.Peers)
+}
+
 func (b *Balancer) isAuto() bool {
-	all, _ := sharedSettings[bool](b, "balance").All()
+	all, _ := userSettings[bool](b, records.KindBalance).All()
 	return all["auto"]
 }
 
 // SetAuto turns automatic load balancing on or off.
 func (b *Balancer) SetAuto(ctx context.Context, enabled bool) (api.BalanceRecommendation, error) {
-	if err := sharedSettings[bool](b, "balance").Set("auto", &enabled); err != nil {
+	if err := userSettings[bool](b, records.KindBalance).Set("auto", &enabled); err != nil {
 		return api.BalanceRecommendation{}, err
 	}
 	return b.Balance(ctx)

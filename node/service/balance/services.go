@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/records"
 	"vmctl/node/cluster"
 	"vmctl/node/peerapi"
 	"vmctl/node/task"
@@ -38,7 +39,7 @@ func (b *Balancer) SetService(_ context.Context, s api.LoadBalancedService) (api
 	if err = cmp.Or(err, network.CheckBridgeExists(s.Bridge)); err != nil {
 		return s, api.Errorf(api.Usage, "service %q: %v", s.Name, err)
 	}
-	all, err := sharedSettings[api.LoadBalancedService](b, "service").All()
+	all, err := userSettings[api.LoadBalancedService](b, records.KindService).All()
 	if delete(all, s.Name); err != nil || len(all) >= maxServices {
 		return s, cmp.Or(err, error(api.Errorf(api.Conflict, "the limit of %d services is reached", maxServices)))
 	}
@@ -47,20 +48,20 @@ func (b *Balancer) SetService(_ context.Context, s api.LoadBalancedService) (api
 			return s, api.Errorf(api.Conflict, "service %s: %s has that address", s.Name, other.Name).WithHint("One service may have several ports.")
 		}
 	}
-	return s, sharedSettings[api.LoadBalancedService](b, "service").Set(s.Name, &s)
+	return s, userSettings[api.LoadBalancedService](b, records.KindService).Set(s.Name, &s)
 }
 
 // RemoveService removes the named load-balanced service.
 func (b *Balancer) RemoveService(_ context.Context, name string) error {
-	if all, err := sharedSettings[api.LoadBalancedService](b, "service").All(); err == nil && all[name].Name == "" {
+	if all, err := userSettings[api.LoadBalancedService](b, records.KindService).All(); err == nil && all[name].Name == "" {
 		return api.Errorf(api.NotFound, "no service is named %q", name).WithHint("`vmctl balance service ls` lists them.")
 	}
-	return sharedSettings[api.LoadBalancedService](b, "service").Set(name, nil)
+	return userSettings[api.LoadBalancedService](b, records.KindService).Set(name, nil)
 }
 
 // Services lists the load-balanced services. If localOnly is set, it does not ask the other nodes.
 func (b *Balancer) Services(ctx context.Context, localOnly bool) ([]api.LoadBalancedService, error) {
-	all, err := sharedSettings[api.LoadBalancedService](b, "service").All()
+	all, err := userSettings[api.LoadBalancedService](b, records.KindService).All()
 	var remote []api.LoadBalancedService
 	if !localOnly && len(all) > 0 {
 		peerCtx, cancel := context.WithTimeout(ctx, 2*time.Second)

@@ -34,8 +34,8 @@ func New(base service.Base, db *store.DB, host hostdev.Host, capacity *capacity.
 const maxHostDevices = 256
 
 // Mappings returns the stored mappings, by name.
-func (s *Service) Mappings() records.Settings[records.HostDevice] {
-	return records.NewSharedSettings[records.HostDevice](s.db, "device", s.Peers.TriggerSync)
+func (s *Service) Mappings() records.UserSettings[records.HostDevice] {
+	return records.NewUserSettings[records.HostDevice](s.db, records.KindDevice, s.Peers)
 }
 
 func (s *Service) find(location string) (hostdev.Device, error) {
@@ -169,7 +169,11 @@ func (s *Service) AddDevice(ctx context.Context, options api.HostDeviceOptions, 
 	if options.DryRun {
 		return view, nil
 	}
-	return view, s.store(ctx, options.Name, &device, "device-added", "mapped")
+	if err := s.Mappings().Replace(options.Name, old, &device); err != nil {
+		return view, err
+	}
+	s.Journal.Record(events.Info, "device-added", "", "device "+options.Name+" was mapped")
+	return view, nil
 }
 
 // merged applies the requested mappings to the stored ones.
@@ -230,14 +234,9 @@ func (s *Service) RemoveDevice(ctx context.Context, name string) error {
 	if _, refusal := s.checkDeviceAvailable(specs.Spec{}, specs.Device{Name: name}); refusal != nil {
 		return refusal
 	}
-	return s.store(ctx, name, nil, "device-removed", "removed")
-}
-
-func (s *Service) store(ctx context.Context, name string, device *records.HostDevice, eventKind, outcome string) error {
-	if err := s.Mappings().Set(name, device); err != nil {
+	if err := s.Mappings().Set(name, nil); err != nil {
 		return err
 	}
-	s.Journal.Record(events.Info, eventKind, "", "device "+name+" was "+outcome)
-	s.Peers.SyncAll(ctx) // the user's next command may go to another node
+	s.Journal.Record(events.Info, "device-removed", "", "device "+name+" was removed")
 	return nil
 }

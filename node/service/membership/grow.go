@@ -46,6 +46,9 @@ func (s *Service) Grow(ctx context.Context, options api.GrowOptions) (api.Cluste
 	if err := s.Peers.SyncIfReachable(ctx, peer.Name); err != nil {
 		return api.Cluster{}, api.Errorf(api.Unreachable, "%s: node %s does not answer: %v", attempt, peer.Name, err)
 	}
+	if err := s.reporter.awaitPeerConfig(ctx, attempt, peer.Name); err != nil {
+		return api.Cluster{}, err
+	}
 	core, err := s.core.GuestStatus(ctx, "")
 	if err != nil {
 		return api.Cluster{}, err
@@ -228,8 +231,11 @@ func (s *Service) SetOptions(ctx context.Context, options api.ClusterOptions) (a
 		return api.Cluster{}, api.Errorf(api.Usage, "reprotect after %g s: use a time from %v to 30 days", seconds, minReprotectAfter)
 	}
 	after := service.Seconds(options.ReprotectAfterSeconds)
-	change := func(roster *records.Roster) error { roster.ReprotectAfter = after; return nil }
-	if err := updateRoster(ctx, s.Base, s.registry, "change the cluster's settings", change); err != nil {
+	const attempt = "change the cluster's settings"
+	if !s.Peers.Members.IsGrown() {
+		return api.Cluster{}, errNotGrown(attempt)
+	}
+	if err := s.adopter.changeSetting(ctx, s.registry, attempt, settingReprotect, clusterSetting{Duration: after}); err != nil {
 		return api.Cluster{}, err
 	}
 	s.Journal.Record(events.Info, "cluster-changed", "",

@@ -22,6 +22,7 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/service/capacity"
 	"vmctl/node/transport"
+	"vmctl/store"
 	"vmctl/vm/wait"
 )
 
@@ -96,16 +97,17 @@ func (s *Service) enter(ctx context.Context, addr, token string) (mode ha.Tiebre
 		names = append(names, g.Name())
 	}
 	admission, err := s.Peers.Members.RequestAdmission(ctx, addr, token, names)
+	var dropped []string
+	discard := func(tx *store.Tx) (err error) { dropped, err = cluster.DiscardOwnSettings(tx); return err }
 	if err == nil {
-		err = s.adopter.reloadCoreAfter(context.WithoutCancel(ctx), admission.Joins(), func() error { return s.Peers.Members.Enter(admission) })
+		err = s.adopter.reloadCoreAfter(context.WithoutCancel(ctx), admission.Joins(), func() error { return s.Peers.Members.Enter(admission, discard) })
 	}
 	if mode = admission.Mode; err != nil {
 		return mode, err
 	}
-	dropped, err := s.Peers.Syncer.DeleteClusterSettingsLocally()
 	if len(dropped) > 0 {
 		s.Journal.Record(events.Warning, "cluster-joined", "",
-			"this node adopts the cluster's users, tokens and services and discards its own: "+strings.Join(dropped, ", "))
+			"this node adopts the cluster's settings and discards its own: "+strings.Join(dropped, ", "))
 	}
 	return mode, err
 }
@@ -163,7 +165,12 @@ func (s *Service) mode(ctx context.Context) (mode ha.TiebreakerMode) {
 // ServeJoin handles another node's request to join the cluster.
 func (s *Service) ServeJoin(ctx context.Context, conn *wire.Conn, _ wire.Hello) {
 	var request transport.JoinRequest
-	err := transport.ServeCall(conn, &request, func() (any, error) {
+	err := transport.ServeCall(conn, &request, func() (_ any, err error) {
+		defer func() {
+			if err == nil {
+				err = s.Peers.Syncer.ExpectNewcomer(request.Node)
+			}
+		}()
 		if s.Peers.Members.IsGrown() {
 			return s.admitToRoster(ctx, request, conn)
 		}

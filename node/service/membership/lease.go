@@ -10,7 +10,6 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/fence"
-	"vmctl/node/records"
 	"vmctl/node/service"
 )
 
@@ -42,13 +41,7 @@ func (t *Tiebreaker) SetLease(ctx context.Context, change api.LeaseChange) (api.
 	if length == ha.DefaultLeaseTiming().Lease {
 		length = 0
 	}
-	var err error
-	if t.Peers.Members.IsGrown() {
-		err = updateRoster(ctx, t.Base, t.registry, "set the lease duration", func(roster *records.Roster) error { roster.Lease = length; return nil })
-	} else {
-		err = t.changeConfig(ctx, func(config *ha.ClusterConfig) { config.Lease = length })
-	}
-	if err != nil {
+	if err := t.change(ctx, "set the lease duration", settingLease, clusterSetting{Duration: length}); err != nil {
 		return api.Cluster{}, err
 	}
 	out, err := t.reporter.Cluster(ctx)

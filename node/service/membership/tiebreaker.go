@@ -14,12 +14,10 @@ import (
 	"vmctl/node/fence"
 	"vmctl/node/lease"
 	"vmctl/node/peerapi"
-	"vmctl/node/records"
 	"vmctl/node/registry"
 	"vmctl/node/service"
 	"vmctl/node/task"
 	"vmctl/node/transport"
-	"vmctl/vm/wait"
 )
 
 // Tiebreaker configures the lease duration and what prevents split brain: a witness, fencing or a preferred node. It
@@ -160,16 +158,14 @@ func (t *Tiebreaker) SetMode(ctx context.Context, change api.ModeChange) (api.Cl
 			return api.Cluster{}, err
 		}
 	}
-	err := t.changeConfig(ctx, func(config *ha.ClusterConfig) {
-		config.Mode, config.Witness, config.Bias, config.FenceDelay = mode, "", "", 0
-		switch mode {
-		case ha.ModePreferredNode:
-			config.Bias = ha.NodeID(change.Bias)
-		case ha.ModeFence:
-			config.FenceDelay = service.Seconds(change.DelaySeconds)
-		}
-	})
-	if err != nil {
+	value := clusterSetting{Mode: mode}
+	switch mode {
+	case ha.ModePreferredNode:
+		value.Bias = ha.NodeID(change.Bias)
+	case ha.ModeFence:
+		value.Duration = service.Seconds(change.DelaySeconds)
+	}
+	if err := t.change(ctx, "set the mode "+change.Mode, settingTiebreaker, value); err != nil {
 		return api.Cluster{}, err
 	}
 	texts := map[ha.TiebreakerMode]string{
@@ -209,28 +205,6 @@ func (t *Tiebreaker) checkBothFences(ctx context.Context, other string) error {
 	return err
 }
 
-// changeConfig is configure for a user's command. The nodes exchange their configuration as a whole, so a
-// change that is based on an old one would undo what the user has just changed on the peer.
-func (t *Tiebreaker) changeConfig(ctx context.Context, change func(*ha.ClusterConfig)) error {
-	peer, paired := t.Peers.Members.Peer()
-	if !paired {
-		return t.adopter.configure(ctx, change)
-	}
-	limited, cancel := context.WithTimeout(ctx, service.RequestTimeout)
-	defer cancel()
-	if t.Peers.SyncWith(limited, peer.Name) != nil { // a new peer answers before its heartbeats arrive, so always try
-		return t.adopter.configure(ctx, change)
-	}
-	info := t.Peers.Info(peer.Name)
-	for deadline := time.Now().Add(2 * service.RequestTimeout); t.reporter.ConfigGeneration(ctx) < info.ConfigGeneration; wait.Sleep(ctx, 20*time.Millisecond) {
-		if time.Now().After(deadline) || ctx.Err() != nil {
-			return api.Errorf(api.Conflict, "change the cluster's settings: a change on node %s has not arrived here yet", peer.Name).
-				WithHint("Try again, or run the command there.")
-		}
-	}
-	return t.adopter.configure(ctx, change)
-}
-
 // AddWitness enrols the cluster with the witness at addr and makes that witness the tiebreaker.
 func (t *Tiebreaker) AddWitness(ctx context.Context, addr, witnessToken string) (api.Witness, error) {
 	id := t.Peers.Members.Identity()
@@ -248,6 +222,9 @@ func (t *Tiebreaker) AddWitness(ctx context.Context, addr, witnessToken string) 
 	if err := t.checkTiebreakerChange(ctx, "add a witness"); err != nil {
 		return api.Witness{}, err
 	}
+	if err := t.Peers.CheckSettingsWritable(ctx); err != nil { // the enrolment uses the token up
+		return api.Witness{}, service.Prefixed("add a witness", err)
+	}
 	reply, err := id.EnrolWithWitness(ctx, addr, token)
 	if err != nil {
 		return api.Witness{}, cluster.ConnectErrorWithHint(err,
@@ -259,7 +236,8 @@ func (t *Tiebreaker) AddWitness(ctx context.Context, addr, witnessToken string) 
 		return api.Witness{}, err
 	}
 	t.Peers.SyncAll(ctx) // the other nodes need the address before they use the witness
-	if err := t.setWitness(ctx, "add a witness", ha.ModeWitness, witness.ID); err != nil {
+	value := clusterSetting{Mode: ha.ModeWitness, Witness: ha.NodeID(witness.ID), WitnessAddr: addr}
+	if err := t.change(ctx, "add a witness", settingTiebreaker, value); err != nil {
 		return api.Witness{}, err
 	}
 	role := "is now the tiebreaker"
@@ -268,13 +246,6 @@ func (t *Tiebreaker) AddWitness(ctx context.Context, addr, witnessToken string) 
 	}
 	t.Journal.Record(events.Info, "witness-added", "", fmt.Sprintf("the witness %s at %s %s", witness.Name, addr, role))
 	return api.Witness{Name: witness.Name, Addr: addr, Reachable: true}, nil
-}
-
-func (t *Tiebreaker) setWitness(ctx context.Context, attempt string, mode ha.TiebreakerMode, id string) error {
-	if t.Peers.Members.IsGrown() {
-		return updateRoster(ctx, t.Base, t.registry, attempt, func(roster *records.Roster) error { roster.Witness = id; return nil })
-	}
-	return t.changeConfig(ctx, func(config *ha.ClusterConfig) { config.Mode, config.Witness = mode, ha.NodeID(id) })
 }
 
 // RemoveWitness removes the witness from the cluster.
@@ -289,7 +260,7 @@ func (t *Tiebreaker) RemoveWitness(ctx context.Context) error {
 	if err := t.checkTiebreakerChange(ctx, "remove the witness"); err != nil {
 		return err
 	}
-	err = t.setWitness(ctx, "remove the witness", ha.ModeNone, "")
+	err = t.change(ctx, "remove the witness", settingTiebreaker, clusterSetting{Mode: ha.ModeNone})
 	if err == nil && len(cluster.Members) > 2 {
 		t.Journal.Record(events.Warning, "witness-removed", "", "the witness was removed: only nodes cast third votes now")
 	} else if err == nil {

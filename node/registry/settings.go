@@ -1,0 +1,142 @@
+package registry
+
+import (
+	"context"
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/hkdf"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/vmihailenco/msgpack/v5"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"vmctl/node/model"
+	"vmctl/node/records"
+)
+
+func (s session) settingKey(key string) string { return s.prefix + "settings/" + key }
+
+// settingCipher encrypts the settings. They include the keys of backups, and an external etcd has other readers.
+type settingCipher struct{ cipher.AEAD }
+
+func newSettingCipher(clusterSecret []byte) (settingCipher, error) {
+	key, err := hkdf.Key(sha256.New, clusterSecret, nil, "vmctl settings in etcd", 32)
+	if err != nil {
+		return settingCipher{}, err
+	}
+	block, err := aes.NewCipher(key)
+	if err != nil {
+		return settingCipher{}, err
+	}
+	aead, err := cipher.NewGCMWithRandomNonce(block)
+	return settingCipher{aead}, err
+}
+
+func (c settingCipher) encrypt(key string, setting records.Setting) ([]byte, error) {
+	plain, err := msgpack.Marshal(setting)
+	return c.Seal(nil, nil, plain, []byte(key)), err
+}
+
+func (c settingCipher) decrypt(key string, stored []byte) (setting records.Setting, _ error) {
+	var data []byte
+	err := msgpack.Unmarshal(stored, &data)
+	if err == nil {
+		data, err = c.Open(nil, nil, data, []byte(key))
+	}
+	if err == nil {
+		err = msgpack.Unmarshal(data, &setting)
+	}
+	if err != nil {
+		return setting, fmt.Errorf("decode the setting %s: %w", key, err)
+	}
+	return setting, nil
+}
+
+// withSettings calls operation if this node is a member according to etcd.
+func (r *Registry) withSettings(ctx context.Context, operation func(context.Context, session, settingCipher) error) error {
+	local := r.Cluster.Roster()
+	return r.do(ctx, local, func(ctx context.Context, s session) error {
+		roster, _, err := s.readRoster(ctx, local)
+		if err != nil {
+			return err
+		}
+		id := r.Cluster.Identity()
+		if id == nil || roster.Shrunk || !roster.Has(r.Node) {
+			return refusal{model.Errorf(model.Conflict, "the cluster has shrunk, or has removed this node")}
+		}
+		c, err := newSettingCipher(id.CAKey)
+		if err != nil {
+			return refusal{err}
+		}
+		return operation(ctx, s, c)
+	})
+}
+
+// UpdateSetting stores the setting that next returns, provided that the committed one has not changed since next saw it. It
+// calls next again otherwise. etcd has only the settings that were changed through it, so committed may be the zero Setting.
+func (r *Registry) UpdateSetting(ctx context.Context, key string, next func(committed records.Setting) (records.Setting, error)) error {
+	isInDoubt := false
+	err := r.withSettings(ctx, func(ctx context.Context, s session, c settingCipher) error {
+		for {
+			got, err := s.Get(ctx, s.settingKey(key))
+			if err != nil {
+				return err
+			}
+			setting, revision := records.Setting{}, int64(0)
+			for _, kv := range got.Kvs {
+				if setting, err = c.decrypt(key, kv.Value); err != nil {
+					return err
+				}
+				revision = kv.ModRevision
+			}
+			if setting, err = next(setting); err != nil {
+				return refusal{err}
+			}
+			data, err := c.encrypt(key, setting)
+			if err != nil {
+				return refusal{err}
+			}
+			written, err := s.putIf(ctx, clientv3.Compare(clientv3.ModRevision(s.settingKey(key)), "=", revision), s.settingKey(key), data)
+			if isInDoubt = err != nil; written || err != nil {
+				return err
+			}
+		}
+	})
+	var unavailable *model.Error
+	if isInDoubt && errors.As(err, &unavailable) {
+		unavailable.Message += "; the change may still take effect when etcd is back"
+	}
+	return err
+}
+
+// SettingsCursor is a position in the changes of the settings. The zero value is their beginning.
+type SettingsCursor struct {
+	prefix   string
+	revision int64
+}
+
+// SettingsSince returns the settings that were committed after a position, and the next position.
+func (r *Registry) SettingsSince(ctx context.Context, since SettingsCursor) (settings map[string]records.Setting, next SettingsCursor, _ error) {
+	settings = map[string]records.Setting{}
+	err := r.withSettings(ctx, func(ctx context.Context, s session, c settingCipher) error {
+		if since.prefix != s.prefix {
+			since.revision = 0
+		}
+		got, err := s.Get(ctx, s.settingKey(""), clientv3.WithPrefix(), clientv3.WithMinModRev(since.revision+1))
+		if err != nil {
+			return err
+		}
+		for _, kv := range got.Kvs {
+			key := strings.TrimPrefix(string(kv.Key), s.settingKey(""))
+			if settings[key], err = c.decrypt(key, kv.Value); err != nil {
+				return err
+			}
+		}
+		next = SettingsCursor{s.prefix, got.Header.Revision}
+		return nil
+	})
+	return settings, next, err
+}
