@@ -195,6 +195,16 @@ func (m Hotplugger) addBackends(ctx context.Context, d hotplugDevice, current ma
 // UnplugExtraDevices unplugs the devices that target does not have and shrinks the memory to
 // target.Memory. It fails with ErrUnplugTimeout if the guest does not cooperate.
 func (m Hotplugger) UnplugExtraDevices(ctx context.Context, target specs.Spec) error {
+	return m.unplug(ctx, target, m.removeBackends)
+}
+
+// ReleaseExtraDevices is the part of UnplugExtraDevices for which the guest must run. It leaves the backends, so the disk
+// mirrors can stay.
+func (m Hotplugger) ReleaseExtraDevices(ctx context.Context, target specs.Spec) error {
+	return m.unplug(ctx, target, func(context.Context, hotplugDevice) error { return nil })
+}
+
+func (m Hotplugger) unplug(ctx context.Context, target specs.Spec, onReleased func(context.Context, hotplugDevice) error) error {
 	wanted := m.devices(target)
 	for _, d := range slices.Backward(m.devices(m.Spec())) {
 		if findDevice(wanted, d.id) != nil {
@@ -213,7 +223,7 @@ func (m Hotplugger) UnplugExtraDevices(ctx context.Context, target specs.Spec) e
 			return !current[d.id], err
 		})
 		if err == nil {
-			err = m.removeBackends(ctx, d)
+			err = onReleased(ctx, d)
 		}
 		if err != nil {
 			return fmt.Errorf("remove %s: %w", d.name, err)

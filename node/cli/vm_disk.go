@@ -19,10 +19,8 @@ func vmDiskCommand() *cli.Command {
 		Name: "resize", Usage: "enlarge a disk, even while the guest runs", ArgsUsage: "NAME DISK SIZE",
 		Description: "SIZE is the new size, such as 40G, or an increment, such as +10G. Disks cannot shrink. A running\n" +
 			"guest sees the new size immediately; then grow its file system (growpart, resize2fs).\n\n" +
-			"If the guest is protected and running, its replica is outdated until its partner's disks have grown\n" +
-			"and all data has been compared; 'vmctl vm show' shows the progress. If the owner fails before\n" +
-			"then, the guest starts again only when the owner is back. If the guest is stopped, the disk\n" +
-			"and its replica grow immediately. An unreachable partner grows the replica when it returns.\n\n" +
+			"A replica that is in sync grows with the disk, and the guest can fail over throughout. A running\n" +
+			"guest is paused for a moment. An unreachable partner grows the replica when it returns.\n\n" +
 			"The command is refused if a node has less free space than the disk may need. An image file\n" +
 			"allocates the space only as the guest writes to it. This also applies to the new part of a\n" +
 			"preallocated qcow2 disk that is resized while the guest runs.\n" +

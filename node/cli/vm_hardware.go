@@ -22,7 +22,7 @@ func vmNICCommand() *cli.Command {
 		deviceAddCommand("nic", "NIC", "bridge=br0,vlan=20"), deviceRemoveCommand("nic", "MAC|NUMBER", "NICs are numbered from 0, in the order of the spec."))
 }
 
-const hotplugResyncNote = "A protected guest's replica is out of sync for a moment after the change."
+const hotplugResyncNote = "A running, protected guest is paused for a moment, so that its replica stays in sync."
 
 func deviceAddCommand(kind, argument, example string) *cli.Command {
 	flags := []cli.Flag{forceFlag("skip the free space and MAC address checks")}

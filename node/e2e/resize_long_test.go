@@ -24,14 +24,14 @@ func TestDisksGrow(t *testing.T) {
 		_, err := b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", bytes)
 		b.must(err)
 	}
-	rate("4M") // the resync takes half a minute, long enough to observe
+	rate("4M") // too slow for anything but holes
 	began := time.Now()
 	_, err := b.A.RunVmctl(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "96M")
 	b.must(err)
 	t.Logf("resized within %v", time.Since(began).Round(time.Millisecond))
 	v, err := b.A.GetTestGuest(t.Context())
 	b.must(err)
-	if v.Replica == nil || v.Replica.State == "synced" || !strings.Contains(v.Replica.Reason, "disk0 is made larger") {
+	if v.Replica == nil || v.Replica.State == "outdated" || v.State != "running" {
 		t.Errorf("the replica right after the resize: %+v", v.Replica)
 	}
 	// The peer forwards the request, even during the resync.
@@ -71,27 +71,27 @@ func TestDisksGrow(t *testing.T) {
 	b.waitForDiskSizes(96<<20, 48<<20)
 }
 
-// TestOwnerDiesWhileDisksGrow cuts the owner's power right after a resize. The replica is outdated,
-// so there must be no failover. When power returns, the guest must boot on its owner with the
-// larger disk and become protected again.
+// TestOwnerDiesWhileDisksGrow cuts the owner's power right after a resize. The guest must boot on its partner with
+// the larger disk, and become protected again when power returns.
 func TestOwnerDiesWhileDisksGrow(t *testing.T) {
-	b := sharedTestbed(t, restartLab)
-	_, err := b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1M") // the resync takes a minute and a half
+	b := disposableTestbed(t, restartLab)
+	_, err := b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1M") // the added range must not be read
 	b.must(err)
 	_, err = b.A.RunVmctl(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+32M")
 	b.must(err)
+	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
-	b.expectNoFailover()
+	b.expectBootedOn(b.B, cut)
 	b.must(b.A.PowerOn(t.Context()))
-	_, err = b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1G")
+	_, err = b.B.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1G")
 	b.must(err)
 	_, err = b.WaitForGuestResponse(t.Context(), time.Minute)
 	b.must(err)
 	b.waitForDiskSizes(96 << 20)
-	b.waitSynced(b.A)
-	found, err := b.A.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
+	b.waitSynced(b.B)
+	found, err := b.B.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
-	t.Logf("the guest's disks on a: %s", found)
+	t.Logf("the guest's disks on b: %s", found)
 }
 
 // waitForDiskSizes waits until the guest's kernel sees disks of these sizes.

@@ -88,8 +88,8 @@ func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
 }
 
 // ApplySpec adapts a guest to a spec that is about to be stored. For a running guest it hot-plugs
-// devices or changes the resource limits. Otherwise, if the number of disks changes, it marks the
-// partner's replica outdated.
+// devices or changes the resource limits. Otherwise, if the number of disks changes, it prepares the
+// partner's replica.
 func ApplySpec(ctx context.Context, g *Guest, oldSpec, newSpec specs.Spec) (err error) {
 	switch m := g.State().Machine(); {
 	case m != nil && records.HardwareDiffers(oldSpec, newSpec):
@@ -102,7 +102,7 @@ func ApplySpec(ctx context.Context, g *Guest, oldSpec, newSpec specs.Spec) (err 
 		err = model.Errorf(model.Conflict, "change %s: a disk has failed on this node, so the replica must stay in sync", oldSpec.Name).
 			WithHint("Start the guest first.")
 	case len(oldSpec.Disks) != len(newSpec.Disks):
-		err = g.OutdatePeerReplica(ctx, g.host.Core)
+		err = g.Primary.ChangeStoppedDisks(ctx, newSpec)
 	}
 	if errors.Is(err, vm.ErrUnplugTimeout) {
 		return model.Errorf(model.Conflict, "change %s: %v", oldSpec.Name, err).

@@ -189,8 +189,8 @@ func (g *Guest) storeDesiredState(failover ha.TakeOver) error {
 	return nil
 }
 
-// boot starts the guest from its disks, or from a pending snapshot restore. The partner's replica is
-// durably marked outdated first, because the guest's writes will not be replicated right away.
+// boot starts the guest from its disks, or from a pending snapshot restore. A guest whose replica is in sync
+// is held until its writes are replicated. Any other replica is durably marked outdated first.
 func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	name := g.Name()
 	if err := g.failOverIfSharedStorageLost(ctx); err != nil {
@@ -199,32 +199,39 @@ func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	if err := g.failOverIfDiskUnusable(ctx); err != nil {
 		return nil, err
 	}
-	// Mark the replica outdated even for an unprotected guest. The guest may have been protected
-	// until recently, and the partner could take it over until the partner or the third vote has learned of
-	// the change. After that, OutdatePeerReplica returns immediately.
-	if err := g.OutdatePeerReplica(ctx, g.host.Core); err != nil {
-		return nil, fmt.Errorf("start %s: %w", name, err)
-	}
-	if err := g.prepareSharedDisks(ctx); err != nil {
-		return nil, err
-	}
-	if m, err := (SnapshotRestorer{g}).startPending(ctx); m != nil || err != nil {
-		return m, err
+	isHeld := g.Primary.PrepareHeldBoot(ctx)
+	if !isHeld {
+		// Mark the replica outdated even for an unprotected guest. The guest may have been protected
+		// until recently, and the partner could take it over until the partner or the third vote has learned of
+		// the change. After that, OutdatePeerReplica returns immediately.
+		if err := g.OutdatePeerReplica(ctx, g.host.Core); err != nil {
+			return nil, fmt.Errorf("start %s: %w", name, err)
+		}
+		if err := g.prepareSharedDisks(ctx); err != nil {
+			return nil, err
+		}
+		if m, err := (SnapshotRestorer{g}).startPending(ctx); m != nil || err != nil {
+			return m, err
+		}
 	}
 	st := g.State()
 	epoch := st.Epoch()
-	if err := g.UpdateLocalState(func(p *records.LocalState) { p.Epoch, p.SwitchedOver, p.PostCopy = epoch, nil, nil }); err != nil {
+	if err := g.UpdateLocalState(func(p *records.LocalState) {
+		p.Epoch, p.SwitchedOver, p.PostCopy, p.PausedForMirrors = epoch, nil, nil, false
+	}); err != nil {
 		return nil, err
 	}
 	if err := g.clearPaused(); err != nil {
 		return nil, err
 	}
-	m, err := g.host.runner.Boot(ctx, g.Guest, epoch, vm.StartOptions{UseReplicaDisks: st.LocalState().Replica})
+	m, err := g.host.runner.Boot(ctx, g.Guest, epoch, vm.StartOptions{UseReplicaDisks: st.LocalState().Replica, Paused: isHeld})
 	if err != nil {
 		return nil, err
 	}
 	// A server with a static address may send nothing, and the switches would keep sending its frames to the former host.
-	if err := m.AnnounceSelf(ctx); err != nil {
+	if isHeld {
+		g.Primary.HoldBoot(ctx, m)
+	} else if err := m.AnnounceSelf(ctx); err != nil {
 		g.Log.Info("cannot announce the guest's location to the network", "error", err)
 	}
 	g.host.Journal.Record(events.Info, "guest-started", name, fmt.Sprintf("%s started on this node, epoch %d", name, epoch))

@@ -126,6 +126,9 @@ func (g *Guest) clearPaused() error {
 // guest that was left in QEMU's prelaunch state. If the record says paused but the guest runs, it
 // drops the pause request, because the previous agent died before confirming it to the user.
 func (g *Guest) reconcileRunState(ctx context.Context, m *state.Machine) error {
+	if err := g.Primary.EndInterruptedHold(ctx, m); err != nil {
+		return err
+	}
 	if status, _ := m.QueryStatus(ctx); status == "prelaunch" { // the previous agent started QEMU with stopped CPUs and died before it continued them
 		if err := m.CloseUserfaultDevice(ctx); err != nil {
 			return err

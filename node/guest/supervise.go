@@ -23,15 +23,20 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	m.GuestClockSyncer = g.newClockSyncer(m)
 	m.Connections.Store(g.newConnectionWatch(m, m.ResumedConnections != nil))
 	g.ResetOutputGate(m.StartedByPreviousAgent)
+	tasksCtx, cancel := context.WithCancel(ctx)
+	var tasks sync.WaitGroup
+	isHeld := g.Primary.IsHoldingGuest()
+	if isHeld { // the start is complete only when the guest's CPUs run
+		tasks.Go(func() { g.Primary.Replicate(tasksCtx, m) })
+		g.Primary.AwaitEndOfHold(ctx, m)
+	}
 	g.FinishStart(m)
 	g.markProbed()
 	g.host.Alarms.RaiseOrClear(alarmStart, g.Name(), false, "")
-	tasksCtx, cancel := context.WithCancel(ctx)
-	var tasks sync.WaitGroup
 	disks := g.newDiskWatcher(ctx, m)
 	tasks.Go(func() { disks.run(tasksCtx) })
 	tasks.Go(func() {
-		if g.awaitMemory(tasksCtx, m) {
+		if g.awaitMemory(tasksCtx, m) && !isHeld {
 			g.Primary.Replicate(tasksCtx, m)
 		}
 	})

@@ -39,8 +39,17 @@ type ReplicaCheckRequest struct {
 	Epoch uint64 `msgpack:"epoch"`
 	// DropsCheckpoint asks instead for the invalidation of a stopped guest's checkpoint. 0.3.0 ignores it, and checks.
 	DropsCheckpoint bool `msgpack:"drops_checkpoint,omitempty"`
+	// DropsUpTo extends that invalidation to the checkpoints up to this number, which may still be on their way.
+	DropsUpTo uint64 `msgpack:"drops_up_to,omitempty"`
 	// AwaitsClean delays the answer instead until the replica is marked clean after an offline copy. 0.3.0 ignores it too.
 	AwaitsClean bool `msgpack:"awaits_clean,omitempty"`
+}
+
+// ReplicaCheckResponse answers a ReplicaCheckRequest. 0.3.0 sends it empty.
+type ReplicaCheckResponse struct {
+	// IsBootable confirms that the replica has no checkpoint, and that the secondary boots the guest from it in a failover.
+	// Such a secondary obeys OpenReplicaRequest.InSync.
+	IsBootable bool `msgpack:"bootable,omitempty"`
 }
 
 // OpenReplicaRequest is the primary's first message on a replication stream.
@@ -50,6 +59,9 @@ type OpenReplicaRequest struct {
 	Disks []DiskSize `msgpack:"disks"`
 	// Grow asks only to enlarge the replica's disks to the given sizes. No stream follows.
 	Grow bool `msgpack:"grow,omitempty"`
+	// InSync says that the replica is not outdated, and that the guest does not run. The secondary refuses rather than give up
+	// the replica's content. With Grow, it also creates empty images for new disks.
+	InSync bool `msgpack:"in_sync,omitempty"`
 	// Seed asks a node outside the guest's pair for a copy that becomes the replica of the next seat.
 	Seed bool `msgpack:"seed,omitempty"`
 	// From identifies the switchover at which this primary received the guest from the secondary,

@@ -77,6 +77,8 @@ type LocalState struct {
 	// PausedForRelocation is set while the running guest is paused to finish moving a disk to another file.
 	// The pause lasts until QEMU has switched to the new file, which this record already names.
 	PausedForRelocation bool `msgpack:"standing,omitempty" json:"Standing"`
+	// PausedForMirrors is set while the running guest is paused to restart its disk mirrors. Its replica is not outdated meanwhile.
+	PausedForMirrors bool `msgpack:"paused_for_mirrors,omitempty" json:",omitempty"`
 	// DiskFailure says how the storage of a disk has failed while this node owned the guest. Until it is
 	// cleared, the disks may lack any write, and are not the source of a resync.
 	DiskFailure string `msgpack:"disk_failure,omitempty"`

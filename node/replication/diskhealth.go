@@ -108,13 +108,20 @@ func (s *Primary) CheckReplicaWorks(ctx context.Context) error {
 }
 
 func (s *Primary) callReplicaCheck(ctx context.Context, request records.ReplicaCheckRequest) error {
+	_, err := s.askReplica(ctx, request)
+	return err
+}
+
+func (s *Primary) askReplica(ctx context.Context, request records.ReplicaCheckRequest) (answer records.ReplicaCheckResponse, _ error) {
 	timeout := replicaCheckTimeout + time.Second
 	conn, err := s.dial(ctx, records.PurposeReplicaCheck, wire.Options{ReadTimeout: timeout, WriteTimeout: timeout})
 	if err != nil {
-		return err
+		return answer, err
 	}
 	defer conn.Close()
-	return transport.Call(conn, request, &struct{}{})
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	err = transport.Call(conn, request, &answer)
+	return answer, err
 }
 
 // serveReplicaCheck answers Primary.CheckReplicaWorks, DropStoppedCheckpoint and awaitCleanReplica.
@@ -129,7 +136,7 @@ func (h *Service) serveReplicaCheck(ctx context.Context, conn *wire.Conn, hello 
 			return nil, err
 		}
 		if request.DropsCheckpoint {
-			return struct{}{}, s.dropStoppedCheckpoint(ctx, ha.NodeID(hello.Node), request.Epoch)
+			return records.ReplicaCheckResponse{IsBootable: true}, s.dropCheckpoint(ctx, ha.NodeID(hello.Node), request)
 		}
 		if rep := s.guest.State().Replica(); request.AwaitsClean && rep != nil {
 			return struct{}{}, rep.WaitUntilClean(ctx)

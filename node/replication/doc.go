@@ -11,8 +11,9 @@
 //
 // Invariants:
 //   - The replica is durably marked outdated before any write bypasses it.
+//   - A guest without mirrors runs only with an outdated replica; otherwise it is held (hold.go).
 //   - The replica is in sync again only after all missing data has been found and sent.
-//   - Only the goroutine that runs [Primary.Replicate] creates and closes the checkpoint.Protector
+//   - Only [Primary.Replicate] creates and closes the checkpoint.Protector
 //     of a running guest.
 //
 // # Secondary

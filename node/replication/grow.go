@@ -20,21 +20,22 @@ import (
 // resizeTimeout limits how long QEMU and the file system may take to query or resize disks.
 const resizeTimeout = 10 * time.Second
 
-// GrowDisk enlarges a disk of the running guest. It returns once the local disk is resized; the
-// replica follows later. The disk may have grown even if GrowDisk fails, and reconcileDiskSizes
+// GrowDisk enlarges a disk of the running guest. An in-sync replica grows with it, and any other
+// follows later. The disk may have grown even if GrowDisk fails, and reconcileDiskSizes
 // then corrects the spec.
 func (s *Primary) GrowDisk(ctx context.Context, m *state.Machine, diskIndex int, newSize int64) error {
 	why := fmt.Sprintf("disk %s is made larger; the replica is outdated until its disks are as large", s.guest.Spec().Disks[diskIndex].Name)
-	return s.reconfigure(ctx, m, why, func(ctx context.Context) error { return s.growUnmirrored(ctx, m, diskIndex, newSize) })
+	grow := func(ctx context.Context) error { return s.growUnmirrored(ctx, m, diskIndex, newSize) }
+	return s.reconfigure(ctx, m, &reconfiguration{reason: why, do: grow, keepsReplica: true})
 }
 
-// growUnmirrored enlarges a disk that has no mirror. It marks the replica outdated, resizes the
-// disk durably, and then updates the spec. After a crash at any point the replica is outdated, and
+// growUnmirrored enlarges a disk that has no mirror. It marks the replica outdated unless the guest is held,
+// resizes the disk durably, and then updates the spec. After a crash or a failover at any point,
 // reconcileDiskSizes completes the change.
 func (s *Primary) growUnmirrored(ctx context.Context, m *state.Machine, i int, size int64) error {
 	ctx, cancel := context.WithTimeout(ctx, resizeTimeout)
 	defer cancel()
-	if err := s.markOutdated(ctx); err != nil {
+	if err := s.outdateUnlessHeld(ctx); err != nil {
 		return err
 	}
 	if err := m.GrowDisk(ctx, i, s.guest.DiskFile(s.guest.Spec().Disks[i]), size); err != nil {

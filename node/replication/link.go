@@ -81,15 +81,21 @@ func (s *Primary) dial(ctx context.Context, purpose string, opts wire.Options) (
 
 // replicateOnce connects to the partner and replicates until the connection is lost.
 func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkpoint.Protector) error {
-	s.beginAttempt(state.Connecting)
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	hold := s.hold.Load()
+	s.keptInSync.Store(hold != nil)
+	defer task.Start(ctx, func(ctx context.Context) { s.expireHold(ctx, p, fail) })()
+	if hold == nil {
+		s.beginAttempt(state.Connecting)
+	}
 	if err := syncRecords(ctx, s); err != nil {
 		return err
 	}
 	// Send the boot files (kernel, initrd and CD images) in parallel with the disk resync. The
 	// replica must not get in sync without them, so the checkpoint stream waits for them. If the
-	// guest has no checkpoints, the disk stream waits instead.
-	ctx, fail := context.WithCancelCause(ctx)
-	defer fail(nil)
+	// guest has no checkpoints, the disk stream waits instead, and so it does if a failover may boot the guest. A
+	// guest that is held for a change has sent them already.
 	s.endLink.Store(&fail)
 	bootFilesSent := make(chan struct{})
 	defer task.Start(ctx, func(ctx context.Context) {
@@ -103,7 +109,7 @@ func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkp
 	defer task.Start(ctx, func(ctx context.Context) { s.abortResyncOnDiskFailure(ctx, fail) })()
 	dial := func(purpose string) checkpoint.DialFunc {
 		return func(ctx context.Context) (checkpoint.Stream, mirror.ReplicaInfo, error) {
-			if purpose == records.PurposeCheckpoint || !p.HasCheckpoints() {
+			if purpose == records.PurposeCheckpoint || hold == nil && !p.HasCheckpoints() || hold != nil && hold.isBoot {
 				<-bootFilesSent
 			}
 			if err := context.Cause(ctx); err != nil {
@@ -140,14 +146,17 @@ func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose
 	if err != nil {
 		return nil, mirror.ReplicaInfo{}, err
 	}
-	now := s.guest.State()
+	now, isHeld := s.guest.State(), s.IsHoldingGuest()
 	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{
 		Seat: now.Seat(), Epoch: m.Epoch, Disks: s.disks, From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.replicaPools(),
+		InSync: isHeld,
 	})
 	if err != nil {
 		return nil, mirror.ReplicaInfo{}, err
 	}
-	return conn, replicaInfoFrom(answer), nil
+	info := replicaInfoFrom(answer)
+	info.IsEligible = isHeld
+	return conn, info, nil
 }
 
 func replicaInfoFrom(answer records.OpenReplicaResponse) mirror.ReplicaInfo {
@@ -181,10 +190,10 @@ func (s *Primary) onSynced(ctx context.Context) error {
 	return nil
 }
 
-// markBootable enables a failover to a new replica whose disks are in sync, while the guest's memory is still being copied.
+// markBootable enables a failover to a replica whose disks are in sync, while the guest's memory is still being copied.
 func (s *Primary) markBootable(ctx context.Context) (marked bool, _ error) {
 	now := s.guest.State()
-	if !mayBootBeforeCheckpoint(now) || s.WithholdsFailover(now.Record()) {
+	if !mayBootBeforeCheckpoint(now) && !s.keptInSync.Load() || s.WithholdsFailover(now.Record()) {
 		return false, nil
 	}
 	if now.ResyncFailure() != "" { // a link that keeps failing would clear and raise the alarms each time

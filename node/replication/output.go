@@ -43,7 +43,7 @@ const gateTimeout = 10 * time.Second
 //
 // With protection level ft, the gate is closed whenever a failover could roll the guest back:
 //   - from before the first checkpoint that the partner could resume, until the lease core confirms
-//     that the replica is outdated and no failover can happen;
+//     that the replica is outdated, or the partner has dropped its checkpoint;
 //   - with `degraded: hold`, always.
 //
 // After a change to another level, it stays closed until no fast failover can succeed any more.
@@ -173,6 +173,30 @@ func (o *OutputBuffer) onReplicaOutdated(epoch uint64) {
 	if o.connected || o.open == wantOpen || wantOpen && !o.primary.isOutdatedIn(epoch) {
 		return
 	}
+	o.setOpen(wantOpen)
+}
+
+// ruleOutFastFailover waits until the partner cannot take the guest over while this node has a lease. No checkpoint may be
+// in progress.
+func (o *OutputBuffer) ruleOutFastFailover(ctx context.Context, epoch uint64) error {
+	guest := o.primary.guest
+	o.mu.Lock()
+	o.marked, o.safe = 0, false
+	guest.ReportOutputGate(o.primary.host.Runner.Core, epoch, false, true)
+	o.mu.Unlock()
+	return guest.Await(ctx, func(now *state.State) bool { return !now.MayFailOverFast() })
+}
+
+// onCheckpointDropped is like onReplicaOutdated, for a replica from which a failover can only boot the guest.
+func (o *OutputBuffer) onCheckpointDropped() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.connected = false
+	o.setOpen(!o.BlocksWhenUnprotected())
+}
+
+// setOpen opens or closes the gate. o.mu must be held.
+func (o *OutputBuffer) setOpen(wantOpen bool) {
 	o.open, o.marked, o.safe = wantOpen, 0, false
 	switch {
 	case o.gate == nil:
@@ -326,8 +350,8 @@ func (o *OutputBuffer) DroppedBytes() (dropped int64) {
 
 // onStop runs when the agent stops handling the guest's packets. If the packet buffer is only
 // passing packets through, onStop removes it from the network path, so that the guest can send
-// while no agent is running. That is safe because packets pass through only while failover is
-// impossible.
+// while no agent is running. That is safe because packets pass through only while no failover can
+// roll the guest back.
 func (o *OutputBuffer) onStop(ctx context.Context, m *state.Machine) {
 	guest := o.primary.guest
 	o.primary.host.Alarms.RaiseOrClear(alarmOutput, guest.Name(), false, "")

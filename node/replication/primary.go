@@ -45,6 +45,11 @@ type Primary struct {
 
 	endLink atomic.Pointer[context.CancelCauseFunc] // ends the latest link to the replica; nil before the first
 
+	retired    atomic.Pointer[checkpoint.Protector] // see retire
+	hold       atomic.Pointer[guestHold]            // nil unless the guest is held
+	lastHold   atomic.Pointer[guestHold]            // the same, until the next hold
+	keptInSync atomic.Bool                          // the latest link began with a hold
+
 	seedMu sync.Mutex // held by SeedReplica
 	seed   atomic.Pointer[activeSeed]
 
@@ -74,9 +79,10 @@ const (
 // Replicate keeps the running guest's replica in sync at the currently configured protection level,
 // until ctx is canceled. When the level changes, or a disk resize or hotplug is requested,
 // Replicate closes its checkpoint.Protector and creates a new one. It applies the resize or hotplug
-// in between, while the disks have no mirrors.
+// in between, while the disks have no mirrors and, if that keeps the replica in sync, the guest is held.
 func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 	defer s.CloseProtector() // adopting a QEMU may have created a protector already, so close it even if the loop never runs
+	defer s.endHold(false)
 	defer s.clearAlarms(alarmTracking)
 	s.completeHotplug(ctx, m)
 	s.Capturer.recoverInterrupted(ctx, m)
@@ -96,31 +102,31 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 			_ = s.stopMirror(ctx)
 			s.CloseProtector()
 		}
-		modeCtx, cancelMode := context.WithCancel(ctx)
-		stopWatcher := task.Start(modeCtx, func(ctx context.Context) {
-			if s.guest.Await(ctx, func(now *state.State) bool {
-				return replicationMode(now.MirroredLevel()) != replicationMode(level) || s.reconfig.pending.Load() != nil
-			}) == nil {
-				cancelMode()
+		stop := task.Start(ctx, func(ctx context.Context) {
+			if level == specs.ProtectNone {
+				s.abandonHold(ctx, errors.New("it is not protected any more"))
+				s.storePromotion()
+				s.runUnprotected(ctx, m)
+			} else {
+				s.runProtected(ctx, m)
 			}
 		})
-		if level == specs.ProtectNone {
-			s.storePromotion()
-			s.runUnprotected(modeCtx, m)
-		} else {
-			s.runProtected(modeCtx, m)
+		s.AwaitEndOfHold(ctx, m)
+		if s.guest.Await(ctx, func(now *state.State) bool {
+			isRetired := now.Protector() != nil && now.Protector() == s.retired.Load()
+			return replicationMode(now.MirroredLevel()) != replicationMode(level) || s.reconfig.pending.Load() != nil || isRetired
+		}) == nil {
+			s.holdForChange(ctx, m)
 		}
+		stop()
 		stopErr := ctx.Err()
 		if stopErr == nil {
-			if s.guest.State().ReplicationPhase() == state.Synced { // a migration must not rely on mirrors that are being stopped
-				s.guest.SetReplicationPhaseOutdated("its protection is being changed")
+			s.reportStoppingMirrors()
+			if stopErr = s.stopMirror(ctx); stopErr != nil {
+				s.abandonHold(ctx, stopErr)
 			}
-			s.reportPendingReconfig()
-			stopErr = s.stopMirror(ctx)
 		}
 		s.CloseProtector()
-		stopWatcher()
-		cancelMode()
 		s.applyPendingReconfig(ctx, stopErr)
 	}
 }
@@ -169,11 +175,12 @@ func (s *Primary) runUnprotected(ctx context.Context, m *state.Machine) {
 func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 	defer s.clearAlarms(alarmProtection, alarmResync, alarmCheckpoint)
 	defer s.setFailing("")
-	s.Capturer.pauseMu.Lock() // wait for any snapshot: snapshots and checkpoints number their pauses from one counter
+	unlock := s.lockCaptures() // snapshots and checkpoints number their pauses from one counter
 	protector, err := s.ensureProtector(ctx, m)
-	s.Capturer.pauseMu.Unlock()
+	unlock()
 	if err != nil {
 		if ctx.Err() == nil {
+			s.abandonHold(ctx, err)
 			s.host.Alarms.RaiseOrClear(alarmProtection, s.guest.Name(), true, fmt.Sprintf("%s cannot be protected: %v", s.guest.Name(), err))
 			s.setFailing(events.JoinLines(err.Error()))
 			<-ctx.Done()
@@ -201,11 +208,20 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 		// After a switchover or an exit of QEMU, the disks no longer change, so the replica is
 		// still in sync. Wait here instead of marking it outdated, which would keep the partner from
 		// taking the guest.
-		if errors.Is(err, checkpoint.ErrSwitchedOver) || m.IsCausedByQEMUExit(ctx, err) {
+		if errors.Is(err, checkpoint.ErrSwitchedOver) || m.IsCausedByQEMUExit(ctx, err) || s.isExiting(ctx, m, err) {
 			<-ctx.Done()
 		}
 		if ctx.Err() != nil {
 			return
+		}
+		// A disk mirror that failed may have missed writes. Start a new mirror in that case, so
+		// that the resync compares the blocks that they touched.
+		mirrored = mirrored && !errors.Is(err, vm.ErrMirrorJobFailed)
+		if s.IsHoldingGuest() {
+			s.guest.Log.Info("the link to the replica has failed while the guest was held", "reason", err)
+			protector.Degrade(ctx) // unlike abandonHold, it follows a call of onSynced that is still running
+			s.abandonHold(ctx, err)
+			continue
 		}
 		if errors.Is(err, errBetterPath) {
 			s.leavePath(ctx, m)
@@ -215,9 +231,6 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 			retry = minRetryDelay
 		}
 		streak = s.countFailure(streak, err, unreachable, time.Now())
-		// A disk mirror that failed may have missed writes. Start a new mirror in that case, so
-		// that the resync compares the blocks that they touched.
-		mirrored = mirrored && !errors.Is(err, vm.ErrMirrorJobFailed)
 		if err := s.markOutdated(ctx); err != nil {
 			s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
 		}
@@ -230,15 +243,34 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// markOutdated durably marks the partner's replica as outdated. It first waits while the guest's own
-// disks are in trouble, unless the replica is outdated already.
+// exitProbeTimeout is how long a dying QEMU may take to close its monitor.
+const exitProbeTimeout = time.Second
+
+// isExiting reports whether a link with an in-sync replica has failed while QEMU exits. A checkpoint then fails in
+// many ways that do not name the exit.
+func (s *Primary) isExiting(ctx context.Context, m *state.Machine, linkErr error) bool {
+	if ctx.Err() != nil || s.isOutdatedIn(m.Epoch) || errors.Is(linkErr, vm.ErrMirrorJobFailed) {
+		return false
+	}
+	probeCtx, cancel := context.WithTimeout(ctx, exitProbeTimeout)
+	defer cancel()
+	_, err := m.QueryStatus(probeCtx)
+	return m.IsCausedByQEMUExit(ctx, err)
+}
+
+// markOutdated durably marks the partner's replica as outdated, and then continues a held guest. It first waits while
+// the guest's own disks are in trouble, unless the replica is outdated already.
 func (s *Primary) markOutdated(ctx context.Context) error {
 	if !s.guest.State().IsReplicaOutdatedConfirmed() {
 		if err := s.awaitHealthyDisks(ctx); err != nil {
 			return fmt.Errorf("keep the replica in sync while a disk of the guest has failed or hangs: %w", err)
 		}
 	}
-	return s.guest.OutdatePeerReplica(ctx, s.host.Runner.Core)
+	if err := s.guest.OutdatePeerReplica(ctx, s.host.Runner.Core); err != nil {
+		return err
+	}
+	s.releaseGuest()
+	return nil
 }
 
 func (s *Primary) onReplicationLost(err error) {

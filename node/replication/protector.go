@@ -93,13 +93,13 @@ func (s *Primary) mayDeferFlush() bool {
 	return now.ReplicationPhase() == state.Synced && now.Record().OwnProtection().ResumesOnFailover() && now.QEMUCompatCheckResult().State == model.TrialLoads
 }
 
-// stopMirror marks the replica outdated and stops the mirrors of a guest that keeps running.
+// stopMirror stops the mirrors of a guest that keeps running. Unless the guest is held, it marks the replica outdated first.
 func (s *Primary) stopMirror(ctx context.Context) error {
 	protector := s.guest.State().Protector()
 	if protector == nil {
 		return nil
 	}
-	err := s.markOutdated(ctx)
+	err := s.outdateUnlessHeld(ctx)
 	if err == nil {
 		err = protector.StopDiskMirrors(ctx)
 	}
@@ -110,14 +110,14 @@ func (s *Primary) stopMirror(ctx context.Context) error {
 }
 
 // startMirror makes QEMU mirror the guest's disk writes to this agent, which forwards them to the
-// partner. The guest's writes are briefly not mirrored, so the replica is marked outdated first.
+// partner. Unless the guest is held, its writes are briefly not mirrored, so the replica is marked outdated first.
 func (s *Primary) startMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) error {
 	if m.StartedByPreviousAgent {
 		if err := m.ResumeIfLeftPausedByAgent(ctx); err != nil {
 			return err
 		}
 	}
-	if err := s.markOutdated(ctx); err != nil {
+	if err := s.outdateUnlessHeld(ctx); err != nil {
 		return err
 	}
 	timeoutCtx, cancel := context.WithTimeout(ctx, mirrorStartTimeout)
@@ -220,11 +220,15 @@ func (s *Primary) newProtector(m *state.Machine) (*checkpoint.Protector, error) 
 	return checkpoint.NewProtector(s.protectorConfig(m, level))
 }
 
+func (s *Primary) sequenceCounterPath() string {
+	return filepath.Join(s.guest.Layout.State, "sequence")
+}
+
 func (s *Primary) protectorConfig(m *state.Machine, level string) checkpoint.ProtectorConfig {
 	spec, layout, pid := s.guest.Spec(), s.guest.Layout, m.Guard().QEMUPID()
 	target, export := run.DiskMirrorSocket(layout), run.NBDExportSocket(layout)
 	config := checkpoint.ProtectorConfig{
-		UUID: s.guest.ID, Epoch: m.Epoch, SpecHash: records.HardwareHash(spec), SequenceCounterPath: filepath.Join(layout.State, "sequence"),
+		UUID: s.guest.ID, Epoch: m.Epoch, SpecHash: records.HardwareHash(spec), SequenceCounterPath: s.sequenceCounterPath(),
 		ResyncBitmapFile: mirror.ResyncBitmapFileOptions{
 			Path: run.DiskDirtyBitmapPath(layout), QEMUInstanceID: fmt.Sprintf("%s %d", vm.HostBootID(), pid), ReuseExistingFile: m.StartedByPreviousAgent,
 		},
@@ -234,6 +238,7 @@ func (s *Primary) protectorConfig(m *state.Machine, level string) checkpoint.Pro
 		Outdated:            s.isOutdatedIn(m.Epoch),
 		IsOutdated:          func() bool { return s.isOutdatedIn(m.Epoch) },
 		MarkReplicaOutdated: s.markOutdated, MarkReplicaInSync: s.onSynced,
+		IsGuestHeld: s.IsHoldingGuest, OnDisksInSync: s.releaseGuest,
 		BandwidthArbiter: s.host.bandwidth, MigrationThrottle: s.Pacer.current, PauseSerializer: s.host.pauses, Log: s.guest.Log,
 		DiskFiles: s.diskFiles, Discarder: m.ImageDiscarder(), MayDeferFlush: s.mayDeferFlush,
 		IsPausedForCheckpoints: func() bool { return s.guest.Spec().Protection.ResumesOnFailover() },
@@ -253,6 +258,7 @@ func (s *Primary) protectorConfig(m *state.Machine, level string) checkpoint.Pro
 		config.Output, config.OutputBufferingBudget = s.Output, s.Output.budget
 		config.MarkReplicaBootable = s.markBootable
 		config.IsMigrationRound = func() bool { return !s.guest.State().Record().OwnProtection().ResumesOnFailover() }
+		config.PeerSkipsRounds = func() bool { return s.host.Peers.Info(s.ReplicaNode()).KeepsWrites }
 		config.ClockLag = m.GuestClockLostTime
 		config.Connections = func() []byte { return m.Connections.Load().EncodedConnections() } // m.Connections is set before the first checkpoint
 		config.DirtyPageLog, config.SyncVideoRAM = s.dirtyLog(m), s.videoRAMRefresher(m)

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/specs"
@@ -19,7 +19,9 @@ import (
 type reconfiguration struct {
 	reason string // shown as the reason for the outdated replica
 	do     func(context.Context) error
-	done   chan error
+	// keepsReplica lets Replicate hold the guest instead of outdating the replica.
+	keepsReplica bool
+	done         chan error
 }
 
 // mirrorStopTimeout limits how long a reconfiguration waits for the mirrors to stop.
@@ -41,10 +43,11 @@ func (w *reconfigSlot) compareAndSwap(old, next *reconfiguration) bool {
 	return true
 }
 
-// reconfigure has Replicate call do while replication is suspended, and waits for the result. It
-// fails if another reconfiguration is pending.
-func (s *Primary) reconfigure(ctx context.Context, m *state.Machine, reason string, do func(context.Context) error) error {
-	request := &reconfiguration{reason: reason, do: do, done: make(chan error, 1)}
+// reconfigure has Replicate call request.do while replication is suspended, and waits for the result and for the end
+// of any hold. It fails if another reconfiguration is pending.
+func (s *Primary) reconfigure(ctx context.Context, m *state.Machine, request *reconfiguration) error {
+	request.done = make(chan error, 1)
+	defer s.AwaitEndOfHold(ctx, m)
 	wait, cancel := context.WithTimeout(ctx, mirrorStopTimeout)
 	defer cancel()
 	if !s.reconfig.compareAndSwap(nil, request) {
@@ -69,9 +72,14 @@ func (s *Primary) reconfigure(ctx context.Context, m *state.Machine, reason stri
 	}
 }
 
-// reportPendingReconfig shows the replica as outdated, with the pending reconfiguration as the
-// reason.
-func (s *Primary) reportPendingReconfig() {
+// reportStoppingMirrors shows the replica as outdated, with any pending reconfiguration as the reason.
+func (s *Primary) reportStoppingMirrors() {
+	if s.IsHoldingGuest() {
+		return
+	}
+	if s.guest.State().ReplicationPhase() == state.Synced { // a migration must not rely on mirrors that are being stopped
+		s.guest.SetReplicationPhaseOutdated("its protection is being changed")
+	}
 	request, spec := s.reconfig.pending.Load(), s.guest.Spec()
 	if request == nil || spec.Protection.Level == specs.ProtectNone {
 		return
@@ -86,6 +94,9 @@ func (s *Primary) applyPendingReconfig(ctx context.Context, stopErr error) {
 	if request == nil || !s.reconfig.compareAndSwap(request, nil) {
 		return
 	}
+	if !request.keepsReplica { // the hold began for a change of level
+		s.abandonHold(ctx, errors.New(request.reason))
+	}
 	err := stopErr
 	if err == nil {
 		err = request.do(ctx)
@@ -96,7 +107,7 @@ func (s *Primary) applyPendingReconfig(ctx context.Context, stopErr error) {
 // WithoutReplication calls do while the running guest has no mirrors and no link to a replica. reason
 // is shown as the reason for the outdated replica.
 func (s *Primary) WithoutReplication(ctx context.Context, m *state.Machine, reason string, do func(context.Context) error) error {
-	return s.reconfigure(ctx, m, reason, do)
+	return s.reconfigure(ctx, m, &reconfiguration{reason: reason, do: do})
 }
 
 // hotplugTimeout limits a hardware change, including the time the guest takes to release a device.
@@ -107,34 +118,72 @@ const hotplugTimeout = 5 * time.Minute
 // add missing devices. On failure Hotplug tries to roll back. The caller must hold the guest's
 // operation lock.
 func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, newSpec specs.Spec) error {
-	return s.reconfigure(ctx, m, "its hardware has changed; the replica is outdated until its next resync", func(ctx context.Context) error {
+	from := s.guest.Spec()
+	keepsReplica, releaseErr := s.releaseDevices(ctx, m, newSpec)
+	change := func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, hotplugTimeout)
 		defer cancel()
-		s.Capturer.pauseMu.Lock()
-		defer s.Capturer.pauseMu.Unlock()
-		if err := s.markOutdated(ctx); err != nil {
-			return err
-		}
-		from, machine := s.guest.Spec(), s.guest.Hotplugger(m)
-		apply := func(was, spec specs.Spec) error {
-			err := machine.UnplugExtraDevices(ctx, spec)
-			if err == nil {
-				err = s.guest.UpdateRecord(func(r *records.Guest) { spec.Protection = r.Spec.Protection; r.Spec = spec })
-			}
-			if err == nil {
-				err = machine.PlugMissingDevices(ctx, spec)
-			}
-			if err == nil {
-				err = vm.ApplyResourceLimits(ctx, m.Machine, was, spec)
-			}
-			return err
-		}
 		defer s.Output.renewGate(ctx)
-		if err := apply(from, newSpec); err != nil {
-			return errors.Join(err, apply(newSpec, from))
+		if releaseErr != nil {
+			return errors.Join(releaseErr, s.applyHardware(ctx, m, newSpec, from))
 		}
-		return nil
+		if s.IsHoldingGuest() {
+			if err := s.createReplicaDisks(ctx, s.disks, newSpec); err != nil {
+				s.abandonHold(ctx, err)
+			}
+		}
+		err := s.applyHardware(ctx, m, from, newSpec)
+		if err != nil {
+			s.abandonHold(ctx, err) // the guest must run to release what it has got already
+			err = errors.Join(err, s.applyHardware(ctx, m, newSpec, from))
+		}
+		return err
+	}
+	defer s.retire(s.guest.State().Protector()) // even a withdrawn request must bring back the checkpoints that releaseDevices has ended
+	return s.reconfigure(ctx, m, &reconfiguration{
+		reason: "its hardware has changed; the replica is outdated until its next resync", do: change, keepsReplica: keepsReplica,
 	})
+}
+
+// retire has Replicate replace p, unless it has done so.
+func (s *Primary) retire(p *checkpoint.Protector) {
+	if p != nil && p == s.guest.State().Protector() {
+		s.retired.Store(p)
+		s.guest.WakeWaiters()
+	}
+}
+
+// releaseDevices has the guest give up what newSpec lacks while its disks are still replicated, because a held guest could
+// not. It does nothing, and returns false, if the change has to outdate the replica.
+func (s *Primary) releaseDevices(ctx context.Context, m *state.Machine, newSpec specs.Spec) (keepsReplica bool, _ error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), hotplugTimeout)
+	defer cancel()
+	s.Capturer.pauseMu.Lock()
+	defer s.Capturer.pauseMu.Unlock()
+	if !addsOnlyEmptyDisks(s.guest.Spec(), newSpec) || !s.replicateDisksOnly(ctx) {
+		return false, nil
+	}
+	return true, s.guest.Hotplugger(m).ReleaseExtraDevices(ctx, newSpec)
+}
+
+// applyHardware changes the hardware of a guest without mirrors from that of one spec to that of another.
+func (s *Primary) applyHardware(ctx context.Context, m *state.Machine, from, to specs.Spec) error {
+	defer s.lockCaptures()()
+	machine := s.guest.Hotplugger(m)
+	err := s.outdateUnlessHeld(ctx)
+	if err == nil {
+		err = machine.UnplugExtraDevices(ctx, to)
+	}
+	if err == nil {
+		err = s.storeHardware(to)
+	}
+	if err == nil {
+		err = machine.PlugMissingDevices(ctx, to)
+	}
+	if err == nil {
+		err = vm.ApplyResourceLimits(ctx, m.Machine, from, to)
+	}
+	return err
 }
 
 // completeHotplug finishes a hotplug that a previous agent left incomplete, by adding the missing

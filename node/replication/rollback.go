@@ -68,9 +68,9 @@ func (s *Primary) DropStoppedCheckpoint(ctx context.Context) error {
 	return s.callReplicaCheck(ctx, records.ReplicaCheckRequest{Epoch: s.guest.State().Epoch(), DropsCheckpoint: true})
 }
 
-// dropStoppedCheckpoint answers Primary.DropStoppedCheckpoint.
-func (s *Secondary) dropStoppedCheckpoint(ctx context.Context, from ha.NodeID, epoch uint64) error {
-	now := s.guest.State()
+// dropCheckpoint answers Primary.DropStoppedCheckpoint and fallBackToBoot.
+func (s *Secondary) dropCheckpoint(ctx context.Context, from ha.NodeID, request records.ReplicaCheckRequest) error {
+	now, epoch := s.guest.State(), request.Epoch
 	if now.Owner() != from || now.Epoch() != epoch {
 		return refuse(model.Conflict, "this node does not know %s as the owner at epoch %d", from, epoch)
 	}
@@ -80,7 +80,7 @@ func (s *Secondary) dropStoppedCheckpoint(ctx context.Context, from ha.NodeID, e
 	} else if err != nil {
 		return err
 	}
-	return s.invalidateUpTo(ctx, rep, rep.NewestMarker(), "the guest was stopped")
+	return s.invalidateUpTo(ctx, rep, max(rep.NewestMarker(), request.DropsUpTo), "the guest was stopped or changed")
 }
 
 // invalidateUpTo invalidates the replica's checkpoint, and the unfinished ones up to a marker.

@@ -41,12 +41,12 @@ func (s *Primary) sendRounds(ctx context.Context, m *state.Machine, disks *check
 	}
 	config := s.protectorConfig(m, specs.ProtectResume)
 	config.Output, config.MarkReplicaInSync = nil, func(context.Context) error { s.endFirstRound(); return nil }
-	s.Capturer.pauseMu.Lock() // see runProtected
+	unlock := s.lockCaptures() // see runProtected
 	rounds, err := disks.WithCheckpoints(config)
 	if err == nil {
 		s.guest.SetProtector(rounds)
 	}
-	if s.Capturer.pauseMu.Unlock(); err != nil {
+	if unlock(); err != nil {
 		return err
 	}
 	defer func() {

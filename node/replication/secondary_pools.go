@@ -26,9 +26,11 @@ import (
 )
 
 // replicaPools returns the pool in which the partner is to create the replica of each disk that names one.
-func (s *Primary) replicaPools() map[string]string {
+func (s *Primary) replicaPools() map[string]string { return s.replicaPoolsOf(s.guest.Spec()) }
+
+func (s *Primary) replicaPoolsOf(spec specs.Spec) map[string]string {
 	pools := map[string]string{}
-	for _, d := range s.guest.Spec().LocalDisks() {
+	for _, d := range spec.LocalDisks() {
 		if name := d.PoolForCopy(s.host.Pools.Of(s.guest.DiskFile(d).Path)); name != "" {
 			pools[d.Name] = name
 		}

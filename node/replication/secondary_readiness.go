@@ -160,7 +160,7 @@ func (s *Secondary) candidate(ctx context.Context) ha.StandbyReplicaReport {
 	}
 	s.ages.observe(status.Time, boottime.NowNS())
 	rebooted := now.LocalState().BootID != vm.HostBootID()
-	s.guest.SetReplicaMemoryLost(rebooted && !status.Resumable)
+	s.guest.SetReplicaMemoryLost(rebooted && !status.Resumable || !status.HasMemory && now.Record().OwnProtection().ResumesOnFailover())
 	if now.Replica().DiskConsistency().Unflushed { // the disks have lost acknowledged writes
 		candidate.Epoch = now.LocalState().Prepared
 		return candidate
@@ -172,6 +172,13 @@ func (s *Secondary) candidate(ctx context.Context) ha.StandbyReplicaReport {
 		// exist and, after a reboot, that they are consistent.
 		candidate.Epoch = now.LocalState().Prepared
 		candidate.Ready = candidate.Epoch != 0 && (!rebooted || len(now.LocalState().Disks) == 0 || now.Replica().DiskConsistency().Consistent)
+		return candidate
+	}
+	if content := now.Replica().DiskConsistency(); !status.HasMemory && now.Record().OwnProtection().ResumesOnFailover() {
+		// The guest has just started or changed, and its owner may have kept the disks in sync; see Primary.fallBackToBoot.
+		candidate.Epoch = now.LocalState().Prepared
+		candidate.Ready = len(now.LocalState().Disks) == 0 || content.Consistent || content.HasPreResyncContent
+		s.guest.SetReplicaCheckpoint(status.Sequence, status.AllocatedRAMBytes)
 		return candidate
 	}
 	candidate.Ready, candidate.Epoch, candidate.Sequence = status.Resumable, status.Epoch, status.Sequence

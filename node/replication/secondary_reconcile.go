@@ -416,6 +416,11 @@ func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records
 	if err := s.awaitSpec(wait, request); err != nil {
 		return nil, err
 	}
+	if request.InSync && request.Spec != nil { // a failover must not look for the image of a removed disk
+		if err := s.awaitRevision(ctx, *request.Spec); err != nil {
+			return nil, err
+		}
+	}
 	s.Shared.recallDelegations(ctx)
 	s.replicaMu.Lock()
 	defer s.replicaMu.Unlock()
@@ -429,6 +434,8 @@ func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records
 		return nil, refuse(model.Conflict, "the process of the former owner still runs")
 	case s.unmountedDisk() != "":
 		return nil, refuse(model.Conflict, "%s", s.unmountedDisk())
+	case request.InSync:
+		return s.reconcileInSync(ctx, request)
 	}
 	return s.reconcile(ctx, request)
 }

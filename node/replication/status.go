@@ -29,7 +29,8 @@ func ReplicaStatus(guestState state.State, peerReachable bool) PeerReplicaStatus
 		return status
 	}
 	status.Disks = guestState.Protector().MirrorState()
-	status.IsBootable = status.State == state.Resync && peerReachable && guestState.IsReplicaInSyncConfirmed() && mayBootBeforeCheckpoint(guestState)
+	status.IsBootable = status.State == state.Resync && peerReachable && guestState.IsReplicaInSyncConfirmed() &&
+		guestState.Record().Spec.Protection.ResumesOnFailover()
 	if guestState.ReplicationPhase() == state.Resync && status.Disks.Phase != mirror.Detached {
 		status.Progress, status.RemainingSeconds = status.Disks.ResyncProgress(), status.Disks.ResyncTimeLeft(time.Now()).Seconds()
 	}

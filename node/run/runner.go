@@ -38,15 +38,15 @@ var ErrNoLease = errors.New("there is no lease: neither the partner nor the thir
 // restarts before the guests' leases expire.
 const guestOOMScoreAdj = -850
 
-// Boot boots the guest from its disks under its current lease.
+// Boot boots the guest from its disks under its current lease. With options.Paused, the caller continues its CPUs.
 func (r *Runner) Boot(ctx context.Context, g *state.Guest, epoch uint64, options vm.StartOptions) (*state.Machine, error) {
 	s := g.State()
 	if !s.HasLease() {
 		return nil, ErrNoLease
 	}
 	m := &state.Machine{Epoch: epoch}
-	gated := mustBlockOutput(g) && !options.Paused
-	options.Paused = options.Paused || gated
+	gated, staysPaused := mustBlockOutput(g), options.Paused
+	options.Paused = staysPaused || gated
 	request := r.NewStartRequest(g, epoch, s.LeaseDeadline(), options)
 	request.OnGuardStarted = func(guard vm.Guard) { m.StopLeaseForwarding = r.ForwardLeaseToGuard(g, guard, epoch) }
 	request.CurrentDeadline = func() int64 {
@@ -64,7 +64,7 @@ func (r *Runner) Boot(ctx context.Context, g *state.Guest, epoch uint64, options
 		return nil, err
 	}
 	if gated {
-		if err = BlockNetworkOutputIfRequired(ctx, g, m); err == nil {
+		if err = BlockNetworkOutputIfRequired(ctx, g, m); err == nil && !staysPaused {
 			err = m.ResumeCPUs(ctx)
 		}
 	}

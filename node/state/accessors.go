@@ -130,8 +130,8 @@ func (s State) CheckpointSequence() uint64 { return s.sequence }
 // ReplicaMemoryBytes returns the bytes that the replica's memory image occupies.
 func (s State) ReplicaMemoryBytes() int64 { return s.imageSize }
 
-// ReplicaMemoryLost reports whether a reboot of this host erased the replica's copy of the guest's
-// memory, so that a failover can only boot the guest.
+// ReplicaMemoryLost reports whether the replica has no copy of the guest's memory, as after a reboot
+// of this host, so that a failover can only boot the guest.
 //
 // memoryLost is refreshed by polling, so it may still be set just after a new checkpoint has
 // arrived. ReplicaMemoryLost therefore also asks the replica.

@@ -51,7 +51,7 @@ func (s *State) WhyNotGated() string {
 	return ""
 }
 
-// ResetOutputGate prepares for a QEMU process. A new one is not gated, because it starts with an outdated replica.
+// ResetOutputGate prepares for a QEMU process. A new one is not gated, because its start has outdated the replica or opened the gate.
 func (g *Guest) ResetOutputGate(isAdopted bool) {
 	g.update(func(s *State) {
 		s.gate.phase, s.gate.isBypassed = ungated, len(s.record.Spec.Devices) > 0

@@ -69,6 +69,7 @@ type activityLogger struct {
 	sentinel      io.Closer
 	unlockClients []*nbd.Client
 	rotatedAt     time.Time
+	isArmed       bool // armHeld has done the first cooling
 	untracked     bool // a disk has no dirty bitmap yet
 }
 
@@ -122,6 +123,23 @@ func (a *activityLogger) onWrite(disk int, off, length int64) {
 	}
 }
 
+// armHeld creates the log before a held guest writes again, so that a crash of its QEMU never needs a full resync. After a
+// failure, run tries again and reports the error.
+func (a *activityLogger) armHeld(ctx context.Context) error {
+	log, err := a.create(ctx)
+	if err == nil {
+		log.BeginHotExtentEviction(a.MaxHotExtentBytes()/2, time.Now().Add(-coolAfter))
+		err = a.rotateUnder(ctx, log, alreadyLocked)
+	}
+	if a.isArmed = err == nil; err != nil {
+		return a.drop(err.Error())
+	}
+	return nil
+}
+
+// alreadyLocked replaces Machine.WithRunStateLock while the guest is held.
+func alreadyLocked(ctx context.Context, f func(context.Context) error) error { return f(ctx) }
+
 // start runs the logger in the background. The logger may run only while QEMU's mirror jobs are
 // active.
 func (a *activityLogger) start() {
@@ -174,9 +192,12 @@ func (a *activityLogger) serve(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	if err := a.cool(ctx, log); err != nil {
-		return err
+	if !a.isArmed {
+		if err := a.cool(ctx, log); err != nil {
+			return err
+		}
 	}
+	a.isArmed = false
 	a.reason.Store(nil)
 	ticker := time.NewTicker(activityTickInterval)
 	defer ticker.Stop()
@@ -283,7 +304,12 @@ func (a *activityLogger) preflush(ctx context.Context, log *ledger.ActivityLog) 
 // rotate stores the ledger, which then covers the writes in QEMU's dirty bitmaps, and replaces the
 // bitmaps with empty ones. If log is not nil, rotate also installs new write filters and finishes
 // the removal of extents from the activity log that log.BeginHotExtentEviction started.
-func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (err error) {
+func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) error {
+	return a.rotateUnder(ctx, log, a.p.config.Machine.WithRunStateLock)
+}
+
+// rotateUnder is rotate with the given way to take the run state lock.
+func (a *activityLogger) rotateUnder(ctx context.Context, log *ledger.ActivityLog, lock func(context.Context, func(context.Context) error) error) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, coolTimeout)
 	defer cancel()
 	a.rotatedAt = time.Now()
@@ -298,7 +324,7 @@ func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (e
 			err = errors.Join(err, a.Ledger.Invalidate("a mirror failed before QEMU had a dirty bitmap"))
 		}
 	}()
-	err = a.p.config.Machine.WithRunStateLock(ctx, func(ctx context.Context) (err error) {
+	err = lock(ctx, func(ctx context.Context) (err error) {
 		if log != nil {
 			if exports, err = a.WriteTracker.InstallActivityLogFilters(ctx); err != nil {
 				return err

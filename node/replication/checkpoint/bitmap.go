@@ -107,6 +107,11 @@ func (p *Protector) afterMirrorsStart(ctx context.Context, adopted bool) error {
 			return err
 		}
 	}
+	if p.isGuestHeld() {
+		if err := p.activity.armHeld(ctx); err != nil {
+			return err
+		}
+	}
 	p.activity.start()
 	return nil
 }

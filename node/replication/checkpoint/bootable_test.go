@@ -48,3 +48,30 @@ func TestBootableReplica(t *testing.T) {
 		})
 	}
 }
+
+// unbufferedAtFirst is an output buffer that holds nothing before StartBuffering.
+type unbufferedAtFirst struct {
+	fakeOutput
+	isBuffering bool
+}
+
+func (o *unbufferedAtFirst) StartBuffering(context.Context) (bool, error) { o.isBuffering = true; return true, nil }
+func (o *unbufferedAtFirst) AssignToCheckpoint(uint64) bool               { return o.isBuffering }
+
+// TestUnbufferedCheckpointIsNotResumed checks that a guest with output buffering can fail over during its first two
+// checkpoints, and is booted until the second.
+func TestUnbufferedCheckpointIsNotResumed(t *testing.T) {
+	guest := newFakeGuest(t, 1<<20, nil)
+	p, dial := guest.protect(t, nil)
+	errSynced := errors.New("synced")
+	var boots []bool
+	p.config.OutputBufferingBudget = func() OutputBufferingBudget { return OutputBufferingBudget{Latency: time.Millisecond} }
+	p.config.PeerSkipsRounds = func() bool { return true }
+	p.config.MarkReplicaBootable = func(context.Context) (bool, error) { return true, nil }
+	p.config.MarkReplicaOutdated = func(context.Context) error { return errors.New("the replica was outdated") }
+	p.config.MarkReplicaInSync = func(context.Context) error { return errSynced }
+	p.config.Output = &unbufferedAtFirst{fakeOutput: fakeOutput{released: func() { boots = append(boots, guest.replica.IsReceivingMigrationRounds()) }}}
+	if err := p.ReplicateOverLink(t.Context(), nil, dial, everyMillisecond); !errors.Is(err, errSynced) || !boots[0] || boots[1] {
+		t.Errorf("the link ended with %v; after each checkpoint, a failover boots the guest: %v", err, boots)
+	}
+}

@@ -76,7 +76,7 @@ func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (
 	out.Output = p.framesToReplay(out.Sequence)
 	out.BeforeCommit = func() error { check.Wait(); return cmp.Or(checkErr, p.beforeCommit(ctx)) }
 	out.Outdated, out.OutputAwaitsCommit = isOutdated != nil && isOutdated(), p.budget().Latency > 0
-	out.IsMigrationRound = p.config.IsMigrationRound != nil && p.config.IsMigrationRound()
+	out.IsMigrationRound = p.config.IsMigrationRound != nil && p.config.IsMigrationRound() || p.mustNotBeResumed(out)
 	sent, err := p.sender.SendCheckpoint(ctx, out)
 	if check.Wait(); checkErr != nil {
 		return Stats{}, fmt.Errorf("take a checkpoint: %w", checkErr)

@@ -94,6 +94,21 @@ func (p *Protector) GiveUpPeer() {
 	}
 }
 
+// Degrade marks the replica of the disks outdated between two links; see mirror.Replicator.Degrade.
+func (p *Protector) Degrade(ctx context.Context) {
+	if p.replicator != nil {
+		p.replicator.Degrade(ctx)
+	}
+}
+
+// CheckDisksInSync returns nil if the replica has every write that the guest has completed.
+func (p *Protector) CheckDisksInSync(ctx context.Context) error {
+	if p.MirrorState().Phase != mirror.InSync {
+		return mirror.ErrNotInSync
+	}
+	return p.checkMirrors(ctx)
+}
+
 // VerifyDisks compares the guest's disks with the replica, which must be in sync; see
 // mirror.Replicator.Verify. It does nothing for a guest without disks.
 func (p *Protector) VerifyDisks(ctx context.Context, progress func(mirror.VerifyResult)) (mirror.VerifyResult, error) {

@@ -342,10 +342,21 @@ func (p *Protector) markBootable(ctx context.Context) (watch func() error, _ err
 	}, nil
 }
 
-// beforeCommit outdates a bootable replica again if the guest needs output buffering. That starts only after the
-// first checkpoint, so a failover to that checkpoint would undo writes that the guest has confirmed to clients.
+// Output buffering starts only after the first checkpoint, so resuming that checkpoint would undo writes that the guest has
+// confirmed to clients. A failover to a bootable replica must boot such a guest, or must not happen.
+
+func (p *Protector) peerSkipsRounds() bool {
+	return p.config.PeerSkipsRounds != nil && p.config.PeerSkipsRounds()
+}
+
+// mustNotBeResumed reports whether a checkpoint is that first one. It is then marked like a round of a migration.
+func (p *Protector) mustNotBeResumed(c replica.OutgoingCheckpoint) bool {
+	return c.OutputAwaitsCommit && !c.OutputBuffered && !c.Outdated && !p.buffersOutput && p.peerSkipsRounds()
+}
+
+// beforeCommit outdates a bootable replica again if the peer would ignore that mark.
 func (p *Protector) beforeCommit(ctx context.Context) error {
-	if p.endBootable == nil || p.budget().Latency == 0 {
+	if p.endBootable == nil || p.budget().Latency == 0 || p.peerSkipsRounds() {
 		return nil
 	}
 	return p.config.MarkReplicaOutdated(ctx)

@@ -130,6 +130,12 @@ type ProtectorConfig struct {
 	MigrationThrottle func() MigrationThrottle
 	// IsMigrationRound reports whether a failover must not resume the next checkpoint. It may be nil.
 	IsMigrationRound func() bool
+	// PeerSkipsRounds reports whether the peer obeys that mark. It may be nil.
+	PeerSkipsRounds func() bool
+	// IsGuestHeld reports whether the caller keeps the guest stopped, with no write in flight, and holds its run state
+	// lock. OnDisksInSync is called on each link once the disks are in sync, before the first checkpoint. Both may be nil.
+	IsGuestHeld   func() bool
+	OnDisksInSync func()
 	// Connections returns the guest's open network connections. It is nil if they are not tracked.
 	Connections func() []byte
 	// ClockLag returns the time that the guest's clock has lost in pauses. It is nil if that time
@@ -189,6 +195,9 @@ type Protector struct {
 	tasks             chan loopTask
 	captureLock       chan struct{} // lock that serializes checkpoints and snapshots, and guards copy
 	closed            chan struct{}
+	checkpointsEnded  context.Context // see EndCheckpoints
+	endCheckpoints    context.CancelFunc
+	checkpointing     sync.Mutex  // held while a link carries checkpoints
 	writing           atomic.Bool // writeBehind is writing back the disks' page cache
 	startingWriteBack atomic.Bool // startWriteBack's goroutine runs
 
@@ -214,6 +223,7 @@ func NewProtector(config ProtectorConfig) (_ *Protector, err error) {
 		captureLock:   make(chan struct{}, 1),
 		closed:        make(chan struct{}),
 	}
+	p.checkpointsEnded, p.endCheckpoints = context.WithCancel(context.Background())
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, p.closeMemory())
@@ -245,6 +255,7 @@ func (p *Protector) serveDisks(ctx context.Context) (err error) {
 		Epoch:               config.Epoch,
 		Disks:               config.replicatorDisks(),
 		Outdated:            config.Outdated,
+		IsGuestHeld:         p.isGuestHeld(),
 		ResyncBitmapFile:    config.ResyncBitmapFile,
 		RateLimit:           config.ResyncRate,
 		MarkReplicaOutdated: config.MarkReplicaOutdated,
@@ -321,7 +332,7 @@ func (p *Protector) StartDiskMirrors(ctx context.Context) error {
 
 // StopDiskMirrors stops QEMU's mirrors, after which writes go only to the local disks. Guest writes
 // that are waiting for an unreachable peer complete immediately, so the replica must be durably
-// outdated and no link may be replicating.
+// outdated or the guest must be held, and no link may be replicating.
 func (p *Protector) StopDiskMirrors(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil
@@ -329,7 +340,11 @@ func (p *Protector) StopDiskMirrors(ctx context.Context) error {
 	p.replicator.MarkReplicaOutdated()
 	if p.activity != nil && p.activity.stop != nil {
 		p.activity.halt()
-		if err := p.activity.rotate(ctx, nil); err != nil {
+		lock := p.config.Machine.WithRunStateLock
+		if p.isGuestHeld() {
+			lock = alreadyLocked
+		}
+		if err := p.activity.rotateUnder(ctx, nil, lock); err != nil {
 			p.log.Info("the next resync also compares recent writes", "reason", err)
 		}
 	}
@@ -348,8 +363,13 @@ func (p *Protector) removeMirrors(ctx context.Context) error {
 	if !errors.Is(err, vm.ErrMirrorJobFailed) {
 		return err
 	}
+	if p.isGuestHeld() {
+		return p.config.Mirror.ForceStop(ctx)
+	}
 	return p.whilePaused(ctx, p.config.Mirror.ForceStop)
 }
+
+func (p *Protector) isGuestHeld() bool { return p.config.IsGuestHeld != nil && p.config.IsGuestHeld() }
 
 // onDisksSynced is called by the replicator when a resync is complete. The peer's disks are in sync
 // only if no write has bypassed the mirrors. One check proves that, because a failed mirror stays
@@ -390,13 +410,42 @@ func (p *Protector) ReplicateOverLink(ctx context.Context, dialDisks, dialCheckp
 		}
 		parts.Go(func() { cancel(p.replicator.AttachStream(ctx, stream, peer)) })
 	}
-	if p.sender == nil {
-		return p.watchMirrors(ctx)
-	}
 	if err := p.waitForDiskSync(ctx); err != nil {
 		return err
 	}
-	stream, _, err := dialCheckpoints(ctx)
+	if p.config.OnDisksInSync != nil {
+		p.config.OnDisksInSync()
+	}
+	if p.sender != nil {
+		err := p.sendCheckpoints(ctx, dialCheckpoints, interval)
+		if p.checkpointsEnded.Err() == nil || errors.Is(err, ErrSwitchedOver) || errors.Is(err, vm.ErrMirrorJobFailed) {
+			return err
+		}
+	}
+	return p.watchMirrors(ctx)
+}
+
+// EndCheckpoints waits until no checkpoint is being taken or sent. The Protector then replicates only the disks, over
+// the same link.
+func (p *Protector) EndCheckpoints() {
+	p.endCheckpoints()
+	p.checkpointing.Lock()
+	defer p.checkpointing.Unlock()
+}
+
+// sendCheckpoints is the part of ReplicateOverLink that follows the resync of the disks.
+func (p *Protector) sendCheckpoints(ctx context.Context, dial DialFunc, interval func() time.Duration) error {
+	p.checkpointing.Lock()
+	defer p.checkpointing.Unlock()
+	if p.checkpointsEnded.Err() != nil {
+		return nil
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	var parts sync.WaitGroup
+	defer parts.Wait()
+	defer cancel(nil)
+	defer context.AfterFunc(p.checkpointsEnded, func() { cancel(nil) })()
+	stream, _, err := dial(ctx)
 	if err != nil {
 		return err
 	}

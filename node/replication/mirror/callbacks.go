@@ -73,6 +73,8 @@ func (r *Replicator) nextCallback(now time.Time) (call func(context.Context) err
 		return func(context.Context) error { return r.declareInSync(l, round) }, 0, changed
 	case l != nil && !r.bitmap.isClean():
 		return nil, progressInterval, changed
+	case l == nil && !r.outdated && r.mustDegrade:
+		return r.degrade, 0, changed
 	case l == nil && !r.outdated && r.stalled.count > 0:
 		if wait := r.opts.AckTimeout - now.Sub(r.stalled.since); wait > 0 && !r.isPeerGivenUp {
 			return nil, wait, changed
@@ -158,4 +160,23 @@ func (r *Replicator) GiveUpPeer() {
 	defer r.mu.Unlock()
 	r.isPeerGivenUp = true
 	r.wakeCallbackLoop()
+}
+
+// Degrade marks the replica outdated as if a write had waited for it, and returns when that is done or ctx has ended. No link
+// may be attached.
+func (r *Replicator) Degrade(ctx context.Context) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.mustDegrade = true
+	r.wakeCallbackLoop()
+	for !r.outdated && !r.closed && ctx.Err() == nil {
+		changed := r.changed
+		r.mu.Unlock()
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+		r.mu.Lock()
+	}
+	r.mustDegrade = false
 }

@@ -22,7 +22,7 @@ func (s *session) handleHold(ctx context.Context, body []byte) error {
 	}
 	s.syncing.Add(1)
 	defer s.syncing.Add(-1)
-	return s.r.beginHold(s.streamID, m.Preserve)
+	return s.r.beginHold(s.streamID, m)
 }
 
 // queueConsistent passes the owner's end-of-resync message to consistentLoop, so that the flush it
@@ -107,12 +107,11 @@ func (l *link) deliverConsistent(m ResyncEnd) error {
 	return nil
 }
 
-// beginHold tells the peer that a resync starts with the next frame. keep asks the peer to preserve
-// its last consistent disk content in an undo log. Set keep only while the replica is outdated,
-// because an automatic failover would not restore that content. r.mu must be held.
-func (l *link) beginHold(keep bool) {
+// beginHold tells the peer that a resync starts with the next frame. Set begin.Preserve only while the replica is
+// outdated or the guest does not run, because a failover restores the preserved content. r.mu must be held.
+func (l *link) beginHold(begin ResyncBegin) {
 	if l.peer.SupportsHold {
 		l.inconsistent = true
-		l.push(frame{KindResyncBegin, &ResyncBegin{Preserve: keep}})
+		l.push(frame{KindResyncBegin, &begin})
 	}
 }

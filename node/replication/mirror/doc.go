@@ -91,6 +91,8 @@
 //   - ResyncBegin with Preserve is sent only while the replica is durably outdated, and InSync is
 //     called only after the reply to ResyncEnd. A replica that is eligible for failover therefore
 //     has no pre-resync content, and a failover that finds such content was forced by an operator.
+//   - The exception is ResyncBegin with MustPreserve. The guest does not run until the reply to ResyncEnd
+//     or until the replica is outdated, so the pre-resync content lacks no write. It is never abandoned.
 //   - The owner decides whether the content is consistent. After Verify found a difference, or when
 //     writes may have bypassed only some of the mirrors, the content is inconsistent until the next
 //     ResyncEnd.

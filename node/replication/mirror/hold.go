@@ -12,6 +12,9 @@ import (
 // outgrown their size limit.
 var errHoldLimit = errors.New("the undo log exceeded its size limit")
 
+// errCannotHold ends a stream whose resync would leave a replica that is eligible for failover without a consistent state.
+var errCannotHold = errors.New("the replica cannot preserve its content during the resync")
+
 // needsDurableLog reports whether a write must wait until the data that it overwrites is durable in
 // a log.
 func (r *Receiver) needsDurableLog() bool {
@@ -49,10 +52,10 @@ func (r *Receiver) RecoverPreResyncUndoLogs() error {
 	return nil
 }
 
-// beginHold handles the start of a resync. If keep is set and the disks are consistent, it
+// beginHold handles the start of a resync. If begin.Preserve is set and the disks are consistent, it
 // preserves their content in undo logs. Only the calling goroutine may be writing to the disks.
-func (r *Receiver) beginHold(streamID uint64, keep bool) error {
-	if keep {
+func (r *Receiver) beginHold(streamID uint64, begin ResyncBegin) error {
+	if begin.Preserve {
 		if err := r.Sync(); err != nil { // flush most data before taking the locks, which block a newer stream
 			return err
 		}
@@ -65,14 +68,19 @@ func (r *Receiver) beginHold(streamID uint64, keep bool) error {
 		return errStopped
 	}
 	r.holdCount++
+	r.mustHold = begin.MustPreserve
 	content := r.opts.StateFile.Consistency()
 	switch {
 	case r.holding: // the last consistent content is already preserved
 		return r.opts.StateFile.SetPreResyncContentPreserved(content.Time)
-	case !keep || !content.Consistent:
+	case r.mustHold && !content.Consistent:
+		return fmt.Errorf("%w: the disks are inconsistent", errCannotHold)
+	case !begin.Preserve || !content.Consistent:
 		return r.opts.StateFile.SetInconsistent()
 	}
-	if err := r.holdAll(); err != nil {
+	if err := r.holdAll(); err != nil && r.mustHold {
+		return errors.Join(fmt.Errorf("%w: %w", errCannotHold, err), r.releaseHolds())
+	} else if err != nil {
 		r.recordEvent("cannot preserve the last consistent state of the replica of %s; its disks are inconsistent until the resync is complete: %v",
 			r.opts.Guest, err)
 		return r.dropHold()
@@ -192,6 +200,9 @@ func (r *Receiver) abandonHold(streamID uint64, cause error) error {
 	}
 	if !r.holding {
 		return nil
+	}
+	if r.mustHold {
+		return fmt.Errorf("%w: %w", errCannotHold, cause)
 	}
 	r.recordEvent("the replica of %s dropped its consistent state from %s (%d MiB); its disks are inconsistent until the resync is complete: %v",
 		r.opts.Guest, r.opts.StateFile.Consistency().Time.UTC().Format(time.RFC3339), r.holdBytes()>>20, cause)

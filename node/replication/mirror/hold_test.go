@@ -392,3 +392,36 @@ func TestOwnerAsksToKeepOnlyWhatDoesNotCount(t *testing.T) {
 		})
 	}
 }
+
+// A replica that stays eligible for failover ends the stream rather than resync without a consistent state.
+func TestRequiredHoldIsNeverAbandoned(t *testing.T) {
+	for name, before := range map[string][]frame{
+		"limit":        {helloWithHolds(), writeFrame(1, 0, 1), {KindResyncEnd, &ResyncEnd{ID: 1}}},
+		"inconsistent": {helloWithHolds(), writeFrame(1, 0, 1)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newHoldFixture(t, 1)
+			h.runSession(t, before...)
+			owner, peer := pipe()
+			var talking sync.WaitGroup
+			talking.Go(func() {
+				for _, f := range []frame{helloWithHolds(), {KindResyncBegin, &ResyncBegin{Preserve: true, MustPreserve: true}}, writeFrame(1, 0, 9)} {
+					_ = owner.Send(f.kind, f.body) // the replica may have ended the stream
+				}
+			})
+			talking.Go(func() {
+				defer owner.Close()
+				for {
+					kind, body, err := owner.Receive()
+					if ack := (Ack{}); err != nil || kind != KindAck || decode(body, &ack) != nil || ack.ID > 0 {
+						return
+					}
+				}
+			})
+			err := h.Serve(t.Context(), peer)
+			if talking.Wait(); !errors.Is(err, errCannotHold) || h.firstByte(t) != 1 {
+				t.Errorf("the stream ended with %v, and the disk has %d", err, h.firstByte(t))
+			}
+		})
+	}
+}

@@ -95,6 +95,9 @@ type ReplicaInfo struct {
 	SupportsHold  bool   // the peer accepts the messages that start and end a resync
 	SupportsHoles bool   // the peer answers HoleMapRequest
 	SupportsFlush bool   // the peer accepts Flush
+	// IsEligible is the owner's addition: the replica is not outdated, and the guest does not run until the resync is
+	// complete. A failover meanwhile must find the content from before the resync.
+	IsEligible bool
 	// Ledger is nil if the peer has no ledger. Such a peer does not accept KindGenerationProposal.
 	Ledger *ledger.ReplicaResyncState
 }
@@ -176,7 +179,11 @@ func (r *Replicator) install(ctx context.Context, stream Stream, peer ReplicaInf
 	}
 	l.ctx, l.abort = context.WithCancelCause(ctx)
 	match, err := r.matchReplica(peer)
+	if err == nil && peer.IsEligible && match.FullResyncReason != "" && r.bitmap.hasWholeDisk() {
+		err = fmt.Errorf("%w, because %s", errFullResync, match.FullResyncReason)
+	}
 	if err != nil {
+		l.abort(err)
 		return nil, fmt.Errorf("attach a replication link to %s: %w", r.opts.Guest, err)
 	}
 	hello := &Hello{
@@ -197,7 +204,7 @@ func (r *Replicator) install(ctx context.Context, stream Stream, peer ReplicaInf
 		l.push(frame{KindFlush, &Flush{ID: l.expectAck(l.began).id, Barrier: true}})
 	}
 	if r.bitmap.dirtyBytes > 0 {
-		l.beginHold(r.outdated && !r.maybeInconsistent)
+		l.beginHold(ResyncBegin{Preserve: peer.IsEligible || r.outdated && !r.maybeInconsistent, MustPreserve: peer.IsEligible})
 	}
 	l.resyncBytes, l.full = r.bitmap.dirtyBytes, r.bitmap.dirtyBytes == r.total
 	if r.bitmap.hasWholeDisk() {

@@ -152,6 +152,8 @@ type Ack struct {
 // resync.
 type ResyncBegin struct {
 	Preserve bool `msgpack:"Keep"`
+	// MustPreserve makes the peer end the stream rather than resync without the preserved content.
+	MustPreserve bool `msgpack:"must_preserve,omitempty"`
 }
 
 // ResyncEnd ends a resync: the replica is consistent at this position in the stream. The peer

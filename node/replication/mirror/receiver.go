@@ -73,6 +73,7 @@ type Receiver struct {
 	changed   chan struct{} // closed and replaced when stream, sessions, stopped or mark changes
 	syncs     syncState
 	holding   bool   // undo logs preserve the disks' content from before a resync
+	mustHold  bool   // the replica is eligible for failover with that content; see ResyncBegin.MustPreserve
 	retaining bool   // OnResynced has yet to be called
 	holdCount uint64 // number of resyncs that the owner has announced
 

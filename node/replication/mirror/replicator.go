@@ -25,6 +25,8 @@ var (
 	ErrPeerTimeout = errors.New("the replica's host does not answer")
 	// errPeer ends a link when the peer reports a failure or rejects the stream.
 	errPeer = errors.New("the replica's host reports a failure")
+	// errFullResync refuses a link to a replica that is eligible for failover, although it may lack any write.
+	errFullResync = errors.New("the replica needs a full resync")
 	// errOptions means that the Options are invalid.
 	errOptions = errors.New("bad replicator options")
 )
@@ -80,6 +82,8 @@ type Options struct {
 
 	// Outdated is set if, at startup, the replica is durably outdated or does not exist.
 	Outdated bool
+	// IsGuestHeld is set if the guest does not run until a link is up. No earlier write then waits for a flush.
+	IsGuestHeld bool
 	// MarkReplicaOutdated durably marks the replica outdated. After it returns nil, the replica is never
 	// promoted automatically. It is retried until it succeeds or a link is up again.
 	MarkReplicaOutdated func(ctx context.Context) error
@@ -172,6 +176,7 @@ type Replicator struct {
 	mirrored          bool          // QEMU's mirror jobs are running, so bitmap has every write that the replica lacks
 	stalled           stalledWrites
 	isPeerGivenUp     bool // see GiveUpPeer
+	mustDegrade       bool // see Degrade
 	waiting           int
 	forwarded         uint64 // counts the guest's writes, starting at 1 for those of a previous agent
 	flushed           uint64 // the value of forwarded that the last flush covers
@@ -196,6 +201,9 @@ func New(opts Options, log *slog.Logger) (*Replicator, error) {
 	r := &Replicator{
 		opts: opts, log: log.With("guest", opts.Guest), outdated: opts.Outdated, forwardDelay: time.Second,
 		wake: make(chan struct{}, 1), changed: make(chan struct{}), forwarded: 1, requestLogs: make([]int, len(opts.Disks)),
+	}
+	if opts.IsGuestHeld {
+		r.flushed = r.forwarded
 	}
 	names := map[string]bool{}
 	for _, d := range opts.Disks {
@@ -331,7 +339,7 @@ func (r *Replicator) RequestFullResync() error {
 	// A replica that was ever connected may have received the writes of only some disks.
 	r.maybeInconsistent = r.maybeInconsistent || r.newest != nil
 	if l := r.link; l != nil {
-		l.beginHold(false)
+		l.beginHold(ResyncBegin{})
 		l.ready, l.sent, l.sentRanges, l.began = false, 0, nil, time.Now()
 		l.resyncBytes, l.full, l.skipped, l.reason = r.bitmap.dirtyBytes, true, 0, reason
 		l.round++

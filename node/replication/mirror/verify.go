@@ -149,7 +149,7 @@ func (p *verification) reportMismatch(ctx context.Context) error {
 	r.mu.Lock()
 	p.l.mismatch = true // even if the link is already lost, the next one does a full resync
 	r.maybeInconsistent = true
-	p.l.beginHold(false)
+	p.l.beginHold(ResyncBegin{})
 	err := r.bitmap.addAll()
 	if r.opts.Ledger != nil { // either host's disk may be the wrong one, so the ledger cannot be trusted
 		err = errors.Join(err, r.opts.Ledger.Invalidate("a verification has found a difference"))

@@ -252,6 +252,7 @@ func (r *Replica) invalidate(epoch, sequence uint64, reason string) error {
 		return nil
 	}
 	r.hasMemory = false
+	r.committed.Store(false)
 	r.removeReverseDelta(old)
 	if err := r.files.remove(r.ramPath(old.Commit.RAM)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		r.cfg.Log.Warn("cannot remove the RAM of an invalidated checkpoint", "guest", r.cfg.Name, "error", err)

@@ -377,7 +377,7 @@ func (r *Replica) Status(ctx context.Context) (Status, error) {
 	return s, nil
 }
 
-// HasCommittedSinceOpen reports whether this Replica has committed a checkpoint. It is true before
+// HasCommittedSinceOpen reports whether this Replica has committed a checkpoint that is still valid. It is true before
 // the owner receives the acknowledgement. Unlike Status, it does not wait for the commit lock.
 func (r *Replica) HasCommittedSinceOpen() bool { return r.committed.Load() }
 

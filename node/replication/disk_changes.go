@@ -1,0 +1,162 @@
+package replication
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"vmctl/ha/wire"
+	"vmctl/node/model"
+	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
+	"vmctl/node/replication/ledger"
+	"vmctl/vm/disk"
+	"vmctl/vm/specs"
+)
+
+// A replica stays in sync when a disk is added or removed, because it always has an image for each disk that the partner's
+// copy of the spec lists. An image is created before that spec has the disk, and is deleted after.
+
+// addedDisks returns the disks that only to has.
+func addedDisks(from, to specs.Spec) []specs.Disk {
+	return slices.DeleteFunc(slices.Clone(to.Disks), func(d specs.Disk) bool {
+		return slices.ContainsFunc(from.Disks, func(old specs.Disk) bool { return old.Name == d.Name })
+	})
+}
+
+// addsOnlyEmptyDisks reports whether the partner can create the added disks by itself.
+func addsOnlyEmptyDisks(from, to specs.Spec) bool {
+	return !slices.ContainsFunc(addedDisks(from, to), func(d specs.Disk) bool { return d.Image != "" || d.Path != "" || d.IsShared() })
+}
+
+// createReplicaDisks has the partner create the empty disks that newSpec adds. sizes are those of the present disks. No
+// link may be up.
+func (s *Primary) createReplicaDisks(ctx context.Context, sizes []records.DiskSize, newSpec specs.Spec) error {
+	added := addedDisks(s.guest.Spec(), newSpec)
+	if len(added) == 0 {
+		return nil
+	}
+	for _, d := range added {
+		sizes = append(slices.Clip(sizes), records.DiskSize{Name: d.Name, Size: int64(d.Size)})
+	}
+	return s.setReplicaDisks(ctx, sizes, newSpec)
+}
+
+// setReplicaDisks gives an in-sync replica exactly the disks in sizes. spec names their pools.
+func (s *Primary) setReplicaDisks(ctx context.Context, sizes []records.DiskSize, spec specs.Spec) error {
+	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
+	defer cancel()
+	now := s.guest.State()
+	if err := syncRecords(ctx, s); err != nil {
+		return err
+	}
+	conn, err := s.dial(ctx, records.PurposeDisks, wire.Options{})
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	_, err = openStream(ctx, conn, records.OpenReplicaRequest{
+		Seat: now.Seat(), Epoch: now.Epoch(), Disks: sizes, Grow: true, InSync: true, Spec: now.Record().Revision(), Pools: s.replicaPoolsOf(spec),
+	})
+	return err
+}
+
+// storeHardware stores a spec, apart from its protection, which must change together with the lease record.
+func (s *Primary) storeHardware(spec specs.Spec) error {
+	return s.guest.UpdateRecord(func(r *records.Guest) { spec.Protection = r.Spec.Protection; r.Spec = spec })
+}
+
+// ChangeStoppedDisks prepares the replica of a stopped guest for newSpec, which adds or removes a disk. It marks the replica
+// outdated unless that can stay in sync, for which a removal also stores the spec. The caller must hold the guest's operation lock.
+func (s *Primary) ChangeStoppedDisks(ctx context.Context, newSpec specs.Spec) error {
+	if addsOnlyEmptyDisks(s.guest.Spec(), newSpec) && s.mayKeepInSync(ctx) {
+		err := s.changeStoppedDisksInSync(ctx, newSpec)
+		if err == nil {
+			return nil
+		}
+		s.guest.Log.Info("the replica is outdated until it has the guest's new disks", "reason", err)
+	}
+	return s.guest.OutdatePeerReplica(ctx, s.host.Runner.Core)
+}
+
+func (s *Primary) changeStoppedDisksInSync(ctx context.Context, newSpec specs.Spec) error {
+	oldSpec := s.guest.Spec()
+	removed := addedDisks(newSpec, oldSpec)
+	sizes, err := s.imageSizes(ctx, slices.DeleteFunc(oldSpec.LocalDisks(), func(d specs.Disk) bool { return slices.Contains(removed, d) }))
+	if err != nil {
+		return err
+	}
+	if err := s.fallBackToBoot(ctx); err != nil {
+		return err
+	}
+	if err := s.createReplicaDisks(ctx, sizes, newSpec); err != nil || len(removed) == 0 {
+		return err
+	}
+	forgetOtherDisks(s.guest.Ledger(), sizes)
+	if err := s.storeHardware(newSpec); err != nil {
+		return err
+	}
+	return s.setReplicaDisks(ctx, sizes, newSpec)
+}
+
+// forgetOtherDisks keeps a ledger from taking the deletion of a removed disk's image for a change outside vmctl.
+func forgetOtherDisks(l *ledger.Ledger, remaining []records.DiskSize) {
+	sizes := map[string]int64{}
+	for _, d := range remaining {
+		sizes[d.Name] = d.Size
+	}
+	l.SetDiskSizes(sizes)
+}
+
+// reconcileInSync is like reconcile for a replica that is eligible for failover. It refuses unless every disk that remains
+// keeps its content. The caller must hold s.replicaMu.
+func (s *Secondary) reconcileInSync(ctx context.Context, request records.OpenReplicaRequest) (*checkpoint.Replica, error) {
+	local := s.guest.State().LocalState()
+	if local.Prepared != request.Epoch || local.Epoch != 0 || local.Seat != request.Seat || local.Seed {
+		return nil, refuse(model.Conflict, "this node has no replica of that epoch")
+	}
+	rep, err := s.openLocked(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if why := s.whyNotKeptInSync(local, rep, request); why != "" {
+		return nil, refuse(model.Conflict, "%s", why)
+	}
+	switch {
+	case slices.Equal(local.Disks, request.Disks):
+		return s.rejoin(ctx, local, request)
+	case isGrowth(local, request):
+		return s.grow(ctx, local, request)
+	}
+	if err := rep.SyncDisks(); err != nil {
+		return nil, err
+	}
+	s.closeLocked()
+	forgetOtherDisks(s.guest.Ledger(), slices.DeleteFunc(slices.Clone(local.Disks), func(d records.DiskSize) bool { return !hasDisk(request.Disks, d.Name) }))
+	if rep, err = s.rebuild(ctx, request); err != nil {
+		return nil, err
+	}
+	if err := rep.MarkDisksConsistent(time.Now()); err != nil {
+		return nil, err
+	}
+	s.closeLocked() // marks the replica clean, because no stream may follow
+	return s.openLocked(ctx)
+}
+
+// whyNotKeptInSync returns why the replica cannot follow request without being outdated, or "".
+func (s *Secondary) whyNotKeptInSync(local records.LocalState, rep *checkpoint.Replica, request records.OpenReplicaRequest) string {
+	if content := rep.DiskConsistency(); len(local.Disks) > 0 && (!content.Consistent || content.Unflushed) || len(s.lostImages()) > 0 {
+		return "the replica is not complete"
+	}
+	for _, d := range request.Disks {
+		i := slices.IndexFunc(local.Disks, func(has records.DiskSize) bool { return has.Name == d.Name })
+		isDetached := slices.ContainsFunc(s.detachedUserFiles(request), func(f records.UserSuppliedDiskFile) bool { return f.Name == d.Name })
+		switch path := s.replicaDisk(d.Name); {
+		case i < 0 && (!request.Grow || !disk.IsMissing(path)), isDetached:
+			return "the replica lacks disk " + d.Name
+		case i >= 0 && (local.Disks[i].Size > d.Size || local.Disks[i].Size < d.Size && disk.IsHostDevice(path)):
+			return "the replica of disk " + d.Name + " has another size"
+		}
+	}
+	return ""
+}
