@@ -51,6 +51,9 @@ type TakeOver struct {
 	// Fast reports a fast failover: the old copy may execute for one more lease. The caller must acknowledge none of
 	// its checkpoints beyond the one from which it resumes the guest.
 	Fast bool
+	// SourceInSync reports that the former owner can take the guest back. The caller must then treat it as a replica that is
+	// in sync. Otherwise that replica is durably marked outdated.
+	SourceInSync bool
 }
 
 // GiveUpOwnership reports that this node has lost the guest to the node Owner, at the given epoch. The caller

@@ -69,7 +69,7 @@ func (c *LeaseCore) updateAlarms() {
 		r := g.rec
 		mine := r.Owner == c.self && !r.Gone
 		modePending = modePending || (mine && c.desiredArbiter(g) != "" && r.Bound != c.desiredArbiter(g))
-		c.setAlarmLazy(AlarmUnprotected, r.Guest, mine && peer != "" && r.Run && r.Level != LevelNone && r.Outdated, c.unprotectedText)
+		c.setAlarmLazy(AlarmUnprotected, r.Guest, mine && peer != "" && r.Run && r.Level != LevelNone && r.Outdated && !r.isCeded(), c.unprotectedText)
 		remaining := c.deadline(g) - c.now
 		leased := mine && r.Run && c.now-max(c.start, g.hold.since) > c.timers.lease && !inStartupGrace(c, g)
 		c.setAlarmLazy(AlarmLeaseExpired, r.Guest, leased && remaining <= 0, func() string { return c.leaseExpiredText(g) })

@@ -58,6 +58,7 @@ func (c *LeaseCore) askWitness(g *guest) {
 	g.cand.askedAt = c.now
 	c.emit(Send{To: c.cluster.witness(), Message: FailoverPreVote{
 		From: c.self, Boot: c.boot, Seq: seq, Guest: g.rec.Guest, Epoch: g.rec.Epoch + 1, Force: g.cand.force, Fast: fast,
+		First: g.rec.asFirstOfSuccessor(),
 	}})
 }
 
@@ -126,6 +127,8 @@ func (c *LeaseCore) recordBlocker(g *guest, arbiter NodeID) (LeaseVerdict, func(
 		return blockedBy(Stopped, "the user wants it stopped")
 	case r.Level == LevelNone || r.Level == "":
 		return blockedBy(Unprotected, "its protection level is none")
+	case r.isCeded():
+		return NotStandby, func() string { return fmt.Sprintf("its replica has moved to %s", r.NextStandby) }
 	case r.Standby != c.self:
 		return blockedBy(NotStandby, "this node does not hold its replica")
 	case r.Arbiter != arbiter:
@@ -171,6 +174,9 @@ func (c *LeaseCore) onAskReply(m FailoverPreVoteReply) {
 		g.cand.firstAskSeq != 0 && m.Seq >= g.cand.firstAskSeq
 	if !current {
 		return
+	}
+	if m.Record.isCeded() && m.Record.newerThan(g.rec) { // only this node can pass that on to the next standby
+		g.adopt(m.Record)
 	}
 	if verdict, _ := c.failoverBlocker(g); verdict != "" {
 		return // stepStandby reports the blocker at the end of this step
@@ -277,6 +283,7 @@ func (c *LeaseCore) onClaimGranted(g *guest, m OwnershipClaimReply) {
 	former := g.rec.Owner
 	length := min(c.timers.lease, c.leaseOrDefault(g.rec.Lease), c.leaseOrDefault(m.Record.Lease))
 	c.becomeOwner(g, m.Epoch, m.From)
+	c.keepSourceInSync(g, m.Record)
 	g.hold.witnessID, g.hold.witnessDeadline, g.hold.leaseLength = m.From, c.leaseDeadline(m.Seq, length), length
 	c.tookOver(g, former, fmt.Sprintf("%s granted epoch %d", m.From, m.Epoch))
 }

@@ -16,7 +16,8 @@ type contact struct {
 	lastSeen       Time
 	reachableSince Time // when the peer or witness last became reachable
 	boot           uint64
-	fastFailover   bool // from its last Ack
+	// These two are from its last Ack.
+	fastFailover, keepsSourceInSync bool
 }
 
 // voters returns the peer followed by every witness in use, in a fixed order.

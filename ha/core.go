@@ -152,6 +152,12 @@ func (c *LeaseCore) handle(ev Event) {
 		c.promote(e)
 	case Switchover:
 		c.switchOver(e)
+	case Cede:
+		c.cede(e)
+	case EndCededSeat:
+		c.endCededSeat(e)
+	case AddSuccessor:
+		c.addSuccessor(e)
 	}
 }
 
@@ -206,7 +212,8 @@ func (c *LeaseCore) onMessage(m Message) {
 			c.onHeartbeat(m)
 		}
 	case Ack:
-		c.markSeen(from, m.FromBoot).fastFailover = m.FastFailover
+		k := c.markSeen(from, m.FromBoot)
+		k.fastFailover, k.keepsSourceInSync = m.FastFailover, m.KeepsSourceInSync
 		if m.Boot == c.boot || c.mutant.has(mutantAckOfOtherBoot) {
 			c.onAck(m)
 		}
@@ -236,11 +243,11 @@ func (c *LeaseCore) onHeartbeat(m Heartbeat) {
 		c.applyCluster(m.Cluster)
 	}
 	for _, r := range m.Handovers {
-		c.acceptSwitchover(m.From, r)
+		c.acceptSwitchover(m.From, r, m.To == c.boot)
 	}
 	ack := c.acknowledge(m)
 	c.applyHeartbeatChanges()
-	ack.FastFailover = !c.isFastFailoverPaused()
+	ack.FastFailover, ack.KeepsSourceInSync = !c.isFastFailoverPaused(), true
 	for _, r := range m.Renewals {
 		if r.Gone {
 			ack.Beat = c.seq

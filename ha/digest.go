@@ -49,6 +49,8 @@ func (d *digest) record(r GuestRecord) {
 	d.text(string(r.Arbiter))
 	d.text(string(r.Level))
 	d.text(string(r.Bound))
+	d.text(string(r.NextStandby))
+	d.text(string(r.NextArbiter))
 	d.num(r.Promised)
 	d.num(uint64(r.Lease))
 	d.flags(r.Run, r.Outdated, r.Gone, r.Taking, r.Handed, r.Alone, r.Gated, r.PromisedEarly)
@@ -141,7 +143,7 @@ func (c *LeaseCore) StateDigest(now Time) string {
 	for _, k := range c.contacts {
 		d.text(string(k.id))
 		d.num(k.boot)
-		d.flags(k.fastFailover)
+		d.flags(k.fastFailover, k.keepsSourceInSync)
 		d.time(k.lastSeen)
 		d.time(k.reachableSince)
 	}

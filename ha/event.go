@@ -147,10 +147,32 @@ type Promote struct {
 // Switchover transfers ownership of a guest to the peer. The caller must have stopped the guest
 // permanently on this node and revoked its guard's lease. The peer must have all of the guest's
 // state: either a replica that is in sync, or the result of a completed migration (StateFullyMigrated).
+//
+// KeepsCopy says that this node's disks hold the guest's final state. The new epoch then begins with them as a
+// replica that is in sync, unless the peer runs an older release.
 type Switchover struct {
 	ID                 uint64
 	Guest              GuestID
 	StateFullyMigrated bool
+	KeepsCopy          bool
+}
+
+// Cede passes the right to take a guest over from its standby to the standby of its next seat, which has the
+// third vote Arbiter. That node must have every acknowledged write. From now on, the caller completes no write without
+// it, unless the replica is marked outdated. That also holds if the request fails. See succession.go.
+type Cede struct {
+	ID               uint64
+	Guest            GuestID
+	Standby, Arbiter NodeID
+}
+
+// EndCededSeat removes the record of a Succession, in the transaction that stores its AddSuccessor.
+type EndCededSeat struct{ Guest GuestID }
+
+// AddSuccessor adds the seat that follows a ceded one, under the ID Guest, on its owner or its standby.
+type AddSuccessor struct {
+	Guest GuestID
+	Succession
 }
 
 func (Tick) event()                 {}
@@ -173,6 +195,9 @@ func (TakeOverCompleted) event()    {}
 func (Fenced) event()               {}
 func (Promote) event()              {}
 func (Switchover) event()           {}
+func (Cede) event()                 {}
+func (EndCededSeat) event()         {}
+func (AddSuccessor) event()         {}
 
 // requestID returns the ID of a request, or 0 if the event is not a request.
 func requestID(ev Event) uint64 {
@@ -190,6 +215,8 @@ func requestID(ev Event) uint64 {
 	case Promote:
 		return e.ID
 	case Switchover:
+		return e.ID
+	case Cede:
 		return e.ID
 	}
 	return 0

@@ -66,6 +66,7 @@ type ownerState struct {
 	takeOverSent    bool   // TakeOver was emitted since the agent started
 	awaitDetach     bool   // replication waits for permission to continue without the replica
 	awaitAttach     bool   // replication waits until the peer has recorded that its replica is in sync
+	isUnattached    bool   // the seat began in sync, and replication has not reported on it yet
 	replicaRequest  uint64 // from the last ReplicaState
 	settledRev      uint64
 	switchoverSeq   uint64 // Seq of the first heartbeat that announced a switchover

@@ -8,8 +8,10 @@ func (c *LeaseCore) stepOwner(g *guest) {
 		c.reportSettled(g)
 		return
 	}
-	c.advanceArbiter(g)
-	g.adjustLeaseLength(c)
+	if !g.rec.isCeded() {
+		c.advanceArbiter(g)
+		g.adjustLeaseLength(c)
+	}
 	c.updateGated(g)
 	c.reportSettled(g)
 	c.publishLease(g)
@@ -40,6 +42,9 @@ func (c *LeaseCore) onAck(m Ack) {
 		if grant.Rev >= g.hold.leaseRev || c.mutant.has(mutantAnyLength) { // accept the lease only if its granter has stored the current lease length
 			g.hold.leaseLength = c.timers.grantLength(m.Lengths, Time(c.timing.Lease))
 			deadline = c.leaseDeadline(m.Seq, g.hold.leaseLength)
+		}
+		if g.rec.isCeded() { // the next standby would not wait for this lease
+			deadline = 0
 		}
 		c.recordGrant(g, m.From, grant.Rev, deadline)
 		c.repeatGated(g, &m, grant)
@@ -104,7 +109,7 @@ func (c *LeaseCore) isStoredEverywhere(g *guest) bool {
 func (c *LeaseCore) reportSettled(g *guest) {
 	stored := c.isRevisionStored(g)
 	g.rec.Alone = g.rec.Bound == FencingTiebreakerID && g.rec.Outdated && (stored || g.rec.Alone)
-	if g.hold.awaitDetach && g.rec.Outdated && (stored || g.rec.Alone || c.mutant.has(mutantDetachAtOnce)) {
+	if g.hold.awaitDetach && g.rec.Outdated && !g.rec.isCeded() && (stored || g.rec.Alone || c.mutant.has(mutantDetachAtOnce)) {
 		g.hold.awaitDetach = false
 		c.emit(ReplicaMarkedOutdated{Guest: g.rec.Guest, Epoch: g.rec.Epoch, Request: g.hold.replicaRequest})
 	}
@@ -126,7 +131,7 @@ func (c *LeaseCore) deadline(g *guest) Time {
 	if g.rec.Owner != c.self || g.rec.Gone {
 		return 0
 	}
-	if c.needsNoLease(g) {
+	if c.needsNoLease(g) && !g.rec.isCeded() {
 		if h.confirmed || c.peer() == "" || c.mutant.has(mutantNoColdStartWait) ||
 			(!mayHaveFailedOver(c, g) && c.now-c.start > Time(c.timing.StartupPeerWait)) {
 			return Forever
@@ -172,7 +177,7 @@ func (c *LeaseCore) publishLease(g *guest) {
 	switch {
 	case r.Taking && !h.takeOverSent:
 		h.takeOverSent, h.deadline = true, d
-		c.emit(TakeOver{Guest: r.Guest, Epoch: r.Epoch, Deadline: d, Run: r.Run, Level: r.Level, Fast: h.fast})
+		c.emit(TakeOver{Guest: r.Guest, Epoch: r.Epoch, Deadline: d, Run: r.Run, Level: r.Level, Fast: h.fast, SourceInSync: !r.Outdated || h.awaitDetach})
 	case d > h.deadline || (h.arm != 0 && !h.armSent) || (d == Forever && c.now-h.renewedAt > Time(c.timing.Lease)/2):
 		// The deadline Forever is sent again periodically, in case the guard missed it.
 		h.deadline, h.renewedAt = d, c.now
@@ -219,8 +224,8 @@ func (c *LeaseCore) onReplicaState(e ReplicaState) {
 		return
 	}
 	g.hold.awaitAttach, g.hold.awaitDetach, g.hold.replicaRequest = e.InSync, !e.InSync, e.Request
-	if e.InSync {
-		if g.rec.Outdated {
+	if g.hold.isUnattached = false; e.InSync {
+		if g.rec.Outdated && !g.rec.isCeded() {
 			g.rec.Outdated = false
 			c.bumpRevision(g)
 		}

@@ -14,6 +14,8 @@ type Heartbeat struct {
 	Cluster   ClusterConfig
 	Renewals  []GuestRecord // every guest the sender owns, running or not
 	Handovers []GuestRecord // switchovers that the new owner has not acknowledged yet
+	// Ceded passes ceded seats on to their next standby. A message with Ceded belongs to package seat, and has no other content.
+	Ceded []GuestRecord `msgpack:",omitempty"`
 }
 
 // Ack answers a Heartbeat.
@@ -30,6 +32,8 @@ type Ack struct {
 	Records []GuestRecord // guests that the heartbeat's sender owns, according to the replier, but did not list
 	// FastFailover reports that the sender would take part in a fast failover.
 	FastFailover bool `msgpack:",omitempty"`
+	// KeepsSourceInSync reports that the sender is a node that honours Switchover.KeepsCopy.
+	KeepsSourceInSync bool `msgpack:",omitempty"`
 }
 
 // LeaseRenewalResult is the answer to one lease renewal.
@@ -44,7 +48,7 @@ type LeaseRenewalResult struct {
 }
 
 // FailoverPreVote asks the witness whether it would grant an OwnershipClaim, the standby's request to take a guest over.
-// Like a Raft pre-vote, a FailoverPreVote changes no state.
+// Like a Raft pre-vote, a FailoverPreVote changes no vote.
 type FailoverPreVote struct {
 	From  NodeID
 	Boot  uint64
@@ -53,6 +57,8 @@ type FailoverPreVote struct {
 	Epoch uint64 // the epoch to be claimed
 	Force bool   // manual promotion: the witness only requires that the owner's lease has expired, even if the replica is outdated
 	Fast  bool   `msgpack:",omitempty"` // fast failover: the witness requires GuestRecord.Gated in place of an expired lease
+	// First is the first record of a seat that follows a ceded one. Its owner may have died before it reached the witness.
+	First *GuestRecord `msgpack:",omitempty"`
 }
 
 // FailoverPreVoteReply answers a FailoverPreVote. Would reports whether the witness would grant the claim.

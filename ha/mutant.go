@@ -39,6 +39,7 @@ const (
 	mutantWitnessIgnoresGated
 	mutantGatedOutlivesOwner
 	mutantGateNeverLapses
+	mutantSourceAssumedOutdated
 )
 
 func (m mutant) has(x mutant) bool { return m&x != 0 }

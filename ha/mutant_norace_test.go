@@ -30,6 +30,7 @@ type mutation struct {
 	falseConfirm bool            // operators falsely confirm that the peer is off
 	varyLease    bool            // the lease length changes during the run
 	fast         bool            // races around a fast failover
+	keepsCopy    bool            // races around a switchover whose source stays in sync
 	want         string
 	seed         uint64 // a seed known to expose the mutation, tried first; 0 if a low seed exposes it
 }
@@ -99,6 +100,7 @@ var mutations = []mutation{
 	{name: "fast: Gated returns after a resync", rule: ha.MutantGateNeverLapses, fast: true, want: twoEffects, seed: 162},
 	{name: "fast: renewals acknowledged after the promise", rule: ha.MutantAckAfterPromise, fast: true, mode: ha.ModeWitness, want: twoEffects, seed: 330},
 	{name: "fast: any revision counts as known", rule: ha.MutantKnownAnyRevision, fast: true, want: twoEffects},
+	{name: "switchover: the source is taken for outdated", rule: ha.MutantSourceAssumedOutdated, keepsCopy: true, mode: ha.ModeFence, want: lostWrites},
 }
 
 var onlyMutant = flag.String("ha.mutant", "", "test only the mutants whose name contains this string")
@@ -168,6 +170,7 @@ func (m *mutation) detect(t *testing.T) string {
 func (m *mutation) options(seed uint64, mutated bool) sim.Options {
 	opt := sim.Options{Seed: seed, Mode: m.mode, OnlyFailoverRaces: m.races, FalselyConfirmPeerOff: m.falseConfirm, FaultKinds: m.mix, VaryLease: m.varyLease}
 	opt.FastFailover, opt.OnlyFailoverRaces = m.fast, m.races || m.fast
+	opt.SourceKeepsCopy = m.keepsCopy
 	if mutated {
 		opt.OnNewLeaseCore = func(c *ha.LeaseCore) { c.OmitWindowTerm(m.window); c.Mutate(m.rule | m.node) }
 		opt.OnNewWitness = func(w *ha.Witness) { w.OmitWindowTerm(m.window); w.Mutate(m.rule | m.witness) }

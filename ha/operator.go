@@ -119,6 +119,8 @@ func (c *LeaseCore) ownedGuest(id uint64, guest GuestID) *guest {
 		c.reply(id, CodeNotFound, "no such guest")
 	case g.rec.Owner != c.self:
 		c.reply(id, CodeNotOwner, fmt.Sprintf("the guest belongs to %s", g.rec.Owner))
+	case g.rec.isCeded():
+		c.reply(id, CodeConflict, cededText)
 	default:
 		return g
 	}

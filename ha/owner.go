@@ -79,6 +79,7 @@ func (c *LeaseCore) inheritOwnership(g *guest, r GuestRecord) {
 		arbiter = ""
 	}
 	c.becomeOwner(g, r.Epoch, arbiter)
+	c.keepSourceInSync(g, r)
 	g.hold.quietUntil = quietUntil
 	if quietUntil > c.now {
 		c.explain(g, WaitingForOldLeases, func() string {
@@ -96,24 +97,33 @@ func (c *LeaseCore) becomeOwner(g *guest, epoch uint64, arbiter NodeID) {
 	r.Owner, r.Standby = c.self, c.peer()
 	r.Arbiter, r.Bound = arbiter, arbiter
 	r.Outdated, r.Gated, r.Taking = true, false, true
+	r.NextStandby, r.NextArbiter = "", ""
 	r.Promised, r.PromisedEarly, r.Handed, r.Alone = 0, false, false, false
 	g.hold, g.cand = ownerState{since: c.now, ungated: true, fast: fast}, candidacy{}
 	c.sendNow = true
 }
 
+// keepSourceInSync follows becomeOwner. first is the epoch's record as another voter has stored it. If a switchover has left
+// the source in sync there, the source can claim the guest, however this node came to own it.
+func (c *LeaseCore) keepSourceInSync(g *guest, first GuestRecord) {
+	g.rec.Outdated = first.Outdated || c.mutant.has(mutantSourceAssumedOutdated)
+}
+
 // acceptSwitchover makes this node the owner of a guest that the peer hands over, as in a
 // migration. The peer has already stopped the guest, so this node need not wait for a lease to
-// expire.
-func (c *LeaseCore) acceptSwitchover(from NodeID, r GuestRecord) {
+// expire. isCurrent is set if the announcement is addressed to this run of the agent.
+func (c *LeaseCore) acceptSwitchover(from NodeID, r GuestRecord, isCurrent bool) {
 	g := c.find(r.Guest)
 	if g == nil || r.Owner != c.self {
 		return
 	}
+	// A source that is in sync may have fenced this node and taken the guest back since an older announcement.
+	confirmed := r.Outdated || isCurrent
 	if g.rec.Owner == c.self && g.rec.Standby == from && g.rec.Epoch == r.Epoch && g.hold.quietUntil > c.now {
 		// This node learned of the switchover from the witness, and is waiting for the former
 		// owner's leases to expire. The former owner now confirms that it has stopped the guest, so
 		// the wait can end.
-		g.hold.quietUntil, g.hold.confirmed = 0, true
+		g.hold.quietUntil, g.hold.confirmed = 0, g.hold.confirmed || confirmed
 		c.sendNow = true
 		c.explain(g, TookOver, func() string { return fmt.Sprintf("%s confirms the switchover at epoch %d", from, r.Epoch) })
 		return
@@ -126,8 +136,9 @@ func (c *LeaseCore) acceptSwitchover(from NodeID, r GuestRecord) {
 		arbiter = ""
 	}
 	c.becomeOwner(g, r.Epoch, arbiter)
+	c.keepSourceInSync(g, r)
 	g.rec.Run, g.rec.Level = run, level
-	g.hold.confirmed, g.hold.fast = true, false
+	g.hold.confirmed, g.hold.fast = confirmed, false
 	c.explain(g, TookOver, func() string { return fmt.Sprintf("switched over from %s at epoch %d", from, r.Epoch) })
 }
 
@@ -139,6 +150,8 @@ func (c *LeaseCore) switchOver(e Switchover) {
 		c.reply(e.ID, CodeNotFound, "no such guest")
 	case g.rec.Owner != c.self:
 		c.reply(e.ID, CodeNotOwner, fmt.Sprintf("the guest belongs to %s", g.rec.Owner))
+	case g.rec.isCeded():
+		c.reply(e.ID, CodeConflict, cededText)
 	case g.rec.Taking:
 		c.reply(e.ID, CodeConflict, "the guest is being taken over here")
 	case c.peer() == "" || !c.isReachable(c.peer()):
@@ -151,7 +164,11 @@ func (c *LeaseCore) switchOver(e Switchover) {
 		r := &g.rec
 		r.Epoch, r.Rev = r.Epoch+1, 0
 		r.Owner, r.Standby = c.peer(), c.self
-		r.Outdated, r.Gated, r.Handed, r.Bound = true, false, true, ""
+		r.Gated, r.Handed, r.Bound = false, true, ""
+		r.Outdated = !e.KeepsCopy || !c.contact(c.peer()).keepsSourceInSync || r.Level == LevelNone
+		if !r.Outdated && r.Arbiter == "" && c.cluster.arbiter(r.Owner) == c.self { // the preferred node's vote counts from the start
+			r.Arbiter = c.self
+		}
 		g.hold, g.cand = ownerState{}, candidacy{}
 		c.sendNow = true
 		if c.mutant.has(mutantSwitchoverKeepsEpoch) {

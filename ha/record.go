@@ -44,6 +44,9 @@ type GuestRecord struct {
 	// Gated allows a fast failover: no output leaves the guest before the standby has the checkpoint that
 	// produced it. A voter forgets it when it starts. See fast.go.
 	Gated bool `msgpack:",omitempty"`
+	// NextStandby and NextArbiter are the voters of the guest's next seat, once the owner has ceded this one. See succession.go.
+	NextStandby NodeID `msgpack:",omitempty"`
+	NextArbiter NodeID `msgpack:",omitempty"`
 
 	// The remaining fields are local to the voter that stores the record, and are never sent.
 

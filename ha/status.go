@@ -63,6 +63,7 @@ func (c *LeaseCore) status(guests []guest) LeaseCoreStatus {
 			GuestRecord: g.rec, Deadline: c.deadline(g), ReplicaResumable: g.cand.ready,
 			CheckpointSequence: g.cand.sequence, Verdict: g.lastVerdict, FastFailoverObstacle: c.fastFailoverObstacle(g),
 		}
+		gs.Outdated = gs.Outdated || g.hold.isUnattached // promise no failover before the new standby has confirmed its replica
 		if g.lastGranted != c.start {
 			gs.LastGranted = g.lastGranted
 		}

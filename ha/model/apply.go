@@ -42,7 +42,7 @@ func (w *world) apply(c Transition) {
 	case Switchover:
 		i := w.engine[a].host
 		w.host[i].machine[a] = machine{}
-		w.feed(i, ha.Switchover{Guest: guests[a]})
+		w.feed(i, ha.Switchover{Guest: guests[a], KeepsCopy: true})
 	case SetMode:
 		w.gen++
 		n := ha.ClusterConfig{Gen: w.gen, By: ids[0], Nodes: [2]ha.NodeID{ids[0], ids[1]}, Mode: ha.ModeNone}

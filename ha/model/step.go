@@ -161,7 +161,11 @@ func (w *world) execute(i int, list []ha.Action) {
 		case ha.Fence:
 			w.requestFence(i, a)
 		case ha.GiveUpOwnership:
-			h.machine[guestIndex(a.Guest)] = machine{}
+			g := guestIndex(a.Guest)
+			if h.machine[g] = (machine{}); h.store[g].rec.Handed && !h.store[g].rec.Outdated { // the source's disks are the replica
+				h.replica[g] = replica{complete: true, epoch: a.Epoch}
+				w.queue = append(w.queue, delivery{i, ha.StandbyReplicaReport{Guest: a.Guest, Ready: true, Epoch: a.Epoch}})
+			}
 		case ha.OutputMayOpen:
 			if g := guestIndex(a.Guest); h.machine[g].opening {
 				w.openGate(i, g, a.Epoch)
@@ -277,6 +281,9 @@ func (w *world) takeOver(i int, a ha.TakeOver) {
 	w.topEpoch[g] = max(w.topEpoch[g], a.Epoch)
 	r.complete, r.lacksOutput = false, false
 	h.machine[g] = machine{}
+	if source := &w.host[1-i].replica[g]; source.epoch == a.Epoch && !a.SourceInSync { // the new owner writes without it
+		source.outdated = true
+	}
 	if a.Deadline > h.now && a.Run {
 		h.machine[g] = machine{alive: true, epoch: a.Epoch, deadline: a.Deadline}
 		w.engine[g] = engine{host: i, epoch: a.Epoch}

@@ -24,8 +24,11 @@ func (n *Node) Advance(now ha.Time, goal Goal) Output {
 	if !live || s.Record.Owner != n.setup.Self || s.Record.Taking {
 		return Output{}
 	}
-	level := goal.Level
-	moves := goal.Partner != s.Partner && n.cores[goal.Partner] != nil && (goal.Reserved > s.ID.Number || n.mutant == mutantNoReservation)
+	if s.Record.NextStandby != "" {
+		out, _ := n.succeed(now, s.Partner)
+		return out
+	}
+	level, moves := goal.Level, n.isMove(s, goal)
 	if moves {
 		level = ha.LevelNone
 	}
@@ -41,6 +44,11 @@ func (n *Node) Advance(now ha.Time, goal Goal) Output {
 		next.Level = goal.Level
 	}
 	return n.step(now, input{goal.Partner, ha.AddGuest{Record: next}}, input{s.Partner, ha.RemoveGuest{Guest: s.Record.Guest}})
+}
+
+// isMove reports whether a goal asks for another partner, and has the reservation for it.
+func (n *Node) isMove(s Seat, goal Goal) bool {
+	return goal.Partner != s.Partner && n.cores[goal.Partner] != nil && (goal.Reserved > s.ID.Number || n.mutant == mutantNoReservation)
 }
 
 // isUnclaimable reports whether the standby or the third vote has stored that the seat cannot fail over.
@@ -68,6 +76,9 @@ func (n *Node) Promote(now ha.Time, request ha.Promote, survey Survey) Output {
 	}
 	if reason := survey.objection(n.setup.Self, id); reason != "" && n.mutant != mutantPromoteInPair {
 		return refusal(s.Partner, request, reason)
+	}
+	if next := s.Record.NextStandby; s.Record.Owner != n.setup.Self && next != "" && slices.Contains(survey.Members, next) {
+		return refusal(s.Partner, request, fmt.Sprintf("the guest's replica has moved to %s; promote it there", next))
 	}
 	return n.step(now, input{s.Partner, request})
 }

@@ -11,4 +11,6 @@ const (
 	mutantActionsByUUID    mutant = "execute the actions of a superseded seat"
 	mutantNoFloor          mutant = "accept a retired seat"
 	mutantPromoteInPair    mutant = "promote without asking the other hosts"
+	mutantSucceedAtOnce    mutant = "begin the next seat while the ceded one can be claimed"
+	mutantNoRelay          mutant = "keep a ceded seat from its next standby"
 )

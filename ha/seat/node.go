@@ -115,6 +115,19 @@ func (n *Node) Step(now ha.Time, partner ha.NodeID, event ha.Event) Output {
 	if n.cores[partner] == nil {
 		return Output{}
 	}
+	switch e := event.(type) {
+	case ha.Tick:
+		out, hasSucceeded := n.succeed(now, partner)
+		if !hasSucceeded {
+			out = n.step(now, input{partner, event})
+			out.Actions = append(out.Actions, n.relay(partner)...)
+		}
+		return out
+	case ha.Received:
+		if m, ok := e.Message.(ha.Heartbeat); ok && len(m.Ceded) > 0 {
+			return n.inherit(now, m)
+		}
+	}
 	return n.step(now, input{partner, event})
 }
 

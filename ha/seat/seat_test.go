@@ -85,7 +85,7 @@ func faultsDuringChange() (faults []timedFault) {
 }
 
 // explore changes a guest's pair under the chosen faults and every combination of up to depth more.
-func explore(t *testing.T, chosen, rest []timedFault, depth int) (runs int) {
+func explore(t *testing.T, newWorld worldMaker, chosen, rest []timedFault, depth int) (runs int) {
 	w := newWorld(0, 1, "")
 	w.place(w.guests[0], w.hosts[2])
 	for at := range changeTicks {
@@ -103,13 +103,13 @@ func explore(t *testing.T, chosen, rest []timedFault, depth int) (runs int) {
 		t.Fatalf("%v: %s", chosen, w.violation)
 	}
 	for i := 0; depth > 0 && i < len(rest); i++ {
-		runs += explore(t, append(chosen, rest[i]), rest[i+1:], depth-1)
+		runs += explore(t, newWorld, append(chosen, rest[i]), rest[i+1:], depth-1)
 	}
 	return runs + 1
 }
 
 func TestEveryFaultDuringAChange(t *testing.T) {
-	t.Log(explore(t, nil, faultsDuringChange(), 1), "runs")
+	t.Log(explore(t, newWorld, nil, faultsDuringChange(), 1), "runs")
 }
 
 func TestTwoPowerCutsInTurn(t *testing.T) {

@@ -17,6 +17,7 @@ const (
 	mutantDropTombstones   mutant = "let a heartbeat delete a third vote's tombstone"
 	mutantSweepEarly       mutant = "forget a seat that only one host has left"
 	mutantVoterReinstalled mutant = "reuse a third vote's ID without its records"
+	mutantWritesAfterSeed  mutant = "complete writes with the old standby after the seed"
 )
 
 const (
@@ -74,6 +75,9 @@ type localGuest struct {
 	replicaOf ha.GuestID
 	replicaAt uint64 // epoch
 	goal      Goal
+	// After a seed for the next seat, no write is mirrored in the seat heldIn. Writes wait until the tick heldUntil.
+	heldIn    ha.GuestID
+	heldUntil int
 }
 
 type guest struct {
@@ -104,6 +108,7 @@ type world struct {
 	cut          [hostCount][hostCount]bool
 	delay        [hostCount][hostCount]int
 	lossy        bool
+	cedes        bool // an owner seeds the next standby and cedes its seat, if it can
 	votersDeaf   bool
 	registryDown bool
 	packets      []packet
@@ -304,7 +309,8 @@ func (w *world) act(h *host, a Action) (answer ha.Event) {
 		_, live := h.node.Current(Of(action.Guest).UUID)
 		w.require(!live, "the current replica is deleted")
 	case ha.ReplicaMarkedOutdated:
-		h.guests[Of(action.Guest).UUID].mirroring = false
+		local := h.guests[Of(action.Guest).UUID]
+		local.mirroring, local.heldIn = false, ""
 		w.openGate(h, Of(action.Guest).UUID)
 	case ha.OutputMayOpen:
 		w.openGate(h, Of(action.Guest).UUID)
@@ -321,6 +327,7 @@ func (w *world) boot(h *host, id ID, epoch uint64, deadline ha.Time) {
 	w.require(id.Number >= g.left, "a guest runs in a seat that it has left")
 	w.require(local.writes == g.acknowledged, "an acknowledged write is lost")
 	local.alive, local.epoch, local.deadline, local.mirroring, local.gated, local.replicaOf = true, epoch, deadline, true, false, ""
+	local.heldIn = ""
 }
 
 func (w *world) send(from *host, pair int, send ha.Send) {
@@ -407,6 +414,12 @@ func (w *world) replicate(h *host, g *guest, s Seat) {
 		theirs, live := partner.node.Current(g.uuid)
 		reachable = live && theirs.ID == s.ID && theirs.Record.Epoch == s.Record.Epoch
 	}
+	if local.heldIn == s.Record.Guest && w.mutant != mutantWritesAfterSeed {
+		reachable = false
+	}
+	if !reachable && w.ticks < local.heldUntil {
+		return
+	}
 	if reachable || !local.mirroring {
 		g.acknowledged++
 		local.writes = g.acknowledged
@@ -432,14 +445,36 @@ func (w *world) reconcile(h *host, g *guest) {
 		if w.runs(h, g) {
 			w.replicate(h, g, s)
 		}
-		if h.node != nil {
+		if h.node != nil && !w.cede(h, g) {
 			w.execute(h, h.node.Advance(w.now(h), local.goal))
 		}
 		if next, ok := w.owned(h, g); ok && next.ID != s.ID {
 			w.counts["changes of pair"]++
-			g.left = next.ID.Number
+			g.left = max(g.left, next.ID.Number)
 		}
 	}
+}
+
+// cede completes a seed on the guest's next standby and cedes the seat. It reports whether it has tried.
+func (w *world) cede(h *host, g *guest) bool {
+	local := h.guests[g.uuid]
+	s, ok := w.owned(h, g)
+	if !w.cedes || !ok || !w.runs(h, g) || !local.mirroring || s.Record.Outdated || local.heldIn == s.Record.Guest || !h.node.isMove(s, local.goal) {
+		return false
+	}
+	next := w.host(local.goal.Partner)
+	if !w.connected(h, next) {
+		return false
+	}
+	if _, isSeated := next.node.Current(g.uuid); isSeated {
+		return false
+	}
+	seed := next.guests[g.uuid]
+	seed.writes, seed.replicaOf, seed.replicaAt = local.writes, s.ID.Next().Guest(), s.Record.Epoch
+	local.heldIn, local.heldUntil = s.Record.Guest, w.ticks+seconds
+	w.counts["seeds"]++
+	w.execute(h, h.node.Cede(w.now(h), local.goal))
+	return true
 }
 
 func (w *world) run(ticks int) {

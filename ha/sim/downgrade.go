@@ -48,7 +48,7 @@ func (r release) message(m ha.Message) ha.Message {
 		m.Cluster, m.Renewals, m.Handovers = r.cluster(m.Cluster), r.records(m.Renewals), r.records(m.Handovers)
 		return m
 	case ha.Ack:
-		m.Lengths, m.FastFailover = !r.predatesLengths && m.Lengths, false
+		m.Lengths, m.FastFailover, m.KeepsSourceInSync = !r.predatesLengths && m.Lengths, false, false
 		m.Records, m.Grants = r.records(m.Records), slices.Clone(m.Grants)
 		for i := range m.Grants {
 			m.Grants[i].Record, m.Grants[i].Gated = r.record(m.Grants[i].Record), false

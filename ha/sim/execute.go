@@ -39,6 +39,7 @@ func (h *host) act(a ha.Action) {
 		if v := w.volume(a.Guest); v != nil {
 			w.stats.Yields++
 			h.killGuest(v)
+			v.keepSourceCopy(h)
 		}
 	case ha.ReplicaMarkedOutdated:
 		if v := w.volume(a.Guest); v != nil {
@@ -129,7 +130,7 @@ func (h *host) takeOver(v *volume, a ha.TakeOver) {
 		v.start(h, a.Epoch, a.Deadline)
 		return
 	}
-	v.resetEngine(h, a.Epoch)
+	v.resumeEngine(h, a)
 	m.alive, m.epoch, m.deadline = true, a.Epoch, a.Deadline
 	h.machine[v.index] = m
 	v.checkExecution(h, a.Epoch)

@@ -244,7 +244,7 @@ func (w *world) switchOver(v *volume) bool {
 	w.stats.Handovers++
 	w.logf("switchover of %s from %s", v.id, h.id)
 	h.killGuest(v)
-	h.deliver(ha.Switchover{ID: idSwitchover, Guest: v.id})
+	h.deliver(ha.Switchover{ID: idSwitchover, Guest: v.id, KeepsCopy: w.opt.SourceKeepsCopy && v.shared == nil})
 	return true
 }
 

@@ -41,7 +41,7 @@ func (s *plannerDriver) start(a scheduler.AttemptGuestStart) {
 		m, resumed := v.promoteReplica(s.h, taking)
 		s.h.deliver(ha.TakeOverCompleted{Guest: a.ID, Epoch: a.Epoch})
 		if resumed {
-			v.resetEngine(s.h, a.Epoch)
+			v.resumeEngine(s.h, taking)
 			m.alive, m.epoch, m.deadline = true, a.Epoch, deadline
 			s.h.machine[v.index] = m
 			v.checkExecution(s.h, a.Epoch)

@@ -106,7 +106,7 @@ func (st *stage) finishSwitchover(h *host, v *volume, g pendingSwitchover, done 
 		}
 		done(r)
 	}}
-	h.deliver(ha.Switchover{ID: st.lastRequestID, Guest: v.id, StateFullyMigrated: g.streamed})
+	h.deliver(ha.Switchover{ID: st.lastRequestID, Guest: v.id, StateFullyMigrated: g.streamed, KeepsCopy: true})
 }
 
 // evacuate switches over a node's guests one at a time, then reports the result.

@@ -44,6 +44,11 @@ func (w *world) schedule(changeModes bool) []Fault {
 			at = list[len(list)-1].At + time.Second
 			continue
 		}
+		if w.opt.SourceKeepsCopy && w.chance(0.08) {
+			list = append(list, w.switchoverRace(at+2*time.Second)...)
+			at += 2*time.Second + w.timing.LeaseExpiryWait()
+			continue
+		}
 		if w.opt.OnlyFailoverRaces || w.chance(0.06) {
 			list = append(list, w.drawRace(at)...)
 			at += w.timing.LeaseExpiryWait()
@@ -170,6 +175,19 @@ func (w *world) drawRace(at time.Duration) []Fault {
 		list = append(list, Fault{
 			At: at + reconnect + time.Duration(w.between(-300*time.Millisecond, 900*time.Millisecond)), Kind: CrashAgent,
 			Where: []int{a, b, witness}[w.rng.IntN(3)], For: time.Duration(w.between(time.Millisecond, 500*time.Millisecond)),
+		})
+	}
+	return list
+}
+
+// switchoverRace returns a switchover, and faults that hit while it is announced or just afterwards.
+func (w *world) switchoverRace(at time.Duration) []Fault {
+	list := []Fault{{At: at, Kind: Switchover, Other: w.rng.IntN(len(w.guests))}}
+	for range 1 + w.rng.IntN(2) {
+		node, within := w.rng.IntN(nodes), []time.Duration{time.Millisecond, 5 * time.Millisecond, 200 * time.Millisecond}[w.rng.IntN(3)]
+		list = append(list, Fault{
+			At: at + time.Duration(w.between(0, within)), Kind: []FaultKind{PowerOff, Isolate, CutLink, CrashAgent, PauseAgent, LaggyLink}[w.rng.IntN(6)],
+			Where: node, Other: []int{1 - node, nodes}[w.rng.IntN(2)], For: time.Duration(w.between(time.Second, 3*w.timing.LeaseExpiryWait())),
 		})
 	}
 	return list

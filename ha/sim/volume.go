@@ -111,6 +111,21 @@ func (v *volume) resetEngine(h *host, epoch uint64) {
 	v.engine = engine{host: h, agentGen: h.agentGen, epoch: epoch}
 }
 
+// resumeEngine is resetEngine for a guest that resumes at a takeover. An ft guest outdates its source, because it has no gate yet.
+func (v *volume) resumeEngine(h *host, a ha.TakeOver) {
+	v.resetEngine(h, a.Epoch)
+	v.engine.attached = a.SourceInSync && a.Level != ha.LevelFT
+	v.engine.detached = !a.SourceInSync && v.w.opt.SourceKeepsCopy
+}
+
+// keepSourceCopy turns the disks of a host that has just switched the guest over into its replica, if the new epoch begins in sync.
+func (v *volume) keepSourceCopy(h *host) {
+	if r := h.records[v.id]; r.Handed && !r.Outdated {
+		v.replica[h.index] = replica{version: v.replica[h.index].version, epoch: r.Epoch, complete: true, flushed: true}
+		v.reportCandidate(h)
+	}
+}
+
 // agentStarted simulates the start of host h's agent for this guest. It reports a usable local
 // replica to the lease state machine, and restarts replication if the guest is running.
 func (v *volume) agentStarted(h *host) {

@@ -35,6 +35,8 @@ type Options struct {
 	FastFailover bool
 	// Downgrades starts some agents, at any time, as a release that predates fast failover.
 	Downgrades bool
+	// SourceKeepsCopy keeps the source of a switchover in sync, and adds races around switchovers.
+	SourceKeepsCopy bool
 
 	InjectedViolations InjectedProtocolViolations
 
@@ -45,9 +47,9 @@ type Options struct {
 }
 
 // OptionsForSeed returns the standard options for a seed. The lease length changes for every fourth
-// seed, and for every eighth some agents are also upgraded.
+// seed, and for every eighth some agents are also upgraded. In two of three seeds, the source of a switchover stays in sync.
 func OptionsForSeed(seed uint64) Options {
-	return Options{Seed: seed, VaryLease: seed%4 == 3, Upgrades: seed%8 == 7}
+	return Options{Seed: seed, VaryLease: seed%4 == 3, Upgrades: seed%8 == 7, SourceKeepsCopy: seed%3 != 0}
 }
 
 // InjectedProtocolViolations selects assumptions of the lease protocol or the replication engine

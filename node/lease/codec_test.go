@@ -116,6 +116,9 @@ func TestNothingToRepeat(t *testing.T) {
 // TestRandomHeartbeatsAreDecodedExactly also covers fields that are added later.
 func TestRandomHeartbeatsAreDecodedExactly(t *testing.T) {
 	check := func(m ha.Heartbeat) bool {
+		if len(m.Ceded) == 0 { // an empty list is not sent
+			m.Ceded = nil
+		}
 		out, in := Encoder{}, NewDecoder(m.From)
 		_, first := roundTrip(t, &out, &in, m)
 		kind, repeated := roundTrip(t, &out, &in, m)

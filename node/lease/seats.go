@@ -88,6 +88,21 @@ func (d *Driver) Advance(ctx context.Context, goal seat.Goal) (current seat.Seat
 	return current, err
 }
 
+// Cede begins a change of pair during which the guest can fail over; see seat.Node.Cede. It reports whether the seat is
+// ceded. The link to the old replica must have ended.
+func (d *Driver) Cede(ctx context.Context, goal seat.Goal) (isCeded bool, err error) {
+	err = d.withSeats(ctx, func() error {
+		for range len(d.events) { // the last reports about the old replica
+			d.step(<-d.events)
+		}
+		d.apply(d.seats.Cede(now(), goal))
+		current, _ := d.seats.Current(goal.UUID)
+		isCeded = current.Record.NextStandby == goal.Partner
+		return nil
+	})
+	return isCeded, err
+}
+
 // Observe records that the guest has reached the given seat, and passes this node's own seat of the
 // guest to the GuestActionHandler again.
 func (d *Driver) Observe(ctx context.Context, id seat.ID) error {
@@ -170,7 +185,7 @@ func (d *Driver) activity(partner ha.NodeID) *pairActivity {
 
 // receive prepares for a message of a pair, and reports whether to deliver it.
 func (d *Driver) receive(partner ha.NodeID, m ha.Message) bool {
-	if _, isHeartbeat := m.(ha.Heartbeat); d.seats == nil || !isHeartbeat {
+	if heartbeat, ok := m.(ha.Heartbeat); d.seats == nil || !ok || len(heartbeat.Ceded) > 0 {
 		return true
 	}
 	d.activity(partner).isAsked = true
@@ -180,7 +195,7 @@ func (d *Driver) receive(partner ha.NodeID, m ha.Message) bool {
 // suppresses reports whether to drop a heartbeat of a pair without records. The partner still gets
 // one a second while it sends its own, because only a heartbeat releases its tombstones.
 func (d *Driver) suppresses(partner ha.NodeID, send ha.Send) bool {
-	if _, isHeartbeat := send.Message.(ha.Heartbeat); d.seats == nil || !isHeartbeat {
+	if heartbeat, ok := send.Message.(ha.Heartbeat); d.seats == nil || !ok || len(heartbeat.Ceded) > 0 {
 		return false
 	}
 	a := d.activity(partner)

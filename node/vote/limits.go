@@ -70,6 +70,10 @@ func (c *cluster) checkLimits(p pair, m ha.Message) error {
 	switch m := m.(type) {
 	case ha.Heartbeat:
 		return c.checkHeartbeat(p, m)
+	case ha.FailoverPreVote:
+		if m.First != nil { // the witness may store it
+			return c.checkHeartbeat(p, ha.Heartbeat{Renewals: []ha.GuestRecord{*m.First}})
+		}
 	case ha.OwnershipClaim:
 		if c.table.isSwept() && c.pairs[p].HasGuest(m.Guest) { // the sweep of the seat frees its claims
 			return nil
@@ -87,7 +91,8 @@ func (c *cluster) checkHeartbeat(p pair, m ha.Heartbeat) error {
 		}
 		for i := range list {
 			r := &list[i]
-			if err := checkIDLength(max(len(r.Guest), len(r.Owner), len(r.Standby), len(r.Arbiter), len(r.Level))); err != nil {
+			longest := max(len(r.Guest), len(r.Owner), len(r.Standby), len(r.Arbiter), len(r.Level), len(r.NextStandby), len(r.NextArbiter))
+		if err := checkIDLength(longest); err != nil {
 				return err
 			}
 		}
