@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"slices"
 	"sync"
 	"text/tabwriter"
 	"time"
@@ -108,7 +107,7 @@ func (m eventMerger) Events(ctx context.Context, filter api.EventFilter, each fu
 	if err := peer.readNew(ctx, false, collect); err != nil {
 		m.OnPeerError(err)
 	}
-	slices.SortStableFunc(past, func(x, y api.Event) int { return x.Time.Compare(y.Time.Time) })
+	api.SortEvents(past)
 	for _, event := range past {
 		if err := each(event); err != nil {
 			return err
@@ -153,6 +152,9 @@ func (cur *eventCursor) readNew(ctx context.Context, follow bool, each func(api.
 			if last.Time.Before(cur.filter.Since) {
 				cur.filter.Since = last.Time.Time
 			}
+		}
+		if time.Until(cur.filter.Since) > time.Hour { // a clock was ahead, so the next events may be dated earlier
+			cur.filter.Since = time.Time{}
 		}
 		return each(event)
 	})

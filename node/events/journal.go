@@ -281,7 +281,7 @@ func (j *Journal) Events(ctx context.Context, filter model.EventFilter) iter.Seq
 			}
 			for _, event := range page {
 				last = event.Sequence
-				if filter.VM != "" && event.VM != filter.VM || event.Time.Before(filter.Since) {
+				if filter.VM != "" && event.VM != filter.VM || !isSince(event.Time.Time, filter.Since) {
 					continue
 				}
 				if !yield(event, nil) {
@@ -294,6 +294,7 @@ func (j *Journal) Events(ctx context.Context, filter model.EventFilter) iter.Seq
 			if !filter.Follow {
 				return
 			}
+			filter.Since = time.Time{} // what follows is new, even if the clock is set back
 			select {
 			case <-more:
 			case <-ctx.Done():
@@ -303,6 +304,11 @@ func (j *Journal) Events(ctx context.Context, filter model.EventFilter) iter.Seq
 			yield(model.Event{}, ctx.Err()) // tells the caller that the list is incomplete
 		}
 	}
+}
+
+// isSince reports whether a time is between since and now. It is not if a clock that was ahead by days has given it.
+func isSince(at, since time.Time) bool {
+	return since.IsZero() || !at.Before(since) && time.Until(at) < 24*time.Hour
 }
 
 // pageSize is the maximum number of events read in one transaction.

@@ -45,7 +45,7 @@ func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from s
 		return "", nil
 	}
 	now := time.Now()
-	if lastRollback := record.RolledBackAt; lastRollback != nil && now.Sub(*lastRollback) < crashLoopWindow {
+	if lastRollback := record.RolledBackAt; isCrashLoop(lastRollback, now) {
 		return from, fmt.Errorf("it was rolled back %v ago and has crashed again", now.Sub(*lastRollback).Round(time.Second))
 	}
 	if from == "checkpoint" && !lastAlive.IsZero() {
@@ -65,6 +65,11 @@ func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from s
 	}
 	g.CountRestart(now)
 	return from, nil
+}
+
+// isCrashLoop reports whether the last rollback was recent. One that is dated far ahead was not: its clock was wrong.
+func isCrashLoop(lastRollback *time.Time, now time.Time) bool {
+	return lastRollback != nil && now.Sub(*lastRollback).Abs() < crashLoopWindow
 }
 
 // resumeOnPartner transfers ownership to the partner, which resumes the guest from its last checkpoint.

@@ -58,3 +58,12 @@ func TestHangDetector(t *testing.T) {
 		}
 	}
 }
+
+func TestRollbackUnderAClockThatWasAheadIsNoCrashLoop(t *testing.T) {
+	now := time.Now()
+	for offset, want := range map[time.Duration]bool{-time.Minute: true, time.Second: true, -time.Hour: false, 3000 * 24 * time.Hour: false} {
+		if isCrashLoop(new(now.Add(offset)), now) != want {
+			t.Errorf("a rollback at %v from now: want %t", offset, want)
+		}
+	}
+}

@@ -180,7 +180,7 @@ func (k *LoadHistoryRecorder) History(_ context.Context, since time.Time, maxPoi
 	}
 	var records []record
 	err = db.View(func(tx *store.Tx) error {
-		records = readRecords(tx, since.Unix())
+		records = readRecords(tx, since.Unix(), time.Now())
 		return nil
 	})
 	if err != nil {
@@ -198,11 +198,12 @@ func (k *LoadHistoryRecorder) History(_ context.Context, since time.Time, maxPoi
 }
 
 // readRecords returns the records after since, oldest first: one-minute records where they exist,
-// and ten-minute records for the time before.
-func readRecords(tx *store.Tx, since int64) (records []record) {
+// and ten-minute records for the time before. It passes over the records of a clock that was far ahead or behind.
+func readRecords(tx *store.Tx, since int64, now time.Time) (records []record) {
+	earliest, latest := min(since, now.Add(-2*HistoryRetention).Unix()), now.Add(sampleInterval).Unix()
 	for _, log := range []store.Log[record]{minuteLog, coarseLog} {
 		for e, err := range log.Backward(tx) {
-			if err != nil {
+			if err != nil || e.Value.Time < earliest || e.Value.Time > latest {
 				continue
 			}
 			if e.Value.Time <= since {

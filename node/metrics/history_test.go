@@ -157,3 +157,17 @@ func TestHistoryOfManyGuestsHasFewerPoints(t *testing.T) {
 		t.Errorf("%d points that cover %v s: %v", len(out.Points), seconds, err)
 	}
 }
+
+func TestHistoryPassesOverAWrongClock(t *testing.T) {
+	k, now := newTestRecorder(t), time.Now()
+	defer k.close()
+	for _, at := range []time.Time{now.Add(-5 * time.Minute), now.AddDate(-8, 0, 0), now.Add(-2 * time.Minute), now.AddDate(8, 0, 0)} {
+		if err := k.save(at, api.Load{Hosts: []api.HostLoad{{Name: "a"}}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	got, err := k.History(t.Context(), now.Add(-time.Hour), 60)
+	if err != nil || len(got.Points) != 2 || got.Points[1].Time.After(now) {
+		t.Errorf("got %+v, %v; want the two points of the last hour", got.Points, err)
+	}
+}

@@ -30,7 +30,7 @@ const certificateLifetime = 820 * 24 * time.Hour
 var selfSignMu sync.Mutex
 
 // certificate returns the user's certificate if one is configured. Otherwise it returns the node's
-// self-signed certificate, which it creates if it is missing or expired.
+// self-signed certificate, which it creates if it is missing, expired or not valid yet.
 func (s *Server) certificate(options api.ConsoleOptions) (*tls.Certificate, error) {
 	if options.Certificate+options.Key != "" {
 		return loadKeyPair(options.Certificate, cmp.Or(options.Key, options.Certificate))
@@ -38,7 +38,7 @@ func (s *Server) certificate(options api.ConsoleOptions) (*tls.Certificate, erro
 	selfSignMu.Lock()
 	defer selfSignMu.Unlock()
 	certFile, keyFile := filepath.Join(s.CertificateDir, "console.crt"), filepath.Join(s.CertificateDir, "console.key")
-	if pair, err := loadKeyPair(certFile, keyFile); err == nil && time.Now().Before(pair.Leaf.NotAfter) {
+	if pair, err := loadKeyPair(certFile, keyFile); err == nil && time.Now().Before(pair.Leaf.NotAfter) && time.Now().After(pair.Leaf.NotBefore) {
 		return pair, nil
 	}
 	if err := s.writeSelfSigned(certFile, keyFile); err != nil {

@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"vmctl/node/api"
 )
@@ -81,4 +83,17 @@ func TestDeletedCertificateKeepsItsKey(t *testing.T) {
 	if first.Leaf.Equal(second.Leaf) || api.KeyPin(first.Leaf) != api.KeyPin(second.Leaf) {
 		t.Error("want a new certificate for the same key")
 	}
+}
+
+func TestCertificateFromAClockThatWasAheadIsRenewed(t *testing.T) {
+	s := &Server{CertificateDir: t.TempDir()}
+	ahead, err := s.certificate(api.ConsoleOptions{})
+	must(t, err)
+	synctest.Test(t, func(t *testing.T) { // its clock shows the year 2000
+		renewed, err := s.certificate(api.ConsoleOptions{})
+		must(t, err)
+		if renewed.Leaf.NotBefore.After(time.Now()) || api.KeyPin(renewed.Leaf) != api.KeyPin(ahead.Leaf) {
+			t.Errorf("the certificate is valid from %v, want one for the same key that is valid now", renewed.Leaf.NotBefore)
+		}
+	})
 }

@@ -137,9 +137,9 @@ func (r *Repository) discardPacks(ctx context.Context, p *packer, lock notice) e
 	return p.removePacks(ctx)
 }
 
-// refreshLockIfDue refreshes a lock unless it was written recently.
+// refreshLockIfDue refreshes a lock unless it was written recently. After the clock was set back, others would take it for stale.
 func (r *Repository) refreshLockIfDue(ctx context.Context, n *notice) error {
-	if r.now().Sub(n.Time) < lockTimeout/20 {
+	if r.now().Sub(n.Time).Abs() < lockTimeout/20 {
 		return nil
 	}
 	return r.refreshLock(ctx, n)

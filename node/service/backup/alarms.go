@@ -48,7 +48,7 @@ func (rn *Runner) updateAlarms(now time.Time) error {
 		}
 		if r.Full {
 			full[r.Target] = r.Failure
-		} else if now.Sub(r.Since) > unreachableAlarmDelay {
+		} else if now.Sub(r.Since).Abs() > unreachableAlarmDelay {
 			unreachable[r.Target] = r.Failure
 		}
 	}

@@ -102,7 +102,7 @@ func isLate(plan *records.BackupPlan, r records.BackupStatus, now time.Time) boo
 		return false
 	}
 	last := plan.Since
-	if r.Last.After(last) && !isInFuture(r.Last, now) {
+	if (r.Last.After(last) || isInFuture(last, now) && !r.Last.IsZero()) && !isInFuture(r.Last, now) {
 		last = r.Last
 	}
 	second := calendar.Next(calendar.Next(last.In(now.Location())))

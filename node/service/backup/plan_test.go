@@ -41,6 +41,7 @@ func TestDueAndLate(t *testing.T) {
 			time.Time{}, time.Time{}, testTime(3, 1), true, false,
 		},
 		{"and it was done since", &records.BackupPlan{Schedule: "daily", Since: testTime(20, 0)}, testTime(3, 1), testTime(3, 1), testTime(3, 2), false, false},
+		{"but not lately", &records.BackupPlan{Schedule: "daily", Since: testTime(3000, 0)}, testTime(8, 1), testTime(3, 1), testTime(8, 2), false, true},
 		{"the other node's clock is ahead", daily, testTime(3, 1), testTime(3, 1), testTime(3, 1).Add(-time.Minute), false, false},
 		{"the place is away", daily, testTime(5, 0), testTime(3, 0), testTime(5, 1), false, false},
 		{"the place is away for long", daily, testTime(5, 0), testTime(3, 0), testTime(5, 3), false, true},

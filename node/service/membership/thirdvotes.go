@@ -36,7 +36,7 @@ type ThirdVotes struct {
 	service.Base
 	core *lease.Driver
 
-	witnessSeen atomic.Int64 // when the witness last answered, in Unix nanoseconds
+	witnessSeen atomic.Value // the time.Time at which the witness last answered
 	endedSeats  atomic.Int64
 }
 
@@ -72,14 +72,15 @@ func (t *ThirdVotes) EndedSeats() int { return int(t.endedSeats.Load()) }
 
 func (t *ThirdVotes) noteWitness(pair ha.LeaseCoreStatus) {
 	if voter, _ := vote.Voter(pair.Cluster.Witness); voter == t.Peers.Members.Roster().Witness && lease.IsVoterReachable(pair, pair.WitnessLastSeen) {
-		t.witnessSeen.Store(time.Now().UnixNano())
+		t.witnessSeen.Store(time.Now())
 	}
 }
 
 // witnessSilence returns the time since the cluster's witness last answered. A witness that no pair
 // uses is asked only once per sweepInterval.
 func (t *ThirdVotes) witnessSilence() (silence time.Duration, isReachable bool) {
-	silence = time.Since(time.Unix(0, t.witnessSeen.Load()))
+	seen, _ := t.witnessSeen.Load().(time.Time)
+	silence = time.Since(seen)
 	return silence, silence < sweepInterval+voterPatience
 }
 
@@ -190,7 +191,7 @@ func (t *ThirdVotes) sweepVoters(ctx context.Context) {
 	}, func(ctx context.Context, voter string) {
 		for ; ctx.Err() == nil; wait.Sleep(ctx, sweepInterval) {
 			if roster := t.Peers.Members.Roster(); t.sweep(ctx, roster, voter) == nil && voter == roster.Witness {
-				t.witnessSeen.Store(time.Now().UnixNano())
+				t.witnessSeen.Store(time.Now())
 			}
 		}
 	})

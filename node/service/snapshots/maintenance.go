@@ -183,8 +183,9 @@ func (a snapshotAges) advance(now clockReading, list []snapshot.Record) snapshot
 }
 
 // hasExpired reports whether both the date and the measured age say that a snapshot has expired. In the
-// first hour after a boot, only snapshots from that boot expire.
+// first hour after a boot, only snapshots from that boot expire. A date in the future says nothing.
 func (a snapshotAges) hasExpired(snap snapshot.Record) bool {
 	age, expires := a.Ages[snap.ID]
-	return expires && !a.At.Wall.Before(snap.Expires) && age >= snap.Expires.Sub(snap.Time) && (a.At.Uptime >= clockSettleTime || age <= a.At.Uptime)
+	isOverdue := !a.At.Wall.Before(snap.Expires) || snap.Time.Sub(a.At.Wall) > maxDowntime
+	return expires && isOverdue && age >= snap.Expires.Sub(snap.Time) && (a.At.Uptime >= clockSettleTime || age <= a.At.Uptime)
 }

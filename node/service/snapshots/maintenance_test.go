@@ -27,6 +27,7 @@ func TestExpiryWithWrongClock(t *testing.T) {
 		"the host is off for a night":       {at("1", hour, 0), at("2", hour, day), at("2", hour+day, 2*day)},
 		"the clock leaps ahead":             {at("1", hour, 0), at("1", 2*hour, years), at("1", day, years+day), at("1", hour+2*day, years+2*day)},
 		"taken while the clock was behind":  {at("1", hour, -years), at("1", 2*hour, hour), at("1", day, day), at("1", hour+2*day, 2*day)},
+		"taken while the clock was ahead":   {at("1", hour, years), at("1", 2*hour, hour), at("1", day, day), at("1", hour+2*day, 2*day)},
 		"the next boot has the right clock": {at("1", hour, -years), at("2", 2*hour, 3*hour), at("2", 2*hour+2*day, 3*day)},
 		"a boot begins three days ahead":    {at("1", hour, 0), at("2", time.Minute, 3*day), at("2", 2*hour, 3*hour), at("2", 2*day, 2*day+hour)},
 	} {

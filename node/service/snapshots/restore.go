@@ -235,9 +235,12 @@ func (r *Restorer) rollbackSnapshot(ctx context.Context, uuid string, ancestors 
 		return "", err
 	}
 	skip := abandonedSnapshots(list, ancestors)
-	for i := len(list) - 1; i >= 0; i-- {
-		if list[i].Memory && !skip[list[i].ID] && (before.IsZero() || list[i].Time.Before(before)) {
-			return list[i].ID, nil
+	list = slices.DeleteFunc(list, func(snap storedSnapshot) bool {
+		return !snap.Memory || skip[snap.ID] || !before.IsZero() && !snap.Time.Before(before)
+	})
+	for _, snap := range slices.Backward(list) { // a descendant is newer, whatever a wrong clock has made of the dates
+		if !slices.ContainsFunc(list, func(other storedSnapshot) bool { return slices.Contains(other.Before, snap.ID) }) {
+			return snap.ID, nil
 		}
 	}
 	return "", api.Errorf(api.NotFound, "no usable snapshot includes its memory")

@@ -84,3 +84,13 @@ func TestCrashAfterRestore(t *testing.T) {
 		}
 	}
 }
+
+func TestCrashRollsBackToTheNewestSnapshotWhateverItsDate(t *testing.T) {
+	h := snapshotstest.NewPairedHost(t)
+	older := h.Snapshot("web", "older", []byte{1}, func(r *snapshot.Record) { r.Memory, r.Time = true, time.Now().AddDate(8, 0, 0) })
+	newer := h.Snapshot("web", "newer", []byte{2}, func(r *snapshot.Record) { r.Memory, r.Before = true, older.SelfAndAncestorIDs() })
+	id, err := NewRestorer(newService(h), nil, nil, nil, nil, nil).rollbackSnapshot(t.Context(), newer.VM, newer.SelfAndAncestorIDs(), time.Time{})
+	if id != newer.ID || err != nil {
+		t.Errorf("the guest rolls back to %s: %v", id, err)
+	}
+}

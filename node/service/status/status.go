@@ -154,7 +154,7 @@ func (s *Service) readEvents(ctx context.Context, nodes []string, filter api.Eve
 	if ctx.Err() != nil || len(answered) == 0 {
 		return cmp.Or(context.Cause(ctx), errNoEvents(nodes))
 	}
-	slices.SortStableFunc(past, func(a, b api.Event) int { return a.Time.Compare(b.Time.Time) })
+	api.SortEvents(past)
 	for _, event := range past {
 		if err := each(event); err != nil {
 			return err
