@@ -49,6 +49,7 @@ var rules = map[Kind]rule{
 	RemoveDisk:     {Spec | Disks, 0, brief, "removal of disk {disk}", "disk {disk} is being removed"},
 	MoveDisk:       {Disks, 0, long, "move of disk {disk}", "disk {disk} is being moved"},
 	MoveReplica:    {Disks, 0, long, "move of the replica of disk {disk}", "the replica of disk {disk} is being moved"},
+	MovePool:       {Disks | Power, 0, brief, "move of its pool", "its pool is being moved"},
 	Snapshot:       {Disks, 0, queued, "snapshot", "it is being captured for a snapshot, backup, export or clone"},
 	Restore:        {Spec | Disks | Placement, 0, long, "restore of snapshot {source}", "it is being restored from snapshot {source}"},
 	InstantRestore: {Disks | Placement, 0, long, "instant restore", "its disks are still being streamed from backup target {source}"},

@@ -42,6 +42,7 @@ const (
 	Preview     Kind = "preview" // of a change
 	Snapshot    Kind = "snapshot"
 	MoveReplica Kind = "move-replica" // to another pool of its host
+	MovePool    Kind = "move-pool"    // of the pool that holds its disks, which is stored with the pool
 	ReturnDisk  Kind = "return-disk"  // to the file that the user has supplied
 	Resync      Kind = "resync"       // of a stopped guest's replica
 )

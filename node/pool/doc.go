@@ -10,6 +10,8 @@
 //     for an empty one, and nothing is created below its mount point.
 //   - A disk in an unavailable pool never counts as deleted. Its deletion is stored, and carried out
 //     when the same storage is back.
+//   - A pool's move to another path takes effect with one write. The pool is then unavailable until no record or
+//     link refers to its former path.
 //   - No method waits for dead storage longer than its context or checkTimeout allows, unless the storage
 //     dies while a disk is being deleted.
 package pool

@@ -39,6 +39,8 @@ type definition struct {
 	Path   string `msgpack:"path"` // the location without its kind
 	Shared bool   `msgpack:"shared,omitempty"`
 	ID     string `msgpack:"id"` // identifies the storage
+	// MovedFrom is the pool's former Path, for as long as a record or a link may still refer to it.
+	MovedFrom string `msgpack:"moved_from,omitempty"`
 }
 
 func (d definition) location() string { return cmp.Or(d.Kind, "dir") + ":" + d.Path }
@@ -46,12 +48,13 @@ func (d definition) location() string { return cmp.Or(d.Kind, "dir") + ":" + d.P
 // Manager holds this host's pools. A nil Manager has only the pool specs.LocalPool.
 type Manager struct {
 	node, stateDir string
+	db             *store.DB
 	definitions    records.Settings[definition]
 	defaults       records.Settings[string]
 	deferred       records.Settings[deferredDeletion]
 	onLeft         func(text string)
 
-	changeMu sync.Mutex // serializes Add and Remove
+	changeMu sync.Mutex // serializes the changes of pools
 
 	mu          sync.Mutex
 	pools       map[string]definition // replaced, never modified
@@ -60,16 +63,24 @@ type Manager struct {
 	statuses    Statuses          // from the last check; replaced, never modified
 }
 
-// Open loads the pools of a node. It does not touch their storage. onLeft receives a message for each disk that
-// cannot be deleted at once.
+// Open loads the pools of a node, and completes their interrupted moves, so it must precede the loading of the guests. It
+// does not touch the pools' storage. onLeft receives a message for each disk that cannot be deleted at once.
 func Open(db *store.DB, node, stateDir string, onLeft func(text string)) (*Manager, error) {
 	m := &Manager{
-		node: node, stateDir: stateDir, onLeft: onLeft,
+		node: node, stateDir: stateDir, db: db, onLeft: onLeft,
 		definitions: records.NewLocalSettings[definition](db, "pool"),
 		defaults:    records.NewLocalSettings[string](db, "default-pool"),
 		deferred:    records.NewLocalSettings[deferredDeletion](db, "deferred-deletion"),
 	}
-	return m, m.load()
+	if err := m.load(); err != nil {
+		return m, err
+	}
+	for name, pool := range m.pools {
+		if pool.MovedFrom != "" {
+			_ = m.FinishMove(m.moveOf(name, pool)) // the pool stays unavailable, and its status says what to do
+		}
+	}
+	return m, nil
 }
 
 func (m *Manager) load() error {
@@ -176,7 +187,7 @@ func (m *Manager) unknown(name string) error {
 func (m *Manager) Of(path string) string {
 	pools, _ := m.current()
 	for name, pool := range pools {
-		if filepath.Dir(path) == m.storage(pool).dir() {
+		if m.usesDir(pool, filepath.Dir(path)) {
 			return name
 		}
 	}
@@ -235,6 +246,9 @@ type Options struct {
 // pool would be shared.
 func (m *Manager) Check(ctx context.Context, name, location string, options Options) (canonical string, shared bool, _ error) {
 	pool, err := parseLocation(location, options.Shared)
+	if move, err := m.PlanMove(ctx, name, location, options); move != nil || err != nil {
+		return pool.location(), pool.Shared, err
+	}
 	if err = cmp.Or(specs.CheckPoolName(name), err); err == nil {
 		pools, _ := m.current()
 		err = m.checkAddable(pools, name, pool, options.Replace)
@@ -270,6 +284,12 @@ func (m *Manager) Add(ctx context.Context, name, location string, options Option
 		if pool.ID, err = disk.WithinDeadline(ctx, pool.Path, func() (string, error) { return storage.claim(ctx) }); err != nil {
 			return model.Errorf(model.Usage, "add pool %s on node %s: %v", name, m.node, err)
 		}
+		for other, existing := range pools {
+			if other != name && existing.ID == pool.ID && pool.Kind == "" {
+				return model.Errorf(model.Conflict, "add pool %s: %s holds pool %s", name, pool.Path, other).
+					WithHint("If that pool has moved, run `vmctl pool add %s %s`.", other, pool.location())
+			}
+		}
 		if err := m.definitions.Set(name, &pool); err != nil {
 			return err
 		}
@@ -291,10 +311,11 @@ func (m *Manager) checkAddable(pools map[string]definition, name string, pool de
 	case existing.location() == pool.location(), replace && pool.Shared && pool.Kind == existing.Kind: // no record has the paths of shared disks
 		return nil
 	default:
-		return fmt.Errorf("node %s already maps it to %s; remove it first", m.node, existing.location())
+		return fmt.Errorf("node %s already maps it to %s, and %s does not hold that pool; mount it there, or remove it first",
+			m.node, existing.location(), pool.location())
 	}
 	for other, existing := range pools {
-		if m.storage(existing).dir() == m.storage(pool).dir() {
+		if m.usesDir(existing, m.storage(pool).dir()) {
 			return fmt.Errorf("%s is pool %s already", pool.Path, other)
 		}
 	}

@@ -115,6 +115,8 @@ func (m *Manager) check(ctx context.Context, name string, pool definition) Statu
 	status, err := disk.WithinDeadline(ctx, storage.dir(), func() (Status, error) { return storage.inspect(ctx, pool.ID) })
 	if status.Name, status.Location, status.ID, status.Shared = name, pool.location(), pool.ID, pool.Shared; err != nil {
 		status.Problem = err.Error()
+	} else if pool.MovedFrom != "" { // a guest would take a file at its former path for lost
+		status.Problem = fmt.Sprintf("its move from %s is not complete; `vmctl pool add %s %s` completes it", pool.MovedFrom, name, pool.location())
 	}
 	return status
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	"vmctl/node/api"
 	"vmctl/node/cluster"
@@ -30,6 +31,8 @@ type Service struct {
 	hasFenceDevice bool
 
 	Space *SpaceTracker
+
+	moveMu sync.Mutex // allows one move of a pool at a time
 }
 
 // New returns a Service.
@@ -71,7 +74,7 @@ func viewPools(node string, statuses pool.Statuses) []api.Pool {
 	return list
 }
 
-// AddPool maps a pool on this node.
+// AddPool maps a pool on this node, or follows one to its new path.
 func (s *Service) AddPool(ctx context.Context, options api.PoolOptions) (api.Pool, error) {
 	warnings, err := s.checkSharedPoolAddable(ctx, options)
 	if err != nil {
@@ -82,6 +85,13 @@ func (s *Service) AddPool(ctx context.Context, options api.PoolOptions) (api.Poo
 		return api.Pool{Name: options.Name, Node: s.Node, Location: location, Shared: shared, Default: options.Default}, err
 	}
 	settings := pool.Options{Default: options.Default, Shared: options.Shared, Replace: options.Replace}
+	isMoved, leftBehind, err := s.movePool(ctx, options)
+	if err != nil {
+		return api.Pool{}, err
+	}
+	if warnings = append(warnings, leftBehind...); isMoved { // a move changes nothing but the path
+		settings = pool.Options{Default: options.Default || s.pools.OrDefault("") == options.Name, Shared: s.pools.IsShared(options.Name)}
+	}
 	if err := s.pools.Add(ctx, options.Name, options.Location, settings); err != nil {
 		return api.Pool{}, err
 	}

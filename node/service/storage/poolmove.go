@@ -1,0 +1,75 @@
+package storage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/operation"
+	"vmctl/node/pool"
+	"vmctl/vm/disk"
+)
+
+// movePool follows a pool to another path, if options name the place where its storage is now.
+func (s *Service) movePool(ctx context.Context, options api.PoolOptions) (isMoved bool, warnings []string, err error) {
+	s.moveMu.Lock()
+	defer s.moveMu.Unlock()
+	move, err := s.pools.PlanMove(ctx, options.Name, options.Location, pool.Options{Shared: options.Shared, Replace: options.Replace})
+	if move == nil {
+		return false, nil, err
+	}
+	attempt := fmt.Sprintf("move pool %s to %s", move.Pool, move.To)
+	for _, g := range s.Guests.ListInvolved() {
+		if !slices.ContainsFunc(externalFiles(g), move.Holds) {
+			continue
+		}
+		_, op, err := g.Admit(ctx, attempt+", which holds", operation.Record{Kind: operation.MovePool})
+		if err == nil {
+			defer op.End()
+		} else if !slices.ContainsFunc(g.Holders(), func(h operation.Holder) bool { return h.IsUnattended }) { // its recovery may need the pool
+			return false, nil, err
+		}
+		if g.IsRunning() {
+			return false, nil, api.Errorf(api.Conflict, "%s: %s runs from it", attempt, g.Name()).WithHint("First stop or migrate that guest.")
+		}
+	}
+	if err := s.beginMove(attempt, *move); err != nil {
+		return false, nil, err
+	}
+	for _, g := range s.Guests.ListInvolved() {
+		g.BeginOperation()
+		err = errors.Join(err, g.Secondary.FollowPoolMove(ctx, *move))
+		g.EndOperation()
+		warnings = append(warnings, filesLeftBehind(g, *move)...)
+	}
+	if err == nil {
+		err = s.pools.FinishMove(*move)
+	}
+	if err != nil {
+		return false, nil, api.Errorf(api.Failed, "%s: %v", attempt, err).WithHint("Repeat the command, or restart the agent.")
+	}
+	s.Journal.Record(events.Info, "pool-moved", "", fmt.Sprintf("pool %s has moved from %s to %s on this node", move.Pool, move.From, move.To))
+	return true, warnings, nil
+}
+
+func (s *Service) beginMove(attempt string, move pool.Move) error {
+	defer s.capacity.LockAdmission()()
+	if slices.ContainsFunc(s.capacity.Provisioning.DiskPaths(), move.Holds) {
+		return api.Errorf(api.Conflict, "%s: a guest is being created in it", attempt).WithHint("Try again when that is done.")
+	}
+	return s.pools.BeginMove(move)
+}
+
+// filesLeftBehind names the guest's disks that have vanished with the pool's former path, but do not belong to the pool.
+func filesLeftBehind(g *guest.Guest, move pool.Move) (warnings []string) {
+	for _, d := range g.Spec().LocalDisks() {
+		if path := g.DiskFile(d).Path; move.IsBelowFormerPath(path) && disk.IsMissing(path) {
+			warnings = append(warnings, fmt.Sprintf("disk %s of %s is not in the pool and stays at %s; put a symbolic link there", d.Name, g.Name(), path))
+		}
+	}
+	return warnings
+}
