@@ -63,6 +63,7 @@ func connect(c *cli.Context, command string) (err error) {
 		if err != nil {
 			return err
 		}
+		site.OnHostLeft = func(warning string) { printWarnings(c, warning) }
 		if client = site.Client(); node == "" && len(site.Hosts) > 1 && slices.Contains(hostBoundCommands, command) {
 			node = site.Hosts[0].Node
 			fmt.Fprintf(c.App.ErrWriter, "vmctl: this command acts on one host, %s; --node selects another\n", node)

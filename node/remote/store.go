@@ -23,6 +23,10 @@ type Site struct {
 	Name  string `yaml:"-" json:"name"`
 	Hosts []Host `yaml:"hosts" json:"hosts"` // in order of preference
 	Token string `yaml:"token" json:"-"`
+	// Cluster is the ID of the site's cluster. It is empty for a single host, and in a file that release 0.3.0 has written.
+	Cluster string `yaml:"cluster,omitempty" json:"cluster,omitempty"`
+	// OnHostLeft, if not nil, is told of a host that is passed over because it has left the cluster.
+	OnHostLeft func(warning string) `yaml:"-" json:"-"`
 }
 
 // Host is the web console of one node.

@@ -53,10 +53,14 @@ func (t *transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	t.failed.Store(err != nil)
 	if err == nil && response.StatusCode == http.StatusUnauthorized {
 		response.Body.Close()
-		return nil, api.Errorf(api.Failed, "remote %s does not accept the token: it is wrong, has expired or was revoked", t.site.Name).
-			WithHint("Create one with `vmctl console token NAME` at the site, and store it with `vmctl remote add --replace`.")
+		return nil, t.site.errBadToken()
 	}
 	return response, err
+}
+
+func (s Site) errBadToken() error {
+	return api.Errorf(api.Failed, "remote %s does not accept the token: it is wrong, has expired or was revoked", s.Name).
+		WithHint("Create one with `vmctl console token NAME` at the site, and store it with `vmctl remote add --replace`.")
 }
 
 func (t *transport) CloseIdleConnections() {
@@ -95,8 +99,8 @@ func (t *transport) chooseHost(ctx context.Context, again bool) (Host, *http.Tra
 	return t.host, t.http, nil
 }
 
-// dialAny returns the first host that completes a handshake. A changed key ends the attempt, because the user
-// must learn of it.
+// dialAny returns the first host that answers and is still in the site's cluster. A changed key ends the attempt, because
+// the user must learn of it.
 func (s Site) dialAny(ctx context.Context) (Host, net.Conn, error) {
 	type attempt struct {
 		host Host
@@ -113,12 +117,14 @@ func (s Site) dialAny(ctx context.Context) (Host, net.Conn, error) {
 		}
 	}()
 	var failures []string
+	var left []Host
+	rejected := 0 // hosts that do not accept the token
 	for started < len(s.Hosts) || pending > 0 {
 		if started < len(s.Hosts) {
 			host := s.Hosts[started]
 			started, pending = started+1, pending+1
 			go func() {
-				conn, err := host.dial(ctx, s.pinCheck(host))
+				conn, err := s.dialMember(ctx, host)
 				attempts <- attempt{host, conn, err}
 			}()
 		}
@@ -129,14 +135,28 @@ func (s Site) dialAny(ctx context.Context) (Host, net.Conn, error) {
 			if _, untrusted := errors.AsType[*tls.CertificateVerificationError](a.err); untrusted {
 				a.err = api.Errorf(api.Unsafe, "remote %s: the certificate of %s is not trusted: %v", s.Name, a.host.URL, a.err)
 			}
-			if _, refused := errors.AsType[*api.Error](a.err); refused || a.err == nil {
-				return a.host, a.conn, a.err
+			switch _, refused := errors.AsType[*api.Error](a.err); {
+			case a.err == nil:
+				s.reportLeft(left)
+				return a.host, a.conn, nil
+			case refused:
+				return a.host, nil, a.err
+			case errors.Is(a.err, errLeft):
+				left = append(left, a.host)
+			case errors.Is(a.err, errRejected):
+				rejected++
 			}
 			failures = append(failures, a.host.address()+": "+dialFailure(a.err))
 		}
 	}
-	if errors.Is(ctx.Err(), context.Canceled) {
+	switch {
+	case errors.Is(ctx.Err(), context.Canceled):
 		return Host{}, nil, ctx.Err()
+	case rejected > 0:
+		return Host{}, nil, s.errBadToken()
+	case len(left) == len(s.Hosts):
+		return Host{}, nil, api.Errorf(api.Conflict, "no host of remote %s is in its cluster any more: %s", s.Name, strings.Join(failures, "; ")).
+			WithHint("Run `vmctl remote add %s URL --replace` with a host of the site.", s.Name)
 	}
 	return Host{}, nil, api.Errorf(api.Unreachable, "no host of remote %s answers: %s", s.Name, strings.Join(failures, "; "))
 }
@@ -211,7 +231,9 @@ func (s Site) Complete(ctx context.Context, otherURLs []string) (_ Site, warning
 	if err != nil {
 		return s, nil, err
 	}
-	s.Hosts[0].Node = status.Node.Name
+	if s.Hosts[0].Node = status.Node.Name; status.Cluster != nil {
+		s.Cluster = status.Cluster.ID
+	}
 	for i := 0; status.Cluster != nil && i < len(status.Cluster.Members); i++ {
 		member := status.Cluster.Members[i]
 		if member.Name == status.Node.Name {
