@@ -22,6 +22,8 @@ type Choice struct {
 	Host     string            // "" if no host fits
 	Reason   string            // why Host was chosen, or why each host was rejected
 	Rejected map[string]string // by host
+	// Conflicts are the guests on Host from which the guest should stay apart.
+	Conflicts []string
 }
 
 // maxPartners is the number of partners beyond which a host prefers those that it has. Each partner
@@ -31,7 +33,8 @@ const maxPartners = 4
 // candidate is a host that fits, with the criteria by which it is ranked, most important first.
 type candidate struct {
 	name      string
-	conflicts []string // guests with anti-affinity that could end up on the host
+	conflicts []string // the host's guests from which the guest must stay apart
+	nearby    int      // the host's replicas of such guests, which meet the guest only after two failures
 	crowded   bool     // the new pair would give one of its hosts more than maxPartners
 	strain    float64
 	shared    int // the owner's other guests that would fail over to the host
@@ -55,8 +58,9 @@ func Choose(hosts []Host, guests []Guest, guest Guest) Choice {
 			choice.Rejected[h.Name], rejections = why, append(rejections, h.Name+": "+why)
 			continue
 		}
+		conflicts, nearby := apartOn(others, guest, h.Name)
 		fitting = append(fitting, candidate{
-			name: h.Name, conflicts: conflicts(others, guest), shared: partners[h.Name], strain: strain(with, h, guest.Owner, need),
+			name: h.Name, conflicts: conflicts, nearby: nearby, shared: partners[h.Name], strain: strain(with, h, guest.Owner, need),
 			crowded: partners[h.Name] == 0 && max(len(partners), len(partnersOf(others, h.Name))) >= maxPartners,
 		})
 	}
@@ -65,7 +69,7 @@ func Choose(hosts []Host, guests []Guest, guest Guest) Choice {
 		return choice
 	}
 	best := slices.MinFunc(fitting, compare)
-	choice.Host = best.name
+	choice.Host, choice.Conflicts = best.name, best.conflicts
 	load := fmt.Sprintf("%s would be at %.0f %% of its capacity after a failover", best.name, 100*best.strain)
 	choice.Reason = explain(load, len(fitting), best.conflicts, rejections)
 	return choice
@@ -92,7 +96,7 @@ func compare(a, b candidate) int {
 		return 0
 	}
 	return cmp.Or(
-		cmp.Compare(len(a.conflicts), len(b.conflicts)), cmp.Compare(crowding(a), crowding(b)),
+		cmp.Compare(len(a.conflicts), len(b.conflicts)), cmp.Compare(a.nearby, b.nearby), cmp.Compare(crowding(a), crowding(b)),
 		cmp.Compare(math.Floor(10*a.strain), math.Floor(10*b.strain)), cmp.Compare(a.shared, b.shared),
 		cmp.Compare(a.strain, b.strain), cmp.Compare(a.name, b.name),
 	)
@@ -130,21 +134,6 @@ func strain(guests []Guest, h Host, failed string, need Resources) float64 {
 	return max(fraction(need.Memory, h.Capacity.Memory), fraction(need.Tmpfs, h.Capacity.Tmpfs), h.Load+fraction(int64(cpus), 4*int64(h.Capacity.CPUs)))
 }
 
-// conflicts returns the guests that must be apart from guest, but would share its replica's host
-// after one failure.
-func conflicts(others []Guest, guest Guest) (names []string) {
-	for _, o := range others {
-		if mustBeApart(o, guest) && (o.Owner == guest.Replica || o.Replica == guest.Replica) {
-			names = append(names, o.Name)
-		}
-	}
-	return names
-}
-
-func mustBeApart(a, b Guest) bool {
-	return slices.Contains(a.ApartFrom, b.Name) || slices.Contains(b.ApartFrom, a.Name)
-}
-
 func shortage(need, has Resources) string {
 	switch {
 	case has.Memory > 0 && need.Memory > has.Memory:
@@ -161,6 +150,7 @@ func ChooseOwner(candidates, replicaHosts []Host, guests []Guest, guest Guest) C
 	type ranked struct {
 		name      string
 		conflicts []string
+		nearby    int
 		strain    float64
 		owned     int
 	}
@@ -181,12 +171,10 @@ func ChooseOwner(candidates, replicaHosts []Host, guests []Guest, guest Guest) C
 			continue
 		}
 		r := ranked{name: h.Name, strain: strain(nil, h, "", need)}
+		r.conflicts, r.nearby = apartOn(guests, guest, h.Name)
 		for _, o := range guests {
 			if o.Owner == h.Name {
 				r.owned++
-			}
-			if o.Owner == h.Name && mustBeApart(o, guest) {
-				r.conflicts = append(r.conflicts, o.Name)
 			}
 		}
 		fitting = append(fitting, r)
@@ -197,12 +185,12 @@ func ChooseOwner(candidates, replicaHosts []Host, guests []Guest, guest Guest) C
 	}
 	best := slices.MinFunc(fitting, func(a, b ranked) int {
 		return cmp.Or(
-			cmp.Compare(len(a.conflicts), len(b.conflicts)),
+			cmp.Compare(len(a.conflicts), len(b.conflicts)), cmp.Compare(a.nearby, b.nearby),
 			cmp.Compare(math.Floor(10*a.strain), math.Floor(10*b.strain)),
 			cmp.Compare(a.owned, b.owned),
 		)
 	})
-	choice.Host = best.name
+	choice.Host, choice.Conflicts = best.name, best.conflicts
 	choice.Reason = explain(fmt.Sprintf("%s would be at %.0f %% of its capacity", best.name, 100*best.strain), len(fitting), best.conflicts, rejections)
 	return choice
 }

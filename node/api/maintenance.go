@@ -38,6 +38,40 @@ type NodeShutdownResult struct {
 	Stay    []UnmigratedGuest `json:"stay"`    // guests that could not be stopped
 
 	MovedStates map[string]string `json:"moved_states,omitempty"` // states of migrated guests that are not running on their destination
+
+	Replicas *DrainedReplicas `json:"replicas,omitempty"` // omitted if there is no third node
+	Warnings []string         `json:"warnings,omitempty"`
+}
+
+// MemberRemoved is the state in which a node shows itself between its removal from the cluster and its leaving.
+const MemberRemoved MemberState = "removed"
+
+// PhaseMovingReplica is the phase with which DrainProgress lists a guest whose replica is leaving the node.
+const PhaseMovingReplica = "moving-replica"
+
+// DrainedReplicas reports what happened to the replicas of other nodes' guests in a drain.
+type DrainedReplicas struct {
+	Moved []string          `json:"moved,omitempty"` // guests that have a complete replica on another node
+	Stay  []UnmigratedGuest `json:"stay,omitempty"`
+}
+
+// ReplicaDrainer is a MaintenanceManager that can drain a node of its replicas too.
+type ReplicaDrainer interface {
+	// DrainWithReplicas turns maintenance on, and also waits until the replicas on this node have moved to others.
+	DrainWithReplicas(ctx context.Context) (MaintenanceResult, error)
+}
+
+func (b *Backend) drainWithReplicas(r request) (MaintenanceResult, error) {
+	drainer, ok := b.Hosts.(ReplicaDrainer)
+	if !ok {
+		return MaintenanceResult{}, Errorf(NotFound, "this agent cannot drain replicas")
+	}
+	return drainer.DrainWithReplicas(r.Context())
+}
+
+// DrainWithReplicas turns the node's maintenance mode on, and moves its replicas to other nodes too.
+func (c *Client) DrainWithReplicas(ctx context.Context) (out MaintenanceResult, err error) {
+	return out, c.call(ctx, http.MethodPost, "/v1/node/drain-replicas", nil, &out)
 }
 
 // MaintenanceResult reports what happened to a node's guests when maintenance mode was turned on or off.
@@ -50,6 +84,9 @@ type MaintenanceResult struct {
 	Stopped []UnmigratedGuest `json:"stopped,omitempty"` // stopped guests that were not migrated
 
 	MovedStates map[string]string `json:"moved_states,omitempty"` // states of migrated guests that are not running on their destination
+
+	Replicas *DrainedReplicas `json:"replicas,omitempty"` // set only by DrainWithReplicas
+	Warnings []string         `json:"warnings,omitempty"`
 }
 
 // DrainProgress is the progress of draining a node for maintenance or shutdown. The zero value means

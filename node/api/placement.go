@@ -11,7 +11,7 @@ import (
 // GuestPlacement names the node on which a new guest should be created.
 type GuestPlacement struct {
 	Node   string `json:"node"`
-	Reason string `json:"reason,omitempty"` // empty in a pair, where it is the node that was asked
+	Reason string `json:"reason,omitempty"` // empty in a pair if it is the node that was asked
 }
 
 // GuestPlacer chooses the owners of new guests.
@@ -35,7 +35,7 @@ func (b *Backend) placeGuest(r request) (GuestPlacement, error) {
 }
 
 // ForNewGuest returns a client of the node that should own a guest with the given YAML or JSON spec.
-// That is c itself in a pair, if c is bound to a node, or if the agent gives no advice. The creation
+// That is c itself if c is bound to a node, or if the agent gives no advice. The creation
 // then reports what is wrong with the agent or the spec.
 func (c *Client) ForNewGuest(ctx context.Context, guestSpec []byte) (*Client, GuestPlacement) {
 	var chosen GuestPlacement

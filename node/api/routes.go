@@ -41,6 +41,7 @@ func Routes() []Route {
 
 		// This node
 		{"POST /v1/node/maintenance", Operate, "drain this node, or return it to service", "", exchangesJSON((*Backend).setMaintenance)},
+		{"POST /v1/node/drain-replicas", Operate, "drain this node of its guests and its replicas", "", returnsJSON((*Backend).drainWithReplicas)},
 		{"GET /v1/node/emptying", Look, "show the progress of a drain", "", returnsJSON((*Backend).showDrain)},
 		{"POST /v1/node/shutdown", Administer, "drain this node and stop its agent", "", returnsJSON((*Backend).shutDown)},
 		{"POST /v1/node/notify-test", Operate, "send a test notification to every target", "", returnsJSON((*Backend).testNotifications)},

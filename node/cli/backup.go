@@ -197,6 +197,9 @@ func backupRestoreCommand() *cli.Command {
 
 func backupRestore(c *cli.Context) error {
 	args, err := exactArgs(c, "VM")
+	if err == nil && c.String("as") == "" {
+		err = checkOnSelectedNode(c, "restore", args[0])
+	}
 	if err != nil {
 		return err
 	}

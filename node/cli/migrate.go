@@ -40,7 +40,7 @@ func migrateCommand() *cli.Command {
 			},
 			&cli.StringFlag{Name: "max-bandwidth", Usage: "limit the transfer of disks and memory to `SIZE` per second; default: no limit"},
 			&cli.StringFlag{Name: "timeout", Usage: "cancel the migration if the copy takes longer than `TIME`; default: no limit"},
-			forceFlag("skip the failover capacity check"),
+			forceFlag("skip the failover capacity and host label checks"),
 		},
 		Action: migrateGuest,
 	}
@@ -168,6 +168,8 @@ func migrationProgress(m api.Migration) string {
 		return ""
 	case m.Phase == string(phase.PostCopy) && (m.SentBytes > 0 || m.MemoryProgress > 0):
 		return fmt.Sprintf("%s: %s, %.0f %% of its memory, %.0f MB sent", m.VM, m.Phase, 100*m.MemoryProgress, float64(m.SentBytes)/1e6)
+	case m.Phase == api.PhaseMovingReplica:
+		return fmt.Sprintf("%s: its replica moves, %.0f %% of its disks%s", m.VM, 100*m.Progress, remainingText(m.RemainingSeconds))
 	case m.Phase != string(phase.PreCopy):
 		return m.VM + ": " + m.Phase
 	case m.Progress < 1:

@@ -82,7 +82,10 @@ func nodeCommand() *cli.Command {
 				"Maintenance stays on across reboots. While this node is down, the others report \"protection is\n" +
 				"reduced\" instead of raising an alarm. No guest can be migrated to, created on or started on a\n" +
 				"node in maintenance. The exception is a failure of another node: this node then takes over the\n" +
-				"guests whose replicas it has.",
+				"guests whose replicas it has.\n\n" +
+				"With --replicas, those replicas move to other nodes too, so that all guests stay protected while\n" +
+				"this host is off. That needs a third node, and copies their disks.",
+			Flags:  []cli.Flag{&cli.BoolFlag{Name: "replicas", Usage: "also move the replicas on this node to other nodes", DisableDefaultText: true}},
 			Action: nodeMaintenance,
 		},
 		&cli.Command{
@@ -91,7 +94,8 @@ func nodeCommand() *cli.Command {
 				"automatically when the host shuts down or reboots.\n" +
 				"\n" +
 				"Protected guests move to their partners, and other guests move if they can be copied in time.\n" +
-				"The rest are asked to shut down and are killed after a minute. They start again with the agent.",
+				"The rest are asked to shut down and are killed after a minute. They start again with the agent.\n" +
+				"If there is a third node, the replicas on this one move too, as far as the time allows.",
 			Action: nodeShutdown,
 		},
 		&cli.Command{

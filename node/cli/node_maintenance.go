@@ -22,12 +22,20 @@ func nodeMaintenance(c *cli.Context) error {
 	if args[0] != "on" && args[0] != "off" {
 		return usageErrorf(c, "%q: use on or off", args[0])
 	}
+	if args[0] == "off" && c.Bool("replicas") {
+		return usageErrorf(c, "--replicas works only with on")
+	}
+	var report api.MaintenanceResult
 	done := showDrainProgress(c)
-	report, err := agentClient(c).Maintenance(c.Context, args[0] == "on")
-	done()
-	if err != nil {
+	if c.Bool("replicas") {
+		report, err = agentClient(c).DrainWithReplicas(c.Context)
+	} else {
+		report, err = agentClient(c).Maintenance(c.Context, args[0] == "on")
+	}
+	if done(); err != nil {
 		return err
 	}
+	printWarnings(c, report.Warnings...)
 	err = printResult(c, report, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "maintenance on node %s is %s\n", report.Node, args[0])
 		owners := ownersOf(c, report.Moved, report.Node)
@@ -40,13 +48,30 @@ func nodeMaintenance(c *cli.Context) error {
 		for _, stay := range report.Stopped {
 			fmt.Fprintf(w, "%s\tis stopped and stays here: %s\n", stay.VM, stay.Reason)
 		}
+		printDrainedReplicas(w, report.Replicas)
 	})
 	if err == nil && len(report.Stay) > 0 {
 		verb := ifElse(len(report.Stay) == 1, "stays", "stay")
 		return api.Errorf(api.Conflict, "node maintenance on: %s %s on %s", pluralize(len(report.Stay), "guest"), verb, report.Node).
 			WithHint("Before you switch %s off, stop these guests. Or fix the reasons in the list and run `vmctl node maintenance on` again.", report.Node)
 	}
+	if err == nil && report.Replicas != nil && len(report.Replicas.Stay) > 0 {
+		return api.Errorf(api.Conflict, "node maintenance on: %s still has %s", report.Node, pluralize(len(report.Replicas.Stay), "replica")).
+			WithHint("These guests are unprotected while %s is off. Their replicas move as soon as the reasons in the list are gone.", report.Node)
+	}
 	return err
+}
+
+func printDrainedReplicas(w *tabwriter.Writer, replicas *api.DrainedReplicas) {
+	if replicas == nil {
+		return
+	}
+	for _, name := range replicas.Moved {
+		fmt.Fprintf(w, "%s\thas its replica on another node\n", name)
+	}
+	for _, stay := range replicas.Stay {
+		fmt.Fprintf(w, "%s\tits REPLICA STAYS here: %s\n", stay.VM, stay.Reason)
+	}
 }
 
 // movedText describes the state of a drained guest on its new node, whose name is "" if it is not known.
@@ -97,6 +122,7 @@ func nodeShutdown(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	printWarnings(c, report.Warnings...)
 	err = printResult(c, report, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "node %s is shut down; its agent stops\n", report.Node)
 		for _, name := range report.Moved {
@@ -108,6 +134,7 @@ func nodeShutdown(c *cli.Context) error {
 		for _, stay := range report.Stay {
 			fmt.Fprintf(w, "%s\tSTAYS: %s\n", stay.VM, stay.Reason)
 		}
+		printDrainedReplicas(w, report.Replicas)
 	})
 	if err == nil && len(report.Stay) > 0 {
 		return api.Errorf(api.Failed, "node shutdown: %s could not be stopped on %s", pluralize(len(report.Stay), "guest"), report.Node).

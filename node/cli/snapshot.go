@@ -83,13 +83,15 @@ func snapshotClone(c *cli.Context) error {
 		return err
 	}
 	onProgress, done := snapshotProgress(c)
-	options := api.CloneOptions{Name: args[2], Memory: c.Bool("memory"), Start: c.Bool("start"), Force: c.Bool("force")}
+	options := api.CloneOptions{Name: args[2], Memory: c.Bool("memory"), Start: startsWithClone(c), Force: c.Bool("force")}
 	work, err := agentClient(c).CloneSnapshot(c.Context, args[0], args[1], options, onProgress)
 	done()
 	if err != nil {
 		return err
 	}
-	printWarnings(c, work.Warnings...)
+	if err := finishClone(c, args[2], &work); err != nil {
+		return err
+	}
 	return printResult(c, work, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s created from snapshot %s of %s\n", args[2], args[1], args[0])
 	})

@@ -50,6 +50,11 @@ func vmVerbCommand(verb api.LifecycleOperation, usage string, flags ...cli.Flag)
 			agent := agentClient(c)
 			agent.Force = c.Bool("force")
 			act := func(guest string) (api.VM, error) {
+				if verb == api.Start {
+					if err := checkOnSelectedNode(c, "start", guest); err != nil {
+						return api.VM{}, err
+					}
+				}
 				v, err := agent.Act(c.Context, guest, verb, timeout)
 				printWarnings(c, v.Warnings...)
 				return v, err

@@ -30,7 +30,8 @@ use --force. The same applies if a host has too little free space to create the 
 another guest on the same bridge has the same MAC address.
 
 In a cluster that has grown, vmctl chooses the guest's node, unless the guest uses files
-of this host. To choose it yourself, use 'vmctl --node NAME vm create'.
+of this host. A pair does so for --host-label and --anti-affinity. To choose the node
+yourself, use 'vmctl --node NAME vm create'.
 
 Examples:
    vmctl vm create web --memory 1G --disk image=debian.qcow2 --nic bridge=br0 --protection resume --start
@@ -245,14 +246,16 @@ func vmCloneCommand() *cli.Command {
 			}
 			options := api.CloneOptions{
 				Name: args[1], IP: c.StringSlice("ip"), Gateway: c.String("gateway"), DNS: c.StringSlice("dns"),
-				Start: c.Bool("start"), Force: c.Bool("force"),
+				Start: startsWithClone(c), Force: c.Bool("force"),
 			}
 			onProgress, done := snapshotProgress(c)
 			work, err := agentClient(c).CloneVM(c.Context, args[0], options, onProgress)
 			if done(); err != nil {
 				return err
 			}
-			printWarnings(c, work.Warnings...)
+			if err := finishClone(c, args[1], &work); err != nil {
+				return err
+			}
 			v, err := agentClient(c).VM(c.Context, args[1])
 			if v.Warnings = work.Warnings; err != nil {
 				return err

@@ -108,7 +108,7 @@ func specFlags(change bool) []cli.Flag {
 		&cli.Float64Flag{Name: "failback-delay", Usage: "fail back only after `SECONDS` without problems", DefaultText: defaultText("60")},
 		&cli.StringFlag{Name: "home", Usage: "home `NODE` of the guest", DefaultText: defaultText("the node that creates it")},
 		&cli.BoolFlag{Name: "pinned", Usage: "exclude the guest from migration by 'vmctl balance'", DisableDefaultText: true},
-		&cli.StringFlag{Name: "host-label", Usage: "in a grown cluster: place the guest only on nodes with these `LABELS`, such as rack=1,gpu=yes"},
+		&cli.StringFlag{Name: "host-label", Usage: "place the guest and its replica only on nodes with these `LABELS`, such as rack=1,gpu=yes"},
 		&cli.StringFlag{Name: "anti-affinity", Usage: "have placement and 'vmctl balance' keep the guest apart from these `GUESTS`, such as db1,db2"},
 		&cli.BoolFlag{
 			Name: "standby", Usage: "keep a standby QEMU on the partner for faster failover; uses 53 MB there",

@@ -23,6 +23,8 @@ type NodeAdminState struct {
 	Version     uint64 `msgpack:"version"` // incremented when Maintenance or Down changes
 	Maintenance bool   `msgpack:"maintenance"`
 	Down        bool   `msgpack:"down"` // the node was shut down deliberately
+	// DrainsReplicas asks the owners of the replicas on the node to move them.
+	DrainsReplicas bool `msgpack:"drains_replicas,omitempty"`
 }
 
 // describe returns why the node accepts no guests and may go offline at any moment, or "" if it is
@@ -217,6 +219,12 @@ func (p *PeerMonitor) CheckAcceptsGuests(node string) error {
 		return nil
 	}
 	return fmt.Errorf("node %s does not accept guests: %s (%s)", node, state.describe(), state.remedy())
+}
+
+// DrainsReplicas reports whether a node is in a maintenance for which it gives up its replicas.
+func (p *PeerMonitor) DrainsReplicas(node string) bool {
+	state := p.get(node)
+	return state.Maintenance && state.DrainsReplicas
 }
 
 // MemberState returns whether a node is in service, in maintenance or shut down, as it last announced.

@@ -53,6 +53,8 @@ type LocalNodeRecord struct {
 	Maintenance bool   `msgpack:"maintenance"`
 	Down        bool   `msgpack:"down"`    // shut down deliberately; cleared at the next start
 	Version     uint64 `msgpack:"version"` // incremented when Maintenance or Down changes
+	// DrainsReplicas is set during a maintenance for which the node gives up its replicas too.
+	DrainsReplicas bool `msgpack:"drains_replicas,omitempty"`
 	// HostBoot is the kernel's boot ID at the time when the agent last started the autostart
 	// guests. A different ID means that the host has rebooted.
 	HostBoot string `msgpack:"host_boot,omitempty"`

@@ -156,5 +156,5 @@ func (s *LocalNode) IsDown() bool { return s.Record().Down }
 // AdminState returns the state that this node advertises.
 func (s *LocalNode) AdminState() NodeAdminState {
 	record := s.Record()
-	return NodeAdminState{Node: record.Name, Version: record.Version, Maintenance: record.Maintenance, Down: record.Down}
+	return NodeAdminState{Node: record.Name, Version: record.Version, Maintenance: record.Maintenance, Down: record.Down, DrainsReplicas: record.DrainsReplicas}
 }

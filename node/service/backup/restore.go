@@ -50,6 +50,9 @@ func (rs *Restorer) RestoreBackup(ctx context.Context, guestName string, o api.B
 	}
 	creates := o.As != "" || rs.Guests.Get(found.VM) == nil
 	if creates {
+		if err := rs.cloner.CheckHostLabels(cmp.Or(o.As, found.Spec.Name), found.Spec, o.Force); err != nil {
+			return work, err
+		}
 		var op *guest.HostOperation
 		ctx, op = rs.Guests.BeginOnHost(ctx, operation.Create, cmp.Or(o.As, found.Spec.Name))
 		defer op.End()

@@ -45,7 +45,7 @@ func TestLastSeenOnPeer(t *testing.T) {
 		guests := []api.GuestLoad{{VM: "web", Node: node}, {VM: "db", Node: "b"}}
 		past = append(past, api.LoadPoint{Time: api.Time{Time: time.Unix(int64(i+1), 0)}, Load: api.Load{Guests: guests}})
 	}
-	for tried, want := range map[int64]int64{0: 2, 3: 3} {
+	for tried, want := range map[int64]int64{0: 2, 3: 3, time.Now().AddDate(8, 0, 0).Unix(): 2} {
 		if got := lastSeenElsewhere(api.VM{Name: "web", Owner: "a"}, time.Unix(tried, 0), past); got.Unix() != want {
 			t.Errorf("last attempt at %d: got %d, want %d", tried, got.Unix(), want)
 		}

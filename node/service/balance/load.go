@@ -91,8 +91,8 @@ func (b *Balancer) measure(ctx context.Context, status api.Status,
 				own = u.Guests[at]
 			}
 			pinned := immovableReason(v, g.Spec(), own, capacity, to)
-			if pinned == "" && to != b.Node {
-				pinned = b.topology.Current().WhyUnfit(g.Spec(), to)
+			if pinned == "" {
+				pinned = b.whyUnfit(g.Spec(), to)
 			}
 			guests = append(guests, scheduler.LoadBalancingGuest{
 				Name: v.Name, Host: side, Usage: scheduler.CPUAndMemory{CPU: busy[[2]string{u.Node, v.Name}] / seconds, Memory: float64(own.ResidentBytes)},
@@ -113,6 +113,14 @@ func (b *Balancer) measure(ctx context.Context, status api.Status,
 	return pairs, seconds, nil
 }
 
+// whyUnfit returns why a node cannot take a guest whatever its load, or "".
+func (b *Balancer) whyUnfit(spec specs.Spec, node string) string {
+	if err := b.topology.CheckHostLabels(spec, node); err != nil {
+		return err.Error()
+	}
+	return b.topology.Current().WhyUnfit(spec, node)
+}
+
 // migrationBytes estimates how many bytes migrating the guest sends. A guest sends its memory and its
 // disks, unless the destination has its replica. It then costs only its memory, which is sent during the migration
 // or, if the destination has checkpoints, back to the new replica afterwards.
@@ -124,8 +132,11 @@ func migrationBytes(v api.VM, used api.GuestUsage, to string) int64 {
 }
 
 // lastSeenElsewhere returns when the guest last ran on a host other than its current owner, according
-// to the load history in past. It returns last instead if that time is later.
+// to the load history in past. It returns last instead if that time is later, unless a clock that was ahead has dated it.
 func lastSeenElsewhere(v api.VM, last time.Time, past []api.LoadPoint) time.Time {
+	if time.Until(last) > scheduler.GuestCooldown {
+		last = time.Time{}
+	}
 	for _, point := range past {
 		if point.Time.After(last) && slices.ContainsFunc(point.Guests, func(g api.GuestLoad) bool { return g.VM == v.Name && g.Node != v.Owner }) {
 			last = point.Time.Time

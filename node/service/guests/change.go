@@ -153,6 +153,7 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, kind operati
 	e.Journal.Record(events.Info, "guest-changed", spec.Name, spec.Name+" changed")
 	warnings = append(warnings, e.hardware.WarnUnfiltered(spec.Name, requested.Spec.NICs, old.NICs)...)
 	warnings = append(warnings, e.devices.ConflictWarnings(spec)...)
+	warnings = append(warnings, e.topology.WarningsAfterChange(g, old)...)
 	v := e.viewer.View(ctx, g)
 	v.Warnings = append(warnings, ftRecoveryWarnings(spec)...)
 	return v, nil

@@ -284,6 +284,7 @@ func (c *Creator) register(ctx context.Context, n *creation) (api.VM, error) {
 		warnings = append(warnings, missing)
 	}
 	warnings = slices.Concat(warnings, n.specWarnings, c.devices.ConflictWarnings(spec), c.hardware.WarnUnfiltered(spec.Name, n.requestedNICs, nil))
+	warnings = append(warnings, c.topology.PlacementWarnings(g)...)
 	v := c.viewer.View(ctx, g)
 	v.Warnings = append(warnings, ftRecoveryWarnings(spec)...)
 	return v, nil

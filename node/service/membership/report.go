@@ -88,7 +88,9 @@ func (r *Reporter) Cluster(ctx context.Context) (api.Cluster, error) {
 				}
 			}
 		} else {
-			r.describeSelf(&member)
+			if r.describeSelf(&member); r.Peers.IsExpelled(r.Node) || r.Peers.Members.WasRefusedAsExpelled() {
+				member.State = api.MemberRemoved
+			}
 		}
 		has := capacity.Host(m.Name).Capacity
 		need, fits := capacity.GuestsFitIfPeerFails(m.Name)
@@ -182,14 +184,14 @@ func (r *Reporter) describeGrown(out *api.Cluster, roster *records.Roster) {
 
 // Advertise adds the state of the membership to the node's info, and what the other nodes of a grown cluster need to place their guests.
 func (r *Reporter) Advertise(info *cluster.NodeInfo) {
-	info.Seats, info.GrowBlocker = true, r.GrowBlocker()
+	info.Seats, info.GrowBlocker, info.Labels = true, r.GrowBlocker(), r.labels
 	info.ConfigGeneration = r.ConfigGeneration(context.Background())
 	id := r.Peers.Members.Identity()
 	if id == nil || !r.Peers.Members.IsGrown() {
 		return
 	}
 	info.Bridges, _ = network.Bridges()
-	info.Labels, info.Load = r.labels, r.cpuLoad.busyFraction()
+	info.Load = r.cpuLoad.busyFraction()
 	info.EndedSeats, info.Votes = r.thirdVotes.EndedSeats(), r.votes.SeatCount(id.Cluster)
 }
 

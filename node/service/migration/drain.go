@@ -41,6 +41,7 @@ type Drainer struct {
 
 	drain         drainProgress
 	shutdownMu    sync.Mutex // held during a drain for shutdown
+	hasShutDown   bool       // such a drain has ended; belongs to shutdownMu
 	maintenanceMu sync.Mutex // held during a drain for maintenance
 	shutdownOnce  sync.Once
 	shutdownDone  chan struct{}
@@ -126,6 +127,10 @@ func pollMigratedGuests(ctx context.Context, names []string, getVM func(context.
 // other nodes and no new guests are admitted. Guests that cannot be migrated stay and are listed in
 // the report.
 func (d *Drainer) Maintenance(ctx context.Context, enable bool) (api.MaintenanceResult, error) {
+	return d.maintain(ctx, enable, false)
+}
+
+func (d *Drainer) maintain(ctx context.Context, enable, withReplicas bool) (api.MaintenanceResult, error) {
 	report := api.MaintenanceResult{Node: d.Node, On: enable, Moved: []string{}, Stay: []api.UnmigratedGuest{}, Stopped: []api.UnmigratedGuest{}}
 	if enable {
 		var op *guest.HostOperation
@@ -135,7 +140,7 @@ func (d *Drainer) Maintenance(ctx context.Context, enable bool) (api.Maintenance
 			return api.MaintenanceResult{}, err
 		}
 	}
-	if err := d.setMaintenance(enable); err != nil {
+	if err := d.setMaintenance(enable, withReplicas); err != nil {
 		return api.MaintenanceResult{}, err
 	}
 	if !enable {
@@ -174,6 +179,10 @@ func (d *Drainer) Maintenance(ctx context.Context, enable bool) (api.Maintenance
 	}
 	d.Guests.WaitForPostCopy(drainCtx) // finish post-copy: the host may be powered off next
 	report.MovedStates = d.waitForMigratedGuests(ctx, report.Moved)
+	if withReplicas {
+		report.Replicas = new(d.awaitReplicas(drainCtx))
+	}
+	report.Warnings = d.placementWarnings(report.Moved)
 	for _, stay := range report.Stay {
 		d.Journal.Record(events.Warning, "guest-stays", stay.VM,
 			fmt.Sprintf("%s stays on this node, although the node is in maintenance: %s", stay.VM, stay.Reason))
@@ -182,13 +191,13 @@ func (d *Drainer) Maintenance(ctx context.Context, enable bool) (api.Maintenance
 }
 
 // setMaintenance persists the maintenance flag. While the flag is set no guest is admitted. A guest
-// whose disks are still being created stays on this node, stopped.
-func (d *Drainer) setMaintenance(on bool) error {
+// whose disks are still being created stays on this node, stopped. A drain of the replicas lasts as long as the maintenance.
+func (d *Drainer) setMaintenance(on, withReplicas bool) error {
 	defer d.capacity.LockAdmission()()
-	if d.Self.InMaintenance() == on {
+	if d.Self.InMaintenance() == on && !withReplicas {
 		return nil
 	}
-	return d.Self.Update(func(r *cluster.LocalNodeRecord) { r.Maintenance = on })
+	return d.Self.Update(func(r *cluster.LocalNodeRecord) { r.Maintenance, r.DrainsReplicas = on, withReplicas })
 }
 
 // maintenanceContext returns a context that is canceled when maintenance is turned off or the node
@@ -265,14 +274,14 @@ func (d *Drainer) isReplicated(g *guest.Guest) bool {
 func (d *Drainer) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 	d.drain.begin(g)
 	defer d.drain.end(g)
-	hasAlternative := len(d.Peers.Names()) > 1
-	if err := cmp.Or(d.uplinks.CheckPartner(g), d.checkPartnerCanRun(g)); err != nil && !d.Self.IsDown() && !hasAlternative {
+	checkLabels := func() error { return d.topology.CheckHostLabels(g.Spec(), d.Peers.PartnerOf(g.ID)) }
+	if err := cmp.Or(d.uplinks.CheckPartner(g), d.checkPartnerCanRun(g), checkLabels()); err != nil && !d.Self.IsDown() && !d.hasThirdNode() {
 		return err
 	}
 	switch {
 	case g.RebootsOnSwitchover():
 		migrateErr := d.migrator.evacuate(ctx, g, d.drain.update)
-		if migrateErr == nil || ctx.Err() != nil || g.IsPausedByUser() || !g.RebootsOnSwitchover() {
+		if migrateErr == nil || ctx.Err() != nil || g.IsPausedByUser() || !g.RebootsOnSwitchover() || checkLabels() != nil {
 			return migrateErr
 		}
 		d.Journal.Record(events.Warning, "guest-boots", g.Name(),
@@ -282,7 +291,7 @@ func (d *Drainer) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 		defer cancel()
 		_ = g.Await(synced, func(s *state.State) bool { return s.ReplicationPhase() == state.Synced || !s.IsRunning() })
 		return g.SwitchOver(ctx)
-	case d.isReplicated(g):
+	case d.isReplicated(g) && !d.topology.HasBetterHost(ctx, g):
 		if g.IsRunning() || g.ShouldRun() {
 			return g.SwitchOver(ctx)
 		}

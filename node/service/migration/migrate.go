@@ -100,6 +100,10 @@ func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api
 	if err := m.topology.Current().PrepareDestination(ctx, g, options, &initial, progress); err != nil {
 		return initial, service.Prefixed("migrate "+g.Name(), err)
 	}
+	broken, err := m.topology.CheckDestination(g, initial.To, options.Force || draining && g.HasConfiguredProtection())
+	if initial.Warnings = append(initial.Warnings, broken...); err != nil {
+		return initial, err
+	}
 	if initial.To != m.Peers.PartnerOf(g.ID) {
 		return endWithoutPair(initial, options.DryRun)
 	}

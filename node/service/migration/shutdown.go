@@ -92,9 +92,27 @@ func (d *Drainer) DrainForShutdown(ctx context.Context, cause string) (api.NodeS
 			g.Secondary.Shared.AwaitReleaseFetched(ctx)
 		}
 	}
+	if d.hasThirdNode() && !d.hasShutDown { // the agent's exit repeats the drain
+		d.shedReplicas(ctx, timeout/2, &report)
+	}
+	d.hasShutDown, report.Warnings = true, append(report.Warnings, d.placementWarnings(report.Moved)...)
 	d.Journal.Record(events.Info, "node-empty", "",
 		fmt.Sprintf("guests moved to other nodes: %d; stopped: %d; still running: %d", len(report.Moved), len(report.Stopped), len(report.Stay)))
 	return report, nil
+}
+
+// shedReplicas gives the owners of the replicas on this node some time to move them, so that their guests stay protected.
+func (d *Drainer) shedReplicas(ctx context.Context, limit time.Duration, report *api.NodeShutdownResult) {
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, errNoTimeToCopy)
+	defer cancel()
+	report.Replicas = new(d.awaitReplicas(ctx))
+	if len(report.Replicas.Moved) > 0 {
+		report.Warnings = d.topology.WarningsForAbsence()
+	}
+	for _, stay := range report.Replicas.Stay {
+		d.Journal.Record(events.Warning, "replica-stays", stay.VM,
+			fmt.Sprintf("%s is unprotected until this node returns or the guest gets a new replica: %s", stay.VM, stay.Reason))
+	}
 }
 
 // drainGuests migrates or shuts down the guests, several at a time. Guests that must be copied

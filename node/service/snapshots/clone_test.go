@@ -117,3 +117,12 @@ func TestNotStartedError(t *testing.T) {
 		t.Error("the original error was modified")
 	}
 }
+
+func TestCloneIsNotApartFromItself(t *testing.T) {
+	var template snapshot.Snapshot
+	template.Spec.Recovery.ApartFrom = []string{"db1", "db2"}
+	clone, err := cloneSpec(t.Context(), storedSnapshot{Snapshot: template}, "db1", t.TempDir())
+	if err != nil || !slices.Equal(clone.Recovery.ApartFrom, []string{"db2"}) || template.Spec.Recovery.ApartFrom[0] != "db1" {
+		t.Errorf("the clone stays apart from %q, its template from %q: %v", clone.Recovery.ApartFrom, template.Spec.Recovery.ApartFrom, err)
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -53,6 +54,15 @@ func (c *Cloner) CheckNewGuestName(name string) error {
 		return api.Errorf(api.Conflict, "there is a guest named %s already, with UUID %s", name, other.ID).WithHint("Choose another name for the new guest.")
 	}
 	return nil
+}
+
+// CheckHostLabels fails if a new guest with a snapshot's spec belongs on another node. Call it before copying data for that guest.
+func (c *Cloner) CheckHostLabels(name string, spec specs.Spec, force bool) error {
+	if len(spec.Recovery.HostLabels) == 0 {
+		return nil
+	}
+	spec.Name = name
+	return c.topology.CheckNewOwner(topology.NewGuest{Spec: spec, IsCopy: true, Force: force})
 }
 
 // NotStartedError wraps the start error of a guest that was just created or restored. The message
@@ -316,6 +326,7 @@ func cloneSpec(ctx context.Context, snap storedSnapshot, name, dir string) (spec
 	spec.Name, spec.UUID, spec.Recovery.Home, spec.CloudInit = name, "", "", snap.Spec.CloudInit.ForClonedGuest()
 	spec.Disks, spec.NICs = nil, append([]specs.NIC{}, snap.Spec.NICs...)
 	spec.Devices, spec.Template, spec.OriginalName = spec.EmptyPorts(), false, ""
+	spec.Recovery.ApartFrom = slices.DeleteFunc(slices.Clone(spec.Recovery.ApartFrom), func(other string) bool { return other == name })
 	spec.CDROMs = specs.WithoutCDMedia(spec.CDROMs) // snapshots do not include CD images
 	for i := range spec.NICs {
 		spec.NICs[i].MAC = ""

@@ -23,6 +23,7 @@ import (
 // placementRequest asks for a partner.
 type placementRequest struct {
 	spec  specs.Spec
+	owner string // the guest's owner, if that is not this node
 	only  string // the node that the user wants, or ""
 	force bool   // accept a node that does not fit
 	// diskBytes is the space that each disk of an existing guest uses, by name.
@@ -63,11 +64,8 @@ func checkCPUModelOn(spec specs.Spec, info cluster.NodeInfo) error {
 }
 
 func missingLabel(spec specs.Spec, labels map[string]string) string {
-	for _, label := range spec.Recovery.HostLabels {
-		key, value, _ := strings.Cut(label, "=")
-		if has, ok := labels[key]; !ok || has != value {
-			return "it lacks the label " + label
-		}
+	if label := firstMissingLabel(spec, labels); label != "" {
+		return "it lacks the label " + label
 	}
 	return ""
 }
@@ -118,7 +116,7 @@ func (t *grown) placementHost(r placementRequest, node string) placement.Host {
 	return placement.Host{Name: node, Capacity: admission.PlacementResources(t.capacity.OfHost(node).Capacity), Load: info.Load, Unfit: t.whyUnfit(r, node)}
 }
 
-// placedGuests returns all guests, and those that are meant to run.
+// placedGuests returns all guests twice. In running, those that are meant to be stopped use nothing.
 func (t *grown) placedGuests(reserved map[string]registry.Entry) (all, running []placement.Guest) {
 	for _, g := range t.Guests.List() {
 		known := t.capacity.AdmissionGuest(g)
@@ -126,9 +124,11 @@ func (t *grown) placedGuests(reserved map[string]registry.Entry) (all, running [
 			known.Owner, known.Partner = e.Owner, e.Partner
 		}
 		placed := known.ForPlacement()
-		if all = append(all, placed); known.ShouldRun {
-			running = append(running, placed)
+		placed.ApartFrom = apartFrom(known.Spec)
+		if all = append(all, placed); !known.ShouldRun {
+			placed.Uses = placement.Resources{}
 		}
+		running = append(running, placed)
 	}
 	return all, running
 }
@@ -149,7 +149,7 @@ func (t *grown) choosePartner(r placementRequest, reserved map[string]registry.E
 		}
 	}
 	all, running := t.placedGuests(reserved)
-	placed := admission.Guest{Spec: r.spec, Owner: t.Node}.ForPlacement()
+	placed := admission.Guest{Spec: r.spec, Owner: cmp.Or(r.owner, t.Node)}.ForPlacement()
 	choice := placement.Choose(hosts, all, placed) // leave room for the stopped guests too, if possible
 	if choice.Host == "" {
 		choice = placement.Choose(hosts, running, placed)

@@ -26,7 +26,7 @@ func (t *grown) ClaimNewGuest(ctx context.Context, n NewGuest) (_ specs.Spec, re
 	} else { // only other nodes may know that a guest has had this UUID
 		t.Peers.SyncAllWithin(ctx, cluster.ThoroughSyncTimeout)
 	}
-	if err := cmp.Or(specs.CheckGuestName(spec.Name), t.capacity.CheckNotDefined(spec)); err != nil {
+	if err := cmp.Or(specs.CheckGuestName(spec.Name), t.capacity.CheckNotDefined(spec), rules{&t.Base}.checkNewOwner(n)); err != nil {
 		return spec, nil, service.SpecError(err)
 	}
 	tentative := spec
@@ -35,7 +35,7 @@ func (t *grown) ClaimNewGuest(ctx context.Context, n NewGuest) (_ specs.Spec, re
 			spec.Protection.ReplicaOn = ""
 		}
 		tentative, _ = t.storage.DropUnknownPools(spec)
-		tentative, _ = t.devices.DropUnavailable(tentative)
+		tentative, _ = t.devices.DropUnavailable(rules{&t.Base}.withoutUnmetLabels(tentative))
 	}
 	release, err := t.claimGuest(ctx, "create", tentative.WithDefaults(t.hardware.WithPartner(n.Host, spec.UUID)), n.Force)
 	return spec, release, err

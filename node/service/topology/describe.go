@@ -30,6 +30,7 @@ func (t *grown) ExplainPlacement(ctx context.Context, g *guest.Guest, core ha.Le
 	if why.Placement = t.describePlacement(g, core); g.State().IsUnseated() {
 		why.Verdict, why.Reason = verdictElsewhere, reasonElsewhere
 	}
+	rules{&t.Base}.explain(g, why)
 	why.Seat, err = t.core.NewestSeat(ctx, g.ID)
 	return err
 }

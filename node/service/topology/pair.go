@@ -24,15 +24,15 @@ type pair struct {
 	clientOf peerapi.ClientFunc
 }
 
-func (p *pair) PlaceGuest(context.Context, specs.Spec) (api.GuestPlacement, error) {
-	return api.GuestPlacement{Node: p.Node}, nil
+func (p *pair) PlaceGuest(_ context.Context, spec specs.Spec) (api.GuestPlacement, error) {
+	return rules{&p.Base}.placeInPair(spec), nil
 }
 
-func (*pair) ClaimNewGuest(_ context.Context, n NewGuest) (_ specs.Spec, release func(), _ error) {
+func (p *pair) ClaimNewGuest(_ context.Context, n NewGuest) (_ specs.Spec, release func(), _ error) {
 	if n.IsCopy {
 		n.Spec.Protection.ReplicaOn = ""
 	}
-	return n.Spec, func() {}, nil
+	return n.Spec, func() {}, rules{&p.Base}.checkNewOwner(n)
 }
 
 func (*pair) ClaimOrphan(context.Context, specs.Spec) (release func(), _ error) {
@@ -130,6 +130,7 @@ func (*pair) DescribeReplica(*guest.Guest, *api.Replica) {}
 
 func (*pair) DescribeLease(*guest.Guest, ha.LeaseCoreStatus, *api.HAGuest) {}
 
-func (*pair) ExplainPlacement(context.Context, *guest.Guest, ha.LeaseCoreStatus, *api.FailoverExplanation) error {
+func (p *pair) ExplainPlacement(_ context.Context, g *guest.Guest, _ ha.LeaseCoreStatus, why *api.FailoverExplanation) error {
+	rules{&p.Base}.explain(g, why)
 	return nil
 }

@@ -214,7 +214,7 @@ func (t *grown) PrepareDestination(ctx context.Context, g *guest.Guest, options 
 		g.AwaitOperation()
 	}
 	partner, isProtected := t.Peers.PartnerOf(g.ID), g.HasConfiguredProtection()
-	if status.To = partner; options.To == partner || options.To == "" && isProtected && t.canSwitchOver(g) {
+	if status.To = partner; options.To == partner || options.To == "" && isProtected && t.canSwitchOver(g) && !t.hasBetterHost(ctx, g) {
 		return nil
 	}
 	r := t.requestFor(ctx, g, options.To)

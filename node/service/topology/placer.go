@@ -230,6 +230,8 @@ func (p *placer) reasonToMove(g *guest.Guest, roster *records.Roster) (only, cau
 	case now.IsRunning() && spec.Recovery.Failback == specs.FailbackWhenSynced && wanted == "" && home != partner &&
 		isAvailable(home) && time.Since(p.homeSince[home]) > spec.Recovery.FailbackDelay():
 		return home, "it fails back to its home node " + home, false
+	default:
+		return "", p.grown.whyReplicaLeaves(g), false
 	}
 	return "", "", false
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"vmctl/ha"
 	"vmctl/ha/scheduler"
@@ -21,6 +22,7 @@ import (
 	"vmctl/node/service/hardware"
 	"vmctl/node/service/membership"
 	"vmctl/node/service/storage"
+	"vmctl/node/task"
 	"vmctl/store"
 	"vmctl/vm"
 	"vmctl/vm/specs"
@@ -105,6 +107,8 @@ type grown struct {
 	storage    *storage.Service
 
 	forcedPartners sync.Map // by UUID: the node that the user has named for the replica with --force
+
+	misplaced atomic.Pointer[map[string]misplacedReplica] // by UUID; written by watchRules
 }
 
 // Service provides the Topology, and what holds for guests in any cluster.
@@ -140,7 +144,10 @@ func (s *Service) Current() Topology {
 }
 
 // Run gives this node's guests new replicas when they need them, until ctx is done.
-func (s *Service) Run(ctx context.Context) { (&placer{Base: s.Base, grown: s.grown}).Run(ctx) }
+func (s *Service) Run(ctx context.Context) {
+	defer task.Start(ctx, s.watchRules)()
+	(&placer{Base: s.Base, grown: s.grown}).Run(ctx)
+}
 
 // PlaceGuest implements api.GuestPlacer.
 func (s *Service) PlaceGuest(ctx context.Context, spec specs.Spec) (api.GuestPlacement, error) {

@@ -68,6 +68,9 @@ func (im *Importer) ImportGuest(ctx context.Context, o api.ImportOptions, progre
 	if err := errors.Join(im.checkImportName(work.VM, snap, o), im.hardware.CheckHostNetwork("import "+work.VM, snap.Spec, o.Force)); err != nil {
 		return work, err
 	}
+	if err := im.cloner.CheckHostLabels(work.VM, snap.Spec, o.Force); err != nil {
+		return work, err
+	}
 	if o.Start && o.Name == "" && snap.Spec.Template {
 		return work, api.Errorf(api.Conflict, "import %s: it is a template, which cannot be started", work.VM).
 			WithHint("Omit --start, or import a new guest with --name NAME.")

@@ -25,7 +25,7 @@
 #uplink-check:
 #  br0: 192.168.1.1
 
-# Labels of this host in a cluster of more than two, for guests with --host-label. Default: none.
+# Labels of this host, for guests with --host-label. Default: none.
 #labels:
 #  rack: left
 
