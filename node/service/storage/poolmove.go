@@ -52,6 +52,11 @@ func (s *Service) movePool(ctx context.Context, options api.PoolOptions) (isMove
 	if err != nil {
 		return false, nil, api.Errorf(api.Failed, "%s: %v", attempt, err).WithHint("Repeat the command, or restart the agent.")
 	}
+	for _, g := range s.Guests.ListInvolved() {
+		if !g.IsOwner() && slices.ContainsFunc(externalFiles(g), move.Holds) {
+			g.Secondary.RecheckHostPrerequisites() // a migration may follow at once
+		}
+	}
 	s.Journal.Record(events.Info, "pool-moved", "", fmt.Sprintf("pool %s has moved from %s to %s on this node", move.Pool, move.From, move.To))
 	return true, warnings, nil
 }
