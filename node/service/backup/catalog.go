@@ -328,13 +328,13 @@ func (c *Catalog) GuestBackupStatus(guestUUID string) *api.GuestBackup {
 	if err != nil || len(rows) == 0 && !restored {
 		return nil
 	}
-	view := &api.GuestBackup{Unscheduled: restored && !scheduled}
+	view, now := &api.GuestBackup{Unscheduled: restored && !scheduled}, time.Now()
 	for _, r := range rows {
 		if r.Waiting != "" {
 			view.Waiting = append(view.Waiting, r.Target)
 		}
-		if !r.Last.IsZero() && (view.Time == nil || r.Last.After(view.Time.Time)) {
-			age := time.Since(r.Last).Seconds()
+		if !r.Last.IsZero() && (view.Time == nil || isLaterDate(r.Last, view.Time.Time, now)) {
+			age := max(0, now.Sub(r.Last).Seconds())
 			view.Place, view.Time, view.AgeSeconds = r.Target, &api.Time{Time: r.Last}, &age
 		}
 		if t := r.RestoreTest; t != nil && (view.Tried == nil || cmp.Or(t.Captured.Compare(view.Tried.Made.Time), t.Time.Compare(view.Tried.Time.Time)) > 0) {

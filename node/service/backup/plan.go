@@ -89,6 +89,14 @@ const maxClockSkew = time.Hour
 // this node's clock is wrong. Callers must never wait for such a time.
 func isInFuture(t, now time.Time) bool { return t.After(now.Add(maxClockSkew)) }
 
+// isLaterDate reports whether a is after b. A date in the future counts as earlier than any other.
+func isLaterDate(a, b, now time.Time) bool {
+	if isInFuture(a, now) != isInFuture(b, now) {
+		return isInFuture(b, now)
+	}
+	return a.After(b)
+}
+
 // lateMargin is the time that a backup may take before it counts as missed.
 const lateMargin = 2 * time.Hour
 

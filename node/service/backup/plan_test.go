@@ -128,3 +128,14 @@ func TestRemoveScheduleOfRemovedGuest(t *testing.T) {
 		t.Errorf("an unknown guest: %v", err)
 	}
 }
+
+// TestBackupDatedAheadHidesNoOther checks that `vm ls` does not show an old backup in a second target as the newest for years.
+func TestBackupDatedAheadHidesNoOther(t *testing.T) {
+	b := newFixture(t)
+	for target, days := range map[string]int{"attic": 3000, "nas": -2, "usb": 3000} {
+		b.Must(b.catalog.updateStatus("web-uuid", target, func(r *records.BackupStatus) { r.Last = time.Now().AddDate(0, 0, days) }))
+	}
+	if status := b.catalog.GuestBackupStatus("web-uuid"); status.Place != "nas" {
+		t.Errorf("the newest backup is in %s", status.Place)
+	}
+}
