@@ -165,11 +165,6 @@ func (f *fakeBackend) Maintenance(_ context.Context, on bool) (MaintenanceResult
 	return MaintenanceResult{On: on}, f.err
 }
 
-func (f *fakeBackend) DrainWithReplicas(context.Context) (MaintenanceResult, error) {
-	f.record("drain with replicas")
-	return MaintenanceResult{On: true}, f.err
-}
-
 func (f *fakeBackend) Emptying(context.Context) (DrainProgress, error) {
 	f.record("emptying")
 	return DrainProgress{Guests: 1}, f.err

@@ -66,10 +66,14 @@ func panickingBackend() *Backend {
 		SupportReporter
 		LoginProber
 	}
+	var hosts struct {
+		MaintenanceManager
+		ReplicaDrainer
+	}
 	return &Backend{
 		Machines: all, Operator: all, Observer: all, Snapshotter: all, Backups: all, Exporter: all, Measurer: all, Historian: all, Images: all,
 		Uploader: all, HostDevices: all, Editor: all, Placer: all, Cloner: all, Support: all, Logins: all, Jobs: &JobList{},
-		Log: slog.New(slog.DiscardHandler),
+		Hosts: hosts, Log: slog.New(slog.DiscardHandler),
 	}
 }
 
