@@ -94,7 +94,7 @@ func (f *fake) run() (Status, error) {
 	if f.State().Owned && f.reserved && f.at["release"] == nil {
 		f.t.Errorf("the guest stayed, but its reservation was not released: %q", f.steps)
 	}
-	if i := slices.Index(f.steps, "transferred"); i >= 0 && slices.Contains(f.steps[i:], "release") {
+	if i := slices.Index(f.steps, "transferred"); i >= 0 && slices.Contains(f.steps[i:], "release") && !f.State().Owned {
 		f.t.Errorf("the migration was rolled back after the ownership transfer: %q", f.steps)
 	}
 	if f.count("set-pace") > 0 && (f.count("failed") == 1) != (err != nil) || f.count("completed") > 0 && err != nil {

@@ -253,6 +253,14 @@ func TestActivation(t *testing.T) {
 		f.answer(DestinationGuestState{Owned: true, TakingOver: true}, nil)
 		unconfirmed(f)
 	}, allKinds...)
+	scenario(t, "the source takes the guest back", func(t *testing.T, f *fake) {
+		f.answer(DestinationGuestState{}, errInjected)
+		f.updateAfter(5*time.Second, func(s *SourceGuestState) { s.Owned, s.Running = true, s.ShouldRun })
+		f.wantFailure(Aborted, "it stays on node a: node b has failed at the end of the migration")
+		if f.wantElapsed(5 * time.Second); f.count("release") == 0 {
+			t.Errorf("want a rollback, got %q", f.steps)
+		}
+	}, allKinds...)
 	scenario(t, "the guest was booted", func(t *testing.T, f *fake) {
 		f.answer(DestinationGuestState{Owned: true, Running: true, Booted: true}, nil)
 		f.wantFailure(MemoryLost, "node b could not resume it and has booted it from its disks")

@@ -61,6 +61,8 @@ func (m *machine) activateOffline(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), m.StartTimeout)
 	defer cancel()
+	ctx, stop := m.untilTakenBack(ctx)
+	defer stop()
 	conn := m.Destination.Connect()
 	defer conn.Close()
 	for {
@@ -71,7 +73,9 @@ func (m *machine) activateOffline(ctx context.Context) error {
 		if m.Source.State().Removed {
 			return GuestRemovedError(m.Guest)
 		}
-		if wait.Sleep(ctx, ownerPollInterval); ctx.Err() != nil {
+		if wait.Sleep(ctx, ownerPollInterval); errors.Is(context.Cause(ctx), errTakenBack) {
+			return m.abortTakenBack(ctx)
+		} else if ctx.Err() != nil {
 			return m.errorf(ActivationUnconfirmed, fmt.Sprintf("See `vmctl vm show %s`.", m.Guest),
 				"ownership was transferred to node %s, which does not answer", m.To)
 		}

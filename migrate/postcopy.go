@@ -62,6 +62,8 @@ func (m *machine) commitPostCopy(ctx context.Context) error {
 // awaitMemory waits until the destination has all of the guest's memory. bytesBefore is the amount
 // served in earlier post-copy migrations.
 func (m *machine) awaitMemory(ctx context.Context, bytesBefore int64) error {
+	ctx, stop := m.untilTakenBack(ctx)
+	defer stop()
 	conn := m.Destination.Connect()
 	defer conn.Close()
 	count := func() { m.status.SentBytes = m.PostCopy.ServedBytes() - bytesBefore }
@@ -74,6 +76,8 @@ func (m *machine) awaitMemory(ctx context.Context, bytesBefore int64) error {
 		switch {
 		case m.Source.State().Removed:
 			return GuestRemovedError(m.Guest)
+		case ctx.Err() != nil:
+			return m.abortTakenBack(ctx)
 		case !runs && failingSince.IsZero(): // a restarted agent may not know the guest yet
 			failingSince = time.Now()
 		case err != nil && time.Since(failingSince) > m.StartTimeout:

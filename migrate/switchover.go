@@ -2,7 +2,9 @@ package migrate
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"vmctl/vm/wait"
@@ -40,7 +42,9 @@ func (m *machine) switchOver(ctx context.Context, transfer func(onPhase func(Pha
 	if err != nil {
 		m.Log.Warn("the guest was migrated, but the switchover reported an error", "error", err)
 	}
-	if err := <-runs; err != nil {
+	if err := <-runs; errors.Is(err, errTakenBack) {
+		return time.Time{}, m.abortTakenBack(ctx)
+	} else if err != nil {
 		return time.Time{}, err
 	}
 	return seenAt, nil
@@ -53,6 +57,8 @@ func (m *machine) awaitRunning(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.StartTimeout)
 	defer cancel()
+	ctx, stop := m.untilTakenBack(ctx)
+	defer stop()
 	conn := m.Destination.Connect()
 	defer conn.Close()
 	for {
@@ -67,9 +73,39 @@ func (m *machine) awaitRunning(ctx context.Context) error {
 		if m.Source.State().Removed {
 			return GuestRemovedError(m.Guest)
 		}
-		if wait.Sleep(ctx, activationPollInterval); ctx.Err() != nil {
+		if wait.Sleep(ctx, activationPollInterval); errors.Is(context.Cause(ctx), errTakenBack) {
+			return errTakenBack
+		} else if ctx.Err() != nil {
 			return m.errorf(ActivationUnconfirmed, fmt.Sprintf("See `vmctl vm show %s`.", m.Guest),
 				"node %s owns it now, but has not reported it as running", m.To)
 		}
 	}
+}
+
+// errTakenBack means that the destination has failed after the commitment, and that the source owns the guest again.
+var errTakenBack = errors.New("the source has taken the guest back")
+
+// untilTakenBack returns a context that also ends, with errTakenBack, when the source owns the guest again. A request to a
+// dead destination would otherwise wait for its timeout.
+func (m *machine) untilTakenBack(ctx context.Context) (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
+		hasLeft := false // the source's state may lag behind the commitment
+		if m.Source.Await(ctx, func(now SourceGuestState) bool {
+			hasLeft = hasLeft || !now.Owned
+			return hasLeft && now.Owned && !now.Removed
+		}) == nil {
+			cancel(errTakenBack)
+		}
+	})
+	return ctx, func() { cancel(nil); watcher.Wait() }
+}
+
+// abortTakenBack rolls the migration back, once the guest runs on the source again.
+func (m *machine) abortTakenBack(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), m.StartTimeout)
+	defer cancel()
+	_ = m.Source.Await(ctx, func(now SourceGuestState) bool { return now.Running || !now.ShouldRun || !now.Owned || now.Removed })
+	return m.abort(fmt.Errorf("node %s has failed at the end of the migration", m.To))
 }

@@ -48,7 +48,7 @@ const (
 // Stage adds the memory of a paused guest to the store. The destination may read it, but must not
 // run the guest before Commit. Memory from the guest's earlier migrations is removed.
 func (s SourceRAMFileStore) Stage(guestID, migrationToken, ramPath string) error {
-	if err := s.remove(guestID, 0, stageStaged, stageCommitted); err != nil {
+	if err := s.RemoveGuest(guestID); err != nil {
 		return fmt.Errorf("stage the guest's memory for post-copy: %w", err)
 	}
 	path := s.path(guestID, migrationToken, stageStaged)
@@ -75,6 +75,11 @@ func (s SourceRAMFileStore) Remove(guestID, migrationToken string) error {
 		}
 	}
 	return failed
+}
+
+// RemoveGuest deletes the memory of all of a guest's migrations.
+func (s SourceRAMFileStore) RemoveGuest(guestID string) error {
+	return s.remove(guestID, 0, stageStaged, stageCommitted)
 }
 
 // Open opens a guest's memory. It returns ErrGone if there is none, or if committedOnly is set and

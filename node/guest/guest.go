@@ -64,6 +64,8 @@ var errYielded = errors.New("another node is now the owner of the guest")
 // reconcile is the guest's goroutine. It runs the guest while this node is the owner, and maintains
 // the guest's replica otherwise, until ctx is done or the guest is removed.
 func (g *Guest) reconcile(ctx context.Context, onRemoved func(*Guest)) {
+	g.Secondary.DropMemory()
+	defer g.Secondary.DropMemory()
 	defer g.Secondary.Close()
 	defer g.Secondary.Standby.Stop("the agent stops")
 	g.markProbed = sync.OnceFunc(func() {

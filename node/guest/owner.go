@@ -92,6 +92,9 @@ func (g *Guest) bringUp(ctx context.Context) (*state.Machine, error) {
 		if failover != nil {
 			g.noteFastFailover(*failover)
 			if m, err := g.Secondary.Promote(ctx, *failover, g.resumeMode()); m != nil || err != nil {
+				if m != nil && m.RunStateAfterHold != "" {
+					g.Primary.HoldArrival(ctx, m)
+				}
 				return m, err
 			}
 		}

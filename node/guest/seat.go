@@ -19,8 +19,8 @@ const (
 )
 
 // ChangePair gives a guest that this node owns another partner, in the seat that the registry has
-// reserved. The guest keeps running, and is unprotected until its new replica is in sync. The caller
-// must hold the operation lock. reason is stored for `ha why`.
+// reserved. A running guest whose replica is in sync and whose new partner has a seed can fail over throughout. Any other
+// is unprotected until its new replica is in sync. The caller must hold the operation lock. reason is stored for `ha why`.
 func (g *Guest) ChangePair(ctx context.Context, partner string, reserved uint64, reason string) error {
 	m, err := g.WaitForStart(ctx)
 	if err != nil {
@@ -28,23 +28,35 @@ func (g *Guest) ChangePair(ctx context.Context, partner string, reserved uint64,
 	}
 	level := ha.ProtectionLevel(g.Spec().Protection.Level)
 	goal := seat.Goal{UUID: g.ID, Partner: ha.NodeID(partner), Level: level, Reserved: reserved}
-	change := func(ctx context.Context) error { return g.advanceTo(ctx, goal, reason) }
 	if m != nil {
-		return g.Primary.WithoutReplication(ctx, m, "its replica moves to node "+partner, change)
+		return g.Primary.ChangePartner(ctx, m, partner, func(ctx context.Context, isInSync bool, outdate func()) error {
+			isCeded := false
+			if isInSync {
+				var err error
+				if isCeded, err = g.host.Core.Cede(ctx, goal); err != nil {
+					return err
+				}
+			}
+			if !isCeded {
+				outdate()
+			}
+			return g.advanceTo(ctx, goal, isCeded, reason)
+		})
 	}
 	if g.ShouldRun() { // a start would begin to replicate to the old partner
 		return errors.New("it is about to start")
 	}
-	return change(ctx)
+	return g.advanceTo(ctx, goal, false, reason)
 }
 
-func (g *Guest) advanceTo(ctx context.Context, goal seat.Goal, reason string) error {
+func (g *Guest) advanceTo(ctx context.Context, goal seat.Goal, isCeded bool, reason string) (err error) {
 	g.operations.changingPair.Store(true)
 	defer g.operations.changingPair.Store(false)
 	limited, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
-	// Every later write must be allowed without the old replica, and the new seat begins outdated.
-	err := g.OutdatePeerReplica(limited, g.host.Core)
+	if !isCeded { // every later write must be allowed without the old replica, and the new seat begins outdated
+		err = g.OutdatePeerReplica(limited, g.host.Core)
+	}
 	for ; err == nil; wait.Sleep(limited, changePollInterval) {
 		var current seat.Seat
 		if current, err = g.host.Core.Advance(limited, goal); err == nil && current.Partner == goal.Partner && current.Record.Level == goal.Level {

@@ -35,11 +35,10 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	g.host.Alarms.RaiseOrClear(alarmStart, g.Name(), false, "")
 	disks := g.newDiskWatcher(ctx, m)
 	tasks.Go(func() { disks.run(tasksCtx) })
-	tasks.Go(func() {
-		if g.awaitMemory(tasksCtx, m) && !isHeld {
-			g.Primary.Replicate(tasksCtx, m)
-		}
-	})
+	tasks.Go(func() { g.awaitMemory(tasksCtx, m) })
+	if !isHeld {
+		tasks.Go(func() { g.Primary.Replicate(tasksCtx, m) })
+	}
 	tasks.Go(func() { g.Primary.Output.ReportGate(tasksCtx, m.Epoch) })
 	tasks.Go(func() { g.announceUntil(tasksCtx, m, g.oldCopyEndsAt) })
 	tasks.Go(func() { g.Primary.WatchRPO(tasksCtx) })

@@ -67,12 +67,36 @@ func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate
 // the partner is the owner, before the local disks are flushed, which may be slow.
 func (g *Guest) TransferOwnership(ctx context.Context, pausedAt records.SwitchoverPoint, onTransferred func()) error {
 	isMigrated := pausedAt.Sequence != 0 && g.State().Record().BorrowsCheckpoints() // the replica may be marked outdated; see Primary.WithholdsFailover
-	err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
-		return ha.Switchover{ID: id, Guest: guest, StateFullyMigrated: isMigrated}
-	})
+	err := g.requestSwitchover(ctx, isMigrated)
 	if err == nil {
 		onTransferred()
 		g.Primary.RecordSwitchover(pausedAt)
+	}
+	return err
+}
+
+func (g *Guest) requestSwitchover(ctx context.Context, isMigrated bool) error {
+	keepsCopy := g.keepsCopy()
+	return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
+		return ha.Switchover{ID: id, Guest: guest, StateFullyMigrated: isMigrated, KeepsCopy: keepsCopy}
+	})
+}
+
+// keepsCopy reports whether this node could take the guest back after a switchover. Shared disks are opened only while
+// the partner cannot take over.
+func (g *Guest) keepsCopy() bool {
+	now := g.State()
+	return !now.Record().Spec.HasSharedDisks() && now.LocalState().DiskFailure == ""
+}
+
+// withMemoryKept calls transfer, which ends the paused guest's QEMU, and retains its memory unless that fails.
+func (g *Guest) withMemoryKept(transfer func() error) error {
+	if p := g.State().Protector(); p != nil && g.keepsCopy() {
+		g.Secondary.KeepMemory(p.FinalState())
+	}
+	err := transfer()
+	if err != nil {
+		g.Secondary.DropMemory()
 	}
 	return err
 }
@@ -92,7 +116,7 @@ func (g *Guest) TransferStoppedGuest(ctx context.Context) error {
 	// The guest is stopped, so its disks are final. Record the switchover before the ownership
 	// transfer, because this host may fail as soon as the partner owns the guest.
 	g.Primary.RecordSwitchover(records.SwitchoverPoint{Epoch: st.LocalState().Epoch})
-	err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
+	err := g.requestSwitchover(ctx, false)
 	if err != nil && g.IsOwner() {
 		return errors.Join(err, g.Primary.ClearSwitchoverRecord())
 	}
@@ -107,9 +131,11 @@ func (g *Guest) switchOverLive(ctx context.Context, m *state.Machine, onPhase fu
 	transfer := func(ctx context.Context, sequence uint64) error {
 		onPhase(migrate.Commitment)
 		point := records.SwitchoverPoint{Epoch: m.Epoch, Sequence: sequence}
-		return g.TransferOwnership(ctx, point, func() {
-			g.Secondary.Shared.MarkHandedOver(point)
-			onPhase(migrate.Activation)
+		return g.withMemoryKept(func() error {
+			return g.TransferOwnership(ctx, point, func() {
+				g.Secondary.Shared.MarkHandedOver(point)
+				onPhase(migrate.Activation)
+			})
 		})
 	}
 	if err := g.setSwitchoverEpoch(m.Epoch); err != nil {
@@ -171,7 +197,10 @@ func (g *Guest) SwitchOverPostCopy(ctx context.Context, onPhase func(migrate.Pha
 		Paused: func() { onPhase(migrate.StopAndCopy) },
 		TransferOwnership: func(ctx context.Context) error {
 			onPhase(migrate.Commitment)
-			return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
+			if len(g.Spec().LocalDisks()) == 0 { // no link would tell this node that the guest has continued
+				return g.requestSwitchover(ctx, false)
+			}
+			return g.withMemoryKept(func() error { return g.requestSwitchover(ctx, false) })
 		},
 		OnOwnershipTransferred: func() {
 			g.Secondary.Shared.MarkHandedOver(records.SwitchoverPoint{Epoch: m.Epoch})
@@ -185,17 +214,18 @@ func (g *Guest) SwitchOverPostCopy(ctx context.Context, onPhase func(migrate.Pha
 	return g.waitForStop(ctx)
 }
 
-// awaitMemory waits for post-copy to finish and reports whether all guest memory has arrived.
-// Nothing may read the memory before then. If pages were lost, awaitMemory kills the guest.
-func (g *Guest) awaitMemory(ctx context.Context, m *state.Machine) (complete bool) {
+// awaitMemory waits for post-copy to finish, and records that all guest memory has arrived. If pages were lost, it kills the guest.
+func (g *Guest) awaitMemory(ctx context.Context, m *state.Machine) {
 	if m.PostCopy == nil {
-		g.recordMemoryArrived(ctx)
-		return true
+		if g.State().LocalState().PostCopy != nil {
+			g.recordMemoryArrived(ctx)
+		}
+		return
 	}
 	select {
 	case <-m.PostCopy.Done():
 	case <-ctx.Done():
-		return false
+		return
 	}
 	if err := m.PostCopy.Err(); err != nil {
 		// The transfer also fails when QEMU exits, and that error arrives before the exit is seen.
@@ -203,7 +233,7 @@ func (g *Guest) awaitMemory(ctx context.Context, m *state.Machine) (complete boo
 			m.PostCopyErr = err
 			m.KillNow()
 		}
-		return false
+		return
 	}
 	if err := m.ClosePostcopyStream(ctx); err != nil {
 		g.Log.Info("cannot close QEMU's post-copy connection", "reason", err)
@@ -211,7 +241,6 @@ func (g *Guest) awaitMemory(ctx context.Context, m *state.Machine) (complete boo
 	received, _ := m.PostCopy.Progress()
 	g.host.Journal.Record(events.Info, "memory-arrived", g.Name(), fmt.Sprintf("all of the memory of %s is here now, %d MiB", g.Name(), received>>20))
 	g.recordMemoryArrived(ctx) // do this last, because it marks the migration as complete
-	return true
 }
 
 // exitGracePeriod is how long QEMU's exit may lag behind the closing of its connections.
@@ -233,6 +262,7 @@ func (g *Guest) recordMemoryArrived(ctx context.Context) {
 	if err := g.Secondary.PostCopyEndpoint().FinishIncomingMigration(ctx); err != nil {
 		g.Log.Warn("cannot record that post-copy has finished", "error", err)
 	}
+	g.Primary.OnMemoryArrived()
 }
 
 // resumePostCopy continues the post-copy migration of a guest adopted from a previous agent. Call

@@ -111,8 +111,12 @@ func forgetOtherDisks(l *ledger.Ledger, remaining []records.DiskSize) {
 // reconcileInSync is like reconcile for a replica that is eligible for failover. It refuses unless every disk that remains
 // keeps its content. The caller must hold s.replicaMu.
 func (s *Secondary) reconcileInSync(ctx context.Context, request records.OpenReplicaRequest) (*checkpoint.Replica, error) {
-	local := s.guest.State().LocalState()
-	if local.Prepared != request.Epoch || local.Epoch != 0 || local.Seat != request.Seat || local.Seed {
+	now := s.guest.State()
+	if hasLeftDisks(&now) {
+		return s.reuseLeftDisks(ctx, request)
+	}
+	local := now.LocalState()
+	if local.Prepared != request.Epoch || local.Epoch != 0 || local.Seat != request.Seat {
 		return nil, refuse(model.Conflict, "this node has no replica of that epoch")
 	}
 	rep, err := s.openLocked(ctx)
@@ -121,6 +125,11 @@ func (s *Secondary) reconcileInSync(ctx context.Context, request records.OpenRep
 	}
 	if why := s.whyNotKeptInSync(local, rep, request); why != "" {
 		return nil, refuse(model.Conflict, "%s", why)
+	}
+	if local.Seed { // it is final, because its disks are consistent
+		if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Seed = false }); err != nil {
+			return nil, err
+		}
 	}
 	switch {
 	case slices.Equal(local.Disks, request.Disks):

@@ -41,11 +41,12 @@ var errHoldExpired = errors.New("the resync takes too long to keep the guest wai
 
 // guestHold is the state of a held guest.
 type guestHold struct {
-	isBoot   bool
-	deadline time.Time
-	resume   func() // continues the guest
-	unlock   func() // releases the locks of the hold
-	ended    chan struct{}
+	isBoot    bool
+	isArrival bool // see arrival.go
+	deadline  time.Time
+	resume    func() // continues the guest
+	unlock    func() // releases the locks of the hold
+	ended     chan struct{}
 }
 
 // IsHoldingGuest reports whether the guest's CPUs wait for the link to its replica.
@@ -222,6 +223,10 @@ func (s *Primary) holdForChange(ctx context.Context, m *state.Machine) {
 	s.beginHold(&guestHold{deadline: time.Now().Add(changeHoldLimit), resume: resume, unlock: func() { unlock(); s.Capturer.pauseMu.Unlock() }})
 	if err == nil {
 		err = s.guest.State().Protector().CheckDisksInSync(ctx)
+	}
+	if request := s.reconfig.pending.Load(); err == nil && request != nil && request.whileMirrored != nil {
+		err = request.whileMirrored(ctx)
+		request.isPrepared = err == nil
 	}
 	if err == nil && !s.mayKeepInSync(ctx) { // a markOutdated before beginHold has released nothing
 		err = mirror.ErrNotInSync

@@ -52,6 +52,7 @@ type Primary struct {
 
 	seedMu sync.Mutex // held by SeedReplica
 	seed   atomic.Pointer[activeSeed]
+	seeded atomic.Pointer[string] // the node of the last completed seed
 
 	mu         sync.Mutex
 	stopReason string // why replication last stopped; cleared when the replica is in sync again
@@ -89,7 +90,9 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 	s.Relocator.recoverInterrupted(ctx, m)
 	defer task.Start(ctx, func(ctx context.Context) { s.Output.run(ctx, m) })()
 	defer task.Start(ctx, func(ctx context.Context) { s.finishShutdown(ctx, m) })()
-	waitAfterResume(ctx, m)
+	if !s.IsHoldingGuest() {
+		waitAfterResume(ctx, m)
+	}
 	s.exitDelayed.Store(false)
 	for ctx.Err() == nil {
 		s.delayExit(ctx, m)
@@ -200,9 +203,10 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 			err = s.startMirror(ctx, m, protector)
 			mirrored = err == nil
 		}
+		hasArrived := mirrored && s.endArrival()
 		if mirrored {
 			s.Output.onReplicaOutdated(m.Epoch) // do not hold output during the resync and the first checkpoint, which may take long
-			err = s.replicateOnce(ctx, m, protector)
+			err = s.replicateOnce(ctx, m, protector, hasArrived)
 			s.Output.onDisconnected()
 		}
 		// After a switchover or an exit of QEMU, the disks no longer change, so the replica is
@@ -217,8 +221,11 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 		// A disk mirror that failed may have missed writes. Start a new mirror in that case, so
 		// that the resync compares the blocks that they touched.
 		mirrored = mirrored && !errors.Is(err, vm.ErrMirrorJobFailed)
-		if s.IsHoldingGuest() {
+		if s.IsHoldingGuest() || hasArrived && !s.guest.State().IsReplicaInSyncConfirmed() && s.guest.State().ReplicationPhase() != state.Outdated {
 			s.guest.Log.Info("the link to the replica has failed while the guest was held", "reason", err)
+			if hasArrived && len(s.disks) == 0 { // Degrade needs disks
+				_ = s.markOutdated(ctx) // the next failure of the link tries again
+			}
 			protector.Degrade(ctx) // unlike abandonHold, it follows a call of onSynced that is still running
 			s.abandonHold(ctx, err)
 			continue

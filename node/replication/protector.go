@@ -171,7 +171,7 @@ func (s *Primary) ServeAdoptedQEMUDiskMirrors(m *state.Machine) error {
 		return err
 	}
 	now := s.guest.State()
-	if m.PostCopy != nil || len(now.LocalState().Sizes) != len(now.Record().Spec.LocalDisks()) {
+	if len(now.LocalState().Sizes) != len(now.Record().Spec.LocalDisks()) {
 		return nil
 	}
 	// Disk sizes stay stored until the mirrors are stopped, so there are no mirrors.

@@ -21,7 +21,10 @@ type reconfiguration struct {
 	do     func(context.Context) error
 	// keepsReplica lets Replicate hold the guest instead of outdating the replica.
 	keepsReplica bool
-	done         chan error
+	// whileMirrored, if set, is called while the guest is held and still has its mirrors. The hold lasts only if it has succeeded.
+	whileMirrored func(context.Context) error
+	isPrepared    bool
+	done          chan error
 }
 
 // mirrorStopTimeout limits how long a reconfiguration waits for the mirrors to stop.
@@ -94,7 +97,7 @@ func (s *Primary) applyPendingReconfig(ctx context.Context, stopErr error) {
 	if request == nil || !s.reconfig.compareAndSwap(request, nil) {
 		return
 	}
-	if !request.keepsReplica { // the hold began for a change of level
+	if !request.keepsReplica || request.whileMirrored != nil && !request.isPrepared { // the hold began for a change of level
 		s.abandonHold(ctx, errors.New(request.reason))
 	}
 	err := stopErr
@@ -102,12 +105,6 @@ func (s *Primary) applyPendingReconfig(ctx context.Context, stopErr error) {
 		err = request.do(ctx)
 	}
 	request.done <- err
-}
-
-// WithoutReplication calls do while the running guest has no mirrors and no link to a replica. reason
-// is shown as the reason for the outdated replica.
-func (s *Primary) WithoutReplication(ctx context.Context, m *state.Machine, reason string, do func(context.Context) error) error {
-	return s.reconfigure(ctx, m, &reconfiguration{reason: reason, do: do})
 }
 
 // hotplugTimeout limits a hardware change, including the time the guest takes to release a device.

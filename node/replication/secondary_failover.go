@@ -36,7 +36,7 @@ const switchoverWindow = 800 * time.Millisecond
 
 // Promote turns the local replica into the guest after the lease core has made this node the owner.
 // It returns a nil machine if the guest was not resumed; the guest then stays stopped or the caller
-// boots it.
+// boots it. A machine with RunStateAfterHold must be passed to Primary.HoldArrival.
 func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode PromotionStartMode) (m *state.Machine, err error) {
 	began, name := time.Now(), s.guest.Name()
 	var how string
@@ -50,6 +50,10 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 			mode = BootFromDisks
 		}
 	}
+	if hasOwnDisks(s.guest.State().LocalState(), failover.Epoch) {
+		return s.takeBack(ctx, failover, mode)
+	}
+	s.DropMemory()
 	s.guest.Ledger().PromoteReplica()
 	defer func(was *records.DivergedBlockLog) {
 		if s.guest.State().LocalState().Retained == nil {
@@ -84,6 +88,11 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 	if mode == StayStopped { // record the images' change times now, to detect later edits of the stopped guest's disks
 		if err := s.guest.Ledger().FingerprintPromotedImages(); err != nil {
 			s.guest.Log.Error("cannot store the disk ledger", "error", err)
+		}
+	}
+	if m != nil && failover.SourceInSync {
+		if m.RunStateAfterHold = vm.StatePaused; s.guest.State().LocalState().PausedForMirrors {
+			m.RunStateAfterHold = vm.StateRunning
 		}
 	}
 	s.guest.FinishFailover()
@@ -141,7 +150,8 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver,
 		} else if p.Takeover == nil { // an earlier attempt may have rolled the disks back already
 			p.Takeover = &records.Takeover{Epoch: p.Prepared, Kept: records.KeptAll}
 		}
-		p.Replica, p.Epoch, p.Resuming = true, failover.Epoch, s.runStateAfterResume(last)
+		p.Replica, p.Epoch = true, failover.Epoch
+		storeResuming(p, s.runStateAfterResume(last), failover.SourceInSync)
 		p.From, p.SwitchedOver, p.PostCopy, p.Retained = switchoverPointOf(last), nil, nil, nil
 	})
 	if err != nil {
@@ -279,7 +289,7 @@ func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...fun
 		if p.From, p.SwitchedOver, p.Retained = nil, nil, nil; p.Takeover.Kept == records.KeptAll {
 			p.From = &records.SwitchoverPoint{Epoch: p.Prepared}
 		}
-		p.Replica, p.Epoch, p.Prepared, p.Resuming, p.PostCopy = true, epoch, 0, "", nil
+		p.Replica, p.Seed, p.Epoch, p.Prepared, p.Resuming, p.PostCopy = true, false, epoch, 0, "", nil
 		for _, change := range extra {
 			change(p)
 		}

@@ -274,7 +274,8 @@ func (s PostCopyEndpoint) activateIncoming(ctx context.Context, failover ha.Take
 	}
 	targetState := s.runStateAfterResume(replica.Checkpoint{RunState: string(runStateFor(wasRunning))})
 	err := s.promoteDisks(ctx, failover.Epoch, func(p *records.LocalState) {
-		p.Resuming, p.PostCopy = targetState, &a.memory
+		p.PostCopy = &a.memory
+		storeResuming(p, targetState, failover.SourceInSync)
 	})
 	if err == nil {
 		err = s.guest.Ledger().RecordQEMUStart()
@@ -291,7 +292,7 @@ func (s PostCopyEndpoint) activateIncoming(ctx context.Context, failover ha.Take
 		return fmt.Errorf("put the guest under its lease: %w", err)
 	}
 	m.StopLeaseForwarding = s.host.Runner.ForwardLeaseToGuard(s.guest, m.Guard(), failover.Epoch)
-	if targetState == string(vm.StateRunning) {
+	if targetState == string(vm.StateRunning) && !failover.SourceInSync {
 		if err := m.ResumeCPUs(ctx); err != nil {
 			return fmt.Errorf("resume the guest: %w", err)
 		}
@@ -356,7 +357,7 @@ func (s PostCopyEndpoint) ServedBytes() int64 { return s.servedBytes.Load() }
 
 // FinishIncomingMigration is called when all of the guest's memory has arrived by post-copy. It
 // tells the source to free its copy, and records that the migration is complete. It retries an
-// unreachable source for a while; replication to that node could not start meanwhile anyway.
+// unreachable source for a while; checkpoints could not reach that node meanwhile anyway.
 func (s PostCopyEndpoint) FinishIncomingMigration(ctx context.Context) error {
 	memory := s.guest.State().LocalState().PostCopy
 	if memory == nil {

@@ -149,10 +149,16 @@ func (s *Secondary) syncBeforeClaim(report func(ha.StandbyReplicaReport), candid
 
 // candidate returns the replica's readiness for failover, in the form that the lease core expects.
 func (s *Secondary) candidate(ctx context.Context) ha.StandbyReplicaReport {
+	s.dropObsoleteMemory(ctx)
 	now := s.guest.State()
 	candidate := ha.StandbyReplicaReport{Guest: seat.ID{UUID: s.guest.ID, Number: now.LocalState().Seat}.Guest()}
-	if now.Replica() == nil || now.LocalState().Seed {
+	switch {
+	case hasLeftDisks(&now):
+		return s.sourceCandidate(now)
+	case now.Replica() == nil:
 		return candidate
+	case now.LocalState().Seed:
+		return s.seedCandidate(now)
 	}
 	status, err := now.Replica().Status(ctx)
 	if err != nil {

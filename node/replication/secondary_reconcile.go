@@ -421,6 +421,9 @@ func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records
 			return nil, err
 		}
 	}
+	if request.InSync {
+		s.awaitEndOfSwitchover(wait)
+	}
 	s.Shared.recallDelegations(ctx)
 	s.replicaMu.Lock()
 	defer s.replicaMu.Unlock()

@@ -29,7 +29,7 @@ func (s *Secondary) savedState(from replica.Checkpoint, rep *checkpoint.Replica)
 		CapturedAt: func() time.Time {
 			return time.Now().Add(-from.ClockLag - s.ages.age(from.Time, boottime.NowNS(), time.Now()))
 		},
-		ShouldRun: func() bool { return s.runStateAfterResume(from) == string(vm.StateRunning) },
+		ShouldRun: func() bool { return s.runStateAfterResume(from) == string(vm.StateRunning) && !s.staysHeld() },
 		Commit:    func(ctx context.Context) error { _, err := rep.ActivatePromotedCheckpoint(ctx); return err },
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/ha/seat"
 	"vmctl/ha/wire"
 	"vmctl/node/model"
 	"vmctl/node/records"
@@ -32,6 +33,42 @@ const seedStallTimeout = time.Minute
 // sync meanwhile, and the first resync after the change of pair compares only the last writes.
 // bandwidth limits the copy in bytes per second, unless it is 0.
 func (s *Primary) SeedReplica(ctx context.Context, node string, bandwidth int64, progress func(mirror.State)) error {
+	limit := func() int64 { return lowerLimit(bandwidth, s.Pacer.diskRate()) }
+	err := s.copySeed(ctx, node, mirror.SeedOptions{RateLimit: limit}, progress)
+	if err == nil {
+		s.seeded.Store(&node)
+	}
+	return err
+}
+
+// finalSeedTimeout is how long a held guest waits for the last writes to reach its next replica.
+const finalSeedTimeout = 3 * time.Second
+
+// ChangePartner calls change while the running guest has no mirrors and no link. If the replica is in sync and node has a
+// seed, the guest is held, that node gets the last writes, and isInSync is true. Otherwise the replica is outdated, and
+// so it is after an error. change calls outdate if it cannot keep the guest able to fail over.
+func (s *Primary) ChangePartner(ctx context.Context, m *state.Machine, node string, change func(ctx context.Context, isInSync bool, outdate func()) error) error {
+	seeded := s.seeded.Swap(nil)
+	return s.reconfigure(ctx, m, &reconfiguration{
+		reason: "its replica moves to node " + node, keepsReplica: seeded != nil && *seeded == node && s.host.Peers.Info(node).KeepsWrites,
+		whileMirrored: func(ctx context.Context) error {
+			ctx, cancel := context.WithTimeout(ctx, finalSeedTimeout)
+			defer cancel()
+			return s.copySeed(ctx, node, mirror.SeedOptions{IsFinal: true}, func(mirror.State) {})
+		},
+		do: func(ctx context.Context) error {
+			outdate := func() { s.abandonHold(ctx, errors.New("its seat cannot be ceded")) }
+			err := change(ctx, s.IsHoldingGuest(), outdate)
+			if err != nil { // the next link could lead to a replica that has lost its right to take over
+				outdate()
+			}
+			return err
+		},
+	})
+}
+
+// copySeed completes options, and copies the disks.
+func (s *Primary) copySeed(ctx context.Context, node string, options mirror.SeedOptions, progress func(mirror.State)) error {
 	if !s.seedMu.TryLock() {
 		return errors.New("its disks are being copied to another node already")
 	}
@@ -54,10 +91,8 @@ func (s *Primary) SeedReplica(ctx context.Context, node string, bandwidth int64,
 	if err != nil {
 		return err
 	}
-	seeder, err := mirror.NewSeeder(mirror.SeedOptions{
-		Guest: s.guest.ID, Epoch: began.Epoch(), Disks: disks, Ledger: s.guest.Ledger(),
-		RateLimit: func() int64 { return lowerLimit(bandwidth, s.Pacer.diskRate()) },
-	}, s.guest.Log.With("seed", node))
+	options.Guest, options.Epoch, options.Disks, options.Ledger = s.guest.ID, began.Epoch(), disks, s.guest.Ledger()
+	seeder, err := mirror.NewSeeder(options, s.guest.Log.With("seed", node))
 	if err != nil {
 		return err
 	}
@@ -215,6 +250,17 @@ func (s *Secondary) prepareSeed(ctx context.Context, from ha.NodeID, request rec
 		return nil, refuse(model.Conflict, "%s", s.unmountedDisk())
 	}
 	return s.reconcile(ctx, request)
+}
+
+// seedCandidate is the result of Secondary.candidate for a seed. A final one is the replica of a seat that begins in sync.
+func (s *Secondary) seedCandidate(now state.State) ha.StandbyReplicaReport {
+	local := now.LocalState()
+	candidate := ha.StandbyReplicaReport{Guest: seat.ID{UUID: s.guest.ID, Number: local.Seat}.Guest()}
+	if now.PromotableCopy() && !now.Replica().DiskConsistency().Unflushed {
+		candidate.Ready, candidate.Epoch = true, local.Prepared
+		s.guest.SetReplicaMemoryLost(true)
+	}
+	return candidate
 }
 
 // hasAbandonedSeed reports whether the local files are a seed that its owner has not used.

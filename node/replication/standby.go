@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"vmctl/ha"
@@ -14,6 +15,7 @@ import (
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
+	"vmctl/node/replication/replica"
 	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/vm"
@@ -28,6 +30,8 @@ type Standby struct {
 	qemu            *standbyQEMU // nil if there is none; needs no lock: maintain owns it while running, and the guest's goroutine otherwise
 	incoming        incomingSlot
 	firstCheckpoint chan struct{} // signals that a first checkpoint is on its way; capacity 1
+	// leftMemory is the state of the guest that this node has switched over, while its memory is retained in place of a standby.
+	leftMemory atomic.Pointer[replica.OutgoingCheckpoint]
 }
 
 // standbyQEMU is a pre-started QEMU that waits for the guest's device state. It has the replica's

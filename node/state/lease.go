@@ -58,7 +58,7 @@ func (g *Guest) RenewLease(renewal ha.RenewLease) {
 func (g *Guest) TakeOver(failover ha.TakeOver) {
 	g.update(func(s *State) {
 		s.owner, s.epoch, s.deadline = s.self, failover.Epoch, int64(failover.Deadline)
-		s.detached, s.attached = true, false
+		s.detached, s.attached = !failover.SourceInSync, false
 		s.failover, s.plan, s.noStartBefore = &failover, nil, time.Time{}
 	})
 }

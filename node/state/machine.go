@@ -21,6 +21,7 @@ type Machine struct {
 	PostCopy               *postcopy.MemoryPull    // post-copy transfer; nil if all memory was present at the start
 	RestoredFromSnapshot   bool                    // resumed from a snapshot
 	ResumedStateCapturedAt time.Time               // time from which the resumed guest's clock continues; zero if not resumed
+	RunStateAfterHold      vm.RunState             // set if the guest was resumed with stopped CPUs, which wait for its disk mirrors
 	LastAlive              time.Time               // last sign of life; set only when the guest is stopped as hung
 	PostCopyErr            error                   // why post-copy failed; set only when the guest is killed for that
 

@@ -132,7 +132,11 @@ func (s *State) ProtectionLevel() string {
 }
 
 // MirroredLevel returns the protection level for which the guest's disk mirrors are set up.
+// Nothing may read the memory of a post-copy migration before all of it has arrived.
 func (s *State) MirroredLevel() string {
+	if s.local.PostCopy != nil && s.IsOwner() && s.ProtectionLevel() != specs.ProtectNone {
+		return specs.ProtectRestart
+	}
 	if migration := s.record.Migration; migration != nil && migration.KeepsMirrors {
 		return migration.Protection.Level
 	}
@@ -143,7 +147,7 @@ func (s *State) MirroredLevel() string {
 // MirroredLevel has none.
 func (s *State) NeedsRoundsBesideMirrors() bool {
 	migration := s.record.Migration
-	return migration != nil && migration.KeepsMirrors && migration.From == string(s.self)
+	return migration != nil && migration.KeepsMirrors && migration.From == string(s.self) && s.local.PostCopy == nil
 }
 
 // MustBufferOutput reports whether the guest's network output must be buffered until the partner has the

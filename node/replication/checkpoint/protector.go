@@ -169,11 +169,12 @@ type ProtectorConfig struct {
 type Protector struct {
 	config            ProtectorConfig
 	log               *slog.Logger
-	replicator        *mirror.Replicator // nil if the guest has no disks
-	diskOwner         *Protector         // lends replicator and activity; nil unless this Protector is from WithCheckpoints
-	sender            *replica.Sender    // nil if the guest has no checkpoints
-	activity          *activityLogger    // nil without disks or without a ledger
-	quiesced          atomic.Bool        // the guest is permanently paused and all its writes are mirrored
+	replicator        *mirror.Replicator                         // nil if the guest has no disks
+	diskOwner         *Protector                                 // lends replicator and activity; nil unless this Protector is from WithCheckpoints
+	sender            *replica.Sender                            // nil if the guest has no checkpoints
+	activity          *activityLogger                            // nil without disks or without a ledger
+	quiesced          atomic.Bool                                // the guest is permanently paused and all its writes are mirrored
+	final             atomic.Pointer[replica.OutgoingCheckpoint] // see FinalState
 	image             *memory.Image
 	copy              *memory.IncrementalRAMCopier
 	lastPrecopy       precopyHistory

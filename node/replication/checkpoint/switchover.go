@@ -128,11 +128,16 @@ func (p *Protector) transferOwnership(ctx context.Context, captured capturedStat
 			return errPauseExpired
 		}
 	}
+	p.final.Store(&captured.OutgoingCheckpoint)
 	p.quiesced.Store(true) // must be set before QEMU is killed
 	err := transfer(ctx, captured.Sequence)
 	p.quiesced.Store(err == nil)
 	return err
 }
+
+// FinalState returns the state of the guest that is paused for a switchover, apart from its memory. Call it from the callback
+// that transfers ownership.
+func (p *Protector) FinalState() *replica.OutgoingCheckpoint { return p.final.Load() }
 
 // SwitchOverPostCopy performs the switchover of a post-copy migration. It pauses the guest and
 // calls loadOnPeer to load the device state on the peer; guest memory stays on this host.
@@ -199,6 +204,7 @@ func (p *Protector) switchOverPostCopy(ctx context.Context, load func(context.Co
 		if err := load(ctx, devices, captured.wasRunning); err != nil {
 			return err
 		}
+		captured.DeviceState = devices
 		return p.transferOwnership(ctx, captured, func(ctx context.Context, _ uint64) error { return transfer(ctx) })
 	})
 }

@@ -98,6 +98,8 @@ type ReplicaInfo struct {
 	// IsEligible is the owner's addition: the replica is not outdated, and the guest does not run until the resync is
 	// complete. A failover meanwhile must find the content from before the resync.
 	IsEligible bool
+	// MustBeEqual is like IsEligible for a guest that runs, whose writes have waited for this link. It rules out any resync.
+	MustBeEqual bool
 	// Ledger is nil if the peer has no ledger. Such a peer does not accept KindGenerationProposal.
 	Ledger *ledger.ReplicaResyncState
 }
@@ -181,6 +183,9 @@ func (r *Replicator) install(ctx context.Context, stream Stream, peer ReplicaInf
 	match, err := r.matchReplica(peer)
 	if err == nil && peer.IsEligible && match.FullResyncReason != "" && r.bitmap.hasWholeDisk() {
 		err = fmt.Errorf("%w, because %s", errFullResync, match.FullResyncReason)
+	}
+	if err == nil && peer.MustBeEqual && r.bitmap.dirtyBytes > 0 {
+		err = fmt.Errorf("%w: %d bytes may differ", ErrNotInSync, r.bitmap.dirtyBytes)
 	}
 	if err != nil {
 		l.abort(err)

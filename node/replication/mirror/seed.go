@@ -30,6 +30,8 @@ type SeedOptions struct {
 	Disks     []Disk
 	Ledger    *ledger.Ledger // the owner's, which must learn of every guest write
 	RateLimit func() int64
+	// IsFinal says that the guest has no write in flight and makes none. The copy is then marked consistent.
+	IsFinal bool
 }
 
 // Seeder copies a guest's disks to its future replica, while a Replicator still serves the present
@@ -37,12 +39,13 @@ type SeedOptions struct {
 // has seen written during the pass before. The result is inconsistent, but the first resync compares
 // only the chunks written since the last pass began.
 type Seeder struct {
-	r      *Replicator // is never served, so it never declares the copy consistent
-	ledger *ledger.Ledger
-	pass   string // ID of the current pass, or "" before the first
-	passes int
-	size   int64 // bytes that the current pass covers
-	isLast bool
+	r       *Replicator // is never served, so it does not declare the copy consistent by itself
+	ledger  *ledger.Ledger
+	pass    string // ID of the current pass, or "" before the first
+	passes  int
+	size    int64 // bytes that the current pass covers
+	isLast  bool
+	isFinal bool
 }
 
 // NewSeeder returns a Seeder that is idle until Copy is called.
@@ -52,7 +55,7 @@ func NewSeeder(opts SeedOptions, log *slog.Logger) (*Seeder, error) {
 		Guest: opts.Guest, Epoch: opts.Epoch, Disks: opts.Disks, RateLimit: opts.RateLimit, AckTimeout: seedAckTimeout,
 		MarkReplicaOutdated: unused, MarkReplicaInSync: unused,
 	}, log)
-	return &Seeder{r: r, ledger: opts.Ledger}, err
+	return &Seeder{r: r, ledger: opts.Ledger, isFinal: opts.IsFinal}, err
 }
 
 // State returns the progress of the current pass. It may be called during Copy.
@@ -75,6 +78,11 @@ func (s *Seeder) Copy(ctx context.Context, stream Stream, peer ReplicaInfo) erro
 		l, err := s.awaitPass(ctx)
 		if err != nil {
 			return err
+		}
+		if s.isLast && s.isFinal {
+			if err := l.awaitConsistent(ctx); err != nil {
+				return err
+			}
 		}
 		if s.isLast {
 			return s.storeGeneration(ctx, l)
@@ -108,6 +116,9 @@ func (s *Seeder) beginNextPass(l *link) error {
 	defer r.mu.Unlock()
 	s.size, s.passes = s.queue(changed), s.passes+1
 	s.isLast = s.size <= seedRemainder || s.size >= previous/10*9 || s.passes >= maxSeedPasses
+	if s.size > 0 && !l.inconsistent { // an earlier seed may have been final
+		l.beginHold(ResyncBegin{})
+	}
 	l.resyncBytes += s.size
 	l.requeues++
 	l.wakeWorkers()

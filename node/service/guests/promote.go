@@ -35,7 +35,7 @@ func (p *Power) PromoteWithHostsOff(ctx context.Context, guestName string, confi
 	isPartnerOff := confirmPeerOff && !p.Peers.IsReachable(partner)
 	if now := g.State(); now.IsUnseated() {
 		return api.VM{}, api.Errorf(api.Conflict, "promote %s: its replica is on node %s", g.Name(), p.StandbyOf(now)).WithHint("Run the command there.")
-	} else if isPartnerOff && !now.IsOwner() && (!now.LocalState().HasDisks() || now.LocalState().Seed || now.LocalState().Seat != now.Seat()) {
+	} else if isPartnerOff && !now.IsOwner() && !now.PromotableCopy() {
 		return api.VM{}, api.Errorf(api.Conflict, "promote %s: node %s has no replica of its disks", g.Name(), p.Node).
 			WithHint("Bring node %s back, or restore a backup with `vmctl backup restore`.", now.Owner())
 	} else if isPartnerOff {
