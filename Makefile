@@ -73,7 +73,7 @@ RACETEST := GOGC=off GOMEMLIMIT=512MiB CGO_ENABLED=1 $(GOTEST) -race -exec 'env 
 SERIAL := -p 1 -parallel 1
 
 # The decisions, with their simulator and model.
-PURE := ./ha ./ha/model ./ha/placement ./ha/scheduler ./ha/seat ./ha/sim/...
+PURE := ./ha ./ha/forecast ./ha/model ./ha/placement ./ha/scheduler ./ha/seat ./ha/sim/...
 # Packages whose tests hold leases in real time.
 LEASED := ./node ./node/guest ./node/lease ./vm/guard ./vm/watchdog
 # Packages whose tests need no clock, so that they can wait for the processor as long as it takes.

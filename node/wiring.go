@@ -309,7 +309,7 @@ func (n *Node) wireMembership(_ context.Context, p *parts) error {
 
 // wireCommands builds the services that describe, change and migrate guests.
 func (n *Node) wireCommands(_ context.Context, p *parts) error {
-	p.viewer = status.NewViewer(n.base, n.core, p.planner, p.storage, n.diverged, p.uplinks, p.topology, p.catalog.GuestBackupStatus)
+	p.viewer = status.NewViewer(n.base, n.core, p.planner, p.storage, n.diverged, p.uplinks, p.topology, p.reporter, p.catalog.GuestBackupStatus)
 	p.status = status.New(n.base, n.core, p.planner, p.self, p.reporter, p.uplinks, p.topology, p.viewer)
 	p.power = guests.NewPower(n.base, p.planner, p.capacity, p.topology, p.viewer)
 	registrar := guests.NewRegistrar(n.base, n.db, n.hardware, p.capacity, p.topology, p.viewer)
@@ -365,12 +365,12 @@ func (n *Node) wireBackups(_ context.Context, p *parts) error {
 func (n *Node) wireMonitoring(_ context.Context, p *parts) error {
 	usage := status.NewUsage(n.base, p.self, p.reporter, p.viewer)
 	history := &metrics.LoadHistoryRecorder{Path: filepath.Join(n.config.StateDir, "history.db"), Source: usage, Others: usage, Log: n.log}
-	watcher := monitor.New(n.base, p.platform, p.host.budget, p.pools, p.capacity)
+	watcher := monitor.New(n.base, p.platform, p.host.budget, p.pools, p.status)
 	balancer := balance.New(n.base, n.db, api.NewClient(n.APISocketPath()), n.config.Thresholds.BalancerThresholds(), p.capacity, p.topology, p.status)
 
 	b := &n.backend
 	b.Measurer, b.OthersMeasurer, b.Historian, b.Balancer = usage, usage, history, balancer
-	b.Forecaster = status.NewForecaster(n.base, n.core, p.capacity, p.reporter, p.uplinks, p.viewer, p.status)
+	b.Forecaster = p.status
 	b.Support = status.NewSupport(n.base, n.config, n.devices, p.storage, p.status, p.targets.Places)
 	n.run(watcher.Run, balancer.Run, balancer.RunLoadBalancedServices,
 		func(ctx context.Context) { watcher.RecordLoad(ctx, history, n.config.Thresholds) })

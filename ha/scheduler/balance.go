@@ -82,6 +82,9 @@ func (p LoadBalancingInput) ChooseMigration(now time.Time) LoadBalancingAdvice {
 	}
 	best := p.LoadToThresholdRatio(host) - minImprovement
 	a.Reason = host.Name + " is above a threshold, but none of its guests is worth migrating"
+	if !slices.ContainsFunc(p.Guests, func(g LoadBalancingGuest) bool { return g.Host == busier }) {
+		a.Reason = host.Name + " is above a threshold, but runs no guests"
+	}
 	for i, g := range p.Guests {
 		if g.Host != busier {
 			continue

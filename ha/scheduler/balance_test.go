@@ -27,6 +27,9 @@ func TestDecide(t *testing.T) {
 		"target lacks RAM": {func(p *LoadBalancingInput, _ *LoadBalancingGuest) {
 			p.Hosts[1].Used.Memory = 56 * giga
 		}, false, "none of its guests", "short of memory"},
+		"no guests": {func(_ *LoadBalancingInput, web *LoadBalancingGuest) {
+			web.Host = 1
+		}, false, "a is above a threshold, but runs no guests", ""},
 		"large disks": {func(_ *LoadBalancingInput, web *LoadBalancingGuest) {
 			web.CopyBytes = 500 * giga
 		}, false, "none of its guests", "cost more"},

@@ -2,7 +2,6 @@ package admission
 
 import (
 	"fmt"
-	"strings"
 
 	"vmctl/ha/placement"
 	"vmctl/vm/specs"
@@ -97,28 +96,6 @@ func (p Cluster) GuestsFitIfPeerFails(node string) (need specs.ResourceRequireme
 		fits = &ok
 	}
 	return need, fits
-}
-
-// FailoverCapacityProblem describes the nodes that could not take over the guests of a failed node, or
-// returns "". conclusive is false if no problem was found but a node has not reported its capacity
-// yet, as after an agent restart.
-func (p Cluster) FailoverCapacityProblem() (text string, conclusive bool) {
-	if len(p.Hosts) < 2 {
-		return "", true
-	}
-	var shortages []string
-	conclusive = true
-	for _, host := range p.Hosts {
-		if !host.CapacityKnown {
-			conclusive = false
-		} else if need := p.resourcesNeededIfPeerFails(host.Name, specs.Spec{}); shortage(need, host.Capacity) != "" {
-			shortages = append(shortages, FailoverShortageText(host.Name, need, host.Capacity))
-		}
-	}
-	if len(shortages) == 0 {
-		return "", conclusive
-	}
-	return strings.Join(shortages, "; ") + ": some of these guests would not start", true
 }
 
 // FailoverShortageText describes what a node would have to run after a failover, compared with its capacity.

@@ -8,46 +8,21 @@ import (
 	"vmctl/vm/specs"
 )
 
-// TestCapacityProblem checks that a node of unknown capacity neither raises nor clears the alarm
-// about failover capacity.
-func TestCapacityProblem(t *testing.T) {
-	for name, c := range map[string]struct {
-		alone                   bool
-		localMemory, peerMemory specs.Size
-		files                   specs.Size // size of the peer's tmpfs
-		want                    string
-		known                   bool
-	}{
-		"both can": {localMemory: 4 * specs.GiB, peerMemory: 4 * specs.GiB, known: true},
-		"the peer cannot": {
-			localMemory: 4 * specs.GiB, peerMemory: specs.GiB,
-			want: "b must run guests with 1412MiB of memory, but has only 1GiB: some", known: true,
-		},
-		"neither can": {
-			localMemory: specs.GiB, peerMemory: specs.GiB,
-			want: "a must run guests with 1412MiB of memory, but has only 1GiB; if", known: true,
-		},
-		"the peer has not said":       {localMemory: 4 * specs.GiB},
-		"this one cannot in any case": {localMemory: specs.GiB, want: "a must run", known: true},
-		"the peer's tmpfs is small": {
-			localMemory: 4 * specs.GiB, peerMemory: 4 * specs.GiB, files: 1000 * specs.MiB,
-			want: "b must run guests with 1GiB of memory, but its tmpfs has only 1000MiB", known: true,
-		},
-		"it is just large enough": {localMemory: 4 * specs.GiB, peerMemory: 4 * specs.GiB, files: specs.GiB, known: true},
-		"there is no peer":        {alone: true, localMemory: specs.MiB, known: true},
+// TestGuestsFit checks both kinds of memory, and that a node of unknown capacity gets no verdict.
+func TestGuestsFit(t *testing.T) {
+	spec := specs.Spec{Name: "web", UUID: "u", Memory: specs.GiB, Accel: specs.AccelTCG, Protection: specs.Protection{Level: specs.ProtectResume}}
+	for has, want := range map[specs.ResourceRequirements]string{
+		{}:                      "",
+		{Memory: 4 * specs.GiB}: "",
+		{Memory: specs.GiB}:     "b must run guests with 1412MiB of memory, but has only 1GiB",
+		{Memory: 4 * specs.GiB, TmpfsMemory: 1000 * specs.MiB}: "b must run guests with 1GiB of memory, but its tmpfs has only 1000MiB",
+		{Memory: 4 * specs.GiB, TmpfsMemory: specs.GiB}:        "",
 	} {
-		p := Cluster{Self: "a", Hosts: []Host{
-			{Name: "a", Capacity: specs.ResourceRequirements{Memory: c.localMemory}, CapacityKnown: true},
-			{Name: "b", Capacity: specs.ResourceRequirements{Memory: c.peerMemory, TmpfsMemory: c.files}, CapacityKnown: c.peerMemory > 0},
-		}}
-		if c.alone {
-			p.Hosts = p.Hosts[:1]
-		}
-		spec := specs.Spec{Name: "web", UUID: "u", Memory: specs.GiB, Accel: specs.AccelTCG, Protection: specs.Protection{Level: specs.ProtectResume}}
+		p := Cluster{Self: "a", Hosts: []Host{{Name: "a"}, {Name: "b", Capacity: has, CapacityKnown: has.Memory > 0}}}
 		p.Guests = []Guest{{Spec: spec, Owner: "a", ShouldRun: true}}
-		text, known := p.FailoverCapacityProblem()
-		if known != c.known || !strings.Contains(text, c.want) || (text == "") != (c.want == "") {
-			t.Errorf("%s: %q, known %t; want %q, %t", name, text, known, c.want, c.known)
+		need, fits := p.GuestsFitIfPeerFails("b")
+		if text := FailoverShortageText("b", need, has); (fits != nil) != (has.Memory > 0) || fits != nil && *fits != (want == "") || !strings.Contains(text, want) {
+			t.Errorf("%+v: %v, %q; want %q", has, fits, text, want)
 		}
 	}
 }

@@ -73,9 +73,12 @@ type Balancer interface {
 type FailoverPrediction struct {
 	VM      string  `json:"vm"`
 	Fate    string  `json:"fate"`              // goes-on (keeps running), halts (loses its lease), resumes or boots (fails over), or stays-down
-	Node    string  `json:"node"`              // node that made this prediction
+	Node    string  `json:"node"`              // node that would decide: the partner in a failover, and otherwise the owner
 	Seconds float64 `json:"seconds,omitempty"` // time until failover
 	Reason  string  `json:"reason"`
+	Failure string  `json:"failure,omitempty"` // as in the parameter lost
+	// Lost is set if the guest has a protection level, and would not get what that level promises.
+	Lost bool `json:"lost,omitempty"`
 }
 
 // The failures of a node that WhatIfComponent can predict, and FailurePower, which WhatIf predicts.
@@ -94,6 +97,12 @@ const (
 	FatePauses      = "pauses"      // the guest is paused until an operator acts
 )
 
+// Values of FailoverPrediction.Fate that only a stopped guest has.
+const (
+	FateStaysStopped = "stays-stopped" // the failure does not touch the guest
+	FateStartable    = "startable"     // the guest can be started or cloned on its partner
+)
+
 // WhatIfComponent predicts what happens to each guest if a component of the named node fails.
 // failure is FailureUplink, FailureDisk or FailureLink.
 func WhatIfComponent(ctx context.Context, c *Client, node, failure string) ([]FailoverPrediction, error) {
@@ -105,7 +114,7 @@ func WhatIfComponent(ctx context.Context, c *Client, node, failure string) ([]Fa
 type FailoverPredictor interface {
 	// Without predicts what happens to each guest if the node or witness named failedMember fails.
 	// FAILURE:NODE, such as "disk:a", names a component of a node instead.
-	// If localOnly is true, only this node is asked for its prediction.
+	// If localOnly is true, the result has only the running guests of this node and of the failed one.
 	Without(ctx context.Context, failedMember string, localOnly bool) ([]FailoverPrediction, error)
 }
 

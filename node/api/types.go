@@ -47,6 +47,9 @@ type VM struct {
 	// failover is possible, so that an operator must decide.
 	Promote *ManualFailoverAdvice `json:"promote,omitempty"`
 
+	// Redundancy is omitted unless the guest's owner has answered.
+	Redundancy *Redundancy `json:"redundancy,omitempty"`
+
 	Description string            `json:"description,omitempty"`
 	Labels      map[string]string `json:"labels,omitempty"`
 	Template    bool              `json:"template,omitempty"`
@@ -79,6 +82,21 @@ func (v VM) Covered() (effectiveLevel string) {
 		return "restart"
 	}
 	return v.Protection.Level
+}
+
+// Redundancy holds the facts from which the effect of a failure on a guest is computed, as its owner sees them.
+type Redundancy struct {
+	Partner            string `json:"partner,omitempty"`
+	PartnerReachable   bool   `json:"partner_reachable"`
+	ThirdVote          string `json:"third_vote,omitempty"` // a node or the witness
+	ThirdVoteReachable bool   `json:"third_vote_reachable"`
+	TiebreakerInForce  bool   `json:"tiebreaker_in_force"`
+	ReplicaCurrent     bool   `json:"replica_current"` // the replica has every acknowledged write
+	// Lacks is like Replica.Lacks, also for a stopped guest. LacksPrerequisite is set if the partner itself reports it.
+	Lacks             string        `json:"lacks,omitempty"`
+	LacksPrerequisite bool          `json:"lacks_prerequisite,omitempty"`
+	Paths             []NetworkPath `json:"paths,omitempty"`         // from the owner to the partner
+	NoEvacuation      string        `json:"no_evacuation,omitempty"` // why the guest would not migrate if it lost an uplink
 }
 
 // DiskFile is the location of a guest's disk.
@@ -468,14 +486,16 @@ type HAGuest struct {
 	LastRenewal *float64 `json:"last_renewal_seconds_ago"` // seconds since this node last acknowledged a renewal of the guest's lease; null if it never has
 }
 
-// Status is the summary that `vmctl status` prints. Protected says whether the protected guests
-// would fail over now, and Summary explains that in one line.
+// Status is the summary that `vmctl status` prints. Protected says whether the guests with a protection level
+// would survive every single failure, and Summary explains that in one line.
 type Status struct {
 	Protected bool     `json:"protected"`
 	Summary   string   `json:"summary"`
 	Node      Node     `json:"node"`
 	Cluster   *Cluster `json:"cluster"`
 	VMs       []VM     `json:"vms"`
+	// Risks holds, for each guest that would not, one failure that loses it. The most urgent comes first.
+	Risks []FailoverPrediction `json:"risks,omitempty"`
 }
 
 // GuestAgent is the status of the QEMU guest agent. ClockBehindSeconds is how far the guest's clock
@@ -496,4 +516,9 @@ type ManualFailoverAdvice struct {
 	// CutOff warns that this node may have lost its own network, in which case the owner may still
 	// run the guest. The text gives the evidence, and is empty if there is none.
 	CutOff string `json:"cut_off,omitempty"`
+	// Node is where the guest would run. AlsoOff names further nodes whose hosts must be powered off. RemovesHosts is set
+	// if the command removes all those nodes from the cluster.
+	Node         string   `json:"node,omitempty"`
+	AlsoOff      []string `json:"also_off,omitempty"`
+	RemovesHosts bool     `json:"removes_hosts,omitempty"`
 }

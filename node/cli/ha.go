@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"slices"
+	"strings"
 	"text/tabwriter"
 	"time"
 
@@ -30,11 +32,16 @@ func haCommand() *cli.Command {
 				"   - a local guest is frozen because neither its partner nor the tiebreaker confirms its lease.\n" +
 				"     It is then the partner that must be off.\n\n" +
 				"The command is refused while that node is reachable. If a tiebreaker is reachable, it must agree.\n" +
-				"In a grown cluster, every other node must answer, or be named with --confirm-off.\n\n" +
+				"In a grown cluster, every other node must answer, or be named with --confirm-off. If etcd has\n" +
+				"lost its quorum with those nodes, only --remove-off-hosts helps. 'vmctl status' prints the command.\n\n" +
 				"Example:\n   vmctl ha promote till --confirm-peer-off",
 			Flags: []cli.Flag{
 				&cli.BoolFlag{Name: "confirm-peer-off", Usage: "confirm that the other node with a copy of the guest is powered off", DisableDefaultText: true},
 				confirmOffFlag(),
+				&cli.BoolFlag{
+					Name: "remove-off-hosts", DisableDefaultText: true,
+					Usage: "first remove the nodes that are off from the cluster, for good",
+				},
 			},
 			Action: haPromote,
 		},
@@ -259,13 +266,70 @@ func haPromote(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	v, err := agentClient(c).PromoteWithHostsOff(c.Context, args[0], c.Bool("confirm-peer-off"), commaList(c.StringSlice("confirm-off")...))
+	off := commaList(c.StringSlice("confirm-off")...)
+	if c.Bool("remove-off-hosts") {
+		if err := removeOffHosts(c, args[0], off); err != nil {
+			return err
+		}
+	}
+	v, err := agentClient(c).PromoteWithHostsOff(c.Context, args[0], c.Bool("confirm-peer-off"), off)
 	if err != nil {
 		return err
 	}
 	return printResult(c, v, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s: owner %s, epoch %d, %s\n", v.Name, v.Owner, v.Epoch, v.State)
 	})
+}
+
+// removeOffHosts gives up the nodes whose silence prevents a promotion. Each step is skipped once it is done, so the
+// command can be repeated, also for the next guest.
+func removeOffHosts(c *cli.Context, guestName string, off []string) error {
+	client := agentClient(c)
+	why, err := client.Why(c.Context, guestName)
+	if err != nil {
+		return err
+	}
+	cluster, err := client.Cluster(c.Context)
+	switch {
+	case err != nil:
+		return err
+	case cluster.Etcd == nil:
+		return usageErrorf(c, "--remove-off-hosts is for a grown cluster")
+	case why.Promote == nil || why.Promote.Node != cluster.Self:
+		return api.Errorf(api.Conflict, "promote %s: it needs no manual failover to %s, or cannot have one, so no node was removed", guestName, cluster.Self).
+			WithHint("See `vmctl ha why %s`.", guestName)
+	}
+	if c.Bool("confirm-peer-off") {
+		off = append(slices.Clone(off), why.Promote.PeerOff)
+	}
+	var silent []string
+	for _, m := range cluster.Members {
+		switch isOff := slices.Contains(off, m.Name); {
+		case isOff && m.Reachable:
+			return api.Errorf(api.Unsafe, "promote %s: node %s answers, so it is not off", guestName, m.Name)
+		case !isOff && !m.Reachable:
+			return api.Errorf(api.Unsafe, "promote %s: node %s does not answer, and may run the guest", guestName, m.Name).
+				WithHint("Make sure that the host is off, then name it with --confirm-off.")
+		case isOff:
+			silent = append(silent, m.Name)
+		}
+	}
+	if len(silent) > 0 && why.Promote.RemovesHosts {
+		if len(cluster.Etcd.URLs) > 0 {
+			return api.Errorf(api.Unreachable, "promote %s: the external etcd is unavailable", guestName).
+				WithHint("Repair it, or replace it with `vmctl cluster rebuild`.")
+		}
+		if _, err := client.Rebuild(c.Context, api.RebuildOptions{ConfirmOff: silent}); err != nil {
+			return err
+		}
+	}
+	for _, node := range silent {
+		if _, err := client.RemoveNode(c.Context, node, true); err != nil {
+			return err
+		}
+		fmt.Fprintf(c.App.ErrWriter, "vmctl: node %s is removed from the cluster\n", node)
+	}
+	return nil
 }
 
 // fallbackText describes the older state from which a guest would start if the user forced a
@@ -294,6 +358,8 @@ func fallbackText(f api.ReplicaFallbackState) string {
 func haWhatIfCommand() *cli.Command {
 	return &cli.Command{
 		Name: "what-if", Usage: "show what would happen to each guest if a node, a part of it or the witness failed", ArgsUsage: "NODE|witness",
+		Description: "Every guest is listed, running or stopped. A guest that would not get what its protection level\n" +
+			"promises is marked as lost. 'vmctl status' says PROTECTED if no single failure loses a guest.",
 		Flags: []cli.Flag{&cli.StringFlag{
 			Name: "failure", Value: api.FailurePower,
 			Usage: "the `PART` that the node loses: power, uplink, disk, or link (the path that replication uses)",
@@ -313,9 +379,9 @@ func haWhatIfCommand() *cli.Command {
 				return err
 			}
 			return printResult(c, all, func(w *tabwriter.Writer) {
-				fmt.Fprintln(w, "GUEST\tOUTCOME\tREPORTED BY\tREASON")
+				fmt.Fprintln(w, "GUEST\tOUTCOME\tDECIDED BY\tREASON")
 				for _, o := range all {
-					fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", o.VM, o.Fate, o.Node, o.Reason)
+					fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", o.VM, o.Fate, o.Node, ifElse(o.Lost, "LOST: ", "")+o.Reason)
 				}
 			})
 		},
@@ -328,15 +394,30 @@ func printPromotionAdvice(w io.Writer, promotions ...api.ManualFailoverAdvice) {
 	if len(promotions) == 0 {
 		return
 	}
-	peer := promotions[0].PeerOff
+	var off []string
+	for _, o := range promotions {
+		off = append(append(off, o.PeerOff), o.AlsoOff...)
+	}
+	slices.Sort(off)
+	off = slices.Compact(off)
+	peer := strings.Join(off, " or ")
 	if why := promotions[0].CutOff; why != "" {
 		fmt.Fprintf(w, "%s. Check its cable and network switch first: once they are fixed, no command is needed.\n\n", why)
 	}
-	fmt.Fprintf(w, "Is host %s switched off? Check it. If it is off, run on this host:\n\n", peer)
+	if len(off) == 1 {
+		fmt.Fprintf(w, "Is host %s switched off? Check it. If it is off, run on this host:\n\n", peer)
+	} else {
+		fmt.Fprintf(w, "Are the hosts %s switched off? Check them. If they are off, run on this host:\n\n", strings.Join(off, " and "))
+	}
 	for _, o := range promotions {
 		fmt.Fprintf(w, "    %s\n      %s.\n", o.Command, o.Cost)
 	}
 	fmt.Fprintf(w, "\nDo not do this if %s is still running: two copies of a guest would write, and both would be damaged.\n", peer)
+	if slices.ContainsFunc(promotions, func(o api.ManualFailoverAdvice) bool { return o.RemovesHosts }) {
+		fmt.Fprintf(w, "etcd has no quorum, so the command removes %s from the cluster for good. "+
+			"If you can switch the hosts on again, do that instead.\n\n", strings.Join(off, " and "))
+		return
+	}
 	fmt.Fprintf(w, "Alternatively, switch %s on again; then no command is needed. "+
 		"If you do run the command, switch that host on only once it can reach this one.\n\n", peer)
 }

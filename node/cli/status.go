@@ -16,7 +16,8 @@ func statusCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "status",
 		Usage: "show an overview of protection, nodes, alarms and guests",
-		Description: "The first line shows whether all guests are protected. The exit code does not reflect this: it\n" +
+		Description: "The first line shows whether the guests with a protection level, running or stopped, would survive\n" +
+			"every single failure that 'vmctl ha what-if' knows. The exit code does not reflect this: it\n" +
 			"is 0 whenever the agent responds. Scripts can read the `protected` field of --output json.",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "all-remotes", Usage: "print one line for each remote, worst first", DisableDefaultText: true},
@@ -70,6 +71,11 @@ func printStatus(w *tabwriter.Writer, s api.Status) {
 	for _, alarm := range s.Node.Alarms {
 		fmt.Fprintf(w, "alarm\t%s\t%s\n", alarm.Kind, alarmText(alarm))
 	}
+	for _, risk := range s.Risks {
+		if !strings.Contains(s.Summary, risk.VM+strings.TrimPrefix(risk.Reason, "it")) {
+			fmt.Fprintf(w, "at risk\t%s\t%s\n", risk.VM, risk.Reason)
+		}
+	}
 	for _, v := range s.VMs {
 		if v.Run && v.Reason != "" && !isReasonShown(s, v.Reason) {
 			fmt.Fprintf(w, "guest\t%s\t%s\n", v.Name, v.Reason)
@@ -89,9 +95,10 @@ func printStatus(w *tabwriter.Writer, s api.Status) {
 	}
 }
 
-// isReasonShown reports whether the summary line or an alarm already contains reason.
+// isReasonShown reports whether the summary line, a risk or an alarm already contains reason.
 func isReasonShown(s api.Status, reason string) bool {
-	return strings.Contains(s.Summary, reason) || slices.ContainsFunc(s.Node.Alarms, func(a api.Alarm) bool { return strings.Contains(a.Text, reason) })
+	return strings.Contains(s.Summary, reason) || slices.ContainsFunc(s.Node.Alarms, func(a api.Alarm) bool { return strings.Contains(a.Text, reason) }) ||
+		slices.ContainsFunc(s.Risks, func(r api.FailoverPrediction) bool { return strings.Contains(r.Reason, reason) })
 }
 
 // alarmText returns an alarm's text, prefixed with the guest's name unless the text already

@@ -40,6 +40,24 @@ func TestStatusReportsProblemsOnce(t *testing.T) {
 	}
 }
 
+// TestStatusNamesEveryRiskAndHost checks that no guest hides behind the summary, and no host behind the partner.
+func TestStatusNamesEveryRiskAndHost(t *testing.T) {
+	var out strings.Builder
+	w := tabwriter.NewWriter(&out, 0, 4, 2, ' ', 0)
+	printStatus(w, api.Status{
+		Summary: "web has a gap", Risks: []api.FailoverPrediction{{VM: "web", Reason: "it has a gap"}, {VM: "spare", Reason: "it has no replica"}},
+		VMs: []api.VM{{Name: "till", Promote: &api.ManualFailoverAdvice{PeerOff: "a", AlsoOff: []string{"c"}, RemovesHosts: true}}},
+	})
+	if err := w.Flush(); err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{"has a gap", "spare  it has no replica", "Are the hosts a and c switched off?", "removes a and c from the cluster"} {
+		if strings.Count(out.String(), want) != 1 {
+			t.Errorf("want %q exactly once in:\n%s", want, out.String())
+		}
+	}
+}
+
 func TestFallbackText(t *testing.T) {
 	at, age := api.Time{Time: time.Date(2026, 3, 4, 5, 6, 7, 0, time.Local)}, 90.0
 	for want, f := range map[string]api.ReplicaFallbackState{

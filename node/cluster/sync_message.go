@@ -119,6 +119,8 @@ type NodeInfo struct {
 	// which a manual failover could start. The key is the guest's UUID.
 	Fallbacks map[string]records.ReplicaRecoveryPoint `msgpack:"fallbacks,omitempty"`
 
+	FailoverObstacles FailoverObstacles `msgpack:"obstacles,omitempty"`
+
 	Version     string       `msgpack:"version,omitempty"`
 	QEMUVersion string       `msgpack:"qemu_version,omitempty"`
 	Console     *ConsoleInfo `msgpack:"console,omitempty"`
@@ -138,6 +140,13 @@ type NodeInfo struct {
 	// records that it holds as a third vote.
 	EndedSeats int `msgpack:"ended_seats,omitempty"`
 	Votes      int `msgpack:"votes,omitempty"`
+}
+
+// FailoverObstacles says what would keep a node from taking guests over, although it has their replicas.
+type FailoverObstacles struct {
+	NoVoteWith  []string `msgpack:"no_vote_with,omitempty"` // the partners whose third vote the node does not reach
+	CannotFence bool     `msgpack:"cannot_fence,omitempty"`
+	CannotStore bool     `msgpack:"cannot_store,omitempty"`
 }
 
 // CheckSupportsSpec returns an error if spec uses a field that the node's vmctl release does not

@@ -15,12 +15,16 @@ const alarmGrace = ha.Time(3 * time.Second)
 
 // NodeAlarms returns the state of each alarm that the cores of a grown cluster raise about the node
 // rather than a guest. An unreachable partner is not among them, because any member can be unreachable.
-func (d *Driver) NodeAlarms(ctx context.Context) (alarms []ha.Alarm, err error) {
+// Nor is the third vote of a pair for which isDissolved reports true.
+func (d *Driver) NodeAlarms(ctx context.Context, isDissolved func(partner string, thirdVote ha.NodeID) bool) (alarms []ha.Alarm, err error) {
 	err = d.withSeats(ctx, func() error {
 		texts := map[ha.AlarmKind][]string{}
 		for _, partner := range d.seats.Partners() {
 			status, since := d.seats.Core(partner).StatusForGuest(""), d.activity(partner).activeSince
 			for _, a := range status.Alarms {
+				if (a.Kind == ha.AlarmWitnessLost || a.Kind == ha.AlarmTiebreakerPending) && isDissolved(string(partner), status.Cluster.Witness) {
+					continue
+				}
 				if text := pairAlarmText(a.Kind, partner, status); since != 0 && now()-since > alarmGrace && !slices.Contains(texts[a.Kind], text) {
 					texts[a.Kind] = append(texts[a.Kind], text)
 				}

@@ -51,26 +51,3 @@ func (d *Driver) Pairs(ctx context.Context) (pairs []PairStatus, err error) {
 	})
 	return pairs, err
 }
-
-// A LossFilter reports whether a pair's partner, or else its third vote, is the voter that fails.
-type LossFilter func(partner string, thirdVote ha.NodeID) (partnerLost, voteLost bool)
-
-// PredictLoss returns what would happen to each guest of this node's pairs if a voter failed.
-func (d *Driver) PredictLoss(ctx context.Context, isLost LossFilter) (list []ha.VoterLossPrediction, err error) {
-	err = d.WithLeaseStateMachine(ctx, func(*ha.LeaseCore) {
-		for _, partner := range d.engine.Partners() {
-			core := d.engine.Core(partner)
-			partnerLost, voteLost := isLost(string(partner), core.StatusForGuest("").Cluster.Witness)
-			for _, p := range ha.PredictVoterLoss(core, partnerLost) {
-				if !d.isCurrent(seat.Of(p.Guest)) {
-					continue
-				}
-				if p.Guest = uuidOf(p.Guest); !partnerLost && !voteLost {
-					p.Outcome, p.Reason = ha.KeepsRunning, "neither its replica nor its third vote is there"
-				}
-				list = append(list, p)
-			}
-		}
-	})
-	return list, err
-}

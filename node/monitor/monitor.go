@@ -6,7 +6,7 @@ import (
 
 	"vmctl/node/pool"
 	"vmctl/node/service"
-	"vmctl/node/service/capacity"
+	"vmctl/node/service/status"
 	"vmctl/vm"
 	"vmctl/vm/host"
 )
@@ -17,12 +17,12 @@ type Monitor struct {
 	platform vm.Platform
 	budget   *host.CheckpointRAMBudget
 	pools    *pool.Manager
-	capacity *capacity.Service
+	status   *status.Service
 }
 
 // New returns a Monitor, which is idle until Run.
-func New(base service.Base, platform vm.Platform, budget *host.CheckpointRAMBudget, pools *pool.Manager, capacity *capacity.Service) *Monitor {
-	return &Monitor{Base: base, platform: platform, budget: budget, pools: pools, capacity: capacity}
+func New(base service.Base, platform vm.Platform, budget *host.CheckpointRAMBudget, pools *pool.Manager, status *status.Service) *Monitor {
+	return &Monitor{Base: base, platform: platform, budget: budget, pools: pools, status: status}
 }
 
 // Run watches the host until ctx is done.
@@ -30,7 +30,7 @@ func (m *Monitor) Run(ctx context.Context) {
 	var watchers sync.WaitGroup
 	defer watchers.Wait()
 	for _, watch := range []func(context.Context){
-		m.watchFailoverCapacity, m.watchMemory, m.watchSpace, m.watchPools, m.trimGuestLogs, m.watchBridges, m.watchPaths,
+		m.status.WatchProtection, m.watchMemory, m.watchSpace, m.watchPools, m.trimGuestLogs, m.watchBridges, m.watchPaths,
 	} {
 		watchers.Go(func() { watch(ctx) })
 	}

@@ -173,7 +173,7 @@ func (n *Agent) wireServices(pools *pool.Manager) {
 	n.SetFenceDevice(nil)
 	n.Topology = topology.New(base, n.DB, n.Core, clientOf, etcd, thirdVotes, hw, n.Capacity, n.Devices, space)
 
-	n.Viewer = status.NewViewer(base, n.Core, n.Planner, space, diverged, advisor, n.Topology, func(string) *api.GuestBackup { return nil })
+	n.Viewer = status.NewViewer(base, n.Core, n.Planner, space, diverged, advisor, n.Topology, n.Reporter, func(string) *api.GuestBackup { return nil })
 	n.Status = status.New(base, n.Core, n.Planner, nil, n.Reporter, advisor, n.Topology, n.Viewer) // describes guests, but not the host
 	n.Power = guests.NewPower(base, n.Planner, n.Capacity, n.Topology, n.Viewer)
 	registrar := guests.NewRegistrar(base, n.DB, hw, n.Capacity, n.Topology, n.Viewer)

@@ -16,6 +16,7 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/state"
 	"vmctl/node/task"
+	"vmctl/node/vote"
 )
 
 // LeaseAlarms turns the notices of the lease cores into alarms and events.
@@ -160,6 +161,9 @@ func (l *LeaseAlarms) raiseCoreAlarm(a ha.Alarm) {
 	g := l.Guests.Get(string(a.Guest))
 	if a.Kind == ha.AlarmNotTakenOver && a.On && g != nil && service.BlocksFailoverPersistently(g.State().LeaseVerdict().Verdict) {
 		advice = append(advice, fmt.Sprintf("If host %s is off, and only then, run on %s: %s", g.OwnerName(), l.Node, service.PromoteCommandLine(name)))
+		if l.Peers.Members.IsGrown() { // the command depends on the other nodes and on etcd
+			advice = []string{"`vmctl status` names the command that starts it"}
+		}
 	}
 	l.Alarms.RaiseOrClear(string(a.Kind), name, a.On, text, advice...)
 }
@@ -179,7 +183,10 @@ func (l *LeaseAlarms) coreStatus(ctx context.Context) (merged ha.LeaseCoreStatus
 // refreshCoreAlarms updates the texts of the lease state machine's active alarms, which name durations and reasons.
 func (l *LeaseAlarms) refreshCoreAlarms(ctx context.Context) {
 	if l.Peers.Members.IsGrown() {
-		alarms, _ := l.core.NodeAlarms(ctx)
+		alarms, _ := l.core.NodeAlarms(ctx, func(partner string, thirdVote ha.NodeID) bool {
+			voter, _ := vote.Voter(thirdVote)
+			return l.Peers.IsExpelled(partner) || l.Peers.IsExpelled(voter)
+		})
 		for _, a := range alarms {
 			if a.Kind == ha.AlarmTiebreakerPending && a.On && l.pendingSince.IsZero() {
 				l.pendingSince = time.Now()

@@ -3,6 +3,7 @@ package status
 import (
 	"context"
 	"os"
+	"sync/atomic"
 
 	"vmctl/node/api"
 	"vmctl/node/cluster"
@@ -33,6 +34,8 @@ type Host struct {
 	hardware *hardware.Service
 	storage  *storage.Service
 	uplinks  *uplinks.Advisor
+
+	obstacles atomic.Pointer[cluster.FailoverObstacles] // as WatchProtection last found them
 }
 
 // NewHost returns a Host.
@@ -82,7 +85,7 @@ func (h *Host) NotifyTest(ctx context.Context) ([]api.NotifyTest, error) {
 
 // Advertise adds this agent's version and features, and the state of its guests, to the node's info.
 func (h *Host) Advertise(info *cluster.NodeInfo) {
-	info.Version = h.version
+	info.Version, info.FailoverObstacles = h.version, h.failoverObstacles()
 	info.Alarm, _ = h.Alarms.MigrationBlockers()
 	// A node with an earlier release lacks some of these features.
 	info.GrowsReplicas, info.HasLedgers, info.ChecksReplicas, info.KeepsWrites = true, true, true, true
@@ -111,6 +114,13 @@ func (h *Host) Advertise(info *cluster.NodeInfo) {
 			info.Fallbacks[g.ID] = f
 		}
 	}
+}
+
+func (h *Host) failoverObstacles() (obstacles cluster.FailoverObstacles) {
+	if found := h.obstacles.Load(); found != nil {
+		return *found
+	}
+	return obstacles
 }
 
 // describe returns the node's status for the API.

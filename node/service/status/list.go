@@ -55,11 +55,17 @@ func (s *Viewer) viewAll(ctx context.Context, guests []*guest.Guest) []api.VM {
 	if !peerapi.IsFromPeer(ctx) && slices.ContainsFunc(guests, func(g *guest.Guest) bool { return !g.IsOwner() }) {
 		remoteViews = s.RemoteVMs(ctx)
 	}
+	return s.viewWithOwners(ctx, guests, remoteViews)
+}
+
+// viewWithOwners describes guests, given what their owners have answered.
+func (s *Viewer) viewWithOwners(ctx context.Context, guests []*guest.Guest, remoteViews map[string]api.VM) []api.VM {
 	list := make([]api.VM, len(guests))
 	forEachParallel(len(guests), func(i int) {
 		v, ok := remoteViews[guests[i].ID]
 		if !ok || guests[i].IsOwner() {
 			v = s.View(ctx, guests[i])
+			s.adoptPartnersAdvice(ctx, guests[i], &v)
 		} else if own := configuredLevel(guests[i].State().Record(), v.Protection.Level); own != "" && v.Protection.Configured == "" {
 			// The owner has an older release.
 			v.Protection.Configured = own
@@ -123,5 +129,7 @@ func (s *Viewer) Show(ctx context.Context, guestName string) (api.VM, error) {
 	if err != nil {
 		return api.VM{}, err
 	}
-	return s.View(ctx, g), nil
+	v := s.View(ctx, g)
+	s.adoptPartnersAdvice(ctx, g, &v)
+	return v, nil
 }

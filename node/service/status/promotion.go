@@ -4,11 +4,13 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"vmctl/ha"
 	"vmctl/node/api"
 	"vmctl/node/guest"
+	"vmctl/node/peerapi"
 	"vmctl/node/records"
 	"vmctl/node/replication"
 	"vmctl/node/service"
@@ -28,13 +30,18 @@ func (s *Viewer) promotionAdvice(ctx context.Context, g *guest.Guest) *api.Manua
 	if err != nil || partner == "" || !needsManualPromotion(core, ha.GuestID(g.ID)) {
 		return nil
 	}
-	advice := &api.ManualFailoverAdvice{Command: service.PromoteCommandLine(g.Name()), PeerOff: partner, CutOff: isolationWarning(core, s.Node, partner)}
+	cluster, err := s.reporter.Cluster(ctx)
+	if err != nil {
+		return nil
+	}
+	advice := promoteCommand(&cluster, g.Name(), partner)
+	advice.Node, advice.CutOff = s.Node, isolationWarning(core, s.Node, partner)
 	if now.IsOwner() {
 		advice.Cost = ownerPromotionCost(g.Name(), partner, now.IsRunning(), now.IsReplicaOutdatedConfirmed())
 		return advice
 	}
-	if now.LocalState().Prepared == 0 {
-		return nil // there is no replica
+	if local := now.LocalState(); local.Prepared == 0 || local.Seed || local.Seat != now.Seat() || s.topology.Current().CheckPromotable(g) != nil {
+		return nil // there is no replica that the command would accept
 	}
 	i := slices.IndexFunc(core.Guests, func(s ha.GuestStatus) bool { return string(s.Guest) == g.ID })
 	fallback, _ := replication.LastConsistentState(&now)
@@ -44,6 +51,36 @@ func (s *Viewer) promotionAdvice(ctx context.Context, g *guest.Guest) *api.Manua
 	}
 	advice.Cost = replicaPromotionCost(g.Name(), partner, fallback, core.Guests[i].Outdated, lastSeen, time.Now())
 	return advice
+}
+
+// promoteCommand returns the command that the cluster accepts now. A grown cluster needs a confirmation for each node that
+// does not answer, and without etcd it must give those nodes up.
+func promoteCommand(c *api.Cluster, guestName, partner string) *api.ManualFailoverAdvice {
+	advice := &api.ManualFailoverAdvice{Command: service.PromoteCommandLine(guestName), PeerOff: partner}
+	isAnySilent := false
+	for _, m := range c.Members {
+		if isAnySilent = isAnySilent || !m.Reachable; !m.Reachable && m.Name != partner {
+			advice.Command, advice.AlsoOff = advice.Command+" --confirm-off "+m.Name, append(advice.AlsoOff, m.Name)
+		}
+	}
+	if c.Etcd != nil && isAnySilent && (c.Etcd.Problem != "" || !siteOf(c).HasQuorumWithout("")) {
+		advice.Command, advice.RemovesHosts = advice.Command+" --remove-off-hosts", true
+	}
+	return advice
+}
+
+// adoptPartnersAdvice lets a node outside the pair of a guest, whose owner does not answer, name the command that starts it.
+func (s *Viewer) adoptPartnersAdvice(ctx context.Context, g *guest.Guest, v *api.VM) {
+	now := g.State()
+	partner := s.StandbyOf(now)
+	if !now.IsUnseated() || !v.Run || v.Replica == nil || peerapi.IsFromPeer(ctx) || s.Peers.IsReachable(v.Owner) || !s.Peers.IsReachable(partner) {
+		return
+	}
+	theirs, err := peerapi.Call(ctx, s.Peers, partner, func(peer *api.Client, ctx context.Context) (api.VM, error) { return peer.VM(ctx, g.ID) })
+	if err == nil && theirs.Promote != nil {
+		v.Promote = theirs.Promote
+		v.Promote.Node, v.Promote.Command = partner, strings.Replace(v.Promote.Command, "vmctl ", "vmctl --node "+partner+" ", 1)
+	}
 }
 
 // isolationWarning returns a warning if this node reaches neither the partner nor the third vote, or "".

@@ -52,16 +52,23 @@ func whyProbesFail(partner string, answers bool, listConnections error) string {
 
 const reasonFailoverWithheld = "its older vmctl would lose acknowledged writes in a failover, so there is none until the migration has ended"
 
+// lacksOnPartner returns what a guest that this node owns would miss on its partner, or "".
+func (s *Viewer) lacksOnPartner(g *guest.Guest) string {
+	now := g.State()
+	lacks := cmp.Or(s.Peers.Info(s.Peers.PartnerOf(g.ID)).MissingPrerequisites[g.ID], s.storage.SharedDiskMismatch(g.Spec()),
+		s.uplinks.LossOnPartner(g.Spec()), now.DiskHealth().SharedLost)
+	if lacks == "" && g.Primary.WithholdsFailover(now.Record()) {
+		return reasonFailoverWithheld
+	}
+	return lacks
+}
+
 func (s *Viewer) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
 	partner := s.Peers.PartnerOf(g.ID)
 	info := s.Peers.Info(partner)
 	standby, now := info.Standbys[g.ID], g.State()
 	replica := viewReplica(now, s.Peers.IsReachable(partner))
-	replica.Lacks = cmp.Or(info.MissingPrerequisites[g.ID], s.storage.SharedDiskMismatch(g.Spec()), s.uplinks.LossOnPartner(g.Spec()),
-		now.DiskHealth().SharedLost)
-	if g.Primary.WithholdsFailover(now.Record()) {
-		replica.Lacks = cmp.Or(replica.Lacks, reasonFailoverWithheld)
-	}
+	replica.Lacks = s.lacksOnPartner(g)
 	replica.Node, replica.Standby, replica.StandbyReason, replica.Fallback = partner, standby.State, standby.Reason, s.viewFallback(g)
 	if g.Spec().Protection.ResumesOnFailover() {
 		compat := now.QEMUCompatCheckResult()

@@ -87,7 +87,7 @@ func (s *Service) Status(ctx context.Context) (api.Status, error) {
 	if cluster, err := s.reporter.Cluster(ctx); err == nil {
 		status.Cluster = &cluster
 	}
-	status.Protected, status.Summary = protectionSummary(status)
+	s.judge(&status)
 	return status, nil
 }
 

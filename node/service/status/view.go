@@ -16,6 +16,7 @@ import (
 	"vmctl/node/lease"
 	"vmctl/node/records"
 	"vmctl/node/service"
+	"vmctl/node/service/membership"
 	"vmctl/node/service/storage"
 	"vmctl/node/service/topology"
 	"vmctl/node/service/uplinks"
@@ -37,16 +38,17 @@ type Viewer struct {
 	diverged     *storage.Diverged
 	uplinks      *uplinks.Advisor
 	topology     *topology.Service
+	reporter     *membership.Reporter
 	backupStatus func(uuid string) *api.GuestBackup // returns nil for a guest without backups
 }
 
 // NewViewer returns a Viewer.
 func NewViewer(base service.Base, core *lease.Driver, planner *guest.StartPlanner, storage *storage.Service, diverged *storage.Diverged,
-	uplinks *uplinks.Advisor, topology *topology.Service, backupStatus func(uuid string) *api.GuestBackup,
+	uplinks *uplinks.Advisor, topology *topology.Service, reporter *membership.Reporter, backupStatus func(uuid string) *api.GuestBackup,
 ) *Viewer {
 	return &Viewer{
 		Base: base, core: core, planner: planner, storage: storage, diverged: diverged, uplinks: uplinks, topology: topology,
-		backupStatus: backupStatus,
+		reporter: reporter, backupStatus: backupStatus,
 	}
 }
 
@@ -144,10 +146,11 @@ func (s *Viewer) viewBrief(ctx context.Context, g *guest.Guest, query stateQuery
 	}
 	if !now.IsOwner() {
 		v.State, v.SerialLog = api.StateUnknown, ""
+		if spec.Protection.Level == specs.ProtectNone {
+			return v
+		}
 		if now.IsUnseated() {
-			if spec.Protection.Level != specs.ProtectNone {
-				v.Replica = &api.Replica{Node: s.StandbyOf(now), State: api.StateUnknown}
-			}
+			v.Replica = &api.Replica{Node: s.StandbyOf(now), State: api.StateUnknown}
 			return v
 		}
 		v.Replica = &api.Replica{
@@ -156,7 +159,7 @@ func (s *Viewer) viewBrief(ctx context.Context, g *guest.Guest, query stateQuery
 		}
 		return v
 	}
-	v.Disks = s.storage.ViewDisks(g)
+	v.Disks, v.Redundancy = s.storage.ViewDisks(g), s.viewRedundancy(ctx, g)
 	if now.LeaseDeadline() != 0 {
 		v.Lease = &api.Lease{Required: now.LeaseDeadline() != guard.NoLeaseDeadline}
 		if v.Lease.Required {

@@ -55,7 +55,7 @@ export const t = {
     disk: name => `If the disks of ${name} failed:`, link: name => `If the replication link of ${name} failed:`,
   },
   onlyAsked: 'This is only a simulation.',
-  outcome: (down, all) => !all ? 'no guest is running.' : down ? `${down} of ${count(all, 'guest', 'guests')} would be down.` : 'every guest would run.',
+  outcome: (down, all) => !all ? 'there is no guest.' : down ? `${down} of ${count(all, 'guest', 'guests')} would be down.` : 'every guest would run, or could be started.',
   because: reason => `Reason: ${reason}.`,
   fates: {
     'goes-on': guest => `${guest} keeps running.`,
@@ -67,6 +67,8 @@ export const t = {
     resumes: (guest, node, time) => `${guest} resumes on ${node}${time ? ` after about ${time}` : ''}.`,
     boots: (guest, node, time) => `${guest} boots on ${node}${time ? ` after about ${time}` : ''}.`,
     'stays-down': guest => `${guest} stays down.`,
+    'stays-stopped': guest => `${guest} stays stopped.`,
+    startable: (guest, node) => `${guest} can be started on ${node}.`,
   },
 
   // Graphs
@@ -89,7 +91,8 @@ export const t = {
     kill: 'The guest loses power immediately. Data that it has not written to disk is lost.',
     reset: 'The guest reboots immediately. Data that it has not written to disk is lost.',
   },
-  onlyIfOff: (off, here) => `Only if host ${off} is powered off, run this on ${here}:`,
+  onlyIfOff: (off, here) => `Only if ${off.length > 1 ? `the hosts ${off.join(' and ')} are` : `host ${off[0]} is`} powered off, run this on ${here}:`,
+  removesHosts: 'etcd has no quorum, so the command removes those hosts from the cluster for good.',
   removeGuestText: 'The guest, its disks and its replica are removed. This cannot be undone.', typeName: 'Type the name of the guest to confirm',
   move: 'Migrate', moveTo: node => `Migrate to ${node}`, moveGuest: (name, node) => `Migrate ${name} to ${node}`,
   moveAnywhere: name => `Migrate ${name}`, destination: 'Destination', bestHost: 'The best host',

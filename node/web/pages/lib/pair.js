@@ -50,5 +50,5 @@ export function verdictOf({ status, alarms, untold, peer, error }) {
   if (alarms.length) return { tone: 'warn', text: t.needsAttention };
   if (untold) return { tone: 'idle', text: t.alarmsUntold(peer.name) };
   if (status.protected) return { tone: 'good', text: t.allWell };
-  return status.vms.some(guest => guest.run && isProtected(guest)) ? { tone: 'warn', text: t.needsAttention } : { tone: 'idle', text: t.nothingProtected };
+  return status.vms.some(isProtected) ? { tone: 'warn', text: t.needsAttention } : { tone: 'idle', text: t.nothingProtected };
 }

@@ -11,7 +11,7 @@ import { t } from '../words.js';
 
 const sides = ['left', 'right'];
 export const fateTones = {
-  'goes-on': 'good', resumes: 'good', migrates: 'good', boots: 'warn', isolated: 'warn',
+  'goes-on': 'good', resumes: 'good', migrates: 'good', startable: 'good', 'stays-stopped': 'idle', boots: 'warn', isolated: 'warn',
   halts: 'bad', pauses: 'bad', unreachable: 'bad', 'stays-down': 'bad',
 };
 
@@ -91,8 +91,8 @@ function Lane({ guest, row, hosts, move, outlook }) {
 }
 
 const Fate = ({ guest, partner, outlook, style }) => outlook && html`
-  <p class="fate note ${fateTones[outlook.fate]}" style=${style} data-fate=${outlook.fate}>
-    <strong>${t.fates[outlook.fate]?.(guest.name, partner, outlook.seconds && seconds(outlook.seconds)) ?? outlook.fate}</strong> ${t.because(outlook.reason)}
+  <p class="fate note ${outlook.lost ? 'bad' : fateTones[outlook.fate]}" style=${style} data-fate=${outlook.fate}>
+    <strong>${t.fates[outlook.fate]?.(guest.name, guest.redundancy?.partner ?? partner, outlook.seconds && seconds(outlook.seconds)) ?? outlook.fate}</strong> ${t.because(outlook.reason)}
   </p>`;
 
 function Resident({ guest, move, outlook }) {

@@ -28,9 +28,10 @@ const History = ({ guest, pair }) => html`<section class="card">
 // can confirm that it is powered off.
 const ByHand = ({ promote, here }) => html`<div class="note bad stack tight">
   ${promote.cut_off && html`<p>${promote.cut_off}</p>`}
-  <strong>${t.onlyIfOff(promote.peer_off, here)}</strong>
+  <strong>${t.onlyIfOff([promote.peer_off, ...promote.also_off ?? []], here)}</strong>
   <${Code} text=${promote.command} />
   <p>${promote.cost}</p>
+  ${promote.removes_hosts && html`<p>${t.removesHosts}</p>`}
 </div>`;
 
 const parts = { screen: Screen, serial: Serial, graphs: GuestLoad, settings: Settings, snapshots: Snapshots, backups: GuestBackups, events: History };

@@ -12,40 +12,7 @@ import (
 	"vmctl/node/metrics"
 	"vmctl/node/task"
 	"vmctl/vm/host"
-	"vmctl/vm/specs"
 )
-
-const (
-	// alarmWouldNotFit is active while a node could not take over the guests of a failed one. This
-	// happens after a user bypasses the capacity check with --force, or when a node's memory
-	// shrinks.
-	alarmWouldNotFit      = "would-not-fit"
-	capacityCheckInterval = time.Second
-)
-
-// alarmPeerLacks is active while the partner is missing something that a protected guest needs in
-// order to run there, such as a bridge.
-const alarmPeerLacks = "peer-lacks"
-
-// watchFailoverCapacity raises and clears alarmWouldNotFit and alarmPeerLacks until ctx is done.
-func (m *Monitor) watchFailoverCapacity(ctx context.Context) {
-	task.Every(ctx, capacityCheckInterval, func() {
-		if text, known := m.capacity.Input().FailoverCapacityProblem(); known {
-			m.Alarms.RaiseOrClear(alarmWouldNotFit, "", text != "", text)
-		}
-		for _, g := range m.Guests.List() {
-			partner := m.Peers.PartnerOf(g.ID)
-			info, received := m.Peers.KnownInfo(partner)
-			now, missing := g.State(), info.MissingPrerequisites[g.ID]
-			active := received && now.IsOwner() && now.IsRunning() && now.Record().Spec.Protection.Level != specs.ProtectNone && missing != ""
-			name, text := now.Record().Spec.Name, ""
-			if active {
-				text = fmt.Sprintf("%s would not work on node %s: %s", name, partner, missing)
-			}
-			m.Alarms.RaiseOrClear(alarmPeerLacks, name, active, text)
-		}
-	})
-}
 
 // memoryCheckInterval is how often the host's available memory is sampled.
 const memoryCheckInterval = 250 * time.Millisecond

@@ -1,0 +1,98 @@
+package status
+
+import (
+	"strings"
+	"testing"
+
+	"vmctl/ha/forecast"
+	"vmctl/node/api"
+	"vmctl/vm"
+	"vmctl/vm/specs"
+)
+
+// TestSummaryOfViews checks that the owner's description of a guest leads to the right verdict and reason.
+func TestSummaryOfViews(t *testing.T) {
+	stop := func(v *api.VM) { v.Run, v.State, v.PID, v.Replica = false, "stopped", 0, nil }
+	outdate := func(v *api.VM) { v.Replica.State, v.Redundancy.ReplicaCurrent = "outdated", false }
+	for want, change := range map[string]func(*api.Cluster, *api.VM){
+		"+1 of 1 protected guests will fail over":    func(*api.Cluster, *api.VM) {},
+		"+1 of 1 protected guests will":              func(_ *api.Cluster, v *api.VM) { v.Protection.Level, v.Replica.Trial = "restart", nil },
+		"+1 of 1 protected guests":                   func(_ *api.Cluster, v *api.VM) { v.Redundancy = nil },
+		"+Until b is upgraded, its replicas":         func(_ *api.Cluster, v *api.VM) { v.Replica.IgnoresFlushes = true },
+		"+1 stopped guest can be started":            func(_ *api.Cluster, v *api.VM) { stop(v) },
+		"+no protection until a is upgraded":         func(_ *api.Cluster, v *api.VM) { stop(v); v.Redundancy = nil },
+		"web is stopped, and has no current replica": func(_ *api.Cluster, v *api.VM) { outdate(v); stop(v) },
+		"web would not work on b: no bridge":         func(_ *api.Cluster, v *api.VM) { stop(v); v.Redundancy.Lacks = "no bridge" },
+		"web would not work on b: no port":           func(_ *api.Cluster, v *api.VM) { v.Replica.Lacks = "no port" },
+		"its replica on b is not complete: full":     func(_ *api.Cluster, v *api.VM) { outdate(v); v.Replica.Reason = "full" },
+		"because b does not answer":                  func(_ *api.Cluster, v *api.VM) { outdate(v); v.Redundancy.PartnerReachable = false },
+		"because b was shut down": func(c *api.Cluster, v *api.VM) {
+			outdate(v)
+			v.Redundancy.PartnerReachable, c.Members[1].State = false, api.MemberDown
+		},
+		"b was shut down on purpose":    func(c *api.Cluster, _ *api.VM) { c.Members[1].State = api.MemberDown },
+		"the witness w does not answer": func(_ *api.Cluster, v *api.VM) { v.Redundancy.ThirdVoteReachable = false },
+		"because the witness w":         func(c *api.Cluster, v *api.VM) { v.Redundancy, c.Witness.Reachable = nil, false },
+		"its partner cannot load its state: vring.num": func(_ *api.Cluster, v *api.VM) {
+			v.Replica.Trial = &api.QEMUCompatCheck{State: api.TrialRefused, Reason: "vring.num"}
+		},
+		"not known yet":                      func(_ *api.Cluster, v *api.VM) { v.Replica.Trial = nil },
+		"until its memory is copied to b":    func(_ *api.Cluster, v *api.VM) { v.Replica.State, v.Replica.Bootable = "resync", true },
+		"its network output is not buffered": func(_ *api.Cluster, v *api.VM) { v.Protection.Level = specs.ProtectFT },
+		"`vmctl vm set web --degraded run`": func(_ *api.Cluster, v *api.VM) {
+			outdate(v)
+			v.Protection.Level, v.Protection.Degraded = specs.ProtectFT, specs.DegradedBlockOutput
+		},
+		"web will be protected when its disks are restored (42 % done)": func(_ *api.Cluster, v *api.VM) {
+			v.Protection.Level, v.Filling = specs.ProtectNone, &api.InstantRestoreProgress{Progress: 0.42, Protection: "resume"}
+		},
+		"no guest has protection": func(_ *api.Cluster, v *api.VM) { v.Protection.Configured = specs.ProtectNone },
+		"`vmctl vm kill web`": func(_ *api.Cluster, v *api.VM) {
+			outdate(v)
+			v.State, v.Reason = api.StateUnknown, vm.UnresponsiveQEMUMessage("web")
+		},
+		"web is frozen, because it must":          func(_ *api.Cluster, v *api.VM) { v.State, v.Reason = api.StateFrozen, "it must" },
+		"web does not run: its lease ended":       func(_ *api.Cluster, v *api.VM) { stop(v); v.Run, v.Reason = true, "its lease ended" },
+		"because its owner a does not answer":     func(_ *api.Cluster, v *api.VM) { v.Node, v.Redundancy = "b", nil },
+		"b, which has too little memory":          func(c *api.Cluster, _ *api.VM) { c.Members[1].MemoryBytes = 1 << 30 },
+		"a failure of its storage: on one server": func(_ *api.Cluster, v *api.VM) { v.Disks = []api.DiskFile{{Warning: "on one server"}} },
+	} {
+		cluster := &api.Cluster{
+			Mode: "witness", Witness: &api.Witness{Name: "w", Reachable: true}, Members: []api.Member{{Name: "a", Reachable: true}, {Name: "b", Reachable: true}},
+		}
+		v := api.VM{
+			Name: "web", Run: true, State: "running", PID: 1, Owner: "a", Node: "a", Protection: api.Protection{Level: specs.ProtectResume},
+			Replica: &api.Replica{Node: "b", State: "synced", Trial: &api.QEMUCompatCheck{State: api.TrialLoads}},
+			Redundancy: &api.Redundancy{
+				Partner: "b", PartnerReachable: true, ThirdVote: "w", ThirdVoteReachable: true, TiebreakerInForce: true, ReplicaCurrent: true,
+			},
+		}
+		change(cluster, &v)
+		site := siteOf(cluster)
+		site.Guests = []forecast.Guest{guestFacts(cluster, v, specs.Spec{Memory: specs.GiB, Disks: make([]specs.Disk, 1)}, "b")}
+		text, isProtected := strings.CutPrefix(want, "+")
+		if verdict := site.Judge(); verdict.Protected != isProtected || !strings.Contains(verdict.Summary, text) {
+			t.Errorf("%t, %q; want %q", verdict.Protected, verdict.Summary, want)
+		}
+	}
+}
+
+func TestPromoteCommand(t *testing.T) {
+	for flags, c := range map[string]struct {
+		up   string // of the nodes a to e
+		etcd *api.EtcdStatus
+	}{
+		"":                                    {"bcde", &api.EtcdStatus{Members: []string{"a", "b", "c"}}},
+		" --confirm-off d":                    {"bce", &api.EtcdStatus{Members: []string{"a", "b", "c"}}},
+		" --confirm-off c --remove-off-hosts": {"bde", &api.EtcdStatus{Members: []string{"a", "b", "c"}}},
+		" --remove-off-hosts":                 {"bcde", &api.EtcdStatus{Problem: "no quorum"}},
+	} {
+		cluster := &api.Cluster{Etcd: c.etcd}
+		for _, node := range strings.Split("abcde", "") {
+			cluster.Members = append(cluster.Members, api.Member{Name: node, Reachable: strings.Contains(c.up, node)})
+		}
+		if got := promoteCommand(cluster, "web", "a").Command; got != "vmctl ha promote web --confirm-peer-off"+flags {
+			t.Errorf("%q, want the flags %q", got, flags)
+		}
+	}
+}
