@@ -40,7 +40,7 @@ func (s *Viewer) promotionAdvice(ctx context.Context, g *guest.Guest) *api.Manua
 		advice.Cost = ownerPromotionCost(g.Name(), partner, now.IsRunning(), now.IsReplicaOutdatedConfirmed())
 		return advice
 	}
-	if local := now.LocalState(); local.Prepared == 0 || local.Seed || local.Seat != now.Seat() || s.topology.Current().CheckPromotable(g) != nil {
+	if !now.PromotableCopy() || s.topology.Current().CheckPromotable(g) != nil {
 		return nil // there is no replica that the command would accept
 	}
 	i := slices.IndexFunc(core.Guests, func(s ha.GuestStatus) bool { return string(s.Guest) == g.ID })
