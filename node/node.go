@@ -105,6 +105,9 @@ func Run(ctx context.Context, config Config, onReady func(*Node)) (err error) {
 	if err := n.wire(ctx); err != nil {
 		return err
 	}
+	if err := n.base.Peers.StartGate(filepath.Join(config.StateDir, databaseName)); err != nil {
+		return err
+	}
 	return n.serve(ctx, onReady)
 }
 
@@ -173,9 +176,15 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 func (n *Node) runTasks(ctx context.Context, peerSockets cluster.Sockets) {
 	links := n.base.Peers.NewLeaseLinks(ctx)
 	n.handlers[lease.ConnectionPurpose] = links.Serve
+	n.handlers[cluster.ConnPurposeDirectory] = n.base.Peers.ServeDirectory
+	n.run(n.base.Peers.SearchLostNodes, n.membership.WatchStanding, n.membership.MaintainEtcd)
 	handlers := lease.Handlers{
-		Guests: n.base.Guests, Send: links.Send, OnNotice: n.leaseAlarms.OnNotice,
-		Fence:           func(order ha.Fence) { n.tasks.Go(func() { n.tiebreaker.FencePeer(ctx, order) }) },
+		Guests: n.membership.GuestActions(), Send: links.Send, OnNotice: n.leaseAlarms.OnNotice,
+		Fence: func(order ha.Fence) {
+			if n.membership.MayFence() {
+				n.tasks.Go(func() { n.tiebreaker.FencePeer(ctx, order) })
+			}
+		},
 		OnClusterChange: func(ha.ClusterConfig) { n.base.Peers.TriggerSync() },
 	}
 	n.tasks.Go(func() { n.core.Run(ctx, handlers); links.WaitClosed() })

@@ -37,12 +37,30 @@ type Hello struct {
 	Node       string `msgpack:"node"`
 	Purpose    string `msgpack:"purpose"`
 	Guest      string `msgpack:"guest,omitempty"`
+	// Lineage is nil from vmctl 0.3.0 and earlier.
+	Lineage *Lineage `msgpack:"lineage,omitempty"`
+	// Installation is not sent. The server takes it from the sender's certificate.
+	Installation uint64 `msgpack:"-"`
+}
+
+// Lineage lists the last runs of a node or witness from one state directory, oldest first. It tells that directory from its copies.
+type Lineage struct {
+	Runs []Run `msgpack:"runs"`
+	// Standing is empty if the sender has no doubt about its state directory.
+	Standing string `msgpack:"standing,omitempty"`
+}
+
+// Run is the time from the start of a process to its end. Pulse is the last value of a stored counter that never decreases.
+type Run struct {
+	ID    uint64 `msgpack:"i"`
+	Pulse uint64 `msgpack:"p"`
 }
 
 // HelloReply is the response to an accepted Hello.
 type HelloReply struct {
-	Version int    `msgpack:"version"`
-	Node    string `msgpack:"node"`
+	Version int      `msgpack:"version"`
+	Node    string   `msgpack:"node"`
+	Lineage *Lineage `msgpack:"lineage,omitempty"`
 }
 
 // RefusedError is the response to a rejected Hello. Code is one of the HTTP API's error codes, so
@@ -93,7 +111,7 @@ func ClientHandshake(c *Conn, hello Hello) (HelloReply, error) {
 // ServerHandshake performs the server side of the handshake. It validates the magic and the version
 // itself, and calls the check function to validate everything else. An error from that function is
 // sent to the peer as a refusal and is also returned.
-func ServerHandshake(c *Conn, localNode string, check func(Hello) error) (Hello, error) {
+func ServerHandshake(c *Conn, welcome HelloReply, check func(Hello) error) (Hello, error) {
 	kind, body, err := c.Receive()
 	if err != nil {
 		return Hello{}, fmt.Errorf("handshake: %w", err)
@@ -122,8 +140,8 @@ func ServerHandshake(c *Conn, localNode string, check func(Hello) error) (Hello,
 		}
 		return hello, err
 	}
-	c.version = version
-	return hello, c.Send(kindWelcome, HelloReply{Version: version, Node: localNode})
+	c.version, welcome.Version = version, version
+	return hello, c.Send(kindWelcome, welcome)
 }
 
 func commonVersion(hello Hello) (int, error) {

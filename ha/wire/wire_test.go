@@ -143,7 +143,7 @@ func TestHandshake(t *testing.T) {
 			}
 			accepted := make(chan result, 1)
 			go func() {
-				hello, err := ServerHandshake(b, "b", func(Hello) error { return test.check })
+				hello, err := ServerHandshake(b, HelloReply{Node: "b"}, func(Hello) error { return test.check })
 				accepted <- result{hello, err}
 			}()
 			welcome, err := ClientHandshake(a, test.hello)
@@ -200,8 +200,8 @@ func TestHandshakeWithFirstRelease(t *testing.T) {
 	defer released.Close()
 	greeted := make(chan error, 1)
 	go func() {
-		hello, err := ServerHandshake(NewConn(ours, Options{}), "b", func(Hello) error { return nil })
-		if want := (Hello{"vmctl", 2, 1, "shop", "a", "lease", ""}); err == nil && hello != want {
+		hello, err := ServerHandshake(NewConn(ours, Options{}), HelloReply{Node: "b"}, func(Hello) error { return nil })
+		if want := (Hello{"vmctl", 2, 1, "shop", "a", "lease", "", nil, 0}); err == nil && hello != want {
 			err = fmt.Errorf("heard %+v", hello)
 		}
 		greeted <- err

@@ -32,9 +32,9 @@ func growthCommands() []*cli.Command {
 			Action: clusterSet,
 		},
 		{
-			Name: "remove", Usage: "remove another node from a grown cluster", ArgsUsage: "NODE",
+			Name: "remove", Usage: "remove another node from the cluster", ArgsUsage: "NODE",
 			Description: "A node that answers must be in maintenance and own no guest. Guests whose replica is there get\n" +
-				"a new one. The cluster never uses the node's name again.",
+				"a new one. A pair can remove only a host that is off. A new host can then join under the same name.",
 			Flags: []cli.Flag{&cli.BoolFlag{
 				Name: "confirm-off", Usage: "confirm that the unreachable host is powered off, and stays off", DisableDefaultText: true,
 			}},

@@ -39,7 +39,7 @@ func (m *Members) NewJoinToken() (tokenText string, expiresAt time.Time, _ error
 	expires := time.Now().Add(tokenTTL)
 	err = m.db.Update(func(tx *store.Tx) error {
 		_, err := tokenTable.Create(tx, token.SecretHash(), joinToken{Expires: expires})
-		return err
+		return errors.Join(err, pruneTokens(tx))
 	})
 	if err != nil {
 		return "", time.Time{}, fmt.Errorf("store the token: %w", err)
@@ -92,6 +92,7 @@ func (m *Members) AdmitJoiningNode(request transport.JoinRequest, from net.Addr,
 	record := m.record
 	record.Members = []Member{m.ownMember(), {Name: request.Node, Addr: resolveAdvertised(request.Addr, from), Advertised: request.Addr, Paths: request.Paths}}
 	record.Joins++
+	record.Members[1].Installation, request.Installation = record.Joins, record.Joins
 	extra, err := msgpack.Marshal(joinExtra{Members: record.Members, Witnesses: record.Witnesses, Joins: record.Joins, Mode: quorumMode, Roster: record.Roster})
 	if err != nil {
 		return transport.JoinReply{}, fmt.Errorf("encode the members: %w", err)
@@ -115,7 +116,7 @@ func (m *Members) AdmitToRoster(
 	defer m.admitMu.Unlock()
 	usedBy, err := m.checkToken(request)
 	if err == nil {
-		err = enrol(records.RosterMember{Name: request.Node, Addr: resolveAdvertised(request.Addr, from)}, usedBy == request.Node)
+		err = enrol(records.RosterMember{Name: request.Node, Addr: resolveAdvertised(request.Addr, from), Token: tokenKey(request)}, usedBy == request.Node)
 	}
 	if err == nil {
 		err = m.useToken(request, true)
@@ -131,6 +132,7 @@ func (m *Members) AdmitToRoster(
 	if err != nil {
 		return transport.JoinReply{}, fmt.Errorf("encode the members: %w", err)
 	}
+	request.Installation = record.Roster.Installations[request.Node]
 	return id.IssueJoinReply(request, extra)
 }
 
@@ -168,7 +170,7 @@ func validToken(tx *store.Tx, request transport.JoinRequest, mayRepeat bool) (jo
 	case row.Value.UsedBy != "" && !(mayRepeat && row.Value.UsedBy == request.Node):
 		message := fmt.Sprintf("the token was used already, by %s; create a new one with `vmctl cluster token`", row.Value.UsedBy)
 		err = &wire.RefusedError{Code: string(model.Unsafe), Message: message}
-	case time.Now().After(row.Value.Expires):
+	case time.Now().After(row.Value.Expires) || time.Until(row.Value.Expires) > 2*tokenTTL: // or the clock was far ahead
 		err = &wire.RefusedError{Code: string(model.Unsafe), Message: "the token has expired; create a new one with `vmctl cluster token`"}
 	}
 	return row.Value, err
@@ -229,13 +231,13 @@ func (m *Members) RequestAdmission(ctx context.Context, memberAddr, tokenText st
 	}
 	if isOwnAddr(memberAddr, addr) || slices.ContainsFunc(m.paths, func(own transport.Path) bool { return isOwnAddr(memberAddr, own.Addr) }) {
 		return Admission{}, model.Errorf(model.Unreachable, "join through %s: that is the address of this node itself", memberAddr).
-			WithHint("Give the address of the node where the token is from.")
+			WithHint("Give the address of another member.")
 	}
 	token, err := transport.ParseOneTimeToken(tokenText, transport.JoinToken)
 	if err != nil {
 		return Admission{}, model.Errorf(model.Usage, "%v", err)
 	}
-	request := transport.JoinRequest{Node: m.self, Addr: addr, Paths: m.ownPaths(), Seats: true, GuestNames: nameHashes(guestNames)}
+	request := transport.JoinRequest{Node: m.self, Addr: addr, Paths: m.ownPaths(), Seats: true, TakesNames: true, GuestNames: nameHashes(guestNames)}
 	id, extraBytes, err := transport.JoinCluster(ctx, memberAddr, token, request)
 	if err != nil {
 		return Admission{}, ConnectErrorWithHint(err,
@@ -251,7 +253,13 @@ func (m *Members) RequestAdmission(ctx context.Context, memberAddr, tokenText st
 			extra.Members[i].Addr = preferDialedAddr(extra.Members[i].Addr, memberAddr)
 		}
 	}
-	record = MembershipRecord{Identity: id.Credentials, Members: extra.Members, Witnesses: extra.Witnesses, Joins: extra.Joins, Roster: extra.Roster}
+	credentials := id.Credentials
+	if !extra.Roster.IsActive() {
+		if credentials, err = credentials.Numbered(extra.Joins); err != nil {
+			return Admission{}, err
+		}
+	}
+	record = MembershipRecord{Identity: credentials, Members: extra.Members, Witnesses: extra.Witnesses, Joins: extra.Joins, Roster: extra.Roster}
 	return Admission{extra.Mode, record, extra.Sponsor}, nil
 }
 
@@ -271,29 +279,9 @@ func (m *Members) Enter(a Admission, with func(*store.Tx) error) error {
 // Joins returns how often a node has joined the cluster.
 func (a Admission) Joins() uint64 { return a.record.Joins }
 
-// SetPeerAddr stores a new address for the other node of a pair, after verifying that it answers there.
-func (m *Members) SetPeerAddr(ctx context.Context, addr string) error {
-	record, id := m.MembershipAndTLSIdentity()
-	peerNode, ok := record.PeerOf(m.self)
-	if id == nil || !ok {
-		return model.Errorf(model.Conflict, "look for the peer at %s: this node has none", addr)
-	}
-	conn, err := id.Dial(ctx, transport.DialTarget{Name: peerNode.Name, Addr: addr}, ConnPurposeRecordSync, "", wire.Options{})
-	if err != nil {
-		return model.Errorf(model.Conflict, "join through %s: this node is already in cluster %s, and its peer %s does not answer there: %v",
-			addr, record.Identity.ClusterName, peerNode.Name, err).
-			WithHint("Give the address at which %s listens. To leave the cluster, use `vmctl cluster leave`.", peerNode.Name)
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	record = m.record
-	record.Members = slices.Clone(record.Members)
-	for i := range record.Members {
-		if record.Members[i].Name == peerNode.Name {
-			record.Members[i].Addr = addr
-		}
-	}
-	return errors.Join(conn.Close(), m.save(record))
+// Roster returns the cluster's ID, and its roster or nil.
+func (a Admission) Roster() (clusterID string, _ *records.Roster) {
+	return a.record.Identity.Cluster, a.record.Roster
 }
 
 // preferDialedAddr returns the advertised address, or the address just dialed if the advertised one

@@ -174,8 +174,7 @@ const listenRetryInterval = time.Second
 // serve serves the other nodes on every address until ctx is done. It retries an address whose
 // listener is missing or fails.
 func (l *Listener) serve(ctx context.Context, addrs []string, sockets Sockets) {
-	authorizer := transport.NodeAuthorizer{Identity: l.members.Identity, CheckMember: l.members.CheckIsMember}
-	server := &transport.Server{Self: l.members.self, Authorizer: authorizer, Handlers: l.handlers, Log: l.log}
+	server := &transport.Server{Self: l.members.self, Authorizer: l.members.authorizer(), Gate: l.members.gate, Handlers: l.handlers, Log: l.log}
 	var mu sync.Mutex
 	problems := make([]string, len(addrs))
 	report := func(i int, problem string) {

@@ -19,6 +19,7 @@ import (
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/transport"
+	"vmctl/node/transport/lineage"
 	"vmctl/node/vote"
 	"vmctl/store"
 )
@@ -35,8 +36,11 @@ type Members struct {
 	self string
 	addr string // preferred address that this node advertises to the others
 	// paths are all advertised addresses.
-	paths    []transport.Path
-	observed pathTable
+	paths        []transport.Path
+	observed     pathTable
+	gate         *lineage.Gate
+	refusals     sync.Map // the last refusal by node
+	witnessAddrs sync.Map // witnessAddr by ID
 
 	admitMu sync.Mutex // held from the check of a join token until its use
 
@@ -51,7 +55,7 @@ type Members struct {
 // NewMembers returns the cluster membership of this node, given its name and the paths that it
 // advertises. Call Load to read the stored state.
 func NewMembers(db *store.DB, selfName string, advertised ...transport.Path) *Members {
-	m := &Members{db: db, self: selfName, paths: advertised, dialFailed: map[string]bool{}, changed: make(chan struct{})}
+	m := &Members{db: db, self: selfName, paths: advertised, gate: lineage.New(db), dialFailed: map[string]bool{}, changed: make(chan struct{})}
 	if len(advertised) > 0 {
 		m.addr = advertised[0].Addr
 	}
@@ -120,6 +124,7 @@ func (m *Members) save(record MembershipRecord, with ...func(*store.Tx) error) e
 func (m *Members) setLocked(record MembershipRecord, identity *transport.TLSIdentity) {
 	close(m.changed)
 	m.record, m.identity, m.changed = record, identity, make(chan struct{})
+	m.requireInstallations(record)
 }
 
 // Changed returns a channel that is closed at the next change of the membership.
@@ -301,7 +306,7 @@ func (m *Members) AddWitnesses(witnesses []Witness) error {
 	changed := false
 	for _, w := range witnesses {
 		i := slices.IndexFunc(record.Witnesses, func(known Witness) bool { return known.ID == w.ID })
-		if i >= 0 && record.Witnesses[i].Addr == w.Addr {
+		if i >= 0 && !m.prefersWitnessAddr(record.Witnesses[i], w.Addr) {
 			continue
 		}
 		if i >= 0 {
@@ -321,6 +326,7 @@ func (m *Members) AddWitnesses(witnesses []Witness) error {
 func (m *Members) Leave(standaloneConfig ha.ClusterConfig, peerGuestIDs []string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	isCopy := !m.IsTrusted()
 	err := m.db.Update(func(tx *store.Tx) error {
 		err := lease.MigrateToSingleCore(tx, standaloneConfig, func(r ha.GuestRecord) bool {
 			id := seat.Of(r.Guest)
@@ -331,12 +337,16 @@ func (m *Members) Leave(standaloneConfig ha.ClusterConfig, peerGuestIDs []string
 		for _, id := range peerGuestIDs {
 			err = errors.Join(err, records.Guests.DeleteIfExists(tx, id),
 				records.FailoverWriteLossRecords.DeleteIfExists(tx, id), records.Verifications.DeleteIfExists(tx, id))
+			if isCopy { // the files may be older than these records say
+				err = errors.Join(err, records.LocalStates.DeleteIfExists(tx, id))
+			}
 		}
 		return err
 	})
 	if err != nil {
 		return fmt.Errorf("forget the cluster: %w", err)
 	}
+	m.expelledFrom = "" // this host may join again
 	m.setLocked(MembershipRecord{}, nil)
 	return nil
 }

@@ -139,14 +139,14 @@ func (m *Members) DialVoter(ctx context.Context, partner, to ha.NodeID, path int
 		return m.DialThirdVote(ctx, voter, vote.PurposeVote, string(partner))
 	}
 	if w, ok := record.Witness(to); ok {
-		return id.Dial(ctx, transport.DialTarget{Addr: w.Addr, Fingerprint: w.Fingerprint}, lease.ConnectionPurpose, "", lease.WitnessConnOptions())
+		return m.dialWitness(ctx, id, w, lease.ConnectionPurpose, "", lease.WitnessConnOptions())
 	}
 	peer, ok := m.Member(string(to))
 	paths := peer.allPaths()
 	if !ok || path >= len(paths) {
 		return nil, fmt.Errorf("connect to %s: its address is not known yet: %w", to, transport.ErrUnreachable)
 	}
-	conn, err := id.Dial(ctx, transport.DialTarget{Name: peer.Name, Addr: paths[path].Addr}, lease.ConnectionPurpose, "", lease.ConnOptions())
+	conn, err := m.connect(ctx, id, transport.DialTarget{Name: peer.Name, Addr: paths[path].Addr}, lease.ConnectionPurpose, "", lease.ConnOptions())
 	if err != nil {
 		return nil, err
 	}
@@ -164,7 +164,7 @@ func (m *Members) DialVoter(ctx context.Context, partner, to ha.NodeID, path int
 func (m *Members) DialThirdVote(ctx context.Context, voter, purpose, partner string) (*wire.Conn, error) {
 	record, id := m.MembershipAndTLSIdentity()
 	if w, ok := record.Witness(ha.NodeID(voter)); ok {
-		return id.Dial(ctx, transport.DialTarget{Addr: w.Addr, Fingerprint: w.Fingerprint}, purpose, partner, lease.WitnessConnOptions())
+		return m.dialWitness(ctx, id, w, purpose, partner, lease.WitnessConnOptions())
 	}
 	return m.Dial(ctx, voter, purpose, partner, lease.WitnessConnOptions())
 }
@@ -199,7 +199,7 @@ func (m *Members) dial(ctx context.Context, node, purpose, guest string, opts wi
 	var refused *wire.RefusedError
 	err = errHeartbeatOnly(node)
 	for _, addr := range dialOrder(m.peerPaths(node), bulk) {
-		conn, err = id.Dial(ctx, transport.DialTarget{Name: node, Addr: addr}, purpose, guest, opts)
+		conn, err = m.connect(ctx, id, transport.DialTarget{Name: node, Addr: addr}, purpose, guest, opts)
 		if err == nil && bulk && m.isHeartbeatOnly(conn.LocalAddr()) { // the path has had no lease connection yet, which would have shown this
 			conn.Close()
 			conn, err = nil, errHeartbeatOnly(node)

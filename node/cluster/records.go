@@ -30,6 +30,8 @@ type Member struct {
 	Advertised string `msgpack:"told,omitempty"`
 	// Paths lists all of the node's addresses if it has several, and is empty otherwise. See allPaths.
 	Paths []transport.Path `msgpack:"paths,omitempty"`
+	// Installation shuts out the earlier hosts of the name, whose certificates have lower numbers.
+	Installation uint64 `msgpack:"installation,omitempty"`
 }
 
 // Witness is a witness with which the cluster has enrolled.

@@ -68,11 +68,14 @@ func (r MembershipRecord) withRoster(roster *records.Roster, self string) Member
 	known := r.Members
 	r.Roster, r.Members = roster, nil
 	for _, m := range roster.Members {
-		member := Member{Name: m.Name, Addr: m.Addr}
-		if i := slices.IndexFunc(known, func(k Member) bool { return k.Name == m.Name }); i >= 0 {
+		member := Member{Name: m.Name, Addr: m.Addr, Installation: roster.Installations[m.Name]}
+		if i := slices.IndexFunc(known, func(k Member) bool { return k.Name == m.Name }); i >= 0 && known[i].Installation >= member.Installation {
 			member = known[i]
 		}
 		r.Members = append(r.Members, member)
+	}
+	for _, installation := range roster.Installations {
+		r.Joins = max(r.Joins, installation)
 	}
 	if !roster.Has(self) {
 		r.Members = slices.DeleteFunc(slices.Clone(known), func(k Member) bool { return k.Name != self })

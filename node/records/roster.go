@@ -2,6 +2,7 @@ package records
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -30,9 +31,10 @@ type Roster struct {
 	Version    uint64 `msgpack:"version"`
 
 	Members []RosterMember `msgpack:"members"`
-	// Expelled lists the removed nodes. Their names are never used again, because a node's third
-	// votes are identified by its name.
+	// Expelled lists the removed nodes whose names no other host has taken.
 	Expelled []string `msgpack:"expelled,omitempty"`
+	// Installations numbers the last host of each name that was used more than once. A later host has a higher number.
+	Installations map[string]uint64 `msgpack:"installations,omitempty"`
 	// Shrunk is set if the cluster is a pair again.
 	Shrunk bool `msgpack:"shrunk,omitempty"`
 
@@ -48,6 +50,8 @@ type Roster struct {
 type RosterMember struct {
 	Name string `msgpack:"name"`
 	Addr string `msgpack:"addr"`
+	// Token is the hash of the token with which the node has joined, so that two members cannot both accept it.
+	Token string `msgpack:"token,omitempty"`
 }
 
 // EtcdMember is a node that runs a member of the embedded etcd.
@@ -58,6 +62,8 @@ type EtcdMember struct {
 	// that of an earlier membership.
 	Added   uint64 `msgpack:"added"`
 	Learner bool   `msgpack:"learner,omitempty"`
+	// Installation is the node's entry in Roster.Installations when the member was added.
+	Installation uint64 `msgpack:"installation,omitempty"`
 }
 
 // ExternalEtcd describes an etcd that vmctl does not run. The certificates and the key are in PEM format.
@@ -92,17 +98,37 @@ func (r *Roster) Expel(node string) {
 	}
 }
 
-// MergeMembership applies the joins and removals that only other has, and reports whether there were any. Names are
-// never used twice, so the result does not depend on their order.
+// Readmit gives the name of a former member to a new host.
+func (r *Roster) Readmit(member RosterMember, installation uint64) {
+	r.Expel(member.Name)
+	r.Members, r.Expelled = append(r.Members, member), slices.DeleteFunc(slices.Clone(r.Expelled), func(node string) bool { return node == member.Name })
+	installations := map[string]uint64{}
+	maps.Copy(installations, r.Installations)
+	installations[member.Name], r.Installations = installation, installations
+}
+
+// IsOfFormerHost reports whether an etcd member belongs to a host whose name another one has taken.
+func (r *Roster) IsOfFormerHost(m EtcdMember) bool { return m.Installation != r.Installations[m.Node] }
+
+// MergeMembership applies the joins and removals that only other has, and reports whether there were any. A later host of a
+// name supersedes an earlier one, and a host's removal its join, so the result does not depend on their order.
 func (r *Roster) MergeMembership(other *Roster) (changed bool) {
 	for _, m := range other.Members {
-		if !r.Has(m.Name) && !slices.Contains(r.Expelled, m.Name) {
+		if other.Installations[m.Name] > r.Installations[m.Name] {
+			r.Readmit(m, other.Installations[m.Name])
+			changed = true
+		} else if !r.Has(m.Name) && !slices.Contains(r.Expelled, m.Name) {
 			r.Members, changed = append(slices.Clone(r.Members), m), true
 		}
 	}
 	for _, node := range other.Expelled {
-		changed = changed || !slices.Contains(r.Expelled, node)
-		r.Expel(node)
+		if other.Installations[node] > r.Installations[node] {
+			r.Readmit(RosterMember{Name: node}, other.Installations[node])
+		}
+		if other.Installations[node] == r.Installations[node] {
+			changed = changed || !slices.Contains(r.Expelled, node)
+			r.Expel(node)
+		}
 	}
 	return changed
 }

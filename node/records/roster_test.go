@@ -33,3 +33,20 @@ func TestMergeMembership(t *testing.T) {
 		}
 	}
 }
+
+func TestMergeOfAReusedName(t *testing.T) {
+	removed := Roster{Expelled: []string{"c"}}
+	replaced := removed
+	replaced.Readmit(RosterMember{Name: "c"}, 2)
+	removedAgain := replaced
+	removedAgain.Expel("c")
+	history := []Roster{{Members: []RosterMember{{Name: "c"}}}, removed, replaced, removedAgain}
+	for i, merged := range history {
+		for j := range history {
+			merged, want := merged, history[max(i, j)]
+			if merged.MergeMembership(&history[j]); merged.Has("c") != want.Has("c") || merged.Installations["c"] != want.Installations["c"] {
+				t.Errorf("steps %d and %d give %+v", i, j, merged)
+			}
+		}
+	}
+}

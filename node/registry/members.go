@@ -30,7 +30,7 @@ func HasQuorumWithout(roster *records.Roster, node string, silence func(node str
 		if m.Learner || m.Node == node {
 			continue
 		}
-		if members++; silence(m.Node) == 0 && roster.Has(m.Node) {
+		if members++; silence(m.Node) == 0 && roster.Has(m.Node) && !roster.IsOfFormerHost(m) {
 			reachable++
 		}
 	}
@@ -61,7 +61,7 @@ func planMembers(roster *records.Roster, leader string, failures map[string]int,
 			continue
 		}
 		isLost := silence(m.Node) > 0 && spare != "" && (m.Learner || silence(m.Node) > roster.ReprotectAfter)
-		if !roster.Has(m.Node) || isLost || silence(m.Node) == 0 && broken(m.Node) > brokenTimeout {
+		if !roster.Has(m.Node) || roster.IsOfFormerHost(m) || isLost || silence(m.Node) == 0 && broken(m.Node) > brokenTimeout {
 			return memberChange{remove: m.Node}
 		}
 		if isLearning = isLearning || m.Learner; surplus == "" || silence(m.Node) > 0 {
@@ -173,7 +173,7 @@ func (r *Registry) stepMembers(
 		failures[change.remove]++
 		_, err = s.MemberRemove(ctx, actual[change.remove].ID)
 	case change.add != "":
-		m := records.EtcdMember{Node: change.add, Addr: r.Cluster.AddrOf(change.add), Learner: true}
+		m := records.EtcdMember{Node: change.add, Addr: r.Cluster.AddrOf(change.add), Learner: true, Installation: roster.Installations[change.add]}
 		if _, err = s.MemberAddAsLearner(ctx, []string{peerURL(m.Addr)}); err == nil {
 			r.Log.Info("adding an etcd member", "node", change.add)
 			err = r.setMember(ctx, m.Node, &m)
@@ -212,4 +212,19 @@ func (r *Registry) handOverLeadership(ctx context.Context, roster *records.Roste
 		}
 	}
 	return err
+}
+
+// HasMovedMember reports whether the host of a member has another address now, and etcd does not work at the former one.
+func (r *Registry) HasMovedMember(ctx context.Context, addrOf func(node string) string) bool {
+	roster := r.Cluster.Roster()
+	problem, _ := r.Health()
+	return slices.ContainsFunc(roster.Etcd, func(m records.EtcdMember) bool {
+		if !roster.Has(m.Node) || roster.IsOfFormerHost(m) || m.Learner || m.Addr == addrOf(m.Node) {
+			return false
+		}
+		return problem != "" || r.do(ctx, roster, func(ctx context.Context, s session) error {
+			_, err := s.Status(ctx, clientURL(m.Addr))
+			return err
+		}) != nil
+	})
 }

@@ -88,7 +88,7 @@ func (r *Registry) memberConfig(roster *records.Roster) (MemberConfig, bool) {
 		return MemberConfig{}, false
 	}
 	i := slices.IndexFunc(roster.Etcd, func(m records.EtcdMember) bool { return m.Node == r.Node })
-	if i < 0 {
+	if i < 0 || roster.IsOfFormerHost(roster.Etcd[i]) {
 		return MemberConfig{}, false
 	}
 	self, token := roster.Etcd[i], fmt.Sprintf("%d-%s", roster.Generation, roster.Seed)
@@ -191,6 +191,10 @@ func (r *Registry) MemberProblem() string {
 func (r *Registry) superviseMember() {
 	r.memberMu.Lock()
 	defer r.memberMu.Unlock()
+	if !r.Cluster.IsTrusted() { // a copy of a member would vote a second time
+		r.stopMember()
+		return
+	}
 	config, wanted := r.memberConfig(r.Cluster.Roster())
 	if p := r.member; p != nil && p.dataDir == config.DataDir {
 		if info, err := os.Stat(r.logPath()); err == nil && info.Size() > maxLogSize {
@@ -229,6 +233,9 @@ const bootstrapTimeout = 20 * time.Second
 // Bootstrap stores the first roster of a generation, and has this node adopt it. Unless the roster
 // names an external etcd, it first creates one on this node. If it fails, nothing has changed.
 func (r *Registry) Bootstrap(ctx context.Context, roster *records.Roster) error {
+	for i, m := range roster.Etcd {
+		roster.Etcd[i].Installation = roster.Installations[m.Node]
+	}
 	err := r.bootstrap(ctx, roster)
 	if err != nil {
 		r.closeClient()

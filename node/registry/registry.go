@@ -36,6 +36,8 @@ type Membership interface {
 	AwaitRoster(context.Context)
 	// AddrOf returns a node's address.
 	AddrOf(node string) string
+	// IsTrusted is false while this node's state directory may be a copy.
+	IsTrusted() bool
 }
 
 // Registry is a node's access to etcd. It is safe for concurrent use.
@@ -72,6 +74,9 @@ func (r *Registry) open(roster *records.Roster) (session, error) {
 	id := r.Cluster.Identity()
 	if id == nil || roster == nil {
 		return session{}, errors.New("this node is not in a grown cluster")
+	}
+	if !r.Cluster.IsTrusted() {
+		return session{}, errors.New("the cluster does not accept this node's state directory")
 	}
 	prefix, endpoints := fmt.Sprintf("/vmctl/%s/%d-%s/", id.Cluster, roster.Generation, roster.Seed), r.endpoints(roster)
 	if len(endpoints) == 0 {
@@ -112,7 +117,7 @@ func (r *Registry) endpoints(roster *records.Roster) (urls []string) {
 		return roster.External.URLs
 	}
 	for _, m := range roster.Etcd {
-		if !m.Learner && (m.Node == r.Node || r.Silence(m.Node) == 0) {
+		if !m.Learner && !roster.IsOfFormerHost(m) && (m.Node == r.Node || r.Silence(m.Node) == 0) {
 			urls = append(urls, clientURL(m.Addr))
 		}
 	}
@@ -294,6 +299,9 @@ func (r *Registry) UpdateGuest(ctx context.Context, uuid string, decide func(all
 			if err != nil {
 				return err
 			}
+			if _, isKnown := all[uuid]; !isKnown { // it may have been pruned
+				all[uuid] = Entry{Seat: all[retiredKey].Seat, Owner: r.Node}
+			}
 			next, err := decide(all)
 			if err != nil {
 				return refusal{err}
@@ -303,6 +311,34 @@ func (r *Registry) UpdateGuest(ctx context.Context, uuid string, decide func(all
 				return err
 			}
 		}
+	})
+}
+
+// retiredKey stands in for a UUID. Its entry has the highest seat of all guests whose entries were pruned.
+const retiredKey = "retired"
+
+// maxPruned is below etcd's limit of operations in a transaction.
+const maxPruned = 100
+
+// PruneGuests deletes entries of removed guests. Every node must know retiredKey.
+func (r *Registry) PruneGuests(ctx context.Context) error {
+	return r.do(ctx, r.Cluster.Roster(), func(ctx context.Context, s session) error {
+		all, revision, err := s.readGuests(ctx)
+		retired, deletions := all[retiredKey], []clientv3.Op{}
+		for uuid, e := range all {
+			if e.Name == "" && uuid != retiredKey && len(deletions) < maxPruned {
+				retired.Seat, deletions = max(retired.Seat, e.Seat), append(deletions, clientv3.OpDelete(s.prefix+"guests/"+uuid))
+			}
+		}
+		if len(deletions) == 0 {
+			return err
+		}
+		data, err := msgpack.Marshal(retired)
+		if err == nil {
+			unchanged := clientv3.Compare(clientv3.ModRevision(s.prefix+"guests/").WithPrefix(), "<", revision+1)
+			_, err = s.Txn(ctx).If(unchanged).Then(append(deletions, clientv3.OpPut(s.prefix+"guests/"+retiredKey, string(data)))...).Commit()
+		}
+		return err
 	})
 }
 

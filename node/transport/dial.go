@@ -31,6 +31,7 @@ type DialTarget struct {
 	Name        string
 	Addr        string
 	Fingerprint []byte // pins the certificate of a witness
+	Gate        Gate   // may be nil
 }
 
 // Dial opens a mutual-TLS connection to a node or a witness. purpose selects the service at the
@@ -41,22 +42,40 @@ func (id *TLSIdentity) Dial(ctx context.Context, to DialTarget, purpose, guest s
 	if len(to.Fingerprint) > 0 {
 		check = verifyPinned(to.Fingerprint)
 	}
-	raw, err := dialTLS(ctx, to.Addr, &id.keyPair, check, dialTimeout)
+	var cert *x509.Certificate
+	raw, err := dialTLS(ctx, to.Addr, &id.keyPair, func(chain []*x509.Certificate) (err error) {
+		if err = check(chain); err == nil {
+			cert = chain[0]
+		}
+		return err
+	}, dialTimeout)
 	if err != nil {
 		return nil, err
 	}
 	hello := wire.Hello{Cluster: id.Cluster, Node: id.Node, Purpose: purpose, Guest: guest}
-	return exchangeHellos(raw, hello, opts, dialTimeout)
+	if to.Gate != nil {
+		hello.Lineage = to.Gate.Lineage()
+	}
+	conn, welcome, err := exchangeHellos(raw, hello, opts, dialTimeout)
+	if err != nil || to.Gate == nil {
+		return conn, err
+	}
+	if _, err := to.Gate.Admit(remoteOf(id.Cluster, to.Name, cert, welcome.Lineage)); err != nil {
+		conn.Close()
+		return nil, fmt.Errorf("connect to %s: %w (%v)", to.Addr, ErrUnreachable, err) // not wrapped, because it is no refusal of this end
+	}
+	return conn, nil
 }
 
-func exchangeHellos(raw net.Conn, hello wire.Hello, opts wire.Options, timeout time.Duration) (*wire.Conn, error) {
+func exchangeHellos(raw net.Conn, hello wire.Hello, opts wire.Options, timeout time.Duration) (*wire.Conn, wire.HelloReply, error) {
 	conn := wire.NewConn(raw, wire.Options{MaxFrame: opts.MaxFrame, ReadBufferSize: opts.ReadBufferSize, ReadTimeout: timeout, WriteTimeout: timeout})
-	if _, err := wire.ClientHandshake(conn, hello); err != nil {
+	welcome, err := wire.ClientHandshake(conn, hello)
+	if err != nil {
 		conn.Close()
-		return nil, err
+		return nil, welcome, err
 	}
 	conn.SetTimeouts(opts.ReadTimeout, opts.WriteTimeout)
-	return conn, nil
+	return conn, welcome, nil
 }
 
 // dialTLS establishes a mutual-TLS connection and verifies the server's certificate chain with

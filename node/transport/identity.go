@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
+	"strconv"
 	"time"
 )
 
@@ -78,7 +79,7 @@ func (s Credentials) issueIdentity(node string, key []byte) (*TLSIdentity, error
 		return nil, fmt.Errorf("read the node's key: %w", err)
 	}
 	s.Node, s.Key = node, key
-	if s.Cert, err = s.issue(node, &private.PublicKey); err != nil {
+	if s.Cert, err = s.issue(node, 0, &private.PublicKey); err != nil {
 		return nil, err
 	}
 	return ParseTLSIdentity(s)
@@ -112,7 +113,7 @@ func NewPrivateKeyDER() ([]byte, error) {
 }
 
 // issue signs a certificate for a node of this cluster.
-func (s Credentials) issue(node string, public *ecdsa.PublicKey) ([]byte, error) {
+func (s Credentials) issue(node string, installation uint64, public *ecdsa.PublicKey) ([]byte, error) {
 	authority, err := x509.ParseCertificate(s.CACert)
 	if err != nil {
 		return nil, fmt.Errorf("read the cluster's certificate: %w", err)
@@ -122,7 +123,9 @@ func (s Credentials) issue(node string, public *ecdsa.PublicKey) ([]byte, error)
 		return nil, fmt.Errorf("read the cluster's key: %w", err)
 	}
 	template := certificateTemplate(node, s.Cluster)
-	template.DNSNames = []string{node}
+	if template.DNSNames = []string{node}; installation != 0 {
+		template.Subject.SerialNumber = strconv.FormatUint(installation, 10)
+	}
 	template.KeyUsage = x509.KeyUsageDigitalSignature
 	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth}
 	der, err := x509.CreateCertificate(rand.Reader, template, authority, public, key)

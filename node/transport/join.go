@@ -27,6 +27,10 @@ type JoinRequest struct {
 	// Seats is set if the node can be a member of a grown cluster. GuestNames holds the hashes of its guests' names.
 	Seats      bool     `msgpack:"seats,omitempty"`
 	GuestNames []uint64 `msgpack:"guest_names,omitempty"`
+	// TakesNames is set if the node can take the name of a removed member of a grown cluster.
+	TakesNames bool `msgpack:"takes_names,omitempty"`
+	// Installation is not sent. The admitting member chooses it for the certificate.
+	Installation uint64 `msgpack:"-"`
 }
 
 // JoinReply admits a node to the cluster. Credentials holds the joining node's certificate and the
@@ -78,7 +82,7 @@ func (id *TLSIdentity) IssueJoinReply(request JoinRequest, clusterState []byte) 
 		return JoinReply{}, errors.New("read the joining node's key: not an ECDSA key")
 	}
 	creds := Credentials{Cluster: id.Cluster, ClusterName: id.ClusterName, CACert: id.CACert, CAKey: id.CAKey}
-	if creds.Cert, err = id.issue(request.Node, public); err != nil {
+	if creds.Cert, err = id.issue(request.Node, request.Installation, public); err != nil {
 		return JoinReply{}, err
 	}
 	return JoinReply{Credentials: creds, ClusterState: clusterState}, nil
@@ -116,7 +120,7 @@ func callPinned(ctx context.Context, addr string, cert *tls.Certificate, fingerp
 	if err != nil {
 		return err
 	}
-	conn, err := exchangeHellos(raw, hello, wire.Options{ReadTimeout: handshakeTimeout, WriteTimeout: handshakeTimeout}, handshakeTimeout)
+	conn, _, err := exchangeHellos(raw, hello, wire.Options{ReadTimeout: handshakeTimeout, WriteTimeout: handshakeTimeout}, handshakeTimeout)
 	if err != nil {
 		raw.Close()
 		return err

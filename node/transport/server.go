@@ -52,6 +52,7 @@ type ConnAuthorizer interface {
 type Server struct {
 	Self       string // name announced to clients
 	Authorizer ConnAuthorizer
+	Gate       Gate // may be nil
 	Handlers   map[string]ConnHandler
 	Options    wire.Options // applied after the handshake
 	LowMemory  bool         // omits a 64 KiB buffer per connection that speeds up bulk data
@@ -95,21 +96,28 @@ func (s *Server) serve(ctx context.Context, raw net.Conn, entry *throttle.Tracke
 	defer raw.Close()
 	stop := context.AfterFunc(ctx, func() { raw.Close() })
 	defer stop()
-	conn, hello, err := s.handshake(ctx, raw, entry)
+	release := func() bool { return true }
+	defer func() { release() }()
+	conn, hello, err := s.handshake(ctx, raw, entry, func(current context.Context) { release = context.AfterFunc(current, func() { raw.Close() }) })
 	if err != nil {
 		if logLimiter.Allow() {
 			s.Log.Info("connection refused", "from", raw.RemoteAddr().String(), "node", hello.Node, "purpose", hello.Purpose, "error", err)
 		}
 		return
 	}
-	if hello.Purpose != PurposeJoin && hello.Purpose != PurposeEnrol { // join and enrol clients stay unauthenticated
+	if isAuthenticated(hello) {
 		entry.Untrack()
 		conn.LimitReceivedFrameSize(0)
 	}
 	s.Handlers[hello.Purpose](ctx, conn, hello)
 }
 
-func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.TrackedConn) (*wire.Conn, wire.Hello, error) {
+func isAuthenticated(hello wire.Hello) bool {
+	return hello.Purpose != PurposeJoin && hello.Purpose != PurposeEnrol
+}
+
+// handshake calls onAdmitted with the result of the Gate.
+func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.TrackedConn, onAdmitted func(context.Context)) (*wire.Conn, wire.Hello, error) {
 	cert, err := s.Authorizer.Certificate()
 	if err != nil {
 		return nil, wire.Hello{}, err
@@ -134,12 +142,27 @@ func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.Tr
 	})
 	conn.LimitReceivedFrameSize(maxUnauthenticatedFrame)
 	chain := tlsConn.ConnectionState().PeerCertificates
-	hello, err := wire.ServerHandshake(conn, s.Self, func(h wire.Hello) error {
-		if s.Handlers[h.Purpose] == nil {
+	welcome, installation := wire.HelloReply{Node: s.Self}, uint64(0)
+	if s.Gate != nil {
+		welcome.Lineage = s.Gate.Lineage()
+	}
+	if len(chain) > 0 {
+		installation = installationOf(chain[0])
+	}
+	hello, err := wire.ServerHandshake(conn, welcome, func(h wire.Hello) error {
+		if h.Installation = installation; s.Handlers[h.Purpose] == nil {
 			return fmt.Errorf("this program does not serve connections for %q", h.Purpose)
 		}
-		return s.Authorizer.Authorize(h, chain)
+		if err := s.Authorizer.Authorize(h, chain); err != nil || s.Gate == nil || !isAuthenticated(h) {
+			return err
+		}
+		current, err := s.Gate.Admit(remoteOf(h.Cluster, h.Node, chain[0], h.Lineage))
+		if err == nil {
+			onAdmitted(current)
+		}
+		return err
 	})
+	hello.Installation = installation
 	if err != nil {
 		return nil, hello, err
 	}

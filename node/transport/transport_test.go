@@ -200,7 +200,7 @@ func TestNoCertificateNoService(t *testing.T) {
 		t.Fatal(err)
 	}
 	hello := wire.Hello{Cluster: a.id.Cluster, Node: "b", Purpose: purposeEcho}
-	if _, err := exchangeHellos(raw, hello, wire.Options{}, dialTimeout); !errors.Is(err, wire.ErrRefused) {
+	if _, _, err := exchangeHellos(raw, hello, wire.Options{}, dialTimeout); !errors.Is(err, wire.ErrRefused) {
 		t.Fatal(err)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"vmctl/ha"
@@ -21,10 +22,12 @@ type cluster struct {
 	// busy is the lock of the remaining fields. It is held from the arrival of a message until the
 	// resulting changes are on disk. Unlike a mutex, a channel lets a goroutine stop waiting when
 	// its connection drops, so goroutines do not pile up behind a stalled disk.
-	busy     chan struct{}
-	pairs    map[pair]*ha.Witness
-	expelled map[string]bool     // nil for a single pair
-	retired  map[retirement]bool // nil for a single pair
+	busy          chan struct{}
+	pairs         map[pair]*ha.Witness
+	expelled      map[string]bool     // nil for a single pair
+	retired       map[retirement]bool // nil for a single pair
+	installations map[string]uint64   // see records.Roster; nil for a single pair
+	voterID       ha.NodeID
 }
 
 // pair holds the names of two nodes, sorted.
@@ -38,7 +41,7 @@ func now() ha.Time { return ha.Time(boottime.NowNS()) }
 
 func (s *Service) newCluster(id, name string, t table, limits Limits) *cluster {
 	return &cluster{
-		service: s, id: id, name: name, table: t, limiter: limiter{Limits: limits},
+		service: s, voterID: t.voterID(s.ID), id: id, name: name, table: t, limiter: limiter{Limits: limits},
 		busy: make(chan struct{}, 1), pairs: map[pair]*ha.Witness{},
 	}
 }
@@ -63,7 +66,7 @@ func (c *cluster) addPair(p pair, records []ha.GuestRecord) error {
 		return fmt.Errorf("more than %d pairs: %w", maxPairs, errLimit)
 	}
 	w, err := ha.NewWitness(ha.WitnessSetup{
-		Self: c.table.voterID(c.service.ID), StartCount: c.service.StartCount, Timing: ha.DefaultLeaseTiming(),
+		Self: c.voterID, StartCount: c.service.StartCount, Timing: ha.DefaultLeaseTiming(),
 		Start: now(), Records: records, KeepTombstones: c.table.isSwept(),
 	})
 	if err == nil {
@@ -116,6 +119,8 @@ func (c *cluster) step(p pair, event ha.Event) (replies []ha.Message) {
 		switch a := action.(type) {
 		case ha.Send:
 			replies = append(replies, a.Message)
+		case ha.EraseGuestRecord:
+			c.forgetClaims(p, a.Guest)
 		case ha.DecisionExplanation:
 			c.service.Log.Info("vote", c.logArgs(p, "guest", a.Guest, "verdict", a.Verdict, "reason", a.Reason)...)
 		case ha.Alarm: // the writer logs a failing store once for all pairs
@@ -123,6 +128,17 @@ func (c *cluster) step(p pair, event ha.Event) (replies []ha.Message) {
 		}
 	}
 	return replies
+}
+
+// forgetClaims frees the claims of a guest whose record was deleted. Otherwise they would add up to the limit, and end all failovers.
+func (c *cluster) forgetClaims(p pair, guest ha.GuestID) {
+	before := len(c.limiter.claims)
+	if c.pairs[p].HasGuest(guest) {
+		return
+	}
+	if maps.DeleteFunc(c.limiter.claims, func(key claim, _ struct{}) bool { return key.pair == p && key.guest == guest }); len(c.limiter.claims) < before {
+		c.step(p, ha.ForgetGuest{Guest: guest})
+	}
 }
 
 func isDurable(action ha.Action) bool {

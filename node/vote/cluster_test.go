@@ -100,3 +100,19 @@ func TestADroppedLinkDoesNotWaitForTheDisk(t *testing.T) {
 		t.Errorf("the message of a dropped link: %v", err)
 	}
 }
+
+// TestClaimsEndWithTheirGuests fails over and removes more guests than a witness keeps claims of.
+func TestClaimsEndWithTheirGuests(t *testing.T) {
+	single, _ := openBoth(t, openDB(t))
+	single.limiter.Guests = 2
+	for i := range uint64(3) {
+		record := ha.GuestRecord{Guest: ha.GuestID(fmt.Sprint("g", i)), Epoch: 1, Rev: 1, Owner: "a", Standby: "b"}
+		renew(t, single, singlePair, 3*i+1, record)
+		if _, err := single.answer(t.Context(), singlePair, ha.OwnershipClaim{From: "b", Boot: 1, ID: i + 1, Guest: record.Guest, Epoch: 2}); err != nil {
+			t.Fatal(err)
+		}
+		record.Rev, record.Gone = 2, true
+		renew(t, single, singlePair, 3*i+2, record)
+		renew(t, single, singlePair, 3*i+3)
+	}
+}

@@ -12,6 +12,6 @@
 //     every lease from before that start has expired.
 //   - A seat is forgotten only when each host of its pair has retired it or is expelled, because a
 //     voter grants a lease for any seat that it does not know.
-//   - An expelled node never gets a vote again.
+//   - An expelled host never gets a vote again, even if another host takes its name.
 //   - A cluster that waits for the disk does not delay another cluster's renewals that need no write.
 package vote

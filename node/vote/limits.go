@@ -18,7 +18,7 @@ type Limits struct {
 	MessageRate int // messages per second and connection; 0 is unlimited
 	Elements    int // elements of one list in a message
 	Nodes       int // distinct node names since the voter's start
-	Guests      int // stored records; also limits the claims that the state machines never forget
+	Guests      int // stored records; also limits the claims that the state machines remember
 }
 
 // grownLimits applies to each grown cluster.
@@ -46,7 +46,7 @@ var errLimit = errors.New("the voter's per-cluster limit is exceeded")
 type limiter struct {
 	Limits
 
-	// The state machines never free these entries. The cluster's lock guards them.
+	// The state machines have an entry for each of these. The cluster's lock guards them.
 	nodes  []ha.NodeID
 	claims map[claim]struct{}
 
@@ -92,7 +92,7 @@ func (c *cluster) checkHeartbeat(p pair, m ha.Heartbeat) error {
 		for i := range list {
 			r := &list[i]
 			longest := max(len(r.Guest), len(r.Owner), len(r.Standby), len(r.Arbiter), len(r.Level), len(r.NextStandby), len(r.NextArbiter))
-		if err := checkIDLength(longest); err != nil {
+			if err := checkIDLength(longest); err != nil {
 				return err
 			}
 		}

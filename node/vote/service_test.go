@@ -154,7 +154,7 @@ func TestNoVoteWithoutTheDatabase(t *testing.T) {
 	must(t, v.db.Close())
 	must(t, a.conn.Send(heartbeatFrame, a.heartbeat(a.seat("g#1"), a.seat("h#1"))))
 	a.expectHangUp(unknownFrame, object{}) // an answer to the heartbeat would come first
-	if err := v.service.Expel("shop", []string{"a"}); err == nil {
+	if err := v.service.Expel("shop", []string{"a"}, nil); err == nil {
 		t.Error("an expulsion that was not stored has succeeded")
 	}
 }
@@ -182,7 +182,7 @@ func TestSweepClient(t *testing.T) {
 	b.obtainLease("g#1")
 	b.obtainLease("h#1")
 	conn := v.connect(wire.Hello{Cluster: "shop", Node: "a", Purpose: "vote-sweep"})
-	must(t, vote.Sweep(conn, []string{"b"}, func(held []vote.Seat) []vote.Seat {
+	must(t, vote.Sweep(conn, []string{"b"}, nil, func(held []vote.Seat) []vote.Seat {
 		if !slices.Equal(held, []vote.Seat{{Partner: "b", ID: "g#1"}, {Partner: "b", ID: "h#1"}}) {
 			t.Fatalf("the voter holds %v", held)
 		}
@@ -193,7 +193,7 @@ func TestSweepClient(t *testing.T) {
 
 func TestExpulsion(t *testing.T) {
 	for name, expel := range map[string]func(v *voter, node string){
-		"by the local agent": func(v *voter, node string) { must(v.t, v.service.Expel("shop", []string{node})) },
+		"by the local agent": func(v *voter, node string) { must(v.t, v.service.Expel("shop", []string{node}, nil)) },
 		"by a sweep":         func(v *voter, node string) { v.expectHeld("e", object{"expelled": []string{node}}) },
 	} {
 		t.Run(name, func(t *testing.T) {

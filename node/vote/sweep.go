@@ -2,7 +2,9 @@ package vote
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -21,6 +23,8 @@ type Seat struct {
 type sweepRequest struct {
 	Expelled []string `msgpack:"expelled,omitempty"`
 	Retired  []Seat   `msgpack:"retired,omitempty"`
+	// Installations says which host of each name the sender knows; see records.Roster.
+	Installations map[string]uint64 `msgpack:"installations,omitempty"`
 }
 
 // retirement records that a node will never use a seat again.
@@ -30,9 +34,9 @@ type retirement struct {
 }
 
 // Sweep tells a voter which nodes are expelled, and which of its records this node has retired.
-func Sweep(conn *wire.Conn, expelled []string, retiredOf func([]Seat) []Seat) error {
+func Sweep(conn *wire.Conn, expelled []string, installations map[string]uint64, retiredOf func([]Seat) []Seat) error {
 	var held []Seat
-	if err := transport.Call(conn, sweepRequest{Expelled: expelled}, &held); err != nil {
+	if err := transport.Call(conn, sweepRequest{Expelled: expelled, Installations: installations}, &held); err != nil {
 		return err
 	}
 	return transport.Call(conn, sweepRequest{Retired: retiredOf(held)}, &held)
@@ -44,18 +48,23 @@ func (s *Service) serveSweep(_ context.Context, conn *wire.Conn, hello wire.Hell
 	c, err := s.cluster(hello.Cluster)
 	for call := 0; call < 2 && err == nil; call++ {
 		var request sweepRequest
-		err = transport.ServeCall(conn, &request, func() (any, error) { return c.sweep(hello.Node, request) })
+		err = transport.ServeCall(conn, &request, func() (any, error) {
+			if c.isFormerHost(hello) {
+				return nil, errExpelled
+			}
+			return c.sweep(hello.Node, request)
+		})
 	}
 	if err != nil {
 		s.Log.Debug("cannot sweep the third votes", "node", hello.Node, "error", err)
 	}
 }
 
-// Expel durably refuses all further messages of the named nodes.
-func (s *Service) Expel(clusterID string, nodes []string) error {
+// Expel durably refuses all further messages of the named nodes, and of the hosts before the given installations.
+func (s *Service) Expel(clusterID string, nodes []string, installations map[string]uint64) error {
 	c, err := s.cluster(clusterID)
 	if err == nil {
-		_, err = c.sweep("", sweepRequest{Expelled: nodes})
+		_, err = c.sweep("", sweepRequest{Expelled: nodes, Installations: installations})
 	}
 	return err
 }
@@ -64,10 +73,18 @@ func (s *Service) Expel(clusterID string, nodes []string) error {
 func (c *cluster) sweep(node string, request sweepRequest) (held []Seat, _ error) {
 	c.lock()
 	defer c.unlock()
-	if c.expelled[node] {
+	if c.expelled[node] && request.Installations[node] <= c.installations[node] {
 		return nil, errExpelled
 	}
+	for name, installation := range request.Installations {
+		if err := c.readmit(name, installation); err != nil {
+			return nil, err
+		}
+	}
 	for _, name := range request.Expelled {
+		if request.Installations[name] < c.installations[name] { // the sender means an earlier host
+			continue
+		}
 		if err := c.expel(name); err != nil {
 			return nil, err
 		}
@@ -88,6 +105,9 @@ func (c *cluster) sweep(node string, request sweepRequest) (held []Seat, _ error
 				held = append(held, Seat{p[1-i], id})
 			}
 		}
+		if w.GuestCount() == 0 && (c.expelled[p[0]] || c.expelled[p[1]]) {
+			delete(c.pairs, p)
+		}
 	}
 	return held, nil
 }
@@ -107,6 +127,43 @@ func (c *cluster) expel(node string) error {
 		c.expelled[node] = true
 	}
 	return err
+}
+
+// readmit gives a name to a later host, which has retired no seat yet.
+func (c *cluster) readmit(node string, installation uint64) error {
+	if installation <= c.installations[node] {
+		return nil
+	}
+	if !isValidName(node) || len(c.installations) >= maxExpelled {
+		return fmt.Errorf("cannot readmit %.70q: the name is invalid, or more than %d names were used again", node, maxExpelled)
+	}
+	err := c.service.writer.persist(func(tx *store.Tx) error {
+		_, err := installationRows.Put(tx, c.id+"/"+node, installation)
+		return errors.Join(err, expelledRows.DeleteIfExists(tx, c.id+"/"+node))
+	})
+	if err == nil {
+		c.installations[node] = installation
+		delete(c.expelled, node)
+		maps.DeleteFunc(c.retired, func(r retirement, _ bool) bool { return r.node == node })
+	}
+	return err
+}
+
+func (c *cluster) isFormerHost(hello wire.Hello) bool {
+	c.lock()
+	defer c.unlock()
+	return hello.Installation < c.installations[hello.Node]
+}
+
+func (c *cluster) loadInstallations() error {
+	c.installations = map[string]uint64{}
+	return c.service.DB.View(func(tx *store.Tx) error {
+		rows, err := installationRows.List(tx, c.id+"/")
+		for _, row := range rows {
+			c.installations[strings.TrimPrefix(row.Key, c.id+"/")] = row.Value
+		}
+		return err
+	})
 }
 
 func (c *cluster) loadExpelled() error {

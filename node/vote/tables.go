@@ -1,6 +1,7 @@
 package vote
 
 import (
+	"errors"
 	"strings"
 
 	"vmctl/ha"
@@ -8,10 +9,19 @@ import (
 )
 
 var (
-	leaseRows    = store.NewTable[ha.GuestRecord]("leases") // key: cluster/guest
-	seatRows     = store.NewTable[ha.GuestRecord]("votes")  // key: cluster/node/node/seat
-	expelledRows = store.NewTable[bool]("votes-expelled")   // key: cluster/node
+	leaseRows        = store.NewTable[ha.GuestRecord]("leases")      // key: cluster/guest
+	seatRows         = store.NewTable[ha.GuestRecord]("votes")       // key: cluster/node/node/seat
+	expelledRows     = store.NewTable[bool]("votes-expelled")        // key: cluster/node
+	installationRows = store.NewTable[uint64]("votes-installations") // key: cluster/node
 )
+
+func deleteRows[T any](tx *store.Tx, table store.Table[T], cluster string) error {
+	rows, err := table.List(tx, cluster+"/")
+	for _, row := range rows {
+		err = errors.Join(err, table.Delete(tx, row.Key))
+	}
+	return err
+}
 
 // A table is the stored form of a cluster's votes. A cluster that grows or shrinks has votes in both
 // tables for a while. It knows them as two unrelated voters, so they share no state.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"regexp"
 	"strings"
 	"sync"
 
@@ -26,13 +27,24 @@ const idPrefix = "vote:"
 // ID returns the ID under which a node or a witness votes.
 func ID(nodeOrWitnessID string) ha.NodeID { return ha.NodeID(idPrefix + nodeOrWitnessID) }
 
-// Voter is the inverse of ID. ok is false for a witness that serves a single pair.
-func Voter(id ha.NodeID) (nodeOrWitnessID string, ok bool) {
-	return strings.CutPrefix(string(id), idPrefix)
+// InstalledID is like ID for a name that earlier hosts may have had. Their votes are lost, so each host is a voter of its own.
+func InstalledID(node string, installation uint64) ha.NodeID {
+	if installation == 0 {
+		return ID(node)
+	}
+	return ID(fmt.Sprint(node, "@", installation))
 }
 
-// WithPlainNames removes the prefix of voter IDs from a message for the user.
-func WithPlainNames(text string) string { return strings.ReplaceAll(text, idPrefix, "") }
+// Voter is the inverse of ID and InstalledID. ok is false for a witness that serves a single pair.
+func Voter(id ha.NodeID) (nodeOrWitnessID string, ok bool) {
+	name, _, _ := strings.Cut(string(id), "@")
+	return strings.CutPrefix(name, idPrefix)
+}
+
+var idPattern = regexp.MustCompile(idPrefix + `([a-z0-9.-]*)(@\d+)?`)
+
+// WithPlainNames replaces the voter IDs in a message for the user with names.
+func WithPlainNames(text string) string { return idPattern.ReplaceAllString(text, "$1") }
 
 // Service is the voter of one agent or witness. It is safe for concurrent use.
 type Service struct {
@@ -63,6 +75,9 @@ func (s *Service) serveVotes(ctx context.Context, conn *wire.Conn, hello wire.He
 	if err == nil && (!isValidName(hello.Node) || !isValidName(hello.Guest)) {
 		err = errors.New("the pair's names are invalid")
 	}
+	if err == nil && c.isFormerHost(hello) {
+		err = errExpelled
+	}
 	if err != nil {
 		s.Log.Debug("connection refused", "cluster", hello.Cluster, "node", hello.Node, "partner", hello.Guest, "error", err)
 		return
@@ -79,11 +94,31 @@ func (s *Service) cluster(id string) (*cluster, error) {
 	}
 	c := s.newCluster(id, id, seatTable{}, grownLimits)
 	c.retired = map[retirement]bool{}
-	if err := errors.Join(c.loadPairs(), c.loadExpelled()); err != nil {
+	if err := errors.Join(c.loadPairs(), c.loadExpelled(), c.loadInstallations()); err != nil {
 		return nil, fmt.Errorf("load the third votes: %w", err)
 	}
 	s.grown[id] = c
 	return c, nil
+}
+
+// SetID changes the ID under which an agent votes from now on.
+func (s *Service) SetID(id ha.NodeID) {
+	s.lock()
+	defer s.mu.Unlock()
+	if s.ID != id {
+		s.ID = id
+		clear(s.grown)
+	}
+}
+
+// Forget deletes the votes that an agent has from an earlier membership of a cluster. It must not be a member now.
+func (s *Service) Forget(clusterID string) error {
+	s.lock()
+	defer s.mu.Unlock()
+	delete(s.grown, clusterID)
+	return s.DB.UpdateIfChanged(func(tx *store.Tx) error {
+		return errors.Join(deleteRows(tx, seatRows, clusterID), deleteRows(tx, expelledRows, clusterID), deleteRows(tx, installationRows, clusterID))
+	})
 }
 
 // OpenSinglePair loads the votes of a cluster that has not grown, so that ServeSinglePair serves it. A

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"vmctl/ha"
+	"vmctl/ha/wire"
 	"vmctl/store"
 )
 
@@ -85,5 +86,22 @@ func TestAThirdVoteGrantsAFastClaimOnlyOfAGatedSeat(t *testing.T) {
 		if reply.Verdict != want || reply.OK != gated {
 			t.Errorf("gated %t: %+v", gated, reply)
 		}
+	}
+}
+
+func TestANewHostTakesAnExpelledName(t *testing.T) {
+	db := votedFor(t, "g#1")
+	removal := sweepRequest{Expelled: []string{"a"}}
+	for i, step := range []struct {
+		node    string
+		request sweepRequest
+	}{{"b", removal}, {"a", sweepRequest{Installations: map[string]uint64{"a": 2}}}, {"b", removal}} { // b has missed the join
+		if _, err := start(t, db, uint64(2+i)).sweep(step.node, step.request); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c := start(t, db, 5)
+	if c.expelled["a"] || c.isFormerHost(wire.Hello{Node: "a", Installation: 2}) || !c.isFormerHost(wire.Hello{Node: "a", Installation: 1}) {
+		t.Errorf("the voter has expelled %v, and knows the installations %v", c.expelled, c.installations)
 	}
 }

@@ -18,7 +18,9 @@ import (
 	"vmctl/ha/wire"
 	"vmctl/node/lease"
 	"vmctl/node/model"
+	"vmctl/node/task"
 	"vmctl/node/transport"
+	"vmctl/node/transport/lineage"
 	"vmctl/node/vote"
 	"vmctl/store"
 )
@@ -88,7 +90,10 @@ var (
 	clusterTable = store.NewTable[clusterRecord]("clusters")
 )
 
-const selfKey = "this"
+const (
+	selfKey      = "this"
+	databaseName = "witness.db"
+)
 
 // witnessServer serves enrolled clusters.
 type witnessServer struct {
@@ -96,6 +101,7 @@ type witnessServer struct {
 	db     *store.DB
 	self   selfRecord
 	votes  *vote.Service
+	gate   *lineage.Gate
 
 	enrolments chan struct{} // one element per enrolment in progress
 	enrolMu    sync.Mutex    // serializes enrolments, from checking the token to storing the cluster
@@ -113,7 +119,7 @@ func Run(ctx context.Context, config Config, onListening func(addr string)) (err
 	if err := os.MkdirAll(config.StateDir, 0o700); err != nil {
 		return fmt.Errorf("create the state directory: %w", err)
 	}
-	db, err := store.Open(filepath.Join(config.StateDir, "witness.db"), store.Options{Log: config.Log})
+	db, err := store.Open(filepath.Join(config.StateDir, databaseName), store.Options{Log: config.Log})
 	if errors.Is(err, store.ErrLocked) {
 		return model.Errorf(model.Conflict, "start the witness: %v", err).WithHint("Another witness uses this --state-dir.")
 	}
@@ -141,6 +147,9 @@ func newWitness(config Config, db *store.DB) (*witnessServer, error) {
 	if err := w.loadIdentity(); err != nil {
 		return nil, err
 	}
+	if err := w.startGate(); err != nil {
+		return nil, err
+	}
 	w.votes = &vote.Service{DB: db, ID: vote.ID(w.self.ID), StartCount: w.self.Boot, Log: config.Log, OnFatalStoreError: w.stopForStore}
 	if err := w.openClusters(); err != nil {
 		return nil, err
@@ -149,6 +158,20 @@ func newWitness(config Config, db *store.DB) (*witnessServer, error) {
 		return nil, err
 	}
 	return w, nil
+}
+
+// startGate refuses a copy of a running witness. The nodes judge a directory that has merely moved, when they connect.
+func (w *witnessServer) startGate() error {
+	w.gate = lineage.New(w.db)
+	if err := w.gate.Start(lineage.PlaceOf(filepath.Join(w.config.StateDir, databaseName)), true); err != nil {
+		return err
+	}
+	if w.gate.Standing().IsFinal() {
+		return model.Errorf(model.Unsafe, "start the witness: %s is a copy that was made while the witness ran, so it may lack votes", w.config.StateDir).
+			WithHint("Empty the directory, start the witness, and add it to each cluster with `vmctl witness token` and `vmctl witness add`.")
+	}
+	w.gate.ChangeStanding(lineage.Trusted)
+	return nil
 }
 
 // serve accepts connections until ctx is done or the store fails permanently.
@@ -163,11 +186,13 @@ func (w *witnessServer) serve(ctx context.Context, listener net.Listener) error 
 	server := &transport.Server{
 		Self:       w.self.Name,
 		Authorizer: transport.WitnessAuthorizer{KeyPair: keyPair, LookupCA: w.lookupCA},
+		Gate:       w.gate,
 		Handlers:   handlers,
 		Options:    connOptions,
 		LowMemory:  true,
 		Log:        w.config.Log,
 	}
+	defer task.Start(context.WithoutCancel(ctx), func(ctx context.Context) { w.gate.Run(ctx, false) })() // outlasts the last vote
 	ctx, w.stopServing = context.WithCancel(ctx)
 	defer w.stopServing()
 	err = server.Serve(ctx, listener) // waits for all connections, and so for all writes

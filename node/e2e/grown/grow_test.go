@@ -25,7 +25,7 @@ func TestGrowLoseAHostAndShrink(t *testing.T) {
 	for _, command := range []string{"cluster shrink", "cluster rebuild", "cluster set --reprotect-after 5s"} {
 		c.expectRefusal(c.A, command, "has not grown")
 	}
-	c.expectRefusal(c.A, "cluster remove b", "a pair has no such command")
+	c.expectRefusal(c.A, "cluster remove b", "a pair can remove only a host that is off")
 
 	step("grow")
 	c.run(c.A, "cluster grow")
@@ -143,9 +143,6 @@ func TestRemoveALiveHost(t *testing.T) {
 	})
 	if out := c.run(third, "vm ls"); strings.Contains(out, "scale") || third.QEMUPID(t.Context(), scale.UUID) != 0 {
 		t.Errorf("the removed host still has a guest of the cluster:\n%s", out)
-	}
-	if err := third.JoinVia(t.Context(), c.A); !strings.Contains(fmt.Sprint(err), "never uses a name twice") {
-		t.Fatalf("the removed host has joined again with the result %v", err)
 	}
 	c.powerCut(third)
 	if v := c.waitForPair("scale", c.A, c.B); v.Booted {

@@ -340,3 +340,5 @@ func TestMemberIsAdded(t *testing.T) {
 		t.Errorf("the nodes have the directories %q", dirs)
 	}
 }
+
+func (membership) IsTrusted() bool { return true }

@@ -41,6 +41,9 @@ func (rn *Runner) Run(ctx context.Context) {
 	defer waitForShutdown(&jobs)
 	workers := map[string]*targetWorker{}
 	task.Every(ctx, schedulerInterval, func() {
+		if !rn.Peers.IsTrusted() {
+			return
+		}
 		targets, err := rn.catalog.targets()
 		if err != nil {
 			rn.Log.Warn("cannot read the list of backup targets", "error", err)

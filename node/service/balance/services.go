@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/records"
 	"vmctl/node/cluster"
 	"vmctl/node/peerapi"
+	"vmctl/node/records"
 	"vmctl/node/task"
 	"vmctl/vm/network"
 	"vmctl/vm/specs"
@@ -96,6 +96,9 @@ func (b *Balancer) RunLoadBalancedServices(ctx context.Context) {
 		all, err := b.Services(ctx, true)
 		if err != nil {
 			return
+		}
+		if !b.Peers.IsTrusted() {
+			all = nil
 		}
 		for name, k := range running {
 			if !slices.ContainsFunc(all, func(s api.LoadBalancedService) bool { return s.Name == name }) {

@@ -38,6 +38,7 @@ func NewAdopter(base service.Base, core *lease.Driver, votes *vote.Service, leas
 // LoadCore builds the lease state machine (ha.LeaseCore) from the stored lease records.
 func (a *Adopter) LoadCore() error {
 	roster := a.Peers.Members.Roster()
+	a.setVoterID(roster)
 	owned, err := a.core.Load(a.Node, a.Self.Record().Boot, roster.IsActive())
 	if err != nil {
 		return err
@@ -67,6 +68,12 @@ func (a *Adopter) LoadCore() error {
 		g.WakeWaiters() // trigger each guest's reconcile loop only after all guests are loaded
 	}
 	return nil
+}
+
+func (a *Adopter) setVoterID(roster *records.Roster) {
+	if roster != nil {
+		a.votes.SetID(vote.InstalledID(a.Node, roster.Installations[a.Node]))
+	}
 }
 
 // joinBits splits a node's incarnation number, which tells the other voters that the node's
@@ -116,8 +123,22 @@ func (a *Adopter) AdoptRoster(ctx context.Context, roster *records.Roster) error
 		removed := *roster
 		removed.Shrunk, roster = false, &removed
 	}
-	if err := a.votes.Expel(id.Cluster, roster.Expelled); err != nil {
+	if err := a.votes.Expel(id.Cluster, roster.Expelled, roster.Installations); err != nil {
 		return err
+	}
+	for _, node := range a.Peers.Names() {
+		if member, _ := a.Peers.Members.Member(node); member.Installation < roster.Installations[node] { // this node has missed the removal
+			if err := a.Peers.Monitor.Forget(node); err != nil {
+				return err
+			}
+		}
+	}
+	for _, g := range a.Guests.List() { // a host that takes the partner's name has no replica
+		now := g.State()
+		isNew := old != nil && old.Installations[now.Partner()] < roster.Installations[now.Partner()]
+		if isNew && now.IsOwner() && !now.IsRunning() {
+			g.OutdatePeerReplicaAsync(a.core)
+		}
 	}
 	formerPeers, adopt := a.Peers.Names(), func() error { return a.Peers.Members.AdoptRoster(roster) }
 	var err error
@@ -146,7 +167,7 @@ const catchUpTimeout = 3 * time.Second
 // CatchUp learns what has happened in a grown cluster while this agent was down. Until then the node
 // takes all others for unreachable, and itself for the owner of guests that have failed over, so it must serve no command.
 func (a *Adopter) CatchUp(ctx context.Context) {
-	if !a.Peers.Members.IsGrown() {
+	if !a.Peers.Members.IsGrown() || !a.Peers.Members.IsTrusted() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)

@@ -65,6 +65,7 @@ func (s *Service) Grow(ctx context.Context, options api.GrowOptions) (api.Cluste
 	roster := &records.Roster{Witness: string(core.Cluster.Witness), Lease: core.Cluster.Lease, ReprotectAfter: defaultReprotectAfter}
 	if former := s.Peers.Members.Roster(); former != nil {
 		roster.Generation, roster.Expelled, roster.ReprotectAfter = former.Generation, former.Expelled, former.ReprotectAfter
+		roster.Installations = former.Installations
 	}
 	roster.Members = []records.RosterMember{{Name: s.Node, Addr: s.Peers.Members.OwnDialableAddr()}, {Name: peer.Name, Addr: peer.Addr}}
 	if err := s.bootstrap(ctx, roster, options.Etcd); err != nil {

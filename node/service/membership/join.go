@@ -61,8 +61,11 @@ func (s *Service) Init(ctx context.Context, clusterName string) (api.Cluster, er
 }
 
 // NewToken creates a token with which another node can join the cluster.
-func (s *Service) NewToken(context.Context) (api.JoinToken, error) {
+func (s *Service) NewToken(ctx context.Context) (api.JoinToken, error) {
 	token, expires, err := s.Peers.Members.NewJoinToken()
+	if parsed, failure := transport.ParseOneTimeToken(token, transport.JoinToken); failure == nil {
+		s.Peers.ShareToken(ctx, parsed.Secret)
+	}
 	return api.JoinToken{Token: token, Expires: api.Time{Time: expires}, Command: transport.CommandForToken(token, transport.JoinToken)}, err
 }
 
@@ -72,8 +75,13 @@ func (s *Service) Join(ctx context.Context, addr, token string) (api.Cluster, er
 	if err = cmp.Or(err, transport.CheckAddr(addr, transport.NodePort)); err != nil {
 		return api.Cluster{}, api.Errorf(api.Usage, "join: %v", err)
 	}
-	if peer, paired := s.Peers.Members.Peer(); paired && !s.Peers.IsReachable(peer.Name) {
+	if s.Peers.Members.Gate().Standing().IsFinal() {
+		err = s.Leave(ctx)
+	} else if len(s.Peers.Reachable()) < len(s.Peers.Names()) {
 		return s.reconnect(ctx, addr)
+	}
+	if err != nil {
+		return api.Cluster{}, err
 	}
 	mode, err := s.enter(ctx, addr, token)
 	if err != nil {
@@ -99,6 +107,10 @@ func (s *Service) enter(ctx context.Context, addr, token string) (mode ha.Tiebre
 	admission, err := s.Peers.Members.RequestAdmission(ctx, addr, token, names)
 	var dropped []string
 	discard := func(tx *store.Tx) (err error) { dropped, err = cluster.DiscardOwnSettings(tx); return err }
+	if clusterID, roster := admission.Roster(); err == nil { // this host may have been a member before
+		s.adopter.setVoterID(roster)
+		err = s.adopter.votes.Forget(clusterID)
+	}
 	if err == nil {
 		err = s.adopter.reloadCoreAfter(context.WithoutCancel(ctx), admission.Joins(), func() error { return s.Peers.Members.Enter(admission, discard) })
 	}
@@ -112,10 +124,10 @@ func (s *Service) enter(ctx context.Context, addr, token string) (mode ha.Tiebre
 	return mode, err
 }
 
-// reconnect finds the peer at a new address. It is needed when both hosts have changed address, so
-// that neither can notify the other.
+// reconnect finds a member at a new address. It is needed when all hosts have changed address, so
+// that none can notify the others.
 func (s *Service) reconnect(ctx context.Context, addr string) (api.Cluster, error) {
-	if err := s.Peers.Members.SetPeerAddr(ctx, addr); err != nil {
+	if err := s.Peers.Reconnect(ctx, addr); err != nil {
 		return api.Cluster{}, err
 	}
 	s.Peers.TriggerSync()
@@ -174,6 +186,9 @@ func (s *Service) ServeJoin(ctx context.Context, conn *wire.Conn, _ wire.Hello) 
 		if s.Peers.Members.IsGrown() {
 			return s.admitToRoster(ctx, request, conn)
 		}
+		if err := s.checkPeerIsGone(ctx, request); err != nil {
+			return nil, err
+		}
 		reply, err := s.Peers.Members.AdmitJoiningNode(request, conn.RemoteAddr(), s.mode(ctx))
 		if err != nil {
 			return nil, err
@@ -221,26 +236,33 @@ func (s *Service) invalidateStoppedReplicas() {
 
 // admitToRoster handles another node's request to join a grown cluster.
 func (s *Service) admitToRoster(ctx context.Context, request transport.JoinRequest, conn *wire.Conn) (transport.JoinReply, error) {
+	s.Peers.ShareToken(ctx, request.Secret)
+	defer s.Peers.ShareToken(ctx, request.Secret)
 	reply, err := s.Peers.Members.AdmitToRoster(request, conn.RemoteAddr(), func(member records.RosterMember, isRepeated bool) error {
 		if err := s.checkMayJoin(ctx, request); err != nil {
 			return err
 		}
-		return s.registry.UpdateRoster(ctx, func(roster *records.Roster) error {
+		return s.updateRosterSoon(ctx, func(roster *records.Roster) error {
+			isRepeated = isRepeated || slices.ContainsFunc(roster.Members, func(m records.RosterMember) bool { return m == member })
 			switch {
 			case roster.Shrunk:
 				return errNotGrown("join")
 			case roster.Has(member.Name) && isRepeated && !s.Peers.Monitor.HasAdvertised(member.Name): // the first reply was lost
 				return nil
+			case slices.ContainsFunc(roster.Members, func(m records.RosterMember) bool { return m.Token == member.Token }):
+				return api.Errorf(api.Unsafe, "the token was used already; create a new one with `vmctl cluster token`")
 			case roster.Has(member.Name) && !s.Peers.Monitor.HasAdvertised(member.Name):
 				return api.Errorf(api.Conflict, "a node named %s has joined, but this node has never heard from it", member.Name).
-					WithHint("If that join was interrupted, repeat it with the same token. " +
-						"Otherwise set another `name` in /etc/vmctl/vmctl.yaml, and restart the agent.")
-			case roster.Has(member.Name) || slices.Contains(roster.Expelled, member.Name):
-				return api.Errorf(api.Conflict, "this cluster has or had a node named %s, and never uses a name twice", member.Name).
-					WithHint("Set another `name` in /etc/vmctl/vmctl.yaml, and restart the agent. "+
-						"If this host replaces that node, also run `vmctl cluster remove %s` on a member.", member.Name)
+					WithHint("If that join was interrupted, repeat it with the same token, "+
+						"or run `vmctl cluster remove %s --confirm-off` on a member.", member.Name)
+			case roster.Has(member.Name):
+				return api.Errorf(api.Conflict, "this cluster already has a node named %s", member.Name).
+					WithHint("If this host replaces it, first run `vmctl cluster remove %s --confirm-off` on a member. "+
+						"Otherwise set another `name` in /etc/vmctl/vmctl.yaml, and restart the agent.", member.Name)
 			case len(roster.Members) >= cluster.MaxNodes:
 				return api.Errorf(api.Conflict, "the cluster has %d nodes, which is the limit", len(roster.Members))
+			case slices.Contains(roster.Expelled, member.Name):
+				return s.readmit(ctx, roster, member, request)
 			}
 			roster.Members = append(roster.Members, member)
 			return nil

@@ -30,11 +30,12 @@ func (s *Service) Leave(ctx context.Context) error {
 	if id == nil {
 		return api.Errorf(api.Conflict, "leave the cluster: this node is not in a cluster").WithHint("There is nothing to do.")
 	}
-	if record.Roster.IsActive() && len(s.Peers.Reachable()) > 0 {
+	isTrusted := s.Peers.Members.IsTrusted()
+	if isTrusted && record.Roster.IsActive() && len(s.Peers.Reachable()) > 0 {
 		return api.Errorf(api.Conflict, "leave the cluster: the other nodes depend on this one").
 			WithHint("Run `vmctl node maintenance on` here, and then `vmctl cluster remove %s` on another node.", s.Node)
 	}
-	if record.Roster.IsActive() {
+	if isTrusted && record.Roster.IsActive() {
 		if s.awaitStartupGrace(ctx); ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -52,6 +53,11 @@ func (s *Service) Leave(ctx context.Context) error {
 	s.Journal.Record(events.Warning, "cluster-left", "", "left cluster "+record.Identity.ClusterName)
 	for _, g := range foreign {
 		g.MarkLeftCluster()
+	}
+	if err := s.Peers.Members.Gate().Reset(); err != nil {
+		return err
+	}
+	for _, g := range foreign {
 		select {
 		case <-g.CleanupDone():
 		case <-ctx.Done():
@@ -78,6 +84,10 @@ func (s *Service) awaitStartupGrace(ctx context.Context) {
 // reappear.
 func (s *Service) forgetCluster(ctx context.Context) (foreign []*guest.Guest, err error) {
 	defer s.Peers.Syncer.SuspendPeerRecordMerges()()
+	if !s.Peers.Members.IsTrusted() { // any of the guests may run elsewhere
+		foreign = s.Guests.List()
+		return foreign, s.becomeStandalone(ctx, foreign)
+	}
 	for _, g := range s.Guests.List() {
 		// In a grown cluster, a guest without a lease may run elsewhere, so it counts as another node's.
 		now := g.State()
@@ -141,7 +151,7 @@ func (s *Service) checkCanLeave(g *guest.Guest) error {
 			"If node %s is lost and will not come back, fail the guest over with `vmctl ha promote %s --confirm-peer-off`.", name, owner, name)
 }
 
-// RemoveNode expels a node from a grown cluster.
+// RemoveNode expels a node from a grown cluster, or shuts out the dead host of a pair.
 func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) (api.Cluster, error) {
 	attempt := "remove node " + node
 	_, isMember := s.Peers.Members.Member(node)
@@ -160,12 +170,17 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 		}
 	}
 	switch {
-	case !s.Peers.Members.IsGrown():
-		return api.Cluster{}, api.Errorf(api.Conflict, "%s: a pair has no such command", attempt).WithHint("See `vmctl cluster leave --help`.")
+	case s.Peers.Members.Identity() == nil:
+		return api.Cluster{}, cluster.NotInClusterError(attempt)
+	case !s.Peers.Members.IsTrusted():
+		return api.Cluster{}, api.Errorf(api.Unsafe, "%s: the cluster does not accept this node's state directory", attempt).WithHint("See `vmctl status`.")
 	case !isMember:
 		return api.Cluster{}, api.Errorf(api.NotFound, "no node is named %.70q", node).WithHint("`vmctl cluster status` lists them.")
 	case node == s.Node:
 		return api.Cluster{}, api.Errorf(api.Conflict, "%s: that is this node", attempt).WithHint("Run the command on another node.")
+	case isUp && !s.Peers.Members.IsGrown():
+		return api.Cluster{}, api.Errorf(api.Conflict, "%s: it answers, and a pair can remove only a host that is off", attempt).
+			WithHint("See `vmctl cluster leave --help`.")
 	case isUp && confirmOff:
 		return api.Cluster{}, api.Errorf(api.Unsafe, "%s: it answers, so it is not off", attempt)
 	case isUp && (len(owned) > 0 || s.Peers.Monitor.MemberState(node) != api.MemberMaintenance):
@@ -177,6 +192,9 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 	case !isUp && !confirmOff:
 		return api.Cluster{}, api.Errorf(api.Unsafe, "%s: it does not answer, and may still run guests", attempt).
 			WithHint("Make sure that the host is off and stays off, then give --confirm-off.")
+	}
+	if !s.Peers.Members.IsGrown() {
+		return s.removePeer(ctx, node, owned)
 	}
 	var warnings []string
 	var err error

@@ -13,7 +13,6 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/api"
-	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/node/registry"
@@ -115,7 +114,7 @@ func (a *Adopter) applySetting(ctx context.Context, etcd *registry.Registry, att
 	record, _ := a.Peers.Members.MembershipAndTLSIdentity()
 	if witness, ok := record.Witness(value.Witness); ok {
 		witness.Addr = value.WitnessAddr
-		if err := a.Peers.Members.AddWitnesses([]cluster.Witness{witness}); err != nil {
+		if err := a.Peers.Members.SetWitness(witness); err != nil {
 			return err
 		}
 	}

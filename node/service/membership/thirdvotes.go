@@ -3,6 +3,7 @@ package membership
 import (
 	"cmp"
 	"context"
+	"net"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -117,12 +118,15 @@ type voterSituation struct {
 	tolerated        []string // those that have only just stopped answering
 	existing         []string
 	witness          string
+	isWitnessShared  bool // the witness runs on the host of one of the two nodes
+	installations    map[string]uint64
 }
 
 func (t *ThirdVotes) situation(roster *records.Roster, partner string) voterSituation {
 	s := voterSituation{
 		pair:             min(t.Node, partner) + "/" + max(t.Node, partner),
 		isPartnerPresent: time.Since(t.Peers.LastSeen(partner)) < partnerFreshness, witness: roster.Witness,
+		installations: roster.Installations, isWitnessShared: t.hostsWitness(t.Node, roster) || t.hostsWitness(partner, roster),
 	}
 	patience := voterPatience
 	if t.Node > partner { // the partner acts first, if it has lost the voter too
@@ -150,10 +154,25 @@ func (t *ThirdVotes) situation(roster *records.Roster, partner string) voterSitu
 	return s
 }
 
+// hostsWitness reports whether a node has the IP address or host name of the witness.
+func (t *ThirdVotes) hostsWitness(node string, roster *records.Roster) bool {
+	record, _ := t.Peers.Members.MembershipAndTLSIdentity()
+	witness, _ := record.Witness(ha.NodeID(roster.Witness))
+	host, _, err := net.SplitHostPort(witness.Addr)
+	nodeHost, _, _ := net.SplitHostPort(t.Peers.Members.AddrOf(node))
+	return err == nil && host == nodeHost && !net.ParseIP(host).IsLoopback()
+}
+
 // choose returns the pair's third vote, given its current one. A pair keeps a voter that works. While
 // the partner is silent it keeps any voter, because that one must decide where the partner's guests run.
 func (s voterSituation) choose(current ha.NodeID) ha.NodeID {
 	voter, _ := vote.Voter(current)
+	if _, isGrown := vote.Voter(current); isGrown && current != s.idOf(voter) { // an earlier host of that name
+		voter = ""
+	}
+	if s.isWitnessShared && voter == s.witness && slices.ContainsFunc(s.usable, func(other string) bool { return other != voter }) {
+		voter = "" // one failure would take two votes
+	}
 	if current != "" && (!s.isPartnerPresent || slices.Contains(s.usable, voter) || slices.Contains(s.tolerated, voter)) {
 		return current
 	}
@@ -167,7 +186,11 @@ func (s voterSituation) choose(current ha.NodeID) ha.NodeID {
 		return ""
 	}
 	// Both nodes choose alike, and the pairs spread over the hosts. The witness is the last resort.
-	return vote.ID(slices.MaxFunc(candidates, func(a, b string) int { return cmp.Compare(s.rank(a), s.rank(b)) }))
+	return s.idOf(slices.MaxFunc(candidates, func(a, b string) int { return cmp.Compare(s.rank(a), s.rank(b)) }))
+}
+
+func (s voterSituation) idOf(voter string) ha.NodeID {
+	return vote.InstalledID(voter, s.installations[voter])
 }
 
 func (s voterSituation) rank(voter string) uint64 {
@@ -206,7 +229,7 @@ func (t *ThirdVotes) sweep(ctx context.Context, roster *records.Roster, voter st
 		return err
 	}
 	defer conn.Close()
-	return vote.Sweep(conn, roster.Expelled, func(held []vote.Seat) (retired []vote.Seat) {
+	return vote.Sweep(conn, roster.Expelled, roster.Installations, func(held []vote.Seat) (retired []vote.Seat) {
 		var ids []ha.GuestID
 		for _, seat := range held {
 			ids = append(ids, seat.ID)

@@ -35,3 +35,12 @@ func TestChoiceOfTheThirdVote(t *testing.T) {
 		}
 	}
 }
+
+func TestThirdVotesThatOnlySeemToWork(t *testing.T) {
+	s := voterSituation{isPartnerPresent: true, witness: "w", isWitnessShared: true, usable: []string{"c", "w"}, installations: map[string]uint64{"c": 2}}
+	for _, current := range []ha.NodeID{vote.ID("c"), vote.ID("w")} { // a former host, and a witness on a host of the pair
+		if got := s.choose(current); got != vote.InstalledID("c", 2) {
+			t.Errorf("%s is replaced by %s", current, got)
+		}
+	}
+}

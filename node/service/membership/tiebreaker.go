@@ -232,7 +232,7 @@ func (t *Tiebreaker) AddWitness(ctx context.Context, addr, witnessToken string) 
 			"`vmctl witness token` on the machine with that address prints its token.")
 	}
 	witness := cluster.Witness{ID: transport.WitnessID(token.Fingerprint), Name: reply.Witness, Addr: addr, Fingerprint: token.Fingerprint}
-	if err := t.Peers.Members.AddWitnesses([]cluster.Witness{witness}); err != nil {
+	if err := t.Peers.Members.SetWitness(witness); err != nil {
 		return api.Witness{}, err
 	}
 	t.Peers.SyncAll(ctx) // the other nodes need the address before they use the witness

@@ -1,0 +1,83 @@
+package membership
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"vmctl/ha/wire"
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/records"
+	"vmctl/node/transport"
+	"vmctl/vm/wait"
+)
+
+// This file gives the name of a node to a new host.
+
+// removePeer shuts out the host of a pair's other node, which owns the named guests.
+func (s *Service) removePeer(ctx context.Context, node string, owned []string) (api.Cluster, error) {
+	if err := s.Peers.Members.ShutOutPeer(node); err != nil {
+		return api.Cluster{}, err
+	}
+	s.invalidateStoppedReplicas()
+	s.Journal.Record(events.Warning, "node-removed", "", "the host of node "+node+" was removed from the cluster")
+	view, err := s.reporter.Cluster(ctx)
+	view.Warnings = append(view.Warnings, fmt.Sprintf("node %s is listed as unreachable until a new host joins under that name", node))
+	if len(owned) > 0 {
+		view.Warnings = append(view.Warnings, fmt.Sprintf("node %s owned %s: use `vmctl ha promote` before the new host joins", node, strings.Join(owned, ", ")))
+	}
+	return view, err
+}
+
+// checkPeerIsGone refuses a host that asks for the name of a pair's other node while that one answers.
+func (s *Service) checkPeerIsGone(ctx context.Context, request transport.JoinRequest) error {
+	peer, _ := s.Peers.Members.Peer()
+	if peer.Name != request.Node || !s.Peers.IsReachable(peer.Name) || s.Peers.Members.Probe(ctx, peer.Name, peer.Addr) != nil {
+		return nil
+	}
+	return &wire.RefusedError{Code: string(api.Conflict), Message: fmt.Sprintf("this cluster already has a node named %s, and it answers. "+
+		"If this host replaces it, first power it off. Otherwise set another `name` in /etc/vmctl/vmctl.yaml, and restart the agent", peer.Name)}
+}
+
+// readmit gives the name of a removed node to the host that asks for it.
+//
+// The new host knows nothing of its predecessor's seats, and would renew the lease of a node that has missed the end of one. Every
+// member must therefore have caught up first.
+func (s *Service) readmit(ctx context.Context, roster *records.Roster, member records.RosterMember, request transport.JoinRequest) error {
+	const alternative = "Or set another `name` in /etc/vmctl/vmctl.yaml on this host, and restart its agent."
+	if !request.TakesNames {
+		return api.Errorf(api.Conflict, "the vmctl of node %s cannot take the name of a removed node", member.Name).WithHint("Upgrade it. " + alternative)
+	}
+	if nodes := s.Peers.NotKnownToBeCurrent(ctx); len(nodes) > 0 {
+		return api.Errorf(api.Unreachable, "the name %s can be used again only while every node answers and runs this version of vmctl, but %s does not",
+			member.Name, strings.Join(nodes, ", ")).WithHint("Start, upgrade or remove those nodes. " + alternative)
+	}
+	for _, g := range s.Guests.List() {
+		if p := g.State().Record().Placement; p != nil && g.OwnerName() == member.Name && g.HasConfiguredProtection() && roster.Has(p.Partner) {
+			return api.Errorf(api.Conflict, "%s still belongs to the former host of node %s", g.Name(), member.Name).
+				WithHint("Run `vmctl ha promote %s --confirm-peer-off` on node %s. %s", g.Name(), p.Partner, alternative)
+		}
+	}
+	record, _ := s.Peers.Members.MembershipAndTLSIdentity()
+	for _, installation := range roster.Installations {
+		record.Joins = max(record.Joins, installation)
+	}
+	roster.Readmit(member, record.Joins+1)
+	return nil
+}
+
+// etcdChangeTime outlasts the change of etcd's members that follows a removal, and is shorter than a joining host waits.
+const etcdChangeTime = 3 * time.Second
+
+// updateRosterSoon repeats a change while etcd is unavailable. A failed attempt may have taken effect.
+func (s *Service) updateRosterSoon(ctx context.Context, change func(*records.Roster) error) error {
+	for began := time.Now(); ; {
+		var refusal error
+		err := s.registry.UpdateRoster(ctx, func(roster *records.Roster) error { refusal = change(roster); return refusal })
+		if err == nil || refusal != nil || time.Since(began) > etcdChangeTime || !wait.Sleep(ctx, 200*time.Millisecond) {
+			return err
+		}
+	}
+}

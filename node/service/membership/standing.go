@@ -1,0 +1,115 @@
+package membership
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/cluster"
+	"vmctl/node/events"
+	"vmctl/node/lease"
+	"vmctl/node/task"
+	"vmctl/node/transport/lineage"
+)
+
+const (
+	// alarmRefused is active on a host whose state directory the cluster does not accept, and on the nodes that refuse it.
+	alarmRefused = "host-refused"
+	// A refused host calls the other nodes at reminderInterval, which keeps their alarm active for refusalMemory.
+	reminderInterval, refusalMemory = 10 * time.Second, 30 * time.Second
+	// confirmationGrace is how long a moved state directory may await its confirmation without an alarm.
+	confirmationGrace = 10 * time.Second
+)
+
+// leasesIfTrusted withholds every lease from a host that may be a copy, so that it starts no guest.
+type leasesIfTrusted struct {
+	lease.GuestActionHandler
+	members *cluster.Members
+}
+
+// GuestActions returns the receiver of the lease core's decisions about guests.
+func (s *Service) GuestActions() lease.GuestActionHandler {
+	return leasesIfTrusted{s.Guests, s.Peers.Members}
+}
+
+func (l leasesIfTrusted) RenewLease(renewal ha.RenewLease) {
+	if l.members.IsTrusted() {
+		l.GuestActionHandler.RenewLease(renewal)
+	}
+}
+
+// MayFence reports whether this node may power off its peer.
+func (s *Service) MayFence() bool { return s.Peers.Members.IsTrusted() }
+
+// WatchStanding keeps guests off a host that is a copy or was replaced, has a moved one confirmed, and raises the alarm about
+// both, until ctx is done.
+func (s *Service) WatchStanding(ctx context.Context) {
+	gate := s.Peers.Members.Gate()
+	defer task.Start(ctx, func(ctx context.Context) { gate.Run(ctx, true) })()
+	defer task.Start(ctx, s.callWhileInDoubt)()
+	task.Every(ctx, watchInterval, func() {
+		standing := gate.Standing()
+		if standing.IsFinal() {
+			s.stopGuests()
+		}
+		text := s.describeRefusals(standing)
+		s.Alarms.RaiseOrClear(alarmRefused, "", text != "", text)
+	})
+}
+
+func (s *Service) stopGuests() {
+	for _, g := range s.Guests.List() {
+		if now := g.State(); now.IsOwner() && (now.HasLease() || now.Machine() != nil) {
+			s.Guests.Yield(ha.GiveUpOwnership{Guest: ha.GuestID(g.ID), Epoch: now.Epoch(), Owner: now.Owner()})
+		}
+	}
+}
+
+func (s *Service) callWhileInDoubt(ctx context.Context) {
+	members := s.Peers.Members
+	var calledAt time.Time
+	task.Every(ctx, watchInterval, func() {
+		standing := members.Gate().Standing()
+		if standing == lineage.Trusted || standing.IsFinal() && time.Since(calledAt) < reminderInterval {
+			return
+		}
+		calledAt = time.Now()
+		peers := s.Peers.Names()
+		confirmed := cluster.AskAll(peers, func(node string) (string, error) { return node, members.Probe(ctx, node, members.AddrOf(node)) })
+		if members.Gate().Standing() != lineage.Moved || 2*len(confirmed) <= len(peers) {
+			return
+		}
+		trust := func() error { members.Gate().ChangeStanding(lineage.Trusted); return nil }
+		if s.adopter.reloadCoreAfter(ctx, 0, trust) == nil { // a new core grants the withheld leases again
+			s.Journal.Record(events.Info, "state-moved", "", "the state directory was moved, and is the latest according to "+strings.Join(confirmed, ", "))
+			s.Peers.TriggerSync()
+		}
+	})
+}
+
+func (s *Service) describeRefusals(own lineage.Standing) string {
+	wayBack := fmt.Sprintf(", so it does not vote and runs no guest. If no other host is node %s, run `vmctl cluster remove %[1]s --confirm-off` "+
+		"on a member, and join again. Otherwise run `vmctl cluster leave` here", s.Node)
+	switch {
+	case own == lineage.Copied:
+		return "this host is a clone of node " + s.Node + ", or was restored from an older copy of its state directory" + wayBack
+	case own == lineage.Replaced:
+		return "this host was removed or replaced as node " + s.Node + wayBack
+	case own == lineage.Moved && s.Peers.Presence.Uptime() > confirmationGrace:
+		return "this node's state directory was copied or is in another machine, so it may be a clone. " +
+			"The node does not vote and runs no guest until most other nodes have confirmed that no later copy has run"
+	}
+	var texts []string
+	for _, refusal := range s.Peers.Members.RecentRefusals(refusalMemory) {
+		if name := s.Peers.WithVoterNames(refusal.Name); refusal.Why == lineage.Replaced {
+			texts = append(texts, "the former host of "+name+" is running, and is refused")
+		} else {
+			texts = append(texts, "a host that uses the name "+name+" is refused, because it is a clone or was restored from an older copy")
+		}
+	}
+	slices.Sort(texts)
+	return strings.Join(texts, "; ")
+}

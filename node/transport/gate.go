@@ -1,0 +1,44 @@
+package transport
+
+import (
+	"context"
+	"crypto/x509"
+	"strconv"
+
+	"vmctl/ha/wire"
+)
+
+// Remote is the authenticated other end of a connection.
+type Remote struct {
+	Cluster, Name string
+	// Installation tells apart the hosts that have had the name. A later one has a higher number.
+	Installation uint64
+	Serial       string // of the certificate
+	Lineage      *wire.Lineage
+}
+
+// A Gate keeps out replaced hosts and copies of a state directory, although their certificates are valid.
+type Gate interface {
+	// Lineage returns that of the local end.
+	Lineage() *wire.Lineage
+	// Admit returns a context that is done when the remote end has been superseded.
+	Admit(Remote) (context.Context, error)
+}
+
+func remoteOf(cluster, name string, cert *x509.Certificate, lineage *wire.Lineage) Remote {
+	return Remote{Cluster: cluster, Name: name, Installation: installationOf(cert), Serial: cert.SerialNumber.Text(36), Lineage: lineage}
+}
+
+func installationOf(cert *x509.Certificate) uint64 {
+	number, _ := strconv.ParseUint(cert.Subject.SerialNumber, 10, 64) // 0 if there is none
+	return number
+}
+
+// Numbered returns the credentials with a certificate of the given installation. A member that runs vmctl 0.3.0 issues none.
+func (s Credentials) Numbered(installation uint64) (Credentials, error) {
+	key, err := x509.ParseECPrivateKey(s.Key)
+	if err == nil {
+		s.Cert, err = s.issue(s.Node, installation, &key.PublicKey)
+	}
+	return s, err
+}

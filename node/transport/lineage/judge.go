@@ -1,0 +1,74 @@
+package lineage
+
+import (
+	"os"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"vmctl/ha/wire"
+)
+
+// Standing is what a voter knows about its own state directory. Except for Trusted, it is also the code of a refusal.
+type Standing string
+
+const (
+	Trusted Standing = ""
+	// Moved is a directory in a new place. It may be the only one, which the other nodes can confirm.
+	Moved Standing = "moved"
+	// Copied is a clone, or was restored from an older copy.
+	Copied Standing = "copied"
+	// Replaced is the directory of a host whose name another one has taken.
+	Replaced Standing = "replaced"
+)
+
+// IsFinal reports whether only leaving the cluster ends the standing.
+func (s Standing) IsFinal() bool { return s == Copied || s == Replaced }
+
+const (
+	maxRuns = 16
+	// pulseSlack allows for the handshakes of one run overtaking each other.
+	pulseSlack = 3
+)
+
+// descends reports whether runs continue a run that was seen before.
+func descends(runs []wire.Run, seen wire.Run) bool {
+	for i, run := range runs {
+		if run.ID == seen.ID {
+			return run.Pulse >= seen.Pulse || i == len(runs)-1 && run.Pulse+pulseSlack >= seen.Pulse
+		}
+	}
+	return seen.ID == 0 || len(runs) >= maxRuns && runs[0].Pulse > seen.Pulse
+}
+
+// Place identifies a database file and its machine. A field is empty if the host does not tell.
+type Place struct {
+	File    string `msgpack:"file"` // its birth time, which no tool can copy
+	Machine string `msgpack:"machine"`
+}
+
+// PlaceOf returns the place of a file.
+func PlaceOf(path string) (p Place) {
+	var stat unix.Statx_t
+	if unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_BTIME, &stat) == nil && stat.Mask&unix.STATX_BTIME != 0 && stat.Btime.Sec != 0 {
+		p.File = strconv.FormatInt(stat.Btime.Sec, 10) + "." + strconv.Itoa(int(stat.Btime.Nsec))
+	}
+	machine, _ := os.ReadFile("/sys/class/dmi/id/product_uuid")
+	p.Machine = strings.TrimSpace(string(machine))
+	return p
+}
+
+// standingAt returns the standing of a stored state that is opened at a place.
+func (r ownRecord) standingAt(now Place) Standing {
+	differs := func(a, b string) bool { return a != "" && b != "" && a != b }
+	switch isCopy := differs(r.Place.File, now.File); {
+	case r.Standing.IsFinal():
+		return r.Standing
+	case isCopy && !r.Stopped: // the original may have voted and written since
+		return Copied
+	case isCopy || differs(r.Place.Machine, now.Machine):
+		return Moved
+	}
+	return r.Standing
+}
