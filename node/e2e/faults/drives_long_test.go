@@ -215,7 +215,7 @@ func TestDiscardFreesSpace(t *testing.T) {
 // TestMigrationAfterDiscard migrates a guest while the peer is still freeing the space of its discards.
 func TestMigrationAfterDiscard(t *testing.T) {
 	runFaults(t, currentBinary, unprepared, onDrives("resume", "", "restart", "6s", func(d driveSite) string {
-		if out := d.mustVmctl(d.A, "vm", "set", lab.GuestName, "--protection", "resume"); !strings.Contains(out, "does not fail over until") {
+		if out := d.mustVmctl(d.A, "vm", "set", lab.GuestName, "--protection", "resume"); !strings.Contains(out, "until its memory has been copied") {
 			return "the change of level warns of nothing: " + out
 		}
 		d.fillDisk(60)

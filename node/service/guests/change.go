@@ -219,7 +219,11 @@ func (e *Editor) validateChange(ctx context.Context, g *guest.Guest, op *guest.O
 		return spec, nil, err
 	}
 	if g.IsRunning() && old.Protection.Level == specs.ProtectRestart && spec.Protection.ResumesOnFailover() {
-		warnings = append(warnings, spec.Name+" does not fail over until its memory has been copied to "+e.DescribePartner(g.ID)+
+		meanwhile := " would be booted, not resumed,"
+		if !e.Peers.Info(e.Peers.PartnerOf(g.ID)).KeepsWrites || g.State().IsReplicaOutdatedConfirmed() {
+			meanwhile = " does not fail over"
+		}
+		warnings = append(warnings, spec.Name+meanwhile+" until its memory has been copied to "+e.DescribePartner(g.ID)+
 			"; `vmctl status` shows when")
 	}
 	warnNoKVM()
