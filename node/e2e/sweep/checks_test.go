@@ -382,7 +382,7 @@ func (s *site) empty(ctx context.Context, v view) error {
 		if len(f) > 0 {
 			return fmt.Errorf("removed guests remain: %v", f)
 		}
-		return cmp.Or(s.removeSnapshots(ctx), s.checkFiles(view{}), s.checkNoClaims(ctx))
+		return cmp.Or(s.removeSnapshots(ctx), s.checkFiles(view{}), s.checkNoProcesses(ctx))
 	}); err != nil {
 		return fmt.Errorf("after the removal of all guests: %w", err)
 	}
@@ -407,19 +407,29 @@ func (s *site) removeSnapshots(ctx context.Context) error {
 	return nil
 }
 
-// checkNoClaims checks that no host has a process, vote or lease record of a guest.
-func (s *site) checkNoClaims(ctx context.Context) error {
+func (s *site) checkNoProcesses(ctx context.Context) error {
 	for _, h := range s.Nodes() {
-		processes, err := h.Processes(ctx)
-		cluster, clusterErr := s.clients[h].Cluster(ctx)
-		switch err := errors.Join(err, clusterErr); {
-		case err != nil:
+		if processes, err := h.Processes(ctx); err != nil {
 			return err
-		case slices.ContainsFunc(processes, func(p lab.Process) bool { return p.IsKind("qemu") || p.IsKind("guard") }):
+		} else if slices.ContainsFunc(processes, func(p lab.Process) bool { return p.IsKind("qemu") || p.IsKind("guard") }) {
 			return fmt.Errorf("%s has a leftover QEMU or guard", h.Name)
-		case slices.ContainsFunc(cluster.Members, func(m api.Member) bool { return m.Name == h.Name && m.Votes+m.EndedSeats > 0 }):
-			return fmt.Errorf("%s has leftover votes or lease records", h.Name)
 		}
 	}
 	return nil
+}
+
+// awaitNoVotes checks that no node of an empty site keeps a vote or lease record. Nodes drop those only every
+// 20 s, so this check follows a site's last scenario instead of each.
+func (s *site) awaitNoVotes(ctx context.Context) error {
+	s.patience = max(s.patience, time.Minute)
+	return s.await(ctx, func() error {
+		for h, client := range s.clients {
+			if cluster, err := client.Cluster(ctx); err != nil {
+				return err
+			} else if slices.ContainsFunc(cluster.Members, func(m api.Member) bool { return m.Name == h.Name && m.Votes+m.EndedSeats > 0 }) {
+				return fmt.Errorf("%s has leftover votes or lease records", h.Name)
+			}
+		}
+		return nil
+	})
 }

@@ -162,3 +162,21 @@ func (s *site) runPlanted(ctx context.Context, planted plantedFault, background 
 	}
 	return s.check(ctx, func(now facts) error { return checkAtomic(now, before, changes, plantErr == nil, s.failed) })
 }
+
+// TestVCPUDump tests the lab's diagnostics for a hung guest.
+func TestVCPUDump(t *testing.T) {
+	ctx := t.Context()
+	s, err := newSite(ctx, 2)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.close()
+	_, _, _, err = s.stage(ctx, operation{level: "none", changes: func(*call) facts { return nil }})
+	guest, showErr := s.clients[s.A].VM(ctx, sweptGuest)
+	if err := errors.Join(err, showErr); err != nil {
+		t.Fatal(err)
+	}
+	if dump, err := s.A.KillAgentAndDumpVCPUs(ctx, guest.UUID); err != nil || strings.Count(dump, "EIP=") != 2 {
+		t.Errorf("want the registers twice, got: %s (%v)", dump, err)
+	}
+}

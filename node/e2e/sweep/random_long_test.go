@@ -225,7 +225,7 @@ func (r *randomRun) attempt(ctx context.Context, what string, request step, c *c
 		if changes != nil {
 			r.record(changes(c), began, err)
 		}
-		if err == nil || api.AsError(err).Code != api.Unreachable && api.AsError(err).Code != api.Conflict || !wait.Sleep(ctx, retryDelay) {
+		if err == nil || api.AsError(err).Code != api.Unreachable && !strings.Contains(err.Error(), "(job ") || !wait.Sleep(ctx, retryDelay) {
 			break
 		}
 	}

@@ -20,22 +20,21 @@ const scenariosPerSite = 100
 
 // bench runs scenarios one after the other on the same site, and replaces the site after a failure.
 type bench struct {
+	t         *testing.T
 	site      *site
-	scenarios int
+	scenarios []string // that the site has passed
 }
 
 func (b *bench) run(ctx context.Context, name string, hosts int, scenario func(*site) error) (err error) {
-	if b.site != nil && (len(b.site.Nodes()) != hosts || b.scenarios == scenariosPerSite) {
-		if err := b.close(); err != nil {
-			return err
-		}
+	if b.site != nil && (len(b.site.Nodes()) != hosts || len(b.scenarios) == scenariosPerSite) {
+		b.retire()
 	}
 	if b.site == nil {
 		if b.site, err = newSite(ctx, hosts); err != nil {
 			return err
 		}
 	}
-	b.scenarios++
+	b.scenarios = append(b.scenarios, name)
 	b.site.begin()
 	if err = scenario(b.site); err == nil || errors.Is(err, errMissed) {
 		return err
@@ -45,20 +44,24 @@ func (b *bench) run(ctx context.Context, name string, hosts int, scenario func(*
 }
 
 func (b *bench) close() error {
-	if b.site == nil {
-		return nil
-	}
-	defer func() { *b = bench{} }()
+	defer func() { b.site, b.scenarios = nil, nil }()
 	return b.site.close()
 }
 
+// retire makes the last check of a site whose scenarios have all passed.
+func (b *bench) retire() {
+	if b.site == nil {
+		return
+	}
+	scenarios := b.scenarios
+	if err := errors.Join(b.site.awaitNoVotes(context.Background()), b.close()); err != nil {
+		b.t.Errorf("%v after the scenarios %q", err, scenarios)
+	}
+}
+
 func newBench(t *testing.T) *bench {
-	b := &bench{}
-	t.Cleanup(func() {
-		if err := b.close(); err != nil {
-			t.Error(err)
-		}
-	})
+	b := &bench{t: t}
+	t.Cleanup(b.retire)
 	return b
 }
 

@@ -37,7 +37,7 @@ func TestSweep(t *testing.T) {
 		b.run("runs without a fault", jobs)
 		for _, c := range counts {
 			points := b.results[c.String()].Points
-			if b.results[c.String()].Problem != "" { // its cases would all fail for the same reason
+			if len(points) == 0 || b.results[c.String()].Problem != "" { // its cases would all fail for the same reason
 				continue
 			}
 			t.Logf("%s has %d points and %d cases", c, len(points), len(c.at(points)))
