@@ -64,6 +64,7 @@ func Routes() []Route {
 		{"POST /v1/cluster/rebuild", Administer, "replace the cluster's etcd", "", exchangesJSON((*Backend).rebuildCluster)},
 		{"DELETE /v1/cluster/nodes", Administer, "remove a node from a grown cluster", "name confirm_off?", returnsJSON((*Backend).removeNode)},
 		{"PUT /v1/cluster/options", Administer, "change the settings of a grown cluster", "", exchangesJSON((*Backend).setClusterOptions)},
+		{"POST /v1/cluster/resolve", Administer, "choose between concurrent changes of a setting", "", exchangesJSON((*Backend).resolveConflict)},
 		{"PUT /v1/cluster/mode", Administer, "choose the tiebreaker", "", exchangesJSON((*Backend).setMode)},
 		{"PUT /v1/cluster/lease", Administer, "set the lease duration", "", exchangesJSON((*Backend).setLease)},
 		{"POST /v1/cluster/fence/check", Operate, "query the peer's power state through the fencing device", "", returnsJSON((*Backend).checkFence)},

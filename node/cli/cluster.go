@@ -42,6 +42,7 @@ func clusterCommand() *cli.Command {
 				"A node of a grown cluster cannot leave while another node answers. Use 'vmctl cluster remove'.",
 			Action: clusterLeave,
 		},
+		resolveCommand(),
 	}, growthCommands()...)...)
 }
 
