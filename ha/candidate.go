@@ -14,7 +14,7 @@ func (c *LeaseCore) stepStandby(g *guest) {
 	verdict, reason := c.failoverBlocker(g)
 	if verdict != "" {
 		c.explain(g, verdict, func() string { return "not taking over: " + reason() })
-		c.finishPromote(g, CodeUnsafe, "")
+		c.finishPromote(g, c.refusalCode(g, verdict), "")
 		g.cand = g.cand.reset()
 		return
 	}
@@ -32,7 +32,7 @@ func (c *LeaseCore) stepStandby(g *guest) {
 // askWitness asks the witness whether it would let this node take the guest over. It sends at most
 // one FailoverPreVote per heartbeat interval.
 func (c *LeaseCore) askWitness(g *guest) {
-	if g.cand.force && c.now > g.cand.promoteDeadline {
+	if g.cand.hasRequest() && c.now > g.cand.promoteDeadline {
 		c.finishPromote(g, CodeUnreachable, fmt.Sprintf("the third vote, %s, did not answer", c.cluster.witness()))
 		g.cand = g.cand.reset()
 		return
@@ -59,6 +59,7 @@ func (c *LeaseCore) askWitness(g *guest) {
 	c.emit(Send{To: c.cluster.witness(), Message: FailoverPreVote{
 		From: c.self, Boot: c.boot, Seq: seq, Guest: g.rec.Guest, Epoch: g.rec.Epoch + 1, Force: g.cand.force, Fast: fast,
 		First: g.rec.asFirstOfSuccessor(),
+		Stopped: !g.rec.Run,
 	}})
 }
 
@@ -123,7 +124,7 @@ func (c *LeaseCore) liveOwnerBlocker(g *guest) (LeaseVerdict, func() string) {
 func (c *LeaseCore) recordBlocker(g *guest, arbiter NodeID) (LeaseVerdict, func() string) {
 	r := &g.rec
 	switch {
-	case !r.Run:
+	case !r.Run && !g.cand.onDemand:
 		return blockedBy(Stopped, "the user wants it stopped")
 	case r.Level == LevelNone || r.Level == "":
 		return blockedBy(Unprotected, "its protection level is none")
@@ -140,6 +141,7 @@ func (c *LeaseCore) recordBlocker(g *guest, arbiter NodeID) (LeaseVerdict, func(
 		}
 	case r.Outdated && !c.mutant.has(mutantOutdatedClaims):
 		return blockedBy(ReplicaOutdated, "the replica here lacks acknowledged writes")
+	case g.cand.onDemand: // the request has vouched for the disks, and no checkpoint is needed
 	case !g.cand.ready:
 		return blockedBy(ReplicaNotReady, "the replica here is not complete")
 	case g.cand.epoch != r.Epoch:
@@ -196,7 +198,10 @@ func (c *LeaseCore) onAskReply(m FailoverPreVoteReply) {
 			verdict = ReplicaOutdated
 		}
 		c.explain(g, verdict, func() string { return fmt.Sprintf("%s does not agree to a failover: %s", m.From, m.Reason) })
-		c.finishPromote(g, CodeUnsafe, fmt.Sprintf("the third vote does not agree to a failover: %s", m.Reason))
+		if m.Verdict == Stopped && g.cand.onDemand {
+			m.Reason = "it runs an older release, which gives no vote for a stopped guest"
+		}
+		c.finishPromote(g, c.refusalCode(g, m.Verdict), fmt.Sprintf("the third vote does not agree to a failover: %s", m.Reason))
 		return
 	}
 	if g.cand.force && !g.cand.acceptOutdated && m.Record.Outdated {
@@ -232,6 +237,7 @@ func (c *LeaseCore) sendClaim(g *guest) {
 	c.emit(Send{To: c.claimWitness(g), Message: OwnershipClaim{
 		From: c.self, Boot: c.boot, Seq: c.nextSeq(), ID: g.cand.claimID, To: g.cand.witnessBoot,
 		Guest: g.rec.Guest, Prior: g.rec.Epoch, Epoch: g.rec.Epoch + 1, Force: g.cand.force, Fast: g.rec.PromisedEarly,
+		Stopped: !g.rec.Run,
 	}})
 }
 
@@ -273,7 +279,7 @@ func (c *LeaseCore) onClaimReply(m OwnershipClaimReply) {
 		return
 	}
 	g.rec.Promised, g.rec.PromisedEarly = 0, false
-	c.finishPromote(g, CodeUnsafe, fmt.Sprintf("the third vote refused: %s", m.Reason))
+	c.finishPromote(g, c.refusalCode(g, m.Verdict), fmt.Sprintf("the third vote refused: %s", m.Reason))
 	g.cand = g.cand.reset()
 	c.explain(g, VerdictClaimRefused, func() string { return fmt.Sprintf("%s refused the failover: %s", m.From, m.Reason) })
 	c.learnRecord(m.Record)
@@ -288,10 +294,10 @@ func (c *LeaseCore) onClaimGranted(g *guest, m OwnershipClaimReply) {
 	c.tookOver(g, former, fmt.Sprintf("%s granted epoch %d", m.From, m.Epoch))
 }
 
-// finishPromote answers the operator's pending Promote request for the guest, if there is one. If
+// finishPromote answers the operator's pending Promote or TakeOverStopped request, if there is one. If
 // text is empty, the reply states what currently prevents a failover.
 func (c *LeaseCore) finishPromote(g *guest, code ReplyCode, text string) {
-	if !g.cand.force {
+	if !g.cand.hasRequest() {
 		return
 	}
 	if text == "" {
@@ -300,5 +306,5 @@ func (c *LeaseCore) finishPromote(g *guest, code ReplyCode, text string) {
 		}
 	}
 	c.reply(g.cand.promoteID, code, text)
-	g.cand.force, g.cand.promoteID = false, 0
+	g.cand.force, g.cand.onDemand, g.cand.promoteID = false, false, 0
 }

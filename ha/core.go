@@ -150,6 +150,8 @@ func (c *LeaseCore) handle(ev Event) {
 		c.onFenced(e)
 	case Promote:
 		c.promote(e)
+	case TakeOverStopped:
+		c.takeOverStopped(e)
 	case Switchover:
 		c.switchOver(e)
 	case Cede:

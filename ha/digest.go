@@ -108,7 +108,7 @@ func (d *digest) ownerState(h *ownerState) {
 }
 
 func (d *digest) candidacy(k *candidacy) {
-	d.flags(k.ready, k.force, k.acceptOutdated, k.awaitFence, k.askedFast)
+	d.flags(k.ready, k.force, k.acceptOutdated, k.awaitFence, k.askedFast, k.onDemand)
 	for _, n := range []uint64{k.epoch, k.sequence, k.firstAskSeq, k.claimID, k.witnessBoot, k.promoteID} {
 		d.num(n)
 	}

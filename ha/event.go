@@ -144,6 +144,15 @@ type Promote struct {
 	AcceptOutdated bool
 }
 
+// TakeOverStopped asks the standby to take a stopped guest over from an owner that is lost. It needs the same votes as a
+// failover. The caller vouches that its replica of the given epoch is consistent and durable. After CodeConflict, a later
+// request may succeed.
+type TakeOverStopped struct {
+	ID    uint64
+	Guest GuestID
+	Epoch uint64
+}
+
 // Switchover transfers ownership of a guest to the peer. The caller must have stopped the guest
 // permanently on this node and revoked its guard's lease. The peer must have all of the guest's
 // state: either a replica that is in sync, or the result of a completed migration (StateFullyMigrated).
@@ -194,6 +203,7 @@ func (GuardEnforcesLease) event()   {}
 func (TakeOverCompleted) event()    {}
 func (Fenced) event()               {}
 func (Promote) event()              {}
+func (TakeOverStopped) event()      {}
 func (Switchover) event()           {}
 func (Cede) event()                 {}
 func (EndCededSeat) event()         {}
@@ -213,6 +223,8 @@ func requestID(ev Event) uint64 {
 	case SetCluster:
 		return e.ID
 	case Promote:
+		return e.ID
+	case TakeOverStopped:
 		return e.ID
 	case Switchover:
 		return e.ID

@@ -134,7 +134,7 @@ func (c *LeaseCore) fastFailoverObstacle(g *guest) string {
 // ownerBlocker is like liveOwnerBlocker, but lets a fast failover pass.
 func (c *LeaseCore) ownerBlocker(g *guest) (LeaseVerdict, func() string) {
 	verdict, reason := c.liveOwnerBlocker(g)
-	if verdict == "" || g.cand.force || g.rec.Level != LevelFT || !c.isPeerSilent() {
+	if verdict == "" || g.cand.hasRequest() || g.rec.Level != LevelFT || !c.isPeerSilent() {
 		return verdict, reason
 	}
 	obstacle := c.fastFailoverObstacle(g)

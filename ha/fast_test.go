@@ -111,7 +111,7 @@ func TestWitnessJudgesAFastClaim(t *testing.T) {
 		v.now = Time(second)
 		v.grantRenewal(nodeA, r)
 		v.now += Time(c.silent)
-		if got, why := v.claimRefusal(v.find("web"), nodeB, 2, c.force, true); got != c.want {
+		if got, why := v.claimRefusal(v.find("web"), nodeB, 2, c.force, true, false); got != c.want {
 			t.Errorf("%s: %q (%s), want %q", name, got, why, c.want)
 		}
 	}

@@ -124,7 +124,7 @@ func containsGuest(renewals []GuestRecord, id GuestID) bool {
 // claimRefusal returns why the witness refuses to transfer the guest to the requesting node at the
 // given epoch, or "" if it agrees. The same rules apply to the dry run (FailoverPreVote) and to the real
 // request (OwnershipClaim).
-func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force, fast bool) (LeaseVerdict, string) {
+func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force, fast, stopped bool) (LeaseVerdict, string) {
 	r := g.rec
 	switch {
 	case r.Gone:
@@ -148,7 +148,7 @@ func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force, fast bo
 			return NotStandby, fmt.Sprintf("the node that holds the replica is %q", r.Standby)
 		case r.Arbiter != v.self:
 			return VerdictOwnerLacksTiebreaker, fmt.Sprintf("%s does not run it with leases from this third vote", r.Owner)
-		case !r.Run:
+		case !r.Run && !stopped:
 			return Stopped, "the user wants the guest stopped"
 		case r.Level == LevelNone:
 			return Unprotected, "the protection level is none"

@@ -123,7 +123,7 @@ func TestClaimRule(t *testing.T) {
 			v := granterWith(r)
 			g := v.find("web")
 			g.lastGranted = v.now - c.granted
-			if got, why := v.claimRefusal(g, c.from, c.epoch, c.force, false); got != c.want {
+			if got, why := v.claimRefusal(g, c.from, c.epoch, c.force, false, false); got != c.want {
 				t.Errorf("got %q (%s), want %q", got, why, c.want)
 			}
 		})
@@ -134,11 +134,11 @@ func TestRestartedGranterWaits(t *testing.T) {
 	records := []GuestRecord{{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: witness1, Run: true, Level: LevelResume}}
 	v := newVoter(witness1, 2, DefaultLeaseTiming(), Time(50*time.Second), records)
 	v.now = Time(50*time.Second) + v.window
-	if got, _ := v.claimRefusal(v.find("web"), nodeB, 6, false, false); got != VerdictVoterJustRestarted {
+	if got, _ := v.claimRefusal(v.find("web"), nodeB, 6, false, false, false); got != VerdictVoterJustRestarted {
 		t.Errorf("at the end of the window: %q, want %q", got, VerdictVoterJustRestarted)
 	}
 	v.now++
-	if got, why := v.claimRefusal(v.find("web"), nodeB, 6, false, false); got != "" {
+	if got, why := v.claimRefusal(v.find("web"), nodeB, 6, false, false, false); got != "" {
 		t.Errorf("after the window: %q (%s)", got, why)
 	}
 }

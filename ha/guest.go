@@ -93,9 +93,13 @@ type candidacy struct {
 	awaitFence      bool // the owner is being fenced, so its lease renewals are refused
 	force           bool
 	acceptOutdated  bool   // the operator's Promote request accepts losing writes
-	promoteID       uint64 // ID of the Promote request to answer
+	onDemand        bool   // a TakeOverStopped request is pending
+	promoteID       uint64 // ID of the Promote or TakeOverStopped request to answer
 	promoteDeadline Time
 }
+
+// hasRequest reports whether a request waits for the outcome of the failover.
+func (c *candidacy) hasRequest() bool { return c.force || c.onDemand }
 
 // reset returns c without any failover in progress. Only the replica's state is kept.
 func (c candidacy) reset() candidacy {

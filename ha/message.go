@@ -59,6 +59,8 @@ type FailoverPreVote struct {
 	Fast  bool   `msgpack:",omitempty"` // fast failover: the witness requires GuestRecord.Gated in place of an expired lease
 	// First is the first record of a seat that follows a ceded one. Its owner may have died before it reached the witness.
 	First *GuestRecord `msgpack:",omitempty"`
+	// Stopped is set if the sender knows that the guest is stopped, and wants it nevertheless.
+	Stopped bool `msgpack:",omitempty"`
 }
 
 // FailoverPreVoteReply answers a FailoverPreVote. Would reports whether the witness would grant the claim.
@@ -79,16 +81,17 @@ type FailoverPreVoteReply struct {
 // OwnershipClaim asks the witness to make the sender the guest's owner. A claim may be resent with a higher
 // Seq and otherwise identical fields.
 type OwnershipClaim struct {
-	From  NodeID
-	Boot  uint64
-	Seq   uint64 // a granted lease counts from this message's send time
-	ID    uint64 // increases until the sender restarts; a refused ID is never granted later
-	To    uint64 // the witness's start count (Boot); a witness that has restarted since refuses the claim
-	Guest GuestID
-	Prior uint64
-	Epoch uint64 // the epoch to be claimed: Prior + 1
-	Force bool
-	Fast  bool `msgpack:",omitempty"` // see FailoverPreVote
+	From    NodeID
+	Boot    uint64
+	Seq     uint64 // a granted lease counts from this message's send time
+	ID      uint64 // increases until the sender restarts; a refused ID is never granted later
+	To      uint64 // the witness's start count (Boot); a witness that has restarted since refuses the claim
+	Guest   GuestID
+	Prior   uint64
+	Epoch   uint64 // the epoch to be claimed: Prior + 1
+	Force   bool
+	Fast    bool `msgpack:",omitempty"` // see FailoverPreVote
+	Stopped bool `msgpack:",omitempty"` // see FailoverPreVote
 }
 
 // OwnershipClaimReply answers an OwnershipClaim.

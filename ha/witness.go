@@ -123,7 +123,7 @@ func (w *Witness) onAsk(m FailoverPreVote) {
 		reply.Verdict, reply.Reason = UnknownGuest, "the third vote does not know the guest"
 	} else {
 		reply.Record = g.rec.shared()
-		reply.Verdict, reply.Reason = w.claimRefusal(g, m.From, m.Epoch, m.Force, m.Fast)
+		reply.Verdict, reply.Reason = w.claimRefusal(g, m.From, m.Epoch, m.Force, m.Fast, m.Stopped)
 		reply.Would = reply.Verdict == ""
 	}
 	w.emit(Send{To: m.From, Message: reply})
@@ -177,7 +177,7 @@ func (w *Witness) decideClaim(g *guest, m OwnershipClaim, refused bool) (LeaseVe
 	case m.To != w.boot:
 		return StaleClaim, "the claim was sent before the third vote restarted"
 	}
-	return w.claimRefusal(g, m.From, m.Epoch, m.Force, m.Fast)
+	return w.claimRefusal(g, m.From, m.Epoch, m.Force, m.Fast, m.Stopped)
 }
 
 func (w *Witness) grantClaim(g *guest, m OwnershipClaim) {

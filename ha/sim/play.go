@@ -71,6 +71,9 @@ func (w *world) play() {
 	for _, v := range w.guests {
 		w.after(w.between(0, 500*time.Millisecond), func() { w.create(v) })
 		w.after(w.between(0, 50*time.Millisecond), v.serve)
+		if w.opt.StoppedGuests {
+			w.after(int64(time.Second), v.useStoppedGuest)
+		}
 	}
 	if w.opt.ComponentFaults {
 		for _, h := range w.hosts[:nodes] {

@@ -27,6 +27,8 @@ type Stats struct {
 	OrphanedWrites                  int // writes that landed after their QEMU was killed
 	Releases, StorageFences         int // how former owners were shut out of a shared directory
 
+	StoppedTakeOvers int // takeovers of guests that were meant to stay stopped
+
 	FastFailovers, GatesOpened int
 	MuteCopies                 int // fast failovers at which the old copy still executed
 }
@@ -47,7 +49,7 @@ func (s *Stats) Add(other Stats) {
 		{&s.Starts, other.Starts}, {&s.Freezes, other.Freezes}, {&s.Rebinds, other.Rebinds}, {&s.Upgrades, other.Upgrades},
 		{&s.Checkpoints, other.Checkpoints}, {&s.Resumes, other.Resumes}, {&s.Restarts, other.Restarts},
 		{&s.GuardStops, other.GuardStops}, {&s.AgentKills, other.AgentKills}, {&s.Suspensions, other.Suspensions}, {&s.Shots, other.Shots},
-		{&s.Orphans, other.Orphans},
+		{&s.Orphans, other.Orphans}, {&s.StoppedTakeOvers, other.StoppedTakeOvers},
 		{&s.DiskFailovers, other.DiskFailovers}, {&s.DiskFailoversBlocked, other.DiskFailoversBlocked},
 		{&s.UplinkMigrations, other.UplinkMigrations}, {&s.OutdatedByDisk, other.OutdatedByDisk},
 		{&s.OutdatedByPath, other.OutdatedByPath}, {&s.Blocklistings, other.Blocklistings},

@@ -23,10 +23,11 @@ type volume struct {
 	released       uint64             // the newest write that clients have seen, with output buffering
 	replica        [nodes]replica
 	starting       [nodes]pendingBoot
-	sequence       [nodes]uint64 // each node's stored checkpoint counter
-	numbered       checkpoint    // the last checkpoint that was given a sequence number
-	boots          uint64        // number of guest boots
-	currentBoot    uint64        // the current boot
+	restoring      [nodes]pendingBoot // a change of the stopped guest's disks waits like a boot
+	sequence       [nodes]uint64      // each node's stored checkpoint counter
+	numbered       checkpoint         // the last checkpoint that was given a sequence number
+	boots          uint64             // number of guest boots
+	currentBoot    uint64             // the current boot
 	engine         engine
 	topEpoch       uint64 // the highest epoch at which a node has taken the guest over
 	owners         map[uint64]ha.NodeID
@@ -95,6 +96,7 @@ func (v *volume) promoteReplica(h *host, a ha.TakeOver) (machine, bool) {
 	level := a.Level
 	if !a.Run {
 		level = ha.LevelRestart
+		v.w.stats.StoppedTakeOvers++
 	}
 	m, resumed := v.restore(h, a.Epoch, level)
 	r := &v.replica[h.index]
@@ -198,6 +200,7 @@ func (v *volume) acceptsReplication(peer *host, epoch uint64) bool {
 // may now boot, or continue writing, without replication.
 func (v *volume) onDetached(h *host, epoch uint64) {
 	e := &v.engine
+	v.finishRestore(h, epoch)
 	if s := v.starting[h.index]; s.on && s.epoch == epoch {
 		if v.shared != nil {
 			v.bootShared(h, epoch)

@@ -37,6 +37,8 @@ type Options struct {
 	Downgrades bool
 	// SourceKeepsCopy keeps the source of a switchover in sync, and adds races around switchovers.
 	SourceKeepsCopy bool
+	// StoppedGuests stops the guests often, and has their standbys ask for them meanwhile.
+	StoppedGuests bool
 
 	InjectedViolations InjectedProtocolViolations
 
