@@ -132,7 +132,7 @@ func (e Route) handler(b *Backend) http.HandlerFunc {
 		local = b.asJob(e.summary, local)
 	}
 	if e.forwarded {
-		return b.forwardToOwner(local)
+		return b.takeOverFirst(e.Pattern, b.forwardToOwner(local))
 	}
 	return local
 }

@@ -27,7 +27,11 @@ const offlineStallTimeout = 10 * time.Second
 // returns nil. The caller must prevent the guest from starting and its disks from changing in the
 // meantime.
 func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.State)) error {
-	// Mark the replica outdated first: the user may start the guest before the copy is complete.
+	sizes, err := s.imageSizes(ctx, s.guest.Spec().LocalDisks())
+	if err != nil { // the replica may be the only usable copy, so it stays as it is
+		return err
+	}
+	// Mark the replica outdated before the copy: the user may start the guest before that is complete.
 	if err := s.markOutdated(ctx); err != nil {
 		return err
 	}
@@ -38,14 +42,11 @@ func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.S
 			return err
 		}
 	}
-	sizes, err := s.imageSizes(ctx, s.guest.Spec().LocalDisks())
-	if err != nil {
-		return err
-	}
 	if len(sizes) == 0 {
 		err = s.connectOffline(ctx, nil, nil)
 	} else if err = s.copyDisks(ctx, sizes, progress); err == nil {
 		s.awaitCleanReplica(ctx)
+		err = s.checkImagesUnedited(ctx)
 	}
 	if err != nil {
 		return err
@@ -86,13 +87,14 @@ func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, progr
 		return err
 	}
 	defer os.RemoveAll(dir)
+	isBackground := s.guest.State().Record().Migration == nil // it must not lock the user's tools out of the images
 	for i, d := range sizes {
 		specDisk := s.guest.Spec().LocalDisks()[i]
 		socket := filepath.Join(dir, strconv.Itoa(i))
 		options.Disks = append(options.Disks, mirror.Disk{
 			Name: d.Name, Size: d.Size,
 			OpenLiveDisk: func(ctx context.Context) (mirror.LiveDiskReader, error) {
-				return s.openOfflineDisk(ctx, specDisk, socket, false)
+				return s.openOfflineDisk(ctx, specDisk, socket, isBackground)
 			},
 		})
 	}

@@ -48,6 +48,8 @@ type Secondary struct {
 	ages      ageEstimator
 	seeding   seedActivity
 
+	wasClosedForEdit bool // see closeIfEdited; guarded by replicaMu
+
 	kernelSilent   chan struct{} // signals that a fast failover waits for a sync of the replica; capacity 1
 	storageFailure atomic.Value  // a string that says how the replica's storage has failed; unset or "" if it works
 	servedBytes    atomic.Int64  // bytes of memory served in post-copy migrations
@@ -119,6 +121,7 @@ func (s *Secondary) holdReplica(ctx context.Context) {
 	var last lastCheckpoint
 	for isKernelSilent := false; ; {
 		s.closeIfImageLost()
+		s.closeIfEdited(ctx)
 		s.releaseEndedSeat()
 		current, changed := s.guest.Watch()
 		s.syncBeforeClaim(report, s.candidate(ctx), isKernelSilent)

@@ -35,12 +35,14 @@ type header struct {
 	Replica  bool   `msgpack:"replica"`
 	// Lossy means that this host's disks may have lost acknowledged writes since the current
 	// generation began, for example with the page cache in a power loss.
-	Lossy      bool   `msgpack:"lossy"`
-	Unverified bool   `msgpack:"unverified"`
-	Boot       string `msgpack:"boot"`
-	LogID      string `msgpack:"log"`    // ID of the activity log that covers the writes missing from this file, if any
-	Reason     string `msgpack:"reason"` // why the generation or a disk was last dropped
-	Saved      int64  `msgpack:"saved"`  // Unix time in nanoseconds
+	Lossy      bool `msgpack:"lossy"`
+	Unverified bool `msgpack:"unverified"`
+	// Edited means that an image has changed outside of replication since the last resync began.
+	Edited bool   `msgpack:"edited,omitempty"`
+	Boot   string `msgpack:"boot"`
+	LogID  string `msgpack:"log"`    // ID of the activity log that covers the writes missing from this file, if any
+	Reason string `msgpack:"reason"` // why the generation or a disk was last dropped
+	Saved  int64  `msgpack:"saved"`  // Unix time in nanoseconds
 }
 
 type record struct {

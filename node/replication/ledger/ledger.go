@@ -178,6 +178,7 @@ func (l *Ledger) RecordUnreplicatedWrite(disk string, off, length int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.written.Add(disk, off, length)
+	l.Edited = l.Edited || l.State == idle
 	if l.mutant != forgetRollback {
 		l.outOfSync.Add(disk, off, length)
 	}
@@ -204,6 +205,7 @@ func (l *Ledger) SetDiskSizes(sizes map[string]int64) ChunksByDisk {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.checkSeals()
+	l.Edited = false
 	for disk, e := range l.disks {
 		if size, ok := sizes[disk]; !ok || size < e.Size {
 			l.forget(disk)

@@ -77,15 +77,36 @@ func (l *Ledger) checkSeals() (tampered bool) {
 		switch now := l.stat(disk); {
 		case now.File != e.Seal.File || now.File == "":
 			l.Reason = fmt.Sprintf("disk %s is in another file", disk)
-		case l.State == idle && now.Changed != e.Seal.Changed && now.Changed != deviceUnwritten:
+		case l.isModified(e, now):
 			l.Reason = modifiedReason(disk)
 		default:
 			continue
 		}
 		l.forget(disk)
-		tampered = true
+		tampered, l.Edited = true, true
 	}
 	return tampered
+}
+
+func (l *Ledger) isModified(e *entry, now ImageFingerprint) bool {
+	return l.State == idle && now.Changed != e.Seal.Changed && now.Changed != deviceUnwritten
+}
+
+// HasEditedImages reports whether one of the disks has changed outside of replication since the last resync began. It
+// fails if an image is missing, and forgets nothing, because that image's storage may return.
+func (l *Ledger) HasEditedImages(disks []string) (edited bool, _ error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, disk := range disks {
+		if path := l.opts.ImagePath(disk); l.opts.Stat(path).File == "" {
+			return false, fmt.Errorf("%s, the image of disk %s, is missing", path, disk)
+		}
+		if l.State == idle {
+			e, now := l.entry(disk), l.stat(disk) // a ledger that was discarded notices the edits from now on
+			edited = edited || now.File != e.Seal.File || l.isModified(e, now)
+		}
+	}
+	return edited || l.Edited, nil
 }
 
 func modifiedReason(disk string) string {
@@ -102,7 +123,7 @@ func (l *Ledger) checkSinceBoot() {
 	}
 	for disk := range l.disks {
 		if changed := l.stat(disk).Changed; changed >= booted || changed < deviceUnwritten {
-			l.Reason = modifiedReason(disk)
+			l.Reason, l.Edited = modifiedReason(disk), true
 			l.forget(disk)
 		}
 	}

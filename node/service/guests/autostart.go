@@ -9,13 +9,15 @@ import (
 
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/task"
 	"vmctl/vm/wait"
 )
 
 // Autostart starts this node's autostart guests, once per host boot. In maintenance mode it waits
 // until maintenance ends. bootID identifies the host boot, so restarting only the agent starts
-// nothing.
+// nothing. Until ctx is done, it then starts the autostart guests of hosts that do not return.
 func (p *Power) Autostart(ctx context.Context, bootID string) {
+	defer task.Start(ctx, p.topology.WatchStoppedGuests)() // no other host could start a stopped guest without a current replica
 	if p.Self.HostRebooted(bootID) {
 		for p.Self.InMaintenance() && ctx.Err() == nil {
 			wait.Sleep(ctx, time.Second)
@@ -24,7 +26,7 @@ func (p *Power) Autostart(ctx context.Context, bootID string) {
 			if ctx.Err() != nil { // the next agent starts the rest
 				return
 			}
-			if err := p.autostart(ctx, g); err != nil {
+			if err := p.autostart(ctx, g, p.Node); err != nil {
 				p.Journal.Record(events.Warning, "start-failed", g.Name(), fmt.Sprintf("cannot autostart %s: %v", g.Name(), err))
 			}
 		}
@@ -32,14 +34,42 @@ func (p *Power) Autostart(ctx context.Context, bootID string) {
 	if err := p.Self.RecordAutostartDone(bootID); err != nil {
 		p.Log.Warn("cannot record that autostart is complete; the next agent will repeat it", "error", err)
 	}
+	task.Every(ctx, lostHostInterval, func() {
+		for _, node := range p.Peers.Names() {
+			if p.topology.IsOverdue(node) && !p.Peers.Info(node).Maintenance && !p.Self.InMaintenance() {
+				p.autostartInPlaceOf(ctx, node)
+			}
+		}
+	})
 }
 
-func (p *Power) autostart(ctx context.Context, g *guest.Guest) error {
+// lostHostInterval is how often the other hosts are checked for one that does not return.
+const lostHostInterval = 5 * time.Second
+
+// autostartInPlaceOf takes over and starts the stopped guests that a lost host would have started at its next boot.
+func (p *Power) autostartInPlaceOf(ctx context.Context, node string) {
+	waiting := slices.DeleteFunc(p.Guests.ListInvolved(), func(g *guest.Guest) bool {
+		spec := g.Spec()
+		return !spec.Autostart || spec.Template || spec.Recovery.Home != node || g.OwnerName() != node || g.ShouldRun()
+	})
+	for _, g := range inStartOrder(waiting) {
+		err := g.TakeOverIfStopped(ctx, "it has autostart, and that host has not returned")
+		if err == nil {
+			err = p.autostart(ctx, g, node)
+		}
+		if err != nil && ctx.Err() == nil {
+			p.Journal.RecordThrottled(events.Warning, "start-failed", g.Name(), fmt.Sprintf("cannot autostart %s in place of node %s: %v", g.Name(), node, err))
+		}
+	}
+}
+
+// autostart starts a guest of this node if it is to start with the given host.
+func (p *Power) autostart(ctx context.Context, g *guest.Guest, host string) error {
 	g.BeginOperation()
 	defer g.EndOperation()
 	now := g.State()
 	spec := now.Record().Spec
-	if !spec.Autostart || spec.Recovery.Home != p.Node || !now.IsOwner() || now.Removed() || now.ShouldRun() {
+	if !spec.Autostart || spec.Recovery.Home != host || !now.IsOwner() || now.Removed() || now.ShouldRun() {
 		return nil
 	}
 	p.startMu.Lock()
@@ -51,7 +81,11 @@ func (p *Power) autostart(ctx context.Context, g *guest.Guest) error {
 	if err := g.SetShouldRun(ctx, true); err != nil {
 		return err
 	}
-	p.Journal.Record(events.Info, "autostart", spec.Name, spec.Name+" starts with its host")
+	text := spec.Name + " starts with its host"
+	if host != p.Node {
+		text = fmt.Sprintf("%s starts on this node, because its host, node %s, has not returned", spec.Name, host)
+	}
+	p.Journal.Record(events.Info, "autostart", spec.Name, text)
 	return nil
 }
 

@@ -3,8 +3,10 @@ package topology
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"vmctl/node/guest"
+	"vmctl/node/lease"
 	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/state"
@@ -13,7 +15,7 @@ import (
 
 // needsSeed reports whether a guest's disks should be copied to its next partner before the change of
 // pair. That keeps the present replica usable for the duration of the copy. A running guest whose
-// replica is out of sync has nothing to lose, and neither has a guest that has never run.
+// replica is out of sync has nothing to lose, and neither has a new guest whose first copy has not begun.
 func needsSeed(now state.State) bool {
 	spec := now.Record().Spec
 	return spec.Protection.Level != specs.ProtectNone && len(spec.LocalDisks()) > 0 &&
@@ -25,14 +27,18 @@ func hasIncompleteReplica(now state.State) bool {
 	return now.IsOwner() && now.IsStoppedAndIdle() && needsSeed(now) && !isSettled(now) && now.LocalState().DiskFailure == "" && now.PendingRestore() == nil
 }
 
-// completeStoppedReplica resyncs such a guest's replica. It gives way to any command for the guest.
+// completeStoppedReplica resyncs a stopped guest's replica if it is outdated. It gives way to any command for the guest.
 func (t *grown) completeStoppedReplica(ctx context.Context, g *guest.Guest) error {
+	return resyncStoppedGuest(ctx, t.core, g)
+}
+
+func resyncStoppedGuest(ctx context.Context, core *lease.Driver, g *guest.Guest) error {
 	var resync func() error
 	g.BeginOperation()
-	core, err := t.core.GuestStatus(ctx, g.ID)
+	status, err := core.GuestStatus(ctx, g.ID)
 	switch {
-	case err != nil || len(core.Guests) == 0 || !hasIncompleteReplica(g.State()) || g.IsInUse(operation.Disks):
-	case !core.Guests[0].Outdated: // only the record is behind, as after `cluster grow`
+	case err != nil || len(status.Guests) == 0 || !isAtRest(g.State()) || g.IsInUse(operation.Disks):
+	case !status.Guests[0].Outdated: // only the record may be behind, as after `cluster grow`
 		err = markSettled(g)
 	default:
 		resync = g.BeginBackgroundResync(ctx, func() error { return markSettled(g) })
@@ -46,6 +52,23 @@ func (t *grown) completeStoppedReplica(ctx context.Context, g *guest.Guest) erro
 	return nil
 }
 
+// isAtRest reports whether this node owns a stopped, protected guest whose disks can be the source of a resync.
+func isAtRest(now state.State) bool {
+	return now.HasLease() && now.IsStoppedAndIdle() && !now.HandlingExit() && now.Record().Spec.Protection.Level != specs.ProtectNone &&
+		now.LocalState().DiskFailure == "" && now.PendingRestore() == nil
+}
+
+// rebootAllowance is how long a host of a pair may be away before it counts as lost. A grown cluster has a setting for that.
+const rebootAllowance = 5 * time.Minute
+
+// IsOverdue reports whether a node has been unreachable for longer than a reboot takes.
+func (s *Service) IsOverdue(node string) bool {
+	if roster := s.Peers.Members.Roster(); roster.IsActive() {
+		return s.Peers.Silence(node) > roster.ReprotectAfter
+	}
+	return s.Peers.Silence(node) > rebootAllowance
+}
+
 // isDueToSettle reports whether the guest's replica has become complete, or is not needed.
 func isDueToSettle(now state.State) bool {
 	return now.IsOwner() && !isSettled(now) && now.Record().Migration == nil &&
@@ -54,6 +77,9 @@ func isDueToSettle(now state.State) bool {
 
 // markSettled tells the other nodes that the guest's former replica may be deleted.
 func markSettled(g *guest.Guest) error {
+	if now := g.State(); now.Record().Placement == nil || isSettled(now) {
+		return nil
+	}
 	return g.UpdateRecord(func(r *records.Guest) {
 		if r.Placement != nil {
 			placement := *r.Placement

@@ -1,0 +1,75 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/events"
+	"vmctl/node/model"
+	"vmctl/node/state"
+	"vmctl/vm/wait"
+)
+
+// takeoverRetryDelay is the time between two requests for a stopped guest whose owner's lease may still be valid.
+const takeoverRetryDelay = 250 * time.Millisecond
+
+// TakeOverIfStopped makes this node the owner of a stopped, protected guest whose owner does not answer. It does nothing for
+// any other guest, or if the owner returns. cause says in the event log who needs the guest.
+func (g *Guest) TakeOverIfStopped(ctx context.Context, cause string) error {
+	status, err := g.host.Core.GuestStatus(ctx, g.ID)
+	if err != nil || len(status.Guests) == 0 || status.Guests[0].Run || status.Guests[0].Level == ha.LevelNone {
+		return err
+	}
+	owner := g.OwnerName()
+	giveUpAt := time.Now().Add(2*time.Duration(status.FailureTimeout) + status.Cluster.FenceDelay)
+	for !g.IsOwner() {
+		if g.host.Peers.IsReachable(owner) {
+			return nil
+		}
+		err := g.requestTakeover(ctx)
+		var refusal *model.Error
+		switch {
+		case err == nil:
+			g.host.Journal.Record(events.Info, "takeover-requested", g.Name(),
+				fmt.Sprintf("this node takes the stopped guest %s over from node %s, which does not answer: %s", g.Name(), owner, cause))
+			return g.AwaitStoppedTakeover(ctx)
+		case !errors.As(err, &refusal) || refusal.Code != model.Conflict || time.Now().After(giveUpAt) || !wait.Sleep(ctx, takeoverRetryDelay):
+			return err
+		}
+	}
+	return g.AwaitStoppedTakeover(ctx)
+}
+
+func (g *Guest) requestTakeover(ctx context.Context) error {
+	epoch, err := g.Secondary.PrepareStoppedTakeover(ctx)
+	if err != nil {
+		return err
+	}
+	return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
+		return ha.TakeOverStopped{ID: id, Guest: guest, Epoch: epoch}
+	})
+}
+
+// AwaitStoppedTakeover waits until the replica of a stopped guest that this node has just got has become the guest's disks.
+func (g *Guest) AwaitStoppedTakeover(ctx context.Context) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, StartTimeout, errors.New("its replica has not been promoted yet"))
+	defer cancel()
+	var failure string
+	err := g.Await(ctx, func(s *state.State) bool {
+		if !s.IsOwner() || s.ShouldRun() && s.Record().Epoch == s.Epoch() {
+			return true
+		}
+		if s.PendingFailover() != nil {
+			failure = s.FailureReason()
+			return failure != ""
+		}
+		return s.Replica() == nil || s.LeaseDeadline() != 0 // the change of owner is reported just before the failover
+	})
+	if failure != "" {
+		return errors.New(failure)
+	}
+	return err
+}

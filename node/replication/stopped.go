@@ -1,0 +1,125 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"vmctl/ha/wire"
+	"vmctl/node/model"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/vm/disk"
+)
+
+// No stream connects a stopped guest with its replica, so both hosts check by other means that the two still match.
+
+// editCheckTimeout limits the wait for storage that hangs.
+const editCheckTimeout = 5 * time.Second
+
+var errEditedDuringCopy = errors.New("an image was modified outside of vmctl during the copy")
+
+// HasEditedImages reports whether a disk of the stopped guest has changed on this node since the last resync began.
+func (s *Primary) HasEditedImages(ctx context.Context) (bool, error) {
+	return hasEditedImages(ctx, s.guest)
+}
+
+func hasEditedImages(ctx context.Context, g *state.Guest) (bool, error) {
+	var names []string
+	for _, d := range g.Spec().LocalDisks() {
+		names = append(names, d.Name)
+	}
+	ctx, cancel := context.WithTimeout(ctx, editCheckTimeout)
+	defer cancel()
+	return disk.WithinDeadline(ctx, g.Layout.DisksDir(), func() (bool, error) { return g.Ledger().HasEditedImages(names) })
+}
+
+func (s *Primary) checkImagesUnedited(ctx context.Context) error {
+	edited, err := s.HasEditedImages(ctx)
+	if edited {
+		return errEditedDuringCopy
+	}
+	return err
+}
+
+// CheckImagesReadable fails if the stopped guest's images could not be the source of a resync.
+func (s *Primary) CheckImagesReadable(ctx context.Context) error {
+	_, err := s.imageSizes(ctx, s.guest.Spec().LocalDisks())
+	return err
+}
+
+// SendStoppedSpec gives the partner the spec and the boot files of a stopped guest. The replica stays in sync. It ends
+// when the guest is started, because replication then sends the same.
+func (s *Primary) SendStoppedSpec(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer task.Start(ctx, func(ctx context.Context) {
+		_ = s.guest.Await(ctx, func(now *state.State) bool { return !now.IsStoppedAndIdle() })
+		cancel()
+	})()
+	if err := syncRecords(ctx, s); err != nil {
+		return err
+	}
+	return s.sendCurrentBootFiles(ctx)
+}
+
+// IsReplicaInDoubt reports whether the partner advertises no complete replica of the stopped guest. That may be old news.
+func (s *Primary) IsReplicaInDoubt() bool {
+	info := s.host.Peers.Info(s.ReplicaNode())
+	point := info.Fallbacks[s.guest.ID]
+	isComplete := point.To == model.FallbackCheckpoint || point.To == model.FallbackDisks && !point.Unflushed
+	return !isComplete && info.MissingPrerequisites[s.guest.ID] == "" && len(s.guest.Spec().LocalDisks()) > 0
+}
+
+// HasPartnerLostReplica asks the partner, and reports whether it answers that its replica is unusable.
+func (s *Primary) HasPartnerLostReplica(ctx context.Context) bool {
+	return errors.As(s.CheckReplicaWorks(ctx), new(*wire.RefusedError))
+}
+
+// closeIfEdited closes the replica of a stopped guest if one of its images was modified, so that the owner has it resynced.
+func (s *Secondary) closeIfEdited(ctx context.Context) {
+	now := s.guest.State()
+	if now.Replica() == nil || now.IsOwner() || !now.IsStoppedAndIdle() || !s.replicaMu.TryLock() {
+		return
+	}
+	defer s.replicaMu.Unlock()
+	edited, _ := hasEditedImages(ctx, s.guest) // closeIfImageLost reports a missing image
+	if edited && !s.wasClosedForEdit {         // only once, because the resync opens it again
+		s.closeLocked()
+		s.warn("replica-rebuilt", fmt.Sprintf("the replica of %s has to be resynced, because one of its images was modified", s.guest.Name()))
+	}
+	s.wasClosedForEdit = edited
+}
+
+// PrepareStoppedTakeover makes the replica's disks durable, and returns their epoch. It fails unless the guest could boot
+// from them.
+func (s *Secondary) PrepareStoppedTakeover(ctx context.Context) (epoch uint64, _ error) {
+	s.replicaMu.Lock()
+	defer s.replicaMu.Unlock()
+	now := s.guest.State()
+	if now.IsOwner() { // an earlier request has succeeded, and the replica is being promoted
+		return now.Epoch(), nil
+	}
+	if now.LocalState().Seed {
+		return 0, errNoReplica
+	}
+	rep, err := s.openLocked(ctx)
+	if err != nil {
+		return 0, err
+	}
+	if lost := s.lostImages(); len(lost) > 0 {
+		return 0, fmt.Errorf("%s, a disk of the replica, was deleted or replaced", lost[0])
+	}
+	if err := rep.SyncDisks(); err != nil {
+		return 0, fmt.Errorf("make the replica durable: %w", err)
+	}
+	if content := rep.DiskConsistency(); len(now.LocalState().Disks) > 0 && (!content.Consistent || content.Unflushed) {
+		return 0, errors.New("the replica here is not complete")
+	}
+	edited, err := hasEditedImages(ctx, s.guest)
+	if edited {
+		return 0, errors.New("an image of the replica was modified outside of vmctl")
+	}
+	return now.LocalState().Prepared, err
+}
