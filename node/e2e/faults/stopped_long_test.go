@@ -17,7 +17,7 @@ import (
 // TestStoppedGuestsSurviveTheirHost changes stopped guests in several ways, and then uses them on the other host.
 func TestStoppedGuestsSurviveTheirHost(t *testing.T) {
 	const noOwner = "does not answer"
-	content := func(mark string) string { return strings.Repeat(mark, 1<<20) }
+	content := func(mark string) string { return strings.Repeat(mark+"\x00", 1<<19) }
 	// expectOnB checks that a command works on host b, and that a guest's first disk then has the given content there.
 	expectOnB := func(guest, mark string, args ...string) func(*site) string {
 		return func(s *site) string {
@@ -66,7 +66,7 @@ func TestStoppedGuestsSurviveTheirHost(t *testing.T) {
 		edit("restored", "3")
 		syncs("edited", 2)
 		syncs("restored", 2)
-		u.mustRun(s.A, "snapshot", "restore", "restored", "first", "--force")
+		u.mustRun(s.A, "snapshot", "restore", "restored", "first")
 		u.mustRun(s.A, "vm", "disk", "add", "late", "1M")
 		syncs("restored", 3)
 		syncs("late", 2)
