@@ -300,7 +300,8 @@ func (n *Node) wireMembership(_ context.Context, p *parts) error {
 	n.handlers[transport.PurposeJoin] = n.membership.ServeJoin
 	maps.Copy(n.handlers, votes.Handlers())
 	n.advertisers = append(n.advertisers, p.reporter)
-	n.run(etcd.Run, thirdVotes.Run, n.leaseAlarms.Run, n.membership.WatchMembers, n.tiebreaker.WatchFenceDevice, p.topology.Run)
+	n.run(etcd.Run, thirdVotes.Run, n.leaseAlarms.Run, n.membership.WatchMembers, n.tiebreaker.WatchFenceDevice, p.topology.Run,
+		p.topology.WatchStoppedGuests)
 	conflicts := &membership.Conflicts{Base: n.base}
 	b.Conflicts = conflicts
 	n.run(conflicts.Run, n.tiebreaker.ApplySettings, n.membership.PullSettings)

@@ -17,7 +17,6 @@ import (
 // until maintenance ends. bootID identifies the host boot, so restarting only the agent starts
 // nothing. Until ctx is done, it then starts the autostart guests of hosts that do not return.
 func (p *Power) Autostart(ctx context.Context, bootID string) {
-	defer task.Start(ctx, p.topology.WatchStoppedGuests)() // no other host could start a stopped guest without a current replica
 	if p.Self.HostRebooted(bootID) {
 		for p.Self.InMaintenance() && ctx.Err() == nil {
 			wait.Sleep(ctx, time.Second)
