@@ -69,7 +69,7 @@ func (s *Primary) storeHardware(spec specs.Spec) error {
 // ChangeStoppedDisks prepares the replica of a stopped guest for newSpec, which adds or removes a disk. It marks the replica
 // outdated unless that can stay in sync, for which a removal also stores the spec. The caller must hold the guest's operation lock.
 func (s *Primary) ChangeStoppedDisks(ctx context.Context, newSpec specs.Spec) error {
-	if addsOnlyEmptyDisks(s.guest.Spec(), newSpec) && s.mayKeepInSync(ctx) {
+	if addsOnlyEmptyDisks(s.guest.Spec(), newSpec) && s.mayKeepInSync(ctx) && s.checkImagesUnedited(ctx) == nil {
 		err := s.changeStoppedDisksInSync(ctx, newSpec)
 		if err == nil {
 			return nil

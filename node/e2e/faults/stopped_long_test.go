@@ -67,7 +67,7 @@ func TestStoppedGuestsSurviveTheirHost(t *testing.T) {
 		syncs("edited", 2)
 		syncs("restored", 2)
 		u.mustRun(s.A, "snapshot", "restore", "restored", "first")
-		u.mustRun(s.A, "vm", "disk", "add", "late", "1M")
+		u.mustRun(s.A, "vm", "disk", "add", "late", disk)
 		syncs("restored", 3)
 		syncs("late", 2)
 		s.must(s.A.PowerCut(s.t.Context()))
