@@ -58,7 +58,7 @@ func (c *LeaseCore) askWitness(g *guest) {
 	g.cand.askedAt = c.now
 	c.emit(Send{To: c.cluster.witness(), Message: FailoverPreVote{
 		From: c.self, Boot: c.boot, Seq: seq, Guest: g.rec.Guest, Epoch: g.rec.Epoch + 1, Force: g.cand.force, Fast: fast,
-		First: g.rec.asFirstOfSuccessor(),
+		First:   g.rec.asFirstOfSuccessor(),
 		Stopped: !g.rec.Run,
 	}})
 }

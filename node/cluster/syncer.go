@@ -71,7 +71,7 @@ type peerSync struct {
 	info     NodeInfo                              // its latest advertised info
 	infoSeq  uint64                                // counts the updates of info
 	versions map[string]records.GuestRecordVersion // its record versions at the last sync; replaced, never modified
-	settings map[string]records.Setting // the user settings after the last sync of a pair, or nil
+	settings map[string]records.Setting            // the user settings after the last sync of a pair, or nil
 	digests  bool                                  // it accepts brief messages
 	kick     chan struct{}                         // capacity 1; requests a sync
 }

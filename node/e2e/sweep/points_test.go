@@ -102,12 +102,12 @@ type pointRecorder struct {
 	fault   fault
 	reached func() // called at the target
 
-	mu        sync.Mutex
-	isHolding bool
+	mu         sync.Mutex
+	isHolding  bool
 	isFlushing map[string]bool // by host
-	counts    map[string]int
-	requests  map[string]string // the latest HTTP request by its client's address
-	passed    []point
+	counts     map[string]int
+	requests   map[string]string // the latest HTTP request by its client's address
+	passed     []point
 }
 
 func newPointRecorder(s *site, c crash, reached func()) *pointRecorder {

@@ -55,8 +55,11 @@ type unbufferedAtFirst struct {
 	isBuffering bool
 }
 
-func (o *unbufferedAtFirst) StartBuffering(context.Context) (bool, error) { o.isBuffering = true; return true, nil }
-func (o *unbufferedAtFirst) AssignToCheckpoint(uint64) bool               { return o.isBuffering }
+func (o *unbufferedAtFirst) StartBuffering(context.Context) (bool, error) {
+	o.isBuffering = true
+	return true, nil
+}
+func (o *unbufferedAtFirst) AssignToCheckpoint(uint64) bool { return o.isBuffering }
 
 // TestUnbufferedCheckpointIsNotResumed checks that a guest with output buffering can fail over during its first two
 // checkpoints, and is booted until the second.
