@@ -135,7 +135,7 @@ func TestSingleFailures(t *testing.T) {
 		t.Errorf("a migration to the host without an uplink: %v", err)
 	}
 	s.must(s.B.PlugNetwork(ctx))
-	s.expectSummary(s.A, true, "")
+	s.expectSummary(s.A, false, "has had its uplink again for less than a minute") // until then, it attracts no guest
 
 	s.waitSynced(s.A)
 	failed := time.Now()
