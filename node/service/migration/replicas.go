@@ -14,7 +14,7 @@ import (
 )
 
 // A drained node does not move its replicas. It advertises that it gives them up, and each guest's owner moves its own. That
-// goes on if the command or either agent is interrupted.
+// continues if the command or either agent is interrupted.
 
 const (
 	replicaPollInterval = 300 * time.Millisecond
