@@ -329,6 +329,7 @@ func (n *Node) wireCommands(_ context.Context, p *parts) error {
 	b.Fitter, b.Resizer, b.DiskMover = hardwareAPI{p.editor, diskEditor}, diskEditor, diskMover
 	b.Migrator, b.Hosts, b.Holder = migrator, hostAPI{n.drainer, p.self}, guests.NewFTMeter(n.base)
 	guests.AddRecoverers(p.recoverers, p.editor, p.remover)
+	topology.AddRecoverers(p.recoverers)
 	disks.AddRecoverers(p.recoverers, diskEditor)
 	migration.AddRecoverers(p.recoverers, migrator, n.drainer)
 	n.run(registrar.Run, diskMover.RunCopyBackToUserFiles, migrator.RunUplinkEvacuation,

@@ -10,6 +10,7 @@ import (
 	"vmctl/node/operation"
 	"vmctl/node/replication/mirror"
 	"vmctl/node/state"
+	"vmctl/vm/wait"
 )
 
 // This file says whether a command may use a guest now. operations.go keeps operations apart.
@@ -23,10 +24,15 @@ func (g *Guest) TryBeginOperation() bool { return g.operations.lock.TryLock() }
 // EndOperation releases the operation lock.
 func (g *Guest) EndOperation() { g.operations.lock.Unlock() }
 
-// AwaitOperation waits for the holder of the operation lock.
-func (g *Guest) AwaitOperation() {
-	g.BeginOperation()
-	g.EndOperation()
+// BeginOperationInBackground is like BeginOperation, but fails when ctx is done. The lock's holder may be waiting for the end of
+// background work that it has cancelled.
+func (g *Guest) BeginOperationInBackground(ctx context.Context) error {
+	for !g.TryBeginOperation() {
+		if !wait.Sleep(ctx, changePollInterval) {
+			return context.Cause(ctx)
+		}
+	}
+	return nil
 }
 
 // BeginBackgroundResync blocks starts of a stopped guest, and returns a function that resyncs its replica and
@@ -58,7 +64,11 @@ func (g *Guest) CancelBackgroundWork() {
 
 // IsChangingPair reports whether the guest is between two seats. Its lease records have no protection
 // level meanwhile, so they do not report it as unprotected.
-func (g *Guest) IsChangingPair() bool { return g.operations.changingPair.Load() }
+func (g *Guest) IsChangingPair() bool {
+	return slices.ContainsFunc(g.Holders(), func(h operation.Holder) bool {
+		return h.Kind == operation.MoveReplica && h.IsFinishing && !h.IsUnattended
+	})
+}
 
 // IsMigrating reports whether a command on this node is migrating the guest.
 func (g *Guest) IsMigrating() bool {
@@ -117,16 +127,7 @@ func Frozen(ctx context.Context, g *Guest, attempt string) error {
 // the background work that uses them, and ignores the operations that a request would wait for.
 func InUse(resources operation.Resource) Conflict {
 	return func(ctx context.Context, g *Guest, attempt string) error {
-		for {
-			switch verdict, holder := operation.Decide(operation.Record{ID: operation.JobOf(ctx).ID}, resources, g.Holders()); {
-			case verdict > operation.Wait:
-				return g.errInTheWay(attempt, "", holder)
-			case verdict != operation.Preempt:
-				return nil
-			default:
-				g.stopActive(holder.Is)
-			}
-		}
+		return g.clearTheWay(attempt, operation.JobOf(ctx).ID, resources, func() {})
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"vmctl/node/model"
@@ -24,8 +23,7 @@ type Operation struct {
 
 // operations is what this agent is doing with a guest. The guest's record has what must outlast the agent.
 type operations struct {
-	lock         sync.Mutex // the operation lock, which serializes the steps of commands
-	changingPair atomic.Bool
+	lock sync.Mutex // the operation lock, which serializes the steps of commands
 
 	mu     sync.Mutex
 	active []*Operation
@@ -60,6 +58,38 @@ func (g *Guest) TryAdmitInBackground(ctx context.Context, request operation.Reco
 		return ctx, nil
 	}
 	return ctx, o
+}
+
+// AdmitAtOnce begins an operation whose decisive step holds the operation lock. Unlike Admit, it may be called with that lock,
+// because it waits for no brief operation: the lock keeps those out of the step. It cancels background work.
+func (g *Guest) AdmitAtOnce(ctx context.Context, attempt string, request operation.Record, needs operation.Resource) (context.Context, *Operation, error) {
+	ctx, request = operation.Begin(ctx, request, g.NodeName(), time.Now())
+	o := &Operation{guest: g, holder: operation.Holder{Record: request, Uses: needs}}
+	ctx, o.cancel = context.WithCancel(ctx)
+	err := g.clearTheWay(attempt, request.ID, needs, func() { g.operations.active = append(g.operations.active, o) })
+	if err != nil {
+		o.cancel()
+		return ctx, nil, err
+	}
+	return ctx, o, nil
+}
+
+// clearTheWay cancels the background work that uses some resources, and fails if a long operation of another job does. Otherwise
+// it calls enter with g.operations.mu held.
+func (g *Guest) clearTheWay(attempt, job string, needs operation.Resource, enter func()) error {
+	for {
+		g.operations.mu.Lock()
+		verdict, holder := operation.Decide(operation.Record{ID: job}, needs, g.holders())
+		if verdict == operation.Proceed || verdict == operation.Wait {
+			defer g.operations.mu.Unlock()
+			enter()
+			return nil
+		}
+		if g.operations.mu.Unlock(); verdict != operation.Preempt {
+			return g.errInTheWay(attempt, "", holder)
+		}
+		g.stopActive(holder.Is)
+	}
 }
 
 // Claim gives the operation further resources, by the same rules as its admission.

@@ -233,6 +233,10 @@ func describeInterrupted(op operation.Record, guestName string) string {
 // there was one. A migration and an instant restore cannot be abandoned, because the guest depends on their end.
 func (g *Guest) AbandonOperation(id string) (found bool, _ error) {
 	for _, holder := range g.Holders() {
+		if holder.ID == id && holder.Kind == operation.MoveReplica {
+			return true, g.refusal("cancel the move of the replica of", "vmctl would begin it again").
+				WithHint("Name the replica's node with `vmctl vm set %s --replica-on NODE`.", g.Name())
+		}
 		if holder.ID != id || !holder.IsUnattended {
 			continue
 		}

@@ -18,10 +18,11 @@ const (
 	changePollInterval = 20 * time.Millisecond
 )
 
-// ChangePair gives a guest that this node owns another partner, in the seat that the registry has
+// ChangePair commits the move of a replica: it gives a guest that this node owns another partner, in the seat that the registry has
 // reserved. A running guest whose replica is in sync and whose new partner has a seed can fail over throughout. Any other
 // is unprotected until its new replica is in sync. The caller must hold the operation lock. reason is stored for `ha why`.
-func (g *Guest) ChangePair(ctx context.Context, partner string, reserved uint64, reason string) error {
+func (g *Guest) ChangePair(ctx context.Context, move *Operation, reserved uint64, reason string) error {
+	partner := move.Record().Destination
 	m, err := g.WaitForStart(ctx)
 	if err != nil {
 		return err
@@ -40,18 +41,18 @@ func (g *Guest) ChangePair(ctx context.Context, partner string, reserved uint64,
 			if !isCeded {
 				outdate()
 			}
-			return g.advanceTo(ctx, goal, isCeded, reason)
+			return g.advanceTo(ctx, move, goal, isCeded, reason)
 		})
 	}
 	if g.ShouldRun() { // a start would begin to replicate to the old partner
 		return errors.New("it is about to start")
 	}
-	return g.advanceTo(ctx, goal, false, reason)
+	return g.advanceTo(ctx, move, goal, false, reason)
 }
 
-func (g *Guest) advanceTo(ctx context.Context, goal seat.Goal, isCeded bool, reason string) (err error) {
-	g.operations.changingPair.Store(true)
-	defer g.operations.changingPair.Store(false)
+func (g *Guest) advanceTo(ctx context.Context, move *Operation, goal seat.Goal, isCeded bool, reason string) (err error) {
+	move.setFinishing(true)
+	defer move.setFinishing(false)
 	limited, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	if !isCeded { // every later write must be allowed without the old replica, and the new seat begins outdated

@@ -40,28 +40,29 @@ type rule struct {
 // rules is the one table of what may overlap. Stopping, killing and removing a guest use no resource, so nothing refuses
 // them.
 var rules = map[Kind]rule{
-	Start:          {Power, 0, brief, "start", "it is being started"},
-	Change:         {Spec, 0, brief, "change", "it is being changed"},
-	Preview:        {Spec | Placement, 0, brief, "preview", "a change is being previewed"},
-	Rename:         {Spec | Disks, 0, brief, "renaming to {name}", "it is being renamed to {name}"},
-	AddDisk:        {Spec | Disks | Power, 0, brief, "addition of disk {disk}", "disk {disk} is being added"},
-	GrowDisk:       {Spec | Disks, 0, brief, "growth of disk {disk}", "disk {disk} is being enlarged"},
-	RemoveDisk:     {Spec | Disks, 0, brief, "removal of disk {disk}", "disk {disk} is being removed"},
-	MoveDisk:       {Disks, 0, long, "move of disk {disk}", "disk {disk} is being moved"},
-	MoveReplica:    {Disks, 0, long, "move of the replica of disk {disk}", "the replica of disk {disk} is being moved"},
-	MovePool:       {Disks | Power, 0, brief, "move of its pool", "its pool is being moved"},
-	Snapshot:       {Disks, 0, queued, "snapshot", "it is being captured for a snapshot, backup, export or clone"},
-	Restore:        {Spec | Disks | Placement, 0, long, "restore of snapshot {source}", "it is being restored from snapshot {source}"},
-	InstantRestore: {Disks | Placement, 0, long, "instant restore", "its disks are still being streamed from backup target {source}"},
-	Migrate:        {Placement, Spec | Disks, long, "migration to {destination}", "it is being migrated to {destination}"},
-	Remove:         {0, All, brief, "removal", "it is being removed"},
-	ReturnDisk:     {Disks, 0, background, "return of disk {disk}", "disk {disk} is being copied back to its file"},
-	Resync:         {All, 0, background, "resync", "its replica is being resynced"},
-	Create:         {noun: "creation"},
-	Clone:          {noun: "cloning"},
-	Import:         {noun: "import"},
-	Export:         {noun: "export"},
-	Drain:          {noun: "drain"},
+	Start:           {Power, 0, brief, "start", "it is being started"},
+	Change:          {Spec, 0, brief, "change", "it is being changed"},
+	Preview:         {Placement, 0, brief, "preview", "a change or a migration is being previewed"},
+	Rename:          {Spec | Disks, 0, brief, "renaming to {name}", "it is being renamed to {name}"},
+	AddDisk:         {Spec | Disks | Power, 0, brief, "addition of disk {disk}", "disk {disk} is being added"},
+	GrowDisk:        {Spec | Disks, 0, brief, "growth of disk {disk}", "disk {disk} is being enlarged"},
+	RemoveDisk:      {Spec | Disks, 0, brief, "removal of disk {disk}", "disk {disk} is being removed"},
+	MoveDisk:        {Disks, 0, long, "move of disk {disk}", "disk {disk} is being moved"},
+	MoveReplicaDisk: {Disks, 0, long, "move of the replica of disk {disk}", "the replica of disk {disk} is being moved"},
+	MovePool:        {Disks | Power, 0, brief, "move of its pool", "its pool is being moved"},
+	Snapshot:        {Disks, 0, queued, "snapshot", "it is being captured for a snapshot, backup, export or clone"},
+	Restore:         {Spec | Disks | Placement, 0, long, "restore of snapshot {source}", "it is being restored from snapshot {source}"},
+	InstantRestore:  {Disks | Placement, 0, long, "instant restore", "its disks are still being streamed from backup target {source}"},
+	Migrate:         {Placement, Spec | Disks, long, "migration to {destination}", "it is being migrated to {destination}"},
+	MoveReplica:     {Placement, 0, background, "move of the replica to {destination}", "its replica is being moved to {destination}"},
+	Remove:          {0, All, brief, "removal", "it is being removed"},
+	ReturnDisk:      {Disks, 0, background, "return of disk {disk}", "disk {disk} is being copied back to its file"},
+	Resync:          {All, 0, background, "resync", "its replica is being resynced"},
+	Create:          {noun: "creation"},
+	Clone:           {noun: "cloning"},
+	Import:          {noun: "import"},
+	Export:          {noun: "export"},
+	Drain:           {noun: "drain"},
 }
 
 // Uses returns the resources that an operation of this kind needs to be admitted.
@@ -79,7 +80,7 @@ type Holder struct {
 	Uses Resource
 	// IsUnattended is set if no command runs the operation any more, so that it is due to be completed or undone.
 	IsUnattended bool
-	// IsFinishing is set while that is being done.
+	// IsFinishing is set while that is being done, and while the move of a replica changes the seat.
 	IsFinishing bool
 }
 
@@ -114,6 +115,8 @@ func decide(request Record, needs Resource, holder Holder) Verdict {
 		return Refuse
 	case holder.IsUnattended:
 		return WaitBriefly
+	case pace == background && request.Kind == Preview: // a question must not cost hours of copying
+		return Proceed
 	case pace == background:
 		return Preempt
 	case pace == brief || pace == queued && holder.Kind == request.Kind:

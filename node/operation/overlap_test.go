@@ -23,6 +23,9 @@ func TestDecide(t *testing.T) {
 		{running(Migrate), Snapshot, Refuse}, {seeding, Snapshot, Proceed}, {seeding, Migrate, Refuse},
 		{running(InstantRestore), Snapshot, Refuse}, {running(InstantRestore), Change, Proceed}, {streamed, Snapshot, WaitBriefly},
 		{interrupted, Change, WaitBriefly}, {running(Remove), Start, Wait},
+		{running(MoveReplica), Snapshot, Proceed}, {running(MoveReplica), Change, Proceed}, {running(MoveReplica), GrowDisk, Proceed},
+		{running(MoveReplica), Preview, Proceed}, {running(MoveReplica), Migrate, Preempt}, {running(MoveReplica), Restore, Preempt},
+		{running(MoveReplica), Resync, Refuse}, {seeding, Preview, Refuse},
 	} {
 		if got, _ := Decide(Record{ID: "second", Kind: test.request}, test.request.Uses(), []Holder{test.holder}); got != test.want {
 			t.Errorf("%s during %+v: verdict %d, want %d", test.request, test.holder, got, test.want)

@@ -25,6 +25,7 @@ const (
 	Restore        Kind = "restore"
 	InstantRestore Kind = "instant-restore"
 	Migrate        Kind = "migrate"
+	MoveReplica    Kind = "move-replica" // to another node
 	Remove         Kind = "remove"
 )
 
@@ -39,12 +40,12 @@ const (
 
 // The kinds that are never stored, because an interruption leaves nothing to complete.
 const (
-	Preview     Kind = "preview" // of a change
-	Snapshot    Kind = "snapshot"
-	MoveReplica Kind = "move-replica" // to another pool of its host
-	MovePool    Kind = "move-pool"    // of the pool that holds its disks, which is stored with the pool
-	ReturnDisk  Kind = "return-disk"  // to the file that the user has supplied
-	Resync      Kind = "resync"       // of a stopped guest's replica
+	Preview         Kind = "preview" // of a change or a migration
+	Snapshot        Kind = "snapshot"
+	MoveReplicaDisk Kind = "move-replica-disk" // to another pool of its host
+	MovePool        Kind = "move-pool"         // of the pool that holds its disks, which is stored with the pool
+	ReturnDisk      Kind = "return-disk"       // to the file that the user has supplied
+	Resync          Kind = "resync"            // of a stopped guest's replica
 )
 
 // Record is one operation. The operations that one job begins share its ID.

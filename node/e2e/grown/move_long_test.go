@@ -94,6 +94,60 @@ func TestPlannedMove(t *testing.T) {
 	c.waitTidy()
 }
 
+// TestReplicaMoveIsAJob checks which commands a slow move lets pass and gives way to, and that it outlasts its agent as a stored operation.
+func TestReplicaMoveIsAJob(t *testing.T) {
+	c, image := newCluster(t, 3), filepath.Join(t.TempDir(), "disk.raw")
+	third := c.Node("c")
+	c.must(lab.WriteRandomBootDisk(image, 64<<20, 1<<20))
+	c.run(c.A, "vm create till --memory 32M --firmware bios --protection restart --replica-on b --start --disk image="+image)
+	c.guests++
+	c.waitForPair("till", c.A, c.B)
+	seeding := func() (id string) {
+		c.eventually(func() error {
+			jobs, err := c.B.API().Jobs(t.Context())
+			if err != nil || len(jobs) != 1 || jobs[0].Operation != "move of the replica to node c" || jobs[0].Phase != "seeding" {
+				return fmt.Errorf("the jobs are %+v: %v", jobs, err)
+			}
+			id = jobs[0].ID
+			return nil
+		})
+		return id
+	}
+	c.run(c.A, "vm set till --resync-rate 1M --replica-on c")
+	first := seeding()
+	c.run(c.A, "snapshot create till monday --no-memory")
+	c.run(c.A, "vm set till --label use=shop")
+	c.run(c.A, "migrate till --to b --dry-run")
+	c.expectRefusal(c.A, "vm rm till", "it is running")
+	c.expectRefusal(c.B, "job cancel "+first, "--replica-on")
+	if seeding() != first {
+		t.Error("a command has interrupted the move")
+	}
+
+	c.powerCut(c.A)
+	c.eventually(func() error {
+		if undone := c.lastEvent(c.B, "operation-undone"); !strings.Contains(undone.Message, first) {
+			return fmt.Errorf("the new owner has not undone the move: %q", undone.Message)
+		}
+		return nil
+	})
+	c.powerOn(c.A)
+	c.runSoon(c.B, "vm set till --resync-rate 0")
+	c.waitForPair("till", c.B, third)
+
+	c.run(c.B, "vm set till --resync-rate 1M --replica-on a")
+	c.eventually(func() error {
+		if out := c.run(third, "job ls"); !strings.Contains(out, "move of the replica to node a") {
+			return fmt.Errorf("the jobs are:\n%s", out)
+		}
+		return nil
+	})
+	c.run(c.B, "migrate till --to c")
+	if failed := c.lastEvent(c.B, "replica-move-failed"); strings.Contains(failed.Message, "migrated") {
+		t.Errorf("giving way counts as a failure: %s", failed.Message)
+	}
+}
+
 // TestPowerCutDuringAMoveToAThirdHost cuts the source's power as each phase of a migration to a host without a replica begins.
 func TestPowerCutDuringAMoveToAThirdHost(t *testing.T) {
 	c, ctx := newCluster(t, 3), t.Context()

@@ -365,7 +365,7 @@ func (m *Mover) moveReplica(ctx context.Context, guestName, diskName string, opt
 func (m *Mover) moveLocalReplica(ctx context.Context, g *guest.Guest, diskName string, options api.DiskMoveOptions,
 	progress func(api.DiskMove),
 ) (api.DiskMove, error) {
-	ctx, op, err := g.Admit(ctx, "move the replica of disk "+diskName+" of", operation.Record{Kind: operation.MoveReplica, Disk: diskName})
+	ctx, op, err := g.Admit(ctx, "move the replica of disk "+diskName+" of", operation.Record{Kind: operation.MoveReplicaDisk, Disk: diskName})
 	if err != nil {
 		return api.DiskMove{}, err
 	}

@@ -70,7 +70,9 @@ func (r *Remover) RemoveVM(ctx context.Context, guestName string, killIfRunning 
 	if err := r.storage.RefuseHoldingUserDisks(g); err != nil {
 		return report, err
 	}
-	g.CancelBackgroundWork()
+	if killIfRunning || !g.IsRunning() { // a removal that is refused must not cost hours of copying
+		g.CancelBackgroundWork()
+	}
 	if err := g.KeepRemovedDisks(ctx); err != nil {
 		return report, service.Prefixed("remove "+g.Name(), err)
 	}

@@ -86,7 +86,11 @@ func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api
 	if err := options.Check(); err != nil {
 		return initial, err
 	}
-	ctx, op, err := g.Admit(ctx, "migrate", operation.Record{Kind: operation.Migrate, Destination: cmp.Or(options.To, initial.To)})
+	request := operation.Record{Kind: operation.Migrate, Destination: cmp.Or(options.To, initial.To)}
+	if options.DryRun {
+		request.Kind = operation.Preview
+	}
+	ctx, op, err := g.Admit(ctx, "migrate", request)
 	if err != nil {
 		return initial, err
 	}

@@ -13,8 +13,12 @@ func (s *Service) StoredJobs(ofUnreachable bool) (jobs []api.Job) {
 	}
 	for _, g := range s.Guests.List() {
 		for _, holder := range g.Holders() {
-			if !holder.Kind.IsBackground() {
-				add(holder.Record, s.Node, g.Name(), phaseOf(holder))
+			if holder.Kind.IsBackground() && holder.Kind != operation.MoveReplica {
+				continue
+			}
+			add(holder.Record, s.Node, g.Name(), phaseOf(holder))
+			if node, seed := g.Primary.SeedProgress(); node != "" && holder.Kind == operation.MoveReplica {
+				jobs[len(jobs)-1].Phase, jobs[len(jobs)-1].Progress = "seeding", seed.ResyncProgress()
 			}
 		}
 		if now := g.State(); ofUnreachable && !now.IsOwner() && !s.Peers.IsReachable(string(now.Owner())) {

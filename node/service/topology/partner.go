@@ -22,6 +22,8 @@ import (
 	"vmctl/vm/wait"
 )
 
+const moveAttempt = "move the replica of"
+
 // PrepareChange checks the node that a change names for the replica. If the change protects the guest,
 // it chooses the replica's node anew, which costs nothing yet.
 func (t *grown) PrepareChange(ctx context.Context, g *guest.Guest, old, spec specs.Spec, force bool) error {
@@ -73,20 +75,20 @@ func (t *grown) RequestPartner(ctx context.Context, g *guest.Guest, node string,
 	return nil
 }
 
-// seedPartner copies a guest's disks to a node. The caller must not hold the guest's operation lock, because
-// that can take hours.
+// seedPartner copies a guest's disks to a node. The caller's operation must use the guest's placement. The caller must not hold
+// the guest's operation lock, because the copy can take hours.
 func (t *grown) seedPartner(ctx context.Context, g *guest.Guest, node string, bandwidth int64, progress func(mirror.State)) error {
 	if problem, _ := t.registry.Health(); problem != "" { // the change of pair would fail afterwards
 		return api.Errorf(api.Unreachable, "%s", problem)
 	}
-	if err := cmp.Or(t.checkDisksTrusted(g.State()), g.RefuseIf(ctx, "move the replica of", guest.InUse(operation.Placement), guest.InTransition)); err != nil {
+	if err := cmp.Or(t.checkDisksTrusted(g.State()), g.RefuseIf(ctx, moveAttempt, guest.InTransition)); err != nil {
 		return err
 	}
 	for ; ctx.Err() == nil; wait.Sleep(ctx, placementRetryDelay) {
 		if err := g.Primary.SeedReplica(ctx, node, bandwidth, progress); err != nil {
 			return fmt.Errorf("copy its disks to node %s: %w", node, err)
 		}
-		if g.RefuseIf(ctx, "move the replica of", guest.InUse(operation.Disks)) == nil { // otherwise keep the seed fresh until the backup or snapshot has ended
+		if g.RefuseIf(ctx, moveAttempt, guest.InUse(operation.Disks)) == nil { // otherwise keep the seed fresh until the backup or snapshot has ended
 			return nil
 		}
 	}
@@ -101,15 +103,31 @@ func (r placementRequest) afterSeed(node string) placementRequest {
 
 // moveReplica seeds a node and makes it the guest's partner. A running guest then resyncs by itself.
 func (t *grown) moveReplica(ctx context.Context, g *guest.Guest, node, cause string) error {
-	if err := t.seedPartner(ctx, g, node, 0, func(mirror.State) {}); err != nil {
-		return err
-	}
-	g.BeginOperation()
-	_, err := t.changePartner(ctx, g, t.requestFor(ctx, g, node).afterSeed(node), cause)
-	if g.EndOperation(); err != nil {
+	if err := t.seedAndChangePartner(ctx, g, node, cause); err != nil {
 		return err
 	}
 	return t.completeStoppedReplica(ctx, g)
+}
+
+func (t *grown) seedAndChangePartner(ctx context.Context, g *guest.Guest, node, cause string) error {
+	yielding, move, err := g.AdmitAtOnce(ctx, moveAttempt, operation.Record{Kind: operation.MoveReplica, Destination: node}, operation.MoveReplica.Uses())
+	if err != nil {
+		return err
+	}
+	defer move.End()
+	if err := move.Store(); err != nil {
+		return err
+	}
+	if err = t.seedPartner(yielding, g, node, 0, func(mirror.State) {}); err == nil {
+		err = g.BeginOperationInBackground(yielding)
+	}
+	if err != nil {
+		return cmp.Or(yielding.Err(), err) // giving way to a command is no failure
+	}
+	defer g.EndOperation()
+	ctx = operation.WithJob(ctx, operation.JobOf(yielding))
+	_, err = t.changePartner(ctx, g, t.requestFor(ctx, g, node).afterSeed(node), cause)
+	return err
 }
 
 // checkDisksTrusted fails if the guest's replica may have writes that its own disks have lost.
@@ -151,17 +169,22 @@ func (t *grown) requestFor(ctx context.Context, g *guest.Guest, only string) pla
 // changePartner moves a guest of this node to the best partner for a request, unless that is its
 // partner already. The caller must hold the guest's operation lock. cause begins the explanation.
 func (t *grown) changePartner(ctx context.Context, g *guest.Guest, r placementRequest, cause string) (changed bool, _ error) {
-	const attempt = "move the replica of"
-	if err := cmp.Or(t.checkDisksTrusted(g.State()), g.RefuseIf(ctx, attempt, guest.InUse(operation.Disks|operation.Placement), guest.InTransition)); err != nil {
+	if err := cmp.Or(t.checkDisksTrusted(g.State()), g.RefuseIf(ctx, moveAttempt, guest.InTransition)); err != nil {
 		return false, err
 	}
+	// The operation's context is not used, so that a command waits for this step. To cancel it would outdate the replica.
+	_, move, err := g.AdmitAtOnce(ctx, moveAttempt, operation.Record{Kind: operation.MoveReplica}, operation.Disks|operation.Placement)
+	if err != nil {
+		return false, err
+	}
+	defer move.End()
 	old := g.State().Partner()
 	if _, err := t.choosePartner(r, nil); err != nil { // spare etcd a guest that fits nowhere
 		return false, err
 	}
 	var choice placement.Choice
 	var next registry.Entry
-	err := t.registry.UpdateGuest(ctx, g.ID, func(all map[string]registry.Entry) (_ registry.Entry, err error) {
+	err = t.registry.UpdateGuest(ctx, g.ID, func(all map[string]registry.Entry) (_ registry.Entry, err error) {
 		stored := all[g.ID]
 		if stored.Owner == old && stored.Seat == g.State().Seat()+1 { // the former owner has reserved that seat, and then lost the guest
 			stored.Seat--
@@ -180,12 +203,16 @@ func (t *grown) changePartner(ctx context.Context, g *guest.Guest, r placementRe
 	if err != nil || choice.Host == old {
 		return false, err
 	}
+	move.Plan(func(r *operation.Record) { r.Destination = choice.Host })
+	if err := move.Store(); err != nil {
+		return false, err
+	}
 	if err := cmp.Or(t.Peers.SyncIfReachable(ctx, choice.Host), t.thirdVotes.Configure(ctx, choice.Host)); err != nil {
 		return false, api.Errorf(api.Unreachable, "node %s does not answer: %v", choice.Host, err)
 	}
 	reason := cause + "; " + choice.Reason
 	g.CopyBytes.Store(next.CopyBytes)
-	if err := g.ChangePair(ctx, choice.Host, next.Seat, reason); err != nil {
+	if err := g.ChangePair(ctx, move, next.Seat, reason); err != nil {
 		return false, err
 	}
 	if g.Spec().Protection.Level != specs.ProtectNone {
@@ -210,9 +237,6 @@ func (t *grown) PrepareDestination(ctx context.Context, g *guest.Guest, options 
 	progress func(api.Migration),
 ) error {
 	t.Peers.SyncAll(ctx)
-	if !options.DryRun { // wait for a change of pair that began before the migration; later ones are refused
-		g.AwaitOperation()
-	}
 	partner, isProtected := t.Peers.PartnerOf(g.ID), g.HasConfiguredProtection()
 	if status.To = partner; options.To == partner || options.To == "" && isProtected && t.canSwitchOver(g) && !t.hasBetterHost(ctx, g) {
 		return nil
@@ -235,7 +259,7 @@ func (t *grown) PrepareDestination(ctx context.Context, g *guest.Guest, options 
 		return nil
 	}
 	if isSeeded {
-		if err := g.RefuseIf(ctx, "move the replica of", guest.InUse(operation.Disks)); err != nil {
+		if err := g.RefuseIf(ctx, moveAttempt, guest.InUse(operation.Disks)); err != nil {
 			return err
 		}
 		if err := t.seedDestination(ctx, g, options, status, progress); err != nil {

@@ -1,0 +1,23 @@
+package topology
+
+import (
+	"context"
+
+	"vmctl/node/guest"
+	"vmctl/node/operation"
+)
+
+// AddRecoverers says how the interrupted move of a replica ends.
+func AddRecoverers(r guest.Recoverers) {
+	r.OfGuest[operation.MoveReplica] = guest.Recoverer{Recover: recoverReplicaMove}
+}
+
+// recoverReplicaMove repairs the lease record, which has no level between two seats. The commit point is the change of seat.
+// If an undone move is still due, the placer begins another, which uses what has been copied.
+func recoverReplicaMove(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
+	if err := g.BeginOperationInBackground(ctx); err != nil {
+		return false, err
+	}
+	defer g.EndOperation()
+	return op.Destination == g.State().Partner() || op.Destination == g.NodeName(), g.RepairLeaseRecord(ctx)
+}
