@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -128,22 +129,34 @@ func TestGuestRunsFromASnapshot(t *testing.T) {
 	}
 	write(3 << 20)
 	write(size - 5000)
+	qemu.RunQEMUIO(t, "flush")
 
+	// checkImage reads the file without QEMU's caches, as the next QEMU would after a crash.
+	checkImage := func(when string) {
+		t.Helper()
+		raw := filepath.Join(t.TempDir(), "disk.raw")
+		out, err := exec.Command("qemu-img", "convert", "-U", "-O", "raw", image, raw).CombinedOutput()
+		if got, _ := os.ReadFile(raw); err != nil || !bytes.Equal(got, l.content) {
+			t.Errorf("%s, the image differs from the snapshot plus later writes: %v %s", when, err, out)
+		}
+	}
 	reports, cut := 0, false
 	l.must(vm.BlockDevice{Monitor: qemu, Name: "disk0"}.StreamFromBacking(t.Context(), func(done, total int64) {
 		if reports++; !cut && done < total {
 			cut = true
 			l.stop()
 			l.serve()
-			// Let the block job conclude without handling its events. QEMU must not crash when its
+			// Let the block job copy everything while no agent attends it. QEMU must not crash when its
 			// block nodes are listed in that state.
-			for jobs := make([]struct{ Status string }, 1); len(jobs) > 0 && jobs[0].Status != "concluded"; {
+			for jobs := make([]struct{ Status string }, 1); len(jobs) > 0 && jobs[0].Status != "pending"; {
 				l.must(qemu.Execute(t.Context(), "query-jobs", nil, &jobs))
 			}
 			l.must(qemu.Execute(t.Context(), "query-named-block-nodes", map[string]any{"flat": true}, nil))
+			checkImage("before the end of the job")
 		}
 	}))
 	l.stop()
+	checkImage("after the job")
 	write(9 << 20)
 	write(20 << 20)
 	qemu.RunQEMUIO(t, "flush")
@@ -152,12 +165,7 @@ func TestGuestRunsFromASnapshot(t *testing.T) {
 	}
 	l.must(vm.BlockDevice{Monitor: qemu, Name: "disk0"}.StreamFromBacking(t.Context(), func(int64, int64) { t.Error("the disk was streamed a second time") }))
 	l.must(qemu.Execute(t.Context(), "quit", nil, nil))
-	raw := filepath.Join(l.dir, "disk.raw")
-	l.must(disk.QEMUImg{}.Create(t.Context(), disk.CreateOptions{Path: raw, Format: "raw", Image: image, ImageFormat: "qcow2", AllowImageWriters: true}))
-	got, err := os.ReadFile(raw)
-	if err != nil || !bytes.Equal(got, l.content) {
-		t.Errorf("the disk differs from the snapshot plus later writes: %v", err)
-	}
+	checkImage("in the end")
 	t.Logf("%d progress reports, interrupted: %v", reports, cut)
 }
 

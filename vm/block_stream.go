@@ -2,9 +2,12 @@ package vm
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"strings"
 	"time"
 
+	"vmctl/vm/disk"
 	"vmctl/vm/wait"
 )
 
@@ -16,7 +19,7 @@ const streamPollInterval = 100 * time.Millisecond
 
 // StreamFromBacking copies all missing data from the disk's backing image while the guest runs, and
 // then drops the backing image. Concurrent guest writes are preserved. It continues a job that an
-// earlier agent started.
+// earlier agent started. On success, the image no longer needs its backing image even after a power cut.
 func (d BlockDevice) StreamFromBacking(ctx context.Context, progress func(done, total int64)) error {
 	status, err := d.streamJob(ctx)
 	if err != nil {
@@ -28,12 +31,14 @@ func (d BlockDevice) StreamFromBacking(ctx context.Context, progress func(done, 
 	}
 	used, _ := activeNodes(graph, d.SlotNumber)
 	if status == nil {
-		if graph[used.Format].Backing == "" {
-			return nil
+		if graph[used.Format].Backing == "" { // an earlier agent may not have flushed that
+			return d.flush(ctx, graph, used)
 		}
 		// Set auto-dismiss, because QEMU before 10.0.10 crashes in query-named-block-nodes while a
 		// concluded stream job exists.
-		job := qmpObject{"job-id": d.streamJobID(), "device": used.Format, "speed": streamRate, "on-error": "report", "auto-dismiss": true}
+		job := qmpObject{
+			"job-id": d.streamJobID(), "device": used.Format, "speed": streamRate, "on-error": "report", "auto-finalize": false, "auto-dismiss": true,
+		}
 		if err := d.execute(ctx, "block-stream", job); err != nil {
 			return fmt.Errorf("start streaming disk %s: %w", d.Name, err)
 		}
@@ -44,7 +49,17 @@ func (d BlockDevice) StreamFromBacking(ctx context.Context, progress func(done, 
 		case err != nil:
 			return err
 		case status == nil:
-			return d.checkStreamed(ctx, used)
+			return d.finishStream(ctx, used)
+		case status.Status == "pending":
+			// QEMU removes the backing file from the image's header without a flush. If it then died, the
+			// clusters whose table entries were only in its cache would read as zeros.
+			if err := d.flush(ctx, graph, used); err != nil {
+				return err
+			}
+			if err := d.execute(ctx, "job-finalize", qmpObject{"id": d.streamJobID()}); err != nil {
+				return fmt.Errorf("finish streaming disk %s: %w", d.Name, err)
+			}
+			continue
 		}
 		progress(status.Done, status.Total)
 		if !wait.Sleep(ctx, streamPollInterval) {
@@ -63,14 +78,33 @@ func (d BlockDevice) streamJob(ctx context.Context) (*jobInfo, error) {
 	return nil, d.execute(ctx, "job-dismiss", qmpObject{"id": d.streamJobID()})
 }
 
-// checkStreamed returns an error if the disk still has a backing file after its stream job has
-// ended.
-func (d BlockDevice) checkStreamed(ctx context.Context, used BlockNodeNames) error {
+// finishStream makes the end of a stream job durable. It fails if the disk still has a backing file.
+func (d BlockDevice) finishStream(ctx context.Context, used BlockNodeNames) error {
 	graph, err := queryBlockNodes(ctx, d.Monitor)
-	if err == nil && graph[used.Format].Backing != "" {
-		err = fmt.Errorf("stream disk %s: QEMU's stream job has failed; check the backup target, and the free space for the disk", d.Name)
+	if err != nil {
+		return err
 	}
-	return err
+	if graph[used.Format].Backing != "" {
+		return fmt.Errorf("stream disk %s: QEMU's stream job has failed; check the backup target, and the free space for the disk", d.Name)
+	}
+	return d.flush(ctx, graph, used)
+}
+
+// flush writes QEMU's caches of the disk's image to the drive. It syncs the file first, because QEMU's flush stalls the
+// guest and reports no error.
+func (d BlockDevice) flush(ctx context.Context, graph map[string]blockNodeInfo, used BlockNodeNames) error {
+	err := disk.Sync(graph[used.File].File)
+	var output string
+	if err == nil {
+		err = d.Monitor.Execute(ctx, "human-monitor-command", qmpObject{"command-line": "qemu-io " + used.Format + " flush"}, &output)
+	}
+	if err == nil && output != "" {
+		err = errors.New(strings.TrimSpace(output))
+	}
+	if err != nil {
+		return fmt.Errorf("flush disk %s: %w", d.Name, err)
+	}
+	return nil
 }
 
 func (d BlockDevice) streamJobID() string { return fmt.Sprintf("fill%d", d.SlotNumber) }
