@@ -82,6 +82,9 @@ func (l Layout) ActivityLogInvalidatorSocket() string { return filepath.Join(l.R
 // ranges, as in DRBD. The guard removes the file when the agent stops updating it.
 func (l Layout) ActivityLogPath() string { return filepath.Join(l.State, "activity.log") }
 
+// ReplicaDir returns the directory of the metadata of the guest's replica.
+func (l Layout) ReplicaDir() string { return filepath.Join(l.State, "replica") }
+
 // CloudInitSeedPath returns the path of the cloud-init seed disk.
 func (l Layout) CloudInitSeedPath() string { return filepath.Join(l.Runtime, "seed.iso") }
 

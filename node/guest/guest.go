@@ -114,6 +114,11 @@ func (g *Guest) runAsSecondary(ctx context.Context) {
 	if g.killLeftover(roleCtx, reason); roleCtx.Err() == nil {
 		g.Primary.RecordUnobservedQEMUExit()
 	}
+	if now := g.State(); now.LocalState().Prepared != 0 && now.Replica() == nil { // no move of the replica can have begun yet
+		if err := g.DeleteUnusedDiskFiles(); err != nil {
+			g.Log.Warn("cannot delete the files that an interrupted move of the replica has left", "error", err)
+		}
+	}
 	g.markProbed()
 	g.cleanUpAsFormerOwner(roleCtx)
 	defer task.Start(roleCtx, g.alarmUntilResynced)()

@@ -57,6 +57,7 @@ func (a *Manager) Load() error {
 				continue
 			}
 			g := a.NewGuestFromRecord(row.Key, row.Value, local.Value)
+			g.removeTemporaryFiles()
 			g.operations.interrupted = interruptedOperations(row.Value, a.host.Name)
 			a.Add(g)
 		}
@@ -238,15 +239,20 @@ func (a *Manager) NameOf(id ha.GuestID) string {
 
 // MergeRecord applies a guest record received from another node, and adds the guest if it is new.
 func (a *Manager) MergeRecord(uuid string, record records.Guest) {
-	g := a.Get(uuid)
+	g, removed := a.Get(uuid), a.pendingRemoval(uuid)
 	switch {
-	case !record.Removed && a.pendingRemoval(uuid) != nil: // a restore recreated a removed guest: delete the old files first
-		a.tasks.Go(func() { a.addAfterCleanup(uuid) })
+	case !record.Removed && removed != nil:
+		if record.Epoch > removed.State().Record().Epoch { // a restore recreated a removed guest: delete the old files first
+			a.tasks.Go(func() { a.addAfterCleanup(uuid) })
+		}
 	case g == nil && !record.Removed:
 		g = a.NewGuestFromRecord(uuid, record, a.loadLocalState(uuid))
 		g.Secondary.RecheckHostPrerequisites() // check now, so that the reply to the sender says what this host lacks to run the new guest
 		a.Add(g)
 		a.loadOwner(g)
+		if stored, isStored := a.storedRecord(uuid); isStored && stored.NewerThan(record) { // it has arrived while the guest was unknown
+			a.MergeRecord(uuid, stored)
+		}
 	case g != nil:
 		devices := g.Spec().Devices
 		g.reportLostChanges(record)
@@ -268,16 +274,21 @@ func (a *Manager) addAfterCleanup(id string) {
 	if ctx == nil || a.WaitForCleanup(ctx, id) != nil {
 		return // the next agent adds the guest
 	}
+	if record, isStored := a.storedRecord(id); isStored {
+		a.MergeRecord(id, record)
+	}
+}
+
+func (a *Manager) storedRecord(id string) (_ records.Guest, isStored bool) {
 	var row store.Row[records.Guest]
 	err := a.host.DB.View(func(tx *store.Tx) (err error) {
 		row, err = records.Guests.Get(tx, id)
 		return err
 	})
-	if err == nil {
-		a.MergeRecord(id, row.Value)
-	} else if !errors.Is(err, store.ErrNotFound) {
+	if err != nil && !errors.Is(err, store.ErrNotFound) {
 		a.host.Log.Error("cannot read the record of a guest", "guest", id, "error", err)
 	}
+	return row.Value, err == nil
 }
 
 // loadLocalState reads the local state of a guest that this node may have known before. If the

@@ -64,3 +64,17 @@ func TestRemovedGuestIsHiddenBeforeCleanup(t *testing.T) {
 		}
 	}
 }
+
+// TestLateRecordDoesNotRestoreRemovedGuest delivers the record from before a removal after the removal's own.
+func TestLateRecordDoesNotRestoreRemovedGuest(t *testing.T) {
+	t.Parallel()
+	g := newTestGuest(t, "b")
+	late := g.State().Record()
+	if err := g.Remove(); err != nil {
+		t.Fatal(err)
+	}
+	manager := NewManager(g.host.NodeDeps)
+	if manager.MergeRecord(g.ID, late); len(manager.List()) != 0 {
+		t.Error("the removed guest is listed again")
+	}
+}

@@ -1,0 +1,29 @@
+package guest
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+
+	"vmctl/store/durable"
+	"vmctl/vm/disk"
+)
+
+// removeTemporaryFiles deletes what the previous agent had written to replace a file, but not renamed yet. It must precede
+// every other use of the guest's directory.
+func (g *Guest) removeTemporaryFiles() {
+	var failures error
+	for _, dir := range []string{g.Layout.State, g.Layout.ReplicaDir(), g.Layout.BootFilesDir()} {
+		entries, _ := os.ReadDir(dir) // few guests have all of them
+		for _, entry := range entries {
+			path := filepath.Join(dir, entry.Name())
+			isGuards := path == g.Layout.ExitRecordPath()+".new" && !disk.IsMissing(g.Layout.GuardConfigPath()) // it outlives the agent
+			if suffix := filepath.Ext(path); (suffix == durable.TemporarySuffix || suffix == ".new") && !entry.IsDir() && !isGuards {
+				failures = errors.Join(failures, removeIfExists(path))
+			}
+		}
+	}
+	if failures != nil {
+		g.Log.Warn("cannot remove temporary files left by an earlier agent", "error", failures)
+	}
+}
