@@ -23,6 +23,7 @@ var guestNameArgument = regexp.MustCompile(`-name (?:guest=)?([^ ,]+)`)
 type SerialTrace struct {
 	Guest  string // the guest's name when QEMU started
 	PID    int
+	HasRun bool // its vCPUs were started
 	Output []byte
 	Times  []time.Time // of each byte of Output
 }
@@ -41,7 +42,7 @@ func (h *Host) SerialTraces() (traces []SerialTrace, _ error) {
 		if name == nil { // the process has only just started
 			continue
 		}
-		trace := SerialTrace{Guest: string(name[1])}
+		trace := SerialTrace{Guest: string(name[1]), HasRun: strings.Contains(string(log), "vm_state_notify running 1")}
 		trace.PID, _ = strconv.Atoi(filepath.Base(path))
 		if err := trace.parse(string(log)); err != nil {
 			return nil, fmt.Errorf("read the trace %s: %w", path, err)

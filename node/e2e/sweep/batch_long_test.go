@@ -3,6 +3,7 @@
 package sweep
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -20,6 +21,7 @@ var (
 	labs      = flag.Int("sweep.labs", 4, "how many labs run at once")
 	share     = flag.String("sweep.share", "1of1", "run only this share of the cases or seeds, such as 2of8")
 	timeLimit = flag.Duration("sweep.for", 0, "begin nothing new after this time; a later run continues")
+	continued = flag.String("sweep.journal", "", "keep the journal under this name, also if the code changes; what has failed runs again")
 	began     = time.Now()
 )
 
@@ -55,7 +57,7 @@ func newBatch(t *testing.T) *batch {
 		t.Fatal(err)
 	}
 	b := &batch{t: t, results: map[string]result{}}
-	path := filepath.Join(*stateDir, fmt.Sprintf("%.6x.jsonl", sha256.Sum256(program)))
+	path := filepath.Join(*stateDir, cmp.Or(*continued, fmt.Sprintf("%.6x", sha256.Sum256(program)))+".jsonl")
 	if b.journal, err = os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -65,8 +67,8 @@ func newBatch(t *testing.T) *batch {
 		t.Fatal(err)
 	}
 	for line := range strings.Lines(string(lines)) {
-		if r := (result{}); json.Unmarshal([]byte(line), &r) == nil && b.results[r.Name].Name == "" { // a line may be cut off
-			b.results[r.Name] = r
+		if r := (result{}); json.Unmarshal([]byte(line), &r) == nil && b.results[r.Name].Name == "" && (*continued == "" || r.Problem == "") {
+			b.results[r.Name] = r // a line may have been cut off
 		}
 	}
 	t.Logf("the journal %s has %d results", path, len(b.results))

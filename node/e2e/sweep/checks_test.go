@@ -261,18 +261,22 @@ func (s *site) compareStoppedReplicas(ctx context.Context, v view) error {
 	return nil
 }
 
-// checkDiverged accepts diverged disks only on a host that has run the guest, and has failed.
+// checkDiverged accepts diverged disks only on a host that has run the guest. That host must have failed, or its successor
+// must have lost its power, and with it the writes that were not flushed yet.
 func (s *site) checkDiverged(v view) error {
-	histories, err := s.histories()
 	for _, guest := range v.guests {
 		for _, diverged := range guest.Kept {
-			hasRun := slices.ContainsFunc(histories[guestID(guest.Name)], func(r report) bool { return r.host == diverged.Node })
-			if !s.failed[diverged.Node] || !hasRun {
+			traces, err := s.Node(diverged.Node).SerialTraces()
+			if err != nil {
+				return err
+			}
+			hasRun := slices.ContainsFunc(traces, func(t lab.SerialTrace) bool { return t.HasRun && guestID(t.Guest) == guestID(guest.Name) })
+			if !s.failed[diverged.Node] && !s.wasCut[guest.Owner] || !hasRun {
 				return fmt.Errorf("%s has false diverged disks: %+v", guest.Name, diverged)
 			}
 		}
 	}
-	return err
+	return nil
 }
 
 // filesOf lists a host's files, apart from its sockets.

@@ -16,6 +16,8 @@ type report struct {
 	pid    int
 	letter byte
 	number int64
+	// isInherited is set if the write began in an earlier QEMU, whose memory this one has resumed.
+	isInherited bool
 }
 
 func (r report) String() string {
@@ -59,7 +61,8 @@ func (s *site) histories() (map[string]history, error) {
 			id := guestID(trace.Guest)
 			for _, at := range reportPattern.FindAllIndex(trace.Output, -1) {
 				number, _ := strconv.ParseInt(string(trace.Output[at[0]+1:at[1]-1]), 16, 64)
-				all[id] = append(all[id], report{trace.Times[at[0]], h.Name, trace.PID, trace.Output[at[0]], number})
+				letter := trace.Output[at[0]]
+				all[id] = append(all[id], report{trace.Times[at[0]], h.Name, trace.PID, letter, number, letter == 'W' && at[0] == 0})
 			}
 		}
 	}
@@ -142,6 +145,7 @@ func (s *scenario) checkHistory(all map[string]history, id string) (restores int
 			}
 			acknowledged = found
 		case acknowledged <= found && found <= highest+1: // the last write may have been done without its report
+		case i > 0 && r.isInherited && h[i-1].isInherited && r.number == h[i-1].number: // the source of a switchover has taken the guest back
 		case restore >= 0:
 			p.restores, acknowledged = slices.Delete(slices.Clone(p.restores), restore, restore+1), found
 			restores++

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"vmctl/node/api"
@@ -49,6 +50,7 @@ type scenario struct {
 	mu       sync.Mutex
 	diary    []string
 	failed   map[string]bool // the hosts that have had a fault
+	wasCut   map[string]bool // those of them that have lost power
 	promises map[string]*promise
 }
 
@@ -157,7 +159,8 @@ func (s *site) close() error {
 // begin starts a new scenario.
 func (s *site) begin() {
 	s.scenario = &scenario{
-		began: time.Now(), patience: *patience, logOffsets: map[*lab.Host]int64{}, failed: map[string]bool{}, promises: map[string]*promise{},
+		began: time.Now(), patience: *patience, logOffsets: map[*lab.Host]int64{}, promises: map[string]*promise{},
+		failed: map[string]bool{}, wasCut: map[string]bool{},
 	}
 	for _, h := range s.members() {
 		if info, err := os.Stat(h.AgentLogPath()); err == nil {
@@ -229,6 +232,9 @@ func (s *site) powerOn(ctx context.Context, hosts ...*lab.Host) error {
 
 func (s *site) cutPower(ctx context.Context, hosts ...*lab.Host) error {
 	s.markFailed("power cut", hosts...)
+	for _, h := range hosts {
+		s.wasCut[h.Name] = true
+	}
 	return lab.PowerCutAtOnce(ctx, hosts...)
 }
 
@@ -286,9 +292,25 @@ func (s *site) saveDiagnostics(ctx context.Context, dir, headline string) error 
 		status, statusErr := h.RunVmctl(ctx, "status")
 		report += fmt.Sprintf("\n--- %s (error: %v)\n%s%s\n", h.Name, statusErr, status, strings.Join(s.filesOf(h), "\n"))
 	}
+	for _, h := range s.Nodes() {
+		err = errors.Join(err, os.WriteFile(filepath.Join(dir, h.Name+".stacks"), dumpGoroutines(ctx, h), 0o644))
+	}
 	histories, _ := s.histories()
 	for id, h := range histories {
 		report += fmt.Sprintf("\n--- output of %s\n%s", id, h)
 	}
 	return errors.Join(err, os.WriteFile(filepath.Join(dir, "report"), []byte(report), 0o644))
+}
+
+// dumpGoroutines ends a host's agent, and returns the stacks that it prints.
+func dumpGoroutines(ctx context.Context, h *lab.Host) []byte {
+	info, err := os.Stat(h.AgentLogPath())
+	if err != nil || h.SignalAgent(syscall.SIGQUIT) != nil {
+		return nil
+	}
+	select {
+	case <-h.AgentExited():
+	case <-ctx.Done():
+	}
+	return lab.ReadFileFrom(h.AgentLogPath(), info.Size())
 }

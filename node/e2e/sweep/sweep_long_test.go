@@ -13,6 +13,7 @@ var (
 	onlyOperations = flag.String("sweep.operations", "", "sweep only where this regular expression matches HOSTS/OPERATION, such as ^2/migrate$")
 	onlyCases      = flag.String("sweep.cases", "", "run only the cases whose names match this regular expression, such as /dead-.*commit")
 	sampleSize     = flag.Int("sweep.sample", 0, "run only this many cases in a pair, and as many on three hosts")
+	round          = flag.Int("sweep.round", 0, "run only the Nth fault of each point; the first round has every point")
 	sampleSeed     = flag.Uint64("sweep.seed", 1, "decides the order of the cases, and thus the sample")
 	replayed       = flag.String("sweep.replay", "2/migrate", "the case that TestReplay runs; HOSTS/OPERATION alone lists the points")
 )
@@ -45,8 +46,12 @@ func TestSweep(t *testing.T) {
 		}
 		total += len(counts)
 		jobs = nil
-		sampled := 0
+		sampled, rounds := 0, map[[2]string]int{}
 		for _, c := range shuffled(crashes, *sampleSeed) {
+			at := [2]string{c.operation.name, string(c.point)}
+			if rounds[at]++; *round > 0 && rounds[at] != *round {
+				continue
+			}
 			if !wantsCase.MatchString(c.String()) || *sampleSize > 0 && sampled == *sampleSize {
 				continue
 			}

@@ -2,6 +2,7 @@
 #
 # Each line on the serial port is a letter and the counter in hexadecimal: B for what the disk has at
 # a boot, W for an acknowledged write, X if the disk has wrong content, and E for an I/O error.
+# A dot precedes the line of a write, and is printed before that write begins.
 #
 # SeaBIOS does not negotiate virtio's flush feature, so QEMU flushes each write before it completes.
 	.set BUFFER, 0x8000
@@ -32,6 +33,9 @@ scan:	addl $STRIDE, sector
 	call report
 count:	inc %ebp
 	mov %ebp, BUFFER
+	mov $0x3f8, %dx
+	mov $'.', %al
+	out %al, %dx
 	mov $WRITE, %ax
 	call disk
 	mov $'W', %al
