@@ -178,6 +178,9 @@ func (c *Cache[T]) Refresh(tx *Tx, t Table[T]) (rows map[string]*Row[T], changed
 // CommitID returns a number that identifies the commit that a read-only transaction sees.
 func (tx *Tx) CommitID() int { return tx.bolt.ID() }
 
+// OnCommit calls fn once a write transaction is durable, before Update returns.
+func (tx *Tx) OnCommit(fn func()) { tx.bolt.OnCommit(fn) }
+
 // ascend yields a bucket's keys and raw records in order, starting at the key from. The caller may
 // write to the bucket during iteration. If the transaction has ended, ascend yields a nil key.
 func (tx *Tx) ascend(bucket, from []byte) iter.Seq2[[]byte, []byte] {

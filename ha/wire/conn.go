@@ -47,6 +47,9 @@ type Options struct {
 // Conn carries frames over a byte stream. Send may be called from many goroutines, Receive from
 // only one. After an error the connection is unusable and should be closed.
 type Conn struct {
+	// Progress is set with the handshake, if a gate has admitted the other end.
+	Progress Progress
+
 	raw     net.Conn
 	opts    Options
 	version int // negotiated by the handshake; 0 before it

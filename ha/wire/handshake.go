@@ -48,6 +48,17 @@ type Lineage struct {
 	Runs []Run `msgpack:"runs"`
 	// Standing is empty if the sender has no doubt about its state directory.
 	Standing string `msgpack:"standing,omitempty"`
+	// Seen is the newest that the sender of a Hello knows of the receiver. WasJustSeen is set if that is from the last moments.
+	Seen        *Run `msgpack:"seen,omitempty"`
+	WasJustSeen bool `msgpack:"just_seen,omitempty"`
+}
+
+// Progress keeps the lineages of a connection's two ends current after the handshake.
+type Progress interface {
+	// Own returns the local pulse, or 0 if the other end runs vmctl 0.3.0.
+	Own() uint64
+	// Note is called before each message, with the other end's latest pulse or 0. It fails if one of the ends must not vote any more.
+	Note(pulse uint64) error
 }
 
 // Run is the time from the start of a process to its end. Pulse is the last value of a stored counter that never decreases.

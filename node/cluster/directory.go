@@ -145,7 +145,7 @@ func (p *Peers) Reconnect(ctx context.Context, addr string) error {
 
 // follow stores a node's address if it answers there, and tells it this node's address.
 func (p *Peers) follow(ctx context.Context, node, addr string) error {
-	err := p.Members.Probe(ctx, node, addr)
+	err := p.Members.ProbeAt(ctx, node, addr)
 	if err == nil && addr != p.Members.AddrOf(node) {
 		err = p.Members.changeMember(node, func(member *Member) { member.Addr = addr })
 	}

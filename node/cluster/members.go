@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/google/uuid"
 
@@ -39,8 +40,9 @@ type Members struct {
 	paths        []transport.Path
 	observed     pathTable
 	gate         *lineage.Gate
-	refusals     sync.Map // the last refusal by node
-	witnessAddrs sync.Map // witnessAddr by ID
+	refusals     sync.Map    // the last refusal by node
+	witnessAddrs sync.Map    // witnessAddr by ID
+	isVouchedFor atomic.Bool // a witness has admitted this run
 
 	admitMu sync.Mutex // held from the check of a join token until its use
 

@@ -131,6 +131,7 @@ func (m *Members) setPathUp(node string, path int, up bool) (anyUp bool) {
 // DialVoter opens a connection for lease messages to the third vote of the pair with partner,
 // or to the partner on the given path.
 func (m *Members) DialVoter(ctx context.Context, partner, to ha.NodeID, path int) (*wire.Conn, error) {
+	m.gate.AwaitVetting(ctx)
 	record, id := m.MembershipAndTLSIdentity()
 	if id == nil {
 		return nil, transport.ErrNoCluster

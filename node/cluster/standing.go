@@ -8,9 +8,11 @@ import (
 	"slices"
 	"time"
 
+	"vmctl/ha"
 	"vmctl/ha/wire"
 	"vmctl/node/transport"
 	"vmctl/node/transport/lineage"
+	"vmctl/node/vote"
 )
 
 // StartGate begins this agent's run, given the path of its database. It must precede every connection.
@@ -86,42 +88,76 @@ func (m *Members) connect(
 	}
 	to.Gate = m.gate
 	conn, err := id.Dial(ctx, to, purpose, guest, opts)
-	if len(to.Fingerprint) == 0 { // a witness can withhold its vote, but must not be able to stop a node's guests
-		m.believeRefusal(err)
-	}
+	m.heedAnswer(to, err)
 	return conn, err
 }
 
-func (m *Members) believeRefusal(err error) {
-	if refused := new(wire.RefusedError); errors.As(err, &refused) && lineage.Standing(refused.Code).IsFinal() {
-		m.gate.ChangeStanding(lineage.Standing(refused.Code))
+// heedAnswer acts on the result of a handshake. A witness can withhold its vote, but must not be able to stop running guests. It is
+// therefore believed only in its first answer after a boot of this host, which is when a clone begins.
+func (m *Members) heedAnswer(to transport.DialTarget, err error) {
+	code, isWitness := refusalCode(err), len(to.Fingerprint) > 0
+	switch {
+	case err == nil && isWitness:
+		m.isVouchedFor.Store(true)
+	case code == lineage.CodeWitnessCopied && isWitness:
+		m.refusals.Store(to.Name, Refusal{to.Name, lineage.Copied, time.Now()})
+	case lineage.Standing(code).IsFinal() && !isWitness, code == string(lineage.Copied) && m.gate.HasRebooted() && !m.isVouchedFor.Load():
+		m.gate.ChangeStanding(lineage.Standing(code))
 	}
 }
 
-// Probe returns nil if a node answers at addr and has nothing against this node's state directory. It works in any standing.
-func (m *Members) Probe(ctx context.Context, node, addr string) error {
+func refusalCode(err error) string {
+	refused := new(wire.RefusedError)
+	errors.As(err, &refused)
+	return refused.Code
+}
+
+// Probe returns nil if a voter answers and has nothing against this node's state directory. It takes the name of a node or the
+// ID of a witness, and works in any standing.
+func (m *Members) Probe(ctx context.Context, voter string) error {
+	record, _ := m.MembershipAndTLSIdentity()
+	if w, ok := record.Witness(ha.NodeID(voter)); ok {
+		return m.probe(ctx, transport.DialTarget{Name: w.ID, Addr: w.Addr, Fingerprint: w.Fingerprint}, vote.PurposeSweep)
+	}
+	return m.ProbeAt(ctx, voter, m.AddrOf(voter))
+}
+
+// ProbeAt is like Probe for a node at the given address.
+func (m *Members) ProbeAt(ctx context.Context, node, addr string) error {
+	return m.probe(ctx, transport.DialTarget{Name: node, Addr: addr}, ConnPurposeRecordSync)
+}
+
+func (m *Members) probe(ctx context.Context, to transport.DialTarget, purpose string) error {
 	id := m.Identity()
 	if id == nil {
 		return transport.ErrNoCluster
 	}
-	var gate transport.Gate = m.gate
-	if !m.IsTrusted() {
-		gate = showOnly{m.gate}
+	if to.Gate = m.gate; !m.IsTrusted() {
+		to.Gate = showOnly{m.gate}
 	}
-	conn, err := id.Dial(ctx, transport.DialTarget{Name: node, Addr: addr, Gate: gate}, ConnPurposeRecordSync, "", wire.Options{})
-	if err == nil {
+	conn, err := id.Dial(ctx, to, purpose, "", wire.Options{})
+	if m.heedAnswer(to, err); err == nil {
 		conn.Close()
-	} else if refused := new(wire.RefusedError); errors.As(err, &refused) && refused.Code == lineage.CodeConfirmed {
+	} else if refusalCode(err) == lineage.CodeConfirmed {
 		return nil
 	}
-	m.believeRefusal(err)
 	return err
 }
 
 // showOnly is the gate of a node that is in no position to judge others.
 type showOnly struct{ *lineage.Gate }
 
-func (showOnly) Admit(transport.Remote) (context.Context, error) { return context.Background(), nil }
+func (showOnly) Admit(transport.Remote) (context.Context, wire.Progress, error) {
+	return context.Background(), nil, nil
+}
+
+// AfterVetting delays a handler of votes until the other voters have had their chance to refuse this node.
+func (m *Members) AfterVetting(handler transport.ConnHandler) transport.ConnHandler {
+	return func(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+		m.gate.AwaitVetting(ctx)
+		handler(ctx, conn, hello)
+	}
+}
 
 // memberAuthorizer does not call a host expelled that has taken a removed node's name before this node has heard of that.
 type memberAuthorizer struct {

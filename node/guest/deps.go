@@ -68,6 +68,8 @@ type Agent interface {
 	IsNodeShuttingDown() bool
 	// OnRecordWritten is called after this node has changed a guest record. It must not block.
 	OnRecordWritten()
+	// OnDiskWrite is called for each write to a replicated disk or a replica. It must not block.
+	OnDiskWrite()
 	// OpenBackupStore opens the snapshot store of a backup target.
 	OpenBackupStore(ctx context.Context, target string) (*snapshot.Store, error)
 	// RestoreLatestSnapshot restores a stopped guest from its latest snapshot in the background. If the time
@@ -101,6 +103,7 @@ func NewManager(deps NodeDeps) *Manager {
 		Name: deps.Name, DB: deps.DB, Log: deps.Log, Pools: deps.Pools, Alarms: deps.Alarms, Peers: deps.Peers,
 		Layout:          func(id string) vm.Layout { return vm.NewLayout(deps.StateDir, deps.RuntimeDir, deps.RAMDir, id) },
 		OnRecordWritten: func() { deps.Agent.OnRecordWritten() },
+		OnDiskWrite:     func() { deps.Agent.OnDiskWrite() },
 	}
 	return a
 }

@@ -44,6 +44,7 @@ type idleAgent struct{ Agent }
 
 func (idleAgent) IsNodeShuttingDown() bool { return false }
 func (idleAgent) OnRecordWritten()         {}
+func (idleAgent) OnDiskWrite()             {}
 
 // newTestDeps returns the dependencies of node a that need neither a database nor a goroutine. Its files are in dir.
 func newTestDeps(dir string) NodeDeps {

@@ -22,6 +22,8 @@ const (
 	// new sequence number.
 	kindSameHeartbeat
 	kindSameAck
+	// KindPulse precedes a message if the sender's pulse (see wire.Progress) has risen since the last one.
+	KindPulse
 )
 
 // kindOf returns the frame kind of a message.
@@ -60,7 +62,20 @@ func isReply(m ha.Message) bool {
 //
 // An Encoder is not safe for concurrent use. The zero value is ready for a new connection.
 type Encoder struct {
-	last [sha256.Size]byte // hash of the last heartbeat or acknowledgement; zero if none
+	Progress wire.Progress // may be nil
+
+	last  [sha256.Size]byte // hash of the last heartbeat or acknowledgement; zero if none
+	pulse uint64
+}
+
+// NewPulse returns the body of a KindPulse frame, and whether the caller must send one before the next message.
+func (e *Encoder) NewPulse() (pulse uint64, isDue bool) {
+	if e.Progress == nil {
+		return 0, false
+	}
+	before := e.pulse
+	e.pulse = e.Progress.Own()
+	return e.pulse, e.pulse != before
 }
 
 // EncodeFrame returns the frame kind and body for a message. The caller must send this frame next, or
@@ -105,8 +120,11 @@ func (e *Encoder) repeats(kind wire.FrameKind, m any) (bool, error) {
 // Decoder decodes the messages for one direction of one connection. It is not safe for concurrent
 // use.
 type Decoder struct {
-	from ha.NodeID
-	last ha.Message // the last heartbeat or acknowledgement, which the sender may repeat; its slices are read-only
+	Progress wire.Progress // may be nil
+
+	pulse uint64 // of the next message
+	from  ha.NodeID
+	last  ha.Message // the last heartbeat or acknowledgement, which the sender may repeat; its slices are read-only
 }
 
 // NewDecoder returns a Decoder for a connection whose remote end has authenticated as the given
@@ -114,9 +132,19 @@ type Decoder struct {
 func NewDecoder(authenticatedSender ha.NodeID) Decoder { return Decoder{from: authenticatedSender} }
 
 // DecodeFrame decodes a frame and checks that its sender is the authenticated node. The message
-// shares memory with other messages of this connection and must not be modified.
+// shares memory with other messages of this connection and must not be modified. A frame of KindPulse
+// yields no message.
 func (d *Decoder) DecodeFrame(kind wire.FrameKind, body []byte) (ha.Message, error) {
+	if kind == KindPulse && d.pulse == 0 {
+		if err := wire.Decode(body, &d.pulse); err != nil || d.pulse != 0 {
+			return nil, err
+		}
+	}
 	message, err := d.read(kind, body)
+	if err == nil && d.Progress != nil {
+		err = d.Progress.Note(d.pulse)
+	}
+	d.pulse = 0
 	if err != nil {
 		return nil, err
 	}

@@ -159,3 +159,17 @@ func TestRetainedHeartbeatIsCompact(t *testing.T) {
 		}
 	}
 }
+
+// TestOnePulseForEachMessage checks what exempts pulses from a witness's limit on the message rate.
+func TestOnePulseForEachMessage(t *testing.T) {
+	for _, pulses := range [][]uint64{{1, 2}, {0}} {
+		decoder, err := NewDecoder("a"), error(nil)
+		for _, pulse := range pulses {
+			body, _ := wire.Encode(pulse)
+			_, err = decoder.DecodeFrame(KindPulse, body)
+		}
+		if err == nil {
+			t.Errorf("the pulses %v are accepted without a message", pulses)
+		}
+	}
+}

@@ -19,6 +19,9 @@ import (
 // goroutine feeds events to the cores and executes the resulting actions in order. The Driver waits
 // only for the database, because a vote must be durable before it is sent.
 type Driver struct {
+	// CountVote, if it is set before Run, is called in each transaction that stores decisions.
+	CountVote func(*store.Tx) error
+
 	db       *store.DB
 	log      *slog.Logger
 	lastSeen func(node string) time.Time

@@ -234,7 +234,8 @@ func (l *Links) runConn(conn *wire.Conn, from voter, out *sendQueue) error {
 	var reader sync.WaitGroup
 	defer reader.Wait()
 	defer conn.Close()
-	decoder, encoder, leaseTime := NewDecoder(from.id), Encoder{}, l.endpoint.LeaseDuration()
+	decoder, encoder, leaseTime := NewDecoder(from.id), Encoder{Progress: conn.Progress}, l.endpoint.LeaseDuration()
+	decoder.Progress = conn.Progress
 	reader.Go(func() {
 		for {
 			kind, body, err := conn.Receive()
@@ -247,7 +248,9 @@ func (l *Links) runConn(conn *wire.Conn, from voter, out *sendQueue) error {
 				cancel(err)
 				return
 			}
-			l.endpoint.Deliver(from.partner, message)
+			if message != nil {
+				l.endpoint.Deliver(from.partner, message)
+			}
 		}
 	})
 	for {
@@ -260,6 +263,11 @@ func (l *Links) runConn(conn *wire.Conn, from voter, out *sendQueue) error {
 			}
 			if time.Since(next.at) > maxMessageAge {
 				continue
+			}
+			if pulse, isDue := encoder.NewPulse(); isDue {
+				if err := conn.Send(KindPulse, pulse); err != nil {
+					return err
+				}
 			}
 			kind, body, err := encoder.EncodeFrame(next.message)
 			if err != nil {

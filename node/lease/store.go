@@ -96,7 +96,10 @@ func (d *Driver) persist(out seat.Output) error {
 				return err
 			}
 		}
-		return nil
+		if d.CountVote == nil {
+			return nil
+		}
+		return d.CountVote(tx)
 	})
 }
 

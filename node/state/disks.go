@@ -79,7 +79,7 @@ func (g *Guest) openLedger(local records.LocalState) *ledger.Ledger {
 	return ledger.Open(ledger.Options{
 		Dir: g.Layout.State, ActivityLogFileName: filepath.Base(g.Layout.ActivityLogPath()), Guest: g.ID, Log: g.Log,
 		BootID: vm.HostBootID(), BootTime: time.Now().Add(-time.Duration(boottime.NowNS())),
-		GuestRanSinceReplica: local.Epoch != 0, ImagePath: g.diskPath, ReferencedFiles: g.referencedFiles,
+		GuestRanSinceReplica: local.Epoch != 0, ImagePath: g.diskPath, ReferencedFiles: g.referencedFiles, OnWrite: g.host.OnDiskWrite,
 	})
 }
 

@@ -47,6 +47,8 @@ type NodeDeps struct {
 	Peers  Peers
 	// OnRecordWritten is called after this node has changed a guest record. It must not block.
 	OnRecordWritten func()
+	// OnDiskWrite, if set, is called for each write to a replicated disk or a replica. It must not block.
+	OnDiskWrite func()
 }
 
 // Peers is what a Guest needs of the other nodes. *cluster.Peers implements it.

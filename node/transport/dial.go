@@ -43,6 +43,7 @@ func (id *TLSIdentity) Dial(ctx context.Context, to DialTarget, purpose, guest s
 		check = verifyPinned(to.Fingerprint)
 	}
 	var cert *x509.Certificate
+	began := time.Now()
 	raw, err := dialTLS(ctx, to.Addr, &id.keyPair, func(chain []*x509.Certificate) (err error) {
 		if err = check(chain); err == nil {
 			cert = chain[0]
@@ -53,14 +54,16 @@ func (id *TLSIdentity) Dial(ctx context.Context, to DialTarget, purpose, guest s
 		return nil, err
 	}
 	hello := wire.Hello{Cluster: id.Cluster, Node: id.Node, Purpose: purpose, Guest: guest}
+	remote := remoteOf(id.Cluster, to.Name, cert, began)
 	if to.Gate != nil {
-		hello.Lineage = to.Gate.Lineage()
+		hello.Lineage = to.Gate.Lineage(remote)
 	}
 	conn, welcome, err := exchangeHellos(raw, hello, opts, dialTimeout)
 	if err != nil || to.Gate == nil {
 		return conn, err
 	}
-	if _, err := to.Gate.Admit(remoteOf(id.Cluster, to.Name, cert, welcome.Lineage)); err != nil {
+	remote.Lineage = welcome.Lineage
+	if _, conn.Progress, err = to.Gate.Admit(remote); err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("connect to %s: %w (%v)", to.Addr, ErrUnreachable, err) // not wrapped, because it is no refusal of this end
 	}

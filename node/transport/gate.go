@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/x509"
 	"strconv"
+	"time"
 
 	"vmctl/ha/wire"
 )
@@ -15,18 +16,19 @@ type Remote struct {
 	Installation uint64
 	Serial       string // of the certificate
 	Lineage      *wire.Lineage
+	Began        time.Time // of the connection; Lineage is no older
 }
 
 // A Gate keeps out replaced hosts and copies of a state directory, although their certificates are valid.
 type Gate interface {
-	// Lineage returns that of the local end.
-	Lineage() *wire.Lineage
-	// Admit returns a context that is done when the remote end has been superseded.
-	Admit(Remote) (context.Context, error)
+	// Lineage returns that of the local end. A server passes the zero Remote, because it does not know the other end yet.
+	Lineage(to Remote) *wire.Lineage
+	// Admit returns a context that is done when the remote end has been superseded, or the local one is refused.
+	Admit(Remote) (context.Context, wire.Progress, error)
 }
 
-func remoteOf(cluster, name string, cert *x509.Certificate, lineage *wire.Lineage) Remote {
-	return Remote{Cluster: cluster, Name: name, Installation: installationOf(cert), Serial: cert.SerialNumber.Text(36), Lineage: lineage}
+func remoteOf(cluster, name string, cert *x509.Certificate, began time.Time) Remote {
+	return Remote{Cluster: cluster, Name: name, Installation: installationOf(cert), Serial: cert.SerialNumber.Text(36), Began: began}
 }
 
 func installationOf(cert *x509.Certificate) uint64 {

@@ -118,6 +118,7 @@ func isAuthenticated(hello wire.Hello) bool {
 
 // handshake calls onAdmitted with the result of the Gate.
 func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.TrackedConn, onAdmitted func(context.Context)) (*wire.Conn, wire.Hello, error) {
+	began := time.Now()
 	cert, err := s.Authorizer.Certificate()
 	if err != nil {
 		return nil, wire.Hello{}, err
@@ -144,7 +145,7 @@ func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.Tr
 	chain := tlsConn.ConnectionState().PeerCertificates
 	welcome, installation := wire.HelloReply{Node: s.Self}, uint64(0)
 	if s.Gate != nil {
-		welcome.Lineage = s.Gate.Lineage()
+		welcome.Lineage = s.Gate.Lineage(Remote{})
 	}
 	if len(chain) > 0 {
 		installation = installationOf(chain[0])
@@ -156,8 +157,10 @@ func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.Tr
 		if err := s.Authorizer.Authorize(h, chain); err != nil || s.Gate == nil || !isAuthenticated(h) {
 			return err
 		}
-		current, err := s.Gate.Admit(remoteOf(h.Cluster, h.Node, chain[0], h.Lineage))
-		if err == nil {
+		remote := remoteOf(h.Cluster, h.Node, chain[0], began)
+		remote.Lineage = h.Lineage
+		current, progress, err := s.Gate.Admit(remote)
+		if conn.Progress = progress; err == nil {
 			onAdmitted(current)
 		}
 		return err

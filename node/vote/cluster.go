@@ -162,7 +162,10 @@ func (c *cluster) store(tx *store.Tx, p pair, actions []ha.Action) (err error) {
 			return err
 		}
 	}
-	return nil
+	if c.service.CountVote == nil {
+		return nil
+	}
+	return c.service.CountVote(tx, c.id)
 }
 
 // seatCount returns the number of records of all pairs.

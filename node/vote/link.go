@@ -42,6 +42,7 @@ func (s *Service) serveLink(ctx context.Context, conn *wire.Conn, c *cluster, p 
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
 	l := &link{node: node, drop: drop, stream: conn.UnframedConn(), budget: &s.budget, limits: &c.limiter.Limits, decoder: lease.NewDecoder(node)}
+	l.decoder.Progress, l.encoder.Progress = conn.Progress, conn.Progress
 	if err := c.limiter.addLink(l); err != nil {
 		s.Log.Warn("connection refused", c.logArgs(p, "node", node, "error", err)...)
 		return
@@ -93,8 +94,10 @@ func (l *link) receive() (ha.Message, error) {
 			continue
 		}
 		now := time.Now()
-		if err := l.rate.count(now, l.limits.MessageRate); err != nil {
-			return nil, err
+		if kind != lease.KindPulse { // the decoder accepts only one for each message
+			if err := l.rate.count(now, l.limits.MessageRate); err != nil {
+				return nil, err
+			}
 		}
 		// Limit the number of elements before decoding. A small frame can decode to a huge value,
 		// checkLimits runs only afterwards, and all links decode concurrently.
@@ -107,7 +110,9 @@ func (l *link) receive() (ha.Message, error) {
 		}
 		l.unread = append([]byte(nil), l.unread[size:]...) // copying frees the buffer of a large frame
 		l.budget.charge(l, len(l.unread))
-		return message, l.stream.SetDeadline(now.Add(linkTimeout))
+		if message != nil {
+			return message, l.stream.SetDeadline(now.Add(linkTimeout))
+		}
 	}
 }
 
@@ -124,10 +129,19 @@ func (l *link) readMore() error {
 }
 
 func (l *link) send(m ha.Message) error {
+	if pulse, isDue := l.encoder.NewPulse(); isDue {
+		if err := l.write(lease.KindPulse, pulse); err != nil {
+			return err
+		}
+	}
 	kind, body, err := l.encoder.EncodeFrame(m)
 	if err != nil {
 		return err
 	}
+	return l.write(kind, body)
+}
+
+func (l *link) write(kind wire.FrameKind, body any) error {
 	frame, err := wire.AppendFrame(nil, maxFrame, kind, body)
 	if err != nil {
 		return err

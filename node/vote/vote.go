@@ -56,6 +56,8 @@ type Service struct {
 	// OnFatalStoreError, if set, is called when the database accepts no more writes until it is
 	// reopened. It is called before any state machine learns of the failure, and never concurrently.
 	OnFatalStoreError func(error)
+	// CountVote, if set, is called in each transaction that stores votes of the cluster.
+	CountVote func(tx *store.Tx, cluster string) error
 
 	budget bufferBudget
 

@@ -150,7 +150,9 @@ func newWitness(config Config, db *store.DB) (*witnessServer, error) {
 	if err := w.startGate(); err != nil {
 		return nil, err
 	}
-	w.votes = &vote.Service{DB: db, ID: vote.ID(w.self.ID), StartCount: w.self.Boot, Log: config.Log, OnFatalStoreError: w.stopForStore}
+	w.votes = &vote.Service{
+		DB: db, ID: vote.ID(w.self.ID), StartCount: w.self.Boot, Log: config.Log, OnFatalStoreError: w.stopForStore, CountVote: w.gate.CountVote,
+	}
 	if err := w.openClusters(); err != nil {
 		return nil, err
 	}
@@ -163,6 +165,7 @@ func newWitness(config Config, db *store.DB) (*witnessServer, error) {
 // startGate refuses a copy of a running witness. The nodes judge a directory that has merely moved, when they connect.
 func (w *witnessServer) startGate() error {
 	w.gate = lineage.New(w.db)
+	w.gate.IsWitness = true
 	if err := w.gate.Start(lineage.PlaceOf(filepath.Join(w.config.StateDir, databaseName)), true); err != nil {
 		return err
 	}
@@ -192,7 +195,7 @@ func (w *witnessServer) serve(ctx context.Context, listener net.Listener) error 
 		LowMemory:  true,
 		Log:        w.config.Log,
 	}
-	defer task.Start(context.WithoutCancel(ctx), func(ctx context.Context) { w.gate.Run(ctx, false) })() // outlasts the last vote
+	defer task.Start(context.WithoutCancel(ctx), w.gate.Run)() // outlasts the last vote
 	ctx, w.stopServing = context.WithCancel(ctx)
 	defer w.stopServing()
 	err = server.Serve(ctx, listener) // waits for all connections, and so for all writes

@@ -46,7 +46,11 @@ const announcementPrefix = "/proc/self/crash-point/"
 
 func announce(words ...string) { _ = unix.Unlink(announcementPrefix + strings.Join(words, " ")) }
 
-func announceCommit() { announce(string(commit), callerOutside("vmctl/store.")) }
+func announceCommit() {
+	if caller := callerOutside("vmctl/store."); !strings.HasPrefix(caller, "lineage.") { // a pulse, which comes every second
+		announce(string(commit), caller)
+	}
+}
 
 var httpRequest = regexp.MustCompile(`^([A-Z]+) (/[^ ?]*)\S* HTTP/1`)
 

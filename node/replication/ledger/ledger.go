@@ -31,6 +31,8 @@ type Options struct {
 	// ledger file to be rewritten.
 	GuestRanSinceReplica bool
 	Log                  *slog.Logger
+	// OnWrite, if set, is called by RecordWrite. It must not block.
+	OnWrite func()
 
 	Files durable.FileSystem
 	Stat  func(path string) ImageFingerprint // replaces statx in tests
@@ -168,6 +170,9 @@ func (l *Ledger) dropGeneration(reason string) bool {
 
 // RecordWrite records a write to this copy. It does no I/O.
 func (l *Ledger) RecordWrite(disk string, off, length int64) {
+	if l.opts.OnWrite != nil {
+		l.opts.OnWrite()
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.written.Add(disk, off, length)

@@ -186,7 +186,7 @@ func (s *Service) ServeJoin(ctx context.Context, conn *wire.Conn, _ wire.Hello) 
 		if s.Peers.Members.IsGrown() {
 			return s.admitToRoster(ctx, request, conn)
 		}
-		if err := s.checkPeerIsGone(ctx, request); err != nil {
+		if err := cmp.Or(s.checkPeerIsGone(ctx, request), s.checkPeerOwnsNoReplica(ctx, request)); err != nil {
 			return nil, err
 		}
 		reply, err := s.Peers.Members.AdmitJoiningNode(request, conn.RemoteAddr(), s.mode(ctx))

@@ -3,9 +3,11 @@ package membership
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
+	"vmctl/ha"
 	"vmctl/ha/wire"
 	"vmctl/node/api"
 	"vmctl/node/events"
@@ -34,11 +36,27 @@ func (s *Service) removePeer(ctx context.Context, node string, owned []string) (
 // checkPeerIsGone refuses a host that asks for the name of a pair's other node while that one answers.
 func (s *Service) checkPeerIsGone(ctx context.Context, request transport.JoinRequest) error {
 	peer, _ := s.Peers.Members.Peer()
-	if peer.Name != request.Node || !s.Peers.IsReachable(peer.Name) || s.Peers.Members.Probe(ctx, peer.Name, peer.Addr) != nil {
+	if peer.Name != request.Node || !s.Peers.IsReachable(peer.Name) || s.Peers.Members.Probe(ctx, peer.Name) != nil {
 		return nil
 	}
 	return &wire.RefusedError{Code: string(api.Conflict), Message: fmt.Sprintf("this cluster already has a node named %s, and it answers. "+
 		"If this host replaces it, first power it off. Otherwise set another `name` in /etc/vmctl/vmctl.yaml, and restart the agent", peer.Name)}
+}
+
+// checkPeerOwnsNoReplica refuses a host that asks for the name of a pair's other node while a guest of that node has all its writes
+// only here. That host may bring older disks, which would overwrite the replica, and a promotion is refused once it answers.
+func (s *Service) checkPeerOwnsNoReplica(ctx context.Context, request transport.JoinRequest) error {
+	pairs, err := s.core.Pairs(ctx)
+	for _, pair := range pairs {
+		if slices.ContainsFunc(pair.Guests, func(g ha.GuestStatus) bool {
+			return string(g.Owner) == request.Node && request.Node != s.Node && !g.Gone && !g.Outdated && g.Level != ha.LevelNone
+		}) {
+			// The sender has not shown its token yet, so the guests are not named.
+			return &wire.RefusedError{Code: string(api.Conflict), Message: fmt.Sprintf("protected guests still belong to the former host of node %s. "+
+				"On node %s, find them with `vmctl vm ls`, and first run `vmctl ha promote NAME --confirm-peer-off` for each", request.Node, s.Node)}
+		}
+	}
+	return err
 }
 
 // readmit gives the name of a removed node to the host that asks for it.

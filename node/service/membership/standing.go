@@ -48,7 +48,7 @@ func (s *Service) MayFence() bool { return s.Peers.Members.IsTrusted() }
 // both, until ctx is done.
 func (s *Service) WatchStanding(ctx context.Context) {
 	gate := s.Peers.Members.Gate()
-	defer task.Start(ctx, func(ctx context.Context) { gate.Run(ctx, true) })()
+	defer task.Start(ctx, gate.Run)()
 	defer task.Start(ctx, s.callWhileInDoubt)()
 	task.Every(ctx, watchInterval, func() {
 		standing := gate.Standing()
@@ -68,23 +68,47 @@ func (s *Service) stopGuests() {
 	}
 }
 
+// callVoters shows this node's lineage to every other node and to the witness. It returns those that have nothing against it,
+// and whether that is all of them. A single one may be all that the original of a clone needs for its leases.
+func (s *Service) callVoters(ctx context.Context) (confirmed []string, isUnanimous bool) {
+	voters, witness := s.Peers.Names(), ""
+	if roster := s.Peers.Members.Roster(); roster.IsActive() {
+		witness = roster.Witness
+	} else if core, err := s.core.GuestStatus(ctx, ""); err != nil {
+		return nil, false
+	} else if core.Cluster.Mode == ha.ModeWitness {
+		witness = string(core.Cluster.Witness)
+	}
+	if witness != "" {
+		voters = append(voters, witness)
+	}
+	confirmed = cluster.AskAll(voters, func(voter string) (string, error) { return voter, s.Peers.Members.Probe(ctx, voter) })
+	return confirmed, len(confirmed) == len(voters)
+}
+
 func (s *Service) callWhileInDoubt(ctx context.Context) {
 	members := s.Peers.Members
+	s.callVoters(ctx)
+	members.Gate().EndVetting()
 	var calledAt time.Time
+	doubtedAt := time.Now()
 	task.Every(ctx, watchInterval, func() {
 		standing := members.Gate().Standing()
 		if standing == lineage.Trusted || standing.IsFinal() && time.Since(calledAt) < reminderInterval {
 			return
 		}
 		calledAt = time.Now()
-		peers := s.Peers.Names()
-		confirmed := cluster.AskAll(peers, func(node string) (string, error) { return node, members.Probe(ctx, node, members.AddrOf(node)) })
-		if members.Gate().Standing() != lineage.Moved || 2*len(confirmed) <= len(peers) {
+		confirmed, isUnanimous := s.callVoters(ctx)
+		if !isUnanimous {
+			doubtedAt = time.Now()
+		}
+		if members.Gate().Standing() != lineage.Moved || time.Since(doubtedAt) < s.core.LeaseDuration() { // the original's last lease
 			return
 		}
 		trust := func() error { members.Gate().ChangeStanding(lineage.Trusted); return nil }
 		if s.adopter.reloadCoreAfter(ctx, 0, trust) == nil { // a new core grants the withheld leases again
-			s.Journal.Record(events.Info, "state-moved", "", "the state directory was moved, and is the latest according to "+strings.Join(confirmed, ", "))
+			s.Journal.Record(events.Info, "state-moved", "",
+				"the state directory was moved, and is the latest according to "+s.Peers.WithVoterNames(strings.Join(confirmed, ", ")))
 			s.Peers.TriggerSync()
 		}
 	})
@@ -100,7 +124,7 @@ func (s *Service) describeRefusals(own lineage.Standing) string {
 		return "this host was removed or replaced as node " + s.Node + wayBack
 	case own == lineage.Moved && s.Peers.Presence.Uptime() > confirmationGrace:
 		return "this node's state directory was copied or is in another machine, so it may be a clone. " +
-			"The node does not vote and runs no guest until most other nodes have confirmed that no later copy has run"
+			"The node does not vote and runs no guest until all other nodes and the witness have confirmed that no later copy has run"
 	}
 	var texts []string
 	for _, refusal := range s.Peers.Members.RecentRefusals(refusalMemory) {

@@ -45,6 +45,9 @@ func (IdleAgent) IsNodeShuttingDown() bool { return false }
 // OnRecordWritten implements guest.Agent.
 func (IdleAgent) OnRecordWritten() {}
 
+// OnDiskWrite does nothing.
+func (IdleAgent) OnDiskWrite() {}
+
 // StoppedGuest is a stopped, unprotected guest of node a. Its lease core has a store of its own.
 type StoppedGuest struct {
 	*guest.Guest

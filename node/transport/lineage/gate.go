@@ -4,16 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"vmctl/ha/wire"
 	"vmctl/node/transport"
 	"vmctl/store"
-	"vmctl/vm/wait"
 )
 
 // ownRecord is the stored lineage of the local state directory.
@@ -22,6 +21,8 @@ type ownRecord struct {
 	Place    Place      `msgpack:"place"`
 	Stopped  bool       `msgpack:"stopped"` // the last run has ended in order
 	Standing Standing   `msgpack:"standing"`
+	// RefusedBy lists the clusters that have seen a later state of a witness. They cannot speak for the others.
+	RefusedBy []string `msgpack:"refused_by,omitempty"`
 }
 
 // sighting is the newest that is known of another voter.
@@ -39,6 +40,15 @@ var (
 // CodeConfirmed answers a voter whose standing is Moved, if nothing speaks against it.
 const CodeConfirmed = "confirmed"
 
+// CodeWitnessCopied is the answer of a witness that the caller's cluster has found to be a copy.
+const CodeWitnessCopied = "witness-copied"
+
+// recently is the time within which a voter that is up has renewed a lease, and has redialed another that has returned.
+const recently = 2 * time.Second
+
+// restartVetting is how long an agent that may have running guests waits for the other voters' verdicts.
+const restartVetting = 200 * time.Millisecond
+
 // The names of one cluster are limited, because a witness cannot trust a cluster.
 const maxNames, maxNameLength = 256, 128
 
@@ -49,26 +59,31 @@ type Gate struct {
 	// OnRefusal, if set, is called for each remote end that is refused for good.
 	OnRefusal func(name string, why Standing)
 
-	db *store.DB
+	// IsWitness is set for a voter that serves many clusters, and dials nobody.
+	IsWitness bool
+
+	db          *store.DB
+	hasWritten  atomic.Bool // a replicated disk was written since the last pulse
+	vetted      chan struct{}
+	endVetting  func()
+	started     time.Time
+	hasRebooted bool // the previous run was under another kernel, so no guest has survived it
 
 	mu         sync.Mutex
 	own        ownRecord
-	shown      []wire.Run // own.Runs as of an earlier write
+	shown      []wire.Run // own.Runs as far as they are durable
 	isOwnDirty bool
 	clusters   map[string]map[string]sighting
-	dirty      map[string]bool // by cluster ID
-	admissions map[[2]string]admission
-}
-
-// admission ends the connections of a run when a later one appears.
-type admission struct {
-	ctx    context.Context
-	cancel context.CancelFunc
+	dirty      map[string]bool // by cluster ID; true if the change is more than a pulse
+	admissions map[[2]string]*admission
 }
 
 // New returns a Gate that shows no lineage until Start.
 func New(db *store.DB) *Gate {
-	return &Gate{db: db, clusters: map[string]map[string]sighting{}, dirty: map[string]bool{}, admissions: map[[2]string]admission{}}
+	g := &Gate{db: db, clusters: map[string]map[string]sighting{}, dirty: map[string]bool{}, admissions: map[[2]string]*admission{}}
+	g.vetted = make(chan struct{})
+	g.endVetting = sync.OnceFunc(func() { close(g.vetted) })
+	return g
 }
 
 // Start durably begins a run. A voter on which no other relies is trusted wherever it runs.
@@ -84,7 +99,8 @@ func (g *Gate) Start(place Place, isReliedOn bool) error {
 		if len(runs) > 0 {
 			next.Pulse += runs[len(runs)-1].Pulse
 		}
-		g.own = ownRecord{Runs: append(runs[max(0, len(runs)+1-maxRuns):], next), Place: place}
+		g.own = ownRecord{Runs: append(runs[max(0, len(runs)+1-maxRuns):], next), Place: place, RefusedBy: row.Value.RefusedBy}
+		g.started, g.hasRebooted = time.Now(), differs(row.Value.Place.Boot, place.Boot)
 		if g.shown = g.own.Runs; isReliedOn {
 			g.own.Standing = row.Value.standingAt(place)
 		}
@@ -101,6 +117,26 @@ func (g *Gate) Start(place Place, isReliedOn bool) error {
 	return nil
 }
 
+// HasRebooted reports whether this is the first run since the machine has booted.
+func (g *Gate) HasRebooted() bool { return g.hasRebooted }
+
+// AwaitVetting waits for EndVetting, but only briefly if guests may depend on this node's votes.
+func (g *Gate) AwaitVetting(ctx context.Context) {
+	limit := restartVetting
+	if g.hasRebooted {
+		limit = recently
+	}
+	ctx, cancel := context.WithDeadline(ctx, g.started.Add(limit))
+	defer cancel()
+	select {
+	case <-g.vetted:
+	case <-ctx.Done():
+	}
+}
+
+// EndVetting reports that this node has called every other voter once, so that each could refuse it.
+func (g *Gate) EndVetting() { g.endVetting() }
+
 // Standing returns that of the local state directory.
 func (g *Gate) Standing() Standing {
 	g.mu.Lock()
@@ -112,8 +148,25 @@ func (g *Gate) Standing() Standing {
 func (g *Gate) ChangeStanding(to Standing) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if !g.own.Standing.IsFinal() {
-		g.own.Standing, g.isOwnDirty = to, true
+	g.changeStanding(to)
+}
+
+func (g *Gate) changeStanding(to Standing) {
+	if g.own.Standing.IsFinal() {
+		return
+	}
+	if g.own.Standing, g.isOwnDirty = to, true; to.IsFinal() {
+		for key := range g.admissions {
+			g.dismiss(key)
+		}
+	}
+}
+
+// dismiss ends the connections of a remote end.
+func (g *Gate) dismiss(key [2]string) {
+	if a := g.admissions[key]; a != nil {
+		a.cancel()
+		delete(g.admissions, key)
 	}
 }
 
@@ -122,18 +175,27 @@ func (g *Gate) Reset() error {
 	g.mu.Lock()
 	g.own.Standing, g.isOwnDirty = Trusted, true
 	g.mu.Unlock()
-	_, err := g.flush(false, false)
+	_, err := g.flush(false)
 	return err
 }
 
-// Lineage returns the local one, or nil before Start.
-func (g *Gate) Lineage() *wire.Lineage {
+// Lineage implements transport.Gate. It returns nil before Start.
+func (g *Gate) Lineage(to transport.Remote) *wire.Lineage {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.shown == nil {
 		return nil
 	}
-	return &wire.Lineage{Runs: g.shown, Standing: string(g.own.Standing)}
+	own := &wire.Lineage{Runs: g.shown, Standing: string(g.own.Standing)}
+	if known := g.clusters[to.Cluster][to.Name]; known.Run.ID != 0 && known.Serial == to.Serial {
+		own.Seen, own.WasJustSeen = &known.Run, g.wasJustHeard(to)
+	}
+	return own
+}
+
+func (g *Gate) wasJustHeard(remote transport.Remote) bool {
+	a := g.admissions[[2]string{remote.Cluster, remote.Name}]
+	return a != nil && time.Since(a.heardAt) < recently
 }
 
 // Require refuses the installations of a name below the given one.
@@ -146,15 +208,21 @@ func (g *Gate) Require(cluster, name string, installation uint64) {
 }
 
 // Admit implements transport.Gate.
-func (g *Gate) Admit(remote transport.Remote) (context.Context, error) {
-	current, err := g.admit(remote)
+func (g *Gate) Admit(remote transport.Remote) (context.Context, wire.Progress, error) {
+	a, err := g.admit(remote)
 	if refusal := new(wire.RefusedError); errors.As(err, &refusal) && Standing(refusal.Code).IsFinal() && g.OnRefusal != nil {
 		g.OnRefusal(remote.Name, Standing(refusal.Code))
 	}
-	return current, err
+	switch {
+	case err != nil:
+		return nil, nil, err
+	case a == nil:
+		return context.Background(), nil, nil
+	}
+	return a.ctx, progress{a, remote.Lineage != nil}, nil
 }
 
-func (g *Gate) admit(remote transport.Remote) (context.Context, error) {
+func (g *Gate) admit(remote transport.Remote) (*admission, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	known, theirs := g.clusters[remote.Cluster][remote.Name], wire.Lineage{}
@@ -165,121 +233,126 @@ func (g *Gate) admit(remote transport.Remote) (context.Context, error) {
 	if known.Serial == remote.Serial {
 		next.Run = known.Run
 	}
+	seen, last := next.Run, wire.Run{}
+	if len(theirs.Runs) > 0 {
+		last = theirs.Runs[len(theirs.Runs)-1]
+	}
+	if a := g.admissions[[2]string{remote.Cluster, remote.Name}]; a != nil && last.ID == seen.ID && !a.pulsedAt.Before(remote.Began) {
+		seen.Pulse = 0 // another connection has overtaken this handshake
+	}
 	switch standing := Standing(theirs.Standing); {
 	case g.own.Standing.IsFinal():
-		return nil, errors.New("the state directory of the answering host is not in use any more")
+		return nil, errRefusedHere
 	case remote.Installation < known.Installation || standing == Replaced:
 		return nil, &wire.RefusedError{Code: string(Replaced), Message: fmt.Sprintf("this host was replaced as node %s", remote.Name)}
-	case standing == Copied || len(theirs.Runs) > 0 && !descends(theirs.Runs, next.Run):
+	case standing == Copied || last.ID != 0 && !descends(theirs.Runs, seen):
 		return nil, &wire.RefusedError{Code: string(Copied), Message: fmt.Sprintf("the state directory of %s is a clone or an older copy", remote.Name)}
-	case standing == Moved && g.IsPresent != nil && g.IsPresent(remote.Name):
+	case standing == Moved && (g.wasJustHeard(remote) || g.IsPresent != nil && g.IsPresent(remote.Name)):
 		return nil, fmt.Errorf("another host still answers as node %s", remote.Name)
 	case standing == Moved:
 		return nil, &wire.RefusedError{Code: CodeConfirmed, Message: fmt.Sprintf("the moved state directory of %s is not confirmed yet", remote.Name)}
-	case g.own.Standing == Moved:
-		return nil, errors.New("the moved state directory of the answering host is not confirmed yet")
 	}
-	if len(theirs.Runs) > 0 {
-		if run := theirs.Runs[len(theirs.Runs)-1]; run.ID != next.Run.ID || run.Pulse > next.Run.Pulse {
-			next.Run = run
-		}
+	if err := g.judgeSelf(remote.Cluster, theirs); err != nil {
+		return nil, err
+	}
+	if last.ID != 0 && (last.ID != next.Run.ID || last.Pulse > next.Run.Pulse) {
+		next.Run = last
 	}
 	return g.note(remote.Cluster, remote.Name, next), nil
 }
 
-// note remembers a sighting, and returns the context of its connections. The caller must hold g.mu.
-func (g *Gate) note(cluster, name string, next sighting) context.Context {
+var errRefusedHere = errors.New("the state directory of the answering host is not in use any more")
+
+// judgeSelf returns why this voter must not serve a cluster, given what one of its nodes knows. The caller must hold g.mu.
+func (g *Gate) judgeSelf(cluster string, theirs wire.Lineage) error {
+	isBehind := theirs.Seen != nil && g.shown != nil && !descends(g.shown, *theirs.Seen)
+	if isBehind && g.IsWitness && !slices.Contains(g.own.RefusedBy, cluster) {
+		g.own.RefusedBy, g.isOwnDirty = append(slices.Clip(g.own.RefusedBy), cluster), true
+		for name := range g.clusters[cluster] {
+			g.dismiss([2]string{cluster, name})
+		}
+	}
+	switch {
+	case slices.Contains(g.own.RefusedBy, cluster):
+		return &wire.RefusedError{Code: CodeWitnessCopied, Message: "the state directory of the witness is a clone or an older copy"}
+	case isBehind:
+		g.changeStanding(Copied)
+		return errRefusedHere
+	case g.own.Standing == Moved:
+		return errors.New("the moved state directory of the answering host is not confirmed yet")
+	case g.IsWitness && theirs.Seen != nil && !theirs.WasJustSeen && time.Since(g.started) < recently:
+		// This node may have missed a vote that the witness has lost, and the node that knows of it has not called yet.
+		return errors.New("the witness has just started")
+	}
+	return nil
+}
+
+// note remembers a sighting. It returns nil if the cluster has exceeded its limits. The caller must hold g.mu.
+func (g *Gate) note(cluster, name string, next sighting) *admission {
 	known, isKnown := g.clusters[cluster][name]
 	if len(name) > maxNameLength || !isKnown && len(g.clusters[cluster]) >= maxNames {
-		return context.Background()
+		return nil
 	}
 	if g.clusters[cluster] == nil {
 		g.clusters[cluster] = map[string]sighting{}
 	}
 	g.clusters[cluster][name] = next
 	key := [2]string{cluster, name}
-	a, isAdmitted := g.admissions[key]
 	if next.Installation != known.Installation || next.Run.ID != known.Run.ID {
-		if g.dirty[cluster] = true; isAdmitted {
-			a.cancel()
-		}
-		isAdmitted = false
-	} else if next != known && !g.dirty[cluster] {
-		g.dirty[cluster] = false // a mere pulse is stored with the next own one
+		g.dirty[cluster] = true
+		g.dismiss(key)
 	}
-	if !isAdmitted {
+	a := g.admissions[key]
+	if a == nil {
+		a = &admission{gate: g, cluster: cluster, name: name}
 		a.ctx, a.cancel = context.WithCancel(context.Background())
 		g.admissions[key] = a
 	}
-	return a.ctx
+	if next != known {
+		a.pulsedAt = time.Now()
+		if !g.dirty[cluster] {
+			g.dirty[cluster] = false // a mere pulse is stored with the next own one
+		}
+	}
+	return a
 }
 
-// The pulses of a run, in seconds: after any change of the database, and otherwise.
-const busyPulse, idlePulse = 5, 60
-
-// Run counts pulses and stores what the gate has learned, until ctx is done. A voter whose directory changes only with its
-// database needs no idle pulses. A failed write is repeated; the store's other users report it.
-func (g *Gate) Run(ctx context.Context, hasIdlePulses bool) {
-	age, ownCommit, hasChanged := 0, g.commitID(), false
-	for wait.Sleep(ctx, time.Second) {
-		age, hasChanged = age+1, hasChanged || g.commitID() != ownCommit
-		if age == busyPulse { // a drive that acknowledges flushes too early has had time to write the pulse
-			g.mu.Lock()
-			g.shown = g.own.Runs
-			g.mu.Unlock()
-		}
-		isDue := hasChanged && age >= busyPulse || hasIdlePulses && age >= idlePulse
-		commit, _ := g.flush(isDue, false)
-		if ownCommit = max(ownCommit, commit); isDue {
-			age, hasChanged = 0, false
-		}
-	}
-	_, _ = g.flush(true, true)
+// admission is one run of a remote end. It ends when a later run appears. The Gate's lock guards it.
+type admission struct {
+	gate          *Gate
+	cluster, name string
+	ctx           context.Context
+	cancel        context.CancelFunc
+	pulsedAt      time.Time // when its sighting last changed
+	heardAt       time.Time // of its last lease message
+	isUnstored    bool      // a lease connection has brought a pulse since the last flush
 }
 
-func (g *Gate) commitID() (id int) {
-	_ = g.db.View(func(tx *store.Tx) error { id = tx.CommitID(); return nil })
-	return id
+// progress implements wire.Progress for one connection.
+type progress struct {
+	*admission
+	knowsPulses bool
 }
 
-// flush stores what is urgent, or everything and a further pulse. It returns the ID of its commit, or 0.
-func (g *Gate) flush(pulses, stops bool) (commit int, err error) {
-	g.mu.Lock()
-	isIdle := len(g.own.Runs) == 0 || !pulses && !g.isOwnDirty && !slices.Contains(slices.Collect(maps.Values(g.dirty)), true)
-	g.mu.Unlock()
-	if isIdle {
-		return 0, nil
+func (p progress) Own() uint64 {
+	p.gate.mu.Lock()
+	defer p.gate.mu.Unlock()
+	if !p.knowsPulses || p.gate.shown == nil {
+		return 0
 	}
-	var own ownRecord
-	changed := map[string]map[string]sighting{}
-	err = g.db.Update(func(tx *store.Tx) error {
-		g.mu.Lock()
-		own, g.isOwnDirty = g.own, false
-		for cluster := range g.dirty {
-			changed[cluster] = maps.Clone(g.clusters[cluster])
-		}
-		clear(g.dirty)
-		g.mu.Unlock()
-		if own.Runs, own.Stopped, commit = slices.Clone(own.Runs), stops, tx.CommitID(); pulses {
-			own.Runs[len(own.Runs)-1].Pulse++
-		}
-		_, err := ownTable.Put(tx, store.SingletonKey, own)
-		for cluster, sightings := range changed {
-			_, failure := sightingTable.Put(tx, cluster, sightings)
-			err = errors.Join(err, failure)
-		}
-		return err
-	})
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if err != nil {
-		for cluster := range changed {
-			g.dirty[cluster] = false
-		}
-		return 0, err
+	return p.gate.shown[len(p.gate.shown)-1].Pulse
+}
+
+func (p progress) Note(pulse uint64) error {
+	p.gate.mu.Lock()
+	defer p.gate.mu.Unlock()
+	if p.ctx.Err() != nil {
+		return fmt.Errorf("this host is refused, or another run has superseded that of %s", p.name)
 	}
-	if pulses {
-		g.own.Runs = own.Runs
+	if known := p.gate.clusters[p.cluster][p.name]; p.knowsPulses && pulse > known.Run.Pulse {
+		known.Run.Pulse, p.isUnstored = pulse, true
+		p.gate.note(p.cluster, p.name, known)
 	}
-	return commit, nil
+	p.heardAt = time.Now()
+	return nil
 }

@@ -1,7 +1,7 @@
 package lineage
 
 import (
-	"context"
+	"cmp"
 	"errors"
 	"path/filepath"
 	"testing"
@@ -32,7 +32,7 @@ func start(t *testing.T, db *store.DB, place Place) *Gate {
 }
 
 func runFor(t *testing.T, g *Gate, d time.Duration) {
-	defer task.Start(t.Context(), func(ctx context.Context) { g.Run(ctx, true) })()
+	defer task.Start(t.Context(), g.Run)()
 	<-time.After(d)
 }
 
@@ -57,7 +57,7 @@ func TestAdmit(t *testing.T) {
 			{"the former host", 0, nil, Trusted, "replaced"},
 		} {
 			g, refusal := start(t, db, Place{}), new(wire.RefusedError)
-			_, err := g.Admit(transport.Remote{
+			_, _, err := g.Admit(transport.Remote{
 				Cluster: "shop", Name: "b", Installation: step.installation, Serial: string(rune('a' + step.installation)),
 				Lineage: &wire.Lineage{Runs: step.runs, Standing: string(step.standing)},
 			})
@@ -75,13 +75,13 @@ func TestPowerCutsLeaveNoDoubt(t *testing.T) {
 		db := openDB(t)
 		g := start(t, db, Place{File: "1"})
 		runFor(t, g, 3*time.Minute)
-		seen := g.Lineage().Runs[0]
+		seen := g.Lineage(transport.Remote{}).Runs[0]
 		if seen.Pulse < 3 {
 			t.Errorf("after three minutes, the run is %+v", seen)
 		}
 		for range 2 * maxRuns {
-			if g = start(t, db, Place{File: "1"}); !descends(g.Lineage().Runs, seen) || g.Standing() != Trusted {
-				t.Fatalf("%+v does not descend from %+v", g.Lineage(), seen)
+			if g = start(t, db, Place{File: "1"}); !descends(g.Lineage(transport.Remote{}).Runs, seen) || g.Standing() != Trusted {
+				t.Fatalf("%+v does not descend from %+v", g.Lineage(transport.Remote{}), seen)
 			}
 		}
 	})
@@ -93,11 +93,156 @@ func TestStandingAtANewPlace(t *testing.T) {
 		stopped bool
 		want    Standing
 	}{
-		{Place{"1", "x"}, false, Trusted}, {Place{}, false, Trusted}, {Place{"2", "x"}, false, Copied},
-		{Place{"2", "x"}, true, Moved}, {Place{"1", "y"}, false, Moved},
+		{Place{File: "1", Machine: "x", NICs: []string{"n2", "n3"}}, false, Trusted}, {Place{}, false, Trusted}, {Place{File: "2"}, false, Copied},
+		{Place{File: "2"}, true, Moved}, {Place{Machine: "y"}, false, Moved}, {Place{File: "1", Machine: "x", NICs: []string{"n3"}}, false, Moved},
 	} {
-		if got := (ownRecord{Place: Place{"1", "x"}, Stopped: c.stopped}).standingAt(c.now); got != c.want {
+		before := Place{File: "1", Machine: "x", NICs: []string{"n1", "n2"}}
+		if got := (ownRecord{Place: before, Stopped: c.stopped}).standingAt(c.now); got != c.want {
 			t.Errorf("%+v: got %q", c, got)
 		}
 	}
+}
+
+// link is a connection between two gates.
+type link struct{ client, server wire.Progress }
+
+// connect performs the handshake of a node with a voter named w.
+func connect(client *Gate, name string, server *Gate) (l link, err error) {
+	to := transport.Remote{Cluster: "shop", Name: "w", Serial: "w", Lineage: server.Lineage(transport.Remote{}), Began: time.Now().Add(1)}
+	from := transport.Remote{Cluster: "shop", Name: name, Serial: name, Lineage: client.Lineage(to), Began: to.Began}
+	if _, l.server, err = server.Admit(from); err == nil {
+		_, l.client, err = client.Admit(to)
+	}
+	return l, err
+}
+
+func mustConnect(t *testing.T, client *Gate, name string, server *Gate) link {
+	t.Helper()
+	l, err := connect(client, name, server)
+	if err = cmp.Or(err, l.heartbeat()); err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
+
+func (l link) heartbeat() error {
+	if l.client == nil {
+		return errors.New("not connected")
+	}
+	return cmp.Or(l.server.Note(l.client.Own()), l.client.Note(l.server.Own()))
+}
+
+func vote(t *testing.T, g *Gate) {
+	if err := g.db.Update(func(tx *store.Tx) error { return g.CountVote(tx, "shop") }); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// snapshot returns a database with the lineage that a gate has stored.
+func snapshot(t *testing.T, g *Gate) *store.DB {
+	db := openDB(t)
+	err := g.db.View(func(from *store.Tx) error {
+		row, err := ownTable.Get(from, store.SingletonKey)
+		return cmp.Or(err, db.Update(func(to *store.Tx) error { _, err := ownTable.Put(to, store.SingletonKey, row.Value); return err }))
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return db
+}
+
+func wantCode(t *testing.T, err error, code string) {
+	t.Helper()
+	if refusal := new(wire.RefusedError); !errors.As(err, &refusal) || refusal.Code != code {
+		t.Errorf("got %v, want the code %q", err, code)
+	}
+}
+
+// TestOneVoteTellsACopy cuts the power of both voters right after the vote.
+func TestOneVoteTellsACopy(t *testing.T) {
+	a, w := start(t, openDB(t), Place{}), start(t, openDB(t), Place{})
+	l, older := mustConnect(t, a, "a", w), snapshot(t, a)
+	vote(t, a)
+	_ = l.heartbeat()
+	vote(t, w)
+	w = start(t, w.db, Place{})
+	_, err := connect(start(t, older, Place{}), "a", w)
+	wantCode(t, err, string(Copied))
+	mustConnect(t, start(t, a.db, Place{}), "a", w)
+}
+
+// TestLastPulseOfASilentVoterIsStored lets a node write to a disk, and cuts the other voter's power a little later.
+func TestLastPulseOfASilentVoterIsStored(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, w := start(t, openDB(t), Place{}), start(t, openDB(t), Place{})
+		l, older := mustConnect(t, a, "a", w), snapshot(t, a)
+		defer task.Start(t.Context(), a.Run)()
+		defer task.Start(t.Context(), w.Run)()
+		a.NoteDiskWrite()
+		<-time.After(2100 * time.Millisecond)
+		_ = l.heartbeat()
+		<-time.After(recently + time.Second)
+		_, err := connect(start(t, older, Place{}), "a", start(t, w.db, Place{}))
+		wantCode(t, err, string(Copied))
+	})
+}
+
+// TestOlderMemoryIsRefused continues a run from a snapshot that includes the machine's memory.
+func TestOlderMemoryIsRefused(t *testing.T) {
+	a, w := start(t, openDB(t), Place{}), start(t, openDB(t), Place{})
+	l := mustConnect(t, a, "a", w)
+	older := transport.Remote{Cluster: "shop", Name: "a", Serial: "a", Lineage: a.Lineage(transport.Remote{}), Began: time.Now()}
+	vote(t, a)
+	_ = l.heartbeat()
+	if _, _, err := w.Admit(older); err != nil {
+		t.Errorf("a handshake that a heartbeat has overtaken: %v", err)
+	}
+	older.Began = time.Now().Add(1)
+	_, _, err := w.Admit(older)
+	wantCode(t, err, string(Copied))
+}
+
+// TestVoterThatHasLostAVoteStops lets the node that has missed the vote call first.
+func TestVoterThatHasLostAVoteStops(t *testing.T) {
+	for _, isWitness := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			a, b, w := start(t, openDB(t), Place{}), start(t, openDB(t), Place{}), start(t, openDB(t), Place{})
+			mustConnect(t, a, "a", w)
+			older := snapshot(t, w)
+			vote(t, w)
+			mustConnect(t, b, "b", w)
+			<-time.After(recently)
+			w = start(t, older, Place{})
+			w.IsWitness = isWitness
+			if _, err := connect(a, "a", w); isWitness && err == nil {
+				t.Error("the witness votes before the other node could call")
+			}
+			<-time.After(recently)
+			l := mustConnect(t, a, "a", w)
+			if _, err := connect(b, "b", w); err == nil || l.heartbeat() == nil {
+				t.Errorf("witness %v: it still votes", isWitness)
+			}
+			if w.IsWitness == w.Standing().IsFinal() {
+				t.Errorf("witness %v: the standing is %q", isWitness, w.Standing())
+			}
+			runFor(t, w, time.Second)
+			if _, err := connect(a, "a", start(t, older, Place{})); err == nil {
+				t.Errorf("witness %v: it votes after a restart", isWitness)
+			}
+		})
+	}
+}
+
+func TestMoveIsNotConfirmedWhileTheOriginalHasLeases(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, w := start(t, openDB(t), Place{Machine: "x"}), start(t, openDB(t), Place{})
+		mustConnect(t, a, "a", w)
+		clone := start(t, snapshot(t, a), Place{Machine: "y"})
+		if _, err := connect(clone, "a", w); errors.As(err, new(*wire.RefusedError)) {
+			t.Errorf("got %v", err)
+		}
+		<-time.After(recently)
+		_, err := connect(clone, "a", w)
+		wantCode(t, err, CodeConfirmed)
+	})
 }

@@ -2,6 +2,8 @@ package lineage
 
 import (
 	"os"
+	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -26,17 +28,13 @@ const (
 // IsFinal reports whether only leaving the cluster ends the standing.
 func (s Standing) IsFinal() bool { return s == Copied || s == Replaced }
 
-const (
-	maxRuns = 16
-	// pulseSlack allows for the handshakes of one run overtaking each other.
-	pulseSlack = 3
-)
+const maxRuns = 16
 
 // descends reports whether runs continue a run that was seen before.
 func descends(runs []wire.Run, seen wire.Run) bool {
-	for i, run := range runs {
+	for _, run := range runs {
 		if run.ID == seen.ID {
-			return run.Pulse >= seen.Pulse || i == len(runs)-1 && run.Pulse+pulseSlack >= seen.Pulse
+			return run.Pulse >= seen.Pulse
 		}
 	}
 	return seen.ID == 0 || len(runs) >= maxRuns && runs[0].Pulse > seen.Pulse
@@ -46,6 +44,9 @@ func descends(runs []wire.Run, seen wire.Run) bool {
 type Place struct {
 	File    string `msgpack:"file"` // its birth time, which no tool can copy
 	Machine string `msgpack:"machine"`
+	// NICs holds the permanent MAC addresses, because many mainboards of one model have the same UUID.
+	NICs []string `msgpack:"nics,omitempty"`
+	Boot string   `msgpack:"boot,omitempty"` // the kernel's boot ID
 }
 
 // PlaceOf returns the place of a file.
@@ -54,20 +55,36 @@ func PlaceOf(path string) (p Place) {
 	if unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_BTIME, &stat) == nil && stat.Mask&unix.STATX_BTIME != 0 && stat.Btime.Sec != 0 {
 		p.File = strconv.FormatInt(stat.Btime.Sec, 10) + "." + strconv.Itoa(int(stat.Btime.Nsec))
 	}
-	machine, _ := os.ReadFile("/sys/class/dmi/id/product_uuid")
-	p.Machine = strings.TrimSpace(string(machine))
+	p.Machine, p.Boot = readLine("/sys/class/dmi/id/product_uuid"), readLine("/proc/sys/kernel/random/boot_id")
+	devices, _ := filepath.Glob("/sys/class/net/*/device")
+	for _, device := range devices {
+		if nic := filepath.Dir(device); readLine(nic+"/addr_assign_type") == "0" { // NET_ADDR_PERM
+			p.NICs = append(p.NICs, readLine(nic+"/address"))
+		}
+	}
 	return p
 }
 
+func readLine(path string) string {
+	content, _ := os.ReadFile(path)
+	return strings.TrimSpace(string(content))
+}
+
+func (p Place) isOtherMachineThan(o Place) bool {
+	sharesNIC := slices.ContainsFunc(p.NICs, func(nic string) bool { return slices.Contains(o.NICs, nic) })
+	return differs(p.Machine, o.Machine) || len(p.NICs) > 0 && len(o.NICs) > 0 && !sharesNIC
+}
+
+func differs(a, b string) bool { return a != "" && b != "" && a != b }
+
 // standingAt returns the standing of a stored state that is opened at a place.
 func (r ownRecord) standingAt(now Place) Standing {
-	differs := func(a, b string) bool { return a != "" && b != "" && a != b }
 	switch isCopy := differs(r.Place.File, now.File); {
 	case r.Standing.IsFinal():
 		return r.Standing
 	case isCopy && !r.Stopped: // the original may have voted and written since
 		return Copied
-	case isCopy || differs(r.Place.Machine, now.Machine):
+	case isCopy || now.isOtherMachineThan(r.Place):
 		return Moved
 	}
 	return r.Standing
