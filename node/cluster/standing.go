@@ -88,7 +88,9 @@ func (m *Members) connect(
 	}
 	to.Gate = m.gate
 	conn, err := id.Dial(ctx, to, purpose, guest, opts)
-	m.heedAnswer(to, err)
+	if purpose != vote.PurposeSweep { // former witnesses are swept too, and have no say
+		m.heedAnswer(to, err)
+	}
 	return conn, err
 }
 
