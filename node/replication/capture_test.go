@@ -6,6 +6,9 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"vmctl/node/state/statetest"
+	"vmctl/vm/disk"
 )
 
 // TestCaptureAfterAnAdoption takes a snapshot before Replicate has cleaned up after the previous agent. The capture
@@ -27,6 +30,18 @@ func TestCaptureAfterAnAdoption(t *testing.T) {
 	s.Capturer.recoverInterrupted(t.Context(), s.m)
 	if _, err := os.Stat(s.Capturer.viewsDir()); err != nil {
 		t.Errorf("the cleanup has removed an open capture: %v", err)
+	}
+}
+
+// TestCaptureIsRemovedWithItsQEMU covers a guest that has failed over or stayed stopped after an interrupted snapshot.
+func TestCaptureIsRemovedWithItsQEMU(t *testing.T) {
+	g := statetest.NewGuest(t, "b")
+	s := NewPrimary(&Service{}, g.Guest)
+	if err := os.MkdirAll(filepath.Join(s.Capturer.viewsDir(), "disk0"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if s.RecordUnobservedQEMUExit(); !disk.IsMissing(s.Capturer.viewsDir()) {
+		t.Error("the scratch files are left")
 	}
 }
 

@@ -3,6 +3,7 @@ package replication
 import (
 	"context"
 	"errors"
+	"os"
 	"slices"
 
 	"vmctl/node/records"
@@ -34,9 +35,12 @@ func (s *Primary) RecordQEMUExit(exit vm.Exit) {
 
 // RecordUnobservedQEMUExit records in the disk ledger that no QEMU is running. If the ledger still
 // shows a running QEMU, that QEMU exited while no agent was watching, and its exit counts as
-// unclean.
+// unclean. The scratch files of its capture are deleted.
 func (s *Primary) RecordUnobservedQEMUExit() {
 	s.endRun(false)
+	if err := os.RemoveAll(s.Capturer.viewsDir()); err != nil {
+		s.guest.Log.Warn("cannot clean up an interrupted snapshot", "error", err)
+	}
 	if s.guest.State().PendingFailover() != nil {
 		return
 	}
