@@ -119,6 +119,7 @@ func (g *Guest) deleteFiles() error {
 	err = errors.Join(
 		g.deleteSharedDisks(),
 		g.Secondary.RemoveReplica(),
+		g.host.replication.RemovePostCopyMemory(g.ID),
 		g.Secondary.RemoveRelocatedAndDivergedDisks(),
 		vm.CleanUpAfterExit(g.host.Platform, g.Spec(), g.Layout, false),
 		vm.RemoveGuestFiles(g.Layout),

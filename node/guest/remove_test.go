@@ -2,10 +2,15 @@ package guest
 
 import (
 	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
 	"vmctl/ha/scheduler"
+	"vmctl/migrate/postcopy"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
 )
@@ -76,5 +81,19 @@ func TestLateRecordDoesNotRestoreRemovedGuest(t *testing.T) {
 	manager := NewManager(g.host.NodeDeps)
 	if manager.MergeRecord(g.ID, late); len(manager.List()) != 0 {
 		t.Error("the removed guest is listed again")
+	}
+}
+
+func TestRemovalFreesPostCopyMemory(t *testing.T) {
+	t.Parallel()
+	g := newTestGuest(t, "b")
+	ram, store := filepath.Join(g.host.RAMDir, "ram"), postcopy.SourceRAMFileStore{Dir: g.host.RAMDir}
+	token := strings.Repeat("a", 32)
+	if err := errors.Join(os.WriteFile(ram, nil, 0o600), store.Stage(g.ID, token, ram), store.Commit(g.ID, token), g.Remove()); err != nil {
+		t.Fatal(err)
+	}
+	g.reconcile(t.Context(), func(*Guest) {})
+	if _, err := store.Open(g.ID, token, false); !errors.Is(err, postcopy.ErrGone) {
+		t.Errorf("the memory of the removed guest is still there (error: %v)", err)
 	}
 }

@@ -96,6 +96,11 @@ func (h *Service) postCopyStore() postcopy.SourceRAMFileStore {
 	return postcopy.SourceRAMFileStore{Dir: h.RAMDir}
 }
 
+// RemovePostCopyMemory deletes the memory that a guest has left here in a post-copy migration.
+func (h *Service) RemovePostCopyMemory(guestID string) error {
+	return h.postCopyStore().RemoveGuest(guestID)
+}
+
 // servePages serves a migrated guest's memory to the node that now runs the guest.
 func (h *Service) servePages(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(0, 10*time.Second)
