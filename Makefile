@@ -271,7 +271,7 @@ sweep-replay: deps
 sweep-random: deps
 	$(GOTEST) -tags long -v -timeout 0 ./node/e2e/sweep -random.seeds 200 $(SWEEP) -run 'TestRandomOperations$$'
 sweep-planted: deps
-	$(SWEEPTEST) -run 'TestPlantedFaults$$|TestVCPUDump$$' -parallel 3
+	$(SWEEPTEST) -run 'TestPlantedFaults$$|TestVCPUDump$$|TestFormerFailures$$' -parallel 3
 sweep-sample: deps
 	$(SWEEPTEST) -run 'TestSweep$$' -sweep.sample 200
 sweep-random-sample: deps

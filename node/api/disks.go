@@ -25,6 +25,8 @@ type DiskMove struct {
 	// PauseMS is how long the running guest was paused to switch to the new file.
 	PauseMS  float64  `json:"pause_ms,omitempty"`
 	Warnings []string `json:"warnings,omitempty"`
+	// Ready tells a guest's owner that its partner is about to switch the replica to the new file.
+	Ready bool `json:"ready,omitempty"`
 }
 
 // Values of DiskMove.State.

@@ -58,7 +58,7 @@ func vmDiskMoveCommand() *cli.Command {
 			"moved. If anything fails, or you press Ctrl-C, the disk stays where it was.\n\n" +
 			"POOL is a storage pool of that host; write ./NAME for a directory with a pool's name. With\n" +
 			"--replica the replica moves instead, to a pool or directory of its own host. The guest is then\n" +
-			"unprotected for a short resync at the end.\n\n" +
+			"paused for a moment at the end.\n\n" +
 			"Use 'original' as DIR to move a disk that was attached with path= back to that file.\n\n" +
 			"With --output json, progress and result are printed as one JSON object per line.\n\n" +
 			"Examples:\n   vmctl vm disk move till disk0 /srv/fast\n   vmctl vm disk move till disk0 default --format qcow2",

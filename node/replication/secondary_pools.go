@@ -23,6 +23,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
+	"vmctl/vm/wait"
 )
 
 // replicaPools returns the pool in which the partner is to create the replica of each disk that names one.
@@ -73,9 +74,9 @@ const (
 
 // RelocateImage moves the replica of a disk to a new file. The replica stays in sync while it is copied
 // in passes, each of which copies what the ledger has seen written during the pass before. Only for the
-// last pass is it closed, which costs a short resync and a new first checkpoint. If anything fails, the
-// replica stays where it was.
-func (s *Secondary) RelocateImage(ctx context.Context, diskName, to string, progress func(done, total int64)) (err error) {
+// last pass is it closed, which costs a new first checkpoint. onReady asks the owner for Primary.HoldForReplicaMove.
+// If anything fails, the replica stays where it was.
+func (s *Secondary) RelocateImage(ctx context.Context, diskName, to string, progress func(done, total int64), onReady func()) (err error) {
 	now := s.guest.State()
 	rep, local := now.Replica(), now.LocalState()
 	i := slices.IndexFunc(local.Disks, func(d records.DiskSize) bool { return d.Name == diskName })
@@ -110,7 +111,28 @@ func (s *Secondary) RelocateImage(ctx context.Context, diskName, to string, prog
 	if err := move.copyWhileOpen(ctx, progress); err != nil {
 		return err
 	}
+	onReady()
+	for until := time.Now().Add(prepareTimeout); rep.DiskConsistency().Replicating && time.Now().Before(until) && ctx.Err() == nil; {
+		wait.Sleep(ctx, gatePollInterval) // if the owner does not end its stream, the switch does, and outdates the replica
+	}
 	return s.switchImage(ctx, &move)
+}
+
+// HoldForReplicaMove holds the running guest until its partner has switched to a new image, which closes switched. The replica
+// then stays eligible for failover. The caller must hold the guest's operation lock.
+func (s *Primary) HoldForReplicaMove(ctx context.Context, switched <-chan struct{}) error {
+	now := s.guest.State()
+	if now.Machine() == nil || now.ReplicationPhase() != state.Synced {
+		return nil
+	}
+	return s.reconfigure(ctx, now.Machine(), &reconfiguration{reason: "its replica is being moved", keepsReplica: true, do: func(ctx context.Context) error {
+		select {
+		case <-switched:
+		case <-time.After(changeHoldLimit):
+		case <-ctx.Done():
+		}
+		return nil
+	}})
 }
 
 var errNoLongerReplica = errors.New("the guest was migrated, failed over or removed meanwhile")

@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"vmctl/node/api"
 	"vmctl/packaging/lab"
 	"vmctl/vm/specs"
 	"vmctl/vm/wait"
@@ -167,7 +169,7 @@ func (s *site) run(ctx context.Context, c crash) ([]point, error) {
 		if !r.hasSucceeded() {
 			states = append(states, before)
 		}
-		err = s.inject(ctx, c.fault, protectedRunners(before, states...))
+		err = s.inject(ctx, c.fault, protectedRunners(before, states...), slices.Contains(withoutFailover, c.operation.name))
 	} else if s.recorder.Store(nil); err != nil {
 		err = fmt.Errorf("without a fault: %w", err)
 	}
@@ -183,8 +185,12 @@ func (s *site) run(ctx context.Context, c crash) ([]point, error) {
 	return points, errMissed
 }
 
+// withoutFailover lists the operations that need a resync, during which the manual promises no automatic failover.
+var withoutFailover = []string{"restore"}
+
 // inject makes hosts fail, and brings them back. If the victim stays dead at first, the given guests must run without it.
-func (s *site) inject(ctx context.Context, f fault, mustRun []string) (err error) {
+// With mayNeedCommand, it is enough that the survivor names the command that starts them.
+func (s *site) inject(ctx context.Context, f fault, mustRun []string, mayNeedCommand bool) (err error) {
 	kind, names := f.parts()
 	var victims []*lab.Host
 	for _, name := range names {
@@ -202,11 +208,22 @@ func (s *site) inject(ctx context.Context, f fault, mustRun []string) (err error
 		return err
 	}
 	if kind == staysDead {
-		if err := s.awaitWrites(ctx, time.Now().Add(*lease), 1, mustRun...); err != nil { // by then, the guests need a new lease
+		since := time.Now().Add(*lease) // by then, the guests need a new lease
+		if err := s.await(ctx, func() error {
+			if mayNeedCommand && s.namesPromotion(ctx) {
+				return nil
+			}
+			return s.checkWrites(since, 1, mustRun...)
+		}); err != nil {
 			return fmt.Errorf("no failover while %s is dead: %w; %s", names[0], err, s.survivorSummary(ctx))
 		}
 	}
 	return s.powerOn(ctx, victims...)
+}
+
+func (s *site) namesPromotion(ctx context.Context) bool {
+	status, _ := s.clients[s.LiveNodes()[0]].Status(ctx) // survivorSummary reports an error
+	return slices.ContainsFunc(status.VMs, func(v api.VM) bool { return v.Promote != nil })
 }
 
 func (s *site) survivorSummary(ctx context.Context) string {

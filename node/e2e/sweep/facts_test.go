@@ -1,6 +1,7 @@
 package sweep
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -55,7 +56,7 @@ func (f facts) addGuest(v api.VM, restores int) error {
 		f[id+"/"+d.Name] = fmt.Sprint(int64(d.Size))
 	}
 	for _, d := range v.Disks {
-		f[id+"/"+d.Name+"/pool"], f[id+"/"+d.Name+"/replica-pool"] = d.Pool, d.ReplicaPool
+		f[id+"/"+d.Name+"/pool"], f[id+"/"+d.Name+"/replica-pool"] = d.Pool, cmp.Or(d.ReplicaPool, specs.LocalPool) // the partner may not have told yet
 	}
 	return err
 }

@@ -1,6 +1,7 @@
 package sweep
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
@@ -70,6 +71,17 @@ func (s *site) histories() (map[string]history, error) {
 		slices.SortStableFunc(h, func(a, b report) int { return a.at.Compare(b.at) })
 	}
 	return all, nil
+}
+
+// checkWrites fails unless guests have acknowledged a number of writes since a time.
+func (s *site) checkWrites(since time.Time, count int, ids ...string) error {
+	histories, err := s.histories()
+	for _, id := range ids {
+		if h := histories[id]; len(h) < count || h[len(h)-count].at.Before(since) || h[len(h)-1].letter != 'W' {
+			err = cmp.Or(err, fmt.Errorf("%s does not write", id))
+		}
+	}
+	return err
 }
 
 // span is the time within which a guest's state was captured. A zero end means that the capture may have been completed later.

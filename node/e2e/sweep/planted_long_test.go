@@ -76,7 +76,7 @@ var plantedFaults = []plantedFault{
 			return errors.Join(removeGuest(ctx, c), c.cutPower(ctx, c.Witness), c.awaitUnhealthy(ctx))
 		}},
 	{name: "false diverged disk", symptom: "false diverged disks", plant: func(ctx context.Context, c *call, _ api.VM, _ *sync.WaitGroup) error {
-		err := c.inject(ctx, staysDead+"-a", []string{c.id})
+		err := c.inject(ctx, staysDead+"-a", []string{c.id}, false)
 		clear(c.failed) // as if the failover had had no cause
 		return errors.Join(err, errorOf(c.settle(ctx, nil)))
 	}},
@@ -158,7 +158,7 @@ func (s *site) runPlanted(ctx context.Context, planted plantedFault, background 
 	}
 	s.patience = min(s.patience, 5**lease) // most checks fail only when it has run out
 	if planted.fault != "" {
-		return s.inject(ctx, planted.fault, protectedRunners(before, before))
+		return s.inject(ctx, planted.fault, protectedRunners(before, before), false)
 	}
 	return s.check(ctx, func(now facts) error { return checkAtomic(now, before, changes, plantErr == nil, s.failed) })
 }

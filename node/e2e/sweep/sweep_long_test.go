@@ -89,3 +89,22 @@ func TestReplay(t *testing.T) {
 		t.Log(line)
 	}
 }
+
+// formerFailures are the cases that have shown a fault for which there is no cheaper test.
+var formerFailures = []string{
+	"2/disk-move-replica/dead-a/a:node:send:records.OpenReplicaRequest@b:1",
+	"2/disk-move-replica/kill-b/b:node:remove:state/guests/_/replica:1",
+}
+
+func TestFormerFailures(t *testing.T) {
+	b := newBench(t)
+	for _, name := range formerFailures {
+		c, err := parseCrash(name)
+		if err == nil {
+			err = reach(t, b, c)
+		}
+		if err != nil {
+			t.Errorf("%v\nreplay: %s", err, c.replayCommand())
+		}
+	}
+}

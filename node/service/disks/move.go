@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"vmctl/node/admission"
@@ -350,16 +351,33 @@ func (m *Mover) moveReplica(ctx context.Context, guestName, diskName string, opt
 	case len(info.Pools) == 0:
 		return api.DiskMove{}, api.Errorf(api.Conflict, "%s: node %s runs an older vmctl", what, partner).WithHint("Upgrade it first.")
 	}
+	var hold sync.WaitGroup
+	switched := make(chan struct{})
 	status, err := peerapi.Client(m.Peers, partner).MoveDisk(ctx, g.ID, diskName, options, func(m api.DiskMove) error {
-		if m.State != api.DiskMoved {
+		if m.Ready {
+			hold.Go(func() { holdForReplicaMove(ctx, g, switched) })
+		} else if m.State != api.DiskMoved {
 			progress(m)
 		}
 		return nil
 	})
+	close(switched)
+	hold.Wait()
 	if err == nil && m.Peers.SyncIfReachable(ctx, partner) == nil {
 		status.Warnings = append(status.Warnings, m.storage.DiskWarnings(g, diskName)...)
 	}
 	return status, err
+}
+
+// holdForReplicaMove gives way to another command, which may take longer than the partner waits.
+func holdForReplicaMove(ctx context.Context, g *guest.Guest, switched <-chan struct{}) {
+	if !g.TryBeginOperation() {
+		return
+	}
+	defer g.EndOperation()
+	if err := g.Primary.HoldForReplicaMove(ctx, switched); err != nil {
+		g.Log.Info("the move of the replica needs a resync", "reason", err)
+	}
 }
 
 func (m *Mover) moveLocalReplica(ctx context.Context, g *guest.Guest, diskName string, options api.DiskMoveOptions,
@@ -403,6 +421,10 @@ func (m *Mover) moveLocalReplica(ctx context.Context, g *guest.Guest, diskName s
 			reported = time.Now()
 			progress(copyingStatus(status, done, total, time.Since(began)))
 		}
+	}, func() {
+		ready := copyingStatus(status, need, need, time.Since(began))
+		ready.Ready = true
+		progress(ready)
 	})
 	if err != nil {
 		return status, err
