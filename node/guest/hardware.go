@@ -99,7 +99,7 @@ func ApplySpec(ctx context.Context, g *Guest, oldSpec, newSpec specs.Spec) (err 
 			_ = vm.ApplyResourceLimits(ctx, m.Machine, newSpec, oldSpec) // best-effort undo: a failure would have the same cause as err
 		}
 	case len(oldSpec.Disks) != len(newSpec.Disks) && g.State().LocalState().DiskFailure != "":
-		err = model.Errorf(model.Conflict, "change %s: a disk has failed on this node, so the replica must stay in sync", oldSpec.Name).
+		return model.Errorf(model.Conflict, "change %s: a disk has failed on this node, so the replica must stay in sync", oldSpec.Name).
 			WithHint("Start the guest first.")
 	case len(oldSpec.Disks) != len(newSpec.Disks):
 		err = g.Primary.ChangeStoppedDisks(ctx, newSpec)

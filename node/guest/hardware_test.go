@@ -5,9 +5,11 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
+	"vmctl/node/model"
 	"vmctl/node/state/statetest"
 	"vmctl/node/task"
 	"vmctl/vm"
@@ -42,6 +44,15 @@ func TestRemovedDiskIsNotThrottled(t *testing.T) {
 	defer task.Start(t.Context(), func(ctx context.Context) { reconcileHardware(ctx, g.Guest, m) })()
 	if got, want := <-throttled, vm.DiskThrottleID(g.Spec(), 0); got != want {
 		t.Errorf("the agent throttles %s, but the only disk is %s", got, want)
+	}
+}
+
+func TestAFailedDiskRefusesAChangeOfDisks(t *testing.T) {
+	g := newIdleGuest(t)
+	statetest.SetState(g, func(s *statetest.StateFields) { s.Local.DiskFailure = "input/output error" })
+	err := ApplySpec(t.Context(), g, g.Spec(), specs.EditDisks(g.Spec(), -1, specs.Disk{Name: "data"}))
+	if wantRefusal(t, "ApplySpec", err, model.Conflict, "a disk has failed"); strings.Count(err.Error(), "change ") != 1 {
+		t.Errorf("the error repeats itself: %v", err)
 	}
 }
 
