@@ -321,7 +321,7 @@ func (s *site) checkFiles(v view) error {
 		}
 	}
 	for _, guest := range v.guests {
-		partner := "" // an unprotected guest may keep its former replica
+		partner := ""
 		if guest.Replica != nil {
 			partner = guest.Replica.Node
 		}
@@ -329,9 +329,6 @@ func (s *site) checkFiles(v view) error {
 			images := s.imagesOf(h, guest.UUID)
 			if len(images) == 0 || slices.ContainsFunc(guest.Kept, func(d api.DivergedDisks) bool { return d.Node == h.Name && !d.Blocks }) {
 				continue
-			}
-			if h.Name != guest.Owner {
-				partner = cmp.Or(partner, h.Name)
 			}
 			// Only a replica that is in use learns of the removal of a disk.
 			isCurrent := h.Name == guest.Owner || guest.Replica != nil && guest.Replica.State == "synced"

@@ -143,9 +143,10 @@ func (s *Service) Current() Topology {
 	return s.pair
 }
 
-// Run gives this node's guests new replicas when they need them, until ctx is done.
+// Run gives this node's guests new replicas when they need them, and releases those that they do not need, until ctx is done.
 func (s *Service) Run(ctx context.Context) {
 	defer task.Start(ctx, s.watchRules)()
+	defer task.Start(ctx, s.releaseReplicas)()
 	(&placer{Base: s.Base, grown: s.grown}).Run(ctx)
 }
 
