@@ -105,6 +105,7 @@ type parts struct {
 	watchdog      *fence.Watchdog
 	planner       *guest.StartPlanner
 	recoverers    guest.Recoverers
+	migrator      *migration.Migrator
 	uplinkMonitor *hostnet.UplinkMonitor
 	store         *snapshot.LocalStore
 	stores        *snapshots.Stores
@@ -319,20 +320,20 @@ func (n *Node) wireCommands(_ context.Context, p *parts) error {
 	p.editor = guests.NewEditor(n.base, n.hardware, p.capacity, n.devices, p.topology, p.viewer)
 	diskEditor := disks.NewEditor(n.base, p.pools, n.hardware, p.capacity, p.storage, p.editor, p.viewer)
 	diskMover := disks.NewMover(n.base, p.pools, n.hardware, p.capacity, p.storage, p.topology)
-	migrator := migration.NewMigrator(n.base, n.core, n.hardware, p.capacity, p.storage, p.uplinks, p.topology, p.power)
-	n.drainer = migration.NewDrainer(n.base, p.capacity, p.uplinks, p.topology, migrator, n.config.ShutdownTimeout, n.config.Host)
+	p.migrator = migration.NewMigrator(n.base, n.core, n.hardware, p.capacity, p.storage, p.uplinks, p.topology, p.power)
+	n.drainer = migration.NewDrainer(n.base, p.capacity, p.uplinks, p.topology, p.migrator, n.config.ShutdownTimeout, n.config.Host)
 
 	b, all := &n.backend, guestAPI{p.creator, p.editor, p.remover, p.viewer, n.diverged}
 	b.Machines, b.Editor, b.Operator, b.Promoter, b.Registrar = all, all, p.power, p.power, registrar
 	b.Observer, b.Alarmer, b.Logins, b.StoredJobs = p.status, p.status, p.status, p.status
 	b.Launcher = guests.Launcher{Creator: p.creator, Power: p.power}
 	b.Fitter, b.Resizer, b.DiskMover = hardwareAPI{p.editor, diskEditor}, diskEditor, diskMover
-	b.Migrator, b.Hosts, b.Holder = migrator, hostAPI{n.drainer, p.self}, guests.NewFTMeter(n.base)
+	b.Migrator, b.Hosts, b.Holder = p.migrator, hostAPI{n.drainer, p.self}, guests.NewFTMeter(n.base)
 	guests.AddRecoverers(p.recoverers, p.editor, p.remover)
 	topology.AddRecoverers(p.recoverers)
 	disks.AddRecoverers(p.recoverers, diskEditor)
-	migration.AddRecoverers(p.recoverers, migrator, n.drainer)
-	n.run(registrar.Run, diskMover.RunCopyBackToUserFiles, migrator.RunUplinkEvacuation,
+	migration.AddRecoverers(p.recoverers, p.migrator, n.drainer)
+	n.run(registrar.Run, diskMover.RunCopyBackToUserFiles, p.migrator.RunUplinkEvacuation,
 		func(ctx context.Context) { p.power.Autostart(ctx, n.config.BootID) })
 	return nil
 }
@@ -342,7 +343,7 @@ func (n *Node) wireBackups(_ context.Context, p *parts) error {
 	b := &n.backend
 	snaps := snapshots.New(p.stores, p.remover, p.host.qemuVersion)
 	n.restorer = snapshots.NewRestorer(snaps, p.pools, n.hardware, p.capacity, p.storage, p.power)
-	cloner := snapshots.NewCloner(snaps, p.capacity, p.topology, p.creator, p.power, disk.QEMUImg{Path: p.host.QEMUImg})
+	cloner := snapshots.NewCloner(snaps, p.capacity, p.topology, p.creator, p.power, p.remover, p.migrator, disk.QEMUImg{Path: p.host.QEMUImg})
 	b.Snapshotter, b.Cloner = snapshotAPI{snaps, n.restorer, cloner}, cloner
 	n.handlers[snapshots.ConnPurpose] = p.stores.ServeStore
 

@@ -75,6 +75,7 @@ const (
 	SnapshotTaking    = "taking"    // memory is copied locally while the guest runs
 	SnapshotStoring   = "storing"   // the captured state is written to the snapshot store; the guest is unaffected
 	SnapshotRestoring = "restoring" // the snapshot's disks are written to new files next to the guest's current disks
+	SnapshotMigrating = "migrating" // a clone goes to the node that was asked for
 	SnapshotStarting  = "starting"
 	SnapshotVerifying = "verifying"
 	SnapshotDone      = "done"
@@ -106,6 +107,8 @@ type CloneOptions struct {
 	Memory bool `json:"memory"`
 	Start  bool `json:"start"`
 	Force  bool `json:"force"`
+	// Node is the clone's owner, if not that of the original. A clone that cannot get there is removed, unless it has run.
+	Node string `json:"node,omitempty"`
 	// IP, Gateway and DNS are as in the cloud_init section of a spec.
 	IP      []string `json:"ip,omitempty"`
 	Gateway string   `json:"gateway,omitempty"`

@@ -82,14 +82,11 @@ func snapshotClone(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	onProgress, done := snapshotProgress(c)
-	options := api.CloneOptions{Name: args[2], Memory: c.Bool("memory"), Start: startsWithClone(c), Force: c.Bool("force")}
-	work, err := agentClient(c).CloneSnapshot(c.Context, args[0], args[1], options, onProgress)
-	done()
+	options := api.CloneOptions{Name: args[2], Memory: c.Bool("memory"), Start: c.Bool("start"), Force: c.Bool("force")}
+	work, err := cloneOnSelectedNode(c, args[0], options, func(o api.CloneOptions, show func(api.SnapshotProgress) error) (api.SnapshotProgress, error) {
+		return agentClient(c).CloneSnapshot(c.Context, args[0], args[1], o, show)
+	})
 	if err != nil {
-		return err
-	}
-	if err := finishClone(c, args[2], &work); err != nil {
 		return err
 	}
 	return printResult(c, work, func(w *tabwriter.Writer) {

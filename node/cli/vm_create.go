@@ -246,14 +246,12 @@ func vmCloneCommand() *cli.Command {
 			}
 			options := api.CloneOptions{
 				Name: args[1], IP: c.StringSlice("ip"), Gateway: c.String("gateway"), DNS: c.StringSlice("dns"),
-				Start: startsWithClone(c), Force: c.Bool("force"),
+				Start: c.Bool("start"), Force: c.Bool("force"),
 			}
-			onProgress, done := snapshotProgress(c)
-			work, err := agentClient(c).CloneVM(c.Context, args[0], options, onProgress)
-			if done(); err != nil {
-				return err
-			}
-			if err := finishClone(c, args[1], &work); err != nil {
+			work, err := cloneOnSelectedNode(c, args[0], options, func(o api.CloneOptions, show func(api.SnapshotProgress) error) (api.SnapshotProgress, error) {
+				return agentClient(c).CloneVM(c.Context, args[0], o, show)
+			})
+			if err != nil {
 				return err
 			}
 			v, err := agentClient(c).VM(c.Context, args[1])

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -25,42 +24,20 @@ func checkOnSelectedNode(c *cli.Context, verb, guest string) error {
 		WithHint("Leave out --node, or first run `vmctl migrate %s --to %s`.", v.Name, node)
 }
 
-// startsWithClone reports whether the request for a clone should start it too. With --node, finishClone does that.
-func startsWithClone(c *cli.Context) bool { return c.Bool("start") && c.String("node") == "" }
-
-// finishClone takes a new clone from its original's owner to the node of --node, starts it there if asked to, and prints the warnings.
-func finishClone(c *cli.Context, name string, work *api.SnapshotProgress) error {
-	defer func() { printWarnings(c, work.Warnings...) }()
-	node, agent := c.String("node"), agentClient(c)
-	if node == "" {
-		return nil
-	}
-	v, err := agent.VM(c.Context, name)
-	if err != nil {
-		return err
-	}
-	if agent.Force = c.Bool("force"); v.Owner != node {
-		line := newProgressLine(c)
-		options := api.MigrationOptions{To: node, Force: agent.Force}
-		m, err := agent.Migrate(c.Context, name, options, func(m api.Migration) error { line.Set(migrationProgress(m)); return nil })
-		if line.Clear(); err != nil {
-			refusal := api.AsError(err)
-			return api.Errorf(refusal.Code, "%s was cloned on node %s, but cannot move to node %s: %s", name, v.Owner, node, refusal.Message).
-				WithHint("`vmctl migrate %s --to %s` tries again, and `vmctl vm rm %[1]s` removes the clone.", name, node)
+// cloneOnSelectedNode calls clone for the node of --node, and prints its warnings.
+func cloneOnSelectedNode(c *cli.Context, original string, options api.CloneOptions,
+	clone func(api.CloneOptions, func(api.SnapshotProgress) error) (api.SnapshotProgress, error),
+) (api.SnapshotProgress, error) {
+	onProgress, done := snapshotProgress(c)
+	options.Node = c.String("node")
+	work, err := clone(options, onProgress)
+	if err != nil && strings.Contains(api.AsError(err).Message, `unknown field "node"`) { // an owner with release 0.3.0 clones only for itself
+		if options.Node, err = "", checkOnSelectedNode(c, "clone", original); err == nil {
+			work, err = clone(options, onProgress)
 		}
-		work.Warnings = append(slices.DeleteFunc(work.Warnings, isAboutPlacement), m.Warnings...)
 	}
-	if !c.Bool("start") || work.Resumed {
-		return nil
+	if done(); err == nil {
+		printWarnings(c, work.Warnings...)
 	}
-	if v, err = agent.Act(c.Context, name, api.Start, 0); err != nil {
-		return api.CreatedButNotStarted(api.VM{Name: name}, err)
-	}
-	work.Warnings = append(work.Warnings, slices.DeleteFunc(v.Warnings, func(text string) bool { return slices.Contains(work.Warnings, text) })...)
-	return nil
-}
-
-// isAboutPlacement recognizes the warnings that a migration makes obsolete.
-func isAboutPlacement(warning string) bool {
-	return strings.Contains(warning, "anti-affinity") || strings.Contains(warning, "host label")
+	return work, err
 }

@@ -68,7 +68,7 @@ func (h *HostOperation) Commit(tx *store.Tx) error {
 
 // AttachTo puts a creation into the first record of its guest, which is not stored yet.
 func (h *HostOperation) AttachTo(g *Guest) {
-	h.onGuest = &Operation{guest: g, holder: operation.Holder{Record: h.Record}}
+	h.onGuest = &Operation{guest: g, holder: operation.Holder{Record: h.Record, Uses: h.Record.UsesOnceStored()}}
 	g.operations.active = append(g.operations.active, h.onGuest)
 	g.PrepareFirstRecord(func(r *records.Guest) { r.Operations, r.InstantRestore = operation.List{h.Record}, h.InstantRestore })
 }

@@ -148,7 +148,7 @@ func (g *Guest) holders() (holders []operation.Holder) {
 		if i := slices.IndexFunc(holders, func(h operation.Holder) bool { return h.Is(stored) }); i >= 0 {
 			holders[i].Committed = stored.Committed
 		} else {
-			holders = append(holders, operation.Holder{Record: stored, Uses: stored.Kind.UsesOnceStored(), IsUnattended: true})
+			holders = append(holders, operation.Holder{Record: stored, Uses: stored.UsesOnceStored(), IsUnattended: true})
 		}
 	}
 	return holders
@@ -242,7 +242,9 @@ func (o *Operation) Store() error {
 func (o *Operation) AddTo(r *records.Guest) {
 	o.guest.operations.mu.Lock()
 	defer o.guest.operations.mu.Unlock()
-	o.holder.Uses |= o.holder.Kind.UsesOnceStored()
+	if o.holder.Uses |= o.holder.UsesOnceStored(); o.holder.File != "" {
+		o.holder.Pool = o.guest.host.Pools.Of(o.holder.File)
+	}
 	r.Operations = r.Operations.With(o.holder.Record)
 }
 

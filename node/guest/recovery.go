@@ -87,7 +87,7 @@ func (g *Guest) attend(ctx context.Context, op operation.Record) (*Operation, co
 	if slices.ContainsFunc(g.operations.active, func(o *Operation) bool { return o.holder.Is(op) }) {
 		return nil, ctx
 	}
-	o := &Operation{guest: g, holder: operation.Holder{Record: op, Uses: op.Kind.UsesOnceStored(), IsUnattended: true}}
+	o := &Operation{guest: g, holder: operation.Holder{Record: op, Uses: op.UsesOnceStored(), IsUnattended: true}}
 	ctx, o.cancel = context.WithCancel(operation.WithJob(ctx, operation.Job{ID: op.ID, User: op.User}))
 	g.operations.active = append(g.operations.active, o)
 	return o, ctx
@@ -95,10 +95,11 @@ func (g *Guest) attend(ctx context.Context, op operation.Record) (*Operation, co
 
 func (g *Guest) recover(ctx context.Context, o *Operation, r Recoverer) {
 	if r.IsDue == nil {
-		r.IsDue = isSettled
+		r.IsDue = IsSettled
 	}
 	op := o.Record()
-	g.host.guests.persevere(ctx, op, g.Name, r.IsRoutine, func() (outcome, error) {
+	hasArrived := op.Kind == operation.Clone && op.Destination == g.NodeName() // its command has stayed on the source
+	g.host.guests.persevere(ctx, op, g.Name, r.IsRoutine || hasArrived, func() (outcome, error) {
 		stored, isStored := g.OwnedOperations().Find(op.Is) // its command may have ended it a moment ago
 		switch {
 		case !isStored:
@@ -109,7 +110,7 @@ func (g *Guest) recover(ctx context.Context, o *Operation, r Recoverer) {
 		isCompleted, err := false, error(errUnknownKind)
 		if r.Recover != nil {
 			o.setFinishing(true)
-			isCompleted, err = r.Recover(ctx, g, stored)
+			isCompleted, err = r.Recover(ctx, g, g.withPathNow(stored))
 		}
 		if err != nil {
 			defer o.setFinishing(false)
@@ -124,8 +125,16 @@ func (g *Guest) recover(ctx context.Context, o *Operation, r Recoverer) {
 	})
 }
 
-// isSettled reports whether the guest has a lease, and is not in the middle of a failover, a start or an exit.
-func isSettled(g *Guest) bool {
+// withPathNow follows an operation's file if its pool has moved on this node.
+func (g *Guest) withPathNow(op operation.Record) operation.Record {
+	if op.Node == g.host.Name || g.host.Pools.IsShared(op.Pool) {
+		op.File = g.host.Pools.PathNow(op.Pool, op.File)
+	}
+	return op
+}
+
+// IsSettled reports whether the guest has a lease, and is not in the middle of a failover, a start or an exit.
+func IsSettled(g *Guest) bool {
 	now := g.State()
 	return now.HasLease() && now.PendingFailover() == nil && !now.MayBeStarting() && !now.HandlingExit()
 }
@@ -286,6 +295,7 @@ func (g *Guest) cleanUpAsFormerOwner(ctx context.Context) {
 		if op.Kind != operation.AddDisk && op.Kind != operation.RemoveDisk {
 			continue
 		}
+		op = g.withPathNow(op)
 		if op.DeletesFile = op.DeletesFile && !g.isSharedFile(op.File); !HasDisk(g.Spec(), op.Disk) { // only the owner's spec is certainly current
 			if err := g.DisposeOfDisk(ctx, op); err != nil {
 				g.Log.Error("cannot finish the removal of a disk", "error", err)

@@ -58,9 +58,9 @@ var rules = map[Kind]rule{
 	Remove:          {0, All, brief, "removal", "it is being removed"},
 	ReturnDisk:      {Disks, 0, background, "return of disk {disk}", "disk {disk} is being copied back to its file"},
 	Resync:          {All, 0, background, "resync", "its replica is being resynced"},
-	Create:          {noun: "creation"},
-	Clone:           {noun: "cloning"},
-	Import:          {noun: "import"},
+	Create:          {noun: "creation", doing: "it is being created"},
+	Clone:           {noun: "cloning", doing: "it is being cloned"},
+	Import:          {noun: "import", doing: "it is being imported"},
 	Export:          {noun: "export"},
 	Drain:           {noun: "drain"},
 }
@@ -70,6 +70,17 @@ func (k Kind) Uses() Resource { return rules[k].uses }
 
 // UsesOnceStored returns the resources that a stored operation of this kind uses.
 func (k Kind) UsesOnceStored() Resource { return rules[k].uses | rules[k].onceStored }
+
+// UsesOnceStored returns the resources that the stored operation uses. Those of a creation depend on the steps that it has left.
+func (r Record) UsesOnceStored() Resource {
+	switch {
+	case r.Kind == Clone && r.Destination != "": // its undo removes the guest, so nobody may have used it
+		return All
+	case OfKind(Create, Clone, Import)(r) && (r.Starts || r.Resume != nil): // after a resync, the guest would seem to have run
+		return Power
+	}
+	return r.Kind.UsesOnceStored()
+}
 
 // IsBackground reports whether an operation of this kind gives way to every command.
 func (k Kind) IsBackground() bool { return rules[k].pace == background }

@@ -48,6 +48,23 @@ func TestRulesHoldForEveryKind(t *testing.T) {
 	}
 }
 
+func TestANewGuestIsHeldForItsRemainingSteps(t *testing.T) {
+	for _, test := range []struct {
+		creation Record
+		request  Kind
+		want     Verdict
+	}{
+		{Record{Kind: Create}, Resync, Proceed}, {Record{Kind: Create, Starts: true}, Resync, Refuse},
+		{Record{Kind: Import, Resume: &SavedMemory{}}, Resync, Refuse}, {Record{Kind: Clone, Starts: true}, Change, Proceed},
+		{Record{Kind: Clone, Destination: "b"}, Start, Wait}, {Record{Kind: Clone, Destination: "b"}, AddDisk, Wait},
+	} {
+		holders := []Holder{{Record: test.creation, Uses: test.creation.UsesOnceStored()}}
+		if got, _ := Decide(Record{ID: "second", Kind: test.request}, test.request.Uses(), holders); got != test.want {
+			t.Errorf("%s during %+v: verdict %d, want %d", test.request, test.creation, got, test.want)
+		}
+	}
+}
+
 func TestTheMostRestrictiveHolderDecides(t *testing.T) {
 	verdict, holder := Decide(Record{ID: "second", Kind: Rename}, Rename.Uses(), []Holder{running(Change), running(MoveDisk), running(ReturnDisk)})
 	if verdict != Refuse || holder.Kind != MoveDisk {

@@ -66,6 +66,7 @@ type Record struct {
 	Source      string `msgpack:"source,omitempty"`      // a snapshot or a backup target
 	Disk        string `msgpack:"disk,omitempty"`
 	File        string `msgpack:"file,omitempty"` // the disk's file on Node
+	Pool        string `msgpack:"pool,omitempty"` // that of File, which may move before the recovery
 	Size        int64  `msgpack:"size,omitempty"`
 	// DeletesFile allows File to be deleted while the guest lacks the disk. Either the user has asked for that, or the
 	// operation has created the file.

@@ -112,6 +112,15 @@ func (m *Manager) FinishMove(move Move) error {
 	return m.setPaths(move.Pool, move.To, "")
 }
 
+// PathNow returns the path of a file that was in the named pool, which may have moved since.
+func (m *Manager) PathNow(name, path string) string {
+	pools, _ := m.current()
+	if pool, exists := pools[name]; exists && pool.Kind == "" && m.Of(path) != name {
+		return filepath.Join(m.storage(pool).dir(), filepath.Base(path))
+	}
+	return path
+}
+
 // Path returns the path that a file has after the move.
 func (mv Move) Path(path string) string {
 	if filepath.Dir(path) != mv.fromDir {

@@ -68,6 +68,9 @@ var operations = []operation{
 	}},
 	{name: "instant-restore", copies: true, prepare: []step{backUp}, request: restoreInstantly, changes: createsCopy(yes)},
 	{name: "clone", copies: true, request: clone, changes: createsCopy("")},
+	{name: "clone-elsewhere", copies: true, request: cloneElsewhere, changes: func(c *call) facts {
+		return createsCopy(yes)(c).with(facts{c.unused + "/owner": c.destination})
+	}},
 	{name: "import", copies: true, prepare: []step{export}, request: importGuest, changes: createsCopy("")},
 	{name: "rename", request: renameGuest, changes: func(c *call) facts { return facts{c.id: c.id + "-" + c.unused} }},
 	{name: "protect", level: specs.ProtectNone, request: setLevel(specs.ProtectRestart), changes: sets("/level", specs.ProtectRestart)},
@@ -224,6 +227,11 @@ func restoreInstantly(ctx context.Context, c *call) error {
 func clone(ctx context.Context, c *call) error {
 	c.expectCopy()
 	return errorOf(c.client.CloneVM(ctx, c.name, api.CloneOptions{Name: c.unused}, ignoreProgress))
+}
+
+func cloneElsewhere(ctx context.Context, c *call) error {
+	c.expectCopy()
+	return errorOf(c.client.CloneVM(ctx, c.name, api.CloneOptions{Name: c.unused, Node: c.destination, Start: true}, ignoreProgress))
 }
 
 func (c *call) exportPath() string { return filepath.Join(c.scratch, c.unused+".vmctl") }

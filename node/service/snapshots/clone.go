@@ -1,6 +1,7 @@
 package snapshots
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,6 +37,9 @@ func (c *Cloner) CloneGuest(ctx context.Context, guestName string, options api.C
 		return work, err
 	}
 	if err := errors.Join(c.CheckNewGuestName(options.Name), c.capacity.CheckNodeAcceptsGuests("create", options.Name)); err != nil {
+		return work, err
+	}
+	if err := c.checkDestination(options); err != nil {
 		return work, err
 	}
 	ctx, op := c.Guests.BeginOnHost(ctx, operation.Clone, options.Name)
@@ -78,7 +82,7 @@ func (c *Cloner) CloneGuest(ctx context.Context, guestName string, options api.C
 func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string, options api.CloneOptions,
 	progress func(api.SnapshotProgress),
 ) (work api.SnapshotProgress, err error) {
-	if err := c.CheckNewGuestName(options.Name); err != nil {
+	if err := cmp.Or(c.CheckNewGuestName(options.Name), c.checkDestination(options)); err != nil {
 		return work, err
 	}
 	snap, err := c.snapshots.find(ctx, vmName, snapshotName)
@@ -115,6 +119,9 @@ func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string,
 	work.Warnings = append(work.Warnings, unfiltered...)
 	ctx, op := c.Guests.BeginOnHost(ctx, operation.Clone, options.Name)
 	defer op.End()
+	if options.Node != c.Node {
+		op.Record.Destination = options.Node
+	}
 	if op.Record.Starts, op.Record.Force = options.Start, options.Force; options.Memory {
 		if snap, err = c.snapshots.fetch(ctx, snap); err != nil {
 			return work, snapshotError("clone "+vmName, err)
@@ -141,7 +148,12 @@ func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string,
 			return work, NotStartedError(v.Name, err)
 		}
 		work.Resumed = true
-	} else if options.Start {
+	}
+	if op.Record.Destination != "" {
+		if err := c.deliver(ctx, v.UUID, op.Record, &work, progress); err != nil {
+			return work, err
+		}
+	} else if options.Start && !options.Memory {
 		work.Phase = api.SnapshotStarting
 		progress(work)
 		if _, err := c.power.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: options.Force}); err != nil {

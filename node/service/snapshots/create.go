@@ -19,6 +19,7 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/service/capacity"
 	"vmctl/node/service/guests"
+	"vmctl/node/service/migration"
 	"vmctl/node/service/topology"
 	"vmctl/snapshot"
 	"vmctl/vm"
@@ -34,14 +35,19 @@ type Cloner struct {
 	topology  *topology.Service
 	creator   *guests.Creator
 	power     *guests.Power
+	remover   *guests.Remover
+	migrator  *migration.Migrator
 	qemuImg   disk.QEMUImg
 }
 
 // NewCloner returns a Cloner.
 func NewCloner(snapshots *Service, capacity *capacity.Service, topology *topology.Service, creator *guests.Creator, power *guests.Power,
-	qemuImg disk.QEMUImg,
+	remover *guests.Remover, migrator *migration.Migrator, qemuImg disk.QEMUImg,
 ) *Cloner {
-	return &Cloner{Base: snapshots.Base, snapshots: snapshots, capacity: capacity, topology: topology, creator: creator, power: power, qemuImg: qemuImg}
+	return &Cloner{
+		Base: snapshots.Base, snapshots: snapshots, capacity: capacity, topology: topology, creator: creator, power: power,
+		remover: remover, migrator: migrator, qemuImg: qemuImg,
+	}
 }
 
 // CheckNewGuestName fails if name is invalid or in use by a guest. Call it before copying data for

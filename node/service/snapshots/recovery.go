@@ -15,7 +15,7 @@ func AddRecoverers(r guest.Recoverers, restorer *Restorer, cloner *Cloner) {
 	r.OfGuest[operation.Restore] = guest.Recoverer{Recover: restorer.recoverRestore}
 	onHost := guest.HostRecoverer{IsDue: cloner.isGuestDone, Recover: cloner.removeTemporarySnapshot, IsRoutine: true}
 	for _, kind := range []operation.Kind{operation.Create, operation.Clone, operation.Import} {
-		r.OfGuest[kind], r.OfHost[kind] = guest.Recoverer{Recover: cloner.completeCreation}, onHost
+		r.OfGuest[kind], r.OfHost[kind] = guest.Recoverer{IsDue: isCreationDue, Recover: cloner.completeCreation}, onHost
 	}
 	r.OfHost[operation.Export] = onHost
 }
@@ -36,9 +36,17 @@ func (r *Restorer) recoverRestore(ctx context.Context, g *guest.Guest, op operat
 	return op.Committed || pending != nil, nil
 }
 
+// isCreationDue lets the migration of a clone end first.
+func isCreationDue(g *guest.Guest) bool {
+	return guest.IsSettled(g) && g.State().Record().Migration == nil
+}
+
 // completeCreation starts a new guest if its command was to do so. A guest that has run since is left alone: it may have been
 // stopped on purpose, and its disks would not fit the saved memory.
 func (c *Cloner) completeCreation(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, err error) {
+	if op.Destination != "" {
+		return c.recoverDelivery(ctx, g, op)
+	}
 	now := g.State()
 	isUntouched := now.LocalState().Epoch == 0 && now.Epoch() == now.Record().Epoch && op.Node == c.Node
 	switch pending := now.PendingRestore(); {

@@ -81,7 +81,7 @@ func TestFailedImportLeavesNoSnapshot(t *testing.T) {
 	b := snapshotstest.NewHost(t)
 	b.StateDir = filepath.Join(b.StateDir, "missing")
 	snaps := newSnapshots(b)
-	cloner := snapshots.NewCloner(snaps, nil, nil, nil, nil, disk.QEMUImg{})
+	cloner := snapshots.NewCloner(snaps, nil, nil, nil, nil, nil, nil, disk.QEMUImg{})
 	anyNetwork := hardware.New(b.Base, vm.Host{}, "", nil, nil, func(specs.Spec) error { return nil })
 	importer := NewImporter(b.Base, snaps, cloner, anyNetwork, nil, nil)
 	_, err = importer.ImportGuest(t.Context(), api.ImportOptions{Path: path, Name: "copy"}, func(api.ImportExportProgress) {})

@@ -1,0 +1,109 @@
+package snapshots
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"vmctl/node/api"
+	"vmctl/node/guest"
+	"vmctl/node/operation"
+	"vmctl/node/peerapi"
+	"vmctl/node/state"
+)
+
+// A clone for another node is made here, where the data is, and is then migrated. The change of owner is its commit point. The
+// stored operation travels with the guest, so the destination starts it even if this node is lost.
+
+func (c *Cloner) checkDestination(options api.CloneOptions) error {
+	if options.Node == "" || options.Node == c.Node {
+		return nil
+	}
+	if !c.Peers.IsMember(options.Node) {
+		return api.Errorf(api.NotFound, "create %s: this cluster has no node %.70q", options.Name, options.Node)
+	}
+	if err := c.Peers.CheckAcceptsGuests(options.Node); err != nil {
+		return api.Errorf(api.Conflict, "create %s: %v", options.Name, err)
+	}
+	return nil
+}
+
+// deliver takes a new clone to its destination, and waits until that node has done its part.
+func (c *Cloner) deliver(ctx context.Context, uuid string, op operation.Record, work *api.SnapshotProgress, progress func(api.SnapshotProgress)) error {
+	g, err := c.OwnedGuest(uuid)
+	if err != nil {
+		return err
+	}
+	work.Phase, work.DoneBytes, work.TotalBytes = api.SnapshotMigrating, 0, 0
+	warnings, err := c.migrate(ctx, g, op, func(m api.Migration) { work.Progress = m.Progress; progress(*work) })
+	if err != nil {
+		return c.undoDelivery(context.WithoutCancel(ctx), g, op, err)
+	}
+	work.Warnings = append(slices.DeleteFunc(work.Warnings, isAboutPlacement), warnings...)
+	limited, cancel := context.WithTimeout(ctx, 2*guest.StartTimeout)
+	defer cancel()
+	if err := g.Await(limited, func(now *state.State) bool { return !now.Record().Operations.Has(op.Is) }); err != nil {
+		return api.Errorf(api.Unreachable, "%s is on node %s, which has not confirmed the end of the cloning", op.Name, op.Destination).
+			WithHint("See `vmctl job ls`.")
+	}
+	if !op.Starts || op.Resume != nil {
+		return nil
+	}
+	owner := peerapi.Client(c.Peers, op.Destination)
+	defer owner.Close()
+	v, err := owner.VM(ctx, uuid)
+	if owner.Force = op.Force; err == nil && !v.Run { // release 0.3.0 does not start it; otherwise this tells why the start has failed
+		_, err = owner.Act(ctx, uuid, api.Start, 0)
+	}
+	if err != nil {
+		return NotStartedError(op.Name, err)
+	}
+	return nil
+}
+
+func (c *Cloner) migrate(ctx context.Context, g *guest.Guest, op operation.Record, progress func(api.Migration)) (warnings []string, _ error) {
+	m, err := c.migrator.Migrate(ctx, g.ID, api.MigrationOptions{To: op.Destination, Force: op.Force}, progress)
+	return m.Warnings, err
+}
+
+// undoDelivery removes a clone whose migration has failed, if it may. It returns the command's error.
+func (c *Cloner) undoDelivery(ctx context.Context, g *guest.Guest, op operation.Record, cause error) error {
+	refusal := api.AsError(cause)
+	switch {
+	case !g.IsOwner() || g.IsRemoved():
+		return cause
+	case c.isUnused(g, op) && c.remover.Remove(ctx, g.ID, true) == nil:
+		return api.Errorf(refusal.Code, "create %s on node %s: %s", op.Name, op.Destination, refusal.Message).WithHint("The clone has been removed.")
+	}
+	return api.Errorf(refusal.Code, "%s was cloned on node %s, but cannot move to node %s: %s", op.Name, c.Node, op.Destination, refusal.Message).
+		WithHint("`vmctl migrate %s --to %s` tries again, and `vmctl vm rm %[1]s` removes the clone.", op.Name, op.Destination)
+}
+
+// isUnused reports whether a clone has nothing but what was copied. Its operation has kept all other commands away.
+func (c *Cloner) isUnused(g *guest.Guest, op operation.Record) bool {
+	now := g.State()
+	return op.Node == c.Node && !now.ShouldRun() && !now.IsRunning() && (op.Resume == nil || now.LocalState().Epoch == 0)
+}
+
+// recoverDelivery starts a clone on its destination, and removes one that has not got there. One that has run is migrated instead.
+func (c *Cloner) recoverDelivery(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, err error) {
+	switch {
+	case op.Destination == c.Node:
+		if op.Starts && op.Resume == nil && !g.ShouldRun() {
+			_, err = c.power.Act(ctx, g.ID, api.Start, api.LifecycleOptions{Force: op.Force})
+		}
+	case c.isUnused(g, op):
+		return false, c.remover.Remove(ctx, g.ID, true)
+	default:
+		if _, err = c.migrate(ctx, g, op, func(api.Migration) {}); err != nil {
+			err = fmt.Errorf("it stays on node %s instead of node %s: %w", c.Node, op.Destination, err)
+		}
+	}
+	return true, gaveUp(err)
+}
+
+// isAboutPlacement recognizes the warnings that a migration makes obsolete.
+func isAboutPlacement(warning string) bool {
+	return strings.Contains(warning, "anti-affinity") || strings.Contains(warning, "host label")
+}
