@@ -112,21 +112,21 @@ func (n *Node) Step(now ha.Time, partner ha.NodeID, event ha.Event) Output {
 	if request, ok := event.(ha.Promote); ok {
 		return refusal(partner, request, "the other hosts were not asked about the guest")
 	}
+	if e, ok := event.(ha.Received); ok {
+		if m, ok := e.Message.(ha.Heartbeat); ok && len(m.Ceded) > 0 { // the two standbys need not be a pair
+			return n.inherit(now, m)
+		}
+	}
 	if n.cores[partner] == nil {
 		return Output{}
 	}
-	switch e := event.(type) {
-	case ha.Tick:
+	if _, ok := event.(ha.Tick); ok {
 		out, hasSucceeded := n.succeed(now, partner)
 		if !hasSucceeded {
 			out = n.step(now, input{partner, event})
 			out.Actions = append(out.Actions, n.relay(partner)...)
 		}
 		return out
-	case ha.Received:
-		if m, ok := e.Message.(ha.Heartbeat); ok && len(m.Ceded) > 0 {
-			return n.inherit(now, m)
-		}
 	}
 	return n.step(now, input{partner, event})
 }

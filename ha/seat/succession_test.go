@@ -3,6 +3,8 @@ package seat
 import (
 	"slices"
 	"testing"
+
+	"vmctl/ha"
 )
 
 func newCedingWorld(seed uint64, guests int, m mutant) *world {
@@ -67,4 +69,19 @@ func TestOwnerDiesAtEveryStepOfAMove(t *testing.T) {
 
 func TestEveryFaultDuringASuccession(t *testing.T) {
 	t.Log(explore(t, newCedingWorld, nil, faultsDuringChange(), 1), "runs")
+}
+
+func TestRelayReachesAHostThatHasNeverHadAPair(t *testing.T) {
+	n, err := NewNode(Setup{Self: "c", AgentStartCount: 1, Timing: timing})
+	if err != nil {
+		t.Fatal(err)
+	}
+	ceded := ha.GuestRecord{
+		Guest: ID{UUID: "g", Number: 1}.Guest(), Epoch: 1, Owner: "a", Standby: "b", NextStandby: "c", NextArbiter: "vote-b",
+		Run: true, Level: ha.LevelRestart, Outdated: true,
+	}
+	n.Step(0, "b", ha.Received{Message: ha.Heartbeat{From: "b", Ceded: []ha.GuestRecord{ceded}}})
+	if s, live := n.Current("g"); !live || s.Partner != "a" {
+		t.Errorf("the next standby has the seat %+v", s)
+	}
 }
