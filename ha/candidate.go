@@ -139,7 +139,7 @@ func (c *LeaseCore) recordBlocker(g *guest, arbiter NodeID) (LeaseVerdict, func(
 			}
 			return fmt.Sprintf("%s does not run it with leases from %s", r.Owner, arbiter)
 		}
-	case r.Outdated && !c.mutant.has(mutantOutdatedClaims):
+	case c.isOutdated(r):
 		return blockedBy(ReplicaOutdated, "the replica here lacks acknowledged writes")
 	case g.cand.onDemand: // the request has vouched for the disks, and no checkpoint is needed
 	case !g.cand.ready:

@@ -39,6 +39,8 @@ const (
 	MutantGatedOutlivesOwner    = mutantGatedOutlivesOwner
 	MutantGateNeverLapses       = mutantGateNeverLapses
 	MutantSourceAssumedOutdated = mutantSourceAssumedOutdated
+
+	MutantStoppedIgnoresOutdated = mutantStoppedIgnoresOutdated
 )
 
 // Mutate disables rules in a new core.

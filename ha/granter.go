@@ -152,7 +152,7 @@ func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force, fast, s
 			return Stopped, "the user wants the guest stopped"
 		case r.Level == LevelNone:
 			return Unprotected, "the protection level is none"
-		case r.Outdated && !v.mutant.has(mutantOutdatedClaims):
+		case v.isOutdated(&r):
 			return ReplicaOutdated, "the replica lacks acknowledged writes"
 		}
 	}
@@ -174,4 +174,9 @@ func (v *voter) leaseBlocker(g *guest) (LeaseVerdict, func() string) {
 	return LeaseAlive, func() string {
 		return fmt.Sprintf("%s's lease was renewed by %s %s ago", g.rec.Owner, v.self, formatAge(v.now, g.lastGranted))
 	}
+}
+
+// isOutdated reports whether the record rules a claim out, because the standby lacks writes.
+func (v *voter) isOutdated(r *GuestRecord) bool {
+	return r.Outdated && !v.mutant.has(mutantOutdatedClaims) && (r.Run || !v.mutant.has(mutantStoppedIgnoresOutdated))
 }

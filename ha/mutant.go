@@ -40,6 +40,7 @@ const (
 	mutantGatedOutlivesOwner
 	mutantGateNeverLapses
 	mutantSourceAssumedOutdated
+	mutantStoppedIgnoresOutdated
 )
 
 func (m mutant) has(x mutant) bool { return m&x != 0 }

@@ -31,6 +31,7 @@ type mutation struct {
 	varyLease    bool            // the lease length changes during the run
 	fast         bool            // races around a fast failover
 	keepsCopy    bool            // races around a switchover whose source stays in sync
+	stopped      bool            // standbys ask for stopped guests
 	want         string
 	seed         uint64 // a seed known to expose the mutation, tried first; 0 if a low seed exposes it
 }
@@ -101,6 +102,8 @@ var mutations = []mutation{
 	{name: "fast: renewals acknowledged after the promise", rule: ha.MutantAckAfterPromise, fast: true, mode: ha.ModeWitness, want: twoEffects, seed: 330},
 	{name: "fast: any revision counts as known", rule: ha.MutantKnownAnyRevision, fast: true, want: twoEffects},
 	{name: "switchover: the source is taken for outdated", rule: ha.MutantSourceAssumedOutdated, keepsCopy: true, mode: ha.ModeFence, want: lostWrites},
+	{name: "stopped: outdated ignored by claims", rule: ha.MutantStoppedIgnoresOutdated, stopped: true, want: lostWrites},
+	{name: "stopped: the witness ignores outdated", witness: ha.MutantStoppedIgnoresOutdated, stopped: true, mode: ha.ModeWitness, want: lostWrites},
 }
 
 var onlyMutant = flag.String("ha.mutant", "", "test only the mutants whose name contains this string")
@@ -170,7 +173,7 @@ func (m *mutation) detect(t *testing.T) string {
 func (m *mutation) options(seed uint64, mutated bool) sim.Options {
 	opt := sim.Options{Seed: seed, Mode: m.mode, OnlyFailoverRaces: m.races, FalselyConfirmPeerOff: m.falseConfirm, FaultKinds: m.mix, VaryLease: m.varyLease}
 	opt.FastFailover, opt.OnlyFailoverRaces = m.fast, m.races || m.fast
-	opt.SourceKeepsCopy = m.keepsCopy
+	opt.SourceKeepsCopy, opt.StoppedGuests = m.keepsCopy, m.stopped
 	if mutated {
 		opt.OnNewLeaseCore = func(c *ha.LeaseCore) { c.OmitWindowTerm(m.window); c.Mutate(m.rule | m.node) }
 		opt.OnNewWitness = func(w *ha.Witness) { w.OmitWindowTerm(m.window); w.Mutate(m.rule | m.witness) }
