@@ -132,9 +132,9 @@ func (e Route) handler(b *Backend) http.HandlerFunc {
 		local = b.asJob(e.summary, local)
 	}
 	if e.forwarded {
-		return b.takeOverFirst(e.Pattern, b.forwardToOwner(local))
+		local = b.forwardToOwner(local)
 	}
-	return local
+	return b.takeOverFirst(e.Pattern, local)
 }
 
 func (b *Backend) writeJSON(w http.ResponseWriter, r *http.Request, value any) {

@@ -1,17 +1,28 @@
 package api
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
+	"io"
 	"net/http"
 	"slices"
+	"time"
 )
 
 // StoppedGuestRouter is a GuestRequestRouter that finds a new owner for a stopped guest whose owner is lost.
 type StoppedGuestRouter interface {
-	// TakeOverForCommand makes this node the owner of such a guest if it has the replica, and otherwise returns the node
-	// that has. It does nothing for any other guest.
-	TakeOverForCommand(ctx context.Context, name string) (replicaNode string, _ error)
+	// FindTakeover returns the lost owner of such a guest, and the node that has its replica, which may be this one. It
+	// returns "" for any other guest.
+	FindTakeover(ctx context.Context, name string) (owner, replicaNode string)
+	// TakeOverForCommand makes this node the owner of such a guest if it has the replica. It does nothing otherwise.
+	TakeOverForCommand(ctx context.Context, name string) (isOwner bool, _ error)
 }
+
+const (
+	exportPattern  = "POST /v1/vms/{vm}/export"
+	migratePattern = "POST /v1/vms/{vm}/migrate"
+)
 
 // takeoverPatterns are the routes that are worth a change of owner. The others only read, or need a running guest or a partner.
 var takeoverPatterns = []string{
@@ -19,7 +30,7 @@ var takeoverPatterns = []string{
 	"POST /v1/vms/{vm}/disks", "DELETE /v1/vms/{vm}/disks/{disk}", "POST /v1/vms/{vm}/disks/{disk}/resize",
 	"POST /v1/vms/{vm}/nics", "DELETE /v1/vms/{vm}/nics/{nic}",
 	"POST /v1/vms/{vm}/snapshots", "POST /v1/vms/{vm}/snapshots/{snapshot}/restore", "POST /v1/vms/{vm}/snapshots/{snapshot}/clone",
-	"POST /v1/vms/{vm}/backup", "POST /v1/vms/{vm}/restore-backup",
+	"POST /v1/vms/{vm}/backup", "POST /v1/vms/{vm}/restore-backup", exportPattern, migratePattern,
 }
 
 // takeOverFirst returns a handler that gives a stopped guest whose owner is lost a new owner, and then calls next. A node
@@ -30,18 +41,59 @@ func (b *Backend) takeOverFirst(pattern string, next http.HandlerFunc) http.Hand
 		return next
 	}
 	return func(w http.ResponseWriter, r *http.Request) {
-		node, err := router.TakeOverForCommand(r.Context(), r.PathValue("vm"))
-		if err != nil {
-			b.writeError(w, r, err)
-			return
+		name, began := r.PathValue("vm"), time.Now()
+		owner, node := router.FindTakeover(r.Context(), name)
+		isWholeMigration := false // the takeover is all that the request asks for
+		if pattern == migratePattern && node != "" {
+			options, err := peekMigrationOptions(r)
+			isWholeMigration = options.To == "" || options.To == node
+			if err != nil || options.DryRun || !isWholeMigration && !b.isReachable(options.To) {
+				next(w, r)
+				return
+			}
 		}
-		if node != "" && b.Peers != nil && r.Header.Get(forwardedHeader) == "" {
+		if node != "" && node != b.Node && b.Peers != nil {
+			if pattern == exportPattern || r.Header.Get(forwardedHeader) != "" { // an export names a file of this node
+				b.writeError(w, r, Errorf(Conflict, "%s belongs to node %s, which does not answer, and its replica is on node %s", name, owner, node).
+					WithHint("Run the command on %s, or with --node %[1]s.", node))
+				return
+			}
 			route := func() (http.RoundTripper, error) { return b.Peers.RouteToNode(node) }
 			if peer, err := route(); err == nil {
 				b.forward(w, r, b.proxy(peer), "node "+node, route)
 				return
 			}
 		}
-		next(w, r)
+		switch isOwner, err := router.TakeOverForCommand(r.Context(), name); {
+		case err != nil:
+			b.writeError(w, r, err)
+		case isWholeMigration && isOwner:
+			phases := []MigrationPhase{{Phase: "takeover", Seconds: time.Since(began).Seconds()}}
+			streamProgress(b, w, r, func(func(Migration)) (Migration, error) {
+				return Migration{VM: name, From: owner, To: b.Node, Phase: MigrationDone, Phases: phases, Stopped: true}, nil
+			})
+		default:
+			next(w, r)
+		}
 	}
+}
+
+func (b *Backend) isReachable(node string) bool {
+	if node == b.Node || b.Peers == nil {
+		return node == b.Node
+	}
+	_, err := b.Peers.RouteToNode(node)
+	return err == nil
+}
+
+// peekMigrationOptions reads and checks the body of a request, and leaves it for the route's handler.
+func peekMigrationOptions(r *http.Request) (options MigrationOptions, _ error) {
+	body, err := readBody(r)
+	if r.Body = io.NopCloser(bytes.NewReader(body)); err == nil && len(body) > 0 {
+		err = json.Unmarshal(body, &options)
+	}
+	if err == nil {
+		err = options.Check()
+	}
+	return options, err
 }

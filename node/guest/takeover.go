@@ -16,6 +16,24 @@ import (
 // takeoverRetryDelay is the time between two requests for a stopped guest whose owner's lease may still be valid.
 const takeoverRetryDelay = 250 * time.Millisecond
 
+// TakeoverNode returns the node that has the replica of a stopped, protected guest whose owner does not answer, unless that
+// node does not answer either. It returns "" for any other guest.
+func (g *Guest) TakeoverNode(ctx context.Context) string {
+	now, node := g.State(), g.host.Name
+	if now.IsOwner() || now.Owner() == "" || now.ShouldRun() || !g.HasConfiguredProtection() || g.host.Peers.IsReachable(now.OwnerName()) {
+		return ""
+	}
+	if status, err := g.host.Core.GuestStatus(ctx, g.ID); err == nil && len(status.Guests) == 1 && status.Guests[0].NextStandby != "" {
+		node = string(status.Guests[0].NextStandby) // the owner has failed in a change of pair
+	} else if p := now.Record().Placement; now.IsUnseated() && p != nil {
+		node = p.Partner
+	}
+	if node == g.host.Name && now.IsUnseated() || node != g.host.Name && !g.host.Peers.IsReachable(node) {
+		return ""
+	}
+	return node
+}
+
 // TakeOverIfStopped makes this node the owner of a stopped, protected guest whose owner does not answer. It does nothing for
 // any other guest, or if the owner returns. cause says in the event log who needs the guest.
 func (g *Guest) TakeOverIfStopped(ctx context.Context, cause string) error {

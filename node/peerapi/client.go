@@ -93,8 +93,11 @@ func (r Router) Route(guestName string) (toOwner http.RoundTripper, _ error) {
 		return nil, nil
 	}
 	if !r.peers.IsReachable(owner) {
-		return nil, api.Errorf(api.Unreachable, "%s belongs to node %s, and that node does not answer", guestName, owner).
-			WithHint("See `vmctl ha why %s`.", guestName)
+		err := api.Errorf(api.Unreachable, "%s belongs to node %s, and that node does not answer", guestName, owner)
+		if node := g.TakeoverNode(wait); node != "" {
+			return nil, err.WithHint("`vmctl migrate %s` moves the stopped guest to its replica on node %s.", guestName, node)
+		}
+		return nil, err.WithHint("See `vmctl ha why %s`.", guestName)
 	}
 	return r.transport(owner), nil
 }

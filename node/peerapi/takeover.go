@@ -6,36 +6,43 @@ import (
 	"vmctl/node/api"
 )
 
-// TakeOverForCommand implements api.StoppedGuestRouter.
-func (r Router) TakeOverForCommand(ctx context.Context, guestName string) (replicaNode string, _ error) {
+// FindTakeover implements api.StoppedGuestRouter.
+func (r Router) FindTakeover(ctx context.Context, guestName string) (owner, replicaNode string) {
 	g, err := r.guests.Lookup(guestName)
 	if err != nil {
-		return "", nil // the local handler reports "not found"
+		return "", ""
+	}
+	if replicaNode = g.TakeoverNode(ctx); replicaNode == "" {
+		return "", ""
+	}
+	return g.OwnerName(), replicaNode
+}
+
+// TakeOverForCommand implements api.StoppedGuestRouter.
+func (r Router) TakeOverForCommand(ctx context.Context, guestName string) (isOwner bool, _ error) {
+	g, err := r.guests.Lookup(guestName)
+	if err != nil {
+		return false, nil // the local handler reports "not found"
 	}
 	now := g.State()
-	owner, placement := string(now.Owner()), now.Record().Placement
+	owner := string(now.Owner())
 	switch {
 	case now.IsOwner():
 		if !now.ShouldRun() {
 			_ = g.AwaitStoppedTakeover(ctx) // another command may have begun one; this command's own checks report a failure
 		}
-		return "", nil
-	case owner == "" || r.peers.IsReachable(owner):
-		return "", nil
-	case now.IsUnseated():
-		if placement != nil && !now.ShouldRun() && g.HasConfiguredProtection() && r.peers.IsReachable(placement.Partner) {
-			return placement.Partner, nil
-		}
-		return "", nil
+		return true, nil
+	case owner == "" || r.peers.IsReachable(owner) || now.IsUnseated():
+		return false, nil
 	}
 	err = g.TakeOverIfStopped(ctx, "a command needs it")
 	switch {
 	case err == nil || r.peers.IsExpelled(owner) && !g.IsOwner(): // some commands work without an owner that was removed
-		return "", nil
+		return g.IsOwner(), nil
 	case g.IsOwner():
-		return "", api.Errorf(api.Failed, "take %s over from node %s: %v", guestName, owner, err).WithHint("See `vmctl ha why %s`.", guestName)
+		return false, api.Errorf(api.Failed, "take %s over from node %s: %v", guestName, owner, err).WithHint("See `vmctl ha why %s`.", guestName)
 	}
-	return "", api.Errorf(api.Unreachable, "%s belongs to node %s, and that node does not answer; node %s cannot take it over: %s",
+	return false, api.Errorf(api.Unreachable, "%s belongs to node %s, and that node does not answer; node %s cannot take it over: %s",
 		guestName, owner, r.node, r.peers.WithVoterNames(api.AsError(err).Message)).
 		WithHint("Bring node %s back. If it is switched off, you can run `vmctl ha promote %s --confirm-peer-off` on node %s.", owner, guestName, r.node)
 }

@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -48,7 +49,7 @@ func TestStoppedGuestsSurviveTheirHost(t *testing.T) {
 			s.must(lab.Eventually(s.t.Context(), defaultTimeout, func() error { return hasSynced(s.t.Context(), s.A, guest, want) }))
 		}
 		disk := "format=raw,image=" + s.writeFile("first.raw", content("1"))
-		for _, guest := range []string{"base", "edited", "restored", "missing"} {
+		for _, guest := range []string{"base", "edited", "restored", "missing", "exported", "moved", "saved", "changed", "removed"} {
 			u.mustRun(s.A, "vm", "create", guest, "--memory", "32M", "--protection", "restart", "--disk", disk)
 		}
 		u.mustRun(s.A, "vm", "create", "late", "--memory", "32M", "--protection", "none", "--disk", disk)
@@ -58,7 +59,7 @@ func TestStoppedGuestsSurviveTheirHost(t *testing.T) {
 		u.mustRun(s.A, "vm", "set", "base", "--template")
 		u.mustRun(s.A, "vm", "set", "late", "--protection", "resume")
 		u.mustRun(s.A, "snapshot", "create", "restored", "first")
-		for _, guest := range []string{"base", "edited", "restored", "missing", "late"} {
+		for _, guest := range []string{"base", "edited", "restored", "missing", "late", "exported", "moved", "saved", "changed", "removed"} {
 			syncs(guest, 1)
 		}
 		s.must(os.Remove(userDisk{site: s, guest: "missing"}.show(s.A).Disks[0].Path))
@@ -69,7 +70,6 @@ func TestStoppedGuestsSurviveTheirHost(t *testing.T) {
 		u.mustRun(s.A, "snapshot", "restore", "restored", "first")
 		u.mustRun(s.A, "vm", "disk", "add", "late", disk)
 		syncs("restored", 3)
-		syncs("late", 2)
 		s.must(s.A.PowerCut(s.t.Context()))
 		s.must(lab.Eventually(s.t.Context(), defaultTimeout, func() error {
 			if _, err := s.B.API().Snapshots(s.t.Context(), "base"); err == nil || !strings.Contains(err.Error(), "belongs to node") {
@@ -84,6 +84,24 @@ func TestStoppedGuestsSurviveTheirHost(t *testing.T) {
 		{"a restore is kept", noOwner, expectOnB("restored", "1", "vm", "start", "restored")},
 		{"a guest that was protected later starts", noOwner, expectOnB("late", "1", "vm", "start", "late")},
 		{"a missing image spares the replica", noOwner, expectOnB("missing", "1", "vm", "start", "missing")},
+		{"a guest is exported", "its disks are on node a", func(s *site) string {
+			return expectOnB("exported", "1", "export", "exported", filepath.Join(s.dir, "exported.vmctl"))(s)
+		}},
+		{"a command that only reads names the way", noOwner, func(s *site) string {
+			if out, _ := s.vmctl(s.B, "migrate", "moved", "--dry-run"); !strings.Contains(out, "`vmctl migrate moved`") {
+				return out
+			}
+			return ""
+		}},
+		{"a guest is migrated", noOwner, expectOnB("moved", "1", "migrate", "moved")},
+		{"a snapshot is taken", noOwner, expectOnB("saved", "1", "snapshot", "create", "saved", "first")},
+		{"a guest is changed", noOwner, expectOnB("changed", "1", "vm", "set", "changed", "--memory", "64M")},
+		{"a guest is removed", noOwner, func(s *site) string {
+			if out, code := s.vmctl(s.B, "vm", "rm", "removed", "--force"); code != 0 {
+				return out
+			}
+			return ""
+		}},
 	})
 }
 
