@@ -54,6 +54,8 @@ type TakeOver struct {
 	// SourceInSync reports that the former owner can take the guest back. The caller must then treat it as a replica that is
 	// in sync. Otherwise that replica is durably marked outdated.
 	SourceInSync bool
+	// HasAllWrites reports that the replica was in sync. It is false after a manual promotion or a restart of the agent.
+	HasAllWrites bool
 }
 
 // GiveUpOwnership reports that this node has lost the guest to the node Owner, at the given epoch. The caller

@@ -76,6 +76,7 @@ type ownerState struct {
 	awaitOpen   bool // the agent waits for OutputMayOpen
 	openRequest uint64
 	fast        bool // this node has got the guest by a fast failover
+	wasInSync   bool // see TakeOver.HasAllWrites
 }
 
 // candidacy is the standby's state for a guest: its replica and any failover in progress.

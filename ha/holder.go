@@ -177,7 +177,10 @@ func (c *LeaseCore) publishLease(g *guest) {
 	switch {
 	case r.Taking && !h.takeOverSent:
 		h.takeOverSent, h.deadline = true, d
-		c.emit(TakeOver{Guest: r.Guest, Epoch: r.Epoch, Deadline: d, Run: r.Run, Level: r.Level, Fast: h.fast, SourceInSync: !r.Outdated || h.awaitDetach})
+		c.emit(TakeOver{
+			Guest: r.Guest, Epoch: r.Epoch, Deadline: d, Run: r.Run, Level: r.Level,
+			Fast: h.fast, SourceInSync: !r.Outdated || h.awaitDetach, HasAllWrites: h.wasInSync,
+		})
 	case d > h.deadline || (h.arm != 0 && !h.armSent) || (d == Forever && c.now-h.renewedAt > Time(c.timing.Lease)/2):
 		// The deadline Forever is sent again periodically, in case the guard missed it.
 		h.deadline, h.renewedAt = d, c.now

@@ -59,7 +59,7 @@ func (c *LeaseCore) forcePromote(g *guest, e Promote) {
 		epoch--
 	}
 	c.becomeOwner(g, epoch, arbiter)
-	g.hold.confirmed, g.hold.peerOffRev = true, g.rec.Rev
+	g.hold.confirmed, g.hold.peerOffRev, g.hold.wasInSync = true, g.rec.Rev, false
 	c.explain(g, Promoted, func() string {
 		return fmt.Sprintf("an operator confirmed that %s is off: promoted at epoch %d", former, g.rec.Epoch)
 	})

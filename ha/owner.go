@@ -90,6 +90,7 @@ func (c *LeaseCore) inheritOwnership(g *guest, r GuestRecord) {
 
 // becomeOwner makes this node the guest's owner at the given epoch.
 func (c *LeaseCore) becomeOwner(g *guest, epoch uint64, arbiter NodeID) {
+	wasInSync := !g.rec.Outdated && !g.cand.force
 	c.finishPromote(g, OK, fmt.Sprintf("took over at epoch %d", epoch))
 	r := &g.rec
 	fast := r.PromisedEarly && r.Promised == epoch
@@ -99,7 +100,7 @@ func (c *LeaseCore) becomeOwner(g *guest, epoch uint64, arbiter NodeID) {
 	r.Outdated, r.Gated, r.Taking = true, false, true
 	r.NextStandby, r.NextArbiter = "", ""
 	r.Promised, r.PromisedEarly, r.Handed, r.Alone = 0, false, false, false
-	g.hold, g.cand = ownerState{since: c.now, ungated: true, fast: fast}, candidacy{}
+	g.hold, g.cand = ownerState{since: c.now, ungated: true, fast: fast, wasInSync: wasInSync}, candidacy{}
 	c.sendNow = true
 }
 
