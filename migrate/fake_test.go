@@ -348,6 +348,11 @@ func (f *fake) TransferStopped(ctx context.Context) error {
 	return f.step(ctx, "transferred")
 }
 
+func (f *fake) TakeBack(context.Context) error {
+	f.update(func(s *SourceGuestState) { s.Owned = true })
+	return nil
+}
+
 func (f *fake) AllowStart() {
 	f.blocked = false
 	f.note("allow-start")

@@ -261,6 +261,11 @@ func TestActivation(t *testing.T) {
 			t.Errorf("want a rollback, got %q", f.steps)
 		}
 	}, allKinds...)
+	scenario(t, "the source asks for the stopped guest", func(t *testing.T, f *fake) {
+		f.answer(DestinationGuestState{}, errInjected)
+		f.reachable = func(elapsed time.Duration) bool { return elapsed < 3*time.Second }
+		f.wantFailure(Aborted, "it stays on node a: node b has failed at the end of the migration")
+	}, KindOffline)
 	scenario(t, "the guest was booted", func(t *testing.T, f *fake) {
 		f.answer(DestinationGuestState{Owned: true, Running: true, Booted: true}, nil)
 		f.wantFailure(MemoryLost, "node b could not resume it and has booted it from its disks")

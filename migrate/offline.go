@@ -3,7 +3,6 @@ package migrate
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync"
 	"time"
 
@@ -65,6 +64,7 @@ func (m *machine) activateOffline(ctx context.Context) error {
 	defer stop()
 	conn := m.Destination.Connect()
 	defer conn.Close()
+	defer m.takeBackIfLost(ctx)()
 	for {
 		remote, err := conn.Guest(ctx)
 		if err == nil && remote.Owned && !remote.TakingOver {
@@ -76,8 +76,26 @@ func (m *machine) activateOffline(ctx context.Context) error {
 		if wait.Sleep(ctx, ownerPollInterval); errors.Is(context.Cause(ctx), errTakenBack) {
 			return m.abortTakenBack(ctx)
 		} else if ctx.Err() != nil {
-			return m.errorf(ActivationUnconfirmed, fmt.Sprintf("See `vmctl vm show %s`.", m.Guest),
+			return m.errorf(ActivationUnconfirmed, "`vmctl status` shows how to take it back.",
 				"ownership was transferred to node %s, which does not answer", m.To)
 		}
 	}
+}
+
+// takeBackIfLost asks for the stopped guest when the destination fails, because such a guest never fails over by itself.
+func (m *machine) takeBackIfLost(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
+		for wait.Sleep(ctx, ownerPollInterval) {
+			if m.Destination.IsReachable() {
+				continue
+			}
+			if err := m.Offline.TakeBack(ctx); err != nil {
+				m.Log.Info("the guest stays with its destination, which does not answer", "reason", err)
+				return
+			}
+		}
+	})
+	return func() { cancel(); watcher.Wait() }
 }

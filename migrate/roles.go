@@ -131,6 +131,8 @@ type OfflineSource interface {
 	CopyDisks(ctx context.Context, progress func(DiskProgress)) error
 	// TransferStopped transfers ownership, unless the guest has been started.
 	TransferStopped(ctx context.Context) error
+	// TakeBack makes the source the owner again, if the destination has failed after the transfer and a failover is possible.
+	TakeBack(ctx context.Context) error
 	// AllowStart lets the guest be started again. Reserver.Reserve blocks starts during an offline
 	// migration.
 	AllowStart()

@@ -36,8 +36,12 @@ func (g *Guest) DisposeOfDisk(ctx context.Context, op operation.Record) error {
 	}
 	file := vm.DiskFile{Path: op.File}
 	if op.Node != g.host.Name {
-		// The former owner may have added the disk after all, so only a removal is proof enough here.
-		if op.DeletesFile = op.DeletesFile && op.Kind == operation.RemoveDisk; !g.isSharedFile(op.File) {
+		// The former owner may have added the disk after all, and written to a shared file. A replica gets no write before the spec.
+		local, isShared := g.State().LocalState(), g.isSharedFile(op.File)
+		if _, isUserFile := local.UserSuppliedDiskFile(op.Disk); op.Kind == operation.AddDisk {
+			op.DeletesFile = local.Replica && !isShared && !isUserFile
+		}
+		if !isShared {
 			file = files[op.Disk]
 		}
 	}

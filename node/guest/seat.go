@@ -19,7 +19,7 @@ const (
 )
 
 // ChangePair commits the move of a replica: it gives a guest that this node owns another partner, in the seat that the registry has
-// reserved. A running guest whose replica is in sync and whose new partner has a seed can fail over throughout. Any other
+// reserved. A guest whose replica is in sync and whose new partner has a seed can fail over throughout. Any other
 // is unprotected until its new replica is in sync. The caller must hold the operation lock. reason is stored for `ha why`.
 func (g *Guest) ChangePair(ctx context.Context, move *Operation, reserved uint64, reason string) error {
 	partner := move.Record().Destination
@@ -29,25 +29,22 @@ func (g *Guest) ChangePair(ctx context.Context, move *Operation, reserved uint64
 	}
 	level := ha.ProtectionLevel(g.Spec().Protection.Level)
 	goal := seat.Goal{UUID: g.ID, Partner: ha.NodeID(partner), Level: level, Reserved: reserved}
-	if m != nil {
-		return g.Primary.ChangePartner(ctx, m, partner, func(ctx context.Context, isInSync bool, outdate func()) error {
-			isCeded := false
-			if isInSync {
-				var err error
-				if isCeded, err = g.host.Core.Cede(ctx, goal); err != nil {
-					return err
-				}
-			}
-			if !isCeded {
-				outdate()
-			}
-			return g.advanceTo(ctx, move, goal, isCeded, reason)
-		})
-	}
-	if g.ShouldRun() { // a start would begin to replicate to the old partner
+	if m == nil && g.ShouldRun() { // a start would begin to replicate to the old partner
 		return errors.New("it is about to start")
 	}
-	return g.advanceTo(ctx, move, goal, false, reason)
+	return g.Primary.ChangePartner(ctx, m, partner, func(ctx context.Context, isInSync bool, outdate func()) error {
+		isCeded := false
+		if isInSync {
+			var err error
+			if isCeded, err = g.host.Core.Cede(ctx, goal); err != nil {
+				return err
+			}
+		}
+		if !isCeded {
+			outdate()
+		}
+		return g.advanceTo(ctx, move, goal, isCeded, reason)
+	})
 }
 
 func (g *Guest) advanceTo(ctx context.Context, move *Operation, goal seat.Goal, isCeded bool, reason string) (err error) {

@@ -15,6 +15,7 @@ const (
 	PurposeBoot        = "boot"  // copies the kernel and initrd, which QEMU needs as files
 	PurposeCompatCheck = "trial" // checks that the secondary's QEMU can load the guest's state
 
+	PurposeAddedDisk    = "added-disk"    // copies a disk with content before the guest gets it
 	PurposeReplicaCheck = "replica-check" // checks the replica's storage before a failover for a failed disk
 	PurposeRelease      = "release"       // asks the former owner to confirm that it has stopped writing to shared disks
 )
@@ -62,6 +63,8 @@ type OpenReplicaRequest struct {
 	// InSync says that the replica is not outdated, and that the guest does not run. The secondary refuses rather than give up
 	// the replica's content. With Grow, it also creates empty images for new disks.
 	InSync bool `msgpack:"in_sync,omitempty"`
+	// Copied names a new disk of such a request that PurposeAddedDisk has copied completely.
+	Copied string `msgpack:"copied,omitempty"`
 	// Seed asks a node outside the guest's pair for a copy that becomes the replica of the next seat.
 	Seed bool `msgpack:"seed,omitempty"`
 	// From identifies the switchover at which this primary received the guest from the secondary,

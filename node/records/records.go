@@ -21,6 +21,8 @@ type LocalState struct {
 	Seat uint64 `msgpack:"seat,omitempty"`
 	// Seed is set if the disks were copied ahead for that seat, and replication has not begun yet.
 	Seed bool `msgpack:"seed,omitempty"`
+	// AddedDisk names a disk whose image was copied ahead of its addition, and is not part of the replica yet.
+	AddedDisk string `msgpack:"added_disk,omitempty"`
 	// Sizes are the disk sizes when the guest last ran here with protection.
 	Sizes []DiskSize `msgpack:"sizes"`
 	// From is the switchover or failover at which these disks were identical to the previous

@@ -24,26 +24,35 @@ func addedDisks(from, to specs.Spec) []specs.Disk {
 	})
 }
 
-// addsOnlyEmptyDisks reports whether the partner can create the added disks by itself.
-func addsOnlyEmptyDisks(from, to specs.Spec) bool {
-	return !slices.ContainsFunc(addedDisks(from, to), func(d specs.Disk) bool { return d.Image != "" || d.Path != "" || d.IsShared() })
+func isEmptyDisk(d specs.Disk) bool { return d.Image == "" && d.Path == "" && !d.IsShared() }
+
+// hasPartnerAddedDisks reports whether the partner has a copy of the disks that newSpec adds, or can create them by itself.
+func (s *Primary) hasPartnerAddedDisks(newSpec specs.Spec) bool {
+	return !slices.ContainsFunc(addedDisks(s.guest.Spec(), newSpec), func(d specs.Disk) bool { return !isEmptyDisk(d) && s.copyOf(d) == nil })
 }
 
-// createReplicaDisks has the partner create the empty disks that newSpec adds. sizes are those of the present disks. No
+// createReplicaDisks has the partner create or adopt the disks that newSpec adds. sizes are those of the present disks. No
 // link may be up.
 func (s *Primary) createReplicaDisks(ctx context.Context, sizes []records.DiskSize, newSpec specs.Spec) error {
-	added := addedDisks(s.guest.Spec(), newSpec)
+	added, copied := addedDisks(s.guest.Spec(), newSpec), ""
 	if len(added) == 0 {
 		return nil
 	}
 	for _, d := range added {
-		sizes = append(slices.Clip(sizes), records.DiskSize{Name: d.Name, Size: int64(d.Size)})
+		size := records.DiskSize{Name: d.Name, Size: int64(d.Size)}
+		if c := s.copyOf(d); c != nil {
+			size, copied = c.DiskSize, c.Name
+		} else if !isEmptyDisk(d) {
+			return errEditedDuringCopy
+		}
+		sizes = append(slices.Clip(sizes), size)
 	}
-	return s.setReplicaDisks(ctx, sizes, newSpec)
+	return s.setReplicaDisks(ctx, sizes, newSpec, copied)
 }
 
-// setReplicaDisks gives an in-sync replica exactly the disks in sizes. spec names their pools.
-func (s *Primary) setReplicaDisks(ctx context.Context, sizes []records.DiskSize, spec specs.Spec) error {
+// setReplicaDisks gives an in-sync replica exactly the disks in sizes. spec names their pools. copied may name one that
+// CopyAddedDisk has copied.
+func (s *Primary) setReplicaDisks(ctx context.Context, sizes []records.DiskSize, spec specs.Spec, copied string) error {
 	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
 	defer cancel()
 	now := s.guest.State()
@@ -56,7 +65,8 @@ func (s *Primary) setReplicaDisks(ctx context.Context, sizes []records.DiskSize,
 	}
 	defer conn.Close()
 	_, err = openStream(ctx, conn, records.OpenReplicaRequest{
-		Seat: now.Seat(), Epoch: now.Epoch(), Disks: sizes, Grow: true, InSync: true, Spec: now.Record().Revision(), Pools: s.replicaPoolsOf(spec),
+		Seat: now.Seat(), Epoch: now.Epoch(), Disks: sizes, Grow: true, InSync: true, Copied: copied,
+		Spec: now.Record().Revision(), Pools: s.replicaPoolsOf(spec),
 	})
 	return err
 }
@@ -67,9 +77,9 @@ func (s *Primary) storeHardware(spec specs.Spec) error {
 }
 
 // ChangeStoppedDisks prepares the replica of a stopped guest for newSpec, which adds or removes a disk. It marks the replica
-// outdated unless that can stay in sync, for which a removal also stores the spec. The caller must hold the guest's operation lock.
+// outdated unless that can stay in sync, in which case it also stores the spec. The caller must hold the guest's operation lock.
 func (s *Primary) ChangeStoppedDisks(ctx context.Context, newSpec specs.Spec) error {
-	if addsOnlyEmptyDisks(s.guest.Spec(), newSpec) && s.mayKeepInSync(ctx) && s.checkImagesUnedited(ctx) == nil {
+	if s.hasPartnerAddedDisks(newSpec) && s.mayKeepInSync(ctx) && s.checkImagesUnedited(ctx) == nil {
 		err := s.changeStoppedDisksInSync(ctx, newSpec)
 		if err == nil {
 			return nil
@@ -89,14 +99,20 @@ func (s *Primary) changeStoppedDisksInSync(ctx context.Context, newSpec specs.Sp
 	if err := s.fallBackToBoot(ctx); err != nil {
 		return err
 	}
-	if err := s.createReplicaDisks(ctx, sizes, newSpec); err != nil || len(removed) == 0 {
+	if err := s.createReplicaDisks(ctx, sizes, newSpec); err != nil {
+		return err
+	}
+	if len(removed) == 0 {
+		if err = s.storeHardware(newSpec); err == nil {
+			s.trackCopiedDisk(ctx, nil)
+		}
 		return err
 	}
 	forgetOtherDisks(s.guest.Ledger(), sizes)
 	if err := s.storeHardware(newSpec); err != nil {
 		return err
 	}
-	return s.setReplicaDisks(ctx, sizes, newSpec)
+	return s.setReplicaDisks(ctx, sizes, newSpec, "")
 }
 
 // forgetOtherDisks keeps a ledger from taking the deletion of a removed disk's image for a change outside vmctl.
@@ -112,6 +128,11 @@ func forgetOtherDisks(l *ledger.Ledger, remaining []records.DiskSize) {
 // keeps its content. The caller must hold s.replicaMu.
 func (s *Secondary) reconcileInSync(ctx context.Context, request records.OpenReplicaRequest) (*checkpoint.Replica, error) {
 	now := s.guest.State()
+	if now.IsStoppedAndIdle() { // a stream would make the ledger forget the edit
+		if edited, _ := hasEditedImages(ctx, s.guest); edited {
+			return nil, refuse(model.Conflict, "an image of the replica was modified outside of vmctl")
+		}
+	}
 	if hasLeftDisks(&now) {
 		return s.reuseLeftDisks(ctx, request)
 	}
@@ -148,6 +169,14 @@ func (s *Secondary) reconcileInSync(ctx context.Context, request records.OpenRep
 	if err := rep.MarkDisksConsistent(time.Now()); err != nil {
 		return nil, err
 	}
+	for _, d := range request.Disks {
+		if d.Name != request.Copied {
+			continue
+		}
+		if err := s.guest.Ledger().AddEqualDisk(d.Name, d.Size); err != nil {
+			return nil, err
+		}
+	}
 	s.closeLocked() // marks the replica clean, because no stream may follow
 	return s.openLocked(ctx)
 }
@@ -161,6 +190,10 @@ func (s *Secondary) whyNotKeptInSync(local records.LocalState, rep *checkpoint.R
 		i := slices.IndexFunc(local.Disks, func(has records.DiskSize) bool { return has.Name == d.Name })
 		isDetached := slices.ContainsFunc(s.detachedUserFiles(request), func(f records.UserSuppliedDiskFile) bool { return f.Name == d.Name })
 		switch path := s.replicaDisk(d.Name); {
+		case d.Name == request.Copied:
+			if size, ok := imageSize(s.replicaImage(d.Name)); !ok || size != d.Size || local.AddedDisk != d.Name {
+				return "the copy of disk " + d.Name + " is gone"
+			}
 		case i < 0 && (!request.Grow || !disk.IsMissing(path)), isDetached:
 			return "the replica lacks disk " + d.Name
 		case i >= 0 && (local.Disks[i].Size > d.Size || local.Disks[i].Size < d.Size && disk.IsHostDevice(path)):

@@ -168,14 +168,18 @@ func (s *Primary) PrepareHeldBoot(ctx context.Context) bool {
 	if s.guest.State().LocalState().Restore != nil || !s.mayKeepInSync(ctx) {
 		return false
 	}
-	for until := time.Now().Add(firstContactWait); s.host.Peers.LastSeen(s.ReplicaNode()).IsZero() && time.Now().Before(until) && ctx.Err() == nil; {
-		wait.Sleep(ctx, gatePollInterval)
-	}
+	s.awaitFirstContact(ctx)
 	err := s.fallBackToBoot(ctx)
 	if err != nil {
 		s.guest.Log.Info("the guest boots with an outdated replica", "reason", err)
 	}
 	return err == nil
+}
+
+func (s *Primary) awaitFirstContact(ctx context.Context) {
+	for until := time.Now().Add(firstContactWait); s.host.Peers.LastSeen(s.ReplicaNode()).IsZero() && time.Now().Before(until) && ctx.Err() == nil; {
+		wait.Sleep(ctx, gatePollInterval)
+	}
 }
 
 // HoldBoot has Replicate continue the CPUs of a new QEMU. Nothing else may use m until AwaitEndOfHold has returned.

@@ -79,13 +79,13 @@ func (s *Primary) dial(ctx context.Context, purpose string, opts wire.Options) (
 	return s.host.Peers.DialBulk(ctx, s.ReplicaNode(), purpose, s.guest.ID, opts)
 }
 
-// replicateOnce connects to the partner and replicates until the connection is lost. hasArrived is set for the first link
-// to the source of a switchover, which is still in sync.
-func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkpoint.Protector, hasArrived bool) error {
+// replicateOnce connects to the partner and replicates until the connection is lost. mustBeEqual is set for the first link after
+// a switchover or a restart of the agent, if the replica is still in sync and the guest's writes wait for that link.
+func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkpoint.Protector, mustBeEqual bool) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	hold := s.hold.Load()
-	s.keptInSync.Store(hold != nil || hasArrived)
+	s.keptInSync.Store(hold != nil || mustBeEqual)
 	defer task.Start(ctx, func(ctx context.Context) { s.expireHold(ctx, p, fail) })()
 	if hold == nil {
 		s.beginAttempt(state.Connecting)
@@ -110,13 +110,13 @@ func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkp
 	defer task.Start(ctx, func(ctx context.Context) { s.abortResyncOnDiskFailure(ctx, fail) })()
 	dial := func(purpose string) checkpoint.DialFunc {
 		return func(ctx context.Context) (checkpoint.Stream, mirror.ReplicaInfo, error) {
-			if purpose == records.PurposeCheckpoint || hold == nil && !hasArrived && !p.HasCheckpoints() || hold != nil && hold.isBoot {
+			if purpose == records.PurposeCheckpoint || hold == nil && !mustBeEqual && !p.HasCheckpoints() || hold != nil && hold.isBoot {
 				<-bootFilesSent
 			}
 			if err := context.Cause(ctx); err != nil {
 				return nil, mirror.ReplicaInfo{}, err
 			}
-			conn, info, err := s.openReplication(ctx, m, purpose, hasArrived && (purpose == records.PurposeDisks || len(s.disks) == 0))
+			conn, info, err := s.openReplication(ctx, m, purpose, mustBeEqual && (purpose == records.PurposeDisks || len(s.disks) == 0))
 			if err != nil {
 				return nil, info, err
 			}
@@ -142,7 +142,7 @@ func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkp
 }
 
 // openReplication opens one stream to the partner's replica.
-func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose string, hasArrived bool) (*wire.Conn, mirror.ReplicaInfo, error) {
+func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose string, mustBeEqual bool) (*wire.Conn, mirror.ReplicaInfo, error) {
 	conn, err := s.dial(ctx, purpose, wire.Options{WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return nil, mirror.ReplicaInfo{}, err
@@ -150,13 +150,13 @@ func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose
 	now, isHeld := s.guest.State(), s.IsHoldingGuest()
 	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{
 		Seat: now.Seat(), Epoch: m.Epoch, Disks: s.disks, From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.replicaPools(),
-		InSync: isHeld || hasArrived,
+		InSync: isHeld || mustBeEqual,
 	})
 	if err != nil {
 		return nil, mirror.ReplicaInfo{}, err
 	}
 	info := replicaInfoFrom(answer)
-	info.IsEligible, info.MustBeEqual = isHeld, hasArrived
+	info.IsEligible, info.MustBeEqual = isHeld, mustBeEqual
 	return conn, info, nil
 }
 

@@ -1,17 +1,19 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strconv"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"vmctl/ha/wire"
 	"vmctl/node/records"
+	"vmctl/node/replication/ledger"
 	"vmctl/node/replication/mirror"
 	"vmctl/node/task"
 	"vmctl/vm/nbd"
@@ -24,17 +26,34 @@ import (
 const offlineStallTimeout = 10 * time.Second
 
 // ResyncStoppedGuest resyncs the partner's replica of a stopped guest. The replica is in sync if it
-// returns nil. The caller must prevent the guest from starting and its disks from changing in the
-// meantime.
+// returns nil, and one that is in sync stays so throughout if it can. The caller must prevent the guest from starting and
+// its disks from changing in the meantime.
 func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.State)) error {
 	sizes, err := s.imageSizes(ctx, s.guest.Spec().LocalDisks())
 	if err != nil { // the replica may be the only usable copy, so it stays as it is
 		return err
 	}
+	if s.mayKeepStoppedInSync(ctx) {
+		if err = s.resyncStopped(ctx, sizes, true, progress); err == nil || ctx.Err() != nil {
+			return err
+		}
+		s.guest.Log.Info("the replica is outdated during its resync", "reason", err)
+	}
 	// Mark the replica outdated before the copy: the user may start the guest before that is complete.
 	if err := s.markOutdated(ctx); err != nil {
 		return err
 	}
+	return s.resyncStopped(ctx, sizes, false, progress)
+}
+
+// mayKeepStoppedInSync is mayKeepInSync for a stopped guest. If it returns true, the partner has dropped its checkpoint.
+func (s *Primary) mayKeepStoppedInSync(ctx context.Context) bool {
+	return s.guest.State().LocalState().Restore == nil && s.mayKeepInSync(ctx) && s.checkImagesUnedited(ctx) == nil && s.fallBackToBoot(ctx) == nil
+}
+
+// resyncStopped does the work of ResyncStoppedGuest. If isEligible is set, the replica is not outdated, and is resynced like
+// that of a held guest.
+func (s *Primary) resyncStopped(ctx context.Context, sizes []records.DiskSize, isEligible bool, progress func(mirror.State)) (err error) {
 	// A local Epoch of 0 means that the guest never ran here, so the disks would be mistaken for a
 	// replica. Record the current ownership epoch instead.
 	if now := s.guest.State(); now.LocalState().Epoch == 0 {
@@ -43,8 +62,8 @@ func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.S
 		}
 	}
 	if len(sizes) == 0 {
-		err = s.connectOffline(ctx, nil, nil)
-	} else if err = s.copyDisks(ctx, sizes, progress); err == nil {
+		err = s.connectOffline(ctx, nil, isEligible, nil)
+	} else if err = s.copyDisks(ctx, sizes, isEligible, progress); err == nil {
 		s.awaitCleanReplica(ctx)
 		err = s.checkImagesUnedited(ctx)
 	}
@@ -66,19 +85,41 @@ func (s *Primary) awaitCleanReplica(ctx context.Context) {
 	}
 }
 
-// copyDisks resyncs all disks with the replica, reconnecting as often as necessary.
-func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, progress func(mirror.State)) error {
+// copyDisks resyncs all disks with the replica. Unless that is eligible for failover, it reconnects as often as necessary.
+func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, isEligible bool, progress func(mirror.State)) error {
+	return s.copyOffline(ctx, s.guest.Spec().LocalDisks(), sizes, s.guest.Ledger(), func(ctx context.Context, copier *mirror.Replicator) error {
+		defer task.Start(ctx, func(ctx context.Context) {
+			task.Every(ctx, minRetryDelay, func() { progress(copier.State()) })
+		})()
+		minDirty, lastProgress := copier.State().Dirty, time.Now()
+		for {
+			err := s.connectOffline(ctx, sizes, isEligible, copier)
+			if now := copier.State().Dirty; now < minDirty {
+				minDirty, lastProgress = now, time.Now()
+			}
+			if isEligible || time.Since(lastProgress) > offlineStallTimeout || !wait.Sleep(ctx, minRetryDelay) {
+				return err
+			}
+		}
+	})
+}
+
+// copyOffline copies disks that no QEMU has open. connect must attach streams to the copier, and its context ends when the copy
+// is complete. diskLedger may be nil.
+func (s *Primary) copyOffline(ctx context.Context, disks []specs.Disk, sizes []records.DiskSize, diskLedger *ledger.Ledger,
+	connect func(context.Context, *mirror.Replicator) error,
+) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	done := make(chan struct{})
-	finish := sync.OnceFunc(func() { close(done); cancel() })
+	var isDone atomic.Bool
 	var copier *mirror.Replicator
 	options := mirror.Options{
 		Guest: s.guest.ID, Epoch: s.guest.State().Epoch(), Outdated: true, MarkReplicaOutdated: s.markOutdated,
-		RateLimit: s.Pacer.diskRate, Ledger: s.guest.Ledger(),
+		RateLimit: s.Pacer.diskRate, Ledger: diskLedger,
 		MarkReplicaInSync: func(ctx context.Context) error {
 			copier.AwaitFirstDataGeneration(ctx) // both ledgers must store a common generation ID, or migrating back needs a full resync
-			finish()
+			isDone.Store(true)
+			cancel()
 			return nil
 		},
 	}
@@ -89,12 +130,11 @@ func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, progr
 	defer os.RemoveAll(dir)
 	isBackground := s.guest.State().Record().Migration == nil // it must not lock the user's tools out of the images
 	for i, d := range sizes {
-		specDisk := s.guest.Spec().LocalDisks()[i]
 		socket := filepath.Join(dir, strconv.Itoa(i))
 		options.Disks = append(options.Disks, mirror.Disk{
 			Name: d.Name, Size: d.Size,
 			OpenLiveDisk: func(ctx context.Context) (mirror.LiveDiskReader, error) {
-				return s.openOfflineDisk(ctx, specDisk, socket, isBackground)
+				return s.openOfflineDisk(ctx, disks[i], socket, isBackground)
 			},
 		})
 	}
@@ -102,33 +142,15 @@ func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, progr
 		return err
 	}
 	defer task.Start(ctx, func(ctx context.Context) { _ = copier.Serve(ctx, nil) })()
-	defer task.Start(ctx, func(ctx context.Context) {
-		task.Every(ctx, minRetryDelay, func() { progress(copier.State()) })
-	})()
-	minDirty, lastProgress := copier.State().Dirty, time.Now()
-	for {
-		err := s.connectOffline(ctx, sizes, copier)
-		select {
-		case <-done:
-			return nil
-		default:
-		}
-		if ctx.Err() != nil {
-			return context.Cause(ctx)
-		}
-		if now := copier.State().Dirty; now < minDirty {
-			minDirty, lastProgress = now, time.Now()
-		}
-		if time.Since(lastProgress) > offlineStallTimeout {
-			return err
-		}
-		wait.Sleep(ctx, minRetryDelay)
+	if err = connect(ctx, copier); isDone.Load() {
+		return nil
 	}
+	return cmp.Or(context.Cause(ctx), err)
 }
 
 // connectOffline has the partner prepare its replica, then copies over that connection until it
 // closes. With a nil copier it only prepares the replica.
-func (s *Primary) connectOffline(ctx context.Context, sizes []records.DiskSize, copier *mirror.Replicator) error {
+func (s *Primary) connectOffline(ctx context.Context, sizes []records.DiskSize, isEligible bool, copier *mirror.Replicator) error {
 	if err := syncRecords(ctx, s); err != nil {
 		return err
 	}
@@ -141,7 +163,7 @@ func (s *Primary) connectOffline(ctx context.Context, sizes []records.DiskSize, 
 	}
 	now := s.guest.State()
 	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{
-		Seat: s.guest.State().Seat(), Epoch: now.Epoch(), Disks: sizes,
+		Seat: s.guest.State().Seat(), Epoch: now.Epoch(), Disks: sizes, InSync: isEligible,
 		From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.replicaPools(),
 	})
 	if err != nil {
@@ -150,7 +172,9 @@ func (s *Primary) connectOffline(ctx context.Context, sizes []records.DiskSize, 
 	if copier == nil {
 		return conn.Close()
 	}
-	return copier.AttachStream(ctx, conn, replicaInfoFrom(answer))
+	info := replicaInfoFrom(answer)
+	info.IsEligible = isEligible
+	return copier.AttachStream(ctx, conn, info)
 }
 
 // offlineDisk is a read-only NBD connection to a disk of a stopped guest.

@@ -50,6 +50,8 @@ type Primary struct {
 	lastHold   atomic.Pointer[guestHold]            // the same, until the next hold
 	keptInSync atomic.Bool                          // the latest link began with a hold
 
+	copied atomic.Pointer[copiedDisk] // see CopyAddedDisk
+
 	seedMu sync.Mutex // held by SeedReplica
 	seed   atomic.Pointer[activeSeed]
 	seeded atomic.Pointer[string] // the node of the last completed seed
@@ -196,17 +198,19 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 		return
 	}
 	defer task.Start(ctx, func(ctx context.Context) { s.watchCheckpoints(ctx, protector) })()
-	retry, mirrored, streak := minRetryDelay, s.adoptMirror(ctx, m, protector), failureStreak{}
+	mirrored, isAdoptedInSync := s.adoptMirror(ctx, m, protector)
+	retry, streak := minRetryDelay, failureStreak{}
 	for s.awaitHealthyDisks(ctx) == nil && ctx.Err() == nil {
 		began, unreachable := time.Now(), !s.host.Peers.IsReachable(s.ReplicaNode())
-		if !mirrored {
+		if !mirrored || !isAdoptedInSync && protector.FinishAdoption(ctx) != nil {
 			err = s.startMirror(ctx, m, protector)
 			mirrored = err == nil
 		}
-		hasArrived := mirrored && s.endArrival()
+		mustBeEqual := mirrored && (isAdoptedInSync || s.endArrival())
+		isAdoptedInSync = false
 		if mirrored {
 			s.Output.onReplicaOutdated(m.Epoch) // do not hold output during the resync and the first checkpoint, which may take long
-			err = s.replicateOnce(ctx, m, protector, hasArrived)
+			err = s.replicateOnce(ctx, m, protector, mustBeEqual)
 			s.Output.onDisconnected()
 		}
 		// After a switchover or an exit of QEMU, the disks no longer change, so the replica is
@@ -221,9 +225,9 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 		// A disk mirror that failed may have missed writes. Start a new mirror in that case, so
 		// that the resync compares the blocks that they touched.
 		mirrored = mirrored && !errors.Is(err, vm.ErrMirrorJobFailed)
-		if s.IsHoldingGuest() || hasArrived && !s.guest.State().IsReplicaInSyncConfirmed() && s.guest.State().ReplicationPhase() != state.Outdated {
+		if s.IsHoldingGuest() || mustBeEqual && !s.guest.State().IsReplicaInSyncConfirmed() && s.guest.State().ReplicationPhase() != state.Outdated {
 			s.guest.Log.Info("the link to the replica has failed while the guest was held", "reason", err)
-			if hasArrived && len(s.disks) == 0 { // Degrade needs disks
+			if mustBeEqual && len(s.disks) == 0 { // Degrade needs disks
 				_ = s.markOutdated(ctx) // the next failure of the link tries again
 			}
 			protector.Degrade(ctx) // unlike abandonHold, it follows a call of onSynced that is still running

@@ -112,7 +112,7 @@ func (s *Primary) stopMirror(ctx context.Context) error {
 // startMirror makes QEMU mirror the guest's disk writes to this agent, which forwards them to the
 // partner. Unless the guest is held, its writes are briefly not mirrored, so the replica is marked outdated first.
 func (s *Primary) startMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) error {
-	if m.StartedByPreviousAgent {
+	if m.StartedByPreviousAgent && !s.IsHoldingGuest() {
 		if err := m.ResumeIfLeftPausedByAgent(ctx); err != nil {
 			return err
 		}
@@ -125,26 +125,42 @@ func (s *Primary) startMirror(ctx context.Context, m *state.Machine, p *checkpoi
 	return p.StartDiskMirrors(timeoutCtx)
 }
 
-// adoptMirror reuses the disk mirrors that a previous agent set up in QEMU, provided that they have
-// missed no guest write, and reports whether it did. It first marks the replica outdated, so that
-// the guest's writes need not wait until the partner is connected again.
-func (s *Primary) adoptMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) bool {
-	if !m.StartedByPreviousAgent {
-		return false
+// adoptMirror reuses the disk mirrors that a previous agent set up in QEMU, provided that they have missed no guest write.
+// If it keeps the replica in sync, the guest's writes wait for the next link, which must find the disks equal. Otherwise it first
+// marks the replica outdated.
+func (s *Primary) adoptMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) (isAdopted, isInSync bool) {
+	if !m.StartedByPreviousAgent || s.IsHoldingGuest() { // a hold has stopped the mirrors
+		return false, false
 	}
 	err := m.ResumeIfLeftPausedByAgent(ctx)
-	if err == nil {
-		err = s.markOutdated(ctx)
+	adopt := p.BeginAdoption
+	if isInSync = err == nil && s.mayAdoptInSync(ctx); err == nil && !isInSync {
+		adopt, err = p.AdoptDiskMirrors, s.markOutdated(ctx)
 	}
 	if err == nil {
 		timeoutCtx, cancel := context.WithTimeout(ctx, mirrorAdoptTimeout)
 		defer cancel()
-		err = p.AdoptDiskMirrors(timeoutCtx)
+		err = adopt(timeoutCtx)
 	}
 	if err != nil {
 		s.guest.Log.Info("restarting the disk mirrors", "reason", err)
 	}
-	return err == nil
+	return err == nil, err == nil && isInSync && !s.isOutdatedIn(m.Epoch)
+}
+
+// mayAdoptInSync reports whether the replica can stay eligible for failover while this agent takes over from the previous one.
+// With ft the partner drops its checkpoint, because the guest's output would wait until all memory has been compared.
+func (s *Primary) mayAdoptInSync(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
+	defer cancel()
+	now := s.guest.State()
+	if now.Record().Migration != nil || now.LocalState().PostCopy != nil || !s.mayKeepInSync(ctx) {
+		return false
+	}
+	if s.awaitFirstContact(ctx); !s.host.Peers.IsReachable(s.ReplicaNode()) || syncRecords(ctx, s) != nil {
+		return false
+	}
+	return s.host.Peers.Info(s.ReplicaNode()).KeepsWrites && (!now.MustBufferOutput() || s.fallBackToBoot(ctx) == nil)
 }
 
 // CloseProtector closes the guest's checkpoint.Protector, if there is one. QEMU's disk mirrors

@@ -132,9 +132,12 @@ func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, newSpec specs.S
 		err := s.applyHardware(ctx, m, from, newSpec)
 		if err != nil {
 			s.abandonHold(ctx, err) // the guest must run to release what it has got already
-			err = errors.Join(err, s.applyHardware(ctx, m, newSpec, from))
+			return errors.Join(err, s.applyHardware(ctx, m, newSpec, from))
 		}
-		return err
+		if s.IsHoldingGuest() {
+			s.trackCopiedDisk(ctx, m)
+		}
+		return nil
 	}
 	defer s.retire(s.guest.State().Protector()) // even a withdrawn request must bring back the checkpoints that releaseDevices has ended
 	return s.reconfigure(ctx, m, &reconfiguration{
@@ -157,7 +160,7 @@ func (s *Primary) releaseDevices(ctx context.Context, m *state.Machine, newSpec 
 	defer cancel()
 	s.Capturer.pauseMu.Lock()
 	defer s.Capturer.pauseMu.Unlock()
-	if !addsOnlyEmptyDisks(s.guest.Spec(), newSpec) || !s.replicateDisksOnly(ctx) {
+	if !s.hasPartnerAddedDisks(newSpec) || !s.replicateDisksOnly(ctx) {
 		return false, nil
 	}
 	return true, s.guest.Hotplugger(m).ReleaseExtraDevices(ctx, newSpec)

@@ -122,6 +122,7 @@ func (s *Secondary) holdReplica(ctx context.Context) {
 	for isKernelSilent := false; ; {
 		s.closeIfImageLost()
 		s.closeIfEdited(ctx)
+		s.discardAbandonedDisk()
 		s.releaseEndedSeat()
 		current, changed := s.guest.Watch()
 		s.syncBeforeClaim(report, s.candidate(ctx), isKernelSilent)
@@ -284,7 +285,14 @@ func (s *Secondary) CleanUpAfterFailover(ctx context.Context) {
 	}
 }
 
-// discardUndo deletes the undo logs of a replica that has been promoted. The guest has continued
+// freeReplicaMemory deletes what is left of the checkpoints of a replica that has been promoted and closed.
+func (s *Secondary) freeReplicaMemory() {
+	if err := s.RemoveReplica(); err != nil {
+		s.guest.Log.Warn("cannot free the memory of the guest's former replica", "error", err)
+	}
+}
+
+// discardUndo deletes the undo logs and checkpoints of a replica that has been promoted. The guest has continued
 // from the disks, so they must not be rolled back any more.
 func (s *Secondary) discardUndo() {
 	s.replicaMu.Lock() // if the partner takes the guest back, a new replica must not open these disks meanwhile
@@ -293,6 +301,7 @@ func (s *Secondary) discardUndo() {
 	if !now.IsOwner() || now.PendingFailover() != nil || now.LocalState().Prepared != 0 || now.Replica() != nil {
 		return
 	}
+	s.freeReplicaMemory()
 	for _, d := range now.Record().Spec.Disks {
 		if err := checkpoint.DiscardUndoLogs(s.undoBase(d.Name)); err != nil {
 			s.guest.Log.Warn("cannot delete the undo logs of the guest's former replica", "error", err)

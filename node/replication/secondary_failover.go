@@ -84,6 +84,7 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 		if err := s.promoteDisks(ctx, failover.Epoch); err != nil {
 			return nil, err
 		}
+		s.freeReplicaMemory() // before the boot, which may need as much
 	}
 	if mode == StayStopped { // record the images' change times now, to detect later edits of the stopped guest's disks
 		if err := s.guest.Ledger().FingerprintPromotedImages(); err != nil {
@@ -274,6 +275,12 @@ func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...fun
 	local, content := s.guest.State().LocalState(), rep.DiskConsistency()
 	if err := rep.PromoteDisks(ctx, epoch); err != nil && !errors.Is(err, replica.ErrPromoted) {
 		return err
+	}
+	if failover, asOf := s.guest.State().PendingFailover(), rep.SetBackTo(); !asOf.IsZero() && failover != nil && failover.HasAllWrites {
+		content.HasPreResyncContent, content.Consistent = false, true // the guest has not run since that resync began; see hold.go
+	} else if !asOf.IsZero() {
+		s.warn("disks-set-back", fmt.Sprintf("a disk resync was incomplete. The disks were restored to their state before the resync, from %s, "+
+			"%s ago. Later writes are lost", asOf.UTC().Format(time.RFC3339), time.Since(asOf).Round(time.Second)))
 	}
 	s.Close()
 	for _, d := range local.Disks { // the former owner gives up its disks on the word of the record below

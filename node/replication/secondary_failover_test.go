@@ -1,13 +1,20 @@
 package replication
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
+	"time"
 
 	"vmctl/ha"
 	"vmctl/node/records"
+	"vmctl/node/replication/mirror"
+	"vmctl/node/replication/undo"
 	"vmctl/node/state/statetest"
+	"vmctl/store/durable"
+	"vmctl/vm"
 	"vmctl/vm/specs"
 )
 
@@ -61,5 +68,37 @@ func TestUndoLogsDeletedAfterFailover(t *testing.T) {
 	}
 	if s.CleanUpAfterFailover(t.Context()); len(s.undoLogs(t)) != 2 {
 		t.Errorf("a replica has %v", s.undoLogs(t))
+	}
+}
+
+// TestDisksSetBackOnlyIfWritesAreLost promotes a replica during a resync. That of a held guest has lost nothing.
+func TestDisksSetBackOnlyIfWritesAreLost(t *testing.T) {
+	for _, hasAllWrites := range []bool{false, true} {
+		s, _ := newRestartReplica(t)
+		s.Close()
+		path := s.replicaDisk("disk0")
+		image, err := undo.OpenWithLogAt(durable.FileSystem{}, path, path, 1<<20)
+		if err != nil {
+			t.Fatal(err)
+		}
+		identity, err := mirror.OpenReplicaStateFile(durable.FileSystem{}, filepath.Join(s.replicaDir(), "identity"), vm.HostBootID(), []string{path})
+		if err == nil {
+			err = errors.Join(image.PreservePreResyncContent(), identity.SetPreResyncContentPreserved(time.Now()), image.Close())
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := s.PrepareStoppedTakeover(t.Context()); err != nil {
+			t.Errorf("a stopped guest cannot be taken over during its resync: %v", err)
+		}
+		failover := ha.TakeOver{Guest: ha.GuestID(s.guest.ID), Epoch: 2, HasAllWrites: hasAllWrites}
+		s.guest.TakeOver(failover)
+		if _, err := s.Promote(t.Context(), failover, StayStopped); err != nil {
+			t.Fatal(err)
+		}
+		d, kept := s.test.EventFixture, s.local().Takeover.Kept
+		if d.Journal.Flush(); slices.Contains(d.Notified, "web/disks-set-back") == hasAllWrites || (kept == records.KeptAll) != hasAllWrites {
+			t.Errorf("with all writes %t: notified %q, and kept %q", hasAllWrites, d.Notified, kept)
+		}
 	}
 }

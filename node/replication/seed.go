@@ -44,18 +44,28 @@ func (s *Primary) SeedReplica(ctx context.Context, node string, bandwidth int64,
 // finalSeedTimeout is how long a held guest waits for the last writes to reach its next replica.
 const finalSeedTimeout = 3 * time.Second
 
-// ChangePartner calls change while the running guest has no mirrors and no link. If the replica is in sync and node has a
-// seed, the guest is held, that node gets the last writes, and isInSync is true. Otherwise the replica is outdated, and
-// so it is after an error. change calls outdate if it cannot keep the guest able to fail over.
+// ChangePartner calls change while the guest has no mirrors and no link. m is nil for a stopped guest, which must not start
+// meanwhile. If the replica is in sync and node has a seed, the guest is held, that node gets the last writes, and isInSync is
+// true. Otherwise the replica is outdated, and so it is after an error. change calls outdate if it cannot keep the guest able
+// to fail over.
 func (s *Primary) ChangePartner(ctx context.Context, m *state.Machine, node string, change func(ctx context.Context, isInSync bool, outdate func()) error) error {
 	seeded := s.seeded.Swap(nil)
+	isSeeded := seeded != nil && *seeded == node && s.host.Peers.Info(node).KeepsWrites
+	completeSeed := func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, finalSeedTimeout)
+		defer cancel()
+		return s.copySeed(ctx, node, mirror.SeedOptions{IsFinal: true}, func(mirror.State) {})
+	}
+	if m == nil {
+		isInSync := isSeeded && s.mayKeepInSync(ctx) && completeSeed(ctx) == nil && s.checkImagesUnedited(ctx) == nil
+		err := change(ctx, isInSync, func() { isInSync = false })
+		if isInSync {
+			s.attachStoppedSuccessor(ctx, err)
+		}
+		return err
+	}
 	return s.reconfigure(ctx, m, &reconfiguration{
-		reason: "its replica moves to node " + node, keepsReplica: seeded != nil && *seeded == node && s.host.Peers.Info(node).KeepsWrites,
-		whileMirrored: func(ctx context.Context) error {
-			ctx, cancel := context.WithTimeout(ctx, finalSeedTimeout)
-			defer cancel()
-			return s.copySeed(ctx, node, mirror.SeedOptions{IsFinal: true}, func(mirror.State) {})
-		},
+		reason: "its replica moves to node " + node, keepsReplica: isSeeded, whileMirrored: completeSeed,
 		do: func(ctx context.Context) error {
 			outdate := func() { s.abandonHold(ctx, errors.New("its seat cannot be ceded")) }
 			err := change(ctx, s.IsHoldingGuest(), outdate)
@@ -65,6 +75,24 @@ func (s *Primary) ChangePartner(ctx context.Context, m *state.Machine, node stri
 			return err
 		},
 	})
+}
+
+// attachStoppedSuccessor turns the final seed of a stopped guest into its replica, while the ledger still tracks that seed. If
+// that or the change of pair has failed, it outdates the replica.
+func (s *Primary) attachStoppedSuccessor(ctx context.Context, err error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), changeHoldLimit)
+	defer cancel()
+	var sizes []records.DiskSize
+	if err == nil {
+		sizes, err = s.imageSizes(ctx, s.guest.Spec().LocalDisks())
+	}
+	if err == nil {
+		err = s.resyncStopped(ctx, sizes, true, func(mirror.State) {})
+	}
+	if err != nil {
+		s.guest.Log.Info("the new replica is outdated until its resync", "reason", err)
+		s.guest.OutdatePeerReplicaAsync(s.host.Runner.Core)
+	}
 }
 
 // copySeed completes options, and copies the disks.

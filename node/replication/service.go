@@ -112,6 +112,7 @@ func (h *Service) Handlers() map[string]transport.ConnHandler {
 	return map[string]transport.ConnHandler{
 		records.PurposeDisks:        h.streamHandler((*checkpoint.Replica).ReceiveDiskWrites),
 		records.PurposeCheckpoint:   h.streamHandler((*checkpoint.Replica).ReceiveCheckpoints),
+		records.PurposeAddedDisk:    h.serveAddedDisk,
 		records.PurposeBoot:         h.serveBoot,
 		records.PurposeCompatCheck:  h.serveCompatCheck,
 		records.PurposePostCopy:     h.servePostCopy,
@@ -166,11 +167,7 @@ func (h *Service) streamHandler(serve func(*checkpoint.Replica, context.Context,
 			if err := s.dropObsoleteCheckpoint(ctx, replica); err != nil {
 				return nil, err
 			}
-			info, err := replica.PrepareDiskHandshake()
-			return records.OpenReplicaResponse{
-				Replica: info.Replica, RetainsOldData: info.SupportsHold,
-				Holes: info.SupportsHoles, Flushes: info.SupportsFlush, Ledger: info.Ledger,
-			}, err
+			return describeForStream(replica)
 		})
 		if err == nil && hello.Purpose == records.PurposeDisks && len(request.Disks) == 0 {
 			return
@@ -180,4 +177,12 @@ func (h *Service) streamHandler(serve func(*checkpoint.Replica, context.Context,
 		}
 		h.Runner.Log.Info("replication stream ended", "vm", name, "purpose", hello.Purpose, "reason", err)
 	}
+}
+
+// describeForStream prepares a replica for a stream of disk writes, and returns the answer to the owner's request.
+func describeForStream(replica *checkpoint.Replica) (records.OpenReplicaResponse, error) {
+	info, err := replica.PrepareDiskHandshake()
+	return records.OpenReplicaResponse{
+		Replica: info.Replica, RetainsOldData: info.SupportsHold, Holes: info.SupportsHoles, Flushes: info.SupportsFlush, Ledger: info.Ledger,
+	}, err
 }

@@ -60,7 +60,9 @@ func (s *Primary) keepPartnerPrepared(ctx context.Context, m *state.Machine) {
 }
 
 // SendSpecToPeer gives the partner all that it needs to boot a guest whose disks are all shared.
-func (s *Primary) SendSpecToPeer(ctx context.Context) error { return s.connectOffline(ctx, nil, nil) }
+func (s *Primary) SendSpecToPeer(ctx context.Context) error {
+	return s.connectOffline(ctx, nil, false, nil)
+}
 
 func (s *Primary) preparePartner(ctx context.Context) error {
 	if err := s.SendSpecToPeer(ctx); err != nil || s.guest.State().ReplicationPhase() == state.Synced {

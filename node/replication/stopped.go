@@ -101,25 +101,38 @@ func (s *Secondary) PrepareStoppedTakeover(ctx context.Context) (epoch uint64, _
 	if now.IsOwner() { // an earlier request has succeeded, and the replica is being promoted
 		return now.Epoch(), nil
 	}
-	if now.LocalState().Seed {
-		return 0, errNoReplica
-	}
-	rep, err := s.openLocked(ctx)
-	if err != nil {
-		return 0, err
-	}
-	if lost := s.lostImages(); len(lost) > 0 {
-		return 0, fmt.Errorf("%s, a disk of the replica, was deleted or replaced", lost[0])
-	}
-	if err := rep.SyncDisks(); err != nil {
-		return 0, fmt.Errorf("make the replica durable: %w", err)
-	}
-	if content := rep.DiskConsistency(); len(now.LocalState().Disks) > 0 && (!content.Consistent || content.Unflushed) {
-		return 0, errors.New("the replica here is not complete")
+	if epoch = now.Epoch(); !hasLeftDisks(&now) { // those were flushed for the switchover
+		if err := s.syncCompleteReplica(ctx); err != nil {
+			return 0, err
+		}
+		epoch = now.LocalState().Prepared
 	}
 	edited, err := hasEditedImages(ctx, s.guest)
 	if edited {
 		return 0, errors.New("an image of the replica was modified outside of vmctl")
 	}
-	return now.LocalState().Prepared, err
+	return epoch, err
+}
+
+// syncCompleteReplica makes the replica durable, and fails unless it has a consistent state. The lease record tells whether
+// that state is the newest. The caller must hold s.replicaMu.
+func (s *Secondary) syncCompleteReplica(ctx context.Context) error {
+	now := s.guest.State()
+	if now.LocalState().Seat != now.Seat() {
+		return errNoReplica
+	}
+	rep, err := s.openLocked(ctx)
+	if err != nil {
+		return err
+	}
+	if lost := s.lostImages(); len(lost) > 0 {
+		return fmt.Errorf("%s, a disk of the replica, was deleted or replaced", lost[0])
+	}
+	if err := rep.SyncDisks(); err != nil {
+		return fmt.Errorf("make the replica durable: %w", err)
+	}
+	if content := rep.DiskConsistency(); len(now.LocalState().Disks) > 0 && !content.HasPreResyncContent && (!content.Consistent || content.Unflushed) {
+		return errors.New("the replica here is not complete")
+	}
+	return nil
 }

@@ -5,7 +5,9 @@ package faults
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -42,6 +44,9 @@ func (g tallyGuest) staysEligible(what string, change func()) string {
 	if stopWatching(); outdated > 0 {
 		return fmt.Sprintf("%s: the replica was outdated in %d samples; ", what, outdated)
 	}
+	if resync := g.show(g.A).Replica.Resync; strings.HasSuffix(what, "image") && resync.ComparedBytes-resync.HoleBytes >= 8<<20 {
+		return fmt.Sprintf("%s: the guest has waited for the comparison of its new disk: %+v; ", what, resync)
+	}
 	return ""
 }
 
@@ -75,6 +80,7 @@ func TestReplicaStaysEligible(t *testing.T) {
 		faults = append(faults, fault{level, "was outdated", func(s *site) (problem string) {
 			g := startTallyGuest(s, s.A, "db", level)
 			defer g.mustRun(s.A, "vm", "rm", g.guest, "--force")
+			withContent := "image=" + s.writeFile("content.raw", strings.Repeat("1\x00", 4<<20))
 			for _, step := range []struct {
 				what   string
 				change func()
@@ -86,6 +92,10 @@ func TestReplicaStaysEligible(t *testing.T) {
 				{"hot-plugged disk", g.command("vm", "disk", "add", g.guest, "8M")},
 				{"removed disk", g.whileStopped("vm", "disk", "rm", g.guest, "disk1", "--delete")},
 				{"added disk", g.whileStopped("vm", "disk", "add", g.guest, "4M")},
+				{"hot-plugged image", g.command("vm", "disk", "add", g.guest, withContent)},
+				{"added image", g.whileStopped("vm", "disk", "add", g.guest, withContent)},
+				{"restart of the agent", func() { s.must(errors.Join(s.A.KillAgent(), s.A.StartAgent(s.t.Context()))) }},
+				{"growth under the next agent", g.command("vm", "disk", "resize", g.guest, "disk0", "+8M")},
 				{"other level", g.command("vm", "set", g.guest, "--protection", other)},
 				{"former level", g.command("vm", "set", g.guest, "--protection", level)},
 			} {
@@ -148,6 +158,23 @@ func TestStartBesideRelease(t *testing.T) {
 			s.awaitProtected(s.A, g.guest)
 		}
 		g.mustRun(s.A, "vm", "verify", g.guest)
+		return ""
+	}}})
+}
+
+// TestFailoverThatBootsFreesTheCheckpoint checks that the memory of a checkpoint does not stay beside that of a booted guest.
+func TestFailoverThatBootsFreesTheCheckpoint(t *testing.T) {
+	runFaults(t, currentBinary, formWithLease("2s"), []fault{{name: "resume", reproduce: func(s *site) string {
+		g := startTallyGuest(s, s.A, "db", "resume")
+		g.mustRun(s.A, "vm", "set", g.guest, "--recovery", "restart")
+		s.must(s.A.PowerCut(s.t.Context()))
+		if problem := s.eventually(defaultTimeout/2, s.checkRunning(s.B, g.guest)); problem != "" {
+			return problem
+		}
+		left, err := filepath.Glob(filepath.Join(s.B.GuestRAMDir(), g.uuid+"-*"))
+		if s.must(err); len(left) > 0 {
+			return fmt.Sprint("the replica has left ", left)
+		}
 		return ""
 	}}})
 }

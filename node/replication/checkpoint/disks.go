@@ -19,22 +19,37 @@ const (
 	reconnectTimeout      = firstReconnectDelay + 250*time.Millisecond
 	firstReconnectDelay   = time.Second
 	reconnectPollInterval = 20 * time.Millisecond
+	// adoptionLinkWait lets the writes to the first disk that reconnects wait for the other disks, and then for the link.
+	adoptionLinkWait = 3 * time.Second
 )
 
 // AdoptDiskMirrors takes over the QEMU mirror jobs of a previous agent, whose resync bitmap must
 // have been loaded. It succeeds only if no write has bypassed the jobs; after an error the caller
 // must call StartDiskMirrors. The replica must be durably outdated, because blocked guest writes
 // now complete without reaching the peer.
-//
-// QEMU blocks a write while its mirror is disconnected, and resends the write to the next process
-// that serves the socket. If QEMU times out first, the job fails permanently, which Check detects.
-// A disk whose mirror has not reconnected yet is intact if it has no write in flight, because its
-// next write triggers the reconnect.
 func (p *Protector) AdoptDiskMirrors(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil
 	}
 	p.replicator.MarkReplicaOutdated()
+	if err := p.BeginAdoption(ctx); err != nil {
+		return err
+	}
+	return p.FinishAdoption(ctx)
+}
+
+// BeginAdoption is AdoptDiskMirrors for a replica that is in sync. The guest's writes wait for the next link, and QEMU exports
+// its dirty bitmaps only when they have completed, so that link finishes the adoption. If it fails, call FinishAdoption.
+//
+// QEMU blocks a write while its mirror is disconnected, and resends the write to the next process
+// that serves the socket. If QEMU times out first, the job fails permanently, which Check detects.
+// A disk whose mirror has not reconnected yet is intact if it has no write in flight, because its
+// next write triggers the reconnect.
+func (p *Protector) BeginAdoption(ctx context.Context) error {
+	if p.replicator == nil {
+		return nil
+	}
+	p.replicator.ExpectLink(adoptionLinkWait)
 	for began := time.Now(); ; {
 		loaded, disconnected := p.replicator.ResyncBitmapLoaded()
 		if !loaded {
@@ -45,7 +60,8 @@ func (p *Protector) AdoptDiskMirrors(ctx context.Context) error {
 			return fmt.Errorf("adopt the disk mirrors: %w", err)
 		}
 		if blocked == "" {
-			return p.afterMirrorsStart(ctx, true)
+			p.isAdopting = true
+			return nil
 		}
 		if time.Since(began) > reconnectTimeout {
 			return fmt.Errorf("adopt the disk mirrors: a write to disk %s is still waiting for QEMU to reconnect", blocked)
@@ -54,6 +70,21 @@ func (p *Protector) AdoptDiskMirrors(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
+}
+
+// adoptionTimeout limits FinishAdoption.
+const adoptionTimeout = 5 * time.Second
+
+// FinishAdoption completes BeginAdoption, unless that is done. After an error the caller must call StartDiskMirrors.
+func (p *Protector) FinishAdoption(ctx context.Context) error {
+	if !p.isAdopting {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, adoptionTimeout)
+	defer cancel()
+	err := p.afterMirrorsStart(ctx, true)
+	p.isAdopting = err != nil
+	return err
 }
 
 // ImageDiscarder frees the space of the guest's discards, which QEMU drops while a disk is mirrored.

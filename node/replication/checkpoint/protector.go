@@ -178,6 +178,7 @@ type Protector struct {
 	image             *memory.Image
 	copy              *memory.IncrementalRAMCopier
 	lastPrecopy       precopyHistory
+	isAdopting        bool // see BeginAdoption
 	buffersOutput     bool // output buffering has started on this link; owned by the checkpoint loop
 	auditor           auditor
 	resumedAt         time.Time          // end of the last pause; guarded by captureLock
@@ -319,6 +320,7 @@ func (p *Protector) StartDiskMirrors(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil
 	}
+	p.isAdopting = false
 	if err := p.beforeMirrorsStop("the disk mirrors are being started"); err != nil {
 		return err
 	}
@@ -409,9 +411,13 @@ func (p *Protector) ReplicateOverLink(ctx context.Context, dialDisks, dialCheckp
 		if err != nil {
 			return err
 		}
+		peer.PrecedesAdoption = p.isAdopting
 		parts.Go(func() { cancel(p.replicator.AttachStream(ctx, stream, peer)) })
 	}
 	if err := p.waitForDiskSync(ctx); err != nil {
+		return err
+	}
+	if err := p.FinishAdoption(ctx); err != nil {
 		return err
 	}
 	if p.config.OnDisksInSync != nil {

@@ -69,6 +69,7 @@ type Replica struct {
 	receiver      *mirror.Receiver // nil if the guest has no disks
 	replica       *replica.Replica
 	mergeReported bool // the event about merged undo logs was emitted since the last commit; guarded by the commit lock
+	setBackTo     time.Time
 }
 
 // OpenReplica opens a replica, or creates an empty replica if none exists.
@@ -268,7 +269,7 @@ func (r *Replica) ActivatePromotedCheckpoint(ctx context.Context) (ramPath strin
 // instead of resumed. The disks keep their last write. If a resync was in progress, the disks are
 // restored to their state before the resync, provided that state was preserved. Call Close and
 // DiscardIdentity before the guest writes to them.
-func (r *Replica) PromoteDisks(ctx context.Context, newEpoch uint64) error {
+func (r *Replica) PromoteDisks(ctx context.Context, newEpoch uint64) (err error) {
 	if err := r.replica.FenceOlderEpochs(ctx, newEpoch); err != nil {
 		return err
 	}
@@ -277,17 +278,15 @@ func (r *Replica) PromoteDisks(ctx context.Context, newEpoch uint64) error {
 		if err := r.receiver.Sync(); err != nil && !errors.Is(err, undo.ErrClosed) {
 			return err
 		}
-		asOf, err := r.receiver.RestorePreResyncContent()
-		if err != nil {
+		if r.setBackTo, err = r.receiver.RestorePreResyncContent(); err != nil {
 			return fmt.Errorf("restore the disks to their state before the resync: %w", err)
-		}
-		if !asOf.IsZero() && r.config.OnEvent != nil {
-			r.config.OnEvent("disks-set-back", fmt.Sprintf("a disk resync was incomplete. The disks were restored to their state before the resync, from %s, "+
-				"%s ago. Later writes are lost", asOf.UTC().Format(time.RFC3339), time.Since(asOf).Round(time.Second)))
 		}
 	}
 	return r.closeDisks()
 }
+
+// SetBackTo returns the time of the state to which PromoteDisks has restored the disks, or the zero Time.
+func (r *Replica) SetBackTo() time.Time { return r.setBackTo }
 
 // DiscardIdentity removes the identity of the closed replica in dir, whose disks become a guest's own. It needs no
 // sync, like mirror.ReplicaStateFile.RotateContentIDWithoutSync.

@@ -73,3 +73,13 @@ func (l *Ledger) takeSeed() *snapshot {
 	l.snapshots = slices.Delete(l.snapshots, i, i+1)
 	return seed
 }
+
+// AddEqualDisk durably adds a disk whose image both hosts have flushed with the same content, and which nothing has written since.
+func (l *Ledger) AddEqualDisk(disk string, size int64) error {
+	return l.update(func() bool {
+		l.forget(disk)
+		l.entry(disk).Size = size
+		l.outOfSync[disk], l.unconfirmed[disk] = DiskChunkBitmap{}, DiskChunkBitmap{}
+		return true
+	})
+}

@@ -76,7 +76,7 @@ func (r *Replicator) nextCallback(now time.Time) (call func(context.Context) err
 	case l == nil && !r.outdated && r.mustDegrade:
 		return r.degrade, 0, changed
 	case l == nil && !r.outdated && r.stalled.count > 0:
-		if wait := r.opts.AckTimeout - now.Sub(r.stalled.since); wait > 0 && !r.isPeerGivenUp {
+		if wait := max(r.opts.AckTimeout-now.Sub(r.stalled.since), r.linkDueAt.Sub(now)); wait > 0 && !r.isPeerGivenUp {
 			return nil, wait, changed
 		}
 		return r.degrade, 0, changed
@@ -151,6 +151,13 @@ func (r *Replicator) MarkReplicaOutdated() {
 		r.outdated = true
 		r.broadcast()
 	}
+}
+
+// ExpectLink lets writes wait for the next link for this long, even if that is more than Options.AckTimeout.
+func (r *Replicator) ExpectLink(within time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.linkDueAt = time.Now().Add(within)
 }
 
 // GiveUpPeer tells the replicator that the peer is down. Until the next link, a write that has no link marks the

@@ -53,6 +53,9 @@ func (l *link) renewGenerations() error {
 	if diskLedger == nil || report == nil {
 		return nil
 	}
+	if l.peer.PrecedesAdoption && !l.awaitAdoption() {
+		return nil
+	}
 	ticker := time.NewTicker(generationInterval)
 	defer ticker.Stop()
 	lossy, passed := report.Lossy, report.Snapshots
@@ -76,6 +79,23 @@ func (l *link) renewGenerations() error {
 			return nil
 		case <-l.renew:
 		case <-ticker.C:
+		}
+	}
+}
+
+// awaitAdoption waits for AdoptMirrorJobs. It returns false if the link ends first.
+func (l *link) awaitAdoption() bool {
+	for {
+		l.r.mu.Lock()
+		isAdopted, changed := l.r.mirrored, l.r.changed
+		l.r.mu.Unlock()
+		if isAdopted {
+			return true
+		}
+		select {
+		case <-changed:
+		case <-l.ctx.Done():
+			return false
 		}
 	}
 }

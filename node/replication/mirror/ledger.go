@@ -129,4 +129,5 @@ func (r *Replicator) AdoptMirrorJobs(dirtyBitmaps ledger.ChunksByDisk) {
 	r.bindLedger()
 	r.opts.Ledger.SetOutOfSync(r.outOfSync())
 	r.mirrored = true
+	r.broadcast()
 }

@@ -3,6 +3,7 @@ package mirror
 import (
 	"bytes"
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -150,4 +151,23 @@ func TestLedgerBoundsTheResync(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestLinkBeforeAdoptionNeedsTheSameReplica checks that a ledger which lacks the previous agent's writes is not asked what
+// a replica has lost in a power cut.
+func TestLinkBeforeAdoptionNeedsTheSameReplica(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		defer p.stop()
+		info, err := p.receiver.PrepareForStream()
+		must(t, err)
+		info.Replica, info.PrecedesAdoption = []byte("after a power cut"), true
+		owner, peer := pipe()
+		defer peer.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if err := p.owner.AttachStream(ctx, owner, info); !errors.Is(err, ErrNotInSync) {
+			t.Errorf("the link has ended with %v", err)
+		}
+	})
 }

@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"log/slog"
@@ -100,6 +101,9 @@ type ReplicaInfo struct {
 	IsEligible bool
 	// MustBeEqual is like IsEligible for a guest that runs, whose writes have waited for this link. It rules out any resync.
 	MustBeEqual bool
+	// PrecedesAdoption says that AdoptMirrorJobs has yet to add the writes of the previous agent to the ledger. Until then only
+	// the resync bitmap counts, so the replica must be the one to which that applies.
+	PrecedesAdoption bool
 	// Ledger is nil if the peer has no ledger. Such a peer does not accept KindGenerationProposal.
 	Ledger *ledger.ReplicaResyncState
 }
@@ -179,6 +183,9 @@ func (r *Replicator) install(ctx context.Context, stream Stream, peer ReplicaInf
 	if r.closed {
 		return nil, fmt.Errorf("attach a replication link to %s: %w", r.opts.Guest, errClosed)
 	}
+	if peer.PrecedesAdoption && (len(peer.Replica) == 0 || !bytes.Equal(peer.Replica, r.replica)) {
+		return nil, fmt.Errorf("attach a replication link to %s: %w: it is not the one that the previous agent knew", r.opts.Guest, ErrNotInSync)
+	}
 	l.ctx, l.abort = context.WithCancelCause(ctx)
 	match, err := r.matchReplica(peer)
 	if err == nil && peer.IsEligible && match.FullResyncReason != "" && r.bitmap.hasWholeDisk() {
@@ -215,7 +222,7 @@ func (r *Replicator) install(ctx context.Context, stream Stream, peer ReplicaInf
 	if r.bitmap.hasWholeDisk() {
 		l.reason = match.FullResyncReason
 	}
-	r.link, r.newest, r.isPeerGivenUp = l, l, false
+	r.link, r.newest, r.isPeerGivenUp, r.linkDueAt = l, l, false, time.Time{}
 	r.broadcast()
 	return l, nil
 }

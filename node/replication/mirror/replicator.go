@@ -175,8 +175,9 @@ type Replicator struct {
 	expected          []bool        // per disk: its mirror job is about to connect, which needs no full resync
 	mirrored          bool          // QEMU's mirror jobs are running, so bitmap has every write that the replica lacks
 	stalled           stalledWrites
-	isPeerGivenUp     bool // see GiveUpPeer
-	mustDegrade       bool // see Degrade
+	linkDueAt         time.Time // see ExpectLink
+	isPeerGivenUp     bool      // see GiveUpPeer
+	mustDegrade       bool      // see Degrade
 	waiting           int
 	forwarded         uint64 // counts the guest's writes, starting at 1 for those of a previous agent
 	flushed           uint64 // the value of forwarded that the last flush covers

@@ -80,7 +80,14 @@ func (e *Editor) AddDisk(ctx context.Context, guestName string, d specs.Disk, sk
 			if err != nil {
 				return nil, err
 			}
-			switch err = change(); {
+			if d.Image != "" || d.Path != "" {
+				defer g.Primary.ForgetAddedDisk()
+				err = op.WithoutLock("add a disk to", func() error { g.Primary.CopyAddedDisk(ctx, spec, d); return ctx.Err() })
+			}
+			if err == nil {
+				err = change()
+			}
+			switch {
 			case err == nil || diskIndex(g.Spec(), d.Name) >= 0:
 			case d.Path == "":
 				err = errors.Join(err, disk.Remove(g.DiskFile(d).Path))

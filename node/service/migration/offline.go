@@ -37,6 +37,11 @@ func (j *migrationJob) TransferStopped(ctx context.Context) error {
 	return j.guest.TransferStoppedGuest(ctx)
 }
 
+// TakeBack takes the guest over from a destination that has failed.
+func (j *migrationJob) TakeBack(ctx context.Context) error {
+	return j.guest.TakeOverIfStopped(ctx, "it has failed at the end of a migration")
+}
+
 // AllowStart lifts the block that an offline migration puts on starting the guest.
 func (j *migrationJob) AllowStart() {
 	j.guest.EndOfflineMigration()

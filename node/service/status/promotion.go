@@ -18,16 +18,22 @@ import (
 )
 
 // promotionAdvice returns the command that forces a guest to run on this node, and what that would
-// lose. It applies to a guest that appears to be down and will not fail over automatically. It
-// returns nil if no such promotion is needed or possible.
+// lose. It applies to a guest that appears to be down and will not fail over automatically, and to a
+// stopped one that no other command could take over. It returns nil if no such promotion is needed or possible.
 func (s *Viewer) promotionAdvice(ctx context.Context, g *guest.Guest) *api.ManualFailoverAdvice {
 	now := g.State()
-	if !now.ShouldRun() || now.Record().Spec.Protection.Level == specs.ProtectNone || now.IsUnseated() || s.Peers.IsExpelled(s.Node) {
+	isNeeded := needsManualPromotion
+	if !now.ShouldRun() {
+		isNeeded = cannotTakeOverStopped
+	}
+	// An unprotected guest has a copy here only from its migration until the destination has confirmed that.
+	hasCopy := now.Record().Spec.Protection.Level != specs.ProtectNone || !now.ShouldRun() && now.LocalState().SwitchedOver != nil
+	if !hasCopy || now.IsUnseated() || s.Peers.IsExpelled(s.Node) || !now.ShouldRun() && (now.IsOwner() || s.Peers.IsReachable(now.OwnerName())) {
 		return nil
 	}
 	core, err := s.core.GuestStatus(ctx, g.ID)
 	partner := s.Peers.PartnerOf(g.ID)
-	if err != nil || partner == "" || !needsManualPromotion(core, ha.GuestID(g.ID)) {
+	if err != nil || partner == "" || !isNeeded(core, ha.GuestID(g.ID)) {
 		return nil
 	}
 	cluster, err := s.reporter.Cluster(ctx)
@@ -44,6 +50,13 @@ func (s *Viewer) promotionAdvice(ctx context.Context, g *guest.Guest) *api.Manua
 		return nil // there is no replica that the command would accept
 	}
 	i := slices.IndexFunc(core.Guests, func(s ha.GuestStatus) bool { return string(s.Guest) == g.ID })
+	if !now.ShouldRun() && now.ReplicaRecoveryPoint().To != api.FallbackNothing {
+		advice.Cost = fmt.Sprintf("%s stays stopped, and moves to %s with the disks that are there", g.Name(), s.Node)
+		if core.Guests[i].Outdated {
+			advice.Cost += ". They may lack its latest changes on " + partner
+		}
+		return advice
+	}
 	fallback, _ := replication.LastConsistentState(&now)
 	var lastSeen time.Time
 	if core.PeerLastSeen != 0 && !core.Guests[i].Outdated {
@@ -125,6 +138,15 @@ func needsManualPromotion(core ha.LeaseCoreStatus, id ha.GuestID) bool {
 	}
 	i := slices.IndexFunc(core.Guests, func(s ha.GuestStatus) bool { return s.Guest == id })
 	return i >= 0 && service.BlocksFailoverPersistently(core.Guests[i].Verdict)
+}
+
+// cannotTakeOverStopped reports whether a command could not take a stopped guest over from its lost owner.
+func cannotTakeOverStopped(core ha.LeaseCoreStatus, id ha.GuestID) bool {
+	i := slices.IndexFunc(core.Guests, func(s ha.GuestStatus) bool { return s.Guest == id })
+	if i < 0 || !hasNodeAlarm(core, ha.AlarmPeerLost) || core.Guests[i].NextStandby != "" {
+		return false
+	}
+	return core.Guests[i].Outdated || core.Guests[i].Arbiter == "" || hasNodeAlarm(core, ha.AlarmWitnessLost)
 }
 
 func hasNodeAlarm(core ha.LeaseCoreStatus, kind ha.AlarmKind) bool {

@@ -122,7 +122,7 @@ func guestFacts(c *api.Cluster, v api.VM, spec specs.Spec, partner string) forec
 			g.Bridges = append(g.Bridges, nic.Bridge)
 		}
 	}
-	if v.Promote != nil {
+	if v.Promote != nil && v.Run {
 		g.Promotion = &forecast.Promotion{Host: cmp.Or(v.Promote.Node, v.Node), CutOff: v.Promote.CutOff}
 	}
 	r := v.Redundancy
